@@ -10,6 +10,9 @@ import (
 	"ssi/internal/sys"
 )
 
+// OfServices is the source of the /proc that services have: whatever seccomp filter they have is their own.
+const OfServices = "services"
+
 // Confinement is what a new process has from its caller beside user, groups, nice value and limits, where the
 // caller has something else than all processes of its user: see the table.
 type Confinement struct {

@@ -1,7 +1,9 @@
 package proc
 
 import (
+	"cmp"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -12,39 +14,40 @@ type Command struct {
 	Name  string   // for messages
 	Files []string // what it may mean, in the order in which they are tried
 	Shell bool     // a file that the kernel does not know how to execute is a script of sh(1)
+
+	Searched bool // Files are of PATH, in the order of execvp(3)
 }
 
-// Command finds what s executes. dir is the working directory.
-func (s *Spec) Command(dir string) Command {
+// Command is what s executes, without a look at any file: the caller may have another root than the program.
+func (s *Spec) Command() Command {
 	if s.Path != "" {
 		return Command{Name: s.Path, Files: []string{s.Path}}
 	}
-	return Command{Name: s.Argv[0], Files: lookup(s.Argv[0], s.Env, dir), Shell: true}
+	c := Command{Name: s.Argv[0], Shell: true, Searched: !strings.Contains(s.Argv[0], "/")}
+	if !c.Searched {
+		c.Files = []string{c.Name}
+		return c
+	}
+	for dir := range strings.SplitSeq(pathOf(s.Env), ":") {
+		c.Files = append(c.Files, cmp.Or(dir, ".")+"/"+c.Name)
+	}
+	return c
 }
 
-// lookup returns the files that the command name may mean, in the order of
-// execvp(3): those of PATH in env that exist, or name itself if it has a slash. dir is
-// the working directory.
-func lookup(name string, env []string, dir string) []string {
-	if strings.Contains(name, "/") {
-		return []string{name}
+// Existing is c without what PATH names and is no file here. dir is the working directory.
+func (c Command) Existing(dir string) Command {
+	if !c.Searched {
+		return c
 	}
-	var found []string
-	for _, d := range strings.Split(pathOf(env), ":") {
-		if d == "" {
-			d = "."
-		}
-		file := d + "/" + name
-		at := file
-		if !filepath.IsAbs(at) {
-			at = dir + "/" + at
+	c.Files = slices.DeleteFunc(slices.Clone(c.Files), func(file string) bool {
+		if !filepath.IsAbs(file) {
+			file = dir + "/" + file
 		}
 		var st unix.Stat_t
-		if err := unix.Stat(at, &st); err == nil && st.Mode&unix.S_IFMT == unix.S_IFREG || err == unix.EACCES {
-			found = append(found, file)
-		}
-	}
-	return found
+		err := unix.Stat(file, &st)
+		return err != unix.EACCES && st.Mode&unix.S_IFMT != unix.S_IFREG
+	})
+	return c
 }
 
 // pathOf returns the PATH of an environment, or that of the C library.

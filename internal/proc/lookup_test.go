@@ -2,7 +2,7 @@ package proc
 
 import (
 	"os"
-	"reflect"
+	"slices"
 	"testing"
 
 	"ssi/internal/testkit"
@@ -25,7 +25,7 @@ func TestLookup(t *testing.T) {
 		{"./y", a, "/", []string{"./y"}},
 		{"y", a, "/", nil},
 	} {
-		if got := lookup(c.name, []string{"PATH=" + c.path}, c.dir); !reflect.DeepEqual(got, c.want) {
+		if got := (&Spec{Argv: []string{c.name}, Env: []string{"PATH=" + c.path}}).Command().Existing(c.dir).Files; !slices.Equal(got, c.want) {
 			t.Errorf("%s in %q: %q, want %q", c.name, c.path, got, c.want)
 		}
 	}

@@ -26,7 +26,7 @@ func TestNotes(t *testing.T) {
 	testkit.Must(t, dead.Wait())
 	for _, text := range []string{"", "7"} {
 		put(os.Getpid(), text)
-		testkit.Must(t, os.Symlink("7 1", n.path(1))) // of a process that had this PID before
+		testkit.Must(t, os.Symlink("7 0", n.path(1))) // of a process that had this PID before
 		got := 0
 		testkit.Must(t, n.Each(func(pid int32, pidfd *os.File, s string) {
 			got++

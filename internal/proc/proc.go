@@ -12,6 +12,7 @@ package proc
 import (
 	"errors"
 	"fmt"
+	"strconv"
 
 	"golang.org/x/sys/unix"
 )
@@ -80,3 +81,11 @@ func (f *Failure) Unwrap() error { return f.Errno }
 
 // ErrTooLong is the cause when arguments and environment exceed MaxSpec.
 var ErrTooLong = errors.New("argument list and environment are too long")
+
+// Describe is the end of a process in words.
+func Describe(ws unix.WaitStatus) string {
+	if ws.Signaled() {
+		return "killed by " + unix.SignalName(ws.Signal())
+	}
+	return "exit status " + strconv.Itoa(ws.ExitStatus())
+}

@@ -39,7 +39,7 @@ func parseRelatives(s string) (r Relatives, ok bool) {
 	return r, true
 }
 
-// Numbers lists the processes in /proc, or the threads in a directory task, by number.
+// Numbers lists the processes in /proc, or the threads or descriptors in a directory task or fd, by number.
 func Numbers(dir string) ([]int, error) {
 	d, err := os.Open(dir)
 	if err != nil {
@@ -49,7 +49,7 @@ func Numbers(dir string) ([]int, error) {
 	names, err := d.Readdirnames(-1)
 	var numbers []int
 	for _, name := range names {
-		if n, err := strconv.Atoi(name); err == nil && n > 0 {
+		if n, err := strconv.Atoi(name); err == nil && n >= 0 {
 			numbers = append(numbers, n)
 		}
 	}

@@ -5,6 +5,8 @@ import (
 	"debug/elf"
 	"encoding/binary"
 	"unsafe"
+
+	"golang.org/x/sys/unix"
 )
 
 // hollow is never called here: its bytes are copied.
@@ -16,13 +18,20 @@ func hollowText() uintptr
 // hollowEnd follows the last instruction.
 const hollowEnd = "SSI-END\n"
 
-// Hollow is the executable file of a hollow process: elf(5), static, one segment
-// that can be read and executed.
+// Hollow is the executable file of a hollow process.
 func Hollow() []byte {
-	const base, page, most = 0x10000000, 0x1000, 1024
+	const most = 1024
 	at := hollowText()
 	text := unsafe.Slice((*byte)(*(*unsafe.Pointer)(unsafe.Pointer(&at))), most)
-	text = text[:bytes.Index(text, []byte(hollowEnd))]
+	return executable(text[:bytes.Index(text, []byte(hollowEnd))])
+}
+
+// Idle is the executable file of a process that does nothing but pause(2).
+func Idle() []byte { return executable([]byte{0xb8, unix.SYS_PAUSE, 0, 0, 0, 0x0f, 0x05, 0xeb, 0xf7}) }
+
+// executable is a file of instructions: elf(5), static, one segment that can be read and executed.
+func executable(text []byte) []byte {
+	const base, page = 0x10000000, 0x1000
 	head := uint64(binary.Size(elf.Header64{}) + 2*binary.Size(elf.Prog64{}))
 	size := head + uint64(len(text))
 	file := bytes.NewBuffer(nil)

@@ -29,6 +29,10 @@ func NotificationAt(b []byte) *Notification {
 	return (*Notification)(unsafe.Pointer(&b[0]))
 }
 
+// FilterFlags are those of InstallFilter; see seccomp(2).
+const FilterFlags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV |
+	unix.SECCOMP_FILTER_FLAG_TSYNC | unix.SECCOMP_FILTER_FLAG_TSYNC_ESRCH
+
 // InstallFilter gives all threads of this process, and all they create from now on,
 // a filter with user notification, and returns its listener. It needs
 // CAP_SYS_ADMIN, for the threads do not get "no new privileges": setuid programs go
@@ -39,9 +43,7 @@ func InstallFilter(prog []unix.SockFilter) (fd int, err error) {
 		return -1, fmt.Errorf("seccomp: a filter of %d instructions: %w", len(prog), unix.EINVAL)
 	}
 	p := unix.SockFprog{Len: uint16(len(prog)), Filter: &prog[0]}
-	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV |
-		unix.SECCOMP_FILTER_FLAG_TSYNC | unix.SECCOMP_FILTER_FLAG_TSYNC_ESRCH
-	r, _, e := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&p)))
+	r, _, e := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, FilterFlags, uintptr(unsafe.Pointer(&p)))
 	if e != 0 {
 		return -1, fmt.Errorf("seccomp: %w", e)
 	}

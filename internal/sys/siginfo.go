@@ -223,3 +223,9 @@ func SendInfo(pidfd int, s *Siginfo) error {
 	}
 	return nil
 }
+
+// DecodeSiginfo reads a siginfo_t, of SiginfoSize bytes.
+func DecodeSiginfo(b []byte) Siginfo {
+	word := func(at int) uint32 { return binary.NativeEndian.Uint32(b[at:]) }
+	return Siginfo{Signal: unix.Signal(word(0)), Code: int32(word(8)), PID: int32(word(16)), UID: word(20), Value: binary.NativeEndian.Uint64(b[24:])}
+}

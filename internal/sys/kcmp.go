@@ -1,0 +1,33 @@
+package sys
+
+import (
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// What Compare compares; see kcmp(2).
+const (
+	KcmpFile  = 0 // open file descriptions, by their descriptors
+	KcmpVM    = 1
+	KcmpFiles = 2
+	KcmpFS    = 3
+
+	kcmpEpoll = 7
+)
+
+// Compare orders what two threads have of a kind: it is 0 if they share it, else -1 or 1.
+func Compare(tid1, tid2, kind, fd1, fd2 int) (int, error) {
+	r, _, e := unix.Syscall6(unix.SYS_KCMP, uintptr(tid1), uintptr(tid2), uintptr(kind), uintptr(fd1), uintptr(fd2), 0)
+	if e != 0 {
+		return 0, e
+	}
+	return [...]int{0, -1, 1, 1}[r], nil
+}
+
+// Watches reports whether what an epoll of a process watches under a descriptor is still the file of that.
+func Watches(pid, epoll, fd int) bool {
+	slot := [3]uint32{uint32(epoll), uint32(fd)}
+	r, _, e := unix.Syscall6(unix.SYS_KCMP, uintptr(pid), uintptr(pid), kcmpEpoll, uintptr(fd), uintptr(unsafe.Pointer(&slot)), 0)
+	return e == 0 && r == 0
+}

@@ -1,0 +1,46 @@
+package sys
+
+import (
+	"runtime"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// PageRegion is struct page_region of PAGEMAP_SCAN(2const): pages next to each other that are of one kind.
+type PageRegion struct{ Start, End, Categories uint64 }
+
+// Categories of pages.
+const (
+	pageFile    = 1 << 2
+	pagePresent = 1 << 3
+	pageSwapped = 1 << 4
+	pageZero    = 1 << 5
+	PageGuard   = 1 << 8 // MADV_GUARD_INSTALL; told from Linux 6.15 on
+)
+
+const pagemapScan = 0xc0606610
+
+// OwnPages finds the pages between two addresses that a process has written to: not those that a file has, too, nor
+// the page of zeros. fd is its proc_pid_pagemap(5).
+func OwnPages(fd int, start, end uint64) (all []PageRegion, err error) {
+	found := make([]PageRegion, 256)
+	var pin runtime.Pinner
+	defer pin.Unpin()
+	pin.Pin(&found[0])
+	for tell := uint64(PageGuard); start < end; {
+		arg := struct{ size, flags, start, end, reached, vec, room, most, inverted, all, any, tell uint64 }{
+			size: 96, start: start, end: end, vec: uint64(uintptr(unsafe.Pointer(&found[0]))), room: uint64(len(found)),
+			inverted: pageFile | pageZero, all: pageFile | pageZero, any: pagePresent | pageSwapped, tell: tell}
+		n, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), pagemapScan, uintptr(unsafe.Pointer(&arg)))
+		switch {
+		case e == unix.EINVAL && tell != 0:
+			tell = 0
+		case e != 0:
+			return nil, e
+		default:
+			all, start = append(all, found[:n]...), arg.reached
+		}
+	}
+	return all, nil
+}

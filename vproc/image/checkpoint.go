@@ -1,0 +1,97 @@
+package image
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+// stopTime is how long a process may take to stop.
+const stopTime = 5 * time.Second
+
+// Seize is inject.Seize within stopTime.
+func Seize(ctx context.Context, pid int) (*inject.Process, error) {
+	ctx, cancel := context.WithTimeout(ctx, stopTime)
+	defer cancel()
+	return inject.Seize(ctx, pid)
+}
+
+// Checkpoint stops a process, which must be confined by no more than this one, and calls save. The process goes on then;
+// with kill it ends instead, unless something has failed.
+func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) error) error {
+	own, err := proc.PrivilegesOf(os.Getpid())
+	if err = cmp.Or(err, Unfit(pid, own.Filters)); err != nil {
+		return err
+	}
+	ours, _ := os.Readlink("/proc/self/ns/mnt")
+	if its, _ := os.Readlink(pathOf(pid, "ns/mnt")); its != ours {
+		return errors.New("it has another mount namespace than this command")
+	}
+	return sys.OnThread(func() error {
+		p, err := Seize(ctx, pid)
+		if err != nil {
+			return err
+		}
+		s, err := Take(p, own.Filters)
+		if err == nil {
+			err = save(s)
+		}
+		if err == nil && kill {
+			p.Kill()
+			return nil
+		}
+		return cmp.Or(err, p.Release())
+	})
+}
+
+// Save writes a whole stream.
+func (s *Snapshot) Save(to io.Writer) error {
+	w, err := WriteHead(to, s.Process)
+	if err != nil {
+		return err
+	}
+	return s.Write(w, nil)
+}
+
+// Restart makes the process of a stream a child of the calling thread, with these standard streams. The caller waits
+// for it.
+func Restart(ctx context.Context, in *Reader, streams [3]int) error {
+	program, path, err := IdleProgram()
+	if err != nil {
+		return err
+	}
+	defer func() { _ = program.Close() }()
+	pid, pidfd, err := sys.Start(&sys.Program{File: path, Argv: []string{"restart"}, Files: streams[:], PID: in.Process.PID()})
+	if errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("its PID, %d, is taken; does it still run?", in.Process.PID())
+	}
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	if err = sys.OnThread(func() error {
+		p, err := Seize(ctx, pid)
+		if err != nil {
+			return err
+		}
+		if err := Restore(ctx, p, in, Options{}); err != nil {
+			p.Kill()
+			return err
+		}
+		return p.Release()
+	}); err != nil {
+		_ = unix.PidfdSendSignal(pidfd, unix.SIGKILL, nil, 0)
+		_ = unix.Waitid(unix.P_PIDFD, pidfd, nil, unix.WEXITED, nil)
+	}
+	return err
+}

@@ -1,0 +1,18 @@
+// Package image turns a process that stands still into a stream of bytes, and the stream into that process again.
+//
+// Take describes a process that package inject has seized, and changes nothing of it; what cannot be described is
+// refused there, by its name. Snapshot.Write writes the description and the memory. ReadHead reads the former, and
+// Restore makes the process of one that runs sys.Idle as root and has its PID. Checkpoint and Restart do all that
+// with a file.
+//
+// Each file of the package has both directions of one subject: memory, inodes, open files (kinds.go has an entry for
+// each kind), signals, timers, threads, credentials, settings. stream.go has the format.
+//
+// Everything is for the thread that has seized the process. There are no goroutines and no locks.
+//
+// Limits: one process without children, of x86-64; maxHead bytes of description; maxTimer is the highest id of a timer.
+// It needs the same vDSO, which means the same kernel, and a processor that has all features of the first.
+//
+// It must never restore what anybody but root has written: an image says which user the process is. It must never do
+// as root what only the process has told, give it a file by its path alone, or leave out what it cannot describe.
+package image

@@ -1,0 +1,213 @@
+package image
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+// openFile is a File while it is described.
+type openFile struct {
+	*File
+	fd   int    // the lowest of its descriptors
+	own  int    // one of this process
+	link string // what /proc calls it
+	info []byte // proc_pid_fdinfo(5)
+	stat unix.Stat_t
+}
+
+func (f *File) first() int { return int(slices.Min(slices.Collect(maps.Keys(f.Descriptors)))) }
+
+func (f *File) mode() int { return int(f.Flags) & unix.O_ACCMODE }
+
+func (s *Snapshot) takeFiles() (err error) {
+	if s.open, err = s.descriptions(); err != nil {
+		return err
+	}
+	s.others.find()
+	for _, f := range s.open {
+		if err := s.takeFile(f); err != nil {
+			return fmt.Errorf("descriptor %d (%s): %w", f.fd, f.link, err)
+		}
+		s.Files = append(s.Files, f.File)
+	}
+	root, err := os.Readlink(s.path("root"))
+	if err != nil || root != "/" {
+		return cmp.Or(err, fmt.Errorf("it is in a chroot, %s", root))
+	}
+	dir, err := os.Readlink(s.path("cwd"))
+	s.Directory = []byte(dir)
+	return err
+}
+
+// descriptions finds out which descriptors are of one open file description.
+func (s *Snapshot) descriptions() ([]*openFile, error) {
+	fds, err := proc.Numbers(s.path("fd"))
+	if err != nil {
+		return nil, err
+	}
+	slices.Sort(fds)
+	var files []*openFile // in the order of kcmp(2)
+	for _, fd := range fds {
+		info, err := s.file("fdinfo/" + strconv.Itoa(fd))
+		f := &openFile{fd: fd, info: []byte("\n" + info)}
+		flags := uint32(number(f.info, "flags", 8))
+		i, known := slices.BinarySearchFunc(files, fd, func(f *openFile, fd int) int {
+			order, failed := sys.Compare(s.p.PID, s.p.PID, sys.KcmpFile, f.fd, fd)
+			err = cmp.Or(err, failed)
+			return order
+		})
+		if err == nil && !known {
+			f.File = &File{Descriptors: map[int32]bool{}, Flags: flags &^ unix.O_CLOEXEC, Offset: int64(number(f.info, "pos", 10))}
+			f.link, err = os.Readlink(s.path("fd/" + strconv.Itoa(fd)))
+			files = slices.Insert(files, i, f)
+		}
+		if err != nil {
+			return nil, fmt.Errorf("descriptor %d: %w", fd, err)
+		}
+		files[i].Descriptors[int32(fd)] = flags&unix.O_CLOEXEC != 0
+	}
+	slices.SortFunc(files, func(a, b *openFile) int { return a.fd - b.fd })
+	return files, nil
+}
+
+func (s *Snapshot) takeFile(f *openFile) (err error) {
+	if f.Flags&unix.O_ASYNC != 0 {
+		return errors.New("it sends signals (O_ASYNC)")
+	}
+	if f.own, err = s.p.File(f.fd); err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(f.own) }() // which has NFS write what waits
+	if err := cmp.Or(unix.Fstat(f.own, &f.stat), f.takeLocks()); err != nil {
+		return err
+	}
+	for _, k := range kinds() {
+		if k.is(f) {
+			f.Kind = k.name
+			return k.describe(s, f)
+		}
+	}
+	name := map[uint32]string{unix.S_IFSOCK: "a socket", unix.S_IFCHR: "this device", unix.S_IFBLK: "a disk"}[f.stat.Mode&unix.S_IFMT]
+	return fmt.Errorf("%s cannot be taken along", cmp.Or(name, "a file of this kind"))
+}
+
+func (f *openFile) takeLocks() error {
+	for line := range strings.Lines(string(f.info)) {
+		w := strings.Fields(line) // as in proc_locks(5)
+		if len(w) != 9 || w[0] != "lock:" {
+			continue
+		}
+		if !slices.Contains([]string{"POSIX", "OFDLCK", "FLOCK"}, w[2]) {
+			return errors.New("it has a lease")
+		}
+		l := &Lock{Kind: w[2], Write: w[4] == "WRITE"}
+		l.Start, _ = strconv.ParseInt(w[7], 10, 64)
+		if end, err := strconv.ParseInt(w[8], 10, 64); err == nil { // else EOF
+			l.Length = end + 1 - l.Start
+		}
+		f.Locks = append(f.Locks, l)
+	}
+	return nil
+}
+
+// clearFiles leaves the process one descriptor, for this one.
+func (r *restorer) clearFiles(b *inject.Batch) error {
+	r.tracer = 3
+	for _, f := range r.Files {
+		for fd := range f.Descriptors {
+			r.tracer = max(r.tracer, int(fd)+1)
+		}
+	}
+	var most unix.Rlimit
+	if err := unix.Prlimit(r.p.PID, unix.RLIMIT_NOFILE, nil, &most); err != nil {
+		return err
+	}
+	room := max(most.Max, uint64(r.tracer)+1)
+	b.Call("make room for its descriptors", unix.SYS_PRLIMIT64, 0, unix.RLIMIT_NOFILE, b.Words(room, room), 0)
+	b.Call("close", unix.SYS_CLOSE_RANGE, 0, ^uint32(0), 0)
+	b.Call("pidfd_open", unix.SYS_PIDFD_OPEN, os.Getpid(), 0)
+	b.Call("dup3", unix.SYS_DUP3, 0, r.tracer, 0)
+	return nil
+}
+
+// openFiles gives it its descriptors.
+func (r *restorer) openFiles(b *inject.Batch) error {
+	for _, f := range slices.Backward(r.Files) { // that of descriptor 0 is the last
+		k, err := kindOf(f)
+		var fd int
+		if err == nil {
+			fd, err = k.reopen(r, f)
+		}
+		if err == nil && f.Flags&unix.O_PATH == 0 && f.Flags&unix.O_NONBLOCK != 0 {
+			err = unix.SetNonblock(fd, true)
+		}
+		if err != nil {
+			return fmt.Errorf("descriptor %d (%s): %w", f.first(), f.Kind, err)
+		}
+		r.lend(b, fd)
+		f.spread(b, 0)
+	}
+	if len(r.Files) == 0 || r.Files[0].first() != 0 {
+		b.Try(unix.SYS_CLOSE, 0)
+	}
+	b.Call("close", unix.SYS_CLOSE, r.tracer)
+	return nil
+}
+
+// spread has all descriptors of f be the file that the process has as one.
+func (f *File) spread(b *inject.Batch, from int) {
+	for fd, closes := range f.Descriptors {
+		flag := 0
+		if closes {
+			flag = unix.FD_CLOEXEC
+		}
+		if int(fd) != from {
+			b.Call("dup3", unix.SYS_DUP3, from, fd, 0)
+		}
+		b.Call("fcntl", unix.SYS_FCNTL, fd, unix.F_SETFD, flag)
+	}
+}
+
+// finishFiles has the process do what only it may, or what needs all its descriptors.
+func (r *restorer) finishFiles() error {
+	var b inject.Batch
+	for _, f := range r.Files {
+		if k, _ := kindOf(f); k.finish != nil {
+			if err := k.finish(r, f, &b); err != nil {
+				return fmt.Errorf("descriptor %d (%s): %w", f.first(), f.Kind, err)
+			}
+		}
+		for _, l := range f.Locks {
+			l.takeAgain(&b, f.first())
+		}
+	}
+	b.Call(fmt.Sprintf("enter its working directory %s", r.Directory), unix.SYS_CHDIR, string(r.Directory))
+	return r.p.Main().Hurry(&b)
+}
+
+func (l *Lock) takeAgain(b *inject.Batch, fd int) {
+	what, kind, how := fmt.Sprintf("lock descriptor %d", fd), unix.F_RDLCK, unix.LOCK_SH
+	if l.Write {
+		kind, how = unix.F_WRLCK, unix.LOCK_EX
+	}
+	switch l.Kind {
+	case "FLOCK":
+		b.Call(what, unix.SYS_FLOCK, fd, how|unix.LOCK_NB)
+	case "OFDLCK":
+		b.Call(what, unix.SYS_FCNTL, fd, unix.F_OFD_SETLK, b.Words(kind, l.Start, l.Length, 0))
+	default:
+		b.Call(what, unix.SYS_FCNTL, fd, unix.F_SETLK, b.Words(kind, l.Start, l.Length, 0))
+	}
+}

@@ -1,0 +1,202 @@
+package image
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+const (
+	gfs2Magic = 0x01161970
+	// maxCopy is the size of the largest file of which a process takes a copy along, in bytes.
+	maxCopy = 256 << 20
+)
+
+// inodeAt describes what a link of /proc leads to.
+func inodeAt(link string) (*Inode, error) {
+	var st unix.Statx_t
+	var fs unix.Statfs_t
+	name, err := os.Readlink(link)
+	if err = cmp.Or(err, unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &st), unix.Statfs(link, &fs)); err != nil {
+		return nil, err
+	}
+	return &Inode{Path: []byte(name), Device: unix.Mkdev(st.Dev_major, st.Dev_minor), Number: st.Ino, Mode: uint32(st.Mode),
+		User: st.Uid, Group: st.Gid, Size: int64(st.Size), Modified: st.Mtime.Sec*1e9 + int64(st.Mtime.Nsec),
+		// NFS renames what is unlinked while it is open, and removes it when this machine has closed it.
+		Unlinked:  st.Nlink == 0 || fs.Type == unix.NFS_SUPER_MAGIC && strings.HasPrefix(path.Base(name), ".nfs"),
+		Networked: slices.Contains([]int64{unix.NFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, gfs2Magic}, fs.Type)}, nil
+}
+
+func (in *Inode) regular() bool { return in.Mode&unix.S_IFMT == unix.S_IFREG }
+
+// takeInode returns the number of what a link of /proc leads to; written tells that the process may write to it.
+func (s *Snapshot) takeInode(link string, written bool) (uint32, error) {
+	var st unix.Stat_t
+	if err := unix.Stat(link, &st); err != nil {
+		return 0, err
+	}
+	key := [2]uint64{st.Dev, st.Ino}
+	if s.numbers[key] == 0 {
+		in, err := inodeAt(link)
+		if err != nil {
+			return 0, err
+		}
+		if !in.regular() && (in.Unlinked || in.Mode&unix.S_IFMT != unix.S_IFDIR) {
+			return 0, errors.New("it is neither a regular file nor a directory that exists")
+		}
+		if in.Unlinked {
+			in.Seals, s.Size = sealsOf(link), s.Size+512*st.Blocks
+		}
+		s.Inodes, s.links = append(s.Inodes, in), append(s.links, link)
+		s.numbers[key] = uint32(len(s.Inodes))
+	}
+	in := s.Inodes[s.numbers[key]-1]
+	in.Written = in.Written || written
+	return s.numbers[key], nil
+}
+
+// sealsOf is those of fcntl(2); what cannot have any is to get none.
+func sealsOf(path string) uint32 {
+	f, err := os.Open(path)
+	if err != nil {
+		return unix.F_SEAL_SEAL
+	}
+	defer func() { _ = f.Close() }()
+	seals, err := unix.FcntlInt(f.Fd(), unix.F_GET_SEALS, 0)
+	if err != nil {
+		return unix.F_SEAL_SEAL
+	}
+	return uint32(seals)
+}
+
+// writeInode writes the content of one, without its holes.
+func (s *Snapshot) writeInode(w *Writer, n uint32) error {
+	f, err := os.Open(s.links[n-1])
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	b := make([]byte, maxData)
+	for at := int64(0); ; at += maxData {
+		if at, err = f.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+		size, err := f.ReadAt(b, at)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return err
+		}
+		if err := w.sparse(n, uint64(at), b[:size]); err != nil {
+			return err
+		}
+	}
+}
+
+// findInodes finds each on this machine, or makes room for a copy.
+func (r *restorer) findInodes() (err error) {
+	if r.root, err = r.keep(unix.Open(pathOf(r.p.PID, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
+		return err
+	}
+	var lacks []uint32
+	for i, in := range r.Inodes {
+		n := uint32(i + 1)
+		fd, err := r.find(in)
+		switch {
+		case err == nil:
+		case in.Unlinked, r.Lacks != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
+			fd, err = r.room(in)
+			lacks, r.carried[n] = append(lacks, n), true
+		case r.Lacks != nil && !in.Mapped && !slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
+			fd, err = -1, nil
+		}
+		if err != nil {
+			return fmt.Errorf("%s: %w", in.Path, err)
+		}
+		r.found = append(r.found, fd)
+	}
+	if r.Lacks == nil {
+		return nil
+	}
+	return r.Lacks(lacks)
+}
+
+// look opens a path of the process as O_PATH. The kernel has told it without links: one that is there now was put in
+// its way.
+func (r *restorer) look(name []byte) (int, error) {
+	return r.keep(unix.Openat2(r.root, string(name), &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC,
+		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_SYMLINKS}))
+}
+
+// find looks for the same inode, or for one that is as good for who only reads it.
+func (r *restorer) find(in *Inode) (int, error) {
+	if in.Unlinked {
+		return -1, unix.ENOENT
+	}
+	fd, err := r.look(in.Path)
+	if err != nil {
+		return -1, err
+	}
+	here, err := inodeAt(ownLink(fd))
+	if err != nil {
+		return -1, err
+	}
+	boot, err := sys.BootID()
+	same := here.Number == in.Number &&
+		(r.Lacks == nil || here.Networked || in.Networked || boot == r.Machine.Boot && here.Device == in.Device)
+	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
+	switch {
+	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group || !same && (in.Written || !equal):
+		err = errors.New("another file has that name here")
+	case in.Mapped && !in.Written && !equal:
+		err = errors.New("it has changed since")
+	}
+	return fd, err
+}
+
+// room is a file in memory for the content of an inode.
+func (r *restorer) room(in *Inode) (int, error) {
+	const maxName = 249 // memfd_create(2)
+	name := strings.TrimPrefix(path.Base(strings.TrimSuffix(string(in.Path), " (deleted)")), "memfd:")
+	fd, err := r.keep(unix.MemfdCreate(name[:min(len(name), maxName)], unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_EXEC))
+	if err != nil {
+		return -1, err
+	}
+	// Without set-user-ID: its file system may have been mounted with nosuid.
+	return fd, cmp.Or(unix.Ftruncate(fd, in.Size), unix.Fchown(fd, int(in.User), int(in.Group)), unix.Fchmod(fd, in.Mode&0o777))
+}
+
+func (r *restorer) sealInodes() (err error) {
+	for n := range r.carried {
+		_, failed := unix.FcntlInt(uintptr(r.found[n-1]), unix.F_ADD_SEALS, int(r.Inodes[n-1].Seals))
+		err = cmp.Or(err, failed)
+	}
+	return err
+}
+
+// reopen opens an inode that was found.
+func (r *restorer) reopen(n uint32, flags int) (int, error) {
+	fd, err := r.openAgain(r.found[n-1], flags)
+	if err != nil {
+		return -1, fmt.Errorf("open %s: %w", r.Inodes[n-1].Path, err)
+	}
+	return fd, nil
+}
+
+// openAgain makes another open file description for a descriptor of this process.
+func (r *restorer) openAgain(fd, flags int) (int, error) {
+	const ofCreation = unix.O_CREAT | unix.O_EXCL | unix.O_TRUNC | unix.O_NOFOLLOW | unix.O_TMPFILE
+	return r.keep(unix.Open(ownLink(fd), flags&^ofCreation|unix.O_CLOEXEC|unix.O_NOCTTY, 0))
+}
+
+func ownLink(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }

@@ -1,0 +1,190 @@
+package image
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/vproc/inject"
+)
+
+// kind is one of open files. A process that has one of another kind is refused.
+type kind struct {
+	name     string
+	values   int // how many File.Values it has at least
+	is       func(*openFile) bool
+	describe func(*Snapshot, *openFile) error
+	// reopen returns a descriptor of this process, which the restorer closes.
+	reopen func(*restorer, *File) (int, error)
+	// finish, if set, is called when the process has all descriptors, and its own rights.
+	finish func(*restorer, *File, *inject.Batch) error
+}
+
+// Kinds that stay where they are. The process gets one of its new standard streams instead.
+const (
+	KindTerminal = "terminal"
+	KindStream   = "stream"
+)
+
+// kinds is all of them; the first that a file is counts.
+func kinds() []kind {
+	return []kind{
+		{"eventfd", 2, anonymous("eventfd"), describeEventfd, reopenEventfd, nil},
+		{"signalfd", 1, anonymous("signalfd"), describeSignalfd, reopenSignalfd, nil},
+		{"timerfd", 2, anonymous("timerfd"), describeTimerfd, reopenTimerfd, finishTimerfd},
+		{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
+		{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
+		{"device", 1, isDevice, describeDevice, reopenDevice, nil},
+		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, nil},
+		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
+		{"file", 0, isFile, describeFile, reopenFile, nil},
+		{KindStream, 0, func(*openFile) bool { return false }, nil, reopenStream, nil}, // see asStream
+	}
+}
+
+func kindOf(f *File) (kind, error) {
+	for _, k := range kinds() {
+		if k.name == f.Kind && len(f.Values) >= k.values {
+			return k, nil
+		}
+	}
+	return kind{}, errors.New("this ssi does not know that kind")
+}
+
+// asStream is for a file that cannot go with the process, for a reason. It may stay if it is standard input, output or
+// error.
+func (f *openFile) asStream(why error) error {
+	if f.fd > 2 || f.Descriptors[int32(f.fd)] || f.fd == 0 && f.mode() != unix.O_RDONLY || f.fd > 0 && f.mode() != unix.O_WRONLY {
+		return why
+	}
+	f.Kind, f.Stream = KindStream, uint32(f.fd+1)
+	return nil
+}
+
+func reopenStream(r *restorer, f *File) (int, error) { return r.keep(r.p.File(int(f.Stream) - 1)) }
+
+// A terminal is one of the standard streams, under whatever descriptor. Values is its device.
+
+func isTerminal(f *openFile) bool {
+	if f.stat.Mode&unix.S_IFMT != unix.S_IFCHR || f.stat.Rdev == unix.Mkdev(5, 2) { // the master of one
+		return false
+	}
+	_, err := unix.IoctlGetTermios(f.own, unix.TCGETS)
+	return err == nil
+}
+
+func describeTerminal(s *Snapshot, f *openFile) error {
+	device, err := unix.IoctlGetUint32(f.own, unix.TIOCGDEV)
+	if f.Values, f.Stream = []uint64{uint64(device)}, uint32(f.fd+1); err != nil || f.fd <= 2 {
+		return err
+	}
+	for _, other := range s.Files {
+		if other.Kind == KindTerminal && slices.Equal(other.Values, f.Values) {
+			f.Stream = other.Stream
+			return nil
+		}
+	}
+	return errors.New("a terminal that is not its standard input, output or error cannot be taken along")
+}
+
+// reopenTerminal makes an open file description of its own, which may be read and written.
+func reopenTerminal(r *restorer, f *File) (int, error) {
+	fd, err := reopenStream(r, f)
+	if err != nil {
+		return -1, err
+	}
+	if _, err := unix.IoctlGetTermios(fd, unix.TCGETS); err != nil {
+		return -1, fmt.Errorf("descriptor %d has to be a terminal here, too", f.Stream-1)
+	}
+	return r.openAgain(fd, int(f.Flags))
+}
+
+// A device is one that is the same on all machines: null, zero, full, random and urandom. Values is its number.
+
+func isDevice(f *openFile) bool {
+	return f.stat.Mode&unix.S_IFMT == unix.S_IFCHR && unix.Major(f.stat.Rdev) == 1 && deviceAt(f.stat.Rdev) != ""
+}
+
+func deviceAt(number uint64) string {
+	return map[uint32]string{3: "/dev/null", 5: "/dev/zero", 7: "/dev/full", 8: "/dev/random", 9: "/dev/urandom"}[unix.Minor(number)]
+}
+
+func describeDevice(_ *Snapshot, f *openFile) error {
+	f.Values = []uint64{f.stat.Rdev}
+	return nil
+}
+
+func reopenDevice(r *restorer, f *File) (int, error) {
+	return r.keep(unix.Open(deviceAt(f.Values[0]), int(f.Flags)|unix.O_CLOEXEC, 0))
+}
+
+// A file of the kernel is one of /proc or /sys. The process opens it itself, by its Path: some of these go by the rights
+// of who has opened them.
+
+func isOfKernel(f *openFile) bool {
+	return strings.HasPrefix(f.link+"/", "/proc/") || strings.HasPrefix(f.link+"/", "/sys/")
+}
+
+func describeOfKernel(_ *Snapshot, f *openFile) error {
+	if f.Path = []byte(strings.Replace(f.link, "/proc/.local/", "/proc/", 1)); f.mode() != unix.O_RDONLY {
+		return errors.New("it writes to the kernel of this machine")
+	}
+	return nil
+}
+
+// reopenOfKernel only holds the descriptors.
+func reopenOfKernel(r *restorer, _ *File) (int, error) {
+	return r.keep(unix.Eventfd(0, unix.EFD_CLOEXEC))
+}
+
+func finishOfKernel(r *restorer, f *File, _ *inject.Batch) error {
+	fd, err := r.p.Main().Call("open "+string(f.Path), unix.SYS_OPENAT, unix.AT_FDCWD, string(f.Path), f.Flags)
+	if err != nil {
+		return err
+	}
+	var b inject.Batch
+	b.Try(unix.SYS_LSEEK, fd, f.Offset, io.SeekStart)
+	f.spread(&b, int(fd))
+	b.Try(unix.SYS_CLOSE, fd)
+	return r.p.Main().Hurry(&b)
+}
+
+// A file is a regular one or a directory: an Inode. Standard output and error become streams where that is not to be
+// had, or where others write at the same offset.
+
+func isFile(f *openFile) bool {
+	return strings.HasPrefix(f.link, "/") && (f.stat.Mode&unix.S_IFMT == unix.S_IFREG || f.stat.Mode&unix.S_IFMT == unix.S_IFDIR)
+}
+
+func describeFile(s *Snapshot, f *openFile) (err error) {
+	output := f.fd > 0 && f.asStream(errors.ErrUnsupported) == nil
+	if pid := s.others.sharer(f); pid != 0 && output {
+		return nil
+	} else if pid != 0 && (f.mode() != unix.O_WRONLY || f.Flags&unix.O_APPEND == 0) {
+		return fmt.Errorf("it has one offset with process %d", pid)
+	}
+	f.Kind = "file"
+	if f.Inode, err = s.takeInode(s.path("fd/"+strconv.Itoa(f.fd)), f.mode() != unix.O_RDONLY); err != nil {
+		return err
+	}
+	if in := s.Inodes[f.Inode-1]; in.Unlinked {
+		return s.others.unused(in)
+	}
+	return nil
+}
+
+func reopenFile(r *restorer, f *File) (int, error) {
+	if f.Inode == 0 || r.found[f.Inode-1] < 0 {
+		return reopenStream(r, f)
+	}
+	fd, err := r.reopen(f.Inode, int(f.Flags))
+	if err == nil && f.Offset != 0 {
+		_, err = unix.Seek(fd, f.Offset, io.SeekStart)
+	}
+	return fd, err
+}

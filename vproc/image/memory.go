@@ -1,0 +1,287 @@
+package image
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+const (
+	pageSize = 4096
+	// layoutWords is how many addresses struct prctl_mm_map has.
+	layoutWords = 11
+)
+
+// areaFlags says what becomes of the VmFlags of proc_pid_smaps(5). Those that are not here follow from others.
+var areaFlags = [...]struct {
+	name                string
+	prot, flags, advice int
+	refused             string
+}{
+	{name: "rd", prot: unix.PROT_READ}, {name: "wr", prot: unix.PROT_WRITE}, {name: "ex", prot: unix.PROT_EXEC},
+	{name: "ms", flags: unix.MAP_SHARED}, {name: "gd", flags: unix.MAP_GROWSDOWN}, {name: "nr", flags: unix.MAP_NORESERVE},
+	{name: "dp", flags: unix.MAP_DROPPABLE},
+	{name: "dc", advice: unix.MADV_DONTFORK}, {name: "wf", advice: unix.MADV_WIPEONFORK}, {name: "dd", advice: unix.MADV_DONTDUMP},
+	{name: "hg", advice: unix.MADV_HUGEPAGE}, {name: "nh", advice: unix.MADV_NOHUGEPAGE}, {name: "mg", advice: unix.MADV_MERGEABLE},
+	{name: "sr", advice: unix.MADV_SEQUENTIAL}, {name: "rr", advice: unix.MADV_RANDOM},
+	{name: "io", refused: "of a device"}, {name: "pf", refused: "of a device"}, {name: "ht", refused: "of hugetlbfs"},
+	{name: "de", refused: "of a driver"}, {name: "ss", refused: "a shadow stack"},
+	{name: "um", refused: "served by a userfaultfd"}, {name: "uw", refused: "served by a userfaultfd"},
+}
+
+func (a *Area) size() uint64 { return a.End - a.Start }
+
+func (a *Area) has(flag string) bool { return slices.Contains(a.Flags, flag) }
+
+// area is an Area as /proc tells of it.
+type area struct {
+	*Area
+	file    string // device and inode
+	name    string
+	written bool // it has pages of its own
+	keyed   bool // by pkey_mprotect(2)
+}
+
+// areasOf reads maps or smaps of a process.
+func areasOf(pid int, name string) (all []area, err error) {
+	text, err := os.ReadFile(pathOf(pid, name))
+	for line := range strings.Lines(string(text)) {
+		key, rest, _ := strings.Cut(line, " ")
+		switch key {
+		case "Anonymous:", "Swap:":
+			all[len(all)-1].written = all[len(all)-1].written || !strings.HasSuffix(rest, " 0 kB\n")
+		case "ProtectionKey:":
+			all[len(all)-1].keyed = !strings.HasSuffix(rest, " 0\n")
+		case "VmFlags:":
+			all[len(all)-1].Flags = strings.Fields(rest)
+		}
+		if start, end, is := strings.Cut(key, "-"); is {
+			f := strings.SplitN(rest, " ", 5) // rights, offset, device, inode, name
+			a := area{Area: &Area{Start: hex(start), End: hex(end), Offset: hex(f[1])}, file: f[2] + " " + f[3], name: strings.TrimSpace(f[4])}
+			if strings.HasPrefix(a.name, "[v") {
+				a.Kernels = a.name
+			}
+			all = append(all, a)
+		}
+	}
+	return slices.DeleteFunc(all, func(a area) bool { return a.name == "[vsyscall]" }), err
+}
+
+func hex(text string) uint64 {
+	v, _ := strconv.ParseUint(text, 16, 64) // the kernel has written it
+	return v
+}
+
+func (s *Snapshot) takeAreas() error {
+	areas, err := areasOf(s.p.PID, "smaps")
+	if err != nil {
+		return err
+	}
+	pagemap, err := os.Open(s.path("pagemap"))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = pagemap.Close() }()
+	for _, a := range areas {
+		if a.Kernels == "" {
+			if err := s.takeArea(a, int(pagemap.Fd())); err != nil {
+				return fmt.Errorf("its memory at %#x (%s): %w", a.Start, cmp.Or(a.name, "anonymous"), err)
+			}
+		}
+		s.Areas = append(s.Areas, a.Area)
+	}
+	s.Exe, err = s.takeInode(s.path("exe"), false)
+	return err
+}
+
+func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
+	for _, f := range areaFlags {
+		if f.refused != "" && a.has(f.name) {
+			return errors.New("it is " + f.refused)
+		}
+	}
+	switch {
+	case a.keyed:
+		return errors.New("it has a protection key")
+	case strings.HasPrefix(a.name, "/SYSV"):
+		return errors.New("it is shared memory of System V")
+	case a.file != "00:00 0":
+		if a.Inode, err = s.takeInode(s.path(fmt.Sprintf("map_files/%x-%x", a.Start, a.End)), a.has("sh")); err != nil {
+			return err
+		}
+		in := s.Inodes[a.Inode-1]
+		if in.Mapped = true; in.Unlinked && a.has("ms") {
+			return s.others.unused(in)
+		}
+	}
+	if !a.written && !a.has("gu") || a.has("ms") || a.has("dp") {
+		return nil
+	}
+	regions, err := sys.OwnPages(pagemap, a.Start, a.End)
+	for _, r := range regions {
+		if r.Categories&sys.PageGuard != 0 {
+			a.Guards = append(a.Guards, r.Start, r.End)
+		} else {
+			s.pages, s.Size = append(s.pages, r), s.Size+int64(r.End-r.Start)
+		}
+	}
+	return err
+}
+
+func (s *Snapshot) takeLayout() error {
+	stat, err := s.file("stat")
+	if err != nil {
+		return err
+	}
+	brk, err := s.p.Main().Call("brk", unix.SYS_BRK, 0)
+	if err != nil {
+		return err
+	}
+	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:])
+	for _, n := range []int{26, 27, 45, 46, 47, 28, 48, 49, 50, 51} { // as proc_pid_stat(5) counts
+		v, _ := strconv.ParseUint(fields[n-3], 10, 64)
+		s.Layout = append(s.Layout, v)
+	}
+	s.Layout = slices.Insert(s.Layout, 5, uint64(brk))
+	s.Auxv, err = os.ReadFile(s.path("auxv"))
+	return err
+}
+
+// clearMemory leaves the process nothing but the areas of the kernel, where the old one had them.
+func (r *restorer) clearMemory(b *inject.Batch) error {
+	now, err := areasOf(r.p.PID, "maps")
+	if err != nil {
+		return err
+	}
+	used := slices.Clone(r.Areas)
+	for _, a := range now {
+		used = append(used, a.Area)
+	}
+	workshop := gap(used, 2*inject.WorkshopSize)
+	if err := r.p.Occupy(workshop); err != nil {
+		return err
+	}
+	move := func(from, size, to uint64) {
+		b.Call("move the vDSO", unix.SYS_MREMAP, from, size, size, unix.MREMAP_MAYMOVE|unix.MREMAP_FIXED, to)
+	}
+	aside, parked := workshop+inject.WorkshopSize, map[string]uint64{} // old and new places may overlap
+	for _, a := range now {
+		if a.Kernels == "" {
+			b.Call("unmap", unix.SYS_MUNMAP, a.Start, a.size())
+			continue
+		}
+		move(a.Start, a.size(), aside)
+		parked[a.Kernels] = aside
+		aside += a.size()
+	}
+	for _, a := range r.Areas {
+		if a.Kernels != "" {
+			move(parked[a.Kernels], a.size(), a.Start)
+		}
+	}
+	return nil
+}
+
+// gap is an address from which so many bytes are in none of the areas, and touch none.
+func gap(areas []*Area, size uint64) uint64 {
+	slices.SortFunc(areas, func(a, b *Area) int { return cmp.Compare(a.Start, b.Start) })
+	at := uint64(1 << 32)
+	for _, a := range areas {
+		if a.Start > at+size {
+			break
+		}
+		at = max(at, a.End+pageSize)
+	}
+	return at
+}
+
+// mapAreas gives the process its areas, as they are before it has written to them.
+func (r *restorer) mapAreas(b *inject.Batch) error {
+	exe, err := r.reopen(r.Exe, unix.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	r.lend(b, exe)
+	var layout []any
+	for _, at := range r.Layout {
+		layout = append(layout, at)
+	}
+	layout = append(layout, r.Auxv, len(r.Auxv)) // and in the same word the descriptor, 0
+	b.Call("set its program", unix.SYS_PRCTL, unix.PR_SET_MM, unix.PR_SET_MM_MAP, b.Words(layout...), 8*len(layout))
+	type use struct {
+		inode uint32
+		mode  int
+	}
+	files := map[use]int{}
+	for _, a := range r.Areas {
+		u := use{a.Inode, unix.O_RDONLY}
+		if a.has("sh") {
+			u.mode = unix.O_RDWR
+		}
+		if a.Inode != 0 {
+			if _, open := files[u]; !open {
+				if files[u], err = r.reopen(u.inode, u.mode); err != nil {
+					return err
+				}
+			}
+			r.lend(b, files[u])
+		}
+		if a.Kernels == "" {
+			a.mapAgain(b)
+		}
+	}
+	return nil
+}
+
+// mapAgain maps an area; descriptor 0 is its file.
+func (a *Area) mapAgain(b *inject.Batch) {
+	prot, flags, what := 0, unix.MAP_FIXED_NOREPLACE, fmt.Sprintf("map %d bytes at %#x", a.size(), a.Start)
+	var advice []int
+	for _, f := range areaFlags {
+		if a.has(f.name) {
+			prot, flags, advice = prot|f.prot, flags|f.flags, append(advice, f.advice)
+		}
+	}
+	if flags&unix.MAP_TYPE == 0 {
+		flags |= unix.MAP_PRIVATE
+	}
+	if a.Inode == 0 {
+		flags |= unix.MAP_ANONYMOUS
+	}
+	b.Call(what, unix.SYS_MMAP, a.Start, a.size(), prot, flags, 0, a.Offset)
+	for _, advice := range advice {
+		if advice != unix.MADV_NORMAL {
+			b.Call(what, unix.SYS_MADVISE, a.Start, a.size(), advice)
+		}
+	}
+}
+
+// finishMemory does to the areas what would have been in the way of filling them.
+func (r *restorer) finishMemory() error {
+	const guardInstall, onFault = 102, 1 // MADV_GUARD_INSTALL, MLOCK_ONFAULT
+	var b inject.Batch
+	for _, a := range r.Areas {
+		for g := range slices.Chunk(a.Guards, 2) {
+			b.Call("guard memory", unix.SYS_MADVISE, g[0], g[1]-g[0], guardInstall)
+		}
+		switch {
+		case a.has("lo") && (a.has("lf") || !a.has("rd")):
+			b.Call("lock memory", unix.SYS_MLOCK2, a.Start, a.size(), onFault)
+		case a.has("lo"):
+			b.Call("lock memory", unix.SYS_MLOCK, a.Start, a.size())
+		}
+		if a.has("sl") {
+			b.Call("seal memory", unix.SYS_MSEAL, a.Start, a.size(), 0)
+		}
+	}
+	return r.p.Main().Hurry(&b)
+}

@@ -1,0 +1,116 @@
+package image
+
+import (
+	"encoding/binary"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/vproc/inject"
+)
+
+// settings are options of prctl(2), in the order in which they are set.
+var settings = [...]struct {
+	get, set          int32
+	ofThread, pointer bool // pointer: get writes an int
+}{
+	{unix.PR_GET_PDEATHSIG, unix.PR_SET_PDEATHSIG, true, true},
+	{unix.PR_GET_TIMERSLACK, unix.PR_SET_TIMERSLACK, true, false},
+	{unix.PR_GET_NO_NEW_PRIVS, unix.PR_SET_NO_NEW_PRIVS, true, false},
+	{unix.PR_GET_CHILD_SUBREAPER, unix.PR_SET_CHILD_SUBREAPER, false, true},
+	{unix.PR_GET_THP_DISABLE, unix.PR_SET_THP_DISABLE, false, false},
+	{unix.PR_GET_MDWE, unix.PR_SET_MDWE, false, false},
+	{unix.PR_GET_DUMPABLE, unix.PR_SET_DUMPABLE, false, false},
+}
+
+// tunables are files of /proc/PID, and what stands before their numbers when they are written.
+var tunables = [...]struct{ name, prefix string }{{"oom_score_adj", ""}, {"coredump_filter", "0x"}}
+
+// askSettings adds the questions to a batch. After that has run, the result tells the answers.
+func askSettings(b *inject.Batch, ofThread bool) func() map[int32]uint64 {
+	calls, answers := map[int32]*inject.Call{}, map[int32][]byte{}
+	for _, s := range settings {
+		switch {
+		case s.ofThread != ofThread:
+		case s.pointer:
+			answers[s.set] = make([]byte, 8)
+			calls[s.set] = b.Try(unix.SYS_PRCTL, s.get, answers[s.set])
+		default:
+			calls[s.set] = b.Try(unix.SYS_PRCTL, s.get)
+		}
+	}
+	return func() map[int32]uint64 {
+		values := map[int32]uint64{}
+		for option, c := range calls {
+			switch {
+			case c.Err() != nil: // the kernel has no such thing
+			case answers[option] != nil:
+				values[option] = binary.NativeEndian.Uint64(answers[option])
+			default:
+				values[option] = uint64(c.Value)
+			}
+		}
+		return values
+	}
+}
+
+// putSettings adds calls that make these the settings of a new process.
+func putSettings(b *inject.Batch, values map[int32]uint64) {
+	for _, s := range settings {
+		v, has := values[s.set]
+		if s.set == unix.PR_SET_DUMPABLE && has {
+			b.Call("PR_SET_DUMPABLE", unix.SYS_PRCTL, s.set, v&1) // 2 is for the kernel to say
+		} else if v != 0 {
+			b.Call(fmt.Sprint("prctl ", s.set), unix.SYS_PRCTL, s.set, v)
+		}
+	}
+}
+
+func (s *Snapshot) takeSettings() error {
+	limits, err := proc.LimitsOf(s.p.PID)
+	if err != nil {
+		return err
+	}
+	for _, l := range limits {
+		s.Limits = append(s.Limits, l.Cur, l.Max)
+	}
+	s.Umask, s.Tunables = uint32(number(s.status, "Umask", 8)), map[string][]byte{}
+	for _, t := range tunables {
+		s.Tunables[t.name], _ = proc.File(s.p.PID, t.name) // if the kernel has it
+	}
+	const registrations = 1 << 9 // MEMBARRIER_CMD_GET_REGISTRATIONS
+	var b inject.Batch
+	barriers := b.Try(unix.SYS_MEMBARRIER, registrations, 0, 0)
+	answers := askSettings(&b, false)
+	err = s.p.Main().Run(&b)
+	s.Settings, s.Barriers = answers(), uint64(max(barriers.Value, 0))
+	return err
+}
+
+// setLimits sets what only root may.
+func (r *restorer) setLimits() error {
+	for _, t := range tunables {
+		if now, _ := proc.File(r.p.PID, t.name); string(now) != string(r.Tunables[t.name]) {
+			if err := os.WriteFile(pathOf(r.p.PID, t.name), append([]byte(t.prefix), r.Tunables[t.name]...), 0); err != nil {
+				return err
+			}
+		}
+	}
+	var b inject.Batch
+	for i := range len(r.Limits) / 2 {
+		b.Call(fmt.Sprint("set its resource limit ", i), unix.SYS_PRLIMIT64, 0, i, inject.Bytes(r.Limits[2*i:2*i+2]), 0)
+	}
+	return r.p.Main().Hurry(&b)
+}
+
+func (r *restorer) setSettings() error {
+	var b inject.Batch
+	b.Try(unix.SYS_UMASK, r.Umask)
+	for command := range bits(r.Barriers) {
+		b.Call("membarrier", unix.SYS_MEMBARRIER, 1<<command, 0, 0)
+	}
+	putSettings(&b, r.Settings)
+	return r.p.Main().Hurry(&b)
+}

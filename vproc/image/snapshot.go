@@ -1,0 +1,151 @@
+package image
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+// Snapshot is a process that stands still, and its description.
+type Snapshot struct {
+	*Process
+
+	p       *inject.Process
+	status  []byte               // proc_pid_status(5)
+	pages   []sys.PageRegion     // what it has written to
+	links   []string             // where /proc has each of Inodes
+	numbers map[[2]uint64]uint32 // of these, by device and inode
+	open    []*openFile
+	others  *others
+}
+
+// Unfit says why a process cannot be seized and described, as far as that shows while it runs. It may have so many
+// seccomp filters: those that the restored one is going to have.
+func Unfit(pid, filters int) error {
+	status, err := proc.File(pid, "status")
+	if err != nil || number(status, "Tgid", 10) != uint64(pid) {
+		return unix.ESRCH
+	}
+	state := proc.Field(status, "State")
+	switch tracer := number(status, "TracerPid", 10); {
+	case pid == 1:
+		return errors.New("it is the init of its node")
+	case number(status, "Kthread", 10) != 0:
+		return errors.New("it is a thread of the kernel")
+	case bytes.HasPrefix(state, []byte("Z")):
+		return errors.New("it has ended, or its main thread has")
+	case tracer != 0:
+		return fmt.Errorf("it is traced, or being moved or saved, by %d", tracer)
+	case bytes.HasPrefix(state, []byte("T")):
+		return errors.New("it is stopped; let it go on first")
+	}
+	return confined(pid, filters)
+}
+
+// Take describes a process; filters is as for Unfit.
+func Take(p *inject.Process, filters int) (*Snapshot, error) {
+	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{}, others: &others{but: p.PID}}
+	var err error
+	if s.status, err = proc.File(p.PID, "status"); err != nil {
+		return nil, err
+	}
+	for _, step := range []func() error{
+		func() error { return s.alone(filters) }, s.takeMachine, s.takeCredentials, s.takeFiles, s.takeAreas,
+		// These have it make calls, for which it gets one more area.
+		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeTimersAndSignals, p.Tidy,
+	} {
+		if err := step(); err != nil {
+			return nil, err
+		}
+	}
+	return s, nil
+}
+
+// alone fails unless all threads have the same of what is described once, and no other process belongs to it.
+func (s *Snapshot) alone(filters int) error {
+	if same, err := sys.Compare(s.p.PID, int(number(s.status, "PPid", 10)), sys.KcmpVM, 0, 0); err == nil && same == 0 {
+		return errors.New("it has the memory of its parent")
+	}
+	for _, t := range s.p.Threads {
+		if err := confined(t.TID, filters); err != nil {
+			return err
+		}
+		children, err := s.file(fmt.Sprintf("task/%d/children", t.TID))
+		if err != nil {
+			return err
+		}
+		if child, _, has := strings.Cut(children, " "); has {
+			return fmt.Errorf("it has children, such as %s", child)
+		}
+		for _, kind := range []int{sys.KcmpFiles, sys.KcmpFS} {
+			if order, err := sys.Compare(s.p.PID, t.TID, kind, 0, 0); err != nil || order != 0 {
+				return cmp.Or(err, fmt.Errorf("thread %d has descriptors or a working directory of its own", t.TID))
+			}
+		}
+	}
+	return nil
+}
+
+// Bound says why the process cannot go on on another machine, though it could on this one.
+func (p *Process) Bound() error {
+	for _, f := range p.Files {
+		if len(f.Locks) > 0 {
+			return fmt.Errorf("descriptor %d has a lock, which another process could take meanwhile", f.first())
+		}
+	}
+	for _, a := range p.Areas {
+		if a.has("sh") && a.Inode != 0 && !p.Inodes[a.Inode-1].Unlinked {
+			return fmt.Errorf("it has %s mapped to write, which is not coherent between nodes", p.Inodes[a.Inode-1].Path)
+		}
+	}
+	return nil
+}
+
+// Write writes what follows the description: the inodes that are unlinked or that the reader lacks, and the memory.
+func (s *Snapshot) Write(w *Writer, lacks []uint32) error {
+	for i, in := range s.Inodes {
+		if n := uint32(i + 1); in.Unlinked || slices.Contains(lacks, n) {
+			if err := s.writeInode(w, n); err != nil {
+				return fmt.Errorf("%s: %w", in.Path, err)
+			}
+		}
+	}
+	if err := s.writePages(w); err != nil {
+		return err
+	}
+	return cmp.Or(w.record(ofEnd, 0, nil), w.w.Flush())
+}
+
+func (s *Snapshot) path(name string) string { return pathOf(s.p.PID, name) }
+
+func (s *Snapshot) file(name string) (string, error) {
+	b, err := os.ReadFile(s.path(name))
+	return string(b), err
+}
+
+func pathOf(pid int, name string) string { return "/proc/" + strconv.Itoa(pid) + "/" + name }
+
+// numbers is those of a line of a file such as proc_pid_status(5).
+func numbers(text []byte, name string, base int) (list []uint64) {
+	for word := range bytes.FieldsSeq(proc.Field(text, name)) {
+		v, _ := strconv.ParseUint(string(word), base, 64) // the kernel has written it
+		list = append(list, v)
+	}
+	return list
+}
+
+// number is the first of them, or 0.
+func number(text []byte, name string, base int) uint64 {
+	return append(numbers(text, name, base), 0)[0]
+}

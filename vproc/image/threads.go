@@ -1,0 +1,187 @@
+package image
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"runtime"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+const (
+	maxXstate    = 1 << 14 // bytes; with AMX it has 11,008
+	altstackSize = 24      // of stack_t
+	robustSize   = 24      // of struct robust_list_head
+	ioOfThread   = 1       // IOPRIO_WHO_PROCESS
+	maxProcessor = 1024    // of unix.CPUSet
+)
+
+// xstate gets or sets the registers beside the general ones. The default processor of QEMU has no XSAVE.
+func xstate(request, tid int, b []byte) (int, error) {
+	n, err := sys.RegisterSet(request, tid, unix.NT_X86_XSTATE, b)
+	if errors.Is(err, unix.ENODEV) {
+		return sys.RegisterSet(request, tid, unix.NT_PRFPREG, b)
+	}
+	return n, err
+}
+
+func xstateOf(t *inject.Thread) ([]byte, error) {
+	b := make([]byte, maxXstate)
+	n, err := xstate(unix.PTRACE_GETREGSET, t.TID, b)
+	if err != nil {
+		return nil, fmt.Errorf("XSAVE state: %w", err)
+	}
+	return b[:n], nil
+}
+
+func (s *Snapshot) takeThreads() error {
+	for _, from := range s.p.Threads {
+		t := &Thread{Tid: int32(from.TID), Registers: inject.Bytes(from.Registers), Mask: from.Mask, Rseq: inject.Bytes(from.Rseq)}
+		if err := cmp.Or(t.takeOwn(from), t.takeScheduling()); err != nil {
+			return fmt.Errorf("thread %d: %w", t.Tid, err)
+		}
+		s.Threads = append(s.Threads, t)
+	}
+	return nil
+}
+
+// takeOwn notes what a thread has told the kernel about itself.
+func (t *Thread) takeOwn(from *inject.Thread) (err error) {
+	if t.Xstate, err = xstateOf(from); err != nil {
+		return err
+	}
+	var b inject.Batch
+	robust, address, name := make([]byte, 8), make([]byte, 8), make([]byte, 16)
+	t.Altstack = make([]byte, altstackSize)
+	b.Call("sigaltstack", unix.SYS_SIGALTSTACK, 0, t.Altstack)
+	b.Call("get_robust_list", unix.SYS_GET_ROBUST_LIST, 0, robust, b.Words(0))
+	b.Call("PR_GET_TID_ADDRESS", unix.SYS_PRCTL, unix.PR_GET_TID_ADDRESS, address)
+	b.Call("PR_GET_NAME", unix.SYS_PRCTL, unix.PR_GET_NAME, name)
+	priority := b.Call("ioprio_get", unix.SYS_IOPRIO_GET, ioOfThread, 0)
+	personality := b.Call("personality", unix.SYS_PERSONALITY, ^uint32(0))
+	securebits := b.Call("PR_GET_SECUREBITS", unix.SYS_PRCTL, unix.PR_GET_SECUREBITS)
+	settings := askSettings(&b, true)
+	privileges, err := proc.PrivilegesOf(from.TID)
+	err = cmp.Or(err, from.Run(&b))
+	t.RobustList, t.TidAddress = binary.NativeEndian.Uint64(robust), binary.NativeEndian.Uint64(address)
+	t.IoPriority, t.Personality, t.Securebits = uint64(priority.Value), uint64(personality.Value), uint64(securebits.Value)
+	t.Name, t.Settings = bytes.TrimRight(name, "\x00"), settings()
+	if privileges.NoNewPrivs { // whatever it says: other processes of its user can write to its memory
+		t.Settings[unix.PR_SET_NO_NEW_PRIVS] = 1
+	}
+	return err
+}
+
+func (t *Thread) takeScheduling() error {
+	var set unix.CPUSet
+	attr, err := unix.SchedGetAttr(int(t.Tid), 0)
+	if err = cmp.Or(err, unix.SchedGetaffinity(int(t.Tid), &set)); err != nil {
+		return err
+	}
+	if attr.Policy != unix.SCHED_DEADLINE {
+		attr.Runtime = 0 // the usual slice of this machine
+	}
+	t.Scheduling = inject.Bytes(attr)
+	for n := 0; n < maxProcessor && set.Count() < runtime.NumCPU(); n++ {
+		if set.IsSet(n) {
+			t.Processors = append(t.Processors, uint32(n))
+		}
+	}
+	return nil
+}
+
+func (r *restorer) makeThreads() error {
+	for _, t := range r.Threads[1:] {
+		if _, err := r.p.NewThread(r.ctx, int(t.Tid)); errors.Is(err, unix.EEXIST) {
+			return fmt.Errorf("the number of its thread %d is taken", t.Tid)
+		} else if err != nil {
+			return err
+		}
+	}
+	return r.eachThread((*Thread).setScheduling)
+}
+
+func (r *restorer) eachThread(set func(*Thread, *inject.Thread) error) error {
+	for i, t := range r.Threads {
+		if err := set(t, r.p.Threads[i]); err != nil {
+			return fmt.Errorf("thread %d: %w", t.Tid, err)
+		}
+	}
+	return nil
+}
+
+func (t *Thread) setScheduling(to *inject.Thread) error {
+	var b inject.Batch
+	b.Call("sched_setattr", unix.SYS_SCHED_SETATTR, 0, t.Scheduling, 0)
+	if len(t.Processors) > 0 {
+		set := inject.Bytes(translated(t.Processors))
+		b.Call("sched_setaffinity", unix.SYS_SCHED_SETAFFINITY, 0, len(set), set)
+	}
+	return to.Hurry(&b)
+}
+
+// finishThreads must come when none is root's any more: by rseq(2) the memory of the program says where a thread goes on.
+func (r *restorer) finishThreads() error { return r.eachThread((*Thread).setOwn) }
+
+func (t *Thread) setOwn(to *inject.Thread) error {
+	var rseq inject.Rseq
+	if _, err := binary.Decode(t.Rseq, binary.NativeEndian, &rseq); err != nil {
+		return ErrDamaged
+	}
+	var b inject.Batch
+	b.Call("sigaltstack", unix.SYS_SIGALTSTACK, t.Altstack, 0)
+	b.Call("set_robust_list", unix.SYS_SET_ROBUST_LIST, t.RobustList, robustSize)
+	b.Call("set_tid_address", unix.SYS_SET_TID_ADDRESS, t.TidAddress)
+	b.Call("PR_SET_NAME", unix.SYS_PRCTL, unix.PR_SET_NAME, string(t.Name))
+	b.Call("personality", unix.SYS_PERSONALITY, t.Personality)
+	b.Try(unix.SYS_IOPRIO_SET, ioOfThread, 0, t.IoPriority) // unless it is one of real time that root gave it
+	if rseq.Address != 0 {
+		b.Call("rseq", unix.SYS_RSEQ, rseq.Address, rseq.Size, 0, rseq.Signature)
+	}
+	return to.Hurry(&b)
+}
+
+// translated is the same processors on this machine, or others in the place of those that it lacks.
+func translated(processors []uint32) (set unix.CPUSet) {
+	var all unix.CPUSet
+	_ = unix.SchedGetaffinity(0, &all) // else the set is empty, and refused
+	var here []int
+	for n := range maxProcessor {
+		if all.IsSet(n) {
+			here = append(here, n)
+		}
+	}
+	for _, n := range processors {
+		if all.IsSet(int(n)) {
+			set.Set(int(n))
+		} else if len(here) > 0 {
+			set.Set(here[int(n)%len(here)])
+		}
+	}
+	return set
+}
+
+func (r *restorer) setRegisters() error {
+	for i, t := range r.Threads {
+		to := r.p.Threads[i]
+		to.Mask = t.Mask
+		_, err := binary.Decode(t.Registers, binary.NativeEndian, &to.Registers)
+		if err == nil {
+			_, err = xstate(unix.PTRACE_SETREGSET, to.TID, t.Xstate)
+		}
+		if err == nil {
+			err = to.SleepAgain()
+		}
+		if err != nil {
+			return fmt.Errorf("registers of thread %d: %w", t.Tid, err)
+		}
+	}
+	return nil
+}

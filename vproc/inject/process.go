@@ -1,0 +1,164 @@
+package inject
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"runtime"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+)
+
+const maxThreads = 4096
+
+// Process is one that stands still.
+type Process struct {
+	PID     int
+	Threads []*Thread // the main one first
+	Memory  *os.File  // proc_pid_mem(5)
+
+	pidfd    int
+	heard    map[int]unix.WaitStatus // of threads, while another one was waited for
+	occupied bool
+	code     uint64 // where the trampoline stands
+	covered  []byte // what was there
+	scratch  uint64 // memory for arguments; 0: none yet
+	room     int    // its bytes
+}
+
+// Seize stops a process. If one of its threads does not stop before ctx ends, it is let go only when the calling thread
+// ends.
+func Seize(ctx context.Context, pid int) (*Process, error) {
+	if runtime.GOARCH != "amd64" {
+		return nil, fmt.Errorf("processes of %s: %w", runtime.GOARCH, errors.ErrUnsupported)
+	}
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return nil, fmt.Errorf("process %d: %w", pid, err)
+	}
+	p := &Process{PID: pid, pidfd: pidfd, heard: map[int]unix.WaitStatus{}}
+	if err = p.stop(ctx); err == nil {
+		err = p.open()
+	}
+	if err != nil {
+		_ = p.Release()
+		return nil, err
+	}
+	return p, nil
+}
+
+// Main is the first thread.
+func (p *Process) Main() *Thread { return p.Threads[0] }
+
+// stop stops threads until there is no other one that could make more.
+func (p *Process) stop(ctx context.Context) error {
+	seen := map[int]bool{}
+	for {
+		tids, err := proc.Numbers(fmt.Sprintf("/proc/%d/task", p.PID))
+		if err != nil {
+			return err
+		}
+		if len(tids) > maxThreads {
+			return fmt.Errorf("it has more than %d threads", maxThreads)
+		}
+		var fresh []*Thread
+		var failed error
+		news := false
+		note := func(t *Thread, err error) bool {
+			if err != nil && (t.TID == p.PID || !t.ended()) && failed == nil {
+				failed = err
+			}
+			return err == nil
+		}
+		for _, tid := range append([]int{p.PID}, tids...) {
+			if t := (&Thread{TID: tid, p: p}); !seen[tid] {
+				if seen[tid], news = true, true; note(t, t.interrupt()) {
+					fresh = append(fresh, t)
+				}
+			}
+		}
+		for _, t := range fresh {
+			if note(t, t.awaitStop(ctx)) {
+				p.Threads = append(p.Threads, t)
+			}
+		}
+		if failed != nil || !news {
+			return failed
+		}
+	}
+}
+
+// open finds the place for the trampoline. What ends a vDSO is padding or the headers of its sections, which no program
+// reads.
+func (p *Process) open() (err error) {
+	if p.Memory, err = os.OpenFile(fmt.Sprintf("/proc/%d/mem", p.PID), os.O_RDWR, 0); err != nil {
+		return err
+	}
+	for _, t := range p.Threads {
+		if t.Registers.CS != codeOf64 {
+			return errors.New("it is a program of 32 bits")
+		}
+		if err := t.leaveSequence(); err != nil {
+			return err
+		}
+	}
+	maps, err := os.ReadFile(fmt.Sprintf("/proc/%d/maps", p.PID))
+	if err != nil {
+		return err
+	}
+	for line := range bytes.Lines(maps) {
+		if !bytes.HasSuffix(line, []byte(" [vdso]\n")) || bytes.ContainsRune(line, '/') {
+			continue
+		}
+		var start, end uint64
+		if _, err := fmt.Sscanf(string(line), "%x-%x", &start, &end); err != nil {
+			return err
+		}
+		covered := make([]byte, trampolineSize)
+		if _, err := p.Memory.ReadAt(covered, int64(end-trampolineSize)); err != nil {
+			return err
+		}
+		p.code, p.covered = end-trampolineSize, covered
+		return nil
+	}
+	return errors.New("it has no vDSO")
+}
+
+// File is a descriptor of this process for one of p; see pidfd_getfd(2).
+func (p *Process) File(fd int) (int, error) {
+	own, err := unix.PidfdGetfd(p.pidfd, fd, 0)
+	if err != nil {
+		return -1, fmt.Errorf("descriptor %d: %w", fd, err)
+	}
+	return own, nil
+}
+
+// Tidy removes from the memory what calls have needed.
+func (p *Process) Tidy() error {
+	if err := p.dropScratch(); err != nil || p.covered == nil {
+		return err
+	}
+	_, err := p.Memory.WriteAt(p.covered, int64(p.code))
+	return err
+}
+
+// Release lets it go on.
+func (p *Process) Release() error {
+	if p.occupied { // the last call takes its own instruction away
+		p.scratch, p.room = p.code, WorkshopSize
+	}
+	err := p.Tidy()
+	for _, t := range p.Threads {
+		err = cmp.Or(err, t.store(), unix.PtraceDetach(t.TID))
+	}
+	_, _ = p.Memory.Close(), unix.Close(p.pidfd)
+	if err != nil {
+		return fmt.Errorf("let process %d go: %w", p.PID, err)
+	}
+	return nil
+}

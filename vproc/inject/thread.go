@@ -1,0 +1,241 @@
+package inject
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"debug/elf"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+)
+
+const (
+	// eagerTime is how long a thread that is to stop is looked at without a pause.
+	eagerTime = 2 * time.Millisecond
+	// traced has wait4(2) mean what the calling thread traces, and no program that it has started for others before.
+	traced = unix.WCLONE | unix.WNOTHREAD
+	// callStop is the signal of a stop by a system call, with PTRACE_O_TRACESYSGOOD.
+	callStop = unix.SIGTRAP | 0x80
+)
+
+// ErrEnded is the error about a thread that was killed meanwhile.
+var ErrEnded = errors.New("it has ended")
+
+// Thread is one of a Process. It goes on with its Registers and its Mask.
+type Thread struct {
+	TID       int
+	Registers Registers
+	Mask      uint64 // blocked signals; bit 0 is signal 1
+	Rseq      Rseq
+
+	p *Process
+}
+
+// Rseq is struct ptrace_rseq_configuration: what a thread has registered by rseq(2).
+type Rseq struct {
+	Address                   uint64
+	Size, Signature, Flags, _ uint32
+}
+
+func (t *Thread) interrupt() error {
+	err := unix.PtraceSeize(t.TID)
+	if err == nil {
+		err = unix.PtraceInterrupt(t.TID)
+	}
+	if err != nil {
+		return fmt.Errorf("stop thread %d: %w", t.TID, err)
+	}
+	return nil
+}
+
+// ended reports whether the thread is gone, or about to be.
+func (t *Thread) ended() bool {
+	status, err := proc.File(t.TID, "status")
+	return err != nil || bytes.ContainsAny(proc.Field(status, "State"), "ZX")
+}
+
+// awaitStop waits for the stop that interrupt has asked for. Signals that come first are the program's.
+func (t *Thread) awaitStop(ctx context.Context) error {
+	for began := time.Now(); ; {
+		ws, there, err := t.wait(unix.WNOHANG)
+		switch {
+		case err != nil:
+		case there && ws>>16 == unix.PTRACE_EVENT_STOP:
+			return t.load()
+		case there:
+			err = cmp.Or(unix.PtraceInterrupt(t.TID), unix.PtraceCont(t.TID, int(ws.StopSignal())))
+		case time.Since(began) < eagerTime:
+			nap()
+		case retry.Pause(ctx, eagerTime) != nil:
+			err = errors.New("it sleeps in the kernel and cannot be interrupted")
+		}
+		if err != nil {
+			return fmt.Errorf("stop thread %d: %w", t.TID, err)
+		}
+	}
+}
+
+// nap is the shortest sleep; the runtime would make it a millisecond.
+func nap() { _ = unix.Nanosleep(&unix.Timespec{Nsec: 1000}, nil) }
+
+// wait is wait4(2) for a stop.
+func (t *Thread) wait(flags int) (ws unix.WaitStatus, there bool, err error) {
+	if ws, ok := t.p.heard[t.TID]; ok && ws.Stopped() {
+		delete(t.p.heard, t.TID)
+		return ws, true, nil
+	}
+	for {
+		who := t.TID
+		if flags&unix.WNOHANG == 0 {
+			who = -1 // the end of the main thread is not told before that of all others was heard
+		}
+		tid, err := unix.Wait4(who, &ws, flags|traced, nil)
+		switch {
+		case errors.Is(err, unix.EINTR):
+		case tid > 0 && tid != t.TID:
+			t.p.heard[tid] = ws
+		case err != nil, tid > 0 && !ws.Stopped():
+			return ws, false, ErrEnded
+		default:
+			return ws, tid > 0, nil
+		}
+	}
+}
+
+// load reads the state of a thread that has just stopped.
+func (t *Thread) load() (err error) {
+	if !t.p.occupied { // else it has those of the thread that made it
+		if err := t.setOptions(0); err != nil {
+			return err
+		}
+	}
+	if t.Registers, err = t.registers(); err != nil {
+		return err
+	}
+	t.Registers.patient()
+	return cmp.Or(t.ask(unix.PTRACE_GETSIGMASK, &t.Mask), t.ask(unix.PTRACE_GET_RSEQ_CONFIGURATION, &t.Rseq))
+}
+
+// setOptions sets those of ptrace(2). The seccomp filters of the thread are not to judge our calls, but who has one
+// itself may not ask for that.
+func (t *Thread) setOptions(more int) error {
+	if unix.PtraceSetOptions(t.TID, more|unix.PTRACE_O_TRACESYSGOOD|unix.PTRACE_O_SUSPEND_SECCOMP) == nil {
+		return nil
+	}
+	return unix.PtraceSetOptions(t.TID, more|unix.PTRACE_O_TRACESYSGOOD)
+}
+
+// ask makes a request of ptrace(2) that takes the size of its answer.
+func (t *Thread) ask(request int, into any) error {
+	b := make([]byte, binary.Size(into))
+	if _, err := sys.Ptrace(request, t.TID, len(b), b); err != nil {
+		return fmt.Errorf("ptrace %#x of thread %d: %w", request, t.TID, err)
+	}
+	_, err := binary.Decode(b, binary.NativeEndian, into)
+	return err
+}
+
+// leaveSequence aborts the restartable sequence that the thread is in, as the kernel would if the thread went on from
+// there: rseq_ip_fixup in kernel/rseq.c.
+func (t *Thread) leaveSequence() error {
+	var at uint64
+	var section struct{ _, Start, Length, Abort uint64 }
+	if t.Rseq.Address == 0 {
+		return nil
+	}
+	if err := t.p.Read(t.Rseq.Address+8, &at); err != nil || at == 0 {
+		return err
+	}
+	if err := t.p.Read(at, &section); err != nil {
+		return err
+	}
+	if t.Registers.IP-section.Start < section.Length {
+		t.Registers.IP = section.Abort
+	}
+	return nil
+}
+
+func (t *Thread) registers() (r Registers, err error) {
+	b := make([]byte, binary.Size(r))
+	if _, err = sys.RegisterSet(unix.PTRACE_GETREGSET, t.TID, int(elf.NT_PRSTATUS), b); err == nil {
+		_, err = binary.Decode(b, binary.NativeEndian, &r)
+	}
+	return r, err
+}
+
+func (t *Thread) setRegisters(r Registers) error {
+	_, err := sys.RegisterSet(unix.PTRACE_SETREGSET, t.TID, int(elf.NT_PRSTATUS), Bytes(r))
+	return err
+}
+
+func (t *Thread) setMask(mask uint64) error {
+	_, err := sys.Ptrace(unix.PTRACE_SETSIGMASK, t.TID, 8, Bytes(mask))
+	return err
+}
+
+// store gives the thread what it is to go on with. The mask comes first: until it has the registers, the trampoline
+// would see to both.
+func (t *Thread) store() error {
+	if t.Registers.CS != codeOf64 { // it was not touched
+		return nil
+	}
+	return cmp.Or(t.setMask(t.Mask), t.setRegisters(t.Registers))
+}
+
+// diverted calls f, in which the thread may make calls.
+func (t *Thread) diverted(f func() error) error {
+	if _, err := t.p.Memory.WriteAt(trampoline(t.p.code, t.Registers.resumed(), t.Mask), int64(t.p.code)); err != nil {
+		return fmt.Errorf("write to the vDSO: %w", err)
+	}
+	err := cmp.Or(t.setRegisters(t.Registers.calling(t.p.code, unix.SYS_GETPID, [6]uint64{})), t.setMask(^uint64(0)))
+	if err == nil {
+		err = f()
+	}
+	return cmp.Or(err, t.store())
+}
+
+// call makes one, and returns what the kernel says.
+func (t *Thread) call(nr int, args [6]uint64) (int64, error) {
+	if err := t.setRegisters(t.Registers.calling(t.p.code, nr, args)); err != nil {
+		return 0, err
+	}
+	for {
+		for range 2 { // it enters the call, and leaves it
+			if err := t.until(unix.PtraceSyscall, callStop); err != nil {
+				return 0, err
+			}
+		}
+		if r, err := t.registers(); err != nil || r.resumed() == r {
+			return int64(r.AX), err
+		}
+	}
+}
+
+// until lets the thread go on until it stops by a signal.
+func (t *Thread) until(goOn func(tid, signal int) error, by unix.Signal) error {
+	for pass := 0; ; {
+		if err := goOn(t.TID, pass); err != nil {
+			return ErrEnded
+		}
+		ws, _, err := t.wait(0)
+		switch pass = 0; {
+		case err != nil:
+			return err
+		case ws>>16 != 0:
+		case ws.StopSignal() == by:
+			return nil
+		case ws.StopSignal() == unix.SIGSTOP: // it holds when the process is let go
+			pass = int(unix.SIGSTOP)
+		default:
+			return fmt.Errorf("thread %d gets %s", t.TID, unix.SignalName(ws.StopSignal()))
+		}
+	}
+}
