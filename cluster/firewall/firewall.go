@@ -1,0 +1,142 @@
+// Package firewall keeps the firewall of the distribution from cutting a node off.
+//
+// In netfilter a packet must pass every base chain, so a table of its own cannot let one in. The table "ssi" marks what
+// nodes say to each other, and the first rule of each chain of others that filters input or output accepts that mark:
+// a rule that iptables(8) can read, too. Where nothing filters, nothing is added.
+//
+// Run has one more goroutine, which hears of changes, and waits for it. Guard.mu guards what Status tells, and is a leaf.
+//
+// Limits: nf_tables, which is also behind iptables(8) of Debian; not iptables-legacy, nor a table that its program has
+// locked.
+//
+// It must never remove a rule of others, or let anybody reach a service who has not the address of a node.
+package firewall
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/member"
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+)
+
+const (
+	// calmTime is the least time between two looks: firewalls are made rule by rule. It is far below any lease.
+	calmTime = 50 * time.Millisecond
+	// lookTime is the most, and that between two tries where the kernel has no netfilter yet.
+	lookTime = 30 * time.Second
+)
+
+// Guard is that of one node.
+type Guard struct {
+	Self id.Node
+	// Members tells who they are, and when that changes.
+	Members func() (*member.View, <-chan struct{})
+	Tunnel  string // the interface that has nothing but nodes
+
+	mu    sync.Mutex
+	wrong error
+}
+
+// Run keeps the way open until ctx ends. The rules stay.
+func (g *Guard) Run(ctx context.Context) {
+	var news *netlink.Conn
+	for range retry.Until(ctx, time.Second, lookTime) {
+		var err error
+		if news, err = netlink.Dial(unix.NETLINK_NETFILTER, &netlink.Config{Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)}); err == nil {
+			break
+		}
+	}
+	if news == nil {
+		return
+	}
+	changed := make(chan struct{}, 1)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer func() { _ = news.Close() }()
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			if _, err := news.Receive(); err != nil { // there were more changes than the socket holds
+				_ = retry.Pause(ctx, calmTime)
+			}
+			select {
+			case changed <- struct{}{}:
+			default:
+			}
+		}
+	})
+	var rules rules
+	for ; ctx.Err() == nil; _ = retry.Pause(ctx, calmTime) {
+		view, members := g.Members()
+		err := rules.keep(g.waysOf(view))
+		g.mu.Lock()
+		g.wrong = err
+		g.mu.Unlock()
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-members:
+		case <-time.After(lookTime):
+		}
+	}
+}
+
+// ways is what must stay open.
+type ways struct {
+	tunnel string
+	links  []string     // the interconnects of this node
+	nodes  []netip.Addr // also of those that are down: they may come back
+}
+
+func (g *Guard) waysOf(view *member.View) ways {
+	w := ways{tunnel: g.Tunnel}
+	for _, n := range view.Nodes {
+		for _, text := range append([]string{n.Info.Addr}, n.Info.Others...) {
+			at, err := netip.ParseAddrPort(text)
+			if err != nil {
+				continue // a name, which may mean another machine tomorrow
+			}
+			addr := at.Addr().Unmap().WithZone("")
+			if n.Node == g.Self {
+				w.links = append(w.links, linksOf(addr)...)
+			} else if !slices.Contains(w.nodes, addr) {
+				w.nodes = append(w.nodes, addr)
+			}
+		}
+	}
+	return w
+}
+
+// linksOf is the interfaces that have an address.
+func linksOf(addr netip.Addr) (names []string) {
+	all, _ := net.Interfaces() // the next look may find them
+	for _, i := range all {
+		addrs, _ := i.Addrs()
+		if slices.ContainsFunc(addrs, func(a net.Addr) bool { return strings.HasPrefix(a.String(), addr.String()+"/") }) {
+			names = append(names, i.Name)
+		}
+	}
+	return names
+}
+
+// Status is what others see of it.
+func (g *Guard) Status() api.PartInfo {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.wrong == nil {
+		return api.PartInfo{}
+	}
+	return api.PartInfo{Wrong: fmt.Sprintf("a firewall may cut this node off: %v", g.wrong),
+		Todo: fmt.Sprintf("have it accept the other nodes, and the interface %s", g.Tunnel)}
+}
