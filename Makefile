@@ -23,23 +23,27 @@ APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux gr
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
 	busybox-static dnsmasq-base curl zstd
 
-# Not from the cache (-count=1): it does not know the binary that some tests build. The linter does what vet does.
-GOTEST := go test -json -vet=off -count=1 -timeout 30m
+# What Go's cache says of a package that has not changed is right, but where a test builds the program (SYSTEM): the cache
+# does not know of that. The linter does what vet does.
+CACHED := go test -json -vet=off -timeout 30m
+GOTEST := $(CACHED) -count=1
+SYSTEM := ./test ./lab ./internal/vmtest
 # Each package is tested once, under the race detector, and so are the nodes of the labs. It is the one thing that needs
-# cgo. The longest package comes first; three at a time, for many wait more than they compute,
-# and two labs of a package: on a slow computer nodes that get no processor are declared dead.
-RACE := SSI_TEST_VM_LATER=all GORACE=atexit_sleep_ms=0 CGO_ENABLED=1 $(GOTEST) -race -p 3 -parallel 2 ./test $(filter-out ssi/cluster/core,$(shell go list ./...))
+# cgo. Three at a time, for many wait more than they compute, and two labs of a package: on a slow computer nodes that get
+# no processor are declared dead.
+RACING := SSI_TEST_VM_LATER=all GORACE=atexit_sleep_ms=0 CGO_ENABLED=1
+LABS   := $(RACING) $(GOTEST) -race -p 1 -parallel 2
+RACE   := $(RACING) $(CACHED) -race -p 2 -parallel 2 $(filter-out ssi/cluster/core $(SYSTEM:./%=ssi/%),$(shell go list ./...))
 # Without it: cluster/core, which has no goroutines (see TestPure), and what is ten times as much there, or is measured.
-# These start no program, so what Go's cache says of them is right.
-PLAIN := $(filter-out -count=1,$(GOTEST)) ./cluster/core ./cluster/raftlog ./cluster/registry && $(GOTEST) -run TestMemory ./init
+PLAIN := $(CACHED) ./cluster/core ./cluster/raftlog ./cluster/registry && $(GOTEST) -run TestMemory ./init
 # Machines under QEMU boot the program as it is released: the packages that have such tests, the longest first, and the
 # tests that are it. Two packages at a time, for a machine takes a processor while it boots.
-VM_PACKAGES := ./test ./init/install ./cfs/... ./netboot/... ./lab ./init ./internal/vmtest ./internal/fuse ./cluster/ntp ./internal/netconf
+VM_PACKAGES := ./test ./lab ./init ./netboot/loader ./init/install ./cfs/... ./netboot/... ./internal/vmtest ./internal/fuse ./cluster/ntp ./internal/netconf
 VM_TESTS    := Machine|Namespace|Network|Boot|VM|Owner|QEMU
-MACHINES := $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
+MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-packages bench bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-packages test-packages-vm bench bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -56,14 +60,15 @@ lab: build ## three nodes on this machine and a shell on node 1
 deps: ## install by apt what the tests need, or say what is missing
 	@.ci/deps $(APT)
 
-# What computes gets what the labs leave of the processors: their nodes must hear from each other in time. Machines have the
-# processors to themselves: the kernel of one that gets none for seconds panics.
+# What only computes gets what all others leave of the processors: nodes of labs must hear from each other in time, and the
+# kernel of a machine that gets no processor for seconds panics.
 test: deps build ## what every change goes through: the linter, and all tests but the long ones of machines
-	@$(CHECK) "race=$(RACE)" "plain=chrt -i 0 bash -c '$(PLAIN)'" "lint=chrt -i 0 make lint cross" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
+	@$(CHECK) "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
 
-test-race: deps ## all packages under the race detector
-	@$(CHECK) "race=$(RACE)"
+test-race: deps ## all packages under the race detector, labs with all their rounds
+	@$(CHECK) "labs=$(LABS) $(SYSTEM)" "race=$(RACE)"
 
+test-vm: GOTEST += -timeout 120m
 test-vm: deps ## all tests of machines under QEMU: power-on, PXE, power cuts; SSI_TEST_DEBIAN=trixie has them run Debian 13
 	@$(CHECK) "machines=$(MACHINES)"
 
@@ -74,8 +79,15 @@ test-ceph: deps ## machines live in the root of a CephFS; installs Ceph, 250 MB
 	@.ci/deps ceph-mon ceph-osd ceph-mds ceph-common ceph-fuse
 	SSI_TEST_CEPH=1 go test -count=1 -timeout 30m -v -run TestMachinesCeph ./test
 
-test-packages: deps ## Debian's server packages under ssi and under its own init, side by side: an hour
-	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} go test -count=1 -timeout 100m -v -run 'TestMachinesPackages$$' ./test
+test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
+	@.ci/deps gfs2-utils
+	SSI_TEST_GFS2=1 go test -count=1 -timeout 40m -v -run TestMachinesGFS2 ./test
+
+test-packages: deps ## Debian's server packages under ssi and under its own init, side by side; databases whose nodes die: an hour
+	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} SSI_TEST_KILLS=$${SSI_TEST_KILLS:-100} go test -count=1 -timeout 100m -v -run 'TestPackages$$|TestDatabases$$' ./test
+
+test-packages-vm: deps ## the same packages on machines: two hours
+	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} go test -count=1 -timeout 150m -v -run 'TestMachinesPackages$$' ./test
 
 bench: build ## measure everything beside its peer, print a table
 	@.ci/deps openssh-server etcd-server etcd-client iproute2 procps pdsh strace git python3 gcc libc6-dev tar
@@ -86,7 +98,7 @@ bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and 
 	SSI_BENCH_DHCP=1 go test -count=1 -v -run TestPerfdhcp ./netboot/dhcp
 	SSI_BENCH=1 go test -count=1 -v -run TestSpeed ./netboot/tftp
 	go test -run '^$$' -bench . ./netboot/httpboot
-	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestBootTimes|TestRootTimes|TestServiceTimes|TestTimeOfMachines' ./test
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestBootTimes|TestRootTimes|TestLoginTimes|TestStormTimes|TestServiceTimes|TestMigrateTimes|TestTimeOfMachines' ./test
 
 # Pinned here and not in go.mod: its 200 dependencies are no business of ours.
 # The benchmarks are a module of their own, so their tests run here.
@@ -94,6 +106,8 @@ bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and 
 GOLANGCI ?= go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.2
 # Its cache has the paths of files, and is wrong for another clone.
 lint: export GOLANGCI_LINT_CACHE ?= $(HOME)/.cache/ssi-test/lint$(CURDIR)
+# A third of its time went into collecting garbage.
+lint: export GOGC ?= 400
 lint: ## gofmt, golangci-lint with the rules of .golangci.yml; the tests of the benchmarks
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$unformatted" || { echo "not gofmt-ed: $$unformatted"; exit 1; }
 	$(GOLANGCI) run ./...
@@ -119,6 +133,7 @@ install: build man ## the program, its links, man pages, completions, a unit for
 		ln -sfn ssi $(DESTDIR)$(SHARE)/bash-completion/completions/$$name; \
 		ln -sfn ssi.fish $(DESTDIR)$(SHARE)/fish/vendor_completions.d/$$name.fish; done
 	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml $(DESTDIR)$(SHARE)/doc/ssi/
+	for file in $$(cd packaging && find etc usr -type f); do install -D -m 0644 packaging/$$file $(DESTDIR)/$$file; done
 	install -D -m 0644 packaging/ssi.service $(DESTDIR)$(PREFIX)/lib/systemd/system/ssi.service
 	install -d $(DESTDIR)/etc/ssi/nodeup.d $(DESTDIR)/etc/ssi/nodedown.d
 	test -e $(DESTDIR)/etc/ssi/ssi.toml || install -m 0644 docs/ssi.toml $(DESTDIR)/etc/ssi/ssi.toml

@@ -2,7 +2,7 @@ package main
 
 import (
 	"context"
-	_ "embed"
+	"embed"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -23,6 +23,9 @@ import (
 //go:embed docs/ssi.toml
 var exampleConfig []byte
 
+//go:embed packaging/etc packaging/usr
+var packaged embed.FS
+
 // installEntries are the commands that put ssi onto a Debian machine.
 func installEntries() []applet.Entry {
 	entry := func(name, short string, command func(install.Env) *cobra.Command) applet.Entry {
@@ -36,9 +39,13 @@ func installEntries() []applet.Entry {
 }
 
 func installEnv() install.Env {
+	files, err := fs.Sub(packaged, "packaging")
+	if err != nil {
+		panic(err) // the name is no path
+	}
 	env := install.Env{
 		In: os.Stdin, Out: os.Stdout, Err: os.Stderr, Terminal: term.IsTerminal(0),
-		Config: exampleConfig, Missing: missingFeatures, Found: foundIn, Where: whereIn,
+		Config: exampleConfig, Files: files, Missing: missingFeatures, Found: foundIn, Where: whereIn,
 	}
 	env.Links = applet.Links(table(), false)
 	return env

@@ -13,21 +13,21 @@ import (
 // behind a # explains the line.
 const layers = `
 internal/id                                          # the identifiers
-internal/delay internal/errno internal/relief internal/whole internal/rate internal/retry internal/sys internal/wire   # frames held back; the one error that crosses the wire; loops that nobody holds up; whole files; how often; pauses; system calls; messages taken apart
+internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/retry internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; pauses; system calls; messages taken apart
 internal/proc                                        # a process in bytes
-internal/api internal/call internal/config internal/feature internal/fuse internal/keeper internal/kmod internal/pty internal/resume internal/vm   # tools
+internal/api internal/call internal/config internal/feature internal/fstab internal/fuse internal/keeper internal/kmod internal/pty internal/resume internal/vm   # tools
 internal/gate internal/netconf                       # catches the system calls of programs; the network of this machine
 cluster/member cluster/registry cluster/pki cluster/raftlog   # replicated states, keys, disk
 cluster/core cluster/ics cluster/ntp                 # consensus; transport; time
 cluster                                              # runs the core
-cluster/control cluster/links cluster/tunnel         # the cluster's methods of the local socket; news of links; WireGuard
+cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall   # the cluster's methods of the local socket; news of links; WireGuard; the kernel's lock manager; a way through firewalls
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together
 cfs/nfsd                                             # the kernel's NFS server
 cfs                                                  # the root that machines share
 service                                              # where the services of the distribution run
-vproc/place                                          # where processes live
-vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts
+vproc/place vproc/inject                             # where processes live; system calls in other processes
+vproc/image vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts
 vproc/spawn vproc/rexec                              # creates processes here; and there
 vproc                                                # the process space: its front door
 init/boot                                            # from power-on to the roles

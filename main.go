@@ -8,6 +8,7 @@ package main
 
 import (
 	"os"
+	"path/filepath"
 	"slices"
 
 	"github.com/spf13/cobra"
@@ -15,6 +16,7 @@ import (
 	"ssi/applet"
 	pid1 "ssi/init"
 	"ssi/init/boot"
+	"ssi/internal/keeper"
 	"ssi/lab"
 	"ssi/node"
 	"ssi/vproc/procfs"
@@ -33,6 +35,9 @@ func run(args []string) int {
 		return slices.ContainsFunc(table(), func(e applet.Entry) bool { return e.Name == name })
 	}) {
 		return runInit()
+	}
+	if len(args) > 1 && filepath.Base(args[0]) == "ssi" && args[1] == "mount" && os.Getenv(keeper.FDEnv) == "" {
+		args[1] = "mounts" // people do not mean the role
 	}
 	env := applet.System(args, version)
 	env.Exec = execOn

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"slices"
 	"strings"
 
 	"ssi/applet"
@@ -28,9 +29,13 @@ func roleEntries() []applet.Entry {
 	kernelWords := func(args []string) bool { return len(args) == 0 || os.Getpid() == 1 }
 	tty := func(args []string) bool { return len(args) == 1 && boot.ValidTerminal(args[0]) }
 	class := func(args []string) bool { return len(args) == 0 || !strings.HasPrefix(args[0], "-") }
-	relayWords := func(args []string) bool { return len(args) == 0 || len(args) == 1 && args[0] == node.RelayStdio }
+	relayWords := func(args []string) bool {
+		return len(args) == 0 || len(args) == 1 && slices.Contains([]string{node.RelayStdio, node.RelayBus, world.ArgGuard}, args[0])
+	}
 	some := func(args []string) bool { return len(args) > 0 }
-	inside := func(args []string) bool { return len(args) == 0 || len(args) == 2 && args[0] == world.ArgInside }
+	inside := func(args []string) bool {
+		return len(args) == 0 || len(args) == 1 && args[0] == world.ArgInside || len(args) == 2 && args[0] == world.ArgEnded
+	}
 	return []applet.Entry{
 		role("init", "process 1 of a node: starts and restarts the others", kernelWords,
 			func([]string) int { return runInit() }),
@@ -39,13 +44,18 @@ func roleEntries() []applet.Entry {
 			func(args []string) int { return boot.RunGetty(host.Log("getty", "info"), node.LoginSpace(), args) }),
 		role("login", "lets a login on a console into the process space", anything,
 			func(args []string) int { return boot.RunLogin(host.Log("login", "info"), node.LoginSpace(), args) }),
+		role("pam", "lets a session of ssh, cron or systemd into the process space", nothing, node.RunPAM),
 		role("initctl", "carries out shutdown(8) and reboot(8) of the distribution, and the power button", nothing,
 			host.RunInitctl),
 		role("world", "runs the services of the distribution", inside,
 			func(args []string) int { return node.RunServices(host.Log("world", "info"), args) }),
-		role(world.Generator, "tells systemd which services start on this node", some, runGenerator),
+		role(world.Generator, "tells systemd which services start on this node", some,
+			func(args []string) int { return ended(world.Generator, node.RunGenerator(args)) }),
 		role(world.RelayRole, "passes on what systemctl says, to the node where a service runs", relayWords, node.RunRelay),
-		role(cfs.ModprobeRole, "loads a module for the kernel", some, runModprobe),
+		role(cfs.ModprobeRole, "loads a module for the kernel", some,
+			func(args []string) int { return ended(cfs.ModprobeRole, node.LoadModules(args)) }),
+		role(cfs.FstabRole, "mounts a line of the fstab that nodes share", nothing,
+			func([]string) int { return ended(cfs.FstabRole, cfs.RunFstab()) }),
 		lasting("node", "the node daemon", func() int { return node.Run(version) }),
 		role("bootfiles", "makes what other machines boot", class,
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),
@@ -56,6 +66,7 @@ func roleEntries() []applet.Entry {
 			func() int { return withState("rexecd", vproc.RunRexecd) }),
 		role(spawn.SessionRole, "leads the session of a terminal", some, spawn.RunSession),
 		role(rexec.LingerRole, "passes on what outlives a command on another node", some, rexec.RunLinger),
+		role(rexec.MovedRole, "stands for a process that has moved to another node", nothing, rexec.RunMoved),
 		role(ptrace.SurrogateRole, "stands for a program that rexecve started on another node", some, runSurrogate),
 	}
 }
@@ -101,24 +112,15 @@ func lasting(name, short string, run func() int) applet.Entry {
 func runInit() int {
 	return pid1.Run(pid1.Options{
 		Mount: []string{"mount"}, Rexecd: []string{"rexecd"}, Boot: []string{"boot"}, Getty: []string{"getty"},
-		Services: []pid1.Service{{Name: "initctl", Args: []string{"initctl"}},
-			{Name: "world", Args: []string{"world"}, Enters: true, Ends: true, Orderly: world.StopTime}},
+		Services: []pid1.Service{{Name: "initctl", Args: []string{"initctl"}}},
+		World:    pid1.World{Args: []string{"world"}, Wanted: host.WorldWanted},
 	})
 }
 
-// runModprobe is the role modprobe.
-func runModprobe(args []string) int {
-	if err := node.LoadModules(args); err != nil {
-		fmt.Fprintf(os.Stderr, "%s: %v\n", cfs.ModprobeRole, err)
-		return 1
-	}
-	return 0
-}
-
-// runGenerator is the generator of systemd.
-func runGenerator(args []string) int {
-	if err := world.RunGenerator(args); err != nil {
-		fmt.Fprintf(os.Stderr, "%s: %v\n", world.Generator, err)
+// ended is the exit status of a role that does one thing, and says its error.
+func ended(name string, err error) int {
+	if err != nil {
+		fmt.Fprintf(os.Stderr, "%s: %v\n", name, err)
 		return 1
 	}
 	return 0

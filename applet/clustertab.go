@@ -1,6 +1,7 @@
 package applet
 
 import (
+	"context"
 	"fmt"
 	"io"
 	"strings"
@@ -22,7 +23,8 @@ approval: ssi node approve) or denied.
 
 PHASE is how far its last boot came, and for how long it is there. -v adds what
 a machine says about it, for example why it waits, and its kernel arguments.
-A line that begins with ! is an alarm: another machine asked in its name.`,
+A line that begins with ! is an alarm: another machine asked in its name, or a
+node cannot use its root, or start the services in it.`,
 		Example: `  clustertab
   clustertab -v
   clustertab --json`,
@@ -30,6 +32,7 @@ A line that begins with ! is an alarm: another machine asked in its name.`,
 			return answer(cmd, env, api.MethodMachineList, api.MachineListParams{},
 				func(w io.Writer, res api.MachineListReply) {
 					printMachines(w, res.Machines, env.Now(), verbose)
+					printRootProblems(cmd.Context(), env, w)
 					if res.Next != nil {
 						fmt.Fprintf(w, "The next %d unknown machine(s) that ask are added, until %s.\n",
 							res.Next.Left, stamp(res.Next.Until))
@@ -74,6 +77,24 @@ func printMachines(w io.Writer, machines []api.MachineInfo, now time.Time, verbo
 	for _, m := range machines {
 		if m.Alarm != "" {
 			fmt.Fprintf(w, "! %s\n", m.Alarm)
+		}
+	}
+}
+
+// printRootProblems tells what keeps machines that have joined from being of use.
+func printRootProblems(ctx context.Context, env *Env, w io.Writer) {
+	s, err := MeasuredStatus(ctx, env)
+	if err != nil {
+		return // `ssi status` says why
+	}
+	for _, n := range s.Nodes {
+		if n.Machine == nil {
+			continue
+		}
+		for _, p := range n.Machine.Parts {
+			if p.Wrong != "" && (p.Name == "root" || p.Name == "world") {
+				fmt.Fprintf(w, "! %s: %s\n", n.Name, p.Wrong)
+			}
 		}
 	}
 }

@@ -21,17 +21,19 @@ type mounts struct {
 
 func newMounts(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "mounts",
+		Use: "mounts [ls]",
 		Long: `mounts lists the file systems that all nodes of the shared root have: the root
 itself, other disks of its server, and what every node has mounted because one
 did. Whoever mounts a network file system (NFS, CephFS, CIFS …) or one of a shared
 disk (GFS2, OCFS2) by mount(8) or fstab(5) does it for all, also for nodes that
 join later; who unmounts it, too. The option x-ssi.local keeps a mount on its node.
-What could not be mounted somewhere is in ssi status.`,
+In fstab, x-ssi.node=N says that a line is for node N, which has the disk.
+What could not be mounted somewhere is in ssi status. ssi mount is the same.`,
 		Example: `  ssi mounts
   mount -t nfs filer:/srv /srv
   mount -o x-ssi.local -t nfs filer:/scratch /scratch`,
 		ValidArgs: []string{"ls"},
+		Args:      cobra.MatchAll(Args(0, 1), cobra.OnlyValidArgs),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var m mounts
 			if err := errors.Join(readKey(cmd.Context(), env, api.KeyRoot, &m.Root), readKey(cmd.Context(), env, api.KeyMounts, &m.Mounts)); err != nil {
@@ -68,6 +70,9 @@ func printMounts(w io.Writer, m mounts) {
 	from := fmt.Sprintf("node %d", m.Root.Node)
 	if m.Root.Outside && len(m.Root.Hosts) > 0 {
 		from = m.Root.Hosts[0].String() + ":" + m.Root.Path
+	}
+	if m.Root.Device != "" {
+		from = m.Root.Device
 	}
 	fmt.Fprintf(w, "/\t%s\troot\t-\n", from)
 	for _, d := range m.Root.Disks {

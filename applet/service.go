@@ -28,10 +28,10 @@ const (
 func newService(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "service [COMMAND]",
-		Long: `service tells and changes where services of the shared root run. One that has a
-place runs there, and elsewhere when its node is gone; all others run on every node
-or on the node of the root, as it suits them. Without a command it lists those
-that have a place.`,
+		Long: `service tells and changes where services run. One that has a place runs there, and
+elsewhere when its node is gone; all others run on every node or, if machines
+share a root, on the node that has it, as it suits them. Without a command it
+lists those that have a place.`,
 		Example: `  ssi service
   ssi service place redis-server any
   ssi service move redis-server 3
@@ -65,11 +65,11 @@ With --all it lists every service that runs, or has failed, and on which nodes.`
 	return Manual(cmd, ExitPlain, "ssi-service(1)")
 }
 
-// readServices reads where services run; it fails if no root is shared.
+// readServices reads where services run; it fails if the cluster places none.
 func readServices(ctx context.Context, env *Env) (s api.ServiceState, err error) {
 	err = readKey(ctx, env, api.KeyServices, &s)
 	if err == nil && len(s.Nodes) == 0 {
-		err = errno.New(errno.Unavailable, "", 0, "no node runs services of a shared root: they run where they are installed")
+		err = errno.New(errno.Unavailable, "", 0, "no node runs services that the cluster could place: `services = true` in [machine] of ssi.toml has them run")
 	}
 	return s, err
 }
@@ -86,8 +86,11 @@ func listServices(cmd *cobra.Command, env *Env) error {
 		}
 		fmt.Fprintln(w, "SERVICE\tPLACE\tON\tADDRESS")
 		for _, name := range slices.Sorted(maps.Keys(s.Units)) {
-			u := s.Units[name]
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", name, u.Place, numbers(s.Held[name]), orDash(u.Address))
+			u, label := s.Units[name], name
+			if name == api.ServiceOthers {
+				label = "(all others)"
+			}
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", label, u.Place, numbers(s.Held[name]), orDash(u.Address))
 		}
 	})
 }
@@ -95,7 +98,7 @@ func listServices(cmd *cobra.Command, env *Env) error {
 // numbers is numbers of nodes on one line.
 func numbers(nodes []id.Node) string {
 	var b []string
-	for _, n := range nodes {
+	for _, n := range slices.Sorted(slices.Values(nodes)) {
 		b = append(b, n.String())
 	}
 	return orDash(strings.Join(b, ","))
@@ -121,7 +124,7 @@ elsewhere. Only root may do it.`,
   ssi service place postgresql@15-main any --address 10.0.0.50/24 --data /srv/pg`,
 		Args: Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, name := cmd.Context(), service.Name(args[0])
+			ctx, name := cmd.Context(), service.Name("", args[0])
 			place, err := service.ParsePlace(args[1])
 			if err != nil {
 				return Usagef("%v", err)
@@ -133,10 +136,13 @@ elsewhere. Only root may do it.`,
 			u.Place = args[1]
 			file, err := service.WritePlace("", name, u)
 			if err != nil {
-				return err
+				return notThere(cmd, err)
 			}
 			if err := service.Reload(ctx); err != nil {
 				return fmt.Errorf("%s is written, but not read: %w", file, err)
+			}
+			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
+				return err
 			}
 			if place.Node != 0 && !slices.Contains(s.Nodes, place.Node) {
 				fmt.Fprintf(env.Stdout, "%s will run on node %d, which runs no services now.\n", name, place.Node)
@@ -147,6 +153,7 @@ elsewhere. Only root may do it.`,
 	}
 	cmd.Flags().StringVar(&u.Address, "address", "", "`ADDRESS/LENGTH` that goes with it, as 10.0.0.50/24")
 	cmd.Flags().StringVar(&u.Data, "data", "", "`DIRECTORY` that must be mounted for it")
+	hereFlag(cmd)
 	return Manual(cmd, ExitPlain, "ssi-service(1)", "ssi-services(1)")
 }
 
@@ -174,12 +181,13 @@ Only root may do it.`,
 				path, err = filepath.Abs(path)
 			}
 			if err != nil {
-				return err
+				return notThere(cmd, err)
 			}
 			if name == "" {
 				name = filepath.Base(path)
 			}
-			if _, err := readServices(ctx, env); err != nil {
+			s, err := readServices(ctx, env)
+			if err != nil {
 				return err
 			}
 			c.Argv = append([]string{path}, args[1:]...)
@@ -187,6 +195,9 @@ Only root may do it.`,
 				return err
 			}
 			if err := service.Reload(ctx); err != nil {
+				return err
+			}
+			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
 			}
 			return awaitPlace(ctx, env, name, place)
@@ -197,6 +208,7 @@ Only root may do it.`,
 	cmd.Flags().StringVar(&place, "place", service.PlaceAny, "`PLACE` where it runs, as for ssi service place")
 	cmd.Flags().StringVar(&c.User, "user", "", "`USER` as whom it runs (default: root)")
 	cmd.Flags().StringVar(&c.Dir, "dir", "", "`DIRECTORY` in which it runs (default: /)")
+	hereFlag(cmd)
 	return Manual(cmd, ExitPlain, "ssi-service(1)", "onnode(1)")
 }
 
@@ -208,17 +220,25 @@ func serviceRemove(env *Env) *cobra.Command {
 		Example: `  ssi service rm web`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			name := service.Name(args[0])
-			if err := service.RemoveUnit("", name); err != nil {
+			name := service.Name("", args[0])
+			s, err := readServices(cmd.Context(), env)
+			if err != nil {
 				return err
 			}
+			if err := service.RemoveUnit("", name); err != nil {
+				return notThere(cmd, err)
+			}
 			if err := service.Reload(cmd.Context()); err != nil {
+				return err
+			}
+			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
 			}
 			fmt.Fprintf(env.Stdout, "%s is removed; it ends now.\n", name)
 			return nil
 		},
 	}
+	hereFlag(cmd)
 	return Manual(cmd, ExitPlain, "ssi-service(1)")
 }
 
@@ -232,7 +252,7 @@ or init. Only root may do it.`,
 		Example: `  ssi service move redis-server 3`,
 		Args:    Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			ctx, name := cmd.Context(), service.Name(args[0])
+			ctx, name := cmd.Context(), service.Name("", args[0])
 			to, err := nodeArg(ctx, env, args[1])
 			if err != nil {
 				return err
@@ -289,7 +309,7 @@ func awaitService(ctx context.Context, env *Env, name string, there func(*api.Se
 		if env.Now().Sub(said) > 2*time.Second {
 			said = env.Now().Add(serviceTime)
 			if held := s.Held[name]; len(held) > 0 {
-				fmt.Fprintf(env.Stderr, "It is on node %s until it has stopped there …\n", numbers(held))
+				fmt.Fprintf(env.Stderr, "So far it runs on node %s …\n", numbers(held))
 			} else {
 				fmt.Fprintln(env.Stderr, "No node runs it now; the next one reads its unit …")
 			}
@@ -312,7 +332,7 @@ func serviceWhy(env *Env) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			name := service.Name(args[0])
+			name := service.Name("", args[0])
 			u, placed := s.Units[name]
 			switch {
 			case placed:
@@ -325,6 +345,8 @@ func serviceWhy(env *Env) *cobra.Command {
 				return errno.New(errno.NotFound, "", 0, "no service is called %q: `systemctl list-unit-files` lists them", name)
 			case service.OnEveryNode(name):
 				fmt.Fprintf(env.Stdout, "%s runs on every node, each for itself: it has no place, and is one that belongs to a machine.\n", name)
+			case len(s.Held[api.ServiceOthers]) > 0:
+				fmt.Fprintf(env.Stdout, "%s runs on node %s, which holds init, as all services do that have no place.\n", name, numbers(s.Held[api.ServiceOthers]))
 			default:
 				fmt.Fprintf(env.Stdout, "%s runs on the node of the root: it has no place.\n", name)
 			}

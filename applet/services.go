@@ -11,17 +11,24 @@ import (
 )
 
 func newServices(*Env) *cobra.Command {
+	var start bool
 	cmd := &cobra.Command{
 		Use: "services [COMMAND [ARGUMENT…]]",
 		Long: `services runs a command among the services of this node: those of the distribution,
-under its own systemd, if [machine] in ssi.toml says "services = true". There
-systemctl takes its orders, and ps shows their processes. Without a command it
-lists them. Only root may do it.`,
+under its own systemd, if [machine] in ssi.toml says "services = true". It sees
+what they see: the processes of this node. Without a command it lists them. Only
+root may do it.`,
 		Example: `  ssi services
-  ssi services systemctl restart nginx
-  onnode 2 ssi services journalctl -u ssh`,
+  onnode 2 ssi services pgrep nginx
+  ssi services --start`,
 		Args: Args(0, -1),
 		RunE: func(_ *cobra.Command, args []string) error {
+			if start && len(args) > 0 {
+				return Usagef("--start takes no command")
+			}
+			if start {
+				return world.Resume()
+			}
 			if len(args) == 0 {
 				args = []string{"systemctl", "list-units", "--type=service", "--no-pager"}
 			}
@@ -36,6 +43,7 @@ lists them. Only root may do it.`,
 			return err
 		},
 	}
+	cmd.Flags().BoolVar(&start, "start", false, "start systemd again after it has crashed too often")
 	cmd.Flags().SetInterspersed(false)
 	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n1 no services run here; stderr says why\n127 the program was not found\n2 the command line makes no sense", "onnode(1)", "ssi-status(1)")
 }

@@ -59,6 +59,8 @@ func clusterEntries() []Entry {
 		{Name: "clustername", Short: "print the name of the cluster", Group: GroupCluster, New: newClusterName},
 		{Name: "mounts", Short: "list the file systems that all nodes have", Group: GroupCluster, New: newMounts, NoLink: true},
 		{Name: "service", Short: "say where services run, and move them", Group: GroupCluster, New: newService, NoLink: true},
+		{Name: "telinit", Short: "change the run level of all nodes", Group: GroupCluster, New: newTelinit,
+			NoLink: true},
 		{Name: "journal", Short: "print the journals of all nodes as one", Group: GroupCluster, New: newJournal, NoLink: true},
 		{Name: "mklocalfile", Short: "let each node have a file for itself", Group: GroupCluster, New: newMkLocalFile},
 		{Name: "mkglobalfile", Short: "make a file the same on all nodes again", Group: GroupCluster, New: newMkGlobalFile},

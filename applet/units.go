@@ -13,6 +13,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/service"
 )
 
 // runningUnit is a service as `systemctl list-units` has it, and where it is so.
@@ -24,11 +25,12 @@ type runningUnit struct {
 	Description string    `json:"description"`
 }
 
-// unitsOf reads what systemctl says on one node.
+// unitsOf reads what systemctl says on one node: what runs there, not what it adds for root of others.
 func unitsOf(b []byte, n id.Node) (units []runningUnit, err error) {
 	if err := json.Unmarshal(b, &units); err != nil {
 		return nil, fmt.Errorf("systemctl on node %d said what is no list of units: %w", n, err)
 	}
+	units = slices.DeleteFunc(units, func(u runningUnit) bool { return service.Elsewhere(u.Description) })
 	for i := range units {
 		units[i].Nodes = []id.Node{n}
 	}

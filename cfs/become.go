@@ -38,6 +38,20 @@ func usable(dir string) error {
 	return nil
 }
 
+// writable says why people could not write to the root that is mounted at dir.
+func writable(dir string) error {
+	var st unix.Statfs_t
+	switch err := unix.Statfs(dir, &st); {
+	case err != nil:
+		return err
+	case st.Flags&unix.ST_RDONLY != 0:
+		return errors.New("the root of all nodes is read-only: see `dmesg` for errors of its disk")
+	case st.Blocks > 0 && st.Bavail == 0, st.Files > 0 && st.Ffree == 0:
+		return errors.New("the root of all nodes is full: remove files, `du -x /` finds them")
+	}
+	return nil
+}
+
 func machines() map[string]elf.Machine {
 	return map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}
 }

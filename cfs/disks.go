@@ -37,7 +37,7 @@ func (e *enforcer) serveDisks(ctx context.Context, mounted []proc.Mount, root Pl
 	}
 	d := &e.disks
 	d.at = e.own(root.Tunnel)[0]
-	local := localDirs()
+	local := localDirs(e.fstab)
 	now := slices.DeleteFunc(disks(mounted), func(dir string) bool { return slices.Contains(local, dir) })
 	if d.server == nil && len(now) == 0 {
 		return nil, nil

@@ -5,8 +5,11 @@
 // from the network, makes that the root of what users run there: logins, and programs that other nodes start.
 // ssi itself stays in memory, so the machine is reached and can be mended when the root fails.
 //
+// The root may also be a GFS2 on a disk that those machines share; package dlm does the locking and fencing for it.
+//
 // What must not be shared lies over the shared root, on each machine its own: by a table (places), and by mklocalfile
-// (MakeLocal). What users of one node mount, all mount (enforce); its disks they reach by an NFS server of its own
+// (MakeLocal). What users of one node mount, all mount (enforce), and
+// each its lines of /etc/fstab (mountLines); its disks they reach by an NFS server of its own
 // (diskServer). The kernel gets modules from the shared root, too (offerModules).
 //
 // # Goroutines and locks

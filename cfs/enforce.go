@@ -15,7 +15,9 @@ import (
 
 	"ssi/cluster/registry"
 	"ssi/internal/api"
+	"ssi/internal/fstab"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 )
 
@@ -29,9 +31,7 @@ const (
 	// tryTime is how long others wait for one.
 	tryTime = time.Second
 
-	// localOption keeps a mount on its node, as an option of mount(8) or in fstab(5).
-	localOption = "x-ssi.local"
-	// optionsFile is where mount(8) notes such options.
+	// optionsFile is where mount(8) notes options such as fstab.OptionLocal.
 	optionsFile = "/run/mount/utab"
 )
 
@@ -85,6 +85,7 @@ func (r *Root) enforce(ctx context.Context) {
 			r.Log.Warn("disks of this node", "op", "mounts", "err", err)
 		}
 	}()
+	e.readLines(ctx)
 	tick := time.NewTicker(lookTime)
 	defer tick.Stop()
 	for {
@@ -112,6 +113,8 @@ type enforcer struct {
 	*Root
 	mounts mountTable
 	disks  diskServer
+	fstab  []fstab.Mount      // the lines for this node
+	due    []fstab.Mount      // those that it has not mounted since its start
 	had    map[string]bool    // directories where this node had what all have
 	missed map[string]bool    // those where it did not at the last look
 	failed map[string]failure // by directory
@@ -143,16 +146,17 @@ func (e *enforcer) look(ctx context.Context) error {
 		return err
 	}
 	served, wrong := e.serveDisks(ctx, mounted, root)
-	here := append(candidates(mounted, root, e.Cluster.Self(), localDirs()), served...)
+	here := append(candidates(mounted, root, e.Cluster.Self(), localDirs(e.fstab)), served...)
 	for _, m := range all {
 		if e.disks.owns(m) { // that of an earlier life of this machine is none that it has to mount
 			e.had[m.Dir] = true
 		}
 	}
 	p := compare(here, all, e.had)
-	e.remember(here, all, &p, e.Cluster.Leaving())
+	_, stays := os.Stat(keeper.EndMark)
+	e.remember(here, all, &p, e.Cluster.Leaving() || stays == nil)
 	maps.DeleteFunc(e.failed, func(dir string, _ failure) bool {
-		return !contains(p.mount, dir) && !contains(p.unmount, dir)
+		return !contains(p.mount, dir) && !contains(p.unmount, dir) && !slices.ContainsFunc(e.due, at(dir))
 	})
 	for _, m := range p.unmount {
 		e.try(m, false, func() error {
@@ -162,6 +166,7 @@ func (e *enforcer) look(ctx context.Context) error {
 	for _, m := range p.mount {
 		e.try(m, true, func() error { return e.mount(ctx, m) })
 	}
+	wrong = errors.Join(wrong, e.mountLines(ctx, mounted))
 	if len(p.share)+len(p.withdraw) == 0 {
 		return wrong
 	}
@@ -196,11 +201,11 @@ func (e *enforcer) remember(here, all []api.MountInfo, p *plan, leaving bool) {
 
 // attempt is a change that was begun.
 type attempt struct {
-	there bool // whether it is mounted then
+	there bool // whether this node has what all have, then
 	done  chan error
 }
 
-// try changes a mount here, not too often if that fails; there is whether it is mounted then.
+// try changes a mount here, not too often if that fails; there is as in attempt.
 func (e *enforcer) try(m api.MountInfo, there bool, change func() error) {
 	if _, begun := e.trying[m.Dir]; !begun {
 		if time.Since(e.failed[m.Dir].at) < againTime {
@@ -227,6 +232,7 @@ func (e *enforcer) ended(dir string, within time.Duration) bool {
 		}
 		delete(e.failed, dir)
 		e.had[dir] = a.there
+		e.due = slices.DeleteFunc(e.due, at(dir))
 		return true
 	case <-time.After(within):
 		return false
@@ -235,6 +241,11 @@ func (e *enforcer) ended(dir string, within time.Duration) bool {
 
 // mount mounts what another node has.
 func (e *enforcer) mount(ctx context.Context, m api.MountInfo) error {
+	// A line of fstab may have the password; readLines says what is wrong with them.
+	lines, _ := e.lines(ctx)
+	if i := slices.IndexFunc(lines, at(m.Dir)); i >= 0 && lines[i].Spec == m.Source {
+		return e.mountLine(ctx, lines[i])
+	}
 	options := m.Options
 	if strings.HasPrefix(m.Kind, "nfs") {
 		options = append(slices.Clone(options), "clientaddr="+e.own(false)[0].String())
@@ -299,13 +310,16 @@ func portable(options []string) []string {
 	return slices.DeleteFunc(slices.Clone(options), func(o string) bool { return strings.HasPrefix(o, "clientaddr=") })
 }
 
-// localDirs is where mounts have the option localOption; mount(8) notes that beside /proc.
-func localDirs() []string {
-	b, err := os.ReadFile(optionsFile)
-	if err != nil {
-		return nil // no mount has such options
+// localDirs is where mounts have fstab.OptionLocal: by these lines, or by mount(8), which notes that beside /proc.
+func localDirs(lines []fstab.Mount) []string {
+	b, _ := os.ReadFile(optionsFile) // none: no mount has such options
+	dirs := markedLocal(string(b))
+	for _, m := range lines {
+		if m.Has(fstab.OptionLocal) {
+			dirs = append(dirs, m.Dir)
+		}
 	}
-	return markedLocal(string(b))
+	return dirs
 }
 
 // markedLocal reads optionsFile: lines of NAME=VALUE, as libmount writes them.
@@ -319,7 +333,7 @@ func markedLocal(text string) (dirs []string) {
 			case "TARGET":
 				dir = proc.Unescape(value)
 			case "OPTS":
-				local = slices.Contains(strings.Split(value, ","), localOption)
+				local = slices.Contains(strings.Split(value, ","), fstab.OptionLocal)
 			}
 		}
 		if local {

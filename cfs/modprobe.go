@@ -8,6 +8,8 @@ import (
 	"os/exec"
 	"path/filepath"
 
+	"ssi/internal/keeper"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -27,20 +29,11 @@ const (
 // offerModules has the kernel find the modules of the shared root: the root in memory has those that the machine needed to
 // boot. It is for nodes that live in the shared root.
 func (r *Root) offerModules(ctx context.Context) error {
-	plain, err := os.Open("/proc") // that of the users may need this daemon
+	namespace, err := r.openOfUsers(ctx, "ns/mnt")
 	if err != nil {
 		return err
 	}
-	defer func() { _ = plain.Close() }()
-	namespace := -1
-	err = r.View(ctx, func() (err error) {
-		namespace, err = unix.Openat(int(plain.Fd()), "thread-self/ns/mnt", unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		return err
-	})
-	if err != nil {
-		return err
-	}
-	defer func() { _ = unix.Close(namespace) }()
+	defer func() { _ = namespace.Close() }()
 	dir := filepath.Dir(usersMounts)
 	_ = unix.Unmount(usersMounts, unix.MNT_DETACH) // those of an earlier daemon
 	_ = unix.Unmount(dir, unix.MNT_DETACH)
@@ -48,7 +41,8 @@ func (r *Root) offerModules(ctx context.Context) error {
 		os.WriteFile(usersMounts, nil, 0o600)); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}
-	if err := unix.Mount(fmt.Sprintf("/proc/self/fd/%d", namespace), usersMounts, "", unix.MS_BIND, ""); err != nil {
+	if err := unix.Mount(fmt.Sprintf("/proc/self/fd/%d", namespace.Fd()), usersMounts, "", unix.MS_BIND,
+		""); err != nil {
 		return fmt.Errorf("bind %s: %w", usersMounts, err)
 	}
 	if err := os.WriteFile(modprobe, []byte(modprobeScript), 0o700); err != nil { //nolint:gosec // a program
@@ -69,7 +63,11 @@ func loadFar(ctx context.Context, module string) error {
 
 // EnterUsers puts the calling thread, which must be locked, into the mount namespace of people.
 func EnterUsers() error {
-	ns, err := os.Open(usersMounts)
+	path := usersMounts
+	if init, inside := keeper.World(); init != 0 && !inside { // the kernel starts its helpers outside
+		path = fmt.Sprintf("/proc/%d/root%s", init, path)
+	}
+	ns, err := os.Open(path)
 	if err != nil {
 		return fmt.Errorf("nobody lives in another root here: %w", err)
 	}

@@ -15,19 +15,26 @@ import (
 // mountTable tells what the users' processes of this node have mounted.
 type mountTable struct{ *os.File }
 
-func (r *Root) openMounts(ctx context.Context) (t mountTable, err error) {
+func (r *Root) openMounts(ctx context.Context) (mountTable, error) {
+	f, err := r.openOfUsers(ctx, "mountinfo")
+	return mountTable{f}, err
+}
+
+// openOfUsers opens a file of /proc/thread-self as a thread does in the mount namespace of people.
+func (r *Root) openOfUsers(ctx context.Context, name string) (f *os.File, err error) {
 	plain, err := os.Open("/proc") // that of the users may need this daemon
 	if err != nil {
-		return t, err
+		return nil, err
 	}
 	defer func() { _ = plain.Close() }()
-	return t, r.View(ctx, func() error {
-		fd, err := unix.Openat(int(plain.Fd()), "thread-self/mountinfo", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	err = r.View(ctx, func() error {
+		fd, err := unix.Openat(int(plain.Fd()), "thread-self/"+name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err == nil {
-			t.File = os.NewFile(uintptr(fd), "mountinfo")
+			f = os.NewFile(uintptr(fd), name)
 		}
 		return err
 	})
+	return f, err
 }
 
 // read is the mounts now.
@@ -44,7 +51,8 @@ func disks(all []proc.Mount) []string {
 	var dirs []string
 	for _, m := range all {
 		part := m.Root != "/" && !slices.Contains(m.Options, "subvol="+m.Root) // of a file system that is mounted elsewhere
-		if strings.HasPrefix(m.Source, "/dev/") && !slices.Contains(reachable(), m.Kind) && m.Dir != "/" && !part && !ownDir(m.Dir) && !slices.Contains(dirs, m.Dir) {
+		if strings.HasPrefix(m.Source, "/dev/") && !slices.Contains(reachable(), m.Kind) && m.Dir != "/" && !part &&
+			!ownDir(m.Dir) && !strings.HasPrefix(m.Dir, keptDir+"/") && !slices.Contains(dirs, m.Dir) {
 			dirs = append(dirs, m.Dir)
 		}
 	}

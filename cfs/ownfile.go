@@ -1,6 +1,7 @@
 package cfs
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -10,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 
+	securejoin "github.com/cyphar/filepath-securejoin"
 	"github.com/otiai10/copy"
 	"golang.org/x/sys/unix"
 
@@ -141,11 +143,15 @@ func makeAbove(root, home, dir string) error {
 	if dir == "/" {
 		return os.MkdirAll(home, 0o755)
 	}
+	if _, err := os.Lstat(filepath.Join(home, dir)); err == nil {
+		return nil
+	}
 	if err := makeAbove(root, home, filepath.Dir(dir)); err != nil {
 		return err
 	}
 	var st unix.Stat_t
-	if err := unix.Stat(filepath.Join(root, dir), &st); err != nil {
+	shared, err := securejoin.SecureJoin(root, dir)
+	if err := cmp.Or(err, unix.Stat(shared, &st)); err != nil {
 		return err
 	}
 	own := filepath.Join(home, dir)
@@ -170,6 +176,34 @@ func copyDirs(from, to string) error {
 	return copy.Copy(from, to, copy.Options{PreserveOwner: true, Skip: func(info os.FileInfo, _, _ string) (bool, error) { return !info.IsDir(), nil }})
 }
 
+// ShareLogs has all nodes have the directories for logs that one has: a package makes them on the node where it is
+// installed, and what belongs to it may run elsewhere. The caller sees what users see.
+func ShareLogs() error {
+	const logs = "/var/log"
+	all, err := filepath.Glob(filepath.Join(keptDir, "*", logs))
+	all = slices.DeleteFunc(all, func(dir string) bool { return dir == OwnDir+logs })
+	all = append(all, logs) // the node that serves the root has them there
+	from, has := map[string]string{}, map[string]map[string]bool{}
+	for _, dir := range all {
+		has[dir] = map[string]bool{}
+		entries, rerr := os.ReadDir(dir)
+		err = errors.Join(err, rerr)
+		for _, e := range entries {
+			if has[dir][e.Name()] = true; e.IsDir() {
+				from[e.Name()] = filepath.Join(dir, e.Name())
+			}
+		}
+	}
+	for name, source := range from {
+		for _, dir := range all {
+			if !has[dir][name] {
+				err = errors.Join(err, copyDirs(source, filepath.Join(dir, name)))
+			}
+		}
+	}
+	return err
+}
+
 // settle makes the directory of a node's own files in the root at dir, with what nodes get that join, and shows it to the
 // processes of this mount namespace as OwnDir.
 func settle(dir string, n id.Node) error {
@@ -191,10 +225,23 @@ func settle(dir string, n id.Node) error {
 }
 
 // settleOnce does so for the node that serves the root, unless an earlier daemon did.
-func settleOnce(n id.Node) error {
+func settleOnce(n id.Node, more []string) error {
 	var above, self unix.Stat_t
 	if err := errors.Join(os.MkdirAll(OwnDir, 0o755), unix.Stat(filepath.Join(keptDir, n.String()), &above), unix.Stat(OwnDir, &self)); err == nil && above.Ino == self.Ino {
 		return nil
 	}
-	return settle("/", n)
+	return errors.Join(settle("/", n), showServer("/", n, more))
+}
+
+// linkOwn has OwnDir lead to the files of the node that has the root on its disk where nothing is mounted there: early
+// in its start, under the distribution's own init, and when ssi is uninstalled. The caller is not where users are.
+func linkOwn(root string, n id.Node) error {
+	tops, err := os.ReadDir(filepath.Join(root, keptDir, n.String()))
+	for _, top := range tops {
+		lerr := os.Symlink(filepath.Join("..", n.String(), top.Name()), filepath.Join(root, OwnDir, top.Name()))
+		if !errors.Is(lerr, fs.ErrExist) {
+			err = errors.Join(err, lerr)
+		}
+	}
+	return err
 }

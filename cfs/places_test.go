@@ -1,6 +1,7 @@
 package cfs
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"strings"
@@ -87,6 +88,73 @@ func TestPlaceAll(t *testing.T) {
 	}
 	if _, err := os.Stat(filepath.Join(root, keptDir, "2/var/tmp/kept")); err != nil {
 		t.Error(err)
+	}
+}
+
+// What the operator names is each node's own, too, and all see what the server has there.
+func TestLocalFiles(t *testing.T) {
+	root, own := testkit.Dir(t), testkit.Dir(t)
+	for _, name := range []string{"etc/fan control", "etc/resolv.conf", "var/log/syslog"} {
+		testkit.WriteFile(t, filepath.Join(root, name), "first", 0o644)
+	}
+	testkit.WriteFile(t, filepath.Join(own, "etc/resolv.conf"), "by DHCP", 0o644)
+	more := []string{"/etc/fan control", "/var/cache/later/", "/nowhere"}
+	has := func(name, want string) {
+		if b, err := os.ReadFile(filepath.Join(root, name)); string(b) != want {
+			t.Errorf("%s has %q (%v), want %q", name, b, err, want)
+		}
+	}
+	written := []string{"/etc/fan control", "/var/cache/later/file", "/var/lib/docker/file"}
+	inOwnNamespace(t, func() error {
+		err := errors.Join(showServer(root, 1, more), PlaceAll(root, 2, own, more...))
+		has("etc/fan control", "first")
+		has("etc/resolv.conf", "by DHCP")
+		for _, name := range written {
+			err = errors.Join(err, os.WriteFile(root+name, []byte("second"), 0o644))
+		}
+		has(keptDir+"/1/etc/fan control", "first")
+		has(keptDir+"/1/var/log/syslog", "first")
+		return err
+	})
+	has("etc/fan control", "first")
+	for _, name := range written {
+		has(keptDir+"/2"+name, "second")
+	}
+}
+
+// A full disk is said to be that, and leaves no half of a file for the next start.
+func TestFullRoot(t *testing.T) {
+	root := testkit.Dir(t)
+	inOwnNamespace(t, func() error {
+		if err := errors.Join(unix.Mount("", root, "tmpfs", 0, "size=4k"), writable(root), os.Mkdir(root+"/etc", 0o755),
+			os.WriteFile(root+machineID, []byte("of the server"), 0o444)); err != nil {
+			return err
+		}
+		if err := writable(root); err == nil || !strings.Contains(err.Error(), "is full") {
+			t.Errorf("full: %v", err)
+		}
+		if err := PlaceAll(root, 2, root); !errors.Is(err, unix.ENOSPC) {
+			t.Errorf("places on a full disk: %v", err)
+		}
+		if left, _ := os.ReadDir(root + keptDir + "/2/etc"); len(left) > 0 {
+			t.Errorf("left: %v", left)
+		}
+		err := unix.Mount("", root, "", unix.MS_REMOUNT|unix.MS_RDONLY, "")
+		if err := writable(root); err == nil || !strings.Contains(err.Error(), "is read-only") {
+			t.Errorf("read-only: %v", err)
+		}
+		return err
+	})
+}
+
+// The first node finds what mklocalfile gave it without ssi, too.
+func TestLinkOwn(t *testing.T) {
+	root := t.TempDir()
+	testkit.WriteFile(t, root+"/etc/motd", "hello", 0o644)
+	testkit.Must(t, errors.Join(os.MkdirAll(root+OwnDir, 0o755), os.Mkdir(root+keptDir+"/1", 0o755)))
+	testkit.Must(t, errors.Join(makeLocal(root, "/etc/motd"), linkOwn(root, 1), linkOwn(root, 1)))
+	if b, err := os.ReadFile(root + OwnDir + "/etc/motd"); string(b) != "hello" {
+		t.Errorf("%q, %v", b, err)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"net"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,7 +22,7 @@ import (
 const (
 	writeTime  = 5 * time.Second // for one change of the registry, or one question for an address
 	firstPause = time.Second     // after a failure
-	lastPause  = 30 * time.Second
+	lastPause  = 10 * time.Second
 )
 
 // maxHosts is how many addresses of the server a Place may have.
@@ -31,18 +32,23 @@ const maxHosts = 8
 type Place api.RootInfo
 
 func (p Place) check() error {
-	if p.Node == 0 || len(p.Hosts) == 0 || len(p.Hosts) > maxHosts || !filepath.IsAbs(p.Path) {
+	if p.Node == 0 || len(p.Hosts) == 0 && p.Device == "" || len(p.Hosts) > maxHosts || !filepath.IsAbs(p.Path) {
 		return fmt.Errorf("%+v is no place of a root", p)
 	}
 	return nil
 }
 
 func (p Place) same(q Place) bool {
-	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.Tunnel == q.Tunnel && p.Services == q.Services && slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path && slices.Equal(p.Disks, q.Disks)
+	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.Tunnel == q.Tunnel && p.Services == q.Services &&
+		slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path && slices.Equal(p.Disks, q.Disks) &&
+		slices.Equal(p.LocalFiles, q.LocalFiles) && p.Device == q.Device
 }
 
 // source is the place as mount(8) names it: 10.0.0.1:/ or [fd00::1]:/.
 func (p Place) source() string {
+	if p.Device != "" {
+		return p.Device
+	}
 	if p.Ceph {
 		return cephSource(p.Hosts, p.Path)
 	}
@@ -69,8 +75,15 @@ func placeIn(view registry.View) (p Place, err error) {
 	return p, nil
 }
 
+// HasServices reports whether there is a shared root whose services machines run.
+func HasServices(view registry.View) bool {
+	p, err := placeIn(view)
+	return err == nil && p.Services
+}
+
 // publish tells all nodes where the root is, if they do not know.
 func (r *Root) publish(ctx context.Context, want Place) error {
+	want.LocalFiles = r.LocalFiles
 	now, err := placeIn(r.Cluster.Registry().Stale())
 	if err == nil && now.same(want) {
 		return nil
@@ -108,13 +121,16 @@ func (r *Root) write(ctx context.Context, ops ...*registry.Op) error {
 
 // Config is what a node has to do with the shared root.
 type Config struct {
-	Kind     string // root of ssi.toml
-	Tunnel   bool   // tunnel of ssi.toml
-	Services bool   // services of [machine]
-	Memory   bool   // its own root is in memory: it takes the shared one
-	Cluster  *cluster.Cluster
+	Kind       string   // root of ssi.toml
+	Tunnel     bool     // tunnel of ssi.toml
+	Services   bool     // services of [machine]
+	LocalFiles []string // local_files of ssi.toml
+	Memory     bool     // its own root is in memory: it takes the shared one
+	Cluster    *cluster.Cluster
 	// Load loads a module of the kernel with what it needs.
 	Load func(module string) error
+	// Locks waits until the kernel's lock manager works; it is needed with Memory.
+	Locks func(context.Context) error
 	// View calls f on a thread in the mount namespace of users' processes, once there is one.
 	View func(ctx context.Context, f func() error) error
 	// Renew has processes of users created anew in that namespace: they get its new root.
@@ -133,6 +149,10 @@ type Root struct {
 	settled chan struct{} // see Settled
 	settle  func()        // closes it
 
+	running  chan struct{}   // closed when tunnel is set
+	released context.Context // ends with ReleaseDisks
+	release  func()
+
 	mu          sync.Mutex
 	status      api.PartInfo
 	mountStatus api.PartInfo
@@ -140,7 +160,8 @@ type Root struct {
 
 // New makes the part of a node; Run does its work.
 func New(c Config) *Root {
-	r := &Root{Config: c, settled: make(chan struct{})}
+	r := &Root{Config: c, settled: make(chan struct{}), running: make(chan struct{})}
+	r.released, r.release = context.WithCancel(context.Background())
 	r.settle = sync.OnceFunc(func() { close(r.settled) })
 	return r
 }
@@ -159,7 +180,7 @@ func (r *Root) Status() api.PartInfo {
 func (r *Root) tell(does string, wrong error, todo string) {
 	s := api.PartInfo{Does: does}
 	if wrong != nil {
-		s.Wrong, s.Todo = wrong.Error(), todo
+		s.Wrong, s.Todo = strings.ReplaceAll(wrong.Error(), "\n", "; "), todo
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -168,7 +189,7 @@ func (r *Root) tell(does string, wrong error, todo string) {
 	}
 	r.status = s
 	if wrong != nil {
-		r.Log.Warn("the shared root", "op", "root", "err", wrong)
+		r.Log.Warn("the shared root", "op", "root", "err", s.Wrong)
 	} else if does != "" {
 		r.Log.Info("the shared root", "op", "root", "what", does)
 	}
@@ -182,17 +203,23 @@ func (r *Root) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	r.tunnel = r.open(ctx, &wg)
+	close(r.running)
 	r.lives = sync.OnceFunc(func() {
 		r.settle()
-		wg.Go(func() { r.enforce(ctx) })
+		wg.Go(func() {
+			ctx, cancel := context.WithCancel(ctx)
+			defer cancel()
+			defer context.AfterFunc(r.released, cancel)()
+			r.enforce(ctx)
+		})
 	})
 	defer r.settle()
-	for pause := range retry.Until(ctx, firstPause, lastPause) {
+	for range retry.Until(ctx, firstPause, lastPause) {
 		err := r.work(ctx)
 		if err == nil {
 			return
 		}
-		r.tell("", err, fmt.Sprintf("it is tried again every %v", pause.Round(time.Second)))
+		r.tell("", err, fmt.Sprintf("it is tried again every %v", lastPause))
 		r.settle()
 	}
 }
@@ -200,7 +227,10 @@ func (r *Root) Run(ctx context.Context) {
 // work does what the configuration asks for. It returns nil when that is done, or ctx ends.
 func (r *Root) work(ctx context.Context) error {
 	servers, outside := config.RootServers(r.Kind)
+	device, disk := config.RootDisk(r.Kind)
 	switch {
+	case disk:
+		return r.announceDisk(ctx, device)
 	case outside:
 		return r.announce(ctx, servers)
 	case r.Kind == config.RootNFS:

@@ -1,6 +1,7 @@
 package cfs
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -33,7 +34,7 @@ func (r *Root) serve(ctx context.Context) error {
 			r.Log.Warn("the shared root", "op", "stop", "err", err)
 		}
 	}()
-	if err := r.View(ctx, func() error { return settleOnce(r.Cluster.Self()) }); err != nil {
+	if err := r.View(ctx, func() error { return settleOnce(r.Cluster.Self(), r.LocalFiles) }); err != nil {
 		return fmt.Errorf("this node's own files: %w", err)
 	}
 	mounts, err := r.openMounts(ctx)
@@ -52,15 +53,16 @@ func (r *Root) serve(ctx context.Context) error {
 			err = accounts.tell()
 		}
 		if err == nil {
-			below, err = r.export(s, mounts, below)
+			below, err = r.export(ctx, s, mounts, below)
 		}
 		if err == nil {
 			err = r.publish(ctx, Place{Node: r.Cluster.Self(), Tunnel: r.Tunnel, Services: r.Services, Hosts: r.own(r.Tunnel), Path: "/", Disks: below})
 		}
-		r.tell("its root is that of machines without a disk", err, "it is tried again")
 		if err == nil {
 			r.lives()
+			err = cmp.Or(writable("/"), linkOwn("/", r.Cluster.Self()))
 		}
+		r.tell("its root is that of machines without a disk", err, "it is tried again")
 		select {
 		case <-ctx.Done():
 			return nil
@@ -71,15 +73,18 @@ func (r *Root) serve(ctx context.Context) error {
 }
 
 // export lets others see the disks that are mounted now; below are those that they see.
-func (r *Root) export(s *nfsd.Server, mounts mountTable, below []string) ([]string, error) {
+func (r *Root) export(ctx context.Context, s *nfsd.Server, mounts mountTable, below []string) ([]string, error) {
+	lines, _ := r.lines(ctx) // readLines says what is wrong with them
+	local := localDirs(lines)
 	all, err := mounts.read()
-	if err != nil || slices.Equal(disks(all), below) {
+	now := slices.DeleteFunc(disks(all), func(dir string) bool { return slices.Contains(local, dir) })
+	if err != nil || slices.Equal(now, below) {
 		return below, err
 	}
-	if err := s.Export(disks(all)); err != nil { // tried again when they change
+	if err := s.Export(now); err != nil { // tried again when they change
 		r.Log.Warn("others do not see all disks of this node", "op", "root", "err", err)
 	}
-	return disks(all), nil
+	return now, nil
 }
 
 // start starts the server of the kernel, or takes over the one that an earlier daemon started.

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -24,8 +25,11 @@ func Rooted() (services, rooted bool) {
 
 // Modules are those of the kernel that a machine needs to get a root, as ssi.toml names it; all others come from there.
 func Modules(root string) []string {
+	if _, disk := config.RootDisk(root); disk {
+		return []string{"gfs2", "wireguard"}
+	}
 	switch s, _ := config.RootServers(root); {
-	case root == config.RootLocal:
+	case root == config.RootLocal || root == config.RootShared:
 		return nil
 	case s.Ceph:
 		return cephModules()
@@ -39,6 +43,8 @@ const (
 	// cacheTime is for how long attributes of files may be believed, in seconds: what another node changed is seen
 	// after that by stat(2), and at once when a file is opened.
 	cacheTime = 3
+	// slowTime is after how long it is said that the root is waited for.
+	slowTime = 20 * time.Second
 )
 
 // take makes the shared root that of the users' processes, as soon as there is one.
@@ -48,27 +54,35 @@ func (r *Root) take(ctx context.Context) error {
 		return err
 	}
 	r.tell("takes its root from "+place.source(), nil, "")
-	modules := []string{"nfsv4"}
-	if place.Ceph {
-		modules = cephModules()
-	}
-	for _, m := range modules {
-		if err := r.Load(m); err != nil {
-			return r.without(place, err)
+	if place.Device != "" {
+		var path string
+		if path, err = r.prepareDisk(ctx, place.Device); err == nil {
+			place.Device = path
 		}
+	} else {
+		err = r.prepareServer(ctx, place)
 	}
-	if place.Tunnel {
-		if err := r.tunnel.reach(ctx, r.Cluster.Identity().ID, place.Node); err != nil {
-			return r.without(place, err)
+	if err != nil {
+		return r.without(place, err)
+	}
+	slow := time.AfterFunc(slowTime, func() {
+		why := "the server does not answer yet"
+		if place.Device != "" {
+			why = "the disk, or a node that has it, does not answer yet"
 		}
-	}
+		r.tell("", r.without(place, errors.New(why)), "it is waited for")
+	})
 	var news bool
 	err = r.View(ctx, func() (err error) {
 		news, err = r.enter(place)
 		return err
 	})
+	slow.Stop()
 	if err == nil && news {
 		err = r.Renew()
+	}
+	if err == nil && !place.Outside {
+		err = offerBootTools(place.Node)
 	}
 	if err == nil {
 		if merr := r.offerModules(ctx); merr != nil {
@@ -81,6 +95,25 @@ func (r *Root) take(ctx context.Context) error {
 	}
 	r.tell("has its root from "+place.source(), nil, "")
 	r.lives()
+	return nil
+}
+
+// prepareServer gets this machine ready to mount a root that is served.
+func (r *Root) prepareServer(ctx context.Context, place Place) error {
+	modules := []string{"nfsv4"}
+	if place.Ceph {
+		modules = cephModules()
+	}
+	for _, m := range modules {
+		if err := r.Load(m); err != nil {
+			return err
+		}
+	}
+	if place.Tunnel {
+		if err := r.tunnel.reach(ctx, r.Cluster.Identity().ID, place.Node); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -113,7 +146,8 @@ func (r *Root) await(ctx context.Context) (Place, error) {
 // thread must see /proc without its help: that is the clusterwide one.
 func (r *Root) enter(p Place) (news bool, err error) {
 	var st unix.Statfs_t
-	if err := unix.Statfs("/", &st); err != nil || st.Type == unix.NFS_SUPER_MAGIC || st.Type == cephMagic {
+	if err := unix.Statfs("/", &st); err != nil || st.Type == unix.NFS_SUPER_MAGIC || st.Type == cephMagic ||
+		st.Type == gfs2Magic {
 		return false, err
 	}
 	if err := os.MkdirAll(mountDir, 0o700); err != nil {
@@ -139,7 +173,12 @@ func (r *Root) enter(p Place) (news bool, err error) {
 	if err != nil {
 		return false, err
 	}
-	if err := PlaceAll(mountDir, r.Cluster.Self(), "/"); err != nil {
+	if !p.Outside {
+		if err := showServer(mountDir, p.Node, p.LocalFiles); err != nil {
+			return false, err
+		}
+	}
+	if err := PlaceAll(mountDir, r.Cluster.Self(), "/", p.LocalFiles...); err != nil {
 		return false, err
 	}
 	return true, become(mountDir)
@@ -147,6 +186,9 @@ func (r *Root) enter(p Place) (news bool, err error) {
 
 // mount mounts the root at mountDir, if people could live there.
 func (r *Root) mount(p Place) (err error) {
+	if p.Device != "" {
+		return mountGFS2(p.Device)
+	}
 	if p.Ceph {
 		return r.mountCeph(p)
 	}

@@ -190,7 +190,7 @@ func (j *joinService) checkName(n id.Node, name string) (mod uint64, err error) 
 	for other := id.Node(1); owner == 0 && other <= id.MaxNode; other++ {
 		var given number
 		e, err := view.Get(keyNumber(other))
-		if err == nil && other != n && members.Get(other).Incarnation == 0 && !j.c.shutOut(other) &&
+		if err == nil && other != n && members.Get(other).Incarnation == 0 && !j.c.ShutOut(other) &&
 			json.Unmarshal(e.Value, &given) == nil && strings.EqualFold(given.Hostname, name) {
 			owner = other // it has its certificate and did not start yet
 		}

@@ -48,7 +48,8 @@ type Config struct {
 	// returns. It must be quick, and call nothing of the Cluster.
 	OnServing func(Serving)
 	// OnGone cleans up after a node that left the membership, once for each life of it. The dead node stays in KCLEANUP, and cannot
-	// join again, until that was done without an error on all others.
+	// join again, until that was done without an error on all others. A daemon that starts hears again of the ends in
+	// its log, also of nodes that are back: what all nodes share must not be cleaned up after those.
 	OnGone func(ctx context.Context, n id.Node, cause string) error
 	// InitWork is what only the node that holds init does. Each runs while this
 	// node holds it; its context ends with the hold, and it must return then: before

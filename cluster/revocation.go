@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"os"
@@ -98,14 +99,13 @@ func (c *Cluster) Revoke(ctx context.Context, n id.Node, cause string) error {
 	if _, err := c.Registry().Put(ctx, true, keyRevokedNode(n), before, 0); err != nil {
 		return err
 	}
-	if c.members.Load().Get(n).State.Alive() {
-		if cause == "" {
-			cause = "its certificates were revoked"
-		}
-		_, err = c.SetState(ctx, n, member.KCleanup, cause)
-		if errno.Is(err, errno.NotFound) { // it is gone and forgotten already
-			err = nil
-		}
+	if !c.members.Load().Get(n).State.Alive() {
+		return nil
+	}
+	_, err = c.SetState(ctx, n, member.KCleanup, cmp.Or(cause, "its certificates were revoked"))
+	// It is forgotten already; or it was the leader, and the next one declares it dead: nobody hears it any more.
+	if errno.Is(err, errno.NotFound) || errno.Is(err, errno.Unknown) {
+		return nil
 	}
 	return err
 }
@@ -119,7 +119,7 @@ func (c *Cluster) forgetRevoked(ctx context.Context) {
 		view, changed := c.members.Get()
 		var again <-chan time.Time
 		for _, n := range view.Nodes {
-			if n.State != member.Down || !c.shutOut(n.Node) {
+			if n.State != member.Down || !c.ShutOut(n.Node) {
 				continue
 			}
 			if _, err := c.command(ctx, member.Command{Op: member.Remove, Node: n.Node, Cause: "revoked"}); err != nil && ctx.Err() == nil {
@@ -137,8 +137,8 @@ func (c *Cluster) forgetRevoked(ctx context.Context) {
 	}
 }
 
-// shutOut reports whether a node was revoked and not given its number anew since.
-func (c *Cluster) shutOut(n id.Node) bool {
+// ShutOut reports whether a node was revoked and not given its number anew since.
+func (c *Cluster) ShutOut(n id.Node) bool {
 	view := c.hub.View()
 	revoked, err := view.Get(keyRevokedNode(n))
 	if err != nil {

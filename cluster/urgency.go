@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/keeper"
 	"ssi/internal/sys"
 )
 
@@ -27,7 +28,7 @@ type urgency struct {
 func newUrgency(lease time.Duration, log *slog.Logger) *urgency {
 	// Several nodes may share a machine, each in a PID namespace. In real time each would
 	// have the processor for longer than the others can wait (sched_rr_get_interval(2)).
-	realTime := sys.FirstPIDNamespace()
+	realTime := keeper.OnMachine()
 	return &urgency{lease: lease, log: log, hasten: func(on bool) error { return sys.Hasten(on, realTime) }}
 }
 

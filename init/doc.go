@@ -12,6 +12,9 @@
 // again. Without them the next one ends the programs first. A place has one init: who comes second finds the file of
 // the first locked (claim), says so and changes nothing.
 //
+// Where the services of the distribution run, process 1 has one role, world. In its PID namespace there is another role
+// init, which has all the others, and ends them after the services; its exit status says how the machine is to end.
+//
 // Everything that parses or may hang is in the role boot. It asks by the keeper's
 // connection for the little that only process 1 can do: executing the init of
 // a new root (switchRoot), feeding the hardware watchdog, ending the machine. If it crashes
@@ -46,6 +49,7 @@
 //	watchChildren, readSignals   tell it what there is to reap, and what signals ask for; they end with the process
 //	link.read      one for each life of a role: takes its messages; link.close waits
 //	link.report    one for each life of the role node: sends it exits; link.close waits
+//	acceptLinks    maxLogins, where services run: serve who lets a login in; they end with the process
 //	the last sync  writes the file systems at the end, waited for up to syncTime
 //
 // They share with Run only store and ring, each under a lock of its own, which is held while nothing blocks and the

@@ -19,6 +19,9 @@ import (
 // answerTime is how long the node role may leave its answers unread.
 const answerTime = 5 * time.Second
 
+// maxRecent is more reports than the socket holds.
+const maxRecent = 512
+
 // request is what the node role, or the role boot, asks of the main loop.
 type request struct {
 	op  keeper.Op
@@ -61,6 +64,9 @@ type link struct {
 	rights   rights
 	stop     chan struct{}
 	wg       sync.WaitGroup
+	// recent is the last ends, which the next life is told again: this one may die before it has passed them on. Of
+	// Run alone.
+	recent []proc.Exit
 }
 
 // newLink makes the connection and returns the role's end of it.

@@ -27,10 +27,9 @@ const (
 type role struct {
 	name     string
 	args     []string
-	oomScore int           // oom_score_adj(5): -1000 never killed, 0 like any program
-	ends     bool          // that it ends is no news
-	off      bool          // not started any more
-	orderly  time.Duration // see Service
+	oomScore int  // oom_score_adj(5): -1000 never killed, 0 like any program
+	ends     bool // that it ends is no news
+	off      bool // not started any more
 
 	pid     int // 0: not running
 	started time.Time
@@ -106,12 +105,4 @@ func exitOf(pid int, ws unix.WaitStatus, ru *unix.Rusage) proc.Exit {
 		PID: int32(pid), Status: ws,
 		UserTime: ru.Utime.Nano() / 1000, SystemTime: ru.Stime.Nano() / 1000, MaxRSS: ru.Maxrss,
 	}
-}
-
-// describe is the end of a role in words.
-func describe(ws unix.WaitStatus) string {
-	if ws.Signaled() {
-		return "killed by " + unix.SignalName(ws.Signal())
-	}
-	return "exit status " + strconv.Itoa(ws.ExitStatus())
 }

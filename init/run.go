@@ -18,6 +18,7 @@ import (
 
 	"ssi/init/boot"
 	"ssi/internal/keeper"
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
 
@@ -30,7 +31,8 @@ type Options struct {
 	Rexecd   []string     // arguments that make it the role rexecd; without them there is none
 	Boot     []string     // arguments that make it the role boot; without them a machine starts without it
 	Getty    []string     // arguments, besides the terminal, that make it the role getty; without them there is none
-	Services []Service    // more roles of a machine that was started by Boot
+	Services []Service    // more roles of a machine
+	World    World        // without its arguments there is none
 	Hostname string       // set if this is process 1 and it is not empty
 	RunDir   string       // default /run/ssi
 	Cgroup   string       // name of the cgroup made for the spawn role; default "ssi"
@@ -45,6 +47,7 @@ type initd struct {
 	o        Options
 	log      *slog.Logger
 	isInit   bool
+	inWorld  bool     // all processes are its business, but process 1 is the init of the distribution
 	machine  bool     // process 1 of the machine and not of a PID namespace
 	certain  bool     // machine is known and not only feared
 	mounts   []string // what this process mounted
@@ -61,6 +64,9 @@ type initd struct {
 	link     *link         // to the node role; nil: it does not run
 	mount    *role         // nil: none
 	rexecd   *role         // nil: none
+	world    *role         // nil: none
+	late     time.Time     // when logins may begin at the latest; zero: they have, or there are none
+	offered  bool          // by offerLinks
 	spawn    *role
 	node     *role
 	roles    []*role   // all of them, in the order of their start
@@ -128,6 +134,7 @@ func newInitd(o Options) *initd {
 	}
 	d := &initd{
 		o: o, log: log, isInit: os.Getpid() == 1,
+		inWorld:  os.Getpid() == keeper.WorldPID && os.Getenv(keeper.WorldEnv) != "",
 		store:    &store{files: map[string]*os.File{}},
 		ring:     &ring{more: make(chan struct{}, 1)},
 		requests: make(chan request, 1),
@@ -147,6 +154,9 @@ func newInitd(o Options) *initd {
 	}
 	return d
 }
+
+// hasAll reports whether every process of the PID namespace ends with this one.
+func (d *initd) hasAll() bool { return d.isInit || d.inWorld }
 
 // safely runs f; a panic is logged and the role goes on: process 1 may not end.
 func (d *initd) safely(op string, f func()) {
@@ -185,7 +195,12 @@ func (d *initd) prepare() error {
 			note(d.useConsole())
 		}
 	}
-	err := d.claim.take(d.o.RunDir)
+	var err error
+	if !d.inWorld { // else the one outside has the place
+		err = d.claim.take(d.o.RunDir)
+	} else if keeper.OnMachine() {
+		note(d.useConsole())
+	}
 	if err != nil && !d.machine {
 		unmount(d.mounts)
 		return err
@@ -302,7 +317,7 @@ func (d *initd) withLink(may rights) func() ([]*os.File, []string, func(), error
 			return []*os.File{theirs}, env, l.close, nil
 		}
 		d.link = l
-		return []*os.File{theirs}, env, func() { d.link = nil; l.close() }, nil
+		return []*os.File{theirs}, env, func() { d.link = nil; l.close(); d.ring.put(l.recent) }, nil
 	}
 }
 
@@ -332,9 +347,15 @@ func (d *initd) step() {
 	if d.starting != nil && d.starting.over {
 		d.afterBoot()
 	}
+	if !d.late.IsZero() && time.Until(d.late) <= 0 {
+		d.startLate(time.Now())
+	}
 	d.startRoles()
 	d.watchdog.ping(time.Now())
 	wait := d.watchdog.wait(time.Now())
+	if !d.late.IsZero() {
+		wait = min(wait, time.Until(d.late))
+	}
 	for _, r := range d.roles {
 		if r.pid == 0 && !r.off {
 			wait = min(wait, time.Until(r.due))
@@ -359,6 +380,10 @@ func (d *initd) requested(r request) {
 	case keeper.OpRespawn:
 		d.spawn.signal(unix.SIGKILL)
 	case keeper.OpReady:
+		if r.arg == keeper.ReadyServices && !d.hasAll() { // the init of the machine is the world
+			d.note(d.offerLinks())
+			d.addWorld()
+		}
 		d.startLate(time.Now())
 	case keeper.OpEnd:
 		d.end(keeper.Ending(r.arg[0]), "a role")
@@ -397,9 +422,7 @@ func (d *initd) reap() (left bool) {
 			return true
 		}
 		if r := d.roleOf(pid); r == nil {
-			if e := exitOf(pid, ws, &ru); d.link == nil || !d.link.tell(e) {
-				d.ring.add(e)
-			}
+			d.report(exitOf(pid, ws, &ru))
 		} else if ws.Exited() || ws.Signaled() {
 			r.exited(ws, time.Now())
 			r.off = r.ends && ws.Exited() && ws.ExitStatus() == boot.StatusNoLogin
@@ -407,9 +430,20 @@ func (d *initd) reap() (left bool) {
 				d.starting.over, d.starting.status = true, ws
 				r.off = false
 			} else if d.ending == 0 && !r.ends {
-				d.log.Warn("role ended", "op", r.name, "pid", pid, "err", describe(ws), "again_in", r.delay)
+				d.log.Warn("role ended", "op", r.name, "pid", pid, "err", proc.Describe(ws), "again_in", r.delay)
 			}
 		}
+	}
+}
+
+// report has the node role told of a process.
+func (d *initd) report(e proc.Exit) {
+	l := d.link
+	if l == nil || !l.tell(e) {
+		d.ring.add(e)
+	}
+	if l != nil && (e.Status.Exited() || e.Status.Signaled()) {
+		l.recent = append(l.recent[max(len(l.recent)+1-maxRecent, 0):], e)
 	}
 }
 

@@ -21,14 +21,19 @@ const (
 	killTime = 2 * time.Second  // processes end after SIGKILL
 	syncTime = 10 * time.Second // file systems are written
 	saveTime = 5 * time.Second  // what the next start needs is saved
-	pingTime = time.Second      // the watchdog is looked at
+	pingTime = time.Second / 10 // the watchdog is looked at, and processes that are no children
 	endTime  = time.Minute      // swap is read back, file systems are unmounted
 )
 
 // shutdown ends everything: the users' processes while all roles still serve them, then
 // the node role, which leaves the cluster, and the others.
 func (d *initd) shutdown() {
-	d.endOrderly()
+	if d.machine || d.inWorld {
+		if err := os.WriteFile(keeper.EndMark, nil, 0o644); err != nil {
+			d.log.Warn("shared disks stay mounted", "op", "shutdown", "err", err)
+		}
+	}
+	d.stopServices()
 	if !d.endUsers() {
 		d.signalUsers(unix.SIGKILL)
 	}
@@ -41,7 +46,7 @@ func (d *initd) shutdown() {
 		d.helper(saveTime, boot.ArgSave)
 	}
 	none := func(left bool) bool { return !left }
-	if d.isInit { // -1 is every process of the machine, or of the namespace, except this one
+	if d.hasAll() { // -1 is every process of the machine, or of the namespace, except this one
 		_ = unix.Kill(-1, unix.SIGTERM)
 		_ = unix.Kill(-1, unix.SIGCONT)
 		if !d.await(termTime, none) {
@@ -60,7 +65,7 @@ func (d *initd) shutdown() {
 	// With the mount role gone, who reads its file system ends when nobody holds
 	// that any more.
 	d.store.close()
-	if !d.await(killTime, none) && d.isInit {
+	if !d.await(killTime, none) && d.hasAll() {
 		d.log.Warn("processes do not end", "op", "shutdown")
 	}
 	d.cgroup.remove()
@@ -69,19 +74,6 @@ func (d *initd) shutdown() {
 	}
 	if d.machine && len(d.o.Boot) > 0 {
 		d.helper(endTime, boot.ArgEnd)
-	}
-}
-
-// endOrderly ends the roles that take their time.
-func (d *initd) endOrderly() {
-	for _, r := range d.roles {
-		if r.pid == 0 || r.orderly == 0 {
-			continue
-		}
-		r.signal(unix.SIGTERM)
-		if !d.await(r.orderly, func(bool) bool { return r.pid == 0 }) {
-			d.log.Warn("the role did not end", "op", r.name, "after", r.orderly)
-		}
 	}
 }
 
@@ -119,7 +111,7 @@ func (d *initd) signalUsers(s unix.Signal) {
 // ended. Another init has those of its cgroup; all others are none of its business.
 func (d *initd) users(f func(pid int) bool) {
 	var pids []int
-	if d.isInit {
+	if d.hasAll() {
 		pids, _ = proc.Numbers("/proc")
 	} else {
 		pids = d.cgroup.pids()
@@ -132,7 +124,7 @@ func (d *initd) users(f func(pid int) bool) {
 }
 
 func (d *initd) isUser(pid int) bool {
-	if pid == 1 || d.serves(pid) {
+	if pid == 1 || pid == os.Getpid() || d.serves(pid) {
 		return false
 	}
 	dir := "/proc/" + strconv.Itoa(pid)
@@ -173,6 +165,9 @@ func (d *initd) await(limit time.Duration, done func(left bool) bool) bool {
 
 // exit is the one way out: the machine, the namespace or this process ends.
 func (d *initd) exit() int {
+	if d.inWorld {
+		return keeper.StatusEnding + int(d.ending)
+	}
 	if !d.isInit {
 		return 0
 	}

@@ -48,7 +48,11 @@ func (d *initd) readSignals(caught *sys.Signals) {
 			d.log.Error("no signal is obeyed any more", "op", "signals", "err", err)
 			return
 		}
-		if e := endingOf(&info, d.isInit, func() bool { return busyBoxHalts("/") }); e != 0 {
+		e := endingOf(&info, d.hasAll(), func() bool { return d.isInit && busyBoxHalts("/") })
+		if d.inWorld && info.PID == 1 && info.Signal == unix.SIGTERM {
+			e = forcedEnding()
+		}
+		if e != 0 {
 			d.signals <- asked{e, "signal " + signalName(info.Signal)}
 		} else {
 			d.log.Info("a signal that asks for nothing here", "op", signalName(info.Signal), "pid", info.PID, "uid", info.UID)

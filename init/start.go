@@ -9,6 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/init/boot"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
 )
 
 // maxFailures is how often the role boot, or its emergency shell, may crash before
@@ -24,10 +26,6 @@ type Service struct {
 	Name     string
 	Args     []string // of the binary
 	OOMScore int      // oom_score_adj(5)
-	Enters   bool     // it may enter what users see, as logins do
-	Ends     bool     // that it ends is no news, and by boot.StatusNoLogin it says that it is not needed
-	// Orderly is how long it gets to end by SIGTERM before everything else does; 0: it ends with the others.
-	Orderly time.Duration
 }
 
 // starting is the state of a machine before its roles run.
@@ -44,6 +42,7 @@ type starting struct {
 // prepareStart has the role boot run before the others.
 func (d *initd) prepareStart() {
 	if len(d.o.Boot) == 0 || !d.machine && !d.o.testBoot {
+		d.chooseRoles(d.inWorld && keeper.OnMachine())
 		return
 	}
 	r := &role{name: "boot", args: d.o.Boot, oomScore: -900, prepare: d.withLink(startsMachine)}
@@ -77,7 +76,7 @@ func (d *initd) afterBoot() {
 		d.goOn()
 	default:
 		if s.failures++; s.failures >= maxFailures {
-			d.rescue(fmt.Sprintf("the role boot ended %d times: %s", s.failures, describe(s.status)))
+			d.rescue(fmt.Sprintf("the role boot ended %d times: %s", s.failures, proc.Describe(s.status)))
 		}
 	}
 }
@@ -88,17 +87,26 @@ func (d *initd) rescue(why string) {
 	d.starting.role.args = append(slices.Clone(d.o.Boot), boot.ArgEmergency, why)
 }
 
-// goOn starts the roles and, once the node serves, a login on each console.
+// goOn is for a machine that has started.
 func (d *initd) goOn() {
 	d.roles = d.starting.next
 	d.starting = nil
-	late := time.Now().Add(lateStart)
+	d.chooseRoles(true)
+}
+
+// chooseRoles starts the roles and on a machine, once the node serves, a login on each console.
+func (d *initd) chooseRoles(machine bool) {
+	if d.isInit && d.o.World.Wanted != nil && d.o.World.Wanted() {
+		d.roles = nil
+		d.addWorld()
+		return
+	}
+	d.late = time.Now().Add(lateStart)
+	if !machine {
+		return
+	}
 	for _, s := range d.o.Services {
-		r := &role{name: s.Name, args: s.Args, oomScore: s.OOMScore, prepare: nothing, ends: s.Ends, orderly: s.Orderly, due: late}
-		if s.Enters {
-			r.prepare = d.withLink(letsIn)
-		}
-		d.roles = append(d.roles, r)
+		d.roles = append(d.roles, &role{name: s.Name, args: s.Args, oomScore: s.OOMScore, prepare: nothing, due: d.late})
 	}
 	if len(d.o.Getty) == 0 {
 		return
@@ -109,12 +117,16 @@ func (d *initd) goOn() {
 	}
 	for _, tty := range boot.Terminals(string(active)) {
 		d.roles = append(d.roles, &role{name: "getty " + tty, args: append(slices.Clone(d.o.Getty), tty),
-			prepare: d.withLink(letsIn), ends: true, due: late})
+			prepare: d.withLink(letsIn), ends: true, due: d.late})
 	}
 }
 
-// startLate starts the roles that have never run.
+// startLate starts the roles that have never run, and in a world its services.
 func (d *initd) startLate(now time.Time) {
+	d.late = time.Time{}
+	if d.inWorld {
+		d.note(d.offerLinks())
+	}
 	for _, r := range d.roles {
 		if r.pid == 0 && r.started.IsZero() && r.due.After(now) {
 			r.due = now

@@ -42,6 +42,10 @@ func (s *startFlags) add(cmd *cobra.Command) {
 	f.StringVar(&s.disk, "disk", "512M", "size of each node's disk, which lies in memory")
 	f.StringArrayVar(&s.Share, "share", nil, "a directory of this machine that the nodes see, each as its own copy; may be repeated")
 	f.StringVar(&s.Root, "root", "", "a directory with a distribution (/ is this machine's): the one root of all nodes, which do not change it")
+	f.BoolVar(&s.Apart, "apart", false,
+		"with --root: each node has a copy of it, as machines have that were installed one by one")
+	f.BoolVar(&s.Services, "services", false,
+		"with --root: run the services of that distribution, too, under its systemd")
 	f.Uint64Var(&s.Seed, "seed", 0, "seed of the random losses")
 	f.DurationVar(&s.Timeout, "timeout", 0, fmt.Sprintf("how long to wait until all nodes are UP (default %v, with --vm %v)", DefaultTimeout, VMTimeout))
 	f.BoolVar(&s.vm, "vm", false, "the nodes are machines (QEMU): node 1 boots the others over the network")
@@ -59,6 +63,12 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	var err error
 	if o.Disk, err = c.bytesOf(s.disk); err != nil {
 		return o, err
+	}
+	if o.Services && o.Root == "" {
+		return o, applet.Usagef("--services needs --root: the nodes run what is installed in it")
+	}
+	if o.Apart && (o.Root == "" || s.vm) {
+		return o, applet.Usagef("--apart is for --root without --vm: each node has a copy of that directory")
 	}
 	if s.vm {
 		for _, name := range []string{"disk", "share"} {

@@ -10,6 +10,8 @@ import (
 	"strconv"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/config"
 )
 
 // Directories of a node.
@@ -35,13 +37,13 @@ func (m *machine) layDisk() error {
 	if err := mountFS("tmpfs", disk, unix.MS_NOSUID, "mode=755,size="+strconv.FormatInt(m.s.opts.Disk, 10)); err != nil {
 		return err
 	}
-	if m.s.opts.Root != "" {
+	if m.s.opts.oneRoot() {
 		if err := m.joinRoot(disk, root); err != nil {
 			return err
 		}
 		return m.writeFiles()
 	}
-	if err := layer(disk, "root", hostRoot, root); err != nil {
+	if err := layer(disk, "root", m.s.host.base, root); err != nil {
 		return err
 	}
 	for i, dir := range m.s.opts.Share {
@@ -148,8 +150,16 @@ func likeHost(host, at string) error {
 
 // writeFiles writes what a node finds on its disk at first boot.
 func (m *machine) writeFiles() error {
-	config := fmt.Sprintf("# Written by ssi lab.\nprofile = %q\nname = %q\naddr = %q\n", m.s.opts.Profile, Host(m.n), Addr(m.n)+":"+icsPort)
-	if m.s.opts.Root == "" { // see joinRoot
+	text := fmt.Sprintf("# Written by ssi lab.\nprofile = %q\nname = %q\naddr = %q\n", m.s.opts.Profile, Host(m.n),
+		Addr(m.n)+":"+icsPort)
+	if m.s.opts.Services {
+		kind := config.RootShared
+		if m.s.opts.Apart {
+			kind = config.RootLocal
+		}
+		text += fmt.Sprintf("root = %q\n\n[machine]\nservices = true\n", kind)
+	}
+	if !m.s.opts.oneRoot() { // see joinRoot
 		if err := writeNew(m.pathIn("/etc/hostname"), Host(m.n)+"\n", 0o644); err != nil {
 			return err
 		}
@@ -157,7 +167,7 @@ func (m *machine) writeFiles() error {
 	for _, f := range []struct {
 		path, text string
 	}{
-		{configDir + "/ssi.toml", config},
+		{configDir + "/ssi.toml", text},
 		{"/etc/profile.d/ssi-lab.sh", "PATH=" + linkDir + ":$PATH\n"},
 	} {
 		if err := writeNew(m.pathIn(f.path), f.text, 0o644); err != nil {

@@ -16,6 +16,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/keeper"
 	"ssi/internal/pty"
 	"ssi/internal/sys"
 )
@@ -197,6 +198,24 @@ func enter(pidfd *os.File) error {
 	}
 	if err != nil {
 		return fmt.Errorf("enter the node: %w", err)
+	}
+	return enterWorld()
+}
+
+// enterWorld leads on to where people live, on a node with services.
+func enterWorld() error {
+	init, _ := keeper.World()
+	if init == 0 {
+		return nil
+	}
+	for _, kind := range []string{"pid", "mnt"} {
+		ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/%s", init, kind))
+		if err == nil {
+			err = errors.Join(unix.Setns(int(ns.Fd()), 0), ns.Close())
+		}
+		if err != nil {
+			return fmt.Errorf("enter the world of the node: %w", err)
+		}
 	}
 	return nil
 }

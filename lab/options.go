@@ -36,19 +36,21 @@ const (
 
 // Options describe a lab. The zero value is a lab of three nodes.
 type Options struct {
-	Name    string        `json:"name"`         // letters, digits, '-', '_'; default DefaultName
-	Nodes   int           `json:"nodes"`        // 1 to MaxNodes; default 3
-	Profile string        `json:"profile"`      // timing profile of the cluster; default "fast", of machines and of more than maxFast nodes "lan"
-	Disk    int64         `json:"disk"`         // size of each node's disk in bytes; default DefaultDisk
-	Share   []string      `json:"share"`        // directories of the host that nodes see at the same path, as private copies
-	Root    string        `json:"root"`         // a directory that is the root of all nodes together, which write to a layer of their own; "": each has that of the host
-	Binary  string        `json:"binary"`       // what the nodes and the supervisor run; default this program
-	Former  string        `json:"former"`       // what the nodes run until Upgrade, a binary of another version; default Binary
-	Seed    uint64        `json:"seed"`         // of the random losses
-	Detach  bool          `json:"-"`            // the lab outlives this process
-	NoWait  bool          `json:"-"`            // do not wait until the nodes are UP
-	Timeout time.Duration `json:"-"`            // for the nodes to be UP; default DefaultTimeout, or VMTimeout
-	VM      *VM           `json:"vm,omitempty"` // the nodes are machines; Disk and Share are not used
+	Name     string        `json:"name"`         // letters, digits, '-', '_'; default DefaultName
+	Nodes    int           `json:"nodes"`        // 1 to MaxNodes; default 3
+	Profile  string        `json:"profile"`      // timing profile of the cluster; default "fast", of machines and of more than maxFast nodes "lan"
+	Disk     int64         `json:"disk"`         // size of each node's disk in bytes; default DefaultDisk
+	Share    []string      `json:"share"`        // directories of the host that nodes see at the same path, as private copies
+	Root     string        `json:"root"`         // a directory that is the root of all nodes together, which write to a layer of their own; "": each has that of the host
+	Apart    bool          `json:"apart"`        // each node has a copy of Root instead, as machines have that are installed one by one
+	Services bool          `json:"services"`     // those of the distribution in Root run, each where the cluster places it
+	Binary   string        `json:"binary"`       // what the nodes and the supervisor run; default this program
+	Former   string        `json:"former"`       // what the nodes run until Upgrade, a binary of another version; default Binary
+	Seed     uint64        `json:"seed"`         // of the random losses
+	Detach   bool          `json:"-"`            // the lab outlives this process
+	NoWait   bool          `json:"-"`            // do not wait until the nodes are UP
+	Timeout  time.Duration `json:"-"`            // for the nodes to be UP; default DefaultTimeout, or VMTimeout
+	VM       *VM           `json:"vm,omitempty"` // the nodes are machines; Disk and Share are not used
 }
 
 // complete fills in the defaults and checks the rest.
@@ -96,6 +98,13 @@ func (o *Options) complete() error {
 			return errno.New(errno.Invalid, "lab", 0, "%q cannot be the root of the nodes: give the clean absolute path of the root of a distribution, and share nothing else", o.Root)
 		}
 	}
+	if (o.Services || o.Apart) && o.Root == "" {
+		return errno.New(errno.Invalid, "lab", 0, "services are those of a distribution: say where its root is")
+	}
+	if o.Apart && o.VM != nil {
+		return errno.New(errno.Invalid, "lab", 0,
+			"machines live in the root of the first: only nodes without --vm have one each")
+	}
 	if o.Binary == "" {
 		exe, err := os.Executable()
 		if err != nil {
@@ -111,6 +120,9 @@ func (o *Options) complete() error {
 	}
 	return nil
 }
+
+// oneRoot reports whether all nodes have one root file system.
+func (o *Options) oneRoot() bool { return o.Root != "" && !o.Apart }
 
 // ownDirs are what every node has of its own and cannot be shared.
 func ownDirs() []string { return []string{"/run", "/dev", "/proc", "/sys", configDir, stateDir} }

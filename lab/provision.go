@@ -24,7 +24,7 @@ type join struct {
 // firstCommands are run in the node before its first PID 1.
 func (m *machine) firstCommands() [][]string {
 	var list [][]string
-	if !m.given && (m.s.opts.Root == "" || m.n == 1) {
+	if !m.given && (!m.s.opts.oneRoot() || m.n == 1) {
 		list = append(list, []string{"/sbin/ssi", "--install", linkDir})
 	}
 	if m.n == 1 {
@@ -91,7 +91,7 @@ func (m *machine) writeJoin(j *join) error {
 	if j == nil {
 		return nil
 	}
-	if j.links != nil && m.s.opts.Root == "" { // those of the first node are there for all
+	if j.links != nil && !m.s.opts.oneRoot() { // those of the first node are there for all
 		if err := m.writeLinks(j.links); err != nil {
 			return err
 		}

@@ -92,7 +92,7 @@ func enterOwnRoot(o *Options) (hostFacts, error) {
 	if to, err := os.Readlink(base + sbin); err == nil {
 		sbin = filepath.Join("/", to)
 	}
-	facts.ssi = filepath.Join(sbin, "ssi")
+	facts.ssi, facts.base = filepath.Join(sbin, "ssi"), base
 	return facts, nil
 }
 

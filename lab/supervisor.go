@@ -322,6 +322,7 @@ func (s *supervisor) add(ctx context.Context) (id.Node, error) {
 // the host's root.
 type hostFacts struct {
 	ssi     string   // where /sbin/ssi of a node really is, e.g. /usr/sbin/ssi
+	base    string   // the root file system over which a node writes
 	devices []device // device nodes for /dev
 }
 

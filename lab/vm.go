@@ -16,6 +16,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/vm"
+	"ssi/netboot"
 	"ssi/netboot/initramfs"
 )
 
@@ -41,10 +42,6 @@ const (
 	firstLabel = "ssi-state"
 	firstSize  = 512 << 20 // bytes; what is not written takes no room
 	makeFS     = "mke2fs"
-	// bootGiven is netboot.Given: the file made-of says that what node 1 boots the
-	// others with (netboot/ in its state, see package netboot) is to be served as it
-	// is. Making it takes an emulated processor a minute.
-	bootGiven = "given\n"
 )
 
 // How to get a kernel for machines.
@@ -158,14 +155,14 @@ func (v *VM) pack(ctx context.Context, o *Options) error {
 	if err == nil {
 		err = os.WriteFile(filepath.Join(others, "vmlinuz"), kernel, 0o644)
 	}
-	if err == nil {
-		err = os.WriteFile(filepath.Join(others, "made-of"), []byte(bootGiven), 0o644)
-	}
 	switch {
 	case err != nil:
 	case o.Root != "":
 		err = v.rootDisk(ctx, o, state)
 	default:
+		if err = netboot.Give(others); err != nil {
+			break
+		}
 		err = makeDisk(ctx, filepath.Join(dir, firstDisk), state, firstLabel, firstSize)
 	}
 	if err == nil {
@@ -215,7 +212,10 @@ enable = true
 range = "%s100-%s199"
 unknown = "wait"
 cmdline = "console=ttyS0 ssi.console=shell ssi.log_level=error %s"
-`, Host(1), voters, root, vmMAC(1), Addr(1), subnet, subnet, vm.Emulated)
+
+[machine]
+services = %v
+`, Host(1), voters, root, vmMAC(1), Addr(1), subnet, subnet, vm.Emulated, o.Services)
 }
 
 // vmMAC is the address of the interface of node n.

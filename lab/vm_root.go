@@ -18,6 +18,7 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/vm"
+	"ssi/netboot"
 )
 
 const (
@@ -60,6 +61,9 @@ func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 			if out, err := exec.CommandContext(ctx, "cp", "-a", c[0], c[1]).CombinedOutput(); err != nil {
 				return fmt.Errorf("copy %s: %w: %.200s", c[0], err, out)
 			}
+		}
+		if err := netboot.Give(filepath.Join(root, stateDir, "netboot")); err != nil {
+			return err
 		}
 		// modprobe(8) reads binary files, which the scripts of a package of the kernel make; without it ssi alone loads modules.
 		if _, err := os.Stat(filepath.Join(root, "/sbin/depmod")); err == nil {
@@ -136,8 +140,8 @@ func makeDisk(ctx context.Context, disk, from, label string, size int64) error {
 
 // whereShell tells by its exit status where a shell lives: 0 in the root of node 1, 1 in memory, 2 in the memory that its
 // machine has left, out of which /run was moved.
-const whereShell = `while read -r _ at kind _; do case "$at $kind" in "/ nfs"*) exit 0;; esac; done 2>/dev/null </proc/mounts
-! test -e ` + keeper.RunDir + ` || exit 1; exit 2`
+const whereShell = `test -e ` + keeper.RunDir + ` || exit 2
+while read -r _ at kind _; do case "$at $kind" in "/ nfs"*) exit 0;; esac; done 2>/dev/null </proc/mounts; exit 1`
 
 // moveIn waits until the machine has the root of node 1, and has the shell on its console be one that lives there.
 func (g *guest) moveIn(ctx context.Context) error {

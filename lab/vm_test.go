@@ -15,7 +15,6 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
-	"ssi/netboot"
 	"ssi/netboot/initramfs"
 )
 
@@ -60,13 +59,6 @@ func TestAwaitUp(t *testing.T) {
 	broken := errors.New("broken")
 	if err := awaitUp(t.Context(), 0, func(context.Context) (string, error) { return "", broken }); !errors.Is(err, broken) {
 		t.Errorf("got %v", err)
-	}
-}
-
-// The mark of given boot files is the one that netboot knows.
-func TestGivenMark(t *testing.T) {
-	if bootGiven != netboot.Given {
-		t.Errorf("%q is not %q", bootGiven, netboot.Given)
 	}
 }
 
@@ -203,6 +195,7 @@ func TestOpenRoot(t *testing.T) {
 
 // TestVMRoot: machines live in the distribution that they are given.
 func TestVMRoot(t *testing.T) {
+	vmtest.Long(t)
 	needRoot(t)
 	testkit.Long(t, "it boots machines, which takes a minute")
 	if err := vm.Available(vm.BIOS); err != nil {
@@ -226,6 +219,7 @@ func TestVMRoot(t *testing.T) {
 // TestVM: two machines, of which the second is booted by the first. A cut, a
 // pause and a power cut are seen, and the machine comes back.
 func TestVM(t *testing.T) {
+	vmtest.Long(t)
 	needRoot(t)
 	testkit.Long(t, "it boots machines, which takes a minute")
 	if err := vm.Available(vm.BIOS); err != nil {
@@ -234,7 +228,6 @@ func TestVM(t *testing.T) {
 	if _, err := os.Stat("/bin/busybox"); err != nil {
 		t.Skipf("skipped: the machines have no shell: %v", err)
 	}
-	vmtest.SkipLater(t)
 	kernel := vmtest.CloudKernel(t)
 	binary := vmtest.Binary(t)
 	lab := func(args ...string) *exec.Cmd {

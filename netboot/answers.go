@@ -142,8 +142,12 @@ func (t *term) of(ip netip.Addr) loader.Boot {
 // ciphers against known answers (crypto/testmgr.c; with fips=1 it does all the
 // same): that takes an emulated processor a second.
 func (t *term) cmdline() loader.Cmdline {
-	return loader.Cmdline{{Key: "rdinit", Value: "/sbin/ssi"}, {Key: "panic", Value: "-1"}, {Key: "loglevel", Value: "4"},
+	line := loader.Cmdline{{Key: "rdinit", Value: "/sbin/ssi"}, {Key: "panic", Value: "-1"}, {Key: "loglevel", Value: "4"},
 		{Key: "cryptomgr.notests"}, {Key: "ssi.cluster", Value: "http://" + t.server.String()}}
+	if t.Services != nil && t.Services() {
+		line = append(line, loader.Param{Key: "ssi.services", Value: "true"})
+	}
+	return line
 }
 
 // params takes words of a kernel command line apart.

@@ -9,7 +9,8 @@
 // hold init (Service.Mirror fetches them by HTTP and checks them against the
 // list). The first init makes them from its own kernel, modules and binary. A new
 // init serves at once: what it mirrored is neither unpacked nor read again, and the
-// unified kernel image, which names this server, is made beside that.
+// unified kernel image, which names this server, is made beside that. The node whose root all share
+// gives it newer files (Service.Offer).
 //
 // Beside the initramfs for all machines there is one for each hardware class that
 // the table of machines names, made while the node serves (followClasses); until
@@ -20,7 +21,8 @@
 // service, which begins again with a look at all of them.
 //
 // Goroutines: those of the servers, which serve waits for; Work, Mirror and Build run
-// in their callers'. No locks but those of addresses, known and builds, leaves.
+// in their callers'. No locks but those of addresses, known and builds, leaves, and offering, for which Work waits
+// once.
 //
 // Limits: those of the packages below; a boot file has at most
 // loader.MaxImage bytes, the list of them maxFiles entries; maxBuilds classes wait to

@@ -10,7 +10,6 @@ import (
 	"math"
 	"net"
 	"net/netip"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -55,10 +54,12 @@ type Config struct {
 	Table    *machine.Table
 	Alarm    func(text string) // of what looks like an attack; must not wait
 	// Calm waits, for a limited time, until no more machines are joining; nil does not.
-	Calm    func(ctx context.Context)
-	Self    id.Node
-	Capable bool // this node may hold init
-	Log     *slog.Logger
+	Calm func(ctx context.Context)
+	// Services reports whether machines get a root whose services they run; nil: they do not.
+	Services func() bool
+	Self     id.Node
+	Capable  bool // this node may hold init
+	Log      *slog.Logger
 }
 
 // Service boots other machines.
@@ -75,6 +76,10 @@ type Service struct {
 	last      atomic.Pointer[former] // it may still listen
 	dial      func(ctx context.Context, network, addr string) (net.Conn, error)
 	state     atomic.Pointer[api.PartInfo]
+
+	offering  sync.Mutex      // held by Offer
+	neverInit context.Context // ends by gotInit
+	gotInit   context.CancelFunc
 }
 
 // Status is what others see of it.
@@ -89,6 +94,7 @@ func New(c Config) *Service {
 		addresses: &addresses{neighbours: machine.KernelNeighbours{}, of: map[netip.Addr]machine.MAC{}},
 		stock:     &stock{dir: c.Dir, root: c.Root}, builds: newBuilds(c.Make), formers: make(chan *former, maxFormers), dial: (&net.Dialer{Timeout: dialTime}).DialContext}
 	s.state.Store(&api.PartInfo{})
+	s.neverInit, s.gotInit = context.WithCancel(context.Background())
 	s.admission = machine.NewAdmission(c.Table, machine.KernelNeighbours{}, c.Log, c.Alarm)
 	return s
 }
@@ -121,6 +127,7 @@ func (s *Service) Assist(ctx context.Context) {
 // Work boots machines while this node holds init: until ctx ends. What fails is
 // tried again, with longer and longer pauses.
 func (s *Service) Work(ctx context.Context) {
+	s.endOffer()
 	for pause := firstPause; ; pause = min(2*pause, lastPause) {
 		began := time.Now()
 		err := s.serve(ctx)
@@ -128,7 +135,7 @@ func (s *Service) Work(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		if err == nil { // there is nothing to do here
+		if err == nil || errors.Is(err, errOffered) { // there is nothing to do here, or all anew
 			pause = firstPause
 		} else {
 			s.log.Error("machines cannot be booted now", "op", "netboot", "err", err, "again_in", pause)
@@ -154,7 +161,7 @@ func (s *Service) serve(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t := &term{Service: s, settings: settings, own: own, server: netip.AddrPortFrom(own.Addr(), uint16(settings.HTTPPort)), changed: make(chan error, 1)}
+	t := s.newTerm(settings, own)
 	if err := t.fill(ctx); err != nil {
 		return fmt.Errorf("boot files: %w", err)
 	}
@@ -228,6 +235,9 @@ func (s *Service) serve(ctx context.Context) error {
 			t.followClasses(ctx)
 			return nil
 		})
+		if !s.Settings.Enable {
+			g.Go(func() error { return t.awaitOffer(ctx) })
+		}
 		if settings.Unknown == config.UnknownApprove {
 			g.Go(func() error { s.approve(ctx); return nil })
 		}
@@ -424,34 +434,4 @@ func (s *Service) approve(ctx context.Context) {
 			}
 		}
 	}
-}
-
-// InterfaceOf finds the interface that has an address.
-func InterfaceOf(addr netip.Addr) (string, netip.Prefix, error) {
-	return findAddress(func(_ string, p netip.Prefix) bool { return p.Addr() == addr }, "no interface has the address "+addr.String())
-}
-
-// AddressOf finds the first IPv4 address of an interface.
-func AddressOf(name string) (string, netip.Prefix, error) {
-	return findAddress(func(n string, p netip.Prefix) bool { return n == name && p.Addr().Is4() },
-		"interface "+strconv.Quote(name)+" has no IPv4 address yet; is it there and configured ([[interface]])?")
-}
-
-func findAddress(is func(name string, p netip.Prefix) bool, none string) (string, netip.Prefix, error) {
-	links, err := net.Interfaces()
-	if err != nil {
-		return "", netip.Prefix{}, err
-	}
-	for _, l := range links {
-		addrs, err := l.Addrs()
-		if err != nil {
-			continue // it went away
-		}
-		for _, a := range addrs {
-			if p, err := netip.ParsePrefix(a.String()); err == nil && is(l.Name, p) {
-				return l.Name, p, nil
-			}
-		}
-	}
-	return "", netip.Prefix{}, errors.New(none)
 }

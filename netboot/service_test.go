@@ -120,7 +120,7 @@ func (w *wire) node(ifname, addr string, enable bool) *node {
 	})
 	if enable {
 		testkit.Must(w.t, os.MkdirAll(n.Dir, 0o700))
-		for name, b := range map[string][]byte{stampName: []byte(Given), kernelName: bzImage(), initramfsName: archive(16 << 20)} {
+		for name, b := range map[string][]byte{stampName: []byte(given), kernelName: bzImage(), initramfsName: archive(16 << 20)} {
 			testkit.Must(w.t, os.WriteFile(filepath.Join(n.Dir, name), b, 0o600))
 		}
 	}

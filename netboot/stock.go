@@ -30,10 +30,25 @@ const (
 	stampName     = "made-of"    // what kernel and initramfs were made of; not in the tree
 	sumsName      = "SHA256SUMS" // of the files here that were checked, for sha256sum(1); not in the tree
 
-	// Given is the content of the file made-of beside a kernel and an initramfs
+	// given is the content of the file made-of beside a kernel and an initramfs
 	// that somebody else made and put there: they are served as they are.
-	Given = "given\n"
+	given = "given\n"
 )
+
+// Give has the kernel and the initramfs in a directory of boot files, vmlinuz and initrd.img, served as they are.
+// Making or checking them takes an emulated processor a minute.
+func Give(dir string) error {
+	s := &stock{dir: dir}
+	for _, name := range []string{kernelName, initramfsName} {
+		e, err := loader.File(s.path(name), nil)
+		if err != nil {
+			return err
+		}
+		s.known.put(name, e)
+	}
+	s.writeSums()
+	return whole.Write(s.path(stampName), 0o600, []byte(given))
+}
 
 // stock is the boot files of this machine, in a directory of its own.
 type stock struct {
@@ -176,7 +191,7 @@ func (s *stock) path(name string) string { return filepath.Join(s.dir, name) }
 // given reports whether somebody else put kernel and initramfs here.
 func (s *stock) given() bool {
 	stamp, err := os.ReadFile(s.path(stampName))
-	return err == nil && string(stamp) == Given
+	return err == nil && string(stamp) == given
 }
 
 // installed reports whether this machine has the boot files or can make them.

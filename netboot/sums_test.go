@@ -76,3 +76,20 @@ func TestSums(t *testing.T) {
 		t.Errorf("after sums that cannot be written: %v", err)
 	}
 }
+
+// What somebody else made is served without being read again.
+func TestGive(t *testing.T) {
+	s := &stock{dir: t.TempDir()}
+	for _, name := range []string{kernelName, initramfsName} {
+		testkit.Must(t, os.WriteFile(s.path(name), []byte(name), 0o600))
+	}
+	testkit.Must(t, Give(s.dir))
+	for _, name := range []string{kernelName, initramfsName} {
+		if e, ok := s.summed(name); !ok || e.Sum() != sha256.Sum256([]byte(name)) || !s.given() {
+			t.Errorf("%s: %+v, %v, given: %v", name, e, ok, s.given())
+		}
+	}
+	if err := Give(t.TempDir()); err == nil {
+		t.Error("nothing is given")
+	}
+}

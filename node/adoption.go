@@ -29,7 +29,7 @@ func awaitAdoption(ctx context.Context, dial func(context.Context) (*api.Client,
 	defer tick.Stop()
 	for {
 		c, err := dial(ctx)
-		if err != nil && errno.KindOf(err) == errno.Unavailable {
+		if err != nil && errno.KindOf(err) == errno.Unavailable && ctx.Err() == nil {
 			return ""
 		}
 		var s api.ClusterStatus

@@ -2,14 +2,18 @@ package node
 
 import (
 	"context"
+	"os"
 	"sync"
 
 	"ssi/cfs"
 	"ssi/cluster"
 	"ssi/cluster/control"
+	"ssi/cluster/firewall"
 	"ssi/cluster/member"
+	"ssi/cluster/tunnel"
 	"ssi/init/boot"
 	"ssi/internal/api"
+	"ssi/internal/config"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/netboot/machine"
@@ -84,16 +88,33 @@ func (n *role) assemble() (a *assembly, err error) {
 	a.add(Part{Name: "process space", Run: space.Serve, Serve: space.Unfence, Fence: space.Fence,
 		Gone: space.NodeDown, Status: space.Status, Close: space.Close})
 
-	root := cfs.New(cfs.Config{Kind: n.cfg.Root, Tunnel: n.cfg.Tunnel, Services: n.cfg.Machine.Services, Memory: n.machine != nil && boot.InMemory(), Cluster: c,
+	root := cfs.New(cfs.Config{Kind: n.cfg.Root, Tunnel: n.cfg.Tunnel, Services: n.cfg.Machine.Services,
+		LocalFiles: n.cfg.LocalFiles, Memory: n.machine != nil && boot.InMemory(), Cluster: c,
 		Load: n.machine.Load, View: space.InView, Renew: n.keep.RestartSpawn, StateDir: n.cfg.StateDir, Log: n.log})
 	a.rooted = root.Settled()
+	a.add(n.lockManager(root))
 	a.add(Part{Name: "mounts", Status: root.MountStatus})
 	a.add(Part{Name: "root", Status: root.Status, Run: func(ctx context.Context) error {
 		root.Run(ctx)
 		return nil
 	}})
 
-	services := service.New(service.Config{Cluster: c, Log: n.log})
+	a.add(Part{Name: "world", Status: n.worldStatus})
+	if os.Getenv(keeper.WorldEnv) != "" { // packages run here, and the network is ours
+		guard := &firewall.Guard{Self: c.Self(), Members: c.Members().Get, Tunnel: tunnel.Name}
+		a.add(Part{Name: "firewall", Status: guard.Status, Run: func(ctx context.Context) error {
+			if boot.InMemory() { // the modules of netfilter come with the root
+				select {
+				case <-root.Settled():
+				case <-ctx.Done():
+				}
+			}
+			guard.Run(ctx)
+			return nil
+		}})
+	}
+	services := service.New(service.Config{Cluster: c, Shared: n.cfg.Root == config.RootShared, Log: n.log,
+		Prepare: func(ctx context.Context) error { return space.InView(ctx, cfs.ShareLogs) }})
 	services.Register(local)
 	a.add(Part{Name: "services", Serve: services.Serve, Fence: services.Fence, Gone: services.Gone, Status: services.Status, Run: func(ctx context.Context) error {
 		services.Run(ctx)
@@ -107,6 +128,9 @@ func (n *role) assemble() (a *assembly, err error) {
 		var wg sync.WaitGroup
 		wg.Go(func() { boot.Mirror(ctx) })
 		wg.Go(func() { boot.Assist(ctx) })
+		if n.cfg.Root == config.RootNFS {
+			wg.Go(func() { boot.Offer(ctx) })
+		}
 		wg.Wait()
 		return nil
 	}, Init: func(ctx context.Context, ready func()) {

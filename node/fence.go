@@ -108,7 +108,7 @@ func (a *assembly) tellReady(ctx context.Context) {
 
 // letIn has logins begin.
 func (n *role) letIn() {
-	if err := n.keep.Ready(); err != nil {
+	if err := n.keep.Ready(n.cfg.Machine.Services); err != nil {
 		n.log.Warn("logins start later", "op", "ready", "err", err)
 	}
 }

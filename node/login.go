@@ -5,11 +5,15 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"log/slog"
+	"os"
 	"slices"
+	"time"
 
 	"ssi/cfs"
 	"ssi/cluster"
 	"ssi/init/boot"
+	"ssi/init/world"
 	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/keeper"
@@ -53,4 +57,31 @@ func serves(ctx context.Context, stateDir string) (ready bool, why string) {
 		return false, "this node is not UP"
 	}
 	return true, ""
+}
+
+// admitTime is how long a login waits for the process space; then it is one of this machine alone.
+const admitTime = 10 * time.Second
+
+// RunPAM is the role pam, which pam_exec(8) runs when sshd, cron or systemd open a session: it lets its parent into
+// the process space. It keeps nobody out.
+func RunPAM([]string) int {
+	if os.Getenv("PAM_TYPE") != "open_session" || os.Geteuid() != 0 || !world.Unconfined() {
+		return 0
+	}
+	cfg, err := host.LoadConfig()
+	if err != nil { // the node daemon says so, and cannot run
+		cfg = config.Default()
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), admitTime)
+	defer cancel()
+	ready, why := serves(ctx, cfg.StateDir)
+	if ready {
+		if err := vproc.Admit(ctx, slog.New(slog.DiscardHandler), cfg.StateDir, os.Getppid()); err != nil {
+			why = err.Error()
+		}
+	}
+	if why != "" {
+		fmt.Println("This login sees the processes of this machine only:", why)
+	}
+	return 0
 }

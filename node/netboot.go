@@ -6,8 +6,10 @@ import (
 	"path/filepath"
 	"time"
 
+	"ssi/cfs"
 	"ssi/cluster"
 	"ssi/internal/api"
+	"ssi/internal/config"
 	"ssi/netboot"
 	"ssi/netboot/initramfs"
 	"ssi/netboot/machine"
@@ -28,6 +30,12 @@ func (n *role) newNetboot(c *cluster.Cluster, table *machine.Table, rooted <-cha
 		Alarm: func(text string) { n.log.Error("a machine was refused", "op", "admission", "why", text) },
 		Calm: func(ctx context.Context) {
 			calm(ctx, rooted, func() <-chan struct{} { _, changed := c.Members().Get(); return changed })
+		},
+		Services: func() bool {
+			if n.cfg.Root != config.RootLocal { // the registry may not know yet
+				return n.cfg.Machine.Services
+			}
+			return cfs.HasServices(c.Registry().Stale())
 		},
 		Self: c.Self(), Capable: n.cfg.Capable, Log: n.log,
 	})

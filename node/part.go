@@ -20,6 +20,9 @@ type Part struct {
 	// Fence tells that the node has lost the cluster. What must have ended before another node may take over
 	// has ended when it returns. It must be quick.
 	Fence func(cause string)
+	// Leave tells that the daemon ends, while the node still serves. After an error the node does not leave the
+	// cluster: the daemon ends as in a crash.
+	Leave func(ctx context.Context) error
 	// Gone cleans up after another node, once for each life of it that has ended. That node stays in
 	// KCLEANUP, and cannot join again, until this was done everywhere; after an error it is tried again, so
 	// Gone may be called again for what it has done.

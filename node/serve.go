@@ -41,12 +41,25 @@ func (a *assembly) serve(ctx context.Context) error {
 		}
 		leave, cancel := context.WithTimeout(run, leaveTimeout)
 		defer cancel()
-		if err := a.cluster.Leave(leave, "orderly shutdown"); err != nil {
+		if err := a.leave(leave); err != nil {
 			a.log.Warn("leave", "err", err)
 		}
 		stop(context.Cause(ctx))
 	})
 	return a.cluster.Run(run, l)
+}
+
+// leave takes the node out of the cluster, if its parts can do without.
+func (a *assembly) leave(ctx context.Context) error {
+	for _, p := range a.parts {
+		if p.Leave == nil {
+			continue
+		}
+		if err := p.Leave(ctx); err != nil {
+			return fmt.Errorf("the node stays in the cluster: %s: %w", p.Name, err)
+		}
+	}
+	return a.cluster.Leave(ctx, "orderly shutdown")
 }
 
 // serveLocal answers the local socket until ctx ends.

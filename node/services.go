@@ -4,22 +4,18 @@ import (
 	"errors"
 	"log/slog"
 	"os"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"ssi/cfs"
 	"ssi/init/boot"
 	"ssi/init/world"
+	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/keeper"
-	"ssi/internal/sys"
 	"ssi/node/host"
+	"ssi/service"
+	"ssi/vproc"
 	"ssi/vproc/procfs"
 )
-
-// rootPoll is how often it is looked whether a machine without a disk has its root.
-const rootPoll = 200 * time.Millisecond
 
 // RunServices is the role world: it runs the services of the distribution, in the root in which people live. It returns
 // the exit status of the role.
@@ -28,50 +24,75 @@ func RunServices(log *slog.Logger, args []string) int {
 	if err != nil {
 		exe = "/sbin/ssi"
 	}
-	if len(args) > 0 {
-		err := world.Inside(exe, args[1])
-		log.Error("the services of the distribution do not run", "op", "world", "err", err)
-		if errors.Is(err, world.ErrNoSystemd) {
-			return boot.StatusNoLogin
-		}
-		return 1
-	}
-	c := world.Config{Exe: exe, End: func(e keeper.Ending) error { return boot.EndMachine(e, false) }, Log: log}
-	if boot.InMemory() {
-		return runFar(c)
-	}
-	cfg, err := host.LoadConfig()
-	if err != nil || !cfg.Machine.Services { // the node daemon says what is wrong
-		return boot.StatusNoLogin
-	}
-	if c.Root = world.RootOwn; cfg.Root == config.RootNFS {
-		c.Root = world.RootServed
-	}
-	c.In = func(f func() error) error {
-		return sys.OnThread(func() error { return errors.Join(unix.Unshare(unix.CLONE_FS), f()) })
-	}
-	return world.Run(c)
-}
-
-// runFar runs them in a shared root, once that is there.
-func runFar(c world.Config) int {
-	for {
-		services, rooted := cfs.Rooted()
-		if rooted && !services {
-			return boot.StatusNoLogin
-		}
-		if rooted {
+	switch len(args) {
+	case 1:
+		err = world.Inside(log, func() world.Root { return servicesRoot(log, exe) })
+	case 2:
+		err = world.Ended(args[1])
+	default:
+		var keep *keeper.Client
+		if keep, err = keeper.Open(log, nil); err != nil {
 			break
 		}
-		time.Sleep(rootPoll)
+		defer func() { _ = keep.Close() }()
+		c := world.Config{Exe: exe, Log: log}
+		if os.Getppid() == 1 {
+			return world.Run(c)
+		}
+		return world.Adopt(c, func() error { return vproc.HangUp(keep) }) // the role init is a service
 	}
-	keep, err := keeper.Open(c.Log, nil)
-	if err != nil {
-		c.Log.Error("the services of the distribution do not run", "op", "world", "err", err)
-		return 1
+	log.Error("start", "op", "world", "err", err)
+	return 1
+}
+
+// servicesRoot is where they run.
+func servicesRoot(log *slog.Logger, exe string) world.Root {
+	enter := func(keep *keeper.Client) error { return procfs.Setup(log, keep) }
+	if boot.InMemory() {
+		return world.Root{Kind: world.RootTaken, Exe: "/sbin/ssi", Enter: enter, There: func() bool {
+			services, _ := cfs.Rooted()
+			return services
+		}}
 	}
-	defer func() { _ = keep.Close() }()
-	c.Exe, c.Root = "/sbin/ssi", world.RootTaken
-	c.In = func(f func() error) error { return procfs.InView(keep, f) }
-	return world.Run(c)
+	cfg, err := host.LoadConfig()
+	return world.Root{Kind: rootOf(cfg), Exe: exe, There: func() bool { return err == nil }, // else the node says why
+		Enter: func(keep *keeper.Client) error {
+			if err := enter(keep); err != nil {
+				log.Warn("services do not see what people mount", "op", "world", "err", err)
+			}
+			return nil
+		}}
+}
+
+// worldStatus is what others see of the world.
+func (n *role) worldStatus() api.PartInfo {
+	shared, _ := cfs.Rooted()
+	return world.Status(shared || n.cfg.Machine.Services)
+}
+
+// rootOf is whose root the services of a machine with a disk live in.
+func rootOf(cfg config.Config) string {
+	switch cfg.Root {
+	case config.RootNFS:
+		return world.RootServed
+	case config.RootShared:
+		return world.RootTaken
+	}
+	return world.RootOwn
+}
+
+// RunGenerator is the role world.Generator.
+func RunGenerator(args []string) error {
+	if len(args) < 2 {
+		return errors.New("a generator gets the directory for its units")
+	}
+	root := args[0]
+	if root == world.RootAdopted {
+		cfg, err := config.Load(config.Path)
+		if err == nil && !cfg.Machine.Services { // not any more; a mistake in the file lets nothing run twice
+			return nil
+		}
+		root = rootOf(cfg)
+	}
+	return service.Generate("", args[1], root == world.RootTaken, root == world.RootOwn)
 }

@@ -3,6 +3,9 @@ package service
 import (
 	"fmt"
 	"net/netip"
+	"os"
+
+	"ssi/internal/netconf"
 )
 
 // parseAddress reads an address with the length of its network's prefix.
@@ -12,4 +15,18 @@ func parseAddress(text string) (netip.Prefix, error) {
 		return netip.Prefix{}, fmt.Errorf("Address=%s: it is an IPv4 address with the length of its network, as 10.0.0.50/24", text)
 	}
 	return p, nil
+}
+
+// addressOf is the address that a service has got on this node; "" if none.
+func addressOf(name string) string {
+	b, _ := os.ReadFile(flag(name)) // it does not run here
+	return string(b)
+}
+
+// dropAddress takes one from this node, if text is one.
+func dropAddress(text string) error {
+	if p, err := parseAddress(text); err == nil {
+		return netconf.DropFloating(p.Addr())
+	}
+	return nil
 }

@@ -19,6 +19,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/whole"
 )
 
@@ -30,6 +31,7 @@ const (
 	settleTime = 4 * time.Second
 	// maxDisputes is how often a node insists on its files, though others see different ones.
 	maxDisputes = 3
+	minExtend   = 50 * time.Millisecond
 	maxFound    = 1 << 20 // bytes
 	maxWrong    = 5       // things that Status tells
 )
@@ -37,6 +39,9 @@ const (
 // Config is what a node has to do with services.
 type Config struct {
 	Cluster *cluster.Cluster
+	Shared  bool // no node of the cluster has the root on its disk, and each has it from the start
+	// Prepare makes what services expect on all nodes and packages make on one.
+	Prepare func(context.Context) error
 	Log     *slog.Logger
 }
 
@@ -45,6 +50,7 @@ type Services struct {
 	Config
 	reload func(context.Context) error // has systemd read all unit files
 	wake   chan struct{}               // holds one value when something was done
+	placed chan struct{}               // holds one value when there are services for extend
 
 	mu       sync.Mutex
 	serving  bool
@@ -54,6 +60,7 @@ type Services struct {
 	failed   map[string]error
 	problem  error
 	homeless []string // services that no node can run
+	differs  []string // where files of this node and of others do not say the same
 	running  int
 
 	// Of look alone.
@@ -68,11 +75,13 @@ type files struct {
 	since    time.Time // since when
 	asked    bool      // systemd was told to read them
 	disputes int
+	units    map[string]api.ServiceUnit // what this node has said, if its root is its own
 }
 
 // New makes the part of a node; Run does its work.
 func New(c Config) *Services {
-	return &Services{Config: c, reload: Reload, wake: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{}}
+	return &Services{Config: c, reload: Reload, wake: make(chan struct{}, 1), placed: make(chan struct{}, 1),
+		jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{}}
 }
 
 // Register adds the methods to the server of the local socket.
@@ -109,15 +118,28 @@ func (s *Services) Fence(cause string) {
 	s.Log.Warn("services that another node may start have ended here", "op", "service", "cause", cause, "services", names, "err", err)
 }
 
-// Gone notes that a node that has left the cluster runs nothing any more.
+// Gone notes that a node that has left the cluster runs nothing any more. A daemon that starts hears of ends long ago,
+// too: where the node is back, others have noted that before, and what it runs now is not to be forgotten.
 func (s *Services) Gone(ctx context.Context, n id.Node, _ string) error {
-	return s.update(ctx, func(state *api.ServiceState) (bool, error) { // the node's end is younger than all it has written
+	if s.Cluster.Members().Load().Get(s.Cluster.Self()).Info.Witness { // it writes nothing: the others do
+		return nil
+	}
+	return s.update(ctx, func(state *api.ServiceState) (bool, error) {
 		runs := slices.Contains(state.Nodes, n)
 		for _, held := range state.Held {
 			runs = runs || slices.Contains(held, n)
 		}
+		if !runs {
+			return false, nil
+		}
+		if err := s.Cluster.Barrier(ctx); err != nil { // the members are to be younger than the state
+			return false, err
+		}
+		if s.Cluster.Members().Load().Get(n).State.Alive() {
+			return false, nil
+		}
 		forget(state, n)
-		return runs, nil
+		return true, nil
 	})
 }
 
@@ -161,7 +183,7 @@ func (s *Services) Run(ctx context.Context) {
 				if info, err := os.Stat(foundFile); err == nil {
 					now = info.ModTime()
 				}
-				if idle = now.Equal(generated) && s.files.other == "" && err == nil; !idle {
+				if idle = now.Equal(generated) && s.files.other == "" && err == nil && !s.ended(); !idle {
 					generated = now
 				}
 				continue
@@ -171,23 +193,38 @@ func (s *Services) Run(ctx context.Context) {
 	}
 }
 
-// extend tells Guard that the services here may go on, for as long as this node serves.
+// ended reports whether Guard has ended services that belong here.
+func (s *Services) ended() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.serving && len(flagged()) < s.running
+}
+
+// extend tells Guard that the services here may go on, for as long as this node serves. It looks often: a lease is
+// renewed late while another node takes init.
 func (s *Services) extend(ctx context.Context) {
-	tick := time.NewTicker(s.Cluster.NodeLease() / 4)
-	defer tick.Stop()
-	for {
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
+	pause := max(s.Cluster.NodeLease()/32, minExtend)
+	for told := time.Duration(0); ; {
 		s.mu.Lock()
-		if s.running > 0 {
-			if err := extend(s.Cluster.ServingUntil()); err != nil {
+		running, until := s.running > 0, s.Cluster.ServingUntil()
+		if running && until != told {
+			told = until
+			if err := extend(until); err != nil {
 				s.Log.Error("services end here soon", "op", "service", "err", err)
 			}
 		}
 		s.mu.Unlock()
+		if running {
+			_ = retry.Pause(ctx, pause)
+		} else {
+			select {
+			case <-ctx.Done():
+			case <-s.placed:
+			}
+		}
+		if ctx.Err() != nil {
+			return
+		}
 	}
 }
 
@@ -195,7 +232,7 @@ func (s *Services) extend(ctx context.Context) {
 func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	own, err := loadFound()
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil // this node has a root of its own, or no services
+		return nil // this node has no services
 	}
 	if err != nil {
 		return err
@@ -220,7 +257,14 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 		slices.Sort(next.Nodes)
 	}
 	root := rootIn(view)
-	s.compare(ctx, wg, time.Now(), &next, own, root)
+	root.Outside = root.Outside || s.Shared
+	var differs []string
+	if own.Own {
+		declare(&next, self, own.Units, s.files.units)
+		differs = disputes(&next, own.Units, func(name string) bool { return Installed("", name) })
+	} else {
+		s.compare(ctx, wg, time.Now(), &next, own, root)
+	}
 	for _, name := range left {
 		hold(&next, name, self, false)
 	}
@@ -231,9 +275,12 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	take, leave := Decide(&next, self, around)
 	unread := func(name string) bool { // what systemd does not know yet it would start though it runs elsewhere
 		u, ok := next.Units[name]
-		return ok && name != api.ServiceOthers && own.Units[name] != u
+		return ok && name != api.ServiceOthers && !fits(own.Units[name], u)
 	}
-	take, leave = slices.DeleteFunc(take, unread), slices.DeleteFunc(leave, unread)
+	take = slices.DeleteFunc(take, unread)
+	if !own.Own { // else its files stay as they are, and others run the service
+		leave = slices.DeleteFunc(leave, unread)
+	}
 	for _, name := range take {
 		hold(&next, name, self, true)
 	}
@@ -241,6 +288,12 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 		if err := s.store(ctx, next, revision); errno.Is(err, errno.Exists) {
 			return nil // another node was first: there is a new revision to look at
 		} else if err != nil {
+			return err
+		}
+	}
+	if own.Own {
+		s.files.units = maps.Clone(own.Units)
+		if err := release(own); err != nil {
 			return err
 		}
 	}
@@ -253,7 +306,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.homeless = homeless
+	s.homeless, s.differs = homeless, differs
 	for _, name := range left {
 		delete(s.left, name)
 	}
@@ -290,16 +343,32 @@ func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Tim
 	if !fresh {
 		return
 	}
+	if err := s.Prepare(ctx); err != nil && ctx.Err() == nil {
+		s.Log.Warn("services may lack their directories for logs elsewhere", "op", "service", "err", err)
+	}
 	units := maps.Clone(own.Units)
 	if root.Outside {
 		units[api.ServiceOthers] = api.ServiceUnit{Place: PlaceInit}
 	}
-	for name := range units { // what had no place until now may run where the root is
-		if _, known := next.Units[name]; !known && name != api.ServiceOthers && !root.Outside && slices.Contains(next.Nodes, root.Node) {
-			hold(next, name, root.Node, true)
+	home := next.Held[api.ServiceOthers]
+	if !root.Outside && slices.Contains(next.Nodes, root.Node) {
+		home = []id.Node{root.Node}
+	}
+	for name := range units { // what had no place until now may run there
+		if _, known := next.Units[name]; !known && name != api.ServiceOthers {
+			for _, n := range home {
+				hold(next, name, n, true)
+			}
 		}
 	}
 	next.Stamp, next.Units = own.Stamp, units
+	for _, others := range next.Own {
+		for name, u := range others {
+			if _, known := units[name]; !known {
+				units[name] = u
+			}
+		}
+	}
 }
 
 // move notes where somebody wants a service.
@@ -313,7 +382,12 @@ func (s *Services) move(ctx context.Context, p api.ServiceMoveParams) error {
 			return false, errno.New(errno.Invalid, "move", 0, "%s says %q, which leaves no choice; `ssi service place` changes that", u.From, u.Place)
 		}
 		if p.Node != 0 && !slices.Contains(able(state.Nodes, s.Cluster.Members().Load()), p.Node) {
-			return false, errno.New(errno.Unavailable, "move", p.Node, "it runs no services of the shared root now")
+			return false, errno.New(errno.Unavailable, "move", p.Node,
+				"it runs no services that the cluster places now")
+		}
+		if p.Node != 0 && !agrees(state, p.Service, p.Node) {
+			return false, errno.New(errno.Unavailable, "move", p.Node,
+				"%s is not installed there, or has no place or another one in the files there", p.Service)
 		}
 		if state.Moved[p.Service] = p.Node; p.Node == 0 {
 			delete(state.Moved, p.Service)
@@ -328,7 +402,7 @@ func (s *Services) tellRoutes(r routes) error {
 	if err != nil || bytes.Equal(b, s.routes) {
 		return err
 	}
-	if err := whole.Write(routesFile, 0o600, b); err != nil {
+	if err := whole.Write(routesFile, 0o644, b); err != nil {
 		return err
 	}
 	s.routes = b
@@ -342,7 +416,7 @@ func (s *Services) Status() (p api.PartInfo) {
 	if s.running > 0 {
 		p.Does = fmt.Sprintf("%d services run here because the cluster placed them", s.running)
 	}
-	wrong := slices.Clone(s.own.Wrong)
+	wrong := slices.Concat(s.own.Wrong, s.differs)
 	for _, name := range slices.Sorted(maps.Keys(s.failed)) {
 		wrong = append(wrong, s.failed[name].Error())
 	}

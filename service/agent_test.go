@@ -15,7 +15,7 @@ import (
 // see them. Two nodes that go on to see different files do not have systemd read them for ever.
 func TestCompare(t *testing.T) {
 	read := 0
-	s := New(Config{})
+	s := New(Config{Prepare: func(context.Context) error { return nil }})
 	s.reload = func(context.Context) error { read++; return nil }
 	root, now := api.RootInfo{Node: 1}, time.Now()
 	look := func(next *api.ServiceState, own found) {
@@ -34,6 +34,13 @@ func TestCompare(t *testing.T) {
 	look(&state, own)
 	if state.Stamp != "b" || len(state.Units) != 1 || !slices.Equal(state.Held["x"], []id.Node{1}) {
 		t.Errorf("its own news: %+v", state)
+	}
+	// So it is where no node has the root on its disk: the node with all others has it until it has stopped there.
+	outside := clone(api.ServiceState{Nodes: []id.Node{1, 2}, Held: map[string][]id.Node{api.ServiceOthers: {2}}})
+	var wg sync.WaitGroup
+	New(s.Config).compare(t.Context(), &wg, now, &outside, own, api.RootInfo{Outside: true})
+	if !slices.Equal(outside.Held["x"], []id.Node{2}) {
+		t.Errorf("without a node that has the root: %+v", outside)
 	}
 	// Another node has news.
 	state.Stamp = "c"

@@ -85,6 +85,10 @@ func RemoveUnit(root, name string) error {
 	if err != nil || !strings.HasPrefix(string(b), made) {
 		return errno.New(errno.NotFound, "", 0, "%q is no service that `ssi service run` has made", name)
 	}
+	drops := file + ".d" // of WritePlace
+	if err := os.Remove(filepath.Join(drops, dropIn)); err == nil {
+		_ = os.Remove(drops) // if there is nothing else
+	}
 	return errors.Join(os.Remove(link), os.Remove(file))
 }
 

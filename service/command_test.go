@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/internal/api"
 	"ssi/internal/testkit"
 )
 
@@ -38,7 +39,12 @@ func TestMakeUnit(t *testing.T) {
 	if err := RemoveUnit(root, "ssh"); err == nil {
 		t.Error("a service of a package is removed")
 	}
+	_, err = WritePlace(root, "web", api.ServiceUnit{Place: "3"})
+	testkit.Must(t, err)
 	testkit.Must(t, RemoveUnit(root, "web"))
+	if _, err := os.Stat(filepath.Join(root, etc, "web.service.d")); err == nil {
+		t.Error("its place stays")
+	}
 	if err := RemoveUnit(root, "web"); err == nil {
 		t.Error("it is removed twice")
 	}

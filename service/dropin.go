@@ -21,8 +21,20 @@ func unitDirs() []string {
 	return []string{"/etc/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
 }
 
-// Name is the name of a service without its kind, as all here have it.
-func Name(unit string) string { return strings.TrimSuffix(unit, ".service") }
+// Name is the name of a service without its kind, as all here have it: of several names that of its unit file.
+func Name(root, unit string) string {
+	name := strings.TrimSuffix(unit, ".service")
+	for _, dir := range unitDirs() {
+		file := filepath.Join(root, dir, name+".service")
+		if other := aliasOf(file); other != "" {
+			return strings.TrimSuffix(other, ".service")
+		}
+		if _, err := os.Lstat(file); err == nil {
+			break
+		}
+	}
+	return name
+}
 
 // Installed reports whether a root has a service: a unit, or a script of System V.
 func Installed(root, name string) bool {

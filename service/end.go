@@ -1,6 +1,7 @@
 package service
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -15,20 +16,20 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
-	"ssi/internal/netconf"
 	"ssi/internal/whole"
 )
 
 const (
-	// flagDir has a file for each service that may run on this node: conditions of its units.
+	// flagDir has a file for each service that may run on this node: conditions of its units. In it is the address
+	// that the service has got.
 	flagDir = "/run/ssi/services"
 	// foundFile is what the generator found.
 	foundFile = flagDir + "/.found"
 	// leaseFile says until when they may: nanoseconds of CLOCK_BOOTTIME.
 	leaseFile = flagDir + "/.lease"
 
-	cgroups = "/sys/fs/cgroup/services" // of package init/world
-	endTime = 200 * time.Millisecond    // for killed processes to be gone
+	cgroups = "/sys/fs/cgroup"
+	endTime = 200 * time.Millisecond // for killed processes to be gone
 	endPoll = 5 * time.Millisecond
 )
 
@@ -55,23 +56,23 @@ func end(names []string, f found) error {
 	if len(names) == 0 {
 		return nil
 	}
-	var all []string
 	var failed []error
 	for _, name := range names {
-		all = append(all, f.units(name)...)
+		address := cmp.Or(addressOf(name), f.Units[name].Address) // an older version did not note it
 		if err := os.Remove(flag(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			failed = append(failed, err)
 		}
-		if p, err := parseAddress(f.Units[name].Address); err == nil {
-			if err := netconf.DropFloating(p.Addr()); err != nil {
-				failed = append(failed, err)
-			}
-		}
+		failed = append(failed, dropAddress(address))
 	}
 	var killed []string
 	_ = filepath.WalkDir(cgroups, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.IsDir() || !slices.Contains(all, d.Name()) {
+		if err != nil || !d.IsDir() || path == cgroups || filepath.Ext(path) == ".slice" {
 			return nil //nolint:nilerr // a cgroup that is gone has no processes
+		}
+		if !slices.ContainsFunc(names, func(name string) bool {
+			return f.has(name, strings.TrimPrefix(d.Name(), "_")) // as systemd names what could be a file of the kernel
+		}) {
+			return fs.SkipDir // a container may have units of the same names
 		}
 		if err := os.WriteFile(filepath.Join(path, "cgroup.kill"), []byte("1"), 0); err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
 			failed = append(failed, err)

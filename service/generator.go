@@ -37,6 +37,8 @@ const (
 	section  = "X-SSI"
 	maxFile  = 1 << 20 // bytes of a unit file
 	maxUnits = 256     // services with a place of their own
+	// maxAliases is how many links may lead from a name to its unit.
+	maxAliases = 8
 )
 
 // kinds of units that have a place. What starts a service goes where that goes.
@@ -45,8 +47,10 @@ func kinds() []string { return []string{".service", ".socket", ".timer", ".path"
 // found is what the generator tells the node daemon.
 type found struct {
 	Stamp  string                     `json:"stamp"` // of all unit files
+	Own    bool                       `json:"own"`   // no other node has them
 	Units  map[string]api.ServiceUnit `json:"units"`
 	Others []string                   `json:"others"` // units that do not run where only what belongs on every node does
+	Alias  map[string]string          `json:"alias"`  // other names of units
 	Wrong  []string                   `json:"wrong"`
 }
 
@@ -60,26 +64,32 @@ func loadFound() (f found, err error) {
 
 // Generate is a generator of systemd: see systemd.generator(7). It writes units below the directory to that keep services
 // from starting where the cluster does not want them, and tells the node daemon what it found. far is for nodes that have
-// the root from elsewhere: they run only what belongs on every node.
-func Generate(root, to string, far bool) error {
+// the root from elsewhere: they run only what belongs on every node. own is for those whose root no other node has.
+func Generate(root, to string, far, own bool) error {
 	f, err := read(root, far)
 	if err != nil {
 		return err
 	}
+	f.Own = own
 	for name, u := range f.Units {
 		if u.Place == PlaceEvery { // also on a node that has lost the others
+			if strings.Contains(name, "@") { // in the place of the condition of its template
+				for _, kind := range kinds() {
+					err = errors.Join(err, writeDropIn(to, name+kind, ""))
+				}
+			}
 			continue
 		}
 		for _, kind := range kinds() {
-			text := "ConditionPathExists=" + flag(name) + "\n"
+			text := ""
 			if u.Data != "" && kind == ".service" {
-				text += fmt.Sprintf("RequiresMountsFor=%[1]s\nAssertPathIsMountPoint=%[1]s\n", u.Data)
+				text = fmt.Sprintf("RequiresMountsFor=%[1]s\nAssertPathIsMountPoint=%[1]s\n", u.Data)
 			}
-			err = errors.Join(err, condition(to, name+kind, text))
+			err = errors.Join(err, condition(to, name+kind, flag(name), text))
 		}
 	}
 	for _, name := range f.Others {
-		err = errors.Join(err, condition(to, name, "ConditionPathExists="+flag(api.ServiceOthers)+"\n"))
+		err = errors.Join(err, condition(to, name, flag(api.ServiceOthers), ""))
 	}
 	b, jerr := json.Marshal(f)
 	if err = errors.Join(err, jerr, os.MkdirAll(filepath.Join(root, flagDir), 0o755)); err != nil {
@@ -88,20 +98,32 @@ func Generate(root, to string, far bool) error {
 	return whole.Write(filepath.Join(root, foundFile), 0o644, b)
 }
 
-func condition(to, unit, text string) error {
+// condition has a unit start only if the file may is there, and by text, more of its section [Unit].
+func condition(to, unit, may, text string) error {
+	text = "[Unit]\nConditionPathExists=" + may + "\n" + text
+	if path.Ext(unit) == ".service" { // systemd does not look at the condition again when it restarts one that was killed
+		text += "[Service]\nExecCondition=+/usr/bin/test -e " + may + "\n"
+	}
+	return writeDropIn(to, unit, text)
+}
+
+func writeDropIn(to, unit, text string) error {
 	drop := filepath.Join(to, unit+".d")
 	if err := os.MkdirAll(drop, 0o755); err != nil {
 		return err
 	}
-	text = "# Written by ssi: `ssi service why` tells where this unit runs.\n[Unit]\n" + text
+	text = "# Written by ssi: `ssi service why` tells where this unit runs.\n" + text
 	return os.WriteFile(filepath.Join(drop, "50-ssi-place.conf"), []byte(text), 0o644)
 }
 
 // read looks at all unit files. Of two with the same name the first counts, as in systemd.unit(5).
 func read(root string, far bool) (found, error) {
-	f := found{Units: map[string]api.ServiceUnit{}}
+	f := found{Units: map[string]api.ServiceUnit{}, Alias: map[string]string{}}
 	stamp, seen, options := sha256.New(), map[string]bool{}, map[string][]string{}
 	for _, dir := range unitDirs() {
+		if _, err := os.Readlink(root + "/lib"); err == nil && strings.HasPrefix(dir, "/lib/") { // to /usr/lib
+			continue
+		}
 		err := filepath.WalkDir(filepath.Join(root, dir), func(file string, d fs.DirEntry, err error) error {
 			if errors.Is(err, fs.ErrNotExist) {
 				return nil
@@ -128,6 +150,13 @@ func read(root string, far bool) (found, error) {
 			if kind := path.Ext(owner); kind == "" || !slices.Contains(kinds(), kind) {
 				return nil
 			}
+			if other := aliasOf(file); !drop && other != "" {
+				f.Alias[owner] = other
+				return nil
+			}
+			if !drop && dir != unitDirs()[0] && strings.HasPrefix(name, "systemd-") { // most files; over NFS each takes time
+				return nil
+			}
 			text, err := whole.Read(file, maxFile)
 			if err != nil { // a link to nowhere, or to /dev/null
 				return nil //nolint:nilerr // systemd says it
@@ -144,8 +173,23 @@ func read(root string, far bool) (found, error) {
 			return f, err
 		}
 	}
-	for _, owner := range slices.Sorted(maps.Keys(options)) {
-		f.place(owner, options[owner])
+	for _, name := range scripts(root) {
+		if seen[name] {
+			continue
+		}
+		fmt.Fprintln(stamp, name)
+		if far && !everywhere(name) {
+			f.Others = append(f.Others, name)
+		}
+	}
+	units := map[string][]string{} // by their own names
+	for owner, files := range options {
+		units[f.unit(owner)] = append(units[f.unit(owner)], files...)
+	}
+	for _, owner := range slices.Sorted(maps.Keys(units)) {
+		if Installed(root, strings.TrimSuffix(owner, path.Ext(owner))) { // else a package has left its settings
+			f.place(owner, units[owner])
+		}
 	}
 	f.Others = slices.DeleteFunc(f.Others, func(unit string) bool {
 		_, placed := f.Units[strings.TrimSuffix(unit, path.Ext(unit))]
@@ -156,6 +200,60 @@ func read(root string, far bool) (found, error) {
 	slices.Sort(f.Wrong)
 	f.Stamp = hex.EncodeToString(stamp.Sum(nil)[:8])
 	return f, nil
+}
+
+// scripts is the units that systemd-sysv-generator(8) makes of scripts of System V, where there is none of that name.
+func scripts(root string) (units []string) {
+	entries, _ := os.ReadDir(root + "/etc/init.d") // none: there are none
+	for _, e := range entries {
+		if !e.IsDir() && !strings.HasPrefix(e.Name(), ".") {
+			units = append(units, strings.TrimSuffix(e.Name(), ".sh")+".service")
+		}
+	}
+	return units
+}
+
+// owner is the service with which a unit starts and ends: api.ServiceOthers, or the one of its name.
+func (f found) owner(unit string) string {
+	kind := path.Ext(unit)
+	if !slices.Contains(kinds(), kind) {
+		return ""
+	}
+	name := strings.TrimSuffix(unit, kind)
+	if _, placed := f.Units[name]; placed {
+		return name
+	}
+	template, _, instance := strings.Cut(name, "@")
+	if slices.Contains(f.Others, unit) || instance && slices.Contains(f.Others, template+"@"+kind) {
+		return api.ServiceOthers
+	}
+	return name
+}
+
+// has reports whether a unit is one of a service, also of one that has just lost its place.
+func (f found) has(name, unit string) bool {
+	return f.owner(unit) == name || slices.Contains(f.units(name), unit)
+}
+
+// unit is the own name of a unit.
+func (f found) unit(name string) string {
+	for range maxAliases {
+		other, ok := f.Alias[name]
+		if !ok {
+			break
+		}
+		name = other
+	}
+	return name
+}
+
+// aliasOf is the unit that a file in a directory of units is another name of; "" if it is a unit itself, or masks one.
+func aliasOf(file string) string {
+	to, err := os.Readlink(file)
+	if name := path.Base(to); err == nil && name != path.Base(file) && path.Ext(name) == path.Ext(file) {
+		return name
+	}
+	return ""
 }
 
 // place notes what files say about the place of a unit: the last one counts.

@@ -2,6 +2,7 @@ package service
 
 import (
 	"encoding/json"
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -12,14 +13,22 @@ import (
 	"ssi/internal/testkit"
 )
 
+// linked begins the text of a file that is a link to another one.
+const linked = "-> "
+
 // generate runs the generator for files below a root, and returns what it found and the conditions it wrote.
 func generate(t *testing.T, far bool, files map[string]string) (f found, conditions map[string]string) {
 	t.Helper()
 	root, to := t.TempDir(), t.TempDir()
 	for name, text := range files {
-		testkit.WriteFile(t, filepath.Join(root, name), text, 0o644)
+		path := filepath.Join(root, name)
+		if target, ok := strings.CutPrefix(text, linked); ok {
+			testkit.Must(t, errors.Join(os.MkdirAll(filepath.Dir(path), 0o755), os.Symlink(target, path)))
+			continue
+		}
+		testkit.WriteFile(t, path, text, 0o644)
 	}
-	testkit.Must(t, Generate(root, to, far))
+	testkit.Must(t, Generate(root, to, far, false))
 	b, err := os.ReadFile(filepath.Join(root, foundFile))
 	testkit.Must(t, err)
 	testkit.Must(t, json.Unmarshal(b, &f))
@@ -38,6 +47,15 @@ func generate(t *testing.T, far bool, files map[string]string) (f found, conditi
 	return f, conditions
 }
 
+// mayStart is the condition of a unit that starts if a service may run.
+func mayStart(unit, service, more string) string {
+	text := "ConditionPathExists=" + flagDir + "/" + service + "\n" + more
+	if strings.HasSuffix(unit, ".service") {
+		text += "[Service]\nExecCondition=+/usr/bin/test -e " + flagDir + "/" + service + "\n"
+	}
+	return text
+}
+
 const lib, etc = "usr/lib/systemd/system/", "etc/systemd/system/"
 
 // Each node runs what belongs to it, and skips what the node of the root runs.
@@ -46,6 +64,7 @@ func TestOthers(t *testing.T) {
 		lib + "ssh.service": "", lib + "ssh.socket": "", lib + "systemd-journald.service": "", lib + "getty@.service": "", lib + "local-fs.target": "", lib + "srv.mount": "",
 		lib + "redis-server.service": "[Unit]\nDescription=x\n", lib + "cron.service": "", lib + "postgresql@.service": "", lib + "logrotate.timer": "",
 		lib + "early.service": "[Unit]\nDefaultDependencies = no\n", lib + "cron.service.d/x.conf": "[Service]\nNice=1\n",
+		lib + "dbus-org.freedesktop.login1.service": linked + "systemd-logind.service", lib + "systemd-logind.service": "", etc + "crond.service": linked + "/lib/systemd/system/cron.service",
 		etc + "multi-user.target.wants/cron.service": "", lib + "memcached.service": "", etc + "memcached.service.d/place.conf": "[X-SSI]\nPlace=every\n",
 	}
 	f, conditions := generate(t, true, files)
@@ -54,12 +73,46 @@ func TestOthers(t *testing.T) {
 		t.Errorf("%+v, want %q", f, want)
 	}
 	for _, unit := range want {
-		if conditions[unit] != "ConditionPathExists="+flagDir+"/"+api.ServiceOthers+"\n" {
+		if conditions[unit] != mayStart(unit, api.ServiceOthers, "") {
 			t.Errorf("%s: %q", unit, conditions[unit])
 		}
 	}
 	if f, conditions := generate(t, false, files); len(f.Others)+len(conditions) != 0 {
 		t.Errorf("where the root is: %+v, %q", f, conditions)
+	}
+}
+
+// Scripts of System V and instances of templates run once, as units do.
+func TestOwner(t *testing.T) {
+	f, conditions := generate(t, true, map[string]string{
+		"etc/init.d/old.sh": "", "etc/init.d/ssh": "", "etc/init.d/early": "", lib + "early.service": "[Unit]\nDefaultDependencies=no\n",
+		lib + "pg@.service": "", etc + "pg@a.service.d/ssi.conf": "[X-SSI]\nPlace=any\n", etc + "pg@b.service.d/ssi.conf": "[X-SSI]\nPlace=every\n",
+	})
+	for unit, want := range map[string]string{"old.service": api.ServiceOthers, "ssh.service": "ssh", "early.service": "early",
+		"pg@main.service": api.ServiceOthers, "pg@a.service": "pg@a", "pg@b.service": "pg@b", "old.slice": ""} {
+		if got := f.owner(unit); got != want {
+			t.Errorf("%s belongs to %q, want %q", unit, got, want)
+		}
+	}
+	if free, ok := conditions["pg@b.service"]; !ok || free != "" || conditions["old.service"] == "" {
+		t.Errorf("%q", conditions)
+	}
+}
+
+// A place that is given to another name of a service is that of the service.
+func TestPlacedByAlias(t *testing.T) {
+	files := map[string]string{
+		lib + "redis-server.service": "[Service]\nExecStart=x\n", etc + "redis.service": linked + "/lib/systemd/system/redis-server.service",
+		etc + "redis.service.d/ssi.conf": "[X-SSI]\nPlace=any\n", etc + "purged.service.d/ssi.conf": "[X-SSI]\nPlace=any\n", etc + "own.service": "[X-SSI]\nPlace=any\n", etc + "other.service": linked + "own.service",
+	}
+	f, conditions := generate(t, true, files)
+	for _, name := range []string{"own", "redis-server"} {
+		if f.Units[name].Place != PlaceAny || conditions[name+".service"] != mayStart("x.service", name, "") {
+			t.Errorf("%s: %+v, %q", name, f.Units, conditions)
+		}
+	}
+	if len(f.Units) != 2 || len(f.Others) != 0 || len(f.Wrong) != 0 {
+		t.Errorf("%+v", f)
 	}
 }
 
@@ -79,8 +132,8 @@ func TestPlaced(t *testing.T) {
 			t.Errorf("%q is missing in:\n%s", want, wrong)
 		}
 	}
-	const only = "ConditionPathExists=" + flagDir + "/redis-server\n"
-	if conditions["redis-server.timer"] != only || conditions["redis-server.service"] != only+"RequiresMountsFor=/srv/redis\nAssertPathIsMountPoint=/srv/redis\n" || len(conditions) != 4 {
+	if conditions["redis-server.timer"] != mayStart("x.timer", "redis-server", "") || len(conditions) != 4 ||
+		conditions["redis-server.service"] != mayStart("x.service", "redis-server", "RequiresMountsFor=/srv/redis\nAssertPathIsMountPoint=/srv/redis\n") {
 		t.Errorf("%q", conditions)
 	}
 }

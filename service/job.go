@@ -33,18 +33,27 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		}
 		s.running++
 		j, busy := s.jobs[name]
+		address := s.own.Units[name].Address
 		switch gives := slices.Contains(leave, name); {
-		case busy && gives && !j.stops:
+		case busy && !j.stops && (gives || addressOf(name) != address):
 			j.cancel() // it need not get ready any more
 		case busy:
 		case gives:
 			s.begin(ctx, wg, name, true)
-		case !slices.Contains(here, name):
-			if err := errors.Join(extend(s.Cluster.ServingUntil()), os.WriteFile(flag(name), nil, 0o644)); err != nil {
+		case !slices.Contains(here, name) && len(held) > copiesOf(state.Units[name]): // others that have it from before end first
+		case !slices.Contains(here, name) || addressOf(name) != address:
+			if err := errors.Join(extend(s.Cluster.ServingUntil()), dropAddress(addressOf(name)),
+				os.WriteFile(flag(name), []byte(address), 0o644)); err != nil {
 				s.failed[name] = err
 				continue
 			}
 			s.begin(ctx, wg, name, false)
+		}
+	}
+	if s.running > 0 {
+		select {
+		case s.placed <- struct{}{}:
+		default:
 		}
 	}
 	strays := slices.DeleteFunc(here, func(name string) bool {
@@ -115,7 +124,7 @@ func (s *Services) startHere(ctx context.Context, name string, own found) error 
 			return errors.Join(context.Canceled, netconf.DropFloating(p.Addr()))
 		}
 	}
-	return start(ctx, own.units(name))
+	return start(ctx, name, own)
 }
 
 // stillRuns is the error of a service that does not end.
@@ -123,7 +132,7 @@ type stillRuns struct{ error }
 
 // stopHere stops a service; if it does not end by itself, it is killed.
 func stopHere(ctx context.Context, name string, own found) error {
-	err := stop(ctx, own.units(name))
+	err := stop(ctx, name, own)
 	if ctx.Err() != nil { // the next node daemon goes on with it
 		return stillRuns{ctx.Err()}
 	}

@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"strings"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 )
 
@@ -24,6 +25,12 @@ type Place struct {
 	Kind   string  // one of the constants; "" is Node
 	Node   id.Node // the only one
 	Copies int     // on how many nodes, for PlaceAny and PlaceEvery
+}
+
+// copiesOf is on how many nodes a service may run.
+func copiesOf(u api.ServiceUnit) int {
+	p, _ := ParsePlace(u.Place) // nowhere else than where it is
+	return max(p.Copies, 1)
 }
 
 // ParsePlace reads a place.

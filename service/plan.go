@@ -2,6 +2,7 @@ package service
 
 import (
 	"cmp"
+	"maps"
 	"slices"
 
 	"ssi/internal/api"
@@ -31,13 +32,14 @@ func Wanted(s *api.ServiceState, name string, a Around) []id.Node {
 	case PlaceAny, PlaceEvery:
 		copies = p.Copies
 	}
+	able := slices.DeleteFunc(slices.Clone(a.Able), func(n id.Node) bool { return !agrees(s, name, n) })
 	if only := p.Kind == "" || p.Kind == PlaceHere && a.Home != 0; only {
-		if slices.Contains(a.Able, first) {
+		if slices.Contains(able, first) {
 			return []id.Node{first}
 		}
 		return nil
 	}
-	if moved := s.Moved[name]; slices.Contains(a.Able, moved) {
+	if moved := s.Moved[name]; slices.Contains(able, moved) {
 		first = moved
 	}
 	load := map[id.Node]int{}
@@ -46,17 +48,17 @@ func Wanted(s *api.ServiceState, name string, a Around) []id.Node {
 			load[n]++
 		}
 	}
-	// Who has it keeps it; then come those that have the least.
+	// Who has it keeps it, the first one before all; then come those that have the least.
 	rank := func(n id.Node) int {
+		held := slices.Index(s.Held[name], n)
 		switch {
 		case n == first:
-			return -2
-		case slices.Contains(s.Held[name], n):
-			return -1
+			return -len(s.Held[name]) - 1
+		case held >= 0:
+			return held - len(s.Held[name])
 		}
 		return load[n]
 	}
-	able := slices.Clone(a.Able)
 	slices.SortStableFunc(able, func(x, y id.Node) int { return cmp.Compare(rank(x), rank(y)) })
 	return able[:min(copies, len(able))]
 }
@@ -65,8 +67,8 @@ func Wanted(s *api.ServiceState, name string, a Around) []id.Node {
 func Decide(s *api.ServiceState, self id.Node, a Around) (take, leave []string) {
 	for name := range s.Units {
 		want, held := Wanted(s, name, a), s.Held[name]
-		p, _ := ParsePlace(s.Units[name].Place)
-		if wanted := slices.Contains(want, self); wanted && !slices.Contains(held, self) && len(held) < max(p.Copies, 1) {
+		if wanted := slices.Contains(want, self); wanted && !slices.Contains(held, self) &&
+			len(held) < copiesOf(s.Units[name]) {
 			take = append(take, name)
 		}
 	}
@@ -104,9 +106,11 @@ func hold(s *api.ServiceState, name string, n id.Node, on bool) {
 	s.Held[name] = held
 }
 
-// forget takes a node out of the state that runs no service any more.
+// forget takes a node out of the state that runs no service any more. What was moved there does not go back.
 func forget(s *api.ServiceState, n id.Node) {
+	maps.DeleteFunc(s.Moved, func(_ string, to id.Node) bool { return to == n })
 	s.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), func(o id.Node) bool { return o == n })
+	delete(s.Own, n)
 	for name := range s.Held {
 		hold(s, name, n, false)
 	}

@@ -2,6 +2,7 @@ package service
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -54,7 +55,8 @@ func TestHomeless(t *testing.T) {
 
 // TestNeverTwice: whatever dies, moves or is told late, no service runs on more nodes than its place says, and each runs in
 // the end. Nodes are modelled as the rest of the package has them: they look at some past membership, write only if the
-// state is the one they read, start what the state gives them, and end everything before others forget them.
+// state is the one they read, start what the state gives them, and end everything before others forget them. Two of them
+// have roots of their own, whose files change.
 func TestNeverTwice(t *testing.T) {
 	for seed := range uint64(300) {
 		simulate(t, rand.New(rand.NewPCG(seed, 0)), fmt.Sprintf("seed %d", seed))
@@ -81,6 +83,8 @@ func simulate(t *testing.T, r *rand.Rand, seed string) {
 		a.Init = a.Able[0]
 		return a
 	}
+	files := map[id.Node]map[string]api.ServiceUnit{4: maps.Clone(s.Units), 5: {}}
+	seen := map[id.Node]map[string]api.ServiceUnit{}
 	runs := map[string]map[id.Node]bool{}
 	for name := range s.Units {
 		runs[name] = map[id.Node]bool{}
@@ -88,6 +92,15 @@ func simulate(t *testing.T, r *rand.Rand, seed string) {
 	past := []Around{around()}
 	look := func(n id.Node, a Around) {
 		next := clone(s)
+		if own, ok := files[n]; ok {
+			declare(&next, n, own, seen[n])
+			seen[n] = maps.Clone(own)
+			for name := range runs {
+				if _, placed := own[name]; !placed { // it goes on as any other of that node
+					delete(runs[name], n)
+				}
+			}
+		}
 		take, leave := Decide(&next, n, a)
 		for _, name := range take {
 			hold(&next, name, n, true)
@@ -98,25 +111,21 @@ func simulate(t *testing.T, r *rand.Rand, seed string) {
 			hold(&s, name, n, false)
 		}
 		for name, held := range s.Held {
-			if slices.Contains(held, n) {
-				runs[name][n] = true
+			if !slices.Contains(held, n) || runs[name][n] || len(held) > copiesOf(s.Units[name]) {
+				continue
 			}
-		}
-	}
-	check := func() {
-		for name, on := range runs {
-			p, _ := ParsePlace(s.Units[name].Place)
-			if len(on) > max(p.Copies, 1) {
-				t.Fatalf("%s: %s (%s) runs on %v", seed, name, s.Units[name].Place, on)
+			if runs[name][n] = true; len(runs[name]) > copiesOf(s.Units[name]) {
+				t.Fatalf("%s: node %d starts %s (%s), which runs on %v", seed, n, name, s.Units[name].Place, runs[name])
 			}
 		}
 	}
 	for range 200 {
 		n := id.Node(1 + r.IntN(nodes))
-		switch r.IntN(8) {
+		switch r.IntN(9) {
 		case 0: // it dies; the others forget it later
 			if len(around().Able) > 1 {
 				up[n] = false
+				delete(seen, n)
 				for _, on := range runs {
 					delete(on, n)
 				}
@@ -130,8 +139,12 @@ func simulate(t *testing.T, r *rand.Rand, seed string) {
 			s.Moved[fmt.Sprint("s", r.IntN(len(places)))] = n
 		case 3:
 			s.Units["s0"] = api.ServiceUnit{Place: places[r.IntN(len(places))]}
-			if p, _ := ParsePlace(s.Units["s0"].Place); len(runs["s0"]) > max(p.Copies, 1) {
-				s.Units["s0"] = api.ServiceUnit{Place: "every"} // as many may run until they have stopped
+		case 4:
+			name := fmt.Sprint("s", r.IntN(len(places)))
+			if own, ok := files[n]; ok {
+				if delete(own, name); r.IntN(2) == 0 {
+					own[name] = api.ServiceUnit{Place: places[r.IntN(len(places))]}
+				}
 			}
 		default:
 			if up[n] {
@@ -139,7 +152,6 @@ func simulate(t *testing.T, r *rand.Rand, seed string) {
 			}
 		}
 		past = append(past, around())
-		check()
 	}
 	for n := id.Node(1); n <= nodes; n++ {
 		if !up[n] {
@@ -150,7 +162,6 @@ func simulate(t *testing.T, r *rand.Rand, seed string) {
 	for range 3 {
 		for _, n := range a.Able {
 			look(n, a)
-			check()
 		}
 	}
 	for name := range s.Units {

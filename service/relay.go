@@ -10,8 +10,10 @@ import (
 	"io"
 	"maps"
 	"net"
+	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -32,9 +34,10 @@ const (
 
 // Sockets where systemd takes orders.
 const (
-	RelaySocket   = "/run/ssi/systemctl"       // of a Relay
-	HereSocket    = "/run/ssi/systemctl-here"  // the same for units of this node, wherever they belong
-	SystemdSocket = "/run/ssi/systemd-private" // systemd's own, which answers only processes that it sees
+	RelaySocket   = "/run/ssi/systemctl"          // of a Relay
+	HereSocket    = "/run/ssi/systemctl-here"     // the same for units of this node, wherever they belong
+	SystemdSocket = "/run/ssi/systemd-private"    // systemd's own
+	BusSocket     = "/run/dbus/system_bus_socket" // for other users than root
 )
 
 // RunRelay passes on the orders that come to the sockets which systemd has opened for this process: RelaySocket, then
@@ -48,6 +51,12 @@ func RunRelay(far func(n id.Node) *exec.Cmd) error {
 	go func() { failed <- (&Relay{Systemd: SystemdSocket}).Serve(listeners[1]) }()
 	go func() { failed <- (&Relay{Systemd: SystemdSocket, Far: far, Routes: loadRoutes}).Serve(listeners[0]) }()
 	return <-failed
+}
+
+// RelayBus passes on what one client says to the system bus; see unixexec in the specification of D-Bus. It has the
+// rights of that client, and no more, on all nodes.
+func RelayBus(conn net.Conn, far func(n id.Node) *exec.Cmd) {
+	(&Relay{Systemd: BusSocket, Far: far, Routes: loadRoutes}).talk(conn)
 }
 
 // Relay passes the orders of clients (systemctl(1)) on to systemd, each to that of the node where its unit runs.
@@ -95,13 +104,15 @@ func Stdio(socket string, in io.Reader, out io.Writer) error {
 // client is one connection of a client, with those to systemd of all nodes that it asks.
 type client struct {
 	*Relay
-	conn  net.Conn
-	here  net.Conn
-	there map[id.Node]*far // of talk alone
-	wg    sync.WaitGroup   // what waits for answers
-	known atomic.Pointer[routes]
+	conn    net.Conn
+	here    net.Conn
+	there   map[id.Node]*far // of talk alone
+	wg      sync.WaitGroup   // what waits for answers
+	known   atomic.Pointer[routes]
+	several atomic.Bool // there is not empty
 
-	mu sync.Mutex // guards writes to conn
+	mu    sync.Mutex       // guards writes to conn
+	lists map[uint32]*list // by the serial of the question
 }
 
 // far is the way to systemd of another node.
@@ -135,7 +146,7 @@ func (r *Relay) talk(conn net.Conn) {
 		_ = conn.Close()
 		return
 	}
-	c := &client{Relay: r, conn: conn, here: here, there: map[id.Node]*far{}}
+	c := &client{Relay: r, conn: conn, here: here, there: map[id.Node]*far{}, lists: map[uint32]*list{}}
 	c.known.Store(new(routes))
 	defer c.wg.Wait()
 	defer func() { _ = errors.Join(conn.Close(), here.Close()) }()
@@ -178,6 +189,9 @@ func (c *client) pass(raw []byte) error {
 		if !r.none() {
 			m = decode(raw)
 		}
+		if m != nil && listsUnits(m) {
+			return c.askAll(m, raw, r)
+		}
 		if m != nil {
 			n = r.node(unitOf(m))
 		}
@@ -216,17 +230,14 @@ func (c *client) reach(n id.Node) (*far, error) {
 	if err := cmd.Start(); err != nil {
 		return nil, err
 	}
-	// 30 is root: "0" in hexadecimal. systemd does not see a message that comes before it has answered.
 	from := bufio.NewReader(out)
-	if _, err = io.WriteString(in, "\x00AUTH EXTERNAL 30\r\nBEGIN\r\n"); err == nil {
-		_, err = readLine(from)
-	}
-	if err != nil {
+	if err := c.greet(in, from); err != nil {
 		_ = in.Close()
 		return nil, fmt.Errorf("%w: %s", cmp.Or(cmd.Wait(), err), strings.TrimSpace(said.String()))
 	}
 	f := &far{WriteCloser: in, open: map[uint32]*godbus.Message{}}
 	c.there[n] = f
+	c.several.Store(true)
 	c.wg.Go(func() {
 		c.answers(from, n, f)
 		_ = in.Close()
@@ -242,6 +253,39 @@ func (c *client) reach(n id.Node) (*far, error) {
 		}
 	})
 	return f, nil
+}
+
+// greet begins the talk with another node. systemd does not see a message that comes before it has answered.
+func (r *Relay) greet(to io.Writer, from *bufio.Reader) error {
+	if _, err := fmt.Fprintf(to, "\x00AUTH EXTERNAL %x\r\nBEGIN\r\n", strconv.Itoa(os.Geteuid())); err != nil {
+		return err
+	}
+	if _, err := readLine(from); err != nil || r.Systemd != BusSocket {
+		return err
+	}
+	if err := askBus(to, from, "Hello"); err != nil {
+		return err
+	}
+	return askBus(to, from, "AddMatch", "sender='org.freedesktop.systemd1',member='JobRemoved'")
+}
+
+// askBus calls a method of the bus itself, and waits for its answer.
+func askBus(to io.Writer, from *bufio.Reader, method string, args ...any) error {
+	const bus = "org.freedesktop.DBus"
+	raw, err := encode(&godbus.Message{Type: godbus.TypeMethodCall, Body: args, Headers: map[godbus.HeaderField]godbus.Variant{
+		godbus.FieldDestination: godbus.MakeVariant(bus), godbus.FieldInterface: godbus.MakeVariant(bus),
+		godbus.FieldPath:   godbus.MakeVariant(godbus.ObjectPath("/org/freedesktop/DBus")),
+		godbus.FieldMember: godbus.MakeVariant(method), godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf(args...)),
+	}})
+	if err == nil {
+		_, err = to.Write(raw)
+	}
+	for err == nil {
+		if raw, err = readMessage(from); err == nil && godbus.Type(raw[1]) != godbus.TypeSignal {
+			break
+		}
+	}
+	return err
 }
 
 // answers passes on what systemd of a node says; f is the way to it, nil for that of this node. The lines before the
@@ -267,7 +311,7 @@ func (c *client) answers(from *bufio.Reader, n id.Node, f *far) {
 		}
 		var m *godbus.Message
 		r := c.known.Load()
-		if f != nil || !r.none() { // systemd says thousands of things when it reads its units anew
+		if c.several.Load() || c.gathers() { // systemd says thousands of things when it reads its units anew
 			m = decode(raw)
 		}
 		if m != nil && m.Type == godbus.TypeSignal { // jobs of two nodes may have the same number
@@ -275,12 +319,14 @@ func (c *client) answers(from *bufio.Reader, n id.Node, f *far) {
 				continue
 			}
 		}
-		if f != nil && m != nil {
-			if serial, ok := m.Headers[godbus.FieldReplySerial].Value().(uint32); ok {
-				f.answered(serial)
-			}
+		serial := uint32(0) // of no call
+		if m != nil {
+			serial, _ = m.Headers[godbus.FieldReplySerial].Value().(uint32)
 		}
-		if c.say(raw) != nil {
+		if f != nil {
+			f.answered(serial)
+		}
+		if c.answer(n, serial, m, raw) != nil {
 			return
 		}
 	}
@@ -300,13 +346,11 @@ func (c *client) refuse(m *godbus.Message, n id.Node, cause error) error {
 		godbus.FieldReplySerial: godbus.MakeVariant(m.Serial()), godbus.FieldErrorName: godbus.MakeVariant("org.freedesktop.DBus.Error.NoServer"),
 		godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf("")),
 	}}
-	var b bytes.Buffer
-	if err := e.EncodeTo(&b, binary.LittleEndian); err != nil {
+	raw, err := encode(&e)
+	if err != nil {
 		return err
 	}
-	raw := b.Bytes()
-	binary.LittleEndian.PutUint32(raw[8:], 1) // a serial may be any number but 0
-	return c.say(raw)
+	return c.answer(n, m.Serial(), nil, raw)
 }
 
 func readLine(r *bufio.Reader) (string, error) {

@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"encoding/binary"
 	"io"
+	"maps"
 	"net"
 	"os"
 	"os/exec"
@@ -70,8 +71,12 @@ func answerCalls(c net.Conn, name string) {
 			return
 		}
 		m := decode(raw)
-		reply := godbus.Message{Type: godbus.TypeMethodReply, Body: []any{name}, Headers: map[godbus.HeaderField]godbus.Variant{
-			godbus.FieldReplySerial: godbus.MakeVariant(m.Serial()), godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf("")),
+		body := any(name)
+		if listsUnits(m) {
+			body = []unitStatus{{Name: "ssh.service", Description: name, Path: "/a", JobPath: "/"}, {Name: "cron.service", Description: name, Path: "/b", JobPath: "/"}}
+		}
+		reply := godbus.Message{Type: godbus.TypeMethodReply, Body: []any{body}, Headers: map[godbus.HeaderField]godbus.Variant{
+			godbus.FieldReplySerial: godbus.MakeVariant(m.Serial()), godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf(body)),
 		}}
 		var b bytes.Buffer
 		if reply.EncodeTo(&b, binary.LittleEndian) != nil {
@@ -87,7 +92,7 @@ func answerCalls(c net.Conn, name string) {
 // Each order goes to systemd of the node where its unit runs.
 func TestRelay(t *testing.T) {
 	here, there := fakeSystemd(t, "here"), fakeSystemd(t, "there")
-	where := routes{Home: 1, others: []string{"cron.service"}, Service: map[string]id.Node{"redis@a": 1, "lost": 9}}
+	where := routes{Home: 1, found: found{Others: []string{"cron.service"}, Alias: map[string]string{"crond.service": "cron.service"}}, Service: map[string]id.Node{"redis@a": 1, "lost": 9}}
 	relay := &Relay{Systemd: here, Routes: func() routes { return where }, Far: func(n id.Node) *exec.Cmd {
 		cmd := exec.Command(os.Args[0])
 		cmd.Env = append(os.Environ(), stdioSocket+"="+there)
@@ -113,6 +118,7 @@ func TestRelay(t *testing.T) {
 	}{
 		{manager, "org.freedesktop.systemd1.Manager.StartUnit", []any{"ssh.service", "replace"}, "here"},
 		{manager, "org.freedesktop.systemd1.Manager.StartUnit", []any{"cron.service", "replace"}, "there"},
+		{manager, "org.freedesktop.systemd1.Manager.StartUnit", []any{"crond.service", "replace"}, "there"},
 		{manager, "org.freedesktop.systemd1.Manager.StopUnit", []any{"redis@a.service", "replace"}, "there"},
 		{manager, "org.freedesktop.systemd1.Manager.EnableUnitFiles", []any{[]string{"cron.service"}, false, false}, "here"},
 		{manager, "org.freedesktop.systemd1.Manager.GetUnitFileState", []any{"cron.service"}, "here"},
@@ -129,6 +135,19 @@ func TestRelay(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "systemd of node 9, where it runs") {
 		t.Errorf("a node that is not reached: %v", err)
 	}
+	// All units are as the node says where they run; one that is not reached hides nothing.
+	var units []unitStatus
+	testkit.Must(t, manager.CallWithContext(t.Context(), "org.freedesktop.systemd1.Manager.ListUnitsByPatterns", 0, []string{}, []string{}).Store(&units))
+	got := map[string]string{}
+	for _, u := range units {
+		got[u.Name] = u.Description
+	}
+	if want := map[string]string{"ssh.service": "here", "cron.service": "there (node 1)"}; len(units) != len(want) || !maps.Equal(got, want) {
+		t.Errorf("all units: %v, want %v", units, want)
+	}
+	if !Elsewhere(got["cron.service"]) || Elsewhere(got["ssh.service"]) || Elsewhere("see (node one)") {
+		t.Errorf("elsewhere: %q", got)
+	}
 	testkit.Must(t, c.Close())
 	testkit.Must(t, l.Close())
 	testkit.Must(t, <-served)
@@ -138,7 +157,7 @@ func TestRoutesOf(t *testing.T) {
 	s := &api.ServiceState{Units: map[string]api.ServiceUnit{"a": {}, "b": {}, "c": {}}, Held: map[string][]id.Node{"a": {2}, "b": {3, 2}, "c": {3, 1}}}
 	root := api.RootInfo{Node: 1}
 	r := routesOf(s, 2, root)
-	r.others = []string{"cron.service"}
+	r.found.Others = []string{"cron.service"}
 	for unit, want := range map[string]id.Node{"a.service": 0, "b.socket": 0, "c.timer": 3, "cron.service": 1, "ssh.service": 0} {
 		if got := r.node(unit); got != want {
 			t.Errorf("%s: node %d, want %d", unit, got, want)

@@ -2,6 +2,7 @@ package service
 
 import (
 	"encoding/json"
+	"maps"
 	"path"
 	"slices"
 	"strconv"
@@ -24,7 +25,7 @@ const unitPath = "/org/freedesktop/systemd1/unit/"
 type routes struct {
 	Home    id.Node            `json:"home"`    // of units that do not run everywhere; 0: this one
 	Service map[string]id.Node `json:"service"` // of services that have a place, without their kind
-	others  []string           // units that do not run everywhere, as the generator found them
+	found   found              // what the generator found: which units do not run everywhere, and other names of units
 }
 
 // routesOf is the routes as a node has them.
@@ -35,7 +36,7 @@ func routesOf(s *api.ServiceState, self id.Node, root api.RootInfo) routes {
 	}
 	for name, u := range s.Units {
 		held := s.Held[name]
-		if u.Place == PlaceEvery || len(held) == 0 || slices.Contains(held, self) {
+		if u.Place == PlaceEvery || len(held) == 0 || slices.Contains(held, self) || !agrees(s, name, self) {
 			continue
 		}
 		if name == api.ServiceOthers {
@@ -54,7 +55,7 @@ func loadRoutes() (r routes) {
 		_ = json.Unmarshal(b, &r) // none: all is here
 	}
 	if f, err := loadFound(); err == nil {
-		r.others = f.Others
+		r.found = f
 	}
 	return r
 }
@@ -62,12 +63,20 @@ func loadRoutes() (r routes) {
 // none reports whether all runs here.
 func (r routes) none() bool { return r.Home == 0 && len(r.Service) == 0 }
 
+// nodes are those on which anything runs that could run here.
+func (r routes) nodes() []id.Node {
+	all := append(slices.Collect(maps.Values(r.Service)), r.Home)
+	slices.Sort(all)
+	return slices.DeleteFunc(slices.Compact(all), func(n id.Node) bool { return n == 0 })
+}
+
 // node is where a unit runs; 0: here.
 func (r routes) node(unit string) id.Node {
+	unit = r.found.unit(unit)
 	if n := r.Service[strings.TrimSuffix(unit, path.Ext(unit))]; n != 0 {
 		return n
 	}
-	if slices.Contains(r.others, unit) {
+	if r.found.owner(unit) == api.ServiceOthers {
 		return r.Home
 	}
 	return 0

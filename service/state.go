@@ -86,10 +86,13 @@ func clone(s api.ServiceState) api.ServiceState {
 	if s.Moved == nil {
 		s.Moved = map[string]id.Node{}
 	}
+	if s.Own = maps.Clone(s.Own); s.Own == nil {
+		s.Own = map[id.Node]map[string]api.ServiceUnit{}
+	}
 	return s
 }
 
 func same(a, b api.ServiceState) bool {
 	return a.Stamp == b.Stamp && slices.Equal(a.Nodes, b.Nodes) && maps.Equal(a.Units, b.Units) && maps.Equal(a.Moved, b.Moved) &&
-		maps.EqualFunc(a.Held, b.Held, slices.Equal)
+		maps.EqualFunc(a.Held, b.Held, slices.Equal) && maps.EqualFunc(a.Own, b.Own, maps.Equal)
 }

@@ -4,12 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 	"time"
 
 	"github.com/coreos/go-systemd/v22/dbus"
 	godbus "github.com/godbus/dbus/v5"
 
+	"ssi/internal/api"
 	"ssi/internal/retry"
 )
 
@@ -51,63 +54,141 @@ func Reload(ctx context.Context) error {
 	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error { return c.ReloadContext(ctx) })
 }
 
-// start starts those of the units that are enabled, as at the start of the machine.
-func start(ctx context.Context, units []string) error {
-	return each(ctx, units, func(ctx context.Context, c *dbus.Conn, unit string, done chan<- string) (bool, error) {
-		for _, by := range []string{"WantedBy", "RequiredBy"} {
-			p, err := c.GetUnitPropertyContext(ctx, unit, by)
-			if err != nil {
-				return false, err
+// Stamp stands for the unit files as systemd of this node has read them; "" if no other node has them.
+func Stamp() string {
+	if f, err := loadFound(); err == nil && !f.Own {
+		return f.Stamp
+	}
+	return ""
+}
+
+// Behind reports whether a node with this Stamp has read unit files that systemd of this one has yet to read.
+func Behind(stamp string) bool {
+	own := Stamp()
+	if stamp == "" || own == "" || own == stamp {
+		return false
+	}
+	now, err := read("", false)
+	return err == nil && now.Stamp != own
+}
+
+// start starts the units of a service that are enabled; of api.ServiceOthers, as at the start of a machine, only what
+// its target wants.
+func start(ctx context.Context, name string, own found) error {
+	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error {
+		units := slices.DeleteFunc(slices.Clone(own.units(name)), func(u string) bool { return strings.Contains(u, "@.") }) // templates
+		all, err := c.ListUnitsContext(ctx)
+		if err != nil {
+			return err
+		}
+		runs := map[string]bool{}
+		for _, u := range all {
+			if own.has(name, u.Name) && !slices.Contains(units, u.Name) { // an instance
+				units = append(units, u.Name)
 			}
-			if wants, ok := p.Value.Value().([]string); ok && len(wants) > 0 {
-				_, err := c.StartUnitContext(ctx, unit, "replace", done)
-				return true, err
+			runs[u.Name] = u.JobType == "start" || u.JobType == "" &&
+				(u.ActiveState == "active" || u.ActiveState == "activating")
+		}
+		by := map[string][]string{}
+		for _, unit := range units {
+			if by[unit], err = wantersOf(ctx, c, unit); err != nil {
+				return fmt.Errorf("%s: %w", unit, err)
+			}
+			// A unit that the cluster has placed need not wait for others, but in run level 1.
+			if name != api.ServiceOthers && len(by[unit]) > 0 && !runs["rescue.target"] {
+				runs[by[unit][0]] = true
 			}
 		}
-		return false, nil
+		return each(ctx, wanted(units, by, runs), func(unit string, done chan<- string) error {
+			_, err := c.StartUnitContext(ctx, unit, "replace", done)
+			return err
+		})
 	})
 }
 
-// stop stops units.
-func stop(ctx context.Context, units []string) error {
-	return each(ctx, units, func(ctx context.Context, c *dbus.Conn, unit string, done chan<- string) (bool, error) {
-		p, err := c.GetUnitPropertyContext(ctx, unit, "ActiveState")
-		if err != nil || p.Value.Value() == "inactive" || p.Value.Value() == "failed" {
-			return false, err
+// wantersOf is the units that have another one start with them; none if that cannot start.
+func wantersOf(ctx context.Context, c *dbus.Conn, unit string) (by []string, err error) {
+	all, err := c.GetUnitPropertiesContext(ctx, unit)
+	if err != nil || all["LoadState"] != "loaded" {
+		return nil, err
+	}
+	for _, property := range []string{"WantedBy", "RequiredBy"} {
+		names, _ := all[property].([]string)
+		by = append(by, names...)
+	}
+	return by, nil
+}
+
+// wanted is those of the units that are wanted by one that runs, or by one of these. What belongs to another target, as
+// that of a rescue shell or of kexec, is not.
+func wanted(units []string, by map[string][]string, runs map[string]bool) (list []string) {
+	runs = maps.Clone(runs)
+	for more := true; more; {
+		more = false
+		for _, unit := range units {
+			if !slices.Contains(list, unit) &&
+				slices.ContainsFunc(by[unit], func(name string) bool { return runs[name] }) {
+				list, more, runs[unit] = append(list, unit), true, true
+			}
 		}
-		_, err = c.StopUnitContext(ctx, unit, "replace", done)
-		return true, err
+	}
+	return list
+}
+
+// stop stops the units of a service.
+func stop(ctx context.Context, name string, own found) error {
+	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error {
+		all, err := c.ListUnitsContext(ctx)
+		if err != nil {
+			return err
+		}
+		var running []string
+		for _, u := range all {
+			if own.has(name, u.Name) && (u.JobId != 0 || u.ActiveState != "inactive" && u.ActiveState != "failed") {
+				running = append(running, u.Name)
+			}
+		}
+		return each(ctx, running, func(unit string, done chan<- string) error {
+			_, err := c.StopUnitContext(ctx, unit, "replace", done)
+			return err
+		})
 	})
+}
+
+// StopPlaced stops, in order, the services that another node may start when this one has left.
+func StopPlaced(ctx context.Context) error {
+	own, err := loadFound()
+	for _, name := range own.once(flagged()) {
+		err = errors.Join(err, stop(ctx, name, own))
+	}
+	return err
 }
 
 // each begins a job for each unit, all at once so that systemd keeps their order, and waits for all.
-func each(ctx context.Context, units []string, begin func(ctx context.Context, c *dbus.Conn, unit string, done chan<- string) (bool, error)) error {
-	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error {
-		var failed []error
-		jobs := map[string]chan string{}
-		for _, unit := range units {
-			done := make(chan string, 1)
-			begun, err := begin(ctx, c, unit, done)
-			if err != nil {
-				failed = append(failed, fmt.Errorf("%s: %w", unit, err))
-			} else if begun {
-				jobs[unit] = done
-			}
+func each(ctx context.Context, units []string, begin func(unit string, done chan<- string) error) error {
+	var failed []error
+	jobs := map[string]chan string{}
+	for _, unit := range units {
+		done := make(chan string, 1)
+		if err := begin(unit, done); err != nil {
+			failed = append(failed, fmt.Errorf("%s: %w", unit, err))
+			continue
 		}
-		for _, unit := range units {
-			done, ok := jobs[unit]
-			if !ok {
-				continue
-			}
-			select {
-			case result := <-done:
-				if result != "done" && result != "skipped" {
-					failed = append(failed, fmt.Errorf("%s: %s", unit, strings.ReplaceAll(result, "-", " ")))
-				}
-			case <-ctx.Done():
-				return errors.Join(append(failed, fmt.Errorf("%s: %w", unit, context.Cause(ctx)))...)
-			}
+		jobs[unit] = done
+	}
+	for _, unit := range units {
+		done, ok := jobs[unit]
+		if !ok {
+			continue
 		}
-		return errors.Join(failed...)
-	})
+		select {
+		case result := <-done:
+			if result != "done" && result != "skipped" {
+				failed = append(failed, fmt.Errorf("%s: %s", unit, strings.ReplaceAll(result, "-", " ")))
+			}
+		case <-ctx.Done():
+			return errors.Join(append(failed, fmt.Errorf("%s: %w", unit, context.Cause(ctx)))...)
+		}
+	}
+	return errors.Join(failed...)
 }

@@ -78,6 +78,7 @@ func newPair(t *testing.T) (m *machines, second *vmtest.Machine) {
 // processes of all nodes, and gets in without them when the daemon does not answer; a
 // machine that ends stops what runs on it, and leaves in order.
 func TestMachineConsole(t *testing.T) {
+	vmtest.Long(t)
 	t.Parallel()
 	m, second := newPair(t)
 	for _, machine := range []*vmtest.Machine{m.first, second} { // what [machine] says

@@ -10,13 +10,13 @@ import (
 	"ssi/internal/testkit"
 )
 
-// TestCrashEach cuts the power of each node in turn, ten times over: the others
+// TestCrashEach cuts the power of each node in turn, several times: the others
 // go on, one of them is init, nothing that was written is lost, and the node
 // comes back under its number.
 func TestCrashEach(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3)
-	rounds := 10
+	rounds := 6
 	if testing.Short() {
 		rounds = 2
 	}

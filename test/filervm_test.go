@@ -16,17 +16,19 @@ mac = "52:54:00:55:00:09"
 address = ["10.55.0.9/24"]
 `
 
-// ganeshaConfig has NFS-Ganesha serve a Debian.
+// ganeshaConfig has NFS-Ganesha serve /srv, and see at once what changes there.
 const ganeshaConfig = `NFS_CORE_PARAM { Protocols = 4; Enable_NLM = false; Enable_RQUOTA = false; }
+MDCACHE { Dir_Chunk = 0; }
 NFSv4 { Graceless = true; }
-EXPORT { Export_Id = 1; Path = /srv/debian; Pseudo = /debian; Access_Type = RW; Squash = No_Root_Squash; SecType = sys; Protocols = 4; Transports = TCP; FSAL { Name = VFS; } }
+EXPORT { Export_Id = 1; Path = /srv; Pseudo = /srv; Access_Type = RO; Attr_Expiration_Time = 0; Squash = No_Root_Squash; SecType = sys; Protocols = 4; Transports = TCP; FSAL { Name = VFS; } }
 `
 
-// TestMachinesFiler: machines without a disk live in a root on an NFS server that is no node.
+// TestMachinesFiler: machines without a disk live in a root on an NFS server that is no node. As long as that
+// is of no use they say why, on their console and in clustertab, and can be reached.
 func TestMachinesFiler(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, site{root: config.RootNFS + ":10.55.0.9:/debian", count: 3, voters: 1})
+	m := newMachinesOf(t, site{root: config.RootNFS + ":10.55.0.9:/srv/debian", count: 3, voters: 1})
 	disk := vmtest.DebianDisk(t, m.kernel, "nfs-ganesha,nfs-ganesha-vfs,rpcbind", func(dir string) error {
 		if err := put(m.binary, filepath.Join(dir, "sbin/ssi")); err != nil {
 			return err
@@ -39,12 +41,32 @@ func TestMachinesFiler(t *testing.T) {
 	second := m.node(2)
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()
-	m.until(m.first, "ssi cluster -v", "does not answer") // says what is wrong with node 2
+	refuses := func(why string) {
+		t.Helper()
+		second.Say(why)
+		m.until(m.first, "ssi clustertab", why)
+		m.prints(m.first, "ssi onnode 2 clusternode_num", "2")
+	}
+	refuses("does not answer")
 
 	filer := m.installed("filer", 9, disk)
-	m.run(filer, "mkdir /srv/debian && cd /srv/debian && cp -al /bin /etc /home /lib* /opt /root /sbin /usr /var . && mkdir proc sys dev run tmp srv")
-	m.run(filer, "ln -sf /proc/self/mounts /etc/mtab; mkdir -p /run/rpcbind /run/ganesha && rpcbind -w && ganesha.nfsd -L /var/log/ganesha.log")
-	m.until(m.first, "ssi onnode 2 findmnt -no SOURCE /", "10.55.0.9:/debian")
+	m.run(filer, "ln -sf /proc/self/mounts /etc/mtab; mkdir -p /run/rpcbind /run/ganesha && rpcbind -w && ganesha.nfsd -L /run/ganesha.log")
+	refuses("the server has no such directory")
+	for _, c := range []struct{ change, why string }{
+		{"mkdir /srv/debian && cd /srv/debian", "is it the root of a Linux distribution"},
+		{`cp -al /etc /home /lib* /opt /root /sbin /usr /var . && mkdir proc sys dev run tmp srv && cp --remove-destination /bin/dash usr/bin/sh && ` +
+			`printf '\25' | dd of=usr/bin/sh bs=1 seek=18 conv=notrunc && cp -a /bin .`, "its programs are for EM_PPC64"}, // e_machine of elf(5)
+		{"ln -sf dash usr/bin/sh", "read-only file system"},
+		{"mkdir var/lib/ssi-nodes && echo 1234 other >var/lib/ssi-nodes/cluster && sed -i 's/= RO/= RW/' /etc/ganesha/ganesha.conf && " +
+			"pkill -HUP ganesha.nfsd", "the root of another cluster"},
+		{"! fallocate -l 8G /big && ! cat /dev/zero >/rest && sync && ! cat /dev/zero >>/rest", "no space left on device"},
+		{"pkill -STOP ganesha.nfsd && rm /big /rest var/lib/ssi-nodes/cluster", "does not answer yet"},
+	} {
+		m.run(filer, c.change)
+		refuses(c.why)
+	}
+	m.run(filer, "sleep 40; pkill -CONT ganesha.nfsd") // a minute in all
+	m.until(m.first, "ssi onnode 2 findmnt -no SOURCE /", "10.55.0.9:/srv/debian")
 	m.run(m.first, "ssi onnode 2 sh -c 'echo hello >/srv/file'")
 	m.prints(filer, "cat /srv/debian/srv/file", "hello")
 	m.prints(filer, "cut -d ' ' -f 2 /srv/debian/var/lib/ssi-nodes/cluster", "vm")

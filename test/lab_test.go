@@ -76,6 +76,7 @@ func start(t *testing.T, n int, change ...func(*lab.Options)) *cluster {
 	c := &cluster{l, t}
 	t.Cleanup(func() {
 		c.races(n)
+		t.Attr("processor", c.processor().String()) // `make test` shows it
 		if t.Failed() {
 			c.consoles(n)
 		}
@@ -120,6 +121,23 @@ func (c *cluster) settle(n int) {
 		}
 		return up == n && vote >= voters
 	})
+}
+
+// processor is the processor time of all nodes; 0 if the kernel does not tell.
+func (c *cluster) processor() time.Duration {
+	for _, root := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
+		b, err := os.ReadFile(filepath.Join(root, "ssi-lab-"+c.Name, "cpu.stat"))
+		if err != nil {
+			continue
+		}
+		for line := range strings.Lines(string(b)) {
+			if µs, ok := strings.CutPrefix(line, "usage_usec "); ok {
+				d, _ := time.ParseDuration(strings.TrimSpace(µs) + "us")
+				return d
+			}
+		}
+	}
+	return 0
 }
 
 // races fails the test if the race detector said something on a console.

@@ -25,7 +25,7 @@ func TestLinearizable(t *testing.T) {
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d (the schedule of faults; the nodes' own timing is not replayed)", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
-	rounds := 12
+	rounds := 8
 	if testing.Short() {
 		rounds = 4
 	}

@@ -3,6 +3,7 @@ package test
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -68,6 +69,7 @@ type site struct {
 	udev          bool                           // it is there: Debian's own init needs it
 	open          bool                           // the traffic of the root is not encrypted
 	packages      []string                       // that apt has fetched, to be installed
+	settings      string                         // more of ssi.toml, before its tables
 	files         map[string]string              // in the root of the first machine: programs
 }
 
@@ -94,12 +96,13 @@ func newSite(t *testing.T, s site) (m *machines, disk vm.Disk) {
 	m = &machines{Net: vmtest.New(t, s.count), t: t, kernel: s.kernel(t), binary: vmtest.Binary(t)}
 	disk = vmtest.DebianDisk(t, m.kernel, packages, func(dir string) error {
 		if err := vmtest.PrepareRoot(dir, map[string]string{
-			"etc/ssi/ssi.toml": fmt.Sprintf(firstConfig, s.voters, cmp.Or(s.root, config.RootLocal), !s.open, s.services), "etc/hostname": "first\n", "etc/machine-id": "0123456789abcdef0123456789abcdef\n",
+			"etc/ssi/ssi.toml": s.settings + "\n" + fmt.Sprintf(firstConfig, s.voters, cmp.Or(s.root, config.RootLocal), !s.open, s.services),
+			"etc/hostname":     "first\n", "etc/machine-id": "0123456789abcdef0123456789abcdef\n",
 			"etc/fstab": "LABEL=ssi-root / ext4 defaults 0 1\n",
 		}); err != nil {
 			return err
 		}
-		if err := put(m.binary, filepath.Join(dir, "sbin/ssi")); err != nil {
+		if err := errors.Join(put(m.binary, filepath.Join(dir, "sbin/ssi")), unpackage(dir)); err != nil {
 			return err
 		}
 		for name, text := range s.files {
@@ -117,13 +120,24 @@ func newSite(t *testing.T, s site) (m *machines, disk vm.Disk) {
 				return err
 			}
 		}
+		if len(s.packages) > 0 && os.Getenv("SSI_BENCH") == "" {
+			if err := vmtest.Forget(t.Context(), dir); err != nil {
+				return err
+			}
+		}
 		return makeBootFiles(t.Context(), dir, m.kernel)
 	})
-	m.initrd = filepath.Join(t.TempDir(), "first.img")
-	if _, err := initramfs.Build(t.Context(), initramfs.Config{Binary: m.binary, Tree: m.kernel.Modules, Classes: []string{"vm"}}, m.initrd); err != nil {
-		t.Fatal(err)
-	}
+	m.bootWith(m.kernel)
 	return m, disk
+}
+
+// bootWith has the machines with a disk start a kernel from now on.
+func (m *machines) bootWith(k vmtest.Kernel) {
+	m.t.Helper()
+	m.kernel, m.initrd = k, filepath.Join(m.t.TempDir(), "first.img")
+	if _, err := initramfs.Build(m.t.Context(), initramfs.Config{Binary: m.binary, Tree: k.Modules, Classes: []string{"vm"}}, m.initrd); err != nil {
+		m.t.Fatal(err)
+	}
 }
 
 // installed starts a machine whose disk has Debian with ssi as its init, and logs in there.

@@ -6,8 +6,11 @@ import (
 	"sync"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 )
 
 // killNodeRole ends the node daemon of a node as a bug would, and waits until
@@ -19,6 +22,23 @@ func (c *cluster) killNodeRole(n id.Node) {
 	c.await(n, "a new daemon", func(s *api.ClusterStatus) bool { return s.Serving })
 	if after := strings.TrimSpace(c.do(n, "pgrep", "-P", "1", "-xf", "ssi node")); after == before {
 		c.t.Errorf("node %d: the daemon is still process %s", n, after)
+	}
+}
+
+// TestExitOfDyingDaemon: the end of a command is not lost with a daemon that was told of it and never read that.
+func TestExitOfDyingDaemon(t *testing.T) {
+	t.Parallel()
+	c := start(t, 2, profile("wan"))
+	c.do(2, "mkfifo", "/run/go")
+	ended := make(chan int, 1)
+	go func() {
+		_, status := c.try(1, "onnode", "2", "sh", "-c", "echo $$ >/run/go; exec sleep 98765")
+		ended <- status
+	}()
+	c.do(2, "sh", "-c", `read pid </run/go; pkill -STOP -xf 'ssi node'; kill $pid
+while [ -e /proc/$pid ]; do sleep 0.05; done; pkill -KILL -xf 'ssi node'`)
+	if status := testkit.Receive(t, "the end of onnode", ended); status != 128+int(unix.SIGTERM) {
+		t.Errorf("status %d", status)
 	}
 }
 

@@ -14,8 +14,8 @@ import (
 )
 
 // packageGroups are server packages of Debian; those of a line are installed together.
-const packageGroups = `nginx redis-server rsyslog at
-postgresql samba atftpd
+const packageGroups = `nginx redis-server rsyslog at logrotate chrony
+postgresql postgresql-common samba smbclient atftpd
 mariadb-server apache2 fail2ban
 nfs-kernel-server haproxy memcached mosquitto
 bind9 postfix vsftpd
@@ -28,22 +28,36 @@ collectd-core munin-node lldpd avahi-daemon
 dnsmasq openvpn icecast2 uptimed
 `
 
-const packagesTime = 80 * time.Minute
+// groupsToTest is all of them, or the one that the environment names.
+func groupsToTest() string {
+	if only := os.Getenv("SSI_TEST_PACKAGES"); only != "1" {
+		return only + "\n"
+	}
+	return packageGroups
+}
+
+// packageFiles are those that a root needs to try groups of packages.
+func packageFiles(t *testing.T, groups string) map[string]string {
+	files := map[string]string{"root/groups": groups}
+	for _, name := range []string{"packages.sh", "works.sh"} {
+		script, err := os.ReadFile("testdata/" + name)
+		testkit.Must(t, err)
+		files["root/"+name] = string(script)
+	}
+	return files
+}
+
+const packagesTime = 2 * time.Hour
 
 // TestMachinesPackages: packages with services are installed, restarted, upgraded and removed on a machine whose init is
 // ssi. What runs and listens then is what does so on the same machine under Debian's own init.
 func TestMachinesPackages(t *testing.T) {
 	if os.Getenv("SSI_TEST_PACKAGES") == "" {
-		t.Skip("skipped: it takes an hour; `make test-packages` runs it")
+		t.Skip("skipped: it takes 90 minutes; `make test-packages-vm` runs it")
 	}
-	script, err := os.ReadFile("testdata/packages.sh")
-	testkit.Must(t, err)
-	groups := packageGroups
-	if only := os.Getenv("SSI_TEST_PACKAGES"); only != "1" {
-		groups = only + "\n"
-	}
+	groups := groupsToTest()
 	m, disk := newSite(t, site{services: true, udev: true, count: 2, voters: 1, packages: strings.Split(strings.TrimSpace(groups), "\n"),
-		files: map[string]string{"root/packages.sh": string(script), "root/groups": groups}})
+		files: packageFiles(t, groups)})
 	big := func(s *vm.Spec) { s.Memory = 1536 }
 	own := vm.Disk{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}
 	plain := m.installed("plain", 2, vm.Disk{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}, big, func(s *vm.Spec) {
@@ -51,22 +65,34 @@ func TestMachinesPackages(t *testing.T) {
 	})
 	m.first = m.installed("first", 1, own, big)
 	m.prints(plain, "readlink /proc/1/exe", "/usr/lib/systemd/systemd")
+	m.run(plain, "dev=$(ls /sys/class/net | grep ^e); ip link set $dev up && ip address add 10.55.0.2/24 brd + dev $dev") // as the other has one
 	m.until(m.first, "ssi services systemctl is-active ssh", "active")
+	m.run(m.first, `sed -i 's/^enable = true/enable = false/' /etc/ssi/ssi.toml && pkill -xf 'ssi node'`) // the port of TFTP is a package's
+	m.found()
+	m.first.Type("exit") // the next login is in the process space
+	m.logIn(m.first)
+	m.prints(m.first, "cat /proc/cluster/self", "1")
 	both := []*vmtest.Machine{m.first, plain}
 	for _, on := range both {
-		m.run(on, "(setsid /root/packages.sh </dev/null >/root/result 2>&1 &)")
+		m.run(on, "dmesg -n 1; (setsid /root/packages.sh </dev/null >/root/result 2>&1 &)")
 	}
 	var said [2]string
-	for i, on := range both {
-		for end := time.Now().Add(packagesTime); !strings.HasSuffix(said[i], "done"); {
-			if time.Now().After(end) {
-				t.Fatalf("%s did not end:\n%s", on.Name(), said[i])
+	for end := time.Now().Add(packagesTime); !strings.HasSuffix(said[0], "done") || !strings.HasSuffix(said[1], "done"); {
+		if time.Now().After(end) {
+			t.Fatal("they do not end")
+		}
+		for i, on := range both {
+			now, _ := on.Run("sleep 30; cat /root/result")
+			now = strings.TrimSpace(strings.ReplaceAll(now, "\r", ""))
+			if news := strings.TrimPrefix(now, said[i]); news != "" {
+				t.Logf("%s %s: %s", time.Now().Format(time.TimeOnly), on.Name(), strings.ReplaceAll(news, "\n", "; "))
 			}
-			said[i], _ = on.Run("sleep 20; cat /root/result")
-			said[i] = strings.TrimSpace(strings.ReplaceAll(said[i], "\r", ""))
+			said[i] = now
 		}
 	}
-	t.Logf("under Debian's own init:\n%s", said[1])
+	if strings.Contains(said[0], "FAILS") {
+		t.Error("a package does not do its work")
+	}
 	if diff := cmp.Diff(strings.Split(said[1], "\n"), strings.Split(said[0], "\n")); diff != "" {
 		t.Errorf("under ssi (+) and under Debian's own init (-):\n%s", diff)
 	}

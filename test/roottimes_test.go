@@ -1,6 +1,7 @@
 package test
 
 import (
+	"fmt"
 	"os"
 	"strconv"
 	"strings"
@@ -9,48 +10,50 @@ import (
 
 	"ssi/internal/config"
 	"ssi/internal/testkit"
+	"ssi/internal/vm"
 	"ssi/internal/vmtest"
 )
 
-// TestRootTimes measures, by `make bench-vm`, a machine that lives in the root of the first one beside that one, which has
-// it on its disk.
+// TestRootTimes measures, by `make bench-vm`, machines that live in the root of the first one beside that one, which has
+// it on its disk, and beside the same Debian under its own init.
 func TestRootTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
-	m := newMachinesOf(t, site{root: config.RootNFS, count: 2, voters: 1, packages: []string{"nginx"}})
+	m, disk := newSite(t, site{root: config.RootNFS, services: true, udev: true, count: 2, voters: 1, packages: []string{"nginx"}})
+	began := time.Now()
+	plain := m.installed("plain", 9, vm.Disk{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}, func(s *vm.Spec) {
+		s.Append = strings.ReplaceAll(s.Append, " init=/sbin/ssi", " init=/lib/systemd/systemd")
+	})
+	peer := time.Since(began)
+	t.Logf("under Debian's own init, without firmware and boot loader: login after %v", peer.Round(100*time.Millisecond))
+	plain.Cut()
+
+	m.first = m.installed("first", 1, disk)
 	m.run(m.first, "ssi cluster init --name vm --node 1")
 	m.sees(m.first, 1, "UP")
 	m.first.Say("booting machines")
+	m.until(m.first, "systemctl is-system-running", "running")
 	second := m.node(2)
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
-
-	began := m.clock()
+	began = time.Now()
 	second.Start()
-	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "nfs")
-	t.Logf("power-on to UP: %v; to programs in the shared root: %v",
-		m.upSince(2).Sub(began).Round(100*time.Millisecond), m.clock().Sub(began).Round(100*time.Millisecond))
+	m.rooted(2)
+	one := time.Since(began)
+	t.Logf("power-on to programs in the shared root: %v, %.2fx", one.Round(100*time.Millisecond), float64(one)/float64(peer))
 	m.shell(second)
+	m.until(second, "systemctl is-system-running --wait", "running")
+	t.Logf("power-on to all its services: %v", time.Since(began).Round(time.Second))
 	t.Logf("memory in use: %s MB", m.word(second, "free -m | awk '/^Mem:/ {print $3}'"))
 
-	install := strings.ReplaceAll(makePackage, "\n", " ")
-	const purge = "apt-get purge -y --auto-remove nginx nginx-common >/dev/null 2>&1"
-	compare := func(what string, far, disk time.Duration) {
-		t.Logf("%-28s node 2 %8v, node 1 %8v, %.1fx", what, far, disk, float64(far)/float64(disk))
-	}
-	for _, c := range []struct{ what, command string }{
-		{"make and install a package", install}, {"again", install},
-		{"find in /usr", "find /usr -newer /etc/passwd"}, {"read all programs", "cat /usr/bin/* || :"}, {"again", "cat /usr/bin/* || :"},
-	} {
-		compare(c.what, m.took(second, c.command), m.took(m.first, c.command))
-	}
-	install = "DEBIAN_FRONTEND=noninteractive apt-get install -y nginx"
-	for range 2 {
-		disk := m.took(m.first, install)
-		m.run(m.first, purge)
-		compare("apt-get install nginx", m.took(second, install), disk)
-		m.run(m.first, purge)
-	}
+	const install, purge = aptInstall + "nginx", "apt-get purge -y --auto-remove nginx nginx-common >/dev/null 2>&1"
+	m.run(m.first, "apt-get install --simulate nginx") // both have read apt's files before
+	m.run(second, "apt-get install --simulate nginx")
+	near := m.took(m.first, install)
+	m.run(m.first, purge)
+	far := m.took(second, install)
+	t.Logf("apt-get install nginx: node 2 %v, node 1 %v, %.1fx", far, near, float64(far)/float64(near))
+	m.prints(second, "systemctl is-active nginx", "active")
 
 	m.run(second, "stat /srv")
 	m.run(m.first, "touch /srv/file")
@@ -64,10 +67,77 @@ func TestRootTimes(t *testing.T) {
 	m.first.Start()
 	m.first.Say(`first login: `)
 	t.Logf("the first node, power-on to login: %v", time.Since(start).Round(100*time.Millisecond))
+	start = time.Now()
 	m.first.Type("root")
 	m.first.Say(`# $`)
 	m.run(second, "echo >>/srv/file")
 	t.Logf("after its login others write again within %v", time.Since(start).Round(100*time.Millisecond))
+}
+
+// TestLoginTimes measures one Debian with ssh, cron and nginx, under its own init and under ssi.
+func TestLoginTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
+	}
+	m, disk := newSite(t, site{services: true, udev: true, count: 2, voters: 1, packages: []string{"nginx"}})
+	m.first = m.installed("first", 1, disk)
+	m.found()
+	m.until(m.first, "systemctl is-active ssh", "active")
+	m.run(m.first, aptInstall+"nginx")
+	m.first.Type("poweroff")
+	m.first.Off()
+	for i, init := range []string{"/lib/systemd/systemd", "/sbin/ssi", "/lib/systemd/systemd", "/sbin/ssi"} {
+		began := time.Now()
+		on := m.installed(fmt.Sprint("boot", i), 1, disk, func(s *vm.Spec) { s.Append += " init=" + init })
+		login := time.Since(began)
+		m.run(on, "until [ -s /run/nginx.pid -a -s /run/sshd.pid -a -s /run/crond.pid ]; do read -t 0.1; done; true")
+		t.Logf("%s: logged in after %v, all three run after %v", init, login.Round(100*time.Millisecond),
+			time.Since(began).Round(100*time.Millisecond))
+		on.Type("poweroff")
+		on.Off()
+	}
+}
+
+// TestStormTimes measures six machines that boot into the shared root at once, beside one.
+func TestStormTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
+	}
+	const most = 6
+	m := newMachinesOf(t, site{root: config.RootNFS, services: true, udev: true, count: 1 + most, voters: 1})
+	m.found()
+	m.first.Say("booting machines")
+	m.until(m.first, "systemctl is-system-running", "running")
+	nodes := make([]*vmtest.Machine, most)
+	for i := range nodes {
+		nodes[i] = m.node(i + 2)
+		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:%02x --node %d", i+2, i+2))
+	}
+	began := time.Now()
+	nodes[0].Start()
+	m.rooted(2)
+	one := time.Since(began)
+	t.Logf("one: %v; its emulation took %v of the processors", one.Round(100*time.Millisecond), cpuTime(t, nodes[0].PID()))
+	nodes[0].Cut()
+	m.sees(m.first, 2, "DOWN")
+	began = time.Now()
+	for _, n := range nodes {
+		n.Start()
+	}
+	for i := range nodes {
+		m.rooted(i + 2)
+	}
+	all, used := time.Since(began), time.Duration(0)
+	for _, n := range nodes {
+		used += cpuTime(t, n.PID())
+	}
+	t.Logf("%d at once: %v, %.1fx; their emulation took %v of the processors", most, all.Round(100*time.Millisecond), float64(all)/float64(one), used)
+}
+
+// rooted waits until programs on a node have the shared root.
+func (m *machines) rooted(node int) {
+	m.t.Helper()
+	m.until(m.first, fmt.Sprintf("ssi onnode %d stat -f -c %%T /", node), "nfs")
 }
 
 // took is how long a command takes on a machine, which must succeed.

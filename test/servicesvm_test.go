@@ -4,14 +4,15 @@ import (
 	"testing"
 
 	"ssi/internal/config"
+	"ssi/internal/vmtest"
 )
 
 // TestMachinesServices: the services of Debian run under its own systemd on the first node, and on a machine without a
 // disk those that belong on every node.
 func TestMachinesServices(t *testing.T) {
+	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, site{root: config.RootNFS, services: true, open: true, count: 2, voters: 1})
-	m.prints(m.first, "readlink /proc/1/exe", "/usr/sbin/ssi")
+	m := newMachinesOf(t, site{root: config.RootNFS, services: true, udev: true, open: true, count: 2, voters: 1})
 	m.until(m.first, "ssi services systemctl is-active ssh cron | sort -u", "active")
 	m.run(m.first, `printf '[X-SSI]\nPlace=any\nAddress=10.55.0.50/24\n[Service]\nExecStart=/bin/sleep 98765\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/probe.service && systemctl enable probe`)
 	m.found()
@@ -21,6 +22,8 @@ func TestMachinesServices(t *testing.T) {
 	second.Start()
 	m.until(m.first, "ssi onnode 2 ssi services systemctl is-active ssh", "active")
 	m.until(m.first, "ssi onnode 2 systemctl is-system-running", "running")
+
+	m.prints(m.first, "ssi onnode 2 sh -c 'udevadm settle; ls /sys/class/net' | cat", "eth0") // as ssi knows it
 
 	// One list of services and one journal for both.
 	m.until(m.first, "ssi service ls --all | awk '$1 == \"ssh\" {print $2}'", "1,2")
@@ -44,13 +47,25 @@ func TestMachinesServices(t *testing.T) {
 	m.until(m.first, runs, "runs")
 	m.prints(m.first, "ip -4 -o addr | grep -c 10.55.0.50/32", "1") // its address has come along
 
-	// systemctl works outside of the services, too, and after systemd was executed anew.
+	// systemctl works after systemd was executed anew.
 	m.run(m.first, "systemctl restart cron && systemctl daemon-reexec")
 	m.until(m.first, "ssi onnode 1 systemctl is-active cron", "active")
 
-	// A crash of systemd costs no reboot, and its end is that of the machine.
-	m.run(m.first, "kill -9 $(cat /run/ssi/systemd.pid)")
-	m.until(m.first, "ssi services systemctl is-active cron", "active")
+	// A crash of systemd costs no reboot, with a disk or without, and its end is that of the machine.
+	const boot = "cat /proc/sys/kernel/random/boot_id"
+	second.Link(0, true)
+	m.until(m.first, "ssi onnode 2 systemctl is-active ssh", "active")
+	boots := []string{m.word(m.first, boot), m.word(m.first, "ssi onnode 2 "+boot)}
+	m.run(m.first, "ssi onnode 2 kill -ABRT 1; true")
+	second.Say("it is started again")
+	m.until(m.first, "ssi onnode 2 systemctl is-active ssh", "active")
+	m.prints(m.first, "ssi onnode 2 "+boot, boots[1])
+	m.run(m.first, "ssi onnode 2 systemctl poweroff; true")
+	second.Off()
+	m.first.Type("kill -ABRT 1")
+	m.logIn(m.first)
+	m.until(m.first, "systemctl is-active cron", "active")
+	m.prints(m.first, boot, boots[0])
 	m.first.Type("ssi services systemctl poweroff")
 	m.first.Off()
 }

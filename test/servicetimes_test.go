@@ -1,64 +1,129 @@
 package test
 
 import (
+	"fmt"
 	"os"
-	"regexp"
+	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 	"time"
 
-	"ssi/internal/config"
+	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/internal/vmtest"
+	"ssi/lab"
 )
 
-// probe is a service that is there as soon as it starts.
-const probe = `printf '[X-SSI]\nPlace=any\n[Service]\nExecStart=/bin/sleep 98765\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/probe.service && systemctl enable probe`
+// probe is a service that is there as soon as it starts; %s is where it runs.
+const probe = "[Unit]\nStartLimitIntervalSec=0\n[X-SSI]\nPlace=%s\n[Service]\nExecStart=/bin/sleep 98765\n[Install]\nWantedBy=multi-user.target\n"
 
-// TestServiceTimes measures, by `make bench-vm`, what the services of the distribution cost under ssi, and how soon one
-// runs elsewhere when its node has died.
+// TestServiceTimes measures what the services of the distribution cost under ssi, what an order to another node takes, and
+// how soon a service runs elsewhere when its node has died, beside Pacemaker on the same nodes.
 func TestServiceTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
-	m := newMachinesOf(t, site{root: config.RootNFS, services: true, open: true, count: 2, voters: 1})
-	m.until(m.first, "ssi services systemctl is-active ssh cron | sort -u", "active")
-	const forks = `i=0; while [ $i -lt 300 ]; do /bin/true; i=$((i+1)); done`
-	var own, theirs []time.Duration
-	for range 5 {
-		own = append(own, m.took(m.first, "sh -c '"+forks+"'"))
-		theirs = append(theirs, m.took(m.first, "ssi services sh -c '"+forks+"'"))
-	}
-	t.Logf("300 programs, the least of five: at the console %v, by a service %v", slices.Min(own), slices.Min(theirs))
-	t.Logf("memory of the roles beside systemd: %s kB", m.word(m.first,
-		`for p in /proc/[0-9]*; do case "$(tr '\0' ' ' <$p/cmdline)" in "ssi world "|"/usr/sbin/ssi relay ") cat $p/smaps_rollup;; esac; done | awk '/^Pss:/ {n += $2} END {print n}'`))
+	c := startServices(t, 3, vmtest.Services, func(root string) {
+		testkit.Must(t, vmtest.Fetch(t.Context(), root, "corosync pacemaker pacemaker-cli-utils"))
+		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/peer.service"), "[X-SSI]\nPlace=every\n[Service]\nExecStart=/bin/sleep 98766\n", 0o644)
+		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/near.service"), fmt.Sprintf(probe, "1"), 0o644)
+		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/far.service"), fmt.Sprintf(probe, "any"), 0o644)
+	}, func(o *lab.Options) { o.Disk = 2 << 30 })
+	c.started(3)
+	c.stock(nil, "systemctl enable -q --now near far", "")
+	c.stockFails(nil, "ssi service move far 2", 0, "", "")
 
-	m.run(m.first, probe)
-	m.found()
-	m.first.Say("booting machines")
-	second := m.node(2)
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
-	second.Start()
-	m.until(m.first, "ssi onnode 2 systemctl is-system-running", "running")
-	m.run(m.first, "ssi service move probe 2")
+	const forks = `i=0; while [ $i -lt 1000 ]; do /bin/true; i=$((i+1)); done`
+	own, theirs := c.least(5, forks), c.least(5, "ssi services sh -c '"+forks+"'")
+	t.Logf("1000 programs, the least of five: in a cgroup of the node %v, by a service %v: %.2fx", own, theirs, float64(theirs)/float64(own))
+	t.Logf("memory of the roles beside systemd: %s kB", strings.TrimSpace(c.do(1, "unshare", "-m", "sh", "-c",
+		`umount -l /proc # that of the machine is below
+for p in /proc/[0-9]*; do case "$(tr '\0' ' ' <$p/cmdline)" in "ssi init "|"ssi world "|"/usr/sbin/ssi relay ") cat $p/smaps_rollup;; esac; done | awk '/^Pss:/ {n += $2} END {print n}'`)))
 	for _, order := range []string{"is-active", "restart"} {
-		var near, far []time.Duration
-		for range 5 {
-			near = append(near, m.took(m.first, "systemctl "+order+" cron")) // it runs here
-			far = append(far, m.took(m.first, "systemctl "+order+" probe"))
-		}
-		t.Logf("systemctl %s, the least of five: %v here, %v on another node", order, slices.Min(near), slices.Min(far))
+		here, there := c.least(20, "systemctl "+order+" near"), c.least(20, "systemctl "+order+" far")
+		t.Logf("systemctl %s, the least of 20: %v here, %v on another node", order, here, there)
 	}
 
-	second.Cut()
-	m.until(m.first, "systemctl show -P ActiveState probe; ssi services pgrep -f 'sleep 9876[5]' >/dev/null && echo here", "here")
-	dead := regexp.MustCompile(`\[ *([\d.]+)\] .*node=2 from=UP to=KCLEANUP`).FindStringSubmatch(m.run(m.first, "dmesg"))
-	if dead == nil {
-		t.Fatal("the kernel's log does not say when node 2 died")
+	took, since := c.failovers("far", "until ssi service move far 2 2>/dev/null; do sleep 0.2; done")
+	t.Logf("power cut until the service runs elsewhere, five times: %v; after ssi had declared its node dead: %v", took, since)
+	if got := c.login(1, "", "sh", "-c", pacemaker); got.status != 0 {
+		t.Fatalf("Pacemaker: %+v", got)
 	}
-	at, err := strconv.ParseFloat(dead[1], 64)
-	testkit.Must(t, err)
-	micros, err := strconv.ParseFloat(m.word(m.first, "systemctl show -P ExecMainStartTimestampMonotonic probe"), 64)
-	testkit.Must(t, err)
-	t.Logf("from the death of a node, as the others saw it, until its service runs elsewhere: %.2f s", micros/1e6-at)
+	took, _ = c.failovers("peer", pacemakerReady+"ssi services crm_resource --move -r peer -N node2 && until onnode 2 ssi services systemctl is-active -q peer; do sleep 0.2; done")
+	t.Logf("the same by Pacemaker: %v", took)
+}
+
+// Pacemaker with its defaults, but for fencing, for which nodes of a lab have no device.
+const (
+	pacemakerReady = `until ssi services crm_mon -1 2>/dev/null | grep -q "Online:.*node1 node2 node3"; do sleep 0.5; done; `
+	pacemaker      = `set -e; export DEBIAN_FRONTEND=noninteractive
+apt-get install -y --no-install-recommends corosync pacemaker pacemaker-cli-utils >/tmp/log 2>&1 || { cat /tmp/log; exit 1; }
+mklocalfile /var/lib/pacemaker /var/lib/corosync
+printf '%s\n' 'totem {' 'version: 2' 'cluster_name: peer' 'transport: knet' '}' 'quorum {' 'provider: corosync_votequorum' '}' 'nodelist {' >/etc/corosync/corosync.conf
+for n in 1 2 3; do printf '%s\n' 'node {' "ring0_addr: 10.85.0.$n" "name: node$n" "nodeid: $n" '}'; done >>/etc/corosync/corosync.conf
+echo '}' >>/etc/corosync/corosync.conf
+ssi service place corosync every
+ssi service place pacemaker every
+for n in 1 2 3; do onnode $n ssi services systemctl restart corosync pacemaker; done
+` + pacemakerReady + `
+ssi services crm_attribute -n stonith-enabled -v false
+ssi services cibadmin -o resources -C -X '<primitive id="peer" class="systemd" type="peer"/>'`
+)
+
+// failovers cuts the power of node 2, to which a command moves a service, five times. It returns how long the service
+// took to run elsewhere, and how much of that after ssi had declared the node dead, the least first.
+func (c *cluster) failovers(service, move string) (took, since []time.Duration) {
+	c.t.Helper()
+	for range 5 {
+		if got := c.login(1, "", "sh", "-c", move); got.status != 0 {
+			c.t.Fatalf("%s: %+v", move, got)
+		}
+		epoch, cut := len(c.history(1)), time.Now()
+		testkit.Must(c.t, c.Crash(c.ctx(), 2))
+		at := c.startOf(service)
+		c.state(1, 2, api.Down)
+		took, since = append(took, at.Sub(cut).Round(time.Millisecond)), append(since, at.Sub(c.history(1)[epoch].Time).Round(time.Millisecond))
+		testkit.Must(c.t, c.StartNode(c.ctx(), 2))
+		c.state(1, 2, api.Up)
+		c.started(2)
+	}
+	slices.Sort(took)
+	slices.Sort(since)
+	return took, since
+}
+
+// least is the least time that a command takes, as a user's on node 1.
+func (c *cluster) least(times int, command string) time.Duration {
+	c.t.Helper()
+	got := c.login(1, "", "sh", "-c", fmt.Sprintf("for i in $(seq %d); do a=$(date +%%s%%N); %s >/dev/null; echo $(($(date +%%s%%N)-a)); done | sort -n | head -n 1", times, command))
+	ns, err := strconv.ParseInt(strings.TrimSpace(got.stdout), 10, 64)
+	if err != nil || got.stderr != "" {
+		c.t.Fatalf("%s: %+v", command, got)
+	}
+	return time.Duration(ns).Round(time.Microsecond)
+}
+
+// startOf waits until node 1 or 3 runs a service that has the name of a probe, and returns since when.
+func (c *cluster) startOf(service string) (at time.Time) {
+	c.t.Helper()
+	testkit.Eventually(c.t, service+" runs", func() bool {
+		for _, n := range []id.Node{1, 3} {
+			out, _ := c.try(n, "ssi", "services", "systemctl", "show", "--timestamp=us+utc", "-P", "ExecMainStartTimestamp", service)
+			var err error
+			if at, err = time.Parse("Mon 2006-01-02 15:04:05.000000 MST", strings.TrimSpace(out)); err == nil && c.runs(n, service) {
+				return true
+			}
+		}
+		return false
+	})
+	return at
+}
+
+// runs reports whether systemd of a node runs a service.
+func (c *cluster) runs(n id.Node, service string) bool {
+	_, status := c.try(n, "ssi", "services", "systemctl", "is-active", "-q", service)
+	return status == 0
 }

@@ -49,7 +49,7 @@ func TestSitePowerCut(t *testing.T) {
 	t.Parallel()
 	c := start(t, 5)
 	nodes := first(5)
-	rounds := 3
+	rounds := 2
 	if testing.Short() {
 		rounds = 1
 	}

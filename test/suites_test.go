@@ -122,7 +122,6 @@ const leftOut = `sched_setparam.2-1 sched_setparam.2-2 sched_setparam.9-1 sched_
 // 0 passed, 1 failed, 2 unresolved, 4 unsupported or 5 untested.
 func TestPOSIXSuite(t *testing.T) {
 	t.Parallel()
-	testkit.Long(t, "it runs suites of tests")
 	dir := testkit.Dir(t)
 	names := buildPOSIXSuite(t, dir)
 	c := start(t, 2, profile("wan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })

@@ -15,7 +15,9 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
+	"ssi/internal/sys"
 	"ssi/vproc/procfs"
+	"ssi/vproc/ptrace"
 	"ssi/vproc/spawn"
 )
 
@@ -31,7 +33,7 @@ func Enter(log *slog.Logger, stateDir string, keep *keeper.Client) error {
 	if err := procfs.Setup(log, keep); err != nil {
 		return err
 	}
-	_, err = installGate(keep, ident.Node)
+	_, err = installGate(keep, ident.Node, sys.InstallFilter)
 	return err
 }
 
@@ -47,6 +49,18 @@ func (s *Space) InView(ctx context.Context, f func() error) error {
 			return err
 		}
 	}
+}
+
+// usersRoot opens the root directory of users' processes, which on a machine without a disk is not that of the daemon.
+func (s *Space) usersRoot() (root *os.File, err error) {
+	err = procfs.InView(s.keep, func() (err error) {
+		root, err = ptrace.OwnRoot()
+		return err
+	})
+	if errors.Is(err, procfs.ErrNoView) {
+		return ptrace.OwnRoot()
+	}
+	return root, err
 }
 
 // IdentityPoll is how often a machine without a cluster looks whether it has one now.
@@ -66,7 +80,7 @@ func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn
 		} else if views.Users, views.Local, err = procfs.Views(); err != nil {
 			return views, err
 		}
-		behind, err := installGate(keep, ident.Node)
+		behind, err := installGate(keep, ident.Node, sys.InstallFilter)
 		if !behind {
 			log.Error("programs cannot act on processes of other nodes", "op", "gate", "err", err)
 			return views, nil
@@ -75,11 +89,11 @@ func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn
 	}
 }
 
-// installGate puts the calling thread behind the gate, and hands the listener to PID 1, under
+// installGate puts a thread behind the gate, and hands the listener to PID 1, under
 // a number that no earlier one had: the time since the boot. It reports whether the thread is
 // behind it: with an error it must not be used then, since the kernel refuses what nobody
 // listens to.
-func installGate(keep *keeper.Client, node id.Node) (behind bool, err error) {
+func installGate(keep *keeper.Client, node id.Node, by gate.Installer) (behind bool, err error) {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
 		return false, fmt.Errorf("clock_gettime: %w", err)
@@ -94,7 +108,7 @@ func installGate(keep *keeper.Client, node id.Node) (behind bool, err error) {
 	if err := keep.Put(place, null); err != nil {
 		return false, err
 	}
-	listener, err := gate.Install(node)
+	listener, err := gate.InstallBy(node, by)
 	if derr := keep.Drop(place); err != nil {
 		return false, errors.Join(err, derr)
 	}

@@ -80,6 +80,7 @@ func Open(c Config) (s *Space, err error) {
 		Node: self, Peers: opener{c.Cluster}, Drained: s.drained, Places: where, RunDir: keeper.RunDir,
 		Guests:       spawn.NewGuests(nil, os.Getenv(keeper.CgroupEnv)),
 		RestartSpawn: c.Keep.RestartSpawn, Log: c.Log, Fenced: "the node is starting",
+		View:  func() (*os.File, error) { return procfs.View(c.Keep) },
 		Lease: c.Cluster.NodeLease(),
 		Alive: func(n id.Node) bool { return c.Cluster.Members().Load().Get(n).State.Alive() },
 	}); err != nil {
@@ -95,6 +96,13 @@ func Open(c Config) (s *Space, err error) {
 	t.HandleBulk(rexec.Callers, func(_ context.Context, _ ics.Remote, header []byte, stream ics.Stream) {
 		s.rexec.HandleCallers(header, stream)
 	})
+	t.HandleBulk(rexec.Moves, func(ctx context.Context, from ics.Remote, _ []byte, stream ics.Stream) {
+		s.rexec.HandleMoves(ctx, from.Node, stream)
+	})
+	t.HandleBulk(rexec.Doubts, func(_ context.Context, _ ics.Remote, header []byte, stream ics.Stream) {
+		s.rexec.HandleDoubts(header, stream)
+	})
+	c.API.Handle(api.ProcessMigrate, api.With(s.rexec.HandleMigrate))
 	c.API.Handle(api.ExecRun, api.With(s.rexec.HandleAPI))
 	c.API.Handle(api.ExecResume, api.With(s.rexec.HandleResume))
 
@@ -115,7 +123,7 @@ func Open(c Config) (s *Space, err error) {
 	}
 	remote.Register(t, s.remote)
 	if s.rexecve, err = ptrace.New(ptrace.Config{Self: self, Members: c.Cluster.Members().Load,
-		Peers: peers{c.Cluster}, Log: c.Log}); err != nil {
+		Peers: peers{c.Cluster}, Root: s.usersRoot, Log: c.Log}); err != nil {
 		return nil, err
 	}
 	ptrace.Register(t, s.rexecve)

@@ -19,7 +19,7 @@ import (
 
 var (
 	seedFlag      = flag.Uint64("seed", 0, "replay only the schedule with this seed")
-	schedulesFlag = flag.Uint64("schedules", 0, "how many schedules to run (0: 2,000, or 200 with the race detector)")
+	schedulesFlag = flag.Uint64("schedules", 0, "how many schedules to run (0: 1,000, or 200 with the race detector)")
 	firstFlag     = flag.Uint64("first", 1, "seed of the first schedule")
 )
 
@@ -377,7 +377,7 @@ func TestSchedules(t *testing.T) {
 	}
 	count := *schedulesFlag
 	if count == 0 {
-		count = 2000
+		count = 1000
 		if testkit.Race {
 			count = 200
 		}

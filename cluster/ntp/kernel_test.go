@@ -20,9 +20,11 @@ import (
 
 // The clock is only ours when nobody else has it.
 func TestMayDiscipline(t *testing.T) {
-	proc := func(ns string, comms ...string) fs.FS {
-		fsys := fstest.MapFS{"self/ns/pid": {Mode: fs.ModeSymlink, Data: []byte(ns)}, "version": {Data: []byte("chronyd")}}
-		for i, comm := range comms {
+	proc := func(lines ...string) fs.FS {
+		fsys := fstest.MapFS{"version": {Data: []byte("chronyd")}}
+		for i, line := range lines {
+			comm, _, _ := strings.Cut(line, " ")
+			fsys[fmt.Sprintf("%d/cmdline", i+1)] = &fstest.MapFile{Data: []byte(strings.ReplaceAll(line+" ", " ", "\x00"))}
 			fsys[fmt.Sprintf("%d/comm", i+1)] = &fstest.MapFile{Data: []byte(comm + "\n")}
 		}
 		return fsys
@@ -33,10 +35,11 @@ func TestMayDiscipline(t *testing.T) {
 		ok   bool
 		why  string
 	}{
-		{true, proc(initPIDNamespace, "ssi", "bash"), true, ""},
-		{false, proc(initPIDNamespace, "systemd"), false, "not the init"},
-		{true, proc("pid:[4026532000]", "ssi"), false, "container"},
-		{true, proc(initPIDNamespace, "ssi", "systemd-timesyn"), false, "systemd-timesyn (process 2)"},
+		{true, proc("ssi", "bash"), true, ""},
+		{false, proc("systemd"), false, "not the init"},
+		{true, proc("chronyd -F 1 -x"), true, ""},
+		{true, proc("chronyd -F 1"), false, "chronyd"},
+		{true, proc("ssi", "systemd-timesyn"), false, "systemd-timesyn (process 2)"},
 	} {
 		ok, why := MayDiscipline(c.owns, c.proc)
 		if ok != c.ok || !strings.Contains(why, c.why) {

@@ -9,10 +9,6 @@ import (
 	"strings"
 )
 
-// initPIDNamespace is the inode of the first PID namespace of a kernel
-// (PROC_PID_INIT_INO, include/uapi/linux/nsfs.h and include/linux/proc_ns.h).
-const initPIDNamespace = "pid:[4026531836]"
-
 // maxProcesses bounds the search for another daemon.
 const maxProcesses = 1 << 20
 
@@ -23,9 +19,6 @@ const maxProcesses = 1 << 20
 func MayDiscipline(ownsMachine bool, proc fs.FS) (ok bool, why string) {
 	if !ownsMachine {
 		return false, "ssi is not the init of this machine"
-	}
-	if ns, err := fs.ReadLink(proc, "self/ns/pid"); err == nil && ns != initPIDNamespace {
-		return false, "this is a container: the clock is the host's"
 	}
 	if daemon := otherDaemon(proc); daemon != "" {
 		return false, daemon + " disciplines it"
@@ -49,7 +42,13 @@ func otherDaemon(proc fs.FS) string {
 		if err != nil {
 			continue // it ended
 		}
-		if name := strings.TrimSpace(string(comm)); slices.Contains(known, name) {
+		name := strings.TrimSpace(string(comm))
+		if name == "chronyd" { // with -x it only tells the time: chronyd(8)
+			if line, _ := fs.ReadFile(proc, path.Join(e.Name(), "cmdline")); strings.Contains(string(line), "\x00-x\x00") {
+				continue
+			}
+		}
+		if slices.Contains(known, name) {
 			return fmt.Sprintf("%s (process %s)", name, e.Name())
 		}
 	}

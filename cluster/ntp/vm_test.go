@@ -3,6 +3,7 @@ package ntp
 import (
 	"bytes"
 	"fmt"
+	"math"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -34,7 +35,10 @@ func TestKernelClockInVM(t *testing.T) {
 	testkit.Must(t, os.WriteFile(initrd, cpio("init", program), 0o600))
 	m := n.Machine(vm.Spec{
 		Name: "clock", Kernel: k.ELF, Initrd: initrd,
-		Append: "console=ttyS0 panic=-1 quiet loglevel=4 rdinit=/init -- -test.run=^TestKernelClock$ -test.v",
+		// A kernel forgets a slew when it changes its clock source (change_clocksource in kernel/time/timekeeping.c),
+		// as it does when it has calibrated the TSC, a second after it has booted, or stops trusting it.
+		Append: "console=ttyS0 panic=-1 quiet loglevel=4 clocksource=acpi_pm rdinit=/init -- " +
+			"-test.run=^TestKernelClock$ -test.v",
 	})
 	m.Start()
 	if got := m.Say(`--- (PASS|FAIL|SKIP): TestKernelClock `)[1]; got != "PASS" {
@@ -67,10 +71,19 @@ func TestKernelClock(t *testing.T) {
 	clock := SystemClock()
 	// ahead is by how much the clock is ahead of the one that nobody adjusts.
 	ahead := func() time.Duration {
-		var wall, raw unix.Timespec
-		testkit.Must(t, unix.ClockGettime(unix.CLOCK_MONOTONIC_RAW, &raw))
-		testkit.Must(t, unix.ClockGettime(unix.CLOCK_REALTIME, &wall))
-		return time.Duration(wall.Nano() - raw.Nano())
+		// The machine may lose its processor between two readings: the closest ones count.
+		var by int64
+		closest := int64(math.MaxInt64)
+		for range 100 {
+			var before, wall, after unix.Timespec
+			testkit.Must(t, unix.ClockGettime(unix.CLOCK_MONOTONIC_RAW, &before))
+			testkit.Must(t, unix.ClockGettime(unix.CLOCK_REALTIME, &wall))
+			testkit.Must(t, unix.ClockGettime(unix.CLOCK_MONOTONIC_RAW, &after))
+			if gap := after.Nano() - before.Nano(); gap < closest {
+				closest, by = gap, wall.Nano()-before.Nano()
+			}
+		}
+		return time.Duration(by)
 	}
 	// wait lets d of unadjusted time pass.
 	wait := func(d time.Duration) {
@@ -99,9 +112,10 @@ func TestKernelClock(t *testing.T) {
 	}
 	for _, ppm := range []float64{400, -400, 0} {
 		testkit.Must(t, clock.Adjust(ppm, 0))
-		before := ahead()
+		before, began := ahead(), time.Now()
 		wait(5 * time.Second)
-		near(fmt.Sprintf("%v ppm for 5 s", ppm), ahead()-before, time.Duration(ppm*5000), 500*time.Microsecond)
+		got, took := ahead()-before, time.Since(began)
+		near(fmt.Sprintf("%v ppm for %v", ppm, took), got, time.Duration(ppm*1e-6*float64(took)), 500*time.Microsecond)
 	}
 	testkit.Must(t, clock.Adjust(0, 0))
 	if err := clock.Adjust(MaxFrequency*2, 0); err == nil {

@@ -108,7 +108,10 @@ func run(ctx context.Context, c *cluster.Cluster, ready func()) error {
 		if err != nil {
 			return err
 		}
-		want := wanted(view, c.Self(), c.Identity().ID, func(n id.Node) (wgtypes.Key, bool) { return keyOf(c.Registry().Stale(), n) })
+		want := wanted(view, c.Self(), c.Identity().ID, func(n id.Node) (wgtypes.Key, bool) {
+			key, ok := keyOf(c.Registry().Stale(), n)
+			return key, ok && !c.ShutOut(n) // before it is declared dead
+		})
 		if change := changes(device.Peers, want); len(change) > 0 {
 			if err := wg.ConfigureDevice(Name, wgtypes.Config{Peers: change}); err != nil {
 				return err

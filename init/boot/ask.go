@@ -17,6 +17,8 @@ func EndMachine(e keeper.Ending, force bool) error {
 	if force {
 		unix.Sync()
 		err = e.Do()
+	} else if _, inside := keeper.World(); inside { // it ends the machine also if systemd hangs
+		err = unix.Kill(keeper.WorldPID, e.Signal())
 	} else {
 		err = unix.Kill(1, e.Signal())
 	}

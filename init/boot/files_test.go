@@ -14,6 +14,7 @@ import (
 	"testing"
 	"time"
 
+	"ssi/internal/fstab"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
@@ -194,8 +195,8 @@ func FuzzSysctl(f *testing.F) {
 }
 
 func TestSwapAreas(t *testing.T) {
-	fstab, _ := ParseFstab("a none swap pri=5,discard\nb none swap noauto\nc none swap nofail\nd /x ext4\ne none swap pri=x\nf none swap pri=-1\n")
-	list, err := swapAreas(fstab, []string{"g"}, ParseCommandLine("ssi.swap=/dev/h,LABEL=i"))
+	lines, _ := fstab.Parse("a none swap pri=5,discard\nb none swap noauto\nc none swap nofail\nd /x ext4\ne none swap pri=x\nf none swap pri=-1\n")
+	list, err := swapAreas(lines, []string{"g"}, ParseCommandLine("ssi.swap=/dev/h,LABEL=i"))
 	want := []swapArea{
 		{"a", sys.SwapPrefer | 5 | sys.SwapDiscard, false}, {"c", 0, true}, {"e", 0, false}, {"f", 0, false}, {"g", 0, false}, {"/dev/h", 0, false}, {"LABEL=i", 0, false},
 	}

@@ -10,6 +10,7 @@ import (
 	"syscall"
 	"testing"
 
+	"ssi/internal/fstab"
 	"ssi/internal/testkit"
 
 	"golang.org/x/sys/unix"
@@ -140,7 +141,7 @@ func TestHoldersInside(t *testing.T) {
 		{"/none " + sub + "3 none bind,nofail", "0 file systems; bind /none to " + sub + "3: no such file or directory (nofail)"},
 		{"/dev/null " + sub + "4 nosuchfs", "nosuchfs"},
 	} {
-		b.fstab, _ = ParseFstab(c.fstab)
+		b.fstab, _ = fstab.Parse(c.fstab)
 		ctx, cancel := t.Context(), func() {}
 		text, err := b.mountEntries(ctx, false, func(string) { cancel() })
 		if err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/fstab"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 )
@@ -157,12 +158,12 @@ func (b *boot) mountDevice(ctx context.Context, device, dir string, kinds []stri
 // mountEntry mounts one line of fstab(5). What is mounted already is left alone, but
 // what PID 1 has mounted gets the options of the line: hidepid=2 of /proc, size=1G of
 // /dev/shm.
-func (b *boot) mountEntry(ctx context.Context, m Mount, say func(string)) (result string, err error) {
+func (b *boot) mountEntry(ctx context.Context, m fstab.Mount, say func(string)) (result string, err error) {
 	there, ok := mountAt(m.Dir)
 	switch {
 	case !ok:
 		result, err = b.mountNew(ctx, m, say)
-	case m.basic() && there.Kind == m.Type:
+	case m.Basic() && there.Kind == m.Type:
 		err = remount(m, there)
 	default:
 		return "", nil
@@ -176,7 +177,7 @@ func (b *boot) mountEntry(ctx context.Context, m Mount, say func(string)) (resul
 }
 
 // remount adds the options of a line to those that the mount has.
-func remount(m Mount, there proc.Mount) error {
+func remount(m fstab.Mount, there proc.Mount) error {
 	var has []string
 	for _, o := range there.Options {
 		if _, data := proc.MountFlags([]string{o}); data == "" {
@@ -190,21 +191,21 @@ func remount(m Mount, there proc.Mount) error {
 	return nil
 }
 
-func (b *boot) mountNew(ctx context.Context, m Mount, say func(string)) (result string, err error) {
+func (b *boot) mountNew(ctx context.Context, m fstab.Mount, say func(string)) (result string, err error) {
 	if err := os.MkdirAll(m.Dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
 		return "", fmt.Errorf("mount %s: %w", m.Dir, err)
 	}
-	if helper := find(b.path, "mount."+m.Type); helper != "" || m.has("loop") || strings.HasPrefix(m.Type, "fuse") {
+	if helper := find(b.path, "mount."+m.Type); helper != "" || m.Has("loop") || strings.HasPrefix(m.Type, "fuse") {
 		return "", b.mountProgram(ctx, m)
 	}
 	flags, data := proc.MountFlags(m.Options)
-	if m.bind() {
+	if m.Bind() {
 		return "", bindMount(m, flags)
 	}
 	b.load(ctx, m.Type)
 	text, _ := os.ReadFile("/proc/filesystems")
 	source := m.Spec
-	if slices.Contains(kinds(string(text), false), m.Type) || m.remote() {
+	if slices.Contains(kinds(string(text), false), m.Type) || m.Remote() {
 		if err := unix.Mount(source, m.Dir, m.Type, flags, data); err != nil {
 			return "", fmt.Errorf("mount %s on %s as %s: %w", source, m.Dir, m.Type, err)
 		}
@@ -229,7 +230,7 @@ func (b *boot) mountNew(ctx context.Context, m Mount, say func(string)) (result 
 }
 
 // bindMount is a bind mount; its other options take a second call, see mount(2).
-func bindMount(m Mount, flags uintptr) error {
+func bindMount(m fstab.Mount, flags uintptr) error {
 	const how = unix.MS_BIND | unix.MS_REC
 	if err := unix.Mount(m.Spec, m.Dir, "", flags&how, ""); err != nil {
 		return fmt.Errorf("bind %s to %s: %w", m.Spec, m.Dir, err)
@@ -244,7 +245,7 @@ func bindMount(m Mount, flags uintptr) error {
 }
 
 // mountProgram leaves to mount(8) what has a helper of its own.
-func (b *boot) mountProgram(ctx context.Context, m Mount) error {
+func (b *boot) mountProgram(ctx context.Context, m fstab.Mount) error {
 	program := find(b.path, "mount")
 	if program == "" {
 		return fmt.Errorf("mount %s: type %s with these options needs mount(8), which is not installed", m.Dir, m.Type)
@@ -272,12 +273,12 @@ func (b *boot) mountEntries(ctx context.Context, remote bool, say func(string)) 
 	var errs []error
 	var notes []string
 	n := 0
-	for _, m := range Order(b.fstab) {
-		if !m.wanted() || m.remote() != remote {
+	for _, m := range fstab.Order(b.fstab) {
+		if !m.Wanted() || m.Remote() != remote {
 			continue
 		}
 		if _, err := b.mountEntry(ctx, m, say); err != nil {
-			if m.has("nofail") {
+			if m.Has("nofail") {
 				notes = append(notes, err.Error()+" (nofail)")
 				continue
 			}

@@ -16,6 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/config"
+	"ssi/internal/fstab"
+	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 )
@@ -55,6 +57,7 @@ type Options struct {
 	Console   string        // the terminal of the emergency shell; default /dev/console
 	RunDir    string        // default /run/ssi
 	StateDir  string        // default /var/lib/ssi
+	Node      id.Node       // that this machine is, for node= of /etc/fstab; 0: none
 	Hostname  string        // instead of /etc/hostname
 	BuildTime time.Time     // of this binary: the clock is never earlier
 	Swap      []string      // swap areas besides those of /etc/fstab: as its first field
@@ -86,7 +89,7 @@ type boot struct {
 	log     *slog.Logger
 	path    []string // where programs are
 	cmdline CommandLine
-	fstab   []Mount
+	fstab   []fstab.Mount
 	root    struct { // of root=
 		device string
 		kinds  []string
@@ -171,12 +174,12 @@ func (b *boot) start(ctx context.Context) int {
 }
 
 func (b *boot) readFstab() {
-	text, err := readLimited("/etc/fstab", maxFstab)
+	text, err := readLimited("/etc/fstab", fstab.MaxSize)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		b.log.Error("nothing of /etc/fstab is mounted", "op", "boot", "err", err)
 	}
-	var errs []error
-	b.fstab, errs = ParseFstab(text)
+	all, errs := fstab.Parse(text)
+	b.fstab = fstab.For(all, b.o.Node)
 	for _, err := range errs {
 		b.log.Error("fstab", "op", "boot", "err", err)
 	}
@@ -197,10 +200,10 @@ func (b *boot) initramfs() []step {
 // system is the table of a machine in its root. fsck shows its progress and has no
 // limit; what a step waits for is shown.
 func (b *boot) system() []step {
-	nothing := func(list []Mount, remote bool) func() string {
+	nothing := func(list []fstab.Mount, remote bool) func() string {
 		return func() string {
 			for _, m := range list {
-				if m.wanted() && m.remote() == remote {
+				if m.Wanted() && m.Remote() == remote {
 					return ""
 				}
 			}

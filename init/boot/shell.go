@@ -81,9 +81,12 @@ func onTerminal(ctx context.Context, tty *os.File, argv []string, env []string) 
 	return err
 }
 
-// shellEnv is the environment of a shell of root.
+// shellEnv is the environment of a shell of root. Where it has a shared root and process 1 one in memory, systemctl(1)
+// takes that for a chroot, and does nothing, unless it is told not to.
 func shellEnv(term string) []string {
-	return []string{"HOME=/root", "USER=root", "LOGNAME=root", "SHELL=/bin/sh", "TERM=" + term, "PATH=" + strings.Join(programDirs(), ":")}
+	return []string{"HOME=/root", "USER=root", "LOGNAME=root", "SHELL=/bin/sh", "TERM=" + term,
+		"SYSTEMD_IGNORE_CHROOT=1",
+		"PATH=" + strings.Join(programDirs(), ":")}
 }
 
 // emergency says why the start cannot go on and gives root a shell on the

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/fstab"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -23,15 +24,15 @@ type swapArea struct {
 
 // swapAreas are those of fstab(5), of the configuration and of ssi.swap= of the
 // kernel command line, which a node without a disk of its own has.
-func swapAreas(fstab []Mount, config []string, c CommandLine) ([]swapArea, error) {
+func swapAreas(lines []fstab.Mount, config []string, c CommandLine) ([]swapArea, error) {
 	var list []swapArea
 	var errs []error
-	for _, m := range fstab {
-		if m.Type != "swap" || m.has("noauto") {
+	for _, m := range lines {
+		if m.Type != "swap" || m.Has("noauto") {
 			continue
 		}
-		a := swapArea{spec: m.Spec, lax: m.has("nofail")}
-		if v, ok := m.value("pri"); ok {
+		a := swapArea{spec: m.Spec, lax: m.Has("nofail")}
+		if v, ok := m.Value("pri"); ok {
 			pri, err := strconv.ParseInt(v, 10, 16)
 			if err != nil {
 				errs = append(errs, fmt.Errorf("/etc/fstab:%d: pri=%s: a priority is from 0 to 32767", m.Line, v))
@@ -39,7 +40,7 @@ func swapAreas(fstab []Mount, config []string, c CommandLine) ([]swapArea, error
 				a.flags |= sys.SwapPrefer | int(pri)
 			}
 		}
-		if _, ok := m.value("discard"); ok || m.has("discard") {
+		if _, ok := m.Value("discard"); ok || m.Has("discard") {
 			a.flags |= sys.SwapDiscard
 		}
 		list = append(list, a)

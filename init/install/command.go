@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 
 	"ssi/applet"
 	"ssi/internal/config"
+	"ssi/internal/keeper"
 )
 
 // Env is what the commands need of the program they are part of.
@@ -25,6 +27,8 @@ type Env struct {
 
 	Links  []string // names of the commands
 	Config []byte   // the example configuration
+	// Files are those that a package of ssi brings for other programs, by their paths.
+	Files fs.FS
 
 	// Missing lists the features that this machine's kernel lacks.
 	Missing func(ctx context.Context) []string
@@ -45,7 +49,7 @@ func Command(env Env) *cobra.Command {
 	var noCluster bool
 	var man, binary string
 	cmd := &cobra.Command{
-		Use:   "install [--dry-run] [--root DIR] [--name NAME] [--addr HOST:PORT]",
+		Use:   "install [--dry-run] [--share] [--root DIR] [--name NAME] [--addr HOST:PORT]",
 		Short: "make this Debian machine the first node of a cluster",
 		Long: `install adds ssi to a Debian installation: this program as /sbin/ssi, a link for
 each command in /usr/local/bin, a configuration /etc/ssi/ssi.toml with the network
@@ -61,7 +65,7 @@ takes back exactly what was done.
 With --root DIR it works on a system that does not run: mounted, or an image in
 the making. Its boot menu is then left to be made with update-grub in it.`,
 		Example: `  ssi install --dry-run
-  ssi install --name web
+  ssi install --name web --share
   ssi install --root /mnt --name web --addr 10.0.0.1`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := checkRoot(env, &o.Root); err != nil {
@@ -74,7 +78,7 @@ the making. Its boot menu is then left to be made with update-grub in it.`,
 			if o.Man, err = manPages(man); err != nil {
 				return err
 			}
-			o.Links, o.Config, o.Out = env.Links, env.Config, env.Out
+			o.Links, o.Config, o.Files, o.Out = env.Links, env.Config, env.Files, env.Out
 			if o.Root == "/" {
 				o.Missing = env.Missing(cmd.Context())
 				o.Update = runUpdateGrub(env)
@@ -89,6 +93,7 @@ the making. Its boot menu is then left to be made with update-grub in it.`,
 			if err := Install(cmd.Context(), o); err != nil || o.DryRun {
 				return err
 			}
+			updatePAM(cmd.Context(), env, o.Root)
 			_, err = fmt.Fprintln(env.Out, "Choose the boot entry ssi at the next start; `ssi uninstall` takes everything back.")
 			return err
 		},
@@ -97,6 +102,7 @@ the making. Its boot menu is then left to be made with update-grub in it.`,
 	f.BoolVarP(&o.DryRun, "dry-run", "n", false, "print every change, make none")
 	f.StringVar(&o.Root, "root", "/", "install into the system in `DIR`")
 	f.BoolVar(&o.Default, "default", false, "make the new boot entry the default")
+	f.BoolVar(&o.Share, "share", false, "have machines without a disk live in this Debian, and its services run")
 	f.BoolVar(&noCluster, "no-cluster", false, "found no cluster: cluster init or cluster join follows")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
 	f.StringVar(&founding.Addr, "addr", "", "`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
@@ -139,7 +145,11 @@ first.`,
 				}
 			}
 			o.Out = env.Out
-			return Uninstall(cmd.Context(), o)
+			if err := Uninstall(cmd.Context(), o); err != nil || o.DryRun {
+				return err
+			}
+			updatePAM(cmd.Context(), env, o.Root)
+			return nil
 		},
 	}
 	f := cmd.Flags()
@@ -235,8 +245,29 @@ func runUpdateGrub(env Env) func(context.Context) error {
 	}
 }
 
+// updatePAM has the system in root use the profile of ssi for PAM if that is there, and forget it otherwise. People log
+// in either way.
+func updatePAM(ctx context.Context, env Env, root string) {
+	const program = "/usr/sbin/pam-auth-update"
+	if _, err := os.Stat(filepath.Join(root, program)); err != nil {
+		return
+	}
+	if root != "/" {
+		fmt.Fprintln(env.Out, "Run `pam-auth-update --package` in that system: it sets up what logins by ssh see.")
+		return
+	}
+	cmd := exec.CommandContext(ctx, program, "--package")
+	cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		fmt.Fprintf(env.Err, "%s --package: %v: %.200q; run it by hand: it sets up what logins by ssh see\n", program, err, out)
+	}
+}
+
 // bootedWithSSI reports whether process 1 is our program.
 func bootedWithSSI() bool {
+	if _, inside := keeper.World(); inside {
+		return true
+	}
 	exe, err := os.Readlink("/proc/1/exe")
 	return err == nil && strings.TrimSuffix(filepath.Base(exe), " (deleted)") == filepath.Base(Program)
 }

@@ -25,7 +25,10 @@ func isExample(d *disk, o Options) (bool, error) {
 // network, which nobody else configures once ssi is init. c is the configuration
 // that there will be.
 func configure(d *disk, o Options) (text []byte, c config.Config, notes []string, err error) {
-	text = o.Config
+	if text = o.Config; o.Share {
+		text = []byte(strings.NewReplacer(
+			"\nroot = \"local\"\n", "\nroot = \"nfs\"\n", "\nservices = false\n", "\nservices = true\n").Replace(string(text)))
+	}
 	there, err := d.look(configFile)
 	if err != nil {
 		return nil, c, nil, err
@@ -37,6 +40,9 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	}
 	if c, err = config.Parse(configFile, whole); err != nil {
 		return nil, c, nil, fmt.Errorf("nothing was changed: %w", err)
+	}
+	if o.Share && (c.Root != config.RootNFS || !c.Machine.Services) {
+		return nil, c, nil, fmt.Errorf(`nothing was changed: --share: %s is yours: write root = "nfs" there, and services = true in [machine]`, configFile)
 	}
 	if len(c.Interfaces) > 0 {
 		return text, c, nil, nil

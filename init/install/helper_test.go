@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"ssi/internal/config"
 	"ssi/internal/testkit"
@@ -97,6 +98,7 @@ func options(root string) Options {
 	return Options{
 		Root: root, Binary: []byte("\x7fELF one"), Links: []string{"onnode", "cluster"},
 		Man:    map[string][]byte{"onnode.1": []byte("page")},
+		Files:  fstest.MapFS{"etc/apt/apt.conf.d/90ssi": {Data: []byte("// one\n")}},
 		Config: []byte("# example\n"), Out: io.Discard, Default: true,
 		Found: func(context.Context, string) (string, error) {
 			p := filepath.Join(root, clusterFile)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/internal/config"
 	"ssi/internal/testkit"
 
 	"github.com/google/go-cmp/cmp"
@@ -23,7 +24,7 @@ func TestInstallAndUninstall(t *testing.T) {
 	if got := read(t, root, "usr/sbin/ssi"); got != string(o.Binary) {
 		t.Errorf("/sbin/ssi holds %q", got)
 	}
-	for _, p := range []string{"etc/ssi/ssi.toml", "var/lib/ssi/netboot", "cluster", "var/lib/ssi/cluster.json", "usr/local/share/man/man1/onnode.1"} {
+	for _, p := range []string{"etc/ssi/ssi.toml", "var/lib/ssi/netboot", "cluster", "var/lib/ssi/cluster.json", "usr/local/share/man/man1/onnode.1", "etc/apt/apt.conf.d/90ssi"} {
 		if _, err := os.Stat(filepath.Join(root, p)); err != nil {
 			t.Error(err)
 		}
@@ -49,6 +50,25 @@ func TestInstallAndUninstall(t *testing.T) {
 		t.Errorf("uninstall left:\n%s", diff)
 	}
 	testkit.Must(t, Uninstall(t.Context(), undoOptions(root)))
+}
+
+// --share makes the root that of all, but writes into no configuration of the operator.
+func TestShare(t *testing.T) {
+	root := fakeRoot(t)
+	before, o := tree(t, root), options(root)
+	o.Share, o.Config = true, []byte(read(t, "../..", "docs/ssi.toml"))
+	testkit.Must(t, Install(t.Context(), o))
+	if c, err := config.Load(filepath.Join(root, configFile)); err != nil || c.Root != config.RootNFS || !c.Machine.Services {
+		t.Errorf("%+v, %v", c, err)
+	}
+	testkit.Must(t, Uninstall(t.Context(), undoOptions(root)))
+	if diff := cmp.Diff(before, tree(t, root)); diff != "" {
+		t.Errorf("uninstall left:\n%s", diff)
+	}
+	write(t, root, "etc/ssi/ssi.toml", "name = \"mine\"\n")
+	if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), `write root = "nfs" there`) {
+		t.Errorf("with a configuration: %v", err)
+	}
 }
 
 // A dry run names what the real one does, and changes nothing.

@@ -16,6 +16,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"ssi/internal/api"
+	"ssi/internal/keeper"
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
@@ -256,7 +257,7 @@ func (s *stock) says(command string, want ...string) {
 }
 
 // files describes the files on the partition of a raw disk: mode, owner, and
-// content. Left out is what a start of Debian, update-grub and grub-reboot change themselves.
+// content. Left out is what a start of Debian, update-grub and grub-reboot change themselves, and the files of nodes.
 func files(t *testing.T, disk string) map[string]string {
 	t.Helper()
 	dir := t.TempDir()
@@ -264,7 +265,7 @@ func files(t *testing.T, disk string) map[string]string {
 	if err != nil {
 		t.Fatalf("debugfs: %v: %s", err, out)
 	}
-	changing := regexp.MustCompile(`^/(var/log|var/lib/systemd|var/lib/dpkg|var/lib/dhcp|var/cache|var/tmp|tmp|run|proc|sys|dev|root/\.bash_history|lost\+found|boot/grub/grubenv|boot/grub/grub\.cfg)(/|$)`)
+	changing := regexp.MustCompile(`^/(var/log|var/lib/ssi-nodes|var/lib/systemd|var/lib/dpkg|var/lib/dhcp|var/lib/pam|var/cache|var/tmp|tmp|run|proc|sys|dev|root/\.bash_history|lost\+found|boot/grub/grubenv|boot/grub/grub\.cfg)(/|$)`)
 	all := map[string]string{}
 	sum := exec.CommandContext(t.Context(), "sh", "-c", `cd "$1" && find . -xdev -printf '%m %U:%G %l %p\n' && find . -xdev -type f -exec md5sum {} +`, "sh", dir)
 	text, err := sum.Output()
@@ -341,13 +342,13 @@ func TestInstalledMachine(t *testing.T) {
 	if out := s.must("find / -xdev -newer /run/before -type f -not -path '/var/log/*' -not -path '/var/lib/systemd/*'"); out != "" {
 		t.Errorf("a dry run changed %s", out)
 	}
-	s.says("/mnt/ssi install --name stock", "founded      cluster stock", "at 10.66.0.1:1985", "ran          update-grub",
+	s.says("/mnt/ssi install --share --name stock", "founded      cluster stock", "at 10.66.0.1:1985", "ran          update-grub",
 		`mac = "`+stockMAC+`"`, `gateway = "10.66.0.254"`, `dns = ["10.66.0.254"]`, `role = "interconnect"`)
 	s.must("test -d /var/lib/ssi/netboot")
 
 	s.must("grub-reboot ssi")
 	s.reboot()
-	s.says("readlink /proc/1/exe", "/sbin/ssi")
+	s.says(fmt.Sprintf("readlink /proc/%d/exe", keeper.WorldPID), "/sbin/ssi")
 	s.says("findmnt -nro SOURCE,FSTYPE,OPTIONS /", "/dev/vda1 ext4 rw")
 	s.says("cat /etc/debian_version; stat -c %m /etc", "12.", "\n/")
 	s.until("ssi clusternode_getstate 1", "UP")
@@ -355,6 +356,9 @@ func TestInstalledMachine(t *testing.T) {
 	s.says("cluster", "stock")
 	s.says("ip -br addr show dev "+stockIface, "10.66.0.1/24")
 	s.says("ip route", "default via 10.66.0.254")
+	s.until("cluster -v", "its root is that of machines without a disk")
+	s.must("mklocalfile /etc/issue.net")
+	s.until("systemctl is-system-running --wait", "running")
 	if out, status := s.Run("ssi uninstall"); status == 0 || !strings.Contains(out, "boot the other entry first") {
 		t.Errorf("uninstall under ssi: status %d: %s", status, out)
 	}
@@ -364,6 +368,7 @@ func TestInstalledMachine(t *testing.T) {
 	s.says("readlink /proc/1/exe", "/systemd")
 	s.until("systemd-analyze time", "Startup finished")
 	t.Logf("from the start of the kernel, systemd: %s", s.must("systemd-analyze time"))
+	s.says("cat /etc/issue.net && mkglobalfile /etc/issue.net", "Debian")
 	s.says("ssi uninstall --purge --yes", "removed      /sbin/ssi", "ran          update-grub")
 	s.must("grep -q Debian /boot/grub/grub.cfg && ! grep -i ssi /boot/grub/grub.cfg")
 	s.Type("poweroff")

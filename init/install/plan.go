@@ -21,7 +21,9 @@ type Options struct {
 	Links   []string          // names that get a link to it in LinkDir
 	Man     map[string][]byte // man pages by file name, for ManDir
 	Config  []byte            // example for /etc/ssi/ssi.toml
+	Files   fs.FS             // for other programs; may be nil
 	Default bool              // boot ssi by default
+	Share   bool              // machines without a disk live in this root, with its services
 	DryRun  bool              // print, change nothing
 	Missing []string          // required features that the running kernel lacks; only for this machine
 
@@ -126,6 +128,18 @@ func programItems(d *disk, o Options) ([]item, error) {
 	items = append(items, bin)
 	for _, name := range o.Links {
 		items = append(items, item{kind: kindLink, path: path.Join(LinkDir, name), target: Program})
+	}
+	if o.Files != nil {
+		if err := fs.WalkDir(o.Files, ".", func(name string, e fs.DirEntry, err error) error {
+			if err != nil || e.IsDir() {
+				return err
+			}
+			content, err := fs.ReadFile(o.Files, name)
+			items = append(items, item{kind: kindFile, path: path.Join("/", name), content: content, mode: 0o644})
+			return err
+		}); err != nil {
+			return nil, err
+		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(o.Man)) {
 		items = append(items, item{kind: kindFile, path: path.Join(ManDir, name), content: o.Man[name], mode: 0o644})

@@ -3,180 +3,199 @@ package world
 import (
 	"errors"
 	"fmt"
-	"io/fs"
+	"log/slog"
 	"os"
+	"os/signal"
 	"path/filepath"
-	"runtime"
-	"slices"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
-	"ssi/service"
+	"ssi/internal/sys"
+	"ssi/internal/whole"
+)
+
+// Arguments that make the role process 1 of the world.
+const (
+	ArgInside = "inside" // see Inside
+	ArgEnded  = "ended"  // see Ended; a verb of systemd-shutdown(8) follows
+)
+
+// Whose root the services live in.
+const (
+	RootOwn    = "own"    // that of this machine alone
+	RootServed = "served" // that of this machine, which others have, too
+	RootTaken  = "taken"  // that of another machine: only what belongs on every node runs
+	// RootAdopted: the services are those of the init of the machine (Adopt), and ssi.toml tells the rest.
+	RootAdopted = "adopted"
 )
 
 const (
 	cgroupFS   = "/sys/fs/cgroup"
-	cgroupName = "services"
-	units      = "/run/systemd/system"
-	generators = "/run/systemd/system-generators"
-	// Generator is the name under which this program tells systemd what starts here.
-	Generator = "ssi-place"
-	// startedFile is there once services have run since the start of the machine.
-	startedFile = "/run/ssi/services-started"
-
-	killTime = 10 * time.Second // for the processes of an earlier systemd
-	killPoll = 20 * time.Millisecond
+	searchPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+	// runsFile is there while process 1 has the services.
+	runsFile  = keeper.RunDir + "/world-runs"
+	startPoll = 100 * time.Millisecond
+	// toldFD is closed by Inside when the role init may start.
+	toldFD     = 3
+	maxSignals = 64 // that wait
 )
 
-// masked is the units that ssi takes the place of.
-func masked() []string {
-	return []string{
-		"getty@.service", "getty-static.service", "serial-getty@.service", "console-getty.service", "container-getty@.service",
-		"networking.service", "systemd-networkd.service", "systemd-networkd.socket", "NetworkManager.service", "dhcpcd.service",
-		"systemd-timesyncd.service", "chrony.service", "ntp.service", "ntpsec.service", "openntpd.service",
-		"systemd-machine-id-commit.service",
-	}
+// Root is where the services are to run.
+type Root struct {
+	Kind  string // RootOwn, RootServed or RootTaken
+	Exe   string // this program there
+	There func() bool
+	// Enter puts the calling thread into the mount namespace of people.
+	Enter func(*keeper.Client) error
 }
 
-// maskedFar is those that look after the disks of the root, which belong to the node that serves it.
-func maskedFar() []string {
-	return []string{"systemd-remount-fs.service", "systemd-fsck-root.service", "systemd-quotacheck.service", "quotaon.service", "systemd-growfs-root.service"}
-}
-
-// Inside becomes systemd; it returns only with an error. The caller is process 1 of a new PID namespace, in a mount
-// namespace of its own.
-func Inside(exe, root string) error {
-	runtime.LockOSThread() // the cgroup namespace is that of the thread which becomes systemd
+// Inside is process 1 of a world before systemd is, or in its place. It returns only if it cannot be that.
+func Inside(log *slog.Logger, root func() Root) error {
 	if os.Getpid() != 1 {
 		return errors.New("this is for process 1 of a namespace; the system starts it")
 	}
-	systemd, err := systemdIn("")
-	if err != nil {
+	signals := catchAll()
+	if err := mountProc("proc"); err != nil {
 		return err
 	}
-	if err := enterCgroup(); err != nil {
+	_ = unix.Close(toldFD)
+	go func() { // it ends with this program
+		Fail(log, sys.OnThread(func() error { return begin(log, root()) }))
+	}()
+	reap(signals)
+	return nil
+}
+
+// catchAll keeps signals from ending this process.
+func catchAll() <-chan os.Signal {
+	signals := make(chan os.Signal, maxSignals)
+	signal.Notify(signals)
+	return signals
+}
+
+// reap does what a process 1 has to: it collects the orphans, and passes on who asks for the end of the machine.
+func reap(signals <-chan os.Signal) {
+	for s := range signals {
+		if n, _ := s.(unix.Signal); n >= keeper.Halt.Signal() || n == unix.SIGINT || n == unix.SIGPWR {
+			_ = unix.Kill(keeper.WorldPID, n)
+		}
+		for pid := 1; pid > 0; {
+			pid, _ = unix.Wait4(-1, nil, unix.WNOHANG, nil)
+		}
+	}
+}
+
+// begin starts the services when it is time to, and returns only if that fails.
+func begin(log *slog.Logger, root Root) error {
+	for !root.There() || exists(heldFile) || exists(keeper.EndMark) || !exists(filepath.Join(keeper.RunDir, keeper.Socket)) {
+		time.Sleep(startPoll)
+	}
+	keep, err := keeper.Dial(log)
+	if err != nil { // it did not listen yet
+		time.Sleep(respawnTime)
+		if keep, err = keeper.Dial(log); err != nil {
+			return err
+		}
+	}
+	if err = unix.Unshare(unix.CLONE_FS); err == nil {
+		err = root.Enter(keep)
+	}
+	if err = errors.Join(err, keep.Close()); err != nil {
+		return err
+	}
+	systemd, err := systemdIn("")
+	var entries []string
+	if errors.Is(err, ErrNoSystemd) && root.Kind != RootTaken { // else all nodes would run them, on the same data
+		text, _ := whole.Read("/etc/inittab", maxInittab) // without one, err says what is missing
+		entries = respawned(string(text))
+	}
+	if err != nil && len(entries) == 0 {
 		return err
 	}
 	if err := layMounts(); err != nil {
 		return err
 	}
-	if err := errors.Join(prepareRun(exe, root), offerOrders(exe)); err != nil {
+	if len(entries) > 0 {
+		return respawn(entries)
+	}
+	return become(systemd, root)
+}
+
+// become executes systemd, from the calling thread.
+func become(systemd string, root Root) error {
+	if err := errors.Join(prepareRun(root.Exe, root.Kind), offerOrders(root.Exe, ""), write(runsFile, "", 0o644),
+		unix.Prctl(unix.PR_SET_PDEATHSIG, uintptr(unix.SIGKILL), 0, 0, 0)); err != nil { // a new thread has none
 		return err
 	}
-	proc.DefaultSignals()
+	if versionIn(filepath.Dir(systemd)) != 0 { // it may not know of DefaultOOMScoreAdjust=
+		beOrdinary()
+	}
 	argv := []string{"/sbin/init", "--show-status=no", "--log-target=kmsg"}
-	if root == RootTaken { // the disks of fstab(5) are those of the node that serves the root
+	if root.Kind == RootTaken { // the disks of fstab(5) are those of the node that serves the root
 		argv = append(argv, "fstab=no")
 	}
-	env := []string{"container=ssi", "TERM=linux", "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}
-	return fmt.Errorf("execute %s: %w", systemd, unix.Exec(systemd, argv, env))
+	proc.DefaultSignals()
+	err := unix.Exec(systemd, argv, []string{"container=ssi", "TERM=linux", searchPath})
+	return errors.Join(fmt.Errorf("execute %s: %w", systemd, err), os.Remove(runsFile))
 }
 
-// enterCgroup makes the services a cgroup beside those of ssi, with the controllers that the machine has.
-func enterCgroup() error {
-	for _, c := range []string{"+cpu", "+memory", "+pids", "+io"} {
-		_ = os.WriteFile(filepath.Join(cgroupFS, "cgroup.subtree_control"), []byte(c), 0) // one that is not there is not used
-	}
-	dir := filepath.Join(cgroupFS, cgroupName)
-	if err := endCgroup(dir); err != nil {
-		return fmt.Errorf("end what an earlier systemd left: %w", err)
-	}
-	if err := os.Mkdir(dir, 0o755); err != nil && !errors.Is(err, fs.ErrExist) {
-		return err
-	}
-	if err := os.WriteFile(filepath.Join(dir, "cgroup.procs"), []byte("0"), 0); err != nil {
-		return fmt.Errorf("enter the cgroup of the services: %w", err)
-	}
-	return unix.Unshare(unix.CLONE_NEWCGROUP)
-}
+// beOrdinary gives up the protection from the out-of-memory killer, which services would inherit.
+func beOrdinary() { _ = os.WriteFile("/proc/self/oom_score_adj", []byte("0"), 0) }
 
-// endCgroup ends all processes of a cgroup and of those below it, and removes them.
-func endCgroup(dir string) error {
-	err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+// Ended is process 1 of a world after systemd has stopped the services: it has the role init end the rest. First it
+// leaves the root of people, which may have to be unmounted while this is still a node.
+func Ended(verb string) error {
+	if os.Getpid() != 1 {
+		return errors.New("this is for process 1 of a namespace; the system starts it")
 	}
-	for deadline := time.Now().Add(killTime); err == nil && time.Now().Before(deadline); time.Sleep(killPoll) {
-		var all []string
-		_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
-			if err == nil && d.IsDir() {
-				all = append(all, path)
+	init := "/proc/" + strconv.Itoa(keeper.WorldPID)
+	if !sameMounts("/proc/self", init) {
+		_ = sys.OnThread(func() error { // if that fails, the machine ends all the same
+			if err := enterMounts(keeper.WorldPID); err != nil {
+				return err
 			}
-			return nil // what goes meanwhile is no failure
+			return unix.Exec(init+"/exe", []string{"ssi", "world", ArgEnded, verb}, nil)
 		})
-		slices.Reverse(all) // those below come first
-		for _, path := range all {
-			err = unix.Rmdir(path)
-		}
-		if err == nil || errors.Is(err, unix.ENOENT) {
-			return nil
-		}
-		if errors.Is(err, unix.EBUSY) { // a process is still ending
-			err = nil
-		}
 	}
-	if err == nil {
-		err = fmt.Errorf("processes in %s do not end within %v", dir, killTime)
+	signals := catchAll()
+	if err := unix.Kill(keeper.WorldPID, keeper.EndingNamed(verb).Signal()); err != nil {
+		return err
 	}
-	return err
+	reap(signals)
+	return nil
 }
 
-// layMounts gives the namespace a /proc and cgroups of its own. What the machine mounts later appears here, too, and what
-// is mounted here is seen by all services.
+// layMounts gives the calling thread a mount namespace that shares all mounts with the one it has, now and later, but
+// for the plain /proc.
 func layMounts() error {
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return err
+	// What covers a copy of /proc, as in a chroot, must not cover that of all.
+	if err := errors.Join(unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, ""),
+		unix.Mount("", "/proc", "", unix.MS_REC|unix.MS_SLAVE, ""), unix.Unshare(unix.CLONE_NEWNS)); err != nil {
+		return fmt.Errorf("have people and services see the same mounts: %w", err)
 	}
-	const quiet = unix.MS_NOSUID | unix.MS_NODEV | unix.MS_NOEXEC
-	for _, m := range []struct{ dir, kind string }{{"/proc", "proc"}, {cgroupFS, "cgroup2"}} {
-		for unix.Unmount(m.dir, unix.MNT_DETACH) == nil { // not only covered: nobody shall uncover the outer one
-		}
-		if err := unix.Mount(m.kind, m.dir, m.kind, quiet, ""); err != nil {
-			return fmt.Errorf("mount %s: %w", m.dir, err)
-		}
-	}
-	return unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, "")
+	// Debian's initramfs has forbidden programs there, such as generators. Where it is no mount, nobody has.
+	_ = unix.Mount("", "/run", "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_NOSUID|unix.MS_NODEV, "")
+	return mountProc(proc.OfServices)
 }
 
-// prepareRun says in /run what systemd has to leave alone. /run is that of the machine: clients find the sockets of services.
-func prepareRun(exe, root string) error {
-	if err := os.RemoveAll("/run/systemd"); err != nil { // of one that has crashed
-		return err
+// mountProc covers /proc with the plain one of the world, in this mount namespace alone. To unmount it would do so in
+// the others, too.
+func mountProc(source string) error {
+	err := unix.Mount("", "/proc", "", unix.MS_REC|unix.MS_PRIVATE, "")
+	if err == nil {
+		err = unix.Mount(source, "/proc", "proc", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, "")
 	}
-	for _, dir := range []string{units, generators, "/run/tmpfiles.d"} {
-		if err := os.MkdirAll(dir, 0o755); err != nil {
-			return err
-		}
+	if err != nil {
+		return fmt.Errorf("mount /proc: %w", err)
 	}
-	names := masked()
-	if root == RootTaken {
-		names = append(names, maskedFar()...)
-	}
-	for _, name := range names {
-		if err := os.Symlink(os.DevNull, filepath.Join(units, name)); err != nil {
-			return err
-		}
-	}
-	if root != RootOwn {
-		script := fmt.Sprintf("#!/bin/sh\nexec %s %s %s \"$@\"\n", exe, Generator, root)
-		if err := os.WriteFile(filepath.Join(generators, Generator), []byte(script), 0o755); err != nil { //nolint:gosec // a program
-			return err
-		}
-	}
-	if _, err := os.Stat(startedFile); err == nil { // the machine has not started anew: what is in /tmp stays
-		if err := os.WriteFile("/run/tmpfiles.d/tmp.conf", []byte("q /tmp 1777 root root -\nq /var/tmp 1777 root root -\n"), 0o644); err != nil {
-			return err
-		}
-	}
-	return os.WriteFile(startedFile, nil, 0o644)
+	return nil
 }
 
-// RunGenerator is the generator of systemd that prepareRun installs; see systemd.generator(7) for what follows the root.
-func RunGenerator(args []string) error {
-	if len(args) < 2 {
-		return errors.New("a generator gets the directory for its units")
-	}
-	return service.Generate("", args[1], args[0] == RootTaken)
+func exists(path string) bool {
+	_, err := os.Lstat(path)
+	return err == nil
 }

@@ -11,44 +11,45 @@ import (
 	"ssi/service"
 )
 
-// systemd takes orders of root at privateSocket only from processes that it sees. Those of the cluster's process space it
-// does not: they find another socket there, of a unit among the services that passes on what is said (service.Relay).
+// At privateSocket systemctl(1) finds a unit that passes on what it says to where a service runs (service.Relay).
 const (
 	ordersUnit = "ssi-orders"
 	ordersPoll = time.Second // systemd's socket is made anew by systemctl daemon-reexec
+	ordersSoon = 50 * time.Millisecond
 	// RelayRole is the name under which this program is that unit.
 	RelayRole = "relay"
+	// ArgGuard has it run service.Guard, too.
+	ArgGuard = "guard"
 )
 
-// offerOrders writes the unit.
-func offerOrders(exe string) error {
-	for _, old := range []string{service.RelaySocket, service.HereSocket, service.SystemdSocket} {
-		if err := os.Remove(old); err != nil && !errors.Is(err, fs.ErrNotExist) {
-			return err
-		}
-	}
-	const unit = "[Unit]\nDescription=Orders from outside of the services\nDefaultDependencies=no\n"
-	wants := filepath.Join(units, "sockets.target.wants")
+// offerOrders writes the unit; args are those of the role.
+func offerOrders(exe, args string) error {
+	const unit = "[Unit]\nDescription=Orders for services on all nodes\nDefaultDependencies=no\nIgnoreOnIsolate=yes\n"
+	const listen = "[Socket]\nListenStream=" + service.RelaySocket + "\nListenStream=" + service.HereSocket + "\nSocketMode=0600\n"
 	return errors.Join(
-		os.WriteFile(filepath.Join(units, ordersUnit+".socket"), []byte(unit+"[Socket]\nListenStream="+service.RelaySocket+"\nListenStream="+service.HereSocket+"\nSocketMode=0600\n"), 0o644),
-		os.WriteFile(filepath.Join(units, ordersUnit+".service"), []byte(unit+"[Service]\nExecStart="+exe+" "+RelayRole+"\n"), 0o644),
-		os.MkdirAll(wants, 0o755), os.Symlink("../"+ordersUnit+".socket", filepath.Join(wants, ordersUnit+".socket")))
+		write(filepath.Join(units, ordersUnit+".socket"), unit+listen, 0o644),
+		write(filepath.Join(units, ordersUnit+".service"),
+			unit+"[Service]\nRestart=always\nExecStart="+exe+" "+RelayRole+" "+args+"\n", 0o644),
+		write(filepath.Join(units, "sysinit.target.d/ssi.conf"), "[Unit]\nWants="+ordersUnit+".socket\n", 0o644))
 }
 
 // takeOrders has systemctl(1) find the unit's socket, until the services have ended.
 func (c Config) takeOrders(ended <-chan struct{}) {
-	tick := time.NewTicker(ordersPoll)
-	defer tick.Stop()
 	told := false
 	for {
+		pause := ordersSoon
+		if info, err := os.Lstat(privateSocket); err == nil && info.Mode().Type() == fs.ModeSymlink {
+			pause = ordersPoll
+			_ = os.Remove(wrongFile) // if there is one
+		}
 		select {
 		case <-ended:
 			return
-		case <-tick.C:
+		case <-time.After(pause):
 		}
 		if err := swapSocket(privateSocket, service.SystemdSocket, service.RelaySocket); err != nil && !told {
 			told = true
-			c.Log.Warn("systemctl works only with `ssi services`", "op", "world", "err", err)
+			c.Log.Warn("systemctl acts on this node only", "op", "world", "err", err)
 		}
 	}
 }

@@ -4,164 +4,186 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"log/slog"
 	"os"
-	"os/exec"
 	"os/signal"
-	"strconv"
+	"path/filepath"
+	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/init/boot"
+	"ssi/internal/api"
 	"ssi/internal/keeper"
-	"ssi/internal/whole"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/service"
 )
 
 const (
-	// ArgInside makes the role what becomes systemd.
-	ArgInside = "inside"
-	// PIDFile has the number of systemd, as process 1 of the machine sees it.
-	PIDFile = "/run/ssi/systemd.pid"
-
-	// StopTime is how long services may take to stop: a unit has 90 s by default.
-	StopTime = 100 * time.Second
-
-	// stopAgain is how often systemd is told to end: one that is just starting does not hear it.
-	stopAgain = 5 * time.Second
-
-	// stopSignal has systemd stop all services and end: SIGRTMIN+4 of systemd(1).
-	stopSignal = unix.Signal(34 + 4)
-)
-
-// Whose root the services live in.
-const (
-	RootOwn    = "own"    // that of this machine alone
-	RootServed = "served" // that of this machine, which others have, too
-	RootTaken  = "taken"  // that of another machine: only what belongs on every node runs
+	// heldFile keeps systemd from starting.
+	heldFile = keeper.RunDir + "/world-held"
+	// maxCrashes lives in a row may be shorter than shortLife. Each costs people their logins.
+	maxCrashes = 3
+	shortLife  = 10 * time.Minute
 )
 
 // Config is what the role needs.
 type Config struct {
-	Exe string // this program, as it is seen in the root of the services
-	// In calls f on a thread of its own in that root.
-	In   func(f func() error) error
-	Root string // one of RootOwn, RootServed and RootTaken
-	// End has process 1 end the machine.
-	End func(keeper.Ending) error
+	Exe string // this program
 	Log *slog.Logger
 }
 
-// Run is the role world: it returns when systemd has ended, with the exit status of the role.
+// Run is the role world; it returns its exit status when the machine ends.
 func Run(c Config) int {
-	stop := make(chan os.Signal, 1)
-	signal.Notify(stop, unix.SIGTERM)
-	ctx, cancel := context.WithCancel(context.Background())
-	var guard sync.WaitGroup
-	defer guard.Wait()
+	told, cancel := signal.NotifyContext(context.Background(), unix.SIGTERM)
 	defer cancel()
-	guard.Go(func() {
-		service.Guard(ctx, func(err error) { c.Log.Warn("services", "op", "world", "err", err) })
-	})
-	var state *os.ProcessState
-	err := c.In(func() (err error) {
-		state, err = c.once(stop)
-		return err
-	})
-	if err != nil {
-		c.Log.Error("the services of the distribution do not run", "op", "world", "err", err)
-		return 1
-	}
-	ws, _ := state.Sys().(syscall.WaitStatus)
-	ending, ok := endingOf(ws)
-	switch {
-	case len(stop) > 0: // as it was told
-		return 0
-	case ws.ExitStatus() == boot.StatusNoLogin: // Inside has said why
-		return boot.StatusNoLogin
-	case ok:
-		c.Log.Info("a service manager asks for it", "op", "world", "end", ending)
-		if err := c.End(ending); err != nil {
-			c.Log.Error("end the machine", "op", "world", "err", err)
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { service.Guard(ctx, func(err error) { c.Log.Warn("services", "op", "world", "err", err) }) })
+	wg.Go(func() { c.takeOrders(ctx.Done()) })
+	for crashes := 1; ; crashes++ {
+		began := time.Now()
+		var end outcome
+		if err := sys.OnThread(func() (err error) { end, err = c.once(told); return err }); err != nil {
+			Fail(c.Log, err)
+			return 1
 		}
-		<-stop
-		return 0
-	}
-	c.Log.Warn("systemd ended", "op", "world", "how", state)
-	return 1
-}
-
-// once runs systemd once, from the calling thread.
-func (c Config) once(stop chan os.Signal) (*os.ProcessState, error) {
-	cmd := exec.Command(c.Exe, "world", ArgInside, c.Root)
-	cmd.Args[0] = "ssi"
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS, Setsid: true, Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); err != nil {
-		return nil, fmt.Errorf("start %s: %w", c.Exe, err)
-	}
-	if err := whole.Write(PIDFile, 0o644, []byte(strconv.Itoa(cmd.Process.Pid)+"\n")); err != nil {
-		c.Log.Warn("`ssi services` does not find them", "op", "world", "err", err)
-	}
-	defer func() { _ = os.Remove(PIDFile) }()
-	ended := make(chan struct{})
-	asked := make(chan struct{})
-	var orders sync.WaitGroup
-	orders.Go(func() { c.takeOrders(ended) })
-	defer orders.Wait()
-	go func() {
-		defer close(asked)
-		select {
-		case s := <-stop:
-			stop <- s // Run looks at it
-			again := time.NewTicker(stopAgain)
-			defer again.Stop()
-			for {
-				_ = cmd.Process.Signal(stopSignal)
-				select {
-				case <-ended:
-					return
-				case <-again.C:
-				}
+		if told.Err() != nil {
+			return 0
+		}
+		if ending := endingOf(end.first, end.init); ending != 0 {
+			if err := boot.EndMachine(ending, false); err != nil {
+				c.Log.Error("end the machine", "op", "world", "err", err)
 			}
-		case <-ended:
+			<-told.Done()
+			return 0
 		}
+		if time.Since(began) > shortLife {
+			crashes = 1
+		}
+		c.crashed(end, crashes)
+	}
+}
+
+// outcome is how a world has ended: its process 1, and its role init.
+type outcome struct{ first, init unix.WaitStatus }
+
+// endingOf is what a world wanted of the machine; 0: it has crashed. reboot(2) ends a PID namespace by signals.
+func endingOf(first, init unix.WaitStatus) keeper.Ending {
+	switch e := init.ExitStatus() - keeper.StatusEnding; {
+	case e >= int(keeper.Halt) && e <= int(keeper.Kexec):
+		return keeper.Ending(e)
+	case first.Signal() == unix.SIGHUP:
+		return keeper.Reboot
+	case first.Signal() == unix.SIGINT:
+		return keeper.PowerOff
+	}
+	return 0
+}
+
+// crashed says so, and keeps a systemd out of the next world that would end that one, too.
+func (c Config) crashed(end outcome, crashes int) {
+	next := "it is started again"
+	if _, none := os.Lstat(service.SystemdSocket); none != nil || crashes >= maxCrashes {
+		next = "mend that, then `ssi services --start` tries again"
+		_ = os.WriteFile(heldFile, nil, 0o644) // else it is tried again
+		time.Sleep(respawnTime)                // what ends the world may be something else
+	}
+	Fail(c.Log, fmt.Errorf("systemd ended (%v), and all programs of this node with it; `dmesg` has what it said; %s",
+		proc.Describe(end.first), next))
+}
+
+// Resume has a systemd start that has crashed too often.
+func Resume() error {
+	err := os.Remove(heldFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return errors.New("no systemd waits for that on this node; `ssi status` says what is wrong")
+	}
+	return err
+}
+
+// once runs one world, from a thread that ends afterwards. It is told to end when ctx does.
+func (c Config) once(ctx context.Context) (end outcome, err error) {
+	if err := forget(); err != nil {
+		c.Log.Warn("what an earlier world left", "op", "world", "err", err)
+	}
+	kind := "container"
+	if sys.FirstPIDNamespace() {
+		kind = keeper.WorldOfMachine
+	}
+	env := append(os.Environ(), keeper.WorldEnv+"="+kind)
+	if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS | unix.CLONE_NEWPID); err != nil {
+		return end, fmt.Errorf("make their namespaces: %w", err)
+	}
+	r, w, err := os.Pipe()
+	if err != nil {
+		return end, err
+	}
+	defer func() { _ = r.Close() }()
+	first, err := c.start(sys.Program{Argv: []string{"ssi", "world", ArgInside}, Env: env, Files: []int{0, 1, 2, int(w.Fd())}})
+	_ = w.Close()
+	if err != nil {
+		return end, err
+	}
+	defer func() {
+		_ = unix.Kill(first, unix.SIGKILL)
+		end.first = await(first)
 	}()
-	err := cmd.Wait()
-	close(ended)
-	<-asked
-	if exit := new(exec.ExitError); errors.As(err, &exit) {
-		err = nil
+	_, _ = io.Copy(io.Discard, r) // until it has mounted /proc
+	init, err := c.start(sys.Program{Argv: []string{"ssi", "init"}, Env: env, Files: []int{0, 1, 2}, PID: keeper.WorldPID})
+	if err != nil {
+		return end, err
 	}
-	return cmd.ProcessState, err
+	if err := sys.OnThread(func() error { return keeper.NoteWorld(init) }); err != nil { // by the /proc outside
+		c.Log.Warn("nobody finds the world", "op", "world", "err", err)
+	}
+	defer context.AfterFunc(ctx, func() { _ = unix.Kill(init, unix.SIGTERM) })()
+	end.init = await(init)
+	return end, keeper.NoteWorld(0)
 }
 
-// endingOf is what systemd wanted of the machine: reboot(2) ends a PID namespace by these signals.
-func endingOf(ws syscall.WaitStatus) (keeper.Ending, bool) {
-	switch {
-	case ws.Signaled() && ws.Signal() == unix.SIGHUP:
-		return keeper.Reboot, true
-	case ws.Signaled() && ws.Signal() == unix.SIGINT:
-		return keeper.PowerOff, true
-	}
-	return 0, false
-}
-
-// ErrNoSystemd is the error of Inside in a root without one.
-var ErrNoSystemd = errors.New("the root has no systemd: install systemd-sysv, or set `services = false` in [machine] of ssi.toml")
-
-// systemdIn finds the program of systemd in a root.
-func systemdIn(root string) (path string, err error) {
-	for _, path := range []string{"/usr/lib/systemd/systemd", "/lib/systemd/systemd"} {
-		if _, err := os.Stat(root + path); err == nil {
-			return path, nil
-		} else if !errors.Is(err, fs.ErrNotExist) {
-			return "", err
+// await waits for the end of a child.
+func await(pid int) (ws unix.WaitStatus) {
+	for {
+		if _, err := unix.Wait4(pid, &ws, 0, nil); !errors.Is(err, unix.EINTR) {
+			return ws
 		}
 	}
-	return "", ErrNoSystemd
+}
+
+// start starts this program in the world, which ends with the calling thread.
+func (c Config) start(p sys.Program) (int, error) {
+	p.File = c.Exe
+	p.Steps = []sys.Call{{Nr: unix.SYS_SETSID}, {Nr: unix.SYS_PRCTL, Args: [6]uint64{unix.PR_SET_PDEATHSIG, uint64(unix.SIGKILL)}}}
+	pid, pidfd, err := sys.Start(&p)
+	if err != nil {
+		return 0, fmt.Errorf("start %s: %w", c.Exe, err)
+	}
+	return pid, unix.Close(pidfd)
+}
+
+// forget removes what an earlier world has left.
+func forget() (err error) {
+	for _, old := range []string{"/run/systemd", service.RelaySocket, service.HereSocket, service.SystemdSocket, runsFile,
+		api.RootMark, keeper.EndMark, filepath.Join(keeper.RunDir, keeper.Socket)} {
+		err = errors.Join(err, os.RemoveAll(old))
+	}
+	var all []string
+	_ = filepath.WalkDir(cgroupFS, func(path string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() {
+			all = append(all, path)
+		}
+		return nil // what goes meanwhile is no failure
+	})
+	for _, path := range slices.Backward(all) {
+		_ = unix.Rmdir(path) // those that have no processes
+	}
+	return err
 }

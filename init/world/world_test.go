@@ -1,9 +1,10 @@
 package world
 
 import (
+	"errors"
 	"path/filepath"
+	"slices"
 	"strings"
-	"syscall"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -13,12 +14,24 @@ import (
 )
 
 func TestEndingOf(t *testing.T) {
-	for ws, want := range map[syscall.WaitStatus]keeper.Ending{
-		syscall.WaitStatus(unix.SIGHUP): keeper.Reboot, syscall.WaitStatus(unix.SIGINT): keeper.PowerOff, syscall.WaitStatus(unix.SIGKILL): 0, 1 << 8: 0,
+	const killed = unix.WaitStatus(unix.SIGKILL)
+	said := func(e keeper.Ending) unix.WaitStatus { return (keeper.StatusEnding + unix.WaitStatus(e)) << 8 }
+	for end, want := range map[outcome]keeper.Ending{
+		{killed, said(keeper.Halt)}: keeper.Halt, {killed, said(keeper.Kexec)}: keeper.Kexec,
+		{unix.WaitStatus(unix.SIGHUP), killed}: keeper.Reboot, {unix.WaitStatus(unix.SIGINT), killed}: keeper.PowerOff,
+		{killed, killed}: 0, {said(keeper.Halt), killed}: 0, {killed, 2 << 8}: 0,
 	} {
-		if got, ok := endingOf(ws); got != want || ok != (want != 0) {
-			t.Errorf("%#x: %v, %v", int(ws), got, ok)
+		if got := endingOf(end.first, end.init); got != want {
+			t.Errorf("%#x: %v, want %v", end, got, want)
 		}
+	}
+}
+
+func TestRespawned(t *testing.T) {
+	got := respawned("\ufeff#a:3:respawn:comment\r\nb:23:respawn:+web -l :80\r\nc:2:respawn:two\n::respawn:busy\n::respawn:-/bin/sh\n" +
+		"1:3:respawn:/sbin/getty tty1\nl3:3:wait:/etc/init.d/rc 3\nnonsense\nd:3:respawn:\nid:3:initdefault:")
+	if want := []string{"web -l :80", "busy"}; !slices.Equal(got, want) {
+		t.Errorf("%q, want %q", got, want)
 	}
 }
 
@@ -32,7 +45,11 @@ func TestSystemdIn(t *testing.T) {
 	if path, err := systemdIn(root); err != nil || path != "/lib/systemd/systemd" {
 		t.Errorf("%s, %v", path, err)
 	}
-	if err := Inside("/sbin/ssi", RootOwn); err == nil {
+	testkit.WriteFile(t, filepath.Join(root, "lib/systemd/libsystemd-shared-241.so"), "", 0o644) // of Debian 10
+	if _, err := systemdIn(root); !errors.Is(err, ErrNoSystemd) || !strings.Contains(err.Error(), "247 or later, but 241") {
+		t.Error(err)
+	}
+	if err := Inside(nil, nil); err == nil {
 		t.Error("this process becomes systemd")
 	}
 }

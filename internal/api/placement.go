@@ -23,9 +23,11 @@ type ServiceUnit struct {
 type ServiceState struct {
 	Stamp string                 `json:"stamp"` // of the unit files from which Units was read
 	Units map[string]ServiceUnit `json:"units"`
-	Nodes []id.Node              `json:"nodes"` // that run services in the shared root, by number
+	Nodes []id.Node              `json:"nodes"` // that run services which the cluster places, by number
 	Held  map[string][]id.Node   `json:"held"`  // nodes where a service may run now
 	Moved map[string]id.Node     `json:"moved"` // where somebody moved one to
+	// Own is what the unit files of nodes say that have a root of their own: each can run what it agrees with Units about.
+	Own map[id.Node]map[string]ServiceUnit `json:"own,omitempty"`
 }
 
 // ServiceMoveParams says where a service is to run.

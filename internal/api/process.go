@@ -10,11 +10,12 @@ import (
 // do is decided by the kernel of the node that owns the process, with the
 // credentials of the caller.
 const (
-	ProcessList   = "ssi.process.List"   // ListProcesses, streams ProcessBatch
-	ProcessSignal = "ssi.process.Signal" // SignalProcesses → ProcessResults
-	ProcessRenice = "ssi.process.Renice" // ReniceProcesses → ProcessResults
-	ProcessWhere  = "ssi.process.Where"  // WhereProcess → ProcessPlace
-	ProcessLoads  = "ssi.process.Loads"  // ListLoads → Loads
+	ProcessList    = "ssi.process.List"    // ListProcesses, streams ProcessBatch
+	ProcessSignal  = "ssi.process.Signal"  // SignalProcesses → ProcessResults
+	ProcessRenice  = "ssi.process.Renice"  // ReniceProcesses → ProcessResults
+	ProcessMigrate = "ssi.process.Migrate" // MigrateProcess → Migration; its owner or root
+	ProcessWhere   = "ssi.process.Where"   // WhereProcess → ProcessPlace
+	ProcessLoads   = "ssi.process.Loads"   // ListLoads → Loads
 )
 
 const (
@@ -119,6 +120,23 @@ type ProcessResult struct {
 	PID   id.PID        `json:"pid"`
 	Errno syscall.Errno `json:"errno,omitempty"` // what the kernel of the node answered
 	Error string        `json:"error,omitempty"` // why the node could not be asked; one line
+}
+
+// MigrateProcess asks the node that runs a process to move it.
+type MigrateProcess struct {
+	PID    id.PID  `json:"pid"`
+	To     id.Node `json:"to"`
+	DryRun bool    `json:"dry_run,omitempty"` // both nodes look at it, and it stays
+}
+
+// Migration is a move that was made, or could be.
+type Migration struct {
+	PID     id.PID  `json:"pid"`
+	From    id.Node `json:"from"`
+	To      id.Node `json:"to"`
+	Threads int     `json:"threads"`
+	Bytes   int64   `json:"bytes"`     // of memory and of files that go along, at most
+	Frozen  int64   `json:"frozen_us"` // microseconds for which it stood still
 }
 
 // WhereProcess asks which node runs a process.

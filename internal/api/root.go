@@ -28,11 +28,14 @@ type RootInfo struct {
 	Node     id.Node      `json:"node"`               // that says so, and serves it unless Outside
 	Outside  bool         `json:"outside,omitempty"`  // the server is no node of the cluster
 	Ceph     bool         `json:"ceph,omitempty"`     // it is a CephFS, of which Hosts are the monitors; otherwise NFS
+	Device   string       `json:"device,omitempty"`   // it is the GFS2 on this shared disk: Outside, without Hosts
 	Tunnel   bool         `json:"tunnel,omitempty"`   // it is reached by the tunnel between the nodes
 	Hosts    []netip.Addr `json:"hosts"`              // addresses of the server, the preferred one first
 	Path     string       `json:"path"`               // there, absolute
 	Services bool         `json:"services,omitempty"` // the distribution's services run on machines that have it
 	Disks    []string     `json:"disks,omitempty"`    // directories where the server has other disks, which all see
+
+	LocalFiles []string `json:"local_files,omitempty"` // what each node has for itself, beside the usual
 }
 
 // MountInfo is a file system that every node can reach, and that all have mounted.

@@ -51,6 +51,7 @@ const (
 	Openat
 	Dup
 	Fcntl
+	Fstatfs
 )
 
 // ClusterBase is the number of the first call that the kernel does not know, the

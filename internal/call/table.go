@@ -36,6 +36,8 @@ const (
 	File
 	// Duplicate: as File, and the command in argument 1 makes another descriptor of it: fcntl(2).
 	Duplicate
+	// Open: every call. The argument 0 is a descriptor of any file.
+	Open
 	// Directory: the flags in the argument PID are O_DIRECTORY alone. That is how killall(1) opens the directory of a process, and
 	// hardly anybody another one: opendir(3) has more flags. The path is the argument before.
 	Directory
@@ -188,4 +190,5 @@ var table = [...]Call{
 	{Nr: Dup, Name: "dup", X64: 32, I386: 41, Class: File},
 	{Nr: Fcntl, Name: "fcntl", X64: 72, I386: 55, Class: Duplicate},
 	{Nr: Fcntl, Name: "fcntl64", X64: -1, I386: 221, Class: Duplicate},
+	{Nr: Fstatfs, Name: "fstatfs", X64: 138, I386: -1, Class: Open, Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}}, // as statfs
 }

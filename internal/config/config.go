@@ -50,6 +50,8 @@ const (
 	MaxFile = 1 << 20
 	// MaxClasses is how many classes a node may belong to.
 	MaxClasses = 32
+	// MaxLocalFiles is how many paths local_files may have.
+	MaxLocalFiles = 64
 	// MaxName is how many bytes the name of a node or a class may have: as a
 	// label of a host name (RFC 1123).
 	MaxName = 63
@@ -70,6 +72,8 @@ type Config struct {
 	HooksDir  string   `toml:"hooks_dir"`  // holds nodeup.d and nodedown.d
 	Tunnel    bool     `toml:"tunnel"`     // what kernels send to each other goes through WireGuard
 	Root      string   `toml:"root"`       // RootLocal, RootNFS, or that and where it is: see RootServers
+
+	LocalFiles []string `toml:"local_files"` // of the shared root, that each node has for itself
 
 	Interconnect []string    `toml:"interconnect"` // see Interconnects
 	Interfaces   []Interface `toml:"interface"`    // none: another program has configured the network
@@ -195,6 +199,7 @@ func (c Config) check() (path string, err error) {
 		setting{"state_dir", checkPath(c.StateDir)},
 		setting{"hooks_dir", checkPath(c.HooksDir)},
 		setting{"root", checkRoot(c.Root)},
+		setting{"local_files", checkLocalFiles(c.LocalFiles)},
 	)
 	for _, table := range []struct {
 		name  string
@@ -289,6 +294,23 @@ func checkVoters(n int) error {
 func checkPath(path string) error {
 	if !filepath.IsAbs(path) || filepath.Clean(path) != path {
 		return fmt.Errorf("%q: an absolute path without . and .. is needed", path)
+	}
+	return nil
+}
+
+func checkLocalFiles(paths []string) error {
+	if len(paths) > MaxLocalFiles {
+		return fmt.Errorf("%d paths; at most %d are allowed, and mklocalfile takes any number", len(paths),
+			MaxLocalFiles)
+	}
+	for _, path := range paths {
+		dir := strings.TrimSuffix(path, "/")
+		if slices.Contains([]string{"", "/bin", "/etc", "/lib", "/sbin", "/usr", "/var", "/var/lib"}, dir) {
+			return fmt.Errorf("%q: nodes would begin with an empty one, and could not run; name what is in it", path)
+		}
+		if err := checkPath(dir); err != nil {
+			return err
+		}
 	}
 	return nil
 }

@@ -33,7 +33,7 @@ func TestExample(t *testing.T) {
 	got, err := Parse("docs/ssi.toml", string(b))
 	testkit.Must(t, err)
 	want := Default()
-	want.Classes, want.Interconnect = []string{}, []string{}
+	want.Classes, want.Interconnect, want.LocalFiles = []string{}, []string{}, []string{}
 	want.Netboot.DNS, want.Netboot.Classes, want.Netboot.Include = []string{}, []string{}, []string{}
 	want.Time.Servers, want.Machine.Swap = []string{}, []string{}
 	if diff := cmp.Diff(want, got); diff != "" {
@@ -113,10 +113,13 @@ func TestMistakes(t *testing.T) {
 		{"log_level = \"loud\"", "f:1:1: ", "the levels are: debug, info, warn, error"},
 		{"state_dir = \"var/lib\"", "f:1:1: ", "an absolute path"},
 		{"hooks_dir = \"/etc/../ssi\"", "f:1:1: ", "an absolute path"},
-		{"root = \"nfs:\"", "f:1:1: ", `"nfs:" is no root; it may be: local, nfs, "nfs:SERVER:/PATH", or "ceph:MONITOR:/PATH"`},
-		{"root = \"gfs2:/dev/sdb\"", "f:1:1: ", "mount it on one node, and all have it"},
+		{"root = \"nfs:\"", "f:1:1: ", `"nfs:" is no root; it may be: local, nfs, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:`},
+		{"root = \"gfs2:sdb\"", "f:1:1: ", "names no disk"},
+		{"root = \"ocfs2:/dev/sdb\"", "f:1:1: ", "is a GFS2"},
 		{"root = \"nfs:filer\"", "f:1:1: ", `"nfs:filer" is no root`},
 		{"root = \"nfs:filer:/srv/../root\"", "f:1:1: ", "an absolute path"},
+		{`local_files = ["etc/motd"]`, "f:1:1: ", "an absolute path"},
+		{`local_files = ["/srv/", "/etc/"]`, "f:1:1: ", `"/etc/": nodes would begin with an empty one`},
 		{"root = \"nfs:my filer:/srv\"", "f:1:1: ", "is no root"},
 		{"interface = 1", "f:1:1: ", "tables, each under a line [[interface]]"},
 		{"netboot = true", "f:1:1: ", "a table: [netboot]"},

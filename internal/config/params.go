@@ -4,9 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"ssi/internal/proc"
 	"strconv"
 	"strings"
+
+	"ssi/internal/proc"
 )
 
 const (
@@ -34,7 +35,7 @@ func Words(cmdline string) []string {
 //	ssi.bootif=52:54:00:12:34:56 the same
 //	ssi.net=SETTING,SETTING,...  an interface, as an [[interface]] table; may be repeated
 //	ssi.name= ssi.addr= ssi.listen= ssi.log_level= ssi.classes=A,B ssi.capable=
-//	ssi.interconnect=A,B ssi.time=SERVER,SERVER
+//	ssi.interconnect=A,B ssi.time=SERVER,SERVER ssi.services=
 //
 // The settings of ssi.net are name, mac, driver, address, gateway, dns, mtu,
 // role, vlan (its id), parent, bond (its mode), member, miimon, primary and
@@ -55,6 +56,7 @@ func FromParams(words []string) (Config, error) {
 		"ssi.log_level": &c.LogLevel}
 	lists := map[string]*[]string{"ssi.classes": &c.Classes, "ssi.interconnect": &c.Interconnect,
 		"ssi.time": &c.Time.Servers}
+	flags := map[string]*bool{"ssi.capable": &c.Capable, "ssi.services": &c.Machine.Services}
 	for _, word := range words[:min(len(words), maxParams)] {
 		key, value, _ := strings.Cut(word, "=")
 		var err error
@@ -67,8 +69,8 @@ func FromParams(words []string) (Config, error) {
 			*texts[key] = value
 		case lists[key] != nil:
 			*lists[key] = list(value)
-		case key == "ssi.capable":
-			if c.Capable, err = strconv.ParseBool(value); err != nil {
+		case flags[key] != nil:
+			if *flags[key], err = strconv.ParseBool(value); err != nil {
 				err = fmt.Errorf("%q: it is true or false", value)
 			}
 		}

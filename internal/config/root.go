@@ -2,6 +2,7 @@ package config
 
 import (
 	"fmt"
+	"regexp"
 	"strings"
 )
 
@@ -9,7 +10,9 @@ import (
 const (
 	RootLocal = "local" // nothing
 	RootNFS   = "nfs"   // its own root, over the kernel's NFS
-	rootCeph  = "ceph"  // with servers only
+	// RootShared is for containers: their own root is that of all nodes, and they get it from whoever starts them.
+	RootShared = "shared"
+	rootCeph   = "ceph" // with servers only
 )
 
 // Servers is a root that lies on machines that are no nodes.
@@ -40,15 +43,25 @@ func RootServers(root string) (s Servers, ok bool) {
 	return s, s.Ceph || len(s.Hosts) == 1
 }
 
+// RootDisk reads root = "gfs2:DEVICE"; ok is false for any other root.
+func RootDisk(root string) (device string, ok bool) { return strings.CutPrefix(root, "gfs2:") }
+
 func checkRoot(root string) error {
-	if root == RootLocal || root == RootNFS {
+	if root == RootLocal || root == RootNFS || root == RootShared {
 		return nil
 	}
 	if s, ok := RootServers(root); ok && !strings.ContainsAny(strings.Join(s.Hosts, "")+s.Path, " \t\n,") {
 		return checkPath(s.Path)
 	}
-	if strings.HasPrefix(root, "gfs2:") || strings.HasPrefix(root, "ocfs2:") {
-		return fmt.Errorf("%q: the root is never on a shared disk; mount it on one node, and all have it (docs/root.md)", root)
+	if device, ok := RootDisk(root); ok {
+		if !regexp.MustCompile(`^(/dev/|(PART)?(LABEL|UUID)=)\S+$`).MatchString(device) {
+			return fmt.Errorf("%q names no disk: use /dev/NAME, LABEL=, UUID=, PARTUUID= or PARTLABEL=", root)
+		}
+		return nil
 	}
-	return fmt.Errorf(`%q is no root; it may be: %s, %s, "nfs:SERVER:/PATH", or "ceph:MONITOR:/PATH"`, root, RootLocal, RootNFS)
+	if strings.HasPrefix(root, "ocfs2:") {
+		return fmt.Errorf("%q: a root on a shared disk is a GFS2 (docs/gfs2.md)", root)
+	}
+	return fmt.Errorf(`%q is no root; it may be: %s, %s, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:DEVICE"`,
+		root, RootLocal, RootNFS)
 }

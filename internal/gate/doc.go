@@ -14,8 +14,9 @@
 // is not the caller's to read or write, EAGAIN above the limit of a user, ETIMEDOUT after callTime (it may have been
 // done).
 //
-// statfs(2) is caught for one answer: what stands at /proc is told to be a procfs (statfs.go). What stands for a
-// process elsewhere has a high descriptor, so that signals by other ones stay in the kernel (directory.go).
+// statfs(2) and fstatfs(2) are caught for one answer: what stands at /proc is told to be a procfs (statfs.go). What
+// stands for a process elsewhere has a high descriptor, so that signals by other ones stay in the kernel
+// (directory.go).
 //
 // Calls are received straight into the journal, a mapped file: the kernel either
 // writes a call there or still has it (sys.ReceiveNotification), so a daemon that is

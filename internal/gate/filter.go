@@ -151,7 +151,7 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		p.testNot(jeq, uint32(c.Self), notify)
 		p.begin(c.PID)
 		p.testNot(jeq, 0, notify)
-	case call.Always:
+	case call.Always, call.Open:
 		p.always = true
 	case call.Path:
 		p.begin(0)

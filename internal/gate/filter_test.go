@@ -99,7 +99,7 @@ func isCaught(node id.Node, c *call.Call, args *[6]uint64) bool {
 		return uint32(args[c.PID]) != 0
 	case call.Which:
 		return uint32(args[0]) != uint32(c.Self) || uint32(args[c.PID]) != 0
-	case call.Always, call.Path:
+	case call.Always, call.Path, call.Open:
 		return true
 	case call.File, call.Duplicate:
 		fd, command := int32(args[c.PID]), uint32(args[1])

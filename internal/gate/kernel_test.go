@@ -25,7 +25,7 @@ func TestFilterInKernel(t *testing.T) {
 	}
 	for _, c := range call.Table() {
 		switch c.Nr {
-		case call.PidfdSendSignal, call.LandlockRestrictSelf, call.Statfs, call.Openat, call.Dup, call.Fcntl: // they name files
+		case call.PidfdSendSignal, call.LandlockRestrictSelf, call.Statfs, call.Fstatfs, call.Openat, call.Dup, call.Fcntl: // they name files
 			continue
 		}
 		if c.X64 < 0 {

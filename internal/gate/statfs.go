@@ -19,7 +19,9 @@ import (
 const maxLooks = 128
 
 // aboutPath tells whether a call names a file and no process: the gate answers it itself.
-func aboutPath(row *call.Call) bool { return row.Class == call.Path || row.Class == call.Directory }
+func aboutPath(row *call.Call) bool {
+	return row.Class == call.Path || row.Class == call.Open || row.Class == call.Directory
+}
 
 // look ends a call about a path. All but those about the clusterwide /proc are the kernel's.
 func (c *caught) look(row *call.Call, again bool) {
@@ -44,14 +46,16 @@ func (c *caught) look(row *call.Call, again bool) {
 	}
 }
 
-// fileSystem ends a statfs(2).
+// fileSystem ends a statfs(2) or fstatfs(2).
 func (c *caught) fileSystem(f *frame, m *taskMemory) {
-	if !namesProc(m, f.args[0]) {
+	proc := m.proc + "/root/proc"
+	if f.row.Class == call.Open && !sameDevice(m.proc+"/fd/"+strconv.Itoa(int(int32(f.args[0]))), proc) ||
+		f.row.Class == call.Path && !namesProc(m, f.args[0]) {
 		c.goOn()
 		return
 	}
 	var fs unix.Statfs_t
-	if err := unix.Statfs(m.proc+"/root/proc", &fs); err != nil || fs.Type != unix.FUSE_SUPER_MAGIC || c.valid() != nil {
+	if err := unix.Statfs(proc, &fs); err != nil || fs.Type != unix.FUSE_SUPER_MAGIC || c.valid() != nil {
 		c.goOn()
 		return
 	}
@@ -63,6 +67,14 @@ func (c *caught) fileSystem(f *frame, m *taskMemory) {
 	}
 	f.outSize = len(out)
 	c.conclude(f, m, &call.Outcome{Reply: call.Reply{Out: out}})
+}
+
+// sameDevice reports whether two paths lead to one file system. No server is asked.
+func sameDevice(a, b string) bool {
+	var x, y unix.Statx_t
+	return unix.Statx(unix.AT_FDCWD, a, unix.AT_STATX_DONT_SYNC, 0, &x) == nil &&
+		unix.Statx(unix.AT_FDCWD, b, unix.AT_STATX_DONT_SYNC, 0, &y) == nil &&
+		x.Dev_major == y.Dev_major && x.Dev_minor == y.Dev_minor
 }
 
 // namesProc tells whether the path at addr is /proc, perhaps with slashes behind.

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
@@ -59,6 +60,16 @@ func Open(log *slog.Logger, onExit func(proc.Exit)) (*Client, error) {
 	return New(os.NewFile(uintptr(fd), "keeper"), log, onExit)
 }
 
+// Dial connects a process of root that is no role. It may keep and take files. The socket is there once logins may
+// begin.
+func Dial(log *slog.Logger) (*Client, error) {
+	c, err := net.DialTimeout("unixpacket", filepath.Join(RunDir, Socket), requestTime)
+	if err != nil {
+		return nil, fmt.Errorf("connection to PID 1: %w", err)
+	}
+	return newClient(c, log, nil)
+}
+
 // New makes a client of a connection; it takes f.
 func New(f *os.File, log *slog.Logger, onExit func(proc.Exit)) (*Client, error) {
 	c, err := net.FileConn(f)
@@ -66,6 +77,10 @@ func New(f *os.File, log *slog.Logger, onExit func(proc.Exit)) (*Client, error) 
 	if err != nil {
 		return nil, fmt.Errorf("connection to PID 1: %w", err)
 	}
+	return newClient(c, log, onExit)
+}
+
+func newClient(c net.Conn, log *slog.Logger, onExit func(proc.Exit)) (*Client, error) {
 	conn, ok := c.(*net.UnixConn)
 	if !ok {
 		_ = c.Close()
@@ -239,9 +254,14 @@ func (c *Client) RestartSpawn() error {
 	return err
 }
 
-// Ready tells PID 1 that the node serves. Only the node role may.
-func (c *Client) Ready() error {
-	_, err := c.ask(OpReady, "", nil)
+// Ready tells PID 1 that the node serves, and whether the distribution's services are the cluster's. Only
+// the node role may.
+func (c *Client) Ready(services bool) error {
+	arg := ""
+	if services {
+		arg = ReadyServices
+	}
+	_, err := c.ask(OpReady, arg, nil)
 	return err
 }
 

@@ -9,7 +9,8 @@
 // asks. The connection is one end of a socketpair
 // (SOCK_SEQPACKET) that PID 1 makes anew for each start of a role and
 // passes as the descriptor that FDEnv names, so a message can never come from a
-// stranger, and the end of either side is seen by the other.
+// stranger, and the end of either side is seen by the other. Where services run, root has one by Dial, too: what
+// lets logins in is started by these. In a world, "PID 1" is its role init (WorldPID).
 //
 // Client has one goroutine, which reads; Close waits for it. Lock: Client.mu,
 // held during one request and its answer (at most requestTime).
@@ -35,6 +36,8 @@ import (
 const (
 	// RunDir is where the roles of a node meet, and what a daemon leaves for the next one.
 	RunDir = "/run/ssi"
+	// EndMark is a file that tells the node role that its machine ends, and not only the role.
+	EndMark = RunDir + "/ending"
 	// RoleEnv is set in the environment of every role that process 1 has started.
 	RoleEnv = "SSI_ROLE"
 	// FDEnv names the variable with the descriptor of the connection.
@@ -45,10 +48,12 @@ const (
 	// SpawnSocket is the name, in the run directory, of the socket that PID 1
 	// listens on for the spawn role.
 	SpawnSocket = "spawn.sock"
+	// Socket is that of the one for Dial.
+	Socket = "keeper.sock"
 
 	// MaxFiles is how many files are kept.
 	MaxFiles = 256
-	// Reserved is how many of these logins on the console leave to the other roles.
+	// Reserved is how many of these logins leave to the other roles.
 	Reserved = 64
 	// MaxName is how many bytes the name of one has.
 	MaxName = 100
@@ -70,11 +75,14 @@ const (
 	OpDrop    Op = 'D'
 	OpEnd     Op = 'E' // followed by an Ending; of the roles node and boot
 	OpRespawn Op = 'S' // kill the spawn role, which then starts anew; of the node role
-	OpReady   Op = 'U' // the node serves: what leaves it the processor until then may start; of the node role
+	OpReady   Op = 'U' // the node serves: what leaves it the processor until then may start; of the node role, followed by ReadyServices or nothing
 
 	OpSwitchRoot Op = 'R' // followed by the path of the init in the new root; of the role boot
 	OpWatchdog   Op = 'W' // followed by seconds, 4 bytes; of the role boot
 )
+
+// ReadyServices after OpReady: the distribution's services are the cluster's.
+const ReadyServices = "S"
 
 // Result is the second byte of an answer.
 type Result byte

@@ -402,3 +402,23 @@ func TestEventsFromOthers(t *testing.T) {
 		}
 	}
 }
+
+// One wait after the other: the end of one is not that of the next.
+func TestEventsAgainAndAgain(t *testing.T) {
+	events, err := Listen()
+	if err != nil {
+		t.Skipf("no socket for kernel events: %v", err)
+	}
+	defer events.Close()
+	for range 3000 {
+		ctx, cancel := context.WithCancel(t.Context())
+		go cancel()
+		for err = nil; err == nil; {
+			_, err = events.Next(ctx)
+		}
+		cancel()
+		if !errors.Is(err, context.Canceled) {
+			t.Fatalf("a wait that was given up ended by: %v", err)
+		}
+	}
+}

@@ -13,7 +13,7 @@ import (
 
 // FS is what a disk or partition holds.
 type FS struct {
-	Type  string // as mount(8) takes it: ext2 ext3 ext4 xfs btrfs vfat; or swap, crypto_LUKS, linux_raid_member, LVM2_member
+	Type  string // as mount(8) takes it: ext2 ext3 ext4 xfs btrfs vfat gfs2; or swap, crypto_LUKS, linux_raid_member, LVM2_member
 	UUID  string // as blkid(8) prints it; "" if it has none
 	Label string // "" if it has none
 }
@@ -38,7 +38,7 @@ func ProbeFS(r io.ReaderAt, size int64) (FS, error) {
 	if raid, err := raidEnd(r, size); raid || err != nil {
 		return FS{Type: "linux_raid_member"}, err
 	}
-	for _, probe := range []func(block) (FS, bool){luks, lvm, ext, xfs, btrfs, swap, vfat} {
+	for _, probe := range []func(block) (FS, bool){luks, lvm, ext, xfs, btrfs, swap, vfat, gfs2} {
 		if fs, ok := probe(b); ok {
 			return fs, nil
 		}
@@ -117,6 +117,12 @@ func xfs(b block) (FS, bool) {
 func btrfs(b block) (FS, bool) {
 	const super = 64 << 10
 	return FS{Type: "btrfs", UUID: b.uuid(super + 0x20), Label: b.text(super+0x12b, 256)}, b.is(super+0x40, "_BHRfS_M")
+}
+
+// gfs2 is include/uapi/linux/gfs2_ondisk.h, struct gfs2_sb. Its label is its lock table, CLUSTER:NAME.
+func gfs2(b block) (FS, bool) {
+	const super, magic = 64 << 10, "\x01\x16\x19\x70\x00\x00\x00\x01"
+	return FS{Type: "gfs2", UUID: b.uuid(super + 256), Label: b.text(super+160, 64)}, b.is(super, magic)
 }
 
 // swap is include/linux/swap.h, union swap_header; its magic ends a page, of

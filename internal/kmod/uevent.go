@@ -7,9 +7,10 @@ import (
 	"fmt"
 	"os"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/interrupt"
 )
 
 const (
@@ -74,6 +75,9 @@ func Listen() (*Events, error) {
 	return &Events{os.NewFile(uintptr(fd), "uevents")}, nil
 }
 
+// File is the socket, for who reads it in another way.
+func (s *Events) File() *os.File { return s.file }
+
 // Close ends a Next that waits.
 func (s *Events) Close() error { return s.file.Close() }
 
@@ -81,11 +85,7 @@ func (s *Events) Close() error { return s.file.Close() }
 // event, is passed over. The error is errOverflow if some were lost, else that
 // of ctx or of the socket.
 func (s *Events) Next(ctx context.Context) (Event, error) {
-	if err := s.file.SetReadDeadline(time.Time{}); err != nil {
-		return Event{}, fmt.Errorf("wait for kernel events: %w", err)
-	}
-	stop := context.AfterFunc(ctx, func() { _ = s.file.SetReadDeadline(time.Unix(1, 0)) })
-	defer stop()
+	defer interrupt.By(ctx, s.file.SetReadDeadline)()
 	raw, err := s.file.SyscallConn()
 	if err != nil {
 		return Event{}, err

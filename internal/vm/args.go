@@ -56,6 +56,9 @@ func (s Spec) args(fw firmware, nvram string, f files) []string {
 	}
 	for i, d := range s.Disks {
 		device := fmt.Sprintf("%s,id=disk%d,drive=d%d", d.Model, i, i)
+		if d.Shared {
+			device += ",share-rw=on"
+		}
 		if s.Boot == BootDisk {
 			device += fmt.Sprintf(",bootindex=%d", i+1)
 		}

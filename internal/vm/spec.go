@@ -73,6 +73,7 @@ type Disk struct {
 	Path   string
 	Format string // "raw" or "qcow2"; "" is raw
 	Model  string // QEMU's name of the device; "" is virtio-blk-pci
+	Shared bool   // other machines have it at the same time
 }
 
 // PortName is the name of the port of a machine's NIC, counted from 0, on its
@@ -129,6 +130,7 @@ func (s Spec) check() (Spec, error) {
 		orElse(&d.Format, "raw")
 		say(d.Path != "", "disk %d has no file", i)
 		say(d.Format == "raw" || d.Format == "qcow2", "disk %d: format %q is neither raw nor qcow2", i, d.Format)
+		say(!d.Shared || d.Format == "raw", "disk %d: only a raw one can be shared", i)
 		say(validModel(d.Model), "disk %d: %q is no model", i, d.Model)
 	}
 	if err := errors.Join(errs...); err != nil {

@@ -24,7 +24,7 @@ const (
 )
 
 // Services are packages that make a Debian one whose services run.
-const Services = "systemd-sysv,dbus,cron,openssh-server"
+const Services = "systemd-sysv,dbus,cron,openssh-server,libpam-systemd,nftables,iptables"
 
 // DebianRoot is the root of a small Debian, as a tar file, which it makes once; more are packages, such as Services, or "".
 // The variable SSI_TEST_DEBIAN names another release than Debian 12. It skips the test if that cannot be had.
@@ -92,6 +92,17 @@ func Fetch(ctx context.Context, root string, groups ...string) error {
 		}
 	}
 	return os.WriteFile(filepath.Join(root, resolver), own, 0o644)
+}
+
+// Forget has that apt forget the packages that it has not fetched: each time, an emulated processor would take many seconds
+// to go through them.
+func Forget(ctx context.Context, root string) error {
+	_, err := run(ctx, "", "chroot", root, "sh", "-ec", `cd /var/lib/apt/lists; rm -f *Translation*
+for list in *_Packages; do
+	awk -v RS= -v ORS='\n\n' -v have=" $(cd /var/cache/apt/archives; echo *)" 'index(have, " " $2 "_")' $list >few
+	mv few $list
+done`)
+	return err
 }
 
 func lastLines(b []byte) string {

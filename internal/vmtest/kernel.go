@@ -48,13 +48,23 @@ const (
 // CloudKernel is the newest of Debian's 6.12 cloud kernels for amd64 that is in
 // the cache. If there is none it fetches the newest that apt knows; it skips the
 // test if that cannot be had.
-func CloudKernel(t testing.TB) Kernel { t.Helper(); return kernelOf(t, "kernel", cloud) }
+func CloudKernel(t testing.TB) Kernel { t.Helper(); return kernelOf(t, "kernel", cloud, "") }
+
+// OlderKernel is another cloud kernel, from which a machine can be upgraded to CloudKernel.
+func OlderKernel(t testing.TB) Kernel {
+	t.Helper()
+	return kernelOf(t, "kernel-old", cloud, CloudKernel(t).Version)
+}
 
 // GenericKernel is the same for the kernel of ordinary computers, which is three
 // times as large.
-func GenericKernel(t testing.TB) Kernel { t.Helper(); return kernelOf(t, "kernel-generic", generic) }
+func GenericKernel(t testing.TB) Kernel {
+	t.Helper()
+	return kernelOf(t, "kernel-generic", generic, "")
+}
 
-func kernelOf(t testing.TB, name string, what flavour) Kernel {
+// kernelOf is the newest kernel, but not that of the version other.
+func kernelOf(t testing.TB, name string, what flavour, other string) Kernel {
 	t.Helper()
 	dir := cacheDir(t, name)
 	ctx, cancel := testContext(t)
@@ -64,12 +74,12 @@ func kernelOf(t testing.TB, name string, what flavour) Kernel {
 		t.Fatalf("kernel of the machines: %v", err)
 	}
 	defer held.Close()
-	if k, ok := cachedKernel(t, dir, what); ok {
+	if k, ok := cachedKernel(t, dir, what); ok && k.Version != other {
 		return k.uncompressed(t)
 	}
 	ctx, cancel = context.WithTimeout(ctx, downloadTime)
 	defer cancel()
-	k, err := fetchKernel(ctx, dir, what)
+	k, err := fetchKernel(ctx, dir, what, other)
 	if err != nil {
 		t.Skipf("skipped: no kernel for the machines: %v", err)
 	}
@@ -194,7 +204,7 @@ func newest(names []string, prefix string, what flavour) []string {
 
 // fetchKernel downloads the newest kernel package, which apt verifies, and
 // unpacks it without running its scripts.
-func fetchKernel(ctx context.Context, dir string, what flavour) (Kernel, error) {
+func fetchKernel(ctx context.Context, dir string, what flavour, other string) (Kernel, error) {
 	out, err := run(ctx, "", "apt-cache", "search", "--names-only", `^linux-image-6\.12\..*`+string(what)+"$")
 	if err != nil {
 		return Kernel{}, err
@@ -204,7 +214,8 @@ func fetchKernel(ctx context.Context, dir string, what flavour) (Kernel, error) 
 		name, _, _ := strings.Cut(line, " ")
 		names = append(names, name)
 	}
-	names = newest(names, packagePrefix, what)
+	names = slices.DeleteFunc(newest(names, packagePrefix, what),
+		func(name string) bool { return name == packagePrefix+other })
 	if len(names) == 0 {
 		return Kernel{}, fmt.Errorf("apt knows no package linux-image-6.12.*%s: add Debian 12's backports, or Debian 13, to its sources and run apt-get update", what)
 	}

@@ -72,11 +72,11 @@ func findOn(ctx context.Context, f Face) (string, error) {
 		return "", err
 	}
 	defer func() { _ = c.Close() }()
-	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
-	defer stop()
 	if err := c.SetDeadline(time.Now().Add(findTime)); err != nil {
 		return "", err
 	}
+	stop := context.AfterFunc(ctx, func() { _ = c.SetDeadline(time.Unix(1, 0)) })
+	defer stop()
 	var xid dhcpv4.TransactionID
 	_, _ = rand.Read(xid[:]) // never fails, crypto/rand
 	to := &net.UDPAddr{IP: net.IPv4bcast, Port: portPXE}

@@ -113,6 +113,7 @@ func New(conn *net.UDPConn, cfg Config) *Server {
 func (s *Server) Close() error {
 	s.close.Do(func() {
 		close(s.ended)
+		_ = s.door.Close() // the library does not, if it has not begun to serve
 		s.server.Shutdown()
 		s.wg.Wait()
 	})

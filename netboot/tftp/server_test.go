@@ -462,3 +462,14 @@ func (s *Server) Addr() netip.AddrPort {
 	a, _ := s.door.LocalAddr().(*net.UDPAddr)
 	return a.AddrPort()
 }
+
+// A server that ends as soon as it begins, as when another node takes init, leaves its port.
+func TestCloseAtOnce(t *testing.T) {
+	at := netip.MustParseAddrPort("127.0.0.1:0")
+	for range 300 {
+		c, err := Listen(at)
+		testkit.Must(t, err)
+		at = c.LocalAddr().(*net.UDPAddr).AddrPort()
+		testkit.Must(t, New(c, Config{}).Close())
+	}
+}

@@ -255,9 +255,9 @@ func (k *Clock) Status() api.TimeStatus {
 	}
 }
 
-// Part is what others see of it.
+// Part is what others see of it. Whom a node follows does not matter where another program sets the clock.
 func (k *Clock) Part() (p api.PartInfo) {
-	if why := k.Status().Refused; why != "" {
+	if why := k.Status().Refused; why != "" && k.conf.Discipline {
 		p.Wrong, p.Todo = "no time server is followed: "+why, "see [time] in ssi.toml"
 	}
 	return p

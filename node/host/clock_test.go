@@ -238,4 +238,9 @@ func TestTimeOfOthers(t *testing.T) {
 	if k.conf.Serve || k.conf.Listen != nil || k.conf.Dir != "" {
 		t.Errorf("it would serve: %+v", k.conf)
 	}
+	other := newTimeNode(t, 2, timePort(t), 0, timeView(1)) // nobody answers
+	testkit.Eventually(t, "no answer is seen", func() bool { return other.Part().Wrong != "" })
+	if p := (&Clock{service: other.current()}).Part(); p.Wrong != "" {
+		t.Errorf("a clock that is not ours is said to be wrong: %+v", p)
+	}
 }

@@ -7,6 +7,7 @@ import (
 
 	"ssi/init/boot"
 	"ssi/internal/config"
+	"ssi/internal/keeper"
 	"ssi/internal/sys"
 )
 
@@ -61,7 +62,7 @@ func LoadConfig() (config.Config, error) {
 // devices, network and clock are ours: PID 1 of the first PID namespace runs this binary.
 func Owned() bool {
 	if !sys.FirstPIDNamespace() {
-		return false
+		return keeper.OnMachine() // in its world
 	}
 	one, err1 := os.Stat("/proc/1/exe")
 	own, err2 := os.Stat("/proc/self/exe")
@@ -84,4 +85,18 @@ func Log(role, level string, news ...string) *slog.Logger {
 func ConsoleNews() []string {
 	return []string{"admission", "a machine is admitted", "joined", "serving", "transition", "init holder",
 		"booting machines"}
+}
+
+// worldMark is how the role boot tells process 1 that there is to be a world.
+const worldMark = keeper.RunDir + "/world-wanted"
+
+// WorldWanted tells process 1 whether the services of the distribution are to run. That of a machine reads no
+// configuration.
+func WorldWanted() bool {
+	if sys.FirstPIDNamespace() {
+		_, err := os.Stat(worldMark)
+		return err == nil
+	}
+	cfg, err := config.Load(config.Path) // the node daemon says what is wrong
+	return err == nil && cfg.Machine.Services
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"os"
 	"path/filepath"
 	"runtime/debug"
 	"slices"
@@ -13,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster"
 	"ssi/init/boot"
 	"ssi/internal/config"
 	"ssi/internal/kmod"
@@ -57,9 +59,15 @@ func RunBoot(args []string) int {
 		log.Error("the start goes on without the configuration", "op", "boot", "err", err)
 		cfg = config.Default()
 	}
+	if cfg.Machine.Services && len(args) == 0 {
+		if err := os.WriteFile(worldMark, nil, 0o644); err != nil {
+			log.Error("the services of the distribution do not run", "op", "boot", "err", err)
+		}
+	}
+	ident, _ := cluster.ReadIdentity(cfg.StateDir) // none: the machine is no node
 	return boot.Run(boot.Options{
 		Log: log, StateDir: cfg.StateDir, BuildTime: buildTime(), Hostname: cfg.Machine.Hostname,
-		Watchdog: cfg.Machine.WatchdogTime(), Swap: cfg.Machine.Swap,
+		Watchdog: cfg.Machine.WatchdogTime(), Swap: cfg.Machine.Swap, Node: ident.Node,
 		Coldplug: func(ctx context.Context, needsDisks bool) (string, error) {
 			l, err := loader()
 			if err != nil {

@@ -5,42 +5,55 @@ export DEBIAN_FRONTEND=noninteractive
 
 settled() { while systemctl list-jobs | grep -q '^ *[0-9]'; do sleep 1; done; }
 
+# The units and scripts that are installed now and were not at first.
 units() {
-	for p; do dpkg -L "$p"; done 2>/dev/null | sed -nE 's,^(/usr)?/lib/systemd/system/([^/]*[^@/]\.(service|socket|timer))$,\2,p' | sort -u
+	{ ls /lib/systemd/system; ls /etc/init.d | sed 's/$/.service/'; } | grep -E '[^@]\.(service|socket|timer)$' | sort -u |
+		comm -23 - /root/units
 }
 
-# What a unit is now; one that starts again and again is no better than one that failed.
+# What each is now; one that starts again and again is no better than one that failed.
 states() {
-	settled
-	for u in $(units "$@"); do
-		s=$(systemctl is-active "$u")
-		until [ "$s" != activating ] && [ "$s" != deactivating ]; do sleep 1; s=$(systemctl is-active "$u"); done
-		echo "$u $s"
-	done
-	ss -Hlntu | awk '{n = split($5, a, ":"); if (a[n] < 32768) print "listens", $1, a[n]}' | sort -u
+	units >/root/new
+	while settled; xargs -r systemctl is-active </root/new >/root/states; grep -q activating /root/states; do sleep 1; done
+	paste -d ' ' /root/new /root/states
+	# A service of Type=simple is active before it listens.
+	now=$(ports)
+	until before=$now; sleep 4; now=$(ports); [ "$now" = "$before" ]; do :; done
+	echo "$now"
+}
+
+ports() {
+	ss -Hlntup | awk '/rpc\.statd|"ssi"/ {next} # it takes any port; it is no package
+		{n = split($5, a, ":"); if (a[n] < 32768) print "listens", $1, a[n]}' | sort -u
 }
 
 apt() {
-	apt-get -y --no-install-recommends "$@" >/root/log 2>&1 || { echo "apt-get $1: status $?"; grep -E '^(E:|dpkg: error| )' /root/log | tail -n 5; }
+	apt-get -y --no-install-recommends -o Dpkg::Options::=--force-unsafe-io "$@" </dev/null >/root/log 2>&1 || { echo "apt-get $1: status $?"; grep -E '^(E:|dpkg: error| )' /root/log | tail -n 5; }
 }
 
+grep -qw "$(uname -n)" /etc/hosts || echo "127.0.1.1 $(uname -n)" >>/etc/hosts # as the installer of Debian has it
+: >/root/units
+units >/root/new && mv /root/new /root/units
+/root/works.sh openssh-server
+/root/works.sh cron
 while read -r group; do
 	echo "== $group"
 	# shellcheck disable=SC2086 # they are several words
 	{
 		apt install $group
-		states $group
-		running=$(for u in $(units $group); do [ "$(systemctl is-active "$u")" = active ] && echo "$u"; done)
+		for p in $group; do /root/works.sh "$p"; done
+		states
+		running=$(paste /root/new /root/states | awk '$2 == "active" {print $1}')
 		[ -z "$running" ] || systemctl restart $running || echo "restart: status $?"
 		echo restarted
-		states $group
+		states
 		apt install --reinstall $group
 		echo upgraded
-		states $group
+		states
 		apt purge --auto-remove $group
 		echo purged
-		states $group
+		states
 	}
 done </root/groups
-systemctl list-units --failed --no-legend --plain | cut -d ' ' -f 1
+systemctl list-units --failed --no-legend --plain | awk '$2 == "loaded" {print $1}' # not those of packages that are gone
 echo done

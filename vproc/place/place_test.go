@@ -66,7 +66,7 @@ func TestOpen(t *testing.T) {
 	first.Away(ended, 2)
 	testkit.Must(t, dead.Wait())
 	parent := filepath.Join(dir, "1")
-	testkit.Must(t, os.Symlink("2 1", parent)) // of a process that had this PID before
+	testkit.Must(t, os.Symlink("2 0", parent)) // of a process that had this PID before
 
 	second, err := Open(1, dir)
 	testkit.Must(t, err)

@@ -120,14 +120,23 @@ func enter(view *os.File) error {
 // ErrNoView is the error of InView before the first Setup.
 var ErrNoView = errors.New("there is no view yet")
 
-// InView calls f on a thread of its own in the view.
-func InView(keep *keeper.Client, f func() error) error {
+// View opens the view, for setns(2).
+func View(keep *keeper.Client) (*os.File, error) {
 	view, err := keep.Take(keptView)
 	if errors.Is(err, fs.ErrNotExist) {
-		return ErrNoView
+		return nil, ErrNoView
 	}
 	if err != nil {
-		return fmt.Errorf("view: %w", err)
+		return nil, fmt.Errorf("view: %w", err)
+	}
+	return view, nil
+}
+
+// InView calls f on a thread of its own in the view.
+func InView(keep *keeper.Client, f func() error) error {
+	view, err := View(keep)
+	if err != nil {
+		return err
 	}
 	defer func() { _ = view.Close() }()
 	return sys.OnThread(func() error {

@@ -2,6 +2,7 @@ package procfs
 
 import (
 	"context"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -27,7 +28,7 @@ func (t *tree) setattr(r *fuse.Request) {
 func (t *tree) write(r *fuse.Request) {
 	i := split(r.Node)
 	if i.kind != kindRemote || i.file() >= len(files) || !files[i.file()].writable() {
-		r.Error(unix.EINVAL) // as for a file of proc(5) that has no write
+		t.wait(r, func(context.Context) { t.refuse(r) })
 		return
 	}
 	if len(r.Input) == 0 {
@@ -58,4 +59,24 @@ func (t *tree) write(r *fuse.Request) {
 		_ = t.conn.Invalidate(r.Node, true)
 		t.fresh.refresh(t.ctx, patience, false, false, i.node)
 	})
+}
+
+// lockedTime is after how long a page that the kernel does not drop is taken to be locked.
+const lockedTime = 250 * time.Millisecond
+
+// refuse answers a write as for a file of proc(5) that has none. The kernel has copied the bytes into its page of the
+// file, where some versions leave them for all readers, so that goes first. A page that it had not read yet is locked
+// until the answer, and nobody reads it (fuse_fill_write_pages in fs/fuse/file.c).
+func (t *tree) refuse(r *fuse.Request) {
+	node, dropped := r.Node, make(chan struct{})
+	go func() {
+		defer close(dropped)
+		_ = t.conn.Invalidate(node, true) // fails only when the mount is gone
+	}()
+	select {
+	case <-dropped:
+	case <-time.After(lockedTime):
+	}
+	r.Error(unix.EINVAL)
+	<-dropped
 }

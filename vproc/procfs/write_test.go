@@ -67,6 +67,16 @@ func TestViewWrite(t *testing.T) {
 			t.Errorf("user %d writes %q to %s of %s:\n%snot\n%s", c.uid, c.value, c.name, c.of, here, there)
 		}
 	}
+	for i := range 4 { // what was refused is not read, whether the kernel had the file or not
+		stat := file(pids["root"], "stat")
+		w, err := os.OpenFile(stat, os.O_WRONLY|i%2*os.O_TRUNC, 0)
+		testkit.Must(t, err)
+		_, werr := w.WriteString("x")
+		testkit.Must(t, w.Close())
+		if b, err := os.ReadFile(stat); werr == nil || err != nil || b[0] == 'x' {
+			t.Fatalf("round %d: after a write (%v) stat is %.20q, %v", i, werr, b, err)
+		}
+	}
 	f := file(pids["root"], "oom_score_adj")
 	if out, err := run(t, "setpriv", "--bounding-set=-all", "--inh-caps=-all", "sh", "-c", "echo 900 >"+f); err == nil {
 		t.Errorf("user 0 without capabilities writes: %s", out)

@@ -14,6 +14,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 )
 
@@ -51,7 +52,8 @@ type loadMeter struct {
 // newLoadMeter starts a meter; close ends it.
 func newLoadMeter(r *Reader, root string) *loadMeter {
 	ns, err := os.Readlink(root + "/self/ns/pid")
-	m := &loadMeter{r: r, root: root, own: err == nil && ns != initialPIDNamespace, stop: make(chan struct{}), last: time.Now()}
+	contained := err == nil && ns != initialPIDNamespace && os.Getenv(keeper.WorldEnv) != keeper.WorldOfMachine
+	m := &loadMeter{r: r, root: root, own: contained, stop: make(chan struct{}), last: time.Now()}
 	m.wg.Go(func() {
 		ticker := time.NewTicker(samplePeriod)
 		defer ticker.Stop()

@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/types/known/wrapperspb"
@@ -92,7 +93,13 @@ func (s *Server) ServeCheck(ctx context.Context, b []byte) (unix.Errno, error) {
 	go func() { // the file system may hang
 		defer s.calls.Done()
 		defer func() { <-s.checks }()
-		result <- q.check()
+		root, err := s.cfg.Root()
+		if err != nil {
+			result <- sys.Errno(err)
+			return
+		}
+		defer func() { _ = root.Close() }()
+		result <- q.check(root)
 	}()
 	select {
 	case e := <-result:
@@ -105,7 +112,7 @@ func (s *Server) ServeCheck(ctx context.Context, b []byte) (unix.Errno, error) {
 // check tells how execve(2) would fail, as far as it can be told before. A program for
 // another machine, and one in a form that is none, are not refused where others may be
 // registered (binfmt_misc).
-func (q *question) check() unix.Errno {
+func (q *question) check(root *os.File) unix.Errno {
 	path := string(q.Path)
 	if !filepath.IsAbs(path) {
 		path = string(q.Dir) + "/" + path
@@ -113,10 +120,12 @@ func (q *question) check() unix.Errno {
 	who := sys.Credentials{UID: q.UID, GID: q.GID, Groups: q.Groups}
 	var f *os.File
 	err := sys.As(who, func() (err error) {
-		if err := isDirectory(string(q.Dir)); err != nil {
+		dir, err := openExecutable(root, string(q.Dir), unix.O_DIRECTORY)
+		if err != nil {
 			return err
 		}
-		f, err = openProgram(path)
+		_ = dir.Close()
+		f, err = openExecutable(root, path, 0)
 		return err
 	})
 	if err != nil {
@@ -134,7 +143,7 @@ func (q *question) check() unix.Errno {
 		interpreter = string(q.Dir) + "/" + interpreter
 	}
 	return sys.Errno(sys.As(who, func() error {
-		f, err := openProgram(interpreter)
+		f, err := openExecutable(root, interpreter, 0)
 		if err != nil {
 			return err
 		}
@@ -142,30 +151,26 @@ func (q *question) check() unix.Errno {
 	}))
 }
 
-// isDirectory tells by a nil error that this thread may go to dir.
-func isDirectory(dir string) error {
-	var st unix.Stat_t
-	if err := unix.Stat(dir, &st); err != nil {
-		return err
+// openExecutable finds a file that this thread may execute, or with O_DIRECTORY a directory that it may go to, as if
+// root were /. It is not open for reading.
+func openExecutable(root *os.File, path string, flags uint64) (*os.File, error) {
+	how := unix.OpenHow{Flags: flags | unix.O_PATH | unix.O_CLOEXEC}
+	if !strings.HasPrefix(path+"/", "/proc/") { // that of the users needs this daemon
+		how.Resolve = unix.RESOLVE_IN_ROOT
 	}
-	if st.Mode&unix.S_IFMT != unix.S_IFDIR {
-		return unix.ENOTDIR
+	fd, err := unix.Openat2(int(root.Fd()), path, &how)
+	for try := 0; err == unix.EAGAIN && try < 16; try++ { // something was renamed while the path went by ".."
+		fd, err = unix.Openat2(int(root.Fd()), path, &how)
 	}
-	return unix.Faccessat(unix.AT_FDCWD, dir, unix.X_OK, unix.AT_EACCESS)
-}
-
-// openProgram finds a file that this thread may execute. It is not open for reading.
-func openProgram(path string) (*os.File, error) {
-	fd, err := unix.Open(path, unix.O_PATH|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
 	var st unix.Stat_t
-	if err = unix.Fstat(fd, &st); err == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
+	if err = unix.Fstat(fd, &st); err == nil && flags == 0 && st.Mode&unix.S_IFMT != unix.S_IFREG {
 		err = unix.EACCES
 	}
 	if err == nil {
-		err = unix.Faccessat(unix.AT_FDCWD, path, unix.X_OK, unix.AT_EACCESS)
+		err = unix.Faccessat2(fd, "", unix.X_OK, unix.AT_EACCESS|unix.AT_EMPTY_PATH)
 	}
 	if err != nil {
 		_ = unix.Close(fd)

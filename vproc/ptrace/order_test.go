@@ -71,6 +71,9 @@ func FuzzDecodeQuestion(f *testing.F) {
 }
 
 func TestCheck(t *testing.T) {
+	top, terr := OwnRoot()
+	testkit.Must(t, terr)
+	defer top.Close()
 	testkit.NeedRoot(t, "it asks in the name of others")
 	dir := testkit.Dir(t)
 	write := func(name, content string, mode os.FileMode) {
@@ -104,7 +107,7 @@ func TestCheck(t *testing.T) {
 			continue
 		}
 		q := question{Path: []byte(c.path), Dir: []byte(c.dir), UID: c.uid, GID: c.uid, Groups: c.groups}
-		if e := q.check(); e != c.want {
+		if e := q.check(top); e != c.want {
 			t.Errorf("%s in %s as user %d: %v, want %v", c.path, c.dir, c.uid, e, c.want)
 		}
 	}

@@ -39,8 +39,12 @@ type Config struct {
 	Self    id.Node
 	Members func() *member.View
 	Peers   Peers
+	Root    func() (*os.File, error) // opens the root directory of users; nil: OwnRoot
 	Log     *slog.Logger
 }
+
+// OwnRoot opens the root directory of the calling thread.
+func OwnRoot() (*os.File, error) { return os.OpenFile("/", unix.O_PATH, 0) }
 
 // Server answers rexecve.
 type Server struct {
@@ -68,6 +72,9 @@ func New(c Config) (*Server, error) {
 	exe, err := os.Readlink("/proc/self/exe")
 	if err != nil {
 		return nil, fmt.Errorf("ptrace: %w", err)
+	}
+	if c.Root == nil {
+		c.Root = OwnRoot
 	}
 	s := &Server{
 		cfg: c, nr: uint64(row.X64), exe: strings.TrimSuffix(exe, " (deleted)"), // replaced by a newer one
@@ -316,13 +323,18 @@ func (o *operation) prepare() (*plan, error) {
 }
 
 // place is the working directory of the caller. It must have the root directory of
-// this process, and this program in it. Whether the directory is there the node knows
+// users, and this program in it. Whether the directory is there the node knows
 // that is to run the program.
 func (o *operation) place() ([]byte, error) {
 	root := o.thread.file("root")
-	for _, path := range [...]string{"/", o.s.exe} {
+	users, err := o.s.cfg.Root()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = users.Close() }()
+	for path, here := range map[string]string{"/": "", o.s.exe: o.s.exe} {
 		var ours, theirs unix.Stat_t
-		if err := unix.Stat(path, &ours); err != nil {
+		if err := unix.Fstatat(int(users.Fd()), here, &ours, unix.AT_EMPTY_PATH); err != nil {
 			return nil, fmt.Errorf("%s: %w", path, err)
 		}
 		if err := unix.Stat(root+path, &theirs); err != nil || theirs.Dev != ours.Dev || theirs.Ino != ours.Ino {

@@ -2,6 +2,7 @@ package remote
 
 import (
 	"errors"
+	"fmt"
 	"slices"
 
 	"golang.org/x/sys/unix"
@@ -37,12 +38,18 @@ func (m *Remote) quickProcess(r *call.Request, pid id.PID) (o call.Outcome, ok b
 		return call.Outcome{Continue: true}, true
 	case manner(r) == call.Refused:
 		return m.quickRefuse(r)
-	case m.native(pid):
+	case m.native(pid), m.ownThread(r, pid):
 		return call.Outcome{Continue: true}, true
 	case !m.up(m.place(pid)):
 		return absent(int(pid)), true
 	}
 	return call.Outcome{}, false
+}
+
+// ownThread reports whether pid is a thread of the caller. Those of a process that has moved here have numbers of
+// another node, which does not know them any more.
+func (m *Remote) ownThread(r *call.Request, pid id.PID) bool {
+	return pid.Home() != m.self && unix.Access(fmt.Sprintf("/proc/%d/task/%d", r.Caller.TID, pid), unix.F_OK) == nil
 }
 
 // quickRefuse decides about a call that does not go across nodes, by the first

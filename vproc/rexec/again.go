@@ -65,9 +65,9 @@ func (s *caller) resume(ctx context.Context, stream *resume.Stream) error {
 	if err != nil {
 		return err
 	}
+	_ = conn.SetReadDeadline(time.Now().Add(startTime))
 	stop := context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })
 	defer stop()
-	_ = conn.SetReadDeadline(time.Now().Add(startTime))
 	in := frameReader{r: conn}
 	k, data, err := in.next()
 	switch {

@@ -107,3 +107,27 @@ func TestKeptStreamIsDead(t *testing.T) {
 		t.Errorf("%v: %q; it ran: %q", err, out, runs)
 	}
 }
+
+// A node leaves before it has heard of the command: the caller is told so, and does not try for ever.
+func TestNodeLeavesUnasked(t *testing.T) {
+	base := t.TempDir()
+	m := boot(t, base, 1)
+	boot(t, base, 2)
+	if out, err := m.onnode(2, "true").CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	testkit.Must(t, m.call("test.silence")) // of the stream that was kept
+	cmd := m.onnode(2, "true")
+	var said strings.Builder
+	cmd.Stderr = &said
+	testkit.Must(t, cmd.Start())
+	end := time.AfterFunc(testkit.Patience, func() { _ = cmd.Process.Kill() })
+	defer end.Stop()
+	testkit.Eventually(t, "the order is lost", func() bool { return m.call("test.lost") == nil })
+	testkit.Must(t, m.call("test.cut"))
+	testkit.Must(t, m.call("test.down2"))
+	_ = cmd.Wait()
+	if want := "left the cluster"; cmd.ProcessState.ExitCode() != 255 || !strings.Contains(said.String(), want) {
+		t.Errorf("%v: %q lacks %q", cmd.ProcessState, said.String(), want)
+	}
+}

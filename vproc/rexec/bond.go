@@ -89,6 +89,7 @@ func (d *Daemon) resume(from id.Node, r resumption, conn net.Conn) *Failure {
 	if !mine {
 		return lost(errno.NotFound, d.c.Node, "the command is not there any more, nor its result")
 	}
+	c.decide(true)
 	c.joining.Lock()
 	defer c.joining.Unlock()
 	s := c.conn.(lasting).Stream

@@ -16,9 +16,10 @@ import (
 // is something else. It stays as it is for the others of this job, a pager for example: it
 // is read only when the command waits for input (commandTTY).
 type callerTTY struct {
-	f      *os.File // opened anew: nobody else's reads are disturbed
-	found  unix.Termios
-	wanted chan struct{} // of capacity 1
+	f         *os.File // opened anew: nobody else's reads are disturbed
+	found     unix.Termios
+	wanted    chan struct{} // of capacity 1
+	inherited bool          // what was found are the modes of the command, which has moved: they are not put back
 
 	mu      sync.Mutex
 	changed bool // the command has changed its modes
@@ -125,7 +126,7 @@ func (t *callerTTY) become(m *api.Term) {
 func (t *callerTTY) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.changed && pty.Foreground(t.f) {
+	if t.changed && !t.inherited && pty.Foreground(t.f) {
 		_ = pty.SetModes(t.f, &t.found)
 	}
 	_ = t.f.Close()

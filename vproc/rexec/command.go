@@ -34,6 +34,7 @@ type command struct {
 	in   *queue
 
 	place proc.Place // of its surrogate, which it has; or none
+	left  chan bool  // of a process that moves here: whether it has left its node; of capacity 1
 
 	late   signalQueue   // signals that the kernel had no room for
 	stops  atomic.Uint32 // number of the last stop, if there is no terminal; 0: none yet
@@ -119,7 +120,7 @@ func (c *command) serve() {
 	close(c.done)
 	_ = c.conn.Close()
 	c.in.close()
-	if c.gone || closed(c.exited) {
+	if c.gone || closed(c.exited) || c.orphaned() {
 		defer func() { _ = c.p.pidfd.Close() }() // the others may use it
 	} else {
 		c.s.hang.add(c.p)

@@ -1,7 +1,6 @@
 package rexec
 
 import (
-	"bytes"
 	"errors"
 	"io"
 	"os"
@@ -47,8 +46,15 @@ func seesCluster(pid int32) bool {
 	return err == nil && hasView(b)
 }
 
-func hasView(mountinfo []byte) bool {
-	return bytes.Contains(mountinfo, []byte(" - fuse.ssi.proc ssi "))
+// hasView reports whether the clusterwide /proc is there, and is not what lies below that of services.
+func hasView(mountinfo []byte) (has bool) {
+	for _, m := range proc.Mounts(string(mountinfo)) {
+		if m.Dir == "/proc" && m.Source == proc.OfServices {
+			return false
+		}
+		has = has || m.Dir == "/proc" && m.Kind == "fuse.ssi.proc" && m.Source == "ssi"
+	}
+	return has
 }
 
 // mountsAround is all mounts of the mount namespace of a process.

@@ -21,6 +21,7 @@ const socketName = "rexecd.sock"
 const (
 	forControl = 'C' // the node role's number follows (2 bytes), then notes both ways
 	forCommand = 'R' // the number of the caller's node (2 bytes), then what opens a command
+	forArrival = 'M' // the same, then a stream of kind Moves
 )
 
 // A note is what the roles node and rexecd tell each other: frames of package resume.
@@ -36,6 +37,7 @@ const (
 	notePlaced             // to node: a process (4 bytes) lives here for its surrogate or not (1 byte)
 	noteRespawn            // to node: the role spawn hangs
 	noteAsk                // to node: has a caller ended? See bond
+	noteDoubt              // to node: has a process that waits here stayed where it was? As noteAsk
 )
 
 // note makes a frame.
@@ -195,7 +197,7 @@ func (c *control) take(k byte, data []byte) {
 		if err := c.s.c.RestartSpawn(); err != nil {
 			c.s.log.Warn("spawn role", "op", "restart", "err", err)
 		}
-	case k == noteAsk:
+	case k == noteAsk || k == noteDoubt:
 		var a ask
 		if !wire.Decode(data, &a) {
 			return
@@ -203,7 +205,11 @@ func (c *control) take(k byte, data []byte) {
 		select {
 		case c.asks <- struct{}{}:
 			c.wg.Go(func() {
-				c.ask(a)
+				if k == noteDoubt {
+					c.doubt(a)
+				} else {
+					c.ask(a)
+				}
 				<-c.asks
 			})
 		default:

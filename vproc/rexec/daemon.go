@@ -141,11 +141,14 @@ func (d *Daemon) serve(conn net.Conn) {
 		return
 	}
 	node := id.Node(binary.BigEndian.Uint16(head[1:]))
-	if head[0] == forControl {
+	switch head[0] {
+	case forControl:
 		d.serveControl(node, conn)
-		return
+	case forArrival:
+		d.arrive(node, conn)
+	default:
+		d.open(node, conn)
 	}
-	d.open(node, conn)
 }
 
 // open begins a command, or goes on with one, as the caller at conn wants; it returns
@@ -197,12 +200,16 @@ func readOpening(r io.Reader) (*request, *resumption, error) {
 	return nil, &again, nil
 }
 
-// run runs one command for the caller at the other end of conn, and closes that.
-func (d *Daemon) run(from id.Node, req *request, conn net.Conn) {
-	c := &command{
+func (d *Daemon) newCommand(from id.Node, req *request) *command {
+	return &command{
 		reason: newReason(), s: d, from: from, req: req, in: newQueue(),
 		done: make(chan struct{}), exited: make(chan struct{}), leader: make(chan struct{}), fed: input{done: make(chan struct{})},
 	}
+}
+
+// run runs one command for the caller at the other end of conn, and closes that.
+func (d *Daemon) run(from id.Node, req *request, conn net.Conn) {
+	c := d.newCommand(from, req)
 	if req.bond == (bond{}) {
 		c.conn = newPlain(conn)
 	} else if !d.bind(c, conn) {
@@ -227,19 +234,7 @@ func (d *Daemon) run(from id.Node, req *request, conn net.Conn) {
 // the caller did not hear of that, and goes on with it.
 func (d *Daemon) bind(c *command, conn net.Conn) bool {
 	b := c.req.bond
-	s := &resume.Stream{}
-	c.conn = lasting{s}
-	d.mu.Lock()
-	_, runs := d.bonds[b.Token]
-	if !runs {
-		d.bonds[b.Token] = c
-	}
-	if !d.asking {
-		d.asking = true
-		wake(d.bound)
-	}
-	d.mu.Unlock()
-	if !runs {
+	if s := d.register(c); s != nil {
 		c.joining.Lock()
 		defer c.joining.Unlock()
 		_, _ = conn.Write(c.openedFrame(0))
@@ -250,6 +245,23 @@ func (d *Daemon) bind(c *command, conn net.Conn) bool {
 		_ = conn.Close()
 	}
 	return false
+}
+
+// register gives c a stream, under its token; nil: that is taken.
+func (d *Daemon) register(c *command) *resume.Stream {
+	s := &resume.Stream{}
+	c.conn = lasting{s}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if !d.asking {
+		d.asking = true
+		wake(d.bound)
+	}
+	if d.bonds[c.req.bond.Token] != nil {
+		return nil
+	}
+	d.bonds[c.req.bond.Token] = c
+	return s
 }
 
 func (d *Daemon) unbind(c *command) {
@@ -268,6 +280,7 @@ func (d *Daemon) callerGone(token [tokenSize]byte) {
 	if c == nil {
 		return
 	}
+	c.decide(false)
 	if _, lost := c.conn.(lasting).Lost(); lost {
 		c.conn.(lasting).Fail(io.EOF)
 	}

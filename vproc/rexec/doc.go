@@ -56,6 +56,12 @@
 // What is said below and above of a command's process group holds without a place. The
 // caller's own node has it become the command itself (Here).
 //
+// # Moves
+//
+// A running process becomes such a command (departure.go, arrival.go; move.go has the stream between them), and what
+// stays of it the caller (moved.go). Each side has a thread for ptrace(2) meanwhile, and the target one more goroutine,
+// which reads. Unlike other commands it outlives its caller's node. maxMoves leave a node at a time.
+//
 // # Loss
 //
 // Only the caller's process and rexecd hold anything of a command. What is between them may

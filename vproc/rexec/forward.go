@@ -70,20 +70,13 @@ func (s *Server) HandleBulk(ctx context.Context, from id.Node, header []byte, co
 // reports whether conn may serve another one.
 func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head []byte, rest int64, again bool) bool {
 	f := &forward{conn}
-	refuse := func(f *Failure) bool {
-		_ = conn.SetWriteDeadline(time.Now().Add(failTime))
-		_, _ = conn.Write(f.frame())
-		_ = conn.SetReadDeadline(time.Now().Add(failTime))
-		_, _ = io.Copy(io.Discard, conn) // closing now could destroy what was not read yet
-		return false
-	}
 	if r := s.enter(ctx, f, from, &s.streams); r != nil {
-		return refuse(r)
+		return refuse(conn, r)
 	}
 	if begins := head[0] == 0; begins && s.c.Drained != nil {
 		if why := s.c.Drained(); why != "" {
 			s.leave(f, &s.streams)
-			return refuse(lost(errno.Unavailable, s.c.Node, "%s", why))
+			return refuse(conn, lost(errno.Unavailable, s.c.Node, "%s", why))
 		}
 	}
 	defer s.leave(f, &s.streams)
@@ -99,7 +92,7 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 		if command != nil {
 			_ = command.Close()
 		}
-		return refuse(lost(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+		return refuse(conn, lost(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
 	}
 	defer func() { _ = command.Close() }()
 	_ = conn.SetReadDeadline(time.Time{})
@@ -120,6 +113,15 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 	}
 	g.Wait()
 	return err == nil && free
+}
+
+// refuse tells the other side why; it returns false, for conn serves nothing more.
+func refuse(conn net.Conn, f *Failure) bool {
+	_ = conn.SetWriteDeadline(time.Now().Add(failTime))
+	_, _ = conn.Write(f.frame())
+	_ = conn.SetReadDeadline(time.Now().Add(failTime))
+	_, _ = io.Copy(io.Discard, conn) // closing now could destroy what was not read yet
+	return false
 }
 
 // toCommand moves frames to a command until its caller has left.

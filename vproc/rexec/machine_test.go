@@ -100,16 +100,19 @@ type fakePeers struct {
 	mu    sync.Mutex
 	down  bool // the network is
 	conns []*route
+	lost  atomic.Bool // something that was sent has not arrived
 }
 
 // route is a connection over a network that may be dead without anybody being told.
 type route struct {
 	net.Conn
+	by   *fakePeers
 	dead atomic.Bool
 }
 
 func (r *route) Write(b []byte) (int, error) {
 	if r.dead.Load() {
+		r.by.lost.Store(true)
 		return len(b), nil
 	}
 	return r.Conn.Write(b)
@@ -146,7 +149,7 @@ func (p *fakePeers) OpenBulk(ctx context.Context, node id.Node, kind string, hea
 	if err != nil {
 		return nil, errno.New(errno.Unavailable, "", node, "cannot be reached: %w", err)
 	}
-	c := &route{Conn: conn}
+	c := &route{Conn: conn, by: p}
 	b := binary.BigEndian.AppendUint32([]byte{byte(p.self)}, uint32(len(header)))
 	p.conns = append(p.conns, c)
 	_, err = c.Write(append(append(b, byte(len(kind))), append([]byte(kind), header...)...))
@@ -184,9 +187,11 @@ func nodeMain(log *slog.Logger) int {
 		return 1
 	}
 	peers := &fakePeers{base: filepath.Dir(dir), self: id.Node(self)}
+	var left2 atomic.Bool
 	server, err = rexec.NewServer(rexec.Config{
 		Node: id.Node(self), Peers: peers, RunDir: dir,
 		Guests: spawn.NewGuests(nil, cgroup), RestartSpawn: k.RestartSpawn, Log: log,
+		Alive: func(n id.Node) bool { return n != 2 || !left2.Load() },
 	})
 	if err != nil {
 		log.Error("node", "err", err)
@@ -230,10 +235,20 @@ func nodeMain(log *slog.Logger) int {
 	a.Handle(api.ExecResume, api.With(server.HandleResume))
 	a.Handle("test.cut", func(context.Context, *api.Call) error { peers.cut(true); return nil })
 	a.Handle("test.silence", func(context.Context, *api.Call) error { peers.silence(); return nil })
+	a.Handle("test.lost", func(context.Context, *api.Call) error {
+		if !peers.lost.Load() {
+			return errno.New(errno.NotFound, "", 0, "all has arrived")
+		}
+		return nil
+	})
 	a.Handle("test.heal", func(context.Context, *api.Call) error { peers.cut(false); return nil })
 	a.Handle("test.fence", func(context.Context, *api.Call) error { server.Fence("a test"); return nil })
 	a.Handle("test.unfence", func(context.Context, *api.Call) error { server.Unfence(); return nil })
-	a.Handle("test.down2", func(context.Context, *api.Call) error { server.PeerDown(2, "a test"); return nil })
+	a.Handle("test.down2", func(context.Context, *api.Call) error {
+		left2.Store(true)
+		server.PeerDown(2, "a test")
+		return nil
+	})
 	a.Handle("test.halt", func(context.Context, *api.Call) error { return k.Shutdown(keeper.Halt) })
 	l, err := k.Listen("api", "unix", filepath.Join(dir, "ssi.sock"))
 	if err != nil {

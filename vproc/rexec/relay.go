@@ -47,10 +47,16 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *r
 	ctx, cancel := context.WithTimeout(ctx, openTime)
 	defer cancel()
 	if err := r.open(ctx, req); err != nil {
+		if s.gone(node) { // the caller need not try again
+			return errno.New(errno.NotFound, "", node, "left the cluster")
+		}
 		return err
 	}
 	return r.serve(call, api.ExecReply{Lasting: r.bonded})
 }
+
+// gone reports whether a node has left the cluster.
+func (s *Server) gone(n id.Node) bool { return s.c.Alive != nil && !s.c.Alive(n) }
 
 // peer is a node, or 0 for this one.
 func (s *Server) peer(n id.Node) id.Node {
@@ -176,7 +182,7 @@ func (r *relay) reopen(ctx context.Context, opening []byte) error {
 		if err == nil || errno.Is(err, errno.NotFound) {
 			return err
 		}
-		if r.s.c.Alive != nil && !r.s.c.Alive(r.node) {
+		if r.s.gone(r.node) {
 			return errno.New(errno.NotFound, "", r.node, "left the cluster while the command ran there")
 		}
 		select {

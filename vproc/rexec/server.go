@@ -4,6 +4,7 @@ import (
 	"context"
 	"log/slog"
 	"net"
+	"os"
 	"time"
 
 	"ssi/internal/errno"
@@ -51,7 +52,9 @@ type Config struct {
 	Places *place.Table
 	// RestartSpawn is called when the spawn role hangs (keeper.Client.RestartSpawn); may be nil.
 	RestartSpawn func() error
-	Log          *slog.Logger
+	// View opens the mount namespace of the process space; nil: no process moves.
+	View func() (*os.File, error)
+	Log  *slog.Logger
 }
 
 // Server is the part of the role node: it relays commands of this node's users to other
@@ -64,9 +67,10 @@ type Server struct {
 	idle   idle
 	own    proc.Own
 
-	relays  int             // of handlers, all guarded by its mu
-	streams int             // from other nodes
-	awaited map[id.PID]bool // surrogates, by awaitBack
+	relays  int                        // of handlers, all guarded by its mu
+	streams int                        // from other nodes
+	awaited map[id.PID]bool            // surrogates, by awaitBack
+	moving  map[id.PID][tokenSize]byte // processes that are leaving
 }
 
 // NewServer makes a server. The caller must close it.
@@ -77,7 +81,8 @@ func NewServer(c Config) (*Server, error) {
 	if c.Places == nil {
 		c.Places = place.New(c.Node)
 	}
-	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, idle: newIdle(), awaited: map[id.PID]bool{}}
+	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, idle: newIdle(), awaited: map[id.PID]bool{},
+		moving: map[id.PID][tokenSize]byte{}}
 	for _, pid := range c.Places.Surrogates() { // of an earlier daemon
 		s.awaitBack(pid)
 	}

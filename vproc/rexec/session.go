@@ -24,18 +24,19 @@ import (
 // caller is this process's side of a command that runs. The goroutine of run
 // owns it, and waits for the two others: receive and stdin.send.
 type caller struct {
-	o       *Options
-	conn    link
-	request *api.ExecRequest // of a lasting link, as its opened
-	opened  atomic.Bool      // the command's side has answered
-	heir    bool             // this process goes on for one that has ended, see linger
-	stdin   *os.File         // nil: Options.Stdin is none
-	stdout  *os.File
-	stderr  *os.File
-	term    *screen    // nil: the command has no terminal
-	tty     *callerTTY // nil: it has none, or term
-	number  byte       // with a terminal: of the last kindContinue that made a stopped command go on
-	front   bool       // where the command was told to be: in the foreground of its terminal
+	o        *Options
+	conn     link
+	request  *api.ExecRequest // of a lasting link, as its opened
+	opened   atomic.Bool      // the command's side has answered
+	heir     bool             // this process goes on for one that has ended, see linger
+	catching func()           // if set, it is called when signals are caught
+	stdin    *os.File         // nil: Options.Stdin is none
+	stdout   *os.File
+	stderr   *os.File
+	term     *screen    // nil: the command has no terminal
+	tty      *callerTTY // nil: it has none, or term
+	number   byte       // with a terminal: of the last kindContinue that made a stopped command go on
+	front    bool       // where the command was told to be: in the foreground of its terminal
 
 	wmu     sync.Mutex           // writes to conn
 	placed  bool                 // the command has this process's PID, parent, process group and session
@@ -99,6 +100,9 @@ func (s *caller) run(ctx context.Context) (ExitStatus, error) {
 		return ExitStatus{Code: 255}, err
 	}
 	defer stopSignals()
+	if s.catching != nil {
+		s.catching()
+	}
 	if s.term != nil {
 		s.place(false)
 		defer s.term.restore()

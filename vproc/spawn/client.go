@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/interrupt"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -69,8 +70,7 @@ func (c *Client) request(ctx context.Context, deadline time.Time, req []byte, fi
 	if err := c.connect(deadline); err != nil {
 		return 0, nil, err
 	}
-	conn := c.conn
-	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
+	defer interrupt.By(ctx, c.conn.SetDeadline)()
 	pid, pidfd, err = c.exchange(req, files)
 	var f *proc.Failure
 	if err != nil && !errors.As(err, &f) {

@@ -18,7 +18,7 @@ func create(s *proc.Spec, start func(file string, argv []string) error) *proc.Fa
 	if here == "" {
 		here, _ = os.Getwd()
 	}
-	command := s.Command(here)
+	command := s.Command().Existing(here)
 	last := command.NotFound()
 	var f *proc.Failure
 	if len(command.Files) == 0 && errors.As(start("", argv), &f) { // the directory is missing, too

@@ -21,6 +21,10 @@ const (
 	statusFD = 7 // close-on-exec: says by its end that the program runs
 )
 
+// topRoot is the root of users, also for a stand-in that was made before a shared root was mounted over its own: a
+// path crosses mounts after "..", and not where it begins.
+const topRoot = "/.."
+
 // become has a stand-in become the process of s.
 func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, files []*os.File) (*os.File, error) {
 	if leader := m.all[s.Place.Session]; s.Session && !s.Background && leader != nil && leader != p {
@@ -38,19 +42,24 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, files []*o
 	if err != nil {
 		return nil, err
 	}
-	command := s.Command(s.Dir)
+	command := s.Command()
 	sh := m.sheet()
 	sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_SETMASK, sh.put(make([]byte, 8)), 0, 8)
-	argv, env := sh.texts(s.Argv), sh.texts(s.Env)
+	words, env, shell := sh.each(s.Argv), sh.texts(s.Env), sh.text("/bin/sh")
+	argv := sh.pointers(words)
 	var tries []try
 	for _, file := range command.Files {
-		t := try{file: file, direct: sh.order(0, unix.SYS_EXECVE, sh.text(file), argv, env)}
-		tries = append(tries, t)
-		if !command.Shell {
-			continue
+		name := sh.text(file)
+		t := try{file: file, direct: sh.order(0, unix.SYS_EXECVE, name, argv, env)}
+		if command.Shell {
+			script := sh.pointers(append([]uint64{shell, name}, words[1:]...))
+			t.shell = sh.add(sys.Order{Nr: unix.SYS_EXECVE, Args: [6]uint64{shell, script, env}, After: unix.ENOEXEC})
 		}
-		script := sh.texts(append([]string{"/bin/sh", file}, s.Argv[1:]...))
-		tries[len(tries)-1].shell = sh.add(sys.Order{Nr: unix.SYS_EXECVE, Args: [6]uint64{sh.text("/bin/sh"), script, env}, After: unix.ENOEXEC})
+		tries = append(tries, t)
+	}
+	cwd := int64(unix.AT_FDCWD)
+	for i, t := range tries { // with a slash at its end, only what is there and no directory is ENOTDIR
+		tries[i].kind = sh.order(0, unix.SYS_FACCESSAT, uint64(cwd), sh.text(t.file+"/"), unix.F_OK)
 	}
 	sh.order(0, unix.SYS_WRITE, statusFD, sh.text("f"), 1)
 	sh.order(0, unix.SYS_EXIT_GROUP, 127)
@@ -108,6 +117,7 @@ func (m *Maker) prepare(p *standin, s *proc.Spec, files []*os.File, w *os.File) 
 			sh.order(0, unix.SYS_RT_SIGACTION, uint64(sig+1), sh.put(append(ignore, make([]byte, 24)...)), 0, 8)
 		}
 	}
+	sh.order(0, unix.SYS_CHROOT, sh.text(topRoot))
 	for _, step := range s.Steps() {
 		needed = append(needed, sh.call(step))
 	}
@@ -148,12 +158,16 @@ func (m *Maker) limits(sh *sheet, s *proc.Spec) {
 type try struct {
 	file          string
 	direct, shell int // shell is 0 if there is none
+	kind          int // asks whether it is a file
 }
 
 // why tells as execvp(3) does why none of the files was executed.
 func (m *Maker) why(c *proc.Command, tries []try) *proc.Failure {
 	f := c.NotFound()
 	for _, t := range tries {
+		if _, e, _ := m.arena.Result(t.kind); c.Searched && e != unix.ENOTDIR {
+			continue
+		}
 		_, e, _ := m.arena.Result(t.direct)
 		if _, se, ran := m.arena.Result(t.shell); t.shell > 0 && ran {
 			e = se

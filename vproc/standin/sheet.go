@@ -40,10 +40,22 @@ func (s *sheet) text(v string) uint64 {
 }
 
 // texts puts a list of strings as execve(2) takes it.
-func (s *sheet) texts(list []string) uint64 {
+func (s *sheet) texts(list []string) uint64 { return s.pointers(s.each(list)) }
+
+// each puts strings, and returns where they are.
+func (s *sheet) each(list []string) []uint64 {
+	at := make([]uint64, len(list))
+	for i, v := range list {
+		at[i] = s.text(v)
+	}
+	return at
+}
+
+// pointers puts a list that ends with NULL.
+func (s *sheet) pointers(list []uint64) uint64 {
 	b := make([]byte, 0, 8*(len(list)+1))
 	for _, v := range list {
-		b = binary.NativeEndian.AppendUint64(b, s.text(v))
+		b = binary.NativeEndian.AppendUint64(b, v)
 	}
 	return s.put(binary.NativeEndian.AppendUint64(b, 0))
 }

@@ -61,7 +61,7 @@ func (m *Maker) onTerminal(leader *standin, request uint64, arg int32) (unix.Err
 		noFD = 1<<32 - 1 // the path is absolute
 	)
 	sh.order(0, unix.SYS_CLOSE_RANGE, tty, 1<<32-1, 0)
-	open := sh.order(sys.Needed, unix.SYS_OPENAT, noFD, sh.text("/dev/tty"), unix.O_RDWR|unix.O_CLOEXEC)
+	open := sh.order(sys.Needed, unix.SYS_OPENAT, noFD, sh.text(topRoot+"/dev/tty"), unix.O_RDWR|unix.O_CLOEXEC)
 	call := sh.order(0, unix.SYS_IOCTL, tty, request, sh.put(int32Bytes(arg)))
 	sh.order(0, unix.SYS_CLOSE, tty)
 	if err := m.carryOut(leader, sh); err != nil {

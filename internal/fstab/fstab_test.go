@@ -1,4 +1,4 @@
-package boot
+package fstab
 
 import (
 	"reflect"
@@ -6,11 +6,12 @@ import (
 	"strings"
 	"testing"
 
+	"ssi/internal/id"
 	"ssi/internal/proc"
 )
 
 func TestFstab(t *testing.T) {
-	list, errs := ParseFstab(`# comment
+	list, errs := Parse(`# comment
 UUID=1 / ext4 errors=remount-ro 0 1
 LABEL=my\040disk	/srv/a\040b/	xfs	noatime,nofail	0	2
 
@@ -29,18 +30,21 @@ proc /proc proc
 	if !reflect.DeepEqual(list, want) {
 		t.Errorf("%+v\nwant %+v", list, want)
 	}
+	if got := list[1].String(); got != `LABEL=my\040disk /srv/a\040b xfs noatime,nofail 0 2` {
+		t.Errorf("as a line: %s", got)
+	}
 	for i, text := range []string{"/etc/fstab:6: 2 fields", `/etc/fstab:7: "relative" is no absolute path`, `/etc/fstab:8: "many"`} {
 		if i >= len(errs) || !strings.HasPrefix(errs[i].Error(), text) {
 			t.Errorf("%v, want %s", errs, text)
 		}
 	}
-	if list, errs := ParseFstab(strings.Repeat("a /b c\n", maxMount+1)); len(list) != maxMount || len(errs) != 1 {
+	if list, errs := Parse(strings.Repeat("a /b c\n", maxMount+1)); len(list) != maxMount || len(errs) != 1 {
 		t.Errorf("too many: %d and %v", len(list), errs)
 	}
 }
 
 func TestWanted(t *testing.T) {
-	list, _ := ParseFstab(`a / ext4
+	list, _ := Parse(`a / ext4
 b /proc proc
 c /mnt ext4 noauto
 d none swap
@@ -53,8 +57,8 @@ tmpfs /run tmpfs size=10%
 `)
 	var got []string
 	for _, m := range list {
-		if m.wanted() {
-			got = append(got, map[bool]string{true: "net:", false: ""}[m.remote()]+m.Dir)
+		if m.Wanted() {
+			got = append(got, map[bool]string{true: "net:", false: ""}[m.Remote()]+m.Dir)
 		}
 	}
 	if want := []string{"net:/srv", "net:/data", "/home", "/proc", "/run"}; !slices.Equal(got, want) {
@@ -62,8 +66,27 @@ tmpfs /run tmpfs size=10%
 	}
 }
 
+func TestFor(t *testing.T) {
+	list, errs := Parse("a /a ext4\nb /b ext4 node=2,local\r\nc /c ext4 ro,x-ssi.node=3\nd /d ext4 node=two\n")
+	if len(errs) != 1 || !strings.HasPrefix(errs[0].Error(), "/etc/fstab:4: node=two: it is the number of a node") {
+		t.Error(errs)
+	}
+	for n, want := range map[id.Node]string{0: "a", 1: "a", 2: "ab", 3: "ac"} {
+		got := ""
+		for _, m := range For(list, n) {
+			got += m.Spec
+		}
+		if got != want {
+			t.Errorf("node %d mounts %s, want %s", n, got, want)
+		}
+	}
+	if _, data := proc.MountFlags(list[1].Options); data != "" || !list[1].Has(OptionLocal) {
+		t.Errorf("the kernel gets %q of %q", data, list[1].Options)
+	}
+}
+
 func TestOrder(t *testing.T) {
-	list, _ := ParseFstab(`/var/lib/x /srv none bind
+	list, _ := Parse(`/var/lib/x /srv none bind
 c /var/lib ext4
 b /var ext4
 a /usr ext4
@@ -87,7 +110,7 @@ func FuzzFstab(f *testing.F) {
 	f.Add("/a /b none bind\n/b /a none bind\n")
 	f.Add("x y")
 	f.Fuzz(func(t *testing.T, text string) {
-		list, errs := ParseFstab(text)
+		list, errs := Parse(text)
 		if len(list) > maxMount || len(errs) > 12 {
 			t.Errorf("%d entries, %d errors", len(list), len(errs))
 		}

@@ -1,0 +1,154 @@
+package cfs
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"os/exec"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/fstab"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/whole"
+)
+
+const (
+	// FstabRole is the role that mounts one line of fstab(5), by the programs of the shared root. The node daemon
+	// starts none of these: all its threads would wait with the one that does, if the server is away.
+	FstabRole = "fstab"
+	// fstabMark is there once this machine has mounted its lines: what somebody unmounts later stays so.
+	fstabMark = "/run/ssi/fstab-mounted"
+	lineTime  = time.Hour // with the check of a large disk
+)
+
+// linesOf is what a node mounts of an fstab that all share. Other lines are those of the machine that has the root.
+func linesOf(text string, n id.Node) ([]fstab.Mount, error) {
+	all, errs := fstab.Parse(text)
+	return slices.DeleteFunc(fstab.Order(fstab.For(all, n)), func(m fstab.Mount) bool {
+		return m.Node() == 0 && !m.Remote() && !m.Has(fstab.OptionLocal)
+	}), errors.Join(errs...)
+}
+
+// lines reads them for this node.
+func (r *Root) lines(ctx context.Context) (lines []fstab.Mount, err error) {
+	var text []byte
+	err = r.View(ctx, func() (err error) {
+		text, err = whole.Read("/etc/fstab", fstab.MaxSize)
+		return err
+	})
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return linesOf(string(text), r.Cluster.Self())
+}
+
+// readLines notes what this node has to mount at its start.
+func (e *enforcer) readLines(ctx context.Context) {
+	lines, err := e.lines(ctx)
+	if err != nil {
+		e.Log.Warn("mounts of this node", "op", "mounts", "err", err)
+	}
+	e.fstab = lines
+	if _, err := os.Stat(fstabMark); err == nil {
+		return
+	}
+	for _, m := range lines {
+		if m.Type == "swap" && !m.Has("noauto") && e.Memory { // a machine with a disk has its own from its start
+			m.Dir = m.Spec // the name by which its failure is told
+		} else if !m.Wanted() {
+			continue
+		}
+		e.due = append(e.due, m)
+	}
+}
+
+// mountLines tries those that are not mounted yet, each after those that it needs.
+func (e *enforcer) mountLines(ctx context.Context, mounted []proc.Mount) error {
+	e.due = slices.DeleteFunc(e.due, func(m fstab.Mount) bool {
+		return slices.ContainsFunc(mounted, func(o proc.Mount) bool { return o.Dir == m.Dir })
+	})
+	for _, m := range slices.Clone(e.due) {
+		if slices.ContainsFunc(e.due, m.Needs) {
+			continue
+		}
+		e.try(api.MountInfo{Dir: m.Dir, Source: m.Spec}, false, func() error { return e.mountLine(ctx, m) })
+	}
+	if len(e.due) > 0 {
+		return nil
+	}
+	if _, err := os.Stat(fstabMark); err == nil {
+		return nil
+	}
+	return os.WriteFile(fstabMark, nil, 0o644)
+}
+
+// at matches the line for a directory.
+func at(dir string) func(fstab.Mount) bool {
+	return func(m fstab.Mount) bool { return m.Dir == dir }
+}
+
+// mountLine runs FstabRole. The line is on its standard input: options may have a password.
+func (r *Root) mountLine(ctx context.Context, m fstab.Mount) error {
+	line, err := json.Marshal(m)
+	if err != nil {
+		return err
+	}
+	users, err := r.openOfUsers(ctx, "ns/mnt")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = users.Close() }()
+	ctx, cancel := context.WithTimeout(ctx, lineTime)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "/proc/self/exe", FstabRole)
+	cmd.Args[0], cmd.Stdin, cmd.ExtraFiles, cmd.WaitDelay = "ssi", bytes.NewReader(line), []*os.File{users}, tryTime
+	out, err := cmd.CombinedOutput()
+	if err == nil || errors.Is(err, exec.ErrWaitDelay) { // the server of a FUSE file system stays
+		return nil
+	}
+	said, _, _ := strings.Cut(string(out), "\n")
+	return fmt.Errorf("/etc/fstab:%d: %.300s (%w)", m.Line, said, err)
+}
+
+// RunFstab is FstabRole. Descriptor 3 is the mount namespace of people.
+func RunFstab() error {
+	const users = 3
+	runtime.LockOSThread() // for good: the thread is elsewhere then
+	if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(users, unix.CLONE_NEWNS)); err != nil {
+		return fmt.Errorf("enter the shared root: %w", err)
+	}
+	var m fstab.Mount
+	if err := errors.Join(json.NewDecoder(os.Stdin).Decode(&m), unix.Close(users)); err != nil {
+		return err
+	}
+	// They read the line from a table of its own, by which a password is in no list of processes.
+	const script = `PATH=/usr/sbin:/usr/bin:/sbin:/bin
+if [ "$1" = swap ]; then LIBMOUNT_FSTAB=$4 exec swapon -a; fi
+if [ "$2" != 0 ]; then FSTAB_FILE=$4 fsck -T -a -M "$3" >/dev/null || [ $? = 1 ] || exit; fi
+mkdir -p "$3" && exec mount --fstab "$4" --target "$3"`
+	table, err := os.CreateTemp("/run/ssi", "fstab-")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = os.Remove(table.Name()) }()
+	m.Options = slices.DeleteFunc(m.Options, func(o string) bool { return o == "nofail" }) // else a missing disk is a success
+	_, err = fmt.Fprintln(table, m)
+	if err = errors.Join(err, table.Close()); err != nil {
+		return err
+	}
+	cmd := exec.Command("/bin/sh", "-c", script, "sh", m.Type, strconv.Itoa(m.Pass), m.Dir, table.Name())
+	cmd.Stderr = os.Stderr
+	return cmd.Run()
+}

@@ -1,0 +1,202 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// talk has a script run a program as $P, whose input is descriptor 3 and whose output 4; ask gets a line for a line.
+const talk = `cd /tmp; D=$(mktemp -d); mkfifo $D/in $D/out
+run() { exec 3>&- 4<&-; "$@" <$D/in >$D/out & P=$!; exec 3>$D/in 4<$D/out; }
+ask() { echo "$@" >&3; read -r line <&4; echo "$line"; }
+end() { exec 3>&-; cat <&4; wait $P; echo "status $?"; }
+asleep() { until grep -qs '^Name:.sleep' /proc/$1/status && grep -q '^State:.S' /proc/$1/status; do sleep 0.01; done; }
+`
+
+// hasher is a program with threads that prints a sum of all lines so far, and where it runs.
+const hasher = `/usr/bin/python3 -uc '
+import ctypes, hashlib, sys, concurrent.futures as f
+h, pool, ballast = hashlib.md5(), f.ThreadPoolExecutor(), b"x" * int(sys.argv[1])
+for line in sys.stdin:
+    pool.submit(h.update, line.encode()).result()
+    print(h.hexdigest()[:4], ballast.count(b"x"), ctypes.CDLL(None).syscall(0x5501))
+' `
+
+// startMoving makes a lab whose nodes have one root, with the program nouns in a directory.
+func startMoving(t *testing.T, n int) (c *cluster, dir string) {
+	source, err := os.ReadFile("testdata/nouns.c")
+	testkit.Must(t, err)
+	c, dir = start(t, n, profile("lan"), func(o *lab.Options) { o.Root = "/" }), "/srv"
+	if got := c.login(1, string(source), "gcc", "-O2", "-mavx", "-pthread", "-w", "-o", dir+"/nouns", "-xc", "-"); got.status != 0 {
+		t.Fatalf("%+v", got)
+	}
+	return c, dir
+}
+
+// TestMigrate: a program goes on on another node, and neither it nor its parent notices.
+func TestMigrate(t *testing.T) {
+	t.Parallel()
+	c, dir := startMoving(t, 3)
+	nouns := talk + fmt.Sprintf("run %s/nouns %[1]s; ask; ", dir)
+	c.stock(nil, nouns+"ask; end", "^ok\nok\nstatus 42\n$")
+	c.stock(nil, nouns+"migrate -n 2 $P; ask; where_pid $P; migrate 2 $P; ask; where_pid $P; end",
+		`^ok\n\d+ could move to node 2, with \d\.\d MiB.\nok\n1\n\d+ has moved to node 2, .* ms.\nok\n2\nstatus 42\n$`)
+
+	// Of a user; asked for from another node; with its relatives; stopped, continued and killed there.
+	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+	c.stock(nobody, talk+"run "+hasher+"9; ask a; onnode 3 migrate 2 $P >/dev/null; ask b; end", "^60b7 9 1\ndd8c 9 2\nstatus 0\n$")
+	c.stock(nil, talk+`sleep 600 & P=$!; asleep $P; kin() { ps -o ppid=,pgid=,sid=,args= $P; }; was=$(kin)
+migrate 3 $P >/dev/null; [ "$(kin)" = "$was" ] && cat /proc/$P/where; kill -STOP $P
+until grep -q 'State:.T' /proc/.local/$P/status; do sleep 0.01; done; kill -CONT $P; kill $P; wait $P 2>/dev/null; echo $?`, "^3\n143\n$")
+	// A program that only this node has, in the middle of a pipeline.
+	c.stock(nil, talk+`cp /bin/cat $D/cat; seq 300000 | $D/cat | { until [ -e $D/go ]; do sleep 0.01; done; md5sum; } &
+until P=$(pgrep -xf $D/cat); do sleep 0.01; done; migrate 2 $P >/dev/null; : >$D/go; wait; seq 300000 | md5sum`, `^(daef482d6c698625ab13d987d14e8781  -\n){2}$`)
+	// A program of Go. With a home it would have a file of counters mapped to write.
+	c.stock(nil, talk+`run env -u HOME -u XDG_CONFIG_HOME gofmt; until grep -qs '^0 0x0 ' /proc/$P/task/*/syscall; do sleep 0.01; done
+migrate 2 $P >/dev/null; echo "package   p" >&3; end`, "^package p\nstatus 0\n$")
+	// No signal is lost or comes twice on the way.
+	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import signal as s
+s.pthread_sigmask(s.SIG_BLOCK, [40]); print(input())
+for _ in range(int(input())): s.sigwait([40])
+print(s.sigtimedwait([40], 0.2))'; ask ready; (migrate 2 $P >/dev/null; : >$D/moved) 3>&- &
+n=0; until [ -e $D/moved ]; do /bin/kill -40 $P; n=$((n+1)); done; ask $n; end`, "^ready\nNone\nstatus 0\n$")
+
+	c.movedJob()
+	c.refusals(dir)
+	c.checkpoints(dir)
+}
+
+// movedJob: one of an interactive shell stays that.
+func (c *cluster) movedJob() {
+	s := c.sit(1)
+	s.keys("sed s/^/got-/\n")
+	c.running(1, "sed s/./got-/", 1)
+	s.keys("one\n")
+	s.expect("got-one")
+	c.stock(nil, "migrate 2 $(pgrep -x sed)", "has moved")
+	s.keys("two\n")
+	s.expect("got-two\r\n")
+	s.keys("\x1a")
+	s.expect(`Stopped`)
+	s.expect(`READY> $`)
+	c.stopped(2, "sed s/./got-/", true)
+	s.keys("fg\n")
+	c.stopped(2, "sed s/./got-/", false)
+	s.keys("three\n")
+	s.expect("got-three")
+	s.keys("\x03")
+	s.expect(`READY> $`)
+	if got := s.line("echo $?"); got != "130\n" {
+		c.t.Errorf("after ^C the status is %q", got)
+	}
+}
+
+// refusals: each is one line, and the process goes on where it is.
+func (c *cluster) refusals(dir string) {
+	for has, why := range map[string]string{
+		`s = socket.socket()`:                       `descriptor 3 \(socket:.*\): a socket cannot`,
+		`os.open("/dev/ptmx", os.O_RDWR)`:           `descriptor 3 .*: this device cannot`,
+		`os.pidfd_open(os.getpid())`:                `descriptor 3 .*pidfd.*: a file of this kind cannot`,
+		`f = open("/tmp/here", "w")`:                `node 2: /tmp/here: no such file`,
+		`f = open("/etc/hostname", "a")`:            `node 2: /etc/hostname: another file has that name`,
+		`os.mkdir("only"); os.chdir("only")`:        `node 2: enter its working directory /tmp/only`,
+		`f = open(data, "r+"); os.lockf(3, 1, 0)`:   `descriptor 3 has a lock`,
+		`f = open(data, "r+"); m = mmap.mmap(3, 0)`: `mapped to write`,
+		`os.fork() or os._exit(0)`:                  `it has children`,
+		`os.chroot("/usr")`:                         `chroot`,
+		`ctypes.CDLL(None).unshare(0x40000000)`:     `net namespace`,
+		`m = mmap.mmap(-1, 9); twin()`:              `its memory .*: process \d+ has it, too`,
+		`f = open(data); twin()`:                    `it has one offset with process`,
+		`os.pipe(); twin()`:                         `descriptor 3 \(pipe.*: process \d+ has it, too`,
+	} {
+		c.stockFails(nil, talk+`run /usr/bin/python3 -Suc 'import ctypes, mmap, os, select, _socket as socket
+def twin():
+    if not os.fork(): os.fork() or (p := select.poll(), p.register(0, 0), p.poll()); os._exit(0)
+    os.wait()
+data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 2 $P; echo $?; ask b; end`,
+			0, "^a\n1\nb\nstatus 0\n$", `^migrate: process \d+ does not move: .*`+why+".*\n$")
+	}
+	for script, why := range map[string]string{
+		"migrate 2 1":                           "init of its node",
+		"migrate 2 32999999":                    "not a process ID",
+		"migrate 9 $P":                          "no such node",
+		"setpriv --reuid=65534 migrate 2 $P":    "only its owner and root",
+		"migrate 2 $P >/dev/null; migrate 3 $P": "it has come from node 1",
+		"kill -STOP $P; until grep -q 'State:.T' /proc/$P/status; do :; done; migrate 2 $P":                    "it is stopped",
+		"strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do :; done; migrate 2 $P": "it is traced",
+		"prlimit --as=900000000 -p $P; migrate 2 $P":                                                           "no room for a surrogate",
+	} {
+		c.stockFails(nil, talk+"sleep 600 & P=$!; asleep $P; "+script+"; echo $?; kill -9 $P", 0, "^1\n$", "^migrate: .*"+why+".*\n$")
+	}
+}
+
+// checkpoints: a program goes on from its file, as often as it is saved.
+func (c *cluster) checkpoints(dir string) {
+	c.stock(nil, talk+fmt.Sprintf("run %s/nouns %[1]s; ", dir)+`pid=$P; ask; ssi checkpoint $pid img; ask
+for i in $(seq 10); do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; run ssi restart img; ask; done; end`, "^(ok\n){12}status 42\n$")
+	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import fcntl, sys; f = open("locked", "w"); fcntl.flock(f, 2); sys.stdout.writelines(sys.stdin)'
+ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; ask b; flock -n locked true || echo held; end`, "^a\nb\nheld\nstatus 0\n$")
+	for damage, why := range map[string]string{
+		"head -c -9 img >bad":          "it ends too early",
+		"echo text >bad":               "no image of a process",
+		"cp img bad; chown nobody bad": "others than root can write",
+		"cp img bad; printf damage | dd of=bad bs=1 seek=300000 conv=notrunc status=none": "damaged",
+		"cp locker bad; rm locked": "/tmp/locked: no such file",
+		"ssi checkpoint $P bad":    "is taken; does it still run",
+	} {
+		c.stockFails(nil, talk+"sleep 600 & P=$!; asleep $P; rm -f bad; "+damage+"; ssi restart bad; echo $?; kill $P", 0, "^126\n$", "^restart: bad: .*"+why+".*\n$")
+	}
+}
+
+// TestMigrateFaults: whichever daemon is killed within a move, the program goes on, once; and nodes die.
+func TestMigrateFaults(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3, profile("lan"))
+	const late = 100 * time.Millisecond // so that each step lasts
+	for _, fault := range []struct {
+		node       id.Node
+		role, when string
+	}{
+		{1, "node", "! grep -q 'TracerPid:.0' /proc/$P/status"}, // it is described
+		{2, "node", "[ -e /proc/$P ]"},                          // the copy is being made
+		{2, "rexecd", "[ -e /proc/$P ]"},
+		{2, "node", "grep -qs '^Threads:.2' /proc/$P/status"}, // it is ready
+		{1, "node", "grep -q moved /proc/$P/cmdline"},         // the process has left
+	} {
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			c.stock(nil, talk+"run "+hasher+`1000000; ask a; echo $P >pid; until rm go 2>/dev/null; do sleep 0.01; done
+migrate 2 $P >/dev/null 2>&1; ask b; end`, "^60b7 1000000 1\ndd8c 1000000 [12]\nstatus 0\n$")
+		})
+		pid := strings.TrimSpace(c.do(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
+		testkit.Must(t, c.Delay(c.ctx(), 1, 2, late))
+		wg.Go(func() {
+			c.try(fault.node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
+				pid, fault.role, fault.when))
+		})
+		c.do(fault.node, "sh", "-c", "until rm /tmp/lurks 2>/dev/null; do sleep 0.01; done")
+		c.do(1, "touch", "/tmp/go")
+		wg.Wait()
+		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
+		c.whole(first(3))
+		c.says(2, "ls -d /proc/.local/"+pid+" 2>/dev/null", "^$") // no copy is left
+	}
+
+	// The node where it was made dies: it lives on. That where it lives does: its parent sees a kill.
+	c.stock(nil, "onnode 3 setsid -f sh -c 'sleep 98761; :' </dev/null >/dev/null 2>&1; setsid -f sh -c 'sleep 98762; echo $? >/tmp/status' </dev/null >/dev/null 2>&1", "^$")
+	c.says(1, "migrate 2 $(pgrep -xf 'sleep 98761')", "has moved")
+	c.says(1, "migrate 3 $(pgrep -xf 'sleep 98762')", "has moved")
+	testkit.Must(t, c.Crash(c.ctx(), 3))
+	c.state(1, 3, api.Down)
+	c.says(1, "cat /tmp/status", "^137\n$")
+	c.says(2, "ps -o ppid= $(pgrep -xf 'sleep 98761')", "^ *1\n$")
+}

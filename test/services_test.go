@@ -1,0 +1,227 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/internal/vmtest"
+	"ssi/lab"
+)
+
+// startServices makes a lab whose nodes live in one Debian with these packages, and run its services. change may change
+// its files before that.
+func startServices(t *testing.T, n int, packages string, change func(root string), more ...func(*lab.Options)) *cluster {
+	t.Helper()
+	root := t.TempDir()
+	if out, err := exec.Command("tar", "-C", root, "-xf", vmtest.DebianRoot(t, packages)).CombinedOutput(); err != nil {
+		t.Fatalf("unpack Debian: %v: %s", err, out)
+	}
+	testkit.Must(t, unpackage(root))
+	if change != nil {
+		change(root)
+	}
+	of := []func(*lab.Options){profile("lan"), func(o *lab.Options) { o.Root, o.Services = root, true }}
+	return start(t, n, append(of, more...)...)
+}
+
+// unpackage gives a Debian what the package of ssi has for its other programs.
+func unpackage(root string) error {
+	out, err := exec.Command("sh", "-c", `cp -r ../packaging/etc ../packaging/usr "$0" &&
+DEBIAN_FRONTEND=noninteractive chroot "$0" pam-auth-update --package`, root).CombinedOutput()
+	if err != nil {
+		return fmt.Errorf("%w: %s", err, out)
+	}
+	return nil
+}
+
+// says repeats a script, as a user's process on a node, until what it prints matches.
+func (c *cluster) says(n id.Node, script, want string) {
+	c.t.Helper()
+	said, right := "", false
+	defer func() {
+		if !right {
+			c.t.Logf("node %d: %s: %s", n, script, said)
+		}
+	}()
+	testkit.Eventually(c.t, fmt.Sprintf("%q of %s", want, script), func() bool {
+		out, _, err := c.Exec(c.ctx(), n, "sh", "-c", script)
+		if said = string(out); err != nil { // as while its world starts anew
+			said = err.Error()
+		}
+		right = err == nil && regexp.MustCompile(want).MatchString(said)
+		return right
+	})
+}
+
+// started waits until systemd has started all that belongs on each of n nodes.
+func (c *cluster) started(n int) {
+	c.t.Helper()
+	for _, node := range first(n) {
+		c.says(node, "ssi services sh -c 'systemctl is-system-running || systemctl status --failed'", `^running\n$`)
+	}
+}
+
+// TestServices: the services of a distribution run on the nodes where they belong, and systemctl works from everywhere.
+func TestServices(t *testing.T) {
+	t.Parallel()
+	c := startServices(t, 3, vmtest.Services, nil)
+	c.started(3)
+	c.says(2, "ssi service ls --all", `(?m)^cron +1 +running`)
+	c.says(2, "ssi service ls --all", `(?m)^ssh +1,2,3 +running`)
+	c.says(2, "systemctl list-units cron.service ssh.service", `(?m)^ +cron\.service +loaded active running .* \(node 1\)\n +ssh\.service +loaded active running [^()]*$`)
+	c.stock(nil, "ssi service why cron", `^cron runs on node 1, which holds init`)
+	c.says(1, `ssi journal -u ssh | awk '/listening/ {print $4}' | sort -u | tr '\n' ' '`, `^node1 node2 node3 $`)
+	c.stockFails(nil, `onnode 2 systemctl stop cron; onall --no-prefix systemctl is-active cron`, 3, `^(inactive\n){3}$`, "")
+	c.stock(nil, `onnode 3 systemctl start cron; onall --no-prefix systemctl is-active cron; ssi services pgrep -cx cron`, `^(active\n){3}1\n$`)
+
+	// What a package brings on one node starts at once on the node where it belongs, as it is now, and with its logs.
+	for _, version := range []string{"one", "two"} {
+		c.stock(nil, `onnode 2 sh -c 'mkdir -p /var/log/old && printf "#!/bin/sh\necho \$V >/var/log/old/log\n" >/etc/init.d/old &&
+chmod +x /etc/init.d/old && mkdir -p /etc/systemd/system/old.service.d &&
+printf "[Service]\nEnvironment=V=`+version+`\n" >/etc/systemd/system/old.service.d/v.conf &&
+systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/var/log/old/log`, `^/cluster/node1/var/log/old/log:`+version+`\n$`)
+	}
+
+	c.peopleAmongServices()
+	c.firewalls()
+
+	// What has a place runs there and nowhere else, and its address goes with it.
+	const runs = `onall --no-prefix sh -c 'ssi services pgrep -f "sleep 9876[5]" >/dev/null && clusternode_num; true'`
+	const address = `onall --no-prefix sh -c 'ip -4 -o addr | grep -q 10.85.0.200/32 && clusternode_num; true'`
+	c.stockFails(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^probe runs on node 2.\n$`, "")
+	c.says(1, runs, `^2\n$`)
+	c.stockFails(nil, `ssi service place probe any --address 10.85.0.200/24`, 0, `^probe runs on node 2.\n$`, "")
+	c.says(1, address, `^2\n$`)
+	c.stockFails(nil, `ssi service move probe 3`, 0, `^probe runs on node 3.\n$`, "")
+	c.says(1, runs, `^3\n$`)
+	c.says(1, address, `^3\n$`)
+
+	// A node that loses the others ends it, then another one starts it; so does one after a power cut.
+	for _, n := range []id.Node{1, 2} {
+		testkit.Must(t, c.Cut(c.ctx(), 3, n, false))
+	}
+	c.says(1, runs, `^[12]\n$`)
+	if out, _ := c.try(3, "pgrep", "-f", "sleep 9876[5]"); out != "" {
+		t.Errorf("it runs on the node that lost the others, too: process %s", out)
+	}
+	testkit.Must(t, c.Heal(c.ctx(), 0, 0))
+	c.whole(first(3))
+	c.says(1, address, `^[12]\n$`)
+	c.stockFails(nil, `ssi service move probe 2`, 0, `^probe runs on node 2.\n$`, "")
+	testkit.Must(t, c.Crash(c.ctx(), 2))
+	c.says(1, runs, `^[13]\n$`)
+	testkit.Must(t, c.StartNode(c.ctx(), 2))
+	c.whole(first(3))
+
+	// It outlives the node daemon. And a node that starts hears of the ends of others long ago, but what they run now goes on.
+	c.says(1, "ssi service move probe 2", `^(So far.*\n)?probe runs on node 2.\n$`)
+	c.says(1, runs, `^2\n$`)
+	const process = `ssi services systemctl show -P ExecMainStartTimestamp probe`
+	since := c.do(2, "sh", "-c", process)
+	c.do(2, "pkill", "-9", "-xf", "ssi node")
+	c.whole(first(3))
+	testkit.Must(t, c.Crash(c.ctx(), 3))
+	c.state(1, 3, api.Down)
+	testkit.Must(t, c.StartNode(c.ctx(), 3))
+	c.whole(first(3))
+	c.started(3)
+	c.stock(nil, runs, `^2\n$`)
+	if now := c.do(2, "sh", "-c", process); now != since {
+		t.Errorf("the service was started anew: %s, not %s", now, since)
+	}
+
+	// All nodes change their run level.
+	c.stock(nil, `ssi telinit 1 && onall --no-prefix systemctl is-active ssh cron probe 2>/dev/null; true`, `\n(inactive\n){9}$`)
+	c.stock(nil, `ssi telinit 3 && onall --no-prefix systemctl is-active ssh cron probe`, `\n(active\n){9}$`)
+	c.stock(nil, runs, `^2\n$`)
+
+	c.stock(nil, `ssi service rm probe`, `^probe is removed`)
+	c.says(1, runs, `^$`)
+	c.says(1, address, `^$`)
+
+	// A crash of systemd costs no reboot, and its end is that of the node.
+	c.try(2, "sh", "-c", "touch /tmp/stays; kill -ABRT 1")
+	testkit.Eventually(t, "the crash", func() bool { return strings.Contains(c.console(2), "it is started again") })
+	c.started(3)
+	c.says(1, "onnode 2 ls /tmp/stays", "^/tmp/stays\n$")
+	c.try(2, "systemctl", "halt")
+	c.state(1, 2, api.Down)
+	if !strings.Contains(c.console(2), "op=halt") || !strings.Contains(fmt.Sprint(c.history(1)), "orderly") {
+		t.Errorf("it did not halt in order: %v", c.history(1))
+	}
+}
+
+// TestServicesWrong: what cannot run is said in one line, and all else runs.
+func TestServicesWrong(t *testing.T) {
+	t.Parallel()
+	c := startServices(t, 2, vmtest.Services, func(root string) {
+		for name, unit := range map[string]string{
+			"slow":    "[X-SSI]\nPlace=any\n[Service]\nType=notify\nTimeoutStartSec=2s\nExecStart=/bin/sleep 98761\n",
+			"distant": "[X-SSI]\nPlace=99\n[Service]\nExecStart=/bin/sleep 98762\n",
+			"address": "[X-SSI]\nPlace=1\nAddress=10.85.0.2/24\n[Service]\nExecStart=/bin/sleep 98763\n",
+			"data":    "[X-SSI]\nPlace=2\nData=/srv/data\n[Service]\nExecStart=/bin/sleep 98764\n",
+			"torn":    "[X-SSI]\nPlace=1\n[Service]\nExecStart=/bin/sleep 98765\n",
+		} {
+			units := filepath.Join(root, "etc/systemd/system")
+			testkit.WriteFile(t, filepath.Join(units, name+".service"), unit+"[Install]\nWantedBy=multi-user.target\n", 0o644)
+			testkit.Must(t, os.MkdirAll(filepath.Join(units, "multi-user.target.wants"), 0o755))
+			testkit.Must(t, os.Symlink("../"+name+".service", filepath.Join(units, "multi-user.target.wants", name+".service")))
+		}
+		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/torn.service.d/place.conf"), "[X-SSI]\nPlace=2\n", 0o644)
+	})
+	for _, wrong := range []string{
+		`slow.service: (timeout|failed)`,
+		`distant runs nowhere: no node that its place allows is UP`,
+		`address: .*10\.85\.0\.2`,
+		`data.service: .*`,
+		`torn`,
+	} {
+		c.says(1, "ssi status", wrong)
+	}
+	c.says(1, "onall --no-prefix systemctl is-active ssh torn cron", `^(active\n){6}$`)
+}
+
+// TestNoSystemd: a root without systemd is said to have none, and people log in all the same. What its inittab names is
+// kept running.
+func TestNoSystemd(t *testing.T) {
+	t.Parallel()
+	c := startServices(t, 1, vmtest.Services, func(root string) {
+		testkit.Must(t, os.Remove(root+"/usr/lib/systemd/systemd"))
+	}, func(o *lab.Options) { o.Apart = true })
+	testkit.Eventually(t, "the reason", func() bool { return strings.Contains(c.console(1), "the root has no systemd: install systemd-sysv") })
+	c.says(1, "clustertab", `! node1: .*the root has no systemd`)
+	c.stock(nil, "uname -n", "^node1\n$")
+	c.stockFails(nil, "ssi services true", 1, "^$", "^services: no services of the distribution run on this node")
+
+	c.stock(nil, `echo 'a:23:respawn:sh -c "echo started >>/run/log; exec sleep 98765"' >/etc/inittab`, "^$")
+	testkit.Must(t, c.Crash(c.ctx(), 1))
+	testkit.Must(t, c.StartNode(c.ctx(), 1))
+	c.says(1, "ssi services pkill -xf 'sleep 98765' && echo killed", "^killed\n$")
+	c.says(1, "cat /run/log", "^started\nstarted\n$")
+}
+
+// TestDyingSystemd: one that dies at its start is told of, and people log in to mend it.
+func TestDyingSystemd(t *testing.T) {
+	t.Parallel()
+	const systemd = "/usr/lib/systemd/systemd"
+	c := startServices(t, 1, vmtest.Services, func(root string) {
+		testkit.Must(t, os.Rename(root+systemd, root+systemd+".good"))
+		testkit.WriteFile(t, root+systemd, "#!/bin/sh\nexit 7\n", 0o755)
+	})
+	c.says(1, "ssi status", `node1: the services of the distribution do not run: systemd ended \(exit status 7\)`)
+	c.stock(nil, "mv "+systemd+".good "+systemd+" && ssi services --start", "^$")
+	c.started(1)
+	c.says(1, "ssi status | grep -c systemd", `^0\n$`)
+	c.stockFails(nil, "ssi services --start", 1, "^$", "no systemd waits")
+
+	c.try(1, "systemctl", "halt", "--force")
+	testkit.Eventually(t, "the end", func() bool { return strings.Contains(c.console(1), "op=halt") })
+}

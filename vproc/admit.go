@@ -1,0 +1,104 @@
+package vproc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+	"ssi/vproc/procfs"
+)
+
+// Admit is Enter for another process, of root and with one thread, which knows nothing of it: what a module of PAM
+// would do from within, if a static program could be one. It is for a caller that ends soon after ctx does.
+func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) error {
+	ident, err := cluster.ReadIdentity(stateDir)
+	if err != nil {
+		return err
+	}
+	keep, err := keeper.Dial(log)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = keep.Close() }()
+	if err := viewAnswers(ctx, keep); err != nil {
+		return err
+	}
+	view, err := procfs.View(keep)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = view.Close() }()
+	dir, err := os.Readlink(fmt.Sprintf("/proc/%d/cwd", pid))
+	if err != nil {
+		return err
+	}
+	return sys.OnThread(func() (err error) {
+		p, err := inject.Seize(ctx, pid)
+		if err != nil {
+			return err
+		}
+		defer func() { err = errors.Join(err, p.Release()) }()
+		if _, err := installGate(keep, ident.Node, p.InstallFilter); err != nil {
+			return err
+		}
+		ns, err := p.Main().Call("open the view", unix.SYS_OPENAT, unix.AT_FDCWD,
+			fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), view.Fd()), unix.O_CLOEXEC)
+		if err != nil {
+			return err
+		}
+		var b inject.Batch
+		b.Call("enter the view", unix.SYS_SETNS, ns, unix.CLONE_NEWNS)
+		b.Try(unix.SYS_CLOSE, ns)
+		b.Try(unix.SYS_CHDIR, dir)
+		return p.Main().Run(&b)
+	})
+}
+
+// viewAnswers fails if /proc would hang for who enters the view.
+func viewAnswers(ctx context.Context, keep *keeper.Client) error {
+	answer := make(chan error, 1)
+	go func() { // nobody can wait for it if it does
+		answer <- procfs.InView(keep, func() error { _, err := os.Readlink("/proc/self"); return err })
+	}()
+	select {
+	case err := <-answer:
+		return err
+	case <-ctx.Done():
+		return fmt.Errorf("the clusterwide /proc does not answer: %w", context.Cause(ctx))
+	}
+}
+
+// HangUp ends the sessions that Admit has let in, where the process space ends before its machine does: they would be
+// left without a /proc. The role init ends those of its own cgroup.
+func HangUp(keep *keeper.Client) error {
+	view, err := procfs.View(keep)
+	if errors.Is(err, procfs.ErrNoView) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	defer func() { _ = view.Close() }()
+	ours, err := view.Stat()
+	if err != nil {
+		return err
+	}
+	pids, err := proc.Numbers("/proc")
+	for _, pid := range pids {
+		its, gone := os.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid))
+		if cgroup, _ := proc.File(pid, "cgroup"); gone == nil && os.SameFile(ours, its) && !strings.Contains(string(cgroup), "/ssi") {
+			_, _ = unix.Kill(pid, unix.SIGTERM), unix.Kill(pid, unix.SIGHUP)
+		}
+	}
+	return err
+}

@@ -1,0 +1,206 @@
+package rexec
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/resume"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/image"
+)
+
+// arrival is a process that moves here. Once it runs it is a command like others.
+type arrival struct {
+	*command
+	stream    lively
+	listening sync.WaitGroup
+}
+
+// arrive serves a stream of kind Moves, and then its process.
+func (d *Daemon) arrive(from id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	req, _, err := readOpening(lively{conn})
+	if err != nil || req == nil || req.spec.Place.PID == 0 || d.c.Places == nil {
+		refuse(conn, lost(errno.Invalid, d.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
+		return
+	}
+	a := &arrival{command: d.newCommand(from, req), stream: lively{conn}}
+	a.place, a.left = req.spec.Place, make(chan bool, 1)
+	if f := d.enter(d.ctx, a.command, from, &d.commands); f != nil {
+		refuse(conn, f)
+		return
+	}
+	defer d.leave(a.command, &d.commands)
+	if d.register(a.command) == nil {
+		return
+	}
+	defer d.unbind(a.command)
+	defer func() { _ = a.conn.Close() }()
+	defer a.listening.Wait()
+	if err := a.build(); err != nil {
+		a.discard()
+		refuse(conn, lost(errno.Other, d.c.Node, "%w", err))
+		return
+	}
+	_, _ = a.stream.Write(frame(moveRuns))
+	a.serve()
+}
+
+// build returns when the process runs, or is never going to.
+func (a *arrival) build() error {
+	in, err := image.ReadHead(a.stream)
+	if err != nil {
+		return err
+	}
+	if err := a.makeIdle(); err != nil {
+		return err
+	}
+	d, pid := a.s, a.place.PID
+	d.TellStandIn(pid, true) // until it has left, the process is the one over there
+	defer d.TellStandIn(pid, false)
+	return sys.OnThread(func() error {
+		p, err := image.Seize(d.ctx, int(pid))
+		if err != nil {
+			return err
+		}
+		if err = image.Restore(d.ctx, p, in, image.Options{Lacks: a.tellLacks}); err == nil {
+			err = a.awaitCommit()
+		}
+		if err != nil {
+			p.Kill()
+			return err
+		}
+		d.tellPlaced(pid, true)
+		return p.Release()
+	})
+}
+
+// makeIdle makes a process of root that has the place and the standard streams.
+func (a *arrival) makeIdle() error {
+	program, path, err := image.IdleProgram()
+	if err != nil {
+		return err
+	}
+	defer func() { _ = program.Close() }()
+	if err := a.f.open(a.req); err != nil {
+		return err
+	}
+	defer a.f.closeChild()
+	a.f.closeControl()
+	ctx, cancel := context.WithTimeout(a.s.ctx, spawnTime)
+	defer cancel()
+	pid, pidfd, err := a.create(ctx, &proc.Spec{Argv: a.req.spec.Argv, Path: path, Dir: "/", Place: a.place})
+	if errors.Is(err, unix.EEXIST) {
+		return errors.New("its parent or its leader has come from here or moved here, or its PID is in use")
+	}
+	if err != nil {
+		return err
+	}
+	a.p = newProcess(pid, pidfd)
+	a.p.guest, a.p.group = true, a.place.Group
+	a.s.attach(a.p)
+	return nil
+}
+
+func (a *arrival) tellLacks(inodes []uint32) error {
+	var b []byte
+	for _, n := range inodes {
+		b = binary.BigEndian.AppendUint32(b, n)
+	}
+	_, err := a.stream.Write(frame(moveLacks, b...))
+	return err
+}
+
+// awaitCommit says that the process could run, and waits until it is known whether it has left. No time decides that.
+func (a *arrival) awaitCommit() error {
+	doubt := note(noteDoubt, wire.Append(nil, ask{a.from, a.req.bond})...)
+	_, _ = a.stream.Write(frame(moveReady)) // it may have arrived, whatever the error is
+	a.listening.Go(a.listen)
+	for {
+		select {
+		case left := <-a.left:
+			if !left {
+				return errors.New("it has stayed")
+			}
+			return nil
+		case <-a.failed: // a node that has left the cluster may still run the process for its own user
+			return a.failure
+		case <-time.After(askAfter):
+			a.s.tell(doubt)
+		}
+	}
+}
+
+// listen takes the rest of the stream.
+func (a *arrival) listen() {
+	in := frameReader{r: a.stream}
+	for {
+		k, data, err := in.next()
+		switch {
+		case err != nil:
+			_ = a.stream.Close()
+			return
+		case k == moveBack:
+			a.decide(false)
+			return
+		case k == moveGo:
+			a.decide(true)
+		case k == kindInfo:
+			if info, ok := decodeInfo(data); ok && info.Code < 0 && info.Code != siTKill {
+				_ = a.p.sendInfo(info)
+			} else if ok {
+				a.p.sendAs(info)
+			}
+		}
+	}
+}
+
+// discard ends what build has made, and waits until its PID is free.
+func (a *arrival) discard() {
+	a.f.close()
+	if a.p == nil {
+		return
+	}
+	defer func() { _ = a.p.pidfd.Close() }()
+	_ = a.p.send(unix.SIGKILL, 0)
+	select {
+	case <-a.p.events:
+	case <-time.After(closeTime):
+	}
+}
+
+// decide tells a process that waits here whether it has left its node. The first word counts.
+func (c *command) decide(left bool) {
+	select {
+	case c.left <- left:
+	default:
+	}
+}
+
+// orphaned reports whether the command is a process that has moved here from a node that is gone. It lives on then, as
+// after the death of its parent and its terminal.
+func (c *command) orphaned() bool {
+	if c.left == nil || !closed(c.failed) || c.failure.Err.Node != c.from {
+		return false
+	}
+	if c.f.terminal() != nil {
+		_ = c.p.send(unix.SIGHUP, 0)
+	}
+	for _, pid := range c.place.Kin() {
+		if id.PID(pid).Home() == c.from {
+			c.s.c.Places.Gone(pid)
+		}
+	}
+	return true
+}

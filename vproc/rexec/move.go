@@ -1,0 +1,134 @@
+package rexec
+
+import (
+	"context"
+	"encoding/base64"
+	"errors"
+	"io"
+	"net"
+	"strings"
+	"sync"
+	"time"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/wire"
+)
+
+// More kinds of bulk streams.
+const (
+	// Moves is that of streams that each carry a process: a request, the head of its image, [moveLacks], the rest of
+	// its image, [moveReady], moveGo or moveBack, [moveRuns], kindInfo for each signal that came meanwhile. What is
+	// in brackets the target answers, or kindError.
+	Moves = "rexec.moves"
+	// Doubts is that of questions whether a process has left, when its stream has ended after moveReady.
+	Doubts = "rexec.doubts"
+)
+
+// The frames of Moves.
+const (
+	moveLacks = kindCredit // the numbers of inodes, 4 bytes each
+	moveReady = kindPlaced
+	moveGo    = kindContinue
+	moveBack  = kindKilled
+	moveRuns  = kindContinued
+)
+
+const (
+	// maxMoves is how many processes leave a node at a time.
+	maxMoves = 16
+	// silentTime is how long either side of a move waits for the next bytes.
+	silentTime = 15 * time.Second
+)
+
+// lively is a connection on which nothing waits for longer than silentTime.
+type lively struct{ net.Conn }
+
+func (c lively) Read(b []byte) (int, error) {
+	_ = c.SetReadDeadline(time.Now().Add(silentTime))
+	return c.Conn.Read(b)
+}
+
+func (c lively) Write(b []byte) (int, error) {
+	_ = c.SetWriteDeadline(time.Now().Add(silentTime))
+	return c.Conn.Write(b)
+}
+
+// HandleMoves serves a stream of kind Moves: it belongs to the role rexecd.
+func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	f := &forward{conn}
+	if failure := s.enter(ctx, f, from, &s.streams); failure != nil {
+		refuse(conn, failure)
+		return
+	}
+	defer s.leave(f, &s.streams)
+	if s.c.Drained != nil && s.c.Drained() != "" {
+		refuse(conn, lost(errno.Unavailable, s.c.Node, "%s", s.c.Drained()))
+		return
+	}
+	daemon, err := s.daemon.dial(forArrival, from)
+	if err != nil {
+		refuse(conn, lost(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+		return
+	}
+	defer func() { _ = daemon.Close() }()
+	var g sync.WaitGroup
+	defer g.Wait()
+	g.Go(func() {
+		_, _ = io.Copy(daemon, conn)
+		closeWrite(daemon)
+	})
+	_, _ = io.Copy(conn, daemon)
+	closeWrite(conn)
+	_ = conn.SetReadDeadline(time.Now().Add(failTime))
+}
+
+func closeWrite(conn net.Conn) {
+	if c, ok := conn.(interface{ CloseWrite() error }); ok {
+		_ = c.CloseWrite() // else the other side sees the end of all
+	}
+}
+
+// HandleDoubts serves a stream of kind Doubts. The answer is callerGone if no surrogate is ever going to come.
+func (s *Server) HandleDoubts(header []byte, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	var b bond
+	if !wire.Decode(header, &b) {
+		return
+	}
+	s.mu.Lock()
+	moving := s.moving[id.PID(b.Caller)] == b.Token
+	s.mu.Unlock()
+	answer := byte(callerLives)
+	if !moving && (callerIs(b) == callerGone || stayed(b)) {
+		answer = callerGone
+	}
+	_, _ = lively{conn}.Write([]byte{answer})
+}
+
+// stayed reports whether a process that this daemon does not move is certainly not the surrogate of a bond. A daemon
+// that was killed may have left it on its way to that, with all signals blocked: see package inject.
+func stayed(b bond) bool {
+	const allBlocked = "fffffffffffbfeff"
+	status, err1 := proc.File(int(b.Caller), "status")
+	env, err2 := proc.File(int(b.Caller), "environ")
+	return errors.Join(err1, err2) == nil && string(proc.Field(status, "SigBlk")) != allBlocked &&
+		!strings.Contains(string(env), base64.StdEncoding.EncodeToString(b.Token[:]))
+}
+
+// doubt asks the node of a process that waits here, and tells rexecd if it has stayed there. No answer says nothing.
+func (c *control) doubt(a ask) {
+	ctx, cancel := context.WithTimeout(c.s.ctx, openTime)
+	defer cancel()
+	conn, err := c.s.c.Peers.OpenBulk(ctx, a.Node, Doubts, wire.Append(nil, a.Bond))
+	if err != nil {
+		return
+	}
+	defer func() { _ = conn.Close() }()
+	var answer [1]byte
+	if _, err := io.ReadFull(lively{conn}, answer[:]); err == nil && answer[0] == callerGone {
+		c.tell(note(noteGone, a.Bond.Token[:]...))
+	}
+}
