@@ -7,8 +7,11 @@ import (
 )
 
 // Emulated is what the command line of a kernel begins with when its processor is emulated. The check of the timer
-// panics when others want this computer; the self-tests of ciphers take a quarter of the time to boot, and guards against spying a twentieth.
-const Emulated = "no_timer_check mitigations=off cryptomgr.notests initcall_blacklist=crypto_kdf108_init,jent_mod_init"
+// panics when others want this computer. The self-tests of ciphers take a quarter of the time to boot, and guards
+// against spying a twentieth. QEMU translates a library anew at each address that it has: with random ones, programs
+// take four times as long to start.
+const Emulated = "no_timer_check mitigations=off norandmaps cryptomgr.notests " +
+	"initcall_blacklist=crypto_kdf108_init,jent_mod_init"
 
 // files are the descriptors that QEMU inherits, by their numbers there.
 type files struct {
@@ -62,7 +65,8 @@ func (s Spec) args(fw firmware, nvram string, f files) []string {
 		if s.Boot == BootDisk {
 			device += fmt.Sprintf(",bootindex=%d", i+1)
 		}
-		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,format=%s,file=%s", i, d.Format, option(d.Path)), "-device", device)
+		// What was written outlives a power cut of the machine all the same: it is in the memory of this computer.
+		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,cache=unsafe,format=%s,file=%s", i, d.Format, option(d.Path)), "-device", device)
 	}
 	return append(a, s.Extra...)
 }

@@ -229,6 +229,15 @@ func (m *Machine) Cont(ctx context.Context) error { return m.do(ctx, "cont", nil
 // PowerDown presses the power button: the machine may switch itself off.
 func (m *Machine) PowerDown(ctx context.Context) error { return m.do(ctx, "system_powerdown", nil) }
 
+// CtrlAltDel presses these keys.
+func (m *Machine) CtrlAltDel(ctx context.Context) error {
+	var keys []map[string]string
+	for _, key := range []string{"ctrl", "alt", "delete"} {
+		keys = append(keys, map[string]string{"type": "qcode", "data": key})
+	}
+	return m.do(ctx, "send-key", map[string]any{"keys": keys})
+}
+
 // Reset presses the reset button. Without Spec.Reboot it switches off.
 func (m *Machine) Reset(ctx context.Context) error { return m.do(ctx, "system_reset", nil) }
 

@@ -20,7 +20,7 @@ func TestArgs(t *testing.T) {
 			Spec{Name: "n1", Kernel: "/k,1", Initrd: "/i", Append: "console=ttyS0 quiet", NICs: []NIC{{Segment: "lan", MAC: mac}}, Disks: []Disk{{Path: "/d,1"}}},
 			"-name n1 " + common + "-cpu qemu64 -smp 1 -m 256" + lines + "-no-reboot -kernel /k,1 -initrd /i -append " + Emulated + " console=ttyS0 quiet" +
 				" -netdev stream,id=n0,server=off,addr.type=fd,addr.str=5 -device virtio-net-pci,id=nic0,netdev=n0,mac=52:54:00:77:00:02,romfile=" +
-				" -drive if=none,id=d0,format=raw,file=/d,,1 -device virtio-blk-pci,id=disk0,drive=d0",
+				" -drive if=none,id=d0,cache=unsafe,format=raw,file=/d,,1 -device virtio-blk-pci,id=disk0,drive=d0",
 		},
 		{
 			Spec{Name: "n2", Memory: 512, CPUs: 2, CPU: "max", Boot: BootNetwork, Reboot: true, NICs: []NIC{{Segment: "lan", MAC: mac}, {Segment: "lan", MAC: mac, Model: "e1000"}}, Extra: []string{"-S"}},
@@ -32,7 +32,7 @@ func TestArgs(t *testing.T) {
 			Spec{Name: "n3", Boot: BootDisk, Firmware: UEFI, NoROM: true, Disks: []Disk{{Path: "/d", Format: "qcow2", Model: "scsi-hd"}}},
 			"-name n3 " + common + "-cpu qemu64 -smp 1 -m 256" + lines + "-no-reboot" +
 				" -drive if=pflash,unit=0,format=raw,readonly=on,file=/code -drive if=pflash,unit=1,format=raw,file=/vars -boot strict=on,reboot-timeout=2000" +
-				" -drive if=none,id=d0,format=qcow2,file=/d -device scsi-hd,id=disk0,drive=d0,bootindex=1",
+				" -drive if=none,id=d0,cache=unsafe,format=qcow2,file=/d -device scsi-hd,id=disk0,drive=d0,bootindex=1",
 		},
 	} {
 		spec, err := c.spec.check()
