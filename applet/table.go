@@ -62,6 +62,8 @@ func clusterEntries() []Entry {
 		{Name: "telinit", Short: "change the run level of all nodes", Group: GroupCluster, New: newTelinit,
 			NoLink: true},
 		{Name: "journal", Short: "print the journals of all nodes as one", Group: GroupCluster, New: newJournal, NoLink: true},
+		{Name: "journalctl", Short: "journalctl of login shells: a unit's lines of all nodes", Group: GroupCluster,
+			New: newJournalctl, NoLink: true},
 		{Name: "mklocalfile", Short: "let each node have a file for itself", Group: GroupCluster, New: newMkLocalFile},
 		{Name: "mkglobalfile", Short: "make a file the same on all nodes again", Group: GroupCluster, New: newMkGlobalFile},
 		{Name: "clreg", Short: "read, write and watch the registry of the cluster", Group: GroupCluster, New: newClreg},

@@ -3,3 +3,8 @@
 if [ -S /run/ssi/systemctl ] && [ ! -w /run/ssi/systemctl ]; then
 	systemctl() { DBUS_SYSTEM_BUS_ADDRESS=unixexec:path=/sbin/ssi,argv1=relay,argv2=bus command systemctl "$@"; }
 fi
+
+# journalctl -u finds the lines of all nodes.
+if [ -S /run/ssi/systemctl ]; then
+	journalctl() { /sbin/ssi journalctl "$@"; }
+fi
