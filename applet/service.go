@@ -2,6 +2,7 @@ package applet
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -9,20 +10,13 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
-	"ssi/internal/retry"
 	"ssi/service"
-)
-
-const (
-	serviceTime = 2 * time.Minute // for a service to stop on one node and start on another
-	servicePoll = 200 * time.Millisecond
 )
 
 func newService(env *Env) *cobra.Command {
@@ -148,7 +142,11 @@ elsewhere. Only root may do it.`,
 				fmt.Fprintf(env.Stdout, "%s will run on node %d, which runs no services now.\n", name, place.Node)
 				return nil
 			}
-			return awaitPlace(ctx, env, name, args[1])
+			if err = awaitPlace(ctx, env, name, args[1]); errors.Is(err, errIdle) {
+				fmt.Fprintf(env.Stdout, "%v.\n", err)
+				return nil
+			}
+			return err
 		},
 	}
 	cmd.Flags().StringVar(&u.Address, "address", "", "`ADDRESS/LENGTH` that goes with it, as 10.0.0.50/24")
@@ -257,67 +255,24 @@ or init. Only root may do it.`,
 			if err != nil {
 				return err
 			}
-			if _, err := Call[struct{}](ctx, env, api.MethodServiceMove, api.ServiceMoveParams{Service: name, Node: to}); err != nil {
+			ran := isActive(ctx, env, to, name)
+			order := api.ServiceMoveParams{Service: name, Node: to}
+			if _, err := Call[struct{}](ctx, env, api.MethodServiceMove, order); err != nil {
 				return err
 			}
-			return awaitService(ctx, env, name, func(s *api.ServiceState) bool { return slices.Contains(s.Held[name], to) })
+			held, err := awaitService(ctx, env, name, func(s *api.ServiceState) bool {
+				return slices.Contains(s.Held[name], to)
+			})
+			if err != nil {
+				return err
+			}
+			if ran && !isActive(ctx, env, to, name) { // it is not enabled: somebody had started it
+				systemctl(ctx, env, to, "start", name)
+			}
+			return tellService(ctx, env, name, held)
 		},
 	}
 	return Manual(cmd, ExitPlain, "ssi-service(1)")
-}
-
-// awaitPlace waits until a service is at its new place.
-func awaitPlace(ctx context.Context, env *Env, name, text string) error {
-	place, err := service.ParsePlace(text)
-	if err != nil {
-		return err
-	}
-	cluster, err := Status(ctx, env)
-	if err != nil {
-		return err
-	}
-	var root api.RootInfo
-	if err := readKey(ctx, env, api.KeyRoot, &root); err != nil {
-		return err
-	}
-	around := service.Around{Init: cluster.InitNode, Home: root.Node}
-	if root.Outside {
-		around.Home = 0
-	}
-	return awaitService(ctx, env, name, func(s *api.ServiceState) bool {
-		around.Able = s.Nodes
-		want := service.Wanted(s, name, around)
-		return s.Units[name].Place == text && len(s.Held[name]) >= min(max(place.Copies, 1), len(s.Nodes)) &&
-			!slices.ContainsFunc(s.Held[name], func(n id.Node) bool { return !slices.Contains(want, n) })
-	})
-}
-
-// awaitService waits until a service is where it shall be, and says where that is.
-func awaitService(ctx context.Context, env *Env, name string, there func(*api.ServiceState) bool) error {
-	ctx, cancel := context.WithTimeout(ctx, serviceTime)
-	defer cancel()
-	said := env.Now()
-	for {
-		s, err := readServices(ctx, env)
-		if err != nil {
-			return err
-		}
-		if there(&s) && len(s.Held[name]) > 0 {
-			fmt.Fprintf(env.Stdout, "%s runs on node %s.\n", name, numbers(s.Held[name]))
-			return nil
-		}
-		if env.Now().Sub(said) > 2*time.Second {
-			said = env.Now().Add(serviceTime)
-			if held := s.Held[name]; len(held) > 0 {
-				fmt.Fprintf(env.Stderr, "So far it runs on node %s …\n", numbers(held))
-			} else {
-				fmt.Fprintln(env.Stderr, "No node runs it now; the next one reads its unit …")
-			}
-		}
-		if err := retry.Pause(ctx, servicePoll); err != nil {
-			return errno.New(errno.Timeout, "", 0, "%s does not get where it shall be (%s); `ssi status` has reasons", name, orDash(s.Units[name].Place))
-		}
-	}
 }
 
 func serviceWhy(env *Env) *cobra.Command {
@@ -336,7 +291,14 @@ func serviceWhy(env *Env) *cobra.Command {
 			u, placed := s.Units[name]
 			switch {
 			case placed:
-				fmt.Fprintf(env.Stdout, "%s runs on node %s: %s says %q.\n", name, numbers(s.Held[name]), u.From, u.Place)
+				where := "on node " + numbers(s.Held[name])
+				if len(s.Held[name]) == 0 {
+					where = "nowhere, for no node that its place allows is UP"
+				}
+				fmt.Fprintf(env.Stdout, "%s runs %s: %s says %q.\n", name, where, u.From, u.Place)
+				if err := startFailure(&s, name); err != nil {
+					fmt.Fprintf(env.Stdout, "%v.\n", err)
+				}
 				if to := s.Moved[name]; to != 0 {
 					fmt.Fprintf(env.Stdout, "Somebody moved it to node %d.\n", to)
 				}

@@ -263,10 +263,7 @@ tmpfs /tmp tmpfs nosuid,size=10m 0 0
 		t.Errorf("after kexec: %s", out)
 	}
 	// Ctrl-Alt-Del: everything ends in order, and the machine is reset.
-	keys := []map[string]string{{"type": "qcode", "data": "ctrl"}, {"type": "qcode", "data": "alt"}, {"type": "qcode", "data": "delete"}}
-	if _, err := m.QMP(t.Context(), "send-key", map[string]any{"keys": keys}); err != nil {
-		t.Fatal(err)
-	}
+	testkit.Must(t, m.CtrlAltDel(t.Context()))
 	m.Off()
 	clean()
 	command(t, "e2fsck", "-fn", rootImage)

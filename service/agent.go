@@ -51,6 +51,7 @@ type Services struct {
 	reload func(context.Context) error // has systemd read all unit files
 	wake   chan struct{}               // holds one value when something was done
 	placed chan struct{}               // holds one value when there are services for extend
+	doubt  chan struct{}               // holds one value when units may have failed, for review
 
 	mu       sync.Mutex
 	serving  bool
@@ -81,7 +82,7 @@ type files struct {
 // New makes the part of a node; Run does its work.
 func New(c Config) *Services {
 	return &Services{Config: c, reload: Reload, wake: make(chan struct{}, 1), placed: make(chan struct{}, 1),
-		jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{}}
+		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{}}
 }
 
 // Register adds the methods to the server of the local socket.
@@ -96,7 +97,8 @@ func (s *Services) Serve() {
 	s.mu.Lock()
 	s.serving = true
 	s.mu.Unlock()
-	s.poke()
+	signal(s.wake)
+	signal(s.doubt)
 }
 
 // Fence ends what another node may start.
@@ -143,9 +145,10 @@ func (s *Services) Gone(ctx context.Context, n id.Node, _ string) error {
 	})
 }
 
-func (s *Services) poke() {
+// signal wakes who waits for a channel of capacity 1.
+func signal(c chan<- struct{}) {
 	select {
-	case s.wake <- struct{}{}:
+	case c <- struct{}{}:
 	default:
 	}
 }
@@ -158,19 +161,22 @@ func (s *Services) Run(ctx context.Context) {
 		return // the node ends
 	}
 	wg.Go(func() { s.extend(ctx) })
+	wg.Go(func() { s.review(ctx) })
 	tick := time.NewTicker(lookTime)
 	defer tick.Stop()
 	var generated time.Time
-	for ctx.Err() == nil {
+	for told := ""; ctx.Err() == nil; {
 		_, members := s.Cluster.Members().Get()
 		_, revision := s.Cluster.Revision().Get()
 		err := s.look(ctx, &wg)
 		s.mu.Lock()
-		if err != nil && (s.problem == nil || s.problem.Error() != err.Error()) && ctx.Err() == nil {
-			s.Log.Warn("the services of this node", "op", "service", "err", err)
-		}
 		s.problem = err
 		s.mu.Unlock()
+		if wrong := s.Status().Wrong; wrong != told && ctx.Err() == nil {
+			if told = wrong; wrong != "" {
+				s.Log.Warn("the services of this node", "op", "service", "err", wrong)
+			}
+		}
 		for idle := true; idle; {
 			select {
 			case <-ctx.Done():
@@ -284,6 +290,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	for _, name := range take {
 		hold(&next, name, self, true)
 	}
+	s.tellStarts(&next)
 	if !same(state, next) {
 		if err := s.store(ctx, next, revision); errno.Is(err, errno.Exists) {
 			return nil // another node was first: there is a new revision to look at
@@ -333,7 +340,7 @@ func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Tim
 				if err := s.reload(ctx); err != nil && ctx.Err() == nil {
 					s.Log.Warn("systemd does not read what changed in its files", "op", "service", "err", err)
 				}
-				s.poke()
+				signal(s.wake)
 			})
 			return
 		}

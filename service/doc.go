@@ -9,8 +9,11 @@
 //
 // # Goroutines and locks
 //
-// Run has one that looks, one that extends the lease of the services, and one for each service that starts or stops; all
-// end before it returns. Services.mu is a leaf, but for files of /run and /sys.
+//	Run         looks at registry, members and unit files, and waits for the others
+//	extend      extends the lease of the services
+//	review      forgets failures that are over
+//	begin       one for each service that starts or stops
+//	Services.mu a leaf, but for files of /run and /sys
 //
 // # Limits
 //

@@ -51,10 +51,7 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		}
 	}
 	if s.running > 0 {
-		select {
-		case s.placed <- struct{}{}:
-		default:
-		}
+		signal(s.placed)
 	}
 	strays := slices.DeleteFunc(here, func(name string) bool {
 		_, busy := s.jobs[name]
@@ -70,6 +67,7 @@ func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name string, s
 	own := s.own
 	ctx, cancel := context.WithCancel(ctx)
 	s.jobs[name] = job{stops: stops, cancel: cancel}
+	delete(s.failed, name)
 	what := "start"
 	if stops {
 		what = "stop"
@@ -95,7 +93,8 @@ func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name string, s
 			s.failed[name] = fmt.Errorf("%s %s: %w", what, name, err)
 			s.Log.Warn("a service", "op", what, "service", name, "err", err)
 		}
-		s.poke()
+		signal(s.wake)
+		signal(s.doubt)
 	})
 }
 
@@ -113,6 +112,7 @@ func (s *Services) startHere(ctx context.Context, name string, own found) error 
 			s.mu.Lock()
 			s.failed[name] = fmt.Errorf("start %s: %w", name, err)
 			s.mu.Unlock()
+			signal(s.wake)
 		}
 		if err != nil {
 			return err

@@ -95,6 +95,9 @@ func Homeless(s *api.ServiceState, a Around) (names []string) {
 
 // hold notes that a node may run a service, or that it does no more.
 func hold(s *api.ServiceState, name string, n id.Node, on bool) {
+	if !on {
+		noteStart(s, name, n, "", false)
+	}
 	held := slices.DeleteFunc(slices.Clone(s.Held[name]), func(o id.Node) bool { return o == n })
 	if on {
 		held = append(held, n)
@@ -104,6 +107,24 @@ func hold(s *api.ServiceState, name string, n id.Node, on bool) {
 		return
 	}
 	s.Held[name] = held
+}
+
+// noteStart notes what came of the start of a service on a node, or that it has not tried yet.
+func noteStart(s *api.ServiceState, name string, n id.Node, failure string, tried bool) {
+	results := map[id.Node]string{n: failure}
+	for other, failure := range s.Started[name] {
+		if other != n {
+			results[other] = failure
+		}
+	}
+	if !tried {
+		delete(results, n)
+	}
+	if len(results) == 0 {
+		delete(s.Started, name)
+		return
+	}
+	s.Started[name] = results
 }
 
 // forget takes a node out of the state that runs no service any more. What was moved there does not go back.

@@ -86,6 +86,9 @@ func clone(s api.ServiceState) api.ServiceState {
 	if s.Moved == nil {
 		s.Moved = map[string]id.Node{}
 	}
+	if s.Started = maps.Clone(s.Started); s.Started == nil {
+		s.Started = map[string]map[id.Node]string{}
+	}
 	if s.Own = maps.Clone(s.Own); s.Own == nil {
 		s.Own = map[id.Node]map[string]api.ServiceUnit{}
 	}
@@ -94,5 +97,6 @@ func clone(s api.ServiceState) api.ServiceState {
 
 func same(a, b api.ServiceState) bool {
 	return a.Stamp == b.Stamp && slices.Equal(a.Nodes, b.Nodes) && maps.Equal(a.Units, b.Units) && maps.Equal(a.Moved, b.Moved) &&
-		maps.EqualFunc(a.Held, b.Held, slices.Equal) && maps.EqualFunc(a.Own, b.Own, maps.Equal)
+		maps.EqualFunc(a.Held, b.Held, slices.Equal) && maps.EqualFunc(a.Own, b.Own, maps.Equal) &&
+		maps.EqualFunc(a.Started, b.Started, maps.Equal)
 }

@@ -40,4 +40,14 @@ func TestServicesOfOwnRoots(t *testing.T) {
 	c.says(1, "ssi status", `says "any", and other nodes say "3", which counts`)
 	c.stock(nil, `ssi service rm probe`, `^probe is removed`)
 	c.says(1, runs, `^$`)
+
+	// A machine that starts without a majority runs its own services, and none that has a place.
+	for _, n := range first(3) {
+		testkit.Must(t, c.Crash(c.ctx(), n))
+	}
+	testkit.Must(t, c.StartNode(c.ctx(), 3))
+	testkit.Eventually(t, "its own services", func() bool { return c.runs(3, "multi-user.target") && c.runs(3, "ssh") })
+	if out, _ := c.try(3, "pgrep", "-x", "cron"); out != "" {
+		t.Errorf("cron runs there: process %s", out)
+	}
 }

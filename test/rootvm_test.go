@@ -85,7 +85,10 @@ func TestMachinesShareRoot(t *testing.T) {
 	m.run(third, fmt.Sprintf("mount -i -t nfs4 -o vers=4.2,addr=%s '%s:/home' /mnt", strings.Trim(host, "[]"), host))
 	m.until(second, "ls /mnt", "ann")
 	m.until(m.first, "ssi mount ls", "mnt")
+	m.run(third, "cd /mnt") // a node where it is busy is told of, and not waited for
 	m.run(second, "umount /mnt")
+	m.until(m.first, "ssi status", "resource busy")
+	m.run(third, "cd /")
 	m.until(third, "mountpoint -q /mnt || echo gone", "gone")
 
 	// A disk of any node is seen by all at the same place. Modules come from the root, too.
@@ -93,8 +96,6 @@ func TestMachinesShareRoot(t *testing.T) {
 	m.until(m.first, "ssi onnode 1 cat /srv/disk/file", "there")
 	m.until(second, "cat /srv/disk/file", "there")
 	m.run(second, "ip link add d0 type dummy")
-	m.run(third, "umount /srv/disk")
-	m.until(second, "ls /srv/disk | wc -l", "0")
 
 	// Who has a lock keeps it, and goes on when the server is back.
 	m.run(second, "flock /srv/lock sh -c 'while date +%s >>/srv/log; do sleep 1; done' & sleep 1")
@@ -110,6 +111,11 @@ func TestMachinesShareRoot(t *testing.T) {
 	t.Logf("from UP until files can be written again: %v", time.Since(began).Round(time.Second/10))
 	m.run(third, "! flock -n /srv/lock true")
 	m.until(m.first, fmt.Sprintf("test $(tail -n 1 /srv/log) -gt %d && echo goes on", time.Now().Unix()), "goes on")
+
+	// A node that joins later mounts what the others have.
+	m.until(m.first, "ssi onnode 1 cat /srv/disk/file", "there")
+	m.run(third, "umount /srv/disk")
+	m.until(second, "ls /srv/disk | wc -l", "0")
 
 	// A machine that is revoked is cut off from the tunnel, also the one that holds init since the first was away.
 	leader := m.word(m.first, `ssi cluster | awk '$4 == "init" {print $1}' | grep . || echo 3`)

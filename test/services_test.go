@@ -79,6 +79,7 @@ func TestServices(t *testing.T) {
 	c.says(2, "systemctl list-units cron.service ssh.service", `(?m)^ +cron\.service +loaded active running .* \(node 1\)\n +ssh\.service +loaded active running [^()]*$`)
 	c.stock(nil, "ssi service why cron", `^cron runs on node 1, which holds init`)
 	c.says(1, `ssi journal -u ssh | awk '/listening/ {print $4}' | sort -u | tr '\n' ' '`, `^node1 node2 node3 $`)
+	c.stock(nil, `sh -lc 'journalctl -eu ssh' | awk '/listening/ {print $4}' | sort -u | xargs`, `^node1 node2 node3\n$`)
 	c.stockFails(nil, `onnode 2 systemctl stop cron; onall --no-prefix systemctl is-active cron`, 3, `^(inactive\n){3}$`, "")
 	c.stock(nil, `onnode 3 systemctl start cron; onall --no-prefix systemctl is-active cron; ssi services pgrep -cx cron`, `^(active\n){3}1\n$`)
 
@@ -104,6 +105,16 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	c.says(1, runs, `^3\n$`)
 	c.says(1, address, `^3\n$`)
 
+	// A node that is drained hands over first. What somebody has started goes on when it is moved, though it is not enabled.
+	c.stock(nil, `clusternode_setstate 3 SHUTDOWN`, "")
+	c.says(1, runs, `^[12]\n$`)
+	c.stock(nil, `clusternode_setstate 3 UP`, "")
+	c.stockFails(nil, `ssi service move probe 3`, 0, `^probe runs on node 3.\n$`, "")
+	c.stock(nil, `printf '[Service]\nExecStart=/bin/sleep 98760\n' >/etc/systemd/system/manual.service`, "")
+	c.stockFails(nil, `ssi service place manual any`, 0, `^manual belongs to node \d now, and it does not run`, "")
+	c.stockFails(nil, `systemctl start manual && ssi service move manual 1 && ssi service move manual 3`, 0,
+		`^manual runs on node 1.\nmanual runs on node 3.\n$`, "")
+
 	// A node that loses the others ends it, then another one starts it; so does one after a power cut.
 	for _, n := range []id.Node{1, 2} {
 		testkit.Must(t, c.Cut(c.ctx(), 3, n, false))
@@ -114,6 +125,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	}
 	testkit.Must(t, c.Heal(c.ctx(), 0, 0))
 	c.whole(first(3))
+	c.started(3) // what was ended there has not failed
 	c.says(1, address, `^[12]\n$`)
 	c.stockFails(nil, `ssi service move probe 2`, 0, `^probe runs on node 2.\n$`, "")
 	testkit.Must(t, c.Crash(c.ctx(), 2))
@@ -178,15 +190,25 @@ func TestServicesWrong(t *testing.T) {
 		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/torn.service.d/place.conf"), "[X-SSI]\nPlace=2\n", 0o644)
 	})
 	for _, wrong := range []string{
-		`slow.service: (timeout|failed)`,
+		`start slow: slow.service: (timeout|failed)`,
 		`distant runs nowhere: no node that its place allows is UP`,
-		`address: .*10\.85\.0\.2`,
-		`data.service: .*`,
-		`torn`,
+		`start address: .*10\.85\.0\.2`,
+		`start data: data.service: assert`,
+		`torn.service and .*place.conf both say where torn.service runs`,
 	} {
 		c.says(1, "ssi status", wrong)
+		testkit.Eventually(t, "on a console: "+wrong, func() bool {
+			return regexp.MustCompile(wrong).MatchString(c.console(1) + c.console(2))
+		})
 	}
 	c.says(1, "onall --no-prefix systemctl is-active ssh torn cron", `^(active\n){6}$`)
+	c.says(1, "systemctl status data", `AssertPathIsMountPoint=/srv/data was not met`)
+	c.stock(nil, "ssi service why data", `\nnode 2 could not start data: data.service: assert`)
+	c.stockFails(nil, "ssi service place data 1 --data /srv/data", 1, "^$", `node 1 could not start data: .*assert.*\n$`)
+
+	// What people have mended is not wrong any more.
+	c.stock(nil, "mkdir /srv/data && mount -t tmpfs data /srv/data && systemctl start data", "^$")
+	c.says(1, "ssi status | grep -c 'start data'", "^0\n$")
 }
 
 // TestNoSystemd: a root without systemd is said to have none, and people log in all the same. What its inittab names is

@@ -1,9 +1,11 @@
 package test
 
 import (
+	"fmt"
 	"testing"
 
 	"ssi/internal/config"
+	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 )
 
@@ -68,4 +70,47 @@ func TestMachinesServices(t *testing.T) {
 	m.prints(m.first, boot, boots[0])
 	m.first.Type("ssi services systemctl poweroff")
 	m.first.Off()
+}
+
+// witnessUnit is a service that notes when it is stopped.
+const witnessUnit = `[Service]
+ExecStart=/bin/sleep 98765
+ExecStop=/bin/sh -c 'echo stopped >>/root/stops'
+[Install]
+WantedBy=multi-user.target
+`
+
+// TestMachineEndings: however the end of a machine is asked for, its services stop in order, its root is left clean, and
+// it does what was asked.
+func TestMachineEndings(t *testing.T) {
+	vmtest.Long(t)
+	t.Parallel()
+	m := newMachinesOf(t, site{services: true, count: 1, voters: 1,
+		files: map[string]string{"etc/systemd/system/witness.service": witnessUnit}})
+	on := m.first
+	m.found()
+	m.until(on, "systemctl enable --now witness && echo enabled", "enabled")
+	typed := func(line string) func() { return func() { on.Type(line) } }
+	const files = "/var/lib/ssi/netboot/"
+	for i, way := range []struct {
+		ask  func()
+		does string // as the kernel says
+	}{
+		{func() { testkit.Must(t, on.PowerDown(t.Context())) }, "Power down"},
+		{func() { testkit.Must(t, on.CtrlAltDel(t.Context())) }, "Restarting system"},
+		{typed("telinit 6"), "Restarting system"},
+		{typed("ssi reboot --kernel " + files + "vmlinuz --initrd " + files + "initrd.img"), "Starting new kernel"},
+	} {
+		m.run(on, "dmesg -n 6")
+		way.ask()
+		on.Say(way.does)
+		if way.does != "Starting new kernel" {
+			on.Off()
+			on.Start()
+		}
+		m.logIn(on)
+		m.until(on, "systemctl is-active witness", "active")
+		m.prints(on, "wc -l </root/stops", fmt.Sprint(i+1))
+		m.run(on, "! dmesg | grep -i 'recovery required'")
+	}
 }

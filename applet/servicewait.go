@@ -1,0 +1,117 @@
+package applet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/service"
+)
+
+const (
+	serviceTime = 2 * time.Minute // for a service to stop on one node and start on another
+	servicePoll = 50 * time.Millisecond
+)
+
+// errIdle is the error about a service that is where it belongs, and was not started there or has ended.
+var errIdle = errors.New("it does not run")
+
+// awaitPlace waits until a service is at its new place, and says so.
+func awaitPlace(ctx context.Context, env *Env, name, text string) error {
+	place, err := service.ParsePlace(text)
+	if err != nil {
+		return err
+	}
+	cluster, err := Status(ctx, env)
+	if err != nil {
+		return err
+	}
+	var root api.RootInfo
+	if err := readKey(ctx, env, api.KeyRoot, &root); err != nil {
+		return err
+	}
+	around := service.Around{Init: cluster.InitNode, Home: root.Node}
+	if root.Outside {
+		around.Home = 0
+	}
+	held, err := awaitService(ctx, env, name, func(s *api.ServiceState) bool {
+		around.Able = s.Nodes
+		want := service.Wanted(s, name, around)
+		return s.Units[name].Place == text && len(s.Held[name]) >= min(max(place.Copies, 1), len(s.Nodes)) &&
+			!slices.ContainsFunc(s.Held[name], func(n id.Node) bool { return !slices.Contains(want, n) })
+	})
+	if err != nil {
+		return err
+	}
+	return tellService(ctx, env, name, held)
+}
+
+// awaitService waits until a service is where it shall be and its start has ended there, and returns those nodes.
+func awaitService(ctx context.Context, env *Env, name string, there func(*api.ServiceState) bool) ([]id.Node, error) {
+	ctx, cancel := context.WithTimeout(ctx, serviceTime)
+	defer cancel()
+	for began, said := env.Now(), ""; ; {
+		s, err := readServices(ctx, env)
+		if err != nil {
+			return nil, err
+		}
+		held, progress := s.Held[name], ""
+		switch {
+		case len(held) == 0:
+			progress = "No node runs it now; the next one reads its unit …"
+		case !there(&s):
+			progress = fmt.Sprintf("So far it runs on node %s …", numbers(held))
+		case len(s.Started[name]) < len(held):
+			progress = fmt.Sprintf("So far it is starting on node %s …", numbers(held))
+		default:
+			return held, startFailure(&s, name)
+		}
+		if progress != said && env.Now().Sub(began) > 2*time.Second {
+			said = progress
+			fmt.Fprintln(env.Stderr, progress)
+		}
+		if err := retry.Pause(ctx, servicePoll); err != nil {
+			return nil, errno.New(errno.Timeout, "", 0, "%s does not get where it shall be (%s); `ssi status` has reasons",
+				name, orDash(s.Units[name].Place))
+		}
+	}
+}
+
+// startFailure is why a node that has a service could not start it.
+func startFailure(s *api.ServiceState, name string) error {
+	for _, n := range s.Held[name] {
+		if why := s.Started[name][n]; why != "" {
+			return fmt.Errorf("node %d could not %s; `systemctl status %s` says more", n, printable(why), name)
+		}
+	}
+	return nil
+}
+
+// tellService says where a service runs, if it does.
+func tellService(ctx context.Context, env *Env, name string, held []id.Node) error {
+	if !isActive(ctx, env, held[0], name) {
+		return fmt.Errorf("%s belongs to node %s now, and %w: `systemctl enable --now %[1]s` starts it", name,
+			numbers(held), errIdle)
+	}
+	fmt.Fprintf(env.Stdout, "%s runs on node %s.\n", name, numbers(held))
+	return nil
+}
+
+// isActive asks a node whether a service runs, or waits for a connection, a time or a file.
+func isActive(ctx context.Context, env *Env, n id.Node, name string) bool {
+	return systemctl(ctx, env, n, "is-active", name+".service", name+".socket", name+".timer", name+".path")
+}
+
+// systemctl reports whether that program succeeds on a node.
+func systemctl(ctx context.Context, env *Env, n id.Node, verb string, units ...string) bool {
+	status, err := env.Exec(ctx, ExecRequest{Name: "service", Node: n, Dir: "/", Stdout: io.Discard, Stderr: io.Discard,
+		Argv: append([]string{"systemctl", verb, "--"}, units...)})
+	return status == 0 && err == nil
+}
