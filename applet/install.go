@@ -35,6 +35,9 @@ func install(env *Env, dir, target string, all bool) error {
 			names = append(names, name)
 		}
 	}
+	if _, err := os.Lstat(filepath.Join(dir, program)); err != nil { // users do not have /sbin in their PATH
+		names = append(names, program)
+	}
 	for _, name := range names {
 		if err := replaceLink(target, filepath.Join(dir, name)); err != nil {
 			return err

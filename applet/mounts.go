@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
+	"ssi/internal/config"
 	"ssi/internal/errno"
 )
 
@@ -62,6 +63,10 @@ func readKey(ctx context.Context, env *Env, key string, into any) error {
 }
 
 func printMounts(w io.Writer, m mounts) {
+	if cfg, _ := config.Load(config.Path); m.Root == nil && cfg.Root == config.RootShared { // the daemon says what is wrong
+		fmt.Fprintln(w, "All nodes have one root from their start (`root = \"shared\"`); what each mounts later is its own.")
+		return
+	}
 	if m.Root == nil {
 		fmt.Fprintln(w, "Each node has a root and mounts of its own: no ssi.toml says otherwise by `root`.")
 		return

@@ -164,7 +164,7 @@ func serviceRun(env *Env) *cobra.Command {
 		Long: `run makes a service of a program: it is started now and with the cluster, again
 whenever it ends, and on another node when its own is gone. OpenSSI's spawndaemon
 and keepalive did that. systemctl and journalctl know it by its name; rm ends it.
-Only root may do it.`,
+With the name of an earlier one it takes the place of that. Only root may do it.`,
 		Example: `  ssi service run --name web --user www-data --dir /srv/www python3 -m http.server
   ssi service run --place init /usr/local/bin/watch-the-house
   ssi service rm web`,
@@ -189,6 +189,7 @@ Only root may do it.`,
 				return err
 			}
 			c.Argv = append([]string{path}, args[1:]...)
+			_, replaced := s.Units[name]
 			if err := service.MakeUnit("", name, c, place); err != nil {
 				return err
 			}
@@ -197,6 +198,9 @@ Only root may do it.`,
 			}
 			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
+			}
+			if replaced { // what runs is the old command
+				systemctl(ctx, env, 0, "try-restart", name)
 			}
 			return awaitPlace(ctx, env, name, place)
 		},

@@ -97,8 +97,8 @@ func startFailure(s *api.ServiceState, name string) error {
 // tellService says where a service runs, if it does.
 func tellService(ctx context.Context, env *Env, name string, held []id.Node) error {
 	if !isActive(ctx, env, held[0], name) {
-		return fmt.Errorf("%s belongs to node %s now, and %w: `systemctl enable --now %[1]s` starts it", name,
-			numbers(held), errIdle)
+		return fmt.Errorf("%s belongs to node %s now, and %w: it has ended, or is not enabled; see `systemctl status %[1]s`",
+			name, numbers(held), errIdle)
 	}
 	fmt.Fprintf(env.Stdout, "%s runs on node %s.\n", name, numbers(held))
 	return nil
@@ -109,7 +109,7 @@ func isActive(ctx context.Context, env *Env, n id.Node, name string) bool {
 	return systemctl(ctx, env, n, "is-active", name+".service", name+".socket", name+".timer", name+".path")
 }
 
-// systemctl reports whether that program succeeds on a node.
+// systemctl reports whether that program succeeds on a node; 0 is this one.
 func systemctl(ctx context.Context, env *Env, n id.Node, verb string, units ...string) bool {
 	status, err := env.Exec(ctx, ExecRequest{Name: "service", Node: n, Dir: "/", Stdout: io.Discard, Stderr: io.Discard,
 		Argv: append([]string{"systemctl", verb, "--"}, units...)})

@@ -51,6 +51,7 @@ kept  /var/lib/docker/    # these services run on every node
 kept  /var/lib/containerd/
 kept  /var/lib/containers/
 kept  /var/lib/fail2ban/
+kept  /var/lib/logrotate/
 copy  /etc/adjtime
 given /etc/resolv.conf    # by DHCP
 local /etc/hostname

@@ -27,6 +27,9 @@ func (m *machine) firstCommands() [][]string {
 	if !m.given && (!m.s.opts.oneRoot() || m.n == 1) {
 		list = append(list, []string{"/sbin/ssi", "--install", linkDir})
 	}
+	if m.s.opts.Services && (!m.s.opts.oneRoot() || m.n == 1) {
+		list = append(list, []string{"/sbin/ssi", "install", "--hooks"})
+	}
 	if m.n == 1 {
 		found := []string{
 			"/sbin/ssi", "cluster", "init", "--name", m.s.opts.Name, "--node", "1", "--addr", Addr(1) + ":" + icsPort,

@@ -71,6 +71,12 @@ func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 				return fmt.Errorf("depmod: %w: %.200s", err, out)
 			}
 		}
+		if o.Services {
+			hooks := exec.CommandContext(ctx, "chroot", root, "/sbin/ssi", "install", "--hooks")
+			if out, err := hooks.CombinedOutput(); err != nil {
+				return fmt.Errorf("ssi install --hooks: %w: %.200s", err, out)
+			}
+		}
 		size, err := sizeOf(root)
 		if err != nil {
 			return err

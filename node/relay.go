@@ -21,11 +21,20 @@ const RelayStdio = "stdio"
 // RelayBus has it serve the systemctl(1) of a user that has started it.
 const RelayBus = "bus"
 
+// RelayWhere and a unit have it print the other node where that runs, if it does.
+const RelayWhere = "where"
+
 // stampEnv has the service.Stamp of that node.
 const stampEnv = "SSI_UNITS"
 
 // RunRelay is the role relay.
 func RunRelay(args []string) int {
+	if len(args) == 2 {
+		if n := service.NodeOf(args[1]); n != 0 {
+			fmt.Println(n)
+		}
+		return 0
+	}
 	exe, err := os.Executable()
 	if err != nil {
 		exe = "/sbin/ssi"

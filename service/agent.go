@@ -279,10 +279,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 		around.Home = 0
 	}
 	take, leave := Decide(&next, self, around)
-	unread := func(name string) bool { // what systemd does not know yet it would start though it runs elsewhere
-		u, ok := next.Units[name]
-		return ok && name != api.ServiceOthers && !fits(own.Units[name], u)
-	}
+	unread := func(name string) bool { return own.unread(&next, name) }
 	take = slices.DeleteFunc(take, unread)
 	if !own.Own { // else its files stay as they are, and others run the service
 		leave = slices.DeleteFunc(leave, unread)
@@ -319,6 +316,13 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	}
 	s.carryOut(ctx, wg, &next, leave)
 	return nil
+}
+
+// unread reports whether systemd of this node has yet to read what the cluster knows of a service. Until then it would
+// not find one that is new, and would start one that runs elsewhere.
+func (f found) unread(state *api.ServiceState, name string) bool {
+	u, ok := state.Units[name]
+	return ok && name != api.ServiceOthers && !fits(f.Units[name], u)
 }
 
 // compare writes into the state what this node found in its unit files, if that is news, or has systemd read them again.

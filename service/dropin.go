@@ -59,6 +59,9 @@ func WritePlace(root, name string, u api.ServiceUnit) (file string, err error) {
 	if name == "" || strings.ContainsAny(name, "/ \n") || !Installed(root, name) {
 		return "", errno.New(errno.NotFound, "", 0, "no service is called %q: `systemctl list-unit-files` lists them", name)
 	}
+	if essential(name) && u.Place != PlaceEvery {
+		return "", errno.New(errno.Invalid, "", 0, "no node does without %s: it runs on each", name)
+	}
 	text := "# Written by `ssi service place`.\n[" + section + "]\n"
 	for _, o := range [][2]string{{"Place", u.Place}, {"Address", u.Address}, {"Data", u.Data}} {
 		if o[1] == "" {

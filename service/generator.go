@@ -28,7 +28,7 @@ const everyNode = `
 dbus ssh sshd ssh@* sshd@* rsyslog syslog-ng auditd
 systemd-* user@* user-runtime-dir@* udev polkit rescue emergency
 prometheus-node-exporter node_exporter snmpd smartd smartmontools lm-sensors irqbalance thermald
-acpid fstrim qemu-guest-agent
+acpid fstrim logrotate qemu-guest-agent
 nftables iptables netfilter-persistent ufw fail2ban apparmor
 containerd docker podman* keyboard-setup console-setup kmod-static-nodes
 `
@@ -298,6 +298,8 @@ func (f *found) place(owner string, files []string) {
 		wrong("%s: [%s] has no Place=", files[0], section)
 	case strings.HasSuffix(name, "@"):
 		wrong("%s: a template has no place; its instances do, as %sNAME%s", u.From, name, path.Ext(owner))
+	case essential(name) && u.Place != PlaceEvery:
+		wrong("%s: no node does without %s", u.From, name)
 	case len(f.Units) >= maxUnits:
 		wrong("%s: at most %d services have a place of their own", u.From, maxUnits)
 	default:
@@ -336,6 +338,11 @@ func everywhere(unit string) bool {
 		ok, _ := path.Match(pattern, name)
 		return ok
 	})
+}
+
+// essential reports whether a service is part of what runs the others.
+func essential(name string) bool {
+	return name == "dbus" || name == "ssi" || name == "ssi-orders" || strings.HasPrefix(name, "systemd-")
 }
 
 // early reports whether a unit belongs to the start of the system: it says DefaultDependencies=no.

@@ -62,13 +62,13 @@ const lib, etc = "usr/lib/systemd/system/", "etc/systemd/system/"
 func TestOthers(t *testing.T) {
 	files := map[string]string{
 		lib + "ssh.service": "", lib + "ssh.socket": "", lib + "systemd-journald.service": "", lib + "getty@.service": "", lib + "local-fs.target": "", lib + "srv.mount": "",
-		lib + "redis-server.service": "[Unit]\nDescription=x\n", lib + "cron.service": "", lib + "postgresql@.service": "", lib + "logrotate.timer": "",
+		lib + "redis-server.service": "[Unit]\nDescription=x\n", lib + "cron.service": "", lib + "postgresql@.service": "", lib + "man-db.timer": "",
 		lib + "early.service": "[Unit]\nDefaultDependencies = no\n", lib + "cron.service.d/x.conf": "[Service]\nNice=1\n",
 		lib + "dbus-org.freedesktop.login1.service": linked + "systemd-logind.service", lib + "systemd-logind.service": "", etc + "crond.service": linked + "/lib/systemd/system/cron.service",
 		etc + "multi-user.target.wants/cron.service": "", lib + "memcached.service": "", etc + "memcached.service.d/place.conf": "[X-SSI]\nPlace=every\n",
 	}
 	f, conditions := generate(t, true, files)
-	want := []string{"cron.service", "getty@.service", "logrotate.timer", "postgresql@.service", "redis-server.service"}
+	want := []string{"cron.service", "getty@.service", "man-db.timer", "postgresql@.service", "redis-server.service"}
 	if !slices.Equal(f.Others, want) || len(f.Units) != 1 || len(f.Wrong) != 0 {
 		t.Errorf("%+v, want %q", f, want)
 	}
@@ -122,12 +122,14 @@ func TestPlaced(t *testing.T) {
 		lib + "redis-server.service": "[Service]\nExecStart=x\n", units + "10-ssi.conf": "\ufeff# x\r\n[X-SSI]\r\nPlace=any\r\n",
 		units + "20-ssi.conf": "[X-SSI]\nPlace = 2\nAddress=10.0.0.50/24\nData=/srv/redis\nColour=red\n", units + "30.conf~": "[X-SSI]\nPlace=3\n",
 		etc + "own.service": "[X-SSI]\nPlace=nowhere\n[Service]\nExecStart=x\n", etc + "at@.service": "[X-SSI]\nPlace=init\n", etc + "mute.service": "[X-SSI]\nData=/x y\n",
+		etc + "dbus.service": "[X-SSI]\nPlace=1\n",
 	})
 	if u := f.Units["redis-server"]; len(f.Units) != 1 || u.Place != "2" || u.Address != "10.0.0.50/24" || u.Data != "/srv/redis" || !strings.HasSuffix(u.From, "20-ssi.conf") {
 		t.Errorf("%+v", f.Units)
 	}
 	wrong := strings.Join(f.Wrong, "\n")
-	for _, want := range []string{"both say where redis-server.service runs; the latter counts", "Colour= is nothing", `place "nowhere"`, "a template has no place", "Data=/x y"} {
+	for _, want := range []string{"both say where redis-server.service runs; the latter counts", "Colour= is nothing", `place "nowhere"`,
+		"a template has no place", "Data=/x y", "no node does without dbus"} {
 		if !strings.Contains(wrong, want) {
 			t.Errorf("%q is missing in:\n%s", want, wrong)
 		}

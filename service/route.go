@@ -60,6 +60,14 @@ func loadRoutes() (r routes) {
 	return r
 }
 
+// NodeOf is the other node where a unit runs; 0 for this one. As for systemctl(1), a service needs no suffix.
+func NodeOf(unit string) id.Node {
+	if !slices.Contains(kinds(), path.Ext(unit)) {
+		unit += ".service"
+	}
+	return loadRoutes().node(unit)
+}
+
 // none reports whether all runs here.
 func (r routes) none() bool { return r.Home == 0 && len(r.Service) == 0 }
 

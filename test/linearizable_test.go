@@ -13,6 +13,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/lincheck"
+	"ssi/internal/retry"
 	"ssi/internal/testkit"
 )
 
@@ -151,6 +152,8 @@ func operate(ctx context.Context, conn *api.Client, rec *lincheck.Recorder, i, w
 	var e *errno.Error
 	if errors.As(err, &e) && e.Kind == errno.NoQuorum {
 		call.Failed() // said to be certain
+		// Else six clients keep the processors from the nodes that are to make a quorum again.
+		_ = retry.Pause(ctx, 20*time.Millisecond)
 		return true
 	}
 	call.Unknown()

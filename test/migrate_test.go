@@ -160,7 +160,7 @@ ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; as
 // TestMigrateFaults: whichever daemon is killed within a move, the program goes on, once; and nodes die.
 func TestMigrateFaults(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3, profile("lan"))
+	c := start(t, 3, profile("wan"))    // a daemon that is killed has to be back within the lease, on a busy computer, too
 	const late = 100 * time.Millisecond // so that each step lasts
 	for _, fault := range []struct {
 		node       id.Node

@@ -15,4 +15,5 @@ func TestOneRoot(t *testing.T) {
 		"^hello\nmine\nmine\netc\nproc\nvar\n$")
 	c.stock(nil, `onnode 2 mkglobalfile /srv/file; cat /srv/file; ls /var/lib/ssi-nodes/2/srv`, "^mine\n$")
 	c.stockFails(nil, `mklocalfile /tmp/x`, 1, "^$", "^mklocalfile: /tmp/x: that cannot be for one node; give an absolute path in the shared root\n$")
+	c.stock(nil, "ssi mount", "^All nodes have one root")
 }

@@ -28,6 +28,7 @@ func TestServicesOfAnotherInit(t *testing.T) {
 	testkit.Must(t, err)
 	c := startServices(t, 2, vmtest.Services, func(root string) {
 		testkit.WriteFile(t, root+"/etc/systemd/system/ssi.service", unit, 0o644)
+		testkit.Must(t, unpackage(root))
 	}, func(o *lab.Options) { o.Apart, o.Services = true, false })
 	says := func(n id.Node, script, want string) (out string) {
 		t.Helper()

@@ -24,7 +24,6 @@ func startServices(t *testing.T, n int, packages string, change func(root string
 	if out, err := exec.Command("tar", "-C", root, "-xf", vmtest.DebianRoot(t, packages)).CombinedOutput(); err != nil {
 		t.Fatalf("unpack Debian: %v: %s", err, out)
 	}
-	testkit.Must(t, unpackage(root))
 	if change != nil {
 		change(root)
 	}
@@ -80,6 +79,7 @@ func TestServices(t *testing.T) {
 	c.stock(nil, "ssi service why cron", `^cron runs on node 1, which holds init`)
 	c.says(1, `ssi journal -u ssh | awk '/listening/ {print $4}' | sort -u | tr '\n' ' '`, `^node1 node2 node3 $`)
 	c.stock(nil, `sh -lc 'journalctl -eu ssh' | awk '/listening/ {print $4}' | sort -u | xargs`, `^node1 node2 node3\n$`)
+	c.says(2, `sh -lc 'systemctl status cron'`, `(?s)Active: active .* node1 systemd\[1\]: Started cron`)
 	c.stockFails(nil, `onnode 2 systemctl stop cron; onall --no-prefix systemctl is-active cron`, 3, `^(inactive\n){3}$`, "")
 	c.stock(nil, `onnode 3 systemctl start cron; onall --no-prefix systemctl is-active cron; ssi services pgrep -cx cron`, `^(active\n){3}1\n$`)
 
@@ -90,6 +90,10 @@ chmod +x /etc/init.d/old && mkdir -p /etc/systemd/system/old.service.d &&
 printf "[Service]\nEnvironment=V=`+version+`\n" >/etc/systemd/system/old.service.d/v.conf &&
 systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/var/log/old/log`, `^/cluster/node1/var/log/old/log:`+version+`\n$`)
 	}
+
+	// What else a script of /etc/init.d can do, it does there, too.
+	c.stock(nil, `printf '#!/bin/sh\n. /lib/lsb/init-functions\necho $2 $(uname -n)\n' >/etc/init.d/old && onnode 2 service old greet me`,
+		`^me node1\n$`)
 
 	c.peopleAmongServices()
 	c.firewalls()
@@ -104,6 +108,11 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	c.stockFails(nil, `ssi service move probe 3`, 0, `^probe runs on node 3.\n$`, "")
 	c.says(1, runs, `^3\n$`)
 	c.says(1, address, `^3\n$`)
+
+	// One that is new starts where it belongs, also if another node has read its unit first.
+	c.stockFails(nil, `onnode 2 ssi service run --name new sleep 98758`, 0, `^new runs on node 1.\n$`, "")
+	c.stockFails(nil, `onnode 2 ssi service run --name new sleep 98759 && pgrep -af 'sleep 9875[89]' && ssi service rm new`, 0,
+		`^new runs on node 1.\n\d+ \S*sleep 98759\nnew is removed`, "")
 
 	// A node that is drained hands over first. What somebody has started goes on when it is moved, though it is not enabled.
 	c.stock(nil, `clusternode_setstate 3 SHUTDOWN`, "")
@@ -205,6 +214,8 @@ func TestServicesWrong(t *testing.T) {
 	c.says(1, "systemctl status data", `AssertPathIsMountPoint=/srv/data was not met`)
 	c.stock(nil, "ssi service why data", `\nnode 2 could not start data: data.service: assert`)
 	c.stockFails(nil, "ssi service place data 1 --data /srv/data", 1, "^$", `node 1 could not start data: .*assert.*\n$`)
+
+	c.stockFails(nil, "ssi service place systemd-journald 1", 1, "^$", `no node does without systemd-journald`)
 
 	// What people have mended is not wrong any more.
 	c.stock(nil, "mkdir /srv/data && mount -t tmpfs data /srv/data && systemctl start data", "^$")

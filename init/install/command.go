@@ -46,7 +46,7 @@ type FoundOptions struct{ Name, Addr string }
 func Command(env Env) *cobra.Command {
 	var o Options
 	var founding FoundOptions
-	var noCluster bool
+	var noCluster, hooks bool
 	var man, binary string
 	cmd := &cobra.Command{
 		Use:   "install [--dry-run] [--share] [--root DIR] [--name NAME] [--addr HOST:PORT]",
@@ -63,13 +63,19 @@ can be repeated after an interruption or to bring a newer ssi, and ssi uninstall
 takes back exactly what was done.
 
 With --root DIR it works on a system that does not run: mounted, or an image in
-the making. Its boot menu is then left to be made with update-grub in it.`,
+the making. Its boot menu is then left to be made with update-grub in it.
+
+--hooks is for a shared root on another server. It writes nothing but the few files by
+which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.`,
 		Example: `  ssi install --dry-run
   ssi install --name web --share
   ssi install --root /mnt --name web --addr 10.0.0.1`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := checkRoot(env, &o.Root); err != nil {
 				return err
+			}
+			if hooks {
+				return installHooks(cmd.Context(), env, o.Root)
 			}
 			var err error
 			if o.Binary, err = program(binary); err != nil {
@@ -104,10 +110,14 @@ the making. Its boot menu is then left to be made with update-grub in it.`,
 	f.BoolVar(&o.Default, "default", false, "make the new boot entry the default")
 	f.BoolVar(&o.Share, "share", false, "have machines without a disk live in this Debian, and its services run")
 	f.BoolVar(&noCluster, "no-cluster", false, "found no cluster: cluster init or cluster join follows")
+	f.BoolVar(&hooks, "hooks", false, "only write the files for other programs")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
 	f.StringVar(&founding.Addr, "addr", "", "`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&man, "man", "", "also install the man pages in `DIR`, as made by make man")
 	f.StringVar(&binary, "program", "", "install `FILE` instead of the program that runs")
+	for _, other := range []string{"dry-run", "default", "share"} {
+		cmd.MarkFlagsMutuallyExclusive("hooks", other)
+	}
 	return applet.Manual(cmd, exitInstall, "ssi-uninstall(1)", "cluster-init(1)", "ssi-doctor(1)")
 }
 
@@ -242,24 +252,6 @@ func runUpdateGrub(env Env) func(context.Context) error {
 			return fmt.Errorf("%s: %w", updateGrub, err)
 		}
 		return nil
-	}
-}
-
-// updatePAM has the system in root use the profile of ssi for PAM if that is there, and forget it otherwise. People log
-// in either way.
-func updatePAM(ctx context.Context, env Env, root string) {
-	const program = "/usr/sbin/pam-auth-update"
-	if _, err := os.Stat(filepath.Join(root, program)); err != nil {
-		return
-	}
-	if root != "/" {
-		fmt.Fprintln(env.Out, "Run `pam-auth-update --package` in that system: it sets up what logins by ssh see.")
-		return
-	}
-	cmd := exec.CommandContext(ctx, program, "--package")
-	cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		fmt.Fprintf(env.Err, "%s --package: %v: %.200q; run it by hand: it sets up what logins by ssh see\n", program, err, out)
 	}
 }
 

@@ -129,6 +129,10 @@ func programItems(d *disk, o Options) ([]item, error) {
 	for _, name := range o.Links {
 		items = append(items, item{kind: kindLink, path: path.Join(LinkDir, name), target: Program})
 	}
+	own := path.Join(LinkDir, path.Base(Program)) // users do not have /sbin in their PATH
+	if there, err := d.look(own); err == nil && there.kind != kindFile {
+		items = append(items, item{kind: kindLink, path: own, target: Program})
+	}
 	if o.Files != nil {
 		if err := fs.WalkDir(o.Files, ".", func(name string, e fs.DirEntry, err error) error {
 			if err != nil || e.IsDir() {

@@ -134,7 +134,7 @@ func become(systemd string, root Root) error {
 	if versionIn(filepath.Dir(systemd)) != 0 { // it may not know of DefaultOOMScoreAdjust=
 		beOrdinary()
 	}
-	argv := []string{"/sbin/init", "--show-status=no", "--log-target=kmsg"}
+	argv := []string{"/sbin/init", "--show-status=no", "--log-target=journal-or-kmsg"} // as on a machine
 	if root.Kind == RootTaken { // the disks of fstab(5) are those of the node that serves the root
 		argv = append(argv, "fstab=no")
 	}

@@ -96,7 +96,7 @@ func (c Config) crashed(end outcome, crashes int) {
 		_ = os.WriteFile(heldFile, nil, 0o644) // else it is tried again
 		time.Sleep(respawnTime)                // what ends the world may be something else
 	}
-	Fail(c.Log, fmt.Errorf("systemd ended (%v), and all programs of this node with it; `dmesg` has what it said; %s",
+	Fail(c.Log, fmt.Errorf("systemd ended (%v), and all programs of this node with it; `journalctl _PID=1` or `dmesg` has why; %s",
 		proc.Describe(end.first), next))
 }
 
