@@ -11,6 +11,7 @@ import (
 
 	"ssi/applet"
 	"ssi/internal/id"
+	"ssi/internal/sys"
 	"ssi/vproc/ptrace"
 	"ssi/vproc/rexec"
 )
@@ -28,6 +29,11 @@ func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 			opts.Stdin = nil
 		}
 		opts.Surrogate = len(r.Env) == 0 // else it wants another view, which this process does not have
+	}
+	if r.Pin { // the command inherits that; package signal leaves this one to the runtime
+		if _, err := sys.SetAction(rexec.SIGMIGRATE, sys.Ignore()); err != nil {
+			return 0, err
+		}
 	}
 	status, err := rexec.Run(ctx, opts)
 	var here *rexec.Here

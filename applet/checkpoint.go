@@ -54,7 +54,8 @@ func checkpoint(ctx context.Context, env *Env, pid id.PID, path string, kill boo
 	if os.Geteuid() != 0 {
 		return errRootOnly
 	}
-	if node, err := os.ReadFile(fmt.Sprintf("/proc/%d/where", pid)); err == nil {
+	here, _ := os.ReadFile("/proc/self/where") // there is none in a local view
+	if node, err := os.ReadFile(fmt.Sprintf("/proc/%d/where", pid)); err == nil && !bytes.Equal(node, here) {
 		return fmt.Errorf("it runs on another node; use `onnode %s ssi checkpoint`", bytes.TrimSpace(node))
 	}
 	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {

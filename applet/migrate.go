@@ -27,9 +27,10 @@ func newMigrate(env *Env) *cobra.Command {
 		Long: `migrate moves running processes to a node. They keep their PID, memory, threads,
 open files and terminal, and their parents wait for them as before. What cannot
 move is refused with the reason, and goes on where it is: so far a process with
-children, sockets or locks, and one that has come from another node.
+children, sockets or locks.
 
-The owner of a process and root may move it.`,
+The owner of a process and root may move it, unless it is pinned: it ignores
+SIGMIGRATE, which is SIGSTKFLT.`,
 		Example: `  migrate 2 $!
   migrate --dry-run best 33102 33107`,
 		Args: Args(2, -1),

@@ -75,7 +75,7 @@ What the program does not read of a pipe or file is there for the next one, so t
 	cmd.Flags().SetInterspersed(false)
 	cmd.Flags().BoolVarP(&local, "localview", "l", false, "the program sees its own node only, see localview")
 	cmd.Flags().BoolVarP(&noInput, "no-input", "n", false, "the program reads nothing: its standard input is /dev/null")
-	cmd.Flags().BoolVarP(&pin, "pin", "p", false, "the program stays on that node, load levelling leaves it there")
+	cmd.Flags().BoolVarP(&pin, "pin", "p", false, "the program stays on that node: migrate refuses it")
 	cmd.Flags().StringVarP(&dir, "directory", "C", "", "run it in `DIR` of that node, not in one with the name of this one")
 	return Manual(cmd, exitRun, "onall(1)", "onclass(1)", "fast(1)", "localview(1)", "where_pid(1)")
 }

@@ -27,7 +27,7 @@ enum {
 	SYS_clusternode_avail,
 	SYS_cluster_membership,
 	SYS_rexecve,
-	SYS_rfork, /* reserved, as is the one that follows: ENOSYS */
+	SYS_rfork,
 	SYS_migrate,
 };
 
@@ -35,6 +35,11 @@ typedef int clusternode_t;  /* 1 to cluster_maxnodes() */
 typedef uint64_t transid_t; /* a transition of the membership: each has a higher number */
 
 #define CLUSTERNODE_INVAL 0 /* no node */
+#define CLUSTERNODE_HOME 0  /* for migrate and rfork: the node that gave out the caller's PID */
+#define CLUSTERNODE_BEST (-1) /* and the one with the least load */
+
+/* A process that ignores this signal is pinned: it is not moved. It is SIGSTKFLT, which Linux never sends. */
+#define SIGMIGRATE 16
 
 /* States of a node. */
 enum {
@@ -183,6 +188,28 @@ static inline int rexecve(const char *path, char *const argv[], char *const envp
 	}
 	errno = EAGAIN;
 	return -1;
+}
+
+/* migrate: 0, on that node. The caller has moved with all its threads; docs/migration.md
+ * says what goes along.
+ *
+ * EINVAL: no node has that number;
+ * EHOSTDOWN: the node is not UP, or runs no programs;
+ * EPERM: the caller is pinned;
+ * EOPNOTSUPP: it has something that cannot move; the log of its node, and the command
+ * migrate --dry-run, say what;
+ * EAGAIN: it is being moved, too many processes are, or the daemon of the node was killed. */
+static inline int migrate(clusternode_t node)
+{
+	return (int)CLUSTER_SYSCALL(SYS_migrate, (long)node, 0L, 0L);
+}
+
+/* rfork: fork(2) whose child begins on that node. As for _Fork(3), the handlers of
+ * pthread_atfork(3) are not called. Errors are those of fork(2) and of migrate; there is
+ * no child then. */
+static inline int rfork(clusternode_t node)
+{
+	return (int)CLUSTER_SYSCALL(SYS_rfork, (long)node, 0L, 0L);
 }
 
 #ifdef __cplusplus

@@ -185,6 +185,19 @@ func Exec(path string, argv, environ []string, node int) error {
 	return fmt.Errorf("%s: %w", call.Rexecve, unix.EAGAIN)
 }
 
+// What Migrate takes beside the number of a node.
+const (
+	Home = 0  // the node that gave out the caller's PID
+	Best = -1 // the one with the least load
+)
+
+// Migrate moves the calling process to a node, with all that migrate in cluster.h says. There is no rfork here: the
+// runtime of Go does not live on in a child that has one thread of it.
+func Migrate(node int) error {
+	_, err := do(call.Migrate, sys.Call{Args: [6]uint64{uint64(node)}})
+	return err
+}
+
 func ssiInfo(node int) ([]byte, error) {
 	b := make([]byte, infoSize)
 	_, err := do(call.SsiInfo, sys.Call{Args: [6]uint64{1: infoSize, 2: uint64(node)}, Mem: []sys.Memory{{Arg: 0, Data: b}}})

@@ -82,9 +82,11 @@ func (c *cluster) movedJob() {
 	c.running(1, "sed s/./got-/", 1)
 	s.keys("one\n")
 	s.expect("got-one")
-	c.stock(nil, "migrate 2 $(pgrep -x sed)", "has moved")
-	s.keys("two\n")
-	s.expect("got-two\r\n")
+	for _, to := range []string{"2", "3", "1", "3", "2"} {
+		c.stock(nil, "migrate "+to+" $(pgrep -x sed)", "has moved")
+		s.keys("on" + to + "\n")
+		s.expect("got-on" + to + "\r\n")
+	}
 	s.keys("\x1a")
 	s.expect(`Stopped`)
 	s.expect(`READY> $`)
@@ -126,11 +128,10 @@ data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 
 			0, "^a\n1\nb\nstatus 0\n$", `^migrate: process \d+ does not move: .*`+why+".*\n$")
 	}
 	for script, why := range map[string]string{
-		"migrate 2 1":                           "init of its node",
-		"migrate 2 32999999":                    "not a process ID",
-		"migrate 9 $P":                          "no such node",
-		"setpriv --reuid=65534 migrate 2 $P":    "only its owner and root",
-		"migrate 2 $P >/dev/null; migrate 3 $P": "it has come from node 1",
+		"migrate 2 1":                        "init of its node",
+		"migrate 2 32999999":                 "not a process ID",
+		"migrate 9 $P":                       "no such node",
+		"setpriv --reuid=65534 migrate 2 $P": "only its owner and root",
 		"kill -STOP $P; until grep -q 'State:.T' /proc/$P/status; do :; done; migrate 2 $P":                    "it is stopped",
 		"strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do :; done; migrate 2 $P": "it is traced",
 		"prlimit --as=900000000 -p $P; migrate 2 $P":                                                           "no room for a surrogate",
@@ -162,23 +163,28 @@ func TestMigrateFaults(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3, profile("wan"))    // a daemon that is killed has to be back within the lease, on a busy computer, too
 	const late = 100 * time.Millisecond // so that each step lasts
+	const (
+		described = "! grep -qs 'TracerPid:.0' /proc/$P/status"
+		begun     = "[ -e /proc/$P ]"
+		ready     = "grep -qs '^Threads:.2' /proc/$P/status"
+	)
 	for _, fault := range []struct {
-		node       id.Node
-		role, when string
+		from, to, node id.Node
+		role, when     string
 	}{
-		{1, "node", "! grep -q 'TracerPid:.0' /proc/$P/status"}, // it is described
-		{2, "node", "[ -e /proc/$P ]"},                          // the copy is being made
-		{2, "rexecd", "[ -e /proc/$P ]"},
-		{2, "node", "grep -qs '^Threads:.2' /proc/$P/status"}, // it is ready
-		{1, "node", "grep -q moved /proc/$P/cmdline"},         // the process has left
+		{1, 2, 1, "node", described}, {1, 2, 2, "node", begun}, {1, 2, 2, "rexecd", begun}, {1, 2, 2, "node", ready},
+		{1, 2, 1, "node", "grep -q moved /proc/$P/cmdline"},
+		{2, 3, 2, "node", described}, {2, 3, 3, "rexecd", begun}, {2, 3, 3, "node", ready},
+		{2, 1, 2, "node", described}, {2, 1, 1, "node", described},
 	} {
 		var wg sync.WaitGroup
 		wg.Go(func() {
-			c.stock(nil, talk+"run "+hasher+`1000000; ask a; echo $P >pid; until rm go 2>/dev/null; do sleep 0.01; done
-migrate 2 $P >/dev/null 2>&1; ask b; end`, "^60b7 1000000 1\ndd8c 1000000 [12]\nstatus 0\n$")
+			c.stock(nil, talk+"run "+hasher+fmt.Sprintf(`1000000; ask a; migrate %d $P >/dev/null; echo $P >pid
+until rm go 2>/dev/null; do sleep 0.01; done; migrate %d $P >/dev/null 2>&1; ask b; end`, fault.from, fault.to),
+				fmt.Sprintf("^60b7 1000000 1\ndd8c 1000000 [%d%d]\nstatus 0\n$", fault.from, fault.to))
 		})
 		pid := strings.TrimSpace(c.do(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
-		testkit.Must(t, c.Delay(c.ctx(), 1, 2, late))
+		testkit.Must(t, c.Delay(c.ctx(), fault.from, fault.to, late))
 		wg.Go(func() {
 			c.try(fault.node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
 				pid, fault.role, fault.when))
@@ -188,7 +194,9 @@ migrate 2 $P >/dev/null 2>&1; ask b; end`, "^60b7 1000000 1\ndd8c 1000000 [12]\n
 		wg.Wait()
 		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
 		c.whole(first(3))
-		c.says(2, "ls -d /proc/.local/"+pid+" 2>/dev/null", "^$") // no copy is left
+		for n := id.Node(2); n <= 3; n++ {
+			c.says(n, "ls -d /proc/.local/"+pid+" 2>/dev/null", "^$") // no copy is left
+		}
 	}
 
 	// The node where it was made dies: it lives on. That where it lives does: its parent sees a kill.

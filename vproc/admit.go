@@ -43,7 +43,7 @@ func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) erro
 		return err
 	}
 	return sys.OnThread(func() (err error) {
-		p, err := inject.Seize(ctx, pid)
+		p, err := inject.Seize(ctx, pid, nil)
 		if err != nil {
 			return err
 		}

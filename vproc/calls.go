@@ -8,6 +8,8 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/call"
 	"ssi/internal/gate"
 	"ssi/internal/keeper"
@@ -19,19 +21,27 @@ import (
 type caughtCalls struct {
 	remote  *remote.Remote
 	rexecve *ptrace.Server
+	moves   moves
 }
 
 // Handle decides about a call.
 func (c caughtCalls) Handle(ctx context.Context, r *call.Request) call.Outcome {
-	if r.Nr == call.Rexecve {
+	switch r.Nr {
+	case call.Rexecve:
 		return c.rexecve.Handle(ctx, r)
+	case call.Migrate, call.Rfork:
+		return c.moves.ownCall(ctx, r)
 	}
-	return c.remote.Handle(ctx, r)
+	o := c.remote.Handle(ctx, r)
+	if r.Nr == call.Ptrace && o.Reply.Errno == unix.EPERM { // it wants to attach to a process of another node
+		return c.moves.tracer(ctx, r)
+	}
+	return o
 }
 
 // Quick decides about those that need nothing for it; see gate.Config.
 func (c caughtCalls) Quick(r *call.Request) (o call.Outcome, ok bool) {
-	if r.Nr == call.Rexecve {
+	if r.Nr == call.Rexecve || r.Nr == call.Migrate || r.Nr == call.Rfork {
 		return o, false
 	}
 	return c.remote.Quick(r)
@@ -55,7 +65,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	for n := range listeners {
 		known[n] = true
 	}
-	calls := caughtCalls{s.remote, s.rexecve}
+	calls := caughtCalls{s.remote, s.rexecve, moves{s}}
 	g, err := gate.New(gate.Config{
 		Log: s.log, Node: s.cluster.Self(), Journal: filepath.Join(keeper.RunDir, "gate.journal"), Handler: calls,
 		Quick: calls.Quick, Kept: listeners,

@@ -131,6 +131,7 @@ func Open(c Config) (s *Space, err error) {
 	if s.files, err = procfs.NewNode("/proc", self, where.Here, where.Hidden); err != nil {
 		return nil, err
 	}
+	s.files.Goto = moves{s}.written
 	procfs.Register(t, s.files)
 	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where}, c.Log)
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })

@@ -122,3 +122,18 @@ func Rights(oob []byte) (fds []int, err error) {
 	}
 	return fds, err
 }
+
+// InMounts calls f on a thread in the mount namespace of a process.
+func InMounts(pid int, f func() error) error {
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", pid))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = ns.Close() }()
+	return OnThread(func() error {
+		if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(int(ns.Fd()), unix.CLONE_NEWNS)); err != nil {
+			return err
+		}
+		return f()
+	})
+}

@@ -24,7 +24,7 @@ int main(void)
 	tell("cluster_membership", cluster_membership(&epoch, 4, nodes));
 	tell("cluster_getnodebyname", cluster_getnodebyname("one"));
 	tell("rexecve", rexecve("/bin/true", NULL, NULL, 1));
-	tell("rfork", syscall(SYS_rfork, 0, 0, 0));
-	tell("migrate", syscall(SYS_migrate, 0, 0, 0));
+	tell("rfork", rfork(CLUSTERNODE_BEST));
+	tell("migrate", migrate(CLUSTERNODE_HOME));
 	return 0;
 }

@@ -1,6 +1,7 @@
 // nouns DIR has one of each thing that a process takes along, and keeps threads at work. For each line that it reads it
 // checks all of them, and prints "ok", or what is wrong. At the end of its input it checks what can be checked once, and
-// ends with status 42. It is started by root, and is nobody then.
+// ends with status 42. It is started by root, and is nobody then; with a second argument it has not given up for good
+// what it needs to come home.
 #define _GNU_SOURCE
 #include <errno.h>
 #include <fcntl.h>
@@ -178,17 +179,17 @@ static void check_memory(int round) {
 	CHECK(!__rseq_size || syscall(SYS_rseq, __builtin_thread_pointer() + __rseq_offset, 32, 0, RSEQ_SIG) && errno == EBUSY);
 }
 
-static void make_rights(void) {
+static void make_rights(int for_good) {
 	const int some = 1 << CAP_NET_BIND_SERVICE;
 	cpu_set_t one = {0};
 	FILE *f = fopen("/proc/self/oom_score_adj", "w");
 	CHECK(f && fputs("123", f) > 0 && !fclose(f));
 	CPU_SET(sched_getcpu(), &one);
 	CHECK(!sched_setaffinity(0, sizeof one, &one) && !sched_setscheduler(0, SCHED_BATCH, &(struct sched_param){0}) && nice(1) != -1);
-	CHECK(!setrlimit(RLIMIT_NOFILE, &(struct rlimit){900, 901}) && !prctl(PR_CAPBSET_DROP, CAP_SYS_BOOT) && !prctl(PR_SET_KEEPCAPS, 1));
+	CHECK(!setrlimit(RLIMIT_NOFILE, &(struct rlimit){900, 901}) && !(for_good && prctl(PR_CAPBSET_DROP, CAP_SYS_BOOT)) && !prctl(PR_SET_KEEPCAPS, 1));
 	CHECK(!setgroups(2, (gid_t[]){7, 8}) && !setresgid(65534, 65534, 65534) && !setresuid(65534, 65534, 65534));
 	CHECK(!syscall(SYS_capset, (int[]){_LINUX_CAPABILITY_VERSION_3, 0}, (int[6]){0, some, some}));
-	CHECK(!prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, CAP_NET_BIND_SERVICE, 0, 0) && !prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0));
+	CHECK(!prctl(PR_CAP_AMBIENT, PR_CAP_AMBIENT_RAISE, CAP_NET_BIND_SERVICE, 0, 0) && !(for_good && prctl(PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)));
 	CHECK(!prctl(PR_SET_DUMPABLE, 1) && !prctl(PR_SET_PDEATHSIG, SIGWINCH) && !prctl(PR_SET_CHILD_SUBREAPER, 1) && !prctl(PR_SET_TIMERSLACK, 70000));
 	CHECK(!syscall(SYS_membarrier, MEMBARRIER_CMD_REGISTER_PRIVATE_EXPEDITED, 0, 0));
 	umask(027), personality(ADDR_NO_RANDOMIZE);
@@ -244,8 +245,8 @@ static void check_once(void) {
 int main(int argc, char **argv) {
 	char c;
 	setlinebuf(stdout);
-	CHECK(argc == 2 && !chdir(argv[1]));
-	make_files(), make_memory(), make_rights(), make_threads_and_signals();
+	CHECK(argc >= 2 && !chdir(argv[1]));
+	make_files(), make_memory(), make_rights(argc == 2), make_threads_and_signals();
 	tell(facts[0]);
 	for (int round = 1; read(0, &c, 1) == 1; round++) {
 		check_files(), check_memory(round), check_threads_and_signals(), tell(facts[1]);

@@ -20,10 +20,10 @@ import (
 const stopTime = 5 * time.Second
 
 // Seize is inject.Seize within stopTime.
-func Seize(ctx context.Context, pid int) (*inject.Process, error) {
+func Seize(ctx context.Context, pid int, told func()) (*inject.Process, error) {
 	ctx, cancel := context.WithTimeout(ctx, stopTime)
 	defer cancel()
-	return inject.Seize(ctx, pid)
+	return inject.Seize(ctx, pid, told)
 }
 
 // Checkpoint stops a process, which must be confined by no more than this one, and calls save. The process goes on then;
@@ -38,11 +38,11 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 		return errors.New("it has another mount namespace than this command")
 	}
 	return sys.OnThread(func() error {
-		p, err := Seize(ctx, pid)
+		p, err := Seize(ctx, pid, nil)
 		if err != nil {
 			return err
 		}
-		s, err := Take(p, own.Filters)
+		s, err := Take(p, own.Filters, nil)
 		if err == nil {
 			err = save(s)
 		}
@@ -80,11 +80,11 @@ func Restart(ctx context.Context, in *Reader, streams [3]int) error {
 	}
 	defer func() { _ = unix.Close(pidfd) }()
 	if err = sys.OnThread(func() error {
-		p, err := Seize(ctx, pid)
+		p, err := Seize(ctx, pid, nil)
 		if err != nil {
 			return err
 		}
-		if err := Restore(ctx, p, in, Options{}); err != nil {
+		if err := restore(ctx, p, in); err != nil {
 			p.Kill()
 			return err
 		}
@@ -94,4 +94,13 @@ func Restart(ctx context.Context, in *Reader, streams [3]int) error {
 		_ = unix.Waitid(unix.P_PIDFD, pidfd, nil, unix.WEXITED, nil)
 	}
 	return err
+}
+
+func restore(ctx context.Context, p *inject.Process, in *Reader) error {
+	r, err := Prepare(ctx, p.PID, in, nil)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	return r.Restore(p)
 }

@@ -62,7 +62,7 @@ func (s *Snapshot) takeCredentials() error {
 }
 
 // setCredentials has each thread give up those of root; see capabilities(7).
-func (r *restorer) setCredentials() error {
+func (r *Restorer) setCredentials() error {
 	const what, noSetuidFixup = "set its rights", 1 << 2
 	c, own, bounding := r.Credentials, sys.PermittedCaps(), sys.BoundingCaps()
 	var groups []uint32

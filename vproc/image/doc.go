@@ -1,9 +1,9 @@
 // Package image turns a process that stands still into a stream of bytes, and the stream into that process again.
 //
 // Take describes a process that package inject has seized, and changes nothing of it; what cannot be described is
-// refused there, by its name. Snapshot.Write writes the description and the memory. ReadHead reads the former, and
-// Restore makes the process of one that runs sys.Idle as root and has its PID. Checkpoint and Restart do all that
-// with a file.
+// refused there, by its name. Snapshot.Write writes the description and the memory. ReadHead reads the former, Prepare
+// looks whether this machine can have it, and Restorer.Restore makes the process of one that runs sys.Idle as root and
+// has its PID. Checkpoint and Restart do all that with a file.
 //
 // Each file of the package has both directions of one subject: memory, inodes, open files (kinds.go has an entry for
 // each kind), signals, timers, threads, credentials, settings. stream.go has the format.

@@ -26,7 +26,7 @@ func describeEventfd(s *Snapshot, f *openFile) error {
 	return sharedWith(s.others.sharer(f))
 }
 
-func reopenEventfd(r *restorer, f *File) (int, error) {
+func reopenEventfd(r *Restorer, f *File) (int, error) {
 	fd, err := r.keep(unix.Eventfd(0, unix.EFD_CLOEXEC|int(f.Values[1])))
 	if err == nil {
 		_, err = unix.Write(fd, inject.Bytes(f.Values[0]))
@@ -41,7 +41,7 @@ func describeSignalfd(_ *Snapshot, f *openFile) error {
 	return nil
 }
 
-func reopenSignalfd(r *restorer, f *File) (int, error) {
+func reopenSignalfd(r *Restorer, f *File) (int, error) {
 	return r.keep(unix.Signalfd(-1, &unix.Sigset_t{Val: [16]uint64{f.Values[0]}}, unix.SFD_CLOEXEC))
 }
 
@@ -69,11 +69,11 @@ func describeTimerfd(s *Snapshot, f *openFile) error {
 	}
 }
 
-func reopenTimerfd(r *restorer, f *File) (int, error) {
+func reopenTimerfd(r *Restorer, f *File) (int, error) {
 	return r.keep(unix.TimerfdCreate(int(f.Values[0]), unix.TFD_CLOEXEC))
 }
 
-func finishTimerfd(r *restorer, f *File, b *inject.Batch) error {
+func finishTimerfd(r *Restorer, f *File, b *inject.Batch) error {
 	const setTicks = 0x40085400 // TFD_IOC_SET_TICKS
 	b.Call("set a timerfd", unix.SYS_TIMERFD_SETTIME, f.first(), 0, later(f.Data, r.passed, time.Nanosecond), 0)
 	if ticks := f.Values[1]; ticks != 0 {
@@ -98,11 +98,11 @@ func describeEpoll(s *Snapshot, f *openFile) error {
 	return sharedWith(s.others.sharer(f))
 }
 
-func reopenEpoll(r *restorer, _ *File) (int, error) {
+func reopenEpoll(r *Restorer, _ *File) (int, error) {
 	return r.keep(unix.EpollCreate1(unix.EPOLL_CLOEXEC))
 }
 
-func finishEpoll(_ *restorer, f *File, b *inject.Batch) error {
+func finishEpoll(_ *Restorer, f *File, b *inject.Batch) error {
 	if len(f.Values)%3 != 0 {
 		return ErrDamaged
 	}

@@ -25,6 +25,7 @@ type openFile struct {
 	link string // what /proc calls it
 	info []byte // proc_pid_fdinfo(5)
 	stat unix.Stat_t
+	stay bool // it may be a stream
 }
 
 func (f *File) first() int { return int(slices.Min(slices.Collect(maps.Keys(f.Descriptors)))) }
@@ -93,6 +94,11 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 	if err := cmp.Or(unix.Fstat(f.own, &f.stat), f.takeLocks()); err != nil {
 		return err
 	}
+	if f.stay = s.streams == nil; !f.stay {
+		if is, err := s.takeStream(f); is || err != nil {
+			return err
+		}
+	}
 	for _, k := range kinds() {
 		if k.is(f) {
 			f.Kind = k.name
@@ -123,18 +129,18 @@ func (f *openFile) takeLocks() error {
 }
 
 // clearFiles leaves the process one descriptor, for this one.
-func (r *restorer) clearFiles(b *inject.Batch) error {
+func (r *Restorer) clearFiles(b *inject.Batch) error {
 	r.tracer = 3
 	for _, f := range r.Files {
 		for fd := range f.Descriptors {
 			r.tracer = max(r.tracer, int(fd)+1)
 		}
 	}
-	var most unix.Rlimit
-	if err := unix.Prlimit(r.p.PID, unix.RLIMIT_NOFILE, nil, &most); err != nil {
+	limits, err := proc.LimitsOf(r.p.PID) // prlimit(2) needs CAP_SYS_RESOURCE for a process of another user
+	if err != nil {
 		return err
 	}
-	room := max(most.Max, uint64(r.tracer)+1)
+	room := max(limits[unix.RLIMIT_NOFILE].Max, uint64(r.tracer)+1)
 	b.Call("make room for its descriptors", unix.SYS_PRLIMIT64, 0, unix.RLIMIT_NOFILE, b.Words(room, room), 0)
 	b.Call("close", unix.SYS_CLOSE_RANGE, 0, ^uint32(0), 0)
 	b.Call("pidfd_open", unix.SYS_PIDFD_OPEN, os.Getpid(), 0)
@@ -143,7 +149,7 @@ func (r *restorer) clearFiles(b *inject.Batch) error {
 }
 
 // openFiles gives it its descriptors.
-func (r *restorer) openFiles(b *inject.Batch) error {
+func (r *Restorer) openFiles(b *inject.Batch) error {
 	for _, f := range slices.Backward(r.Files) { // that of descriptor 0 is the last
 		k, err := kindOf(f)
 		var fd int
@@ -181,7 +187,7 @@ func (f *File) spread(b *inject.Batch, from int) {
 }
 
 // finishFiles has the process do what only it may, or what needs all its descriptors.
-func (r *restorer) finishFiles() error {
+func (r *Restorer) finishFiles() error {
 	var b inject.Batch
 	for _, f := range r.Files {
 		if k, _ := kindOf(f); k.finish != nil {

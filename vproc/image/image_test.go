@@ -75,7 +75,7 @@ func TestForeignMachine(t *testing.T) {
 	} {
 		here, err := thisMachine()
 		testkit.Must(t, err)
-		r := restorer{Process: &Process{Machine: here}}
+		r := Restorer{Process: &Process{Machine: here}}
 		change(r.Process)
 		if err := r.checkMachine(); err == nil || !strings.Contains(err.Error(), why) {
 			t.Errorf("%v, want %q", err, why)

@@ -104,20 +104,17 @@ func (s *Snapshot) writeInode(w *Writer, n uint32) error {
 }
 
 // findInodes finds each on this machine, or makes room for a copy.
-func (r *restorer) findInodes() (err error) {
-	if r.root, err = r.keep(unix.Open(pathOf(r.p.PID, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
-		return err
-	}
+func (r *Restorer) findInodes() error {
 	var lacks []uint32
 	for i, in := range r.Inodes {
 		n := uint32(i + 1)
 		fd, err := r.find(in)
 		switch {
 		case err == nil:
-		case in.Unlinked, r.Lacks != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
+		case in.Unlinked, r.lacks != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
 			fd, err = r.room(in)
 			lacks, r.carried[n] = append(lacks, n), true
-		case r.Lacks != nil && !in.Mapped && !slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
+		case r.lacks != nil && !in.Mapped && !slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
 			fd, err = -1, nil
 		}
 		if err != nil {
@@ -125,21 +122,31 @@ func (r *restorer) findInodes() (err error) {
 		}
 		r.found = append(r.found, fd)
 	}
-	if r.Lacks == nil {
+	if r.lacks == nil {
 		return nil
 	}
-	return r.Lacks(lacks)
+	return r.lacks(lacks)
+}
+
+func (r *Restorer) findDirectory() error {
+	if strings.HasPrefix(string(r.Directory), "/proc/") { // the process looks itself: see isOfKernel
+		return nil
+	}
+	if _, err := r.look(r.Directory); err != nil {
+		return fmt.Errorf("enter its working directory %s: %w", r.Directory, err)
+	}
+	return nil
 }
 
 // look opens a path of the process as O_PATH. The kernel has told it without links: one that is there now was put in
 // its way.
-func (r *restorer) look(name []byte) (int, error) {
+func (r *Restorer) look(name []byte) (int, error) {
 	return r.keep(unix.Openat2(r.root, string(name), &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC,
 		Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_SYMLINKS}))
 }
 
 // find looks for the same inode, or for one that is as good for who only reads it.
-func (r *restorer) find(in *Inode) (int, error) {
+func (r *Restorer) find(in *Inode) (int, error) {
 	if in.Unlinked {
 		return -1, unix.ENOENT
 	}
@@ -153,7 +160,7 @@ func (r *restorer) find(in *Inode) (int, error) {
 	}
 	boot, err := sys.BootID()
 	same := here.Number == in.Number &&
-		(r.Lacks == nil || here.Networked || in.Networked || boot == r.Machine.Boot && here.Device == in.Device)
+		(r.lacks == nil || here.Networked || in.Networked || boot == r.Machine.Boot && here.Device == in.Device)
 	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
 	switch {
 	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group || !same && (in.Written || !equal):
@@ -165,7 +172,7 @@ func (r *restorer) find(in *Inode) (int, error) {
 }
 
 // room is a file in memory for the content of an inode.
-func (r *restorer) room(in *Inode) (int, error) {
+func (r *Restorer) room(in *Inode) (int, error) {
 	const maxName = 249 // memfd_create(2)
 	name := strings.TrimPrefix(path.Base(strings.TrimSuffix(string(in.Path), " (deleted)")), "memfd:")
 	fd, err := r.keep(unix.MemfdCreate(name[:min(len(name), maxName)], unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_EXEC))
@@ -176,7 +183,7 @@ func (r *restorer) room(in *Inode) (int, error) {
 	return fd, cmp.Or(unix.Ftruncate(fd, in.Size), unix.Fchown(fd, int(in.User), int(in.Group)), unix.Fchmod(fd, in.Mode&0o777))
 }
 
-func (r *restorer) sealInodes() (err error) {
+func (r *Restorer) sealInodes() (err error) {
 	for n := range r.carried {
 		_, failed := unix.FcntlInt(uintptr(r.found[n-1]), unix.F_ADD_SEALS, int(r.Inodes[n-1].Seals))
 		err = cmp.Or(err, failed)
@@ -185,7 +192,7 @@ func (r *restorer) sealInodes() (err error) {
 }
 
 // reopen opens an inode that was found.
-func (r *restorer) reopen(n uint32, flags int) (int, error) {
+func (r *Restorer) reopen(n uint32, flags int) (int, error) {
 	fd, err := r.openAgain(r.found[n-1], flags)
 	if err != nil {
 		return -1, fmt.Errorf("open %s: %w", r.Inodes[n-1].Path, err)
@@ -194,7 +201,7 @@ func (r *restorer) reopen(n uint32, flags int) (int, error) {
 }
 
 // openAgain makes another open file description for a descriptor of this process.
-func (r *restorer) openAgain(fd, flags int) (int, error) {
+func (r *Restorer) openAgain(fd, flags int) (int, error) {
 	const ofCreation = unix.O_CREAT | unix.O_EXCL | unix.O_TRUNC | unix.O_NOFOLLOW | unix.O_TMPFILE
 	return r.keep(unix.Open(ownLink(fd), flags&^ofCreation|unix.O_CLOEXEC|unix.O_NOCTTY, 0))
 }

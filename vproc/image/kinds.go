@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -19,17 +18,11 @@ type kind struct {
 	values   int // how many File.Values it has at least
 	is       func(*openFile) bool
 	describe func(*Snapshot, *openFile) error
-	// reopen returns a descriptor of this process, which the restorer closes.
-	reopen func(*restorer, *File) (int, error)
+	// reopen returns a descriptor of this process, which the Restorer closes.
+	reopen func(*Restorer, *File) (int, error)
 	// finish, if set, is called when the process has all descriptors, and its own rights.
-	finish func(*restorer, *File, *inject.Batch) error
+	finish func(*Restorer, *File, *inject.Batch) error
 }
-
-// Kinds that stay where they are. The process gets one of its new standard streams instead.
-const (
-	KindTerminal = "terminal"
-	KindStream   = "stream"
-)
 
 // kinds is all of them; the first that a file is counts.
 func kinds() []kind {
@@ -56,54 +49,6 @@ func kindOf(f *File) (kind, error) {
 	return kind{}, errors.New("this ssi does not know that kind")
 }
 
-// asStream is for a file that cannot go with the process, for a reason. It may stay if it is standard input, output or
-// error.
-func (f *openFile) asStream(why error) error {
-	if f.fd > 2 || f.Descriptors[int32(f.fd)] || f.fd == 0 && f.mode() != unix.O_RDONLY || f.fd > 0 && f.mode() != unix.O_WRONLY {
-		return why
-	}
-	f.Kind, f.Stream = KindStream, uint32(f.fd+1)
-	return nil
-}
-
-func reopenStream(r *restorer, f *File) (int, error) { return r.keep(r.p.File(int(f.Stream) - 1)) }
-
-// A terminal is one of the standard streams, under whatever descriptor. Values is its device.
-
-func isTerminal(f *openFile) bool {
-	if f.stat.Mode&unix.S_IFMT != unix.S_IFCHR || f.stat.Rdev == unix.Mkdev(5, 2) { // the master of one
-		return false
-	}
-	_, err := unix.IoctlGetTermios(f.own, unix.TCGETS)
-	return err == nil
-}
-
-func describeTerminal(s *Snapshot, f *openFile) error {
-	device, err := unix.IoctlGetUint32(f.own, unix.TIOCGDEV)
-	if f.Values, f.Stream = []uint64{uint64(device)}, uint32(f.fd+1); err != nil || f.fd <= 2 {
-		return err
-	}
-	for _, other := range s.Files {
-		if other.Kind == KindTerminal && slices.Equal(other.Values, f.Values) {
-			f.Stream = other.Stream
-			return nil
-		}
-	}
-	return errors.New("a terminal that is not its standard input, output or error cannot be taken along")
-}
-
-// reopenTerminal makes an open file description of its own, which may be read and written.
-func reopenTerminal(r *restorer, f *File) (int, error) {
-	fd, err := reopenStream(r, f)
-	if err != nil {
-		return -1, err
-	}
-	if _, err := unix.IoctlGetTermios(fd, unix.TCGETS); err != nil {
-		return -1, fmt.Errorf("descriptor %d has to be a terminal here, too", f.Stream-1)
-	}
-	return r.openAgain(fd, int(f.Flags))
-}
-
 // A device is one that is the same on all machines: null, zero, full, random and urandom. Values is its number.
 
 func isDevice(f *openFile) bool {
@@ -119,7 +64,7 @@ func describeDevice(_ *Snapshot, f *openFile) error {
 	return nil
 }
 
-func reopenDevice(r *restorer, f *File) (int, error) {
+func reopenDevice(r *Restorer, f *File) (int, error) {
 	return r.keep(unix.Open(deviceAt(f.Values[0]), int(f.Flags)|unix.O_CLOEXEC, 0))
 }
 
@@ -138,11 +83,11 @@ func describeOfKernel(_ *Snapshot, f *openFile) error {
 }
 
 // reopenOfKernel only holds the descriptors.
-func reopenOfKernel(r *restorer, _ *File) (int, error) {
+func reopenOfKernel(r *Restorer, _ *File) (int, error) {
 	return r.keep(unix.Eventfd(0, unix.EFD_CLOEXEC))
 }
 
-func finishOfKernel(r *restorer, f *File, _ *inject.Batch) error {
+func finishOfKernel(r *Restorer, f *File, _ *inject.Batch) error {
 	fd, err := r.p.Main().Call("open "+string(f.Path), unix.SYS_OPENAT, unix.AT_FDCWD, string(f.Path), f.Flags)
 	if err != nil {
 		return err
@@ -178,7 +123,7 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 	return nil
 }
 
-func reopenFile(r *restorer, f *File) (int, error) {
+func reopenFile(r *Restorer, f *File) (int, error) {
 	if f.Inode == 0 || r.found[f.Inode-1] < 0 {
 		return reopenStream(r, f)
 	}

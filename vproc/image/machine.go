@@ -56,7 +56,7 @@ func (s *Snapshot) takeMachine() (err error) {
 	return err
 }
 
-func (r *restorer) checkMachine() error {
+func (r *Restorer) checkMachine() error {
 	here, err := thisMachine()
 	if err != nil {
 		return err
@@ -68,10 +68,18 @@ func (r *restorer) checkMachine() error {
 	if !bytes.Equal(here.Vdso, r.Machine.Vdso) {
 		return fmt.Errorf("it ran on Linux %s, whose vDSO is not that of this machine with %s", r.Machine.Kernel, here.Kernel)
 	}
+	return checkMemory(r.Size)
+}
+
+func checkMemory(size int64) error {
 	memory, _ := os.ReadFile("/proc/meminfo")
-	if free := int64(number(memory, "MemAvailable", 10)+number(memory, "SwapFree", 10)) << 10; free < r.Size {
-		return fmt.Errorf("it needs %d MiB of memory, and %d are free", r.Size>>20, free>>20)
+	if free := int64(number(memory, "MemAvailable", 10)+number(memory, "SwapFree", 10)) << 10; free < size {
+		return fmt.Errorf("it needs %d MiB of memory, and %d are free", size>>20, free>>20)
 	}
+	return nil
+}
+
+func (r *Restorer) checkRegisters() error {
 	state, err := xstateOf(r.p.Main())
 	if theirs := len(r.Threads[0].Xstate); err == nil && len(state) != theirs {
 		return fmt.Errorf("it ran on a processor with %d bytes of XSAVE state, and this one has %d", theirs, len(state))

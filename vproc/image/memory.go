@@ -157,7 +157,7 @@ func (s *Snapshot) takeLayout() error {
 }
 
 // clearMemory leaves the process nothing but the areas of the kernel, where the old one had them.
-func (r *restorer) clearMemory(b *inject.Batch) error {
+func (r *Restorer) clearMemory(b *inject.Batch) error {
 	now, err := areasOf(r.p.PID, "maps")
 	if err != nil {
 		return err
@@ -205,7 +205,7 @@ func gap(areas []*Area, size uint64) uint64 {
 }
 
 // mapAreas gives the process its areas, as they are before it has written to them.
-func (r *restorer) mapAreas(b *inject.Batch) error {
+func (r *Restorer) mapAreas(b *inject.Batch) error {
 	exe, err := r.reopen(r.Exe, unix.O_RDONLY)
 	if err != nil {
 		return err
@@ -266,7 +266,7 @@ func (a *Area) mapAgain(b *inject.Batch) {
 }
 
 // finishMemory does to the areas what would have been in the way of filling them.
-func (r *restorer) finishMemory() error {
+func (r *Restorer) finishMemory() error {
 	const guardInstall, onFault = 102, 1 // MADV_GUARD_INSTALL, MLOCK_ONFAULT
 	var b inject.Batch
 	for _, a := range r.Areas {

@@ -55,7 +55,7 @@ func (w *Writer) sparse(of uint32, at uint64, data []byte) error {
 	return nil
 }
 
-func (r *restorer) putPages(at uint64, data []byte) error {
+func (r *Restorer) putPages(at uint64, data []byte) error {
 	if len(data) == 0 {
 		return nil
 	}

@@ -78,7 +78,7 @@ func newPipe(size int) (ends [2]int, err error) {
 	return ends, err
 }
 
-func reopenPipe(r *restorer, f *File) (fd int, err error) {
+func reopenPipe(r *Restorer, f *File) (fd int, err error) {
 	ends, made := r.pipes[f.Values[0]]
 	if !made {
 		if ends, err = newPipe(int(f.Values[1])); err != nil {

@@ -3,7 +3,10 @@ package image
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
+	"io"
+	"math"
 	"os"
 	"time"
 
@@ -13,21 +16,13 @@ import (
 	"ssi/vproc/inject"
 )
 
-// Options say how a process is restored.
-type Options struct {
-	// Lacks is for a process that moves: its time has gone on meanwhile, and a file is the same only on a file system
-	// that both machines have. It is told which inodes must be in the stream, before more of that is read. nil: it is
-	// restarted, and lacks the unlinked ones only.
-	Lacks func(inodes []uint32) error
-}
-
-// restorer makes one process.
-type restorer struct {
+// Restorer makes one process.
+type Restorer struct {
 	*Process
-	Options
-	ctx context.Context
-	in  *Reader
-	p   *inject.Process
+	lacks func(inodes []uint32) error // see Prepare
+	ctx   context.Context
+	in    *Reader
+	p     *inject.Process
 
 	passed  time.Duration     // for the process, since it was described
 	root    int               // its root directory
@@ -36,6 +31,7 @@ type restorer struct {
 	carried map[uint32]bool   // those in memory
 	pipes   map[uint64][2]int // by their numbers
 	opened  []int             // all descriptors of this process
+	spool   *os.File          // see Spool
 }
 
 // IdleProgram is a file of sys.Idle, and a path by which processes of root execute it.
@@ -46,17 +42,58 @@ func IdleProgram() (f *os.File, path string, err error) {
 	return f, pathOf(os.Getpid(), fmt.Sprint("fd/", f.Fd())), nil
 }
 
-// Restore makes p the process of a stream; it runs after p.Release. After an error p must be killed. Its descriptors 0
-// to 2 take the place of what the old one shared with others (File.Stream).
-func Restore(ctx context.Context, p *inject.Process, in *Reader, o Options) error {
-	r := &restorer{Process: in.Process, Options: o, ctx: ctx, in: in, p: p, carried: map[uint32]bool{}, pipes: map[uint64][2]int{}}
-	defer func() {
-		for _, fd := range r.opened {
-			_ = unix.Close(fd)
+// Prepare looks whether this machine has what the process of a stream needs, where process pid lives, and disturbs
+// nothing. The caller must close the result.
+//
+// lacks is for a process that moves: its time has gone on meanwhile, and a file is the same only on a file system that
+// both machines have. It is told which inodes must be in the stream, before more of that is read. nil: the process is
+// restarted, and lacks the unlinked ones only.
+func Prepare(ctx context.Context, pid int, in *Reader, lacks func(inodes []uint32) error) (*Restorer, error) {
+	r := &Restorer{Process: in.Process, lacks: lacks, ctx: ctx, in: in, carried: map[uint32]bool{},
+		pipes: map[uint64][2]int{}}
+	var err error
+	if r.root, err = r.keep(unix.Open(pathOf(pid, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
+		return nil, err
+	}
+	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.findInodes} {
+		if err := step(); err != nil {
+			r.Close()
+			return nil, err
 		}
-	}()
+	}
+	return r, nil
+}
+
+// Spool is for a process that is restored in its former self. It reads and checks the rest of the stream, and keeps it in
+// memory: Restore needs its writer no more.
+func (r *Restorer) Spool() error {
+	if len(r.Timers) > 0 && !choosesTimerIDs() { // the kernel has given out those ids, and counts on
+		return errors.New("it has timers of timer_create(2), with which it can come home from Linux 6.15 on")
+	}
+	if err := checkMemory(2 * r.Size); err != nil {
+		return err
+	}
+	f, err := sys.MemoryFile("ssi-image", 0, nil)
+	if err != nil {
+		return err
+	}
+	r.spool = f
+	ahead := Reader{r: io.TeeReader(r.in.r, f), sum: r.in.sum}
+	for h := (header{}); h.Of != ofEnd; {
+		if h, _, err = ahead.record(maxData); err != nil {
+			return err
+		}
+	}
+	r.in.r = io.NewSectionReader(f, 0, math.MaxInt64)
+	return nil
+}
+
+// Restore makes p the process; it runs after p.Release. After an error p must be killed. Its descriptors 0 to 2 take the
+// place of what the old one shared with others (File.Stream).
+func (r *Restorer) Restore(p *inject.Process) error {
+	r.p = p
 	for _, step := range []func() error{
-		r.checkMachine, r.findInodes, r.furnish, r.fill, r.setClocks, r.finishMemory, r.makeThreads, r.setLimits,
+		r.checkRegisters, r.furnish, r.fill, r.setClocks, r.finishMemory, r.makeThreads, r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
 		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setPending, r.setRegisters,
 	} {
@@ -67,9 +104,18 @@ func Restore(ctx context.Context, p *inject.Process, in *Reader, o Options) erro
 	return nil
 }
 
+// Close closes what this process has opened for the other one.
+func (r *Restorer) Close() {
+	for _, fd := range r.opened {
+		_ = unix.Close(fd)
+	}
+	_ = r.spool.Close() // if there is one
+	r.opened, r.spool = nil, nil
+}
+
 // furnish gives the process its mappings and descriptors. It gets each file as descriptor 0, which is free until the
 // end.
-func (r *restorer) furnish() error {
+func (r *Restorer) furnish() error {
 	var b inject.Batch
 	if err := r.clearMemory(&b); err != nil {
 		return err
@@ -87,7 +133,7 @@ func (r *restorer) furnish() error {
 }
 
 // fill reads the rest of the stream.
-func (r *restorer) fill() error {
+func (r *Restorer) fill() error {
 	for {
 		h, data, err := r.in.record(maxData)
 		switch {
@@ -110,7 +156,7 @@ func (r *restorer) fill() error {
 }
 
 // keep has a descriptor closed in the end.
-func (r *restorer) keep(fd int, err error) (int, error) {
+func (r *Restorer) keep(fd int, err error) (int, error) {
 	if err == nil {
 		r.opened = append(r.opened, fd)
 	}
@@ -118,7 +164,7 @@ func (r *restorer) keep(fd int, err error) (int, error) {
 }
 
 // lend has the process get a file of this one as descriptor 0.
-func (r *restorer) lend(b *inject.Batch, fd int) {
+func (r *Restorer) lend(b *inject.Batch, fd int) {
 	b.Try(unix.SYS_CLOSE, 0)
 	b.Call("pass a file", unix.SYS_PIDFD_GETFD, r.tracer, fd, 0)
 }

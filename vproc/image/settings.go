@@ -90,7 +90,7 @@ func (s *Snapshot) takeSettings() error {
 }
 
 // setLimits sets what only root may.
-func (r *restorer) setLimits() error {
+func (r *Restorer) setLimits() error {
 	for _, t := range tunables {
 		if now, _ := proc.File(r.p.PID, t.name); string(now) != string(r.Tunables[t.name]) {
 			if err := os.WriteFile(pathOf(r.p.PID, t.name), append([]byte(t.prefix), r.Tunables[t.name]...), 0); err != nil {
@@ -105,7 +105,7 @@ func (r *restorer) setLimits() error {
 	return r.p.Main().Hurry(&b)
 }
 
-func (r *restorer) setSettings() error {
+func (r *Restorer) setSettings() error {
 	var b inject.Batch
 	b.Try(unix.SYS_UMASK, r.Umask)
 	for command := range bits(r.Barriers) {

@@ -57,7 +57,7 @@ func (s *Snapshot) takeTimersAndSignals() error {
 }
 
 // setActions sets those of all signals but SIGTRAP, which inject needs until the end.
-func (r *restorer) setActions() error {
+func (r *Restorer) setActions() error {
 	var b inject.Batch
 	for n := unix.Signal(1); n <= lastSignal; n++ {
 		if n != unix.SIGKILL && n != unix.SIGSTOP && n != unix.SIGTRAP {
@@ -67,14 +67,14 @@ func (r *restorer) setActions() error {
 	return r.p.Main().Hurry(&b)
 }
 
-func (r *restorer) setAction(b *inject.Batch, n unix.Signal) {
+func (r *Restorer) setAction(b *inject.Batch, n unix.Signal) {
 	action := make([]byte, actionSize)
 	copy(action, r.Actions[int32(n)])
 	b.Call("sigaction", unix.SYS_RT_SIGACTION, n, action, 0, maskSize)
 }
 
 // setPending has each thread send itself what waited for it: nobody else may say who the sender was.
-func (r *restorer) setPending() error {
+func (r *Restorer) setPending() error {
 	for i, t := range r.Threads {
 		var b inject.Batch
 		if i == 0 {

@@ -28,6 +28,7 @@ type Snapshot struct {
 	numbers map[[2]uint64]uint32 // of these, by device and inode
 	open    []*openFile
 	others  *others
+	streams *Streams // nil: see Take
 }
 
 // Unfit says why a process cannot be seized and described, as far as that shows while it runs. It may have so many
@@ -53,9 +54,10 @@ func Unfit(pid, filters int) error {
 	return confined(pid, filters)
 }
 
-// Take describes a process; filters is as for Unfit.
-func Take(p *inject.Process, filters int) (*Snapshot, error) {
-	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{}, others: &others{but: p.PID}}
+// Take describes a process; filters is as for Unfit. Without streams its descriptors 0 to 2 may stay.
+func Take(p *inject.Process, filters int, streams *Streams) (*Snapshot, error) {
+	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{}, others: &others{but: p.PID},
+		streams: streams}
 	var err error
 	if s.status, err = proc.File(p.PID, "status"); err != nil {
 		return nil, err
@@ -110,6 +112,21 @@ func (p *Process) Bound() error {
 		}
 	}
 	return nil
+}
+
+// Later is the siginfo_t of the signals that have come for the process since it was described.
+func (s *Snapshot) Later() (later [][]byte) {
+	shared, _ := sys.PendingSignals(s.p.PID, true) // it was killed
+	own, _ := sys.PendingSignals(s.p.PID, false)
+	known := slices.Concat(s.Pending, s.Threads[0].Pending)
+	for _, info := range append(shared, own...) {
+		if i := slices.IndexFunc(known, func(k []byte) bool { return bytes.Equal(k, info) }); i >= 0 {
+			known = slices.Delete(known, i, i+1)
+		} else {
+			later = append(later, info)
+		}
+	}
+	return later
 }
 
 // Write writes what follows the description: the inodes that are unlinked or that the reader lacks, and the memory.

@@ -97,18 +97,36 @@ func (t *Thread) takeScheduling() error {
 	return nil
 }
 
-func (r *restorer) makeThreads() error {
+func (r *Restorer) checkThreads() error {
 	for _, t := range r.Threads[1:] {
-		if _, err := r.p.NewThread(r.ctx, int(t.Tid)); errors.Is(err, unix.EEXIST) {
+		if unix.Access(pathOf(int(t.Tid), ""), unix.F_OK) == nil {
 			return fmt.Errorf("the number of its thread %d is taken", t.Tid)
-		} else if err != nil {
+		}
+	}
+	return nil
+}
+
+// Return sets what the system call returns at whose end a thread stands.
+func (p *Process) Return(tid int, result int64) {
+	for _, t := range p.Threads {
+		var r inject.Registers
+		if _, err := binary.Decode(t.Registers, binary.NativeEndian, &r); err == nil && int(t.Tid) == tid {
+			r.AX = uint64(result)
+			t.Registers = inject.Bytes(r)
+		}
+	}
+}
+
+func (r *Restorer) makeThreads() error {
+	for _, t := range r.Threads[1:] {
+		if _, err := r.p.NewThread(r.ctx, int(t.Tid)); err != nil {
 			return err
 		}
 	}
 	return r.eachThread((*Thread).setScheduling)
 }
 
-func (r *restorer) eachThread(set func(*Thread, *inject.Thread) error) error {
+func (r *Restorer) eachThread(set func(*Thread, *inject.Thread) error) error {
 	for i, t := range r.Threads {
 		if err := set(t, r.p.Threads[i]); err != nil {
 			return fmt.Errorf("thread %d: %w", t.Tid, err)
@@ -128,7 +146,7 @@ func (t *Thread) setScheduling(to *inject.Thread) error {
 }
 
 // finishThreads must come when none is root's any more: by rseq(2) the memory of the program says where a thread goes on.
-func (r *restorer) finishThreads() error { return r.eachThread((*Thread).setOwn) }
+func (r *Restorer) finishThreads() error { return r.eachThread((*Thread).setOwn) }
 
 func (t *Thread) setOwn(to *inject.Thread) error {
 	var rseq inject.Rseq
@@ -168,7 +186,7 @@ func translated(processors []uint32) (set unix.CPUSet) {
 	return set
 }
 
-func (r *restorer) setRegisters() error {
+func (r *Restorer) setRegisters() error {
 	for i, t := range r.Threads {
 		to := r.p.Threads[i]
 		to.Mask = t.Mask

@@ -106,11 +106,23 @@ func later(setting []byte, passed, unit time.Duration) []byte {
 	return inject.Bytes(v)
 }
 
-func (r *restorer) setTimers() error {
+// PR_TIMER_CREATE_RESTORE_IDS of Linux 6.15, and what it takes: timer_create(2) gives the id that it is told.
+const (
+	prTimerIDs                        = 77
+	timerIDsOff, timerIDsOn, timerGet = 0, 1, 2
+)
+
+func choosesTimerIDs() bool { return unix.Prctl(prTimerIDs, timerGet, 0, 0, 0) == nil }
+
+func (r *Restorer) setTimers() error {
 	var b inject.Batch
-	id, silent, next := b.Words(0), inject.Bytes(sigevent{Notify: notifyNone}), int32(0)
+	silent, next, chooses := inject.Bytes(sigevent{Notify: notifyNone}), int32(0), choosesTimerIDs()
+	if chooses {
+		b.Call("choose the ids of its timers", unix.SYS_PRCTL, prTimerIDs, timerIDsOn)
+	}
 	for _, t := range r.Timers {
-		for ; next < t.Id; next++ {
+		id := b.Words(uint64(t.Id))
+		for ; !chooses && next < t.Id; next++ {
 			b.Call("timer_create", unix.SYS_TIMER_CREATE, unix.CLOCK_MONOTONIC, silent, id)
 			b.Call("timer_delete", unix.SYS_TIMER_DELETE, next)
 		}
@@ -121,6 +133,9 @@ func (r *restorer) setTimers() error {
 		}
 		b.Call("timer_create", unix.SYS_TIMER_CREATE, t.Clock, t.Event, id)
 		b.Call("timer_settime", unix.SYS_TIMER_SETTIME, t.Id, 0, later(t.Setting, passed, time.Nanosecond), 0)
+	}
+	if chooses {
+		b.Call("choose the ids of its timers", unix.SYS_PRCTL, prTimerIDs, timerIDsOff)
 	}
 	for which, setting := range r.Itimers {
 		if which == unix.ITIMER_REAL {
@@ -136,11 +151,13 @@ func (r *restorer) setTimers() error {
 }
 
 // setClocks has those that began with the start of a machine go on from where they were; see time_namespaces(7).
-func (r *restorer) setClocks() error {
-	if r.Lacks != nil {
+func (r *Restorer) setClocks() error {
+	if r.lacks != nil {
 		r.passed = max(time.Since(time.Unix(0, r.Realtime)), 0)
 	}
-	offsets, jumps := "", false
+	ours, _ := os.Readlink("/proc/self/ns/time")
+	its, _ := os.Readlink(pathOf(r.p.PID, "ns/time"))
+	offsets, jumps := "", its != ours
 	for clock, was := range map[int32]int64{unix.CLOCK_MONOTONIC: r.Monotonic, unix.CLOCK_BOOTTIME: r.Boottime} {
 		var now unix.Timespec
 		if err := unix.ClockGettime(clock, &now); err != nil {

@@ -9,7 +9,7 @@ import (
 )
 
 // Exec has the process execute a program, which is all or nothing. If that fails it is as it was. Else it stands before
-// its first instruction, and all that is left to do with it is Intercept.
+// its first instruction, and all that is left to do with it is Intercept, or Reopen.
 func (p *Process) Exec(path string, argv, env []string) error {
 	t := p.Main()
 	if err := t.setOptions(unix.PTRACE_O_TRACEEXEC | unix.PTRACE_O_TRACECLONE); err != nil {
@@ -37,6 +37,17 @@ func (p *Process) Exec(path string, argv, env []string) error {
 	}
 	_, _ = p.Memory.Close(), unix.Close(p.pidfd)
 	return nil
+}
+
+// Reopen lets the program of Exec make calls, as if it had just been seized.
+func (p *Process) Reopen() (err error) {
+	main := p.Main()
+	*p = Process{PID: p.PID, Threads: []*Thread{main}, heard: map[int]unix.WaitStatus{}}
+	main.Rseq = Rseq{}
+	if p.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
+		return err
+	}
+	return p.open()
 }
 
 // Intercept lets the program of Exec run, and gives caught the siginfo_t of each signal instead of it, until that

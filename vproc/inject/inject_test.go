@@ -44,7 +44,7 @@ func TestBatch(t *testing.T) {
 	pid, unharmed := cat(t)
 	before, _ := proc.File(pid, "maps")
 	testkit.Must(t, sys.OnThread(func() error {
-		p, err := Seize(t.Context(), pid)
+		p, err := Seize(t.Context(), pid, nil)
 		if err != nil {
 			return err
 		}
@@ -73,7 +73,7 @@ func TestTracerDies(t *testing.T) {
 	for stops := range 3 {
 		ended := make(chan error, 1)
 		go sys.OnThread(func() error {
-			p, err := Seize(t.Context(), pid)
+			p, err := Seize(t.Context(), pid, nil)
 			if err == nil {
 				err = p.Main().diverted(func() (err error) {
 					for range stops {

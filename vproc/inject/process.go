@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -32,8 +33,9 @@ type Process struct {
 }
 
 // Seize stops a process. If one of its threads does not stop before ctx ends, it is let go only when the calling thread
-// ends.
-func Seize(ctx context.Context, pid int) (*Process, error) {
+// ends. told, if set, is called when all threads have been told to stop: one that waits for an answer of the gate stops
+// when it has got that, before its program sees it.
+func Seize(ctx context.Context, pid int, told func()) (*Process, error) {
 	if runtime.GOARCH != "amd64" {
 		return nil, fmt.Errorf("processes of %s: %w", runtime.GOARCH, errors.ErrUnsupported)
 	}
@@ -42,7 +44,7 @@ func Seize(ctx context.Context, pid int) (*Process, error) {
 		return nil, fmt.Errorf("process %d: %w", pid, err)
 	}
 	p := &Process{PID: pid, pidfd: pidfd, heard: map[int]unix.WaitStatus{}}
-	if err = p.stop(ctx); err == nil {
+	if err = p.stop(ctx, told); err == nil {
 		err = p.open()
 	}
 	if err != nil {
@@ -55,8 +57,16 @@ func Seize(ctx context.Context, pid int) (*Process, error) {
 // Main is the first thread.
 func (p *Process) Main() *Thread { return p.Threads[0] }
 
+// Thread is the one of a number, or nil.
+func (p *Process) Thread(tid int) *Thread {
+	if i := slices.IndexFunc(p.Threads, func(t *Thread) bool { return t.TID == tid }); i >= 0 {
+		return p.Threads[i]
+	}
+	return nil
+}
+
 // stop stops threads until there is no other one that could make more.
-func (p *Process) stop(ctx context.Context) error {
+func (p *Process) stop(ctx context.Context, told func()) error {
 	seen := map[int]bool{}
 	for {
 		tids, err := proc.Numbers(fmt.Sprintf("/proc/%d/task", p.PID))
@@ -82,6 +92,10 @@ func (p *Process) stop(ctx context.Context) error {
 				}
 			}
 		}
+		if told != nil {
+			told()
+			told = nil
+		}
 		for _, t := range fresh {
 			if note(t, t.awaitStop(ctx)) {
 				p.Threads = append(p.Threads, t)
@@ -96,7 +110,7 @@ func (p *Process) stop(ctx context.Context) error {
 // open finds the place for the trampoline. What ends a vDSO is padding or the headers of its sections, which no program
 // reads.
 func (p *Process) open() (err error) {
-	if p.Memory, err = os.OpenFile(fmt.Sprintf("/proc/%d/mem", p.PID), os.O_RDWR, 0); err != nil {
+	if p.Memory, err = openMemory(p.PID); err != nil {
 		return err
 	}
 	for _, t := range p.Threads {
@@ -127,6 +141,10 @@ func (p *Process) open() (err error) {
 		return nil
 	}
 	return errors.New("it has no vDSO")
+}
+
+func openMemory(pid int) (*os.File, error) {
+	return os.OpenFile(fmt.Sprintf("/proc/%d/mem", pid), os.O_RDWR, 0)
 }
 
 // File is a descriptor of this process for one of p; see pidfd_getfd(2).
@@ -161,4 +179,22 @@ func (p *Process) Release() error {
 		return fmt.Errorf("let process %d go: %w", p.PID, err)
 	}
 	return nil
+}
+
+// Kill ends the process instead of Release. Its parent hears of that when the calling thread has ended.
+func (p *Process) Kill() {
+	_ = unix.PidfdSendSignal(p.pidfd, unix.SIGKILL, nil, 0)
+	_, _ = p.Memory.Close(), unix.Close(p.pidfd)
+}
+
+// End is Kill for a process that is no child of this one. It has ended then, and its parent has been told.
+func (p *Process) End() {
+	p.Kill()
+	for {
+		var ws unix.WaitStatus
+		tid, err := unix.Wait4(-1, &ws, traced, nil)
+		if tid == p.PID && !ws.Stopped() || err != nil && !errors.Is(err, unix.EINTR) {
+			return
+		}
+	}
 }

@@ -18,6 +18,9 @@ type Registers struct {
 // NoCall is Registers.Call outside of one.
 const NoCall = -1
 
+// Again, as the result of a system call, has the thread make it once more.
+const Again = restartNoIntr
+
 const (
 	codeOf64 = 0x33 // the segment of 64-bit code: __USER_CS of the kernel
 	callSize = 2    // bytes of SYSCALL

@@ -99,9 +99,3 @@ func (p *Process) NewThread(ctx context.Context, tid int) (*Thread, error) {
 	p.Threads = append(p.Threads, t)
 	return t, t.awaitStop(ctx)
 }
-
-// Kill ends the process instead of Release. Its parent hears of that when the calling thread has ended.
-func (p *Process) Kill() {
-	_ = unix.PidfdSendSignal(p.pidfd, unix.SIGKILL, nil, 0)
-	_, _ = p.Memory.Close(), unix.Close(p.pidfd)
-}

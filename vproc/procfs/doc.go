@@ -24,8 +24,8 @@
 // decides; each lookup gets a file of its own, which nobody else can open.
 //
 // The files of the node that follow its processes, not the cluster (stat, loadavg, meminfo, uptime …), stay those of
-// the node that reads them. where, in the directory of a remote process, is the number of the node it runs
-// on; local processes have none. Programs that look for services find local processes only (service.go).
+// the node that reads them. where, in the directory of a process, is the number of the node it runs on, and goto takes
+// that of one to which it is to move; of a local process they are there for who gives their whole path. Programs that look for services find local processes only (service.go).
 // The number of a thread, which names a hidden directory in
 // proc(5), does so for local threads only. A file that tunes a process (oom_score_adj,
 // timerslack_ns, clear_refs …) is written at home, in the name of who writes, with one write(2) of 4 KiB at most; if the

@@ -15,6 +15,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/fuse"
+	"ssi/internal/id"
 	"ssi/internal/sys"
 )
 
@@ -35,6 +36,9 @@ const (
 
 // Fetcher reads and writes files of the processes of this node for other nodes.
 type Fetcher struct {
+	// Goto, if set, moves a process for a user; see fileGoto.
+	Goto func(ctx context.Context, pid id.PID, node int, uid uint32) unix.Errno
+
 	dir   *os.File // the plain proc(5) of the node
 	slots chan struct{}
 }
@@ -77,6 +81,9 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 	if !ok {
 		return nil, errno.New(errno.Invalid, "read /proc", 0, "%q is not told to other nodes", req.GetPath())
 	}
+	if req.GetPath() == files[fileGoto].name {
+		return f.move(ctx, req), nil
+	}
 	select {
 	case f.slots <- struct{}{}:
 	default:
@@ -115,6 +122,16 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 		}
 		return rep, nil
 	}
+}
+
+// move serves a write to fileGoto.
+func (f *Fetcher) move(ctx context.Context, req *FetchRequest) *FetchReply {
+	node, err := strconv.Atoi(strings.TrimSpace(string(req.GetData())))
+	if err != nil || f.Goto == nil {
+		return &FetchReply{Errno: uint32(unix.EINVAL)}
+	}
+	e := f.Goto(ctx, id.PID(req.GetPid()), node, req.GetCaller().GetUid())
+	return &FetchReply{Errno: uint32(e), Written: uint32(len(req.GetData()))}
 }
 
 // all does what req asks, and then the same for those that it asks for, too, as long as there is room and time.

@@ -53,6 +53,9 @@ const (
 	fileWhere
 )
 
+// fileGoto takes the number of the node to which a process is to move.
+const fileGoto = 53
+
 // files is the directory of a process elsewhere, of what proc_pid(5) has what can be
 // told across nodes. A node ID holds the index: append only.
 var files = [...]procFile{
@@ -109,6 +112,7 @@ var files = [...]procFile{
 	50:          {"seccomp_cache", private, fetched},
 	51:          {"patch_state", private, fetched},
 	52:          {"clear_refs", unix.S_IFREG | 0o200, written},
+	fileGoto:    {"goto", unix.S_IFREG | 0o200, written},
 }
 
 // writable reports whether a file of a process elsewhere can be written: those that tune a process. The maps

@@ -3,6 +3,7 @@ package procfs
 import (
 	"bytes"
 	"os"
+	"path/filepath"
 	"strconv"
 	"sync"
 	"time"
@@ -26,7 +27,7 @@ type pathCall struct {
 
 const never = -1
 
-// pathCalls is the system calls that may want a link itself, by their numbers on x86-64 and on i386
+// pathCalls is the system calls that may want a link itself, or a file that the kernel does not have, by their numbers on x86-64 and on i386
 // (arch/x86/entry/syscalls).
 func pathCalls(nr uint64, i386 bool) (c pathCall, ok bool) {
 	const x64, x86 = 0, 1 << 16
@@ -50,16 +51,18 @@ func pathCalls(nr uint64, i386 bool) (c pathCall, ok bool) {
 	return pathCall{}, false
 }
 
-// stops reports whether the caller of r wants what name is itself, and not where it leads if it is a link. If that is not known,
-// it follows, as most do.
+// stops reports whether the caller of r wants what name is itself, and not where it leads if it is a link; or one of our
+// own files in there, which the kernel's directory does not have. If that is not known, it follows, as most do.
 func (t *tree) stops(r *fuse.Request, name string) bool {
 	buf := make([]byte, 256)
-	at, ok := wantsLink(asleep(func() []byte { return buf[:t.threads.call(t.real, r.PID, buf)] }, time.Sleep))
-	if !ok {
+	at, link := wantsLink(asleep(func() []byte { return buf[:t.threads.call(t.real, r.PID, buf)] }, time.Sleep))
+	if at == 0 {
 		return false
 	}
 	path, _ := sys.ReadText(int(r.PID), at, unix.PathMax, unix.ENAMETOOLONG)
-	return string(path[bytes.LastIndexByte(path, '/')+1:]) == name // with a slash behind it, it is followed
+	dir, last := filepath.Split(string(path))
+	dir = filepath.Base(dir)
+	return link && last == name || ours(last) && (dir == name || dir == "self") // with a slash behind it, it is followed
 }
 
 const (
@@ -141,8 +144,8 @@ func (s *threads) close() {
 	}
 }
 
-// wantsLink is the address of the path in a system call, as /proc/TID/syscall shows it (proc_pid_syscall(5)), if the call does
-// not follow a link at the end of the path.
+// wantsLink is the address of the path in a system call, as /proc/TID/syscall shows it (proc_pid_syscall(5)), or 0. ok
+// tells that the call does not follow a link at the end of the path.
 func wantsLink(line []byte) (path uint64, ok bool) {
 	var v [9]uint64 // the number, six arguments, stack pointer, program counter
 	fields := bytes.Fields(line)
@@ -157,5 +160,8 @@ func wantsLink(line []byte) (path uint64, ok bool) {
 		v[i] = n
 	}
 	c, ok := pathCalls(v[0], v[7]>>32 == 0) // a program of 32 bits has its stack there
-	return v[1+max(c.path, 0)], ok && (c.flags == never || v[1+c.flags]&c.stop != 0)
+	if !ok {
+		return 0, false
+	}
+	return v[1+c.path], c.flags == never || v[1+c.flags]&c.stop != 0
 }

@@ -56,7 +56,7 @@ func (t *tree) lookupSelf(r *fuse.Request) {
 		return
 	}
 	n := follow
-	if stops {
+	if stops { // of self/where the caller reads this, and comes back for the number
 		n = hereID(pid, tid, hereSelf)
 	}
 	t.sure(r, pid, func() { t.foundHere(r, n, 0) })
@@ -123,7 +123,8 @@ func (t *tree) childHere(r *fuse.Request, i ident) {
 	}
 	dir := hereName(i.pid, tid)
 	var st unix.Stat_t
-	if err := unix.Fstatat(int(t.real.Fd()), dir+"/"+r.Name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
+	err := unix.Fstatat(int(t.real.Fd()), dir+"/"+r.Name, &st, unix.AT_SYMLINK_NOFOLLOW)
+	if err != nil && (tid != 0 || !ours(r.Name)) {
 		r.Error(unix.ENOENT)
 		return
 	}
@@ -156,11 +157,36 @@ func (t *tree) hereFile(i ident) (object, bool) {
 	if name == "" {
 		return object{}, false
 	}
+	if ours(name) {
+		return t.ourFile(i.pid, name)
+	}
 	up := "../"
 	if tid != 0 {
 		up = "../../../"
 	}
 	return linkTo(up + ".local/" + hereName(i.pid, tid) + "/" + name), true
+}
+
+// ours reports whether a file of processes is none of the kernel.
+func ours(name string) bool { return name == files[fileWhere].name || name == files[fileGoto].name }
+
+// ourFile is such a file of a local process.
+func (t *tree) ourFile(pid id.PID, name string) (object, bool) {
+	o, ok := t.here(ident{pid: pid, rest: hereDir})
+	o.attr.Nlink, o.ttl = 1, 0
+	if name == files[fileWhere].name {
+		o.attr.Mode = files[fileWhere].mode
+		o.give([]byte(t.table.itself().String() + "\n"))
+	} else {
+		o.attr.Mode, o.attr.Size, o.err = files[fileGoto].mode, 1, unix.EINVAL // as in ofProcess
+	}
+	return o, ok
+}
+
+// isGoto reports whether a node ID is fileGoto of a local process.
+func isGoto(i ident) bool {
+	_, low := i.task()
+	return i.kind == kindLocal && i.far && uint16(i.node)<<taskBits|uint16(low) == nameHash(files[fileGoto].name)
 }
 
 // listHere is the names in the directory of a local process, or in one below.
@@ -211,6 +237,7 @@ func (t *tree) nameOf(hash uint16) string {
 	}
 	for _, dir := range []string{"self/.", "thread-self/."} { // where the links lead
 		names, _ := namesIn(t.real, dir)
+		names = append(names, files[fileWhere].name, files[fileGoto].name)
 		if i := slices.IndexFunc(names, func(name string) bool { return nameHash(name) == hash }); i >= 0 {
 			return names[i]
 		}

@@ -213,12 +213,11 @@ func fixedName(name string) uint64 {
 func (t *tree) lookupPID(r *fuse.Request, pid id.PID) {
 	n, node := t.process(pid)
 	surrogate := false
-	switch {
+	switch lives := t.table.lives(pid); {
 	case n == 0:
 		node = pid.Home()
-	case node == 0: // it may be a surrogate, and more be known where its process lives
-		node = t.table.lives(pid)
-		surrogate = node != 0
+	case lives != 0 && lives != node: // it is a surrogate, or has moved on: more is known where its process lives
+		node, surrogate = lives, true
 	}
 	polled, up := t.table.up(node)
 	switch {

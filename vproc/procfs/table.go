@@ -100,7 +100,7 @@ func (t *Table) setCluster(c *Cluster) (s stale) {
 	for _, m := range c.GetAway() {
 		pid := id.PID(m.GetPid())
 		t.away[pid] = id.Node(m.GetNode())
-		if away[pid] == 0 { // its name may be known as that of what is a surrogate now
+		if away[pid] != t.away[pid] { // its name may be known as that of what is a surrogate now, or of the node before
 			s.gone = append(s.gone, &process{node: t.self, pid: pid})
 		}
 	}
@@ -137,7 +137,7 @@ func (t *Table) apply(n id.Node, rep *PollReply, began time.Time) (s stale) {
 	p.instance, p.at, p.boot = rep.GetInstance(), rep.GetAt(), rep.GetBoot()
 	if rep.GetFull() {
 		p.filling = make(map[id.PID]*process, len(rep.GetProcesses()))
-		p.has = [len(files)]bool{fileWhere: true}
+		p.has = [len(files)]bool{fileWhere: true, fileGoto: true}
 		for i, f := range files {
 			p.has[i] = p.has[i] || slices.Contains(rep.GetFiles(), f.name)
 		}
@@ -248,6 +248,9 @@ func (t *Table) find(pid id.PID) *process {
 }
 
 func (t *Table) get(pid id.PID) *process {
+	if p := t.peers[t.away[pid]]; p != nil && p.procs[pid] != nil { // the node that it has left may not have said so yet
+		return p.procs[pid]
+	}
 	if q := t.guests[pid]; q != nil {
 		return q
 	}

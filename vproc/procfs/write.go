@@ -16,7 +16,8 @@ const writers = 1<<unix.CAP_SYS_RESOURCE | 1<<unix.CAP_SYS_NICE | 1<<unix.CAP_SY
 
 // setattr answers as proc(5) does: modes and owners are the kernel's, and O_TRUNC means nothing.
 func (t *tree) setattr(r *fuse.Request) {
-	if set := r.SetattrIn().Set; split(r.Node).kind != kindRemote || set&(fuse.SetMode|fuse.SetUID|fuse.SetGID) != 0 || set&fuse.SetSize == 0 {
+	i, set := split(r.Node), r.SetattrIn().Set
+	if i.kind != kindRemote && !isGoto(i) || set&(fuse.SetMode|fuse.SetUID|fuse.SetGID) != 0 || set&fuse.SetSize == 0 {
 		r.Error(unix.EPERM)
 		return
 	}
@@ -27,6 +28,10 @@ func (t *tree) setattr(r *fuse.Request) {
 // It is not interrupted and not repeated: when the answer is lost, it is EIO, and nobody knows.
 func (t *tree) write(r *fuse.Request) {
 	i := split(r.Node)
+	here := isGoto(i)
+	if here {
+		i = split(processID(t.table.itself(), i.pid).remote(fileGoto, 0))
+	}
 	if i.kind != kindRemote || i.file() >= len(files) || !files[i.file()].writable() {
 		t.wait(r, func(context.Context) { t.refuse(r) })
 		return
@@ -36,7 +41,7 @@ func (t *tree) write(r *fuse.Request) {
 		return
 	}
 	t.wait(r, func(context.Context) {
-		if t.table.on(i.node, i.pid) == nil {
+		if !here && t.table.on(i.node, i.pid) == nil {
 			r.Error(unix.ESRCH)
 			return
 		}
@@ -57,7 +62,9 @@ func (t *tree) write(r *fuse.Request) {
 		// Only now: the kernel holds the pages while it waits for the answer. They have what was written,
 		// which is not what is to be read.
 		_ = t.conn.Invalidate(r.Node, true)
-		t.fresh.refresh(t.ctx, patience, false, false, i.node)
+		if !here {
+			t.fresh.refresh(t.ctx, patience, false, false, i.node)
+		}
 	})
 }
 

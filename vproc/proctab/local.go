@@ -231,8 +231,17 @@ func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
 }
 
 func (l *Local) where(ctx context.Context, c *api.Call, req api.WhereProcess) error {
+	n, err := l.Where(ctx, req)
+	if err != nil {
+		return err
+	}
+	return c.Reply(api.ProcessPlace{PID: req.PID, Node: n, Home: req.PID.Home()})
+}
+
+// Where is the node that runs a process.
+func (l *Local) Where(ctx context.Context, req api.WhereProcess) (id.Node, error) {
 	if req.PID <= 0 || req.PID > maxPID {
-		return errno.New(errno.Invalid, "where", 0, "%d is not a process ID", req.PID)
+		return 0, errno.New(errno.Invalid, "where", 0, "%d is not a process ID", req.PID)
 	}
 	timeout := nodeTimeout(req.Timeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
@@ -243,13 +252,10 @@ func (l *Local) where(ctx context.Context, c *api.Call, req api.WhereProcess) er
 		n = moved
 		exists, _, err = l.existsOn(ctx, n, req.PID, timeout)
 	}
-	if err != nil {
-		return err
+	if err == nil && !exists {
+		err = errno.New(errno.NotFound, "where", 0, "no process %d on node %d, where it would be", req.PID, n)
 	}
-	if !exists {
-		return errno.New(errno.NotFound, "where", 0, "no process %d on node %d, where it would be", req.PID, n)
-	}
-	return c.Reply(api.ProcessPlace{PID: req.PID, Node: n, Home: req.PID.Home()})
+	return n, err
 }
 
 // existsOn reports whether node n has a process, or where it lives.

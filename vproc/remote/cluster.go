@@ -44,11 +44,11 @@ import (
 //
 //	rexecve(char *path, char **argv, char **envp, int node)
 //
-// is not answered here, but by vproc/ptrace.
+// is not answered here, but by vproc/ptrace, and so are
 //
-//	rfork, migrate
+//	rfork(int node), migrate(int node)
 //
-// are reserved: ENOSYS.
+// by vproc/rexec.
 const (
 	infoSize    = 104
 	infoVersion = 1

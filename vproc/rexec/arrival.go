@@ -20,9 +20,10 @@ import (
 	"ssi/vproc/image"
 )
 
-// arrival is a process that moves here. Once it runs it is a command like others.
+// arrival is a process that moves here. Once it runs it is a command like others, unless this is its home.
 type arrival struct {
 	*command
+	doubt     doubt
 	stream    lively
 	listening sync.WaitGroup
 }
@@ -30,14 +31,26 @@ type arrival struct {
 // arrive serves a stream of kind Moves, and then its process.
 func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
-	req, _, err := readOpening(lively{conn})
+	var j journey
+	var req *request
+	err := binary.Read(lively{conn}, binary.BigEndian, &j)
+	if err == nil {
+		req, _, err = readOpening(lively{conn})
+	}
 	if err != nil || req == nil || req.spec.Place.PID == 0 || d.c.Places == nil {
 		refuse(conn, lost(errno.Invalid, d.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
 		return
 	}
-	a := &arrival{command: d.newCommand(from, req), stream: lively{conn}}
-	a.place, a.left = req.spec.Place, make(chan bool, 1)
-	if f := d.enter(d.ctx, a.command, from, &d.commands); f != nil {
+	a := &arrival{command: d.newCommand(j.Home, req), stream: lively{conn}, doubt: doubt{from, req.bond, from != j.Home}}
+	a.doubt.Bond.Inode, a.left, req.exact = j.Inode, make(chan bool, 1), j.Exact
+	a.in.limit += pipeSize // what the node before has given back
+	build := a.build
+	if j.Home == d.c.Node {
+		a.from, build = 0, a.comeHome
+	} else {
+		a.place = req.spec.Place
+	}
+	if f := d.enter(d.ctx, a.command, a.from, &d.commands); f != nil {
 		refuse(conn, f)
 		return
 	}
@@ -48,33 +61,43 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	defer d.unbind(a.command)
 	defer func() { _ = a.conn.Close() }()
 	defer a.listening.Wait()
-	if err := a.build(); err != nil {
+	in, err := image.ReadHead(a.stream)
+	if err == nil {
+		err = build(in)
+	}
+	if err != nil {
 		a.discard()
 		refuse(conn, lost(errno.Other, d.c.Node, "%w", err))
 		return
 	}
 	_, _ = a.stream.Write(frame(moveRuns))
-	a.serve()
+	if a.from != 0 {
+		a.serve()
+	} else {
+		a.passSignals()
+	}
 }
 
 // build returns when the process runs, or is never going to.
-func (a *arrival) build() error {
-	in, err := image.ReadHead(a.stream)
-	if err != nil {
-		return err
-	}
+func (a *arrival) build(in *image.Reader) error {
 	if err := a.makeIdle(); err != nil {
 		return err
 	}
 	d, pid := a.s, a.place.PID
 	d.TellStandIn(pid, true) // until it has left, the process is the one over there
 	defer d.TellStandIn(pid, false)
+	r, err := image.Prepare(d.ctx, int(pid), in, a.tellLacks)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
 	return sys.OnThread(func() error {
-		p, err := image.Seize(d.ctx, int(pid))
+		p, err := image.Seize(d.ctx, int(pid), nil)
 		if err != nil {
 			return err
 		}
-		if err = image.Restore(d.ctx, p, in, image.Options{Lacks: a.tellLacks}); err == nil {
+		err = r.Restore(p)
+		if r.Close(); err == nil {
 			err = a.awaitCommit()
 		}
 		if err != nil {
@@ -124,7 +147,7 @@ func (a *arrival) tellLacks(inodes []uint32) error {
 
 // awaitCommit says that the process could run, and waits until it is known whether it has left. No time decides that.
 func (a *arrival) awaitCommit() error {
-	doubt := note(noteDoubt, wire.Append(nil, ask{a.from, a.req.bond})...)
+	doubt := note(noteDoubt, wire.Append(nil, a.doubt)...)
 	_, _ = a.stream.Write(frame(moveReady)) // it may have arrived, whatever the error is
 	a.listening.Go(a.listen)
 	for {
@@ -144,25 +167,34 @@ func (a *arrival) awaitCommit() error {
 
 // listen takes the rest of the stream.
 func (a *arrival) listen() {
-	in := frameReader{r: a.stream}
+	in, runs := frameReader{r: a.stream}, false
 	for {
 		k, data, err := in.next()
 		switch {
 		case err != nil:
+			if runs && a.doubt.Guest { // who has asked for the move may ask its home next where it is
+				soon(a.s.ctx, failTime, a.resumed.Load)
+			}
 			_ = a.stream.Close()
 			return
 		case k == moveBack:
 			a.decide(false)
 			return
-		case k == moveGo:
+		case k == moveGo && a.from != 0: // at home the surrogate says when
+			runs = true
 			a.decide(true)
 		case k == kindInfo:
-			if info, ok := decodeInfo(data); ok && info.Code < 0 && info.Code != siTKill {
-				_ = a.p.sendInfo(info)
-			} else if ok {
-				a.p.sendAs(info)
-			}
+			a.pass(data)
 		}
+	}
+}
+
+// pass gives the process the signal of a kindInfo.
+func (a *arrival) pass(data []byte) {
+	if info, ok := decodeInfo(data); ok && info.Code < 0 && info.Code != siTKill {
+		_ = a.p.sendInfo(info)
+	} else if ok {
+		a.p.sendAs(info)
 	}
 }
 
@@ -173,6 +205,9 @@ func (a *arrival) discard() {
 		return
 	}
 	defer func() { _ = a.p.pidfd.Close() }()
+	if a.from == 0 { // it is the surrogate
+		return
+	}
 	_ = a.p.send(unix.SIGKILL, 0)
 	select {
 	case <-a.p.events:

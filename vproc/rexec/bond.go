@@ -90,6 +90,7 @@ func (d *Daemon) resume(from id.Node, r resumption, conn net.Conn) *Failure {
 		return lost(errno.NotFound, d.c.Node, "the command is not there any more, nor its result")
 	}
 	c.decide(true)
+	c.resumed.Store(true)
 	c.joining.Lock()
 	defer c.joining.Unlock()
 	s := c.conn.(lasting).Stream

@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"os"
@@ -35,6 +36,14 @@ type command struct {
 
 	place proc.Place // of its surrogate, which it has; or none
 	left  chan bool  // of a process that moves here: whether it has left its node; of capacity 1
+
+	// For its move to the next node: see onward.go.
+	serving atomic.Bool             // all that serve sets up is there
+	resumed atomic.Bool             // its caller has connected since it began
+	tries   atomic.Uint32           // how often the caller was told of one
+	telling sync.Mutex              // held from then until its end is told
+	answers chan []byte             // what that said last; of capacity 1
+	moved   atomic.Pointer[handing] // nil: it has not
 
 	late   signalQueue   // signals that the kernel had no room for
 	stops  atomic.Uint32 // number of the last stop, if there is no terminal; 0: none yet
@@ -116,11 +125,12 @@ func (c *command) serve() {
 		close(c.leader)
 	}
 	c.others.Go(c.watch)
+	c.serving.Store(true)
 	c.read()
 	close(c.done)
 	_ = c.conn.Close()
 	c.in.close()
-	if c.gone || closed(c.exited) || c.orphaned() {
+	if c.gone || closed(c.exited) || c.moved.Load() != nil || c.orphaned() {
 		defer func() { _ = c.p.pidfd.Close() }() // the others may use it
 	} else {
 		c.s.hang.add(c.p)
@@ -156,6 +166,12 @@ func (c *command) read() {
 			c.proceed(proc.NoSignal, 0)
 		case k == kindWindow && len(data) == 4 && c.f.terminal() != nil:
 			_ = pty.SetSize(c.f.terminal(), binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:]))
+		case k == kindMoveAnswer && len(data) == 2:
+			select {
+			case <-c.answers:
+			default:
+			}
+			c.answers <- bytes.Clone(data)
 		case k == kindSignal && len(data) == 1 && data[0] > 0 && data[0] <= 64:
 			c.signal(unix.Signal(data[0]))
 		case k == kindInfo:
@@ -238,6 +254,10 @@ func (c *command) watch() {
 		return
 	}
 	c.endTTY()
+	if h := c.moved.Load(); h != nil {
+		c.handOver(h)
+		return
+	}
 	c.settleInput()
 	if held := c.held.Load(); held != 0 { // before the outputs go on
 		c.write(frame(kindClosed, byte(held)))

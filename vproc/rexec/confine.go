@@ -1,10 +1,8 @@
 package rexec
 
 import (
-	"errors"
 	"io"
 	"os"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -64,15 +62,7 @@ func mountsAround(pid int32) (mountinfo []byte, err error) {
 		return nil, err
 	}
 	defer func() { _ = proc.Close() }()
-	ns, err := os.Open("/proc/" + strconv.Itoa(int(pid)) + "/ns/mnt")
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = ns.Close() }()
-	err = sys.OnThread(func() error {
-		if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(int(ns.Fd()), unix.CLONE_NEWNS)); err != nil {
-			return err
-		}
+	err = sys.InMounts(int(pid), func() error {
 		fd, err := unix.Openat(int(proc.Fd()), "thread-self/mountinfo", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		if err != nil {
 			return err

@@ -22,6 +22,7 @@ const (
 	forControl = 'C' // the node role's number follows (2 bytes), then notes both ways
 	forCommand = 'R' // the number of the caller's node (2 bytes), then what opens a command
 	forArrival = 'M' // the same, then a stream of kind Moves
+	forOnward  = 'O' // the number of a target, then an order to move a command there: see onward.go
 )
 
 // A note is what the roles node and rexecd tell each other: frames of package resume.
@@ -37,7 +38,7 @@ const (
 	notePlaced             // to node: a process (4 bytes) lives here for its surrogate or not (1 byte)
 	noteRespawn            // to node: the role spawn hangs
 	noteAsk                // to node: has a caller ended? See bond
-	noteDoubt              // to node: has a process that waits here stayed where it was? As noteAsk
+	noteDoubt              // to node: has a process that waits here stayed where it was? A doubt
 )
 
 // note makes a frame.
@@ -186,6 +187,8 @@ func (c *control) peerDown(node id.Node, cause string) {
 func (c *control) take(k byte, data []byte) {
 	places := c.s.c.Places
 	pid := func() (id.PID, bool) { return id.PID(binary.BigEndian.Uint32(data)), data[4] == 1 }
+	var a ask
+	var d doubt
 	switch {
 	case k == noteAll:
 		places.ForgetGuests()
@@ -197,23 +200,22 @@ func (c *control) take(k byte, data []byte) {
 		if err := c.s.c.RestartSpawn(); err != nil {
 			c.s.log.Warn("spawn role", "op", "restart", "err", err)
 		}
-	case k == noteAsk || k == noteDoubt:
-		var a ask
-		if !wire.Decode(data, &a) {
-			return
-		}
-		select {
-		case c.asks <- struct{}{}:
-			c.wg.Go(func() {
-				if k == noteDoubt {
-					c.doubt(a)
-				} else {
-					c.ask(a)
-				}
-				<-c.asks
-			})
-		default:
-		}
+	case k == noteAsk && wire.Decode(data, &a):
+		c.inquire(func() { c.ask(a) })
+	case k == noteDoubt && wire.Decode(data, &d):
+		c.inquire(func() { c.doubt(d) })
+	}
+}
+
+// inquire asks a question of rexecd beside all else, if there is room for it.
+func (c *control) inquire(ask func()) {
+	select {
+	case c.asks <- struct{}{}:
+		c.wg.Go(func() {
+			ask()
+			<-c.asks
+		})
+	default:
 	}
 }
 

@@ -15,11 +15,14 @@ type credit struct {
 	window int
 	sent   uint64 // in all
 	taken  uint64 // in all
+	base   uint64 // of these, on the nodes that the command has left
+	most   int    // of window
+	paused bool
 	closed bool
 }
 
 func newCredit() *credit {
-	c := &credit{window: firstWindow}
+	c := &credit{window: firstWindow, most: stdinWindow}
 	c.change.L = &c.mu
 	return c
 }
@@ -29,7 +32,7 @@ func (c *credit) add(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.taken = min(c.taken+uint64(n), c.sent)
-	c.window = min(c.window+n, stdinWindow)
+	c.window = min(c.window+n, c.most)
 	c.change.Broadcast()
 }
 
@@ -37,7 +40,24 @@ func (c *credit) add(n int) {
 func (c *credit) set(taken uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.taken = min(taken, c.sent)
+	c.taken = min(c.base+taken, c.sent)
+}
+
+// pause has take wait, or go on, and reports whether all that it has given was taken.
+func (c *credit) pause(on bool) (idle bool) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.paused = on
+	c.change.Broadcast()
+	return c.ahead() == 0
+}
+
+// moved notes that another node counts from now on.
+func (c *credit) moved() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.base = c.taken
+	c.change.Broadcast()
 }
 
 // ahead is how much was sent and not taken; mu is held.
@@ -48,7 +68,7 @@ func (c *credit) ahead() int { return int(c.sent - c.taken) }
 func (c *credit) take(limit int) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for c.ahead() >= c.window && !c.closed {
+	for (c.paused || c.ahead() >= c.window) && !c.closed {
 		c.change.Wait()
 	}
 	if c.closed {

@@ -60,6 +60,8 @@ type Daemon struct {
 	asking   bool                         // askForCallers does not sleep
 	bound    chan struct{}                // of capacity 1: it shall not
 
+	idleMu sync.Mutex // of offerIdle
+
 	early earlyExits
 	news  news
 }
@@ -146,6 +148,8 @@ func (d *Daemon) serve(conn net.Conn) {
 		d.serveControl(node, conn)
 	case forArrival:
 		d.arrive(node, conn)
+	case forOnward:
+		d.sendOn(conn)
 	default:
 		d.open(node, conn)
 	}
@@ -202,8 +206,9 @@ func readOpening(r io.Reader) (*request, *resumption, error) {
 
 func (d *Daemon) newCommand(from id.Node, req *request) *command {
 	return &command{
-		reason: newReason(), s: d, from: from, req: req, in: newQueue(),
-		done: make(chan struct{}), exited: make(chan struct{}), leader: make(chan struct{}), fed: input{done: make(chan struct{})},
+		reason: newReason(), s: d, from: from, req: req, in: newQueue(stdinWindow),
+		answers: make(chan []byte, 1),
+		done:    make(chan struct{}), exited: make(chan struct{}), leader: make(chan struct{}), fed: input{done: make(chan struct{})},
 	}
 }
 

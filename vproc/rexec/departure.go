@@ -4,14 +4,13 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"os"
+	"net"
 	"slices"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -22,163 +21,118 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 )
 
-// departure is a process that moves to another node.
-type departure struct {
+// SIGMIGRATE pins a process that ignores it to its node. It is one that Linux never sends.
+const SIGMIGRATE = unix.SIGSTKFLT
+
+// moveOrder says which process is to move, and for whom.
+type moveOrder struct {
 	api.MigrateProcess
-	s       *Server
-	by      api.Peer
-	filters int // of seccomp that a process of the process space has
+	By      api.Peer
+	Call    *ownCall // nil: another process asks
+	Token   [tokenSize]byte
+	Inode   uint64 // of its pidfd
+	Filters int    // of seccomp that a process of the process space has
+	View    uint64 // the inode of the mount namespace that it has
+}
+
+// departure is a process that leaves this node: its home (leaving), or one where it is a command (onward).
+type departure struct {
+	moveOrder
+	told    func() // for inject.Seize
 	stream  lively
 	answers frameReader
-	order   movedOrder
+	began   time.Time
 	result  api.Migration
 }
 
-// HandleMigrate serves the method api.ProcessMigrate.
-func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
-	if !in.To.Valid() || in.PID <= 0 {
-		return errno.New(errno.Invalid, "", 0, "a process and a node are needed")
-	}
-	m := &departure{MigrateProcess: in, s: s, by: call.Peer, result: api.Migration{PID: in.PID, From: s.c.Node, To: in.To},
-		order: movedOrder{Node: in.To, Token: make([]byte, tokenSize)}}
-	_, _ = rand.Read(m.order.Token) // never fails
-	err := m.check()
-	if err == nil && in.To != s.c.Node {
-		err = m.run(ctx)
-	}
-	if err != nil {
-		return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", in.PID, err)
-	}
-	return call.Reply(m.result)
+func (m *departure) over(conn net.Conn) {
+	m.stream = lively{conn}
+	m.answers.r = m.stream
 }
 
-// check refuses what it can while the process runs.
-func (m *departure) check() error {
-	own, err := m.s.own.Privileges()
-	if err != nil {
-		return err
-	}
-	m.filters = own.Filters + 1
-	if m.s.c.Places.Hidden(m.PID) && m.PID.Home() != 0 {
-		return errno.New(errno.NotFound, "", m.s.c.Node, "it does not run on this node")
-	}
-	if m.s.c.Places.Here(m.PID) && m.To != m.s.c.Node {
-		return fmt.Errorf("it has come from node %d, and a process leaves only the node where it was made", m.PID.Home())
-	}
-	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.filters), m.inSpace())
+// hangUp waits until the other node is done with the process: it may be asked again at once.
+func (m *departure) hangUp() {
+	closeWrite(m.stream.Conn)
+	_ = m.stream.SetReadDeadline(time.Now().Add(failTime))
+	_, _ = io.Copy(io.Discard, m.stream.Conn)
 }
 
 // allowed is for root, and for who has all rights that the process has: as for ptrace(2).
-func (m *departure) allowed() error {
-	status, err := proc.File(int(m.PID), "status")
+func (o *moveOrder) allowed() error {
+	status, err := proc.File(int(o.PID), "status")
 	if err != nil {
 		return errno.New(errno.NotFound, "", 0, "there is no such process")
 	}
 	var st unix.Stat_t // it is root's if the process is not dumpable
-	own := unix.Stat(fmt.Sprintf("/proc/%d/status", m.PID), &st) == nil && st.Uid == m.by.UID && m.by.UID != 0 &&
-		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", m.by.UID) &&
+	own := unix.Stat(fmt.Sprintf("/proc/%d/status", o.PID), &st) == nil && st.Uid == o.By.UID && o.By.UID != 0 &&
+		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
 		len(bytes.Trim(proc.Field(status, "CapPrm"), "0")) == 0
-	if m.by.Scoped || !own && !m.by.Root() {
+	if o.Call == nil && (o.By.Scoped || !own && !o.By.Root()) {
 		return errno.New(errno.Permission, "", 0, "only its owner and root may move it")
+	}
+	if ignored, _ := strconv.ParseUint(string(proc.Field(status, "SigIgn")), 16, 64); ignored>>(SIGMIGRATE-1)&1 != 0 {
+		return errno.New(errno.Permission, "", 0, "it is pinned: it ignores SIGMIGRATE, which is SIGSTKFLT")
 	}
 	return nil
 }
 
-func (m *departure) inSpace() error {
-	view, err := m.s.c.View()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = view.Close() }()
-	ours, err1 := view.Stat()
-	its, err2 := os.Stat(fmt.Sprintf("/proc/%d/ns/mnt", m.PID))
-	if errors.Join(err1, err2) != nil || !os.SameFile(ours, its) || !inCluster(int32(m.PID)) {
+func (o *moveOrder) inSpace() error {
+	var st unix.Stat_t
+	if unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", o.PID), &st) != nil || st.Ino != o.View || !inCluster(int32(o.PID)) {
 		return errors.New("it is not in the process space, as services and the roles of ssi, or has mounts of its own")
 	}
 	return nil
 }
 
-// run moves it, or leaves it as it was.
-func (m *departure) run(ctx context.Context) error {
-	s := m.s
-	if err := s.beginMove(m.PID, [tokenSize]byte(m.order.Token)); err != nil {
-		return err
-	}
-	defer s.endMove(m.PID)
-	opening, cancel := context.WithTimeout(ctx, openTime)
-	defer cancel()
-	conn, err := s.c.Peers.OpenBulk(opening, m.To, Moves, nil)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = conn.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	m.stream = lively{conn}
-	m.answers.r = m.stream
-	err = sys.OnThread(func() error {
-		began := time.Now()
-		p, err := image.Seize(ctx, int(m.PID))
+// freeze stops the process and calls move, on a thread of its own. The process goes on here unless it has left.
+func (m *departure) freeze(ctx context.Context, move func(*inject.Process) (left bool, err error)) error {
+	return sys.OnThread(func() error {
+		m.began = time.Now()
+		p, err := image.Seize(ctx, int(m.PID), m.told)
 		if err != nil {
 			return err
 		}
-		snapshot, err := m.prepare(p)
-		if err == nil && !m.DryRun {
-			if err = m.commit(p); err == nil {
-				m.handOver(p, snapshot, began)
-				return nil
-			}
-			_, _ = m.stream.Write(frame(moveBack))
+		left, err := move(p)
+		if left {
+			return nil
 		}
-		m.result.Frozen = time.Since(began).Microseconds()
+		m.Call.refuse(p, err)
+		m.result.Frozen = time.Since(m.began).Microseconds()
 		return cmp.Or(err, p.Release())
 	})
-	closeWrite(conn)
-	_ = conn.SetReadDeadline(time.Now().Add(failTime))
-	_, _ = io.Copy(io.Discard, conn) // until the other node is done with it: it may be asked again at once
-	return err
 }
 
-func (s *Server) beginMove(pid id.PID, token [tokenSize]byte) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if _, is := s.moving[pid]; is {
-		return errno.New(errno.Exists, "", 0, "it is being moved")
-	}
-	if len(s.moving) >= maxMoves {
-		return errno.New(errno.Full, "", s.c.Node, "%d processes are leaving, which is the limit; try again", maxMoves)
-	}
-	s.moving[pid] = token
-	return nil
-}
-
-func (s *Server) endMove(pid id.PID) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.moving, pid)
-}
-
-// prepare has the other node make a copy that stands still; in a dry run, look whether it could.
-func (m *departure) prepare(p *inject.Process) (*image.Snapshot, error) {
+// describe describes the process as it is to go on elsewhere; streams is as for image.Take.
+func (m *departure) describe(p *inject.Process, streams *image.Streams) (*image.Snapshot, error) {
 	if err := cmp.Or(m.allowed(), m.inSpace()); err != nil { // it may have become another one meanwhile
 		return nil, err
 	}
-	s, err := image.Take(p, m.filters)
+	s, err := image.Take(p, m.Filters, streams)
 	if err != nil {
 		return nil, err
 	}
-	opening, err := m.request(p, s.Process)
-	if err = cmp.Or(s.Bound(), err); err != nil {
-		return nil, err
+	if m.Call != nil {
+		s.Return(m.Call.Thread, m.Call.Result)
+	}
+	return s, s.Bound()
+}
+
+// send has the other node make a copy that stands still; in a dry run, look whether it could.
+func (m *departure) send(s *image.Snapshot, home id.Node, req *request) error {
+	opening, err := req.append(wire.Append(nil, journey{Home: home, Inode: m.Inode, Exact: req.exact}))
+	if err != nil {
+		return err
 	}
 	_, _ = m.stream.Write(opening) // what follows fails then, too
 	w, err := image.WriteHead(m.stream, s.Process)
 	data, err := m.answer(moveLacks, err)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	m.result.Threads, m.result.Bytes = len(s.Threads), s.Size
 	var lacks []uint32
@@ -190,7 +144,7 @@ func (m *departure) prepare(p *inject.Process) (*image.Snapshot, error) {
 	if !m.DryRun {
 		_, err = m.answer(moveReady, s.Write(w, lacks))
 	}
-	return s, err
+	return err
 }
 
 // answer waits for a frame after something was sent. If that has failed, the other node may have said why.
@@ -211,55 +165,11 @@ func (m *departure) answer(want kind, sent error) ([]byte, error) {
 	return data, nil
 }
 
-// commit turns the process into its surrogate. From then on the copy is the only one.
-func (m *departure) commit(p *inject.Process) error {
-	exe, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	order, err := json.Marshal(m.order)
-	if err != nil {
-		return err
-	}
-	return p.Exec(exe, []string{"ssi", MovedRole}, []string{movedEnv + "=" + string(order)})
-}
-
-// handOver has the copy run, and passes on the signals that have come since it was made, until the surrogate does. If
-// anything fails, that has the copy run.
-func (m *departure) handOver(p *inject.Process, s *image.Snapshot, began time.Time) {
-	_, err := m.stream.Write(frame(moveGo))
-	m.s.c.Places.Away(m.PID, m.To)
-	m.s.awaitBack(m.PID)
-	_, err = m.answer(moveRuns, err)
-	m.result.Frozen = time.Since(began).Microseconds()
-	ctx, cancel := context.WithTimeout(m.s.ctx, startTime)
-	defer cancel()
-	known := slices.Concat(s.Pending, s.Threads[0].Pending)
-	var unsent []sys.Siginfo
-	failed := p.Intercept(ctx, func(raw []byte) bool {
-		info := sys.DecodeSiginfo(raw)
-		switch i := slices.IndexFunc(known, func(k []byte) bool { return bytes.Equal(k, raw) }); {
-		case i >= 0:
-			known = slices.Delete(known, i, i+1)
-		case info.Signal == unix.SIGPIPE && info.PID == int32(m.PID): // see RunMoved
-			return false
-		case ofTimer(&info):
-		case err == nil:
-			if _, err = m.stream.Write(infoFrame(&info)); err == nil {
-				break
-			}
-			fallthrough
-		case len(unsent) < heldSignals:
-			unsent = append(unsent, info)
-		}
-		return true
-	})
-	for _, info := range unsent { // the surrogate keeps them until it gets through
-		_ = unix.Kill(int(m.PID), info.Signal)
-	}
-	if err = cmp.Or(err, failed); err != nil {
-		m.s.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID, "peer", m.To, "err", err)
-	}
+// awaitRun waits until the copy runs, after moveGo was sent.
+func (m *departure) awaitRun(sent error) error {
+	_, err := m.answer(moveRuns, sent)
+	m.result.Frozen = time.Since(m.began).Microseconds()
+	return err
 }
 
 // ofTimer reports whether a signal is of a timer, which the copy has, too.

@@ -58,9 +58,15 @@
 //
 // # Moves
 //
-// A running process becomes such a command (departure.go, arrival.go; move.go has the stream between them), and what
-// stays of it the caller (moved.go). Each side has a thread for ptrace(2) meanwhile, and the target one more goroutine,
-// which reads. Unlike other commands it outlives its caller's node. maxMoves leave a node at a time.
+// A running process becomes such a command, and what stays of it the caller. Unlike other commands it outlives its
+// caller's node. Each side has a thread for ptrace(2) meanwhile, and the target one more goroutine, which reads.
+// maxMoves leave a node at a time.
+//
+//	migrate.go, calls.go      who asks, in the role node
+//	departure.go, move.go     what all moves share, and the stream between two nodes
+//	leaving.go, moved.go      from its home, by the role node; the surrogate
+//	onward.go, follow.go      from another node, by the role rexecd; the caller's part in that
+//	arrival.go, homecoming.go the target, in the role rexecd
 //
 // # Loss
 //
@@ -96,7 +102,8 @@
 //
 //	handlers.mu   the tables of a server; before news.mu and whereabouts, which guard who lives where
 //	hangups.mu, control.mu, idle.mu   leaves
-//	command.joining, command.wmu, caller.wmu   held while frames are written
+//	command.joining, command.wmu, caller.wmu   held while frames are written; the last also while its command moves
+//	command.telling   from the news of a move to that of its end; before command.wmu
 //	queue.mu, credit.mu   counters
 //
 // None of the first two lines is held while anything blocks but a note to the other role, for noteTime.

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -23,6 +24,7 @@ type files struct {
 	err     *os.File // nil: stderr goes to the terminal
 	control net.Conn // to the session leader; nil without a terminal
 	tty     *commandTTY
+	pipes   [3]uint64 // the inodes of the standard streams that are pipes
 }
 
 // open makes the files of a command. The user owns them, so that a program may
@@ -32,6 +34,11 @@ func (f *files) open(req *request) (err error) {
 		if err != nil {
 			f.closeChild()
 			f.close()
+		}
+		for i, ours := range []*os.File{f.in, f.out, f.err} {
+			if info, failed := ours.Stat(); failed == nil && ours != f.term {
+				f.pipes[i] = info.Sys().(*syscall.Stat_t).Ino
+			}
 		}
 	}()
 	if req.term != nil {

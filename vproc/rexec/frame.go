@@ -63,6 +63,13 @@ const (
 	lastKind = kindTTYPlace
 )
 
+// A command that moves on talks by frames that older nodes and callers take for others of a wrong length, and pass over.
+// Before the last moveNews, kindCredit, kindStdin and kindStdinEOF tell the caller what the command has not read.
+const (
+	kindMoveNews   = kindCredit // to the caller: a moveNews
+	kindMoveAnswer = kindWindow // to the command: its Try, and what becomes of the input at home (1 byte each)
+)
+
 // Bits of kindClosed before kindExit. After kindExit an output that others held and the
 // last of them has closed, while the other one is open, is told by a frame without data.
 const (

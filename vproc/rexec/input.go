@@ -20,7 +20,8 @@ type input struct {
 	given  uint64 // written to the pipe
 	told   uint64 // of these, what the caller was told of as taken
 	done   chan struct{}
-	closed bool // the end of the input is told to the command
+	closed bool   // the end of the input is told to the command
+	rest   []byte // what was taken from the queue and not given
 }
 
 // feed writes what the caller sends to the command's stdin, and tells how much the command
@@ -29,9 +30,12 @@ func (c *command) feed() {
 	defer close(c.fed.done)
 	slow := c.f.term == nil && setPipe(c.f.in, inputPage) == nil
 	for {
-		data, end := c.in.take()
+		data, end, ok := c.in.take()
+		if !ok {
+			return
+		}
 		for len(data) > 0 {
-			if slow && c.fed.given >= exactWindow {
+			if slow && c.fed.given >= exactWindow && !c.req.exact {
 				slow = false
 				growPipe(c.f.in)
 			}
@@ -42,6 +46,7 @@ func (c *command) feed() {
 			n, err := c.f.in.Write(part)
 			c.fed.given += uint64(n)
 			if err != nil || slow && !c.emptied() { // the command has closed it, or ended
+				c.fed.rest = data[n:]
 				return
 			}
 			data = data[n:]
@@ -79,9 +84,7 @@ func (c *command) settleInput() {
 	if c.f.in == nil || c.f.term != nil {
 		return
 	}
-	c.in.close()
-	_ = c.f.in.SetWriteDeadline(time.Unix(1, 0))
-	if !c.await(c.fed.done) || c.fed.closed {
+	if !c.stopFeed() || c.fed.closed {
 		return
 	}
 	left := 0
@@ -90,6 +93,13 @@ func (c *command) settleInput() {
 		c.write(frame(kindCredit, binary.BigEndian.AppendUint64(nil, taken)...))
 	}
 	_ = c.f.in.Close() // for others that still read
+}
+
+// stopFeed ends feed, and reports whether that has ended.
+func (c *command) stopFeed() bool {
+	c.in.close()
+	_ = c.f.in.SetWriteDeadline(time.Unix(1, 0))
+	return c.await(c.fed.done)
 }
 
 // endInput makes the command read the end of its stdin.
@@ -104,7 +114,7 @@ func (c *command) endInput() {
 	}
 }
 
-// queue holds input that was received and not yet written: at most stdinWindow
+// queue holds input that was received and not yet written: at most limit
 // bytes with what is being written.
 type queue struct {
 	mu     sync.Mutex
@@ -112,12 +122,13 @@ type queue struct {
 	data   []byte
 	spare  []byte // the buffer that take gave out last
 	used   int    // bytes in data and being written
+	limit  int
 	ended  bool
 	closed bool
 }
 
-func newQueue() *queue {
-	q := &queue{}
+func newQueue(limit int) *queue {
+	q := &queue{limit: limit}
 	q.change.L = &q.mu
 	return q
 }
@@ -126,7 +137,7 @@ func newQueue() *queue {
 func (q *queue) put(b []byte) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
-	if q.used+len(b) > stdinWindow {
+	if q.used+len(b) > q.limit {
 		return false
 	}
 	if !q.ended {
@@ -138,19 +149,26 @@ func (q *queue) put(b []byte) bool {
 }
 
 // take waits for data and removes it; end means that nothing follows. The data
-// is valid until the next take.
-func (q *queue) take() (data []byte, end bool) {
+// is valid until the next take. ok is false after close.
+func (q *queue) take() (data []byte, end, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.data) == 0 && !q.ended && !q.closed {
 		q.change.Wait()
 	}
 	if q.closed {
-		return nil, true
+		return nil, false, false
 	}
 	data, q.data = q.data, q.spare[:0]
 	q.spare = data
-	return data, q.ended
+	return data, q.ended, true
+}
+
+// left is what nobody has taken, and whether the end follows it.
+func (q *queue) left() (data []byte, end bool) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.data, q.ended
 }
 
 func (q *queue) done(n int) {

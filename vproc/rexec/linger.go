@@ -36,7 +36,7 @@ type estate struct {
 // the command did, and who reads gets all that is written, as after a local command. It
 // reports whether there is such a process.
 func (s *caller) linger(held byte) bool {
-	link, ok := s.conn.(lasting)
+	link, ok := s.link().(lasting)
 	if !ok || s.stdout == nil && s.o.Stdout != nil || s.stderr == nil && s.o.Stderr != nil {
 		return false // only this process can go on, or write to them
 	}

@@ -18,9 +18,9 @@ import (
 
 // More kinds of bulk streams.
 const (
-	// Moves is that of streams that each carry a process: a request, the head of its image, [moveLacks], the rest of
-	// its image, [moveReady], moveGo or moveBack, [moveRuns], kindInfo for each signal that came meanwhile. What is
-	// in brackets the target answers, or kindError.
+	// Moves is that of streams that each carry a process: a journey, a request, the head of its image, [moveLacks], the
+	// rest of its image, [moveReady], moveGo or moveBack, [moveRuns], kindInfo for each signal that came meanwhile.
+	// What is in brackets the target answers, or kindError.
 	Moves = "rexec.moves"
 	// Doubts is that of questions whether a process has left, when its stream has ended after moveReady.
 	Doubts = "rexec.doubts"
@@ -41,6 +41,20 @@ const (
 	// silentTime is how long either side of a move waits for the next bytes.
 	silentTime = 15 * time.Second
 )
+
+// journey is what the target must know of a move beside the command that the process is going to be.
+type journey struct {
+	Home  id.Node // that has its surrogate
+	Inode uint64  // of its pidfd on the node that it leaves
+	Exact bool    // see request.exact
+}
+
+// doubt is the question of a target whether the process has stayed at the node that it was to leave.
+type doubt struct {
+	Node  id.Node
+	Bond  bond // with the Inode of the journey
+	Guest bool // that node is not its home
+}
 
 // lively is a connection on which nothing waits for longer than silentTime.
 type lively struct{ net.Conn }
@@ -74,15 +88,20 @@ func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
 		return
 	}
 	defer func() { _ = daemon.Close() }()
+	splice(daemon, conn)
+}
+
+// splice connects the role rexecd with another node until both have closed; the latter has failTime for that.
+func splice(daemon, far net.Conn) {
 	var g sync.WaitGroup
 	defer g.Wait()
 	g.Go(func() {
-		_, _ = io.Copy(daemon, conn)
+		_, _ = io.Copy(daemon, far)
 		closeWrite(daemon)
 	})
-	_, _ = io.Copy(conn, daemon)
-	closeWrite(conn)
-	_ = conn.SetReadDeadline(time.Now().Add(failTime))
+	_, _ = io.Copy(far, daemon)
+	closeWrite(far)
+	_ = far.SetReadDeadline(time.Now().Add(failTime))
 }
 
 func closeWrite(conn net.Conn) {
@@ -94,15 +113,15 @@ func closeWrite(conn net.Conn) {
 // HandleDoubts serves a stream of kind Doubts. The answer is callerGone if no surrogate is ever going to come.
 func (s *Server) HandleDoubts(header []byte, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
-	var b bond
-	if !wire.Decode(header, &b) {
+	var d doubt
+	if !wire.Decode(header, &d) {
 		return
 	}
 	s.mu.Lock()
-	moving := s.moving[id.PID(b.Caller)] == b.Token
+	moving := s.moving[id.PID(d.Bond.Caller)] == d.Bond.Token
 	s.mu.Unlock()
-	answer := byte(callerLives)
-	if !moving && (callerIs(b) == callerGone || stayed(b)) {
+	answer, gone := byte(callerLives), callerIs(d.Bond) == callerGone
+	if !moving && (d.Guest && !gone && released(d.Bond) || !d.Guest && (gone || stayed(d.Bond))) {
 		answer = callerGone
 	}
 	_, _ = lively{conn}.Write([]byte{answer})
@@ -118,11 +137,17 @@ func stayed(b bond) bool {
 		!strings.Contains(string(env), base64.StdEncoding.EncodeToString(b.Token[:]))
 }
 
+// released reports whether the role rexecd has let a process go that it was to move. One that has moved it ends first.
+func released(b bond) bool {
+	status, err := proc.File(int(b.Caller), "status")
+	return err == nil && string(proc.Field(status, "TracerPid")) == "0" && callerIs(b) != callerGone
+}
+
 // doubt asks the node of a process that waits here, and tells rexecd if it has stayed there. No answer says nothing.
-func (c *control) doubt(a ask) {
+func (c *control) doubt(a doubt) {
 	ctx, cancel := context.WithTimeout(c.s.ctx, openTime)
 	defer cancel()
-	conn, err := c.s.c.Peers.OpenBulk(ctx, a.Node, Doubts, wire.Append(nil, a.Bond))
+	conn, err := c.s.c.Peers.OpenBulk(ctx, a.Node, Doubts, wire.Append(nil, a))
 	if err != nil {
 		return
 	}

@@ -18,7 +18,6 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
-	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 )
@@ -42,10 +41,10 @@ type movedOrder struct {
 }
 
 // request is what opens the move: the command that the process is going to be. It completes the order.
-func (m *departure) request(p *inject.Process, s *image.Process) ([]byte, error) {
+func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error) {
 	own, _ := proc.RelativesOf(int32(m.PID))
 	m.order.Name = cmp.Or(string(s.Threads[0].Name), "a process")
-	req := &request{files: noStdin, bond: bond{Token: [tokenSize]byte(m.order.Token), Caller: int32(m.PID)},
+	req := &request{files: noStdin, exact: true, bond: bond{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode},
 		spec: proc.Spec{Argv: []string{m.order.Name}, Dir: "/", Place: placeOf(int32(m.PID), &own),
 			UID: uint32(s.Credentials.Users[1]), GID: uint32(s.Credentials.Groups[1])}}
 	if req.spec.Place.PID == 0 {
@@ -54,14 +53,6 @@ func (m *departure) request(p *inject.Process, s *image.Process) ([]byte, error)
 	if soft := func(resource int) uint64 { return s.Limits[2*resource] }; soft(unix.RLIMIT_NOFILE) < surrogateFiles ||
 		soft(unix.RLIMIT_NPROC) < surrogateTasks || min(soft(unix.RLIMIT_AS), soft(unix.RLIMIT_DATA)) != unix.RLIM_INFINITY {
 		return nil, errors.New("its resource limits leave no room for a surrogate here")
-	}
-	pidfd, err := unix.PidfdOpen(p.PID, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = unix.Close(pidfd) }()
-	if req.bond.Inode, err = sys.Inode(pidfd); err != nil {
-		return nil, err
 	}
 	for _, f := range s.Files {
 		if f.Stream == 0 {
@@ -78,7 +69,7 @@ func (m *departure) request(p *inject.Process, s *image.Process) ([]byte, error)
 	if m.order.Terminal = req.tty != nil; m.order.Streams[0] {
 		req.files = 0
 	}
-	return req.append(nil)
+	return req, nil
 }
 
 // useTerminal has a standard stream of the command be a terminal like the device that a process has there.
@@ -122,6 +113,7 @@ func RunMoved([]string) int {
 	s := newCaller(o)
 	s.request, s.conn, s.placed = &api.ExecRequest{Token: order.Token}, lasting{&resume.Stream{}}, true
 	s.opened.Store(true)
+	s.credit.most = exactWindow // see request.exact
 	if order.Terminal {
 		if s.openControllingTTY(s.request); s.tty != nil {
 			s.tty.given(s, s.request.TTY.Files, true)

@@ -214,7 +214,7 @@ func ignoredBy(call *api.Call) uint64 {
 		return 0
 	}
 	const hup, interrupt, quit = 1 << (unix.SIGHUP - 1), 1 << (unix.SIGINT - 1), 1 << (unix.SIGQUIT - 1)
-	v &= hup | interrupt
+	v &= hup | interrupt | 1<<(SIGMIGRATE-1)
 	if v&interrupt != 0 {
 		v |= quit
 	}

@@ -75,6 +75,12 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 		in.Node = s.c.Node
 	}
 	r := &relay{s: s, node: in.Node, name: "the command", bonded: true, reason: newReason()}
+	switch pid := id.PID(call.Peer.PID); { // it may be a surrogate whose process has moved
+	case in.Node == s.c.Node:
+		s.c.Places.Back(pid)
+	case !in.Heir && s.c.Places.Elsewhere(pid) != 0:
+		s.c.Places.Away(pid, in.Node)
+	}
 	if !in.Heir { // the command has the place of the one before
 		if own, ok := proc.RelativesOf(call.Peer.PID); ok {
 			r.place = placeOf(call.Peer.PID, &own)

@@ -31,6 +31,9 @@ type request struct {
 	term  *api.Term // nil: no terminal
 	bond  bond      // none: the command ends with its connection
 	tty   *api.TTY  // only with a bond and without term: of a caller that has one
+	// exact is for a process that has left its home, and travels in its journey: of a pipe there it takes what it has
+	// read and no more, so that it can come back.
+	exact bool
 }
 
 const (

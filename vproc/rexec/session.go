@@ -22,10 +22,10 @@ import (
 )
 
 // caller is this process's side of a command that runs. The goroutine of run
-// owns it, and waits for the two others: receive and stdin.send.
+// owns it, and waits for the others: receive, stdin.send, keep and those of follow.go.
 type caller struct {
 	o        *Options
-	conn     link
+	conn     link             // see link
 	request  *api.ExecRequest // of a lasting link, as its opened
 	opened   atomic.Bool      // the command's side has answered
 	heir     bool             // this process goes on for one that has ended, see linger
@@ -38,6 +38,7 @@ type caller struct {
 	number   byte       // with a terminal: of the last kindContinue that made a stopped command go on
 	front    bool       // where the command was told to be: in the foreground of its terminal
 
+	moves   following
 	wmu     sync.Mutex           // writes to conn
 	placed  bool                 // the command has this process's PID, parent, process group and session
 	ignored map[unix.Signal]bool // what this process ignored at first; of a surrogate
@@ -111,16 +112,18 @@ func (s *caller) run(ctx context.Context) (ExitStatus, error) {
 	if s.tty != nil {
 		g.Go(func() { s.tty.watch(s) })
 	}
-	g.Go(s.receive)
 	g.Go(in.send)
 	ctx, cancel := context.WithCancelCause(ctx)
+	s.moves.ctx, s.moves.g, s.moves.in = ctx, &g, in
 	if l, ok := s.conn.(lasting); ok {
-		g.Go(func() { s.keep(ctx, l.Stream) })
+		s.moves.keeping.Go(func() { s.keep(ctx, l.Stream) })
 	}
+	g.Go(s.receive)
+	defer s.moves.keeping.Wait()
 	defer func() {
 		cancel(nil)
 		close(s.leaving)
-		_ = s.conn.Close()
+		_ = s.link().Close()
 		s.credit.close()
 		in.stop()
 		if s.tty != nil {
@@ -154,6 +157,8 @@ func (s *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 			switch {
 			case e.kind == kindPlaced:
 				s.placed = true
+			case e.kind == kindMoveNews:
+				s.tellPlace()
 			case e.kind == kindStopped && s.stopped > 0:
 				s.stopped--
 			case e.kind == kindStopped && s.term != nil && e.number != s.number: // it was told to go on since
@@ -266,7 +271,7 @@ func (s *caller) send(b []byte) {
 func (s *caller) receive() {
 	held := byte(0)
 	for {
-		k, data, err := s.conn.next()
+		k, data, err := s.link().next()
 		if err != nil {
 			s.tell(event{kind: kindError, status: ExitStatus{Code: 255}, err: s.lost(err)})
 			return
@@ -311,6 +316,10 @@ func (s *caller) take(k kind, data []byte) (event, bool) {
 		}
 	case k == kindTTYWanted && s.tty != nil:
 		wake(s.tty.wanted)
+	case k == kindStdin || k == kindStdinEOF:
+		s.moves.unread = append(s.moves.unread, frame(k, data...))
+	case k == kindMoveNews && len(data) == binary.Size(moveNews{}):
+		return event{kind: k}, s.hear(data)
 	case k == kindCredit && len(data) == 4:
 		s.credit.add(int(binary.BigEndian.Uint32(data)))
 	case k == kindCredit && len(data) == 8:

@@ -169,6 +169,15 @@ func (in *stdin) get(b []byte, look bool) (int, error) {
 	return n, err
 }
 
+// exact reports whether all that the command does not take is left to the next program.
+func (in *stdin) exact() bool {
+	if in.s.stdin == nil {
+		return in.s.o.Stdin == nil
+	}
+	info, err := in.s.stdin.Stat()
+	return err == nil && info.Mode().IsRegular() || in.pipe != nil && in.s.credit.exact()
+}
+
 // giveBack has the next program read a file from where the command stopped.
 func (in *stdin) giveBack() {
 	if in.pipe != nil {

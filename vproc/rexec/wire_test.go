@@ -100,11 +100,11 @@ func TestFailureOnTheWire(t *testing.T) {
 }
 
 func TestInputQueue(t *testing.T) {
-	q := newQueue()
+	q := newQueue(stdinWindow)
 	if !q.put(make([]byte, stdinWindow)) || q.put([]byte{1}) {
 		t.Error("the window is not kept")
 	}
-	data, end := q.take()
+	data, end, _ := q.take()
 	if len(data) != stdinWindow || end || q.put([]byte{1}) {
 		t.Error("what is being written does not count")
 	}
@@ -113,11 +113,11 @@ func TestInputQueue(t *testing.T) {
 		t.Error("no room after all was written")
 	}
 	q.end()
-	if data, end = q.take(); string(data) != "x" || !end {
+	if data, end, _ = q.take(); string(data) != "x" || !end {
 		t.Errorf("%q %v", data, end)
 	}
 	q.close()
-	if data, end = q.take(); data != nil || !end {
+	if _, _, open := q.take(); open {
 		t.Error("open after close")
 	}
 }

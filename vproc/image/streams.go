@@ -1,0 +1,107 @@
+package image
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Kinds that stay where they are. The process gets one of its new standard streams instead.
+const (
+	KindTerminal = "terminal"
+	KindStream   = "stream"
+)
+
+var errForeignTerminal = errors.New("a terminal that is not its standard input, output or error cannot be taken along")
+
+// Streams are the standard streams of a process whose real ones are on another node: this process has their other ends.
+// They stay, under whatever descriptors, and nothing else does.
+type Streams struct {
+	Pipes      [3]uint64 // the inodes of those that are pipes; else 0
+	Terminal   uint32    // the device of those that are a terminal, as TIOCGDEV says; else 0
+	TerminalAt int       // one of these
+}
+
+// asStream is for a file that cannot go with the process, for a reason. It may stay if it is standard input, output or
+// error.
+func (f *openFile) asStream(why error) error {
+	if !f.stay || f.fd > 2 || f.Descriptors[int32(f.fd)] || f.mode() != modeOf(f.fd) {
+		return why
+	}
+	f.Kind, f.Stream = KindStream, uint32(f.fd+1)
+	return nil
+}
+
+// modeOf is the access mode of a standard stream that is no terminal.
+func modeOf(stream int) int {
+	if stream == 0 {
+		return unix.O_RDONLY
+	}
+	return unix.O_WRONLY
+}
+
+// takeStream describes a file if it is one of Streams.
+func (s *Snapshot) takeStream(f *openFile) (bool, error) {
+	if isTerminal(f) {
+		device, err := unix.IoctlGetUint32(f.own, unix.TIOCGDEV)
+		if err != nil || device != s.streams.Terminal {
+			return false, cmp.Or(err, errForeignTerminal)
+		}
+		f.Kind, f.Values, f.Stream = KindTerminal, []uint64{uint64(device)}, uint32(s.streams.TerminalAt+1)
+		return true, nil
+	}
+	stream := slices.Index(s.streams.Pipes[:], f.stat.Ino)
+	if !strings.HasPrefix(f.link, "pipe:") || stream < 0 || f.mode() != modeOf(stream) {
+		return false, nil
+	}
+	for _, h := range s.others.files[f.link] {
+		if h.pid != os.Getpid() {
+			return false, sharedWith(h.pid)
+		}
+	}
+	f.Kind, f.Stream = KindStream, uint32(stream+1)
+	return true, nil
+}
+
+func reopenStream(r *Restorer, f *File) (int, error) { return r.keep(r.p.File(int(f.Stream) - 1)) }
+
+// A terminal is one of the standard streams, under whatever descriptor. Values is its device.
+
+func isTerminal(f *openFile) bool {
+	if f.stat.Mode&unix.S_IFMT != unix.S_IFCHR || f.stat.Rdev == unix.Mkdev(5, 2) { // the master of one
+		return false
+	}
+	_, err := unix.IoctlGetTermios(f.own, unix.TCGETS)
+	return err == nil
+}
+
+func describeTerminal(s *Snapshot, f *openFile) error {
+	device, err := unix.IoctlGetUint32(f.own, unix.TIOCGDEV)
+	if f.Values, f.Stream = []uint64{uint64(device)}, uint32(f.fd+1); err != nil || f.fd <= 2 {
+		return err
+	}
+	for _, other := range s.Files {
+		if other.Kind == KindTerminal && slices.Equal(other.Values, f.Values) {
+			f.Stream = other.Stream
+			return nil
+		}
+	}
+	return errForeignTerminal
+}
+
+// reopenTerminal makes an open file description of its own, which may be read and written.
+func reopenTerminal(r *Restorer, f *File) (int, error) {
+	fd, err := reopenStream(r, f)
+	if err != nil {
+		return -1, err
+	}
+	if _, err := unix.IoctlGetTermios(fd, unix.TCGETS); err != nil {
+		return -1, fmt.Errorf("descriptor %d has to be a terminal here, too", f.Stream-1)
+	}
+	return r.openAgain(fd, int(f.Flags))
+}

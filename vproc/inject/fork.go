@@ -1,0 +1,57 @@
+package inject
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+)
+
+// Fork has a thread that is at the end of a system call make a child, as if that call had been fork(2) of the C
+// library. The child stands still. Until it is released, or executes a program, it ends with its tracer.
+func (t *Thread) Fork(ctx context.Context) (*Process, error) {
+	var b Batch
+	address := make([]byte, 8)
+	b.Call("PR_GET_TID_ADDRESS", unix.SYS_PRCTL, unix.PR_GET_TID_ADDRESS, address)
+	if err := t.Run(&b); err != nil {
+		return nil, err
+	}
+	flags, word, noted := unix.CLONE_PTRACE|int(unix.SIGCHLD), binary.NativeEndian.Uint64(address), int32(0)
+	if t.p.Read(word, &noted) == nil && int(noted) == t.TID { // where glibc keeps the number of a thread
+		flags |= unix.CLONE_CHILD_SETTID | unix.CLONE_CHILD_CLEARTID
+	}
+	pid, err := t.Call("fork", unix.SYS_CLONE, flags, 0, 0, word, 0)
+	if err != nil {
+		return nil, err
+	}
+	parent := t.p
+	p := &Process{PID: int(pid), heard: map[int]unix.WaitStatus{}, code: parent.code, covered: parent.covered,
+		scratch: parent.scratch, room: parent.room}
+	if ws, early := parent.heard[p.PID]; early {
+		p.heard[p.PID] = ws
+	}
+	child := &Thread{TID: p.PID, p: p}
+	p.Threads = []*Thread{child}
+	if p.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
+		_ = unix.Kill(p.PID, unix.SIGKILL)
+		return nil, err
+	}
+	if err = child.awaitStop(ctx); err == nil {
+		err = child.setOptions(unix.PTRACE_O_EXITKILL)
+	}
+	if err == nil {
+		p.Memory, err = openMemory(p.PID)
+	}
+	if err == nil {
+		child.Registers, child.Mask = t.Registers, t.Mask
+		child.Registers.AX = 0
+		err = p.Tidy()
+	}
+	if err != nil {
+		p.End()
+		return nil, fmt.Errorf("its child: %w", err)
+	}
+	t.Registers.AX = uint64(pid)
+	return p, t.store()
+}

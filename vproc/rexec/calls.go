@@ -1,0 +1,203 @@
+package rexec
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+)
+
+// ownCall is the system call by which a process has asked to move. Its thread waits for the gate, and cannot be
+// stopped before that has answered; the answer is EAGAIN, which the program sees only if this daemon is killed.
+type ownCall struct {
+	Thread  int
+	Result  int64      // on the target
+	Refusal unix.Errno // if it stays; 0: by ErrnoOf
+}
+
+// refuse has the call fail. c may be nil.
+func (c *ownCall) refuse(p *inject.Process, why error) {
+	if c == nil || why == nil {
+		return
+	}
+	if t := p.Thread(c.Thread); t != nil {
+		t.Registers.AX = uint64(-int64(c.errno(why)))
+	}
+}
+
+func (c *ownCall) errno(why error) unix.Errno {
+	if c.Refusal != 0 {
+		return c.Refusal
+	}
+	return ErrnoOf(why)
+}
+
+// ErrnoOf is what a system call says of a move that was refused.
+func ErrnoOf(why error) unix.Errno {
+	switch errno.KindOf(why) {
+	case errno.NotFound, errno.Invalid:
+		return unix.EINVAL
+	case errno.Permission:
+		return unix.EPERM
+	case errno.Unavailable, errno.Fenced, errno.Timeout:
+		return unix.EHOSTDOWN
+	case errno.Exists, errno.Full:
+		return unix.EAGAIN
+	}
+	return unix.EOPNOTSUPP
+}
+
+// Migrate serves the system call migrate of a thread. The result is for the gate to answer, soon.
+func (s *Server) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
+	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.migrate)
+}
+
+// Follow moves a process to a node, where its thread makes the call again in which it waits for the gate. If it stays, that
+// fails with refusal.
+func (s *Server) Follow(pid id.PID, tid int, to id.Node, refusal unix.Errno) unix.Errno {
+	return s.serveCall(pid, to, &ownCall{Thread: tid, Result: inject.Again, Refusal: refusal}, s.migrate)
+}
+
+// Fork serves the system call rfork, as Migrate does.
+func (s *Server) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
+	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.fork)
+}
+
+// serveCall calls move, and returns when that has ended or waits for the caller to stop.
+func (s *Server) serveCall(pid id.PID, to id.Node, c *ownCall, move func(context.Context, *departure) error) unix.Errno {
+	answer := make(chan unix.Errno, 2)
+	m := &departure{moveOrder: moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Call: c},
+		told: sync.OnceFunc(func() { answer <- unix.EAGAIN })}
+	if !s.beside(func() {
+		err := move(s.ctx, m)
+		if err == nil {
+			answer <- 0
+			return
+		}
+		s.log.Info("a process that asks for it does not move", "op", "migrate", "pid", pid, "peer", to, "err", err)
+		answer <- c.errno(err)
+	}) {
+		return unix.EAGAIN
+	}
+	return <-answer
+}
+
+// beside calls f on a goroutine that Close waits for, unless that was called.
+func (s *Server) beside(f func()) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.closed {
+		s.wg.Go(f)
+	}
+	return !s.closed
+}
+
+// fork gives a process a child, and moves that. If it cannot move, it never was.
+func (s *Server) fork(ctx context.Context, m *departure) error {
+	if err := s.check(m); err != nil {
+		return err
+	}
+	fork := func() error { return sys.OnThread(func() error { return s.forkFrozen(ctx, m) }) }
+	if m.To == s.c.Node {
+		return fork()
+	}
+	return s.withTarget(ctx, m, fork)
+}
+
+func (s *Server) forkFrozen(ctx context.Context, m *departure) (err error) {
+	m.began = time.Now()
+	parent, err := image.Seize(ctx, int(m.PID), m.told)
+	if err != nil {
+		return err
+	}
+	call := m.Call
+	defer func() {
+		call.refuse(parent, err)
+		err = errors.Join(err, parent.Release())
+	}()
+	thread := parent.Thread(call.Thread)
+	if thread == nil {
+		return inject.ErrEnded
+	}
+	child, err := thread.Fork(ctx)
+	if e := unix.Errno(0); errors.As(err, &e) {
+		call.Refusal = e // as of fork(2)
+	}
+	if err != nil {
+		return err
+	}
+	if m.To == s.c.Node {
+		return child.Release()
+	}
+	m.PID, m.Call = id.PID(child.PID), &ownCall{Thread: child.PID}
+	if err = s.beginMove(m); err == nil {
+		defer s.endMove(m.PID)
+		_, err = s.leaveHome(m, child)
+	}
+	if err != nil {
+		child.End()
+		_, _ = thread.Call("", unix.SYS_WAIT4, child.PID, 0, 0, 0)
+	}
+	return err
+}
+
+// gotoTime is for how long who writes to /proc/PID/goto waits for the result, and for how long the move of a process
+// that writes its own is tried: a shell has a child most of the time.
+const gotoTime = 2 * time.Second
+
+// Goto serves a write to /proc/PID/goto by a user. A move that takes long goes on afterwards, and so does that of a
+// process that writes itself, when it has closed the file.
+func (s *Server) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
+	order := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
+	if err := s.check(&departure{moveOrder: order}); err != nil {
+		return ErrnoOf(err)
+	}
+	answer := make(chan unix.Errno, 2)
+	if !s.beside(func() {
+		err := errors.New("it keeps /proc/PID/goto open")
+		move := func() bool { err = s.migrate(s.ctx, &departure{moveOrder: order}); return err == nil }
+		if hasGoto(pid) {
+			answer <- 0
+			soon(s.ctx, gotoTime, func() bool { return !hasGoto(pid) && move() })
+		} else {
+			move()
+		}
+		if err != nil {
+			s.log.Info("a process does not move by goto", "op", "migrate", "pid", pid, "peer", to, "err", err)
+			answer <- ErrnoOf(err)
+			return
+		}
+		answer <- 0
+	}) {
+		return unix.EAGAIN
+	}
+	select {
+	case e := <-answer:
+		return e
+	case <-time.After(gotoTime):
+		return 0
+	}
+}
+
+// hasGoto reports whether a process has such a file open.
+func hasGoto(pid id.PID) bool {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+	return slices.ContainsFunc(fds, func(fd int) bool {
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+		return strings.HasPrefix(file, "/proc/") && strings.HasSuffix(strings.TrimSuffix(file, " (deleted)"), "/goto")
+	})
+}

@@ -1,0 +1,309 @@
+package rexec
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/bits"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/proc"
+	"ssi/internal/pty"
+	"ssi/internal/resume"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+)
+
+// A command that has its caller's place moves on by the role rexecd, which has all of it. The role node gives that a
+// socket, which it connects with the target, and the moveOrder as JSON. The answers are frames.
+const (
+	onwardTold = kindAwake // see inject.Seize
+	onwardDone = kindExit  // an api.Migration as JSON; or kindError
+)
+
+// quietTime is how long a caller may take to pass on all that its command has written.
+const quietTime = 2 * time.Second
+
+// sendOn has the role rexecd move a command.
+func (s *Server) sendOn(m *departure) error {
+	daemon, err := s.daemon.dial(forOnward, m.To)
+	if err != nil {
+		return errno.New(errno.Unavailable, "", s.c.Node, "the role rexecd does not answer: %w", err)
+	}
+	defer func() { _ = daemon.Close() }()
+	ours, theirs, err := sys.SocketPair(unix.SOCK_STREAM, "a move")
+	if err != nil {
+		return err
+	}
+	defer func() { _ = ours.Close() }()
+	_, _, err = daemon.(*net.UnixConn).WriteMsgUnix([]byte{0}, unix.UnixRights(int(theirs.Fd())), nil)
+	if err = cmp.Or(err, theirs.Close(), json.NewEncoder(daemon).Encode(m.moveOrder)); err != nil {
+		return err
+	}
+	var g sync.WaitGroup
+	defer g.Wait()
+	g.Go(func() { splice(ours, m.stream.Conn) })
+	for in := (frameReader{r: daemon}); ; {
+		switch k, data, err := in.next(); {
+		case err != nil:
+			return errno.New(errno.Unknown, "", s.c.Node, "the role rexecd has ended: %w", err)
+		case k == onwardDone:
+			return json.Unmarshal(data, &m.result)
+		case k == onwardTold && m.told != nil:
+			m.told()
+		case k == kindError:
+			f, err := decodeFailure(data)
+			if err != nil {
+				return err
+			}
+			return f.Err
+		}
+	}
+}
+
+// sendOn serves such an order.
+func (d *Daemon) sendOn(conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	m := &departure{told: func() { _, _ = conn.Write(frame(onwardTold)) }}
+	stream, err := takeOrder(conn, &m.moveOrder)
+	if err == nil {
+		defer func() { _ = stream.Close() }()
+		m.over(stream)
+		defer m.hangUp()
+		m.result.PID, m.result.From, m.result.To = m.PID, d.c.Node, m.To
+		err = d.moveOn(m)
+	}
+	result, _ := json.Marshal(m.result) // it has numbers only
+	answer := frame(onwardDone, result...)
+	if e, ours := errors.AsType[*errno.Error](err); ours {
+		answer = (&Failure{Err: e}).frame()
+	} else if err != nil {
+		answer = lost(errno.Other, 0, "%w", err).frame()
+	}
+	_, _ = lively{conn}.Write(answer)
+}
+
+func takeOrder(conn net.Conn, o *moveOrder) (stream net.Conn, err error) {
+	_ = conn.SetReadDeadline(time.Now().Add(openTime))
+	oob := make([]byte, unix.CmsgSpace(4))
+	_, n, _, _, err := conn.(*net.UnixConn).ReadMsgUnix(make([]byte, 1), oob)
+	fds, _ := sys.Rights(oob[:max(n, 0)])
+	if len(fds) != 1 {
+		return nil, cmp.Or(err, resume.ErrFrame)
+	}
+	file := os.NewFile(uintptr(fds[0]), "a move")
+	defer func() { _ = file.Close() }()
+	if err := json.NewDecoder(conn).Decode(o); err != nil {
+		return nil, err
+	}
+	return net.FileConn(file)
+}
+
+// handing is where a command has gone.
+type handing struct {
+	news  moveNews
+	stdin *os.File // the end of that pipe that the process had; may be nil
+}
+
+// moveOn moves a command, or leaves it as it was.
+func (d *Daemon) moveOn(m *departure) error {
+	var c *command // it is served a moment after it has begun to run
+	if !soon(d.ctx, failTime, func() bool { c = d.placed(int32(m.PID)); return c != nil }) {
+		return errors.New("nobody stands for it any more on the node where it was made")
+	}
+	return m.freeze(d.ctx, func(p *inject.Process) (left bool, err error) {
+		stay, err := c.quiet(m.To == c.from)
+		defer func() { stay <- !left }()
+		if err != nil {
+			return false, err
+		}
+		snapshot, err := m.describe(p, c.streams())
+		if err != nil {
+			return false, err
+		}
+		req, err := c.next(m.Token)
+		if err != nil {
+			return false, err
+		}
+		if err := m.send(snapshot, c.from, req); err != nil || m.DryRun {
+			return false, err
+		}
+		h := &handing{news: moveNews{What: moveDone, Node: m.To, Token: m.Token}, stdin: stdinOf(snapshot.Process)}
+		if m.To == c.from {
+			h.news.What = moveHome
+		}
+		later := snapshot.Later()
+		if !c.p.alive() || closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
+			_ = h.stdin.Close()
+			_, _ = m.stream.Write(frame(moveBack))
+			return false, errors.New("it was ended meanwhile")
+		}
+		c.moved.Store(h) // the commit: from now on its end is no end
+		p.End()
+		_, err = m.stream.Write(frame(moveGo))
+		for _, raw := range later {
+			if info := sys.DecodeSiginfo(raw); !ofTimer(&info) {
+				_, _ = m.stream.Write(infoFrame(&info))
+			}
+		}
+		if err := m.awaitRun(err); err != nil {
+			d.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
+				"peer", m.To, "err", err)
+		}
+		return true, nil
+	})
+}
+
+// placed is the command that runs in the place of a caller, or nil.
+func (d *Daemon) placed(pid int32) *command {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for _, c := range d.bonds {
+		if c.serving.Load() && c.place.PID == pid && d.running[pid] == c.p && !closed(c.done) {
+			return c
+		}
+	}
+	return nil
+}
+
+// quiet waits until the caller has all that the command has written, and sends nothing more. In the end it must be told
+// by stay whether the command does.
+func (c *command) quiet(home bool) (stay chan<- bool, err error) {
+	stays, try := make(chan bool, 1), uint8(c.tries.Add(1))
+	late := time.NewTimer(quietTime)
+	defer late.Stop()
+	const unheard = "what it has written is not being read, or its caller on node %d is of an older ssi"
+	if !soon(c.s.ctx, quietTime, func() bool { return !waits(c.f.out) && !waits(c.f.err) && !waits(c.f.terminal()) }) {
+		return stays, fmt.Errorf(unheard, c.from)
+	}
+	c.s.tasks.Go(func() { // who writes may have to wait
+		c.telling.Lock()
+		defer c.telling.Unlock()
+		c.write(frame(kindMoveNews, wire.Append(nil, moveNews{What: moveBegins, Try: try})...))
+		if <-stays {
+			c.write(frame(kindMoveNews, wire.Append(nil, moveNews{What: moveStays})...))
+		}
+	})
+	for {
+		select {
+		case answer := <-c.answers:
+			if answer[0] == try {
+				return stays, c.checkInput(home, answer[1])
+			}
+		case <-late.C:
+			return stays, fmt.Errorf(unheard, c.from)
+		}
+	}
+}
+
+// waits reports whether there are bytes in a file, which may be nil.
+func waits(f *os.File) bool {
+	n := 0
+	if f != nil {
+		_ = sys.Control(f, func(fd int) (err error) { n, err = unix.IoctlGetInt(fd, unix.TIOCINQ); return err })
+	}
+	return n > 0
+}
+
+// checkInput fails if a move would lose some; input is what the caller has said.
+func (c *command) checkInput(home bool, input byte) error {
+	_, ended := c.in.left()
+	if home && (input == inputLost || input == inputIdle && c.f.term == nil && !c.req.exact && (ended || waits(c.f.in))) {
+		return errors.New("input that it has not read is under way, and cannot be put back at home")
+	}
+	return nil
+}
+
+// streams is what the process has of the standard streams of its caller.
+func (c *command) streams() *image.Streams {
+	s := &image.Streams{Pipes: c.f.pipes}
+	if t := c.req.tty; t != nil {
+		if s.TerminalAt = bits.TrailingZeros8(t.Files); t.Files == 0 {
+			return s
+		}
+	}
+	if t := c.f.terminal(); t != nil {
+		_ = sys.Control(t, func(fd int) (err error) { s.Terminal, err = unix.IoctlGetUint32(fd, unix.TIOCGDEV); return err })
+	}
+	return s
+}
+
+// next is the command that this one is going to be on another node.
+func (c *command) next(token [tokenSize]byte) (*request, error) {
+	own, _ := proc.RelativesOf(c.place.PID)
+	c.s.mu.Lock()
+	req := *c.req
+	c.s.mu.Unlock()
+	req.bond.Token = token
+	req.spec = proc.Spec{Argv: req.spec.Argv[:1], Dir: "/", UID: req.spec.UID, GID: req.spec.GID,
+		Place: placeOf(c.place.PID, &own), Session: req.term != nil}
+	t := c.f.terminal()
+	if t == nil {
+		return &req, nil
+	}
+	modes, err := pty.Modes(t)
+	if err != nil {
+		return nil, err
+	}
+	now, group := termOf(modes), 0
+	now.Rows, now.Cols, _ = pty.Size(t)
+	group, _ = pty.ForegroundGroup(t)
+	behind := group > 0 && group != int(own.Group)
+	if req.tty != nil {
+		req.tty = &api.TTY{Term: *now, Files: req.tty.Files, Background: behind}
+		return &req, nil
+	}
+	req.term, req.files, req.spec.Background = now, req.files&^background, behind
+	if behind {
+		req.files |= background
+	}
+	return &req, nil
+}
+
+// stdinOf opens the pipe from which a process reads what its caller sends; nil: it has closed that.
+func stdinOf(p *image.Process) *os.File {
+	for _, f := range p.Files {
+		for fd := range f.Descriptors {
+			if f.Kind == image.KindStream && f.Stream == 1 {
+				pipe, _ := os.OpenFile(fmt.Sprintf("/proc/%d/fd/%d", p.PID(), fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
+				return pipe
+			}
+		}
+	}
+	return nil
+}
+
+// handOver is the end of a command that has moved on, after its output: the caller gets the input back that it has not
+// read, and hears where it is.
+func (c *command) handOver(h *handing) {
+	defer func() { _ = h.stdin.Close() }()
+	if h.stdin != nil && c.stopFeed() {
+		_ = c.f.in.Close()
+		unread, _ := io.ReadAll(h.stdin) // it has no writer any more
+		c.write(frame(kindCredit, binary.BigEndian.AppendUint64(nil, c.fed.given-uint64(len(unread)))...))
+		queued, ended := c.in.left()
+		for part := range slices.Chunk(slices.Concat(unread, c.fed.rest, queued), maxData) {
+			c.write(frame(kindStdin, part...))
+		}
+		if ended {
+			c.write(frame(kindStdinEOF))
+		}
+	}
+	close(c.exited)
+	c.f.close() // it may come back at once, and needs the terminal of its session then
+	c.write(frame(kindMoveNews, wire.Append(nil, h.news)...))
+	_ = c.conn.SetReadDeadline(time.Now().Add(closeTime))
+}
