@@ -86,5 +86,6 @@ func foundIn(_ context.Context, root string, o install.FoundOptions) (string, er
 	if err != nil {
 		return "", err
 	}
-	return fmt.Sprintf("cluster %s (%s); this machine is node %d, at %s", ident.Name, ident.ID, ident.Node, o.Addr), nil
+	return fmt.Sprintf("cluster %s (%s); this machine is node %d, at %s", ident.Name, ident.ID,
+		ident.Node, o.Addr), nil
 }

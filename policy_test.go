@@ -14,9 +14,10 @@ import (
 )
 
 const (
-	maxLines  = 500 // of a file
-	minDoc    = 200 // bytes of a package doc: less cannot say what it must
-	unsafePkg = "internal/sys"
+	maxLines   = 500 // of a file
+	maxColumns = 119 // a tab has four
+	minDoc     = 200 // bytes of a package doc: less cannot say what it must
+	unsafePkg  = "internal/sys"
 )
 
 // Every package has one doc, in one file, that says more than its name.
@@ -57,8 +58,30 @@ func TestPackageDocs(t *testing.T) {
 // No file is too long to be read at once.
 func TestFileLengths(t *testing.T) {
 	for _, s := range sources(t) {
-		if !s.generated && s.lines > maxLines {
-			t.Errorf("%s has %d lines, more than %d: one aspect per file", s.path, s.lines, maxLines)
+		if !s.generated && len(s.lines) > maxLines {
+			t.Errorf("%s has %d lines, more than %d: one aspect per file", s.path, len(s.lines), maxLines)
+		}
+	}
+}
+
+// No line of the program is too long for half a screen, but in a raw string, which cannot be broken.
+func TestLineLengths(t *testing.T) {
+	for _, s := range sources(t) {
+		if s.generated || s.test {
+			continue
+		}
+		var raw []string
+		ast.Inspect(s.file, func(n ast.Node) bool {
+			if text, ok := n.(*ast.BasicLit); ok && text.Value[0] == '`' {
+				raw = slices.AppendSeq(raw, strings.Lines(text.Value))
+			}
+			return true
+		})
+		for i, line := range s.lines {
+			columns := len([]rune(strings.ReplaceAll(line, "\t", "    "))) - 1
+			if columns > maxColumns && !slices.ContainsFunc(raw, func(r string) bool { return len(r) > 30 && strings.Contains(line, r) }) {
+				t.Errorf("%s:%d has %d columns, more than %d", s.path, i+1, columns, maxColumns)
+			}
 		}
 	}
 }

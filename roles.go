@@ -35,7 +35,8 @@ func roleEntries() []applet.Entry {
 	}
 	some := func(args []string) bool { return len(args) > 0 }
 	inside := func(args []string) bool {
-		return len(args) == 0 || len(args) == 1 && args[0] == world.ArgInside || len(args) == 2 && args[0] == world.ArgEnded
+		return len(args) == 0 || len(args) == 1 && args[0] == world.ArgInside ||
+			len(args) == 2 && args[0] == world.ArgEnded
 	}
 	return []applet.Entry{
 		role("init", "process 1 of a node: starts and restarts the others", kernelWords,
@@ -52,7 +53,8 @@ func roleEntries() []applet.Entry {
 			func(args []string) int { return node.RunServices(host.Log("world", "info"), args) }),
 		role(world.Generator, "tells systemd which services start on this node", some,
 			func(args []string) int { return ended(world.Generator, node.RunGenerator(args)) }),
-		role(world.RelayRole, "passes on what systemctl says, to the node where a service runs", relayWords, node.RunRelay),
+		role(world.RelayRole, "passes on what systemctl says, to the node where a service runs", relayWords,
+			node.RunRelay),
 		role(cfs.ModprobeRole, "loads a module for the kernel", some,
 			func(args []string) int { return ended(cfs.ModprobeRole, node.LoadModules(args)) }),
 		role(cfs.FstabRole, "mounts a line of the fstab that nodes share", nothing,
@@ -93,8 +95,8 @@ func role(name, short string, knows func(args []string) bool, run func(args []st
 				help.Args = []string{"ssi", "help", name}
 				return applet.Main(&help, table())
 			case !knows(args):
-				fmt.Fprintf(env.Stderr, "%s: the arguments %q make no sense; the system starts this, not users\n", name,
-					args)
+				fmt.Fprintf(env.Stderr, "%s: the arguments %q make no sense; the system starts this, not users\n",
+					name, args)
 				return applet.StatusUsage
 			}
 			return run(args)

@@ -24,7 +24,7 @@ type source struct {
 	dir       string
 	test      bool // _test.go
 	generated bool
-	lines     int
+	lines     []string
 	file      *ast.File
 }
 
@@ -75,7 +75,7 @@ func readSources() ([]source, *token.FileSet, error) {
 		p = filepath.ToSlash(p)
 		all = append(all, source{
 			path: p, dir: path.Dir(p), test: strings.HasSuffix(p, "_test.go"),
-			generated: marked.Match(text), lines: strings.Count(string(text), "\n"), file: f,
+			generated: marked.Match(text), lines: slices.Collect(strings.Lines(string(text))), file: f,
 		})
 		return nil
 	})

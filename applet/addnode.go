@@ -37,8 +37,10 @@ func addMachineFlags(cmd *cobra.Command) *machineFlags {
 	f.StringVar(&m.address, "address", "", "the `IPV4` address it gets (default: one of the pool)")
 	f.StringVar(&m.boot, "boot", "", "how it boots: auto, ipxe, pxelinux, uki or http (default: auto)")
 	f.StringVar(&m.args, "args", "", "`WORDS` to add to the command line of its kernel; everyone can read them")
-	_ = cmd.RegisterFlagCompletionFunc("boot", cobra.FixedCompletions([]string{"auto", "ipxe", "pxelinux", "uki", "http"}, cobra.ShellCompDirectiveNoFileComp))
-	_ = cmd.RegisterFlagCompletionFunc("arch", cobra.FixedCompletions(machine.Archs(), cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("boot", cobra.FixedCompletions([]string{"auto", "ipxe", "pxelinux", "uki",
+		"http"}, cobra.ShellCompDirectiveNoFileComp))
+	_ = cmd.RegisterFlagCompletionFunc("arch",
+		cobra.FixedCompletions(machine.Archs(), cobra.ShellCompDirectiveNoFileComp))
 	return m
 }
 
@@ -75,7 +77,8 @@ func (m *machineFlags) any() bool {
 // spec is the machine that the command line describes.
 func (m *machineFlags) spec() (api.MachineSpec, error) {
 	_, err := m.change() // checks the number
-	return api.MachineSpec{Node: id.Node(m.node), Name: m.name, Class: m.class, Arch: m.arch, Address: m.address, Boot: m.boot, Args: m.args}, err
+	return api.MachineSpec{Node: id.Node(m.node), Name: m.name, Class: m.class, Arch: m.arch, Address: m.address,
+		Boot: m.boot, Args: m.args}, err
 }
 
 func newAddNode(env *Env, name string) *cobra.Command {

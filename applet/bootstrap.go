@@ -79,7 +79,8 @@ its files, the keys included, move to aside.TIME in the state directory.`,
 	f := cmd.Flags()
 	f.StringVar(&opts.Name, "name", "ssi", "`NAME` of the cluster")
 	f.Uint16Var(&node, "node", 1, "`NUMBER` of this machine")
-	f.StringVar(&opts.Addr, "addr", "", "`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
+	f.StringVar(&opts.Addr, "addr", "",
+		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&opts.Profile, "profile", "", "timing: fast, lan or wan (default: of the configuration, or lan)")
 	f.IntVar(&opts.Tokens, "tokens", 0, "also issue this many one-time tokens")
 	f.StringVar(&out, "tokens-out", "", "write the tokens to `FILE`, one a line, readable by root only")
@@ -91,7 +92,8 @@ its files, the keys included, move to aside.TIME in the state directory.`,
 // sayPending tells why the next command may find no node here.
 func sayPending(env *Env, why string) {
 	if why != "" {
-		fmt.Fprintf(env.Stderr, "The daemon of this machine does not serve as this node yet: %s. See ssi status.\n", why)
+		fmt.Fprintf(env.Stderr, "The daemon of this machine does not serve as this node yet: %s. See ssi status.\n",
+			why)
 	}
 }
 
@@ -175,7 +177,8 @@ func joinCommand(env *Env, witness bool) *cobra.Command {
 			}
 			for _, arg := range args {
 				if strings.HasPrefix(arg, config.TokenPrefix) {
-					return Usagef("a token is a secret: put it into a file (--token-file) or on stdin, arguments are seen by everyone on the machine; make a new token, this one is known now")
+					return Usagef("a token is a secret: put it into a file (--token-file) or on stdin, " +
+						"arguments are seen by everyone on the machine; make a new token, this one is known now")
 				}
 				addr, err := config.CompleteAddr(arg)
 				if err != nil {
@@ -208,8 +211,10 @@ func joinCommand(env *Env, witness bool) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&file, "token-file", "", "read the token from `FILE`; - is stdin")
 	f.StringVar(&opts.Name, "name", "", "`NAME` of this machine (default: that of ssi.toml, or its host name)")
-	f.StringVar(&opts.Addr, "addr", "", "`HOST:PORT` where other nodes reach this one (default: the address that reaches the cluster, port 1985)")
-	f.BoolVar(&opts.Force, "force", false, "forget the cluster this machine belongs to; its files move to aside.TIME in the state directory")
+	f.StringVar(&opts.Addr, "addr", "",
+		"`HOST:PORT` where other nodes reach this one (default: the address that reaches the cluster, port 1985)")
+	f.BoolVar(&opts.Force, "force", false,
+		"forget the cluster this machine belongs to; its files move to aside.TIME in the state directory")
 	f.Bool("json", false, "print the result as JSON")
 	return cmd
 }
@@ -252,7 +257,8 @@ On a terminal rejoin asks before it acts; --yes answers.`,
 		Example: `  cluster rejoin`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !yes && env.onTerminal() {
-				if err := env.ask("This node's copy of the cluster's state is put aside, and what only this node has is lost to the cluster.\nGo on?"); err != nil {
+				if err := env.ask("This node's copy of the cluster's state is put aside, " +
+					"and what only this node has is lost to the cluster.\nGo on?"); err != nil {
 					return err
 				}
 			}

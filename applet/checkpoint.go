@@ -47,7 +47,8 @@ Only root may do it, on the node where the process runs. It needs no cluster.`,
 		},
 	}
 	cmd.Flags().BoolVarP(&kill, "kill", "k", false, "end the process once the file is written")
-	return Manual(cmd, "0 it is saved\n1 it is not, and goes on; stderr says why\n2 the command line makes no sense", "ssi-restart(1)", "migrate(1)")
+	return Manual(cmd, "0 it is saved\n1 it is not, and goes on; stderr says why\n2 the command line makes no sense",
+		"ssi-restart(1)", "migrate(1)")
 }
 
 func checkpoint(ctx context.Context, env *Env, pid id.PID, path string, kill bool) error {
@@ -88,7 +89,8 @@ Only root may do it, with a file of root's, under the kernel that the process ha
 			return awaitRestarted(pid)
 		},
 	}
-	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n126 it was not restarted; stderr says why\n2 the command line makes no sense",
+	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n"+
+		"126 it was not restarted; stderr says why\n2 the command line makes no sense",
 		"ssi-checkpoint(1)", "migrate(1)")
 }
 

@@ -34,7 +34,8 @@ MACHINE is a node number, a name or a MAC address. Only root may change it.`,
 		if cmd.Flags().Changed("mac") {
 			change.MACs = strings.Split(macs, ",")
 		} else if !flags.any() {
-			return Usagef("nothing is to be changed: give --mac, --node, --name, --class, --arch, --address, --boot or --args")
+			return Usagef("nothing is to be changed: " +
+				"give --mac, --node, --name, --class, --arch, --address, --boot or --args")
 		}
 		return answer(cmd, env, api.MethodMachineChange, api.MachineChangeParams{Machine: args[0], Change: change},
 			func(w io.Writer, res api.MachineReply) {

@@ -25,7 +25,8 @@ const (
 	statusCompare = 3
 )
 
-const exitClreg = "0 success\n1 failure; also: there is no such key, or no such lease\n2 the command line makes no sense\n3 the comparison failed: the key was changed meanwhile, or exists"
+const exitClreg = "0 success\n1 failure; also: there is no such key, or no such lease\n" +
+	"2 the command line makes no sense\n3 the comparison failed: the key was changed meanwhile, or exists"
 
 func newClreg(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
@@ -43,7 +44,8 @@ Anyone may read; writing is for root. Keys under /sys/ belong to ssi.`,
 		Args: NeedSubcommand,
 		RunE: func(*cobra.Command, []string) error { return nil }, // never: NeedSubcommand refuses
 	}
-	cmd.AddCommand(clregGet(env), clregPut(env), clregCAS(env), clregDel(env), clregList(env), clregWatch(env), clregLease(env))
+	cmd.AddCommand(clregGet(env), clregPut(env), clregCAS(env), clregDel(env), clregList(env), clregWatch(env),
+		clregLease(env))
 	return Manual(cmd, exitClreg, "cluster(1)")
 }
 
@@ -341,7 +343,8 @@ with it (put --lease) go with it. grant prints the number of the new lease.`,
 				if err != nil {
 					return Usagef("%q is no time: write 10s, 5m, 2h", args[1])
 				}
-				res, err := Call[api.LeaseReply](cmd.Context(), env, api.MethodRegistryGrant, api.LeaseGrantParams{TTL: ttl})
+				res, err := Call[api.LeaseReply](cmd.Context(), env, api.MethodRegistryGrant,
+					api.LeaseGrantParams{TTL: ttl})
 				return printRevision(env, false, res.ID, err)
 			}
 			n, err := strconv.ParseUint(args[1], 10, 64)

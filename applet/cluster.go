@@ -64,7 +64,8 @@ what it shows is then old.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also the cluster itself, causes, phases, clocks, network links, and how machines boot")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false,
+		"also the cluster itself, causes, phases, clocks, network links, and how machines boot")
 	cmd.Flags().BoolVarP(&keys, "keys", "V", false, "\"key: value\" lines of the nodes given, or of all")
 	cmd.Flags().Bool("json", false, "print everything as JSON")
 	exclusive(cmd, "verbose", "keys", "json")

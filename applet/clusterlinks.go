@@ -20,7 +20,9 @@ const (
 
 // printLinks prints the links of all nodes that told of any.
 func printLinks(w io.Writer, s *api.ClusterStatus, now time.Time) {
-	if !slices.ContainsFunc(s.Nodes, func(n api.NodeInfo) bool { return n.Machine != nil && len(n.Machine.Links) > 0 }) {
+	if !slices.ContainsFunc(s.Nodes, func(n api.NodeInfo) bool {
+		return n.Machine != nil && len(n.Machine.Links) > 0
+	}) {
 		return
 	}
 	fmt.Fprintln(w)

@@ -105,7 +105,9 @@ one, is UP.`,
 		},
 		ValidArgsFunction: completeNodes(env, false),
 	}
-	return Manual(cmd, "0 the node is UP\n1 it is not\n2 it could not be found out, or the command line makes no sense", "clusternode_getstate(1)")
+	return Manual(cmd,
+		"0 the node is UP\n1 it is not\n2 it could not be found out, or the command line makes no sense",
+		"clusternode_getstate(1)")
 }
 
 func newSetState(env *Env) *cobra.Command {
@@ -132,7 +134,8 @@ again. Only root may do it.`,
 			if err != nil {
 				return err
 			}
-			_, err = Call[api.SetStateReply](cmd.Context(), env, api.MethodClusterSetState, api.SetStateParams{Node: n, State: state, Cause: cause})
+			_, err = Call[api.SetStateReply](cmd.Context(), env, api.MethodClusterSetState,
+				api.SetStateParams{Node: n, State: state, Cause: cause})
 			return err
 		},
 		ValidArgsFunction: func(cmd *cobra.Command, args []string, word string) ([]string, cobra.ShellCompDirective) {
@@ -189,7 +192,8 @@ waits for its time. Only root may do it.
 			case cancel:
 				_, err = fmt.Fprintf(env.Stdout, "The shutdown of node %d is cancelled.\n", res.Node)
 			case params.Delay > 0:
-				_, err = fmt.Fprintf(env.Stdout, "Node %d: %s at %s; `clusternode_shutdown -c -N %d` cancels.\n", res.Node, params.Action, res.At.In(time.Local).Format("2006-01-02 15:04"), res.Node)
+				_, err = fmt.Fprintf(env.Stdout, "Node %d: %s at %s; `clusternode_shutdown -c -N %d` cancels.\n",
+					res.Node, params.Action, res.At.In(time.Local).Format("2006-01-02 15:04"), res.Node)
 			default:
 				_, err = fmt.Fprintf(env.Stdout, "Node %d: %s now.\n", res.Node, params.Action)
 			}

@@ -126,7 +126,8 @@ force asks before it acts; --yes answers. Only root may do it.`,
 // confirm lets the operator say that the other voters are off.
 func confirm(env *Env, s *api.ClusterStatus) error {
 	if !env.onTerminal() {
-		return Usagef("stdin is not a terminal, so nobody can be asked: make sure that the other voters are off, then give --yes")
+		return Usagef("stdin is not a terminal, so nobody can be asked: " +
+			"make sure that the other voters are off, then give --yes")
 	}
 	var voters []string
 	for _, n := range s.Nodes {
@@ -134,7 +135,8 @@ func confirm(env *Env, s *api.ClusterStatus) error {
 			voters = append(voters, fmt.Sprintf("%s (%s)", n.Name, n.Addr))
 		}
 	}
-	return env.ask(fmt.Sprintf("Node %d becomes the only voter, at transition %d.\nVoters left behind: %s.\nAre they switched off or cut off?",
+	return env.ask(fmt.Sprintf("Node %d becomes the only voter, at transition %d.\nVoters left behind: %s.\n"+
+		"Are they switched off or cut off?",
 		s.Self, s.Transition, orDash(strings.Join(voters, ", "))))
 }
 
@@ -191,12 +193,13 @@ ends with status 1; --after the last number continues without a gap.`,
 		Example: `  cluster events
   cluster events --after 17 --json | while read -r event; do …; done`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return Watch(cmd.Context(), env, api.MethodClusterWatch, api.WatchParams{After: id.Epoch(after)}, func(e api.ClusterEvent) error {
-				if asJSON {
-					return printLine(env.Stdout, e)
-				}
-				return printEvent(env, e)
-			})
+			return Watch(cmd.Context(), env, api.MethodClusterWatch, api.WatchParams{After: id.Epoch(after)},
+				func(e api.ClusterEvent) error {
+					if asJSON {
+						return printLine(env.Stdout, e)
+					}
+					return printEvent(env, e)
+				})
 		},
 	}
 	cmd.Flags().Uint64Var(&after, "after", 0, "start behind this transition (default: from now on)")
@@ -212,7 +215,8 @@ func printEvent(env *Env, e api.ClusterEvent) error {
 	switch {
 	case e.Transition != nil:
 		t := e.Transition
-		_, err = fmt.Fprintf(env.Stdout, "%s %d node %d %s: %s\n", stamp(t.Time), t.Epoch, t.Node, change(*t), orDash(t.Cause))
+		_, err = fmt.Fprintf(env.Stdout, "%s %d node %d %s: %s\n", stamp(t.Time), t.Epoch, t.Node, change(*t),
+			orDash(t.Cause))
 	case e.Serving != nil && e.Serving.Serving:
 		_, err = fmt.Fprintf(env.Stdout, "%s - this node serves\n", stamp(e.Serving.Time))
 	case e.Serving != nil:

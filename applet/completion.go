@@ -49,7 +49,8 @@ func WriteCompletion(env *Env, table []Entry, shell string) error {
 	case "zsh":
 		err, line = root.GenZshCompletion(w), "compdef _"+program+" %s\n"
 	case "fish":
-		err, line = root.GenFishCompletion(w, true), "complete -c %[1]s -f -n '__ssi_clear_perform_completion_once_result' -a '$__ssi_comp_results'\n"
+		err, line = root.GenFishCompletion(w, true),
+			"complete -c %[1]s -f -n '__ssi_clear_perform_completion_once_result' -a '$__ssi_comp_results'\n"
 	default:
 		return Usagef("%q: completion is for bash, zsh and fish", shell)
 	}
@@ -63,7 +64,8 @@ func WriteCompletion(env *Env, table []Entry, shell string) error {
 		}
 	}
 	// By its first line zsh knows for which commands to read the file.
-	_, err = io.WriteString(env.Stdout, strings.Replace(script.String(), "#compdef "+program+"\n", "#compdef "+names+"\n", 1))
+	_, err = io.WriteString(env.Stdout,
+		strings.Replace(script.String(), "#compdef "+program+"\n", "#compdef "+names+"\n", 1))
 	return err
 }
 
@@ -82,7 +84,8 @@ func completeNodes(env *Env, run bool) completer {
 			if run && n.State != api.Up {
 				continue
 			}
-			words = append(words, fmt.Sprintf("%d\t%s, %s", n.Node, n.Name, n.State), fmt.Sprintf("%s\tnode %d, %s", n.Name, n.Node, n.State))
+			words = append(words, fmt.Sprintf("%d\t%s, %s", n.Node, n.Name, n.State),
+				fmt.Sprintf("%s\tnode %d, %s", n.Name, n.Node, n.State))
 		}
 		if run {
 			words = append(words, best+"\tthe least loaded node")

@@ -41,7 +41,9 @@ Lines of the area lab matter only for ssi lab.`,
 	}
 	cmd.Flags().StringVar(&path, "config", config.Path, "`FILE` with the configuration of this node")
 	cmd.Flags().Bool("json", false, "print the results as JSON")
-	return Manual(cmd, "0 this machine can be a node\n1 something required is missing, or the configuration is wrong\n2 the command line makes no sense", "ssi-version(1)", "cluster(1)")
+	return Manual(cmd, "0 this machine can be a node\n"+
+		"1 something required is missing, or the configuration is wrong\n2 the command line makes no sense",
+		"ssi-version(1)", "cluster(1)")
 }
 
 // doctorOptions gathers what the probes need from the configuration and, if it

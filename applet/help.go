@@ -24,7 +24,10 @@ func Manual(cmd *cobra.Command, exit string, seeAlso ...string) *cobra.Command {
 // The exit statuses of most commands, for Manual.
 const (
 	ExitPlain = "0 success\n1 failure; stderr says what, why and what to do\n2 the command line makes no sense"
-	exitRun   = "0 the program succeeded\nN the program's own exit status\n126 the program was found and could not be run\n127 the program was not found\n128+S the program was killed by signal S\n255 the node cannot be reached or died meanwhile, or is not in the cluster\n2 the command line makes no sense"
+	exitRun   = "0 the program succeeded\nN the program's own exit status\n" +
+		"126 the program was found and could not be run\n127 the program was not found\n" +
+		"128+S the program was killed by signal S\n" +
+		"255 the node cannot be reached or died meanwhile, or is not in the cluster\n2 the command line makes no sense"
 )
 
 // ManualOf gives back what Manual set.
@@ -104,7 +107,8 @@ func overview(env *Env) error {
 			fmt.Fprintf(w, "  %-*s  %s\n", width, e.Name, e.Short)
 		}
 	}
-	_, err := fmt.Fprintf(w, "\n`%s help COMMAND` explains one; `%s --install DIR` makes links, so that `onnode` is enough for `%s onnode`.\n", program, program, program)
+	_, err := fmt.Fprintf(w, "\n`%s help COMMAND` explains one; "+
+		"`%s --install DIR` makes links, so that `onnode` is enough for `%s onnode`.\n", program, program, program)
 	return err
 }
 
@@ -124,7 +128,8 @@ func newHelp(env *Env) *cobra.Command {
 				return Usagef("there is no command %q%s", args[0], meant(namesOf(env.table), args[0]))
 			}
 			if e.New == nil {
-				_, err := fmt.Fprintf(env.Stdout, "%s - %s\n\nIt is started by the system, not by users.\n", e.Name, e.Short)
+				_, err := fmt.Fprintf(env.Stdout, "%s - %s\n\nIt is started by the system, not by users.\n",
+					e.Name, e.Short)
 				return err
 			}
 			root := newRoot(env)

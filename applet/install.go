@@ -20,7 +20,8 @@ func install(env *Env, dir, target string, all bool) error {
 		target = exe
 	}
 	if filepath.Base(target) != program {
-		return Usagef("--target %s: links that lead to a program of another name than %s would not be known again", target, program)
+		return Usagef("--target %s: links that lead to a program of another name than %s would not be known again",
+			target, program)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return fmt.Errorf("--install: %w", err)
@@ -67,13 +68,16 @@ func linkState(link, target string) (ours bool, err error) {
 	case errors.Is(err, fs.ErrNotExist):
 		return false, nil
 	case err != nil: // not a link
-		return false, fmt.Errorf("%s is there and is not a link to %s: remove it or choose another directory; nothing was changed", link, program)
+		return false,
+			fmt.Errorf("%s is there and is not a link to %s: remove it or choose another directory; "+
+				"nothing was changed", link, program)
 	case dest == target:
 		return true, nil
 	case filepath.Base(dest) == program: // of an older installation
 		return false, nil
 	}
-	return false, fmt.Errorf("%s is a link to %s: remove it or choose another directory; nothing was changed", link, dest)
+	return false, fmt.Errorf("%s is a link to %s: remove it or choose another directory; nothing was changed", link,
+		dest)
 }
 
 // replaceLink puts a link in place in one step, so that the command is never

@@ -35,12 +35,16 @@ type journalFlags struct {
 func (o *journalFlags) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	o.strings, o.bools = map[string]*[]string{}, map[string]*bool{}
-	for _, s := range [][3]string{{"unit", "u", "only of this `UNIT`"}, {"identifier", "t", "only with this `NAME` before the text"},
-		{"priority", "p", "only of this `LEVEL` or worse: err, warning, info"}, {"grep", "g", "only with a text that this `PATTERN` fits"},
-		{"since", "S", "not before this `TIME`: yesterday, -1h, \"2026-12-24 10:00\""}, {"until", "U", "not after this `TIME`"}} {
+	for _, s := range [][3]string{{"unit", "u", "only of this `UNIT`"},
+		{"identifier", "t", "only with this `NAME` before the text"},
+		{"priority", "p", "only of this `LEVEL` or worse: err, warning, info"},
+		{"grep", "g", "only with a text that this `PATTERN` fits"},
+		{"since", "S", "not before this `TIME`: yesterday, -1h, \"2026-12-24 10:00\""},
+		{"until", "U", "not after this `TIME`"}} {
 		o.strings[s[0]] = f.StringArrayP(s[0], s[1], nil, s[2])
 	}
-	for _, b := range [][3]string{{"boot", "b", "only since each machine has started"}, {"dmesg", "k", "only what the kernels say"}} {
+	for _, b := range [][3]string{{"boot", "b", "only since each machine has started"},
+		{"dmesg", "k", "only what the kernels say"}} {
 		o.bools[b[0]] = f.BoolP(b[0], b[1], false, b[2])
 	}
 	f.IntVarP(&o.lines, "lines", "n", 0, "only the last `N` entries; with -f, of each node")
@@ -119,7 +123,9 @@ func (o *journalFlags) run(ctx context.Context, env *Env, argv []string, last, a
 	var wg sync.WaitGroup
 	var ends []end
 	wg.Go(func() {
-		ends = runOn(ctx, env, "journal", nodes, argv, func(i int) io.WriteCloser { return &entryWriter{ctx: ctx, node: nodes[i].Name, to: lines[i]} })
+		ends = runOn(ctx, env, "journal", nodes, argv, func(i int) io.WriteCloser {
+			return &entryWriter{ctx: ctx, node: nodes[i].Name, to: lines[i]}
+		})
 	})
 	show := func(e entry) error {
 		_, err := io.WriteString(env.Stdout, e.show(asJSON))

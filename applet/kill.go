@@ -193,7 +193,9 @@ checks. -SIGNAL and -n SIGNAL are the same as -s SIGNAL.`,
 		}
 		return runKill(cmd, env, &o)
 	}
-	return Manual(cmd, "0 all were signalled\n1 at least one was not; stderr says which and why\n2 the command line makes no sense", "ps(1)", "where_pid(1)", "onnode(1)")
+	return Manual(cmd,
+		"0 all were signalled\n1 at least one was not; stderr says which and why\n2 the command line makes no sense",
+		"ps(1)", "where_pid(1)", "onnode(1)")
 }
 
 func runKill(cmd *cobra.Command, env *Env, o *killOptions) error {
@@ -211,7 +213,8 @@ func runKill(cmd *cobra.Command, env *Env, o *killOptions) error {
 		case err != nil:
 			return Usagef("%q is not a process ID", arg)
 		case n == 0 || n == -1:
-			return Usagef("%d stands for many processes of one machine; name the processes, or use `onnode NODE kill %s`", n, arg)
+			return Usagef("%d stands for many processes of one machine; "+
+				"name the processes, or use `onnode NODE kill %s`", n, arg)
 		}
 		req.Targets = append(req.Targets, api.ProcessTarget{Node: node, PID: id.PID(n)})
 	}

@@ -56,5 +56,7 @@ that every CPU has one task to run, 0 that the node is idle. fast, fastnode and
 	cmd.Flags().StringVarP(&node, "node", "n", "", "only this `NODE`, by number or name")
 	cmd.Flags().StringVar(&timeout, "timeout", "", "wait so long for each node, a `DURATION` (default 2s)")
 	cmd.Flags().Bool("json", false, "print all that is known as JSON")
-	return Manual(cmd, "0 success\n1 failure, or a node did not answer; stderr says which and why\n2 the command line makes no sense", "fast(1)", "fastnode(1)", "onnode(1)", "top(1)")
+	return Manual(cmd,
+		"0 success\n1 failure, or a node did not answer; stderr says which and why\n2 the command line makes no sense",
+		"fast(1)", "fastnode(1)", "onnode(1)", "top(1)")
 }

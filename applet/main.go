@@ -169,7 +169,8 @@ file that is not a link to an ssi binary.`,
 		},
 	}
 	cmd.Flags().StringVar(&dir, "install", "", "link every command into `DIR`")
-	cmd.Flags().StringVar(&target, "target", "", "with --install: link to `PATH` instead of this program, which may not be there yet")
+	cmd.Flags().StringVar(&target, "target", "",
+		"with --install: link to `PATH` instead of this program, which may not be there yet")
 	cmd.Flags().BoolVar(&all, "all", false, "with --install: also link names that a distribution has")
 	cmd.Flags().BoolVar(&version, "version", false, "print the version")
 	return cmd

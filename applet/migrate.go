@@ -50,15 +50,18 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 				}
 				moves = append(moves, m)
 			}
-			if err := output(cmd, env, moves, func(w io.Writer) { printMoves(w, moves, dryRun) }); err != nil || len(moves) == len(pids) {
+			if err := output(cmd, env, moves, func(w io.Writer) { printMoves(w, moves, dryRun) }); err != nil ||
+				len(moves) == len(pids) {
 				return err
 			}
 			return StatusError(1)
 		},
 	}
-	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false, "say whether they could move and what would be sent; move nothing")
+	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false,
+		"say whether they could move and what would be sent; move nothing")
 	cmd.Flags().Bool("json", false, "print JSON")
-	return Manual(cmd, "0 all have moved, or could\n1 at least one has not; stderr says which and why\n2 the command line makes no sense",
+	return Manual(cmd, "0 all have moved, or could\n1 at least one has not; stderr says which and why\n"+
+		"2 the command line makes no sense",
 		"onnode(1)", "where_pid(1)", "ssi-checkpoint(1)")
 }
 
@@ -84,7 +87,8 @@ func migrate(ctx context.Context, env *Env, to string, req api.MigrateProcess) (
 		return m, err
 	}
 	defer func() { _ = c.Close() }()
-	err = c.Call(ctx, api.ProcessMigrate, req, &m) // as long as its memory takes: the daemon ends a move that stands still
+	// as long as its memory takes: the daemon ends a move that stands still
+	err = c.Call(ctx, api.ProcessMigrate, req, &m)
 	return m, err
 }
 
@@ -94,7 +98,8 @@ func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProces
 	exe, err := os.Executable()
 	if err == nil {
 		_, err = env.Exec(ctx, ExecRequest{Name: "migrate", Node: n, Path: exe, Dir: "/", Stdout: &out, Stderr: &why,
-			Argv: []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String(), fmt.Sprint(req.PID)}})
+			Argv: []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String(),
+				fmt.Sprint(req.PID)}})
 	}
 	if err != nil {
 		return api.Migration{}, err
@@ -114,7 +119,8 @@ func printMoves(w io.Writer, moves []api.Migration, dryRun bool) {
 		case dryRun:
 			fmt.Fprintf(w, "%d could move to node %d, with %.1f MiB.\n", m.PID, m.To, size)
 		default:
-			fmt.Fprintf(w, "%d has moved to node %d, with %.1f MiB; it stood still for %.1f ms.\n", m.PID, m.To, size, float64(m.Frozen)/1000)
+			fmt.Fprintf(w, "%d has moved to node %d, with %.1f MiB; it stood still for %.1f ms.\n", m.PID, m.To, size,
+				float64(m.Frozen)/1000)
 		}
 	}
 }

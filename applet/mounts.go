@@ -37,7 +37,8 @@ What could not be mounted somewhere is in ssi status. ssi mount is the same.`,
 		Args:      cobra.MatchAll(Args(0, 1), cobra.OnlyValidArgs),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var m mounts
-			if err := errors.Join(readKey(cmd.Context(), env, api.KeyRoot, &m.Root), readKey(cmd.Context(), env, api.KeyMounts, &m.Mounts)); err != nil {
+			if err := errors.Join(readKey(cmd.Context(), env, api.KeyRoot, &m.Root),
+				readKey(cmd.Context(), env, api.KeyMounts, &m.Mounts)); err != nil {
 				return err
 			}
 			return output(cmd, env, m, func(w io.Writer) { printMounts(w, m) })
@@ -63,8 +64,10 @@ func readKey(ctx context.Context, env *Env, key string, into any) error {
 }
 
 func printMounts(w io.Writer, m mounts) {
-	if cfg, _ := config.Load(config.Path); m.Root == nil && cfg.Root == config.RootShared { // the daemon says what is wrong
-		fmt.Fprintln(w, "All nodes have one root from their start (`root = \"shared\"`); what each mounts later is its own.")
+	if cfg, _ := config.Load(config.Path); m.Root == nil && cfg.Root == config.RootShared {
+		// the daemon says what is wrong
+		fmt.Fprintln(w,
+			"All nodes have one root from their start (`root = \"shared\"`); what each mounts later is its own.")
 		return
 	}
 	if m.Root == nil {

@@ -32,10 +32,14 @@ func (o *fanOptions) flags(cmd *cobra.Command) {
 	f.IntVarP(&o.jobs, "jobs", "j", 32, "run on at most `N` nodes at once")
 	f.BoolVarP(&o.local, "localview", "l", false, "the programs see their own node only")
 	f.BoolVarP(&o.pin, "pin", "p", false, "the programs stay on their nodes")
-	f.StringVarP(&o.dir, "directory", "C", "", "run them in `DIR` of their nodes, not in one with the name of this one")
+	f.StringVarP(&o.dir, "directory", "C", "",
+		"run them in `DIR` of their nodes, not in one with the name of this one")
 }
 
-const exitFan = "0 the program succeeded on every node\nN the highest of the exit statuses, and the last line of stderr says which nodes failed; 128+S is death by signal S\n255 a node could not be reached or died meanwhile, or there is none\n2 the command line makes no sense"
+const exitFan = "0 the program succeeded on every node\n" +
+	"N the highest of the exit statuses, and the last line of stderr says which nodes failed; " +
+	"128+S is death by signal S\n255 a node could not be reached or died meanwhile, or there is none\n" +
+	"2 the command line makes no sense"
 
 func newOnAll(env *Env) *cobra.Command {
 	var opts fanOptions
@@ -77,9 +81,10 @@ same time, as onall does on all. A node's classes are in its configuration
 		Example: `  onclass web systemctl reload nginx`,
 		Args:    Args(2, -1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			return fan(cmd.Context(), env, "onclass", opts, command(args[1:]), func(s *api.ClusterStatus) ([]api.NodeInfo, error) {
-				return classNodes(s, args[0])
-			})
+			return fan(cmd.Context(), env, "onclass", opts, command(args[1:]),
+				func(s *api.ClusterStatus) ([]api.NodeInfo, error) {
+					return classNodes(s, args[0])
+				})
 		},
 		ValidArgsFunction: completeClasses(env),
 	}
@@ -103,13 +108,15 @@ func classNodes(s *api.ClusterStatus, class string) ([]api.NodeInfo, error) {
 	classes = slices.Compact(classes)
 	nodes = slices.DeleteFunc(nodes, func(n api.NodeInfo) bool { return !slices.Contains(n.Classes, class) })
 	if len(nodes) == 0 {
-		return nil, errno.New(errno.NotFound, "", 0, "no node that is UP is of class %q; the classes are: %s", class, orDash(strings.Join(classes, " ")))
+		return nil, errno.New(errno.NotFound, "", 0, "no node that is UP is of class %q; the classes are: %s", class,
+			orDash(strings.Join(classes, " ")))
 	}
 	return nodes, nil
 }
 
 // fan runs argv on the nodes that choose picks and returns the highest status.
-func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []string, choose func(*api.ClusterStatus) ([]api.NodeInfo, error)) error {
+func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []string,
+	choose func(*api.ClusterStatus) ([]api.NodeInfo, error)) error {
 	if opts.jobs < 1 {
 		return Usagef("-j %d: at least one node at a time", opts.jobs)
 	}
@@ -144,7 +151,8 @@ func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []str
 			}
 			who := &writer{s: streams, prefix: prefix}
 			out, errs := &lineWriter{by: who, w: env.Stdout}, &lineWriter{by: who, w: env.Stderr}
-			req := ExecRequest{Name: name, Node: n.Node, Argv: argv, Pin: opts.pin, Dir: dir, Stdout: out, Stderr: errs}
+			req := ExecRequest{Name: name, Node: n.Node, Argv: argv, Pin: opts.pin, Dir: dir,
+				Stdout: out, Stderr: errs}
 			if opts.local {
 				req.Env = append(req.Env, LocalViewEnv+"=1")
 			}
@@ -159,9 +167,10 @@ func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []str
 	return reportEnds(env, name, ends)
 }
 
-// runOn runs a program on nodes at the same time, for a command that reads what it writes there: out takes that, and is
-// closed at its end. What it says on standard error is said here, with the name of its node.
-func runOn(ctx context.Context, env *Env, name string, nodes []api.NodeInfo, argv []string, out func(i int) io.WriteCloser) []end {
+// runOn runs a program on nodes at the same time, for a command that reads what it writes there: out takes that, and
+// is closed at its end. What it says on standard error is said here, with the name of its node.
+func runOn(ctx context.Context, env *Env, name string, nodes []api.NodeInfo, argv []string,
+	out func(i int) io.WriteCloser) []end {
 	said, ends := newStreams(), make([]end, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
@@ -208,7 +217,8 @@ func reportEnds(env *Env, name string, ends []end) error {
 	if highest == 0 {
 		return nil
 	}
-	fmt.Fprintf(env.Stderr, "%s: failed on %d of %d nodes: %s\n", name, len(failures), len(ends), strings.Join(failures, ", "))
+	fmt.Fprintf(env.Stderr, "%s: failed on %d of %d nodes: %s\n", name, len(failures), len(ends),
+		strings.Join(failures, ", "))
 	return StatusError(highest)
 }
 

@@ -58,7 +58,8 @@ What the program does not read of a pipe or file is there for the next one, so t
 			if err != nil {
 				return err
 			}
-			req := ExecRequest{Name: "onnode", Node: n, Argv: command(args[1:]), Pin: pin, Attach: true, NoInput: noInput}
+			req := ExecRequest{Name: "onnode", Node: n, Argv: command(args[1:]), Pin: pin, Attach: true,
+				NoInput: noInput}
 			if len(req.Argv) == 0 {
 				return Usagef("arguments are missing; usage: %s", cmd.UseLine())
 			}
@@ -74,9 +75,11 @@ What the program does not read of a pipe or file is there for the next one, so t
 	}
 	cmd.Flags().SetInterspersed(false)
 	cmd.Flags().BoolVarP(&local, "localview", "l", false, "the program sees its own node only, see localview")
-	cmd.Flags().BoolVarP(&noInput, "no-input", "n", false, "the program reads nothing: its standard input is /dev/null")
+	cmd.Flags().BoolVarP(&noInput, "no-input", "n", false,
+		"the program reads nothing: its standard input is /dev/null")
 	cmd.Flags().BoolVarP(&pin, "pin", "p", false, "the program stays on that node: migrate refuses it")
-	cmd.Flags().StringVarP(&dir, "directory", "C", "", "run it in `DIR` of that node, not in one with the name of this one")
+	cmd.Flags().StringVarP(&dir, "directory", "C", "",
+		"run it in `DIR` of that node, not in one with the name of this one")
 	return Manual(cmd, exitRun, "onall(1)", "onclass(1)", "fast(1)", "localview(1)", "where_pid(1)")
 }
 
@@ -203,13 +206,15 @@ by onnode.`,
 		},
 	}
 	cmd.Flags().SetInterspersed(false)
-	return Manual(cmd, "N the program's own exit status\n126 the program was found and could not be run\n127 the program was not found\n2 the command line makes no sense", "onnode(1)", "ssi-ps(1)")
+	return Manual(cmd, "N the program's own exit status\n126 the program was found and could not be run\n"+
+		"127 the program was not found\n2 the command line makes no sense", "onnode(1)", "ssi-ps(1)")
 }
 
 func localView(ctx context.Context, env *Env, argv []string) error {
 	switch err := env.LocalProc(); {
 	case errors.Is(err, unix.EPERM): // the node's daemon may: as for onnode -l
-		status, err := env.Exec(ctx, ExecRequest{Name: "localview", Argv: argv, Env: []string{LocalViewEnv + "=1"}, Attach: true})
+		status, err := env.Exec(ctx,
+			ExecRequest{Name: "localview", Argv: argv, Env: []string{LocalViewEnv + "=1"}, Attach: true})
 		if err == nil && status == 0 {
 			return nil
 		}

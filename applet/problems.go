@@ -31,7 +31,8 @@ func problems(s *api.ClusterStatus, loads api.Loads, now time.Time) []Problem {
 		found = append(found, Problem{Node: node, What: fmt.Sprintf(what, args...), Todo: todo})
 	}
 	if !s.Serving {
-		add(s.Self, "look at its network; it comes back by itself", "this node has no contact with the cluster: %s", s.Cause)
+		add(s.Self, "look at its network; it comes back by itself",
+			"this node has no contact with the cluster: %s", s.Cause)
 	}
 	if s.Advice != "" {
 		add(0, "", "%s", s.Advice)
@@ -51,7 +52,8 @@ func problems(s *api.ClusterStatus, loads api.Loads, now time.Time) []Problem {
 	}
 	for _, m := range s.Booting {
 		if m.State == api.MachinePending && len(m.MACs) > 0 {
-			add(0, "ssi node approve "+m.MACs[0]+", or deny", "the machine %s asks to join, for %s", m.MACs[0], age(now.Sub(m.Since)))
+			add(0, "ssi node approve "+m.MACs[0]+", or deny", "the machine %s asks to join, for %s", m.MACs[0],
+				age(now.Sub(m.Since)))
 		}
 	}
 	return found
@@ -68,12 +70,15 @@ func nodeProblem(n api.NodeInfo, now time.Time, add func(id.Node, string, string
 			add(n.Node, "see its log", "%s joins for %s: %s", n.Name, long, cmp.Or(n.Phase, cause))
 		}
 	case api.Shutdown:
-		add(n.Node, fmt.Sprintf("clusternode_setstate %d UP, when it is to work again", n.Node), "%s takes no new work for %s: %s", n.Name, long, cause)
+		add(n.Node, fmt.Sprintf("clusternode_setstate %d UP, when it is to work again", n.Node),
+			"%s takes no new work for %s: %s", n.Name, long, cause)
 	default:
-		add(n.Node, fmt.Sprintf("switch it on, or take it out for good: ssi cluster revoke %d", n.Node), "%s is %s for %s: %s", n.Name, n.State, long, cause)
+		add(n.Node, fmt.Sprintf("switch it on, or take it out for good: ssi cluster revoke %d", n.Node),
+			"%s is %s for %s: %s", n.Name, n.State, long, cause)
 	}
 	if n.ClockOffset != nil && n.ClockOffset.Abs() >= clockTolerance {
-		add(n.Node, "see [time] in ssi.toml", "the clock of %s is off by %v", n.Name, n.ClockOffset.Round(time.Millisecond))
+		add(n.Node, "see [time] in ssi.toml", "the clock of %s is off by %v", n.Name,
+			n.ClockOffset.Round(time.Millisecond))
 	}
 }
 
@@ -85,7 +90,8 @@ func machineProblems(n api.NodeInfo, now time.Time, add func(id.Node, string, st
 	}
 	for _, l := range n.Machine.Links {
 		if l.State != "up" || l.Why != "" {
-			add(n.Node, "cluster -v shows all links", "%s: link %s: %s%s", n.Name, l.Name, l.State, prefixed("; ", linkText(l, now)))
+			add(n.Node, "cluster -v shows all links", "%s: link %s: %s%s", n.Name, l.Name, l.State,
+				prefixed("; ", linkText(l, now)))
 		}
 	}
 	for _, p := range n.Machine.Parts {

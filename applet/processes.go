@@ -16,12 +16,15 @@ import (
 func processEntries() []Entry {
 	return []Entry{
 		{Name: "ps", Short: "list the processes of all nodes", Group: GroupProcess, New: newPS, Stock: true},
-		{Name: "top", Short: "watch the processes and loads of all nodes", Group: GroupProcess, New: newTop, Stock: true},
+		{Name: "top", Short: "watch the processes and loads of all nodes", Group: GroupProcess,
+			New: newTop, Stock: true},
 		{Name: "kill", Short: "signal processes on any node", Group: GroupProcess, New: newKill, Stock: true},
 		{Name: "where_pid", Short: "print the node that runs a process", Group: GroupProcess, New: newWherePID},
 		{Name: "migrate", Short: "move running processes to a node", Group: GroupProcess, New: newMigrate},
-		{Name: "checkpoint", Short: "save a running process to a file", Group: GroupProcess, New: newCheckpoint, NoLink: true},
-		{Name: "restart", Short: "have a process go on from its checkpoint", Group: GroupProcess, New: newRestart, NoLink: true},
+		{Name: "checkpoint", Short: "save a running process to a file", Group: GroupProcess, New: newCheckpoint,
+			NoLink: true},
+		{Name: "restart", Short: "have a process go on from its checkpoint", Group: GroupProcess, New: newRestart,
+			NoLink: true},
 		{Name: "loads", Short: "print the loads of the nodes", Group: GroupProcess, New: newLoads},
 	}
 }

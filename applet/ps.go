@@ -83,7 +83,8 @@ func newPS(env *Env) *cobra.Command {
 		}
 		return runPS(cmd, env, o)
 	}
-	return Manual(cmd, "0 success\n1 nothing was selected, a node did not answer, or an option is not supported", "ps(1)", "top(1)", "kill(1)", "where_pid(1)", "onnode(1)")
+	return Manual(cmd, "0 success\n1 nothing was selected, a node did not answer, or an option is not supported",
+		"ps(1)", "top(1)", "kill(1)", "where_pid(1)", "onnode(1)")
 }
 
 func runPS(cmd *cobra.Command, env *Env, o *psOptions) error {
@@ -128,7 +129,8 @@ func runPS(cmd *cobra.Command, env *Env, o *psOptions) error {
 
 // isDefault reports whether no option selects.
 func (o *psOptions) isDefault() bool {
-	return len(o.wanted) == 0 && len(o.pids) == 0 && !o.all && !o.onTTY && !o.noLeader && !o.bsdA && !o.bsdX && !o.negate
+	return len(o.wanted) == 0 && len(o.pids) == 0 && !o.all && !o.onTTY && !o.noLeader && !o.bsdA &&
+		!o.bsdX && !o.negate
 }
 
 // filter is the selection as one function.
@@ -150,7 +152,8 @@ func (o *psOptions) filter(euid uint32, local bool) func(*api.Process) bool {
 			o.bsdX && p.EUID == euid:
 			return true
 		}
-		return slices.Contains(o.pids, p.PID) || slices.ContainsFunc(o.wanted, func(f func(*api.Process) bool) bool { return f(p) })
+		return slices.Contains(o.pids, p.PID) ||
+			slices.ContainsFunc(o.wanted, func(f func(*api.Process) bool) bool { return f(p) })
 	}
 	return func(p *api.Process) bool {
 		return chosen(p) != o.negate && (!o.running || p.State == "R" || p.State == "D")

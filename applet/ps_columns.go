@@ -73,7 +73,8 @@ func (c *psView) group(gid uint32) string {
 const psPIDWidth = 7
 
 func pidColumn(names, head string, f func(p *api.Process) id.PID) psColumn {
-	return psColumn{names: names, head: head, width: psPIDWidth, num: func(_ *psView, p *api.Process) int64 { return int64(f(p)) }}
+	return psColumn{names: names, head: head, width: psPIDWidth,
+		num: func(_ *psView, p *api.Process) int64 { return int64(f(p)) }}
 }
 
 func numColumn(names, head string, width int, f func(p *api.Process) int64) psColumn {
@@ -131,12 +132,16 @@ func psColumns() []psColumn {
 		textColumn("tname", "TTY", 8, psTTY),
 		textColumn("stat", "STAT", 4, psStat),
 		textColumn("s state", "S", 1, func(_ *psView, p *api.Process) string { return p.State }),
-		textColumn("f flag flags", "F", 1, func(_ *psView, p *api.Process) string { return strconv.Itoa(int(p.Flags >> 6 & 7)) }),
+		textColumn("f flag flags", "F", 1,
+			func(_ *psView, p *api.Process) string { return strconv.Itoa(int(p.Flags >> 6 & 7)) }),
 		numColumn("nice ni", "NI", 3, func(p *api.Process) int64 { return int64(p.Nice) }),
 		numColumn("pri", "PRI", 3, func(p *api.Process) int64 { return 39 - int64(p.Priority) }),
 		numColumn("opri", "PRI", 3, func(p *api.Process) int64 { return 60 + int64(p.Priority) }),
 		numColumn("priority", "PRI", 3, func(p *api.Process) int64 { return int64(p.Priority) }),
-		{names: "rtprio", head: "RTPRIO", width: 6, num: func(_ *psView, p *api.Process) int64 { return int64(p.RTPriority) }, text: func(_ *psView, p *api.Process) string {
+		{names: "rtprio", head: "RTPRIO", width: 6, num: func(_ *psView,
+			p *api.Process) int64 {
+			return int64(p.RTPriority)
+		}, text: func(_ *psView, p *api.Process) string {
 			if p.Policy != 1 && p.Policy != 2 { // SCHED_FIFO, SCHED_RR
 				return "-"
 			}
@@ -202,9 +207,13 @@ func psTimeColumns() []psColumn {
 	}
 	onCPU := func(_ *psView, p *api.Process) int64 { return p.UserTime + p.SystemTime }
 	return []psColumn{
-		{names: "pcpu %cpu", head: "%CPU", width: 4, num: pcpu, text: func(c *psView, p *api.Process) string { return tenths(pcpu(c, p)) }},
-		{names: "c", head: "C", width: 2, num: pcpu, text: func(c *psView, p *api.Process) string { return strconv.FormatInt(min(pcpu(c, p)/10, 99), 10) }},
-		{names: "pmem %mem", head: "%MEM", width: 4, num: pmem, text: func(c *psView, p *api.Process) string { return tenths(pmem(c, p)) }},
+		{names: "pcpu %cpu", head: "%CPU", width: 4, num: pcpu,
+			text: func(c *psView, p *api.Process) string { return tenths(pcpu(c, p)) }},
+		{names: "c", head: "C", width: 2, num: pcpu, text: func(c *psView, p *api.Process) string {
+			return strconv.FormatInt(min(pcpu(c, p)/10, 99), 10)
+		}},
+		{names: "pmem %mem", head: "%MEM", width: 4, num: pmem,
+			text: func(c *psView, p *api.Process) string { return tenths(pmem(c, p)) }},
 		{names: "start_time", head: "START", width: 5, left: true, num: start, text: startTime},
 		{names: "stime", head: "STIME", width: 5, left: true, num: start, text: startTime},
 		{names: "start", head: "STARTED", width: 8, num: start, text: func(c *psView, p *api.Process) string {
@@ -221,13 +230,19 @@ func psTimeColumns() []psColumn {
 				return t.Format("Jan 02")
 			}
 		}},
-		{names: "lstart", head: "STARTED", width: 24, num: start, text: func(c *psView, p *api.Process) string { return started(c, p).Format("Mon Jan _2 15:04:05 2006") }},
-		{names: "etime", head: "ELAPSED", width: 11, num: func(_ *psView, p *api.Process) int64 { return p.Age }, text: func(_ *psView, p *api.Process) string {
-			return strings.TrimPrefix(clock(p.Age/1000), "00:")
+		{names: "lstart", head: "STARTED", width: 24, num: start, text: func(c *psView, p *api.Process) string {
+			return started(c, p).Format("Mon Jan _2 15:04:05 2006")
 		}},
+		{names: "etime", head: "ELAPSED", width: 11, num: func(_ *psView, p *api.Process) int64 { return p.Age },
+			text: func(_ *psView, p *api.Process) string {
+				return strings.TrimPrefix(clock(p.Age/1000), "00:")
+			}},
 		numColumn("etimes", "ELAPSED", 7, func(p *api.Process) int64 { return p.Age / 1000 }),
-		{names: "time cputime", head: "TIME", width: 8, num: onCPU, text: func(_ *psView, p *api.Process) string { return clock(cpu(p)) }},
-		{names: "bsdtime", head: "TIME", width: 6, num: onCPU, text: func(_ *psView, p *api.Process) string { return fmt.Sprintf("%d:%02d", cpu(p)/60, cpu(p)%60) }},
+		{names: "time cputime", head: "TIME", width: 8, num: onCPU,
+			text: func(_ *psView, p *api.Process) string { return clock(cpu(p)) }},
+		{names: "bsdtime", head: "TIME", width: 6, num: onCPU, text: func(_ *psView, p *api.Process) string {
+			return fmt.Sprintf("%d:%02d", cpu(p)/60, cpu(p)%60)
+		}},
 		numColumn("times cputimes", "TIME", 8, cpu),
 	}
 }

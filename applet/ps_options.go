@@ -366,7 +366,8 @@ func (o *psOptions) selectComm(v string) error {
 	return nil
 }
 
-func (o *psOptions) selectIDs(what, v string, lookup func(string) (uint32, error), of func(*api.Process) uint32) error {
+func (o *psOptions) selectIDs(what, v string, lookup func(string) (uint32, error),
+	of func(*api.Process) uint32) error {
 	for _, w := range splitList(v) {
 		want, err := lookup(w)
 		if err != nil {

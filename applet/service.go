@@ -34,7 +34,8 @@ lists those that have a place.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return listServices(cmd, env) },
 	}
 	cmd.Flags().Bool("json", false, "print all that is known as JSON")
-	cmd.AddCommand(serviceList(env), servicePlace(env), serviceMove(env), serviceWhy(env), serviceRun(env), serviceRemove(env))
+	cmd.AddCommand(serviceList(env), servicePlace(env), serviceMove(env), serviceWhy(env), serviceRun(env),
+		serviceRemove(env))
 	return Manual(cmd, ExitPlain, "ssi-services(1)", "ssi-mounts(1)")
 }
 
@@ -63,7 +64,8 @@ With --all it lists every service that runs, or has failed, and on which nodes.`
 func readServices(ctx context.Context, env *Env) (s api.ServiceState, err error) {
 	err = readKey(ctx, env, api.KeyServices, &s)
 	if err == nil && len(s.Nodes) == 0 {
-		err = errno.New(errno.Unavailable, "", 0, "no node runs services that the cluster could place: `services = true` in [machine] of ssi.toml has them run")
+		err = errno.New(errno.Unavailable, "", 0, "no node runs services that the cluster could place: "+
+			"`services = true` in [machine] of ssi.toml has them run")
 	}
 	return s, err
 }
@@ -308,11 +310,16 @@ func serviceWhy(env *Env) *cobra.Command {
 				}
 				fmt.Fprintf(env.Stdout, "Nodes %s run services.\n", numbers(s.Nodes))
 			case !service.Installed("", name):
-				return errno.New(errno.NotFound, "", 0, "no service is called %q: `systemctl list-unit-files` lists them", name)
+				return errno.New(errno.NotFound, "", 0,
+					"no service is called %q: `systemctl list-unit-files` lists them", name)
 			case service.OnEveryNode(name):
-				fmt.Fprintf(env.Stdout, "%s runs on every node, each for itself: it has no place, and is one that belongs to a machine.\n", name)
+				fmt.Fprintf(env.Stdout,
+					"%s runs on every node, each for itself: it has no place, and is one that belongs to a machine.\n",
+					name)
 			case len(s.Held[api.ServiceOthers]) > 0:
-				fmt.Fprintf(env.Stdout, "%s runs on node %s, which holds init, as all services do that have no place.\n", name, numbers(s.Held[api.ServiceOthers]))
+				fmt.Fprintf(env.Stdout,
+					"%s runs on node %s, which holds init, as all services do that have no place.\n", name,
+					numbers(s.Held[api.ServiceOthers]))
 			default:
 				fmt.Fprintf(env.Stdout, "%s runs on the node of the root: it has no place.\n", name)
 			}

@@ -45,7 +45,9 @@ root may do it.`,
 	}
 	cmd.Flags().BoolVar(&start, "start", false, "start systemd again after it has crashed too often")
 	cmd.Flags().SetInterspersed(false)
-	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n1 no services run here; stderr says why\n127 the program was not found\n2 the command line makes no sense", "onnode(1)", "ssi-status(1)")
+	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n"+
+		"1 no services run here; stderr says why\n127 the program was not found\n2 the command line makes no sense",
+		"onnode(1)", "ssi-status(1)")
 }
 
 // exitStatus is what a shell would show.

@@ -78,8 +78,8 @@ func awaitService(ctx context.Context, env *Env, name string, there func(*api.Se
 			fmt.Fprintln(env.Stderr, progress)
 		}
 		if err := retry.Pause(ctx, servicePoll); err != nil {
-			return nil, errno.New(errno.Timeout, "", 0, "%s does not get where it shall be (%s); `ssi status` has reasons",
-				name, orDash(s.Units[name].Place))
+			return nil, errno.New(errno.Timeout, "", 0,
+				"%s does not get where it shall be (%s); `ssi status` has reasons", name, orDash(s.Units[name].Place))
 		}
 	}
 }
@@ -97,7 +97,8 @@ func startFailure(s *api.ServiceState, name string) error {
 // tellService says where a service runs, if it does.
 func tellService(ctx context.Context, env *Env, name string, held []id.Node) error {
 	if !isActive(ctx, env, held[0], name) {
-		return fmt.Errorf("%s belongs to node %s now, and %w: it has ended, or is not enabled; see `systemctl status %[1]s`",
+		return fmt.Errorf("%s belongs to node %s now, and %w: it has ended, or is not enabled; "+
+			"see `systemctl status %[1]s`",
 			name, numbers(held), errIdle)
 	}
 	fmt.Fprintf(env.Stdout, "%s runs on node %s.\n", name, numbers(held))
@@ -111,7 +112,8 @@ func isActive(ctx context.Context, env *Env, n id.Node, name string) bool {
 
 // systemctl reports whether that program succeeds on a node; 0 is this one.
 func systemctl(ctx context.Context, env *Env, n id.Node, verb string, units ...string) bool {
-	status, err := env.Exec(ctx, ExecRequest{Name: "service", Node: n, Dir: "/", Stdout: io.Discard, Stderr: io.Discard,
-		Argv: append([]string{"systemctl", verb, "--"}, units...)})
+	status, err := env.Exec(ctx,
+		ExecRequest{Name: "service", Node: n, Dir: "/", Stdout: io.Discard, Stderr: io.Discard,
+			Argv: append([]string{"systemctl", verb, "--"}, units...)})
 	return status == 0 && err == nil
 }

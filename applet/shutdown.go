@@ -19,7 +19,8 @@ func endEntries() []Entry {
 		{Name: "reboot", Short: "end this machine and start it anew", Group: GroupNode, New: newReboot, Stock: true},
 		{Name: "halt", Short: "end this machine and leave it on", Group: GroupNode,
 			New: newEnd(keeper.Halt, "halt", "leaves it on, doing nothing"), Stock: true},
-		{Name: "shutdown", Short: "end this machine, now or later", Group: GroupNode, New: newShutdownNow, Stock: true},
+		{Name: "shutdown", Short: "end this machine, now or later", Group: GroupNode,
+			New: newShutdownNow, Stock: true},
 	}
 }
 
@@ -118,7 +119,8 @@ it, it is +1. Until then the node takes no new work, which the node daemon sees 
 			case cancel:
 				_, err = fmt.Fprintln(env.Stdout, "The shutdown is cancelled.")
 			default:
-				_, err = fmt.Fprintf(env.Stdout, "This machine: %s at %s; `shutdown -c` cancels.\n", params.Action, res.At.In(time.Local).Format("2006-01-02 15:04"))
+				_, err = fmt.Fprintf(env.Stdout, "This machine: %s at %s; `shutdown -c` cancels.\n", params.Action,
+					res.At.In(time.Local).Format("2006-01-02 15:04"))
 			}
 			return err
 		},

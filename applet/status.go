@@ -41,7 +41,8 @@ machines that wait for you. Without problems it says so and its exit status is 0
 			if err != nil {
 				loads.Loads = nil // a fenced node asks nobody: its status says why
 			}
-			r := statusReport{Cluster: s.Name, ID: s.ID, Self: s.Self, Init: s.InitNode, Loads: loads.Loads, Problems: problems(s, loads, env.Now())}
+			r := statusReport{Cluster: s.Name, ID: s.ID, Self: s.Self, Init: s.InitNode, Loads: loads.Loads,
+				Problems: problems(s, loads, env.Now())}
 			for _, n := range s.Nodes {
 				if n.Role == api.RoleWitness {
 					continue
@@ -59,7 +60,8 @@ machines that wait for you. Without problems it says so and its exit status is 0
 		},
 	}
 	cmd.Flags().Bool("json", false, "print it as JSON")
-	return Manual(cmd, "0 nothing is wrong\n1 something is, or there is no daemon to ask\n2 the command line makes no sense",
+	return Manual(cmd,
+		"0 nothing is wrong\n1 something is, or there is no daemon to ask\n2 the command line makes no sense",
 		"cluster(1)", "loads(1)", "ssi-doctor(1)", "ssi-top(1)")
 }
 

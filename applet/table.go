@@ -49,29 +49,37 @@ func (e Entry) command(env *Env) *cobra.Command {
 
 // Table is the commands of this package; the program adds its own.
 func Table() []Entry {
-	return slices.Concat(clusterEntries(), machineEntries(), endEntries(), runEntries(), processEntries(), toolEntries())
+	return slices.Concat(clusterEntries(), machineEntries(), endEntries(), runEntries(), processEntries(),
+		toolEntries())
 }
 
 func clusterEntries() []Entry {
 	return []Entry{
 		{Name: "cluster", Short: "show and manage the cluster", Group: GroupCluster, New: newCluster},
-		{Name: "status", Short: "show on one screen what runs and what is wrong", Group: GroupCluster, New: newStatus, NoLink: true},
+		{Name: "status", Short: "show on one screen what runs and what is wrong", Group: GroupCluster, New: newStatus,
+			NoLink: true},
 		{Name: "clustername", Short: "print the name of the cluster", Group: GroupCluster, New: newClusterName},
-		{Name: "mounts", Short: "list the file systems that all nodes have", Group: GroupCluster, New: newMounts, NoLink: true},
-		{Name: "service", Short: "say where services run, and move them", Group: GroupCluster, New: newService, NoLink: true},
+		{Name: "mounts", Short: "list the file systems that all nodes have", Group: GroupCluster, New: newMounts,
+			NoLink: true},
+		{Name: "service", Short: "say where services run, and move them", Group: GroupCluster, New: newService,
+			NoLink: true},
 		{Name: "telinit", Short: "change the run level of all nodes", Group: GroupCluster, New: newTelinit,
 			NoLink: true},
-		{Name: "journal", Short: "print the journals of all nodes as one", Group: GroupCluster, New: newJournal, NoLink: true},
+		{Name: "journal", Short: "print the journals of all nodes as one", Group: GroupCluster, New: newJournal,
+			NoLink: true},
 		{Name: "journalctl", Short: "journalctl of login shells: a unit's lines of all nodes", Group: GroupCluster,
 			New: newJournalctl, NoLink: true},
 		{Name: "mklocalfile", Short: "let each node have a file for itself", Group: GroupCluster, New: newMkLocalFile},
-		{Name: "mkglobalfile", Short: "make a file the same on all nodes again", Group: GroupCluster, New: newMkGlobalFile},
-		{Name: "clreg", Short: "read, write and watch the registry of the cluster", Group: GroupCluster, New: newClreg},
+		{Name: "mkglobalfile", Short: "make a file the same on all nodes again", Group: GroupCluster,
+			New: newMkGlobalFile},
+		{Name: "clreg", Short: "read, write and watch the registry of the cluster", Group: GroupCluster,
+			New: newClreg},
 
 		{Name: "clusternode_num", Short: "print the number of this node", Group: GroupNode, New: newNodeNum},
 		{Name: "clusternode_getstate", Short: "print the state of a node", Group: GroupNode, New: newGetState},
 		{Name: "clusternode_setstate", Short: "change the state of a node", Group: GroupNode, New: newSetState},
-		{Name: "clusternode_avail", Short: "tell by the exit status whether a node is available", Group: GroupNode, New: newAvail},
+		{Name: "clusternode_avail", Short: "tell by the exit status whether a node is available", Group: GroupNode,
+			New: newAvail},
 		{Name: "clusternode_shutdown", Short: "halt or reboot a node in order", Group: GroupNode, New: newShutdown},
 	}
 }
@@ -82,14 +90,19 @@ func machineEntries() []Entry {
 	for _, prefix := range []string{"", "ssi-"} {
 		add, ch, rm := prefix+"addnode", prefix+"chnode", prefix+"rmnode"
 		entries = append(entries,
-			Entry{Name: add, Short: "let a machine boot from the network and join", Group: GroupNode, New: func(env *Env) *cobra.Command { return newAddNode(env, add) }},
-			Entry{Name: ch, Short: "change what the cluster knows of a machine", Group: GroupNode, New: func(env *Env) *cobra.Command { return newChNode(env, ch) }},
-			Entry{Name: rm, Short: "forget a machine and revoke its certificates", Group: GroupNode, New: func(env *Env) *cobra.Command { return newRmNode(env, rm) }},
+			Entry{Name: add, Short: "let a machine boot from the network and join", Group: GroupNode,
+				New: func(env *Env) *cobra.Command { return newAddNode(env, add) }},
+			Entry{Name: ch, Short: "change what the cluster knows of a machine", Group: GroupNode,
+				New: func(env *Env) *cobra.Command { return newChNode(env, ch) }},
+			Entry{Name: rm, Short: "forget a machine and revoke its certificates", Group: GroupNode,
+				New: func(env *Env) *cobra.Command { return newRmNode(env, rm) }},
 		)
 	}
 	return append(entries,
-		Entry{Name: "clustertab", Short: "list the machines that the cluster boots", Group: GroupNode, New: newClusterTab},
-		Entry{Name: "node", Short: "approve or deny machines that want to join", Group: GroupNode, New: newNode, NoLink: true},
+		Entry{Name: "clustertab", Short: "list the machines that the cluster boots", Group: GroupNode,
+			New: newClusterTab},
+		Entry{Name: "node", Short: "approve or deny machines that want to join", Group: GroupNode, New: newNode,
+			NoLink: true},
 	)
 }
 
@@ -100,15 +113,18 @@ func runEntries() []Entry {
 		{Name: "onclass", Short: "run a program on the nodes of a class", Group: GroupRun, New: newOnClass},
 		{Name: "fast", Short: "run a program on the least loaded node", Group: GroupRun, New: newFast},
 		{Name: "fastnode", Short: "print the number of the least loaded node", Group: GroupRun, New: newFastNode},
-		{Name: "services", Short: "run a command among the services of this node", Group: GroupRun, New: newServices, NoLink: true},
+		{Name: "services", Short: "run a command among the services of this node", Group: GroupRun, New: newServices,
+			NoLink: true},
 		{Name: "localview", Short: "run a program that sees its own node only", Group: GroupRun, New: newLocalView},
 	}
 }
 
 func toolEntries() []Entry {
 	return []Entry{
-		{Name: "doctor", Short: "examine what this machine has and lacks for ssi", Group: GroupTools, New: newDoctor, NoLink: true},
-		{Name: "completion", Short: "print the completion script of a shell", Group: GroupTools, New: newCompletion, NoLink: true},
+		{Name: "doctor", Short: "examine what this machine has and lacks for ssi", Group: GroupTools, New: newDoctor,
+			NoLink: true},
+		{Name: "completion", Short: "print the completion script of a shell", Group: GroupTools, New: newCompletion,
+			NoLink: true},
 		{Name: "version", Short: "print the version", Group: GroupTools, New: newVersion, NoLink: true},
 		{Name: "help", Short: "explain a command", Group: GroupTools, New: newHelp, NoLink: true},
 	}

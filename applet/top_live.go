@@ -222,26 +222,30 @@ func (t *top) ask(key rune) {
 			t.delay = time.Duration(v * float64(time.Second))
 		})
 	case 'k':
-		t.askTarget("signal", "signal [TERM]: ", func(target api.ProcessTarget, s string) func(context.Context) string {
-			if s == "" {
-				s = "TERM"
-			}
-			n, ok := parseSignal(s)
-			if !ok {
-				m.message = fmt.Sprintf("unknown signal %q", s)
-				return nil
-			}
-			return t.order(api.ProcessSignal, api.SignalProcesses{Targets: []api.ProcessTarget{target}, Signal: n}, "sent "+signalName(n))
-		})
+		t.askTarget("signal", "signal [TERM]: ",
+			func(target api.ProcessTarget, s string) func(context.Context) string {
+				if s == "" {
+					s = "TERM"
+				}
+				n, ok := parseSignal(s)
+				if !ok {
+					m.message = fmt.Sprintf("unknown signal %q", s)
+					return nil
+				}
+				return t.order(api.ProcessSignal, api.SignalProcesses{Targets: []api.ProcessTarget{target}, Signal: n},
+					"sent "+signalName(n))
+			})
 	case 'r':
-		t.askTarget("renice", "nice value (-20 to 19): ", func(target api.ProcessTarget, s string) func(context.Context) string {
-			n, err := strconv.Atoi(s)
-			if err != nil || n < -20 || n > 19 {
-				m.message = fmt.Sprintf("%q is not a nice value (-20 to 19)", s)
-				return nil
-			}
-			return t.order(api.ProcessRenice, api.ReniceProcesses{Targets: []api.ProcessTarget{target}, Nice: n}, fmt.Sprintf("nice value %d", n))
-		})
+		t.askTarget("renice", "nice value (-20 to 19): ",
+			func(target api.ProcessTarget, s string) func(context.Context) string {
+				n, err := strconv.Atoi(s)
+				if err != nil || n < -20 || n > 19 {
+					m.message = fmt.Sprintf("%q is not a nice value (-20 to 19)", s)
+					return nil
+				}
+				return t.order(api.ProcessRenice, api.ReniceProcesses{Targets: []api.ProcessTarget{target}, Nice: n},
+					fmt.Sprintf("nice value %d", n))
+			})
 	}
 }
 
@@ -254,23 +258,24 @@ func (t *top) askTarget(what, question string, then func(api.ProcessTarget, stri
 		target = api.ProcessTarget{Node: p.Node, PID: p.PID, StartTicks: p.StartTicks}
 		text = fmt.Sprintf(" [%d on node %d, %s]", p.PID, p.Node, printable(p.Comm))
 	}
-	t.prompt = &topPrompt{question: "process ID to " + what + text + ": ", done: func(s string) func(context.Context) string {
-		if s = strings.TrimSpace(s); s != "" {
-			pids, err := parsePIDs(s)
-			if err != nil || len(pids) != 1 {
-				t.model.message = fmt.Sprintf("%q is not a process ID", s)
+	t.prompt = &topPrompt{question: "process ID to " + what + text + ": ",
+		done: func(s string) func(context.Context) string {
+			if s = strings.TrimSpace(s); s != "" {
+				pids, err := parsePIDs(s)
+				if err != nil || len(pids) != 1 {
+					t.model.message = fmt.Sprintf("%q is not a process ID", s)
+					return nil
+				}
+				target = api.ProcessTarget{PID: pids[0]}
+			}
+			if target.PID == 0 {
 				return nil
 			}
-			target = api.ProcessTarget{PID: pids[0]}
-		}
-		if target.PID == 0 {
+			t.prompt = &topPrompt{question: question, done: func(s string) func(context.Context) string {
+				return then(target, strings.TrimSpace(s))
+			}}
 			return nil
-		}
-		t.prompt = &topPrompt{question: question, done: func(s string) func(context.Context) string {
-			return then(target, strings.TrimSpace(s))
 		}}
-		return nil
-	}}
 }
 
 // order is a call to the daemon that ends in a message.

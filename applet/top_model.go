@@ -117,7 +117,8 @@ func (m *topModel) arrange() {
 		}
 		return d
 	})
-	if i := slices.IndexFunc(m.rows, func(p *api.Process) bool { return keyOf(p) == chosen }); i >= 0 && m.selected > 0 {
+	if i := slices.IndexFunc(m.rows, func(p *api.Process) bool { return keyOf(p) == chosen }); i >= 0 &&
+		m.selected > 0 {
 		m.selected = i
 	}
 	m.selected = max(0, min(m.selected, len(m.rows)-1))
@@ -176,7 +177,8 @@ func (m *topModel) head(nodes int) []topLine {
 			running++
 		}
 	}
-	title := fmt.Sprintf("ssi top - %s  %d nodes, %d processes, %d running  sort %s", m.at.Format("15:04:05"), len(m.list.Loads), len(m.list.Processes), running, m.sort)
+	title := fmt.Sprintf("ssi top - %s  %d nodes, %d processes, %d running  sort %s", m.at.Format("15:04:05"),
+		len(m.list.Loads), len(m.list.Processes), running, m.sort)
 	if m.reverse {
 		title += " reversed"
 	}
@@ -199,8 +201,10 @@ func (m *topModel) head(nodes int) []topLine {
 		if l.MemTotal > 0 {
 			mem = int64(float64(l.MemTotal-min(l.MemAvailable, l.MemTotal)) / float64(l.MemTotal) * 1000)
 		}
-		lines = append(lines, topLine{text: fmt.Sprintf("node %-3d cpu %s %5s%%  mem %s %5s%%  load %.2f %.2f %.2f  %d CPUs  %d tasks",
-			l.Node, bar(m.busy[l.Node], 20), tenths(m.busy[l.Node]), bar(mem, 10), tenths(mem), l.Average[0], l.Average[1], l.Average[2], l.CPUs, l.Tasks)})
+		lines = append(lines,
+			topLine{text: fmt.Sprintf("node %-3d cpu %s %5s%%  mem %s %5s%%  load %.2f %.2f %.2f  %d CPUs  %d tasks",
+				l.Node, bar(m.busy[l.Node], 20), tenths(m.busy[l.Node]), bar(mem, 10), tenths(mem), l.Average[0],
+				l.Average[1], l.Average[2], l.CPUs, l.Tasks)})
 	}
 	for _, e := range m.list.Errors {
 		lines = append(lines, topLine{text: printable(e), bold: true})

@@ -39,7 +39,9 @@ func unitsOf(b []byte, n id.Node) (units []runningUnit, err error) {
 
 // together makes one of what is the same on several nodes.
 func together(units []runningUnit) (all []runningUnit) {
-	slices.SortStableFunc(units, func(a, b runningUnit) int { return cmp.Or(cmp.Compare(a.Unit, b.Unit), cmp.Compare(a.Sub, b.Sub)) })
+	slices.SortStableFunc(units, func(a, b runningUnit) int {
+		return cmp.Or(cmp.Compare(a.Unit, b.Unit), cmp.Compare(a.Sub, b.Sub))
+	})
 	for _, u := range units {
 		if i := len(all) - 1; i >= 0 && all[i].Unit == u.Unit && all[i].Sub == u.Sub {
 			all[i].Nodes = append(all[i].Nodes, u.Nodes...)
@@ -66,7 +68,8 @@ func listUnits(cmd *cobra.Command, env *Env) error {
 		return errno.New(errno.Unavailable, "", 0, "no node is UP; see `cluster`")
 	}
 	said := make([]closer, len(nodes))
-	ends := runOn(cmd.Context(), env, "service", nodes, []string{"systemctl", "list-units", "--type=service", "--state=running,failed", "--output=json"},
+	ends := runOn(cmd.Context(), env, "service", nodes,
+		[]string{"systemctl", "list-units", "--type=service", "--state=running,failed", "--output=json"},
 		func(i int) io.WriteCloser { return &said[i] })
 	var units []runningUnit
 	for i, n := range nodes {
@@ -88,7 +91,8 @@ func listUnits(cmd *cobra.Command, env *Env) error {
 	if err := output(cmd, env, units, func(w io.Writer) {
 		fmt.Fprintln(w, "SERVICE\tON\tSTATE\tDESCRIPTION")
 		for _, u := range units {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable(strings.TrimSuffix(u.Unit, ".service")), numbers(u.Nodes), u.Sub, printable(u.Description))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", printable(strings.TrimSuffix(u.Unit, ".service")), numbers(u.Nodes),
+				u.Sub, printable(u.Description))
 		}
 	}); err != nil {
 		return err

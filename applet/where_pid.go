@@ -35,5 +35,7 @@ Process IDs below 32768 are local to each node and mean this one, or that of
 	}
 	cmd.Flags().StringVar(&node, "node", "", "look at this `NODE`, by number or name")
 	cmd.Flags().Bool("json", false, "print JSON")
-	return Manual(cmd, "0 the process exists\n1 it does not exist, or its node does not answer\n2 the command line makes no sense", "ps(1)", "kill(1)", "onnode(1)")
+	return Manual(cmd,
+		"0 the process exists\n1 it does not exist, or its node does not answer\n2 the command line makes no sense",
+		"ps(1)", "kill(1)", "onnode(1)")
 }

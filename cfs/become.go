@@ -56,8 +56,9 @@ func machines() map[string]elf.Machine {
 	return map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}
 }
 
-// become makes the root that is mounted at dir that of this mount namespace, and takes along what belongs to the machine. Who
-// enters the namespace later has it, and so do the children of the calling thread; processes that are in it keep the old one.
+// become makes the root that is mounted at dir that of this mount namespace, and takes along what belongs to the
+// machine. Who enters the namespace later has it, and so do the children of the calling thread; processes that are in
+// it keep the old one.
 //
 // It is done as by switch_root(8), for pivot_root(2) refuses the root that the kernel itself mounted.
 func become(dir string) error {

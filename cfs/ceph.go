@@ -41,7 +41,8 @@ func cephSource(monitors []netip.Addr, path string) string {
 func (r *Root) giveKey(ctx context.Context) error {
 	text, err := os.ReadFile(cephKeyring)
 	if err != nil {
-		return fmt.Errorf("the key of the root: %w; `ceph fs authorize FILESYSTEM client.%s / rw` on a monitor prints that file", err, cephUser)
+		return fmt.Errorf("the key of the root: %w; "+
+			"`ceph fs authorize FILESYSTEM client.%s / rw` on a monitor prints that file", err, cephUser)
 	}
 	key, err := keyIn(string(text))
 	if err != nil {

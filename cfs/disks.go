@@ -48,7 +48,8 @@ func (e *enforcer) serveDisks(ctx context.Context, mounted []proc.Mount, root Pl
 	var all []api.MountInfo
 	for _, dir := range d.below {
 		options := strings.Split(nfsOptions("4.2", d.at), ",")
-		all = append(all, api.MountInfo{Dir: dir, Kind: "nfs4", Source: d.source(dir), Options: options, Node: e.Cluster.Self()})
+		all = append(all,
+			api.MountInfo{Dir: dir, Kind: "nfs4", Source: d.source(dir), Options: options, Node: e.Cluster.Self()})
 	}
 	return all, nil
 }
@@ -59,14 +60,16 @@ func (e *enforcer) exportDisks(ctx context.Context, root Place, now []string) (e
 		if err := loadFar(ctx, "nfsd"); err != nil {
 			return err
 		}
-		d.server, err = nfsd.Start(ctx, nfsd.Config{In: func(f func() error) error { return e.View(ctx, f) }, Clients: filepath.Join(e.StateDir, "nfs-clients"),
-			Listen: []netip.AddrPort{netip.AddrPortFrom(d.at, nfsPort)}, Threads: nfsThreads, Lease: leaseTime, Grace: leaseTime,
+		d.server, err = nfsd.Start(ctx, nfsd.Config{In: func(f func() error) error { return e.View(ctx, f) },
+			Clients: filepath.Join(e.StateDir, "nfs-clients"), Listen: []netip.AddrPort{netip.AddrPortFrom(d.at,
+				nfsPort)}, Threads: nfsThreads, Lease: leaseTime, Grace: leaseTime,
 			Fail: func(err error) { e.Log.Warn("disks of this node", "op", "mounts", "err", err) }})
 		if err != nil {
 			return err
 		}
 	}
-	if err := d.server.Admit(e.clients(e.Cluster.Members().Load(), root.Tunnel)); err != nil || slices.Equal(now, d.below) {
+	if err := d.server.Admit(e.clients(e.Cluster.Members().Load(), root.Tunnel)); err != nil ||
+		slices.Equal(now, d.below) {
 		return err
 	}
 	if err := d.server.Export(now); err != nil {

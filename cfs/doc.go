@@ -1,9 +1,10 @@
 // Package cfs is the root file system that the machines of a cluster share.
 //
 // The node whose ssi.toml says root = "nfs" gives its own root to the others, by the kernel's NFS server
-// (package nfsd), or names one on other servers (NFS, CephFS), and writes to the registry where it is. A machine whose root is in memory, as one that booted
-// from the network, makes that the root of what users run there: logins, and programs that other nodes start.
-// ssi itself stays in memory, so the machine is reached and can be mended when the root fails.
+// (package nfsd), or names one on other servers (NFS, CephFS), and writes to the registry where it is. A machine whose
+// root is in memory, as one that booted from the network, makes that the root of what users run there: logins, and
+// programs that other nodes start. ssi itself stays in memory, so the machine is reached and can be mended when the
+// root fails.
 //
 // The root may also be a GFS2 on a disk that those machines share; package dlm does the locking and fencing for it.
 //

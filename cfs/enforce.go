@@ -50,8 +50,8 @@ func contains(list []api.MountInfo, dir string) bool {
 	return slices.ContainsFunc(list, func(m api.MountInfo) bool { return m.Dir == dir })
 }
 
-// compare says what is to be done about what is mounted here and what all have. had are the directories where both were
-// the case before: who unmounts there, does it for all nodes.
+// compare says what is to be done about what is mounted here and what all have. had are the directories where both
+// were the case before: who unmounts there, does it for all nodes.
 func compare(here, all []api.MountInfo, had map[string]bool) (p plan) {
 	for _, m := range here {
 		switch {
@@ -75,10 +75,11 @@ func compare(here, all []api.MountInfo, had map[string]bool) (p plan) {
 	return p
 }
 
-// enforce mounts on this node what others mount, and tells them of its own, until ctx ends. The node lives in the shared
-// root: all have the same directories.
+// enforce mounts on this node what others mount, and tells them of its own, until ctx ends. The node lives in the
+// shared root: all have the same directories.
 func (r *Root) enforce(ctx context.Context) {
-	e := enforcer{Root: r, had: map[string]bool{}, missed: map[string]bool{}, failed: map[string]failure{}, trying: map[string]attempt{}}
+	e := enforcer{Root: r, had: map[string]bool{}, missed: map[string]bool{}, failed: map[string]failure{},
+		trying: map[string]attempt{}}
 	defer func() {
 		_ = e.mounts.Close()
 		if err := e.disks.stop(); err != nil {
@@ -183,8 +184,8 @@ func (e *enforcer) look(ctx context.Context) error {
 	return wrong
 }
 
-// remember notes what this node has of what all have, and takes out of the plan what was missed only now: a machine that
-// ends unmounts everything, and must not do so for all.
+// remember notes what this node has of what all have, and takes out of the plan what was missed only now: a machine
+// that ends unmounts everything, and must not do so for all.
 func (e *enforcer) remember(here, all []api.MountInfo, p *plan, leaving bool) {
 	for _, m := range here {
 		if contains(all, m.Dir) {
@@ -213,7 +214,8 @@ func (e *enforcer) try(m api.MountInfo, there bool, change func() error) {
 		}
 		done := make(chan error, 1)
 		e.trying[m.Dir] = attempt{there, done}
-		go func() { done <- change() }() // nobody waits for its end: the kernel lets a mount wait for a server that is gone
+		// nobody waits for its end: the kernel lets a mount wait for a server that is gone
+		go func() { done <- change() }()
 	}
 	if !e.ended(m.Dir, tryTime) {
 		e.failed[m.Dir] = failure{err: fmt.Errorf("%s does not answer yet", m.Source)}
@@ -282,11 +284,13 @@ func (r *Root) shareMounts(ctx context.Context, all []api.MountInfo, revision ui
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTime)
 	defer cancel()
-	done, err := r.Cluster.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyMounts, revision)}, registry.PutOp(api.KeyMounts, b, 0))
+	done, err := r.Cluster.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyMounts, revision)},
+		registry.PutOp(api.KeyMounts, b, 0))
 	if err != nil {
 		return fmt.Errorf("tell the others of mounts: %w", err)
 	}
-	_, err = r.Cluster.Revision().Wait(ctx, func(now uint64) bool { return now >= done.Revision }) // the next look sees it
+	// the next look sees it
+	_, err = r.Cluster.Revision().Wait(ctx, func(now uint64) bool { return now >= done.Revision })
 	return err
 }
 
@@ -296,11 +300,14 @@ func candidates(mounted []proc.Mount, root Place, self id.Node, local []string) 
 	for _, m := range mounted {
 		ofRoot := !root.Outside && len(root.Hosts) > 0 && m.Source == root.sourceOf(m.Dir) // a disk of its server
 		own := len(root.Hosts) > 0 && strings.HasPrefix(m.Source, root.sourceOf(keptDir)+"/")
-		if own || !slices.Contains(reachable(), m.Kind) || m.Root != "/" || m.Dir == "/" || ownDir(m.Dir) || ofRoot || slices.Contains(local, m.Dir) ||
-			strings.HasPrefix(m.Dir, keptDir+"/") || slices.ContainsFunc(list, func(o api.MountInfo) bool { return o.Dir == m.Dir }) {
+		if own || !slices.Contains(reachable(), m.Kind) || m.Root != "/" || m.Dir == "/" || ownDir(m.Dir) || ofRoot ||
+			slices.Contains(local, m.Dir) ||
+			strings.HasPrefix(m.Dir, keptDir+"/") ||
+			slices.ContainsFunc(list, func(o api.MountInfo) bool { return o.Dir == m.Dir }) {
 			continue
 		}
-		list = append(list, api.MountInfo{Dir: m.Dir, Kind: m.Kind, Source: m.Source, Options: portable(m.Options), Node: self})
+		list = append(list,
+			api.MountInfo{Dir: m.Dir, Kind: m.Kind, Source: m.Source, Options: portable(m.Options), Node: self})
 	}
 	return list
 }

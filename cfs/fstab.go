@@ -143,7 +143,8 @@ mkdir -p "$3" && exec mount --fstab "$4" --target "$3"`
 		return err
 	}
 	defer func() { _ = os.Remove(table.Name()) }()
-	m.Options = slices.DeleteFunc(m.Options, func(o string) bool { return o == "nofail" }) // else a missing disk is a success
+	// else a missing disk is a success
+	m.Options = slices.DeleteFunc(m.Options, func(o string) bool { return o == "nofail" })
 	_, err = fmt.Fprintln(table, m)
 	if err = errors.Join(err, table.Close()); err != nil {
 		return err

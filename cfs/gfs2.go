@@ -26,7 +26,8 @@ func (r *Root) announceDisk(ctx context.Context, device string) error {
 	if _, err := kmod.ParseSpec(device); err != nil {
 		return fmt.Errorf("root in ssi.toml: %w", err)
 	}
-	p := Place{Node: r.Cluster.Self(), Outside: true, Device: device, Tunnel: r.Tunnel, Services: r.Services, Path: "/"}
+	p := Place{Node: r.Cluster.Self(), Outside: true, Device: device, Tunnel: r.Tunnel,
+		Services: r.Services, Path: "/"}
 	if err := r.publish(ctx, p); err != nil {
 		return err
 	}
@@ -111,8 +112,8 @@ func findGFS2(ctx context.Context, disks kmod.Disks, device, cluster string) (st
 	return path, nil
 }
 
-// mountGFS2 mounts the root at mountDir. A node that withdrew from it after an error would hold up the others; one that
-// panics is recovered. Times of access would have readers take each other's locks.
+// mountGFS2 mounts the root at mountDir. A node that withdrew from it after an error would hold up the others; one
+// that panics is recovered. Times of access would have readers take each other's locks.
 func mountGFS2(path string) error {
 	if err := unix.Mount(path, mountDir, "gfs2", unix.MS_NOATIME, "errors=panic"); err != nil {
 		return diskRefusal(err)

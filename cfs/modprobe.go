@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// usersMounts leads to the mount namespace of people, for programs that the kernel starts. Its directory is a mount that
-	// is not shared: nothing else can hold a namespace (mount_namespaces(7)).
+	// usersMounts leads to the mount namespace of people, for programs that the kernel starts. Its directory is a
+	// mount that is not shared: nothing else can hold a namespace (mount_namespaces(7)).
 	usersMounts = "/run/ssi/users/mnt"
 	// modprobe is what the kernel starts for a module, as the setting modprobePath says.
 	modprobe     = "/run/ssi/modprobe"
@@ -26,8 +26,8 @@ const (
 	modprobeScript = "#!/bin/sh\nexec /sbin/ssi " + ModprobeRole + " \"$@\"\n"
 )
 
-// offerModules has the kernel find the modules of the shared root: the root in memory has those that the machine needed to
-// boot. It is for nodes that live in the shared root.
+// offerModules has the kernel find the modules of the shared root: the root in memory has those that the machine
+// needed to boot. It is for nodes that live in the shared root.
 func (r *Root) offerModules(ctx context.Context) error {
 	namespace, err := r.openOfUsers(ctx, "ns/mnt")
 	if err != nil {
@@ -37,7 +37,8 @@ func (r *Root) offerModules(ctx context.Context) error {
 	dir := filepath.Dir(usersMounts)
 	_ = unix.Unmount(usersMounts, unix.MNT_DETACH) // those of an earlier daemon
 	_ = unix.Unmount(dir, unix.MNT_DETACH)
-	if err := errors.Join(os.MkdirAll(dir, 0o700), unix.Mount("tmpfs", dir, "tmpfs", 0, "mode=700"), unix.Mount("", dir, "", unix.MS_PRIVATE, ""),
+	if err := errors.Join(os.MkdirAll(dir, 0o700), unix.Mount("tmpfs", dir, "tmpfs", 0, "mode=700"),
+		unix.Mount("", dir, "", unix.MS_PRIVATE, ""),
 		os.WriteFile(usersMounts, nil, 0o600)); err != nil {
 		return fmt.Errorf("%s: %w", dir, err)
 	}

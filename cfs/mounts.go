@@ -50,7 +50,8 @@ func (t mountTable) read() ([]proc.Mount, error) {
 func disks(all []proc.Mount) []string {
 	var dirs []string
 	for _, m := range all {
-		part := m.Root != "/" && !slices.Contains(m.Options, "subvol="+m.Root) // of a file system that is mounted elsewhere
+		// of a file system that is mounted elsewhere
+		part := m.Root != "/" && !slices.Contains(m.Options, "subvol="+m.Root)
 		if strings.HasPrefix(m.Source, "/dev/") && !slices.Contains(reachable(), m.Kind) && m.Dir != "/" && !part &&
 			!ownDir(m.Dir) && !strings.HasPrefix(m.Dir, keptDir+"/") && !slices.Contains(dirs, m.Dir) {
 			dirs = append(dirs, m.Dir)

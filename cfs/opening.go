@@ -65,5 +65,6 @@ func (o *opening) opened(ctx context.Context) error {
 	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return errors.Join(o.err, context.Cause(ctx), errors.New("`tunnel = false` in ssi.toml does without, where nobody else reaches the interconnect"))
+	return errors.Join(o.err, context.Cause(ctx),
+		errors.New("`tunnel = false` in ssi.toml does without, where nobody else reaches the interconnect"))
 }

@@ -25,8 +25,8 @@ const (
 	newDir = "new"
 )
 
-// MakeLocal makes a file or directory of the root one that each node has for itself, as mklocalfile of OpenSSI did. All
-// begin with what it is now. In its place is a symbolic link below OwnDir.
+// MakeLocal makes a file or directory of the root one that each node has for itself, as mklocalfile of OpenSSI did.
+// All begin with what it is now. In its place is a symbolic link below OwnDir.
 func MakeLocal(path string) error { return makeLocal("/", path) }
 
 // MakeGlobal makes what this node has the one of all nodes again, and removes those of the others.
@@ -37,7 +37,8 @@ func makeLocal(root, path string) error {
 	if target, err := os.Readlink(at); err == nil && target == OwnDir+path {
 		return fmt.Errorf("%s: each node has its own already", path)
 	}
-	if !filepath.IsAbs(path) || path != filepath.Clean(path) || path == "/" || ownDir(path) || strings.HasPrefix(path, keptDir) {
+	if !filepath.IsAbs(path) || path != filepath.Clean(path) || path == "/" || ownDir(path) ||
+		strings.HasPrefix(path, keptDir) {
 		return fmt.Errorf("%s: that cannot be for one node; give an absolute path in the shared root", path)
 	}
 	if _, err := os.Lstat(at); err != nil {
@@ -78,7 +79,9 @@ func makeGlobal(root, path string) error {
 	if target, err := os.Readlink(at); err != nil || target != OwnDir+path {
 		return fmt.Errorf("%s: it is the same on all nodes already", path)
 	}
-	if err := replace(at, func(to string) error { return copyAll(filepath.Join(root, OwnDir, path), to) }); err != nil {
+	if err := replace(at, func(to string) error {
+		return copyAll(filepath.Join(root, OwnDir, path), to)
+	}); err != nil {
 		return err
 	}
 	nodes, err := homes(root)
@@ -137,8 +140,8 @@ func replace(path string, build func(to string) error) error {
 	return nil
 }
 
-// makeAbove makes a directory, and those above it, in the place of a node, with the owners and rights that they have in the
-// root: what is hidden there is hidden here.
+// makeAbove makes a directory, and those above it, in the place of a node, with the owners and rights that they have
+// in the root: what is hidden there is hidden here.
 func makeAbove(root, home, dir string) error {
 	if dir == "/" {
 		return os.MkdirAll(home, 0o755)
@@ -173,7 +176,8 @@ func copyDirs(from, to string) error {
 	if _, err := os.Lstat(to); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	return copy.Copy(from, to, copy.Options{PreserveOwner: true, Skip: func(info os.FileInfo, _, _ string) (bool, error) { return !info.IsDir(), nil }})
+	return copy.Copy(from, to, copy.Options{PreserveOwner: true,
+		Skip: func(info os.FileInfo, _, _ string) (bool, error) { return !info.IsDir(), nil }})
 }
 
 // ShareLogs has all nodes have the directories for logs that one has: a package makes them on the node where it is
@@ -204,10 +208,11 @@ func ShareLogs() error {
 	return err
 }
 
-// settle makes the directory of a node's own files in the root at dir, with what nodes get that join, and shows it to the
-// processes of this mount namespace as OwnDir.
+// settle makes the directory of a node's own files in the root at dir, with what nodes get that join, and shows it to
+// the processes of this mount namespace as OwnDir.
 func settle(dir string, n id.Node) error {
-	own, self, first := filepath.Join(dir, keptDir, n.String()), filepath.Join(dir, OwnDir), filepath.Join(dir, keptDir, newDir)
+	own, self, first := filepath.Join(dir, keptDir, n.String()), filepath.Join(dir, OwnDir),
+		filepath.Join(dir, keptDir, newDir)
 	if err := os.MkdirAll(self, 0o755); err != nil {
 		return err
 	}
@@ -227,7 +232,8 @@ func settle(dir string, n id.Node) error {
 // settleOnce does so for the node that serves the root, unless an earlier daemon did.
 func settleOnce(n id.Node, more []string) error {
 	var above, self unix.Stat_t
-	if err := errors.Join(os.MkdirAll(OwnDir, 0o755), unix.Stat(filepath.Join(keptDir, n.String()), &above), unix.Stat(OwnDir, &self)); err == nil && above.Ino == self.Ino {
+	if err := errors.Join(os.MkdirAll(OwnDir, 0o755), unix.Stat(filepath.Join(keptDir, n.String()), &above),
+		unix.Stat(OwnDir, &self)); err == nil && above.Ino == self.Ino {
 		return nil
 	}
 	return errors.Join(settle("/", n), showServer("/", n, more))

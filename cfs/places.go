@@ -33,8 +33,8 @@ const (
 const keptDir = api.NodesDir
 
 // places says what each node has for itself, and how. A place that the shared root does not have is nobody's,
-// but for those that ssi needs, the local ones, and directories with a / at their end, which a package may bring later:
-// they are made. What stands behind a # explains the line.
+// but for those that ssi needs, the local ones, and directories with a / at their end, which a package may bring
+// later: they are made. What stands behind a # explains the line.
 const places = `
 fresh /tmp                # starts of other nodes clean it
 kept  /var/tmp
@@ -80,7 +80,8 @@ func eachPlace(more []string) iter.Seq2[string, string] {
 // others do: it has it in the usual places, which the others cover.
 func showServer(dir string, server id.Node, more []string) error {
 	for how, path := range eachPlace(more) {
-		if how != dirs && how != copied && path != machineID { // what programs keep for themselves is not worth a mount
+		if how != dirs && how != copied && path != machineID {
+			// what programs keep for themselves is not worth a mount
 			continue
 		}
 		from, to := filepath.Join(dir, path), filepath.Join(dir, keptDir, server.String(), path)
@@ -101,8 +102,8 @@ func showServer(dir string, server id.Node, more []string) error {
 	return nil
 }
 
-// PlaceAll lays what is a node's own over the root that is mounted at dir. The places that its roles have, too, are those
-// below own; more is local_files of ssi.toml.
+// PlaceAll lays what is a node's own over the root that is mounted at dir. The places that its roles have, too, are
+// those below own; more is local_files of ssi.toml.
 func PlaceAll(dir string, n id.Node, own string, more ...string) error {
 	root, err := unix.Open(dir, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -162,7 +163,8 @@ func placeOne(root int, dir, keep, own, how, path string) error {
 			mount, err = unix.OpenTree(unix.AT_FDCWD, keep+path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 		}
 	case local, given:
-		mount, err = unix.OpenTree(unix.AT_FDCWD, filepath.Join(own, path), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+		mount, err = unix.OpenTree(unix.AT_FDCWD, filepath.Join(own, path),
+			unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	}
 	if err != nil {
 		return err
@@ -199,8 +201,8 @@ func openIn(root int, path string, flags uint64) (int, error) {
 	return unix.Openat2(root, path, &unix.OpenHow{Flags: flags | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 }
 
-// prepare makes a node's own file or directory for a path of the root at dir, below keep, with the rights of the shared
-// one. It is there whole or not at all, also on a disk that gets full.
+// prepare makes a node's own file or directory for a path of the root at dir, below keep, with the rights of the
+// shared one. It is there whole or not at all, also on a disk that gets full.
 func prepare(dir, keep, how, path, shared string) error {
 	var st unix.Stat_t
 	if err := cmp.Or(unix.Stat(shared, &st), makeAbove(dir, keep, filepath.Dir(path))); err != nil {

@@ -39,9 +39,9 @@ func (p Place) check() error {
 }
 
 func (p Place) same(q Place) bool {
-	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.Tunnel == q.Tunnel && p.Services == q.Services &&
-		slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path && slices.Equal(p.Disks, q.Disks) &&
-		slices.Equal(p.LocalFiles, q.LocalFiles) && p.Device == q.Device
+	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.Tunnel == q.Tunnel &&
+		p.Services == q.Services && slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path &&
+		slices.Equal(p.Disks, q.Disks) && slices.Equal(p.LocalFiles, q.LocalFiles) && p.Device == q.Device
 }
 
 // source is the place as mount(8) names it: 10.0.0.1:/ or [fd00::1]:/.
@@ -89,7 +89,8 @@ func (r *Root) publish(ctx context.Context, want Place) error {
 		return nil
 	}
 	if now.Node != 0 && now.Node != want.Node && r.Cluster.Members().Load().Get(now.Node).State.Alive() {
-		return fmt.Errorf("node %d says that the root is %s: only one node may have `root` in its ssi.toml", now.Node, now.source())
+		return fmt.Errorf("node %d says that the root is %s: only one node may have `root` in its ssi.toml",
+			now.Node, now.source())
 	}
 	b, err := json.Marshal(want)
 	if err != nil {

@@ -56,7 +56,8 @@ func (r *Root) serve(ctx context.Context) error {
 			below, err = r.export(ctx, s, mounts, below)
 		}
 		if err == nil {
-			err = r.publish(ctx, Place{Node: r.Cluster.Self(), Tunnel: r.Tunnel, Services: r.Services, Hosts: r.own(r.Tunnel), Path: "/", Disks: below})
+			err = r.publish(ctx, Place{Node: r.Cluster.Self(), Tunnel: r.Tunnel, Services: r.Services,
+				Hosts: r.own(r.Tunnel), Path: "/", Disks: below})
 		}
 		if err == nil {
 			r.lives()
@@ -92,7 +93,8 @@ func (r *Root) start(ctx context.Context) (*nfsd.Server, error) {
 	if err := r.Load("nfsd"); err != nil {
 		return nil, err
 	}
-	c := nfsd.Config{Root: "/", In: func(f func() error) error { return r.View(ctx, f) }, Clients: filepath.Join(r.StateDir, "nfs-clients"), Threads: nfsThreads, Lease: leaseTime, Grace: leaseTime,
+	c := nfsd.Config{Root: "/", In: func(f func() error) error { return r.View(ctx, f) },
+		Clients: filepath.Join(r.StateDir, "nfs-clients"), Threads: nfsThreads, Lease: leaseTime, Grace: leaseTime,
 		Fail: func(err error) { r.Log.Warn("the shared root", "op", "root", "err", err) }}
 	if r.Tunnel {
 		if err := r.tunnel.await(ctx); err != nil {
@@ -133,8 +135,8 @@ func addresses(i member.Info) []netip.Addr {
 }
 
 // clients is the addresses of the nodes that are alive: one that was declared dead writes nothing more. In the tunnel
-// it cannot be heard then, so its programs wait until it is back; a refusal would be an error for them. This node is one of
-// them: what another one mounts from here, it mounts, too.
+// it cannot be heard then, so its programs wait until it is back; a refusal would be an error for them. This node is
+// one of them: what another one mounts from here, it mounts, too.
 func (r *Root) clients(view *member.View, inTunnel bool) []netip.Addr {
 	var all []netip.Addr
 	for _, n := range view.Nodes {

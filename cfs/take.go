@@ -17,13 +17,15 @@ import (
 	"ssi/internal/whole"
 )
 
-// Rooted reports whether users of this machine have the shared root, and whether the distribution's services are to run.
+// Rooted reports whether users of this machine have the shared root, and whether the distribution's services are to
+// run.
 func Rooted() (services, rooted bool) {
 	b, err := os.ReadFile(api.RootMark)
 	return string(b) == "true", err == nil
 }
 
-// Modules are those of the kernel that a machine needs to get a root, as ssi.toml names it; all others come from there.
+// Modules are those of the kernel that a machine needs to get a root, as ssi.toml names it; all others come from
+// there.
 func Modules(root string) []string {
 	if _, disk := config.RootDisk(root); disk {
 		return []string{"gfs2", "wireguard"}
@@ -220,8 +222,10 @@ func refusal(err error) error {
 	case errors.Is(err, unix.ENOENT):
 		return fmt.Errorf("the server has no such directory: %w", err)
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
-		return fmt.Errorf("the server does not give it to this node; is it in its exports, with no_root_squash? %w", err)
-	case errors.Is(err, unix.ETIMEDOUT), errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.EHOSTUNREACH), errors.Is(err, unix.ENETUNREACH):
+		return fmt.Errorf("the server does not give it to this node; is it in its exports, with no_root_squash? %w",
+			err)
+	case errors.Is(err, unix.ETIMEDOUT), errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.EHOSTUNREACH),
+		errors.Is(err, unix.ENETUNREACH):
 		return fmt.Errorf("the server does not answer: %w", err)
 	}
 	return fmt.Errorf("mount: %w", err)

@@ -124,7 +124,8 @@ func (j *joinService) Use(ctx context.Context, hash pki.TokenHash, req pki.JoinR
 			if err != nil {
 				return pki.Grant{}, err
 			}
-			checks, ops = append(checks, registry.Check(keyNamed, namedMod)), append(ops, registry.PutOp(keyNamed, nil, 0))
+			checks, ops = append(checks, registry.Check(keyNamed, namedMod)),
+				append(ops, registry.PutOp(keyNamed, nil, 0))
 		}
 		_, err = j.c.Registry().Txn(ctx, true, checks, ops...)
 		if errno.Is(err, errno.Exists) {
@@ -162,7 +163,8 @@ func (j *joinService) chooseNumber(ctx context.Context, rec pki.TokenRecord, wan
 		// A number that was given out before is given again only by a token made
 		// for it: that is the operator's word.
 		if rec.Node == 0 && revision(want) != 0 {
-			return 0, 0, errno.New(errno.Exists, "join", 0, "node number %d was given out before; for that machine to join again make a token for it: ssi cluster token --node %d", want, want)
+			return 0, 0, errno.New(errno.Exists, "join", 0, "node number %d was given out before; "+
+				"for that machine to join again make a token for it: ssi cluster token --node %d", want, want)
 		}
 		return want, revision(want), nil
 	}
@@ -171,7 +173,9 @@ func (j *joinService) chooseNumber(ctx context.Context, rec pki.TokenRecord, wan
 			return n, 0, nil
 		}
 	}
-	return 0, 0, errno.New(errno.Full, "join", 0, "all %d node numbers are given out; make a token for one that is no longer used: ssi cluster token --node N", id.MaxNode)
+	return 0, 0, errno.New(errno.Full, "join", 0,
+		"all %d node numbers are given out; make a token for one that is no longer used: ssi cluster token --node N",
+		id.MaxNode)
 }
 
 // checkName refuses a name that an operator chose for node n and that another one
@@ -213,7 +217,8 @@ func (j *joinService) grant(n id.Node, role pki.Role) pki.Grant {
 
 // NewToken makes a one-time token and returns it with the addresses of nodes
 // that take it.
-func (c *Cluster) NewToken(ctx context.Context, n id.Node, role pki.Role, ttl time.Duration) (pki.Token, []string, error) {
+func (c *Cluster) NewToken(ctx context.Context, n id.Node, role pki.Role, ttl time.Duration) (pki.Token,
+	[]string, error) {
 	if n != 0 && c.members.Load().Get(n).State.Alive() {
 		return pki.Token{}, nil, errno.New(errno.Exists, "token", 0, "node number %d is taken by a node that is up", n)
 	}
@@ -245,7 +250,8 @@ func (c *Cluster) forgetTokens(ctx context.Context) error {
 			continue
 		}
 		check := []*registry.Compare{registry.Check(e.Key, e.Mod)}
-		if _, err := c.Registry().Txn(ctx, true, check, registry.DeleteOp(e.Key)); err != nil && !errno.Is(err, errno.Exists) {
+		if _, err := c.Registry().Txn(ctx, true, check, registry.DeleteOp(e.Key)); err != nil &&
+			!errno.Is(err, errno.Exists) {
 			return err
 		}
 	}

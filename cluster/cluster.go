@@ -47,9 +47,10 @@ type Config struct {
 	// What must have ended before another node may take over has ended when it
 	// returns. It must be quick, and call nothing of the Cluster.
 	OnServing func(Serving)
-	// OnGone cleans up after a node that left the membership, once for each life of it. The dead node stays in KCLEANUP, and cannot
-	// join again, until that was done without an error on all others. A daemon that starts hears again of the ends in
-	// its log, also of nodes that are back: what all nodes share must not be cleaned up after those.
+	// OnGone cleans up after a node that left the membership, once for each life of it. The dead node stays in
+	// KCLEANUP, and cannot join again, until that was done without an error on all others. A daemon that starts hears
+	// again of the ends in its log, also of nodes that are back: what all nodes share must not be cleaned up after
+	// those.
 	OnGone func(ctx context.Context, n id.Node, cause string) error
 	// InitWork is what only the node that holds init does. Each runs while this
 	// node holds it; its context ends with the hold, and it must return then: before
@@ -143,7 +144,9 @@ func New(cfg Config) (*Cluster, error) {
 	}
 	m, err := pki.Load(cfg.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, fmt.Errorf("%w; without it nobody believes that this is node %d: restore it, or join anew: ssi cluster join", err, ident.Node)
+		return nil,
+			fmt.Errorf("%w; without it nobody believes that this is node %d: restore it, or join anew: "+
+				"ssi cluster join", err, ident.Node)
 	}
 	if err != nil {
 		return nil, err
@@ -153,7 +156,8 @@ func New(cfg Config) (*Cluster, error) {
 		return nil, err
 	}
 	if who.Cluster != ident.ID || who.Node != ident.Node {
-		return nil, fmt.Errorf("%s: the certificate is of %v, %s of node %d of cluster %s; they do not belong together: restore them, or join anew: ssi cluster join",
+		return nil, fmt.Errorf("%s: the certificate is of %v, %s of node %d of cluster %s; "+
+			"they do not belong together: restore them, or join anew: ssi cluster join",
 			cfg.Dir, who, fileCluster, ident.Node, ident.ID)
 	}
 	timing, err := core.TimingFor(ident.Profile)
@@ -167,8 +171,8 @@ func New(cfg Config) (*Cluster, error) {
 	cfg.Info.Witness = ident.Witness
 	cfg.Info.Capable = cfg.Info.Capable && !ident.Witness // a machine's configuration need not know that it only votes
 	c := &Cluster{
-		cfg: cfg, log: cfg.Log, ident: ident, identIn: identIn, self: ident.Node, material: m, timing: timing, inc: inc, resumed: resumed,
-		store:     registry.NewStore(),
+		cfg: cfg, log: cfg.Log, ident: ident, identIn: identIn, self: ident.Node, material: m, timing: timing,
+		inc: inc, resumed: resumed, store: registry.NewStore(),
 		members:   newPublished(&member.View{}),
 		gone:      newDepartures(),
 		status:    newPublished(core.Status{Node: ident.Node, Reason: "starting"}),
@@ -189,7 +193,8 @@ func New(cfg Config) (*Cluster, error) {
 		// itself: its own earlier life may be what is to be cleaned up.
 		newTenure("leadership", func(s *core.Status) core.Hold { return s.Lead }, c.cleanUp),
 		newTenure("init", func(s *core.Status) core.Hold { return s.Init },
-			append([]func(context.Context){c.nodeup, c.expireLeases, c.oldTokens, c.forgetRevoked}, cfg.InitWork...)...),
+			append([]func(context.Context){c.nodeup, c.expireLeases, c.oldTokens, c.forgetRevoked},
+				cfg.InitWork...)...),
 	}
 	c.fence = newFence(c.onServing, c.tenures...)
 	c.urgency = newUrgency(c.timing.NodeLease, c.log)

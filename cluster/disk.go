@@ -63,7 +63,8 @@ func (c *Cluster) patiently(ctx context.Context, what string, write func() error
 		case !isFull(err) || ctx.Err() != nil:
 			return fmt.Errorf("%s: %w", what, err)
 		case tries == 0:
-			c.log.Error("the disk is full; this voter waits for room and takes no part meanwhile: free some space", "path", c.cfg.Dir, "err", err)
+			c.log.Error("the disk is full; this voter waits for room and takes no part meanwhile: free some space",
+				"path", c.cfg.Dir, "err", err)
 			c.fence.stuck("the disk under " + c.cfg.Dir + " is full: free some space")
 		}
 		pause(ctx, fullPause)

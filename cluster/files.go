@@ -70,7 +70,8 @@ func ReadIdentity(dir string) (Identity, error) {
 		return ident, err
 	}
 	if !ident.Node.Valid() || ident.ID == "" {
-		return ident, fmt.Errorf("%s is damaged: it names no cluster and node; restore it, or join anew: ssi cluster join", path)
+		return ident,
+			fmt.Errorf("%s is damaged: it names no cluster and node; restore it, or join anew: ssi cluster join", path)
 	}
 	return ident, nil
 }

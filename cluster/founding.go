@@ -45,7 +45,8 @@ func (c *Cluster) found(ctx context.Context) {
 
 func (c *Cluster) foundOnce(ctx context.Context, f founding) error {
 	ops := []*registry.Op{registry.PutOp(keyCAKey, f.CAKey, 0),
-		registry.PutOp(keyNumber(c.self), mustJSON(number{Hostname: c.cfg.Info.Name, Role: pki.RoleNode, Given: time.Now()}), 0)}
+		registry.PutOp(keyNumber(c.self),
+			mustJSON(number{Hostname: c.cfg.Info.Name, Role: pki.RoleNode, Given: time.Now()}), 0)}
 	for hash, rec := range f.Tokens {
 		ops = append(ops, registry.PutOp(keyToken(hash), mustJSON(rec), 0))
 	}

@@ -56,7 +56,8 @@ func runHooks(ctx context.Context, log *slog.Logger, dir string, e hookEvent) er
 		start := time.Now()
 		out, err := runHook(ctx, path, e)
 		if err == nil {
-			log.Info("hook ran", "path", path, "node", e.node, "took", time.Since(start).Round(time.Millisecond), "output", out)
+			log.Info("hook ran", "path", path, "node", e.node, "took", time.Since(start).Round(time.Millisecond),
+				"output", out)
 		} else {
 			failed = append(failed, fmt.Errorf("hook %s for node %d: %w; it said %q", path, e.node, err, out))
 		}

@@ -18,7 +18,8 @@ func (c *Cluster) Leave(ctx context.Context, cause string) error {
 		return fmt.Errorf("leave the cluster: %w", err)
 	}
 	if _, err := c.status.Wait(ctx, func(s core.Status) bool { return s.Left }); err != nil {
-		return fmt.Errorf("leave the cluster: the others did not confirm in time: %w; they will notice by themselves", err)
+		return fmt.Errorf("leave the cluster: the others did not confirm in time: %w; they will notice by themselves",
+			err)
 	}
 	return nil
 }

@@ -206,7 +206,8 @@ func (c *Cluster) publish(out *core.Output) {
 			if t.Init {
 				c.log.Info("init holder", "epoch", t.Epoch, "node", t.Node, "term", t.Term, "cause", t.Cause)
 			} else {
-				c.log.Info("transition", "epoch", t.Epoch, "node", t.Node, "from", t.From, "to", t.To, "cause", t.Cause)
+				c.log.Info("transition", "epoch", t.Epoch, "node", t.Node, "from", t.From, "to", t.To,
+					"cause", t.Cause)
 			}
 		}
 		c.gone.add(c.departed(before, view)...)

@@ -29,7 +29,8 @@ func (c *Cluster) goUp(ctx context.Context) {
 		if err != nil {
 			return
 		}
-		_, err = c.command(ctx, member.Command{Op: member.MarkUp, Node: c.self, Incarnation: status.Incarnation, Cause: "ready"})
+		_, err = c.command(ctx,
+			member.Command{Op: member.MarkUp, Node: c.self, Incarnation: status.Incarnation, Cause: "ready"})
 		if err == nil {
 			_, _ = c.status.Wait(ctx, func(s core.Status) bool { return s.State != member.ComingUp })
 		} else if ctx.Err() == nil {

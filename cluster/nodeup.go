@@ -40,10 +40,11 @@ func (c *Cluster) nodeupOnce(ctx context.Context, view *member.View) error {
 			continue
 		}
 		up = true
-		c.hooks(ctx, "nodeup.d", hookEvent{node: t.Node, name: n.Info.Name, epoch: t.Epoch, cause: t.Cause}, func() bool {
-			now := c.members.Load().Get(t.Node)
-			return now.Incarnation == t.Incarnation && now.State.Alive()
-		})
+		c.hooks(ctx, "nodeup.d", hookEvent{node: t.Node, name: n.Info.Name, epoch: t.Epoch, cause: t.Cause},
+			func() bool {
+				now := c.members.Load().Get(t.Node)
+				return now.Incarnation == t.Incarnation && now.State.Alive()
+			})
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}

@@ -86,8 +86,8 @@ func (c *Cluster) setPeers(v *member.View) {
 		peers[n] = ics.Peer{Addr: addr, Others: c.addrs.Others[n], Cause: unknownMember}
 	}
 	for _, n := range v.Nodes {
-		peers[n.Node] = ics.Peer{Addr: n.Info.Addr, Others: n.Info.Others, Member: n.State.Alive(), Gone: !n.State.Alive() && n.State != member.NeverUp,
-			Incarnation: n.Incarnation, Cause: n.Cause}
+		peers[n.Node] = ics.Peer{Addr: n.Info.Addr, Others: n.Info.Others, Member: n.State.Alive(),
+			Gone: !n.State.Alive() && n.State != member.NeverUp, Incarnation: n.Incarnation, Cause: n.Cause}
 	}
 	for n, addrs := range c.elsewhere {
 		if p, ok := peers[n]; ok {

@@ -73,7 +73,8 @@ func (c *Cluster) Machines(ctx context.Context) map[id.Node][]byte {
 
 // askAll is the answers of the living nodes that give one within probeTimeout; own
 // is that of this node.
-func askAll[T any](ctx context.Context, c *Cluster, own T, ask func(context.Context, id.Node) (T, error)) map[id.Node]T {
+func askAll[T any](ctx context.Context, c *Cluster, own T,
+	ask func(context.Context, id.Node) (T, error)) map[id.Node]T {
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
 	var mu sync.Mutex

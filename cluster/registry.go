@@ -28,12 +28,14 @@ func (r Registry) Do(ctx context.Context, cmd []byte) (*registry.Result, error) 
 }
 
 // Put writes one key. system permits keys below /sys.
-func (r Registry) Put(ctx context.Context, system bool, key string, value []byte, lease uint64) (*registry.Result, error) {
+func (r Registry) Put(ctx context.Context, system bool, key string, value []byte,
+	lease uint64) (*registry.Result, error) {
 	return r.Txn(ctx, system, nil, registry.PutOp(key, value, lease))
 }
 
 // Txn carries out ops if all checks hold.
-func (r Registry) Txn(ctx context.Context, system bool, checks []*registry.Compare, ops ...*registry.Op) (*registry.Result, error) {
+func (r Registry) Txn(ctx context.Context, system bool, checks []*registry.Compare,
+	ops ...*registry.Op) (*registry.Result, error) {
 	cmd, err := registry.EncodeTxn(system, checks, ops...)
 	if err != nil {
 		return nil, err

@@ -122,7 +122,8 @@ func (c *Cluster) forgetRevoked(ctx context.Context) {
 			if n.State != member.Down || !c.ShutOut(n.Node) {
 				continue
 			}
-			if _, err := c.command(ctx, member.Command{Op: member.Remove, Node: n.Node, Cause: "revoked"}); err != nil && ctx.Err() == nil {
+			if _, err := c.command(ctx,
+				member.Command{Op: member.Remove, Node: n.Node, Cause: "revoked"}); err != nil && ctx.Err() == nil {
 				c.log.Warn("forget a revoked node", "node", n.Node, "err", err)
 				again = time.After(retryPause)
 			}

@@ -117,7 +117,8 @@ func JoinAs(ctx context.Context, r JoinRequest) (Identity, error) {
 	}
 	switch witness := token.Role == pki.RoleWitness; {
 	case r.Witness && !witness:
-		return Identity{}, errno.New(errno.Invalid, "join", 0, "the token is for a node; a witness needs one made by `ssi cluster token --witness`")
+		return Identity{}, errno.New(errno.Invalid, "join", 0,
+			"the token is for a node; a witness needs one made by `ssi cluster token --witness`")
 	case !r.Witness && witness:
 		return Identity{}, errno.New(errno.Invalid, "join", 0, "the token is for a witness: ssi cluster witness")
 	}
@@ -188,7 +189,8 @@ func refuseMember(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errno.New(errno.Exists, "", 0, "this machine is node %d of cluster %q (%s); to forget that: --force", ident.Node, ident.Name, dir)
+	return errno.New(errno.Exists, "", 0, "this machine is node %d of cluster %q (%s); to forget that: --force",
+		ident.Node, ident.Name, dir)
 }
 
 // putAllAside moves what is in the state directory of a node into a new one inside

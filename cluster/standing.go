@@ -23,13 +23,15 @@ const standingPause = time.Second
 func (c *Cluster) serveStanding(ctx context.Context, _ *clusterpb.StandingRequest) (*clusterpb.StandingReply, error) {
 	from := ics.Caller(ctx)
 	n := c.members.Load().Get(from.Node)
-	r := &clusterpb.StandingReply{Serving: c.serving.Load().OK, Incarnation: uint64(n.Incarnation), Alive: n.State.Alive(), Addr: n.Info.Addr}
+	r := &clusterpb.StandingReply{Serving: c.serving.Load().OK, Incarnation: uint64(n.Incarnation),
+		Alive: n.State.Alive(), Addr: n.Info.Addr}
 	if !r.Serving {
 		return r, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
-	if err := c.transport.Call(ctx, from.Node, clockMethod, &clusterpb.ClockRequest{}, &clusterpb.ClockReply{}); err != nil {
+	if err := c.transport.Call(ctx, from.Node, clockMethod, &clusterpb.ClockRequest{},
+		&clusterpb.ClockReply{}); err != nil {
 		r.Unreachable = err.Error()
 	}
 	return r, nil
@@ -94,13 +96,16 @@ func (c *Cluster) stand(ctx context.Context, n id.Node, r *clusterpb.StandingRep
 	_ = c.run(ctx, func() { // it is told again
 		switch {
 		case copied:
-			c.stop = errno.New(errno.Exists, "cluster", c.self, "another machine is node %d, at %s: what %s holds is a copy of its state. "+
-				"Empty that directory, and let this machine join as a node of its own: ssi cluster join", c.self, r.GetAddr(), c.cfg.Dir)
+			c.stop = errno.New(errno.Exists, "cluster", c.self,
+				"another machine is node %d, at %s: what %s holds is a copy of its state. "+
+					"Empty that directory, and let this machine join as a node of its own: ssi cluster join", c.self,
+				r.GetAddr(), c.cfg.Dir)
 		case r.GetAlive() && known != c.inc: // perhaps the life before
 		case r.GetAddr() != own && known >= c.inc:
 			c.core.Over(known)
 		case r.GetAddr() == own && r.GetUnreachable() != "":
-			c.core.Unheard(fmt.Sprintf("node %d hears this node, but cannot answer it at %s: open that port to the other nodes, or correct this node's address (%s)",
+			c.core.Unheard(fmt.Sprintf("node %d hears this node, but cannot answer it at %s: "+
+				"open that port to the other nodes, or correct this node's address (%s)",
 				n, own, r.GetUnreachable()))
 		}
 	})

@@ -50,7 +50,8 @@ func (u *urgency) run(ctx context.Context) {
 	defer func() { _ = r.Close() }()
 	defer context.AfterFunc(ctx, func() { _ = w.Close() })()
 	runtime.LockOSThread() // never unlocked: the thread, with its priority, ends with this goroutine
-	if err := unix.SchedSetAttr(0, &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 1}, 0); err != nil {
+	if err := unix.SchedSetAttr(0,
+		&unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 1}, 0); err != nil {
 		u.log.Info("the lease is looked after without real-time priority", "op", "urgency", "err", err)
 	}
 	fds := []unix.PollFd{{Fd: int32(r.Fd()), Events: unix.POLLIN}}
@@ -63,7 +64,8 @@ func (u *urgency) run(ctx context.Context) {
 		}
 		switch {
 		case late && !was:
-			u.log.Info("the lease is renewed late: the node has the processor before others until it is", "op", "urgency")
+			u.log.Info("the lease is renewed late: the node has the processor before others until it is",
+				"op", "urgency")
 		case was && !late:
 			u.log.Info("the lease is renewed", "op", "urgency")
 		}

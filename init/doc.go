@@ -12,8 +12,9 @@
 // again. Without them the next one ends the programs first. A place has one init: who comes second finds the file of
 // the first locked (claim), says so and changes nothing.
 //
-// Where the services of the distribution run, process 1 has one role, world. In its PID namespace there is another role
-// init, which has all the others, and ends them after the services; its exit status says how the machine is to end.
+// Where the services of the distribution run, process 1 has one role, world. In its PID namespace there is another
+// role init, which has all the others, and ends them after the services; its exit status says how the machine is to
+// end.
 //
 // Everything that parses or may hang is in the role boot. It asks by the keeper's
 // connection for the little that only process 1 can do: executing the init of

@@ -42,7 +42,8 @@ const (
 func (r rights) may(op keeper.Op, arg string) bool {
 	switch op {
 	case keeper.OpEnd:
-		return (r == runsNode || r == startsMachine) && len(arg) == 1 && arg[0] >= byte(keeper.Halt) && arg[0] <= byte(keeper.Kexec)
+		return (r == runsNode || r == startsMachine) && len(arg) == 1 && arg[0] >= byte(keeper.Halt) &&
+			arg[0] <= byte(keeper.Kexec)
 	case keeper.OpRespawn, keeper.OpReady:
 		return r == runsNode
 	case keeper.OpSwitchRoot:
@@ -75,7 +76,8 @@ func newLink(log *slog.Logger, s *store, r *ring, requests chan<- request, may r
 	if err != nil {
 		return nil, nil, err
 	}
-	l := &link{conn: c.(*net.UnixConn), log: log, store: s, ring: r, requests: requests, rights: may, stop: make(chan struct{})}
+	l := &link{conn: c.(*net.UnixConn), log: log, store: s, ring: r, requests: requests, rights: may,
+		stop: make(chan struct{})}
 	l.wg.Go(func() { l.safely("read", l.read) })
 	if may == runsNode {
 		l.wg.Go(func() { l.safely("report", l.report) })

@@ -42,7 +42,8 @@ func (o *outlive) drop(name string) {
 func (o *outlive) tell(message string, rights []byte) {
 	fd, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
 	if err == nil {
-		err = unix.Sendmsg(fd, []byte(message), rights, &unix.SockaddrUnix{Name: o.socket}, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		err = unix.Sendmsg(fd, []byte(message), rights, &unix.SockaddrUnix{Name: o.socket},
+			unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 		_ = unix.Close(fd)
 	}
 	if err != nil {

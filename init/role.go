@@ -64,7 +64,8 @@ func (r *role) start(exe string, now time.Time) error {
 	// This process may have been started with nice(1). What the kernel refuses is no reason
 	// to do without the role.
 	_ = sys.Ordinary(func() {
-		pid, err = launch(exe, append([]string{"ssi"}, r.args...), append(append(os.Environ(), keeper.RoleEnv+"="+r.name), env...), fds, !r.ends)
+		pid, err = launch(exe, append([]string{"ssi"}, r.args...),
+			append(append(os.Environ(), keeper.RoleEnv+"="+r.name), env...), fds, !r.ends)
 	})
 	_ = null.Close()
 	if err != nil {

@@ -80,7 +80,8 @@ type initd struct {
 // kernel passes words on that it does not know, such as splash.
 func ByKernel(args []string, command func(name string) bool) bool {
 	name := filepath.Base(args[0])
-	return os.Getpid() == 1 && os.Getppid() == 0 && (name == "init" || !command(name)) && (len(args) < 2 || !command(args[1]))
+	return os.Getpid() == 1 && os.Getppid() == 0 && (name == "init" || !command(name)) &&
+		(len(args) < 2 || !command(args[1]))
 }
 
 // Run is the role init. As process 1 it ends with the machine, or with the PID

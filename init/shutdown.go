@@ -79,7 +79,8 @@ func (d *initd) shutdown() {
 
 // serves reports whether a process is one of the roles that users' processes need.
 func (d *initd) serves(pid int) bool {
-	return slices.ContainsFunc([]*role{d.node, d.spawn, d.mount, d.rexecd}, func(r *role) bool { return r != nil && r.pid == pid })
+	return slices.ContainsFunc([]*role{d.node, d.spawn, d.mount, d.rexecd},
+		func(r *role) bool { return r != nil && r.pid == pid })
 }
 
 // endUsers ends, by SIGTERM, the users' processes: what

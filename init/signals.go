@@ -55,7 +55,8 @@ func (d *initd) readSignals(caught *sys.Signals) {
 		if e != 0 {
 			d.signals <- asked{e, "signal " + signalName(info.Signal)}
 		} else {
-			d.log.Info("a signal that asks for nothing here", "op", signalName(info.Signal), "pid", info.PID, "uid", info.UID)
+			d.log.Info("a signal that asks for nothing here", "op", signalName(info.Signal), "pid", info.PID,
+				"uid", info.UID)
 		}
 	}
 }

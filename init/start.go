@@ -106,7 +106,8 @@ func (d *initd) chooseRoles(machine bool) {
 		return
 	}
 	for _, s := range d.o.Services {
-		d.roles = append(d.roles, &role{name: s.Name, args: s.Args, oomScore: s.OOMScore, prepare: nothing, due: d.late})
+		d.roles = append(d.roles,
+			&role{name: s.Name, args: s.Args, oomScore: s.OOMScore, prepare: nothing, due: d.late})
 	}
 	if len(d.o.Getty) == 0 {
 		return

@@ -48,7 +48,8 @@ func switchRoot(newRoot, program string) error {
 	}
 	emptyMemory(old)
 	// The environment is what the kernel gives to init.
-	return fmt.Errorf("execute %s: %w", program, unix.Exec(program, []string{program}, []string{"HOME=/", "TERM=linux"}))
+	return fmt.Errorf("execute %s: %w", program,
+		unix.Exec(program, []string{program}, []string{"HOME=/", "TERM=linux"}))
 }
 
 // emptyMemory removes all files of an initramfs; of anything but a file system

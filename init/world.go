@@ -58,8 +58,8 @@ func (d *initd) stopServices() {
 	}
 }
 
-// forcedEnding is what systemd-shutdown(8) is about to do, as process 1 of a world: after `systemctl reboot --force` it
-// says no more than SIGTERM.
+// forcedEnding is what systemd-shutdown(8) is about to do, as process 1 of a world: after `systemctl reboot --force`
+// it says no more than SIGTERM.
 func forcedEnding() keeper.Ending {
 	line, _ := os.ReadFile("/proc/1/cmdline")
 	if words := strings.Split(string(line), "\x00"); len(words) > 1 && strings.HasSuffix(words[0], "shutdown") {

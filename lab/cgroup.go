@@ -25,13 +25,15 @@ type cgroups struct {
 func openCgroups() (*cgroups, error) {
 	fsfd, err := unix.Fsopen("cgroup2", unix.FSOPEN_CLOEXEC)
 	if err != nil {
-		return nil, fmt.Errorf("lab: the kernel has no cgroup v2 (CONFIG_CGROUPS), or this container may not use it: %w", err)
+		return nil,
+			fmt.Errorf("lab: the kernel has no cgroup v2 (CONFIG_CGROUPS), or this container may not use it: %w", err)
 	}
 	defer unix.Close(fsfd)
 	if err := unix.FsconfigCreate(fsfd); err != nil {
 		return nil, fmt.Errorf("lab: cgroup v2: %w", err)
 	}
-	fd, err := unix.Fsmount(fsfd, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOEXEC)
+	fd, err := unix.Fsmount(fsfd, unix.FSMOUNT_CLOEXEC,
+		unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("lab: mount cgroup v2: %w", err)
 	}
@@ -117,7 +119,8 @@ func (c *cgroups) await(name, line string) error {
 		}
 		// The kernel reports each change of the file as a priority event.
 		fds := []unix.PollFd{{Fd: int32(f.Fd()), Events: unix.POLLPRI}}
-		if _, err := unix.Poll(fds, int(min(left, 100*time.Millisecond).Milliseconds())+1); err != nil && !errors.Is(err, unix.EINTR) {
+		if _, err := unix.Poll(fds, int(min(left, 100*time.Millisecond).Milliseconds())+1); err != nil &&
+			!errors.Is(err, unix.EINTR) {
 			return fmt.Errorf("lab: cgroup %s: %w", name, err)
 		}
 	}

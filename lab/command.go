@@ -62,7 +62,8 @@ cluster and boots the others over the network. The other commands are the same.`
 	cmd.AddCommand(c.run(), c.up(), c.down(), c.status(), c.sh(), c.exec(), c.logs(),
 		c.machineOp("crash", "cut the power of a node", `crash ends a node as a power cut does: its network falls silent, then all of its
 processes end at once. Its disk stays; start turns the node on again.`, (*Lab).Crash),
-		c.machineOp("start", "turn on a node that is off", `start turns a node on again after crash, or after it powered itself off.`, (*Lab).StartNode),
+		c.machineOp("start", "turn on a node that is off",
+			`start turns a node on again after crash, or after it powered itself off.`, (*Lab).StartNode),
 		c.machineOp("pause", "freeze a node", `pause freezes every process of a node; to the others it looks dead, yet it does
 not know that time passes. resume lets it go on.`, (*Lab).Pause),
 		c.machineOp("resume", "let a paused node go on", `resume lets a paused node go on.`, (*Lab).Resume),
@@ -71,8 +72,15 @@ not know that time passes. resume lets it go on.`, (*Lab).Pause),
 }
 
 const (
-	exitRun  = "0 the program succeeded\nN the program's own exit status\n126 the program was found and could not be run\n127 the program was not found\n128+S the program was killed by signal S\n255 the node went off or was fenced meanwhile, or the lab could not start\n2 the command line makes no sense"
-	exitExec = "0 the program succeeded\nN the program's own exit status\n126 the program was found and could not be run\n127 the program was not found\n128+S the program was killed by signal S\n255 the node is off or fenced, or became so meanwhile, or there is no such lab\n2 the command line makes no sense"
+	exitRun = "0 the program succeeded\nN the program's own exit status\n" +
+		"126 the program was found and could not be run\n127 the program was not found\n" +
+		"128+S the program was killed by signal S\n" +
+		"255 the node went off or was fenced meanwhile, or the lab could not start\n2 the command line makes no sense"
+	exitExec = "0 the program succeeded\nN the program's own exit status\n" +
+		"126 the program was found and could not be run\n127 the program was not found\n" +
+		"128+S the program was killed by signal S\n" +
+		"255 the node is off or fenced, or became so meanwhile, or there is no such lab\n" +
+		"2 the command line makes no sense"
 )
 
 func manual(cmd *cobra.Command, exit string) *cobra.Command {
@@ -80,7 +88,8 @@ func manual(cmd *cobra.Command, exit string) *cobra.Command {
 }
 
 // verb makes a command that uses a running lab.
-func (c *commands) verb(use, short, long, example string, min, max int, f func(context.Context, *Lab, []string) error) *cobra.Command {
+func (c *commands) verb(use, short, long, example string, min, max int,
+	f func(context.Context, *Lab, []string) error) *cobra.Command {
 	return manual(&cobra.Command{
 		Use: use, Short: short, Long: long, Example: example, Args: applet.Args(min, max),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -97,13 +106,14 @@ func (c *commands) verb(use, short, long, example string, min, max int, f func(c
 }
 
 func (c *commands) machineOp(name, short, long string, op func(*Lab, context.Context, id.Node) error) *cobra.Command {
-	return c.verb(name+" NODE", short, long, "  ssi lab "+name+" 2", 1, 1, func(ctx context.Context, l *Lab, args []string) error {
-		n, err := c.node(args[0])
-		if err != nil {
-			return err
-		}
-		return op(l, ctx, n)
-	})
+	return c.verb(name+" NODE", short, long, "  ssi lab "+name+" 2", 1, 1,
+		func(ctx context.Context, l *Lab, args []string) error {
+			n, err := c.node(args[0])
+			if err != nil {
+				return err
+			}
+			return op(l, ctx, n)
+		})
 }
 
 // node reads a node's number, or its host name.
@@ -171,8 +181,9 @@ down, or until the machine ends.`,
 			if o.NoWait {
 				state = "starting"
 			}
-			_, err = fmt.Fprintf(c.env.Out, "lab %q is %s: %d nodes in %.1f s; next: `ssi lab%s sh 1`, `ssi lab%s down`\n",
-				l.Name, state, o.Nodes, time.Since(start).Seconds(), nameFlag(c.name), nameFlag(c.name))
+			_, err = fmt.Fprintf(c.env.Out,
+				"lab %q is %s: %d nodes in %.1f s; next: `ssi lab%s sh 1`, `ssi lab%s down`\n", l.Name, state, o.Nodes,
+				time.Since(start).Seconds(), nameFlag(c.name), nameFlag(c.name))
 			return err
 		},
 	}, applet.ExitPlain)
@@ -215,7 +226,8 @@ also removes what is left of labs that were killed.`,
 				case all && errno.Is(err, errno.Unavailable): // it ended meanwhile
 					continue
 				case errno.Is(err, errno.Unavailable):
-					return errno.New(errno.NotFound, "", 0, "no lab named %q is running; `ssi lab status` lists those that are", name)
+					return errno.New(errno.NotFound, "", 0,
+						"no lab named %q is running; `ssi lab status` lists those that are", name)
 				case err != nil:
 					return plain(err)
 				}
@@ -282,7 +294,8 @@ func (c *commands) printStatus(all []Status) error {
 	fmt.Fprintln(tw, "LAB\tNODE\tSTATE\tADDR\tSINCE\tBOOTS\tWHY")
 	for _, st := range all {
 		for _, n := range st.Nodes {
-			fmt.Fprintf(tw, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n", st.Name, n.Node, n.State, n.Addr, time.Since(n.Since).Truncate(time.Second), n.Boots, n.Cause)
+			fmt.Fprintf(tw, "%s\t%d\t%s\t%s\t%s\t%d\t%s\n", st.Name, n.Node, n.State, n.Addr,
+				time.Since(n.Since).Truncate(time.Second), n.Boots, n.Cause)
 		}
 	}
 	err := tw.Flush()

@@ -38,19 +38,25 @@ func consoleFlag(cmd *cobra.Command) *bool {
 func (s *startFlags) add(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.IntVarP(&s.Nodes, "nodes", "n", 3, fmt.Sprintf("how many nodes, 1 to %d", MaxNodes))
-	f.StringVar(&s.Profile, "profile", "", "timing profile of the cluster: fast, lan, wan (default fast; with --vm, or more than 20 nodes, lan)")
+	f.StringVar(&s.Profile, "profile", "",
+		"timing profile of the cluster: fast, lan, wan (default fast; with --vm, or more than 20 nodes, lan)")
 	f.StringVar(&s.disk, "disk", "512M", "size of each node's disk, which lies in memory")
-	f.StringArrayVar(&s.Share, "share", nil, "a directory of this machine that the nodes see, each as its own copy; may be repeated")
-	f.StringVar(&s.Root, "root", "", "a directory with a distribution (/ is this machine's): the one root of all nodes, which do not change it")
+	f.StringArrayVar(&s.Share, "share", nil,
+		"a directory of this machine that the nodes see, each as its own copy; may be repeated")
+	f.StringVar(&s.Root, "root", "",
+		"a directory with a distribution (/ is this machine's): the one root of all nodes, which do not change it")
 	f.BoolVar(&s.Apart, "apart", false,
 		"with --root: each node has a copy of it, as machines have that were installed one by one")
 	f.BoolVar(&s.Services, "services", false,
 		"with --root: run the services of that distribution, too, under its systemd")
 	f.Uint64Var(&s.Seed, "seed", 0, "seed of the random losses")
-	f.DurationVar(&s.Timeout, "timeout", 0, fmt.Sprintf("how long to wait until all nodes are UP (default %v, with --vm %v)", DefaultTimeout, VMTimeout))
+	f.DurationVar(&s.Timeout, "timeout", 0,
+		fmt.Sprintf("how long to wait until all nodes are UP (default %v, with --vm %v)", DefaultTimeout, VMTimeout))
 	f.BoolVar(&s.vm, "vm", false, "the nodes are machines (QEMU): node 1 boots the others over the network")
-	f.StringVar(&s.machine.Kernel, "kernel", "", "with --vm: the kernel of the machines (default: the newest /boot/vmlinuz-* of Linux 6.12 or later)")
-	f.StringVar(&s.machine.Modules, "modules", "", "with --vm: its modules (default: lib/modules/VERSION beside the boot directory of the kernel)")
+	f.StringVar(&s.machine.Kernel, "kernel", "",
+		"with --vm: the kernel of the machines (default: the newest /boot/vmlinuz-* of Linux 6.12 or later)")
+	f.StringVar(&s.machine.Modules, "modules", "",
+		"with --vm: its modules (default: lib/modules/VERSION beside the boot directory of the kernel)")
 	s.changed = f.Changed
 }
 
@@ -73,7 +79,9 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	if s.vm {
 		for _, name := range []string{"disk", "share"} {
 			if s.changed(name) {
-				return o, applet.Usagef("--%s is for nodes without --vm: a machine has its memory, node 1 also a disk, and it sees no files of this one; --root gives all a distribution", name)
+				return o, applet.Usagef("--%s is for nodes without --vm: "+
+					"a machine has its memory, node 1 also a disk, and it sees no files of this one; "+
+					"--root gives all a distribution", name)
 			}
 		}
 		o.VM = &s.machine

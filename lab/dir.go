@@ -92,7 +92,8 @@ func claim(ctx context.Context, name string) (*os.File, error) {
 		}
 		if l, aerr := Attach(ctx, name); aerr == nil {
 			_ = l.Close()
-			return nil, errno.New(errno.Exists, "lab", 0, "a lab named %q is running: use it (`ssi lab status`), end it (`ssi lab down --name %s`), or choose another --name", name, name)
+			return nil, errno.New(errno.Exists, "lab", 0, "a lab named %q is running: "+
+				"use it (`ssi lab status`), end it (`ssi lab down --name %s`), or choose another --name", name, name)
 		}
 	}
 	return nil, errno.New(errno.Exists, "lab", 0,

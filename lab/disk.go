@@ -34,7 +34,8 @@ func (m *machine) layDisk() error {
 			return fmt.Errorf("lab: %w", err)
 		}
 	}
-	if err := mountFS("tmpfs", disk, unix.MS_NOSUID, "mode=755,size="+strconv.FormatInt(m.s.opts.Disk, 10)); err != nil {
+	if err := mountFS("tmpfs", disk, unix.MS_NOSUID,
+		"mode=755,size="+strconv.FormatInt(m.s.opts.Disk, 10)); err != nil {
 		return err
 	}
 	if m.s.opts.oneRoot() {
@@ -81,7 +82,8 @@ func layer(disk, name, lower, at string) error {
 			return err
 		}
 	}
-	return mountFS("overlay", at, 0, "redirect_dir=on,index=off,metacopy=off,lowerdir="+lower+",upperdir="+upper+",workdir="+work)
+	return mountFS("overlay", at, 0,
+		"redirect_dir=on,index=off,metacopy=off,lowerdir="+lower+",upperdir="+upper+",workdir="+work)
 }
 
 // hide covers the host's own state with empty directories.

@@ -120,8 +120,9 @@ func launchSupervisor(o *Options, lock *os.File) (*Lab, error) {
 		Path: o.Binary, Args: []string{"ssi", roleSupervisor, o.Name}, Dir: "/", Env: ownEnv(),
 		Stdout: log, Stderr: log, ExtraFiles: []*os.File{lock, listener, theirs},
 		SysProcAttr: &syscall.SysProcAttr{
-			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS,
-			Setsid:     true,
+			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWIPC |
+				unix.CLONE_NEWUTS,
+			Setsid: true,
 		},
 	}
 	if _, err := os.Stat(cmd.Path); err != nil { // removed since, as by `go run`
@@ -195,7 +196,8 @@ func List(ctx context.Context) ([]string, error) {
 func (l *Lab) dial(ctx context.Context) (*api.Client, error) {
 	c, err := api.DialPath(ctx, filepath.Join(dirOf(l.Name), socketFile))
 	if err != nil {
-		return nil, errno.New(errno.Unavailable, "lab", 0, "no lab named %q is running: `ssi lab%s up` starts one", l.Name, nameFlag(l.Name))
+		return nil, errno.New(errno.Unavailable, "lab", 0, "no lab named %q is running: `ssi lab%s up` starts one",
+			l.Name, nameFlag(l.Name))
 	}
 	return c, nil
 }
@@ -402,6 +404,7 @@ func (l *Lab) sweepOwn(ctx context.Context) error {
 			return err
 		}
 	}
-	return errno.New(errno.Timeout, "lab", 0, "the supervisor of %q does not end: end it with `kill -9` (its number is in %s)",
-		l.Name, filepath.Join(dirOf(l.Name), pidFile))
+	return errno.New(errno.Timeout, "lab", 0,
+		"the supervisor of %q does not end: end it with `kill -9` (its number is in %s)", l.Name,
+		filepath.Join(dirOf(l.Name), pidFile))
 }

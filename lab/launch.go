@@ -164,7 +164,8 @@ func (m *machine) launch(l *life, p *execParams, stdio []*os.File) (cmd *exec.Cm
 		cmd = &exec.Cmd{
 			Path: path, Args: p.Args, Env: p.Env, Dir: dir,
 			Stdin: stdio[0], Stdout: stdio[1], Stderr: stdio[2],
-			SysProcAttr: &syscall.SysProcAttr{Setsid: true, Setctty: p.TTY, UseCgroupFD: true, CgroupFD: int(cgroup.Fd())},
+			SysProcAttr: &syscall.SysProcAttr{Setsid: true, Setctty: p.TTY, UseCgroupFD: true,
+				CgroupFD: int(cgroup.Fd())},
 		}
 		return cmd.Start()
 	})
@@ -192,7 +193,8 @@ func enter(pidfd *os.File) error {
 	err = unix.Unshare(unix.CLONE_FS)
 	if err == nil {
 		cerr := raw.Control(func(fd uintptr) {
-			err = unix.Setns(int(fd), unix.CLONE_NEWNS|unix.CLONE_NEWPID|unix.CLONE_NEWNET|unix.CLONE_NEWIPC|unix.CLONE_NEWUTS|unix.CLONE_NEWCGROUP)
+			err = unix.Setns(int(fd), unix.CLONE_NEWNS|unix.CLONE_NEWPID|unix.CLONE_NEWNET|unix.CLONE_NEWIPC|
+				unix.CLONE_NEWUTS|unix.CLONE_NEWCGROUP)
 		})
 		err = errors.Join(err, cerr)
 	}

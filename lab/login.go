@@ -35,7 +35,8 @@ func (l *Lab) inside(ctx context.Context, n id.Node, paused bool) (string, error
 		switch {
 		case m.Node != n:
 		case st.VM:
-			return "", errno.New(errno.Invalid, "", n, "it is a machine, whose files and sockets cannot be reached from here; run commands on it with `ssi lab%s exec %d CMD`", nameFlag(l.Name), n)
+			return "", errno.New(errno.Invalid, "", n, "it is a machine, whose files and sockets cannot be reached "+
+				"from here; run commands on it with `ssi lab%s exec %d CMD`", nameFlag(l.Name), n)
 		case m.PID > 0 && (m.State == On || m.State == Paused && paused):
 			return fmt.Sprintf("/proc/%d/root/proc/%d/root", st.PID, m.PID), nil
 		default:
@@ -83,7 +84,8 @@ func (l *Lab) login(ctx context.Context, n id.Node, c *Cmd, stdin io.Reader, std
 		said.Op, said.Node = "", n
 		why = said.Error()
 	}
-	return 255, errno.New(errno.KindOf(err), "", 0, "%s; past the daemon: `ssi lab%s exec --console %d CMD`", why, nameFlag(l.Name), n)
+	return 255, errno.New(errno.KindOf(err), "", 0, "%s; past the daemon: `ssi lab%s exec --console %d CMD`", why,
+		nameFlag(l.Name), n)
 }
 
 // noDaemon reports whether there was no daemon to ask.
@@ -132,7 +134,8 @@ func dirInside(root, dir string) string {
 		return "/"
 	}
 	defer unix.Close(at)
-	fd, err := unix.Openat2(at, dir, &unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+	fd, err := unix.Openat2(at, dir,
+		&unix.OpenHow{Flags: unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 	if err != nil {
 		return "/"
 	}

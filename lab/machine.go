@@ -186,15 +186,17 @@ func (m *machine) clone() (*nascent, error) {
 		Stderr:     outW,
 		ExtraFiles: []*os.File{ctlR, statusW},
 		SysProcAttr: &unix.SysProcAttr{
-			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWIPC | unix.CLONE_NEWUTS,
-			Setsid:     true, UseCgroupFD: true, CgroupFD: int(cgroup.Fd()), PidFD: &pidfd,
+			Cloneflags: unix.CLONE_NEWPID | unix.CLONE_NEWNS | unix.CLONE_NEWNET | unix.CLONE_NEWIPC |
+				unix.CLONE_NEWUTS,
+			Setsid: true, UseCgroupFD: true, CgroupFD: int(cgroup.Fd()), PidFD: &pidfd,
 		},
 	}
 	if err := cmd.Start(); err != nil {
 		_, _, _ = ctlW.Close(), statusR.Close(), outR.Close()
 		return nil, fmt.Errorf("lab: make the namespaces of a node: %w", err)
 	}
-	p := &nascent{ctl: ctlW, status: statusR, life: &life{pid: cmd.Process.Pid, pidfd: os.NewFile(uintptr(pidfd), "pidfd"), done: make(chan struct{})}}
+	p := &nascent{ctl: ctlW, status: statusR,
+		life: &life{pid: cmd.Process.Pid, pidfd: os.NewFile(uintptr(pidfd), "pidfd"), done: make(chan struct{})}}
 	m.s.wg.Go(func() { m.watch(cmd, p.life, outR) })
 	return p, json.NewEncoder(ctlW).Encode(m.nodeConfig())
 }

@@ -67,7 +67,8 @@ func newNetwork(seed uint64, log *slog.Logger) (*network, error) {
 	if err := netlink.LinkSetUp(l); err != nil {
 		return nil, fmt.Errorf("lab: bridge: %w", err)
 	}
-	return &network{log: log, seed: seed, bridge: l.Attrs().Index, faults: newFaults(), ports: map[id.Node]int{}, wires: map[id.Node]*wire{}}, nil
+	return &network{log: log, seed: seed, bridge: l.Attrs().Index, faults: newFaults(), ports: map[id.Node]int{},
+		wires: map[id.Node]*wire{}}, nil
 }
 
 // missing names the kernel feature that an error of netlink means.

@@ -51,12 +51,14 @@ func (m *machine) joinRoot(disk, root string) error {
 	}
 	own := filepath.Join(disk, "own")
 	for name, mode := range map[string]os.FileMode{configDir: 0o755, stateDir: 0o700, "/sbin": 0o755} {
-		if err := errors.Join(os.MkdirAll(filepath.Join(own, name), 0o755), os.Chmod(filepath.Join(own, name), mode)); err != nil {
+		if err := errors.Join(os.MkdirAll(filepath.Join(own, name), 0o755),
+			os.Chmod(filepath.Join(own, name), mode)); err != nil {
 			return fmt.Errorf("lab: %w", err)
 		}
 	}
 	ssi := filepath.Join(own, "/sbin/ssi")
-	if err := errors.Join(os.WriteFile(filepath.Join(own, "/etc/hostname"), []byte(Host(m.n)+"\n"), 0o644), os.WriteFile(ssi, nil, 0o755)); err != nil {
+	if err := errors.Join(os.WriteFile(filepath.Join(own, "/etc/hostname"), []byte(Host(m.n)+"\n"), 0o644),
+		os.WriteFile(ssi, nil, 0o755)); err != nil {
 		return fmt.Errorf("lab: %w", err)
 	}
 	if err := bind(formerPath, ssi); err != nil {

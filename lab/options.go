@@ -36,21 +36,28 @@ const (
 
 // Options describe a lab. The zero value is a lab of three nodes.
 type Options struct {
-	Name     string        `json:"name"`         // letters, digits, '-', '_'; default DefaultName
-	Nodes    int           `json:"nodes"`        // 1 to MaxNodes; default 3
-	Profile  string        `json:"profile"`      // timing profile of the cluster; default "fast", of machines and of more than maxFast nodes "lan"
-	Disk     int64         `json:"disk"`         // size of each node's disk in bytes; default DefaultDisk
-	Share    []string      `json:"share"`        // directories of the host that nodes see at the same path, as private copies
-	Root     string        `json:"root"`         // a directory that is the root of all nodes together, which write to a layer of their own; "": each has that of the host
-	Apart    bool          `json:"apart"`        // each node has a copy of Root instead, as machines have that are installed one by one
-	Services bool          `json:"services"`     // those of the distribution in Root run, each where the cluster places it
-	Binary   string        `json:"binary"`       // what the nodes and the supervisor run; default this program
-	Former   string        `json:"former"`       // what the nodes run until Upgrade, a binary of another version; default Binary
-	Seed     uint64        `json:"seed"`         // of the random losses
-	Detach   bool          `json:"-"`            // the lab outlives this process
-	NoWait   bool          `json:"-"`            // do not wait until the nodes are UP
-	Timeout  time.Duration `json:"-"`            // for the nodes to be UP; default DefaultTimeout, or VMTimeout
-	VM       *VM           `json:"vm,omitempty"` // the nodes are machines; Disk and Share are not used
+	Name  string `json:"name"`  // letters, digits, '-', '_'; default DefaultName
+	Nodes int    `json:"nodes"` // 1 to MaxNodes; default 3
+	// timing profile of the cluster; default "fast", of machines and of more than maxFast nodes "lan"
+	Profile string `json:"profile"`
+	Disk    int64  `json:"disk"` // size of each node's disk in bytes; default DefaultDisk
+	// directories of the host that nodes see at the same path, as private copies
+	Share []string `json:"share"`
+	// a directory that is the root of all nodes together, which write to a layer of their own; "": each has that of
+	// the host
+	Root string `json:"root"`
+	// each node has a copy of Root instead, as machines have that are installed one by one
+	Apart bool `json:"apart"`
+	// those of the distribution in Root run, each where the cluster places it
+	Services bool   `json:"services"`
+	Binary   string `json:"binary"` // what the nodes and the supervisor run; default this program
+	// what the nodes run until Upgrade, a binary of another version; default Binary
+	Former  string        `json:"former"`
+	Seed    uint64        `json:"seed"`         // of the random losses
+	Detach  bool          `json:"-"`            // the lab outlives this process
+	NoWait  bool          `json:"-"`            // do not wait until the nodes are UP
+	Timeout time.Duration `json:"-"`            // for the nodes to be UP; default DefaultTimeout, or VMTimeout
+	VM      *VM           `json:"vm,omitempty"` // the nodes are machines; Disk and Share are not used
 }
 
 // complete fills in the defaults and checks the rest.
@@ -89,13 +96,18 @@ func (o *Options) complete() error {
 		return errno.New(errno.Invalid, "lab", 0, "%d shared directories: at most %d", len(o.Share), maxShares)
 	}
 	for _, dir := range o.Share {
-		if fi, err := os.Stat(dir); err != nil || !fi.IsDir() || !filepath.IsAbs(dir) || filepath.Clean(dir) != dir || own(dir) {
-			return errno.New(errno.Invalid, "lab", 0, "cannot share %q: give the clean absolute path of a directory outside of %s", dir, strings.Join(ownDirs(), ", "))
+		if fi, err := os.Stat(dir); err != nil || !fi.IsDir() || !filepath.IsAbs(dir) ||
+			filepath.Clean(dir) != dir || own(dir) {
+			return errno.New(errno.Invalid, "lab", 0,
+				"cannot share %q: give the clean absolute path of a directory outside of %s", dir,
+				strings.Join(ownDirs(), ", "))
 		}
 	}
 	if o.Root != "" {
-		if fi, err := os.Stat(filepath.Join(o.Root, "/usr/bin")); err != nil || !fi.IsDir() || !filepath.IsAbs(o.Root) || filepath.Clean(o.Root) != o.Root || len(o.Share) > 0 {
-			return errno.New(errno.Invalid, "lab", 0, "%q cannot be the root of the nodes: give the clean absolute path of the root of a distribution, and share nothing else", o.Root)
+		if fi, err := os.Stat(filepath.Join(o.Root, "/usr/bin")); err != nil || !fi.IsDir() ||
+			!filepath.IsAbs(o.Root) || filepath.Clean(o.Root) != o.Root || len(o.Share) > 0 {
+			return errno.New(errno.Invalid, "lab", 0, "%q cannot be the root of the nodes: "+
+				"give the clean absolute path of the root of a distribution, and share nothing else", o.Root)
 		}
 	}
 	if (o.Services || o.Apart) && o.Root == "" {
@@ -129,7 +141,8 @@ func ownDirs() []string { return []string{"/run", "/dev", "/proc", "/sys", confi
 
 // own reports whether dir is in a node's own part of the tree, or holds all of it.
 func own(dir string) bool {
-	return dir == "/" || slices.ContainsFunc(ownDirs(), func(d string) bool { return strings.HasPrefix(dir+"/", d+"/") })
+	return dir == "/" ||
+		slices.ContainsFunc(ownDirs(), func(d string) bool { return strings.HasPrefix(dir+"/", d+"/") })
 }
 
 func checkName(name string) error {

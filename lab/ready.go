@@ -43,7 +43,8 @@ func (m *machine) awaitDaemon() {
 		if err != nil {
 			continue
 		}
-		err = c.Call(ctx, api.MethodClusterHistory, api.HistoryParams{Limit: 1}, nil) // the cheapest question that needs a cluster
+		// the cheapest question that needs a cluster
+		err = c.Call(ctx, api.MethodClusterHistory, api.HistoryParams{Limit: 1}, nil)
 		_ = c.Close()
 		if err == nil {
 			return

@@ -28,7 +28,8 @@ type terminalRelay struct {
 
 // relayTerminal takes over the terminal in; close gives it back as it was.
 func relayTerminal(in, out, master *os.File) (_ *terminalRelay, err error) {
-	r := &terminalRelay{user: in, signals: make(chan os.Signal, 1), outDone: make(chan struct{}), stop: make(chan struct{})}
+	r := &terminalRelay{user: in, signals: make(chan os.Signal, 1), outDone: make(chan struct{}),
+		stop: make(chan struct{})}
 	r.master, err = pollable(master)
 	_ = master.Close()
 	if err != nil {

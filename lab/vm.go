@@ -45,7 +45,8 @@ const (
 )
 
 // How to get a kernel for machines.
-const kernelHelp = "Debian's is got without installing it by `apt-get download linux-image-6.12.*-cloud-amd64` (the name: `apt-cache search cloud-amd64`) and `dpkg -x FILE DIR`: then give --kernel DIR/boot/vmlinuz-VERSION"
+const kernelHelp = "Debian's is got without installing it by `apt-get download linux-image-6.12.*-cloud-amd64` (the " +
+	"name: `apt-cache search cloud-amd64`) and `dpkg -x FILE DIR`: then give --kernel DIR/boot/vmlinuz-VERSION"
 
 // complete fills in the kernel and says what a lab of machines lacks.
 func (v *VM) complete(nodes int) error {
@@ -59,7 +60,8 @@ func (v *VM) complete(nodes int) error {
 		return errno.New(errno.Unavailable, "lab", 0, "machines cannot be emulated here: %w", err)
 	}
 	if _, err := os.Stat("/bin/busybox"); err != nil {
-		return errno.New(errno.Unavailable, "lab", 0, "the machines need a shell: install the package busybox-static (%w)", err)
+		return errno.New(errno.Unavailable, "lab", 0,
+			"the machines need a shell: install the package busybox-static (%w)", err)
 	}
 	if _, err := exec.LookPath(makeFS); err != nil {
 		return errno.New(errno.Unavailable, "lab", 0, "node 1 needs a disk: install the package e2fsprogs (%w)", err)
@@ -70,7 +72,8 @@ func (v *VM) complete(nodes int) error {
 			return fmt.Errorf("lab: %w", err)
 		}
 		if v.Kernel = newestKernel(found); v.Kernel == "" {
-			return errno.New(errno.NotFound, "lab", 0, "there is no kernel of Linux 6.12 or later in /boot for the machines: %s", kernelHelp)
+			return errno.New(errno.NotFound, "lab", 0,
+				"there is no kernel of Linux 6.12 or later in /boot for the machines: %s", kernelHelp)
 		}
 	}
 	k, err := initramfs.KernelImage(v.Kernel)
@@ -85,7 +88,9 @@ func (v *VM) complete(nodes int) error {
 			}
 		}
 		if v.Modules == "" {
-			return errno.New(errno.NotFound, "lab", 0, "the modules of kernel %s are not in %s: say where they are with --modules", k.Version, filepath.Join(root, "lib/modules"))
+			return errno.New(errno.NotFound, "lab", 0,
+				"the modules of kernel %s are not in %s: say where they are with --modules", k.Version,
+				filepath.Join(root, "lib/modules"))
 		}
 	}
 	for _, path := range []*string{&v.Kernel, &v.Modules} { // the supervisor runs elsewhere
@@ -176,7 +181,8 @@ func (v *VM) pack(ctx context.Context, o *Options) error {
 		c.Files = append(slices.Clone(c.Files),
 			initramfs.File{Path: configDir + "/ssi.toml", Data: []byte(firstConfig(o))},
 			initramfs.File{Path: "/etc/hostname", Data: []byte(Host(1) + "\n")},
-			initramfs.File{Path: "/etc/fstab", Data: []byte("LABEL=" + firstLabel + " " + stateDir + " ext4 defaults 0 0\n")})
+			initramfs.File{Path: "/etc/fstab",
+				Data: []byte("LABEL=" + firstLabel + " " + stateDir + " ext4 defaults 0 0\n")})
 	}
 	if _, err := initramfs.Build(ctx, c, filepath.Join(dir, firstImage)); err != nil {
 		return fmt.Errorf("lab: initramfs of node 1: %w", err)

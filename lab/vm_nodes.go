@@ -131,14 +131,16 @@ func (v *vmNodes) found(ctx context.Context, first *guest) error {
 			return nil
 		}
 		if err := retry.Pause(ctx, vmPoll); err != nil {
-			return errno.New(errno.Timeout, "", 1, "it is not ready to boot others after %v; its last words: %s", foundTime, first.words())
+			return errno.New(errno.Timeout, "", 1, "it is not ready to boot others after %v; its last words: %s",
+				foundTime, first.words())
 		}
 	}
 }
 
 // expect tells the cluster, by a node of it, that a machine will come.
 func (v *vmNodes) expect(ctx context.Context, by, g *guest) error {
-	out, status, err := by.shell.output(ctx, commandLine([]string{"ssi", "addnode", vmMAC(g.n), "--node", g.n.String()})+" 2>&1")
+	out, status, err := by.shell.output(ctx,
+		commandLine([]string{"ssi", "addnode", vmMAC(g.n), "--node", g.n.String()})+" 2>&1")
 	if err != nil {
 		return err
 	}
@@ -157,9 +159,11 @@ func (v *vmNodes) newGuest() (*guest, error) {
 	if err != nil {
 		return nil, err
 	}
-	spec := vm.Spec{Name: Host(n), Memory: vmMemory, Boot: vm.BootNetwork, NICs: []vm.NIC{{Segment: vmSegment, MAC: mac}}}
+	spec := vm.Spec{Name: Host(n), Memory: vmMemory, Boot: vm.BootNetwork,
+		NICs: []vm.NIC{{Segment: vmSegment, MAC: mac}}}
 	if n == 1 {
-		spec.Boot, spec.Kernel, spec.Initrd = vm.BootKernel, v.s.opts.VM.Kernel, filepath.Join(dirOf(v.s.opts.Name), firstImage)
+		spec.Boot, spec.Kernel, spec.Initrd = vm.BootKernel, v.s.opts.VM.Kernel,
+			filepath.Join(dirOf(v.s.opts.Name), firstImage)
 		spec.Disks = []vm.Disk{{Path: filepath.Join(dirOf(v.s.opts.Name), firstDisk)}}
 		spec.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 quiet loglevel=4 ssi.console=shell"
 		if v.s.opts.Root != "" {
@@ -379,7 +383,9 @@ func (g *guest) upgrade() error {
 
 func (g *guest) logs(_ context.Context, follow bool, send func([]byte) error) error {
 	if follow {
-		return errno.New(errno.Invalid, "logs", g.n, "the console of a machine is shown without -f only; watch it in its shell: `ssi lab%s sh %d`", nameFlag(g.v.s.opts.Name), g.n)
+		return errno.New(errno.Invalid, "logs", g.n,
+			"the console of a machine is shown without -f only; watch it in its shell: `ssi lab%s sh %d`",
+			nameFlag(g.v.s.opts.Name), g.n)
 	}
 	for piece := range slices.Chunk([]byte(g.m.Console().Text()), 64<<10) {
 		if err := send(piece); err != nil {

@@ -33,7 +33,8 @@ const (
 // kernel's modules and what else makes it that of a node. state is the state of node 1.
 func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 	return sys.OnThread(func() error { // whose mounts nobody else sees
-		if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS), unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
+		if err := errors.Join(unix.Unshare(unix.CLONE_NEWNS),
+			unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")); err != nil {
 			return err
 		}
 		dir := dirOf(o.Name)
@@ -44,11 +45,13 @@ func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 		if err := layer(changes, "root", o.Root, root); err != nil {
 			return err
 		}
-		defer func() { _ = errors.Join(unix.Unmount(root, unix.MNT_DETACH), os.RemoveAll(changes)) }() // the disk has all of it
+		// the disk has all of it
+		defer func() { _ = errors.Join(unix.Unmount(root, unix.MNT_DETACH), os.RemoveAll(changes)) }()
 		if err := openRoot(root); err != nil {
 			return fmt.Errorf("lab: %s: %w", o.Root, err)
 		}
-		for path, text := range map[string]string{configDir + "/ssi.toml": firstConfig(o), "/etc/hostname": Host(1) + "\n", "/etc/fstab": "LABEL=" + rootLabel + " / ext4 defaults 0 1\n"} {
+		for path, text := range map[string]string{configDir + "/ssi.toml": firstConfig(o),
+			"/etc/hostname": Host(1) + "\n", "/etc/fstab": "LABEL=" + rootLabel + " / ext4 defaults 0 1\n"} {
 			if err := writeNew(filepath.Join(root, path), text, 0o644); err != nil {
 				return err
 			}
@@ -57,7 +60,8 @@ func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 		if err := os.MkdirAll(modules, 0o755); err != nil {
 			return err
 		}
-		for _, c := range [][]string{{o.Binary, filepath.Join(root, "/sbin/ssi")}, {v.Modules, modules}, {state + "/.", filepath.Join(root, stateDir)}} {
+		for _, c := range [][]string{{o.Binary, filepath.Join(root, "/sbin/ssi")}, {v.Modules, modules},
+			{state + "/.", filepath.Join(root, stateDir)}} {
 			if out, err := exec.CommandContext(ctx, "cp", "-a", c[0], c[1]).CombinedOutput(); err != nil {
 				return fmt.Errorf("copy %s: %w: %.200s", c[0], err, out)
 			}
@@ -65,9 +69,11 @@ func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 		if err := netboot.Give(filepath.Join(root, stateDir, "netboot")); err != nil {
 			return err
 		}
-		// modprobe(8) reads binary files, which the scripts of a package of the kernel make; without it ssi alone loads modules.
+		// modprobe(8) reads binary files, which the scripts of a package of the kernel make; without it ssi alone
+		// loads modules.
 		if _, err := os.Stat(filepath.Join(root, "/sbin/depmod")); err == nil {
-			if out, err := exec.CommandContext(ctx, "chroot", root, "/sbin/depmod", filepath.Base(v.Modules)).CombinedOutput(); err != nil {
+			if out, err := exec.CommandContext(ctx, "chroot", root, "/sbin/depmod",
+				filepath.Base(v.Modules)).CombinedOutput(); err != nil {
 				return fmt.Errorf("depmod: %w: %.200s", err, out)
 			}
 		}
@@ -86,14 +92,16 @@ func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 			return err
 		}
 		if have := int64(free.Bavail) * free.Bsize; size > have {
-			return errno.New(errno.Full, "lab", 0, "%s has %d MB, and there is room for %d in %s: take a smaller distribution", o.Root, size>>20, have>>20, dir)
+			return errno.New(errno.Full, "lab", 0,
+				"%s has %d MB, and there is room for %d in %s: take a smaller distribution", o.Root, size>>20,
+				have>>20, dir)
 		}
 		return makeDisk(ctx, filepath.Join(dir, firstDisk), root, rootLabel, size+size/8+rootSpare)
 	})
 }
 
-// openRoot lets root log in without a password, on the console of a machine. It fails if a directory that the lab writes to
-// leads out of the distribution by a symbolic link: to one of this machine.
+// openRoot lets root log in without a password, on the console of a machine. It fails if a directory that the lab
+// writes to leads out of the distribution by a symbolic link: to one of this machine.
 func openRoot(dir string) error {
 	r, err := os.OpenRoot(dir)
 	if err != nil {
@@ -137,15 +145,16 @@ func makeDisk(ctx context.Context, disk, from, label string, size int64) error {
 	if err := vm.CreateDisk(disk, size); err != nil {
 		return err
 	}
-	out, err := exec.CommandContext(ctx, makeFS, "-q", "-F", "-t", "ext4", "-L", label, "-d", from, disk).CombinedOutput()
+	out, err := exec.CommandContext(ctx, makeFS, "-q", "-F", "-t", "ext4", "-L", label, "-d", from,
+		disk).CombinedOutput()
 	if err != nil {
 		return fmt.Errorf("%s: %w: %s", makeFS, err, strings.TrimSpace(string(out)))
 	}
 	return nil
 }
 
-// whereShell tells by its exit status where a shell lives: 0 in the root of node 1, 1 in memory, 2 in the memory that its
-// machine has left, out of which /run was moved.
+// whereShell tells by its exit status where a shell lives: 0 in the root of node 1, 1 in memory, 2 in the memory that
+// its machine has left, out of which /run was moved.
 const whereShell = `test -e ` + keeper.RunDir + ` || exit 2
 while read -r _ at kind _; do case "$at $kind" in "/ nfs"*) exit 0;; esac; done 2>/dev/null </proc/mounts; exit 1`
 
@@ -165,7 +174,8 @@ func (g *guest) moveIn(ctx context.Context) error {
 			break
 		}
 		if err := retry.Pause(ctx, vmPoll); err != nil {
-			return errno.New(errno.Timeout, "start", g.n, "it does not get the root of node 1; its last words: %s", g.words())
+			return errno.New(errno.Timeout, "start", g.n,
+				"it does not get the root of node 1; its last words: %s", g.words())
 		}
 	}
 	if err := g.m.Send("exit"); err != nil {

@@ -52,7 +52,8 @@ func (s *shell) hold(ctx context.Context) (release func(), err error) {
 	case s.busy <- struct{}{}:
 		return func() { <-s.busy }, nil
 	case <-timeout.C:
-		return nil, errno.New(errno.Unavailable, "exec", s.n, "another command has its console, which serves one at a time")
+		return nil, errno.New(errno.Unavailable, "exec", s.n,
+			"another command has its console, which serves one at a time")
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
@@ -110,7 +111,8 @@ func (s *shell) line(ctx context.Context, limit time.Duration, text string) erro
 // does not end holds it until ctx ends or the machine is off.
 func (s *shell) run(ctx context.Context, command string, tty bool, say func([]byte) error) (int, error) {
 	if len(command) > maxCommand {
-		return 255, errno.New(errno.Invalid, "exec", s.n, "a command of %d bytes is too long for the console: at most %d", len(command), maxCommand)
+		return 255, errno.New(errno.Invalid, "exec", s.n,
+			"a command of %d bytes is too long for the console: at most %d", len(command), maxCommand)
 	}
 	if err := s.open(ctx); err != nil {
 		return 255, err
@@ -158,7 +160,8 @@ func (s *shell) run(ctx context.Context, command string, tty bool, say func([]by
 		}
 		if offer.in([]byte(match[0])) {
 			s.ready = false
-			return 255, errno.New(errno.Unavailable, "exec", s.n, "the shell on its console ended, and the command's end is not known; the next command gets a new one")
+			return 255, errno.New(errno.Unavailable, "exec", s.n,
+				"the shell on its console ended, and the command's end is not known; the next command gets a new one")
 		}
 	}
 }

@@ -117,7 +117,8 @@ func Available(n int) (bool, error) {
 func Membership() (epoch uint64, nodes []int, err error) {
 	const most = 1024 // nodes, more than there can be
 	head, list := make([]byte, 8), make([]byte, 4*most)
-	n, err := do(call.ClusterMembership, sys.Call{Args: [6]uint64{1: most}, Mem: []sys.Memory{{Arg: 0, Data: head}, {Arg: 2, Data: list}}})
+	n, err := do(call.ClusterMembership,
+		sys.Call{Args: [6]uint64{1: most}, Mem: []sys.Memory{{Arg: 0, Data: head}, {Arg: 2, Data: list}}})
 	for i := range int(n) {
 		nodes = append(nodes, number(list[4*i:]))
 	}
@@ -173,7 +174,8 @@ func Exec(path string, argv, environ []string, node int) error {
 	}
 	const tries = 10
 	for range tries {
-		fd, err := do(call.Rexecve, sys.Call{Args: [6]uint64{3: uint64(node)}, Mem: []sys.Memory{{Arg: 0, Data: name}, {Arg: 1, Data: args}, {Arg: 2, Data: env}}})
+		fd, err := do(call.Rexecve, sys.Call{Args: [6]uint64{3: uint64(node)},
+			Mem: []sys.Memory{{Arg: 0, Data: name}, {Arg: 1, Data: args}, {Arg: 2, Data: env}}})
 		runtime.KeepAlive(keep)
 		if err != nil {
 			return err
@@ -200,7 +202,8 @@ func Migrate(node int) error {
 
 func ssiInfo(node int) ([]byte, error) {
 	b := make([]byte, infoSize)
-	_, err := do(call.SsiInfo, sys.Call{Args: [6]uint64{1: infoSize, 2: uint64(node)}, Mem: []sys.Memory{{Arg: 0, Data: b}}})
+	_, err := do(call.SsiInfo,
+		sys.Call{Args: [6]uint64{1: infoSize, 2: uint64(node)}, Mem: []sys.Memory{{Arg: 0, Data: b}}})
 	return b, err
 }
 

@@ -53,7 +53,8 @@ func (t *term) Lookup(q dhcp.Query) dhcp.Machine {
 	switch {
 	case answer.Boot:
 		m.State, m.Bootfile = dhcp.Boot, t.bootfile(q.Firmware, machine.KindAuto)
-	case answer.Machine != nil && answer.Machine.Standing == machine.Denied, t.settings.Unknown == config.UnknownIgnore:
+	case answer.Machine != nil && answer.Machine.Standing == machine.Denied,
+		t.settings.Unknown == config.UnknownIgnore:
 		return m
 	default: // it is booted, so that its console can say that it waits
 		m.State = dhcp.Pending
@@ -142,8 +143,9 @@ func (t *term) of(ip netip.Addr) loader.Boot {
 // ciphers against known answers (crypto/testmgr.c; with fips=1 it does all the
 // same): that takes an emulated processor a second.
 func (t *term) cmdline() loader.Cmdline {
-	line := loader.Cmdline{{Key: "rdinit", Value: "/sbin/ssi"}, {Key: "panic", Value: "-1"}, {Key: "loglevel", Value: "4"},
-		{Key: "cryptomgr.notests"}, {Key: "ssi.cluster", Value: "http://" + t.server.String()}}
+	line := loader.Cmdline{{Key: "rdinit", Value: "/sbin/ssi"}, {Key: "panic", Value: "-1"},
+		{Key: "loglevel", Value: "4"}, {Key: "cryptomgr.notests"},
+		{Key: "ssi.cluster", Value: "http://" + t.server.String()}}
 	if t.Services != nil && t.Services() {
 		line = append(line, loader.Param{Key: "ssi.services", Value: "true"})
 	}
@@ -205,7 +207,8 @@ func (t *term) tftpFile(client netip.Addr, name string) ([]byte, bool) {
 func (t *term) begun(ip netip.Addr, name string) {
 	mac, err := t.addresses.owner(ip)
 	if err != nil {
-		t.log.Warn("a machine that nobody knows was sent a file", "op", "netboot", "client", ip, "file", name, "err", err)
+		t.log.Warn("a machine that nobody knows was sent a file", "op", "netboot", "client", ip,
+			"file", name, "err", err)
 		return
 	}
 	t.admission.Booted(mac, ip.Unmap())
@@ -223,7 +226,8 @@ func (t *term) failed(err error) {
 }
 
 func (t *term) tftpDone(r tftp.Transfer) {
-	level, attrs := t.log.Info, []any{"op", "tftp", "client", r.Client, "file", fmt.Sprintf("%.80q", r.Name), "bytes", r.Bytes, "after", r.Duration}
+	level, attrs := t.log.Info, []any{"op", "tftp", "client", r.Client, "file", fmt.Sprintf("%.80q", r.Name), "bytes",
+		r.Bytes, "after", r.Duration}
 	switch {
 	case r.Probe:
 		return
@@ -237,7 +241,8 @@ func (t *term) tftpDone(r tftp.Transfer) {
 }
 
 func (t *term) httpDone(r httpboot.Access) {
-	attrs := []any{"op", "http", "client", r.Client, "path", fmt.Sprintf("%.80q", r.Path), "status", r.Status, "bytes", r.Bytes, "after", r.Duration}
+	attrs := []any{"op", "http", "client", r.Client, "path", fmt.Sprintf("%.80q", r.Path), "status", r.Status, "bytes",
+		r.Bytes, "after", r.Duration}
 	if r.Err != nil {
 		t.log.Warn("sent", append(attrs, "err", r.Err)...)
 		t.failed(r.Err)

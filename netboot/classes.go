@@ -82,7 +82,8 @@ func (t *term) addClasses() {
 		case err == nil:
 			t.entries[name] = e
 		case !errors.Is(err, fs.ErrNotExist):
-			t.log.Error("machines of a hardware class get the initramfs for all", "op", "netboot", "class", class, "err", err)
+			t.log.Error("machines of a hardware class get the initramfs for all", "op", "netboot",
+				"class", class, "err", err)
 		}
 	}
 }
@@ -159,7 +160,8 @@ func (t *term) turnOver(ctx context.Context, c classes, news, gone []string) {
 		}
 		if err != nil {
 			c.failed[class] = time.Now()
-			t.log.Error("machines of a hardware class get the initramfs for all", "op", "netboot", "class", class, "err", err, "again_in", classPause)
+			t.log.Error("machines of a hardware class get the initramfs for all", "op", "netboot", "class", class,
+				"err", err, "again_in", classPause)
 			continue
 		}
 		c.served[class] = true
@@ -190,7 +192,8 @@ func (t *term) serveClass(ctx context.Context, class string) error {
 	if err := t.put(t.entries); err != nil {
 		return err
 	}
-	t.log.Info("machines of a hardware class get their own initramfs", "op", "netboot", "class", class, "bytes", e.Size())
+	t.log.Info("machines of a hardware class get their own initramfs", "op", "netboot", "class", class,
+		"bytes", e.Size())
 	return nil
 }
 

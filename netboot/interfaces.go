@@ -9,7 +9,8 @@ import (
 
 // InterfaceOf finds the interface that has an address.
 func InterfaceOf(addr netip.Addr) (string, netip.Prefix, error) {
-	return findAddress(func(_ string, p netip.Prefix) bool { return p.Addr() == addr }, "no interface has the address "+addr.String())
+	return findAddress(func(_ string, p netip.Prefix) bool { return p.Addr() == addr },
+		"no interface has the address "+addr.String())
 }
 
 // AddressOf finds the first IPv4 address of an interface.

@@ -101,7 +101,8 @@ func (l *leases) Commit(ctx context.Context, changes []dhcp.Change) error {
 			}
 			ops = append(ops, registry.PutOp(key, text, 0))
 		}
-		if _, err := l.reg.Txn(ctx, true, []*registry.Compare{registry.Check(keyServer, l.serves)}, ops...); err != nil {
+		if _, err := l.reg.Txn(ctx, true,
+			[]*registry.Compare{registry.Check(keyServer, l.serves)}, ops...); err != nil {
 			return fmt.Errorf("commit of leases (does another node serve?): %w", err)
 		}
 		for _, c := range part {

@@ -40,7 +40,8 @@ func (s *Service) Mirror(ctx context.Context) {
 		}
 		until, cancel := context.WithCancel(ctx)
 		if err != nil && ctx.Err() == nil {
-			s.log.Warn("this node cannot boot others if it gets to hold init", "op", "netboot", "err", err, "again_in", mirrorPause)
+			s.log.Warn("this node cannot boot others if it gets to hold init", "op", "netboot", "err", err,
+				"again_in", mirrorPause)
 			cancel()
 			until, cancel = context.WithTimeout(ctx, mirrorPause)
 		}
@@ -76,7 +77,8 @@ func (t *term) fetch(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return fmt.Errorf("kernel %s with modules %s is not installed here: name one in [netboot] of ssi.toml (kernel, modules)", kernel, modules)
+		return fmt.Errorf("kernel %s with modules %s is not installed here: "+
+			"name one in [netboot] of ssi.toml (kernel, modules)", kernel, modules)
 	}
 	return t.fetchAll(ctx, shared)
 }

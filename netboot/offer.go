@@ -15,9 +15,9 @@ import (
 // offerTime is how long the init node may take to fetch new boot files.
 const offerTime = 10 * time.Minute
 
-// Offer gives the boot files of this node to the one that holds init, if that has others: the node whose root all share
-// comes back with a new kernel, and init stays where it went meanwhile. It returns when that is done, this node holds
-// init itself, or ctx ends.
+// Offer gives the boot files of this node to the one that holds init, if that has others: the node whose root all
+// share comes back with a new kernel, and init stays where it went meanwhile. It returns when that is done, this node
+// holds init itself, or ctx ends.
 func (s *Service) Offer(ctx context.Context) {
 	s.offering.Lock()
 	defer s.offering.Unlock()

@@ -92,7 +92,8 @@ func New(c Config) *Service {
 	}
 	s := &Service{Config: c, log: c.Log, table: c.Table, shelf: new(loader.Shelf),
 		addresses: &addresses{neighbours: machine.KernelNeighbours{}, of: map[netip.Addr]machine.MAC{}},
-		stock:     &stock{dir: c.Dir, root: c.Root}, builds: newBuilds(c.Make), formers: make(chan *former, maxFormers), dial: (&net.Dialer{Timeout: dialTime}).DialContext}
+		stock:     &stock{dir: c.Dir, root: c.Root}, builds: newBuilds(c.Make),
+		formers: make(chan *former, maxFormers), dial: (&net.Dialer{Timeout: dialTime}).DialContext}
 	s.state.Store(&api.PartInfo{})
 	s.neverInit, s.gotInit = context.WithCancel(context.Background())
 	s.admission = machine.NewAdmission(c.Table, machine.KernelNeighbours{}, c.Log, c.Alarm)
@@ -242,7 +243,8 @@ func (s *Service) serve(ctx context.Context) error {
 			g.Go(func() error { s.approve(ctx); return nil })
 		}
 		s.state.Store(&api.PartInfo{Does: fmt.Sprintf("boots machines on %s (%s)", ifname, own)})
-		s.log.Info("booting machines", "op", "netboot", "interface", ifname, "address", own, "mode", settings.Mode, "http", t.server)
+		s.log.Info("booting machines", "op", "netboot", "interface", ifname, "address", own, "mode", settings.Mode,
+			"http", t.server)
 	} else {
 		cancel()
 	}
@@ -271,7 +273,8 @@ func (t *term) fill(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	t.boot = loader.Boot{Server: t.server, Kernel: kernelName, Initramfs: initramfsName, Script: scriptName, BootIF: true, Cmdline: append(t.cmdline(), params(t.settings.Cmdline)...)}
+	t.boot = loader.Boot{Server: t.server, Kernel: kernelName, Initramfs: initramfsName, Script: scriptName,
+		BootIF: true, Cmdline: append(t.cmdline(), params(t.settings.Cmdline)...)}
 	t.entries, t.release = entries, k.Version
 	t.addClasses()
 	t.unify = func() error {
@@ -301,7 +304,8 @@ func (t *term) publish(ctx context.Context) error {
 	if t.settings.Mode == config.ModePool {
 		network = t.own.Masked()
 	}
-	return t.share(ctx, Shared{Settings: t.settings, Network: network, Server: t.server.String(), Release: t.release, Files: listFiles(entries)})
+	return t.share(ctx, Shared{Settings: t.settings, Network: network, Server: t.server.String(), Release: t.release,
+		Files: listFiles(entries)})
 }
 
 func (t *term) put(entries map[string]loader.Entry) error {
@@ -378,7 +382,8 @@ func (t *term) subnet(own netip.Prefix) (dhcp.Subnet, error) {
 	if err != nil {
 		return dhcp.Subnet{}, err
 	}
-	s := dhcp.Subnet{Prefix: own.Masked(), Range: dhcp.Range{First: first, Last: last}, Domain: t.settings.Domain, NTP: []netip.Addr{own.Addr()}}
+	s := dhcp.Subnet{Prefix: own.Masked(), Range: dhcp.Range{First: first, Last: last}, Domain: t.settings.Domain,
+		NTP: []netip.Addr{own.Addr()}}
 	if t.settings.Router != "" {
 		if s.Router, err = netip.ParseAddr(t.settings.Router); err != nil {
 			return s, err

@@ -89,7 +89,8 @@ func (s *stock) modules(c config.Netboot, release string) string {
 
 // make makes kernel and initramfs from what is installed on this machine, or the
 // initramfs of a class, unless they were made of the same before.
-func (s *stock) make(ctx context.Context, c config.Netboot, class string, conf initramfs.Config) (built initramfs.Result, news bool, err error) {
+func (s *stock) make(ctx context.Context, c config.Netboot, class string,
+	conf initramfs.Config) (built initramfs.Result, news bool, err error) {
 	if s.given() {
 		return built, false, nil
 	}
@@ -179,9 +180,11 @@ func stampOf(c initramfs.Config) (string, error) {
 // as the settings and conf say, unless that was done already; news says that it was not.
 // With a hardware class it makes only the initramfs of that, in place of conf's
 // classes. It takes a minute of a slow processor.
-func MakeFiles(ctx context.Context, dir, root string, c config.Netboot, class string, conf initramfs.Config) (built initramfs.Result, news bool, err error) {
+func MakeFiles(ctx context.Context, dir, root string, c config.Netboot, class string,
+	conf initramfs.Config) (built initramfs.Result, news bool, err error) {
 	if class != "" && !slices.Contains(initramfs.Classes(), class) {
-		return built, false, fmt.Errorf("hardware class %.64q is not known: use %s", class, strings.Join(initramfs.Classes(), ", "))
+		return built, false, fmt.Errorf("hardware class %.64q is not known: use %s", class,
+			strings.Join(initramfs.Classes(), ", "))
 	}
 	return (&stock{dir: dir, root: root}).make(ctx, c, class, conf)
 }
@@ -212,7 +215,8 @@ func (s *stock) installed(c config.Netboot) bool {
 // loaders that are installed or were fetched.
 func (s *stock) collect() (map[string]loader.Entry, error) {
 	entries := map[string]loader.Entry{}
-	for name, check := range map[string]loader.Check{kernelName: loader.KernelCheck(loader.BIOS), initramfsName: loader.InitramfsCheck} {
+	for name, check := range map[string]loader.Check{kernelName: loader.KernelCheck(loader.BIOS),
+		initramfsName: loader.InitramfsCheck} {
 		e, err := s.entry(name, check)
 		if err != nil {
 			return nil, err
@@ -243,7 +247,8 @@ func (s *stock) collect() (map[string]loader.Entry, error) {
 }
 
 func loaderNames() []string {
-	return []string{loader.Undionly, loader.SNPOnly, loader.IPXE, loader.SNPOnlyARM, loader.Pxelinux, loader.LPxelinux, loader.Ldlinux, loader.StubX64}
+	return []string{loader.Undionly, loader.SNPOnly, loader.IPXE, loader.SNPOnlyARM, loader.Pxelinux, loader.LPxelinux,
+		loader.Ldlinux, loader.StubX64}
 }
 
 // listFiles describes entries.

@@ -67,8 +67,8 @@ func (s *stock) unchanged(f File, since time.Time) (loader.Entry, bool) {
 	return e, err == nil
 }
 
-// writeSums writes down the sums of the files here that are known, unless they stand there. If it cannot, on a full disk
-// say, they are checked anew after the next start.
+// writeSums writes down the sums of the files here that are known, unless they stand there. If it cannot, on a full
+// disk say, they are checked anew after the next start.
 func (s *stock) writeSums() {
 	sums, written, err := s.sums()
 	if err != nil {

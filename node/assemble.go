@@ -116,10 +116,11 @@ func (n *role) assemble() (a *assembly, err error) {
 	services := service.New(service.Config{Cluster: c, Shared: n.cfg.Root == config.RootShared, Log: n.log,
 		Prepare: func(ctx context.Context) error { return space.InView(ctx, cfs.ShareLogs) }})
 	services.Register(local)
-	a.add(Part{Name: "services", Serve: services.Serve, Fence: services.Fence, Gone: services.Gone, Status: services.Status, Run: func(ctx context.Context) error {
-		services.Run(ctx)
-		return nil
-	}})
+	a.add(Part{Name: "services", Serve: services.Serve, Fence: services.Fence, Gone: services.Gone,
+		Status: services.Status, Run: func(ctx context.Context) error {
+			services.Run(ctx)
+			return nil
+		}})
 
 	machines = machine.NewTable(c.Registry(), machine.Of(c))
 	(&machine.Control{Table: machines}).Register(local)

@@ -59,7 +59,8 @@ func RunBootFiles(args []string, describe func() initramfs.Config) int {
 	began := time.Now()
 	what := describe()
 	what.Modules = append(what.Modules, cfs.Modules(cfg.Root)...)
-	built, news, err := netboot.MakeFiles(ctx, filepath.Join(cfg.StateDir, bootFilesDir), "/", cfg.Netboot, class, what)
+	built, news, err := netboot.MakeFiles(ctx, filepath.Join(cfg.StateDir, bootFilesDir), "/",
+		cfg.Netboot, class, what)
 	if err != nil {
 		log.Error("bootfiles", "err", err)
 		return 1

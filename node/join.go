@@ -171,7 +171,8 @@ func (n *role) bootMAC(ctx context.Context, url string) (string, error) {
 		}
 	}
 	mac, err := machine.Which(ctx, url, func(text string) {
-		n.log.Warn("looking for the interface that this machine booted from", "op", "admission", "by", url, "why", text)
+		n.log.Warn("looking for the interface that this machine booted from", "op", "admission",
+			"by", url, "why", text)
 	})
 	if err == nil {
 		n.cfg.Interfaces = append(n.cfg.Interfaces, config.Interface{MAC: mac, Role: config.RoleInterconnect})

@@ -10,8 +10,8 @@ import (
 	"ssi/node/host"
 )
 
-// LoadModules is the role modprobe: it loads what the kernel asks for, with the arguments of modprobe(8): from the root in
-// memory, or that in which people live.
+// LoadModules is the role modprobe: it loads what the kernel asks for, with the arguments of modprobe(8): from the
+// root in memory, or that in which people live.
 func LoadModules(args []string) error {
 	var errs []error
 	entered := false

@@ -17,8 +17,8 @@ import (
 	"ssi/vproc/procfs"
 )
 
-// RunServices is the role world: it runs the services of the distribution, in the root in which people live. It returns
-// the exit status of the role.
+// RunServices is the role world: it runs the services of the distribution, in the root in which people live. It
+// returns the exit status of the role.
 func RunServices(log *slog.Logger, args []string) int {
 	exe, err := os.Executable()
 	if err != nil {

@@ -87,9 +87,10 @@ func New(c Config) *Services {
 
 // Register adds the methods to the server of the local socket.
 func (s *Services) Register(a *api.Server) {
-	a.Handle(api.MethodServiceMove, api.Limited(true, api.Answers(func(ctx context.Context, p api.ServiceMoveParams) (struct{}, error) {
-		return struct{}{}, s.move(ctx, p)
-	})))
+	a.Handle(api.MethodServiceMove,
+		api.Limited(true, api.Answers(func(ctx context.Context, p api.ServiceMoveParams) (struct{}, error) {
+			return struct{}{}, s.move(ctx, p)
+		})))
 }
 
 // Serve tells that the node serves: it may run what the cluster places here.
@@ -117,7 +118,8 @@ func (s *Services) Fence(cause string) {
 		return
 	}
 	err := end(names, s.own)
-	s.Log.Warn("services that another node may start have ended here", "op", "service", "cause", cause, "services", names, "err", err)
+	s.Log.Warn("services that another node may start have ended here", "op", "service", "cause", cause,
+		"services", names, "err", err)
 }
 
 // Gone notes that a node that has left the cluster runs nothing any more. A daemon that starts hears of ends long ago,
@@ -325,8 +327,10 @@ func (f found) unread(state *api.ServiceState, name string) bool {
 	return ok && name != api.ServiceOthers && !fits(f.Units[name], u)
 }
 
-// compare writes into the state what this node found in its unit files, if that is news, or has systemd read them again.
-func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Time, next *api.ServiceState, own found, root api.RootInfo) {
+// compare writes into the state what this node found in its unit files, if that is news, or has systemd read them
+// again.
+func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Time, next *api.ServiceState, own found,
+	root api.RootInfo) {
 	f := &s.files
 	fresh := next.Stamp == "" || f.read != "" && f.read != own.Stamp
 	f.read = own.Stamp
@@ -387,10 +391,13 @@ func (s *Services) move(ctx context.Context, p api.ServiceMoveParams) error {
 	return s.update(ctx, func(state *api.ServiceState) (bool, error) {
 		u, ok := state.Units[p.Service]
 		if !ok {
-			return false, errno.New(errno.NotFound, "move", 0, "%s has no place that the cluster chooses; `ssi service place %s any` gives it one", p.Service, p.Service)
+			return false, errno.New(errno.NotFound, "move", 0,
+				"%s has no place that the cluster chooses; `ssi service place %s any` gives it one",
+				p.Service, p.Service)
 		}
 		if place, err := ParsePlace(u.Place); err != nil || place.Kind != PlaceAny && place.Kind != PlaceInit {
-			return false, errno.New(errno.Invalid, "move", 0, "%s says %q, which leaves no choice; `ssi service place` changes that", u.From, u.Place)
+			return false, errno.New(errno.Invalid, "move", 0,
+				"%s says %q, which leaves no choice; `ssi service place` changes that", u.From, u.Place)
 		}
 		if p.Node != 0 && !slices.Contains(able(state.Nodes, s.Cluster.Members().Load()), p.Node) {
 			return false, errno.New(errno.Unavailable, "move", p.Node,
@@ -441,7 +448,8 @@ func (s *Services) Status() (p api.PartInfo) {
 		wrong = append(wrong[:maxWrong], fmt.Sprintf("%d more", more))
 	}
 	if len(wrong) > 0 {
-		p.Wrong, p.Todo = strings.ReplaceAll(strings.Join(wrong, "; "), "\n", "; "), "`systemctl status` of the service says more; `ssi service` lists where services run"
+		p.Wrong, p.Todo = strings.ReplaceAll(strings.Join(wrong, "; "), "\n", "; "),
+			"`systemctl status` of the service says more; `ssi service` lists where services run"
 	}
 	return p
 }

@@ -30,7 +30,8 @@ type Command struct {
 func unitOfCommand(c Command, place string) string {
 	var b strings.Builder
 	b.WriteString(made)
-	fmt.Fprintf(&b, "[Unit]\nDescription=%s\nStartLimitIntervalSec=0\n\n[X-SSI]\nPlace=%s\n\n[Service]\nExecStart=", strings.ReplaceAll(filepath.Base(c.Argv[0]), "%", "%%"), place)
+	fmt.Fprintf(&b, "[Unit]\nDescription=%s\nStartLimitIntervalSec=0\n\n[X-SSI]\nPlace=%s\n\n[Service]\nExecStart=",
+		strings.ReplaceAll(filepath.Base(c.Argv[0]), "%", "%%"), place)
 	for i, arg := range c.Argv {
 		if i > 0 {
 			b.WriteByte(' ')
@@ -48,12 +49,14 @@ func unitOfCommand(c Command, place string) string {
 
 // quote is one word of a command line of systemd.service(5).
 func quote(arg string) string {
-	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`, "\r", `\r`, "\t", `\t`, "%", "%%", "$", "$$").Replace(arg) + `"`
+	return `"` + strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`, "\r", `\r`, "\t", `\t`, "%", "%%", "$",
+		"$$").Replace(arg) + `"`
 }
 
 // MakeUnit makes a service of a command and enables it. systemd has to read it: see Reload.
 func MakeUnit(root, name string, c Command, place string) error {
-	if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.") != "" || len(name) > 200 {
+	if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.") != "" ||
+		len(name) > 200 {
 		return errno.New(errno.Invalid, "", 0, "%q is no name of a service: it has letters, digits, - _ and .", name)
 	}
 	if strings.ContainsAny(c.User+c.Dir, "\n") {
@@ -63,7 +66,8 @@ func MakeUnit(root, name string, c Command, place string) error {
 		return errno.New(errno.Invalid, "", 0, "%w", err)
 	}
 	file, link := unitFiles(root, name)
-	if old, err := os.ReadFile(file); err == nil && !strings.HasPrefix(string(old), made) || errors.Is(err, fs.ErrNotExist) && Installed(root, name) {
+	if old, err := os.ReadFile(file); err == nil && !strings.HasPrefix(string(old), made) ||
+		errors.Is(err, fs.ErrNotExist) && Installed(root, name) {
 		return errno.New(errno.Exists, "", 0, "there is a service %s already: choose another --name", name)
 	}
 	if err := os.MkdirAll(filepath.Dir(link), 0o755); err != nil {

@@ -57,7 +57,8 @@ func Installed(root, name string) bool {
 // WritePlace says in a drop-in of a unit where it runs; see systemd.unit(5). systemd has to read it: see Reload.
 func WritePlace(root, name string, u api.ServiceUnit) (file string, err error) {
 	if name == "" || strings.ContainsAny(name, "/ \n") || !Installed(root, name) {
-		return "", errno.New(errno.NotFound, "", 0, "no service is called %q: `systemctl list-unit-files` lists them", name)
+		return "", errno.New(errno.NotFound, "", 0,
+			"no service is called %q: `systemctl list-unit-files` lists them", name)
 	}
 	if essential(name) && u.Place != PlaceEvery {
 		return "", errno.New(errno.Invalid, "", 0, "no node does without %s: it runs on each", name)

@@ -70,11 +70,13 @@ func end(names []string, f found) error {
 			return nil //nolint:nilerr // a cgroup that is gone has no processes
 		}
 		if !slices.ContainsFunc(names, func(name string) bool {
-			return f.has(name, strings.TrimPrefix(d.Name(), "_")) // as systemd names what could be a file of the kernel
+			// as systemd names what could be a file of the kernel
+			return f.has(name, strings.TrimPrefix(d.Name(), "_"))
 		}) {
 			return fs.SkipDir // a container may have units of the same names
 		}
-		if err := os.WriteFile(filepath.Join(path, "cgroup.kill"), []byte("1"), 0); err != nil && !errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
+		if err := os.WriteFile(filepath.Join(path, "cgroup.kill"), []byte("1"), 0); err != nil &&
+			!errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
 			failed = append(failed, err)
 		}
 		killed = append(killed, path)
@@ -110,8 +112,8 @@ func extend(until time.Duration) error {
 	return whole.Write(leaseFile, 0o600, strconv.AppendInt(nil, int64(until), 10))
 }
 
-// Guard ends the services that the cluster has placed here when the node daemon does not say in time that they may go on:
-// another node may start them then. It returns when ctx ends.
+// Guard ends the services that the cluster has placed here when the node daemon does not say in time that they may go
+// on: another node may start them then. It returns when ctx ends.
 func Guard(ctx context.Context, log func(err error)) {
 	for pause := guardPause; ; {
 		select {
@@ -124,7 +126,8 @@ func Guard(ctx context.Context, log func(err error)) {
 		b, err := whole.Read(leaseFile, 32)
 		until, perr := strconv.ParseInt(string(b), 10, 64)
 		var now unix.Timespec
-		if terr := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); len(names) == 0 || errors.Join(err, perr, terr) != nil {
+		if terr := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); len(names) == 0 ||
+			errors.Join(err, perr, terr) != nil {
 			pause = guardPause
 			continue
 		}
@@ -133,7 +136,8 @@ func Guard(ctx context.Context, log func(err error)) {
 		}
 		pause = guardPause
 		err = end(names, f)
-		log(errors.Join(errors.New("the node daemon is silent: services that another node may start have ended here"), err))
+		log(errors.Join(errors.New("the node daemon is silent: services that another node may start have ended here"),
+			err))
 	}
 }
 

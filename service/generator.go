@@ -22,8 +22,8 @@ import (
 	"ssi/internal/whole"
 )
 
-// everyNode is services that each node runs for itself, as patterns of path.Match. Those of systemd are among them, and
-// what starts before the base system is there.
+// everyNode is services that each node runs for itself, as patterns of path.Match. Those of systemd are among them,
+// and what starts before the base system is there.
 const everyNode = `
 dbus ssh sshd ssh@* sshd@* rsyslog syslog-ng auditd
 systemd-* user@* user-runtime-dir@* udev polkit rescue emergency
@@ -47,12 +47,13 @@ func kinds() []string { return []string{".service", ".socket", ".timer", ".path"
 
 // found is what the generator tells the node daemon.
 type found struct {
-	Stamp  string                     `json:"stamp"` // of all unit files
-	Own    bool                       `json:"own"`   // no other node has them
-	Units  map[string]api.ServiceUnit `json:"units"`
-	Others []string                   `json:"others"` // units that do not run where only what belongs on every node does
-	Alias  map[string]string          `json:"alias"`  // other names of units
-	Wrong  []string                   `json:"wrong"`
+	Stamp string                     `json:"stamp"` // of all unit files
+	Own   bool                       `json:"own"`   // no other node has them
+	Units map[string]api.ServiceUnit `json:"units"`
+	// units that do not run where only what belongs on every node does
+	Others []string          `json:"others"`
+	Alias  map[string]string `json:"alias"` // other names of units
+	Wrong  []string          `json:"wrong"`
 }
 
 func loadFound() (f found, err error) {
@@ -63,9 +64,10 @@ func loadFound() (f found, err error) {
 	return f, err
 }
 
-// Generate is a generator of systemd: see systemd.generator(7). It writes units below the directory to that keep services
-// from starting where the cluster does not want them, and tells the node daemon what it found. far is for nodes that have
-// the root from elsewhere: they run only what belongs on every node. own is for those whose root no other node has.
+// Generate is a generator of systemd: see systemd.generator(7). It writes units below the directory to that keep
+// services from starting where the cluster does not want them, and tells the node daemon what it found. far is for
+// nodes that have the root from elsewhere: they run only what belongs on every node. own is for those whose root no
+// other node has.
 func Generate(root, to string, far, own bool) error {
 	f, err := read(root, far)
 	if err != nil {
@@ -102,7 +104,8 @@ func Generate(root, to string, far, own bool) error {
 // condition has a unit start only if the file may is there, and by text, more of its section [Unit].
 func condition(to, unit, may, text string) error {
 	text = "[Unit]\nConditionPathExists=" + may + "\n" + text
-	if path.Ext(unit) == ".service" { // systemd does not look at the condition again when it restarts one that was killed
+	if path.Ext(unit) == ".service" {
+		// systemd does not look at the condition again when it restarts one that was killed
 		text += "[Service]\nExecCondition=+/usr/bin/test -e " + may + "\n"
 	}
 	return writeDropIn(to, unit, text)
@@ -155,7 +158,8 @@ func read(root string, far bool) (found, error) {
 				f.Alias[owner] = other
 				return nil
 			}
-			if !drop && dir != unitDirs()[0] && strings.HasPrefix(name, "systemd-") { // most files; over NFS each takes time
+			if !drop && dir != unitDirs()[0] && strings.HasPrefix(name, "systemd-") {
+				// most files; over NFS each takes time
 				return nil
 			}
 			text, err := whole.Read(file, maxFile)
@@ -264,7 +268,8 @@ func (f *found) place(owner string, files []string) {
 		f.Wrong = append(f.Wrong, fmt.Sprintf(format, args...))
 	}
 	slices.SortStableFunc(files, func(a, b string) int { // drop-ins after the unit, by their names
-		return cmp.Or(cmp.Compare(strings.Count(a, "/"), strings.Count(b, "/")), strings.Compare(path.Base(a), path.Base(b)))
+		return cmp.Or(cmp.Compare(strings.Count(a, "/"), strings.Count(b, "/")),
+			strings.Compare(path.Base(a), path.Base(b)))
 	})
 	for _, file := range files {
 		text, err := whole.Read(file, maxFile)

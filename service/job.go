@@ -41,7 +41,8 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		case gives:
 			s.begin(ctx, wg, name, true)
 		case s.own.unread(state, name):
-		case !slices.Contains(here, name) && len(held) > copiesOf(state.Units[name]): // others that have it from before end first
+		case !slices.Contains(here, name) && len(held) > copiesOf(state.Units[name]):
+			// others that have it from before end first
 		case !slices.Contains(here, name) || addressOf(name) != address:
 			if err := errors.Join(extend(s.Cluster.ServingUntil()), dropAddress(addressOf(name)),
 				os.WriteFile(flag(name), []byte(address), 0o644)); err != nil {

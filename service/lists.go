@@ -131,7 +131,8 @@ func (l *list) merged(serial uint32) []byte {
 	}
 	reply := godbus.Message{Type: godbus.TypeMethodReply, Flags: godbus.FlagNoReplyExpected, Body: []any{all},
 		Headers: map[godbus.HeaderField]godbus.Variant{
-			godbus.FieldReplySerial: godbus.MakeVariant(serial), godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf(all)),
+			godbus.FieldReplySerial: godbus.MakeVariant(serial),
+			godbus.FieldSignature:   godbus.MakeVariant(godbus.SignatureOf(all)),
 		}}
 	b, err := encode(&reply)
 	if err != nil {

@@ -11,8 +11,8 @@ import (
 	"ssi/internal/id"
 )
 
-// Nodes with a root of their own have unit files of their own, too. What has a place there is run by one of those whose
-// files fit what was said last about it.
+// Nodes with a root of their own have unit files of their own, too. What has a place there is run by one of those
+// whose files fit what was said last about it.
 
 // agree reports whether two files say the same.
 func agree(a, b api.ServiceUnit) bool {
@@ -33,8 +33,8 @@ func agrees(s *api.ServiceState, name string, n id.Node) bool {
 	return !own || fits(units[name], s.Units[name])
 }
 
-// declare notes what the files of a node say that has a root of its own. before is what they said when this life of its
-// daemon last looked, nil at first. What changed since counts for all; what gets its place only now may run there.
+// declare notes what the files of a node say that has a root of its own. before is what they said when this life of
+// its daemon last looked, nil at first. What changed since counts for all; what gets its place only now may run there.
 func declare(s *api.ServiceState, self id.Node, own, before map[string]api.ServiceUnit) {
 	for name, u := range own {
 		old, placed := before[name]
@@ -70,12 +70,15 @@ func disputes(s *api.ServiceState, own map[string]api.ServiceUnit, installed fun
 		u, ok := own[name]
 		switch {
 		case ok && !fits(u, s.Units[name]):
-			wrong = append(wrong, fmt.Sprintf("%s is not as on other nodes: %s does not run here; `ssi service place` tells all the same", u.From, name))
+			wrong = append(wrong,
+				fmt.Sprintf("%s is not as on other nodes: %s does not run here; "+
+					"`ssi service place` tells all the same", u.From, name))
 		case ok && !agree(u, s.Units[name]):
 			wrong = append(wrong, fmt.Sprintf("%s says %q, and other nodes say %q, which counts", u.From, u.Place,
 				s.Units[name].Place))
 		case !ok && name != api.ServiceOthers && installed(name):
-			wrong = append(wrong, fmt.Sprintf("%s has a place (%s) on other nodes and none here, where it runs for itself; `ssi service place` gives it one on all", name, s.Units[name].Place))
+			wrong = append(wrong, fmt.Sprintf("%s has a place (%s) on other nodes and none here, "+
+				"where it runs for itself; `ssi service place` gives it one on all", name, s.Units[name].Place))
 		}
 	}
 	return wrong

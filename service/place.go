@@ -53,5 +53,6 @@ func ParsePlace(text string) (Place, error) {
 	if n, err := strconv.ParseUint(text, 10, 16); err == nil && id.Node(n).Valid() {
 		return Place{Node: id.Node(n)}, nil
 	}
-	return Place{}, fmt.Errorf("place %q: it is %s, %s, %s, %s, %s=2 or the number of a node", text, PlaceInit, PlaceEvery, PlaceHere, PlaceAny, PlaceAny)
+	return Place{}, fmt.Errorf("place %q: it is %s, %s, %s, %s, %s=2 or the number of a node", text, PlaceInit,
+		PlaceEvery, PlaceHere, PlaceAny, PlaceAny)
 }

@@ -248,7 +248,8 @@ func (c *client) reach(n id.Node) (*far, error) {
 		f.mu.Unlock()
 		for _, m := range open {
 			if f.answered(m.Serial()) {
-				_ = c.refuse(m, n, fmt.Errorf("%w: %s", cmp.Or(err, io.ErrUnexpectedEOF), strings.TrimSpace(said.String())))
+				_ = c.refuse(m, n,
+					fmt.Errorf("%w: %s", cmp.Or(err, io.ErrUnexpectedEOF), strings.TrimSpace(said.String())))
 			}
 		}
 	})
@@ -272,11 +273,13 @@ func (r *Relay) greet(to io.Writer, from *bufio.Reader) error {
 // askBus calls a method of the bus itself, and waits for its answer.
 func askBus(to io.Writer, from *bufio.Reader, method string, args ...any) error {
 	const bus = "org.freedesktop.DBus"
-	raw, err := encode(&godbus.Message{Type: godbus.TypeMethodCall, Body: args, Headers: map[godbus.HeaderField]godbus.Variant{
-		godbus.FieldDestination: godbus.MakeVariant(bus), godbus.FieldInterface: godbus.MakeVariant(bus),
-		godbus.FieldPath:   godbus.MakeVariant(godbus.ObjectPath("/org/freedesktop/DBus")),
-		godbus.FieldMember: godbus.MakeVariant(method), godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf(args...)),
-	}})
+	raw, err := encode(&godbus.Message{Type: godbus.TypeMethodCall, Body: args,
+		Headers: map[godbus.HeaderField]godbus.Variant{
+			godbus.FieldDestination: godbus.MakeVariant(bus), godbus.FieldInterface: godbus.MakeVariant(bus),
+			godbus.FieldPath:      godbus.MakeVariant(godbus.ObjectPath("/org/freedesktop/DBus")),
+			godbus.FieldMember:    godbus.MakeVariant(method),
+			godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf(args...)),
+		}})
 	if err == nil {
 		_, err = to.Write(raw)
 	}
@@ -342,10 +345,12 @@ func (c *client) say(b []byte) error {
 // refuse answers a call with an error.
 func (c *client) refuse(m *godbus.Message, n id.Node, cause error) error {
 	text := fmt.Sprintf("systemd of node %d, where it runs: %v", n, cause)
-	e := godbus.Message{Type: godbus.TypeError, Flags: godbus.FlagNoReplyExpected, Body: []any{text}, Headers: map[godbus.HeaderField]godbus.Variant{
-		godbus.FieldReplySerial: godbus.MakeVariant(m.Serial()), godbus.FieldErrorName: godbus.MakeVariant("org.freedesktop.DBus.Error.NoServer"),
-		godbus.FieldSignature: godbus.MakeVariant(godbus.SignatureOf("")),
-	}}
+	e := godbus.Message{Type: godbus.TypeError, Flags: godbus.FlagNoReplyExpected, Body: []any{text},
+		Headers: map[godbus.HeaderField]godbus.Variant{
+			godbus.FieldReplySerial: godbus.MakeVariant(m.Serial()),
+			godbus.FieldErrorName:   godbus.MakeVariant("org.freedesktop.DBus.Error.NoServer"),
+			godbus.FieldSignature:   godbus.MakeVariant(godbus.SignatureOf("")),
+		}}
 	raw, err := encode(&e)
 	if err != nil {
 		return err

@@ -90,7 +90,8 @@ func (r routes) node(unit string) id.Node {
 	return 0
 }
 
-// unitOf is the unit that a message to or from systemd is about; "" if it is about none, or about files, which all share.
+// unitOf is the unit that a message to or from systemd is about; "" if it is about none, or about files, which all
+// share.
 func unitOf(m *godbus.Message) string {
 	object, _ := m.Headers[godbus.FieldPath].Value().(godbus.ObjectPath)
 	if name, ok := strings.CutPrefix(string(object), unitPath); ok {

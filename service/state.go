@@ -47,7 +47,8 @@ func (s *Services) store(ctx context.Context, state api.ServiceState, revision u
 	}
 	ctx, cancel := context.WithTimeout(ctx, writeTime)
 	defer cancel()
-	done, err := s.Cluster.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyServices, revision)}, registry.PutOp(api.KeyServices, b, 0))
+	done, err := s.Cluster.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyServices, revision)},
+		registry.PutOp(api.KeyServices, b, 0))
 	if err != nil {
 		return fmt.Errorf("tell the others where services run: %w", err)
 	}
@@ -76,7 +77,8 @@ func (s *Services) update(ctx context.Context, change func(*api.ServiceState) (b
 
 // clone is a state that may be changed.
 func clone(s api.ServiceState) api.ServiceState {
-	s.Nodes, s.Units, s.Held, s.Moved = slices.Clone(s.Nodes), maps.Clone(s.Units), maps.Clone(s.Held), maps.Clone(s.Moved)
+	s.Nodes, s.Units, s.Held, s.Moved = slices.Clone(s.Nodes), maps.Clone(s.Units), maps.Clone(s.Held),
+		maps.Clone(s.Moved)
 	if s.Units == nil {
 		s.Units = map[string]api.ServiceUnit{}
 	}
@@ -96,7 +98,7 @@ func clone(s api.ServiceState) api.ServiceState {
 }
 
 func same(a, b api.ServiceState) bool {
-	return a.Stamp == b.Stamp && slices.Equal(a.Nodes, b.Nodes) && maps.Equal(a.Units, b.Units) && maps.Equal(a.Moved, b.Moved) &&
-		maps.EqualFunc(a.Held, b.Held, slices.Equal) && maps.EqualFunc(a.Own, b.Own, maps.Equal) &&
-		maps.EqualFunc(a.Started, b.Started, maps.Equal)
+	return a.Stamp == b.Stamp && slices.Equal(a.Nodes, b.Nodes) && maps.Equal(a.Units, b.Units) &&
+		maps.Equal(a.Moved, b.Moved) && maps.EqualFunc(a.Held, b.Held, slices.Equal) &&
+		maps.EqualFunc(a.Own, b.Own, maps.Equal) && maps.EqualFunc(a.Started, b.Started, maps.Equal)
 }

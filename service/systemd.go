@@ -76,7 +76,9 @@ func Behind(stamp string) bool {
 // its target wants.
 func start(ctx context.Context, name string, own found) error {
 	return systemd(ctx, func(ctx context.Context, c *dbus.Conn) error {
-		units := slices.DeleteFunc(slices.Clone(own.units(name)), func(u string) bool { return strings.Contains(u, "@.") }) // templates
+		// templates
+		units := slices.DeleteFunc(slices.Clone(own.units(name)),
+			func(u string) bool { return strings.Contains(u, "@.") })
 		all, err := c.ListUnitsContext(ctx)
 		if err != nil {
 			return err
@@ -119,8 +121,8 @@ func wantersOf(ctx context.Context, c *dbus.Conn, unit string) (by []string, err
 	return by, nil
 }
 
-// wanted is those of the units that are wanted by one that runs, or by one of these. What belongs to another target, as
-// that of a rescue shell or of kexec, is not.
+// wanted is those of the units that are wanted by one that runs, or by one of these. What belongs to another target,
+// as that of a rescue shell or of kexec, is not.
 func wanted(units []string, by map[string][]string, runs map[string]bool) (list []string) {
 	runs = maps.Clone(runs)
 	for more := true; more; {

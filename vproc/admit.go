@@ -96,7 +96,8 @@ func HangUp(keep *keeper.Client) error {
 	pids, err := proc.Numbers("/proc")
 	for _, pid := range pids {
 		its, gone := os.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid))
-		if cgroup, _ := proc.File(pid, "cgroup"); gone == nil && os.SameFile(ours, its) && !strings.Contains(string(cgroup), "/ssi") {
+		if cgroup, _ := proc.File(pid, "cgroup"); gone == nil && os.SameFile(ours, its) &&
+			!strings.Contains(string(cgroup), "/ssi") {
 			_, _ = unix.Kill(pid, unix.SIGTERM), unix.Kill(pid, unix.SIGHUP)
 		}
 	}

@@ -37,8 +37,8 @@ func Enter(log *slog.Logger, stateDir string, keep *keeper.Client) error {
 	return err
 }
 
-// InView calls f on a thread in the mount namespace of users' processes, once there is one. The clusterwide /proc is mounted
-// there, which the node daemon must not read.
+// InView calls f on a thread in the mount namespace of users' processes, once there is one. The clusterwide /proc is
+// mounted there, which the node daemon must not read.
 func (s *Space) InView(ctx context.Context, f func() error) error {
 	for {
 		err := procfs.InView(s.keep, f)

@@ -31,7 +31,8 @@ func (o opener) OpenBulk(ctx context.Context, n id.Node, kind string, header []b
 	case !errors.As(err, &e) || n == o.cluster.Self():
 		return nil, err
 	case node.State == member.NeverUp:
-		return nil, errno.New(errno.NotFound, "", n, "no such node in the cluster; `ssi cluster` lists those there are")
+		return nil, errno.New(errno.NotFound, "", n,
+			"no such node in the cluster; `ssi cluster` lists those there are")
 	case !node.State.Alive():
 		text := node.State.String()
 		if node.Cause != "" {
@@ -72,7 +73,8 @@ func (p peers) Call(ctx context.Context, n id.Node, method string, req, reply pr
 }
 
 // Stream asks a node for a list.
-func (p peers) Stream(ctx context.Context, n id.Node, method string, req proto.Message, take func([]byte) error) error {
+func (p peers) Stream(ctx context.Context, n id.Node, method string, req proto.Message,
+	take func([]byte) error) error {
 	return p.cluster.Transport().Stream(ctx, n, method, req, take)
 }
 

@@ -186,7 +186,8 @@ func (s *Space) Status() (p api.PartInfo) {
 		p.Does = fmt.Sprintf("%d processes run here for other nodes, %d on others for this one", here, away)
 	}
 	if n := s.Strays(); n > 0 {
-		p.Wrong = fmt.Sprintf("%d times PIDs outside of this node's window were given out: other nodes do not reach such processes", n)
+		p.Wrong = fmt.Sprintf("%d times PIDs outside of this node's window were given out: "+
+			"other nodes do not reach such processes", n)
 		p.Todo = "start these programs anew; something set kernel.ns_last_pid or runs out of PIDs"
 	}
 	return p

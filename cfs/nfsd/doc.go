@@ -12,6 +12,6 @@
 // The server is the kernel's and goes on while no daemon runs. Start takes over what an earlier daemon left: it
 // compares nothing, for each setting is written anew.
 //
-// The tracker has a goroutine, which Stop waits for; no locks; calls must not overlap. Limits: MaxClients. It must never listen where no node is
-// reached, and never serve to anybody whom Admit did not name.
+// The tracker has a goroutine, which Stop waits for; no locks; calls must not overlap. Limits: MaxClients. It must
+// never listen where no node is reached, and never serve to anybody whom Admit did not name.
 package nfsd

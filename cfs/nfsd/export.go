@@ -42,11 +42,13 @@ func (t *tree) close() {
 	}
 }
 
-// Export says which file systems are served: that of the root and those that are mounted below it at these directories,
-// which are absolute there. What else is mounted is not seen by clients. It is to be called again when mounts changed; clients
-// keep what they have open. One that the kernel cannot serve is left out, and in the error; the others are served then.
+// Export says which file systems are served: that of the root and those that are mounted below it at these
+// directories, which are absolute there. What else is mounted is not seen by clients. It is to be called again when
+// mounts changed; clients keep what they have open. One that the kernel cannot serve is left out, and in the error;
+// the others are served then.
 //
-// The kernel is given a tree without other mounts, for it would ask mountd about them, and a client would wait for ever.
+// The kernel is given a tree without other mounts, for it would ask mountd about them, and a client would wait for
+// ever.
 func (s *Server) Export(below []string) error {
 	below = slices.Sorted(slices.Values(below)) // what is mounted in another comes after it
 	proc, err := os.Open("/proc")               // that of this thread, which the other may not have
@@ -86,8 +88,8 @@ func (s *Server) deny(e export) error {
 	return order(filepath.Join(caches, "nfsd.export", "channel"), fmt.Sprintf("%s %s %s", domain, e.name(), forever))
 }
 
-// announce has clients look again where a file system came or went: they believe what they know of a directory until it
-// changes. An fchownat(2) that changes nothing is a change.
+// announce has clients look again where a file system came or went: they believe what they know of a directory until
+// it changes. An fchownat(2) that changes nothing is a change.
 func (t *tree) announce(before tree) error {
 	for _, e := range slices.Concat(t.exports, before.exports) {
 		is := func(o export) bool { return o.path == e.path }
@@ -143,7 +145,8 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 				return err
 			}
 		}
-		if err := unix.MoveMount(trees[i], "", unix.AT_FDCWD, filepath.Join(assembly, path), unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+		if err := unix.MoveMount(trees[i], "", unix.AT_FDCWD, filepath.Join(assembly, path),
+			unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 		top, err := os.Open(filepath.Join(assembly, path))
@@ -155,8 +158,8 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 	return nil
 }
 
-// fsid is the number that handles of clients have for a file system. It must be the same after a restart; 0 is the root
-// of NFS 4.
+// fsid is the number that handles of clients have for a file system. It must be the same after a restart; 0 is the
+// root of NFS 4.
 func fsid(path string) uint32 {
 	if path == "/" {
 		return 0
@@ -175,5 +178,6 @@ func (s *Server) tell(e export, until string) error {
 		return err
 	}
 	number := binary.NativeEndian.AppendUint32(nil, e.fsid)
-	return order(filepath.Join(caches, "nfsd.fh", "channel"), fmt.Sprintf("%s 1 \\x%x %s %s", domain, number, forever, path))
+	return order(filepath.Join(caches, "nfsd.fh", "channel"),
+		fmt.Sprintf("%s 1 \\x%x %s %s", domain, number, forever, path))
 }

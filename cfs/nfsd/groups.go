@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Groups tells the kernel in which groups users are. A request names 16 at most; of users that the kernel was not told of
-// these count. It is to be called again when a user's groups change.
+// Groups tells the kernel in which groups users are. A request names 16 at most; of users that the kernel was not told
+// of these count. It is to be called again when a user's groups change.
 func Groups(of map[uint32][]uint32) error {
 	for user, groups := range of {
 		var b strings.Builder

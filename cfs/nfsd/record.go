@@ -15,8 +15,8 @@ import (
 	"ssi/internal/whole"
 )
 
-// The kernel asks who has locks, so that a client gets them back after a restart of the server, and nobody else takes them
-// meanwhile: struct cld_msg of linux/include/uapi/linux/nfsd/cld.h, version 1, in the byte order of the machine.
+// The kernel asks who has locks, so that a client gets them back after a restart of the server, and nobody else takes
+// them meanwhile: struct cld_msg of linux/include/uapi/linux/nfsd/cld.h, version 1, in the byte order of the machine.
 const (
 	askCreate   = iota // a client has something now
 	askRemove          // it has nothing any more

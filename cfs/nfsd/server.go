@@ -59,7 +59,8 @@ type Server struct {
 	tracker  *tracker
 }
 
-// Start serves the root, without what is mounted below it. The module nfsd must be there. The caller must Stop the server if it is to end.
+// Start serves the root, without what is mounted below it. The module nfsd must be there. The caller must Stop the
+// server if it is to end.
 func Start(ctx context.Context, c Config) (*Server, error) {
 	if err := mountControl(); err != nil {
 		return nil, err
@@ -149,7 +150,8 @@ func (s *Server) free() error {
 		return nil //nolint:nilerr // EIO, if there are none
 	}
 	if who, err := os.ReadFile(mark); err != nil || string(who) != s.Clients {
-		return errors.New("nfsd: this machine is an NFS server already: end that (nfs-kernel-server) first, or have it serve the root")
+		return errors.New("nfsd: this machine is an NFS server already: " +
+			"end that (nfs-kernel-server) first, or have it serve the root")
 	}
 	return nil
 }

@@ -18,8 +18,8 @@ const (
 	pipes    = "/run/ssi/rpc_pipefs" // the file system rpc_pipefs
 	pipe     = pipes + "/nfsd/cld"   // where the kernel asks, while there is a server
 	pipePoll = 5 * time.Millisecond  // the kernel waits for a second until somebody opens it
-	// pipeTime is how long that may take on a machine that is busy: without an answer the kernel does the same by itself, and
-	// clients lose their locks when the server is started twice.
+	// pipeTime is how long that may take on a machine that is busy: without an answer the kernel does the same by
+	// itself, and clients lose their locks when the server is started twice.
 	pipeTime = 10 * time.Second
 )
 
@@ -37,7 +37,8 @@ func track(ctx context.Context, file string, fail func(error)) (*tracker, error)
 		if err := os.MkdirAll(pipes, 0o700); err != nil {
 			return nil, fmt.Errorf("nfsd: %w", err)
 		}
-		if err := unix.Mount("rpc_pipefs", pipes, "rpc_pipefs", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
+		if err := unix.Mount("rpc_pipefs", pipes, "rpc_pipefs",
+			unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
 			return nil, fmt.Errorf("nfsd: mount rpc_pipefs: %w", err)
 		}
 	}
@@ -71,7 +72,8 @@ func (t *tracker) run(ctx context.Context) error {
 	}
 }
 
-// serve answers what comes from the pipe. A read of it does not wait, and its end is not that of a file: poll(2) tells both.
+// serve answers what comes from the pipe. A read of it does not wait, and its end is not that of a file: poll(2) tells
+// both.
 func (t *tracker) serve(fd int) error {
 	for {
 		p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
@@ -89,8 +91,8 @@ func (t *tracker) serve(fd int) error {
 		if n != len(m) {
 			continue // another reader was faster, or there was nothing
 		}
-		// The record is written after the answer, without which a thread of the server would wait for ever, should this
-		// process be killed.
+		// The record is written after the answer, without which a thread of the server would wait for ever, should
+		// this process be killed.
 		answers, changed := t.take(&m)
 		for i := range answers {
 			if _, err := unix.Write(fd, answers[i][:]); err != nil {

@@ -60,9 +60,10 @@ func (c *Control) snapshot() *api.ClusterStatus {
 	}
 	for _, n := range view.Nodes {
 		info := api.NodeInfo{
-			Node: n.Node, Name: n.Info.Name, Addr: n.Info.Addr, Others: n.Info.Others, State: api.State(n.State.String()), Role: api.RoleClient,
-			Capable: n.Info.Capable, Init: n.Node == s.InitNode, Classes: n.Info.Classes,
-			Incarnation: n.Incarnation, Transition: n.Since, Since: time.Unix(0, n.SinceWall), Cause: n.Cause,
+			Node: n.Node, Name: n.Info.Name, Addr: n.Info.Addr, Others: n.Info.Others,
+			State: api.State(n.State.String()), Role: api.RoleClient, Capable: n.Info.Capable,
+			Init: n.Node == s.InitNode, Classes: n.Info.Classes, Incarnation: n.Incarnation, Transition: n.Since,
+			Since: time.Unix(0, n.SinceWall), Cause: n.Cause,
 		}
 		switch {
 		case n.Info.Witness:
@@ -71,7 +72,8 @@ func (c *Control) snapshot() *api.ClusterStatus {
 				info.Phase = "does not vote yet"
 			}
 		case slices.Contains(st.Lost, n.Node):
-			info.Role, info.Phase = api.RoleLearner, "lost its copy of the cluster's state, gets a new one in order to vote again"
+			info.Role, info.Phase = api.RoleLearner,
+				"lost its copy of the cluster's state, gets a new one in order to vote again"
 		case slices.Contains(st.Learners, n.Node):
 			info.Role, info.Phase = api.RoleLearner, "catching up in order to vote"
 		case slices.Contains(st.Voters, n.Node):

@@ -34,9 +34,10 @@ type Machine interface {
 
 // Config is what a Core is made from.
 type Config struct {
-	Cluster     string         // identity of the cluster; messages of another are dropped
-	Self        id.Node        // this node's number
-	Incarnation id.Incarnation // of this life of the node: unlike that of any earlier life, and larger if its clock was right
+	Cluster string  // identity of the cluster; messages of another are dropped
+	Self    id.Node // this node's number
+	// of this life of the node: unlike that of any earlier life, and larger if its clock was right
+	Incarnation id.Incarnation
 	Info        member.Info
 	Timing      Timing
 	Seed        uint64 // for small random delays

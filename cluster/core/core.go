@@ -117,7 +117,8 @@ func New(cfg Config, app Machine) (*Core, error) {
 		cfg: cfg, t: cfg.Timing, inc: cfg.Incarnation, recovery: cfg.Recovery,
 		rng:   rand.New(rand.NewPCG(cfg.Seed, uint64(cfg.Self))),
 		rep:   newReplica(app),
-		peers: map[id.Node]*peer{}, xfers: map[id.Node]*xfer{}, open: map[id.Node]*openMsg{}, said: map[string]time.Duration{}, lost: map[uint64]bool{},
+		peers: map[id.Node]*peer{}, xfers: map[id.Node]*xfer{}, open: map[id.Node]*openMsg{},
+		said: map[string]time.Duration{}, lost: map[uint64]bool{},
 	}
 	c.run, c.elsewhere = c.rng.Uint64()>>32+1, map[id.Node][]string{}
 	c.rep.noDedupe = cfg.faults.noDedupe
@@ -366,9 +367,11 @@ func (c *Core) newLife(inc id.Incarnation, why string) {
 	c.helloAt, c.missed = c.now, 0
 	for _, p := range c.pending {
 		if p.handed {
-			c.outcome(p, 0, nil, errno.New(errno.Unknown, "propose", c.cfg.Self, "this node was declared dead meanwhile; the command may have been carried out before"))
+			c.outcome(p, 0, nil, errno.New(errno.Unknown, "propose", c.cfg.Self,
+				"this node was declared dead meanwhile; the command may have been carried out before"))
 		} else {
-			c.outcome(p, 0, nil, errno.New(errno.Fenced, "propose", c.cfg.Self, "this node was declared dead meanwhile; nothing was done, try again"))
+			c.outcome(p, 0, nil, errno.New(errno.Fenced, "propose", c.cfg.Self,
+				"this node was declared dead meanwhile; nothing was done, try again"))
 		}
 	}
 	c.pending = nil
@@ -405,14 +408,16 @@ func (c *Core) loseLeader() {
 // forcedOut gives up all state: the operator has made another node's state the
 // only one.
 func (c *Core) forcedOut(recovery uint64) {
-	c.notice("the operator forced the cluster on without this node (recovery %d, here %d): its state is void and it joins anew", recovery, c.recovery)
+	c.notice("the operator forced the cluster on without this node (recovery %d, here %d): "+
+		"its state is void and it joins anew", recovery, c.recovery)
 	c.recovery, c.void = recovery, true
 	clear(c.lost)
 	c.leaveRaft()
 	c.loseLeader()
 	c.newLife(c.inc+1, "the cluster was forced on without it")
 	for _, b := range c.barriers {
-		c.outcomes = append(c.outcomes, Outcome{Req: b.req, Err: errno.New(errno.Stale, "read", c.cfg.Self, "the cluster was forced on without this node")})
+		c.outcomes = append(c.outcomes, Outcome{Req: b.req,
+			Err: errno.New(errno.Stale, "read", c.cfg.Self, "the cluster was forced on without this node")})
 	}
 	c.barriers = nil
 }

@@ -37,12 +37,11 @@
 //
 // A node is whoever gets the messages sent to its address in the membership, not who
 // has its certificate: a machine may run on a copy of another's state (handshake.go). Only where
-// nothing can be decided without this node, one that does not answer there is also tried where it says that it is (elsewhere.go).
-// And a log is what was acknowledged with it, not what a disk holds now: a disk may go
-// back to an earlier state. The leader compares the two when a voter comes back; a voter
-// whose machine was started takes part only after it has compared its log with those of
-// enough others (restart.go). Who has less than it acknowledged gets a new raft ID. What
-// nobody can tell is that a state is old which says that its node votes alone.
+// nothing can be decided without this node, one that does not answer there is also tried where it says that it is
+// (elsewhere.go). And a log is what was acknowledged with it, not what a disk holds now: a disk may go back to an
+// earlier state. The leader compares the two when a voter comes back; a voter whose machine was started takes part
+// only after it has compared its log with those of enough others (restart.go). Who has less than it acknowledged gets
+// a new raft ID. What nobody can tell is that a state is old which says that its node votes alone.
 //
 // # Time and leases
 //

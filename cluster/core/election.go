@@ -162,12 +162,13 @@ func (c *Core) receiveRaft(from id.Node, m *Message) {
 
 // acceptable reports whether rm is something its sender may say.
 func (c *Core) acceptable(from id.Node, rm *raftpb.Message) bool {
-	if nodeOf(rm.GetFrom()) != from || rm.GetFrom()>>16 == 0 || rm.GetFrom() == c.peer(from).outdated || rm.GetTo() != c.raftID || rm.GetTerm() == 0 {
+	if nodeOf(rm.GetFrom()) != from || rm.GetFrom()>>16 == 0 || rm.GetFrom() == c.peer(from).outdated ||
+		rm.GetTo() != c.raftID || rm.GetTerm() == 0 {
 		return false
 	}
 	switch rm.GetType() {
-	case raftpb.MsgApp, raftpb.MsgAppResp, raftpb.MsgVote, raftpb.MsgVoteResp, raftpb.MsgHeartbeat, raftpb.MsgHeartbeatResp,
-		raftpb.MsgTimeoutNow, raftpb.MsgPreVote, raftpb.MsgPreVoteResp, raftpb.MsgSnap:
+	case raftpb.MsgApp, raftpb.MsgAppResp, raftpb.MsgVote, raftpb.MsgVoteResp, raftpb.MsgHeartbeat,
+		raftpb.MsgHeartbeatResp, raftpb.MsgTimeoutNow, raftpb.MsgPreVote, raftpb.MsgPreVoteResp, raftpb.MsgSnap:
 	default:
 		return false
 	}

@@ -27,7 +27,8 @@ func (c *Core) heedFull() bool {
 	room := 0
 	for _, x := range voters {
 		n := nodeOf(x)
-		if heard, ok := c.lead.heard[n]; x == c.raftID && !c.full || ok && c.now-heard < c.t.NodeLease && !c.lead.full[n] && !c.lost[x] {
+		if heard, ok := c.lead.heard[n]; x == c.raftID && !c.full ||
+			ok && c.now-heard < c.t.NodeLease && !c.lead.full[n] && !c.lost[x] {
 			room++
 		}
 	}
@@ -37,7 +38,8 @@ func (c *Core) heedFull() bool {
 // dismissFull moves the voters whose disks are full from all to gone, if nobody can
 // take their place.
 func (c *Core) dismissFull(all []candidate, gone []uint64) ([]candidate, []uint64) {
-	if len(c.lead.full) == 0 || slices.ContainsFunc(all, func(k candidate) bool { return k.raftID == 0 }) || !c.heedFull() {
+	if len(c.lead.full) == 0 || slices.ContainsFunc(all, func(k candidate) bool { return k.raftID == 0 }) ||
+		!c.heedFull() {
 		return all, gone
 	}
 	rest := slices.DeleteFunc(slices.Clone(all), func(k candidate) bool { return !k.self && c.lead.full[k.node.Node] })

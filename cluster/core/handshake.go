@@ -97,7 +97,8 @@ func (c *Core) hears(from id.Node, m *Message) bool {
 // toRaft reports whether the parts of a message that are for raft, and the rounds of
 // the leader, may be taken: both processes have to know of each other.
 func (c *Core) toRaft(from id.Node, m *Message) bool {
-	return c.restart == nil && (m.GetRun() == 0 || c.cfg.faults.believe || c.hears(from, m) && m.GetHeard() == c.peer(from).given)
+	return c.restart == nil &&
+		(m.GetRun() == 0 || c.cfg.faults.believe || c.hears(from, m) && m.GetHeard() == c.peer(from).given)
 }
 
 // sign adds to a message what makes the receiver know this process.
@@ -148,7 +149,8 @@ func (c *Core) compare(n id.Node, p *peer) {
 	if pr.Match == 0 || p.log.GetTerm() >= c.lead.term && p.log.GetLastIndex() >= pr.Match {
 		return
 	}
-	c.notice("%s has an older log than it acknowledged (up to entry %d, not %d): it gets a new one", nodesText([]id.Node{n}), p.log.GetLastIndex(), pr.Match)
+	c.notice("%s has an older log than it acknowledged (up to entry %d, not %d): it gets a new one",
+		nodesText([]id.Node{n}), p.log.GetLastIndex(), pr.Match)
 	p.outdated = x
 	if slices.Contains(raftIDs(c.rep.conf), x) {
 		c.lost[x] = true

@@ -63,8 +63,8 @@ func newLeader(term uint64, now time.Duration) *leader {
 	return &leader{
 		term: term, since: now, nextBeat: now, first: 1, acked: map[uint64]uint64{},
 		heard: map[id.Node]time.Duration{}, mute: map[id.Node]time.Duration{}, renewed: map[id.Node]time.Duration{},
-		full: map[id.Node]bool{}, condemned: map[id.Node]condemned{}, asked: map[string]time.Duration{}, process: map[id.Node]process{},
-		seen: map[id.Node]*seen{}, names: map[id.Node]string{},
+		full: map[id.Node]bool{}, condemned: map[id.Node]condemned{}, asked: map[string]time.Duration{},
+		process: map[id.Node]process{}, seen: map[id.Node]*seen{}, names: map[id.Node]string{},
 	}
 }
 
@@ -216,7 +216,8 @@ func (c *Core) expire() {
 		if silent := c.now - max(l.renewed[n.Node], l.since); silent > limit {
 			cause := fmt.Sprintf("no sign of life for %v", silent.Round(time.Millisecond))
 			if _, mute := l.mute[n.Node]; mute {
-				cause = fmt.Sprintf("it does not hear the others, though they hear it: is its port open, and its address still %s?", n.Info.Addr)
+				cause = fmt.Sprintf("it does not hear the others, though they hear it: "+
+					"is its port open, and its address still %s?", n.Info.Addr)
 			}
 			if cd := l.condemned[n.Node]; cd.inc == n.Incarnation && cd.cause != "" {
 				cause = cd.cause
@@ -269,7 +270,8 @@ func (c *Core) successor() uint64 {
 		n := c.rep.members.Get(nodeOf(x))
 		fit := n.Info.Capable && n.State.Alive()
 		pr, ok := st.Progress[x]
-		if x == c.raftID || !ok || !pr.RecentActive || pr.Match < st.GetCommit() || c.lost[x] || !fit && !c.leaving || c.lead.full[nodeOf(x)] && !c.leaving {
+		if x == c.raftID || !ok || !pr.RecentActive || pr.Match < st.GetCommit() || c.lost[x] || !fit && !c.leaving ||
+			c.lead.full[nodeOf(x)] && !c.leaving {
 			continue
 		}
 		bestFit := bestNode.Info.Capable && bestNode.State.Alive()
@@ -347,8 +349,8 @@ func (c *Core) accept(from id.Node, inc id.Incarnation, ps []*corepb.Proposal) {
 			continue // the proposer asks again
 		}
 		s.seqs[p.GetSeq()] = true
-		c.enqueue(&corepb.Envelope{Node: uint32(from), Incarnation: uint64(inc), Seq: p.GetSeq(), Lowest: p.GetLowest(),
-			Wall: c.wall, Kind: p.GetKind(), Data: p.GetData()})
+		c.enqueue(&corepb.Envelope{Node: uint32(from), Incarnation: uint64(inc), Seq: p.GetSeq(),
+			Lowest: p.GetLowest(), Wall: c.wall, Kind: p.GetKind(), Data: p.GetData()})
 	}
 }
 

@@ -117,7 +117,8 @@ func (c *Core) receiveHello(from id.Node, m *Message) {
 // shown that it hears this process.
 func (c *Core) renew(from id.Node, inc id.Incarnation, h *corepb.Hello, hears bool) *corepb.HelloReply {
 	l := c.lead
-	r := &corepb.HelloReply{Sent: h.GetSent(), Incarnation: uint64(inc), Leader: uint32(c.cfg.Self), Term: l.term, Leading: true}
+	r := &corepb.HelloReply{Sent: h.GetSent(), Incarnation: uint64(inc), Leader: uint32(c.cfg.Self), Term: l.term,
+		Leading: true}
 	if !c.settled() || !c.leading() || inc == 0 {
 		return r
 	}
@@ -159,7 +160,8 @@ func (c *Core) renew(from id.Node, inc id.Incarnation, h *corepb.Hello, hears bo
 	case h.GetLeaving():
 	case inc <= n.Incarnation:
 	case n.State.Alive():
-		c.decree(member.Command{Op: member.Expire, Node: from, Incarnation: n.Incarnation, Cause: "it was started anew"})
+		c.decree(member.Command{Op: member.Expire, Node: from, Incarnation: n.Incarnation,
+			Cause: "it was started anew"})
 	case n.State == member.NeverUp || n.State == member.Down:
 		info := &member.Info{}
 		if err := json.Unmarshal(h.GetInfo(), info); err != nil || info.Check() != nil {
@@ -214,7 +216,8 @@ func (c *Core) receiveHelloReply(from id.Node, m *Message) {
 		return
 	}
 	to := id.Node(r.GetLeader())
-	if to.Valid() && to != c.cfg.Self && to != from && r.GetTerm() > 0 && r.GetTerm() >= c.leaderTerm && c.lead == nil {
+	if to.Valid() && to != c.cfg.Self && to != from && r.GetTerm() > 0 && r.GetTerm() >= c.leaderTerm &&
+		c.lead == nil {
 		if c.leaderNode == 0 { // not at once: two nodes might send this one to and fro
 			c.hint = to
 			if r.GetAddr() != "" {
@@ -246,7 +249,8 @@ func (c *Core) takeReply(from id.Node, r *corepb.HelloReply) {
 	c.setLeader(from, r.GetTerm())
 	c.unheard = ""
 	if c.answered = max(c.answered, sent); c.restart != nil && c.moved() && from != c.cfg.Self {
-		c.notice("this node has another address than when it voted last: its copy of the cluster's state may be that of another machine; it gets a new one")
+		c.notice("this node has another address than when it voted last: " +
+			"its copy of the cluster's state may be that of another machine; it gets a new one")
 		c.leaveRaft()
 	}
 	if from == c.leaderNode {
@@ -279,9 +283,11 @@ func (c *Core) tickOwn() {
 		// Once a command of this process is carried out, older ones are void.
 		c.proposeOwn(opening, nil)
 	case c.leaving && (c.lead == nil || c.successorGone()):
-		c.proposeOwn(Membership, member.Command{Op: member.Leave, Node: n.Node, Incarnation: c.inc, Cause: c.leaveCause}.Encode())
+		c.proposeOwn(Membership,
+			member.Command{Op: member.Leave, Node: n.Node, Incarnation: c.inc, Cause: c.leaveCause}.Encode())
 	case !c.leaving && c.cfg.AutoUp && n.State == member.ComingUp:
-		c.proposeOwn(Membership, member.Command{Op: member.MarkUp, Node: n.Node, Incarnation: c.inc, Cause: "ready"}.Encode())
+		c.proposeOwn(Membership,
+			member.Command{Op: member.MarkUp, Node: n.Node, Incarnation: c.inc, Cause: "ready"}.Encode())
 	}
 }
 

@@ -40,7 +40,8 @@ func (c *Core) knowsOf(x uint64, inc id.Incarnation, h *corepb.Hello) bool {
 	n := nodeOf(x)
 	gen := c.rep.gens[n]
 	return h.GetApplied() >= c.rep.added[x] || c.anew(n, h) ||
-		gen.last == x>>16 && inc >= c.rep.members.Get(n).Incarnation && process{h.GetOrigin(), h.GetProcess()}.after(gen.to)
+		gen.last == x>>16 && inc >= c.rep.members.Get(n).Incarnation &&
+			process{h.GetOrigin(), h.GetProcess()}.after(gen.to)
 }
 
 // anew reports whether it is the present process of node n that says hello, and not
@@ -107,6 +108,7 @@ func (c *Core) fragile(lost []id.Node) string {
 	if sound = slices.Compact(sound); len(sound) > len(voters)/2+1 {
 		return ""
 	}
-	return fmt.Sprintf("%s lost the copy of the cluster's state and %s a new one; until that is there %s must not go: each vote left is needed to decide",
+	return fmt.Sprintf("%s lost the copy of the cluster's state and %s a new one; "+
+		"until that is there %s must not go: each vote left is needed to decide",
 		nodesText(lost), plural(lost, "gets", "get"), nodesText(sound))
 }

@@ -71,12 +71,14 @@ func (c *Core) Receive(now time.Duration, from id.Node, m *Message) {
 	if m.GetCluster() != c.cfg.Cluster {
 		c.foreign++
 		if c.foreign == 1 {
-			c.notice("node %d sends messages of another cluster (%.64q); they are dropped: is it a second cluster on this network?", from, m.GetCluster())
+			c.notice("node %d sends messages of another cluster (%.64q); "+
+				"they are dropped: is it a second cluster on this network?", from, m.GetCluster())
 		}
 		return
 	}
 	if m.GetVersion() == 0 || m.GetVersion() > version {
-		c.notice("node %d speaks version %d of the cluster protocol, this node up to %d: its messages are dropped, update this node", from, m.GetVersion(), version)
+		c.notice("node %d speaks version %d of the cluster protocol, this node up to %d: "+
+			"its messages are dropped, update this node", from, m.GetVersion(), version)
 		return
 	}
 	c.noteElsewhere(from, m.GetHello())

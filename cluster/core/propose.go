@@ -147,11 +147,13 @@ func (c *Core) settleRestored() {
 		res, ok := s.results[p.seq]
 		switch {
 		case ok && res.dropped:
-			c.settle(p.seq, res.index, nil, errno.New(errno.Unknown, "propose", c.cfg.Self, "the command was carried out, but its result was not kept"))
+			c.settle(p.seq, res.index, nil, errno.New(errno.Unknown, "propose", c.cfg.Self,
+				"the command was carried out, but its result was not kept"))
 		case ok:
 			c.settle(p.seq, res.index, res.data, nil)
 		case p.seq < s.lowest:
-			c.settle(p.seq, 0, nil, errno.New(errno.Unknown, "propose", c.cfg.Self, "the command was carried out or dropped; its result was not kept"))
+			c.settle(p.seq, 0, nil, errno.New(errno.Unknown, "propose", c.cfg.Self,
+				"the command was carried out or dropped; its result was not kept"))
 		}
 	}
 }
@@ -174,7 +176,8 @@ func (c *Core) tickProposals() {
 	c.barriers = slices.DeleteFunc(c.barriers, func(b *barrier) bool {
 		late := c.now >= b.deadline || stuck
 		if late {
-			c.outcomes = append(c.outcomes, Outcome{Req: b.req, Err: errno.New(errno.NoQuorum, "read", c.cfg.Self, "no answer in time: %s", c.why())})
+			c.outcomes = append(c.outcomes, Outcome{Req: b.req,
+				Err: errno.New(errno.NoQuorum, "read", c.cfg.Self, "no answer in time: %s", c.why())})
 		}
 		return late
 	})

@@ -50,8 +50,9 @@ func (c *Core) Ready() *Output {
 	out.Messages, out.Transitions, out.Outcomes, out.Notices = c.outs, c.transitions, c.outcomes, c.notices
 	out.Applied, out.Restored = c.rep.index, c.restored
 	out.Status = c.Status()
-	idle := c.ready == nil && c.forced == nil && !out.DropRaft && out.NewRaft == nil && out.Compact == nil && len(out.Messages)+len(out.Transitions)+
-		len(out.Outcomes)+len(out.Notices) == 0 && !out.Restored && out.Status.equal(&c.last)
+	idle := c.ready == nil && c.forced == nil && !out.DropRaft && out.NewRaft == nil && out.Compact == nil &&
+		len(out.Messages)+len(out.Transitions)+
+			len(out.Outcomes)+len(out.Notices) == 0 && !out.Restored && out.Status.equal(&c.last)
 	if idle {
 		return nil
 	}
@@ -125,7 +126,8 @@ func (c *Core) takeCompact() {
 	if k := min(uint64(keepEntries), c.cfg.SnapshotEntries); c.rep.index > k {
 		keep = c.rep.index - k + 1
 	}
-	c.compact = &Compact{Index: c.rep.index, ConfState: proto.Clone(c.rep.conf).(*raftpb.ConfState), Data: data, Keep: keep}
+	c.compact = &Compact{Index: c.rep.index, ConfState: proto.Clone(c.rep.conf).(*raftpb.ConfState),
+		Data: data, Keep: keep}
 	c.snapIndex, c.grown = c.rep.index, 0
 }
 
@@ -177,9 +179,11 @@ func (c *Core) applyEntry(e *raftpb.Entry) {
 	if len(a.transitions) > 0 {
 		c.noteSelf()
 	}
-	if env := a.env; env != nil && id.Node(env.GetNode()) == c.cfg.Self && id.Incarnation(env.GetIncarnation()) == c.inc && !a.repeated {
+	if env := a.env; env != nil && id.Node(env.GetNode()) == c.cfg.Self &&
+		id.Incarnation(env.GetIncarnation()) == c.inc && !a.repeated {
 		if a.refused {
-			c.settle(env.GetSeq(), 0, nil, errno.New(errno.Stale, "propose", c.cfg.Self, "this node was declared dead or has left; nothing was done"))
+			c.settle(env.GetSeq(), 0, nil, errno.New(errno.Stale, "propose", c.cfg.Self,
+				"this node was declared dead or has left; nothing was done"))
 		} else {
 			c.settle(env.GetSeq(), c.rep.index, a.result, nil)
 		}
@@ -261,7 +265,8 @@ func (c *Core) Status() Status {
 	if c.fatal != nil {
 		s.Problem = c.fatal.Error()
 	} else if s.Lead.Held && !c.cfg.Info.Capable {
-		s.Problem = "the cluster has no init: this node leads but may not be init, and no voter that may be is up; start one"
+		s.Problem = "the cluster has no init: this node leads but may not be init, and no voter that may be is up; " +
+			"start one"
 	} else if c.stuck() {
 		s.Problem = c.why()
 	} else {

@@ -138,7 +138,8 @@ func (r *replica) apply(e *raftpb.Entry) (appliedEntry, error) {
 		a.repeated = true
 		return a, nil
 	}
-	if !r.members.Get(n).State.Alive() { // what a dead node still wanted must not happen after its resources went to others
+	if !r.members.Get(n).State.Alive() {
+		// what a dead node still wanted must not happen after its resources went to others
 		a.refused = true
 		return a, nil
 	}
@@ -252,7 +253,8 @@ func changed(cs *raftpb.ConfState, cc *raftpb.ConfChangeV2) (*raftpb.ConfState, 
 	tr := tracker.MakeProgressTracker(1, 0)
 	var err error
 	if len(cs.GetVoters()) > 0 {
-		if tr.Config, tr.Progress, err = confchange.Restore(confchange.Changer{Tracker: tr, LastIndex: 1}, cs); err != nil {
+		changer := confchange.Changer{Tracker: tr, LastIndex: 1}
+		if tr.Config, tr.Progress, err = confchange.Restore(changer, cs); err != nil {
 			return nil, err
 		}
 	}
@@ -286,7 +288,8 @@ func (r *replica) snapshot() ([]byte, error) {
 		ps := &corepb.Session{Node: uint32(n), Incarnation: uint64(s.incarnation), Lowest: s.lowest}
 		for _, seq := range slices.Sorted(maps.Keys(s.results)) {
 			res := s.results[seq]
-			ps.Results = append(ps.Results, &corepb.Result{Seq: seq, Index: res.index, Data: res.data, Dropped: res.dropped})
+			ps.Results = append(ps.Results,
+				&corepb.Result{Seq: seq, Index: res.index, Data: res.data, Dropped: res.dropped})
 		}
 		st.Sessions = append(st.Sessions, ps)
 	}
@@ -296,7 +299,8 @@ func (r *replica) snapshot() ([]byte, error) {
 	}
 	data, err := proto.Marshal(st)
 	if err == nil && len(data) > MaxSnapshot {
-		err = errno.New(errno.Full, "snapshot", 0, "the cluster's state of %d bytes is over the limit of %d", len(data), MaxSnapshot)
+		err = errno.New(errno.Full, "snapshot", 0, "the cluster's state of %d bytes is over the limit of %d",
+			len(data), MaxSnapshot)
 	}
 	return data, err
 }
@@ -315,7 +319,8 @@ func (r *replica) restore(meta *raftpb.SnapshotMetadata, data []byte) error {
 	}
 	clear(r.sessions)
 	for _, ps := range st.GetSessions() {
-		s := &session{incarnation: id.Incarnation(ps.GetIncarnation()), lowest: ps.GetLowest(), results: map[uint64]result{}}
+		s := &session{incarnation: id.Incarnation(ps.GetIncarnation()), lowest: ps.GetLowest(),
+			results: map[uint64]result{}}
 		for _, res := range ps.GetResults() {
 			s.results[res.GetSeq()] = result{index: res.GetIndex(), data: res.GetData(), dropped: res.GetDropped()}
 		}

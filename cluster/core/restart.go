@@ -46,7 +46,8 @@ func (c *Core) tickRestart() {
 		}
 		return
 	} else if late && len(missing) > 0 {
-		c.notice("%s did not say within %v what %s decided with this node; it goes on without", nodesText(missing), c.t.VoterGrace, plural(missing, "it", "they"))
+		c.notice("%s did not say within %v what %s decided with this node; it goes on without", nodesText(missing),
+			c.t.VoterGrace, plural(missing, "it", "they"))
 	}
 	c.restart = nil
 	c.floor = floor{term: c.rn.BasicStatus().GetTerm(), until: c.startAt + c.t.VoterGrace}
@@ -65,7 +66,8 @@ func (c *Core) tickRestart() {
 	}
 	if newest != 0 { // raft learns a term from any answer
 		c.step(func() {
-			_ = c.rn.Step(&raftpb.Message{Type: raftpb.MsgHeartbeatResp.Enum(), From: new(newest), To: new(c.raftID), Term: new(c.floor.term)})
+			_ = c.rn.Step(&raftpb.Message{Type: raftpb.MsgHeartbeatResp.Enum(), From: new(newest), To: new(c.raftID),
+				Term: new(c.floor.term)})
 		})
 	}
 	c.planCampaign(0)

@@ -19,7 +19,8 @@ import (
 
 // survives looks at a hello for that testimony, and begins to go on alone.
 func (c *Core) survives(from id.Node, h *corepb.Hello) {
-	if c.rn == nil || c.lead != nil || c.leaderNode != 0 || c.ready != nil || c.guarded() || c.forced != nil || c.rn.HasReady() || c.restart != nil || c.behind() {
+	if c.rn == nil || c.lead != nil || c.leaderNode != 0 || c.ready != nil || c.guarded() || c.forced != nil ||
+		c.rn.HasReady() || c.restart != nil || c.behind() {
 		return
 	}
 	conf := c.rep.conf
@@ -41,7 +42,8 @@ func (c *Core) survives(from id.Node, h *corepb.Hello) {
 	if !ok {
 		return
 	}
-	c.notice("node %d, the only other voter, has lost its log: this node has all that was decided and goes on as the only voter", from)
+	c.notice("node %d, the only other voter, has lost its log: "+
+		"this node has all that was decided and goes on as the only voter", from)
 	for _, e := range tail {
 		if c.applyEntry(e); c.fatal != nil {
 			return
@@ -88,7 +90,8 @@ func (c *Core) tail() (tail []*raftpb.Entry, ok bool) {
 			if after, err := changed(conf, cc); err == nil {
 				conf = after
 			}
-			same, alone := slices.Equal(conf.GetVoters(), c.rep.conf.GetVoters()), slices.Equal(conf.GetVoters(), []uint64{c.raftID})
+			same, alone := slices.Equal(conf.GetVoters(), c.rep.conf.GetVoters()),
+				slices.Equal(conf.GetVoters(), []uint64{c.raftID})
 			if !same && !alone || len(conf.GetVotersOutgoing()) > 0 {
 				return nil, false
 			}

@@ -29,7 +29,8 @@ func (t Timing) Check() error {
 	case t.Election < 5*t.Heartbeat:
 		return errno.New(errno.Invalid, "timing", 0, "the election timeout must be at least 5 heartbeats")
 	case t.NodeLease < 2*t.Election:
-		return errno.New(errno.Invalid, "timing", 0, "the node lease must be at least 2 election timeouts, or a failover would fence nodes")
+		return errno.New(errno.Invalid, "timing", 0,
+			"the node lease must be at least 2 election timeouts, or a failover would fence nodes")
 	case t.LeaderLease < t.NodeLease+t.NodeLease/20:
 		return errno.New(errno.Invalid, "timing", 0, "the leader must wait at least 5%% longer than the node lease")
 	}

@@ -71,9 +71,11 @@ func (c *Core) transfer(to id.Node, header proto.Message, data []byte, raftTo, i
 func (c *Core) pumpTransfers() {
 	for _, n := range c.xferNodes() {
 		x := c.xfers[n]
-		for first := x.sent == 0; first || x.sent < uint64(len(x.data)) && x.sent < x.acked+chunkWindow*chunkBytes; first = false {
+		for first := x.sent == 0; first ||
+			x.sent < uint64(len(x.data)) && x.sent < x.acked+chunkWindow*chunkBytes; first = false {
 			end := min(x.sent+chunkBytes, uint64(len(x.data)))
-			ch := &corepb.Chunk{Id: x.id, Offset: x.sent, Total: uint64(len(x.data)), Data: x.data[x.sent:end], ToRaft: x.raftTo != 0}
+			ch := &corepb.Chunk{Id: x.id, Offset: x.sent, Total: uint64(len(x.data)), Data: x.data[x.sent:end],
+				ToRaft: x.raftTo != 0}
 			if x.sent == 0 {
 				ch.Header = x.header
 			}
@@ -140,10 +142,12 @@ func (c *Core) receiveChunk(from id.Node, ch *corepb.Chunk) {
 	ack := &corepb.ChunkAck{Id: ch.GetId()}
 	in := c.in
 	if in == nil || in.from != from || in.id != ch.GetId() {
-		if ch.GetOffset() != 0 || ch.GetTotal() > MaxSnapshot || from != c.leaderNode || in != nil && in.from == from && in.id > ch.GetId() {
+		if ch.GetOffset() != 0 || ch.GetTotal() > MaxSnapshot || from != c.leaderNode ||
+			in != nil && in.from == from && in.id > ch.GetId() {
 			return
 		}
-		in = &incoming{from: from, id: ch.GetId(), header: ch.GetHeader(), total: ch.GetTotal(), toRaft: ch.GetToRaft()}
+		in = &incoming{from: from, id: ch.GetId(), header: ch.GetHeader(), total: ch.GetTotal(),
+			toRaft: ch.GetToRaft()}
 		c.in = in
 	}
 	if in.done {

@@ -159,7 +159,9 @@ func (c *Core) candidates() (all []candidate, gone []uint64) {
 	sort.SliceStable(all, func(i, j int) bool { return better(all[i], all[j]) })
 	// A node whose log is lost stands here twice; it counts once.
 	for i := 0; i < len(all); i++ {
-		if all[i].bad && c.lost[all[i].raftID] && slices.ContainsFunc(all, func(k candidate) bool { return k.node.Node == all[i].node.Node && k.raftID == 0 }) {
+		if all[i].bad && c.lost[all[i].raftID] && slices.ContainsFunc(all, func(k candidate) bool {
+			return k.node.Node == all[i].node.Node && k.raftID == 0
+		}) {
 			all = append(all[:i:i], append(all[i+1:len(all):len(all)], all[i])...)
 			if slices.IndexFunc(all[i:], func(k candidate) bool { return !k.bad }) < 0 {
 				break
@@ -200,7 +202,8 @@ func (c *Core) changeVoters(next []uint64, progress map[uint64]tracker.Progress)
 	}
 	for _, x := range now {
 		if !slices.Contains(next, x) {
-			changes = append(changes, &raftpb.ConfChangeSingle{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: new(x)})
+			changes = append(changes,
+				&raftpb.ConfChangeSingle{Type: raftpb.ConfChangeRemoveNode.Enum(), NodeId: new(x)})
 		}
 	}
 	active := 0
@@ -219,7 +222,8 @@ func (c *Core) changeVoters(next []uint64, progress map[uint64]tracker.Progress)
 // addLearner gives a node a raft ID that nobody had before.
 func (c *Core) addLearner(n id.Node) {
 	x := raftIDOf(c.rep.gens[n].last+1, n)
-	c.changeConf([]*raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: new(x)}}, c.lead.process[n].String())
+	c.changeConf([]*raftpb.ConfChangeSingle{{Type: raftpb.ConfChangeAddLearnerNode.Enum(), NodeId: new(x)}},
+		c.lead.process[n].String())
 }
 
 // dropLearner removes one learner that is of no use.

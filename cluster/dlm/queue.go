@@ -20,8 +20,8 @@ const (
 // queue is the requests that the kernel has handed over and that are not answered, in memory that outlives the daemon.
 // That may die between any two writes.
 //
-// The kernel gives an answer to the oldest request that does not wait, whatever that asked (fs/dlm/plock.c, dev_write).
-// So the next request is read only after serve has succeeded: an answer that is given again finds nobody.
+// The kernel gives an answer to the oldest request that does not wait, whatever that asked (fs/dlm/plock.c,
+// dev_write). So the next request is read only after serve has succeeded: an answer that is given again finds nobody.
 type queue []byte
 
 func (q queue) slot(i int) []byte { return q[i*slotSize:][:slotSize] }

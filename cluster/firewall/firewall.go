@@ -1,10 +1,11 @@
 // Package firewall keeps the firewall of the distribution from cutting a node off.
 //
-// In netfilter a packet must pass every base chain, so a table of its own cannot let one in. The table "ssi" marks what
-// nodes say to each other, and the first rule of each chain of others that filters input or output accepts that mark:
-// a rule that iptables(8) can read, too. Where nothing filters, nothing is added.
+// In netfilter a packet must pass every base chain, so a table of its own cannot let one in. The table "ssi" marks
+// what nodes say to each other, and the first rule of each chain of others that filters input or output accepts that
+// mark: a rule that iptables(8) can read, too. Where nothing filters, nothing is added.
 //
-// Run has one more goroutine, which hears of changes, and waits for it. Guard.mu guards what Status tells, and is a leaf.
+// Run has one more goroutine, which hears of changes, and waits for it. Guard.mu guards what Status tells, and is a
+// leaf.
 //
 // Limits: nf_tables, which is also behind iptables(8) of Debian; not iptables-legacy, nor a table that its program has
 // locked.
@@ -54,7 +55,8 @@ func (g *Guard) Run(ctx context.Context) {
 	var news *netlink.Conn
 	for range retry.Until(ctx, time.Second, lookTime) {
 		var err error
-		if news, err = netlink.Dial(unix.NETLINK_NETFILTER, &netlink.Config{Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)}); err == nil {
+		if news, err = netlink.Dial(unix.NETLINK_NETFILTER,
+			&netlink.Config{Groups: 1 << (unix.NFNLGRP_NFTABLES - 1)}); err == nil {
 			break
 		}
 	}
@@ -123,7 +125,9 @@ func linksOf(addr netip.Addr) (names []string) {
 	all, _ := net.Interfaces() // the next look may find them
 	for _, i := range all {
 		addrs, _ := i.Addrs()
-		if slices.ContainsFunc(addrs, func(a net.Addr) bool { return strings.HasPrefix(a.String(), addr.String()+"/") }) {
+		if slices.ContainsFunc(addrs, func(a net.Addr) bool {
+			return strings.HasPrefix(a.String(), addr.String()+"/")
+		}) {
 			names = append(names, i.Name)
 		}
 	}

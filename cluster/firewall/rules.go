@@ -62,8 +62,9 @@ func (r *rules) keep(w ways) (failed error) {
 // filters reports whether a chain of others decides about packets to or from this machine.
 func filters(ch *nftables.Chain) bool {
 	families := []nftables.TableFamily{nftables.TableFamilyINet, nftables.TableFamilyIPv4, nftables.TableFamilyIPv6}
-	return ch.Table.Name != tableName && slices.Contains(families, ch.Table.Family) && ch.Type == nftables.ChainTypeFilter &&
-		ch.Hooknum != nil && ch.Policy != nil && (*ch.Hooknum == *nftables.ChainHookInput || *ch.Hooknum == *nftables.ChainHookOutput)
+	return ch.Table.Name != tableName && slices.Contains(families, ch.Table.Family) &&
+		ch.Type == nftables.ChainTypeFilter && ch.Hooknum != nil && ch.Policy != nil &&
+		(*ch.Hooknum == *nftables.ChainHookInput || *ch.Hooknum == *nftables.ChainHookOutput)
 }
 
 // ours reports whether accept has made a rule, also if iptables-save(8) and iptables-restore(8) had it since.
@@ -84,8 +85,9 @@ func accept(ch *nftables.Chain, all []*nftables.Rule) error {
 			}
 		}
 	}
-	c.InsertRule(&nftables.Rule{Table: ch.Table, Chain: ch, UserData: userdata.AppendString(nil, userdata.TypeComment, comment),
-		Exprs: append(markAs(mark, 0), is(word(mark)...), &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictAccept})})
+	c.InsertRule(&nftables.Rule{Table: ch.Table, Chain: ch,
+		UserData: userdata.AppendString(nil, userdata.TypeComment, comment), Exprs: append(markAs(mark, 0),
+			is(word(mark)...), &expr.Counter{}, &expr.Verdict{Kind: expr.VerdictAccept})})
 	return c.Flush()
 }
 
@@ -99,7 +101,8 @@ func writeTable(w ways) error {
 		ch := c.AddChain(&nftables.Chain{Name: name, Table: t, Type: nftables.ChainTypeFilter, Hooknum: hook,
 			Priority: nftables.ChainPriorityFirst})
 		return func(conditions ...[]expr.Any) {
-			set := append(markAs(^uint32(mark), mark), &expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1})
+			set := append(markAs(^uint32(mark), mark),
+				&expr.Meta{Key: expr.MetaKeyMARK, SourceRegister: true, Register: 1})
 			c.AddRule(&nftables.Rule{Table: t, Chain: ch, Exprs: append(slices.Concat(conditions...), set...)})
 		}
 	}
@@ -111,7 +114,8 @@ func writeTable(w ways) error {
 		kind   nftables.SetDatatype
 		source uint32 // where the header has it; the destination follows
 	}{{unix.NFPROTO_IPV4, nftables.TypeIPAddr, 12}, {unix.NFPROTO_IPV6, nftables.TypeIP6Addr, 8}} {
-		set, size := &nftables.Set{Table: t, Name: "nodes_" + family.kind.Name, KeyType: family.kind}, family.kind.Bytes
+		set, size := &nftables.Set{Table: t, Name: "nodes_" + family.kind.Name, KeyType: family.kind},
+			family.kind.Bytes
 		var nodes []nftables.SetElement
 		for _, addr := range w.nodes {
 			if addr.BitLen() == 8*int(size) {
@@ -136,7 +140,8 @@ func writeTable(w ways) error {
 			in(link(expr.MetaKeyIIFNAME, name), header(unix.IPPROTO_ICMPV6, 0, kind))
 			out(link(expr.MetaKeyOIFNAME, name), header(unix.IPPROTO_ICMPV6, 0, kind))
 		}
-		for _, port := range []uint16{dhcpPort, dhcp6Port} { // a node without a disk that starts anew has no address yet
+		for _, port := range []uint16{dhcpPort, dhcp6Port} {
+			// a node without a disk that starts anew has no address yet
 			in(link(expr.MetaKeyIIFNAME, name), header(unix.IPPROTO_UDP, 2, byte(port>>8), byte(port)))
 			out(link(expr.MetaKeyOIFNAME, name), header(unix.IPPROTO_UDP, 0, byte(port>>8), byte(port)))
 		}
@@ -161,7 +166,8 @@ func link(key expr.MetaKey, name string) []expr.Any {
 // header is true of packets of a protocol that have these bytes in its header.
 func header(protocol byte, offset uint32, value ...byte) []expr.Any {
 	return append(meta(expr.MetaKeyL4PROTO, protocol),
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: uint32(len(value))}, is(value...))
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: uint32(len(value))},
+		is(value...))
 }
 
 // markAs loads the mark of a packet, with these bits of it and those inverted.

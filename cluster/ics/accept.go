@@ -138,7 +138,8 @@ func (t *Transport) serveJoin(c *conn, tc *tls.Conn, token [32]byte) {
 		defer func() { <-t.joins }()
 		t.join.ServeJoin(t.ctx, tc, token)
 	default:
-		t.cfg.Log.Warn("join refused: too many at once; the machine may try again", "op", "join", "limit", t.limits.Joins)
+		t.cfg.Log.Warn("join refused: too many at once; the machine may try again", "op", "join",
+			"limit", t.limits.Joins)
 	}
 	_ = c.Close() // the conversation is over
 }
@@ -272,7 +273,8 @@ func dialError(n id.Node, addr string, err error) error {
 	case errors.As(err, &own):
 		return err
 	case errors.As(err, &alert) && alert.Op == "remote error":
-		return errno.New(errno.Permission, "", n, "%s refuses this node's certificate (the reason is in the log there): %w", addr, err)
+		return errno.New(errno.Permission, "", n,
+			"%s refuses this node's certificate (the reason is in the log there): %w", addr, err)
 	case errors.Is(err, context.DeadlineExceeded), errors.Is(err, os.ErrDeadlineExceeded):
 		return errno.New(errno.Unavailable, "", n, "no answer from %s in time: %w", addr, err)
 	}

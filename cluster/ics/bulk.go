@@ -24,7 +24,8 @@ func (t *Transport) OpenBulk(ctx context.Context, to id.Node, name string, heade
 
 func (t *Transport) openBulk(ctx context.Context, to id.Node, name string, header []byte) (*conn, error) {
 	if name == "" || len(name) > MaxBulkName || len(header) > MaxBulkHeader {
-		return nil, errno.New(errno.Invalid, "", to, "name of %d bytes, header of %d: too long", len(name), len(header))
+		return nil, errno.New(errno.Invalid, "", to, "name of %d bytes, header of %d: too long",
+			len(name), len(header))
 	}
 	p := t.peerOf(to)
 	if p == nil {
@@ -36,7 +37,8 @@ func (t *Transport) openBulk(ctx context.Context, to id.Node, name string, heade
 	}
 	release, ok := p.countStream(outgoing)
 	if !ok {
-		return nil, errno.New(errno.Full, "", to, "%d streams are open to it, which is the limit", t.limits.StreamsPerPeer)
+		return nil, errno.New(errno.Full, "", to, "%d streams are open to it, which is the limit",
+			t.limits.StreamsPerPeer)
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -88,7 +90,8 @@ func (t *Transport) admitBulk(from Remote, h hello, control bool) (BulkHandler, 
 	handler := t.bulk[h.name]
 	t.mu.Unlock()
 	if handler == nil {
-		return nil, nil, errno.New(errno.NotFound, "", t.cfg.Self, "knows no stream %q: another version?", oneLine([]byte(h.name)))
+		return nil, nil, errno.New(errno.NotFound, "", t.cfg.Self, "knows no stream %q: another version?",
+			oneLine([]byte(h.name)))
 	}
 	if err := t.admit(from, h.to, control); err != nil {
 		return nil, nil, err
@@ -99,7 +102,8 @@ func (t *Transport) admitBulk(from Remote, h hello, control bool) (BulkHandler, 
 	}
 	release, ok := p.countStream(incoming)
 	if !ok {
-		return nil, nil, errno.New(errno.Full, "", t.cfg.Self, "%d streams of node %d are open, which is the limit", t.limits.StreamsPerPeer, from.Node)
+		return nil, nil, errno.New(errno.Full, "", t.cfg.Self, "%d streams of node %d are open, which is the limit",
+			t.limits.StreamsPerPeer, from.Node)
 	}
 	return handler, release, nil
 }

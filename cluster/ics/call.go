@@ -24,7 +24,8 @@ func (t *Transport) Call(ctx context.Context, n id.Node, method string, req, rep
 	}
 	return t.converse(ctx, n, method, req, milliseconds(time.Until(deadline)), nil, func(b []byte) error {
 		if err := proto.Unmarshal(b, reply); err != nil {
-			return errno.New(errno.Unknown, "", n, "answers in words this node does not know (%w): another version?", err)
+			return errno.New(errno.Unknown, "", n,
+				"answers in words this node does not know (%w): another version?", err)
 		}
 		return nil
 	})
@@ -35,7 +36,8 @@ func (t *Transport) Call(ctx context.Context, n id.Node, method string, req, rep
 // It returns after the last item, or when take fails (with that error), ctx
 // ends, or the peer leaves. The peer waits while take does not return, for the
 // items of this call only.
-func (t *Transport) Stream(ctx context.Context, n id.Node, method string, req proto.Message, take func(item []byte) error) error {
+func (t *Transport) Stream(ctx context.Context, n id.Node, method string, req proto.Message,
+	take func(item []byte) error) error {
 	var left uint32
 	if deadline, ok := ctx.Deadline(); ok {
 		left = milliseconds(time.Until(deadline))
@@ -60,7 +62,8 @@ func (t *Transport) converse(ctx context.Context, n id.Node, method string, req 
 		return withOp(err, opOf(method), n)
 	}
 	if len(method) > maxMethod {
-		return errno.New(errno.Invalid, "call", n, "the name of the call has %d bytes; at most %d are possible", len(method), maxMethod)
+		return errno.New(errno.Invalid, "call", n, "the name of the call has %d bytes; at most %d are possible",
+			len(method), maxMethod)
 	}
 	cc, cl, err := p.ask(ctx, l, method, req, deadline, take != nil)
 	if err == nil {
@@ -78,7 +81,8 @@ func (t *Transport) converse(ctx context.Context, n id.Node, method string, req 
 }
 
 // ask sends the request of a call, over a new connection if there is none.
-func (p *peer) ask(ctx context.Context, l *life, method string, req proto.Message, deadline uint32, stream bool) (*clientConn, *call, error) {
+func (p *peer) ask(ctx context.Context, l *life, method string, req proto.Message, deadline uint32,
+	stream bool) (*clientConn, *call, error) {
 	for {
 		cc, err := p.link.get(ctx, l)
 		if err != nil {

@@ -14,9 +14,9 @@ import (
 // nearTime is how long, in milliseconds, a reader waits in the kernel.
 const nearTime = 1
 
-// direct is the TCP connection below one for calls. Go's poller wakes two threads for each message, which takes longer than a
-// short call does. So who reads waits in the kernel first, one reader of the transport at a time; the poller is told only
-// after nearTime, by an epoll(7) between it and the socket.
+// direct is the TCP connection below one for calls. Go's poller wakes two threads for each message, which takes longer
+// than a short call does. So who reads waits in the kernel first, one reader of the transport at a time; the poller is
+// told only after nearTime, by an epoll(7) between it and the socket.
 type direct struct {
 	net.Conn // closed; it has the addresses
 	socket   *os.File
@@ -36,7 +36,9 @@ func newDirect(tcp *net.TCPConn, near *atomic.Bool) (*direct, error) {
 		return nil, err
 	}
 	var fd int
-	if cerr := raw.Control(func(old uintptr) { fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0) }); cerr != nil || err != nil {
+	if cerr := raw.Control(func(old uintptr) {
+		fd, err = unix.FcntlInt(old, unix.F_DUPFD_CLOEXEC, 0)
+	}); cerr != nil || err != nil {
 		return nil, errors.Join(cerr, err)
 	}
 	set, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
@@ -111,7 +113,8 @@ func (d *direct) wait() error {
 		err = d.farRaw.Read(func(set uintptr) bool {
 			if !armed {
 				armed = true
-				if err := unix.EpollCtl(int(set), unix.EPOLL_CTL_MOD, int(fd), &unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT}); err != nil {
+				if err := unix.EpollCtl(int(set), unix.EPOLL_CTL_MOD, int(fd),
+					&unix.EpollEvent{Events: unix.EPOLLIN | unix.EPOLLRDHUP | unix.EPOLLONESHOT}); err != nil {
 					return true // the next read tells why
 				}
 			}

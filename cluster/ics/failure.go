@@ -27,7 +27,8 @@ func toWire(err error, self id.Node) *icspb.Error {
 		e = &errno.Error{Kind: errno.Other, Text: err.Error()}
 	}
 	text := e.Text[:min(len(e.Text), maxErrorText)]
-	wire := &icspb.Error{Op: strings.ToValidUTF8(e.Op, "?"), Node: uint32(e.Node), Kind: uint32(e.Kind), Text: strings.ToValidUTF8(text, "?")}
+	wire := &icspb.Error{Op: strings.ToValidUTF8(e.Op, "?"), Node: uint32(e.Node), Kind: uint32(e.Kind),
+		Text: strings.ToValidUTF8(text, "?")}
 	if e.Node == 0 {
 		wire.Node = uint32(self)
 	}
@@ -43,9 +44,11 @@ const (
 func fromWire(b []byte, peer id.Node) *errno.Error {
 	var w icspb.Error
 	if err := proto.Unmarshal(b, &w); err != nil {
-		return errno.New(errno.Other, "", peer, "failed, and says so in words this node does not know: another version?")
+		return errno.New(errno.Other, "", peer,
+			"failed, and says so in words this node does not know: another version?")
 	}
-	e := &errno.Error{Op: oneLine([]byte(w.GetOp())), Node: id.Node(w.GetNode()), Kind: errno.Kind(w.GetKind()), Text: oneLine([]byte(w.GetText()))}
+	e := &errno.Error{Op: oneLine([]byte(w.GetOp())), Node: id.Node(w.GetNode()), Kind: errno.Kind(w.GetKind()),
+		Text: oneLine([]byte(w.GetText()))}
 	if uint32(e.Kind) != w.GetKind() {
 		e.Kind = errno.Other
 	}

@@ -27,7 +27,8 @@ type reading struct {
 }
 
 func newReading(c *conn) *reading {
-	r := &reading{turn: make(chan struct{}, 1), frames: wire.Frames{R: bufio.NewReaderSize(c, callReader)}, over: make(chan struct{})}
+	r := &reading{turn: make(chan struct{}, 1), frames: wire.Frames{R: bufio.NewReaderSize(c, callReader)},
+		over: make(chan struct{})}
 	r.turn <- struct{}{}
 	return r
 }

@@ -42,7 +42,8 @@ func newRefusals(log *slog.Logger) *refusals {
 func (r *refusals) log(addr netip.Addr, why error) {
 	more, lost, ok := r.count(source{addr, errno.KindOf(why)})
 	if ok {
-		r.to.Warn("connection refused", "op", "accept", "peer", addr.String(), "err", why, "unlogged", more, "unlogged_others", lost)
+		r.to.Warn("connection refused", "op", "accept", "peer", addr.String(), "err", why, "unlogged", more,
+			"unlogged_others", lost)
 	}
 }
 

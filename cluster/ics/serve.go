@@ -43,7 +43,8 @@ func Unary[T any, P pointer[T], R proto.Message](f func(context.Context, P) (R, 
 }
 
 // Streaming is the handler of a streaming method with types.
-func Streaming[T any, P pointer[T], R proto.Message](f func(ctx context.Context, req P, send func(R) error) error) StreamHandler {
+func Streaming[T any, P pointer[T], R proto.Message](f func(ctx context.Context, req P,
+	send func(R) error) error) StreamHandler {
 	return func(ctx context.Context, b []byte, send func(proto.Message) error) error {
 		req := P(new(T))
 		if err := proto.Unmarshal(b, req); err != nil {
@@ -112,7 +113,8 @@ type serving struct {
 func (t *Transport) serveCalls(c *conn) {
 	ctx, cancel := context.WithCancelCause(t.ctx)
 	defer cancel(nil)
-	s := &serverConn{callWire: t.newCallWire(c), ctx: ctx, frames: bufio.NewReaderSize(c, callReader), calls: make(map[uint64]*serving)}
+	s := &serverConn{callWire: t.newCallWire(c), ctx: ctx, frames: bufio.NewReaderSize(c, callReader),
+		calls: make(map[uint64]*serving)}
 	s.relief = relief.New(s.another)
 	defer s.wg.Wait()
 	defer s.endRelief()
@@ -204,16 +206,19 @@ func (s *serverConn) start(f frame) error {
 	from := Remote{Node: s.c.peer, Role: s.c.role, Incarnation: req.incarnation, Epoch: req.epoch}
 	ctx, cancel := context.WithCancelCause(context.WithValue(s.ctx, callerKey{}, from))
 	call := &serving{
-		number: f.call, size: len(f.body), control: t.control(req.method), cancel: cancel, credit: callWindow, more: make(chan struct{}, 1),
+		number: f.call, size: len(f.body), control: t.control(req.method), cancel: cancel, credit: callWindow,
+		more: make(chan struct{}, 1),
 	}
 	s.mu.Lock()
 	switch {
 	case s.calls[f.call] != nil:
 		err = errProtocol(s.c.peer, "call %d twice", f.call)
 	case len(s.calls) >= t.limits.CallsPerConn:
-		err = errno.New(errno.Full, "", t.cfg.Self, "%d calls of node %d are in progress, which is the limit", len(s.calls), s.c.peer)
+		err = errno.New(errno.Full, "", t.cfg.Self, "%d calls of node %d are in progress, which is the limit",
+			len(s.calls), s.c.peer)
 	case s.bytes+call.size > maxRequests:
-		err = errno.New(errno.Full, "", t.cfg.Self, "the calls of node %d in progress have %d MiB, which is the limit", s.c.peer, s.bytes>>20)
+		err = errno.New(errno.Full, "", t.cfg.Self, "the calls of node %d in progress have %d MiB, which is the limit",
+			s.c.peer, s.bytes>>20)
 	default:
 		s.calls[f.call] = call
 		s.bytes += call.size
@@ -315,10 +320,12 @@ func (s *serverConn) run(ctx context.Context, call *serving, m method, req reque
 }
 
 // invoke calls the handler; its panic is the failure of this call only.
-func (s *serverConn) invoke(ctx context.Context, call *serving, m method, req request) (reply proto.Message, err error) {
+func (s *serverConn) invoke(ctx context.Context, call *serving, m method,
+	req request) (reply proto.Message, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			s.t.cfg.Log.Error("a call failed by a bug", "op", opOf(req.method), "peer", s.c.peer, "err", r, "stack", string(debug.Stack()))
+			s.t.cfg.Log.Error("a call failed by a bug", "op", opOf(req.method), "peer", s.c.peer, "err", r,
+				"stack", string(debug.Stack()))
 			reply, err = nil, errno.New(errno.Other, "", s.t.cfg.Self, "failed by a bug, which is in the log there")
 		}
 	}()

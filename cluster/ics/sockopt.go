@@ -42,7 +42,8 @@ func tune(c net.Conn, proto string, lim Limits) {
 	if !ok {
 		return
 	}
-	_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second, Interval: 5 * time.Second, Count: 4})
+	_ = tcp.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: 15 * time.Second,
+		Interval: 5 * time.Second, Count: 4})
 	_ = sys.Control(tcp, func(fd int) error {
 		set := func(level, name, value int) { _ = unix.SetsockoptInt(fd, level, name, value) }
 		set(unix.IPPROTO_TCP, tcpRTOMax, rtoMaxMilli)

@@ -87,7 +87,8 @@ func (t *Transport) authenticate(ctx context.Context, who *accepted, proto strin
 	}
 	who.node, who.role, err = t.cfg.Credentials.VerifyPeer(chain)
 	if err == nil && who.node == t.cfg.Self {
-		err = fmt.Errorf("presents a certificate of node %d, which is this node: two machines share one number", who.node)
+		err = fmt.Errorf("presents a certificate of node %d, which is this node: two machines share one number",
+			who.node)
 	}
 	return err
 }

@@ -122,7 +122,8 @@ func (t *Transport) SetView(epoch id.Epoch, peers map[id.Node]Peer) {
 		old := p.life.Load()
 		next := p.nextLife(old, info, known, epoch)
 		p.life.Store(next)
-		if next.Addr != old.Addr || !slices.Equal(next.Others, old.Others) || next.ctx != old.ctx || old.Gone && !next.Gone {
+		if next.Addr != old.Addr || !slices.Equal(next.Others, old.Others) || next.ctx != old.ctx ||
+			old.Gone && !next.Gone {
 			redial = append(redial, p)
 		}
 		for c := range t.conns {
@@ -259,10 +260,12 @@ func (t *Transport) admit(from Remote, to id.Incarnation, control bool) *errno.E
 	}
 	l := t.lifeOf(from.Node)
 	if l == nil || !l.Member {
-		return errno.New(errno.Stale, "", self, "node %d is not a member of the cluster (epoch %d)%s", from.Node, v.epoch, causeText(l))
+		return errno.New(errno.Stale, "", self, "node %d is not a member of the cluster (epoch %d)%s", from.Node,
+			v.epoch, causeText(l))
 	}
 	if l.Incarnation != 0 && from.Incarnation != 0 && l.Incarnation != from.Incarnation {
-		return errno.New(errno.Stale, "", self, "node %d rejoined since (epoch %d); this is its earlier life", from.Node, v.epoch)
+		return errno.New(errno.Stale, "", self, "node %d rejoined since (epoch %d); this is its earlier life",
+			from.Node, v.epoch)
 	}
 	return nil
 }

@@ -14,9 +14,10 @@ type Op string
 // The commands. Join, Expire, CleanupDone and InitTaken come from the leader
 // only.
 const (
-	Join        Op = "join"         // Node, Incarnation, Info: NEVERUP or DOWN to COMINGUP
-	MarkUp      Op = "up"           // Node, Incarnation: COMINGUP to UP
-	SetState    Op = "set-state"    // Node, To: what an operator may set, see State.Settable; to KCLEANUP the leader expires the life Incarnation
+	Join   Op = "join" // Node, Incarnation, Info: NEVERUP or DOWN to COMINGUP
+	MarkUp Op = "up"   // Node, Incarnation: COMINGUP to UP
+	// Node, To: what an operator may set, see State.Settable; to KCLEANUP the leader expires the life Incarnation
+	SetState    Op = "set-state"
 	Expire      Op = "expire"       // Node, Incarnation: alive to KCLEANUP
 	CleanupDone Op = "cleanup-done" // Node, Incarnation, To: to UCLEANUP, or to DOWN
 	Leave       Op = "leave"        // Node, Incarnation: orderly, through to KCLEANUP

@@ -71,7 +71,8 @@ func (m *Machine) record(t Transition) Transition {
 
 // move takes a node to another state.
 func (m *Machine) move(n Node, to State, wall int64, cause string) (Node, Transition) {
-	t := m.record(Transition{Wall: wall, Node: n.Node, Incarnation: n.Incarnation, From: n.State, To: to, Cause: cause})
+	t := m.record(Transition{Wall: wall, Node: n.Node, Incarnation: n.Incarnation, From: n.State, To: to,
+		Cause: cause})
 	n.State, n.Since, n.SinceWall, n.Cause = to, t.Epoch, wall, cause
 	m.put(n)
 	return n, t
@@ -129,7 +130,8 @@ func (m *Machine) Apply(c Command, wall int64) ([]Transition, error) {
 		if n.State != Down {
 			return fail(errno.Invalid, "it is %v; only a DOWN node can be removed", n.State)
 		}
-		t := m.record(Transition{Wall: wall, Node: n.Node, Incarnation: n.Incarnation, From: n.State, To: NeverUp, Cause: cause})
+		t := m.record(Transition{Wall: wall, Node: n.Node, Incarnation: n.Incarnation, From: n.State, To: NeverUp,
+			Cause: cause})
 		m.drop(n.Node)
 		return []Transition{t}, nil
 	}
@@ -197,7 +199,8 @@ func (m *Machine) join(c Command, n Node, wall int64, cause string) ([]Transitio
 
 func (m *Machine) leave(c Command, n Node, wall int64, cause string) ([]Transition, error) {
 	if n.State == NeverUp || n.Incarnation != c.Incarnation {
-		return nil, errno.New(errno.Stale, "leave", c.Node, "its incarnation %d is not the present one (%d)", c.Incarnation, n.Incarnation)
+		return nil, errno.New(errno.Stale, "leave", c.Node, "its incarnation %d is not the present one (%d)",
+			c.Incarnation, n.Incarnation)
 	}
 	if !n.State.Alive() {
 		return nil, nil
@@ -217,14 +220,16 @@ func (m *Machine) leave(c Command, n Node, wall int64, cause string) ([]Transiti
 func (m *Machine) initTaken(c Command, n Node, wall int64, cause string) ([]Transition, error) {
 	switch {
 	case c.Term < m.initTerm || c.Term == m.initTerm && c.Node != m.init:
-		return nil, errno.New(errno.Stale, "init", c.Node, "term %d is over: node %d holds init in term %d", c.Term, m.init, m.initTerm)
+		return nil, errno.New(errno.Stale, "init", c.Node, "term %d is over: node %d holds init in term %d", c.Term,
+			m.init, m.initTerm)
 	case c.Term == m.initTerm:
 		return nil, nil
 	case !n.State.Alive() || n.Incarnation != c.Incarnation || !n.Info.Capable:
 		return nil, errno.New(errno.Invalid, "init", c.Node, "it is no member that may be init")
 	}
 	m.init, m.initTerm = c.Node, c.Term
-	t := m.record(Transition{Wall: wall, Node: c.Node, Incarnation: c.Incarnation, Init: true, Term: c.Term, Cause: cause})
+	t := m.record(Transition{Wall: wall, Node: c.Node, Incarnation: c.Incarnation, Init: true, Term: c.Term,
+		Cause: cause})
 	return []Transition{t}, nil
 }
 

@@ -22,11 +22,12 @@ type Node struct {
 	Info        Info           `json:"info"`
 	Incarnation id.Incarnation `json:"incarnation"`
 	State       State          `json:"state"`
-	Since       id.Epoch       `json:"since"`          // transition into State
-	SinceWall   int64          `json:"since_wall"`     // its time: leader's wall clock, ns since 1970
-	Joined      id.Epoch       `json:"joined"`         // transition of the first join since it was last removed or had left
-	Left        bool           `json:"left,omitempty"` // it went orderly and is not expected back
-	Cause       string         `json:"cause,omitempty"`
+	Since       id.Epoch       `json:"since"`      // transition into State
+	SinceWall   int64          `json:"since_wall"` // its time: leader's wall clock, ns since 1970
+	// transition of the first join since it was last removed or had left
+	Joined id.Epoch `json:"joined"`
+	Left   bool     `json:"left,omitempty"` // it went orderly and is not expected back
+	Cause  string   `json:"cause,omitempty"`
 }
 
 // Transition is one numbered change of the membership. With Init set, Node took

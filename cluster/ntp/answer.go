@@ -50,7 +50,8 @@ func (q question) evaluate(answer []byte, sent, arrived time.Time) (Sample, erro
 		return Sample{}, errStray
 	}
 	version := p.Settings >> 3 & 7
-	if p.OrigTimeSec != q.sec || p.OrigTimeFrac != q.frac || p.Settings&7 != modeServer || version < minVersion || version > maxVersion {
+	if p.OrigTimeSec != q.sec || p.OrigTimeFrac != q.frac || p.Settings&7 != modeServer || version < minVersion ||
+		version > maxVersion {
 		return Sample{}, errStray
 	}
 	switch {

@@ -13,7 +13,9 @@ import (
 // wantKernelTime asks for the time of arrival of each packet (socket(7),
 // SO_TIMESTAMPNS). Without it that includes our scheduling: worse, not wrong.
 func wantKernelTime(conn *net.UDPConn) {
-	_ = sys.Control(conn, func(fd int) error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1) })
+	_ = sys.Control(conn, func(fd int) error {
+		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1)
+	})
 }
 
 // wallTime is the time of a clock, nil the system's.

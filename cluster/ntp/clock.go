@@ -49,7 +49,8 @@ func (kernelClock) Adjust(ppm float64, slew time.Duration) error {
 
 // singleshot lets the kernel slew d, whole microseconds, and nothing else.
 func singleshot(d time.Duration) error {
-	t := unix.Timex{Modes: unix.ADJ_OFFSET_SINGLESHOT, Offset: int64(math.Round(float64(d) / float64(time.Microsecond)))}
+	t := unix.Timex{Modes: unix.ADJ_OFFSET_SINGLESHOT,
+		Offset: int64(math.Round(float64(d) / float64(time.Microsecond)))}
 	if _, err := unix.Adjtimex(&t); err != nil {
 		return fmt.Errorf("slew the clock (adjtimex): %w", err)
 	}

@@ -140,7 +140,8 @@ func (d *discipline) act(now, dt time.Duration) Action {
 	case !atBoot && d.first && size > panicOffset:
 		note := ""
 		if !d.panicking {
-			note = fmt.Sprintf("the clock is %v off, more than %v: it is left alone; set it by hand", d.offset, panicOffset)
+			note = fmt.Sprintf("the clock is %v off, more than %v: it is left alone; set it by hand",
+				d.offset, panicOffset)
 		}
 		d.panicking = true
 		return Action{Note: note}

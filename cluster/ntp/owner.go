@@ -44,7 +44,8 @@ func otherDaemon(proc fs.FS) string {
 		}
 		name := strings.TrimSpace(string(comm))
 		if name == "chronyd" { // with -x it only tells the time: chronyd(8)
-			if line, _ := fs.ReadFile(proc, path.Join(e.Name(), "cmdline")); strings.Contains(string(line), "\x00-x\x00") {
+			if line, _ := fs.ReadFile(proc, path.Join(e.Name(), "cmdline")); strings.Contains(string(line),
+				"\x00-x\x00") {
 				continue
 			}
 		}

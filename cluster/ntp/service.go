@@ -34,9 +34,11 @@ type Config struct {
 	Why        string // if not, why, for Status
 	Boot       bool   // the machine was just switched on: the first update may step
 
-	Serve  bool                  // an init node gives the time to others
-	Dir    string                // holds the drift file; "": none
-	Listen []netip.AddrPort      // where an init node serves; none: on all, good for one network only: an answer leaves from the address that the route chooses
+	Serve bool   // an init node gives the time to others
+	Dir   string // holds the drift file; "": none
+	// where an init node serves; none: on all, good for one network only: an answer leaves from the address that the
+	// route chooses
+	Listen []netip.AddrPort
 	Allow  func(netip.Addr) bool // whom it answers; nil: nobody. Called from other goroutines
 	Log    *slog.Logger
 
@@ -286,7 +288,8 @@ func (s *Service) report(role Role, servers []*server, updated time.Time, serveE
 		s.cfg.Log.Warn("clock", "err", serveErr)
 	}
 	if status.Source != s.status.Source {
-		s.cfg.Log.Info("clock", "source", status.Source, "stratum", status.Stratum, "offset", status.Offset, "refused", status.Refused)
+		s.cfg.Log.Info("clock", "source", status.Source, "stratum", status.Stratum, "offset", status.Offset,
+			"refused", status.Refused)
 	}
 	s.status = status
 }
@@ -330,7 +333,8 @@ func (k *sockets) open() error {
 			k.close()
 			return err
 		}
-		l := &listener{conn: conn, allow: s.cfg.Allow, ref: s.ref.Load, now: s.cfg.Now, mono: s.mono, done: make(chan struct{})}
+		l := &listener{conn: conn, allow: s.cfg.Allow, ref: s.ref.Load, now: s.cfg.Now, mono: s.mono,
+			done: make(chan struct{})}
 		k.listeners = append(k.listeners, l)
 		go l.serve()
 	}

@@ -33,7 +33,8 @@ func (d *discipline) status(now time.Duration, servers []*server) Status {
 	}
 	if d.synced {
 		ref := d.serves(now)
-		s.Source, s.Stratum, s.Delay, s.Dispersion = servers[d.source].name, ref.stratum, d.sample.Delay, ref.dispersion
+		s.Source, s.Stratum, s.Delay, s.Dispersion = servers[d.source].name, ref.stratum, d.sample.Delay,
+			ref.dispersion
 	}
 	return s
 }

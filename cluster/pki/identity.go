@@ -73,7 +73,8 @@ func IdentityOf(cert *x509.Certificate) (Identity, error) {
 	if *identityURI(u.Host, node, Role(role)) != *u {
 		return Identity{}, fmt.Errorf("certificate has a malformed node URI")
 	}
-	return Identity{Cluster: u.Host, Node: node, Role: Role(role), Serial: serialText(cert), NotBefore: cert.NotBefore}, nil
+	return Identity{Cluster: u.Host, Node: node, Role: Role(role), Serial: serialText(cert),
+		NotBefore: cert.NotBefore}, nil
 }
 
 func serialText(cert *x509.Certificate) string {

@@ -47,10 +47,13 @@ func (j *Join) Do(ctx context.Context, addr string) (*Joined, error) {
 	defer cancel()
 	if now := j.Now.now(); now.After(j.Token.Expiry.Add(ClockTolerance)) {
 		// Within the tolerance the cluster's clock decides, not this machine's.
-		return nil, errno.New(errno.Timeout, "join", 0, "the token expired %s by this machine's clock (%s); make a new one: ssi cluster token", stamp(j.Token.Expiry), stamp(now))
+		return nil, errno.New(errno.Timeout, "join", 0,
+			"the token expired %s by this machine's clock (%s); make a new one: ssi cluster token",
+			stamp(j.Token.Expiry), stamp(now))
 	}
 	if j.Token.Node != 0 && j.Wanted != 0 && j.Token.Node != j.Wanted {
-		return nil, errno.New(errno.Invalid, "join", 0, "the token is for node number %d, not %d", j.Token.Node, j.Wanted)
+		return nil, errno.New(errno.Invalid, "join", 0, "the token is for node number %d, not %d",
+			j.Token.Node, j.Wanted)
 	}
 	dial := j.Dial
 	if dial == nil {
@@ -60,7 +63,8 @@ func (j *Join) Do(ctx context.Context, addr string) (*Joined, error) {
 	}
 	raw, err := dial(ctx, addr)
 	if err != nil {
-		return nil, errno.New(errno.Unavailable, "join", 0, "cannot reach %s: %w; check the address and that a node runs there", addr, err)
+		return nil, errno.New(errno.Unavailable, "join", 0,
+			"cannot reach %s: %w; check the address and that a node runs there", addr, err)
 	}
 	defer raw.Close()
 	stop := context.AfterFunc(ctx, func() { _ = raw.SetDeadline(time.Unix(1, 0)) })
@@ -91,7 +95,9 @@ func (j *Join) talk(ctx context.Context, raw net.Conn, addr string) (*Joined, er
 	})
 	if err := conn.HandshakeContext(ctx); err != nil {
 		if ca == nil && fromPeer(err) { // before it saw the token; see JoinServer.Ready
-			return nil, errno.New(errno.Unavailable, "join", 0, "%s can admit nobody at the moment: its cluster is being founded, or cannot decide (the reason is in the log there); the token is still good, try again", addr)
+			return nil, errno.New(errno.Unavailable, "join", 0, "%s can admit nobody at the moment: "+
+				"its cluster is being founded, or cannot decide (the reason is in the log there); "+
+				"the token is still good, try again", addr)
 		}
 		if errors.Is(err, errPin) || ca != nil {
 			return nil, errno.New(errno.Permission, "join", 0, "%s is not of the token's cluster: %w", addr, err)
@@ -105,9 +111,11 @@ func (j *Join) talk(ctx context.Context, raw net.Conn, addr string) (*Joined, er
 			if now := j.Now.now(); now.After(j.Token.Expiry) {
 				why = fmt.Sprintf("it expired %s, by this machine's clock (%s)", stamp(j.Token.Expiry), stamp(now))
 			}
-			return nil, errno.New(errno.Permission, "join", 0, "%s refused the token: %s; make a new one: ssi cluster token", addr, why)
+			return nil, errno.New(errno.Permission, "join", 0,
+				"%s refused the token: %s; make a new one: ssi cluster token", addr, why)
 		}
-		return nil, errno.New(errno.Unavailable, "join", 0, "connection to %s broke: %w; repeat within %v, then a new token is needed", addr, err, RetryWindow)
+		return nil, errno.New(errno.Unavailable, "join", 0,
+			"connection to %s broke: %w; repeat within %v, then a new token is needed", addr, err, RetryWindow)
 	}
 	if reply.Refusal != "" {
 		return nil, errno.New(reply.Kind, "join", 0, "%s refused: %s", addr, reply.Refusal)
@@ -160,7 +168,8 @@ func (j *Join) accept(ca *CA, reply joinReply) (*Joined, error) {
 	if err := m.check(); err != nil {
 		return nil, errno.New(errno.Invalid, "join", 0, "%w", err)
 	}
-	return &Joined{Material: m, Who: who, ClusterName: reply.ClusterName, Profile: reply.Profile, Members: reply.Members}, nil
+	return &Joined{Material: m, Who: who, ClusterName: reply.ClusterName, Profile: reply.Profile,
+		Members: reply.Members}, nil
 }
 
 var errPin = errors.New("its CA is not the one the token names")

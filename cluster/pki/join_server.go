@@ -41,12 +41,14 @@ func (t Token) Record() TokenRecord {
 func (r TokenRecord) Usable(now time.Time, joinerKey []byte) error {
 	if !r.UsedAt.IsZero() {
 		if now.Sub(r.UsedAt) > RetryWindow || joinerKey != nil && string(joinerKey) != string(r.UsedBy) {
-			return errno.New(errno.Exists, "join", 0, "token was already used %s for node %d; make a new one: ssi cluster token", stamp(r.UsedAt), r.Given)
+			return errno.New(errno.Exists, "join", 0,
+				"token was already used %s for node %d; make a new one: ssi cluster token", stamp(r.UsedAt), r.Given)
 		}
 		return nil // a retry; the expiry was checked when it was used
 	}
 	if now.After(r.Expiry) {
-		return errno.New(errno.Timeout, "join", 0, "token expired %s; make a new one: ssi cluster token", stamp(r.Expiry))
+		return errno.New(errno.Timeout, "join", 0, "token expired %s; make a new one: ssi cluster token",
+			stamp(r.Expiry))
 	}
 	return nil
 }
@@ -106,7 +108,9 @@ func (s *JoinServer) VerifyToken(ctx context.Context, cert *x509.Certificate) ([
 	rec, err := s.Authority.Lookup(ctx, hash)
 	if err != nil {
 		if errno.Is(err, errno.NotFound) {
-			return hash, fmt.Errorf("join: this cluster gave out no token %s: made up, withdrawn, or of another cluster", hash.String()[:12])
+			return hash,
+				fmt.Errorf("join: this cluster gave out no token %s: made up, withdrawn, or of another cluster",
+					hash.String()[:12])
 		}
 		return hash, fmt.Errorf("join: look up token %s: %w", hash.String()[:12], err)
 	}
@@ -131,7 +135,8 @@ func (s *JoinServer) ServeJoin(ctx context.Context, conn *tls.Conn, hash [32]byt
 		reply = joinReply{Kind: errno.KindOf(err), Refusal: err.Error()}
 	}
 	if err := writeFrame(conn, reply); err != nil {
-		log.Warn("join reply lost; the joiner may repeat its request with the same key", "window", RetryWindow, "err", err)
+		log.Warn("join reply lost; the joiner may repeat its request with the same key",
+			"window", RetryWindow, "err", err)
 		return
 	}
 	if err == nil {
@@ -154,7 +159,8 @@ func (s *JoinServer) answer(ctx context.Context, conn *tls.Conn, hash TokenHash)
 		return req, joinReply{}, err
 	}
 	if !ed25519.Verify(req.PublicKey, text, req.Proof) {
-		return req, joinReply{}, errno.New(errno.Permission, "join", 0, "the joiner does not hold the key it wants certified")
+		return req, joinReply{}, errno.New(errno.Permission, "join", 0,
+			"the joiner does not hold the key it wants certified")
 	}
 	grant, err := s.Authority.Use(ctx, hash, req)
 	if err != nil {
@@ -164,5 +170,6 @@ func (s *JoinServer) answer(ctx context.Context, conn *tls.Conn, hash TokenHash)
 	if err != nil {
 		return req, joinReply{}, err
 	}
-	return req, joinReply{Node: grant.Node, Certificate: cert, ClusterName: grant.ClusterName, Profile: grant.Profile, Members: grant.Members}, nil
+	return req, joinReply{Node: grant.Node, Certificate: cert, ClusterName: grant.ClusterName, Profile: grant.Profile,
+		Members: grant.Members}, nil
 }

@@ -177,7 +177,9 @@ func readSecret(path string) ([]byte, error) {
 		return nil, err
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 {
-		return nil, fmt.Errorf("%s can be read by others (mode %04o): chmod 600 it, and join anew if someone may have read it", path, mode)
+		return nil,
+			fmt.Errorf("%s can be read by others (mode %04o): chmod 600 it, and join anew if someone may have read it",
+				path, mode)
 	}
 	return whole.Read(path, maxPEMFile)
 }

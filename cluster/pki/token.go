@@ -106,7 +106,8 @@ func ParseToken(text string) (Token, error) {
 		return Token{}, fmt.Errorf("%w: its checksum does not fit; copy it again, whole", ErrTokenMistyped)
 	}
 	if b[0] != tokenVersion {
-		return Token{}, fmt.Errorf("%w: token version %d, this is %d; update ssi here", ErrTokenVersion, b[0], tokenVersion)
+		return Token{}, fmt.Errorf("%w: token version %d, this is %d; update ssi here", ErrTokenVersion,
+			b[0], tokenVersion)
 	}
 	if len(b) != tokenBody+tokenSum {
 		return Token{}, fmt.Errorf("%w: wrong length", ErrTokenMistyped)

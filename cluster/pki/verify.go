@@ -46,7 +46,8 @@ func (v *Verifier) Verify(chain []*x509.Certificate) (Identity, error) {
 	}
 	// Signed by us from here on; the rest guards against a CA used wrongly.
 	if cert.IsCA || cert.PublicKeyAlgorithm != x509.Ed25519 || len(cert.UnhandledCriticalExtensions) > 0 ||
-		!slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth) || !slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth) {
+		!slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageClientAuth) ||
+		!slices.Contains(cert.ExtKeyUsage, x509.ExtKeyUsageServerAuth) {
 		return Identity{}, fmt.Errorf("%w: not a certificate for node traffic", ErrMalformed)
 	}
 	if v.Revoked != nil && v.Revoked(who) {
@@ -74,7 +75,8 @@ func checkValidity(cert *x509.Certificate, now time.Time) error {
 			ErrTooEarly, stamp(now), stamp(cert.NotBefore))
 	}
 	if now.After(cert.NotAfter.Add(ClockTolerance)) {
-		return fmt.Errorf("%w: this node's clock says %s, the certificate ended %s; check the clock, or join the node anew",
+		return fmt.Errorf("%w: this node's clock says %s, the certificate ended %s; "+
+			"check the clock, or join the node anew",
 			ErrExpired, stamp(now), stamp(cert.NotAfter))
 	}
 	return nil

@@ -32,7 +32,8 @@ func (s State) check() error {
 		last, term = e.GetIndex(), e.GetTerm()
 	}
 	if c := s.HardState.GetCommit(); c > last || s.HardState.GetTerm() < term {
-		return fmt.Errorf("commit index %d and term %d do not fit to entry %d of term %d", c, s.HardState.GetTerm(), last, term)
+		return fmt.Errorf("commit index %d and term %d do not fit to entry %d of term %d", c,
+			s.HardState.GetTerm(), last, term)
 	}
 	return nil
 }
@@ -193,7 +194,8 @@ func Replace(dir string, recovery uint64, edit func(State) (State, error), logge
 
 func (l *Log) replace(recovery uint64, edit func(State) (State, error)) error {
 	if recovery <= l.id.Recovery {
-		return errno.New(errno.Invalid, "raft log replace", l.id.Node, "recovery generation %d is not over %d", recovery, l.id.Recovery)
+		return errno.New(errno.Invalid, "raft log replace", l.id.Node, "recovery generation %d is not over %d",
+			recovery, l.id.Recovery)
 	}
 	st, err := l.State()
 	if err != nil {

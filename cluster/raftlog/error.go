@@ -30,7 +30,10 @@ func (e *DamagedError) Error() string {
 	if e.Err != nil {
 		why += ": " + e.Err.Error()
 	}
-	return fmt.Sprintf("raft log %s is damaged: %s%s; this node refuses to start with a damaged log: if the cluster has other voters they hold the data: move %s away and let the node rejoin (ssi cluster rejoin); if this was its only voter, restore that directory from a backup",
+	return fmt.Sprintf("raft log %s is damaged: %s%s; "+
+		"this node refuses to start with a damaged log: if the cluster has other voters they hold the data: "+
+		"move %s away and let the node rejoin (ssi cluster rejoin); "+
+		"if this was its only voter, restore that directory from a backup",
 		e.Dir, at, why, e.Dir)
 }
 
@@ -54,7 +57,8 @@ func full(err error) bool {
 // writeError puts the directory and what to do to a failure of writing.
 func (l *Log) writeError(op string, err error) error {
 	if full(err) {
-		return fmt.Errorf("raft log %s: %s: %w; free space on its file system, nothing acknowledged is lost", l.dir, op, err)
+		return fmt.Errorf("raft log %s: %s: %w; free space on its file system, nothing acknowledged is lost",
+			l.dir, op, err)
 	}
 	return fmt.Errorf("raft log %s: %s: %w", l.dir, op, err)
 }

@@ -87,7 +87,8 @@ func identityOf(b []byte) Identity {
 const identityFile = "identity"
 
 func (i Identity) text() string {
-	s := fmt.Sprintf("ssi raft log 1\ncluster %s\nnode %d\nraft-id %d\nrecovery %d\n", i.Cluster, i.Node, i.RaftID, i.Recovery)
+	s := fmt.Sprintf("ssi raft log 1\ncluster %s\nnode %d\nraft-id %d\nrecovery %d\n", i.Cluster, i.Node,
+		i.RaftID, i.Recovery)
 	return fmt.Sprintf("%scrc32c %08x\n", s, crc32.Checksum([]byte(s), castagnoli()))
 }
 
@@ -101,7 +102,8 @@ func readIdentity(sub string) (Identity, error) {
 	var i Identity
 	lines := strings.SplitN(string(b), "\n", 6)
 	if len(lines) == 6 {
-		_, err = fmt.Sscanf(strings.Join(lines[1:5], " "), "cluster %s node %d raft-id %d recovery %d", &i.Cluster, &i.Node, &i.RaftID, &i.Recovery)
+		_, err = fmt.Sscanf(strings.Join(lines[1:5], " "), "cluster %s node %d raft-id %d recovery %d", &i.Cluster,
+			&i.Node, &i.RaftID, &i.Recovery)
 	}
 	if err != nil || i.check() != nil || i.text() != string(b) {
 		return Identity{}, damaged(path, -1, nil, "does not match its checksum")

@@ -149,7 +149,8 @@ func (l *Log) check(state *pb.HardState, entries []*pb.Entry, snap *pb.Snapshot)
 	if n := len(entries); n > 0 {
 		begin := entries[0].GetIndex()
 		if begin < first || begin > last+1 || begin <= l.state.GetCommit() {
-			return bad("entry %d does not fit to the log from %d to %d with commit index %d", begin, first, last, l.state.GetCommit())
+			return bad("entry %d does not fit to the log from %d to %d with commit index %d", begin, first, last,
+				l.state.GetCommit())
 		}
 		term := snap.GetMetadata().GetTerm()
 		if snap == nil {
@@ -323,7 +324,8 @@ func (l *Log) TakeSnapshot(index uint64, conf *pb.ConfState, data []byte) error 
 		return raft.ErrSnapOutOfDate
 	}
 	if index > commit {
-		return errno.New(errno.Invalid, "raft log snapshot", l.id.Node, "index %d is not committed, %d is", index, commit)
+		return errno.New(errno.Invalid, "raft log snapshot", l.id.Node, "index %d is not committed, %d is",
+			index, commit)
 	}
 	term, err := l.mem.Term(index)
 	if err != nil {
@@ -396,7 +398,8 @@ func (l *Log) dropSegments() {
 // cover. Followers that need them get the snapshot.
 func (l *Log) Compact(index uint64) error {
 	if snap := l.mem.snapIndex(); index > snap {
-		return errno.New(errno.Invalid, "raft log compact", l.id.Node, "index %d is over that of the snapshot, %d", index, snap)
+		return errno.New(errno.Invalid, "raft log compact", l.id.Node,
+			"index %d is over that of the snapshot, %d", index, snap)
 	}
 	if err := l.mem.Compact(index); err != nil && !errors.Is(err, raft.ErrCompacted) {
 		return err

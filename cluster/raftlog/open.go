@@ -124,7 +124,8 @@ func (l *Log) read() error {
 		return damaged(l.active().path, -1, err, "the records contradict each other")
 	}
 	if lost != nil {
-		l.log.Warn("the newest snapshot is damaged; the one before it and the log are used instead", "op", "raft log", "err", lost)
+		l.log.Warn("the newest snapshot is damaged; the one before it and the log are used instead",
+			"op", "raft log", "err", lost)
 	}
 	if torn != nil {
 		// A process that died in the middle of a write, or a power cut.

@@ -113,7 +113,8 @@ func (p *replay) finish(load func(mark) (*pb.Snapshot, error)) (s *storage, lost
 	if n := len(p.marks); n > 0 {
 		newest := p.marks[n-1]
 		if !p.covers(newest) {
-			return nil, nil, fmt.Errorf("the log from %d to %d does not follow snapshot %d", p.first(), p.next-1, newest.index)
+			return nil, nil, fmt.Errorf("the log from %d to %d does not follow snapshot %d", p.first(),
+				p.next-1, newest.index)
 		}
 		if snap, err = load(newest); err != nil {
 			if n == 1 || !p.covers(p.marks[0]) {
@@ -155,7 +156,8 @@ func (p *replay) fill(s *storage, snap *pb.Snapshot) error {
 			return fmt.Errorf("entry %d has term %d, the one before has term %d", e.GetIndex(), e.GetTerm(), last)
 		}
 		if last = e.GetTerm(); e.GetIndex() == index && last != snap.GetMetadata().GetTerm() {
-			return fmt.Errorf("entry %d has term %d, the snapshot of it has term %d", index, last, snap.GetMetadata().GetTerm())
+			return fmt.Errorf("entry %d has term %d, the snapshot of it has term %d", index, last,
+				snap.GetMetadata().GetTerm())
 		}
 	}
 	if len(p.entries) > 0 {

@@ -153,7 +153,8 @@ func scanSegment(path string, f *os.File, fn func(record) error) (*scan, error) 
 		return nil, damaged(path, 0, nil, "%s", why)
 	}
 	if info.Size() != int64(h.blocks)*blockSize {
-		return nil, damaged(path, info.Size(), nil, "it has %d bytes instead of %d", info.Size(), int64(h.blocks)*blockSize)
+		return nil, damaged(path, info.Size(), nil, "it has %d bytes instead of %d", info.Size(),
+			int64(h.blocks)*blockSize)
 	}
 	s.header, s.seed, s.seq, s.at, s.blocks = h, seed, h.seq, h.at, h.blocks
 	for !s.ended && !s.torn && s.at.block < h.blocks {
@@ -186,7 +187,8 @@ func (s *scan) block(n uint32) (*blockInfo, error) {
 	case !ok:
 		return nil, s.damaged(n, "a block does not match its checksum")
 	case i.group != s.at.group || i.chain != s.at.chain || i.place != n-s.at.block:
-		return nil, s.damaged(n, "block %d of group %d is where block %d of group %d belongs", i.place, i.group, n-s.at.block, s.at.group)
+		return nil, s.damaged(n, "block %d of group %d is where block %d of group %d belongs", i.place, i.group,
+			n-s.at.block, s.at.group)
 	case uint64(s.at.block)+uint64(i.total) > uint64(s.blocks):
 		return nil, s.damaged(n, "group %d does not fit in its segment", i.group)
 	}

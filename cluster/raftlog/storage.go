@@ -26,7 +26,8 @@ func newStorage() *storage {
 func (s *storage) Snapshot() (*pb.Snapshot, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return &pb.Snapshot{Metadata: proto.Clone(s.snap.GetMetadata()).(*pb.SnapshotMetadata), Data: s.snap.GetData()}, nil
+	return &pb.Snapshot{Metadata: proto.Clone(s.snap.GetMetadata()).(*pb.SnapshotMetadata),
+		Data: s.snap.GetData()}, nil
 }
 
 // snapIndex is the index of the newest snapshot.

@@ -45,7 +45,8 @@ func EncodeTxn(system bool, checks []*Compare, ops ...*Op) ([]byte, error) {
 			return nil, withOp("registry write", err)
 		}
 		if n := len(op.GetPut().GetValue()); n > MaxValue {
-			return nil, errno.New(errno.Invalid, "registry write", 0, "the value of %s has %d bytes, the limit is %d", key, n, MaxValue)
+			return nil, errno.New(errno.Invalid, "registry write", 0, "the value of %s has %d bytes, the limit is %d",
+				key, n, MaxValue)
 		}
 	}
 	return encode(&Command{System: system, Kind: &Command_Txn{Txn: &Txn{Compare: checks, Op: ops}}})
@@ -72,7 +73,8 @@ func EncodeDeletePrefix(system bool, prefix string, limit int) ([]byte, error) {
 // EncodeGrant makes the command that grants a lease; Result.Lease is its ID.
 // ttl counts in whole milliseconds.
 func EncodeGrant(owner id.Node, ttl time.Duration) []byte {
-	return mustEncode(&Command{Kind: &Command_Grant{Grant: &LeaseGrant{Owner: uint32(owner), TtlMs: uint64(max(ttl, 0).Milliseconds())}}})
+	return mustEncode(&Command{Kind: &Command_Grant{Grant: &LeaseGrant{Owner: uint32(owner),
+		TtlMs: uint64(max(ttl, 0).Milliseconds())}}})
 }
 
 // EncodeRenew makes the command that renews a lease.
@@ -97,7 +99,8 @@ func encode(c *Command) ([]byte, error) {
 		return nil, errno.New(errno.Invalid, "registry", 0, "cannot encode the command: %w", err)
 	}
 	if len(b) > MaxCommand {
-		return nil, errno.New(errno.Invalid, "registry", 0, "the command has %d bytes, the limit is %d", len(b), MaxCommand)
+		return nil, errno.New(errno.Invalid, "registry", 0, "the command has %d bytes, the limit is %d",
+			len(b), MaxCommand)
 	}
 	return b, nil
 }

@@ -39,7 +39,8 @@ func (h *Hub) Publish(v View) {
 	var err error
 	if len(h.watches) > 0 {
 		if v.rev < h.view.rev {
-			err = errno.New(errno.Stale, "registry watch", 0, "the registry was set back from revision %d to %d: list again", h.view.rev, v.rev)
+			err = errno.New(errno.Stale, "registry watch", 0,
+				"the registry was set back from revision %d to %d: list again", h.view.rev, v.rev)
 		} else {
 			events, err = v.Events(h.view.rev, 0)
 			err = withOp("registry watch", err)
@@ -122,7 +123,8 @@ func (w *Watch) push(events []Event, err error) bool {
 		}
 	}
 	if len(w.queue) > MaxQueue {
-		err = errno.New(errno.Stale, "registry watch", 0, "the watcher fell %d changes behind and was cut off: list again", len(w.queue))
+		err = errno.New(errno.Stale, "registry watch", 0,
+			"the watcher fell %d changes behind and was cut off: list again", len(w.queue))
 		w.queue = nil
 	}
 	w.err = err

@@ -27,7 +27,8 @@ func CheckKey(key string) error {
 	start := 1
 	for i, r := range key {
 		if r == utf8.RuneError || !unicode.IsPrint(r) {
-			return errno.New(errno.Invalid, "", 0, "key %q has a character at byte %d that is not printable UTF-8", key, i)
+			return errno.New(errno.Invalid, "", 0,
+				"key %q has a character at byte %d that is not printable UTF-8", key, i)
 		}
 		if r != '/' || i == 0 {
 			continue

@@ -161,7 +161,8 @@ func (r *restore) lease(l *LeaseState) error {
 	case !validTTL(l.TtlMs) || l.Owner > math.MaxUint16 || !id.Node(l.Owner).Valid():
 		return fmt.Errorf("has a bad lease %d", l.Id)
 	}
-	r.store.leases[l.Id] = &lease{owner: id.Node(l.Owner), ttl: l.TtlMs, renewals: l.Renewals, keys: map[string]struct{}{}}
+	r.store.leases[l.Id] = &lease{owner: id.Node(l.Owner), ttl: l.TtlMs, renewals: l.Renewals,
+		keys: map[string]struct{}{}}
 	return nil
 }
 
@@ -175,8 +176,10 @@ func (r *restore) entry(e *Entry) error {
 		return fmt.Errorf("key %q comes after %q", e.Key, r.last)
 	case len(e.Value) > MaxValue:
 		return fmt.Errorf("the value of %s has %d bytes, the limit is %d", e.Key, len(e.Value), MaxValue)
-	case e.Create == 0 || e.Version == 0 || e.Create > e.Mod || e.Mod > r.head.Revision || e.Version-1 > e.Mod-e.Create:
-		return fmt.Errorf("%s has impossible revisions %d, %d, version %d of %d", e.Key, e.Create, e.Mod, e.Version, r.head.Revision)
+	case e.Create == 0 || e.Version == 0 || e.Create > e.Mod || e.Mod > r.head.Revision ||
+		e.Version-1 > e.Mod-e.Create:
+		return fmt.Errorf("%s has impossible revisions %d, %d, version %d of %d", e.Key, e.Create, e.Mod, e.Version,
+			r.head.Revision)
 	case now.count >= MaxKeys:
 		return fmt.Errorf("has over %d keys", MaxKeys)
 	case now.bytes+e.size() > MaxTotal:

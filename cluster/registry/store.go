@@ -36,7 +36,8 @@ func (s *Store) Apply(_ uint64, cmd []byte) []byte {
 	res.Revision = s.now.rev
 	b, err := proto.Marshal(res)
 	if err != nil { // only a text that is not UTF-8 can do that
-		b, _ = proto.Marshal(&Result{Revision: s.now.rev, Failure: &Failure{Kind: uint32(errno.Invalid), Text: "bad command"}})
+		b, _ = proto.Marshal(&Result{Revision: s.now.rev,
+			Failure: &Failure{Kind: uint32(errno.Invalid), Text: "bad command"}})
 	}
 	return b
 }

@@ -7,7 +7,8 @@ import (
 // txn checks everything first and then changes, so that it is all or nothing.
 func (s *Store) txn(t *Txn, system bool, res *Result) error {
 	if len(t.Op) > MaxOps || len(t.Compare) > MaxOps {
-		return errno.New(errno.Invalid, "", 0, "a transaction has at most %d operations and %d comparisons", MaxOps, MaxOps)
+		return errno.New(errno.Invalid, "", 0, "a transaction has at most %d operations and %d comparisons",
+			MaxOps, MaxOps)
 	}
 	if err := s.compare(t.Compare); err != nil {
 		return err
@@ -69,7 +70,8 @@ func (s *Store) checkOps(ops []*Op, system bool) error {
 		switch op.Kind.(type) {
 		case *Op_Put, *Op_Delete:
 		case *Op_DeletePrefix:
-			return errno.New(errno.Invalid, "", 0, "the removal of a prefix must be the only operation of its transaction")
+			return errno.New(errno.Invalid, "", 0,
+				"the removal of a prefix must be the only operation of its transaction")
 		default:
 			return errno.New(errno.Invalid, "", 0, "this version of ssi does not know the operation")
 		}
@@ -94,7 +96,8 @@ func (s *Store) checkOps(ops []*Op, system bool) error {
 		}
 		if put := op.GetPut(); put != nil {
 			if len(put.Value) > MaxValue {
-				return errno.New(errno.Invalid, "", 0, "the value of %s has %d bytes, the limit is %d", key, len(put.Value), MaxValue)
+				return errno.New(errno.Invalid, "", 0, "the value of %s has %d bytes, the limit is %d", key,
+					len(put.Value), MaxValue)
 			}
 			if put.Lease != 0 {
 				if s.leases[put.Lease] == nil {

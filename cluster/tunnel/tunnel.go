@@ -2,8 +2,8 @@
 // itself has TLS.
 //
 // Run makes the interface Name, tells the other nodes its key by the registry, and has as peers the members that are
-// alive: one that is declared dead or revoked is cut off at once. Each node has an address that follows from its number
-// and the cluster (Addr); whoever sends from it has that node's key. Reach waits for one.
+// alive: one that is declared dead or revoked is cut off at once. Each node has an address that follows from its
+// number and the cluster (Addr); whoever sends from it has that node's key. Reach waits for one.
 //
 // Run is the one goroutine; it ends with its context, and leaves the interface to the next daemon, so that connections
 // outlive this one. No locks. Limits: a peer for each node.
@@ -64,8 +64,8 @@ func Addr(clusterID string, n id.Node) netip.Addr {
 	return netip.AddrFrom16(a)
 }
 
-// Run keeps the tunnel until ctx ends; load loads a module of the kernel. ready is called once, when others can reach this node by it; failed with what is
-// tried again.
+// Run keeps the tunnel until ctx ends; load loads a module of the kernel. ready is called once, when others can reach
+// this node by it; failed with what is tried again.
 func Run(ctx context.Context, c *cluster.Cluster, load func(module string) error, ready func(), failed func(error)) {
 	for range retry.Until(ctx, firstPause, lastPause) {
 		err := load("wireguard")
@@ -146,7 +146,8 @@ func Reach(ctx context.Context, clusterID string, n id.Node) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("node %d does not answer at UDP port %d, is a firewall between? %w", n, Port, context.Cause(ctx))
+			return fmt.Errorf("node %d does not answer at UDP port %d, is a firewall between? %w", n, Port,
+				context.Cause(ctx))
 		case <-tick.C:
 		}
 	}
@@ -155,7 +156,8 @@ func Reach(ctx context.Context, clusterID string, n id.Node) error {
 // answered reports whether the peer with this address has ended a handshake.
 func answered(peers []wgtypes.Peer, at netip.Addr) bool {
 	return slices.ContainsFunc(peers, func(p wgtypes.Peer) bool {
-		return !p.LastHandshakeTime.IsZero() && slices.ContainsFunc(p.AllowedIPs, func(n net.IPNet) bool { return n.IP.Equal(at.AsSlice()) })
+		return !p.LastHandshakeTime.IsZero() &&
+			slices.ContainsFunc(p.AllowedIPs, func(n net.IPNet) bool { return n.IP.Equal(at.AsSlice()) })
 	})
 }
 
@@ -258,7 +260,8 @@ type peer struct {
 }
 
 // wanted is the peers of a node, by their keys.
-func wanted(view *member.View, self id.Node, clusterID string, key func(id.Node) (wgtypes.Key, bool)) map[wgtypes.Key]peer {
+func wanted(view *member.View, self id.Node, clusterID string,
+	key func(id.Node) (wgtypes.Key, bool)) map[wgtypes.Key]peer {
 	all := map[wgtypes.Key]peer{}
 	for _, n := range view.Nodes {
 		if n.Node == self || !n.State.Alive() || n.Info.Witness {
@@ -288,8 +291,9 @@ func changes(now []wgtypes.Peer, want map[wgtypes.Key]peer) []wgtypes.PeerConfig
 	}
 	for k, p := range want {
 		if !there[k] {
-			list = append(list, wgtypes.PeerConfig{PublicKey: k, Endpoint: p.endpoint, PersistentKeepaliveInterval: &alive,
-				ReplaceAllowedIPs: true, AllowedIPs: []net.IPNet{p.inside}})
+			list = append(list,
+				wgtypes.PeerConfig{PublicKey: k, Endpoint: p.endpoint, PersistentKeepaliveInterval: &alive,
+					ReplaceAllowedIPs: true, AllowedIPs: []net.IPNet{p.inside}})
 		}
 	}
 	return list

@@ -25,7 +25,8 @@ func (b *boot) setClock(context.Context, func(string)) (string, error) {
 	if err := unix.ClockSettime(unix.CLOCK_REALTIME, new(unix.NsecToTimespec(least.UnixNano()))); err != nil {
 		return "", fmt.Errorf("set the clock: %w", err)
 	}
-	return fmt.Sprintf("set from %s to %s, the time of %s", now.UTC().Format(time.DateTime), least.UTC().Format(time.DateTime+" UTC"), why), nil
+	return fmt.Sprintf("set from %s to %s, the time of %s", now.UTC().Format(time.DateTime),
+		least.UTC().Format(time.DateTime+" UTC"), why), nil
 }
 
 // earliest is the time that must have passed, and what says so.

@@ -41,7 +41,8 @@ func (b *boot) end() int {
 	status := 0
 	say := func(format string, args ...any) {
 		status = 1
-		_, _ = fmt.Fprintf(b.o.Out, "[%8.2f] shutdown: "+format+"\r\n", append([]any{sinceKernel().Seconds()}, args...)...)
+		_, _ = fmt.Fprintf(b.o.Out, "[%8.2f] shutdown: "+format+"\r\n",
+			append([]any{sinceKernel().Seconds()}, args...)...)
 	}
 	_ = os.Chdir("/")
 	if text, err := os.ReadFile("/proc/swaps"); err == nil {
@@ -73,7 +74,9 @@ func (b *boot) end() int {
 		}
 	}
 	if root, ok := mountAt("/"); ok && !InMemory() {
-		if err := within(unmountTime, func() error { return unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_RDONLY, "") }); err != nil {
+		if err := within(unmountTime, func() error {
+			return unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_RDONLY, "")
+		}); err != nil {
 			say("the root file system (%s on %s) stays writable: %v%s", root.Kind, root.Source, err, heldBy(root.Dev))
 		}
 	}
@@ -83,8 +86,9 @@ func (b *boot) end() int {
 // api reports whether a mount is left to the kernel: it has no data on a disk.
 func api(m proc.Mount) bool {
 	switch m.Kind {
-	case "proc", "sysfs", "devtmpfs", "devpts", "cgroup", "cgroup2", "tmpfs", "ramfs", "rootfs", "mqueue", "securityfs",
-		"debugfs", "tracefs", "bpf", "pstore", "efivarfs", "configfs", "binfmt_misc", "hugetlbfs", "autofs", "nsfs", "fusectl", "rpc_pipefs":
+	case "proc", "sysfs", "devtmpfs", "devpts", "cgroup", "cgroup2", "tmpfs", "ramfs", "rootfs",
+		"mqueue", "securityfs", "debugfs", "tracefs", "bpf", "pstore", "efivarfs", "configfs", "binfmt_misc",
+		"hugetlbfs", "autofs", "nsfs", "fusectl", "rpc_pipefs":
 		return m.Dir != "/tmp" // as a tmpfs it may hold swapped pages and other mounts' sources
 	}
 	return m.Dir == "/"
@@ -147,7 +151,8 @@ func holders(proc, dev string) []string {
 				}
 			}
 		}
-		if maps, _ := readLimited(filepath.Join(dir, "maps"), 4<<20); how == "" && strings.Contains(maps, fmt.Sprintf(" %02x:%02x ", ma, mi)) {
+		if maps, _ := readLimited(filepath.Join(dir, "maps"), 4<<20); how == "" &&
+			strings.Contains(maps, fmt.Sprintf(" %02x:%02x ", ma, mi)) {
 			how = "a mapped file"
 		}
 		if how == "" {

@@ -67,7 +67,8 @@ func fsckResult(device string, status int) (string, error) {
 	case status&^3 == 0:
 		return "", fmt.Errorf("%s: %w", device, errReboot)
 	case status&4 != 0:
-		return "", fmt.Errorf("%s has errors that are not repaired without a question (fsck status %d): run fsck %s by hand, then leave this shell", device, status, device)
+		return "", fmt.Errorf("%s has errors that are not repaired without a question (fsck status %d): "+
+			"run fsck %s by hand, then leave this shell", device, status, device)
 	}
 	return "", fmt.Errorf("%s could not be checked (fsck status %d): see the lines above", device, status)
 }

@@ -52,11 +52,12 @@ func loginOf(tty, exe, agetty, loginProgram, passwd string, c CommandLine, inMem
 	case mode == "shell", inMemory && !root:
 		return login{shell: true}
 	}
-	return login{why: "agetty(8) and login(1) are not installed, and ssi.console=shell is not on the kernel command line"}
+	return login{why: "agetty(8) and login(1) are not installed, " +
+		"and ssi.console=shell is not on the kernel command line"}
 }
 
-// sharedLogin serves the terminal by the programs and users of the root that the process space has, and returns when the
-// user has logged out.
+// sharedLogin serves the terminal by the programs and users of the root that the process space has, and returns when
+// the user has logged out.
 func sharedLogin(ctx context.Context, log *slog.Logger, space Space, name string) error {
 	tty, err := os.OpenFile("/dev/"+name, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {

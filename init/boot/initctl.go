@@ -80,10 +80,12 @@ func (i *initctl) serve(r initRequest) (end keeper.Ending, err error) {
 				return keeper.Halt, nil
 			}
 			return keeper.PowerOff, nil
-		case 'q', 'Q', 'u', 'U', '2', '3', '4', '5': // read inittab(5) again; execute init anew, as the C library's package asks; stay
+		case 'q', 'Q', 'u', 'U', '2', '3', '4', '5':
+			// read inittab(5) again; execute init anew, as the C library's package asks; stay
 			return 0, nil
 		}
-		return 0, fmt.Errorf("there is no runlevel %q; 0 switches the machine off, 6 starts it anew", rune(r.runlevel&0xff))
+		return 0, fmt.Errorf("there is no runlevel %q; 0 switches the machine off, 6 starts it anew",
+			rune(r.runlevel&0xff))
 	case initPowerFailNow:
 		return keeper.PowerOff, nil
 	case initPowerFail:

@@ -94,12 +94,13 @@ func openKmsg(name string) (*kmsgSink, error) {
 
 func newKmsg(s *kmsgSink, level slog.Level) slog.Handler {
 	s.left, s.since = kmsgBurst, s.now()
-	text := slog.NewTextHandler(&s.buf, &slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
-		if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) { // the kernel notes both
-			return slog.Attr{}
-		}
-		return a
-	}})
+	text := slog.NewTextHandler(&s.buf,
+		&slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
+			if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) { // the kernel notes both
+				return slog.Attr{}
+			}
+			return a
+		}})
 	return kmsg{text, s}
 }
 
@@ -123,7 +124,8 @@ func (k kmsg) Handle(ctx context.Context, r slog.Record) error {
 	if err := k.Handler.Handle(ctx, r); err != nil {
 		return err
 	}
-	return s.write(r.Level, strings.TrimRight(s.buf.String(), "\n"), r.Level >= slog.LevelWarn || slices.Contains(s.news, r.Message))
+	return s.write(r.Level, strings.TrimRight(s.buf.String(), "\n"), r.Level >= slog.LevelWarn ||
+		slices.Contains(s.news, r.Message))
 }
 
 // allow reports whether one more message may be written now.
@@ -143,7 +145,8 @@ func (s *kmsgSink) allow() bool {
 // console.
 func (s *kmsgSink) write(l slog.Level, text string, operator bool) error {
 	p := severity(l)
-	_, err := io.WriteString(s.log, shorten(fmt.Sprintf("<%d>ssi[%s]: %s", daemonFacility|p, s.name, text), maxKmsg)+"\n")
+	_, err := io.WriteString(s.log,
+		shorten(fmt.Sprintf("<%d>ssi[%s]: %s", daemonFacility|p, s.name, text), maxKmsg)+"\n")
 	if operator && s.console != nil && !s.shown(p) {
 		s.console(fmt.Sprintf("[%8.2f] %s: %s\r\n", sinceKernel().Seconds(), s.name, shorten(text, maxKmsg)))
 	}

@@ -26,7 +26,9 @@ func (b *boot) checkMemory(context.Context, func(string)) (string, error) {
 		return "", err
 	}
 	if total < leastMemory {
-		return "", fmt.Errorf("this machine has %d MiB of memory, a node needs %d: programs may be killed at any time; give it more", total>>20, leastMemory>>20)
+		return "",
+			fmt.Errorf("this machine has %d MiB of memory, a node needs %d: programs may be killed at any time; "+
+				"give it more", total>>20, leastMemory>>20)
 	}
 	return fmt.Sprintf("%d MiB", total>>20), nil
 }

@@ -122,7 +122,8 @@ func (b *boot) kindOf(device, wanted string) ([]string, error) {
 // cannot ask modprobe(8) where there is none. An error shows when mounting.
 func (b *boot) load(ctx context.Context, kind string) {
 	text, err := os.ReadFile("/proc/filesystems")
-	if b.o.Load == nil || err != nil || slices.Contains(kinds(string(text), true), kind) || slices.Contains(kinds(string(text), false), kind) {
+	if b.o.Load == nil || err != nil || slices.Contains(kinds(string(text), true), kind) ||
+		slices.Contains(kinds(string(text), false), kind) {
 		return
 	}
 	if err := b.o.Load(ctx, "fs-"+kind); err != nil {
@@ -131,7 +132,8 @@ func (b *boot) load(ctx context.Context, kind string) {
 }
 
 // mountDevice mounts a device, trying the types in turn.
-func (b *boot) mountDevice(ctx context.Context, device, dir string, kinds []string, flags uintptr, data string) (kind string, err error) {
+func (b *boot) mountDevice(ctx context.Context, device, dir string, kinds []string, flags uintptr,
+	data string) (kind string, err error) {
 	for _, kind := range kinds {
 		b.load(ctx, kind)
 		err = unix.Mount(device, dir, kind, flags, data)
@@ -152,7 +154,8 @@ func (b *boot) mountDevice(ctx context.Context, device, dir string, kinds []stri
 	case len(kinds) == 1 && errors.Is(err, unix.ENODEV):
 		return "", fmt.Errorf("mount %s on %s: this kernel has no driver for %s: %w", device, dir, kinds[0], err)
 	}
-	return "", fmt.Errorf("mount %s on %s: there is no file system that this kernel knows (tried %s): %w", device, dir, strings.Join(kinds, " "), err)
+	return "", fmt.Errorf("mount %s on %s: there is no file system that this kernel knows (tried %s): %w", device, dir,
+		strings.Join(kinds, " "), err)
 }
 
 // mountEntry mounts one line of fstab(5). What is mounted already is left alone, but

@@ -60,7 +60,8 @@ func watchButtons(ctx context.Context, log *slog.Logger, configured string) {
 	if e == 0 {
 		return
 	}
-	b := buttons{dev: "/dev", sys: "/sys", log: log, what: e, end: func(e keeper.Ending) error { return EndMachine(e, false) }}
+	b := buttons{dev: "/dev", sys: "/sys", log: log, what: e,
+		end: func(e keeper.Ending) error { return EndMachine(e, false) }}
 	b.run(ctx)
 }
 
@@ -170,7 +171,8 @@ func (b *buttons) look() {
 		}
 		if len(b.devices) >= maxButtons {
 			if !b.full {
-				b.log.Warn("this machine has more power buttons than are watched", "op", "power button", "watched", maxButtons)
+				b.log.Warn("this machine has more power buttons than are watched", "op", "power button",
+					"watched", maxButtons)
 			}
 			b.full = true
 			return

@@ -28,7 +28,8 @@ func powerPressed(b []byte) (bool, error) {
 		return false, fmt.Errorf("%d bytes are no input events, which have %d each", len(b), inputEventSize)
 	}
 	for e := range slices.Chunk(b, inputEventSize) {
-		kind, code, value := binary.NativeEndian.Uint16(e[16:]), binary.NativeEndian.Uint16(e[18:]), binary.NativeEndian.Uint32(e[20:])
+		kind, code, value := binary.NativeEndian.Uint16(e[16:]), binary.NativeEndian.Uint16(e[18:]),
+			binary.NativeEndian.Uint32(e[20:])
 		if kind == evKey && (code == keyPower || code == keyPower2) && value == 1 {
 			return true, nil
 		}
@@ -57,7 +58,8 @@ func hasPowerKey(keys string) (bool, error) {
 	for i, w := range words {
 		bits, err := strconv.ParseUint(w, 16, 64)
 		if err != nil {
-			return false, fmt.Errorf("the keys of an input device: %s: no hexadecimal number of 64 bits", cut(strconv.Quote(w)))
+			return false, fmt.Errorf("the keys of an input device: %s: no hexadecimal number of 64 bits",
+				cut(strconv.Quote(w)))
 		}
 		for _, key := range []int{keyPower, keyPower2} {
 			has = has || i == key/64 && bits>>(key%64)&1 == 1

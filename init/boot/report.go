@@ -99,7 +99,8 @@ func (b *boot) earlier(stage string) []Phase {
 		phases = append(phases, p)
 	}
 	if len(phases) == 0 {
-		phases = append(phases, Phase{Name: kernelPhase, What: "the kernel, until the role boot", State: Done, Took: sinceKernel()})
+		phases = append(phases,
+			Phase{Name: kernelPhase, What: "the kernel, until the role boot", State: Done, Took: sinceKernel()})
 	}
 	return phases
 }

@@ -66,7 +66,8 @@ func (b *boot) findRoot(ctx context.Context, say func(string)) (string, error) {
 	}
 	device, err := b.device(ctx, rootSpec(b.cmdline), say)
 	if err != nil {
-		return "", fmt.Errorf("root=%s: %w; is root= of the kernel command line right, and the disk in order?", rootSpec(b.cmdline), err)
+		return "", fmt.Errorf("root=%s: %w; is root= of the kernel command line right, and the disk in order?",
+			rootSpec(b.cmdline), err)
 	}
 	b.root.device = device
 	if err := b.probeRoot(); err != nil {
@@ -134,7 +135,9 @@ func (b *boot) mountRoot(ctx context.Context, _ func(string)) (string, error) {
 		}
 		kind, err := b.mountDevice(ctx, b.root.device, NewRoot, b.root.kinds, flags, data)
 		if err != nil {
-			return "", fmt.Errorf("%w; is root=%s of the kernel command line right, and the disk in order? rootfstype= tells its type", err, rootSpec(b.cmdline))
+			return "",
+				fmt.Errorf("%w; is root=%s of the kernel command line right, "+
+					"and the disk in order? rootfstype= tells its type", err, rootSpec(b.cmdline))
 		}
 		b.root.kinds = []string{kind}
 	}
@@ -145,7 +148,8 @@ func (b *boot) mountRoot(ctx context.Context, _ func(string)) (string, error) {
 	if err := b.o.PID1.SwitchRoot(program); err != nil {
 		return "", fmt.Errorf("continue in %s: %w", b.root.device, err)
 	}
-	return fmt.Sprintf("%s (%s), continuing with its %s", b.root.device, strings.Join(b.root.kinds, ","), program), errStop
+	return fmt.Sprintf("%s (%s), continuing with its %s", b.root.device, strings.Join(b.root.kinds, ","),
+		program), errStop
 }
 
 // initOf is the init program of a root file system: init= of the kernel command

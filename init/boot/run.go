@@ -189,8 +189,10 @@ func (b *boot) readFstab() {
 // is left to the init there, which may be a foreign one.
 func (b *boot) initramfs() []step {
 	return []step{
-		{name: "modules", what: "drivers of the devices", limit: time.Minute, skip: absent(b.o.Coldplug == nil), do: b.coldplug(true)},
-		{name: "root-device", what: "device of the root file system", fatal: true, limit: rootLimit(b.cmdline), do: b.findRoot},
+		{name: "modules", what: "drivers of the devices", limit: time.Minute, skip: absent(b.o.Coldplug == nil),
+			do: b.coldplug(true)},
+		{name: "root-device", what: "device of the root file system", fatal: true, limit: rootLimit(b.cmdline),
+			do: b.findRoot},
 		{name: "clock", what: "not before this binary was built", limit: 5 * time.Second, do: b.setClock},
 		{name: "root-check", what: "check of the root file system", fatal: true, do: b.checkNewRoot},
 		{name: "root", what: "the root file system", fatal: true, limit: time.Minute, do: b.mountRoot},
@@ -217,23 +219,32 @@ func (b *boot) system() []step {
 		return ""
 	}
 	return []step{
-		{name: "modules", what: "drivers of the devices", limit: time.Minute, skip: absent(b.o.Coldplug == nil), do: b.coldplug(b.needsDisks())},
+		{name: "modules", what: "drivers of the devices", limit: time.Minute, skip: absent(b.o.Coldplug == nil),
+			do: b.coldplug(b.needsDisks())},
 		{name: "memory", what: "enough memory for a node", limit: 5 * time.Second, do: b.checkMemory},
 		{name: "watchdog", what: "hardware watchdog", limit: 10 * time.Second, skip: b.skipWatchdog, do: b.watchdog},
 		{name: "hostname", what: "name of the machine", limit: 5 * time.Second, do: b.setHostname},
 		{name: "clock", what: "not before the last shutdown", limit: 5 * time.Second, do: b.setClock},
 		{name: "sysctl", what: "kernel settings", limit: 30 * time.Second, do: b.sysctls},
-		{name: "root-check", what: "check of the root file system", fatal: true, skip: b.skipRootCheck, do: b.checkRoot},
-		{name: "root", what: "root file system for writing", needs: []string{"root-check"}, fatal: true, limit: time.Minute, skip: memory, do: b.remountRoot},
+		{name: "root-check", what: "check of the root file system", fatal: true, skip: b.skipRootCheck,
+			do: b.checkRoot},
+		{name: "root", what: "root file system for writing", needs: []string{"root-check"}, fatal: true,
+			limit: time.Minute, skip: memory, do: b.remountRoot},
 		{name: "runtime", what: "links and files in /dev and /run", limit: 5 * time.Second, do: b.makeRuntime},
-		{name: "volumes", what: "logical volumes", needs: []string{"root"}, limit: time.Minute, skip: absent(b.o.Volumes == nil), do: b.activateVolumes},
-		{name: "mounts", what: "file systems of /etc/fstab", needs: []string{"root"}, fatal: true, skip: nothing(b.fstab, false),
-			do: func(ctx context.Context, say func(string)) (string, error) { return b.mountAll(ctx, false, say) }},
+		{name: "volumes", what: "logical volumes", needs: []string{"root"}, limit: time.Minute,
+			skip: absent(b.o.Volumes == nil), do: b.activateVolumes},
+		{name: "mounts", what: "file systems of /etc/fstab", needs: []string{"root"}, fatal: true,
+			skip: nothing(b.fstab, false),
+			do: func(ctx context.Context, say func(string)) (string, error) {
+				return b.mountAll(ctx, false, say)
+			}},
 		{name: "entropy", what: "random seed", needs: []string{"root"}, limit: 10 * time.Second, do: b.loadSeed},
 		{name: "swap", what: "swap areas", limit: deviceTime, do: b.swapOn},
-		{name: "network", what: "interfaces and addresses", limit: time.Minute, skip: absent(b.o.Network == nil), do: b.o.Network},
-		{name: "net-mounts", what: "file systems over the network", needs: []string{"network"}, skip: nothing(b.fstab, true),
-			do: func(ctx context.Context, say func(string)) (string, error) { return b.mountAll(ctx, true, say) }},
+		{name: "network", what: "interfaces and addresses", limit: time.Minute, skip: absent(b.o.Network == nil),
+			do: b.o.Network},
+		{name: "net-mounts", what: "file systems over the network", needs: []string{"network"},
+			skip: nothing(b.fstab, true),
+			do:   func(ctx context.Context, say func(string)) (string, error) { return b.mountAll(ctx, true, say) }},
 	}
 }
 
@@ -270,7 +281,8 @@ func watchdogTime(c CommandLine, configured time.Duration) (time.Duration, error
 	}
 	t, err := time.ParseDuration(v)
 	if err != nil || t < config.MinWatchdog || t > config.MaxWatchdog {
-		return 0, fmt.Errorf("ssi.watchdog=%s: it is a time from %s to %s, or off", cut(v), config.MinWatchdog, config.MaxWatchdog)
+		return 0, fmt.Errorf("ssi.watchdog=%s: it is a time from %s to %s, or off", cut(v), config.MinWatchdog,
+			config.MaxWatchdog)
 	}
 	return t, nil
 }

@@ -31,7 +31,8 @@ func (b *boot) setHostname(context.Context, func(string)) (string, error) {
 	}
 	// See hostname(7).
 	if len(name) > 64 || !regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]*[A-Za-z0-9])?$`).MatchString(name) {
-		return "", fmt.Errorf("%q cannot be the name of a machine: letters, digits, - and . are allowed, at most 64", name)
+		return "", fmt.Errorf("%q cannot be the name of a machine: letters, digits, - and . are allowed, at most 64",
+			name)
 	}
 	if err := unix.Sethostname([]byte(name)); err != nil {
 		return "", fmt.Errorf("set the host name %s: %w", name, err)

@@ -103,12 +103,14 @@ func (b *boot) emergency(ctx context.Context, step string, why error) {
 		tty, err = os.OpenFile(b.o.Console, os.O_RDWR|unix.O_NOCTTY, 0)
 	}
 	if err == nil {
-		line("A shell follows. When it ends (exit, or Ctrl-D), %q is tried again; `ssi reboot` starts the machine anew.", step)
+		line("A shell follows. When it ends (exit, or Ctrl-D), %q is tried again; "+
+			"`ssi reboot` starts the machine anew.", step)
 		err = onTerminal(ctx, tty, argv, shellEnv("linux"))
 		_ = tty.Close()
 	}
 	if err != nil {
-		line("There can be no shell: %s. %q is tried again in %s; Ctrl-Alt-Del starts the machine anew.", cut(err.Error()), step, noShellTime)
+		line("There can be no shell: %s. %q is tried again in %s; Ctrl-Alt-Del starts the machine anew.",
+			cut(err.Error()), step, noShellTime)
 		select {
 		case <-time.After(noShellTime):
 		case <-ctx.Done():

@@ -92,7 +92,8 @@ func sysctlFiles(dirs []string) []string {
 
 // sysctls applies sysctl.d(5), and /etc/sysctl.conf after it.
 func (b *boot) sysctls(context.Context, func(string)) (string, error) {
-	files := sysctlFiles([]string{"/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d", "/lib/sysctl.d"})
+	files := sysctlFiles([]string{"/etc/sysctl.d", "/run/sysctl.d", "/usr/local/lib/sysctl.d", "/usr/lib/sysctl.d",
+		"/lib/sysctl.d"})
 	return applySysctls("/proc/sys", append(files, "/etc/sysctl.conf"))
 }
 
@@ -103,7 +104,8 @@ func applySysctls(root string, files []string) (string, error) {
 	var errs []error
 	for _, file := range files {
 		info, err := os.Stat(file)
-		if errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() { // a link to /dev/null masks a file
+		if errors.Is(err, fs.ErrNotExist) || err == nil && !info.Mode().IsRegular() {
+			// a link to /dev/null masks a file
 			continue
 		}
 		if err == nil && info.Size() > maxSysctlFile {

@@ -53,9 +53,11 @@ GRUB_DEFAULT=ssi
 // for the operator.
 func bootItems(d *disk, asDefault bool) (items []item, notes []string) {
 	if d.isFile("/etc/grub.d/10_linux") {
-		items = append(items, item{kind: kindFile, path: grubEntry, content: []byte(grubScript), mode: 0o755, menu: true})
+		items = append(items,
+			item{kind: kindFile, path: grubEntry, content: []byte(grubScript), mode: 0o755, menu: true})
 		if asDefault {
-			items = append(items, item{kind: kindFile, path: grubDefault, content: []byte(grubDefaultText), mode: 0o644, menu: true})
+			items = append(items,
+				item{kind: kindFile, path: grubDefault, content: []byte(grubDefaultText), mode: 0o644, menu: true})
 		}
 	}
 	for _, dir := range []string{"/boot/efi/loader/entries", "/efi/loader/entries", "/boot/loader/entries"} {
@@ -64,7 +66,8 @@ func bootItems(d *disk, asDefault bool) (items []item, notes []string) {
 			continue
 		}
 		items = append(items, item{kind: kindFile, path: dir + "/ssi.conf", content: []byte(text), mode: 0o644})
-		notes = append(notes, "the entry of systemd-boot is for the kernel of "+from+": run ssi install again after a new kernel")
+		notes = append(notes,
+			"the entry of systemd-boot is for the kernel of "+from+": run ssi install again after a new kernel")
 		if asDefault {
 			notes = append(notes, "make it the default of systemd-boot with: bootctl set-default ssi.conf")
 		}
@@ -73,13 +76,15 @@ func bootItems(d *disk, asDefault bool) (items []item, notes []string) {
 	if t, err := d.look(extlinux); err == nil && t.kind == kindFile {
 		switch text, ok := extlinuxEntry(string(t.content), asDefault); {
 		case ok:
-			items = append(items, item{kind: kindFile, path: extlinux, content: []byte(text), mode: t.mode, edit: true})
+			items = append(items,
+				item{kind: kindFile, path: extlinux, content: []byte(text), mode: t.mode, edit: true})
 		case !strings.Contains(string(t.content), argument):
 			notes = append(notes, extlinux+" has no entry that could be copied: add one with "+argument)
 		}
 	}
 	if len(items) == 0 && len(notes) == 0 {
-		notes = append(notes, "no boot loader was found (grub, systemd-boot, extlinux): add a second entry with the same kernel and arguments, and "+argument)
+		notes = append(notes, "no boot loader was found (grub, systemd-boot, extlinux): "+
+			"add a second entry with the same kernel and arguments, and "+argument)
 	}
 	return items, notes
 }

@@ -35,8 +35,11 @@ func check(d *disk, o Options, items []item) (problems, notes []string) {
 	}
 	problems = append(problems, checkKernel(d, o)...)
 	if owner := packaged(d); owner != "" {
-		if there, err := d.look(Program); err != nil || there.hash() != (thing{kind: kindFile, content: o.Binary}).hash() {
-			problems = append(problems, fmt.Sprintf("%s belongs to the package %s and is another version: run that one, or remove the package first", Program, owner))
+		if there, err := d.look(Program); err != nil ||
+			there.hash() != (thing{kind: kindFile, content: o.Binary}).hash() {
+			problems = append(problems,
+				fmt.Sprintf("%s belongs to the package %s and is another version: "+
+					"run that one, or remove the package first", Program, owner))
 		}
 	}
 	for _, i := range items {
@@ -64,7 +67,9 @@ func checkKernel(d *disk, o Options) (problems []string) {
 	case newest == "":
 		problems = append(problems, "there is no kernel (vmlinuz-*) in /boot: install linux-image-amd64")
 	case ok && (major < minMajor || major == minMajor && minor < minMinor):
-		problems = append(problems, fmt.Sprintf("the newest kernel in /boot is %s: %d.%d or newer is needed; Debian 12 has it in bookworm-backports: apt install -t bookworm-backports linux-image-amd64", newest, minMajor, minMinor))
+		problems = append(problems, fmt.Sprintf("the newest kernel in /boot is %s: %d.%d or newer is needed; "+
+			"Debian 12 has it in bookworm-backports: apt install -t bookworm-backports linux-image-amd64", newest,
+			minMajor, minMinor))
 	}
 	return problems
 }
@@ -153,7 +158,8 @@ func checkSpace(d *disk, items []item) (problems []string) {
 		r.need, r.free = r.need+need[dir], fs.Bavail*uint64(fs.Bsize)
 		systems[fs.Fsid] = r
 		if r.free < r.need+spare {
-			problems = append(problems, fmt.Sprintf("%s has %s free: %s are needed", dir, size(int(r.free)), size(int(r.need+spare))))
+			problems = append(problems,
+				fmt.Sprintf("%s has %s free: %s are needed", dir, size(int(r.free)), size(int(r.need+spare))))
 		}
 	}
 	return problems

@@ -100,7 +100,8 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 				return err
 			}
 			updatePAM(cmd.Context(), env, o.Root)
-			_, err = fmt.Fprintln(env.Out, "Choose the boot entry ssi at the next start; `ssi uninstall` takes everything back.")
+			_, err = fmt.Fprintln(env.Out,
+				"Choose the boot entry ssi at the next start; `ssi uninstall` takes everything back.")
 			return err
 		},
 	}
@@ -112,7 +113,8 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 	f.BoolVar(&noCluster, "no-cluster", false, "found no cluster: cluster init or cluster join follows")
 	f.BoolVar(&hooks, "hooks", false, "only write the files for other programs")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
-	f.StringVar(&founding.Addr, "addr", "", "`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
+	f.StringVar(&founding.Addr, "addr", "",
+		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&man, "man", "", "also install the man pages in `DIR`, as made by make man")
 	f.StringVar(&binary, "program", "", "install `FILE` instead of the program that runs")
 	for _, other := range []string{"dry-run", "default", "share"} {
@@ -145,7 +147,8 @@ first.`,
 			}
 			if o.Root == "/" {
 				if !o.DryRun && bootedWithSSI() {
-					return errors.New("ssi is the init of this running system: boot the other entry first; nothing was changed")
+					return errors.New("ssi is the init of this running system: boot the other entry first; " +
+						"nothing was changed")
 				}
 				o.Update = runUpdateGrub(env)
 			}
@@ -170,7 +173,8 @@ first.`,
 	return applet.Manual(cmd, exitInstall, "ssi-install(1)")
 }
 
-const exitInstall = "0 done, or there was nothing to do\n1 it is refused or failed, with the reason\n2 the command line makes no sense"
+const exitInstall = "0 done, or there was nothing to do\n1 it is refused or failed, with the reason\n" +
+	"2 the command line makes no sense"
 
 // checkRoot refuses what is no root directory, and others than root on a machine
 // that runs.
@@ -267,9 +271,11 @@ func bootedWithSSI() bool {
 // confirmPurge asks for the word.
 func confirmPurge(env Env) error {
 	if !env.Terminal {
-		return applet.Usagef("--purge removes the keys of the cluster for ever and there is no terminal to ask at: say --yes if that is meant")
+		return applet.Usagef("--purge removes the keys of the cluster for ever and there is no terminal to ask at: " +
+			"say --yes if that is meant")
 	}
-	fmt.Fprintf(env.Err, "This removes the state and the keys of the cluster of this machine for ever.\nType purge to go on: ")
+	fmt.Fprintf(env.Err,
+		"This removes the state and the keys of the cluster of this machine for ever.\nType purge to go on: ")
 	line, err := bufio.NewReader(io.LimitReader(env.In, 100)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err

@@ -27,7 +27,8 @@ func isExample(d *disk, o Options) (bool, error) {
 func configure(d *disk, o Options) (text []byte, c config.Config, notes []string, err error) {
 	if text = o.Config; o.Share {
 		text = []byte(strings.NewReplacer(
-			"\nroot = \"local\"\n", "\nroot = \"nfs\"\n", "\nservices = false\n", "\nservices = true\n").Replace(string(text)))
+			"\nroot = \"local\"\n", "\nroot = \"nfs\"\n", "\nservices = false\n",
+			"\nservices = true\n").Replace(string(text)))
 	}
 	there, err := d.look(configFile)
 	if err != nil {
@@ -42,7 +43,8 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 		return nil, c, nil, fmt.Errorf("nothing was changed: %w", err)
 	}
 	if o.Share && (c.Root != config.RootNFS || !c.Machine.Services) {
-		return nil, c, nil, fmt.Errorf(`nothing was changed: --share: %s is yours: write root = "nfs" there, and services = true in [machine]`, configFile)
+		return nil, c, nil,
+			fmt.Errorf(`nothing was changed: --share: %s is yours: write root = "nfs" there, and services = true in [machine]`, configFile)
 	}
 	if len(c.Interfaces) > 0 {
 		return text, c, nil, nil
@@ -53,22 +55,26 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	}
 	n, err := o.Network()
 	if err != nil {
-		return text, c, []string{without + fmt.Sprintf("write one before you boot with ssi; how it is now could not be found out: %v", err)}, nil
+		return text, c, []string{without +
+			fmt.Sprintf("write one before you boot with ssi; how it is now could not be found out: %v", err)}, nil
 	}
 	tables, notes := n.tables(addrOf(o.Addr))
 	lines := tomlOf(tables)
 	if len(tables) == 0 {
-		return text, c, append(notes, without+"this machine has no address now that could be kept; write one before you boot with ssi"), nil
+		return text, c, append(notes,
+			without+"this machine has no address now that could be kept; write one before you boot with ssi"), nil
 	}
 	whole = strings.TrimRight(whole, "\n") + "\n" + networkHead + "\n" + lines
 	kept, err := config.Parse(configFile, whole)
 	if err != nil {
-		return text, c, append(notes, without+fmt.Sprintf("write one before you boot with ssi; what it has now cannot be kept: %v", err)), nil
+		return text, c, append(notes,
+			without+fmt.Sprintf("write one before you boot with ssi; what it has now cannot be kept: %v", err)), nil
 	}
 	if exists {
 		return text, c, append(notes, without+"add these lines, which keep it as it is now:"+indent(lines)), nil
 	}
-	return []byte(whole), kept, append(notes, configFile+" keeps the network as it is now; look whether that is what you want:"+indent(lines)), nil
+	return []byte(whole), kept, append(notes,
+		configFile+" keeps the network as it is now; look whether that is what you want:"+indent(lines)), nil
 }
 
 // indent sets lines off from the text before them.

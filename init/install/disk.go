@@ -253,6 +253,7 @@ func workOn(doing, dir string, step func() error, f func(*disk) error) (err erro
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return fmt.Errorf("another install or uninstall works on it: lock %s: %w", path.Dir(StateDir), err)
 	}
-	defer unix.Flock(int(lock.Fd()), unix.LOCK_UN) //nolint:errcheck // closing is not enough: a child that was just forked has the file, too
+	// Closing is not enough: a child that was just forked has the file, too.
+	defer func() { _ = unix.Flock(int(lock.Fd()), unix.LOCK_UN) }()
 	return f(&disk{root: root, step: step})
 }

@@ -36,8 +36,8 @@ func installHooks(ctx context.Context, env Env, root string) error {
 	return nil
 }
 
-// updatePAM has the system in root use the profile of ssi for PAM if that is there, and forget it otherwise. People log
-// in either way.
+// updatePAM has the system in root use the profile of ssi for PAM if that is there, and forget it otherwise. People
+// log in either way.
 func updatePAM(ctx context.Context, env Env, root string) {
 	const program = "/usr/sbin/pam-auth-update"
 	if _, err := os.Stat(filepath.Join(root, program)); err != nil {
@@ -50,6 +50,7 @@ func updatePAM(ctx context.Context, env Env, root string) {
 	cmd := exec.CommandContext(ctx, program, "--package")
 	cmd.Env = append(os.Environ(), "DEBIAN_FRONTEND=noninteractive")
 	if out, err := cmd.CombinedOutput(); err != nil {
-		fmt.Fprintf(env.Err, "%s --package: %v: %.200q; run it by hand: it sets up what logins by ssh see\n", program, err, out)
+		fmt.Fprintf(env.Err, "%s --package: %v: %.200q; run it by hand: it sets up what logins by ssh see\n",
+			program, err, out)
 	}
 }

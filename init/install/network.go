@@ -108,7 +108,9 @@ func (n Network) tables(host netip.Addr) (tables []config.Interface, notes []str
 	wanted := map[string]bool{}
 	for _, l := range n.Links {
 		if why := n.unable(l); why != "" {
-			notes = append(notes, fmt.Sprintf("%s, which has %s, is %s: ssi does not configure that, and it is missing once ssi is init", l.Name, l.has(), why))
+			notes = append(notes,
+				fmt.Sprintf("%s, which has %s, is %s: ssi does not configure that, and it is missing once ssi is init",
+					l.Name, l.has(), why))
 			continue
 		}
 		if kind, _ := l.rank(); kind < 0 {
@@ -156,7 +158,8 @@ func (n Network) unable(l Link) string {
 		return ""
 	}
 	// The networks of containers and virtual machines are their programs' business.
-	if _, ok := l.defaultMetric(); !ok && !slices.ContainsFunc(n.Links, func(m Link) bool { return m.Master == l.Name && m.Kind == "" }) {
+	if _, ok := l.defaultMetric(); !ok &&
+		!slices.ContainsFunc(n.Links, func(m Link) bool { return m.Master == l.Name && m.Kind == "" }) {
 		return ""
 	}
 	return "a " + l.Kind
@@ -227,7 +230,9 @@ func (n Network) addRoutes(t *config.Interface, l Link) {
 			continue
 		}
 		seen[r.To] = true
-		reachable := slices.ContainsFunc(l.Addrs, func(p netip.Prefix) bool { return p.Contains(r.Via) && p.Addr() != r.Via })
+		reachable := slices.ContainsFunc(l.Addrs, func(p netip.Prefix) bool {
+			return p.Contains(r.Via) && p.Addr() != r.Via
+		})
 		if r.To.Bits() == 0 && reachable && t.Gateway == "" && r.To.Addr().Is4() {
 			t.Gateway = r.Via.String()
 			continue

@@ -108,8 +108,10 @@ func plan(d *disk, o Options) (items []item, c config.Config, notes []string, er
 	if err != nil {
 		return nil, c, nil, err
 	}
-	items = append(items, item{kind: kindFile, path: configFile, content: text, mode: 0o644, once: !example, take: example})
-	items = append(items, item{kind: kindDir, path: NetbootIn, mode: 0o755}, item{kind: kindDir, path: ClusterIn, mode: 0o755})
+	items = append(items,
+		item{kind: kindFile, path: configFile, content: text, mode: 0o644, once: !example, take: example})
+	items = append(items, item{kind: kindDir, path: NetbootIn, mode: 0o755},
+		item{kind: kindDir, path: ClusterIn, mode: 0o755})
 	boot, more := bootItems(d, o.Default)
 	return append(items, boot...), c, append(notes, more...), nil
 }
@@ -123,7 +125,8 @@ func programItems(d *disk, o Options) ([]item, error) {
 	var items []item
 	bin := item{kind: kindFile, path: Program, content: o.Binary, mode: 0o755, take: true}
 	if old.kind == kindFile && old.hash() != bin.hash() {
-		items = append(items, item{kind: kindFile, path: Program + ".old", content: old.content, mode: old.mode, take: true})
+		items = append(items,
+			item{kind: kindFile, path: Program + ".old", content: old.content, mode: old.mode, take: true})
 	}
 	items = append(items, bin)
 	for _, name := range o.Links {
@@ -211,7 +214,8 @@ func preview(d *disk, o Options, items []item) error {
 		}
 	}
 	if o.Found != nil && !d.isFile(clusterFile) {
-		fmt.Fprintf(o.Out, "would found  a cluster whose first node is this machine, at %s, in %s/\n", o.addr, StateDir)
+		fmt.Fprintf(o.Out, "would found  a cluster whose first node is this machine, at %s, in %s/\n",
+			o.addr, StateDir)
 	}
 	if menu {
 		fmt.Fprintf(o.Out, "would run    update-grub\n")
@@ -272,7 +276,8 @@ func apply(ctx context.Context, d *disk, o Options, items []item) error {
 			return fmt.Errorf("interrupted: run it again to finish, or ssi uninstall: %w", err)
 		}
 		if err := put(d, o, r, i); err != nil {
-			return fmt.Errorf("%s: %w; what was done is recorded: run it again to finish, or ssi uninstall", i.path, err)
+			return fmt.Errorf("%s: %w; what was done is recorded: run it again to finish, or ssi uninstall", i.path,
+				err)
 		}
 	}
 	if o.Found != nil {

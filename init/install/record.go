@@ -82,7 +82,8 @@ func readRecord(d *disk) (*record, error) {
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w; without it nobody knows what to undo: restore it from a backup, or remove it to keep what is installed", recordFile, err)
+		return nil, fmt.Errorf("%s: %w; without it nobody knows what to undo: "+
+			"restore it from a backup, or remove it to keep what is installed", recordFile, err)
 	}
 	return &r, nil
 }

@@ -203,6 +203,7 @@ func end(d *disk, o UndoOptions, r *record) error {
 	if !ours {
 		return d.remove(recordFile)
 	}
-	_, err := fmt.Fprintf(o.Out, "kept         %s/ with the state of the cluster: ssi uninstall --purge removes it\n", StateDir)
+	_, err := fmt.Fprintf(o.Out, "kept         %s/ with the state of the cluster: ssi uninstall --purge removes it\n",
+		StateDir)
 	return err
 }

@@ -29,7 +29,9 @@ const (
 // end, with its exit status. hangUp ends the logins that were let into the process space, which ends then.
 func Adopt(c Config, hangUp func() error) int {
 	if _, err := os.Stat(units); err != nil { // as sd_booted(3) asks
-		Fail(c.Log, errors.New("the init of this machine is neither ssi nor systemd: set `services = false` in [machine] of ssi.toml"))
+		Fail(c.Log,
+			errors.New("the init of this machine is neither ssi nor systemd: "+
+				"set `services = false` in [machine] of ssi.toml"))
 		return boot.StatusNoLogin
 	}
 	ctx, cancel := signal.NotifyContext(context.Background(), unix.SIGTERM)

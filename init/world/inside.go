@@ -91,7 +91,8 @@ func reap(signals <-chan os.Signal) {
 
 // begin starts the services when it is time to, and returns only if that fails.
 func begin(log *slog.Logger, root Root) error {
-	for !root.There() || exists(heldFile) || exists(keeper.EndMark) || !exists(filepath.Join(keeper.RunDir, keeper.Socket)) {
+	for !root.There() || exists(heldFile) || exists(keeper.EndMark) ||
+		!exists(filepath.Join(keeper.RunDir, keeper.Socket)) {
 		time.Sleep(startPoll)
 	}
 	keep, err := keeper.Dial(log)
@@ -135,7 +136,8 @@ func become(systemd string, root Root) error {
 		beOrdinary()
 	}
 	argv := []string{"/sbin/init", "--show-status=no", "--log-target=journal-or-kmsg"} // as on a machine
-	if root.Kind == RootTaken { // the disks of fstab(5) are those of the node that serves the root
+	if root.Kind == RootTaken {
+		// the disks of fstab(5) are those of the node that serves the root
 		argv = append(argv, "fstab=no")
 	}
 	proc.DefaultSignals()

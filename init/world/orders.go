@@ -25,7 +25,8 @@ const (
 // offerOrders writes the unit; args are those of the role.
 func offerOrders(exe, args string) error {
 	const unit = "[Unit]\nDescription=Orders for services on all nodes\nDefaultDependencies=no\nIgnoreOnIsolate=yes\n"
-	const listen = "[Socket]\nListenStream=" + service.RelaySocket + "\nListenStream=" + service.HereSocket + "\nSocketMode=0600\n"
+	const listen = "[Socket]\nListenStream=" + service.RelaySocket + "\nListenStream=" + service.HereSocket +
+		"\nSocketMode=0600\n"
 	return errors.Join(
 		write(filepath.Join(units, ordersUnit+".socket"), unit+listen, 0o644),
 		write(filepath.Join(units, ordersUnit+".service"),

@@ -96,8 +96,10 @@ func (c Config) crashed(end outcome, crashes int) {
 		_ = os.WriteFile(heldFile, nil, 0o644) // else it is tried again
 		time.Sleep(respawnTime)                // what ends the world may be something else
 	}
-	Fail(c.Log, fmt.Errorf("systemd ended (%v), and all programs of this node with it; `journalctl _PID=1` or `dmesg` has why; %s",
-		proc.Describe(end.first), next))
+	Fail(c.Log,
+		fmt.Errorf("systemd ended (%v), and all programs of this node with it; "+
+			"`journalctl _PID=1` or `dmesg` has why; %s",
+			proc.Describe(end.first), next))
 }
 
 // Resume has a systemd start that has crashed too often.
@@ -127,7 +129,8 @@ func (c Config) once(ctx context.Context) (end outcome, err error) {
 		return end, err
 	}
 	defer func() { _ = r.Close() }()
-	first, err := c.start(sys.Program{Argv: []string{"ssi", "world", ArgInside}, Env: env, Files: []int{0, 1, 2, int(w.Fd())}})
+	first, err := c.start(sys.Program{Argv: []string{"ssi", "world", ArgInside}, Env: env,
+		Files: []int{0, 1, 2, int(w.Fd())}})
 	_ = w.Close()
 	if err != nil {
 		return end, err
@@ -137,7 +140,8 @@ func (c Config) once(ctx context.Context) (end outcome, err error) {
 		end.first = await(first)
 	}()
 	_, _ = io.Copy(io.Discard, r) // until it has mounted /proc
-	init, err := c.start(sys.Program{Argv: []string{"ssi", "init"}, Env: env, Files: []int{0, 1, 2}, PID: keeper.WorldPID})
+	init, err := c.start(sys.Program{Argv: []string{"ssi", "init"}, Env: env, Files: []int{0, 1, 2},
+		PID: keeper.WorldPID})
 	if err != nil {
 		return end, err
 	}
@@ -161,7 +165,8 @@ func await(pid int) (ws unix.WaitStatus) {
 // start starts this program in the world, which ends with the calling thread.
 func (c Config) start(p sys.Program) (int, error) {
 	p.File = c.Exe
-	p.Steps = []sys.Call{{Nr: unix.SYS_SETSID}, {Nr: unix.SYS_PRCTL, Args: [6]uint64{unix.PR_SET_PDEATHSIG, uint64(unix.SIGKILL)}}}
+	p.Steps = []sys.Call{{Nr: unix.SYS_SETSID},
+		{Nr: unix.SYS_PRCTL, Args: [6]uint64{unix.PR_SET_PDEATHSIG, uint64(unix.SIGKILL)}}}
 	pid, pidfd, err := sys.Start(&p)
 	if err != nil {
 		return 0, fmt.Errorf("start %s: %w", c.Exe, err)
@@ -171,7 +176,8 @@ func (c Config) start(p sys.Program) (int, error) {
 
 // forget removes what an earlier world has left.
 func forget() (err error) {
-	for _, old := range []string{"/run/systemd", service.RelaySocket, service.HereSocket, service.SystemdSocket, runsFile,
+	for _, old := range []string{"/run/systemd", service.RelaySocket, service.HereSocket,
+		service.SystemdSocket, runsFile,
 		api.RootMark, keeper.EndMark, filepath.Join(keeper.RunDir, keeper.Socket)} {
 		err = errors.Join(err, os.RemoveAll(old))
 	}

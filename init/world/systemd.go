@@ -41,8 +41,8 @@ func systemdIn(root string) (path string, err error) {
 	return "", fmt.Errorf("%w: install systemd-sysv, %s", ErrNoSystemd, without)
 }
 
-// versionIn is that of the systemd in a directory, by the name of its library; 0 for those from 252 on, which have that
-// elsewhere.
+// versionIn is that of the systemd in a directory, by the name of its library; 0 for those from 252 on, which have
+// that elsewhere.
 func versionIn(dir string) (version int) {
 	names, _ := filepath.Glob(dir + "/libsystemd-shared-*.so") // the pattern is valid
 	for _, name := range names {

@@ -64,11 +64,12 @@ exec /lib/systemd/system-generators/systemd-fstab-generator "$@"
 // masked is the units that ssi takes the place of.
 func masked() []string {
 	return []string{
-		"getty@.service", "getty-static.service", "serial-getty@.service", "console-getty.service", "container-getty@.service",
-		"networking.service", "systemd-networkd.service", "systemd-networkd.socket", "NetworkManager.service", "dhcpcd.service",
-		"systemd-timesyncd.service", "ntp.service", "ntpsec.service", "openntpd.service",
-		"ifup@.service", "dhcpcd@.service", "connman.service", "systemd-networkd-wait-online.service", "chrony-wait.service",
-		"systemd-machine-id-commit.service", "systemd-initctl.socket",
+		"getty@.service", "getty-static.service", "serial-getty@.service", "console-getty.service",
+		"container-getty@.service", "networking.service", "systemd-networkd.service", "systemd-networkd.socket",
+		"NetworkManager.service", "dhcpcd.service", "systemd-timesyncd.service", "ntp.service", "ntpsec.service",
+		"openntpd.service", "ifup@.service", "dhcpcd@.service", "connman.service",
+		"systemd-networkd-wait-online.service", "chrony-wait.service", "systemd-machine-id-commit.service",
+		"systemd-initctl.socket",
 	}
 }
 

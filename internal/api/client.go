@@ -67,7 +67,8 @@ func starter() string {
 func (c *Client) Close() error { return c.conn.Close() }
 
 // begin sends the call and makes ctx cut the connection when it ends.
-func (c *Client) begin(ctx context.Context, method string, params any, more, upgrade bool) (stop func() bool, err error) {
+func (c *Client) begin(ctx context.Context, method string, params any,
+	more, upgrade bool) (stop func() bool, err error) {
 	raw, err := json.Marshal(params)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", method, err)
@@ -178,8 +179,10 @@ func lost(ctx context.Context, method string, err error) error {
 	if ctx.Err() != nil {
 		return errno.New(errno.Timeout, method, 0, "%w", context.Cause(ctx))
 	}
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.EPIPE) || errors.Is(err, syscall.ECONNRESET) {
-		return errno.New(errno.Unavailable, method, 0, "the ssi daemon of this machine ended the connection (it is restarting or shutting down); try again")
+	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.EPIPE) ||
+		errors.Is(err, syscall.ECONNRESET) {
+		return errno.New(errno.Unavailable, method, 0,
+			"the ssi daemon of this machine ended the connection (it is restarting or shutting down); try again")
 	}
 	return errno.New(errno.Other, method, 0, "%w", err)
 }

@@ -12,14 +12,16 @@ const ExecRun = "ssi.exec.Run"
 // ExecRequest is the parameters of ExecRun. Strings are carried as bytes, each
 // ended by a NUL, because arguments and paths need not be UTF-8.
 type ExecRequest struct {
-	Node  id.Node `json:"node"`            // where; 0 is the caller's own node
-	Argv  []byte  `json:"argv"`            // at least one string
-	Path  []byte  `json:"path,omitempty"`  // the file to execute, with a slash; absent: found by the first of Argv
-	Env   []byte  `json:"env,omitempty"`   // NAME=value strings
-	Dir   []byte  `json:"dir"`             // absolute path, without a NUL
-	Umask uint16  `json:"umask"`           // 0 to 0o777
-	Term  *Term   `json:"term,omitempty"`  // present if the command shall have a terminal
-	Files uint8   `json:"files,omitempty"` // bit 0: no stdin; bit 1: stderr separate from the terminal; bit 2: the caller is in the background of its terminal; bit 3: the command shall have the caller's PID
+	Node  id.Node `json:"node"`           // where; 0 is the caller's own node
+	Argv  []byte  `json:"argv"`           // at least one string
+	Path  []byte  `json:"path,omitempty"` // the file to execute, with a slash; absent: found by the first of Argv
+	Env   []byte  `json:"env,omitempty"`  // NAME=value strings
+	Dir   []byte  `json:"dir"`            // absolute path, without a NUL
+	Umask uint16  `json:"umask"`          // 0 to 0o777
+	Term  *Term   `json:"term,omitempty"` // present if the command shall have a terminal
+	// bit 0: no stdin; bit 1: stderr separate from the terminal; bit 2: the caller is in the background of its
+	// terminal; bit 3: the command shall have the caller's PID
+	Files uint8 `json:"files,omitempty"`
 	// TTY is there if the command has no Term and the caller a controlling terminal.
 	TTY *TTY `json:"tty,omitempty"`
 	// Token is 16 random bytes, by which the caller can go on with the command when the

@@ -18,24 +18,28 @@ type method struct {
 // methods are all of the node daemon.
 func methods() []method {
 	return []method{
-		{MethodClusterStatus, StatusParams{}, ClusterStatus{}}, {MethodClusterHistory, HistoryParams{}, HistoryReply{}},
-		{MethodClusterWatch, WatchParams{}, ClusterEvent{}}, {MethodClusterSetState, SetStateParams{}, SetStateReply{}},
-		{MethodClusterShutdown, ShutdownParams{}, ShutdownReply{}}, {MethodClusterToken, TokenParams{}, TokenReply{}},
+		{MethodClusterStatus, StatusParams{}, ClusterStatus{}},
+		{MethodClusterHistory, HistoryParams{}, HistoryReply{}}, {MethodClusterWatch, WatchParams{}, ClusterEvent{}},
+		{MethodClusterSetState, SetStateParams{}, SetStateReply{}}, {MethodClusterShutdown, ShutdownParams{},
+			ShutdownReply{}}, {MethodClusterToken, TokenParams{}, TokenReply{}},
 		{MethodClusterRevoke, RevokeParams{}, RevokeReply{}}, {MethodClusterForce, ForceParams{}, ForceReply{}},
 		{MethodClusterRejoin, RejoinParams{}, RejoinReply{}},
 		{ExecRun, ExecRequest{}, ExecReply{}}, {ExecResume, ExecResumption{}, struct{}{}},
-		{MethodMachineList, MachineListParams{}, MachineListReply{}}, {MethodMachineAdd, MachineAddParams{}, MachineAddReply{}},
-		{MethodMachineNext, MachineNextParams{}, MachineNext{}}, {MethodMachineChange, MachineChangeParams{}, MachineReply{}},
-		{MethodMachineRemove, MachineRemoveParams{}, MachineRemoveReply{}}, {MethodMachineApprove, MachineApproveParams{}, MachineReply{}},
-		{MethodMachineDeny, MachineDenyParams{}, MachineReply{}},
-		{ProcessList, ListProcesses{}, ProcessBatch{}}, {ProcessSignal, SignalProcesses{}, ProcessResults{}},
-		{ProcessRenice, ReniceProcesses{}, ProcessResults{}}, {ProcessMigrate, MigrateProcess{}, Migration{}},
-		{ProcessWhere, WhereProcess{}, ProcessPlace{}}, {ProcessLoads, ListLoads{}, Loads{}},
-		{MethodRegistryGet, RegistryGetParams{}, RegistryGetReply{}}, {MethodRegistryList, RegistryListParams{}, RegistryListReply{}},
-		{MethodRegistryPut, RegistryPutParams{}, RegistryWriteReply{}}, {MethodRegistryCAS, RegistryCASParams{}, RegistryWriteReply{}},
-		{MethodRegistryDelete, RegistryDeleteParams{}, RegistryDeleteReply{}}, {MethodRegistryWatch, RegistryWatchParams{}, RegistryEvent{}},
-		{MethodRegistryGrant, LeaseGrantParams{}, LeaseReply{}}, {MethodRegistryRenew, LeaseParams{}, LeaseReply{}}, {MethodRegistryRevoke, LeaseParams{}, LeaseReply{}},
-		{MethodServiceMove, ServiceMoveParams{}, struct{}{}},
+		{MethodMachineList, MachineListParams{}, MachineListReply{}},
+		{MethodMachineAdd, MachineAddParams{}, MachineAddReply{}}, {MethodMachineNext, MachineNextParams{},
+			MachineNext{}}, {MethodMachineChange, MachineChangeParams{}, MachineReply{}},
+		{MethodMachineRemove, MachineRemoveParams{}, MachineRemoveReply{}},
+		{MethodMachineApprove, MachineApproveParams{}, MachineReply{}},
+		{MethodMachineDeny, MachineDenyParams{}, MachineReply{}}, {ProcessList, ListProcesses{}, ProcessBatch{}},
+		{ProcessSignal, SignalProcesses{}, ProcessResults{}}, {ProcessRenice, ReniceProcesses{}, ProcessResults{}},
+		{ProcessMigrate, MigrateProcess{}, Migration{}}, {ProcessWhere, WhereProcess{}, ProcessPlace{}},
+		{ProcessLoads, ListLoads{}, Loads{}}, {MethodRegistryGet, RegistryGetParams{}, RegistryGetReply{}},
+		{MethodRegistryList, RegistryListParams{}, RegistryListReply{}}, {MethodRegistryPut, RegistryPutParams{},
+			RegistryWriteReply{}}, {MethodRegistryCAS, RegistryCASParams{}, RegistryWriteReply{}},
+		{MethodRegistryDelete, RegistryDeleteParams{}, RegistryDeleteReply{}},
+		{MethodRegistryWatch, RegistryWatchParams{}, RegistryEvent{}},
+		{MethodRegistryGrant, LeaseGrantParams{}, LeaseReply{}}, {MethodRegistryRenew, LeaseParams{}, LeaseReply{}},
+		{MethodRegistryRevoke, LeaseParams{}, LeaseReply{}}, {MethodServiceMove, ServiceMoveParams{}, struct{}{}},
 	}
 }
 
@@ -60,7 +64,8 @@ func describe(iface string) string {
 		if b.Len() == 0 {
 			b.WriteString("interface " + iface + "\n")
 		}
-		b.WriteString("\nmethod " + name + typeText(reflect.TypeOf(m.params)) + " -> " + typeText(reflect.TypeOf(m.reply)) + "\n")
+		b.WriteString("\nmethod " + name + typeText(reflect.TypeOf(m.params)) + " -> " +
+			typeText(reflect.TypeOf(m.reply)) + "\n")
 	}
 	return b.String()
 }

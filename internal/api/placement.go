@@ -28,7 +28,8 @@ type ServiceState struct {
 	Moved map[string]id.Node     `json:"moved"` // where somebody moved one to
 	// Started is what came of the start of a service on those of Held that have tried: why it failed, or "".
 	Started map[string]map[id.Node]string `json:"started,omitempty"`
-	// Own is what the unit files of nodes say that have a root of their own: each can run what it agrees with Units about.
+	// Own is what the unit files of nodes say that have a root of their own: each can run what it agrees with Units
+	// about.
 	Own map[id.Node]map[string]ServiceUnit `json:"own,omitempty"`
 }
 

@@ -32,11 +32,13 @@ const (
 // ListProcesses asks for the processes of the cluster. The zero value asks for
 // all of them.
 type ListProcesses struct {
-	Node    id.Node  `json:"node,omitempty"`    // only this node; 0 is every node that is UP
-	Local   bool     `json:"local,omitempty"`   // only the caller's own node, whatever its number
-	PIDs    []id.PID `json:"pids,omitempty"`    // only these; at most MaxPIDs; node-local ones (Home 0) match on every node asked
-	Login   bool     `json:"login,omitempty"`   // fill LoginUID, which costs one more file for each process
-	Timeout int      `json:"timeout,omitempty"` // milliseconds to wait for each node; 0 is DefaultNodeTimeout, more than MaxNodeTimeout is that
+	Node  id.Node `json:"node,omitempty"`  // only this node; 0 is every node that is UP
+	Local bool    `json:"local,omitempty"` // only the caller's own node, whatever its number
+	// only these; at most MaxPIDs; node-local ones (Home 0) match on every node asked
+	PIDs  []id.PID `json:"pids,omitempty"`
+	Login bool     `json:"login,omitempty"` // fill LoginUID, which costs one more file for each process
+	// milliseconds to wait for each node; 0 is DefaultNodeTimeout, more than MaxNodeTimeout is that
+	Timeout int `json:"timeout,omitempty"`
 }
 
 // ProcessBatch is one reply of ProcessList. Each node sends any number of
@@ -46,53 +48,61 @@ type ProcessBatch struct {
 	Node      id.Node   `json:"node"`
 	Processes []Process `json:"processes,omitempty"`
 	Load      *Load     `json:"load,omitempty"`
-	Error     string    `json:"error,omitempty"` // why the list of this node is missing or not complete; one line, names the node
+	// why the list of this node is missing or not complete; one line, names the node
+	Error string `json:"error,omitempty"`
 }
 
 // Process is one process (thread group) as its node's kernel tells it in proc(5).
 // Zero fields are omitted in JSON. The environment is never part of it.
 type Process struct {
-	Node       id.Node  `json:"node"`                  // where it runs
-	PID        id.PID   `json:"pid"`                   //
-	PPID       id.PID   `json:"ppid,omitempty"`        //
-	PGID       id.PID   `json:"pgid,omitempty"`        //
-	SID        id.PID   `json:"sid,omitempty"`         //
-	TTY        string   `json:"tty,omitempty"`         // controlling terminal as "pts/0" or "tty1"; empty if there is none
-	TTYNr      uint32   `json:"tty_nr,omitempty"`      // device number of the terminal, as in /proc/PID/stat
-	TPGID      id.PID   `json:"tpgid,omitempty"`       // foreground process group of the terminal; -1 is none
-	State      string   `json:"state"`                 // one letter: R S D T t Z X I
-	Flags      uint32   `json:"flags,omitempty"`       // PF_* of include/linux/sched.h
-	UID        uint32   `json:"uid"`                   // real user
-	EUID       uint32   `json:"euid"`                  // effective user
-	GID        uint32   `json:"gid"`                   // real group
-	EGID       uint32   `json:"egid"`                  // effective group
-	LoginUID   *uint32  `json:"login_uid,omitempty"`   // who logged in; nil if unset, not audited or not asked for
-	Nice       int32    `json:"nice,omitempty"`        // -20 to 19
-	Priority   int32    `json:"priority,omitempty"`    // as the kernel tells it
-	RTPriority int32    `json:"rt_priority,omitempty"` // 1 to 99 for real-time policies
-	Policy     int32    `json:"policy,omitempty"`      // SCHED_* of sched(7)
-	Threads    int32    `json:"threads,omitempty"`     //
-	CPU        int32    `json:"cpu,omitempty"`         // the CPU it last ran on
-	MinFaults  uint64   `json:"min_faults,omitempty"`  //
-	MajFaults  uint64   `json:"maj_faults,omitempty"`  //
-	UserTime   int64    `json:"utime_ms,omitempty"`    // CPU time in user mode, milliseconds
-	SystemTime int64    `json:"stime_ms,omitempty"`    // CPU time in the kernel, milliseconds
-	Start      int64    `json:"start_ms"`              // start, milliseconds since 1970 by the clock of its node, up to a second early: the kernel tells its boot in seconds
-	StartTicks uint64   `json:"start_ticks,omitempty"` // start, ticks since its node's boot: with Node and PID it names one process for ever
-	Age        int64    `json:"age_ms"`                // time since the start, milliseconds, measured on its node
-	VSize      uint64   `json:"vsize,omitempty"`       // bytes of address space
-	RSS        uint64   `json:"rss,omitempty"`         // bytes in memory
-	Locked     uint64   `json:"locked,omitempty"`      // bytes locked in memory
-	Comm       string   `json:"comm"`                  // name of the program, at most 64 bytes
-	Args       []string `json:"args,omitempty"`        // command line, at most MaxArgs bytes in all; empty for kernel threads and zombies
-	Kernel     bool     `json:"kernel,omitempty"`      // a kernel thread
+	Node id.Node `json:"node"`           // where it runs
+	PID  id.PID  `json:"pid"`            //
+	PPID id.PID  `json:"ppid,omitempty"` //
+	PGID id.PID  `json:"pgid,omitempty"` //
+	SID  id.PID  `json:"sid,omitempty"`  //
+	// controlling terminal as "pts/0" or "tty1"; empty if there is none
+	TTY        string  `json:"tty,omitempty"`
+	TTYNr      uint32  `json:"tty_nr,omitempty"`      // device number of the terminal, as in /proc/PID/stat
+	TPGID      id.PID  `json:"tpgid,omitempty"`       // foreground process group of the terminal; -1 is none
+	State      string  `json:"state"`                 // one letter: R S D T t Z X I
+	Flags      uint32  `json:"flags,omitempty"`       // PF_* of include/linux/sched.h
+	UID        uint32  `json:"uid"`                   // real user
+	EUID       uint32  `json:"euid"`                  // effective user
+	GID        uint32  `json:"gid"`                   // real group
+	EGID       uint32  `json:"egid"`                  // effective group
+	LoginUID   *uint32 `json:"login_uid,omitempty"`   // who logged in; nil if unset, not audited or not asked for
+	Nice       int32   `json:"nice,omitempty"`        // -20 to 19
+	Priority   int32   `json:"priority,omitempty"`    // as the kernel tells it
+	RTPriority int32   `json:"rt_priority,omitempty"` // 1 to 99 for real-time policies
+	Policy     int32   `json:"policy,omitempty"`      // SCHED_* of sched(7)
+	Threads    int32   `json:"threads,omitempty"`     //
+	CPU        int32   `json:"cpu,omitempty"`         // the CPU it last ran on
+	MinFaults  uint64  `json:"min_faults,omitempty"`  //
+	MajFaults  uint64  `json:"maj_faults,omitempty"`  //
+	UserTime   int64   `json:"utime_ms,omitempty"`    // CPU time in user mode, milliseconds
+	SystemTime int64   `json:"stime_ms,omitempty"`    // CPU time in the kernel, milliseconds
+	// start, milliseconds since 1970 by the clock of its node, up to a second early: the kernel tells its boot in
+	// seconds
+	Start int64 `json:"start_ms"`
+	// start, ticks since its node's boot: with Node and PID it names one process for ever
+	StartTicks uint64 `json:"start_ticks,omitempty"`
+	Age        int64  `json:"age_ms"`           // time since the start, milliseconds, measured on its node
+	VSize      uint64 `json:"vsize,omitempty"`  // bytes of address space
+	RSS        uint64 `json:"rss,omitempty"`    // bytes in memory
+	Locked     uint64 `json:"locked,omitempty"` // bytes locked in memory
+	Comm       string `json:"comm"`             // name of the program, at most 64 bytes
+	// command line, at most MaxArgs bytes in all; empty for kernel threads and zombies
+	Args   []string `json:"args,omitempty"`
+	Kernel bool     `json:"kernel,omitempty"` // a kernel thread
 }
 
 // ProcessTarget is one process, or a process group, of a node.
 type ProcessTarget struct {
-	Node       id.Node `json:"node,omitempty"`        // 0: the home of the PID, and the caller's node for node-local PIDs
-	PID        id.PID  `json:"pid"`                   // negative: the process group -PID; 0 and -1 are refused
-	StartTicks uint64  `json:"start_ticks,omitempty"` // not 0: only if the process started then (Process.StartTicks), else ESRCH
+	// 0: the home of the PID, and the caller's node for node-local PIDs
+	Node id.Node `json:"node,omitempty"`
+	PID  id.PID  `json:"pid"` // negative: the process group -PID; 0 and -1 are refused
+	// not 0: only if the process started then (Process.StartTicks), else ESRCH
+	StartTicks uint64 `json:"start_ticks,omitempty"`
 }
 
 // SignalProcesses sends a signal in the name of the caller.
@@ -169,21 +179,24 @@ type Loads struct {
 
 // Load is how busy a node is. If Error is set, only Node is valid besides.
 type Load struct {
-	Node         id.Node    `json:"node"`
-	Value        int        `json:"value"`         // 100 × max(Average[0], Recent) / CPUs: 100 means that every CPU is busy; the least is the best
-	CPUs         int        `json:"cpus"`          // usable ones
-	Average      [3]float64 `json:"average"`       // runnable and uninterruptible tasks over 1, 5 and 15 minutes
-	Recent       float64    `json:"recent"`        // runnable tasks over the last 5 seconds: what just began
-	Tasks        int        `json:"tasks"`         // threads of all processes
-	CPUTotal     uint64     `json:"cpu_total_ms"`  // milliseconds of CPU time that passed since boot, all CPUs: two of them make a percentage
-	CPUIdle      uint64     `json:"cpu_idle_ms"`   // milliseconds of it idle or waiting for a disk
-	MemTotal     uint64     `json:"mem_total"`     // bytes
-	MemAvailable uint64     `json:"mem_available"` // bytes that programs could still get without swapping
-	SwapTotal    uint64     `json:"swap_total,omitempty"`
-	SwapFree     uint64     `json:"swap_free,omitempty"`
-	Uptime       int64      `json:"uptime_ms"`       // milliseconds since the boot of the node's kernel
-	Begun        int        `json:"begun,omitempty"` // only with ListLoads.Pick: how often the node was the best for others lately, which Value does not show yet
-	Error        string     `json:"error,omitempty"`
+	Node id.Node `json:"node"`
+	// 100 × max(Average[0], Recent) / CPUs: 100 means that every CPU is busy; the least is the best
+	Value   int        `json:"value"`
+	CPUs    int        `json:"cpus"`    // usable ones
+	Average [3]float64 `json:"average"` // runnable and uninterruptible tasks over 1, 5 and 15 minutes
+	Recent  float64    `json:"recent"`  // runnable tasks over the last 5 seconds: what just began
+	Tasks   int        `json:"tasks"`   // threads of all processes
+	// milliseconds of CPU time that passed since boot, all CPUs: two of them make a percentage
+	CPUTotal     uint64 `json:"cpu_total_ms"`
+	CPUIdle      uint64 `json:"cpu_idle_ms"`   // milliseconds of it idle or waiting for a disk
+	MemTotal     uint64 `json:"mem_total"`     // bytes
+	MemAvailable uint64 `json:"mem_available"` // bytes that programs could still get without swapping
+	SwapTotal    uint64 `json:"swap_total,omitempty"`
+	SwapFree     uint64 `json:"swap_free,omitempty"`
+	Uptime       int64  `json:"uptime_ms"` // milliseconds since the boot of the node's kernel
+	// only with ListLoads.Pick: how often the node was the best for others lately, which Value does not show yet
+	Begun int    `json:"begun,omitempty"`
+	Error string `json:"error,omitempty"`
 }
 
 // Best is the UP node with the least load, what is about to begin there included, ties
@@ -194,7 +207,8 @@ func (l Loads) Best() (id.Node, bool) {
 		if v.Error != "" {
 			continue
 		}
-		if best < 0 || v.soon() < l.Loads[best].soon() || v.soon() == l.Loads[best].soon() && v.Node < l.Loads[best].Node {
+		if best < 0 || v.soon() < l.Loads[best].soon() ||
+			v.soon() == l.Loads[best].soon() && v.Node < l.Loads[best].Node {
 			best = i
 		}
 	}

@@ -5,12 +5,15 @@ import "time"
 // The methods of the registry. Anyone may call those that read; those that
 // write are for root, and keys under /sys/ are for ssi alone.
 const (
-	MethodRegistryGet    = "ssi.registry.Get"         // RegistryGetParams → RegistryGetReply; errno.NotFound
-	MethodRegistryList   = "ssi.registry.List"        // RegistryListParams → RegistryListReply
-	MethodRegistryPut    = "ssi.registry.Put"         // RegistryPutParams → RegistryWriteReply
-	MethodRegistryCAS    = "ssi.registry.CAS"         // RegistryCASParams → RegistryWriteReply; errno.Exists when the comparison failed
-	MethodRegistryDelete = "ssi.registry.Delete"      // RegistryDeleteParams → RegistryDeleteReply; errno.NotFound, errno.Exists
-	MethodRegistryWatch  = "ssi.registry.Watch"       // RegistryWatchParams → stream of RegistryEvent; errno.Stale when compacted
+	MethodRegistryGet  = "ssi.registry.Get"  // RegistryGetParams → RegistryGetReply; errno.NotFound
+	MethodRegistryList = "ssi.registry.List" // RegistryListParams → RegistryListReply
+	MethodRegistryPut  = "ssi.registry.Put"  // RegistryPutParams → RegistryWriteReply
+	// RegistryCASParams → RegistryWriteReply; errno.Exists when the comparison failed
+	MethodRegistryCAS = "ssi.registry.CAS"
+	// RegistryDeleteParams → RegistryDeleteReply; errno.NotFound, errno.Exists
+	MethodRegistryDelete = "ssi.registry.Delete"
+	// RegistryWatchParams → stream of RegistryEvent; errno.Stale when compacted
+	MethodRegistryWatch  = "ssi.registry.Watch"
 	MethodRegistryGrant  = "ssi.registry.GrantLease"  // LeaseGrantParams → LeaseReply
 	MethodRegistryRenew  = "ssi.registry.RenewLease"  // LeaseParams → LeaseReply; errno.NotFound
 	MethodRegistryRevoke = "ssi.registry.RevokeLease" // LeaseParams → LeaseReply; errno.NotFound

@@ -52,7 +52,8 @@ func (c *Call) Params(v any) error {
 		if errors.As(err, &field) {
 			what = field.Field
 		}
-		return &standard{errorParameter, "parameter", what, errno.New(errno.Invalid, c.Method, 0, "parameters: %w", err)}
+		return &standard{errorParameter, "parameter", what,
+			errno.New(errno.Invalid, c.Method, 0, "parameters: %w", err)}
 	}
 	return nil
 }
@@ -64,7 +65,8 @@ func (c *Call) Reply(v any) error { return c.send(v, false) }
 // handler returns.
 func (c *Call) Send(v any) error {
 	if !c.More {
-		return &standard{errorMore, "", "", errno.New(errno.Invalid, c.Method, 0, "this method streams; call it with \"more\"")}
+		return &standard{errorMore, "", "",
+			errno.New(errno.Invalid, c.Method, 0, "this method streams; call it with \"more\"")}
 	}
 	return c.send(v, true)
 }
@@ -125,7 +127,8 @@ type Server struct {
 // NewServer makes a server with the methods of org.varlink.service alone.
 func NewServer(log *slog.Logger) *Server {
 	ctx, cancel := context.WithCancel(context.Background())
-	s := &Server{log: log, handlers: map[string]Handler{}, conns: map[*net.UnixConn]struct{}{}, ctx: ctx, cancel: cancel}
+	s := &Server{log: log, handlers: map[string]Handler{}, conns: map[*net.UnixConn]struct{}{}, ctx: ctx,
+		cancel: cancel}
 	s.handleService()
 	return s
 }
@@ -215,10 +218,12 @@ func (s *Server) serve(conn *net.UnixConn) {
 			}
 			return
 		}
-		c := &Call{Method: req.Method, Peer: peer, More: req.More, params: req.Parameters, conn: conn, r: r, wantUp: req.Upgrade, oneway: req.Oneway}
+		c := &Call{Method: req.Method, Peer: peer, More: req.More, params: req.Parameters, conn: conn, r: r,
+			wantUp: req.Upgrade, oneway: req.Oneway}
 		if err := s.handle(c, req); err != nil {
 			level := slog.LevelInfo
-			if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) { // the caller had enough, as `clreg watch | head` does
+			if errors.Is(err, unix.EPIPE) || errors.Is(err, unix.ECONNRESET) {
+				// the caller had enough, as `clreg watch | head` does
 				level = slog.LevelDebug
 			}
 			s.log.Log(s.ctx, level, "local call", "op", c.Method, "pid", peer.PID, "err", err)
@@ -285,9 +290,11 @@ func (s *Server) noMethod(name string) error {
 	if !slices.Contains(s.interfaces(), iface) {
 		return noInterface(iface)
 	}
-	return &standard{errorMethod, "method", name, errno.New(errno.NotFound, "call", 0, "this daemon has no method %q; is it of another version? See `ssi version`", name)}
+	return &standard{errorMethod, "method", name, errno.New(errno.NotFound, "call", 0,
+		"this daemon has no method %q; is it of another version? See `ssi version`", name)}
 }
 
 func noInterface(name string) error {
-	return &standard{errorInterface, "interface", name, errno.New(errno.NotFound, "call", 0, "this daemon has no interface %q; is it of another version? See `ssi version`", name)}
+	return &standard{errorInterface, "interface", name, errno.New(errno.NotFound, "call", 0,
+		"this daemon has no interface %q; is it of another version? See `ssi version`", name)}
 }

@@ -44,7 +44,8 @@ func (e *standard) Unwrap() error { return e.error }
 // handleService adds the methods that tell what there is.
 func (s *Server) handleService() {
 	s.Handle(serviceInterface+".GetInfo", func(_ context.Context, c *Call) error {
-		return c.Reply(map[string]any{"vendor": "ssi", "product": "ssi", "version": s.Version, "url": "", "interfaces": s.interfaces()})
+		return c.Reply(map[string]any{"vendor": "ssi", "product": "ssi", "version": s.Version, "url": "",
+			"interfaces": s.interfaces()})
 	})
 	s.Handle(serviceInterface+".GetInterfaceDescription", func(_ context.Context, c *Call) error {
 		var p struct {

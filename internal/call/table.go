@@ -38,8 +38,8 @@ const (
 	Duplicate
 	// Open: every call. The argument 0 is a descriptor of any file.
 	Open
-	// Directory: the flags in the argument PID are O_DIRECTORY alone. That is how killall(1) opens the directory of a process, and
-	// hardly anybody another one: opendir(3) has more flags. The path is the argument before.
+	// Directory: the flags in the argument PID are O_DIRECTORY alone. That is how killall(1) opens the directory of a
+	// process, and hardly anybody another one: opendir(3) has more flags. The path is the argument before.
 	Directory
 )
 
@@ -128,21 +128,30 @@ const maxMask = 1024
 var table = [...]Call{
 	{Nr: Kill, Name: "kill", X64: 62, I386: 37, Class: Group, Signal: 1, Manner: Once, Native: unix.SYS_KILL},
 	{Nr: Tkill, Name: "tkill", X64: 200, I386: 238, Class: Process, Signal: 1, Manner: Once, Native: unix.SYS_TKILL},
-	{Nr: Tgkill, Name: "tgkill", X64: 234, I386: 270, Class: Pair, PID2: 1, Signal: 2, Manner: Once, Native: unix.SYS_TGKILL},
+	{Nr: Tgkill, Name: "tgkill", X64: 234, I386: 270, Class: Pair, PID2: 1, Signal: 2, Manner: Once,
+		Native: unix.SYS_TGKILL},
 	{Nr: RtSigqueueinfo, Name: "rt_sigqueueinfo", X64: 129, I386: 178, Class: Process, Signal: 1,
-		Manner: Once, Native: unix.SYS_RT_SIGQUEUEINFO, Mem: [2]Memory{{Arg: 2, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
+		Manner: Once, Native: unix.SYS_RT_SIGQUEUEINFO,
+		Mem: [2]Memory{{Arg: 2, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
 	{Nr: RtTgsigqueueinfo, Name: "rt_tgsigqueueinfo", X64: 297, I386: 335, Class: Pair, PID2: 1, Signal: 2,
-		Manner: Once, Native: unix.SYS_RT_TGSIGQUEUEINFO, Mem: [2]Memory{{Arg: 3, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
-	{Nr: PidfdOpen, Name: "pidfd_open", X64: 434, I386: 434, Class: Process, Manner: Opens, Native: unix.SYS_PIDFD_OPEN},
+		Manner: Once, Native: unix.SYS_RT_TGSIGQUEUEINFO,
+		Mem: [2]Memory{{Arg: 3, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
+	{Nr: PidfdOpen, Name: "pidfd_open", X64: 434, I386: 434, Class: Process, Manner: Opens,
+		Native: unix.SYS_PIDFD_OPEN},
 	{Nr: PidfdSendSignal, Name: "pidfd_send_signal", X64: 424, I386: 424, Class: File,
-		Manner: Once, Native: unix.SYS_PIDFD_SEND_SIGNAL, Mem: [2]Memory{{Arg: 2, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
+		Manner: Once, Native: unix.SYS_PIDFD_SEND_SIGNAL,
+		Mem: [2]Memory{{Arg: 2, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
 	{Nr: Getpgid, Name: "getpgid", X64: 121, I386: 132, Class: Process, Manner: Asks, Native: unix.SYS_GETPGID},
 	{Nr: Getsid, Name: "getsid", X64: 124, I386: 147, Class: Process, Manner: Asks, Native: unix.SYS_GETSID},
 	{Nr: Setpgid, Name: "setpgid", X64: 109, I386: 57, Class: Pair, PID2: 1},
-	{Nr: Getpriority, Name: "getpriority", X64: 140, I386: 96, Class: Which, PID: 1, Self: 0, Manner: Asks, Native: unix.SYS_GETPRIORITY},
-	{Nr: Setpriority, Name: "setpriority", X64: 141, I386: 97, Class: Which, PID: 1, Self: 0, Manner: Once, Native: unix.SYS_SETPRIORITY},
-	{Nr: IoprioGet, Name: "ioprio_get", X64: 252, I386: 290, Class: Which, PID: 1, Self: 1, Manner: Asks, Native: unix.SYS_IOPRIO_GET},
-	{Nr: IoprioSet, Name: "ioprio_set", X64: 251, I386: 289, Class: Which, PID: 1, Self: 1, Manner: Once, Native: unix.SYS_IOPRIO_SET},
+	{Nr: Getpriority, Name: "getpriority", X64: 140, I386: 96, Class: Which, PID: 1, Self: 0, Manner: Asks,
+		Native: unix.SYS_GETPRIORITY},
+	{Nr: Setpriority, Name: "setpriority", X64: 141, I386: 97, Class: Which, PID: 1, Self: 0, Manner: Once,
+		Native: unix.SYS_SETPRIORITY},
+	{Nr: IoprioGet, Name: "ioprio_get", X64: 252, I386: 290, Class: Which, PID: 1, Self: 1, Manner: Asks,
+		Native: unix.SYS_IOPRIO_GET},
+	{Nr: IoprioSet, Name: "ioprio_set", X64: 251, I386: 289, Class: Which, PID: 1, Self: 1, Manner: Once,
+		Native: unix.SYS_IOPRIO_SET},
 	{Nr: SchedGetaffinity, Name: "sched_getaffinity", X64: 204, I386: 242, Class: Process,
 		Manner: Asks, Native: unix.SYS_SCHED_GETAFFINITY, Mem: [2]Memory{{Arg: 2, Dir: Out, Size: 1, SizeArg: 1}}},
 	{Nr: SchedSetaffinity, Name: "sched_setaffinity", X64: 203, I386: 241, Class: Process,
@@ -151,7 +160,8 @@ var table = [...]Call{
 		Manner: Asks, Native: unix.SYS_SCHED_GETPARAM, Mem: [2]Memory{{Arg: 1, Dir: Out, Size: 4}}},
 	{Nr: SchedSetparam, Name: "sched_setparam", X64: 142, I386: 154, Class: Process,
 		Manner: Once, Native: unix.SYS_SCHED_SETPARAM, Mem: [2]Memory{{Arg: 1, Dir: In, Size: 4}}},
-	{Nr: SchedGetscheduler, Name: "sched_getscheduler", X64: 145, I386: 157, Class: Process, Manner: Asks, Native: unix.SYS_SCHED_GETSCHEDULER},
+	{Nr: SchedGetscheduler, Name: "sched_getscheduler", X64: 145, I386: 157, Class: Process, Manner: Asks,
+		Native: unix.SYS_SCHED_GETSCHEDULER},
 	{Nr: SchedSetscheduler, Name: "sched_setscheduler", X64: 144, I386: 156, Class: Process,
 		Manner: Once, Native: unix.SYS_SCHED_SETSCHEDULER, Mem: [2]Memory{{Arg: 2, Dir: In, Size: 4}}},
 	{Nr: SchedGetattr, Name: "sched_getattr", X64: 315, I386: 352, Class: Process,
@@ -159,11 +169,13 @@ var table = [...]Call{
 	{Nr: SchedSetattr, Name: "sched_setattr", X64: 314, I386: 351, Class: Process,
 		Manner: Once, Native: unix.SYS_SCHED_SETATTR, Mem: [2]Memory{{Arg: 1, Dir: InOut, Layout: Attr}}},
 	{Nr: SchedRrGetInterval, Name: "sched_rr_get_interval", X64: 148, I386: 161, Class: Process,
-		Manner: Asks, Native: unix.SYS_SCHED_RR_GET_INTERVAL, Mem: [2]Memory{{Arg: 1, Dir: Out, Size: 16, Layout: Timespec}}},
+		Manner: Asks, Native: unix.SYS_SCHED_RR_GET_INTERVAL,
+		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: 16, Layout: Timespec}}},
 	{Nr: SchedRrGetInterval, Name: "sched_rr_get_interval_time64", X64: -1, I386: 423, Class: Process,
 		Manner: Asks, Native: unix.SYS_SCHED_RR_GET_INTERVAL, Mem: [2]Memory{{Arg: 1, Dir: Out, Size: 16}}},
 	{Nr: Prlimit64, Name: "prlimit64", X64: 302, I386: 340, Class: Named,
-		Manner: Once, Native: unix.SYS_PRLIMIT64, Mem: [2]Memory{{Arg: 2, Dir: In, Size: 16}, {Arg: 3, Dir: Out, Size: 16}}},
+		Manner: Once, Native: unix.SYS_PRLIMIT64,
+		Mem: [2]Memory{{Arg: 2, Dir: In, Size: 16}, {Arg: 3, Dir: Out, Size: 16}}},
 	{Nr: Ptrace, Name: "ptrace", X64: 101, I386: 26, Class: Process, PID: 1},
 	{Nr: ProcessVMReadv, Name: "process_vm_readv", X64: 310, I386: 347, Class: Process},
 	{Nr: ProcessVMWritev, Name: "process_vm_writev", X64: 311, I386: 348, Class: Process},
@@ -181,14 +193,18 @@ var table = [...]Call{
 	{Nr: Rexecve, Name: "rexecve", X64: ClusterBase + 4, I386: ClusterBase + 4, Class: Always},
 	{Nr: Rfork, Name: "rfork", X64: ClusterBase + 5, I386: ClusterBase + 5, Class: Always},
 	{Nr: Migrate, Name: "migrate", X64: ClusterBase + 6, I386: ClusterBase + 6, Class: Always},
-	{Nr: LandlockRestrictSelf, Name: "landlock_restrict_self", X64: 446, I386: 446, Class: Always}, // so that the gate knows, see package gate
+	// so that the gate knows, see package gate
+	{Nr: LandlockRestrictSelf, Name: "landlock_restrict_self", X64: 446, I386: 446, Class: Always},
 	// About /proc, which the gate answers itself. Programs of 32 bits are told what the kernel says.
-	{Nr: Statfs, Name: "statfs", X64: 137, I386: -1, Class: Path, Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}},
+	{Nr: Statfs, Name: "statfs", X64: 137, I386: -1, Class: Path,
+		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}},
 	{Nr: Openat, Name: "openat", X64: 257, I386: 295, Class: Directory, PID: 2},
 	{Nr: Openat, Name: "open", X64: 2, I386: 5, Class: Directory, PID: 1},
 	// Duplicates of what stands for a process elsewhere.
 	{Nr: Dup, Name: "dup", X64: 32, I386: 41, Class: File},
 	{Nr: Fcntl, Name: "fcntl", X64: 72, I386: 55, Class: Duplicate},
 	{Nr: Fcntl, Name: "fcntl64", X64: -1, I386: 221, Class: Duplicate},
-	{Nr: Fstatfs, Name: "fstatfs", X64: 138, I386: -1, Class: Open, Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}}, // as statfs
+	// as statfs
+	{Nr: Fstatfs, Name: "fstatfs", X64: 138, I386: -1, Class: Open,
+		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}},
 }

@@ -11,8 +11,9 @@ import (
 
 // Bounds of encoded messages.
 const (
-	MaxRequest = 1 + 6*binary.MaxVarintLen64 + 3 + MaxMemory + 3 + 16*binary.MaxVarintLen64 + MaxGroups*binary.MaxVarintLen32 + 3*binary.MaxVarintLen64
-	MaxReply   = 3*binary.MaxVarintLen64 + MaxMemory
+	MaxRequest = 1 + 6*binary.MaxVarintLen64 + 3 + MaxMemory + 3 + 16*binary.MaxVarintLen64 +
+		MaxGroups*binary.MaxVarintLen32 + 3*binary.MaxVarintLen64
+	MaxReply = 3*binary.MaxVarintLen64 + MaxMemory
 )
 
 var errMessage = errors.New("not an encoded call")

@@ -59,9 +59,10 @@ const (
 
 // Config is the configuration of a node.
 type Config struct {
-	Profile   string   `toml:"profile"`    // timing: fast, lan, wan
-	Name      string   `toml:"name"`       // of this node; "" is the host name
-	Addr      string   `toml:"addr"`       // host:port where other nodes reach this one; "" finds the address of the default route
+	Profile string `toml:"profile"` // timing: fast, lan, wan
+	Name    string `toml:"name"`    // of this node; "" is the host name
+	// host:port where other nodes reach this one; "" finds the address of the default route
+	Addr      string   `toml:"addr"`
 	Listen    string   `toml:"listen"`     // [host]:port to accept connections on
 	Capable   bool     `toml:"capable"`    // this node may hold init
 	Classes   []string `toml:"classes"`    // for onclass
@@ -153,7 +154,8 @@ func Parse(file, text string) (Config, error) {
 		e := &Error{File: file, Text: strings.ReplaceAll(err.Error(), "\n", " ")}
 		var p toml.ParseError
 		if errors.As(err, &p) {
-			e.Line, e.Col, e.Text = max(p.Position.Line, 1), max(p.Position.Col, 1), strings.ReplaceAll(p.Message, "\n", " ")
+			e.Line, e.Col, e.Text = max(p.Position.Line, 1), max(p.Position.Col, 1),
+				strings.ReplaceAll(p.Message, "\n", " ")
 		}
 		return Config{}, e
 	}

@@ -38,9 +38,10 @@ const (
 // found by its name, by its MAC address or by its driver; with one of the last
 // two, name renames it. A VLAN or a bond is created.
 type Interface struct {
-	Name    string   `toml:"name"`    // of the interface
-	MAC     string   `toml:"mac"`     // finds it by hardware address
-	Driver  string   `toml:"driver"`  // finds it by the name of its driver; * and ? as in path.Match; without name it means all that match
+	Name string `toml:"name"` // of the interface
+	MAC  string `toml:"mac"`  // finds it by hardware address
+	// finds it by the name of its driver; * and ? as in path.Match; without name it means all that match
+	Driver  string   `toml:"driver"`
 	Address []string `toml:"address"` // CIDR, "dhcp", or "none" alone; empty leaves addresses as they are
 	Gateway string   `toml:"gateway"` // of the default route; "" with dhcp: what the server says
 	DNS     []string `toml:"dns"`     // name servers; empty with dhcp: what the server says
@@ -156,7 +157,8 @@ func (c Config) checkNetwork() (path string, err error) {
 	}
 	for i, n := range c.Interfaces {
 		if n.Role != "" && len(c.Interconnect) > 0 {
-			return fmt.Sprintf("interface[%d].role", i), fmt.Errorf("interconnect = [...] says already which interfaces those are; use one of the two")
+			return fmt.Sprintf("interface[%d].role",
+				i), fmt.Errorf("interconnect = [...] says already which interfaces those are; use one of the two")
 		}
 	}
 	return "", nil
@@ -189,7 +191,8 @@ func (n Interface) check() (key string, err error) {
 func (n Interface) checkMatch() error {
 	switch {
 	case n.VLAN != nil && n.Bond != nil:
-		return fmt.Errorf("it is a vlan or a bond, not both: give the vlan an [[interface]] of its own with the bond as its parent")
+		return fmt.Errorf("it is a vlan or a bond, not both: " +
+			"give the vlan an [[interface]] of its own with the bond as its parent")
 	case (n.VLAN != nil || n.Bond != nil) && n.Name == "":
 		return fmt.Errorf("a vlan or bond is created and needs a name")
 	case (n.VLAN != nil || n.Bond != nil) && (n.MAC != "" || n.Driver != ""):
@@ -199,7 +202,8 @@ func (n Interface) checkMatch() error {
 	case n.Name == "" && n.MAC == "" && n.Driver == "":
 		return fmt.Errorf("which interface is it? give name, mac or driver")
 	case n.Name == "" && n.Driver != "" && (len(n.Prefixes()) > 0 || n.Role != ""):
-		return fmt.Errorf("a driver without name means every interface of that driver: a fixed address or a role needs name or mac")
+		return fmt.Errorf("a driver without name means every interface of that driver: " +
+			"a fixed address or a role needs name or mac")
 	}
 	return nil
 }
@@ -340,7 +344,9 @@ func (v VLAN) check(name string) (key string, err error) {
 }
 
 func (b Bond) check(name string) (key string, err error) {
-	if err := optional(b.Mode, func(mode string) error { return oneOf("mode", mode, ActiveBackup, LACP) }); err != nil {
+	if err := optional(b.Mode, func(mode string) error {
+		return oneOf("mode", mode, ActiveBackup, LACP)
+	}); err != nil {
 		return "mode", err
 	}
 	if len(b.Members) == 0 {
@@ -394,19 +400,23 @@ func (n Interface) checkAgainst(before, after []Interface) (key string, err erro
 		}
 	}
 	for _, o := range slices.Concat(before, after) {
-		if n.Bond == nil || !slices.Contains(n.Bond.Members, o.Name) && !slices.ContainsFunc(n.Bond.Members, func(m string) bool { return o.MAC != "" && strings.EqualFold(m, o.MAC) }) {
+		if n.Bond == nil || !slices.Contains(n.Bond.Members, o.Name) && !slices.ContainsFunc(n.Bond.Members,
+			func(m string) bool { return o.MAC != "" && strings.EqualFold(m, o.MAC) }) {
 			continue
 		}
 		switch {
 		case o.Bond != nil || o.VLAN != nil:
 			return "bond.members", fmt.Errorf("%s is no hardware interface: a bond joins those only", o.Name)
 		case len(o.Address) > 0 || o.Gateway != "" || len(o.Routes) > 0 || o.Role != "":
-			return "bond.members", fmt.Errorf("%s has addresses, routes or a role of its own: a member has none, the bond has them", o.Label())
+			return "bond.members",
+				fmt.Errorf("%s has addresses, routes or a role of its own: a member has none, the bond has them",
+					o.Label())
 		}
 	}
 	// A carrier stands before what it carries: then no interfaces can carry each other.
 	if n.VLAN != nil && slices.ContainsFunc(after, func(o Interface) bool { return o.Name == n.VLAN.Parent }) {
-		return "vlan.parent", fmt.Errorf("the [[interface]] of %s must stand before that of %s, which it carries", n.VLAN.Parent, n.Name)
+		return "vlan.parent", fmt.Errorf("the [[interface]] of %s must stand before that of %s, which it carries",
+			n.VLAN.Parent, n.Name)
 	}
 	return "", nil
 }
@@ -418,7 +428,8 @@ func checkInterfaceName(name string) error {
 		return r == '/' || r == ':' || r == '%' || unicode.IsSpace(r) || !unicode.IsPrint(r)
 	}
 	if name == "" || len(name) > MaxInterfaceName || name == "." || name == ".." || strings.ContainsFunc(name, bad) {
-		return fmt.Errorf("%q is no name of an interface: those have 1 to %d characters, none of them /, :, %% or white space", name, MaxInterfaceName)
+		return fmt.Errorf("%q is no name of an interface: "+
+			"those have 1 to %d characters, none of them /, :, %% or white space", name, MaxInterfaceName)
 	}
 	if name == "lo" {
 		return fmt.Errorf("lo is the loopback interface: it needs no settings")

@@ -29,7 +29,8 @@ func ReadJoin(path string) (Join, error) {
 		return Join{}, err
 	}
 	if mode := info.Mode().Perm(); info.Mode().IsRegular() && mode&0o077 != 0 {
-		return Join{}, &Error{File: path, Text: fmt.Sprintf("holds a secret and others may read it (mode %04o): chmod 600 it; if others are on this machine, make a new token", mode)}
+		return Join{}, &Error{File: path, Text: fmt.Sprintf("holds a secret and others may read it (mode %04o): "+
+			"chmod 600 it; if others are on this machine, make a new token", mode)}
 	}
 	b, err := readFile(path, MaxJoinFile)
 	if err != nil {
@@ -58,11 +59,14 @@ func ParseJoin(from, text string) (Join, error) {
 			case join.Token == "" && strings.HasPrefix(word, TokenPrefix):
 				join.Token = word
 			case join.Token == "": // never print it: it may be a damaged token
-				return Join{}, &Error{File: from, Line: n, Col: 1, Text: "the first word is no token: a token begins with " + TokenPrefix + " and is made by `cluster token`"}
+				return Join{}, &Error{File: from, Line: n, Col: 1,
+					Text: "the first word is no token: a token begins with " + TokenPrefix +
+						" and is made by `cluster token`"}
 			case strings.HasPrefix(word, TokenPrefix):
 				return Join{}, &Error{File: from, Line: n, Col: 1, Text: "there is a second token; one is enough"}
 			case len(join.Addrs) == MaxJoinAddrs:
-				return Join{}, &Error{File: from, Line: n, Col: 1, Text: fmt.Sprintf("more than %d addresses", MaxJoinAddrs)}
+				return Join{}, &Error{File: from, Line: n, Col: 1,
+					Text: fmt.Sprintf("more than %d addresses", MaxJoinAddrs)}
 			default:
 				addr, err := CompleteAddr(word)
 				if err != nil {

@@ -78,7 +78,8 @@ func tableKinds(typ reflect.Type, table map[string]any, path string) []mistake {
 		if _, known := fieldOf(typ, name); !known {
 			text := fmt.Sprintf("there is no setting %q; the settings are: %s", name, strings.Join(names, ", "))
 			if path != "" {
-				text = fmt.Sprintf("there is no setting %q in %s; its settings are: %s", name, plain(path), strings.Join(names, ", "))
+				text = fmt.Sprintf("there is no setting %q in %s; its settings are: %s", name, plain(path),
+					strings.Join(names, ", "))
 			}
 			all = append(all, mistake{join(path, visible(name)), text})
 		}

@@ -24,7 +24,8 @@ func ParseMAC(s string) (mac [6]byte, err error) {
 		}
 	}
 	b, err := hex.DecodeString(strings.Join(parts, ""))
-	ok := err == nil && len(b) == len(mac) && (len(parts) == 1 || len(parts) == 2 || len(parts) == 3 || len(parts) == 6)
+	ok := err == nil && len(b) == len(mac) &&
+		(len(parts) == 1 || len(parts) == 2 || len(parts) == 3 || len(parts) == 6)
 	for _, p := range parts {
 		ok = ok && len(p) == digits
 	}

@@ -30,9 +30,10 @@ const (
 // Machine is the table [machine]: what the start of the machine does where ssi is
 // its init. The kernel command line goes before it.
 type Machine struct {
-	Hostname string   `toml:"hostname"` // "" is /etc/hostname
-	Watchdog string   `toml:"watchdog"` // after how long the machine is reset when its init stands still, as "30s"; "" is never
-	Swap     []string `toml:"swap"`     // swap areas besides those of /etc/fstab, as its first field
+	Hostname string `toml:"hostname"` // "" is /etc/hostname
+	// after how long the machine is reset when its init stands still, as "30s"; "" is never
+	Watchdog string   `toml:"watchdog"`
+	Swap     []string `toml:"swap"` // swap areas besides those of /etc/fstab, as its first field
 
 	Services bool `toml:"services"` // the distribution's services run, by its own systemd
 
@@ -91,7 +92,8 @@ func checkWatchdog(s string) error {
 // checkSwap takes the first field of fstab(5).
 func checkSwap(s string) error {
 	tag, value, tagged := strings.Cut(s, "=")
-	if tagged && slices.Contains([]string{"UUID", "LABEL", "PARTUUID", "PARTLABEL"}, tag) && value != "" && !strings.ContainsAny(value, "\x00\n") {
+	if tagged && slices.Contains([]string{"UUID", "LABEL", "PARTUUID", "PARTLABEL"}, tag) && value != "" &&
+		!strings.ContainsAny(value, "\x00\n") {
 		return nil
 	}
 	if !filepath.IsAbs(s) || filepath.Clean(s) != s {

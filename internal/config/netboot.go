@@ -88,7 +88,8 @@ func (n Netboot) Pool(own netip.Prefix) (first, last netip.Addr, err error) {
 			return first, last, fmt.Errorf("netboot.range: %w", err)
 		}
 		if !own.Contains(first) || !own.Contains(last) {
-			return first, last, fmt.Errorf("netboot.range: %s is not within %s, the network of the interface", n.Range, own.Masked())
+			return first, last, fmt.Errorf("netboot.range: %s is not within %s, the network of the interface",
+				n.Range, own.Masked())
 		}
 		return first, last, nil
 	}
@@ -156,7 +157,8 @@ func (n Netboot) checkRange() error {
 	if err != nil {
 		return err
 	}
-	if router, err := netip.ParseAddr(n.Router); err == nil && first.Compare(router) <= 0 && router.Compare(last) <= 0 {
+	if router, err := netip.ParseAddr(n.Router); err == nil && first.Compare(router) <= 0 &&
+		router.Compare(last) <= 0 {
 		return fmt.Errorf("%s holds the router %s: a machine would get its address", n.Range, router)
 	}
 	return nil
@@ -194,7 +196,8 @@ func checkIP4(s string) error {
 
 // CheckDomain refuses what is no domain name (RFC 1123).
 func CheckDomain(s string) error {
-	if len(s) > 253 || !regexp.MustCompile(`^(?i)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$`).MatchString(s) {
+	if len(s) > 253 ||
+		!regexp.MustCompile(`^(?i)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$`).MatchString(s) {
 		return fmt.Errorf("%q is no domain name", s)
 	}
 	return nil

@@ -168,7 +168,9 @@ func parseNet(text, boot string) (Interface, error) {
 		case key == "miimon":
 			bond.Miimon, err = number10(value, 10, 100)
 		default:
-			return n, fmt.Errorf("there is no setting %q; the settings are: name, mac, driver, address, gateway, dns, mtu, role, vlan, parent, bond, member, miimon, primary, lacp_rate", key)
+			return n, fmt.Errorf("there is no setting %q; "+
+				"the settings are: name, mac, driver, address, gateway, dns, mtu, role, vlan, parent, bond, member, "+
+				"miimon, primary, lacp_rate", key)
 		}
 		if err != nil {
 			return n, fmt.Errorf("%s: %w", key, err)
@@ -182,7 +184,8 @@ func parseNet(text, boot string) (Interface, error) {
 	}
 	if n.Name == BootIface || n.Name == "" && n.MAC == "" && n.Driver == "" && n.VLAN == nil && n.Bond == nil {
 		if boot == "" {
-			return n, errors.New("it is about the interface the machine booted from, which the boot loader has not told (BOOTIF=): say name= or mac=")
+			return n, errors.New("it is about the interface the machine booted from, " +
+				"which the boot loader has not told (BOOTIF=): say name= or mac=")
 		}
 		n.Name, n.MAC = "", boot
 	}

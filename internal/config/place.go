@@ -17,7 +17,8 @@ func places(text string) map[string]place {
 	s.document()
 	out := make(map[string]place, len(s.at))
 	for path, offset := range s.at {
-		out[path] = place{line: 1 + strings.Count(text[:offset], "\n"), col: offset - strings.LastIndexByte(text[:offset], '\n')}
+		out[path] = place{line: 1 + strings.Count(text[:offset], "\n"),
+			col: offset - strings.LastIndexByte(text[:offset], '\n')}
 	}
 	return out
 }

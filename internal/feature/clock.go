@@ -42,7 +42,8 @@ func synced() Result {
 	case err != nil:
 		return outcome(r, "", fmt.Errorf("adjtimex: %w", err), "")
 	case state == timeError || tx.Status&unix.STA_UNSYNC != 0:
-		r.Level, r.Text, r.Todo = Warn, "the kernel says no", "install chrony or systemd-timesyncd; the cluster works without, its logs are harder to read"
+		r.Level, r.Text, r.Todo = Warn, "the kernel says no",
+			"install chrony or systemd-timesyncd; the cluster works without, its logs are harder to read"
 	default:
 		r.Level, r.Text = OK, fmt.Sprintf("yes, estimated error %d us", tx.Esterror)
 	}

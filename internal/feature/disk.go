@@ -48,14 +48,16 @@ func free(dir, want string) Result {
 	if n < minFree {
 		err = fmt.Errorf("%d MiB free for %s, a node needs %d", n>>20, want, minFree>>20)
 	}
-	return outcome(r, fmt.Sprintf("%d MiB free for %s", n>>20, want), err, "make room, or set `state_dir` in /etc/ssi/ssi.toml")
+	return outcome(r, fmt.Sprintf("%d MiB free for %s", n>>20, want), err,
+		"make room, or set `state_dir` in /etc/ssi/ssi.toml")
 }
 
 // latency measures the median of several small synchronous writes.
 func latency(dir string) Result {
 	r := Result{Area: "disk", Name: "sync", Required: true}
 	d, err := measure(dir)
-	r = outcome(r, fmt.Sprintf("%v for 4 KiB in %s", d.Round(10*time.Microsecond), dir), err, "make the file system writable, or set `state_dir` in /etc/ssi/ssi.toml")
+	r = outcome(r, fmt.Sprintf("%v for 4 KiB in %s", d.Round(10*time.Microsecond), dir), err,
+		"make the file system writable, or set `state_dir` in /etc/ssi/ssi.toml")
 	if err == nil && d > slowSync {
 		r.Level, r.Todo = Warn, "slow for a voter; choose a faster disk, or `capable = false` and enough other nodes"
 	}

@@ -24,21 +24,26 @@ func kernel(Options) []Result {
 	r := func(name string) Result { return Result{Area: "kernel", Name: name, Required: true} }
 	results := []Result{release()}
 	for _, ns := range namespaces() {
-		results = append(results, outcome(r(ns.name+" namespace"), "works", inThread(func() error { return unix.Unshare(ns.flag) }),
-			"use a kernel with "+ns.config))
+		results = append(results,
+			outcome(r(ns.name+" namespace"), "works", inThread(func() error { return unix.Unshare(ns.flag) }),
+				"use a kernel with "+ns.config))
 	}
 	return append(results,
 		outcome(r("cgroup2"), "can be mounted", filesystem("cgroup2"), "use a kernel with CONFIG_CGROUPS"),
 		outcome(r("fuse"), "device and file system work", fuse(), "load the module: modprobe fuse"),
 		outcome(r("pidfd"), "works", pidfd(), "use a kernel with pidfd_open (5.3 or newer)"),
-		outcome(r("clone3 set_tid"), "known", sys.ProbeSetTID(), "use a kernel with clone3 and set_tid (5.5 or newer)"),
-		outcome(r("seccomp notify"), "known, with WAIT_KILLABLE_RECV", sys.ProbeSeccompNotify(), "use a kernel with CONFIG_SECCOMP_FILTER, 5.19 or newer"),
+		outcome(r("clone3 set_tid"), "known", sys.ProbeSetTID(),
+			"use a kernel with clone3 and set_tid (5.5 or newer)"),
+		outcome(r("seccomp notify"), "known, with WAIT_KILLABLE_RECV", sys.ProbeSeccompNotify(),
+			"use a kernel with CONFIG_SECCOMP_FILTER, 5.19 or newer"),
 		outcome(r("userfaultfd"), "works", sys.ProbeUserfaultfd(), "use a kernel with CONFIG_USERFAULTFD"),
-		outcome(r("ns_last_pid"), "can be written", writable("/proc/sys/kernel/ns_last_pid"), "use a kernel with CONFIG_CHECKPOINT_RESTORE"),
+		outcome(r("ns_last_pid"), "can be written", writable("/proc/sys/kernel/ns_last_pid"),
+			"use a kernel with CONFIG_CHECKPOINT_RESTORE"),
 		pidRange(r("pid_max")),
 		tracing("/proc/sys/kernel/yama/ptrace_scope"),
 		outcome(r("TCP_USER_TIMEOUT"), "works", userTimeout(), "use a kernel with IPv4"),
-		outcome(r("random numbers"), "ready", entropy(), "wait until the kernel has gathered entropy, or give the machine a hardware generator"),
+		outcome(r("random numbers"), "ready", entropy(),
+			"wait until the kernel has gathered entropy, or give the machine a hardware generator"),
 	)
 }
 
@@ -126,7 +131,8 @@ func pidRange(r Result) Result {
 	case writable(path) == nil:
 		r.Level, r.Text = OK, fmt.Sprintf("%d; the node raises it to %d", n, pidMax)
 	default:
-		r.Level, r.Text, r.Todo = Missing, fmt.Sprintf("%d, a node needs %d", n, pidMax), fmt.Sprintf("sysctl kernel.pid_max=%d", pidMax)
+		r.Level, r.Text, r.Todo = Missing, fmt.Sprintf("%d, a node needs %d", n, pidMax),
+			fmt.Sprintf("sysctl kernel.pid_max=%d", pidMax)
 		if os.Geteuid() != 0 {
 			r.Level, r.Todo = Warn, "run `ssi doctor` as root"
 		}
@@ -140,7 +146,8 @@ func tracing(file string) Result {
 	r := Result{Area: "kernel", Name: "ptrace", Level: OK, Text: "permitted to root"}
 	if b, err := os.ReadFile(file); err == nil && strings.TrimSpace(string(b)) == "3" {
 		r.Level = Warn
-		r.Text = "kernel.yama.ptrace_scope is 3: no rexecve, remote commands without their caller's PID, no limits and affinities of remote processes"
+		r.Text = "kernel.yama.ptrace_scope is 3: " +
+			"no rexecve, remote commands without their caller's PID, no limits and affinities of remote processes"
 		r.Todo = "set kernel.yama.ptrace_scope to 2 or less in /etc/sysctl.d, and start the machine anew"
 	}
 	return r

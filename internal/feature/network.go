@@ -26,7 +26,8 @@ func port(opts Options) Result {
 	case errors.Is(err, unix.EADDRINUSE) && opts.Running:
 		r.Level, r.Text = OK, opts.Listen+" is served by the daemon"
 	case errors.Is(err, unix.EADDRINUSE):
-		r = outcome(r, "", fmt.Errorf("%s is used by another program", opts.Listen), "see `ss -ltnp`, end that program, or set `listen` in /etc/ssi/ssi.toml")
+		r = outcome(r, "", fmt.Errorf("%s is used by another program", opts.Listen),
+			"see `ss -ltnp`, end that program, or set `listen` in /etc/ssi/ssi.toml")
 	default:
 		r = outcome(r, "", err, "set `listen` in /etc/ssi/ssi.toml to an address of this machine")
 	}
@@ -63,9 +64,11 @@ func interfaces() Result {
 	}
 	switch {
 	case len(good) == 0:
-		r.Level, r.Text, r.Todo = Missing, "no interface is up with an address", "connect this machine to the network of the cluster"
+		r.Level, r.Text, r.Todo = Missing, "no interface is up with an address",
+			"connect this machine to the network of the cluster"
 	case len(small) > 0:
-		r.Level, r.Text, r.Todo = Warn, strings.Join(small, ", "), fmt.Sprintf("an MTU of %d or more is faster", minMTU)
+		r.Level, r.Text, r.Todo = Warn, strings.Join(small, ", "),
+			fmt.Sprintf("an MTU of %d or more is faster", minMTU)
 	default:
 		r.Level, r.Text = OK, strings.Join(good, ", ")
 	}

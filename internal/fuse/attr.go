@@ -72,7 +72,8 @@ func (m message) entry(e *Entry) message {
 func direntSize(name string) int { return (direntLen + len(name) + 7) &^ 7 }
 
 func (m message) dirent(d *Dirent) message {
-	m = append(m.u64(d.Node, d.Off).u32(uint32(len(d.Name)), d.Type>>12), d.Name...) // DT_DIR is S_IFDIR>>12, and so on
+	// DT_DIR is S_IFDIR>>12, and so on
+	m = append(m.u64(d.Node, d.Off).u32(uint32(len(d.Name)), d.Type>>12), d.Name...)
 	return append(m, make([]byte, direntSize(d.Name)-direntLen-len(d.Name))...)
 }
 

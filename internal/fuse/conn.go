@@ -145,7 +145,8 @@ func (c *Conn) forget(r *Request, b []byte) {
 func (c *Conn) receive(buf []byte) ([]byte, error) {
 	for {
 		switch n, err := unix.Read(c.fd, buf); {
-		case err == unix.EINTR, err == unix.EAGAIN, err == unix.ENOENT: // ENOENT: it was interrupted before it was read
+		case err == unix.EINTR, err == unix.EAGAIN, err == unix.ENOENT:
+			// ENOENT: it was interrupted before it was read
 		case err == nil && n < inHeaderLen: // this is no connection to the kernel
 			return nil, unix.EPROTO
 		default:

@@ -10,7 +10,8 @@ import (
 type interrupts struct {
 	mu      sync.Mutex
 	waiting map[uint64]context.CancelFunc // by the number of the request
-	early   [16]uint64                    // interrupts of requests that nobody waits for yet: another reader may just have them
+	// interrupts of requests that nobody waits for yet: another reader may just have them
+	early [16]uint64
 }
 
 func (i *interrupts) add(id uint64, cancel context.CancelFunc) {

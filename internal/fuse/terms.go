@@ -9,9 +9,10 @@ import (
 // Terms is what a connection goes by: what its first server asks for, and then what the kernel granted of that. They
 // hold as long as the connection, so who keeps its descriptor for a later server keeps them with it, in any encoding.
 type Terms struct {
-	Minor      uint32 // of the protocol, 7; it is not asked for
-	MaxWrite   uint32 // bytes of a Write; MinWrite at least, and the kernel takes 1 MiB at most
-	Background uint16 // how many requests the kernel sends that nobody waits for, such as those to read ahead; 0: as it likes
+	Minor    uint32 // of the protocol, 7; it is not asked for
+	MaxWrite uint32 // bytes of a Write; MinWrite at least, and the kernel takes 1 MiB at most
+	// how many requests the kernel sends that nobody waits for, such as those to read ahead; 0: as it likes
+	Background uint16
 	Flags      Flags
 }
 

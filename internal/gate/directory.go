@@ -13,9 +13,9 @@ import (
 	"ssi/internal/proc"
 )
 
-// Signals through a pidfd of the kernel's own are to stay in the kernel. A filter sees the number of a descriptor only, so what stands for
-// a process elsewhere has a high number: pidfds of it, and the directories of processes in the clusterwide /proc, which killall(1)
-// opens for pidfd_send_signal(2).
+// Signals through a pidfd of the kernel's own are to stay in the kernel. A filter sees the number of a descriptor
+// only, so what stands for a process elsewhere has a high number: pidfds of it, and the directories of processes in
+// the clusterwide /proc, which killall(1) opens for pidfd_send_signal(2).
 
 // directory ends an open(2) or openat(2) of a directory.
 func (c *caught) directory(f *frame, m *taskMemory) {
@@ -44,8 +44,8 @@ func (c *caught) directory(f *frame, m *taskMemory) {
 	c.give(dir, at, false)
 }
 
-// openForAll opens a directory below root if everybody may: this process may more than the caller, who can have mounted
-// or linked there what he likes.
+// openForAll opens a directory below root if everybody may: this process may more than the caller, who can have
+// mounted or linked there what he likes.
 func openForAll(root string, names ...string) (*os.File, error) {
 	fd, err := unix.Open(root, unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	for i := 0; err == nil; i++ {
@@ -90,8 +90,8 @@ func processPath(m memory, addr uint64) (pid string, ok bool) {
 
 // number is a free one of the caller's for what stands for a process elsewhere. EMFILE: there is none.
 //
-// Calls at the same time get different ones. A thread that takes the same number by itself, with dup2(2), loses either file; the kernel
-// gives out numbers from below.
+// Calls at the same time get different ones. A thread that takes the same number by itself, with dup2(2), loses either
+// file; the kernel gives out numbers from below.
 func (c *caught) number() (int, syscall.Errno) {
 	limits, err := proc.LimitsOf(int(c.n.TID))
 	if err != nil || len(limits) <= unix.RLIMIT_NOFILE {
@@ -102,7 +102,8 @@ func (c *caught) number() (int, syscall.Errno) {
 	for n := uint64(call.FirstFile); n < end; n++ {
 		at := int(end - 1 - c.g.given.Add(1)%(end-call.FirstFile))
 		var st unix.Stat_t
-		if err := unix.Fstatat(c.g.ids.dir, open+strconv.Itoa(at), &st, unix.AT_SYMLINK_NOFOLLOW); errors.Is(err, unix.ENOENT) {
+		if err := unix.Fstatat(c.g.ids.dir, open+strconv.Itoa(at), &st, unix.AT_SYMLINK_NOFOLLOW); errors.Is(err,
+			unix.ENOENT) {
 			return at, 0
 		}
 	}

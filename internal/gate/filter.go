@@ -55,8 +55,9 @@ func Filter(node id.Node, quiet ...uint32) ([]unix.SockFilter, error) {
 	prog = append(prog, load(offArch))
 	prog = append(prog, jumpUnless(jeq, unix.AUDIT_ARCH_X86_64, 5+len(x64))...)
 	prog = append(prog, load(offNr))
-	prog = append(prog, unix.SockFilter{Code: jge, Jt: 0, Jf: 3, K: x32}, unix.SockFilter{Code: jeq, Jt: 0, Jf: 1, K: skipped},
-		ret(unix.SECCOMP_RET_ALLOW), ret(unix.SECCOMP_RET_ERRNO|uint32(unix.ENOSYS)))
+	prog = append(prog, unix.SockFilter{Code: jge, Jt: 0, Jf: 3, K: x32},
+		unix.SockFilter{Code: jeq, Jt: 0, Jf: 1, K: skipped}, ret(unix.SECCOMP_RET_ALLOW),
+		ret(unix.SECCOMP_RET_ERRNO|uint32(unix.ENOSYS)))
 	prog = append(prog, x64...)
 	prog = append(prog, jumpUnless(jeq, unix.AUDIT_ARCH_I386, 1+len(i386))...)
 	prog = append(prog, load(offNr))

@@ -113,8 +113,8 @@ func newGate(c Config, l limits) (*Gate, error) {
 		return nil, fmt.Errorf("gate: %w", err)
 	}
 	g := &Gate{
-		log: c.Log, handler: c.Handler, quick: c.Quick, gone: c.Gone, node: c.Node, journal: j, ids: ids, rows: newRows(), limits: l,
-		listeners: map[uint64]*listener{}, looks: make(chan struct{}, maxLooks),
+		log: c.Log, handler: c.Handler, quick: c.Quick, gone: c.Gone, node: c.Node, journal: j, ids: ids,
+		rows: newRows(), limits: l, listeners: map[uint64]*listener{}, looks: make(chan struct{}, maxLooks),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	kept := make([]*listener, 0, len(c.Kept))

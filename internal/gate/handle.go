@@ -29,13 +29,13 @@ type caught struct {
 	answered bool
 }
 
-// manyCalls is how many calls get a worker each after one that took long, or that followed another thread's: then calls
-// come at the same time.
+// manyCalls is how many calls get a worker each after one that took long, or that followed another thread's: then
+// calls come at the same time.
 const manyCalls = 100
 
-// begin handles the call in slot i, which it frees in the end. It is called by the receiver, and does the work itself or
-// gives it to a worker; ok is false if it took so long that another goroutine receives now. A call that is handled again
-// has its place: it may be done.
+// begin handles the call in slot i, which it frees in the end. It is called by the receiver, and does the work itself
+// or gives it to a worker; ok is false if it took so long that another goroutine receives now. A call that is handled
+// again has its place: it may be done.
 func (g *Gate) begin(l *listener, i int, again bool) (ok bool) {
 	c := &caught{g: g, l: l, i: i, n: *g.journal.notification(i)}
 	row := g.rows.of(&c.n)
@@ -71,8 +71,8 @@ func (g *Gate) begin(l *listener, i int, again bool) (ok bool) {
 	return ok
 }
 
-// busy tells whether a call is for a worker. To wake one takes longer than most calls, also to other nodes, but several of
-// these are to be under way at a time.
+// busy tells whether a call is for a worker. To wake one takes longer than most calls, also to other nodes, but
+// several of these are to be under way at a time.
 func (l *listener) busy(row *call.Call, tid uint32) bool {
 	if !aboutPath(row) {
 		if l.last != tid && l.last != 0 {

@@ -29,7 +29,8 @@ func InstallBy(node id.Node, install Installer) (listener *os.File, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("filter of node %d: %w", node, err)
 	}
-	if err := sys.WakeOnSameCPU(fd); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOTTY) { // a matter of speed, for older kernels
+	if err := sys.WakeOnSameCPU(fd); err != nil && !errors.Is(err, unix.EINVAL) && !errors.Is(err, unix.ENOTTY) {
+		// a matter of speed, for older kernels
 		_ = unix.Close(fd)
 		return nil, fmt.Errorf("filter of node %d: listener: %w", node, err)
 	}

@@ -10,10 +10,9 @@ import (
 const keptCallers = 16
 
 // known is of which of the last callers of a listener it is known whether their PID
-// namespace is below ours, with the files that tell who they are. That belongs to the number of a thread (struct pid of the
-// kernel) and not to its program, so neither execve(2) nor unshare(2) changes it; and
-// the number is the same one while a pidfd of it does not poll as ended. It is the
-// receiver's, without a lock.
+// namespace is below ours, with the files that tell who they are. That belongs to the number of a thread (struct pid
+// of the kernel) and not to its program, so neither execve(2) nor unshare(2) changes it; and the number is the same
+// one while a pidfd of it does not poll as ended. It is the receiver's, without a lock.
 type known struct {
 	ids  *identities
 	last [keptCallers]struct {

@@ -59,8 +59,8 @@ func (l *listener) close() {
 	_ = unix.Close(l.door)
 }
 
-// next waits for a call and receives it into n, which is zero. It waits in the kernel and so keeps a thread: to be woken by
-// Go's poller takes longer than most calls.
+// next waits for a call and receives it into n, which is zero. It waits in the kernel and so keeps a thread: to be
+// woken by Go's poller takes longer than most calls.
 func (l *listener) next(n *sys.Notification) error {
 	for {
 		err := sys.ReceiveNotification(l.door, n)
@@ -77,8 +77,8 @@ func (l *listener) next(n *sys.Notification) error {
 	}
 }
 
-// shut has receivers return, which wait in the kernel: their descriptors mean another file from now on, and after a signal,
-// which the Go runtime takes for one of its own, the kernel begins their calls anew.
+// shut has receivers return, which wait in the kernel: their descriptors mean another file from now on, and after a
+// signal, which the Go runtime takes for one of its own, the kernel begins their calls anew.
 func shut(all map[uint64]*listener) error {
 	null, err := unix.Open(os.DevNull, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {

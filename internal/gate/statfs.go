@@ -11,8 +11,9 @@ import (
 	"ssi/internal/call"
 )
 
-// The clusterwide /proc is served from user space, and statfs(2) says so: the kernel lets no server choose the type. Programs that need a
-// proc(5) at /proc ask for that type first, as systemd-tmpfiles(8) does, and would do nothing. So they are told that of proc(5).
+// The clusterwide /proc is served from user space, and statfs(2) says so: the kernel lets no server choose the type.
+// Programs that need a proc(5) at /proc ask for that type first, as systemd-tmpfiles(8) does, and would do nothing. So
+// they are told that of proc(5).
 
 // maxLooks is how many calls at a time are looked at without asking whose they are: the memory or
 // the root of a hostile caller can make that wait for as long as it lives.
@@ -93,8 +94,9 @@ func namesProc(m memory, addr uint64) bool {
 	return last[0] == 0
 }
 
-// selinuxPaths is where in a page libselinux has the two paths that it asks statfs(2) for at the start of each program that it is linked to,
-// as ls(1), cp(1) and sudo(8): none of these shall wait for a daemon. In another library, as after an upgrade, they are paths like others.
+// selinuxPaths is where in a page libselinux has the two paths that it asks statfs(2) for at the start of each program
+// that it is linked to, as ls(1), cp(1) and sudo(8): none of these shall wait for a daemon. In another library, as
+// after an upgrade, they are paths like others.
 func selinuxPaths() []uint32 {
 	const now, before = "/sys/fs/selinux", "/selinux"
 	for _, dir := range []string{"/lib/x86_64-linux-gnu", "/lib64", "/usr/lib"} {

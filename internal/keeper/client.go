@@ -86,7 +86,8 @@ func newClient(c net.Conn, log *slog.Logger, onExit func(proc.Exit)) (*Client, e
 		_ = c.Close()
 		return nil, fmt.Errorf("connection to PID 1: not a unix socket")
 	}
-	k := &Client{conn: conn, log: log, answers: make(chan answer, 1), done: make(chan struct{}), kept: make(chan struct{}, 1)}
+	k := &Client{conn: conn, log: log, answers: make(chan answer, 1), done: make(chan struct{}),
+		kept: make(chan struct{}, 1)}
 	go k.read(onExit)
 	return k, nil
 }

@@ -69,7 +69,8 @@ func decompress(r io.Reader, compression string, limit int64) ([]byte, error) {
 		}
 		r = x
 	case "zstd":
-		z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(MaxModule), zstd.WithDecoderLowmem(true))
+		z, err := zstd.NewReader(r, zstd.WithDecoderConcurrency(1), zstd.WithDecoderMaxMemory(MaxModule),
+			zstd.WithDecoderLowmem(true))
 		if err != nil {
 			return nil, damaged(err)
 		}

@@ -221,11 +221,14 @@ func (s Spec) String() string {
 func (s Spec) Matches(d Disk) bool {
 	if s.tag == "" {
 		group, volume, _ := strings.Cut(s.value, "/")
-		return d.Name == s.value || d.Mapper != "" && (s.value == "mapper/"+d.Mapper || d.Mapper == volumeName(group, volume))
+		return d.Name == s.value || d.Mapper != "" &&
+			(s.value == "mapper/"+d.Mapper || d.Mapper == volumeName(group, volume))
 	}
 	for _, kind := range linkKinds {
 		if kind.tag == s.tag {
-			return slices.ContainsFunc(kind.values(d), func(v string) bool { return Spec{s.tag, v}.folded().value == s.value })
+			return slices.ContainsFunc(kind.values(d), func(v string) bool {
+				return Spec{s.tag, v}.folded().value == s.value
+			})
 		}
 	}
 	return false

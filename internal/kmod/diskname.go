@@ -43,7 +43,8 @@ func (d Disks) names(name string) (ids, paths []string, mapper string) {
 	case serial != "" && strings.Contains(dir, "/virtio"):
 		ids = append(ids, "virtio-"+serial)
 	case strings.HasPrefix(filepath.Base(dir), "nvme"):
-		if model, serial := plainID(read("device/model")), plainID(read("device/serial")); model != "" && serial != "" {
+		if model, serial := plainID(read("device/model")), plainID(read("device/serial")); model != "" &&
+			serial != "" {
 			ids = append(ids, "nvme-"+model+"_"+serial)
 		}
 		if wwid := plainID(read("wwid")); wwid != "" {
@@ -66,7 +67,8 @@ func (d Disks) names(name string) (ids, paths []string, mapper string) {
 func plainID(s string) string {
 	s = strings.Join(strings.Fields(strings.Trim(s, "\x00")), "_")
 	return strings.Map(func(r rune) rune {
-		if r < 0x80 && (r >= '0' && r <= '9' || r >= 'A' && r <= 'Z' || r >= 'a' && r <= 'z' || strings.ContainsRune("#+-.:=@_", r)) {
+		if r < 0x80 && (r >= '0' && r <= '9' || r >= 'A' && r <= 'Z' || r >= 'a' && r <= 'z' ||
+			strings.ContainsRune("#+-.:=@_", r)) {
 			return r
 		}
 		return '_'
@@ -86,7 +88,8 @@ func scsiIDs(page []byte) (ids []string) {
 		switch {
 		case kind == 3 && len(id) >= 8: // NAA
 			ids = append(ids, "wwn-0x"+hex.EncodeToString(id), "scsi-3"+hex.EncodeToString(id))
-		case kind == 1 && len(id) == 68 && strings.HasPrefix(string(id), "ATA     "): // vendor, model of 40 bytes, serial number of 20
+		case kind == 1 && len(id) == 68 && strings.HasPrefix(string(id), "ATA     "):
+			// vendor, model of 40 bytes, serial number of 20
 			ids = append(ids, "ata-"+plainID(string(id[8:48]))+"_"+plainID(string(id[48:])))
 		}
 	}

@@ -113,7 +113,8 @@ func escape(label string) string {
 		switch {
 		case c == utf8.RuneError:
 			return ""
-		case c >= 0x80, '0' <= c && c <= '9', 'A' <= c && c <= 'Z', 'a' <= c && c <= 'z', strings.ContainsRune("#+-.:=@_", c):
+		case c >= 0x80, '0' <= c && c <= '9', 'A' <= c && c <= 'Z', 'a' <= c &&
+			c <= 'z', strings.ContainsRune("#+-.:=@_", c):
 			b.WriteRune(c)
 		default:
 			fmt.Fprintf(&b, `\x%02x`, c)

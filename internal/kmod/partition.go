@@ -73,7 +73,8 @@ func readGPT(r io.ReaderAt, lba, sector, size int64) (map[int]string, error) {
 		return nil, fmt.Errorf("read partition table: %w", err)
 	}
 	le := binary.LittleEndian
-	length, sum, first, count := int64(le.Uint32(h[12:])), le.Uint32(h[16:]), int64(le.Uint64(h[72:])), int64(le.Uint32(h[80:]))
+	length, sum, first, count := int64(le.Uint32(h[12:])), le.Uint32(h[16:]), int64(le.Uint64(h[72:])),
+		int64(le.Uint32(h[80:]))
 	if string(h[:8]) != "EFI PART" || length < minHeader || length > sector || int64(le.Uint64(h[24:])) != lba ||
 		le.Uint32(h[84:]) != entrySize || count < 1 || count > maxEntries || first < 1 || first > size/sector {
 		return nil, nil

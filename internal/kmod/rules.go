@@ -22,7 +22,8 @@ const (
 // RuleDirs are the directories of modprobe.d(5); a file in an earlier one hides
 // files of the same name in later ones.
 func RuleDirs() []string {
-	return []string{"/etc/modprobe.d", "/run/modprobe.d", "/usr/local/lib/modprobe.d", "/usr/lib/modprobe.d", "/lib/modprobe.d"}
+	return []string{"/etc/modprobe.d", "/run/modprobe.d", "/usr/local/lib/modprobe.d", "/usr/lib/modprobe.d",
+		"/lib/modprobe.d"}
 }
 
 // Rules are what the operator says about modules: the files of modprobe.d, and

@@ -31,7 +31,9 @@ func Scan(dir string) (*Index, error) {
 		return nil, fmt.Errorf("look for kernel modules: %w", err)
 	}
 	if len(paths) == 0 {
-		return nil, fmt.Errorf("look for kernel modules: %s has none: is it /lib/modules/VERSION of an installed or unpacked kernel?", dir)
+		return nil,
+			fmt.Errorf("look for kernel modules: %s has none: "+
+				"is it /lib/modules/VERSION of an installed or unpacked kernel?", dir)
 	}
 	infos := make([]Info, len(paths))
 	var group errgroup.Group

@@ -13,7 +13,8 @@ import (
 
 // FS is what a disk or partition holds.
 type FS struct {
-	Type  string // as mount(8) takes it: ext2 ext3 ext4 xfs btrfs vfat gfs2; or swap, crypto_LUKS, linux_raid_member, LVM2_member
+	// as mount(8) takes it: ext2 ext3 ext4 xfs btrfs vfat gfs2; or swap, crypto_LUKS, linux_raid_member, LVM2_member
+	Type  string
 	UUID  string // as blkid(8) prints it; "" if it has none
 	Label string // "" if it has none
 }
@@ -206,7 +207,8 @@ func raidEnd(r io.ReaderAt, size int64) (bool, error) {
 		if _, err := r.ReadAt(magic[:], off); err != nil && err != io.EOF {
 			return false, fmt.Errorf("look for a RAID: %w", err)
 		}
-		if binary.LittleEndian.Uint32(magic[:]) == raidMagic || off%(64<<10) == 0 && binary.BigEndian.Uint32(magic[:]) == raidMagic {
+		if binary.LittleEndian.Uint32(magic[:]) == raidMagic ||
+			off%(64<<10) == 0 && binary.BigEndian.Uint32(magic[:]) == raidMagic {
 			return true, nil
 		}
 	}

@@ -41,7 +41,8 @@ func UrgentWithoutDisks(d Device) bool {
 	switch {
 	case bus == "pci" && field(rest, "bc") == "01", bus == "usb" && field(rest, "ic") == "08", bus == "scsi":
 		return false
-	case strings.HasPrefix(d.Modalias, "virtio:d00000002"), strings.HasPrefix(d.Modalias, "virtio:d00000008"): // block, SCSI
+	case strings.HasPrefix(d.Modalias, "virtio:d00000002"), strings.HasPrefix(d.Modalias, "virtio:d00000008"):
+		// block, SCSI
 		return false
 	}
 	return Urgent(d)

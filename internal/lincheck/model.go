@@ -23,8 +23,10 @@ func registers() porcupine.Model {
 	m := porcupine.NondeterministicModel{
 		Partition: partition,
 		Init:      func() []any { return []any{register{}} },
-		Step:      func(state, input, output any) []any { return step(state.(register), input.(Op), output.(outcome)) },
-		Equal:     func(a, b any) bool { return a == b },
+		Step: func(state, input, output any) []any {
+			return step(state.(register), input.(Op), output.(outcome))
+		},
+		Equal: func(a, b any) bool { return a == b },
 		DescribeOperation: func(input, output any) string {
 			return text(input.(Op), output.(outcome))
 		},

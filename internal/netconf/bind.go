@@ -90,7 +90,9 @@ func (p *planner) named(l Link) bool {
 		if n.Driver == "" && n.Name == l.Name && n.MAC == "" || n.MAC != "" && strings.EqualFold(n.MAC, l.MAC) {
 			return true
 		}
-		if n.Bond != nil && slices.ContainsFunc(n.Bond.Members, func(m string) bool { return m == l.Name || strings.EqualFold(m, l.MAC) }) {
+		if n.Bond != nil && slices.ContainsFunc(n.Bond.Members, func(m string) bool {
+			return m == l.Name || strings.EqualFold(m, l.MAC)
+		}) {
 			return true
 		}
 	}

@@ -92,7 +92,8 @@ func (p *planner) members(b bound) {
 	for _, name := range wanted {
 		p.enslave(b, name)
 	}
-	if primary := p.member(b.Bond.Primary); primary != nil && primary.Master == b.link && p.is.link(b.link).Bond.Primary != primary.Name {
+	if primary := p.member(b.Bond.Primary); primary != nil && primary.Master == b.link &&
+		p.is.link(b.link).Bond.Primary != primary.Name {
 		p.do(Op{Verb: SetBond, Link: b.link, Bond: BondOptions{Primary: primary.Name}})
 	}
 }

@@ -211,7 +211,8 @@ func (c *client) renew(ctx context.Context, lease Lease, todo step) (Lease, erro
 		return Lease{}, fmt.Errorf("DHCP: %w", err)
 	}
 	start := time.Now()
-	answer, err := dhcp.SendAndRead(ctx, dest, request, nclient4.IsMessageType(dhcpv4.MessageTypeAck, dhcpv4.MessageTypeNak))
+	answer, err := dhcp.SendAndRead(ctx, dest, request,
+		nclient4.IsMessageType(dhcpv4.MessageTypeAck, dhcpv4.MessageTypeNak))
 	if err != nil {
 		return Lease{}, c.why(err, start)
 	}
@@ -230,7 +231,8 @@ func (c *client) forRenewal(lease Lease, todo step) (*nclient4.Client, *net.UDPA
 	if err != nil {
 		return nil, nil, err
 	}
-	dhcp, err := nclient4.NewWithConn(conn, c.mac, nclient4.WithTimeout(requestTimeout), nclient4.WithRetry(renewTries))
+	dhcp, err := nclient4.NewWithConn(conn, c.mac, nclient4.WithTimeout(requestTimeout),
+		nclient4.WithRetry(renewTries))
 	if err != nil {
 		conn.Close()
 		return nil, nil, fmt.Errorf("%s: DHCP: %w", c.link, err)
@@ -249,7 +251,8 @@ func (c *client) unicast(lease Lease) (net.PacketConn, error) {
 		})
 		return errors.Join(err, sockErr)
 	}
-	conn, err := (&net.ListenConfig{Control: control}).ListenPacket(context.Background(), "udp4", (&net.UDPAddr{IP: lease.Addr.Addr().AsSlice(), Port: nclient4.ClientPort}).String())
+	conn, err := (&net.ListenConfig{Control: control}).ListenPacket(context.Background(), "udp4",
+		(&net.UDPAddr{IP: lease.Addr.Addr().AsSlice(), Port: nclient4.ClientPort}).String())
 	if err != nil {
 		return nil, fmt.Errorf("%s: DHCP: %w", c.link, err)
 	}
@@ -259,7 +262,8 @@ func (c *client) unicast(lease Lease) (net.PacketConn, error) {
 func (c *client) options() []dhcpv4.Modifier {
 	options := []dhcpv4.Modifier{
 		dhcpv4.WithOption(dhcpv4.OptMaxMessageSize(nclient4.MaxMessageSize)),
-		dhcpv4.WithRequestedOptions(dhcpv4.OptionClasslessStaticRoute, dhcpv4.OptionRouter, dhcpv4.OptionSubnetMask, dhcpv4.OptionDomainName, dhcpv4.OptionDomainNameServer, dhcpv4.OptionInterfaceMTU),
+		dhcpv4.WithRequestedOptions(dhcpv4.OptionClasslessStaticRoute, dhcpv4.OptionRouter, dhcpv4.OptionSubnetMask,
+			dhcpv4.OptionDomainName, dhcpv4.OptionDomainNameServer, dhcpv4.OptionInterfaceMTU),
 	}
 	if c.host != "" {
 		options = append(options, dhcpv4.WithOption(dhcpv4.OptHostName(c.host)))

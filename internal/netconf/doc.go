@@ -13,9 +13,9 @@
 //   - It touches only interfaces that the configuration names, and the members
 //     of its bonds. Without any it never changes a thing.
 //   - An interface whose addresses are configured loses all others, apart from
-//     those that the kernel made itself, those that go with a service (TakeFloating), and those that the nodes talk over
-//     (Options.InUse): these stay until they are no longer in use, unless the
-//     configuration says address = ["none"].
+//     those that the kernel made itself, those that go with a service (TakeFloating), and those that the nodes talk
+//     over (Options.InUse): these stay until they are no longer in use, unless the configuration says address =
+//     ["none"].
 //   - While a DHCP server has not answered yet, addresses with a lifetime stay:
 //     a node daemon that was started anew finds its lease again.
 //   - Routes that ssi has set carry the protocol number RouteProtocol; only those

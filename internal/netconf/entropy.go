@@ -20,7 +20,8 @@ var errNoRandom = errors.New("the kernel has no random numbers yet, which DHCP n
 func awaitRandom(ctx context.Context, failed func(error)) {
 	var b [1]byte
 	for tries := 0; ctx.Err() == nil; tries++ {
-		if _, err := unix.Getrandom(b[:], unix.GRND_NONBLOCK); !errors.Is(err, unix.EAGAIN) && !errors.Is(err, unix.EINTR) {
+		if _, err := unix.Getrandom(b[:], unix.GRND_NONBLOCK); !errors.Is(err, unix.EAGAIN) &&
+			!errors.Is(err, unix.EINTR) {
 			if tries > 0 {
 				failed(nil)
 			}

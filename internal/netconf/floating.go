@@ -21,7 +21,8 @@ const (
 	announcePause = 50 * time.Millisecond
 )
 
-// floatingFlags mark addresses that go from machine to machine with what they belong to; the Manager leaves them alone.
+// floatingFlags mark addresses that go from machine to machine with what they belong to; the Manager leaves them
+// alone.
 const floatingFlags = unix.IFA_F_NOPREFIXROUTE | unix.IFA_F_NODAD
 
 // isFloating reports whether TakeFloating gave the address to this machine.
@@ -30,8 +31,8 @@ func isFloating(a netlink.Addr) bool {
 	return ones == bits && a.Flags&unix.IFA_F_NOPREFIXROUTE != 0
 }
 
-// TakeFloating gives this machine an IPv4 address beside those that it has in the same network, and tells its neighbours.
-// It fails if another machine uses the address.
+// TakeFloating gives this machine an IPv4 address beside those that it has in the same network, and tells its
+// neighbours. It fails if another machine uses the address.
 func TakeFloating(ctx context.Context, p netip.Prefix) error {
 	links, err := netlink.LinkList()
 	if err != nil {

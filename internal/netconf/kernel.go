@@ -147,7 +147,8 @@ func addrOf(a netlink.Addr) Addr {
 		out.Lifetime = a.ValidLft
 	}
 	// IPv6 addresses with an end were made of router advertisements.
-	out.Kernel = isFloating(a) || out.Prefix.Addr().Is6() && (out.Prefix.Addr().IsLinkLocalUnicast() || out.Lifetime > 0) || out.Prefix.Addr().IsLoopback()
+	out.Kernel = isFloating(a) || out.Prefix.Addr().Is6() &&
+		(out.Prefix.Addr().IsLinkLocalUnicast() || out.Lifetime > 0) || out.Prefix.Addr().IsLoopback()
 	return out
 }
 
@@ -232,7 +233,8 @@ func (k *kernel) try(op Op) error {
 	case Down:
 		return k.nl.LinkSetDown(l)
 	case AddAddress:
-		return k.nl.AddrReplace(l, &netlink.Addr{IPNet: ipNet(op.Addr.Prefix), ValidLft: op.Addr.Lifetime, PreferedLft: op.Addr.Lifetime})
+		return k.nl.AddrReplace(l,
+			&netlink.Addr{IPNet: ipNet(op.Addr.Prefix), ValidLft: op.Addr.Lifetime, PreferedLft: op.Addr.Lifetime})
 	case RemoveAddress:
 		return k.nl.AddrDel(l, &netlink.Addr{IPNet: ipNet(op.Addr.Prefix)})
 	}
@@ -299,7 +301,8 @@ func (k *kernel) bond(name string, o BondOptions) (*netlink.Bond, error) {
 }
 
 func (k *kernel) route(r Route) *netlink.Route {
-	out := &netlink.Route{Dst: ipNet(r.To), Protocol: RouteProtocol, Table: mainTable, Priority: r.Metric, Scope: netlink.SCOPE_UNIVERSE}
+	out := &netlink.Route{Dst: ipNet(r.To), Protocol: RouteProtocol, Table: mainTable, Priority: r.Metric,
+		Scope: netlink.SCOPE_UNIVERSE}
 	if l, err := k.nl.LinkByName(r.Link); err == nil {
 		out.LinkIndex = l.Attrs().Index
 	}

@@ -291,7 +291,8 @@ func (m *Manager) leased(link string, lease Lease) {
 	delete(m.asked, link)
 	m.mu.Unlock()
 	if lease.Valid() && before.Addr != lease.Addr {
-		m.log.Info("network", "link", link, "lease", lease.Addr.String(), "server", lease.Server.String(), "for", lease.Length)
+		m.log.Info("network", "link", link, "lease", lease.Addr.String(), "server", lease.Server.String(),
+			"for", lease.Length)
 	}
 	m.news.poke()
 }
@@ -304,7 +305,10 @@ func (m *Manager) secondServer(link string) func(other, chosen netip.Addr) {
 			return
 		}
 		told[other] = true
-		m.log.Warn("network", "link", link, "dhcp", fmt.Sprintf("another DHCP server, %s, answers beside %s, whose address this machine takes: turn one of them off", other, chosen))
+		m.log.Warn("network", "link", link,
+			"dhcp",
+			fmt.Sprintf("another DHCP server, %s, answers beside %s, whose address this machine takes: "+
+				"turn one of them off", other, chosen))
 	}
 }
 

@@ -33,7 +33,8 @@ func (o *offers) ReadFrom(b []byte) (int, net.Addr, error) {
 
 func (o *offers) note(b []byte) {
 	m, err := dhcpv4.FromBytes(b)
-	if err != nil || m.OpCode != dhcpv4.OpcodeBootReply || m.MessageType() != dhcpv4.MessageTypeOffer || !slices.Equal(m.ClientHWAddr, o.mac) {
+	if err != nil || m.OpCode != dhcpv4.OpcodeBootReply || m.MessageType() != dhcpv4.MessageTypeOffer ||
+		!slices.Equal(m.ClientHWAddr, o.mac) {
 		return
 	}
 	_, host := ipv4(m.YourIPAddr) // a proxyDHCP server offers no address

@@ -84,7 +84,9 @@ func (p *planner) wait(label, why string) {
 // inUse reports whether the nodes talk over an address of the link.
 func (p *planner) inUse(link string) bool {
 	l := p.is.link(link)
-	return l != nil && slices.ContainsFunc(l.Addrs, func(a Addr) bool { return slices.Contains(p.in.InUse, a.Prefix.Addr()) })
+	return l != nil && slices.ContainsFunc(l.Addrs, func(a Addr) bool {
+		return slices.Contains(p.in.InUse, a.Prefix.Addr())
+	})
 }
 
 // link sets MTU and state.
@@ -142,7 +144,8 @@ func (p *planner) addresses(b bound) {
 		case a.Kernel, slices.ContainsFunc(wanted, func(w Addr) bool { return w.Prefix == a.Prefix }):
 		case !settled && a.Lifetime > 0 && a.Prefix.Addr().Is4():
 		case slices.Contains(p.in.InUse, a.Prefix.Addr()) && !b.NoAddress():
-			p.wait(b.Label(), fmt.Sprintf("%s is not configured any more and stays while the nodes talk over it", a.Prefix))
+			p.wait(b.Label(),
+				fmt.Sprintf("%s is not configured any more and stays while the nodes talk over it", a.Prefix))
 		default:
 			p.removeAddress(b.link, a.Prefix)
 		}
@@ -182,7 +185,8 @@ func (p *planner) routes() {
 		unsettled[b.link] = !settled
 		for _, r := range p.wantedRoutes(b) {
 			r.Link, r.Metric = b.link, b.metric()
-			r.OnLink = r.Via.IsValid() && !r.Via.IsLinkLocalUnicast() && !reachable(r.Via, addrs, p.is.link(b.link).Addrs)
+			r.OnLink = r.Via.IsValid() && !r.Via.IsLinkLocalUnicast() &&
+				!reachable(r.Via, addrs, p.is.link(b.link).Addrs)
 			if p.is.link(b.link).Up && !slices.ContainsFunc(wanted, r.sameKey) {
 				wanted = append(wanted, r)
 			}

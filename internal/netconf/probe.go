@@ -78,7 +78,8 @@ func probe(ctx context.Context, ifc *net.Interface, mac net.HardwareAddr, addr n
 		if err := conn.SetDeadline(time.Now().Add(probeWait)); err != nil {
 			return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
 		}
-		if _, err := conn.WriteTo(probeFrame(mac, addr), &packet.Addr{HardwareAddr: bytes.Repeat([]byte{0xff}, 6)}); err != nil {
+		if _, err := conn.WriteTo(probeFrame(mac, addr),
+			&packet.Addr{HardwareAddr: bytes.Repeat([]byte{0xff}, 6)}); err != nil {
 			return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
 		}
 		for {
@@ -100,8 +101,9 @@ func probe(ctx context.Context, ifc *net.Interface, mac net.HardwareAddr, addr n
 // decline tells the server that the address it gave is taken (RFC 2131, 4.4.4: there is
 // no answer).
 func (c *client) decline(lease Lease) error {
-	message, err := dhcpv4.New(dhcpv4.WithMessageType(dhcpv4.MessageTypeDecline), dhcpv4.WithHwAddr(c.mac), dhcpv4.WithBroadcast(true),
-		dhcpv4.WithOption(dhcpv4.OptRequestedIPAddress(lease.Addr.Addr().AsSlice())), dhcpv4.WithOption(dhcpv4.OptServerIdentifier(lease.Server.AsSlice())))
+	message, err := dhcpv4.New(dhcpv4.WithMessageType(dhcpv4.MessageTypeDecline), dhcpv4.WithHwAddr(c.mac),
+		dhcpv4.WithBroadcast(true), dhcpv4.WithOption(dhcpv4.OptRequestedIPAddress(lease.Addr.Addr().AsSlice())),
+		dhcpv4.WithOption(dhcpv4.OptServerIdentifier(lease.Server.AsSlice())))
 	if err != nil {
 		return fmt.Errorf("%s: DHCP decline: %w", c.link, err)
 	}

@@ -34,7 +34,8 @@ func resolvText(servers []netip.Addr, domains []string) string {
 
 // resolvers are the name servers and domains of all interfaces, in the order of
 // the configuration.
-func resolvers(interfaces []config.Interface, bindings []Binding, leases map[string]Lease) (servers []netip.Addr, domains []string) {
+func resolvers(interfaces []config.Interface, bindings []Binding, leases map[string]Lease) (servers []netip.Addr,
+	domains []string) {
 	add := func(a netip.Addr) {
 		if a.IsValid() && !slices.Contains(servers, a) {
 			servers = append(servers, a)
@@ -91,7 +92,8 @@ func writeResolv(path, text string) error {
 			return nil
 		}
 		if !strings.HasPrefix(string(old), resolvMark) {
-			return fmt.Errorf("name servers: %s was not written by ssi and stays; remove it if ssi shall write it", path)
+			return fmt.Errorf("name servers: %s was not written by ssi and stays; remove it if ssi shall write it",
+				path)
 		}
 	}
 	if err := whole.Write(path, 0o644, []byte(text)); err != nil {

@@ -31,8 +31,9 @@ type Link struct {
 // Addr is an address of a link.
 type Addr struct {
 	Prefix   netip.Prefix
-	Lifetime int  // seconds left; 0 is forever
-	Kernel   bool // the kernel made it (link-local, router advertisements), or it belongs to a service: not ours to remove
+	Lifetime int // seconds left; 0 is forever
+	// the kernel made it (link-local, router advertisements), or it belongs to a service: not ours to remove
+	Kernel bool
 }
 
 // Route is a route of ours.
@@ -91,7 +92,8 @@ func (s *State) apply(op Op) {
 		if p := s.link(op.To); p != nil {
 			mtu = p.MTU
 		}
-		s.Links = append(s.Links, Link{Index: s.nextIndex(), Name: op.Link, Kind: "vlan", MTU: mtu, Parent: op.To, VLAN: op.Number})
+		s.Links = append(s.Links,
+			Link{Index: s.nextIndex(), Name: op.Link, Kind: "vlan", MTU: mtu, Parent: op.To, VLAN: op.Number})
 	case Delete:
 		s.Links = slices.DeleteFunc(s.Links, func(o Link) bool { return o.Name == op.Link })
 		s.dropRoutes(op.Link, func(Route) bool { return true })

@@ -258,8 +258,8 @@ func (m *Manager) Changed() <-chan struct{} {
 }
 
 // Wait waits until the nodes can talk: until one interconnect has an address and
-// a carrier or, when no interconnect is configured, one interface has. Without any configuration it returns at once. The error
-// says what every interface waits for, and wraps that of the context.
+// a carrier or, when no interconnect is configured, one interface has. Without any configuration it returns at once.
+// The error says what every interface waits for, and wraps that of the context.
 func (m *Manager) Wait(ctx context.Context) error {
 	for {
 		changed := m.Changed()

@@ -42,13 +42,16 @@ var table = [...]struct {
 }{
 	{name: "a user namespace of its own", refuses: func(p, own *Privileges) bool { return p.UserNS != own.UserNS }},
 	{name: "a network namespace of its own", refuses: func(p, own *Privileges) bool {
-		return p.NetNS != own.NetNS && p.Effective&(1<<unix.CAP_SYS_ADMIN) == 0 // with it, it enters any other (setns(2))
+		// with it, it enters any other (setns(2))
+		return p.NetNS != own.NetNS && p.Effective&(1<<unix.CAP_SYS_ADMIN) == 0
 	}},
-	{name: "a seccomp filter of its own", refuses: func(p, own *Privileges) bool { return p.Strict || p.Filters > own.Filters }},
+	{name: "a seccomp filter of its own",
+		refuses: func(p, own *Privileges) bool { return p.Strict || p.Filters > own.Filters }},
 	{name: "a Landlock domain", refuses: func(p, own *Privileges) bool { return p.Landlock && !own.Landlock }},
 	{name: "a security label", refuses: func(p, own *Privileges) bool { return LabelConfines(p.Label, own.Label) }},
 	{name: "inheritable capabilities", steps: func(_ *Spec, c *Confinement, own owned) []sys.Call {
-		return []sys.Call{capset(own.permitted, own.permitted, c.Inheritable&own.bounding)} // none can be added once it is not in the bounding set
+		// none can be added once it is not in the bounding set
+		return []sys.Call{capset(own.permitted, own.permitted, c.Inheritable&own.bounding)}
 	}},
 	{name: "the bounding set", steps: func(_ *Spec, c *Confinement, own owned) (drop []sys.Call) {
 		for n := range uint64(64) {
@@ -60,7 +63,8 @@ var table = [...]struct {
 	}},
 	{name: "user and groups", steps: func(s *Spec, _ *Confinement, _ owned) []sys.Call { return s.user() }},
 	{name: "ambient capabilities", steps: func(_ *Spec, c *Confinement, own owned) []sys.Call {
-		raise := []sys.Call{capset(own.permitted, own.permitted, c.Inheritable&own.bounding)} // back in effect for a user
+		// back in effect for a user
+		raise := []sys.Call{capset(own.permitted, own.permitted, c.Inheritable&own.bounding)}
 		for n := range uint64(64) {
 			if c.Ambient&own.permitted>>n&1 != 0 {
 				raise = append(raise, prctl(unix.PR_CAP_AMBIENT, unix.PR_CAP_AMBIENT_RAISE, n))
@@ -72,7 +76,8 @@ var table = [...]struct {
 		return []sys.Call{prctl(unix.PR_SET_SECUREBITS, uint64(c.Securebits))}
 	}},
 	{name: "permitted and effective capabilities", steps: func(_ *Spec, c *Confinement, own owned) []sys.Call {
-		return []sys.Call{capset(c.Effective&own.permitted, (c.Permitted|sys.Guard)&own.permitted, c.Inheritable&own.bounding)}
+		return []sys.Call{capset(c.Effective&own.permitted, (c.Permitted|sys.Guard)&own.permitted,
+			c.Inheritable&own.bounding)}
 	}},
 	{name: "no_new_privs", steps: func(_ *Spec, c *Confinement, _ owned) []sys.Call {
 		if !c.NoNewPrivs {
@@ -97,21 +102,24 @@ func (p *Privileges) Confine(own *Privileges, uid, said uint32) (*Confinement, e
 		}
 	}
 	c := &Confinement{
-		Inheritable: p.Inheritable, Permitted: p.Permitted, Effective: p.Effective, Bounding: p.Bounding, Ambient: p.Ambient,
-		Securebits: said & securebits, NoNewPrivs: p.NoNewPrivs,
+		Inheritable: p.Inheritable, Permitted: p.Permitted, Effective: p.Effective, Bounding: p.Bounding,
+		Ambient: p.Ambient, Securebits: said & securebits, NoNewPrivs: p.NoNewPrivs,
 	}
 	if uid == 0 && !p.NoNewPrivs && p.Bounding&^p.Permitted != 0 {
 		c.Securebits |= noRoot
 	}
-	if !c.NoNewPrivs && c.Securebits == 0 && c.Ambient == 0 && c.Inheritable == own.Inheritable && own.Bounding&^c.Bounding == 0 {
+	if !c.NoNewPrivs && c.Securebits == 0 && c.Ambient == 0 && c.Inheritable == own.Inheritable &&
+		own.Bounding&^c.Bounding == 0 {
 		return nil, nil
 	}
 	return c, nil
 }
 
-// LabelConfines tells whether a label of AppArmor or SELinux takes something away from who has it, if own is this process's.
+// LabelConfines tells whether a label of AppArmor or SELinux takes something away from who has it, if own is this
+// process's.
 func LabelConfines(label, own string) bool {
-	return label != own && label != "" && !strings.Contains(label, "unconfined") && !strings.HasSuffix(label, "(complain)")
+	return label != own && label != "" && !strings.Contains(label, "unconfined") &&
+		!strings.HasSuffix(label, "(complain)")
 }
 
 // Steps are what a process of this one's user and capabilities, root's, does to have the user, the groups and the

@@ -8,7 +8,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// LimitsOf reads the resource limits of a process, in the order of their numbers: prlimit(2) would need CAP_SYS_RESOURCE.
+// LimitsOf reads the resource limits of a process, in the order of their numbers: prlimit(2) would need
+// CAP_SYS_RESOURCE.
 func LimitsOf(pid int) ([]Rlimit, error) {
 	b, err := File(pid, "limits")
 	if err != nil {

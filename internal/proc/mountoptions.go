@@ -29,8 +29,9 @@ func mountOptions() []mountOption {
 		{"lazytime", unix.MS_LAZYTIME, 0}, {"nolazytime", 0, unix.MS_LAZYTIME},
 		{"nosymfollow", unix.MS_NOSYMFOLLOW, 0}, {"silent", unix.MS_SILENT, 0}, {"loud", 0, unix.MS_SILENT},
 		{"bind", unix.MS_BIND, 0}, {"rbind", unix.MS_BIND | unix.MS_REC, 0},
-		{"user", user, 0}, {"users", user, 0}, {"owner", unix.MS_NOSUID | unix.MS_NODEV, 0}, {"group", unix.MS_NOSUID | unix.MS_NODEV, 0},
-		{"nouser", 0, 0}, {"auto", 0, 0}, {"noauto", 0, 0}, {"nofail", 0, 0}, {"_netdev", 0, 0}, {"mand", 0, 0}, {"nomand", 0, 0},
+		{"user", user, 0}, {"users", user, 0}, {"owner", unix.MS_NOSUID | unix.MS_NODEV, 0},
+		{"group", unix.MS_NOSUID | unix.MS_NODEV, 0}, {"nouser", 0, 0}, {"auto", 0, 0}, {"noauto", 0, 0},
+		{"nofail", 0, 0}, {"_netdev", 0, 0}, {"mand", 0, 0}, {"nomand", 0, 0},
 	}
 }
 

@@ -75,8 +75,9 @@ func parsePrivileges(status []byte) (p Privileges, err error) {
 		base int
 		to   *uint64
 	}{
-		{"CapInh", 16, &p.Inheritable}, {"CapPrm", 16, &p.Permitted}, {"CapEff", 16, &p.Effective}, {"CapBnd", 16, &p.Bounding}, {"CapAmb", 16, &p.Ambient},
-		{"NoNewPrivs", 10, &flag}, {"Seccomp", 10, &mode}, {"Seccomp_filters", 10, &filters},
+		{"CapInh", 16, &p.Inheritable}, {"CapPrm", 16, &p.Permitted}, {"CapEff", 16, &p.Effective},
+		{"CapBnd", 16, &p.Bounding}, {"CapAmb", 16, &p.Ambient}, {"NoNewPrivs", 10, &flag}, {"Seccomp", 10, &mode},
+		{"Seccomp_filters", 10, &filters},
 	} {
 		v := Field(status, f.name)
 		if v == nil && f.base == 10 { // a kernel without seccomp

@@ -10,12 +10,14 @@ import (
 // session), by their first byte. The leader runs as the user: who reads them
 // may not trust them with more than the user's own.
 const (
-	MsgStarted   = 'p' // leader: the PID of the command follows (4 bytes, big endian)
-	MsgFailed    = 'f' // leader: a Failure follows
-	MsgStopped   = 's' // leader: the signal that stopped the command and the number of the last MsgContinue follow (1 byte each)
+	MsgStarted = 'p' // leader: the PID of the command follows (4 bytes, big endian)
+	MsgFailed  = 'f' // leader: a Failure follows
+	// leader: the signal that stopped the command and the number of the last MsgContinue follow (1 byte each)
+	MsgStopped   = 's'
 	MsgContinued = 'c' // leader
 	MsgSignal    = 'k' // to the leader: the signal for the command's process group follows (1 byte)
-	MsgContinue  = 'g' // to the leader: let the command go on; flags (InBackground, NoSignal) and a number follow (1 byte each)
+	// to the leader: let the command go on; flags (InBackground, NoSignal) and a number follow (1 byte each)
+	MsgContinue = 'g'
 )
 
 // Flags of MsgContinue. Without InBackground the command gets the terminal, if the

@@ -1,8 +1,8 @@
-// Package relief is for a goroutine that takes pieces of work in turn and does each itself, since to wake another one takes
-// longer than most pieces do. When one takes long, another goroutine goes on taking.
+// Package relief is for a goroutine that takes pieces of work in turn and does each itself, since to wake another one
+// takes longer than most pieces do. When one takes long, another goroutine goes on taking.
 //
-// It is looked by a timer, which rests when there is no work; there is no goroutine. Limits: the pieces after a long one wait for
-// twice lookTime at most. It must never have two goroutines take at a time.
+// It is looked by a timer, which rests when there is no work; there is no goroutine. Limits: the pieces after a long
+// one wait for twice lookTime at most. It must never have two goroutines take at a time.
 package relief
 
 import (

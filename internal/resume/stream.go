@@ -94,7 +94,8 @@ func (s *Stream) Attach(conn net.Conn, received uint64) error {
 		s.heir, s.sent.from, s.sent.to = false, received, received
 	}
 	if err == nil && !s.sent.drop(received) {
-		err = fmt.Errorf("%w: it has %d bytes, kept are those from %d to %d", ErrLost, received, s.sent.from, s.sent.to)
+		err = fmt.Errorf("%w: it has %d bytes, kept are those from %d to %d", ErrLost, received,
+			s.sent.from, s.sent.to)
 	}
 	if err != nil {
 		s.mu.Unlock()
@@ -255,8 +256,8 @@ func (s *Stream) attached() (net.Conn, error) {
 	return s.conn, nil
 }
 
-// release forgets what the other side has confirmed over conn. If that was given up meanwhile, the next one may have begun
-// with more.
+// release forgets what the other side has confirmed over conn. If that was given up meanwhile, the next one may have
+// begun with more.
 func (s *Stream) release(conn net.Conn, received uint64) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -264,7 +265,8 @@ func (s *Stream) release(conn net.Conn, received uint64) error {
 		return nil
 	}
 	if !s.sent.drop(received) {
-		return fmt.Errorf("%w: %d bytes are confirmed, kept are those from %d to %d", ErrFrame, received, s.sent.from, s.sent.to)
+		return fmt.Errorf("%w: %d bytes are confirmed, kept are those from %d to %d", ErrFrame, received,
+			s.sent.from, s.sent.to)
 	}
 	s.changed()
 	return nil

@@ -144,7 +144,8 @@ func Deputize(who Identity, calls []Call) error {
 	case len(calls) == 0 || len(calls) > MaxCalls:
 		return fmt.Errorf("%d calls for a deputy: %w", len(calls), unix.E2BIG)
 	case who.Self:
-	case who.UID == unchanged || who.EUID == unchanged || who.GID == unchanged || who.EGID == unchanged || len(who.Groups) > maxGroups:
+	case who.UID == unchanged || who.EUID == unchanged || who.GID == unchanged || who.EGID == unchanged ||
+		len(who.Groups) > maxGroups:
 		return fmt.Errorf("the identity of a deputy: %w", unix.EINVAL)
 	}
 	j := newJob(len(calls))
@@ -175,7 +176,8 @@ func Make(c *Call) error {
 	}
 	o := &j.ops[0]
 	a := &o.args
-	r, _, e := unix.Syscall6(uintptr(o.nr), uintptr(a[0]), uintptr(a[1]), uintptr(a[2]), uintptr(a[3]), uintptr(a[4]), uintptr(a[5]))
+	r, _, e := unix.Syscall6(uintptr(o.nr), uintptr(a[0]), uintptr(a[1]), uintptr(a[2]), uintptr(a[3]), uintptr(a[4]),
+		uintptr(a[5]))
 	if e != 0 {
 		*o.ret = -int64(e)
 	} else {
@@ -287,8 +289,8 @@ func (j *job) run(pid int) error {
 	j.mask[0] = ^uint64(0)
 	j.alive = 1
 	j.clone = cloneArgs{
-		flags: unix.CLONE_VM | unix.CLONE_FILES | unix.CLONE_FS | unix.CLONE_SIGHAND | unix.CLONE_SYSVSEM | unix.CLONE_IO |
-			unix.CLONE_CHILD_CLEARTID,
+		flags: unix.CLONE_VM | unix.CLONE_FILES | unix.CLONE_FS | unix.CLONE_SIGHAND | unix.CLONE_SYSVSEM |
+			unix.CLONE_IO | unix.CLONE_CHILD_CLEARTID,
 		childTID: uint64(uintptr(unsafe.Pointer(&j.alive))),
 	}
 	if pid > 0 {
@@ -319,7 +321,8 @@ func (j *job) run(pid int) error {
 func (j *job) await(limit int64) (over bool) {
 	for atomic.LoadUint32(&j.alive) != 0 {
 		patience := unix.NsecToTimespec(limit)
-		_, _, e := unix.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(&j.alive)), futexWait, 1, uintptr(unsafe.Pointer(&patience)), 0, 0)
+		_, _, e := unix.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(&j.alive)), futexWait, 1,
+			uintptr(unsafe.Pointer(&patience)), 0, 0)
 		if e == unix.ETIMEDOUT {
 			return false
 		}

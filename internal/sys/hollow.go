@@ -108,7 +108,8 @@ func (a Arena) Await(number uint32, limit time.Duration) error {
 			return unix.ETIMEDOUT
 		}
 		ts := unix.NsecToTimespec(left.Nanoseconds())
-		_, _, _ = unix.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(a.word(doneAt))), 0, uintptr(done), uintptr(unsafe.Pointer(&ts)), 0, 0)
+		_, _, _ = unix.Syscall6(unix.SYS_FUTEX, uintptr(unsafe.Pointer(a.word(doneAt))), 0, uintptr(done),
+			uintptr(unsafe.Pointer(&ts)), 0, 0)
 	}
 }
 

@@ -28,6 +28,7 @@ func Compare(tid1, tid2, kind, fd1, fd2 int) (int, error) {
 // Watches reports whether what an epoll of a process watches under a descriptor is still the file of that.
 func Watches(pid, epoll, fd int) bool {
 	slot := [3]uint32{uint32(epoll), uint32(fd)}
-	r, _, e := unix.Syscall6(unix.SYS_KCMP, uintptr(pid), uintptr(pid), kcmpEpoll, uintptr(fd), uintptr(unsafe.Pointer(&slot)), 0)
+	r, _, e := unix.Syscall6(unix.SYS_KCMP, uintptr(pid), uintptr(pid), kcmpEpoll, uintptr(fd),
+		uintptr(unsafe.Pointer(&slot)), 0)
 	return e == 0 && r == 0
 }

@@ -30,8 +30,9 @@ func OwnPages(fd int, start, end uint64) (all []PageRegion, err error) {
 	pin.Pin(&found[0])
 	for tell := uint64(PageGuard); start < end; {
 		arg := struct{ size, flags, start, end, reached, vec, room, most, inverted, all, any, tell uint64 }{
-			size: 96, start: start, end: end, vec: uint64(uintptr(unsafe.Pointer(&found[0]))), room: uint64(len(found)),
-			inverted: pageFile | pageZero, all: pageFile | pageZero, any: pagePresent | pageSwapped, tell: tell}
+			size: 96, start: start, end: end, vec: uint64(uintptr(unsafe.Pointer(&found[0]))),
+			room: uint64(len(found)), inverted: pageFile | pageZero, all: pageFile | pageZero,
+			any: pagePresent | pageSwapped, tell: tell}
 		n, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), pagemapScan, uintptr(unsafe.Pointer(&arg)))
 		switch {
 		case e == unix.EINVAL && tell != 0:

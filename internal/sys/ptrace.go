@@ -18,8 +18,8 @@ func Ptrace(request, tid, addr int, data []byte) (int, error) {
 	return int(r), nil
 }
 
-// RegisterSet is PTRACE_GETREGSET or PTRACE_SETREGSET for a kind of registers (NT_ of elf.h). It returns how many bytes
-// of b count.
+// RegisterSet is PTRACE_GETREGSET or PTRACE_SETREGSET for a kind of registers (NT_ of elf.h). It returns how many
+// bytes of b count.
 func RegisterSet(request, tid, kind int, b []byte) (int, error) {
 	v := unix.Iovec{Base: unsafe.SliceData(b), Len: uint64(len(b))}
 	if _, _, e := unix.Syscall6(unix.SYS_PTRACE, uintptr(request), uintptr(tid), uintptr(kind),
@@ -41,8 +41,8 @@ func PendingSignals(tid int, ofProcess bool) (all [][]byte, err error) {
 	}
 	for ; ; args.skip = uint64(len(all)) {
 		b := make([]byte, args.count*SiginfoSize)
-		n, _, e := unix.Syscall6(unix.SYS_PTRACE, unix.PTRACE_PEEKSIGINFO, uintptr(tid), uintptr(unsafe.Pointer(&args)),
-			uintptr(unsafe.Pointer(&b[0])), 0, 0)
+		n, _, e := unix.Syscall6(unix.SYS_PTRACE, unix.PTRACE_PEEKSIGINFO, uintptr(tid),
+			uintptr(unsafe.Pointer(&args)), uintptr(unsafe.Pointer(&b[0])), 0, 0)
 		if e != 0 {
 			return nil, e
 		}

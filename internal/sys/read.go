@@ -33,7 +33,8 @@ func ReadProcess(dir, pid int, name string, buf []byte) ([]byte, error) {
 
 func openat(dir int, path []byte) (int, error) {
 	for {
-		fd, _, e := unix.Syscall6(unix.SYS_OPENAT, uintptr(dir), uintptr(unsafe.Pointer(&path[0])), unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NOCTTY, 0, 0, 0)
+		fd, _, e := unix.Syscall6(unix.SYS_OPENAT, uintptr(dir), uintptr(unsafe.Pointer(&path[0])),
+			unix.O_RDONLY|unix.O_CLOEXEC|unix.O_NOCTTY, 0, 0, 0)
 		switch e {
 		case 0:
 			return int(fd), nil

@@ -121,7 +121,8 @@ func AnswerWithFile(fd int, id uint64, file, at int, closeOnExec bool) error {
 // WakeOnSameCPU lets a caller and the receiver of its call wake each other on one
 // processor: SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP, from Linux 6.6 on.
 func WakeOnSameCPU(fd int) error {
-	_, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SECCOMP_IOCTL_NOTIF_SET_FLAGS, unix.SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP)
+	_, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), unix.SECCOMP_IOCTL_NOTIF_SET_FLAGS,
+		unix.SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP)
 	if e != 0 {
 		return e
 	}

@@ -89,7 +89,8 @@ const aloof = unix.Signal(32)
 // that it ignored. Of the signals of faults (SIGSEGV …) that holds for those that somebody
 // sent; a fault is one as before. It is for the main program, once.
 func NotifyInfo(sigs []unix.Signal) (*Signals, error) {
-	ring, err := unix.Mmap(-1, 0, ringSlots*ringSlot, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	ring, err := unix.Mmap(-1, 0, ringSlots*ringSlot, unix.PROT_READ|unix.PROT_WRITE,
+		unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
 		return nil, fmt.Errorf("memory for signals: %w", err)
 	}
@@ -141,7 +142,8 @@ func (s *Signals) keepAloof() {
 	if n == s.known {
 		return
 	}
-	self := "/proc/.local/self/" // of the kernel itself, in the process space; the role mount answers for the rest of /proc
+	// of the kernel itself, in the process space; the role mount answers for the rest of /proc
+	self := "/proc/.local/self/"
 	threads, err := os.ReadDir(self + "task")
 	if err != nil {
 		self = "/proc/self/"
@@ -150,7 +152,8 @@ func (s *Signals) keepAloof() {
 	if err != nil {
 		return
 	}
-	if status, err := os.ReadFile(self + "status"); err != nil || !bytes.Contains(status, []byte("\nTracerPid:\t0\n")) {
+	if status, err := os.ReadFile(self + "status"); err != nil ||
+		!bytes.Contains(status, []byte("\nTracerPid:\t0\n")) {
 		return
 	}
 	for _, t := range threads {
@@ -189,7 +192,8 @@ func (s *Signals) take() (info Siginfo, ok bool) {
 		}
 		info = Siginfo{
 			Signal: unix.Signal(binary.NativeEndian.Uint32(slot)), Code: int32(binary.NativeEndian.Uint32(slot[4:])),
-			PID: int32(binary.NativeEndian.Uint32(slot[8:])), UID: binary.NativeEndian.Uint32(slot[12:]), Value: binary.NativeEndian.Uint64(slot[16:]),
+			PID: int32(binary.NativeEndian.Uint32(slot[8:])), UID: binary.NativeEndian.Uint32(slot[12:]),
+			Value: binary.NativeEndian.Uint64(slot[16:]),
 		}
 		if uint64(LoadKept(slot[24:])) == turn {
 			s.next++
@@ -217,7 +221,8 @@ func action(sig unix.Signal) (act Action, err error) {
 // The kernel takes those only whose Code is below 0 and not SI_TKILL.
 func SendInfo(pidfd int, s *Siginfo) error {
 	info := s.Append(nil)
-	_, _, e := unix.Syscall6(unix.SYS_PIDFD_SEND_SIGNAL, uintptr(pidfd), uintptr(s.Signal), uintptr(unsafe.Pointer(&info[0])), 0, 0, 0)
+	_, _, e := unix.Syscall6(unix.SYS_PIDFD_SEND_SIGNAL, uintptr(pidfd), uintptr(s.Signal),
+		uintptr(unsafe.Pointer(&info[0])), 0, 0, 0)
 	if e != 0 {
 		return e
 	}
@@ -227,5 +232,6 @@ func SendInfo(pidfd int, s *Siginfo) error {
 // DecodeSiginfo reads a siginfo_t, of SiginfoSize bytes.
 func DecodeSiginfo(b []byte) Siginfo {
 	word := func(at int) uint32 { return binary.NativeEndian.Uint32(b[at:]) }
-	return Siginfo{Signal: unix.Signal(word(0)), Code: int32(word(8)), PID: int32(word(16)), UID: word(20), Value: binary.NativeEndian.Uint64(b[24:])}
+	return Siginfo{Signal: unix.Signal(word(0)), Code: int32(word(8)), PID: int32(word(16)), UID: word(20),
+		Value: binary.NativeEndian.Uint64(b[24:])}
 }

@@ -36,8 +36,8 @@ func (e *StepError) Error() string { return fmt.Sprintf("step %d: %s", e.Step, e
 func (e *StepError) Unwrap() error { return e.Errno }
 
 // Start creates a process and returns when it executes its program. It is what syscall.ForkExec is, for
-// a process that needs a certain PID (unix.EEXIST: it is taken), or steps that package syscall does not know. pidfd is the
-// caller's to close.
+// a process that needs a certain PID (unix.EEXIST: it is taken), or steps that package syscall does not know. pidfd is
+// the caller's to close.
 //
 // Where the Go runtime raised the soft limit of open files for itself, and does not tell what it was, the new
 // process has the kernel's own (INR_OPEN_CUR). No signal is blocked in it, whatever the calling thread blocks.
@@ -55,22 +55,26 @@ func Start(p *Program) (pid int, pidfd int, err error) {
 		calls = append(calls, Call{Nr: unix.SYS_DUP3, Args: [6]uint64{uint64(fd), uint64(i), 0}})
 	}
 	var open unix.Rlimit
-	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &open); err == nil && open.Cur == open.Max-1 { // init of syscall/rlimit.go
+	if err := unix.Getrlimit(unix.RLIMIT_NOFILE, &open); err == nil && open.Cur == open.Max-1 {
+		// init of syscall/rlimit.go
 		soft := binary.NativeEndian.AppendUint64(nil, min(openFiles, open.Max))
 		calls = append(calls, Call{
-			Nr: unix.SYS_PRLIMIT64, Args: [6]uint64{0, unix.RLIMIT_NOFILE}, Mem: []Memory{{Arg: 2, Data: binary.NativeEndian.AppendUint64(soft, open.Max)}},
+			Nr: unix.SYS_PRLIMIT64, Args: [6]uint64{0, unix.RLIMIT_NOFILE},
+			Mem: []Memory{{Arg: 2, Data: binary.NativeEndian.AppendUint64(soft, open.Max)}},
 		})
 	}
 	before := len(calls)
 	calls = append(calls, p.Steps...)
 	j := newJob(len(calls) + 2) // and the two that follow
-	calls = append(calls, Call{Nr: unix.SYS_RT_SIGPROCMASK, Args: [6]uint64{unix.SIG_SETMASK, 0, 0, 8}, Mem: []Memory{{Arg: 1, Data: make([]byte, 8)}}})
+	calls = append(calls, Call{Nr: unix.SYS_RT_SIGPROCMASK, Args: [6]uint64{unix.SIG_SETMASK, 0, 0, 8},
+		Mem: []Memory{{Arg: 1, Data: make([]byte, 8)}}})
 	argv, env := newStrings(p.Argv), newStrings(p.Env)
 	j.strings = [...]*cStrings{argv, env}
 	calls = append(calls, Call{
-		Nr:   unix.SYS_EXECVE,
-		Args: [6]uint64{0, uint64(uintptr(unsafe.Pointer(&argv.list[0]))), uint64(uintptr(unsafe.Pointer(&env.list[0])))},
-		Mem:  []Memory{{Arg: 0, Data: append([]byte(p.File), 0)}},
+		Nr: unix.SYS_EXECVE,
+		Args: [6]uint64{0, uint64(uintptr(unsafe.Pointer(&argv.list[0]))),
+			uint64(uintptr(unsafe.Pointer(&env.list[0])))},
+		Mem: []Memory{{Arg: 0, Data: append([]byte(p.File), 0)}},
 	})
 	if err := j.add(calls); err != nil {
 		return 0, -1, err

@@ -55,7 +55,8 @@ func (s Spec) args(fw firmware, nvram string, f files) []string {
 		if s.NoROM || s.Boot == BootKernel {
 			device += ",romfile="
 		}
-		a = append(a, "-netdev", fmt.Sprintf("stream,id=n%d,server=off,addr.type=fd,addr.str=%d", i, f.nics[i]), "-device", device)
+		a = append(a, "-netdev", fmt.Sprintf("stream,id=n%d,server=off,addr.type=fd,addr.str=%d", i, f.nics[i]),
+			"-device", device)
 	}
 	for i, d := range s.Disks {
 		device := fmt.Sprintf("%s,id=disk%d,drive=d%d", d.Model, i, i)
@@ -66,7 +67,8 @@ func (s Spec) args(fw firmware, nvram string, f files) []string {
 			device += fmt.Sprintf(",bootindex=%d", i+1)
 		}
 		// What was written outlives a power cut of the machine all the same: it is in the memory of this computer.
-		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,cache=unsafe,format=%s,file=%s", i, d.Format, option(d.Path)), "-device", device)
+		a = append(a, "-drive", fmt.Sprintf("if=none,id=d%d,cache=unsafe,format=%s,file=%s", i, d.Format,
+			option(d.Path)), "-device", device)
 	}
 	return append(a, s.Extra...)
 }

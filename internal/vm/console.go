@@ -129,7 +129,8 @@ func (c *Console) ExpectText(ctx context.Context, text string) error {
 }
 
 func (c *Console) missed(pattern string, err error) error {
-	return fmt.Errorf("machine %s: expect %q: %w; its console ends with:\n%s", c.machine, pattern, err, c.Tail(shownLines))
+	return fmt.Errorf("machine %s: expect %q: %w; its console ends with:\n%s", c.machine, pattern, err,
+		c.Tail(shownLines))
 }
 
 // Text is the last megabyte of the console.

@@ -41,7 +41,8 @@ func New(dir string, seed uint64) (*Network, error) {
 	if info, err := os.Stat(dir); err != nil || !info.IsDir() {
 		return nil, fmt.Errorf("network: %s must be a directory", dir)
 	}
-	return &Network{dir: dir, seed: seed, segments: map[string]*Segment{}, machines: map[string]*Machine{}, macs: map[hardware]bool{}}, nil
+	return &Network{dir: dir, seed: seed, segments: map[string]*Segment{}, machines: map[string]*Machine{},
+		macs: map[hardware]bool{}}, nil
 }
 
 // Dir is the directory of the network, as an absolute path.

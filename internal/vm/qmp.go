@@ -66,7 +66,8 @@ type monitor struct {
 }
 
 func newMonitor(conn net.Conn) *monitor {
-	return &monitor{conn: conn, greeted: make(chan struct{}), gone: make(chan struct{}), answers: make(chan message, 1), events: make(chan string, qmpEvents)}
+	return &monitor{conn: conn, greeted: make(chan struct{}), gone: make(chan struct{}),
+		answers: make(chan message, 1), events: make(chan string, qmpEvents)}
 }
 
 // run reads until the connection ends or makes no sense.

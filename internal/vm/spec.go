@@ -99,7 +99,8 @@ func (s Spec) check() (Spec, error) {
 		}
 	}
 	say(validName(s.Name), "its name must be 1 to %d of a-z, 0-9 and '-'", maxName)
-	say(s.Memory >= MinMemory && s.Memory <= MaxMemory, "memory %d MiB is not between %d and %d", s.Memory, MinMemory, MaxMemory)
+	say(s.Memory >= MinMemory && s.Memory <= MaxMemory, "memory %d MiB is not between %d and %d", s.Memory,
+		MinMemory, MaxMemory)
 	say(s.CPUs >= 1 && s.CPUs <= MaxCPUs, "%d CPUs are not between 1 and %d", s.CPUs, MaxCPUs)
 	say(validModel(s.CPU), "%q is no CPU model", s.CPU)
 	say(s.Firmware == BIOS || s.Firmware == UEFI, "unknown firmware %d", s.Firmware)
@@ -114,7 +115,8 @@ func (s Spec) check() (Spec, error) {
 	default:
 		say(false, "unknown way to boot %d", s.Boot)
 	}
-	say(s.Boot == BootKernel || s.Kernel+s.Initrd+s.Append == "", "kernel, initrd and command line are for BootKernel only")
+	say(s.Boot == BootKernel || s.Kernel+s.Initrd+s.Append == "",
+		"kernel, initrd and command line are for BootKernel only")
 	say(len(s.NICs) <= MaxNICs, "%d NICs, more than %d", len(s.NICs), MaxNICs)
 	say(len(s.Disks) <= MaxDisks, "%d disks, more than %d", len(s.Disks), MaxDisks)
 	for i := range s.NICs {
@@ -122,7 +124,8 @@ func (s Spec) check() (Spec, error) {
 		orElse(&n.Model, "virtio-net-pci")
 		say(validName(n.Segment), "NIC %d: %q is no name of a segment", i, n.Segment)
 		say(validModel(n.Model), "NIC %d: %q is no model", i, n.Model)
-		say(n.MAC == nil || len(n.MAC) == hardwareLen && n.MAC[0]&groupBit == 0, "NIC %d: %v is no address of an interface", i, n.MAC)
+		say(n.MAC == nil || len(n.MAC) == hardwareLen &&
+			n.MAC[0]&groupBit == 0, "NIC %d: %v is no address of an interface", i, n.MAC)
 	}
 	for i := range s.Disks {
 		d := &s.Disks[i]

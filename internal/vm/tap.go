@@ -88,7 +88,8 @@ func (w *tapWire) receive() ([]byte, error) {
 // longer than its MTU), as a cable would.
 func (w *tapWire) send(frame []byte) error {
 	_, err := w.f.Write(frame)
-	if errors.Is(err, unix.EIO) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOBUFS) || errors.Is(err, unix.ENOMEM) {
+	if errors.Is(err, unix.EIO) || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOBUFS) ||
+		errors.Is(err, unix.ENOMEM) {
 		return nil
 	}
 	return err

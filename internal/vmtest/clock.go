@@ -71,7 +71,10 @@ func (n *Net) Clock(ns *vm.Netns, addr string) Ahead {
 
 func measure(ctx context.Context, ns *vm.Netns, addr net.IP) (Ahead, error) {
 	var conn net.PacketConn
-	if err := ns.Do(func() (err error) { conn, err = net.ListenPacket("ip4:icmp", "0.0.0.0"); return err }); err != nil {
+	if err := ns.Do(func() (err error) {
+		conn, err = net.ListenPacket("ip4:icmp", "0.0.0.0")
+		return err
+	}); err != nil {
 		return Ahead{}, err
 	}
 	defer conn.Close()

@@ -20,14 +20,15 @@ const (
 	debianTime = 10 * time.Minute // to fetch and unpack Debian
 	diskTime   = 3 * time.Minute  // to write a file system
 	// debianPackages are those that a first node has beside the required ones.
-	debianPackages = "bash,procps,psmisc,iproute2,iputils-ping,busybox-static,ipxe,pxelinux,syslinux-common,systemd-boot-efi,e2fsprogs,kmod,util-linux,login"
+	debianPackages = "bash,procps,psmisc,iproute2,iputils-ping,busybox-static,ipxe,pxelinux,syslinux-common," +
+		"systemd-boot-efi,e2fsprogs,kmod,util-linux,login"
 )
 
 // Services are packages that make a Debian one whose services run.
 const Services = "systemd-sysv,dbus,cron,openssh-server,libpam-systemd,nftables,iptables"
 
-// DebianRoot is the root of a small Debian, as a tar file, which it makes once; more are packages, such as Services, or "".
-// The variable SSI_TEST_DEBIAN names another release than Debian 12. It skips the test if that cannot be had.
+// DebianRoot is the root of a small Debian, as a tar file, which it makes once; more are packages, such as Services,
+// or "". The variable SSI_TEST_DEBIAN names another release than Debian 12. It skips the test if that cannot be had.
 func DebianRoot(t testing.TB, more string) string {
 	t.Helper()
 	dir, debian := cacheDir(t, "debian"), cmp.Or(os.Getenv("SSI_TEST_DEBIAN"), "bookworm")
@@ -87,15 +88,16 @@ func Fetch(ctx context.Context, root string, groups ...string) error {
 		commands = append(commands, append([]string{"install", "--yes", "--download-only"}, strings.Fields(g)...))
 	}
 	for _, args := range commands {
-		if _, err := run(ctx, "", "chroot", append([]string{root, "apt-get", "-q", "-o", "APT::Sandbox::User=root"}, args...)...); err != nil {
+		if _, err := run(ctx, "", "chroot",
+			append([]string{root, "apt-get", "-q", "-o", "APT::Sandbox::User=root"}, args...)...); err != nil {
 			return err
 		}
 	}
 	return os.WriteFile(filepath.Join(root, resolver), own, 0o644)
 }
 
-// Forget has that apt forget the packages that it has not fetched: each time, an emulated processor would take many seconds
-// to go through them.
+// Forget has that apt forget the packages that it has not fetched: each time, an emulated processor would take many
+// seconds to go through them.
 func Forget(ctx context.Context, root string) error {
 	_, err := run(ctx, "", "chroot", root, "sh", "-ec", `cd /var/lib/apt/lists; rm -f *Translation*
 for list in *_Packages; do

@@ -15,8 +15,8 @@ import (
 	"ssi/internal/vm"
 )
 
-// Inside is a test that runs in a machine, which has kernel modules that few computers have. Its init is the test binary
-// of the package.
+// Inside is a test that runs in a machine, which has kernel modules that few computers have. Its init is the test
+// binary of the package.
 type Inside struct {
 	Test    string   // the name of the function
 	Modules []string // that it needs
@@ -85,7 +85,8 @@ func (i Inside) Run(t *testing.T, initramfs func(binary, tree string, modules []
 	if err := initramfs(binary, kernel.Modules, i.Modules, image); err != nil {
 		t.Fatal(err)
 	}
-	m := n.Machine(vm.Spec{Name: "inside", Kernel: kernel.ELF, Initrd: image, Append: "console=ttyS0 panic=-1 quiet loglevel=4"})
+	m := n.Machine(vm.Spec{Name: "inside", Kernel: kernel.ELF, Initrd: image,
+		Append: "console=ttyS0 panic=-1 quiet loglevel=4"})
 	m.Start()
 	end := m.Say(`(?s)(.*)INIT: the tests ended with (.*?)\n`)
 	// One that is skipped or not found succeeds, too.

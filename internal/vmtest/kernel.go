@@ -99,7 +99,8 @@ func (k Kernel) uncompressed(t testing.TB) Kernel {
 			return fmt.Errorf("%s is no bzImage", k.Image)
 		}
 		at := 512*(1+int(b[setupSectors])) + int(binary.LittleEndian.Uint32(b[payloadOffset:]))
-		end := at + int(binary.LittleEndian.Uint32(b[payloadLength:])) - 4 // the last 4 are the length without compression
+		// the last 4 are the length without compression
+		end := at + int(binary.LittleEndian.Uint32(b[payloadLength:])) - 4
 		if at > end || end > len(b) {
 			return fmt.Errorf("%s has no payload", k.Image)
 		}
@@ -177,7 +178,8 @@ const packagePrefix = "linux-image-"
 // newest are the names of 6.12 kernels of a flavour, the newest first; other names are
 // left out. Names are a prefix and a version, such as 6.12.100+deb12-cloud-amd64.
 func newest(names []string, prefix string, what flavour) []string {
-	re := regexp.MustCompile(`^` + regexp.QuoteMeta(prefix) + `6\.12\.(\d+)\+deb(\d+)(?:\.(\d+))?` + regexp.QuoteMeta(string(what)) + `$`)
+	re := regexp.MustCompile(`^` + regexp.QuoteMeta(prefix) + `6\.12\.(\d+)\+deb(\d+)(?:\.(\d+))?` +
+		regexp.QuoteMeta(string(what)) + `$`)
 	type kernel struct {
 		name    string
 		version [3]int
@@ -217,7 +219,8 @@ func fetchKernel(ctx context.Context, dir string, what flavour, other string) (K
 	names = slices.DeleteFunc(newest(names, packagePrefix, what),
 		func(name string) bool { return name == packagePrefix+other })
 	if len(names) == 0 {
-		return Kernel{}, fmt.Errorf("apt knows no package linux-image-6.12.*%s: add Debian 12's backports, or Debian 13, to its sources and run apt-get update", what)
+		return Kernel{}, fmt.Errorf("apt knows no package linux-image-6.12.*%s: "+
+			"add Debian 12's backports, or Debian 13, to its sources and run apt-get update", what)
 	}
 	var errs []error
 	for _, name := range names[:min(tryKernels, len(names))] {
@@ -243,10 +246,12 @@ func unpackKernel(ctx context.Context, dir, name string) (Kernel, error) {
 	}
 	debs, err := filepath.Glob(filepath.Join(tmp, "*.deb"))
 	if err != nil || len(debs) != 1 {
-		return Kernel{}, fmt.Errorf("apt-get download %s left %d packages: %v", name, len(debs), err) //nolint:errorlint // it may be nil
+		//nolint:errorlint // it may be nil
+		return Kernel{}, fmt.Errorf("apt-get download %s left %d packages: %v", name, len(debs), err)
 	}
 	if is, err := run(ctx, tmp, "dpkg-deb", "-f", debs[0], "Package"); err != nil || strings.TrimSpace(is) != name {
-		return Kernel{}, fmt.Errorf("apt-get download %s brought the package %q: %v", name, is, err) //nolint:errorlint // it may be nil
+		//nolint:errorlint // it may be nil
+		return Kernel{}, fmt.Errorf("apt-get download %s brought the package %q: %v", name, is, err)
 	}
 	root := filepath.Join(tmp, "root")
 	if _, err := run(ctx, tmp, "dpkg", "-x", debs[0], root); err != nil {

@@ -53,7 +53,8 @@ func Overlay(t testing.TB, raw string) string {
 		t.Skip("skipped: qemu-img is not installed: apt-get install qemu-utils")
 	}
 	path := filepath.Join(t.TempDir(), "disk.qcow2")
-	if _, err := run(t.Context(), "", "qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw", "-b", raw, path); err != nil {
+	if _, err := run(t.Context(), "", "qemu-img", "create", "-q", "-f", "qcow2", "-F", "raw",
+		"-b", raw, path); err != nil {
 		t.Fatal(err)
 	}
 	return path

@@ -31,7 +31,8 @@ const (
 	offerTime      = time.Minute
 	guestOfferTime = 15 * time.Second
 
-	// Machines that may not boot get an address for guestTime, and guestRate of their requests are answered in a second.
+	// Machines that may not boot get an address for guestTime, and guestRate of their requests are answered in a
+	// second.
 	guestTime = 5 * time.Minute
 	guestRate = 50
 
@@ -57,9 +58,11 @@ const (
 // Config is what a server does. New checks it.
 type Config struct {
 	Mode      Mode
-	Interface string        // where it serves
-	Server    netip.Addr    // of this machine on Interface: server identifier, next server
-	Subnets   []Subnet      // the one with Server is that of Interface, others come through relays; in mode Proxy only relays of these are answered
+	Interface string     // where it serves
+	Server    netip.Addr // of this machine on Interface: server identifier, next server
+	// the one with Server is that of Interface, others come through relays; in mode Proxy only relays of these are
+	// answered
+	Subnets   []Subnet
 	LeaseTime time.Duration // MinLease to MaxLease; 0 is an hour
 
 	Machines Machines
@@ -103,7 +106,8 @@ func (c Config) checked() (Config, error) {
 		text string
 	}{
 		{c.Mode == Pool || c.Mode == Proxy, "unknown mode"},
-		{c.Server.Is4() && !c.Server.IsUnspecified(), fmt.Sprintf("server address %v: give the IPv4 address of this machine on the interface", c.Server)},
+		{c.Server.Is4() && !c.Server.IsUnspecified(),
+			fmt.Sprintf("server address %v: give the IPv4 address of this machine on the interface", c.Server)},
 		{MinLease <= c.LeaseTime && c.LeaseTime <= MaxLease,
 			fmt.Sprintf("lease time %v: allowed is %v to %v", c.LeaseTime, MinLease, MaxLease)},
 		{c.Machines != nil, "nobody to ask about machines"},
@@ -146,7 +150,8 @@ func checkBootfile(f Firmware, file string) error {
 }
 
 func (s Subnet) check() error {
-	if !s.Prefix.IsValid() || !s.Prefix.Addr().Is4() || s.Prefix != s.Prefix.Masked() || s.Prefix.Bits() < 8 || s.Prefix.Bits() > 30 {
+	if !s.Prefix.IsValid() || !s.Prefix.Addr().Is4() || s.Prefix != s.Prefix.Masked() || s.Prefix.Bits() < 8 ||
+		s.Prefix.Bits() > 30 {
 		return errors.New("give an IPv4 network as 10.0.0.0/24, with 8 to 30 bits")
 	}
 	for _, r := range []struct {
@@ -160,10 +165,12 @@ func (s Subnet) check() error {
 		case r.r.size() < 1:
 			return fmt.Errorf("%s %v-%v: the first address is above the last", r.name, r.r.First, r.r.Last)
 		case r.r.size() > MaxPool:
-			return fmt.Errorf("%s %v-%v has %d addresses, at most %d are allowed", r.name, r.r.First, r.r.Last, r.r.size(), MaxPool)
+			return fmt.Errorf("%s %v-%v has %d addresses, at most %d are allowed", r.name, r.r.First, r.r.Last,
+				r.r.size(), MaxPool)
 		}
 	}
-	if s.Range != (Range{}) && s.Guests != (Range{}) && s.Range.First.Compare(s.Guests.Last) <= 0 && s.Guests.First.Compare(s.Range.Last) <= 0 {
+	if s.Range != (Range{}) && s.Guests != (Range{}) && s.Range.First.Compare(s.Guests.Last) <= 0 &&
+		s.Guests.First.Compare(s.Range.Last) <= 0 {
 		return errors.New("the range and the range of guests overlap")
 	}
 	if s.Router.IsValid() && !s.Prefix.Contains(s.Router) {

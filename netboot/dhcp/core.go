@@ -43,7 +43,8 @@ func NewCore(cfg Config, leases []Lease, now time.Time) (*Core, error) {
 	}
 	c := &Core{cfg: cfg, table: newTable(), guests: rate.Bucket{Burst: guestRate, Every: time.Second / guestRate}}
 	for _, s := range cfg.Subnets {
-		c.nets = append(c.nets, &subnet{Subnet: s, machines: c.table.addRange(s.Range), guests: c.table.addRange(s.Guests)})
+		c.nets = append(c.nets,
+			&subnet{Subnet: s, machines: c.table.addRange(s.Range), guests: c.table.addRange(s.Guests)})
 	}
 	for _, l := range leases {
 		c.load(l, now)

@@ -43,7 +43,8 @@ func ParseRequest(b []byte, port uint16, from netip.AddrPort) (*Request, error) 
 	if err != nil {
 		return nil, err
 	}
-	r := &Request{Message: m, Port: port, From: netip.AddrPortFrom(from.Addr().Unmap(), from.Port()), kind: m.MessageType()}
+	r := &Request{Message: m, Port: port, From: netip.AddrPortFrom(from.Addr().Unmap(), from.Port()),
+		kind: m.MessageType()}
 	var ok bool
 	switch r.mac, ok = macOf(m.ClientHWAddr); {
 	case m.OpCode != dhcpv4.OpcodeBootRequest:

@@ -33,7 +33,8 @@ func (s *Server) ask() error {
 	all := MAC{255, 255, 255, 255, 255, 255}
 	from := netip.AddrPortFrom(netip.IPv4Unspecified(), portClient)
 	to := netip.AddrPortFrom(broadcast().Addr(), portServer)
-	if err := s.wire.sendFrame(all, to, from, searchMessage(s.wire.mac, xid).ToBytes(), time.Now().Add(sendTime)); err != nil {
+	if err := s.wire.sendFrame(all, to, from, searchMessage(s.wire.mac, xid).ToBytes(),
+		time.Now().Add(sendTime)); err != nil {
 		return fmt.Errorf("send on %s: %w", s.cfg.Interface, err)
 	}
 	return nil

@@ -46,7 +46,8 @@ func listen(ctx context.Context, ifname string, port int) (*net.UDPConn, error) 
 	lc := net.ListenConfig{Control: sys.BindTo(ifname)}
 	c, err := lc.ListenPacket(ctx, "udp4", ":"+strconv.Itoa(port))
 	if errors.Is(err, unix.EADDRINUSE) {
-		return nil, fmt.Errorf("dhcp: listen on %s: %w: another DHCP server runs on this machine; stop it, or let it serve another interface", ifname, err)
+		return nil, fmt.Errorf("dhcp: listen on %s: %w: another DHCP server runs on this machine; "+
+			"stop it, or let it serve another interface", ifname, err)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("dhcp: listen on %s: %w", ifname, err)
@@ -77,7 +78,8 @@ func openWire(cfg Config, sockets Sockets) (*wire, error) {
 	}
 	mac, ok := macOf(ifi.HardwareAddr)
 	if !ok {
-		return nil, fmt.Errorf("dhcp: interface %s has no Ethernet address: serve on an Ethernet interface", cfg.Interface)
+		return nil, fmt.Errorf("dhcp: interface %s has no Ethernet address: serve on an Ethernet interface",
+			cfg.Interface)
 	}
 	if err := hasAddress(ifi, cfg.Server); err != nil {
 		return nil, err

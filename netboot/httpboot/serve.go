@@ -22,7 +22,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	defer s.handlers.Done()
 	begun := time.Now()
-	out := &writer{ResponseWriter: w, control: http.NewResponseController(w), chunk: s.cfg.Limits.Chunk, head: r.Method == http.MethodHead}
+	out := &writer{ResponseWriter: w, control: http.NewResponseController(w), chunk: s.cfg.Limits.Chunk,
+		head: r.Method == http.MethodHead}
 	a := Access{Client: address(r.RemoteAddr), Method: r.Method, Path: r.URL.Path}
 	a.Path = a.Path[:min(len(a.Path), MaxPath)]
 	if mac, err := net.ParseMAC(r.URL.Query().Get("mac")); err == nil {
@@ -31,7 +32,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	defer func() {
 		a.Status, a.Bytes, a.Duration = out.status, out.sent, time.Since(begun)
 		a.Size = max(a.Size, out.sent)
-		if n, err := strconv.ParseInt(w.Header().Get("Content-Length"), 10, 64); err == nil && r.Method != http.MethodHead {
+		if n, err := strconv.ParseInt(w.Header().Get("Content-Length"), 10, 64); err == nil &&
+			r.Method != http.MethodHead {
 			a.Size = n
 		}
 		if s.cfg.Log != nil {
@@ -44,7 +46,8 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (s *Server) serve(w *writer, r *http.Request) error {
 	name, rooted := strings.CutPrefix(r.URL.Path, "/")
 	switch {
-	case !rooted || len(r.URL.Path) > MaxPath || len(r.Header.Values("Range")) > 1 || strings.Count(r.Header.Get("Range"), ",") >= MaxRanges:
+	case !rooted || len(r.URL.Path) > MaxPath || len(r.Header.Values("Range")) > 1 ||
+		strings.Count(r.Header.Get("Range"), ",") >= MaxRanges:
 		w.fail(http.StatusBadRequest, "this server does not understand the request")
 		return nil
 	case r.Method != http.MethodGet && r.Method != http.MethodHead && r.Method != http.MethodPost:

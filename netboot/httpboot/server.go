@@ -170,8 +170,8 @@ func (w debugWriter) Write(line []byte) (int, error) {
 // Addr is where connections are accepted.
 func (s *Server) Addr() netip.AddrPort { return s.addr }
 
-// Refuse ends the listening: another server may listen there at once. Who is being served gets the rest; Drain waits for
-// that, and Close ends it.
+// Refuse ends the listening: another server may listen there at once. Who is being served gets the rest; Drain waits
+// for that, and Close ends it.
 func (s *Server) Refuse() {
 	_ = s.on.Close()
 	<-s.done

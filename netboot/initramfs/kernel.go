@@ -53,7 +53,8 @@ func parseKernel(r io.ReaderAt, size int64) (Kernel, error) {
 	}
 	k := Kernel{Size: size, Protocol: binary.LittleEndian.Uint16(h[0x206:])}
 	if k.Protocol < 0x0206 {
-		return Kernel{}, fmt.Errorf("boot protocol %d.%02d is older than 2.06: too old a kernel", k.Protocol>>8, k.Protocol&0xff)
+		return Kernel{}, fmt.Errorf("boot protocol %d.%02d is older than 2.06: too old a kernel", k.Protocol>>8,
+			k.Protocol&0xff)
 	}
 	setup := int64(h[0x1f1])
 	if setup == 0 {
@@ -79,7 +80,8 @@ func parseKernel(r io.ReaderAt, size int64) (Kernel, error) {
 	}
 	line, _, ended := bytes.Cut(text[:n], []byte{0})
 	version, _, _ := bytes.Cut(line, []byte{' '})
-	if !ended || len(version) == 0 || bytes.ContainsFunc(version, func(c rune) bool { return c <= ' ' || c > '~' || c == '/' }) {
+	if !ended || len(version) == 0 ||
+		bytes.ContainsFunc(version, func(c rune) bool { return c <= ' ' || c > '~' || c == '/' }) {
 		return Kernel{}, fmt.Errorf("the version of the kernel is damaged")
 	}
 	k.Version = string(version)

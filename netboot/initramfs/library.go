@@ -142,7 +142,8 @@ func (l *libraries) library(name, user string, dirs []string, machine elf.Machin
 		l.found[c] = l.in(c)
 		return l.add(l.in(c), c)
 	}
-	return fmt.Errorf("libraries of %s: %s: %w; looked in %s", user, name, fs.ErrNotExist, strings.Join(slices.Compact(dirs), " "))
+	return fmt.Errorf("libraries of %s: %s: %w; looked in %s", user, name, fs.ErrNotExist,
+		strings.Join(slices.Compact(dirs), " "))
 }
 
 func startsAsELF(file string) (bool, error) {

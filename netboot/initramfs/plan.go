@@ -162,7 +162,8 @@ func (t tree) modules(ctx context.Context, c Config, r *Result) error {
 			return err
 		}
 		if k.Version != r.Version {
-			return fmt.Errorf("kernel %s is version %s, but the modules in %s are for %s", c.Kernel, k.Version, c.Tree, r.Version)
+			return fmt.Errorf("kernel %s is version %s, but the modules in %s are for %s", c.Kernel, k.Version,
+				c.Tree, r.Version)
 		}
 	}
 	chosen, err := c.choose(index, r)

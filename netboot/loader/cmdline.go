@@ -45,7 +45,8 @@ func (c Cmdline) Render() (string, error) {
 			b.WriteString("=" + p.Value)
 		}
 		if b.Len() > MaxCmdline {
-			return "", fmt.Errorf("kernel command line: it is longer than %d bytes, the kernel would cut it off", MaxCmdline)
+			return "", fmt.Errorf("kernel command line: it is longer than %d bytes, the kernel would cut it off",
+				MaxCmdline)
 		}
 	}
 	return b.String(), nil

@@ -8,11 +8,10 @@
 //
 // A Tree is immutable. Its names are those it was made with, compared byte by
 // byte; a name that a client asks for is looked up in a map and never becomes a
-// path of a file system. An entry is a file of the host, which was read as a whole when the entry was made (check, SHA-256) and is
-// refused with ErrChanged once it is not that file any more: a kernel that an
-// upgrade replaced or cut off is never served. What another node checked is known by
-// its SHA-256 (Known). Shelf is the Tree of the moment;
-// it is swapped as a whole.
+// path of a file system. An entry is a file of the host, which was read as a whole when the entry was made (check,
+// SHA-256) and is refused with ErrChanged once it is not that file any more: a kernel that an upgrade replaced or cut
+// off is never served. What another node checked is known by its SHA-256 (Known). Shelf is the Tree of the moment; it
+// is swapped as a whole.
 //
 // The package starts no goroutine and has no lock (Shelf is one atomic
 // pointer); everything is safe for concurrent use. Limits: MaxEntries names of

@@ -59,7 +59,8 @@ func checkInitramfs(r io.Reader) error {
 		case bytes.HasPrefix(magic, []byte("\xfd7zXZ\x00")):
 			err = unxz(in, &budget)
 		default:
-			return fmt.Errorf("archive %d begins with % x, which is none of gzip, zstd, xz and cpio", archives+1, magic)
+			return fmt.Errorf("archive %d begins with % x, which is none of gzip, zstd, xz and cpio",
+				archives+1, magic)
 		}
 		if err != nil {
 			return fmt.Errorf("archive %d: %w", archives+1, err)

@@ -80,7 +80,8 @@ func checkARM64(r io.ReaderAt, size int64) error {
 		return errors.New("it has neither the header of an Image nor of an EFI zboot image")
 	}
 	if zboot {
-		need := int64(binary.LittleEndian.Uint32(h[zbootPayload:])) + int64(binary.LittleEndian.Uint32(h[zbootPayload+4:]))
+		need := int64(binary.LittleEndian.Uint32(h[zbootPayload:])) +
+			int64(binary.LittleEndian.Uint32(h[zbootPayload+4:]))
 		if size < need {
 			return fmt.Errorf("%w: %d bytes of %d", errCut, size, need)
 		}

@@ -46,18 +46,21 @@ func readEFI(r io.ReaderAt, size int64, f Firmware) (efi, error) {
 	}
 	switch {
 	case file.Machine != machine:
-		return efi{}, fmt.Errorf("no EFI program for %s: it is made for machine %#x, not %#x", f, file.Machine, machine)
+		return efi{}, fmt.Errorf("no EFI program for %s: it is made for machine %#x, not %#x", f,
+			file.Machine, machine)
 	case opt.Subsystem != subsystemEFI:
 		return efi{}, fmt.Errorf("no EFI program: its subsystem is %d", opt.Subsystem)
 	case !alignment(opt.FileAlignment) || !alignment(opt.SectionAlignment):
-		return efi{}, fmt.Errorf("no EFI program: it is aligned to %d in the file and %d in memory", opt.FileAlignment, opt.SectionAlignment)
+		return efi{}, fmt.Errorf("no EFI program: it is aligned to %d in the file and %d in memory", opt.FileAlignment,
+			opt.SectionAlignment)
 	}
 	e := efi{file, opt}
 	if err := e.checkSections(size); err != nil {
 		return efi{}, err
 	}
 	if d := opt.DataDirectory[peCertificates]; int64(d.VirtualAddress)+int64(d.Size) > size {
-		return efi{}, fmt.Errorf("%w: its signature ends at %d, the file at %d", errCut, int64(d.VirtualAddress)+int64(d.Size), size)
+		return efi{}, fmt.Errorf("%w: its signature ends at %d, the file at %d", errCut,
+			int64(d.VirtualAddress)+int64(d.Size), size)
 	}
 	return e, nil
 }
@@ -98,7 +101,8 @@ func (e efi) checkSections(size int64) error {
 			}
 			inFile = append(inFile, x)
 		}
-		inMemory = append(inMemory, extent{s.Name, int64(s.VirtualAddress), int64(s.VirtualAddress) + int64(s.VirtualSize)})
+		inMemory = append(inMemory,
+			extent{s.Name, int64(s.VirtualAddress), int64(s.VirtualAddress) + int64(s.VirtualSize)})
 	}
 	for _, all := range [][]extent{inFile, inMemory} {
 		slices.SortStableFunc(all, func(a, b extent) int { return int(min(max(a.from-b.from, -1), 1)) })

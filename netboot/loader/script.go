@@ -63,7 +63,8 @@ func (b Boot) IPXE() ([]byte, error) {
 	line("imgargs vmlinuz initrd=initrd.img %s || goto failed", args)
 	line("boot || goto failed")
 	line(":failed")
-	line("echo ssi: %s did not deliver what this machine boots from. Is the init node up and this machine known to it?", b.Server)
+	line("echo ssi: %s did not deliver what this machine boots from. "+
+		"Is the init node up and this machine known to it?", b.Server)
 	line("echo ssi: trying again in ${wait} seconds")
 	line("sleep ${wait}")
 	line("iseq ${wait} %d || inc wait ${wait}", maxWait)
@@ -116,11 +117,14 @@ func (b Boot) check() (string, error) {
 	}
 	for _, name := range names {
 		// What needs escapes in a URL or in a script is not worth having.
-		if !validName(name) || url.PathEscape(strings.ReplaceAll(name, "/", "")) != strings.ReplaceAll(name, "/", "") || strings.ContainsAny(name, "$&|,") {
-			return "", fmt.Errorf("%s is no name for kernel, initramfs or script: use letters, digits and . _ - /", strconv.Quote(name))
+		if !validName(name) || url.PathEscape(strings.ReplaceAll(name, "/", "")) != strings.ReplaceAll(name, "/",
+			"") || strings.ContainsAny(name, "$&|,") {
+			return "", fmt.Errorf("%s is no name for kernel, initramfs or script: use letters, digits and . _ - /",
+				strconv.Quote(name))
 		}
 	}
-	if b.Server.IsValid() && (b.Server.Port() == 0 || b.Server.Addr().IsUnspecified() || b.Server.Addr().Zone() != "") {
+	if b.Server.IsValid() &&
+		(b.Server.Port() == 0 || b.Server.Addr().IsUnspecified() || b.Server.Addr().Zone() != "") {
 		return "", fmt.Errorf("%s is no address that a machine can reach", b.Server)
 	}
 	return b.Cmdline.Render()

@@ -197,7 +197,8 @@ func identify(f *os.File) (Entry, error) {
 	if err := unix.Fstat(int(f.Fd()), &st); err != nil {
 		return Entry{}, fmt.Errorf("fstat: %w", err)
 	}
-	return Entry{dev: st.Dev, ino: st.Ino, size: st.Size, mtime: info.ModTime(), changed: time.Unix(st.Ctim.Unix())}, nil
+	return Entry{dev: st.Dev, ino: st.Ino, size: st.Size, mtime: info.ModTime(),
+		changed: time.Unix(st.Ctim.Unix())}, nil
 }
 
 func (e Entry) same(o Entry) bool {
@@ -217,7 +218,8 @@ func NewTree(entries map[string]Entry) (*Tree, error) {
 	}
 	for name, e := range entries {
 		if !validName(name) {
-			return nil, fmt.Errorf("boot tree: %.300q is no name: use at most %d of printable ASCII without spaces, no leading slash and no ..", name, MaxName)
+			return nil, fmt.Errorf("boot tree: %.300q is no name: "+
+				"use at most %d of printable ASCII without spaces, no leading slash and no ..", name, MaxName)
 		}
 		if e.path == "" {
 			return nil, fmt.Errorf("boot tree: %s has no checked content", name)

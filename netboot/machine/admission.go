@@ -41,7 +41,8 @@ func NewAdmission(t *Table, n Neighbours, log *slog.Logger, alarm func(text stri
 	all := rate.Bucket{Burst: 64, Every: time.Second / 32}
 	return &Admission{table: t, neighbours: n, log: log, alarm: alarm, wake: make(chan struct{}, 1),
 		events: map[MAC]event{}, machines: each, phases: each, admits: all, progress: all,
-		unknown: rate.Bucket{Burst: unknownBurst, Every: time.Second / 2}, alarms: rate.Bucket{Burst: 8, Every: 5 * time.Second}}
+		unknown: rate.Bucket{Burst: unknownBurst, Every: time.Second / 2},
+		alarms:  rate.Bucket{Burst: 8, Every: 5 * time.Second}}
 }
 
 // Answer is what a server says to a machine that wants to boot.
@@ -104,7 +105,8 @@ func (a *Admission) Admit(ctx context.Context, remote netip.Addr, body []byte) (
 	}
 	d, sealed, err := a.admit(ctx, remote.Unmap(), req)
 	if err != nil {
-		a.log.Warn("a machine was not admitted", "op", "admit", "mac", req.MAC.String(), "peer", remote.String(), "err", err)
+		a.log.Warn("a machine was not admitted", "op", "admit", "mac", req.MAC.String(),
+			"peer", remote.String(), "err", err)
 		return reject(http.StatusOK, stateWait, "the cluster cannot admit a node now: "+err.Error())
 	}
 	switch d.verdict {
@@ -159,7 +161,8 @@ func (a *Admission) admit(ctx context.Context, remote netip.Addr, req request) (
 			return d, q.boot.Sealed, nil
 		case verdictClaim:
 			if _, err := seal(req, nil); err != nil {
-				return decision{verdictRefuse, "the key of the request is none", ""}, nil, nil //nolint:nilerr // that is the answer
+				//nolint:nilerr // that is the answer
+				return decision{verdictRefuse, "the key of the request is none", ""}, nil, nil
 			}
 			next.Key, next.ID = req.Key, req.Boot
 		case verdictGrant:
@@ -184,7 +187,8 @@ func (a *Admission) admit(ctx context.Context, remote netip.Addr, req request) (
 			return decision{}, nil, err
 		}
 		if err == nil && d.verdict == verdictGrant {
-			a.log.Info("a machine is admitted", "op", "admit", "mac", req.MAC.String(), "node", fresh.node, "peer", remote.String())
+			a.log.Info("a machine is admitted", "op", "admit", "mac", req.MAC.String(), "node", fresh.node,
+				"peer", remote.String())
 			return d, next.Sealed, nil
 		}
 		if _, err := a.table.reg.View(ctx); err != nil { // wait until this node sees what was written

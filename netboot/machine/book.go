@@ -104,14 +104,16 @@ func (b *Book) Find(arg string) (*Machine, error) {
 		if m := b.byMAC[mac]; m != nil {
 			return m, nil
 		}
-		return nil, errno.New(errno.NotFound, "machine", 0, "no machine has the MAC address %s; `clustertab` lists all", mac)
+		return nil, errno.New(errno.NotFound, "machine", 0,
+			"no machine has the MAC address %s; `clustertab` lists all", mac)
 	}
 	for _, m := range b.machines {
 		if m.Name != "" && m.Name == arg || m.Node != 0 && m.Node.String() == arg {
 			return m, nil
 		}
 	}
-	return nil, errno.New(errno.NotFound, "machine", 0, "no machine of the table is %.64q: give a node number, a name or a MAC address; `clustertab` lists all", arg)
+	return nil, errno.New(errno.NotFound, "machine", 0,
+		"no machine of the table is %.64q: give a node number, a name or a MAC address; `clustertab` lists all", arg)
 }
 
 // Machines is all of them: by node number, then those without one, by MAC.
@@ -150,7 +152,8 @@ func (b *Book) free(given func(id.Node) bool) (id.Node, error) {
 			return n, nil
 		}
 	}
-	return 0, errno.New(errno.Full, "machine", 0, "all %d node numbers are given out; give one that is no longer used with --node, or remove a machine with rmnode", id.MaxNode)
+	return 0, errno.New(errno.Full, "machine", 0, "all %d node numbers are given out; "+
+		"give one that is no longer used with --node, or remove a machine with rmnode", id.MaxNode)
 }
 
 // diff is the transaction that makes a book of old: it holds only if nobody else
@@ -172,5 +175,6 @@ func (b *Book) diff(old *Book) (checks []*registry.Compare, ops []*registry.Op) 
 	if len(ops) == 0 {
 		return nil, nil
 	}
-	return []*registry.Compare{registry.Check(keyTable, old.gen)}, append(ops, registry.PutOp(keyTable, []byte("1"), 0))
+	return []*registry.Compare{registry.Check(keyTable, old.gen)}, append(ops,
+		registry.PutOp(keyTable, []byte("1"), 0))
 }

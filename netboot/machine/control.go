@@ -12,7 +12,8 @@ type Control struct{ Table *Table }
 
 // Register adds the methods to the server of the local socket.
 func (c *Control) Register(s *api.Server) {
-	s.Handle(api.MethodMachineList, api.Answers(func(context.Context, struct{}) (api.MachineListReply, error) { return c.Table.List() }))
+	s.Handle(api.MethodMachineList,
+		api.Answers(func(context.Context, struct{}) (api.MachineListReply, error) { return c.Table.List() }))
 	s.Handle(api.MethodMachineAdd, change(c.add))
 	s.Handle(api.MethodMachineNext, change(c.Table.AllowNext))
 	s.Handle(api.MethodMachineChange, change(c.change))

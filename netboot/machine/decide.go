@@ -47,26 +47,34 @@ type decision struct {
 func decide(q question) decision {
 	mac := q.req.MAC
 	if q.machine == nil {
-		return decision{verdictWait, fmt.Sprintf("the cluster does not know this machine (%s); on any node: ssi node approve %s", mac, mac), ""}
+		return decision{verdictWait,
+			fmt.Sprintf("the cluster does not know this machine (%s); on any node: ssi node approve %s", mac, mac), ""}
 	}
 	if q.machine.Standing == Denied {
-		return decision{verdictRefuse, fmt.Sprintf("an operator denied this machine (%s); on any node: ssi node approve %s", mac, mac), ""}
+		return decision{verdictRefuse,
+			fmt.Sprintf("an operator denied this machine (%s); on any node: ssi node approve %s", mac, mac), ""}
 	}
 	claimed := len(q.boot.Key) > 0
 	if !claimed && (q.boot.At.IsZero() || q.now.Sub(q.boot.At) > Window) {
-		return decision{verdictAgain, fmt.Sprintf("the cluster has not booted this machine (%s) within the last %v; boot it again, from the network", mac, Window), ""}
+		return decision{verdictAgain,
+			fmt.Sprintf("the cluster has not booted this machine (%s) within the last %v; "+
+				"boot it again, from the network", mac, Window), ""}
 	}
 	if q.remote != q.boot.IP {
-		return decision{verdictRefuse, fmt.Sprintf("the request came from %s, which is not the address that was leased to %s", q.remote, mac),
+		return decision{verdictRefuse,
+			fmt.Sprintf("the request came from %s, which is not the address that was leased to %s", q.remote, mac),
 			fmt.Sprintf("%s asked to be admitted as %s, which has the address %s", q.remote, mac, q.boot.IP)}
 	}
 	if q.near && !slices.Contains(q.machine.MACs, q.neighbour) {
-		return decision{verdictRefuse, fmt.Sprintf("the address %s is used by %s, not by %s", q.remote, q.neighbour, mac),
+		return decision{verdictRefuse,
+			fmt.Sprintf("the address %s is used by %s, not by %s", q.remote, q.neighbour, mac),
 			fmt.Sprintf("%s asked to be admitted as %s, with its address %s", q.neighbour, mac, q.remote)}
 	}
 	if claimed && !bytes.Equal(q.boot.Key, q.req.Key) {
-		return decision{verdictRefuse, fmt.Sprintf("another request was made for %s in this boot, with another key; boot it again, from the network, and look who else is on it", mac),
-			fmt.Sprintf("a second request for %s with another key, from %s: one of the two is not the machine", mac, q.remote)}
+		return decision{verdictRefuse, fmt.Sprintf("another request was made for %s in this boot, with another key; "+
+			"boot it again, from the network, and look who else is on it", mac),
+			fmt.Sprintf("a second request for %s with another key, from %s: one of the two is not the machine",
+				mac, q.remote)}
 	}
 	if !claimed {
 		return decision{verdictClaim, "", ""}
@@ -74,12 +82,17 @@ func decide(q question) decision {
 	switch {
 	case q.machine.Standing == Pending:
 		return decision{verdictWait, fmt.Sprintf("waits for approval; on any node: ssi node approve %s", mac), ""}
-	case len(q.boot.Sealed) > 0 && q.boot.Granted == q.machine.Node && q.boot.ID == q.req.Boot && q.now.Before(q.boot.Expires):
+	case len(q.boot.Sealed) > 0 && q.boot.Granted == q.machine.Node && q.boot.ID == q.req.Boot &&
+		q.now.Before(q.boot.Expires):
 		return decision{verdictSame, "", ""}
 	case alive(q.node):
-		return decision{verdictWait, fmt.Sprintf("node %d is still %s for the cluster; waits until it is declared down", q.machine.Node, q.node), ""}
+		return decision{verdictWait,
+			fmt.Sprintf("node %d is still %s for the cluster; waits until it is declared down",
+				q.machine.Node, q.node), ""}
 	case !q.boot.First.IsZero() && q.now.Sub(q.boot.First) > RenewWindow:
-		return decision{verdictAgain, fmt.Sprintf("this boot had its credential %v ago and used it, or did not; boot it again, from the network", q.now.Sub(q.boot.First).Round(time.Second)), ""}
+		return decision{verdictAgain,
+			fmt.Sprintf("this boot had its credential %v ago and used it, or did not; boot it again, from the network",
+				q.now.Sub(q.boot.First).Round(time.Second)), ""}
 	}
 	return decision{verdictGrant, "", ""}
 }

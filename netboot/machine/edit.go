@@ -32,7 +32,8 @@ func (b *Book) settle(m *Machine, f facts, now time.Time) error {
 		}
 		m.Node = n
 	} else if s := f.State(m.Node); alive(s) {
-		return errno.New(errno.Exists, "machine", 0, "node %d is %s: it is another machine, or joined without netboot; choose another number", m.Node, s)
+		return errno.New(errno.Exists, "machine", 0,
+			"node %d is %s: it is another machine, or joined without netboot; choose another number", m.Node, s)
 	}
 	if err := m.settleName(f); err != nil {
 		return err
@@ -102,7 +103,8 @@ func (b *Book) addOne(spec api.MachineSpec, f facts, now time.Time) (*Machine, e
 			m.First = old.First
 			b.remove(old)
 		} else if old != nil && old.Standing == Denied {
-			return nil, errno.New(errno.Exists, "machine", 0, "the machine %s was denied; `ssi node approve %s` lets it in", mac, mac)
+			return nil, errno.New(errno.Exists, "machine", 0,
+				"the machine %s was denied; `ssi node approve %s` lets it in", mac, mac)
 		}
 	}
 	return m, b.settle(m, f, now)
@@ -116,7 +118,8 @@ func (b *Book) allowNext(p api.MachineNextParams, now time.Time) error {
 	case p.Count > 0 && (p.For <= 0 || p.For > api.MaxMachineWindow):
 		return invalid("machines are added for at most %v, and for more than nothing", api.MaxMachineWindow)
 	case len(p.Spec.MACs) > 0 || p.Spec.Node != 0 || p.Spec.Name != "" || p.Spec.Address != "":
-		return invalid("the next machine that asks gets the next free number: it cannot be given a MAC address, number, name or address; use chnode afterwards")
+		return invalid("the next machine that asks gets the next free number: " +
+			"it cannot be given a MAC address, number, name or address; use chnode afterwards")
 	}
 	var m Machine
 	if err := m.set(changeOf(p.Spec)); err != nil {
@@ -140,7 +143,8 @@ func (b *Book) change(m *Machine, c api.MachineChange, f facts, now time.Time) (
 		return nil, err
 	}
 	if s := f.State(m.Node); alive(s) && (next.Node != m.Node || next.ID() != m.ID()) {
-		return nil, errno.New(errno.Exists, "machine", 0, "%s is %s: its number and its first MAC address stay until it is down", m, s)
+		return nil, errno.New(errno.Exists, "machine", 0,
+			"%s is %s: its number and its first MAC address stay until it is down", m, s)
 	}
 	if next.Node != m.Node && next.Name == defaultName(m.Node) {
 		next.Name = ""
@@ -161,7 +165,9 @@ func (b *Book) change(m *Machine, c api.MachineChange, f facts, now time.Time) (
 // removeKnown removes a machine, whatever its standing.
 func (b *Book) removeKnown(m *Machine, force bool, f facts) error {
 	if s := f.State(m.Node); m.Node != 0 && alive(s) && !force {
-		return errno.New(errno.Exists, "machine", 0, "%s is %s: shut it down first (clusternode_shutdown -h -N %d now), or remove it with --force", m, s, m.Node)
+		return errno.New(errno.Exists, "machine", 0,
+			"%s is %s: shut it down first (clusternode_shutdown -h -N %d now), or remove it with --force", m, s,
+			m.Node)
 	}
 	b.remove(m)
 	return nil
@@ -199,7 +205,8 @@ func (b *Book) deny(arg string, now time.Time) (*Machine, error) {
 		b.remove(m)
 	}
 	if n, _ := b.count(Denied); n >= MaxDenied {
-		return nil, errno.New(errno.Full, "machine", 0, "%d machines are denied already, more are not kept; rmnode forgets one", MaxDenied)
+		return nil, errno.New(errno.Full, "machine", 0,
+			"%d machines are denied already, more are not kept; rmnode forgets one", MaxDenied)
 	}
 	next := *m
 	next.Standing, next.Since = Denied, now

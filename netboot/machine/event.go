@@ -67,7 +67,8 @@ func (a *Admission) Run(ctx context.Context) {
 		if err != nil && ctx.Err() == nil {
 			a.log.Warn("what a machine did was not written down", "op", "machine", "mac", mac.String(), "err", err)
 		}
-		again := err != nil && !errno.Is(err, errno.Invalid) && !errno.Is(err, errno.Full) && a.table.now().Sub(e.at) < Window
+		again := err != nil && !errno.Is(err, errno.Invalid) && !errno.Is(err, errno.Full) &&
+			a.table.now().Sub(e.at) < Window
 		a.mu.Lock()
 		if !again && a.events[mac] == e { // else there is news already
 			delete(a.events, mac)

@@ -103,8 +103,9 @@ func findOn(ctx context.Context, f Face) (string, error) {
 func question4011(mac MAC, own netip.Addr, xid dhcpv4.TransactionID) *dhcpv4.DHCPv4 {
 	const ethernet = 1 // RFC 1700, "Number Hardware Type"
 	return &dhcpv4.DHCPv4{
-		OpCode: dhcpv4.OpcodeBootRequest, HWType: ethernet, TransactionID: xid, ClientHWAddr: mac[:], ClientIPAddr: own.AsSlice(),
-		Options: dhcpv4.Options{53: {byte(dhcpv4.MessageTypeInform)}, 55: {54, 67}, 60: []byte("PXEClient"), 77: []byte("iPXE")},
+		OpCode: dhcpv4.OpcodeBootRequest, HWType: ethernet, TransactionID: xid, ClientHWAddr: mac[:],
+		ClientIPAddr: own.AsSlice(), Options: dhcpv4.Options{53: {byte(dhcpv4.MessageTypeInform)}, 55: {54, 67},
+			60: []byte("PXEClient"), 77: []byte("iPXE")},
 	}
 }
 
@@ -123,7 +124,8 @@ func parseOffer(b []byte, mac MAC, xid dhcpv4.TransactionID) (string, error) {
 		return "", fmt.Errorf("boot file: %w", err)
 	}
 	at, err := netip.ParseAddrPort(u.Host)
-	if err != nil || !at.Addr().Is4() || at.Port() == 0 || u.Scheme != "http" || u.Path != "/"+Script || u.User != nil || u.RawQuery != "" {
+	if err != nil || !at.Addr().Is4() || at.Port() == 0 || u.Scheme != "http" || u.Path != "/"+Script ||
+		u.User != nil || u.RawQuery != "" {
 		return "", fmt.Errorf("boot file %.80q: that is not of a cluster", file)
 	}
 	return "http://" + at.String(), nil

@@ -111,13 +111,15 @@ func newJoiner(dir, url, mac, boot string, say func(string)) (*joiner, error) {
 	if err != nil {
 		return nil, fmt.Errorf("join: the key of this boot: %w", err)
 	}
-	return &joiner{url: url, mac: m, boot: boot, key: key, say: say, http: newClient(), find: find, pause: retry.Pause}, nil
+	return &joiner{url: url, mac: m, boot: boot, key: key, say: say, http: newClient(), find: find,
+		pause: retry.Pause}, nil
 }
 
 // newClient talks to the very server it is told, and to no other.
 func newClient() *http.Client {
 	return &http.Client{
-		Transport:     &http.Transport{DialContext: (&net.Dialer{Timeout: dialTime}).DialContext, MaxIdleConns: 1, IdleConnTimeout: tryTimeout},
+		Transport: &http.Transport{DialContext: (&net.Dialer{Timeout: dialTime}).DialContext, MaxIdleConns: 1,
+			IdleConnTimeout: tryTimeout},
 		CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse },
 		Timeout:       tryTimeout,
 	}

@@ -28,7 +28,8 @@ func (KernelNeighbours) Neighbour(addr netip.Addr) (MAC, bool, error) {
 	if err != nil {
 		return MAC{}, false, fmt.Errorf("read the neighbour table: %w", err)
 	}
-	const usable = netlink.NUD_REACHABLE | netlink.NUD_STALE | netlink.NUD_DELAY | netlink.NUD_PROBE | netlink.NUD_PERMANENT
+	const usable = netlink.NUD_REACHABLE | netlink.NUD_STALE | netlink.NUD_DELAY | netlink.NUD_PROBE |
+		netlink.NUD_PERMANENT
 	for _, n := range list {
 		ip, ok := netip.AddrFromSlice(n.IP)
 		if ok && ip.Unmap() == addr.Unmap() && n.State&usable != 0 && len(n.HardwareAddr) == len(MAC{}) {

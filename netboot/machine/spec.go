@@ -55,7 +55,8 @@ func (m *Machine) set(c api.MachineChange) error {
 	for _, word := range []struct {
 		field, given *string
 		check        func(string) error
-	}{{&m.Name, c.Name, checkName}, {&m.Class, c.Class, checkClass}, {&m.Arch, c.Arch, checkArch}, {&m.Args, c.Args, checkArgs}} {
+	}{{&m.Name, c.Name, checkName}, {&m.Class, c.Class, checkClass}, {&m.Arch, c.Arch, checkArch},
+		{&m.Args, c.Args, checkArgs}} {
 		if word.given == nil {
 			continue
 		}
@@ -91,7 +92,8 @@ func joinKinds() string {
 
 // changeOf is what a spec says, as a change.
 func changeOf(s api.MachineSpec) api.MachineChange {
-	c := api.MachineChange{MACs: s.MACs, Class: &s.Class, Arch: &s.Arch, Address: &s.Address, Boot: &s.Boot, Args: &s.Args}
+	c := api.MachineChange{MACs: s.MACs, Class: &s.Class, Arch: &s.Arch, Address: &s.Address, Boot: &s.Boot,
+		Args: &s.Args}
 	if s.Node != 0 {
 		c.Node = &s.Node
 	}
@@ -125,7 +127,8 @@ func checkName(s string) error {
 	ok := s != "" && len(s) <= maxName && s[0] != '-' && s[len(s)-1] != '-' &&
 		strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-") == "" && strings.Trim(s, "0123456789") != ""
 	if !ok {
-		return invalid("%.64q is no name of a machine: up to %d small letters, digits and dashes, not digits only", s, maxName)
+		return invalid("%.64q is no name of a machine: up to %d small letters, digits and dashes, not digits only", s,
+			maxName)
 	}
 	return nil
 }
@@ -164,11 +167,13 @@ func checkArgs(s string) error {
 	}
 	for _, r := range s {
 		if r < ' ' || r > '~' || strings.ContainsRune("\"'`\\$;|&<>#{}", r) {
-			return invalid("the kernel arguments hold the character %q, which the loaders of some machines take for something else", r)
+			return invalid("the kernel arguments hold the character %q, "+
+				"which the loaders of some machines take for something else", r)
 		}
 	}
 	if strings.Contains(s, config.TokenPrefix) {
-		return invalid("the kernel arguments hold a token: a command line is no place for a secret; the machine gets its own when it boots")
+		return invalid("the kernel arguments hold a token: a command line is no place for a secret; " +
+			"the machine gets its own when it boots")
 	}
 	return nil
 }

@@ -133,7 +133,8 @@ func (t *Table) edit(ctx context.Context, f func(*Book) error) error {
 			return err
 		}
 	}
-	return errno.New(errno.Unavailable, "machine", 0, "too many others change the table of machines at once; try again")
+	return errno.New(errno.Unavailable, "machine", 0,
+		"too many others change the table of machines at once; try again")
 }
 
 // checkClasses refuses a class that nobody makes an initramfs for. One that was
@@ -147,7 +148,8 @@ func (t *Table) checkClasses(book, old *Book) error {
 		if t.Classes == nil || given[class] || slices.Contains(t.Classes, class) {
 			return nil
 		}
-		return invalid("%.64q is no hardware class: use %s, or none for a machine that has the common drivers", class, strings.Join(t.Classes, ", "))
+		return invalid("%.64q is no hardware class: use %s, or none for a machine that has the common drivers", class,
+			strings.Join(t.Classes, ", "))
 	}
 	for _, m := range book.Machines() {
 		if err := check(m.Class); err != nil {
@@ -176,7 +178,8 @@ func (t *Table) checkAddresses(book, old *Book) error {
 			return err
 		}
 		if n := t.cluster.At(m.Address); n != 0 && n != m.Node {
-			return errno.New(errno.Exists, "machine", 0, "the address %s is that of node %v; `cluster` lists all", m.Address, n)
+			return errno.New(errno.Exists, "machine", 0,
+				"the address %s is that of node %v; `cluster` lists all", m.Address, n)
 		}
 	}
 	return nil
@@ -281,7 +284,8 @@ func (t *Table) Remove(ctx context.Context, p api.MachineRemoveParams) (m *Machi
 	case errno.Is(err, errno.NotFound):
 		return m, false, nil
 	case err != nil:
-		return m, false, fmt.Errorf("%s is removed, but its certificates are not revoked (cluster revoke %d): %w", m, m.Node, err)
+		return m, false, fmt.Errorf("%s is removed, but its certificates are not revoked (cluster revoke %d): %w",
+			m, m.Node, err)
 	}
 	return m, true, nil
 }
@@ -322,7 +326,8 @@ func (t *Table) editBoot(ctx context.Context, mac MAC, f func(Boot) (Boot, bool)
 	return errno.New(errno.Unavailable, "machine", 0, "too many others write about %s at once; try again", mac)
 }
 
-// putBoot writes the boot record of a machine, which had the revision mod in view; errno.Exists if somebody else was quicker.
+// putBoot writes the boot record of a machine, which had the revision mod in view; errno.Exists if somebody else was
+// quicker.
 func (t *Table) putBoot(ctx context.Context, view registry.View, m *Machine, mod uint64, b Boot) error {
 	machine, boot := keyMachine(m.ID()), keyBoot(m.ID())
 	checks := []*registry.Compare{registry.Check(machine, modOf(view, machine)), registry.Check(boot, mod)}
@@ -377,8 +382,9 @@ func (t *Table) info(view registry.View, m *Machine) (api.MachineInfo, error) {
 // infoOf puts together what is known of a machine.
 func infoOf(m *Machine, b Boot, node api.State, now time.Time) api.MachineInfo {
 	info := api.MachineInfo{
-		MachineSpec: api.MachineSpec{Node: m.Node, Name: m.Name, Class: m.Class, Arch: m.Arch, Boot: string(m.Boot), Args: m.Args},
-		State:       api.MachineKnown, NodeState: node, Since: m.Since, FirstSeen: m.First,
+		MachineSpec: api.MachineSpec{Node: m.Node, Name: m.Name, Class: m.Class, Arch: m.Arch, Boot: string(m.Boot),
+			Args: m.Args},
+		State: api.MachineKnown, NodeState: node, Since: m.Since, FirstSeen: m.First,
 		Booted: b.At, Phase: b.Phase, PhaseSince: b.PhaseAt, Text: b.Text, Alarm: b.Alarm,
 	}
 	for _, mac := range m.MACs {

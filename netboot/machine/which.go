@@ -30,7 +30,8 @@ func Which(ctx context.Context, url string, say func(text string)) (mac string, 
 }
 
 // whichWithin is Which with another time for ErrBootAgain.
-func whichWithin(ctx context.Context, url string, window time.Duration, say func(text string)) (mac string, err error) {
+func whichWithin(ctx context.Context, url string, window time.Duration,
+	say func(text string)) (mac string, err error) {
 	const sayAgain = 30 * time.Second
 	said, at := "", time.Time{}
 	var why error
@@ -61,7 +62,8 @@ func which(ctx context.Context, url string) (MAC, error) {
 		return MAC{}, err
 	}
 	if len(facing) == 0 {
-		return MAC{}, fmt.Errorf("no interface has an address in the network of %s yet: does its cable have a carrier?", url)
+		return MAC{},
+			fmt.Errorf("no interface has an address in the network of %s yet: does its cable have a carrier?", url)
 	}
 	var whys []string
 	kind := errNotBooted
@@ -116,7 +118,8 @@ func Facing(url string) ([]Face, error) {
 	return facesOf(func(_ MAC, network netip.Prefix) bool { return network.Contains(node) })
 }
 
-// facesOf lists the interfaces with an IPv4 address that matches, and the first such address of each; at most maxFinds.
+// facesOf lists the interfaces with an IPv4 address that matches, and the first such address of each; at most
+// maxFinds.
 func facesOf(matches func(MAC, netip.Prefix) bool) ([]Face, error) {
 	links, err := net.Interfaces()
 	if err != nil {
@@ -150,7 +153,8 @@ func (f Face) probe(ctx context.Context, url string) error {
 	if err != nil {
 		return err
 	}
-	dialer := &net.Dialer{Timeout: dialTime, LocalAddr: &net.TCPAddr{IP: f.Addr.AsSlice()}, Control: sys.BindTo(f.Name)}
+	dialer := &net.Dialer{Timeout: dialTime, LocalAddr: &net.TCPAddr{IP: f.Addr.AsSlice()},
+		Control: sys.BindTo(f.Name)}
 	conn, err := dialer.DialContext(ctx, "tcp4", u.Host)
 	if err != nil {
 		return err
@@ -158,7 +162,8 @@ func (f Face) probe(ctx context.Context, url string) error {
 	defer func() { _ = conn.Close() }()
 	client := newClient()
 	client.Timeout = probeTime
-	client.Transport = &http.Transport{DialContext: func(context.Context, string, string) (net.Conn, error) { return conn, nil }, DisableKeepAlives: true}
+	dial := func(context.Context, string, string) (net.Conn, error) { return conn, nil }
+	client.Transport = &http.Transport{DialContext: dial, DisableKeepAlives: true}
 	status, _, err := post(ctx, client, url+PathProgress, body)
 	switch {
 	case err != nil:

@@ -39,7 +39,8 @@ func Listen(ctx context.Context, ifname string) (*Server, error) {
 	if err != nil {
 		return nil, fmt.Errorf("ra: interface %s: %w", ifname, err)
 	}
-	if off, err := os.ReadFile("/proc/sys/net/ipv6/conf/" + ifname + "/disable_ipv6"); errors.Is(err, fs.ErrNotExist) || strings.TrimSpace(string(off)) == "1" {
+	if off, err := os.ReadFile("/proc/sys/net/ipv6/conf/" + ifname + "/disable_ipv6"); errors.Is(err,
+		fs.ErrNotExist) || strings.TrimSpace(string(off)) == "1" {
 		return nil, fmt.Errorf("ra: interface %s: %w", ifname, ErrNoIPv6)
 	}
 	if len(ifi.HardwareAddr) != 6 {

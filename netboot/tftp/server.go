@@ -97,7 +97,8 @@ func New(conn *net.UDPConn, cfg Config) *Server {
 		cfg.Log = func(Transfer) {}
 	}
 	s := &Server{cfg: cfg, ended: make(chan struct{}),
-		door: &door{UDPConn: conn, limits: cfg.Limits, report: cfg.Log, active: map[netip.AddrPort]time.Time{}, clients: map[netip.Addr]int{}}}
+		door: &door{UDPConn: conn, limits: cfg.Limits, report: cfg.Log, active: map[netip.AddrPort]time.Time{},
+			clients: map[netip.Addr]int{}}}
 	s.server = tftp.NewServer(s.read, nil)
 	s.server.SetTimeout(cfg.Limits.Wait)
 	s.server.SetRetries(cfg.Limits.Retries)

@@ -45,7 +45,8 @@ func Look(cfg config.Config, addr string, m *Machine, log *slog.Logger) (*Self, 
 func (s *Self) wanted() netconf.Wanted {
 	w := netconf.Wanted{Names: slices.Clone(s.cfg.Interconnects())}
 	for _, i := range s.cfg.Interfaces {
-		if i.Name != "" || i.MAC != "" { // one that is found by its driver alone is known by its address, or not at all
+		if i.Name != "" || i.MAC != "" {
+			// one that is found by its driver alone is known by its address, or not at all
 			w.Names = append(w.Names, i.Label())
 		}
 	}

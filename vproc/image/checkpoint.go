@@ -26,8 +26,8 @@ func Seize(ctx context.Context, pid int, told func()) (*inject.Process, error) {
 	return inject.Seize(ctx, pid, told)
 }
 
-// Checkpoint stops a process, which must be confined by no more than this one, and calls save. The process goes on then;
-// with kill it ends instead, unless something has failed.
+// Checkpoint stops a process, which must be confined by no more than this one, and calls save. The process goes on
+// then; with kill it ends instead, unless something has failed.
 func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) error) error {
 	own, err := proc.PrivilegesOf(os.Getpid())
 	if err = cmp.Or(err, Unfit(pid, own.Filters)); err != nil {
@@ -71,7 +71,8 @@ func Restart(ctx context.Context, in *Reader, streams [3]int) error {
 		return err
 	}
 	defer func() { _ = program.Close() }()
-	pid, pidfd, err := sys.Start(&sys.Program{File: path, Argv: []string{"restart"}, Files: streams[:], PID: in.Process.PID()})
+	pid, pidfd, err := sys.Start(&sys.Program{File: path, Argv: []string{"restart"}, Files: streams[:],
+		PID: in.Process.PID()})
 	if errors.Is(err, unix.EEXIST) {
 		return fmt.Errorf("its PID, %d, is taken; does it still run?", in.Process.PID())
 	}

@@ -45,8 +45,9 @@ func confined(tid, filters int) error {
 
 func credentialsIn(status []byte) *Credentials {
 	return &Credentials{
-		Users: numbers(status, "Uid", 10), Groups: append(numbers(status, "Gid", 10), numbers(status, "Groups", 10)...),
-		Inheritable: number(status, "CapInh", 16), Permitted: number(status, "CapPrm", 16), Effective: number(status, "CapEff", 16),
+		Users:  numbers(status, "Uid", 10),
+		Groups: append(numbers(status, "Gid", 10), numbers(status, "Groups", 10)...), Inheritable: number(status,
+			"CapInh", 16), Permitted: number(status, "CapPrm", 16), Effective: number(status, "CapEff", 16),
 		Bounding: number(status, "CapBnd", 16), Ambient: number(status, "CapAmb", 16),
 	}
 }
@@ -54,7 +55,8 @@ func credentialsIn(status []byte) *Credentials {
 func (s *Snapshot) takeCredentials() error {
 	s.Credentials = credentialsIn(s.status)
 	for _, t := range s.p.Threads[1:] {
-		if status, err := proc.File(t.TID, "status"); err != nil || !proto.Equal(credentialsIn(status), s.Credentials) {
+		if status, err := proc.File(t.TID, "status"); err != nil ||
+			!proto.Equal(credentialsIn(status), s.Credentials) {
 			return cmp.Or(err, fmt.Errorf("thread %d has other rights than the first", t.TID))
 		}
 	}

@@ -10,8 +10,8 @@
 //
 // Everything is for the thread that has seized the process. There are no goroutines and no locks.
 //
-// Limits: one process without children, of x86-64; maxHead bytes of description; maxTimer is the highest id of a timer.
-// It needs the same vDSO, which means the same kernel, and a processor that has all features of the first.
+// Limits: one process without children, of x86-64; maxHead bytes of description; maxTimer is the highest id of a
+// timer. It needs the same vDSO, which means the same kernel, and a processor that has all features of the first.
 //
 // It must never restore what anybody but root has written: an image says which user the process is. It must never do
 // as root what only the process has told, give it a file by its path alone, or leave out what it cannot describe.

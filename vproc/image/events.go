@@ -108,7 +108,8 @@ func finishEpoll(_ *Restorer, f *File, b *inject.Batch) error {
 	}
 	for w := range slices.Chunk(f.Values, 3) {
 		event := append(inject.Bytes(uint32(w[1])), inject.Bytes(w[2])...)
-		b.Call(fmt.Sprintf("have epoll watch descriptor %d", w[0]), unix.SYS_EPOLL_CTL, f.first(), unix.EPOLL_CTL_ADD, w[0], event)
+		b.Call(fmt.Sprintf("have epoll watch descriptor %d", w[0]), unix.SYS_EPOLL_CTL, f.first(),
+			unix.EPOLL_CTL_ADD, w[0], event)
 	}
 	return nil
 }

@@ -70,7 +70,8 @@ func (s *Snapshot) descriptions() ([]*openFile, error) {
 			return order
 		})
 		if err == nil && !known {
-			f.File = &File{Descriptors: map[int32]bool{}, Flags: flags &^ unix.O_CLOEXEC, Offset: int64(number(f.info, "pos", 10))}
+			f.File = &File{Descriptors: map[int32]bool{}, Flags: flags &^ unix.O_CLOEXEC,
+				Offset: int64(number(f.info, "pos", 10))}
 			f.link, err = os.Readlink(s.path("fd/" + strconv.Itoa(fd)))
 			files = slices.Insert(files, i, f)
 		}
@@ -105,7 +106,8 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 			return k.describe(s, f)
 		}
 	}
-	name := map[uint32]string{unix.S_IFSOCK: "a socket", unix.S_IFCHR: "this device", unix.S_IFBLK: "a disk"}[f.stat.Mode&unix.S_IFMT]
+	name := map[uint32]string{unix.S_IFSOCK: "a socket", unix.S_IFCHR: "this device",
+		unix.S_IFBLK: "a disk"}[f.stat.Mode&unix.S_IFMT]
 	return fmt.Errorf("%s cannot be taken along", cmp.Or(name, "a file of this kind"))
 }
 

@@ -27,11 +27,13 @@ func inodeAt(link string) (*Inode, error) {
 	var st unix.Statx_t
 	var fs unix.Statfs_t
 	name, err := os.Readlink(link)
-	if err = cmp.Or(err, unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &st), unix.Statfs(link, &fs)); err != nil {
+	if err = cmp.Or(err, unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_FORCE_SYNC, unix.STATX_BASIC_STATS, &st),
+		unix.Statfs(link, &fs)); err != nil {
 		return nil, err
 	}
-	return &Inode{Path: []byte(name), Device: unix.Mkdev(st.Dev_major, st.Dev_minor), Number: st.Ino, Mode: uint32(st.Mode),
-		User: st.Uid, Group: st.Gid, Size: int64(st.Size), Modified: st.Mtime.Sec*1e9 + int64(st.Mtime.Nsec),
+	return &Inode{Path: []byte(name), Device: unix.Mkdev(st.Dev_major, st.Dev_minor), Number: st.Ino,
+		Mode: uint32(st.Mode), User: st.Uid, Group: st.Gid, Size: int64(st.Size),
+		Modified: st.Mtime.Sec*1e9 + int64(st.Mtime.Nsec),
 		// NFS renames what is unlinked while it is open, and removes it when this machine has closed it.
 		Unlinked:  st.Nlink == 0 || fs.Type == unix.NFS_SUPER_MAGIC && strings.HasPrefix(path.Base(name), ".nfs"),
 		Networked: slices.Contains([]int64{unix.NFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, gfs2Magic}, fs.Type)}, nil
@@ -114,7 +116,8 @@ func (r *Restorer) findInodes() error {
 		case in.Unlinked, r.lacks != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
 			fd, err = r.room(in)
 			lacks, r.carried[n] = append(lacks, n), true
-		case r.lacks != nil && !in.Mapped && !slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
+		case r.lacks != nil && !in.Mapped &&
+			!slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
 			fd, err = -1, nil
 		}
 		if err != nil {
@@ -175,12 +178,14 @@ func (r *Restorer) find(in *Inode) (int, error) {
 func (r *Restorer) room(in *Inode) (int, error) {
 	const maxName = 249 // memfd_create(2)
 	name := strings.TrimPrefix(path.Base(strings.TrimSuffix(string(in.Path), " (deleted)")), "memfd:")
-	fd, err := r.keep(unix.MemfdCreate(name[:min(len(name), maxName)], unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_EXEC))
+	fd, err := r.keep(unix.MemfdCreate(name[:min(len(name), maxName)],
+		unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_EXEC))
 	if err != nil {
 		return -1, err
 	}
 	// Without set-user-ID: its file system may have been mounted with nosuid.
-	return fd, cmp.Or(unix.Ftruncate(fd, in.Size), unix.Fchown(fd, int(in.User), int(in.Group)), unix.Fchmod(fd, in.Mode&0o777))
+	return fd, cmp.Or(unix.Ftruncate(fd, in.Size), unix.Fchown(fd, int(in.User), int(in.Group)),
+		unix.Fchmod(fd, in.Mode&0o777))
 }
 
 func (r *Restorer) sealInodes() (err error) {

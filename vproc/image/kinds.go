@@ -56,7 +56,8 @@ func isDevice(f *openFile) bool {
 }
 
 func deviceAt(number uint64) string {
-	return map[uint32]string{3: "/dev/null", 5: "/dev/zero", 7: "/dev/full", 8: "/dev/random", 9: "/dev/urandom"}[unix.Minor(number)]
+	return map[uint32]string{3: "/dev/null", 5: "/dev/zero", 7: "/dev/full", 8: "/dev/random",
+		9: "/dev/urandom"}[unix.Minor(number)]
 }
 
 func describeDevice(_ *Snapshot, f *openFile) error {
@@ -68,8 +69,8 @@ func reopenDevice(r *Restorer, f *File) (int, error) {
 	return r.keep(unix.Open(deviceAt(f.Values[0]), int(f.Flags)|unix.O_CLOEXEC, 0))
 }
 
-// A file of the kernel is one of /proc or /sys. The process opens it itself, by its Path: some of these go by the rights
-// of who has opened them.
+// A file of the kernel is one of /proc or /sys. The process opens it itself, by its Path: some of these go by the
+// rights of who has opened them.
 
 func isOfKernel(f *openFile) bool {
 	return strings.HasPrefix(f.link+"/", "/proc/") || strings.HasPrefix(f.link+"/", "/sys/")
@@ -103,7 +104,8 @@ func finishOfKernel(r *Restorer, f *File, _ *inject.Batch) error {
 // had, or where others write at the same offset.
 
 func isFile(f *openFile) bool {
-	return strings.HasPrefix(f.link, "/") && (f.stat.Mode&unix.S_IFMT == unix.S_IFREG || f.stat.Mode&unix.S_IFMT == unix.S_IFDIR)
+	return strings.HasPrefix(f.link, "/") &&
+		(f.stat.Mode&unix.S_IFMT == unix.S_IFREG || f.stat.Mode&unix.S_IFMT == unix.S_IFDIR)
 }
 
 func describeFile(s *Snapshot, f *openFile) (err error) {

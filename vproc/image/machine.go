@@ -61,12 +61,14 @@ func (r *Restorer) checkMachine() error {
 	if err != nil {
 		return err
 	}
-	lacks := slices.DeleteFunc(slices.Clone(r.Machine.Features), func(f string) bool { return slices.Contains(here.Features, f) })
+	lacks := slices.DeleteFunc(slices.Clone(r.Machine.Features),
+		func(f string) bool { return slices.Contains(here.Features, f) })
 	if len(lacks) > 0 {
 		return fmt.Errorf("the processor lacks %s, which the program may use", strings.Join(lacks, ", "))
 	}
 	if !bytes.Equal(here.Vdso, r.Machine.Vdso) {
-		return fmt.Errorf("it ran on Linux %s, whose vDSO is not that of this machine with %s", r.Machine.Kernel, here.Kernel)
+		return fmt.Errorf("it ran on Linux %s, whose vDSO is not that of this machine with %s",
+			r.Machine.Kernel, here.Kernel)
 	}
 	return checkMemory(r.Size)
 }
@@ -82,7 +84,8 @@ func checkMemory(size int64) error {
 func (r *Restorer) checkRegisters() error {
 	state, err := xstateOf(r.p.Main())
 	if theirs := len(r.Threads[0].Xstate); err == nil && len(state) != theirs {
-		return fmt.Errorf("it ran on a processor with %d bytes of XSAVE state, and this one has %d", theirs, len(state))
+		return fmt.Errorf("it ran on a processor with %d bytes of XSAVE state, and this one has %d",
+			theirs, len(state))
 	}
 	return err
 }

@@ -28,12 +28,13 @@ var areaFlags = [...]struct {
 	refused             string
 }{
 	{name: "rd", prot: unix.PROT_READ}, {name: "wr", prot: unix.PROT_WRITE}, {name: "ex", prot: unix.PROT_EXEC},
-	{name: "ms", flags: unix.MAP_SHARED}, {name: "gd", flags: unix.MAP_GROWSDOWN}, {name: "nr", flags: unix.MAP_NORESERVE},
-	{name: "dp", flags: unix.MAP_DROPPABLE},
-	{name: "dc", advice: unix.MADV_DONTFORK}, {name: "wf", advice: unix.MADV_WIPEONFORK}, {name: "dd", advice: unix.MADV_DONTDUMP},
-	{name: "hg", advice: unix.MADV_HUGEPAGE}, {name: "nh", advice: unix.MADV_NOHUGEPAGE}, {name: "mg", advice: unix.MADV_MERGEABLE},
-	{name: "sr", advice: unix.MADV_SEQUENTIAL}, {name: "rr", advice: unix.MADV_RANDOM},
-	{name: "io", refused: "of a device"}, {name: "pf", refused: "of a device"}, {name: "ht", refused: "of hugetlbfs"},
+	{name: "ms", flags: unix.MAP_SHARED}, {name: "gd", flags: unix.MAP_GROWSDOWN},
+	{name: "nr", flags: unix.MAP_NORESERVE}, {name: "dp", flags: unix.MAP_DROPPABLE},
+	{name: "dc", advice: unix.MADV_DONTFORK}, {name: "wf", advice: unix.MADV_WIPEONFORK},
+	{name: "dd", advice: unix.MADV_DONTDUMP}, {name: "hg", advice: unix.MADV_HUGEPAGE},
+	{name: "nh", advice: unix.MADV_NOHUGEPAGE}, {name: "mg", advice: unix.MADV_MERGEABLE},
+	{name: "sr", advice: unix.MADV_SEQUENTIAL}, {name: "rr", advice: unix.MADV_RANDOM}, {name: "io",
+		refused: "of a device"}, {name: "pf", refused: "of a device"}, {name: "ht", refused: "of hugetlbfs"},
 	{name: "de", refused: "of a driver"}, {name: "ss", refused: "a shadow stack"},
 	{name: "um", refused: "served by a userfaultfd"}, {name: "uw", refused: "served by a userfaultfd"},
 }
@@ -66,7 +67,8 @@ func areasOf(pid int, name string) (all []area, err error) {
 		}
 		if start, end, is := strings.Cut(key, "-"); is {
 			f := strings.SplitN(rest, " ", 5) // rights, offset, device, inode, name
-			a := area{Area: &Area{Start: hex(start), End: hex(end), Offset: hex(f[1])}, file: f[2] + " " + f[3], name: strings.TrimSpace(f[4])}
+			a := area{Area: &Area{Start: hex(start), End: hex(end), Offset: hex(f[1])}, file: f[2] + " " + f[3],
+				name: strings.TrimSpace(f[4])}
 			if strings.HasPrefix(a.name, "[v") {
 				a.Kernels = a.name
 			}
@@ -115,7 +117,8 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 	case strings.HasPrefix(a.name, "/SYSV"):
 		return errors.New("it is shared memory of System V")
 	case a.file != "00:00 0":
-		if a.Inode, err = s.takeInode(s.path(fmt.Sprintf("map_files/%x-%x", a.Start, a.End)), a.has("sh")); err != nil {
+		if a.Inode, err = s.takeInode(s.path(fmt.Sprintf("map_files/%x-%x", a.Start, a.End)),
+			a.has("sh")); err != nil {
 			return err
 		}
 		in := s.Inodes[a.Inode-1]

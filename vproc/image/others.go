@@ -68,7 +68,8 @@ func (o *others) unused(in *Inode) error {
 	by := o.mapped[fmt.Sprintf("%02x:%02x %d", unix.Major(in.Device), unix.Minor(in.Device), in.Number)]
 	for _, h := range o.files[string(in.Path)] {
 		var st unix.Stat_t
-		if unix.Stat(pathOf(h.pid, "fd/"+strconv.Itoa(h.fd)), &st) == nil && st.Dev == in.Device && st.Ino == in.Number {
+		if unix.Stat(pathOf(h.pid, "fd/"+strconv.Itoa(h.fd)), &st) == nil && st.Dev == in.Device &&
+			st.Ino == in.Number {
 			by = h.pid
 		}
 	}

@@ -9,8 +9,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A pipe is one that no other process has. Values are its inode and its capacity; the first of its files has what is in
-// it as Data.
+// A pipe is one that no other process has. Values are its inode and its capacity; the first of its files has what is
+// in it as Data.
 
 func isPipe(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFIFO }
 
@@ -26,14 +26,16 @@ func describePipe(s *Snapshot, f *openFile) error {
 	}
 	size, err := unix.FcntlInt(uintptr(f.own), unix.F_GETPIPE_SZ, 0)
 	f.Values = []uint64{f.stat.Ino, uint64(size)}
-	if err == nil && !slices.ContainsFunc(s.Files, func(o *File) bool { return o.Kind == f.Kind && o.Values[0] == f.stat.Ino }) {
+	if err == nil && !slices.ContainsFunc(s.Files, func(o *File) bool {
+		return o.Kind == f.Kind && o.Values[0] == f.stat.Ino
+	}) {
 		f.Data, err = peek(f.own, size)
 	}
 	return err
 }
 
-// endUnseen reports whether the other end is open, though not by this process: then by one of another PID namespace, or
-// on its way through a socket.
+// endUnseen reports whether the other end is open, though not by this process: then by one of another PID namespace,
+// or on its way through a socket.
 func (s *Snapshot) endUnseen(f *openFile) bool {
 	p := []unix.PollFd{{Fd: int32(f.own)}}
 	if n, _ := unix.Poll(p, 0); n == 1 || f.mode() == unix.O_RDWR { // POLLHUP or POLLERR

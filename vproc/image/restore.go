@@ -64,8 +64,8 @@ func Prepare(ctx context.Context, pid int, in *Reader, lacks func(inodes []uint3
 	return r, nil
 }
 
-// Spool is for a process that is restored in its former self. It reads and checks the rest of the stream, and keeps it in
-// memory: Restore needs its writer no more.
+// Spool is for a process that is restored in its former self. It reads and checks the rest of the stream, and keeps it
+// in memory: Restore needs its writer no more.
 func (r *Restorer) Spool() error {
 	if len(r.Timers) > 0 && !choosesTimerIDs() { // the kernel has given out those ids, and counts on
 		return errors.New("it has timers of timer_create(2), with which it can come home from Linux 6.15 on")
@@ -88,8 +88,8 @@ func (r *Restorer) Spool() error {
 	return nil
 }
 
-// Restore makes p the process; it runs after p.Release. After an error p must be killed. Its descriptors 0 to 2 take the
-// place of what the old one shared with others (File.Stream).
+// Restore makes p the process; it runs after p.Release. After an error p must be killed. Its descriptors 0 to 2 take
+// the place of what the old one shared with others (File.Stream).
 func (r *Restorer) Restore(p *inject.Process) error {
 	r.p = p
 	for _, step := range []func() error{

@@ -93,14 +93,16 @@ func (s *Snapshot) takeSettings() error {
 func (r *Restorer) setLimits() error {
 	for _, t := range tunables {
 		if now, _ := proc.File(r.p.PID, t.name); string(now) != string(r.Tunables[t.name]) {
-			if err := os.WriteFile(pathOf(r.p.PID, t.name), append([]byte(t.prefix), r.Tunables[t.name]...), 0); err != nil {
+			if err := os.WriteFile(pathOf(r.p.PID, t.name),
+				append([]byte(t.prefix), r.Tunables[t.name]...), 0); err != nil {
 				return err
 			}
 		}
 	}
 	var b inject.Batch
 	for i := range len(r.Limits) / 2 {
-		b.Call(fmt.Sprint("set its resource limit ", i), unix.SYS_PRLIMIT64, 0, i, inject.Bytes(r.Limits[2*i:2*i+2]), 0)
+		b.Call(fmt.Sprint("set its resource limit ", i), unix.SYS_PRLIMIT64, 0, i,
+			inject.Bytes(r.Limits[2*i:2*i+2]), 0)
 	}
 	return r.p.Main().Hurry(&b)
 }

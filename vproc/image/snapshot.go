@@ -76,7 +76,8 @@ func Take(p *inject.Process, filters int, streams *Streams) (*Snapshot, error) {
 
 // alone fails unless all threads have the same of what is described once, and no other process belongs to it.
 func (s *Snapshot) alone(filters int) error {
-	if same, err := sys.Compare(s.p.PID, int(number(s.status, "PPid", 10)), sys.KcmpVM, 0, 0); err == nil && same == 0 {
+	if same, err := sys.Compare(s.p.PID, int(number(s.status, "PPid", 10)), sys.KcmpVM, 0, 0); err == nil &&
+		same == 0 {
 		return errors.New("it has the memory of its parent")
 	}
 	for _, t := range s.p.Threads {
@@ -108,7 +109,8 @@ func (p *Process) Bound() error {
 	}
 	for _, a := range p.Areas {
 		if a.has("sh") && a.Inode != 0 && !p.Inodes[a.Inode-1].Unlinked {
-			return fmt.Errorf("it has %s mapped to write, which is not coherent between nodes", p.Inodes[a.Inode-1].Path)
+			return fmt.Errorf("it has %s mapped to write, which is not coherent between nodes",
+				p.Inodes[a.Inode-1].Path)
 		}
 	}
 	return nil

@@ -15,8 +15,8 @@ import (
 	"ssi/vproc/inject"
 )
 
-// A stream is magic, version (one byte) and records. Each record is a header, bytes, and the CRC-32C of all headers and
-// bytes so far; numbers are little-endian. The first record is the Process; the last one says that it is.
+// A stream is magic, version (one byte) and records. Each record is a header, bytes, and the CRC-32C of all headers
+// and bytes so far; numbers are little-endian. The first record is the Process; the last one says that it is.
 const (
 	magic   = "ssi process image\n"
 	version = 1
@@ -86,7 +86,8 @@ type Reader struct {
 // ReadHead reads the description, and no byte more.
 func ReadHead(from io.Reader) (*Reader, error) {
 	var first [len(magic) + 1]byte
-	if _, err := io.ReadFull(from, first[:]); err != nil && !errors.Is(err, io.EOF) && !errors.Is(err, io.ErrUnexpectedEOF) {
+	if _, err := io.ReadFull(from, first[:]); err != nil && !errors.Is(err, io.EOF) &&
+		!errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil, err
 	}
 	if string(first[:len(magic)]) != magic {
@@ -134,7 +135,9 @@ func (p *Process) whole() bool {
 	return p.Machine != nil && len(p.Threads) > 0 && len(p.Layout) == layoutWords && p.Exe > 0 && p.Exe <= inodes &&
 		len(p.Credentials.GetUsers()) == 4 && len(p.Credentials.GetGroups()) >= 4 && len(p.Limits)%2 == 0 &&
 		!slices.ContainsFunc(p.Areas, func(a *Area) bool { return a.Inode > inodes || len(a.Guards)%2 != 0 }) &&
-		!slices.ContainsFunc(p.Files, func(f *File) bool { return f.Inode > inodes || f.Stream > 3 || len(f.Descriptors) == 0 }) &&
+		!slices.ContainsFunc(p.Files, func(f *File) bool {
+			return f.Inode > inodes || f.Stream > 3 || len(f.Descriptors) == 0
+		}) &&
 		!slices.ContainsFunc(p.Timers, func(t *Timer) bool { return t.Id > maxTimer })
 }
 

@@ -19,8 +19,8 @@ const (
 
 var errForeignTerminal = errors.New("a terminal that is not its standard input, output or error cannot be taken along")
 
-// Streams are the standard streams of a process whose real ones are on another node: this process has their other ends.
-// They stay, under whatever descriptors, and nothing else does.
+// Streams are the standard streams of a process whose real ones are on another node: this process has their other
+// ends. They stay, under whatever descriptors, and nothing else does.
 type Streams struct {
 	Pipes      [3]uint64 // the inodes of those that are pipes; else 0
 	Terminal   uint32    // the device of those that are a terminal, as TIOCGDEV says; else 0

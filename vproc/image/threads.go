@@ -43,7 +43,8 @@ func xstateOf(t *inject.Thread) ([]byte, error) {
 
 func (s *Snapshot) takeThreads() error {
 	for _, from := range s.p.Threads {
-		t := &Thread{Tid: int32(from.TID), Registers: inject.Bytes(from.Registers), Mask: from.Mask, Rseq: inject.Bytes(from.Rseq)}
+		t := &Thread{Tid: int32(from.TID), Registers: inject.Bytes(from.Registers), Mask: from.Mask,
+			Rseq: inject.Bytes(from.Rseq)}
 		if err := cmp.Or(t.takeOwn(from), t.takeScheduling()); err != nil {
 			return fmt.Errorf("thread %d: %w", t.Tid, err)
 		}
@@ -71,7 +72,8 @@ func (t *Thread) takeOwn(from *inject.Thread) (err error) {
 	privileges, err := proc.PrivilegesOf(from.TID)
 	err = cmp.Or(err, from.Run(&b))
 	t.RobustList, t.TidAddress = binary.NativeEndian.Uint64(robust), binary.NativeEndian.Uint64(address)
-	t.IoPriority, t.Personality, t.Securebits = uint64(priority.Value), uint64(personality.Value), uint64(securebits.Value)
+	t.IoPriority, t.Personality, t.Securebits = uint64(priority.Value), uint64(personality.Value),
+		uint64(securebits.Value)
 	t.Name, t.Settings = bytes.TrimRight(name, "\x00"), settings()
 	if privileges.NoNewPrivs { // whatever it says: other processes of its user can write to its memory
 		t.Settings[unix.PR_SET_NO_NEW_PRIVS] = 1
@@ -145,7 +147,8 @@ func (t *Thread) setScheduling(to *inject.Thread) error {
 	return to.Hurry(&b)
 }
 
-// finishThreads must come when none is root's any more: by rseq(2) the memory of the program says where a thread goes on.
+// finishThreads must come when none is root's any more: by rseq(2) the memory of the program says where a thread goes
+// on.
 func (r *Restorer) finishThreads() error { return r.eachThread((*Thread).setOwn) }
 
 func (t *Thread) setOwn(to *inject.Thread) error {

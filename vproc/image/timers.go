@@ -72,7 +72,8 @@ func parseTimer(entry string) (*Timer, error) {
 	var e sigevent
 	var how, whom string
 	if _, err := fmt.Sscanf(strings.NewReplacer("\n", " ", "/", " ", ".", " ").Replace(entry),
-		"%d signal: %d %x notify: %s %s %d ClockID: %d", &t.Id, &e.Signal, &e.Value, &how, &whom, &e.TID, &t.Clock); err != nil {
+		"%d signal: %d %x notify: %s %s %d ClockID: %d", &t.Id, &e.Signal, &e.Value, &how, &whom, &e.TID,
+		&t.Clock); err != nil {
 		return nil, fmt.Errorf("its timers: %w", err)
 	}
 	// The kernel does not tell which thread has made a timer of its own time: CPUCLOCK_PERTHREAD of PID 0.

@@ -188,7 +188,8 @@ func (p *Process) dropScratch() (err error) {
 
 // Read reads a value of fixed size from the memory.
 func (p *Process) Read(at uint64, into any) error {
-	if err := binary.Read(io.NewSectionReader(p.Memory, int64(at), int64(binary.Size(into))), binary.NativeEndian, into); err != nil {
+	if err := binary.Read(io.NewSectionReader(p.Memory, int64(at), int64(binary.Size(into))),
+		binary.NativeEndian, into); err != nil {
 		return fmt.Errorf("memory at %#x: %w", at, err)
 	}
 	return nil
@@ -206,7 +207,8 @@ func Bytes(v any) []byte {
 // InstallFilter is sys.InstallFilter for p. The listener is a descriptor of the caller alone.
 func (p *Process) InstallFilter(prog []unix.SockFilter) (int, error) {
 	var b Batch
-	listener := b.Call("seccomp", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, sys.FilterFlags, b.Words(len(prog), Bytes(prog)))
+	listener := b.Call("seccomp", unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, sys.FilterFlags,
+		b.Words(len(prog), Bytes(prog)))
 	if err := p.Main().Run(&b); err != nil {
 		return -1, err
 	}

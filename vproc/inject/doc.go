@@ -1,9 +1,9 @@
 // Package inject stops another process, and has its threads make system calls that their program knows nothing of.
 //
-// Seize stops all threads (ptrace(2)). Thread.Run has one make a Batch of calls, by a few instructions that stand at the
-// end of its vDSO meanwhile. These go on, after the call, to where the thread was, with the registers and the signal
-// mask that it had: so the tracer may die at any moment, and all that the process keeps of it is one mapping. After
-// Release, calls that were interrupted go on.
+// Seize stops all threads (ptrace(2)). Thread.Run has one make a Batch of calls, by a few instructions that stand at
+// the end of its vDSO meanwhile. These go on, after the call, to where the thread was, with the registers and the
+// signal mask that it had: so the tracer may die at any moment, and all that the process keeps of it is one mapping.
+// After Release, calls that were interrupted go on.
 //
 // A process that is to become another one is occupied instead (Occupy): it makes many calls at once, may lose all its
 // memory, and ends with its tracer.

@@ -8,8 +8,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// Exec has the process execute a program, which is all or nothing. If that fails it is as it was. Else it stands before
-// its first instruction, and all that is left to do with it is Intercept, or Reopen.
+// Exec has the process execute a program, which is all or nothing. If that fails it is as it was. Else it stands
+// before its first instruction, and all that is left to do with it is Intercept, or Reopen.
 func (p *Process) Exec(path string, argv, env []string) error {
 	t := p.Main()
 	if err := t.setOptions(unix.PTRACE_O_TRACEEXEC | unix.PTRACE_O_TRACECLONE); err != nil {
@@ -51,7 +51,8 @@ func (p *Process) Reopen() (err error) {
 }
 
 // Intercept lets the program of Exec run, and gives caught the siginfo_t of each signal instead of it, until that
-// returns false. It gets the SIGURG by which the runtime of Go stops its own threads. The process is free when the calling thread has ended.
+// returns false. It gets the SIGURG by which the runtime of Go stops its own threads. The process is free when the
+// calling thread has ended.
 func (p *Process) Intercept(ctx context.Context, caught func(info []byte) bool) error {
 	for tid, pass := p.PID, 0; ctx.Err() == nil; {
 		if tid > 0 {

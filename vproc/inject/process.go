@@ -32,9 +32,9 @@ type Process struct {
 	room     int    // its bytes
 }
 
-// Seize stops a process. If one of its threads does not stop before ctx ends, it is let go only when the calling thread
-// ends. told, if set, is called when all threads have been told to stop: one that waits for an answer of the gate stops
-// when it has got that, before its program sees it.
+// Seize stops a process. If one of its threads does not stop before ctx ends, it is let go only when the calling
+// thread ends. told, if set, is called when all threads have been told to stop: one that waits for an answer of the
+// gate stops when it has got that, before its program sees it.
 func Seize(ctx context.Context, pid int, told func()) (*Process, error) {
 	if runtime.GOARCH != "amd64" {
 		return nil, fmt.Errorf("processes of %s: %w", runtime.GOARCH, errors.ErrUnsupported)
@@ -107,8 +107,8 @@ func (p *Process) stop(ctx context.Context, told func()) error {
 	}
 }
 
-// open finds the place for the trampoline. What ends a vDSO is padding or the headers of its sections, which no program
-// reads.
+// open finds the place for the trampoline. What ends a vDSO is padding or the headers of its sections, which no
+// program reads.
 func (p *Process) open() (err error) {
 	if p.Memory, err = openMemory(p.PID); err != nil {
 		return err

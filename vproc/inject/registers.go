@@ -49,8 +49,8 @@ func (r *Registers) patient() {
 	}
 }
 
-// resumed is what the kernel makes of r on the way back to the program if no handler runs: arch_do_signal_or_restart in
-// arch/x86/kernel/signal.c.
+// resumed is what the kernel makes of r on the way back to the program if no handler runs: arch_do_signal_or_restart
+// in arch/x86/kernel/signal.c.
 func (r Registers) resumed() Registers {
 	if r.Call < 0 {
 		return r
@@ -74,8 +74,8 @@ func (r Registers) calling(at uint64, nr int, a [6]uint64) Registers {
 // trampolineSize is the room for one, in bytes.
 const trampolineSize = 176
 
-// trampoline is instructions for an address that make a call, and go on with these registers and this signal mask. They
-// use neither stack nor flags.
+// trampoline is instructions for an address that make a call, and go on with these registers and this signal mask.
+// They use neither stack nor flags.
 func trampoline(at uint64, r Registers, mask uint64) []byte {
 	const ax, cx, dx, si, di = 0, 1, 2, 6, 7
 	code := []byte{0x0f, 0x05}      // SYSCALL
@@ -87,7 +87,8 @@ func trampoline(at uint64, r Registers, mask uint64) []byte {
 	load(ax, unix.SYS_RT_SIGPROCMASK, di, unix.SIG_SETMASK, si, at+trampolineSize-8, dx, 0, 10, 8)
 	code = append(code, 0x0f, 0x05)
 	load(ax, r.AX, cx, r.CX, dx, r.DX, si, r.SI, di, r.DI, 8, r.R8, 9, r.R9, 10, r.R10, 11, r.R11)
-	code = binary.LittleEndian.AppendUint64(append(code, 0xff, 0x25, 0, 0, 0, 0), r.IP) // JMP to the address that follows
+	// JMP to the address that follows
+	code = binary.LittleEndian.AppendUint64(append(code, 0xff, 0x25, 0, 0, 0, 0), r.IP)
 	code = append(code, make([]byte, trampolineSize-8-len(code))...)
 	return binary.LittleEndian.AppendUint64(code, mask)
 }

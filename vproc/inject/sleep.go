@@ -11,8 +11,8 @@ import (
 const sysPoll = 7
 
 // SleepAgain is for a thread that was given the Registers of another one. If that slept with a time limit, only its
-// kernel knew how to go on (restart_syscall(2)): the call is begun anew and interrupted, so that this one knows. A sleep
-// that was told how much is left takes that long; others take their whole time once more.
+// kernel knew how to go on (restart_syscall(2)): the call is begun anew and interrupted, so that this one knows. A
+// sleep that was told how much is left takes that long; others take their whole time once more.
 func (t *Thread) SleepAgain() error {
 	r := &t.Registers
 	if r.Call < 0 || int64(r.AX) != restartBlock {
@@ -46,8 +46,8 @@ func (t *Thread) SleepAgain() error {
 	})
 }
 
-// numberBefore is the number of the call at an address, if the instruction before that says it, as in the C library and
-// in Go; else NoCall.
+// numberBefore is the number of the call at an address, if the instruction before that says it, as in the C library
+// and in Go; else NoCall.
 func (t *Thread) numberBefore(at uint64) int64 {
 	var load struct { // MOVL $number, AX
 		Code   byte

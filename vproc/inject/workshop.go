@@ -30,8 +30,8 @@ const loop = "" +
 // An order is the number of a call, its arguments, whether it is needed, and its result.
 const orderWords = 9
 
-// Occupy is for a process that is to become another one, and ends if its tracer does before Release. Calls need nothing
-// of its memory from now on but a workshop at an address.
+// Occupy is for a process that is to become another one, and ends if its tracer does before Release. Calls need
+// nothing of its memory from now on but a workshop at an address.
 func (p *Process) Occupy(at uint64) error {
 	if err := cmp.Or(p.Main().setOptions(occupied), p.dropScratch()); err != nil {
 		return err
@@ -89,9 +89,11 @@ func (t *Thread) runLoop(orders uint64) error {
 
 // NewThread gives an occupied process one more, of this number.
 func (p *Process) NewThread(ctx context.Context, tid int) (*Thread, error) {
-	const flags = unix.CLONE_VM | unix.CLONE_FS | unix.CLONE_FILES | unix.CLONE_SIGHAND | unix.CLONE_THREAD | unix.CLONE_SYSVSEM
+	const flags = unix.CLONE_VM | unix.CLONE_FS | unix.CLONE_FILES | unix.CLONE_SIGHAND | unix.CLONE_THREAD |
+		unix.CLONE_SYSVSEM
 	var b Batch
-	b.Call(fmt.Sprintf("thread %d", tid), unix.SYS_CLONE3, b.Words(flags, 0, 0, 0, 0, 0, 0, 0, Bytes(int32(tid)), 1), 10*8)
+	b.Call(fmt.Sprintf("thread %d", tid), unix.SYS_CLONE3,
+		b.Words(flags, 0, 0, 0, 0, 0, 0, 0, Bytes(int32(tid)), 1), 10*8)
 	t := &Thread{TID: tid, p: p}
 	if err := p.Main().Run(&b); err != nil {
 		return nil, err

@@ -29,7 +29,8 @@ func (t *tree) others(w asker) (also []int32) {
 		return nil
 	}
 	all := t.table.listOn(w.node)
-	first, _ := slices.BinarySearchFunc(all, w.pid+1, func(p *process, pid id.PID) int { return int(p.pid) - int(pid) })
+	first, _ := slices.BinarySearchFunc(all, w.pid+1,
+		func(p *process, pid id.PID) int { return int(p.pid) - int(pid) })
 	for _, p := range all[first:] {
 		if len(also) == maxAlso {
 			break

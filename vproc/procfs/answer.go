@@ -149,7 +149,8 @@ func (a *answers) keep(s *answer) {
 	a.order = append(a.order, s)
 	a.bytes += len(s.data)
 	drop := 0
-	for ; drop < len(a.order)-1 && (len(a.order)-drop > maxAnswers || a.bytes > maxAnswerBytes || s.at.Sub(a.order[drop].at) > steadyFor); drop++ {
+	for ; drop < len(a.order)-1 && (len(a.order)-drop > maxAnswers || a.bytes > maxAnswerBytes ||
+		s.at.Sub(a.order[drop].at) > steadyFor); drop++ {
 		o := a.order[drop]
 		a.bytes -= len(o.data)
 		if a.byNode[o.node] == o {
@@ -221,7 +222,8 @@ func (t *tree) answer(ctx context.Context, r *fuse.Request, n uint64, q *questio
 	}
 	t.addOthers(w, n, also, rep, s.at)
 	s.data, s.err = rep.GetData(), unix.Errno(rep.GetErrno())
-	if (s.err == unix.ENOENT || s.err == unix.ESRCH) && (q.what != What_LINK || strings.Contains(q.path, "/")) { // a link is there without leading anywhere
+	if (s.err == unix.ENOENT || s.err == unix.ESRCH) && (q.what != What_LINK || strings.Contains(q.path, "/")) {
+		// a link is there without leading anywhere
 		return nil, unix.ENOENT
 	}
 	t.tidy(s)

@@ -15,8 +15,9 @@ import (
 	"ssi/internal/sys"
 )
 
-// `mount --bind /proc DIR`, as scripts do it for a chroot, leaves out what is mounted in /proc: such a view is bare, it has nothing
-// of the kernel's own. Who looks for that gets the plain proc(5) of this node in the place of the mount, and looks again.
+// `mount --bind /proc DIR`, as scripts do it for a chroot, leaves out what is mounted in /proc: such a view is bare,
+// it has nothing of the kernel's own. Who looks for that gets the plain proc(5) of this node in the place of the
+// mount, and looks again.
 
 // belowMount reports whether a node is a directory that has a mount on it in every view that is not bare.
 func (t *tree) belowMount(n uint64, i ident) bool {
@@ -41,8 +42,8 @@ func (t *tree) fillIn(r *fuse.Request) {
 	})
 }
 
-// replaceBare works in the mount namespace of a thread, on a thread of its own. It asks nothing of the view: to open where it is mounted
-// takes no request.
+// replaceBare works in the mount namespace of a thread, on a thread of its own. It asks nothing of the view: to open
+// where it is mounted takes no request.
 func replaceBare(real *os.File, tid uint32) error {
 	of := strconv.FormatUint(uint64(tid), 10)
 	mounts, err := os.ReadFile(real.Name() + "/" + of + "/mountinfo")
@@ -98,7 +99,8 @@ func replace(root int, at string, with int) error {
 	}
 	defer func() { _ = unix.Close(fd) }()
 	const beneath = 0x200 // MOVE_MOUNT_BENEATH of linux/mount.h
-	if err := unix.MoveMount(with, "", fd, "", unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH|beneath); err != nil {
+	if err := unix.MoveMount(with, "", fd, "",
+		unix.MOVE_MOUNT_F_EMPTY_PATH|unix.MOVE_MOUNT_T_EMPTY_PATH|beneath); err != nil {
 		return fmt.Errorf("move_mount below %s: %w", at, err)
 	}
 	if err := unix.Fchdir(fd); err != nil {
@@ -107,7 +109,8 @@ func replace(root int, at string, with int) error {
 	return unix.Unmount(".", unix.MNT_DETACH)
 }
 
-// bareViews is where the view is mounted without the plain proc(5) in it, by the mounts of a process (proc_pid_mountinfo(5)).
+// bareViews is where the view is mounted without the plain proc(5) in it, by the mounts of a process
+// (proc_pid_mountinfo(5)).
 func bareViews(mounts []byte) (at []string) {
 	whole := map[string]bool{} // mounts that have something at .local
 	var views []proc.Mount

@@ -87,7 +87,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 	select {
 	case f.slots <- struct{}{}:
 	default:
-		return nil, errno.New(errno.Full, "read /proc", 0, "%d files are being read already; one of the processes may be blocking that", maxFetches)
+		return nil, errno.New(errno.Full, "read /proc", 0,
+			"%d files are being read already; one of the processes may be blocking that", maxFetches)
 	}
 	also, ok := alsoOf(req)
 	if !ok {
@@ -98,7 +99,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 		defer func() { <-f.slots }()
 		defer close(read)
 		who := sys.Credentials{UID: c.GetUid(), GID: c.GetGid(), Groups: c.GetGroups()}
-		if err := sys.As(who, func() error { f.all(ctx, req, path, also, read); return nil }); err != nil { // who it is was not taken on
+		if err := sys.As(who, func() error { f.all(ctx, req, path, also, read); return nil }); err != nil {
+			// who it is was not taken on
 			read <- &FetchReply{Errno: uint32(sys.Errno(err))}
 		}
 	}()
@@ -172,10 +174,12 @@ func alsoOf(req *FetchRequest) (paths []string, ok bool) {
 func pathOf(req *FetchRequest) (string, bool) {
 	path := req.GetPath()
 	if req.GetPid() == 0 {
-		return path, req.GetWhat() == What_READ && slices.Contains(nodeFiles[:], path) || req.GetWhat() == What_LIST && path == "."
+		return path, req.GetWhat() == What_READ && slices.Contains(nodeFiles[:], path) ||
+			req.GetWhat() == What_LIST && path == "."
 	}
 	write := req.GetWhat() == What_WRITE
-	if req.GetPid() < 0 || req.GetPid() >= 1<<pidBits || write == (len(req.GetData()) == 0) || len(req.GetData()) > fuse.MinWrite {
+	if req.GetPid() < 0 || req.GetPid() >= 1<<pidBits || write == (len(req.GetData()) == 0) ||
+		len(req.GetData()) > fuse.MinWrite {
 		return "", false
 	}
 	top, rest, deep := strings.Cut(path, "/")
@@ -198,7 +202,8 @@ func pathOf(req *FetchRequest) (string, bool) {
 	case i == fileTask:
 		tid, name, _ := strings.Cut(rest, "/")
 		_, number := pidOf(tid)
-		ok = number && req.GetWhat() == What_READ && name != "" && slices.ContainsFunc(taskFiles[:], func(f procFile) bool { return f.name == name })
+		ok = number && req.GetWhat() == What_READ && name != "" &&
+			slices.ContainsFunc(taskFiles[:], func(f procFile) bool { return f.name == name })
 	case i == fileFD || i == fileFDInfo:
 		_, err := strconv.ParseUint(rest, 10, numberBits)
 		want := What_LINK
@@ -282,6 +287,7 @@ func openIn(dir int, path string, flags int) (*os.File, error) {
 
 // nodeFiles is what /cluster/nodeN/proc has besides processes. Append only.
 var nodeFiles = [...]string{
-	"buddyinfo", "cgroups", "cmdline", "cpuinfo", "crypto", "devices", "diskstats", "filesystems", "interrupts", "iomem",
-	"ioports", "loadavg", "locks", "meminfo", "misc", "modules", "partitions", "schedstat", "softirqs", "stat", "swaps", "timer_list", "uptime", "version", "vmstat", "zoneinfo",
+	"buddyinfo", "cgroups", "cmdline", "cpuinfo", "crypto", "devices", "diskstats", "filesystems",
+	"interrupts", "iomem", "ioports", "loadavg", "locks", "meminfo", "misc", "modules", "partitions", "schedstat",
+	"softirqs", "stat", "swaps", "timer_list", "uptime", "version", "vmstat", "zoneinfo",
 }

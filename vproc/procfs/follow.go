@@ -15,8 +15,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// The kernel does not tell a file server whether who asks for a name follows a link there. The caller waits in the system call
-// meanwhile, so proc(5) has its number and arguments.
+// The kernel does not tell a file server whether who asks for a name follows a link there. The caller waits in the
+// system call meanwhile, so proc(5) has its number and arguments.
 
 // pathCall is how a system call names a file.
 type pathCall struct {
@@ -27,8 +27,8 @@ type pathCall struct {
 
 const never = -1
 
-// pathCalls is the system calls that may want a link itself, or a file that the kernel does not have, by their numbers on x86-64 and on i386
-// (arch/x86/entry/syscalls).
+// pathCalls is the system calls that may want a link itself, or a file that the kernel does not have, by their numbers
+// on x86-64 and on i386 (arch/x86/entry/syscalls).
 func pathCalls(nr uint64, i386 bool) (c pathCall, ok bool) {
 	const x64, x86 = 0, 1 << 16
 	if i386 {
@@ -51,8 +51,8 @@ func pathCalls(nr uint64, i386 bool) (c pathCall, ok bool) {
 	return pathCall{}, false
 }
 
-// stops reports whether the caller of r wants what name is itself, and not where it leads if it is a link; or one of our
-// own files in there, which the kernel's directory does not have. If that is not known, it follows, as most do.
+// stops reports whether the caller of r wants what name is itself, and not where it leads if it is a link; or one of
+// our own files in there, which the kernel's directory does not have. If that is not known, it follows, as most do.
 func (t *tree) stops(r *fuse.Request, name string) bool {
 	buf := make([]byte, 256)
 	at, link := wantsLink(asleep(func() []byte { return buf[:t.threads.call(t.real, r.PID, buf)] }, time.Sleep))
@@ -62,7 +62,8 @@ func (t *tree) stops(r *fuse.Request, name string) bool {
 	path, _ := sys.ReadText(int(r.PID), at, unix.PathMax, unix.ENAMETOOLONG)
 	dir, last := filepath.Split(string(path))
 	dir = filepath.Base(dir)
-	return link && last == name || ours(last) && (dir == name || dir == "self") // with a slash behind it, it is followed
+	// with a slash behind it, it is followed
+	return link && last == name || ours(last) && (dir == name || dir == "self")
 }
 
 const (
@@ -71,8 +72,8 @@ const (
 	lastNap  = 2 * time.Millisecond
 )
 
-// asleep is what look says of a caller once that waits for its answer: who asks wakes this process, and may be interrupted by it before it
-// sleeps itself.
+// asleep is what look says of a caller once that waits for its answer: who asks wakes this process, and may be
+// interrupted by it before it sleeps itself.
 func asleep(look func() []byte, nap func(time.Duration)) []byte {
 	for d := firstNap; ; d *= 2 {
 		line := look()
@@ -91,7 +92,8 @@ type threads [16]struct {
 	pid  id.PID // its process; 0: not known
 }
 
-// call reads into buf in which system call a thread is, and returns how long that is; 0: not known. real is the plain proc(5).
+// call reads into buf in which system call a thread is, and returns how long that is; 0: not known. real is the plain
+// proc(5).
 func (s *threads) call(real *os.File, tid uint32, buf []byte) int {
 	c := &s[tid%uint32(len(s))]
 	c.mu.Lock()

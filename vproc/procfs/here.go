@@ -14,9 +14,10 @@ import (
 )
 
 // A process of this node has two faces. Who goes through its name (open, stat, /proc/PID/stat) finds a link to the
-// kernel's own directory, and everything in there is what the kernel says. Who wants the name itself (lstat, O_NOFOLLOW) finds a
-// directory, as everywhere: its files are links into the kernel's. So the kernel asks each time who goes where, and keeps only where
-// a link leads. For who goes through one process after the other it keeps the name, too, for a moment (walkers.go).
+// kernel's own directory, and everything in there is what the kernel says. Who wants the name itself (lstat,
+// O_NOFOLLOW) finds a directory, as everywhere: its files are links into the kernel's. So the kernel asks each time
+// who goes where, and keeps only where a link leads. For who goes through one process after the other it keeps the
+// name, too, for a moment (walkers.go).
 
 // What a node ID of kindLocal stands for; its rest is thread 22 | this 6.
 const (
@@ -27,8 +28,8 @@ const (
 	hereThread        // and that of a thread
 )
 
-// A node ID of kindLocal with far set is a file in hereDir or hereThread (then with the thread): a link. The hash of its name
-// is in node 10 | the last 6 bits.
+// A node ID of kindLocal with far set is a file in hereDir or hereThread (then with the thread): a link. The hash of
+// its name is in node 10 | the last 6 bits.
 
 func hereID(pid, tid id.PID, what int) uint64 {
 	return ident{kind: kindLocal, pid: pid, rest: uint64(tid)<<taskBits | uint64(what)}.number()
@@ -42,8 +43,8 @@ func hereName(pid, tid id.PID) string {
 	return pidName(pid) + "/task/" + pidName(tid)
 }
 
-// lookupSelf answers self and thread-self. Who follows them goes by the kernel's own: that is one link for all, which the kernel
-// keeps (see pin). Who reads them is told its number, by a link of its own.
+// lookupSelf answers self and thread-self. Who follows them goes by the kernel's own: that is one link for all, which
+// the kernel keeps (see pin). Who reads them is told its number, by a link of its own.
 func (t *tree) lookupSelf(r *fuse.Request) {
 	follow, tid := selfLinkID, id.PID(0)
 	if r.Name == "thread-self" {
@@ -94,7 +95,8 @@ func (t *tree) here(i ident) (object, bool) {
 	if err := unix.Fstatat(int(t.real.Fd()), name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil {
 		return object{}, false
 	}
-	o := object{attr: fuse.Attr{Mode: st.Mode, Mtime: time.Unix(st.Mtim.Unix()), Nlink: uint32(st.Nlink), UID: st.Uid, GID: st.Gid}, ttl: hereTTL}
+	o := object{attr: fuse.Attr{Mode: st.Mode, Mtime: time.Unix(st.Mtim.Unix()), Nlink: uint32(st.Nlink), UID: st.Uid,
+		GID: st.Gid}, ttl: hereTTL}
 	switch what {
 	case hereLink:
 		o = linkTo(".local/" + name)
@@ -133,18 +135,22 @@ func (t *tree) childHere(r *fuse.Request, i ident) {
 		return
 	}
 	hash := t.hashOf(r.Name)
-	t.foundHere(r, ident{far: true, kind: kindLocal, node: id.Node(hash >> taskBits), pid: i.pid, rest: uint64(tid)<<taskBits | uint64(hash)&(1<<taskBits-1)}.number(), 0)
+	t.foundHere(r, ident{far: true, kind: kindLocal, node: id.Node(hash >> taskBits), pid: i.pid,
+		rest: uint64(tid)<<taskBits | uint64(hash)&(1<<taskBits-1)}.number(), 0)
 }
 
-// linkHere answers with a link of a local process as the kernel tells it the caller: where it leads is not for everybody.
+// linkHere answers with a link of a local process as the kernel tells it the caller: where it leads is not for
+// everybody.
 func (t *tree) linkHere(r *fuse.Request, pid id.PID, name string) {
 	t.wait(r, func(context.Context) {
 		c := t.callerOf(r)
-		s := &answer{node: processID(0, pid).remote(fileTold, 0), asker: asker{question: question{pid: pid, path: name}, tid: r.PID, who: c.who}, at: time.Now()}
-		s.err = sys.Errno(sys.As(sys.Credentials{UID: c.GetUid(), GID: c.GetGid(), Groups: c.GetGroups()}, func() (err error) {
-			s.data, err = readLink(int(t.real.Fd()), name)
-			return err
-		}))
+		s := &answer{node: processID(0, pid).remote(fileTold, 0),
+			asker: asker{question: question{pid: pid, path: name}, tid: r.PID, who: c.who}, at: time.Now()}
+		s.err = sys.Errno(sys.As(sys.Credentials{UID: c.GetUid(), GID: c.GetGid(), Groups: c.GetGroups()},
+			func() (err error) {
+				s.data, err = readLink(int(t.real.Fd()), name)
+				return err
+			}))
 		t.answers.add(s)
 		t.foundHere(r, s.node, 0)
 	})

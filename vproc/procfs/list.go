@@ -104,7 +104,8 @@ func (t *tree) readdir(r *fuse.Request) {
 // emit answers with the names after the offset.
 func (t *tree) emit(r *fuse.Request, d *listing) {
 	l := r.Listing()
-	at, _ := slices.BinarySearchFunc(d.items, r.IO().Offset, func(i item, off uint64) int { return cmp.Compare(i.key, off+1) })
+	at, _ := slices.BinarySearchFunc(d.items, r.IO().Offset,
+		func(i item, off uint64) int { return cmp.Compare(i.key, off+1) })
 	looked := false
 	items, known := t.part(r, d.items[at:])
 	for _, i := range items {
@@ -145,7 +146,8 @@ func (t *tree) listFor(r *fuse.Request, f func(d *listing)) {
 			r.Error(e)
 			return
 		}
-		f(&listing{node: r.Node, items: append([]item{{1, ".", r.Node, unix.S_IFDIR}, {2, "..", 0, unix.S_IFDIR}}, items...)})
+		f(&listing{node: r.Node,
+			items: append([]item{{1, ".", r.Node, unix.S_IFDIR}, {2, "..", 0, unix.S_IFDIR}}, items...)})
 	}
 	if slow {
 		t.wait(r, do)
@@ -227,7 +229,8 @@ func (t *tree) listOf(ctx context.Context, r *fuse.Request, i ident) ([]item, un
 	case f != fileFD && f != fileFDInfo && f != fileTask:
 		return nil, unix.ENOTDIR
 	}
-	rep, e := t.ask(ctx, r, &question{node: i.node, pid: i.pid, path: files[f].name, what: What_LIST, stranger: f == fileTask})
+	rep, e := t.ask(ctx, r,
+		&question{node: i.node, pid: i.pid, path: files[f].name, what: What_LIST, stranger: f == fileTask})
 	if e == 0 {
 		e = unix.Errno(rep.GetErrno())
 	}

@@ -183,7 +183,8 @@ func (t *tree) lookupRoot(r *fuse.Request) {
 		t.found(r, fixedName(r.Name))
 	default:
 		var st unix.Stat_t
-		if err := unix.Fstatat(int(t.real.Fd()), r.Name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil && !t.bound[r.Name] {
+		if err := unix.Fstatat(int(t.real.Fd()), r.Name, &st, unix.AT_SYMLINK_NOFOLLOW); err != nil &&
+			!t.bound[r.Name] {
 			r.Error(sys.Errno(err))
 			return
 		}
@@ -239,8 +240,8 @@ func (t *tree) lookupPID(r *fuse.Request, pid id.PID) {
 
 // newcomer is the node ID of a process elsewhere that is not known yet, 0 if its
 // home has none or does not tell within patience. It may exist and not be
-// published at once, or live on another node: then that is waited for. (That the number of a thread is good for the name of
-// a directory, too, is not so across nodes.)
+// published at once, or live on another node: then that is waited for. (That the number of a thread is good for the
+// name of a directory, too, is not so across nodes.)
 func (t *tree) newcomer(ctx context.Context, r *fuse.Request, pid id.PID) uint64 {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()

@@ -47,7 +47,8 @@ func mountPoint() object {
 }
 
 func linkTo(to string) object {
-	return object{attr: fuse.Attr{Mode: symlink, Nlink: 1, Size: uint64(len(to))}, ttl: attrTTL, name: attrTTL, content: []byte(to)}
+	return object{attr: fuse.Attr{Mode: symlink, Nlink: 1, Size: uint64(len(to))}, ttl: attrTTL, name: attrTTL,
+		content: []byte(to)}
 }
 
 func pidName(pid id.PID) string { return strconv.Itoa(int(pid)) }
@@ -153,7 +154,8 @@ func (t *tree) staticID(name string) uint64 {
 func (t *tree) info(n uint64) (object, bool) {
 	for _, name := range t.table.clusterFiles() {
 		if named(kindInfo, 0, name) == n {
-			o := object{attr: fuse.Attr{Mode: open, Nlink: 1}, from: &question{node: t.table.itself(), path: infoPath + name, stranger: true}}
+			o := object{attr: fuse.Attr{Mode: open, Nlink: 1},
+				from: &question{node: t.table.itself(), path: infoPath + name, stranger: true}}
 			t.fill(&o, n)
 			return o, true
 		}

@@ -182,7 +182,8 @@ func (p *Publisher) changes(req *PollRequest) *PollReply {
 		rep.At = p.at
 	}
 	if !rep.Full {
-		first, _ := slices.BinarySearchFunc(p.gone, since+1, func(e ended, at uint64) int { return cmp.Compare(e.at, at) })
+		first, _ := slices.BinarySearchFunc(p.gone, since+1,
+			func(e ended, at uint64) int { return cmp.Compare(e.at, at) })
 		for _, e := range p.gone[first:] {
 			if e.at <= rep.At {
 				rep.Gone = append(rep.Gone, int32(e.pid))

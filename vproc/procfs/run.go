@@ -160,7 +160,8 @@ func (m *mounter) take() (conn *fuse.Conn, bound []string, err error) {
 
 // terms is what the file system goes by. A life of another version goes by the same, so they must not change.
 func terms() fuse.Terms {
-	const flags = fuse.AutoInvalData | fuse.DoReaddirPlus | fuse.AutoReaddirPlus | fuse.ParallelDirops | fuse.CacheSymlinks
+	const flags = fuse.AutoInvalData | fuse.DoReaddirPlus | fuse.AutoReaddirPlus | fuse.ParallelDirops |
+		fuse.CacheSymlinks
 	return fuse.Terms{MaxWrite: fuse.MinWrite, Background: 64, Flags: flags}
 }
 
@@ -180,7 +181,8 @@ func (m *mounter) make() (conn *fuse.Conn, mount *os.File, bound []string, err e
 		return nil, nil, nil, err
 	}
 	defer func() { _ = names.Close() }()
-	conn, mount, err = fuse.Make("ssi", fsName, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOEXEC, terms())
+	conn, mount, err = fuse.Make("ssi", fsName,
+		unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV|unix.MOUNT_ATTR_NOEXEC, terms())
 	if err != nil {
 		return nil, nil, nil, err
 	}
@@ -225,7 +227,8 @@ type server struct {
 	endWait context.CancelFunc // ends the requests that wait
 }
 
-func newServer(log *slog.Logger, conn *fuse.Conn, real *os.File, boot int64, bound []string, dial func(context.Context) (net.Conn, error)) *server {
+func newServer(log *slog.Logger, conn *fuse.Conn, real *os.File, boot int64, bound []string,
+	dial func(context.Context) (net.Conn, error)) *server {
 	s := &server{conn: conn, table: newTable(boot)}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	news, first := context.WithCancel(s.ctx)

@@ -7,9 +7,9 @@ import (
 	"ssi/internal/sys"
 )
 
-// ofServices reports whether a program, by its name in /proc/PID/comm, looks for the services of its own node: it would take those of
-// other nodes for them, start none here and end them there. It finds local processes only. (A PID that it has from a file needs
-// no care: no other node gives it out.)
+// ofServices reports whether a program, by its name in /proc/PID/comm, looks for the services of its own node: it
+// would take those of other nodes for them, start none here and end them there. It finds local processes only. (A PID
+// that it has from a file needs no care: no other node gives it out.)
 func ofServices(comm string) bool {
 	switch comm {
 	case "start-stop-daem", // the kernel keeps 15 bytes of start-stop-daemon(8)

@@ -16,9 +16,10 @@ type process struct {
 	pid     id.PID
 	uid     uint32
 	gid     uint32
-	long    bool               // the command line is longer than what is here
-	threads int64              // how many it has
-	changed time.Time          // when this was learned; the kernel drops what it has cached of a file when it gets later
+	long    bool  // the command line is longer than what is here
+	threads int64 // how many it has
+	// when this was learned; the kernel drops what it has cached of a file when it gets later
+	changed time.Time
 	files   [filePushed][]byte // as they are seen from here, by index in files
 }
 
@@ -100,7 +101,8 @@ func (t *Table) setCluster(c *Cluster) (s stale) {
 	for _, m := range c.GetAway() {
 		pid := id.PID(m.GetPid())
 		t.away[pid] = id.Node(m.GetNode())
-		if away[pid] != t.away[pid] { // its name may be known as that of what is a surrogate now, or of the node before
+		if away[pid] != t.away[pid] {
+			// its name may be known as that of what is a surrogate now, or of the node before
 			s.gone = append(s.gone, &process{node: t.self, pid: pid})
 		}
 	}
@@ -248,7 +250,8 @@ func (t *Table) find(pid id.PID) *process {
 }
 
 func (t *Table) get(pid id.PID) *process {
-	if p := t.peers[t.away[pid]]; p != nil && p.procs[pid] != nil { // the node that it has left may not have said so yet
+	if p := t.peers[t.away[pid]]; p != nil && p.procs[pid] != nil {
+		// the node that it has left may not have said so yet
 		return p.procs[pid]
 	}
 	if q := t.guests[pid]; q != nil {

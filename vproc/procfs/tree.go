@@ -59,7 +59,8 @@ func newTree(ctx context.Context, conn *fuse.Conn, table *Table, peers Peers, re
 	t := &tree{
 		conn: conn, table: table, peers: peers, real: real, bound: map[string]bool{}, ids: ownIDs(real), ctx: ctx,
 		answers: newAnswers(), lists: newListings(),
-		statics: map[uint64]string{}, hereNames: map[uint16]string{}, settled: map[id.PID]bool{}, forget: map[id.PID]bool{}, wake: make(chan struct{}, 1),
+		statics: map[uint64]string{}, hereNames: map[uint16]string{}, settled: map[id.PID]bool{},
+		forget: map[id.PID]bool{}, wake: make(chan struct{}, 1),
 	}
 	for _, name := range bound {
 		t.bound[name] = true

@@ -8,12 +8,14 @@ import (
 	"ssi/internal/id"
 )
 
-// Who goes through the local processes one after the other, as ps(1), opens some files of each: for him the kernel keeps their names for
-// hereTTL. It is told where they lead with the names themselves, for as many as he looks at in that time: that is one request for
-// nextLocal processes. A directory is found meanwhile as well, but not by O_NOFOLLOW. So this ends for apartFor when somebody wants directories.
+// Who goes through the local processes one after the other, as ps(1), opens some files of each: for him the kernel
+// keeps their names for hereTTL. It is told where they lead with the names themselves, for as many as he looks at in
+// that time: that is one request for nextLocal processes. A directory is found meanwhile as well, but not by
+// O_NOFOLLOW. So this ends for apartFor when somebody wants directories.
 //
-// What he does with the names is seen from the first ones, so the first answer has few. The kernel asks for more than the next names only when
-// it was told something of those before, and that was used: it is told of one that it is a directory, which is right for everybody.
+// What he does with the names is seen from the first ones, so the first answer has few. The kernel asks for more than
+// the next names only when it was told something of those before, and that was used: it is told of one that it is a
+// directory, which is right for everybody.
 
 const (
 	// hereTTL is rounded up by the kernel to whole ticks of its clock, and lasts up to one more: 8 ms at 250 Hz.
@@ -117,7 +119,8 @@ func (t *tree) ahead(pid id.PID, k *known) *fuse.Entry {
 		}
 	}
 	t.told(pid, true)
-	// What is believed is the name, not that the process is there: who looks at the directory itself makes the kernel ask.
+	// What is believed is the name, not that the process is there: who looks at the directory itself makes the kernel
+	// ask.
 	o.name, o.ttl = hereTTL, 0
 	return o.entry(n)
 }

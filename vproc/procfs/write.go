@@ -46,7 +46,8 @@ func (t *tree) write(r *fuse.Request) {
 			return
 		}
 		name := files[i.file()].name
-		req := &FetchRequest{Caller: t.lookAtCaller(r, 1<<unix.CAP_SYS_PTRACE|writers&t.ids.caps), Pid: int32(i.pid), Path: name, What: What_WRITE, Data: r.Input}
+		req := &FetchRequest{Caller: t.lookAtCaller(r, 1<<unix.CAP_SYS_PTRACE|writers&t.ids.caps), Pid: int32(i.pid),
+			Path: name, What: What_WRITE, Data: r.Input}
 		rep, e := t.fetch(t.ctx, i.node, req)
 		t.answers.forget(i.node, i.pid, name)
 		switch n := int(rep.GetWritten()); {

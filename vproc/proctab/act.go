@@ -34,7 +34,8 @@ func (r *Reader) act(who sys.Identity, targets []api.ProcessTarget, call action)
 		}
 		var err error
 		if out[i].errno, err = r.one(who, t, call); err != nil { // nothing was done to this one
-			return nil, errno.New(errno.Permission, "act for a user", r.self, "user %d: %w; the ssi daemon must run as root", who.EUID, err)
+			return nil, errno.New(errno.Permission, "act for a user", r.self,
+				"user %d: %w; the ssi daemon must run as root", who.EUID, err)
 		}
 	}
 	return out, nil
@@ -66,7 +67,8 @@ func (r *Reader) one(who sys.Identity, t api.ProcessTarget, call action) (e sysc
 		if err := sys.Deputize(who, calls); err != nil && !errors.Is(err, sys.ErrDeputyLost) {
 			return 0, err
 		}
-		for i := range calls { // as in kill(2), it is a success if one of them was, and otherwise what the last one gave
+		for i := range calls {
+			// as in kill(2), it is a success if one of them was, and otherwise what the last one gave
 			switch got := errnoOfCall(&calls[i]); got {
 			case 0:
 				done = true
@@ -126,12 +128,14 @@ func (r *Reader) renice(who sys.Identity, targets []api.ProcessTarget, nice int)
 // checkTargets refuses what must never reach a kernel.
 func checkTargets(op string, targets []api.ProcessTarget) error {
 	if len(targets) == 0 || len(targets) > api.MaxPIDs {
-		return errno.New(errno.Invalid, op, 0, "%d processes named; 1 to %d are possible in one call", len(targets), api.MaxPIDs)
+		return errno.New(errno.Invalid, op, 0, "%d processes named; 1 to %d are possible in one call",
+			len(targets), api.MaxPIDs)
 	}
 	for _, t := range targets {
 		switch {
 		case t.PID == 0 || t.PID == -1:
-			return errno.New(errno.Invalid, op, 0, "%d stands for many processes of one machine; name the processes or the group", t.PID)
+			return errno.New(errno.Invalid, op, 0,
+				"%d stands for many processes of one machine; name the processes or the group", t.PID)
 		case t.PID < 0 && t.StartTicks != 0:
 			return errno.New(errno.Invalid, op, 0, "a start time names a process, and %d is a group", t.PID)
 		case t.PID < -maxPID || t.PID > maxPID:

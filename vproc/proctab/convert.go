@@ -38,13 +38,14 @@ func message(p *api.Process) *ProcessMessage {
 // process turns a message of node n back, and cuts what is over the limits.
 func process(n id.Node, m *ProcessMessage) api.Process {
 	p := api.Process{
-		Node: n, PID: id.PID(m.GetPid()), PPID: id.PID(m.GetPpid()), PGID: id.PID(m.GetPgid()), SID: id.PID(m.GetSid()),
-		TTY: cut(m.GetTty(), maxComm), TTYNr: m.GetTtyNr(), TPGID: id.PID(m.GetTpgid()), State: "?", Flags: m.GetFlags(),
-		UID: m.GetUid(), EUID: m.GetEuid(), GID: m.GetGid(), EGID: m.GetEgid(), LoginUID: m.LoginUid,
-		Nice: m.GetNice(), Priority: m.GetPriority(), RTPriority: m.GetRtPriority(), Policy: m.GetPolicy(),
-		Threads: m.GetThreads(), CPU: m.GetCpu(), MinFaults: m.GetMinFaults(), MajFaults: m.GetMajFaults(),
-		UserTime: m.GetUtimeMs(), SystemTime: m.GetStimeMs(), Start: m.GetStartMs(), StartTicks: m.GetStartTicks(), Age: m.GetAgeMs(),
-		VSize: m.GetVsize(), RSS: m.GetRss(), Locked: m.GetLocked(), Comm: cut(m.GetComm(), maxComm), Kernel: m.GetKernel(),
+		Node: n, PID: id.PID(m.GetPid()), PPID: id.PID(m.GetPpid()), PGID: id.PID(m.GetPgid()),
+		SID: id.PID(m.GetSid()), TTY: cut(m.GetTty(), maxComm), TTYNr: m.GetTtyNr(), TPGID: id.PID(m.GetTpgid()),
+		State: "?", Flags: m.GetFlags(), UID: m.GetUid(), EUID: m.GetEuid(), GID: m.GetGid(), EGID: m.GetEgid(),
+		LoginUID: m.LoginUid, Nice: m.GetNice(), Priority: m.GetPriority(), RTPriority: m.GetRtPriority(),
+		Policy: m.GetPolicy(), Threads: m.GetThreads(), CPU: m.GetCpu(), MinFaults: m.GetMinFaults(),
+		MajFaults: m.GetMajFaults(), UserTime: m.GetUtimeMs(), SystemTime: m.GetStimeMs(), Start: m.GetStartMs(),
+		StartTicks: m.GetStartTicks(), Age: m.GetAgeMs(), VSize: m.GetVsize(), RSS: m.GetRss(), Locked: m.GetLocked(),
+		Comm: cut(m.GetComm(), maxComm), Kernel: m.GetKernel(),
 	}
 	if c := m.GetState(); c > ' ' && c <= '~' {
 		p.State = stateName(byte(c))
@@ -73,8 +74,9 @@ func loadMessage(l *api.Load) *LoadMessage {
 func load(n id.Node, m *LoadMessage) *api.Load {
 	l := &api.Load{
 		Node: n, Value: int(m.GetValue()), CPUs: int(m.GetCpus()), Tasks: int(m.GetTasks()),
-		CPUTotal: m.GetCpuTotalMs(), CPUIdle: m.GetCpuIdleMs(), MemTotal: m.GetMemTotal(), MemAvailable: m.GetMemAvailable(),
-		SwapTotal: m.GetSwapTotal(), SwapFree: m.GetSwapFree(), Uptime: m.GetUptimeMs(),
+		CPUTotal: m.GetCpuTotalMs(), CPUIdle: m.GetCpuIdleMs(), MemTotal: m.GetMemTotal(),
+		MemAvailable: m.GetMemAvailable(), SwapTotal: m.GetSwapTotal(), SwapFree: m.GetSwapFree(),
+		Uptime: m.GetUptimeMs(),
 	}
 	sane := func(v float64) bool { return v >= 0 && v <= 1e9 } // JSON knows no NaN
 	if sane(m.GetRecent()) {
@@ -116,9 +118,11 @@ func identity(op string, c, limited *Caller) (sys.Identity, error) {
 		caps = 1<<64 - 1
 	}
 	if c == nil || len(c.GetGroups()) > maxGroups {
-		return sys.Identity{}, errno.New(errno.Invalid, op, 0, "the request names no caller, or one in too many groups")
+		return sys.Identity{}, errno.New(errno.Invalid, op, 0,
+			"the request names no caller, or one in too many groups")
 	}
-	return sys.Identity{UID: c.GetUid(), EUID: c.GetUid(), GID: c.GetGid(), EGID: c.GetGid(), Groups: c.GetGroups(), Caps: caps}, nil
+	return sys.Identity{UID: c.GetUid(), EUID: c.GetUid(), GID: c.GetGid(), EGID: c.GetGid(), Groups: c.GetGroups(),
+		Caps: caps}, nil
 }
 
 func targetMessages(ts []api.ProcessTarget) []*Target {

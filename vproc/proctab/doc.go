@@ -10,8 +10,8 @@
 // Who may: everybody may list, as on one Linux; the environment of a process is
 // never read. Signal and renice are made by a deputy with the caller's user and groups, and
 // if that is root with its capabilities, so that the kernel which owns the process
-// decides (sys.Deputize), about the roles of ssi as about all others. The caller is told by the kernel at the local socket
-// (api.Peer); nodes believe each other.
+// decides (sys.Deputize), about the roles of ssi as about all others. The caller is told by the kernel at the local
+// socket (api.Peer); nodes believe each other.
 //
 // Where a process is: its PID lies in the window of its home node (id.PID.Home).
 // A process that lives elsewhere than at home is asked for at home, which says where

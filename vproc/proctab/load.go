@@ -121,7 +121,8 @@ func (m *loadMeter) read() (*api.Load, error) {
 			return nil, errno.New(errno.Other, "loads", m.r.self, "%w", err)
 		}
 		if !f.parse(b, l) {
-			return nil, errno.New(errno.Other, "loads", m.r.self, "%s/%s has another form than proc(5) says", m.root, f.name)
+			return nil, errno.New(errno.Other, "loads", m.r.self, "%s/%s has another form than proc(5) says",
+				m.root, f.name)
 		}
 	}
 	m.mu.Lock()
@@ -228,7 +229,8 @@ func parseMeminfo(b []byte, l *api.Load) bool {
 		for _, k := range []struct {
 			key string
 			to  *uint64
-		}{{"MemTotal:", &l.MemTotal}, {"MemAvailable:", &l.MemAvailable}, {"SwapTotal:", &l.SwapTotal}, {"SwapFree:", &l.SwapFree}} {
+		}{{"MemTotal:", &l.MemTotal}, {"MemAvailable:", &l.MemAvailable}, {"SwapTotal:", &l.SwapTotal},
+			{"SwapFree:", &l.SwapFree}} {
 			if f, ok := after(line, k.key); ok {
 				if *k.to = f.num() << 10; f.bad {
 					return false

@@ -117,7 +117,8 @@ func reason(n id.Node, timeout time.Duration, err error) string {
 // writes to the caller.
 func (l *Local) list(ctx context.Context, c *api.Call, req api.ListProcesses) error {
 	if len(req.PIDs) > api.MaxPIDs {
-		return errno.New(errno.Invalid, "list processes", 0, "%d processes named; at most %d are possible", len(req.PIDs), api.MaxPIDs)
+		return errno.New(errno.Invalid, "list processes", 0, "%d processes named; at most %d are possible",
+			len(req.PIDs), api.MaxPIDs)
 	}
 	nodes, err := l.scope("list processes", req.Node, req.Local)
 	if err != nil {
@@ -185,11 +186,15 @@ func homes(nodes []id.Node, pids []id.PID) []id.Node {
 
 // ofNode leaves only those that node n can have; all if there are none.
 func ofNode(pids []id.PID, n id.Node) []id.PID {
-	return slices.DeleteFunc(slices.Clone(pids), func(p id.PID) bool { h := p.Home(); return h != 0 && h <= id.MaxNode && h != n })
+	return slices.DeleteFunc(slices.Clone(pids), func(p id.PID) bool {
+		h := p.Home()
+		return h != 0 && h <= id.MaxNode && h != n
+	})
 }
 
 // listNode lists node n, and tells which of the named processes live elsewhere.
-func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses, send func(api.ProcessBatch) error) (moved []*Moved, err error) {
+func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
+	send func(api.ProcessBatch) error) (moved []*Moved, err error) {
 	pids := make([]int32, len(req.PIDs))
 	for i, p := range req.PIDs {
 		pids[i] = int32(p)
@@ -220,7 +225,8 @@ func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
 	err = l.cluster.Stream(ctx, n, methodList, ask, func(item []byte) error {
 		var rep ListReply
 		if err := proto.Unmarshal(item, &rep); err != nil {
-			return errno.New(errno.Unknown, "list processes", n, "answers in words this node does not know (%w): another version?", err)
+			return errno.New(errno.Unknown, "list processes", n,
+				"answers in words this node does not know (%w): another version?", err)
 		}
 		return take(&rep)
 	})

@@ -65,7 +65,8 @@ func (l *Local) owner(n id.Node, pid id.PID) id.Node {
 // all nodes. A node that cannot be asked costs its targets only.
 func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, timeout time.Duration, d deed) error {
 	if c.Peer.Scoped { // it may not act on every process of its user
-		return errno.New(errno.Permission, "", 0, "the caller is confined by a Landlock domain or a security label: it acts by kill(1) and renice(1), as that allows")
+		return errno.New(errno.Permission, "", 0, "the caller is confined by a Landlock domain or a security label: "+
+			"it acts by kill(1) and renice(1), as that allows")
 	}
 	if err := checkTargets(d.op, ts); err != nil {
 		return err

@@ -69,7 +69,8 @@ func (r *Reader) group(group id.PID) ([]id.PID, error) {
 
 // listMoved lists what lives elsewhere than at its home, which told so. What moves on
 // meanwhile is left out, as what ends is.
-func (l *Local) listMoved(ctx context.Context, moved []*Moved, req *api.ListProcesses, send func(id.Node, api.ProcessBatch) error) (id.Node, error) {
+func (l *Local) listMoved(ctx context.Context, moved []*Moved, req *api.ListProcesses,
+	send func(id.Node, api.ProcessBatch) error) (id.Node, error) {
 	by := map[id.Node][]id.PID{}
 	for _, m := range moved {
 		by[id.Node(m.GetNode())] = append(by[id.Node(m.GetNode())], id.PID(m.GetPid()))

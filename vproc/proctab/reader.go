@@ -63,7 +63,8 @@ func (r *Reader) get() (*scratch, error) {
 	select {
 	case r.scans <- struct{}{}:
 	default:
-		return nil, errno.New(errno.Full, "list processes", r.self, "%d listings are running already; one of its processes may be blocking them", maxScans)
+		return nil, errno.New(errno.Full, "list processes", r.self,
+			"%d listings are running already; one of its processes may be blocking them", maxScans)
 	}
 	if s, ok := r.scratch.Get().(*scratch); ok {
 		return s, nil

@@ -64,13 +64,14 @@ func decodeQuestion(b []byte) (*question, error) {
 
 // Register lets other nodes ask s.
 func Register(h interface{ Handle(string, ics.Handler) }, s *Server) {
-	h.Handle(methodCheck, ics.Unary(func(ctx context.Context, req *wrapperspb.BytesValue) (*wrapperspb.UInt32Value, error) {
-		e, err := s.ServeCheck(ctx, req.GetValue())
-		if err != nil {
-			return nil, err
-		}
-		return wrapperspb.UInt32(uint32(e)), nil
-	}))
+	h.Handle(methodCheck,
+		ics.Unary(func(ctx context.Context, req *wrapperspb.BytesValue) (*wrapperspb.UInt32Value, error) {
+			e, err := s.ServeCheck(ctx, req.GetValue())
+			if err != nil {
+				return nil, err
+			}
+			return wrapperspb.UInt32(uint32(e)), nil
+		}))
 }
 
 // ServeCheck answers a question of another node. A node may ask in the name of any

@@ -82,7 +82,8 @@ func decodeOrder(b []byte) (*Order, error) {
 	if err := json.Unmarshal(rest, &o); err != nil {
 		return nil, fmt.Errorf("%w: %w", errOrder, err)
 	}
-	if !o.Node.Valid() || len(o.Path) == 0 || len(o.Path) >= unix.PathMax || bytes.IndexByte(o.Path, 0) >= 0 || bytes.IndexByte(o.Arg0, 0) >= 0 {
+	if !o.Node.Valid() || len(o.Path) == 0 || len(o.Path) >= unix.PathMax || bytes.IndexByte(o.Path, 0) >= 0 ||
+		bytes.IndexByte(o.Arg0, 0) >= 0 {
 		return nil, errOrder
 	}
 	return &o, nil
@@ -97,7 +98,8 @@ func TakeOrder(name string) (*Order, error) {
 		return nil, errOrder
 	}
 	var st unix.Stat_t
-	if err := unix.Fstat(int(fd), &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG { // what else can be read may wait
+	if err := unix.Fstat(int(fd), &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
+		// what else can be read may wait
 		return nil, errOrder
 	}
 	b, err := readOrder(int(fd))

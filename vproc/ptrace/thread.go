@@ -88,7 +88,8 @@ func (t *thread) waitsIn(r *call.Request) error {
 	}
 	defer func() { _ = mem.Close() }()
 	var code [callSize]byte
-	if _, err := mem.ReadAt(code[:], int64(pc-callSize)); err != nil && !errors.Is(err, io.EOF) || string(code[:]) != callInstruction {
+	if _, err := mem.ReadAt(code[:], int64(pc-callSize)); err != nil && !errors.Is(err, io.EOF) ||
+		string(code[:]) != callInstruction {
 		return unix.ENOSYS
 	}
 	return nil
@@ -168,7 +169,8 @@ func (t *thread) awaitReturn(ctx context.Context, r *call.Request) (*registers, 
 // make another one, and waits for its result; executed tells that it is another program
 // now. Signals that come meanwhile are the thread's. After errLet it makes the call by
 // itself.
-func (t *thread) make(ctx context.Context, at *registers, nr uint64, args [5]uint64) (result int64, executed bool, err error) {
+func (t *thread) make(ctx context.Context, at *registers, nr uint64, args [5]uint64) (result int64,
+	executed bool, err error) {
 	if err := at.calling(nr, args).store(t.tid); err != nil {
 		return 0, false, fmt.Errorf("registers: %w", err)
 	}

@@ -269,7 +269,8 @@ func (a *answers) begin(ctx context.Context, n id.Node, o origin) (s *slot, done
 		if !a.sure || s.number(offBegun) != sys.NotMade {
 			return nil, nil, nil
 		}
-	case binary.LittleEndian.Uint64(r.mem[offLostInc:]) == o.inc && o.seq <= binary.LittleEndian.Uint64(r.mem[offLostSeq:]):
+	case binary.LittleEndian.Uint64(r.mem[offLostInc:]) == o.inc &&
+		o.seq <= binary.LittleEndian.Uint64(r.mem[offLostSeq:]):
 		return nil, nil, nil
 	default:
 		if s, err = r.take(o); err != nil {

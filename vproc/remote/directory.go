@@ -9,8 +9,8 @@ import (
 	"ssi/internal/id"
 )
 
-// toDirectory is for pidfd_send_signal on the directory of a process in the clusterwide /proc, as killall(1) does it: what the
-// kernel takes for one of its own there (pidfd_send_signal(2)) is a signal to that process.
+// toDirectory is for pidfd_send_signal on the directory of a process in the clusterwide /proc, as killall(1) does it:
+// what the kernel takes for one of its own there (pidfd_send_signal(2)) is a signal to that process.
 func (m *Remote) toDirectory(ctx context.Context, r *call.Request, pid id.PID) call.Outcome {
 	if r.Args[3] != 0 {
 		return call.Fail(unix.EINVAL)

@@ -40,7 +40,8 @@ func (e *entry) name() string {
 	if e.target.Thread {
 		thread = 1
 	}
-	s := fmt.Sprintf("%s%x.%x.%x.%x.%x.%x", state, e.user, e.target.PID, thread, e.target.Boot, e.target.Number, e.serial)
+	s := fmt.Sprintf("%s%x.%x.%x.%x.%x.%x", state, e.user, e.target.PID, thread, e.target.Boot,
+		e.target.Number, e.serial)
 	if e.node != id.PID(e.target.PID).Home() {
 		s += fmt.Sprintf(".%x", uint16(e.node))
 	}
@@ -52,7 +53,8 @@ func parseName(s string) (*entry, bool) {
 	var e entry
 	var state byte
 	var thread int
-	n, err := fmt.Sscanf(s, "%c%x.%x.%x.%x.%x.%x", &state, &e.user, &e.target.PID, &thread, &e.target.Boot, &e.target.Number, &e.serial)
+	n, err := fmt.Sscanf(s, "%c%x.%x.%x.%x.%x.%x", &state, &e.user, &e.target.PID, &thread, &e.target.Boot,
+		&e.target.Number, &e.serial)
 	e.ended, e.target.Thread = state == 'e', thread == 1
 	e.node = id.PID(e.target.PID).Home()
 	if f := strings.Split(s, "."); len(f) == 7 {

@@ -20,13 +20,14 @@ func Register(h interface{ Handle(string, ics.Handler) }, m *Remote) {
 	for method, serve := range map[string]func(context.Context, id.Node, []byte) ([]byte, error){
 		methodCall: m.ServeCall, methodWait: m.ServeWait,
 	} {
-		h.Handle(method, ics.Unary(func(ctx context.Context, req *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
-			b, err := serve(ctx, ics.Caller(ctx).Node, req.GetValue())
-			if err != nil {
-				return nil, err
-			}
-			return &wrapperspb.BytesValue{Value: b}, nil
-		}))
+		h.Handle(method,
+			ics.Unary(func(ctx context.Context, req *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
+				b, err := serve(ctx, ics.Caller(ctx).Node, req.GetValue())
+				if err != nil {
+					return nil, err
+				}
+				return &wrapperspb.BytesValue{Value: b}, nil
+			}))
 	}
 }
 
@@ -93,8 +94,8 @@ func (m *Remote) mine(r *call.Request, file *target) bool {
 	return false
 }
 
-// empty tells whether r means a group of which there is nothing here, and never was for this call. So it is with nearly
-// every group that another node asks about.
+// empty tells whether r means a group of which there is nothing here, and never was for this call. So it is with
+// nearly every group that another node asks about.
 func (m *Remote) empty(r *call.Request) bool {
 	t := r.Target()
 	return t.Kind == call.OfGroup && errors.Is(unix.Kill(-int(t.ID), 0), unix.ESRCH) && !m.answers.knows(r.Origin)
@@ -109,7 +110,8 @@ func (m *Remote) outcome(ctx context.Context, r *call.Request, file *target) cal
 	var e unix.Errno
 	switch {
 	case errors.Is(err, errUnknown):
-		m.log.Warn("a call is not repeated: it may have been done", "op", r.Nr.String(), "peer", r.Origin.Node, "seq", r.Origin.Seq)
+		m.log.Warn("a call is not repeated: it may have been done", "op", r.Nr.String(), "peer", r.Origin.Node,
+			"seq", r.Origin.Seq)
 		e = unix.EIO
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):
 		e = unix.ETIMEDOUT

@@ -189,7 +189,8 @@ func (m *Remote) reaches(r *call.Request, t call.Target) bool {
 			return int64(uid) == t.ID
 		}
 		c := &r.Caller
-		return c.Caps&(1<<unix.CAP_KILL) != 0 || uid == c.UID || uid == c.EUID || suid == c.UID || suid == c.EUID || m.continues(r, pid)
+		return c.Caps&(1<<unix.CAP_KILL) != 0 || uid == c.UID || uid == c.EUID || suid == c.UID || suid == c.EUID ||
+			m.continues(r, pid)
 	})
 }
 

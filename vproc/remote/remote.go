@@ -64,11 +64,12 @@ const callTime = 30 * time.Second
 // Remote executes calls that concern processes of other nodes, and those of other
 // nodes that concern processes of this one.
 type Remote struct {
-	self    id.Node
-	cfg     Config
-	log     *slog.Logger
-	caps    uint64 // of this process: a deputy gets no others
-	root    bool   // this process is root with all of caps in effect: a deputy for a root that has them too need not change anything
+	self id.Node
+	cfg  Config
+	log  *slog.Logger
+	caps uint64 // of this process: a deputy gets no others
+	// this process is root with all of caps in effect: a deputy for a root that has them too need not change anything
+	root    bool
 	boot    uint64 // of this boot of the kernel: inodes of pidfds begin anew with it
 	turns   turns
 	answers *answers

@@ -23,7 +23,8 @@ func (m *Remote) toMany(ctx context.Context, r *call.Request, t call.Target) cal
 
 // askOthers has all other nodes that are UP execute r.
 func (m *Remote) askOthers(ctx context.Context, r *call.Request) []call.Reply {
-	others := slices.DeleteFunc(slices.Clone(m.cfg.Peers.Nodes()), func(n id.Node) bool { return n == m.self }) // it has its turn
+	// it has its turn
+	others := slices.DeleteFunc(slices.Clone(m.cfg.Peers.Nodes()), func(n id.Node) bool { return n == m.self })
 	replies := make([]call.Reply, len(others))
 	one := func(i int) {
 		var to id.Node
@@ -45,7 +46,8 @@ func (m *Remote) askOthers(ctx context.Context, r *call.Request) []call.Reply {
 // here does the part of this node and returns the outcome of the whole. ok is
 // false if the caller's own kernel is to do it: what it says is then the outcome
 // of the whole, and a signal comes from the caller itself.
-func (m *Remote) here(ctx context.Context, r *call.Request, t call.Target, theirs call.Reply) (reply call.Reply, ok bool) {
+func (m *Remote) here(ctx context.Context, r *call.Request, t call.Target,
+	theirs call.Reply) (reply call.Reply, ok bool) {
 	nobody := theirs.Errno == unix.ESRCH
 	switch {
 	case m.reaches(r, t), t.Kind == call.Everyone && m.ofSession(r):

@@ -229,7 +229,8 @@ func (m *Remote) askWait(ctx context.Context, n id.Node, entries []*entry) ([]in
 		ts[i] = e.target
 	}
 	var answer wrapperspb.BytesValue
-	if err := m.cfg.Peers.Call(ctx, n, methodWait, &wrapperspb.BytesValue{Value: encodeTargets(ts)}, &answer); err != nil {
+	if err := m.cfg.Peers.Call(ctx, n, methodWait,
+		&wrapperspb.BytesValue{Value: encodeTargets(ts)}, &answer); err != nil {
 		return nil, err
 	}
 	ended, err := decodePlaces(answer.GetValue(), len(ts))

@@ -57,9 +57,11 @@ func (s *caller) again(ctx context.Context, stream *resume.Stream) error {
 
 // resume tries once.
 func (s *caller) resume(ctx context.Context, stream *resume.Stream) error {
-	method, params := api.ExecRun, any(s.request) // nobody may have heard of the command; who has does not begin it twice
+	// nobody may have heard of the command; who has does not begin it twice
+	method, params := api.ExecRun, any(s.request)
 	if s.opened.Load() {
-		method, params = api.ExecResume, &api.ExecResumption{Node: s.o.Node, Token: s.request.Token, Received: stream.Received(), Heir: s.heir}
+		method, params = api.ExecResume,
+			&api.ExecResumption{Node: s.o.Node, Token: s.request.Token, Received: stream.Received(), Heir: s.heir}
 	}
 	conn, _, err := s.ask(ctx, method, params)
 	if err != nil {

@@ -41,7 +41,8 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 		refuse(conn, lost(errno.Invalid, d.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
 		return
 	}
-	a := &arrival{command: d.newCommand(j.Home, req), stream: lively{conn}, doubt: doubt{from, req.bond, from != j.Home}}
+	a := &arrival{command: d.newCommand(j.Home, req), stream: lively{conn},
+		doubt: doubt{from, req.bond, from != j.Home}}
 	a.doubt.Bond.Inode, a.left, req.exact = j.Inode, make(chan bool, 1), j.Exact
 	a.in.limit += pipeSize // what the node before has given back
 	build := a.build

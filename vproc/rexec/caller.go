@@ -87,7 +87,8 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*request, error
 // proves afterwards that the PID was the caller's all the time.
 func fromProcess(call *api.Call, req *request, asSurrogate bool) error {
 	spec := &req.spec
-	if call.Peer.PID == 0 { // of a PID namespace that is not below this one: nothing is known, and 0 means "self" below
+	if call.Peer.PID == 0 {
+		// of a PID namespace that is not below this one: nothing is known, and 0 means "self" below
 		return nil
 	}
 	pidfd, err := call.PeerPidfd()
@@ -133,18 +134,21 @@ func lowerFiles(by int32, limits []proc.Rlimit) {
 func (d *Daemon) notStarted(ctx context.Context, name string, err error) *Failure {
 	var f *proc.Failure
 	if !errors.As(err, &f) {
-		late := errors.Is(ctx.Err(), context.DeadlineExceeded) || ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
+		late := errors.Is(ctx.Err(), context.DeadlineExceeded) ||
+			ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
 		if late {
 			d.log.Error("the spawn role hangs and is started anew", "op", "spawn", "err", err)
 			d.tell(note(noteRespawn))
-			return lost(errno.Timeout, d.c.Node, "%s: was not started within %s; is its file system dead?", name, spawnTime)
+			return lost(errno.Timeout, d.c.Node, "%s: was not started within %s; is its file system dead?",
+				name, spawnTime)
 		}
 		return lost(errno.Unavailable, d.c.Node, "%s: %w", name, err)
 	}
 	node := d.c.Node
 	switch {
 	case f.Op == "chdir":
-		return &Failure{126, errno.New(errno.NotFound, "", node, "cannot enter the working directory %s: %w", f.Path, f.Errno)}
+		return &Failure{126,
+			errno.New(errno.NotFound, "", node, "cannot enter the working directory %s: %w", f.Path, f.Errno)}
 	case f.Op == "exec" && f.Errno == unix.ENOENT:
 		return &Failure{127, errno.New(errno.NotFound, "", node, "%s: not found", name)}
 	case f.Op == "exec" && f.Errno == unix.EACCES:

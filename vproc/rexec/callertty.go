@@ -64,7 +64,8 @@ func (t *callerTTY) given(s *caller, files uint8, is bool) {
 
 // termOf is the modes of a terminal as they travel.
 func termOf(m *unix.Termios) *api.Term {
-	return &api.Term{Iflag: m.Iflag, Oflag: m.Oflag, Cflag: m.Cflag, Lflag: m.Lflag, Cc: append([]byte(nil), m.Cc[:]...)}
+	return &api.Term{Iflag: m.Iflag, Oflag: m.Oflag, Cflag: m.Cflag, Lflag: m.Lflag,
+		Cc: append([]byte(nil), m.Cc[:]...)}
 }
 
 // watch sends input when the command wants it, until leaving is closed.

@@ -66,8 +66,8 @@ func (s *Server) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
 	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.migrate)
 }
 
-// Follow moves a process to a node, where its thread makes the call again in which it waits for the gate. If it stays, that
-// fails with refusal.
+// Follow moves a process to a node, where its thread makes the call again in which it waits for the gate. If it stays,
+// that fails with refusal.
 func (s *Server) Follow(pid id.PID, tid int, to id.Node, refusal unix.Errno) unix.Errno {
 	return s.serveCall(pid, to, &ownCall{Thread: tid, Result: inject.Again, Refusal: refusal}, s.migrate)
 }
@@ -78,7 +78,8 @@ func (s *Server) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
 }
 
 // serveCall calls move, and returns when that has ended or waits for the caller to stop.
-func (s *Server) serveCall(pid id.PID, to id.Node, c *ownCall, move func(context.Context, *departure) error) unix.Errno {
+func (s *Server) serveCall(pid id.PID, to id.Node, c *ownCall,
+	move func(context.Context, *departure) error) unix.Errno {
 	answer := make(chan unix.Errno, 2)
 	m := &departure{moveOrder: moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Call: c},
 		told: sync.OnceFunc(func() { answer <- unix.EAGAIN })}

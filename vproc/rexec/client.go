@@ -171,7 +171,8 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if env == nil {
 		env = os.Environ()
 	}
-	req := &api.ExecRequest{Node: o.Node, Argv: joinNUL(o.Argv), Path: []byte(o.Path), Env: joinNUL(env), Dir: []byte(dir), Umask: umask(o.Surrogate)}
+	req := &api.ExecRequest{Node: o.Node, Argv: joinNUL(o.Argv), Path: []byte(o.Path), Env: joinNUL(env),
+		Dir: []byte(dir), Umask: umask(o.Surrogate)}
 	if bits, err := unix.PrctlRetInt(unix.PR_GET_SECUREBITS, 0, 0, 0, 0); err == nil {
 		req.Securebits = uint32(bits)
 	}

@@ -45,12 +45,14 @@ type command struct {
 	answers chan []byte             // what that said last; of capacity 1
 	moved   atomic.Pointer[handing] // nil: it has not
 
-	late   signalQueue   // signals that the kernel had no room for
-	stops  atomic.Uint32 // number of the last stop, if there is no terminal; 0: none yet
-	going  atomic.Bool   // it was continued since then
-	told   atomic.Uint32 // number of the last kindContinue
-	gone   bool          // the caller was killed, and the command is; of the goroutine of read
-	behind bool          // the caller is in the background of its terminal, which the command has beside its files; of the goroutine of read
+	late  signalQueue   // signals that the kernel had no room for
+	stops atomic.Uint32 // number of the last stop, if there is no terminal; 0: none yet
+	going atomic.Bool   // it was continued since then
+	told  atomic.Uint32 // number of the last kindContinue
+	gone  bool          // the caller was killed, and the command is; of the goroutine of read
+	// the caller is in the background of its terminal, which the command has beside its files; of the goroutine of
+	// read
+	behind bool
 
 	joining sync.Mutex // held while conn gets another connection
 
@@ -73,7 +75,8 @@ type command struct {
 func (c *command) start(ctx context.Context) *Failure {
 	spec := c.req.spec
 	spec.Env = setEnv(spec.Env, "SSI_NODE", c.s.c.Node.String())
-	if _, err := os.Stat(api.RootMark); err == nil { // process 1 has another root, which systemctl(1) takes for a chroot
+	if _, err := os.Stat(api.RootMark); err == nil {
+		// process 1 has another root, which systemctl(1) takes for a chroot
 		spec.Env = setEnv(spec.Env, "SYSTEMD_IGNORE_CHROOT", "1")
 	}
 	if err := c.f.open(c.req); err != nil {

@@ -79,7 +79,8 @@ func mountsAround(pid int32) (mountinfo []byte, err error) {
 // it starts sees a description of an unknown version, and starts nothing.
 func explained(text string) string {
 	if strings.HasSuffix(text, proc.NotConfined) {
-		return "its ssi is older and would not confine the command as its caller is; update it, or call without no_new_privs and with all capabilities"
+		return "its ssi is older and would not confine the command as its caller is; " +
+			"update it, or call without no_new_privs and with all capabilities"
 	}
 	return text
 }

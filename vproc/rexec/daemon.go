@@ -74,7 +74,8 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	}
 	d := &Daemon{
 		handlers: newHandlers(c.Node, ""), c: c, log: c.Log, notes: proc.Notes{Dir: filepath.Join(c.RunDir, "rexec")},
-		running: map[int32]*process{}, bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1), news: newNews(),
+		running: map[int32]*process{}, bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1),
+		news: newNews(),
 	}
 	if err := os.MkdirAll(d.notes.Dir, 0o755); err != nil {
 		return nil, err
@@ -208,7 +209,8 @@ func (d *Daemon) newCommand(from id.Node, req *request) *command {
 	return &command{
 		reason: newReason(), s: d, from: from, req: req, in: newQueue(stdinWindow),
 		answers: make(chan []byte, 1),
-		done:    make(chan struct{}), exited: make(chan struct{}), leader: make(chan struct{}), fed: input{done: make(chan struct{})},
+		done:    make(chan struct{}), exited: make(chan struct{}), leader: make(chan struct{}),
+		fed: input{done: make(chan struct{})},
 	}
 }
 
@@ -308,7 +310,8 @@ func (d *Daemon) represents(c *command) bool {
 func (d *Daemon) attach(p *process) {
 	err := sys.Control(p.pidfd, func(fd int) error { return d.notes.Put(p.pid, fd, "") })
 	if err != nil {
-		d.log.Warn("a command is not noted: it would survive a crash of this daemon", "op", "rexec", "pid", p.pid, "err", err)
+		d.log.Warn("a command is not noted: it would survive a crash of this daemon", "op", "rexec",
+			"pid", p.pid, "err", err)
 	}
 	d.mu.Lock()
 	fenced := d.fenced != ""

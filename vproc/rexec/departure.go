@@ -176,5 +176,6 @@ func (m *departure) awaitRun(sent error) error {
 func ofTimer(info *sys.Siginfo) bool {
 	const siTimer = -2
 	return info.Code == siTimer ||
-		info.Code == sys.CodeKernel && slices.Contains([]unix.Signal{unix.SIGALRM, unix.SIGVTALRM, unix.SIGPROF}, info.Signal)
+		info.Code == sys.CodeKernel &&
+			slices.Contains([]unix.Signal{unix.SIGALRM, unix.SIGVTALRM, unix.SIGPROF}, info.Signal)
 }

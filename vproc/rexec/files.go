@@ -16,7 +16,9 @@ import (
 
 // files are the two sides of a command's files.
 type files struct {
-	child []*os.File // for the spawn role: 0, 1, 2 and, with a terminal, the session leader's control socket, and a terminal that is none of the first three
+	// for the spawn role: 0, 1, 2 and, with a terminal, the session leader's control socket, and a terminal that is
+	// none of the first three
+	child []*os.File
 
 	term    *os.File // the terminal's master; also in, out
 	in      *os.File // nil: the command's stdin is /dev/null

@@ -26,24 +26,31 @@ const (
 type kind byte
 
 const (
-	kindStdin     kind = iota + 1 // to the command: bytes
-	kindStdinEOF                  // to the command
-	kindWindow                    // to the command: rows, columns (2 bytes each)
-	kindSignal                    // to the command: signal (1 byte)
-	kindContinue                  // to the command: go on; flags of proc.MsgContinue, and number (1 byte each): without a terminal that of the stop it answers, or 0
-	kindStdout                    // to the caller: bytes; none: closed, see heldStdout
-	kindStderr                    // to the caller: bytes; none: closed
-	kindCredit                    // to the caller: so many bytes of stdin were taken (4 bytes), or, before kindExit, how many in all (8 bytes)
-	kindStopped                   // to the caller: by signal (1 byte); number (1 byte): with a terminal that of the last kindContinue, else of the stop
-	kindExit                      // to the caller: code, signal, core (1 byte each)
-	kindError                     // to the caller, and the last: see failure
-	kindClosed                    // to the caller, after kindExit: all outputs are closed; with a byte, before kindExit: others hold some, heldStdout and heldStderr
-	kindContinued                 // to the caller: it goes on after a stop
-	kindAwake                     // from the caller, for its own node: it has read kindContinued
-	kindPlaced                    // to the caller, before the output: the command has its PID
-	kindInfo                      // to the command: a signal and who sent it, see infoFrame
-	kindGone                      // from the caller's node: the process with this PID (4 bytes) has ended there
-	kindKilled                    // from the caller's node: the caller was killed
+	kindStdin    kind = iota + 1 // to the command: bytes
+	kindStdinEOF                 // to the command
+	kindWindow                   // to the command: rows, columns (2 bytes each)
+	kindSignal                   // to the command: signal (1 byte)
+	// to the command: go on; flags of proc.MsgContinue, and number (1 byte each): without a terminal that of the stop
+	// it answers, or 0
+	kindContinue
+	kindStdout // to the caller: bytes; none: closed, see heldStdout
+	kindStderr // to the caller: bytes; none: closed
+	// to the caller: so many bytes of stdin were taken (4 bytes), or, before kindExit, how many in all (8 bytes)
+	kindCredit
+	// to the caller: by signal (1 byte); number (1 byte): with a terminal that of the last kindContinue, else of the
+	// stop
+	kindStopped
+	kindExit  // to the caller: code, signal, core (1 byte each)
+	kindError // to the caller, and the last: see failure
+	// to the caller, after kindExit: all outputs are closed; with a byte, before kindExit: others hold some,
+	// heldStdout and heldStderr
+	kindClosed
+	kindContinued // to the caller: it goes on after a stop
+	kindAwake     // from the caller, for its own node: it has read kindContinued
+	kindPlaced    // to the caller, before the output: the command has its PID
+	kindInfo      // to the command: a signal and who sent it, see infoFrame
+	kindGone      // from the caller's node: the process with this PID (4 bytes) has ended there
+	kindKilled    // from the caller's node: the caller was killed
 
 	// These are of commands that outlive connections, and always loose; see bond.
 	kindResume // from the caller's node, and the first: go on with a command
@@ -63,8 +70,9 @@ const (
 	lastKind = kindTTYPlace
 )
 
-// A command that moves on talks by frames that older nodes and callers take for others of a wrong length, and pass over.
-// Before the last moveNews, kindCredit, kindStdin and kindStdinEOF tell the caller what the command has not read.
+// A command that moves on talks by frames that older nodes and callers take for others of a wrong length, and pass
+// over. Before the last moveNews, kindCredit, kindStdin and kindStdinEOF tell the caller what the command has not
+// read.
 const (
 	kindMoveNews   = kindCredit // to the caller: a moveNews
 	kindMoveAnswer = kindWindow // to the command: its Try, and what becomes of the input at home (1 byte each)

@@ -97,8 +97,8 @@ func hangUpAll(batch []*process) {
 // the kernel's (sigaction(2)), which lets nobody send its own.
 const siHangUp = -85
 
-// hangUp tells a surrogate that it is hung up. The processes that its command has started elsewhere are in its process group, but
-// not on this node: a SIGHUP to the surrogate alone would end the command and leave them.
+// hangUp tells a surrogate that it is hung up. The processes that its command has started elsewhere are in its process
+// group, but not on this node: a SIGHUP to the surrogate alone would end the command and leave them.
 func hangUp(pid int) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {

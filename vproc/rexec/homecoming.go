@@ -17,8 +17,8 @@ import (
 	"ssi/vproc/inject"
 )
 
-// comeHome makes the surrogate its process again. That cannot be undone, so it begins when all of the image is here, the
-// process has ended over there, and the surrogate has put its input back and connected.
+// comeHome makes the surrogate its process again. That cannot be undone, so it begins when all of the image is here,
+// the process has ended over there, and the surrogate has put its input back and connected.
 func (a *arrival) comeHome(in *image.Reader) error {
 	d, pid := a.s, a.req.spec.Place.PID
 	pidfd, err := a.req.bond.open()
@@ -87,8 +87,8 @@ func (a *arrival) replace(p *inject.Process, idle string, r *image.Restorer) err
 	return r.Restore(p)
 }
 
-// offerIdle makes sys.Idle a program by which a surrogate gets the rights of root: only with these it can have threads of
-// given numbers. Nothing runs with them but that program, which waits for ever, and the calls of package inject.
+// offerIdle makes sys.Idle a program by which a surrogate gets the rights of root: only with these it can have threads
+// of given numbers. Nothing runs with them but that program, which waits for ever, and the calls of package inject.
 func (d *Daemon) offerIdle(pid int) (path string, remove func(), err error) {
 	its, err := proc.PrivilegesOf(pid)
 	if err != nil {

@@ -90,6 +90,7 @@ func (m *leaving) handOver(p *inject.Process, s *image.Snapshot) {
 		_ = unix.Kill(int(m.PID), info.Signal)
 	}
 	if err = cmp.Or(err, failed); err != nil {
-		m.s.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID, "peer", m.To, "err", err)
+		m.s.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
+			"peer", m.To, "err", err)
 	}
 }

@@ -63,7 +63,8 @@ func (s *caller) linger(held byte) bool {
 	attr := &os.ProcAttr{Dir: "/", Env: []string{api.SocketEnv + "=" + os.Getenv(api.SocketEnv)}, Files: files}
 	var p *os.Process
 	for _, dir := range ownProc() {
-		if p, err = os.StartProcess(dir+"/exe", []string{"ssi", LingerRole, s.where(), s.o.Argv[0]}, attr); err == nil {
+		if p, err = os.StartProcess(dir+"/exe",
+			[]string{"ssi", LingerRole, s.where(), s.o.Argv[0]}, attr); err == nil {
 			break
 		}
 	}

@@ -18,9 +18,9 @@ import (
 
 // More kinds of bulk streams.
 const (
-	// Moves is that of streams that each carry a process: a journey, a request, the head of its image, [moveLacks], the
-	// rest of its image, [moveReady], moveGo or moveBack, [moveRuns], kindInfo for each signal that came meanwhile.
-	// What is in brackets the target answers, or kindError.
+	// Moves is that of streams that each carry a process: a journey, a request, the head of its image, [moveLacks],
+	// the rest of its image, [moveReady], moveGo or moveBack, [moveRuns], kindInfo for each signal that came
+	// meanwhile. What is in brackets the target answers, or kindError.
 	Moves = "rexec.moves"
 	// Doubts is that of questions whether a process has left, when its stream has ended after moveReady.
 	Doubts = "rexec.doubts"

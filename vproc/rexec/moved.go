@@ -51,7 +51,8 @@ func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error)
 		return nil, errors.New("its session is older than the cluster; start it by setsid(1)")
 	}
 	if soft := func(resource int) uint64 { return s.Limits[2*resource] }; soft(unix.RLIMIT_NOFILE) < surrogateFiles ||
-		soft(unix.RLIMIT_NPROC) < surrogateTasks || min(soft(unix.RLIMIT_AS), soft(unix.RLIMIT_DATA)) != unix.RLIM_INFINITY {
+		soft(unix.RLIMIT_NPROC) < surrogateTasks ||
+		min(soft(unix.RLIMIT_AS), soft(unix.RLIMIT_DATA)) != unix.RLIM_INFINITY {
 		return nil, errors.New("its resource limits leave no room for a surrogate here")
 	}
 	for _, f := range s.Files {
@@ -78,7 +79,8 @@ func (r *request) useTerminal(p *inject.Process, stream int, device uint64) erro
 	if err != nil {
 		return err
 	}
-	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) // state, parent, group, session, terminal, its group
+	// state, parent, group, session, terminal, its group
+	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
 	if f[4] != strconv.FormatUint(device, 10) {
 		return errors.New("a terminal that is not that of its session cannot be taken along")
 	}
@@ -108,7 +110,8 @@ func RunMoved([]string) int {
 		fmt.Fprintln(os.Stderr, "ssi: only migrate starts this role")
 		return 126
 	}
-	o := &Options{Node: order.Node, Argv: []string{order.Name}, Surrogate: true, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr}
+	o := &Options{Node: order.Node, Argv: []string{order.Name}, Surrogate: true, Stdin: os.Stdin, Stdout: os.Stdout,
+		Stderr: os.Stderr}
 	order.shed()
 	s := newCaller(o)
 	s.request, s.conn, s.placed = &api.ExecRequest{Token: order.Token}, lasting{&resume.Stream{}}, true
@@ -143,7 +146,8 @@ func (o *movedOrder) shed() {
 	_ = os.Chdir("/")
 	fds, _ := proc.Numbers("/proc/self/fd")
 	for _, fd := range fds {
-		if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil && fd > 2 && flags == 0 { // else it is new
+		if flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFD, 0); err == nil && fd > 2 && flags == 0 {
+			// else it is new
 			_ = unix.Close(fd)
 		}
 	}

@@ -166,7 +166,8 @@ func (d *Daemon) take(k byte, data []byte) {
 		d.Exited(ended)
 	case k == noteDown && len(data) >= 2:
 		node := id.Node(binary.BigEndian.Uint16(data))
-		d.failAll(lost(errno.Unavailable, node, "left the cluster: %s", data[2:]), func(peer id.Node) bool { return peer == node })
+		d.failAll(lost(errno.Unavailable, node, "left the cluster: %s", data[2:]),
+			func(peer id.Node) bool { return peer == node })
 	case k == noteFence:
 		d.Fence(string(data))
 	case k == noteServe:
@@ -185,7 +186,8 @@ func (d *Daemon) take(k byte, data []byte) {
 func (d *Daemon) Fence(cause string) {
 	d.fence(cause)
 	d.killGuests()
-	d.failAll(lost(errno.Fenced, d.c.Node, "lost contact with the cluster: %s", cause), func(peer id.Node) bool { return peer != 0 })
+	d.failAll(lost(errno.Fenced, d.c.Node, "lost contact with the cluster: %s", cause),
+		func(peer id.Node) bool { return peer != 0 })
 }
 
 // killGuests kills what runs for other nodes.

@@ -179,8 +179,8 @@ func (d *Daemon) placed(pid int32) *command {
 	return nil
 }
 
-// quiet waits until the caller has all that the command has written, and sends nothing more. In the end it must be told
-// by stay whether the command does.
+// quiet waits until the caller has all that the command has written, and sends nothing more. In the end it must be
+// told by stay whether the command does.
 func (c *command) quiet(home bool) (stay chan<- bool, err error) {
 	stays, try := make(chan bool, 1), uint8(c.tries.Add(1))
 	late := time.NewTimer(quietTime)
@@ -221,7 +221,8 @@ func waits(f *os.File) bool {
 // checkInput fails if a move would lose some; input is what the caller has said.
 func (c *command) checkInput(home bool, input byte) error {
 	_, ended := c.in.left()
-	if home && (input == inputLost || input == inputIdle && c.f.term == nil && !c.req.exact && (ended || waits(c.f.in))) {
+	if home &&
+		(input == inputLost || input == inputIdle && c.f.term == nil && !c.req.exact && (ended || waits(c.f.in))) {
 		return errors.New("input that it has not read is under way, and cannot be put back at home")
 	}
 	return nil
@@ -236,7 +237,10 @@ func (c *command) streams() *image.Streams {
 		}
 	}
 	if t := c.f.terminal(); t != nil {
-		_ = sys.Control(t, func(fd int) (err error) { s.Terminal, err = unix.IoctlGetUint32(fd, unix.TIOCGDEV); return err })
+		_ = sys.Control(t, func(fd int) (err error) {
+			s.Terminal, err = unix.IoctlGetUint32(fd, unix.TIOCGDEV)
+			return err
+		})
 	}
 	return s
 }

@@ -81,7 +81,10 @@ func growPipe(f *os.File) { _ = setPipe(f, pipeSize) }
 
 // setPipe gives a pipe room for size bytes.
 func setPipe(f *os.File, size int) error {
-	return sys.Control(f, func(fd int) error { _, err := unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, size); return err })
+	return sys.Control(f, func(fd int) error {
+		_, err := unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, size)
+		return err
+	})
 }
 
 // drain sends what is in the pipe already, at most what fits in it, and reports

@@ -30,7 +30,8 @@ func newPeeker(f *os.File) *peeker {
 	number := -1
 	_ = sys.Control(f, func(fd int) error { number = fd; return nil })
 	for _, dir := range ownProc() {
-		if p.from, err = unix.Open(dir+"/fd/"+strconv.Itoa(number), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
+		if p.from, err = unix.Open(dir+"/fd/"+strconv.Itoa(number),
+			unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
 			break
 		}
 	}

@@ -46,7 +46,8 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 			c.f.closeControl() // it has no leader: a stand-in tells of it
 			return pid, pidfd, err
 		}
-		c.s.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from, "pid", spec.Place.PID, "cause", err)
+		c.s.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from,
+			"pid", spec.Place.PID, "cause", err)
 	}
 	plain := *spec
 	plain.Place = proc.Place{}

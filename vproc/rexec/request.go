@@ -100,7 +100,8 @@ func decodeTerm(b []byte) *api.Term {
 	if !wire.Decode(b, &w) {
 		return nil
 	}
-	return &api.Term{Iflag: w.Iflag, Oflag: w.Oflag, Cflag: w.Cflag, Lflag: w.Lflag, Cc: w.Cc[:], Rows: w.Rows, Cols: w.Cols}
+	return &api.Term{Iflag: w.Iflag, Oflag: w.Oflag, Cflag: w.Cflag, Lflag: w.Lflag, Cc: w.Cc[:],
+		Rows: w.Rows, Cols: w.Cols}
 }
 
 // decodeRequest reads what append made, without the length.
@@ -132,7 +133,8 @@ func decodeRequest(b []byte) (*request, error) {
 		return nil, err
 	}
 	inBackground := req.files&background != 0
-	if spec.Session != (req.term != nil) || spec.Background != inBackground || req.files&^(noStdin|splitStderr|background) != 0 {
+	if spec.Session != (req.term != nil) || spec.Background != inBackground ||
+		req.files&^(noStdin|splitStderr|background) != 0 {
 		return nil, resume.ErrFrame
 	}
 	req.spec = *spec

@@ -81,8 +81,8 @@ func NewServer(c Config) (*Server, error) {
 	if c.Places == nil {
 		c.Places = place.New(c.Node)
 	}
-	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, idle: newIdle(), awaited: map[id.PID]bool{},
-		moving: map[id.PID][tokenSize]byte{}}
+	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, idle: newIdle(),
+		awaited: map[id.PID]bool{}, moving: map[id.PID][tokenSize]byte{}}
 	for _, pid := range c.Places.Surrogates() { // of an earlier daemon
 		s.awaitBack(pid)
 	}
@@ -129,7 +129,8 @@ func (s *Server) Fence(cause string) {
 		s.log.Error("fence", "op", "cgroup.kill", "err", err)
 	}
 	s.daemon.fence(cause)
-	s.failAll(lost(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause), func(peer id.Node) bool { return peer != 0 })
+	s.failAll(lost(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause),
+		func(peer id.Node) bool { return peer != 0 })
 }
 
 // Unfence lets commands run again.
@@ -143,7 +144,8 @@ func (s *Server) Unfence() {
 func (s *Server) PeerDown(node id.Node, cause string) {
 	s.daemon.peerDown(node, cause)
 	s.c.Places.NodeDown(node)
-	s.failAll(lost(errno.Unavailable, node, "left the cluster: %s", cause), func(peer id.Node) bool { return peer == node })
+	s.failAll(lost(errno.Unavailable, node, "left the cluster: %s", cause),
+		func(peer id.Node) bool { return peer == node })
 }
 
 // Exited takes the end, stop or continuation of a process from PID 1

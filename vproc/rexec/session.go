@@ -62,7 +62,8 @@ type event struct {
 }
 
 func newCaller(o *Options) *caller {
-	s := &caller{o: o, credit: newCredit(), events: make(chan event, 1), leaving: make(chan struct{}), reading: make(chan struct{}), cont: make(chan struct{}, 1)}
+	s := &caller{o: o, credit: newCredit(), events: make(chan event, 1), leaving: make(chan struct{}),
+		reading: make(chan struct{}), cont: make(chan struct{}, 1)}
 	s.stdin, _ = o.Stdin.(*os.File)
 	s.stdout, _ = o.Stdout.(*os.File)
 	s.stderr, _ = o.Stderr.(*os.File)
@@ -327,7 +328,8 @@ func (s *caller) take(k kind, data []byte) (event, bool) {
 	case k == kindStopped && len(data) >= 1:
 		return event{kind: k, sig: unix.Signal(data[0]), number: data[len(data)-1]}, true
 	case k == kindExit && len(data) == 3:
-		return event{kind: k, status: ExitStatus{Code: int(data[0]), Signal: unix.Signal(data[1]), Core: data[2] == 1}}, true
+		return event{kind: k,
+			status: ExitStatus{Code: int(data[0]), Signal: unix.Signal(data[1]), Core: data[2] == 1}}, true
 	case k == kindOpened:
 		s.opened.Store(true)
 	case k == kindClosed && len(data) == 0 || k == kindContinued || k == kindPlaced:
@@ -369,7 +371,8 @@ func (s *caller) lost(err error) error {
 		return lost(errno.Other, s.o.Node, "%w", err)
 	}
 	return lost(errno.Unavailable, 0,
-		"the ssi daemon of this machine ended while %s ran on node %s: its result is not known", s.o.Argv[0], s.where())
+		"the ssi daemon of this machine ended while %s ran on node %s: its result is not known",
+		s.o.Argv[0], s.where())
 }
 
 func (s *caller) where() string {

@@ -18,7 +18,8 @@ import (
 func (s *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
 	catch := notify
 	if s.o.Surrogate {
-		s.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP), unix.SIGINT: signal.Ignored(unix.SIGINT)}
+		s.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP),
+			unix.SIGINT: signal.Ignored(unix.SIGINT)}
 		catch = notifyInfo
 	}
 	next, end, err := catch()
@@ -129,7 +130,8 @@ func (s *caller) follow(e event) {
 	sig := e.sig
 	switch sig {
 	case unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU:
-		group = s.term != nil || !s.placed // who stopped a placed one without a terminal stopped the others too, or not
+		// who stopped a placed one without a terminal stopped the others too, or not
+		group = s.term != nil || !s.placed
 	default:
 		group, sig = false, unix.SIGSTOP
 	}
@@ -155,7 +157,8 @@ func (s *caller) suspend(group bool, sig unix.Signal) bool {
 	case <-s.cont: // of an earlier time
 	default:
 	}
-	if handler, err := sys.SetAction(sig, sys.Ignore()); err == nil { // first the others: a group does not mean a surrogate
+	if handler, err := sys.SetAction(sig, sys.Ignore()); err == nil {
+		// first the others: a group does not mean a surrogate
 		defer func() { _, _ = sys.SetAction(sig, handler) }()
 	}
 	if group {

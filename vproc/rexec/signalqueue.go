@@ -30,7 +30,8 @@ func (c *command) queue(info *sys.Siginfo) {
 	switch n := len(q.list); {
 	case n == 0 && !errors.Is(c.p.sendInfo(info), unix.EAGAIN):
 	case n == maxLate:
-		c.s.log.Warn("a command does not take its signals: one is lost", "op", "rexec", "pid", c.p.pid, "signal", int(info.Signal))
+		c.s.log.Warn("a command does not take its signals: one is lost", "op", "rexec", "pid", c.p.pid,
+			"signal", int(info.Signal))
 	default:
 		q.list = append(q.list, info)
 		if n == 0 {

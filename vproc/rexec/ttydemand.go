@@ -15,10 +15,11 @@ import (
 const maxLooked = 256
 
 // waitedFor reports whether the process pid or a descendant waits for input of the
-// terminal; a leader of the session, who never does, is not looked at. The order counts: a reader that was woken and has not run yet would seem to wait
-// for more.
+// terminal; a leader of the session, who never does, is not looked at. The order counts: a reader that was woken and
+// has not run yet would seem to wait for more.
 func (t *commandTTY) waitedFor(pid int32, leader bool) bool {
-	_ = readable(t.slave.Fd()) // has the kernel deliver what was written to the master: n_tty_poll in drivers/tty/n_tty.c
+	// has the kernel deliver what was written to the master: n_tty_poll in drivers/tty/n_tty.c
+	_ = readable(t.slave.Fd())
 	if n, err := unix.IoctlGetInt(int(t.slave.Fd()), unix.TIOCINQ); err != nil || n > 0 {
 		return false
 	}

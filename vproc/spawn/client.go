@@ -66,7 +66,8 @@ func (c *Client) Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid
 }
 
 // request makes one attempt; mu is held.
-func (c *Client) request(ctx context.Context, deadline time.Time, req []byte, files []*os.File) (pid int32, pidfd *os.File, err error) {
+func (c *Client) request(ctx context.Context, deadline time.Time, req []byte, files []*os.File) (pid int32,
+	pidfd *os.File, err error) {
 	if err := c.connect(deadline); err != nil {
 		return 0, nil, err
 	}

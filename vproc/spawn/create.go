@@ -11,8 +11,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// create starts the command of s in s.Dir, an empty one being the current directory, by start, which executes a file. A
-// *proc.Failure of that is the last word.
+// create starts the command of s in s.Dir, an empty one being the current directory, by start, which executes a file.
+// A *proc.Failure of that is the last word.
 func create(s *proc.Spec, start func(file string, argv []string) error) *proc.Failure {
 	here, argv := s.Dir, s.Argv
 	if here == "" {
@@ -26,7 +26,8 @@ func create(s *proc.Spec, start func(file string, argv []string) error) *proc.Fa
 	}
 	for _, file := range command.Files {
 		err := start(file, argv)
-		if command.Shell && errors.Is(err, syscall.ENOEXEC) { // a script without a first line; execvp(3) gives it to the shell
+		if command.Shell && errors.Is(err, syscall.ENOEXEC) {
+			// a script without a first line; execvp(3) gives it to the shell
 			err = start("/bin/sh", append([]string{"/bin/sh", file}, argv[1:]...))
 		}
 		if err == nil {
@@ -44,13 +45,16 @@ func create(s *proc.Spec, start func(file string, argv []string) error) *proc.Fa
 
 // start makes the process of s, with these descriptors, that executes file. Its parent is that of this process.
 func start(s *proc.Spec, files []int, file string, argv []string) (pid, pidfd int, err error) {
-	p := sys.Program{File: file, Argv: argv, Env: s.Env, Files: files, Sibling: true, Steps: []sys.Call{{Nr: unix.SYS_SETSID}}}
+	p := sys.Program{File: file, Argv: argv, Env: s.Env, Files: files, Sibling: true,
+		Steps: []sys.Call{{Nr: unix.SYS_SETSID}}}
 	if s.Session {
-		p.Steps = append(p.Steps, sys.Call{Nr: unix.SYS_IOCTL, Args: [6]uint64{uint64(terminalOf(files)), unix.TIOCSCTTY}})
+		p.Steps = append(p.Steps,
+			sys.Call{Nr: unix.SYS_IOCTL, Args: [6]uint64{uint64(terminalOf(files)), unix.TIOCSCTTY}})
 	}
 	p.Steps = append(p.Steps, s.Steps()...)
 	chdir := len(p.Steps)
-	p.Steps = append(p.Steps, sys.Call{Nr: unix.SYS_CHDIR, Mem: []sys.Memory{{Arg: 0, Data: append([]byte(s.Dir), 0)}}})
+	p.Steps = append(p.Steps,
+		sys.Call{Nr: unix.SYS_CHDIR, Mem: []sys.Memory{{Arg: 0, Data: append([]byte(s.Dir), 0)}}})
 	pid, pidfd, err = sys.Start(&p)
 	var e *sys.StepError
 	switch {

@@ -94,7 +94,8 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 	sys.ReleaseText() // most of what the start of the program touched is never used again
 	s := &server{log: log, exe: exe, nice: 20 - nice, hard: sys.Can(unix.CAP_SYS_RESOURCE), home: home, views: views}
 	if !s.hard {
-		log.Warn("without CAP_SYS_RESOURCE remote commands get the soft limits of their callers only, not the hard ones", "op", "spawn")
+		log.Warn("without CAP_SYS_RESOURCE remote commands get the soft limits of their callers only, "+
+			"not the hard ones", "op", "spawn")
 	}
 	for {
 		fd, _, err := unix.Accept4(listenFD, unix.SOCK_CLOEXEC)
@@ -238,7 +239,8 @@ func (s *server) spawn(spec *proc.Spec, files []int) (pid int32, pidfd int, f *p
 		if spec.Background {
 			place = placeBackground
 		}
-		run.Argv, run.Path = append([]string{s.exe, SessionRole, place, strconv.Itoa(terminalOf(files)), spec.Path}, spec.Argv...), ""
+		run.Argv, run.Path = append([]string{s.exe, SessionRole, place, strconv.Itoa(terminalOf(files)), spec.Path},
+			spec.Argv...), ""
 	}
 	back, f := s.enterView(spec)
 	if f != nil {
@@ -355,7 +357,8 @@ func (s *server) imposeLate(pid int, spec *proc.Spec) {
 		}
 		want := unix.Rlimit{Cur: l.Cur, Max: l.Max}
 		if err := unix.Prlimit(pid, int(l.Resource), &want, nil); err != nil && !errors.Is(err, unix.ESRCH) {
-			s.log.Warn("a limit of the caller is not set", "op", "spawn", "pid", pid, "resource", l.Resource, "err", err)
+			s.log.Warn("a limit of the caller is not set", "op", "spawn", "pid", pid,
+				"resource", l.Resource, "err", err)
 		}
 	}
 }

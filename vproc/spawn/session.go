@@ -54,10 +54,11 @@ func RunSession(args []string) int {
 		Setpgid: true, Foreground: args[0] == placeForeground, Ctty: tty,
 	}}
 	pid := 0
-	if f := create(&proc.Spec{Argv: args[3:], Path: args[2], Env: attr.Env}, func(file string, argv []string) (err error) {
-		pid, err = syscall.ForkExec(file, argv, attr)
-		return err
-	}); f != nil {
+	if f := create(&proc.Spec{Argv: args[3:], Path: args[2], Env: attr.Env},
+		func(file string, argv []string) (err error) {
+			pid, err = syscall.ForkExec(file, argv, attr)
+			return err
+		}); f != nil {
 		tell(f.Append([]byte{proc.MsgFailed}))
 		return 126
 	}

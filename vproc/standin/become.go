@@ -149,7 +149,8 @@ func (m *Maker) limits(sh *sheet, s *proc.Spec) {
 		}
 		sh.order(0, unix.SYS_PRLIMIT64, 0, uint64(l.Resource), pair(l.Cur, l.Max), 0)
 		sh.add(sys.Order{
-			Nr: unix.SYS_PRLIMIT64, Args: [6]uint64{0, uint64(l.Resource), pair(min(l.Cur, own.Max), own.Max), 0}, After: unix.EPERM,
+			Nr: unix.SYS_PRLIMIT64, Args: [6]uint64{0, uint64(l.Resource), pair(min(l.Cur, own.Max), own.Max), 0},
+			After: unix.EPERM,
 		})
 	}
 }

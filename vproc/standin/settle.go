@@ -210,7 +210,8 @@ const (
 
 // clone has by make the stand-in pid. e is the error of clone3(2); with placed the
 // process was made, but is not where w wishes.
-func (m *Maker) clone(by *standin, pid int32, flags uint64, exit unix.Signal, w wish) (e, placed unix.Errno, err error) {
+func (m *Maker) clone(by *standin, pid int32, flags uint64, exit unix.Signal,
+	w wish) (e, placed unix.Errno, err error) {
 	sh := m.sheet()
 	clone := sys.CloneArgs(flags, exit, sh.put(int32Bytes(pid)), 1)
 	made := sh.order(sys.Forks|sys.Needed, unix.SYS_CLONE3, sh.put(clone), uint64(len(clone)))

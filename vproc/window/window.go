@@ -173,7 +173,8 @@ func (w *Watcher) run() {
 // sleep waits for d at most, less if pid_max is written; it is false when the watcher is
 // stopped. It waits in the kernel, so that no other goroutine holds up this thread.
 func (w *Watcher) sleep(d time.Duration) bool {
-	fds := []unix.PollFd{{Fd: int32(w.stop.Fd()), Events: unix.POLLIN}, {Fd: int32(w.changes.Fd()), Events: unix.POLLIN}}
+	fds := []unix.PollFd{{Fd: int32(w.stop.Fd()), Events: unix.POLLIN},
+		{Fd: int32(w.changes.Fd()), Events: unix.POLLIN}}
 	if n, err := unix.Poll(fds, int(d.Milliseconds())); n <= 0 || err != nil {
 		return true // a signal: it looks a little early
 	}
@@ -189,7 +190,8 @@ func (w *Watcher) sleep(d time.Duration) bool {
 func (w *Watcher) look() (int64, error) {
 	was, limit := w.raise()
 	if was != 0 && limit == nil {
-		w.log.Info("pid_max was set anew, and is set back: the PIDs of this node need it", "op", "window", "was", was, "is", pidMax)
+		w.log.Info("pid_max was set anew, and is set back: the PIDs of this node need it", "op", "window",
+			"was", was, "is", pidMax)
 	}
 	count := true
 	for range tries {
@@ -199,7 +201,8 @@ func (w *Watcher) look() (int64, error) {
 		}
 		to, rewind, stray := next(last, w.first, w.end)
 		if stray && count {
-			w.log.Warn("PIDs outside of this node's window were given out", "op", "window", "last", last, "window", w.first, "times", w.strays.Add(1))
+			w.log.Warn("PIDs outside of this node's window were given out", "op", "window", "last", last,
+				"window", w.first, "times", w.strays.Add(1))
 			count = false
 		}
 		if !rewind {

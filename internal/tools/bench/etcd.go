@@ -53,7 +53,8 @@ func startEtcd(ctx context.Context) (_ *etcd, err error) {
 		m := &etcdMember{i: i}
 		e.members[i] = m
 		addr := strings.TrimPrefix(etcdURL(i, 2379), "http://")
-		if m.conn, err = grpc.NewClient("passthrough:///"+addr, grpc.WithTransportCredentials(insecure.NewCredentials()),
+		if m.conn, err = grpc.NewClient("passthrough:///"+addr,
+			grpc.WithTransportCredentials(insecure.NewCredentials()),
 			grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: time.Second})); err != nil {
 			return nil, err
 		}
@@ -79,11 +80,11 @@ func (m *etcdMember) start() error {
 	for i := range nodes {
 		initial = append(initial, fmt.Sprintf("m%d=%s", i, etcdURL(i, 2380)))
 	}
-	cmd := exec.Command("etcd", "--name", "m"+strconv.Itoa(m.i), "--data-dir", filepath.Join(etcdDir, strconv.Itoa(m.i)),
-		"--listen-client-urls", etcdURL(m.i, 2379), "--advertise-client-urls", etcdURL(m.i, 2379),
-		"--listen-peer-urls", etcdURL(m.i, 2380), "--initial-advertise-peer-urls", etcdURL(m.i, 2380),
-		"--initial-cluster", strings.Join(initial, ","), "--initial-cluster-state", "new",
-		"--logger", "zap", "--log-level", "panic")
+	cmd := exec.Command("etcd", "--name", "m"+strconv.Itoa(m.i), "--data-dir",
+		filepath.Join(etcdDir, strconv.Itoa(m.i)), "--listen-client-urls", etcdURL(m.i, 2379),
+		"--advertise-client-urls", etcdURL(m.i, 2379), "--listen-peer-urls", etcdURL(m.i, 2380),
+		"--initial-advertise-peer-urls", etcdURL(m.i, 2380), "--initial-cluster", strings.Join(initial, ","),
+		"--initial-cluster-state", "new", "--logger", "zap", "--log-level", "panic")
 	cmd.Env = []string{"PATH=/usr/bin:/bin", "ETCD_UNSUPPORTED_ARCH=arm64"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: unix.SIGKILL}
 	if err := cmd.Start(); err != nil {

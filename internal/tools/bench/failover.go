@@ -72,7 +72,8 @@ func firstWrite(ctx context.Context, writers []writer) error {
 // writerOn writes to the registry through node n.
 func (s *site) writerOn(n id.Node) writer {
 	return func(ctx context.Context) error {
-		return s.call(ctx, n, api.MethodRegistryPut, api.RegistryPutParams{Key: "/bench/failover", Value: []byte("x")}, nil)
+		return s.call(ctx, n, api.MethodRegistryPut,
+			api.RegistryPutParams{Key: "/bench/failover", Value: []byte("x")}, nil)
 	}
 }
 
@@ -97,8 +98,9 @@ func measureFailover(ctx context.Context, s *site) ([]Result, error) {
 	took := func(list []time.Duration) Stats { return samples{Durations: list}.stats(ms) }
 	return []Result{
 		{
-			Figure: "init killed, next write accepted", Unit: ms, Budgets: []Budget{{Limit: failoverMedian}, {Limit: failoverWorst, Worst: true}},
-			Stats: took(all), Peers: []Peer{peer("etcd, kill -9 of the leader", ms, samples{Durations: theirs}, err)},
+			Figure: "init killed, next write accepted", Unit: ms,
+			Budgets: []Budget{{Limit: failoverMedian}, {Limit: failoverWorst, Worst: true}}, Stats: took(all),
+			Peers: []Peer{peer("etcd, kill -9 of the leader", ms, samples{Durations: theirs}, err)},
 		},
 		{Figure: "… by a power cut", Unit: ms, Stats: took(cuts)},
 		{Figure: "… by kill -9 of the node role", Unit: ms, Stats: took(kill9)},
@@ -232,7 +234,8 @@ func measurePauses(ctx context.Context, s *site) ([]Result, error) {
 		}
 	}
 	var h api.HistoryReply
-	if err := s.call(ctx, before.InitNode, api.MethodClusterHistory, api.HistoryParams{After: before.Transition}, &h); err != nil {
+	if err := s.call(ctx, before.InitNode, api.MethodClusterHistory,
+		api.HistoryParams{After: before.Transition}, &h); err != nil {
 		return nil, err
 	}
 	moves, others := 0, 0

@@ -102,7 +102,8 @@ func peer(name, unit string, s samples, err error) Peer {
 
 // durations are samples in unit ms, µs, ns or s.
 func durations(unit string, list []time.Duration) []float64 {
-	by := map[string]time.Duration{ms: time.Millisecond, us: time.Microsecond, ns: time.Nanosecond, seconds: time.Second}[unit]
+	by := map[string]time.Duration{ms: time.Millisecond, us: time.Microsecond, ns: time.Nanosecond,
+		seconds: time.Second}[unit]
 	out := make([]float64, len(list))
 	for i, d := range list {
 		out[i] = float64(d) / float64(by)

@@ -57,12 +57,16 @@ func measureGate(ctx context.Context, s *site) ([]Result, error) {
 		budget       Budget
 		peer         string
 	}{
-		{"getppid, which the gate does not catch", ns, call{"getppid", 0, 2000}, Budget{Limit: unhookedBudget, Times: true}, "native, same node"},
+		{"getppid, which the gate does not catch", ns, call{"getppid", 0, 2000},
+			Budget{Limit: unhookedBudget, Times: true}, "native, same node"},
 		{"kill(self, 0)", ns, call{"kill", 0, 2000}, Budget{Limit: localKillBudget, Times: true}, "native, same node"},
-		{"clusternode_num, a caught call", us, call{"clusternode_num", 0, 1}, Budget{Limit: caughtBudget}, "native, same node: ENOSYS"},
-		{"statfs(\"/\"), caught for the sake of /proc", us, call{"statfs", 0, 1}, Budget{Limit: statfsBudget}, "native, same node"},
+		{"clusternode_num, a caught call", us, call{"clusternode_num", 0, 1}, Budget{Limit: caughtBudget},
+			"native, same node: ENOSYS"},
+		{"statfs(\"/\"), caught for the sake of /proc", us, call{"statfs", 0, 1}, Budget{Limit: statfsBudget},
+			"native, same node"},
 	} {
-		r, err := p.compare(ctx, Result{Figure: c.figure, Unit: c.unit, Budgets: []Budget{c.budget}}, c.peer, 8, jobPrint, c.call.order(callsFor, 0))
+		r, err := p.compare(ctx, Result{Figure: c.figure, Unit: c.unit, Budgets: []Budget{c.budget}}, c.peer, 8,
+			jobPrint, c.call.order(callsFor, 0))
 		if err != nil {
 			return results, err
 		}
@@ -73,7 +77,8 @@ func measureGate(ctx context.Context, s *site) ([]Result, error) {
 		return results, err
 	}
 	results = append(results, remote)
-	fork := Result{Figure: "fork+exec of /bin/true by a user", Unit: ms, Budgets: []Budget{{Limit: forkBudget, Times: true}}}
+	fork := Result{Figure: "fork+exec of /bin/true by a user", Unit: ms,
+		Budgets: []Budget{{Limit: forkBudget, Times: true}}}
 	o := order{Load: load{Parallel: 1, For: 3 * time.Second, Max: 30}, Argv: []string{"/bin/true"}}
 	if fork, err = p.compare(ctx, fork, "native, same node", 8, jobProcs, o); err != nil {
 		return results, err
@@ -86,7 +91,8 @@ func measureGate(ctx context.Context, s *site) ([]Result, error) {
 // order is that of making the call for a time, with at most so many samples.
 func (c call) order(d time.Duration, most int) order {
 	return order{Load: load{For: d}, Calls: c.count, Argv: []string{
-		callsBinary, c.name, strconv.Itoa(c.pid), strconv.Itoa(c.count), strconv.FormatInt(d.Milliseconds(), 10), strconv.Itoa(most),
+		callsBinary, c.name, strconv.Itoa(c.pid), strconv.Itoa(c.count), strconv.FormatInt(d.Milliseconds(), 10),
+		strconv.Itoa(most),
 	}}
 }
 
@@ -101,7 +107,8 @@ func compile(ctx context.Context, binary string, text []byte) error {
 
 // remoteKill measures a signal to a process of node 2 by a user of node 1.
 func (s *site) remoteKill(ctx context.Context, by *worker) (Result, error) {
-	r := Result{Figure: "kill(PID on node 2, 0)", Unit: us, Budgets: []Budget{{Limit: remoteBudget}, {Limit: remoteWorst, Worst: true}}}
+	r := Result{Figure: "kill(PID on node 2, 0)", Unit: us,
+		Budgets: []Budget{{Limit: remoteBudget}, {Limit: remoteWorst, Worst: true}}}
 	other, err := s.startWorker(ctx, 2, byLogin)
 	if err != nil {
 		return r, err
@@ -140,7 +147,8 @@ func (s *site) storm(ctx context.Context, by *worker) ([]Result, error) {
 		return nil, err
 	}
 	first, end := id.Node(1).Window()
-	o := order{Load: load{For: stormFor}, Argv: []string{stormBinary, strconv.Itoa(int(stormFor.Seconds())), strconv.Itoa(int(first)), strconv.Itoa(int(end))}}
+	o := order{Load: load{For: stormFor}, Argv: []string{stormBinary, strconv.Itoa(int(stormFor.Seconds())),
+		strconv.Itoa(int(first)), strconv.Itoa(int(end))}}
 	before, err := s.status(ctx, 1)
 	if err != nil {
 		return nil, err
@@ -154,8 +162,10 @@ func (s *site) storm(ctx context.Context, by *worker) ([]Result, error) {
 		return nil, err
 	}
 	strays := Result{
-		Figure: fmt.Sprintf("strays in %v of fork storm", stormFor), Unit: count, Budgets: []Budget{{Limit: 0}}, Stats: statsOf(count, []float64{float64(ours.Outside)}),
-		Note: fmt.Sprintf("%d processes; the node itself noticed %d times that PIDs had left its window", ours.Count, after.Strays-before.Strays),
+		Figure: fmt.Sprintf("strays in %v of fork storm", stormFor), Unit: count, Budgets: []Budget{{Limit: 0}},
+		Stats: statsOf(count, []float64{float64(ours.Outside)}),
+		Note: fmt.Sprintf("%d processes; the node itself noticed %d times that PIDs had left its window", ours.Count,
+			after.Strays-before.Strays),
 	}
 	var theirs samples
 	alone, err := s.startWorker(ctx, 0, apart)

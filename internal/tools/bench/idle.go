@@ -139,7 +139,9 @@ func shares(ctx context.Context, windows int, used func(i int) (time.Duration, e
 
 // idle samples the CPU time and the memory of the members of etcd.
 func (e *etcd) idle(ctx context.Context) (cpu, memory Stats, err error) {
-	times, err := shares(ctx, idleWindows/2, func(i int) (time.Duration, error) { return processTime(e.members[i].cmd.Process.Pid) })
+	times, err := shares(ctx, idleWindows/2, func(i int) (time.Duration, error) {
+		return processTime(e.members[i].cmd.Process.Pid)
+	})
 	if err != nil {
 		return cpu, memory, err
 	}
@@ -245,7 +247,8 @@ func (s *site) memory() ([]Result, error) {
 	for _, name := range names[1:] {
 		figures = append(figures, Result{Figure: "memory of the role " + name + " (RSS)"})
 	}
-	figures = append(figures, Result{Figure: "memory of all roles (sum of RSS)", Budgets: []Budget{{Limit: memoryBudget}}})
+	figures = append(figures,
+		Result{Figure: "memory of all roles (sum of RSS)", Budgets: []Budget{{Limit: memoryBudget}}})
 	for i := range figures {
 		pick := func(key string) Stats {
 			var list []float64
@@ -255,7 +258,8 @@ func (s *site) memory() ([]Result, error) {
 			return statsOf(mb, list)
 		}
 		figures[i].Unit, figures[i].Stats = mb, pick("Rss")
-		figures[i].Note = fmt.Sprintf("PSS %s MB, anonymous %s MB", number(pick("Pss").Median), number(pick("Anonymous").Median))
+		figures[i].Note = fmt.Sprintf("PSS %s MB, anonymous %s MB", number(pick("Pss").Median),
+			number(pick("Anonymous").Median))
 	}
 	return figures, nil
 }
@@ -283,7 +287,8 @@ func measureSize(_ context.Context, s *site) ([]Result, error) {
 		return nil, err
 	}
 	defer f.Close()
-	r := Result{Figure: "binary", Unit: mb, Budgets: []Budget{{Limit: sizeBudget}}, Stats: statsOf(mb, []float64{float64(fi.Size()) / 1e6})}
+	r := Result{Figure: "binary", Unit: mb, Budgets: []Budget{{Limit: sizeBudget}},
+		Stats: statsOf(mb, []float64{float64(fi.Size()) / 1e6})}
 	if f.Section(".symtab") != nil || f.Section(".debug_info") != nil || f.Section(".zdebug_info") != nil {
 		r.Note = "it is not stripped: build it by `make build`"
 	}
@@ -306,5 +311,6 @@ func measureLab(ctx context.Context, s *site) ([]Result, error) {
 			return nil, err
 		}
 	}
-	return []Result{{Figure: "lab of 3 nodes ready", Unit: seconds, Budgets: []Budget{{Limit: readyBudget}}, Stats: samples{Durations: list}.stats(seconds)}}, nil
+	return []Result{{Figure: "lab of 3 nodes ready", Unit: seconds, Budgets: []Budget{{Limit: readyBudget}},
+		Stats: samples{Durations: list}.stats(seconds)}}, nil
 }

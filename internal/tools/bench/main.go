@@ -103,7 +103,8 @@ func parse(args []string) (options, error) {
 	f.StringVar(&only, "only", "", "measure only these, separated by commas: "+strings.Join(groupNames(), " "))
 	f.BoolVar(&o.json, "json", false, "print everything as JSON")
 	f.BoolVar(&o.markdown, "markdown", false, "print a table for docs/benchmarks.md")
-	f.DurationVar(&o.timeout, "timeout", 20*time.Minute, "end the run after this time; what is not measured by then has failed")
+	f.DurationVar(&o.timeout, "timeout", 20*time.Minute,
+		"end the run after this time; what is not measured by then has failed")
 	if err := f.Parse(args); err != nil {
 		return o, err
 	}

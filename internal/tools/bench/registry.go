@@ -33,11 +33,13 @@ func measureRegistry(ctx context.Context, s *site) ([]Result, error) {
 	etcdAll, etcdOne, err := writeEtcd(ctx)
 	return []Result{
 		{
-			Figure: "registry writes, 16 writers", Unit: perSec, Budgets: []Budget{{Limit: registryBudget}}, Stats: all.stats(perSec),
+			Figure: "registry writes, 16 writers", Unit: perSec, Budgets: []Budget{{Limit: registryBudget}},
+			Stats: all.stats(perSec),
 			Note:  fmt.Sprintf("a write of the 16 took %s ms in the median", number(all.stats(ms).Median)),
 			Peers: []Peer{peer("etcd, 16 clients", perSec, etcdAll, err)},
 		},
-		{Figure: "registry write, 1 writer", Unit: us, Stats: one.stats(us), Peers: []Peer{peer("etcd, 1 client", us, etcdOne, err)}},
+		{Figure: "registry write, 1 writer", Unit: us, Stats: one.stats(us),
+			Peers: []Peer{peer("etcd, 1 client", us, etcdOne, err)}},
 	}, nil
 }
 

@@ -58,7 +58,8 @@ func (r *report) failed() bool {
 }
 
 func heading() []string {
-	return []string{"figure", "unit", "budget", "median", "worst 1%", "best", "n", "peer", "peer's", "ratio", "verdict"}
+	return []string{"figure", "unit", "budget", "median", "worst 1%", "best", "n", "peer", "peer's",
+		"ratio", "verdict"}
 }
 
 // rows is the table: a row per figure, and one more per further peer.
@@ -69,7 +70,8 @@ func (r *report) rows() [][]string {
 		row := make([]string, len(heading()))
 		row[0], row[1], row[2], row[10] = f.Figure, f.Unit, f.budget(), f.verdict()
 		if f.Stats.N > 0 {
-			row[3], row[4], row[5], row[6] = number(f.Stats.Median), number(f.Stats.Worst), number(f.Stats.Best), fmt.Sprint(f.Stats.N)
+			row[3], row[4], row[5], row[6] = number(f.Stats.Median), number(f.Stats.Worst), number(f.Stats.Best),
+				fmt.Sprint(f.Stats.N)
 		}
 		for j := range f.Peers {
 			p := &f.Peers[j]

@@ -70,8 +70,9 @@ func transport(n, peer id.Node, addr string) (*ics.Transport, *tls.Certificate, 
 		return nil, nil, err
 	}
 	t, err := ics.New(ics.Config{
-		Self: n, Incarnation: id.Incarnation(n), Credentials: pki.NewCredentials(m, func(pki.Identity) bool { return false }),
-		Log: slog.New(slog.NewTextHandler(os.Stderr, nil)),
+		Self: n, Incarnation: id.Incarnation(n),
+		Credentials: pki.NewCredentials(m, func(pki.Identity) bool { return false }),
+		Log:         slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	})
 	if err != nil {
 		return nil, nil, err
@@ -111,7 +112,8 @@ func serve() (at *addresses, end func(), err error) {
 	wg.Go(func() { _ = t.Serve(listeners[0]) })
 	wg.Go(func() { acceptPlain(tls.NewListener(listeners[1], plainTLS(cert))) })
 	wg.Go(func() { acceptPlain(listeners[2]) })
-	return &addresses{ICS: listeners[0].Addr().String(), TLS: listeners[1].Addr().String(), TCP: listeners[2].Addr().String()}, end, nil
+	return &addresses{ICS: listeners[0].Addr().String(), TLS: listeners[1].Addr().String(),
+		TCP: listeners[2].Addr().String()}, end, nil
 }
 
 // plainTLS is TLS 1.3 with certificates on both sides, as ics has it.
@@ -122,7 +124,8 @@ func plainTLS(cert *tls.Certificate) *tls.Config {
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			roots := x509.NewCertPool()
 			roots.AddCert(cs.PeerCertificates[len(cs.PeerCertificates)-1])
-			_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
+			_, err := cs.PeerCertificates[0].Verify(x509.VerifyOptions{Roots: roots,
+				KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageAny}})
 			return err
 		},
 	}
@@ -171,5 +174,8 @@ func sink(r io.Reader) {
 }
 
 func registerEcho(t *ics.Transport) {
-	t.Handle(echoMethod, ics.Unary(func(_ context.Context, in *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) { return in, nil }))
+	t.Handle(echoMethod,
+		ics.Unary(func(_ context.Context, in *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
+			return in, nil
+		}))
 }

@@ -123,7 +123,8 @@ func (s *site) startLab(ctx context.Context, profile string, nodes int) error {
 	}
 	s.say("starting a lab of %d nodes, profile %s", nodes, profile)
 	l, err := lab.Start(ctx, lab.Options{
-		Name: fmt.Sprintf("bench-%d", os.Getpid()), Nodes: nodes, Profile: profile, Binary: s.ssi, Share: []string{shareDir}, Timeout: labPatience,
+		Name: fmt.Sprintf("bench-%d", os.Getpid()), Nodes: nodes, Profile: profile, Binary: s.ssi,
+		Share: []string{shareDir}, Timeout: labPatience,
 	})
 	if err == nil {
 		s.lab = l

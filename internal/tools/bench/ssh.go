@@ -84,7 +84,8 @@ func startSSH(ctx context.Context, s *site) (_ *sshServer, err error) {
 	if _, err := in.Write([]byte("go\n")); err != nil {
 		return nil, err
 	}
-	return srv, await(ctx, 15*time.Second, "sshd takes no command", func(ctx context.Context) error { return command(ctx, sshArgv("true")...) })
+	return srv, await(ctx, 15*time.Second, "sshd takes no command",
+		func(ctx context.Context) error { return command(ctx, sshArgv("true")...) })
 }
 
 // keep opens a connection that later commands share (ControlMaster), once.
@@ -132,7 +133,8 @@ func sharedArgv(argv ...string) []string {
 
 func writeSSHFiles(ctx context.Context) error {
 	for _, key := range []string{"host", "client"} {
-		if err := command(ctx, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", filepath.Join(sshDir, key)); err != nil {
+		if err := command(ctx, "ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f",
+			filepath.Join(sshDir, key)); err != nil {
 			return err
 		}
 	}

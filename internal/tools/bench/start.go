@@ -41,8 +41,9 @@ func measureStart(ctx context.Context, s *site) ([]Result, error) {
 		return nil, fmt.Errorf("%d times a node counted as dead meanwhile", dead)
 	}
 	r := Result{
-		Figure: fmt.Sprintf("%d nodes from nothing to UP, processor time", startNodes), Unit: seconds, Budgets: []Budget{{Limit: startBudget}},
-		Stats: statsOf(seconds, []float64{used.Seconds()}), Note: fmt.Sprintf("after %.0f s", took.Seconds()),
+		Figure: fmt.Sprintf("%d nodes from nothing to UP, processor time", startNodes), Unit: seconds,
+		Budgets: []Budget{{Limit: startBudget}}, Stats: statsOf(seconds, []float64{used.Seconds()}),
+		Note: fmt.Sprintf("after %.0f s", took.Seconds()),
 	}
 	return []Result{r}, s.endLab()
 }

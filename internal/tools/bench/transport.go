@@ -143,7 +143,8 @@ func measureCalls(ctx context.Context, s *site) ([]Result, error) {
 	return []Result{
 		call,
 		{Figure: "ICS calls, 100 B, 16 at a time", Unit: perSec, Stats: many.stats(perSec)},
-		{Figure: "ICS bulk stream, open and close", Unit: us, Stats: open.stats(us), Peers: []Peer{peer("TLS 1.3 handshake, mutual", us, shake, err)}},
+		{Figure: "ICS bulk stream, open and close", Unit: us, Stats: open.stats(us),
+			Peers: []Peer{peer("TLS 1.3 handshake, mutual", us, shake, err)}},
 	}, nil
 }
 

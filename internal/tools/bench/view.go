@@ -23,9 +23,12 @@ const (
 
 // measureProc measures the stock ps where it sees the processes of all nodes.
 func measureProc(ctx context.Context, s *site) ([]Result, error) {
-	all := Result{Figure: fmt.Sprintf("ps aux (procps), %d nodes of %d processes", viewNodes, viewPerNode), Unit: ms, Budgets: []Budget{{Limit: viewBudget}}}
-	far := Result{Figure: fmt.Sprintf("ps aux (procps), %d remote processes", farMany), Unit: ms, Budgets: []Budget{{Limit: manyBudget, Times: true}}}
-	near := Result{Figure: fmt.Sprintf("ps aux (procps), %d local processes", nearMany), Unit: ms, Budgets: []Budget{{Limit: manyBudget, Times: true}}}
+	all := Result{Figure: fmt.Sprintf("ps aux (procps), %d nodes of %d processes", viewNodes, viewPerNode), Unit: ms,
+		Budgets: []Budget{{Limit: viewBudget}}}
+	far := Result{Figure: fmt.Sprintf("ps aux (procps), %d remote processes", farMany), Unit: ms,
+		Budgets: []Budget{{Limit: manyBudget, Times: true}}}
+	near := Result{Figure: fmt.Sprintf("ps aux (procps), %d local processes", nearMany), Unit: ms,
+		Budgets: []Budget{{Limit: manyBudget, Times: true}}}
 	spread := map[id.Node]int{}
 	for n := id.Node(1); n <= viewNodes; n++ {
 		spread[n] = viewPerNode
@@ -97,7 +100,8 @@ func (s *site) comparePS(ctx context.Context, r *Result, nodes int, spread map[i
 	}
 	p := &pair{viewer, alone}
 	o := order{Load: load{Parallel: 1, For: 20 * time.Second, Max: 2}, Argv: []string{"ps", "aux"}}
-	if *r, err = p.compare(ctx, *r, fmt.Sprintf("ps aux, native /proc, %d processes", total), viewRounds, jobProcs, o); err != nil {
+	if *r, err = p.compare(ctx, *r, fmt.Sprintf("ps aux, native /proc, %d processes", total),
+		viewRounds, jobProcs, o); err != nil {
 		return err
 	}
 	r.Note = fmt.Sprintf("%d processes in the view, %d in the native /proc", seen, native)

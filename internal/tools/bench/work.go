@@ -63,7 +63,8 @@ func measureWork(ctx context.Context, s *site) ([]Result, error) {
 		} {
 			traced := o
 			traced.Load.Max = straceRuns
-			traced.Argv = append(append([]string{"strace", "-f", "-qq", "-o", "/dev/null", "-e", "trace=kill", "-e", "signal=none"}, how.flags...), prog.argv...)
+			traced.Argv = append(append([]string{"strace", "-f", "-qq", "-o", "/dev/null", "-e", "trace=kill", "-e",
+				"signal=none"}, how.flags...), prog.argv...)
 			got, err := p.native.do(ctx, jobProcs, traced)
 			r.Peers = append(r.Peers, peer(how.name, ms, got, err))
 		}
@@ -102,7 +103,8 @@ func history() *bytes.Buffer {
 	var b bytes.Buffer
 	for c := range commits {
 		message := fmt.Sprintf("change %d", c)
-		fmt.Fprintf(&b, "commit refs/heads/main\ncommitter bench <bench@localhost> %d +0000\ndata %d\n%s\n", 1700000000+c, len(message), message)
+		fmt.Fprintf(&b, "commit refs/heads/main\ncommitter bench <bench@localhost> %d +0000\ndata %d\n%s\n",
+			1700000000+c, len(message), message)
 		for i := range workFiles / commits {
 			text := strings.Repeat(fmt.Sprintf("line of file %d of change %d\n", i, c), 300)
 			fmt.Fprintf(&b, "M 100644 inline dir%d/file%d-%d\ndata %d\n%s\n", c%40, c, i, len(text), text)
@@ -132,7 +134,9 @@ func source() []byte {
 	var b bytes.Buffer
 	b.WriteString("#include <stdio.h>\n#include <stdlib.h>\n#include <string.h>\n")
 	for i := range functions {
-		fmt.Fprintf(&b, "int f%d(const char *s, int n)\n{\n\tint sum = %d;\n\tfor (int i = 0; i < n; i++)\n\t\tsum = sum * 31 + s[i %% %d];\n\treturn sum > 0 ? printf(\"%%d\", sum) : (int)strlen(s);\n}\n", i, i, i+1)
+		fmt.Fprintf(&b, "int f%d(const char *s, int n)\n{\n\tint sum = %d;\n\tfor (int i = 0; i < n; i++)\n"+
+			"\t\tsum = sum * 31 + s[i %% %d];\n\treturn sum > 0 ? printf(\"%%d\", sum) : (int)strlen(s);\n}\n", i, i,
+			i+1)
 	}
 	return b.Bytes()
 }

@@ -73,7 +73,8 @@ func (s *site) startWorker(ctx context.Context, n id.Node, where place) (*worker
 		return nil, err
 	}
 	ctx, stop := context.WithCancel(ctx)
-	w := &worker{name: name, in: inW, out: outR, dec: json.NewDecoder(outR), stop: stop, ended: make(chan struct{}), pid: make(chan int, 1)}
+	w := &worker{name: name, in: inW, out: outR, dec: json.NewDecoder(outR), stop: stop, ended: make(chan struct{}),
+		pid: make(chan int, 1)}
 	l := s.lab
 	go func() {
 		var err error
@@ -82,7 +83,8 @@ func (s *site) startWorker(ctx context.Context, n id.Node, where place) (*worker
 		} else {
 			argv := []string{s.self, jobArg, jobObey, "{}"}
 			var code int
-			code, err = l.Run(ctx, n, lab.Cmd{Args: argv, Stdin: inR, Stdout: outW, Stderr: os.Stderr, Dir: "/", Console: where == atConsole})
+			code, err = l.Run(ctx, n, lab.Cmd{Args: argv, Stdin: inR, Stdout: outW, Stderr: os.Stderr, Dir: "/",
+				Console: where == atConsole})
 			if err == nil && code != 0 {
 				err = fmt.Errorf("it ended with status %d", code)
 			}

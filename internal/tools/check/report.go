@@ -183,6 +183,7 @@ func (r *report) slow(all []test) {
 		func(of test) bool { return of.name == "" || strings.Contains(of.name, "/") })
 	slices.SortStableFunc(all, func(a, b test) int { return cmp.Compare(r.tests[b].took, r.tests[a].took) })
 	for _, of := range all[:min(slowest, len(all))] {
-		fmt.Fprintf(r.out, "%6.1fs %6.1fs  %s %s\n", r.tests[of].took.Seconds(), r.tests[of].used.Seconds(), of.pkg, of.name)
+		fmt.Fprintf(r.out, "%6.1fs %6.1fs  %s %s\n", r.tests[of].took.Seconds(), r.tests[of].used.Seconds(),
+			of.pkg, of.name)
 	}
 }

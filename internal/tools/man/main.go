@@ -2,8 +2,8 @@
 // directory: go run ./internal/tools/man DIR ssi.toml.
 //
 // It reads the same command table as the program, so the pages say what --help
-// says, and the example of the configuration for ssi.toml(5). The result depends on nothing but the sources: no date, no machine. It
-// has no goroutines and no state, and must never be linked into the program.
+// says, and the example of the configuration for ssi.toml(5). The result depends on nothing but the sources: no date,
+// no machine. It has no goroutines and no state, and must never be linked into the program.
 package main
 
 import (
