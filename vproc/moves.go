@@ -34,10 +34,10 @@ func (m moves) ownCall(ctx context.Context, r *call.Request) call.Outcome {
 
 // target is the node that a program means.
 func (m moves) target(ctx context.Context, pid id.PID, node int) (id.Node, bool) {
-	switch {
-	case node == homeNode:
+	switch node {
+	case homeNode:
 		return pid.Home(), pid.Home() != 0
-	case node == bestNode:
+	case bestNode:
 		return m.list.Loads(ctx, reachable{peers{m.cluster}}.Nodes(), loadTimeout).Best()
 	}
 	return id.Node(node), node > 0 && node <= int(id.MaxNode)

@@ -18,7 +18,7 @@ type Registers struct {
 // NoCall is Registers.Call outside of one.
 const NoCall = -1
 
-// Again, as the result of a system call, has the thread make it once more.
+// Again is the result of a system call that has the thread make it once more.
 const Again = restartNoIntr
 
 const (
