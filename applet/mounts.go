@@ -64,8 +64,8 @@ func readKey(ctx context.Context, env *Env, key string, into any) error {
 }
 
 func printMounts(w io.Writer, m mounts) {
-	if cfg, _ := config.Load(config.Path); m.Root == nil && cfg.Root == config.RootShared {
-		// the daemon says what is wrong
+	cfg, _ := config.Load(config.Path) // the daemon says what is wrong
+	if m.Root == nil && cfg.Root == config.RootShared {
 		fmt.Fprintln(w,
 			"All nodes have one root from their start (`root = \"shared\"`); what each mounts later is its own.")
 		return

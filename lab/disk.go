@@ -154,12 +154,11 @@ func likeHost(host, at string) error {
 func (m *machine) writeFiles() error {
 	text := fmt.Sprintf("# Written by ssi lab.\nprofile = %q\nname = %q\naddr = %q\n", m.s.opts.Profile, Host(m.n),
 		Addr(m.n)+":"+icsPort)
+	if m.s.opts.oneRoot() {
+		text += fmt.Sprintf("root = %q\n", config.RootShared)
+	}
 	if m.s.opts.Services {
-		kind := config.RootShared
-		if m.s.opts.Apart {
-			kind = config.RootLocal
-		}
-		text += fmt.Sprintf("root = %q\n\n[machine]\nservices = true\n", kind)
+		text += "\n[machine]\nservices = true\n"
 	}
 	if !m.s.opts.oneRoot() { // see joinRoot
 		if err := writeNew(m.pathIn("/etc/hostname"), Host(m.n)+"\n", 0o644); err != nil {

@@ -111,7 +111,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 
 	// One that is new starts where it belongs, also if another node has read its unit first.
 	c.stockFails(nil, `onnode 2 ssi service run --name new sleep 98758`, 0, `^new runs on node 1.\n$`, "")
-	c.stockFails(nil, `onnode 2 ssi service run --name new sleep 98759 && pgrep -af 'sleep 9875[89]' && ssi service rm new`, 0,
+	c.stockFails(nil, `onnode 2 ssi service run --name new sleep 98759 && pgrep -axf '.*/sleep 9875[89]' && ssi service rm new`, 0,
 		`^new runs on node 1.\n\d+ \S*sleep 98759\nnew is removed`, "")
 
 	// A node that is drained hands over first. What somebody has started goes on when it is moved, though it is not enabled.
