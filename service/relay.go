@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -21,8 +22,11 @@ import (
 
 	"github.com/coreos/go-systemd/v22/activation"
 	godbus "github.com/godbus/dbus/v5"
+	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
 const (
@@ -163,6 +167,9 @@ func (r *Relay) talk(conn net.Conn) {
 			return
 		}
 	}
+	if awaitRead(here) != nil {
+		return
+	}
 	defer func() {
 		for _, w := range c.there {
 			_ = w.Close()
@@ -177,6 +184,24 @@ func (r *Relay) talk(conn net.Conn) {
 			return
 		}
 	}
+}
+
+// awaitRead waits until systemd has read the lines before the messages. A message that it reads together with them it
+// does not look at until the next one comes, and the client would wait for ever.
+func awaitRead(conn net.Conn) error {
+	ctx, cancel := context.WithTimeout(context.Background(), jobTime)
+	defer cancel()
+	for range retry.Until(ctx, 100*time.Microsecond, 20*time.Millisecond) {
+		unread := 0
+		err := sys.Control(conn.(*net.UnixConn), func(fd int) (err error) {
+			unread, err = unix.IoctlGetInt(fd, unix.SIOCOUTQ)
+			return err
+		})
+		if err != nil || unread == 0 {
+			return err
+		}
+	}
+	return context.Cause(ctx)
 }
 
 // pass has a message go where its unit runs.
@@ -256,7 +281,7 @@ func (c *client) reach(n id.Node) (*far, error) {
 	return f, nil
 }
 
-// greet begins the talk with another node. systemd does not see a message that comes before it has answered.
+// greet begins the talk with another node.
 func (r *Relay) greet(to io.Writer, from *bufio.Reader) error {
 	if _, err := fmt.Fprintf(to, "\x00AUTH EXTERNAL %x\r\nBEGIN\r\n", strconv.Itoa(os.Geteuid())); err != nil {
 		return err

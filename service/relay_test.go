@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	godbus "github.com/godbus/dbus/v5"
 
@@ -63,7 +64,11 @@ func answerCalls(c net.Conn, name string) {
 		answer := map[string]string{"AUTH": "REJECTED EXTERNAL", "AUTH EXTERNAL": "DATA", "DATA": ok, "AUTH EXTERNAL 30": ok, "NEGOTIATE_UNIX_FD": "ERROR"}[strings.Join(strings.Fields(strings.Trim(line, "\x00")), " ")]
 		if answer != "" {
 			_, _ = io.WriteString(c, answer+"\r\n")
+			time.Sleep(10 * time.Millisecond) // it is busy
 		}
+	}
+	if r.Buffered() > 0 { // systemd would not look at that until more comes
+		return
 	}
 	for serial := uint32(1); ; serial++ {
 		raw, err := readMessage(r)
