@@ -43,8 +43,9 @@ with_logrotate() { # a night has passed while the timer did not run
 		systemctl daemon-reload && systemctl start logrotate.timer && soon test -e /var/log/night.1
 }
 
-with_icecast2() { # it has nothing but a script of System V
-	systemctl show -P SourcePath icecast2 | grep /etc/init.d/ && soon busybox wget -qO- http://127.0.0.1:8000/status-json.xsl
+with_icecast2() { # it has nothing but a script of System V, which is not enabled
+	systemctl show -P SourcePath icecast2 | grep /etc/init.d/ && systemctl enable --now icecast2 &&
+		soon busybox wget -qO- http://127.0.0.1:8000/status-json.xsl
 }
 
 with_at() { echo 'touch /run/at-ran' | at now && soon test -e /run/at-ran; }
