@@ -44,7 +44,7 @@ with_logrotate() { # a night has passed while the timer did not run
 }
 
 with_icecast2() { # it has nothing but a script of System V, which is not enabled
-	systemctl show -P SourcePath icecast2 | grep /etc/init.d/ && systemctl enable --now icecast2 &&
+	systemctl show -P SourcePath icecast2 | grep /etc/init.d/ && systemctl enable icecast2 && service icecast2 start &&
 		soon busybox wget -qO- http://127.0.0.1:8000/status-json.xsl
 }
 
