@@ -23,7 +23,7 @@ states() {
 }
 
 ports() {
-	ss -Hlntup | awk '/rpc\.statd|"ssi"/ {next} # it takes any port; it is no package
+	ss -Hlntup | awk '/rpc\.statd|"ssi"|:1985 / {next} # the one takes any port; the other is no package
 		{n = split($5, a, ":"); if (a[n] < 32768) print "listens", $1, a[n]}' | sort -u
 }
 
@@ -32,6 +32,7 @@ apt() {
 }
 
 grep -qw "$(uname -n)" /etc/hosts || echo "127.0.1.1 $(uname -n)" >>/etc/hosts # as the installer of Debian has it
+settled
 : >/root/units
 units >/root/new && mv /root/new /root/units
 /root/works.sh openssh-server
