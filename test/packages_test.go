@@ -22,7 +22,7 @@ mount --make-rprivate / && umount -l /sys/fs/cgroup /proc && mount -t proc proc 
 rm -rf /run/systemd && for u in getty@ console-getty networking systemd-timesyncd systemd-machine-id-commit; do ln -sf /dev/null /etc/systemd/system/$u.service; done &&
 exec env container=plain /lib/systemd/systemd --show-status=no' &
 for i in $(seq 600); do [ -S /run/systemd/private ] && break; sleep 0.1; done
-init=$(pgrep -f '^/lib/systemd/systemd --show')
+init=$(pgrep -of '^/lib/systemd/systemd --show')
 nsenter -t $init -m -p -C "$@"
 status=$?
 kill -9 $init
