@@ -43,7 +43,7 @@ signal.setitimer(signal.ITIMER_REAL, 0); print(failed)'`, `^0\n$`},
 		{"start-stop-daemon", `for n in 1 2; do onnode $n start-stop-daemon --start --background --exec /usr/bin/sleep -- 4724 || echo $n; done
 			until [ "$(pgrep -xfc '/usr/bin/sleep 4724')" = 2 ]; do :; done
 			onnode 2 start-stop-daemon --stop --exec /usr/bin/sleep
-			while [ "$(pgrep -xfc '/usr/bin/sleep 4724')" = 2 ]; do :; done; cat /proc/$(pgrep -xf '/usr/bin/sleep 4724')/where 2>&1 | grep -c 'No such'`, `(?s)^(.*\n)?1\n$`},
+			while [ "$(pgrep -xfc '/usr/bin/sleep 4724')" = 2 ]; do :; done; cat /proc/$(pgrep -xf '/usr/bin/sleep 4724')/where`, `(?s)^(.*\n)?1\n$`},
 	} {
 		t.Run(x.name, func(t *testing.T) { c.stock(nil, strings.TrimSpace(x.script), x.stdout) })
 	}

@@ -86,8 +86,9 @@ func TestStockTools(t *testing.T) {
 		status         int
 		stdout, stderr string
 	}{
-		{"strace -p PID", 1, `^$`, `attach: ptrace\(PTRACE_SEIZE, PID\): Operation not permitted`},
-		{"gdb -p PID -batch 2>&1 | grep -i ptrace", 0, `ptrace: Operation not permitted`, `^$`},
+		// A tracer that is pinned cannot go to the process.
+		{"trap '' 16; strace -p PID", 1, `^$`, `attach: ptrace\(PTRACE_SEIZE, PID\): Operation not permitted`},
+		{"trap '' 16; gdb -p PID -batch 2>&1 | grep -i ptrace", 0, `ptrace: Operation not permitted`, `^$`},
 		{"localview pgrep -xf 'sleep 4711'", 1, `^$`, `^$`},
 		{"onnode -l 3 pgrep -xf 'sleep 4711'", 1, `^$`, `^$`},
 		{"onnode 3 pgrep -xf 'sleep 4711'", 0, `^PID\n$`, `^$`},
