@@ -41,6 +41,8 @@ PLAIN := $(CACHED) ./cluster/core ./cluster/raftlog ./cluster/registry && $(GOTE
 VM_PACKAGES := ./test ./lab ./init ./netboot/loader ./init/install ./cfs/... ./netboot/... ./internal/vmtest ./internal/fuse ./cluster/ntp ./internal/netconf
 VM_TESTS    := Machine|Namespace|Network|Boot|VM|Owner|QEMU
 MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
+# Before any node runs: compilers beside it would cost it its lease.
+COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
 .PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-packages test-packages-vm bench bench-vm lint fuzz install package man generate deps cross clean
@@ -63,7 +65,7 @@ deps: ## install by apt what the tests need, or say what is missing
 # What only computes gets what all others leave of the processors: nodes of labs must hear from each other in time, and the
 # kernel of a machine that gets no processor for seconds panics.
 test: deps build ## what every change goes through: the linter, and all tests but the long ones of machines
-	@$(CHECK) "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
+	@$(CHECK) "compile=$(COMPILE)" -- "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
 
 test-race: deps ## all packages under the race detector, labs with all their rounds
 	@$(CHECK) "labs=$(LABS) $(SYSTEM)" "race=$(RACE)"

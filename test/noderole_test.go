@@ -47,8 +47,8 @@ while [ -e /proc/$pid ]; do sleep 0.05; done; pkill -KILL -xf 'ssi node'`)
 // cluster, no acknowledged write is lost, and every command goes on.
 func TestKillNodeRole(t *testing.T) {
 	t.Parallel()
-	// The lease of the lan profile leaves time to start a daemon on a busy machine.
-	c := start(t, 3, profile("lan"))
+	// The lease of the wan profile leaves time to start a daemon on a busy machine.
+	c := start(t, 3, profile("wan"))
 	before := len(c.history(1))
 	for n := id.Node(1); n <= 3; n++ {
 		from := n%3 + 1

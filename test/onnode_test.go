@@ -17,7 +17,7 @@ import (
 // TestOnNode: streams, statuses and ends of commands on another node.
 func TestOnNode(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
+	c := start(t, 2, profile("wan")) // fifty commands at once may keep a daemon from the processor for seconds
 	t.Run("streams", func(t *testing.T) {
 		c := &cluster{c.Lab, t}
 		got := c.run(1, "one\ntwo\n", "onnode", "2", "sh", "-c", "cat; echo error >&2; exit 3")
