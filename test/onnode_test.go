@@ -128,14 +128,18 @@ func (c *cluster) lose(what string, fail func()) {
 	c.t.Helper()
 	ends := make([]result, 3)
 	var wg sync.WaitGroup
+	c.do(1, "rm", "-f", "/run/begun")
 	for i := range ends {
-		wg.Go(func() { ends[i] = c.run(1, "", "onnode", "2", "sh", "-c", "echo begun; exec sleep 4000") })
+		wg.Go(func() {
+			ends[i] = c.run(1, "", "sh", "-c", "exec onnode 2 sh -c 'echo begun; exec sleep 4000' >>/run/begun")
+		})
 	}
 	c.running(2, "sleep 4000", len(ends))
+	c.says(1, "cat /run/begun", "^(begun\n){3}$") // what is still under way is lost with the node
 	fail()
 	wg.Wait()
 	for _, got := range ends {
-		if got.status != 255 || got.stdout != "begun\n" || !strings.HasPrefix(got.stderr, "onnode: ") || !strings.Contains(got.stderr, "node 2") {
+		if got.status != 255 || !strings.HasPrefix(got.stderr, "onnode: ") || !strings.Contains(got.stderr, "node 2") {
 			c.t.Errorf("%s: %+v", what, got)
 		}
 		oneLine(c.t, what, got.stderr)
