@@ -86,12 +86,17 @@ func TestLoginTimes(t *testing.T) {
 	m.run(m.first, aptInstall+"nginx")
 	m.first.Type("poweroff")
 	m.first.Off()
-	for i, init := range []string{"/lib/systemd/systemd", "/sbin/ssi", "/lib/systemd/systemd", "/sbin/ssi"} {
+	spec := m.first.Spec()
+	spec.Name, spec.NICs = "plain", []vm.NIC{{Segment: "ic"}}
+	spec.Append = strings.ReplaceAll(spec.Append, " init=/sbin/ssi", " init=/lib/systemd/systemd")
+	plain := m.Machine(spec)
+	for _, on := range []*vmtest.Machine{plain, m.first, plain, m.first} {
 		began := time.Now()
-		on := m.installed(fmt.Sprint("boot", i), 1, disk, func(s *vm.Spec) { s.Append += " init=" + init })
+		on.Start()
+		m.logIn(on)
 		login := time.Since(began)
 		m.run(on, "until [ -s /run/nginx.pid -a -s /run/sshd.pid -a -s /run/crond.pid ]; do read -t 0.1; done; true")
-		t.Logf("%s: logged in after %v, all three run after %v", init, login.Round(100*time.Millisecond),
+		t.Logf("%s: logged in after %v, all three run after %v", on.Name(), login.Round(100*time.Millisecond),
 			time.Since(began).Round(100*time.Millisecond))
 		on.Type("poweroff")
 		on.Off()
