@@ -1,12 +1,16 @@
 package test
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"ssi/internal/config"
 	"ssi/internal/testkit"
@@ -118,25 +122,37 @@ func TestStormTimes(t *testing.T) {
 		nodes[i] = m.node(i + 2)
 		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:%02x --node %d", i+2, i+2))
 	}
-	began := time.Now()
-	nodes[0].Start()
-	m.rooted(2)
-	one := time.Since(began)
-	t.Logf("one: %v; its emulation took %v of the processors", one.Round(100*time.Millisecond), cpuTime(t, nodes[0].PID()))
+	prefer(t, m.first.PID()) // as in TestBootTimes
+	one := m.storm(nodes[:1])
 	nodes[0].Cut()
 	m.sees(m.first, 2, "DOWN")
-	began = time.Now()
+	all := m.storm(nodes)
+	t.Logf("one: %v; %d at once: %v, %.1fx", one, most, all, float64(all)/float64(one))
+}
+
+// storm is the time until machines have the shared root. Each is paused then: what it starts next would take the
+// processors of this computer from the others.
+func (m *machines) storm(nodes []*vmtest.Machine) time.Duration {
+	ctx, cancel := context.WithTimeout(m.t.Context(), vmtest.Patience)
+	defer cancel()
+	began, first := time.Now(), cpuTime(m.t, m.first.PID())
+	since := func() time.Duration { return time.Since(began).Round(100 * time.Millisecond) }
+	var g errgroup.Group
 	for _, n := range nodes {
 		n.Start()
+		g.Go(func() error {
+			_, err := n.Expect(ctx, "takes its root from")
+			up := since()
+			if err == nil {
+				_, err = n.Expect(ctx, "has its root from")
+			}
+			m.t.Logf("%s: UP after %v, has the root after %v, with %v of processor", n.Name(), up, since(), cpuTime(m.t, n.PID()))
+			return errors.Join(err, n.Stop(ctx))
+		})
 	}
-	for i := range nodes {
-		m.rooted(i + 2)
-	}
-	all, used := time.Since(began), time.Duration(0)
-	for _, n := range nodes {
-		used += cpuTime(t, n.PID())
-	}
-	t.Logf("%d at once: %v, %.1fx; their emulation took %v of the processors", most, all.Round(100*time.Millisecond), float64(all)/float64(one), used)
+	testkit.Must(m.t, g.Wait())
+	m.t.Logf("the first node took %v of processor", cpuTime(m.t, m.first.PID())-first)
+	return since()
 }
 
 // rooted waits until programs on a node have the shared root.
