@@ -130,8 +130,8 @@ func TestStormTimes(t *testing.T) {
 	t.Logf("one: %v; %d at once: %v, %.1fx", one, most, all, float64(all)/float64(one))
 }
 
-// storm is the time until machines have the shared root. Each is paused then: what it starts next would take the
-// processors of this computer from the others.
+// storm is the time until machines run the init of the shared root. Each is paused then: what that starts would take
+// the processors of this computer from the others.
 func (m *machines) storm(nodes []*vmtest.Machine) time.Duration {
 	ctx, cancel := context.WithTimeout(m.t.Context(), vmtest.Patience)
 	defer cancel()
@@ -141,12 +141,12 @@ func (m *machines) storm(nodes []*vmtest.Machine) time.Duration {
 	for _, n := range nodes {
 		n.Start()
 		g.Go(func() error {
-			_, err := n.Expect(ctx, "takes its root from")
+			_, err := n.Expect(ctx, "press Enter for a shell")
 			up := since()
 			if err == nil {
-				_, err = n.Expect(ctx, "has its root from")
+				_, err = n.Expect(ctx, "Inserted module 'autofs4'") // the first words of systemd
 			}
-			m.t.Logf("%s: UP after %v, has the root after %v, with %v of processor", n.Name(), up, since(), cpuTime(m.t, n.PID()))
+			m.t.Logf("%s: UP after %v, its init runs after %v, with %v of processor", n.Name(), up, since(), cpuTime(m.t, n.PID()))
 			return errors.Join(err, n.Stop(ctx))
 		})
 	}
