@@ -3,6 +3,7 @@ package test
 import (
 	"errors"
 	"fmt"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -77,9 +78,10 @@ func TestMachinesNewKernel(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	newer := vmtest.CloudKernel(t)
-	image := "linux-image-" + newer.Version
+	image, err := os.ReadFile(newer.Package(t)) // as a file: the archive of another release has other kernels
+	testkit.Must(t, err)
 	m, disk := newSite(t, site{root: config.RootNFS, open: true, count: 3, voters: 3, kernel: vmtest.OlderKernel,
-		packages: []string{image}})
+		packages: []string{"kmod linux-base initramfs-tools"}, files: map[string]string{"srv/kernel.deb": string(image)}})
 	menu := t.TempDir()
 	choose := func() { // as a boot loader would
 		testkit.Must(t, errors.Join(put(m.kernel.ELF, menu+"/kernel"), put(m.initrd, menu+"/initrd")))
@@ -89,7 +91,7 @@ func TestMachinesNewKernel(t *testing.T) {
 	second, third := m.three()
 
 	m.run(m.first, "mkdir -p /etc/initramfs-tools/conf.d && echo MODULES=dep >/etc/initramfs-tools/conf.d/dep") // of the root's disk
-	m.begins(third, aptInstall+image)
+	m.begins(third, aptInstall+"/srv/kernel.deb")
 	m.ends(third)
 	m.run(m.first, "lsinitramfs /boot/initrd.img-"+newer.Version+" | grep fsck.ext4")
 

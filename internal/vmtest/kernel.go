@@ -233,6 +233,34 @@ func fetchKernel(ctx context.Context, dir string, what flavour, other string) (K
 	return Kernel{}, errors.Join(errs...)
 }
 
+// Package is the Debian package of a kernel, as a file.
+func (k Kernel) Package(t testing.TB) string {
+	t.Helper()
+	deb, err := download(t.Context(), t.TempDir(), packagePrefix+k.Version)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return deb
+}
+
+// download fetches a package into an empty directory, and returns its path.
+func download(ctx context.Context, tmp, name string) (string, error) {
+	// apt's own user cannot write here; it has verified the file when it is done.
+	if _, err := run(ctx, tmp, "apt-get", "download", "-q", "-o", "APT::Sandbox::User=root", name); err != nil {
+		return "", err
+	}
+	debs, err := filepath.Glob(filepath.Join(tmp, "*.deb"))
+	if err != nil || len(debs) != 1 {
+		//nolint:errorlint // it may be nil
+		return "", fmt.Errorf("apt-get download %s left %d packages: %v", name, len(debs), err)
+	}
+	if is, err := run(ctx, tmp, "dpkg-deb", "-f", debs[0], "Package"); err != nil || strings.TrimSpace(is) != name {
+		//nolint:errorlint // it may be nil
+		return "", fmt.Errorf("apt-get download %s brought the package %q: %v", name, is, err)
+	}
+	return debs[0], nil
+}
+
 func unpackKernel(ctx context.Context, dir, name string) (Kernel, error) {
 	version := strings.TrimPrefix(name, packagePrefix)
 	tmp, err := os.MkdirTemp(dir, ".new-*")
@@ -240,21 +268,12 @@ func unpackKernel(ctx context.Context, dir, name string) (Kernel, error) {
 		return Kernel{}, err
 	}
 	defer os.RemoveAll(tmp)
-	// apt's own user cannot write here; it has verified the file when it is done.
-	if _, err := run(ctx, tmp, "apt-get", "download", "-q", "-o", "APT::Sandbox::User=root", name); err != nil {
+	deb, err := download(ctx, tmp, name)
+	if err != nil {
 		return Kernel{}, err
 	}
-	debs, err := filepath.Glob(filepath.Join(tmp, "*.deb"))
-	if err != nil || len(debs) != 1 {
-		//nolint:errorlint // it may be nil
-		return Kernel{}, fmt.Errorf("apt-get download %s left %d packages: %v", name, len(debs), err)
-	}
-	if is, err := run(ctx, tmp, "dpkg-deb", "-f", debs[0], "Package"); err != nil || strings.TrimSpace(is) != name {
-		//nolint:errorlint // it may be nil
-		return Kernel{}, fmt.Errorf("apt-get download %s brought the package %q: %v", name, is, err)
-	}
 	root := filepath.Join(tmp, "root")
-	if _, err := run(ctx, tmp, "dpkg", "-x", debs[0], root); err != nil {
+	if _, err := run(ctx, tmp, "dpkg", "-x", deb, root); err != nil {
 		return Kernel{}, err
 	}
 	// What the package's scripts would do; without it every user scans all modules.
