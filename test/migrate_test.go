@@ -2,7 +2,6 @@ package test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"sync"
 	"testing"
@@ -31,21 +30,27 @@ for line in sys.stdin:
     print(h.hexdigest()[:4], ballast.count(b"x"), ctypes.CDLL(None).syscall(0x5501))
 ' `
 
-// startMoving makes a lab whose nodes have one root, with the program nouns in a directory.
-func startMoving(t *testing.T, n int) (c *cluster, dir string) {
-	source, err := os.ReadFile("testdata/nouns.c")
-	testkit.Must(t, err)
-	c, dir = start(t, n, profile("lan"), func(o *lab.Options) { o.Root = "/" }), "/srv"
-	if got := c.login(1, string(source), "gcc", "-O2", "-mavx", "-pthread", "-w", "-o", dir+"/nouns", "-xc", "-"); got.status != 0 {
-		t.Fatalf("%+v", got)
-	}
-	return c, dir
+// watcher is a program that makes a file in a directory for each line, and prints what its second watch says of that.
+const watcher = `/usr/bin/python3 -uc '
+import ctypes, os, sys
+c, new = ctypes.CDLL(None), sys.argv[1] + "/new"
+i = c.inotify_init(); c.inotify_rm_watch(i, c.inotify_add_watch(i, b"/", 0x100)); os.read(i, 99)
+c.inotify_add_watch(i, sys.argv[1].encode(), 0x100)
+for _ in sys.stdin:
+    os.mkdir(new); os.rmdir(new); event = os.read(i, 99); print(event[0], event[16:19].decode())
+' `
+
+// startMoving makes a lab whose nodes have one root, with files of testdata in /srv.
+func startMoving(t *testing.T, n int, files ...string) *cluster {
+	c := start(t, n, profile("lan"), func(o *lab.Options) { o.Root = "/" })
+	c.bring(files...)
+	return c
 }
 
 // TestMigrate: a program goes on on another node, and neither it nor its parent notices.
 func TestMigrate(t *testing.T) {
 	t.Parallel()
-	c, dir := startMoving(t, 3)
+	c, dir := startMoving(t, 3, "nouns.c"), "/srv"
 	nouns := talk + fmt.Sprintf("run %s/nouns %[1]s; ask; ", dir)
 	c.stock(nil, nouns+"ask; end", "^ok\nok\nstatus 42\n$")
 	c.stock(nil, nouns+"migrate -n 2 $P; ask; where_pid $P; migrate 2 $P; ask; where_pid $P; end",
@@ -105,20 +110,27 @@ func (c *cluster) movedJob() {
 // refusals: each is one line, and the process goes on where it is.
 func (c *cluster) refusals(dir string) {
 	for has, why := range map[string]string{
-		`s = socket.socket()`:                       `descriptor 3 \(socket:.*\): a socket cannot`,
-		`os.open("/dev/ptmx", os.O_RDWR)`:           `descriptor 3 .*: this device cannot`,
-		`os.pidfd_open(os.getpid())`:                `descriptor 3 .*pidfd.*: a file of this kind cannot`,
-		`f = open("/tmp/here", "w")`:                `node 2: /tmp/here: no such file`,
-		`f = open("/etc/hostname", "a")`:            `node 2: /etc/hostname: another file has that name`,
-		`os.mkdir("only"); os.chdir("only")`:        `node 2: enter its working directory /tmp/only`,
-		`f = open(data, "r+"); os.lockf(3, 1, 0)`:   `descriptor 3 has a lock`,
-		`f = open(data, "r+"); m = mmap.mmap(3, 0)`: `mapped to write`,
-		`os.fork() or os._exit(0)`:                  `it has children`,
-		`os.chroot("/usr")`:                         `chroot`,
-		`ctypes.CDLL(None).unshare(0x40000000)`:     `net namespace`,
-		`m = mmap.mmap(-1, 9); twin()`:              `its memory .*: process \d+ has it, too`,
-		`f = open(data); twin()`:                    `it has one offset with process`,
-		`os.pipe(); twin()`:                         `descriptor 3 \(pipe.*: process \d+ has it, too`,
+		`s = socket.socket(socket.AF_NETLINK, 2)`:                                          `descriptor 3 \(socket:.*\): of sockets only those of TCP`,
+		`s = socket.socket(1); s.bind("\0me")`:                                             `others find it as @me`,
+		`s = socket.socket(); s.bind(("", 0))`:                                             `it has a port and no connection`,
+		`s = socket.socket(); s.listen(); c = socket.socket(); c.connect(s.getsockname())`: `connections wait to be accepted`,
+		`s = socket.socket(); s.listen(); twin()`:                                          `descriptor 3 \(socket:.*\): process \d+ has it, too`,
+		`s = socket.socket(); s.setsockopt(1, 25, b"lo")`:                                  `bound to an interface`,
+		`a, b = socket.socketpair(); a.sendmsg([b"x"], [(1, 1, bytes(4))])`:                `descriptors are on their way`,
+		`c = ctypes.CDLL(None); c.inotify_add_watch(c.inotify_init(), b"/tmp", 0x100)`:     `node 2: /tmp: another file has that name`,
+		`os.open("/dev/ptmx", os.O_RDWR)`:                                                  `descriptor 3 .*: this device cannot`,
+		`os.pidfd_open(os.getpid())`:                                                       `descriptor 3 .*pidfd.*: a file of this kind cannot`,
+		`f = open("/tmp/here", "w")`:                                                       `node 2: /tmp/here: no such file`,
+		`f = open("/etc/hostname", "a")`:                                                   `node 2: /etc/hostname: another file has that name`,
+		`os.mkdir("only"); os.chdir("only")`:                                               `node 2: enter its working directory /tmp/only`,
+		`f = open(data, "r+"); os.lockf(3, 1, 0)`:                                          `descriptor 3 has a lock`,
+		`f = open(data, "r+"); m = mmap.mmap(3, 0)`:                                        `mapped to write`,
+		`os.fork() or os._exit(0)`:                                                         `it has children`,
+		`os.chroot("/usr")`:                                                                `chroot`,
+		`ctypes.CDLL(None).unshare(0x40000000)`:                                            `net namespace`,
+		`m = mmap.mmap(-1, 9); twin()`:                                                     `its memory .*: process \d+ has it, too`,
+		`f = open(data); twin()`:                                                           `it has one offset with process`,
+		`os.pipe(); twin()`:                                                                `descriptor 3 \(pipe.*: process \d+ has it, too`,
 	} {
 		c.stockFails(nil, talk+`run /usr/bin/python3 -Suc 'import ctypes, mmap, os, select, _socket as socket
 def twin():
@@ -146,6 +158,7 @@ func (c *cluster) checkpoints(dir string) {
 for i in $(seq 10); do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; run ssi restart img; ask; done; end`, "^(ok\n){12}status 42\n$")
 	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import fcntl, sys; f = open("locked", "w"); fcntl.flock(f, 2); sys.stdout.writelines(sys.stdin)'
 ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; ask b; flock -n locked true || echo held; end`, "^a\nb\nheld\nstatus 0\n$")
+	c.stock(nil, talk+"run "+watcher+"$D; ask; ssi checkpoint -k $P watcher; wait 2>/dev/null; run ssi restart watcher; ask; end", "^2 new\n2 new\nstatus 0\n$")
 	for damage, why := range map[string]string{
 		"head -c -9 img >bad":          "it ends too early",
 		"echo text >bad":               "no image of a process",

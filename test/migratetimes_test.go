@@ -17,7 +17,7 @@ func TestMigrateTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
-	c, dir := startMoving(t, 2)
+	c, dir := startMoving(t, 2, "nouns.c"), "/srv"
 	for _, p := range []struct {
 		name, program string
 		moves         int

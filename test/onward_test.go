@@ -33,7 +33,7 @@ int main(int argc, char **argv) {
 // TestMoveOn: a process moves from node to node and comes home, at the wish of others or its own.
 func TestMoveOn(t *testing.T) {
 	t.Parallel()
-	c, dir := startMoving(t, 3)
+	c, dir := startMoving(t, 3, "nouns.c"), "/srv"
 	const tour = "2 3 1 3 2 1 2 3 2 1"
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	round := "for n in " + tour + "; do migrate $n $P >/dev/null; "

@@ -102,6 +102,9 @@ func Open(c Config) (s *Space, err error) {
 	t.HandleBulk(rexec.Doubts, func(_ context.Context, _ ics.Remote, header []byte, stream ics.Stream) {
 		s.rexec.HandleDoubts(header, stream)
 	})
+	t.HandleBulk(rexec.Packets, func(_ context.Context, from ics.Remote, _ []byte, stream ics.Stream) {
+		s.rexec.HandlePackets(from.Node, stream)
+	})
 	c.API.Handle(api.ProcessMigrate, api.With(s.rexec.HandleMigrate))
 	c.API.Handle(api.ExecRun, api.With(s.rexec.HandleAPI))
 	c.API.Handle(api.ExecResume, api.With(s.rexec.HandleResume))

@@ -75,7 +75,7 @@ func reopenTimerfd(r *Restorer, f *File) (int, error) {
 
 func finishTimerfd(r *Restorer, f *File, b *inject.Batch) error {
 	const setTicks = 0x40085400 // TFD_IOC_SET_TICKS
-	b.Call("set a timerfd", unix.SYS_TIMERFD_SETTIME, f.first(), 0, later(f.Data, r.passed, time.Nanosecond), 0)
+	b.Call("set a timerfd", unix.SYS_TIMERFD_SETTIME, f.first(), 0, later(f.Data, r.passed(), time.Nanosecond), 0)
 	if ticks := f.Values[1]; ticks != 0 {
 		b.Call("set a timerfd", unix.SYS_IOCTL, f.first(), setTicks, inject.Bytes(ticks))
 	}

@@ -101,13 +101,12 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 		}
 	}
 	for _, k := range kinds() {
-		if k.is(f) {
+		if k.is != nil && k.is(f) {
 			f.Kind = k.name
 			return k.describe(s, f)
 		}
 	}
-	name := map[uint32]string{unix.S_IFSOCK: "a socket", unix.S_IFCHR: "this device",
-		unix.S_IFBLK: "a disk"}[f.stat.Mode&unix.S_IFMT]
+	name := map[uint32]string{unix.S_IFCHR: "this device", unix.S_IFBLK: "a disk"}[f.stat.Mode&unix.S_IFMT]
 	return fmt.Errorf("%s cannot be taken along", cmp.Or(name, "a file of this kind"))
 }
 

@@ -14,6 +14,7 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
+	socket "ssi/vproc/socket"
 	sync "sync"
 	unsafe "unsafe"
 )
@@ -331,6 +332,7 @@ type Thread struct {
 	Personality   uint64                 `protobuf:"varint,14,opt,name=personality,proto3" json:"personality,omitempty"`
 	Settings      map[int32]uint64       `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // as of Process
 	Securebits    uint64                 `protobuf:"varint,16,opt,name=securebits,proto3" json:"securebits,omitempty"`
+	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"` // nanoseconds of a relative time limit that had passed at Process.realtime
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -473,6 +475,13 @@ func (x *Thread) GetSettings() map[int32]uint64 {
 func (x *Thread) GetSecurebits() uint64 {
 	if x != nil {
 		return x.Securebits
+	}
+	return 0
+}
+
+func (x *Thread) GetWaited() int64 {
+	if x != nil {
+		return x.Waited
 	}
 	return 0
 }
@@ -677,6 +686,7 @@ type Inode struct {
 	Mapped        bool                   `protobuf:"varint,11,opt,name=mapped,proto3" json:"mapped,omitempty"`
 	Unlinked      bool                   `protobuf:"varint,12,opt,name=unlinked,proto3" json:"unlinked,omitempty"` // its content is in the stream
 	Seals         uint32                 `protobuf:"varint,13,opt,name=seals,proto3" json:"seals,omitempty"`
+	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"` // by an inotify
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +812,13 @@ func (x *Inode) GetSeals() uint32 {
 	return 0
 }
 
+func (x *Inode) GetWatched() bool {
+	if x != nil {
+		return x.Watched
+	}
+	return false
+}
+
 // File is an open file description.
 type File struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -815,6 +832,8 @@ type File struct {
 	Data          []byte                 `protobuf:"bytes,8,opt,name=data,proto3" json:"data,omitempty"`
 	Locks         []*Lock                `protobuf:"bytes,9,rep,name=locks,proto3" json:"locks,omitempty"`
 	Stream        uint32                 `protobuf:"varint,10,opt,name=stream,proto3" json:"stream,omitempty"` // it may be replaced by standard input (1), output (2) or error (3) of the new process
+	Pieces        [][]byte               `protobuf:"bytes,11,rep,name=pieces,proto3" json:"pieces,omitempty"`
+	Options       []*socket.Option       `protobuf:"bytes,12,rep,name=options,proto3" json:"options,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -917,6 +936,20 @@ func (x *File) GetStream() uint32 {
 		return x.Stream
 	}
 	return 0
+}
+
+func (x *File) GetPieces() [][]byte {
+	if x != nil {
+		return x.Pieces
+	}
+	return nil
+}
+
+func (x *File) GetOptions() []*socket.Option {
+	if x != nil {
+		return x.Options
+	}
+	return nil
 }
 
 type Lock struct {
@@ -1060,7 +1093,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\"\xf1\a\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xf1\a\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1099,7 +1132,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x12\n" +
 	"\x04vdso\x18\x02 \x01(\fR\x04vdso\x12\x1a\n" +
 	"\bfeatures\x18\x03 \x03(\tR\bfeatures\x12\x12\n" +
-	"\x04boot\x18\x04 \x01(\tR\x04boot\"\xa1\x04\n" +
+	"\x04boot\x18\x04 \x01(\tR\x04boot\"\xb9\x04\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1126,7 +1159,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\bsettings\x18\x0f \x03(\v2\x1f.ssi.image.Thread.SettingsEntryR\bsettings\x12\x1e\n" +
 	"\n" +
 	"securebits\x18\x10 \x01(\x04R\n" +
-	"securebits\x1a;\n" +
+	"securebits\x12\x16\n" +
+	"\x06waited\x18\x11 \x01(\x03R\x06waited\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"\xcf\x01\n" +
@@ -1145,7 +1179,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05inode\x18\x04 \x01(\rR\x05inode\x12\x16\n" +
 	"\x06offset\x18\x05 \x01(\x04R\x06offset\x12\x18\n" +
 	"\akernels\x18\x06 \x01(\tR\akernels\x12\x16\n" +
-	"\x06guards\x18\a \x03(\x04R\x06guards\"\xbb\x02\n" +
+	"\x06guards\x18\a \x03(\x04R\x06guards\"\xd5\x02\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -1160,7 +1194,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	" \x01(\bR\awritten\x12\x16\n" +
 	"\x06mapped\x18\v \x01(\bR\x06mapped\x12\x1a\n" +
 	"\bunlinked\x18\f \x01(\bR\bunlinked\x12\x14\n" +
-	"\x05seals\x18\r \x01(\rR\x05seals\"\xe1\x02\n" +
+	"\x05seals\x18\r \x01(\rR\x05seals\x12\x18\n" +
+	"\awatched\x18\x0e \x01(\bR\awatched\"\xa7\x03\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
@@ -1172,7 +1207,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x04data\x18\b \x01(\fR\x04data\x12%\n" +
 	"\x05locks\x18\t \x03(\v2\x0f.ssi.image.LockR\x05locks\x12\x16\n" +
 	"\x06stream\x18\n" +
-	" \x01(\rR\x06stream\x1a>\n" +
+	" \x01(\rR\x06stream\x12\x16\n" +
+	"\x06pieces\x18\v \x03(\fR\x06pieces\x12,\n" +
+	"\aoptions\x18\f \x03(\v2\x12.ssi.socket.OptionR\aoptions\x1a>\n" +
 	"\x10DescriptorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"^\n" +
@@ -1201,20 +1238,21 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 
 var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
 var file_vproc_image_image_proto_goTypes = []any{
-	(*Process)(nil),     // 0: ssi.image.Process
-	(*Machine)(nil),     // 1: ssi.image.Machine
-	(*Thread)(nil),      // 2: ssi.image.Thread
-	(*Credentials)(nil), // 3: ssi.image.Credentials
-	(*Area)(nil),        // 4: ssi.image.Area
-	(*Inode)(nil),       // 5: ssi.image.Inode
-	(*File)(nil),        // 6: ssi.image.File
-	(*Lock)(nil),        // 7: ssi.image.Lock
-	(*Timer)(nil),       // 8: ssi.image.Timer
-	nil,                 // 9: ssi.image.Process.ActionsEntry
-	nil,                 // 10: ssi.image.Process.TunablesEntry
-	nil,                 // 11: ssi.image.Process.SettingsEntry
-	nil,                 // 12: ssi.image.Thread.SettingsEntry
-	nil,                 // 13: ssi.image.File.DescriptorsEntry
+	(*Process)(nil),       // 0: ssi.image.Process
+	(*Machine)(nil),       // 1: ssi.image.Machine
+	(*Thread)(nil),        // 2: ssi.image.Thread
+	(*Credentials)(nil),   // 3: ssi.image.Credentials
+	(*Area)(nil),          // 4: ssi.image.Area
+	(*Inode)(nil),         // 5: ssi.image.Inode
+	(*File)(nil),          // 6: ssi.image.File
+	(*Lock)(nil),          // 7: ssi.image.Lock
+	(*Timer)(nil),         // 8: ssi.image.Timer
+	nil,                   // 9: ssi.image.Process.ActionsEntry
+	nil,                   // 10: ssi.image.Process.TunablesEntry
+	nil,                   // 11: ssi.image.Process.SettingsEntry
+	nil,                   // 12: ssi.image.Thread.SettingsEntry
+	nil,                   // 13: ssi.image.File.DescriptorsEntry
+	(*socket.Option)(nil), // 14: ssi.socket.Option
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
 	1,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
@@ -1230,11 +1268,12 @@ var file_vproc_image_image_proto_depIdxs = []int32{
 	12, // 10: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
 	13, // 11: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
 	7,  // 12: ssi.image.File.locks:type_name -> ssi.image.Lock
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	14, // 13: ssi.image.File.options:type_name -> ssi.socket.Option
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }

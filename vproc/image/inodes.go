@@ -113,10 +113,10 @@ func (r *Restorer) findInodes() error {
 		fd, err := r.find(in)
 		switch {
 		case err == nil:
-		case in.Unlinked, r.lacks != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
+		case in.Unlinked, r.move != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
 			fd, err = r.room(in)
 			lacks, r.carried[n] = append(lacks, n), true
-		case r.lacks != nil && !in.Mapped &&
+		case r.move != nil && !in.Mapped && !in.Watched &&
 			!slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
 			fd, err = -1, nil
 		}
@@ -125,10 +125,10 @@ func (r *Restorer) findInodes() error {
 		}
 		r.found = append(r.found, fd)
 	}
-	if r.lacks == nil {
+	if r.move == nil {
 		return nil
 	}
-	return r.lacks(lacks)
+	return r.move.Lacks(lacks)
 }
 
 func (r *Restorer) findDirectory() error {
@@ -163,10 +163,10 @@ func (r *Restorer) find(in *Inode) (int, error) {
 	}
 	boot, err := sys.BootID()
 	same := here.Number == in.Number &&
-		(r.lacks == nil || here.Networked || in.Networked || boot == r.Machine.Boot && here.Device == in.Device)
+		(r.move == nil || here.Networked || in.Networked || boot == r.Machine.Boot && here.Device == in.Device)
 	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
 	switch {
-	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group || !same && (in.Written || !equal):
+	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group || !same && (in.Written || in.Watched || !equal):
 		err = errors.New("another file has that name here")
 	case in.Mapped && !in.Written && !equal:
 		err = errors.New("it has changed since")
@@ -208,7 +208,7 @@ func (r *Restorer) reopen(n uint32, flags int) (int, error) {
 // openAgain makes another open file description for a descriptor of this process.
 func (r *Restorer) openAgain(fd, flags int) (int, error) {
 	const ofCreation = unix.O_CREAT | unix.O_EXCL | unix.O_TRUNC | unix.O_NOFOLLOW | unix.O_TMPFILE
-	return r.keep(unix.Open(ownLink(fd), flags&^ofCreation|unix.O_CLOEXEC|unix.O_NOCTTY, 0))
+	return r.keep(sys.OpenAgain(fd, flags&^ofCreation))
 }
 
 func ownLink(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }

@@ -31,12 +31,17 @@ func kinds() []kind {
 		{"signalfd", 1, anonymous("signalfd"), describeSignalfd, reopenSignalfd, nil},
 		{"timerfd", 2, anonymous("timerfd"), describeTimerfd, reopenTimerfd, finishTimerfd},
 		{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
+		{"inotify", 0, isInotify, describeInotify, reopenInotify, nil},
 		{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
+		{"socket", 4, isSocket, describeSocket, reopenSocket, nil},
 		{"device", 1, isDevice, describeDevice, reopenDevice, nil},
 		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, nil},
 		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
 		{"file", 0, isFile, describeFile, reopenFile, nil},
-		{KindStream, 0, func(*openFile) bool { return false }, nil, reopenStream, nil}, // see asStream
+		// What others find a file to be:
+		{KindStream, 0, nil, nil, reopenStream, nil},
+		{kindSteered, 0, nil, nil, steeredOf, nil},
+		{kindPackets, 2, nil, nil, reopenPipe, nil},
 	}
 }
 

@@ -67,7 +67,7 @@ func areasOf(pid int, name string) (all []area, err error) {
 		}
 		if start, end, is := strings.Cut(key, "-"); is {
 			f := strings.SplitN(rest, " ", 5) // rights, offset, device, inode, name
-			a := area{Area: &Area{Start: hex(start), End: hex(end), Offset: hex(f[1])}, file: f[2] + " " + f[3],
+			a := area{Area: &Area{Start: address(start), End: address(end), Offset: address(f[1])}, file: f[2] + " " + f[3],
 				name: strings.TrimSpace(f[4])}
 			if strings.HasPrefix(a.name, "[v") {
 				a.Kernels = a.name
@@ -78,7 +78,7 @@ func areasOf(pid int, name string) (all []area, err error) {
 	return slices.DeleteFunc(all, func(a area) bool { return a.name == "[vsyscall]" }), err
 }
 
-func hex(text string) uint64 {
+func address(text string) uint64 {
 	v, _ := strconv.ParseUint(text, 16, 64) // the kernel has written it
 	return v
 }

@@ -22,6 +22,13 @@ type others struct {
 // holder is a descriptor of a process.
 type holder struct{ pid, fd int }
 
+// may reports whether it has an access mode, or both.
+func (h holder) may(mode int) bool {
+	info, _ := proc.File(h.pid, "fdinfo/"+strconv.Itoa(h.fd))
+	has := int(number(info, "flags", 8)) & unix.O_ACCMODE
+	return info != nil && (has == mode || has == unix.O_RDWR)
+}
+
 // pids is these processes.
 func (o *others) pids() []int {
 	all, err := proc.Numbers("/proc/.local") // in the process space

@@ -1,37 +1,56 @@
 package image
 
 import (
-	"cmp"
 	"errors"
 	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // A pipe is one that no other process has. Values are its inode and its capacity; the first of its files has what is
-// in it as Data.
+// in it as Data, or if it is of kindPackets as Pieces.
+const kindPackets = "packets"
 
 func isPipe(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFIFO }
 
 func describePipe(s *Snapshot, f *openFile) error {
-	if holders := s.others.files[f.link]; len(holders) > 0 {
-		return f.asStream(sharedWith(holders[0].pid))
+	switch holders := s.others.files[f.link]; {
+	case len(holders) > 0:
+		return s.leavePipe(f, sharedWith(holders[0].pid))
+	case !strings.HasPrefix(f.link, "pipe:"):
+		return s.leavePipe(f, errors.New("a fifo cannot be saved"))
+	case s.endUnseen(f):
+		return s.leavePipe(f, errors.New("its other end is out of sight"))
 	}
-	if !strings.HasPrefix(f.link, "pipe:") || f.Flags&unix.O_DIRECT != 0 {
-		return f.asStream(errors.New("a fifo, or a pipe of packets, cannot be taken along"))
-	}
-	if s.endUnseen(f) {
-		return f.asStream(errors.New("its other end is out of sight"))
+	if slices.ContainsFunc(s.open, func(o *openFile) bool { return o.link == f.link && o.Flags&unix.O_DIRECT != 0 }) {
+		f.Kind = kindPackets
 	}
 	size, err := unix.FcntlInt(uintptr(f.own), unix.F_GETPIPE_SZ, 0)
 	f.Values = []uint64{f.stat.Ino, uint64(size)}
-	if err == nil && !slices.ContainsFunc(s.Files, func(o *File) bool {
+	if err != nil || slices.ContainsFunc(s.Files, func(o *File) bool {
 		return o.Kind == f.Kind && o.Values[0] == f.stat.Ino
 	}) {
-		f.Data, err = peek(f.own, size)
+		return err
+	}
+	if f.Pieces, err = sys.PeekPipe(f.own); f.Kind != kindPackets {
+		f.Data, f.Pieces = slices.Concat(f.Pieces...), nil
 	}
 	return err
+}
+
+// leavePipe is for one that cannot be taken whole, for a reason.
+func (s *Snapshot) leavePipe(f *openFile, why error) error {
+	if f.asStream(why) == nil {
+		return nil
+	}
+	sharer := s.sharer(f)
+	if sharer != 0 && f.mode() != unix.O_WRONLY { // a relay would read what is for that
+		return sharedWith(sharer)
+	}
+	return s.leave(f, sharer == 0, why)
 }
 
 // endUnseen reports whether the other end is open, though not by this process: then by one of another PID namespace,
@@ -44,56 +63,28 @@ func (s *Snapshot) endUnseen(f *openFile) bool {
 	return !slices.ContainsFunc(s.open, func(o *openFile) bool { return o.link == f.link && o.mode() != f.mode() })
 }
 
-// peek is what is in a pipe of a capacity, and stays there.
-func peek(fd, size int) ([]byte, error) {
-	n, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
-	if err != nil || n == 0 {
-		return nil, err
-	}
-	from, err := unix.Open(ownLink(fd), unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = unix.Close(from) }()
-	ends, err := newPipe(size)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _, _ = unix.Close(ends[0]), unix.Close(ends[1]) }()
-	if _, err := unix.Tee(from, ends[1], n, unix.SPLICE_F_NONBLOCK); err != nil {
-		return nil, err
-	}
-	data := make([]byte, n)
-	if got, err := unix.Read(ends[0], data); got != n {
-		return nil, cmp.Or(err, errors.New("it has packets"))
-	}
-	return data, nil
-}
-
-func newPipe(size int) (ends [2]int, err error) {
-	if err = unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
-		return ends, err
-	}
-	if _, err = unix.FcntlInt(uintptr(ends[0]), unix.F_SETPIPE_SZ, size); err != nil {
-		_, _ = unix.Close(ends[0]), unix.Close(ends[1])
-	}
-	return ends, err
-}
-
 func reopenPipe(r *Restorer, f *File) (fd int, err error) {
-	ends, made := r.pipes[f.Values[0]]
+	ends, made := r.pairs[f.Values[0]]
 	if !made {
-		if ends, err = newPipe(int(f.Values[1])); err != nil {
+		if ends, err = sys.Pipe(int(f.Values[1])); err != nil {
 			return -1, err
 		}
-		r.pipes[f.Values[0]], r.opened = ends, append(r.opened, ends[:]...)
+		r.pairs[f.Values[0]], r.opened = ends, append(r.opened, ends[:]...)
 		err = unix.Fchown(ends[0], int(r.Credentials.Users[3]), int(r.Credentials.Groups[3]))
 	}
-	if err == nil && len(f.Data) > 0 {
-		_, err = unix.Write(ends[1], f.Data)
+	if err == nil && f.Kind == kindPackets {
+		_, err = unix.FcntlInt(uintptr(ends[1]), unix.F_SETFL, unix.O_DIRECT|unix.O_NONBLOCK)
 	}
-	if err != nil {
-		return -1, err
+	for _, piece := range append(f.Pieces, f.Data) {
+		if err == nil && len(piece) > 0 {
+			_, err = unix.Write(ends[1], piece)
+		}
 	}
-	return r.openAgain(ends[0], int(f.Flags))
+	if err == nil {
+		fd, err = r.openAgain(ends[0], int(f.Flags)&^unix.O_DIRECT)
+	}
+	if err == nil {
+		_, err = unix.FcntlInt(uintptr(fd), unix.F_SETFL, int(f.Flags))
+	}
+	return fd, err
 }

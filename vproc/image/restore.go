@@ -8,7 +8,6 @@ import (
 	"io"
 	"math"
 	"os"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -19,19 +18,27 @@ import (
 // Restorer makes one process.
 type Restorer struct {
 	*Process
-	lacks func(inodes []uint32) error // see Prepare
-	ctx   context.Context
-	in    *Reader
-	p     *inject.Process
+	move Move // nil: it is restarted
+	ctx  context.Context
+	in   *Reader
+	p    *inject.Process
 
-	passed  time.Duration     // for the process, since it was described
 	root    int               // its root directory
 	tracer  int               // its descriptor for this process, above all others
 	found   []int             // each of Inodes, as O_PATH or in memory; -1: there is none
 	carried map[uint32]bool   // those in memory
-	pipes   map[uint64][2]int // by their numbers
-	opened  []int             // all descriptors of this process
-	spool   *os.File          // see Spool
+	pairs   map[uint64][2]int // the ends of pipes and of sockets, by their inodes
+	steered map[*File]int
+	opened  []int    // all descriptors of this process
+	spool   *os.File // see Spool
+}
+
+// Move is the node that a process comes from, and what keeps its files alive here.
+type Move interface {
+	// Lacks is told which inodes must be in the stream, before more of that is read.
+	Lacks(inodes []uint32) error
+	// Reopen makes what a Keeper has described. The caller closes it.
+	Reopen(description []byte) (fd int, err error)
 }
 
 // IdleProgram is a file of sys.Idle, and a path by which processes of root execute it.
@@ -45,17 +52,17 @@ func IdleProgram() (f *os.File, path string, err error) {
 // Prepare looks whether this machine has what the process of a stream needs, where process pid lives, and disturbs
 // nothing. The caller must close the result.
 //
-// lacks is for a process that moves: its time has gone on meanwhile, and a file is the same only on a file system that
-// both machines have. It is told which inodes must be in the stream, before more of that is read. nil: the process is
-// restarted, and lacks the unlinked ones only.
-func Prepare(ctx context.Context, pid int, in *Reader, lacks func(inodes []uint32) error) (*Restorer, error) {
-	r := &Restorer{Process: in.Process, lacks: lacks, ctx: ctx, in: in, carried: map[uint32]bool{},
-		pipes: map[uint64][2]int{}}
+// The time of a process that moves has gone on meanwhile, and a file is the same only on a file system that both
+// machines have. Without move it is restarted, and lacks the unlinked inodes only.
+func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, error) {
+	r := &Restorer{Process: in.Process, move: move, ctx: ctx, in: in, carried: map[uint32]bool{},
+		pairs: map[uint64][2]int{}, steered: map[*File]int{}}
 	var err error
 	if r.root, err = r.keep(unix.Open(pathOf(pid, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
 		return nil, err
 	}
-	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.findInodes} {
+	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.reopenSteered,
+		r.findInodes} {
 		if err := step(); err != nil {
 			r.Close()
 			return nil, err

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
@@ -29,6 +30,9 @@ type Snapshot struct {
 	open    []*openFile
 	others  *others
 	streams *Streams // nil: see Take
+	keeper  Keeper   // the same
+
+	unixSockets map[uint64]*netlink.UnixDiagInfoResp // of this machine, by their inodes; nil: not asked for yet
 }
 
 // Unfit says why a process cannot be seized and described, as far as that shows while it runs. It may have so many
@@ -54,10 +58,11 @@ func Unfit(pid, filters int) error {
 	return confined(pid, filters)
 }
 
-// Take describes a process; filters is as for Unfit. Without streams its descriptors 0 to 2 may stay.
-func Take(p *inject.Process, filters int, streams *Streams) (*Snapshot, error) {
+// Take describes a process; filters is as for Unfit. Without streams its descriptors 0 to 2 may stay. Without
+// a keeper it is refused if other files would have to.
+func Take(p *inject.Process, filters int, streams *Streams, keeper Keeper) (*Snapshot, error) {
 	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{}, others: &others{but: p.PID},
-		streams: streams}
+		streams: streams, keeper: keeper}
 	var err error
 	if s.status, err = proc.File(p.PID, "status"); err != nil {
 		return nil, err

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -192,16 +193,18 @@ func translated(processors []uint32) (set unix.CPUSet) {
 func (r *Restorer) setRegisters() error {
 	for i, t := range r.Threads {
 		to := r.p.Threads[i]
-		to.Mask = t.Mask
+		to.Mask, to.Waited = t.Mask, time.Duration(t.Waited)
 		_, err := binary.Decode(t.Registers, binary.NativeEndian, &to.Registers)
 		if err == nil {
 			_, err = xstate(unix.PTRACE_SETREGSET, to.TID, t.Xstate)
 		}
-		if err == nil {
-			err = to.SleepAgain()
-		}
 		if err != nil {
 			return fmt.Errorf("registers of thread %d: %w", t.Tid, err)
+		}
+	}
+	for _, a := range r.Areas {
+		if a.Kernels == "[vdso]" {
+			r.p.WaitOn(a.End, r.passed())
 		}
 	}
 	return nil

@@ -59,6 +59,9 @@ func (s *Snapshot) takeTimers() error {
 	b.Call("clock_gettime", unix.SYS_CLOCK_GETTIME, unix.CLOCK_BOOTTIME, boottime)
 	err = s.p.Main().Run(&b)
 	s.Realtime, s.Monotonic, s.Boottime = time.Now().UnixNano(), nanoseconds(monotonic), nanoseconds(boottime)
+	for i, t := range s.Threads {
+		t.Waited = int64(s.p.Threads[i].Waited + time.Since(s.p.Stopped))
+	}
 	return err
 }
 
@@ -128,7 +131,7 @@ func (r *Restorer) setTimers() error {
 			b.Call("timer_delete", unix.SYS_TIMER_DELETE, next)
 		}
 		next++
-		passed := r.passed
+		passed := r.passed()
 		if t.Clock < 0 || t.Clock == unix.CLOCK_PROCESS_CPUTIME_ID {
 			passed = 0
 		}
@@ -140,7 +143,7 @@ func (r *Restorer) setTimers() error {
 	}
 	for which, setting := range r.Itimers {
 		if which == unix.ITIMER_REAL {
-			setting = later(setting, r.passed, time.Microsecond)
+			setting = later(setting, r.passed(), time.Microsecond)
 			// One that has expired goes on when its signal is taken, but setitimer(2) would forget its interval.
 			if nanoseconds(setting[16:]) == 0 {
 				copy(setting[16:], setting)
@@ -151,11 +154,16 @@ func (r *Restorer) setTimers() error {
 	return r.p.Main().Hurry(&b)
 }
 
+// passed is the time that has gone by for the process since it was described: none, if it was in a file.
+func (r *Restorer) passed() time.Duration {
+	if r.move == nil {
+		return 0
+	}
+	return max(time.Since(time.Unix(0, r.Realtime)), 0)
+}
+
 // setClocks has those that began with the start of a machine go on from where they were; see time_namespaces(7).
 func (r *Restorer) setClocks() error {
-	if r.lacks != nil {
-		r.passed = max(time.Since(time.Unix(0, r.Realtime)), 0)
-	}
 	ours, _ := os.Readlink("/proc/self/ns/time")
 	its, _ := os.Readlink(pathOf(r.p.PID, "ns/time"))
 	offsets, jumps := "", its != ours
@@ -164,7 +172,7 @@ func (r *Restorer) setClocks() error {
 		if err := unix.ClockGettime(clock, &now); err != nil {
 			return err
 		}
-		by := time.Duration(was-now.Nano()) + r.passed
+		by := time.Duration(was-now.Nano()) + r.passed()
 		// In a container that may not set them, they may jump ahead, as after a sleep of the machine.
 		jumps = jumps || now.Nano() < was || by.Abs() > smallJump && sys.Can(unix.CAP_SYS_TIME)
 		offset := unix.NsecToTimespec(int64(by))

@@ -1,6 +1,7 @@
 package inject
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"io"
@@ -191,6 +192,16 @@ func (p *Process) Read(at uint64, into any) error {
 	if err := binary.Read(io.NewSectionReader(p.Memory, int64(at), int64(binary.Size(into))),
 		binary.NativeEndian, into); err != nil {
 		return fmt.Errorf("memory at %#x: %w", at, err)
+	}
+	return nil
+}
+
+// Write writes one, where the process could itself.
+func (p *Process) Write(at uint64, v any) error {
+	b := Bytes(v)
+	if n, err := unix.ProcessVMWritev(p.PID, []unix.Iovec{{Base: &b[0], Len: uint64(len(b))}},
+		[]unix.RemoteIovec{{Base: uintptr(at), Len: len(b)}}, 0); n < len(b) {
+		return fmt.Errorf("memory at %#x: %w", at, cmp.Or(err, error(unix.EFAULT)))
 	}
 	return nil
 }

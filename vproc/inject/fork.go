@@ -26,8 +26,8 @@ func (t *Thread) Fork(ctx context.Context) (*Process, error) {
 		return nil, err
 	}
 	parent := t.p
-	p := &Process{PID: int(pid), heard: map[int]unix.WaitStatus{}, code: parent.code, covered: parent.covered,
-		scratch: parent.scratch, room: parent.room}
+	p := &Process{PID: int(pid), Stopped: parent.Stopped, heard: map[int]unix.WaitStatus{}, code: parent.code,
+		covered: parent.covered, scratch: parent.scratch, room: parent.room}
 	if ws, early := parent.heard[p.PID]; early {
 		p.heard[p.PID] = ws
 	}

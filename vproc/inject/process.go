@@ -9,6 +9,7 @@ import (
 	"os"
 	"runtime"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -22,6 +23,7 @@ type Process struct {
 	PID     int
 	Threads []*Thread // the main one first
 	Memory  *os.File  // proc_pid_mem(5)
+	Stopped time.Time // when its last thread did
 
 	pidfd    int
 	heard    map[int]unix.WaitStatus // of threads, while another one was waited for
@@ -76,6 +78,12 @@ func (p *Process) stop(ctx context.Context, told func()) error {
 		if len(tids) > maxThreads {
 			return fmt.Errorf("it has more than %d threads", maxThreads)
 		}
+		sleepers := map[int]asleep{}
+		for _, tid := range tids {
+			if !seen[tid] {
+				sleepers[tid] = asleepOf(tid)
+			}
+		}
 		var fresh []*Thread
 		var failed error
 		news := false
@@ -100,8 +108,12 @@ func (p *Process) stop(ctx context.Context, told func()) error {
 			if note(t, t.awaitStop(ctx)) {
 				p.Threads = append(p.Threads, t)
 			}
+			if t.Registers.timed() {
+				t.Waited = sleepers[t.TID].waited(t.TID)
+			}
 		}
 		if failed != nil || !news {
+			p.Stopped = time.Now()
 			return failed
 		}
 	}
@@ -172,6 +184,9 @@ func (p *Process) Release() error {
 	}
 	err := p.Tidy()
 	for _, t := range p.Threads {
+		if p.covered != nil {
+			t.shorten(p.code+trampolineSize, time.Since(p.Stopped))
+		}
 		err = cmp.Or(err, t.store(), unix.PtraceDetach(t.TID))
 	}
 	_, _ = p.Memory.Close(), unix.Close(p.pidfd)

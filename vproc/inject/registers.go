@@ -34,8 +34,8 @@ const (
 	restartBlock  = -516
 )
 
-// sysEpollWait is a call that not all processors have.
-const sysEpollWait = 232
+// Calls that not all processors have.
+const sysPoll, sysSelect, sysEpollWait = 7, 23, 232
 
 // patient has calls be made again that fail with EINTR when their thread is merely stopped: "Interruption of system
 // calls and library functions by stop signals" in signal(7). If a handler runs they fail all the same.

@@ -1,54 +1,169 @@
 package inject
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
 
-// sysPoll is a call that not all processors have.
-const sysPoll = 7
+// A call that is made again with less time needs other arguments, and the program may rely on its registers. So the
+// thread makes it in the detour, instructions before the trampoline, which take the registers back from a detourFrame
+// on its stack.
+const (
+	detour     = "\x0f\x05\x5f\x5a\x41\x5a\xc2\x90\x00" // SYSCALL; POPQ DI; POPQ DX; POPQ R10; RET $144
+	detourRoom = trampolineSize + 16                    // from its start to the end of the vDSO
+)
 
-// SleepAgain is for a thread that was given the Registers of another one. If that slept with a time limit, only its
-// kernel knew how to go on (restart_syscall(2)): the call is begun anew and interrupted, so that this one knows. A
-// sleep that was told how much is left takes that long; others take their whole time once more.
-func (t *Thread) SleepAgain() error {
-	r := &t.Registers
-	if r.Call < 0 || int64(r.AX) != restartBlock {
-		return nil
-	}
-	nr, args := r.Call, [6]uint64{r.DI, r.SI, r.DX, r.R10, r.R8, r.R9}
-	if nr == unix.SYS_RESTART_SYSCALL { // it was interrupted before
-		nr = t.numberBefore(r.IP - callSize)
-	}
-	switch {
-	case !slices.Contains([]int64{sysPoll, unix.SYS_FUTEX, unix.SYS_NANOSLEEP, unix.SYS_CLOCK_NANOSLEEP}, nr):
-		return nil // it fails with EINTR
-	case nr == unix.SYS_NANOSLEEP:
-		args[0] = cmp.Or(args[1], args[0])
-	case nr == unix.SYS_CLOCK_NANOSLEEP:
-		args[2] = cmp.Or(args[3], args[2])
-	}
-	return t.diverted(func() error {
-		if err := t.setRegisters(r.calling(t.p.code, int(nr), args)); err != nil {
-			return err
+type detourFrame struct {
+	DI, DX, R10, IP uint64
+	Limit           unix.Timespec
+}
+
+// detourDepth is the bytes of a detourFrame and of the red zone above it.
+const detourDepth = 48 + 128
+
+// limit is the relative time limit of a call.
+type limit struct {
+	argument *uint64 // nil: there is none
+	millis   bool    // it is a number of milliseconds, and no pointer
+	left     uint64  // where the kernel has written how much is left; 0: nowhere
+	micros   bool    // that is a struct timeval
+}
+
+func (r *Registers) limit() limit {
+	const futexCommand, futexWait = 0x7f, 0
+	switch r.Call {
+	case sysPoll:
+		return limit{argument: &r.DX, millis: true}
+	case sysEpollWait, unix.SYS_EPOLL_PWAIT:
+		return limit{argument: &r.R10, millis: true}
+	case unix.SYS_EPOLL_PWAIT2, unix.SYS_SEMTIMEDOP:
+		return limit{argument: &r.R10}
+	case unix.SYS_RT_SIGTIMEDWAIT:
+		return limit{argument: &r.DX}
+	case unix.SYS_NANOSLEEP:
+		return limit{argument: &r.DI, left: r.SI}
+	case sysSelect:
+		return limit{argument: &r.R8, left: r.R8, micros: true}
+	case unix.SYS_PSELECT6:
+		return limit{argument: &r.R8, left: r.R8}
+	case unix.SYS_PPOLL:
+		return limit{argument: &r.DX, left: r.DX}
+	case unix.SYS_FUTEX:
+		if r.SI&futexCommand == futexWait {
+			return limit{argument: &r.R10}
 		}
-		if err := t.until(unix.PtraceSyscall, callStop); err != nil {
-			return err
+	case unix.SYS_CLOCK_NANOSLEEP:
+		if r.SI&unix.TIMER_ABSTIME == 0 && slices.Contains([]uint64{unix.CLOCK_REALTIME, unix.CLOCK_MONOTONIC,
+			unix.CLOCK_BOOTTIME, unix.CLOCK_TAI}, r.DI) {
+			return limit{argument: &r.DX, left: r.R10}
 		}
-		if err := cmp.Or(unix.PtraceInterrupt(t.TID), t.until(unix.PtraceSyscall, callStop)); err != nil {
-			return err
+	}
+	return limit{}
+}
+
+// timed reports whether the thread was interrupted in a call that has a relative time limit.
+func (r *Registers) timed() bool {
+	l := r.limit()
+	if r.resumed() == *r || l.argument == nil {
+		return false
+	}
+	return l.millis && int32(*l.argument) > 0 || !l.millis && *l.argument != 0
+}
+
+// WaitOn is for an occupied process whose threads were given the Registers and Waited of others, so long ago. Calls
+// with a time limit go on with the rest of that. vdso is where that ends.
+func (p *Process) WaitOn(vdso uint64, passed time.Duration) {
+	p.placeDetour(vdso) // a handler may return there
+	for _, t := range p.Threads {
+		r := &t.Registers
+		if r.Call >= 0 && int64(r.AX) == restartBlock { // only the other kernel knew how to go on
+			if r.Call == unix.SYS_RESTART_SYSCALL {
+				r.Call = t.numberBefore(r.IP-callSize, vdso)
+			}
+			if r.AX = 1<<64 + restartNoHand; r.Call == NoCall {
+				r.AX = ^uint64(unix.EINTR) + 1
+			}
 		}
-		now, err := t.registers()
-		r.Call, r.AX = nr, now.AX
-		return err
-	})
+		t.shorten(vdso, passed)
+	}
+}
+
+// placeDetour reports whether there is one. It takes the place of padding only.
+func (p *Process) placeDetour(vdso uint64) bool {
+	var there [len(detour)]byte
+	if p.Read(vdso-detourRoom, &there) != nil || string(there[:]) != detour && len(bytes.Trim(there[:], "\x00")) > 0 {
+		return false
+	}
+	_, err := p.Memory.WriteAt([]byte(detour), int64(vdso-detourRoom))
+	return err == nil
+}
+
+// shorten takes what has passed from the limit of a timed call. Where that cannot be done it has the whole again.
+func (t *Thread) shorten(vdso uint64, passed time.Duration) {
+	r := t.Registers
+	if !r.timed() {
+		return
+	}
+	l := r.limit()
+	rest, ok := t.rest(l, passed)
+	if !ok {
+		return
+	}
+	if l.left != 0 && l.left == *l.argument { // the kernel writes there itself
+		if l.micros {
+			rest.Nsec = (rest.Nsec + 999) / 1000
+		}
+		_ = t.p.Write(l.left, rest)
+		return
+	}
+	f := detourFrame{DI: r.DI, DX: r.DX, R10: r.R10, IP: r.IP}
+	if at := vdso - detourRoom + callSize; r.IP != at {
+		r.IP, r.SP = at, r.SP-detourDepth
+	} else if t.p.Read(r.SP, &f) != nil {
+		return
+	}
+	if f.Limit, *l.argument = rest, r.SP+32; l.millis {
+		*l.argument = uint64(rest.Nano()+1e6-1) / 1e6
+	}
+	if t.p.placeDetour(vdso) && t.p.Write(r.SP, f) == nil {
+		r.AX = 1<<64 + restartNoHand
+		t.Registers = r
+	}
+}
+
+// rest is what is left of a limit.
+func (t *Thread) rest(l limit, passed time.Duration) (rest unix.Timespec, ok bool) {
+	if l.millis {
+		rest = unix.NsecToTimespec(int64(int32(*l.argument)) * 1e6)
+	} else if t.p.Read(cmp.Or(l.left, *l.argument), &rest) != nil {
+		return rest, false
+	}
+	if l.micros {
+		rest.Nsec *= 1000
+	}
+	if l.left == 0 {
+		passed += t.Waited
+	}
+	if rest.Sec, rest.Nsec = rest.Sec-int64(passed/time.Second), rest.Nsec-int64(passed%time.Second); rest.Nsec < 0 {
+		rest.Sec, rest.Nsec = rest.Sec-1, rest.Nsec+1e9
+	}
+	if rest.Sec < 0 {
+		return unix.Timespec{}, true
+	}
+	return rest, true
 }
 
 // numberBefore is the number of the call at an address, if the instruction before that says it, as in the C library
 // and in Go; else NoCall.
-func (t *Thread) numberBefore(at uint64) int64 {
+func (t *Thread) numberBefore(at, vdso uint64) int64 {
+	var f detourFrame
+	if at == vdso-detourRoom && t.p.Read(t.Registers.SP, &f) == nil {
+		at = f.IP - callSize
+	}
 	var load struct { // MOVL $number, AX
 		Code   byte
 		Number uint32

@@ -35,6 +35,7 @@ type Thread struct {
 	Registers Registers
 	Mask      uint64 // blocked signals; bit 0 is signal 1
 	Rseq      Rseq
+	Waited    time.Duration // in a call with a relative time limit, when it was stopped
 
 	p *Process
 }

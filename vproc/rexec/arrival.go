@@ -18,11 +18,13 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
+	"ssi/vproc/steer"
 )
 
 // arrival is a process that moves here. Once it runs it is a command like others, unless this is its home.
 type arrival struct {
 	*command
+	*steer.Arrival
 	doubt     doubt
 	stream    lively
 	listening sync.WaitGroup
@@ -41,7 +43,7 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 		refuse(conn, lost(errno.Invalid, d.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
 		return
 	}
-	a := &arrival{command: d.newCommand(j.Home, req), stream: lively{conn},
+	a := &arrival{command: d.newCommand(j.Home, req), Arrival: d.steering.Arrive(), stream: lively{conn},
 		doubt: doubt{from, req.bond, from != j.Home}}
 	a.doubt.Bond.Inode, a.left, req.exact = j.Inode, make(chan bool, 1), j.Exact
 	a.in.limit += pipeSize // what the node before has given back
@@ -68,6 +70,7 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	}
 	if err != nil {
 		a.discard()
+		a.End(false)
 		refuse(conn, lost(errno.Other, d.c.Node, "%w", err))
 		return
 	}
@@ -87,7 +90,7 @@ func (a *arrival) build(in *image.Reader) error {
 	d, pid := a.s, a.place.PID
 	d.TellStandIn(pid, true) // until it has left, the process is the one over there
 	defer d.TellStandIn(pid, false)
-	r, err := image.Prepare(d.ctx, int(pid), in, a.tellLacks)
+	r, err := image.Prepare(d.ctx, int(pid), in, a)
 	if err != nil {
 		return err
 	}
@@ -106,6 +109,7 @@ func (a *arrival) build(in *image.Reader) error {
 			return err
 		}
 		d.tellPlaced(pid, true)
+		a.End(true)
 		return p.Release()
 	})
 }
@@ -137,7 +141,8 @@ func (a *arrival) makeIdle() error {
 	return nil
 }
 
-func (a *arrival) tellLacks(inodes []uint32) error {
+// Lacks is that of image.Move.
+func (a *arrival) Lacks(inodes []uint32) error {
 	var b []byte
 	for _, n := range inodes {
 		b = binary.BigEndian.AppendUint32(b, n)

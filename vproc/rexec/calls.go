@@ -147,7 +147,10 @@ func (s *Server) forkFrozen(ctx context.Context, m *departure) (err error) {
 	m.PID, m.Call = id.PID(child.PID), &ownCall{Thread: child.PID}
 	if err = s.beginMove(m); err == nil {
 		defer s.endMove(m.PID)
-		_, err = s.leaveHome(m, child)
+		m.files = s.keeperFor(m)
+		if _, err = s.leaveHome(m, child); err != nil {
+			m.files.End(false)
+		}
 	}
 	if err != nil {
 		child.End()

@@ -23,6 +23,9 @@ const (
 	forCommand = 'R' // the number of the caller's node (2 bytes), then what opens a command
 	forArrival = 'M' // the same, then a stream of kind Moves
 	forOnward  = 'O' // the number of a target, then an order to move a command there: see onward.go
+	forFiles   = 'F' // two bytes, then the orders of a farKeeper
+	forGuests  = 'G' // the number of a node, then its stream of kind Packets
+	forOwner   = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
 )
 
 // A note is what the roles node and rexecd tell each other: frames of package resume.
@@ -39,6 +42,7 @@ const (
 	noteRespawn            // to node: the role spawn hangs
 	noteAsk                // to node: has a caller ended? See bond
 	noteDoubt              // to node: has a process that waits here stayed where it was? A doubt
+	noteTunnel             // to node: a stream of kind Packets is wanted, to a node (2 bytes)
 )
 
 // note makes a frame.
@@ -70,10 +74,13 @@ type control struct {
 	conn  net.Conn // nil: not connected
 	held  [][]byte // exits
 	state []byte   // the last noteFence or noteServe
+
+	tunnels map[id.Node]bool // that are being made, or there
 }
 
 func newControl(s *Server) *control {
-	c := &control{s: s, path: filepath.Join(s.c.RunDir, socketName), asks: make(chan struct{}, maxAsks)}
+	c := &control{s: s, path: filepath.Join(s.c.RunDir, socketName), asks: make(chan struct{}, maxAsks),
+		tunnels: map[id.Node]bool{}}
 	c.wg.Go(c.run)
 	return c
 }
@@ -204,6 +211,9 @@ func (c *control) take(k byte, data []byte) {
 		c.inquire(func() { c.ask(a) })
 	case k == noteDoubt && wire.Decode(data, &d):
 		c.inquire(func() { c.doubt(d) })
+	case k == noteTunnel && len(data) == 2:
+		owner := id.Node(binary.BigEndian.Uint16(data))
+		c.wg.Go(func() { c.tunnel(owner) })
 	}
 }
 

@@ -21,6 +21,7 @@ import (
 	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
+	"ssi/vproc/steer"
 )
 
 // Spawner creates processes (vproc/spawn.Client).
@@ -48,11 +49,12 @@ type DaemonConfig struct {
 // keeps them over the death of that.
 type Daemon struct {
 	*handlers
-	c     DaemonConfig
-	log   *slog.Logger
-	notes proc.Notes // of attached commands
-	hang  *hangups
-	tasks sync.WaitGroup // besides the handlers
+	c        DaemonConfig
+	log      *slog.Logger
+	notes    proc.Notes // of attached commands
+	hang     *hangups
+	steering *steer.Steering
+	tasks    sync.WaitGroup // besides the handlers
 
 	commands int                          // of handlers; these are guarded by its mu
 	running  map[int32]*process           // attached commands, by PID
@@ -81,6 +83,9 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 		return nil, err
 	}
 	d.hang = newHangups()
+	d.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
+		d.tell(note(noteTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
+	}})
 	err := d.notes.Each(func(pid int32, pidfd *os.File, _ string) {
 		d.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
 		d.hang.add(newProcess(pid, pidfd))
@@ -97,7 +102,9 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 func (d *Daemon) Close() {
 	d.close()
 	d.news.close()
+	d.steering.HangUp()
 	d.tasks.Wait()
+	d.steering.Close()
 	d.hang.close()
 }
 
@@ -151,6 +158,12 @@ func (d *Daemon) serve(conn net.Conn) {
 		d.arrive(node, conn)
 	case forOnward:
 		d.sendOn(conn)
+	case forFiles:
+		d.keepFiles(conn)
+	case forGuests:
+		d.steering.ServeGuests(node, conn)
+	case forOwner:
+		d.steering.ServeOwner(node, conn)
 	default:
 		d.open(node, conn)
 	}
@@ -333,6 +346,7 @@ func (d *Daemon) ended(p *process, ws unix.WaitStatus) {
 	if p.group != 0 {
 		d.c.Places.Release(p.pid)
 		d.tellPlaced(p.pid, false)
+		d.steering.Ended()
 	}
 	p.happened(ws)
 	d.notes.Drop(p.pid)

@@ -20,10 +20,12 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
 // SIGMIGRATE pins a process that ignores it to its node. It is one that Linux never sends.
@@ -43,7 +45,8 @@ type moveOrder struct {
 // departure is a process that leaves this node: its home (leaving), or one where it is a command (onward).
 type departure struct {
 	moveOrder
-	told    func() // for inject.Seize
+	told    func()     // for inject.Seize
+	files   fileKeeper // is told of the commit by who makes that
 	stream  lively
 	answers frameReader
 	began   time.Time
@@ -89,22 +92,44 @@ func (o *moveOrder) inSpace() error {
 	return nil
 }
 
+// busyTime is for how long a process is tried again whose files are in a state that passes.
+const busyTime = time.Second
+
 // freeze stops the process and calls move, on a thread of its own. The process goes on here unless it has left.
-func (m *departure) freeze(ctx context.Context, move func(*inject.Process) (left bool, err error)) error {
-	return sys.OnThread(func() error {
-		m.began = time.Now()
-		p, err := image.Seize(ctx, int(m.PID), m.told)
-		if err != nil {
+func (m *departure) freeze(ctx context.Context, keeper func() (fileKeeper, error),
+	move func(*inject.Process) (left bool, err error)) (err error) {
+	busy, cancel := context.WithTimeout(ctx, busyTime)
+	defer cancel()
+	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
+		if m.files, err = keeper(); err != nil {
 			return err
 		}
-		left, err := move(p)
-		if left {
-			return nil
+		if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
+			m.files.Quiet(ctx, fds)
 		}
-		m.Call.refuse(p, err)
-		m.result.Frozen = time.Since(m.began).Microseconds()
-		return cmp.Or(err, p.Release())
-	})
+		err = sys.OnThread(func() error { return m.frozen(ctx, move) })
+		if m.Call != nil || !errors.Is(err, socket.ErrBusy) {
+			break
+		}
+	}
+	return err
+}
+
+func (m *departure) frozen(ctx context.Context, move func(*inject.Process) (left bool, err error)) error {
+	m.began = time.Now()
+	p, err := image.Seize(ctx, int(m.PID), m.told)
+	if err != nil {
+		m.files.End(false)
+		return err
+	}
+	left, err := move(p)
+	if left {
+		return nil
+	}
+	m.files.End(false)
+	m.Call.refuse(p, err)
+	m.result.Frozen = time.Since(m.began).Microseconds()
+	return cmp.Or(err, p.Release())
 }
 
 // describe describes the process as it is to go on elsewhere; streams is as for image.Take.
@@ -112,7 +137,7 @@ func (m *departure) describe(p *inject.Process, streams *image.Streams) (*image.
 	if err := cmp.Or(m.allowed(), m.inSpace()); err != nil { // it may have become another one meanwhile
 		return nil, err
 	}
-	s, err := image.Take(p, m.Filters, streams)
+	s, err := image.Take(p, m.Filters, streams, m.files)
 	if err != nil {
 		return nil, err
 	}

@@ -31,7 +31,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 		return err
 	}
 	defer remove()
-	r, err := image.Prepare(d.ctx, int(pid), in, a.tellLacks)
+	r, err := image.Prepare(d.ctx, int(pid), in, a)
 	if err != nil {
 		return err
 	}
@@ -52,6 +52,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 			return err
 		}
 		r.Close()
+		a.End(true)
 		return p.Release()
 	})
 	if err != nil {

@@ -60,6 +60,7 @@ func (m *leaving) commit(p *inject.Process) error {
 // handOver has the copy run, and passes on the signals that have come since it was made, until the surrogate does. If
 // anything fails, that has the copy run.
 func (m *leaving) handOver(p *inject.Process, s *image.Snapshot) {
+	m.files.End(true)
 	_, err := m.stream.Write(frame(moveGo))
 	m.s.c.Places.Away(m.PID, m.To)
 	m.s.awaitBack(m.PID)

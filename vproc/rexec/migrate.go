@@ -42,7 +42,8 @@ func (s *Server) migrate(ctx context.Context, m *departure) error {
 		if s.c.Places.Here(m.PID) {
 			return s.sendOn(m)
 		}
-		return m.freeze(ctx, func(p *inject.Process) (bool, error) { return s.leaveHome(m, p) })
+		return m.freeze(ctx, func() (fileKeeper, error) { return s.keeperFor(m), nil },
+			func(p *inject.Process) (bool, error) { return s.leaveHome(m, p) })
 	})
 }
 

@@ -3,7 +3,6 @@ package rexec
 import (
 	"context"
 	"encoding/base64"
-	"errors"
 	"io"
 	"net"
 	"strings"
@@ -131,10 +130,13 @@ func (s *Server) HandleDoubts(header []byte, conn net.Conn) {
 // that was killed may have left it on its way to that, with all signals blocked: see package inject.
 func stayed(b bond) bool {
 	const allBlocked = "fffffffffffbfeff"
-	status, err1 := proc.File(int(b.Caller), "status")
-	env, err2 := proc.File(int(b.Caller), "environ")
-	return errors.Join(err1, err2) == nil && string(proc.Field(status, "SigBlk")) != allBlocked &&
-		!strings.Contains(string(env), base64.StdEncoding.EncodeToString(b.Token[:]))
+	status, err := proc.File(int(b.Caller), "status")
+	return err == nil && string(proc.Field(status, "SigBlk")) != allBlocked && !isSurrogate(b)
+}
+
+func isSurrogate(b bond) bool {
+	env, _ := proc.File(int(b.Caller), "environ") // it has ended
+	return strings.Contains(string(env), base64.StdEncoding.EncodeToString(b.Token[:]))
 }
 
 // released reports whether the role rexecd has let a process go that it was to move. One that has moved it ends first.

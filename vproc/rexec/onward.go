@@ -124,7 +124,8 @@ func (d *Daemon) moveOn(m *departure) error {
 	if !soon(d.ctx, failTime, func() bool { c = d.placed(int32(m.PID)); return c != nil }) {
 		return errors.New("nobody stands for it any more on the node where it was made")
 	}
-	return m.freeze(d.ctx, func(p *inject.Process) (left bool, err error) {
+	keeper := func() (fileKeeper, error) { return d.steering.Depart(int(m.PID)) }
+	return m.freeze(d.ctx, keeper, func(p *inject.Process) (left bool, err error) {
 		stay, err := c.quiet(m.To == c.from)
 		defer func() { stay <- !left }()
 		if err != nil {
@@ -153,6 +154,7 @@ func (d *Daemon) moveOn(m *departure) error {
 		}
 		c.moved.Store(h) // the commit: from now on its end is no end
 		p.End()
+		m.files.End(true)
 		_, err = m.stream.Write(frame(moveGo))
 		for _, raw := range later {
 			if info := sys.DecodeSiginfo(raw); !ofTimer(&info) {

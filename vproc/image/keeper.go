@@ -1,0 +1,64 @@
+package image
+
+import (
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+)
+
+// Keeper keeps files of a process alive that have to do with others on the node that it leaves: see steer.Departure.
+type Keeper interface {
+	// Take describes a descriptor; alone says that no other process has this end of it.
+	Take(fd int, alone bool) ([]byte, error)
+	// PID is that of the process that holds such files.
+	PID() int
+}
+
+// kindSteered is that of a file whose Data a Keeper has told.
+const kindSteered = "steered"
+
+// leave describes a file by the Keeper; without one, why is the error.
+func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
+	if s.keeper == nil {
+		return why
+	}
+	f.Kind, f.Stream = kindSteered, 0
+	f.Data, err = s.keeper.Take(f.fd, alone)
+	return err
+}
+
+// sharer is a process beside the Keeper that has the same end of a pipe, or the same socket; or 0.
+func (s *Snapshot) sharer(f *openFile) int {
+	for _, h := range s.others.files[f.link] {
+		if (s.keeper == nil || h.pid != s.keeper.PID()) && (f.link[0] == 's' || h.may(f.mode())) {
+			return h.pid
+		}
+	}
+	return 0
+}
+
+// reopenSteered makes these files while the process can still stay where it is.
+func (r *Restorer) reopenSteered() error {
+	for _, f := range r.Files {
+		if f.Kind != kindSteered {
+			continue
+		}
+		if r.move == nil {
+			return errors.New("it is the image of a process that was moving")
+		}
+		fd, err := r.keep(r.move.Reopen(f.Data))
+		if err == nil {
+			err = unix.Fchown(fd, int(r.Credentials.Users[3]), int(r.Credentials.Groups[3]))
+		}
+		if err != nil {
+			return fmt.Errorf("descriptor %d: %w", f.first(), err)
+		}
+		r.steered[f] = fd
+	}
+	return nil
+}
+
+func steeredOf(r *Restorer, f *File) (int, error) {
+	return r.steered[f], unix.SetNonblock(r.steered[f], false)
+}

@@ -1,0 +1,134 @@
+package socket
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// ErrBusy is in the error about a state that a running program usually leaves soon.
+var ErrBusy = errors.New("try again")
+
+// Look describes all of a socket but its connection, and disturbs nothing.
+func Look(fd int) (*State, error) {
+	family, err1 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DOMAIN)
+	protocol, err2 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PROTOCOL)
+	kind, err3 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	own, err4 := unix.Getsockname(fd)
+	s := &State{Family: int32(family), Protocol: int32(protocol)}
+	if family != unix.AF_INET && family != unix.AF_INET6 || kind != s.kind() {
+		return nil, cmp.Or(err1, errors.New("of sockets only those of TCP, UDP and unix(7) can be taken along"))
+	}
+	if err := cmp.Or(err2, err3, err4, unfiltered(fd)); err != nil {
+		return nil, err
+	}
+	peer, _ := unix.Getpeername(fd) // if it has one
+	local, remote := AddrOf(own), AddrOf(peer)
+	device, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX)
+	if layer, _ := unix.GetsockoptString(fd, unix.SOL_TCP, unix.TCP_ULP); device != 0 || layer != "" {
+		return nil, errors.New("it is bound to an interface, or has the TLS of the kernel")
+	}
+	s.Local, _ = local.MarshalBinary() // never fails
+	s.Remote, _ = remote.MarshalBinary()
+	s.Options, s.ReadShut = Options(fd), sys.Events(fd, unix.POLLRDHUP)&unix.POLLRDHUP != 0
+	if s.UDP() {
+		return s, nil
+	}
+	return s, s.lookAtTCP(fd)
+}
+
+// kind is the type that the protocol has, or none.
+func (s *State) kind() int {
+	return map[int32]int{unix.IPPROTO_TCP: unix.SOCK_STREAM, unix.IPPROTO_UDP: unix.SOCK_DGRAM}[s.Protocol]
+}
+
+// UDP reports whether that is its protocol; else it is TCP.
+func (s *State) UDP() bool { return s.Protocol == unix.IPPROTO_UDP }
+
+// Names is its addresses. A port of 0 says that it has none.
+func (s *State) Names() (local, remote netip.AddrPort) {
+	_, _ = local.UnmarshalBinary(s.Local), remote.UnmarshalBinary(s.Remote) // else there is none
+	return local, remote
+}
+
+// Reachable reports whether packets may come for it.
+func (s *State) Reachable() bool {
+	local, _ := s.Names()
+	return local.Port() != 0 && !s.Ended
+}
+
+// Open makes a socket of its kind, in the network namespace of the calling thread.
+func (s *State) Open() (int, error) {
+	return unix.Socket(int(s.Family), s.kind()|unix.SOCK_CLOEXEC, int(s.Protocol))
+}
+
+// Make makes the result of Open the socket. It sends nothing until Start; until then it may be closed without a trace.
+func (s *State) Make(fd int) error {
+	if err := SetOptions(fd, s.Options); err != nil {
+		return err
+	}
+	if !s.Reachable() {
+		return nil
+	}
+	local, remote := s.Names()
+	if err := unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_FREEBIND, 1); err != nil {
+		return err
+	}
+	if s.Connection != nil {
+		return s.Connection.make(fd, local, remote)
+	}
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, 1) // its connections may be there already
+	err := unix.Bind(fd, SockaddrOf(local))
+	switch {
+	case err != nil:
+	case s.Listens:
+		err = unix.Listen(fd, int(s.Backlog))
+	case remote.Port() != 0:
+		err = unix.Connect(fd, SockaddrOf(remote))
+	}
+	if err != nil {
+		return fmt.Errorf("%v: %w", local, err)
+	}
+	return nil
+}
+
+// Start lets the socket of Make speak; or a listener or a socket of UDP that was this one before.
+func (s *State) Start(fd int) (err error) {
+	Hear(fd)
+	switch {
+	case s.Connection != nil:
+		err = s.Connection.start(fd)
+	case s.Listens:
+		err = unix.Listen(fd, int(s.Backlog))
+	case s.Ended:
+		_ = unix.Shutdown(fd, unix.SHUT_WR) // it says ENOTCONN, and does it
+	}
+	if s.ReadShut {
+		_ = unix.Shutdown(fd, unix.SHUT_RD)
+	}
+	return cmp.Or(err, SetOptions(fd, s.Options))
+}
+
+// AddrOf is the address of IP in a name, or none.
+func AddrOf(name unix.Sockaddr) netip.AddrPort {
+	switch a := name.(type) {
+	case *unix.SockaddrInet4:
+		return netip.AddrPortFrom(netip.AddrFrom4(a.Addr), uint16(a.Port))
+	case *unix.SockaddrInet6:
+		return netip.AddrPortFrom(netip.AddrFrom16(a.Addr), uint16(a.Port))
+	}
+	return netip.AddrPort{}
+}
+
+// SockaddrOf is the reverse.
+func SockaddrOf(a netip.AddrPort) unix.Sockaddr {
+	if a.Addr().Is4() {
+		return &unix.SockaddrInet4{Addr: a.Addr().As4(), Port: int(a.Port())}
+	}
+	return &unix.SockaddrInet6{Addr: a.Addr().As16(), Port: int(a.Port())}
+}

@@ -1,0 +1,209 @@
+package steer
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+// tunnelTime is how long a process that arrives waits for its first tunnel to an owner.
+const tunnelTime = time.Second
+
+// Arrival is the files of one process that is to come here. End must be called. It is for one goroutine.
+type Arrival struct {
+	s       *Steering
+	guests  map[id.Node]*guest
+	sockets []*arriving
+	relays  []*relay
+}
+
+// arriving is a socket of IP.
+type arriving struct {
+	*socket.State
+	fd    int
+	flow  flow
+	guest *guest
+	route *route // it comes home; without either it has no address
+}
+
+// Arrive begins one.
+func (s *Steering) Arrive() *Arrival {
+	return &Arrival{s: s, guests: map[id.Node]*guest{}}
+}
+
+// Reopen makes the file that Departure.Take has described, which does nothing before End. The caller closes it.
+func (a *Arrival) Reopen(description []byte) (int, error) {
+	var f File
+	if proto.Unmarshal(description, &f) != nil || f.Socket == nil {
+		return -1, errors.New("its description is damaged")
+	}
+	in := &arriving{State: f.Socket, fd: -1, flow: flowOf(f.Socket)}
+	a.sockets = append(a.sockets, in)
+	var err error
+	switch owner := id.Node(f.Owner); {
+	case !in.Reachable():
+		err = in.make(nil)
+	case owner == a.s.c.Node:
+		err = a.comeHome(in)
+	default:
+		err = a.visit(in, owner)
+	}
+	if err != nil {
+		return -1, err
+	}
+	if f.Substitute == nil {
+		return dup(in.fd)
+	}
+	r, theirs, err := f.Substitute.make(in.fd)
+	if err != nil {
+		return -1, err
+	}
+	a.relays = append(a.relays, r)
+	if err := a.s.admit(r); err != nil {
+		_ = unix.Close(theirs)
+		return -1, err
+	}
+	return theirs, nil
+}
+
+func (in *arriving) make(n *netns) error {
+	if err := n.do(func() (err error) { in.fd, err = in.Open(); return err }); err != nil {
+		return err
+	}
+	return in.Make(in.fd)
+}
+
+// visit makes a guest.
+func (a *Arrival) visit(in *arriving, owner id.Node) (err error) {
+	a.s.mu.Lock()
+	g, known := a.guests[owner]
+	if !known {
+		g, err = a.s.guestOf(owner)
+	}
+	if err == nil {
+		if a.guests[owner] = g; g.marks[in.flow] != nil && g.marks[in.flow].left.IsZero() {
+			err = fmt.Errorf("it is still being moved; %w", socket.ErrBusy)
+		} else {
+			in.guest, g.marks[in.flow] = g, &mark{arrives: true}
+		}
+	}
+	a.s.mu.Unlock()
+	if err != nil {
+		return err
+	}
+	if !known { // else its first words would be lost
+		select {
+		case <-g.connected:
+		case <-time.After(tunnelTime):
+		}
+	}
+	return in.make(g.netns)
+}
+
+// comeHome makes a connection in the place of its placeholder. Other sockets are their placeholders.
+func (a *Arrival) comeHome(in *arriving) (err error) {
+	s := a.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r := s.routes[in.flow]
+	if r == nil || r.moving {
+		return errors.New("this node, whose address it has, has given it up")
+	}
+	r.moving, in.route = true, r
+	if !in.flow.connection() {
+		return sys.Control(r.holder, func(fd int) error { in.fd, err = dup(fd); return err })
+	}
+	if r.holder == nil {
+		return in.make(nil)
+	}
+	return sys.Control(r.holder, func(old int) error {
+		return socket.Replace(old, in.flow.Local.addrPort(), func() error {
+			if err = in.make(nil); err != nil {
+				_, _ = unix.Close(in.fd), r.holder.Close()
+				in.fd, _ = -1, r.place(in.flow)
+			}
+			return err
+		})
+	})
+}
+
+// End tells whether the process is going to run here, and if so lets its files work.
+func (a *Arrival) End(runs bool) {
+	s := a.s
+	s.mu.Lock()
+	var home []*route
+	for _, in := range a.sockets {
+		switch {
+		case runs && in.route != nil:
+			in.route.moving, home = false, append(home, in.route)
+		case in.route != nil:
+			s.stayAway(in)
+		case runs && in.guest != nil:
+			in.guest.arrived = append(in.guest.arrived, entry{flow: in.flow})
+			in.guest.tunnel.sendFlows(frameClaim, []flow{in.flow})
+		case in.guest != nil:
+			in.guest.marks[in.flow].arrives, in.guest.marks[in.flow].left = false, time.Now()
+		}
+		if runs {
+			s.begin(in)
+		}
+		_ = unix.Close(in.fd)
+	}
+	s.welcome(home)
+	for _, g := range a.guests {
+		g.moves--
+	}
+	s.mu.Unlock()
+	for _, r := range a.relays {
+		if runs {
+			s.start(r)
+		} else {
+			s.end(r)
+		}
+	}
+	a.sockets, a.relays, a.guests = nil, nil, nil
+}
+
+// begin lets a socket speak and hear. The lock is held.
+func (s *Steering) begin(in *arriving) {
+	if err := in.Start(in.fd); err != nil {
+		s.c.Log.Warn("a socket that has moved", "op", "steer", "port", in.flow.Local.Port, "err", err)
+	}
+	if g := in.guest; g != nil {
+		m := g.marks[in.flow]
+		delete(g.marks, in.flow)
+		g.flush(m)
+	}
+}
+
+// welcome ends the routes of sockets that have come home, and gives these what has waited. The lock is held.
+func (s *Steering) welcome(routes []*route) {
+	if len(routes) == 0 {
+		return
+	}
+	home, waited := map[*route]bool{}, &route{}
+	for _, r := range routes {
+		home[r], waited.queue, r.queue = true, append(waited.queue, r.queue...), nil
+	}
+	s.drop(func(_ flow, r *route) bool { return home[r] })
+	s.flush(waited)
+}
+
+// stayAway is for a socket that does not come home after all. The lock is held.
+func (s *Steering) stayAway(in *arriving) {
+	r := in.route
+	if r.moving = false; s.tunnels[r.node] == nil { // its node may have gone meanwhile
+		r.node, r.since = 0, time.Now()
+	}
+	if in.flow.connection() && in.fd >= 0 {
+		s.hold(in.flow, r, in.fd)
+		in.fd = -1
+	}
+}

@@ -1,0 +1,224 @@
+package steer
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+
+	"golang.org/x/net/ipv4"
+	"golang.org/x/net/ipv6"
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+// emitter sends packets as they are. A descriptor is -1 if the kernel lacks that version of IP.
+type emitter struct{ four, six int }
+
+// newEmitter makes one in the network namespace of the calling thread, whose packets have a mark.
+func newEmitter(mark int) (emitter, error) {
+	open := func(family int) (int, error) {
+		fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
+		if err == nil {
+			_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, maxQueued) // else more are dropped
+			err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MARK, mark)
+		}
+		return fd, err
+	}
+	four, err := open(unix.AF_INET)
+	six, _ := open(unix.AF_INET6)
+	return emitter{four, six}, err
+}
+
+// send sends it, or loses it as a network would.
+func (e emitter) send(p packet) {
+	fd := e.six
+	if p.to.Is4() {
+		fd = e.four
+	}
+	_ = unix.Sendto(fd, p.all, 0, socket.SockaddrOf(netip.AddrPortFrom(p.to, 0)))
+}
+
+func (e emitter) close() { _, _ = unix.Close(e.four), unix.Close(e.six) }
+
+// capture gets a copy of the segments that this machine takes for some ports, after its firewall: raw(7).
+type capture struct {
+	emitter
+	sockets [2]*os.File // of IPv4 and IPv6; the latter may be nil
+	ports   map[uint16]bool
+}
+
+func newCapture() (c *capture, err error) {
+	c = &capture{ports: map[uint16]bool{}}
+	c.emitter, err = newEmitter(0)
+	for i, family := range []int{unix.AF_INET, unix.AF_INET6} {
+		fd, failed := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, unix.IPPROTO_TCP)
+		if failed == nil {
+			c.sockets[i], failed = os.NewFile(uintptr(fd), "raw"), socket.Deafen(fd)
+			_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, maxQueued) // else more are dropped
+			_ = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_RECVPKTINFO, i)
+		}
+		if !errors.Is(failed, unix.EAFNOSUPPORT) {
+			err = cmp.Or(err, failed)
+		}
+	}
+	if err != nil {
+		c.close()
+		return nil, fmt.Errorf("raw sockets: %w", err)
+	}
+	return c, nil
+}
+
+// close may be called on nil.
+func (c *capture) close() {
+	if c != nil {
+		c.emitter.close()
+		_, _ = c.sockets[0].Close(), c.sockets[1].Close()
+	}
+}
+
+// want adds a port.
+func (c *capture) want(port uint16) error {
+	if c.ports[port] {
+		return nil
+	}
+	c.ports[port] = true
+	return c.filter()
+}
+
+// filter has the kernel look at the ports, unless they are too many for it.
+func (c *capture) filter() (err error) {
+	const most = 512
+	all := unix.SockFilter{Code: unix.BPF_RET, K: ^uint32(0)}
+	var ports []unix.SockFilter
+	for _, port := range slices.Sorted(maps.Keys(c.ports)) {
+		ports = append(ports, unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: uint32(port), Jf: 1}, all)
+	}
+	if ports = append(ports, unix.SockFilter{Code: unix.BPF_RET}); len(c.ports) > most {
+		ports = []unix.SockFilter{all}
+	}
+	for i, header := range []uint16{unix.BPF_B | unix.BPF_MSH, unix.BPF_IMM} { // IPv6 comes without its own
+		if c.sockets[i] != nil {
+			err = cmp.Or(err, sys.Control(c.sockets[i], func(fd int) error {
+				return socket.Attach(fd, append([]unix.SockFilter{{Code: unix.BPF_LDX | header},
+					{Code: unix.BPF_LD | unix.BPF_H | unix.BPF_IND, K: 2}}, ports...)...)
+			}))
+		}
+	}
+	return err
+}
+
+// reader reads a packet from a socket, which may be overwritten by the next. EAGAIN says that there is none.
+type reader func(fd int, buffer []byte) (packet, error)
+
+// each gives take the packets of a socket until that is closed.
+func (read reader) each(f *os.File, take func(packet)) {
+	raw, err := f.SyscallConn()
+	for buffer := make([]byte, maxPacket); err == nil; {
+		var p packet
+		var failed error
+		if err = raw.Read(func(fd uintptr) bool {
+			p, failed = read(int(fd), buffer)
+			return !errors.Is(failed, unix.EAGAIN)
+		}); err == nil && failed == nil {
+			take(p)
+		}
+	}
+}
+
+// readWhole reads one that has its header of IP.
+func readWhole(fd int, buffer []byte) (packet, error) {
+	n, err := unix.Read(fd, buffer)
+	if err != nil {
+		return packet{}, err
+	}
+	p, ok := parse(buffer[:n])
+	if !ok {
+		return p, unix.EPROTO
+	}
+	p.finish()
+	return p, nil
+}
+
+// readSegment reads from a raw socket of IPv6.
+func readSegment(fd int, buffer []byte) (packet, error) {
+	data, from, to, err := receive(fd, buffer)
+	if err != nil {
+		return packet{}, err
+	}
+	p, ok := parse(wrap(unix.IPPROTO_TCP, from.Addr(), to, data).all)
+	if !ok {
+		return p, unix.EPROTO
+	}
+	p.finish()
+	return p, nil
+}
+
+// tellAddresses prepares a socket of UDP for datagramsOf.
+func tellAddresses(fd int) {
+	_ = unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_PKTINFO, 1)
+	_ = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_RECVPKTINFO, 1) // if that is its family
+	_ = unix.SetsockoptInt(fd, unix.SOL_IP, unix.IP_RECVERR, 0)
+	_ = unix.SetsockoptInt(fd, unix.SOL_IPV6, unix.IPV6_RECVERR, 0)
+}
+
+// datagramsOf reads from the socket of a flow of UDP.
+func datagramsOf(f flow) reader {
+	return func(fd int, buffer []byte) (packet, error) {
+		data, from, to, err := receive(fd, buffer)
+		switch {
+		case err != nil:
+			return packet{}, err
+		case !f.Local.addr().IsUnspecified():
+			to = f.Local.addr()
+		case to.IsGlobalUnicast() || to.IsLinkLocalUnicast() || to.IsLoopback():
+		case from.Addr().Is4(): // a guest is in no group
+			to = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+		default:
+			to = netip.IPv6Loopback()
+		}
+		return datagram(from, netip.AddrPortFrom(to, f.Local.Port), data), nil
+	}
+}
+
+// receive is recvmsg(2) with the address that a packet was for.
+func receive(fd int, buffer []byte) (data []byte, from netip.AddrPort, to netip.Addr, err error) {
+	var oob [256]byte
+	n, oobn, _, name, err := unix.Recvmsg(fd, buffer, oob[:], unix.MSG_DONTWAIT)
+	if err != nil {
+		return nil, from, to, err
+	}
+	from = socket.AddrOf(name)
+	from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
+	var four ipv4.ControlMessage
+	var six ipv6.ControlMessage
+	_, _ = four.Parse(oob[:oobn]), six.Parse(oob[:oobn]) // else it is not known
+	if to, _ = netip.AddrFromSlice(six.Dst); from.Addr().Is4() {
+		to, _ = netip.AddrFromSlice(four.Dst)
+	}
+	return buffer[:n], from, to.Unmap(), nil
+}
+
+// sendDatagram has the placeholder send what its guest has, which knows no addresses to choose from.
+func sendDatagram(fd int, f flow, p packet) {
+	to := p.receiver().Local.addrPort()
+	var source []byte
+	switch {
+	case !f.Local.addr().IsUnspecified(), p.from == p.to, p.from.IsLoopback():
+	case p.from.Is4():
+		source = unix.PktInfo4(&unix.Inet4Pktinfo{Spec_dst: p.from.As4()})
+	default:
+		source = unix.PktInfo6(&unix.Inet6Pktinfo{Addr: p.from.As16()})
+	}
+	send := func(oob []byte) error {
+		return unix.Sendmsg(fd, p.inner[8:], oob, socket.SockaddrOf(to), unix.MSG_DONTWAIT)
+	}
+	if send(source) != nil { // an error of the one before, or an address that is not of this machine
+		_ = send(nil)
+	}
+}

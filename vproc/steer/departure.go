@@ -1,0 +1,259 @@
+package steer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+// quietTime is how long a process may take to accept the connections that have begun.
+const quietTime = 500 * time.Millisecond
+
+// Departure is the files of one process that is to leave this node. End must be called. It is for one goroutine.
+type Departure struct {
+	s       *Steering
+	pidfd   int
+	sockets []*leaving
+	relays  []*relay // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
+}
+
+// leaving is a socket of IP.
+type leaving struct {
+	*socket.State
+	fd    int
+	inode uint64
+	flow  flow
+	guest *guest // nil: it is of this node
+	taken bool
+}
+
+// Depart begins one.
+func (s *Steering) Depart(pid int) (*Departure, error) {
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if err != nil {
+		return nil, fmt.Errorf("process %d: %w", pid, err)
+	}
+	return &Departure{s: s, pidfd: pidfd}, nil
+}
+
+// PID is that of the process that holds the files: this one.
+func (d *Departure) PID() int { return os.Getpid() }
+
+// Quiet is for a process that still runs. New connections to those of its descriptors that listen wait from now on,
+// and it gets the time to accept the others. What is wrong with them Take is going to say.
+func (d *Departure) Quiet(ctx context.Context, fds []int) {
+	for _, fd := range fds {
+		own, err := unix.PidfdGetfd(d.pidfd, fd, 0)
+		if err != nil {
+			continue
+		}
+		if listens, _ := unix.GetsockoptInt(own, unix.SOL_SOCKET, unix.SO_ACCEPTCONN); listens != 0 {
+			_, _ = d.hold(own)
+		}
+		_ = unix.Close(own)
+	}
+	ctx, cancel := context.WithTimeout(ctx, quietTime)
+	defer cancel()
+	for range retry.Until(ctx, time.Millisecond, 10*time.Millisecond) {
+		tables := map[*guest][]entry{}
+		if !slices.ContainsFunc(d.sockets, func(l *leaving) bool {
+			if tables[l.guest] == nil {
+				tables[l.guest], _ = l.guest.space().sockets(unix.IPPROTO_TCP)
+			}
+			return socket.Waiting(l.fd) > 0 || slices.ContainsFunc(tables[l.guest], func(e entry) bool {
+				return e.state == unix.BPF_TCP_SYN_RECV && e.Local.Port == l.flow.Local.Port
+			})
+		}) {
+			return
+		}
+	}
+}
+
+// space is the network namespace of g; nil is that of this node, for both.
+func (g *guest) space() *netns {
+	if g == nil {
+		return nil
+	}
+	return g.netns
+}
+
+// Take describes a descriptor of a process that stands still, for Arrival.Reopen: a socket of IP that no other process
+// has, or a pipe or a socket of unix(7) whose other end stays. alone says that no other process has this end.
+func (d *Departure) Take(fd int, alone bool) ([]byte, error) {
+	own, err := unix.PidfdGetfd(d.pidfd, fd, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = unix.Close(own) }()
+	f, ip := &File{}, own
+	if family, err := unix.GetsockoptInt(own, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || family == unix.AF_UNIX {
+		if f.Substitute, ip, err = d.relay(own, alone); err != nil {
+			return nil, err
+		}
+		defer func() { _ = unix.Close(ip) }()
+	}
+	l, err := d.hold(ip)
+	if err != nil {
+		return nil, err
+	}
+	if err := cmp.Or(l.Describe(l.fd), l.unrivalled()); err != nil {
+		return nil, err
+	}
+	l.taken, f.Socket, f.Owner = true, l.State, uint32(d.s.c.Node)
+	if l.guest != nil {
+		f.Owner = uint32(l.guest.owner)
+	}
+	return proto.Marshal(f)
+}
+
+// unrivalled fails if another listener takes some of the connections of this one: SO_REUSEPORT.
+func (l *leaving) unrivalled() error {
+	if !l.Listens || l.Option(unix.SOL_SOCKET, unix.SO_REUSEPORT) == 0 {
+		return nil
+	}
+	all, err := l.guest.space().sockets(unix.IPPROTO_TCP)
+	if len(slices.DeleteFunc(all, func(e entry) bool { return e.flow != l.flow })) > 1 {
+		return errors.New("another socket listens at the same address")
+	}
+	return err
+}
+
+// hold has the packets of a socket wait. It does not take the descriptor.
+func (d *Departure) hold(fd int) (*leaving, error) {
+	state, err := socket.Look(fd)
+	if err != nil {
+		return nil, err
+	}
+	l := &leaving{State: state, flow: flowOf(state)}
+	if l.inode, err = sys.Inode(fd); err != nil {
+		return nil, err
+	}
+	if state.Listens {
+		if i := slices.IndexFunc(d.sockets, func(o *leaving) bool { return o.inode == l.inode }); i >= 0 {
+			d.sockets[i].State = state
+			return d.sockets[i], nil
+		}
+	}
+	if !state.Reachable() {
+		return l, nil
+	}
+	if l.fd, err = dup(fd); err != nil {
+		return nil, err
+	}
+	if err := d.s.divert(l); err != nil {
+		_ = unix.Close(l.fd)
+		return nil, err
+	}
+	d.sockets = append(d.sockets, l)
+	switch {
+	case state.Listens:
+		err = socket.TurnAway(fd)
+	case !state.UDP():
+		err = socket.Deafen(fd)
+	}
+	return l, err
+}
+
+func dup(fd int) (int, error) { return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) }
+
+// divert finds out whose a socket is, and gives it a route or a mark.
+func (s *Steering) divert(l *leaving) error {
+	cookie, err := cookieOf(l.fd)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, g := range s.guests {
+		if g.cookie != cookie {
+			continue
+		}
+		if m := g.marks[l.flow]; m != nil && m.left.IsZero() {
+			return errors.New("it is being moved")
+		}
+		l.guest, g.marks[l.flow] = g, &mark{}
+		return nil
+	}
+	if err := s.openCapture(); err != nil {
+		return err
+	}
+	if ours, err := cookieOf(s.raw.four); err != nil || ours != cookie {
+		return cmp.Or(err, errors.New("it is of another network namespace"))
+	}
+	return s.park(l.flow, l.State)
+}
+
+// End tells whether the process has left. If not, all is as it was.
+func (d *Departure) End(left bool) {
+	s := d.s
+	_ = unix.Close(d.pidfd)
+	for _, r := range d.relays {
+		if left == (r.inode == 0) {
+			s.start(r)
+		} else {
+			s.end(r)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range d.sockets {
+		switch r := s.routes[l.flow]; {
+		case !left || !l.taken:
+			s.stay(l)
+		case l.guest != nil:
+			l.guest.release(l)
+		default:
+			r.moving, r.since = false, time.Now()
+			s.hold(l.flow, r, l.fd)
+		}
+	}
+	if s.raw != nil {
+		s.narrow()
+	}
+}
+
+// stay lets a socket go on here. The lock is held.
+func (s *Steering) stay(l *leaving) {
+	l.Wake(l.fd)
+	if g := l.guest; g != nil {
+		m := g.marks[l.flow]
+		delete(g.marks, l.flow)
+		g.flush(m)
+	} else {
+		r := s.routes[l.flow]
+		delete(s.routes, l.flow)
+		s.flush(r)
+	}
+	_ = unix.Close(l.fd)
+}
+
+// release gives the owner a socket back, and what that has not read. The lock is held.
+func (g *guest) release(l *leaving) {
+	m := g.marks[l.flow]
+	m.left = time.Now()
+	g.tunnel.sendFlows(frameRelease, []flow{l.flow})
+	if l.UDP() {
+		tellAddresses(l.fd)
+		for buffer := make([]byte, maxPacket); sys.Events(l.fd, unix.POLLIN)&unix.POLLIN != 0; {
+			p, err := datagramsOf(l.flow)(l.fd, buffer)
+			if errors.Is(err, unix.EAGAIN) {
+				break
+			} else if err == nil {
+				g.tunnel.send(frameReturn, p.all)
+			}
+		}
+	}
+	_ = unix.Close(l.fd)
+	g.flush(m)
+}

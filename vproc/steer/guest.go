@@ -1,0 +1,245 @@
+package steer
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"net"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/retry"
+)
+
+const (
+	// reportTime is how often an owner is told which of its sockets live here.
+	reportTime = time.Second
+	// connectTime is how often a tunnel is asked for, and the least time between two reports.
+	connectTime = 50 * time.Millisecond
+	// leftTime is for how long packets may still come for a socket that has left.
+	leftTime = 10 * time.Second
+	// idleTime is for how long the namespace of an owner is kept without a socket.
+	idleTime = time.Minute
+)
+
+// guest is all sockets of one owner that live here. Steering.mu guards what changes.
+type guest struct {
+	*netns
+	owner     id.Node
+	ctx       context.Context // ends when it is no more
+	urgent    chan struct{}   // of capacity 1: a report is wanted
+	connected chan struct{}   // closed when it has had a tunnel
+
+	tunnel   *tunnel
+	marks    map[flow]*mark // sockets that are not simply here
+	queued   int            // bytes in their queues
+	claimed  map[flow]bool  // since the last report but one: the table of the kernel may skip a socket
+	arrived  []entry        // since that table was read
+	lost     map[flow]bool  // connections that are being reset
+	orphaned bool           // the owner has left the cluster
+	moves    int            // that are under way
+	used     time.Time
+}
+
+// mark is the part that a socket has in a move.
+type mark struct {
+	arrives bool      // else it leaves
+	left    time.Time // zero: not yet
+	queue   [][]byte
+}
+
+// guestOf finds or makes the guests of an owner, for a move. The lock is held.
+func (s *Steering) guestOf(owner id.Node) (*guest, error) {
+	if g := s.guests[owner]; g != nil {
+		g.moves++
+		return g, nil
+	}
+	g := &guest{netns: &netns{calls: make(chan func())}, owner: owner, urgent: make(chan struct{}, 1), moves: 1,
+		connected: make(chan struct{}), marks: map[flow]*mark{}, claimed: map[flow]bool{}, lost: map[flow]bool{}}
+	s.c.Connect(owner)
+	made := make(chan error, 1)
+	s.wg.Go(func() { g.run(made) })
+	if err := <-made; err != nil {
+		return nil, fmt.Errorf("a network namespace for sockets of node %d: %w", owner, err)
+	}
+	var cancel context.CancelFunc
+	g.ctx, cancel = context.WithCancel(s.ctx)
+	s.guests[owner] = g
+	s.wg.Go(func() { reader(readWhole).each(g.tap, func(p packet) { s.takeFromSocket(g, p) }) })
+	s.wg.Go(func() {
+		s.keep(g)
+		cancel()
+		close(g.calls)
+	})
+	return g, nil
+}
+
+func (g *guest) hurry() { wake(g.urgent) }
+
+// keep reports until there has been nothing to report for long.
+func (s *Steering) keep(g *guest) {
+	for retry.Pause(g.ctx, connectTime) == nil {
+		s.mu.Lock()
+		connected := g.tunnel != nil || g.orphaned
+		s.mu.Unlock()
+		if !connected {
+			s.c.Connect(g.owner)
+		}
+		select {
+		case <-g.urgent:
+		case <-g.ctx.Done():
+		case <-time.After(reportTime):
+		}
+		if !s.report(g) {
+			return
+		}
+	}
+}
+
+// report tells the owner all, and reports whether there is a use for more reports.
+func (s *Steering) report(g *guest) bool {
+	s.mu.Lock()
+	g.arrived = nil
+	s.mu.Unlock()
+	all, err := g.sockets(unix.IPPROTO_TCP, unix.IPPROTO_UDP)
+	if err != nil {
+		s.c.Log.Warn("sockets of another node", "op", "steer", "peer", g.owner, "err", err)
+		return true
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	here := map[flow]bool{}
+	for _, e := range append(all, g.arrived...) {
+		if m := g.marks[e.flow]; e.state != unix.BPF_TCP_TIME_WAIT && (m == nil || !m.arrives && m.left.IsZero()) {
+			here[e.flow] = true
+		}
+	}
+	var claims, released []flow
+	for f := range g.claimed { // the port of a listener is wanted again at once
+		if !here[f] && f.connection() && g.marks[f] == nil {
+			claims = append(claims, f)
+		}
+	}
+	for f := range here {
+		claims = append(claims, f)
+	}
+	for f, m := range g.marks {
+		if m.left.IsZero() {
+			continue
+		}
+		if released = append(released, f); time.Since(m.left) > leftTime && (g.tunnel != nil || g.orphaned) {
+			delete(g.marks, f)
+		}
+	}
+	g.claimed, g.lost = here, map[flow]bool{}
+	g.tunnel.sendFlows(frameRelease, released)
+	g.tunnel.send(frameBegin, nil)
+	g.tunnel.sendFlows(frameClaim, claims)
+	g.tunnel.send(frameEnd, nil)
+	if g.orphaned {
+		g.reset(claims)
+	}
+	if len(claims)+len(g.marks)+g.moves > 0 {
+		g.used = time.Now()
+	} else if time.Since(g.used) > idleTime {
+		delete(s.guests, g.owner)
+		return false
+	}
+	return true
+}
+
+// reset ends connections that their owner has lost. A SYN has each tell the number that a reset needs: RFC 5961, 4.
+func (g *guest) reset(flows []flow) {
+	for _, f := range flows {
+		if f.connection() && g.marks[f] == nil {
+			g.lost[f] = true
+			g.send(signal(f, flagSyn|flagAck, 0))
+		}
+	}
+}
+
+func (s *Steering) takeFromSocket(g *guest, p packet) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch f := p.sender(); {
+	case g.lost[f] && p.flags()&flagAck != 0:
+		g.send(signal(f, flagReset, binary.BigEndian.Uint32(p.inner[8:])))
+	case g.marks[f] == nil || !g.marks[f].arrives:
+		g.tunnel.send(framePacket, p.all)
+	}
+}
+
+// markOf is that of the socket for which a packet is, or nil.
+func (g *guest) markOf(p packet) *mark {
+	if len(g.marks) == 0 || !p.unbound() {
+		return g.marks[p.receiver()]
+	}
+	for _, f := range p.receiver().bound() {
+		if m := g.marks[f]; m != nil {
+			return m
+		}
+	}
+	return nil
+}
+
+// deliver gives a packet to its socket, wherever that is. The lock is held.
+func (g *guest) deliver(p packet) {
+	switch m := g.markOf(p); {
+	case m == nil:
+		if p.unbound() {
+			delete(g.marks, p.receiver()) // a new connection may have the names of one that has left
+		}
+		g.send(p)
+	case !m.left.IsZero():
+		g.tunnel.send(frameReturn, p.all)
+	case g.queued < maxQueued:
+		m.queue, g.queued = append(m.queue, slices.Clone(p.all)), g.queued+len(p.all)
+	}
+}
+
+// flush delivers what has waited.
+func (g *guest) flush(m *mark) {
+	queue := m.queue
+	m.queue = nil
+	for _, b := range queue {
+		g.queued -= len(b)
+		p, _ := parse(b)
+		g.deliver(p)
+	}
+}
+
+// ServeOwner serves a tunnel that Config.Connect has asked for, until it ends.
+func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
+	t := newTunnel(conn)
+	s.mu.Lock()
+	g := s.guests[owner]
+	if g == nil || g.tunnel != nil {
+		s.mu.Unlock()
+		t.close()
+		return
+	}
+	g.tunnel, g.orphaned = t, false
+	select {
+	case <-g.connected:
+	default:
+		close(g.connected)
+	}
+	s.mu.Unlock()
+	g.hurry()
+	t.run(g.ctx, func(kind byte, data []byte) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if p, ok := parse(data); ok && kind == framePacket {
+			g.deliver(p)
+		} else if kind == frameUnknown {
+			g.reset(decodeFlows(data))
+		}
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g.tunnel = nil
+	g.hurry()
+}

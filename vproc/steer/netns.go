@@ -1,0 +1,138 @@
+package steer
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/bits"
+	"net"
+	"os"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+// fromTunnel is the mark of packets that sockets in a netns are to get. All others are theirs, and go to the owner.
+const fromTunnel = 1
+
+// netns is a network namespace in which all addresses are local. It lives as long as a socket in it.
+type netns struct {
+	emitter
+	tap    *os.File // has what its sockets send
+	cookie uint64
+	calls  chan func() // for a thread that is in it
+}
+
+// run makes it, tells made, and then makes calls until they are closed.
+func (n *netns) run(made chan<- error) {
+	_ = sys.OnThread(func() error {
+		n.emitter = emitter{-1, -1}
+		err := unix.Unshare(unix.CLONE_NEWNET)
+		for _, step := range []func() error{n.open, setRoutes, setRules} {
+			if err == nil {
+				err = step()
+			}
+		}
+		if made <- err; err == nil {
+			for f := range n.calls {
+				f()
+			}
+		}
+		n.emitter.close()
+		return n.tap.Close()
+	})
+}
+
+// do calls f in it; nil is that of this process.
+func (n *netns) do(f func() error) error {
+	if n == nil {
+		return f()
+	}
+	done := make(chan error, 1)
+	n.calls <- func() { done <- f() }
+	return <-done
+}
+
+func (n *netns) open() (err error) {
+	// The owner passes on no ICMP.
+	_ = os.WriteFile("/proc/sys/net/ipv4/tcp_mtu_probing", []byte("1"), 0)
+	if n.emitter, err = newEmitter(fromTunnel); err != nil {
+		return err
+	}
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC,
+		int(bits.ReverseBytes16(unix.ETH_P_ALL)))
+	if err != nil {
+		return err
+	}
+	n.tap = os.NewFile(uintptr(fd), "tap")
+	const markAt = 1<<32 - 0x1000 + 20 // SKF_AD_OFF + SKF_AD_MARK
+	n.cookie, err = cookieOf(fd)
+	return cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
+		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, maxQueued),
+		socket.Attach(fd, unix.SockFilter{Code: unix.BPF_LD | unix.BPF_ABS, K: markAt},
+			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: fromTunnel, Jf: 1},
+			unix.SockFilter{Code: unix.BPF_RET}, unix.SockFilter{Code: unix.BPF_RET, K: maxPacket}))
+}
+
+// cookieOf names the network namespace of a socket.
+func cookieOf(fd int) (uint64, error) {
+	return unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_NETNS_COOKIE)
+}
+
+func setRoutes() error {
+	const ethernet = 1500
+	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
+	if err := cmp.Or(netlink.LinkSetGSOMaxSegs(lo, 1), netlink.LinkSetUp(lo)); err != nil { // the owner cuts none
+		return fmt.Errorf("its loopback: %w", err)
+	}
+	for size, headers := range map[int]int{net.IPv4len: 40, net.IPv6len: 60} {
+		err := netlink.RouteAdd(&netlink.Route{LinkIndex: 1, Table: unix.RT_TABLE_LOCAL, Type: unix.RTN_LOCAL,
+			Scope: netlink.SCOPE_HOST, AdvMSS: ethernet - headers,
+			Dst: &net.IPNet{IP: make(net.IP, size), Mask: make(net.IPMask, size)}})
+		if err != nil && size == net.IPv4len { // a machine may do without IPv6
+			return fmt.Errorf("its route: %w", err)
+		}
+	}
+	return nil
+}
+
+// setRules keeps the packets of its sockets from its own kernel, which would answer for their peers.
+func setRules() error {
+	c := &nftables.Conn{}
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "ssi"})
+	chain := c.AddChain(&nftables.Chain{Table: table, Name: "in", Type: nftables.ChainTypeFilter,
+		Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityRaw})
+	c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(fromTunnel)},
+		&expr.Verdict{Kind: expr.VerdictDrop}}})
+	if err := c.Flush(); err != nil {
+		return fmt.Errorf("nf_tables: %w", err)
+	}
+	return nil
+}
+
+// sockets lists those of some protocols.
+func (n *netns) sockets(protocols ...uint8) (all []entry, err error) {
+	err = n.do(func() error {
+		for _, protocol := range protocols {
+			for _, version := range []string{"", "6"} {
+				name := map[uint8]string{unix.IPPROTO_TCP: "tcp", unix.IPPROTO_UDP: "udp"}[protocol]
+				text, err := os.ReadFile("/proc/thread-self/net/" + name + version)
+				if err != nil && (version == "" || !errors.Is(err, fs.ErrNotExist)) {
+					return err
+				}
+				all = append(all, parseTable(protocol, string(text))...)
+			}
+		}
+		return nil
+	})
+	return all, err
+}

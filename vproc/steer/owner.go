@@ -1,0 +1,291 @@
+package steer
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+const (
+	// maxRoutes is how many sockets of a node may live on others.
+	maxRoutes = 1 << 16
+	// parkTime is how long a socket may be on its way: until then it has a placeholder.
+	parkTime = 2 * time.Minute
+)
+
+// route is where the packets of a socket of this node go.
+type route struct {
+	node    id.Node   // 0: it is on its way, and they wait
+	since   time.Time // that was last said
+	moving  bool      // it is still here, or here again, and a move is going to say what becomes of it
+	learned bool      // a guest has accepted it, and no report has had it yet
+	v6only  bool
+	holder  *os.File // the placeholder; nil: that of its listener
+	queue   [][]byte
+}
+
+// The methods of this file want Steering.mu to be held, unless they are exported or say otherwise.
+
+// park has the packets of a socket of this node wait.
+func (s *Steering) park(f flow, state *socket.State) error {
+	if s.routes[f] != nil {
+		return errors.New("another socket has the same address, or is being moved")
+	}
+	if len(s.routes) >= maxRoutes {
+		return fmt.Errorf("%d sockets of this node live on others, which is the limit", maxRoutes)
+	}
+	if !f.udp() {
+		if err := s.raw.want(f.Local.Port); err != nil {
+			return err
+		}
+	}
+	s.routes[f] = &route{moving: true, v6only: state.Option(unix.SOL_IPV6, unix.IPV6_V6ONLY) != 0}
+	return nil
+}
+
+// openCapture is for the first socket that leaves.
+func (s *Steering) openCapture() (err error) {
+	if s.raw != nil {
+		return nil
+	}
+	if s.raw, err = newCapture(); err != nil {
+		return err
+	}
+	for i, read := range []reader{readWhole, readSegment} {
+		s.wg.Go(func() { read.each(s.raw.sockets[i], s.captured) })
+	}
+	s.wg.Go(func() {
+		for retry.Pause(s.ctx, parkTime/4) == nil {
+			s.mu.Lock()
+			s.drop(func(_ flow, r *route) bool { return r.node == 0 && time.Since(r.since) > parkTime })
+			s.mu.Unlock()
+		}
+	})
+	return nil
+}
+
+// captured takes the lock.
+func (s *Steering) captured(p packet) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.forward(p)
+}
+
+// routeOf finds the socket of a connection, or if bound is set one that is bound to its address.
+func (s *Steering) routeOf(f flow, bound bool) (flow, *route) {
+	if r := s.routes[f]; r != nil && !bound {
+		return f, r
+	}
+	for _, b := range f.bound() {
+		if r := s.routes[b]; bound && r != nil && !(r.v6only && f.Local.addr().Is4()) {
+			return b, r
+		}
+	}
+	return f, nil
+}
+
+// forward sends a packet to where its socket lives, and reports whether that is not here.
+func (s *Steering) forward(p packet) bool {
+	_, r := s.routeOf(p.receiver(), p.unbound())
+	switch {
+	case r == nil:
+		return false
+	case r.node != 0:
+		s.tunnels[r.node].send(framePacket, p.all)
+	case s.queued < maxQueued:
+		r.queue, s.queued = append(r.queue, slices.Clone(p.all)), s.queued+len(p.all)
+	}
+	return true
+}
+
+// flush passes on what has waited: to the node of the route, or if it is none any more to the kernel.
+func (s *Steering) flush(r *route) {
+	queue := r.queue
+	r.queue = nil
+	for _, b := range queue {
+		s.queued -= len(b)
+		if p, _ := parse(b); !s.forward(p) {
+			s.raw.send(p)
+		}
+	}
+}
+
+// emit sends a packet of a guest.
+func (s *Steering) emit(from id.Node, p packet) {
+	f := p.sender()
+	if f.udp() {
+		if bound, r := s.routeOf(f, true); r != nil && r.holder != nil {
+			_ = sys.Control(r.holder, func(fd int) error { sendDatagram(fd, bound, p); return nil })
+		}
+		return
+	}
+	if p.flags()&flagSyn != 0 {
+		s.claim(from, f, true)
+	}
+	if _, listener := s.routeOf(f, true); s.routes[f] != nil || listener != nil && p.flags()&flagReset != 0 {
+		s.raw.send(p)
+	}
+}
+
+// claim notes where a socket lives, and reports whether it is one of this node.
+func (s *Steering) claim(node id.Node, f flow, learned bool) bool {
+	r := s.routes[f]
+	if r == nil {
+		if _, listener := s.routeOf(f, true); listener == nil || !f.connection() || len(s.routes) >= maxRoutes {
+			return false
+		}
+		r = &route{}
+		s.routes[f] = r
+	}
+	r.node, r.since, r.learned = node, time.Now(), learned
+	s.flush(r)
+	return true
+}
+
+// hold makes a socket that has left its own placeholder, and takes the descriptor. That of a connection is replaced:
+// it would go on sending what it has, and give up some day.
+func (s *Steering) hold(f flow, r *route, fd int) {
+	if f.connection() {
+		_ = r.holder.Close() // if it has one
+		if err := socket.Replace(fd, f.Local.addrPort(), func() error { return r.place(f) }); err != nil {
+			s.c.Log.Warn("a connection that has moved has no placeholder", "op", "steer", "port", f.Local.Port,
+				"err", err)
+		}
+		_ = unix.Close(fd)
+		return
+	}
+	if !f.udp() {
+		_ = socket.Deafen(fd)
+		r.holder = os.NewFile(uintptr(fd), "placeholder")
+		return
+	}
+	tellAddresses(fd)
+	_ = unix.SetNonblock(fd, true)
+	holder := os.NewFile(uintptr(fd), "placeholder")
+	r.holder = holder
+	s.wg.Go(func() { datagramsOf(f).each(holder, s.takeDatagram) })
+}
+
+// place gives a connection a placeholder.
+func (r *route) place(f flow) error {
+	fd, err := socket.Placeholder(f.Local.addrPort(), f.Remote.addrPort())
+	if err == nil {
+		r.holder = os.NewFile(uintptr(fd), "placeholder")
+	}
+	return err
+}
+
+// takeDatagram takes the lock. The socket may have come home since it was read.
+func (s *Steering) takeDatagram(p packet) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.forward(p) {
+		s.raw.send(p)
+	}
+}
+
+// drop forgets routes. Connections that have relied on the placeholder of a listener get their own.
+func (s *Steering) drop(match func(flow, *route) bool) {
+	var gone []*route
+	for f, r := range s.routes {
+		if !r.moving && match(f, r) {
+			delete(s.routes, f)
+			gone = append(gone, r)
+		}
+	}
+	if len(gone) == 0 {
+		return
+	}
+	for f, r := range s.routes {
+		if r.holder != nil || r.moving || !f.connection() {
+			continue
+		}
+		if _, listener := s.routeOf(f, true); listener == nil {
+			_ = r.place(f) // else it is reset
+		}
+	}
+	for _, r := range gone {
+		for _, b := range r.queue {
+			s.queued -= len(b)
+		}
+		_ = r.holder.Close() // if it has one
+	}
+	s.narrow()
+}
+
+// narrow has no packets copied that no route wants.
+func (s *Steering) narrow() {
+	ports := map[uint16]bool{}
+	for f := range s.routes {
+		if !f.udp() {
+			ports[f.Local.Port] = true
+		}
+	}
+	if len(ports) != len(s.raw.ports) {
+		s.raw.ports = ports
+		_ = s.raw.filter() // else it has too many
+	}
+}
+
+// ServeGuests serves a tunnel from a node on which sockets of this one live, until it ends.
+func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
+	t := newTunnel(conn)
+	s.mu.Lock()
+	s.tunnels[node].close()
+	s.tunnels[node] = t
+	s.mu.Unlock()
+	var began time.Time
+	t.run(s.ctx, func(kind byte, data []byte) {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		switch kind {
+		case frameBegin:
+			began = time.Now()
+		case frameEnd:
+			s.drop(func(_ flow, r *route) bool {
+				return r.node == node && r.since.Before(began) && (!r.learned || time.Since(r.since) > 2*reportTime)
+			})
+			t.send(frameEnd, nil)
+		default:
+			s.takeFromGuests(node, t, kind, data)
+		}
+	})
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.tunnels[node] == t {
+		delete(s.tunnels, node)
+	}
+}
+
+func (s *Steering) takeFromGuests(node id.Node, t *tunnel, kind byte, data []byte) {
+	switch kind {
+	case framePacket, frameReturn:
+		if p, ok := parse(data); !ok || s.raw == nil {
+			return
+		} else if kind == framePacket {
+			s.emit(node, p)
+		} else if !s.forward(p) {
+			s.raw.send(p)
+		}
+	case frameClaim:
+		t.sendFlows(frameUnknown, slices.DeleteFunc(decodeFlows(data), func(f flow) bool {
+			return s.claim(node, f, false)
+		}))
+	case frameRelease:
+		for _, f := range decodeFlows(data) {
+			if r := s.routes[f]; r != nil && r.node == node {
+				r.node, r.since = 0, time.Now()
+			}
+		}
+	}
+}

@@ -1,0 +1,142 @@
+package steer
+
+import (
+	"encoding/binary"
+	"math/bits"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+)
+
+// Flags of a segment: RFC 9293.
+const flagSyn, flagReset, flagAck = 0x02, 0x04, 0x10
+
+// maxPacket is the bytes of the largest one.
+const maxPacket = 40 + 1<<16
+
+// packet is one of IP with a whole segment of TCP or datagram of UDP.
+type packet struct {
+	all, inner []byte // with the header of IP, and without
+	protocol   uint8
+	from, to   netip.Addr
+}
+
+// parse takes a packet apart, and reports whether it is such.
+func parse(b []byte) (p packet, ok bool) {
+	const fragment = 0x3fff
+	switch p.all = b; {
+	case len(b) >= 20 && b[0]>>4 == 4 && b[0]&15 >= 5 && int(b[0]&15)*4 <= len(b) &&
+		binary.BigEndian.Uint16(b[6:])&fragment == 0:
+		p.protocol, p.inner = b[9], b[b[0]&15*4:]
+		p.from, p.to = netip.AddrFrom4([4]byte(b[12:])), netip.AddrFrom4([4]byte(b[16:]))
+	case len(b) >= 40 && b[0]>>4 == 6:
+		p.protocol, p.inner = b[6], b[40:]
+		p.from, p.to = netip.AddrFrom16([16]byte(b[8:])), netip.AddrFrom16([16]byte(b[24:]))
+	}
+	return p, !p.from.Is4In6() && !p.to.Is4In6() &&
+		(p.protocol == unix.IPPROTO_TCP && len(p.inner) >= 20 || p.protocol == unix.IPPROTO_UDP && len(p.inner) >= 8)
+}
+
+// wrap makes a packet of a segment or a datagram. The kernel completes a header of IPv4: raw(7).
+func wrap(protocol uint8, from, to netip.Addr, inner []byte) packet {
+	const hops = 64
+	var b []byte
+	if from.Is4() {
+		b = binary.BigEndian.AppendUint16([]byte{0x45, 0}, uint16(20+len(inner)))
+		b = append(b, 0, 0, 0, 0, hops, protocol, 0, 0)
+	} else {
+		b = append(binary.BigEndian.AppendUint16([]byte{0x60, 0, 0, 0}, uint16(len(inner))), protocol, hops)
+	}
+	b = append(append(append(b, from.AsSlice()...), to.AsSlice()...), inner...)
+	return packet{b, b[len(b)-len(inner):], protocol, from, to}
+}
+
+// datagram makes a packet of UDP.
+func datagram(from, to netip.AddrPort, data []byte) packet {
+	head, _ := binary.Append(nil, binary.BigEndian, [4]uint16{from.Port(), to.Port(), uint16(8 + len(data))})
+	p := wrap(unix.IPPROTO_UDP, from.Addr(), to.Addr(), append(head, data...))
+	p.setChecksum()
+	return p
+}
+
+// signal makes a segment without data for the socket of a flow.
+func signal(f flow, flags uint8, sequence uint32) packet {
+	inner, _ := binary.Append(nil, binary.BigEndian, struct {
+		From, To      uint16
+		Sequence, _   uint32
+		Length, Flags uint8
+		_             [6]byte
+	}{From: f.Remote.Port, To: f.Local.Port, Sequence: sequence, Length: 5 << 4, Flags: flags})
+	p := wrap(unix.IPPROTO_TCP, f.Remote.addr(), f.Local.addr(), inner)
+	p.setChecksum()
+	return p
+}
+
+// receiver is the flow of the socket that gets it, as if that were a connection.
+func (p packet) receiver() flow {
+	return flow{p.protocol, endpoint{p.to.As16(), binary.BigEndian.Uint16(p.inner[2:])},
+		endpoint{p.from.As16(), binary.BigEndian.Uint16(p.inner)}}
+}
+
+// sender is the same of the one that has sent it.
+func (p packet) sender() flow {
+	f := p.receiver()
+	return flow{f.Protocol, f.Remote, f.Local}
+}
+
+// flags is those of TCP.
+func (p packet) flags() uint8 {
+	if p.protocol != unix.IPPROTO_TCP {
+		return 0
+	}
+	return p.inner[13]
+}
+
+// unbound reports whether it is for a socket without a connection.
+func (p packet) unbound() bool {
+	return p.protocol == unix.IPPROTO_UDP || p.flags()&(flagSyn|flagAck) == flagSyn
+}
+
+func (p packet) checksum() []byte {
+	if p.protocol == unix.IPPROTO_UDP {
+		return p.inner[6:8]
+	}
+	return p.inner[16:18]
+}
+
+// pseudo is the sum of its pseudo-header.
+func (p packet) pseudo() uint16 {
+	return sum(p.to.AsSlice(), uint64(sum(p.from.AsSlice(), uint64(p.protocol)+uint64(len(p.inner)))))
+}
+
+func (p packet) setChecksum() {
+	clear(p.checksum())
+	s := ^sum(p.inner, uint64(p.pseudo()))
+	if s == 0 && p.protocol == unix.IPPROTO_UDP { // which would mean none
+		s = 0xffff
+	}
+	binary.BigEndian.PutUint16(p.checksum(), s)
+}
+
+// finish computes the checksum where the kernel has left that to a device, or has had it checked by one
+// (CHECKSUM_PARTIAL). Any other stays, right or wrong.
+func (p packet) finish() {
+	if binary.BigEndian.Uint16(p.checksum()) == p.pseudo() {
+		p.setChecksum()
+	}
+}
+
+// sum adds words in ones' complement: RFC 1071.
+func sum(b []byte, s uint64) uint16 {
+	var carry uint64
+	for ; len(b) >= 8; b = b[8:] {
+		s, carry = bits.Add64(s, binary.BigEndian.Uint64(b), carry)
+	}
+	var rest [8]byte
+	copy(rest[:], b)
+	s, carry = bits.Add64(s, binary.BigEndian.Uint64(rest[:]), carry)
+	for s = s>>32 + s&0xffffffff + carry; s > 0xffff; {
+		s = s>>16 + s&0xffff
+	}
+	return uint16(s)
+}

@@ -1,0 +1,268 @@
+package steer
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+const (
+	// maxRelays is how many a node has; each takes a thread.
+	maxRelays = 1024
+	// maxMessage is the bytes of the longest one that a relay carries.
+	maxMessage = 256 << 10
+)
+
+// relay copies between a pipe or a socket of unix(7) and a connection. While it is halted its fields say all.
+type relay struct {
+	near, far int
+	kind      int       // of the near socket; 0: it is a pipe
+	in, out   direction // toward the near end, and away from it
+	inode     uint64    // of its substitute; 0: the near end is the real file
+	file      uint64    // of what a Departure has taken it for
+	shared    bool      // other processes have the near end, too
+	buffer    []byte
+	failure   error
+
+	alarm  int       // an eventfd that halts it
+	halted chan bool // says whether it has, or has ended before; nil: it does not run. Guarded by Steering.mu
+}
+
+type direction struct {
+	pending []byte // read, and not written
+	ended   bool   // nothing more is to be read
+	over    bool   // nor to be written
+}
+
+// newRelay takes the descriptors, whatever the error is.
+func newRelay(near, far, kind int, in, out bool) (r *relay, err error) {
+	r = &relay{near: near, far: far, kind: kind, in: direction{ended: !in, over: !in},
+		out: direction{ended: !out, over: !out}, buffer: make([]byte, 64<<10)}
+	if r.messages() {
+		r.buffer = make([]byte, maxMessage)
+	}
+	r.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	return r, err
+}
+
+func (r *relay) messages() bool { return r.kind == unix.SOCK_DGRAM || r.kind == unix.SOCK_SEQPACKET }
+
+func (r *relay) close() { _, _, _ = unix.Close(r.near), unix.Close(r.far), unix.Close(r.alarm) }
+
+func (r *relay) interrupt() { _, _ = unix.Write(r.alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
+
+// admit counts a new one.
+func (s *Steering) admit(r *relay) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.relays) >= maxRelays {
+		return fmt.Errorf("node %d relays %d pipes and sockets, which is the limit", s.c.Node, maxRelays)
+	}
+	s.relays[r] = true
+	return nil
+}
+
+// end is for one that does not run.
+func (s *Steering) end(r *relay) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.relays, r)
+	r.close()
+}
+
+func (s *Steering) start(r *relay) {
+	halted := make(chan bool, 1)
+	s.mu.Lock()
+	r.halted = halted
+	s.mu.Unlock()
+	s.wg.Go(func() {
+		goesOn := r.run() && s.ctx.Err() == nil
+		if r.failure != nil {
+			s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", r.failure)
+		}
+		if !goesOn {
+			s.end(r)
+		}
+		halted <- goesOn
+	})
+}
+
+// halt halts the relay of a substitute, if it has one and that is wanted.
+func (s *Steering) halt(inode uint64, wanted bool) *relay {
+	s.mu.Lock()
+	for r := range s.relays {
+		if halted := r.halted; r.inode == inode && halted != nil && wanted {
+			r.halted = nil
+			r.interrupt()
+			s.mu.Unlock()
+			if <-halted {
+				return r
+			}
+			return nil
+		}
+	}
+	s.mu.Unlock()
+	return nil
+}
+
+// run copies until it is interrupted, which it reports, or all is over.
+func (r *relay) run() bool {
+	for r.failure == nil && (!r.in.over || !r.out.over) {
+		files := r.interest()
+		if _, err := unix.Poll(files, -1); err != nil {
+			continue
+		}
+		if files[2].Revents != 0 {
+			_, _ = unix.Read(r.alarm, r.buffer[:8])
+			return true
+		}
+		if _, whole := r.next(); !whole {
+			r.readFar()
+		}
+		r.writeNear()
+		if len(r.out.pending) == 0 {
+			r.readNear()
+		}
+		r.writeFar()
+		r.settle(files[0].Revents, files[1].Revents)
+	}
+	return false
+}
+
+// interest is what it waits for. An end that nothing is to be written to has nothing to say by a hang-up.
+func (r *relay) interest() []unix.PollFd {
+	near, far := unix.PollFd{Fd: int32(r.near)}, unix.PollFd{Fd: int32(r.far)}
+	if _, whole := r.next(); whole || r.in.ended && !r.in.over {
+		near.Events = unix.POLLOUT
+	} else if !r.in.over {
+		far.Events = unix.POLLIN
+	}
+	if len(r.out.pending) > 0 || r.out.ended && !r.out.over {
+		far.Events |= unix.POLLOUT
+	} else if !r.out.over {
+		near.Events |= unix.POLLIN
+	}
+	if r.kind == 0 && !r.out.over { // nothing comes back but the news that the reader has gone
+		far.Events |= unix.POLLRDHUP
+	}
+	if near.Events == 0 && r.in.over {
+		near.Fd = -1
+	}
+	if far.Events == 0 && r.out.over {
+		far.Fd = -1
+	}
+	return []unix.PollFd{near, far, {Fd: int32(r.alarm), Events: unix.POLLIN}}
+}
+
+// settle passes on the end of each direction, either way.
+func (r *relay) settle(near, far int16) {
+	const gone = unix.POLLHUP | unix.POLLERR
+	_, whole := r.next()
+	if !r.in.over && (near&gone != 0 || r.in.ended && !whole) {
+		if r.in = (direction{ended: true, over: true}); r.kind == unix.SOCK_DGRAM { // which has no half
+			r.out = r.in
+		}
+		r.shut(unix.SHUT_WR)
+	}
+	if !r.out.over && (far&(gone|unix.POLLRDHUP) != 0 || r.out.ended && len(r.out.pending) == 0) {
+		r.out = direction{ended: true, over: true}
+		_ = unix.Shutdown(r.far, unix.SHUT_WR)
+		r.shut(unix.SHUT_RD)
+	}
+}
+
+// shut shuts a socket down, unless other processes may have it: the last who closes it does that.
+func (r *relay) shut(how int) {
+	if r.kind != 0 && !r.shared {
+		_ = unix.Shutdown(r.near, how)
+	}
+}
+
+// next is what is to be written to the near end, if it is all there.
+func (r *relay) next() (piece []byte, whole bool) {
+	b := r.in.pending
+	if !r.messages() || len(b) < 4 {
+		return b, len(b) > 0 && !r.messages()
+	}
+	n := int(binary.BigEndian.Uint32(b))
+	return b[4:min(4+n, len(b))], 4+n <= len(b)
+}
+
+// Those that follow make one call, and report whether it has moved something.
+
+func (r *relay) readFar() bool {
+	if r.in.ended {
+		return false
+	}
+	n, _, err := unix.Recvfrom(r.far, r.buffer, unix.MSG_DONTWAIT)
+	if n > 0 {
+		r.in.pending = append(r.in.pending, r.buffer[:n]...)
+	}
+	r.in.ended = n <= 0 && !errors.Is(err, unix.EAGAIN)
+	return n > 0
+}
+
+func (r *relay) writeNear() bool {
+	piece, whole := r.next()
+	if !whole {
+		return false
+	}
+	var n int
+	var err error
+	if r.kind == 0 {
+		n, err = unix.Write(r.near, piece)
+	} else {
+		n, err = unix.SendmsgN(r.near, piece, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+	}
+	switch {
+	case errors.Is(err, unix.EAGAIN):
+	case err != nil:
+		r.in = direction{ended: true}
+	case r.messages():
+		r.in.pending = r.in.pending[4+n:]
+	default:
+		r.in.pending = r.in.pending[n:]
+	}
+	return err == nil
+}
+
+func (r *relay) readNear() bool {
+	if r.out.ended {
+		return false
+	}
+	var n, flags int
+	var err error
+	if r.kind == 0 {
+		n, err = unix.Read(r.near, r.buffer)
+	} else {
+		n, _, flags, _, err = unix.Recvmsg(r.near, r.buffer, nil, unix.MSG_DONTWAIT)
+	}
+	switch {
+	case errors.Is(err, unix.EAGAIN):
+		return false
+	case flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0:
+		r.failure = fmt.Errorf("a descriptor was sent through it, or a message of more than %d bytes", maxMessage)
+		fallthrough
+	case err != nil, n == 0 && (!r.messages() || sys.Events(r.near, unix.POLLRDHUP) != 0):
+		r.out.ended = true
+		return false
+	}
+	r.out.pending = r.frame(r.out.pending, r.buffer[:n])
+	return true
+}
+
+func (r *relay) writeFar() {
+	if len(r.out.pending) == 0 {
+		return
+	}
+	n, err := unix.SendmsgN(r.far, r.out.pending, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+	if err == nil {
+		r.out.pending = r.out.pending[n:]
+	} else if !errors.Is(err, unix.EAGAIN) {
+		r.out = direction{ended: true}
+	}
+}

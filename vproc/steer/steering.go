@@ -1,0 +1,79 @@
+package steer
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+
+	"ssi/internal/id"
+)
+
+// Config is what a Steering works with.
+type Config struct {
+	Node id.Node
+	// Connect asks for a tunnel to an owner, which is to be given to ServeOwner here and to ServeGuests there. It must
+	// not block, and is called again as long as there is none.
+	Connect func(owner id.Node)
+	Log     *slog.Logger
+}
+
+// Steering is that of one node, as an owner and as the host of guests. It opens nothing before the first move.
+type Steering struct {
+	c      Config
+	ctx    context.Context // ends with Close
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+
+	mu      sync.Mutex
+	raw     *capture // nil: not yet
+	routes  map[flow]*route
+	queued  int                 // bytes in their queues
+	tunnels map[id.Node]*tunnel // to where their sockets live
+	guests  map[id.Node]*guest  // by their owners
+	relays  map[*relay]bool
+}
+
+// New makes a Steering. The caller must close it.
+func New(c Config) *Steering {
+	s := &Steering{c: c, routes: map[flow]*route{}, tunnels: map[id.Node]*tunnel{}, guests: map[id.Node]*guest{},
+		relays: map[*relay]bool{}}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	return s
+}
+
+// NodeDown tells that a node has left the cluster: sockets that lived there are gone, and connections that it owned
+// are reset.
+func (s *Steering) NodeDown(n id.Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.drop(func(_ flow, r *route) bool { return r.node == n })
+	if g := s.guests[n]; g != nil {
+		g.orphaned = true
+		g.hurry()
+	}
+}
+
+// Ended tells that a process has ended, whose ports may be wanted again at once.
+func (s *Steering) Ended() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, g := range s.guests {
+		g.hurry()
+	}
+}
+
+// HangUp ends the tunnels for good.
+func (s *Steering) HangUp() { s.cancel() }
+
+// Close ends all that was kept alive, and waits. No move may be under way.
+func (s *Steering) Close() {
+	s.cancel()
+	s.mu.Lock()
+	s.drop(func(flow, *route) bool { return true })
+	for r := range s.relays {
+		r.interrupt()
+	}
+	s.raw.close()
+	s.mu.Unlock()
+	s.wg.Wait()
+}

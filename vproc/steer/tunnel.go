@@ -1,0 +1,128 @@
+package steer
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"ssi/internal/resume"
+	"ssi/internal/wire"
+)
+
+// The frames of a tunnel, which are those of package resume. All but the first two and the last have flows.
+const (
+	framePacket  = iota + 1
+	frameReturn  // to the owner: a packet for a socket that has left
+	frameClaim   // to the owner: these live here
+	frameRelease // to the owner: these are on their way to another node
+	frameUnknown // to a guest: the owner has lost these
+	frameBegin   // to the owner: claims follow of all that live here
+	frameEnd     // to the owner: that were all
+)
+
+const (
+	// maxQueued is how many bytes of packets wait, for a tunnel or for the end of a move. More are dropped.
+	maxQueued = 16 << 20
+	// silentTime is how long a tunnel may take nothing, or bring nothing: each report is answered.
+	silentTime = 15 * time.Second
+)
+
+// tunnel is a connection between an owner and a node with its guests. nil is one that drops all.
+type tunnel struct {
+	conn net.Conn
+	more chan struct{} // of capacity 1: there is something in the queue
+
+	mu    sync.Mutex
+	queue []byte
+}
+
+func newTunnel(conn net.Conn) *tunnel { return &tunnel{conn: conn, more: make(chan struct{}, 1)} }
+
+// send never blocks.
+func (t *tunnel) send(kind byte, data []byte) {
+	if t == nil {
+		return
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if len(t.queue) > maxQueued && kind <= frameReturn {
+		return
+	}
+	var head [resume.HeadSize]byte
+	resume.PutHead(head[:], kind, len(data))
+	t.queue = append(append(t.queue, head[:]...), data...)
+	wake(t.more)
+}
+
+func (t *tunnel) sendFlows(kind byte, flows []flow) {
+	for some := range slices.Chunk(flows, resume.MaxData/binary.Size(flow{})) {
+		t.send(kind, wire.Append(nil, some))
+	}
+}
+
+func decodeFlows(data []byte) []flow {
+	flows := make([]flow, len(data)/binary.Size(flow{}))
+	if !wire.Decode(data, flows) {
+		return nil
+	}
+	return flows
+}
+
+// run gives take each frame, whose data are valid meanwhile, until the connection or ctx ends.
+func (t *tunnel) run(ctx context.Context, take func(kind byte, data []byte)) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	context.AfterFunc(ctx, t.close)
+	wg.Go(func() {
+		defer cancel()
+		t.write(ctx)
+	})
+	buffered := bufio.NewReaderSize(t.conn, 2*resume.MaxData)
+	for in := (resume.Reader{R: buffered}); ; {
+		if buffered.Buffered() == 0 {
+			_ = t.conn.SetReadDeadline(time.Now().Add(silentTime))
+		}
+		f, err := in.Next()
+		if err != nil {
+			return
+		}
+		take(f[0], f[resume.HeadSize:])
+	}
+}
+
+func (t *tunnel) write(ctx context.Context) {
+	for b := []byte(nil); ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-t.more:
+		}
+		t.mu.Lock()
+		b, t.queue = t.queue, b[:0]
+		t.mu.Unlock()
+		_ = t.conn.SetWriteDeadline(time.Now().Add(silentTime))
+		if _, err := t.conn.Write(b); err != nil {
+			return
+		}
+	}
+}
+
+func (t *tunnel) close() {
+	if t != nil {
+		_ = t.conn.Close()
+	}
+}
+
+// wake tells who waits for c, of capacity 1, that there is something to look at.
+func wake(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}
