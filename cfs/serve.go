@@ -37,6 +37,9 @@ func (r *Root) serve(ctx context.Context) error {
 	if err := r.View(ctx, func() error { return settleOnce(r.Cluster.Self(), r.LocalFiles) }); err != nil {
 		return fmt.Errorf("this node's own files: %w", err)
 	}
+	if err := checkGenerations("/"); err != nil {
+		r.Log.Warn("the shared root", "op", "root", "err", err)
+	}
 	mounts, err := r.openMounts(ctx)
 	if err != nil {
 		return err

@@ -151,7 +151,9 @@ func DebianDisk(t testing.TB, k Kernel, more string, change func(root string) er
 	if err := vm.CreateDisk(disk, size); err != nil {
 		t.Fatal(err)
 	}
-	run("mke2fs", "-q", "-F", "-t", "ext4", "-L", "ssi-root", "-d", root, disk)
+	run("mke2fs", "-q", "-F", "-t", "ext4", "-O", "^metadata_csum,uninit_bg", "-L", "ssi-root", "-d", root, disk)
+	// Files get generation numbers, as a kernel would have given them: see "What NFS does not do" in docs/root.md.
+	run("sh", "-ec", `seq -f 'sif <%.0f> generation 1' 11 $(($(find "$0" | wc -l) + 11)) | debugfs -wf - "$1"`, root, disk)
 	if err := os.RemoveAll(root); err != nil {
 		t.Fatal(fmt.Errorf("remove the unpacked root: %w", err))
 	}
