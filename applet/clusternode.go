@@ -150,15 +150,19 @@ again. Only root may do it.`,
 }
 
 func newShutdown(env *Env) *cobra.Command {
-	var halt, reboot, cancel bool
+	var halt, reboot, cancel, empty bool
 	var node string
 	cmd := &cobra.Command{
-		Use: "clusternode_shutdown -h|-r|-c [-N NODE] [WHEN [MESSAGE…]]",
+		Use: "clusternode_shutdown -h|-r|-c [-N NODE] [--drain] [WHEN [MESSAGE…]]",
 		Long: `clusternode_shutdown lets a node, or this one, leave the cluster in order and
 then powers it off (-h) or reboots it (-r). WHEN is now (the default), +MINUTES
 or HH:MM by the clock of this node. Until then the node is in SHUTDOWN: it takes
 no new work. MESSAGE goes to the history as the cause. -c cancels a shutdown that
 waits for its time. Only root may do it.
+
+--drain first moves the processes of the node to others, group by group, and says
+which stay and why. What they had of this node ends with it: its terminals, and
+connections to its addresses.
 
 -h is the halt of shutdown(8) here; --help shows this text.`,
 		Example: `  clusternode_shutdown -r -N 2 now
@@ -184,6 +188,11 @@ waits for its time. Only root may do it.
 			if params.Node, err = optionalNode(cmd.Context(), env, node); err != nil {
 				return err
 			}
+			if empty {
+				if err := drain(cmd.Context(), env, params.Node); err != nil {
+					return fmt.Errorf("the node is not drained, and stays: %w", err)
+				}
+			}
 			res, err := Call[api.ShutdownReply](cmd.Context(), env, api.MethodClusterShutdown, params)
 			if err != nil {
 				return err
@@ -206,7 +215,9 @@ waits for its time. Only root may do it.
 	f.BoolVarP(&reboot, "reboot", "r", false, "reboot the node")
 	f.BoolVarP(&cancel, "cancel", "c", false, "cancel a shutdown that waits for its time")
 	f.StringVarP(&node, "node", "N", "", "the `NODE` (default: this one)")
+	f.BoolVar(&empty, "drain", false, "move its processes to other nodes first")
 	f.Bool("help", false, "help for clusternode_shutdown")
+	exclusive(cmd, "drain", "cancel")
 	exclusive(cmd, "halt", "reboot", "cancel")
 	_ = cmd.RegisterFlagCompletionFunc("node", completeNodes(env, false))
 	return Manual(cmd, ExitPlain, "clusternode_setstate(1)", "cluster(1)")

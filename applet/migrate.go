@@ -2,12 +2,14 @@ package applet
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -21,17 +23,20 @@ import (
 )
 
 func newMigrate(env *Env) *cobra.Command {
-	var dryRun bool
+	var dryRun, groups bool
 	cmd := &cobra.Command{
-		Use: "migrate NODE|best PID…",
+		Use: "migrate [-g] NODE|best PID…",
 		Long: `migrate moves running processes to a node. They keep their PID, memory, threads,
-open files and terminal, and their parents wait for them as before. What cannot
-move is refused with the reason, and goes on where it is: so far a process with
-children, sockets or locks.
+open files, connections and terminal, and parents wait for their children as
+before. What cannot move is refused with the reason, and goes on where it is.
+
+With -g the numbers are those of process groups. None of a group moves unless all
+could; then they move one after the other.
 
 The owner of a process and root may move it, unless it is pinned: it ignores
 SIGMIGRATE, which is SIGSTKFLT.`,
 		Example: `  migrate 2 $!
+  migrate -g 3 $(jobs -p %1)
   migrate --dry-run best 33102 33107`,
 		Args: Args(2, -1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -39,24 +44,29 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 			if err != nil {
 				return Usagef("%v", err)
 			}
-			moves := []api.Migration{}
+			move := migrateOne
+			if groups {
+				move = migrateGroup
+			}
+			moves, failures := []api.Migration{}, []string(nil)
 			for _, pid := range pids {
-				m, err := migrate(cmd.Context(), env, args[0], api.MigrateProcess{PID: pid, DryRun: dryRun})
+				req := api.MigrateProcess{PID: pid, DryRun: dryRun}
+				if req.To, err = runNode(cmd.Context(), env, args[0]); err == nil {
+					var made []api.Migration
+					made, err = move(cmd.Context(), env, req)
+					moves = append(moves, made...)
+				}
 				if _, wrong := errors.AsType[*UsageError](err); wrong {
 					return err
 				} else if err != nil {
-					fmt.Fprintln(env.Stderr, "migrate:", err)
-					continue
+					failures = append(failures, err.Error())
 				}
-				moves = append(moves, m)
 			}
-			if err := output(cmd, env, moves, func(w io.Writer) { printMoves(w, moves, dryRun) }); err != nil ||
-				len(moves) == len(pids) {
-				return err
-			}
-			return StatusError(1)
+			return cmp.Or(output(cmd, env, moves, func(w io.Writer) { printMoves(w, moves, dryRun) }),
+				complain(env, "migrate", failures))
 		},
 	}
+	cmd.Flags().BoolVarP(&groups, "group", "g", false, "move process groups")
 	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false,
 		"say whether they could move and what would be sent; move nothing")
 	cmd.Flags().Bool("json", false, "print JSON")
@@ -65,11 +75,73 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 		"onnode(1)", "where_pid(1)", "ssi-checkpoint(1)")
 }
 
-// migrate has the node that runs a process move it.
-func migrate(ctx context.Context, env *Env, to string, req api.MigrateProcess) (m api.Migration, err error) {
-	if req.To, err = runNode(ctx, env, to); err != nil {
-		return m, err
+func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
+	m, err := migrate(ctx, env, req)
+	if err != nil {
+		return nil, err
 	}
+	return []api.Migration{m}, nil
+}
+
+// migrateGroup moves the process group that req.PID names.
+func migrateGroup(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
+	l, err := listProcesses(ctx, env, api.ListProcesses{})
+	if err != nil {
+		return nil, err
+	}
+	members := slices.DeleteFunc(l.Processes, func(p api.Process) bool { return p.PGID != req.PID || !movable(p) })
+	if len(members) == 0 {
+		return nil, fmt.Errorf("there is no process group %d", req.PID)
+	}
+	return migrateAll(ctx, env, members, req)
+}
+
+// movable reports whether a process is worth a try.
+func movable(p api.Process) bool {
+	return p.PID.Home() != 0 && p.State != "Z" && int(p.PID) != os.Getpid()
+}
+
+// migrateAll moves processes that belong together, if each could. Children go first: a parent can follow them. Those
+// that end meanwhile are passed over.
+func migrateAll(ctx context.Context, env *Env, all []api.Process, req api.MigrateProcess) ([]api.Migration, error) {
+	parents := map[id.PID]id.PID{}
+	for _, p := range all {
+		parents[p.PID] = p.PPID
+	}
+	depth := func(pid id.PID) (n int) {
+		for ; pid != 0 && n <= len(all); n++ {
+			pid = parents[pid]
+		}
+		return n
+	}
+	slices.SortStableFunc(all, func(a, b api.Process) int { return depth(b.PID) - depth(a.PID) })
+	for dryRun := true; ; dryRun = false {
+		var moves []api.Migration
+		for _, p := range all {
+			m, err := migrate(ctx, env, api.MigrateProcess{PID: p.PID, To: req.To, DryRun: dryRun})
+			switch {
+			case err == nil:
+				moves = append(moves, m)
+			case hasEnded(ctx, env, p.PID):
+			case dryRun:
+				return nil, err
+			default:
+				return moves, err
+			}
+		}
+		if dryRun == req.DryRun {
+			return moves, nil
+		}
+	}
+}
+
+func hasEnded(ctx context.Context, env *Env, pid id.PID) bool {
+	l, err := listProcesses(ctx, env, api.ListProcesses{PIDs: []id.PID{pid}})
+	return err == nil && len(l.Errors) == 0 && !slices.ContainsFunc(l.Processes, movable)
+}
+
+// migrate has the node that runs a process move it.
+func migrate(ctx context.Context, env *Env, req api.MigrateProcess) (m api.Migration, err error) {
 	place, err := Call[api.ProcessPlace](ctx, env, api.ProcessWhere, api.WhereProcess{PID: req.PID})
 	if err != nil {
 		return m, err

@@ -28,7 +28,7 @@ const (
 // shutdown ends everything: the users' processes while all roles still serve them, then
 // the node role, which leaves the cluster, and the others.
 func (d *initd) shutdown() {
-	if d.machine || d.inWorld {
+	if d.isInit || d.inWorld { // else this is a service, and the machine goes on
 		if err := os.WriteFile(keeper.EndMark, nil, 0o644); err != nil {
 			d.log.Warn("shared disks stay mounted", "op", "shutdown", "err", err)
 		}

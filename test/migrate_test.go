@@ -125,7 +125,6 @@ func (c *cluster) refusals(dir string) {
 		`os.mkdir("only"); os.chdir("only")`:                                               `node 2: enter its working directory /tmp/only`,
 		`f = open(data, "r+"); os.lockf(3, 1, 0)`:                                          `descriptor 3 has a lock`,
 		`f = open(data, "r+"); m = mmap.mmap(3, 0)`:                                        `mapped to write`,
-		`os.fork() or os._exit(0)`:                                                         `it has children`,
 		`os.chroot("/usr")`:                                                                `chroot`,
 		`ctypes.CDLL(None).unshare(0x40000000)`:                                            `net namespace`,
 		`m = mmap.mmap(-1, 9); twin()`:                                                     `its memory .*: process \d+ has it, too`,

@@ -1,10 +1,13 @@
 package proc
 
 import (
+	"bytes"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+
+	"golang.org/x/sys/unix"
 )
 
 // Relatives is where a process of this node stands: fields 3 to 6 of proc_pid_stat(5).
@@ -20,6 +23,18 @@ func RelativesOf(pid int32) (r Relatives, ok bool) {
 		return r, false
 	}
 	return parseRelatives(string(b))
+}
+
+// Zombie is how a process has ended, if it has and nobody has waited for it. Only who may trace it is told that.
+func Zombie(pid int32) (ws unix.WaitStatus, is bool) {
+	const threadsAt, statusAt = 20 - 3, 52 - 3 // proc_pid_stat(5)
+	b, _ := File(int(pid), "stat")
+	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
+	if len(f) <= statusAt || f[0] != "Z" || f[threadsAt] != "1" {
+		return 0, false
+	}
+	status, err := strconv.ParseUint(f[statusAt], 10, 32)
+	return unix.WaitStatus(status), err == nil
 }
 
 // parseRelatives reads a stat. The name, which may hold anything, ends with the last parenthesis.

@@ -51,6 +51,8 @@ type Process struct {
 	Settings      map[int32]uint64       `protobuf:"bytes,21,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by the option of prctl(2) that sets them
 	Barriers      uint64                 `protobuf:"varint,22,opt,name=barriers,proto3" json:"barriers,omitempty"`                                                                            // what it has registered for by membarrier(2)
 	Size          int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                    // bytes of the pages that it has written to, and of its unlinked files
+	Children      []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                             // from version 2 on
+	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                           // for who moves it
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -246,6 +248,89 @@ func (x *Process) GetSize() int64 {
 	return 0
 }
 
+func (x *Process) GetChildren() []*Child {
+	if x != nil {
+		return x.Children
+	}
+	return nil
+}
+
+func (x *Process) GetAncestors() [][]byte {
+	if x != nil {
+		return x.Ancestors
+	}
+	return nil
+}
+
+// Child is one that stays where it is.
+type Child struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
+	Group         int32                  `protobuf:"varint,2,opt,name=group,proto3" json:"group,omitempty"`
+	Session       int32                  `protobuf:"varint,3,opt,name=session,proto3" json:"session,omitempty"`
+	Status        *uint32                `protobuf:"varint,4,opt,name=status,proto3,oneof" json:"status,omitempty"` // of wait(2), if it has ended
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Child) Reset() {
+	*x = Child{}
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Child) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Child) ProtoMessage() {}
+
+func (x *Child) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_image_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Child.ProtoReflect.Descriptor instead.
+func (*Child) Descriptor() ([]byte, []int) {
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Child) GetPid() int32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *Child) GetGroup() int32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *Child) GetSession() int32 {
+	if x != nil {
+		return x.Session
+	}
+	return 0
+}
+
+func (x *Child) GetStatus() uint32 {
+	if x != nil && x.Status != nil {
+		return *x.Status
+	}
+	return 0
+}
+
 type Machine struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kernel        string                 `protobuf:"bytes,1,opt,name=kernel,proto3" json:"kernel,omitempty"`     // its release
@@ -258,7 +343,7 @@ type Machine struct {
 
 func (x *Machine) Reset() {
 	*x = Machine{}
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -270,7 +355,7 @@ func (x *Machine) String() string {
 func (*Machine) ProtoMessage() {}
 
 func (x *Machine) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[1]
+	mi := &file_vproc_image_image_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -283,7 +368,7 @@ func (x *Machine) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Machine.ProtoReflect.Descriptor instead.
 func (*Machine) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{1}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Machine) GetKernel() string {
@@ -339,7 +424,7 @@ type Thread struct {
 
 func (x *Thread) Reset() {
 	*x = Thread{}
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -351,7 +436,7 @@ func (x *Thread) String() string {
 func (*Thread) ProtoMessage() {}
 
 func (x *Thread) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[2]
+	mi := &file_vproc_image_image_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -364,7 +449,7 @@ func (x *Thread) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Thread.ProtoReflect.Descriptor instead.
 func (*Thread) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Thread) GetTid() int32 {
@@ -501,7 +586,7 @@ type Credentials struct {
 
 func (x *Credentials) Reset() {
 	*x = Credentials{}
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -513,7 +598,7 @@ func (x *Credentials) String() string {
 func (*Credentials) ProtoMessage() {}
 
 func (x *Credentials) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[3]
+	mi := &file_vproc_image_image_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -526,7 +611,7 @@ func (x *Credentials) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Credentials.ProtoReflect.Descriptor instead.
 func (*Credentials) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{3}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Credentials) GetUsers() []uint64 {
@@ -593,7 +678,7 @@ type Area struct {
 
 func (x *Area) Reset() {
 	*x = Area{}
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -605,7 +690,7 @@ func (x *Area) String() string {
 func (*Area) ProtoMessage() {}
 
 func (x *Area) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[4]
+	mi := &file_vproc_image_image_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -618,7 +703,7 @@ func (x *Area) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Area.ProtoReflect.Descriptor instead.
 func (*Area) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{4}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Area) GetStart() uint64 {
@@ -693,7 +778,7 @@ type Inode struct {
 
 func (x *Inode) Reset() {
 	*x = Inode{}
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -705,7 +790,7 @@ func (x *Inode) String() string {
 func (*Inode) ProtoMessage() {}
 
 func (x *Inode) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[5]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -718,7 +803,7 @@ func (x *Inode) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inode.ProtoReflect.Descriptor instead.
 func (*Inode) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{5}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Inode) GetPath() []byte {
@@ -840,7 +925,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -852,7 +937,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[6]
+	mi := &file_vproc_image_image_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -865,7 +950,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *File) GetKind() string {
@@ -964,7 +1049,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -976,7 +1061,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[7]
+	mi := &file_vproc_image_image_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -989,7 +1074,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Lock) GetKind() string {
@@ -1033,7 +1118,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1045,7 +1130,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[8]
+	mi := &file_vproc_image_image_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1058,7 +1143,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1093,7 +1178,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xf1\a\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xbd\b\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1118,7 +1203,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\btunables\x18\x14 \x03(\v2 .ssi.image.Process.TunablesEntryR\btunables\x12<\n" +
 	"\bsettings\x18\x15 \x03(\v2 .ssi.image.Process.SettingsEntryR\bsettings\x12\x1a\n" +
 	"\bbarriers\x18\x16 \x01(\x04R\bbarriers\x12\x12\n" +
-	"\x04size\x18\x17 \x01(\x03R\x04size\x1a:\n" +
+	"\x04size\x18\x17 \x01(\x03R\x04size\x12,\n" +
+	"\bchildren\x18\x18 \x03(\v2\x10.ssi.image.ChildR\bchildren\x12\x1c\n" +
+	"\tancestors\x18\x19 \x03(\fR\tancestors\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
@@ -1127,7 +1214,13 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"e\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"q\n" +
+	"\x05Child\x12\x10\n" +
+	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
+	"\x05group\x18\x02 \x01(\x05R\x05group\x12\x18\n" +
+	"\asession\x18\x03 \x01(\x05R\asession\x12\x1b\n" +
+	"\x06status\x18\x04 \x01(\rH\x00R\x06status\x88\x01\x01B\t\n" +
+	"\a_status\"e\n" +
 	"\aMachine\x12\x16\n" +
 	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x12\n" +
 	"\x04vdso\x18\x02 \x01(\fR\x04vdso\x12\x1a\n" +
@@ -1236,44 +1329,46 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 	return file_vproc_image_image_proto_rawDescData
 }
 
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 14)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
 var file_vproc_image_image_proto_goTypes = []any{
 	(*Process)(nil),       // 0: ssi.image.Process
-	(*Machine)(nil),       // 1: ssi.image.Machine
-	(*Thread)(nil),        // 2: ssi.image.Thread
-	(*Credentials)(nil),   // 3: ssi.image.Credentials
-	(*Area)(nil),          // 4: ssi.image.Area
-	(*Inode)(nil),         // 5: ssi.image.Inode
-	(*File)(nil),          // 6: ssi.image.File
-	(*Lock)(nil),          // 7: ssi.image.Lock
-	(*Timer)(nil),         // 8: ssi.image.Timer
-	nil,                   // 9: ssi.image.Process.ActionsEntry
-	nil,                   // 10: ssi.image.Process.TunablesEntry
-	nil,                   // 11: ssi.image.Process.SettingsEntry
-	nil,                   // 12: ssi.image.Thread.SettingsEntry
-	nil,                   // 13: ssi.image.File.DescriptorsEntry
-	(*socket.Option)(nil), // 14: ssi.socket.Option
+	(*Child)(nil),         // 1: ssi.image.Child
+	(*Machine)(nil),       // 2: ssi.image.Machine
+	(*Thread)(nil),        // 3: ssi.image.Thread
+	(*Credentials)(nil),   // 4: ssi.image.Credentials
+	(*Area)(nil),          // 5: ssi.image.Area
+	(*Inode)(nil),         // 6: ssi.image.Inode
+	(*File)(nil),          // 7: ssi.image.File
+	(*Lock)(nil),          // 8: ssi.image.Lock
+	(*Timer)(nil),         // 9: ssi.image.Timer
+	nil,                   // 10: ssi.image.Process.ActionsEntry
+	nil,                   // 11: ssi.image.Process.TunablesEntry
+	nil,                   // 12: ssi.image.Process.SettingsEntry
+	nil,                   // 13: ssi.image.Thread.SettingsEntry
+	nil,                   // 14: ssi.image.File.DescriptorsEntry
+	(*socket.Option)(nil), // 15: ssi.socket.Option
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
-	1,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
-	2,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
-	3,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
-	4,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	5,  // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	6,  // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	9,  // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	8,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	10, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	11, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
-	12, // 10: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	13, // 11: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
-	7,  // 12: ssi.image.File.locks:type_name -> ssi.image.Lock
-	14, // 13: ssi.image.File.options:type_name -> ssi.socket.Option
-	14, // [14:14] is the sub-list for method output_type
-	14, // [14:14] is the sub-list for method input_type
-	14, // [14:14] is the sub-list for extension type_name
-	14, // [14:14] is the sub-list for extension extendee
-	0,  // [0:14] is the sub-list for field type_name
+	2,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
+	3,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
+	4,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
+	5,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
+	6,  // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	7,  // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	10, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	9,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	11, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	12, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	1,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
+	13, // 11: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	14, // 12: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
+	8,  // 13: ssi.image.File.locks:type_name -> ssi.image.Lock
+	15, // 14: ssi.image.File.options:type_name -> ssi.socket.Option
+	15, // [15:15] is the sub-list for method output_type
+	15, // [15:15] is the sub-list for method input_type
+	15, // [15:15] is the sub-list for extension type_name
+	15, // [15:15] is the sub-list for extension extendee
+	0,  // [0:15] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1281,13 +1376,14 @@ func file_vproc_image_image_proto_init() {
 	if File_vproc_image_image_proto != nil {
 		return
 	}
+	file_vproc_image_image_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   14,
+			NumMessages:   15,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -8,7 +8,6 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -59,7 +58,7 @@ func Unfit(pid, filters int) error {
 }
 
 // Take describes a process; filters is as for Unfit. Without streams its descriptors 0 to 2 may stay. Without
-// a keeper it is refused if other files would have to.
+// a keeper it is refused if other files would have to, or children.
 func Take(p *inject.Process, filters int, streams *Streams, keeper Keeper) (*Snapshot, error) {
 	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{}, others: &others{but: p.PID},
 		streams: streams, keeper: keeper}
@@ -68,7 +67,8 @@ func Take(p *inject.Process, filters int, streams *Streams, keeper Keeper) (*Sna
 		return nil, err
 	}
 	for _, step := range []func() error{
-		func() error { return s.alone(filters) }, s.takeMachine, s.takeCredentials, s.takeFiles, s.takeAreas,
+		func() error { return s.alone(filters) }, s.takeChildren, s.takeMachine, s.takeCredentials,
+		s.takeFiles, s.takeAreas,
 		// These have it make calls, for which it gets one more area.
 		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeTimersAndSignals, p.Tidy,
 	} {
@@ -79,7 +79,7 @@ func Take(p *inject.Process, filters int, streams *Streams, keeper Keeper) (*Sna
 	return s, nil
 }
 
-// alone fails unless all threads have the same of what is described once, and no other process belongs to it.
+// alone fails unless all threads have the same of what is described once, and no other process has that.
 func (s *Snapshot) alone(filters int) error {
 	if same, err := sys.Compare(s.p.PID, int(number(s.status, "PPid", 10)), sys.KcmpVM, 0, 0); err == nil &&
 		same == 0 {
@@ -88,13 +88,6 @@ func (s *Snapshot) alone(filters int) error {
 	for _, t := range s.p.Threads {
 		if err := confined(t.TID, filters); err != nil {
 			return err
-		}
-		children, err := s.file(fmt.Sprintf("task/%d/children", t.TID))
-		if err != nil {
-			return err
-		}
-		if child, _, has := strings.Cut(children, " "); has {
-			return fmt.Errorf("it has children, such as %s", child)
 		}
 		for _, kind := range []int{sys.KcmpFiles, sys.KcmpFS} {
 			if order, err := sys.Compare(s.p.PID, t.TID, kind, 0, 0); err != nil || order != 0 {

@@ -19,7 +19,7 @@ import (
 // and bytes so far; numbers are little-endian. The first record is the Process; the last one says that it is.
 const (
 	magic   = "ssi process image\n"
-	version = 1
+	version = 2 // the highest
 
 	maxHead = 64 << 20  // bytes of the Process
 	maxData = 256 << 10 // of any other record
@@ -61,7 +61,7 @@ func WriteHead(to io.Writer, p *Process) (*Writer, error) {
 		return nil, fmt.Errorf("its description has %d bytes, at most %d", len(b), maxHead)
 	}
 	w := &Writer{w: bufio.NewWriterSize(to, maxData/4)}
-	_, _ = w.w.Write(append([]byte(magic), version)) // its error stays
+	_, _ = w.w.Write(append([]byte(magic), p.version())) // its error stays
 	return w, cmp.Or(w.record(ofProcess, 0, b), w.w.Flush())
 }
 
@@ -93,8 +93,8 @@ func ReadHead(from io.Reader) (*Reader, error) {
 	if string(first[:len(magic)]) != magic {
 		return nil, errors.New("it is no image of a process")
 	}
-	if v := first[len(magic)]; v != version {
-		return nil, fmt.Errorf("the image is of version %d, and this ssi knows %d", v, version)
+	if v := first[len(magic)]; v < 1 || v > version {
+		return nil, fmt.Errorf("the image is of version %d, and this ssi knows those up to %d", v, version)
 	}
 	r := &Reader{Process: &Process{}, r: from}
 	h, data, err := r.record(maxHead)
@@ -127,6 +127,14 @@ func (r *Reader) record(most uint32) (h header, data []byte, err error) {
 		return h, nil, fmt.Errorf("%w: a checksum is wrong", ErrDamaged)
 	}
 	return h, data, nil
+}
+
+// version is the lowest one whose readers do right by the process.
+func (p *Process) version() byte {
+	if len(p.Children) > 0 {
+		return 2
+	}
+	return 1
 }
 
 // whole reports whether it has all that Restore takes for granted.

@@ -84,8 +84,15 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 
 // build returns when the process runs, or is never going to.
 func (a *arrival) build(in *image.Reader) error {
+	a.family = familyOf(in.Process)
 	if err := a.makeIdle(); err != nil {
 		return err
+	}
+	a.s.adopt(in.Process.Children)
+	for _, c := range in.Process.Children {
+		if c.Status != nil {
+			a.mirror(childNews{c.Pid, unix.WaitStatus(*c.Status)})
+		}
 	}
 	d, pid := a.s, a.place.PID
 	d.TellStandIn(pid, true) // until it has left, the process is the one over there
@@ -130,7 +137,7 @@ func (a *arrival) makeIdle() error {
 	defer cancel()
 	pid, pidfd, err := a.create(ctx, &proc.Spec{Argv: a.req.spec.Argv, Path: path, Dir: "/", Place: a.place})
 	if errors.Is(err, unix.EEXIST) {
-		return errors.New("its parent or its leader has come from here or moved here, or its PID is in use")
+		return errors.New("its parent, its leader or a child has come from here or moved here, or its PID is in use")
 	}
 	if err != nil {
 		return err
@@ -229,14 +236,17 @@ func (c *command) decide(left bool) {
 	}
 }
 
-// orphaned reports whether the command is a process that has moved here from a node that is gone. It lives on then, as
-// after the death of its parent and its terminal.
+// orphaned reports whether the command is a process that has moved here from a node that is gone, or goes. It lives on
+// then, as after the death of its parent and its terminal.
 func (c *command) orphaned() bool {
-	if c.left == nil || !closed(c.failed) || c.failure.Err.Node != c.from {
+	if c.left == nil || !c.parted && (!closed(c.failed) || c.failure.Err.Node != c.from) {
 		return false
 	}
 	if c.f.terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
+	}
+	for _, child := range c.family.Children {
+		c.mirror(childNews{child.PID, unix.WaitStatus(unix.SIGKILL)})
 	}
 	for _, pid := range c.place.Kin() {
 		if id.PID(pid).Home() == c.from {

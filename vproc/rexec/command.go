@@ -16,6 +16,8 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
+	"ssi/internal/wire"
+	"ssi/vproc/standin"
 )
 
 const (
@@ -34,8 +36,10 @@ type command struct {
 	p    *process
 	in   *queue
 
-	place proc.Place // of its surrogate, which it has; or none
-	left  chan bool  // of a process that moves here: whether it has left its node; of capacity 1
+	place  proc.Place     // of its surrogate, which it has; or none
+	left   chan bool      // of a process that moves here: whether it has left its node; of capacity 1
+	family standin.Family // of such a process
+	parted bool           // its home ends, and it is to live on; of the goroutine of read
 
 	// For its move to the next node: see onward.go.
 	serving atomic.Bool             // all that serve sets up is there
@@ -118,6 +122,9 @@ func (c *command) serve() {
 	if c.f.in != nil {
 		c.others.Go(c.feed)
 	}
+	if c.f.pipes[0] != 0 && len(c.family.Children) > 0 {
+		c.others.Go(c.awaitDemand)
+	}
 	if c.f.tty != nil {
 		c.others.Go(c.pumpTTY)
 		c.others.Go(c.watchTTY)
@@ -186,6 +193,14 @@ func (c *command) read() {
 			c.proceed(data[0], data[1])
 		case k == kindGone && len(data) == 4 && c.place.PID != 0:
 			c.s.c.Places.Gone(int32(binary.BigEndian.Uint32(data)))
+		case k == kindChild && c.place.PID != 0:
+			var news childNews
+			if wire.Decode(data, &news) {
+				c.mirror(news)
+			}
+		case k == kindParted && c.left != nil:
+			c.parted = true
+			return
 		case k == kindKilled && c.place.PID != 0:
 			c.gone = true
 			c.killed()

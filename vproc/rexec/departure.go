@@ -144,6 +144,7 @@ func (m *departure) describe(p *inject.Process, streams *image.Streams) (*image.
 	if m.Call != nil {
 		s.Return(m.Call.Thread, m.Call.Result)
 	}
+	s.Ancestors = ancestorsOf(int32(m.PID))
 	return s, s.Bound()
 }
 

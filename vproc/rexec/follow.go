@@ -44,6 +44,8 @@ type following struct {
 	unread  [][]byte       // frames of input that have come back
 	end     chan func()    // tells the goroutine of hold what to do before others may send again; nil: there is none
 
+	home bool // the process is about to take the place of this one; guarded by caller.wmu
+
 	mu sync.Mutex // guards caller.conn, which changes while caller.wmu is held, too; a leaf
 }
 
@@ -117,6 +119,7 @@ func (s *caller) relink(news moveNews) {
 		f.in.stop()
 	}
 	f.end <- func() {
+		f.home = news.What == moveHome
 		for _, b := range unread {
 			_, _ = next.Write(b)
 		}

@@ -67,7 +67,12 @@ const (
 	kindTTYInput  // to the command: bytes
 	kindTTYPlace  // to the command: the caller is in the background (1 byte: 1), or not (0)
 
-	lastKind = kindTTYPlace
+	// These are of processes that have moved.
+	kindChild  // to the command: a childNews
+	kindWanted // to the caller: it waits for its standard input
+	kindParted // to the command, and the last: its home ends
+
+	lastKind = kindParted
 )
 
 // A command that moves on talks by frames that older nodes and callers take for others of a wrong length, and pass

@@ -29,6 +29,9 @@ func (s *Server) leaveHome(d *departure, p *inject.Process) (left bool, err erro
 	if err != nil {
 		return false, err
 	}
+	if err := checkChildren(snapshot.Process, nil, false); err != nil {
+		return false, err
+	}
 	req, err := m.request(p, snapshot.Process)
 	if err != nil {
 		return false, err
@@ -76,7 +79,7 @@ func (m *leaving) handOver(p *inject.Process, s *image.Snapshot) {
 			known = slices.Delete(known, i, i+1)
 		case info.Signal == unix.SIGPIPE && info.PID == int32(m.PID): // see RunMoved
 			return false
-		case ofTimer(&info):
+		case ofTimer(&info), ofChild(&info):
 		case err == nil:
 			if _, err = m.stream.Write(infoFrame(&info)); err == nil {
 				break

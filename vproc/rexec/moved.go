@@ -11,13 +11,16 @@ import (
 	"runtime"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
+	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 )
@@ -38,6 +41,7 @@ type movedOrder struct {
 	Name     string
 	Streams  [3]bool // those that it keeps for the process
 	Terminal bool
+	Children []int32
 }
 
 // request is what opens the move: the command that the process is going to be. It completes the order.
@@ -66,6 +70,9 @@ func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error)
 				return nil, fmt.Errorf("descriptor %d: %w", fd, err)
 			}
 		}
+	}
+	for _, c := range s.Children {
+		m.order.Children = append(m.order.Children, c.Pid)
 	}
 	if m.order.Terminal = req.tty != nil; m.order.Streams[0] {
 		req.files = 0
@@ -128,7 +135,9 @@ func RunMoved([]string) int {
 		runtime.LockOSThread()
 		_ = unix.PthreadSigmask(unix.SIG_SETMASK, &unix.Sigset_t{}, nil)
 		_ = unix.Tgkill(os.Getpid(), unix.Gettid(), unix.SIGPIPE)
+		s.tellChildren(order.Children)
 	}
+	s.moved, s.wanted = true, make(chan struct{}, 1)
 	status, err := s.run(context.Background())
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "%s: %v\n", order.Name, err)
@@ -158,4 +167,26 @@ func (o *movedOrder) shed() {
 		}
 	}
 	_ = unix.Close(null)
+}
+
+// parts reports whether a signal is that by which this node ends its processes, and if so tells a process that has
+// moved that it is on its own. It returns when that was heard.
+func (s *caller) parts(info *sys.Siginfo) bool {
+	if !s.moved || info.Signal != unix.SIGTERM && info.Signal != unix.SIGHUP {
+		return false
+	}
+	if _, err := os.Stat(keeper.EndMark); err != nil {
+		return false
+	}
+	s.send(frame(kindParted))
+	for late := time.After(failTime); ; {
+		select {
+		case e := <-s.events:
+			if e.kind == kindError {
+				return true
+			}
+		case <-late:
+			return true
+		}
+	}
 }

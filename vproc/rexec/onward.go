@@ -124,6 +124,9 @@ func (d *Daemon) moveOn(m *departure) error {
 	if !soon(d.ctx, failTime, func() bool { c = d.placed(int32(m.PID)); return c != nil }) {
 		return errors.New("nobody stands for it any more on the node where it was made")
 	}
+	if own, _ := proc.RelativesOf(int32(m.PID)); d.placed(own.Parent) != nil {
+		return fmt.Errorf("its parent %d has moved here, too, and would take that for its end", own.Parent)
+	}
 	keeper := func() (fileKeeper, error) { return d.steering.Depart(int(m.PID)) }
 	return m.freeze(d.ctx, keeper, func(p *inject.Process) (left bool, err error) {
 		stay, err := c.quiet(m.To == c.from)
@@ -133,6 +136,9 @@ func (d *Daemon) moveOn(m *departure) error {
 		}
 		snapshot, err := m.describe(p, c.streams())
 		if err != nil {
+			return false, err
+		}
+		if err := checkChildren(snapshot.Process, d.c.Places, m.To == c.from); err != nil {
 			return false, err
 		}
 		req, err := c.next(m.Token)

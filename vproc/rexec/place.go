@@ -21,7 +21,11 @@ import (
 type Places interface {
 	// Create creates a process in its Spec.Place. If that cannot be had, nothing was
 	// made and the error is a *standin.Unplaceable.
-	Create(ctx context.Context, s *proc.Spec, files []*os.File) (pid int32, pidfd *os.File, err error)
+	Create(ctx context.Context, s *proc.Spec, f standin.Family, files []*os.File) (pid int32, pidfd *os.File, err error)
+	// Mirror has what stands for a child that a process has left behind do what that has.
+	Mirror(parent, pid int32, ws unix.WaitStatus) error
+	// Mirrors reports whether a process is such.
+	Mirrors(pid int32) bool
 	// Foreground makes group the foreground of the terminal of a session.
 	Foreground(session, group int32) error
 	// Gone is told that a process at home has ended which may be a parent or leader here.
@@ -66,12 +70,12 @@ func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd
 	if t := c.f.tty; t != nil {
 		with := *spec
 		with.Session, with.Background = true, c.req.tty.Background
-		pid, pidfd, err = c.s.c.Places.Create(ctx, &with, append(c.f.child[:3:3], t.slave))
+		pid, pidfd, err = c.s.c.Places.Create(ctx, &with, c.family, append(c.f.child[:3:3], t.slave))
 		if !isUnplaceable(err) {
 			return pid, pidfd, err
 		}
 	}
-	return c.s.c.Places.Create(ctx, spec, c.f.child[:3])
+	return c.s.c.Places.Create(ctx, spec, c.family, c.f.child[:3])
 }
 
 // isUnplaceable reports whether nothing was made because the place cannot be had.

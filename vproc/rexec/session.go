@@ -29,6 +29,8 @@ type caller struct {
 	request  *api.ExecRequest // of a lasting link, as its opened
 	opened   atomic.Bool      // the command's side has answered
 	heir     bool             // this process goes on for one that has ended, see linger
+	moved    bool             // the command is the process that this one was
+	wanted   chan struct{}    // if set, input is sent only when this says so; of capacity 1
 	catching func()           // if set, it is called when signals are caught
 	stdin    *os.File         // nil: Options.Stdin is none
 	stdout   *os.File
@@ -182,6 +184,9 @@ func (s *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 				return e.status, e.err
 			}
 		case info := <-signals:
+			if s.parts(&info) {
+				return ExitStatus{Signal: info.Signal}, nil
+			}
 			s.signalled(&info)
 		case <-s.cont:
 			s.proceed(0)
@@ -317,6 +322,8 @@ func (s *caller) take(k kind, data []byte) (event, bool) {
 		}
 	case k == kindTTYWanted && s.tty != nil:
 		wake(s.tty.wanted)
+	case k == kindWanted:
+		wake(s.wanted)
 	case k == kindStdin || k == kindStdinEOF:
 		s.moves.unread = append(s.moves.unread, frame(k, data...))
 	case k == kindMoveNews && len(data) == binary.Size(moveNews{}):

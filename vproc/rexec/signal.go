@@ -98,6 +98,8 @@ func forwarded() []unix.Signal {
 func (s *caller) signalled(info *sys.Siginfo) {
 	switch sig := info.Signal; {
 	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // of a write that failed: see output
+	case s.moved && ofChild(info):
+		s.tellChildren(nil)
 	case !s.placed && s.ignored[sig]: // the command does not; a placed one knows what to ignore
 	case sig == unix.SIGWINCH && (s.term != nil || !s.placed):
 		s.sendSize()

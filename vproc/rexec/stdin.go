@@ -89,6 +89,7 @@ func newStdin(s *caller) (*stdin, error) {
 // that took the input between poll and read makes it block, or an Options.Stdin
 // that is not a file.
 func (in *stdin) stop() {
+	wake(in.s.wanted)
 	if in.end != nil {
 		_ = in.end.Close()
 	}
@@ -121,6 +122,9 @@ func (in *stdin) copy() {
 		return
 	}
 	defer in.giveBack()
+	if in.s.wanted != nil && !in.tty {
+		<-in.s.wanted
+	}
 	buf := make([]byte, headSize+firstBuffer)
 	for {
 		if in.s.stdin != nil && !in.await() {

@@ -23,16 +23,16 @@ func (t *commandTTY) waitedFor(pid int32, leader bool) bool {
 	if n, err := unix.IoctlGetInt(int(t.slave.Fd()), unix.TIOCINQ); err != nil || n > 0 {
 		return false
 	}
-	look := demand{tty: t.slave.Name()}
+	look := demand{file: t.slave.Name()}
 	if leader {
 		look.leader = strconv.Itoa(int(pid))
 	}
 	return look.process(strconv.Itoa(int(pid)))
 }
 
-// demand looks for a thread that waits for input of a terminal.
+// demand looks for a thread that waits for input of a terminal or a pipe.
 type demand struct {
-	tty    string
+	file   string // as /proc calls it
 	leader string // is not meant; "": none
 	looked int
 }
@@ -74,7 +74,7 @@ func (d *demand) thread(dir, tid string) bool {
 	switch nr, _ := strconv.Atoi(args[0]); nr {
 	case unix.SYS_READ, unix.SYS_READV:
 		fd, err := strconv.ParseUint(strings.TrimPrefix(args[1], "0x"), 16, 31)
-		return err == nil && d.isTTY(dir+"/fd/"+strconv.FormatUint(fd, 10))
+		return err == nil && d.isFile(dir+"/fd/"+strconv.FormatUint(fd, 10))
 	}
 	where, err := os.ReadFile(dir + "/task/" + tid + "/wchan")
 	if err != nil || !strings.Contains(string(where), "poll") && !strings.Contains(string(where), "select") {
@@ -85,14 +85,14 @@ func (d *demand) thread(dir, tid string) bool {
 		return false
 	}
 	for _, f := range files {
-		if d.isTTY(dir + "/fd/" + f.Name()) {
+		if d.isFile(dir + "/fd/" + f.Name()) {
 			return true
 		}
 	}
 	return false
 }
 
-func (d *demand) isTTY(fd string) bool {
+func (d *demand) isFile(fd string) bool {
 	to, err := os.Readlink(fd)
-	return err == nil && (to == d.tty || to == "/dev/tty")
+	return err == nil && (to == d.file || to == "/dev/tty" && strings.HasPrefix(d.file, "/dev/"))
 }

@@ -19,6 +19,8 @@
 // session, and ends at once when its owner has (Maker.Gone); its children are init's
 // then, as at home. Those of a daemon that was killed are ended by the next one.
 //
+// The children that a process has left behind are stand-ins, too, so that it can wait for them (Family).
+//
 // Goroutines: one reads the reports, one ends what nobody needs; Close waits for both.
 // Locks: Maker.mu is held while orders are carried out, for orderTime and a few of them;
 // ended.mu is a leaf, so who tells of an end never waits.

@@ -64,7 +64,8 @@ type Config struct {
 type standin struct {
 	pid, parent, group, session int32 // parent 1: PID 1
 	pidfd                       int
-	tty                         int // which terminal of its session it has; 0: none
+	tty                         int  // which terminal of its session it has; 0: none
+	mirror                      bool // see Family
 }
 
 // Maker makes processes that have a place, and the stand-ins that they need.
@@ -138,7 +139,8 @@ func (m *Maker) Close() {
 // all three are this terminal. pidfd is
 // the caller's to close. *Unplaceable tells that nothing was made, *proc.Failure
 // why the command could not be executed.
-func (m *Maker) Create(ctx context.Context, s *proc.Spec, files []*os.File) (pid int32, pidfd *os.File, err error) {
+func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
+	files []*os.File) (pid int32, pidfd *os.File, err error) {
 	if err := m.refuses(s, files); err != nil {
 		return 0, nil, err
 	}
@@ -148,9 +150,14 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, files []*os.File) (pid
 		return 0, nil, unplaceable("the daemon is stopping")
 	}
 	tty := m.terminals
-	p, err := m.settle(ctx, s, files[len(files)-1])
+	p, err := m.settleAll(ctx, s, family, files[len(files)-1])
 	if err == nil {
 		pidfd, err = m.become(ctx, p, s, files)
+	}
+	if err == nil {
+		if err = family.whole(p.pid); err != nil {
+			_ = pidfd.Close()
+		}
 	}
 	if err != nil {
 		var f *proc.Failure
@@ -214,7 +221,7 @@ func (m *Maker) Foreground(session, group int32) error {
 func (m *Maker) Gone(pid int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if s := m.all[pid]; s != nil && pid != m.root {
+	if s := m.all[pid]; s != nil && pid != m.root && !s.mirror {
 		m.end(s)
 	}
 }

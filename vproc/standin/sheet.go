@@ -140,4 +140,6 @@ func alive(pidfd int) bool {
 
 func int32Bytes(v int32) []byte { return binary.NativeEndian.AppendUint32(nil, uint32(v)) }
 
+func uint64Bytes(v uint64) []byte { return binary.NativeEndian.AppendUint64(nil, v) }
+
 func (s *standin) String() string { return fmt.Sprintf("stand-in %d", s.pid) }

@@ -162,7 +162,7 @@ func (k *kit) try(s *proc.Spec) (*command, error) {
 		s.Env = []string{"PATH=/usr/bin:/bin"}
 	}
 	c := &command{kit: k, in: inW, out: outR}
-	c.pid, c.pidfd, err = k.m.Create(k.Context(), s, []*os.File{inR, outW, outW})
+	c.pid, c.pidfd, err = k.m.Create(k.Context(), s, Family{}, []*os.File{inR, outW, outW})
 	k.Cleanup(func() { _ = inW.Close(); _ = outR.Close() })
 	if err == nil {
 		k.Cleanup(func() {

@@ -71,7 +71,12 @@ func (m *Maker) endUnneeded() {
 		needed[r.Parent], needed[r.Group], needed[r.Session] = true, true, true
 	}
 	for pid, s := range m.all {
-		if !needed[pid] {
+		for s := m.all[s.parent]; needed[pid] && s != nil && !needed[s.pid]; s = m.all[s.parent] {
+			needed[s.pid] = true
+		}
+	}
+	for pid, s := range m.all {
+		if _, parentLives := m.placed[s.parent]; !needed[pid] && !(s.mirror && parentLives) {
 			m.end(s)
 		}
 	}

@@ -1,0 +1,65 @@
+package applet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+)
+
+// drain moves the process groups of a node, which 0 says is this one, and tells what stays. Those of other nodes go
+// home, or else, as its own, to the node with the least load. The session that asks stays.
+func drain(ctx context.Context, env *Env, node id.Node) error {
+	if os.Geteuid() != 0 {
+		return errors.New("only root may do that")
+	}
+	status, err := Status(ctx, env)
+	if err != nil {
+		return err
+	}
+	if node == 0 {
+		node = status.Self
+	}
+	l, err := listProcesses(ctx, env, api.ListProcesses{Node: node})
+	if err != nil {
+		return err
+	} else if len(l.Errors) > 0 {
+		return errors.New(l.Errors[0])
+	}
+	own, _ := unix.Getsid(0) // never fails
+	groups := map[id.PID][]api.Process{}
+	for _, p := range l.Processes {
+		if movable(p) && int(p.SID) != own {
+			groups[p.PGID] = append(groups[p.PGID], p)
+		}
+	}
+	for _, group := range slices.Sorted(maps.Keys(groups)) {
+		members := groups[group]
+		loads, err := Call[api.Loads](ctx, env, api.ProcessLoads, api.ListLoads{})
+		if err != nil {
+			return err
+		}
+		loads.Loads = slices.DeleteFunc(loads.Loads, func(l api.Load) bool { return l.Node == node })
+		best, there := loads.Best()
+		if !there {
+			return errors.New("no other node can take its processes")
+		}
+		var moves []api.Migration
+		for _, to := range slices.Compact([]id.Node{members[0].PID.Home(), best}) {
+			if to != node && len(moves) == 0 {
+				moves, err = migrateAll(ctx, env, members, api.MigrateProcess{To: to})
+			}
+		}
+		if printMoves(env.Stdout, moves, false); err != nil {
+			fmt.Fprintf(env.Stdout, "Group %d (%q) stays: %v\n", group, members[0].Comm, err)
+		}
+	}
+	return nil
+}

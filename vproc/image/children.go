@@ -1,0 +1,45 @@
+package image
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+
+	"ssi/internal/proc"
+)
+
+// maxChildren is how many a process may have.
+const maxChildren = 1024
+
+// takeChildren notes them. They are not described, and stay where they are.
+func (s *Snapshot) takeChildren() error {
+	for _, t := range s.p.Threads {
+		children, err := s.file(fmt.Sprintf("task/%d/children", t.TID))
+		if err != nil {
+			return err
+		}
+		for word := range strings.FieldsSeq(children) {
+			pid, _ := strconv.Atoi(word) // the kernel has written it
+			if s.keeper == nil {
+				return fmt.Errorf("it has children, such as %d", pid)
+			}
+			status, _ := proc.File(pid, "status")
+			if s.p.Thread(int(number(status, "TracerPid", 10))) != nil {
+				return fmt.Errorf("it traces its child %d", pid)
+			}
+			r, there := proc.RelativesOf(int32(pid))
+			if !there { // its parent has the kernel reap it
+				continue
+			}
+			c := &Child{Pid: int32(pid), Group: r.Group, Session: r.Session}
+			if ws, ended := proc.Zombie(int32(pid)); ended {
+				c.Status = new(uint32(ws))
+			}
+			s.Children = append(s.Children, c)
+		}
+	}
+	if len(s.Children) > maxChildren {
+		return fmt.Errorf("it has more than %d children", maxChildren)
+	}
+	return nil
+}

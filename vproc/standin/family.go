@@ -1,0 +1,132 @@
+package standin
+
+import (
+	"context"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+)
+
+// Family is who else belongs to a process that has moved here.
+type Family struct {
+	// Ancestors get stand-ins that have their whole places, the eldest first: so they can follow.
+	Ancestors []proc.Place
+	// Children get mirrors, unless they are here: stand-ins that end, stop and go on when Mirror says so.
+	Children []proc.Place
+}
+
+// settleAll is settle with a family.
+func (m *Maker) settleAll(ctx context.Context, s *proc.Spec, f Family, terminal *os.File) (*standin, error) {
+	m.endOrphans(s.Place)
+	for _, place := range f.Ancestors {
+		ancestor := *s
+		ancestor.Place = place
+		_, _ = m.settle(ctx, &ancestor, terminal) // else it cannot follow
+	}
+	p, err := m.settle(ctx, s, terminal)
+	for _, c := range f.Children {
+		if err == nil {
+			err = m.ensureMirror(c, p)
+		}
+	}
+	return p, err
+}
+
+func (m *Maker) ensureMirror(c proc.Place, parent *standin) (err error) {
+	w := wish{group: c.Group, session: c.Session, parent: parent.pid}
+	if c.Group != c.PID { // that may not be here
+		w.group, w.session = parent.group, parent.session
+	}
+	has := m.living(c.PID)
+	switch {
+	case isChild(c.PID, parent.pid): // it has come first, or one of its own has
+	case has != nil || ofNoNode(c.PID):
+		return unplaceable("the PID of its child %d is in use here", c.PID)
+	default:
+		has, err = m.ensure(c.PID, parent, w)
+	}
+	if has != nil {
+		has.mirror = true
+	}
+	return err
+}
+
+// endOrphans ends mirrors whose parents have left, if they may hold a number that a place needs.
+func (m *Maker) endOrphans(p proc.Place) {
+	var ended []int32
+	for pid, s := range m.all {
+		if s.mirror && (s.session == p.Session || s.parent == p.PID || pid == p.PID) && !isChild(pid, s.parent) {
+			m.end(s)
+			ended = append(ended, pid)
+		}
+	}
+	for _, pid := range ended {
+		m.awaitEnd(pid)
+	}
+}
+
+func isChild(pid, of int32) bool {
+	r, ok := proc.RelativesOf(pid)
+	return ok && r.Parent == of
+}
+
+// whole fails if the stand-in that a process was has waited for a child that is here.
+func (f Family) whole(pid int32) error {
+	for _, c := range f.Children {
+		if !isChild(c.PID, pid) {
+			return unplaceable("its child %d has just ended; try again", c.PID)
+		}
+	}
+	return nil
+}
+
+// Mirrors reports whether a process is a mirror.
+func (m *Maker) Mirrors(pid int32) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.all[pid] != nil && m.all[pid].mirror
+}
+
+// Mirror has the mirror of a child of parent, if there is one, do what wait(2) has told of the child. It has ended
+// when that returns.
+func (m *Maker) Mirror(parent, pid int32, ws unix.WaitStatus) error {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := m.living(pid)
+	if s == nil || !s.mirror || s.parent != parent {
+		return nil
+	}
+	send := func(sig unix.Signal) error { return unix.PidfdSendSignal(s.pidfd, sig, nil, 0) }
+	if ws.Stopped() {
+		return send(unix.SIGSTOP)
+	}
+	if err := send(unix.SIGCONT); err != nil || ws.Continued() {
+		return err
+	}
+	defer m.end(s) // if it does not by itself
+	sh, err := m.sheet(), error(nil)
+	if ws.Exited() {
+		sh.order(0, unix.SYS_EXIT_GROUP, uint64(ws.ExitStatus()))
+		_, err = m.give(s, sh)
+	} else {
+		var usual sys.Action
+		sh.order(0, unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0)
+		sh.order(0, unix.SYS_RT_SIGACTION, uint64(ws.Signal()), sh.put(make([]byte, 8*len(usual))), 0, 8)
+		sh.order(0, unix.SYS_RT_SIGPROCMASK, unix.SIG_UNBLOCK, sh.put(uint64Bytes(1<<(ws.Signal()-1))), 0, 8)
+		if err = m.carryOut(s, sh); err == nil {
+			err = send(ws.Signal())
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("the mirror of process %d: %w", pid, err)
+	}
+	for ended := []unix.PollFd{{Fd: int32(s.pidfd), Events: unix.POLLIN}}; ; {
+		if _, err := unix.Poll(ended, int(orderTime.Milliseconds())); err != unix.EINTR {
+			return err
+		}
+	}
+}
