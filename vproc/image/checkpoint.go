@@ -42,7 +42,7 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 		if err != nil {
 			return err
 		}
-		s, err := Take(p, own.Filters, nil, nil)
+		s, err := Take(p, own.Filters, Leaving{})
 		if err == nil {
 			err = save(s)
 		}

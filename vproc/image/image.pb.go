@@ -53,6 +53,7 @@ type Process struct {
 	Size          int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                    // bytes of the pages that it has written to, and of its unlinked files
 	Children      []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                             // from version 2 on
 	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                           // for who moves it
+	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                      // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -260,6 +261,13 @@ func (x *Process) GetAncestors() [][]byte {
 		return x.Ancestors
 	}
 	return nil
+}
+
+func (x *Process) GetProvisional() bool {
+	if x != nil {
+		return x.Provisional
+	}
+	return false
 }
 
 // Child is one that stays where it is.
@@ -672,6 +680,8 @@ type Area struct {
 	Offset        uint64                 `protobuf:"varint,5,opt,name=offset,proto3" json:"offset,omitempty"`
 	Kernels       string                 `protobuf:"bytes,6,opt,name=kernels,proto3" json:"kernels,omitempty"`       // the name of one that the kernel gives, such as [vdso]
 	Guards        []uint64               `protobuf:"varint,7,rep,packed,name=guards,proto3" json:"guards,omitempty"` // starts and ends
+	Staged        bool                   `protobuf:"varint,8,opt,name=staged,proto3" json:"staged,omitempty"`
+	Holes         []uint64               `protobuf:"varint,9,rep,packed,name=holes,proto3" json:"holes,omitempty"` // starts and ends of where it has no pages any more
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -751,6 +761,20 @@ func (x *Area) GetKernels() string {
 func (x *Area) GetGuards() []uint64 {
 	if x != nil {
 		return x.Guards
+	}
+	return nil
+}
+
+func (x *Area) GetStaged() bool {
+	if x != nil {
+		return x.Staged
+	}
+	return false
+}
+
+func (x *Area) GetHoles() []uint64 {
+	if x != nil {
+		return x.Holes
 	}
 	return nil
 }
@@ -1178,7 +1202,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xbd\b\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xdf\b\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1205,7 +1229,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\bbarriers\x18\x16 \x01(\x04R\bbarriers\x12\x12\n" +
 	"\x04size\x18\x17 \x01(\x03R\x04size\x12,\n" +
 	"\bchildren\x18\x18 \x03(\v2\x10.ssi.image.ChildR\bchildren\x12\x1c\n" +
-	"\tancestors\x18\x19 \x03(\fR\tancestors\x1a:\n" +
+	"\tancestors\x18\x19 \x03(\fR\tancestors\x12 \n" +
+	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
@@ -1264,7 +1289,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\tpermitted\x18\x04 \x01(\x04R\tpermitted\x12\x1c\n" +
 	"\teffective\x18\x05 \x01(\x04R\teffective\x12\x1a\n" +
 	"\bbounding\x18\x06 \x01(\x04R\bbounding\x12\x18\n" +
-	"\aambient\x18\a \x01(\x04R\aambient\"\xa4\x01\n" +
+	"\aambient\x18\a \x01(\x04R\aambient\"\xd2\x01\n" +
 	"\x04Area\x12\x14\n" +
 	"\x05start\x18\x01 \x01(\x04R\x05start\x12\x10\n" +
 	"\x03end\x18\x02 \x01(\x04R\x03end\x12\x14\n" +
@@ -1272,7 +1297,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05inode\x18\x04 \x01(\rR\x05inode\x12\x16\n" +
 	"\x06offset\x18\x05 \x01(\x04R\x06offset\x12\x18\n" +
 	"\akernels\x18\x06 \x01(\tR\akernels\x12\x16\n" +
-	"\x06guards\x18\a \x03(\x04R\x06guards\"\xd5\x02\n" +
+	"\x06guards\x18\a \x03(\x04R\x06guards\x12\x16\n" +
+	"\x06staged\x18\b \x01(\bR\x06staged\x12\x14\n" +
+	"\x05holes\x18\t \x03(\x04R\x05holes\"\xd5\x02\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +

@@ -88,7 +88,7 @@ func (s *Snapshot) writeInode(w *Writer, n uint32) error {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	b := make([]byte, maxData)
+	b := w.buffer()
 	for at := int64(0); ; at += maxData {
 		if at, err = f.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
 			return nil

@@ -41,7 +41,7 @@ func (s *Snapshot) sharer(f *openFile) int {
 // reopenSteered makes these files while the process can still stay where it is.
 func (r *Restorer) reopenSteered() error {
 	for _, f := range r.Files {
-		if f.Kind != kindSteered {
+		if f.Kind != kindSteered || r.Provisional {
 			continue
 		}
 		if r.move == nil {

@@ -106,6 +106,8 @@ func (s *Snapshot) takeAreas() error {
 }
 
 func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
+	s.precopy.stage(a.Area)
+	a.Staged = a.Staged && !s.direct()
 	for _, f := range areaFlags {
 		if f.refused != "" && a.has(f.name) {
 			return errors.New("it is " + f.refused)
@@ -126,10 +128,13 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 			return s.others.unused(in)
 		}
 	}
-	if !a.written && !a.has("gu") || a.has("ms") || a.has("dp") {
+	if !a.written && !a.has("gu") && !a.Staged || a.has("ms") || a.has("dp") {
 		return nil
 	}
 	regions, err := sys.OwnPages(pagemap, a.Start, a.End)
+	if a.Staged {
+		regions = s.precopy.unsent(a.Area, regions)
+	}
 	for _, r := range regions {
 		if r.Categories&sys.PageGuard != 0 {
 			a.Guards = append(a.Guards, r.Start, r.End)
@@ -165,11 +170,7 @@ func (r *Restorer) clearMemory(b *inject.Batch) error {
 	if err != nil {
 		return err
 	}
-	used := slices.Clone(r.Areas)
-	for _, a := range now {
-		used = append(used, a.Area)
-	}
-	workshop := gap(used, 2*inject.WorkshopSize)
+	workshop := gap(append(plain(now), r.Areas...), 1<<32, 2*inject.WorkshopSize)
 	if err := r.p.Occupy(workshop); err != nil {
 		return err
 	}
@@ -178,6 +179,9 @@ func (r *Restorer) clearMemory(b *inject.Batch) error {
 	}
 	aside, parked := workshop+inject.WorkshopSize, map[string]uint64{} // old and new places may overlap
 	for _, a := range now {
+		if r.Staging.holds(a.Area) {
+			continue
+		}
 		if a.Kernels == "" {
 			b.Call("unmap", unix.SYS_MUNMAP, a.Start, a.size())
 			continue
@@ -194,10 +198,16 @@ func (r *Restorer) clearMemory(b *inject.Batch) error {
 	return nil
 }
 
-// gap is an address from which so many bytes are in none of the areas, and touch none.
-func gap(areas []*Area, size uint64) uint64 {
+func plain(areas []area) (all []*Area) {
+	for _, a := range areas {
+		all = append(all, a.Area)
+	}
+	return all
+}
+
+// gap is an address, at least at, from which so many bytes are in none of the areas, and touch none.
+func gap(areas []*Area, at, size uint64) uint64 {
 	slices.SortFunc(areas, func(a, b *Area) int { return cmp.Compare(a.Start, b.Start) })
-	at := uint64(1 << 32)
 	for _, a := range areas {
 		if a.Start > at+size {
 			break

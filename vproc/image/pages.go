@@ -11,7 +11,7 @@ import (
 
 // writePages writes those that the process has written to.
 func (s *Snapshot) writePages(w *Writer) error {
-	buffer, areas := make([]byte, maxData), s.Areas
+	buffer, areas := w.buffer(), s.Areas
 	for _, r := range s.pages {
 		for areas[0].End <= r.Start {
 			areas = areas[1:]
@@ -24,9 +24,9 @@ func (s *Snapshot) writePages(w *Writer) error {
 					return fmt.Errorf("its memory at %#x: %w", at, err)
 				}
 			}
-			if areas[0].Inode == 0 {
+			if areas[0].Inode == 0 && !areas[0].Staged {
 				err = w.sparse(ofMemory, at, b)
-			} else { // its zeros are not those of the file
+			} else { // its zeros are not those of the file, or of what was sent before
 				err = w.record(ofMemory, at, b)
 			}
 			if err != nil {

@@ -18,10 +18,11 @@ import (
 // Restorer makes one process.
 type Restorer struct {
 	*Process
-	move Move // nil: it is restarted
-	ctx  context.Context
-	in   *Reader
-	p    *inject.Process
+	Staging *Staging // what was sent before; may be nil
+	move    Move     // nil: it is restarted
+	ctx     context.Context
+	in      *Reader
+	p       *inject.Process
 
 	root    int               // its root directory
 	tracer  int               // its descriptor for this process, above all others
@@ -133,6 +134,9 @@ func (r *Restorer) furnish() error {
 	if err := r.mapAreas(&b); err != nil {
 		return err
 	}
+	if err := r.unstage(&b); err != nil {
+		return err
+	}
 	if err := r.openFiles(&b); err != nil {
 		return err
 	}
@@ -141,22 +145,35 @@ func (r *Restorer) furnish() error {
 
 // fill reads the rest of the stream.
 func (r *Restorer) fill() error {
+	if r.Provisional {
+		return fmt.Errorf("%w: it is provisional", ErrDamaged)
+	}
+	err := r.records(func(h header, data []byte) error {
+		switch {
+		case h.Of == ofMemory:
+			return r.putPages(h.At, data)
+		case !r.carried[h.Of]:
+			return fmt.Errorf("%w: a record of inode %d", ErrDamaged, h.Of)
+		}
+		if n, err := unix.Pwrite(r.found[h.Of-1], data, int64(h.At)); n != len(data) {
+			return fmt.Errorf("%s: %w", r.Inodes[h.Of-1].Path, cmp.Or(err, error(unix.ENOSPC)))
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return r.sealInodes()
+}
+
+// records gives take each but the last.
+func (r *Restorer) records(take func(header, []byte) error) error {
 	for {
 		h, data, err := r.in.record(maxData)
-		switch {
-		case err != nil:
-		case h.Of == ofEnd:
-			return r.sealInodes()
-		case h.Of == ofMemory:
-			err = r.putPages(h.At, data)
-		case r.carried[h.Of]:
-			if n, werr := unix.Pwrite(r.found[h.Of-1], data, int64(h.At)); n != len(data) {
-				err = fmt.Errorf("%s: %w", r.Inodes[h.Of-1].Path, cmp.Or(werr, error(unix.ENOSPC)))
-			}
-		default:
-			err = fmt.Errorf("%w: a record of inode %d", ErrDamaged, h.Of)
+		if err != nil || h.Of == ofEnd {
+			return err
 		}
-		if err = cmp.Or(err, context.Cause(r.ctx)); err != nil {
+		if err := cmp.Or(take(h, data), context.Cause(r.ctx)); err != nil {
 			return err
 		}
 	}

@@ -28,8 +28,9 @@ type Snapshot struct {
 	numbers map[[2]uint64]uint32 // of these, by device and inode
 	open    []*openFile
 	others  *others
-	streams *Streams // nil: see Take
-	keeper  Keeper   // the same
+	streams *Streams // these three are of Leaving
+	keeper  Keeper
+	precopy *Precopy
 
 	unixSockets map[uint64]*netlink.UnixDiagInfoResp // of this machine, by their inodes; nil: not asked for yet
 }
@@ -57,11 +58,17 @@ func Unfit(pid, filters int) error {
 	return confined(pid, filters)
 }
 
-// Take describes a process; filters is as for Unfit. Without streams its descriptors 0 to 2 may stay. Without
-// a keeper it is refused if other files would have to, or children.
-func Take(p *inject.Process, filters int, streams *Streams, keeper Keeper) (*Snapshot, error) {
+// Leaving is what a process has that moves to another node.
+type Leaving struct {
+	Streams *Streams // nil: its descriptors 0 to 2 may stay
+	Keeper  Keeper   // nil: it is refused if other files would have to, or children
+	Precopy *Precopy // may be nil
+}
+
+// Take describes a process; filters is as for Unfit.
+func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{}, others: &others{but: p.PID},
-		streams: streams, keeper: keeper}
+		streams: l.Streams, keeper: l.Keeper, precopy: l.Precopy}
 	var err error
 	if s.status, err = proc.File(p.PID, "status"); err != nil {
 		return nil, err

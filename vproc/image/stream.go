@@ -47,8 +47,17 @@ func sum(before uint32, h header, data []byte) uint32 {
 
 // Writer writes a stream.
 type Writer struct {
-	w   *bufio.Writer
-	sum uint32
+	w    *bufio.Writer
+	sum  uint32
+	room []byte
+}
+
+// buffer is room for the data of a record.
+func (w *Writer) buffer() []byte {
+	if w.room == nil {
+		w.room = make([]byte, maxData)
+	}
+	return w.room
 }
 
 // WriteHead begins a stream with the description.
@@ -131,7 +140,7 @@ func (r *Reader) record(most uint32) (h header, data []byte, err error) {
 
 // version is the lowest one whose readers do right by the process.
 func (p *Process) version() byte {
-	if len(p.Children) > 0 {
+	if len(p.Children) > 0 || p.Provisional {
 		return 2
 	}
 	return 1
@@ -142,7 +151,9 @@ func (p *Process) whole() bool {
 	inodes := uint32(len(p.Inodes))
 	return p.Machine != nil && len(p.Threads) > 0 && len(p.Layout) == layoutWords && p.Exe > 0 && p.Exe <= inodes &&
 		len(p.Credentials.GetUsers()) == 4 && len(p.Credentials.GetGroups()) >= 4 && len(p.Limits)%2 == 0 &&
-		!slices.ContainsFunc(p.Areas, func(a *Area) bool { return a.Inode > inodes || len(a.Guards)%2 != 0 }) &&
+		!slices.ContainsFunc(p.Areas, func(a *Area) bool {
+			return a.Inode > inodes || len(a.Guards)%2 != 0 || len(a.Holes)%2 != 0
+		}) &&
 		!slices.ContainsFunc(p.Files, func(f *File) bool {
 			return f.Inode > inodes || f.Stream > 3 || len(f.Descriptors) == 0
 		}) &&

@@ -107,8 +107,14 @@ func (a *arrival) build(in *image.Reader) error {
 		if err != nil {
 			return err
 		}
-		err = r.Restore(p)
-		if r.Close(); err == nil {
+		if r.Provisional {
+			r, err = a.stage(r, p)
+		}
+		if err == nil {
+			err = r.Restore(p)
+			r.Close()
+		}
+		if err == nil {
 			err = a.awaitCommit()
 		}
 		if err != nil {

@@ -36,6 +36,7 @@ type moveOrder struct {
 	api.MigrateProcess
 	By      api.Peer
 	Call    *ownCall // nil: another process asks
+	Whole   bool     // without pre-copy
 	Token   [tokenSize]byte
 	Inode   uint64 // of its pidfd
 	Filters int    // of seccomp that a process of the process space has
@@ -47,6 +48,7 @@ type departure struct {
 	moveOrder
 	told    func()     // for inject.Seize
 	files   fileKeeper // is told of the commit by who makes that
+	pre     precopy
 	stream  lively
 	answers frameReader
 	began   time.Time
@@ -97,6 +99,19 @@ const busyTime = time.Second
 
 // freeze stops the process and calls move, on a thread of its own. The process goes on here unless it has left.
 func (m *departure) freeze(ctx context.Context, keeper func() (fileKeeper, error),
+	move func(*inject.Process) (left bool, err error)) error {
+	defer func() { m.pre.Close() }()
+	err := m.patiently(ctx, keeper, move)
+	if !errors.Is(err, errPrecopy) {
+		return err
+	}
+	if err := m.sendAhead(); err != nil {
+		return err
+	}
+	return m.patiently(ctx, keeper, move)
+}
+
+func (m *departure) patiently(ctx context.Context, keeper func() (fileKeeper, error),
 	move func(*inject.Process) (left bool, err error)) (err error) {
 	busy, cancel := context.WithTimeout(ctx, busyTime)
 	defer cancel()
@@ -132,12 +147,12 @@ func (m *departure) frozen(ctx context.Context, move func(*inject.Process) (left
 	return cmp.Or(err, p.Release())
 }
 
-// describe describes the process as it is to go on elsewhere; streams is as for image.Take.
+// describe describes the process as it is to go on elsewhere; streams is as in image.Leaving.
 func (m *departure) describe(p *inject.Process, streams *image.Streams) (*image.Snapshot, error) {
 	if err := cmp.Or(m.allowed(), m.inSpace()); err != nil { // it may have become another one meanwhile
 		return nil, err
 	}
-	s, err := image.Take(p, m.Filters, streams, m.files)
+	s, err := image.Take(p, m.Filters, image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy})
 	if err != nil {
 		return nil, err
 	}
@@ -154,13 +169,22 @@ func (m *departure) send(s *image.Snapshot, home id.Node, req *request) error {
 	if err != nil {
 		return err
 	}
-	_, _ = m.stream.Write(opening) // what follows fails then, too
+	switch {
+	case m.pre.Precopy != nil:
+		if err := m.pre.fits(s.Process, opening); err != nil {
+			return err
+		}
+	case m.beginPrecopy(s, opening, home == m.To):
+		return errPrecopy
+	default:
+		_, _ = m.stream.Write(opening) // what follows fails then, too
+	}
 	w, err := image.WriteHead(m.stream, s.Process)
 	data, err := m.answer(moveLacks, err)
 	if err != nil {
 		return err
 	}
-	m.result.Threads, m.result.Bytes = len(s.Threads), s.Size
+	m.result.Threads, m.result.Bytes = len(s.Threads), s.Size+m.result.Ahead
 	var lacks []uint32
 	for ; len(data) >= 4; data = data[4:] {
 		if n := binary.BigEndian.Uint32(data); n-1 < uint32(len(s.Inodes)) && !s.Inodes[n-1].Unlinked {
@@ -189,6 +213,16 @@ func (m *departure) answer(want kind, sent error) ([]byte, error) {
 		return nil, errno.New(errno.Unavailable, "", m.To, "it did not get there: %w", err)
 	}
 	return data, nil
+}
+
+// holdMemory is sys.HoldMemory for a process whose memory is worth it.
+func (m *departure) holdMemory(p *inject.Process) (release func()) {
+	if m.result.Bytes >= leastPrecopy {
+		if release, err := sys.HoldMemory(p.Memory, p.Main().Registers.SP); err == nil {
+			return release
+		}
+	}
+	return func() {}
 }
 
 // awaitRun waits until the copy runs, after moveGo was sent.

@@ -39,6 +39,7 @@ func (s *Server) leaveHome(d *departure, p *inject.Process) (left bool, err erro
 	if err := m.send(snapshot, s.c.Node, req); err != nil || m.DryRun {
 		return false, err
 	}
+	defer m.holdMemory(p)()
 	if err := m.commit(p); err != nil {
 		_, _ = m.stream.Write(frame(moveBack))
 		return false, err

@@ -31,6 +31,17 @@ func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.Migra
 
 // migrate moves a process that runs on this node, or leaves it as it was.
 func (s *Server) migrate(ctx context.Context, m *departure) error {
+	order := m.moveOrder
+	err := s.attempt(ctx, m)
+	if errno.Is(err, errno.Stale) {
+		*m = departure{moveOrder: order}
+		m.Whole = true
+		err = s.attempt(ctx, m)
+	}
+	return err
+}
+
+func (s *Server) attempt(ctx context.Context, m *departure) error {
 	if err := s.check(m); err != nil || m.To == s.c.Node {
 		return err
 	}

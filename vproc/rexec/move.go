@@ -19,7 +19,8 @@ import (
 const (
 	// Moves is that of streams that each carry a process: a journey, a request, the head of its image, [moveLacks],
 	// the rest of its image, [moveReady], moveGo or moveBack, [moveRuns], kindInfo for each signal that came
-	// meanwhile. What is in brackets the target answers, or kindError.
+	// meanwhile. What is in brackets the target answers, or kindError. With pre-copy a provisional image comes before
+	// that, with its [moveLacks], and [moveStaged].
 	Moves = "rexec.moves"
 	// Doubts is that of questions whether a process has left, when its stream has ended after moveReady.
 	Doubts = "rexec.doubts"
@@ -27,11 +28,12 @@ const (
 
 // The frames of Moves.
 const (
-	moveLacks = kindCredit // the numbers of inodes, 4 bytes each
-	moveReady = kindPlaced
-	moveGo    = kindContinue
-	moveBack  = kindKilled
-	moveRuns  = kindContinued
+	moveLacks  = kindCredit // the numbers of inodes, 4 bytes each
+	moveStaged = kindAwake
+	moveReady  = kindPlaced
+	moveGo     = kindContinue
+	moveBack   = kindKilled
+	moveRuns   = kindContinued
 )
 
 const (

@@ -152,6 +152,7 @@ func (d *Daemon) moveOn(m *departure) error {
 		if m.To == c.from {
 			h.news.What = moveHome
 		}
+		defer m.holdMemory(p)()
 		later := snapshot.Later()
 		if !c.p.alive() || closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
 			_ = h.stdin.Close()

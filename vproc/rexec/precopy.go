@@ -1,0 +1,78 @@
+package rexec
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/errno"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+)
+
+// leastPrecopy is the bytes of the smallest process that stops twice, and runs while most of its memory is sent.
+const leastPrecopy = 16 << 20
+
+// errPrecopy says that a process is to go on for that.
+var errPrecopy = errors.New("its memory is sent first")
+
+// precopy is that part of a departure.
+type precopy struct {
+	*image.Precopy
+	opening []byte
+}
+
+// beginPrecopy reports whether it has. The way home has nowhere to put the pages, and a call cannot go on.
+func (m *departure) beginPrecopy(s *image.Snapshot, opening []byte, goesHome bool) bool {
+	if m.Whole || m.DryRun || m.Call != nil || goesHome || s.Size < leastPrecopy {
+		return false
+	}
+	c, err := s.Precopy()
+	m.pre = precopy{c, opening}
+	return err == nil
+}
+
+// sendAhead sends memory while the process runs. An error is errno.Stale: the move may be made without.
+func (m *departure) sendAhead() error {
+	_, _ = m.stream.Write(m.pre.opening) // what follows fails then, too
+	w, err := image.WriteHead(m.stream, m.pre.Process)
+	if _, err = m.answer(moveLacks, err); err == nil {
+		_, err = m.answer(moveStaged, m.pre.Write(w))
+	}
+	if m.result.Ahead = m.pre.Sent; err != nil {
+		return errno.New(errno.Stale, "", 0, "%w", err)
+	}
+	return nil
+}
+
+// fits fails unless the target has made the process as it would now.
+func (c precopy) fits(p *image.Process, opening []byte) error {
+	if !bytes.Equal(opening, c.opening) ||
+		!slices.EqualFunc(p.Children, c.Children, func(a, b *image.Child) bool { return proto.Equal(a, b) }) {
+		return errno.New(errno.Stale, "", 0, "its children or its terminal have changed")
+	}
+	return nil
+}
+
+// stage takes memory that is sent ahead, and prepares for the rest; r is closed.
+func (a *arrival) stage(r *image.Restorer, p *inject.Process) (*image.Restorer, error) {
+	defer r.Close()
+	staging, err := r.Stage(p)
+	if err != nil {
+		return nil, err
+	}
+	_, err = a.stream.Write(frame(moveStaged))
+	in, failed := image.ReadHead(a.stream)
+	if err = cmp.Or(err, failed); err != nil {
+		return nil, fmt.Errorf("after its memory: %w", err)
+	}
+	next, err := image.Prepare(a.s.ctx, p.PID, in, a)
+	if err == nil {
+		next.Staging = staging
+	}
+	return next, err
+}
