@@ -18,7 +18,7 @@ FUZZTIME ?= 20s
 
 # What the tests use beside Go, all from Debian.
 APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux groff-base git make gcc g++ libc6-dev bsdutils \
-	strace gdb lsof htop sudo passwd stress-ng
+	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3
 # Machines, what boots them, and what they are compared with.
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
 	busybox-static dnsmasq-base curl zstd
@@ -45,7 +45,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-packages test-packages-vm bench bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-moves test-packages test-packages-vm bench bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -84,6 +84,10 @@ test-ceph: deps ## machines live in the root of a CephFS; installs Ceph, 250 MB
 test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 	@.ci/deps gfs2-utils
 	SSI_TEST_GFS2=1 go test -count=1 -timeout 40m -v -run TestMachinesGFS2 ./test
+
+test-moves: deps ## processes move: all faults, 1,000 moves, nginx, a JVM and node; ten minutes
+	@.ci/deps nginx-light default-jdk-headless nodejs
+	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms' ./test
 
 test-packages: deps ## Debian's server packages under ssi and under its own init, side by side; databases whose nodes die: an hour
 	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} SSI_TEST_KILLS=$${SSI_TEST_KILLS:-100} go test -count=1 -timeout 100m -v -run 'TestPackages$$|TestDatabases$$' ./test

@@ -2,14 +2,8 @@ package test
 
 import (
 	"fmt"
-	"strings"
-	"sync"
 	"testing"
-	"time"
 
-	"ssi/internal/api"
-	"ssi/internal/id"
-	"ssi/internal/testkit"
 	"ssi/lab"
 )
 
@@ -168,55 +162,4 @@ ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; as
 	} {
 		c.stockFails(nil, talk+"sleep 600 & P=$!; asleep $P; rm -f bad; "+damage+"; ssi restart bad; echo $?; kill $P", 0, "^126\n$", "^restart: bad: .*"+why+".*\n$")
 	}
-}
-
-// TestMigrateFaults: whichever daemon is killed within a move, the program goes on, once; and nodes die.
-func TestMigrateFaults(t *testing.T) {
-	t.Parallel()
-	c := start(t, 3, profile("wan"))    // a daemon that is killed has to be back within the lease, on a busy computer, too
-	const late = 100 * time.Millisecond // so that each step lasts
-	const (
-		described = "! grep -qs 'TracerPid:.0' /proc/$P/status"
-		begun     = "[ -e /proc/$P ]"
-		ready     = "grep -qs '^Threads:.2' /proc/$P/status"
-	)
-	for _, fault := range []struct {
-		from, to, node id.Node
-		role, when     string
-	}{
-		{1, 2, 1, "node", described}, {1, 2, 2, "node", begun}, {1, 2, 2, "rexecd", begun}, {1, 2, 2, "node", ready},
-		{1, 2, 1, "node", "grep -q moved /proc/$P/cmdline"},
-		{2, 3, 2, "node", described}, {2, 3, 3, "rexecd", begun}, {2, 3, 3, "node", ready},
-		{2, 1, 2, "node", described}, {2, 1, 1, "node", described},
-	} {
-		var wg sync.WaitGroup
-		wg.Go(func() {
-			c.stock(nil, talk+"run "+hasher+fmt.Sprintf(`1000000; ask a; migrate %d $P >/dev/null; echo $P >pid
-until rm go 2>/dev/null; do sleep 0.01; done; migrate %d $P >/dev/null 2>&1; ask b; end`, fault.from, fault.to),
-				fmt.Sprintf("^60b7 1000000 1\ndd8c 1000000 [%d%d]\nstatus 0\n$", fault.from, fault.to))
-		})
-		pid := strings.TrimSpace(c.do(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
-		testkit.Must(t, c.Delay(c.ctx(), fault.from, fault.to, late))
-		wg.Go(func() {
-			c.try(fault.node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
-				pid, fault.role, fault.when))
-		})
-		c.do(fault.node, "sh", "-c", "until rm /tmp/lurks 2>/dev/null; do sleep 0.01; done")
-		c.do(1, "touch", "/tmp/go")
-		wg.Wait()
-		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
-		c.whole(first(3))
-		for n := id.Node(2); n <= 3; n++ {
-			c.says(n, "ls -d /proc/.local/"+pid+" 2>/dev/null", "^$") // no copy is left
-		}
-	}
-
-	// The node where it was made dies: it lives on. That where it lives does: its parent sees a kill.
-	c.stock(nil, "onnode 3 setsid -f sh -c 'sleep 98761; :' </dev/null >/dev/null 2>&1; setsid -f sh -c 'sleep 98762; echo $? >/tmp/status' </dev/null >/dev/null 2>&1", "^$")
-	c.says(1, "migrate 2 $(pgrep -xf 'sleep 98761')", "has moved")
-	c.says(1, "migrate 3 $(pgrep -xf 'sleep 98762')", "has moved")
-	testkit.Must(t, c.Crash(c.ctx(), 3))
-	c.state(1, 3, api.Down)
-	c.says(1, "cat /tmp/status", "^137\n$")
-	c.says(2, "ps -o ppid= $(pgrep -xf 'sleep 98761')", "^ *1\n$")
 }

@@ -71,6 +71,8 @@ busy.append(bulk("pipe", open(5, "wb", 0).write, open(6, "rb", 0).read))
 six.setsockopt(s.SOL_TCP, s.TCP_NODELAY, 1), six.setsockopt(s.SOL_SOCKET, s.SO_KEEPALIVE, 1), six.setsockopt(s.SOL_TCP, s.TCP_KEEPIDLE, 77)
 unread.send(b"unread"), theirs.send(b"shut"), ours.shutdown(s.SHUT_WR), packets.send(b"one"), packets.send(b"two")
 listener = s.create_server(("::", 4711), family=s.AF_INET6, dualstack_ipv6=True)
+client = s.create_connection(("127.0.0.1", 4711))
+accepted = listener.accept()[0]
 server, connected, waiting, fresh = (s.socket(type=s.SOCK_DGRAM) for _ in range(4))
 server.bind(("", 4711)), connected.connect((host, 7)), waiting.sendto(b"waits", (host, 7))
 beside("listener", serve), beside("server", answer)
@@ -99,7 +101,8 @@ for line in sys.stdin:
     for name, before in list(rounds.items()):
         while rounds[name] < before + 20:
             time.sleep(0.005)
-    six.send(b"six"), connected.send(b"udp")
+    six.send(b"six"), connected.send(b"udp"), client.send(b"self")
+    assert accepted.recv(9) == b"self"
     assert epoll.poll() and six.recv(9) == b"six" and connected.recv(9) == b"udp"
     assert facts() == was, (facts(), was)
     print("ok", flush=True)

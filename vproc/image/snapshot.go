@@ -15,6 +15,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
 // Snapshot is a process that stands still, and its description.
@@ -109,7 +110,8 @@ func (s *Snapshot) alone(filters int) error {
 func (p *Process) Bound() error {
 	for _, f := range p.Files {
 		if len(f.Locks) > 0 {
-			return fmt.Errorf("descriptor %d has a lock, which another process could take meanwhile", f.first())
+			return fmt.Errorf("descriptor %d has a lock, which another process could take meanwhile; %w", f.first(),
+				socket.ErrBusy)
 		}
 	}
 	for _, a := range p.Areas {

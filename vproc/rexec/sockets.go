@@ -125,7 +125,11 @@ func (d *Daemon) keepFiles(conn net.Conn) {
 		switch {
 		case err != nil:
 			soon(d.ctx, time.Minute, func() bool { return stayed(b) || isSurrogate(b) || callerIs(b) == callerGone })
-			files.End(isSurrogate(b))
+			if isSurrogate(b) {
+				files.End(true)
+			} else {
+				files.Abandon()
+			}
 			return
 		case o.Left != nil:
 			files.End(*o.Left)

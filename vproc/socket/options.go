@@ -34,8 +34,12 @@ const valueSize = 16
 
 // Options is those that a socket of any family has.
 func Options(fd int) (all []*Option) {
+	kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	for _, l := range optionNames {
 		for _, name := range l.names {
+			if kind == unix.SOCK_STREAM && l.level == unix.SOL_IP && name == unix.IP_MULTICAST_TTL {
+				continue // it tells one, and takes none
+			}
 			value := make([]byte, valueSize)
 			if n, err := sys.Getsockopt(fd, l.level, name, value); err == nil {
 				all = append(all, &Option{Level: int32(l.level), Name: int32(name), Value: value[:n]})

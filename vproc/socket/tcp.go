@@ -136,7 +136,7 @@ func Waiting(fd int) int {
 	return int(info.Unacked)
 }
 
-// Describe completes the result of Look. Whatever the error is, Wake must follow, or the socket be closed.
+// Describe completes the result of Look. Whatever the error is, Hear must follow, or Mute.
 func (s *State) Describe(fd int) error {
 	c, r := s.Connection, &repair{fd: fd}
 	switch {
@@ -146,6 +146,7 @@ func (s *State) Describe(fd int) error {
 		return nil
 	}
 	r.set(unix.TCP_REPAIR, int32(unix.TCP_REPAIR_ON))
+	defer s.endRepair(fd, unix.TCP_REPAIR_OFF_NO_WP) // its program may go on at any moment
 	// With no window to send into its timers cannot have it go on; the new socket would not believe the peer then.
 	var was, now window
 	r.get(unix.TCP_REPAIR_WINDOW, &was)
@@ -207,11 +208,22 @@ func (c *Connection) takeAgreed(r *repair, options uint8, scales uint32) {
 	}
 }
 
-// Wake lets a socket go on after Deafen and Describe. It asks its peer for the window.
-func (s *State) Wake(fd int) {
-	if Hear(fd); s.Connection != nil {
-		_ = unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF) // else it has ended
-		_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, s.Option(unix.SOL_SOCKET, unix.SO_REUSEADDR))
+func (s *State) endRepair(fd, how int) {
+	_ = unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, how) // else it has ended
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_REUSEADDR, s.Option(unix.SOL_SOCKET, unix.SO_REUSEADDR))
+}
+
+// Mute has a connection say nothing when it is closed. It is of no use to its program then.
+func (s *State) Mute(fd int) {
+	if s.Connection != nil {
+		_ = unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_ON) // else it has ended
+	}
+}
+
+// Probe has one that hears again ask its peer for the window at once. Its program must stand still.
+func (s *State) Probe(fd int) {
+	if s.Mute(fd); s.Connection != nil {
+		s.endRepair(fd, unix.TCP_REPAIR_OFF)
 	}
 }
 

@@ -194,8 +194,13 @@ func (s *Steering) divert(l *leaving) error {
 	return s.park(l.flow, l.State)
 }
 
-// End tells whether the process has left. If not, all is as it was.
-func (d *Departure) End(left bool) {
+// End tells whether the process has left. If not, it still stands still, and all is as it was.
+func (d *Departure) End(left bool) { d.end(left, true) }
+
+// Abandon is End for a process that has gone on here.
+func (d *Departure) Abandon() { d.end(false, false) }
+
+func (d *Departure) end(left, still bool) {
 	s := d.s
 	_ = unix.Close(d.pidfd)
 	for _, r := range d.relays {
@@ -210,10 +215,12 @@ func (d *Departure) End(left bool) {
 	for _, l := range d.sockets {
 		switch r := s.routes[l.flow]; {
 		case !left || !l.taken:
-			s.stay(l)
+			s.stay(l, still)
 		case l.guest != nil:
+			l.Mute(l.fd)
 			l.guest.release(l)
 		default:
+			l.Mute(l.fd)
 			r.moving, r.since = false, time.Now()
 			s.hold(l.flow, r, l.fd)
 		}
@@ -224,8 +231,10 @@ func (d *Departure) End(left bool) {
 }
 
 // stay lets a socket go on here. The lock is held.
-func (s *Steering) stay(l *leaving) {
-	l.Wake(l.fd)
+func (s *Steering) stay(l *leaving, still bool) {
+	if socket.Hear(l.fd); still {
+		l.Probe(l.fd)
+	}
 	if g := l.guest; g != nil {
 		m := g.marks[l.flow]
 		delete(g.marks, l.flow)

@@ -1,0 +1,57 @@
+package test
+
+import (
+	"testing"
+
+	"ssi/lab"
+)
+
+// roam has a script move $P round the nodes, at random moments, while the rest of a line runs, and until it has been
+// everywhere. That is to go on until /srv/enough is there.
+const roam = talk + `roam() { rm -f /srv/enough; ("$@") 3>&- & W=$!; made=0
+until [ $made = 6 ]; do sleep 0.0$(shuf -n1 -i1-9); migrate $(((made + 1) % 3 + 1)) $P >/dev/null 2>>$D/refused && made=$((made + 1))
+[ $(wc -l <$D/refused) -lt 20 ] || { cat $D/refused; break; }; done; : >/srv/enough; wait $W; }
+work() { n=0; until [ -e /srv/enough ]; do "$@" || return; n=$((n + 1)); done; }
+`
+
+// TestMovedPrograms: real programs are moved in full work.
+func TestMovedPrograms(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 3, "nouns.c")
+	c.stock(nil, roam+`ln -sf $(which redis-check-rdb) /srv/redis-server; cd /srv; run ./redis-server --save '' --protected-mode no --logfile /dev/null
+cli() { onnode 3 redis-cli -h `+lab.Addr(1)+` "$@" </dev/null; }; until cli ping >/dev/null 2>&1; do sleep 0.01; done
+redis-cli -r -1 -i 0.001 incr kept >$D/kept 3>&- & K=$!
+count() { work cli -r 50 incr some >/dev/null && [ $(cli get some) = $((50 * n)) ] && echo all counted; }
+roam count; kill $K; wait $K 2>/dev/null; echo $?; awk '$1 != NR' $D/kept | head -n -1; cli shutdown; end`, "^all counted\n143\nstatus 0\n$")
+
+	// Between its transactions it has no lock.
+	c.stock(nil, roam+`cd /srv; run sqlite3 /srv/db; ask 'create table t(x unique); select 1;'
+insert() { ask 'insert into t select randomblob(200) from generate_series(1, 100); select 1;' >/dev/null; sleep 0.02; }
+fill() { exec 3>$D/in; work insert; ask "select count(*) = 100 * $n from t;"; ask 'pragma integrity_check;'; }; roam fill; end`, "^1\n1\nok\nstatus 0\n$")
+
+	// A compiler with its driver, toward the same object.
+	c.stock(nil, talk+`cd /srv; export TMPDIR=/srv; (echo '#include "/srv/waits"'; seq -f 'int f%g(int x) { return x * x / 77 + 1; }' 300) >many.c
+: >waits; gcc -O2 -c many.c -o want.o; rm waits; mkfifo waits; run setsid gcc -O2 -c many.c -o got.o
+until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l; onnode 2 sh -c ': >/srv/waits'; end; cmp want.o got.o`, "^2\nstatus 0\n$")
+
+	if !allMoves() {
+		t.Log("skipped: nginx, a JVM and node; `make test-moves` installs them")
+		return
+	}
+	const get = `get() { onnode 3 curl -sSf http://$HOST:8080/nouns </dev/null | cmp - /srv/nouns; }
+until get 2>/dev/null; do sleep 0.1; done; all() { work get && echo all served; }; roam all; kill $P; end`
+	for _, server := range []string{
+		`echo 'daemon off; master_process off; pid /srv/pid; events {} http { access_log /srv/log; server { listen 8080; root /srv; } }' >conf
+run nginx -c /srv/conf -e /srv/errors`,
+		`run node -e 'require("http").createServer((q, r) => require("fs").createReadStream("/srv" + q.url).pipe(r)).listen(8080)'`,
+		`cat >S.java <<E
+class S { public static void main(String[] a) throws Exception {
+var s = com.sun.net.httpserver.HttpServer.create(new java.net.InetSocketAddress(8080), 0);
+s.createContext("/", x -> { x.sendResponseHeaders(200, 0); java.nio.file.Files.copy(java.nio.file.Path.of("/srv/nouns"), x.getResponseBody()); x.close(); });
+s.start(); } }
+E
+run java -XX:-UsePerfData -Xmx128m S.java`,
+	} {
+		c.stock(nil, roam+"cd /srv; HOST="+lab.Addr(1)+"; "+server+"\n"+get, "^all served\nstatus (0|143)\n$")
+	}
+}
