@@ -1,0 +1,100 @@
+package steer
+
+import (
+	"bytes"
+	"encoding/binary"
+	"net/netip"
+	"slices"
+	"testing"
+	"testing/quick"
+
+	"golang.org/x/sys/unix"
+)
+
+func at(text string) endpoint { return endpointOf(netip.MustParseAddrPort(text)) }
+
+// The sum is that of RFC 1071, word by word.
+func TestSum(t *testing.T) {
+	if err := quick.Check(func(b []byte, first uint16, full bool) bool {
+		if full { // each addition carries
+			b = bytes.Repeat([]byte{0xff}, len(b))
+		}
+		want := uint32(first)
+		for word := range slices.Chunk(b, 2) {
+			want += uint32(binary.BigEndian.Uint16(append(word[:len(word):len(word)], 0)))
+			want = want>>16 + want&0xffff
+		}
+		return sum(b, uint64(first)) == uint16(want)
+	}, &quick.Config{MaxCount: 2000}); err != nil {
+		t.Error(err)
+	}
+}
+
+// Only what the kernel has left undone is done: damage on the wire must show at the socket.
+func TestFinish(t *testing.T) {
+	for _, ends := range [][2]string{{"10.0.0.1:80", "10.0.0.2:4000"}, {"[::1]:80", "[fd00::2]:4000"}} {
+		f := flow{unix.IPPROTO_TCP, at(ends[0]), at(ends[1])}
+		p, ok := parse(signal(f, flagAck, 7).all)
+		right := func() bool { return sum(p.inner, uint64(p.pseudo())) == 0xffff }
+		if !ok || p.receiver() != f || !right() {
+			t.Fatalf("%x", p.all)
+		}
+		binary.BigEndian.PutUint16(p.checksum(), p.pseudo())
+		if p.finish(); !right() {
+			t.Errorf("a partial checksum stays: %x", p.all)
+		}
+		p.inner[4] ^= 1
+		if p.finish(); right() {
+			t.Errorf("damage is hidden: %x", p.all)
+		}
+	}
+}
+
+func TestParseTable(t *testing.T) {
+	got := parseTable(unix.IPPROTO_TCP, `  sl  local_address rem_address   st tx_queue
+   0: 0100007F:0050 00000000:0000 0A 00000000:00000000
+   1: 0000000000000000FFFF00000100000A:1267 0000000000000000FFFF00000300000A:9C40 01 00000000:00000000
+   2: 00000000000000000000000001000000:0007 nonsense 01 00000000:00000000
+`)
+	want := []entry{{flow{unix.IPPROTO_TCP, at("127.0.0.1:80"), endpoint{}}, unix.BPF_TCP_LISTEN},
+		{flow{unix.IPPROTO_TCP, at("10.0.0.1:4711"), at("10.0.0.3:40000")}, unix.BPF_TCP_ESTABLISHED}}
+	if !slices.Equal(got, want) {
+		t.Errorf("%v, want %v", got, want)
+	}
+}
+
+// A listener gets what opens a connection to its address, and nothing else: other connections of its port are the kernel's.
+func TestRoutes(t *testing.T) {
+	s, peer := New(Config{}), at("10.0.0.9:999")
+	listener := func(local string) flow { return flow{Protocol: unix.IPPROTO_TCP, Local: at(local)} }
+	s.routes = map[flow]*route{listener("10.0.0.1:1"): {}, listener("0.0.0.0:2"): {}, listener("[::]:3"): {},
+		listener("[::]:4"): {v6only: true}}
+	for local, want := range map[string]bool{"10.0.0.1:1": true, "10.0.0.2:1": false, "10.0.0.2:2": true, "10.0.0.2:3": true,
+		"10.0.0.2:4": false} {
+		f := flow{unix.IPPROTO_TCP, at(local), peer}
+		if s.forward(signal(f, flagSyn, 0)) != want || s.forward(signal(f, flagAck, 0)) {
+			t.Errorf("%s: a SYN is to be taken: %v; nothing else is", local, want)
+		}
+		if s.claim(2, f, true) != want || s.forward(signal(f, flagAck, 0)) != want {
+			t.Errorf("%s: a connection is to be believed: %v", local, want)
+		}
+	}
+}
+
+// What a tunnel brings harms no owner.
+func FuzzFrames(f *testing.F) {
+	c := flow{unix.IPPROTO_TCP, at("10.0.0.1:1"), at("10.0.0.9:999")}
+	f.Add(signal(c, flagSyn, 0).all)
+	f.Add(datagram(netip.MustParseAddrPort("[::1]:1"), netip.MustParseAddrPort("[::1]:2"), []byte("x")).all)
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if p, ok := parse(b); ok {
+			p.finish()
+			if f := p.receiver(); f.Local != p.sender().Remote || f.Local.addr() != p.to || len(f.bound()) < 2 {
+				t.Errorf("%x is for %v", b, f)
+			}
+		}
+		if flows := decodeFlows(b); len(flows) != 0 && binary.Size(flows) != len(b) {
+			t.Errorf("%d flows in %d bytes", len(flows), len(b))
+		}
+	})
+}
