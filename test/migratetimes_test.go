@@ -17,7 +17,7 @@ import (
 func (c *cluster) figures(script, word string) (all []float64) {
 	c.t.Helper()
 	got := c.login(1, "", "sh", "-c", script)
-	for _, m := range regexp.MustCompile(word+` *([\d.]+)`).FindAllStringSubmatch(got.stdout, -1) {
+	for _, m := range regexp.MustCompile(`(?:^|\W)`+word+` *([\d.]+)`).FindAllStringSubmatch(got.stdout, -1) {
 		v, _ := strconv.ParseFloat(m[1], 64)
 		all = append(all, v)
 	}
