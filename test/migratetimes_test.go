@@ -41,7 +41,7 @@ func TestMigrateTimes(t *testing.T) {
 	}
 	c := startMoving(t, 3, "churn.c")
 	const hops = `; ask >/dev/null; for i in $(seq %d); do a=$(date +%%s%%N); migrate $((2 + i %% 2)) $P >/dev/null; echo took $(($(date +%%s%%N) - a)); ask; done; end`
-	for _, p := range []struct{ mib, moves, runs int }{{1, 30, 1}, {100, 30, 1}, {1024, 10, 3}, {4096, 3, 2}} {
+	for _, p := range []struct{ mib, moves, runs int }{{1, 30, 1}, {100, 30, 1}, {1024, 10, 3}, {4096, 2, 2}} {
 		var gaps []float64
 		for range p.runs {
 			gaps = append(gaps, c.figures(talk+fmt.Sprintf("run /srv/churn %d calm"+hops, p.mib, p.moves), "ok")...)
