@@ -109,11 +109,21 @@ func migrateAll(ctx context.Context, env *Env, all []api.Process, req api.Migrat
 		parents[p.PID] = p.PPID
 	}
 	depth := func(pid id.PID) (n int) {
-		for ; pid != 0 && n <= len(all); n++ {
+		for ; pid != 0 && n <= len(parents); n++ {
 			pid = parents[pid]
 		}
 		return n
 	}
+	// What a guest has started on its node cannot leave that, and has to end before the guest can.
+	guests := slices.DeleteFunc(slices.Clone(all), func(p api.Process) bool { return p.PID.Home() == p.Node })
+	all = slices.DeleteFunc(all, func(p api.Process) bool {
+		for pid, n := p.PPID, depth(p.PID); n > 0 && p.PID.Home() == p.Node; pid, n = parents[pid], n-1 {
+			if slices.ContainsFunc(guests, func(g api.Process) bool { return g.PID == pid && g.Node == p.Node }) {
+				return true
+			}
+		}
+		return false
+	})
 	slices.SortStableFunc(all, func(a, b api.Process) int { return depth(b.PID) - depth(a.PID) })
 	for dryRun := true; ; dryRun = false {
 		var moves []api.Migration

@@ -29,6 +29,15 @@ to $3; ask 'kids[3].kill(), wait(3), os.system("exit 1")'; end`,
 			`^0\n\('0x300', None, '0x137f', None, '0xffff'\)\n\(b'got it', 7, None, '0xf', \(0, 0\)\)\n\(None, '0x9', 256\)\nstatus 0\n$`)
 	}
 
+	// Children that have ended go along, and a script moves between two of its commands.
+	c.stock(nobody, talk+"run "+parent+`; ask 0; migrate 2 $P >/dev/null
+ask '[(k.terminate(), os.waitid(os.P_PID, k.pid, os.WEXITED | os.WNOWAIT).si_status)[1] for k in kids[1:3]], kids[3].kill(), os.waitid(1, kids[3].pid, 0x1000004)[3]'
+migrate 3 $P >/dev/null; migrate 1 $P >/dev/null; ask '[wait(n) for n in range(4)]'; end`,
+		`^0\n\(\[15, 15\], None, 9\)\n\['0x300', '0xf', '0xf', '0x9'\]\nstatus 0\n$`)
+	c.stock(nil, talk+`run setsid bash -c 'until [ -e /srv/enough ]; do sh -c "sleep 0.3; exit 7"; [ $? = 7 ] || exit 1; done'
+for n in 2 3 1 3; do until pgrep -xg $P sleep >/dev/null; do :; done; migrate $n $P >/dev/null; where_pid $P; done
+migrate -g 2 $P >/dev/null; where_pid $P; : >/srv/enough; end`, "^2\n3\n1\n3\n2\nstatus 0\n$")
+
 	// A script with its pipeline, three generations: all of it is there afterwards, and ends as it would have.
 	c.login(1, `sh -c 'cat | tr a-z A-Z; exit 3'; echo "inner $?"; exit 5`, "tee", "/srv/script")
 	const script = `run setsid sh /srv/script; until [ $(pgrep -cg $P) = 4 ] && pgrep -xg $P tr >/dev/null && pgrep -xg $P cat >/dev/null; do sleep 0.01; done

@@ -14,17 +14,28 @@ import (
 func TestMachinesMigrate(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	path := filepath.Join(t.TempDir(), "nouns")
-	compile(t, path, "testdata/nouns.c", "-O2", "-pthread", "-w")
-	nouns, err := os.ReadFile(path)
-	testkit.Must(t, err)
-	m := newMachinesOf(t, site{root: config.RootNFS, count: 2, voters: 1, files: map[string]string{"srv/nouns": string(nouns),
-		"srv/move": "#!/bin/sh\n" + talk + "run /srv/nouns /srv; ask; ssi migrate $1 $P >&2; ask; ssi where_pid $P; end\n"}})
+	files := map[string]string{"srv/move": "#!/bin/sh\n" + talk +
+		`to=$1; shift; run "$@"; ask; for n in $to; do ssi migrate $n $P >&2; ask; done; ssi where_pid $P; end`}
+	for _, name := range []string{"nouns", "links", "churn"} {
+		path := filepath.Join(t.TempDir(), name)
+		compile(t, path, "testdata/"+name+".c", "-O2", "-pthread", "-w")
+		program, err := os.ReadFile(path)
+		testkit.Must(t, err)
+		files["srv/"+name] = string(program)
+	}
+	m := newMachinesOf(t, site{root: config.RootNFS, count: 2, voters: 1, files: files})
 	m.found()
 	m.first.Say("booting machines")
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	m.node(2).Start()
 	m.rooted(2)
-	m.prints(m.first, "ssi onnode 1 /srv/move 2 </dev/null 2>/tmp/said | xargs; grep -v 'has moved' /tmp/said; true", "ok ok 2 status 42")
-	m.prints(m.first, "ssi onnode 2 /srv/move 1 </dev/null 2>/tmp/said | xargs; grep -v 'has moved' /tmp/said; true", "ok ok 1 status 42")
+	for move, want := range map[string]string{
+		"1 /srv/move 2 /srv/nouns /srv":      "ok ok 2 status 42",
+		"2 /srv/move 1 /srv/nouns /srv":      "ok ok 1 status 42",
+		"1 /srv/move '2 1' /srv/links /home": "ok ok ok 1 status 42",
+		"2 /srv/move 1 /srv/links /opt":      "ok ok 1 status 42",
+		"1 /srv/move 2 /srv/churn 20":        "ok ok 2 status 0",
+	} {
+		m.prints(m.first, "ssi onnode "+move+" </dev/null 2>/tmp/said | sed 's/^ok .*/ok/' | xargs; grep -v 'has moved' /tmp/said; true", want)
+	}
 }

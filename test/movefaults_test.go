@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/testkit"
 )
 
@@ -101,12 +102,10 @@ until rm go 2>/dev/null; do sleep 0.01; done; migrate %d $P >/dev/null 2>&1; ask
 		switch f.what {
 		case "cut":
 			err = c.Cut(c.ctx(), f.from, f.to, false)
-			time.Sleep(lasts)
-			err = errors.Join(err, c.Heal(c.ctx(), 0, 0))
+			err = errors.Join(err, retry.Pause(c.ctx(), lasts), c.Heal(c.ctx(), 0, 0))
 		case "pause":
 			err = c.Pause(c.ctx(), node)
-			time.Sleep(lasts)
-			err = errors.Join(err, c.Resume(c.ctx(), node))
+			err = errors.Join(err, retry.Pause(c.ctx(), lasts), c.Resume(c.ctx(), node))
 		}
 		if err != nil {
 			c.t.Error(err)

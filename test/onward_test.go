@@ -84,6 +84,9 @@ cat /proc/self/where; run bash -c 'echo 3 >/proc/$$/goto; read; echo there'; unt
 	c.stock(nil, talk+`P=$(onnode 2 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'); asleep $P
 strace -qq -e trace=none -p $P 2>&1 | cut -d' ' -f2 &
 until onnode 2 grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done; kill $P; wait`, "^SIGTERM\nkilled\n$")
+	c.stock(nil, `P=$(onnode 2 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'); /usr/bin/python3 -c 'import ctypes, struct, sys
+call, clock = ctypes.CDLL(None).syscall, struct.pack("IIQ112x", 1, 128, 1) # perf_event_attr: the clock of a task
+call(298, clock, int(sys.argv[1]), -1, -1, 0); print(call(0x5501))' $P; kill $P`, "^2\n$")
 }
 
 // ownMoves: the system calls migrate and rfork.

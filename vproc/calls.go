@@ -33,8 +33,9 @@ func (c caughtCalls) Handle(ctx context.Context, r *call.Request) call.Outcome {
 		return c.moves.ownCall(ctx, r)
 	}
 	o := c.remote.Handle(ctx, r)
-	if r.Nr == call.Ptrace && o.Reply.Errno == unix.EPERM { // it wants to attach to a process of another node
-		return c.moves.tracer(ctx, r)
+	// It wants to attach to a process of another node.
+	if e := o.Reply.Errno; r.Nr == call.Ptrace && e == unix.EPERM || r.Nr == call.PerfEventOpen && e == unix.EACCES {
+		return c.moves.tracer(ctx, r, e)
 	}
 	return o
 }

@@ -44,12 +44,12 @@ func (m moves) target(ctx context.Context, pid id.PID, node int) (id.Node, bool)
 }
 
 // tracer moves who wants to attach to a process of another node there: no kernel lets it be traced from elsewhere.
-func (m moves) tracer(ctx context.Context, r *call.Request) call.Outcome {
+func (m moves) tracer(ctx context.Context, r *call.Request, refusal unix.Errno) call.Outcome {
 	to, err := m.list.Where(ctx, api.WhereProcess{PID: id.PID(r.Int(1))})
 	if err != nil || to == m.cluster.Self() {
-		return call.Fail(unix.EPERM)
+		return call.Fail(refusal)
 	}
-	return call.Fail(m.rexec.Follow(id.PID(r.Caller.PID), int(r.Caller.TID), to, unix.EPERM))
+	return call.Fail(m.rexec.Follow(id.PID(r.Caller.PID), int(r.Caller.TID), to, refusal))
 }
 
 // written serves what a user writes to /proc/PID/goto; there, as in OpenSSI, all numbers below 1 mean home.

@@ -146,7 +146,7 @@ type Migration struct {
 	To      id.Node `json:"to"`
 	Threads int     `json:"threads"`
 	Bytes   int64   `json:"bytes"`                 // of memory and of files that go along, at most
-	Frozen  int64   `json:"frozen_us"`             // microseconds for which it stood still; the last time, if Ahead is set
+	Frozen  int64   `json:"frozen_us"`             // microseconds for which it stood still, the last time
 	Ahead   int64   `json:"bytes_ahead,omitempty"` // of Bytes: sent while it ran
 }
 

@@ -34,8 +34,8 @@ func Watch(fd int, start, end uint64) error {
 	return uffdCall(fd, uffdRegister, start, end-start, uffdProtected, 0)
 }
 
-// HoldMemory keeps the memory of a process until release is called, so that neither execve(2) nor its end waits for the
-// kernel to free it. That is what a read of its proc_pid_mem(5) at an address does, into a page that is not there yet.
+// HoldMemory keeps the memory of a process until release is called, so that neither execve(2) nor its end waits for
+// the kernel to free it. A read of its proc_pid_mem(5) at an address does that, into a page that is not there yet.
 func HoldMemory(memory io.ReaderAt, at uint64) (release func(), err error) {
 	uffd, _, e := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK, 0, 0)
 	if e != 0 {

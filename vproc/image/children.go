@@ -5,6 +5,8 @@ import (
 	"strconv"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/proc"
 )
 
@@ -40,6 +42,28 @@ func (s *Snapshot) takeChildren() error {
 	}
 	if len(s.Children) > maxChildren {
 		return fmt.Errorf("it has more than %d children", maxChildren)
+	}
+	return nil
+}
+
+// checkZombies fails if the PID of a child that has ended is in use.
+func (r *Restorer) checkZombies() error {
+	for _, c := range r.Children {
+		if _, taken := proc.RelativesOf(c.Pid); taken && c.Status != nil {
+			return fmt.Errorf("the PID of its child %d, which has ended, is in use", c.Pid)
+		}
+	}
+	return nil
+}
+
+// makeZombies gives it the children that have ended, unless it has them.
+func (r *Restorer) makeZombies() error {
+	for _, c := range r.Children {
+		if _, has := proc.RelativesOf(c.Pid); !has && c.Status != nil {
+			if err := r.p.Zombie(r.ctx, int(c.Pid), unix.WaitStatus(*c.Status)); err != nil {
+				return err
+			}
+		}
 	}
 	return nil
 }

@@ -166,7 +166,8 @@ func (r *Restorer) find(in *Inode) (int, error) {
 		(r.move == nil || here.Networked || in.Networked || boot == r.Machine.Boot && here.Device == in.Device)
 	equal := in.regular() && here.Size == in.Size && here.Modified == in.Modified
 	switch {
-	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group || !same && (in.Written || in.Watched || !equal):
+	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group,
+		!same && (in.Written || in.Watched || !equal):
 		err = errors.New("another file has that name here")
 	case in.Mapped && !in.Written && !equal:
 		err = errors.New("it has changed since")

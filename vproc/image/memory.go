@@ -67,8 +67,8 @@ func areasOf(pid int, name string) (all []area, err error) {
 		}
 		if start, end, is := strings.Cut(key, "-"); is {
 			f := strings.SplitN(rest, " ", 5) // rights, offset, device, inode, name
-			a := area{Area: &Area{Start: address(start), End: address(end), Offset: address(f[1])}, file: f[2] + " " + f[3],
-				name: strings.TrimSpace(f[4])}
+			a := area{Area: &Area{Start: address(start), End: address(end), Offset: address(f[1])},
+				file: f[2] + " " + f[3], name: strings.TrimSpace(f[4])}
 			if strings.HasPrefix(a.name, "[v") {
 				a.Kernels = a.name
 			}

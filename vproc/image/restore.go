@@ -78,7 +78,7 @@ func (r *Restorer) Spool() error {
 	if len(r.Timers) > 0 && !choosesTimerIDs() { // the kernel has given out those ids, and counts on
 		return errors.New("it has timers of timer_create(2), with which it can come home from Linux 6.15 on")
 	}
-	if err := checkMemory(2 * r.Size); err != nil {
+	if err := cmp.Or(checkMemory(2*r.Size), r.checkZombies()); err != nil {
 		return err
 	}
 	f, err := sys.MemoryFile("ssi-image", 0, nil)
@@ -101,7 +101,7 @@ func (r *Restorer) Spool() error {
 func (r *Restorer) Restore(p *inject.Process) error {
 	r.p = p
 	for _, step := range []func() error{
-		r.checkRegisters, r.furnish, r.fill, r.setClocks, r.finishMemory, r.makeThreads, r.setLimits,
+		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.setClocks, r.finishMemory, r.makeThreads, r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
 		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setPending, r.setRegisters,
 	} {

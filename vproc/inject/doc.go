@@ -13,6 +13,6 @@
 //
 // Limits: programs of x86-64; maxThreads threads.
 //
-// It must never write to memory that the program uses, but where the kernel would, or leave a thread where it cannot go
-// on alone.
+// It must never write to memory that the program uses, but where the kernel would, or leave a thread where it cannot
+// go on alone.
 package inject

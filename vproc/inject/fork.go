@@ -1,6 +1,7 @@
 package inject
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -54,4 +55,44 @@ func (t *Thread) Fork(ctx context.Context) (*Process, error) {
 	}
 	t.Registers.AX = uint64(pid)
 	return p, t.store()
+}
+
+// Zombie gives an occupied process a child of a PID that has ended as wait(2) is to tell.
+func (p *Process) Zombie(ctx context.Context, pid int, ws unix.WaitStatus) error {
+	var b Batch
+	b.Call(fmt.Sprintf("its child %d", pid), unix.SYS_CLONE3,
+		b.Words(unix.CLONE_PTRACE, 0, 0, 0, unix.SIGCHLD, 0, 0, 0, Bytes(int32(pid)), 1), 10*8)
+	if err := p.Main().Run(&b); err != nil {
+		return err
+	}
+	child := &Thread{TID: pid, p: p}
+	pidfd, err := unix.PidfdOpen(pid, 0)
+	if err = cmp.Or(err, child.awaitStop(ctx)); err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	code := ws.ExitStatus()
+	if ws.Signaled() {
+		code = 128 + int(ws.Signal()) // if it ignores that
+	}
+	child.Registers = child.Registers.calling(p.code, unix.SYS_EXIT_GROUP, [6]uint64{uint64(code)})
+	if child.Mask = ^uint64(0); ws.Signaled() {
+		child.Mask = ^(1 << (ws.Signal() - 1))
+	}
+	if err := child.store(); err != nil {
+		return err
+	}
+	if ws.Signaled() {
+		err = unix.PidfdSendSignal(pidfd, ws.Signal(), nil, 0)
+	}
+	if unix.PtraceDetach(pid) != nil { // by SIGKILL: its tracer hears first
+		_, _ = unix.Wait4(pid, nil, traced, nil)
+	}
+	const patience = 5000 // milliseconds
+	for ended := []unix.PollFd{{Fd: int32(pidfd), Events: unix.POLLIN}}; err == nil; {
+		if _, err := unix.Poll(ended, patience); err != unix.EINTR {
+			return err
+		}
+	}
+	return err
 }

@@ -1,9 +1,12 @@
 package rexec
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,6 +16,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
+	"ssi/vproc/inject"
 	"ssi/vproc/socket"
 	"ssi/vproc/standin"
 )
@@ -83,21 +87,43 @@ func (c *command) mirror(news childNews) {
 }
 
 // checkChildren fails unless those of a process can stay without it. guest is nil at its home.
-func checkChildren(p *image.Process, guest Places, goesHome bool) error {
+func checkChildren(p *image.Process, guest Places) error {
 	own, _ := proc.RelativesOf(int32(p.PID()))
 	terminal := slices.ContainsFunc(p.Files, func(f *image.File) bool { return f.Kind == image.KindTerminal })
 	for _, c := range p.Children {
 		switch {
-		case c.Status != nil && goesHome:
-			return fmt.Errorf("it has not waited for its child %d; %w", c.Pid, socket.ErrBusy)
 		case c.Status != nil:
 		case guest != nil && !guest.Mirrors(c.Pid):
-			return fmt.Errorf("its child %d runs on the same node, which is not its home; %w", c.Pid, socket.ErrBusy)
+			return fmt.Errorf("%w; %w", errChild(c.Pid), socket.ErrBusy)
 		case terminal && c.Session == own.Session && c.Group != own.Group:
 			return fmt.Errorf("it has jobs on its terminal, such as %d", c.Pid)
 		}
 	}
 	return nil
+}
+
+func errChild(pid int32) error {
+	return fmt.Errorf("its child %d runs on the same node, which is not its home", pid)
+}
+
+// childTime is for how long a command that is to move on, and only waits for its children, is let do that.
+const childTime = 5 * time.Second
+
+// outwait keeps such a one from making the next child until those that it has here have ended.
+func (d *Daemon) outwait(p *inject.Process) error {
+	if call := p.Main().Registers.Call; len(p.Threads) > 1 || call != unix.SYS_WAIT4 && call != unix.SYS_WAITID {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(d.ctx, childTime)
+	defer cancel()
+	children, err := proc.File(p.PID, fmt.Sprintf("task/%d/children", p.PID))
+	for word := range strings.FieldsSeq(string(children)) {
+		n, _ := strconv.Atoi(word) // the kernel has written it
+		if pid := int32(n); !d.c.Places.Mirrors(pid) && (d.placed(pid) != nil || !awaitEnd(pid, ctx.Done())) {
+			return errChild(pid)
+		}
+	}
+	return err
 }
 
 // ancestorsOf is those that are in the process group of a process, the eldest first.

@@ -67,6 +67,8 @@
 //	leaving.go, moved.go      from its home, by the role node; the surrogate
 //	onward.go, follow.go      from another node, by the role rexecd; the caller's part in that
 //	arrival.go, homecoming.go the target, in the role rexecd
+//	precopy.go                memory that is sent while it runs
+//	sockets.go, children.go   what stays behind: the way to package steer; its children
 //
 // # Loss
 //

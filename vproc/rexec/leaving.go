@@ -29,7 +29,7 @@ func (s *Server) leaveHome(d *departure, p *inject.Process) (left bool, err erro
 	if err != nil {
 		return false, err
 	}
-	if err := checkChildren(snapshot.Process, nil, false); err != nil {
+	if err := checkChildren(snapshot.Process, nil); err != nil {
 		return false, err
 	}
 	req, err := m.request(p, snapshot.Process)

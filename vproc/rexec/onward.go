@@ -129,6 +129,9 @@ func (d *Daemon) moveOn(m *departure) error {
 	}
 	keeper := func() (fileKeeper, error) { return d.steering.Depart(int(m.PID)) }
 	return m.freeze(d.ctx, keeper, func(p *inject.Process) (left bool, err error) {
+		if err := d.outwait(p); err != nil {
+			return false, err
+		}
 		stay, err := c.quiet(m.To == c.from)
 		defer func() { stay <- !left }()
 		if err != nil {
@@ -138,7 +141,7 @@ func (d *Daemon) moveOn(m *departure) error {
 		if err != nil {
 			return false, err
 		}
-		if err := checkChildren(snapshot.Process, d.c.Places, m.To == c.from); err != nil {
+		if err := checkChildren(snapshot.Process, d.c.Places); err != nil {
 			return false, err
 		}
 		req, err := c.next(m.Token)

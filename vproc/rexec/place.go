@@ -21,7 +21,8 @@ import (
 type Places interface {
 	// Create creates a process in its Spec.Place. If that cannot be had, nothing was
 	// made and the error is a *standin.Unplaceable.
-	Create(ctx context.Context, s *proc.Spec, f standin.Family, files []*os.File) (pid int32, pidfd *os.File, err error)
+	Create(ctx context.Context, s *proc.Spec, f standin.Family,
+		files []*os.File) (pid int32, pidfd *os.File, err error)
 	// Mirror has what stands for a child that a process has left behind do what that has.
 	Mirror(parent, pid int32, ws unix.WaitStatus) error
 	// Mirrors reports whether a process is such.

@@ -30,8 +30,10 @@ func Look(fd int) (*State, error) {
 	peer, _ := unix.Getpeername(fd) // if it has one
 	local, remote := AddrOf(own), AddrOf(peer)
 	device, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX)
-	if layer, _ := unix.GetsockoptString(fd, unix.SOL_TCP, unix.TCP_ULP); device != 0 || layer != "" {
-		return nil, errors.New("it is bound to an interface, or has the TLS of the kernel")
+	if layer, _ := unix.GetsockoptString(fd, unix.SOL_TCP, unix.TCP_ULP); layer != "" {
+		return nil, errors.New("it has the TLS of the kernel")
+	} else if device != 0 || local.Addr().IsMulticast() {
+		return nil, errors.New("it is bound to an interface or a group")
 	}
 	s.Local, _ = local.MarshalBinary() // never fails
 	s.Remote, _ = remote.MarshalBinary()

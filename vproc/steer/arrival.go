@@ -2,7 +2,6 @@ package steer
 
 import (
 	"errors"
-	"fmt"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -87,9 +86,11 @@ func (a *Arrival) visit(in *arriving, owner id.Node) (err error) {
 	if !known {
 		g, err = a.s.guestOf(owner)
 	}
+	var connected chan struct{}
 	if err == nil {
+		connected = g.connected
 		if a.guests[owner] = g; g.marks[in.flow] != nil && g.marks[in.flow].left.IsZero() {
-			err = fmt.Errorf("it is still being moved; %w", socket.ErrBusy)
+			err = errors.New("it is still being moved")
 		} else {
 			in.guest, g.marks[in.flow] = g, &mark{arrives: true}
 		}
@@ -100,7 +101,7 @@ func (a *Arrival) visit(in *arriving, owner id.Node) (err error) {
 	}
 	if !known { // else its first words would be lost
 		select {
-		case <-g.connected:
+		case <-connected:
 		case <-time.After(tunnelTime):
 		}
 	}
@@ -149,7 +150,9 @@ func (a *Arrival) End(runs bool) {
 			in.guest.arrived = append(in.guest.arrived, entry{flow: in.flow})
 			in.guest.tunnel.sendFlows(frameClaim, []flow{in.flow})
 		case in.guest != nil:
-			in.guest.marks[in.flow].arrives, in.guest.marks[in.flow].left = false, time.Now()
+			m := in.guest.marks[in.flow]
+			m.arrives, m.left = false, time.Now()
+			in.guest.flush(m)
 		}
 		if runs {
 			s.begin(in)

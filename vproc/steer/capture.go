@@ -215,10 +215,15 @@ func sendDatagram(fd int, f flow, p packet) {
 	default:
 		source = unix.PktInfo6(&unix.Inet6Pktinfo{Addr: p.from.As16()})
 	}
-	send := func(oob []byte) error {
-		return unix.Sendmsg(fd, p.inner[8:], oob, socket.SockaddrOf(to), unix.MSG_DONTWAIT)
+	send := func(data []byte) {
+		// An error may be of the one before, or of an address that is not of this machine.
+		if unix.Sendmsg(fd, data, source, socket.SockaddrOf(to), unix.MSG_DONTWAIT) != nil {
+			_ = unix.Sendmsg(fd, data, nil, socket.SockaddrOf(to), unix.MSG_DONTWAIT)
+		}
 	}
-	if send(source) != nil { // an error of the one before, or an address that is not of this machine
-		_ = send(nil)
+	data := p.inner[8:]
+	for ; p.cut > 0 && len(data) > int(p.cut); data = data[p.cut:] { // UDP_SEGMENT
+		send(data[:p.cut])
 	}
+	send(data)
 }

@@ -1,8 +1,8 @@
 // Package steer keeps the sockets and pipes of a process alive when it moves to another node.
 //
 // A socket of TCP or UDP has an owner: the node whose address it has. While it lives on another node, as a guest, a
-// placeholder has its port at the owner, so that the kernel there gives it to nobody else and resets nothing. The owner
-// copies what comes for it from raw sockets into a tunnel, and sends what comes back. The guest is in a network
+// placeholder has its port at the owner, so that the kernel there gives it to nobody else and resets nothing. The
+// owner copies what comes for it from raw sockets into a tunnel, and sends what comes back. The guest is in a network
 // namespace in which every address is local, so it has the names that it had. No node changes its routes or firewall.
 //
 // What a node says about its guests is all that the owner knows: claims, said at a move and again in a report every

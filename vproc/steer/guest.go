@@ -28,20 +28,19 @@ const (
 // guest is all sockets of one owner that live here. Steering.mu guards what changes.
 type guest struct {
 	*netns
-	owner     id.Node
-	ctx       context.Context // ends when it is no more
-	urgent    chan struct{}   // of capacity 1: a report is wanted
-	connected chan struct{}   // closed when it has had a tunnel
+	owner  id.Node
+	urgent chan struct{} // of capacity 1: a report is wanted
 
-	tunnel   *tunnel
-	marks    map[flow]*mark // sockets that are not simply here
-	queued   int            // bytes in their queues
-	claimed  map[flow]bool  // since the last report but one: the table of the kernel may skip a socket
-	arrived  []entry        // since that table was read
-	lost     map[flow]bool  // connections that are being reset
-	orphaned bool           // the owner has left the cluster
-	moves    int            // that are under way
-	used     time.Time
+	tunnel    *tunnel
+	connected chan struct{}  // closed while it has one
+	marks     map[flow]*mark // sockets that are not simply here
+	queued    int            // bytes in their queues
+	claimed   map[flow]bool  // since the last report but one: the table of the kernel may skip a socket
+	arrived   []entry        // since that table was read
+	lost      map[flow]bool  // connections that are being reset
+	orphaned  bool           // the owner has left the cluster
+	moves     int            // that are under way
+	used      time.Time
 }
 
 // mark is the part that a socket has in a move.
@@ -54,25 +53,27 @@ type mark struct {
 // guestOf finds or makes the guests of an owner, for a move. The lock is held.
 func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 	if g := s.guests[owner]; g != nil {
-		g.moves++
+		if g.moves, g.orphaned = g.moves+1, false; g.tunnel == nil { // it may be back
+			s.c.Connect(owner)
+		}
 		return g, nil
 	}
-	g := &guest{netns: &netns{calls: make(chan func())}, owner: owner, urgent: make(chan struct{}, 1), moves: 1,
-		connected: make(chan struct{}), marks: map[flow]*mark{}, claimed: map[flow]bool{}, lost: map[flow]bool{}}
+	ctx, cancel := context.WithCancel(s.ctx)
+	g := &guest{netns: &netns{calls: make(chan func()), ctx: ctx}, owner: owner, moves: 1,
+		urgent: make(chan struct{}, 1), connected: make(chan struct{}),
+		marks: map[flow]*mark{}, claimed: map[flow]bool{}, lost: map[flow]bool{}}
 	s.c.Connect(owner)
 	made := make(chan error, 1)
 	s.wg.Go(func() { g.run(made) })
 	if err := <-made; err != nil {
+		cancel()
 		return nil, fmt.Errorf("a network namespace for sockets of node %d: %w", owner, err)
 	}
-	var cancel context.CancelFunc
-	g.ctx, cancel = context.WithCancel(s.ctx)
 	s.guests[owner] = g
-	s.wg.Go(func() { reader(readWhole).each(g.tap, func(p packet) { s.takeFromSocket(g, p) }) })
+	s.wg.Go(func() { reader(readTap).each(g.tap, func(p packet) { s.takeFromSocket(g, p) }) })
 	s.wg.Go(func() {
+		defer cancel()
 		s.keep(g)
-		cancel()
-		close(g.calls)
 	})
 	return g, nil
 }
@@ -106,7 +107,7 @@ func (s *Steering) report(g *guest) bool {
 	s.mu.Unlock()
 	all, err := g.sockets(unix.IPPROTO_TCP, unix.IPPROTO_UDP)
 	if err != nil {
-		s.c.Log.Warn("sockets of another node", "op", "steer", "peer", g.owner, "err", err)
+		s.c.Log.Debug("sockets of another node", "op", "steer", "peer", g.owner, "err", err)
 		return true
 	}
 	s.mu.Lock()
@@ -136,9 +137,9 @@ func (s *Steering) report(g *guest) bool {
 	}
 	g.claimed, g.lost = here, map[flow]bool{}
 	g.tunnel.sendFlows(frameRelease, released)
-	g.tunnel.send(frameBegin, nil)
+	g.tunnel.send(frameBegin)
 	g.tunnel.sendFlows(frameClaim, claims)
-	g.tunnel.send(frameEnd, nil)
+	g.tunnel.send(frameEnd)
 	if g.orphaned {
 		g.reset(claims)
 	}
@@ -168,7 +169,7 @@ func (s *Steering) takeFromSocket(g *guest, p packet) {
 	case g.lost[f] && p.flags()&flagAck != 0:
 		g.send(signal(f, flagReset, binary.BigEndian.Uint32(p.inner[8:])))
 	case g.marks[f] == nil || !g.marks[f].arrives:
-		g.tunnel.send(framePacket, p.all)
+		g.tunnel.send(frameSent, binary.BigEndian.AppendUint16(nil, p.cut), p.all)
 	}
 }
 
@@ -178,7 +179,7 @@ func (g *guest) markOf(p packet) *mark {
 		return g.marks[p.receiver()]
 	}
 	for _, f := range p.receiver().bound() {
-		if m := g.marks[f]; m != nil {
+		if m := g.marks[f]; m != nil || g.claimed[f] {
 			return m
 		}
 	}
@@ -189,8 +190,8 @@ func (g *guest) markOf(p packet) *mark {
 func (g *guest) deliver(p packet) {
 	switch m := g.markOf(p); {
 	case m == nil:
-		if p.unbound() {
-			delete(g.marks, p.receiver()) // a new connection may have the names of one that has left
+		if old := g.marks[p.receiver()]; old != nil && !old.left.IsZero() { // a new connection has its names
+			delete(g.marks, p.receiver())
 		}
 		g.send(p)
 	case !m.left.IsZero():
@@ -222,11 +223,7 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 		return
 	}
 	g.tunnel, g.orphaned = t, false
-	select {
-	case <-g.connected:
-	default:
-		close(g.connected)
-	}
+	close(g.connected)
 	s.mu.Unlock()
 	g.hurry()
 	t.run(g.ctx, func(kind byte, data []byte) {
@@ -240,6 +237,6 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.tunnel = nil
+	g.tunnel, g.connected = nil, make(chan struct{})
 	g.hurry()
 }

@@ -2,6 +2,8 @@ package steer
 
 import (
 	"cmp"
+	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -27,10 +29,11 @@ type netns struct {
 	emitter
 	tap    *os.File // has what its sockets send
 	cookie uint64
-	calls  chan func() // for a thread that is in it
+	calls  chan func()     // for a thread that is in it
+	ctx    context.Context // ends that
 }
 
-// run makes it, tells made, and then makes calls until they are closed.
+// run makes it, tells made, and then makes calls until its ctx ends.
 func (n *netns) run(made chan<- error) {
 	_ = sys.OnThread(func() error {
 		n.emitter = emitter{-1, -1}
@@ -40,9 +43,11 @@ func (n *netns) run(made chan<- error) {
 				err = step()
 			}
 		}
-		if made <- err; err == nil {
-			for f := range n.calls {
+		for made <- err; err == nil; err = n.ctx.Err() {
+			select {
+			case f := <-n.calls:
 				f()
+			case <-n.ctx.Done():
 			}
 		}
 		n.emitter.close()
@@ -56,8 +61,12 @@ func (n *netns) do(f func() error) error {
 		return f()
 	}
 	done := make(chan error, 1)
-	n.calls <- func() { done <- f() }
-	return <-done
+	select {
+	case n.calls <- func() { done <- f() }:
+		return <-done
+	case <-n.ctx.Done():
+		return errors.New("the daemon is stopping")
+	}
 }
 
 func (n *netns) open() (err error) {
@@ -66,7 +75,7 @@ func (n *netns) open() (err error) {
 	if n.emitter, err = newEmitter(fromTunnel); err != nil {
 		return err
 	}
-	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_DGRAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC,
+	fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC,
 		int(bits.ReverseBytes16(unix.ETH_P_ALL)))
 	if err != nil {
 		return err
@@ -75,10 +84,28 @@ func (n *netns) open() (err error) {
 	const markAt = 1<<32 - 0x1000 + 20 // SKF_AD_OFF + SKF_AD_MARK
 	n.cookie, err = cookieOf(fd)
 	return cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
+		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_VNET_HDR, 1),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, maxQueued),
 		socket.Attach(fd, unix.SockFilter{Code: unix.BPF_LD | unix.BPF_ABS, K: markAt},
 			unix.SockFilter{Code: unix.BPF_JMP | unix.BPF_JEQ, K: fromTunnel, Jf: 1},
-			unix.SockFilter{Code: unix.BPF_RET}, unix.SockFilter{Code: unix.BPF_RET, K: maxPacket}))
+			unix.SockFilter{Code: unix.BPF_RET}, unix.SockFilter{Code: unix.BPF_RET, K: ^uint32(0)}))
+}
+
+// readTap reads a packet after struct virtio_net_hdr and a header of Ethernet.
+func readTap(fd int, buffer []byte) (packet, error) {
+	const cutAt, headers = 4, 10 + 14
+	n, err := unix.Read(fd, buffer)
+	if err != nil {
+		return packet{}, err
+	}
+	p, ok := parse(buffer[min(headers, n):n])
+	if !ok {
+		return p, unix.EPROTO
+	}
+	if p.cut = binary.NativeEndian.Uint16(buffer[cutAt:]); p.cut == 0 {
+		p.finish()
+	}
+	return p, nil
 }
 
 // cookieOf names the network namespace of a socket.
@@ -89,7 +116,7 @@ func cookieOf(fd int) (uint64, error) {
 func setRoutes() error {
 	const ethernet = 1500
 	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
-	if err := cmp.Or(netlink.LinkSetGSOMaxSegs(lo, 1), netlink.LinkSetUp(lo)); err != nil { // the owner cuts none
+	if err := netlink.LinkSetUp(lo); err != nil {
 		return fmt.Errorf("its loopback: %w", err)
 	}
 	for size, headers := range map[int]int{net.IPv4len: 40, net.IPv6len: 60} {

@@ -1,6 +1,7 @@
 package steer
 
 import (
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net"
@@ -133,7 +134,9 @@ func (s *Steering) emit(from id.Node, p packet) {
 		s.claim(from, f, true)
 	}
 	if _, listener := s.routeOf(f, true); s.routes[f] != nil || listener != nil && p.flags()&flagReset != 0 {
-		s.raw.send(p)
+		for segment := range p.segments {
+			s.raw.send(segment)
+		}
 	}
 }
 
@@ -255,7 +258,7 @@ func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
 			s.drop(func(_ flow, r *route) bool {
 				return r.node == node && r.since.Before(began) && (!r.learned || time.Since(r.since) > 2*reportTime)
 			})
-			t.send(frameEnd, nil)
+			t.send(frameEnd)
 		default:
 			s.takeFromGuests(node, t, kind, data)
 		}
@@ -269,12 +272,13 @@ func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
 
 func (s *Steering) takeFromGuests(node id.Node, t *tunnel, kind byte, data []byte) {
 	switch kind {
-	case framePacket, frameReturn:
-		if p, ok := parse(data); !ok || s.raw == nil {
-			return
-		} else if kind == framePacket {
+	case frameSent:
+		if p, ok := parse(data[min(2, len(data)):]); ok {
+			p.cut = binary.BigEndian.Uint16(data)
 			s.emit(node, p)
-		} else if !s.forward(p) {
+		}
+	case frameReturn:
+		if p, ok := parse(data); ok && s.raw != nil && !s.forward(p) {
 			s.raw.send(p)
 		}
 	case frameClaim:

@@ -9,16 +9,17 @@ import (
 )
 
 // Flags of a segment: RFC 9293.
-const flagSyn, flagReset, flagAck = 0x02, 0x04, 0x10
+const flagFin, flagSyn, flagReset, flagPush, flagAck, flagReduced = 0x01, 0x02, 0x04, 0x08, 0x10, 0x80
 
-// maxPacket is the bytes of the largest one.
-const maxPacket = 40 + 1<<16
+// maxPacket is the bytes of the largest one, with room for what comes before it.
+const maxPacket = 128 + 1<<16
 
 // packet is one of IP with a whole segment of TCP or datagram of UDP.
 type packet struct {
 	all, inner []byte // with the header of IP, and without
 	protocol   uint8
 	from, to   netip.Addr
+	cut        uint16 // it stands for segments with so many bytes of data each, and has no checksum yet; 0: for one
 }
 
 // parse takes a packet apart, and reports whether it is such.
@@ -48,7 +49,7 @@ func wrap(protocol uint8, from, to netip.Addr, inner []byte) packet {
 		b = append(binary.BigEndian.AppendUint16([]byte{0x60, 0, 0, 0}, uint16(len(inner))), protocol, hops)
 	}
 	b = append(append(append(b, from.AsSlice()...), to.AsSlice()...), inner...)
-	return packet{b, b[len(b)-len(inner):], protocol, from, to}
+	return packet{all: b, inner: b[len(b)-len(inner):], protocol: protocol, from: from, to: to}
 }
 
 // datagram makes a packet of UDP.
@@ -123,6 +124,35 @@ func (p packet) setChecksum() {
 func (p packet) finish() {
 	if binary.BigEndian.Uint16(p.checksum()) == p.pseudo() {
 		p.setChecksum()
+	}
+}
+
+// segments is those that it stands for, each valid until the next: what a device does for TSO.
+func (p packet) segments(yield func(packet) bool) {
+	outer := len(p.all) - len(p.inner)
+	if p.cut == 0 || p.protocol != unix.IPPROTO_TCP || int(p.inner[12]>>4)*4 > len(p.inner) || p.inner[12]>>4 < 5 {
+		yield(p)
+		return
+	}
+	head := outer + int(p.inner[12]>>4)*4
+	data, s := p.all[head:], p
+	s.all = make([]byte, 0, head+int(p.cut))
+	for at := 0; at < len(data); at += int(p.cut) {
+		end := min(at+int(p.cut), len(data))
+		s.all = append(append(s.all[:0], p.all[:head]...), data[at:end]...)
+		if s.inner = s.all[outer:]; !p.to.Is4() { // the kernel sees to the length of IPv4
+			binary.BigEndian.PutUint16(s.all[4:], uint16(len(s.inner)))
+		}
+		binary.BigEndian.PutUint32(s.inner[4:], binary.BigEndian.Uint32(p.inner[4:])+uint32(at))
+		if at > 0 {
+			s.inner[13] &^= flagReduced
+		}
+		if end < len(data) {
+			s.inner[13] &^= flagFin | flagPush
+		}
+		if s.setChecksum(); !yield(s) {
+			return
+		}
 	}
 }
 

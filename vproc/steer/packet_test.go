@@ -50,6 +50,25 @@ func TestFinish(t *testing.T) {
 	}
 }
 
+// Segments have the bytes in their order, and the end only once.
+func TestSegments(t *testing.T) {
+	f, data := flow{unix.IPPROTO_TCP, at("[::1]:80"), at("[::2]:4000")}, bytes.Repeat([]byte("0123456"), 100)
+	p := wrap(f.Protocol, f.Remote.addr(), f.Local.addr(), append(signal(f, flagAck|flagFin, 1<<32-300).inner, data...))
+	p.cut = 299
+	var got []byte
+	for s := range p.segments {
+		first := binary.BigEndian.Uint32(s.inner[4:]) + 300
+		if got = append(got, s.inner[20:]...); int(first)+len(s.inner[20:]) != len(got) || len(s.inner) > 20+299 ||
+			s.flags()&flagFin != 0 != (len(got) == len(data)) || sum(s.inner, uint64(s.pseudo())) != 0xffff ||
+			int(binary.BigEndian.Uint16(s.all[4:])) != len(s.inner) {
+			t.Errorf("after %d bytes: %x", len(got), s.all[:60])
+		}
+	}
+	if !bytes.Equal(got, data) {
+		t.Errorf("%q", got)
+	}
+}
+
 func TestParseTable(t *testing.T) {
 	got := parseTable(unix.IPPROTO_TCP, `  sl  local_address rem_address   st tx_queue
    0: 0100007F:0050 00000000:0000 0A 00000000:00000000
@@ -88,7 +107,10 @@ func FuzzFrames(f *testing.F) {
 	f.Add(datagram(netip.MustParseAddrPort("[::1]:1"), netip.MustParseAddrPort("[::1]:2"), []byte("x")).all)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if p, ok := parse(b); ok {
-			p.finish()
+			p.cut = uint16(b[1])
+			for s := range p.segments {
+				s.finish()
+			}
 			if f := p.receiver(); f.Local != p.sender().Remote || f.Local.addr() != p.to || len(f.bound()) < 2 {
 				t.Errorf("%x is for %v", b, f)
 			}

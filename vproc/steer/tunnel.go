@@ -13,15 +13,16 @@ import (
 	"ssi/internal/wire"
 )
 
-// The frames of a tunnel, which are those of package resume. All but the first two and the last have flows.
+// The frames of a tunnel, which are those of package resume.
 const (
-	framePacket  = iota + 1
-	frameReturn  // to the owner: a packet for a socket that has left
-	frameClaim   // to the owner: these live here
-	frameRelease // to the owner: these are on their way to another node
-	frameUnknown // to a guest: the owner has lost these
-	frameBegin   // to the owner: claims follow of all that live here
-	frameEnd     // to the owner: that were all
+	framePacket  = iota + 1 // to a guest
+	frameSent               // to the owner: packet.cut (2 bytes) and a packet of a guest
+	frameReturn             // to the owner: a packet for a socket that has left
+	frameClaim              // to the owner: these flows live here
+	frameRelease            // to the owner: these are on their way to another node
+	frameUnknown            // to a guest: the owner has lost these
+	frameBegin              // to the owner: claims follow of all that live here
+	frameEnd                // to the owner: that were all
 )
 
 const (
@@ -43,7 +44,7 @@ type tunnel struct {
 func newTunnel(conn net.Conn) *tunnel { return &tunnel{conn: conn, more: make(chan struct{}, 1)} }
 
 // send never blocks.
-func (t *tunnel) send(kind byte, data []byte) {
+func (t *tunnel) send(kind byte, parts ...[]byte) {
 	if t == nil {
 		return
 	}
@@ -52,9 +53,12 @@ func (t *tunnel) send(kind byte, data []byte) {
 	if len(t.queue) > maxQueued && kind <= frameReturn {
 		return
 	}
-	var head [resume.HeadSize]byte
-	resume.PutHead(head[:], kind, len(data))
-	t.queue = append(append(t.queue, head[:]...), data...)
+	at := len(t.queue)
+	t.queue = append(t.queue, make([]byte, resume.HeadSize)...)
+	for _, part := range parts {
+		t.queue = append(t.queue, part...)
+	}
+	resume.PutHead(t.queue[at:], kind, len(t.queue)-at-resume.HeadSize)
 	wake(t.more)
 }
 
