@@ -50,7 +50,7 @@ func (n *netns) run(made chan<- error) {
 			case <-n.ctx.Done():
 			}
 		}
-		n.emitter.close()
+		n.close()
 		return n.tap.Close()
 	})
 }

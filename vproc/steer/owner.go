@@ -88,7 +88,7 @@ func (s *Steering) routeOf(f flow, bound bool) (flow, *route) {
 		return f, r
 	}
 	for _, b := range f.bound() {
-		if r := s.routes[b]; bound && r != nil && !(r.v6only && f.Local.addr().Is4()) {
+		if r := s.routes[b]; bound && r != nil && (!r.v6only || !f.Local.addr().Is4()) {
 			return b, r
 		}
 	}
