@@ -53,6 +53,8 @@ where() { for p in $(pgrep -g $P); do where_pid $p; done | xargs; }
 	}
 	c.stockFails(nil, talk+script+"migrate -g 2 $P >/dev/null; migrate 3 $P $(pgrep -xg $P tr); where; end", 0,
 		"^2 2 2 2\ninner 3\nstatus 5\n$", "its child .* runs on the same node.*\n.*its parent .* has moved here")
+	c.stock(nil, talk+`run sh -c 'sleep 600 & read l; kill $!; wait $! 2>/dev/null'; until K=$(pgrep -xP $P sleep); do :; done; asleep $K
+migrate 2 $K >/dev/null; migrate -n 2 $P >/dev/null; [ $(ps -o ppid= $K) = $P ] && migrate 2 $P >/dev/null; end`, "^status 143\n$")
 	c.stockFails(nil, talk+"strace -qqo /dev/null sleep 600 & P=$!; until pgrep -xP $P sleep >/dev/null; do sleep 0.01; done; migrate 2 $P; pkill -P $P",
 		0, "^$", "it traces its child")
 }

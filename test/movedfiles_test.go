@@ -3,6 +3,7 @@ package test
 import (
 	"fmt"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -68,4 +69,38 @@ func TestPrecopy(t *testing.T) {
 	c.stock([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}, talk+`run /srv/churn 64; ask
 for n in 2 3 2 3 1 3; do migrate --json $n $P | grep -c '"bytes_ahead": *[0-9]\{8\}'; ask; done; end`,
 		`^ok \d+\n(1\nok \d+\n){4}0\nok \d+\n1\nok \d+\nstatus 0\n$`)
+}
+
+// TestServedFiles: those that only one node has are used from the others, and are the files themselves again there.
+func TestServedFiles(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 3)
+	const user = `/usr/bin/python3 -uc '
+import os, sys
+own, log = open("own", "w+b", 0), open("log", "ab", 0)
+for line in sys.stdin:
+    try: print(eval(line))
+    except OSError as e: print(e.strerror)
+' `
+	c.stock([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}, talk+`exec 5>shared; run `+user+`; ask 'own.write(b"ab")'
+for n in 2 3 1 2; do migrate $n $P >/dev/null; printf - >&5; printf - >>log
+ask "own.write(b'$n'), log.write(b'$n'), os.write(5, b'$n'), os.fstat(3).st_size, os.pread(3, 9, 1), os.readlink('/proc/self/fd/3')"; done
+ask 'own.write(b"x" * 999999), own.seek(3), len(own.read()), own.truncate(5), os.fsync(3), os.fstat(3).st_uid'; ask 'os.lockf(3, 1, 0)'
+ask 'own.seek(0), open("/tmp/there", "w").write("") or os.open("/tmp/there", os.O_RDWR)'; migrate 1 $P >/dev/null; ask 'own.read(), os.write(6, b"far")'
+end; cat log shared; onnode 2 cat /tmp/there`, `^2
+\(1, 1, 1, 3, b'b2', '/ssi-served-file'\)
+\(1, 1, 1, 4, b'b23', '/ssi-served-file'\)
+\(1, 1, 1, 5, b'b231', '/tmp/own'\)
+\(1, 1, 1, 6, b'b2312', '/ssi-served-file'\)
+\(999999, 3, 1000002, 5, None, 65534\)
+No locks available
+\(0, 6\)
+\(b'ab231', 3\)
+status 0
+-2-3-1-2-2-3-1-2far$`)
+	for n := id.Node(1); n <= 3; n++ {
+		testkit.Eventually(t, "rexecd has closed them", func() bool {
+			return !regexp.MustCompile("/tmp/|fuse").MatchString(c.do(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"))
+		})
+	}
 }

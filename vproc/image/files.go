@@ -15,6 +15,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/served"
 )
 
 // openFile is a File while it is described.
@@ -88,6 +89,9 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 	if f.Flags&unix.O_ASYNC != 0 {
 		return errors.New("it sends signals (O_ASYNC)")
 	}
+	if served.Is(f.link) {
+		return s.takeServed(f)
+	}
 	if f.own, err = s.p.File(f.fd); err != nil {
 		return err
 	}
@@ -157,7 +161,7 @@ func (r *Restorer) openFiles(b *inject.Batch) error {
 		if err == nil {
 			fd, err = k.reopen(r, f)
 		}
-		if err == nil && f.Flags&unix.O_PATH == 0 && f.Flags&unix.O_NONBLOCK != 0 {
+		if err == nil && f.Kind != kindServed && f.Flags&unix.O_PATH == 0 && f.Flags&unix.O_NONBLOCK != 0 {
 			err = unix.SetNonblock(fd, true)
 		}
 		if err != nil {

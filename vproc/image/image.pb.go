@@ -53,6 +53,7 @@ type Process struct {
 	Size          int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                    // bytes of the pages that it has written to, and of its unlinked files
 	Children      []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                             // from version 2 on
 	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                           // for who moves it
+	DryRun        bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                  // the same
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                      // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -261,6 +262,13 @@ func (x *Process) GetAncestors() [][]byte {
 		return x.Ancestors
 	}
 	return nil
+}
+
+func (x *Process) GetDryRun() bool {
+	if x != nil {
+		return x.DryRun
+	}
+	return false
 }
 
 func (x *Process) GetProvisional() bool {
@@ -1202,7 +1210,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xdf\b\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xf8\b\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1229,7 +1237,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\bbarriers\x18\x16 \x01(\x04R\bbarriers\x12\x12\n" +
 	"\x04size\x18\x17 \x01(\x03R\x04size\x12,\n" +
 	"\bchildren\x18\x18 \x03(\v2\x10.ssi.image.ChildR\bchildren\x12\x1c\n" +
-	"\tancestors\x18\x19 \x03(\fR\tancestors\x12 \n" +
+	"\tancestors\x18\x19 \x03(\fR\tancestors\x12\x17\n" +
+	"\adry_run\x18\x1b \x01(\bR\x06dryRun\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path"
 	"slices"
@@ -107,7 +108,7 @@ func (s *Snapshot) writeInode(w *Writer, n uint32) error {
 
 // findInodes finds each on this machine, or makes room for a copy.
 func (r *Restorer) findInodes() error {
-	var lacks []uint32
+	var missing Missing
 	for i, in := range r.Inodes {
 		n := uint32(i + 1)
 		fd, err := r.find(in)
@@ -115,9 +116,12 @@ func (r *Restorer) findInodes() error {
 		case err == nil:
 		case in.Unlinked, r.move != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
 			fd, err = r.room(in)
-			lacks, r.carried[n] = append(lacks, n), true
+			r.carried[n] = true
 		case r.move != nil && !in.Mapped && !in.Watched &&
 			!slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
+			fd, err = -1, nil
+		case r.move != nil && !in.Mapped && !in.Watched && in.regular():
+			missing = Missing{append(missing.Inodes, n), fmt.Errorf("%s: %w", in.Path, err)}
 			fd, err = -1, nil
 		}
 		if err != nil {
@@ -125,10 +129,17 @@ func (r *Restorer) findInodes() error {
 		}
 		r.found = append(r.found, fd)
 	}
+	if missing.error != nil && !r.Provisional {
+		return &missing
+	}
+	return nil
+}
+
+func (r *Restorer) tellLacks() error {
 	if r.move == nil {
 		return nil
 	}
-	return r.move.Lacks(lacks)
+	return r.move.Lacks(slices.Sorted(maps.Keys(r.carried)))
 }
 
 func (r *Restorer) findDirectory() error {

@@ -11,6 +11,8 @@ import (
 type Keeper interface {
 	// Take describes a descriptor; alone says that no other process has this end of it.
 	Take(fd int, alone bool) ([]byte, error)
+	// TakeFile describes one of a regular file; stream says that others write at its offset.
+	TakeFile(fd int, stream bool) ([]byte, error)
 	// PID is that of the process that holds such files.
 	PID() int
 }
@@ -41,14 +43,14 @@ func (s *Snapshot) sharer(f *openFile) int {
 // reopenSteered makes these files while the process can still stay where it is.
 func (r *Restorer) reopenSteered() error {
 	for _, f := range r.Files {
-		if f.Kind != kindSteered || r.Provisional {
+		if f.Kind != kindSteered && f.Kind != kindServed || r.Provisional {
 			continue
 		}
 		if r.move == nil {
 			return errors.New("it is the image of a process that was moving")
 		}
 		fd, err := r.keep(r.move.Reopen(f.Data))
-		if err == nil {
+		if err == nil && f.Kind == kindSteered {
 			err = unix.Fchown(fd, int(r.Credentials.Users[3]), int(r.Credentials.Groups[3]))
 		}
 		if err != nil {
@@ -62,3 +64,5 @@ func (r *Restorer) reopenSteered() error {
 func steeredOf(r *Restorer, f *File) (int, error) {
 	return r.steered[f], unix.SetNonblock(r.steered[f], false)
 }
+
+func servedOf(r *Restorer, f *File) (int, error) { return r.steered[f], nil }

@@ -41,6 +41,7 @@ func kinds() []kind {
 		// What others find a file to be:
 		{KindStream, 0, nil, nil, reopenStream, nil},
 		{kindSteered, 0, nil, nil, steeredOf, nil},
+		{kindServed, 0, nil, nil, servedOf, finishServed},
 		{kindPackets, 2, nil, nil, reopenPipe, nil},
 	}
 }
@@ -98,6 +99,11 @@ func finishOfKernel(r *Restorer, f *File, _ *inject.Batch) error {
 	if err != nil {
 		return err
 	}
+	return r.settle(f, fd)
+}
+
+// settle makes what the process has just opened the file f.
+func (r *Restorer) settle(f *File, fd int64) error {
 	var b inject.Batch
 	b.Try(unix.SYS_LSEEK, fd, f.Offset, io.SeekStart)
 	f.spread(&b, int(fd))
@@ -118,7 +124,11 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 	if pid := s.others.sharer(f); pid != 0 && output {
 		return nil
 	} else if pid != 0 && (f.mode() != unix.O_WRONLY || f.Flags&unix.O_APPEND == 0) {
-		return fmt.Errorf("it has one offset with process %d", pid)
+		why := fmt.Errorf("it has one offset with process %d", pid)
+		if f.mode() != unix.O_WRONLY { // who reads may rely on lseek(2)
+			return why
+		}
+		return s.serve(f, true, why)
 	}
 	f.Kind = "file"
 	if f.Inode, err = s.takeInode(s.path("fd/"+strconv.Itoa(f.fd)), f.mode() != unix.O_RDONLY); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/served"
 )
 
 const (
@@ -116,6 +117,8 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 	switch {
 	case a.keyed:
 		return errors.New("it has a protection key")
+	case served.Is(a.name):
+		return errors.New("it is of a file of another node")
 	case strings.HasPrefix(a.name, "/SYSV"):
 		return errors.New("it is shared memory of System V")
 	case a.file != "00:00 0":

@@ -62,8 +62,8 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 	if r.root, err = r.keep(unix.Open(pathOf(pid, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
 		return nil, err
 	}
-	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.reopenSteered,
-		r.findInodes} {
+	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.findInodes,
+		r.reopenSteered, r.tellLacks} {
 		if err := step(); err != nil {
 			r.Close()
 			return nil, err

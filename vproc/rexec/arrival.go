@@ -85,6 +85,15 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 // build returns when the process runs, or is never going to.
 func (a *arrival) build(in *image.Reader) error {
 	a.family = familyOf(in.Process)
+	for _, c := range in.Process.Children {
+		if in.Process.DryRun && a.s.placed(c.Pid) != nil { // to make it would cost that its parent
+			r, err := a.prepare(int(c.Pid), in)
+			if err == nil {
+				r.Close()
+			}
+			return cmp.Or(err, errors.New("it has stayed"))
+		}
+	}
 	if err := a.makeIdle(); err != nil {
 		return err
 	}
@@ -97,7 +106,7 @@ func (a *arrival) build(in *image.Reader) error {
 	d, pid := a.s, a.place.PID
 	d.TellStandIn(pid, true) // until it has left, the process is the one over there
 	defer d.TellStandIn(pid, false)
-	r, err := image.Prepare(d.ctx, int(pid), in, a)
+	r, err := a.prepare(int(pid), in)
 	if err != nil {
 		return err
 	}
@@ -154,13 +163,23 @@ func (a *arrival) makeIdle() error {
 	return nil
 }
 
+// prepare is image.Prepare. Files that are not here the other node is asked to serve.
+func (a *arrival) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
+	r, err := image.Prepare(a.s.ctx, pid, in, a)
+	missing, is := errors.AsType[*image.Missing](err)
+	if !is {
+		return r, err
+	}
+	_, _ = a.stream.Write(frame(moveMisses, wire.Append(nil, missing.Inodes)...)) // what follows fails then, too
+	if in, err = image.ReadHead(a.stream); err != nil {
+		return nil, missing
+	}
+	return image.Prepare(a.s.ctx, pid, in, a)
+}
+
 // Lacks is that of image.Move.
 func (a *arrival) Lacks(inodes []uint32) error {
-	var b []byte
-	for _, n := range inodes {
-		b = binary.BigEndian.AppendUint32(b, n)
-	}
-	_, err := a.stream.Write(frame(moveLacks, b...))
+	_, err := a.stream.Write(frame(moveLacks, wire.Append(nil, inodes)...))
 	return err
 }
 

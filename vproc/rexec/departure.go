@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -159,7 +158,7 @@ func (m *departure) describe(p *inject.Process, streams *image.Streams) (*image.
 	if m.Call != nil {
 		s.Return(m.Call.Thread, m.Call.Result)
 	}
-	s.Ancestors = ancestorsOf(int32(m.PID))
+	s.Ancestors, s.DryRun = ancestorsOf(int32(m.PID)), m.DryRun
 	return s, s.Bound()
 }
 
@@ -179,16 +178,14 @@ func (m *departure) send(s *image.Snapshot, home id.Node, req *request) error {
 	default:
 		_, _ = m.stream.Write(opening) // what follows fails then, too
 	}
-	w, err := image.WriteHead(m.stream, s.Process)
-	data, err := m.answer(moveLacks, err)
+	w, lacks, err := m.sendHead(s)
 	if err != nil {
 		return err
 	}
 	m.result.Threads, m.result.Bytes = len(s.Threads), s.Size+m.result.Ahead
-	var lacks []uint32
-	for ; len(data) >= 4; data = data[4:] {
-		if n := binary.BigEndian.Uint32(data); n-1 < uint32(len(s.Inodes)) && !s.Inodes[n-1].Unlinked {
-			lacks, m.result.Bytes = append(lacks, n), m.result.Bytes+s.Inodes[n-1].Size
+	for _, n := range lacks {
+		if n-1 < uint32(len(s.Inodes)) && !s.Inodes[n-1].Unlinked {
+			m.result.Bytes += s.Inodes[n-1].Size
 		}
 	}
 	if !m.DryRun {
@@ -197,22 +194,46 @@ func (m *departure) send(s *image.Snapshot, home id.Node, req *request) error {
 	return err
 }
 
-// answer waits for a frame after something was sent. If that has failed, the other node may have said why.
+// sendHead returns the inodes that the other node lacks.
+func (m *departure) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
+	for again := false; ; again = true {
+		w, err := image.WriteHead(m.stream, s.Process)
+		k, data, err := m.next(err)
+		inodes := make([]uint32, len(data)/4)
+		switch wire.Decode(data, inodes); {
+		case err != nil || k == moveLacks:
+			return w, inodes, err
+		case k != moveMisses || again:
+			return nil, nil, resume.ErrFrame
+		}
+		if err := s.Serve(inodes); err != nil {
+			return nil, nil, err
+		}
+	}
+}
+
+// answer is next for one kind.
 func (m *departure) answer(want kind, sent error) ([]byte, error) {
+	k, data, err := m.next(sent)
+	if err == nil && k != want {
+		return nil, resume.ErrFrame
+	}
+	return data, err
+}
+
+// next waits for a frame after something was sent. If that has failed, the other node may have said why.
+func (m *departure) next(sent error) (kind, []byte, error) {
 	if sent != nil {
 		defer time.AfterFunc(failTime, func() { _ = m.stream.Close() }).Stop()
 	}
 	k, data, err := m.answers.next()
 	if f, bad := decodeFailure(data); k == kindError && bad == nil {
-		return nil, f.Err
-	}
-	if err == nil && k != want {
-		err = resume.ErrFrame
+		return 0, nil, f.Err
 	}
 	if err = cmp.Or(sent, err); err != nil {
-		return nil, errno.New(errno.Unavailable, "", m.To, "it did not get there: %w", err)
+		return 0, nil, errno.New(errno.Unavailable, "", m.To, "it did not get there: %w", err)
 	}
-	return data, nil
+	return k, data, nil
 }
 
 // holdMemory is sys.HoldMemory for a process whose memory is worth it.

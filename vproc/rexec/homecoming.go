@@ -31,7 +31,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 		return err
 	}
 	defer remove()
-	r, err := image.Prepare(d.ctx, int(pid), in, a)
+	r, err := a.prepare(int(pid), in)
 	if err != nil {
 		return err
 	}

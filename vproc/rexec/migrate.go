@@ -33,7 +33,7 @@ func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.Migra
 func (s *Server) migrate(ctx context.Context, m *departure) error {
 	order := m.moveOrder
 	err := s.attempt(ctx, m)
-	if errno.Is(err, errno.Stale) {
+	if errno.Is(err, errno.Stale) && m.Call == nil { // see sendAhead
 		*m = departure{moveOrder: order}
 		m.Whole = true
 		err = s.attempt(ctx, m)

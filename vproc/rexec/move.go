@@ -29,6 +29,7 @@ const (
 // The frames of Moves.
 const (
 	moveLacks  = kindCredit // the numbers of inodes, 4 bytes each
+	moveMisses = kindWanted // instead of moveLacks, and as that: the head is to come again, with these served
 	moveStaged = kindAwake
 	moveReady  = kindPlaced
 	moveGo     = kindContinue

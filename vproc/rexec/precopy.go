@@ -70,7 +70,7 @@ func (a *arrival) stage(r *image.Restorer, p *inject.Process) (*image.Restorer, 
 	if err = cmp.Or(err, failed); err != nil {
 		return nil, fmt.Errorf("after its memory: %w", err)
 	}
-	next, err := image.Prepare(a.s.ctx, p.PID, in, a)
+	next, err := a.prepare(p.PID, in)
 	if err == nil {
 		next.Staging = staging
 	}

@@ -38,10 +38,11 @@ func socketsOf(pid id.PID) []int {
 
 // keepOrder is what the role node asks of a fileKeeper, as JSON after the bond of the move. Each gets a keepAnswer.
 type keepOrder struct {
-	Quiet []int
-	Take  *int
-	Alone bool
-	Left  *bool // the last one
+	Quiet         []int
+	Take          *int
+	TakeFile      *int
+	Alone, Stream bool
+	Left          *bool // the last one
 }
 
 type keepAnswer struct {
@@ -91,6 +92,11 @@ func (k *farKeeper) Take(fd int, alone bool) ([]byte, error) {
 	return a.Data, err
 }
 
+func (k *farKeeper) TakeFile(fd int, stream bool) ([]byte, error) {
+	a, err := k.ask(keepOrder{TakeFile: &fd, Stream: stream})
+	return a.Data, err
+}
+
 func (k *farKeeper) PID() int {
 	if k.pid == 0 {
 		_, _ = k.ask(keepOrder{})
@@ -136,11 +142,14 @@ func (d *Daemon) keepFiles(conn net.Conn) {
 			_ = out.Encode(a)
 			return
 		case o.Take != nil:
-			if a.Data, err = files.Take(*o.Take, o.Alone); err != nil {
-				a.Error, a.Busy = err.Error(), errors.Is(err, socket.ErrBusy)
-			}
+			a.Data, err = files.Take(*o.Take, o.Alone)
+		case o.TakeFile != nil:
+			a.Data, err = files.TakeFile(*o.TakeFile, o.Stream)
 		case o.Quiet != nil:
 			files.Quiet(d.ctx, o.Quiet)
+		}
+		if err != nil {
+			a.Error, a.Busy = err.Error(), errors.Is(err, socket.ErrBusy)
 		}
 		_ = out.Encode(a) // the next read fails then
 	}

@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/sys"
+	"ssi/vproc/served"
 	"ssi/vproc/socket"
 )
 
@@ -21,6 +22,7 @@ type Arrival struct {
 	guests  map[id.Node]*guest
 	sockets []*arriving
 	relays  []*relay
+	files   []*served.File
 }
 
 // arriving is a socket of IP.
@@ -68,6 +70,9 @@ func (a *Arrival) Reopen(description []byte) (int, error) {
 	if err := a.s.admit(r); err != nil {
 		_ = unix.Close(theirs)
 		return -1, err
+	}
+	if f.Served != nil {
+		return a.reopenFile(f.Served, theirs)
 	}
 	return theirs, nil
 }
@@ -171,7 +176,10 @@ func (a *Arrival) End(runs bool) {
 			s.end(r)
 		}
 	}
-	a.sockets, a.relays, a.guests = nil, nil, nil
+	for _, f := range a.files {
+		f.Start()
+	}
+	a.sockets, a.relays, a.guests, a.files = nil, nil, nil, nil
 }
 
 // begin lets a socket speak and hear. The lock is held.

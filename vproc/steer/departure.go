@@ -22,10 +22,10 @@ const quietTime = 500 * time.Millisecond
 
 // Departure is the files of one process that is to leave this node. End must be called. It is for one goroutine.
 type Departure struct {
-	s       *Steering
-	pidfd   int
-	sockets []*leaving
-	relays  []*relay // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
+	s          *Steering
+	pid, pidfd int
+	sockets    []*leaving
+	relays     []*relay // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
 }
 
 // leaving is a socket of IP.
@@ -44,7 +44,7 @@ func (s *Steering) Depart(pid int) (*Departure, error) {
 	if err != nil {
 		return nil, fmt.Errorf("process %d: %w", pid, err)
 	}
-	return &Departure{s: s, pidfd: pidfd}, nil
+	return &Departure{s: s, pid: pid, pidfd: pidfd}, nil
 }
 
 // PID is that of the process that holds the files: this one.
@@ -96,7 +96,12 @@ func (d *Departure) Take(fd int, alone bool) ([]byte, error) {
 		return nil, err
 	}
 	defer func() { _ = unix.Close(own) }()
-	f, ip := &File{}, own
+	return d.take(own, alone, nil)
+}
+
+// take describes a descriptor of this process.
+func (d *Departure) take(own int, alone bool, file *Served) ([]byte, error) {
+	f, ip := &File{Served: file}, own
 	if family, err := unix.GetsockoptInt(own, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || family == unix.AF_UNIX {
 		if f.Substitute, ip, err = d.relay(own, alone); err != nil {
 			return nil, err

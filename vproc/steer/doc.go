@@ -10,17 +10,19 @@
 // that the old socket hears and the commit, packets wait in a queue.
 //
 // A pipe or a socket of unix(7) whose other end stays becomes a relay: the real one stays, too, the process gets
-// another one, and between them is a connection of TCP that moves like any other.
+// another one, and between them is a connection of TCP that moves like any other. A regular file is served through one.
 //
 //	departure.go, arrival.go   the two ends of a move
 //	owner.go, capture.go       routes and placeholders; raw sockets
 //	guest.go, netns.go         claims and held packets; the namespace
 //	relay.go, substitute.go    the copying; what a process has in place of a file that stays
+//	files.go                   regular files
 //	flow.go, packet.go, tunnel.go
 //
-// Goroutines: one for each raw socket, each placeholder of UDP and each relay; three for the guests of an owner; one
-// that writes to each tunnel; one that ends forgotten routes. Close waits for all. Locks: Steering.mu, which
-// guards all tables, then tunnel.mu. Neither is held while anything waits for another node.
+// Goroutines: one for each raw socket, each placeholder of UDP, each relay and each end of a file; three for the
+// guests of an owner; one that writes to each tunnel; one that ends forgotten routes. Close waits for all but those
+// of files that are open here. Locks: Steering.mu, which guards all tables, then tunnel.mu. Neither is held
+// while anything waits for another node.
 //
 // Limits: maxRoutes flows of an owner, maxRelays relays, maxQueued bytes in each queue. ICMP is not passed on.
 //

@@ -30,6 +30,7 @@ type File struct {
 	Socket        *socket.State          `protobuf:"bytes,1,opt,name=socket,proto3" json:"socket,omitempty"`
 	Owner         uint32                 `protobuf:"varint,2,opt,name=owner,proto3" json:"owner,omitempty"`          // the node whose address it has
 	Substitute    *Substitute            `protobuf:"bytes,3,opt,name=substitute,proto3" json:"substitute,omitempty"` // the socket is that of a relay, and the process gets this
+	Served        *Served                `protobuf:"bytes,4,opt,name=served,proto3" json:"served,omitempty"`         // or a file that is served through this
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -85,6 +86,73 @@ func (x *File) GetSubstitute() *Substitute {
 	return nil
 }
 
+func (x *File) GetServed() *Served {
+	if x != nil {
+		return x.Served
+	}
+	return nil
+}
+
+type Served struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`        // by which its owner knows it
+	Stream        bool                   `protobuf:"varint,2,opt,name=stream,proto3" json:"stream,omitempty"` // its offset stays there
+	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"` // else this is it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Served) Reset() {
+	*x = Served{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Served) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Served) ProtoMessage() {}
+
+func (x *Served) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Served.ProtoReflect.Descriptor instead.
+func (*Served) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Served) GetKey() string {
+	if x != nil {
+		return x.Key
+	}
+	return ""
+}
+
+func (x *Served) GetStream() bool {
+	if x != nil {
+		return x.Stream
+	}
+	return false
+}
+
+func (x *Served) GetOffset() int64 {
+	if x != nil {
+		return x.Offset
+	}
+	return 0
+}
+
 // Substitute is what a process has in place of a file that has stayed.
 type Substitute struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -100,7 +168,7 @@ type Substitute struct {
 
 func (x *Substitute) Reset() {
 	*x = Substitute{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -112,7 +180,7 @@ func (x *Substitute) String() string {
 func (*Substitute) ProtoMessage() {}
 
 func (x *Substitute) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -125,7 +193,7 @@ func (x *Substitute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Substitute.ProtoReflect.Descriptor instead.
 func (*Substitute) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{1}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Substitute) GetType() int32 {
@@ -174,13 +242,18 @@ var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x19vproc/socket/socket.proto\"~\n" +
+	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x19vproc/socket/socket.proto\"\xa9\x01\n" +
 	"\x04File\x12)\n" +
 	"\x06socket\x18\x01 \x01(\v2\x11.ssi.socket.StateR\x06socket\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\rR\x05owner\x125\n" +
 	"\n" +
 	"substitute\x18\x03 \x01(\v2\x15.ssi.steer.SubstituteR\n" +
-	"substitute\"\x98\x01\n" +
+	"substitute\x12)\n" +
+	"\x06served\x18\x04 \x01(\v2\x11.ssi.steer.ServedR\x06served\"J\n" +
+	"\x06Served\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
+	"\x06stream\x18\x02 \x01(\bR\x06stream\x12\x16\n" +
+	"\x06offset\x18\x03 \x01(\x03R\x06offset\"\x98\x01\n" +
 	"\n" +
 	"Substitute\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\x05R\x04type\x12\x14\n" +
@@ -202,20 +275,22 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 2)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),         // 0: ssi.steer.File
-	(*Substitute)(nil),   // 1: ssi.steer.Substitute
-	(*socket.State)(nil), // 2: ssi.socket.State
+	(*Served)(nil),       // 1: ssi.steer.Served
+	(*Substitute)(nil),   // 2: ssi.steer.Substitute
+	(*socket.State)(nil), // 3: ssi.socket.State
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	2, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
-	1, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
-	2, // [2:2] is the sub-list for method output_type
-	2, // [2:2] is the sub-list for method input_type
-	2, // [2:2] is the sub-list for extension type_name
-	2, // [2:2] is the sub-list for extension extendee
-	0, // [0:2] is the sub-list for field type_name
+	3, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	2, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
+	1, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
+	3, // [3:3] is the sub-list for method output_type
+	3, // [3:3] is the sub-list for method input_type
+	3, // [3:3] is the sub-list for extension type_name
+	3, // [3:3] is the sub-list for extension extendee
+	0, // [0:3] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -229,7 +304,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   2,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -31,12 +31,15 @@ type Steering struct {
 	tunnels map[id.Node]*tunnel // to where their sockets live
 	guests  map[id.Node]*guest  // by their owners
 	relays  map[*relay]bool
+
+	files      map[string]int        // that are served, by their keys
+	guestFiles map[string]*guestFile // by their mounts
 }
 
 // New makes a Steering. The caller must close it.
 func New(c Config) *Steering {
 	s := &Steering{c: c, routes: map[flow]*route{}, tunnels: map[id.Node]*tunnel{}, guests: map[id.Node]*guest{},
-		relays: map[*relay]bool{}}
+		relays: map[*relay]bool{}, files: map[string]int{}, guestFiles: map[string]*guestFile{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }

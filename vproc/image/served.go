@@ -1,0 +1,65 @@
+package image
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/vproc/inject"
+	"ssi/vproc/served"
+)
+
+// kindServed is that of a regular file that stays where it is open. Its Data a Keeper has told.
+const kindServed = "served"
+
+// Missing is the error of Prepare about files that the node before can serve: Snapshot.Serve.
+type Missing struct {
+	Inodes []uint32
+	error
+}
+
+// Serve describes the open files of some inodes anew, as such that stay.
+func (s *Snapshot) Serve(inodes []uint32) error {
+	for _, f := range s.open {
+		if f.Stream == 0 && f.Inode != 0 && slices.Contains(inodes, f.Inode) {
+			if err := s.serve(f, false, errors.New("the other node does not have it")); err != nil {
+				return fmt.Errorf("descriptor %d (%s): %w", f.fd, f.link, err)
+			}
+		}
+	}
+	return nil
+}
+
+// serve describes a file by the Keeper; without one, why is the error.
+func (s *Snapshot) serve(f *openFile, stream bool, why error) (err error) {
+	if s.keeper == nil || f.Flags&(unix.O_PATH|unix.O_DIRECT) != 0 {
+		return why
+	}
+	f.Kind, f.Inode, f.Stream = kindServed, 0, 0
+	f.Data, err = s.keeper.TakeFile(f.fd, stream)
+	return err
+}
+
+// takeServed describes one that is served already, without a look at it: see package served.
+func (s *Snapshot) takeServed(f *openFile) error {
+	if err := sharedWith(s.others.sharer(f)); err != nil {
+		return err
+	}
+	return s.serve(f, false, errors.New("it is on another node"))
+}
+
+// finishServed has the process open the file in the directory that it has got for it, unless it is at home.
+func finishServed(r *Restorer, f *File, _ *inject.Batch) error {
+	flags, err := unix.FcntlInt(uintptr(r.steered[f]), unix.F_GETFL, 0)
+	if err != nil || flags&unix.O_PATH == 0 {
+		return err
+	}
+	fd, err := r.p.Main().Call("open it", unix.SYS_OPENAT, f.first(), served.Name,
+		f.Flags&(unix.O_ACCMODE|unix.O_APPEND|unix.O_NONBLOCK|unix.O_SYNC))
+	if err != nil {
+		return err
+	}
+	return r.settle(f, fd)
+}

@@ -1,0 +1,168 @@
+package served
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/fuse"
+	"ssi/internal/proc"
+	"ssi/internal/wire"
+)
+
+const (
+	// Name is that of the entry. In /proc the file is at the root under this name.
+	Name = "ssi-served-file"
+	// answerTime is how long the other node may take.
+	answerTime = 2 * time.Minute
+	fileNode   = 2
+)
+
+// File is one on the node of its process.
+type File struct {
+	Mount  string // the number of its mount, as MountOf tells it
+	Stream bool   // its offset is that of the open file over there, which others have, too
+
+	fs      *fuse.Conn
+	started atomic.Bool
+
+	mu   sync.Mutex
+	conn net.Conn
+}
+
+// New makes one that asks by conn. The caller must call Run, and close the directory in which it is.
+func New(conn net.Conn, stream bool) (f *File, dir *os.File, err error) {
+	f = &File{conn: conn, Stream: stream}
+	f.fs, dir, err = fuse.Make("ssi", "ssi-served", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV,
+		fuse.Terms{MaxWrite: maxData, Flags: fuse.PosixLocks | fuse.FlockLocks})
+	if err != nil {
+		return nil, nil, err
+	}
+	f.Mount = MountOf(os.Getpid(), int(dir.Fd()))
+	return f, dir, nil
+}
+
+// MountOf is the number of the mount of a descriptor of a process; the file system is not asked.
+func MountOf(pid, fd int) string {
+	info, _ := proc.File(pid, fmt.Sprint("fdinfo/", fd)) // else it is of none
+	return string(proc.Field(info, "mnt_id"))
+}
+
+// Is reports whether a link of /proc is that of a File.
+func Is(link string) bool { return strings.TrimSuffix(link, " (deleted)") == "/"+Name }
+
+// Start says that the other node answers. Until then anybody who has the directory can open it.
+func (f *File) Start() { f.started.Store(true) }
+
+// Run answers the kernel until nobody has it or its directory open, and closes the socket.
+func (f *File) Run() error { return errors.Join(f.fs.Serve(1, 1, f.handle), f.conn.Close()) }
+
+func (f *File) handle(r *fuse.Request) {
+	var data []byte
+	var e unix.Errno
+	switch r.Op {
+	case fuse.Lookup, fuse.Getattr, fuse.Setattr:
+		f.stat(r)
+		return
+	case fuse.Open:
+		how := uint32(fuse.OpenDirect | fuse.OpenNoFlush)
+		if f.Stream {
+			how |= fuse.OpenStream
+		}
+		r.Opened(fuse.Opened{How: how})
+		return
+	case fuse.Read:
+		data, e = f.ask(question{opRead, f.offset(r), min(r.IO().Size, maxData)}, nil)
+	case fuse.Write:
+		if data, e = f.ask(question{opWrite, f.offset(r), uint32(len(r.Input))}, r.Input); e == 0 {
+			r.Count(uint64(len(data)))
+			return
+		}
+	case fuse.Fsync:
+		_, e = f.ask(question{Op: opSync}, nil)
+	case fuse.Release:
+	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
+		e = unix.ENOLCK
+	default:
+		e = unix.ENOSYS
+	}
+	if e != 0 {
+		r.Error(e)
+		return
+	}
+	r.Data(data)
+}
+
+func (f *File) offset(r *fuse.Request) int64 {
+	if f.Stream {
+		return -1
+	}
+	return int64(r.IO().Offset)
+}
+
+// stat answers what ends with attributes.
+func (f *File) stat(r *fuse.Request) {
+	attr, e := fuse.Attr{Mode: unix.S_IFREG | 0o666, Nlink: 1}, unix.Errno(0)
+	switch {
+	case r.Op == fuse.Lookup && r.Name != Name:
+		e = unix.ENOENT
+	case r.Op == fuse.Setattr && (r.Node != fileNode || r.SetattrIn().Set&fuse.SetSize == 0):
+		e = unix.EPERM
+	case r.Op == fuse.Setattr:
+		_, e = f.ask(question{Op: opTruncate, Offset: int64(r.SetattrIn().Size)}, nil)
+	}
+	if r.Op != fuse.Lookup && r.Node != fileNode {
+		attr.Mode = unix.S_IFDIR | 0o111
+	} else if e == 0 && f.started.Load() {
+		var a attributes
+		var data []byte
+		if data, e = f.ask(question{Op: opStat}, nil); !wire.Decode(data, &a) {
+			e = cmp.Or(e, unix.EIO)
+		}
+		attr = fuse.Attr{Ino: a.Ino, Size: a.Size, Blocks: a.Blocks, Atime: time.Unix(0, a.Atime),
+			Mtime: time.Unix(0, a.Mtime), Ctime: time.Unix(0, a.Ctime), Mode: a.Mode, Nlink: a.Nlink, UID: a.User,
+			GID: a.Group}
+	}
+	switch {
+	case e != 0:
+		r.Error(e)
+	case r.Op == fuse.Lookup:
+		r.Entry(&fuse.Entry{Node: fileNode, EntryTTL: time.Hour, Attr: attr})
+	default:
+		r.Attr(&attr, 0)
+	}
+}
+
+// ask returns what was read, written or found.
+func (f *File) ask(q question, input []byte) ([]byte, unix.Errno) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	_ = f.conn.SetDeadline(time.Now().Add(answerTime))
+	var a answer
+	_, err := f.conn.Write(append(wire.Append(nil, q), input...))
+	if err == nil {
+		err = binary.Read(f.conn, binary.BigEndian, &a)
+	}
+	switch {
+	case err != nil:
+	case q.Op == opWrite && int(a.Size) <= len(input):
+		return input[:a.Size], unix.Errno(a.Errno)
+	case q.Op != opWrite && a.Size <= maxData:
+		data := make([]byte, a.Size)
+		if _, err := io.ReadFull(f.conn, data); err == nil {
+			return data, unix.Errno(a.Errno)
+		}
+	}
+	_ = f.conn.Close() // answers would not fit their questions any more
+	return nil, unix.EIO
+}
