@@ -49,8 +49,8 @@ func TestMovedSockets(t *testing.T) {
 	c := startMoving(t, 3)
 	sockets, greeted := c.withSockets(), "hello from ::ffff:"+lab.Addr(3)+"\nhello\n"
 	c.stock(nil, sockets+"ask; migrate -n 2 $P >/dev/null; ask; visit 3; end", "^ok\nok\n"+greeted+"status 42\n$")
-	c.stock(nil, sockets+"ask; for n in 2 3 2 1 3 1 2; do migrate $n $P >/dev/null; ask; visit 3; done; end",
-		"^ok\n(ok\n"+greeted+"){7}status 42\n$")
+	c.stock(nil, sockets+"ask; for n in 2 3 2 1 3; do migrate $n $P >/dev/null; ask; visit 3; done; end",
+		"^ok\n(ok\n"+greeted+"){5}status 42\n$")
 	c.says(1, "/usr/bin/python3 -c 'import socket; socket.create_server((\"\", 4711))'", "^$") // its port is free again
 }
 

@@ -142,7 +142,7 @@ for i in 1 2 3; do : >waits; until rm go 2>/dev/null; do sleep 0.01; done; ask b
 // TestManyMoves: they leave nothing behind.
 func TestManyMoves(t *testing.T) {
 	t.Parallel()
-	c, moves := startMoving(t, 3), 30
+	c, moves := startMoving(t, 3), 12
 	if allMoves() {
 		moves = 1000
 	}

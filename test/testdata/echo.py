@@ -35,6 +35,7 @@ def answer(d):
 beside(accept, s.create_server(("::", 7), family=s.AF_INET6, dualstack_ipv6=True))
 d = s.socket(s.AF_INET6, s.SOCK_DGRAM)
 d.bind(("::", 7)), beside(answer, d)
+os.seteuid(78)
 for name, kind in (("/tmp/stream", s.SOCK_STREAM), ("/tmp/packets", s.SOCK_SEQPACKET)):
     u = s.socket(s.AF_UNIX, kind)
     u.bind(name), os.chmod(name, 0o777), u.listen(), beside(accept, u)

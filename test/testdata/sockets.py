@@ -77,11 +77,13 @@ server, connected, waiting, fresh = (s.socket(type=s.SOCK_DGRAM) for _ in range(
 server.bind(("", 4711)), connected.connect((host, 7)), waiting.sendto(b"waits", (host, 7))
 beside("listener", serve), beside("server", answer)
 
+os.seteuid(77)  # as who the peers of these are
 pairs = [s.socketpair(type=kind) for kind in (s.SOCK_STREAM, s.SOCK_DGRAM, s.SOCK_SEQPACKET)]
 for a, b in pairs:
     a.send(b"ab"), a.send(b"c"), b.send(b"back")
 pairs[0][1].shutdown(s.SHUT_WR)
 widow, gone = s.socketpair()
+os.seteuid(0)
 gone.send(b"last"), gone.close()
 direct = os.pipe2(os.O_DIRECT)
 os.write(direct[1], b"ab"), os.write(direct[1], b"c")
@@ -93,6 +95,7 @@ def facts():
     options = ((s.SOL_TCP, s.TCP_NODELAY), (s.SOL_TCP, s.TCP_KEEPIDLE), (s.SOL_SOCKET, s.SO_KEEPALIVE), (s.SOL_SOCKET, s.SO_REUSEADDR))
     return ([(c.getsockname(), c.getpeername()) for c in (far, near, six, connected)],
             [c.getsockname() for c in (listener, server, waiting, fresh)], [c.getsockopt(*o) for c in (six, listener) for o in options],
+            [c.getsockopt(s.SOL_SOCKET, s.SO_PEERCRED, 12)[4:] for c in (stream, widow, pairs[0][0])],
             [fcntl.fcntl(c, fcntl.F_GETFL) & os.O_NONBLOCK for c in (far, listener, server, stream, 5, 6)])
 
 

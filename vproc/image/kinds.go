@@ -33,7 +33,7 @@ func kinds() []kind {
 		{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
 		{"inotify", 0, isInotify, describeInotify, reopenInotify, nil},
 		{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
-		{"socket", 4, isSocket, describeSocket, reopenSocket, nil},
+		{"socket", 6, isSocket, describeSocket, reopenSocket, nil},
 		{"device", 1, isDevice, describeDevice, reopenDevice, nil},
 		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, nil},
 		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},

@@ -16,7 +16,8 @@ import (
 func isSocket(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFSOCK }
 
 // A socket is one of unix(7) without a name whose peer, if it has one, is the process's, too. Values are its inode,
-// its type, the inode of its peer or one of the following, and how it is shut down; Pieces is what it has received.
+// its type, the inode of its peer or one of the following, how it is shut down, and user and group of that peer;
+// Pieces is what it has received.
 const unconnected, peerClosed = 0, 1
 
 func describeSocket(s *Snapshot, f *openFile) error {
@@ -44,7 +45,9 @@ func describeSocket(s *Snapshot, f *openFile) error {
 			return s.leaveSocket(f, err)
 		}
 	}
-	f.Values, f.Options = []uint64{f.stat.Ino, uint64(kind), peer, shut}, socket.Options(f.own)
+	user, group := socket.PeerOf(f.own)
+	f.Values = []uint64{f.stat.Ino, uint64(kind), peer, shut, uint64(user), uint64(group)}
+	f.Options = socket.Options(f.own)
 	if err := sharedWith(s.sharer(f)); err != nil || peer == unconnected {
 		return err
 	}
@@ -100,7 +103,7 @@ func reopenSocket(r *Restorer, f *File) (int, error) {
 	if ends, made := r.pairs[inode]; made {
 		return ends[0], nil
 	}
-	ends, err := unix.Socketpair(unix.AF_UNIX, kind, 0)
+	ends, err := socket.Pair(kind, uint32(f.Values[4]), uint32(f.Values[5]))
 	if err != nil {
 		return -1, err
 	}

@@ -162,6 +162,8 @@ type Substitute struct {
 	Capacity      int32                  `protobuf:"varint,4,opt,name=capacity,proto3" json:"capacity,omitempty"` // of a pipe, in bytes
 	Input         []byte                 `protobuf:"bytes,5,opt,name=input,proto3" json:"input,omitempty"`        // on its way to the process; messages have their lengths before them, in 4 bytes
 	Output        []byte                 `protobuf:"bytes,6,opt,name=output,proto3" json:"output,omitempty"`      // on its way from it
+	User          uint32                 `protobuf:"varint,7,opt,name=user,proto3" json:"user,omitempty"`         // of the peer of a socket
+	Group         uint32                 `protobuf:"varint,8,opt,name=group,proto3" json:"group,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -238,6 +240,20 @@ func (x *Substitute) GetOutput() []byte {
 	return nil
 }
 
+func (x *Substitute) GetUser() uint32 {
+	if x != nil {
+		return x.User
+	}
+	return 0
+}
+
+func (x *Substitute) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
 var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
@@ -253,7 +269,7 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x06Served\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x06stream\x18\x02 \x01(\bR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x03 \x01(\x03R\x06offset\"\x98\x01\n" +
+	"\x06offset\x18\x03 \x01(\x03R\x06offset\"\xc2\x01\n" +
 	"\n" +
 	"Substitute\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\x05R\x04type\x12\x14\n" +
@@ -261,7 +277,9 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x06writes\x18\x03 \x01(\bR\x06writes\x12\x1a\n" +
 	"\bcapacity\x18\x04 \x01(\x05R\bcapacity\x12\x14\n" +
 	"\x05input\x18\x05 \x01(\fR\x05input\x12\x16\n" +
-	"\x06output\x18\x06 \x01(\fR\x06outputB\x11Z\x0fssi/vproc/steerb\x06proto3"
+	"\x06output\x18\x06 \x01(\fR\x06output\x12\x12\n" +
+	"\x04user\x18\a \x01(\rR\x04user\x12\x14\n" +
+	"\x05group\x18\b \x01(\rR\x05groupB\x11Z\x0fssi/vproc/steerb\x06proto3"
 
 var (
 	file_vproc_steer_steer_proto_rawDescOnce sync.Once

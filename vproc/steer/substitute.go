@@ -71,7 +71,9 @@ func substituteFor(fd int) (*Substitute, error) {
 	if credentials != 0 {
 		return nil, errors.New("it is told who has sent what it reads")
 	}
-	return &Substitute{Type: int32(kind), Reads: true, Writes: true}, cmp.Or(err1, err2)
+	sub := &Substitute{Type: int32(kind), Reads: true, Writes: true}
+	sub.User, sub.Group = socket.PeerOf(fd)
+	return sub, cmp.Or(err1, err2)
 }
 
 // connectedPair is the two ends of a connection over the loopback; -1 after an error.
@@ -146,7 +148,7 @@ func (sub *Substitute) make(far int) (r *relay, theirs int, err error) {
 	}
 	if kind == 0 {
 		ends, err = sys.Pipe(int(sub.Capacity))
-	} else if ends, err = unix.Socketpair(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC, 0); err == nil && !sub.Writes {
+	} else if ends, err = socket.Pair(kind, sub.User, sub.Group); err == nil && !sub.Writes {
 		_ = unix.Shutdown(ends[0], unix.SHUT_WR)
 	}
 	if err != nil {
