@@ -93,11 +93,12 @@
 // Closing the connection or the files ends each of them, and its owner waits.
 //
 //	command   the handler's own for the connection, one for each output, one for stdin, one for the end;
-//	          two more for a controlling terminal beside its files
+//	          two more for a controlling terminal beside its files; one until a process with children waits for
+//	          input, and one for each child that has come before it
 //	relay     two, and one for each process that a stand-in stands for
 //	caller    one for signals, one that connects anew, one while it may be stopped and is to go on; one more
 //	          for a controlling terminal
-//	control, news   one each, for what the two roles tell each other
+//	control, news   one each, for what the two roles tell each other; two for each tunnel
 //	awaitBack one for each surrogate without a relay, until its end
 //
 // # Locks

@@ -1,4 +1,4 @@
-// Package steer keeps the sockets and pipes of a process alive when it moves to another node.
+// Package steer keeps the sockets, pipes and own files of a process alive when it moves to another node.
 //
 // A socket of TCP or UDP has an owner: the node whose address it has. While it lives on another node, as a guest, a
 // placeholder has its port at the owner, so that the kernel there gives it to nobody else and resets nothing. The
@@ -10,7 +10,8 @@
 // that the old socket hears and the commit, packets wait in a queue.
 //
 // A pipe or a socket of unix(7) whose other end stays becomes a relay: the real one stays, too, the process gets
-// another one, and between them is a connection of TCP that moves like any other. A regular file is served through one.
+// another one, and between them is a connection of TCP that moves like any other. A regular file is served through
+// such a relay.
 //
 //	departure.go, arrival.go   the two ends of a move
 //	owner.go, capture.go       routes and placeholders; raw sockets
