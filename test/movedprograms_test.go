@@ -39,7 +39,7 @@ until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l;
 		return
 	}
 	const get = `get() { onnode 3 curl -sSf http://$HOST:8080/nouns </dev/null | cmp - /srv/nouns; }
-until get 2>/dev/null; do sleep 0.1; done; all() { work get && echo all served; }; roam all; kill $P; end`
+until get 2>/dev/null; do sleep 0.1; done; all() { work get && echo all served; }; roam all; kill $P; end 2>/dev/null`
 	for _, server := range []string{
 		`echo 'daemon off; master_process off; pid /srv/pid; events {} http { access_log /srv/log; server { listen 8080; root /srv; } }' >conf
 run nginx -c /srv/conf -e /srv/errors`,
