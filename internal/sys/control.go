@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
+	"strconv"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -39,6 +40,19 @@ func Inode(fd int) (uint64, error) {
 	var st unix.Stat_t
 	err := unix.Fstat(fd, &st)
 	return st.Ino, err
+}
+
+// Events is which of these events of poll(2) a file has now, beside POLLHUP and POLLERR.
+func Events(fd int, events int16) int16 {
+	p := []unix.PollFd{{Fd: int32(fd), Events: events}}
+	for _, err := unix.Poll(p, 0); err == unix.EINTR; _, err = unix.Poll(p, 0) {
+	}
+	return p[0].Revents
+}
+
+// OpenAgain makes another open file description for a descriptor.
+func OpenAgain(fd, flags int) (int, error) {
+	return unix.Open("/proc/self/fd/"+strconv.Itoa(fd), flags|unix.O_CLOEXEC|unix.O_NOCTTY, 0)
 }
 
 // Read is read(2), and again if a signal interrupted it.

@@ -68,7 +68,8 @@
 //	onward.go, follow.go      from another node, by the role rexecd; the caller's part in that
 //	arrival.go, homecoming.go the target, in the role rexecd
 //	precopy.go                memory that is sent while it runs
-//	sockets.go, children.go   what stays behind: the way to package steer; its children
+//	keeper.go, tunnel.go      the way to package steer, for files that stay; its streams between nodes
+//	children.go               children that stay
 //
 // # Loss
 //

@@ -1,0 +1,47 @@
+package sys
+
+import (
+	"cmp"
+
+	"golang.org/x/sys/unix"
+)
+
+// Pipe makes one of a capacity in bytes, whose ends do not block.
+func Pipe(size int) (ends [2]int, err error) {
+	if err = unix.Pipe2(ends[:], unix.O_CLOEXEC|unix.O_NONBLOCK); err != nil {
+		return ends, err
+	}
+	if _, err = unix.FcntlInt(uintptr(ends[0]), unix.F_SETPIPE_SZ, size); err != nil {
+		_, _ = unix.Close(ends[0]), unix.Close(ends[1])
+	}
+	return ends, err
+}
+
+// PeekPipe is what is in a pipe, and stays there: one piece, or one for each packet.
+func PeekPipe(fd int) (pieces [][]byte, err error) {
+	n, err := unix.IoctlGetInt(fd, unix.TIOCINQ)
+	if err != nil || n == 0 {
+		return nil, err
+	}
+	size, err1 := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0)
+	from, err2 := OpenAgain(fd, unix.O_RDONLY|unix.O_NONBLOCK)
+	defer func() { _ = unix.Close(from) }()
+	if err := cmp.Or(err1, err2); err != nil {
+		return nil, err
+	}
+	ends, err := Pipe(size)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _, _ = unix.Close(ends[0]), unix.Close(ends[1]) }()
+	if n, err := unix.Tee(from, ends[1], n, unix.SPLICE_F_NONBLOCK); err != nil || n == 0 {
+		return nil, err
+	}
+	for rest := make([]byte, n); len(rest) > 0; rest = rest[n:] {
+		if n, err = unix.Read(ends[0], rest); err != nil {
+			return nil, err
+		}
+		pieces = append(pieces, rest[:n])
+	}
+	return pieces, nil
+}
