@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
@@ -17,6 +18,21 @@ import (
 	"ssi/vproc/inject"
 	"ssi/vproc/served"
 )
+
+// openFiles is what a Snapshot knows of them.
+type openFiles struct {
+	open        []*openFile
+	others      *others
+	unixSockets map[uint64]*netlink.UnixDiagInfoResp // of this machine, by their inodes; nil: not asked for yet
+}
+
+// reopened is what a Restorer has made of them.
+type reopened struct {
+	pairs   map[uint64][2]int // the ends of pipes and of sockets, by their inodes
+	steered map[*File]int
+}
+
+func newReopened() reopened { return reopened{pairs: map[uint64][2]int{}, steered: map[*File]int{}} }
 
 // openFile is a File while it is described.
 type openFile struct {

@@ -14,7 +14,6 @@ import (
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
-	socket "ssi/vproc/socket"
 	sync "sync"
 	unsafe "unsafe"
 )
@@ -54,6 +53,8 @@ type Process struct {
 	Children      []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                             // from version 2 on
 	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                           // for who moves it
 	DryRun        bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                  // the same
+	Controls      map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`   // the limits of its cgroup, by their files
+	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                     // CPU time and the like so far: see usage.go
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                      // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -271,6 +272,20 @@ func (x *Process) GetDryRun() bool {
 	return false
 }
 
+func (x *Process) GetControls() map[string]string {
+	if x != nil {
+		return x.Controls
+	}
+	return nil
+}
+
+func (x *Process) GetUsed() []byte {
+	if x != nil {
+		return x.Used
+	}
+	return nil
+}
+
 func (x *Process) GetProvisional() bool {
 	if x != nil {
 		return x.Provisional
@@ -433,7 +448,8 @@ type Thread struct {
 	Personality   uint64                 `protobuf:"varint,14,opt,name=personality,proto3" json:"personality,omitempty"`
 	Settings      map[int32]uint64       `protobuf:"bytes,15,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // as of Process
 	Securebits    uint64                 `protobuf:"varint,16,opt,name=securebits,proto3" json:"securebits,omitempty"`
-	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"` // nanoseconds of a relative time limit that had passed at Process.realtime
+	Filters       [][]byte               `protobuf:"bytes,18,rep,name=filters,proto3" json:"filters,omitempty"` // of seccomp, beside that of the gate: struct sock_filter; the eldest first
+	Waited        int64                  `protobuf:"varint,17,opt,name=waited,proto3" json:"waited,omitempty"`  // nanoseconds of a relative time limit that had passed at Process.realtime
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -578,6 +594,13 @@ func (x *Thread) GetSecurebits() uint64 {
 		return x.Securebits
 	}
 	return 0
+}
+
+func (x *Thread) GetFilters() [][]byte {
+	if x != nil {
+		return x.Filters
+	}
+	return nil
 }
 
 func (x *Thread) GetWaited() int64 {
@@ -787,356 +810,6 @@ func (x *Area) GetHoles() []uint64 {
 	return nil
 }
 
-// Inode is a regular file or a directory.
-type Inode struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Path          []byte                 `protobuf:"bytes,1,opt,name=path,proto3" json:"path,omitempty"`
-	Device        uint64                 `protobuf:"varint,2,opt,name=device,proto3" json:"device,omitempty"`
-	Number        uint64                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"`
-	Mode          uint32                 `protobuf:"varint,4,opt,name=mode,proto3" json:"mode,omitempty"`
-	User          uint32                 `protobuf:"varint,5,opt,name=user,proto3" json:"user,omitempty"`
-	Group         uint32                 `protobuf:"varint,6,opt,name=group,proto3" json:"group,omitempty"`
-	Size          int64                  `protobuf:"varint,7,opt,name=size,proto3" json:"size,omitempty"`
-	Modified      int64                  `protobuf:"varint,8,opt,name=modified,proto3" json:"modified,omitempty"`   // nanoseconds
-	Networked     bool                   `protobuf:"varint,9,opt,name=networked,proto3" json:"networked,omitempty"` // other machines may have its file system
-	Written       bool                   `protobuf:"varint,10,opt,name=written,proto3" json:"written,omitempty"`    // the process may write to it
-	Mapped        bool                   `protobuf:"varint,11,opt,name=mapped,proto3" json:"mapped,omitempty"`
-	Unlinked      bool                   `protobuf:"varint,12,opt,name=unlinked,proto3" json:"unlinked,omitempty"` // its content is in the stream
-	Seals         uint32                 `protobuf:"varint,13,opt,name=seals,proto3" json:"seals,omitempty"`
-	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"` // by an inotify
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Inode) Reset() {
-	*x = Inode{}
-	mi := &file_vproc_image_image_proto_msgTypes[6]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Inode) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Inode) ProtoMessage() {}
-
-func (x *Inode) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[6]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Inode.ProtoReflect.Descriptor instead.
-func (*Inode) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
-}
-
-func (x *Inode) GetPath() []byte {
-	if x != nil {
-		return x.Path
-	}
-	return nil
-}
-
-func (x *Inode) GetDevice() uint64 {
-	if x != nil {
-		return x.Device
-	}
-	return 0
-}
-
-func (x *Inode) GetNumber() uint64 {
-	if x != nil {
-		return x.Number
-	}
-	return 0
-}
-
-func (x *Inode) GetMode() uint32 {
-	if x != nil {
-		return x.Mode
-	}
-	return 0
-}
-
-func (x *Inode) GetUser() uint32 {
-	if x != nil {
-		return x.User
-	}
-	return 0
-}
-
-func (x *Inode) GetGroup() uint32 {
-	if x != nil {
-		return x.Group
-	}
-	return 0
-}
-
-func (x *Inode) GetSize() int64 {
-	if x != nil {
-		return x.Size
-	}
-	return 0
-}
-
-func (x *Inode) GetModified() int64 {
-	if x != nil {
-		return x.Modified
-	}
-	return 0
-}
-
-func (x *Inode) GetNetworked() bool {
-	if x != nil {
-		return x.Networked
-	}
-	return false
-}
-
-func (x *Inode) GetWritten() bool {
-	if x != nil {
-		return x.Written
-	}
-	return false
-}
-
-func (x *Inode) GetMapped() bool {
-	if x != nil {
-		return x.Mapped
-	}
-	return false
-}
-
-func (x *Inode) GetUnlinked() bool {
-	if x != nil {
-		return x.Unlinked
-	}
-	return false
-}
-
-func (x *Inode) GetSeals() uint32 {
-	if x != nil {
-		return x.Seals
-	}
-	return 0
-}
-
-func (x *Inode) GetWatched() bool {
-	if x != nil {
-		return x.Watched
-	}
-	return false
-}
-
-// File is an open file description.
-type File struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"`                                                                                           // see kinds.go, which says what each has of the following
-	Descriptors   map[int32]bool         `protobuf:"bytes,2,rep,name=descriptors,proto3" json:"descriptors,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // true: close-on-exec
-	Flags         uint32                 `protobuf:"varint,3,opt,name=flags,proto3" json:"flags,omitempty"`                                                                                        // of open(2)
-	Offset        int64                  `protobuf:"varint,4,opt,name=offset,proto3" json:"offset,omitempty"`
-	Inode         uint32                 `protobuf:"varint,5,opt,name=inode,proto3" json:"inode,omitempty"`
-	Path          []byte                 `protobuf:"bytes,6,opt,name=path,proto3" json:"path,omitempty"`
-	Values        []uint64               `protobuf:"varint,7,rep,packed,name=values,proto3" json:"values,omitempty"`
-	Data          []byte                 `protobuf:"bytes,8,opt,name=data,proto3" json:"data,omitempty"`
-	Locks         []*Lock                `protobuf:"bytes,9,rep,name=locks,proto3" json:"locks,omitempty"`
-	Stream        uint32                 `protobuf:"varint,10,opt,name=stream,proto3" json:"stream,omitempty"` // it may be replaced by standard input (1), output (2) or error (3) of the new process
-	Pieces        [][]byte               `protobuf:"bytes,11,rep,name=pieces,proto3" json:"pieces,omitempty"`
-	Options       []*socket.Option       `protobuf:"bytes,12,rep,name=options,proto3" json:"options,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *File) Reset() {
-	*x = File{}
-	mi := &file_vproc_image_image_proto_msgTypes[7]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *File) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*File) ProtoMessage() {}
-
-func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[7]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use File.ProtoReflect.Descriptor instead.
-func (*File) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{7}
-}
-
-func (x *File) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
-}
-
-func (x *File) GetDescriptors() map[int32]bool {
-	if x != nil {
-		return x.Descriptors
-	}
-	return nil
-}
-
-func (x *File) GetFlags() uint32 {
-	if x != nil {
-		return x.Flags
-	}
-	return 0
-}
-
-func (x *File) GetOffset() int64 {
-	if x != nil {
-		return x.Offset
-	}
-	return 0
-}
-
-func (x *File) GetInode() uint32 {
-	if x != nil {
-		return x.Inode
-	}
-	return 0
-}
-
-func (x *File) GetPath() []byte {
-	if x != nil {
-		return x.Path
-	}
-	return nil
-}
-
-func (x *File) GetValues() []uint64 {
-	if x != nil {
-		return x.Values
-	}
-	return nil
-}
-
-func (x *File) GetData() []byte {
-	if x != nil {
-		return x.Data
-	}
-	return nil
-}
-
-func (x *File) GetLocks() []*Lock {
-	if x != nil {
-		return x.Locks
-	}
-	return nil
-}
-
-func (x *File) GetStream() uint32 {
-	if x != nil {
-		return x.Stream
-	}
-	return 0
-}
-
-func (x *File) GetPieces() [][]byte {
-	if x != nil {
-		return x.Pieces
-	}
-	return nil
-}
-
-func (x *File) GetOptions() []*socket.Option {
-	if x != nil {
-		return x.Options
-	}
-	return nil
-}
-
-type Lock struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // POSIX, OFDLCK or FLOCK
-	Write         bool                   `protobuf:"varint,2,opt,name=write,proto3" json:"write,omitempty"`
-	Start         int64                  `protobuf:"varint,3,opt,name=start,proto3" json:"start,omitempty"`
-	Length        int64                  `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"` // 0: to the end
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
-}
-
-func (x *Lock) Reset() {
-	*x = Lock{}
-	mi := &file_vproc_image_image_proto_msgTypes[8]
-	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-	ms.StoreMessageInfo(mi)
-}
-
-func (x *Lock) String() string {
-	return protoimpl.X.MessageStringOf(x)
-}
-
-func (*Lock) ProtoMessage() {}
-
-func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[8]
-	if x != nil {
-		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
-		if ms.LoadMessageInfo() == nil {
-			ms.StoreMessageInfo(mi)
-		}
-		return ms
-	}
-	return mi.MessageOf(x)
-}
-
-// Deprecated: Use Lock.ProtoReflect.Descriptor instead.
-func (*Lock) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{8}
-}
-
-func (x *Lock) GetKind() string {
-	if x != nil {
-		return x.Kind
-	}
-	return ""
-}
-
-func (x *Lock) GetWrite() bool {
-	if x != nil {
-		return x.Write
-	}
-	return false
-}
-
-func (x *Lock) GetStart() int64 {
-	if x != nil {
-		return x.Start
-	}
-	return 0
-}
-
-func (x *Lock) GetLength() int64 {
-	if x != nil {
-		return x.Length
-	}
-	return 0
-}
-
 // Timer is one of timer_create(2).
 type Timer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1150,7 +823,7 @@ type Timer struct {
 
 func (x *Timer) Reset() {
 	*x = Timer{}
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1162,7 +835,7 @@ func (x *Timer) String() string {
 func (*Timer) ProtoMessage() {}
 
 func (x *Timer) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_image_proto_msgTypes[9]
+	mi := &file_vproc_image_image_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1175,7 +848,7 @@ func (x *Timer) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Timer.ProtoReflect.Descriptor instead.
 func (*Timer) Descriptor() ([]byte, []int) {
-	return file_vproc_image_image_proto_rawDescGZIP(), []int{9}
+	return file_vproc_image_image_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Timer) GetId() int32 {
@@ -1210,7 +883,8 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xf8\b\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\x87\n" +
+	"\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -1238,7 +912,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x04size\x18\x17 \x01(\x03R\x04size\x12,\n" +
 	"\bchildren\x18\x18 \x03(\v2\x10.ssi.image.ChildR\bchildren\x12\x1c\n" +
 	"\tancestors\x18\x19 \x03(\fR\tancestors\x12\x17\n" +
-	"\adry_run\x18\x1b \x01(\bR\x06dryRun\x12 \n" +
+	"\adry_run\x18\x1b \x01(\bR\x06dryRun\x12<\n" +
+	"\bcontrols\x18\x1d \x03(\v2 .ssi.image.Process.ControlsEntryR\bcontrols\x12\x12\n" +
+	"\x04used\x18\x1c \x01(\fR\x04used\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
@@ -1248,7 +924,10 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\fR\x05value:\x028\x01\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"q\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +
+	"\rControlsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
 	"\x05Child\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x05R\x05group\x12\x18\n" +
@@ -1259,7 +938,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x06kernel\x18\x01 \x01(\tR\x06kernel\x12\x12\n" +
 	"\x04vdso\x18\x02 \x01(\fR\x04vdso\x12\x1a\n" +
 	"\bfeatures\x18\x03 \x03(\tR\bfeatures\x12\x12\n" +
-	"\x04boot\x18\x04 \x01(\tR\x04boot\"\xb9\x04\n" +
+	"\x04boot\x18\x04 \x01(\tR\x04boot\"\xd3\x04\n" +
 	"\x06Thread\x12\x10\n" +
 	"\x03tid\x18\x01 \x01(\x05R\x03tid\x12\x1c\n" +
 	"\tregisters\x18\x02 \x01(\fR\tregisters\x12\x16\n" +
@@ -1286,7 +965,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\bsettings\x18\x0f \x03(\v2\x1f.ssi.image.Thread.SettingsEntryR\bsettings\x12\x1e\n" +
 	"\n" +
 	"securebits\x18\x10 \x01(\x04R\n" +
-	"securebits\x12\x16\n" +
+	"securebits\x12\x18\n" +
+	"\afilters\x18\x12 \x03(\fR\afilters\x12\x16\n" +
 	"\x06waited\x18\x11 \x01(\x03R\x06waited\x1a;\n" +
 	"\rSettingsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
@@ -1308,45 +988,7 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\akernels\x18\x06 \x01(\tR\akernels\x12\x16\n" +
 	"\x06guards\x18\a \x03(\x04R\x06guards\x12\x16\n" +
 	"\x06staged\x18\b \x01(\bR\x06staged\x12\x14\n" +
-	"\x05holes\x18\t \x03(\x04R\x05holes\"\xd5\x02\n" +
-	"\x05Inode\x12\x12\n" +
-	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
-	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
-	"\x06number\x18\x03 \x01(\x04R\x06number\x12\x12\n" +
-	"\x04mode\x18\x04 \x01(\rR\x04mode\x12\x12\n" +
-	"\x04user\x18\x05 \x01(\rR\x04user\x12\x14\n" +
-	"\x05group\x18\x06 \x01(\rR\x05group\x12\x12\n" +
-	"\x04size\x18\a \x01(\x03R\x04size\x12\x1a\n" +
-	"\bmodified\x18\b \x01(\x03R\bmodified\x12\x1c\n" +
-	"\tnetworked\x18\t \x01(\bR\tnetworked\x12\x18\n" +
-	"\awritten\x18\n" +
-	" \x01(\bR\awritten\x12\x16\n" +
-	"\x06mapped\x18\v \x01(\bR\x06mapped\x12\x1a\n" +
-	"\bunlinked\x18\f \x01(\bR\bunlinked\x12\x14\n" +
-	"\x05seals\x18\r \x01(\rR\x05seals\x12\x18\n" +
-	"\awatched\x18\x0e \x01(\bR\awatched\"\xa7\x03\n" +
-	"\x04File\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
-	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
-	"\x05flags\x18\x03 \x01(\rR\x05flags\x12\x16\n" +
-	"\x06offset\x18\x04 \x01(\x03R\x06offset\x12\x14\n" +
-	"\x05inode\x18\x05 \x01(\rR\x05inode\x12\x12\n" +
-	"\x04path\x18\x06 \x01(\fR\x04path\x12\x16\n" +
-	"\x06values\x18\a \x03(\x04R\x06values\x12\x12\n" +
-	"\x04data\x18\b \x01(\fR\x04data\x12%\n" +
-	"\x05locks\x18\t \x03(\v2\x0f.ssi.image.LockR\x05locks\x12\x16\n" +
-	"\x06stream\x18\n" +
-	" \x01(\rR\x06stream\x12\x16\n" +
-	"\x06pieces\x18\v \x03(\fR\x06pieces\x12,\n" +
-	"\aoptions\x18\f \x03(\v2\x12.ssi.socket.OptionR\aoptions\x1a>\n" +
-	"\x10DescriptorsEntry\x12\x10\n" +
-	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"^\n" +
-	"\x04Lock\x12\x12\n" +
-	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
-	"\x05write\x18\x02 \x01(\bR\x05write\x12\x14\n" +
-	"\x05start\x18\x03 \x01(\x03R\x05start\x12\x16\n" +
-	"\x06length\x18\x04 \x01(\x03R\x06length\"]\n" +
+	"\x05holes\x18\t \x03(\x04R\x05holes\"]\n" +
 	"\x05Timer\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\x05R\x02id\x12\x14\n" +
 	"\x05clock\x18\x02 \x01(\x05R\x05clock\x12\x14\n" +
@@ -1365,46 +1007,42 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 	return file_vproc_image_image_proto_rawDescData
 }
 
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 15)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
 var file_vproc_image_image_proto_goTypes = []any{
-	(*Process)(nil),       // 0: ssi.image.Process
-	(*Child)(nil),         // 1: ssi.image.Child
-	(*Machine)(nil),       // 2: ssi.image.Machine
-	(*Thread)(nil),        // 3: ssi.image.Thread
-	(*Credentials)(nil),   // 4: ssi.image.Credentials
-	(*Area)(nil),          // 5: ssi.image.Area
-	(*Inode)(nil),         // 6: ssi.image.Inode
-	(*File)(nil),          // 7: ssi.image.File
-	(*Lock)(nil),          // 8: ssi.image.Lock
-	(*Timer)(nil),         // 9: ssi.image.Timer
-	nil,                   // 10: ssi.image.Process.ActionsEntry
-	nil,                   // 11: ssi.image.Process.TunablesEntry
-	nil,                   // 12: ssi.image.Process.SettingsEntry
-	nil,                   // 13: ssi.image.Thread.SettingsEntry
-	nil,                   // 14: ssi.image.File.DescriptorsEntry
-	(*socket.Option)(nil), // 15: ssi.socket.Option
+	(*Process)(nil),     // 0: ssi.image.Process
+	(*Child)(nil),       // 1: ssi.image.Child
+	(*Machine)(nil),     // 2: ssi.image.Machine
+	(*Thread)(nil),      // 3: ssi.image.Thread
+	(*Credentials)(nil), // 4: ssi.image.Credentials
+	(*Area)(nil),        // 5: ssi.image.Area
+	(*Timer)(nil),       // 6: ssi.image.Timer
+	nil,                 // 7: ssi.image.Process.ActionsEntry
+	nil,                 // 8: ssi.image.Process.TunablesEntry
+	nil,                 // 9: ssi.image.Process.SettingsEntry
+	nil,                 // 10: ssi.image.Process.ControlsEntry
+	nil,                 // 11: ssi.image.Thread.SettingsEntry
+	(*Inode)(nil),       // 12: ssi.image.Inode
+	(*File)(nil),        // 13: ssi.image.File
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
 	2,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
 	3,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
 	4,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
 	5,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	6,  // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	7,  // 5: ssi.image.Process.files:type_name -> ssi.image.File
-	10, // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
-	9,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
-	11, // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
-	12, // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
+	12, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	13, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	7,  // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
+	6,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
+	8,  // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
+	9,  // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
 	1,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
-	13, // 11: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	14, // 12: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
-	8,  // 13: ssi.image.File.locks:type_name -> ssi.image.Lock
-	15, // 14: ssi.image.File.options:type_name -> ssi.socket.Option
-	15, // [15:15] is the sub-list for method output_type
-	15, // [15:15] is the sub-list for method input_type
-	15, // [15:15] is the sub-list for extension type_name
-	15, // [15:15] is the sub-list for extension extendee
-	0,  // [0:15] is the sub-list for field type_name
+	10, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
+	11, // 12: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	13, // [13:13] is the sub-list for method output_type
+	13, // [13:13] is the sub-list for method input_type
+	13, // [13:13] is the sub-list for extension type_name
+	13, // [13:13] is the sub-list for extension extendee
+	0,  // [0:13] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1412,6 +1050,7 @@ func file_vproc_image_image_proto_init() {
 	if File_vproc_image_image_proto != nil {
 		return
 	}
+	file_vproc_image_files_proto_init()
 	file_vproc_image_image_proto_msgTypes[1].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
@@ -1419,7 +1058,7 @@ func file_vproc_image_image_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   15,
+			NumMessages:   12,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

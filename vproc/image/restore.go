@@ -24,14 +24,13 @@ type Restorer struct {
 	in      *Reader
 	p       *inject.Process
 
-	root    int               // its root directory
-	tracer  int               // its descriptor for this process, above all others
-	found   []int             // each of Inodes, as O_PATH or in memory; -1: there is none
-	carried map[uint32]bool   // those in memory
-	pairs   map[uint64][2]int // the ends of pipes and of sockets, by their inodes
-	steered map[*File]int
-	opened  []int    // all descriptors of this process
-	spool   *os.File // see Spool
+	root    int             // its root directory
+	tracer  int             // its descriptor for this process, above all others
+	found   []int           // each of Inodes, as O_PATH or in memory; -1: there is none
+	carried map[uint32]bool // those in memory
+	reopened
+	opened []int    // all descriptors of this process
+	spool  *os.File // see Spool
 }
 
 // Move is the node that a process comes from, and what keeps its files alive here.
@@ -57,7 +56,7 @@ func IdleProgram() (f *os.File, path string, err error) {
 // machines have. Without move it is restarted, and lacks the unlinked inodes only.
 func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, error) {
 	r := &Restorer{Process: in.Process, move: move, ctx: ctx, in: in, carried: map[uint32]bool{},
-		pairs: map[uint64][2]int{}, steered: map[*File]int{}}
+		reopened: newReopened()}
 	var err error
 	if r.root, err = r.keep(unix.Open(pathOf(pid, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
 		return nil, err
@@ -103,7 +102,8 @@ func (r *Restorer) Restore(p *inject.Process) error {
 	for _, step := range []func() error{
 		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.setClocks, r.finishMemory, r.makeThreads, r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
-		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setPending, r.setRegisters,
+		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setPending, r.setUsage,
+		r.setRegisters,
 	} {
 		if err := step(); err != nil {
 			return err

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
@@ -27,13 +26,10 @@ type Snapshot struct {
 	pages   []sys.PageRegion     // what it has written to
 	links   []string             // where /proc has each of Inodes
 	numbers map[[2]uint64]uint32 // of these, by device and inode
-	open    []*openFile
-	others  *others
+	openFiles
 	streams *Streams // these three are of Leaving
 	keeper  Keeper
 	precopy *Precopy
-
-	unixSockets map[uint64]*netlink.UnixDiagInfoResp // of this machine, by their inodes; nil: not asked for yet
 }
 
 // Unfit says why a process cannot be seized and described, as far as that shows while it runs. It may have so many
@@ -68,8 +64,8 @@ type Leaving struct {
 
 // Take describes a process; filters is as for Unfit.
 func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
-	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{}, others: &others{but: p.PID},
-		streams: l.Streams, keeper: l.Keeper, precopy: l.Precopy}
+	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{},
+		openFiles: openFiles{others: &others{but: p.PID}}, streams: l.Streams, keeper: l.Keeper, precopy: l.Precopy}
 	var err error
 	if s.status, err = proc.File(p.PID, "status"); err != nil {
 		return nil, err
@@ -78,7 +74,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 		func() error { return s.alone(filters) }, s.takeChildren, s.takeMachine, s.takeCredentials,
 		s.takeFiles, s.takeAreas,
 		// These have it make calls, for which it gets one more area.
-		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeTimersAndSignals, p.Tidy,
+		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals, p.Tidy,
 	} {
 		if err := step(); err != nil {
 			return nil, err

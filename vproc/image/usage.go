@@ -1,0 +1,5 @@
+package image
+
+func (s *Snapshot) takeUsage() error { return nil }
+
+func (r *Restorer) setUsage() error { return nil }
