@@ -16,7 +16,6 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
-	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 )
@@ -112,14 +111,15 @@ func (s *Server) fork(ctx context.Context, m *departure) error {
 	if err := s.check(m); err != nil {
 		return err
 	}
-	fork := func() error { return sys.OnThread(func() error { return s.forkFrozen(ctx, m) }) }
-	if m.To == s.c.Node {
-		return fork()
+	if m.Fork = true; m.To == s.c.Node {
+		return s.order(m)
 	}
-	return s.withTarget(ctx, m, fork)
+	return s.withTarget(ctx, m)
 }
 
-func (s *Server) forkFrozen(ctx context.Context, m *departure) (err error) {
+// fork is that order in the role rexecd, on a thread of its own.
+func (d *Daemon) fork(m *departure) (err error) {
+	ctx := d.ctx
 	m.began = time.Now()
 	parent, err := image.Seize(ctx, int(m.PID), m.told)
 	if err != nil {
@@ -141,14 +141,15 @@ func (s *Server) forkFrozen(ctx context.Context, m *departure) (err error) {
 	if err != nil {
 		return err
 	}
-	if m.To == s.c.Node {
+	if m.To == d.c.Node {
 		return child.Release()
 	}
 	m.PID, m.Call = id.PID(child.PID), &ownCall{Thread: child.PID}
-	if err = s.beginMove(m); err == nil {
-		defer s.endMove(m.PID)
-		m.files = s.keeperFor(m)
-		if _, err = s.leaveHome(m, child); err != nil {
+	if m.Inode, err = inodeOf(m.PID); err == nil {
+		m.files, err = d.steering.Depart(child.PID)
+	}
+	if err == nil {
+		if _, err = d.leaveHome(m, child); err != nil {
 			m.files.End(false)
 		}
 	}

@@ -22,8 +22,7 @@ const (
 	forControl = 'C' // the node role's number follows (2 bytes), then notes both ways
 	forCommand = 'R' // the number of the caller's node (2 bytes), then what opens a command
 	forArrival = 'M' // the same, then a stream of kind Moves
-	forOnward  = 'O' // the number of a target, then an order to move a command there: see onward.go
-	forFiles   = 'F' // two bytes, then the orders of a farKeeper
+	forOrder   = 'O' // the number of a target, then an order to move a process there: see order.go
 	forGuests  = 'G' // the number of a node, then its stream of kind Packets
 	forOwner   = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
 )

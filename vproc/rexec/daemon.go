@@ -156,10 +156,8 @@ func (d *Daemon) serve(conn net.Conn) {
 		d.serveControl(node, conn)
 	case forArrival:
 		d.arrive(node, conn)
-	case forOnward:
-		d.sendOn(conn)
-	case forFiles:
-		d.keepFiles(conn)
+	case forOrder:
+		d.carryOut(conn)
 	case forGuests:
 		d.steering.ServeGuests(node, conn)
 	case forOwner:

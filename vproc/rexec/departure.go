@@ -8,8 +8,10 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +27,7 @@ import (
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 	"ssi/vproc/socket"
+	"ssi/vproc/steer"
 )
 
 // SIGMIGRATE pins a process that ignores it to its node. It is one that Linux never sends.
@@ -35,6 +38,8 @@ type moveOrder struct {
 	api.MigrateProcess
 	By      api.Peer
 	Call    *ownCall // nil: another process asks
+	Fork    bool     // a new child of it moves
+	Guest   bool     // it is a command here, and not at its home
 	Whole   bool     // without pre-copy
 	Token   [tokenSize]byte
 	Inode   uint64 // of its pidfd
@@ -45,8 +50,9 @@ type moveOrder struct {
 // departure is a process that leaves this node: its home (leaving), or one where it is a command (onward).
 type departure struct {
 	moveOrder
-	told    func()     // for inject.Seize
-	files   fileKeeper // is told of the commit by who makes that
+	told    func()           // for inject.Seize
+	left    func(id.PID)     // is told that a process has left its home
+	files   *steer.Departure // is told of the commit by who makes that
 	pre     precopy
 	stream  lively
 	answers frameReader
@@ -97,25 +103,24 @@ func (o *moveOrder) inSpace() error {
 const busyTime = time.Second
 
 // freeze stops the process and calls move, on a thread of its own. The process goes on here unless it has left.
-func (m *departure) freeze(ctx context.Context, keeper func() (fileKeeper, error),
-	move func(*inject.Process) (left bool, err error)) error {
+func (m *departure) freeze(d *Daemon, move func(*inject.Process) (left bool, err error)) error {
 	defer func() { m.pre.Close() }()
-	err := m.patiently(ctx, keeper, move)
+	err := m.patiently(d, move)
 	if !errors.Is(err, errPrecopy) {
 		return err
 	}
 	if err := m.sendAhead(); err != nil {
 		return err
 	}
-	return m.patiently(ctx, keeper, move)
+	return m.patiently(d, move)
 }
 
-func (m *departure) patiently(ctx context.Context, keeper func() (fileKeeper, error),
-	move func(*inject.Process) (left bool, err error)) (err error) {
+func (m *departure) patiently(d *Daemon, move func(*inject.Process) (left bool, err error)) (err error) {
+	ctx := d.ctx
 	busy, cancel := context.WithTimeout(ctx, busyTime)
 	defer cancel()
 	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
-		if m.files, err = keeper(); err != nil {
+		if m.files, err = d.steering.Depart(int(m.PID)); err != nil {
 			return err
 		}
 		if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
@@ -259,4 +264,13 @@ func ofTimer(info *sys.Siginfo) bool {
 	return info.Code == siTimer ||
 		info.Code == sys.CodeKernel &&
 			slices.Contains([]unix.Signal{unix.SIGALRM, unix.SIGVTALRM, unix.SIGPROF}, info.Signal)
+}
+
+// socketsOf is the descriptors of a process that are sockets.
+func socketsOf(pid id.PID) []int {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+	return slices.DeleteFunc(fds, func(fd int) bool {
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+		return !strings.HasPrefix(file, "socket:")
+	})
 }

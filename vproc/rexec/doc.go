@@ -63,12 +63,13 @@
 // maxMoves leave a node at a time.
 //
 //	migrate.go, calls.go      who asks, in the role node
+//	order.go                  its word to the role rexecd, which does all the rest
 //	departure.go, move.go     what all moves share, and the stream between two nodes
-//	leaving.go, moved.go      from its home, by the role node; the surrogate
-//	onward.go, follow.go      from another node, by the role rexecd; the caller's part in that
-//	arrival.go, homecoming.go the target, in the role rexecd
+//	leaving.go, moved.go      from its home; the surrogate
+//	onward.go, follow.go      from another node; the caller's part in that
+//	arrival.go, homecoming.go the target
 //	precopy.go                memory that is sent while it runs
-//	keeper.go, tunnel.go      the way to package steer, for files that stay; its streams between nodes
+//	tunnel.go                 the streams of package steer between nodes, for files that stay
 //	children.go               children that stay
 //
 // # Loss

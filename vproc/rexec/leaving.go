@@ -15,16 +15,16 @@ import (
 	"ssi/vproc/inject"
 )
 
-// leaving is a process that leaves its home, where its surrogate stays. The role node moves it.
+// leaving is a process that leaves its home, where its surrogate stays.
 type leaving struct {
 	*departure
-	s     *Server
+	s     *Daemon
 	order movedOrder
 }
 
 // leaveHome moves a process that stands still, or leaves it as it was.
-func (s *Server) leaveHome(d *departure, p *inject.Process) (left bool, err error) {
-	m := &leaving{departure: d, s: s, order: movedOrder{Node: d.To, Token: d.Token[:]}}
+func (d *Daemon) leaveHome(from *departure, p *inject.Process) (left bool, err error) {
+	m := &leaving{departure: from, s: d, order: movedOrder{Node: from.To, Token: from.Token[:]}}
 	snapshot, err := m.describe(p, nil)
 	if err != nil {
 		return false, err
@@ -36,7 +36,7 @@ func (s *Server) leaveHome(d *departure, p *inject.Process) (left bool, err erro
 	if err != nil {
 		return false, err
 	}
-	if err := m.send(snapshot, s.c.Node, req); err != nil || m.DryRun {
+	if err := m.send(snapshot, d.c.Node, req); err != nil || m.DryRun {
 		return false, err
 	}
 	defer m.holdMemory(p)()
@@ -65,9 +65,8 @@ func (m *leaving) commit(p *inject.Process) error {
 // anything fails, that has the copy run.
 func (m *leaving) handOver(p *inject.Process, s *image.Snapshot) {
 	m.files.End(true)
+	m.left(m.PID)
 	_, err := m.stream.Write(frame(moveGo))
-	m.s.c.Places.Away(m.PID, m.To)
-	m.s.awaitBack(m.PID)
 	err = m.awaitRun(err)
 	ctx, cancel := context.WithTimeout(m.s.ctx, startTime)
 	defer cancel()

@@ -14,7 +14,6 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
-	"ssi/vproc/inject"
 )
 
 // HandleMigrate serves the method api.ProcessMigrate.
@@ -49,13 +48,8 @@ func (s *Server) attempt(ctx context.Context, m *departure) error {
 		return err
 	}
 	defer s.endMove(m.PID)
-	return s.withTarget(ctx, m, func() error {
-		if s.c.Places.Here(m.PID) {
-			return s.sendOn(m)
-		}
-		return m.freeze(ctx, func() (fileKeeper, error) { return s.keeperFor(m), nil },
-			func(p *inject.Process) (bool, error) { return s.leaveHome(m, p) })
-	})
+	m.Guest = s.c.Places.Here(m.PID)
+	return s.withTarget(ctx, m)
 }
 
 // check completes an order, and refuses what it can while the process runs.
@@ -85,8 +79,8 @@ func (s *Server) check(m *departure) error {
 	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace())
 }
 
-// withTarget calls move while there is a stream to the target.
-func (s *Server) withTarget(ctx context.Context, m *departure, move func() error) error {
+// withTarget gives the order while there is a stream to the target.
+func (s *Server) withTarget(ctx context.Context, m *departure) error {
 	opening, cancel := context.WithTimeout(ctx, openTime)
 	defer cancel()
 	conn, err := s.c.Peers.OpenBulk(opening, m.To, Moves, nil)
@@ -97,36 +91,40 @@ func (s *Server) withTarget(ctx context.Context, m *departure, move func() error
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	m.over(conn)
 	defer m.hangUp()
-	return move()
+	return s.order(m)
 }
 
 // beginMove notes that a process is leaving; endMove follows.
-func (s *Server) beginMove(m *departure) error {
-	pidfd, err := unix.PidfdOpen(int(m.PID), 0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = unix.Close(pidfd) }()
-	if m.Inode, err = sys.Inode(pidfd); err != nil {
+func (s *Server) beginMove(m *departure) (err error) {
+	if m.Inode, err = inodeOf(m.PID); err != nil {
 		return err
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if _, is := s.moving[m.PID]; is {
+	if s.moving[m.PID] {
 		return errno.New(errno.Exists, "", 0, "it is being moved")
 	}
 	if len(s.moving) >= maxMoves {
 		return errno.New(errno.Full, "", s.c.Node, "%d processes are leaving, which is the limit; try again", maxMoves)
 	}
-	s.moving[m.PID] = m.Token
+	s.moving[m.PID] = true
 	return nil
+}
+
+// inodeOf is that of the pidfd of a process.
+func inodeOf(pid id.PID) (uint64, error) {
+	pidfd, err := unix.PidfdOpen(int(pid), 0)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	return sys.Inode(pidfd)
 }
 
 func (s *Server) isMoving(pid id.PID) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	_, is := s.moving[pid]
-	return is
+	return s.moving[pid]
 }
 
 // soon waits for a state of another process that announces it to nobody, and reports whether it has come in time.

@@ -119,17 +119,14 @@ func (s *Server) HandleDoubts(header []byte, conn net.Conn) {
 	if !wire.Decode(header, &d) {
 		return
 	}
-	s.mu.Lock()
-	moving := s.moving[id.PID(d.Bond.Caller)] == d.Bond.Token
-	s.mu.Unlock()
 	answer, gone := byte(callerLives), callerIs(d.Bond) == callerGone
-	if !moving && (d.Guest && !gone && released(d.Bond) || !d.Guest && (gone || stayed(d.Bond))) {
+	if gone && !d.Guest || released(d.Bond) && (d.Guest || stayed(d.Bond)) {
 		answer = callerGone
 	}
 	_, _ = lively{conn}.Write([]byte{answer})
 }
 
-// stayed reports whether a process that this daemon does not move is certainly not the surrogate of a bond. A daemon
+// stayed reports whether a process that nobody moves is certainly not the surrogate of a bond. A daemon
 // that was killed may have left it on its way to that, with all signals blocked: see package inject.
 func stayed(b bond) bool {
 	const allBlocked = "fffffffffffbfeff"

@@ -1,116 +1,28 @@
 package rexec
 
 import (
-	"cmp"
 	"encoding/binary"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"math/bits"
-	"net"
 	"os"
 	"slices"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
-	"ssi/internal/errno"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
-	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 )
 
-// A command that has its caller's place moves on by the role rexecd, which has all of it. The role node gives that a
-// socket, which it connects with the target, and the moveOrder as JSON. The answers are frames.
-const (
-	onwardTold = kindAwake // see inject.Seize
-	onwardDone = kindExit  // an api.Migration as JSON; or kindError
-)
-
 // quietTime is how long a caller may take to pass on all that its command has written.
 const quietTime = 2 * time.Second
-
-// sendOn has the role rexecd move a command.
-func (s *Server) sendOn(m *departure) error {
-	daemon, err := s.daemon.dial(forOnward, m.To)
-	if err != nil {
-		return errno.New(errno.Unavailable, "", s.c.Node, "the role rexecd does not answer: %w", err)
-	}
-	defer func() { _ = daemon.Close() }()
-	ours, theirs, err := sys.SocketPair(unix.SOCK_STREAM, "a move")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = ours.Close() }()
-	_, _, err = daemon.(*net.UnixConn).WriteMsgUnix([]byte{0}, unix.UnixRights(int(theirs.Fd())), nil)
-	if err = cmp.Or(err, theirs.Close(), json.NewEncoder(daemon).Encode(m.moveOrder)); err != nil {
-		return err
-	}
-	var g sync.WaitGroup
-	defer g.Wait()
-	g.Go(func() { splice(ours, m.stream.Conn) })
-	for in := (frameReader{r: daemon}); ; {
-		switch k, data, err := in.next(); {
-		case err != nil:
-			return errno.New(errno.Unknown, "", s.c.Node, "the role rexecd has ended: %w", err)
-		case k == onwardDone:
-			return json.Unmarshal(data, &m.result)
-		case k == onwardTold && m.told != nil:
-			m.told()
-		case k == kindError:
-			f, err := decodeFailure(data)
-			if err != nil {
-				return err
-			}
-			return f.Err
-		}
-	}
-}
-
-// sendOn serves such an order.
-func (d *Daemon) sendOn(conn net.Conn) {
-	defer func() { _ = conn.Close() }()
-	m := &departure{told: func() { _, _ = conn.Write(frame(onwardTold)) }}
-	stream, err := takeOrder(conn, &m.moveOrder)
-	if err == nil {
-		defer func() { _ = stream.Close() }()
-		m.over(stream)
-		defer m.hangUp()
-		m.result.PID, m.result.From, m.result.To = m.PID, d.c.Node, m.To
-		err = d.moveOn(m)
-	}
-	result, _ := json.Marshal(m.result) // it has numbers only
-	answer := frame(onwardDone, result...)
-	if e, ours := errors.AsType[*errno.Error](err); ours {
-		answer = (&Failure{Err: e}).frame()
-	} else if err != nil {
-		answer = lost(errno.Other, 0, "%w", err).frame()
-	}
-	_, _ = lively{conn}.Write(answer)
-}
-
-func takeOrder(conn net.Conn, o *moveOrder) (stream net.Conn, err error) {
-	_ = conn.SetReadDeadline(time.Now().Add(openTime))
-	oob := make([]byte, unix.CmsgSpace(4))
-	_, n, _, _, err := conn.(*net.UnixConn).ReadMsgUnix(make([]byte, 1), oob)
-	fds, _ := sys.Rights(oob[:max(n, 0)])
-	if len(fds) != 1 {
-		return nil, cmp.Or(err, resume.ErrFrame)
-	}
-	file := os.NewFile(uintptr(fds[0]), "a move")
-	defer func() { _ = file.Close() }()
-	if err := json.NewDecoder(conn).Decode(o); err != nil {
-		return nil, err
-	}
-	return net.FileConn(file)
-}
 
 // handing is where a command has gone.
 type handing struct {
@@ -127,8 +39,7 @@ func (d *Daemon) moveOn(m *departure) error {
 	if own, _ := proc.RelativesOf(int32(m.PID)); d.placed(own.Parent) != nil {
 		return fmt.Errorf("its parent %d has moved here, too, and would take that for its end", own.Parent)
 	}
-	keeper := func() (fileKeeper, error) { return d.steering.Depart(int(m.PID)) }
-	return m.freeze(d.ctx, keeper, func(p *inject.Process) (left bool, err error) {
+	return m.freeze(d, func(p *inject.Process) (left bool, err error) {
 		if err := d.outwait(p); err != nil {
 			return false, err
 		}

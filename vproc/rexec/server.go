@@ -67,10 +67,10 @@ type Server struct {
 	idle   idle
 	own    proc.Own
 
-	relays  int                        // of handlers, all guarded by its mu
-	streams int                        // from other nodes
-	awaited map[id.PID]bool            // surrogates, by awaitBack
-	moving  map[id.PID][tokenSize]byte // processes that are leaving
+	relays  int             // of handlers, all guarded by its mu
+	streams int             // from other nodes
+	awaited map[id.PID]bool // surrogates, by awaitBack
+	moving  map[id.PID]bool // processes that are leaving
 }
 
 // NewServer makes a server. The caller must close it.
@@ -82,7 +82,7 @@ func NewServer(c Config) (*Server, error) {
 		c.Places = place.New(c.Node)
 	}
 	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, idle: newIdle(),
-		awaited: map[id.PID]bool{}, moving: map[id.PID][tokenSize]byte{}}
+		awaited: map[id.PID]bool{}, moving: map[id.PID]bool{}}
 	for _, pid := range c.Places.Surrogates() { // of an earlier daemon
 		s.awaitBack(pid)
 	}

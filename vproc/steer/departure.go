@@ -200,12 +200,7 @@ func (s *Steering) divert(l *leaving) error {
 }
 
 // End tells whether the process has left. If not, it still stands still, and all is as it was.
-func (d *Departure) End(left bool) { d.end(left, true) }
-
-// Abandon is End for a process that has gone on here.
-func (d *Departure) Abandon() { d.end(false, false) }
-
-func (d *Departure) end(left, still bool) {
+func (d *Departure) End(left bool) {
 	s := d.s
 	_ = unix.Close(d.pidfd)
 	for _, r := range d.relays {
@@ -220,7 +215,7 @@ func (d *Departure) end(left, still bool) {
 	for _, l := range d.sockets {
 		switch r := s.routes[l.flow]; {
 		case !left || !l.taken:
-			s.stay(l, still)
+			s.stay(l)
 		case l.guest != nil:
 			l.Mute(l.fd)
 			l.guest.release(l)
@@ -236,10 +231,9 @@ func (d *Departure) end(left, still bool) {
 }
 
 // stay lets a socket go on here. The lock is held.
-func (s *Steering) stay(l *leaving, still bool) {
-	if socket.Hear(l.fd); still {
-		l.Probe(l.fd)
-	}
+func (s *Steering) stay(l *leaving) {
+	socket.Hear(l.fd)
+	l.Probe(l.fd)
 	if g := l.guest; g != nil {
 		m := g.marks[l.flow]
 		delete(g.marks, l.flow)
