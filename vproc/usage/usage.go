@@ -1,0 +1,113 @@
+package usage
+
+import (
+	"bytes"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+)
+
+// Tick is the unit of proc_pid_stat(5) and times(2).
+const Tick = 10 * time.Millisecond
+
+// Usage is the part of getrusage(2) that goes from node to node. It has a fixed size, for package wire.
+type Usage struct {
+	User, System time.Duration
+	MaxRSS       int64 // KiB
+}
+
+// From is that of a struct rusage.
+func From(r *unix.Rusage) Usage {
+	return Usage{time.Duration(r.Utime.Nano()), time.Duration(r.Stime.Nano()), r.Maxrss}
+}
+
+// Into puts it into a struct rusage.
+func (u Usage) Into(r *unix.Rusage) {
+	r.Utime, r.Stime, r.Maxrss = unix.NsecToTimeval(int64(u.User)), unix.NsecToTimeval(int64(u.System)), u.MaxRSS
+}
+
+// Max has the greater of each number.
+func (u Usage) Max(v Usage) Usage {
+	return Usage{max(u.User, v.User), max(u.System, v.System), max(u.MaxRSS, v.MaxRSS)}
+}
+
+func (u Usage) plus(v Usage) Usage {
+	return Usage{u.User + v.User, u.System + v.System, max(u.MaxRSS, v.MaxRSS)}
+}
+
+// beyond is what must be added to v to have u at least.
+func (u Usage) beyond(v Usage) Usage {
+	return Usage{max(u.User-v.User, 0), max(u.System-v.System, 0), u.MaxRSS}
+}
+
+func (u Usage) time() time.Duration { return u.User + u.System }
+
+// Account is what a process has used, and the children that it has waited for. It has a fixed size.
+type Account struct {
+	Own, Children Usage
+	Elapsed       int64 // the result of times(2)
+}
+
+// counted is what the kernel has counted for a process, rounded down to ticks.
+func counted(pid int) (a Account, err error) {
+	const userAt = 14 - 3 // proc_pid_stat(5)
+	stat, err := proc.File(pid, "stat")
+	if err != nil {
+		return a, err
+	}
+	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
+	for i, to := range []*time.Duration{&a.Own.User, &a.Own.System, &a.Children.User, &a.Children.System} {
+		if len(f) <= userAt+i {
+			return a, fmt.Errorf("the stat of process %d has only %d fields", pid, len(f))
+		}
+		ticks, _ := strconv.ParseInt(f[userAt+i], 10, 64) // the kernel has written it
+		*to = time.Duration(ticks) * Tick
+	}
+	now, err := unix.Times(nil)
+	a.Elapsed = int64(now)
+	return a, err
+}
+
+// Read is the account of a process of this node. No number of it ever goes back, or is less than the kernel has told
+// the process before it had an entry.
+func Read(pid int) (Account, error) { return here.read(pid) }
+
+func (l ledger) read(pid int) (Account, error) {
+	more, _ := l.uncounted(pid)
+	a, err := counted(pid)
+	if more.Children.time() > 0 { // for what was rounded off
+		more.Children = more.Children.Max(Usage{User: Tick, System: Tick})
+	}
+	return Account{a.Own.plus(more.Own), a.Children.plus(more.Children), a.Elapsed + more.Elapsed}, err
+}
+
+// Set makes a the account of a process of this node, as far as the kernel has not counted more.
+func Set(pid int, a Account) error { return here.set(pid, a) }
+
+func (l ledger) set(pid int, a Account) error {
+	k, err := counted(pid)
+	if err != nil {
+		return err
+	}
+	return l.book(pid, Account{a.Own.beyond(k.Own), a.Children.beyond(k.Children), a.Elapsed - k.Elapsed})
+}
+
+// Of is all that a process and its children have used, which has just ended on this node.
+func Of(e proc.Exit, pidfd *os.File) Usage { return here.of(e, pidfd) }
+
+func (l ledger) of(e proc.Exit, pidfd *os.File) Usage {
+	u := Usage{time.Duration(e.UserTime) * time.Microsecond, time.Duration(e.SystemTime) * time.Microsecond, e.MaxRSS}
+	who := process{PID: e.PID}
+	if sys.Control(pidfd, func(fd int) (err error) { who.Life, err = sys.Inode(fd); return err }) != nil {
+		return u
+	}
+	noted := l.entryOf(who)
+	return u.plus(noted.sum())
+}
