@@ -29,6 +29,7 @@ func execOn(ctx context.Context, r applet.ExecRequest) (int, error) {
 			opts.Stdin = nil
 		}
 		opts.Surrogate = len(r.Env) == 0 // else it wants another view, which this process does not have
+		opts.Small = new(r.Complaint())
 	}
 	if r.Pin { // the command inherits that; package signal leaves this one to the runtime
 		if _, err := sys.SetAction(rexec.SIGMIGRATE, sys.Ignore()); err != nil {
@@ -92,7 +93,7 @@ func runSurrogate(args []string) int {
 		path = "./" + path // it is not to be looked up
 	}
 	status, err := execOn(context.Background(), applet.ExecRequest{
-		Name: "rexecve", Node: order.Node, Path: path, Argv: append([]string{string(order.Arg0)}, args[1:]...),
+		Name: path, Node: order.Node, Path: path, Argv: append([]string{string(order.Arg0)}, args[1:]...),
 		Attach: true,
 	})
 	if err != nil {

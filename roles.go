@@ -69,7 +69,6 @@ func roleEntries() []applet.Entry {
 			func() int { return withState("rexecd", vproc.RunRexecd) }),
 		role(spawn.SessionRole, "leads the session of a terminal", some, spawn.RunSession),
 		role(rexec.LingerRole, "passes on what outlives a command on another node", some, rexec.RunLinger),
-		role(rexec.MovedRole, "stands for a process that has moved to another node", nothing, rexec.RunMoved),
 		role(ptrace.SurrogateRole, "stands for a program that rexecve started on another node", some, runSurrogate),
 	}
 }

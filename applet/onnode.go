@@ -143,13 +143,19 @@ func runOne(ctx context.Context, env *Env, req ExecRequest) error {
 	return nil
 }
 
-// explain adds to an error what to do about a frequent mistake.
+// Complaint is how a failure of the request is told: with what to do about frequent mistakes.
+func (r *ExecRequest) Complaint() api.Complaint {
+	c := api.Complaint{Name: r.Name, NoDirectory: "; -C DIR names another"}
+	if len(r.Argv) == 1 && strings.ContainsAny(r.Argv[0], " \t\n|&;<>$*") {
+		c.NoProgram = "; a line for the shell is run by: sh -c '…'"
+	}
+	return c
+}
+
+// explain adds that to an error.
 func explain(req *ExecRequest, status int, err error) error {
-	switch {
-	case status == statusNotFound && len(req.Argv) == 1 && strings.ContainsAny(req.Argv[0], " \t\n|&;<>$*"):
-		return fmt.Errorf("%w; a line for the shell is run by: sh -c '…'", err)
-	case status == statusNotRunnable && errno.Is(err, errno.NotFound): // the working directory
-		return fmt.Errorf("%w; -C DIR names another", err)
+	if hint := req.Complaint().Hint(status, err); hint != "" {
+		return fmt.Errorf("%w%s", err, hint)
 	}
 	return err
 }

@@ -46,8 +46,8 @@ where() { for p in $(pgrep -g $P); do where_pid $p; done | xargs; }
 	c.stock(nobody, talk+script+"migrate -ng 2 $P | wc -l; where; migrate -g 2 $P | wc -l; where; echo word >&3; end",
 		"^4\n1 1 1 1\n4\n2 2 2 2\nWORD\ninner 3\nstatus 5\n$")
 	for commands, why := range map[string]string{
-		"prlimit --as=900000000 -p $P; migrate -g 2 $P; where": "no room for a surrogate",
-		"migrate -g 2 32767; where":                            "there is no process group 32767",
+		"prlimit --nofile=0: -p $P; migrate -g 2 $P; where": "it may open no file",
+		"migrate -g 2 32767; where":                         "there is no process group 32767",
 	} {
 		c.stockFails(nil, talk+script+commands+"; end", 0, "^1 1 1 1\ninner 3\nstatus 5\n$", why)
 	}

@@ -55,7 +55,7 @@ func TestMigrate(t *testing.T) {
 	c.stock(nobody, talk+"run "+hasher+"9; ask a; onnode 3 migrate 2 $P >/dev/null; ask b; end", "^60b7 9 1\ndd8c 9 2\nstatus 0\n$")
 	c.stock(nil, talk+`sleep 600 & P=$!; asleep $P; kin() { ps -o ppid=,pgid=,sid=,args= $P; }; was=$(kin)
 migrate 3 $P >/dev/null; [ "$(kin)" = "$was" ] && cat /proc/$P/where; kill -STOP $P
-until grep -q 'State:.T' /proc/.local/$P/status; do sleep 0.01; done; kill -CONT $P; kill $P; wait $P 2>/dev/null; echo $?`, "^3\n143\n$")
+until grep -q 'State:.t' /proc/.local/$P/status; do sleep 0.01; done; kill -CONT $P; kill $P; wait $P 2>/dev/null; echo $?`, "^3\n143\n$")
 	// A program that only this node has, in the middle of a pipeline.
 	c.stock(nil, talk+`cp /bin/cat $D/cat; seq 300000 | $D/cat | { until [ -e $D/go ]; do sleep 0.01; done; md5sum; } &
 until P=$(pgrep -xf $D/cat); do sleep 0.01; done; migrate 2 $P >/dev/null; : >$D/go; wait; seq 300000 | md5sum`, `^(daef482d6c698625ab13d987d14e8781  -\n){2}$`)
@@ -139,7 +139,7 @@ data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 
 		"setpriv --reuid=65534 migrate 2 $P": "only its owner and root",
 		"kill -STOP $P; until grep -q 'State:.T' /proc/$P/status; do :; done; migrate 2 $P":                    "it is stopped",
 		"strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do :; done; migrate 2 $P": "it is traced",
-		"prlimit --as=900000000 -p $P; migrate 2 $P":                                                           "no room for a surrogate",
+		"prlimit --nofile=0: -p $P; migrate 2 $P":                                                              "it may open no file",
 	} {
 		c.stockFails(nil, talk+"sleep 600 & P=$!; asleep $P; "+script+"; echo $?; kill -9 $P", 0, "^1\n$", "^migrate: .*"+why+".*\n$")
 	}

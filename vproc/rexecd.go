@@ -34,6 +34,8 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	if !ok {
 		return fail(keeper.ErrLost)
 	}
+	const files = 1 << 20                                                        // it has a dozen for each command
+	_ = unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: files, Max: files}) // else it has fewer commands
 	spawner := spawn.NewClient(filepath.Join(keeper.RunDir, keeper.SpawnSocket))
 	guests := spawn.NewGuests(spawner, os.Getenv(keeper.CgroupEnv))
 	defer func() { _ = spawner.Close() }()

@@ -47,8 +47,11 @@ func DialPath(ctx context.Context, path string) (*Client, error) {
 	case err != nil:
 		return nil, errno.New(errno.Unavailable, OpConnect, 0, "%w", err)
 	}
-	return &Client{conn: conn.(*net.UnixConn), r: bufio.NewReader(conn)}, nil
+	return NewClient(conn.(*net.UnixConn)), nil
 }
+
+// NewClient is a client for a connection to the daemon that somebody else has made.
+func NewClient(conn *net.UnixConn) *Client { return &Client{conn: conn, r: bufio.NewReader(conn)} }
 
 // starter is the command that starts the daemon: by systemd where it runs the machine
 // (sd_booted(3)) and has a unit for it.

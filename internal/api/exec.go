@@ -1,6 +1,9 @@
 package api
 
-import "ssi/internal/id"
+import (
+	"ssi/internal/errno"
+	"ssi/internal/id"
+)
 
 // ExecRun is the method that runs a command on a node. It is called with
 // "upgrade"; after an ExecReply the connection carries the frames of
@@ -30,6 +33,28 @@ type ExecRequest struct {
 	// Securebits are the caller's, for which nobody else can ask the kernel (capabilities(7)); they
 	// only take away.
 	Securebits uint32 `json:"securebits,omitempty"`
+	// Small is there if the daemon may take over the caller's standard streams and make it a surrogate of a few pages.
+	// The call does not return then.
+	Small *Complaint `json:"small,omitempty"`
+}
+
+// Complaint is how a caller tells its user that its command has failed to run.
+type Complaint struct {
+	Name        string `json:"name"`                   // before the cause
+	NoProgram   string `json:"no_program,omitempty"`   // after it, if the program is not found
+	NoDirectory string `json:"no_directory,omitempty"` // or the working directory
+}
+
+// Hint is what follows the cause of a failure that has a status.
+func (c Complaint) Hint(status int, err error) string {
+	const notRunnable, notFound = 126, 127 // as a shell says it
+	switch {
+	case status == notFound:
+		return c.NoProgram
+	case status == notRunnable && errno.Is(err, errno.NotFound):
+		return c.NoDirectory
+	}
+	return ""
 }
 
 // ExecResume is the method by which a caller goes on with its command after it has lost

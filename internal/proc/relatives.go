@@ -25,6 +25,13 @@ func RelativesOf(pid int32) (r Relatives, ok bool) {
 	return parseRelatives(string(b))
 }
 
+// InForeground reports whether a terminal, by its device, is that of a process, whose group is its foreground.
+func InForeground(pid int32, device int) bool {
+	b, _ := File(int(pid), "stat")
+	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // state, parent, group, session, terminal, its group
+	return len(f) > 5 && f[4] == strconv.Itoa(device) && f[2] == f[5]
+}
+
 // Zombie is how a process has ended, if it has and nobody has waited for it. Only who may trace it is told that.
 func Zombie(pid int32) (ws unix.WaitStatus, is bool) {
 	const threadsAt, statusAt = 20 - 3, 52 - 3 // proc_pid_stat(5)

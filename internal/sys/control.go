@@ -50,6 +50,17 @@ func Events(fd int, events int16) int16 {
 	return p[0].Revents
 }
 
+// Dup is another descriptor for the open file description of f.
+func Dup(f *os.File) (dup *os.File, err error) {
+	err = Control(f, func(fd int) error {
+		if fd, err = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 3); err == nil {
+			dup = os.NewFile(uintptr(fd), f.Name())
+		}
+		return err
+	})
+	return dup, err
+}
+
 // OpenAgain makes another open file description for a descriptor.
 func OpenAgain(fd, flags int) (int, error) {
 	return unix.Open("/proc/self/fd/"+strconv.Itoa(fd), flags|unix.O_CLOEXEC|unix.O_NOCTTY, 0)

@@ -1,7 +1,7 @@
 package inject
 
 import (
-	"context"
+	"os"
 
 	"golang.org/x/sys/unix"
 
@@ -9,10 +9,10 @@ import (
 )
 
 // Exec has the process execute a program, which is all or nothing. If that fails it is as it was. Else it stands
-// before its first instruction, and all that is left to do with it is Intercept, or Reopen.
+// before its first instruction, and all that is left to do with it is Detach, or Reopen.
 func (p *Process) Exec(path string, argv, env []string) error {
 	t := p.Main()
-	if err := t.setOptions(unix.PTRACE_O_TRACEEXEC | unix.PTRACE_O_TRACECLONE); err != nil {
+	if err := t.setOptions(unix.PTRACE_O_TRACEEXEC); err != nil {
 		return err
 	}
 	var b Batch
@@ -28,7 +28,7 @@ func (p *Process) Exec(path string, argv, env []string) error {
 	err := t.run(&b, func() (err error) {
 		if err = t.oneByOne(&b); err == nil {
 			t.Registers, err = t.registers()
-			t.Mask, done = 0, true
+			t.Mask, done = ^uint64(0), true
 		}
 		return err
 	})
@@ -50,32 +50,27 @@ func (p *Process) Reopen() (err error) {
 	return p.open()
 }
 
-// Intercept lets the program of Exec run, and gives caught the siginfo_t of each signal instead of it, until that
-// returns false. It gets the SIGURG by which the runtime of Go stops its own threads. The process is free when the
-// calling thread has ended.
-func (p *Process) Intercept(ctx context.Context, caught func(info []byte) bool) error {
-	for tid, pass := p.PID, 0; ctx.Err() == nil; {
-		if tid > 0 {
-			_ = unix.PtraceCont(tid, pass) // unless it has ended
-		} else {
-			nap()
-		}
-		var ws unix.WaitStatus
-		var err error
-		if tid, err = unix.Wait4(-1, &ws, unix.WNOHANG|traced, nil); err != nil {
-			return ErrEnded
-		}
-		if pass = 0; tid == 0 || !ws.Stopped() || ws>>16 != 0 {
-			continue
-		}
-		if ws.StopSignal() == unix.SIGURG {
-			pass = int(unix.SIGURG)
-			continue
-		}
-		info := make([]byte, sys.SiginfoSize)
-		if _, err := sys.Ptrace(unix.PTRACE_GETSIGINFO, tid, 0, info); err == nil && !caught(info) {
-			return unix.PtraceDetach(tid)
+// Detach lets the program of Exec run. All its signals are blocked.
+func (p *Process) Detach() error { return unix.PtraceDetach(p.PID) }
+
+// Give makes files of this process the first descriptors of one of root that has none.
+func (p *Process) Give(files []*os.File) error {
+	if len(files) == 0 {
+		return nil
+	}
+	var b Batch
+	b.Call("pidfd_open", unix.SYS_PIDFD_OPEN, os.Getpid(), 0)
+	b.Call("dup3", unix.SYS_DUP3, 0, len(files), 0)
+	b.Call("close", unix.SYS_CLOSE, 0)
+	for i, f := range files {
+		if err := sys.Control(f, func(fd int) error {
+			b.Call("pass a file", unix.SYS_PIDFD_GETFD, len(files), fd, 0)
+			b.Call("fcntl", unix.SYS_FCNTL, i, unix.F_SETFD, 0)
+			return nil
+		}); err != nil {
+			return err
 		}
 	}
-	return context.Cause(ctx)
+	b.Call("close", unix.SYS_CLOSE, len(files))
+	return p.Main().Run(&b)
 }

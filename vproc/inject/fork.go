@@ -75,7 +75,7 @@ func (p *Process) Zombie(ctx context.Context, pid int, ws unix.WaitStatus) error
 	if ws.Signaled() {
 		code = 128 + int(ws.Signal()) // if it ignores that
 	}
-	child.Registers = child.Registers.calling(p.code, unix.SYS_EXIT_GROUP, [6]uint64{uint64(code)})
+	child.Registers = child.Registers.Calling(p.code, unix.SYS_EXIT_GROUP, [6]uint64{uint64(code)})
 	if child.Mask = ^uint64(0); ws.Signaled() {
 		child.Mask = ^(1 << (ws.Signal() - 1))
 	}

@@ -64,8 +64,11 @@ func (r Registers) resumed() Registers {
 	return r
 }
 
-// calling is r before the instruction at makes a call; see syscall(2).
-func (r Registers) calling(at uint64, nr int, a [6]uint64) Registers {
+// Interrupted reports whether the thread is at the end of a call that it is going to make again.
+func (r Registers) Interrupted() bool { return r.resumed() != r }
+
+// Calling is r before the instruction at makes a call; see syscall(2).
+func (r Registers) Calling(at uint64, nr int, a [6]uint64) Registers {
 	r.IP, r.AX, r.Call = at, uint64(nr), NoCall
 	r.DI, r.SI, r.DX, r.R10, r.R8, r.R9 = a[0], a[1], a[2], a[3], a[4], a[5]
 	return r

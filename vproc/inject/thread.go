@@ -196,7 +196,7 @@ func (t *Thread) diverted(f func() error) error {
 	if _, err := t.p.Memory.WriteAt(trampoline(t.p.code, t.Registers.resumed(), t.Mask), int64(t.p.code)); err != nil {
 		return fmt.Errorf("write to the vDSO: %w", err)
 	}
-	err := cmp.Or(t.setRegisters(t.Registers.calling(t.p.code, unix.SYS_GETPID, [6]uint64{})), t.setMask(^uint64(0)))
+	err := cmp.Or(t.setRegisters(t.Registers.Calling(t.p.code, unix.SYS_GETPID, [6]uint64{})), t.setMask(^uint64(0)))
 	if err == nil {
 		err = f()
 	}
@@ -205,7 +205,7 @@ func (t *Thread) diverted(f func() error) error {
 
 // call makes one, and returns what the kernel says.
 func (t *Thread) call(nr int, args [6]uint64) (int64, error) {
-	if err := t.setRegisters(t.Registers.calling(t.p.code, nr, args)); err != nil {
+	if err := t.setRegisters(t.Registers.Calling(t.p.code, nr, args)); err != nil {
 		return 0, err
 	}
 	for {

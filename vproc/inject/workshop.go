@@ -73,7 +73,7 @@ func (t *Thread) Hurry(b *Batch) error {
 }
 
 func (t *Thread) runLoop(orders uint64) error {
-	r := t.Registers.calling(t.p.code+trampolineSize, 0, [6]uint64{})
+	r := t.Registers.Calling(t.p.code+trampolineSize, 0, [6]uint64{})
 	r.BX = orders
 	if err := cmp.Or(t.setRegisters(r), t.setMask(^uint64(1<<(unix.SIGTRAP-1)))); err != nil {
 		return err

@@ -45,6 +45,8 @@ func (s *caller) again(ctx context.Context, stream *resume.Stream) error {
 			return nil
 		case ctx.Err() != nil:
 			return net.ErrClosed
+		case errors.Is(err, resume.ErrLost):
+			return lost(errno.Unavailable, 0, "some input of %s was lost with the daemon of this node", s.o.Argv[0])
 		case !errors.As(err, &e): // a connection that ended again
 		case e.Op == api.OpConnect && time.Since(began) > noDaemonTime:
 			return s.lost(err)

@@ -103,6 +103,7 @@ func (d *Daemon) resume(from id.Node, r resumption, conn net.Conn) *Failure {
 	_ = conn.SetWriteDeadline(time.Time{})
 	if err := s.Attach(conn, r.Received); errors.Is(err, resume.ErrLost) {
 		d.log.Error("a caller does not fit to its command", "op", "resume", "peer", from, "err", err)
+		s.Fail(err)
 	}
 	return nil
 }

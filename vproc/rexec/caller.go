@@ -34,13 +34,13 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 		node = s.c.Node
 	}
 	if node == s.c.Node {
-		if in.Files&surrogate != 0 && inProcessSpace(&call.Peer) {
+		if in.Files&asSurrogate != 0 && inProcessSpace(&call.Peer) {
 			_, err := call.Upgrade(api.ExecReply{Here: true, Node: s.c.Node})
 			return err
 		}
 		req.spec.Place = proc.Place{}
 	}
-	return s.relay(ctx, call, node, req)
+	return s.relay(ctx, call, node, req, &in)
 }
 
 // requestOf makes a request of what the caller asks and what the kernel tells
@@ -73,7 +73,7 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*request, error
 	if req.bond != (bond{}) && in.Term == nil {
 		req.tty = in.TTY
 	}
-	if err := fromProcess(call, req, in.Files&surrogate != 0); err != nil {
+	if err := fromProcess(call, req, in.Files&asSurrogate != 0); err != nil {
 		return nil, errno.New(errno.Other, "", 0, "limits of process %d: %w", call.Peer.PID, err)
 	}
 	if err := s.confine(call, in, &req.spec); err != nil {
@@ -85,7 +85,7 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*request, error
 // fromProcess fills in nice value and resource limits of the caller, and its place if
 // it is to stand for the command. The pidfd
 // proves afterwards that the PID was the caller's all the time.
-func fromProcess(call *api.Call, req *request, asSurrogate bool) error {
+func fromProcess(call *api.Call, req *request, stands bool) error {
 	spec := &req.spec
 	if call.Peer.PID == 0 {
 		// of a PID namespace that is not below this one: nothing is known, and 0 means "self" below
@@ -102,7 +102,7 @@ func fromProcess(call *api.Call, req *request, asSurrogate bool) error {
 		return err
 	}
 	own, ok := proc.RelativesOf(call.Peer.PID)
-	if asSurrogate && ok && inProcessSpace(&call.Peer) {
+	if stands && ok && inProcessSpace(&call.Peer) {
 		spec.Place, spec.Ignored = placeOf(call.Peer.PID, &own), ignoredBy(call)
 	}
 	spec.Nice = int8(20 - prio) // the system call returns 20-nice

@@ -17,12 +17,17 @@ import (
 // is read only when the command waits for input (commandTTY).
 type callerTTY struct {
 	f         *os.File // opened anew: nobody else's reads are disturbed
+	of        self
 	found     unix.Termios
 	wanted    chan struct{} // of capacity 1
 	inherited bool          // what was found are the modes of the command, which has moved: they are not put back
 
 	mu      sync.Mutex
 	changed bool // the command has changed its modes
+}
+
+func newCallerTTY(s *caller, f *os.File, modes unix.Termios) *callerTTY {
+	return &callerTTY{f: f, of: s.self, found: modes, wanted: make(chan struct{}, 1)}
 }
 
 // openControllingTTY asks for a terminal like that of this process, if it has one.
@@ -36,7 +41,7 @@ func (s *caller) openControllingTTY(req *api.ExecRequest) {
 		_ = f.Close()
 		return
 	}
-	s.tty = &callerTTY{f: f, found: *modes, wanted: make(chan struct{}, 1)}
+	s.tty = newCallerTTY(s, f, *modes)
 	req.TTY = &api.TTY{Term: *termOf(modes), Background: !pty.Foreground(f)}
 	req.TTY.Rows, req.TTY.Cols, _ = pty.Size(f)
 	own, err := pty.Device(f)
@@ -76,7 +81,7 @@ func (t *callerTTY) watch(s *caller) {
 	}
 	for raw.Read(func(fd uintptr) bool { return readable(fd) }) == nil { // close ends it
 		var wanted <-chan struct{}
-		if pty.Foreground(t.f) {
+		if t.of.foreground(t.f) {
 			wanted = t.wanted
 			s.send(frame(kindTTYKeys, 1))
 		}
@@ -95,7 +100,7 @@ func (t *callerTTY) watch(s *caller) {
 
 // pass reads once and sends it: a line, if the terminal is in line mode.
 func (t *callerTTY) pass(s *caller) {
-	if !pty.Foreground(t.f) {
+	if !t.of.foreground(t.f) {
 		return
 	}
 	b := make([]byte, 4<<10)
@@ -117,7 +122,7 @@ func (t *callerTTY) become(m *api.Term) {
 	now := *termios(t.found, m)
 	now.Lflag &^= unix.EXTPROC
 	now.Oflag = t.found.Oflag
-	if pty.Foreground(t.f) { // else it would stop this process
+	if t.of.foreground(t.f) { // else it would stop this process
 		t.changed = now != t.found
 		_ = pty.SetModes(t.f, &now)
 	}
@@ -127,7 +132,7 @@ func (t *callerTTY) become(m *api.Term) {
 func (t *callerTTY) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.changed && !t.inherited && pty.Foreground(t.f) {
+	if t.changed && !t.inherited && t.of.foreground(t.f) {
 		_ = pty.SetModes(t.f, &t.found)
 	}
 	_ = t.f.Close()

@@ -32,31 +32,28 @@ type childNews struct {
 
 // tellChildren passes on what has become of the children of this surrogate. Those of gone that it has not, the kernel
 // has reaped because the process wanted that.
-func (s *caller) tellChildren(gone []int32) {
-	s.wmu.Lock() // a move sees a child either told of and reaped, or neither
-	defer s.wmu.Unlock()
-	if s.moves.home {
+func (h *held) tellChildren(gone []int32) {
+	h.wmu.Lock() // a move sees a child either told of and reaped, or neither
+	defer h.wmu.Unlock()
+	if h.moves.home {
 		return
 	}
-	tell := func(pid int32, ws unix.WaitStatus) {
-		_, _ = s.conn.Write(frame(kindChild, wire.Append(nil, childNews{pid, ws})...))
-	}
+	h.note(func(p *progress) { p.Busy++ })
+	defer h.note(func(p *progress) { p.Busy-- })
 	for _, pid := range gone {
-		if errors.Is(unix.Waitid(unix.P_PID, int(pid), nil, unix.WEXITED|unix.WNOHANG|unix.WNOWAIT|unix.WALL, nil),
-			unix.ECHILD) {
-			tell(pid, 0)
+		if r, _ := proc.RelativesOf(pid); r.Parent != h.PID {
+			h.write(frame(kindChild, wire.Append(nil, childNews{pid, 0})...))
 		}
 	}
 	for {
-		var ws unix.WaitStatus
-		pid, err := unix.Wait4(-1, &ws, unix.WNOHANG|unix.WUNTRACED|unix.WCONTINUED|unix.WALL, nil)
+		pid, ws, err := h.p.Reap()
 		if errors.Is(err, unix.ECHILD) {
-			wake(s.wanted)
+			wake(h.wanted)
 		}
 		if pid <= 0 {
 			return
 		}
-		tell(int32(pid), ws)
+		h.write(frame(kindChild, wire.Append(nil, childNews{int32(pid), ws})...))
 	}
 }
 

@@ -44,9 +44,12 @@ type Options struct {
 	// its PID, parent, process group and session, and runs in its place if Node is
 	// this node (see Here). It is for a process that does nothing else.
 	Surrogate bool
-	Stdin     io.Reader // nil: /dev/null. Terminals are seen only in an *os.File
-	Stdout    io.Writer // nil: discarded
-	Stderr    io.Writer // nil: discarded
+	// Small, with Surrogate and this process's own standard streams, lets the node make it a surrogate of a few pages
+	// and do the rest. Run does not return then.
+	Small  *api.Complaint
+	Stdin  io.Reader // nil: /dev/null. Terminals are seen only in an *os.File
+	Stdout io.Writer // nil: discarded
+	Stderr io.Writer // nil: discarded
 }
 
 // ExitStatus is how a command ended.
@@ -62,6 +65,14 @@ func (s ExitStatus) Number() int {
 		return 128 + int(s.Signal)
 	}
 	return s.Code
+}
+
+// wait is the status as wait(2) tells it.
+func (s ExitStatus) wait() unix.WaitStatus {
+	if s.Signal != 0 {
+		return unix.WaitStatus(s.Signal) | unix.WaitStatus(flag(s.Core))<<7
+	}
+	return unix.WaitStatus(s.Code) << 8
 }
 
 // Exit ends this process the way the command ended: with its status, or by its
@@ -139,11 +150,7 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 func (s *caller) ask(ctx context.Context, method string, params any) (net.Conn, *api.ExecReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTime)
 	defer cancel()
-	dial := api.Dial
-	if s.o.Socket != "" {
-		dial = func(ctx context.Context) (*api.Client, error) { return api.DialPath(ctx, s.o.Socket) }
-	}
-	client, err := dial(ctx)
+	client, err := s.self.dial(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -189,7 +196,7 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 		req.Files |= noStdin
 	}
 	if o.Surrogate {
-		req.Files |= surrogate
+		req.Files, req.Small = req.Files|asSurrogate, o.Small
 	}
 	if o.TTY == TTYAuto && terminal(s.stdin) && terminal(s.stdout) {
 		if err := s.useTerminal(req); err != nil {
@@ -209,7 +216,7 @@ func (s *caller) useTerminal(req *api.ExecRequest) error {
 	if err != nil {
 		return err
 	}
-	s.term = &screen{f: s.stdin, modes: *modes, entered: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
+	s.term = newScreen(s, *modes)
 	req.Term = termOf(modes)
 	if req.Term.Rows, req.Term.Cols, err = pty.Size(s.stdin); err != nil {
 		return err

@@ -19,12 +19,13 @@ const socketName = "rexecd.sock"
 
 // The first byte of a connection to the role rexecd says what it is.
 const (
-	forControl = 'C' // the node role's number follows (2 bytes), then notes both ways
-	forCommand = 'R' // the number of the caller's node (2 bytes), then what opens a command
-	forArrival = 'M' // the same, then a stream of kind Moves
-	forOrder   = 'O' // the number of a target, then an order to move a process there: see order.go
-	forGuests  = 'G' // the number of a node, then its stream of kind Packets
-	forOwner   = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
+	forControl   = 'C' // the node role's number follows (2 bytes), then notes both ways
+	forCommand   = 'R' // the number of the caller's node (2 bytes), then what opens a command
+	forArrival   = 'M' // the same, then a stream of kind Moves
+	forOrder     = 'O' // the number of a target, then an order to move a process there: see order.go
+	forShrinking = 'S' // two bytes, then a shrinking
+	forGuests    = 'G' // the number of a node, then its stream of kind Packets
+	forOwner     = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
 )
 
 // A note is what the roles node and rexecd tell each other: frames of package resume.
@@ -150,6 +151,12 @@ func (c *control) send(b []byte) {
 	if _, err := c.conn.Write(b); err != nil {
 		_ = c.conn.Close()
 	}
+}
+
+func (c *control) connected() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.conn != nil
 }
 
 func (c *control) tell(b []byte) {

@@ -60,6 +60,13 @@ func (c *credit) moved() {
 	c.change.Broadcast()
 }
 
+// counts is those for a progress.
+func (c *credit) counts() (window int32, taken, base uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return int32(c.window), c.taken, c.base
+}
+
 // ahead is how much was sent and not taken; mu is held.
 func (c *credit) ahead() int { return int(c.sent - c.taken) }
 

@@ -54,15 +54,17 @@ type Daemon struct {
 	notes    proc.Notes // of attached commands
 	hang     *hangups
 	steering *steer.Steering
+	shelf    *keeper.Shelf  // of their journals
 	tasks    sync.WaitGroup // besides the handlers
 
 	commands int                          // of handlers; these are guarded by its mu
 	running  map[int32]*process           // attached commands, by PID
 	bonds    map[[tokenSize]byte]*command // those that outlive connections
+	held     map[int32]*held              // the callers that it runs, by PID
 	asking   bool                         // askForCallers does not sleep
 	bound    chan struct{}                // of capacity 1: it shall not
 
-	idleMu sync.Mutex // of offerIdle
+	idleMu sync.Mutex // of offer
 
 	early earlyExits
 	news  news
@@ -77,7 +79,7 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	d := &Daemon{
 		handlers: newHandlers(c.Node, ""), c: c, log: c.Log, notes: proc.Notes{Dir: filepath.Join(c.RunDir, "rexec")},
 		running: map[int32]*process{}, bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1),
-		news: newNews(),
+		news: newNews(), held: map[int32]*held{},
 	}
 	if err := os.MkdirAll(d.notes.Dir, 0o755); err != nil {
 		return nil, err
@@ -120,6 +122,11 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		_ = l.Close()
 		return err
 	}
+	if d.shelf, err = keep.OpenShelf("callers", d.inherit); d.shelf == nil {
+		return errors.Join(err, l.Close())
+	} else if err != nil {
+		d.log.Warn("commands of this node's users would not survive a crash of this daemon", "op", "rexec", "err", err)
+	}
 	d.tasks.Go(func() {
 		select {
 		case <-ctx.Done():
@@ -158,6 +165,8 @@ func (d *Daemon) serve(conn net.Conn) {
 		d.arrive(node, conn)
 	case forOrder:
 		d.carryOut(conn)
+	case forShrinking:
+		d.shrink(conn)
 	case forGuests:
 		d.steering.ServeGuests(node, conn)
 	case forOwner:

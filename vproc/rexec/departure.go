@@ -217,6 +217,12 @@ func (m *departure) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error)
 	}
 }
 
+// write sends a frame without data.
+func (m *departure) write(k kind) error {
+	_, err := m.stream.Write(frame(k))
+	return err
+}
+
 // answer is next for one kind.
 func (m *departure) answer(want kind, sent error) ([]byte, error) {
 	k, data, err := m.next(sent)

@@ -7,7 +7,6 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/proc"
-	"ssi/internal/pty"
 	"ssi/internal/resume"
 	"ssi/internal/wire"
 )
@@ -42,6 +41,7 @@ type following struct {
 	in      *stdin
 	keeping sync.WaitGroup // the goroutine of keep
 	unread  [][]byte       // frames of input that have come back
+	homing  bool           // as home
 	end     chan func()    // tells the goroutine of hold what to do before others may send again; nil: there is none
 
 	home bool // the process is about to take the place of this one; guarded by caller.wmu
@@ -88,7 +88,7 @@ func (s *caller) hold(try uint8, end <-chan func()) {
 	if s.moves.in.exact() {
 		input = inputExact
 	}
-	_, _ = s.link().Write(frame(kindMoveAnswer, try, input))
+	s.write(frame(kindMoveAnswer, try, input))
 	select {
 	case first, moved := <-end:
 		if moved {
@@ -113,6 +113,8 @@ func (s *caller) relink(news moveNews) {
 	s.opened.Store(true)
 	s.credit.moved()
 	unread := f.unread
+	f.homing = news.What == moveHome
+	s.self.note(func(p *progress) { p.Sent, p.Busy = 0, p.Busy+1 })
 	if news.What == moveHome {
 		unread = nil
 		s.credit.close()
@@ -121,8 +123,9 @@ func (s *caller) relink(news moveNews) {
 	f.end <- func() {
 		f.home = news.What == moveHome
 		for _, b := range unread {
-			_, _ = next.Write(b)
+			s.write(b)
 		}
+		s.self.note(func(p *progress) { p.Busy-- })
 	}
 	f.end, f.unread = nil, nil
 	f.keeping.Go(func() {
@@ -140,11 +143,24 @@ func (s *caller) relink(news moveNews) {
 func (s *caller) tellPlace() {
 	switch {
 	case s.tty != nil:
-		s.send(frame(kindTTYPlace, flag(!pty.Foreground(s.tty.f))))
+		s.send(frame(kindTTYPlace, flag(!s.self.foreground(s.tty.f))))
 	case s.term != nil && s.front:
 		s.goOn(proc.NoSignal)
 	case s.term != nil:
 		s.goOn(proc.NoSignal | proc.InBackground)
 	}
 	s.sendSize()
+}
+
+// part ends the caller of a surrogate that is about to be its process again.
+func (s *caller) part() {
+	s.wmu.Lock()
+	defer s.wmu.Unlock()
+	if !s.moves.home {
+		s.abandoned.Store(true)
+		return
+	}
+	if s.write(frame(kindLeft)); s.tty != nil {
+		s.tty.inherited = true
+	}
 }

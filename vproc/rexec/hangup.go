@@ -10,6 +10,7 @@ import (
 
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/surrogate"
 )
 
 // hangupTime is how long a command has between SIGHUP and SIGKILL.
@@ -121,7 +122,8 @@ func membersOf(sessions map[int32]bool) (members, surrogates []int) {
 		if r.Group != r.Session {
 			members = append(members, pid)
 		}
-		if exe, err := os.Stat("/proc/" + strconv.Itoa(pid) + "/exe"); err == nil && os.SameFile(exe, own) {
+		if exe, err := os.Stat("/proc/" + strconv.Itoa(pid) + "/exe"); err == nil && os.SameFile(exe, own) ||
+			surrogate.Is(pid) {
 			surrogates = append(surrogates, pid)
 		}
 	}

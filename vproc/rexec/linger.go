@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"io"
 	"os"
 	"os/signal"
 	"sync"
@@ -15,6 +16,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
+	"ssi/internal/sys"
 )
 
 // LingerRole is the name of the hidden role that RunLinger is.
@@ -31,19 +33,21 @@ type estate struct {
 	Received uint64
 }
 
-// linger has another process go on with the outputs of a command that has ended while
-// descendants of it hold some of them (heldStdout, heldStderr). So this process can end as
-// the command did, and who reads gets all that is written, as after a local command. It
-// reports whether there is such a process.
-func (s *caller) linger(held byte) bool {
+// bequeath is the last that a caller does.
+func (s *caller) bequeath(link lasting) estate {
+	if s.term != nil && s.front { // whoever wants to read there is in the background now
+		s.goOn(proc.InBackground | proc.NoSignal)
+	}
+	return estate{s.o.Socket, s.o.Node, s.request.Token, link.Received()}
+}
+
+// linger starts the role of that name.
+func (s own) linger(held byte) bool {
 	link, ok := s.link().(lasting)
 	if !ok || s.stdout == nil && s.o.Stdout != nil || s.stderr == nil && s.o.Stderr != nil {
 		return false // only this process can go on, or write to them
 	}
-	if s.term != nil && s.front { // whoever wants to read there is in the background now
-		s.goOn(proc.InBackground | proc.NoSignal)
-	}
-	what, err := json.Marshal(estate{s.o.Socket, s.o.Node, s.request.Token, link.Received()})
+	what, err := json.Marshal(s.bequeath(link))
 	if err != nil {
 		return false
 	}
@@ -90,53 +94,84 @@ func RunLinger([]string) int {
 		return 1
 	}
 	s := newCaller(&Options{Socket: e.Socket, Node: e.Node, Argv: os.Args[len(os.Args)-1:]})
-	s.request = &api.ExecRequest{Token: e.Token}
-	s.opened.Store(true)
-	s.heir = true
-	stream := resume.Inherit(e.Received)
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
-	opening, stop := context.WithTimeout(ctx, startTime)
-	err := s.again(opening, stream)
-	stop()
+	passOn, err := s.inherit(context.Background(), e)
 	if err != nil {
 		return 1
 	}
 	ready := os.NewFile(lingerFD, "ready")
 	_, _ = ready.Write([]byte{1})
 	_ = ready.Close()
-	var keeping sync.WaitGroup
-	keeping.Go(func() { s.keep(ctx, stream) })
-	passOn(lasting{stream})
-	cancel()
-	_ = stream.Close()
-	keeping.Wait()
+	passOn(os.Stdout, os.Stderr)
 	return 0
 }
 
-// passOn writes what a command's side sends to descriptors 1 and 2.
-func passOn(from link) {
-	null, err := unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0)
+// heir is the role rexecd, for a surrogate that has ended.
+type heir struct {
+	own
+	user sys.Credentials
+}
+
+func (h heir) dial(ctx context.Context) (c *api.Client, err error) {
+	err = sys.As(h.user, func() error { c, err = api.Dial(ctx); return err })
+	return c, err
+}
+
+// linger has a goroutine do what that role would.
+func (h *held) linger(outputs byte) bool {
+	d, s := h.d, newCaller(&Options{Node: h.o.Node, Argv: h.o.Argv})
+	s.self = heir{own{s}, h.User}
+	passOn, err := s.inherit(d.ctx, h.bequeath(h.link().(lasting)))
 	if err != nil {
-		return
+		return false
 	}
+	var to [2]interruptible
+	for i, bit := range []byte{heldStdout, heldStderr} {
+		if to[i].giveUp = d.ending; outputs&bit != 0 {
+			to[i].File, _ = sys.Dup(h.files[1+i]) // else nobody reads
+		}
+	}
+	d.tasks.Go(func() {
+		defer closeAll(to[0].File, to[1].File)
+		d.asUser(d.ctx.Done(), h.User, func() { passOn(to[0], to[1]) })
+	})
+	return true
+}
+
+// inherit connects a new caller in the place of one that ends. passOn must be called: it writes what the command's
+// side sends until that has closed the outputs, or ctx ends.
+func (s *caller) inherit(ctx context.Context, e estate) (passOn func(stdout, stderr io.WriteCloser), err error) {
+	s.request, s.heir = &api.ExecRequest{Token: e.Token}, true
+	s.opened.Store(true)
+	stream := resume.Inherit(e.Received)
+	opening, stop := context.WithTimeout(ctx, startTime)
+	defer stop()
+	if err := s.again(opening, stream); err != nil {
+		return nil, err
+	}
+	return func(stdout, stderr io.WriteCloser) {
+		var keeping sync.WaitGroup
+		defer keeping.Wait()
+		ctx, cancel := context.WithCancel(ctx)
+		defer cancel()
+		context.AfterFunc(ctx, func() { _ = stream.Close() })
+		keeping.Go(func() { s.keep(ctx, stream) })
+		copyOutputs(lasting{stream}, map[kind]io.WriteCloser{kindStdout: stdout, kindStderr: stderr})
+	}, nil
+}
+
+func copyOutputs(from link, to map[kind]io.WriteCloser) {
 	for {
 		k, data, err := from.next()
-		if err != nil || k == kindClosed || k == kindError {
-			return
-		}
 		switch {
-		case k == kindStdout && len(data) == 0: // closed there: who reads here is told
-			err = unix.Dup3(null, 1, 0)
-		case k == kindStdout:
-			_, err = os.Stdout.Write(data)
-		case k == kindStderr && len(data) == 0:
-			err = unix.Dup3(null, 2, 0)
-		case k == kindStderr:
-			_, err = os.Stderr.Write(data)
-		}
-		if err != nil { // nobody reads any more; the end of this process tells the writers
+		case err != nil || k == kindClosed || k == kindError:
 			return
+		case to[k] == nil:
+		case len(data) == 0: // closed there: who reads here is told
+			_ = to[k].Close()
+		default:
+			if _, err := to[k].Write(data); err != nil { // nobody reads any more; the end of the link tells the writers
+				return
+			}
 		}
 	}
 }

@@ -1,11 +1,10 @@
 package rexec
 
 import (
+	"bytes"
 	"context"
-	"encoding/base64"
 	"io"
 	"net"
-	"strings"
 	"sync"
 	"time"
 
@@ -13,6 +12,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/wire"
+	"ssi/vproc/surrogate"
 )
 
 // More kinds of bulk streams.
@@ -120,23 +120,27 @@ func (s *Server) HandleDoubts(header []byte, conn net.Conn) {
 		return
 	}
 	answer, gone := byte(callerLives), callerIs(d.Bond) == callerGone
-	if gone && !d.Guest || released(d.Bond) && (d.Guest || stayed(d.Bond)) {
+	if d.Guest && released(d.Bond) || !d.Guest && (gone || released(d.Bond) && stayed(d.Bond) || leftLater(d.Bond)) {
 		answer = callerGone
 	}
 	_, _ = lively{conn}.Write([]byte{answer})
 }
 
-// stayed reports whether a process that nobody moves is certainly not the surrogate of a bond. A daemon
+// stayed reports whether a process that nobody moves is certainly no surrogate. A daemon
 // that was killed may have left it on its way to that, with all signals blocked: see package inject.
 func stayed(b bond) bool {
 	const allBlocked = "fffffffffffbfeff"
 	status, err := proc.File(int(b.Caller), "status")
-	return err == nil && string(proc.Field(status, "SigBlk")) != allBlocked && !isSurrogate(b)
+	return err == nil && string(proc.Field(status, "SigBlk")) != allBlocked && !surrogate.Is(int(b.Caller))
 }
 
-func isSurrogate(b bond) bool {
-	env, _ := proc.File(int(b.Caller), "environ") // it has ended
-	return strings.Contains(string(env), base64.StdEncoding.EncodeToString(b.Token[:]))
+// leftLater reports whether a process is the surrogate of another move than that of a bond.
+func leftLater(b bond) bool {
+	if !surrogate.Is(int(b.Caller)) {
+		return false
+	}
+	env, err := proc.File(int(b.Caller), "environ")
+	return err == nil && len(env) > 0 && !bytes.HasPrefix(env, []byte(tokenVariable(b.Token)))
 }
 
 // released reports whether the role rexecd has let a process go that it was to move. One that has moved it ends first.

@@ -15,6 +15,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/vproc/surrogate"
 )
 
 // relay carries the frames of a local caller to and from a command. It passes whole
@@ -38,7 +39,7 @@ type relay struct {
 }
 
 // relay runs req on a node for the caller of call.
-func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *request) error {
+func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *request, in *api.ExecRequest) error {
 	r := &relay{s: s, node: node, name: req.name(), place: req.spec.Place, reason: newReason()}
 	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
 		return f.Err
@@ -52,7 +53,14 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *r
 		}
 		return err
 	}
-	return r.serve(call, api.ExecReply{Lasting: r.bonded})
+	return r.serve(call, func() (net.Conn, error) {
+		if r.bonded {
+			if conn := s.shrink(&call.Peer, in, req); conn != nil {
+				return conn, nil
+			}
+		}
+		return call.Upgrade(api.ExecReply{Lasting: r.bonded})
+	})
 }
 
 // gone reports whether a node has left the cluster.
@@ -98,7 +106,7 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	if err := r.reopen(ctx, again.frame()); err != nil {
 		return err
 	}
-	return r.serve(call, api.ExecReply{Lasting: true})
+	return r.serve(call, func() (net.Conn, error) { return call.Upgrade(api.ExecReply{Lasting: true}) })
 }
 
 // open begins the command.
@@ -202,11 +210,11 @@ func (r *relay) reopen(ctx context.Context, opening []byte) error {
 }
 
 // serve agrees to the call and relays until one side ends.
-func (r *relay) serve(call *api.Call, reply api.ExecReply) error {
+func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	r.waker = newWaker(call)
 	defer r.waker.close()
 	defer r.answered()
-	local, err := call.Upgrade(reply)
+	local, err := agree()
 	if err != nil {
 		r.leave()
 		_ = r.remote.Close()
@@ -265,8 +273,13 @@ func (r *relay) forth(local net.Conn) {
 		}
 	}
 	_ = r.remote.SetWriteDeadline(time.Now().Add(failTime))
-	if r.place.PID != 0 && !r.over.Load() && r.waker.ends(failTime) {
+	switch {
+	case r.place.PID == 0 || r.over.Load():
+	case r.waker.ends(failTime):
 		_, _ = r.remote.Write(r.own(kindKilled))
+	case surrogate.Is(int(r.place.PID)): // the role rexecd has ended, and the next one goes on
+		_ = r.remote.Close()
+		return
 	}
 	r.leave()
 }

@@ -19,7 +19,7 @@ const (
 	noStdin     = 1 << 0
 	splitStderr = 1 << 1
 	background  = 1 << 2 // only with a terminal: the caller does not have its own
-	surrogate   = 1 << 3 // only to the caller's node: the command shall have the caller's place
+	asSurrogate = 1 << 3 // only to the caller's node: the command shall have the caller's place
 	bonded      = 1 << 6 // only between nodes: a bond follows
 	hasTerm     = 1 << 7 // only between nodes: a terminal follows
 )

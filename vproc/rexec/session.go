@@ -24,33 +24,36 @@ import (
 // caller is this process's side of a command that runs. The goroutine of run
 // owns it, and waits for the others: receive, stdin.send, keep and those of follow.go.
 type caller struct {
-	o        *Options
-	conn     link             // see link
-	request  *api.ExecRequest // of a lasting link, as its opened
-	opened   atomic.Bool      // the command's side has answered
-	heir     bool             // this process goes on for one that has ended, see linger
-	moved    bool             // the command is the process that this one was
-	wanted   chan struct{}    // if set, input is sent only when this says so; of capacity 1
-	catching func()           // if set, it is called when signals are caught
-	stdin    *os.File         // nil: Options.Stdin is none
-	stdout   *os.File
-	stderr   *os.File
-	term     *screen    // nil: the command has no terminal
-	tty      *callerTTY // nil: it has none, or term
-	number   byte       // with a terminal: of the last kindContinue that made a stopped command go on
-	front    bool       // where the command was told to be: in the foreground of its terminal
+	o       *Options
+	self    self
+	conn    link             // see link
+	request *api.ExecRequest // of a lasting link, as its opened
+	opened  atomic.Bool      // the command's side has answered
+	heir    bool             // this process goes on for one that has ended, see linger
+	moved   *held            // if the command is the process that this one was
+	wanted  chan struct{}    // if set, input is sent only when this says so; of capacity 1
+	before  progress         // of the caller that this one goes on for
+	stdin   *os.File         // nil: Options.Stdin is none
+	stdout  *os.File
+	stderr  *os.File
+	term    *screen    // nil: the command has no terminal
+	tty     *callerTTY // nil: it has none, or term
+	number  byte       // with a terminal: of the last kindContinue that made a stopped command go on
+	front   bool       // where the command was told to be: in the foreground of its terminal
 
-	moves   following
-	wmu     sync.Mutex           // writes to conn
-	placed  bool                 // the command has this process's PID, parent, process group and session
-	ignored map[unix.Signal]bool // what this process ignored at first; of a surrogate
-	jobStop bool                 // the terminal has stopped this process's group; the command may follow
-	credit  *credit
-	events  chan event
-	leaving chan struct{} // closed when run ends
-	cont    chan struct{} // SIGCONT came; of capacity 1
-	reading chan struct{} // tells receive to go on after the end of a command whose outputs are held
-	stopped int           // stops of the command that this process caused: not to be followed again
+	moves     following
+	wmu       sync.Mutex           // writes to conn
+	placed    bool                 // the command has this process's PID, parent, process group and session
+	ignored   map[unix.Signal]bool // what this process ignored at first; of a surrogate
+	jobStop   bool                 // the terminal has stopped this process's group; the command may follow
+	credit    *credit
+	events    chan event
+	leaving   chan struct{} // closed when run ends
+	cont      chan struct{} // SIGCONT came; of capacity 1
+	reading   chan struct{} // tells receive to go on after the end of a command whose outputs are held
+	unheard   *event        // was taken from events, and is the next one
+	abandoned atomic.Bool   // others may have its streams by now: it is killed, or the next daemon goes on
+	stopped   int           // stops of the command that this process caused: not to be followed again
 }
 
 // event is what the command's side tells the goroutine of run.
@@ -66,6 +69,7 @@ type event struct {
 func newCaller(o *Options) *caller {
 	s := &caller{o: o, credit: newCredit(), events: make(chan event, 1), leaving: make(chan struct{}),
 		reading: make(chan struct{}), cont: make(chan struct{}, 1)}
+	s.self = own{s}
 	s.stdin, _ = o.Stdin.(*os.File)
 	s.stdout, _ = o.Stdout.(*os.File)
 	s.stderr, _ = o.Stderr.(*os.File)
@@ -104,9 +108,6 @@ func (s *caller) run(ctx context.Context) (ExitStatus, error) {
 		return ExitStatus{Code: 255}, err
 	}
 	defer stopSignals()
-	if s.catching != nil {
-		s.catching()
-	}
 	if s.term != nil {
 		s.place(false)
 		defer s.term.restore()
@@ -121,7 +122,7 @@ func (s *caller) run(ctx context.Context) (ExitStatus, error) {
 	if l, ok := s.conn.(lasting); ok {
 		s.moves.keeping.Go(func() { s.keep(ctx, l.Stream) })
 	}
-	g.Go(s.receive)
+	g.Go(func() { s.self.asUser(s.receive) })
 	defer s.moves.keeping.Wait()
 	defer func() {
 		cancel(nil)
@@ -134,6 +135,9 @@ func (s *caller) run(ctx context.Context) (ExitStatus, error) {
 		}
 		g.Wait()
 	}()
+	if s.moved != nil {
+		s.moved.tellChildren(s.moved.Children)
+	}
 	return s.loop(ctx, signals)
 }
 
@@ -155,8 +159,14 @@ func (s *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 		} else {
 			look.Reset(lookTime)
 		}
+		events := s.events
+		if s.unheard != nil {
+			events = make(chan event, 1)
+			events <- *s.unheard
+		}
 		select {
-		case e := <-s.events:
+		case e := <-events:
+			s.unheard = nil
 			switch {
 			case e.kind == kindPlaced:
 				s.placed = true
@@ -170,7 +180,7 @@ func (s *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 			case e.kind == kindContinued:
 				s.send(frame(kindAwake))
 			case e.kind == kindExit:
-				if e.held != 0 && s.linger(e.held) || !waitsForReaders(s.stdout) {
+				if e.held != 0 && s.self.linger(e.held) || !waitsForReaders(s.stdout) {
 					return e.status, nil
 				}
 				if result = &e; e.held != 0 {
@@ -183,7 +193,11 @@ func (s *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 			case e.kind == kindError:
 				return e.status, e.err
 			}
-		case info := <-signals:
+		case info, more := <-signals:
+			if !more { // the surrogate has ended, or is released
+				s.part()
+				return ExitStatus{Code: 255}, nil
+			}
 			if s.parts(&info) {
 				return ExitStatus{Signal: info.Signal}, nil
 			}
@@ -213,7 +227,7 @@ func waitsForReaders(f *os.File) bool {
 // is the number of the stop after which it shall, 0 for whatever it does.
 func (s *caller) proceed(stop byte) {
 	if s.tty != nil {
-		s.send(frame(kindTTYPlace, flag(!pty.Foreground(s.tty.f))))
+		s.send(frame(kindTTYPlace, flag(!s.self.foreground(s.tty.f))))
 	}
 	if s.term == nil {
 		s.send(frame(kindContinue, 0, stop))
@@ -246,6 +260,7 @@ func (s *caller) place(proceed bool) {
 func (s *caller) goOn(flags byte) {
 	if flags&proc.NoSignal == 0 {
 		s.number++
+		s.self.note(func(p *progress) { p.Number = s.number })
 	}
 	s.send(frame(kindContinue, flags, s.number))
 }
@@ -270,7 +285,13 @@ func (s *caller) sendSize() {
 func (s *caller) send(b []byte) {
 	s.wmu.Lock()
 	defer s.wmu.Unlock()
-	_, _ = s.conn.Write(b)
+	s.write(b)
+}
+
+// write is send for who holds wmu.
+func (s *caller) write(b []byte) {
+	s.self.note(func(p *progress) { p.Sent += uint64(len(b)) })
+	_, _ = s.link().Write(b)
 }
 
 // receive takes frames until the connection ends.
@@ -282,7 +303,9 @@ func (s *caller) receive() {
 			s.tell(event{kind: kindError, status: ExitStatus{Code: 255}, err: s.lost(err)})
 			return
 		}
+		s.self.note(func(p *progress) { p.Busy++ })
 		e, ok := s.take(k, data)
+		s.noteFrame(k)
 		switch {
 		case k == kindClosed && len(data) == 1:
 			held = data[0]

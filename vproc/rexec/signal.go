@@ -16,19 +16,14 @@ import (
 // catchSignals has the signals that go to the command told, and SIGCONT by s.cont; those
 // that are ignored stay ignored. stop ends that.
 func (s *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
-	catch := notify
-	if s.o.Surrogate {
-		s.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP),
-			unix.SIGINT: signal.Ignored(unix.SIGINT)}
-		catch = notifyInfo
-	}
-	next, end, err := catch()
+	next, end, err := s.self.catch()
 	if err != nil {
 		return nil, nil, fmt.Errorf("signals: %w", err)
 	}
 	out, done := make(chan sys.Siginfo, heldSignals), make(chan struct{})
 	var g sync.WaitGroup
 	g.Go(func() {
+		defer close(out)
 		for info, err := next(); err == nil; info, err = next() {
 			if info.Signal == unix.SIGCONT {
 				wake(s.cont)
@@ -42,6 +37,14 @@ func (s *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err er
 		}
 	})
 	return out, func() { close(done); end(); g.Wait() }, nil
+}
+
+func (s own) catch() (next func() (sys.Siginfo, error), end func(), err error) {
+	if !s.o.Surrogate {
+		return notify()
+	}
+	s.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP), unix.SIGINT: signal.Ignored(unix.SIGINT)}
+	return notifyInfo()
 }
 
 // notify catches signals for a process that does more than to run one command.
@@ -98,8 +101,8 @@ func forwarded() []unix.Signal {
 func (s *caller) signalled(info *sys.Siginfo) {
 	switch sig := info.Signal; {
 	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // of a write that failed: see output
-	case s.moved && ofChild(info):
-		s.tellChildren(nil)
+	case s.moved != nil && ofChild(info):
+		s.moved.tellChildren(nil)
 	case !s.placed && s.ignored[sig]: // the command does not; a placed one knows what to ignore
 	case sig == unix.SIGWINCH && (s.term != nil || !s.placed):
 		s.sendSize()
@@ -159,6 +162,10 @@ func (s *caller) suspend(group bool, sig unix.Signal) bool {
 	case <-s.cont: // of an earlier time
 	default:
 	}
+	return s.self.stop(group, sig)
+}
+
+func (s own) stop(group bool, sig unix.Signal) bool {
 	if handler, err := sys.SetAction(sig, sys.Ignore()); err == nil {
 		// first the others: a group does not mean a surrogate
 		defer func() { _, _ = sys.SetAction(sig, handler) }()

@@ -16,15 +16,20 @@ import (
 // screen is this process's terminal while the command has one.
 type screen struct {
 	f       *os.File
+	of      self
 	modes   unix.Termios  // as found
 	raw     atomic.Bool   // it is raw, and may be read
 	entered chan struct{} // of capacity 1: it was made raw
 	moved   chan struct{} // of capacity 1: somebody took it from this process, which was not stopped for that
 }
 
+func newScreen(s *caller, modes unix.Termios) *screen {
+	return &screen{f: s.stdin, of: s.self, modes: modes, entered: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
+}
+
 // enter makes the terminal raw, if this process is in the foreground.
 func (t *screen) enter() bool {
-	if !pty.Foreground(t.f) { // changing it, or reading, would stop this process
+	if !t.of.foreground(t.f) { // changing it, or reading, would stop this process
 		t.raw.Store(false)
 		return false
 	}
@@ -42,7 +47,7 @@ func (t *screen) readable() bool {
 	if !t.raw.Load() {
 		return false
 	}
-	if !pty.Foreground(t.f) {
+	if !t.of.foreground(t.f) {
 		wake(t.moved)
 		return false
 	}
@@ -51,19 +56,20 @@ func (t *screen) readable() bool {
 
 // restore gives the terminal back as it was found.
 func (t *screen) restore() {
-	if t.raw.Swap(false) {
+	if t.raw.Swap(false) && t.of.foreground(t.f) {
 		_ = pty.SetModes(t.f, &t.modes)
 	}
 }
 
 // stdin sends this process's input to the command.
 type stdin struct {
-	s    *caller
-	wake *os.File // read end: becomes readable when sending shall stop
-	end  *os.File // write end
-	tty  bool
-	pipe *peeker // of a pipe whose bytes are left where they are until the command took them; or nil
-	done chan struct{}
+	s     *caller
+	wake  *os.File // read end: becomes readable when sending shall stop
+	end   *os.File // write end
+	tty   bool
+	pipe  *peeker     // of a pipe whose bytes are left where they are until the command took them; or nil
+	peeks atomic.Bool // for other goroutines: it has that, or is yet to see
+	done  chan struct{}
 }
 
 const (
@@ -77,9 +83,8 @@ func newStdin(s *caller) (*stdin, error) {
 	if s.stdin == nil {
 		return in, nil
 	}
-	if in.tty = pty.IsTerminal(s.stdin); !in.tty {
-		in.pipe = newPeeker(s.stdin)
-	}
+	in.tty = pty.IsTerminal(s.stdin)
+	in.peeks.Store(!in.tty)
 	var err error
 	in.wake, in.end, err = os.Pipe()
 	return in, err
@@ -99,7 +104,9 @@ func (in *stdin) stop() {
 func (in *stdin) send() {
 	go func() {
 		defer close(in.done)
-		in.copy()
+		if in.s.o.Stdin != nil {
+			in.s.self.asUser(in.copy)
+		}
 	}()
 	select {
 	case <-in.done:
@@ -118,12 +125,17 @@ func (in *stdin) send() {
 // copy sends the input until its end, and leaves to the next program what the command did
 // not take, where that can be: in a file, and at the beginning of a pipe.
 func (in *stdin) copy() {
-	if in.s.o.Stdin == nil {
-		return
+	if in.s.stdin != nil && !in.tty {
+		in.pipe = newPeeker(in.s.stdin)
+		in.peeks.Store(in.pipe != nil)
 	}
 	defer in.giveBack()
 	if in.s.wanted != nil && !in.tty {
 		<-in.s.wanted
+		in.s.self.note(func(p *progress) { p.Wanted = !closed(in.s.leaving) })
+	}
+	if before := in.s.before; before.Ended || before.Looked > 0 && in.pipe != nil && !in.skip(int(before.Looked)) {
+		return
 	}
 	buf := make([]byte, headSize+firstBuffer)
 	for {
@@ -139,6 +151,7 @@ func (in *stdin) copy() {
 		}
 		room := min(n, len(buf)-headSize)
 		look := in.pipe != nil && in.pipe.locked
+		in.s.self.note(func(p *progress) { p.Busy++ })
 		got, err := in.get(buf[headSize:headSize+room], look)
 		got = max(got, 0)
 		in.s.credit.undo(n - got)
@@ -146,19 +159,32 @@ func (in *stdin) copy() {
 			putHead(buf, kindStdin, got)
 			in.s.send(buf[:headSize+got])
 		}
-		if look {
-			left, over := in.s.credit.settle()
-			in.pipe.skip(got - left)
-			in.pipe.unlock()
-			if over {
-				return
-			}
-		}
 		if err != nil {
 			in.s.send(frame(kindStdinEOF))
+		}
+		in.s.self.note(func(p *progress) {
+			if p.Busy, p.Input, p.Ended = p.Busy-1, p.Input+uint64(got), err != nil; look {
+				p.Looked = int32(got)
+			}
+		})
+		if look && !in.skip(got) || err != nil {
 			return
 		}
 	}
+}
+
+// skip takes from the pipe as much of so many bytes that were sent as the command takes, and reports whether that goes
+// on.
+func (in *stdin) skip(sent int) bool {
+	left, over := in.s.credit.settle()
+	if in.s.abandoned.Load() {
+		return false
+	}
+	in.s.self.note(func(p *progress) { p.Busy++ })
+	in.pipe.skip(sent - left)
+	in.pipe.unlock()
+	in.s.self.note(func(p *progress) { p.Busy, p.Looked = p.Busy-1, 0 })
+	return !over
 }
 
 // get reads, or looks at what a pipe holds; any error is the end of the input.
@@ -179,7 +205,7 @@ func (in *stdin) exact() bool {
 		return in.s.o.Stdin == nil
 	}
 	info, err := in.s.stdin.Stat()
-	return err == nil && info.Mode().IsRegular() || in.pipe != nil && in.s.credit.exact()
+	return err == nil && info.Mode().IsRegular() || in.peeks.Load() && in.s.credit.exact()
 }
 
 // giveBack has the next program read a file from where the command stopped.
@@ -193,7 +219,7 @@ func (in *stdin) giveBack() {
 	if info, err := in.s.stdin.Stat(); err != nil || !info.Mode().IsRegular() {
 		return
 	}
-	if left, _ := in.s.credit.settle(); left > 0 {
+	if left, _ := in.s.credit.settle(); left > 0 && !in.s.abandoned.Load() {
 		_, _ = in.s.stdin.Seek(-int64(left), io.SeekCurrent)
 	}
 }
@@ -278,7 +304,7 @@ func (in *stdin) mayRead() bool {
 	case in.s.term != nil:
 		return in.s.term.readable()
 	}
-	if !pty.Foreground(in.s.stdin) {
+	if !in.s.self.foreground(in.s.stdin) {
 		return false
 	}
 	modes, err := pty.Modes(in.s.stdin)

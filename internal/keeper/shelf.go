@@ -1,0 +1,122 @@
+package keeper
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// Shelf keeps many sets of files for the next start of a role, under one name of PID 1. Each set is a message in the
+// queue of a socket, its Box; the boxes are messages in the queue of the socket that PID 1 has. So to put and to drop
+// one is a system call, and PID 1 hears of neither. Its methods are safe for concurrent use.
+type Shelf struct {
+	ends [2]int // that is read, and that is written
+
+	mu   sync.Mutex // a leaf
+	free []*Box
+}
+
+// Box is one set of files on a Shelf.
+type Box struct {
+	shelf *Shelf
+	ends  [2]int
+}
+
+// MaxSet is how many files a set has.
+const MaxSet = 8
+
+// OpenShelf makes a new one under a name. take is given each set that the one before had, and puts what is to stay on
+// the new one; the files are its own.
+func (c *Client) OpenShelf(name string, take func(*Shelf, []*os.File)) (*Shelf, error) {
+	ends, err := queue()
+	if err != nil {
+		return nil, fmt.Errorf("shelf %s: %w", name, err)
+	}
+	s := &Shelf{ends: ends}
+	if old, err := c.Take(name); err == nil {
+		for _, box := range peek(old) {
+			if set := peek(box); len(set) > 0 {
+				take(s, set)
+			}
+		}
+	} else if !errors.Is(err, fs.ErrNotExist) {
+		return s, err
+	}
+	_, err = c.ask(OpPut, name, unix.UnixRights(ends[0]))
+	return s, err
+}
+
+func queue() (ends [2]int, err error) {
+	const room = 64 << 20 // each message counts as some hundred bytes
+	if ends, err = unix.Socketpair(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0); err == nil {
+		_ = unix.SetsockoptInt(ends[1], unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room) // else it takes fewer
+	}
+	return ends, err
+}
+
+// peek is all files in the queue of a socket, where they stay. It closes the socket.
+func peek(socket *os.File) (files []*os.File) {
+	defer func() { _ = socket.Close() }()
+	_ = sys.Control(socket, func(fd int) error {
+		oob := make([]byte, unix.CmsgSpace(4*MaxSet))
+		for err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, 0); err == nil; {
+			var n int
+			_, n, _, _, err = unix.Recvmsg(fd, make([]byte, 1), oob, unix.MSG_PEEK|unix.MSG_CMSG_CLOEXEC)
+			fds, _ := sys.Rights(oob[:max(n, 0)])
+			for _, fd := range fds {
+				files = append(files, os.NewFile(uintptr(fd), "kept"))
+			}
+		}
+		return nil
+	})
+	return files
+}
+
+// Put keeps duplicates of files.
+func (s *Shelf) Put(files ...*os.File) (*Box, error) {
+	b, err := s.box()
+	if err != nil {
+		return nil, fmt.Errorf("keep files: %w", err)
+	}
+	fds := make([]int, len(files))
+	for i, f := range files {
+		err = errors.Join(err, sys.Control(f, func(fd int) error { fds[i] = fd; return nil }))
+	}
+	if err = errors.Join(err, unix.Sendmsg(b.ends[1], []byte{0}, unix.UnixRights(fds...), nil, 0)); err != nil {
+		b.Drop()
+		return nil, fmt.Errorf("keep files: %w", err)
+	}
+	return b, nil
+}
+
+// box is an empty one.
+func (s *Shelf) box() (b *Box, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n := len(s.free); n > 0 {
+		b, s.free = s.free[n-1], s.free[:n-1]
+		return b, nil
+	}
+	b = &Box{shelf: s}
+	if b.ends, err = queue(); err != nil {
+		return nil, err
+	}
+	if err := unix.Sendmsg(s.ends[1], []byte{0}, unix.UnixRights(b.ends[0]), nil, 0); err != nil {
+		return nil, errors.Join(err, unix.Close(b.ends[0]), unix.Close(b.ends[1]))
+	}
+	return b, nil
+}
+
+// Drop closes the duplicates. It is called once.
+func (b *Box) Drop() {
+	_, _ = unix.Read(b.ends[0], make([]byte, 1)) // who takes no descriptors has them closed: unix(7)
+	b.shelf.mu.Lock()
+	defer b.shelf.mu.Unlock()
+	b.shelf.free = append(b.shelf.free, b)
+}

@@ -1,0 +1,312 @@
+package rexec
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/proc"
+	"ssi/internal/pty"
+	"ssi/internal/resume"
+	"ssi/internal/sys"
+	"ssi/vproc/surrogate"
+)
+
+// charge is what the role rexecd must know to be the caller for a surrogate, beside its progress.
+type charge struct {
+	PID       int32
+	Name      string // of the command
+	Complaint api.Complaint
+	User      sys.Credentials
+	Streams   [3]bool   // those that the command has
+	Term      *api.Term // as in api.ExecRequest
+	TTY       *api.TTY
+	Ignored   uint64  // signals; bit 0 is signal 1
+	Moved     bool    // the command is the process that the surrogate was
+	Children  []int32 // that this had
+}
+
+// held is a caller that the role rexecd runs for a surrogate, with its standard streams.
+type held struct {
+	*caller
+	*journal
+	d     *Daemon
+	p     *surrogate.Process
+	known [][]byte // the siginfo_t of signals that wait for it, and for the process that has moved, too
+
+	returning atomic.Bool   // that is coming home
+	ended     chan struct{} // closed when the caller has
+}
+
+// hold runs the caller of a process that has just become a surrogate, or was one. conn may be nil.
+func (d *Daemon) hold(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
+	h := &held{journal: j, d: d, known: known, ended: make(chan struct{})}
+	d.mu.Lock()
+	d.held[j.PID] = h
+	d.mu.Unlock()
+	d.tasks.Go(func() {
+		if err := h.serve(request, conn); err != nil {
+			d.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+			j.kill()
+			j.drop()
+		}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if close(h.ended); d.held[j.PID] == h {
+			delete(d.held, j.PID)
+		}
+	})
+}
+
+// holder is the caller that is run for a surrogate, or nil.
+func (d *Daemon) holder(pid int32) *held {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.held[pid]
+}
+
+// serve returns when the surrogate has ended or is released.
+func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
+	stream := resume.Continue(h.progress.Received, h.progress.Sent)
+	if conn != nil {
+		_ = stream.Attach(conn, 0) // nothing was sent
+	}
+	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
+	if h.p, err = surrogate.Hold(int(h.PID)); err != nil {
+		return err
+	}
+	_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name))) // else it was killed
+	h.makeCaller(request, stream)
+	status, err := h.attend()
+	switch {
+	case h.returning.Load():
+		return nil
+	case h.d.ending(): // the next daemon goes on
+		h.p.Release()
+		return nil
+	case err != nil && !closed(h.p.Done()):
+		h.asUser(func() { _, _ = io.WriteString(h.writer(2), h.complaint(status, err)) })
+		if h.Moved {
+			status.Signal = unix.SIGKILL
+		}
+	}
+	h.drop()
+	h.p.Exit(status.wait())
+	return nil
+}
+
+func (h *held) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
+	at := h.progress
+	o := &Options{Node: at.Node, Argv: []string{h.Name}, Surrogate: true, Stdout: h.writer(1), Stderr: h.writer(2)}
+	if h.Streams[0] {
+		o.Stdin = h.files[0]
+	}
+	s := newCaller(o)
+	h.caller, s.self, s.stdout, s.stderr = s, h, h.files[1], h.files[2]
+	s.request, s.conn = cmp.Or(request, &api.ExecRequest{Token: at.Token[:]}), lasting{stream}
+	s.ignored = map[unix.Signal]bool{}
+	for _, sig := range []unix.Signal{unix.SIGHUP, unix.SIGINT} {
+		s.ignored[sig] = h.Ignored>>(sig-1)&1 != 0
+	}
+	if s.goOnFrom(at); h.Moved {
+		s.moved, s.credit.most = h, exactWindow // see request.exact
+		if !at.Wanted {
+			s.wanted = make(chan struct{}, 1)
+		}
+	}
+	if modes, err := pty.Modes(h.files[0]); err == nil && h.Term != nil {
+		s.term = newScreen(s, *termios(*modes, h.Term))
+		s.front = s.self.foreground(s.stdin)
+	}
+	if h.TTY == nil {
+		return
+	}
+	f, _ := h.p.Terminal() // else it was hung up
+	if modes, err := pty.Modes(f); err == nil {
+		s.tty = newCallerTTY(s, f, *termios(*modes, &h.TTY.Term))
+		s.tty.inherited, s.tty.changed = h.Moved, *modes != s.tty.found
+		s.tty.given(s, h.TTY.Files, true)
+	}
+}
+
+// attend runs the caller until the command or the surrogate has ended, or the daemon.
+func (h *held) attend() (ExitStatus, error) {
+	if h.progress.torn() {
+		return ExitStatus{Code: 255}, lost(errno.Unavailable, h.d.c.Node,
+			"its daemon ended while it passed on input or output of %s, and some may be lost", h.Name)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var g sync.WaitGroup
+	defer g.Wait()
+	defer cancel()
+	g.Go(func() {
+		for done := h.p.Done(); ; done = nil {
+			select {
+			case <-ctx.Done():
+				return
+			case <-h.d.ctx.Done():
+			case <-done:
+				if h.returning.Load() { // it ends when it has passed on the last signal
+					continue
+				}
+			}
+			h.abandoned.Store(true)
+			cancel()
+			_ = h.link().Close()
+			return
+		}
+	})
+	return h.run(ctx)
+}
+
+// complaint is the line about a command that has failed to run, or was lost.
+func (h *held) complaint(status ExitStatus, err error) string {
+	c, text := h.Complaint, err.Error()
+	if e, ours := errors.AsType[*errno.Error](err); ours {
+		short := *e
+		short.Op = ""
+		text = short.Error()
+	}
+	return cmp.Or(c.Name, h.Name) + ": " + text + c.Hint(status.Code, err) + "\n"
+}
+
+func (h *held) dial(context.Context) (*api.Client, error) {
+	f, err := h.p.Dial(api.Socket)
+	if err != nil {
+		return nil, errno.New(errno.Unavailable, api.OpConnect, 0, "%w", err)
+	}
+	defer func() { _ = f.Close() }()
+	conn, err := net.FileConn(f)
+	if err != nil {
+		return nil, err
+	}
+	return api.NewClient(conn.(*net.UnixConn)), nil
+}
+
+func (h *held) catch() (next func() (sys.Siginfo, error), end func(), err error) {
+	stop := make(chan struct{})
+	next = func() (sys.Siginfo, error) {
+		for {
+			raw, err := h.p.Next(stop)
+			if err != nil {
+				return sys.Siginfo{}, err
+			}
+			info := sys.DecodeSiginfo(raw)
+			switch i := slices.IndexFunc(h.known, func(k []byte) bool { return bytes.Equal(k, raw) }); {
+			case i >= 0:
+				h.known = slices.Delete(h.known, i, i+1)
+			case ofTimer(&info), info.Signal == unix.SIGURG && info.PID == h.PID: // or of the runtime of Go
+			default:
+				return info, nil
+			}
+		}
+	}
+	return next, func() { close(stop) }, nil
+}
+
+func (h *held) foreground(terminal *os.File) bool {
+	device, err := pty.Device(terminal)
+	return err == nil && !closed(h.p.Done()) && proc.InForeground(h.PID, device)
+}
+
+func (h *held) stop(group bool, sig unix.Signal) bool {
+	if !h.p.Stop(sig, group) {
+		return false
+	}
+	for events := h.events; ; {
+		select {
+		case <-h.cont:
+			return true
+		case e := <-events:
+			if e.kind != kindStopped { // somebody else has continued the command, or ended it
+				h.unheard, events = &e, nil
+				h.p.Signal(unix.SIGCONT)
+			}
+		case <-h.p.Done():
+			return true
+		case <-h.d.ctx.Done():
+			return true
+		}
+	}
+}
+
+func (h *held) asUser(f func()) { h.d.asUser(h.leaving, h.User, f) }
+
+// asUser calls f with the rights of a user. When stop is closed its system calls are interrupted.
+func (d *Daemon) asUser(stop <-chan struct{}, user sys.Credentials, f func()) {
+	var thread sys.Thread
+	var g sync.WaitGroup
+	entered, done := make(chan struct{}), make(chan struct{})
+	g.Go(func() {
+		select {
+		case <-entered:
+		case <-done:
+		}
+		select {
+		case <-stop:
+			thread.Interrupt(func() bool { return closed(done) })
+		case <-done:
+		}
+	})
+	if err := sys.As(user, func() error {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		defer thread.Enter()()
+		close(entered)
+		f()
+		return nil
+	}); err != nil {
+		d.log.Error("the streams of a surrogate", "op", "rexec", "user", user.UID, "err", err)
+	}
+	close(done)
+	g.Wait()
+}
+
+// writer writes to a standard stream.
+func (h *held) writer(stream int) io.Writer {
+	return interruptible{h.files[stream], func() bool { return closed(h.leaving) }}
+}
+
+// interruptible is a file whose flags others rely on. A write that is interrupted is given up if that is wanted.
+type interruptible struct {
+	*os.File
+	giveUp func() bool
+}
+
+func (w interruptible) Write(b []byte) (written int, err error) {
+	err = sys.Control(w.File, func(fd int) error {
+		for {
+			n, err := unix.Write(fd, b[written:])
+			if errors.Is(err, unix.EAGAIN) {
+				_, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, -1)
+			}
+			if written += max(n, 0); written == len(b) || err != nil && !errors.Is(err, unix.EINTR) {
+				return err
+			} else if w.giveUp() {
+				return unix.EINTR
+			}
+		}
+	})
+	return written, err
+}
+
+// handBack ends the caller of a surrogate whose process is coming home, and releases that. The journal, which has its
+// standard streams, is to be dropped.
+func (h *held) handBack() {
+	h.returning.Store(true)
+	h.p.Release()
+	<-h.ended
+}

@@ -1,0 +1,148 @@
+package rexec
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/inject"
+	"ssi/vproc/surrogate"
+)
+
+// progress is how far a held caller has got: with that and its charge the next role rexecd goes on.
+type progress struct {
+	Node           id.Node
+	Token          [tokenSize]byte
+	Received, Sent uint64 // bytes of the stream
+	Opened, Placed bool
+	Number         uint8 // see caller.number
+
+	Busy   uint8 // how many have taken bytes that they have not passed on yet
+	Moving bool  // so has the command
+
+	Window             int32 // these are of credit
+	Input, Taken, Base uint64
+	Looked             int32 // bytes that were sent, and are still in their pipe
+	Wanted, Ended      bool  // the input is
+}
+
+// torn reports whether something may have been lost with the daemon that has noted it.
+func (p *progress) torn() bool { return p.Busy > 0 || p.Moving }
+
+// goOnFrom makes a new caller one that has got so far.
+func (s *caller) goOnFrom(p progress) {
+	s.opened.Store(p.Opened)
+	s.placed, s.number, s.before = p.Placed, p.Number, p
+	s.credit.window, s.credit.sent = max(int(p.Window), firstWindow), p.Input
+	s.credit.taken, s.credit.base = p.Taken, p.Base
+}
+
+// noteFrame notes that the goroutine of receive has acted on one. Of the last one nothing may be said to have.
+func (s *caller) noteFrame(k kind) {
+	s.self.note(func(p *progress) {
+		if k != kindExit && k != kindError {
+			p.Busy--
+		}
+		p.Node, p.Token, p.Moving = s.o.Node, [tokenSize]byte(s.request.Token), s.moves.end != nil || s.moves.homing
+		p.Received, p.Opened, p.Placed = s.link().(lasting).Received(), s.opened.Load(), p.Placed || k == kindPlaced
+		p.Window, p.Taken, p.Base = s.credit.counts()
+	})
+}
+
+// journal is all that outlives this role of a held caller, on its shelf.
+type journal struct {
+	charge
+	record *os.File // in memory: the progress, then the charge as JSON
+	pidfd  *os.File
+	files  [3]*os.File // the standard streams; /dev/null for those that the command has not
+	box    *keeper.Box
+
+	mu       sync.Mutex // a leaf
+	progress progress
+}
+
+// newJournal is that of a process that stands still, and is about to become a surrogate.
+func (d *Daemon) newJournal(p *inject.Process, c charge, first progress) (j *journal, err error) {
+	j = &journal{charge: c, progress: first}
+	text, err := json.Marshal(c)
+	if err == nil {
+		j.record, err = sys.MemoryFile("ssi-caller", 0, append(wire.Append(nil, first), text...))
+	}
+	file := func(fd int, failed error) *os.File {
+		err = cmp.Or(err, failed)
+		return os.NewFile(uintptr(fd), "of a surrogate")
+	}
+	j.pidfd = file(unix.PidfdOpen(p.PID, 0))
+	for fd, has := range c.Streams {
+		if has {
+			j.files[fd] = file(p.File(fd))
+		} else {
+			j.files[fd] = file(unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0))
+		}
+	}
+	if err == nil {
+		j.box, err = d.shelf.Put(j.all()...)
+	}
+	if err != nil {
+		closeAll(j.all()...)
+		return nil, fmt.Errorf("its surrogate: %w", err)
+	}
+	return j, nil
+}
+
+func (j *journal) all() []*os.File { return append([]*os.File{j.record, j.pidfd}, j.files[:]...) }
+
+func (j *journal) note(change func(*progress)) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	change(&j.progress)
+	_, _ = j.record.WriteAt(wire.Append(nil, j.progress), 0) // it has that page
+}
+
+// kill kills its surrogate.
+func (j *journal) kill() {
+	_ = sys.Control(j.pidfd, func(fd int) error { return unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) })
+}
+
+// drop closes its files.
+func (j *journal) drop() {
+	j.box.Drop()
+	closeAll(j.all()...)
+}
+
+// inherit goes on with the surrogate of a journal that an earlier role has left, if there is one.
+func (d *Daemon) inherit(shelf *keeper.Shelf, files []*os.File) {
+	j, size := &journal{}, binary.Size(progress{})
+	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, maxRequest))
+	if err != nil || len(files) != len(j.all()) || len(text) < size || !wire.Decode(text[:size], &j.progress) ||
+		json.Unmarshal(text[size:], &j.charge) != nil {
+		d.log.Error("the journal of a surrogate is of another version", "op", "rexec", "err", err)
+		closeAll(files...)
+		return
+	}
+	j.record, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
+	b := bond{Caller: j.PID}
+	err = sys.Control(j.pidfd, func(fd int) (err error) { b.Inode, err = sys.Inode(fd); return err })
+	soon(d.ctx, failTime, func() bool { return surrogate.Is(int(j.PID)) || stayed(b) || callerIs(b) == callerGone })
+	if err == nil && callerIs(b) != callerGone && surrogate.Is(int(j.PID)) {
+		if j.box, err = shelf.Put(files...); err != nil {
+			d.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+			j.kill()
+		}
+	}
+	if j.box == nil {
+		closeAll(files...)
+		return
+	}
+	d.hold(j, nil, nil, nil)
+}

@@ -1,0 +1,92 @@
+package rexec
+
+import (
+	"cmp"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+	"ssi/vproc/surrogate"
+)
+
+// Processes of users execute sys.Idle from a directory of the run directory, in their own view.
+
+// offerSurrogate is the path of the program of surrogates. Its user cannot read it, and so neither their memory.
+func (d *Daemon) offerSurrogate(pid int) (string, error) {
+	path := filepath.Join(d.c.RunDir, "idle", surrogate.Name)
+	if unix.Access(fmt.Sprintf("/proc/%d/root%s", pid, path), unix.F_OK) == nil {
+		return path, nil
+	}
+	return path, d.offer(pid, path, 0o711)
+}
+
+// offerIdle makes sys.Idle a program by which a surrogate gets the rights of root: only with these it can have threads
+// of given numbers. Nothing runs with them but that program, which waits for ever, and the calls of package inject.
+func (d *Daemon) offerIdle(pid int) (path string, remove func(), err error) {
+	its, err := proc.PrivilegesOf(pid)
+	if err != nil {
+		return "", nil, err
+	}
+	if ours := sys.PermittedCaps(); its.Bounding&ours != ours || its.NoNewPrivs && its.Permitted&ours != ours {
+		return "", nil, errors.New("it had given up for good, when it left, the rights that it needs to come home")
+	}
+	path = filepath.Join(d.c.RunDir, "idle", rand.Text())
+	if err := d.offer(pid, path, unix.S_ISUID|0o711); err != nil {
+		return "", nil, err
+	}
+	dir, err := os.Open(fmt.Sprintf("/proc/%d/root%s", pid, filepath.Dir(path)))
+	return path, func() { _, _ = unix.Unlinkat(int(dir.Fd()), filepath.Base(path), 0), dir.Close() }, err
+}
+
+// offer makes such a file, unless it is there. /run is mounted with nosuid and noexec, so the directory is a file system
+// of its own. That stays; nobody but root can list it.
+func (d *Daemon) offer(pid int, path string, mode uint32) error {
+	d.idleMu.Lock()
+	defer d.idleMu.Unlock()
+	dir := filepath.Dir(path)
+	err := sys.InMounts(pid, func() error {
+		if unix.Access(path, unix.F_OK) == nil {
+			return nil
+		}
+		if _, err := os.Stat(filepath.Join(dir, "mounted")); err != nil {
+			if err := os.MkdirAll(dir, 0o711); err != nil {
+				return err
+			}
+			if err := unix.Mount("ssi-idle", dir, "tmpfs", unix.MS_NODEV, "mode=711,size=8m"); err != nil {
+				return err
+			}
+			if err := os.Mkdir(filepath.Join(dir, "mounted"), 0o700); err != nil {
+				return err
+			}
+		}
+		fresh := filepath.Join(dir, "mounted", "new")
+		return cmp.Or(os.WriteFile(fresh, sys.Idle(), 0o700), unix.Chmod(fresh, mode), os.Rename(fresh, path))
+	})
+	if err != nil {
+		return fmt.Errorf("a program for its surrogate: %w", err)
+	}
+	return nil
+}
+
+// becomeRoot has a surrogate that stands still execute the program of offerIdle. It is to be killed after an error.
+func becomeRoot(p *inject.Process, idle, name string) error {
+	if err := p.Exec(idle, []string{name}, nil); err != nil {
+		return err
+	}
+	if err := p.Reopen(); err != nil {
+		return err
+	}
+	want, err1 := os.Stat(fmt.Sprintf("/proc/%d/root%s", p.PID, idle))
+	is, err2 := os.Stat(fmt.Sprintf("/proc/%d/exe", p.PID))
+	if errors.Join(err1, err2) != nil || !os.SameFile(want, is) { // its user could write to its memory
+		return errors.New("its surrogate has executed another program")
+	}
+	return nil
+}

@@ -1,0 +1,113 @@
+package surrogate
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+// Shed has it give up what execve(2) has left of the process, and take a name.
+func (p *Process) Shed(name string) error {
+	return p.do(func(t *tracee) error {
+		for which := range 3 {
+			_, _ = t.call(unix.SYS_SETITIMER, which, inject.Bytes(unix.Itimerval{}), 0)
+		}
+		_, _ = t.call(unix.SYS_CHDIR, []byte("/\x00"))
+		_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_NAME, fmt.Appendf(nil, "%.15s\x00", name))
+		_, err := t.call(unix.SYS_CLOSE_RANGE, 0, 1<<32-1, 0)
+		return err
+	})
+}
+
+// Terminal opens its controlling terminal, for the caller.
+func (p *Process) Terminal() (f *os.File, err error) {
+	err = p.do(func(t *tracee) error {
+		fd, err := t.call(unix.SYS_OPENAT, unix.AT_FDCWD, []byte("/dev/tty\x00"), unix.O_RDWR|unix.O_NONBLOCK)
+		if err == nil {
+			f, err = t.take(fd, "/dev/tty")
+		}
+		return err
+	})
+	return f, err
+}
+
+// Dial connects a socket of unix(7) for the caller, whose peer takes it for the surrogate's.
+func (p *Process) Dial(path string) (f *os.File, err error) {
+	address := append(inject.Bytes(uint16(unix.AF_UNIX)), path...)
+	err = p.do(func(t *tracee) error {
+		fd, err := t.call(unix.SYS_SOCKET, unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_NONBLOCK, 0)
+		if err != nil {
+			return err
+		}
+		_, refused := t.call(unix.SYS_CONNECT, fd, address, len(address))
+		if f, err = t.take(fd, path); refused != nil {
+			_ = f.Close()
+		}
+		return cmp.Or(refused, err)
+	})
+	return f, err
+}
+
+// take takes a descriptor away from it.
+func (t *tracee) take(fd int, name string) (*os.File, error) {
+	own, err := unix.PidfdGetfd(t.pidfd, fd, 0)
+	if _, _ = t.call(unix.SYS_CLOSE, fd); err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(own), name), nil
+}
+
+// Reap is wait4(2) for any news of its children; the PID is 0 if there is none.
+func (p *Process) Reap() (pid int, ws unix.WaitStatus, err error) {
+	err = p.do(func(t *tracee) error {
+		status := make([]byte, 4)
+		pid, err = t.call(unix.SYS_WAIT4, -1, status, unix.WNOHANG|unix.WUNTRACED|unix.WCONTINUED|unix.WALL, 0)
+		ws = unix.WaitStatus(binary.NativeEndian.Uint32(status))
+		return err
+	})
+	return pid, ws, err
+}
+
+// Stop stops it by a signal, after the others of its process group if that is wanted. It reports whether that has
+// happened: only SIGSTOP stops a group that is orphaned.
+func (p *Process) Stop(sig unix.Signal, group bool) (stopped bool) {
+	_ = p.do(func(t *tracee) error {
+		if group { // by the gate, for they may be on any node
+			_ = t.filtered(true)
+			_, _ = t.call(unix.SYS_KILL, 0, int(sig))
+			_ = t.filtered(false)
+			t.setAction(sig, sys.Ignore()) // which discards its own
+		}
+		before := t.stops
+		stopped = t.raise(sig) == nil && t.stops > before
+		return nil
+	})
+	return stopped
+}
+
+// Signal sends it one.
+func (p *Process) Signal(sig unix.Signal) {
+	_ = p.do(func(t *tracee) error { return unix.PidfdSendSignal(t.pidfd, sig, nil, 0) })
+}
+
+// Exit ends it as wait(2) is to tell, but without a core dump, and returns when its parent can know.
+func (p *Process) Exit(ws unix.WaitStatus) {
+	_ = p.do(func(t *tracee) error {
+		code := ws.ExitStatus()
+		if ws.Signaled() {
+			_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0)
+			_, code = t.raise(ws.Signal()), 128+int(ws.Signal())
+		}
+		if !t.over {
+			_, _ = t.call(unix.SYS_EXIT_GROUP, code)
+		}
+		return nil
+	})
+	<-p.done
+}

@@ -1,0 +1,136 @@
+package surrogate
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// Name is that of the file of its program.
+const Name = "ssi-surrogate"
+
+// maxSignals is how many may wait for Next; more are lost.
+const maxSignals = 1 << 16
+
+// ErrEnded is the error about one that was killed or released.
+var ErrEnded = errors.New("the surrogate has ended")
+
+// Is reports whether a process of this node is one.
+func Is(pid int) bool {
+	exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+	return err == nil && filepath.Base(strings.TrimSuffix(exe, " (deleted)")) == Name
+}
+
+// Process is one that is held. Its methods are safe for concurrent use.
+type Process struct {
+	PID int
+
+	tracer sys.Thread
+	done   chan struct{}
+
+	turn   sync.Mutex
+	orders chan func(*tracee) // of capacity 1
+
+	mu      sync.Mutex
+	signals [][]byte      // siginfo_t
+	more    chan struct{} // of capacity 1: there are some
+}
+
+// Hold begins to trace a process that has executed the program. Exit or Release must follow.
+func Hold(pid int) (*Process, error) {
+	p := &Process{PID: pid, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
+		more: make(chan struct{}, 1)}
+	held := make(chan error)
+	go func() {
+		defer close(p.done)
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		defer p.tracer.Enter()()
+		t, err := seize(p)
+		if held <- err; err == nil {
+			t.run()
+		}
+	}()
+	if err := <-held; err != nil {
+		return nil, fmt.Errorf("surrogate %d: %w", pid, err)
+	}
+	return p, nil
+}
+
+// Done is closed when it has ended, and its parent can know that; or is released.
+func (p *Process) Done() <-chan struct{} { return p.done }
+
+// do calls f while it stands still.
+func (p *Process) do(f func(*tracee) error) error {
+	p.turn.Lock()
+	defer p.turn.Unlock()
+	result := make(chan error, 1)
+	select {
+	case p.orders <- func(t *tracee) { result <- f(t) }:
+	case <-p.done:
+	}
+	p.tracer.Interrupt(func() bool { return len(p.orders) == 0 })
+	select {
+	case err := <-result:
+		return err
+	case <-p.done:
+		if len(result) > 0 {
+			return <-result
+		}
+		return ErrEnded
+	}
+}
+
+func (p *Process) caught(info []byte) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.signals) < maxSignals {
+		p.signals = append(p.signals, info)
+	}
+	select {
+	case p.more <- struct{}{}:
+	default:
+	}
+}
+
+// Next waits for a signal that it was sent, and returns its siginfo_t. The error is io.EOF when there are no more
+// because it is done, or stop is closed.
+func (p *Process) Next(stop <-chan struct{}) ([]byte, error) {
+	for over := false; ; {
+		p.mu.Lock()
+		if len(p.signals) > 0 {
+			defer p.mu.Unlock()
+			info := p.signals[0]
+			p.signals = p.signals[1:]
+			return info, nil
+		}
+		if p.mu.Unlock(); over {
+			return nil, io.EOF
+		}
+		select {
+		case <-p.more:
+		case <-p.done:
+			over = true
+		case <-stop:
+			return nil, io.EOF
+		}
+	}
+}
+
+// Release ends the tracing. Its signals are blocked then, and wait for who holds it next.
+func (p *Process) Release() {
+	_ = p.do(func(t *tracee) error {
+		t.over = true
+		return unix.PtraceDetach(p.PID)
+	})
+	<-p.done
+}

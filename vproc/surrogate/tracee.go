@@ -1,0 +1,195 @@
+package surrogate
+
+import (
+	"cmp"
+	"debug/elf"
+	"encoding/binary"
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+// callStop is the signal of a stop by a system call, with PTRACE_O_TRACESYSGOOD.
+const callStop = unix.SIGTRAP | 0x80
+
+// tracee is a Process for the thread that traces it.
+type tracee struct {
+	*Process
+	pidfd     int
+	registers inject.Registers
+	over      bool        // it has ended, or is released
+	stopped   bool        // as by SIGSTOP, when it last told of that
+	stops     int         // how often it has
+	passes    unix.Signal // it is to get this one, once
+	deliver   unix.Signal // when it goes on
+}
+
+func seize(p *Process) (t *tracee, err error) {
+	t = &tracee{Process: p}
+	if t.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
+		return nil, err
+	}
+	if err := unix.PtraceSeize(p.PID); err != nil {
+		return nil, errors.Join(err, unix.Close(t.pidfd))
+	}
+	if err = t.halt(); err == nil && !Is(p.PID) {
+		err = errors.New("it runs another program")
+	}
+	if err = cmp.Or(err, t.filtered(false), t.load()); err != nil {
+		_, _ = unix.PtraceDetach(p.PID), unix.Close(t.pidfd)
+		return nil, err
+	}
+	return t, nil
+}
+
+// filtered says whether its seccomp filters see its calls. They are those of the program that it was, and may forbid
+// anything; but who has a filter itself may not suspend them.
+func (t *tracee) filtered(is bool) error {
+	if !is && unix.PtraceSetOptions(t.PID, unix.PTRACE_O_TRACESYSGOOD|unix.PTRACE_O_SUSPEND_SECCOMP) == nil {
+		return nil
+	}
+	return unix.PtraceSetOptions(t.PID, unix.PTRACE_O_TRACESYSGOOD)
+}
+
+// run lets it sleep and carries out orders until it is over.
+func (t *tracee) run() {
+	defer func() { _ = unix.Close(t.pidfd) }()
+	for t.sleep(); !t.over; {
+		select {
+		case order := <-t.orders:
+			if t.halt() == nil && t.block(^uint64(0)) == nil {
+				order(t)
+				t.sleep()
+			}
+		default:
+			if _, err := t.wait(); err == nil && t.stopped {
+				_, _ = sys.Ptrace(unix.PTRACE_LISTEN, t.PID, 0, nil)
+			} else if err == nil {
+				_ = unix.PtraceCont(t.PID, 0)
+			}
+		}
+	}
+}
+
+// sleep has it wait for signals. The interrupt has it tell whether it is stopped: see "Group-stop" in ptrace(2).
+func (t *tracee) sleep() {
+	if !t.over && cmp.Or(t.aim(unix.SYS_PAUSE, [6]uint64{}), t.block(0), unix.PtraceInterrupt(t.PID)) == nil {
+		_ = unix.PtraceCont(t.PID, 0) // else it was killed, and wait tells
+	}
+}
+
+// wait waits for its next stop, and takes the signal that is the reason for that. The error may be EINTR.
+func (t *tracee) wait() (ws unix.WaitStatus, err error) {
+	if _, err = unix.Wait4(t.PID, &ws, unix.WALL, nil); errors.Is(err, unix.EINTR) {
+		return ws, err
+	}
+	switch sig := ws.StopSignal(); {
+	case err != nil || !ws.Stopped():
+		t.over = true
+		return ws, ErrEnded
+	case ws>>16 == unix.PTRACE_EVENT_STOP:
+		if t.stopped = sig != unix.SIGTRAP; t.stopped {
+			t.stops++
+		}
+	case sig == t.passes:
+		t.passes, t.deliver = 0, sig
+	case sig != callStop && ws>>16 == 0:
+		info := make([]byte, sys.SiginfoSize)
+		if _, err := sys.Ptrace(unix.PTRACE_GETSIGINFO, t.PID, 0, info); err == nil {
+			t.caught(info)
+		}
+	}
+	return ws, nil
+}
+
+// await is wait, whatever interrupts it.
+func (t *tracee) await() (ws unix.WaitStatus, err error) {
+	for ws, err = t.wait(); errors.Is(err, unix.EINTR); ws, err = t.wait() {
+	}
+	return ws, err
+}
+
+// halt has it stand still.
+func (t *tracee) halt() error {
+	_ = unix.PtraceInterrupt(t.PID) // else it was killed
+	_, err := t.await()
+	return err
+}
+
+// block sets its signal mask.
+func (t *tracee) block(mask uint64) error {
+	_, err := sys.Ptrace(unix.PTRACE_SETSIGMASK, t.PID, 8, inject.Bytes(mask))
+	return err
+}
+
+func (t *tracee) load() error {
+	b := make([]byte, binary.Size(t.registers))
+	if _, err := sys.RegisterSet(unix.PTRACE_GETREGSET, t.PID, int(elf.NT_PRSTATUS), b); err != nil {
+		return err
+	}
+	_, err := binary.Decode(b, binary.NativeEndian, &t.registers)
+	return err
+}
+
+// aim has it make a call when it goes on. After any its program sleeps, so the tracer may die at any moment.
+func (t *tracee) aim(nr int, args [6]uint64) error {
+	_, err := sys.RegisterSet(unix.PTRACE_SETREGSET, t.PID, int(elf.NT_PRSTATUS),
+		inject.Bytes(t.registers.Calling(sys.IdleCall, nr, args)))
+	return err
+}
+
+// call has it make a system call. One argument may be bytes, which are copied there and back: they take the place of
+// what execve(2) has put on its stack, for that page it has anyway.
+func (t *tracee) call(nr int, args ...any) (int, error) {
+	var words [6]uint64
+	var memory []byte
+	for i, arg := range args {
+		if b, is := arg.([]byte); is {
+			memory, words[i] = b, t.registers.SP
+		} else {
+			words[i] = uint64(arg.(int))
+		}
+	}
+	if _, err := unix.PtracePokeData(t.PID, uintptr(t.registers.SP), memory); err != nil {
+		return 0, ErrEnded
+	}
+	if err := t.aim(nr, words); err != nil {
+		return 0, ErrEnded
+	}
+	for stops := 0; stops == 0 || stops%2 == 1 || t.registers.Interrupted(); { // it enters the call, and leaves it
+		_ = unix.PtraceSyscall(t.PID, int(t.deliver)) // else it was killed
+		t.deliver = 0
+		ws, err := t.await()
+		if err == nil && ws.StopSignal() == callStop {
+			stops++
+			err = t.load()
+		}
+		if err != nil {
+			return 0, ErrEnded
+		}
+	}
+	if result := int(t.registers.AX); result < 0 {
+		return 0, unix.Errno(-result)
+	}
+	_, err := unix.PtracePeekData(t.PID, uintptr(t.registers.SP), memory)
+	return int(t.registers.AX), err
+}
+
+// raise has it get a signal, which does what it does by default.
+func (t *tracee) raise(sig unix.Signal) error {
+	t.setAction(sig, sys.Action{})
+	t.passes = sig
+	defer func() { t.passes = 0 }()
+	if err := cmp.Or(t.block(^(1 << (sig - 1))), unix.PidfdSendSignal(t.pidfd, sig, nil, 0)); err != nil {
+		return err
+	}
+	_, err := t.call(unix.SYS_GETPID)
+	return err
+}
+
+func (t *tracee) setAction(sig unix.Signal, to sys.Action) {
+	_, _ = t.call(unix.SYS_RT_SIGACTION, int(sig), inject.Bytes(to), 0, 8) // SIGKILL and SIGSTOP have none
+}
