@@ -24,6 +24,7 @@ import (
 
 func newMigrate(env *Env) *cobra.Command {
 	var dryRun, groups bool
+	var memory string
 	cmd := &cobra.Command{
 		Use: "migrate [-g] NODE|best PID…",
 		Long: `migrate moves running processes to a node. They keep their PID, memory, threads,
@@ -32,6 +33,11 @@ before. What cannot move is refused with the reason, and goes on where it is.
 
 With -g the numbers are those of process groups. None of a group moves unless all
 could; then they move one after the other.
+
+Little memory is sent while the process stands still (full), and more than that
+before it stops (pre). Where that cannot be done, or it writes faster than the
+network carries, it goes on at once and its pages follow (post). Until migrate
+returns it then needs both nodes. --memory chooses one of these.
 
 The owner of a process and root may move it, unless it is pinned: it ignores
 SIGMIGRATE, which is SIGSTKFLT.`,
@@ -44,13 +50,16 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 			if err != nil {
 				return Usagef("%v", err)
 			}
+			if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, memory) {
+				return Usagef("--memory is full, pre or post, not %q", memory)
+			}
 			move := migrateOne
 			if groups {
 				move = migrateGroup
 			}
 			moves, failures := []api.Migration{}, []string(nil)
 			for _, pid := range pids {
-				req := api.MigrateProcess{PID: pid, DryRun: dryRun}
+				req := api.MigrateProcess{PID: pid, DryRun: dryRun, Memory: memory}
 				if req.To, err = runNode(cmd.Context(), env, args[0]); err == nil {
 					var made []api.Migration
 					made, err = move(cmd.Context(), env, req)
@@ -69,6 +78,7 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 	cmd.Flags().BoolVarP(&groups, "group", "g", false, "move process groups")
 	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false,
 		"say whether they could move and what would be sent; move nothing")
+	cmd.Flags().StringVar(&memory, "memory", "", "send memory `full|pre|post`, whatever its size and the network")
 	cmd.Flags().Bool("json", false, "print JSON")
 	return Manual(cmd, "0 all have moved, or could\n1 at least one has not; stderr says which and why\n"+
 		"2 the command line makes no sense",
@@ -128,7 +138,7 @@ func migrateAll(ctx context.Context, env *Env, all []api.Process, req api.Migrat
 	for dryRun := true; ; dryRun = false {
 		var moves []api.Migration
 		for _, p := range all {
-			m, err := migrate(ctx, env, api.MigrateProcess{PID: p.PID, To: req.To, DryRun: dryRun})
+			m, err := migrate(ctx, env, api.MigrateProcess{PID: p.PID, To: req.To, DryRun: dryRun, Memory: req.Memory})
 			switch {
 			case err == nil:
 				moves = append(moves, m)
@@ -177,11 +187,14 @@ func migrate(ctx context.Context, env *Env, req api.MigrateProcess) (m api.Migra
 // migrateFrom runs this command on another node, whose kernel says who asks.
 func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProcess) (api.Migration, error) {
 	var out, why bytes.Buffer
+	argv := []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String(), fmt.Sprint(req.PID)}
+	if req.Memory != "" { // an older one knows no such flag
+		argv = append(argv, "--memory="+req.Memory)
+	}
 	exe, err := os.Executable()
 	if err == nil {
 		_, err = env.Exec(ctx, ExecRequest{Name: "migrate", Node: n, Path: exe, Dir: "/", Stdout: &out, Stderr: &why,
-			Argv: []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String(),
-				fmt.Sprint(req.PID)}})
+			Argv: argv})
 	}
 	if err != nil {
 		return api.Migration{}, err
@@ -195,13 +208,15 @@ func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProces
 
 func printMoves(w io.Writer, moves []api.Migration, dryRun bool) {
 	for _, m := range moves {
-		switch size := float64(m.Bytes) / (1 << 20); {
+		size := fmt.Sprintf("%.1f MiB", float64(m.Bytes)/(1<<20)) + map[string]string{api.MemoryPre: " by pre-copy",
+			api.MemoryPost: " by post-copy", api.MemoryBoth: " by pre-copy and post-copy"}[m.Memory]
+		switch {
 		case m.From == m.To:
 			fmt.Fprintf(w, "%d runs on node %d already.\n", m.PID, m.To)
 		case dryRun:
-			fmt.Fprintf(w, "%d could move to node %d, with %.1f MiB.\n", m.PID, m.To, size)
+			fmt.Fprintf(w, "%d could move to node %d, with %s.\n", m.PID, m.To, size)
 		default:
-			fmt.Fprintf(w, "%d has moved to node %d, with %.1f MiB; it stood still for %.1f ms.\n", m.PID, m.To, size,
+			fmt.Fprintf(w, "%d has moved to node %d, with %s; it stood still for %.1f ms.\n", m.PID, m.To, size,
 				float64(m.Frozen)/1000)
 		}
 	}

@@ -62,15 +62,6 @@ func TestMovedWaits(t *testing.T) {
 until [ -e $D/over ]; do for how in "-n 2" 2 1; do sleep 0.2; migrate $how $P >/dev/null; done; done; end`, "^on time\nstatus 0\n$")
 }
 
-// TestPrecopy: most memory of a large process goes while that runs and changes it.
-func TestPrecopy(t *testing.T) {
-	t.Parallel()
-	c := startMoving(t, 3, "churn.c")
-	c.stock([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}, talk+`run /srv/churn 64; ask
-for n in 2 3 2 3 1 3; do migrate --json $n $P | grep -c '"bytes_ahead": *[0-9]\{8\}'; ask; done; end`,
-		`^ok \d+\n(1\nok \d+\n){4}0\nok \d+\n1\nok \d+\nstatus 0\n$`)
-}
-
 // TestServedFiles: those that only one node has are used from the others, and are the files themselves again there.
 func TestServedFiles(t *testing.T) {
 	t.Parallel()

@@ -137,7 +137,16 @@ type MigrateProcess struct {
 	PID    id.PID  `json:"pid"`
 	To     id.Node `json:"to"`
 	DryRun bool    `json:"dry_run,omitempty"` // both nodes look at it, and it stays
+	Memory string  `json:"memory,omitempty"`  // MemoryFull, MemoryPre or MemoryPost; "": by its size and the link
 }
+
+// When the memory of a process that moves is sent.
+const (
+	MemoryFull = "full"     // while it stands still
+	MemoryPre  = "pre"      // most of it before that
+	MemoryPost = "post"     // most of it afterwards
+	MemoryBoth = "pre+post" // before, and afterwards what has changed
+)
 
 // Migration is a move that was made, or could be.
 type Migration struct {
@@ -148,6 +157,8 @@ type Migration struct {
 	Bytes   int64   `json:"bytes"`                 // of memory and of files that go along, at most
 	Frozen  int64   `json:"frozen_us"`             // microseconds for which it stood still, the last time
 	Ahead   int64   `json:"bytes_ahead,omitempty"` // of Bytes: sent while it ran
+	Later   int64   `json:"bytes_later,omitempty"` // of Bytes: pulled when it ran again
+	Memory  string  `json:"memory,omitempty"`      // how that was sent
 }
 
 // WhereProcess asks which node runs a process.

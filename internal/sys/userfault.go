@@ -3,7 +3,9 @@ package sys
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"io"
+	"runtime"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -11,17 +13,38 @@ import (
 
 // Of ioctl_userfaultfd(2).
 const (
-	uffdAPI, uffdRegister      = 0xc018aa3f, 0xc020aa00
-	uffdVersion                = 0xaa
-	uffdMissing, uffdProtected = 1, 2
-	uffdAsynchronous           = 1 << 15 // UFFD_FEATURE_WP_ASYNC, Linux 6.7
+	uffdAPI, uffdRegister, uffdWake    = 0xc018aa3f, 0xc020aa00, 0x8010aa02
+	uffdCopy, uffdZeropage             = 0xc028aa03, 0xc020aa04
+	uffdContinue, uffdPoison           = 0xc020aa07, 0xc020aa08
+	uffdVersion                        = 0xaa
+	uffdMissing, uffdProtected         = 1, 2
+	uffdEvents                         = 1<<1 | 1<<2 | 1<<3 | 1<<6 // UFFD_FEATURE_EVENT_FORK, REMAP, REMOVE, UNMAP
+	uffdPoisons                        = 1 << 14                   // UFFD_FEATURE_POISON, Linux 6.6
+	uffdAsynchronous                   = 1 << 15                   // UFFD_FEATURE_WP_ASYNC, Linux 6.7
+	uffdPage, uffdLowest, uffdLastPage = 4096, 1 << 16, 1<<47 - 2*uffdPage
 	// UserModeOnly is the flag of userfaultfd(2) that needs no privilege.
 	UserModeOnly = 1
 )
 
+// UserfaultMessage is struct uffd_msg.
+type UserfaultMessage struct {
+	Event byte
+	_     [7]byte
+	Args  [3]uint64
+}
+
+// Its events, and their arguments.
+const (
+	EventFault  = 0x12 // flags, address
+	EventFork   = 0x13 // the userfaultfd of the child
+	EventRemap  = 0x14 // from, to, bytes
+	EventRemove = 0x15 // start, end
+	EventUnmap  = 0x16 // the same
+)
+
+// uffdCall leaves what the kernel answers in the words.
 func uffdCall(fd int, request uintptr, words ...uint64) error {
-	arg, _ := binary.Append(nil, binary.NativeEndian, words) // their size is fixed
-	_, err := Ioctl(fd, request, arg)
+	_, err := resultOfIoctl(fd, request, unsafe.Pointer(&words[0]))
 	return err
 }
 
@@ -34,30 +57,114 @@ func Watch(fd int, start, end uint64) error {
 	return uffdCall(fd, uffdRegister, start, end-start, uffdProtected, 0)
 }
 
-// HoldMemory keeps the memory of a process until release is called, so that neither execve(2) nor its end waits for
-// the kernel to free it. A read of its proc_pid_mem(5) at an address does that, into a page that is not there yet.
-func HoldMemory(memory io.ReaderAt, at uint64) (release func(), err error) {
-	uffd, _, e := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK, 0, 0)
+// Userfault is a userfaultfd(2) by which missing pages are given to a process. While that changes its areas, and until
+// the event of that was read, its methods fail with EAGAIN; when the memory is gone, with ESRCH.
+type Userfault int
+
+func ownUserfault() (Userfault, error) {
+	fd, _, e := unix.Syscall(unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK, 0, 0)
 	if e != 0 {
-		return nil, e
+		return -1, e
 	}
-	fd := int(uffd)
-	page, err := unix.Mmap(-1, 0, unix.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
-	if err = cmp.Or(err, uffdCall(fd, uffdAPI, uffdVersion, 0, 0), uffdCall(fd, uffdRegister,
-		uint64(uintptr(unsafe.Pointer(unsafe.SliceData(page)))), uint64(len(page)), uffdMissing, 0)); err != nil {
-		_, _ = unix.Close(fd), unix.Munmap(page)
+	return Userfault(fd), nil
+}
+
+// ServesFaults says why this process cannot use a Userfault, as in a user namespace.
+func ServesFaults() error {
+	u, err := ownUserfault()
+	if err != nil {
+		return err
+	}
+	return cmp.Or(u.Begin(), unix.Close(int(u)))
+}
+
+// Begin prepares a new one, which is to tell of all events.
+func (u Userfault) Begin() error {
+	return uffdCall(int(u), uffdAPI, uffdVersion, uffdEvents|uffdPoisons, 0)
+}
+
+// Register has all who touch a missing page between two addresses wait. When the file is closed they get zeros.
+func (u Userfault) Register(start, end uint64) error {
+	return uffdCall(int(u), uffdRegister, start, end-start, uffdMissing, 0)
+}
+
+// Next reads a message.
+func (u Userfault) Next() (m UserfaultMessage, err error) {
+	var b [unsafe.Sizeof(m)]byte
+	if _, err = unix.Read(int(u), b[:]); err == nil {
+		_, err = binary.Decode(b[:], binary.NativeEndian, &m)
+	}
+	return m, err
+}
+
+// Copy gives it pages, and returns how many bytes of them. That is an error only if it is none.
+func (u Userfault) Copy(to uint64, pages []byte) (int, error) {
+	var pin runtime.Pinner
+	defer pin.Unpin()
+	pin.Pin(&pages[0])
+	arg := []uint64{to, uint64(uintptr(unsafe.Pointer(&pages[0]))), uint64(len(pages)), 0, 0}
+	if err := uffdCall(int(u), uffdCopy, arg...); int64(arg[4]) <= 0 {
+		return 0, err
+	}
+	return int(arg[4]), nil
+}
+
+// Zero gives it a page of zeros.
+func (u Userfault) Zero(at uint64) error { return uffdCall(int(u), uffdZeropage, at, uffdPage, 0, 0) }
+
+// Poison gives it a page by which it gets SIGBUS.
+func (u Userfault) Poison(at uint64) error { return uffdCall(int(u), uffdPoison, at, uffdPage, 0, 0) }
+
+// Wake has who waits for a page touch it again.
+func (u Userfault) Wake(at uint64) error { return uffdCall(int(u), uffdWake, at, uffdPage) }
+
+// WakeAll is Wake for all pages.
+func (u Userfault) WakeAll() error {
+	return uffdCall(int(u), uffdWake, uffdLowest, uffdLastPage-uffdLowest)
+}
+
+// State does nothing, and fails as the other methods would: it asks for what only shared memory can do.
+func (u Userfault) State() error {
+	if err := uffdCall(int(u), uffdContinue, uffdLastPage, uffdPage, 0, 0); errors.Is(err, unix.EAGAIN) ||
+		errors.Is(err, unix.ESRCH) {
+		return err
+	}
+	return nil
+}
+
+// HoldMemory keeps the memory of a process until release is called: neither execve(2) nor its end frees it, and its
+// proc_pid_mem(5) still reads it. A read of that at an address does it, into a page that is not there yet.
+func HoldMemory(memory io.ReaderAt, at uint64) (release func(), err error) {
+	u, err := ownUserfault()
+	if err != nil {
 		return nil, err
 	}
-	done := make(chan struct{})
-	go func() {
-		defer close(done)
-		_, _ = memory.ReadAt(page[:1], int64(at))
-	}()
-	const patience = 100 // milliseconds; it is only slower if the read has not begun
-	_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, patience)
-	return func() {
-		_ = unix.Close(fd)
-		<-done
+	page, err := unix.Mmap(-1, 0, unix.Getpagesize(), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	start := uint64(uintptr(unsafe.Pointer(unsafe.SliceData(page))))
+	if err = cmp.Or(err, uffdCall(int(u), uffdAPI, uffdVersion, 0, 0),
+		u.Register(start, start+uint64(len(page)))); err != nil {
+		_, _ = unix.Close(int(u)), unix.Munmap(page)
+		return nil, err
+	}
+	done := make(chan error, 1)
+	go onThisThread(func() error {
+		all := unix.Sigset_t{}
+		all.Val[0]-- // with a signal that waits, the kernel would try the page again and again
+		_ = unix.PthreadSigmask(unix.SIG_BLOCK, &all, nil)
+		_, err := memory.ReadAt(page[:1], int64(at))
+		return err
+	}, done)
+	release = func() {
+		_ = unix.Close(int(u))
+		err = <-done
 		_ = unix.Munmap(page)
-	}, nil
+	}
+	const pause = 1 // millisecond
+	for waits := []unix.PollFd{{Fd: int32(u), Events: unix.POLLIN}}; len(done) == 0; {
+		if n, _ := unix.Poll(waits, pause); n > 0 {
+			return release, nil
+		}
+	}
+	release()
+	return nil, cmp.Or(err, io.ErrNoProgress)
 }

@@ -1,17 +1,26 @@
 // churn MIB has so much memory, and a thread that keeps changing it in every way: writes by itself and by the kernel, zeros,
 // discarded pages, areas that are mapped anew, moved, protected and grown. For each line that it reads it checks each page,
 // and prints "ok" and the longest gap in microseconds that the thread has seen since the last line. With a second argument the
-// thread only looks at the clock.
+// thread only looks at the clock. Some lines have it do more before it checks:
+//
+//	migrate NODE  the system call
+//	shuffle       threads move, grow and discard whole areas at once
+//	fork          a child shuffles and checks, too, and so does its child
+//	child, orphan one prints its PID, and checks when it gets SIGUSR1; nothing is checked now
+//	touch         prints how many microseconds some pages take, far from each other; nothing is checked
 #define _GNU_SOURCE
+#include <errno.h>
 #include <pthread.h>
+#include <signal.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
 #include <sys/mman.h>
+#include <sys/wait.h>
 #include <time.h>
 #include <unistd.h>
 
-enum { WORDS = 512, PAGE = 4096, AREAS = 8, SOME = 200 };
+enum { WORDS = 512, PAGE = 4096, AREAS = 8, SOME = 200, MIGRATE = 0x5506 };
 static long pages, *areas[AREAS], *want[AREAS], gap, calm;
 static pthread_mutex_t mutex = PTHREAD_MUTEX_INITIALIZER;
 
@@ -28,12 +37,16 @@ static void change(int *ends) {
 	else if (how == 998) *(long *)sbrk(PAGE) = v;
 }
 
-static void *work(void *none) {
+static long micros(void) {
 	struct timespec t;
+	return clock_gettime(CLOCK_MONOTONIC, &t), t.tv_sec * 1000000 + t.tv_nsec / 1000;
+}
+
+static void *work(void *none) {
 	int ends[2];
 	pipe(ends);
 	for (long last = 0, now;; last = now) {
-		usleep(100), clock_gettime(CLOCK_MONOTONIC, &t), now = t.tv_sec * 1000000 + t.tv_nsec / 1000;
+		usleep(100), now = micros();
 		pthread_mutex_lock(&mutex);
 		if (last && now - last > gap) gap = now - last;
 		if (!calm) change(ends);
@@ -41,25 +54,80 @@ static void *work(void *none) {
 	}
 }
 
+static void check(void) {
+	for (int a = 0; a < AREAS; a++)
+		for (long p = 0; p < pages; p++)
+			if (areas[a][p * WORDS] != want[a][p]) exit(printf("page %ld of area %d has %ld, not %ld\n", p, a, areas[a][p * WORDS], want[a][p]));
+}
+
+// The kernel puts an area where another thread has just taken one away. Those below 3 are in pieces.
+static void *roam(void *number) {
+	long a = (long)number, size = pages * PAGE;
+	for (int i = 0; i < 50; i++) {
+		areas[a] = mremap(areas[a], size, 2 * size, MREMAP_MAYMOVE);
+		areas[a] = mremap(areas[a], 2 * size, size - PAGE, 0), want[a][pages - 1] = 0;
+		areas[a] = mremap(areas[a], size - PAGE, size, MREMAP_MAYMOVE);
+		madvise(areas[a] + i * 4 * WORDS, PAGE, MADV_DONTNEED), want[a][i * 4] = 0;
+	}
+	return 0;
+}
+
+static void shuffle(void) {
+	pthread_t t[AREAS];
+	map(areas[0] + 3 * WORDS, SOME), memset(want[0] + 3, 0, 8 * SOME);
+	mprotect(areas[1] + 5 * WORDS, SOME * PAGE, PROT_READ);
+	for (long a = 3; a < AREAS; a++) pthread_create(&t[a], 0, roam, (void *)a);
+	for (long a = 3; a < AREAS; a++) pthread_join(t[a], 0);
+	check(), mprotect(areas[1] + 5 * WORDS, SOME * PAGE, PROT_READ | PROT_WRITE);
+}
+
+static void forks(int depth) {
+	int status = 0;
+	if (depth && !fork()) forks(depth - 1), exit(0);
+	if (shuffle(), wait(&status), status) exit(printf("its child has status %d\n", status));
+}
+
+static void child(int orphan) {
+	sigset_t set;
+	if (fork()) return;
+	if (orphan && fork()) exit(0);
+	sigemptyset(&set), sigaddset(&set, SIGUSR1), sigprocmask(SIG_BLOCK, &set, 0);
+	printf("%d\n", getpid()), sigwaitinfo(&set, 0), check(), exit(puts("its child is ok") < 0);
+}
+
+static void touch(void) {
+	for (long p = 0, began; p < pages; p += 256) began = micros(), *(volatile long *)&areas[0][p * WORDS], printf("page %ld ", micros() - began);
+	puts("");
+}
+
 int main(int argc, char **argv) {
 	pthread_t t;
+	pthread_mutexattr_t robust;
+	char line[99];
 	setlinebuf(stdout);
 	pages = atol(argv[1]) * 256 / AREAS, calm = argc > 2;
 	for (int a = 0; a < AREAS; a++) {
 		areas[a] = map(0, pages + 1), want[a] = calloc(pages, 8), munmap(areas[a] + pages * WORDS, PAGE);
 		for (long p = 0; p < pages; p++) areas[a][p * WORDS] = want[a][p] = p + a + 1;
 	}
+	// The kernel marks it when its owner ends, as that seems to on a node that it leaves.
+	pthread_mutex_t *held = (void *)((char *)memset(map(0, 2 * SOME), 1, calm ? 0 : 2 * SOME * PAGE) + SOME * PAGE);
+	pthread_mutexattr_init(&robust), pthread_mutexattr_setrobust(&robust, PTHREAD_MUTEX_ROBUST);
+	pthread_mutex_init(held, &robust), pthread_mutex_lock(held);
 	pthread_create(&t, 0, work, 0);
-	while (getchar() != EOF) {
-		if (calm) {
-			usleep(2000), printf("ok %ld\n", gap), gap = 0;
+	for (int node; fgets(line, sizeof line, stdin);) {
+		if (sscanf(line, "migrate %d", &node) == 1 && syscall(MIGRATE, node)) return printf("migrate: %m\n");
+		if (strstr(line, "touch")) {
+			touch();
 			continue;
 		}
+		if (calm) usleep(2000);
 		pthread_mutex_lock(&mutex);
-		for (int a = 0; a < AREAS; a++)
-			for (long p = 0; p < pages; p++)
-				if (areas[a][p * WORDS] != want[a][p]) return printf("page %ld of area %d has %ld, not %ld\n", p, a, areas[a][p * WORDS], want[a][p]);
-		printf("ok %ld\n", gap), gap = 0;
+		if (strstr(line, "shuffle")) shuffle();
+		if (strstr(line, "fork")) forks(2);
+		if (strstr(line, "child") || strstr(line, "orphan")) child(*line == 'o');
+		else if (pthread_mutex_trylock(held) != EBUSY || pthread_tryjoin_np(t, 0) != EBUSY) return puts("a thread seems to have ended");
+		else calm ? 0 : check(), printf("ok %ld\n", gap), gap = 0;
 		pthread_mutex_unlock(&mutex);
 	}
 }

@@ -14,6 +14,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/postcopy"
 )
 
 // stopTime is how long a process may take to stop.
@@ -33,6 +34,7 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 	if err = cmp.Or(err, Unfit(pid, own.Filters)); err != nil {
 		return err
 	}
+	postcopy.Await(ctx, pid)
 	ours, _ := os.Readlink("/proc/self/ns/mnt")
 	if its, _ := os.Readlink(pathOf(pid, "ns/mnt")); its != ours {
 		return errors.New("it has another mount namespace than this command")

@@ -6,8 +6,8 @@
 // has its PID. Checkpoint and Restart do all that with a file.
 //
 // Each file of the package has both directions of one subject: memory, inodes, open files (kinds.go has an entry for
-// each kind), signals, timers, threads, credentials, settings. stream.go has the format, and precopy.go
-// the way to send memory before the process stops.
+// each kind), signals, timers, threads, credentials, settings. stream.go has the format, precopy.go
+// the way to send memory before the process stops, and postcopy.go what may come after it has gone on.
 //
 // Everything is for the thread that has seized the process. There are no goroutines and no locks.
 //

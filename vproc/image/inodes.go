@@ -139,7 +139,11 @@ func (r *Restorer) tellLacks() error {
 	if r.move == nil {
 		return nil
 	}
-	return r.move.Lacks(slices.Sorted(maps.Keys(r.carried)))
+	lacks := slices.Sorted(maps.Keys(r.carried))
+	if r.puller != nil {
+		lacks = append(lacks, Pulls)
+	}
+	return r.move.Lacks(lacks)
 }
 
 func (r *Restorer) findDirectory() error {

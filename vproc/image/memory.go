@@ -44,6 +44,12 @@ func (a *Area) size() uint64 { return a.End - a.Start }
 
 func (a *Area) has(flag string) bool { return slices.Contains(a.Flags, flag) }
 
+// plain reports whether it is private, anonymous and nothing special: its pages may come before or after the process.
+func (a *Area) plain() bool {
+	return a.Inode == 0 && a.Kernels == "" && a.has("wr") &&
+		!slices.ContainsFunc([]string{"gd", "dp", "gu", "lo"}, a.has)
+}
+
 // area is an Area as /proc tells of it.
 type area struct {
 	*Area
@@ -173,7 +179,7 @@ func (r *Restorer) clearMemory(b *inject.Batch) error {
 	if err != nil {
 		return err
 	}
-	workshop := gap(append(plain(now), r.Areas...), 1<<32, 2*inject.WorkshopSize)
+	workshop := gap(append(described(now), r.Areas...), 1<<32, 2*inject.WorkshopSize)
 	if err := r.p.Occupy(workshop); err != nil {
 		return err
 	}
@@ -201,7 +207,7 @@ func (r *Restorer) clearMemory(b *inject.Batch) error {
 	return nil
 }
 
-func plain(areas []area) (all []*Area) {
+func described(areas []area) (all []*Area) {
 	for _, a := range areas {
 		all = append(all, a.Area)
 	}

@@ -35,11 +35,16 @@ type Precopy struct {
 	pagemap, memory *os.File
 }
 
-// Precopy begins one. The process may go on then.
-func (s *Snapshot) Precopy() (c *Precopy, err error) {
+// CanPrecopy says why not.
+func (s *Snapshot) CanPrecopy() error {
 	if s.direct() {
-		return nil, errors.New("devices write to its memory")
+		return errors.New("devices write to it")
 	}
+	return nil
+}
+
+// Precopy begins one, if it can. The process may go on then.
+func (s *Snapshot) Precopy() (c *Precopy, err error) {
 	main := s.p.Main()
 	fd, err := main.Call("userfaultfd", unix.SYS_USERFAULTFD, unix.O_CLOEXEC|sys.UserModeOnly)
 	if err != nil {
@@ -56,8 +61,7 @@ func (s *Snapshot) Precopy() (c *Precopy, err error) {
 		return nil, err
 	}
 	for _, a := range s.Areas {
-		a.Staged = a.Inode == 0 && a.Kernels == "" && a.size() >= leastStaged && a.has("wr") && !a.has("gd") &&
-			!a.has("dp") && !a.has("gu") && !a.has("lo") && sys.Watch(c.uffd, a.Start, a.End) == nil
+		a.Staged = a.plain() && a.size() >= leastStaged && sys.Watch(c.uffd, a.Start, a.End) == nil
 	}
 	s.Provisional = true
 	return c, nil
@@ -179,7 +183,7 @@ func (r *Restorer) Stage(p *inject.Process) (*Staging, error) {
 		return nil, err
 	}
 	const far = 1 << 45 // from where programs have their heaps and their mappings
-	base := gap(append(plain(now), r.Areas...), far, size+hugeSize)
+	base := gap(append(described(now), r.Areas...), far, size+hugeSize)
 	base += -base % hugeSize
 	s.region = &Area{Start: base, End: base + size}
 	var b inject.Batch

@@ -20,6 +20,7 @@ type Restorer struct {
 	*Process
 	Staging *Staging // what was sent before; may be nil
 	move    Move     // nil: it is restarted
+	puller  Puller   // nil: all pages are in the stream
 	ctx     context.Context
 	in      *Reader
 	p       *inject.Process
@@ -62,7 +63,7 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 		return nil, err
 	}
 	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.findInodes,
-		r.reopenSteered, r.tellLacks} {
+		r.reopenSteered, r.findPuller, r.tellLacks} {
 		if err := step(); err != nil {
 			r.Close()
 			return nil, err
@@ -77,7 +78,11 @@ func (r *Restorer) Spool() error {
 	if len(r.Timers) > 0 && !choosesTimerIDs() { // the kernel has given out those ids, and counts on
 		return errors.New("it has timers of timer_create(2), with which it can come home from Linux 6.15 on")
 	}
-	if err := cmp.Or(checkMemory(2*r.Size), r.checkZombies()); err != nil {
+	size := 2 * r.Size
+	if r.puller != nil {
+		size = r.Size
+	}
+	if err := cmp.Or(checkMemory(size), r.checkZombies()); err != nil {
 		return err
 	}
 	f, err := sys.MemoryFile("ssi-image", 0, nil)
@@ -100,7 +105,8 @@ func (r *Restorer) Spool() error {
 func (r *Restorer) Restore(p *inject.Process) error {
 	r.p = p
 	for _, step := range []func() error{
-		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.setClocks, r.finishMemory, r.makeThreads, r.setLimits,
+		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.pull, r.setClocks, r.finishMemory, r.makeThreads,
+		r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
 		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setPending, r.setUsage,
 		r.setRegisters,
@@ -137,6 +143,7 @@ func (r *Restorer) furnish() error {
 	if err := r.unstage(&b); err != nil {
 		return err
 	}
+	r.dropLater(&b)
 	if err := r.openFiles(&b); err != nil {
 		return err
 	}

@@ -143,11 +143,17 @@ func (s *Snapshot) Write(w *Writer, lacks []uint32) error {
 			}
 		}
 	}
+	if slices.Contains(lacks, Pulls) {
+		s.leaveOut()
+	}
 	if err := s.writePages(w); err != nil {
 		return err
 	}
 	return cmp.Or(w.record(ofEnd, 0, nil), w.w.Flush())
 }
+
+// Stack is an address at which the process has a page.
+func (s *Snapshot) Stack() uint64 { return s.p.Main().Registers.SP }
 
 func (s *Snapshot) path(name string) string { return pathOf(s.p.PID, name) }
 

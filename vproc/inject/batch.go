@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
-	"io"
 	"reflect"
 
 	"golang.org/x/sys/unix"
@@ -189,11 +188,14 @@ func (p *Process) dropScratch() (err error) {
 
 // Read reads a value of fixed size from the memory.
 func (p *Process) Read(at uint64, into any) error {
-	if err := binary.Read(io.NewSectionReader(p.Memory, int64(at), int64(binary.Size(into))),
-		binary.NativeEndian, into); err != nil {
-		return fmt.Errorf("memory at %#x: %w", at, err)
+	b := make([]byte, binary.Size(into))
+	if sys.ReadMemory(p.PID, at, b) < len(b) { // only that waits for a page; but the process may not read all
+		if _, err := p.Memory.ReadAt(b, int64(at)); err != nil {
+			return fmt.Errorf("memory at %#x: %w", at, err)
+		}
 	}
-	return nil
+	_, err := binary.Decode(b, binary.NativeEndian, into)
+	return err
 }
 
 // Write writes one, where the process could itself.

@@ -18,6 +18,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
+	"ssi/vproc/postcopy"
 	"ssi/vproc/steer"
 )
 
@@ -28,6 +29,7 @@ type arrival struct {
 	doubt     doubt
 	stream    lively
 	listening sync.WaitGroup
+	pull      *postcopy.Pull // nil: it has all its memory
 }
 
 // arrive serves a stream of kind Moves, and then its process.
@@ -75,6 +77,7 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 		return
 	}
 	_, _ = a.stream.Write(frame(moveRuns))
+	a.pull.Runs()
 	if a.from != 0 {
 		a.serve()
 	} else {

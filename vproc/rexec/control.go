@@ -26,6 +26,8 @@ const (
 	forShrinking = 'S' // two bytes, then a shrinking
 	forGuests    = 'G' // the number of a node, then its stream of kind Packets
 	forOwner     = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
+	forLoan      = 'L' // the number of a node, then its stream of kind Pages
+	forPull      = 'P' // the number of a node, then the stream of kind Pages that notePages has asked for
 )
 
 // A note is what the roles node and rexecd tell each other: frames of package resume.
@@ -43,6 +45,7 @@ const (
 	noteAsk                // to node: has a caller ended? See bond
 	noteDoubt              // to node: has a process that waits here stayed where it was? A doubt
 	noteTunnel             // to node: a stream of kind Packets is wanted, to a node (2 bytes)
+	notePages              // to node: the same of kind Pages
 )
 
 // note makes a frame.
@@ -220,6 +223,9 @@ func (c *control) take(k byte, data []byte) {
 	case k == noteTunnel && len(data) == 2:
 		owner := id.Node(binary.BigEndian.Uint16(data))
 		c.wg.Go(func() { c.tunnel(owner) })
+	case k == notePages && len(data) == 2:
+		origin := id.Node(binary.BigEndian.Uint16(data))
+		c.wg.Go(func() { c.pull(origin) })
 	}
 }
 

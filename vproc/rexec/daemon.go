@@ -38,10 +38,11 @@ type Guests interface {
 // DaemonConfig is what a Daemon works with.
 type DaemonConfig struct {
 	Node   id.Node
-	Spawn  Spawner // for users of this node
-	Guests Guests  // for those of others
-	Places Places  // nil: every command gets a PID of this node
-	RunDir string  // default /run/ssi; attached commands are noted in RunDir/rexec
+	Spawn  Spawner        // for users of this node
+	Guests Guests         // for those of others
+	Places Places         // nil: every command gets a PID of this node
+	RunDir string         // default /run/ssi; attached commands are noted in RunDir/rexec
+	Keeper *keeper.Client // nil: it is not going to Serve
 	Log    *slog.Logger
 }
 
@@ -54,7 +55,8 @@ type Daemon struct {
 	notes    proc.Notes // of attached commands
 	hang     *hangups
 	steering *steer.Steering
-	shelf    *keeper.Shelf  // of their journals
+	shelf    *keeper.Shelf // of their journals
+	pages    *pages
 	tasks    sync.WaitGroup // besides the handlers
 
 	commands int                          // of handlers; these are guarded by its mu
@@ -84,7 +86,7 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	if err := os.MkdirAll(d.notes.Dir, 0o755); err != nil {
 		return nil, err
 	}
-	d.hang = newHangups()
+	d.hang, d.pages = newHangups(), newPages(d)
 	d.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
 		d.tell(note(noteTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
 	}})
@@ -105,6 +107,7 @@ func (d *Daemon) Close() {
 	d.close()
 	d.news.close()
 	d.steering.HangUp()
+	d.pages.Close()
 	d.tasks.Wait()
 	d.steering.Close()
 	d.hang.close()
@@ -112,7 +115,8 @@ func (d *Daemon) Close() {
 
 // Serve serves the connections of the node role until ctx or process 1 ends. Process 1
 // keeps the socket, so that they wait while this role starts anew.
-func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
+func (d *Daemon) Serve(ctx context.Context) error {
+	keep := d.c.Keeper
 	path := filepath.Join(d.c.RunDir, socketName)
 	l, err := keep.Listen("rexecd", "unix", path)
 	if err != nil {
@@ -171,6 +175,10 @@ func (d *Daemon) serve(conn net.Conn) {
 		d.steering.ServeGuests(node, conn)
 	case forOwner:
 		d.steering.ServeOwner(node, conn)
+	case forLoan:
+		d.pages.Serve(node, conn)
+	case forPull:
+		d.pages.dialed(node, conn)
 	default:
 		d.open(node, conn)
 	}

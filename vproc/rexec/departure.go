@@ -50,10 +50,10 @@ type moveOrder struct {
 // departure is a process that leaves this node: its home (leaving), or one where it is a command (onward).
 type departure struct {
 	moveOrder
+	memory
 	told    func()           // for inject.Seize
 	left    func(id.PID)     // is told that a process has left its home
 	files   *steer.Departure // is told of the commit by who makes that
-	pre     precopy
 	stream  lively
 	answers frameReader
 	began   time.Time
@@ -173,15 +173,16 @@ func (m *departure) send(s *image.Snapshot, home id.Node, req *request) error {
 	if err != nil {
 		return err
 	}
-	switch {
-	case m.pre.Precopy != nil:
-		if err := m.pre.fits(s.Process, opening); err != nil {
-			return err
-		}
-	case m.beginPrecopy(s, opening, home == m.To):
-		return errPrecopy
-	default:
+	if m.pre.Precopy != nil {
+		err = m.pre.fits(s.Process, opening)
+	} else if err = m.chooseMemory(s, opening, home == m.To); err == nil {
 		_, _ = m.stream.Write(opening) // what follows fails then, too
+	}
+	if err == nil {
+		err = m.postpone(s)
+	}
+	if err != nil {
+		return err
 	}
 	w, lacks, err := m.sendHead(s)
 	if err != nil {
@@ -193,10 +194,7 @@ func (m *departure) send(s *image.Snapshot, home id.Node, req *request) error {
 			m.result.Bytes += s.Inodes[n-1].Size
 		}
 	}
-	if !m.DryRun {
-		_, err = m.answer(moveReady, s.Write(w, lacks))
-	}
-	return err
+	return m.sendMemory(s, w, lacks)
 }
 
 // sendHead returns the inodes that the other node lacks.
@@ -247,18 +245,9 @@ func (m *departure) next(sent error) (kind, []byte, error) {
 	return k, data, nil
 }
 
-// holdMemory is sys.HoldMemory for a process whose memory is worth it.
-func (m *departure) holdMemory(p *inject.Process) (release func()) {
-	if m.result.Bytes >= leastPrecopy {
-		if release, err := sys.HoldMemory(p.Memory, p.Main().Registers.SP); err == nil {
-			return release
-		}
-	}
-	return func() {}
-}
-
 // awaitRun waits until the copy runs, after moveGo was sent.
 func (m *departure) awaitRun(sent error) error {
+	m.owed = true
 	_, err := m.answer(moveRuns, sent)
 	m.result.Frozen = time.Since(m.began).Microseconds()
 	return err

@@ -68,7 +68,8 @@
 //	leaving.go, moved.go      from its home; the surrogate
 //	onward.go, follow.go      from another node; the caller's part in that
 //	arrival.go, homecoming.go the target
-//	precopy.go                memory that is sent while it runs
+//	memory.go, precopy.go     when its memory is sent; before it stops
+//	pages.go                  the way to package postcopy, for memory that comes later
 //	tunnel.go                 the streams of package steer between nodes, for files that stay
 //	children.go               children that stay
 //

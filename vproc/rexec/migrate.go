@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -21,6 +22,9 @@ func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.Migra
 	if !in.To.Valid() || in.PID <= 0 {
 		return errno.New(errno.Invalid, "", 0, "a process and a node are needed")
 	}
+	if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, in.Memory) {
+		return errno.New(errno.Invalid, "", 0, "memory is sent as full, pre or post, not as %q", in.Memory)
+	}
 	m := &departure{moveOrder: moveOrder{MigrateProcess: in, By: call.Peer}}
 	if err := s.migrate(ctx, m); err != nil {
 		return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", in.PID, err)
@@ -32,7 +36,7 @@ func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.Migra
 func (s *Server) migrate(ctx context.Context, m *departure) error {
 	order := m.moveOrder
 	err := s.attempt(ctx, m)
-	if errno.Is(err, errno.Stale) && m.Call == nil { // see sendAhead
+	if errno.Is(err, errno.Stale) && m.Call == nil && m.Memory != api.MemoryPre { // see sendAhead
 		*m = departure{moveOrder: order}
 		m.Whole = true
 		err = s.attempt(ctx, m)

@@ -167,6 +167,7 @@ func (d *Daemon) take(k byte, data []byte) {
 	case k == noteDown && len(data) >= 2:
 		node := id.Node(binary.BigEndian.Uint16(data))
 		d.steering.NodeDown(node)
+		d.pages.NodeDown(node)
 		d.failAll(lost(errno.Unavailable, node, "left the cluster: %s", data[2:]),
 			func(peer id.Node) bool { return peer == node })
 	case k == noteFence:

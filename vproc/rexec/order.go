@@ -84,6 +84,8 @@ func (d *Daemon) carryOut(conn net.Conn) {
 		m.over(stream)
 		defer m.hangUp()
 		m.result.PID, m.result.From, m.result.To = m.PID, d.c.Node, m.To
+		m.pages = d.pages
+		m.awaitPull(d.ctx, m.PID)
 		switch {
 		case m.Fork:
 			err = sys.OnThread(func() error { return d.fork(m) })
@@ -92,8 +94,9 @@ func (d *Daemon) carryOut(conn net.Conn) {
 		default:
 			err = m.freeze(d, func(p *inject.Process) (bool, error) { return d.leaveHome(m, p) })
 		}
+		err = cmp.Or(err, m.awaitPages())
 	}
-	result, _ := json.Marshal(m.result) // it has numbers only
+	result, _ := json.Marshal(m.result) // it has nothing that could not be
 	answer := frame(orderDone, result...)
 	if e, ours := errors.AsType[*errno.Error](err); ours {
 		answer = (&Failure{Err: e}).frame()

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -13,9 +14,6 @@ import (
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 )
-
-// leastPrecopy is the bytes of the smallest process that stops twice, and runs while most of its memory is sent.
-const leastPrecopy = 16 << 20
 
 // errPrecopy says that a process is to go on for that.
 var errPrecopy = errors.New("its memory is sent first")
@@ -26,22 +24,15 @@ type precopy struct {
 	opening []byte
 }
 
-// beginPrecopy reports whether it has. The way home has nowhere to put the pages, and a call cannot go on.
-func (m *departure) beginPrecopy(s *image.Snapshot, opening []byte, goesHome bool) bool {
-	if m.Whole || m.DryRun || m.Call != nil || goesHome || s.Size < leastPrecopy {
-		return false
-	}
-	c, err := s.Precopy()
-	m.pre = precopy{c, opening}
-	return err == nil
-}
-
 // sendAhead sends memory while the process runs. An error is errno.Stale: the move may be made without.
 func (m *departure) sendAhead() error {
 	_, _ = m.stream.Write(m.pre.opening) // what follows fails then, too
 	w, err := image.WriteHead(m.stream, m.pre.Process)
 	if _, err = m.answer(moveLacks, err); err == nil {
-		_, err = m.answer(moveStaged, m.pre.Write(w))
+		began := time.Now()
+		if _, err = m.answer(moveStaged, m.pre.Write(w)); err == nil {
+			m.rates.note(m.To, m.pre.Sent, began)
+		}
 	}
 	if m.result.Ahead = m.pre.Sent; err != nil {
 		return errno.New(errno.Stale, "", 0, "%w", err)

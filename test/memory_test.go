@@ -1,0 +1,119 @@
+package test
+
+import (
+	"fmt"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// startChurning is a lab of three nodes with churn.c, whose leases last while it is busy.
+func startChurning(t *testing.T) *cluster {
+	if err := sys.ServesFaults(); err != nil {
+		t.Skipf("skipped: post-copy needs userfaultfd(2) for faults of the kernel: %v", err)
+	}
+	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
+	c.bring("churn.c")
+	return c
+}
+
+// TestMemory: it is the same however it goes, while the process runs and changes it.
+func TestMemory(t *testing.T) {
+	t.Parallel()
+	c := startChurning(t)
+	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+	const how = `how() { migrate --json "$@" $P | sed -n 's/.*"\(memory\)": *"\(.*\)".*/\2/p; s/.*"bytes_\(.*\)": *[0-9]\{8\}.*/\1/p' | xargs; }
+`
+	c.stock(nobody, talk+how+`run /srv/churn 64; ask; how -n 2; how -n --memory post 2
+for way in 2 '--memory pre 3' '--memory post 2' '--memory full 3' 1 '--memory post 3'; do how $way; ask; done
+migrate --memory pre 1 $P 2>&1; migrate --memory none 1 $P 2>&1 | head -1; migrate --memory post 2 $P; end`, `^ok \d+
+pre
+later post
+ahead pre(\+post)?\nok \d+
+ahead pre\nok \d+
+later post\nok \d+
+full\nok \d+
+later post\nok \d+
+later post\nok \d+
+.*its memory cannot be sent ahead: its home has nowhere to put it
+.*--memory is full, pre or post, not "none"
+\d+ has moved to node 2, with [\d.]+ MiB by post-copy; .*
+status 0
+$`)
+
+	// Of a process that writes faster than the network carries, the rest comes later.
+	testkit.Must(t, c.Delay(c.ctx(), 2, 3, 5*time.Millisecond))
+	c.stock(nil, talk+how+`run onnode 2 /usr/bin/python3 -uc 'import sys, threading
+b, lock = bytearray(32 << 20), threading.Lock()
+def write():
+    while True:
+        with lock: b[::4096] = bytes([(b[0] + 1) % 256]) * 8192
+threading.Thread(target=write, daemon=True).start()
+for line in sys.stdin:
+    with lock: print(len(set(b[::4096])), b.count(0) >= len(b) - 8192)'; ask; how 3; ask; end`,
+		`^1 True\nahead later pre\+post\n1 True\nstatus 0\n$`)
+
+	// It forks and moves its areas while it lacks pages, and asks to move on, which waits for these.
+	c.stock(nobody, talk+`run onnode 2 /srv/churn 32; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
+ask migrate 2 touch >/dev/null; ask migrate 1 fork; ask migrate 2 fork; end`, `^(ok \d+\n){4}status 0\n$`)
+}
+
+// TestMemoryLosses: pages that come later outlive the node daemons on their way. Without them a process is killed.
+func TestMemoryLosses(t *testing.T) {
+	t.Parallel()
+	c := startChurning(t)
+	// lacking has a process move from node 2 to 3 and make two more, and calls lose while all three lack pages.
+	lacking := func(then, want string, lose func(child, orphan string)) {
+		t.Helper()
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		testkit.Must(t, c.Delay(c.ctx(), 2, 3, 100*time.Millisecond)) // 256 MiB take more than 6 s then
+		wg.Go(func() {
+			c.stock(nil, talk+`run onnode 2 /srv/churn 256 calm 2>/dev/null; C=$(ask migrate 3 child); O=$(ask orphan); echo $C $O >pids
+until rm go 2>/dev/null; do sleep 0.01; done; `+then, want)
+		})
+		var child, orphan string
+		_, err := fmt.Sscan(c.do(1, "sh", "-c", "until [ -s /tmp/pids ]; do sleep 0.01; done; cat /tmp/pids; rm /tmp/pids"), &child, &orphan)
+		testkit.Must(t, err)
+		lose(child, orphan)
+		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
+		c.do(1, "touch", "/tmp/go")
+	}
+	lacks := func(pid string) bool { return strings.Contains(c.do(3, "cat", "/proc/"+pid+"/smaps"), " um ") }
+	lacking("ask shuffle; for p in $C $O; do kill -USR1 $p; head -1 <&4; done; end", `^ok \d+\n(its child is ok\n){2}status 0\n$`,
+		func(child, _ string) {
+			for n := id.Node(2); n <= 3; n++ {
+				if !lacks(child) {
+					t.Errorf("it has all its pages before the daemon of node %d is killed", n)
+				}
+				c.killRole(n, "node")
+			}
+		})
+	c.whole(first(3))
+
+	for _, loss := range []struct {
+		node               id.Node
+		role, says, status string // onnode says 255 of a command whose rexecd has died
+	}{{2, "rexecd", "node 2 has it no more", "137"}, {3, "rexecd", "the daemon that fetched", "255"}, {2, "", "node 2 has left", "137"}} {
+		if loss.role == "" && !allMoves() { // it takes a lease
+			continue
+		}
+		lacking("end 2>/dev/null", "^status "+loss.status+"\n$", func(child, orphan string) {
+			if loss.role != "" {
+				c.killRole(loss.node, loss.role)
+			} else {
+				testkit.Must(t, c.Crash(c.ctx(), loss.node))
+			}
+			c.awaitLog(3, "the rest of its memory is lost", loss.says, child, orphan)
+		})
+		if loss.node == 3 {
+			c.awaitLog(2, "node 3 has given it up")
+		}
+	}
+}

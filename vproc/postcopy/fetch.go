@@ -1,0 +1,233 @@
+package postcopy
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math/bits"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
+	"ssi/internal/wire"
+)
+
+const (
+	// maxAsked is how many requests are under way at most: so few that to write one never waits.
+	maxAsked = 64
+	// Pages that nobody has touched are asked for when no thread has waited for calmTime, by so many requests at a time
+	// that one of a thread is behind them for queueTime.
+	calmTime, queueTime   = 500 * time.Microsecond, 2 * time.Millisecond
+	leastAhead, mostAhead = 2, maxAsked / 2
+	// paceTime is how often a pull that is calm looks whether it can go on.
+	paceTime = time.Millisecond
+)
+
+// fetch is the part of a Pull that has to do with the origin.
+type fetch struct {
+	order    []uint64 // the addresses of all chunks
+	runs     bool
+	conn     net.Conn      // nil: there is none
+	next     int           // of order
+	asked    []request     // in turn
+	ahead    int           // how many of them may be for nobody
+	quickest time.Duration // of the answers
+	waited   time.Time
+	answered time.Time
+}
+
+type request struct {
+	chunk
+	sent time.Time
+}
+
+// fetchAll returns when the pull has ended.
+func (p *Pull) fetchAll() {
+	p.answered = time.Now()
+	for range retry.Until(p.ctx, 5*time.Millisecond, 500*time.Millisecond) {
+		conn, err := p.s.c.Dial(p.ctx, p.From)
+		if err == nil {
+			err = p.fetchBy(conn)
+		}
+		if time.Since(p.answered) > patience {
+			p.end(fmt.Errorf("no page has come from node %d for %v: %w", p.From, patience, err))
+		}
+	}
+}
+
+// regret tells the origin that the process is lost, if it can.
+func (p *Pull) regret() {
+	ctx, cancel := context.WithTimeout(p.s.ctx, silentTime)
+	defer cancel()
+	for range retry.Until(ctx, 5*time.Millisecond, 500*time.Millisecond) {
+		if conn, err := p.s.c.Dial(ctx, p.From); err == nil {
+			_, _ = conn.Write(wire.Append(p.Token[:], chunk{At: gone})) // else its patience ends
+			_ = conn.Close()
+			return
+		}
+	}
+}
+
+// fetchBy uses a connection, and closes it.
+func (p *Pull) fetchBy(conn net.Conn) error {
+	ctx, cancel := context.WithCancel(p.ctx)
+	var pacer sync.WaitGroup
+	defer pacer.Wait()
+	defer cancel()
+	if _, err := conn.Write(p.Token[:]); err != nil {
+		_ = conn.Close()
+		return err
+	}
+	p.connect(conn)
+	pacer.Go(func() {
+		for retry.Pause(ctx, paceTime) == nil {
+			p.pace()
+		}
+		p.connect(nil)
+		_ = conn.Close()
+	})
+	in, room := bufio.NewReaderSize(conn, chunkHead+nearby*pageSize), make([]byte, chunkSize)
+	for {
+		var answer chunk
+		if err := binary.Read(in, binary.BigEndian, &answer); err != nil {
+			return err
+		}
+		if answer.At == gone {
+			p.end(fmt.Errorf("node %d has it no more", p.From))
+			return nil
+		}
+		if _, err := io.ReadFull(in, room[:answer.size()]); err != nil {
+			return err
+		}
+		if err := p.take(answer, room); err != nil {
+			p.end(err)
+			return err
+		}
+	}
+}
+
+// connect begins anew with a connection.
+func (p *Pull) connect(conn net.Conn) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.conn, p.next, p.asked, p.ahead, p.quickest = conn, 0, nil, leastAhead, silentTime
+	p.serve()
+}
+
+func (p *Pull) pace() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.asked) == 0 {
+		p.sweep()
+		p.serve()
+	}
+}
+
+// take gives all spaces the pages of an answer.
+func (p *Pull) take(answer chunk, data []byte) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.conn == nil {
+		return nil
+	} else if len(p.asked) == 0 || answer.At != p.asked[0].At {
+		return fmt.Errorf("node %d has sent other pages than it was asked for", p.From)
+	}
+	asked, took := p.asked[0].chunk, time.Since(p.asked[0].sent)
+	if p.quickest = min(p.quickest, took); took < p.quickest+max(queueTime, p.quickest/2) {
+		p.ahead = min(p.ahead+1, mostAhead)
+	} else {
+		p.ahead = max(p.ahead-1, leastAhead)
+	}
+	for began := time.Now(); p.conn != nil; { // a child that is forked meanwhile may lack them, too
+		i := slices.IndexFunc(p.spaces, func(s *space) bool { return s.lacks[asked.At]&asked.Pages != 0 })
+		if i < 0 {
+			p.asked, p.answered = p.asked[1:], time.Now()
+			_ = p.conn.SetReadDeadline(p.deadline())
+			p.serve()
+			break
+		}
+		s := p.spaces[i]
+		switch err := s.fill(asked, answer, data); {
+		case errors.Is(err, unix.ESRCH):
+			clear(s.lacks)
+		case errors.Is(err, unix.EAGAIN) && time.Since(began) < patience:
+			p.read(s)
+			p.serve()
+			p.mu.Unlock()
+			_ = unix.Nanosleep(&unix.Timespec{Nsec: 1000}, nil) // the thread of the event has to run
+			p.mu.Lock()
+		case err != nil:
+			return fmt.Errorf("its pages at %#x: %w", asked.At, err)
+		}
+	}
+	return nil
+}
+
+// deadline is that of the next answer.
+func (p *Pull) deadline() time.Time {
+	if len(p.asked) == 0 {
+		return time.Time{}
+	}
+	return time.Now().Add(silentTime)
+}
+
+// serve sees to those that wait, and then to the rest.
+func (p *Pull) serve() {
+	for _, s := range p.spaces {
+		for _, page := range s.wake(p.lost) {
+			p.waited = time.Now()
+			if p.unasked(page).Pages != 0 {
+				first := bits.TrailingZeros64(page.Pages) / nearby * nearby
+				p.request(p.unasked(chunk{page.At, (1<<nearby - 1) << first}))
+			}
+		}
+	}
+	p.ask()
+}
+
+// ask asks for what nobody waits for, and tells the origin when that was all.
+func (p *Pull) ask() {
+	if p.conn == nil {
+		return
+	}
+	for ; p.runs && p.next < len(p.order) && len(p.asked) < p.ahead && time.Since(p.waited) > calmTime; p.next++ {
+		p.request(p.unasked(chunk{p.order[p.next], 1<<64 - 1}))
+	}
+	if len(p.asked) == 0 && (len(p.spaces) == 0 || p.next == len(p.order) && p.sweep()) {
+		p.send(chunk{})
+	}
+}
+
+// unasked is those of some pages that a space lacks, and that are not under way.
+func (p *Pull) unasked(c chunk) chunk {
+	var lacks uint64
+	for _, s := range p.spaces {
+		lacks |= s.lacks[c.At]
+	}
+	for _, asked := range p.asked {
+		if asked.At == c.At {
+			lacks &^= asked.Pages
+		}
+	}
+	return chunk{c.At, c.Pages & lacks}
+}
+
+func (p *Pull) request(c chunk) {
+	if p.conn != nil && c.Pages != 0 && len(p.asked) < maxAsked {
+		p.send(c)
+	}
+}
+
+func (p *Pull) send(c chunk) {
+	if p.asked = append(p.asked, request{c, time.Now()}); len(p.asked) == 1 {
+		_ = p.conn.SetReadDeadline(p.deadline())
+	}
+	_, _ = p.conn.Write(wire.Append(nil, c)) // else no answer comes
+}

@@ -1,0 +1,156 @@
+package postcopy
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+)
+
+// errReturned is the good end of a loan.
+var errReturned = errors.New("it needs no more pages")
+
+// Loan is the memory of a process that leaves. It outlives the process, and must be closed.
+type Loan struct {
+	s       *Service
+	token   Token
+	to      id.Node
+	memory  *os.File
+	release func()
+	ctx     context.Context
+	end     context.CancelCauseFunc
+	sent    atomic.Int64
+	heard   chan struct{} // of capacity 1: the target has asked
+}
+
+// Lend lets a node pull the memory of a process that stands still, and has a page at an address.
+func (s *Service) Lend(token Token, to id.Node, pid int, at uint64) (*Loan, error) {
+	memory, err := os.Open(fmt.Sprintf("/proc/%d/mem", pid))
+	if err != nil {
+		return nil, err
+	}
+	l := &Loan{s: s, token: token, to: to, memory: memory, heard: make(chan struct{}, 1)}
+	if l.release, err = sys.HoldMemory(memory, at); err != nil {
+		_ = memory.Close()
+		return nil, fmt.Errorf("keep its memory: %w", err)
+	}
+	l.ctx, l.end = context.WithCancelCause(s.ctx)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.loans[token] = l
+	return l, nil
+}
+
+// Wait returns when the target has all that it needs, or is not going to.
+func (l *Loan) Wait() error {
+	for l.ctx.Err() == nil {
+		select {
+		case <-l.ctx.Done():
+		case <-l.heard:
+		case <-time.After(patience + silentTime):
+			l.end(fmt.Errorf("node %d has not asked for %v", l.to, patience))
+		}
+	}
+	if err := context.Cause(l.ctx); !errors.Is(err, errReturned) {
+		return err
+	}
+	return nil
+}
+
+// Sent is how many bytes the target has got.
+func (l *Loan) Sent() int64 { return l.sent.Load() }
+
+// Close frees the memory, unless the process still has it. l may be nil.
+func (l *Loan) Close() {
+	if l == nil {
+		return
+	}
+	l.end(errors.New("the process has stayed"))
+	l.s.mu.Lock()
+	delete(l.s.loans, l.token)
+	l.s.mu.Unlock()
+	l.release()
+	_ = l.memory.Close()
+}
+
+// Serve answers the requests of a node until the connection ends, and closes that.
+func (s *Service) Serve(from id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(s.ctx, func() { _ = conn.Close() })()
+	in := bufio.NewReader(conn)
+	var token Token
+	if _, err := io.ReadFull(in, token[:]); err != nil {
+		return
+	}
+	s.mu.Lock()
+	l := s.loans[token]
+	s.mu.Unlock()
+	if l == nil || l.to != from || !l.serve(in, conn) {
+		_ = conn.SetDeadline(time.Now().Add(silentTime))
+		_, _ = conn.Write(wire.Append(nil, chunk{At: gone}))
+		_, _ = io.Copy(io.Discard, in) // to close with requests unread could take the answer back
+	}
+}
+
+// serve reports whether the memory is still there.
+func (l *Loan) serve(in io.Reader, conn net.Conn) bool {
+	defer context.AfterFunc(l.ctx, func() { _ = conn.Close() })()
+	room := make([]byte, chunkHead+chunkSize)
+	for l.ctx.Err() == nil {
+		var c chunk
+		if binary.Read(in, binary.BigEndian, &c) != nil {
+			return true
+		}
+		if c.At == gone {
+			l.end(fmt.Errorf("node %d has given it up", l.to))
+			return true
+		}
+		if c.Pages == 0 {
+			_, _ = conn.Write(wire.Append(nil, chunk{At: gone})) // else the target asks again
+			l.end(errReturned)
+			return true
+		}
+		select {
+		case l.heard <- struct{}{}:
+		default:
+		}
+		answer, err := l.read(c, room)
+		if l.sent.Add(int64(len(answer))); err != nil {
+			l.end(err)
+		} else if _, err := conn.Write(answer); err != nil {
+			return true
+		}
+	}
+	return false
+}
+
+// read makes the answer to a request.
+func (l *Loan) read(c chunk, room []byte) ([]byte, error) {
+	var zeros [pageSize]byte
+	answer, size := chunk{At: c.At}, chunkHead
+	for start, end := range c.runs() {
+		run := room[size:][:end-start]
+		if _, err := l.memory.ReadAt(run, int64(start)); err != nil {
+			return nil, fmt.Errorf("its memory at %#x: %w", start, err)
+		}
+		for ; len(run) > 0; start, run = start+pageSize, run[pageSize:] {
+			if !bytes.HasPrefix(run, zeros[:]) {
+				answer.Pages |= pageAt(start).Pages
+				size += copy(room[size:], run[:pageSize]) // which is nothing to do until zeros were left out
+			}
+		}
+	}
+	wire.Append(room[:0], answer)
+	return room[:size], nil
+}

@@ -1,0 +1,221 @@
+package postcopy
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+)
+
+// Pull fetches what a process lacks, and its children.
+type Pull struct {
+	label
+	s   *Service
+	ctx context.Context
+	end context.CancelCauseFunc
+
+	readers sync.WaitGroup // one for each space
+	closers sync.WaitGroup
+
+	mu     sync.Mutex
+	spaces []*space
+	safe   *safe
+	lost   bool
+	fetch
+}
+
+// label says what a pull is for.
+type label struct {
+	Token Token
+	From  id.Node
+	PID   int32
+}
+
+// Memory is a process that is being restored, and stands still.
+type Memory struct {
+	PID   int
+	Uffd  int      // a new userfaultfd(2) of it, that does not block
+	Areas []uint64 // starts and ends
+	Pages []uint64 // of what it lacks of these
+}
+
+// Pull begins one, and takes the descriptor. What is touched comes from now on, and the rest after Pull.Runs. If the
+// process is killed instead, the pull ends by itself.
+func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
+	first := newSpace(m.Uffd)
+	err := first.uffd.Begin()
+	for a := range slices.Chunk(m.Areas, 2) {
+		first.windows = append(first.windows, window{start: a[0], end: a[1], from: a[0]})
+		err = cmp.Or(err, first.uffd.Register(a[0], a[1]))
+	}
+	if err != nil {
+		_ = first.file.Close()
+		return nil, fmt.Errorf("its userfaultfd: %w", err)
+	}
+	var order []uint64
+	for r := range slices.Chunk(m.Pages, 2) {
+		for c := range chunksOf(r[0], r[1]) {
+			first.lacks.add(c)
+			order = append(order, c.At)
+		}
+	}
+	p, err := s.newPull(label{token, from, int32(m.PID)}, []*space{first})
+	if err != nil {
+		return nil, err
+	}
+	p.order = slices.Compact(order)
+	p.start()
+	return p, nil
+}
+
+// newPull takes the spaces.
+func (s *Service) newPull(l label, spaces []*space) (p *Pull, err error) {
+	p = &Pull{label: l, s: s, spaces: spaces}
+	p.ctx, p.end = context.WithCancelCause(s.ctx)
+	if p.safe, err = s.newSafe(l); err == nil {
+		if err = p.safe.hold(spaces); err == nil {
+			return p, nil
+		}
+		_ = s.keeper.Drop(p.safe.name)
+	}
+	p.close()
+	return nil, err
+}
+
+func (p *Pull) start() {
+	p.s.mu.Lock()
+	p.s.pulls[p] = true
+	p.s.mu.Unlock()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, s := range p.spaces {
+		p.listen(s)
+	}
+	p.s.tasks.Go(p.run)
+}
+
+// Runs says that the process does, or is about to. p may be nil.
+func (p *Pull) Runs() {
+	if p != nil {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.runs = true
+		p.ask()
+	}
+}
+
+func (p *Pull) run() {
+	p.fetchAll()
+	if p.abandon() {
+		p.regret()
+	}
+	for range retry.Until(p.s.ctx, 10*time.Millisecond, time.Second) { // for those that were killed, or not found
+		if p.mu.Lock(); p.sweep() {
+			_ = p.s.keeper.Drop(p.safe.name) // else the next daemon finds it empty
+			p.mu.Unlock()
+			break
+		}
+		p.mu.Unlock()
+	}
+	p.close()
+	p.s.mu.Lock()
+	defer p.s.mu.Unlock()
+	delete(p.s.pulls, p)
+}
+
+// close leaves what there still is to the safe.
+func (p *Pull) close() {
+	p.end(nil)
+	p.mu.Lock()
+	for _, s := range p.spaces {
+		p.drop(s)
+	}
+	p.spaces = nil
+	p.mu.Unlock()
+	p.closers.Wait()
+	p.readers.Wait()
+	if p.safe != nil {
+		p.safe.close()
+	}
+}
+
+// abandon kills who lacks pages, and reports whether anybody did.
+func (p *Pull) abandon() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if !p.lost && !p.sweep() {
+		p.lost = true
+		p.s.c.Log.Error("a process is killed, for the rest of its memory is lost", "op", "migrate", "pid", p.PID,
+			"killed", kill(int(p.PID), p.spaces), "err", context.Cause(p.ctx))
+		p.serve()
+	}
+	return p.lost
+}
+
+// listen takes the messages of a space until it is dropped. mu is held, as for all that follows.
+func (p *Pull) listen(s *space) {
+	p.readers.Go(func() {
+		raw, _ := s.file.SyscallConn() // it is not nil
+		_ = raw.Read(func(uintptr) bool {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.read(s)
+			p.serve()
+			return false
+		})
+	})
+}
+
+// read takes those that there are.
+func (p *Pull) read(s *space) {
+	for slices.Contains(p.spaces, s) {
+		m, err := s.uffd.Next()
+		if err != nil {
+			if !errors.Is(err, unix.EAGAIN) {
+				p.end(fmt.Errorf("read its userfaultfd: %w", err))
+			}
+			return
+		}
+		if m.Event == sys.EventFork { // it runs by now
+			if err := p.safe.add([]int{int(int32(m.Args[0]))}); err != nil {
+				p.end(err)
+			}
+		}
+		if child := s.note(m); child != nil {
+			p.spaces = append(p.spaces, child)
+			p.listen(child)
+			p.sweep()
+		}
+	}
+}
+
+// sweep drops the spaces that need nothing more, and reports whether all are.
+func (p *Pull) sweep() bool {
+	before := len(p.spaces)
+	p.spaces = slices.DeleteFunc(p.spaces, func(s *space) bool {
+		err := s.uffd.State() // a fork that is not told yet may lack more
+		done := errors.Is(err, unix.ESRCH) || err == nil && len(s.lacks) == 0 && !s.unknown
+		if done {
+			p.drop(s)
+		}
+		return done
+	})
+	if len(p.spaces) < before || p.safe.messages > 1+before/maxRights {
+		if err := p.safe.hold(p.spaces); err != nil {
+			p.end(err)
+		}
+	}
+	return len(p.spaces) == 0
+}
+
+// drop closes the file of a space, which waits for its reader, which may wait for mu.
+func (p *Pull) drop(s *space) { p.closers.Go(func() { _ = s.file.Close() }) }

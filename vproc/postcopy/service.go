@@ -1,0 +1,68 @@
+package postcopy
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+
+	"ssi/internal/id"
+)
+
+// Config is what a Service works with.
+type Config struct {
+	// Dial connects with Serve of another node.
+	Dial func(ctx context.Context, origin id.Node) (net.Conn, error)
+	Log  *slog.Logger
+}
+
+// Service is the loans and the pulls of a node.
+type Service struct {
+	c      Config
+	keeper Keeper
+	ctx    context.Context
+	cancel context.CancelFunc
+	tasks  sync.WaitGroup
+
+	mu    sync.Mutex
+	loans map[Token]*Loan
+	pulls map[*Pull]bool
+}
+
+// New makes one, which must be closed. Recover comes before the first Pull.
+func New(c Config) *Service {
+	s := &Service{c: c, loans: map[Token]*Loan{}, pulls: map[*Pull]bool{}}
+	s.ctx, s.cancel = context.WithCancel(context.Background())
+	return s
+}
+
+// Close gives up the pulls, and waits for them.
+func (s *Service) Close() {
+	s.cancel()
+	s.tasks.Wait()
+}
+
+// NodeDown gives up what has to do with a node that has left the cluster.
+func (s *Service) NodeDown(node id.Node) {
+	why := fmt.Errorf("node %d has left the cluster", node)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, l := range s.loans {
+		if l.to == node {
+			l.end(why)
+		}
+	}
+	for p := range s.pulls {
+		if p.From == node {
+			p.end(why)
+		}
+	}
+}
+
+// Pulling reports whether a process of this node may lack pages.
+func (s *Service) Pulling() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.pulls) > 0
+}

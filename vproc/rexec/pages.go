@@ -1,0 +1,89 @@
+package rexec
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/postcopy"
+)
+
+// Pages is the kind of the bulk streams of package postcopy, between two roles rexecd.
+const Pages = "rexec.pages"
+
+// pages is what the role rexecd has for the memory of all moves.
+type pages struct {
+	*postcopy.Service
+	rates rates
+	able  func() error // whether it can pull
+	log   *slog.Logger
+	tasks *sync.WaitGroup
+	tell  func(note []byte)
+
+	mu      sync.Mutex
+	streams map[id.Node]chan net.Conn // from the role node to who has asked for one; nil: there is none
+}
+
+func newPages(d *Daemon) *pages {
+	p := &pages{rates: rates{to: map[id.Node]float64{}}, able: sync.OnceValue(sys.ServesFaults), log: d.log,
+		tasks: &d.tasks, tell: d.tell, streams: map[id.Node]chan net.Conn{}}
+	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: d.log})
+	if d.c.Keeper == nil {
+		return p
+	}
+	if err := p.Recover(d.c.Keeper); err != nil {
+		d.log.Error("processes that an earlier daemon has not given all their memory", "op", "migrate", "err", err)
+	}
+	return p
+}
+
+func (p *pages) streamsTo(origin id.Node) chan net.Conn {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.streams[origin] == nil {
+		p.streams[origin] = make(chan net.Conn)
+	}
+	return p.streams[origin]
+}
+
+// dialTime is after how long the role node is asked again for a stream: it may have been killed.
+const dialTime = 500 * time.Millisecond
+
+// dial has the role node open a stream.
+func (p *pages) dial(ctx context.Context, origin id.Node) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTime)
+	defer cancel()
+	p.tell(note(notePages, wire.Append(nil, origin)...))
+	select {
+	case conn := <-p.streamsTo(origin):
+		return conn, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// dialed takes such a stream.
+func (p *pages) dialed(origin id.Node, conn net.Conn) {
+	select {
+	case p.streamsTo(origin) <- conn:
+	case <-time.After(2 * dialTime):
+		_ = conn.Close()
+	}
+}
+
+// HandlePages serves a stream of kind Pages.
+func (s *Server) HandlePages(from id.Node, conn net.Conn) { s.daemon.join(forLoan, from, conn) }
+
+// pull makes the one that rexecd has asked for, and returns when it has ended.
+func (c *control) pull(origin id.Node) {
+	ctx, cancel := context.WithTimeout(c.s.ctx, openTime)
+	defer cancel()
+	if conn, err := c.s.c.Peers.OpenBulk(ctx, origin, Pages, nil); err == nil { // else it asks again
+		c.join(forPull, origin, conn)
+	}
+}
