@@ -50,15 +50,14 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	}
 	defer maker.Close()
 	d, err = rexec.NewDaemon(rexec.DaemonConfig{
-		Node: ident.Node, Spawn: spawner, Guests: guests, Places: maker, Keeper: keep, RunDir: keeper.RunDir,
-		Log: log,
+		Node: ident.Node, Spawn: spawner, Guests: guests, Places: maker, RunDir: keeper.RunDir, Log: log,
 	})
 	if err != nil {
 		return fail(err)
 	}
 	defer d.Close()
 	sys.ReleaseText() // most of what the start of the program touched is never used again
-	if err := d.Serve(ctx); err != nil {
+	if err := d.Serve(ctx, keep); err != nil {
 		return fail(err)
 	}
 	return 0

@@ -7,7 +7,7 @@
 // ends with execve(2) or the process.
 //
 // When a userfaultfd is closed, missing pages read as zeros. So a pull that cannot go on kills the processes that lack
-// pages; one that it misses gets SIGBUS for each of them. Process 1 keeps the files (safe.go), so that the next daemon
+// pages; one that it misses gets SIGBUS for each of them. Process 1 keeps the files (recovery.go), so that the next daemon
 // does the same after the death of this one.
 //
 // Goroutines: for a Pull one that has the connection, one that paces it, and one for each space; for a Loan a thread

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -14,30 +15,24 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 )
 
 // Pull fetches what a process lacks, and its children.
 type Pull struct {
 	label
-	s   *Service
-	ctx context.Context
-	end context.CancelCauseFunc
+	labelFile *os.File
+	s         *Service
+	ctx       context.Context
+	end       context.CancelCauseFunc
 
 	readers sync.WaitGroup // one for each space
 	closers sync.WaitGroup
 
 	mu     sync.Mutex
 	spaces []*space
-	safe   *safe
 	lost   bool
 	fetch
-}
-
-// label says what a pull is for.
-type label struct {
-	Token Token
-	From  id.Node
-	PID   int32
 }
 
 // Memory is a process that is being restored, and stands still.
@@ -51,14 +46,15 @@ type Memory struct {
 // Pull begins one, and takes the descriptor. What is touched comes from now on, and the rest after Pull.Runs. If the
 // process is killed instead, the pull ends by itself.
 func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
-	first := newSpace(m.Uffd)
-	err := first.uffd.Begin()
+	first, l := newSpace(os.NewFile(uintptr(m.Uffd), "userfaultfd")), label{token, from, int32(m.PID)}
+	file, err := sys.MemoryFile("ssi-pull", 0, wire.Append(nil, l))
+	err = cmp.Or(err, first.uffd.Begin())
 	for a := range slices.Chunk(m.Areas, 2) {
 		first.windows = append(first.windows, window{start: a[0], end: a[1], from: a[0]})
 		err = cmp.Or(err, first.uffd.Register(a[0], a[1]))
 	}
 	if err != nil {
-		_ = first.file.Close()
+		_, _ = first.file.Close(), file.Close()
 		return nil, fmt.Errorf("its userfaultfd: %w", err)
 	}
 	var order []uint64
@@ -68,8 +64,9 @@ func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 			order = append(order, c.At)
 		}
 	}
-	p, err := s.newPull(label{token, from, int32(m.PID)}, []*space{first})
-	if err != nil {
+	p := s.newPull(l, file)
+	if err := p.keep(first); err != nil {
+		p.close()
 		return nil, err
 	}
 	p.order = slices.Compact(order)
@@ -77,18 +74,18 @@ func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 	return p, nil
 }
 
-// newPull takes the spaces.
-func (s *Service) newPull(l label, spaces []*space) (p *Pull, err error) {
-	p = &Pull{label: l, s: s, spaces: spaces}
+// newPull takes the file of the label.
+func (s *Service) newPull(l label, file *os.File) *Pull {
+	p := &Pull{label: l, s: s, labelFile: file}
 	p.ctx, p.end = context.WithCancelCause(s.ctx)
-	if p.safe, err = s.newSafe(l); err == nil {
-		if err = p.safe.hold(spaces); err == nil {
-			return p, nil
-		}
-		_ = s.keeper.Drop(p.safe.name)
-	}
-	p.close()
-	return nil, err
+	return p
+}
+
+// keep takes a space, even if it fails to have that kept over the death of this daemon.
+func (p *Pull) keep(s *space) (err error) {
+	p.spaces = append(p.spaces, s)
+	s.box, err = p.s.shelf.Put(p.labelFile, s.file)
+	return err
 }
 
 func (p *Pull) start() {
@@ -119,12 +116,11 @@ func (p *Pull) run() {
 		p.regret()
 	}
 	for range retry.Until(p.s.ctx, 10*time.Millisecond, time.Second) { // for those that were killed, or not found
-		if p.mu.Lock(); p.sweep() {
-			_ = p.s.keeper.Drop(p.safe.name) // else the next daemon finds it empty
-			p.mu.Unlock()
+		p.mu.Lock()
+		done := p.sweep()
+		if p.mu.Unlock(); done {
 			break
 		}
-		p.mu.Unlock()
 	}
 	p.close()
 	p.s.mu.Lock()
@@ -132,7 +128,7 @@ func (p *Pull) run() {
 	delete(p.s.pulls, p)
 }
 
-// close leaves what there still is to the safe.
+// close leaves what there still is on the shelf.
 func (p *Pull) close() {
 	p.end(nil)
 	p.mu.Lock()
@@ -143,9 +139,7 @@ func (p *Pull) close() {
 	p.mu.Unlock()
 	p.closers.Wait()
 	p.readers.Wait()
-	if p.safe != nil {
-		p.safe.close()
-	}
+	_ = p.labelFile.Close()
 }
 
 // abandon kills who lacks pages, and reports whether anybody did.
@@ -185,35 +179,33 @@ func (p *Pull) read(s *space) {
 			}
 			return
 		}
-		if m.Event == sys.EventFork { // it runs by now
-			if err := p.safe.add([]int{int(int32(m.Args[0]))}); err != nil {
-				p.end(err)
-			}
+		if m.Event != sys.EventFork {
+			s.note(m)
+			continue
 		}
-		if child := s.note(m); child != nil {
-			p.spaces = append(p.spaces, child)
-			p.listen(child)
-			p.sweep()
+		child := newSpace(os.NewFile(uintptr(uint32(m.Args[0])), "userfaultfd"))
+		if err := p.keep(child); err != nil { // first of all: it runs by now
+			p.end(err)
 		}
+		child.inherit(s)
+		p.listen(child)
+		p.sweep()
 	}
 }
 
 // sweep drops the spaces that need nothing more, and reports whether all are.
 func (p *Pull) sweep() bool {
-	before := len(p.spaces)
 	p.spaces = slices.DeleteFunc(p.spaces, func(s *space) bool {
 		err := s.uffd.State() // a fork that is not told yet may lack more
 		done := errors.Is(err, unix.ESRCH) || err == nil && len(s.lacks) == 0 && !s.unknown
+		if done && s.box != nil {
+			s.box.Drop()
+		}
 		if done {
 			p.drop(s)
 		}
 		return done
 	})
-	if len(p.spaces) < before || p.safe.messages > 1+before/maxRights {
-		if err := p.safe.hold(p.spaces); err != nil {
-			p.end(err)
-		}
-	}
 	return len(p.spaces) == 0
 }
 

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
 )
 
 // Config is what a Service works with.
@@ -20,7 +22,8 @@ type Config struct {
 // Service is the loans and the pulls of a node.
 type Service struct {
 	c      Config
-	keeper Keeper
+	shelf  *keeper.Shelf
+	serves func() error // sys.ServesFaults
 	ctx    context.Context
 	cancel context.CancelFunc
 	tasks  sync.WaitGroup
@@ -30,9 +33,9 @@ type Service struct {
 	pulls map[*Pull]bool
 }
 
-// New makes one, which must be closed. Recover comes before the first Pull.
+// New makes one, which must be closed. It cannot pull before Recover.
 func New(c Config) *Service {
-	s := &Service{c: c, loans: map[Token]*Loan{}, pulls: map[*Pull]bool{}}
+	s := &Service{c: c, serves: sync.OnceValue(sys.ServesFaults), loans: map[Token]*Loan{}, pulls: map[*Pull]bool{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -59,6 +62,9 @@ func (s *Service) NodeDown(node id.Node) {
 		}
 	}
 }
+
+// CanPull reports whether it can: not in a user namespace.
+func (s *Service) CanPull() bool { return s.shelf != nil && s.serves() == nil }
 
 // Pulling reports whether a process of this node may lack pages.
 func (s *Service) Pulling() bool {

@@ -9,13 +9,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/keeper"
 	"ssi/internal/sys"
 )
 
 // space is the memory of a process that lacks pages. Its methods fail as those of its userfaultfd.
 type space struct {
 	uffd    sys.Userfault
-	file    *os.File // the same
+	file    *os.File    // the same
+	box     *keeper.Box // the same once more
 	lacks   pages
 	unknown bool // what it lacks is not known
 	windows []window
@@ -45,20 +47,23 @@ func (w window) part(start, end uint64) (window, bool) {
 	return w, start < end
 }
 
-func newSpace(fd int) *space {
-	return &space{uffd: sys.Userfault(fd), file: os.NewFile(uintptr(fd), "userfaultfd"), lacks: pages{},
-		waiting: map[uint64]bool{}}
+func newSpace(file *os.File) *space {
+	s := &space{file: file, lacks: pages{}, waiting: map[uint64]bool{}}
+	_ = sys.Control(file, func(fd int) error { s.uffd = sys.Userfault(fd); return nil }) // it is open
+	return s
 }
 
-// note takes a message. The result is the space of a new child, or nil.
-func (s *space) note(m sys.UserfaultMessage) *space {
+// inherit makes it that of a new child.
+func (s *space) inherit(parent *space) {
+	s.lacks, s.unknown = maps.Clone(parent.lacks), parent.unknown
+	s.windows, s.moves = slices.Clone(parent.windows), parent.moves
+}
+
+// note takes any other message.
+func (s *space) note(m sys.UserfaultMessage) {
 	switch a := m.Args; m.Event {
 	case sys.EventFault:
 		s.waiting[a[1]-a[1]%pageSize] = true
-	case sys.EventFork:
-		child := newSpace(int(int32(a[0])))
-		child.lacks, child.windows, child.moves = maps.Clone(s.lacks), slices.Clone(s.windows), s.moves
-		return child
 	case sys.EventRemove:
 		for _, w := range s.windows {
 			if w, is := w.part(a[0], a[1]); is {
@@ -77,7 +82,6 @@ func (s *space) note(m sys.UserfaultMessage) *space {
 		}
 		s.windows = append(s.windows, window{a[0], a[0] + a[2], vacated, min(eldest, s.moves)})
 	}
-	return nil
 }
 
 // eldest is the least move of the windows between two addresses.

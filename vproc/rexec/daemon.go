@@ -38,11 +38,10 @@ type Guests interface {
 // DaemonConfig is what a Daemon works with.
 type DaemonConfig struct {
 	Node   id.Node
-	Spawn  Spawner        // for users of this node
-	Guests Guests         // for those of others
-	Places Places         // nil: every command gets a PID of this node
-	RunDir string         // default /run/ssi; attached commands are noted in RunDir/rexec
-	Keeper *keeper.Client // nil: it is not going to Serve
+	Spawn  Spawner // for users of this node
+	Guests Guests  // for those of others
+	Places Places  // nil: every command gets a PID of this node
+	RunDir string  // default /run/ssi; attached commands are noted in RunDir/rexec
 	Log    *slog.Logger
 }
 
@@ -115,8 +114,7 @@ func (d *Daemon) Close() {
 
 // Serve serves the connections of the node role until ctx or process 1 ends. Process 1
 // keeps the socket, so that they wait while this role starts anew.
-func (d *Daemon) Serve(ctx context.Context) error {
-	keep := d.c.Keeper
+func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	path := filepath.Join(d.c.RunDir, socketName)
 	l, err := keep.Listen("rexecd", "unix", path)
 	if err != nil {
@@ -125,6 +123,9 @@ func (d *Daemon) Serve(ctx context.Context) error {
 	if err := os.Chmod(path, 0o600); err != nil {
 		_ = l.Close()
 		return err
+	}
+	if err := d.pages.Recover(keep); err != nil {
+		d.log.Warn("pages that are pulled would not be guarded after a crash of this daemon", "op", "migrate", "err", err)
 	}
 	if d.shelf, err = keep.OpenShelf("callers", d.inherit); d.shelf == nil {
 		return errors.Join(err, l.Close())

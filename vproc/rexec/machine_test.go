@@ -167,10 +167,9 @@ func rexecdMain(log *slog.Logger) int {
 	client := spawn.NewClient(filepath.Join(dir, keeper.SpawnSocket))
 	d, err := rexec.NewDaemon(rexec.DaemonConfig{
 		Node: id.Node(self), Spawn: client, Guests: spawn.NewGuests(client, os.Getenv(keeper.CgroupEnv)), RunDir: dir, Log: log,
-		Keeper: keep,
 	})
 	if err == nil {
-		err = d.Serve(context.Background())
+		err = d.Serve(context.Background(), keep)
 	}
 	log.Error("rexecd", "err", err)
 	return 1

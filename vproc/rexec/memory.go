@@ -180,7 +180,7 @@ func (p *pages) awaitPull(ctx context.Context, pid id.PID) {
 }
 
 // CanPull is that of image.Puller.
-func (a *arrival) CanPull() bool { return a.s.pages.able() == nil }
+func (a *arrival) CanPull() bool { return a.s.pages.CanPull() }
 
 // Pull is that of image.Puller.
 func (a *arrival) Pull(uffd int, areas, pages []uint64) (err error) {

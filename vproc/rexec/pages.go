@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"ssi/internal/id"
-	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/postcopy"
 )
@@ -20,7 +19,6 @@ const Pages = "rexec.pages"
 type pages struct {
 	*postcopy.Service
 	rates rates
-	able  func() error // whether it can pull
 	log   *slog.Logger
 	tasks *sync.WaitGroup
 	tell  func(note []byte)
@@ -30,15 +28,9 @@ type pages struct {
 }
 
 func newPages(d *Daemon) *pages {
-	p := &pages{rates: rates{to: map[id.Node]float64{}}, able: sync.OnceValue(sys.ServesFaults), log: d.log,
+	p := &pages{rates: rates{to: map[id.Node]float64{}}, log: d.log,
 		tasks: &d.tasks, tell: d.tell, streams: map[id.Node]chan net.Conn{}}
 	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: d.log})
-	if d.c.Keeper == nil {
-		return p
-	}
-	if err := p.Recover(d.c.Keeper); err != nil {
-		d.log.Error("processes that an earlier daemon has not given all their memory", "op", "migrate", "err", err)
-	}
 	return p
 }
 
