@@ -95,3 +95,39 @@ status 0
 		})
 	}
 }
+
+// tours are the ways of a process that checks itself: it stays, moves once, and goes round the nodes.
+func tours() []string { return []string{"", "2", "2 3 2 1 3 1"} }
+
+// TestCarriedFiles: pidfds, and descriptors that are on their way through sockets.
+func TestCarriedFiles(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 3, "carried.py")
+	for _, tour := range tours() {
+		c.stock(nil, talk+`other=$(onnode 3 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!')
+run /usr/bin/python3 /srv/carried.py $other; ask; migrate -n 2 $P >/dev/null; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; end`,
+			"^(ok\n)+status 42\n$")
+	}
+	c.stock(nil, talk+`run /usr/bin/python3 /srv/carried.py; pid=$P; ask
+for i in 1 2; do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; run ssi restart img; ask; done; end`, "^(ok\n){3}status 42\n$")
+	// A child that has gone ahead is there itself.
+	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import os, signal
+child = os.pidfd_open(os.fork() or (os.closerange(0, 3), signal.pause())); print(input()); input()
+signal.pidfd_send_signal(child, 15); print(os.waitid(os.P_PIDFD, child, os.WEXITED).si_status)'; ask a
+migrate 2 $(pgrep -P $P) >/dev/null; migrate 2 $P >/dev/null; ask; end`,
+		"^a\n15\nstatus 0\n$")
+}
+
+// TestSharedOffsets: each byte of a file goes to one of the processes that read it, wherever they are.
+func TestSharedOffsets(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 3)
+	for _, tour := range tours() {
+		c.stock(nil, talk+`seq -w 99 >/srv/lines; printf %0200d 0 >both; exec 5</srv/lines 6<>both
+run sh -c 'exec /usr/bin/python3 -uc "import os
+for _ in open(7): os.write(6, b\"b\"); print(os.read(0, 3).decode().strip())" 7<&0 <&5'
+turn() { ask; read -r line <&5; echo $line; printf a >&6; }
+{ turn; for n in `+tour+`; do migrate $n $P >/dev/null; turn; done; cat <&5; } >got; end; cmp got /srv/lines; tr -d 0 <both`,
+			fmt.Sprintf("^status 0\n(ba){%d}$", 1+len(strings.Fields(tour))))
+	}
+}

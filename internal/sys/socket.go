@@ -1,8 +1,6 @@
 package sys
 
 import (
-	"cmp"
-	"errors"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -27,26 +25,4 @@ func Disconnect(fd int) error {
 		return e
 	}
 	return nil
-}
-
-// PeekSocket is what a socket of unix(7) has received, and stays there: pieces of a stream, or messages.
-func PeekSocket(fd int) (pieces [][]byte, err error) {
-	was, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF)
-	if err = cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, 0)); err != nil {
-		return nil, err
-	}
-	defer func() { err = cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, was)) }()
-	ended := Events(fd, unix.POLLRDHUP)&unix.POLLRDHUP != 0
-	for b, piece := make([]byte, 1<<16), []byte(nil); ; {
-		n, _, flags, _, err := unix.Recvmsg(fd, b, nil, unix.MSG_PEEK|unix.MSG_DONTWAIT)
-		switch {
-		case errors.Is(err, unix.EAGAIN), err == nil && n == 0 && ended:
-			return pieces, nil
-		case err != nil:
-			return nil, err
-		}
-		if piece = append(piece, b[:n]...); flags&unix.MSG_TRUNC == 0 {
-			pieces, piece = append(pieces, piece), nil
-		}
-	}
 }

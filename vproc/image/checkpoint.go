@@ -45,6 +45,7 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 			return err
 		}
 		s, err := Take(p, own.Filters, Leaving{})
+		defer s.Close()
 		if err == nil {
 			err = save(s)
 		}

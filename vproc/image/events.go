@@ -12,6 +12,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
 // anonymous recognises a kind that has no inode of its own.
@@ -57,7 +58,7 @@ func describeTimerfd(s *Snapshot, f *openFile) error {
 		before := number(f.info, "ticks", 10)
 		err := unix.TimerfdGettime(f.own, &setting)
 		if err == nil {
-			f.info, err = proc.File(s.p.PID, fmt.Sprint("fdinfo/", f.fd))
+			f.info, err = proc.File(f.pid, fmt.Sprint("fdinfo/", f.fd))
 		}
 		if err != nil {
 			return err
@@ -85,6 +86,9 @@ func finishTimerfd(r *Restorer, f *File, b *inject.Batch) error {
 // Values of an epoll are descriptor, events and data of each file that it watches.
 
 func describeEpoll(s *Snapshot, f *openFile) error {
+	if f.Passed {
+		return fmt.Errorf("what it watches is not known; %w", socket.ErrBusy)
+	}
 	for line := range strings.Lines(string(f.info)) {
 		var fd, events, data uint64
 		if _, err := fmt.Sscanf(line, "tfd: %d events: %x data: %x", &fd, &events, &data); err != nil {

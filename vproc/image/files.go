@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
@@ -21,9 +20,9 @@ import (
 
 // openFiles is what a Snapshot knows of them.
 type openFiles struct {
-	open        []*openFile
-	others      *others
-	unixSockets map[uint64]*netlink.UnixDiagInfoResp // of this machine, by their inodes; nil: not asked for yet
+	open   []*openFile
+	others *others
+	held   []int // descriptors of this process for those that are on their way
 }
 
 // reopened is what a Restorer has made of them.
@@ -37,12 +36,19 @@ func newReopened() reopened { return reopened{pairs: map[uint64][2]int{}, steere
 // openFile is a File while it is described.
 type openFile struct {
 	*File
-	fd   int    // the lowest of its descriptors
-	own  int    // one of this process
-	link string // what /proc calls it
-	info []byte // proc_pid_fdinfo(5)
-	stat unix.Stat_t
-	stay bool // it may be a stream
+	holder        // the lowest of its descriptors; if it is Passed, one of this process
+	own    int    // one of this process
+	link   string // what /proc calls it
+	info   []byte // proc_pid_fdinfo(5)
+	stat   unix.Stat_t
+	stay   bool // it may be a stream
+}
+
+func (f *openFile) String() string {
+	if f.Passed {
+		return fmt.Sprintf("a descriptor on its way through a socket (%s)", f.link)
+	}
+	return fmt.Sprintf("descriptor %d (%s)", f.fd, f.link)
 }
 
 func (f *File) first() int { return int(slices.Min(slices.Collect(maps.Keys(f.Descriptors)))) }
@@ -53,10 +59,15 @@ func (s *Snapshot) takeFiles() (err error) {
 	if s.open, err = s.descriptions(); err != nil {
 		return err
 	}
-	s.others.find()
+	if slices.ContainsFunc(s.open, (*openFile).shareable) {
+		s.others.find()
+	}
+	if err := s.findPassed(); err != nil {
+		return err
+	}
 	for _, f := range s.open {
 		if err := s.takeFile(f); err != nil {
-			return fmt.Errorf("descriptor %d (%s): %w", f.fd, f.link, err)
+			return fmt.Errorf("%s: %w", f, err)
 		}
 		s.Files = append(s.Files, f.File)
 	}
@@ -78,27 +89,41 @@ func (s *Snapshot) descriptions() ([]*openFile, error) {
 	slices.Sort(fds)
 	var files []*openFile // in the order of kcmp(2)
 	for _, fd := range fds {
-		info, err := s.file("fdinfo/" + strconv.Itoa(fd))
-		f := &openFile{fd: fd, info: []byte("\n" + info)}
-		flags := uint32(number(f.info, "flags", 8))
+		f, err := lookAt(holder{s.p.PID, fd})
 		i, known := slices.BinarySearchFunc(files, fd, func(f *openFile, fd int) int {
 			order, failed := sys.Compare(s.p.PID, s.p.PID, sys.KcmpFile, f.fd, fd)
 			err = cmp.Or(err, failed)
 			return order
 		})
-		if err == nil && !known {
-			f.File = &File{Descriptors: map[int32]bool{}, Flags: flags &^ unix.O_CLOEXEC,
-				Offset: int64(number(f.info, "pos", 10))}
-			f.link, err = os.Readlink(s.path("fd/" + strconv.Itoa(fd)))
-			files = slices.Insert(files, i, f)
-		}
 		if err != nil {
 			return nil, fmt.Errorf("descriptor %d: %w", fd, err)
 		}
-		files[i].Descriptors[int32(fd)] = flags&unix.O_CLOEXEC != 0
+		if !known {
+			files = slices.Insert(files, i, f)
+		}
+		maps.Copy(files[i].Descriptors, f.Descriptors)
 	}
 	slices.SortFunc(files, func(a, b *openFile) int { return a.fd - b.fd })
 	return files, nil
+}
+
+// lookAt is what /proc tells of a descriptor.
+func lookAt(h holder) (*openFile, error) {
+	info, err := proc.File(h.pid, "fdinfo/"+strconv.Itoa(h.fd))
+	link, failed := os.Readlink(h.path())
+	f := &openFile{holder: h, link: link, info: append([]byte("\n"), info...)}
+	flags := uint32(number(f.info, "flags", 8))
+	f.File = &File{Descriptors: map[int32]bool{int32(h.fd): flags&unix.O_CLOEXEC != 0}, Flags: flags &^ unix.O_CLOEXEC,
+		Offset: int64(number(f.info, "pos", 10))}
+	return f, cmp.Or(err, failed)
+}
+
+// copyOf is a new descriptor of this process for a file.
+func (s *Snapshot) copyOf(f *openFile) (int, error) {
+	if f.Passed {
+		return unix.FcntlInt(uintptr(f.fd), unix.F_DUPFD_CLOEXEC, 0)
+	}
+	return s.p.File(f.fd)
 }
 
 func (s *Snapshot) takeFile(f *openFile) (err error) {
@@ -108,7 +133,7 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 	if served.Is(f.link) {
 		return s.takeServed(f)
 	}
-	if f.own, err = s.p.File(f.fd); err != nil {
+	if f.own, err = s.copyOf(f); err != nil {
 		return err
 	}
 	defer func() { _ = unix.Close(f.own) }() // which has NFS write what waits
@@ -216,8 +241,16 @@ func (r *Restorer) finishFiles() error {
 				return fmt.Errorf("descriptor %d (%s): %w", f.first(), f.Kind, err)
 			}
 		}
+	}
+	if err := r.fillSockets(); err != nil {
+		return err
+	}
+	for _, f := range slices.Backward(r.Files) { // those that were Passed first: close(2) ends locks
 		for _, l := range f.Locks {
 			l.takeAgain(&b, f.first())
+		}
+		if f.Passed {
+			b.Call("close", unix.SYS_CLOSE, f.first())
 		}
 	}
 	b.Call(fmt.Sprintf("enter its working directory %s", r.Directory), unix.SYS_CHDIR, string(r.Directory))

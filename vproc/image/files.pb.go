@@ -188,6 +188,8 @@ type File struct {
 	Stream        uint32                 `protobuf:"varint,10,opt,name=stream,proto3" json:"stream,omitempty"` // it may be replaced by standard input (1), output (2) or error (3) of the new process
 	Pieces        [][]byte               `protobuf:"bytes,11,rep,name=pieces,proto3" json:"pieces,omitempty"`
 	Options       []*socket.Option       `protobuf:"bytes,12,rep,name=options,proto3" json:"options,omitempty"`
+	Parcels       []*Parcel              `protobuf:"bytes,13,rep,name=parcels,proto3" json:"parcels,omitempty"`
+	Passed        bool                   `protobuf:"varint,14,opt,name=passed,proto3" json:"passed,omitempty"` // it is only on its way through a socket: its descriptor is closed when it has been sent again
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -306,6 +308,73 @@ func (x *File) GetOptions() []*socket.Option {
 	return nil
 }
 
+func (x *File) GetParcels() []*Parcel {
+	if x != nil {
+		return x.Parcels
+	}
+	return nil
+}
+
+func (x *File) GetPassed() bool {
+	if x != nil {
+		return x.Passed
+	}
+	return false
+}
+
+// Parcel is the files that come with one of the pieces in a socket.
+type Parcel struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Piece         uint32                 `protobuf:"varint,1,opt,name=piece,proto3" json:"piece,omitempty"` // from 0
+	Descriptors   []int32                `protobuf:"varint,2,rep,packed,name=descriptors,proto3" json:"descriptors,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Parcel) Reset() {
+	*x = Parcel{}
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Parcel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Parcel) ProtoMessage() {}
+
+func (x *Parcel) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_image_files_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Parcel.ProtoReflect.Descriptor instead.
+func (*Parcel) Descriptor() ([]byte, []int) {
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Parcel) GetPiece() uint32 {
+	if x != nil {
+		return x.Piece
+	}
+	return 0
+}
+
+func (x *Parcel) GetDescriptors() []int32 {
+	if x != nil {
+		return x.Descriptors
+	}
+	return nil
+}
+
 type Lock struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Kind          string                 `protobuf:"bytes,1,opt,name=kind,proto3" json:"kind,omitempty"` // POSIX, OFDLCK or FLOCK
@@ -318,7 +387,7 @@ type Lock struct {
 
 func (x *Lock) Reset() {
 	*x = Lock{}
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -330,7 +399,7 @@ func (x *Lock) String() string {
 func (*Lock) ProtoMessage() {}
 
 func (x *Lock) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_image_files_proto_msgTypes[2]
+	mi := &file_vproc_image_files_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -343,7 +412,7 @@ func (x *Lock) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Lock.ProtoReflect.Descriptor instead.
 func (*Lock) Descriptor() ([]byte, []int) {
-	return file_vproc_image_files_proto_rawDescGZIP(), []int{2}
+	return file_vproc_image_files_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Lock) GetKind() string {
@@ -394,7 +463,7 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\x06mapped\x18\v \x01(\bR\x06mapped\x12\x1a\n" +
 	"\bunlinked\x18\f \x01(\bR\bunlinked\x12\x14\n" +
 	"\x05seals\x18\r \x01(\rR\x05seals\x12\x18\n" +
-	"\awatched\x18\x0e \x01(\bR\awatched\"\xa7\x03\n" +
+	"\awatched\x18\x0e \x01(\bR\awatched\"\xec\x03\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
@@ -408,10 +477,15 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\x06stream\x18\n" +
 	" \x01(\rR\x06stream\x12\x16\n" +
 	"\x06pieces\x18\v \x03(\fR\x06pieces\x12,\n" +
-	"\aoptions\x18\f \x03(\v2\x12.ssi.socket.OptionR\aoptions\x1a>\n" +
+	"\aoptions\x18\f \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12+\n" +
+	"\aparcels\x18\r \x03(\v2\x11.ssi.image.ParcelR\aparcels\x12\x16\n" +
+	"\x06passed\x18\x0e \x01(\bR\x06passed\x1a>\n" +
 	"\x10DescriptorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"^\n" +
+	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"@\n" +
+	"\x06Parcel\x12\x14\n" +
+	"\x05piece\x18\x01 \x01(\rR\x05piece\x12 \n" +
+	"\vdescriptors\x18\x02 \x03(\x05R\vdescriptors\"^\n" +
 	"\x04Lock\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05write\x18\x02 \x01(\bR\x05write\x12\x14\n" +
@@ -430,23 +504,25 @@ func file_vproc_image_files_proto_rawDescGZIP() []byte {
 	return file_vproc_image_files_proto_rawDescData
 }
 
-var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_vproc_image_files_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_vproc_image_files_proto_goTypes = []any{
 	(*Inode)(nil),         // 0: ssi.image.Inode
 	(*File)(nil),          // 1: ssi.image.File
-	(*Lock)(nil),          // 2: ssi.image.Lock
-	nil,                   // 3: ssi.image.File.DescriptorsEntry
-	(*socket.Option)(nil), // 4: ssi.socket.Option
+	(*Parcel)(nil),        // 2: ssi.image.Parcel
+	(*Lock)(nil),          // 3: ssi.image.Lock
+	nil,                   // 4: ssi.image.File.DescriptorsEntry
+	(*socket.Option)(nil), // 5: ssi.socket.Option
 }
 var file_vproc_image_files_proto_depIdxs = []int32{
-	3, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
-	2, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
-	4, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	4, // 0: ssi.image.File.descriptors:type_name -> ssi.image.File.DescriptorsEntry
+	3, // 1: ssi.image.File.locks:type_name -> ssi.image.Lock
+	5, // 2: ssi.image.File.options:type_name -> ssi.socket.Option
+	2, // 3: ssi.image.File.parcels:type_name -> ssi.image.Parcel
+	4, // [4:4] is the sub-list for method output_type
+	4, // [4:4] is the sub-list for method input_type
+	4, // [4:4] is the sub-list for extension type_name
+	4, // [4:4] is the sub-list for extension extendee
+	0, // [0:4] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_files_proto_init() }
@@ -460,7 +536,7 @@ func file_vproc_image_files_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_files_proto_rawDesc), len(file_vproc_image_files_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

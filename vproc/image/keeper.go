@@ -9,7 +9,7 @@ import (
 
 // Keeper keeps files of a process alive that have to do with others on the node that it leaves: see steer.Departure.
 type Keeper interface {
-	// Take describes a descriptor; alone says that no other process has this end of it.
+	// Take describes a descriptor of this process; alone says that no other process has this end of it.
 	Take(fd int, alone bool) ([]byte, error)
 	// TakeFile describes one of a regular file; stream says that others write at its offset.
 	TakeFile(fd int, stream bool) ([]byte, error)
@@ -26,7 +26,7 @@ func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
 		return why
 	}
 	f.Kind, f.Stream = kindSteered, 0
-	f.Data, err = s.keeper.Take(f.fd, alone)
+	f.Data, err = s.keeper.Take(f.own, alone)
 	return err
 }
 
@@ -42,6 +42,9 @@ func (s *Snapshot) sharer(f *openFile) int {
 
 // reopenSteered makes these files while the process can still stay where it is.
 func (r *Restorer) reopenSteered() error {
+	if err := r.checkPidfds(); err != nil {
+		return err
+	}
 	for _, f := range r.Files {
 		if f.Kind != kindSteered && f.Kind != kindServed || r.Provisional {
 			continue

@@ -4,7 +4,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -32,8 +31,9 @@ func kinds() []kind {
 		{"timerfd", 2, anonymous("timerfd"), describeTimerfd, reopenTimerfd, finishTimerfd},
 		{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
 		{"inotify", 0, isInotify, describeInotify, reopenInotify, nil},
+		{kindPidfd, 2, isPidfd, describePidfd, reopenPidfd, finishPidfd},
 		{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
-		{"socket", 6, isSocket, describeSocket, reopenSocket, nil},
+		{kindSocket, 6, isSocket, describeSocket, reopenSocket, nil},
 		{"device", 1, isDevice, describeDevice, reopenDevice, nil},
 		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, nil},
 		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
@@ -42,6 +42,7 @@ func kinds() []kind {
 		{KindStream, 0, nil, nil, reopenStream, nil},
 		{kindSteered, 0, nil, nil, steeredOf, nil},
 		{kindServed, 0, nil, nil, servedOf, finishServed},
+		{kindCarrier, 6, nil, nil, reopenSocket, nil},
 		{kindPackets, 2, nil, nil, reopenPipe, nil},
 	}
 }
@@ -123,15 +124,15 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 	output := f.fd > 0 && f.asStream(errors.ErrUnsupported) == nil
 	if pid := s.others.sharer(f); pid != 0 && output {
 		return nil
-	} else if pid != 0 && (f.mode() != unix.O_WRONLY || f.Flags&unix.O_APPEND == 0) {
+	} else if pid != 0 && f.Flags&unix.O_PATH == 0 && (f.mode() != unix.O_WRONLY || f.Flags&unix.O_APPEND == 0) {
 		why := fmt.Errorf("it has one offset with process %d", pid)
-		if f.mode() != unix.O_WRONLY { // who reads may rely on lseek(2)
+		if f.stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 			return why
 		}
 		return s.serve(f, true, why)
 	}
 	f.Kind = "file"
-	if f.Inode, err = s.takeInode(s.path("fd/"+strconv.Itoa(f.fd)), f.mode() != unix.O_RDONLY); err != nil {
+	if f.Inode, err = s.takeInode(f.path(), f.mode() != unix.O_RDONLY); err != nil {
 		return err
 	}
 	if in := s.Inodes[f.Inode-1]; in.Unlinked {

@@ -5,6 +5,7 @@ import (
 	"os"
 	"slices"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -21,6 +22,20 @@ type others struct {
 
 // holder is a descriptor of a process.
 type holder struct{ pid, fd int }
+
+func (h holder) path() string { return pathOf(h.pid, "fd/"+strconv.Itoa(h.fd)) }
+
+// same reports whether two are of one open file description.
+func (h holder) same(o holder) bool {
+	order, err := sys.Compare(h.pid, o.pid, sys.KcmpFile, h.fd, o.fd)
+	return err == nil && order == 0
+}
+
+// shareable reports whether it may matter that others have a file, too.
+func (f *openFile) shareable() bool {
+	return !isOfKernel(f) && !strings.HasPrefix(f.link, "/dev/pts/") &&
+		!slices.Contains([]string{"/dev/null", "/dev/zero", "/dev/urandom", "/dev/tty"}, f.link)
+}
 
 // may reports whether it has an access mode, or both.
 func (h holder) may(mode int) bool {
@@ -41,20 +56,27 @@ func (o *others) pids() []int {
 // find looks at their descriptors. This process is one of them, so it must not hold any for the snapshot meanwhile.
 func (o *others) find() {
 	o.files = map[string][]holder{}
+	var link [unix.PathMax]byte
 	for _, pid := range o.pids() {
-		fds, _ := proc.Numbers(pathOf(pid, "fd")) // it has ended
-		for _, fd := range fds {
-			if link, err := os.Readlink(pathOf(pid, "fd/"+strconv.Itoa(fd))); err == nil {
-				o.files[link] = append(o.files[link], holder{pid, fd})
+		dir, err := os.Open(pathOf(pid, "fd"))
+		if err != nil { // it has ended
+			continue
+		}
+		names, _ := dir.Readdirnames(-1)
+		for _, name := range names {
+			if n, err := unix.Readlinkat(int(dir.Fd()), name, link[:]); err == nil {
+				fd, _ := strconv.Atoi(name) // the kernel has written it
+				o.files[string(link[:n])] = append(o.files[string(link[:n])], holder{pid, fd})
 			}
 		}
+		_ = dir.Close()
 	}
 }
 
 // sharer is a process that has the same open file description, or 0.
 func (o *others) sharer(f *openFile) int {
 	for _, h := range o.files[f.link] {
-		if order, err := sys.Compare(o.but, h.pid, sys.KcmpFile, f.fd, h.fd); err == nil && order == 0 {
+		if f.same(h) {
 			return h.pid
 		}
 	}
@@ -63,6 +85,9 @@ func (o *others) sharer(f *openFile) int {
 
 // unused fails if one of them has an unlinked inode open or mapped.
 func (o *others) unused(in *Inode) error {
+	if o.files == nil {
+		o.find()
+	}
 	if o.mapped == nil {
 		o.mapped = map[string]int{}
 		for _, pid := range o.pids() {
@@ -75,8 +100,7 @@ func (o *others) unused(in *Inode) error {
 	by := o.mapped[fmt.Sprintf("%02x:%02x %d", unix.Major(in.Device), unix.Minor(in.Device), in.Number)]
 	for _, h := range o.files[string(in.Path)] {
 		var st unix.Stat_t
-		if unix.Stat(pathOf(h.pid, "fd/"+strconv.Itoa(h.fd)), &st) == nil && st.Dev == in.Device &&
-			st.Ino == in.Number {
+		if unix.Stat(h.path(), &st) == nil && st.Dev == in.Device && st.Ino == in.Number {
 			by = h.pid
 		}
 	}

@@ -25,7 +25,7 @@ func (s *Snapshot) Serve(inodes []uint32) error {
 	for _, f := range s.open {
 		if f.Stream == 0 && f.Inode != 0 && slices.Contains(inodes, f.Inode) {
 			if err := s.serve(f, false, errors.New("the other node does not have it")); err != nil {
-				return fmt.Errorf("descriptor %d (%s): %w", f.fd, f.link, err)
+				return fmt.Errorf("%s: %w", f, err)
 			}
 		}
 	}
@@ -34,7 +34,7 @@ func (s *Snapshot) Serve(inodes []uint32) error {
 
 // serve describes a file by the Keeper; without one, why is the error.
 func (s *Snapshot) serve(f *openFile, stream bool, why error) (err error) {
-	if s.keeper == nil || f.Flags&(unix.O_PATH|unix.O_DIRECT) != 0 {
+	if s.keeper == nil || f.Passed || f.Flags&(unix.O_PATH|unix.O_DIRECT) != 0 {
 		return why
 	}
 	f.Kind, f.Inode, f.Stream = kindServed, 0, 0

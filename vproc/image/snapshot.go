@@ -62,7 +62,7 @@ type Leaving struct {
 	Precopy *Precopy // may be nil
 }
 
-// Take describes a process; filters is as for Unfit.
+// Take describes a process; filters is as for Unfit. The caller must close the result.
 func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{},
 		openFiles: openFiles{others: &others{but: p.PID}}, streams: l.Streams, keeper: l.Keeper, precopy: l.Precopy}
@@ -77,6 +77,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals, p.Tidy,
 	} {
 		if err := step(); err != nil {
+			s.Close()
 			return nil, err
 		}
 	}

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
@@ -18,7 +17,7 @@ func isSocket(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFSOC
 // A socket is one of unix(7) without a name whose peer, if it has one, is the process's, too. Values are its inode,
 // its type, the inode of its peer or one of the following, how it is shut down, and user and group of that peer;
 // Pieces is what it has received.
-const unconnected, peerClosed = 0, 1
+const kindSocket, unconnected, peerClosed = "socket", 0, 1
 
 func describeSocket(s *Snapshot, f *openFile) error {
 	name, err := unix.Getsockname(f.own)
@@ -36,8 +35,6 @@ func describeSocket(s *Snapshot, f *openFile) error {
 		return cmp.Or(err, failed)
 	case named && (alone != nil || kind == unix.SOCK_DGRAM):
 		return fmt.Errorf("others find it as %s, on this node only", own.Name)
-	case number(f.info, "scm_fds", 10) != 0:
-		return fmt.Errorf("descriptors are on their way through it; %w", socket.ErrBusy)
 	}
 	peer, shut := uint64(unconnected), uint64(0)
 	if alone == nil {
@@ -51,12 +48,22 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	if err := sharedWith(s.sharer(f)); err != nil || peer == unconnected {
 		return err
 	}
-	f.Pieces, err = sys.PeekSocket(f.own)
+	if f.carries() { // findPassed has looked
+		f.Kind = kindCarrier
+		return nil
+	}
+	messages, err := socket.Peek(f.own)
+	for _, m := range messages {
+		f.Pieces = append(f.Pieces, m.Data)
+	}
 	return err
 }
 
 // leaveSocket is for a connected one of unix(7) that cannot be taken whole, for a reason.
 func (s *Snapshot) leaveSocket(f *openFile, why error) error {
+	if f.carries() {
+		return fmt.Errorf("descriptors are on their way through it, and %w; %w", why, socket.ErrBusy)
+	}
 	sharer := s.sharer(f)
 	if unread, _ := unix.IoctlGetInt(f.own, unix.SIOCINQ); sharer != 0 &&
 		(unread > 0 || sys.Events(f.own, unix.POLLRDHUP) == 0) { // a relay would read what is for that
@@ -65,30 +72,21 @@ func (s *Snapshot) leaveSocket(f *openFile, why error) error {
 	return s.leave(f, sharer == 0, why)
 }
 
-// peerOf fails unless the peer of a socket goes with the process: sock_diag(7).
+// peerOf fails unless the peer of a socket goes with the process.
 func (s *Snapshot) peerOf(f *openFile) (peer, shut uint64, err error) {
-	if s.unixSockets == nil {
-		all, err := netlink.UnixSocketDiagInfo()
-		if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
-			return 0, 0, fmt.Errorf("its peer is not known: %w", err)
-		}
-		s.unixSockets = map[uint64]*netlink.UnixDiagInfoResp{}
-		for _, u := range all {
-			s.unixSockets[uint64(u.DiagMsg.INode)] = u
-		}
+	d, err := socket.Diagnose(f.own)
+	if err != nil {
+		return 0, 0, fmt.Errorf("its peer is not known: %w", err)
 	}
-	u := s.unixSockets[f.stat.Ino]
-	if u == nil || u.Peer == nil || u.Shutdown == nil {
-		return 0, 0, errors.New("its peer is not known")
+	if d.Peer == 0 && sys.Events(f.own, 0)&unix.POLLHUP != 0 {
+		return peerClosed, uint64(d.Shutdown), nil
 	}
-	if *u.Peer == 0 && sys.Events(f.own, 0)&unix.POLLHUP != 0 {
-		return peerClosed, uint64(*u.Shutdown), nil
-	}
-	i := slices.IndexFunc(s.open, func(o *openFile) bool { return o.link == fmt.Sprintf("socket:[%d]", *u.Peer) })
+	link := fmt.Sprintf("socket:[%d]", d.Peer)
+	i := slices.IndexFunc(s.open, func(o *openFile) bool { return o.link == link })
 	if i < 0 || s.sharer(f) != 0 || s.sharer(s.open[i]) != 0 {
 		return 0, 0, errors.New("another process has its peer")
 	}
-	return uint64(*u.Peer), uint64(*u.Shutdown), nil
+	return d.Peer, uint64(d.Shutdown), nil
 }
 
 func reopenSocket(r *Restorer, f *File) (int, error) {
@@ -107,29 +105,27 @@ func reopenSocket(r *Restorer, f *File) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	r.pairs[peer], r.opened = [2]int{ends[1], ends[0]}, append(r.opened, ends[:]...)
-	files := []*File{f}
-	if i := slices.IndexFunc(r.Files, func(o *File) bool {
-		return o.Kind == f.Kind && len(o.Values) == len(f.Values) && o.Values[0] == peer
-	}); i >= 0 {
-		files = append(files, r.Files[i])
-	}
-	for i, f := range files {
-		err = cmp.Or(err, sendAll(ends[1-i], f.Pieces))
-	}
-	for i, f := range files {
-		if err = cmp.Or(err, socket.SetOptions(ends[i], f.Options)); f.Values[3] != 0 {
-			err = cmp.Or(err, unix.Shutdown(ends[i], int(f.Values[3])-1)) // RCV_SHUTDOWN is SHUT_RD + 1, and so on
-		}
-	}
-	return ends[0], err
+	r.pairs[inode], r.opened = ends, append(r.opened, ends[:]...)
+	r.pairs[peer] = [2]int{ends[1], ends[0]}
+	return ends[0], nil
 }
 
-func sendAll(fd int, pieces [][]byte) error {
-	const room = 1 << 29
-	err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room)
-	for _, piece := range pieces {
-		err = cmp.Or(err, unix.Sendto(fd, piece, unix.MSG_DONTWAIT, nil))
+// fillSockets gives the connected ones what they had received, and then what would be in the way of that.
+func (r *Restorer) fillSockets() (err error) {
+	connected := slices.DeleteFunc(slices.Clone(r.Files), func(f *File) bool {
+		return f.Kind != kindSocket && f.Kind != kindCarrier || f.Values[2] == unconnected
+	})
+	for _, f := range connected {
+		err = cmp.Or(err, r.sendAll(r.pairs[f.Values[0]][1], f))
 	}
-	return err
+	for _, f := range connected {
+		fd := r.pairs[f.Values[0]][0]
+		if err = cmp.Or(err, socket.SetOptions(fd, f.Options)); f.Values[3] != 0 {
+			err = cmp.Or(err, unix.Shutdown(fd, int(f.Values[3])-1)) // RCV_SHUTDOWN is SHUT_RD + 1, and so on
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("fill its sockets: %w", err)
+	}
+	return nil
 }

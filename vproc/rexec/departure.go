@@ -54,6 +54,7 @@ type departure struct {
 	told    func()           // for inject.Seize
 	left    func(id.PID)     // is told that a process has left its home
 	files   *steer.Departure // is told of the commit by who makes that
+	taken   *image.Snapshot
 	stream  lively
 	answers frameReader
 	began   time.Time
@@ -142,6 +143,7 @@ func (m *departure) frozen(ctx context.Context, move func(*inject.Process) (left
 		return err
 	}
 	left, err := move(p)
+	m.taken.Close()
 	if left {
 		return nil
 	}
@@ -160,7 +162,7 @@ func (m *departure) describe(p *inject.Process, streams *image.Streams) (*image.
 	if err != nil {
 		return nil, err
 	}
-	if m.Call != nil {
+	if m.taken = s; m.Call != nil {
 		s.Return(m.Call.Thread, m.Call.Result)
 	}
 	s.Ancestors, s.DryRun = ancestorsOf(int32(m.PID)), m.DryRun

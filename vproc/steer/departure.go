@@ -58,7 +58,7 @@ func (d *Departure) Quiet(ctx context.Context, fds []int) {
 		if err != nil {
 			continue
 		}
-		if listens, _ := unix.GetsockoptInt(own, unix.SOL_SOCKET, unix.SO_ACCEPTCONN); listens != 0 {
+		if socket.Listens(own) {
 			_, _ = d.hold(own)
 		}
 		_ = unix.Close(own)
@@ -88,16 +88,9 @@ func (g *guest) space() *netns {
 	return g.netns
 }
 
-// Take describes a descriptor of a process that stands still, for Arrival.Reopen: a socket of IP that no other process
-// has, or a pipe or a socket of unix(7) whose other end stays. alone says that no other process has this end.
-func (d *Departure) Take(fd int, alone bool) ([]byte, error) {
-	own, err := unix.PidfdGetfd(d.pidfd, fd, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer func() { _ = unix.Close(own) }()
-	return d.take(own, alone, nil)
-}
+// Take describes a copy of a descriptor of a process that stands still, for Arrival.Reopen: a socket of IP that no
+// other process has, or a pipe or a socket of unix(7) whose other end stays. alone says that no other has this end.
+func (d *Departure) Take(fd int, alone bool) ([]byte, error) { return d.take(fd, alone, nil) }
 
 // take describes a descriptor of this process.
 func (d *Departure) take(own int, alone bool, file *Served) ([]byte, error) {
@@ -174,7 +167,7 @@ func dup(fd int) (int, error) { return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_C
 
 // divert finds out whose a socket is, and gives it a route or a mark.
 func (s *Steering) divert(l *leaving) error {
-	cookie, err := cookieOf(l.fd)
+	cookie, err := socket.Namespace(l.fd)
 	if err != nil {
 		return err
 	}
@@ -193,7 +186,7 @@ func (s *Steering) divert(l *leaving) error {
 	if err := s.openCapture(); err != nil {
 		return err
 	}
-	if ours, err := cookieOf(s.raw.four); err != nil || ours != cookie {
+	if ours, err := socket.Namespace(s.raw.four); err != nil || ours != cookie {
 		return cmp.Or(err, errors.New("it is of another network namespace"))
 	}
 	return s.park(l.flow, l.State)

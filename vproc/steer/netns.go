@@ -82,7 +82,7 @@ func (n *netns) open() (err error) {
 	}
 	n.tap = os.NewFile(uintptr(fd), "tap")
 	const markAt = 1<<32 - 0x1000 + 20 // SKF_AD_OFF + SKF_AD_MARK
-	n.cookie, err = cookieOf(fd)
+	n.cookie, err = socket.Namespace(fd)
 	return cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_VNET_HDR, 1),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, maxQueued),
@@ -106,11 +106,6 @@ func readTap(fd int, buffer []byte) (packet, error) {
 		p.finish()
 	}
 	return p, nil
-}
-
-// cookieOf names the network namespace of a socket.
-func cookieOf(fd int) (uint64, error) {
-	return unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_NETNS_COOKIE)
 }
 
 func setRoutes() error {

@@ -119,7 +119,11 @@ func (r *relay) describe(fd int, sub *Substitute) (err error) {
 	var unread [][]byte
 	switch {
 	case sub.Type != 0:
-		unread, err = sys.PeekSocket(fd)
+		var messages []socket.Message
+		messages, err = socket.Peek(fd)
+		for _, m := range messages {
+			unread = append(unread, m.Data)
+		}
 		sub.Writes = !r.out.ended
 	case sub.Reads:
 		unread, err = sys.PeekPipe(fd)

@@ -1,0 +1,139 @@
+package image
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/call"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+// Values of a pidfd are a PID, and what its process is to the one that has it.
+const (
+	kindPidfd = "pidfd"
+
+	pidfdOfEnded = 0
+	pidfdOfOwn   = 1 // the process itself, a thread of it, or a child that has ended and was not waited for
+	pidfdOfChild = 2
+	pidfdOfOther = 3
+
+	pidfdThread = unix.O_EXCL // PIDFD_THREAD
+	// farPidfds is where package remote has the FIFOs that stand for pidfds of processes on other nodes.
+	farPidfds = keeper.RunDir + "/remote/pidfds/"
+)
+
+func isPidfd(f *openFile) bool {
+	return proc.Field(f.info, "Pid") != nil && !strings.HasPrefix(f.link, "/") ||
+		isPipe(f) && strings.HasPrefix(f.link, farPidfds)
+}
+
+// process is the PID that a pidfd means, or 0 if that has ended.
+func (f *openFile) process() (pid int, err error) {
+	if sys.Events(f.own, unix.POLLIN) != 0 && isPipe(f) {
+		return 0, nil
+	}
+	name, far := strings.CutPrefix(f.link, farPidfds)
+	if !far {
+		if pid, err = strconv.Atoi(string(proc.Field(f.info, "Pid"))); err == nil && pid == 0 {
+			err = errors.New("its process is out of sight")
+		}
+		return max(pid, 0), err
+	}
+	var state byte
+	var user, thread uint32
+	if _, err := fmt.Sscanf(name, "%c%x.%x.%x", &state, &user, &pid, &thread); err != nil {
+		return 0, fmt.Errorf("its name: %w", err)
+	}
+	if f.Flags &= unix.O_NONBLOCK; thread != 0 {
+		f.Flags |= pidfdThread
+	}
+	return pid, nil
+}
+
+func describePidfd(s *Snapshot, f *openFile) error {
+	pid, err := f.process()
+	if err != nil {
+		return err
+	}
+	f.Locks = nil // by which package remote knows that somebody has it
+	of, child := uint64(pidfdOfOther), slices.IndexFunc(s.Children, func(c *Child) bool { return int(c.Pid) == pid })
+	switch {
+	case s.p.Thread(pid) != nil, child >= 0 && s.Children[child].Status != nil:
+		of = pidfdOfOwn
+	case child >= 0 && !isPipe(f):
+		of = pidfdOfChild
+	case pid == 0, sys.Events(f.own, unix.POLLIN) != 0:
+		of = pidfdOfEnded
+	case s.keeper == nil:
+		return fmt.Errorf("a pidfd of another process, %d, cannot be saved", pid)
+	case id.PID(pid).Home() == 0:
+		return fmt.Errorf("it is a pidfd of process %d, which only this node knows", pid)
+	case !isPipe(f) && !f.caught():
+		return fmt.Errorf("it is a pidfd of process %d, which no signal by it would reach from another node", pid)
+	}
+	f.Values = []uint64{uint64(pid), of}
+	return nil
+}
+
+// caught reports whether the gate hears of signals by all descriptors of a file.
+func (f *File) caught() bool {
+	return f.first() >= call.FirstFile && slices.Max(slices.Collect(maps.Keys(f.Descriptors))) < call.EndFile
+}
+
+// checkPidfds fails if a signal by one would reach the mirror of a child, and not the child.
+func (r *Restorer) checkPidfds() error {
+	for _, f := range r.Files {
+		if f.Kind != kindPidfd || len(f.Values) < 2 || f.Values[1] != pidfdOfChild {
+			continue
+		}
+		if exe, _ := os.Readlink(pathOf(int(f.Values[0]), "exe")); strings.HasPrefix(exe, "/memfd:"+proc.StandIn+" ") {
+			return fmt.Errorf("descriptor %d is a pidfd of its child %d, which no signal by it would reach from here",
+				f.first(), f.Values[0])
+		}
+	}
+	return nil
+}
+
+// reopenPidfd makes one of a thread that has ended. It stays unless finishPidfd finds the process.
+func reopenPidfd(r *Restorer, _ *File) (fd int, err error) {
+	if err := sys.OnThread(func() error {
+		fd, err = r.keep(unix.PidfdOpen(unix.Gettid(), pidfdThread))
+		return err
+	}); err != nil {
+		return -1, err
+	}
+	for ended := []unix.PollFd{{Fd: int32(fd)}}; ; { // POLLHUP
+		if _, err := unix.Poll(ended, int(stopTime.Milliseconds())); !errors.Is(err, unix.EINTR) {
+			return fd, err
+		}
+	}
+}
+
+// finishPidfd has the process open it. For others than its own it asks the gate, which knows where they live.
+func finishPidfd(r *Restorer, f *File, _ *inject.Batch) error {
+	open := r.p.Main().Call
+	switch f.Values[1] {
+	case pidfdOfEnded:
+		return nil
+	case pidfdOfOther:
+		open = r.p.Main().Filtered
+	}
+	fd, err := open("pidfd_open", unix.SYS_PIDFD_OPEN, f.Values[0], f.Flags&(unix.O_NONBLOCK|pidfdThread))
+	if errors.Is(err, unix.ESRCH) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return r.settle(f, fd)
+}

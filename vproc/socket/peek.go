@@ -1,0 +1,113 @@
+package socket
+
+import (
+	"cmp"
+	"errors"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// Message is one that a socket of unix(7) has received, or a piece of a stream.
+type Message struct {
+	Data  []byte
+	Files []int  // descriptors that come with its first byte
+	From  string // the name of its sender, as in package unix
+}
+
+// maxFiles is how many descriptors come with one: SCM_MAX_FD.
+const maxFiles = 253
+
+// Peek is what a socket of unix(7) has received, and stays there. The caller closes the Files, also after an error.
+func Peek(fd int) (all []Message, err error) {
+	was, err1 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF)
+	kind, err2 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	unread, err3 := unix.IoctlGetInt(fd, unix.SIOCINQ)
+	if err := cmp.Or(err1, err2, err3); err != nil {
+		return nil, err
+	}
+	defer func() { err = cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, was)) }()
+	ended := sys.Events(fd, unix.POLLRDHUP)&unix.POLLRDHUP != 0
+	for at, room := 0, make([]byte, unread+1); ; {
+		m, size, err := peekAt(fd, at, room)
+		switch {
+		case errors.Is(err, unix.EAGAIN), err == nil && size == 0 && ended && len(m.Files) == 0:
+			return all, nil
+		case err != nil:
+			return append(all, m), err
+		case size > len(room):
+			CloseAll(m.Files)
+			room = make([]byte, size)
+			continue
+		}
+		m.Data = slices.Clone(m.Data)
+		if kind == unix.SOCK_STREAM && len(m.Files) > 0 { // the kernel has joined it to the bytes before it
+			if plain, err := lastAt(fd, at, room[:size]); err != nil {
+				return append(all, m), err
+			} else if plain > 0 {
+				all, m.Data = append(all, Message{Data: m.Data[:plain]}), m.Data[plain:]
+			}
+		}
+		all, at = append(all, m), at+size
+	}
+}
+
+// peekAt looks at what comes after so many bytes, of which it returns the whole size, too.
+func peekAt(fd, at int, room []byte) (m Message, size int, err error) {
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, at); err != nil {
+		return m, 0, err
+	}
+	oob := make([]byte, 2*unix.CmsgSpace(4*maxFiles))
+	size, n, flags, from, err := unix.Recvmsg(fd, room, oob,
+		unix.MSG_PEEK|unix.MSG_DONTWAIT|unix.MSG_TRUNC|unix.MSG_CMSG_CLOEXEC)
+	if err != nil {
+		return m, 0, err
+	}
+	m.Data, m.From = room[:min(size, len(room))], NameOf(from)
+	if m.Files, err = sys.Rights(oob[:n]); flags&unix.MSG_CTRUNC != 0 {
+		err = unix.EMFILE
+	}
+	return m, size, err
+}
+
+// lastAt is where the last of the pieces begins that the kernel has in a part of a stream. That one cannot be copied
+// if its last byte cannot, and those before it count: unix_stream_read_generic in net/unix/af_unix.c.
+func lastAt(fd, at int, room []byte) (int, error) {
+	fault, err := unix.Mmap(-1, 0, 1, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = unix.Munmap(fault) }()
+	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, at); err != nil {
+		return 0, err
+	}
+	n, _, _, _, err := unix.RecvmsgBuffers(fd, [][]byte{room[1:], fault}, nil, unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	if errors.Is(err, unix.EFAULT) {
+		return 0, nil
+	}
+	return n, err
+}
+
+// Fill sends messages to the peer of a socket, however many they are.
+func Fill(fd int, all []Message) error {
+	const room = 1 << 29
+	err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room)
+	for _, m := range all {
+		var oob []byte
+		if len(m.Files) > 0 {
+			oob = unix.UnixRights(m.Files...)
+		}
+		_, failed := unix.SendmsgN(fd, m.Data, oob, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		err = cmp.Or(err, failed)
+	}
+	return err
+}
+
+// CloseAll closes descriptors.
+func CloseAll(fds []int) {
+	for _, fd := range fds {
+		_ = unix.Close(fd)
+	}
+}
