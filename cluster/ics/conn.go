@@ -167,8 +167,7 @@ func (c *conn) read(b []byte) (int, error) {
 	}
 	c.rmu.Lock()
 	defer c.rmu.Unlock()
-	defer c.sock.rest()
-	return c.Conn.Read(b)
+	return c.sock.readPaced(c.Conn, b)
 }
 
 func (c *conn) write(b []byte) (int, error) {

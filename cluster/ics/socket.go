@@ -14,6 +14,9 @@ import (
 // of records, which would make half a file look whole.
 var errCut = fmt.Errorf("ended without notice: %w", io.ErrUnexpectedEOF)
 
+// errLater says that nothing more has been read. crypto/tls goes on after an error that is temporary.
+var errLater = &net.OpError{Op: "read", Err: syscall.EAGAIN}
+
 // bulkChunk is how much of a bulk stream is encrypted, written or read in one
 // turn: large enough that system calls cost little, short enough (some 50 µs)
 // that nobody waits long for a turn.
@@ -43,6 +46,7 @@ type socket struct {
 
 	in, inBuf []byte // read and not yet taken by TLS; its storage
 	holding   bool   // the reader has a turn, while TLS decrypts
+	topUp     bool   // the reader has something, and takes only what is here
 }
 
 // pace makes it the socket of a bulk stream. Before first use after the hello.
@@ -64,7 +68,9 @@ func (s *socket) Read(b []byte) (int, error) {
 		return n, err
 	}
 	s.rest()
-	if len(s.in) == 0 {
+	if len(s.in) == 0 && s.topUp {
+		return 0, errLater
+	} else if len(s.in) == 0 {
 		if err := s.fill(); err != nil {
 			return 0, err
 		}
@@ -74,6 +80,22 @@ func (s *socket) Read(b []byte) (int, error) {
 	n := copy(b, s.in)
 	s.in = s.in[n:]
 	return n, nil
+}
+
+// readPaced reads from the TLS connection above s. That gives one record at a time, and who passes each on by itself
+// wakes the next process for 16 KiB.
+func (s *socket) readPaced(tls io.Reader, b []byte) (done int, err error) {
+	defer s.rest()
+	defer func() { s.topUp = false }()
+	for more := true; more && err == nil; more = done > 0 && done < len(b) {
+		var n int
+		n, err = tls.Read(b[done:])
+		done, s.topUp = done+n, true
+	}
+	if errors.Is(err, errLater) {
+		err = nil
+	}
+	return done, err
 }
 
 // rest gives the reader's turn back.
