@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 	"ssi/vproc/served"
@@ -20,6 +21,8 @@ const (
 	pageSize = 4096
 	// layoutWords is how many addresses struct prctl_mm_map has.
 	layoutWords = 11
+	// If no more than one of dense pages of an area is missing, it is not worth a walk to find out which.
+	dense = 16
 )
 
 // areaFlags says what becomes of the VmFlags of proc_pid_smaps(5). Those that are not here follow from others.
@@ -55,18 +58,19 @@ type area struct {
 	*Area
 	file    string // device and inode
 	name    string
-	written bool // it has pages of its own
-	keyed   bool // by pkey_mprotect(2)
+	written uint64 // bytes of the pages of its own
+	keyed   bool   // by pkey_mprotect(2)
 }
 
 // areasOf reads maps or smaps of a process.
 func areasOf(pid int, name string) (all []area, err error) {
-	text, err := os.ReadFile(pathOf(pid, name))
+	text, err := proc.File(pid, name)
 	for line := range strings.Lines(string(text)) {
 		key, rest, _ := strings.Cut(line, " ")
 		switch key {
 		case "Anonymous:", "Swap:":
-			all[len(all)-1].written = all[len(all)-1].written || !strings.HasSuffix(rest, " 0 kB\n")
+			kB, _ := strconv.ParseUint(strings.Trim(rest, " kB\n"), 10, 64) // the kernel has written it
+			all[len(all)-1].written += kB << 10
 		case "ProtectionKey:":
 			all[len(all)-1].keyed = !strings.HasSuffix(rest, " 0\n")
 		case "VmFlags:":
@@ -137,7 +141,11 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 			return s.others.unused(in)
 		}
 	}
-	if !a.written && !a.has("gu") && !a.Staged || a.has("ms") || a.has("dp") {
+	if a.written == 0 && !a.has("gu") && !a.Staged || a.has("ms") || a.has("dp") {
+		return nil
+	}
+	if !a.Staged && a.plain() && a.size()-a.written <= a.size()/dense { // what it has not reads as zeros
+		s.pages, s.Size = append(s.pages, sys.PageRegion{Start: a.Start, End: a.End}), s.Size+int64(a.size())
 		return nil
 	}
 	regions, err := sys.OwnPages(pagemap, a.Start, a.End)
@@ -169,7 +177,7 @@ func (s *Snapshot) takeLayout() error {
 		s.Layout = append(s.Layout, v)
 	}
 	s.Layout = slices.Insert(s.Layout, 5, uint64(brk))
-	s.Auxv, err = os.ReadFile(s.path("auxv"))
+	s.Auxv, err = proc.File(s.p.PID, "auxv")
 	return err
 }
 

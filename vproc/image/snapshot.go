@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
 	"slices"
 	"strconv"
 
@@ -159,7 +158,7 @@ func (s *Snapshot) Stack() uint64 { return s.p.Main().Registers.SP }
 func (s *Snapshot) path(name string) string { return pathOf(s.p.PID, name) }
 
 func (s *Snapshot) file(name string) (string, error) {
-	b, err := os.ReadFile(s.path(name))
+	b, err := proc.File(s.p.PID, name)
 	return string(b), err
 }
 

@@ -14,7 +14,7 @@
 // that holds the memory. Serve runs on that of its caller. Locks: Pull.mu guards a pull and its spaces, and is held from
 // the reading of an event until it is noted. Service.mu is a leaf.
 //
-// Limits: patience without a page; maxAsked requests under way. The kernel does not order the events of threads: see
+// Limits: Patience without a page; maxAsked requests under way. The kernel does not order the events of threads: see
 // window. MADV_WIPEONFORK and guards that are new are not told at all. A core dump, and who reads proc_pid_mem(5), do
 // not wait for a page. The file of a child is in nobody's keeping between two system calls of this daemon.
 //

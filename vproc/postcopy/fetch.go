@@ -25,7 +25,7 @@ const (
 	// Pages that nobody has touched are asked for when no thread has waited for calmTime, by so many requests at a time
 	// that one of a thread is behind them for queueTime.
 	calmTime, queueTime   = 500 * time.Microsecond, 2 * time.Millisecond
-	leastAhead, mostAhead = 2, maxAsked / 2
+	leastAhead, mostAhead = 4, maxAsked / 2
 	// paceTime is how often a pull that is calm looks whether it can go on.
 	paceTime = time.Millisecond
 )
@@ -37,6 +37,8 @@ type fetch struct {
 	conn     net.Conn      // nil: there is none
 	next     int           // of order
 	asked    []request     // in turn
+	unsent   []byte        // the last of them
+	idle     chan struct{} // of capacity 1: there are none
 	ahead    int           // how many of them may be for nobody
 	quickest time.Duration // of the answers
 	waited   time.Time
@@ -56,8 +58,8 @@ func (p *Pull) fetchAll() {
 		if err == nil {
 			err = p.fetchBy(conn)
 		}
-		if time.Since(p.answered) > patience {
-			p.end(fmt.Errorf("no page has come from node %d for %v: %w", p.From, patience, err))
+		if time.Since(p.answered) > Patience {
+			p.end(fmt.Errorf("no page has come from node %d for %v: %w", p.From, Patience, err))
 		}
 	}
 }
@@ -87,9 +89,7 @@ func (p *Pull) fetchBy(conn net.Conn) error {
 	}
 	p.connect(conn)
 	pacer.Go(func() {
-		for retry.Pause(ctx, paceTime) == nil {
-			p.pace()
-		}
+		p.pace(ctx)
 		p.connect(nil)
 		_ = conn.Close()
 	})
@@ -121,12 +121,20 @@ func (p *Pull) connect(conn net.Conn) {
 	p.serve()
 }
 
-func (p *Pull) pace() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if len(p.asked) == 0 {
+// pace goes on when no answer is to come that would.
+func (p *Pull) pace(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+		case <-p.idle:
+		}
+		if retry.Pause(ctx, paceTime) != nil {
+			return
+		}
+		p.mu.Lock()
 		p.sweep()
 		p.serve()
+		p.mu.Unlock()
 	}
 }
 
@@ -157,7 +165,7 @@ func (p *Pull) take(answer chunk, data []byte) error {
 		switch err := s.fill(asked, answer, data); {
 		case errors.Is(err, unix.ESRCH):
 			clear(s.lacks)
-		case errors.Is(err, unix.EAGAIN) && time.Since(began) < patience:
+		case errors.Is(err, unix.EAGAIN) && time.Since(began) < Patience:
 			p.read(s)
 			p.serve()
 			p.mu.Unlock()
@@ -192,16 +200,28 @@ func (p *Pull) serve() {
 	p.ask()
 }
 
-// ask asks for what nobody waits for, and tells the origin when that was all.
+// ask sends the requests, with some for what nobody waits for, and tells the origin when that was all.
 func (p *Pull) ask() {
 	if p.conn == nil {
 		return
 	}
-	for ; p.runs && p.next < len(p.order) && len(p.asked) < p.ahead && time.Since(p.waited) > calmTime; p.next++ {
-		p.request(p.unasked(chunk{p.order[p.next], 1<<64 - 1}))
+	if p.runs && len(p.asked) <= p.ahead/2 && time.Since(p.waited) > calmTime { // many at once wake fewer processes
+		for ; p.next < len(p.order) && len(p.asked) < p.ahead; p.next++ {
+			p.request(p.unasked(chunk{p.order[p.next], 1<<64 - 1}))
+		}
 	}
 	if len(p.asked) == 0 && (len(p.spaces) == 0 || p.next == len(p.order) && p.sweep()) {
 		p.send(chunk{})
+	}
+	if len(p.unsent) > 0 {
+		_, _ = p.conn.Write(p.unsent) // else no answer comes
+		p.unsent = p.unsent[:0]
+	}
+	if len(p.asked) == 0 {
+		select {
+		case p.idle <- struct{}{}:
+		default:
+		}
 	}
 }
 
@@ -229,5 +249,5 @@ func (p *Pull) send(c chunk) {
 	if p.asked = append(p.asked, request{c, time.Now()}); len(p.asked) == 1 {
 		_ = p.conn.SetReadDeadline(p.deadline())
 	}
-	_, _ = p.conn.Write(wire.Append(nil, c)) // else no answer comes
+	p.unsent = wire.Append(p.unsent, c)
 }

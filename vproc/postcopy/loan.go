@@ -58,8 +58,8 @@ func (l *Loan) Wait() error {
 		select {
 		case <-l.ctx.Done():
 		case <-l.heard:
-		case <-time.After(patience + silentTime):
-			l.end(fmt.Errorf("node %d has not asked for %v", l.to, patience))
+		case <-time.After(Patience + silentTime):
+			l.end(fmt.Errorf("node %d has not asked for %v", l.to, Patience))
 		}
 	}
 	if err := context.Cause(l.ctx); !errors.Is(err, errReturned) {

@@ -29,7 +29,7 @@ func servedAreas(pid int) (areas [][2]uint64) {
 	return areas
 }
 
-// Await waits until a process has all its pages, for a minute at most. Any process of root may.
+// Await waits until a process has all its pages, for Patience at most. Any process of root may.
 func Await(ctx context.Context, pid int) {
 	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
 	if slices.ContainsFunc(fds, func(fd int) bool {         // it serves itself
@@ -38,7 +38,7 @@ func Await(ctx context.Context, pid int) {
 	}) {
 		return
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, Patience)
 	defer cancel()
 	for range retry.Until(ctx, 2*time.Millisecond, 200*time.Millisecond) {
 		if len(servedAreas(pid)) == 0 {

@@ -76,7 +76,7 @@ func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 
 // newPull takes the file of the label.
 func (s *Service) newPull(l label, file *os.File) *Pull {
-	p := &Pull{label: l, s: s, labelFile: file}
+	p := &Pull{label: l, s: s, labelFile: file, fetch: fetch{idle: make(chan struct{}, 1)}}
 	p.ctx, p.end = context.WithCancelCause(s.ctx)
 	return p
 }

@@ -20,8 +20,8 @@ const (
 	chunkSize, nearby = 64 * pageSize, 16
 	chunkHead         = 16 // bytes of a chunk on the wire
 	gone              = 1
-	// patience is for how long a pull goes on without getting anywhere.
-	patience = time.Minute
+	// Patience is for how long a pull goes on without getting anywhere.
+	Patience = time.Minute
 	// silentTime is how long an answer may take before the connection is made again.
 	silentTime = 5 * time.Second
 )

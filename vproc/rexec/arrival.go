@@ -37,7 +37,8 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	var j journey
 	var req *request
-	err := binary.Read(lively{conn}, binary.BigEndian, &j)
+	_ = conn.SetReadDeadline(time.Now().Add(postcopy.Patience + silentTime)) // see awaitPull
+	err := binary.Read(conn, binary.BigEndian, &j)
 	if err == nil {
 		req, _, err = readOpening(lively{conn})
 	}

@@ -173,10 +173,13 @@ func (d *Daemon) serve(conn net.Conn) {
 	case forShrinking:
 		d.shrink(conn)
 	case forGuests:
+		widen(conn)
 		d.steering.ServeGuests(node, conn)
 	case forOwner:
+		widen(conn)
 		d.steering.ServeOwner(node, conn)
 	case forLoan:
+		widen(conn)
 		d.pages.Serve(node, conn)
 	case forPull:
 		d.pages.dialed(node, conn)

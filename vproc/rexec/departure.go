@@ -62,6 +62,7 @@ type departure struct {
 }
 
 func (m *departure) over(conn net.Conn) {
+	widen(conn)
 	m.stream = lively{conn}
 	m.answers.r = m.stream
 }

@@ -2,15 +2,19 @@ package rexec
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"net"
 	"sync"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/surrogate"
 )
@@ -97,13 +101,42 @@ func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
 func splice(daemon, far net.Conn) {
 	var g sync.WaitGroup
 	defer g.Wait()
+	widen(daemon)
 	g.Go(func() {
-		_, _ = io.Copy(daemon, far)
+		pump(daemon, far)
 		closeWrite(daemon)
 	})
-	_, _ = io.Copy(far, daemon)
+	pump(far, daemon)
 	closeWrite(far)
 	_ = far.SetReadDeadline(time.Now().Add(failTime))
+}
+
+// pump is io.Copy with room that grows when it is used. What costs most is to wake the processes on both sides.
+func pump(to, from net.Conn) {
+	const least, most = 32 << 10, 512 << 10
+	for room := make([]byte, least); ; {
+		n, err := from.Read(room)
+		if n > 0 {
+			_, failed := to.Write(room[:n])
+			err = cmp.Or(err, failed)
+		}
+		if err != nil {
+			return
+		}
+		if n == len(room) && n < most {
+			room = make([]byte, 4*n)
+		}
+	}
+}
+
+// widen lets a connection between the two roles hold so much that who writes seldom waits.
+func widen(conn net.Conn) {
+	const room = 1 << 20
+	if c, is := conn.(*net.UnixConn); is {
+		_ = sys.Control(c, func(fd int) error { // else it is slower
+			return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room)
+		})
+	}
 }
 
 func closeWrite(conn net.Conn) {
