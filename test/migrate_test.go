@@ -105,7 +105,7 @@ func (c *cluster) movedJob() {
 func (c *cluster) refusals(dir string) {
 	for has, why := range map[string]string{
 		`s = socket.socket(socket.AF_NETLINK, 2)`:                                                   `descriptor 3 \(socket:.*\): of sockets only those of TCP`,
-		`s = socket.socket(1); s.bind("\0me")`:                                                      `others find it as @me`,
+		`s = socket.socket(1); s.bind("\0me")`:                                                      `it has the name @me, and neither`,
 		`s = socket.socket(); s.bind(("", 0))`:                                                      `it has a port and no connection`,
 		`s = socket.socket(); s.listen(); c = socket.socket(); c.connect(s.getsockname())`:          `connections wait to be accepted`,
 		`s = socket.socket(); s.listen(); twin()`:                                                   `descriptor 3 \(socket:.*\): process \d+ has it, too`,

@@ -131,3 +131,58 @@ turn() { ask; read -r line <&5; echo $line; printf a >&6; }
 			fmt.Sprintf("^status 0\n(ba){%d}$", 1+len(strings.Fields(tour))))
 	}
 }
+
+// TestNamedSockets: clients find a server by its names of unix(7), wherever it goes; so do those that were waiting.
+func TestNamedSockets(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 3, "named.py")
+	for _, tour := range tours() {
+		c.stock(nil, talk+`rm -rf n; run /usr/bin/python3 /srv/named.py serve; read -r _ <&4
+mkfifo $D/5 $D/6; /usr/bin/python3 /srv/named.py ask <$D/5 >$D/6 3>&- & C=$!; exec 5>$D/5 6<$D/6; read -r _ <&6
+both() { ask; echo >&5; read -r line <&6; echo $line; }; migrate -n 2 $P >/dev/null
+for n in `+tour+`; do migrate $n $P >/dev/null; both; done; migrate -n 3 $P >/dev/null; both; exec 5>&-; wait $C; echo $?; end
+while grep -q '@packets\|datagrams' /proc/net/unix; do sleep 0.01; done`, "^(ok\n)+42\nstatus 42\n$")
+	}
+}
+
+// TestRelayedPipes: small writes stay whole among those of a process that stays, and packets stay packets.
+func TestRelayedPipes(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 3, "pipes.py")
+	for _, tour := range tours() {
+		c.stock(nil, talk+`run /usr/bin/python3 /srv/pipes.py; ask; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; end`,
+			"^(ok\n)+whole\nstatus 42\n$")
+	}
+}
+
+// TestRelayLosses: relays, served files and listeners outlive the node daemons and the network. When their owner dies
+// they fail, and do not hang.
+func TestRelayLosses(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
+	c.bring("echo.py", "losses.py")
+	c.stock(nil, `onnode 3 sh <<'EOF'
+cd /tmp; mkfifo 5 6; { setsid -f /usr/bin/python3 /srv/echo.py >echo
+until [ -s echo ]; do sleep 0.01; done; setsid -f sh -c 'exec cat <5 >6'; setsid -f sh -c 'exec /usr/bin/python3 /srv/losses.py 5>5 6<6'
+} </dev/null >/dev/null 2>&1; until [ -s pid ]; do sleep 0.01; done; migrate 2 $(cat pid)
+EOF`, "has moved")
+	said := ""
+	use := func(want string, meanwhile func()) {
+		t.Helper()
+		c.do(2, "sh", "-c", "touch /tmp/go; while [ -e /tmp/go ]; do sleep 0.01; done")
+		meanwhile()
+		said += want + "\n"
+		c.says(2, "cat /tmp/said", "^"+said+"$")
+	}
+	connect := func() {
+		c.says(3, `/usr/bin/python3 -Sc "import _socket as s; c = s.socket(1); c.connect('/tmp/listener'); c.send(b'a'); print(c.recv(9))"`, "^b'a'\n$")
+	}
+	c.killRole(3, "node")
+	use("b'pipe', b'unix', b'x'", connect)
+	c.killRole(2, "node")
+	use("b'pipe', b'unix', b'xx'", connect)
+	testkit.Must(t, c.Cut(c.ctx(), 2, 3, false))
+	use("b'pipe', b'unix', b'xxx'", func() { testkit.Must(t, c.Heal(c.ctx(), 0, 0)); connect() })
+	testkit.Must(t, c.Crash(c.ctx(), 3))
+	use("(Broken pipe|b''), (Broken pipe|b''), Input/output error", func() {})
+}

@@ -22,6 +22,7 @@ type Conn struct {
 	ctx        context.Context // until the mount or device is gone
 	end        context.CancelFunc
 	interrupts interrupts
+	await      func() bool // of ServeUntil: waits for a request, and reports whether to go on
 
 	used chan struct{} // one for each buffer that is in use
 	mu   sync.Mutex
@@ -65,6 +66,26 @@ func (c *Conn) Serve(readers, held int, handle func(*Request)) error {
 		all = append(all, <-errs)
 	}
 	return errors.Join(append(all, c.f.Close())...)
+}
+
+// ServeUntil is Serve with one reader, which also returns when ctx ends. Unless others have the descriptor, all that
+// is asked of the file system fails from then on.
+func (c *Conn) ServeUntil(ctx context.Context, handle func(*Request)) error {
+	ended, stop, err := os.Pipe()
+	if err != nil {
+		return errors.Join(err, c.Close())
+	}
+	defer func() { _, _ = ended.Close(), stop.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = stop.Close() })()
+	c.await = func() bool {
+		files := []unix.PollFd{{Fd: int32(c.fd), Events: unix.POLLIN}, {Fd: int32(ended.Fd())}}
+		_, _ = unix.Poll(files, -1) // else it reads in vain
+		return ctx.Err() == nil
+	}
+	if err := unix.SetNonblock(c.fd, true); err != nil {
+		return errors.Join(err, c.Close())
+	}
+	return c.Serve(1, 1, handle)
 }
 
 func (c *Conn) read(handle func(*Request)) error {
@@ -144,6 +165,9 @@ func (c *Conn) forget(r *Request, b []byte) {
 // receive reads a message into buf.
 func (c *Conn) receive(buf []byte) ([]byte, error) {
 	for {
+		if c.await != nil && !c.await() {
+			return nil, unix.ENODEV
+		}
 		switch n, err := unix.Read(c.fd, buf); {
 		case err == unix.EINTR, err == unix.EAGAIN, err == unix.ENOENT:
 			// ENOENT: it was interrupted before it was read

@@ -45,3 +45,9 @@ func PeekPipe(fd int) (pieces [][]byte, err error) {
 	}
 	return pieces, nil
 }
+
+// Unread is how many bytes wait in a pipe or a socket; 0 if it does not tell.
+func Unread(fd int) int {
+	n, _ := unix.IoctlGetUint32(fd, unix.TIOCINQ)
+	return int(n)
+}

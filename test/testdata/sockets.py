@@ -67,7 +67,8 @@ stream, packets = unix("/tmp/stream", s.SOCK_STREAM), unix("/tmp/packets", s.SOC
 for c in far, near:
     c.setsockopt(s.SOL_SOCKET, s.SO_RCVBUF, 1 << 20)
 busy = [bulk(n, c.sendall, c.recv) for n, c in (("far", far), ("near", near), ("stream", stream))]
-busy.append(bulk("pipe", open(5, "wb", 0).write, open(6, "rb", 0).read))
+pipe = open(5, "wb")  # which writes the rest if a call returns early
+busy.append(bulk("pipe", lambda b: (pipe.write(b), pipe.flush()), open(6, "rb", 0).read))
 six.setsockopt(s.SOL_TCP, s.TCP_NODELAY, 1), six.setsockopt(s.SOL_SOCKET, s.SO_KEEPALIVE, 1), six.setsockopt(s.SOL_TCP, s.TCP_KEEPIDLE, 77)
 unread.send(b"unread"), theirs.send(b"shut"), ours.shutdown(s.SHUT_WR), packets.send(b"one"), packets.send(b"two")
 listener = s.create_server(("::", 4711), family=s.AF_INET6, dualstack_ipv6=True)
@@ -93,7 +94,7 @@ epoll.register(six, select.EPOLLIN)
 
 def facts():
     options = ((s.SOL_TCP, s.TCP_NODELAY), (s.SOL_TCP, s.TCP_KEEPIDLE), (s.SOL_SOCKET, s.SO_KEEPALIVE), (s.SOL_SOCKET, s.SO_REUSEADDR))
-    return ([(c.getsockname(), c.getpeername()) for c in (far, near, six, connected)],
+    return ([(c.getsockname(), c.getpeername()) for c in (far, near, six, connected, stream, packets)],
             [c.getsockname() for c in (listener, server, waiting, fresh)], [c.getsockopt(*o) for c in (six, listener) for o in options],
             [c.getsockopt(s.SOL_SOCKET, s.SO_PEERCRED, 12)[4:] for c in (stream, widow, pairs[0][0])],
             [fcntl.fcntl(c, fcntl.F_GETFL) & os.O_NONBLOCK for c in (far, listener, server, stream, 5, 6)])

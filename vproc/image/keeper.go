@@ -9,9 +9,13 @@ import (
 
 // Keeper keeps files of a process alive that have to do with others on the node that it leaves: see steer.Departure.
 type Keeper interface {
-	// Take describes a descriptor of this process; alone says that no other process has this end of it.
-	Take(fd int, alone bool) ([]byte, error)
-	// TakeFile describes one of a regular file; stream says that others write at its offset.
+	// Take describes a descriptor of this process; alone says that no other process has this end of it, and
+	// packets that it is a pipe with O_DIRECT.
+	Take(fd int, alone, packets bool) ([]byte, error)
+	// TakeNamed describes one of a socket of unix(7) that others find by its name.
+	TakeNamed(fd int) ([]byte, error)
+	// TakeFile describes a descriptor that the process has of a regular file;
+	// stream says that others have its offset.
 	TakeFile(fd int, stream bool) ([]byte, error)
 	// PID is that of the process that holds such files.
 	PID() int
@@ -26,7 +30,7 @@ func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
 		return why
 	}
 	f.Kind, f.Stream = kindSteered, 0
-	f.Data, err = s.keeper.Take(f.own, alone)
+	f.Data, err = s.keeper.Take(f.own, alone, isPipe(f) && s.packets(f))
 	return err
 }
 

@@ -37,11 +37,16 @@ func (f *openFile) shareable() bool {
 		!slices.Contains([]string{"/dev/null", "/dev/zero", "/dev/urandom", "/dev/tty"}, f.link)
 }
 
+// flags is those of open(2), unless it was closed.
+func (h holder) flags() (flags int, open bool) {
+	info, err := proc.File(h.pid, "fdinfo/"+strconv.Itoa(h.fd))
+	return int(number(info, "flags", 8)), err == nil
+}
+
 // may reports whether it has an access mode, or both.
 func (h holder) may(mode int) bool {
-	info, _ := proc.File(h.pid, "fdinfo/"+strconv.Itoa(h.fd))
-	has := int(number(info, "flags", 8)) & unix.O_ACCMODE
-	return info != nil && (has == mode || has == unix.O_RDWR)
+	flags, open := h.flags()
+	return open && (flags&unix.O_ACCMODE == mode || flags&unix.O_ACCMODE == unix.O_RDWR)
 }
 
 // pids is these processes.

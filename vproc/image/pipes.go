@@ -25,7 +25,7 @@ func describePipe(s *Snapshot, f *openFile) error {
 	case s.endUnseen(f):
 		return s.leavePipe(f, errors.New("its other end is out of sight"))
 	}
-	if slices.ContainsFunc(s.open, func(o *openFile) bool { return o.link == f.link && o.Flags&unix.O_DIRECT != 0 }) {
+	if s.packets(f) {
 		f.Kind = kindPackets
 	}
 	size, err := unix.FcntlInt(uintptr(f.own), unix.F_GETPIPE_SZ, 0)
@@ -41,9 +41,19 @@ func describePipe(s *Snapshot, f *openFile) error {
 	return err
 }
 
+// packets reports whether those are written to a pipe: by this end, or for it.
+func (s *Snapshot) packets(f *openFile) bool {
+	direct := func(o *openFile) bool { return o.link == f.link && o.Flags&unix.O_DIRECT != 0 }
+	return slices.ContainsFunc(s.open, direct) ||
+		f.mode() == unix.O_RDONLY && slices.ContainsFunc(s.others.files[f.link], func(h holder) bool {
+			flags, _ := h.flags()
+			return flags&unix.O_DIRECT != 0
+		})
+}
+
 // leavePipe is for one that cannot be taken whole, for a reason.
 func (s *Snapshot) leavePipe(f *openFile, why error) error {
-	if f.asStream(why) == nil {
+	if !s.packets(f) && f.asStream(why) == nil {
 		return nil
 	}
 	sharer := s.sharer(f)

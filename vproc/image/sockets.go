@@ -20,21 +20,22 @@ func isSocket(f *openFile) bool { return f.stat.Mode&unix.S_IFMT == unix.S_IFSOC
 const kindSocket, unconnected, peerClosed = "socket", 0, 1
 
 func describeSocket(s *Snapshot, f *openFile) error {
-	name, err := unix.Getsockname(f.own)
-	own, isUnix := name.(*unix.SockaddrUnix)
-	if sharer := s.sharer(f); !isUnix {
-		if sharer != 0 {
-			return sharedWith(sharer)
+	family, err := unix.GetsockoptInt(f.own, unix.SOL_SOCKET, unix.SO_DOMAIN)
+	if family != unix.AF_UNIX {
+		if err := sharedWith(s.sharer(f)); err != nil {
+			return err
 		}
 		return s.leave(f, true, errors.New("a socket of the network cannot be saved"))
 	}
 	kind, failed := unix.GetsockoptInt(f.own, unix.SOL_SOCKET, unix.SO_TYPE)
 	_, alone := unix.Getpeername(f.own)
-	switch named := own.Name != "" && own.Name != "@"; {
+	switch name, peerName := socket.Names(f.own); {
 	case err != nil || failed != nil:
 		return cmp.Or(err, failed)
-	case named && (alone != nil || kind == unix.SOCK_DGRAM):
-		return fmt.Errorf("others find it as %s, on this node only", own.Name)
+	case name != "" && alone != nil:
+		return s.leaveNamed(f, name, kind)
+	case name+peerName != "" && kind == unix.SOCK_DGRAM: // they are no pair
+		return s.leaveSocket(f, fmt.Errorf("others find it or its peer as %s", cmp.Or(name, peerName)))
 	}
 	peer, shut := uint64(unconnected), uint64(0)
 	if alone == nil {
@@ -56,6 +57,23 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	for _, m := range messages {
 		f.Pieces = append(f.Pieces, m.Data)
 	}
+	return err
+}
+
+// leaveNamed is for one of unix(7) that has a name, and no peer.
+func (s *Snapshot) leaveNamed(f *openFile, name string, kind int) (err error) {
+	switch sharer := s.sharer(f); {
+	case s.keeper == nil:
+		return fmt.Errorf("others find it as %s, on this node only", name)
+	case sharer != 0:
+		return sharedWith(sharer)
+	case f.carries():
+		return fmt.Errorf("descriptors are on their way through it; %w", socket.ErrBusy)
+	case kind != unix.SOCK_DGRAM && !socket.Listens(f.own):
+		return fmt.Errorf("it has the name %s, and neither listens nor is connected; %w", name, socket.ErrBusy)
+	}
+	f.Kind = kindSteered
+	f.Data, err = s.keeper.TakeNamed(f.own)
 	return err
 }
 
@@ -101,7 +119,7 @@ func reopenSocket(r *Restorer, f *File) (int, error) {
 	if ends, made := r.pairs[inode]; made {
 		return ends[0], nil
 	}
-	ends, err := socket.Pair(kind, uint32(f.Values[4]), uint32(f.Values[5]))
+	ends, err := socket.Pair(kind, uint32(f.Values[4]), uint32(f.Values[5]), false)
 	if err != nil {
 		return -1, err
 	}

@@ -2,6 +2,7 @@ package served
 
 import (
 	"cmp"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -64,8 +65,10 @@ func Is(link string) bool { return strings.TrimSuffix(link, " (deleted)") == "/"
 // Start says that the other node answers. Until then anybody who has the directory can open it.
 func (f *File) Start() { f.started.Store(true) }
 
-// Run answers the kernel until nobody has it or its directory open, and closes the socket.
-func (f *File) Run() error { return errors.Join(f.fs.Serve(1, 1, f.handle), f.conn.Close()) }
+// Run answers the kernel until nobody has it or its directory open, or ctx ends, and closes the socket.
+func (f *File) Run(ctx context.Context) error {
+	return errors.Join(f.fs.ServeUntil(ctx, f.handle), f.conn.Close())
+}
 
 func (f *File) handle(r *fuse.Request) {
 	var data []byte

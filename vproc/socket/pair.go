@@ -15,9 +15,14 @@ func PeerOf(fd int) (user, group uint32) {
 	return nobody, nobody
 }
 
-// Pair is socketpair(2) whose ends take each other for a user and a group, and not for root who makes them.
-func Pair(kind int, user, group uint32) (ends [2]int, err error) {
-	err = sys.As(sys.Credentials{UID: user, GID: group}, func() error {
+// Pair is socketpair(2) whose ends take each other for a user and a group, and not for root who makes them. With apart
+// they are of sys.Apart.
+func Pair(kind int, user, group uint32, apart bool) (ends [2]int, err error) {
+	as := sys.As
+	if apart {
+		as = sys.Apart
+	}
+	err = as(sys.Credentials{UID: user, GID: group}, func() error {
 		ends, err = unix.Socketpair(unix.AF_UNIX, kind|unix.SOCK_CLOEXEC, 0)
 		return err
 	})

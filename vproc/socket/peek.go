@@ -54,14 +54,18 @@ func Peek(fd int) (all []Message, err error) {
 	}
 }
 
-// peekAt looks at what comes after so many bytes, of which it returns the whole size, too.
+// peekAt looks at what comes after so many bytes.
 func peekAt(fd, at int, room []byte) (m Message, size int, err error) {
 	if err := unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PEEK_OFF, at); err != nil {
 		return m, 0, err
 	}
+	return Receive(fd, room, unix.MSG_PEEK)
+}
+
+// Receive reads a message if there is one, and returns its whole size, too.
+func Receive(fd int, room []byte, flags int) (m Message, size int, err error) {
 	oob := make([]byte, 2*unix.CmsgSpace(4*maxFiles))
-	size, n, flags, from, err := unix.Recvmsg(fd, room, oob,
-		unix.MSG_PEEK|unix.MSG_DONTWAIT|unix.MSG_TRUNC|unix.MSG_CMSG_CLOEXEC)
+	size, n, flags, from, err := unix.Recvmsg(fd, room, oob, flags|unix.MSG_DONTWAIT|unix.MSG_TRUNC|unix.MSG_CMSG_CLOEXEC)
 	if err != nil {
 		return m, 0, err
 	}

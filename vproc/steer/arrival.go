@@ -13,9 +13,6 @@ import (
 	"ssi/vproc/socket"
 )
 
-// tunnelTime is how long a process that arrives waits for its first tunnel to an owner.
-const tunnelTime = time.Second
-
 // Arrival is the files of one process that is to come here. End must be called. It is for one goroutine.
 type Arrival struct {
 	s       *Steering
@@ -23,6 +20,8 @@ type Arrival struct {
 	sockets []*arriving
 	relays  []*relay
 	files   []*served.File
+
+	forwarders []*forwarder
 }
 
 // arriving is a socket of IP.
@@ -45,36 +44,40 @@ func (a *Arrival) Reopen(description []byte) (int, error) {
 	if proto.Unmarshal(description, &f) != nil || f.Socket == nil {
 		return -1, errors.New("its description is damaged")
 	}
-	in := &arriving{State: f.Socket, fd: -1, flow: flowOf(f.Socket)}
-	a.sockets = append(a.sockets, in)
-	var err error
-	switch owner := id.Node(f.Owner); {
-	case !in.Reachable():
-		err = in.make(nil)
-	case owner == a.s.c.Node:
-		err = a.comeHome(in)
-	default:
-		err = a.visit(in, owner)
-	}
+	in, err := a.reopenSocket(&f)
 	if err != nil {
 		return -1, err
 	}
 	if f.Substitute == nil {
 		return dup(in.fd)
 	}
-	r, theirs, err := f.Substitute.make(in.fd)
+	theirs, near, err := f.Substitute.make()
 	if err != nil {
 		return -1, err
 	}
-	a.relays = append(a.relays, r)
-	if err := a.s.admit(r); err != nil {
+	switch err := a.relay(f.Substitute, near, in.fd); {
+	case err != nil:
 		_ = unix.Close(theirs)
 		return -1, err
-	}
-	if f.Served != nil {
+	case f.Served != nil:
 		return a.reopenFile(f.Served, theirs)
+	case f.Named != nil:
+		return a.reopenNamed(f.Named, theirs)
 	}
 	return theirs, nil
+}
+
+func (a *Arrival) reopenSocket(f *File) (*arriving, error) {
+	in := &arriving{State: f.Socket, fd: -1, flow: flowOf(f.Socket)}
+	a.sockets = append(a.sockets, in)
+	switch owner := id.Node(f.Owner); {
+	case !in.Reachable():
+		return in, in.make(nil)
+	case owner == a.s.c.Node:
+		return in, a.comeHome(in)
+	default:
+		return in, a.visit(in, owner)
+	}
 }
 
 func (in *arriving) make(n *netns) error {
@@ -91,9 +94,7 @@ func (a *Arrival) visit(in *arriving, owner id.Node) (err error) {
 	if !known {
 		g, err = a.s.guestOf(owner)
 	}
-	var connected chan struct{}
 	if err == nil {
-		connected = g.connected
 		if a.guests[owner] = g; g.marks[in.flow] != nil && g.marks[in.flow].left.IsZero() {
 			err = errors.New("it is still being moved")
 		} else {
@@ -103,12 +104,6 @@ func (a *Arrival) visit(in *arriving, owner id.Node) (err error) {
 	a.s.mu.Unlock()
 	if err != nil {
 		return err
-	}
-	if !known { // else its first words would be lost
-		select {
-		case <-connected:
-		case <-time.After(tunnelTime):
-		}
 	}
 	return in.make(g.netns)
 }
@@ -179,7 +174,14 @@ func (a *Arrival) End(runs bool) {
 	for _, f := range a.files {
 		f.Start()
 	}
-	a.sockets, a.relays, a.guests, a.files = nil, nil, nil, nil
+	for _, f := range a.forwarders {
+		if runs {
+			s.startForwarder(f)
+		} else {
+			f.close()
+		}
+	}
+	*a = Arrival{s: s}
 }
 
 // begin lets a socket speak and hear. The lock is held.

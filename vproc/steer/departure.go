@@ -25,7 +25,9 @@ type Departure struct {
 	s          *Steering
 	pid, pidfd int
 	sockets    []*leaving
-	relays     []*relay // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
+	relays     []*relay          // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
+	forwarders []*forwarder      // which are halted
+	kept       []func(left bool) // each serves a socket that stays, and closes it
 }
 
 // leaving is a socket of IP.
@@ -53,21 +55,27 @@ func (d *Departure) PID() int { return os.Getpid() }
 // Quiet is for a process that still runs. New connections to those of its descriptors that listen wait from now on,
 // and it gets the time to accept the others. What is wrong with them Take is going to say.
 func (d *Departure) Quiet(ctx context.Context, fds []int) {
+	var substitutes []int
 	for _, fd := range fds {
 		own, err := unix.PidfdGetfd(d.pidfd, fd, 0)
 		if err != nil {
 			continue
 		}
-		if socket.Listens(own) {
+		if socket.Listens(own) && d.haltForwarder(own) != nil {
+			substitutes = append(substitutes, own)
+			continue
+		} else if socket.Listens(own) {
 			_, _ = d.hold(own)
 		}
 		_ = unix.Close(own)
 	}
+	defer socket.CloseAll(substitutes)
+	waits := func(fd int) bool { return sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0 }
 	ctx, cancel := context.WithTimeout(ctx, quietTime)
 	defer cancel()
 	for range retry.Until(ctx, time.Millisecond, 10*time.Millisecond) {
 		tables := map[*guest][]entry{}
-		if !slices.ContainsFunc(d.sockets, func(l *leaving) bool {
+		if !slices.ContainsFunc(substitutes, waits) && !slices.ContainsFunc(d.sockets, func(l *leaving) bool {
 			if tables[l.guest] == nil {
 				tables[l.guest], _ = l.guest.space().sockets(unix.IPPROTO_TCP)
 			}
@@ -89,14 +97,17 @@ func (g *guest) space() *netns {
 }
 
 // Take describes a copy of a descriptor of a process that stands still, for Arrival.Reopen: a socket of IP that no
-// other process has, or a pipe or a socket of unix(7) whose other end stays. alone says that no other has this end.
-func (d *Departure) Take(fd int, alone bool) ([]byte, error) { return d.take(fd, alone, nil) }
+// other process has, or a pipe or a socket of unix(7) whose other end stays. alone says that no other has this end,
+// and packets that it is a pipe with O_DIRECT.
+func (d *Departure) Take(fd int, alone, packets bool) ([]byte, error) {
+	return d.take(fd, alone, packets, &File{})
+}
 
-// take describes a descriptor of this process.
-func (d *Departure) take(own int, alone bool, file *Served) ([]byte, error) {
-	f, ip := &File{Served: file}, own
+// take completes the description.
+func (d *Departure) take(own int, alone, packets bool, f *File) ([]byte, error) {
+	ip := own
 	if family, err := unix.GetsockoptInt(own, unix.SOL_SOCKET, unix.SO_DOMAIN); err != nil || family == unix.AF_UNIX {
-		if f.Substitute, ip, err = d.relay(own, alone); err != nil {
+		if f.Substitute, ip, err = d.relay(own, alone, packets); err != nil {
 			return nil, err
 		}
 		defer func() { _ = unix.Close(ip) }()
@@ -201,6 +212,20 @@ func (d *Departure) End(left bool) {
 			s.start(r)
 		} else {
 			s.end(r)
+		}
+	}
+	for _, f := range d.forwarders {
+		if left {
+			f.close()
+		} else {
+			s.startForwarder(f)
+		}
+	}
+	for _, serve := range d.kept {
+		if left {
+			s.wg.Go(func() { serve(true) })
+		} else {
+			serve(false)
 		}
 	}
 	s.mu.Lock()

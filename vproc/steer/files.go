@@ -1,6 +1,7 @@
 package steer
 
 import (
+	"bytes"
 	"cmp"
 	"crypto/rand"
 	"errors"
@@ -8,6 +9,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"strconv"
 
 	"golang.org/x/sys/unix"
 
@@ -38,18 +40,16 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 	if g != nil {
 		var description []byte
 		err := sys.Control(g.conn, func(own int) (err error) {
-			description, err = d.take(own, true, &Served{Key: g.key, Stream: g.Stream, Offset: offset})
+			description, err = d.take(own, true, false,
+				&File{Served: &Served{Key: g.key, Stream: g.Stream, Offset: offset}})
 			return err
 		})
 		return description, err
 	}
-	var user sys.Credentials
 	var st unix.Stat_t
-	status, err1 := proc.File(d.pid, "status")
-	_, err2 := fmt.Sscan(string(proc.Field(status, "Uid")), new(int), &user.UID)
-	_, err3 := fmt.Sscan(string(proc.Field(status, "Gid")), new(int), &user.GID)
+	user, failed := userOf(d.pid)
 	file, err := unix.PidfdGetfd(d.pidfd, fd, 0)
-	if err = cmp.Or(err, err1, err2, err3, unix.Fstat(file, &st)); err == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
+	if err = cmp.Or(err, failed, unix.Fstat(file, &st)); err == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
 		err = errors.New("it is no regular file")
 	}
 	var ours net.Conn
@@ -64,7 +64,19 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 	defer func() { _ = theirs.Close() }()
 	description := &Served{Key: rand.Text(), Stream: stream}
 	d.s.serve(description.Key, file, user, ours)
-	return d.take(int(theirs.Fd()), true, description)
+	return d.take(int(theirs.Fd()), true, false, &File{Served: description})
+}
+
+// userOf is the effective user and group of a process, and its other groups.
+func userOf(pid int) (user sys.Credentials, err error) {
+	status, err := proc.File(pid, "status")
+	_, err1 := fmt.Sscan(string(proc.Field(status, "Uid")), new(int), &user.UID)
+	_, err2 := fmt.Sscan(string(proc.Field(status, "Gid")), new(int), &user.GID)
+	for word := range bytes.FieldsSeq(proc.Field(status, "Groups")) {
+		group, _ := strconv.ParseUint(string(word), 10, 32) // the kernel has written it
+		user.Groups = append(user.Groups, uint32(group))
+	}
+	return user, cmp.Or(err, err1, err2)
 }
 
 // serve serves a file until the socket ends, and takes both. It writes as the user, for whom there may be a quota.
@@ -85,8 +97,8 @@ func (s *Steering) serve(key string, file int, user sys.Credentials, conn net.Co
 
 // reopenFile takes the substitute of a relay, and returns a directory in which the file is; at home the file itself.
 func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
-	s, socket := a.s, os.NewFile(uintptr(substitute), "a file")
-	defer func() { _ = socket.Close() }()
+	s, near := a.s, os.NewFile(uintptr(substitute), "a file")
+	defer func() { _ = near.Close() }()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if file, home := s.files[description.Key]; home {
@@ -95,7 +107,7 @@ func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
 		}
 		return dup(file)
 	}
-	conn, err := net.FileConn(socket)
+	conn, err := net.FileConn(near)
 	if err != nil {
 		return -1, err
 	}
@@ -106,8 +118,8 @@ func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
 	defer func() { _ = dir.Close() }()
 	g := &guestFile{f, conn.(*net.UnixConn), description.Key}
 	s.guestFiles[f.Mount], a.files = g, append(a.files, f)
-	go func() { // nothing but the end of this process can end it while the file is open
-		if err := f.Run(); err != nil {
+	s.wg.Go(func() {
+		if err := f.Run(s.ctx); err != nil {
 			s.c.Log.Debug("a file of another node", "op", "steer", "err", err)
 		}
 		s.mu.Lock()
@@ -115,6 +127,6 @@ func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
 		if s.guestFiles[f.Mount] == g { // else a new mount has its number
 			delete(s.guestFiles, f.Mount)
 		}
-	}()
+	})
 	return dup(int(dir.Fd()))
 }

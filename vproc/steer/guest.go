@@ -31,16 +31,15 @@ type guest struct {
 	owner  id.Node
 	urgent chan struct{} // of capacity 1: a report is wanted
 
-	tunnel    *tunnel
-	connected chan struct{}  // closed while it has one
-	marks     map[flow]*mark // sockets that are not simply here
-	queued    int            // bytes in their queues
-	claimed   map[flow]bool  // since the last report but one: the table of the kernel may skip a socket
-	arrived   []entry        // since that table was read
-	lost      map[flow]bool  // connections that are being reset
-	orphaned  bool           // the owner has left the cluster
-	moves     int            // that are under way
-	used      time.Time
+	tunnel   *tunnel        // what is sent waits in it until it is connected
+	marks    map[flow]*mark // sockets that are not simply here
+	queued   int            // bytes in their queues
+	claimed  map[flow]bool  // since the last report but one: the table of the kernel may skip a socket
+	arrived  []entry        // since that table was read
+	lost     map[flow]bool  // connections that are being reset
+	orphaned bool           // the owner has left the cluster
+	moves    int            // that are under way
+	used     time.Time
 }
 
 // mark is the part that a socket has in a move.
@@ -53,14 +52,14 @@ type mark struct {
 // guestOf finds or makes the guests of an owner, for a move. The lock is held.
 func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 	if g := s.guests[owner]; g != nil {
-		if g.moves, g.orphaned = g.moves+1, false; g.tunnel == nil { // it may be back
+		if g.moves, g.orphaned = g.moves+1, false; !g.connected() { // it may be back
 			s.c.Connect(owner)
 		}
 		return g, nil
 	}
 	ctx, cancel := context.WithCancel(s.ctx)
 	g := &guest{netns: &netns{calls: make(chan func()), ctx: ctx}, owner: owner, moves: 1,
-		urgent: make(chan struct{}, 1), connected: make(chan struct{}),
+		urgent: make(chan struct{}, 1), tunnel: newTunnel(),
 		marks: map[flow]*mark{}, claimed: map[flow]bool{}, lost: map[flow]bool{}}
 	s.c.Connect(owner)
 	made := make(chan error, 1)
@@ -78,13 +77,15 @@ func (s *Steering) guestOf(owner id.Node) (*guest, error) {
 	return g, nil
 }
 
+func (g *guest) connected() bool { return g.tunnel.conn != nil }
+
 func (g *guest) hurry() { wake(g.urgent) }
 
 // keep reports until there has been nothing to report for long.
 func (s *Steering) keep(g *guest) {
 	for retry.Pause(g.ctx, connectTime) == nil {
 		s.mu.Lock()
-		connected := g.tunnel != nil || g.orphaned
+		connected := g.connected() || g.orphaned
 		s.mu.Unlock()
 		if !connected {
 			s.c.Connect(g.owner)
@@ -131,15 +132,19 @@ func (s *Steering) report(g *guest) bool {
 		if m.left.IsZero() {
 			continue
 		}
-		if released = append(released, f); time.Since(m.left) > leftTime && (g.tunnel != nil || g.orphaned) {
+		if released = append(released, f); time.Since(m.left) > leftTime && (g.connected() || g.orphaned) {
 			delete(g.marks, f)
 		}
 	}
 	g.claimed, g.lost = here, map[flow]bool{}
-	g.tunnel.sendFlows(frameRelease, released)
-	g.tunnel.send(frameBegin)
-	g.tunnel.sendFlows(frameClaim, claims)
-	g.tunnel.send(frameEnd)
+	if g.connected() {
+		g.tunnel.sendFlows(frameRelease, released)
+		g.tunnel.send(frameBegin)
+		g.tunnel.sendFlows(frameClaim, claims)
+		g.tunnel.send(frameEnd)
+	} else if g.orphaned {
+		g.tunnel = newTunnel() // what waits is for nobody
+	}
 	if g.orphaned {
 		g.reset(claims)
 	}
@@ -214,16 +219,15 @@ func (g *guest) flush(m *mark) {
 
 // ServeOwner serves a tunnel that Config.Connect has asked for, until it ends.
 func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
-	t := newTunnel(conn)
 	s.mu.Lock()
 	g := s.guests[owner]
-	if g == nil || g.tunnel != nil {
+	if g == nil || g.connected() {
 		s.mu.Unlock()
-		t.close()
+		_ = conn.Close()
 		return
 	}
-	g.tunnel, g.orphaned = t, false
-	close(g.connected)
+	t := g.tunnel
+	t.conn, g.orphaned = conn, false
 	s.mu.Unlock()
 	g.hurry()
 	t.run(g.ctx, func(kind byte, data []byte) {
@@ -237,6 +241,6 @@ func (s *Steering) ServeOwner(owner id.Node, conn net.Conn) {
 	})
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g.tunnel, g.connected = nil, make(chan struct{})
+	g.tunnel = newTunnel()
 	g.hurry()
 }

@@ -101,7 +101,7 @@ func (s *Steering) forward(p packet) bool {
 	switch {
 	case r == nil:
 		return false
-	case r.node != 0:
+	case s.tunnels[r.node] != nil:
 		s.tunnels[r.node].send(framePacket, p.all)
 	case s.queued < maxQueued:
 		r.queue, s.queued = append(r.queue, slices.Clone(p.all)), s.queued+len(p.all)
@@ -242,7 +242,8 @@ func (s *Steering) narrow() {
 
 // ServeGuests serves a tunnel from a node on which sockets of this one live, until it ends.
 func (s *Steering) ServeGuests(node id.Node, conn net.Conn) {
-	t := newTunnel(conn)
+	t := newTunnel()
+	t.conn = conn
 	s.mu.Lock()
 	s.tunnels[node].close()
 	s.tunnels[node] = t

@@ -4,10 +4,12 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/vproc/socket"
 )
 
 const (
@@ -15,6 +17,10 @@ const (
 	maxRelays = 1024
 	// maxMessage is the bytes of the longest one that a relay carries.
 	maxMessage = 256 << 10
+	// lengthSize is the bytes of the length that is before each message.
+	lengthSize = 4
+	// chunk is how many bytes of a stream it reads at once.
+	chunk = 128 << 10
 )
 
 // relay copies between a pipe or a socket of unix(7) and a connection. While it is halted its fields say all.
@@ -22,10 +28,10 @@ type relay struct {
 	near, far int
 	kind      int       // of the near socket; 0: it is a pipe
 	in, out   direction // toward the near end, and away from it
-	inode     uint64    // of its substitute; 0: the near end is the real file
+	inode     uint64    // of the near end, if that is the peer of a substitute; 0: it is the real file
 	file      uint64    // of what a Departure has taken it for
 	shared    bool      // other processes have the near end, too
-	buffer    []byte
+	sluice    [2]int    // of a pipe: another one that holds one buffer
 	failure   error
 
 	alarm  int       // an eventfd that halts it
@@ -34,26 +40,48 @@ type relay struct {
 
 type direction struct {
 	pending []byte // read, and not written
+	buffer  []byte // where that is, if it is not new
 	ended   bool   // nothing more is to be read
 	over    bool   // nor to be written
+}
+
+// room is so many bytes after those that are pending.
+func (d *direction) room(n int) []byte {
+	if len(d.pending) == 0 || cap(d.pending)-len(d.pending) < n {
+		d.buffer = append(slices.Grow(d.buffer[:0], len(d.pending)+n), d.pending...)
+		d.pending = d.buffer
+	}
+	return d.pending[len(d.pending):][:n]
+}
+
+// add has so many bytes of the room be pending; a message has left room for its length.
+func (d *direction) add(n int, message bool) {
+	if message {
+		binary.BigEndian.PutUint32(d.pending[len(d.pending):][:lengthSize], uint32(n))
+		n += lengthSize
+	}
+	d.pending = d.pending[:len(d.pending)+n]
 }
 
 // newRelay takes the descriptors, whatever the error is.
 func newRelay(near, far, kind int, in, out bool) (r *relay, err error) {
 	r = &relay{near: near, far: far, kind: kind, in: direction{ended: !in, over: !in},
-		out: direction{ended: !out, over: !out}, buffer: make([]byte, 64<<10)}
-	if r.messages() {
-		r.buffer = make([]byte, maxMessage)
+		out: direction{ended: !out, over: !out}, sluice: [2]int{-1, -1}}
+	if r.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil || kind != 0 || !out {
+		return r, err
 	}
-	r.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	sluice, err := sys.Pipe(pipeBuffer)
+	if err == nil {
+		r.sluice = sluice
+	}
 	return r, err
 }
 
-func (r *relay) messages() bool { return r.kind == unix.SOCK_DGRAM || r.kind == unix.SOCK_SEQPACKET }
+func (r *relay) messages() bool { return r.kind != unix.SOCK_STREAM }
 
-func (r *relay) close() { _, _, _ = unix.Close(r.near), unix.Close(r.far), unix.Close(r.alarm) }
+func (r *relay) close() { socket.CloseAll([]int{r.near, r.far, r.alarm, r.sluice[0], r.sluice[1]}) }
 
-func (r *relay) interrupt() { _, _ = unix.Write(r.alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
+func ring(alarm int) { _, _ = unix.Write(alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
 
 // admit counts a new one.
 func (s *Steering) admit(r *relay) error {
@@ -91,13 +119,13 @@ func (s *Steering) start(r *relay) {
 	})
 }
 
-// halt halts the relay of a substitute, if it has one and that is wanted.
+// halt halts the relay whose near end has an inode, if there is one and that is wanted.
 func (s *Steering) halt(inode uint64, wanted bool) *relay {
 	s.mu.Lock()
 	for r := range s.relays {
-		if halted := r.halted; r.inode == inode && halted != nil && wanted {
+		if halted := r.halted; r.inode == inode && inode != 0 && halted != nil && wanted {
 			r.halted = nil
-			r.interrupt()
+			ring(r.alarm)
 			s.mu.Unlock()
 			if <-halted {
 				return r
@@ -117,14 +145,15 @@ func (r *relay) run() bool {
 			continue
 		}
 		if files[2].Revents != 0 {
-			_, _ = unix.Read(r.alarm, r.buffer[:8])
+			_, _ = unix.Read(r.alarm, make([]byte, 8))
 			return true
 		}
-		if _, whole := r.next(); !whole {
+		if _, whole := r.next(); !whole && files[1].Revents != 0 {
 			r.readFar()
 		}
-		r.writeNear()
-		if len(r.out.pending) == 0 {
+		for r.writeNear() {
+		}
+		if len(r.out.pending) == 0 && files[0].Revents != 0 {
 			r.readNear()
 		}
 		r.writeFar()
@@ -185,11 +214,11 @@ func (r *relay) shut(how int) {
 // next is what is to be written to the near end, if it is all there.
 func (r *relay) next() (piece []byte, whole bool) {
 	b := r.in.pending
-	if !r.messages() || len(b) < 4 {
+	if !r.messages() || len(b) < lengthSize {
 		return b, len(b) > 0 && !r.messages()
 	}
-	n := int(binary.BigEndian.Uint32(b))
-	return b[4:min(4+n, len(b))], 4+n <= len(b)
+	n := lengthSize + int(binary.BigEndian.Uint32(b))
+	return b[lengthSize:min(n, len(b))], n <= len(b)
 }
 
 // Those that follow make one call, and report whether it has moved something.
@@ -198,10 +227,8 @@ func (r *relay) readFar() bool {
 	if r.in.ended {
 		return false
 	}
-	n, _, err := unix.Recvfrom(r.far, r.buffer, unix.MSG_DONTWAIT)
-	if n > 0 {
-		r.in.pending = append(r.in.pending, r.buffer[:n]...)
-	}
+	n, _, err := unix.Recvfrom(r.far, r.in.room(chunk), unix.MSG_DONTWAIT)
+	r.in.add(max(n, 0), false)
 	r.in.ended = n <= 0 && !errors.Is(err, unix.EAGAIN)
 	return n > 0
 }
@@ -222,8 +249,11 @@ func (r *relay) writeNear() bool {
 	case errors.Is(err, unix.EAGAIN):
 	case err != nil:
 		r.in = direction{ended: true}
-	case r.messages():
-		r.in.pending = r.in.pending[4+n:]
+	case r.messages() && n == len(piece):
+		r.in.pending = r.in.pending[lengthSize+n:]
+	case r.messages(): // of a pipe
+		r.in.pending = r.in.pending[n:]
+		binary.BigEndian.PutUint32(r.in.pending, uint32(len(piece)-n))
 	default:
 		r.in.pending = r.in.pending[n:]
 	}
@@ -236,10 +266,14 @@ func (r *relay) readNear() bool {
 	}
 	var n, flags int
 	var err error
-	if r.kind == 0 {
-		n, err = unix.Read(r.near, r.buffer)
-	} else {
-		n, _, flags, _, err = unix.Recvmsg(r.near, r.buffer, nil, unix.MSG_DONTWAIT)
+	switch r.kind {
+	case 0:
+		n, err = r.readPipe()
+	case unix.SOCK_STREAM:
+		n, _, flags, _, err = unix.Recvmsg(r.near, r.out.room(chunk), nil, unix.MSG_DONTWAIT)
+	default:
+		room := r.out.room(lengthSize + maxMessage)[lengthSize:]
+		n, _, flags, _, err = unix.Recvmsg(r.near, room, nil, unix.MSG_DONTWAIT)
 	}
 	switch {
 	case errors.Is(err, unix.EAGAIN):
@@ -247,11 +281,12 @@ func (r *relay) readNear() bool {
 	case flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0:
 		r.failure = fmt.Errorf("a descriptor was sent through it, or a message of more than %d bytes", maxMessage)
 		fallthrough
-	case err != nil, n == 0 && (!r.messages() || sys.Events(r.near, unix.POLLRDHUP) != 0):
+	case err != nil, n == 0 && (r.kind == 0 || !r.messages() || sys.Events(r.near, unix.POLLRDHUP) != 0):
 		r.out.ended = true
 		return false
+	case r.kind != 0:
+		r.out.add(n, r.messages())
 	}
-	r.out.pending = r.frame(r.out.pending, r.buffer[:n])
 	return true
 }
 

@@ -31,6 +31,7 @@ type File struct {
 	Owner         uint32                 `protobuf:"varint,2,opt,name=owner,proto3" json:"owner,omitempty"`          // the node whose address it has
 	Substitute    *Substitute            `protobuf:"bytes,3,opt,name=substitute,proto3" json:"substitute,omitempty"` // the socket is that of a relay, and the process gets this
 	Served        *Served                `protobuf:"bytes,4,opt,name=served,proto3" json:"served,omitempty"`         // or a file that is served through this
+	Named         *Named                 `protobuf:"bytes,5,opt,name=named,proto3" json:"named,omitempty"`           // or a socket whose channel that is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -93,6 +94,106 @@ func (x *File) GetServed() *Served {
 	return nil
 }
 
+func (x *File) GetNamed() *Named {
+	if x != nil {
+		return x.Named
+	}
+	return nil
+}
+
+// Named is a socket of unix(7) that others find.
+type Named struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          []byte                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`  // "@" is before an abstract one
+	Type          int32                  `protobuf:"varint,2,opt,name=type,proto3" json:"type,omitempty"` // it listens, unless it is of datagrams
+	Backlog       int32                  `protobuf:"varint,3,opt,name=backlog,proto3" json:"backlog,omitempty"`
+	Options       []*socket.Option       `protobuf:"bytes,4,rep,name=options,proto3" json:"options,omitempty"`
+	Senders       [][]byte               `protobuf:"bytes,5,rep,name=senders,proto3" json:"senders,omitempty"` // the names that the process can answer to
+	Unread        [][]byte               `protobuf:"bytes,6,rep,name=unread,proto3" json:"unread,omitempty"`   // messages of its channel on their way to the process
+	Answers       [][]byte               `protobuf:"bytes,7,rep,name=answers,proto3" json:"answers,omitempty"` // and on their way from it
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Named) Reset() {
+	*x = Named{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Named) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Named) ProtoMessage() {}
+
+func (x *Named) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Named.ProtoReflect.Descriptor instead.
+func (*Named) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Named) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Named) GetType() int32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *Named) GetBacklog() int32 {
+	if x != nil {
+		return x.Backlog
+	}
+	return 0
+}
+
+func (x *Named) GetOptions() []*socket.Option {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *Named) GetSenders() [][]byte {
+	if x != nil {
+		return x.Senders
+	}
+	return nil
+}
+
+func (x *Named) GetUnread() [][]byte {
+	if x != nil {
+		return x.Unread
+	}
+	return nil
+}
+
+func (x *Named) GetAnswers() [][]byte {
+	if x != nil {
+		return x.Answers
+	}
+	return nil
+}
+
 type Served struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`        // by which its owner knows it
@@ -104,7 +205,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -116,7 +217,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[1]
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -129,7 +230,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{1}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Served) GetKey() string {
@@ -160,17 +261,21 @@ type Substitute struct {
 	Reads         bool                   `protobuf:"varint,2,opt,name=reads,proto3" json:"reads,omitempty"` // the process may
 	Writes        bool                   `protobuf:"varint,3,opt,name=writes,proto3" json:"writes,omitempty"`
 	Capacity      int32                  `protobuf:"varint,4,opt,name=capacity,proto3" json:"capacity,omitempty"` // of a pipe, in bytes
-	Input         []byte                 `protobuf:"bytes,5,opt,name=input,proto3" json:"input,omitempty"`        // on its way to the process; messages have their lengths before them, in 4 bytes
+	Input         []byte                 `protobuf:"bytes,5,opt,name=input,proto3" json:"input,omitempty"`        // on its way to the process; messages, also of a pipe, have their lengths before them
 	Output        []byte                 `protobuf:"bytes,6,opt,name=output,proto3" json:"output,omitempty"`      // on its way from it
 	User          uint32                 `protobuf:"varint,7,opt,name=user,proto3" json:"user,omitempty"`         // of the peer of a socket
 	Group         uint32                 `protobuf:"varint,8,opt,name=group,proto3" json:"group,omitempty"`
+	Name          []byte                 `protobuf:"bytes,9,opt,name=name,proto3" json:"name,omitempty"` // of a socket, as in Named
+	PeerName      []byte                 `protobuf:"bytes,10,opt,name=peer_name,json=peerName,proto3" json:"peer_name,omitempty"`
+	Options       []*socket.Option       `protobuf:"bytes,11,rep,name=options,proto3" json:"options,omitempty"`
+	Packets       bool                   `protobuf:"varint,12,opt,name=packets,proto3" json:"packets,omitempty"` // a pipe has O_DIRECT
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Substitute) Reset() {
 	*x = Substitute{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	mi := &file_vproc_steer_steer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -182,7 +287,7 @@ func (x *Substitute) String() string {
 func (*Substitute) ProtoMessage() {}
 
 func (x *Substitute) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	mi := &file_vproc_steer_steer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -195,7 +300,7 @@ func (x *Substitute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Substitute.ProtoReflect.Descriptor instead.
 func (*Substitute) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{2}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Substitute) GetType() int32 {
@@ -254,22 +359,59 @@ func (x *Substitute) GetGroup() uint32 {
 	return 0
 }
 
+func (x *Substitute) GetName() []byte {
+	if x != nil {
+		return x.Name
+	}
+	return nil
+}
+
+func (x *Substitute) GetPeerName() []byte {
+	if x != nil {
+		return x.PeerName
+	}
+	return nil
+}
+
+func (x *Substitute) GetOptions() []*socket.Option {
+	if x != nil {
+		return x.Options
+	}
+	return nil
+}
+
+func (x *Substitute) GetPackets() bool {
+	if x != nil {
+		return x.Packets
+	}
+	return false
+}
+
 var File_vproc_steer_steer_proto protoreflect.FileDescriptor
 
 const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x19vproc/socket/socket.proto\"\xa9\x01\n" +
+	"\x17vproc/steer/steer.proto\x12\tssi.steer\x1a\x19vproc/socket/socket.proto\"\xd1\x01\n" +
 	"\x04File\x12)\n" +
 	"\x06socket\x18\x01 \x01(\v2\x11.ssi.socket.StateR\x06socket\x12\x14\n" +
 	"\x05owner\x18\x02 \x01(\rR\x05owner\x125\n" +
 	"\n" +
 	"substitute\x18\x03 \x01(\v2\x15.ssi.steer.SubstituteR\n" +
 	"substitute\x12)\n" +
-	"\x06served\x18\x04 \x01(\v2\x11.ssi.steer.ServedR\x06served\"J\n" +
+	"\x06served\x18\x04 \x01(\v2\x11.ssi.steer.ServedR\x06served\x12&\n" +
+	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\"\xc3\x01\n" +
+	"\x05Named\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
+	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x18\n" +
+	"\abacklog\x18\x03 \x01(\x05R\abacklog\x12,\n" +
+	"\aoptions\x18\x04 \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
+	"\asenders\x18\x05 \x03(\fR\asenders\x12\x16\n" +
+	"\x06unread\x18\x06 \x03(\fR\x06unread\x12\x18\n" +
+	"\aanswers\x18\a \x03(\fR\aanswers\"J\n" +
 	"\x06Served\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x06stream\x18\x02 \x01(\bR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x03 \x01(\x03R\x06offset\"\xc2\x01\n" +
+	"\x06offset\x18\x03 \x01(\x03R\x06offset\"\xbb\x02\n" +
 	"\n" +
 	"Substitute\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\x05R\x04type\x12\x14\n" +
@@ -279,7 +421,12 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\x05input\x18\x05 \x01(\fR\x05input\x12\x16\n" +
 	"\x06output\x18\x06 \x01(\fR\x06output\x12\x12\n" +
 	"\x04user\x18\a \x01(\rR\x04user\x12\x14\n" +
-	"\x05group\x18\b \x01(\rR\x05groupB\x11Z\x0fssi/vproc/steerb\x06proto3"
+	"\x05group\x18\b \x01(\rR\x05group\x12\x12\n" +
+	"\x04name\x18\t \x01(\fR\x04name\x12\x1b\n" +
+	"\tpeer_name\x18\n" +
+	" \x01(\fR\bpeerName\x12,\n" +
+	"\aoptions\x18\v \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
+	"\apackets\x18\f \x01(\bR\apacketsB\x11Z\x0fssi/vproc/steerb\x06proto3"
 
 var (
 	file_vproc_steer_steer_proto_rawDescOnce sync.Once
@@ -293,22 +440,27 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_vproc_steer_steer_proto_goTypes = []any{
-	(*File)(nil),         // 0: ssi.steer.File
-	(*Served)(nil),       // 1: ssi.steer.Served
-	(*Substitute)(nil),   // 2: ssi.steer.Substitute
-	(*socket.State)(nil), // 3: ssi.socket.State
+	(*File)(nil),          // 0: ssi.steer.File
+	(*Named)(nil),         // 1: ssi.steer.Named
+	(*Served)(nil),        // 2: ssi.steer.Served
+	(*Substitute)(nil),    // 3: ssi.steer.Substitute
+	(*socket.State)(nil),  // 4: ssi.socket.State
+	(*socket.Option)(nil), // 5: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	3, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
-	2, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
-	1, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
-	3, // [3:3] is the sub-list for method output_type
-	3, // [3:3] is the sub-list for method input_type
-	3, // [3:3] is the sub-list for extension type_name
-	3, // [3:3] is the sub-list for extension extendee
-	0, // [0:3] is the sub-list for field type_name
+	4, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	3, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
+	2, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
+	1, // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
+	5, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	5, // 5: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	6, // [6:6] is the sub-list for method output_type
+	6, // [6:6] is the sub-list for method input_type
+	6, // [6:6] is the sub-list for extension type_name
+	6, // [6:6] is the sub-list for extension extendee
+	0, // [0:6] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -322,7 +474,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -32,6 +32,8 @@ type Steering struct {
 	guests  map[id.Node]*guest  // by their owners
 	relays  map[*relay]bool
 
+	forwarders map[uint64]*forwarder // that run, by the inodes of their substitutes
+
 	files      map[string]int        // that are served, by their keys
 	guestFiles map[string]*guestFile // by their mounts
 }
@@ -39,7 +41,8 @@ type Steering struct {
 // New makes a Steering. The caller must close it.
 func New(c Config) *Steering {
 	s := &Steering{c: c, routes: map[flow]*route{}, tunnels: map[id.Node]*tunnel{}, guests: map[id.Node]*guest{},
-		relays: map[*relay]bool{}, files: map[string]int{}, guestFiles: map[string]*guestFile{}}
+		relays: map[*relay]bool{}, files: map[string]int{}, guestFiles: map[string]*guestFile{},
+		forwarders: map[uint64]*forwarder{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }
@@ -74,7 +77,7 @@ func (s *Steering) Close() {
 	s.mu.Lock()
 	s.drop(func(flow, *route) bool { return true })
 	for r := range s.relays {
-		r.interrupt()
+		ring(r.alarm)
 	}
 	s.raw.close()
 	s.mu.Unlock()

@@ -19,7 +19,7 @@ import (
 const relayRoom = 512 << 10
 
 // relay describes a file whose other end stays. far is the connection that goes with it, which the caller closes.
-func (d *Departure) relay(fd int, alone bool) (sub *Substitute, far int, err error) {
+func (d *Departure) relay(fd int, alone, packets bool) (sub *Substitute, far int, err error) {
 	inode, err := sys.Inode(fd)
 	if err != nil {
 		return nil, -1, err
@@ -30,7 +30,12 @@ func (d *Departure) relay(fd int, alone bool) (sub *Substitute, far int, err err
 	if slices.ContainsFunc(d.relays, func(r *relay) bool { return r.file == inode && (r.inode != 0 || sub.Reads) }) {
 		return nil, -1, errors.New("it has opened that twice")
 	}
-	if r := d.s.halt(inode, alone); r != nil {
+	other := inode // both ends of a pipe have one
+	if sub.Packets = packets; sub.Type != 0 {
+		diagnosis, _ := socket.Diagnose(fd) // else it is no substitute
+		other = diagnosis.Peer
+	}
+	if r := d.s.halt(other, alone); r != nil {
 		r.file, d.relays = inode, append(d.relays, r)
 		if err := r.describe(fd, sub); err != nil {
 			return nil, -1, err
@@ -38,10 +43,11 @@ func (d *Departure) relay(fd int, alone bool) (sub *Substitute, far int, err err
 		far, err = dup(r.far)
 		return sub, far, err
 	}
-	near, err := dup(fd)
-	if sub.Type == 0 { // a description of its own, which need not block
-		_ = unix.Close(near)
-		near, err = sys.OpenAgain(fd, unix.O_NONBLOCK|map[bool]int{true: unix.O_WRONLY}[sub.Writes])
+	var near int
+	if sub.Type == 0 {
+		near, err = openPipe(fd, sub)
+	} else {
+		near, err = dup(fd)
 	}
 	if err != nil {
 		return nil, -1, err
@@ -60,20 +66,27 @@ func (d *Departure) relay(fd int, alone bool) (sub *Substitute, far int, err err
 func substituteFor(fd int) (*Substitute, error) {
 	if capacity, err := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); err == nil {
 		flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
-		if mode := flags & unix.O_ACCMODE; err != nil || mode == unix.O_RDWR || flags&unix.O_DIRECT != 0 {
-			return nil, cmp.Or(err, errors.New("it is open at both ends, or writes packets"))
+		if mode := flags & unix.O_ACCMODE; err != nil || mode == unix.O_RDWR {
+			return nil, cmp.Or(err, errors.New("it is open at both ends"))
 		}
 		writes := flags&unix.O_ACCMODE == unix.O_WRONLY
 		return &Substitute{Reads: !writes, Writes: writes, Capacity: int32(capacity)}, nil
 	}
-	kind, err1 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
-	credentials, err2 := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED)
-	if credentials != 0 {
-		return nil, errors.New("it is told who has sent what it reads")
-	}
-	sub := &Substitute{Type: int32(kind), Reads: true, Writes: true}
+	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	own, peer := socket.Names(fd)
+	sub := &Substitute{Type: int32(kind), Reads: true, Writes: true, Name: []byte(own), PeerName: []byte(peer),
+		Options: socket.Options(fd)}
 	sub.User, sub.Group = socket.PeerOf(fd)
-	return sub, cmp.Or(err1, err2)
+	return sub, cmp.Or(err, untold(fd))
+}
+
+// untold fails if a socket would tell its process that this one sends.
+func untold(fd int) error {
+	credentials, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED)
+	if credentials != 0 {
+		return errors.New("it is told who has sent what it reads")
+	}
+	return err
 }
 
 // connectedPair is the two ends of a connection over the loopback; -1 after an error.
@@ -143,32 +156,68 @@ func (r *relay) frame(to, piece []byte) []byte {
 	return append(to, piece...)
 }
 
-// make makes the file, with the input that it has room for, and its relay to a connection.
-func (sub *Substitute) make(far int) (r *relay, theirs int, err error) {
-	var ends [2]int
-	kind := int(sub.Type)
-	if kind == unix.SOCK_DGRAM { // which would not tell when it is closed
-		kind = unix.SOCK_SEQPACKET
+// make makes the file, and the near end of its relay.
+func (sub *Substitute) make() (theirs, near int, err error) {
+	if sub.Type == 0 {
+		ends, err := sys.Pipe(int(sub.Capacity))
+		if err == nil && sub.Packets {
+			_ = writePackets(ends[1]) // it is a pipe
+		}
+		if sub.Writes {
+			return ends[1], ends[0], err
+		}
+		return ends[0], ends[1], err
 	}
-	if kind == 0 {
-		ends, err = sys.Pipe(int(sub.Capacity))
-	} else if ends, err = socket.Pair(kind, sub.User, sub.Group); err == nil && !sub.Writes {
+	ends, err := socket.Pair(sub.kind(), sub.User, sub.Group,
+		socket.Abstract(string(sub.Name)) || socket.Abstract(string(sub.PeerName)))
+	if err != nil {
+		return -1, -1, err
+	}
+	if err := socket.SetOptions(ends[0], sub.Options); err != nil {
+		socket.CloseAll(ends[:])
+		return -1, -1, err
+	}
+	if !sub.Writes {
 		_ = unix.Shutdown(ends[0], unix.SHUT_WR)
 	}
-	if err != nil {
-		return nil, -1, err
+	name(ends[0], sub.Name)
+	name(ends[1], sub.PeerName)
+	return ends[0], ends[1], nil
+}
+
+// kind is the type that it gets: one of datagrams would not tell when it is closed.
+func (sub *Substitute) kind() int {
+	if sub.Type == unix.SOCK_DGRAM {
+		return unix.SOCK_SEQPACKET
 	}
-	if kind == 0 && sub.Writes {
-		ends[0], ends[1] = ends[1], ends[0]
+	return int(sub.Type)
+}
+
+// name gives a socket one for getsockname(2) and getpeername(2), if it can.
+func name(fd int, name []byte) {
+	if len(name) > 0 {
+		file, _ := socket.Name(fd, string(name))
+		_ = unix.Close(file)
 	}
+}
+
+func roomForMessages(fd int) error {
+	return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, maxMessage)
+}
+
+// relay makes that of a substitute, which gets the input that it has room for. It takes the near end.
+func (a *Arrival) relay(sub *Substitute, near, far int) error {
 	far, err1 := dup(far)
-	r, err2 := newRelay(ends[1], far, kind, sub.Reads, sub.Writes || kind != 0)
-	r.in.pending, r.out.pending = sub.Input, sub.Output
-	if r.inode, err = sys.Inode(ends[0]); cmp.Or(err, err1, err2) != nil {
-		r.close()
-		return nil, -1, cmp.Or(err, err1, err2, unix.Close(ends[0]))
+	r, err2 := newRelay(near, far, sub.kind(), sub.Reads, sub.Writes || sub.Type != 0)
+	a.relays, r.in.pending, r.out.pending = append(a.relays, r), sub.Input, sub.Output
+	var err error
+	if r.inode, err = sys.Inode(near); err == nil && r.kind == unix.SOCK_SEQPACKET {
+		err = roomForMessages(near)
+	}
+	if err = cmp.Or(err, err1, err2, a.s.admit(r)); err != nil {
+		return err
 	}
 	for r.writeNear() {
 	}
-	return r, ends[0], nil
+	return nil
 }

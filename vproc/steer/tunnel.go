@@ -34,14 +34,14 @@ const (
 
 // tunnel is a connection between an owner and a node with its guests. nil is one that drops all.
 type tunnel struct {
-	conn net.Conn
+	conn net.Conn      // nil: not yet
 	more chan struct{} // of capacity 1: there is something in the queue
 
 	mu    sync.Mutex
 	queue []byte
 }
 
-func newTunnel(conn net.Conn) *tunnel { return &tunnel{conn: conn, more: make(chan struct{}, 1)} }
+func newTunnel() *tunnel { return &tunnel{more: make(chan struct{}, 1)} }
 
 // send never blocks.
 func (t *tunnel) send(kind byte, parts ...[]byte) {
@@ -50,7 +50,7 @@ func (t *tunnel) send(kind byte, parts ...[]byte) {
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if len(t.queue) > maxQueued && kind <= frameReturn {
+	if len(t.queue) > maxQueued && kind <= frameReturn || len(t.queue) > 2*maxQueued { // a report says the rest again
 		return
 	}
 	at := len(t.queue)

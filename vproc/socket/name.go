@@ -1,0 +1,74 @@
+package socket
+
+import (
+	"os"
+	"path"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// NameOf is the name in an address of unix(7), "@" before an abstract one; "": there is none.
+func NameOf(a unix.Sockaddr) string {
+	if u, is := a.(*unix.SockaddrUnix); is && u.Name != "@" {
+		return u.Name
+	}
+	return ""
+}
+
+// Listens reports whether a socket of any family does.
+func Listens(fd int) bool {
+	listens, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN)
+	return listens != 0
+}
+
+// Names is those of a socket of unix(7) and of its peer.
+func Names(fd int) (own, peer string) {
+	a, _ := unix.Getsockname(fd) // else it has none
+	b, _ := unix.Getpeername(fd)
+	return NameOf(a), NameOf(b)
+}
+
+// Abstract reports whether a name is.
+func Abstract(name string) bool { return strings.HasPrefix(name, "@") }
+
+// Name gives a socket a name by which nobody finds it, if that is a path: it is bound in a file system of its own, and
+// file leads there. For an abstract name the socket must be of sys.Apart, and file is -1.
+func Name(fd int, name string) (file int, err error) {
+	if Abstract(name) {
+		return -1, unix.Bind(fd, &unix.SockaddrUnix{Name: name})
+	}
+	fs, err := unix.Fsopen("tmpfs", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, err
+	}
+	defer func() { _ = unix.Close(fs) }()
+	if err := unix.FsconfigCreate(fs); err != nil {
+		return -1, err
+	}
+	root, err := unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer func() { _ = unix.Close(root) }()
+	file = -1
+	err = sys.OnThread(func() error {
+		dir, _ := path.Split(name)
+		for _, step := range []func() error{
+			func() error { return unix.Unshare(unix.CLONE_FS) },
+			func() error { return unix.Fchdir(root) },
+			func() error { return unix.Chroot(".") },
+			func() error { unix.Umask(0); return os.MkdirAll("./"+dir, 0o700) },
+			func() error { return unix.Bind(fd, &unix.SockaddrUnix{Name: name}) },
+		} {
+			if err := step(); err != nil {
+				return err
+			}
+		}
+		file, err = unix.Open(name, unix.O_PATH|unix.O_CLOEXEC, 0)
+		return err
+	})
+	return file, err
+}

@@ -1,0 +1,122 @@
+package steer
+
+import (
+	"errors"
+	"io"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+// The channel of a listener carries the File of each connection, which becomes a relay. The answer is a byte, 1 if it
+// waits in the substitute now; until then the next one stays in the backlog of the real listener.
+
+// backlogTime is how often a forwarder tries whether there is room in a backlog.
+const backlogTime = 5 * time.Millisecond
+
+// passConnections serves the real listener until the channel ends.
+func (s *Steering) passConnections(listener, channel int) {
+	_ = unix.SetNonblock(listener, true) // it is a socket
+	for {
+		files := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}, {Fd: int32(channel), Events: unix.POLLIN}}
+		if _, _ = unix.Poll(files, -1); files[1].Revents != 0 {
+			return
+		}
+		conn, _, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
+		if err == nil {
+			if err = s.passConnection(conn, channel); err != nil {
+				_ = unix.Shutdown(conn, unix.SHUT_RDWR) // which ends its relay
+			}
+			_ = unix.Close(conn)
+		}
+		if err != nil && !errors.Is(err, unix.EAGAIN) && !errors.Is(err, io.EOF) {
+			s.c.Log.Warn("a connection does not reach a process that has moved", "op", "steer", "err", err)
+			_ = retry.Pause(s.ctx, lookTime)
+		}
+	}
+}
+
+func (s *Steering) passConnection(conn, channel int) error {
+	var description []byte
+	err := socket.ErrBusy
+	for tries := 3; tries > 0 && errors.Is(err, socket.ErrBusy); tries-- {
+		d := &Departure{s: s, pidfd: -1}
+		description, err = d.take(conn, true, false, &File{})
+		d.End(err == nil)
+	}
+	if err != nil {
+		return err
+	}
+	var answer [1]byte
+	if _, err := unix.SendmsgN(channel, description, nil, nil, unix.MSG_NOSIGNAL); err != nil {
+		return io.EOF
+	}
+	if _, _ = sys.Read(channel, answer[:]); answer[0] != 1 { // the other node has said why
+		return io.EOF
+	}
+	return nil
+}
+
+// forwardConnection gives the substitute the next one. That stays in the channel as long as there is no room for it.
+func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
+	n, _, err := unix.Recvfrom(f.channel, room, unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	if err != nil || n == 0 {
+		return f.await(lookTime, unix.POLLIN)
+	}
+	var file File
+	if proto.Unmarshal(room[:n], &file) != nil || file.Socket == nil || file.Substitute == nil {
+		return end
+	}
+	near, err := f.connect(file.Substitute)
+	switch {
+	case errors.Is(err, unix.EAGAIN):
+		return f.await(backlogTime, 0)
+	case errors.Is(err, unix.ECONNREFUSED):
+		return end
+	case err == nil:
+		a := s.Arrive()
+		err = a.adopt(&file, near)
+		a.End(err == nil)
+	}
+	answer := []byte{1}
+	if err != nil {
+		answer[0] = 0
+		s.c.Log.Warn("a connection does not reach a process that has moved", "op", "steer", "err", err)
+	}
+	_, _, _ = unix.Recvfrom(f.channel, room, unix.MSG_DONTWAIT)
+	_ = unix.Sendto(f.channel, answer, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, nil) // else it has ended
+	return f.await(lookTime, unix.POLLIN)
+}
+
+// connect connects to the substitute as the peer of a connection has.
+func (f *forwarder) connect(of *Substitute) (int, error) {
+	fd, address, err := f.dial()
+	if err != nil {
+		return -1, err
+	}
+	if !socket.Abstract(string(of.PeerName)) || f.file < 0 { // else it would take that name on this node
+		name(fd, of.PeerName)
+	}
+	if err := sys.As(sys.Credentials{UID: of.User, GID: of.Group}, func() error {
+		return unix.Connect(fd, address)
+	}); err != nil {
+		_ = unix.Close(fd)
+		return -1, err
+	}
+	return fd, nil
+}
+
+// adopt makes the relay of a connection, and takes its near end.
+func (a *Arrival) adopt(f *File, near int) error {
+	in, err := a.reopenSocket(f)
+	if err != nil {
+		_ = unix.Close(near)
+		return err
+	}
+	return a.relay(f.Substitute, near, in.fd)
+}

@@ -1,0 +1,229 @@
+package steer
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+// A socket of unix(7) that others find by its name stays with the daemon of that node. The process gets a substitute
+// of the same name that nobody finds but a forwarder. Between the two is a channel: a relay of messages whose near ends
+// are the daemons' own. What it carries is in listener.go and datagrams.go.
+
+// lookTime is how often a forwarder looks whether its substitute is still open: the kernel does not tell.
+const lookTime = 100 * time.Millisecond
+
+// forwarder is the end of a channel on the node of the process. While it is halted its fields say all.
+type forwarder struct {
+	*Named
+	inode   uint64 // of the substitute
+	channel int
+	file    int // where the substitute is bound; -1: its name is abstract
+	beside  int // a socket in its network namespace
+	watch   int // an epoll that has it, and does not keep it open
+	proxies []proxy
+
+	alarm  int       // as in relay
+	halted chan bool // as in relay
+}
+
+func (f *forwarder) close() {
+	for _, p := range f.proxies {
+		_ = unix.Close(p.fd)
+	}
+	socket.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm})
+}
+
+// TakeNamed is Take for a socket of unix(7) that listens, or is bound and takes datagrams from anybody.
+func (d *Departure) TakeNamed(fd int) ([]byte, error) {
+	f := d.haltForwarder(fd)
+	if f == nil {
+		return d.keepNamed(fd)
+	}
+	named, err := namedOf(fd)
+	switch {
+	case err != nil:
+	case named.Type == unix.SOCK_DGRAM:
+		err = f.describeDatagrams(fd, named)
+	case sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0:
+		err = fmt.Errorf("connections wait to be accepted; %w", socket.ErrBusy)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return d.take(f.channel, true, false, &File{Named: named})
+}
+
+func namedOf(fd int) (*Named, error) {
+	if err := untold(fd); err != nil {
+		return nil, err
+	}
+	name, _ := socket.Names(fd)
+	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
+	diagnosis, failed := socket.Diagnose(fd)
+	return &Named{Name: []byte(name), Type: int32(kind), Backlog: int32(diagnosis.Backlog),
+		Options: socket.Options(fd)}, cmp.Or(err, failed)
+}
+
+// keepNamed describes the real socket, which is not touched unless the process leaves.
+func (d *Departure) keepNamed(fd int) ([]byte, error) {
+	named, err := namedOf(fd)
+	user, failed := userOf(d.pid)
+	if err = cmp.Or(err, failed); err != nil {
+		return nil, err
+	}
+	channel, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = unix.Close(channel[1]) }()
+	kept, err := dup(fd)
+	s := d.s
+	d.kept = append(d.kept, func(left bool) {
+		defer socket.CloseAll([]int{kept, channel[0]})
+		if left && named.Type != unix.SOCK_DGRAM {
+			s.passConnections(kept, channel[0])
+		} else if left {
+			s.passDatagrams(kept, channel[0], user)
+		}
+	})
+	if err = cmp.Or(err, roomForMessages(channel[0]), roomForMessages(channel[1])); err != nil {
+		return nil, err
+	}
+	return d.take(channel[1], true, false, &File{Named: named})
+}
+
+// reopenNamed takes the substitute of a channel, and returns that of the socket.
+func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
+	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1}
+	a.forwarders, fd = append(a.forwarders, f), -1
+	open := func() (err error) {
+		if f.beside, err = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err == nil {
+			fd, err = unix.Socket(unix.AF_UNIX, int(named.Type)|unix.SOCK_CLOEXEC, 0)
+		}
+		return err
+	}
+	if socket.Abstract(string(named.Name)) || named.Type == unix.SOCK_DGRAM {
+		err = sys.Apart(sys.Credentials{}, open)
+	} else {
+		err = open()
+	}
+	if err == nil {
+		err = f.prepare(fd)
+	}
+	if err != nil {
+		_ = unix.Close(fd)
+		return -1, fmt.Errorf("a socket of the name %s: %w", named.Name, err)
+	}
+	return fd, nil
+}
+
+// prepare makes a new socket its substitute.
+func (f *forwarder) prepare(fd int) (err error) {
+	var errs [4]error
+	f.file, errs[0] = socket.Name(fd, string(f.Name))
+	f.inode, errs[1] = sys.Inode(fd)
+	f.watch, errs[2] = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	f.alarm, errs[3] = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
+	if err = cmp.Or(errs[:]...); err == nil && f.Type != unix.SOCK_DGRAM {
+		err = unix.Listen(fd, int(f.Backlog))
+	}
+	for _, sender := range f.Senders {
+		if err == nil {
+			_, err = f.proxyOf(string(sender))
+		}
+	}
+	return cmp.Or(err, socket.SetOptions(fd, f.Options),
+		unix.EpollCtl(f.watch, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{}))
+}
+
+// dial makes a socket beside the substitute, which it can connect to the address.
+func (f *forwarder) dial() (fd int, address unix.Sockaddr, err error) {
+	name := string(f.Name)
+	if f.file >= 0 {
+		name = fmt.Sprint("/proc/self/fd/", f.file)
+	}
+	fd, err = socket.Beside(f.beside, unix.AF_UNIX, int(f.Type)|unix.SOCK_NONBLOCK, 0)
+	return fd, &unix.SockaddrUnix{Name: name}, err
+}
+
+// What a forwarder is to do next.
+type verdict int
+
+const (
+	goOn verdict = iota
+	halt
+	end
+)
+
+// await waits for its channel and for other files, and for some time at most.
+func (f *forwarder) await(limit time.Duration, channel int16, others ...unix.PollFd) verdict {
+	files := append([]unix.PollFd{{Fd: int32(f.alarm), Events: unix.POLLIN},
+		{Fd: int32(f.channel), Events: channel | unix.POLLRDHUP}}, others...)
+	n, _ := unix.Poll(files, int(limit.Milliseconds()))
+	copy(others, files[2:])
+	switch {
+	case files[0].Revents != 0:
+		_, _ = unix.Read(f.alarm, make([]byte, 8))
+		return halt
+	case files[1].Revents&unix.POLLRDHUP != 0:
+		return end
+	case n == 0:
+		if info, err := proc.File(os.Getpid(), fmt.Sprint("fdinfo/", f.watch)); err == nil &&
+			proc.Field(info, "tfd") == nil {
+			return end
+		}
+	}
+	return goOn
+}
+
+func (s *Steering) startForwarder(f *forwarder) {
+	halted := make(chan bool, 1)
+	s.mu.Lock()
+	f.halted, s.forwarders[f.inode] = halted, f
+	s.mu.Unlock()
+	s.wg.Go(func() {
+		v, room := goOn, make([]byte, maxMessage)
+		for v == goOn {
+			if f.Type == unix.SOCK_DGRAM {
+				v = f.forwardDatagrams(room)
+			} else {
+				v = s.forwardConnection(f, room)
+			}
+		}
+		if v == end {
+			s.mu.Lock()
+			delete(s.forwarders, f.inode)
+			f.close()
+			s.mu.Unlock()
+		}
+		halted <- v == halt
+	})
+}
+
+// haltForwarder halts that of a substitute until End; nil: the socket has none.
+func (d *Departure) haltForwarder(fd int) *forwarder {
+	inode, _ := sys.Inode(fd) // else it is of none
+	if i := slices.IndexFunc(d.forwarders, func(f *forwarder) bool { return f.inode == inode }); i >= 0 {
+		return d.forwarders[i]
+	}
+	d.s.mu.Lock()
+	f := d.s.forwarders[inode]
+	if delete(d.s.forwarders, inode); f != nil {
+		ring(f.alarm)
+	}
+	d.s.mu.Unlock()
+	if f == nil || !<-f.halted {
+		return nil
+	}
+	d.forwarders = append(d.forwarders, f)
+	return f
+}
