@@ -95,16 +95,16 @@ test-packages: deps ## Debian's server packages under ssi and under its own init
 test-packages-vm: deps ## the same packages on machines: two hours
 	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} go test -count=1 -timeout 150m -v -run 'TestMachinesPackages$$' ./test
 
-bench: build ## measure everything beside its peer, print a table
-	@.ci/deps openssh-server etcd-server etcd-client iproute2 procps pdsh strace git python3 gcc libc6-dev tar
-	go run -C internal/tools/bench -mod=mod . -ssi $(CURDIR)/ssi
+bench: build ## measure everything beside its peer, print a table; ONLY=moves,ics measures these groups
+	@.ci/deps openssh-server etcd-server etcd-client iproute2 procps pdsh strace git python3 gcc libc6-dev tar criu
+	go run -C internal/tools/bench -mod=mod . -ssi $(CURDIR)/ssi -only=$(ONLY)
 
 bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP
 	@.ci/deps $(APT) kea-admin kea-dhcp4-server tftpd-hpa tftp-hpa
 	SSI_BENCH_DHCP=1 go test -count=1 -v -run TestPerfdhcp ./netboot/dhcp
 	SSI_BENCH=1 go test -count=1 -v -run TestSpeed ./netboot/tftp
 	go test -run '^$$' -bench . ./netboot/httpboot
-	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestBootTimes|TestRootTimes|TestLoginTimes|TestStormTimes|TestServiceTimes|TestMigrateTimes|TestTimeOfMachines' ./test
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestBootTimes|TestRootTimes|TestLoginTimes|TestStormTimes|TestServiceTimes|TestTimeOfMachines' ./test
 
 # Pinned here and not in go.mod: its 200 dependencies are no business of ours.
 # The benchmarks are a module of their own, so their tests run here.

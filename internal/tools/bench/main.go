@@ -1,6 +1,6 @@
 // Command bench measures what ssi promises about its speed and size, each figure
-// beside a program of the distribution that does the same work (ssh, etcd, pdsh, strace) or
-// beside the bare means it is built of (fork and exec, TLS, TCP), and prints one
+// beside a program of the distribution that does the same work (ssh, etcd, pdsh, strace, CRIU)
+// or beside the bare means it is built of (fork and exec, TLS, TCP), and prints one
 // table: make bench, or go run . -ssi PATH here. It is a module of its own.
 //
 // # Where it runs
@@ -103,7 +103,7 @@ func parse(args []string) (options, error) {
 	f.StringVar(&only, "only", "", "measure only these, separated by commas: "+strings.Join(groupNames(), " "))
 	f.BoolVar(&o.json, "json", false, "print everything as JSON")
 	f.BoolVar(&o.markdown, "markdown", false, "print a table for docs/benchmarks.md")
-	f.DurationVar(&o.timeout, "timeout", 20*time.Minute,
+	f.DurationVar(&o.timeout, "timeout", 30*time.Minute,
 		"end the run after this time; what is not measured by then has failed")
 	if err := f.Parse(args); err != nil {
 		return o, err
@@ -159,6 +159,7 @@ func groups() []group {
 		{"proc", measureProc, noLab},
 		{"ics", measureCalls, noLab},
 		{"bulk", measureBulk, noLab},
+		{"moves", measureMoves, noLab},
 		{"lab", measureLab, noLab},
 		{"start", measureStart, noLab},
 	}
