@@ -38,7 +38,8 @@ typedef uint64_t transid_t; /* a transition of the membership: each has a higher
 #define CLUSTERNODE_HOME 0  /* for migrate and rfork: the node that gave out the caller's PID */
 #define CLUSTERNODE_BEST (-1) /* and the one with the least load */
 
-/* A process that ignores this signal is pinned: it is not moved. It is SIGSTKFLT, which Linux never sends. */
+/* By default this signal moves a process to the best node, or to the one in the value of sigqueue(3), as for migrate.
+ * A process that ignores it is pinned: it is not moved. It is SIGSTKFLT, which Linux never sends. */
 #define SIGMIGRATE 16
 
 /* States of a node. */

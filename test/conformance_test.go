@@ -50,8 +50,7 @@ func conformances() []conformance {
 		{name: "affinity", facts: 20, onnode: there},
 		{name: "limits", facts: 22, onnode: place},
 		{name: "ioprio", facts: 21, onnode: place},
-		// What a process does later to its own group and session, its surrogate does not do.
-		{name: "ids", facts: 40, onnode: place, differ: []string{"getpgid(b.pid) = b", "getpgid(b.pid) = a", "getsid(b.pid) = b"}},
+		{name: "ids", facts: 40, onnode: place},
 		{name: "waits", facts: 40, onnode: place},
 		// Nobody but a terminal can send what says that a terminal sent it.
 		{name: "session", facts: 28, onnode: place, differ: []string{

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -15,6 +16,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/vproc/ptrace"
 	"ssi/vproc/remote"
+	"ssi/vproc/usage"
 )
 
 // caughtCalls decides about the calls that the gate catches: a gate.Handler.
@@ -31,6 +33,8 @@ func (c caughtCalls) Handle(ctx context.Context, r *call.Request) call.Outcome {
 		return c.rexecve.Handle(ctx, r)
 	case call.Migrate, call.Rfork:
 		return c.moves.ownCall(ctx, r)
+	case call.Getrusage, call.Times:
+		return usage.Answer(r)
 	}
 	o := c.remote.Handle(ctx, r)
 	// It wants to attach to a process of another node.
@@ -42,8 +46,11 @@ func (c caughtCalls) Handle(ctx context.Context, r *call.Request) call.Outcome {
 
 // Quick decides about those that need nothing for it; see gate.Config.
 func (c caughtCalls) Quick(r *call.Request) (o call.Outcome, ok bool) {
-	if r.Nr == call.Rexecve || r.Nr == call.Migrate || r.Nr == call.Rfork {
+	switch r.Nr {
+	case call.Rexecve, call.Migrate, call.Rfork:
 		return o, false
+	case call.Getrusage, call.Times:
+		return call.Outcome{Continue: true}, !usage.Concerns(int(r.Caller.PID))
 	}
 	return c.remote.Quick(r)
 }
@@ -66,6 +73,16 @@ func (s *Space) Serve(ctx context.Context) error {
 	for n := range listeners {
 		known[n] = true
 	}
+	var beside sync.WaitGroup
+	defer beside.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	beside.Go(func() { moves{s}.serveAsked(ctx) })
+	beside.Go(func() {
+		if err := usage.Limit(ctx); err != nil {
+			s.log.Warn("limits of CPU time count that of this node only", "op", "usage", "err", err)
+		}
+	})
 	calls := caughtCalls{s.remote, s.rexecve, moves{s}}
 	g, err := gate.New(gate.Config{
 		Log: s.log, Node: s.cluster.Self(), Journal: filepath.Join(keeper.RunDir, "gate.journal"), Handler: calls,

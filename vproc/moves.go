@@ -2,12 +2,14 @@ package vproc
 
 import (
 	"context"
+	"errors"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/vproc/rexec"
 )
 
 // What the system calls migrate and rfork take beside the number of a node.
@@ -15,6 +17,16 @@ const (
 	homeNode = 0
 	bestNode = -1
 )
+
+// maxAsked is how many processes may wait for the move that SIGMIGRATE has asked for.
+const maxAsked = 1024
+
+// asked is such a move.
+type asked struct {
+	pid  id.PID
+	node int // as for migrate
+	by   api.Peer
+}
 
 // moves is the ways in which programs ask for the move of a process; the command migrate has a method of its own.
 type moves struct{ *Space }
@@ -41,6 +53,44 @@ func (m moves) target(ctx context.Context, pid id.PID, node int) (id.Node, bool)
 		return m.list.Loads(ctx, reachable{peers{m.cluster}}.Nodes(), loadTimeout).Best()
 	}
 	return id.Node(node), node > 0 && node <= int(id.MaxNode)
+}
+
+// signalled is remote.Config.Move. A signal does not wait for its effect, and its sender may be who is to move.
+func (m moves) signalled(c *call.Caller, pid id.PID, value *int32) unix.Errno {
+	a := asked{pid, bestNode, api.Peer{UID: c.EUID, Limited: c.Caps&(1<<unix.CAP_SYS_ADMIN) == 0}}
+	if value != nil {
+		a.node = int(*value)
+	}
+	if a.node < bestNode || a.node > int(id.MaxNode) {
+		return unix.EINVAL
+	}
+	if rexec.MayMove(pid, a.by) != nil {
+		return unix.EPERM
+	}
+	select {
+	case m.asked <- a:
+		return 0
+	default:
+		return unix.EAGAIN
+	}
+}
+
+// serveAsked makes those moves, in turn, until ctx ends.
+func (m moves) serveAsked(ctx context.Context) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case a := <-m.asked:
+			err := errors.New("there is no such node")
+			if to, ok := m.target(ctx, a.pid, a.node); ok {
+				err = m.rexec.Move(ctx, a.pid, to, a.by)
+			}
+			if err != nil {
+				m.log.Info("a process does not move by SIGMIGRATE", "op", "migrate", "pid", a.pid, "err", err)
+			}
+		}
+	}
 }
 
 // tracer moves who wants to attach to a process of another node there: no kernel lets it be traced from elsewhere.

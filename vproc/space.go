@@ -55,13 +55,14 @@ type Space struct {
 	rexecve *ptrace.Server
 	files   *procfs.Node
 	where   *place.Table
+	asked   chan asked // by SIGMIGRATE
 }
 
 // Open lets the other nodes, the role mount and the commands ask this node. Serve does the rest. The caller
 // must close the space.
 func Open(c Config) (s *Space, err error) {
 	self, t := c.Cluster.Self(), c.Cluster.Transport()
-	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster}
+	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, asked: make(chan asked, maxAsked)}
 	defer func() {
 		if err != nil {
 			s.Close()
@@ -122,12 +123,13 @@ func Open(c Config) (s *Space, err error) {
 	if s.remote, err = remote.New(remote.Config{
 		Self: self, Peers: peers{c.Cluster}, Log: c.Log, Dir: filepath.Join(keeper.RunDir, "remote"),
 		Protected: func() []int { return protected(where, own) }, Lives: where.Lives, Forsaken: s.rexec.Forsaken,
-		Directory: procfs.ProcessOf,
-		Name:      c.Cluster.Identity().Name, Members: c.Cluster.Members().Load,
+		Directory: procfs.ProcessOf, Move: moves{s}.signalled,
+		Name: c.Cluster.Identity().Name, Members: c.Cluster.Members().Load,
 	}); err != nil {
 		return nil, err
 	}
 	remote.Register(t, s.remote)
+	s.list.Search = s.remote.Search
 	if s.rexecve, err = ptrace.New(ptrace.Config{Self: self, Members: c.Cluster.Members().Load,
 		Peers: peers{c.Cluster}, Root: s.usersRoot, Log: c.Log}); err != nil {
 		return nil, err

@@ -82,7 +82,7 @@ func TestTable(t *testing.T) {
 			}
 		}
 	}
-	if last != Fstatfs {
+	if last != Times {
 		t.Errorf("the last row is %s", last)
 	}
 	if s := Nr(200).String(); s != "unknown call" {

@@ -52,6 +52,8 @@ const (
 	Dup
 	Fcntl
 	Fstatfs
+	Getrusage
+	Times
 )
 
 // ClusterBase is the number of the first call that the kernel does not know, the

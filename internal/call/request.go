@@ -28,12 +28,18 @@ type Request struct {
 	Caller Caller
 	Origin Origin
 	// File is the caller's file that argument 0 of PidfdSendSignal names, if that
-	// is not a pidfd. It does not travel, and is closed after the call.
+	// is not a pidfd, or the signal is SIGMIGRATE. It does not travel, and is closed after the call.
 	File *os.File
 }
 
 // Int is argument i as the int or pid_t that it is.
 func (r *Request) Int(i int) int32 { return int32(r.Args[i]) }
+
+// SendsMigrate reports whether it sends SIGMIGRATE.
+func (r *Request) SendsMigrate() bool {
+	row, _ := r.Nr.Row()
+	return row.Signal > 0 && r.Int(row.Signal) == int32(SIGMIGRATE)
+}
 
 // Caller is the identity of the calling thread. IDs are those of its node's own
 // user namespace.

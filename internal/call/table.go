@@ -2,9 +2,9 @@ package call
 
 import "golang.org/x/sys/unix"
 
-// Class says which values of the arguments make a call one of the cluster, as does
-// SIGSTOP or SIGCONT in the argument Signal: whom it means may live elsewhere, and what
-// stands here for it must not be stopped. All others never leave the kernel. "Foreign"
+// Class says which values of the arguments make a call one of the cluster, as do
+// SIGMIGRATE in the argument Signal, and SIGSTOP or SIGCONT there beside a PID: whom it means may live elsewhere, and
+// what stands here for it must not be stopped. All others never leave the kernel. "Foreign"
 // is a PID that the home table of this node does not own: 1, and everything outside of
 // the node's window and of 2..32767.
 type Class uint8
@@ -16,7 +16,7 @@ const (
 	// Group: as Process, and 0, the caller's own group, unless the signal is 0 too: who
 	// asks whether there is anybody to signal in it is one himself.
 	Group
-	// Positive: the argument PID is foreign and not negative.
+	// Positive: the argument PID is above 0; see Named.
 	Positive
 	// Pair: PID or PID2 is foreign.
 	Pair
@@ -41,7 +41,14 @@ const (
 	// Directory: the flags in the argument PID are O_DIRECTORY alone. That is how killall(1) opens the directory of a
 	// process, and hardly anybody another one: opendir(3) has more flags. The path is the argument before.
 	Directory
+	// Attach: as Process, and for any PID if argument 0 is PTRACE_ATTACH or PTRACE_SEIZE; see Named.
+	Attach
+	// Used: argument 0 is not RUSAGE_THREAD. The call tells of CPU time, of which the kernel may know a part only.
+	Used
 )
+
+// SIGMIGRATE asks a process to move, and pins one that ignores it. It is one that Linux never sends.
+const SIGMIGRATE = unix.SIGSTKFLT
 
 // FirstFile is the least descriptor of what stands for a process elsewhere, EndFile is above them: select(2) takes no
 // higher one. A filter does not see what a descriptor is, and so knows the kernel's own pidfds by their numbers.
@@ -119,6 +126,9 @@ const SiginfoSize = 128
 // StatfsSize is sizeof(struct statfs) on x86-64.
 const StatfsSize = 120
 
+// The sizes of struct rusage and struct tms on x86-64.
+const rusageSize, timesSize = 144, 32
+
 // maxMask is how many bytes of processors the kernel can have (NR_CPUS of 8,192).
 const maxMask = 1024
 
@@ -138,11 +148,11 @@ var table = [...]Call{
 		Mem: [2]Memory{{Arg: 3, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
 	{Nr: PidfdOpen, Name: "pidfd_open", X64: 434, I386: 434, Class: Process, Manner: Opens,
 		Native: unix.SYS_PIDFD_OPEN},
-	{Nr: PidfdSendSignal, Name: "pidfd_send_signal", X64: 424, I386: 424, Class: File,
+	{Nr: PidfdSendSignal, Name: "pidfd_send_signal", X64: 424, I386: 424, Class: File, Signal: 1,
 		Manner: Once, Native: unix.SYS_PIDFD_SEND_SIGNAL,
 		Mem: [2]Memory{{Arg: 2, Dir: In, Size: SiginfoSize, Layout: Siginfo}}},
-	{Nr: Getpgid, Name: "getpgid", X64: 121, I386: 132, Class: Process, Manner: Asks, Native: unix.SYS_GETPGID},
-	{Nr: Getsid, Name: "getsid", X64: 124, I386: 147, Class: Process, Manner: Asks, Native: unix.SYS_GETSID},
+	{Nr: Getpgid, Name: "getpgid", X64: 121, I386: 132, Class: Named, Manner: Asks, Native: unix.SYS_GETPGID},
+	{Nr: Getsid, Name: "getsid", X64: 124, I386: 147, Class: Named, Manner: Asks, Native: unix.SYS_GETSID},
 	{Nr: Setpgid, Name: "setpgid", X64: 109, I386: 57, Class: Pair, PID2: 1},
 	{Nr: Getpriority, Name: "getpriority", X64: 140, I386: 96, Class: Which, PID: 1, Self: 0, Manner: Asks,
 		Native: unix.SYS_GETPRIORITY},
@@ -176,7 +186,7 @@ var table = [...]Call{
 	{Nr: Prlimit64, Name: "prlimit64", X64: 302, I386: 340, Class: Named,
 		Manner: Once, Native: unix.SYS_PRLIMIT64,
 		Mem: [2]Memory{{Arg: 2, Dir: In, Size: 16}, {Arg: 3, Dir: Out, Size: 16}}},
-	{Nr: Ptrace, Name: "ptrace", X64: 101, I386: 26, Class: Process, PID: 1},
+	{Nr: Ptrace, Name: "ptrace", X64: 101, I386: 26, Class: Attach, PID: 1},
 	{Nr: ProcessVMReadv, Name: "process_vm_readv", X64: 310, I386: 347, Class: Process},
 	{Nr: ProcessVMWritev, Name: "process_vm_writev", X64: 311, I386: 348, Class: Process},
 	{Nr: Kcmp, Name: "kcmp", X64: 312, I386: 349, Class: Pair, PID2: 1},
@@ -207,4 +217,8 @@ var table = [...]Call{
 	// as statfs
 	{Nr: Fstatfs, Name: "fstatfs", X64: 138, I386: -1, Class: Open,
 		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: StatfsSize}}},
+	// With the CPU time of other nodes. Programs of 32 bits are told what the kernel says.
+	{Nr: Getrusage, Name: "getrusage", X64: 98, I386: -1, Class: Used,
+		Mem: [2]Memory{{Arg: 1, Dir: Out, Size: rusageSize}}},
+	{Nr: Times, Name: "times", X64: 100, I386: -1, Class: Used, Mem: [2]Memory{{Arg: 0, Dir: Out, Size: timesSize}}},
 }

@@ -37,6 +37,8 @@ func (r *Request) Target() Target {
 	switch {
 	case r.Nr == PidfdSendSignal, r.Nr == Dup, r.Nr == Fcntl:
 		return Target{Kind: ByFile}
+	case row.Class == Used:
+		return Target{Kind: Self}
 	case r.Nr >= SsiInfo:
 		return Target{Kind: Cluster}
 	}

@@ -127,6 +127,14 @@ func (b *builder) tree(rules []rule) []unix.SockFilter {
 // check is the program for a call whose number has matched: it returns.
 func (b *builder) check(c *call.Call) []unix.SockFilter {
 	var p part
+	if c.Signal > 0 {
+		p.begin(c.Signal)
+		p.test(jeq, uint32(call.SIGMIGRATE), notify)
+		if c.Class != call.File {
+			p.test(jeq, uint32(unix.SIGSTOP), notify)
+			p.test(jeq, uint32(unix.SIGCONT), notify)
+		}
+	}
 	switch c.Class {
 	case call.Process:
 		b.foreign(&p, c.PID)
@@ -140,7 +148,15 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 	case call.Positive:
 		p.begin(c.PID)
 		p.test(jge, negative, allow)
+		p.test(jge, 1, notify)
+	case call.Attach:
+		p.begin(0)
+		p.test(jeq, unix.PTRACE_ATTACH, notify)
+		p.test(jeq, unix.PTRACE_SEIZE, notify)
 		b.foreign(&p, c.PID)
+	case call.Used:
+		p.begin(0)
+		p.testNot(jeq, unix.RUSAGE_THREAD, notify)
 	case call.Pair:
 		b.foreign(&p, c.PID)
 		b.foreign(&p, c.PID2)
@@ -173,11 +189,6 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		p.begin(c.PID)
 		p.and(^uint32(largeFile))
 		p.test(jeq, unix.O_DIRECTORY, notify)
-	}
-	if c.Signal > 0 {
-		p.begin(c.Signal)
-		p.test(jeq, uint32(unix.SIGSTOP), notify)
-		p.test(jeq, uint32(unix.SIGCONT), notify)
 	}
 	return p.finish()
 }

@@ -85,14 +85,18 @@ func foreign(node id.Node, v uint64) bool {
 // isCaught is what the table says about a call.
 func isCaught(node id.Node, c *call.Call, args *[6]uint64) bool {
 	f := foreign(node, args[c.PID])
-	if sig := uint32(args[c.Signal]); c.Signal > 0 && (sig == 18 || sig == 19) { // SIGCONT, SIGSTOP
+	if sig := uint32(args[c.Signal]); c.Signal > 0 && (sig == 16 || c.Class != call.File && (sig == 18 || sig == 19)) { // SIGMIGRATE; SIGCONT, SIGSTOP
 		return true
 	}
 	switch c.Class {
 	case call.Group:
 		return f || uint32(args[c.PID]) == 0 && uint32(args[c.Signal]) != 0
 	case call.Positive:
-		return f && int32(args[c.PID]) > 0
+		return int32(args[c.PID]) > 0
+	case call.Attach:
+		return f || uint32(args[0]) == unix.PTRACE_ATTACH || uint32(args[0]) == unix.PTRACE_SEIZE
+	case call.Used:
+		return uint32(args[0]) != unix.RUSAGE_THREAD
 	case call.Pair:
 		return f || foreign(node, args[c.PID2])
 	case call.Named:
@@ -144,8 +148,8 @@ func cases(node id.Node, f func(c *call.Call, d data)) {
 						d.args[c.PID2] = w
 						signals(&c, d, f)
 					}
-				case call.Which, call.Duplicate:
-					for _, w := range []uint64{0, 1, 2, 3, 4, unix.F_DUPFD_CLOEXEC, 1 << 32, 1<<32 | 1, 1<<64 - 1} {
+				case call.Which, call.Duplicate, call.Attach:
+					for _, w := range []uint64{0, 1, 2, 3, 4, unix.PTRACE_ATTACH, unix.PTRACE_SEIZE, unix.F_DUPFD_CLOEXEC, 1 << 32, 1<<32 | 1, 1<<64 - 1} {
 						d.args[1-c.PID] = w
 						f(&c, d)
 					}
@@ -163,7 +167,7 @@ func signals(c *call.Call, d data, f func(c *call.Call, d data)) {
 		f(c, d)
 		return
 	}
-	for _, sig := range []uint64{0, 9, 15, 17, 18, 19, 20, 1<<32 | 18, 1<<32 | 19, 1<<31 | 19, 1<<64 - 1} {
+	for _, sig := range []uint64{0, 9, 15, 16, 17, 18, 19, 20, 1<<32 | 18, 1<<32 | 19, 1<<31 | 19, 1<<64 - 1} {
 		d.args[c.Signal] = sig
 		f(c, d)
 	}
@@ -202,7 +206,10 @@ func TestFilterOfLocalProcesses(t *testing.T) {
 		{"sigqueue", call.RtSigqueueinfo, [6]uint64{p, 40, 7}, false},
 		{"sigqueue of SIGCONT", call.RtSigqueueinfo, [6]uint64{p, cont, 7}, true},
 		{"pthread_sigqueue", call.RtTgsigqueueinfo, [6]uint64{p, q, 40}, false},
-		{"getpgid", call.Getpgid, [6]uint64{p}, false},
+		{"getpgid", call.Getpgid, [6]uint64{p}, true},
+		{"getpgid of itself", call.Getpgid, [6]uint64{0}, false},
+		{"SIGMIGRATE", call.Kill, [6]uint64{p, 16}, true},
+		{"getrusage of a thread", call.Getrusage, [6]uint64{1}, false},
 		{"setpgid", call.Setpgid, [6]uint64{p, q}, false},
 		{"pidfd_open", call.PidfdOpen, [6]uint64{p}, false},
 		{"a pidfd", call.PidfdSendSignal, [6]uint64{3, 15}, false},
@@ -219,7 +226,8 @@ func TestFilterOfLocalProcesses(t *testing.T) {
 		{"opendir", call.Openat, [6]uint64{0, 0, unix.O_NONBLOCK | unix.O_CLOEXEC | unix.O_DIRECTORY}, false},
 		{"killall", call.Openat, [6]uint64{0, 0, unix.O_DIRECTORY}, true},
 		{"killall with musl", call.Openat, [6]uint64{0, 0, unix.O_DIRECTORY | largeFile}, true},
-		{"ptrace", call.Ptrace, [6]uint64{16, p}, false},
+		{"ptrace", call.Ptrace, [6]uint64{unix.PTRACE_CONT, p}, false},
+		{"ptrace, to attach", call.Ptrace, [6]uint64{16, p}, true},
 		{"getrlimit", call.Prlimit64, [6]uint64{0, 7, 0, 1}, false},
 		{"prlimit", call.Prlimit64, [6]uint64{p, 7, 0, 1}, true},
 		{"prlimit of window 0", call.Prlimit64, [6]uint64{zero, 7, 0, 1}, true},

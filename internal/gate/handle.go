@@ -109,6 +109,9 @@ func (c *caught) quick(row *call.Call, nested bool) bool {
 		}
 		who.PGID = int32(pgid)
 	}
+	if row.Class == call.Used {
+		who.PID = c.l.known.process(c.n.TID)
+	}
 	o, ok := c.g.quick(&call.Request{Nr: row.Nr, Args: f.args, Caller: who, Origin: c.origin()})
 	if !ok || memory && !o.Continue && o.Reply.Errno == 0 {
 		return false
@@ -161,7 +164,8 @@ func (c *caught) execute(row *call.Call, who call.Caller) (done bool) {
 	if row.Class == call.File || row.Class == call.Duplicate {
 		var ours bool
 		var err error
-		file, ours, err = callerFile(int(c.n.TID), int32(f.args[0]), c.valid)
+		file, ours, err = callerFile(int(c.n.TID), int32(f.args[0]), c.valid,
+			(&call.Request{Nr: row.Nr, Args: f.args}).SendsMigrate())
 		switch {
 		case errors.Is(err, errGone):
 			return true

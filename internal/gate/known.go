@@ -17,6 +17,7 @@ type known struct {
 	ids  *identities
 	last [keptCallers]struct {
 		tid    uint32 // 0: nobody
+		pid    int32  // of its process; 0: not asked yet
 		pidfd  int
 		nested bool
 		files  files
@@ -31,6 +32,19 @@ func (k *known) of(tid uint32) (identity, error) {
 		}
 	}
 	return k.ids.once(tid)
+}
+
+// process is that of thread tid, of which nested was asked just before; 0 if it has ended.
+func (k *known) process(tid uint32) int32 {
+	p := &k.last[tid%keptCallers]
+	if p.tid == tid && p.pid != 0 {
+		return p.pid
+	}
+	who, _ := k.of(tid)
+	if p.tid == tid {
+		p.pid = who.PID
+	}
+	return who.PID
 }
 
 // nested tells whether thread tid is in a PID namespace below that of this process.
@@ -62,7 +76,7 @@ func (k *known) forget(tid uint32) {
 	if p := &k.last[tid%keptCallers]; p.tid != 0 {
 		_ = unix.Close(p.pidfd)
 		p.files.close()
-		p.tid = 0
+		p.tid, p.pid = 0, 0
 	}
 }
 

@@ -68,8 +68,8 @@ func (m *taskMemory) write(addr uint64, b []byte) unix.Errno {
 
 // callerFile is the caller's file fd, for the thread tid. ours tells that the
 // kernel of this node knows itself what it means in pidfd_send_signal(2): a pidfd, a
-// directory of proc(5), no file at all.
-func callerFile(tid int, fd int32, valid func() error) (f *os.File, ours bool, err error) {
+// directory of proc(5), no file at all. With always, it is the last only.
+func callerFile(tid int, fd int32, valid func() error, always bool) (f *os.File, ours bool, err error) {
 	const thread = unix.O_EXCL // PIDFD_THREAD
 	pidfd, err := unix.PidfdOpen(tid, thread)
 	if err != nil {
@@ -87,7 +87,7 @@ func callerFile(tid int, fd int32, valid func() error) (f *os.File, ours bool, e
 		return nil, false, err
 	}
 	var fs unix.Statfs_t
-	if unix.Fstatfs(got, &fs) == nil && (fs.Type == unix.PID_FS_MAGIC || fs.Type == unix.PROC_SUPER_MAGIC) {
+	if !always && unix.Fstatfs(got, &fs) == nil && (fs.Type == unix.PID_FS_MAGIC || fs.Type == unix.PROC_SUPER_MAGIC) {
 		return nil, true, unix.Close(got)
 	}
 	return os.NewFile(uintptr(got), "file of a caller"), false, nil

@@ -17,6 +17,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/sys"
+	"ssi/vproc/usage"
 )
 
 const (
@@ -60,6 +61,7 @@ type Publisher struct {
 	round uint64 // number of that
 	quick bool   // this one does not
 	buf   []byte
+	more  map[int]usage.Account // what the kernel has not counted, at this scan
 }
 
 // pace is when a scan began and how long it took.
@@ -201,6 +203,7 @@ func (p *Publisher) scan(quick bool) error {
 	if !quick {
 		p.round++
 	}
+	p.more = usage.AllUncounted()
 	err := sys.As(sys.Credentials{UID: stranger, GID: stranger}, p.scanAs)
 	p.any.took = time.Since(p.any.began)
 	if !quick {
@@ -259,6 +262,9 @@ func (p *Publisher) look(pid id.PID) {
 	stat, err := p.read(pid, "stat")
 	if err != nil {
 		return
+	}
+	if more, has := p.more[int(pid)]; has {
+		stat = withUsage(stat, more)
 	}
 	if q == nil {
 		if len(p.procs) >= maxProcesses {

@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"slices"
 	"strconv"
+	"time"
 
 	"ssi/internal/id"
+	"ssi/vproc/usage"
 )
 
 // tick is how many ticks of stat a second has: USER_HZ, 100 on every architecture
@@ -18,6 +20,7 @@ const (
 	statPGRP    = 5
 	statSession = 6
 	statTPGID   = 8
+	statUser    = 14 // and the system, and both for its children
 	statThreads = 20
 	statStart   = 22
 )
@@ -52,6 +55,19 @@ func rewriteStat(b []byte, shift int64) []byte {
 		return nil
 	}
 	return append(out, '\n')
+}
+
+// withUsage adds to a stat what the process has had on other nodes. Its start may be before the boot then.
+func withUsage(b []byte, more usage.Account) []byte {
+	end := bytes.LastIndexByte(b, ')') + 1
+	fields := bytes.Fields(b[end:])
+	for n, add := range map[int]time.Duration{statUser: more.Own.User, statUser + 1: more.Own.System,
+		statUser + 2: more.Children.User, statUser + 3: more.Children.System, statStart: -more.Age} {
+		if v := statField(b, n); v >= 0 {
+			fields[n-3] = strconv.AppendInt(nil, v+int64(add/usage.Tick), 10)
+		}
+	}
+	return slices.Concat(b[:end], []byte(" "), bytes.Join(fields, []byte(" ")), []byte("\n"))
 }
 
 // statField is a numeric field of a stat, or -1.

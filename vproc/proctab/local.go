@@ -33,6 +33,9 @@ type Cluster interface {
 
 // Local serves the ssi.process methods to the commands of this machine.
 type Local struct {
+	// Search, if set, is the node of a process that has outlived its home; 0 for all others.
+	Search func(context.Context, id.PID) id.Node
+
 	node    *Node
 	cluster Cluster
 	picks   picks
@@ -252,7 +255,7 @@ func (l *Local) Where(ctx context.Context, req api.WhereProcess) (id.Node, error
 	timeout := nodeTimeout(req.Timeout)
 	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	n := l.owner(req.Node, req.PID)
+	n := l.owner(ctx, req.Node, req.PID)
 	exists, moved, err := l.existsOn(ctx, n, req.PID, timeout)
 	if err == nil && moved != 0 {
 		n = moved

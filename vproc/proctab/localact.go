@@ -12,6 +12,7 @@ import (
 	"google.golang.org/protobuf/proto"
 
 	"ssi/internal/api"
+	"ssi/internal/call"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 )
@@ -19,6 +20,9 @@ import (
 func (l *Local) signal(ctx context.Context, c *api.Call, req api.SignalProcesses) error {
 	if err := checkSignal(req.Signal); err != nil {
 		return err
+	}
+	if req.Signal == int(call.SIGMIGRATE) { // it would not pass the gate, and so end them
+		return errno.New(errno.Invalid, "signal", 0, "SIGSTKFLT is SIGMIGRATE: send it by kill(1), or use migrate")
 	}
 	who := c.Peer.Identity()
 	return l.act(ctx, c, req.Targets, nodeTimeout(req.Timeout), deed{
@@ -50,7 +54,10 @@ type deed struct {
 }
 
 // owner is the node that a target is addressed at.
-func (l *Local) owner(n id.Node, pid id.PID) id.Node {
+func (l *Local) owner(ctx context.Context, n id.Node, pid id.PID) id.Node {
+	if n == 0 && pid > 0 && l.Search != nil {
+		n = l.Search(ctx, pid)
+	}
 	if n != 0 {
 		return n
 	}
@@ -74,8 +81,8 @@ func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, ti
 	results := make([]api.ProcessResult, len(ts))
 	todo := map[id.Node][]int{}
 	for i, t := range ts {
-		results[i] = api.ProcessResult{Node: l.owner(t.Node, t.PID), PID: t.PID}
-		for _, n := range l.nodesOf(t) {
+		results[i] = api.ProcessResult{Node: l.owner(ctx, t.Node, t.PID), PID: t.PID}
+		for _, n := range l.nodesOf(t, results[i].Node) {
 			todo[n] = append(todo[n], i)
 		}
 	}
@@ -114,14 +121,14 @@ func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, ti
 // maxHops is how often a target is followed to where it lives.
 const maxHops = 2
 
-// nodesOf is where a target is: a process at home, a group anywhere.
-func (l *Local) nodesOf(t api.ProcessTarget) []id.Node {
+// nodesOf is where a target is: a process at its owner, a group anywhere.
+func (l *Local) nodesOf(t api.ProcessTarget, owner id.Node) []id.Node {
 	if t.Node == 0 && t.PID < 0 && (-t.PID).Home() != 0 {
 		if all, err := l.choose("", 0); err == nil {
 			return all
 		}
 	}
-	return []id.Node{l.owner(t.Node, t.PID)}
+	return []id.Node{owner}
 }
 
 // merger makes one result of those of several nodes: a group was reached if one of them reached a member; else what

@@ -15,6 +15,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/usage"
 )
 
 const (
@@ -190,8 +191,10 @@ func (r *Reader) process(s *scratch, pid id.PID, c clocks, login bool, p *api.Pr
 	}
 	p.Node = r.self
 	p.TTY = ttyName(p.TTYNr, r.ttys)
-	p.Age = max(0, c.boot-int64(p.StartTicks)*tickMS)
-	p.Start = c.epoch + int64(p.StartTicks)*tickMS
+	more, _ := usage.Uncounted(int(pid))
+	p.UserTime, p.SystemTime = p.UserTime+more.Own.User.Milliseconds(), p.SystemTime+more.Own.System.Milliseconds()
+	start := int64(p.StartTicks)*tickMS - more.Age.Milliseconds()
+	p.Age, p.Start = max(0, c.boot-start), c.epoch+start
 	return nil
 }
 

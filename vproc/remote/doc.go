@@ -30,6 +30,11 @@
 // its own matter; what it does to itself it means. SIGSTOP, SIGCONT and what reads or
 // changes attributes is caught at home too, and goes to where the process lives.
 //
+// A process whose home is down is looked for on all nodes, at each call (orphan.go).
+//
+// SIGMIGRATE is caught wherever it goes. If it would end a process, the node where that lives has it moved instead
+// (migrate.go).
+//
 // # Exactly once
 //
 // A call that changes something has an Origin, and is executed once for it: what

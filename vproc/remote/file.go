@@ -99,6 +99,9 @@ func (m *Remote) toFile(ctx context.Context, r *call.Request) call.Outcome {
 	if e == nil && m.cfg.Directory != nil && r.File != nil {
 		pid, directory = m.cfg.Directory(r.File)
 	}
+	if e == nil && !directory && r.SendsMigrate() {
+		pid, directory = kernelsProcess(r.File)
+	}
 	switch {
 	case e == nil && !directory:
 		return call.Outcome{Continue: true}

@@ -29,7 +29,7 @@ const killRounds = 8
 func (m *Remote) runMany(r *call.Request, t call.Target, s *slot) (call.Reply, error) {
 	here := named(r, t)
 	switch {
-	case m.reaches(r, t), t.Kind == call.Everyone && m.ofSession(r):
+	case m.singly(r, t):
 		return m.oneByOne(r, t, s)
 	case manner(r) == call.Asks:
 		return askKernel(here)
@@ -39,6 +39,11 @@ func (m *Remote) runMany(r *call.Request, t call.Target, s *slot) (call.Reply, e
 		who.Caps |= 1 << unix.CAP_KILL & m.caps
 	}
 	return m.runCall(here, who, s)
+}
+
+// singly tells whether the kernel's own way of a call to many would be wrong here.
+func (m *Remote) singly(r *call.Request, t call.Target) bool {
+	return r.SendsMigrate() || m.reaches(r, t) || t.Kind == call.Everyone && m.ofSession(r)
 }
 
 // ofSession tells whether r sends SIGCONT, which the caller's session may get from
@@ -130,7 +135,12 @@ func (m *Remote) oneByOne(r *call.Request, t call.Target, s *slot) (call.Reply, 
 // callMembers executes r for each of members.
 func (m *Remote) callMembers(r *call.Request, members []process) ([]call.Reply, error) {
 	var plain, session []sys.Call
+	var replies []call.Reply
 	for _, p := range members {
+		if reply, taken := m.moves(r, p.pid); taken {
+			replies = append(replies, reply)
+			continue
+		}
 		c, err := systemCall(only(r, p.pid), nil)
 		if err != nil {
 			return nil, err
@@ -144,7 +154,6 @@ func (m *Remote) callMembers(r *call.Request, members []process) ([]call.Reply, 
 	who := m.identity(&r.Caller)
 	strong := who
 	strong.Caps |= 1 << unix.CAP_KILL & m.caps
-	var replies []call.Reply
 	for _, part := range []struct {
 		who   sys.Identity
 		calls []sys.Call

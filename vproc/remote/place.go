@@ -49,6 +49,9 @@ func (m *Remote) elsewhere(r *call.Request) (n id.Node, ok bool) {
 // is no reply, and the caller's kernel is to go on.
 func (m *Remote) askPlace(ctx context.Context, pid id.PID, n id.Node, a ask) (reply call.Reply, at id.Node) {
 	gone := call.Reply{Errno: unix.ESRCH}
+	if m.mayBeOrphan(pid) {
+		n = m.Search(ctx, pid)
+	}
 	for range maxMoves + 1 {
 		if n == m.self {
 			if m.native(pid) {

@@ -19,7 +19,7 @@ func (m *Remote) Quick(r *call.Request) (o call.Outcome, ok bool) {
 	case call.OfProcess:
 		return m.quickProcess(r, id.PID(t.ID))
 	case call.OfGroup:
-		return call.Outcome{Continue: true}, ofWindow0(t) // a group of this node alone, or none
+		return call.Outcome{Continue: true}, ofWindow0(t) && !r.SendsMigrate() // a group of this node alone, or none
 	case call.OfUser, call.Everyone, call.ByFile:
 		return call.Outcome{}, false
 	case call.Cluster:
@@ -39,8 +39,8 @@ func (m *Remote) quickProcess(r *call.Request, pid id.PID) (o call.Outcome, ok b
 	case manner(r) == call.Refused:
 		return m.quickRefuse(r)
 	case m.native(pid), m.ownThread(r, pid):
-		return call.Outcome{Continue: true}, true
-	case !m.up(m.place(pid)):
+		return call.Outcome{Continue: true}, !r.SendsMigrate()
+	case m.nowhere(pid):
 		return absent(int(pid)), true
 	}
 	return call.Outcome{}, false
@@ -59,7 +59,7 @@ func (m *Remote) quickRefuse(r *call.Request) (o call.Outcome, ok bool) {
 	for _, pid := range pids {
 		switch {
 		case m.native(pid):
-		case !m.up(m.place(pid)):
+		case m.nowhere(pid):
 			return absent(int(pid)), true
 		default:
 			return call.Outcome{}, false

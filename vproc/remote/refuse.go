@@ -60,7 +60,7 @@ func (m *Remote) refuse(ctx context.Context, r *call.Request) call.Outcome {
 		if m.native(pid) {
 			continue
 		}
-		if !m.up(m.place(pid)) {
+		if m.nowhere(pid) {
 			return absent(int(pid))
 		}
 		if reply := m.exists(ctx, r, pid); reply.Errno != 0 {

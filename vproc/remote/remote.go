@@ -52,6 +52,9 @@ type Config struct {
 	Forsaken func(pid id.PID) bool
 	// Directory, if set, is the process whose directory in the clusterwide /proc a file is.
 	Directory func(f *os.File) (pid id.PID, ok bool)
+	// Move, if set, is given the SIGMIGRATE that a caller sends to a process of this node which would die of it, with
+	// the value of sigqueue(3) if there is one. It must not wait for the move. The result is that of the call.
+	Move func(by *call.Caller, pid id.PID, value *int32) unix.Errno
 	// Name is that of the cluster, and Members its membership, for the cluster's own
 	// calls.
 	Name    string
@@ -178,6 +181,8 @@ func (m *Remote) toProcess(ctx context.Context, r *call.Request, pid id.PID) cal
 	switch {
 	case manner(r) == call.Refused:
 		return m.refuse(ctx, r)
+	case m.native(pid), m.ownThread(r, pid):
+		return m.toNative(r, pid)
 	case id.PID(r.Caller.PID) == pid:
 		return call.Outcome{Continue: true}
 	case r.Nr == call.PidfdOpen:
@@ -185,7 +190,7 @@ func (m *Remote) toProcess(ctx context.Context, r *call.Request, pid id.PID) cal
 	}
 	reply, at := m.askPlace(ctx, pid, m.place(pid), ask{r: r})
 	if at == m.self {
-		return call.Outcome{Continue: true}
+		return m.toNative(r, pid)
 	}
 	return call.Outcome{Reply: reply}
 }

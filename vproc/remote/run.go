@@ -84,6 +84,9 @@ func (m *Remote) execute(ctx context.Context, r *call.Request, file *target) (ca
 func (m *Remote) run(r *call.Request, file *target, s *slot) (call.Reply, error) {
 	switch t := r.Target(); t.Kind {
 	case call.OfProcess:
+		if reply, taken := m.moves(r, int(t.ID)); taken {
+			return reply, nil
+		}
 		return m.runOne(r, s)
 	case call.OfGroup, call.OfUser, call.Everyone:
 		return m.runMany(r, t, s)
@@ -93,6 +96,9 @@ func (m *Remote) run(r *call.Request, file *target, s *slot) (call.Reply, error)
 			return call.Reply{Errno: unix.ESRCH}, nil
 		}
 		defer func() { _ = unix.Close(fd) }()
+		if reply, taken := m.moves(r, int(file.PID)); taken {
+			return reply, nil
+		}
 		here := *r
 		here.Args[0] = uint64(fd)
 		return m.runCall(&here, m.identity(&r.Caller), s)

@@ -50,7 +50,7 @@ func (m *Remote) here(ctx context.Context, r *call.Request, t call.Target,
 	theirs call.Reply) (reply call.Reply, ok bool) {
 	nobody := theirs.Errno == unix.ESRCH
 	switch {
-	case m.reaches(r, t), t.Kind == call.Everyone && m.ofSession(r):
+	case m.singly(r, t):
 		// Neither the kernel's way here nor one call.
 	case nobody, t.Kind == call.Everyone: // kill(-1) is 0 if there is anybody at all
 		return call.Reply{}, false

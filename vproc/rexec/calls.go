@@ -198,6 +198,17 @@ func (s *Server) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	}
 }
 
+// MayMove says why a user may not move a process of this node.
+func MayMove(pid id.PID, by api.Peer) error {
+	return (&moveOrder{MigrateProcess: api.MigrateProcess{PID: pid}, By: by}).allowed()
+}
+
+// Move moves a process of this node for a user.
+func (s *Server) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
+	order := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: by}
+	return s.migrate(ctx, &departure{moveOrder: order})
+}
+
 // hasGoto reports whether a process has such a file open.
 func hasGoto(pid id.PID) bool {
 	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended

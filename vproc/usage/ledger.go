@@ -139,6 +139,18 @@ func (l ledger) store(e *entry) error {
 // Uncounted is what must be added to the kernel's counters of a process; ok is false if it has no entry.
 func Uncounted(pid int) (more Account, ok bool) { return here.uncounted(pid) }
 
+// AllUncounted is that of each process that has an entry.
+func AllUncounted() map[int]Account {
+	all := map[int]Account{}
+	pids, _ := proc.Numbers(string(here)) // or there is no ledger yet
+	for _, pid := range pids {
+		if more, ok := Uncounted(pid); ok {
+			all[pid] = more
+		}
+	}
+	return all
+}
+
 func (l ledger) uncounted(pid int) (Account, bool) {
 	e, ok := l.load(pid)
 	if !ok || e.Of.gone() {

@@ -2,7 +2,7 @@ package usage
 
 import (
 	"bytes"
-	"fmt"
+	"cmp"
 	"os"
 	"strconv"
 	"strings"
@@ -52,27 +52,36 @@ func (u Usage) time() time.Duration { return u.User + u.System }
 // Account is what a process has used, and the children that it has waited for. It has a fixed size.
 type Account struct {
 	Own, Children Usage
-	Elapsed       int64 // the result of times(2)
+	Age           time.Duration // since its start
+	Elapsed       int64         // the result of times(2)
+}
+
+// Fields of proc_pid_stat(5), from 1.
+const statMinorFaults, statMajorFaults, statUser, statStart = 10, 12, 14, 22
+
+// statOf is the numbers up to statStart.
+func statOf(pid int) (numbers [statStart + 1]int64, err error) {
+	stat, err := proc.File(pid, "stat")
+	for i, field := range strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:])) {
+		if n := i + 3; n < len(numbers) {
+			numbers[n], _ = strconv.ParseInt(field, 10, 64) // but for its state
+		}
+	}
+	return numbers, err
 }
 
 // counted is what the kernel has counted for a process, rounded down to ticks.
-func counted(pid int) (a Account, err error) {
-	const userAt = 14 - 3 // proc_pid_stat(5)
-	stat, err := proc.File(pid, "stat")
-	if err != nil {
-		return a, err
-	}
-	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	for i, to := range []*time.Duration{&a.Own.User, &a.Own.System, &a.Children.User, &a.Children.System} {
-		if len(f) <= userAt+i {
-			return a, fmt.Errorf("the stat of process %d has only %d fields", pid, len(f))
-		}
-		ticks, _ := strconv.ParseInt(f[userAt+i], 10, 64) // the kernel has written it
-		*to = time.Duration(ticks) * Tick
-	}
-	now, err := unix.Times(nil)
-	a.Elapsed = int64(now)
-	return a, err
+func counted(pid int) (Account, error) {
+	stat, err := statOf(pid)
+	ticks := func(field int) time.Duration { return time.Duration(stat[field]) * Tick }
+	var boot unix.Timespec
+	now, failed := unix.Times(nil)
+	err = cmp.Or(err, failed, unix.ClockGettime(unix.CLOCK_BOOTTIME, &boot))
+	return Account{
+		Own:      Usage{User: ticks(statUser), System: ticks(statUser + 1)},
+		Children: Usage{User: ticks(statUser + 2), System: ticks(statUser + 3)},
+		Age:      time.Duration(boot.Nano()) - ticks(statStart), Elapsed: int64(now),
+	}, err
 }
 
 // Read is the account of a process of this node. No number of it ever goes back, or is less than the kernel has told
@@ -81,11 +90,16 @@ func Read(pid int) (Account, error) { return here.read(pid) }
 
 func (l ledger) read(pid int) (Account, error) {
 	more, _ := l.uncounted(pid)
+	return countedWith(pid, more)
+}
+
+func countedWith(pid int, more Account) (Account, error) {
 	a, err := counted(pid)
 	if more.Children.time() > 0 { // for what was rounded off
 		more.Children = more.Children.Max(Usage{User: Tick, System: Tick})
 	}
-	return Account{a.Own.plus(more.Own), a.Children.plus(more.Children), a.Elapsed + more.Elapsed}, err
+	return Account{a.Own.plus(more.Own), a.Children.plus(more.Children), a.Age + more.Age,
+		a.Elapsed + more.Elapsed}, err
 }
 
 // Set makes a the account of a process of this node, as far as the kernel has not counted more.
@@ -96,7 +110,8 @@ func (l ledger) set(pid int, a Account) error {
 	if err != nil {
 		return err
 	}
-	return l.book(pid, Account{a.Own.beyond(k.Own), a.Children.beyond(k.Children), a.Elapsed - k.Elapsed})
+	return l.book(pid, Account{a.Own.beyond(k.Own), a.Children.beyond(k.Children), max(a.Age-k.Age, 0),
+		a.Elapsed - k.Elapsed})
 }
 
 // Of is all that a process and its children have used, which has just ended on this node.
