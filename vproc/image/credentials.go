@@ -2,6 +2,7 @@ package image
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"iter"
 	"os"
@@ -24,8 +25,10 @@ func confined(tid, filters int) error {
 	label, _ := proc.File(os.Getpid(), "attr/current") // without a security module there is none
 	by := ""
 	switch {
-	case its.Strict || its.Filters > filters:
-		by = "a seccomp filter"
+	case its.Strict:
+		return errors.New("it is in the strict mode of seccomp, which cannot be taken along")
+	case its.Filters > filters && !masterOfFilters():
+		return errors.New("it has a seccomp filter of its own, which only root without a filter can read")
 	case its.Landlock:
 		by = "a Landlock domain"
 	case proc.LabelConfines(its.Label, strings.Trim(string(label), "\x00\n")):
@@ -65,6 +68,9 @@ func (s *Snapshot) takeCredentials() error {
 
 // setCredentials has each thread give up those of root; see capabilities(7).
 func (r *Restorer) setCredentials() error {
+	if err := r.setFilters(); err != nil {
+		return err
+	}
 	const what, noSetuidFixup = "set its rights", 1 << 2
 	c, own, bounding := r.Credentials, sys.PermittedCaps(), sys.BoundingCaps()
 	var groups []uint32

@@ -76,6 +76,7 @@ func (s *Snapshot) takeSettings() error {
 	for _, l := range limits {
 		s.Limits = append(s.Limits, l.Cur, l.Max)
 	}
+	s.takeControls()
 	s.Umask, s.Tunables = uint32(number(s.status, "Umask", 8)), map[string][]byte{}
 	for _, t := range tunables {
 		s.Tunables[t.name], _ = proc.File(s.p.PID, t.name) // if the kernel has it

@@ -51,7 +51,7 @@ func (s *Snapshot) takeThreads() error {
 		}
 		s.Threads = append(s.Threads, t)
 	}
-	return nil
+	return s.takeFilters()
 }
 
 // takeOwn notes what a thread has told the kernel about itself.
@@ -106,7 +106,10 @@ func (r *Restorer) checkThreads() error {
 			return fmt.Errorf("the number of its thread %d is taken", t.Tid)
 		}
 	}
-	return nil
+	if err := r.checkFilters(); err != nil {
+		return err
+	}
+	return r.enterCgroup()
 }
 
 // Return sets what the system call returns at whose end a thread stands.

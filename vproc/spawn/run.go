@@ -59,6 +59,9 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 	}
 	home := os.Getenv(keeper.CgroupEnv)
 	if home != "" {
+		// Only a cgroup without processes can have controllers for those below it, as guests with limits need.
+		home = filepath.Join(home, "local")
+		_ = os.Mkdir(home, 0o755) // or it is there
 		if err := os.WriteFile(filepath.Join(home, "cgroup.procs"), []byte("0"), 0); err != nil {
 			log.Error("spawn role cannot enter its cgroup", "op", "spawn", "err", err)
 			return 1

@@ -1,0 +1,43 @@
+package test
+
+import "testing"
+
+// programs makes two in $D: i386 is cat(1) of 32 bits, and vfork one that stands in vfork(2) until its input has a line.
+const programs = `gcc -m32 -nostdlib -static -xassembler -o $D/i386 - <<'END'
+	.globl _start
+_start:	mov $3, %eax; xor %ebx, %ebx; lea -64(%esp), %ecx; mov $64, %edx; int $0x80
+	mov %eax, %edx; test %eax, %eax; jle end
+	mov $4, %eax; inc %ebx; int $0x80; jmp _start
+end:	mov $1, %eax; int $0x80
+END
+gcc -w -xc -o $D/vfork - <<'END'
+#include <unistd.h>
+int main() { char c; if (!vfork()) read(0, &c, 1), _exit(0); execlp("cat", "cat", NULL); }
+END
+`
+
+// TestBadMoves: each gets one line, and the process goes on where it is.
+func TestBadMoves(t *testing.T) {
+	t.Parallel()
+	c := startPatient(t, 2)
+	const sleeps = `run $D/vfork; until grep -q 'State:.D' /proc/$P/status; do sleep 0.01; done; `
+	for _, bad := range []struct{ script, why string }{
+		{programs + "run $D/i386; ask >/dev/null; migrate 2 $P", "32 bits"},
+		{`run sh -c 'sleep 0.1 & exec cat'; until Z=$(pgrep -r Z -P $P); do sleep 0.01; done; migrate 2 $Z`, "it has ended"},
+		// The second one comes while the first waits for it to stop.
+		{programs + sleeps + `migrate 2 $P 2>$D/first & until grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done
+migrate 2 $P 2>&1 | grep -q 'being moved' || echo twice; wait $!; cat $D/first >&2; echo >&3`, "sleeps in the kernel"},
+		{`run /usr/bin/python3 -uc 'import sys, threading, time
+threading.Thread(target=time.sleep, args=[600], daemon=True).start(); sys.stdout.writelines(sys.stdin)'; ask >/dev/null
+onnode 2 /usr/bin/python3 -c "import ctypes, struct, time
+tid = ctypes.c_int($(ls /proc/$P/task | tail -1)) # clone3 with set_tid
+if not ctypes.CDLL(None).syscall(435, struct.pack('64xQQ', ctypes.addressof(tid), 1), 80):
+    import os; os.closerange(0, 3); time.sleep(600)"; migrate 2 $P`, "the number of its thread \\d+ is taken"},
+		{`run cat; ask >/dev/null; there="onnode 2 nsenter -t 1 -m"
+$there sh -c 'printf "MemTotal: 4 kB\nMemAvailable: 4 kB\n" >/run/full; mount --bind /run/full /proc/meminfo' </dev/null
+migrate 2 $P; $there umount /proc/meminfo </dev/null`, "it needs \\d+ MiB of memory, and 0 are free"},
+	} {
+		c.stockFails(nil, talk+bad.script+"; ask b; where_pid $P; end", 0, "^b\n1\nstatus 0\n$",
+			`^migrate: process \d+ does not move: .*`+bad.why+".*\n$")
+	}
+}
