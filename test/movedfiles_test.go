@@ -183,6 +183,9 @@ EOF`, "has moved")
 	use("b'pipe', b'unix', b'xx'", connect)
 	testkit.Must(t, c.Cut(c.ctx(), 2, 3, false))
 	use("b'pipe', b'unix', b'xxx'", func() { testkit.Must(t, c.Heal(c.ctx(), 0, 0)); connect() })
+	if testing.Short() { // the others wait for its lease
+		return
+	}
 	testkit.Must(t, c.Crash(c.ctx(), 3))
 	use("(Broken pipe|b''), (Broken pipe|b''), Input/output error", func() {})
 }

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"math/bits"
 	"net/netip"
+	"slices"
 
 	"golang.org/x/sys/unix"
 )
@@ -98,6 +99,19 @@ func (p packet) unbound() bool {
 	return p.protocol == unix.IPPROTO_UDP || p.flags()&(flagSyn|flagAck) == flagSyn
 }
 
+// supersedes reports whether of two packets that only acknowledge the first says all that the second does, and more.
+func supersedes(newer, older []byte) bool {
+	const plain = 32 // bytes of a header with timestamps, and no room for more
+	a, ok := parse(newer)
+	if !ok || a.flags() != flagAck || len(a.inner) > plain || int(a.inner[12]>>4)*4 != len(a.inner) {
+		return false
+	}
+	b, ok := parse(older)
+	return ok && b.flags() == flagAck && len(b.inner) == len(a.inner) && b.inner[12] == a.inner[12] &&
+		a.receiver() == b.receiver() &&
+		int32(binary.BigEndian.Uint32(a.inner[8:])-binary.BigEndian.Uint32(b.inner[8:])) > 0
+}
+
 func (p packet) checksum() []byte {
 	if p.protocol == unix.IPPROTO_UDP {
 		return p.inner[6:8]
@@ -127,7 +141,7 @@ func (p packet) finish() {
 	}
 }
 
-// segments is those that it stands for, each valid until the next: what a device does for TSO.
+// segments is those that it stands for, each valid until the next: what a device does for TSO. They overwrite it.
 func (p packet) segments(yield func(packet) bool) {
 	outer := len(p.all) - len(p.inner)
 	if p.cut == 0 || p.protocol != unix.IPPROTO_TCP || int(p.inner[12]>>4)*4 > len(p.inner) || p.inner[12]>>4 < 5 {
@@ -136,14 +150,15 @@ func (p packet) segments(yield func(packet) bool) {
 	}
 	head := outer + int(p.inner[12]>>4)*4
 	data, s := p.all[head:], p
-	s.all = make([]byte, 0, head+int(p.cut))
+	header := slices.Clone(p.all[:head])
 	for at := 0; at < len(data); at += int(p.cut) {
 		end := min(at+int(p.cut), len(data))
-		s.all = append(append(s.all[:0], p.all[:head]...), data[at:end]...)
+		s.all = p.all[at : head+end]
+		copy(s.all, header)
 		if s.inner = s.all[outer:]; !p.to.Is4() { // the kernel sees to the length of IPv4
 			binary.BigEndian.PutUint16(s.all[4:], uint16(len(s.inner)))
 		}
-		binary.BigEndian.PutUint32(s.inner[4:], binary.BigEndian.Uint32(p.inner[4:])+uint32(at))
+		binary.BigEndian.PutUint32(s.inner[4:], binary.BigEndian.Uint32(header[outer+4:])+uint32(at))
 		if at > 0 {
 			s.inner[13] &^= flagReduced
 		}
@@ -158,7 +173,16 @@ func (p packet) segments(yield func(packet) bool) {
 
 // sum adds words in ones' complement: RFC 1071.
 func sum(b []byte, s uint64) uint16 {
-	var carry uint64
+	var carry, swapped uint64
+	for ; len(b) >= 32; b = b[32:] { // the order of the bytes can be put right in the end
+		swapped, carry = bits.Add64(swapped, binary.LittleEndian.Uint64(b), 0)
+		swapped, carry = bits.Add64(swapped, binary.LittleEndian.Uint64(b[8:]), carry)
+		swapped, carry = bits.Add64(swapped, binary.LittleEndian.Uint64(b[16:]), carry)
+		swapped, carry = bits.Add64(swapped, binary.LittleEndian.Uint64(b[24:]), carry)
+		swapped, carry = bits.Add64(swapped, 0, carry)
+		swapped += carry
+	}
+	s, carry = bits.Add64(s, bits.ReverseBytes64(swapped), 0)
 	for ; len(b) >= 8; b = b[8:] {
 		s, carry = bits.Add64(s, binary.BigEndian.Uint64(b), carry)
 	}

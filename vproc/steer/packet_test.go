@@ -3,12 +3,16 @@ package steer
 import (
 	"bytes"
 	"encoding/binary"
+	"net"
 	"net/netip"
 	"slices"
 	"testing"
 	"testing/quick"
+	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/resume"
 )
 
 func at(text string) endpoint { return endpointOf(netip.MustParseAddrPort(text)) }
@@ -119,4 +123,42 @@ func FuzzFrames(f *testing.F) {
 			t.Errorf("%d flows in %d bytes", len(flows), len(b))
 		}
 	})
+}
+
+// Of the acknowledgements that wait for a tunnel the last is enough. Duplicates tell of a loss, and stay.
+func TestAcknowledgementsAreThinned(t *testing.T) {
+	one, other := flow{unix.IPPROTO_TCP, at("10.0.0.1:1"), at("10.0.0.9:9")}, flow{unix.IPPROTO_TCP, at("10.0.0.1:2"), at("10.0.0.9:9")}
+	ack := func(f flow, flags uint8, number uint32, data ...byte) []byte {
+		p := signal(f, flags, 0)
+		binary.BigEndian.PutUint32(p.inner[8:], number)
+		return append(p.all, data...)
+	}
+	kept := [][]byte{ack(one, flagAck, 5), ack(one, flagAck, 5), ack(other, flagAck, 6), ack(other, flagAck|flagFin, 7),
+		ack(other, flagAck, 8, 'x'), ack(other, flagAck, 9), ack(other, flagAck, 8)}
+	got, want := newTunnel(), []byte(nil)
+	got.send(framePacket, ack(one, flagAck, 1<<32-1))
+	for _, p := range kept {
+		got.send(framePacket, p)
+		want = append(append(want, framePacket, 0, 0, byte(len(p))), p...)
+	}
+	if !bytes.Equal(got.queue, want) {
+		t.Errorf("%x\nwant %x", got.queue, want)
+	}
+}
+
+// What a guest sends before it has a tunnel goes through that, however late it comes.
+func TestPacketsWaitForTheTunnel(t *testing.T) {
+	s := New(Config{})
+	defer s.Close()
+	g := &guest{netns: &netns{ctx: t.Context()}, tunnel: newTunnel()}
+	s.guests[1] = g
+	p := datagram(netip.MustParseAddrPort("10.0.0.1:1"), netip.MustParseAddrPort("10.0.0.9:9"), []byte("first"))
+	s.takeFromSocket(g, p)
+	ours, theirs := net.Pipe()
+	defer ours.Close()
+	s.wg.Go(func() { s.ServeOwner(1, theirs) })
+	_ = ours.SetReadDeadline(time.Now().Add(time.Minute))
+	if f, err := (&resume.Reader{R: ours}).Next(); err != nil || f[0] != frameSent || !bytes.HasSuffix(f, p.all) {
+		t.Errorf("%x, %v", f, err)
+	}
 }

@@ -94,6 +94,7 @@ func connectedPair() (ours, theirs int, err error) {
 	open := func() int {
 		fd, failed := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 		err = cmp.Or(err, failed, unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_NODELAY, 1),
+			unix.SetsockoptString(fd, unix.SOL_TCP, unix.TCP_CONGESTION, "reno"), // others pace; the tunnel does that
 			unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, relayRoom),
 			unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, relayRoom),
 			unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &unix.Timeval{Sec: 1}),

@@ -28,6 +28,8 @@ const (
 const (
 	// maxQueued is how many bytes of packets wait, for a tunnel or for the end of a move. More are dropped.
 	maxQueued = 16 << 20
+	// readRoom is how many bytes are read from a tunnel at once.
+	readRoom = 1 << 20
 	// silentTime is how long a tunnel may take nothing, or bring nothing: each report is answered.
 	silentTime = 15 * time.Second
 )
@@ -39,6 +41,7 @@ type tunnel struct {
 
 	mu    sync.Mutex
 	queue []byte
+	last  int // where its last frame begins
 }
 
 func newTunnel() *tunnel { return &tunnel{more: make(chan struct{}, 1)} }
@@ -54,6 +57,11 @@ func (t *tunnel) send(kind byte, parts ...[]byte) {
 		return
 	}
 	at := len(t.queue)
+	if kind == framePacket && at > 0 && t.queue[t.last] == framePacket &&
+		supersedes(parts[0], t.queue[t.last+resume.HeadSize:]) {
+		at, t.queue = t.last, t.queue[:t.last]
+	}
+	t.last = at
 	t.queue = append(t.queue, make([]byte, resume.HeadSize)...)
 	for _, part := range parts {
 		t.queue = append(t.queue, part...)
@@ -87,16 +95,19 @@ func (t *tunnel) run(ctx context.Context, take func(kind byte, data []byte)) {
 		defer cancel()
 		t.write(ctx)
 	})
-	buffered := bufio.NewReaderSize(t.conn, 2*resume.MaxData)
-	for in := (resume.Reader{R: buffered}); ; {
-		if buffered.Buffered() == 0 {
+	for in := bufio.NewReaderSize(t.conn, readRoom); ; {
+		if in.Buffered() == 0 {
 			_ = t.conn.SetReadDeadline(time.Now().Add(silentTime))
 		}
-		f, err := in.Next()
+		f, err := in.Peek(resume.HeadSize) // so it is not copied
+		if err == nil {
+			f, err = in.Peek(resume.HeadSize + int(binary.BigEndian.Uint32(f)&(1<<24-1)))
+		}
 		if err != nil {
 			return
 		}
 		take(f[0], f[resume.HeadSize:])
+		_, _ = in.Discard(len(f))
 	}
 }
 
@@ -110,6 +121,9 @@ func (t *tunnel) write(ctx context.Context) {
 		t.mu.Lock()
 		b, t.queue = t.queue, b[:0]
 		t.mu.Unlock()
+		if len(b) == 0 {
+			continue
+		}
 		_ = t.conn.SetWriteDeadline(time.Now().Add(silentTime))
 		if _, err := t.conn.Write(b); err != nil {
 			return
