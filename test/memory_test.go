@@ -62,6 +62,16 @@ for line in sys.stdin:
 	// It forks and moves its areas while it lacks pages, and asks to move on, which waits for these.
 	c.stock(nobody, talk+`run onnode 2 /srv/churn 32; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
 ask migrate 2 touch >/dev/null; ask migrate 1 fork; ask migrate 2 fork; end`, `^(ok \d+\n){4}status 0\n$`)
+
+	// So does a checkpoint. Who ends needs no more, and nothing is left.
+	testkit.Must(t, c.Delay(c.ctx(), 1, 3, 20*time.Millisecond))
+	c.stock(nil, talk+`run /srv/churn 32 calm; ask migrate 3; ask migrate 1; ssi checkpoint $P $D/image >/dev/null; ask shuffle
+ask migrate 3; end`, `^(ok \d+\n){4}status 0\n$`)
+	for n := id.Node(1); n <= 3; n++ {
+		testkit.Eventually(t, "rexecd has closed its userfaultfds", func() bool {
+			return !strings.Contains(c.do(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"), "userfaultfd")
+		})
+	}
 }
 
 // TestMemoryLosses: pages that come later outlive the node daemons on their way. Without them a process is killed.

@@ -25,15 +25,21 @@ const pagemapScan = 0xc0606610
 
 // OwnPages finds the pages between two addresses that a process has written to: not those that a file has, too, nor
 // the page of zeros. fd is its proc_pid_pagemap(5).
-func OwnPages(fd int, start, end uint64) ([]PageRegion, error) { return scan(fd, start, end, 0, 0) }
-
-// WrittenPages finds those of them that are watched (Watch) and were written to since it has last told of them.
-func WrittenPages(fd int, start, end uint64) ([]PageRegion, error) {
-	const protect = 1 // PM_SCAN_WP_MATCHING
-	return scan(fd, start, end, protect, pageWatched|PageWritten)
+// It is much quicker if it is told that the memory is anonymous.
+func OwnPages(fd int, start, end uint64, anonymous bool) ([]PageRegion, error) {
+	if anonymous {
+		return scan(fd, start, end, 0, 0, pageZero)
+	}
+	return scan(fd, start, end, 0, 0, pageZero|pageFile)
 }
 
-func scan(fd int, start, end, flags, need uint64) (all []PageRegion, err error) {
+// WrittenPages finds anonymous ones that are watched (Watch) and were written to since it has last told of them.
+func WrittenPages(fd int, start, end uint64) ([]PageRegion, error) {
+	const protect = 1 // PM_SCAN_WP_MATCHING
+	return scan(fd, start, end, protect, pageWatched|PageWritten, pageZero)
+}
+
+func scan(fd int, start, end, flags, need, not uint64) (all []PageRegion, err error) {
 	found := make([]PageRegion, 256)
 	var pin runtime.Pinner
 	defer pin.Unpin()
@@ -41,7 +47,7 @@ func scan(fd int, start, end, flags, need uint64) (all []PageRegion, err error) 
 	for tell := uint64(PageGuard); start < end; {
 		arg := struct{ size, flags, start, end, reached, vec, room, most, inverted, all, any, tell uint64 }{
 			size: 96, flags: flags, start: start, end: end, vec: uint64(uintptr(unsafe.Pointer(&found[0]))),
-			room: uint64(len(found)), inverted: pageFile | pageZero, all: pageFile | pageZero | need,
+			room: uint64(len(found)), inverted: not, all: not | need,
 			any: pagePresent | pageSwapped, tell: tell | PageWritten}
 		n, _, e := unix.Syscall(unix.SYS_IOCTL, uintptr(fd), pagemapScan, uintptr(unsafe.Pointer(&arg)))
 		switch {

@@ -148,7 +148,7 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 		s.pages, s.Size = append(s.pages, sys.PageRegion{Start: a.Start, End: a.End}), s.Size+int64(a.size())
 		return nil
 	}
-	regions, err := sys.OwnPages(pagemap, a.Start, a.End)
+	regions, err := sys.OwnPages(pagemap, a.Start, a.End, a.Inode == 0)
 	if a.Staged {
 		regions = s.precopy.unsent(a.Area, regions)
 	}

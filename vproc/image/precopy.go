@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -20,8 +19,8 @@ import (
 const (
 	// leastStaged is the bytes of the smallest area that is worth it.
 	leastStaged = 512 << 10
-	// shortRound is the time of a round after which no more is needed, and maxRounds how many there are at most.
-	shortRound, maxRounds = 2 * time.Millisecond, 8
+	// shortRound is the bytes of a round after which no more is needed, and maxRounds how many there are at most.
+	shortRound, maxRounds = 512 << 10, 8
 	// hugeSize is that of a huge page: what keeps its place within one is moved by whole page tables.
 	hugeSize = 2 << 20
 )
@@ -82,7 +81,7 @@ func (c *Precopy) Close() {
 // Write writes what follows the description, until the rounds are short or do not get shorter.
 func (c *Precopy) Write(w *Writer) error {
 	for round, before := 1, int64(0); round <= maxRounds; round++ {
-		began, size := time.Now(), int64(0)
+		size := int64(0)
 		for _, a := range c.Areas {
 			if !a.Staged {
 				continue
@@ -96,7 +95,7 @@ func (c *Precopy) Write(w *Writer) error {
 				return fmt.Errorf("its memory at %#x: %w", a.Start, err)
 			}
 		}
-		if c.Sent += size; time.Since(began) < shortRound || round > 1 && size > before*3/4 {
+		if c.Sent += size; size < shortRound || round > 1 && size > before*3/4 {
 			break
 		}
 		before = size

@@ -42,7 +42,7 @@ type fetch struct {
 	ahead    int           // how many of them may be for nobody
 	quickest time.Duration // of the answers
 	waited   time.Time
-	answered time.Time
+	answered bool // since the last connection has failed
 }
 
 type request struct {
@@ -52,13 +52,15 @@ type request struct {
 
 // fetchAll returns when the pull has ended.
 func (p *Pull) fetchAll() {
-	p.answered = time.Now()
+	var failing time.Time
 	for range retry.Until(p.ctx, 5*time.Millisecond, 500*time.Millisecond) {
 		conn, err := p.s.c.Dial(p.ctx, p.From)
 		if err == nil {
 			err = p.fetchBy(conn)
 		}
-		if time.Since(p.answered) > Patience {
+		if p.answered || failing.IsZero() {
+			p.answered, failing = false, time.Now()
+		} else if time.Since(failing) > Patience {
 			p.end(fmt.Errorf("no page has come from node %d for %v: %w", p.From, Patience, err))
 		}
 	}
@@ -156,7 +158,7 @@ func (p *Pull) take(answer chunk, data []byte) error {
 	for began := time.Now(); p.conn != nil; { // a child that is forked meanwhile may lack them, too
 		i := slices.IndexFunc(p.spaces, func(s *space) bool { return s.lacks[asked.At]&asked.Pages != 0 })
 		if i < 0 {
-			p.asked, p.answered = p.asked[1:], time.Now()
+			p.asked, p.answered = p.asked[1:], true
 			_ = p.conn.SetReadDeadline(p.deadline())
 			p.serve()
 			break

@@ -21,7 +21,7 @@ const (
 	// briefTime is for how long a process may stand still while its large areas are sent. To stop twice takes as long.
 	briefTime = 10 * time.Millisecond
 	// usualRate is the bytes in a second of a link that was not measured, and leastMeasured those that measure one.
-	usualRate, leastMeasured = 400e6, 2 << 20
+	usualRate, leastMeasured = 400e6, 8 << 20
 	// leastHeld is the bytes of the smallest process that does not wait while its old memory is freed.
 	leastHeld = 16 << 20
 )
@@ -81,16 +81,14 @@ func (m *departure) chooseMemory(s *image.Snapshot, opening []byte, goesHome boo
 		m.pre.opening = opening
 		m.pre.Precopy, err = s.Precopy()
 	}
-	switch {
-	case err != nil && m.Memory == api.MemoryPre:
+	if err == nil {
+		if m.result.Memory = api.MemoryPre; !m.DryRun {
+			return errPrecopy
+		}
+	} else if m.Memory == api.MemoryPre {
 		return fmt.Errorf("its memory cannot be sent ahead: %w", err)
-	case err != nil:
-		return nil
 	}
-	if m.result.Memory = api.MemoryPre; m.DryRun {
-		return nil
-	}
-	return errPrecopy
+	return nil
 }
 
 // postpone offers the target to pull what would take long to send now.
