@@ -40,6 +40,7 @@ type openFile struct {
 	own    int    // one of this process
 	link   string // what /proc calls it
 	info   []byte // proc_pid_fdinfo(5)
+	inode  uint64 // its number, as that tells
 	stat   unix.Stat_t
 	stay   bool // it may be a stream
 }
@@ -83,15 +84,19 @@ func (s *Snapshot) takeFiles() (err error) {
 // descriptions finds out which descriptors are of one open file description.
 func (s *Snapshot) descriptions() ([]*openFile, error) {
 	fds, err := proc.Numbers(s.path("fd"))
-	if err != nil {
+	t, failed := tableOf(s.p.PID)
+	defer t.close()
+	if err = cmp.Or(err, failed); err != nil {
 		return nil, err
 	}
-	slices.Sort(fds)
-	var files []*openFile // in the order of kcmp(2)
+	var files []*openFile // in the order of their inodes, and of kcmp(2)
 	for _, fd := range fds {
-		f, err := lookAt(holder{s.p.PID, fd})
-		i, known := slices.BinarySearchFunc(files, fd, func(f *openFile, fd int) int {
-			order, failed := sys.Compare(s.p.PID, s.p.PID, sys.KcmpFile, f.fd, fd)
+		f, err := t.lookAt(fd)
+		i, known := slices.BinarySearchFunc(files, f, func(a, b *openFile) int {
+			if a.inode != b.inode {
+				return cmp.Compare(a.inode, b.inode)
+			}
+			order, failed := sys.Compare(s.p.PID, s.p.PID, sys.KcmpFile, a.fd, b.fd)
 			err = cmp.Or(err, failed)
 			return order
 		})
@@ -105,17 +110,6 @@ func (s *Snapshot) descriptions() ([]*openFile, error) {
 	}
 	slices.SortFunc(files, func(a, b *openFile) int { return a.fd - b.fd })
 	return files, nil
-}
-
-// lookAt is what /proc tells of a descriptor.
-func lookAt(h holder) (*openFile, error) {
-	info, err := proc.File(h.pid, "fdinfo/"+strconv.Itoa(h.fd))
-	link, failed := os.Readlink(h.path())
-	f := &openFile{holder: h, link: link, info: append([]byte("\n"), info...)}
-	flags := uint32(number(f.info, "flags", 8))
-	f.File = &File{Descriptors: map[int32]bool{int32(h.fd): flags&unix.O_CLOEXEC != 0}, Flags: flags &^ unix.O_CLOEXEC,
-		Offset: int64(number(f.info, "pos", 10))}
-	return f, cmp.Or(err, failed)
 }
 
 // copyOf is a new descriptor of this process for a file.

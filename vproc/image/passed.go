@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 
@@ -70,8 +71,10 @@ func (s *Snapshot) peek(f *openFile) error {
 
 // passed finds or adds the file of a descriptor of this process.
 func (s *Snapshot) passed(fd int) (*openFile, error) {
-	f, err := lookAt(holder{os.Getpid(), fd})
-	if err != nil {
+	t, err := tableOf(os.Getpid())
+	defer t.close()
+	f, failed := t.lookAt(fd)
+	if err = cmp.Or(err, failed); err != nil {
 		return nil, err
 	}
 	used := map[int32]bool{}

@@ -1,0 +1,54 @@
+package image
+
+import (
+	"cmp"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// table is the descriptors of a process, as /proc has them. Its directories are looked up once for all.
+type table struct {
+	pid, links, infos int
+	room              []byte
+}
+
+// tableOf opens one. The caller closes it, whatever the error is.
+func tableOf(pid int) (*table, error) {
+	const flags = unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC
+	links, err1 := unix.Open(pathOf(pid, "fd"), flags, 0)
+	infos, err2 := unix.Open(pathOf(pid, "fdinfo"), flags, 0)
+	return &table{pid, links, infos, make([]byte, unix.PathMax)}, cmp.Or(err1, err2)
+}
+
+func (t *table) close() { _, _ = unix.Close(t.links), unix.Close(t.infos) }
+
+// lookAt is what it tells of a descriptor.
+func (t *table) lookAt(fd int) (*openFile, error) {
+	name := strconv.Itoa(fd)
+	info, err := t.info(name)
+	n, failed := unix.Readlinkat(t.links, name, t.room)
+	f := &openFile{holder: holder{t.pid, fd}, link: string(t.room[:max(n, 0)]), info: info,
+		inode: number(info, "ino", 10)}
+	flags := uint32(number(info, "flags", 8))
+	f.File = &File{Descriptors: map[int32]bool{int32(fd): flags&unix.O_CLOEXEC != 0}, Flags: flags &^ unix.O_CLOEXEC,
+		Offset: int64(number(info, "pos", 10))}
+	return f, cmp.Or(err, failed)
+}
+
+// info is proc_pid_fdinfo(5), after a newline.
+func (t *table) info(name string) ([]byte, error) {
+	fd, err := unix.Openat(t.infos, name, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = unix.Close(fd) }()
+	for info := []byte{'\n'}; ; {
+		n, err := sys.Read(fd, t.room)
+		if info = append(info, t.room[:max(n, 0)]...); n < len(t.room) { // the kernel makes all of it at once
+			return info, err
+		}
+	}
+}
