@@ -308,7 +308,7 @@ func boot(t testing.TB, base string, node int) *machine {
 		for _, root := range []string{"/sys/fs/cgroup/unified", "/sys/fs/cgroup"} {
 			testkit.Eventually(t, "cgroup removed", func() bool {
 				guests, _ := filepath.Glob(filepath.Join(root, group, "rexec", "guests.*"))
-				for _, path := range append(guests, filepath.Join(root, group, "rexec")) {
+				for _, path := range append(guests, filepath.Join(root, group, "rexec", "local"), filepath.Join(root, group, "rexec")) {
 					_ = os.Remove(path)
 				}
 				err := os.Remove(filepath.Join(root, group))
