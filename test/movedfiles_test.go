@@ -130,6 +130,12 @@ turn() { ask; read -r line <&5; echo $line; printf a >&6; }
 { turn; for n in `+tour+`; do migrate $n $P >/dev/null; turn; done; cat <&5; } >got; end; cmp got /srv/lines; tr -d 0 <both`,
 			fmt.Sprintf("^status 0\n(ba){%d}$", 1+len(strings.Fields(tour))))
 	}
+	// A child that has a file for a moment only does not cost its parent lseek(2); one that reads on shares it.
+	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import os, signal
+brief, kept = (os.open("/srv/lines", 0) for _ in "ab"); signal.pthread_sigmask(0, [10, 12])
+if not (child := os.fork()): signal.sigwait([10]); os.close(brief); signal.sigwait([12]); os.read(kept, 3); os._exit(0)
+print(child); input(); os.kill(child, 12); os.wait(); print(os.lseek(brief, 6, 0), os.read(kept, 2))'; read -r child <&4
+(while grep -q 'TracerPid:.0' /proc/$P/status; do :; done; kill -USR1 $child) 3>&- & migrate 2 $P >/dev/null; ask; end`, "^6 b'02'\nstatus 0\n$")
 }
 
 // TestNamedSockets: clients find a server by its names of unix(7), wherever it goes; so do those that were waiting.

@@ -45,8 +45,8 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 			return err
 		}
 		s, err := Take(p, own.Filters, Leaving{})
-		defer s.Close()
 		if err == nil {
+			defer s.Close()
 			err = save(s)
 		}
 		if err == nil && kill {

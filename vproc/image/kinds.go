@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
 // kind is one of open files. A process that has one of another kind is refused.
@@ -128,6 +129,8 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 		why := fmt.Errorf("it has one offset with process %d", pid)
 		if f.stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 			return why
+		} else if f.mode() != unix.O_WRONLY && s.justForked(pid) { // lseek(2) is not given up for a moment's sake
+			return fmt.Errorf("%w; %w", why, socket.ErrBusy)
 		}
 		return s.serve(f, true, why)
 	}

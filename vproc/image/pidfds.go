@@ -91,10 +91,17 @@ func (f *File) caught() bool {
 	return f.first() >= call.FirstFile && slices.Max(slices.Collect(maps.Keys(f.Descriptors))) < call.EndFile
 }
 
-// checkPidfds fails if a signal by one would reach the mirror of a child, and not the child.
+// checkPidfds fails if a signal by one would reach the mirror of a child, and not the child, or if the process
+// might not be let ask the gate.
 func (r *Restorer) checkPidfds() error {
 	for _, f := range r.Files {
-		if f.Kind != kindPidfd || len(f.Values) < 2 || f.Values[1] != pidfdOfChild {
+		if f.Kind != kindPidfd || len(f.Values) < 2 {
+			continue
+		}
+		if f.Values[1] == pidfdOfOther && r.filtered() {
+			return fmt.Errorf("descriptor %d is a pidfd of process %d, and it has a seccomp filter",
+				f.first(), f.Values[0])
+		} else if f.Values[1] != pidfdOfChild {
 			continue
 		}
 		if exe, _ := os.Readlink(pathOf(int(f.Values[0]), "exe")); strings.HasPrefix(exe, "/memfd:"+proc.StandIn+" ") {

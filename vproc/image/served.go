@@ -1,12 +1,16 @@
 package image
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
 	"slices"
+	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/vproc/inject"
 	"ssi/vproc/served"
 )
@@ -62,4 +66,17 @@ func finishServed(r *Restorer, f *File, _ *inject.Batch) error {
 		return err
 	}
 	return r.settle(f, fd)
+}
+
+// justForked reports whether a process is a child that may be about to close what it has inherited.
+func (s *Snapshot) justForked(pid int) bool {
+	const young, tick, startField = 300 * time.Millisecond, 10 * time.Millisecond, 19 // after the name: proc_pid_stat(5)
+	var now unix.Timespec
+	stat, _ := proc.File(pid, "stat")
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	if len(fields) <= startField || unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) != nil {
+		return true // it has ended
+	}
+	start, _ := strconv.ParseInt(string(fields[startField]), 10, 64) // the kernel has written it
+	return string(fields[1]) == strconv.Itoa(s.p.PID) && time.Duration(now.Nano())-time.Duration(start)*tick < young
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,8 +17,12 @@ import (
 // name: of its sender toward the process, and of its receiver back. For each sender the forwarder has a proxy, a socket
 // with an abstract name to which the process can answer: the sender's own, or its path after an "@".
 
-// maxProxies is how many senders the process can answer: the last ones.
-const maxProxies = 256
+const (
+	// maxProxies is how many senders the process can answer: the last ones.
+	maxProxies = 256
+	// answerTime is how long a sender that does not read may hold up the answers to all. Then its own is lost.
+	answerTime = 2 * time.Second
+)
 
 type proxy struct {
 	fd            int
@@ -59,39 +64,36 @@ func sent(fd int, message []byte, to unix.Sockaddr) bool {
 	return !errors.Is(unix.Sendto(fd, message, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, to), unix.EAGAIN)
 }
 
-// passDatagrams serves the real socket until the channel ends. It answers as the user, who may not write to all.
-func (s *Steering) passDatagrams(kept, channel int, user sys.Credentials) {
-	if err := sys.As(user, func() error {
-		var question, answer []byte
-		for room := make([]byte, maxMessage); ; {
-			if question == nil {
-				if m, ok := receiveDatagram(kept, room); ok {
-					question = addressed(m.From, m.Data)
-				}
-			}
-			if answer == nil {
-				answer = receiveMessage(channel, room)
-			}
-			files := []unix.PollFd{{Fd: int32(channel), Events: unix.POLLIN}, {Fd: int32(kept), Events: unix.POLLIN}}
-			limit := -1
-			if to, data := addressOf(answer); answer == nil || sent(kept, data, &unix.SockaddrUnix{Name: to}) {
-				answer = nil
-			} else { // nothing tells when there is room
-				files[0].Events, limit = 0, int(backlogTime.Milliseconds())
-			}
-			if question == nil || sent(channel, question, nil) {
-				question = nil
-			} else {
-				files[0].Events, files[1].Fd = files[0].Events|unix.POLLOUT, -1
-			}
-			files[0].Events |= unix.POLLRDHUP
-			if _, _ = unix.Poll(files, limit); files[0].Revents&unix.POLLRDHUP != 0 &&
-				(answer != nil || sys.Unread(channel) == 0) {
-				return nil
+// passDatagrams serves the real socket until the channel ends.
+func passDatagrams(kept, channel int) {
+	var question, answer []byte
+	var answered time.Time
+	for room := make([]byte, maxMessage); ; {
+		if question == nil {
+			if m, ok := receiveDatagram(kept, room); ok {
+				question = addressed(m.From, m.Data)
 			}
 		}
-	}); err != nil {
-		s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", err)
+		if answer == nil {
+			answer, answered = receiveMessage(channel, room), time.Now()
+		}
+		events, limit := int16(unix.POLLIN), -1
+		if to, data := addressOf(answer); answer == nil || sent(kept, data, &unix.SockaddrUnix{Name: to}) ||
+			time.Since(answered) > answerTime {
+			answer = nil
+		} else { // nothing tells when there is room
+			events, limit = 0, int(backlogTime.Milliseconds())
+		}
+		files := []unix.PollFd{{Fd: int32(channel), Events: events | unix.POLLRDHUP}, {Fd: -1, Events: unix.POLLIN}}
+		if question == nil || sent(channel, question, nil) {
+			question, files[1].Fd = nil, int32(kept)
+		} else {
+			files[0].Events |= unix.POLLOUT
+		}
+		if _, _ = unix.Poll(files, limit); files[0].Revents&unix.POLLRDHUP != 0 &&
+			(answer != nil || sys.Unread(channel) == 0) {
+			return
+		}
 	}
 }
 

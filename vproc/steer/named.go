@@ -2,6 +2,7 @@ package steer
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -69,6 +70,9 @@ func namedOf(fd int) (*Named, error) {
 	name, _ := socket.Names(fd)
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	diagnosis, failed := socket.Diagnose(fd)
+	if diagnosis.Shutdown != 0 {
+		return nil, errors.New("it has a name, and is shut down")
+	}
 	return &Named{Name: []byte(name), Type: int32(kind), Backlog: int32(diagnosis.Backlog),
 		Options: socket.Options(fd)}, cmp.Or(err, failed)
 }
@@ -89,16 +93,23 @@ func (d *Departure) keepNamed(fd int) ([]byte, error) {
 	s := d.s
 	d.kept = append(d.kept, func(left bool) {
 		defer socket.CloseAll([]int{kept, channel[0]})
-		if left && named.Type != unix.SOCK_DGRAM {
-			s.passConnections(kept, channel[0])
-		} else if left {
-			s.passDatagrams(kept, channel[0], user)
+		if left {
+			s.serveNamed(named, kept, channel[0], user)
 		}
 	})
 	if err = cmp.Or(err, roomForMessages(channel[0]), roomForMessages(channel[1])); err != nil {
 		return nil, err
 	}
 	return d.take(channel[1], true, false, &File{Named: named})
+}
+
+// serveNamed serves the real socket until the channel ends. Datagrams go as the user's, who may not write to all.
+func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credentials) {
+	if named.Type != unix.SOCK_DGRAM {
+		s.passConnections(kept, channel)
+	} else if err := sys.As(user, func() error { passDatagrams(kept, channel); return nil }); err != nil {
+		s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", err)
+	}
 }
 
 // reopenNamed takes the substitute of a channel, and returns that of the socket.

@@ -105,7 +105,9 @@ func (s *Steering) end(r *relay) {
 func (s *Steering) start(r *relay) {
 	halted := make(chan bool, 1)
 	s.mu.Lock()
-	r.halted = halted
+	if r.halted = halted; s.ctx.Err() != nil { // a listener makes new ones until the end
+		ring(r.alarm)
+	}
 	s.mu.Unlock()
 	s.wg.Go(func() {
 		goesOn := r.run() && s.ctx.Err() == nil
