@@ -97,7 +97,12 @@ status 0
 }
 
 // tours are the ways of a process that checks itself: it stays, moves once, and goes round the nodes.
-func tours() []string { return []string{"", "2", "2 3 2 1 3 1"} }
+func tours() []string {
+	if testing.Short() {
+		return []string{"2 3 1"}
+	}
+	return []string{"", "2", "2 3 2 1 3 1"}
+}
 
 // TestCarriedFiles: pidfds, and descriptors that are on their way through sockets.
 func TestCarriedFiles(t *testing.T) {
