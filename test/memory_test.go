@@ -1,13 +1,14 @@
 package test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/lab"
@@ -78,52 +79,53 @@ ask migrate 3; end`, `^(ok \d+\n){4}status 0\n$`)
 func TestMemoryLosses(t *testing.T) {
 	t.Parallel()
 	c := startChurning(t)
-	// lacking has a process move from node 2 to 3 and make two more, and calls lose while all three lack pages.
-	lacking := func(then, want string, lose func(child, orphan string)) {
+	// lacking has a process move from node 2 and make two more, and calls lose while all three lack pages.
+	lacking := func(to id.Node, then, want string, lose func(child, orphan string)) {
 		t.Helper()
-		var wg sync.WaitGroup
-		defer wg.Wait()
-		testkit.Must(t, c.Delay(c.ctx(), 2, 3, 100*time.Millisecond)) // 256 MiB take more than 6 s then
-		wg.Go(func() {
-			c.stock(nil, talk+`run onnode 2 /srv/churn 256 calm 2>/dev/null; C=$(ask migrate 3 child); O=$(ask orphan); echo $C $O >pids
-until rm go 2>/dev/null; do sleep 0.01; done; `+then, want)
-		})
+		testkit.Must(t, c.Delay(c.ctx(), 2, to, 100*time.Millisecond)) // 256 MiB take more than 6 s then
+		c.login(1, talk+`run onnode 2 /srv/churn 256 calm 2>/dev/null; C=$(ask migrate `+to.String()+` child)
+O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done; `+then, "tee", "/tmp/script")
+		c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
 		var child, orphan string
 		_, err := fmt.Sscan(c.do(1, "sh", "-c", "until [ -s /tmp/pids ]; do sleep 0.01; done; cat /tmp/pids; rm /tmp/pids"), &child, &orphan)
 		testkit.Must(t, err)
 		lose(child, orphan)
 		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
 		c.do(1, "touch", "/tmp/go")
+		c.says(1, "cat /tmp/said", want)
 	}
-	lacks := func(pid string) bool { return strings.Contains(c.do(3, "cat", "/proc/"+pid+"/smaps"), " um ") }
-	lacking("ask shuffle; for p in $C $O; do kill -USR1 $p; head -1 <&4; done; end", `^ok \d+\n(its child is ok\n){2}status 0\n$`,
+	lacking(3, "ask shuffle; for p in $C $O; do kill -USR1 $p; head -1 <&4; done; end", `^ok \d+\n(its child is ok\n){2}status 0\n$`,
 		func(child, _ string) {
 			for n := id.Node(2); n <= 3; n++ {
-				if !lacks(child) {
-					t.Errorf("it has all its pages before the daemon of node %d is killed", n)
-				}
+				c.says(3, "grep -c ' um ' /proc/"+child+"/smaps", "^[1-9]") // it still lacks pages
 				c.killRole(n, "node")
+			}
+			if allMoves() { // for longer than an answer may take
+				c.whole(first(3))
+				testkit.Must(t, errors.Join(c.Cut(c.ctx(), 2, 3, false), retry.Pause(c.ctx(), 6*time.Second)))
 			}
 		})
 	c.whole(first(3))
 
-	for _, loss := range []struct {
-		node               id.Node
+	losses := []struct {
+		to, node           id.Node
 		role, says, status string // onnode says 255 of a command whose rexecd has died
-	}{{2, "rexecd", "node 2 has it no more", "137"}, {3, "rexecd", "the daemon that fetched", "255"}, {2, "", "node 2 has left", "137"}} {
-		if loss.role == "" && !allMoves() { // it takes a lease
-			continue
-		}
-		lacking("end 2>/dev/null", "^status "+loss.status+"\n$", func(child, orphan string) {
+	}{{3, 2, "rexecd", "node 2 has it no more", "137"}, {3, 3, "rexecd", "the daemon that fetched", "255"},
+		{1, 1, "rexecd", "the daemon that fetched", "137"}, {3, 2, "", "node 2 has left", "137"}}
+	if !allMoves() {
+		losses = losses[:2]
+	}
+	for _, loss := range losses {
+		lacking(loss.to, "end 2>/dev/null", "^status "+loss.status+"\n$", func(child, orphan string) {
 			if loss.role != "" {
 				c.killRole(loss.node, loss.role)
 			} else {
 				testkit.Must(t, c.Crash(c.ctx(), loss.node))
 			}
-			c.awaitLog(3, "the rest of its memory is lost", loss.says, child, orphan)
+			c.awaitLog(loss.to, "the rest of its memory is lost", loss.says, child, orphan)
 		})
-		if loss.node == 3 {
-			c.awaitLog(2, "node 3 has given it up")
+		if loss.node == loss.to {
+			c.awaitLog(2, "node "+loss.to.String()+" has given it up")
 		}
 	}
 }

@@ -14,8 +14,8 @@ import (
 // of records, which would make half a file look whole.
 var errCut = fmt.Errorf("ended without notice: %w", io.ErrUnexpectedEOF)
 
-// errLater says that nothing more has been read. crypto/tls goes on after an error that is temporary.
-var errLater = &net.OpError{Op: "read", Err: syscall.EAGAIN}
+// errLater says that nothing more has been read. crypto/tls goes on after a net.Error that is temporary.
+const errLater = syscall.EAGAIN
 
 // bulkChunk is how much of a bulk stream is encrypted, written or read in one
 // turn: large enough that system calls cost little, short enough (some 50 µs)

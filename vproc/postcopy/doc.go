@@ -7,16 +7,16 @@
 // ends with execve(2) or the process.
 //
 // When a userfaultfd is closed, missing pages read as zeros. So a pull that cannot go on kills the processes that lack
-// pages; one that it misses gets SIGBUS for each of them. Process 1 keeps the files (recovery.go), so that the next daemon
-// does the same after the death of this one.
+// pages; one that it misses gets SIGBUS for each of them. Process 1 keeps the files (recovery.go), so that the next
+// daemon does the same after the death of this one.
 //
 // Goroutines: for a Pull one that has the connection, one that paces it, and one for each space; for a Loan a thread
-// that holds the memory. Serve runs on that of its caller. Locks: Pull.mu guards a pull and its spaces, and is held from
-// the reading of an event until it is noted. Service.mu is a leaf.
+// that holds the memory. Serve runs on that of its caller. Locks: Pull.mu guards a pull and its spaces, and is held
+// from the reading of an event until it is noted. Service.mu is a leaf.
 //
-// Limits: Patience without a page; maxAsked requests under way. The kernel does not order the events of threads: see
-// window. MADV_WIPEONFORK and guards that are new are not told at all. A core dump, and who reads proc_pid_mem(5), do
-// not wait for a page. The file of a child is in nobody's keeping between two system calls of this daemon.
+// Limits: Patience without a page; maxSpaces; maxAsked requests under way. The kernel does not order the events of
+// threads (see window), and does not tell of a new MADV_WIPEONFORK or guard. A core dump, and who reads
+// proc_pid_mem(5), do not wait for a page. The file of a child is in nobody's keeping for a few system calls.
 //
-// It must never close a userfaultfd of a process that lacks pages and can run, or lend to another node than the target.
+// It must never close a userfaultfd of a process that lacks pages and can run, or lend to any node but the target.
 package postcopy

@@ -22,8 +22,8 @@ import (
 const (
 	// maxAsked is how many requests are under way at most: so few that to write one never waits.
 	maxAsked = 64
-	// Pages that nobody has touched are asked for when no thread has waited for calmTime, by so many requests at a time
-	// that one of a thread is behind them for queueTime.
+	// Pages that nobody has touched are asked for when no thread has waited for calmTime, by so many requests at a
+	// time that one of a thread is behind them for queueTime.
 	calmTime, queueTime   = 500 * time.Microsecond, 2 * time.Millisecond
 	leastAhead, mostAhead = 4, maxAsked / 2
 	// paceTime is how often a pull that is calm looks whether it can go on.

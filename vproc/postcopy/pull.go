@@ -18,6 +18,9 @@ import (
 	"ssi/internal/wire"
 )
 
+// maxSpaces is how many processes of a pull may lack pages at a time. Each takes three descriptors of this daemon.
+const maxSpaces = 1024
+
 // Pull fetches what a process lacks, and its children.
 type Pull struct {
 	label
@@ -189,7 +192,10 @@ func (p *Pull) read(s *space) {
 		}
 		child.inherit(s)
 		p.listen(child)
-		p.sweep()
+		if p.sweep(); len(p.spaces) > maxSpaces {
+			p.end(fmt.Errorf("more than %d of its children lack pages", maxSpaces))
+			return
+		}
 	}
 }
 

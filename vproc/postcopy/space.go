@@ -156,7 +156,8 @@ func (s *space) lacking(at uint64) (chunk, bool) {
 	return chunk{}, false
 }
 
-// fill gives it those that it lacks of the pages that were asked for. data is that of the answer; the others are zeros.
+// fill gives it those that it lacks of the pages that were asked for. data is that of the answer; the others are
+// zeros.
 func (s *space) fill(asked, answer chunk, data []byte) error {
 	if err := s.settle(); err != nil {
 		return err

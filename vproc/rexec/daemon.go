@@ -125,7 +125,7 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		return err
 	}
 	if err := d.pages.Recover(keep); err != nil {
-		d.log.Warn("pages that are pulled would not be guarded after a crash of this daemon", "op", "migrate", "err", err)
+		d.log.Warn("no memory is pulled, or not safely", "op", "migrate", "err", err)
 	}
 	if d.shelf, err = keep.OpenShelf("callers", d.inherit); d.shelf == nil {
 		return errors.Join(err, l.Close())

@@ -157,7 +157,7 @@ func (m *departure) awaitPages() error {
 			lent <- nil
 		} else if err := loan.Wait(); err != nil {
 			m.log.Error("a process has not got all its memory", "op", "migrate", "pid", pid, "peer", to, "err", err)
-			lent <- errno.New(errno.Unknown, "", to, "it has left, and is lost without the rest of its memory: %w", err)
+			lent <- errno.New(errno.Unknown, "", to, "it has left, and is lost with its memory: %w", err)
 		} else {
 			m.rates.note(to, min(size, loan.Sent()), began)
 			lent <- nil

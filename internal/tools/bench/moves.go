@@ -77,7 +77,8 @@ func measureMoves(ctx context.Context, s *site) (results []Result, err error) {
 	}
 	add(fmt.Sprintln("busy 1", gapMoves, api.MemoryFull), named{"gap", Result{
 		Figure: "move of 10 threads and 200 descriptors, longest gap", Unit: ms, Budgets: []Budget{{Limit: 20}}}})
-	add("page 400 5", named{"page", Result{Figure: "a page that has not come", Unit: us, Budgets: []Budget{{Limit: 80}}}})
+	add("page 400 5", named{"page", Result{Figure: "a page that has not come", Unit: us,
+		Budgets: []Budget{{Limit: 80}}}})
 	add("rfork 10 10", named{"rfork", Result{Figure: "rfork of 10 MB", Unit: ms, Budgets: []Budget{{Limit: 5}}}},
 		named{"rate", Result{Figure: "the same, one after the other", Unit: perSec, Budgets: []Budget{{Limit: 200}}}})
 	add("compute 1 9", named{"away", Result{Figure: "millions of rounds of a loop after a move", Unit: perSec,
@@ -134,7 +135,8 @@ func criu(ctx context.Context, size int) Peer {
 func roundTrips(ctx context.Context, size int, got *samples) error {
 	if out, err := exec.CommandContext(ctx, "criu", "check").CombinedOutput(); err != nil {
 		lines := strings.SplitN(string(out), "\n", 3)
-		return fmt.Errorf("it does not start here: criu check: %w: %s", err, strings.Join(lines[:min(2, len(lines))], "; "))
+		why := strings.Join(lines[:min(2, len(lines))], "; ")
+		return fmt.Errorf("it does not start here: criu check: %w: %s", err, why)
 	}
 	dir := filepath.Join(base, "criu")
 	if err := os.Mkdir(dir, 0o700); err != nil {
