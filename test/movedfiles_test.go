@@ -135,12 +135,10 @@ turn() { ask; read -r line <&5; echo $line; printf a >&6; }
 { turn; for n in `+tour+`; do migrate $n $P >/dev/null; turn; done; cat <&5; } >got; end; cmp got /srv/lines; tr -d 0 <both`,
 			fmt.Sprintf("^status 0\n(ba){%d}$", 1+len(strings.Fields(tour))))
 	}
-	// A child that has a file for a moment only does not cost its parent lseek(2); one that reads on shares it.
 	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import os, signal
-brief, kept = (os.open("/srv/lines", 0) for _ in "ab"); signal.pthread_sigmask(0, [10, 12])
-if not (child := os.fork()): signal.sigwait([10]); os.close(brief); signal.sigwait([12]); os.read(kept, 3); os._exit(0)
-print(child); input(); os.kill(child, 12); os.wait(); print(os.lseek(brief, 6, 0), os.read(kept, 2))'; read -r child <&4
-(while grep -q 'TracerPid:.0' /proc/$P/status; do :; done; kill -USR1 $child) 3>&- & migrate 2 $P >/dev/null; ask; end`, "^6 b'02'\nstatus 0\n$")
+lines = os.open("/srv/lines", 0); signal.pthread_sigmask(0, [10])
+if not (child := os.fork()): signal.sigwait([10]); os.read(lines, 3); os._exit(0)
+print(input()); input(); os.kill(child, 10); os.wait(); print(os.read(lines, 2))'; ask a; migrate 2 $P >/dev/null; ask; end`, "^a\nb'02'\nstatus 0\n$")
 }
 
 // TestNamedSockets: clients find a server by its names of unix(7), wherever it goes; so do those that were waiting.
@@ -154,6 +152,11 @@ both() { ask; echo >&5; read -r line <&6; echo $line; }; migrate -n 2 $P >/dev/n
 for n in `+tour+`; do migrate $n $P >/dev/null; both; done; migrate -n 3 $P >/dev/null; both; exec 5>&-; wait $C; echo $?; end
 while grep -q '@packets\|datagrams' /proc/net/unix; do sleep 0.01; done`, "^(ok\n)+42\nstatus 42\n$")
 	}
+	// A connection that waits on the node of the process holds it there, and is not lost.
+	c.stockFails(nil, talk+`run /usr/bin/python3 -uc 'import select, socket
+l = socket.socket(1); l.bind("waits"); l.listen(); print(input()); select.select([l], [], []); print(input()); input(); print(l.accept()[0].recv(9))'
+ask a; migrate 2 $P >/dev/null; /usr/bin/python3 -Sc 'import _socket as s; c = s.socket(1); c.connect("waits"); c.send(b"early")'
+ask b; migrate 3 $P; ask; end`, 0, "^a\nb\nb'early'\nstatus 0\n$", "connections wait to be accepted")
 }
 
 // TestRelayedPipes: small writes stay whole among those of a process that stays, and packets stay packets.

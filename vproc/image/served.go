@@ -70,7 +70,8 @@ func finishServed(r *Restorer, f *File, _ *inject.Batch) error {
 
 // justForked reports whether a process is a child that may be about to close what it has inherited.
 func (s *Snapshot) justForked(pid int) bool {
-	const young, tick, startField = 300 * time.Millisecond, 10 * time.Millisecond, 19 // after the name: proc_pid_stat(5)
+	const young, tick = 300 * time.Millisecond, 10 * time.Millisecond
+	const startField = 19 // after the name: proc_pid_stat(5)
 	var now unix.Timespec
 	stat, _ := proc.File(pid, "stat")
 	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])

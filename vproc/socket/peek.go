@@ -65,7 +65,8 @@ func peekAt(fd, at int, room []byte) (m Message, size int, err error) {
 // Receive reads a message if there is one, and returns its whole size, too.
 func Receive(fd int, room []byte, flags int) (m Message, size int, err error) {
 	oob := make([]byte, 2*unix.CmsgSpace(4*maxFiles))
-	size, n, flags, from, err := unix.Recvmsg(fd, room, oob, flags|unix.MSG_DONTWAIT|unix.MSG_TRUNC|unix.MSG_CMSG_CLOEXEC)
+	size, n, flags, from, err := unix.Recvmsg(fd, room, oob,
+		flags|unix.MSG_DONTWAIT|unix.MSG_TRUNC|unix.MSG_CMSG_CLOEXEC)
 	if err != nil {
 		return m, 0, err
 	}

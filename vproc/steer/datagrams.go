@@ -14,8 +14,8 @@ import (
 )
 
 // The channel of a socket of datagrams carries these both ways, each after the length of a name in a byte and that
-// name: of its sender toward the process, and of its receiver back. For each sender the forwarder has a proxy, a socket
-// with an abstract name to which the process can answer: the sender's own, or its path after an "@".
+// name: of its sender toward the process, and of its receiver back. For each sender the forwarder has a proxy, a
+// socket with an abstract name to which the process can answer: the sender's own, or its path after an "@".
 
 const (
 	// maxProxies is how many senders the process can answer: the last ones.

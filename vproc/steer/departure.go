@@ -25,7 +25,8 @@ type Departure struct {
 	s          *Steering
 	pid, pidfd int
 	sockets    []*leaving
-	relays     []*relay          // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
+	relays     []*relay // new ones, which begin if it leaves, and those of its substitutes, which go on if it stays
+
 	forwarders []*forwarder      // which are halted
 	kept       []func(left bool) // each serves a socket that stays, and closes it
 }

@@ -22,11 +22,10 @@
 //	named.go                   sockets with names; listener.go and datagrams.go have the two kinds
 //	flow.go, packet.go, tunnel.go
 //
-// Goroutines: one for each raw socket, each placeholder of UDP, each relay, and each end of a file or of the
-// channel of a named socket; three for the
-// guests of an owner; one that writes to each tunnel; one that ends forgotten routes. Close waits for all.
-// Locks: Steering.mu, which guards all tables, then tunnel.mu. Neither is held
-// while anything waits for another node.
+// Goroutines: one for each raw socket, each placeholder of UDP, each relay, and each end of a file or of the channel
+// of a named socket; three for the guests of an owner; one that writes to each tunnel; one that ends forgotten routes.
+// Close waits for all. Locks: Steering.mu, which guards all tables, then tunnel.mu. Neither is held while anything
+// waits for another node.
 //
 // Limits: maxRoutes flows of an owner, maxRelays relays, maxQueued bytes in each queue, maxMessage bytes a
 // message, maxProxies senders of datagrams that can be answered. ICMP is not passed on.

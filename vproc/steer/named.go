@@ -16,8 +16,8 @@ import (
 )
 
 // A socket of unix(7) that others find by its name stays with the daemon of that node. The process gets a substitute
-// of the same name that nobody finds but a forwarder. Between the two is a channel: a relay of messages whose near ends
-// are the daemons' own. What it carries is in listener.go and datagrams.go.
+// of the same name that nobody finds but a forwarder. Between the two is a channel: a relay of messages whose near
+// ends are the daemons' own. What it carries is in listener.go and datagrams.go.
 
 // lookTime is how often a forwarder looks whether its substitute is still open: the kernel does not tell.
 const lookTime = 100 * time.Millisecond

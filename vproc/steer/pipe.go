@@ -65,7 +65,7 @@ func openPipe(fd int, sub *Substitute) (int, error) {
 	return near, err
 }
 
-// writePackets is pipe2(2) with O_DIRECT for the writing end of a relay.
+// writePackets gives a writing end O_DIRECT: pipe(2).
 func writePackets(fd int) error {
 	_, err := unix.FcntlInt(uintptr(fd), unix.F_SETFL, unix.O_DIRECT|unix.O_NONBLOCK)
 	return err
