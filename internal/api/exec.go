@@ -94,6 +94,8 @@ type Term struct {
 	Cc    []byte `json:"cc"`
 	Rows  uint16 `json:"rows"`
 	Cols  uint16 `json:"cols"`
+	// Controls tells that it is the caller's controlling terminal.
+	Controls bool `json:"controls,omitempty"`
 }
 
 // TTY is the controlling terminal of a caller whose stdin or stdout is something else: the

@@ -10,10 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Relatives is where a process of this node stands: fields 3 to 6 of proc_pid_stat(5).
+// Relatives is where a process of this node stands: fields 3 to 8 of proc_pid_stat(5).
 type Relatives struct {
 	State                  byte // 'R', 'S', 'T', 'Z' …
 	Parent, Group, Session int32
+	Terminal, Foreground   int32 // the device of its controlling terminal, or 0; and the process group that has that
 }
 
 // RelativesOf reads them; ok is false if there is no such process.
@@ -25,12 +26,8 @@ func RelativesOf(pid int32) (r Relatives, ok bool) {
 	return parseRelatives(string(b))
 }
 
-// InForeground reports whether a terminal, by its device, is that of a process, whose group is its foreground.
-func InForeground(pid int32, device int) bool {
-	b, _ := File(int(pid), "stat")
-	f := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:])) // state, parent, group, session, terminal, its group
-	return len(f) > 5 && f[4] == strconv.Itoa(device) && f[2] == f[5]
-}
+// InForeground reports whether the group of a process is the foreground of its controlling terminal.
+func (r Relatives) InForeground() bool { return r.Terminal != 0 && r.Foreground == r.Group }
 
 // Zombie is how a process has ended, if it has and nobody has waited for it. Only who may trace it is told that.
 func Zombie(pid int32) (ws unix.WaitStatus, is bool) {
@@ -47,11 +44,11 @@ func Zombie(pid int32) (ws unix.WaitStatus, is bool) {
 // parseRelatives reads a stat. The name, which may hold anything, ends with the last parenthesis.
 func parseRelatives(s string) (r Relatives, ok bool) {
 	f := strings.Fields(s[strings.LastIndexByte(s, ')')+1:])
-	if len(f) < 4 {
+	if len(f) < 6 {
 		return r, false
 	}
 	r.State = f[0][0]
-	for i, to := range []*int32{&r.Parent, &r.Group, &r.Session} {
+	for i, to := range []*int32{&r.Parent, &r.Group, &r.Session, &r.Terminal, &r.Foreground} {
 		v, err := strconv.ParseInt(f[1+i], 10, 32)
 		if err != nil {
 			return r, false

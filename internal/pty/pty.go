@@ -7,6 +7,7 @@
 package pty
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"strconv"
@@ -22,23 +23,29 @@ func Open() (master, slave *os.File, err error) {
 	if err != nil {
 		return nil, nil, fmt.Errorf("open /dev/ptmx: %w", err)
 	}
-	fail := func(op string, err error) (*os.File, *os.File, error) {
-		_ = unix.Close(fd)
-		return nil, nil, fmt.Errorf("%s: %w", op, err)
-	}
 	if err := unix.IoctlSetPointerInt(fd, unix.TIOCSPTLCK, 0); err != nil {
-		return fail("unlock pseudoterminal", err)
+		_ = unix.Close(fd)
+		return nil, nil, fmt.Errorf("unlock pseudoterminal: %w", err)
 	}
-	n, err := unix.IoctlGetInt(fd, unix.TIOCGPTN)
+	master = os.NewFile(uintptr(fd), "/dev/ptmx")
+	if slave, err = Slave(master); err != nil {
+		return nil, nil, errors.Join(err, master.Close())
+	}
+	return master, slave, nil
+}
+
+// Slave opens that of a master, as Open does.
+func Slave(master *os.File) (*os.File, error) {
+	n, err := number(master, unix.TIOCGPTN)
 	if err != nil {
-		return fail("number of pseudoterminal", err)
+		return nil, fmt.Errorf("number of pseudoterminal: %w", err)
 	}
 	name := "/dev/pts/" + strconv.Itoa(n)
-	sfd, err := unix.Open(name, unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
+	fd, err := unix.Open(name, unix.O_RDWR|unix.O_NOCTTY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return fail("open "+name, err)
+		return nil, fmt.Errorf("open %s: %w", name, err)
 	}
-	return os.NewFile(uintptr(fd), "/dev/ptmx"), os.NewFile(uintptr(sfd), name), nil
+	return os.NewFile(uintptr(fd), name), nil
 }
 
 // IsTerminal reports whether f is a terminal.
@@ -73,6 +80,11 @@ func Modes(f *os.File) (t *unix.Termios, err error) {
 // SetModes sets the modes of the terminal f once its output is written.
 func SetModes(f *os.File, t *unix.Termios) error {
 	return control(f, func(fd int) error { return unix.IoctlSetTermios(fd, unix.TCSETSW, t) })
+}
+
+// SetModesNow is SetModes that does not wait.
+func SetModesNow(f *os.File, t *unix.Termios) error {
+	return control(f, func(fd int) error { return unix.IoctlSetTermios(fd, unix.TCSETS, t) })
 }
 
 // Raw returns t changed as by cfmakeraw(3): every byte passes as it is.
@@ -136,6 +148,10 @@ const PacketModes = 1 << 6
 
 // SetPackets has each read of a master return a packet: a byte that says what it is, and data
 // if that is TIOCPKT_DATA; see TIOCPKT in ioctl_tty(2).
-func SetPackets(master *os.File) error {
-	return control(master, func(fd int) error { return unix.IoctlSetPointerInt(fd, unix.TIOCPKT, 1) })
+func SetPackets(master *os.File, on bool) error {
+	value := 0
+	if on {
+		value = 1
+	}
+	return control(master, func(fd int) error { return unix.IoctlSetPointerInt(fd, unix.TIOCPKT, value) })
 }

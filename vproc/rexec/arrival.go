@@ -147,7 +147,7 @@ func (a *arrival) makeIdle() error {
 		return err
 	}
 	defer func() { _ = program.Close() }()
-	if err := a.f.open(a.req); err != nil {
+	if err := a.openFiles(); err != nil {
 		return err
 	}
 	defer a.f.closeChild()

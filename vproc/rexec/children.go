@@ -177,7 +177,7 @@ func (d *Daemon) adopt(children []*image.Child) {
 			}
 			d.mu.Unlock()
 			if first {
-				d.ended(p, ws)
+				d.ended(p, proc.Exit{PID: p.pid, Status: ws})
 			}
 		})
 	}

@@ -198,7 +198,7 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if o.Surrogate {
 		req.Files, req.Small = req.Files|asSurrogate, o.Small
 	}
-	if o.TTY == TTYAuto && terminal(s.stdin) && terminal(s.stdout) {
+	if o.TTY == TTYAuto && isTerminal(s.stdin) && isTerminal(s.stdout) {
 		if err := s.useTerminal(req); err != nil {
 			return nil, nil, err
 		}
@@ -208,7 +208,7 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	return req, s, nil
 }
 
-func terminal(f *os.File) bool { return f != nil && pty.IsTerminal(f) }
+func isTerminal(f *os.File) bool { return f != nil && pty.IsTerminal(f) }
 
 // useTerminal asks for a terminal like this one.
 func (s *caller) useTerminal(req *api.ExecRequest) error {
@@ -221,7 +221,10 @@ func (s *caller) useTerminal(req *api.ExecRequest) error {
 	if req.Term.Rows, req.Term.Cols, err = pty.Size(s.stdin); err != nil {
 		return err
 	}
-	if s.stderr == nil || !terminal(s.stderr) {
+	_, foreign := pty.ForegroundGroup(s.stdin) // only that one tells
+	_, other := pty.ForegroundGroup(s.stdout)
+	req.Term.Controls = foreign == nil && other == nil
+	if s.stderr == nil || !isTerminal(s.stderr) {
 		req.Files |= splitStderr
 	}
 	s.front = pty.Foreground(s.stdin)

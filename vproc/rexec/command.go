@@ -64,6 +64,7 @@ type command struct {
 	broken bool // a write failed: the stream is of no more use
 
 	done     chan struct{}  // closed when the connection has ended
+	ended    chan struct{}  // closed when the process has
 	exited   chan struct{}  // closed when the end is being told
 	fed      input          // of the goroutine of feed until that is done
 	held     atomic.Uint32  // outputs that others hold beyond the end of the command; known once draining is open
@@ -83,7 +84,7 @@ func (c *command) start(ctx context.Context) *Failure {
 		// process 1 has another root, which systemctl(1) takes for a chroot
 		spec.Env = setEnv(spec.Env, "SYSTEMD_IGNORE_CHROOT", "1")
 	}
-	if err := c.f.open(c.req); err != nil {
+	if err := c.openFiles(); err != nil {
 		return lost(errno.Other, c.s.c.Node, "%s: %w", c.req.name(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, spawnTime)
@@ -267,6 +268,7 @@ func (c *command) watch() {
 	if !ok {
 		return
 	}
+	close(c.ended)
 	c.f.expire() // what is still to come belongs to others that hold the files
 	if !c.await(c.draining.open) || !c.await(c.leader) {
 		return
@@ -284,6 +286,7 @@ func (c *command) watch() {
 	if c.refused != nil {
 		c.write(c.s.notStarted(context.Background(), c.req.name(), c.refused).frame())
 	} else {
+		c.write(frame(kindUsed, wire.Append(nil, c.p.used)...))
 		c.write(exitFrame(ws))
 	}
 	if c.await(c.outputs.open) { // what keeps a terminal open has it until the caller closes

@@ -1,10 +1,7 @@
 package rexec
 
 import (
-	"errors"
-	"fmt"
 	"os"
-	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -21,23 +18,18 @@ type commandTTY struct {
 	master, slave *os.File // the slave is kept open, so that the master lasts
 	keys          chan bool
 	drained       chan struct{} // closed when all is sent that was written before the end
-	once          sync.Once
 }
 
-func openTTY(req *request) (*commandTTY, error) {
-	modes := req.tty.Term
+func (c *command) openTTY() error {
+	modes := c.req.tty.Term
 	modes.Lflag |= unix.EXTPROC
 	modes.Oflag &^= unix.OPOST // as the caller's does it
-	master, slave, err := newTerminal(req, &modes)
-	if err != nil {
-		return nil, err
+	u, slave, err := c.s.openTerminal(c, &modes, true)
+	if err == nil {
+		c.f.user = u
+		c.f.tty = &commandTTY{master: u.master, slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
 	}
-	t := &commandTTY{master: master, slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
-	if err := pty.SetPackets(master); err != nil {
-		t.close()
-		return nil, fmt.Errorf("terminal: %w", err)
-	}
-	return t, nil
+	return err
 }
 
 // dup is the slave once more, for the command.
@@ -58,22 +50,13 @@ func (t *commandTTY) pending(keys bool) {
 	t.keys <- keys
 }
 
-func (t *commandTTY) close() {
-	t.once.Do(func() {
-		closeAll(t.master, t.slave)
-	})
-}
-
 // pumpTTY sends what is written to the terminal, and how its modes change.
 func (c *command) pumpTTY() {
 	t := c.f.tty
 	defer close(t.drained)
 	buf := make([]byte, headSize+firstBuffer)
 	for {
-		n, err := t.master.Read(buf[headSize-1:]) // a packet: what it is, and bytes
-		if errors.Is(err, os.ErrDeadlineExceeded) {
-			return
-		}
+		n, err := c.f.user.read(buf[headSize-1:], c.ended, c.done) // a packet: what it is, and bytes
 		if err != nil || n == 0 {
 			return
 		}
@@ -90,7 +73,7 @@ func (c *command) pumpTTY() {
 func (c *command) tellModes() {
 	t := c.f.tty
 	m, err := pty.Modes(t.master)
-	if err != nil {
+	if err != nil || c.f.user.displaced() {
 		return
 	}
 	if m.Lflag&unix.EXTPROC == 0 {
@@ -123,6 +106,7 @@ func (c *command) endTTY() {
 	}
 	_ = t.master.SetReadDeadline(time.Unix(1, 0))
 	_ = c.await(t.drained)
+	c.f.user.leave(true)
 }
 
 const (

@@ -12,8 +12,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -22,6 +20,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/steer"
+	"ssi/vproc/usage"
 )
 
 // Spawner creates processes (vproc/spawn.Client).
@@ -58,12 +57,13 @@ type Daemon struct {
 	pages    *pages
 	tasks    sync.WaitGroup // besides the handlers
 
-	commands int                          // of handlers; these are guarded by its mu
-	running  map[int32]*process           // attached commands, by PID
-	bonds    map[[tokenSize]byte]*command // those that outlive connections
-	held     map[int32]*held              // the callers that it runs, by PID
-	asking   bool                         // askForCallers does not sleep
-	bound    chan struct{}                // of capacity 1: it shall not
+	commands  int                          // of handlers; these are guarded by its mu
+	running   map[int32]*process           // attached commands, by PID
+	bonds     map[[tokenSize]byte]*command // those that outlive connections
+	held      map[int32]*held              // the callers that it runs, by PID
+	terminals map[terminalOwner]*terminal  // of sessions of other nodes
+	asking    bool                         // askForCallers does not sleep
+	bound     chan struct{}                // of capacity 1: it shall not
 
 	idleMu sync.Mutex // of offer
 
@@ -80,7 +80,7 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	d := &Daemon{
 		handlers: newHandlers(c.Node, ""), c: c, log: c.Log, notes: proc.Notes{Dir: filepath.Join(c.RunDir, "rexec")},
 		running: map[int32]*process{}, bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1),
-		news: newNews(), held: map[int32]*held{},
+		news: newNews(), held: map[int32]*held{}, terminals: map[terminalOwner]*terminal{},
 	}
 	if err := os.MkdirAll(d.notes.Dir, 0o755); err != nil {
 		return nil, err
@@ -241,8 +241,9 @@ func (d *Daemon) newCommand(from id.Node, req *request) *command {
 	return &command{
 		reason: newReason(), s: d, from: from, req: req, in: newQueue(stdinWindow),
 		answers: make(chan []byte, 1),
-		done:    make(chan struct{}), exited: make(chan struct{}), leader: make(chan struct{}),
-		fed: input{done: make(chan struct{})},
+		done:    make(chan struct{}), ended: make(chan struct{}), exited: make(chan struct{}),
+		leader: make(chan struct{}),
+		fed:    input{done: make(chan struct{})},
 	}
 }
 
@@ -347,13 +348,13 @@ func (d *Daemon) attach(p *process) {
 	}
 	d.mu.Lock()
 	fenced := d.fenced != ""
-	ws, early := d.early.take(p.pid)
+	exit, early := d.early.take(p.pid)
 	if early = early && !p.alive(); !early {
 		d.running[p.pid] = p
 	}
 	d.mu.Unlock()
 	if early {
-		d.ended(p, ws)
+		d.ended(p, exit)
 	}
 	if fenced && p.guest { // between enter and now
 		d.killGuests()
@@ -361,13 +362,14 @@ func (d *Daemon) attach(p *process) {
 }
 
 // ended tells of the end of a process.
-func (d *Daemon) ended(p *process, ws unix.WaitStatus) {
+func (d *Daemon) ended(p *process, e proc.Exit) {
+	p.used = usage.Of(e, p.pidfd)
 	if p.group != 0 {
 		d.c.Places.Release(p.pid)
 		d.tellPlaced(p.pid, false)
 		d.steering.Ended()
 	}
-	p.happened(ws)
+	p.happened(e.Status)
 	d.notes.Drop(p.pid)
 }
 
@@ -391,7 +393,7 @@ func (d *Daemon) Exited(e proc.Exit) {
 	switch {
 	case p == nil:
 	case ended:
-		d.ended(p, e.Status)
+		d.ended(p, e)
 	default:
 		p.happened(e.Status)
 	}

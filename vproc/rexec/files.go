@@ -9,8 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/api"
-	"ssi/internal/pty"
 	"ssi/internal/sys"
 )
 
@@ -26,12 +24,15 @@ type files struct {
 	err     *os.File // nil: stderr goes to the terminal
 	control net.Conn // to the session leader; nil without a terminal
 	tty     *commandTTY
-	pipes   [3]uint64 // the inodes of the standard streams that are pipes
+	user    *terminalUser // of term or tty; nil: it has neither
+	apart   bool          // that is not to be the one of its session
+	pipes   [3]uint64     // the inodes of the standard streams that are pipes
 }
 
-// open makes the files of a command. The user owns them, so that a program may
+// openFiles makes those of a command. The user owns them, so that a program may
 // open /dev/stdout again.
-func (f *files) open(req *request) (err error) {
+func (c *command) openFiles() (err error) {
+	f, req := &c.f, c.req
 	defer func() {
 		if err != nil {
 			f.closeChild()
@@ -44,7 +45,7 @@ func (f *files) open(req *request) (err error) {
 		}
 	}()
 	if req.term != nil {
-		if err := f.openTerminal(req); err != nil {
+		if err := c.openTerminal(); err != nil {
 			return err
 		}
 		if req.files&splitStderr == 0 {
@@ -56,7 +57,7 @@ func (f *files) open(req *request) (err error) {
 	f.child = make([]*os.File, 3)
 	terminals := uint8(0)
 	if req.tty != nil {
-		if f.tty, err = openTTY(req); err != nil {
+		if err = c.openTTY(); err != nil {
 			return err
 		}
 		terminals = req.tty.Files
@@ -88,12 +89,13 @@ func (f *files) open(req *request) (err error) {
 	return err
 }
 
-func (f *files) openTerminal(req *request) error {
-	master, slave, err := newTerminal(req, req.term)
+func (c *command) openTerminal() error {
+	u, slave, err := c.s.openTerminal(c, c.req.term, false)
 	if err != nil {
 		return err
 	}
-	f.term, f.in, f.out = master, master, master
+	f := &c.f
+	f.user, f.term, f.in, f.out = u, u.master, u.master, u.master
 	f.child = []*os.File{slave, slave, slave, nil}
 	f.control, f.child[3], err = openControl()
 	return err
@@ -110,33 +112,6 @@ func (f *files) terminal() *os.File {
 		return f.tty.master
 	}
 	return f.term
-}
-
-// newTerminal makes a terminal like t for the user of req.
-func newTerminal(req *request, t *api.Term) (master, slave *os.File, err error) {
-	if master, slave, err = pty.Open(); err != nil {
-		return nil, nil, err
-	}
-	err = slave.Chown(int(req.spec.UID), -1)
-	if err == nil {
-		err = slave.Chmod(0o620)
-	}
-	var modes *unix.Termios
-	if err == nil {
-		modes, err = pty.Modes(slave)
-	}
-	if err == nil {
-		err = pty.SetModes(slave, termios(*modes, t))
-	}
-	if err == nil {
-		err = pty.SetSize(master, t.Rows, t.Cols)
-	}
-	if err != nil {
-		_ = master.Close()
-		_ = slave.Close()
-		return nil, nil, fmt.Errorf("terminal: %w", err)
-	}
-	return master, slave, nil
 }
 
 // pipe makes a pipe whose near end the runtime's poller serves. read tells
@@ -169,12 +144,13 @@ func (f *files) closeChild() {
 
 // close closes our side, which ends every goroutine that uses it.
 func (f *files) close() {
+	f.user.close()
 	closeAll(f.in, f.out, f.err)
 	if f.control != nil {
 		_ = f.control.Close()
 	}
 	if f.tty != nil {
-		f.tty.close()
+		_ = f.tty.slave.Close()
 	}
 }
 

@@ -75,11 +75,12 @@ const (
 	lastKind = kindParted
 )
 
-// A command that moves on talks by frames that older nodes and callers take for others of a wrong length, and pass
+// What was added since are frames that older nodes and callers take for others of a wrong length, and pass
 // over. Before the last moveNews, kindCredit, kindStdin and kindStdinEOF tell the caller what the command has not
 // read.
 const (
 	kindMoveNews   = kindCredit // to the caller: a moveNews
+	kindUsed       = kindCredit // to the caller, before kindExit: a usage.Usage
 	kindMoveAnswer = kindWindow // to the command: its Try, and what becomes of the input at home (1 byte each)
 )
 

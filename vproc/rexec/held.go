@@ -23,6 +23,7 @@ import (
 	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/vproc/surrogate"
+	"ssi/vproc/usage"
 )
 
 // charge is what the role rexecd must know to be the caller for a surrogate, beside its progress.
@@ -104,8 +105,15 @@ func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 		}
 	}
 	h.drop()
-	h.p.Exit(status.wait())
+	h.d.deliver(h.PID, status.wait(), h.progress.Used, func() { h.p.Exit(status.wait()) })
 	return nil
+}
+
+// deliver calls end, by which something ends that stands for a process, and has its parent hear what that has used.
+func (d *Daemon) deliver(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
+	if err := usage.Deliver(d.ctx, int(pid), ws, used, end); err != nil {
+		d.log.Debug("the time of a process does not count for its parent", "op", "rexec", "pid", pid, "err", err)
+	}
 }
 
 func (h *held) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
@@ -219,7 +227,8 @@ func (h *held) catch() (next func() (sys.Siginfo, error), end func(), err error)
 
 func (h *held) foreground(terminal *os.File) bool {
 	device, err := pty.Device(terminal)
-	return err == nil && !closed(h.p.Done()) && proc.InForeground(h.PID, device)
+	own, _ := proc.RelativesOf(h.PID)
+	return err == nil && int(own.Terminal) == device && own.InForeground() && !closed(h.p.Done())
 }
 
 func (h *held) stop(group bool, sig unix.Signal) bool {

@@ -17,6 +17,7 @@ import (
 	"ssi/internal/wire"
 	"ssi/vproc/inject"
 	"ssi/vproc/surrogate"
+	"ssi/vproc/usage"
 )
 
 // progress is how far a held caller has got: with that and its charge the next role rexecd goes on.
@@ -25,7 +26,8 @@ type progress struct {
 	Token          [tokenSize]byte
 	Received, Sent uint64 // bytes of the stream
 	Opened, Placed bool
-	Number         uint8 // see caller.number
+	Used           usage.Usage // by the command, when it has ended
+	Number         uint8       // see caller.number
 
 	Busy   uint8 // how many have taken bytes that they have not passed on yet
 	Moving bool  // so has the command

@@ -1,13 +1,10 @@
 package rexec
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"os"
-	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -66,13 +63,8 @@ func userOf(c *image.Credentials) sys.Credentials {
 
 // useTerminal has a standard stream of the command be a terminal like the device that a process has there.
 func (r *request) useTerminal(p *inject.Process, stream int, device uint64) error {
-	stat, err := proc.File(p.PID, "stat")
-	if err != nil {
-		return err
-	}
-	// state, parent, group, session, terminal, its group
-	f := strings.Fields(string(stat[bytes.LastIndexByte(stat, ')')+1:]))
-	if f[4] != strconv.FormatUint(device, 10) {
+	own, _ := proc.RelativesOf(int32(p.PID))
+	if uint64(own.Terminal) != device {
 		return errors.New("a terminal that is not that of its session cannot be taken along")
 	}
 	if r.tty == nil {
@@ -86,7 +78,7 @@ func (r *request) useTerminal(p *inject.Process, stream int, device uint64) erro
 		if err := cmp.Or(err1, err2); err != nil {
 			return err
 		}
-		r.tty = &api.TTY{Term: *termOf(modes), Background: f[2] != f[5]}
+		r.tty = &api.TTY{Term: *termOf(modes), Background: !own.InForeground()}
 		r.tty.Rows, r.tty.Cols = size.Row, size.Col
 	}
 	r.tty.Files |= 1 << stream

@@ -181,7 +181,7 @@ func (c *command) next(token [tokenSize]byte) (*request, error) {
 	if t == nil {
 		return &req, nil
 	}
-	modes, err := pty.Modes(t)
+	modes, err := c.f.user.ownModes()
 	if err != nil {
 		return nil, err
 	}
@@ -193,6 +193,7 @@ func (c *command) next(token [tokenSize]byte) (*request, error) {
 		req.tty = &api.TTY{Term: *now, Files: req.tty.Files, Background: behind}
 		return &req, nil
 	}
+	now.Controls = req.term.Controls
 	req.term, req.files, req.spec.Background = now, req.files&^background, behind
 	if behind {
 		req.files |= background

@@ -23,17 +23,20 @@ func (c *command) pump(k kind, f *os.File) {
 	drained := func() { once.Do(c.draining.done) }
 	defer c.outputs.done()
 	defer drained()
+	if f == c.f.term {
+		defer c.f.user.leave(true)
+	}
 	buf := make([]byte, headSize+firstBuffer)
 	late := false
 	for {
-		n, err := f.Read(buf[headSize:])
+		n, err := c.readOutput(f, buf[headSize:], late)
 		if n > 0 {
 			buf = c.forward(k, f, buf, n)
 		}
 		switch {
 		case err == nil:
 		case errors.Is(err, os.ErrDeadlineExceeded): // the command ended
-			open := c.drain(k, f, &buf)
+			open := c.drain(k, f, &buf) && (f != c.f.term || !c.f.user.leave(false))
 			if late = open; open && k == kindStdout {
 				c.held.Or(heldStdout)
 			} else if open {
@@ -50,6 +53,16 @@ func (c *command) pump(k kind, f *os.File) {
 			return
 		}
 	}
+}
+
+// readOutput reads one; late says that the command has ended, and was told so.
+func (c *command) readOutput(f *os.File, b []byte, late bool) (int, error) {
+	if f != c.f.term {
+		return f.Read(b)
+	} else if late {
+		return c.f.user.read(b, nil, c.done)
+	}
+	return c.f.user.read(b, c.ended, c.done)
 }
 
 // awaitExited waits until the end was told, so that what comes later follows it.
@@ -92,7 +105,14 @@ func setPipe(f *os.File, size int) error {
 func (c *command) drain(k kind, f *os.File, buf *[]byte) (open bool) {
 	for total := 0; total < pipeSize; {
 		n := 0
-		err := sys.Control(f, func(fd int) (err error) { n, err = sys.Read(fd, (*buf)[headSize:]); return err })
+		err := sys.Control(f, func(fd int) (err error) {
+			if f == c.f.term {
+				n, _, err = c.f.user.readNow(fd, (*buf)[headSize:])
+			} else {
+				n, err = sys.Read(fd, (*buf)[headSize:])
+			}
+			return err
+		})
 		if err != nil || n == 0 {
 			return errors.Is(err, unix.EAGAIN)
 		}

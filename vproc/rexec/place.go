@@ -54,6 +54,14 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 		c.s.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from,
 			"pid", spec.Place.PID, "cause", err)
 	}
+	if c.f.user != nil && c.f.user.owner != (terminalOwner{}) { // it gets a session of its own
+		c.f.closeChild()
+		c.f.close()
+		c.f = files{apart: true}
+		if err := c.openFiles(); err != nil {
+			return 0, nil, err
+		}
+	}
 	plain := *spec
 	plain.Place = proc.Place{}
 	if c.f.tty != nil {
@@ -65,8 +73,8 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 	return c.s.c.Spawn.Spawn(ctx, &plain, c.f.child)
 }
 
-// create has the process made in its place. A tty that it cannot have, as another command
-// from there has its own already, it does without.
+// create has the process made in its place. A tty that it cannot have, as its session has one
+// of another user here, it does without.
 func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if t := c.f.tty; t != nil {
 		with := *spec
@@ -137,13 +145,17 @@ func (p *process) sendAs(info *sys.Siginfo) {
 // front gives the terminal of a placed command to its process group or takes it.
 // What the command itself made the foreground, as a shell does with its jobs, stays that.
 func (c *command) front(background bool) {
-	has, err := pty.ForegroundGroup(c.f.terminal())
-	group := c.place.Group
-	switch {
-	case background:
-		group = c.place.Session
-	case err == nil && has != int(c.place.Session):
+	group := c.place.Session
+	if background && c.f.user.displaced() {
 		return
+	} else if !background {
+		group = c.f.user.comeForth()
+		if has, err := pty.ForegroundGroup(c.f.terminal()); group == 0 && err == nil && has != int(c.place.Session) {
+			return
+		}
+		if group == 0 || group == c.place.Session {
+			group = c.place.Group
+		}
 	}
 	if err := c.s.c.Places.Foreground(c.place.Session, group); err != nil {
 		c.s.log.Debug("foreground of a terminal", "op", "rexec", "pid", c.p.pid, "err", err)
@@ -155,7 +167,7 @@ func (c *command) front(background bool) {
 // stays.
 func (c *command) killed() {
 	group := 0
-	if f := c.f.terminal(); f != nil {
+	if f := c.f.terminal(); f != nil && !c.f.user.displaced() {
 		group, _ = pty.ForegroundGroup(f) // before the end of the command closes it
 	}
 	_ = c.p.send(unix.SIGKILL, 0)

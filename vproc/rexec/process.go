@@ -8,6 +8,7 @@ import (
 
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/usage"
 )
 
 // pidfdGroup is PIDFD_SIGNAL_PROCESS_GROUP of pidfd_send_signal(2), Linux 6.9.
@@ -20,6 +21,7 @@ type process struct {
 	group  int32 // its process group at home, if it has its surrogate's PID; else 0
 	guest  bool  // it runs for a user of another node
 	pidfd  *os.File
+	used   usage.Usage          // once its end is in events
 	events chan unix.WaitStatus // stops and the end; of capacity eventRoom
 }
 
@@ -87,13 +89,13 @@ func (e *earlyExits) add(x proc.Exit) {
 }
 
 // take removes the newest report of pid.
-func (e *earlyExits) take(pid int32) (unix.WaitStatus, bool) {
+func (e *earlyExits) take(pid int32) (proc.Exit, bool) {
 	for i := range e.list {
 		at := (e.next + len(e.list) - 1 - i) % len(e.list)
 		if x := e.list[at]; x.exit.PID == pid && time.Since(x.at) < earlyTime {
 			e.list[at] = earlyExit{}
-			return x.exit.Status, true
+			return x.exit, true
 		}
 	}
-	return 0, false
+	return proc.Exit{}, false
 }

@@ -79,17 +79,19 @@ func (r *request) append(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// term is an api.Term as it travels: struct termios of the kernel has 19 control characters.
+// term is an api.Term as it travels: struct termios of the kernel has 19 control characters, and uses 17.
 type term struct {
 	Iflag, Oflag, Cflag, Lflag uint32
-	Cc                         [19]byte
+	Cc                         [18]byte
+	Controls                   bool
 	Rows, Cols                 uint16
 }
 
 const termSize = 4*4 + 19 + 2*2
 
 func appendTerm(b []byte, t *api.Term) []byte {
-	w := term{Iflag: t.Iflag, Oflag: t.Oflag, Cflag: t.Cflag, Lflag: t.Lflag, Rows: t.Rows, Cols: t.Cols}
+	w := term{Iflag: t.Iflag, Oflag: t.Oflag, Cflag: t.Cflag, Lflag: t.Lflag, Rows: t.Rows, Cols: t.Cols,
+		Controls: t.Controls}
 	copy(w.Cc[:], t.Cc)
 	return wire.Append(b, w)
 }
@@ -101,7 +103,7 @@ func decodeTerm(b []byte) *api.Term {
 		return nil
 	}
 	return &api.Term{Iflag: w.Iflag, Oflag: w.Oflag, Cflag: w.Cflag, Lflag: w.Lflag, Cc: w.Cc[:],
-		Rows: w.Rows, Cols: w.Cols}
+		Rows: w.Rows, Cols: w.Cols, Controls: w.Controls}
 }
 
 // decodeRequest reads what append made, without the length.

@@ -19,6 +19,8 @@ import (
 	"ssi/internal/pty"
 	"ssi/internal/resume"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/usage"
 )
 
 // caller is this process's side of a command that runs. The goroutine of run
@@ -351,6 +353,8 @@ func (s *caller) take(k kind, data []byte) (event, bool) {
 		s.moves.unread = append(s.moves.unread, frame(k, data...))
 	case k == kindMoveNews && len(data) == binary.Size(moveNews{}):
 		return event{kind: k}, s.hear(data)
+	case k == kindUsed && len(data) == binary.Size(usage.Usage{}):
+		s.self.note(func(p *progress) { wire.Decode(data, &p.Used) })
 	case k == kindCredit && len(data) == 4:
 		s.credit.add(int(binary.BigEndian.Uint32(data)))
 	case k == kindCredit && len(data) == 8:

@@ -6,6 +6,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
+	"ssi/internal/pty"
 	"ssi/internal/sys"
 )
 
@@ -14,6 +16,10 @@ import (
 
 // giveTerminal makes f the terminal of the session that leader leads.
 func (m *Maker) giveTerminal(leader *standin, f *os.File) error {
+	own, _ := proc.RelativesOf(leader.pid)
+	if device, err := pty.Device(f); err == nil && int(own.Terminal) == device { // another command has it
+		return nil
+	}
 	sh := m.sheet()
 	sh.order(0, unix.SYS_CLOSE_RANGE, daemonFD, 1<<32-1, 0)
 	sh.order(sys.Needed, unix.SYS_PIDFD_OPEN, uint64(os.Getpid()))
