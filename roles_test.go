@@ -57,7 +57,7 @@ func TestBootByHand(t *testing.T) {
 // What a program does to all processes reaches no role, unless that works for a user.
 func TestRolesAreProtected(t *testing.T) {
 	want := slices.Concat(keeper.LastingRoles(), keeper.PassingRoles(),
-		[]string{"login", spawn.SessionRole, rexec.LingerRole, rexec.MovedRole, ptrace.SurrogateRole})
+		[]string{"login", spawn.SessionRole, rexec.LingerRole, ptrace.SurrogateRole})
 	var got []string
 	for _, e := range roleEntries() {
 		got = append(got, e.Name)
