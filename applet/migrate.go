@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -23,16 +24,17 @@ import (
 )
 
 func newMigrate(env *Env) *cobra.Command {
-	var dryRun, groups bool
+	var dryRun, groups, together bool
 	var memory string
 	cmd := &cobra.Command{
-		Use: "migrate [-g] NODE|best PID…",
+		Use: "migrate [-g|-t] NODE|best PID…",
 		Long: `migrate moves running processes to a node. They keep their PID, memory, threads,
 open files, connections and terminal, and parents wait for their children as
 before. What cannot move is refused with the reason, and goes on where it is.
 
-With -g the numbers are those of process groups. None of a group moves unless all
-could; then they move one after the other.
+With -t the processes move together, or not at all, and keep what they share:
+pipes, sockets, offsets and memory. With -g the numbers are those of process
+groups, each of which moves so.
 
 Little memory is sent while the process stands still (full), and more than that
 before it stops (pre). Where that cannot be done, or it writes faster than the
@@ -53,13 +55,15 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 			if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, memory) {
 				return Usagef("--memory is full, pre or post, not %q", memory)
 			}
-			move := migrateOne
+			move, with := migrateOne, []id.PID(nil)
 			if groups {
 				move = migrateGroup
+			} else if together {
+				move, pids, with = migrateTogether, pids[:1], pids[1:]
 			}
 			moves, failures := []api.Migration{}, []string(nil)
 			for _, pid := range pids {
-				req := api.MigrateProcess{PID: pid, DryRun: dryRun, Memory: memory}
+				req := api.MigrateProcess{PID: pid, With: with, DryRun: dryRun, Memory: memory}
 				if req.To, err = runNode(cmd.Context(), env, args[0]); err == nil {
 					var made []api.Migration
 					made, err = move(cmd.Context(), env, req)
@@ -76,6 +80,8 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 		},
 	}
 	cmd.Flags().BoolVarP(&groups, "group", "g", false, "move process groups")
+	cmd.Flags().BoolVarP(&together, "together", "t", false, "move the processes together")
+	exclusive(cmd, "group", "together")
 	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false,
 		"say whether they could move and what would be sent; move nothing")
 	cmd.Flags().StringVar(&memory, "memory", "", "send memory `full|pre|post`, whatever its size and the network")
@@ -86,24 +92,24 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 }
 
 func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
-	m, err := migrate(ctx, env, req)
+	place, err := Call[api.ProcessPlace](ctx, env, api.ProcessWhere, api.WhereProcess{PID: req.PID})
 	if err != nil {
 		return nil, err
 	}
-	return []api.Migration{m}, nil
+	return migrate(ctx, env, place.Node, req)
+}
+
+// migrateTogether moves all processes of a request.
+func migrateTogether(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
+	pids := append(req.With, req.PID)
+	return migrateAll(ctx, env, func(p api.Process) bool { return slices.Contains(pids, p.PID) }, req,
+		errors.New("none of these processes is there"))
 }
 
 // migrateGroup moves the process group that req.PID names.
 func migrateGroup(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
-	l, err := listProcesses(ctx, env, api.ListProcesses{})
-	if err != nil {
-		return nil, err
-	}
-	members := slices.DeleteFunc(l.Processes, func(p api.Process) bool { return p.PGID != req.PID || !movable(p) })
-	if len(members) == 0 {
-		return nil, fmt.Errorf("there is no process group %d", req.PID)
-	}
-	return migrateAll(ctx, env, members, req)
+	return migrateAll(ctx, env, func(p api.Process) bool { return p.PGID == req.PID }, req,
+		fmt.Errorf("there is no process group %d", req.PID))
 }
 
 // movable reports whether a process is worth a try.
@@ -111,83 +117,84 @@ func movable(p api.Process) bool {
 	return p.PID.Home() != 0 && p.State != "Z" && int(p.PID) != os.Getpid()
 }
 
-// migrateAll moves processes that belong together, if each could. Children go first: a parent can follow them. Those
-// that end meanwhile are passed over.
-func migrateAll(ctx context.Context, env *Env, all []api.Process, req api.MigrateProcess) ([]api.Migration, error) {
-	parents := map[id.PID]id.PID{}
-	for _, p := range all {
-		parents[p.PID] = p.PPID
-	}
-	depth := func(pid id.PID) (n int) {
-		for ; pid != 0 && n <= len(parents); n++ {
-			pid = parents[pid]
+// migrateAll moves processes that belong together; none is the error if there are none. They come and go, and one that
+// was not asked for may have been in the way: then it is tried again.
+func migrateAll(ctx context.Context, env *Env, belongs func(api.Process) bool, req api.MigrateProcess,
+	none error) (moves []api.Migration, err error) {
+	const tries = 10
+	var before map[id.Node][]id.PID
+	for range tries {
+		l, failed := listProcesses(ctx, env, api.ListProcesses{})
+		if failed != nil {
+			return moves, failed
 		}
-		return n
-	}
-	// What a guest has started on its node cannot leave that, and has to end before the guest can.
-	guests := slices.DeleteFunc(slices.Clone(all), func(p api.Process) bool { return p.PID.Home() == p.Node })
-	all = slices.DeleteFunc(all, func(p api.Process) bool {
-		for pid, n := p.PPID, depth(p.PID); n > 0 && p.PID.Home() == p.Node; pid, n = parents[pid], n-1 {
-			if slices.ContainsFunc(guests, func(g api.Process) bool { return g.PID == pid && g.Node == p.Node }) {
-				return true
+		nodes := map[id.Node][]id.PID{}
+		for _, p := range l.Processes {
+			if belongs(p) && movable(p) {
+				nodes[p.Node] = append(nodes[p.Node], p.PID)
 			}
 		}
-		return false
-	})
-	slices.SortStableFunc(all, func(a, b api.Process) int { return depth(b.PID) - depth(a.PID) })
-	for dryRun := true; ; dryRun = false {
-		var moves []api.Migration
-		for _, p := range all {
-			m, err := migrate(ctx, env, api.MigrateProcess{PID: p.PID, To: req.To, DryRun: dryRun, Memory: req.Memory})
-			switch {
-			case err == nil:
-				moves = append(moves, m)
-			case hasEnded(ctx, env, p.PID):
-			case dryRun:
-				return nil, err
-			default:
-				return moves, err
-			}
+		if len(nodes) == 0 || maps.EqualFunc(nodes, before, slices.Equal) {
+			return moves, cmp.Or(err, none)
 		}
-		if dryRun == req.DryRun {
-			return moves, nil
+		if moves, err = migrateNodes(ctx, env, nodes, req); err == nil {
+			break
 		}
+		before = nodes
 	}
+	return moves, err
 }
 
-func hasEnded(ctx context.Context, env *Env, pid id.PID) bool {
-	l, err := listProcesses(ctx, env, api.ListProcesses{PIDs: []id.PID{pid}})
-	return err == nil && len(l.Errors) == 0 && !slices.ContainsFunc(l.Processes, movable)
+// migrateNodes moves the processes of each node together, if those of all could.
+func migrateNodes(ctx context.Context, env *Env, nodes map[id.Node][]id.PID,
+	req api.MigrateProcess) (moves []api.Migration, err error) {
+	if len(nodes) > 1 && !req.DryRun {
+		look := req
+		look.DryRun = true
+		if _, err := migrateNodes(ctx, env, nodes, look); err != nil {
+			return nil, err
+		}
+	}
+	for _, n := range slices.Sorted(maps.Keys(nodes)) {
+		req.PID, req.With = nodes[n][0], nodes[n][1:]
+		made, err := migrate(ctx, env, n, req)
+		if moves = append(moves, made...); err != nil {
+			return moves, err
+		}
+	}
+	return moves, nil
 }
 
-// migrate has the node that runs a process move it.
-func migrate(ctx context.Context, env *Env, req api.MigrateProcess) (m api.Migration, err error) {
-	place, err := Call[api.ProcessPlace](ctx, env, api.ProcessWhere, api.WhereProcess{PID: req.PID})
-	if err != nil {
-		return m, err
-	}
+// migrate has the node that runs processes move them.
+func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess) ([]api.Migration, error) {
 	status, err := Status(ctx, env)
 	if err != nil {
-		return m, err
+		return nil, err
 	}
 	defer meanwhile(env, fmt.Sprintf("process %d is on its way to node %d", req.PID, req.To))()
-	if place.Node != status.Self {
-		return migrateFrom(ctx, env, place.Node, req)
+	if from != status.Self {
+		return migrateFrom(ctx, env, from, req)
 	}
 	c, err := env.Dial(ctx)
 	if err != nil {
-		return m, err
+		return nil, err
 	}
 	defer func() { _ = c.Close() }()
+	var m api.Migration
 	// as long as its memory takes: the daemon ends a move that stands still
-	err = c.Call(ctx, api.ProcessMigrate, req, &m)
-	return m, err
+	if err = c.Call(ctx, api.ProcessMigrate, req, &m); err != nil || m.PID == 0 {
+		return m.With, err
+	}
+	return []api.Migration{m}, nil
 }
 
 // migrateFrom runs this command on another node, whose kernel says who asks.
-func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProcess) (api.Migration, error) {
+func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProcess) ([]api.Migration, error) {
 	var out, why bytes.Buffer
 	argv := []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String(), fmt.Sprint(req.PID)}
+	for _, pid := range req.With {
+		argv = append(argv, "--together", fmt.Sprint(pid))
+	}
 	if req.Memory != "" { // an older one knows no such flag
 		argv = append(argv, "--memory="+req.Memory)
 	}
@@ -197,13 +204,13 @@ func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProces
 			Argv: argv})
 	}
 	if err != nil {
-		return api.Migration{}, err
+		return nil, err
 	}
 	var moves []api.Migration
-	if json.Unmarshal(out.Bytes(), &moves) != nil || len(moves) != 1 {
-		return api.Migration{}, errors.New(strings.TrimPrefix(strings.TrimSpace(why.String()), "migrate: "))
+	if json.Unmarshal(out.Bytes(), &moves) != nil || len(moves) == 0 {
+		return nil, errors.New(strings.TrimPrefix(strings.TrimSpace(why.String()), "migrate: "))
 	}
-	return moves[0], nil
+	return moves, nil
 }
 
 func printMoves(w io.Writer, moves []api.Migration, dryRun bool) {

@@ -4,6 +4,8 @@ import (
 	"testing"
 
 	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/lab"
 )
 
 // parent is a program with four children, of which the first has ended. It evaluates each line, and prints the result.
@@ -51,12 +53,78 @@ where() { for p in $(pgrep -g $P); do where_pid $p; done | xargs; }
 	} {
 		c.stockFails(nil, talk+script+commands+"; end", 0, "^1 1 1 1\ninner 3\nstatus 5\n$", why)
 	}
-	c.stockFails(nil, talk+script+"migrate -g 2 $P >/dev/null; migrate 3 $P $(pgrep -xg $P tr); where; end", 0,
-		"^2 2 2 2\ninner 3\nstatus 5\n$", "its child .* runs on the same node.*\n.*its parent .* has moved here")
 	c.stock(nil, talk+`run sh -c 'sleep 600 & read l; kill $!; wait $! 2>/dev/null'; until K=$(pgrep -xP $P sleep); do :; done; asleep $K
 migrate 2 $K >/dev/null; migrate -n 2 $P >/dev/null; [ $(ps -o ppid= $K) = $P ] && migrate 2 $P >/dev/null; end`, "^status 143\n$")
 	c.stockFails(nil, talk+"strace -qqo /dev/null sleep 600 & P=$!; until pgrep -xP $P sleep >/dev/null; do sleep 0.01; done; migrate 2 $P; pkill -P $P",
 		0, "^$", "it traces its child")
+}
+
+// TestScatteredFamily: parents and children go wherever they are sent, in any order, and wherever they were born.
+func TestScatteredFamily(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
+	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+	// Each child says its parent when it is signalled, and stops itself or ends.
+	const breeder = `/usr/bin/python3 -uc '
+import os, signal as s, sys
+def spawn():
+    s.pthread_sigmask(s.SIG_BLOCK, [10, 12])
+    if pid := os.fork(): return pid
+    os.close(0)
+    while s.sigwait([10, 12]) == 10: print(os.getppid() == me)
+    os._exit(7)
+def wait(pid, how=0): return hex(os.waitpid(pid, how)[1])
+def check(k): os.kill(k, 19); stop = wait(k, os.WUNTRACED); os.kill(k, 18); wait(k, os.WCONTINUED); os.kill(k, 12); return stop, wait(k)
+me = os.getpid()
+for line in sys.stdin: print(eval(line))
+' `
+	for _, moves := range []string{
+		"K P2 K2",             // a child follows its parent
+		"K P2 K2 K3",          // and goes on
+		"K P2 K2 K1",          // or home
+		"K P2 K2 P3 P2 P1",    // the parent leaves it, and comes back
+		"P2 K P3",             // born on the way
+		"P2 K P3 P2",          // the parent comes back to it
+		"P2 K P1",             // or home without it
+		"P2 K P1 K1 K3 P3 K2", // where it follows
+		"P2 K K1 P1",          // or goes first
+		"P2 K T3 T1 T2 T1 P3", // together
+	} {
+		c.stock(nobody, talk+"run "+breeder+`; ask 0 >/dev/null; for m in `+moves+`; do case $m in
+K) K=$(ask 'spawn()');; P?) migrate ${m#?} $P;; K?) migrate ${m#?} $K;; T?) migrate -t ${m#?} $P $K;; esac >/dev/null; done
+kill -USR1 $K; read -r line <&4; echo $line; ask "check($K)"; end # `+moves, `^True\n\('0x137f', '0x700'\)\nstatus 0\n$`)
+		if t.Failed() {
+			t.Fatal(moves)
+		}
+	}
+	for n := id.Node(1); n <= 3; n++ {
+		c.says(n, "cat /proc/.local/*/comm 2>/dev/null | grep -c 'ssi-surrogate\\|python'", "^0\n$")
+	}
+	// With the node where it was born a child is lost.
+	c.login(1, talk+"run "+breeder+`; ask 0; migrate 3 $P; K=$(ask 'spawn()'); migrate 2 $P; : >waits; ask "wait($K)"; end`, "tee", "/tmp/script")
+	c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1; until [ -e /tmp/waits ]; do sleep 0.01; done", "^$")
+	c.killRole(3, "rexecd")
+	c.says(1, "tail -2 /tmp/said", "^0x9\nstatus 0\n$")
+}
+
+// TestMovedTogether: what processes have in common they keep.
+func TestMovedTogether(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
+	c.bring("together.py")
+	const where = `for p in $(pgrep -g $P); do where_pid $p; done | sort -u`
+	for tour, want := range map[string]string{"": "", "2": "2\nok\n", "2 3 1 3 2 1": "2\nok\n3\nok\n1\nok\n(.\nok\n){3}"} {
+		c.stock(nil, talk+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; for n in `+tour+`; do migrate -g $n $P >/dev/null; `+where+`; ask; done; end`,
+			"^ok\n"+want+"status 0\n$")
+	}
+	c.stockFails(nil, talk+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; migrate 2 $P; K=$(pgrep -nP $P); prlimit --nofile=0: -p $K
+migrate -g 2 $P; prlimit --nofile=99: -p $K; `+where+`; ask; end`, 0, "^ok\n1\nok\nstatus 0\n$", `has it, too\n.*process \d+: it may open no file`)
+	// A pipeline in full work, at home and born on the way.
+	for _, start := range []string{"", "onnode 2"} {
+		c.stock(nil, talk+`rm -f /srv/go; run setsid `+start+` bash -c 'seq 2000000 | cat | { head -c 70000; echo >&2; until [ -e /srv/go ]; do sleep 0.02; done; cat; } | md5sum' 2>$D/flows
+until [ -s $D/flows ]; do sleep 0.01; done; for n in 3 1 2 3; do migrate -g $n $P >/dev/null; where_pid $(pgrep -g $P md5sum); done; : >/srv/go; end; seq 2000000 | md5sum`,
+			"^3\n1\n2\n3\n(6736d7273b6d064962343221daf13702  -\n)status 0\n6736d7273b6d064962343221daf13702  -\n$")
+	}
 }
 
 // TestDrain: what can move outlives the node.

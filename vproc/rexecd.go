@@ -41,7 +41,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	defer func() { _ = spawner.Close() }()
 	var d *rexec.Daemon // what follows makes nothing before it is there
 	maker, err := standin.New(standin.Config{
-		Spawn: guests, LocalView: spawn.LocalViewEnv, Log: log,
+		Spawn: guests, Surrogates: surrogates{&d}, LocalView: spawn.LocalViewEnv, Log: log,
 		Exited:  func(e proc.Exit) { d.Exited(e) },
 		Changed: func(pid int32, is bool) { d.TellStandIn(pid, is) },
 	})
@@ -62,3 +62,10 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	}
 	return 0
 }
+
+// surrogates are those of a daemon that is made later.
+type surrogates struct{ d **rexec.Daemon }
+
+func (s surrogates) InSession(session int32) int32 { return (*s.d).InSession(session) }
+
+func (s surrogates) Fork(by, pid int32, orphan bool) error { return (*s.d).Fork(by, pid, orphan) }

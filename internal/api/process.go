@@ -134,10 +134,11 @@ type ProcessResult struct {
 
 // MigrateProcess asks the node that runs a process to move it.
 type MigrateProcess struct {
-	PID    id.PID  `json:"pid"`
-	To     id.Node `json:"to"`
-	DryRun bool    `json:"dry_run,omitempty"` // both nodes look at it, and it stays
-	Memory string  `json:"memory,omitempty"`  // MemoryFull, MemoryPre or MemoryPost; "": by its size and the link
+	With   []id.PID `json:"with,omitempty"` // others of its node that go together with it, or not at all
+	PID    id.PID   `json:"pid"`
+	To     id.Node  `json:"to"`
+	DryRun bool     `json:"dry_run,omitempty"` // both nodes look at it, and it stays
+	Memory string   `json:"memory,omitempty"`  // MemoryFull, MemoryPre or MemoryPost; "": by its size and the link
 }
 
 // When the memory of a process that moves is sent.
@@ -150,15 +151,16 @@ const (
 
 // Migration is a move that was made, or could be.
 type Migration struct {
-	PID     id.PID  `json:"pid"`
-	From    id.Node `json:"from"`
-	To      id.Node `json:"to"`
-	Threads int     `json:"threads"`
-	Bytes   int64   `json:"bytes"`                 // of memory and of files that go along, at most
-	Frozen  int64   `json:"frozen_us"`             // microseconds for which it stood still, the last time
-	Ahead   int64   `json:"bytes_ahead,omitempty"` // of Bytes: sent while it ran
-	Later   int64   `json:"bytes_later,omitempty"` // of Bytes: pulled when it ran again
-	Memory  string  `json:"memory,omitempty"`      // how that was sent
+	With    []Migration `json:"with,omitempty"` // of a request that has it: all moves, and the rest is empty
+	PID     id.PID      `json:"pid"`
+	From    id.Node     `json:"from"`
+	To      id.Node     `json:"to"`
+	Threads int         `json:"threads"`
+	Bytes   int64       `json:"bytes"`                 // of memory and of files that go along, at most
+	Frozen  int64       `json:"frozen_us"`             // microseconds for which it stood still, the last time
+	Ahead   int64       `json:"bytes_ahead,omitempty"` // of Bytes: sent while it ran
+	Later   int64       `json:"bytes_later,omitempty"` // of Bytes: pulled when it ran again
+	Memory  string      `json:"memory,omitempty"`      // how that was sent
 }
 
 // WhereProcess asks which node runs a process.

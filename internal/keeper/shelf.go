@@ -31,25 +31,29 @@ type Box struct {
 // MaxSet is how many files a set has.
 const MaxSet = 8
 
-// OpenShelf makes a new one under a name. take is given each set that the one before had, and puts what is to stay on
-// the new one; the files are its own.
-func (c *Client) OpenShelf(name string, take func(*Shelf, []*os.File)) (*Shelf, error) {
+// NewShelf makes an empty one, which lasts as long as this process.
+func NewShelf() (*Shelf, error) {
 	ends, err := queue()
 	if err != nil {
-		return nil, fmt.Errorf("shelf %s: %w", name, err)
+		return nil, fmt.Errorf("a shelf for files: %w", err)
 	}
-	s := &Shelf{ends: ends}
+	return &Shelf{ends: ends}, nil
+}
+
+// Replace has PID 1 keep a shelf under a name. Before that take is given each set of the one that it has kept there,
+// and puts what is to stay on the new one; the files are its own.
+func (c *Client) Replace(name string, s *Shelf, take func([]*os.File)) error {
 	if old, err := c.Take(name); err == nil {
 		for _, box := range peek(old) {
 			if set := peek(box); len(set) > 0 {
-				take(s, set)
+				take(set)
 			}
 		}
 	} else if !errors.Is(err, fs.ErrNotExist) {
-		return s, err
+		return err
 	}
-	_, err = c.ask(OpPut, name, unix.UnixRights(ends[0]))
-	return s, err
+	_, err := c.ask(OpPut, name, unix.UnixRights(s.ends[0]))
+	return err
 }
 
 func queue() (ends [2]int, err error) {

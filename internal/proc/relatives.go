@@ -2,6 +2,7 @@ package proc
 
 import (
 	"bytes"
+	"fmt"
 	"os"
 	"slices"
 	"strconv"
@@ -28,6 +29,19 @@ func RelativesOf(pid int32) (r Relatives, ok bool) {
 
 // InForeground reports whether the group of a process is the foreground of its controlling terminal.
 func (r Relatives) InForeground() bool { return r.Terminal != 0 && r.Foreground == r.Group }
+
+// Children is those of all threads of a process: proc_tid_children(5).
+func Children(pid int32) (all []int32) {
+	threads, _ := Numbers(fmt.Sprintf("/proc/%d/task", pid)) // it has ended
+	for _, tid := range threads {
+		text, _ := File(int(pid), fmt.Sprintf("task/%d/children", tid))
+		for word := range strings.FieldsSeq(string(text)) {
+			child, _ := strconv.ParseInt(word, 10, 32) // the kernel has written it
+			all = append(all, int32(child))
+		}
+	}
+	return all
+}
 
 // Zombie is how a process has ended, if it has and nobody has waited for it. Only who may trace it is told that.
 func Zombie(pid int32) (ws unix.WaitStatus, is bool) {

@@ -63,7 +63,7 @@ func (s *Snapshot) takeFiles() (err error) {
 	if slices.ContainsFunc(s.open, (*openFile).shareable) {
 		s.others.find()
 	}
-	if err := s.findPassed(); err != nil {
+	if err := cmp.Or(s.joinSet(), s.findPassed()); err != nil {
 		return err
 	}
 	for _, f := range s.open {
@@ -121,6 +121,9 @@ func (s *Snapshot) copyOf(f *openFile) (int, error) {
 }
 
 func (s *Snapshot) takeFile(f *openFile) (err error) {
+	if f.Kind == kindCommon {
+		return nil
+	}
 	if f.Flags&unix.O_ASYNC != 0 {
 		return errors.New("it sends signals (O_ASYNC)")
 	}
@@ -196,7 +199,7 @@ func (r *Restorer) openFiles(b *inject.Batch) error {
 		if err == nil {
 			fd, err = k.reopen(r, f)
 		}
-		if err == nil && f.Kind != kindServed && f.Flags&unix.O_PATH == 0 && f.Flags&unix.O_NONBLOCK != 0 {
+		if err == nil && f.Kind != kindServed && f.Kind != kindCommon && f.Flags&unix.O_PATH == 0 && f.Flags&unix.O_NONBLOCK != 0 {
 			err = unix.SetNonblock(fd, true)
 		}
 		if err != nil {
@@ -236,7 +239,7 @@ func (r *Restorer) finishFiles() error {
 			}
 		}
 	}
-	if err := r.fillSockets(); err != nil {
+	if err := cmp.Or(r.fillSockets(), r.offerFiles()); err != nil {
 		return err
 	}
 	for _, f := range slices.Backward(r.Files) { // those that were Passed first: close(2) ends locks

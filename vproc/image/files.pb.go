@@ -9,12 +9,14 @@
 package image
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
-	socket "ssi/vproc/socket"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+
+	socket "ssi/vproc/socket"
 )
 
 const (
@@ -40,7 +42,9 @@ type Inode struct {
 	Mapped        bool                   `protobuf:"varint,11,opt,name=mapped,proto3" json:"mapped,omitempty"`
 	Unlinked      bool                   `protobuf:"varint,12,opt,name=unlinked,proto3" json:"unlinked,omitempty"` // its content is in the stream
 	Seals         uint32                 `protobuf:"varint,13,opt,name=seals,proto3" json:"seals,omitempty"`
-	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"` // by an inotify
+	Common        uint32                 `protobuf:"varint,15,opt,name=common,proto3" json:"common,omitempty"`       // its number in a set of processes: see set.go
+	Described     bool                   `protobuf:"varint,16,opt,name=described,proto3" json:"described,omitempty"` // by one before this
+	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"`     // by an inotify
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -166,6 +170,20 @@ func (x *Inode) GetSeals() uint32 {
 	return 0
 }
 
+func (x *Inode) GetCommon() uint32 {
+	if x != nil {
+		return x.Common
+	}
+	return 0
+}
+
+func (x *Inode) GetDescribed() bool {
+	if x != nil {
+		return x.Described
+	}
+	return false
+}
+
 func (x *Inode) GetWatched() bool {
 	if x != nil {
 		return x.Watched
@@ -189,6 +207,7 @@ type File struct {
 	Pieces        [][]byte               `protobuf:"bytes,11,rep,name=pieces,proto3" json:"pieces,omitempty"`
 	Options       []*socket.Option       `protobuf:"bytes,12,rep,name=options,proto3" json:"options,omitempty"`
 	Parcels       []*Parcel              `protobuf:"bytes,13,rep,name=parcels,proto3" json:"parcels,omitempty"`
+	Common        uint32                 `protobuf:"varint,20,opt,name=common,proto3" json:"common,omitempty"` // as of Inode
 	Passed        bool                   `protobuf:"varint,14,opt,name=passed,proto3" json:"passed,omitempty"` // it is only on its way through a socket: its descriptor is closed when it has been sent again
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -313,6 +332,13 @@ func (x *File) GetParcels() []*Parcel {
 		return x.Parcels
 	}
 	return nil
+}
+
+func (x *File) GetCommon() uint32 {
+	if x != nil {
+		return x.Common
+	}
+	return 0
 }
 
 func (x *File) GetPassed() bool {
@@ -447,7 +473,7 @@ var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xd5\x02\n" +
+	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\x8b\x03\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -462,8 +488,10 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	" \x01(\bR\awritten\x12\x16\n" +
 	"\x06mapped\x18\v \x01(\bR\x06mapped\x12\x1a\n" +
 	"\bunlinked\x18\f \x01(\bR\bunlinked\x12\x14\n" +
-	"\x05seals\x18\r \x01(\rR\x05seals\x12\x18\n" +
-	"\awatched\x18\x0e \x01(\bR\awatched\"\xec\x03\n" +
+	"\x05seals\x18\r \x01(\rR\x05seals\x12\x16\n" +
+	"\x06common\x18\x0f \x01(\rR\x06common\x12\x1c\n" +
+	"\tdescribed\x18\x10 \x01(\bR\tdescribed\x12\x18\n" +
+	"\awatched\x18\x0e \x01(\bR\awatched\"\x84\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +
@@ -479,6 +507,7 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\x06pieces\x18\v \x03(\fR\x06pieces\x12,\n" +
 	"\aoptions\x18\f \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12+\n" +
 	"\aparcels\x18\r \x03(\v2\x11.ssi.image.ParcelR\aparcels\x12\x16\n" +
+	"\x06common\x18\x14 \x01(\rR\x06common\x12\x16\n" +
 	"\x06passed\x18\x0e \x01(\bR\x06passed\x1a>\n" +
 	"\x10DescriptorsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +

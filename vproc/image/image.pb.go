@@ -11,11 +11,12 @@
 package image
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -54,6 +55,8 @@ type Process struct {
 	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                           // for who moves it
 	DryRun        bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                  // the same
 	Controls      map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`   // the limits of its cgroup, by their files
+	Set           []byte                 `protobuf:"bytes,35,opt,name=set,proto3" json:"set,omitempty"`                                                                                       // from version 3 on: the name of those that it moves with; see set.go
+	Members       []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                       // their PIDs
 	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                     // CPU time and the like so far: see usage.go
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                      // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
@@ -275,6 +278,20 @@ func (x *Process) GetDryRun() bool {
 func (x *Process) GetControls() map[string]string {
 	if x != nil {
 		return x.Controls
+	}
+	return nil
+}
+
+func (x *Process) GetSet() []byte {
+	if x != nil {
+		return x.Set
+	}
+	return nil
+}
+
+func (x *Process) GetMembers() []int32 {
+	if x != nil {
+		return x.Members
 	}
 	return nil
 }
@@ -891,7 +908,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\x87\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xb3\n" +
 	"\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
@@ -921,7 +938,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\bchildren\x18\x18 \x03(\v2\x10.ssi.image.ChildR\bchildren\x12\x1c\n" +
 	"\tancestors\x18\x19 \x03(\fR\tancestors\x12\x17\n" +
 	"\adry_run\x18\x1b \x01(\bR\x06dryRun\x12<\n" +
-	"\bcontrols\x18\x1d \x03(\v2 .ssi.image.Process.ControlsEntryR\bcontrols\x12\x12\n" +
+	"\bcontrols\x18\x1d \x03(\v2 .ssi.image.Process.ControlsEntryR\bcontrols\x12\x10\n" +
+	"\x03set\x18# \x01(\fR\x03set\x12\x18\n" +
+	"\amembers\x18$ \x03(\x05R\amembers\x12\x12\n" +
 	"\x04used\x18\x1c \x01(\fR\x04used\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +

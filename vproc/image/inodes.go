@@ -58,7 +58,9 @@ func (s *Snapshot) takeInode(link string, written bool) (uint32, error) {
 			return 0, errors.New("it is neither a regular file nor a directory that exists")
 		}
 		if in.Unlinked {
-			in.Seals, s.Size = sealsOf(link), s.Size+512*st.Blocks
+			if s.set.shareInode(in); !in.Described {
+				in.Seals, s.Size = sealsOf(link), s.Size+512*st.Blocks
+			}
 		}
 		s.Inodes, s.links = append(s.Inodes, in), append(s.links, link)
 		s.numbers[key] = uint32(len(s.Inodes))
@@ -114,9 +116,13 @@ func (r *Restorer) findInodes() error {
 		fd, err := r.find(in)
 		switch {
 		case err == nil:
+		case in.Described:
+			fd, err = r.common(commonKey{true, in.Common})
 		case in.Unlinked, r.move != nil && in.Mapped && !in.Written && in.Size <= maxCopy: // a program or a library
 			fd, err = r.room(in)
-			r.carried[n] = true
+			if r.carried[n] = true; err == nil && in.Common != 0 {
+				err = r.offer(commonKey{true, in.Common}, fd)
+			}
 		case r.move != nil && !in.Mapped && !in.Watched &&
 			!slices.ContainsFunc(r.Files, func(f *File) bool { return f.Inode == n && f.Stream == 0 }):
 			fd, err = -1, nil

@@ -40,6 +40,7 @@ func kinds() []kind {
 		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
 		{"file", 0, isFile, describeFile, reopenFile, nil},
 		// What others find a file to be:
+		{kindCommon, 0, nil, nil, reopenCommon, nil},
 		{KindStream, 0, nil, nil, reopenStream, nil},
 		{kindSteered, 0, nil, nil, steeredOf, nil},
 		{kindServed, 0, nil, nil, servedOf, finishServed},

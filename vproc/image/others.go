@@ -16,6 +16,7 @@ import (
 // others is what the other processes of this machine have.
 type others struct {
 	but    int
+	set    *Set                // nor these
 	files  map[string][]holder // by what their links say
 	mapped map[string]int      // a process, by device and inode as in proc_pid_maps(5)
 }
@@ -55,7 +56,7 @@ func (o *others) pids() []int {
 	if err != nil {
 		all, _ = proc.Numbers("/proc")
 	}
-	return slices.DeleteFunc(all, func(pid int) bool { return pid == o.but })
+	return slices.DeleteFunc(all, func(pid int) bool { return pid == o.but || o.set.Has(pid) })
 }
 
 // find looks at their descriptors. This process is one of them, so it must not hold any for the snapshot meanwhile.

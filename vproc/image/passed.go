@@ -27,7 +27,7 @@ func (f *openFile) carries() bool { return number(f.info, "scm_fds", 10) != 0 }
 func (s *Snapshot) findPassed() error {
 	for i := 0; i < len(s.open); i++ { // they may be sockets, too
 		f := s.open[i]
-		if !f.carries() || s.sharer(f) != 0 {
+		if !f.carries() || f.Kind == kindCommon || s.sharer(f) != 0 {
 			continue
 		}
 		if err := s.peek(f); err != nil {

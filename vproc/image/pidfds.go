@@ -101,7 +101,7 @@ func (r *Restorer) checkPidfds() error {
 		if f.Values[1] == pidfdOfOther && r.filtered() {
 			return fmt.Errorf("descriptor %d is a pidfd of process %d, and it has a seccomp filter",
 				f.first(), f.Values[0])
-		} else if f.Values[1] != pidfdOfChild {
+		} else if f.Values[1] != pidfdOfChild || slices.Contains(r.Members, int32(f.Values[0])) {
 			continue
 		}
 		if exe, _ := os.Readlink(pathOf(int(f.Values[0]), "exe")); strings.HasPrefix(exe, "/memfd:"+proc.StandIn+" ") {

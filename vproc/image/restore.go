@@ -72,17 +72,22 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 	return r, nil
 }
 
+// FitsOldTask fails unless the process can be restored in what it was before.
+func (p *Process) FitsOldTask() error {
+	if len(p.Timers) > 0 && !choosesTimerIDs() { // the kernel has given out those ids, and counts on
+		return errors.New("it has timers of timer_create(2), with which it can come back from Linux 6.15 on")
+	}
+	return nil
+}
+
 // Spool is for a process that is restored in its former self. It reads and checks the rest of the stream, and keeps it
 // in memory: Restore needs its writer no more.
 func (r *Restorer) Spool() error {
-	if len(r.Timers) > 0 && !choosesTimerIDs() { // the kernel has given out those ids, and counts on
-		return errors.New("it has timers of timer_create(2), with which it can come home from Linux 6.15 on")
-	}
 	size := 2 * r.Size
 	if r.puller != nil {
 		size = r.Size
 	}
-	if err := cmp.Or(checkMemory(size), r.checkZombies()); err != nil {
+	if err := cmp.Or(r.FitsOldTask(), checkMemory(size), r.checkZombies()); err != nil {
 		return err
 	}
 	f, err := sys.MemoryFile("ssi-image", 0, nil)

@@ -26,9 +26,10 @@ type Snapshot struct {
 	links   []string             // where /proc has each of Inodes
 	numbers map[[2]uint64]uint32 // of these, by device and inode
 	openFiles
-	streams *Streams // these three are of Leaving
+	streams *Streams // these are of Leaving
 	keeper  Keeper
 	precopy *Precopy
+	set     *Set
 }
 
 // Unfit says why a process cannot be seized and described, as far as that shows while it runs. It may have so many
@@ -59,12 +60,14 @@ type Leaving struct {
 	Streams *Streams // nil: its descriptors 0 to 2 may stay
 	Keeper  Keeper   // nil: it is refused if other files would have to, or children
 	Precopy *Precopy // may be nil
+	Set     *Set     // may be nil
 }
 
 // Take describes a process; filters is as for Unfit. The caller must close the result.
 func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{},
-		openFiles: openFiles{others: &others{but: p.PID}}, streams: l.Streams, keeper: l.Keeper, precopy: l.Precopy}
+		openFiles: openFiles{others: &others{but: p.PID, set: l.Set}}, streams: l.Streams, keeper: l.Keeper,
+		precopy: l.Precopy, set: l.Set}
 	var err error
 	if s.status, err = proc.File(p.PID, "status"); err != nil {
 		return nil, err
@@ -137,7 +140,7 @@ func (s *Snapshot) Later() (later [][]byte) {
 // Write writes what follows the description: the inodes that are unlinked or that the reader lacks, and the memory.
 func (s *Snapshot) Write(w *Writer, lacks []uint32) error {
 	for i, in := range s.Inodes {
-		if n := uint32(i + 1); in.Unlinked || slices.Contains(lacks, n) {
+		if n := uint32(i + 1); in.Unlinked && !in.Described || slices.Contains(lacks, n) {
 			if err := s.writeInode(w, n); err != nil {
 				return fmt.Errorf("%s: %w", in.Path, err)
 			}

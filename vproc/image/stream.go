@@ -140,7 +140,7 @@ func (r *Reader) record(most uint32) (h header, data []byte, err error) {
 
 // version is the lowest one whose readers do right by the process.
 func (p *Process) version() byte {
-	if p.filtered() || len(p.Controls) > 0 {
+	if p.filtered() || len(p.Controls) > 0 || len(p.Set) > 0 {
 		return 3
 	}
 	if len(p.Children) > 0 || p.Provisional {

@@ -24,6 +24,7 @@ var errForeignTerminal = errors.New("a terminal that is not its standard input, 
 type Streams struct {
 	Pipes      [3]uint64 // the inodes of those that are pipes; else 0
 	Terminal   uint32    // the device of those that are a terminal, as TIOCGDEV says; else 0
+	Shared     bool      // other processes may have these pipes, too
 	TerminalAt int       // one of these
 }
 
@@ -60,7 +61,7 @@ func (s *Snapshot) takeStream(f *openFile) (bool, error) {
 		return false, nil
 	}
 	for _, h := range s.others.files[f.link] {
-		if h.pid != os.Getpid() {
+		if h.pid != os.Getpid() && !s.streams.Shared {
 			return false, sharedWith(h.pid)
 		}
 	}

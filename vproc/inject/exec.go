@@ -74,3 +74,9 @@ func (p *Process) Give(files []*os.File) error {
 	b.Call("close", unix.SYS_CLOSE, len(files))
 	return p.Main().Run(&b)
 }
+
+// Bind has it end with its tracer, until it executes a program or unbind is called.
+func (p *Process) Bind() (unbind func()) {
+	_ = p.Main().setOptions(unix.PTRACE_O_EXITKILL) // else it was killed
+	return func() { _ = p.Main().setOptions(0) }
+}

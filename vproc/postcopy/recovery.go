@@ -21,10 +21,13 @@ type label struct {
 func (s *Service) Recover(keep *keeper.Client) (err error) {
 	var failed error
 	pulls := map[label]*Pull{}
-	s.shelf, err = keep.OpenShelf("pulls", func(shelf *keeper.Shelf, set []*os.File) {
+	if s.shelf, err = keeper.NewShelf(); err != nil {
+		return err
+	}
+	err = keep.Replace("pulls", s.shelf, func(set []*os.File) {
 		var l label
 		_ = binary.Read(io.NewSectionReader(set[0], 0, pageSize), binary.BigEndian, &l) // it is only for messages
-		if s.shelf = shelf; pulls[l] == nil {
+		if pulls[l] == nil {
 			pulls[l] = s.newPull(l, set[0])
 		} else {
 			_ = set[0].Close()

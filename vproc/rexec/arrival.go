@@ -5,8 +5,13 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
+	"io"
 	"net"
+	"os"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +23,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
+	"ssi/vproc/inject"
 	"ssi/vproc/postcopy"
 	"ssi/vproc/steer"
 )
@@ -29,6 +35,11 @@ type arrival struct {
 	doubt     doubt
 	stream    lively
 	listening sync.WaitGroup
+	remnant   *remnant       // in which it is made; or nil
+	company   *company       // nil: it comes alone
+	before    []*arrival     // of that
+	made      chan struct{}  // closed when it runs, or is never going to
+	led       atomic.Bool    // another one of these has left its node
 	pull      *postcopy.Pull // nil: it has all its memory
 }
 
@@ -69,7 +80,9 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	defer a.listening.Wait()
 	in, err := image.ReadHead(a.stream)
 	if err == nil {
+		leave := a.join(in.Process)
 		err = build(in)
+		leave()
 	}
 	if err != nil {
 		a.discard()
@@ -88,83 +101,161 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 
 // build returns when the process runs, or is never going to.
 func (a *arrival) build(in *image.Reader) error {
-	a.family = familyOf(in.Process)
-	for _, c := range in.Process.Children {
-		if in.Process.DryRun && a.s.placed(c.Pid) != nil { // to make it would cost that its parent
-			r, err := a.prepare(int(c.Pid), in)
-			if err == nil {
-				r.Close()
-			}
-			return cmp.Or(err, errors.New("it has stayed"))
-		}
-	}
-	if err := a.makeIdle(); err != nil {
-		return err
-	}
-	a.s.adopt(in.Process.Children)
-	for _, c := range in.Process.Children {
-		if c.Status != nil {
-			a.mirror(childNews{c.Pid, unix.WaitStatus(*c.Status)})
-		}
-	}
 	d, pid := a.s, a.place.PID
-	d.TellStandIn(pid, true) // until it has left, the process is the one over there
-	defer d.TellStandIn(pid, false)
-	r, err := a.prepare(int(pid), in)
-	if err != nil {
-		return err
-	}
-	defer r.Close()
-	return sys.OnThread(func() error {
-		p, err := image.Seize(d.ctx, int(pid), nil)
-		if err != nil {
-			return err
-		}
-		if r.Provisional {
-			r, err = a.stage(r, p)
-		}
-		if err == nil {
-			err = r.Restore(p)
-			r.Close()
-		}
-		if err == nil {
-			err = a.awaitCommit()
-		}
-		if err != nil {
-			p.Kill()
-			return err
-		}
-		d.tellPlaced(pid, true)
-		a.End(true)
-		return p.Release()
-	})
-}
-
-// makeIdle makes a process of root that has the place and the standard streams.
-func (a *arrival) makeIdle() error {
-	program, path, err := image.IdleProgram()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = program.Close() }()
+	a.family = familyOf(in.Process)
 	if err := a.openFiles(); err != nil {
 		return err
 	}
 	defer a.f.closeChild()
 	a.f.closeControl()
-	ctx, cancel := context.WithTimeout(a.s.ctx, spawnTime)
-	defer cancel()
-	pid, pidfd, err := a.create(ctx, &proc.Spec{Argv: a.req.spec.Argv, Path: path, Dir: "/", Place: a.place})
-	if errors.Is(err, unix.EEXIST) {
-		return errors.New("its parent, its leader or a child has come from here or moved here, or its PID is in use")
+	seize, err := a.takeRemnant(in.Process)
+	if err == nil && a.remnant == nil {
+		seize, err = a.makeIdle()
 	}
 	if err != nil {
 		return err
 	}
+	d.TellStandIn(pid, true) // until it has left, the process is the one over there
+	return sys.OnThread(func() error {
+		p, err := seize()
+		if a.f.closeChild(); err != nil {
+			d.TellStandIn(pid, false)
+			return err
+		}
+		if err := a.restore(p, in); err != nil {
+			a.abandon(p, in.Process.Members)
+			return err
+		}
+		if a.remnant != nil {
+			d.forgetRemnant(a.remnant, false)
+		}
+		d.tellPlaced(pid, true)
+		d.TellStandIn(pid, false)
+		a.End(true)
+		return p.Release()
+	})
+}
+
+// restore makes a process of root that stands still the copy, and waits for the commit.
+func (a *arrival) restore(p *inject.Process, in *image.Reader) error {
+	a.s.adoptChildren(in.Process.Children)
+	a.mirrorEnded(in.Process.Children)
+	r, err := a.prepare(p.PID, in)
+	if err != nil {
+		return err
+	}
+	if r.DryRun {
+		r.Close()
+		_, _ = io.Copy(io.Discard, a.stream) // others of its company may need it meanwhile
+		return errStayed
+	}
+	if r.Provisional {
+		if r, err = a.stage(r, p); err != nil {
+			return err
+		}
+	}
+	err = r.Restore(p)
+	if r.Close(); err != nil {
+		return err
+	}
+	return a.awaitCommit()
+}
+
+var errStayed = errors.New("it has stayed")
+
+// mirrorEnded ends the mirrors of children that have ended.
+func (a *arrival) mirrorEnded(children []*image.Child) {
+	for _, c := range children {
+		if c.Status != nil {
+			a.s.mirror(a.req.spec.Place.PID, childEnd{childNews: childNews{c.Pid, unix.WaitStatus(*c.Status)}})
+		}
+	}
+}
+
+// abandon ends a copy that is never going to run. Relatives that it has here keep a remnant.
+func (a *arrival) abandon(p *inject.Process, company []int32) {
+	d, pid := a.s, a.place.PID
+	needed := a.remnant != nil || d.needsRemnant(pid, func(pid int32) bool { return slices.Contains(company, pid) })
+	if needed && d.retire(p, nil, [tokenSize]byte{}, func(*remnant) {}) == nil {
+		_ = a.p.pidfd.Close()
+		a.p = nil
+		return
+	}
+	if p.Kill(); a.remnant != nil {
+		d.forgetRemnant(a.remnant, false)
+	}
+	d.TellStandIn(pid, false)
+}
+
+// takeRemnant begins to make the process in its remnant, if it has one here. seize makes that a process of root with
+// the standard streams.
+func (a *arrival) takeRemnant(of *image.Process) (seize func() (*inject.Process, error), err error) {
+	d, place := a.s, a.place
+	d.reviewAll()
+	r := d.remnant(place.PID)
+	if r == nil {
+		return nil, nil
+	}
+	if own, _ := proc.RelativesOf(r.pid); own.Group != place.Group || own.Session != place.Session {
+		return nil, errors.New("it has relatives here, and has changed its process group since it left them")
+	}
+	idle, remove, err := d.offerIdle(int(r.pid))
+	if err != nil {
+		return nil, err
+	}
+	pidfd, err := unix.PidfdOpen(int(r.pid), 0)
+	if err = cmp.Or(err, of.FitsOldTask(), d.c.Places.Claim(place, a.family)); err == nil {
+		d.withRemnant(r.pid, func(r *remnant) {
+			if a.family.Whole(r.pid) == nil {
+				a.remnant = r
+				r.p.Swap(nil).Release()
+			}
+		})
+	}
+	if a.remnant == nil {
+		remove()
+		return nil, errors.Join(cmp.Or(err, errors.New("a child has just ended; try again")), unix.Close(pidfd))
+	}
+	d.c.Places.Placed(place)
+	a.attach(r.pid, os.NewFile(uintptr(pidfd), "pidfd"))
+	return func() (p *inject.Process, err error) {
+		defer remove()
+		if p, err = image.Seize(d.ctx, int(r.pid), nil); err == nil {
+			if err = becomeRoot(p, idle, a.req.name(), a.f.child[:3]); err == nil {
+				return p, nil
+			}
+			p.Kill()
+		}
+		d.forgetRemnant(r, false)
+		return nil, err
+	}, nil
+}
+
+// makeIdle makes a process of root that has the place and the standard streams.
+func (a *arrival) makeIdle() (seize func() (*inject.Process, error), err error) {
+	program, path, err := image.IdleProgram()
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = program.Close() }()
+	ctx, cancel := context.WithTimeout(a.s.ctx, spawnTime)
+	defer cancel()
+	pid, pidfd, err := a.create(ctx, &proc.Spec{Argv: a.req.spec.Argv, Path: path, Dir: "/", Place: a.place,
+		Session: a.req.term != nil, Background: a.req.spec.Background})
+	if errors.Is(err, unix.EEXIST) {
+		return nil, fmt.Errorf("its PID is in use here, or that of a relative: %w", errors.Unwrap(err))
+	}
+	if err != nil {
+		return nil, err
+	}
+	a.attach(pid, pidfd)
+	return func() (*inject.Process, error) { return image.Seize(a.s.ctx, int(pid), nil) }, nil
+}
+
+func (a *arrival) attach(pid int32, pidfd *os.File) {
 	a.p = newProcess(pid, pidfd)
 	a.p.guest, a.p.group = true, a.place.Group
 	a.s.attach(a.p)
-	return nil
 }
 
 // prepare is image.Prepare. Files that are not here the other node is asked to serve.
@@ -196,10 +287,14 @@ func (a *arrival) awaitCommit() error {
 		select {
 		case left := <-a.left:
 			if !left {
-				return errors.New("it has stayed")
+				return errStayed
 			}
+			a.leadOn()
 			return nil
 		case <-a.failed: // a node that has left the cluster may still run the process for its own user
+			if a.led.Load() {
+				return nil
+			}
 			return a.failure
 		case <-time.After(askAfter):
 			a.s.tell(doubt)
@@ -274,12 +369,12 @@ func (c *command) orphaned() bool {
 	if c.f.terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}
-	for _, child := range c.family.Children {
-		c.mirror(childNews{child.PID, unix.WaitStatus(unix.SIGKILL)})
+	for _, child := range c.family.Children { // nobody could tell of them any more
+		c.s.mirror(c.place.PID, childEnd{childNews: childNews{child.PID, unix.WaitStatus(unix.SIGKILL)}})
 	}
 	for _, pid := range c.place.Kin() {
 		if id.PID(pid).Home() == c.from {
-			c.s.c.Places.Gone(pid)
+			c.s.gone(pid)
 		}
 	}
 	return true

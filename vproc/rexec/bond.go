@@ -62,7 +62,11 @@ func (r resumption) frame() []byte { return frame(kindResume|loose, wire.Append(
 func (c *command) openedFrame(received uint64) []byte {
 	b := binary.BigEndian.AppendUint64(nil, received)
 	if c.place.PID != 0 {
-		for _, pid := range c.place.Kin() {
+		kin := c.place.Kin()
+		if c.moved.Load() != nil { // it may have a remnant
+			kin = append(kin, c.place.PID)
+		}
+		for _, pid := range kin {
 			b = binary.BigEndian.AppendUint32(b, uint32(pid))
 		}
 	}

@@ -112,9 +112,9 @@ func (s *Server) fork(ctx context.Context, m *departure) error {
 		return err
 	}
 	if m.Fork = true; m.To == s.c.Node {
-		return s.order(m)
+		return s.order(party{m})
 	}
-	return s.withTarget(ctx, m)
+	return s.withTarget(ctx, party{m})
 }
 
 // fork is that order in the role rexecd, on a thread of its own.
@@ -149,7 +149,9 @@ func (d *Daemon) fork(m *departure) (err error) {
 		m.files, err = d.steering.Depart(child.PID)
 	}
 	if err == nil {
-		if _, err = d.leaveHome(m, child); err != nil {
+		m.p, m.Guest = child, false
+		defer func() { m.snapshot.Close() }()
+		if err = (party{m}).move(d); err != nil {
 			m.files.End(false)
 		}
 	}

@@ -1,36 +1,78 @@
 package rexec
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/proc"
-	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
-	"ssi/vproc/inject"
-	"ssi/vproc/socket"
 	"ssi/vproc/standin"
+	"ssi/vproc/surrogate"
+	"ssi/vproc/usage"
 )
 
-// The children of a process that leaves its home are those of its surrogate then. Wherever it lives it has mirrors of
-// them (standin.Family), which do what the surrogate tells by kindChild.
+// The children of a process that leaves a node are those of its surrogate there: at home, or its remnant. Wherever it
+// lives it has mirrors of them (standin.Family). Of each child the surrogate on that one's home tells, by kindChild.
 
-// childNews is what kindChild carries.
+// childNews is what kindChild carries. A PID below 0 means all children whose home is that node.
 type childNews struct {
 	PID    int32
 	Status unix.WaitStatus
 }
 
-// tellChildren passes on what has become of the children of this surrogate. Those of gone that it has not, the kernel
+// childEnd is that with what the child has used. Older nodes pass it over, so the short one follows.
+type childEnd struct {
+	childNews
+	Used usage.Usage
+}
+
+// lostWith is the news of the children whose home has died, or has lost their parent.
+func lostWith(home id.Node) childEnd {
+	return childEnd{childNews: childNews{-int32(home), unix.WaitStatus(unix.SIGKILL)}}
+}
+
+func (e childEnd) tell(write func([]byte)) {
+	if e.Used != (usage.Usage{}) {
+		write(frame(kindChild, wire.Append(nil, e)...))
+	}
+	write(frame(kindChild, wire.Append(nil, e.childNews)...))
+}
+
+func decodeChild(data []byte) (e childEnd, ok bool) {
+	ok = wire.Decode(data, &e.childNews) || wire.Decode(data, &e)
+	return e, ok
+}
+
+// reap has a surrogate wait for its children, and reports whether it has any. The daemon hears of commands among them.
+func (d *Daemon) reap(p *surrogate.Process, tell func(childEnd)) bool {
+	for {
+		before, _ := usage.Read(p.PID)
+		n, ws, used, err := p.Reap()
+		if n <= 0 {
+			return !errors.Is(err, unix.ECHILD)
+		}
+		news := childEnd{childNews: childNews{int32(n), ws}}
+		if after, _ := usage.Read(p.PID); ws.Exited() || ws.Signaled() { // the kernel lacks what it has used elsewhere
+			news.Used = usage.From(&used).Max(usage.Usage{User: after.Children.User - before.Children.User - usage.Tick,
+				System: after.Children.System - before.Children.System - usage.Tick})
+		}
+		if d.isHome(news.PID) {
+			tell(news)
+		} else {
+			d.Exited(proc.Exit{PID: news.PID, Status: ws, UserTime: used.Utime.Nano() / 1e3,
+				SystemTime: used.Stime.Nano() / 1e3, MaxRSS: used.Maxrss})
+		}
+	}
+}
+
+// tellChildren passes on what has become of the children of its surrogate. Those of gone that it has not, the kernel
 // has reaped because the process wanted that.
 func (h *held) tellChildren(gone []int32) {
 	h.wmu.Lock() // a move sees a child either told of and reaped, or neither
@@ -41,20 +83,25 @@ func (h *held) tellChildren(gone []int32) {
 	h.note(func(p *progress) { p.Busy++ })
 	defer h.note(func(p *progress) { p.Busy-- })
 	for _, pid := range gone {
-		if r, _ := proc.RelativesOf(pid); r.Parent != h.PID {
-			h.write(frame(kindChild, wire.Append(nil, childNews{pid, 0})...))
+		if r, _ := proc.RelativesOf(pid); r.Parent != h.PID && h.d.isHome(pid) {
+			childEnd{childNews: childNews{PID: pid}}.tell(h.write)
 		}
 	}
-	for {
-		pid, ws, err := h.p.Reap()
-		if errors.Is(err, unix.ECHILD) {
-			wake(h.wanted)
-		}
-		if pid <= 0 {
-			return
-		}
-		h.write(frame(kindChild, wire.Append(nil, childNews{int32(pid), ws})...))
+	if !h.d.reap(h.p, func(news childEnd) { news.tell(h.write) }) {
+		wake(h.wanted)
 	}
+}
+
+// tellParent passes news from a remnant on to where a process of this node lives.
+func (d *Daemon) tellParent(parent int32, news childEnd) {
+	if h := d.holder(parent); h != nil && h.surrogate() != nil {
+		h.wmu.Lock() // as in tellChildren
+		if !h.moves.home {
+			news.tell(h.write)
+		}
+		h.wmu.Unlock()
+	}
+	d.mirror(parent, news)
 }
 
 // awaitDemand tells the surrogate when a process with children waits for its input. Until then that is left to them:
@@ -76,51 +123,55 @@ func (c *command) awaitDemand() {
 // ofChild reports whether a signal is the kernel's news of a child.
 func ofChild(info *sys.Siginfo) bool { return info.Signal == unix.SIGCHLD && info.Code > 0 }
 
-// mirror has the mirror of a child of the command do the same.
-func (c *command) mirror(news childNews) {
-	if err := c.s.c.Places.Mirror(c.place.PID, news.PID, news.Status); err != nil {
-		c.s.log.Warn("a child seems killed to its parent", "op", "migrate", "pid", c.place.PID, "err", err)
+// mirror has the mirrors of the children of a process do the same.
+func (d *Daemon) mirror(parent int32, news childEnd) {
+	mirrors := d.c.Places.MirrorsOf(parent)
+	for _, pid := range proc.Children(parent) {
+		if !slices.Contains(mirrors, pid) && d.remnant(pid) != nil {
+			mirrors = append(mirrors, pid)
+		}
+	}
+	for _, pid := range mirrors {
+		if pid != news.PID && int32(id.PID(pid).Home()) != -news.PID {
+			continue
+		}
+		if do := func() { d.mirrorOne(parent, pid, news.Status) }; news.Status.Exited() || news.Status.Signaled() {
+			d.deliver(pid, news.Status, news.Used, do)
+		} else {
+			do()
+		}
 	}
 }
 
-// checkChildren fails unless those of a process can stay without it. guest is nil at its home.
-func checkChildren(p *image.Process, guest Places) error {
+func (d *Daemon) mirrorOne(parent, pid int32, ws unix.WaitStatus) {
+	d.withRemnant(pid, func(r *remnant) {
+		switch p := r.p.Load(); {
+		case ws.Stopped():
+			p.Stop(unix.SIGSTOP, false)
+		case ws.Continued():
+			p.Signal(unix.SIGCONT)
+		default:
+			d.endRemnant(r, ws)
+		}
+	})
+	if err := d.c.Places.Mirror(parent, pid, ws); err != nil {
+		d.log.Warn("a child seems killed to its parent", "op", "migrate", "pid", parent, "err", err)
+	}
+}
+
+// checkChildren fails unless those of a process can stay without it.
+func checkChildren(p *image.Process) error {
 	own, _ := proc.RelativesOf(int32(p.PID()))
-	terminal := slices.ContainsFunc(p.Files, func(f *image.File) bool { return f.Kind == image.KindTerminal })
 	for _, c := range p.Children {
-		switch {
-		case c.Status != nil:
-		case guest != nil && !guest.Mirrors(c.Pid):
-			return fmt.Errorf("%w; %w", errChild(c.Pid), socket.ErrBusy)
-		case terminal && c.Session == own.Session && c.Group != own.Group:
+		if c.Status == nil && hasTerminal(p) && c.Session == own.Session && c.Group != own.Group {
 			return fmt.Errorf("it has jobs on its terminal, such as %d", c.Pid)
 		}
 	}
 	return nil
 }
 
-func errChild(pid int32) error {
-	return fmt.Errorf("its child %d runs on the same node, which is not its home", pid)
-}
-
-// childTime is for how long a command that is to move on, and only waits for its children, is let do that.
-const childTime = 5 * time.Second
-
-// outwait keeps such a one from making the next child until those that it has here have ended.
-func (d *Daemon) outwait(p *inject.Process) error {
-	if call := p.Main().Registers.Call; len(p.Threads) > 1 || call != unix.SYS_WAIT4 && call != unix.SYS_WAITID {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(d.ctx, childTime)
-	defer cancel()
-	children, err := proc.File(p.PID, fmt.Sprintf("task/%d/children", p.PID))
-	for word := range strings.FieldsSeq(string(children)) {
-		n, _ := strconv.Atoi(word) // the kernel has written it
-		if pid := int32(n); !d.c.Places.Mirrors(pid) && (d.placed(pid) != nil || !awaitEnd(pid, ctx.Done())) {
-			return errChild(pid)
-		}
-	}
-	return err
+func hasTerminal(p *image.Process) bool {
+	return slices.ContainsFunc(p.Files, func(f *image.File) bool { return f.Kind == image.KindTerminal })
 }
 
 // ancestorsOf is those that are in the process group of a process, the eldest first.
@@ -152,33 +203,40 @@ func familyOf(p *image.Process) (f standin.Family) {
 	return f
 }
 
-// adopt watches the commands that have come before their parent. Its stand-in has told of their ends until now.
-func (d *Daemon) adopt(children []*image.Child) {
+// adopt watches a command whose parent is here, too, and no stand-in that would tell of its end.
+func (d *Daemon) adopt(p *process) {
 	const reportTime = 200 * time.Millisecond
+	d.tasks.Go(func() {
+		if !awaitEnd(p.pid, d.ctx.Done()) {
+			return
+		}
+		// A surrogate that waits for it tells, and so does process 1. Any other parent knows, and that is enough.
+		ws, _ := proc.Zombie(p.pid)
+		runs := func() bool {
+			d.mu.Lock()
+			defer d.mu.Unlock()
+			return d.running[p.pid] == p
+		}
+		soon(d.ctx, reportTime, func() bool { return !runs() || ws != 0 })
+		d.mu.Lock()
+		first := d.running[p.pid] == p
+		if first {
+			delete(d.running, p.pid)
+		}
+		d.mu.Unlock()
+		if first {
+			d.ended(p, proc.Exit{PID: p.pid, Status: ws})
+		}
+	})
+}
+
+// adoptChildren is that for those which have come before their parent.
+func (d *Daemon) adoptChildren(children []*image.Child) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, c := range children {
-		p := d.running[c.Pid]
-		if p == nil {
-			continue
+		if p := d.running[c.Pid]; p != nil {
+			d.adopt(p)
 		}
-		d.tasks.Go(func() {
-			if !awaitEnd(p.pid, d.ctx.Done()) {
-				return
-			}
-			ws, known := proc.Zombie(p.pid)
-			if !known { // whoever has waited for it knows; if that was process 1 it tells
-				_ = retry.Pause(d.ctx, reportTime)
-			}
-			d.mu.Lock()
-			first := d.running[p.pid] == p
-			if first {
-				delete(d.running, p.pid)
-			}
-			d.mu.Unlock()
-			if first {
-				d.ended(p, proc.Exit{PID: p.pid, Status: ws})
-			}
-		})
 	}
 }

@@ -42,12 +42,13 @@ type command struct {
 	parted bool           // its home ends, and it is to live on; of the goroutine of read
 
 	// For its move to the next node: see onward.go.
-	serving atomic.Bool             // all that serve sets up is there
-	resumed atomic.Bool             // its caller has connected since it began
-	tries   atomic.Uint32           // how often the caller was told of one
-	telling sync.Mutex              // held from then until its end is told
-	answers chan []byte             // what that said last; of capacity 1
-	moved   atomic.Pointer[handing] // nil: it has not
+	serving  atomic.Bool             // all that serve sets up is there
+	branches atomic.Bool             // its caller can keep the link after one
+	resumed  atomic.Bool             // its caller has connected since it began
+	tries    atomic.Uint32           // how often the caller was told of one
+	telling  sync.Mutex              // held from then until its end is told
+	answers  chan []byte             // what that said last; of capacity 1
+	moved    atomic.Pointer[handing] // nil: it has not
 
 	late  signalQueue   // signals that the kernel had no room for
 	stops atomic.Uint32 // number of the last stop, if there is no terminal; 0: none yet
@@ -63,8 +64,9 @@ type command struct {
 	wmu    sync.Mutex
 	broken bool // a write failed: the stream is of no more use
 
-	done     chan struct{}  // closed when the connection has ended
-	ended    chan struct{}  // closed when the process has
+	done     chan struct{} // closed when the connection has ended
+	ended    chan struct{} // closed by end, when its terminal need not be read any more
+	end      func()
 	exited   chan struct{}  // closed when the end is being told
 	fed      input          // of the goroutine of feed until that is done
 	held     atomic.Uint32  // outputs that others hold beyond the end of the command; known once draining is open
@@ -177,6 +179,8 @@ func (c *command) read() {
 			c.proceed(proc.NoSignal, 0)
 		case k == kindWindow && len(data) == 4 && c.f.terminal() != nil:
 			_ = pty.SetSize(c.f.terminal(), binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:]))
+		case k == kindMoveAnswer && len(data) == 1:
+			c.branches.Store(true)
 		case k == kindMoveAnswer && len(data) == 2:
 			select {
 			case <-c.answers:
@@ -193,11 +197,10 @@ func (c *command) read() {
 			c.told.Store(uint32(data[1]))
 			c.proceed(data[0], data[1])
 		case k == kindGone && len(data) == 4 && c.place.PID != 0:
-			c.s.c.Places.Gone(int32(binary.BigEndian.Uint32(data)))
+			c.s.gone(int32(binary.BigEndian.Uint32(data)))
 		case k == kindChild && c.place.PID != 0:
-			var news childNews
-			if wire.Decode(data, &news) {
-				c.mirror(news)
+			if news, ok := decodeChild(data); ok {
+				c.s.mirror(c.place.PID, news)
 			}
 		case k == kindParted && c.left != nil:
 			c.parted = true
@@ -268,16 +271,18 @@ func (c *command) watch() {
 	if !ok {
 		return
 	}
-	close(c.ended)
+	if c.moved.Load() == nil || c.f.tty == nil {
+		c.end()
+	}
 	c.f.expire() // what is still to come belongs to others that hold the files
 	if !c.await(c.draining.open) || !c.await(c.leader) {
 		return
 	}
-	c.endTTY()
 	if h := c.moved.Load(); h != nil {
 		c.handOver(h)
 		return
 	}
+	c.endTTY()
 	c.settleInput()
 	if held := c.held.Load(); held != 0 { // before the outputs go on
 		c.write(frame(kindClosed, byte(held)))
@@ -289,6 +294,11 @@ func (c *command) watch() {
 		c.write(frame(kindUsed, wire.Append(nil, c.p.used)...))
 		c.write(exitFrame(ws))
 	}
+	c.awaitOutputs()
+}
+
+// awaitOutputs tells the caller when all are closed.
+func (c *command) awaitOutputs() {
 	if c.await(c.outputs.open) { // what keeps a terminal open has it until the caller closes
 		c.write(frame(kindClosed))
 		_ = c.conn.SetReadDeadline(time.Now().Add(closeTime))
@@ -297,7 +307,7 @@ func (c *command) watch() {
 
 // awaitExit waits for the end of the process, and tells stops on the way.
 func (c *command) awaitExit() (unix.WaitStatus, bool) {
-	for {
+	for was := false; ; {
 		select {
 		case ws := <-c.p.events:
 			if ws.Exited() || ws.Signaled() {
@@ -306,10 +316,14 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 			switch {
 			case c.f.control != nil: // the leader tells
 			case ws.Stopped():
+				if was && byTerminal(ws.StopSignal()) { // it went on for so short a time that wait(2) does not tell
+					c.continued()
+				}
 				c.stopped(byte(ws.StopSignal()), byte(c.told.Load()))
 			case ws.Continued():
 				c.continued()
 			}
+			was = ws.Stopped()
 		case <-c.failed:
 			c.giveUp()
 			return 0, false

@@ -89,6 +89,7 @@ func (c *command) endTTY() {
 	if t == nil {
 		return
 	}
+	c.end()
 	for { // the pump stops at once, and not before it has read all
 		more := false
 		if sys.Control(t.master, func(fd int) error { more = readable(uintptr(fd)); return nil }) != nil || !more {

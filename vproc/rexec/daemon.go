@@ -62,8 +62,11 @@ type Daemon struct {
 	bonds     map[[tokenSize]byte]*command // those that outlive connections
 	held      map[int32]*held              // the callers that it runs, by PID
 	terminals map[terminalOwner]*terminal  // of sessions of other nodes
-	asking    bool                         // askForCallers does not sleep
-	bound     chan struct{}                // of capacity 1: it shall not
+	heirs     map[*heir]bool
+	remnants  map[int32]*remnant
+	companies map[string]*company // by image.Process.Set
+	asking    bool                // askForCallers does not sleep
+	bound     chan struct{}       // of capacity 1: it shall not
 
 	idleMu sync.Mutex // of offer
 
@@ -81,6 +84,7 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 		handlers: newHandlers(c.Node, ""), c: c, log: c.Log, notes: proc.Notes{Dir: filepath.Join(c.RunDir, "rexec")},
 		running: map[int32]*process{}, bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1),
 		news: newNews(), held: map[int32]*held{}, terminals: map[terminalOwner]*terminal{},
+		heirs: map[*heir]bool{}, remnants: map[int32]*remnant{}, companies: map[string]*company{},
 	}
 	if err := os.MkdirAll(d.notes.Dir, 0o755); err != nil {
 		return nil, err
@@ -127,9 +131,10 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	if err := d.pages.Recover(keep); err != nil {
 		d.log.Warn("no memory is pulled, or not safely", "op", "migrate", "err", err)
 	}
-	if d.shelf, err = keep.OpenShelf("callers", d.inherit); d.shelf == nil {
+	if d.shelf, err = keeper.NewShelf(); err != nil {
 		return errors.Join(err, l.Close())
-	} else if err != nil {
+	}
+	if err := keep.Replace("callers", d.shelf, d.inherit); err != nil {
 		d.log.Warn("commands of this node's users would not survive a crash of this daemon", "op", "rexec", "err", err)
 	}
 	d.tasks.Go(func() {
@@ -238,10 +243,12 @@ func readOpening(r io.Reader) (*request, *resumption, error) {
 }
 
 func (d *Daemon) newCommand(from id.Node, req *request) *command {
+	ended := make(chan struct{})
 	return &command{
 		reason: newReason(), s: d, from: from, req: req, in: newQueue(stdinWindow),
 		answers: make(chan []byte, 1),
-		done:    make(chan struct{}), ended: make(chan struct{}), exited: make(chan struct{}),
+		done:    make(chan struct{}), ended: ended, end: sync.OnceFunc(func() { close(ended) }),
+		exited: make(chan struct{}),
 		leader: make(chan struct{}),
 		fed:    input{done: make(chan struct{})},
 	}
@@ -332,7 +339,7 @@ func (d *Daemon) represents(c *command) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for pid, p := range d.running {
-		if p.group == c.place.Group && pid < c.p.pid {
+		if p.group == c.place.Group && (pid < c.p.pid || c.moved.Load() != nil) {
 			return false
 		}
 	}
@@ -355,6 +362,9 @@ func (d *Daemon) attach(p *process) {
 	d.mu.Unlock()
 	if early {
 		d.ended(p, exit)
+	}
+	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && d.watches(own.Parent) {
+		d.adopt(p)
 	}
 	if fenced && p.guest { // between enter and now
 		d.killGuests()

@@ -3,7 +3,6 @@ package rexec
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -21,12 +20,10 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
-	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
-	"ssi/vproc/socket"
 	"ssi/vproc/steer"
 )
 
@@ -47,18 +44,22 @@ type moveOrder struct {
 	View    uint64 // the inode of the mount namespace that it has
 }
 
-// departure is a process that leaves this node: its home (leaving), or one where it is a command (onward).
+// departure is a process that leaves this node.
 type departure struct {
 	moveOrder
 	memory
-	told    func()           // for inject.Seize
-	left    func(id.PID)     // is told that a process has left its home
-	files   *steer.Departure // is told of the commit by who makes that
-	taken   *image.Snapshot
-	stream  lively
-	answers frameReader
-	began   time.Time
-	result  api.Migration
+	told     func()       // for inject.Seize
+	left     func(id.PID) // is told that a process has left its home
+	files    *steer.Departure
+	stream   lively
+	depth    int             // how many ancestors it has
+	p        *inject.Process // while it stands still here
+	way      way
+	snapshot *image.Snapshot
+	later    [][]byte // see Snapshot.Later
+	answers  frameReader
+	began    time.Time
+	result   api.Migration
 }
 
 func (m *departure) over(conn net.Conn) {
@@ -101,77 +102,67 @@ func (o *moveOrder) inSpace() error {
 	return nil
 }
 
-// busyTime is for how long a process is tried again whose files are in a state that passes.
-const busyTime = time.Second
+func (m *departure) goesHome() bool { return m.To == m.PID.Home() }
 
-// freeze stops the process and calls move, on a thread of its own. The process goes on here unless it has left.
-func (m *departure) freeze(d *Daemon, move func(*inject.Process) (left bool, err error)) error {
-	defer func() { m.pre.Close() }()
-	err := m.patiently(d, move)
-	if !errors.Is(err, errPrecopy) {
+// prepare is what is done while it still runs.
+func (m *departure) prepare(d *Daemon) (err error) {
+	if m.files, err = d.steering.Depart(int(m.PID)); err != nil {
 		return err
 	}
-	if err := m.sendAhead(); err != nil {
-		return err
+	if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
+		m.files.Quiet(d.ctx, fds)
 	}
-	return m.patiently(d, move)
+	return nil
 }
 
-func (m *departure) patiently(d *Daemon, move func(*inject.Process) (left bool, err error)) (err error) {
-	ctx := d.ctx
-	busy, cancel := context.WithTimeout(ctx, busyTime)
-	defer cancel()
-	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
-		if m.files, err = d.steering.Depart(int(m.PID)); err != nil {
-			return err
-		}
-		if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
-			m.files.Quiet(ctx, fds)
-		}
-		err = sys.OnThread(func() error { return m.frozen(ctx, move) })
-		if m.Call != nil || !errors.Is(err, socket.ErrBusy) {
-			break
-		}
-	}
+func (m *departure) seize(d *Daemon) (err error) {
+	m.began = time.Now()
+	m.p, err = image.Seize(d.ctx, int(m.PID), m.told)
 	return err
 }
 
-func (m *departure) frozen(ctx context.Context, move func(*inject.Process) (left bool, err error)) error {
-	m.began = time.Now()
-	p, err := image.Seize(ctx, int(m.PID), m.told)
-	if err != nil {
-		m.files.End(false)
-		return err
+func (d *Daemon) wayOf(m *departure) (way, error) {
+	if m.Guest {
+		return d.onward(m)
 	}
-	left, err := move(p)
-	m.taken.Close()
-	if left {
-		return nil
-	}
-	m.files.End(false)
-	m.Call.refuse(p, err)
-	m.result.Frozen = time.Since(m.began).Microseconds()
-	return cmp.Or(err, p.Release())
+	return &leaving{departure: m, s: d}, nil
 }
 
-// describe describes the process as it is to go on elsewhere; streams is as in image.Leaving.
-func (m *departure) describe(p *inject.Process, streams *image.Streams) (*image.Snapshot, error) {
+// stay lets it go on here, for a reason, unless it has left.
+func (m *departure) stay(why error) error {
+	p, files := m.p, m.files
+	m.snapshot.Close()
+	if m.p, m.files = nil, nil; files != nil {
+		files.End(false)
+	}
+	if p == nil {
+		return nil
+	}
+	m.Call.refuse(p, why)
+	m.result.Frozen = time.Since(m.began).Microseconds()
+	return p.Release()
+}
+
+// take describes the process as it is to go on elsewhere; streams is as in image.Leaving.
+func (m *departure) take(set *image.Set, streams *image.Streams) error {
 	if err := cmp.Or(m.allowed(), m.inSpace()); err != nil { // it may have become another one meanwhile
-		return nil, err
+		return err
 	}
-	s, err := image.Take(p, m.Filters, image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy})
+	s, err := image.Take(m.p, m.Filters,
+		image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy, Set: set})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if m.taken = s; m.Call != nil {
+	if m.Call != nil {
 		s.Return(m.Call.Thread, m.Call.Result)
 	}
-	s.Ancestors, s.DryRun = ancestorsOf(int32(m.PID)), m.DryRun
-	return s, s.Bound()
+	m.snapshot, s.Ancestors, s.DryRun = s, ancestorsOf(int32(m.PID)), m.DryRun
+	return cmp.Or(s.Bound(), checkChildren(s.Process))
 }
 
 // send has the other node make a copy that stands still; in a dry run, look whether it could.
-func (m *departure) send(s *image.Snapshot, home id.Node, req *request) error {
+func (m *departure) send(req *request) error {
+	s, home := m.snapshot, m.PID.Home()
 	opening, err := req.append(wire.Append(nil, journey{Home: home, Inode: m.Inode, Exact: req.exact}))
 	if err != nil {
 		return err

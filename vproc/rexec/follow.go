@@ -21,10 +21,11 @@ type moveNews struct {
 
 // What a caller hears.
 const (
-	moveBegins = iota // it is to answer, and to send nothing then
-	moveStays         // it may go on
-	moveDone          // it is to go on with the command on another node
-	moveHome          // it is to become the process again
+	moveBegins = iota   // it is to answer, and to send nothing then
+	moveStays           // it may go on
+	moveDone            // it is to go on with the command on another node
+	moveHome            // it is to become the process again
+	moveBranch = 1 << 7 // with these two: an heir is to keep the link
 )
 
 // What becomes of the input when a process comes home.
@@ -70,6 +71,10 @@ func (s *caller) hear(data []byte) bool {
 		close(f.end)
 		f.end = nil
 	default:
+		if news.What&moveBranch != 0 && s.held != nil {
+			s.held.branch()
+		}
+		news.What &^= moveBranch
 		s.relink(news)
 		return news.What == moveDone
 	}
@@ -87,6 +92,9 @@ func (s *caller) hold(try uint8, end <-chan func()) {
 	defer s.credit.pause(false)
 	if s.moves.in.exact() {
 		input = inputExact
+	}
+	if s.held != nil {
+		s.write(frame(kindMoveAnswer, 1))
 	}
 	s.write(frame(kindMoveAnswer, try, input))
 	select {

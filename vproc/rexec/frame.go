@@ -81,7 +81,8 @@ const (
 const (
 	kindMoveNews   = kindCredit // to the caller: a moveNews
 	kindUsed       = kindCredit // to the caller, before kindExit: a usage.Usage
-	kindMoveAnswer = kindWindow // to the command: its Try, and what becomes of the input at home (1 byte each)
+	kindMoveAnswer = kindWindow // to the command: its Try, and what becomes of the input at home (1 byte each);
+	// before that with one byte, if the caller knows moveBranch
 )
 
 // Bits of kindClosed before kindExit. After kindExit an output that others held and the

@@ -18,6 +18,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/resume"
@@ -38,6 +39,7 @@ type charge struct {
 	Ignored   uint64  // signals; bit 0 is signal 1
 	Moved     bool    // the command is the process that the surrogate was
 	Children  []int32 // that this had
+	Heir      bool    // the caller is one; it writes what is for the terminal to the first stream
 }
 
 // held is a caller that the role rexecd runs for a surrogate, with its standard streams.
@@ -45,16 +47,18 @@ type held struct {
 	*caller
 	*journal
 	d     *Daemon
-	p     *surrogate.Process
-	known [][]byte // the siginfo_t of signals that wait for it, and for the process that has moved, too
+	p     *surrogate.Process // once holding is closed; nil: it is none
+	known [][]byte           // the siginfo_t of signals that wait for it, and for the process that has moved, too
 
+	echoes    atomic.Uint64 // signals that this role has sent, and that are not to be passed on: see signalJob
+	holding   chan struct{}
 	returning atomic.Bool   // that is coming home
 	ended     chan struct{} // closed when the caller has
 }
 
 // hold runs the caller of a process that has just become a surrogate, or was one. conn may be nil.
 func (d *Daemon) hold(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
-	h := &held{journal: j, d: d, known: known, ended: make(chan struct{})}
+	h := &held{journal: j, d: d, known: known, holding: make(chan struct{}), ended: make(chan struct{})}
 	d.mu.Lock()
 	d.held[j.PID] = h
 	d.mu.Unlock()
@@ -70,6 +74,7 @@ func (d *Daemon) hold(j *journal, known [][]byte, request *api.ExecRequest, conn
 			delete(d.held, j.PID)
 		}
 	})
+	<-h.holding
 }
 
 // holder is the caller that is run for a surrogate, or nil.
@@ -79,6 +84,18 @@ func (d *Daemon) holder(pid int32) *held {
 	return d.held[pid]
 }
 
+func (h *held) surrogate() *surrogate.Process {
+	<-h.holding
+	return h.p
+}
+
+// placedOn reports whether its command has its place, on a node.
+func (h *held) placedOn(node id.Node) bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.progress.Placed && h.progress.Node == node
+}
+
 // serve returns when the surrogate has ended or is released.
 func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 	stream := resume.Continue(h.progress.Received, h.progress.Sent)
@@ -86,11 +103,13 @@ func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 		_ = stream.Attach(conn, 0) // nothing was sent
 	}
 	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
-	if h.p, err = surrogate.Hold(int(h.PID)); err != nil {
+	if h.p, err = surrogate.Hold(int(h.PID)); err == nil {
+		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name))) // else it was killed
+		h.makeCaller(request, stream)
+	}
+	if close(h.holding); err != nil {
 		return err
 	}
-	_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name))) // else it was killed
-	h.makeCaller(request, stream)
 	status, err := h.attend()
 	switch {
 	case h.returning.Load():
@@ -123,14 +142,14 @@ func (h *held) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
 		o.Stdin = h.files[0]
 	}
 	s := newCaller(o)
-	h.caller, s.self, s.stdout, s.stderr = s, h, h.files[1], h.files[2]
+	h.caller, s.self, s.held, s.stdout, s.stderr = s, h, h, h.files[1], h.files[2]
 	s.request, s.conn = cmp.Or(request, &api.ExecRequest{Token: at.Token[:]}), lasting{stream}
 	s.ignored = map[unix.Signal]bool{}
 	for _, sig := range []unix.Signal{unix.SIGHUP, unix.SIGINT} {
 		s.ignored[sig] = h.Ignored>>(sig-1)&1 != 0
 	}
 	if s.goOnFrom(at); h.Moved {
-		s.moved, s.credit.most = h, exactWindow // see request.exact
+		s.credit.most = exactWindow // see request.exact
 		if !at.Wanted {
 			s.wanted = make(chan struct{}, 1)
 		}
@@ -217,6 +236,7 @@ func (h *held) catch() (next func() (sys.Siginfo, error), end func(), err error)
 			case i >= 0:
 				h.known = slices.Delete(h.known, i, i+1)
 			case ofTimer(&info), info.Signal == unix.SIGURG && info.PID == h.PID: // or of the runtime of Go
+			case int(info.PID) == os.Getpid() && h.echoes.And(^(1<<(info.Signal-1)))>>(info.Signal-1)&1 != 0:
 			default:
 				return info, nil
 			}

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
@@ -27,6 +29,15 @@ func (a *arrival) comeHome(in *image.Reader) error {
 		return err
 	}
 	defer remove()
+	if a.family = familyOf(in.Process); !in.Process.DryRun {
+		a.family.Children = slices.DeleteFunc(a.family.Children, func(c proc.Place) bool {
+			return d.isHome(c.PID) ||
+				slices.ContainsFunc(in.Process.Children, func(o *image.Child) bool { return o.Pid == c.PID && o.Status != nil })
+		})
+		if err := d.c.Places.Claim(a.req.spec.Place, a.family); err != nil {
+			return err
+		}
+	}
 	r, err := a.prepare(int(pid), in)
 	if err != nil {
 		return err
@@ -38,6 +49,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 	if err := a.awaitCommit(); err != nil {
 		return err
 	}
+	a.awaitTurn()
 	var streams []*os.File
 	if h := d.holder(pid); h != nil {
 		h.handBack()
@@ -66,10 +78,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 
 // replace turns a surrogate that stands still into its process. streams are its standard streams if it has them no more.
 func (a *arrival) replace(p *inject.Process, idle string, streams []*os.File, r *image.Restorer) error {
-	if err := becomeRoot(p, idle, a.req.name()); err != nil {
-		return err
-	}
-	if err := p.Give(streams); err != nil {
+	if err := becomeRoot(p, idle, a.req.name(), streams); err != nil {
 		return err
 	}
 	if a.req.term != nil { // the surrogate has made it raw

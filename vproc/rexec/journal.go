@@ -74,32 +74,56 @@ type journal struct {
 }
 
 // newJournal is that of a process that stands still, and is about to become a surrogate.
-func (d *Daemon) newJournal(p *inject.Process, c charge, first progress) (j *journal, err error) {
-	j = &journal{charge: c, progress: first}
+func (d *Daemon) newJournal(p *inject.Process, c charge, first progress) (*journal, error) {
+	j, err := d.openJournal(c, first, func(stream int) (*os.File, error) {
+		fd, err := p.File(stream)
+		return os.NewFile(uintptr(fd), "of a surrogate"), err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("its surrogate: %w", err)
+	}
+	return j, nil
+}
+
+// openJournal makes one with the streams that open gives.
+func (d *Daemon) openJournal(c charge, first progress, open func(stream int) (*os.File, error)) (*journal, error) {
+	j := &journal{charge: c, progress: first}
 	text, err := json.Marshal(c)
 	if err == nil {
 		j.record, err = sys.MemoryFile("ssi-caller", 0, append(wire.Append(nil, first), text...))
 	}
-	file := func(fd int, failed error) *os.File {
-		err = cmp.Or(err, failed)
-		return os.NewFile(uintptr(fd), "of a surrogate")
-	}
-	j.pidfd = file(unix.PidfdOpen(p.PID, 0))
-	for fd, has := range c.Streams {
+	pidfd, failed := unix.PidfdOpen(int(c.PID), 0)
+	j.pidfd, err = os.NewFile(uintptr(pidfd), "pidfd"), cmp.Or(err, failed)
+	for stream, has := range c.Streams {
 		if has {
-			j.files[fd] = file(p.File(fd))
+			j.files[stream], failed = open(stream)
 		} else {
-			j.files[fd] = file(unix.Open(os.DevNull, unix.O_RDWR|unix.O_CLOEXEC, 0))
+			j.files[stream], failed = os.OpenFile(os.DevNull, os.O_RDWR, 0)
 		}
+		err = cmp.Or(err, failed)
 	}
 	if err == nil {
 		j.box, err = d.shelf.Put(j.all()...)
 	}
 	if err != nil {
 		closeAll(j.all()...)
-		return nil, fmt.Errorf("its surrogate: %w", err)
+		return nil, err
 	}
 	return j, nil
+}
+
+// closeStream puts /dev/null in the place of one.
+func (j *journal) closeStream(shelf *keeper.Shelf, stream int) {
+	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
+	if err != nil {
+		return
+	}
+	_ = j.files[stream].Close()
+	j.files[stream] = null
+	if box, err := shelf.Put(j.all()...); err == nil {
+		j.box.Drop()
+		j.box = box
+	}
 }
 
 func (j *journal) all() []*os.File { return append([]*os.File{j.record, j.pidfd}, j.files[:]...) }
@@ -123,7 +147,7 @@ func (j *journal) drop() {
 }
 
 // inherit goes on with the surrogate of a journal that an earlier role has left, if there is one.
-func (d *Daemon) inherit(shelf *keeper.Shelf, files []*os.File) {
+func (d *Daemon) inherit(files []*os.File) {
 	j, size := &journal{}, binary.Size(progress{})
 	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, maxRequest))
 	if err != nil || len(files) != len(j.all()) || len(text) < size || !wire.Decode(text[:size], &j.progress) ||
@@ -133,11 +157,17 @@ func (d *Daemon) inherit(shelf *keeper.Shelf, files []*os.File) {
 		return
 	}
 	j.record, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
+	if j.Heir {
+		if j.box, err = d.shelf.Put(files...); err == nil {
+			d.tasks.Go(func() { _ = d.inheritLink(j, func(work func()) { work() }) }) // else nothing is left of its command
+			return
+		}
+	}
 	b := bond{Caller: j.PID}
 	err = sys.Control(j.pidfd, func(fd int) (err error) { b.Inode, err = sys.Inode(fd); return err })
 	soon(d.ctx, failTime, func() bool { return surrogate.Is(int(j.PID)) || stayed(b) || callerIs(b) == callerGone })
 	if err == nil && callerIs(b) != callerGone && surrogate.Is(int(j.PID)) {
-		if j.box, err = shelf.Put(files...); err != nil {
+		if j.box, err = d.shelf.Put(files...); err != nil {
 			d.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
 		}

@@ -4,66 +4,52 @@ import (
 	"fmt"
 	"slices"
 
-	"ssi/vproc/inject"
+	"ssi/vproc/image"
 	"ssi/vproc/surrogate"
 )
 
-// leaving is a process that leaves its home, where its surrogate stays.
+// leaving is the way from its home, where its surrogate stays.
 type leaving struct {
 	*departure
-	s      *Daemon
-	charge charge
+	s       *Daemon
+	charge  charge
+	journal *journal
 }
 
-// leaveHome moves a process that stands still, or leaves it as it was.
-func (d *Daemon) leaveHome(from *departure, p *inject.Process) (left bool, err error) {
-	m := &leaving{departure: from, s: d}
-	snapshot, err := m.describe(p, nil)
-	if err != nil {
-		return false, err
+func (m *leaving) describe(set *image.Set) (*request, error) {
+	if err := m.take(set, nil); err != nil {
+		return nil, err
 	}
-	if err := checkChildren(snapshot.Process, nil); err != nil {
-		return false, err
-	}
-	req, err := m.request(p, snapshot.Process)
-	if err != nil {
-		return false, err
-	}
-	if err := m.send(snapshot, d.c.Node, req); err != nil || m.DryRun {
-		return false, err
-	}
-	defer m.holdMemory(p)()
-	j, err := m.commit(p)
-	if err != nil {
-		_, _ = m.stream.Write(frame(moveBack))
-		return false, err
-	}
-	m.files.End(true)
-	m.left(m.PID)
-	if err := m.awaitRun(m.write(moveGo)); err != nil { // its caller has it run
-		d.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
-			"peer", m.To, "err", err)
-	}
-	d.hold(j, slices.Concat(snapshot.Pending, snapshot.Threads[0].Pending), nil, nil)
-	return true, nil
+	return m.request(m.p, m.snapshot.Process)
 }
 
 // commit turns the process into its surrogate. From then on the copy is the only one.
-func (m *leaving) commit(p *inject.Process) (*journal, error) {
-	program, err := m.s.offerSurrogate(p.PID)
+func (m *leaving) commit(party) error {
+	program, err := m.s.offerSurrogate(m.p.PID)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	j, err := m.s.newJournal(p, m.charge, progress{Node: m.To, Token: m.Token, Opened: true, Placed: true})
+	m.journal, err = m.s.newJournal(m.p, m.charge, progress{Node: m.To, Token: m.Token, Opened: true, Placed: true})
 	if err != nil {
-		return nil, err
+		return err
 	}
-	if err := p.Exec(program, []string{surrogate.Name}, []string{tokenVariable(m.Token)}); err != nil {
-		j.drop()
-		return nil, err
+	if err := m.p.Exec(program, []string{surrogate.Name}, []string{tokenVariable(m.Token)}); err != nil {
+		m.journal.drop()
+		return err
 	}
-	_ = p.Detach() // else it was killed
-	return j, nil
+	_ = m.p.Detach() // else it was killed
+	return nil
+}
+
+func (m *leaving) goOn() error {
+	m.left(m.PID)
+	return m.write(moveGo)
+}
+
+func (m *leaving) end(left bool) {
+	if left {
+		m.s.hold(m.journal, slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending), nil, nil)
+	}
 }
 
 // tokenVariable is in the environment of a surrogate, which only root can read, and tells of which move it is.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io"
 	"os"
 	"os/signal"
 	"sync"
@@ -16,7 +15,6 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
-	"ssi/internal/sys"
 )
 
 // LingerRole is the name of the hidden role that RunLinger is.
@@ -94,84 +92,49 @@ func RunLinger([]string) int {
 		return 1
 	}
 	s := newCaller(&Options{Socket: e.Socket, Node: e.Node, Argv: os.Args[len(os.Args)-1:]})
-	passOn, err := s.inherit(context.Background(), e)
+	each, err := s.inherit(context.Background(), e)
 	if err != nil {
 		return 1
 	}
 	ready := os.NewFile(lingerFD, "ready")
 	_, _ = ready.Write([]byte{1})
 	_ = ready.Close()
-	passOn(os.Stdout, os.Stderr)
+	each(func(k kind, data []byte) bool {
+		switch to := map[kind]*os.File{kindStdout: os.Stdout, kindStderr: os.Stderr}[k]; {
+		case to == nil:
+		case len(data) == 0: // closed there: who reads here is told
+			_ = to.Close()
+		default:
+			_, err = to.Write(data)
+		}
+		return err == nil // else nobody reads any more; the end of this process tells the writers
+	})
 	return 0
 }
 
-// heir is the role rexecd, for a surrogate that has ended.
-type heir struct {
-	own
-	user sys.Credentials
-}
-
-func (h heir) dial(ctx context.Context) (c *api.Client, err error) {
-	err = sys.As(h.user, func() error { c, err = api.Dial(ctx); return err })
-	return c, err
-}
-
-// linger has a goroutine do what that role would.
-func (h *held) linger(outputs byte) bool {
-	d, s := h.d, newCaller(&Options{Node: h.o.Node, Argv: h.o.Argv})
-	s.self = heir{own{s}, h.User}
-	passOn, err := s.inherit(d.ctx, h.bequeath(h.link().(lasting)))
-	if err != nil {
-		return false
-	}
-	var to [2]interruptible
-	for i, bit := range []byte{heldStdout, heldStderr} {
-		if to[i].giveUp = d.ending; outputs&bit != 0 {
-			to[i].File, _ = sys.Dup(h.files[1+i]) // else nobody reads
-		}
-	}
-	d.tasks.Go(func() {
-		defer closeAll(to[0].File, to[1].File)
-		d.asUser(d.ctx.Done(), h.User, func() { passOn(to[0], to[1]) })
-	})
-	return true
-}
-
-// inherit connects a new caller in the place of one that ends. passOn must be called: it writes what the command's
-// side sends until that has closed the outputs, or ctx ends.
-func (s *caller) inherit(ctx context.Context, e estate) (passOn func(stdout, stderr io.WriteCloser), err error) {
-	s.request, s.heir = &api.ExecRequest{Token: e.Token}, true
-	s.opened.Store(true)
+// inherit connects a new caller in the place of one that ends. each must be called: it gives take the frames of the
+// command's side while that wants more, and reports whether that side has ended in order.
+func (s *caller) inherit(ctx context.Context, e estate) (each func(take func(kind, []byte) bool) bool, err error) {
 	stream := resume.Inherit(e.Received)
+	s.request, s.heir, s.conn = &api.ExecRequest{Token: e.Token}, true, lasting{stream}
+	s.opened.Store(true)
 	opening, stop := context.WithTimeout(ctx, startTime)
 	defer stop()
 	if err := s.again(opening, stream); err != nil {
 		return nil, err
 	}
-	return func(stdout, stderr io.WriteCloser) {
+	return func(take func(kind, []byte) bool) bool {
 		var keeping sync.WaitGroup
 		defer keeping.Wait()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		context.AfterFunc(ctx, func() { _ = stream.Close() })
 		keeping.Go(func() { s.keep(ctx, stream) })
-		copyOutputs(lasting{stream}, map[kind]io.WriteCloser{kindStdout: stdout, kindStderr: stderr})
-	}, nil
-}
-
-func copyOutputs(from link, to map[kind]io.WriteCloser) {
-	for {
-		k, data, err := from.next()
-		switch {
-		case err != nil || k == kindClosed || k == kindError:
-			return
-		case to[k] == nil:
-		case len(data) == 0: // closed there: who reads here is told
-			_ = to[k].Close()
-		default:
-			if _, err := to[k].Write(data); err != nil { // nobody reads any more; the end of the link tells the writers
-				return
+		for {
+			k, data, err := s.conn.next()
+			if err != nil || k == kindClosed || k == kindError || !take(k, data) {
+				return k == kindClosed
 			}
 		}
-	}
+	}, nil
 }

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
@@ -25,11 +26,42 @@ func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.Migra
 	if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, in.Memory) {
 		return errno.New(errno.Invalid, "", 0, "memory is sent as full, pre or post, not as %q", in.Memory)
 	}
+	if len(in.With) > 0 {
+		return s.migrateParty(ctx, call, in)
+	}
 	m := &departure{moveOrder: moveOrder{MigrateProcess: in, By: call.Peer}}
 	if err := s.migrate(ctx, m); err != nil {
 		return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", in.PID, err)
 	}
 	return call.Reply(m.result)
+}
+
+// migrateParty is that for several. Those that have ended are passed over.
+func (s *Server) migrateParty(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
+	if len(pids) > maxParty {
+		return errno.New(errno.Full, "", 0, "%d processes cannot move together, at most %d", len(pids), maxParty)
+	}
+	var g party
+	for _, pid := range pids {
+		m := &departure{moveOrder: moveOrder{MigrateProcess: in, By: call.Peer, Whole: true}}
+		m.PID, m.With = pid, nil
+		if err := s.check(m); err == nil {
+			g = append(g, m)
+		} else if own, there := proc.RelativesOf(int32(pid)); there && own.State != 'Z' {
+			return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", pid, err)
+		}
+	}
+	if err := s.attemptAll(ctx, g); err != nil {
+		return errno.New(errno.KindOf(err), "", 0, "the processes do not move: %w", err)
+	}
+	var all api.Migration
+	for _, m := range g {
+		if m.result.PID != 0 {
+			all.With = append(all.With, m.result)
+		}
+	}
+	return call.Reply(all)
 }
 
 // migrate moves a process that runs on this node, or leaves it as it was.
@@ -45,15 +77,25 @@ func (s *Server) migrate(ctx context.Context, m *departure) error {
 }
 
 func (s *Server) attempt(ctx context.Context, m *departure) error {
-	if err := s.check(m); err != nil || m.To == s.c.Node {
+	if err := s.check(m); err != nil {
 		return err
 	}
-	if err := s.beginMove(m); err != nil {
+	return s.attemptAll(ctx, party{m})
+}
+
+func (s *Server) attemptAll(ctx context.Context, g party) error {
+	if len(g) == 0 || g[0].To == s.c.Node {
+		return nil
+	}
+	if err := s.beginMove(g); err != nil {
 		return err
 	}
-	defer s.endMove(m.PID)
-	m.Guest = s.c.Places.Here(m.PID)
-	return s.withTarget(ctx, m)
+	defer s.endMove(g)
+	for _, m := range g {
+		m.Inode, _ = inodeOf(m.PID) // else it has ended
+		m.Guest = s.c.Places.Here(m.PID)
+	}
+	return s.withTarget(ctx, g)
 }
 
 // check completes an order, and refuses what it can while the process runs.
@@ -83,35 +125,37 @@ func (s *Server) check(m *departure) error {
 	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace())
 }
 
-// withTarget gives the order while there is a stream to the target.
-func (s *Server) withTarget(ctx context.Context, m *departure) error {
+// withTarget gives the order while each has a stream to the target.
+func (s *Server) withTarget(ctx context.Context, g party) error {
 	opening, cancel := context.WithTimeout(ctx, openTime)
 	defer cancel()
-	conn, err := s.c.Peers.OpenBulk(opening, m.To, Moves, nil)
-	if err != nil {
-		return err
+	for _, m := range g {
+		conn, err := s.c.Peers.OpenBulk(opening, m.To, Moves, nil)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = conn.Close() }()
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+		m.over(conn)
+		defer m.hangUp()
 	}
-	defer func() { _ = conn.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-	m.over(conn)
-	defer m.hangUp()
-	return s.order(m)
+	return s.order(g)
 }
 
-// beginMove notes that a process is leaving; endMove follows.
-func (s *Server) beginMove(m *departure) (err error) {
-	if m.Inode, err = inodeOf(m.PID); err != nil {
-		return err
-	}
+// beginMove notes that processes are leaving; endMove follows.
+func (s *Server) beginMove(g party) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.moving[m.PID] {
-		return errno.New(errno.Exists, "", 0, "it is being moved")
+	if i := slices.IndexFunc(g, func(m *departure) bool { return s.moving[m.PID] }); i >= 0 {
+		return g.blame(g[i], errno.New(errno.Exists, "", 0, "it is being moved"))
 	}
-	if len(s.moving) >= maxMoves {
+	if s.moves >= maxMoves {
 		return errno.New(errno.Full, "", s.c.Node, "%d processes are leaving, which is the limit; try again", maxMoves)
 	}
-	s.moving[m.PID] = true
+	for _, m := range g {
+		s.moving[m.PID] = true
+	}
+	s.moves++
 	return nil
 }
 
@@ -143,8 +187,11 @@ func soon(ctx context.Context, limit time.Duration, is func() bool) bool {
 	return false
 }
 
-func (s *Server) endMove(pid id.PID) {
+func (s *Server) endMove(g party) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	delete(s.moving, pid)
+	for _, m := range g {
+		delete(s.moving, m.PID)
+	}
+	s.moves--
 }

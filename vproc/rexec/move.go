@@ -42,7 +42,7 @@ const (
 )
 
 const (
-	// maxMoves is how many processes leave a node at a time.
+	// maxMoves is how many processes, or parties of them, leave a node at a time.
 	maxMoves = 16
 	// silentTime is how long either side of a move waits for the next bytes.
 	silentTime = 15 * time.Second
@@ -153,7 +153,7 @@ func (s *Server) HandleDoubts(header []byte, conn net.Conn) {
 		return
 	}
 	answer, gone := byte(callerLives), callerIs(d.Bond) == callerGone
-	if d.Guest && released(d.Bond) || !d.Guest && (gone || released(d.Bond) && stayed(d.Bond) || leftLater(d.Bond)) {
+	if gone && !d.Guest || released(d.Bond) && stayed(d.Bond) || !d.Guest && leftLater(d.Bond) {
 		answer = callerGone
 	}
 	_, _ = lively{conn}.Write([]byte{answer})

@@ -88,7 +88,7 @@ func (r *request) useTerminal(p *inject.Process, stream int, device uint64) erro
 // parts reports whether a signal is that by which this node ends its processes, and if so tells a process that has
 // moved that it is on its own. It returns when that was heard.
 func (s *caller) parts(info *sys.Siginfo) bool {
-	if s.moved == nil || info.Signal != unix.SIGTERM && info.Signal != unix.SIGHUP {
+	if s.held == nil || !s.held.Moved || info.Signal != unix.SIGTERM && info.Signal != unix.SIGHUP {
 		return false
 	}
 	if _, err := os.Stat(keeper.EndMark); err != nil {

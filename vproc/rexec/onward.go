@@ -13,81 +13,120 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
-	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
 // quietTime is how long a caller may take to pass on all that its command has written.
 const quietTime = 2 * time.Second
 
-// handing is where a command has gone.
-type handing struct {
-	news  moveNews
-	stdin *os.File // the end of that pipe that the process had; may be nil
+// onward is the way from a node where a process is a command. Its commit is its end there, or its remnant.
+type onward struct {
+	*departure
+	c     *command
+	stays chan<- bool // see quiet; nil: its caller has not been told
 }
 
-// moveOn moves a command, or leaves it as it was.
-func (d *Daemon) moveOn(m *departure) error {
+// handing is where a command has gone.
+type handing struct {
+	news    moveNews
+	stdin   *os.File        // the end of that pipe that the process had; may be nil
+	remnant <-chan struct{} // closed when that is over; nil: no children have stayed
+}
+
+func (d *Daemon) onward(m *departure) (way, error) {
 	var c *command // it is served a moment after it has begun to run
 	if !soon(d.ctx, failTime, func() bool { c = d.placed(int32(m.PID)); return c != nil }) {
-		return errors.New("nobody stands for it any more on the node where it was made")
+		return nil, errors.New("nobody stands for it any more on the node where it was made")
 	}
-	if own, _ := proc.RelativesOf(int32(m.PID)); d.placed(own.Parent) != nil {
-		return fmt.Errorf("its parent %d has moved here, too, and would take that for its end", own.Parent)
+	return &onward{departure: m, c: c}, nil
+}
+
+func (m *onward) describe(set *image.Set) (req *request, err error) {
+	if m.stays, err = m.c.quiet(m.goesHome()); err != nil {
+		return nil, err
 	}
-	return m.freeze(d, func(p *inject.Process) (left bool, err error) {
-		if err := d.outwait(p); err != nil {
-			return false, err
+	if err := m.take(set, m.c.streams()); err != nil {
+		return nil, err
+	}
+	if err := m.checkChildren(set); err != nil {
+		return nil, err
+	}
+	return m.c.next(m.Token)
+}
+
+// checkChildren fails if those that are not in a set cannot do without it.
+func (m *onward) checkChildren(set *image.Set) error {
+	c := m.c
+	input := []string{fmt.Sprintf("pipe:[%d]", c.f.pipes[0])}
+	if c.f.user != nil {
+		input = append(input, c.f.user.name)
+	}
+	for _, child := range m.snapshot.Children {
+		switch here := slices.Contains(c.s.dependants(c.place.PID), child.Pid); {
+		case here && !c.branches.Load():
+			return fmt.Errorf("its child %d runs on the same node, and its caller on node %d could not tell of it; %w",
+				child.Pid, c.from, socket.ErrBusy)
+		case child.Status != nil || set.Has(int(child.Pid)):
+		case here && slices.ContainsFunc(input, func(f string) bool { return (&demand{file: f}).process(fmt.Sprint(child.Pid)) }):
+			return fmt.Errorf("its child %d reads its input, and can go along by migrate -g; %w", child.Pid, socket.ErrBusy)
+		case m.goesHome() && hasTerminal(m.snapshot.Process) && id.PID(child.Pid).Home() != m.To:
+			return fmt.Errorf("at home its terminal could not signal its child %d, which can go along by migrate -g; %w",
+				child.Pid, socket.ErrBusy)
 		}
-		stay, err := c.quiet(m.To == c.from)
-		defer func() { stay <- !left }()
-		if err != nil {
-			return false, err
+	}
+	return nil
+}
+
+func (m *onward) commit(with party) error {
+	c, d, pid := m.c, m.c.s, m.c.place.PID
+	if !c.p.alive() || closed(c.done) || unix.PtraceInterrupt(m.p.PID) != nil {
+		return errors.New("it was ended meanwhile")
+	}
+	h := &handing{news: moveNews{What: moveDone, Node: m.To, Token: m.Token}, stdin: stdinOf(m.snapshot.Process)}
+	if m.goesHome() {
+		h.news.What = moveHome
+	}
+	if !d.needsRemnant(pid, with.has) {
+		c.moved.Store(h) // from now on its end is no end
+		m.p.End()
+		return nil
+	}
+	var teller *command
+	if c.branches.Load() && len(d.dependants(pid)) > 0 {
+		teller = c
+	}
+	err := d.retire(m.p, teller, m.Token, func(r *remnant) {
+		if teller != nil {
+			h.remnant = r.over
 		}
-		snapshot, err := m.describe(p, c.streams())
-		if err != nil {
-			return false, err
-		}
-		if err := checkChildren(snapshot.Process, d.c.Places); err != nil {
-			return false, err
-		}
-		req, err := c.next(m.Token)
-		if err != nil {
-			return false, err
-		}
-		if err := m.send(snapshot, c.from, req); err != nil || m.DryRun {
-			return false, err
-		}
-		h := &handing{news: moveNews{What: moveDone, Node: m.To, Token: m.Token}, stdin: stdinOf(snapshot.Process)}
-		if m.To == c.from {
-			h.news.What = moveHome
-		}
-		defer m.holdMemory(p)()
-		later := snapshot.Later()
-		if !c.p.alive() || closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
-			_ = h.stdin.Close()
-			_, _ = m.stream.Write(frame(moveBack))
-			return false, errors.New("it was ended meanwhile")
-		}
-		c.moved.Store(h) // the commit: from now on its end is no end
-		p.End()
-		m.files.End(true)
-		_, err = m.stream.Write(frame(moveGo))
-		for _, raw := range later {
-			if info := sys.DecodeSiginfo(raw); !ofTimer(&info) {
-				_, _ = m.stream.Write(infoFrame(&info))
-			}
-		}
-		if err := m.awaitRun(err); err != nil {
-			d.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
-				"peer", m.To, "err", err)
-		}
-		return true, nil
+		c.moved.Store(h)
 	})
+	if err != nil {
+		_ = h.stdin.Close()
+	}
+	return err
+}
+
+func (m *onward) goOn() error {
+	err := m.write(moveGo)
+	for _, raw := range m.later {
+		if info := sys.DecodeSiginfo(raw); !ofTimer(&info) {
+			_, _ = m.stream.Write(infoFrame(&info))
+		}
+	}
+	return err
+}
+
+func (m *onward) end(left bool) {
+	if m.stays != nil {
+		m.stays <- !left
+	}
 }
 
 // placed is the command that runs in the place of a caller, or nil.
@@ -153,7 +192,7 @@ func (c *command) checkInput(home bool, input byte) error {
 
 // streams is what the process has of the standard streams of its caller.
 func (c *command) streams() *image.Streams {
-	s := &image.Streams{Pipes: c.f.pipes}
+	s := &image.Streams{Pipes: c.f.pipes, Shared: c.branches.Load()}
 	if t := c.req.tty; t != nil {
 		if s.TerminalAt = bits.TrailingZeros8(t.Files); t.Files == 0 {
 			return s
@@ -217,7 +256,10 @@ func stdinOf(p *image.Process) *os.File {
 // handOver is the end of a command that has moved on, after its output: the caller gets the input back that it has not
 // read, and hears where it is.
 func (c *command) handOver(h *handing) {
-	defer func() { _ = h.stdin.Close() }()
+	branch := h.remnant != nil || c.held.Load() != 0 && c.f.term == nil && c.branches.Load()
+	if !branch {
+		c.endTTY()
+	}
 	if h.stdin != nil && c.stopFeed() {
 		_ = c.f.in.Close()
 		unread, _ := io.ReadAll(h.stdin) // it has no writer any more
@@ -230,8 +272,19 @@ func (c *command) handOver(h *handing) {
 			c.write(frame(kindStdinEOF))
 		}
 	}
-	close(c.exited)
-	c.f.close() // it may come back at once, and needs the terminal of its session then
+	if _ = h.stdin.Close(); !branch {
+		close(c.exited)
+		c.f.close() // it may come back at once, and needs the terminal of its session then
+		c.write(frame(kindMoveNews, wire.Append(nil, h.news)...))
+		_ = c.conn.SetReadDeadline(time.Now().Add(closeTime))
+		return
+	}
+	h.news.What |= moveBranch
 	c.write(frame(kindMoveNews, wire.Append(nil, h.news)...))
-	_ = c.conn.SetReadDeadline(time.Now().Add(closeTime))
+	if close(c.exited); h.remnant != nil && !c.await(h.remnant) {
+		c.s.gone(c.place.PID)
+		return
+	}
+	c.endTTY()
+	c.awaitOutputs()
 }

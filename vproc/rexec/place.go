@@ -27,6 +27,13 @@ type Places interface {
 	Mirror(parent, pid int32, ws unix.WaitStatus) error
 	// Mirrors reports whether a process is such.
 	Mirrors(pid int32) bool
+	// MirrorsOf is those of the children of a process.
+	MirrorsOf(parent int32) []int32
+	// Stands reports whether a process is a stand-in, or a mirror.
+	Stands(pid int32) bool
+	// Claim and Placed are Create for a process that is made in its surrogate: before that, and when it is done.
+	Claim(p proc.Place, f standin.Family) error
+	Placed(p proc.Place)
 	// Foreground makes group the foreground of the terminal of a session.
 	Foreground(session, group int32) error
 	// Gone is told that a process at home has ended which may be a parent or leader here.
@@ -84,7 +91,11 @@ func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd
 			return pid, pidfd, err
 		}
 	}
-	return c.s.c.Places.Create(ctx, spec, c.family, c.f.child[:3])
+	files := c.f.child[:3:3]
+	if c.f.term != nil && spec.Place.Session != spec.Place.PID { // standard error may be something else
+		files = append(files, files[0])
+	}
+	return c.s.c.Places.Create(ctx, spec, c.family, files)
 }
 
 // isUnplaceable reports whether nothing was made because the place cannot be had.
@@ -93,20 +104,36 @@ func isUnplaceable(err error) bool {
 	return errors.As(err, &u)
 }
 
+// ofJob reports whether a signal is for a whole process group.
+func ofJob(info *sys.Siginfo) bool { return info.Code == sys.CodeKernel || info.Code == siHangUp }
+
 // inform passes on a signal that the caller got.
 func (c *command) inform(info *sys.Siginfo) {
-	switch job := info.Code == sys.CodeKernel || info.Code == siHangUp; {
+	switch job := ofJob(info); {
 	case c.place.PID == 0:
 		c.signal(info.Signal)
 	case job && info.Signal == unix.SIGWINCH && c.inFront(): // its terminal, which has the new size, told it
 	case job && c.s.represents(c):
-		_ = unix.Kill(-int(c.place.Group), info.Signal)
-	case job: // all members here got it by another one
+		c.s.signalJob(c, info.Signal)
+	case job, c.moved.Load() != nil: // all members here got it by another one
 	case info.Code < 0 && info.Code != siTKill:
 		c.queue(info)
 	default:
 		c.p.sendAs(info)
 	}
+}
+
+// signalJob sends a signal of the terminal of a command's caller to its process group. Surrogates in that do not send
+// it back to the node of that caller.
+func (d *Daemon) signalJob(c *command, sig unix.Signal) {
+	d.mu.Lock()
+	for _, h := range d.held {
+		if own, _ := proc.RelativesOf(h.PID); own.Group == c.place.Group && h.placedOn(c.from) {
+			h.echoes.Or(1 << (sig - 1))
+		}
+	}
+	d.mu.Unlock()
+	_ = unix.Kill(-int(c.place.Group), sig)
 }
 
 // inFront reports whether the terminal of a placed command is its process group's.

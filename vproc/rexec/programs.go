@@ -35,7 +35,7 @@ func (d *Daemon) offerIdle(pid int) (path string, remove func(), err error) {
 		return "", nil, err
 	}
 	if ours := sys.PermittedCaps(); its.Bounding&ours != ours || its.NoNewPrivs && its.Permitted&ours != ours {
-		return "", nil, errors.New("it had given up for good, when it left, the rights that it needs to come home")
+		return "", nil, errors.New("it had given up for good, when it left, the rights that it needs to come back")
 	}
 	path = filepath.Join(d.c.RunDir, "idle", rand.Text())
 	if err := d.offer(pid, path, unix.S_ISUID|0o711); err != nil {
@@ -75,8 +75,9 @@ func (d *Daemon) offer(pid int, path string, mode uint32) error {
 	return nil
 }
 
-// becomeRoot has a surrogate that stands still execute the program of offerIdle. It is to be killed after an error.
-func becomeRoot(p *inject.Process, idle, name string) error {
+// becomeRoot has a surrogate that stands still execute the program of offerIdle, and gives it standard streams
+// unless it has them. It is to be killed after an error.
+func becomeRoot(p *inject.Process, idle, name string, streams []*os.File) error {
 	if err := p.Exec(idle, []string{name}, nil); err != nil {
 		return err
 	}
@@ -88,5 +89,5 @@ func becomeRoot(p *inject.Process, idle, name string) error {
 	if errors.Join(err1, err2) != nil || !os.SameFile(want, is) { // its user could write to its memory
 		return errors.New("its surrogate has executed another program")
 	}
-	return nil
+	return p.Give(streams)
 }

@@ -30,8 +30,11 @@ type relay struct {
 	place  proc.Place // of the caller, which the command gets if it can; or none
 	bonded bool       // the command outlives this relay: a caller that is cut off comes back
 
+	heir   bool        // the caller is one
 	answer *time.Timer // ends a kept stream; nil: it is a new one
 
+	closed  atomic.Bool // all outputs are
+	moved   atomic.Bool // it has left that node
 	over    atomic.Bool // the result of the command was passed on
 	leaving sync.Mutex  // held while left changes, and by who writes beside forth
 	left    atomic.Bool // the caller has closed, and the command's side was told
@@ -82,7 +85,7 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	if in.Node == 0 {
 		in.Node = s.c.Node
 	}
-	r := &relay{s: s, node: in.Node, name: "the command", bonded: true, reason: newReason()}
+	r := &relay{s: s, node: in.Node, name: "the command", bonded: true, heir: in.Heir, reason: newReason()}
 	switch pid := id.PID(call.Peer.PID); { // it may be a surrogate whose process has moved
 	case in.Node == s.c.Node:
 		s.c.Places.Back(pid)
@@ -274,7 +277,11 @@ func (r *relay) forth(local net.Conn) {
 	}
 	_ = r.remote.SetWriteDeadline(time.Now().Add(failTime))
 	switch {
-	case r.place.PID == 0 || r.over.Load():
+	case r.over.Load() || r.moved.Load():
+	case r.heir && !r.closed.Load() && r.waker.ends(failTime): // the next role rexecd goes on
+		_ = r.remote.Close()
+		return
+	case r.place.PID == 0:
 	case r.waker.ends(failTime):
 		_, _ = r.remote.Write(r.own(kindKilled))
 	case surrogate.Is(int(r.place.PID)): // the role rexecd has ended, and the next one goes on
@@ -329,6 +336,12 @@ func (r *relay) back(local net.Conn, g *sync.WaitGroup, done <-chan struct{}) {
 			for _, pid := range kin {
 				g.Go(func() { r.follow(pid, done) })
 			}
+		}
+		if k == kindMoveNews && len(data) == binary.Size(moveNews{}) && data[0] >= moveDone {
+			r.moved.Store(true)
+		}
+		if k == kindClosed && len(data) == 0 {
+			r.closed.Store(true)
 		}
 		if !listening {
 			continue

@@ -69,6 +69,7 @@ type Server struct {
 
 	relays  int             // of handlers, all guarded by its mu
 	streams int             // from other nodes
+	moves   int             // parties that are leaving
 	awaited map[id.PID]bool // surrogates, by awaitBack
 	moving  map[id.PID]bool // processes that are leaving
 }

@@ -32,7 +32,7 @@ type caller struct {
 	request *api.ExecRequest // of a lasting link, as its opened
 	opened  atomic.Bool      // the command's side has answered
 	heir    bool             // this process goes on for one that has ended, see linger
-	moved   *held            // if the command is the process that this one was
+	held    *held            // self, if it is that
 	wanted  chan struct{}    // if set, input is sent only when this says so; of capacity 1
 	before  progress         // of the caller that this one goes on for
 	stdin   *os.File         // nil: Options.Stdin is none
@@ -47,6 +47,7 @@ type caller struct {
 	wmu       sync.Mutex           // writes to conn
 	placed    bool                 // the command has this process's PID, parent, process group and session
 	ignored   map[unix.Signal]bool // what this process ignored at first; of a surrogate
+	woken     bool                 // it was continued since the last stop of the command
 	jobStop   bool                 // the terminal has stopped this process's group; the command may follow
 	credit    *credit
 	events    chan event
@@ -137,8 +138,8 @@ func (s *caller) run(ctx context.Context) (ExitStatus, error) {
 		}
 		g.Wait()
 	}()
-	if s.moved != nil {
-		s.moved.tellChildren(s.moved.Children)
+	if s.held != nil && s.held.Moved {
+		s.held.tellChildren(s.held.Children)
 	}
 	return s.loop(ctx, signals)
 }

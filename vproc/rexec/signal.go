@@ -101,8 +101,8 @@ func forwarded() []unix.Signal {
 func (s *caller) signalled(info *sys.Siginfo) {
 	switch sig := info.Signal; {
 	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // of a write that failed: see output
-	case s.moved != nil && ofChild(info):
-		s.moved.tellChildren(nil)
+	case s.held != nil && ofChild(info):
+		s.held.tellChildren(nil)
 	case !s.placed && s.ignored[sig]: // the command does not; a placed one knows what to ignore
 	case sig == unix.SIGWINCH && (s.term != nil || !s.placed):
 		s.sendSize()
@@ -111,7 +111,9 @@ func (s *caller) signalled(info *sys.Siginfo) {
 			s.sendSize()
 		}
 		s.jobStop = s.jobStop || sig == unix.SIGTSTP && info.Code == sys.CodeKernel
-		s.send(infoFrame(info))
+		if s.send(infoFrame(info)); s.held != nil && ofJob(info) {
+			s.held.d.tellHeirs(s.held.PID, info)
+		}
 	case sig == unix.SIGTSTP && s.term == nil:
 		// Without a terminal its process group is orphaned there, and the
 		// kernel would ignore SIGTSTP.
@@ -128,11 +130,18 @@ func (s *caller) signalled(info *sys.Siginfo) {
 // process group is orphaned.
 const contTime = 300 * time.Millisecond
 
+// byTerminal reports whether a signal stops who uses a terminal in the background.
+func byTerminal(sig unix.Signal) bool { return sig == unix.SIGTTIN || sig == unix.SIGTTOU }
+
 // follow stops like the command did: with the whole process group, as a terminal
 // does it, or alone.
 func (s *caller) follow(e event) {
 	var group bool
-	sig := e.sig
+	sig, woken := e.sig, s.woken
+	if s.woken = false; woken && byTerminal(sig) && s.tty != nil && s.self.foreground(s.tty.f) {
+		s.proceed(e.number) // it went on before it was told that it has its terminal again
+		return
+	}
 	switch sig {
 	case unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU:
 		// who stopped a placed one without a terminal stopped the others too, or not
@@ -142,6 +151,7 @@ func (s *caller) follow(e event) {
 	}
 	if s.suspend(group && !s.jobStop, sig) || s.term == nil || s.front {
 		s.proceed(e.number)
+		s.woken = true
 		return
 	}
 	// The kernel does not stop an orphaned process group: nobody could continue

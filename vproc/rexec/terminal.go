@@ -20,6 +20,7 @@ import (
 // terminal is a pseudoterminal of commands. A session has one controlling terminal, so those whose callers have the
 // same one share it, as jobs do. It is read for one of them at a time, and has the modes of that one.
 type terminal struct {
+	name  string        // of its slave
 	owner terminalOwner // zero: nobody else is to have it
 
 	mu      sync.Mutex // after Daemon.mu; held for system calls that do not block
@@ -59,7 +60,10 @@ func (d *Daemon) openTerminal(c *command, modes *api.Term, packets bool) (u *ter
 	u = &terminalUser{terminal: d.terminals[owner], group: c.req.spec.Place.Group, packets: packets}
 	if slave, err = u.join(); u.master == nil {
 		u.terminal = &terminal{owner: owner, changed: make(chan struct{})}
-		if u.master, slave, err = newTerminal(c.req.spec.UID); err == nil && owner != (terminalOwner{}) {
+		if u.master, slave, err = newTerminal(c.req.spec.UID); err == nil {
+			u.name = slave.Name()
+		}
+		if owner != (terminalOwner{}) {
 			d.terminals[owner] = u.terminal
 		}
 	}

@@ -13,7 +13,7 @@ import (
 
 // Family is who else belongs to a process that has moved here.
 type Family struct {
-	// Ancestors get stand-ins that have their whole places, the eldest first: so they can follow.
+	// Ancestors get stand-ins that have their Whole places, the eldest first: so they can follow.
 	Ancestors []proc.Place
 	// Children get mirrors, unless they are here: stand-ins that end, stop and go on when Mirror says so.
 	Children []proc.Place
@@ -23,6 +23,9 @@ type Family struct {
 func (m *Maker) settleAll(ctx context.Context, s *proc.Spec, f Family, terminal *os.File) (*standin, error) {
 	m.endOrphans(s.Place)
 	for _, place := range f.Ancestors {
+		if m.isGraft(place) { // it is here, or its surrogate
+			continue
+		}
 		ancestor := *s
 		ancestor.Place = place
 		_, _ = m.settle(ctx, &ancestor, terminal) // else it cannot follow
@@ -74,8 +77,8 @@ func isChild(pid, of int32) bool {
 	return ok && r.Parent == of
 }
 
-// whole fails if the stand-in that a process was has waited for a child that is here.
-func (f Family) whole(pid int32) error {
+// Whole fails if what stood for a process has waited for a child that is here.
+func (f Family) Whole(pid int32) error {
 	for _, c := range f.Children {
 		if !isChild(c.PID, pid) {
 			return unplaceable("its child %d has just ended; try again", c.PID)
@@ -89,6 +92,18 @@ func (m *Maker) Mirrors(pid int32) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.all[pid] != nil && m.all[pid].mirror
+}
+
+// MirrorsOf is those that were made for the children of a process.
+func (m *Maker) MirrorsOf(parent int32) (pids []int32) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for pid, s := range m.all {
+		if s.mirror && s.parent == parent {
+			pids = append(pids, pid)
+		}
+	}
+	return pids
 }
 
 // Mirror has the mirror of a child of parent, if there is one, do what wait(2) has told of the child. It has ended

@@ -48,6 +48,8 @@ type Spawner interface {
 // Config is what a Maker works with.
 type Config struct {
 	Spawn Spawner
+	// Surrogates may be nil: then nothing is placed beside these.
+	Surrogates Surrogates
 	// Exited is told each end, stop and continuation of a process that Create made,
 	// unless its parent is PID 1. It must not block.
 	Exited func(proc.Exit)
@@ -155,7 +157,7 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 		pidfd, err = m.become(ctx, p, s, files)
 	}
 	if err == nil {
-		if err = family.whole(p.pid); err != nil {
+		if err = family.Whole(p.pid); err != nil {
 			_ = pidfd.Close()
 		}
 	}
@@ -165,7 +167,7 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 		if !errors.As(err, &f) && !errors.As(err, &u) {
 			err = &Unplaceable{err}
 		}
-		if p != nil {
+		if p != nil && !p.mirror {
 			m.end(p)
 		}
 		if leader := m.all[s.Place.Session]; leader != nil && m.terminals > tty {
@@ -175,11 +177,23 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 		return 0, nil, err
 	}
 	m.drop(p)
-	m.placed[p.pid] = s.Place.Parent
-	m.ended.mu.Lock() // what has ended is an earlier one
-	m.ended.pids = slices.DeleteFunc(m.ended.pids, func(pid int32) bool { return pid == p.pid })
-	m.ended.mu.Unlock()
+	m.place(p.pid, s.Place.Parent)
 	return p.pid, pidfd, nil
+}
+
+// place notes a process that was made.
+func (m *Maker) place(pid, parent int32) {
+	m.placed[pid] = parent
+	m.ended.mu.Lock() // what has ended is an earlier one
+	defer m.ended.mu.Unlock()
+	m.ended.pids = slices.DeleteFunc(m.ended.pids, func(ended int32) bool { return ended == pid })
+}
+
+// Stands reports whether a process is a stand-in.
+func (m *Maker) Stands(pid int32) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.all[pid] != nil
 }
 
 // refuses tells why s is not tried.

@@ -21,6 +21,9 @@ func (m *Maker) settle(ctx context.Context, s *proc.Spec, terminal *os.File) (*s
 		return nil, err
 	}
 	p := s.Place
+	if m.isGraft(p) {
+		return m.graft(s, terminal)
+	}
 	if p.Session == p.PID {
 		parent, err := m.parentOf(p, p.ParentSession)
 		if err != nil {
@@ -89,6 +92,11 @@ func (m *Maker) ensureRoot(ctx context.Context) error {
 	}
 	m.root = pid
 	m.take(r)
+	return m.name(r)
+}
+
+// name gives one that has just executed its program the name that its descendants inherit.
+func (m *Maker) name(r *standin) error {
 	sh := m.sheet()
 	sh.order(0, unix.SYS_PRCTL, unix.PR_SET_NAME, sh.text(proc.StandIn))
 	return m.carryOut(r, sh)

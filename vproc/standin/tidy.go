@@ -76,7 +76,7 @@ func (m *Maker) endUnneeded() {
 		}
 	}
 	for pid, s := range m.all {
-		if _, parentLives := m.placed[s.parent]; !needed[pid] && (!s.mirror || !parentLives) {
+		if !needed[pid] && (!s.mirror || m.all[s.parent] != nil || !isChild(pid, s.parent)) {
 			m.end(s)
 		}
 	}

@@ -1,13 +1,16 @@
 package surrogate
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
@@ -64,14 +67,73 @@ func (t *tracee) take(fd int, name string) (*os.File, error) {
 }
 
 // Reap is wait4(2) for any news of its children; the PID is 0 if there is none.
-func (p *Process) Reap() (pid int, ws unix.WaitStatus, err error) {
+func (p *Process) Reap() (pid int, ws unix.WaitStatus, used unix.Rusage, err error) {
 	err = p.do(func(t *tracee) error {
-		status := make([]byte, 4)
-		pid, err = t.call(unix.SYS_WAIT4, -1, status, unix.WNOHANG|unix.WUNTRACED|unix.WCONTINUED|unix.WALL, 0)
+		status, usage := make([]byte, 8), inject.Bytes(used)
+		pid, err = t.call(unix.SYS_WAIT4, -1, status, unix.WNOHANG|unix.WUNTRACED|unix.WCONTINUED|unix.WALL, usage)
 		ws = unix.WaitStatus(binary.NativeEndian.Uint32(status))
+		_, _ = binary.Decode(usage, binary.NativeEndian, &used) // it has that size
 		return err
 	})
-	return pid, ws, err
+	return pid, ws, used, err
+}
+
+// Fork has it make a process of a PID that runs sys.Idle as root: its child, or with orphan one of init. Only root
+// may, so it executes a file of that program which is set-user-ID, and then one that is not.
+func (p *Process) Fork(pid int, orphan bool, asRoot, asUser string) error {
+	name, _ := proc.File(p.PID, "comm") // else it was killed
+	return p.do(func(t *tracee) error {
+		user, err := t.call(unix.SYS_GETEUID)
+		if err = cmp.Or(err, t.execute(asRoot)); err != nil {
+			return err
+		}
+		if orphan {
+			err = t.forkTwice(pid)
+		} else {
+			_, err = t.fork(pid, unix.SIGCHLD)
+		}
+		if _, failed := t.call(unix.SYS_SETRESUID, -1, user, user); cmp.Or(failed, t.execute(asUser)) != nil {
+			_ = unix.PidfdSendSignal(t.pidfd, unix.SIGKILL, nil, 0)
+			return ErrEnded
+		}
+		_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_NAME, append(bytes.TrimSpace(name), 0))
+		return err
+	})
+}
+
+// execute has it execute a file of its program.
+func (t *tracee) execute(path string) error {
+	// The path is its first argument, too, and the list follows it.
+	text := append([]byte(path), make([]byte, 8-len(path)%8)...)
+	list := int(t.registers.SP) + len(text)
+	_, err := t.call(unix.SYS_EXECVE, append(text, inject.Bytes([2]uint64{t.registers.SP})...), list, list+8)
+	return err
+}
+
+// fork is clone3(2) for a PID; 0: for any.
+func (t *tracee) fork(pid int, exit unix.Signal) (int, error) {
+	args := sys.CloneArgs(0, exit, 0, 0)
+	if pid != 0 {
+		args = sys.CloneArgs(0, exit, t.registers.SP+uint64(len(args)), 1)
+	}
+	return t.call(unix.SYS_CLONE3, append(args, inject.Bytes(int64(pid))...), len(args))
+}
+
+// forkTwice is fork by a child that ends.
+func (t *tracee) forkTwice(pid int) error {
+	child, err := t.fork(0, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { _, _ = t.call(unix.SYS_WAIT4, child, 0, unix.WALL, 0) }()
+	between, err := attach(&Process{PID: child})
+	if err != nil {
+		return errors.Join(err, unix.Kill(child, unix.SIGKILL))
+	}
+	defer func() { _ = unix.Close(between.pidfd) }()
+	_, err = between.fork(pid, unix.SIGCHLD)
+	_, _ = between.call(unix.SYS_EXIT_GROUP, 0)
+	return err
 }
 
 // Stop stops it by a signal, after the others of its process group if that is wanted. It reports whether that has

@@ -3,7 +3,7 @@
 //
 // Its program does nothing. Hold traces it (ptrace(2)), takes the signals that it is sent, and has it make the few
 // calls that only it can make: to stop, to wait for its children, to end. Its parent sees all that as of any child.
-// It has the rights of its user, and so has every call.
+// It has the rights of its user, and so has every call but those of Fork.
 //
 // When its tracer dies it goes on sleeping, or stays stopped, until the next one holds it; a signal meanwhile does
 // what it does by default.

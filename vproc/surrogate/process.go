@@ -47,6 +47,9 @@ type Process struct {
 
 // Hold begins to trace a process that has executed the program. Exit or Release must follow.
 func Hold(pid int) (*Process, error) {
+	if !Is(pid) {
+		return nil, fmt.Errorf("process %d is no surrogate", pid)
+	}
 	p := &Process{PID: pid, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
 		more: make(chan struct{}, 1)}
 	held := make(chan error)
@@ -55,7 +58,7 @@ func Hold(pid int) (*Process, error) {
 		runtime.LockOSThread()
 		defer runtime.UnlockOSThread()
 		defer p.tracer.Enter()()
-		t, err := seize(p)
+		t, err := attach(p)
 		if held <- err; err == nil {
 			t.run()
 		}

@@ -27,7 +27,8 @@ type tracee struct {
 	deliver   unix.Signal // when it goes on
 }
 
-func seize(p *Process) (t *tracee, err error) {
+// attach begins to trace one, which stands still then.
+func attach(p *Process) (t *tracee, err error) {
 	t = &tracee{Process: p}
 	if t.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
 		return nil, err
@@ -35,10 +36,7 @@ func seize(p *Process) (t *tracee, err error) {
 	if err := unix.PtraceSeize(p.PID); err != nil {
 		return nil, errors.Join(err, unix.Close(t.pidfd))
 	}
-	if err = t.halt(); err == nil && !Is(p.PID) {
-		err = errors.New("it runs another program")
-	}
-	if err = cmp.Or(err, t.filtered(false), t.load()); err != nil {
+	if err = cmp.Or(t.halt(), t.filtered(false), t.load()); err != nil {
 		_, _ = unix.PtraceDetach(p.PID), unix.Close(t.pidfd)
 		return nil, err
 	}
@@ -141,19 +139,20 @@ func (t *tracee) aim(nr int, args [6]uint64) error {
 	return err
 }
 
-// call has it make a system call. One argument may be bytes, which are copied there and back: they take the place of
-// what execve(2) has put on its stack, for that page it has anyway.
+// call has it make a system call. Arguments that are bytes are copied there, and of wait4(2) back. They take the
+// place of what execve(2) has put on its stack, for that page it has anyway.
 func (t *tracee) call(nr int, args ...any) (int, error) {
 	var words [6]uint64
 	var memory []byte
+	at := t.registers.SP
 	for i, arg := range args {
 		if b, is := arg.([]byte); is {
-			memory, words[i] = b, t.registers.SP
+			memory, words[i] = append(memory, b...), at+uint64(len(memory))
 		} else {
 			words[i] = uint64(arg.(int))
 		}
 	}
-	if _, err := unix.PtracePokeData(t.PID, uintptr(t.registers.SP), memory); err != nil {
+	if _, err := unix.PtracePokeData(t.PID, uintptr(at), memory); err != nil {
 		return 0, ErrEnded
 	}
 	if err := t.aim(nr, words); err != nil {
@@ -174,8 +173,14 @@ func (t *tracee) call(nr int, args ...any) (int, error) {
 	if result := int(t.registers.AX); result < 0 {
 		return 0, unix.Errno(-result)
 	}
-	_, err := unix.PtracePeekData(t.PID, uintptr(t.registers.SP), memory)
-	return int(t.registers.AX), err
+	for i, arg := range args {
+		if b, is := arg.([]byte); is && nr == unix.SYS_WAIT4 {
+			if _, err := unix.PtracePeekData(t.PID, uintptr(words[i]), b); err != nil {
+				return 0, ErrEnded
+			}
+		}
+	}
+	return int(t.registers.AX), nil
 }
 
 // raise has it get a signal, which does what it does by default.

@@ -1,0 +1,91 @@
+package test
+
+import (
+	"strings"
+	"testing"
+)
+
+// TestSurrogate: what stays at home is small, has no files, and tells the parent all.
+func TestSurrogate(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3, profile("wan"))
+	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+	const small = `ls /proc/.local/$P/fd; awk '/^VmRSS/ { print $2 <= 16 }' /proc/.local/$P/status; `
+	c.stock(nil, talk+"run onnode 2 cat; ask a; "+small+"end", "^a\n1\nstatus 0\n$")
+	c.stock(nil, talk+"run "+hasher+"9; ask a; prlimit --as=900000000 -p $P; migrate 2 $P >/dev/null; "+small+"end", "^60b7 9 1\n1\nstatus 0\n$")
+
+	// The usage and the core flag are those of the process.
+	const waiter = `cd /tmp; /usr/bin/python3 -c 'import os, resource, sys
+resource.setrlimit(resource.RLIMIT_CORE, (1 << 16, 1 << 16))
+work = "import ctypes, os, time\nwhile time.process_time() < 0.2: pass\n%s\nwhile time.process_time() < 0.4: pass\nos.abort()"
+for start, move in (([], ""), (["onnode", "2"], ""), ([], "ctypes.CDLL(None).syscall(0x5506, 2)")):
+    argv = start + [sys.executable, "-c", work % move]
+    _, status, used = os.wait4(os.posix_spawnp(argv[0], argv, os.environ), 0)
+    print(hex(status), 0.37 < used.ru_utime + used.ru_stime < 0.58)'`
+	got := c.login(1, "", "sh", "-c", waiter)
+	if first, _, _ := strings.Cut(got.stdout, "\n"); !strings.HasSuffix(first, "6 True") || got.stdout != strings.Repeat(first+"\n", 3) {
+		t.Errorf("of a process that stays, of a command and of one that moves, wait4 tells %+v", got)
+	}
+
+	// Back on the node of its parent, or of its session, a command has its place, too.
+	c.login(2, `back() {
+	onnode 1 sh -c 'echo $SSI_NODE $$ $PPID $(ps -o pgid=,sid= -p $$); exit 7' >$1 & wait $!; echo $?
+	me=$BASHPID; [ "$(cat $1)" = "$(echo 1 $! $me $(ps -o pgid=,sid= -p $$))" ] && echo same
+}
+back $(mktemp); (back $(mktemp)); back $(mktemp)`, "tee", "/tmp/back")
+	c.stock(nobody, "onnode 2 bash /tmp/back", "^(7\nsame\n){3}$")
+
+	// They outlive the role that holds them, and so does the input that they have not read.
+	c.login(1, talk+`late() { onnode 2 sh -c 'until [ -e /tmp/go ]; do sleep 0.01; done; cat'; }
+seq 3 | late >$D/piped & seq 4 6 >$D/lines; late <$D/lines >$D/copy &
+onnode 2 sh -c '(until [ -e /tmp/go ]; do sleep 0.01; done; echo 7) &' | cat >$D/lingered &
+run `+hasher+`9; ask a; migrate 2 $P >/dev/null; ask b; : >waits; until [ -e go ]; do sleep 0.01; done
+ask c; migrate 1 $P >/dev/null; ask d; end; wait; cat $D/piped $D/copy $D/lingered | xargs`, "tee", "/tmp/script")
+	c.stock(nil, "setsid -f bash /tmp/script </dev/null >/tmp/said 2>&1", "^$")
+	c.do(1, "sh", "-c", "until [ -e /tmp/waits ]; do sleep 0.01; done")
+	c.killRole(1, "rexecd")
+	c.do(1, "touch", "/tmp/go")
+	c.do(2, "touch", "/tmp/go")
+	c.says(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n\w+ 9 2\n\w+ 9 1\nstatus 0\n1 2 3 4 5 6 7\n$`)
+}
+
+// TestSecondTerminal: jobs of one session on another node have their places and one terminal, as at home.
+func TestSecondTerminal(t *testing.T) {
+	t.Parallel()
+	c := start(t, 2, profile("wan"))
+	s := c.sit(1)
+	say := func(name, word string) {
+		t.Helper()
+		s.keys(word + "\n")
+		s.expect(name + "-" + word + "\r+\n")
+	}
+	suspend := func(name string) {
+		t.Helper()
+		s.keys("\x1a")
+		s.expect(`Stopped[^>]*READY> $`)
+		c.stopped(2, "sed -u s/./"+name+"-/", true)
+	}
+	jobs := []string{"a", "b", "c"}
+	for i, name := range jobs {
+		s.keys("onnode 2 sed -u s/^/" + name + "-/" + []string{"", " | cat", ""}[i] + "\n")
+		c.running(2, "sed -u s/./"+name+"-/", 1)
+		say(name, "one")
+		suspend(name)
+	}
+	if got := s.line("ps -o sid=,tty= -C sed | sort -u | wc -l; [ $(ps -o sid= -C sed | sort -u) = $(ps -o sid= $$) ]; echo $?"); got != "1\n0\n" {
+		t.Errorf("the number of their sessions and terminals, and whether that is not the shell's: %q", got)
+	}
+	for _, last := range []bool{false, true} {
+		for i, name := range jobs {
+			s.keys("fg %" + "123"[i:i+1] + "\n")
+			c.stopped(2, "sed -u s/./"+name+"-/", false)
+			if say(name, "two"); !last {
+				suspend(name)
+				continue
+			}
+			s.keys("\x03")
+			s.expect(`READY> $`)
+			c.running(2, "sed -u s/./"+name+"-/", 0)
+		}
+	}
+}

@@ -1,0 +1,247 @@
+package image
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	sync "sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/vproc/inject"
+	"ssi/vproc/socket"
+)
+
+// Processes that stand still together are a Set, and keep what they have in common: open file descriptions, pipes,
+// pairs of sockets, and memory. Each such thing is described by the first process that has it, or any end of it, and
+// gets a number. The others have that number in its place, and are restored after the first, with the same Commons.
+
+// kindCommon is that of a file that a process before has made.
+const kindCommon = "common"
+
+// Set is such processes while they are described. nil is that of one alone.
+type Set struct {
+	name    []byte
+	members []*inject.Process
+	files   []*commonFile        // of all members; nil: not looked at yet
+	inodes  map[[2]uint64]uint32 // those that are unlinked and described, by device and inode
+	shares  bool
+}
+
+// commonFile is an open file description of a member.
+type commonFile struct {
+	holder
+	link   string
+	of     *inject.Process
+	number uint32 // 0: nobody has described it for this one
+}
+
+// NewSet makes one whose processes are described in this order. Their streams have its name.
+func NewSet(name []byte, members []*inject.Process) *Set {
+	return &Set{name: name, members: members, inodes: map[[2]uint64]uint32{}}
+}
+
+// Has reports whether a process is a member.
+func (s *Set) Has(pid int) bool {
+	return s != nil && slices.ContainsFunc(s.members, func(p *inject.Process) bool { return p.PID == pid })
+}
+
+// Shares reports whether those that were described have anything in common.
+func (s *Set) Shares() bool { return s != nil && s.shares }
+
+func (s *Set) findFiles() {
+	for _, p := range s.members {
+		fds, _ := proc.Numbers(pathOf(p.PID, "fd")) // else it was killed
+		for _, fd := range fds {
+			f := &commonFile{holder: holder{p.PID, fd}, of: p}
+			f.link, _ = os.Readlink(f.path())
+			s.files = append(s.files, f)
+		}
+	}
+}
+
+// joinSet finds out what of its files the process has in common with the others. It adds those of later ones that are
+// other ends of its own, as if they were on their way to it.
+func (s *Snapshot) joinSet() error {
+	set := s.set
+	if set == nil {
+		return nil
+	}
+	if s.Set = set.name; set.files == nil {
+		set.findFiles()
+	}
+	for _, p := range set.members {
+		s.Members = append(s.Members, int32(p.PID))
+	}
+	for i := 0; i < len(s.open); i++ {
+		if f := s.open[i]; f.shareable() && !set.share(f) {
+			if err := s.borrowEnds(f); err != nil {
+				return fmt.Errorf("%s: %w", f, err)
+			}
+		}
+	}
+	return nil
+}
+
+// share numbers a file that others have, too, and reports whether one of these has described it.
+func (s *Set) share(f *openFile) (described bool) {
+	var same []*commonFile
+	for _, o := range s.files {
+		if o.link == f.link && o.same(f.holder) {
+			same = append(same, o)
+		}
+	}
+	if !slices.ContainsFunc(same, func(o *commonFile) bool { return o.pid != f.pid || o.number != 0 }) {
+		return false
+	}
+	if s.shares, f.Common = true, same[0].number; f.Common != 0 {
+		f.Kind = kindCommon
+		return true
+	}
+	f.Common = uint32(slices.Index(s.files, same[0]) + 1)
+	for _, o := range same {
+		o.number = f.Common
+	}
+	return false
+}
+
+// borrowEnds is for a pipe or a socket of which no process but those of the set has an end.
+func (s *Snapshot) borrowEnds(f *openFile) error {
+	other := f.link
+	if strings.HasPrefix(f.link, "socket:") {
+		own, err := s.copyOf(f)
+		if err != nil {
+			return err
+		}
+		d, err := socket.Diagnose(own)
+		if _ = unix.Close(own); err != nil { // it is not of unix(7)
+			return nil
+		}
+		other = fmt.Sprintf("socket:[%d]", d.Peer)
+	} else if !strings.HasPrefix(f.link, "pipe:") {
+		return nil
+	}
+	if len(s.others.files[f.link])+len(s.others.files[other]) > 0 {
+		return nil
+	}
+	for _, o := range s.set.files {
+		if o.link != other || o.pid == s.p.PID || o.number != 0 {
+			continue
+		}
+		own, err := o.of.File(o.fd)
+		if err != nil {
+			return err
+		}
+		s.held = append(s.held, own)
+		if _, err := s.passed(own); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// shareInode numbers one that is unlinked.
+func (s *Set) shareInode(in *Inode) {
+	if s == nil {
+		return
+	}
+	key := [2]uint64{in.Device, in.Number}
+	if in.Common, in.Described = s.inodes[key]; in.Described {
+		s.shares = true
+		return
+	}
+	in.Common = uint32(len(s.inodes) + 1)
+	s.inodes[key] = in.Common
+}
+
+// Member is a Move that can take the processes of a Set.
+type Member interface {
+	// Commons is the same for all of them.
+	Commons() *Commons
+}
+
+// Commons is what those that were restored have made for the others. Its zero value is empty; it must be closed.
+type Commons struct {
+	mu    sync.Mutex // a leaf
+	files map[commonKey]int
+}
+
+type commonKey struct {
+	inode  bool
+	number uint32
+}
+
+// Close closes its files.
+func (c *Commons) Close() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, fd := range c.files {
+		_ = unix.Close(fd)
+	}
+	c.files = nil
+}
+
+func (r *Restorer) commons() (*Commons, error) {
+	if m, is := r.move.(Member); is && m.Commons() != nil {
+		return m.Commons(), nil
+	}
+	return nil, errors.New("it is the image of one of several processes")
+}
+
+// offer keeps a copy of a descriptor for the others.
+func (r *Restorer) offer(key commonKey, fd int) error {
+	c, err := r.commons()
+	if err != nil {
+		return err
+	}
+	if fd, err = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.files == nil {
+		c.files = map[commonKey]int{}
+	}
+	if old, has := c.files[key]; has {
+		_ = unix.Close(old)
+	}
+	c.files[key] = fd
+	return nil
+}
+
+// common is a copy of what another one has offered.
+func (r *Restorer) common(key commonKey) (int, error) {
+	c, err := r.commons()
+	if err != nil {
+		return -1, err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fd, has := c.files[key]
+	if !has {
+		return -1, errors.New("the process that has it, too, has not arrived")
+	}
+	return r.keep(unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0))
+}
+
+func reopenCommon(r *Restorer, f *File) (int, error) { return r.common(commonKey{number: f.Common}) }
+
+// offerFiles is for a process that has all its files.
+func (r *Restorer) offerFiles() error {
+	for _, f := range r.Files {
+		if f.Common == 0 || f.Kind == kindCommon {
+			continue
+		}
+		fd, err := r.keep(r.p.File(f.first()))
+		if err == nil {
+			err = r.offer(commonKey{number: f.Common}, fd)
+		}
+		if err != nil {
+			return fmt.Errorf("descriptor %d: %w", f.first(), err)
+		}
+	}
+	return nil
+}

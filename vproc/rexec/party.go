@@ -1,0 +1,197 @@
+package rexec
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+	"time"
+
+	"ssi/internal/errno"
+	"ssi/internal/proc"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/socket"
+)
+
+// party is processes that leave this node together; mostly one. All stand still before any is described, and none
+// leaves unless the target has made all. What they have in common they have there, too (image.Set).
+type party []*departure
+
+// maxParty is how many they are.
+const maxParty = 128
+
+// way is how a process leaves: its home (leaving), or a node where it is a command (onward).
+type way interface {
+	// describe returns the command that it is going to be.
+	describe(set *image.Set) (*request, error)
+	// commit ends it here. If that fails it is as it was.
+	commit(with party) error
+	// goOn has the target let it run.
+	goOn() error
+	// end is the last, whatever has become of it.
+	end(left bool)
+}
+
+// busyTime is for how long a process is tried again whose files are in a state that passes.
+const busyTime = time.Second
+
+func (g party) has(pid int32) bool {
+	return slices.ContainsFunc(g, func(m *departure) bool { return int32(m.PID) == pid })
+}
+
+// sort puts those first that the target makes first: parents before children, and who comes home after all others.
+func (g party) sort() {
+	for _, m := range g {
+		for own, _ := proc.RelativesOf(int32(m.PID)); own.Parent > 0 && m.depth < maxParty; m.depth++ {
+			own, _ = proc.RelativesOf(own.Parent)
+		}
+	}
+	slices.SortStableFunc(g, func(a, b *departure) int {
+		return cmp.Or(int(flag(a.goesHome()))-int(flag(b.goesHome())), a.depth-b.depth)
+	})
+}
+
+// leave moves them, or leaves them as they were.
+func (g party) leave(d *Daemon) error {
+	first := g[0]
+	defer func() { first.pre.Close() }()
+	err := g.patiently(d)
+	if !errors.Is(err, errPrecopy) {
+		return err
+	}
+	if err := first.sendAhead(); err != nil {
+		return err
+	}
+	return g.patiently(d)
+}
+
+func (g party) patiently(d *Daemon) (err error) {
+	busy, cancel := context.WithTimeout(d.ctx, busyTime)
+	defer cancel()
+	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
+		err = sys.OnThread(func() error { return g.freeze(d) })
+		if g[0].Call != nil || !errors.Is(err, socket.ErrBusy) {
+			break
+		}
+	}
+	return err
+}
+
+// freeze stops them and moves them. Of several those are passed over that have ended.
+func (g party) freeze(d *Daemon) (err error) {
+	var frozen party
+	defer func() {
+		for _, m := range g {
+			err = cmp.Or(err, m.stay(err))
+		}
+	}()
+	for _, step := range []func(*departure, *Daemon) error{(*departure).prepare, (*departure).seize} {
+		frozen = nil
+		for _, m := range g {
+			switch err := step(m, d); {
+			case err == nil:
+				frozen = append(frozen, m)
+			case len(g) == 1 || callerIs(bond{Caller: int32(m.PID), Inode: m.Inode}) != callerGone:
+				return g.blame(m, err)
+			default:
+				m.result.PID = 0
+			}
+		}
+	}
+	return frozen.move(d)
+}
+
+// blame tells which one of several an error is about.
+func (g party) blame(m *departure, err error) error {
+	if len(g) == 1 || err == nil {
+		return err
+	}
+	return errno.New(errno.KindOf(err), "", 0, "process %d: %w", m.PID, err)
+}
+
+// move is for those that stand still.
+func (g party) move(d *Daemon) (err error) {
+	var set *image.Set
+	if len(g) > 1 {
+		set = image.NewSet(g[0].Token[:], g.processes())
+	}
+	requests := make([]*request, len(g))
+	for i, m := range g {
+		if m.way, err = d.wayOf(m); err == nil {
+			defer func() { m.way.end(m.p == nil) }()
+			requests[i], err = m.way.describe(set)
+		}
+		if err != nil {
+			return g.blame(m, err)
+		}
+	}
+	for i, m := range g {
+		if err = g.blame(m, m.send(requests[i])); err != nil {
+			g[:i].callOff()
+			return err
+		}
+	}
+	if len(g) == 0 || g[0].DryRun {
+		return nil
+	}
+	for _, m := range g {
+		defer m.holdMemory(m.p)()
+	}
+	return g.commit(d, set.Shares())
+}
+
+func (g party) processes() (all []*inject.Process) {
+	for _, m := range g {
+		all = append(all, m.p)
+	}
+	return all
+}
+
+// callOff tells the target that those which it has made have stayed.
+func (g party) callOff() {
+	for _, m := range slices.Backward(g) {
+		_ = m.write(moveBack) // else it asks
+	}
+}
+
+// commit ends them here, children first, and has their copies run. With the first all have left: one that cannot go
+// after that must not go on here with half of what it shares.
+func (g party) commit(d *Daemon, share bool) (err error) {
+	for _, m := range g {
+		if m.later = m.snapshot.Later(); share {
+			defer m.p.Bind()()
+		}
+	}
+	var left party
+	for i, m := range slices.SortedStableFunc(slices.Values(g), func(a, b *departure) int { return b.depth - a.depth }) {
+		failed := g.blame(m, m.way.commit(g))
+		switch {
+		case failed == nil:
+			left, m.p = append(left, m), nil
+		case i == 0:
+			g.callOff()
+			return failed
+		case share:
+			m.p.End()
+			fallthrough
+		default:
+			err = cmp.Or(err, failed)
+			_ = m.write(moveBack) // else it asks
+		}
+	}
+	sent := make([]error, len(left))
+	for i, m := range left {
+		m.files.End(true)
+		m.files, sent[i] = nil, m.way.goOn()
+	}
+	for i, m := range left {
+		if err := m.awaitRun(sent[i]); err != nil { // its caller has it run
+			d.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
+				"peer", m.To, "err", err)
+		}
+	}
+	return err
+}

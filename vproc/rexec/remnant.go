@@ -1,0 +1,234 @@
+package rexec
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/vproc/inject"
+	"ssi/vproc/surrogate"
+)
+
+// A process that leaves another node than its home may have its parent there, or children. Then it leaves a surrogate
+// there, too: a remnant. To its parent that is a mirror (standin.Family). Of its children it tells its home, by the
+// link of the command that it was (heir.go). When the process comes back it takes the place of its remnant.
+
+// reviewTime is how often it is looked whether anybody needs one.
+const reviewTime = 2 * time.Second
+
+// remnant is such a surrogate.
+type remnant struct {
+	pid  int32
+	was  *command      // that tells of its children; may be nil
+	over chan struct{} // closed when it has ended, or is its process again
+
+	mu sync.Mutex                        // before the locks of Places and of the command
+	p  atomic.Pointer[surrogate.Process] // changes while mu is held; nil: its process is being made in it
+}
+
+// needsRemnant reports whether a process of another node has relatives here that would miss it. Those that leave with
+// it do not count as its parent.
+func (d *Daemon) needsRemnant(pid int32, leaves func(pid int32) bool) bool {
+	own, _ := proc.RelativesOf(pid)
+	return len(d.dependants(pid)) > 0 || d.watches(own.Parent) && (!leaves(own.Parent) || d.isHome(own.Parent))
+}
+
+func (d *Daemon) isHome(pid int32) bool { return id.PID(pid).Home() == d.c.Node }
+
+// watches reports whether a parent is one that waits for its children here, or is going to when it is home again.
+func (d *Daemon) watches(parent int32) bool {
+	return inCluster(parent) && !d.c.Places.Stands(parent) && d.remnant(parent) == nil &&
+		(!surrogate.Is(int(parent)) || d.isHome(parent))
+}
+
+// dependants is the children of a process that live, and are more than mirrors.
+func (d *Daemon) dependants(pid int32) []int32 {
+	return slices.DeleteFunc(proc.Children(pid), func(child int32) bool {
+		_, ended := proc.Zombie(child)
+		return ended || d.c.Places.Mirrors(child) || d.remnant(child) != nil && len(d.dependants(child)) == 0
+	})
+}
+
+func (d *Daemon) remnant(pid int32) *remnant {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.remnants[pid]
+}
+
+// retire makes a process that stands still a remnant; it is as it was if that fails. was is its command, if that has a
+// caller to tell.
+// done is called before that command hears of its end.
+func (d *Daemon) retire(p *inject.Process, was *command, token [tokenSize]byte, done func(*remnant)) error {
+	program, err := d.offerSurrogate(p.PID)
+	if err == nil {
+		err = p.Exec(program, []string{surrogate.Name}, []string{tokenVariable(token)})
+	}
+	if err != nil {
+		return err
+	}
+	_ = p.Detach() // else it was killed
+	pid := int32(p.PID)
+	d.mu.Lock()
+	r := cmp.Or(d.remnants[pid], &remnant{pid: pid, was: was, over: make(chan struct{})})
+	d.remnants[pid] = r
+	command := d.running[pid]
+	delete(d.running, pid)
+	d.mu.Unlock()
+	if done(r); command != nil {
+		d.ended(command, proc.Exit{PID: pid})
+	}
+	d.TellStandIn(pid, true)
+	for _, child := range d.c.Places.MirrorsOf(pid) { // nobody is going to tell them anything
+		_ = d.c.Places.Mirror(pid, child, unix.WaitStatus(unix.SIGKILL))
+	}
+	d.keepRemnant(r)
+	return nil
+}
+
+// keepRemnant holds one until nobody needs it, or its process comes. The next daemon hangs it up.
+func (d *Daemon) keepRemnant(r *remnant) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
+		_, _ = d.notes.Put(r.pid, pidfd, ""), unix.Close(pidfd)
+	}
+	p, err := surrogate.Hold(int(r.pid))
+	if err != nil {
+		d.log.Warn("a process that has left seems killed to its relatives here", "op", "migrate", "err", err)
+		_ = unix.Kill(int(r.pid), unix.SIGKILL)
+		d.forgetRemnant(r, true)
+		return
+	}
+	_ = p.Shed(surrogate.Name) // else it was killed
+	r.p.Store(p)
+	d.tasks.Go(func() {
+		for d.review(r, p) {
+			ctx, cancel := context.WithTimeout(d.ctx, reviewTime)
+			_, _ = p.Next(ctx.Done()) // its signals are for nobody
+			cancel()
+		}
+	})
+}
+
+// review tells of the children of a remnant, and ends it if nobody needs it. It reports whether p is still to be held.
+func (d *Daemon) review(r *remnant, p *surrogate.Process) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.p.Load() != p || p == nil {
+		return false
+	}
+	d.reap(p, func(news childEnd) {
+		if r.was != nil && r.was.await(r.was.exited) { // an heir has the link then
+			news.tell(r.was.write)
+		}
+	})
+	if own, _ := proc.RelativesOf(r.pid); !d.ending() && !closed(p.Done()) &&
+		(len(proc.Children(r.pid)) > 0 || d.watches(own.Parent)) {
+		return true
+	}
+	d.endRemnant(r, unix.WaitStatus(unix.SIGKILL))
+	return false
+}
+
+// reviewAll ends the remnants that nobody needs, at once: their numbers may be wanted.
+func (d *Daemon) reviewAll() {
+	for again := true; again; {
+		d.mu.Lock()
+		all := slices.Collect(maps.Values(d.remnants))
+		d.mu.Unlock()
+		again = false
+		for _, r := range all {
+			p := r.p.Load()
+			again = p != nil && !d.review(r, p) || again // its parent may have been there for it alone
+		}
+	}
+}
+
+// endRemnant ends one that is held, as wait(2) is to tell; its lock is held.
+func (d *Daemon) endRemnant(r *remnant, ws unix.WaitStatus) {
+	r.p.Swap(nil).Exit(ws)
+	d.forgetRemnant(r, true)
+}
+
+func (d *Daemon) forgetRemnant(r *remnant, ended bool) {
+	d.mu.Lock()
+	delete(d.remnants, r.pid)
+	d.mu.Unlock()
+	if close(r.over); ended {
+		d.TellStandIn(r.pid, false)
+		d.notes.Drop(r.pid)
+		d.c.Places.Release(r.pid)
+	}
+}
+
+// withRemnant calls f with that of a process, if it has one that is held.
+func (d *Daemon) withRemnant(pid int32, f func(*remnant)) {
+	if r := d.remnant(pid); r != nil {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if r.p.Load() != nil {
+			f(r)
+		}
+	}
+}
+
+// gone is told that a process has ended at its home. A mirror waits to hear how.
+func (d *Daemon) gone(pid int32) {
+	d.c.Places.Gone(pid)
+	d.withRemnant(pid, func(r *remnant) {
+		if own, _ := proc.RelativesOf(pid); !d.watches(own.Parent) {
+			d.endRemnant(r, unix.WaitStatus(unix.SIGKILL))
+		}
+	})
+}
+
+// surrogateOf is the one that this role holds of a process, or nil.
+func (d *Daemon) surrogateOf(pid int32) (p *surrogate.Process) {
+	if h := d.holder(pid); h != nil {
+		return h.surrogate()
+	}
+	if r := d.remnant(pid); r != nil {
+		return r.p.Load()
+	}
+	return nil
+}
+
+// InSession is that of standin.Surrogates.
+func (d *Daemon) InSession(session int32) int32 {
+	d.mu.Lock()
+	all := slices.AppendSeq(slices.Collect(maps.Keys(d.held)), maps.Keys(d.remnants))
+	d.mu.Unlock()
+	for _, pid := range all {
+		if own, _ := proc.RelativesOf(pid); own.Session == session {
+			return pid
+		}
+	}
+	return 0
+}
+
+// Fork is that of standin.Surrogates.
+func (d *Daemon) Fork(parent, pid int32, orphan bool) error {
+	p := d.surrogateOf(parent)
+	if p == nil {
+		return fmt.Errorf("process %d: %w", parent, unix.EEXIST)
+	}
+	idle, remove, err := d.offerIdle(p.PID)
+	if err != nil {
+		return err
+	}
+	defer remove()
+	program, err := d.offerSurrogate(p.PID)
+	if err != nil {
+		return err
+	}
+	return p.Fork(int(pid), orphan, idle, program)
+}
