@@ -54,8 +54,7 @@ func drain(ctx context.Context, env *Env, node id.Node) error {
 		var moves []api.Migration
 		for _, to := range slices.Compact([]id.Node{members[0].PID.Home(), best}) {
 			if to != node && len(moves) == 0 {
-				moves, err = migrateAll(ctx, env, func(p api.Process) bool { return p.PGID == group && p.Node == node },
-					api.MigrateProcess{To: to}, nil)
+				moves, err = migrateGroup(ctx, env, api.MigrateProcess{PID: group, To: to}, node)
 			}
 		}
 		if printMoves(env.Stdout, moves, false); err != nil {

@@ -25,7 +25,7 @@ import (
 
 func newMigrate(env *Env) *cobra.Command {
 	var dryRun, groups, together bool
-	var memory string
+	var memory, from string
 	cmd := &cobra.Command{
 		Use: "migrate [-g|-t] NODE|best PID…",
 		Long: `migrate moves running processes to a node. They keep their PID, memory, threads,
@@ -57,7 +57,17 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 			}
 			move, with := migrateOne, []id.PID(nil)
 			if groups {
-				move = migrateGroup
+				only := id.Node(0)
+				if from != "" {
+					if only, err = nodeArg(cmd.Context(), env, from); err != nil {
+						return err
+					}
+				}
+				move = func(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
+					return migrateGroup(ctx, env, req, only)
+				}
+			} else if from != "" {
+				return Usagef("--from is for --group")
 			} else if together {
 				move, pids, with = migrateTogether, pids[:1], pids[1:]
 			}
@@ -81,6 +91,7 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 	}
 	cmd.Flags().BoolVarP(&groups, "group", "g", false, "move process groups")
 	cmd.Flags().BoolVarP(&together, "together", "t", false, "move the processes together")
+	cmd.Flags().StringVar(&from, "from", "", "of the groups, move those that run on `NODE`")
 	exclusive(cmd, "group", "together")
 	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false,
 		"say whether they could move and what would be sent; move nothing")
@@ -96,7 +107,7 @@ func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Mi
 	if err != nil {
 		return nil, err
 	}
-	return migrate(ctx, env, place.Node, req)
+	return migrate(ctx, env, place.Node, req, []id.PID{req.PID})
 }
 
 // migrateTogether moves all processes of a request.
@@ -106,10 +117,11 @@ func migrateTogether(ctx context.Context, env *Env, req api.MigrateProcess) ([]a
 		errors.New("none of these processes is there"))
 }
 
-// migrateGroup moves the process group that req.PID names.
-func migrateGroup(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
-	return migrateAll(ctx, env, func(p api.Process) bool { return p.PGID == req.PID }, req,
-		fmt.Errorf("there is no process group %d", req.PID))
+// migrateGroup moves the process group that req.PID names: what runs on a node of it, or with 0 all.
+func migrateGroup(ctx context.Context, env *Env, req api.MigrateProcess, from id.Node) ([]api.Migration, error) {
+	req.Group = true
+	return migrateAll(ctx, env, func(p api.Process) bool { return p.PGID == req.PID && (from == 0 || p.Node == from) },
+		req, fmt.Errorf("there is no process group %d", req.PID))
 }
 
 // movable reports whether a process is worth a try.
@@ -156,8 +168,7 @@ func migrateNodes(ctx context.Context, env *Env, nodes map[id.Node][]id.PID,
 		}
 	}
 	for _, n := range slices.Sorted(maps.Keys(nodes)) {
-		req.PID, req.With = nodes[n][0], nodes[n][1:]
-		made, err := migrate(ctx, env, n, req)
+		made, err := migrate(ctx, env, n, req, nodes[n])
 		if moves = append(moves, made...); err != nil {
 			return moves, err
 		}
@@ -166,14 +177,15 @@ func migrateNodes(ctx context.Context, env *Env, nodes map[id.Node][]id.PID,
 }
 
 // migrate has the node that runs processes move them.
-func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess) ([]api.Migration, error) {
+func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess,
+	pids []id.PID) ([]api.Migration, error) {
 	status, err := Status(ctx, env)
 	if err != nil {
 		return nil, err
 	}
 	defer meanwhile(env, fmt.Sprintf("process %d is on its way to node %d", req.PID, req.To))()
 	if from != status.Self {
-		return migrateFrom(ctx, env, from, req)
+		return migrateFrom(ctx, env, from, req, pids)
 	}
 	c, err := env.Dial(ctx)
 	if err != nil {
@@ -181,6 +193,7 @@ func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess
 	}
 	defer func() { _ = c.Close() }()
 	var m api.Migration
+	req.PID, req.With = pids[0], pids[1:]
 	// as long as its memory takes: the daemon ends a move that stands still
 	if err = c.Call(ctx, api.ProcessMigrate, req, &m); err != nil || m.PID == 0 {
 		return m.With, err
@@ -189,11 +202,17 @@ func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess
 }
 
 // migrateFrom runs this command on another node, whose kernel says who asks.
-func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProcess) ([]api.Migration, error) {
+func migrateFrom(ctx context.Context, env *Env, n id.Node, req api.MigrateProcess,
+	pids []id.PID) ([]api.Migration, error) {
 	var out, why bytes.Buffer
-	argv := []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String(), fmt.Sprint(req.PID)}
-	for _, pid := range req.With {
-		argv = append(argv, "--together", fmt.Sprint(pid))
+	argv := []string{"migrate", "--json", fmt.Sprint("--dry-run=", req.DryRun), req.To.String()}
+	if req.Group {
+		argv, pids = append(argv, "--group", "--from", n.String()), []id.PID{req.PID}
+	} else if len(pids) > 1 {
+		argv = append(argv, "--together")
+	}
+	for _, pid := range pids {
+		argv = append(argv, fmt.Sprint(pid))
 	}
 	if req.Memory != "" { // an older one knows no such flag
 		argv = append(argv, "--memory="+req.Memory)

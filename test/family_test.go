@@ -122,7 +122,7 @@ migrate -g 2 $P; prlimit --nofile=99: -p $K; `+where+`; ask; end`, 0, "^ok\n1\no
 	// A pipeline in full work, at home and born on the way.
 	for _, start := range []string{"", "onnode 2"} {
 		c.stock(nil, talk+`rm -f /srv/go; run setsid `+start+` bash -c 'seq 2000000 | cat | { head -c 70000; echo >&2; until [ -e /srv/go ]; do sleep 0.02; done; cat; } | md5sum' 2>$D/flows
-until [ -s $D/flows ]; do sleep 0.01; done; for n in 3 1 2 3; do migrate -g $n $P >/dev/null; where_pid $(pgrep -g $P md5sum); done; : >/srv/go; end; seq 2000000 | md5sum`,
+until [ -s $D/flows ] && K=$(pgrep -g $P md5sum); do sleep 0.01; done; for n in 3 1 2 3; do migrate -g $n $P >/dev/null; where_pid $K; done; : >/srv/go; end; seq 2000000 | md5sum`,
 			"^3\n1\n2\n3\n(6736d7273b6d064962343221daf13702  -\n)status 0\n6736d7273b6d064962343221daf13702  -\n$")
 	}
 }

@@ -137,6 +137,7 @@ type MigrateProcess struct {
 	With   []id.PID `json:"with,omitempty"` // others of its node that go together with it, or not at all
 	PID    id.PID   `json:"pid"`
 	To     id.Node  `json:"to"`
+	Group  bool     `json:"group,omitempty"`   // they are all that their node has of a process group
 	DryRun bool     `json:"dry_run,omitempty"` // both nodes look at it, and it stays
 	Memory string   `json:"memory,omitempty"`  // MemoryFull, MemoryPre or MemoryPost; "": by its size and the link
 }

@@ -77,8 +77,8 @@ func (s *Snapshot) takeFilters() (err error) {
 		}
 	}
 	for _, filter := range s.Threads[0].Filters {
-		if s.keeper != nil && (kills(filter, sysPause) || kills(filter, unix.SYS_KILL)) {
-			return errors.New("its seccomp filter kills for pause(2) or kill(2), which its surrogate needs")
+		if s.keeper != nil && kills(filter, sysPause) {
+			return errors.New("its seccomp filter kills for pause(2), which its surrogate needs")
 		}
 	}
 	return nil

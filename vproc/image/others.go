@@ -15,8 +15,7 @@ import (
 
 // others is what the other processes of this machine have.
 type others struct {
-	but    int
-	set    *Set                // nor these
+	but    func(pid int) bool
 	files  map[string][]holder // by what their links say
 	mapped map[string]int      // a process, by device and inode as in proc_pid_maps(5)
 }
@@ -56,11 +55,14 @@ func (o *others) pids() []int {
 	if err != nil {
 		all, _ = proc.Numbers("/proc")
 	}
-	return slices.DeleteFunc(all, func(pid int) bool { return pid == o.but || o.set.Has(pid) })
+	return slices.DeleteFunc(all, o.but)
 }
 
 // find looks at their descriptors. This process is one of them, so it must not hold any for the snapshot meanwhile.
 func (o *others) find() {
+	if o.files != nil {
+		return
+	}
 	o.files = map[string][]holder{}
 	var link [unix.PathMax]byte
 	for _, pid := range o.pids() {
@@ -91,9 +93,7 @@ func (o *others) sharer(f *openFile) int {
 
 // unused fails if one of them has an unlinked inode open or mapped.
 func (o *others) unused(in *Inode) error {
-	if o.files == nil {
-		o.find()
-	}
+	o.find()
 	if o.mapped == nil {
 		o.mapped = map[string]int{}
 		for _, pid := range o.pids() {

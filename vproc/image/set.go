@@ -28,6 +28,7 @@ type Set struct {
 	members []*inject.Process
 	files   []*commonFile        // of all members; nil: not looked at yet
 	inodes  map[[2]uint64]uint32 // those that are unlinked and described, by device and inode
+	others  *others
 	shares  bool
 }
 
@@ -41,7 +42,17 @@ type commonFile struct {
 
 // NewSet makes one whose processes are described in this order. Their streams have its name.
 func NewSet(name []byte, members []*inject.Process) *Set {
-	return &Set{name: name, members: members, inodes: map[[2]uint64]uint32{}}
+	s := &Set{name: name, members: members, inodes: map[[2]uint64]uint32{}}
+	s.others = &others{but: s.Has}
+	return s
+}
+
+// othersOf is the same for all members: if a process ends meanwhile, both ends of a pipe must still be of one kind.
+func (s *Set) othersOf(pid int) *others {
+	if s == nil {
+		return &others{but: func(other int) bool { return other == pid }}
+	}
+	return s.others
 }
 
 // Has reports whether a process is a member.

@@ -66,7 +66,7 @@ type Leaving struct {
 // Take describes a process; filters is as for Unfit. The caller must close the result.
 func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	s := &Snapshot{Process: &Process{}, p: p, numbers: map[[2]uint64]uint32{},
-		openFiles: openFiles{others: &others{but: p.PID, set: l.Set}}, streams: l.Streams, keeper: l.Keeper,
+		openFiles: openFiles{others: l.Set.othersOf(p.PID)}, streams: l.Streams, keeper: l.Keeper,
 		precopy: l.Precopy, set: l.Set}
 	var err error
 	if s.status, err = proc.File(p.PID, "status"); err != nil {

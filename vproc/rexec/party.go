@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -14,6 +15,7 @@ import (
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 	"ssi/vproc/socket"
+	"ssi/vproc/surrogate"
 )
 
 // party is processes that leave this node together; mostly one. All stand still before any is described, and none
@@ -101,7 +103,33 @@ func (g party) freeze(d *Daemon) (err error) {
 			}
 		}
 	}
+	if err := frozen.awaitNewcomers(d); err != nil {
+		return err
+	}
 	return frozen.move(d)
+}
+
+// newcomerTime is how long a group stands still for a member that was made since it was listed.
+const newcomerTime = 100 * time.Millisecond
+
+// awaitNewcomers fails unless those of a process group end soon. They would stay, and with them their pipes.
+func (g party) awaitNewcomers(d *Daemon) error {
+	newcomer := func() int32 {
+		for _, m := range g {
+			own, _ := proc.RelativesOf(int32(m.PID))
+			for _, pid := range proc.Children(int32(m.PID)) {
+				if r, _ := proc.RelativesOf(pid); m.Group && !g.has(pid) && r.Group == own.Group && r.State != 'Z' &&
+					pid != m.By.PID && !surrogate.Is(int(pid)) && !d.c.Places.Stands(pid) {
+					return pid
+				}
+			}
+		}
+		return 0
+	}
+	if soon(d.ctx, newcomerTime, func() bool { return newcomer() == 0 }) {
+		return nil
+	}
+	return fmt.Errorf("process %d is new in the group; try again", newcomer())
 }
 
 // blame tells which one of several an error is about.

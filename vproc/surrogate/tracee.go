@@ -15,6 +15,9 @@ import (
 // callStop is the signal of a stop by a system call, with PTRACE_O_TRACESYSGOOD.
 const callStop = unix.SIGTRAP | 0x80
 
+// sysPause is a call that not all processors have.
+const sysPause = 34
+
 // tracee is a Process for the thread that traces it.
 type tracee struct {
 	*Process
@@ -74,7 +77,7 @@ func (t *tracee) run() {
 
 // sleep has it wait for signals. The interrupt has it tell whether it is stopped: see "Group-stop" in ptrace(2).
 func (t *tracee) sleep() {
-	if !t.over && cmp.Or(t.aim(unix.SYS_PAUSE, [6]uint64{}), t.block(0), unix.PtraceInterrupt(t.PID)) == nil {
+	if !t.over && cmp.Or(t.aim(sysPause, [6]uint64{}), t.block(0), unix.PtraceInterrupt(t.PID)) == nil {
 		_ = unix.PtraceCont(t.PID, 0) // else it was killed, and wait tells
 	}
 }
