@@ -89,3 +89,28 @@ func TestSecondTerminal(t *testing.T) {
 		}
 	}
 }
+
+// TestMovedStreams: the standard streams of a process that has moved end and mix as pipes do, and it keeps /dev/tty.
+func TestMovedStreams(t *testing.T) {
+	t.Parallel()
+	c := start(t, 2, profile("wan"))
+	const moves = `/usr/bin/python3 -Sc 'import ctypes, os, sys; ctypes.CDLL(None).syscall(0x5506, 2) == 0 or sys.exit(1)
+`
+	c.stock(nil, talk+"run "+moves+`os.close(1); sys.stdin.read()'; cat <&4; where_pid $P; end`, "^2\nstatus 0\n$")
+	c.stock(nil, "exec 3>&1; "+moves+`try:
+    while True: os.write(1, b"x")
+except BrokenPipeError: sys.exit("told")' 2>&3 | head -c1`, "^xtold\n$")
+	const lines = `for _ in range(20000): os.write(1, sys.argv[1].encode() * 999 + b"\n")' `
+	c.stock(nil, "{ "+moves+lines+"a & "+moves+lines+"b & wait; } | dd bs=1500 status=none | sort | uniq -c | cut -c1-10", "^ *20000 aa\n *20000 bb\n$")
+
+	s := c.sit(1)
+	c.login(1, `exec 7<>/dev/tty; for n in 2 1 2; do echo $n >/proc/$$/goto; until [ $(where_pid $$) = $n ]; do sleep 0.01; done
+echo "on $n" >&7; read -r word <&7; echo "got $word" >/dev/tty; done`, "tee", "/tmp/asks")
+	s.keys("bash /tmp/asks </dev/null >/dev/null 2>&1\n")
+	for _, n := range []string{"2", "1", "2"} {
+		s.expect("on " + n)
+		s.keys("word" + n + "\n")
+		s.expect("got word" + n)
+	}
+	s.expect(`READY> $`)
+}

@@ -51,3 +51,32 @@ func Unread(fd int) int {
 	n, _ := unix.IoctlGetUint32(fd, unix.TIOCINQ)
 	return int(n)
 }
+
+// PipeBuffer is PIPE_BUF, the bytes of a buffer of a pipe.
+const PipeBuffer = 4096
+
+// Sluice is the two ends of an empty pipe, through which another one is read buffer by buffer.
+type Sluice [2]int
+
+// Read reads from a pipe that does not block, so that no write of at most PipeBuffer bytes is divided, neither by this
+// nor by one write of the result to another pipe. The kernel never divides such a write between two of its buffers,
+// and this is one buffer, or full ones. b has room for a whole number of them. 0 is the end of the pipe.
+func (s Sluice) Read(pipe int, b []byte) (int, error) {
+	n := Unread(pipe)
+	switch {
+	case n == 0 && Events(pipe, unix.POLLIN) == unix.POLLHUP:
+		return 0, nil
+	case n == 0:
+		return 0, unix.EAGAIN
+	case n <= PipeBuffer:
+		return unix.Read(pipe, b[:n])
+	}
+	if capacity, _ := unix.FcntlInt(uintptr(pipe), unix.F_GETPIPE_SZ, 0); n == capacity {
+		return unix.Read(pipe, b[:min(n, len(b))])
+	}
+	size, err := unix.Splice(pipe, nil, s[1], nil, PipeBuffer, unix.SPLICE_F_NONBLOCK)
+	if size <= 0 {
+		return 0, err
+	}
+	return unix.Read(s[0], b[:size])
+}

@@ -199,7 +199,8 @@ func (r *Restorer) openFiles(b *inject.Batch) error {
 		if err == nil {
 			fd, err = k.reopen(r, f)
 		}
-		if err == nil && f.Kind != kindServed && f.Kind != kindCommon && f.Flags&unix.O_PATH == 0 && f.Flags&unix.O_NONBLOCK != 0 {
+		if err == nil && f.Kind != kindServed && f.Kind != kindCommon &&
+			f.Flags&(unix.O_PATH|unix.O_NONBLOCK) == unix.O_NONBLOCK {
 			err = unix.SetNonblock(fd, true)
 		}
 		if err != nil {

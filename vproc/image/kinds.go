@@ -36,7 +36,7 @@ func kinds() []kind {
 		{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
 		{kindSocket, 6, isSocket, describeSocket, reopenSocket, nil},
 		{"device", 1, isDevice, describeDevice, reopenDevice, nil},
-		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, nil},
+		{KindTerminal, 0, isTerminal, describeTerminal, reopenTerminal, finishTerminal},
 		{"kernel", 0, isOfKernel, describeOfKernel, reopenOfKernel, finishOfKernel},
 		{"file", 0, isFile, describeFile, reopenFile, nil},
 		// What others find a file to be:

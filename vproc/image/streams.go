@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 
+	"ssi/vproc/inject"
+
 	"golang.org/x/sys/unix"
 )
 
@@ -25,7 +27,7 @@ type Streams struct {
 	Pipes      [3]uint64 // the inodes of those that are pipes; else 0
 	Terminal   uint32    // the device of those that are a terminal, as TIOCGDEV says; else 0
 	Shared     bool      // other processes may have these pipes, too
-	TerminalAt int       // one of these
+	TerminalAt int       // one of these; -1: none is, and it is the controlling terminal
 }
 
 // asStream is for a file that cannot go with the process, for a reason. It may stay if it is standard input, output or
@@ -71,7 +73,8 @@ func (s *Snapshot) takeStream(f *openFile) (bool, error) {
 
 func reopenStream(r *Restorer, f *File) (int, error) { return r.keep(r.p.File(int(f.Stream) - 1)) }
 
-// A terminal is one of the standard streams, under whatever descriptor. Values is its device.
+// A terminal is one of the standard streams, under whatever descriptor, or else the controlling one.
+// Values is its device.
 
 func isTerminal(f *openFile) bool {
 	if f.stat.Mode&unix.S_IFMT != unix.S_IFCHR || f.stat.Rdev == unix.Mkdev(5, 2) { // the master of one
@@ -87,16 +90,22 @@ func describeTerminal(s *Snapshot, f *openFile) error {
 		return err
 	}
 	for _, other := range s.Files {
-		if other.Kind == KindTerminal && slices.Equal(other.Values, f.Values) {
+		if other.Kind == KindTerminal && other.Stream != 0 && slices.Equal(other.Values, f.Values) {
 			f.Stream = other.Stream
 			return nil
 		}
 	}
-	return errForeignTerminal
+	if f.Stream = 0; s.keeper == nil {
+		return errForeignTerminal
+	}
+	return nil
 }
 
 // reopenTerminal makes an open file description of its own, which may be read and written.
 func reopenTerminal(r *Restorer, f *File) (int, error) {
+	if f.Stream == 0 {
+		return reopenOfKernel(r, f)
+	}
 	fd, err := reopenStream(r, f)
 	if err != nil {
 		return -1, err
@@ -105,4 +114,13 @@ func reopenTerminal(r *Restorer, f *File) (int, error) {
 		return -1, fmt.Errorf("descriptor %d has to be a terminal here, too", f.Stream-1)
 	}
 	return r.openAgain(fd, int(f.Flags))
+}
+
+// finishTerminal has the process open one that is none of its standard streams.
+func finishTerminal(r *Restorer, f *File, b *inject.Batch) error {
+	if f.Stream != 0 {
+		return nil
+	}
+	f.Path = []byte("/dev/tty")
+	return finishOfKernel(r, f, b)
 }

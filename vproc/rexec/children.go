@@ -60,7 +60,8 @@ func (d *Daemon) reap(p *surrogate.Process, tell func(childEnd)) bool {
 		}
 		news := childEnd{childNews: childNews{int32(n), ws}}
 		if after, _ := usage.Read(p.PID); ws.Exited() || ws.Signaled() { // the kernel lacks what it has used elsewhere
-			news.Used = usage.From(&used).Max(usage.Usage{User: after.Children.User - before.Children.User - usage.Tick,
+			news.Used = usage.From(&used).Max(usage.Usage{
+				User:   after.Children.User - before.Children.User - usage.Tick,
 				System: after.Children.System - before.Children.System - usage.Tick})
 		}
 		if d.isHome(news.PID) {

@@ -44,6 +44,7 @@ type command struct {
 	// For its move to the next node: see onward.go.
 	serving  atomic.Bool             // all that serve sets up is there
 	branches atomic.Bool             // its caller can keep the link after one
+	leaving  atomic.Bool             // one is being tried
 	resumed  atomic.Bool             // its caller has connected since it began
 	tries    atomic.Uint32           // how often the caller was told of one
 	telling  sync.Mutex              // held from then until its end is told
@@ -187,6 +188,8 @@ func (c *command) read() {
 			default:
 			}
 			c.answers <- bytes.Clone(data)
+		case k == kindUnread && len(data) == 2 && c.f.term == nil:
+			_ = map[kind]*os.File{kindStdout: c.f.out, kindStderr: c.f.err}[kind(data[0])].Close()
 		case k == kindSignal && len(data) == 1 && data[0] > 0 && data[0] <= 64:
 			c.signal(unix.Signal(data[0]))
 		case k == kindInfo:

@@ -74,7 +74,9 @@ func (s *caller) hear(data []byte) bool {
 		if news.What&moveBranch != 0 && s.held != nil {
 			s.held.branch()
 		}
-		news.What &^= moveBranch
+		if news.What &^= moveBranch; s.held != nil {
+			clear(s.held.unread[:])
+		}
 		s.relink(news)
 		return news.What == moveDone
 	}

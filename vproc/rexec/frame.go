@@ -80,6 +80,7 @@ const (
 // read.
 const (
 	kindMoveNews   = kindCredit // to the caller: a moveNews
+	kindUnread     = kindSignal // to the command: nobody reads the output of this kind (1 byte); 0
 	kindUsed       = kindCredit // to the caller, before kindExit: a usage.Usage
 	kindMoveAnswer = kindWindow // to the command: its Try, and what becomes of the input at home (1 byte each);
 	// before that with one byte, if the caller knows moveBranch

@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -49,6 +50,8 @@ type held struct {
 	d     *Daemon
 	p     *surrogate.Process // once holding is closed; nil: it is none
 	known [][]byte           // the siginfo_t of signals that wait for it, and for the process that has moved, too
+
+	unread [3]time.Time // when the command was told that nobody reads a stream; of the goroutine of receive
 
 	echoes    atomic.Uint64 // signals that this role has sent, and that are not to be passed on: see signalJob
 	holding   chan struct{}

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"os"
-	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,6 +12,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
+	"ssi/vproc/standin"
 )
 
 // comeHome makes the surrogate its process again. That cannot be undone, so it begins when all of the image is here,
@@ -29,14 +29,8 @@ func (a *arrival) comeHome(in *image.Reader) error {
 		return err
 	}
 	defer remove()
-	if a.family = familyOf(in.Process); !in.Process.DryRun {
-		a.family.Children = slices.DeleteFunc(a.family.Children, func(c proc.Place) bool {
-			return d.isHome(c.PID) ||
-				slices.ContainsFunc(in.Process.Children, func(o *image.Child) bool { return o.Pid == c.PID && o.Status != nil })
-		})
-		if err := d.c.Places.Claim(a.req.spec.Place, a.family); err != nil {
-			return err
-		}
+	if err := a.mirrorStrangers(in.Process); err != nil {
+		return err
 	}
 	r, err := a.prepare(int(pid), in)
 	if err != nil {
@@ -76,7 +70,18 @@ func (a *arrival) comeHome(in *image.Reader) error {
 	return err
 }
 
-// replace turns a surrogate that stands still into its process. streams are its standard streams if it has them no more.
+// mirrorStrangers gives the surrogate mirrors of the children that were born on other nodes, and live.
+func (a *arrival) mirrorStrangers(p *image.Process) error {
+	var strangers standin.Family
+	for _, c := range p.Children {
+		if c.Status == nil && !a.s.isHome(c.Pid) && !p.DryRun {
+			strangers.Children = append(strangers.Children, proc.Place{PID: c.Pid})
+		}
+	}
+	return a.s.c.Places.Claim(a.req.spec.Place, strangers)
+}
+
+// replace turns a surrogate that stands still into its process, with the standard streams that it has given away.
 func (a *arrival) replace(p *inject.Process, idle string, streams []*os.File, r *image.Restorer) error {
 	if err := becomeRoot(p, idle, a.req.name(), streams); err != nil {
 		return err

@@ -159,7 +159,7 @@ func (d *Daemon) inherit(files []*os.File) {
 	j.record, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
 	if j.Heir {
 		if j.box, err = d.shelf.Put(files...); err == nil {
-			d.tasks.Go(func() { _ = d.inheritLink(j, func(work func()) { work() }) }) // else nothing is left of its command
+			d.tasks.Go(func() { _ = d.inheritLink(j, func(work func()) { work() }) }) // else its command is gone
 			return
 		}
 	}

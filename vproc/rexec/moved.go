@@ -4,7 +4,9 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -32,14 +34,12 @@ func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error)
 		return nil, errors.New("it may open no file, and its surrogate needs one now and then")
 	}
 	for _, f := range s.Files {
-		if f.Stream == 0 {
-			continue
+		if f.Stream != 0 {
+			m.charge.Streams[f.Stream-1] = true
 		}
-		fd := int(f.Stream - 1)
-		m.charge.Streams[fd] = true
 		if f.Kind == image.KindTerminal {
-			if err := req.useTerminal(p, fd, f.Values[0]); err != nil {
-				return nil, fmt.Errorf("descriptor %d: %w", fd, err)
+			if err := req.useTerminal(p, f); err != nil {
+				return nil, err
 			}
 		}
 	}
@@ -61,14 +61,15 @@ func userOf(c *image.Credentials) sys.Credentials {
 	return user
 }
 
-// useTerminal has a standard stream of the command be a terminal like the device that a process has there.
-func (r *request) useTerminal(p *inject.Process, stream int, device uint64) error {
+// useTerminal gives the command a terminal like one that a process has open.
+func (r *request) useTerminal(p *inject.Process, f *image.File) error {
+	first := int(slices.Min(slices.Collect(maps.Keys(f.Descriptors))))
 	own, _ := proc.RelativesOf(int32(p.PID))
-	if uint64(own.Terminal) != device {
-		return errors.New("a terminal that is not that of its session cannot be taken along")
+	if uint64(own.Terminal) != f.Values[0] {
+		return fmt.Errorf("descriptor %d: a terminal that is not that of its session cannot be taken along", first)
 	}
 	if r.tty == nil {
-		fd, err := p.File(stream)
+		fd, err := p.File(first)
 		if err != nil {
 			return err
 		}
@@ -81,7 +82,7 @@ func (r *request) useTerminal(p *inject.Process, stream int, device uint64) erro
 		r.tty = &api.TTY{Term: *termOf(modes), Background: !own.InForeground()}
 		r.tty.Rows, r.tty.Cols = size.Row, size.Col
 	}
-	r.tty.Files |= 1 << stream
+	r.tty.Files |= 1 << f.Stream >> 1
 	return nil
 }
 
@@ -105,4 +106,28 @@ func (s *caller) parts(info *sys.Siginfo) bool {
 			return true
 		}
 	}
+}
+
+// output is that of a caller for a process that has moved. As before its move, its reader hears when it closes a
+// stream, and it hears when its reader has gone.
+func (h *held) output(k kind, data []byte) (event, bool) {
+	stream := map[kind]int{kindStdout: 1, kindStderr: 2}[k]
+	if len(data) == 0 {
+		if waitsForReaders(h.files[stream]) {
+			h.closeStream(h.d.shelf, stream)
+		}
+		return event{}, false
+	}
+	_, err := h.writer(stream).Write(data)
+	switch told := &h.unread[stream]; {
+	case err == nil:
+	case !errors.Is(err, unix.EPIPE):
+		return unwritten(err), true
+	case told.IsZero():
+		*told = time.Now()
+		h.moves.g.Go(func() { h.send(frame(kindUnread, byte(k), 0)) }) // who sends may wait for what is received
+	case time.Since(*told) > closeTime: // that node is of an older ssi
+		return unwritten(err), true
+	}
+	return event{}, false
 }

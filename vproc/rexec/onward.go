@@ -48,6 +48,7 @@ func (d *Daemon) onward(m *departure) (way, error) {
 }
 
 func (m *onward) describe(set *image.Set) (req *request, err error) {
+	m.c.leaving.Store(true)
 	if m.stays, err = m.c.quiet(m.goesHome()); err != nil {
 		return nil, err
 	}
@@ -68,15 +69,16 @@ func (m *onward) checkChildren(set *image.Set) error {
 		input = append(input, c.f.user.name)
 	}
 	for _, child := range m.snapshot.Children {
+		reads := func(file string) bool { return (&demand{file: file}).process(fmt.Sprint(child.Pid)) }
 		switch here := slices.Contains(c.s.dependants(c.place.PID), child.Pid); {
 		case here && !c.branches.Load():
 			return fmt.Errorf("its child %d runs on the same node, and its caller on node %d could not tell of it; %w",
 				child.Pid, c.from, socket.ErrBusy)
 		case child.Status != nil || set.Has(int(child.Pid)):
-		case here && slices.ContainsFunc(input, func(f string) bool { return (&demand{file: f}).process(fmt.Sprint(child.Pid)) }):
-			return fmt.Errorf("its child %d reads its input, and can go along by migrate -g; %w", child.Pid, socket.ErrBusy)
+		case here && slices.ContainsFunc(input, reads):
+			return fmt.Errorf("its child %d reads its input; migrate -t takes both, or %w", child.Pid, socket.ErrBusy)
 		case m.goesHome() && hasTerminal(m.snapshot.Process) && id.PID(child.Pid).Home() != m.To:
-			return fmt.Errorf("at home its terminal could not signal its child %d, which can go along by migrate -g; %w",
+			return fmt.Errorf("at home its terminal could not signal its child %d; migrate -t takes both, or %w",
 				child.Pid, socket.ErrBusy)
 		}
 	}
@@ -124,7 +126,7 @@ func (m *onward) goOn() error {
 }
 
 func (m *onward) end(left bool) {
-	if m.stays != nil {
+	if m.c.leaving.Store(left); m.stays != nil {
 		m.stays <- !left
 	}
 }
@@ -195,7 +197,7 @@ func (c *command) streams() *image.Streams {
 	s := &image.Streams{Pipes: c.f.pipes, Shared: c.branches.Load()}
 	if t := c.req.tty; t != nil {
 		if s.TerminalAt = bits.TrailingZeros8(t.Files); t.Files == 0 {
-			return s
+			s.TerminalAt = -1
 		}
 	}
 	if t := c.f.terminal(); t != nil {

@@ -1,7 +1,9 @@
 package rexec
 
 import (
+	"cmp"
 	"errors"
+	"io"
 	"os"
 	"sync"
 	"time"
@@ -27,16 +29,22 @@ func (c *command) pump(k kind, f *os.File) {
 		defer c.f.user.leave(true)
 	}
 	buf := make([]byte, headSize+firstBuffer)
-	late := false
-	for {
-		n, err := c.readOutput(f, buf[headSize:], late)
+	o := output{command: c, file: f}
+	if c.req.exact && f != c.f.term { // at its home others may write to the same pipe
+		if sluice, err := sys.Pipe(sys.PipeBuffer); err == nil {
+			defer func() { _, _ = unix.Close(sluice[0]), unix.Close(sluice[1]) }()
+			o.sluice, buf = new(sys.Sluice(sluice)), make([]byte, headSize+maxData)
+		}
+	}
+	for late := false; ; {
+		n, err := o.read(buf[headSize:], late)
 		if n > 0 {
 			buf = c.forward(k, f, buf, n)
 		}
 		switch {
 		case err == nil:
 		case errors.Is(err, os.ErrDeadlineExceeded): // the command ended
-			open := c.drain(k, f, &buf) && (f != c.f.term || !c.f.user.leave(false))
+			open := o.drain(k, &buf) && (f != c.f.term || !c.f.user.leave(false))
 			if late = open; open && k == kindStdout {
 				c.held.Or(heldStdout)
 			} else if open {
@@ -47,7 +55,7 @@ func (c *command) pump(k kind, f *os.File) {
 				return
 			}
 		default: // the end; for a terminal EIO
-			if late {
+			if late || c.req.exact && errors.Is(err, io.EOF) && !c.leaving.Load() {
 				c.write(frame(k))
 			}
 			return
@@ -55,14 +63,43 @@ func (c *command) pump(k kind, f *os.File) {
 	}
 }
 
-// readOutput reads one; late says that the command has ended, and was told so.
-func (c *command) readOutput(f *os.File, b []byte, late bool) (int, error) {
-	if f != c.f.term {
-		return f.Read(b)
-	} else if late {
-		return c.f.user.read(b, nil, c.done)
+// output is one of a command.
+type output struct {
+	*command
+	file   *os.File
+	sluice *sys.Sluice // nil: small writes may be divided
+}
+
+// read waits for bytes; late says that the command has ended, and its caller was told.
+func (o output) read(b []byte, late bool) (n int, err error) {
+	switch {
+	case o.file == o.f.term && late:
+		return o.f.user.read(b, nil, o.done)
+	case o.file == o.f.term:
+		return o.f.user.read(b, o.ended, o.done)
 	}
-	return c.f.user.read(b, c.ended, c.done)
+	raw, failed := o.file.SyscallConn()
+	if failed == nil {
+		failed = raw.Read(func(fd uintptr) bool {
+			n, err = o.readNow(int(fd), b)
+			return !errors.Is(err, unix.EAGAIN)
+		})
+	}
+	if err = cmp.Or(failed, err); n == 0 && err == nil {
+		err = io.EOF
+	}
+	return max(n, 0), err
+}
+
+func (o output) readNow(fd int, b []byte) (n int, err error) {
+	switch {
+	case o.file == o.f.term:
+		n, _, err = o.f.user.readNow(fd, b)
+		return n, err
+	case o.sluice != nil:
+		return o.sluice.Read(fd, b)
+	}
+	return sys.Read(fd, b)
 }
 
 // awaitExited waits until the end was told, so that what comes later follows it.
@@ -102,22 +139,15 @@ func setPipe(f *os.File, size int) error {
 
 // drain sends what is in the pipe already, at most what fits in it, and reports
 // whether others hold it open.
-func (c *command) drain(k kind, f *os.File, buf *[]byte) (open bool) {
+func (o output) drain(k kind, buf *[]byte) (open bool) {
 	for total := 0; total < pipeSize; {
 		n := 0
-		err := sys.Control(f, func(fd int) (err error) {
-			if f == c.f.term {
-				n, _, err = c.f.user.readNow(fd, (*buf)[headSize:])
-			} else {
-				n, err = sys.Read(fd, (*buf)[headSize:])
-			}
-			return err
-		})
+		err := sys.Control(o.file, func(fd int) (err error) { n, err = o.readNow(fd, (*buf)[headSize:]); return err })
 		if err != nil || n == 0 {
 			return errors.Is(err, unix.EAGAIN)
 		}
 		total += n
-		*buf = c.forward(k, f, *buf, n)
+		*buf = o.forward(k, o.file, *buf, n)
 	}
 	return true
 }

@@ -194,7 +194,8 @@ func (g party) commit(d *Daemon, share bool) (err error) {
 		}
 	}
 	var left party
-	for i, m := range slices.SortedStableFunc(slices.Values(g), func(a, b *departure) int { return b.depth - a.depth }) {
+	deepest := func(a, b *departure) int { return b.depth - a.depth }
+	for i, m := range slices.SortedStableFunc(slices.Values(g), deepest) {
 		failed := g.blame(m, m.way.commit(g))
 		switch {
 		case failed == nil:

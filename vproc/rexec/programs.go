@@ -45,8 +45,8 @@ func (d *Daemon) offerIdle(pid int) (path string, remove func(), err error) {
 	return path, func() { _, _ = unix.Unlinkat(int(dir.Fd()), filepath.Base(path), 0), dir.Close() }, err
 }
 
-// offer makes such a file, unless it is there. /run is mounted with nosuid and noexec, so the directory is a file system
-// of its own. That stays; nobody but root can list it.
+// offer makes such a file, unless it is there. /run is mounted with nosuid and noexec, so the directory is a file
+// system of its own. That stays; nobody but root can list it.
 func (d *Daemon) offer(pid int, path string, mode uint32) error {
 	d.idleMu.Lock()
 	defer d.idleMu.Unlock()

@@ -336,6 +336,8 @@ func (s *caller) tell(e event) {
 // take acts on a frame, or makes an event of it.
 func (s *caller) take(k kind, data []byte) (event, bool) {
 	switch {
+	case (k == kindStdout || k == kindStderr) && s.held != nil && s.held.Moved:
+		return s.held.output(k, data)
 	case k == kindStdout:
 		return s.output(s.o.Stdout, data)
 	case k == kindStderr:
@@ -389,11 +391,16 @@ func (s *caller) output(w io.Writer, data []byte) (event, bool) {
 	if err == nil {
 		return event{}, false
 	}
+	return unwritten(err), true
+}
+
+// unwritten is the end of a caller that cannot write.
+func unwritten(err error) event {
 	e := event{kind: kindError, status: ExitStatus{Code: 255}, err: lost(errno.Other, 0, "write: %w", err)}
 	if errors.Is(err, unix.EPIPE) {
 		e.status, e.err = ExitStatus{Signal: unix.SIGPIPE}, nil
 	}
-	return e, true
+	return e
 }
 
 // lost explains a connection that ended before the command.

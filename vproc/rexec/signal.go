@@ -43,7 +43,8 @@ func (s own) catch() (next func() (sys.Siginfo, error), end func(), err error) {
 	if !s.o.Surrogate {
 		return notify()
 	}
-	s.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP), unix.SIGINT: signal.Ignored(unix.SIGINT)}
+	s.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP),
+		unix.SIGINT: signal.Ignored(unix.SIGINT)}
 	return notifyInfo()
 }
 

@@ -24,7 +24,8 @@ type screen struct {
 }
 
 func newScreen(s *caller, modes unix.Termios) *screen {
-	return &screen{f: s.stdin, of: s.self, modes: modes, entered: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
+	return &screen{f: s.stdin, of: s.self, modes: modes,
+		entered: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
 }
 
 // enter makes the terminal raw, if this process is in the foreground.

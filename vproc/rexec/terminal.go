@@ -137,8 +137,8 @@ func (u *terminalUser) takeTurn() {
 	_, _ = pty.SetPackets(u.master, u.packets), pty.SetModesNow(u.master, &u.modes) // else it is hung up
 }
 
-// comeForth is for a command whose caller is in the foreground. It returns the process group that had the terminal when
-// another command took it, or 0.
+// comeForth is for a command whose caller is in the foreground. It returns the process group that had the terminal
+// when another command took it, or 0.
 func (u *terminalUser) comeForth() (group int32) {
 	u.mu.Lock()
 	defer u.mu.Unlock()

@@ -149,8 +149,8 @@ func (m *Maker) fork(by, pid int32, orphan bool) (*standin, error) {
 	return s, nil
 }
 
-// hollow has a process that Surrogates.Fork has made execute the program of stand-ins, as root and with nothing of what
-// it has inherited that a command would notice.
+// hollow has a process that Surrogates.Fork has made execute the program of stand-ins, as root and with nothing of
+// what it has inherited that a command would notice.
 func (m *Maker) hollow(s *standin) error {
 	program, err := sys.MemoryFile(proc.StandIn, 0, sys.Hollow())
 	if err != nil {
@@ -170,7 +170,8 @@ func (m *Maker) hollow(s *standin) error {
 		status, _ := proc.File(p.PID, "status") // else it was killed
 		ignored, _ := strconv.ParseUint(string(proc.Field(status, "SigIgn")), 16, 64)
 		for ; ignored != 0; ignored &= ignored - 1 {
-			b.Call("sigaction", unix.SYS_RT_SIGACTION, bits.TrailingZeros64(ignored)+1, inject.Bytes(sys.Action{}), 0, 8)
+			sig := bits.TrailingZeros64(ignored) + 1
+			b.Call("sigaction", unix.SYS_RT_SIGACTION, sig, inject.Bytes(sys.Action{}), 0, 8)
 		}
 		if err = cmp.Or(p.Main().Run(&b), p.Give([]*os.File{m.memory, m.toUs, program})); err == nil {
 			err = p.Exec("/proc/self/fd/2", []string{proc.StandIn}, nil)

@@ -6,46 +6,19 @@ import (
 	"ssi/internal/sys"
 )
 
-// A relay carries the bytes of a pipe in messages, so that a write of at most PIPE_BUF bytes stays in one piece, and a
-// packet one. The kernel never divides such a write between two of its buffers, and a message is one buffer, or full
-// ones: the other pipe takes it whole, or divides it where this one had.
-
-// pipeBuffer is PIPE_BUF, the bytes of a buffer.
-const pipeBuffer = 4096
-
-// readPipe takes some messages from the near end; 0 is its end.
-func (r *relay) readPipe() (int, error) {
-	n := sys.Unread(r.near)
-	switch {
-	case n == 0 && sys.Events(r.near, unix.POLLIN) == unix.POLLHUP:
-		return 0, nil
-	case n == 0:
-		return 0, unix.EAGAIN
-	case n <= pipeBuffer:
-		return r.readMessage(r.near, n)
-	}
-	if capacity, _ := unix.FcntlInt(uintptr(r.near), unix.F_GETPIPE_SZ, 0); n == capacity {
-		return r.readMessage(r.near, min(n, maxMessage))
-	}
-	for taken := 0; taken < min(n, maxMessage); {
-		size, err := unix.Splice(r.near, nil, r.sluice[1], nil, pipeBuffer, unix.SPLICE_F_NONBLOCK)
-		if size > 0 {
-			_, err = r.readMessage(r.sluice[0], int(size))
-		}
-		if err != nil || size == 0 {
+// readPipe takes some messages from the near end; 0 is its end. Each is what a sys.Sluice reads, so that a write of at
+// most PIPE_BUF bytes stays in one piece, and a packet one.
+func (r *relay) readPipe() (taken int, err error) {
+	for waiting := sys.Unread(r.near); taken == 0 || taken < min(waiting, maxMessage); {
+		room := min((waiting-taken)/sys.PipeBuffer*sys.PipeBuffer+sys.PipeBuffer, maxMessage)
+		n, err := r.sluice.Read(r.near, r.out.room(lengthSize + room)[lengthSize:][:room])
+		if n <= 0 {
 			return taken, err
 		}
-		taken += int(size)
-	}
-	return n, nil
-}
-
-func (r *relay) readMessage(pipe, size int) (int, error) {
-	n, err := unix.Read(pipe, r.out.room(lengthSize + size)[lengthSize:])
-	if n > 0 {
 		r.out.add(n, true)
+		taken += n
 	}
-	return n, err
+	return taken, nil
 }
 
 // openPipe makes a description of its own for an end of one, which need not block.

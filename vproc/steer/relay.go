@@ -26,12 +26,12 @@ const (
 // relay copies between a pipe or a socket of unix(7) and a connection. While it is halted its fields say all.
 type relay struct {
 	near, far int
-	kind      int       // of the near socket; 0: it is a pipe
-	in, out   direction // toward the near end, and away from it
-	inode     uint64    // of the near end, if that is the peer of a substitute; 0: it is the real file
-	file      uint64    // of what a Departure has taken it for
-	shared    bool      // other processes have the near end, too
-	sluice    [2]int    // of a pipe: another one that holds one buffer
+	kind      int        // of the near socket; 0: it is a pipe
+	in, out   direction  // toward the near end, and away from it
+	inode     uint64     // of the near end, if that is the peer of a substitute; 0: it is the real file
+	file      uint64     // of what a Departure has taken it for
+	shared    bool       // other processes have the near end, too
+	sluice    sys.Sluice // of a pipe: another one that holds one buffer
 	failure   error
 
 	alarm  int       // an eventfd that halts it
@@ -70,7 +70,7 @@ func newRelay(near, far, kind int, in, out bool) (r *relay, err error) {
 	if r.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil || kind != 0 || !out {
 		return r, err
 	}
-	sluice, err := sys.Pipe(pipeBuffer)
+	sluice, err := sys.Pipe(sys.PipeBuffer)
 	if err == nil {
 		r.sluice = sluice
 	}
