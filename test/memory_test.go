@@ -31,7 +31,7 @@ func TestMemory(t *testing.T) {
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	const how = `how() { migrate --json "$@" $P | sed -n 's/.*"\(memory\)": *"\(.*\)".*/\2/p; s/.*"bytes_\(.*\)": *[0-9]\{8\}.*/\1/p' | xargs; }
 `
-	c.stock(nobody, talk+how+`run /srv/churn 64; ask; how -n 2; how -n --memory post 2
+	c.stock(nobody, talk+how+`run /srv/churn 24; ask; how -n 2; how -n --memory post 2
 for way in 2 '--memory pre 3' '--memory post 2' '--memory full 3' 1 '--memory post 3'; do how $way; ask; done
 migrate --memory pre 1 $P 2>&1; migrate --memory none 1 $P 2>&1 | head -1; migrate --memory post 2 $P; end`, `^ok \d+
 pre
@@ -51,22 +51,22 @@ $`)
 	// Of a process that writes faster than the network carries, the rest comes later.
 	testkit.Must(t, c.Delay(c.ctx(), 2, 3, 5*time.Millisecond))
 	c.stock(nil, talk+how+`run onnode 2 /usr/bin/python3 -uc 'import sys, threading
-b, lock = bytearray(32 << 20), threading.Lock()
+b, lock = bytearray(16 << 20), threading.Lock()
 def write():
     while True:
-        with lock: b[::4096] = bytes([(b[0] + 1) % 256]) * 8192
+        with lock: b[::4096] = bytes([(b[0] + 1) % 256]) * 4096
 threading.Thread(target=write, daemon=True).start()
 for line in sys.stdin:
-    with lock: print(len(set(b[::4096])), b.count(0) >= len(b) - 8192)'; ask; how 3; ask; end`,
+    with lock: print(len(set(b[::4096])), b.count(0) >= len(b) - 4096)'; ask; how 3; ask; end`,
 		`^1 True\nahead later pre\+post\n1 True\nstatus 0\n$`)
 
 	// It forks and moves its areas while it lacks pages, and asks to move on, which waits for these.
-	c.stock(nobody, talk+`run onnode 2 /srv/churn 32; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
+	c.stock(nobody, talk+`run onnode 2 /srv/churn 16; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
 ask migrate 2 touch >/dev/null; ask migrate 1 fork; ask migrate 2 fork; end`, `^(ok \d+\n){4}status 0\n$`)
 
 	// So does a checkpoint. Who ends needs no more, and nothing is left.
 	testkit.Must(t, c.Delay(c.ctx(), 1, 3, 20*time.Millisecond))
-	c.stock(nil, talk+`run /srv/churn 32 calm; ask migrate 3; ask migrate 1; ssi checkpoint $P $D/image >/dev/null; ask shuffle
+	c.stock(nil, talk+`run /srv/churn 16 calm; ask migrate 3; ask migrate 1; ssi checkpoint $P $D/image >/dev/null; ask shuffle
 ask migrate 3; end`, `^(ok \d+\n){4}status 0\n$`)
 	for n := id.Node(1); n <= 3; n++ {
 		testkit.Eventually(t, "rexecd has closed its userfaultfds", func() bool {
@@ -82,8 +82,8 @@ func TestMemoryLosses(t *testing.T) {
 	// lacking has a process move from node 2 and make two more, and calls lose while all three lack pages.
 	lacking := func(to id.Node, then, want string, lose func(child, orphan string)) {
 		t.Helper()
-		testkit.Must(t, c.Delay(c.ctx(), 2, to, 100*time.Millisecond)) // 256 MiB take more than 6 s then
-		c.login(1, talk+`run onnode 2 /srv/churn 256 calm 2>/dev/null; C=$(ask migrate `+to.String()+` child)
+		testkit.Must(t, c.Delay(c.ctx(), 2, to, 150*time.Millisecond)) // 128 MiB take 5 s and more then
+		c.login(1, talk+`run onnode 2 /srv/churn 128 calm 2>/dev/null; C=$(ask migrate `+to.String()+` child)
 O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done; `+then, "tee", "/tmp/script")
 		c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
 		var child, orphan string

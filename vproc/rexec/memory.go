@@ -149,7 +149,7 @@ func (m *departure) awaitPages() error {
 	if m.loan == nil {
 		return nil
 	}
-	loan, pid, to, size, began := m.loan, m.PID, m.To, m.result.Later, time.Now()
+	loan, pid, to, size, began := m.loan, m.PID, m.To, m.result.Later, m.began
 	lent := make(chan error, 1)
 	m.tasks.Go(func() {
 		defer loan.Close()
