@@ -84,6 +84,9 @@ func peek(socket *os.File) (files []*os.File) {
 
 // Put keeps duplicates of files.
 func (s *Shelf) Put(files ...*os.File) (*Box, error) {
+	if len(files) > MaxSet {
+		return nil, fmt.Errorf("keep files: %d in a set, at most %d", len(files), MaxSet)
+	}
 	b, err := s.box()
 	if err != nil {
 		return nil, fmt.Errorf("keep files: %w", err)
@@ -92,7 +95,10 @@ func (s *Shelf) Put(files ...*os.File) (*Box, error) {
 	for i, f := range files {
 		err = errors.Join(err, sys.Control(f, func(fd int) error { fds[i] = fd; return nil }))
 	}
-	if err = errors.Join(err, unix.Sendmsg(b.ends[1], []byte{0}, unix.UnixRights(fds...), nil, 0)); err != nil {
+	if err == nil {
+		err = unix.Sendmsg(b.ends[1], []byte{0}, unix.UnixRights(fds...), nil, 0)
+	}
+	if err != nil {
 		b.Drop()
 		return nil, fmt.Errorf("keep files: %w", err)
 	}
