@@ -6,12 +6,13 @@
 // has its PID. Checkpoint and Restart do all that with a file.
 //
 // Each file of the package has both directions of one subject: memory, inodes, open files (kinds.go has an entry for
-// each kind), signals, timers, threads, credentials, settings. stream.go has the format, precopy.go
-// the way to send memory before the process stops, and postcopy.go what may come after it has gone on.
+// each kind), signals, timers, threads, credentials, settings, CPU time, seccomp filters, cgroup limits. stream.go has
+// the format, precopy.go the way to send memory before the process stops, postcopy.go what may come after it has gone
+// on, and set.go what several processes have in common.
 //
-// Everything is for the thread that has seized the process. There are no goroutines and no locks.
+// Everything is for the thread that has seized the process. There are no goroutines; Commons has a lock.
 //
-// Limits: one process, of x86-64; maxChildren; maxHead bytes of description; maxTimer is the highest id of a
+// Limits: x86-64; maxChildren; maxHead bytes of description; maxTimer is the highest id of a
 // timer. It needs the same vDSO, which means the same kernel, and a processor that has all features of the first.
 //
 // It must never restore what anybody but root has written: an image says which user the process is. It must never do

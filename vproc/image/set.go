@@ -127,11 +127,10 @@ func (s *Snapshot) borrowEnds(f *openFile) error {
 		if err != nil {
 			return err
 		}
-		d, err := socket.Diagnose(own)
-		if _ = unix.Close(own); err != nil { // it is not of unix(7)
-			return nil
+		if d, err := socket.Diagnose(own); err == nil { // else it is not of unix(7)
+			other = fmt.Sprintf("socket:[%d]", d.Peer)
 		}
-		other = fmt.Sprintf("socket:[%d]", d.Peer)
+		_ = unix.Close(own)
 	} else if !strings.HasPrefix(f.link, "pipe:") {
 		return nil
 	}

@@ -56,22 +56,33 @@
 // What is said below and above of a command's process group holds without a place. The
 // caller's own node has it become the command itself (Here).
 //
+// # Small callers
+//
+// Such a caller is mostly not run by its own process. That becomes a surrogate (package surrogate), and the role
+// rexecd runs the same code for it (self.go), with a journal that the next one goes on with.
+//
+//	shrink.go, held.go, journal.go   how it becomes one; the caller; what outlives the daemon
+//	heir.go                          what goes on with a link when its command is over there
+//	programs.go                      the files that surrogates execute
+//	terminal.go                      the one terminal of the commands of a session
+//
 // # Moves
 //
-// A running process becomes such a command, and what stays of it the caller. Unlike other commands it outlives its
+// A running process becomes such a command, and what stays of it the surrogate. Unlike other commands it outlives its
 // caller's node. Each side has a thread for ptrace(2) meanwhile, and the target one more goroutine, which reads.
-// maxMoves leave a node at a time.
+// maxMoves leave a node at a time, each of up to maxParty processes.
 //
 //	migrate.go, calls.go      who asks, in the role node
 //	order.go                  its word to the role rexecd, which does all the rest
-//	departure.go, move.go     what all moves share, and the stream between two nodes
-//	leaving.go, moved.go      from its home; the surrogate
+//	party.go, company.go      the steps of those that move together, mostly one; the same on the target
+//	departure.go, move.go     what all ways share, and the stream between two nodes
+//	leaving.go, moved.go      from its home; its caller
 //	onward.go, follow.go      from another node; the caller's part in that
 //	arrival.go, homecoming.go the target
 //	memory.go, precopy.go     when its memory is sent; before it stops
 //	pages.go                  the way to package postcopy, for memory that comes later
 //	tunnel.go                 the streams of package steer between nodes, for files that stay
-//	children.go               children that stay
+//	children.go, remnant.go   children that stay; its surrogate on another node than its home
 //
 // # Loss
 //
@@ -101,6 +112,7 @@
 //	relay     two, and one for each process that a stand-in stands for
 //	caller    one for signals, one that connects anew, one while it may be stopped and is to go on; one more
 //	          for a controlling terminal
+//	held      those of a caller, and one that watches its surrogate; an heir has three, and a remnant one
 //	control, news   one each, for what the two roles tell each other; two for each tunnel
 //	awaitBack one for each surrogate without a relay, until its end
 //
@@ -110,6 +122,8 @@
 //	hangups.mu, control.mu, idle.mu   leaves
 //	command.joining, command.wmu, caller.wmu   held while frames are written; the last also while its command moves
 //	command.telling   from the news of a move to that of its end; before command.wmu
+//	remnant.mu   before the lock of Places, which is before handlers.mu
+//	terminal.mu, journal.mu   after handlers.mu
 //	queue.mu, credit.mu   counters
 //
 // None of the first two lines is held while anything blocks but a note to the other role, for noteTime.

@@ -21,6 +21,9 @@
 //
 // The children that a process has left behind are stand-ins, too, so that it can wait for them (Family).
 //
+// In a session that is here already, with its surrogates or its real processes, one of the former makes the first
+// stand-in (graft.go).
+//
 // Goroutines: one reads the reports, one ends what nobody needs; Close waits for both.
 // Locks: Maker.mu is held while orders are carried out, for orderTime and a few of them;
 // ended.mu is a leaf, so who tells of an end never waits.
