@@ -8,6 +8,7 @@ import (
 	"os"
 	"strconv"
 	"syscall"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 )
@@ -161,4 +162,15 @@ func InMounts(pid int, f func() error) error {
 		}
 		return f()
 	})
+}
+
+// Owner is the process that gets the signals of a file (fcntl(2)), or 0 for none, a thread or a group.
+func Owner(fd int) int {
+	const process = 1 // F_OWNER_PID
+	var owner struct{ kind, pid int32 }
+	_, _, e := unix.Syscall(unix.SYS_FCNTL, uintptr(fd), unix.F_GETOWN_EX, uintptr(unsafe.Pointer(&owner)))
+	if e != 0 || owner.kind != process {
+		return 0
+	}
+	return int(owner.pid)
 }

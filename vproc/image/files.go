@@ -67,7 +67,7 @@ func (s *Snapshot) takeFiles() (err error) {
 		return err
 	}
 	for _, f := range s.open {
-		if err := s.takeFile(f); err != nil {
+		if err := cmp.Or(s.takeFile(f), s.checkSIGIO(f)); err != nil {
 			return fmt.Errorf("%s: %w", f, err)
 		}
 		s.Files = append(s.Files, f.File)
@@ -123,9 +123,6 @@ func (s *Snapshot) copyOf(f *openFile) (int, error) {
 func (s *Snapshot) takeFile(f *openFile) (err error) {
 	if f.Kind == kindCommon {
 		return nil
-	}
-	if f.Flags&unix.O_ASYNC != 0 {
-		return errors.New("it sends signals (O_ASYNC)")
 	}
 	if served.Is(f.link) {
 		return s.takeServed(f)
@@ -247,7 +244,7 @@ func (r *Restorer) finishFiles() error {
 		for _, l := range f.Locks {
 			l.takeAgain(&b, f.first())
 		}
-		if f.Passed {
+		if r.askSIGIO(f, &b); f.Passed {
 			b.Call("close", unix.SYS_CLOSE, f.first())
 		}
 	}
