@@ -168,7 +168,7 @@ static void make_memory(void) {
 }
 
 static void check_memory(int round) {
-	volatile char deeper[round * SIZE];
+	volatile char deeper[(round < 24 ? round : 24) * SIZE];
 	deeper[0] = 1;
 	for (int i = 0; i < SIZE; i++) CHECK(heap[i] == (char)(i % 251));
 	*shared = round;
