@@ -45,7 +45,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 	}
 	a.awaitTurn()
 	var streams []*os.File
-	if h := d.holder(pid); h != nil {
+	if h := d.holder(pid); h != nil && h.surrogate() != nil {
 		h.handBack()
 		defer h.drop()
 		streams = h.files[:]

@@ -69,6 +69,8 @@ type journal struct {
 	files  [3]*os.File // the standard streams; /dev/null for those that the command has not
 	box    *keeper.Box
 
+	dropped sync.Once
+
 	mu       sync.Mutex // a leaf
 	progress progress
 }
@@ -140,10 +142,13 @@ func (j *journal) kill() {
 	_ = sys.Control(j.pidfd, func(fd int) error { return unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) })
 }
 
-// drop closes its files.
+// drop closes its files. If a surrogate is killed while its process comes home, two call it; its box may be that of
+// another journal by then.
 func (j *journal) drop() {
-	j.box.Drop()
-	closeAll(j.all()...)
+	j.dropped.Do(func() {
+		j.box.Drop()
+		closeAll(j.all()...)
+	})
 }
 
 // inherit goes on with the surrogate of a journal that an earlier role has left, if there is one.

@@ -1,11 +1,14 @@
 package rexec
 
 import (
+	"cmp"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,6 +27,7 @@ import (
 type shrinking struct {
 	Charge  charge
 	Inode   uint64 // of the pidfd of the process
+	UserNS  uint64 // that it had when it asked
 	Request *api.ExecRequest
 }
 
@@ -35,10 +39,11 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *request) net.C
 	if in.Small == nil || req.spec.Place.PID == 0 || !s.daemon.connected() {
 		return nil
 	}
-	text, err := json.Marshal(shrinking{Inode: req.bond.Inode, Request: in, Charge: charge{
+	o := shrinking{Inode: req.bond.Inode, UserNS: peer.Privileges.UserNS, Request: in, Charge: charge{
 		PID: peer.PID, Name: req.name(), Complaint: *in.Small, Term: in.Term, TTY: req.tty, Ignored: req.spec.Ignored,
 		User:    sys.Credentials{UID: peer.UID, GID: peer.GID, Groups: peer.Groups},
-		Streams: [3]bool{in.Files&noStdin == 0, true, true}}})
+		Streams: [3]bool{in.Files&noStdin == 0, true, true}}}
+	text, err := json.Marshal(o)
 	if err != nil {
 		return nil
 	}
@@ -82,10 +87,6 @@ func (d *Daemon) shrink(conn net.Conn) {
 
 func (d *Daemon) shrinkFrozen(o *shrinking, node net.Conn) (j *journal, err error) {
 	pid := int(o.Charge.PID)
-	program, err := d.offerSurrogate(pid)
-	if err != nil {
-		return nil, err
-	}
 	p, err := image.Seize(d.ctx, pid, nil)
 	if err != nil {
 		return nil, err
@@ -96,7 +97,11 @@ func (d *Daemon) shrinkFrozen(o *shrinking, node net.Conn) (j *journal, err erro
 		}
 		return nil
 	})
-	if err = waits; err == nil {
+	var program string
+	if err = cmp.Or(waits, o.unchanged()); err == nil {
+		program, err = d.offerSurrogate(pid)
+	}
+	if err == nil {
 		j, err = d.newJournal(p, o.Charge, progress{Node: o.Request.Node, Token: [tokenSize]byte(o.Request.Token)})
 	}
 	if err != nil {
@@ -109,4 +114,16 @@ func (d *Daemon) shrinkFrozen(o *shrinking, node net.Conn) (j *journal, err erro
 	}
 	_ = p.Detach() // else it was killed
 	return j, nil
+}
+
+// unchanged fails if the process has become another user's since its request, or has made a user namespace: root is
+// going to write in its mounts, and in that one its user arranges them.
+func (o *shrinking) unchanged() error {
+	status, _ := proc.File(int(o.Charge.PID), "status") // else it was killed
+	its, err := proc.PrivilegesOf(int(o.Charge.PID))
+	users := strings.Fields(string(proc.Field(status, "Uid")))
+	if err != nil || its.UserNS != o.UserNS || len(users) < 2 || users[1] != fmt.Sprint(o.Charge.User.UID) {
+		return cmp.Or(err, errors.New("it has other rights than when it asked"))
+	}
+	return nil
 }
