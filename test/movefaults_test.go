@@ -28,6 +28,22 @@ for line in sys.stdin:
     print(h.hexdigest()[:4], ballast.count(b"x"), ctypes.CDLL(None).syscall(0x5501))
 ' `
 
+// sharer is a parent and a child that count lines in memory that they share. They print the count and where they run.
+const sharer = `setsid /usr/bin/python3 -uc '
+import ctypes, mmap, os, sys, concurrent.futures as f
+shared, (orders, order), (answers, answer) = mmap.mmap(-1, 1000000), os.pipe(), os.pipe()
+def where(): return ctypes.CDLL(None).syscall(0x5501)
+if os.fork() == 0:
+    os.close(0); os.close(order)
+    while os.read(orders, 1): shared[0] += 1; os.write(answer, bytes([where()]))
+    os._exit(7)
+os.close(answer); pool = f.ThreadPoolExecutor()
+for line in sys.stdin:
+    pool.submit(os.write, order, b"o").result(); child = os.read(answers, 1)[0]
+    print(shared[0], child == where(), child)
+os.close(order); assert os.wait()[1] == 7 << 8
+' `
+
 // faultPoints are those of docs/migration.md, from 1: how the origin, or the target, sees that process $P is there.
 var faultPoints = [...]struct {
 	atTarget bool
@@ -40,34 +56,71 @@ var faultPoints = [...]struct {
 }
 
 // moveFault is what happens at a point of a move, to the node that sees it: "node" or "rexecd" is killed, it has a
-// "pause", or the network a "cut".
+// "pause", or the network a "cut"; or, whoever sees it, the role rexecd of the "origin" is killed.
 type moveFault struct {
 	from, to id.Node
 	point    int
 	what     string
+	group    bool
+}
+
+func (f moveFault) String() string {
+	return fmt.Sprintf("%s-%dto%d-%d-%s", map[bool]string{false: "one", true: "group"}[f.group], f.from, f.to, f.point, f.what)
+}
+
+// script is that of the program and its move, which waits for /tmp/go, and what it is to say.
+func (f moveFault) script() (script, says string) {
+	program, flags, nodes := talker+"1000000", "", fmt.Sprintf("[%d%d]", f.from, f.to)
+	if f.what == "origin" && f.point == 1 { // 2 and 3 the target sees, and the kill may be late
+		nodes = f.from.String()
+	} else if f.what == "origin" && f.point == 4 { // its connections are lost: TestMovedLosses
+		program, nodes = hasher+"1000000", f.to.String()
+	}
+	if says = "^60b7 1000000 1\ndd8c 1000000 "; f.group {
+		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
+	}
+	if f.what == "origin" { // after post-copy it needs that role until all its pages have followed
+		flags += " --memory full"
+	}
+	return talk + fmt.Sprintf(`run %s; ask a; migrate %s %d $P >/dev/null; echo $P $(pgrep -P $P) >pid
+until rm go 2>/dev/null; do sleep 0.01; done; migrate %[2]s %[4]d $P >/dev/null 2>&1; ask b; end`, program, flags, f.from, f.to),
+		says + nodes + "\nstatus 0\n$"
+}
+
+// allFaults is every fault at every point of every way.
+func allFaults() (faults []moveFault) {
+	for _, group := range []bool{true, false} {
+		for point := 1; point < len(faultPoints); point++ {
+			faults = append(faults, moveFault{1, 2, point, "origin", group})
+		}
+		faults = append(faults, moveFault{1, 2, 2, "rexecd", group}, moveFault{2, 3, 2, "rexecd", group})
+		for _, way := range [][2]id.Node{{1, 2}, {2, 3}, {2, 1}} {
+			for point := 1; point < len(faultPoints); point++ {
+				for _, what := range []string{"node", "cut", "pause"} {
+					if way[1] != 1 || !faultPoints[point].atTarget { // at home nothing is made before the commit
+						faults = append(faults, moveFault{way[0], way[1], point, what, group})
+					}
+				}
+			}
+		}
+	}
+	return faults
 }
 
 // TestMigrateFaults: whatever fails within a move, the program goes on, once, with its connections; and nodes die.
 func TestMigrateFaults(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3, profile("wan")) // a daemon that is killed has to be back within the lease, on a busy computer, too
-	faults := []moveFault{{1, 2, 1, "node"}, {1, 2, 2, "rexecd"}, {1, 2, 3, "node"}, {1, 2, 4, "node"}, {1, 2, 3, "cut"},
-		{2, 3, 1, "node"}, {2, 3, 2, "rexecd"}, {2, 3, 3, "node"}, {2, 3, 4, "pause"}, {2, 1, 1, "node"}}
+	faults := []moveFault{{1, 2, 1, "node", false}, {1, 2, 2, "rexecd", false}, {1, 2, 3, "node", false},
+		{1, 2, 4, "node", true}, {1, 2, 3, "cut", false}, {1, 2, 1, "origin", true}, {1, 2, 4, "origin", false},
+		{2, 3, 1, "node", false}, {2, 3, 2, "rexecd", false}, {2, 3, 3, "node", false}, {2, 3, 4, "pause", false},
+		{2, 1, 1, "node", false}}
 	if allMoves() {
-		faults = []moveFault{{1, 2, 2, "rexecd"}, {2, 3, 2, "rexecd"}}
-		for _, way := range [][2]id.Node{{1, 2}, {2, 3}, {2, 1}} {
-			for point := 1; point < len(faultPoints); point++ {
-				for _, what := range []string{"node", "cut", "pause"} {
-					if way[1] != 1 || !faultPoints[point].atTarget { // at home nothing is made before the commit
-						faults = append(faults, moveFault{way[0], way[1], point, what})
-					}
-				}
-			}
-		}
+		faults = allFaults()
 	}
 	for _, fault := range faults {
-		if c.moveWith(fault); t.Failed() {
-			t.Fatalf("with %+v", fault)
+		if !t.Run(fault.String(), func(t *testing.T) { (&cluster{c.Lab, t}).moveWith(fault) }) {
+			t.FailNow()
 		}
 	}
 
@@ -84,22 +137,26 @@ func TestMigrateFaults(t *testing.T) {
 func (c *cluster) moveWith(f moveFault) {
 	const late, lasts = 100 * time.Millisecond, time.Second // so that each step takes its time; of a cut or a pause
 	var wg sync.WaitGroup
-	wg.Go(func() {
-		c.stock(nil, talk+"run "+talker+fmt.Sprintf(`1000000; ask a; migrate %d $P >/dev/null; echo $P >pid
-until rm go 2>/dev/null; do sleep 0.01; done; migrate %d $P >/dev/null 2>&1; ask b; end`, f.from, f.to),
-			fmt.Sprintf("^60b7 1000000 1\ndd8c 1000000 [%d%d]\nstatus 0\n$", f.from, f.to))
-	})
-	pid := strings.TrimSpace(c.do(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
+	script, says := f.script()
+	c.login(1, script, "tee", "/tmp/script")
+	c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$") // a command would end with the role rexecd
+	pids := strings.Fields(c.do(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
 	testkit.Must(c.t, c.Delay(c.ctx(), f.from, f.to, late))
 	node := f.from
 	if faultPoints[f.point].atTarget {
 		node = f.to
 	}
 	wg.Go(func() {
+		role := f.what
+		if role == "origin" && node == f.from {
+			role = "rexecd"
+		}
 		c.try(node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
-			pid, f.what, faultPoints[f.point].when))
+			pids[0], role, faultPoints[f.point].when))
 		var err error
-		switch f.what {
+		switch role {
+		case "origin":
+			c.try(f.from, "sh", "-c", "kill -9 $(pgrep -xf 'ssi rexecd')")
 		case "cut":
 			err = c.Cut(c.ctx(), f.from, f.to, false)
 			err = errors.Join(err, retry.Pause(c.ctx(), lasts), c.Heal(c.ctx(), 0, 0))
@@ -114,10 +171,11 @@ until rm go 2>/dev/null; do sleep 0.01; done; migrate %d $P >/dev/null 2>&1; ask
 	c.do(node, "sh", "-c", "until rm /tmp/lurks 2>/dev/null; do sleep 0.01; done")
 	c.do(1, "touch", "/tmp/go")
 	wg.Wait()
+	c.says(1, "cat /tmp/said", says)
 	testkit.Must(c.t, c.Heal(c.ctx(), 0, 0))
 	c.whole(first(3))
 	for n := id.Node(2); n <= 3; n++ {
-		c.says(n, "ls -d /proc/.local/"+pid+" 2>/dev/null", "^$") // no copy is left
+		c.says(n, "cd /proc/.local; ls -d "+strings.Join(pids, " ")+" 2>/dev/null", "^$") // no copy is left
 	}
 }
 
@@ -152,8 +210,18 @@ func TestManyMoves(t *testing.T) {
 				min(moves, 250)), "^60b7 9 1\ndd8c 9 [123]\nstatus 0\n$")
 		}
 	}
+	commands := func(n int) {
+		c.stock(nil, fmt.Sprintf("for i in $(seq %d); do echo $i | onnode $((i %% 2 + 2)) cat; done | wc -l", n), fmt.Sprintf("^%d\n$", n))
+	}
+	threads := func(n id.Node) (count int) {
+		fmt.Sscan(c.do(n, "sh", "-c", "ls /proc/$(pgrep -P 1 -xf 'ssi rexecd')/task | wc -l"), &count)
+		return count
+	}
+	const spareThreads = 10 // the runtime keeps those that have been in system calls at one time
 	const census = "wc -l </proc/self/mounts; ls /run/ssi/rexec /run/ssi/surrogates | wc -l; ls -d /proc/.local/[0-9]* | wc -l"
 	tour(6)
+	commands(6)
+	hadThreads := [...]int{threads(1), threads(2), threads(3)}
 	before := map[id.Node]map[string]size{1: c.roles(1), 2: c.roles(2), 3: c.roles(3)}
 	had := func(n id.Node) (counts [3]int) {
 		fmt.Sscan(c.login(n, "", "sh", "-c", census).stdout, &counts[0], &counts[1], &counts[2])
@@ -161,11 +229,12 @@ func TestManyMoves(t *testing.T) {
 	}
 	was := [...][3]int{had(1), had(2), had(3)}
 	tour(moves)
+	commands(max(moves/2, 4*spareThreads))
 	c.compareRoles(before, "node", "rexecd")
 	for i, was := range was {
-		testkit.Eventually(t, fmt.Sprintf("node %d has no more mounts, notes and processes than %v", i+1, was), func() bool {
+		testkit.Eventually(t, fmt.Sprintf("node %d has no more mounts, notes, processes and threads than %v, %d", i+1, was, hadThreads[i]), func() bool {
 			is := had(id.Node(i + 1))
-			return is[0] > 0 && is[0] <= was[0] && is[1] <= was[1] && is[2] <= was[2]
+			return is[0] > 0 && is[0] <= was[0] && is[1] <= was[1] && is[2] <= was[2] && threads(id.Node(i+1)) <= hadThreads[i]+spareThreads
 		})
 	}
 }
