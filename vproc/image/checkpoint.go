@@ -15,6 +15,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 	"ssi/vproc/postcopy"
+	"ssi/vproc/usage"
 )
 
 // stopTime is how long a process may take to stop.
@@ -22,6 +23,7 @@ const stopTime = 5 * time.Second
 
 // Seize is inject.Seize within stopTime.
 func Seize(ctx context.Context, pid int, told func()) (*inject.Process, error) {
+	defer usage.Spare(ctx, pid)()
 	ctx, cancel := context.WithTimeout(ctx, stopTime)
 	defer cancel()
 	return inject.Seize(ctx, pid, told)
@@ -31,7 +33,9 @@ func Seize(ctx context.Context, pid int, told func()) (*inject.Process, error) {
 // then; with kill it ends instead, unless something has failed.
 func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) error) error {
 	own, err := proc.PrivilegesOf(os.Getpid())
-	if err = cmp.Or(err, Unfit(pid, own.Filters)); err != nil {
+	spared := usage.Spare(ctx, pid)
+	err = cmp.Or(err, Unfit(pid, own.Filters))
+	if spared(); err != nil {
 		return err
 	}
 	postcopy.Await(ctx, pid)

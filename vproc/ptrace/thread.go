@@ -15,6 +15,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
+	"ssi/vproc/usage"
 )
 
 const (
@@ -46,6 +47,10 @@ type thread struct {
 // seize attaches to the thread, which goes on waiting.
 func (t *thread) seize() error {
 	err := unix.PtraceSeize(t.tid)
+	if errors.Is(err, unix.EPERM) { // perhaps only because a child of it has just ended on another node
+		defer usage.Spare(context.Background(), t.pid)()
+		err = unix.PtraceSeize(t.tid)
+	}
 	if errors.Is(err, unix.EPERM) && t.traced() {
 		err = unix.EBUSY
 	}

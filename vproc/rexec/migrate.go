@@ -16,6 +16,7 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
+	"ssi/vproc/usage"
 )
 
 // HandleMigrate serves the method api.ProcessMigrate.
@@ -121,6 +122,9 @@ func (s *Server) check(m *departure) error {
 	defer func() { _ = view.Close() }()
 	if m.View, err = sys.Inode(int(view.Fd())); err != nil {
 		return err
+	}
+	if !s.isMoving(m.PID) {
+		defer usage.Spare(s.ctx, int(m.PID))()
 	}
 	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace())
 }

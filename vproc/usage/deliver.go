@@ -61,6 +61,15 @@ func (l ledger) deliver(ctx context.Context, pid int, ws unix.WaitStatus, u Usag
 	return err
 }
 
+// Spare waits until Deliver does not trace a process, and keeps it from that until done is called: for who wants to
+// trace it. If that takes long, it is somebody else who has asked so.
+func Spare(ctx context.Context, pid int) (done func()) {
+	ctx, cancel := context.WithTimeout(ctx, endTime+2*waitTime)
+	defer cancel()
+	lock, _ := here.lock(ctx, pid)
+	return func() { _ = lock.Close() }
+}
+
 // trace calls end while another thread traces the parent. By the end of that thread it is let go without a stop.
 func (p *parent) trace(ctx context.Context, end func(), patience time.Duration) {
 	ctx, cancel := context.WithTimeout(ctx, endTime+patience)
