@@ -49,9 +49,10 @@ type Memory struct {
 // Pull begins one, and takes the descriptor. What is touched comes from now on, and the rest after Pull.Runs. If the
 // process is killed instead, the pull ends by itself.
 func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
+	begun := sys.Userfault(m.Uffd).Begin() // before that it tells the runtime's poller of an error
 	first, l := newSpace(os.NewFile(uintptr(m.Uffd), "userfaultfd")), label{token, from, int32(m.PID)}
 	file, err := sys.MemoryFile("ssi-pull", 0, wire.Append(nil, l))
-	err = cmp.Or(err, first.uffd.Begin())
+	err = cmp.Or(begun, err)
 	for a := range slices.Chunk(m.Areas, 2) {
 		first.windows = append(first.windows, window{start: a[0], end: a[1], from: a[0]})
 		err = cmp.Or(err, first.uffd.Register(a[0], a[1]))
@@ -162,13 +163,18 @@ func (p *Pull) abandon() bool {
 func (p *Pull) listen(s *space) {
 	p.readers.Go(func() {
 		raw, _ := s.file.SyscallConn() // it is not nil
-		_ = raw.Read(func(uintptr) bool {
+		err := raw.Read(func(uintptr) bool {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			p.read(s)
 			p.serve()
 			return false
 		})
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if slices.Contains(p.spaces, s) {
+			p.end(fmt.Errorf("wait for its userfaultfd: %w", err))
+		}
 	})
 }
 

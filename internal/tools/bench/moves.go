@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -134,8 +135,7 @@ func criu(ctx context.Context, size int) Peer {
 
 func roundTrips(ctx context.Context, size int, got *samples) error {
 	if out, err := exec.CommandContext(ctx, "criu", "check").CombinedOutput(); err != nil {
-		lines := strings.SplitN(string(out), "\n", 3)
-		why := strings.Join(lines[:min(2, len(lines))], "; ")
+		why := strings.Join(slices.Compact(strings.Split(strings.TrimSpace(string(out)), "\n")), "; ")
 		return fmt.Errorf("it does not start here: criu check: %w: %s", err, why)
 	}
 	dir := filepath.Join(base, "criu")
