@@ -73,7 +73,7 @@ func (s *Snapshot) Save(to io.Writer) error {
 // Restart makes the process of a stream a child of the calling thread, with these standard streams. The caller waits
 // for it.
 func Restart(ctx context.Context, in *Reader, streams [3]int) error {
-	program, path, err := IdleProgram()
+	program, path, err := IdleProgram("ssi-idle")
 	if err != nil {
 		return err
 	}

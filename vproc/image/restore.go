@@ -42,9 +42,9 @@ type Move interface {
 	Reopen(description []byte) (fd int, err error)
 }
 
-// IdleProgram is a file of sys.Idle, and a path by which processes of root execute it.
-func IdleProgram() (f *os.File, path string, err error) {
-	if f, err = sys.MemoryFile("ssi-idle", unix.MFD_EXEC, sys.Idle()); err != nil {
+// IdleProgram is a file of sys.Idle with a name, and a path by which processes of root execute it.
+func IdleProgram(name string) (f *os.File, path string, err error) {
+	if f, err = sys.MemoryFile(name, unix.MFD_EXEC, sys.Idle()); err != nil {
 		return nil, "", err
 	}
 	return f, pathOf(os.Getpid(), fmt.Sprint("fd/", f.Fd())), nil

@@ -233,7 +233,7 @@ func (a *arrival) takeRemnant(of *image.Process) (seize func() (*inject.Process,
 
 // makeIdle makes a process of root that has the place and the standard streams.
 func (a *arrival) makeIdle() (seize func() (*inject.Process, error), err error) {
-	program, path, err := image.IdleProgram()
+	program, path, err := image.IdleProgram(proc.StandIn) // the next daemon ends it by that, if it is not noted yet
 	if err != nil {
 		return nil, err
 	}
