@@ -79,7 +79,8 @@ func (f moveFault) script() (script, says string) {
 	if says = "^60b7 1000000 1\ndd8c 1000000 "; f.group {
 		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
 	}
-	if f.what == "origin" { // after post-copy it needs that role until all its pages have followed
+	// Post-copy needs that role until all pages have followed, and the freezer cannot stop a thread that holds them.
+	if f.what == "origin" || f.what == "pause" && f.point == 4 && f.group {
 		flags += " --memory full"
 	}
 	return talk + fmt.Sprintf(`run %s; ask a; migrate %s %d $P >/dev/null; echo $P $(pgrep -P $P) >pid
