@@ -71,10 +71,14 @@ func (f moveFault) String() string {
 // script is that of the program and its move, which waits for /tmp/go, and what it is to say.
 func (f moveFault) script() (script, says string) {
 	program, flags, nodes := talker+"1000000", "", fmt.Sprintf("[%d%d]", f.from, f.to)
-	if f.what == "origin" && f.point == 1 { // 2 and 3 the target sees, and the kill may be late
-		nodes = f.from.String()
-	} else if f.what == "origin" && f.point == 4 { // its connections are lost: TestMovedLosses
-		program, nodes = hasher+"1000000", f.to.String()
+	if f.what == "origin" { // connections do not outlive that role: after the commit they are reset, before it they stall
+		program = hasher + "1000000"
+		switch f.point { // 2 and 3 the target sees, and the kill may be late
+		case 1:
+			nodes = f.from.String()
+		case 4:
+			nodes = f.to.String()
+		}
 	}
 	if says = "^60b7 1000000 1\ndd8c 1000000 "; f.group {
 		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
