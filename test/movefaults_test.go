@@ -84,7 +84,7 @@ func (f moveFault) script() (script, says string) {
 		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
 	}
 	// Post-copy needs that role until all pages have followed, and the freezer cannot stop a thread that holds them.
-	if f.what == "origin" || f.what == "pause" && f.point == 4 && f.group {
+	if f.what == "origin" || f.what == "pause" && f.point == 4 {
 		flags += " --memory full"
 	}
 	return talk + fmt.Sprintf(`run %s; ask a; migrate %s %d $P >/dev/null; echo $P $(pgrep -P $P) >pid
