@@ -71,14 +71,14 @@ func (f moveFault) String() string {
 // script is that of the program and its move, which waits for /tmp/go, and what it is to say.
 func (f moveFault) script() (script, says string) {
 	program, flags, nodes := talker+"1000000", "", fmt.Sprintf("[%d%d]", f.from, f.to)
-	if f.what == "origin" { // connections do not outlive that role: after the commit they are reset, before it they stall
+	switch {
+	case f.what != "origin":
+	case f.point == 1:
+		nodes = f.from.String()
+	case f.point < 4: // the target sees these, and the kill may be late; after the commit connections end with that role
 		program = hasher + "1000000"
-		switch f.point { // 2 and 3 the target sees, and the kill may be late
-		case 1:
-			nodes = f.from.String()
-		case 4:
-			nodes = f.to.String()
-		}
+	default:
+		program, nodes = hasher+"1000000", f.to.String()
 	}
 	if says = "^60b7 1000000 1\ndd8c 1000000 "; f.group {
 		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
@@ -117,9 +117,9 @@ func TestMigrateFaults(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3, profile("wan")) // a daemon that is killed has to be back within the lease, on a busy computer, too
 	faults := []moveFault{{1, 2, 1, "node", false}, {1, 2, 2, "rexecd", false}, {1, 2, 3, "node", false},
-		{1, 2, 4, "node", true}, {1, 2, 3, "cut", false}, {1, 2, 1, "origin", true}, {1, 2, 4, "origin", false},
-		{2, 3, 1, "node", false}, {2, 3, 2, "rexecd", false}, {2, 3, 3, "node", false}, {2, 3, 4, "pause", false},
-		{2, 1, 1, "node", false}}
+		{1, 2, 4, "node", true}, {1, 2, 3, "cut", false}, {1, 2, 1, "origin", true}, {1, 2, 1, "origin", false},
+		{1, 2, 4, "origin", false}, {2, 3, 1, "node", false}, {2, 3, 2, "rexecd", false}, {2, 3, 3, "node", false},
+		{2, 3, 4, "pause", false}, {2, 1, 1, "node", false}}
 	if allMoves() {
 		faults = allFaults()
 	}

@@ -92,7 +92,10 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	d.hang, d.pages = newHangups(), newPages(d)
 	d.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
 		d.tell(note(noteTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
-	}})
+	}, Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}})
+	if err := d.steering.Revive(); err != nil {
+		d.log.Error("sockets that an earlier daemon was moving", "op", "migrate", "err", err)
+	}
 	err := d.notes.Each(func(pid int32, pidfd *os.File, _ string) {
 		d.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
 		d.hang.add(newProcess(pid, pidfd))

@@ -35,6 +35,23 @@ func TurnAway(fd int) error { return Attach(fd, noSyn()...) }
 // Hear ends both.
 func Hear(fd int) { _ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) } // unless it has none
 
+// Revive undoes what a move that was cut short has done to a socket of TCP, and leaves other files alone. Its program
+// may run. A window that Describe has shut opens with the next segment of the peer, or by the probes of RFC 9293.
+func Revive(fd int) {
+	repairs, err := unix.GetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR)
+	if err != nil {
+		return
+	}
+	var only [8]byte // one instruction
+	n, err := sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_GET_FILTER, only[:1])
+	if deaf := err == nil && n == 1 && only == [8]byte{unix.BPF_RET}; !deaf && unfiltered(fd) != nil {
+		return
+	}
+	if Hear(fd); repairs != 0 {
+		_ = unix.SetsockoptInt(fd, unix.SOL_TCP, unix.TCP_REPAIR, unix.TCP_REPAIR_OFF)
+	}
+}
+
 // unfiltered fails if a socket has a filter of its program.
 func unfiltered(fd int) error {
 	const size = 8 // of an instruction; the length of this option counts those

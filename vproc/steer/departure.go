@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/socket"
@@ -158,6 +159,11 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 	if !state.Reachable() {
 		return l, nil
 	}
+	if len(d.sockets) == 0 {
+		if err := d.s.c.Leaving.Put(int32(d.pid), d.pidfd, ""); err != nil {
+			return nil, err
+		}
+	}
 	if l.fd, err = dup(fd); err != nil {
 		return nil, err
 	}
@@ -208,6 +214,7 @@ func (s *Steering) divert(l *leaving) error {
 func (d *Departure) End(left bool) {
 	s := d.s
 	_ = unix.Close(d.pidfd)
+	defer s.c.Leaving.Drop(int32(d.pid))
 	for _, r := range d.relays {
 		if left == (r.inode == 0) {
 			s.start(r)
@@ -247,6 +254,25 @@ func (d *Departure) End(left bool) {
 	if s.raw != nil {
 		s.narrow()
 	}
+}
+
+// Revive lets the sockets hear again whose departure an earlier Steering has not ended, because it was killed. It is
+// called once, before Depart.
+func (s *Steering) Revive() error {
+	if err := os.MkdirAll(s.c.Leaving.Dir, 0o700); err != nil {
+		return err
+	}
+	return s.c.Leaving.Each(func(pid int32, pidfd *os.File, _ string) {
+		fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+		for _, fd := range fds {
+			if own, err := unix.PidfdGetfd(int(pidfd.Fd()), fd, 0); err == nil {
+				socket.Revive(own)
+				_ = unix.Close(own)
+			}
+		}
+		_ = pidfd.Close()
+		s.c.Leaving.Drop(pid)
+	})
 }
 
 // stay lets a socket go on here. The lock is held.

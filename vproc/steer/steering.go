@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"ssi/internal/id"
+	"ssi/internal/proc"
 )
 
 // Config is what a Steering works with.
@@ -14,6 +15,7 @@ type Config struct {
 	// Connect asks for a tunnel to an owner, which is to be given to ServeOwner here and to ServeGuests there. It must
 	// not block, and is called again as long as there is none.
 	Connect func(owner id.Node)
+	Leaving proc.Notes // of the processes whose sockets do not hear because they are being moved; see Revive
 	Log     *slog.Logger
 }
 
