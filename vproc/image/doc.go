@@ -10,6 +10,8 @@
 // the format, precopy.go the way to send memory before the process stops, postcopy.go what may come after it has gone
 // on, and set.go what several processes have in common.
 //
+// Memory of hugetlbfs goes as unlinked files do; huge.go has what differs.
+//
 // Everything is for the thread that has seized the process. There are no goroutines; Commons has a lock.
 //
 // Limits: x86-64; maxChildren; maxHead bytes of description; maxTimer is the highest id of a

@@ -9,14 +9,12 @@
 package image
 
 import (
-	reflect "reflect"
-	sync "sync"
-	unsafe "unsafe"
-
 	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
 	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-
+	reflect "reflect"
 	socket "ssi/vproc/socket"
+	sync "sync"
+	unsafe "unsafe"
 )
 
 const (
@@ -42,9 +40,10 @@ type Inode struct {
 	Mapped        bool                   `protobuf:"varint,11,opt,name=mapped,proto3" json:"mapped,omitempty"`
 	Unlinked      bool                   `protobuf:"varint,12,opt,name=unlinked,proto3" json:"unlinked,omitempty"` // its content is in the stream
 	Seals         uint32                 `protobuf:"varint,13,opt,name=seals,proto3" json:"seals,omitempty"`
-	Common        uint32                 `protobuf:"varint,15,opt,name=common,proto3" json:"common,omitempty"`       // its number in a set of processes: see set.go
-	Described     bool                   `protobuf:"varint,16,opt,name=described,proto3" json:"described,omitempty"` // by one before this
-	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"`     // by an inotify
+	Common        uint32                 `protobuf:"varint,15,opt,name=common,proto3" json:"common,omitempty"`                     // its number in a set of processes: see set.go
+	Described     bool                   `protobuf:"varint,16,opt,name=described,proto3" json:"described,omitempty"`               // by one before this
+	PageSize      uint64                 `protobuf:"varint,17,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"` // of one of hugetlbfs that is unlinked: see huge.go
+	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"`                   // by an inotify
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -182,6 +181,13 @@ func (x *Inode) GetDescribed() bool {
 		return x.Described
 	}
 	return false
+}
+
+func (x *Inode) GetPageSize() uint64 {
+	if x != nil {
+		return x.PageSize
+	}
+	return 0
 }
 
 func (x *Inode) GetWatched() bool {
@@ -473,7 +479,7 @@ var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\x8b\x03\n" +
+	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xa8\x03\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -490,7 +496,8 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\bunlinked\x18\f \x01(\bR\bunlinked\x12\x14\n" +
 	"\x05seals\x18\r \x01(\rR\x05seals\x12\x16\n" +
 	"\x06common\x18\x0f \x01(\rR\x06common\x12\x1c\n" +
-	"\tdescribed\x18\x10 \x01(\bR\tdescribed\x12\x18\n" +
+	"\tdescribed\x18\x10 \x01(\bR\tdescribed\x12\x1b\n" +
+	"\tpage_size\x18\x11 \x01(\x04R\bpageSize\x12\x18\n" +
 	"\awatched\x18\x0e \x01(\bR\awatched\"\x84\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +

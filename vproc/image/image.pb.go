@@ -11,12 +11,11 @@
 package image
 
 import (
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
-
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
 )
 
 const (
@@ -47,18 +46,19 @@ type Process struct {
 	Boottime      int64                  `protobuf:"varint,17,opt,name=boottime,proto3" json:"boottime,omitempty"`
 	Limits        []uint64               `protobuf:"varint,18,rep,packed,name=limits,proto3" json:"limits,omitempty"` // soft and hard, by RLIMIT_
 	Umask         uint32                 `protobuf:"varint,19,opt,name=umask,proto3" json:"umask,omitempty"`
-	Tunables      map[string][]byte      `protobuf:"bytes,20,rep,name=tunables,proto3" json:"tunables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`   // files of /proc/PID
-	Settings      map[int32]uint64       `protobuf:"bytes,21,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // by the option of prctl(2) that sets them
-	Barriers      uint64                 `protobuf:"varint,22,opt,name=barriers,proto3" json:"barriers,omitempty"`                                                                            // what it has registered for by membarrier(2)
-	Size          int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                    // bytes of the pages that it has written to, and of its unlinked files
-	Children      []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                             // from version 2 on
-	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                           // for who moves it
-	DryRun        bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                  // the same
-	Controls      map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`   // the limits of its cgroup, by their files
-	Set           []byte                 `protobuf:"bytes,35,opt,name=set,proto3" json:"set,omitempty"`                                                                                       // from version 3 on: the name of those that it moves with; see set.go
-	Members       []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                       // their PIDs
-	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                     // CPU time and the like so far: see usage.go
-	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                      // from version 2 on, as Area.staged: see precopy.go
+	Tunables      map[string][]byte      `protobuf:"bytes,20,rep,name=tunables,proto3" json:"tunables,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // files of /proc/PID
+	Settings      map[int32]uint64       `protobuf:"bytes,21,rep,name=settings,proto3" json:"settings,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`                    // by the option of prctl(2) that sets them
+	Barriers      uint64                 `protobuf:"varint,22,opt,name=barriers,proto3" json:"barriers,omitempty"`                                                                                               // what it has registered for by membarrier(2)
+	Size          int64                  `protobuf:"varint,23,opt,name=size,proto3" json:"size,omitempty"`                                                                                                       // bytes of the pages that it has written to, and of its unlinked files
+	Children      []*Child               `protobuf:"bytes,24,rep,name=children,proto3" json:"children,omitempty"`                                                                                                // from version 2 on
+	Ancestors     [][]byte               `protobuf:"bytes,25,rep,name=ancestors,proto3" json:"ancestors,omitempty"`                                                                                              // for who moves it
+	DryRun        bool                   `protobuf:"varint,27,opt,name=dry_run,json=dryRun,proto3" json:"dry_run,omitempty"`                                                                                     // the same
+	Controls      map[string]string      `protobuf:"bytes,29,rep,name=controls,proto3" json:"controls,omitempty" protobuf_key:"bytes,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"`                      // the limits of its cgroup, by their files
+	Set           []byte                 `protobuf:"bytes,35,opt,name=set,proto3" json:"set,omitempty"`                                                                                                          // from version 3 on: the name of those that it moves with; see set.go
+	Members       []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                                          // their PIDs
+	HugePages     map[uint64]uint64      `protobuf:"bytes,45,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // how many it needs, by their size
+	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
+	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -292,6 +292,13 @@ func (x *Process) GetSet() []byte {
 func (x *Process) GetMembers() []int32 {
 	if x != nil {
 		return x.Members
+	}
+	return nil
+}
+
+func (x *Process) GetHugePages() map[uint64]uint64 {
+	if x != nil {
+		return x.HugePages
 	}
 	return nil
 }
@@ -908,8 +915,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xb3\n" +
-	"\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xb3\v\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -940,7 +946,9 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\adry_run\x18\x1b \x01(\bR\x06dryRun\x12<\n" +
 	"\bcontrols\x18\x1d \x03(\v2 .ssi.image.Process.ControlsEntryR\bcontrols\x12\x10\n" +
 	"\x03set\x18# \x01(\fR\x03set\x12\x18\n" +
-	"\amembers\x18$ \x03(\x05R\amembers\x12\x12\n" +
+	"\amembers\x18$ \x03(\x05R\amembers\x12@\n" +
+	"\n" +
+	"huge_pages\x18- \x03(\v2!.ssi.image.Process.HugePagesEntryR\thugePages\x12\x12\n" +
 	"\x04used\x18\x1c \x01(\fR\x04used\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
@@ -954,7 +962,10 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\x1a;\n" +
 	"\rControlsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\"q\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value:\x028\x01\x1a<\n" +
+	"\x0eHugePagesEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\x04R\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01\"q\n" +
 	"\x05Child\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\x05R\x05group\x12\x18\n" +
@@ -1036,7 +1047,7 @@ func file_vproc_image_image_proto_rawDescGZIP() []byte {
 	return file_vproc_image_image_proto_rawDescData
 }
 
-var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 12)
+var file_vproc_image_image_proto_msgTypes = make([]protoimpl.MessageInfo, 13)
 var file_vproc_image_image_proto_goTypes = []any{
 	(*Process)(nil),     // 0: ssi.image.Process
 	(*Child)(nil),       // 1: ssi.image.Child
@@ -1049,29 +1060,31 @@ var file_vproc_image_image_proto_goTypes = []any{
 	nil,                 // 8: ssi.image.Process.TunablesEntry
 	nil,                 // 9: ssi.image.Process.SettingsEntry
 	nil,                 // 10: ssi.image.Process.ControlsEntry
-	nil,                 // 11: ssi.image.Thread.SettingsEntry
-	(*Inode)(nil),       // 12: ssi.image.Inode
-	(*File)(nil),        // 13: ssi.image.File
+	nil,                 // 11: ssi.image.Process.HugePagesEntry
+	nil,                 // 12: ssi.image.Thread.SettingsEntry
+	(*Inode)(nil),       // 13: ssi.image.Inode
+	(*File)(nil),        // 14: ssi.image.File
 }
 var file_vproc_image_image_proto_depIdxs = []int32{
 	2,  // 0: ssi.image.Process.machine:type_name -> ssi.image.Machine
 	3,  // 1: ssi.image.Process.threads:type_name -> ssi.image.Thread
 	4,  // 2: ssi.image.Process.credentials:type_name -> ssi.image.Credentials
 	5,  // 3: ssi.image.Process.areas:type_name -> ssi.image.Area
-	12, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
-	13, // 5: ssi.image.Process.files:type_name -> ssi.image.File
+	13, // 4: ssi.image.Process.inodes:type_name -> ssi.image.Inode
+	14, // 5: ssi.image.Process.files:type_name -> ssi.image.File
 	7,  // 6: ssi.image.Process.actions:type_name -> ssi.image.Process.ActionsEntry
 	6,  // 7: ssi.image.Process.timers:type_name -> ssi.image.Timer
 	8,  // 8: ssi.image.Process.tunables:type_name -> ssi.image.Process.TunablesEntry
 	9,  // 9: ssi.image.Process.settings:type_name -> ssi.image.Process.SettingsEntry
 	1,  // 10: ssi.image.Process.children:type_name -> ssi.image.Child
 	10, // 11: ssi.image.Process.controls:type_name -> ssi.image.Process.ControlsEntry
-	11, // 12: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
-	13, // [13:13] is the sub-list for method output_type
-	13, // [13:13] is the sub-list for method input_type
-	13, // [13:13] is the sub-list for extension type_name
-	13, // [13:13] is the sub-list for extension extendee
-	0,  // [0:13] is the sub-list for field type_name
+	11, // 12: ssi.image.Process.huge_pages:type_name -> ssi.image.Process.HugePagesEntry
+	12, // 13: ssi.image.Thread.settings:type_name -> ssi.image.Thread.SettingsEntry
+	14, // [14:14] is the sub-list for method output_type
+	14, // [14:14] is the sub-list for method input_type
+	14, // [14:14] is the sub-list for extension type_name
+	14, // [14:14] is the sub-list for extension extendee
+	0,  // [0:14] is the sub-list for field type_name
 }
 
 func init() { file_vproc_image_image_proto_init() }
@@ -1087,7 +1100,7 @@ func file_vproc_image_image_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_image_image_proto_rawDesc), len(file_vproc_image_image_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   12,
+			NumMessages:   13,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

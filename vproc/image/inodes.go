@@ -32,8 +32,12 @@ func inodeAt(link string) (*Inode, error) {
 		unix.Statfs(link, &fs)); err != nil {
 		return nil, err
 	}
+	var page uint64
+	if fs.Type == unix.HUGETLBFS_MAGIC && st.Nlink == 0 {
+		page = uint64(fs.Bsize)
+	}
 	return &Inode{Path: []byte(name), Device: unix.Mkdev(st.Dev_major, st.Dev_minor), Number: st.Ino,
-		Mode: uint32(st.Mode), User: st.Uid, Group: st.Gid, Size: int64(st.Size),
+		Mode: uint32(st.Mode), User: st.Uid, Group: st.Gid, Size: int64(st.Size), PageSize: page,
 		Modified: st.Mtime.Sec*1e9 + int64(st.Mtime.Nsec),
 		// NFS renames what is unlinked while it is open, and removes it when this machine has closed it.
 		Unlinked:  st.Nlink == 0 || fs.Type == unix.NFS_SUPER_MAGIC && strings.HasPrefix(path.Base(name), ".nfs"),
@@ -91,6 +95,10 @@ func (s *Snapshot) writeInode(w *Writer, n uint32) error {
 		return err
 	}
 	defer func() { _ = f.Close() }()
+	var st unix.Stat_t
+	if s.Inodes[n-1].PageSize != 0 && unix.Fstat(int(f.Fd()), &st) == nil && st.Blocks == 0 {
+		return nil // hugetlbfs tells of no holes, and the inode of private memory is one
+	}
 	b := w.buffer()
 	for at := int64(0); ; at += maxData {
 		if at, err = f.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
@@ -200,8 +208,11 @@ func (r *Restorer) find(in *Inode) (int, error) {
 func (r *Restorer) room(in *Inode) (int, error) {
 	const maxName = 249 // memfd_create(2)
 	name := strings.TrimPrefix(path.Base(strings.TrimSuffix(string(in.Path), " (deleted)")), "memfd:")
-	fd, err := r.keep(unix.MemfdCreate(name[:min(len(name), maxName)],
-		unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING|unix.MFD_EXEC))
+	flags := unix.MFD_CLOEXEC | unix.MFD_ALLOW_SEALING | unix.MFD_EXEC
+	if in.PageSize != 0 {
+		flags |= unix.MFD_HUGETLB | sizeFlag(in.PageSize)
+	}
+	fd, err := r.keep(unix.MemfdCreate(name[:min(len(name), maxName)], flags))
 	if err != nil {
 		return -1, err
 	}

@@ -70,7 +70,7 @@ func (r *Restorer) checkMachine() error {
 		return fmt.Errorf("it ran on Linux %s, whose vDSO is not that of this machine with %s",
 			r.Machine.Kernel, here.Kernel)
 	}
-	return checkMemory(r.Size)
+	return checkMemory(r.Size - r.hugeBytes())
 }
 
 func checkMemory(size int64) error {

@@ -38,7 +38,7 @@ var areaFlags = [...]struct {
 	{name: "dd", advice: unix.MADV_DONTDUMP}, {name: "hg", advice: unix.MADV_HUGEPAGE},
 	{name: "nh", advice: unix.MADV_NOHUGEPAGE}, {name: "mg", advice: unix.MADV_MERGEABLE},
 	{name: "sr", advice: unix.MADV_SEQUENTIAL}, {name: "rr", advice: unix.MADV_RANDOM}, {name: "io",
-		refused: "of a device"}, {name: "pf", refused: "of a device"}, {name: "ht", refused: "of hugetlbfs"},
+		refused: "of a device"}, {name: "pf", refused: "of a device"},
 	{name: "de", refused: "of a driver"}, {name: "ss", refused: "a shadow stack"},
 	{name: "um", refused: "served by a userfaultfd"}, {name: "uw", refused: "served by a userfaultfd"},
 }
@@ -68,7 +68,7 @@ func areasOf(pid int, name string) (all []area, err error) {
 	for line := range strings.Lines(string(text)) {
 		key, rest, _ := strings.Cut(line, " ")
 		switch key {
-		case "Anonymous:", "Swap:":
+		case "Anonymous:", "Swap:", "Private_Hugetlb:", "Shared_Hugetlb:":
 			kB, _ := strconv.ParseUint(strings.Trim(rest, " kB\n"), 10, 64) // the kernel has written it
 			all[len(all)-1].written += kB << 10
 		case "ProtectionKey:":
@@ -120,7 +120,7 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 	s.precopy.stage(a.Area)
 	a.Staged = a.Staged && !s.direct()
 	for _, f := range areaFlags {
-		if f.refused != "" && a.has(f.name) {
+		if f.refused != "" && a.has(f.name) && (f.name != "de" || !a.has("ht")) {
 			return errors.New("it is " + f.refused)
 		}
 	}
@@ -137,6 +137,9 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 			return err
 		}
 		in := s.Inodes[a.Inode-1]
+		if a.has("ht") && in.PageSize == 0 {
+			return errors.New("it is of a file of hugetlbfs that has a name")
+		}
 		if in.Mapped = true; in.Unlinked && a.has("ms") {
 			return s.others.unused(in)
 		}
@@ -299,6 +302,7 @@ func (a *Area) mapAgain(b *inject.Batch) {
 func (r *Restorer) finishMemory() error {
 	const guardInstall, onFault = 102, 1 // MADV_GUARD_INSTALL, MLOCK_ONFAULT
 	var b inject.Batch
+	r.protectHuge(&b, 0)
 	for _, a := range r.Areas {
 		for g := range slices.Chunk(a.Guards, 2) {
 			b.Call("guard memory", unix.SYS_MADVISE, g[0], g[1]-g[0], guardInstall)

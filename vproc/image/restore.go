@@ -30,8 +30,9 @@ type Restorer struct {
 	found   []int           // each of Inodes, as O_PATH or in memory; -1: there is none
 	carried map[uint32]bool // those in memory
 	reopened
-	opened []int    // all descriptors of this process
-	spool  *os.File // see Spool
+	opened   []int    // all descriptors of this process
+	spool    *os.File // see Spool
+	reserved [][]byte // huge pages
 }
 
 // Move is the node that a process comes from, and what keeps its files alive here.
@@ -62,8 +63,8 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 	if r.root, err = r.keep(unix.Open(pathOf(pid, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
 		return nil, err
 	}
-	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.findInodes,
-		r.reopenSteered, r.findPuller, r.tellLacks} {
+	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.reserveHugePages,
+		r.findInodes, r.reopenSteered, r.findPuller, r.tellLacks} {
 		if err := step(); err != nil {
 			r.Close()
 			return nil, err
@@ -130,11 +131,13 @@ func (r *Restorer) Close() {
 	}
 	_ = r.spool.Close() // if there is one
 	r.opened, r.spool = nil, nil
+	r.releaseHugePages()
 }
 
 // furnish gives the process its mappings and descriptors. It gets each file as descriptor 0, which is free until the
 // end.
 func (r *Restorer) furnish() error {
+	r.releaseHugePages()
 	var b inject.Batch
 	if err := r.clearMemory(&b); err != nil {
 		return err
@@ -145,6 +148,7 @@ func (r *Restorer) furnish() error {
 	if err := r.mapAreas(&b); err != nil {
 		return err
 	}
+	r.protectHuge(&b, unix.PROT_WRITE)
 	if err := r.unstage(&b); err != nil {
 		return err
 	}
@@ -166,6 +170,8 @@ func (r *Restorer) fill() error {
 			return r.putPages(h.At, data)
 		case !r.carried[h.Of]:
 			return fmt.Errorf("%w: a record of inode %d", ErrDamaged, h.Of)
+		case r.Inodes[h.Of-1].PageSize != 0:
+			return r.Inodes[h.Of-1].writeHuge(r.found[h.Of-1], h.At, data)
 		}
 		if n, err := unix.Pwrite(r.found[h.Of-1], data, int64(h.At)); n != len(data) {
 			return fmt.Errorf("%s: %w", r.Inodes[h.Of-1].Path, cmp.Or(err, error(unix.ENOSPC)))

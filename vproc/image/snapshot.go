@@ -74,7 +74,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	}
 	for _, step := range []func() error{
 		func() error { return s.alone(filters) }, s.takeChildren, s.takeMachine, s.takeCredentials,
-		s.takeFiles, s.takeAreas,
+		s.takeFiles, s.takeAreas, s.countHugePages,
 		// These have it make calls, for which it gets one more area.
 		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals, p.Tidy,
 	} {
