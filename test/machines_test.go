@@ -67,6 +67,7 @@ type site struct {
 	root          string                         // in ssi.toml; "": config.RootLocal
 	services      bool                           // those of Debian run
 	udev          bool                           // it is there: Debian's own init needs it
+	python        bool                           // it is there
 	open          bool                           // the traffic of the root is not encrypted
 	packages      []string                       // that apt has fetched, to be installed
 	settings      string                         // more of ssi.toml, before its tables
@@ -87,11 +88,14 @@ func newSite(t *testing.T, s site) (m *machines, disk vm.Disk) {
 		s.kernel = vmtest.CloudKernel
 	}
 	packages := ""
-	if s.services {
+	if s.services || s.python {
 		packages = vmtest.Services
 	}
 	if s.udev {
 		packages += ",udev"
+	}
+	if s.python {
+		packages += ",python3"
 	}
 	m = &machines{Net: vmtest.New(t, s.count), t: t, kernel: s.kernel(t), binary: vmtest.Binary(t)}
 	disk = vmtest.DebianDisk(t, m.kernel, packages, func(dir string) error {
