@@ -159,7 +159,7 @@ func (d *Departure) hold(fd int) (*leaving, error) {
 	if !state.Reachable() {
 		return l, nil
 	}
-	if len(d.sockets) == 0 {
+	if len(d.sockets) == 0 && d.pidfd >= 0 { // a connection that a listener passes on is of no process
 		if err := d.s.c.Leaving.Put(int32(d.pid), d.pidfd, ""); err != nil {
 			return nil, err
 		}
