@@ -85,8 +85,8 @@ test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 	@.ci/deps gfs2-utils
 	SSI_TEST_GFS2=1 go test -count=1 -timeout 40m -v -run TestMachinesGFS2 ./test
 
-test-moves: deps ## processes move: all faults, 1,000 moves, nginx, a JVM and node; ten minutes
-	@.ci/deps nginx-light default-jdk-headless nodejs
+test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM and node; ten minutes
+	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs
 	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms|TestRandomMoves|TestRelayLosses|TestMemoryLosses' ./test
 
 test-packages: deps ## Debian's server packages under ssi and under its own init, side by side; databases whose nodes die: an hour

@@ -40,4 +40,9 @@ migrate 2 $P; $there umount /proc/meminfo </dev/null`, "it needs \\d+ MiB of mem
 		c.stockFails(nil, talk+bad.script+"; ask b; where_pid $P; end", 0, "^b\n1\nstatus 0\n$",
 			`^migrate: process \d+ does not move: .*`+bad.why+".*\n$")
 	}
+
+	// A move needs no disk, also for a file that has lost its name.
+	c.stock(nil, talk+`onnode 2 sh -c 'for d in /run /tmp; do mount -o remount,size=2m $d; ! cat /dev/zero >$d/full; done' </dev/null 2>/dev/null
+exec 5>$D/gone; rm $D/gone; head -c 3000000 /dev/zero | tr '\0' x >&5; run cat; exec 5>&-; ask a; migrate 2 $P >/dev/null; ask b; where_pid $P; end`,
+		"^a\nb\n2\nstatus 0\n$")
 }

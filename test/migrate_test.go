@@ -135,6 +135,7 @@ data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 
 	}
 	for script, why := range map[string]string{
 		"migrate 2 1":                        "init of its node",
+		"migrate 2 2":                        "no process 2", // kernel threads are outside of the process space
 		"migrate 2 32999999":                 "not a process ID",
 		"migrate 9 $P":                       "no such node",
 		"setpriv --reuid=65534 migrate 2 $P": "only its owner and root",

@@ -35,9 +35,11 @@ fill() { exec 3>$D/in; work insert; ask "select count(*) = 100 * $n from t;"; as
 until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l; onnode 2 sh -c ': >/srv/waits'; end; cmp want.o got.o`, "^2\nstatus 0\n$")
 
 	if !allMoves() {
-		t.Log("skipped: nginx, a JVM and node; `make test-moves` installs them")
+		t.Log("skipped: perf, nginx, a JVM and node; `make test-moves` installs them")
 		return
 	}
+	c.stock(nil, `P=$(onnode 2 sh -c 'setsid sh -c "while :; do :; done" </dev/null >/dev/null 2>&1 & echo $!')
+perf stat -x, -e task-clock -p $P sleep 0.2 2>&1; kill $P`, `^\d*[1-9].*,task-clock,`)
 	const get = `get() { onnode 3 curl -sSf http://$HOST:8080/nouns </dev/null | cmp - /srv/nouns; }
 until get 2>/dev/null; do sleep 0.1; done; all() { work get && echo all served; }; roam all; kill $P; end 2>/dev/null`
 	for _, server := range []string{
