@@ -192,13 +192,13 @@ func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess
 		return nil, err
 	}
 	defer func() { _ = c.Close() }()
-	var m api.Migration
+	var m api.Migrated
 	req.PID, req.With = pids[0], pids[1:]
 	// as long as its memory takes: the daemon ends a move that stands still
 	if err = c.Call(ctx, api.ProcessMigrate, req, &m); err != nil || m.PID == 0 {
 		return m.With, err
 	}
-	return []api.Migration{m}, nil
+	return []api.Migration{m.Migration}, nil
 }
 
 // migrateFrom runs this command on another node, whose kernel says who asks.

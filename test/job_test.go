@@ -122,7 +122,7 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 	s.line("kill $(jobs -p)")
 	c.running(2, "sleep 4743", 0)
 
-	// Whom nobody tells of the end of his command is reached all the same.
+	// Whom nobody tells of the end of his command is reached all the same. He may find out before he is continued.
 	s.line("wait")
 	s.keys("onnode 2 sleep 4744\n")
 	c.running(2, "sleep 4744", 1)
@@ -130,11 +130,12 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 	s.expect(`Stopped`)
 	s.expect(`READY> $`)
 	c.stopped(2, "sleep 4744", true)
+	s.line("P=$(jobs -p)")
 	c.killNodeRole(1)
 	c.do(2, "pkill", "-9", "-xf", "ssi rexecd")
 	c.running(2, "sleep 4744", 0)
-	s.line("kill -CONT $(jobs -p)")
-	if got := s.line("wait $(jobs -p); echo $?"); !strings.HasSuffix(got, "255\n") {
+	s.line("kill -CONT $P")
+	if got := s.line("wait $P; echo $?"); !strings.HasSuffix(got, "255\n") {
 		t.Errorf("the caller ends with %q", got)
 	}
 }

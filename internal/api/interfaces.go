@@ -32,7 +32,7 @@ func methods() []method {
 		{MethodMachineApprove, MachineApproveParams{}, MachineReply{}},
 		{MethodMachineDeny, MachineDenyParams{}, MachineReply{}}, {ProcessList, ListProcesses{}, ProcessBatch{}},
 		{ProcessSignal, SignalProcesses{}, ProcessResults{}}, {ProcessRenice, ReniceProcesses{}, ProcessResults{}},
-		{ProcessMigrate, MigrateProcess{}, Migration{}}, {ProcessWhere, WhereProcess{}, ProcessPlace{}},
+		{ProcessMigrate, MigrateProcess{}, Migrated{}}, {ProcessWhere, WhereProcess{}, ProcessPlace{}},
 		{ProcessLoads, ListLoads{}, Loads{}}, {MethodRegistryGet, RegistryGetParams{}, RegistryGetReply{}},
 		{MethodRegistryList, RegistryListParams{}, RegistryListReply{}}, {MethodRegistryPut, RegistryPutParams{},
 			RegistryWriteReply{}}, {MethodRegistryCAS, RegistryCASParams{}, RegistryWriteReply{}},

@@ -13,7 +13,7 @@ const (
 	ProcessList    = "ssi.process.List"    // ListProcesses, streams ProcessBatch
 	ProcessSignal  = "ssi.process.Signal"  // SignalProcesses → ProcessResults
 	ProcessRenice  = "ssi.process.Renice"  // ReniceProcesses → ProcessResults
-	ProcessMigrate = "ssi.process.Migrate" // MigrateProcess → Migration; its owner or root
+	ProcessMigrate = "ssi.process.Migrate" // MigrateProcess → Migrated; its owner or root
 	ProcessWhere   = "ssi.process.Where"   // WhereProcess → ProcessPlace
 	ProcessLoads   = "ssi.process.Loads"   // ListLoads → Loads
 )
@@ -150,18 +150,23 @@ const (
 	MemoryBoth = "pre+post" // before, and afterwards what has changed
 )
 
+// Migrated answers a MigrateProcess: with one move, or, if that has With, with all and nothing else.
+type Migrated struct {
+	Migration
+	With []Migration `json:"with,omitempty"`
+}
+
 // Migration is a move that was made, or could be.
 type Migration struct {
-	With    []Migration `json:"with,omitempty"` // of a request that has it: all moves, and the rest is empty
-	PID     id.PID      `json:"pid"`
-	From    id.Node     `json:"from"`
-	To      id.Node     `json:"to"`
-	Threads int         `json:"threads"`
-	Bytes   int64       `json:"bytes"`                 // of memory and of files that go along, at most
-	Frozen  int64       `json:"frozen_us"`             // microseconds for which it stood still, the last time
-	Ahead   int64       `json:"bytes_ahead,omitempty"` // of Bytes: sent while it ran
-	Later   int64       `json:"bytes_later,omitempty"` // of Bytes: pulled when it ran again
-	Memory  string      `json:"memory,omitempty"`      // how that was sent
+	PID     id.PID  `json:"pid"`
+	From    id.Node `json:"from"`
+	To      id.Node `json:"to"`
+	Threads int     `json:"threads"`
+	Bytes   int64   `json:"bytes"`                 // of memory and of files that go along, at most
+	Frozen  int64   `json:"frozen_us"`             // microseconds for which it stood still, the last time
+	Ahead   int64   `json:"bytes_ahead,omitempty"` // of Bytes: sent while it ran
+	Later   int64   `json:"bytes_later,omitempty"` // of Bytes: pulled when it ran again
+	Memory  string  `json:"memory,omitempty"`      // how that was sent
 }
 
 // WhereProcess asks which node runs a process.

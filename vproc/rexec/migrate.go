@@ -56,7 +56,7 @@ func (s *Server) migrateParty(ctx context.Context, call *api.Call, in api.Migrat
 	if err := s.attemptAll(ctx, g); err != nil {
 		return errno.New(errno.KindOf(err), "", 0, "the processes do not move: %w", err)
 	}
-	var all api.Migration
+	var all api.Migrated
 	for _, m := range g {
 		if m.result.PID != 0 {
 			all.With = append(all.With, m.result)
