@@ -8,6 +8,8 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // maxLooked is how many threads are looked at to learn whether one waits for input. Of more
@@ -18,9 +20,13 @@ const maxLooked = 256
 // terminal; a leader of the session, who never does, is not looked at. The order counts: a reader that was woken and
 // has not run yet would seem to wait for more.
 func (t *commandTTY) waitedFor(pid int32, leader bool) bool {
-	// has the kernel deliver what was written to the master: n_tty_poll in drivers/tty/n_tty.c
-	_ = readable(t.slave.Fd())
-	if n, err := unix.IoctlGetInt(int(t.slave.Fd()), unix.TIOCINQ); err != nil || n > 0 {
+	unread := 0
+	if err := sys.Control(t.slave, func(fd int) (err error) { // the command may end meanwhile, and close it
+		// has the kernel deliver what was written to the master: n_tty_poll in drivers/tty/n_tty.c
+		_ = readable(uintptr(fd))
+		unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
+		return err
+	}); err != nil || unread > 0 {
 		return false
 	}
 	look := demand{file: t.slave.Name()}
