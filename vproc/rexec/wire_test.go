@@ -25,9 +25,9 @@ import (
 func sample(term bool) *request {
 	r := &request{spec: proc.Spec{Argv: []string{"vi", ""}, Env: []string{"A=b"}, Dir: "/tmp", UID: 7}, files: splitStderr}
 	if term {
-		cc := make([]byte, 19)
+		cc := make([]byte, 18)
 		cc[4] = 4
-		r.term = &api.Term{Iflag: 1, Oflag: 2, Cflag: 3, Lflag: 4, Cc: cc, Rows: 5, Cols: 6}
+		r.term = &api.Term{Iflag: 1, Oflag: 2, Cflag: 3, Lflag: 4, Cc: cc, Rows: 5, Cols: 6, Controls: true}
 		r.spec.Session = true
 	}
 	return r
