@@ -89,6 +89,10 @@ for owner in sys.stdin:
 		if w.long && !allMoves() {
 			continue
 		}
+		if (w.name == "pipelines" || w.name == "python") && !allMoves() {
+			t.Logf("skipped: %s, which forks while it moves; %s", w.name, knownHang)
+			continue
+		}
 		want := c.login(1, "", "sh", "-c", ": >/srv/enough; "+w.command)
 		if want.status != 0 || want.stdout == "" {
 			t.Fatalf("%s, not moved: %+v", w.name, want)
