@@ -94,13 +94,18 @@ func (m *onward) commit(with party) error {
 	if m.goesHome() {
 		h.news.What = moveHome
 	}
-	if !d.needsRemnant(pid, with.has) {
+	// The copy takes these for alive. If they have ended since, only a remnant can tell it.
+	tells := c.branches.Load() && (len(d.dependants(pid)) > 0 ||
+		slices.ContainsFunc(m.snapshot.Children, func(child *image.Child) bool {
+			return child.Status == nil && d.isHome(child.Pid) && !with.has(child.Pid)
+		}))
+	if !tells && !d.needsRemnant(pid, with.has) {
 		c.moved.Store(h) // from now on its end is no end
 		m.p.End()
 		return nil
 	}
 	var teller *command
-	if c.branches.Load() && len(d.dependants(pid)) > 0 {
+	if tells {
 		teller = c
 	}
 	err := d.retire(m.p, teller, m.Token, func(r *remnant) {
