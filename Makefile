@@ -87,7 +87,7 @@ test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 
 test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM and node; ten minutes
 	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs
-	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms|TestMovedFamily|TestRandomMoves|TestRelayLosses|TestMemoryLosses' ./test
+	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms|TestRandomMoves|TestRelayLosses|TestMemoryLosses' ./test
 
 test-packages: deps ## Debian's server packages under ssi and under its own init, side by side; databases whose nodes die: an hour
 	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} SSI_TEST_KILLS=$${SSI_TEST_KILLS:-100} go test -count=1 -timeout 100m -v -run 'TestPackages$$|TestDatabases$$' ./test

@@ -18,9 +18,6 @@ def wait(n, how=0): return hex(os.waitpid(kids[n].pid, how)[1])
 for line in sys.stdin: print(eval(line))
 ' `
 
-// knownHang is why some cases are left to `make test-moves`, where they fail now and then.
-const knownHang = "on a busy computer that can hang (docs/migration.md, Known faults); `make test-moves` runs it"
-
 // TestMovedFamily: parents wait for their children and talk to them, whoever has moved.
 func TestMovedFamily(t *testing.T) {
 	t.Parallel()
@@ -39,13 +36,9 @@ to $3; ask 'kids[3].kill(), wait(3), os.system("exit 1")'; end`,
 ask '[(k.terminate(), os.waitid(os.P_PID, k.pid, os.WEXITED | os.WNOWAIT).si_status)[1] for k in kids[1:3]], kids[3].kill(), os.waitid(1, kids[3].pid, 0x1000004)[3]'
 migrate 3 $P >/dev/null; migrate 1 $P >/dev/null; ask '[wait(n) for n in range(4)]'; end`,
 		`^0\n\(\[15, 15\], None, 9\)\n\['0x300', '0xf', '0xf', '0x9'\]\nstatus 0\n$`)
-	if allMoves() {
-		c.stock(nil, talk+`run setsid bash -c 'until [ -e /srv/enough ]; do sh -c "sleep 0.3; exit 7"; [ $? = 7 ] || exit 1; done'
+	c.stock(nil, talk+`run setsid bash -c 'until [ -e /srv/enough ]; do sh -c "sleep 0.3; exit 7"; [ $? = 7 ] || exit 1; done'
 for n in 2 3 1 3; do until pgrep -xg $P sleep >/dev/null; do :; done; migrate $n $P >/dev/null; where_pid $P; done
 migrate -g 2 $P >/dev/null; where_pid $P; : >/srv/enough; end`, "^2\n3\n1\n3\n2\nstatus 0\n$")
-	} else {
-		t.Log("skipped: a script that forks while it moves; " + knownHang)
-	}
 
 	// A script with its pipeline, three generations: all of it is there afterwards, and ends as it would have.
 	c.login(1, `sh -c 'cat | tr a-z A-Z; exit 3'; echo "inner $?"; exit 5`, "tee", "/srv/script")

@@ -89,8 +89,8 @@ for owner in sys.stdin:
 		if w.long && !allMoves() {
 			continue
 		}
-		if (w.name == "pipelines" || w.name == "python") && !allMoves() {
-			t.Logf("skipped: %s, which forks while it moves; %s", w.name, knownHang)
+		if w.name == "pipelines" && !allMoves() {
+			t.Log("skipped: pipelines, which can hang (docs/migration.md, Known faults); `make test-moves` runs them")
 			continue
 		}
 		want := c.login(1, "", "sh", "-c", ": >/srv/enough; "+w.command)

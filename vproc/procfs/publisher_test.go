@@ -166,7 +166,11 @@ func TestFetcherAlso(t *testing.T) {
 	ask := func(what What, path string, also ...int32) (*FetchReply, error) {
 		return f.Fetch(t.Context(), &FetchRequest{Caller: &Caller{}, Pid: two, Path: path, What: what, Also: also})
 	}
-	rep, err := ask(What_READ, "environ", two+9, two+1, two+2, two+1) // the last ones are more than there is room for
+	var rep *FetchReply
+	testkit.Eventually(t, "the others within alsoWait", func() bool {
+		rep, err = ask(What_READ, "environ", two+9, two+1, two+2, two+1) // the last ones are more than there is room for
+		return err != nil || len(rep.GetAlso()) >= 2
+	})
 	if err != nil || len(rep.GetData()) != maxAlsoBytes/4 || len(rep.GetAlso()) != 2 || rep.GetAlso()[0].GetErrno() != uint32(unix.ENOENT) || len(rep.GetAlso()[1].GetData()) != maxAlsoBytes/2 {
 		t.Errorf("%d bytes and %d others, %v", len(rep.GetData()), len(rep.GetAlso()), err)
 	}

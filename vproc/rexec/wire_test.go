@@ -27,7 +27,7 @@ func sample(term bool) *request {
 	if term {
 		cc := make([]byte, 18)
 		cc[4] = 4
-		r.term = &api.Term{Iflag: 1, Oflag: 2, Cflag: 3, Lflag: 4, Cc: cc, Rows: 5, Cols: 6, Controls: true}
+		r.term = &api.Term{Iflag: 1, Oflag: 2, Cflag: 3, Lflag: 4, Cc: cc, Rows: 5, Cols: 6}
 		r.spec.Session = true
 	}
 	return r
@@ -35,6 +35,7 @@ func sample(term bool) *request {
 
 func TestRequestSurvivesTheWire(t *testing.T) {
 	lasting := sample(true)
+	lasting.term.Controls = true
 	lasting.bond = bond{Token: [tokenSize]byte{1, 2, 3}, Caller: 4, Inode: 5}
 	for _, r := range []*request{sample(false), sample(true), lasting} {
 		b, err := r.append(nil)
