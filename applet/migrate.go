@@ -133,8 +133,9 @@ func movable(p api.Process) bool {
 // was not asked for may have been in the way: then it is tried again.
 func migrateAll(ctx context.Context, env *Env, belongs func(api.Process) bool, req api.MigrateProcess,
 	none error) (moves []api.Migration, err error) {
-	const tries = 10
+	const tries, patience = 10, 2 * time.Second
 	var before map[id.Node][]id.PID
+	began := time.Now()
 	for range tries {
 		l, failed := listProcesses(ctx, env, api.ListProcesses{})
 		if failed != nil {
@@ -149,7 +150,7 @@ func migrateAll(ctx context.Context, env *Env, belongs func(api.Process) bool, r
 		if len(nodes) == 0 || maps.EqualFunc(nodes, before, slices.Equal) {
 			return moves, cmp.Or(err, none)
 		}
-		if moves, err = migrateNodes(ctx, env, nodes, req); err == nil {
+		if moves, err = migrateNodes(ctx, env, nodes, req); err == nil || before != nil && time.Since(began) > patience {
 			break
 		}
 		before = nodes

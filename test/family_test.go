@@ -89,10 +89,11 @@ for line in sys.stdin: print(eval(line))
 		"P2 K P1 K1 K3 P3 K2", // where it follows
 		"P2 K K1 P1",          // or goes first
 		"P2 K T3 T1 T2 T1 P3", // together
+		"K P2 L P3 K3 T2",     // to where it has left another child
 	} {
 		c.stock(nobody, talk+"run "+breeder+`; ask 0 >/dev/null; for m in `+moves+`; do case $m in
-K) K=$(ask 'spawn()');; P?) migrate ${m#?} $P;; K?) migrate ${m#?} $K;; T?) migrate -t ${m#?} $P $K;; esac >/dev/null; done
-kill -USR1 $K; read -r line <&4; echo $line; ask "check($K)"; end # `+moves, `^True\n\('0x137f', '0x700'\)\nstatus 0\n$`)
+K) K=$(ask 'spawn()');; L) L=$(ask 'spawn()');; P?) migrate ${m#?} $P;; K?) migrate ${m#?} $K;; T?) migrate -t ${m#?} $P $K;; esac >/dev/null; done
+kill -USR1 $K; read -r line <&4; echo $line; ask "check($K)"; [ -z "$L" ] || ask "check($L)" >/dev/null; end # `+moves, `^True\n\('0x137f', '0x700'\)\nstatus 0\n$`)
 		if t.Failed() {
 			t.Fatal(moves)
 		}
@@ -125,6 +126,9 @@ migrate -g 2 $P; prlimit --nofile=99: -p $K; `+where+`; ask; end`, 0, "^ok\n1\no
 until [ -s $D/flows ] && K=$(pgrep -g $P md5sum); do sleep 0.01; done; for n in 3 1 2 3; do migrate -g $n $P >/dev/null; where_pid $K; done; : >/srv/go; end; seq 2000000 | md5sum`,
 			"^3\n1\n2\n3\n(6736d7273b6d064962343221daf13702  -\n)status 0\n6736d7273b6d064962343221daf13702  -\n$")
 	}
+	// Its members have come one by one, so that their pipe goes through their home; and that is full.
+	c.stock(nil, talk+`run setsid sh -c 'yes | md5sum'; until Y=$(pgrep -g $P yes) && K=$(pgrep -g $P md5sum); do sleep 0.01; done
+migrate 2 $Y $K $P >/dev/null; migrate -g 3 $P >/dev/null; `+where+`; kill -PIPE $Y; end`, "^3\n[0-9a-f]{32}  -\nstatus 0\n$")
 }
 
 // TestDrain: what can move outlives the node.

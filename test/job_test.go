@@ -135,7 +135,8 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 	c.do(2, "pkill", "-9", "-xf", "ssi rexecd")
 	c.running(2, "sleep 4744", 0)
 	s.line("kill -CONT $P")
-	if got := s.line("wait $P; echo $?"); !strings.HasSuffix(got, "255\n") {
+	// Without -f the shell answers at once for a job that it still takes for stopped.
+	if got := s.line("wait -f $P; echo $?"); !strings.HasSuffix(got, "255\n") {
 		t.Errorf("the caller ends with %q", got)
 	}
 }

@@ -366,7 +366,7 @@ func (d *Daemon) attach(p *process) {
 	if early {
 		d.ended(p, exit)
 	}
-	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && d.watches(own.Parent) {
+	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && (d.watches(own.Parent) || d.returns(own.Parent)) {
 		d.adopt(p)
 	}
 	if fenced && p.guest { // between enter and now

@@ -52,7 +52,7 @@ type departure struct {
 	left     func(id.PID) // is told that a process has left its home
 	files    *steer.Departure
 	stream   lively
-	depth    int             // how many ancestors it has
+	lineage  []int32         // its ancestors, the eldest first, and itself
 	p        *inject.Process // while it stands still here
 	way      way
 	snapshot *image.Snapshot

@@ -178,6 +178,17 @@ func (c *command) quiet(home bool) (stay chan<- bool, err error) {
 	}
 }
 
+// flush waits until the caller of a process, if it is a command, has passed on all that it has written.
+func (d *Daemon) flush(pid int32) error {
+	c := d.placed(pid)
+	if c == nil {
+		return nil
+	}
+	stays, err := c.quiet(false)
+	stays <- true
+	return err
+}
+
 // waits reports whether there are bytes in a file, which may be nil.
 func waits(f *os.File) bool {
 	n := 0

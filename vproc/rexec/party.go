@@ -47,12 +47,14 @@ func (g party) has(pid int32) bool {
 // sort puts those first that the target makes first: parents before children, and who comes home after all others.
 func (g party) sort() {
 	for _, m := range g {
-		for own, _ := proc.RelativesOf(int32(m.PID)); own.Parent > 0 && m.depth < maxParty; m.depth++ {
-			own, _ = proc.RelativesOf(own.Parent)
+		for pid := int32(m.PID); pid > 0 && len(m.lineage) < maxParty; {
+			own, _ := proc.RelativesOf(pid)
+			m.lineage, pid = append(m.lineage, pid), own.Parent
 		}
+		slices.Reverse(m.lineage)
 	}
 	slices.SortStableFunc(g, func(a, b *departure) int {
-		return cmp.Or(int(flag(a.goesHome()))-int(flag(b.goesHome())), a.depth-b.depth)
+		return cmp.Or(int(flag(a.goesHome()))-int(flag(b.goesHome())), len(a.lineage)-len(b.lineage))
 	})
 }
 
@@ -84,29 +86,56 @@ func (g party) patiently(d *Daemon) (err error) {
 
 // freeze stops them and moves them. Of several those are passed over that have ended.
 func (g party) freeze(d *Daemon) (err error) {
-	var frozen party
 	defer func() {
 		for _, m := range g {
 			err = cmp.Or(err, m.stay(err))
 		}
 	}()
-	for _, step := range []func(*departure, *Daemon) error{(*departure).prepare, (*departure).seize} {
-		frozen = nil
-		for _, m := range g {
-			switch err := step(m, d); {
-			case err == nil:
-				frozen = append(frozen, m)
-			case len(g) == 1 || callerIs(bond{Caller: int32(m.PID), Inode: m.Inode}) != callerGone:
-				return g.blame(m, err)
-			default:
-				m.result.PID = 0
-			}
+	for _, m := range g {
+		if err := g.unlessEnded(m, m.prepare(d)); err != nil {
+			return err
 		}
 	}
+	if err := g.seize(d); err != nil {
+		return err
+	}
+	frozen := slices.DeleteFunc(slices.Clone(g), func(m *departure) bool { return m.p == nil })
 	if err := frozen.awaitNewcomers(d); err != nil {
 		return err
 	}
 	return frozen.move(d)
+}
+
+// seize stops them in the order in which a shell makes a pipeline. A pipe between two of them may lead through their
+// home: what the writer and its descendants have sent there is passed on while the reader still runs.
+func (g party) seize(d *Daemon) error {
+	var writers party // stopped, and each an ancestor of the next
+	byLineage := func(a, b *departure) int { return slices.Compare(a.lineage, b.lineage) }
+	for _, m := range slices.SortedFunc(slices.Values(g), byLineage) {
+		for _, w := range slices.Backward(writers) {
+			if slices.Contains(m.lineage, int32(w.PID)) {
+				break
+			}
+			if err := g.unlessEnded(w, d.flush(int32(w.PID))); err != nil {
+				return err
+			}
+			writers = writers[:len(writers)-1]
+		}
+		if err := g.unlessEnded(m, m.seize(d)); err != nil {
+			return err
+		}
+		writers = append(writers, m)
+	}
+	return nil
+}
+
+// unlessEnded is blame, but passes one of several over that has ended.
+func (g party) unlessEnded(m *departure, err error) error {
+	if err == nil || len(g) == 1 || callerIs(bond{Caller: int32(m.PID), Inode: m.Inode}) != callerGone {
+		return g.blame(m, err)
+	}
+	m.result.PID = 0
+	return nil
 }
 
 // newcomerTime is how long a group stands still for a member that was made since it was listed.
@@ -194,7 +223,7 @@ func (g party) commit(d *Daemon, share bool) (err error) {
 		}
 	}
 	var left party
-	deepest := func(a, b *departure) int { return b.depth - a.depth }
+	deepest := func(a, b *departure) int { return len(b.lineage) - len(a.lineage) }
 	for i, m := range slices.SortedStableFunc(slices.Values(g), deepest) {
 		failed := g.blame(m, m.way.commit(g))
 		switch {

@@ -50,6 +50,12 @@ func (d *Daemon) watches(parent int32) bool {
 		(!surrogate.Is(int(parent)) || d.isHome(parent))
 }
 
+// returns reports whether a process is being made in its remnant.
+func (d *Daemon) returns(pid int32) bool {
+	r := d.remnant(pid)
+	return r != nil && r.p.Load() == nil
+}
+
 // dependants is the children of a process that live, and are more than mirrors.
 func (d *Daemon) dependants(pid int32) []int32 {
 	return slices.DeleteFunc(proc.Children(pid), func(child int32) bool {

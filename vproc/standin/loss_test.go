@@ -1,6 +1,7 @@
 package standin
 
 import (
+	"encoding/binary"
 	"fmt"
 	"log/slog"
 	"os"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -43,6 +45,26 @@ func TestKilled(t *testing.T) {
 		testkit.Eventually(t, "it ends too", func() bool {
 			return unix.Kill(40001, 0) == unix.ESRCH
 		})
+	}
+}
+
+// What is told late of the end of an earlier process does not count for the one that has its PID now.
+func TestLateNews(t *testing.T) {
+	k := start(t)
+	c := k.create(shell(home(40001, 40001), "read x; exit 7"))
+	k.m.Release(c.pid)
+	k.m.mu.Lock()
+	k.m.endUnneeded()
+	k.m.mu.Unlock()
+	report := make([]byte, sys.ReportSize)
+	binary.NativeEndian.PutUint64(report, uint64(c.pid))
+	_, err := k.m.toUs.Write(report)
+	testkit.Must(t, err)
+	other := k.create(shell(home(40002, 40002), "exit 3"))
+	other.exit() // so that report was read
+	testkit.Must(t, c.in.Close())
+	if e := c.exit(); e.Status.ExitStatus() != 7 {
+		t.Errorf("it ends with %#x", e.Status)
 	}
 }
 

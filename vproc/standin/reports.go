@@ -3,6 +3,8 @@ package standin
 import (
 	"io"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -17,7 +19,11 @@ func (m *Maker) read() {
 		r := sys.DecodeReport(b)
 		m.mu.Lock() // Create has it until the process is known
 		_, placed := m.placed[r.PID]
-		if r.Status.Exited() || r.Status.Signaled() {
+		switch {
+		case !r.Status.Exited() && !r.Status.Signaled():
+		case placed && unix.Kill(int(r.PID), 0) == nil: // of an earlier one, for it is told when it was reaped
+			placed = false
+		default:
 			delete(m.placed, r.PID)
 			if s := m.all[r.PID]; s != nil && !alive(s.pidfd) {
 				m.drop(s)

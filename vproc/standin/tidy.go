@@ -52,7 +52,9 @@ func (m *Maker) endUnneeded() {
 	}
 	m.ended.mu.Lock()
 	for _, pid := range m.ended.pids {
-		delete(m.placed, pid)
+		if r, there := proc.RelativesOf(pid); !there || r.State == 'Z' { // else the next one has its number
+			delete(m.placed, pid)
+		}
 	}
 	m.ended.pids = nil
 	m.ended.mu.Unlock()
