@@ -89,10 +89,6 @@ for owner in sys.stdin:
 		if w.long && !allMoves() {
 			continue
 		}
-		if w.name == "pipelines" && !allMoves() {
-			t.Log("skipped: pipelines, which can hang (docs/migration.md, Known faults); `make test-moves` runs them")
-			continue
-		}
 		want := c.login(1, "", "sh", "-c", ": >/srv/enough; "+w.command)
 		if want.status != 0 || want.stdout == "" {
 			t.Fatalf("%s, not moved: %+v", w.name, want)

@@ -108,6 +108,7 @@ func (a *arrival) build(in *image.Reader) error {
 	}
 	defer a.f.closeChild()
 	a.f.closeControl()
+	defer d.expect(pid)()
 	seize, err := a.takeRemnant(in.Process)
 	if err == nil && a.remnant == nil {
 		seize, err = a.makeIdle()
@@ -191,7 +192,6 @@ func (a *arrival) abandon(p *inject.Process, company []int32) {
 // the standard streams.
 func (a *arrival) takeRemnant(of *image.Process) (seize func() (*inject.Process, error), err error) {
 	d, place := a.s, a.place
-	d.reviewAll()
 	r := d.remnant(place.PID)
 	if r == nil {
 		return nil, nil

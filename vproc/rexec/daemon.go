@@ -64,6 +64,7 @@ type Daemon struct {
 	terminals map[terminalOwner]*terminal  // of sessions of other nodes
 	heirs     map[*heir]bool
 	remnants  map[int32]*remnant
+	expected  map[int32]int       // arrivals under way, by PID
 	companies map[string]*company // by image.Process.Set
 	asking    bool                // askForCallers does not sleep
 	bound     chan struct{}       // of capacity 1: it shall not
@@ -85,6 +86,7 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 		running: map[int32]*process{}, bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1),
 		news: newNews(), held: map[int32]*held{}, terminals: map[terminalOwner]*terminal{},
 		heirs: map[*heir]bool{}, remnants: map[int32]*remnant{}, companies: map[string]*company{},
+		expected: map[int32]int{},
 	}
 	if err := os.MkdirAll(d.notes.Dir, 0o755); err != nil {
 		return nil, err
@@ -366,7 +368,7 @@ func (d *Daemon) attach(p *process) {
 	if early {
 		d.ended(p, exit)
 	}
-	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && (d.watches(own.Parent) || d.returns(own.Parent)) {
+	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && d.watches(own.Parent) {
 		d.adopt(p)
 	}
 	if fenced && p.guest { // between enter and now

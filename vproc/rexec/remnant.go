@@ -44,16 +44,35 @@ func (d *Daemon) needsRemnant(pid int32, leaves func(pid int32) bool) bool {
 
 func (d *Daemon) isHome(pid int32) bool { return id.PID(pid).Home() == d.c.Node }
 
-// watches reports whether a parent is one that waits for its children here, or is going to when it is home again.
+// watches reports whether a parent is one that waits for its children here, or is going to: when it is home again, or
+// has arrived.
 func (d *Daemon) watches(parent int32) bool {
-	return inCluster(parent) && !d.c.Places.Stands(parent) && d.remnant(parent) == nil &&
+	d.mu.Lock()
+	expected, retired := d.expected[parent] > 0, d.remnants[parent] != nil
+	d.mu.Unlock()
+	return expected || inCluster(parent) && !retired && !d.c.Places.Stands(parent) &&
 		(!surrogate.Is(int(parent)) || d.isHome(parent))
 }
 
-// returns reports whether a process is being made in its remnant.
-func (d *Daemon) returns(pid int32) bool {
-	r := d.remnant(pid)
-	return r != nil && r.p.Load() == nil
+// expect prepares for a process that arrives, until done is called. Remnants that nobody needs end; from then on those
+// of its children stay, for it would take their end for that of the child.
+func (d *Daemon) expect(pid int32) (done func()) {
+	count := func(n int) {
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		if d.expected[pid] += n; d.expected[pid] == 0 {
+			delete(d.expected, pid)
+		}
+	}
+	d.reviewAll()
+	count(1)
+	for _, child := range proc.Children(pid) {
+		d.withRemnant(child, func(*remnant) {}) // one that was ending has ended
+	}
+	if r := d.remnant(pid); r != nil {
+		d.review(r, r.p.Load()) // and is reaped
+	}
+	return func() { count(-1) }
 }
 
 // dependants is the children of a process that live, and are more than mirrors.
