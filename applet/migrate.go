@@ -150,7 +150,8 @@ func migrateAll(ctx context.Context, env *Env, belongs func(api.Process) bool, r
 		if len(nodes) == 0 || maps.EqualFunc(nodes, before, slices.Equal) {
 			return moves, cmp.Or(err, none)
 		}
-		if moves, err = migrateNodes(ctx, env, nodes, req); err == nil || before != nil && time.Since(began) > patience {
+		moves, err = migrateNodes(ctx, env, nodes, req)
+		if err == nil || before != nil && time.Since(began) > patience {
 			break
 		}
 		before = nodes

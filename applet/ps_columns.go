@@ -10,6 +10,8 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/api"
 	"ssi/internal/id"
 )
@@ -81,6 +83,18 @@ func numColumn(names, head string, width int, f func(p *api.Process) int64) psCo
 	return psColumn{names: names, head: head, width: width, num: func(_ *psView, p *api.Process) int64 { return f(p) }}
 }
 
+// policyColumn is a number that is shown as "-" under the policies of sched(7) for which it means nothing.
+func policyColumn(names, head string, width int, f func(p *api.Process) (n int64, shown bool)) psColumn {
+	c := numColumn(names, head, width, func(p *api.Process) int64 { n, _ := f(p); return n })
+	c.text = func(_ *psView, p *api.Process) string {
+		if n, shown := f(p); shown {
+			return strconv.FormatInt(n, 10)
+		}
+		return "-"
+	}
+	return c
+}
+
 func nameColumn(names, head string, f func(c *psView, p *api.Process) string) psColumn {
 	return psColumn{names: names, head: head, width: 8, left: true, cut: true, text: f}
 }
@@ -134,19 +148,15 @@ func psColumns() []psColumn {
 		textColumn("s state", "S", 1, func(_ *psView, p *api.Process) string { return p.State }),
 		textColumn("f flag flags", "F", 1,
 			func(_ *psView, p *api.Process) string { return strconv.Itoa(int(p.Flags >> 6 & 7)) }),
-		numColumn("nice ni", "NI", 3, func(p *api.Process) int64 { return int64(p.Nice) }),
+		policyColumn("nice ni", "NI", 3, func(p *api.Process) (int64, bool) {
+			return int64(p.Nice), p.Policy == unix.SCHED_NORMAL || p.Policy == unix.SCHED_BATCH
+		}),
 		numColumn("pri", "PRI", 3, func(p *api.Process) int64 { return 39 - int64(p.Priority) }),
 		numColumn("opri", "PRI", 3, func(p *api.Process) int64 { return 60 + int64(p.Priority) }),
 		numColumn("priority", "PRI", 3, func(p *api.Process) int64 { return int64(p.Priority) }),
-		{names: "rtprio", head: "RTPRIO", width: 6, num: func(_ *psView,
-			p *api.Process) int64 {
-			return int64(p.RTPriority)
-		}, text: func(_ *psView, p *api.Process) string {
-			if p.Policy != 1 && p.Policy != 2 { // SCHED_FIFO, SCHED_RR
-				return "-"
-			}
-			return strconv.Itoa(int(p.RTPriority))
-		}},
+		policyColumn("rtprio", "RTPRIO", 6, func(p *api.Process) (int64, bool) {
+			return int64(p.RTPriority), p.Policy != unix.SCHED_NORMAL
+		}),
 		{names: "cls", head: "CLS", width: 3, text: psClass},
 		textColumn("class", "CLS", 3, psClass),
 		textColumn("policy", "POL", 3, psClass),

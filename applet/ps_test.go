@@ -215,6 +215,8 @@ func TestPSAgainstProcps(t *testing.T) {
 	pids := []int{1, os.Getpid(),
 		child(t, &syscall.SysProcAttr{Setsid: true}, "sh", "-c", "echo; read x", "with space", "tab\there", "ä\xff\n"),
 		child(t, &syscall.SysProcAttr{Setpgid: true}, "nice", "-n", "7", "sh", "-c", "echo; read x"),
+		child(t, &syscall.SysProcAttr{}, "chrt", "-i", "0", "sh", "-c", "echo; read x"),
+		child(t, &syscall.SysProcAttr{}, "chrt", "-b", "0", "sh", "-c", "echo; read x"),
 	}
 	if os.Getuid() == 0 {
 		pids = append(pids, child(t, &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 12345678, Gid: 87654}}, "sh", "-c", "echo; read x"))
