@@ -28,7 +28,7 @@ cfs                                                  # the root that machines sh
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
 vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where processes live; system calls in other processes; the state of a socket; a file of another node; memory that comes later
-vproc/usage                                          # CPU time that the kernel has not counted
+vproc/usage vproc/loadlist                           # CPU time that the kernel has not counted; the programs that are levelled
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts
 vproc/spawn vproc/rexec                              # creates processes here; and there
 vproc                                                # the process space: its front door

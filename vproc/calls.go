@@ -14,6 +14,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/gate"
 	"ssi/internal/keeper"
+	"ssi/vproc/loadlist"
 	"ssi/vproc/ptrace"
 	"ssi/vproc/remote"
 	"ssi/vproc/usage"
@@ -78,6 +79,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	beside.Go(func() { moves{s}.serveAsked(ctx) })
+	beside.Go(func() { s.programs.Run(ctx, func(*os.File, *loadlist.List) {}) })
 	beside.Go(func() {
 		if err := usage.Limit(ctx); err != nil {
 			s.log.Warn("limits of CPU time count that of this node only", "op", "usage", "err", err)

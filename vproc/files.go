@@ -3,19 +3,18 @@ package vproc
 import (
 	"bytes"
 	"fmt"
-	"io"
-	"os"
+	"maps"
 	"slices"
 	"sync"
 	"text/tabwriter"
 	"time"
 
-	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"ssi/cluster/links"
 	"ssi/cluster/member"
 	"ssi/internal/netconf"
+	"ssi/vproc/loadlist"
 	"ssi/vproc/place"
 	"ssi/vproc/procfs"
 )
@@ -23,7 +22,8 @@ import (
 // viewed is the other nodes as /proc wants them.
 type viewed struct {
 	peers
-	where *place.Table
+	where    *place.Table
+	programs *loadlist.Watcher
 
 	mu   sync.Mutex
 	view *member.View // of now
@@ -83,32 +83,18 @@ func (p *viewed) File(name string) []byte {
 		p.links.Look(p.cluster.Registry().Stale())
 		return eventsFile(view, p.links.All)
 	case "loadlevellist":
-		return regularFile(loadLevelPath, maxLoadLevel)
+		return programsFile(p.programs.List())
 	}
 	return nil
 }
 
-const (
-	// loadLevelPath is the programs that are to run on the least loaded node when they are executed, a name a
-	// line, as in OpenSSI. It is the administrator's, and of each node. /proc/cluster/loadlevellist shows it;
-	// nothing else reads it yet.
-	loadLevelPath = "/etc/ssi/loadlevellist"
-	maxLoadLevel  = 64 << 10 // bytes of it
-)
-
-// regularFile is what a regular file has, up to a limit in bytes; nothing if there is none.
-func regularFile(path string, limit int64) []byte {
-	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // a pipe would block
-	if err != nil {
-		return nil
+// programsFile is the registered programs, and as comments what is wrong with their list.
+func programsFile(l *loadlist.List) (b []byte) {
+	for _, name := range slices.Sorted(maps.Values(l.Programs)) {
+		b = fmt.Appendln(b, name)
 	}
-	defer func() { _ = f.Close() }()
-	if st, err := f.Stat(); err != nil || !st.Mode().IsRegular() {
-		return nil
-	}
-	b, err := io.ReadAll(io.LimitReader(f, limit))
-	if err != nil {
-		return nil
+	for _, problem := range l.Problems {
+		b = fmt.Appendln(b, "#", problem)
 	}
 	return b
 }

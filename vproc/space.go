@@ -15,6 +15,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/vproc/loadlist"
 	"ssi/vproc/place"
 	"ssi/vproc/procfs"
 	"ssi/vproc/proctab"
@@ -56,6 +57,8 @@ type Space struct {
 	files   *procfs.Node
 	where   *place.Table
 	asked   chan asked // by SIGMIGRATE
+
+	programs *loadlist.Watcher // those that are levelled
 }
 
 // Open lets the other nodes, the role mount and the commands ask this node. Serve does the rest. The caller
@@ -75,7 +78,7 @@ func Open(c Config) (s *Space, err error) {
 	if err != nil {
 		return nil, fmt.Errorf("surrogates of this node: %w", err)
 	}
-	s.where = where
+	s.where, s.programs = where, &loadlist.Watcher{Root: s.usersRoot, Log: c.Log}
 	own := new(roles)
 	if s.rexec, err = rexec.NewServer(rexec.Config{
 		Node: self, Peers: opener{c.Cluster}, Drained: s.drained, Places: where, RunDir: keeper.RunDir,
@@ -141,7 +144,7 @@ func Open(c Config) (s *Space, err error) {
 	}
 	s.files.Goto = moves{s}.written
 	procfs.Register(t, s.files)
-	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where}, c.Log)
+	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where, programs: s.programs}, c.Log)
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })
 	c.API.Handle(procfs.Method, func(ctx context.Context, call *api.Call) error {
 		// Before it serves this node does not know who else there is, and the role mount

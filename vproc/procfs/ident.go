@@ -37,6 +37,7 @@ const (
 	farDirID         // /proc/.cluster, which is also /cluster
 	selfLinkID       // /proc/self for who follows it
 	threadSelfLinkID // and thread-self
+	commonID         // /cluster/etc
 )
 
 // The rest of kindFar.

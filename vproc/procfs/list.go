@@ -170,6 +170,7 @@ func (t *tree) list(ctx context.Context, r *fuse.Request, i ident) ([]item, unix
 			add(k, name, named(kindInfo, 0, name), open)
 		}
 	case r.Node == farDirID:
+		add(0, "etc", commonID, symlink)
 		nodes := append(t.table.nodes(), t.table.itself())
 		slices.Sort(nodes)
 		for _, n := range nodes {

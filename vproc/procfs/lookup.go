@@ -51,6 +51,8 @@ func (t *tree) child(n uint64, i ident, name string) (uint64, bool) {
 	switch {
 	case n == clusterID:
 		return named(kindInfo, 0, name), slices.Contains(t.table.clusterFiles(), name)
+	case n == farDirID && name == "etc":
+		return commonID, true
 	case n == farDirID:
 		number, ok := strings.CutPrefix(name, "node")
 		node, err := id.ParseNode(number)

@@ -85,6 +85,8 @@ func (t *tree) fixed(n uint64) (object, bool) {
 	switch n {
 	case rootID, localID, clusterID, farDirID:
 		return mountPoint(), true
+	case commonID:
+		return linkTo("/etc"), true
 	case selfLinkID:
 		return linkTo(".local/self"), true
 	case threadSelfLinkID:

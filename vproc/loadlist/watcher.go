@@ -1,0 +1,73 @@
+package loadlist
+
+import (
+	"context"
+	"log/slog"
+	"os"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	// period is how often the file and its programs are looked at. inotify(7) does not tell what other nodes do.
+	period = time.Second
+	// rootLooks is after how many looks the root is opened anew: a machine without a disk gets another one.
+	rootLooks = 10
+)
+
+// Watcher has the list as it is now.
+type Watcher struct {
+	Root func() (*os.File, error) // opens the root directory of users
+	Log  *slog.Logger
+
+	list atomic.Pointer[List]
+}
+
+// List is that of the last look.
+func (w *Watcher) List() *List {
+	if l := w.list.Load(); l != nil {
+		return l
+	}
+	return &List{}
+}
+
+// Run looks until ctx ends, and calls seen after each look. That may be under way when Run returns.
+func (w *Watcher) Run(ctx context.Context, seen func(root *os.File, l *List)) {
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		tick := time.NewTicker(period)
+		defer tick.Stop()
+		for ctx.Err() == nil {
+			root, err := w.Root()
+			for range rootLooks {
+				if err == nil && ctx.Err() == nil {
+					seen(root, w.look(root))
+				}
+				select {
+				case <-tick.C:
+				case <-ctx.Done():
+				}
+			}
+			_ = root.Close()
+		}
+	}()
+	<-ctx.Done()
+	select {
+	case <-ended:
+	case <-time.After(period):
+	}
+}
+
+// look reads the list, and tells of each problem once.
+func (w *Watcher) look(root *os.File) *List {
+	before, now := w.List(), read(root)
+	for _, p := range now.Problems {
+		if !slices.Contains(before.Problems, p) {
+			w.Log.Warn("load levelling passes over a line", "op", "loadlevel", "err", p)
+		}
+	}
+	w.list.Store(now)
+	return now
+}
