@@ -125,7 +125,7 @@ func (s *server) saw(which func(m *dhcpv4.DHCPv4, peer net.IP) bool) bool {
 // From the first address over renewals, the death of the server, its refusal
 // and a new daemon to the end.
 func TestDHCP(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	e := newElsewhere(t)
@@ -198,7 +198,7 @@ func TestDHCP(t *testing.T) {
 
 // A lease that nobody renews ends, and the text says so.
 func TestDHCPEnds(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	e := newElsewhere(t)
@@ -221,7 +221,7 @@ func TestDHCPEnds(t *testing.T) {
 // An address that another machine has is declined and not used; a cable that was moved
 // to another network gets an address there.
 func TestDHCPTakenAndMoved(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	e := newElsewhere(t)
@@ -266,7 +266,7 @@ func TestDHCPTakenAndMoved(t *testing.T) {
 // Two DHCP servers answer: the first one counts, and the log names the other one,
 // once.
 func TestTwoDHCPServers(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	e := newElsewhere(t)
@@ -301,7 +301,7 @@ func TestTwoDHCPServers(t *testing.T) {
 
 // A machine without a network card, and one whose cable is out, say so.
 func TestNoNICNoCarrier(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	m, stop := start(t, Options{

@@ -13,7 +13,7 @@ import (
 
 // An address goes to the machine that takes it, when no other one has it, and its neighbours know at once.
 func TestFloating(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	e := newElsewhere(t)

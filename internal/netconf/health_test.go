@@ -61,7 +61,7 @@ func TestLinkChanges(t *testing.T) {
 // The cable of a link that nobody configures is pulled and put back; then the
 // link loses its address, which is no change of it, and goes.
 func TestLinkWatcher(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	cable(t, "eth0", "far0", nil)

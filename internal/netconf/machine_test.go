@@ -3,13 +3,14 @@ package netconf
 import (
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/netboot/initramfs"
 )
 
 // bonds is the test of bonds: the kernel of many computers has no bonding.
 func bonds() vmtest.Inside {
-	return vmtest.Inside{Test: "TestBondAndVLAN", Modules: []string{"veth", "bonding", "8021q"}, Env: inside} // its network is the test's own
+	return vmtest.Inside{Test: "TestBondAndVLAN", Modules: []string{"veth", "bonding", "8021q"}, Env: testkit.InOwnNetwork} // its network is the test's own
 }
 
 func TestMain(m *testing.M) { bonds().Main(m) }

@@ -63,7 +63,7 @@ func has(t *testing.T, link, prefix string) bool {
 }
 
 func TestStatic(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	cable(t, "eth0", "far0", nil)
@@ -176,7 +176,7 @@ func TestHold(t *testing.T) {
 
 // One interface that cannot be configured does not hold up another.
 func TestFailing(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	cable(t, "eth0", "far0", nil)
@@ -193,7 +193,7 @@ func TestFailing(t *testing.T) {
 }
 
 func TestNothingConfigured(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	cable(t, "eth0", "far0", nil)
@@ -214,7 +214,7 @@ func TestNothingConfigured(t *testing.T) {
 // An interface that appears late is configured; until then the text says what
 // is missing.
 func TestNoInterface(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	m, _ := start(t, Options{Interfaces: parse(t, "[[interface]]\nname = \"eth0\"\naddress = [\"10.0.0.1/24\"]"), Interconnects: []string{"eth0"}})
@@ -232,7 +232,7 @@ func TestNoInterface(t *testing.T) {
 
 // A bond and a VLAN on it. Kernels without these kinds of links skip it.
 func TestBondAndVLAN(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	cable(t, "eth0", "far0", nil)
@@ -333,7 +333,7 @@ func pullPrimary(t *testing.T, m *Manager, primary string) {
 
 // An interface that cannot have the MTU of the DHCP server keeps its own, and that is said once.
 func TestRefusedMTU(t *testing.T) {
-	if !ownNetwork(t) {
+	if !testkit.OwnNetwork(t) {
 		return
 	}
 	attrs := netlink.NewLinkAttrs()

@@ -1,11 +1,7 @@
 package netconf
 
 import (
-	"os"
-	"os/exec"
 	"runtime"
-	"strings"
-	"syscall"
 	"testing"
 
 	"ssi/internal/testkit"
@@ -13,31 +9,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 )
-
-const inside = "NETCONF_TEST_INSIDE"
-
-// ownNetwork runs the calling test once more, in a process with a network
-// namespace of its own, and reports whether this is that process. The other one
-// does nothing else.
-func ownNetwork(t *testing.T) bool {
-	t.Helper()
-	if os.Getenv(inside) != "" {
-		return true
-	}
-	testkit.NeedRoot(t, "it makes network namespaces")
-	cmd := exec.CommandContext(t.Context(), os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.timeout=120s")
-	cmd.Env = append(os.Environ(), inside+"=1")
-	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET, Pdeathsig: syscall.SIGKILL}
-	runtime.LockOSThread() // Pdeathsig is of the thread
-	defer runtime.UnlockOSThread()
-	out, err := cmd.CombinedOutput()
-	t.Logf("in its own network:\n%s", out)
-	testkit.Must(t, err)
-	if strings.Contains(string(out), "--- SKIP: "+t.Name()) {
-		t.Skip("the reason is above")
-	}
-	return false
-}
 
 // elsewhere is a second network namespace; do runs in it, and sockets that it
 // opens stay there.
