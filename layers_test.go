@@ -27,6 +27,7 @@ cfs/nfsd                                             # the kernel's NFS server
 cfs                                                  # the root that machines share
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
+lvs/port lvs/relay                                   # who listens on registered ports; forwarding without IPVS
 vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where processes live; system calls in other processes; the state of a socket; a file of another node; memory that comes later
 vproc/usage vproc/loadlist                           # CPU time that the kernel has not counted; the programs that are levelled
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts

@@ -85,6 +85,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 		return api.LeaseReply{ID: p.ID}, d.note(api.MethodRegistryRevoke, p)
 	})
 	d.handleMachines()
+	d.handlePorts()
 	d.server.Handle(api.MethodClusterWatch, d.watch)
 	d.server.Handle(api.MethodRegistryWatch, d.watchRegistry)
 	go func() { d.served <- d.server.Serve(l) }()

@@ -40,6 +40,8 @@ func methods() []method {
 		{MethodRegistryWatch, RegistryWatchParams{}, RegistryEvent{}},
 		{MethodRegistryGrant, LeaseGrantParams{}, LeaseReply{}}, {MethodRegistryRenew, LeaseParams{}, LeaseReply{}},
 		{MethodRegistryRevoke, LeaseParams{}, LeaseReply{}}, {MethodServiceMove, ServiceMoveParams{}, struct{}{}},
+		{MethodPortAdd, PortAddParams{}, struct{}{}}, {MethodPortRemove, PortRemoveParams{}, struct{}{}},
+		{MethodPortList, PortListParams{}, PortList{}},
 	}
 }
 

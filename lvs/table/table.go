@@ -1,16 +1,8 @@
 // Package table is what the two halves of HA-LVS agree on: which real servers serve which port, and what is asked of
 // whatever forwards clients to them. It has no goroutines, no locks and no system calls.
 //
-// Package lvs/port makes the Table. Its Service runs on every node:
-//
-//	s := port.New(port.Config{Cluster: c, Log: log, Stats: director.Stats})
-//	s.Register(local)          // the methods of the local socket
-//	s.Run(ctx)                 // with Gone and Status, as for a node.Part
-//	t, changed := s.Table()    // the table now, and a channel that is closed when there is another
-//
-// Config.Stats is a func(context.Context) (Stats, error): those of this node's Forwarder, and nil where the node
-// does not direct. Package lvs has the director, which applies each Table to a Forwarder: the kernel's IPVS, or
-// relay.New(log) of package lvs/relay where there is none.
+// Package lvs/port makes the Table, on every node. Package lvs has the director, which applies each Table to a
+// Forwarder: the kernel's IPVS, or package lvs/relay where there is none.
 package table
 
 import (

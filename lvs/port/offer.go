@@ -1,0 +1,163 @@
+package port
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/rate"
+	"ssi/lvs/port/portpb"
+	"ssi/lvs/table"
+)
+
+const (
+	offersPrefix = "/sys/lvs/offers/" // by the number of a node: portpb.Offer
+	maxListeners = 4096
+	// A program that opens and closes its port without end must not keep the cluster's log busy.
+	offerBurst, offerEvery = 32, 100 * time.Millisecond
+	// retryTime is the pause after an offer that the cluster did not take.
+	retryTime = 500 * time.Millisecond
+)
+
+// task is a goroutine that runs only while it is needed.
+type task struct {
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+}
+
+// need starts f unless it runs, or ends it and waits for that.
+func (t *task) need(ctx context.Context, needed bool, f func(context.Context)) {
+	switch {
+	case !needed:
+		t.stop()
+	case t.cancel == nil:
+		ctx, t.cancel = context.WithCancel(ctx)
+		t.wg.Go(func() { f(ctx) })
+	}
+}
+
+func (t *task) stop() {
+	if t.cancel != nil {
+		t.cancel()
+		t.cancel = nil
+		t.wg.Wait()
+	}
+}
+
+// offer keeps what the registry has of this node true, until ctx ends.
+func (s *Service) offer(ctx context.Context) {
+	var tcp, udp, checks task
+	defer tcp.stop()
+	defer udp.stop()
+	defer checks.stop()
+	var (
+		c        = s.c.Cluster
+		key      = offersPrefix + c.Self().String()
+		allowed  = rate.Bucket{Burst: offerBurst, Every: offerEvery}
+		own      netip.Addr
+		mine     rules
+		revision uint64
+		want     []byte
+	)
+	if _, err := c.Serving().Wait(ctx, serves); err != nil { // the membership has this node's address then
+		return
+	}
+	own = addrOf(c.Members().Load().Get(c.Self()))
+	for {
+		_, changed := c.Revision().Get()
+		view := c.Registry().Stale()
+		if _, now := read(view, keyRules); now != revision {
+			all, _, err := readRules(view)
+			s.trouble("rules", err)
+			mine, revision = all.of(c.Self()), now
+			for p, t := range map[table.Proto]*task{table.TCP: &tcp, table.UDP: &udp} {
+				t.need(ctx, slices.ContainsFunc(mine, func(r *portpb.Rule) bool { return r.Proto == uint32(p) }),
+					func(ctx context.Context) {
+						defer s.note(func() { delete(s.listening, p) })
+						s.watch(ctx, p, own, func(l listeners) { s.note(func() { s.listening[p] = l }) })
+					})
+			}
+			checks.need(ctx, slices.ContainsFunc(mine, (*portpb.Rule).GetCheck), s.check)
+			want = s.describe(mine, own)
+		}
+		var again <-chan time.Time
+		if have, _ := read(view, key); !bytes.Equal(have, want) {
+			if !allowed.Take(time.Now()) {
+				again = time.After(offerEvery)
+			} else if _, err := c.Registry().Txn(ctx, true, nil, write(key, want)); err != nil {
+				again = time.After(retryTime)
+				s.c.Log.Debug("the listeners of this node are not published yet", "op", "ports", "err", err)
+			}
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-s.noted:
+			want = s.describe(mine, own)
+		case <-changed:
+		case <-again:
+		}
+	}
+}
+
+// note changes what the offer is made of.
+func (s *Service) note(change func()) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	change()
+	select {
+	case s.noted <- struct{}{}:
+	default:
+	}
+}
+
+// describe is the offer, encoded; it is empty if nothing is served. It also says what is to be checked.
+func (s *Service) describe(mine rules, own netip.Addr) []byte {
+	s.mu.Lock()
+	listening, failing := maps.Clone(s.listening), s.failing
+	s.mu.Unlock()
+	var served []table.Service
+	for p, ports := range listening {
+		for port := range ports {
+			if service := (table.Service{Proto: p, Port: port}); mine.find(service, s.c.Cluster.Self()) != nil {
+				served = append(served, service)
+			}
+		}
+	}
+	slices.SortFunc(served, table.Service.Compare)
+	var excess error
+	if len(served) > maxListeners {
+		served = served[:maxListeners]
+		excess = fmt.Errorf("programs listen on more than %d registered ports; only the lowest are served",
+			maxListeners)
+	}
+	s.trouble("listeners", excess)
+
+	offer := &portpb.Offer{Incarnation: uint64(s.c.Cluster.Incarnation())}
+	var checked []netip.AddrPort
+	for _, service := range served {
+		r, bound := mine.find(service, s.c.Cluster.Self()), listening[service.Proto][service.Port]
+		at := netip.AddrPortFrom(own, service.Port)
+		check := r.Check && (!bound.IsValid() || bound == own) // a virtual address would lead to any server
+		if check {
+			checked = append(checked, at)
+		}
+		offer.Listeners = append(offer.Listeners, &portpb.Listener{Proto: r.Proto, Port: uint32(service.Port),
+			Bound: bound.AsSlice(), Weight: r.Weight, Failing: check && failing[at]})
+	}
+	s.mu.Lock()
+	s.checked, s.served = checked, len(served)
+	s.mu.Unlock()
+	if len(served) == 0 {
+		return nil
+	}
+	value, _ := proto.Marshal(offer) // it has no text, which alone can be invalid
+	return value
+}
