@@ -26,11 +26,12 @@ import (
 type Config struct {
 	Cluster *cluster.Cluster
 	Log     *slog.Logger
-	// Directs reports whether this node forwards now, and Stats has the figures of that, or nil.
+	// Stats are those of this node's forwarder, and nil while it does not direct.
+	Stats func(context.Context) (table.Stats, error)
+	// Loads asks the nodes for api.Load.Value, and has those that answer soon. It is for a node of which Directs says
+	// that it forwards. Without the two, weights are as registered.
+	Loads   func(context.Context) map[id.Node]int
 	Directs func() bool
-	Stats   func(context.Context) (table.Stats, error)
-	// Loads asks the nodes for api.Load.Value; it has those that answer soon.
-	Loads func(context.Context) map[id.Node]int
 }
 
 // Service is this node's part. Any goroutine may call its methods.
@@ -50,6 +51,9 @@ type Service struct {
 
 // New must be called before the cluster runs.
 func New(c Config) *Service {
+	if c.Loads == nil {
+		c.Loads, c.Directs = func(context.Context) map[id.Node]int { return nil }, func() bool { return false }
+	}
 	s := &Service{c: c, noted: make(chan struct{}, 1), changed: make(chan struct{}),
 		listening: map[table.Proto]listeners{}, troubles: map[string]string{}}
 	c.Cluster.Transport().Handle(trafficMethod, ics.Unary(s.traffic))
@@ -171,7 +175,7 @@ func (s *Service) trouble(with string, err error) {
 	}
 	s.mu.Unlock()
 	if err != nil && err.Error() != old {
-		s.c.Log.Warn(err.Error(), "op", "ports")
+		s.c.Log.Warn("registered ports", "op", "ports", "err", err)
 	}
 }
 
