@@ -81,6 +81,7 @@ type Config struct {
 	Machine      Machine     `toml:"machine"`
 	Netboot      Netboot     `toml:"netboot"`
 	Time         Time        `toml:"time"`
+	CVIP         CVIP        `toml:"cvip"`
 }
 
 // Default is the configuration of a node without a file.
@@ -99,6 +100,7 @@ func Default() Config {
 		Machine:   Machine{PowerButton: ButtonPowerOff},
 		Netboot:   defaultNetboot(),
 		Time:      Time{Serve: true},
+		CVIP:      CVIP{Forwarding: ForwardDirect},
 	}
 }
 
@@ -206,7 +208,8 @@ func (c Config) check() (path string, err error) {
 	for _, table := range []struct {
 		name  string
 		check func() (key string, err error)
-	}{{"", c.checkNetwork}, {"machine", c.Machine.check}, {"netboot", c.Netboot.check}, {"time", c.Time.check}} {
+	}{{"", c.checkNetwork}, {"machine", c.Machine.check}, {"netboot", c.Netboot.check}, {"time", c.Time.check},
+		{"cvip", c.CVIP.Check}} {
 		if err == nil {
 			path, err = table.check()
 			path = join(table.name, path)

@@ -1,0 +1,93 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strconv"
+
+	"ssi/internal/id"
+)
+
+const (
+	// MaxVirtual is how many virtual addresses a cluster may have.
+	MaxVirtual = 8
+
+	ForwardDirect     = "direct"     // direct routing: servers answer clients themselves
+	ForwardMasquerade = "masquerade" // the answers go through the director
+)
+
+// CVIP is the table [cvip]: the virtual addresses of the cluster. The registry has it in JSON, for all nodes.
+type CVIP struct {
+	Address    []string `toml:"address" json:"address"`       // none: this node says nothing about them
+	Interface  string   `toml:"interface" json:"interface"`   // where clients are; "" is the one in that network
+	Forwarding string   `toml:"forwarding" json:"forwarding"` // direct or masquerade
+	Gateway    string   `toml:"gateway" json:"gateway"`       // for masquerade: the router of the servers
+	Directors  []string `toml:"directors" json:"directors"`   // numbers, names or classes of nodes; none is all
+}
+
+// Check returns the key of the first setting that is wrong, and what is wrong.
+func (v CVIP) Check() (key string, err error) {
+	return firstWrong(
+		setting{"address", v.checkAddresses()},
+		setting{"interface", optional(v.Interface, checkInterfaceName)},
+		setting{"forwarding", v.checkForwarding()},
+		setting{"gateway", optional(v.Gateway, v.checkGateway)},
+		setting{"directors", v.checkDirectors()},
+	)
+}
+
+func (v CVIP) checkAddresses() error {
+	if len(v.Address) > MaxVirtual {
+		return fmt.Errorf("%d addresses; at most %d are allowed", len(v.Address), MaxVirtual)
+	}
+	for i, text := range v.Address {
+		if err := checkVirtual(text); err != nil {
+			return err
+		}
+		if slices.Contains(v.Address[:i], text) {
+			return fmt.Errorf("%s is there twice", text)
+		}
+	}
+	return nil
+}
+
+func checkVirtual(text string) error {
+	a, err := netip.ParseAddr(text)
+	if err != nil || !a.Is4() {
+		return fmt.Errorf("%q: it is an IPv4 address without a length, such as 10.0.0.50", text)
+	}
+	return checkHost(a)
+}
+
+func (v CVIP) checkForwarding() error {
+	if v.Forwarding == ForwardMasquerade && v.Gateway == "" {
+		return errors.New("masquerade needs a gateway: a free address that is the router of the nodes")
+	}
+	return oneOf("method", v.Forwarding, ForwardDirect, ForwardMasquerade)
+}
+
+func (v CVIP) checkGateway(text string) error {
+	switch {
+	case v.Forwarding != ForwardMasquerade:
+		return errors.New(`it is for forwarding = "masquerade" only`)
+	case slices.Contains(v.Address, text):
+		return fmt.Errorf("%s is an address for clients; the gateway is another one", text)
+	}
+	return checkVirtual(text)
+}
+
+func (v CVIP) checkDirectors() error {
+	if len(v.Directors) > int(id.MaxNode) {
+		return fmt.Errorf("%d directors; at most %d are allowed", len(v.Directors), id.MaxNode)
+	}
+	for _, who := range v.Directors {
+		n, err := strconv.Atoi(who)
+		number := err == nil && n >= 1 && n <= int(id.MaxNode) && strconv.Itoa(n) == who
+		if !number && CheckNodeName(who) != nil {
+			return fmt.Errorf("%q is no number of a node (1 to %d), name or class", who, id.MaxNode)
+		}
+	}
+	return nil
+}

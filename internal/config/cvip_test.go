@@ -1,0 +1,34 @@
+package config
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestCVIP(t *testing.T) {
+	const one = "address = [\"10.0.0.50\"]\n"
+	for text, says := range map[string]string{
+		one + `directors = ["1", "node2.example.org", "web"]`:        "",
+		one + "forwarding = \"masquerade\"\ngateway = \"10.1.0.1\"":  "",
+		`address = "10.0.0.50"`:                                      "f:2:1: cvip.address",
+		`address = ["10.0.0.50/24"]`:                                 "f:2:1: cvip.address: \"10.0.0.50/24\": it is an IPv4 address",
+		`address = ["fd00::50"]`:                                     "it is an IPv4 address",
+		`address = ["127.0.0.1"]`:                                    "no address of one host",
+		`address = ["224.0.0.1"]`:                                    "no address of one host",
+		`address = ["10.0.0.50", "10.0.0.50"]`:                       "there twice",
+		"address = [" + strings.Repeat(`"10.0.0.50",`, 9) + "]":      "at most 8",
+		one + `interface = "lo"`:                                     "f:3:1: cvip.interface",
+		one + `forwarding = "nat"`:                                   "the methods are: direct, masquerade",
+		one + `forwarding = "masquerade"`:                            "f:3:1: cvip.forwarding: masquerade needs a gateway",
+		one + `gateway = "10.1.0.1"`:                                 `"masquerade" only`,
+		one + "forwarding = \"masquerade\"\ngateway = \"10.0.0.50\"": "f:4:1: cvip.gateway: 10.0.0.50 is an address for clients",
+		one + `directors = ["0"]`:                                    "no number of a node",
+		one + `directors = ["1000"]`:                                 "no number of a node",
+		one + `directors = ["a b"]`:                                  "no number of a node",
+	} {
+		_, err := Parse("f", "[cvip]\n"+text)
+		if (err == nil) != (says == "") || err != nil && !strings.Contains(err.Error(), says) {
+			t.Errorf("%s: %v, want %q", text, err, says)
+		}
+	}
+}
