@@ -32,6 +32,9 @@
 // in 0.3 s); then it is declined. A link that comes back asks for its address anew: its cable may
 // lead to another network.
 //
+// An address that several machines accept is on their loopback interfaces (Accept), where the kernel keeps silent
+// about it; a Responder answers ARP for it on one of them.
+//
 // A second DHCP server on the network, which would give addresses twice, is named
 // in the log when its offer is seen; the address comes from the first one.
 //
@@ -39,7 +42,7 @@
 //
 // Goroutines: Run is the loop; it owns one goroutine per interface with DHCP, and
 // those of two netlink subscriptions, and waits for all before it returns. So does
-// Watcher.Run with that of its subscription. Lock
+// Watcher.Run with that of its subscription, and Responder.Close with its one. Lock
 // order: Manager.mu is held for bookkeeping only, never over a system call.
 //
 // Limits: those of internal/config for interfaces, addresses and routes; 32

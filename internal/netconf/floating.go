@@ -69,8 +69,7 @@ func takeFloating(ctx context.Context, l netlink.Link, addr netip.Addr) error {
 		return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
 	}
 	defer conn.Close()
-	frame := probeFrame(ifc.HardwareAddr, addr)
-	copy(frame[28:32], addr.AsSlice()) // in its own name
+	frame := announcement(ifc.HardwareAddr, addr)
 	for range announcements {
 		if _, err := conn.WriteTo(frame, &packet.Addr{HardwareAddr: bytes.Repeat([]byte{0xff}, 6)}); err != nil {
 			return fmt.Errorf("%s: ARP: %w", ifc.Name, err)
@@ -78,6 +77,13 @@ func takeFloating(ctx context.Context, l netlink.Link, addr netip.Addr) error {
 		time.Sleep(announcePause)
 	}
 	return nil
+}
+
+// announcement is a gratuitous ARP.
+func announcement(mac net.HardwareAddr, addr netip.Addr) []byte {
+	frame := probeFrame(mac, addr)
+	copy(frame[28:32], addr.AsSlice()) // in its own name
+	return frame
 }
 
 // DropFloating takes the address from this machine, if TakeFloating gave it.
