@@ -1,0 +1,99 @@
+package ipvs
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"github.com/mdlayher/genetlink"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// From linux/ip_vs.h.
+const (
+	newDaemon, delDaemon = 9, 10 // IPVS_CMD_
+	attrDaemon           = 3     // IPVS_CMD_ATTR_DAEMON
+
+	attrState, attrLink, attrSyncID = 1, 2, 3 // IPVS_DAEMON_ATTR_
+
+	master, backup uint32 = 1, 2 // IP_VS_STATE_
+
+	// errNoSuch is the answer for a service or a daemon that is not there.
+	errNoSuch = unix.ESRCH
+)
+
+const sysctls = "/proc/sys/net/ipv4/vs/"
+
+// Role is what this node does with its services.
+type Role struct {
+	Directs    bool // else it is a backup
+	Masquerade bool // else direct routing
+	Link       string
+	SyncID     uint8 // tells the clusters of one Link apart
+}
+
+// SetRole makes this node the director or a backup. Connections that it knows stay.
+func (k *Kernel) SetRole(r Role) error {
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	if r == k.role {
+		return nil
+	}
+	k.role = Role{}
+	// With expire_nodest_conn the clients of a dead server are reset, and do not wait.
+	for _, name := range []string{"backup_only", "expire_nodest_conn"} {
+		if err := os.WriteFile(sysctls+name, []byte("1"), 0); err != nil {
+			return fmt.Errorf("IPVS: %w", err)
+		}
+	}
+	state := backup
+	if r.Directs {
+		state = master
+	}
+	if err := errors.Join(stopDaemon(master), stopDaemon(backup)); err != nil {
+		return err
+	}
+	if err := daemon(newDaemon, func(e *netlink.AttributeEncoder) error {
+		e.Uint32(attrState, state)
+		e.String(attrLink, r.Link)
+		e.Uint32(attrSyncID, uint32(r.SyncID))
+		return nil
+	}); err != nil {
+		return fmt.Errorf("IPVS: start the sync daemon on %s: %w", r.Link, err)
+	}
+	k.role = r
+	return nil
+}
+
+func stopDaemon(state uint32) error {
+	if err := absent(daemon(delDaemon, func(e *netlink.AttributeEncoder) error {
+		e.Uint32(attrState, state)
+		return nil
+	})); err != nil {
+		return fmt.Errorf("IPVS: stop the sync daemon: %w", err)
+	}
+	return nil
+}
+
+// daemon gives a command about a sync daemon, for which the library has no call.
+func daemon(command uint8, attributes func(*netlink.AttributeEncoder) error) error {
+	e := netlink.NewAttributeEncoder()
+	e.Nested(attrDaemon, attributes)
+	data, err := e.Encode()
+	if err != nil {
+		return err
+	}
+	conn, err := genetlink.Dial(nil)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = conn.Close() }()
+	family, err := conn.GetFamily("IPVS")
+	if err != nil {
+		return err
+	}
+	_, err = conn.Execute(genetlink.Message{Header: genetlink.Header{Command: command, Version: 1}, Data: data},
+		family.ID, netlink.Request|netlink.Acknowledge)
+	return err
+}
