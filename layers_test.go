@@ -27,7 +27,8 @@ cfs/nfsd                                             # the kernel's NFS server
 cfs                                                  # the root that machines share
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
-lvs/port lvs/relay                                   # who listens on registered ports; forwarding without IPVS
+lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it
+lvs                                                  # the director of the virtual addresses
 vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where processes live; system calls in other processes; the state of a socket; a file of another node; memory that comes later
 vproc/usage vproc/loadlist                           # CPU time that the kernel has not counted; the programs that are levelled
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts

@@ -122,6 +122,8 @@ func (n *role) assemble() (a *assembly, err error) {
 			return nil
 		}})
 
+	a.addLVS(c, local)
+
 	machines = machine.NewTable(c.Registry(), machine.Of(c))
 	(&machine.Control{Table: machines}).Register(local)
 	boot := n.newNetboot(c, machines, root.Settled())
