@@ -6,6 +6,7 @@ import (
 	"ssi/cluster"
 	"ssi/init/boot"
 	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/lvs"
 	"ssi/lvs/port"
@@ -14,13 +15,14 @@ import (
 )
 
 // addLVS adds the parts for the virtual addresses: who serves which port, and who directs.
-func (a *assembly) addLVS(c *cluster.Cluster, local *api.Server) {
+func (a *assembly) addLVS(c *cluster.Cluster, local *api.Server, loads func(context.Context) map[id.Node]int) {
 	var ports *port.Service
 	director := lvs.New(lvs.Config{Cluster: c, Settings: a.cfg.CVIP, Log: a.log,
 		Table: func() (table.Table, <-chan struct{}) { return ports.Table() },
 		Relay: func() table.Forwarder { return relay.New(a.log) },
 		Load:  func(modules []string) error { return sys.OnThread(func() error { return LoadModules(modules) }) }})
-	ports = port.New(port.Config{Cluster: c, Log: a.log, Stats: director.Stats})
+	ports = port.New(port.Config{Cluster: c, Log: a.log, Stats: director.Stats, Loads: loads,
+		Directs: func() bool { return director.Status().Does != "" }})
 	ports.Register(local)
 	a.add(Part{Name: "ports", Status: ports.Status, Run: func(ctx context.Context) error {
 		ports.Run(ctx)

@@ -29,7 +29,7 @@ type Config struct {
 	// Stats are those of this node's forwarder, and nil while it does not direct.
 	Stats func(context.Context) (table.Stats, error)
 	// Loads asks the nodes for api.Load.Value, and has those that answer soon. It is for a node of which Directs says
-	// that it forwards. Without the two, weights are as registered.
+	// that it forwards.
 	Loads   func(context.Context) map[id.Node]int
 	Directs func() bool
 }
@@ -51,9 +51,6 @@ type Service struct {
 
 // New must be called before the cluster runs.
 func New(c Config) *Service {
-	if c.Loads == nil {
-		c.Loads, c.Directs = func(context.Context) map[id.Node]int { return nil }, func() bool { return false }
-	}
 	s := &Service{c: c, noted: make(chan struct{}, 1), changed: make(chan struct{}),
 		listening: map[table.Proto]listeners{}, troubles: map[string]string{}}
 	c.Cluster.Transport().Handle(trafficMethod, ics.Unary(s.traffic))

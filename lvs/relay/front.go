@@ -79,12 +79,14 @@ func (f *front) close() {
 	f.set(nil)
 }
 
+func reachable(s table.Server) bool { return !s.Bound.IsValid() || s.Bound == s.Addr }
+
 // set changes the servers; it wants the lock. Those that stay keep their counts.
 func (f *front) set(servers []table.Server) {
 	old := f.servers
 	f.servers = nil
 	for _, want := range servers {
-		if want.Bound.IsValid() && want.Bound != want.Addr {
+		if !reachable(want) {
 			continue
 		}
 		s := &server{node: want.Node, addr: netip.AddrPortFrom(want.Addr, f.service.Port), turn: f.turn}

@@ -80,6 +80,9 @@ func (r *Relay) Apply(vip netip.Addr, t table.Table) (failed error) {
 	}
 	old, fronts := r.fronts[vip], map[table.Service]*front{}
 	for _, s := range slices.SortedFunc(maps.Keys(t), table.Service.Compare) {
+		if !slices.ContainsFunc(t[s], reachable) { // as for a front whose port is registered: each would make another
+			continue
+		}
 		if len(fronts) >= room {
 			failed = fmt.Errorf("relay %s: more than %d ports have servers; only the lowest are served", vip,
 				maxFronts)

@@ -244,9 +244,15 @@ func TestTooManyPorts(t *testing.T) {
 	for port := range uint16(maxFronts + 10) {
 		all[table.Service{Proto: table.TCP, Port: port + 1}] = []table.Server{{Node: 1, Addr: addrOf(1), Weight: 1}}
 	}
+	all[table.Service{Proto: table.TCP, Port: 1}][0].Bound = s.vip
 	if err := s.Apply(s.vip, all); err == nil || !strings.Contains(err.Error(), "only the lowest") {
 		t.Errorf("Apply: %v", err)
 	}
+	s.mu.Lock()
+	if s.fronts[s.vip][table.Service{Proto: table.TCP, Port: 1}] != nil {
+		t.Error("a listener on the virtual address has a front")
+	}
+	s.mu.Unlock()
 	if _, n, err := s.connect(); n != 1 {
 		t.Errorf("port 80: %v", err)
 	}
