@@ -47,7 +47,9 @@ func Accept(addrs []netip.Addr, life time.Duration) error {
 		seconds = int((life+early)/time.Second) + 1
 	}
 	for _, a := range addrs {
-		if err == nil {
+		if err == nil && (life > 0 || !slices.ContainsFunc(present, func(has netlink.Addr) bool {
+			return prefixOf(has.IPNet).Addr() == a && has.Flags&unix.IFA_F_PERMANENT != 0
+		})) {
 			err = netlink.AddrReplace(lo, &netlink.Addr{IPNet: ipNet(netip.PrefixFrom(a, a.BitLen())),
 				Label: virtualLabel, Scope: unix.RT_SCOPE_HOST, ValidLft: seconds, PreferedLft: seconds})
 		}

@@ -147,6 +147,10 @@ func (k *Kernel) Apply(vip netip.Addr, t table.Table) (failed error) {
 	for s := range t {
 		set(service{vip, s})
 	}
+	if failed != nil { // somebody may have changed the kernel's: the next try knows
+		clear(k.services)
+		_ = k.adopt()
+	}
 	return failed
 }
 

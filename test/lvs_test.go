@@ -1,0 +1,162 @@
+package test
+
+import (
+	"fmt"
+	"net"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"github.com/vishvananda/netns"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/internal/vm"
+	"ssi/lab"
+)
+
+const labVIP = "10.85.0.250"
+
+// startVirtual makes a lab of three nodes with a machine outside, which has the addresses 10.85.0.200 and .251.
+// It tells where the nodes have testdata/answer.c.
+func startVirtual(t *testing.T, change ...func(*lab.Options)) (c *cluster, o *outsider, answer string) {
+	t.Helper()
+	answer = filepath.Join(testkit.Dir(t), "answer")
+	compile(t, answer, "testdata/answer.c")
+	c = start(t, 3, append(change, func(o *lab.Options) { o.Share = []string{filepath.Dir(answer)} })...)
+	status, err := c.Status(c.ctx())
+	testkit.Must(t, err)
+	ns, err := vm.NewNetns()
+	testkit.Must(t, err)
+	t.Cleanup(func() { _ = ns.Close() })
+	testkit.Must(t, ns.Do(func() error {
+		cable := netlink.NewVeth(netlink.NewLinkAttrs())
+		cable.Name, cable.PeerName, cable.PeerNamespace = "eth0", "outside", netlink.NsPid(status.PID)
+		cable.HardwareAddr = net.HardwareAddr{2, 0, 0, 0, 0, 200}
+		testkit.Must(t, netlink.LinkAdd(cable))
+		for _, last := range []byte{200, 251} {
+			testkit.Must(t, netlink.AddrAdd(cable,
+				&netlink.Addr{IPNet: &net.IPNet{IP: net.IP{10, 85, 0, last}, Mask: net.CIDRMask(24, 32)}}))
+		}
+		return netlink.LinkSetUp(cable)
+	}))
+	inside, err := netns.GetFromPid(status.PID)
+	testkit.Must(t, err)
+	defer inside.Close()
+	h, err := netlink.NewHandleAt(inside)
+	testkit.Must(t, err)
+	defer h.Close()
+	bridge, err := h.LinkByName("lab0")
+	testkit.Must(t, err)
+	port, err := h.LinkByName("outside")
+	testkit.Must(t, err)
+	testkit.Must(t, h.LinkSetMaster(port, bridge))
+	testkit.Must(t, h.LinkSetUp(port))
+	return c, &outsider{Netns: ns, t: t, vip: labVIP}, answer
+}
+
+// cvip gives a node this table, and a daemon that has read it.
+func (c *cluster) cvip(n id.Node, table string) {
+	c.t.Helper()
+	c.do(n, "sh", "-c", `sed -i '/^.cvip/,$d' /etc/ssi/ssi.toml; printf '[cvip]\n%s\n' "$0" >>/etc/ssi/ssi.toml`, table)
+	c.killNodeRole(n)
+	c.whole(first(3))
+}
+
+// accepts waits until a node takes packets for the virtual address, or does not.
+func (c *cluster) accepts(n id.Node, want bool) {
+	c.t.Helper()
+	testkit.Eventually(c.t, fmt.Sprintf("node %d has the address: %v", n, want), func() bool {
+		return strings.Contains(c.do(n, "ip", "address"), labVIP) == want
+	})
+}
+
+// TestDirectorFails: another node directs when the director is cut off, stopped or switched off, and the former one is
+// not heard after that, though a client can reach it.
+func TestDirectorFails(t *testing.T) {
+	t.Parallel()
+	c, o, answer := startVirtual(t)
+	heard := o.listen(labVIP, 5*time.Millisecond)
+	c.cvip(3, `address = ["`+labVIP+`"]`)
+	c.do(1, "ssi", "port", "add", "7000")
+	for _, n := range first(3) {
+		c.do(n, answer, "7000", n.String())
+	}
+	o.reach("tcp", 7000, letters(first(3)...)...)
+
+	// fail does something to the director, and tells who that was.
+	fail := func(how string, do func(id.Node, []id.Node)) (id.Node, []id.Node) {
+		old, _ := heard.after(t, 0)
+		others := slices.DeleteFunc(first(3), func(n id.Node) bool { return n == old })
+		before := len(heard.all())
+		do(old, others)
+		heard.after(t, old)
+		o.reach("tcp", 7000, letters(others...)...)
+		if how != "off" {
+			c.accepts(old, false)
+		}
+		if since := heard.all()[before:]; slices.Contains(since, old) {
+			t.Fatalf("node %d was %s, and then these answered: %v", old, how, since)
+		}
+		return old, others
+	}
+	old, others := fail("cut off", func(n id.Node, others []id.Node) {
+		for _, other := range others {
+			testkit.Must(t, c.Cut(c.ctx(), n, other, false))
+		}
+	})
+	for _, other := range others {
+		testkit.Must(t, c.Heal(c.ctx(), old, other))
+	}
+	c.whole(first(3))
+	old, _ = fail("stopped", func(n id.Node, _ []id.Node) { c.do(n, "pkill", "-STOP", "-xf", "ssi node") })
+	c.do(old, "pkill", "-CONT", "-xf", "ssi node")
+	c.state(old%3+1, old, api.Up)
+	c.whole(first(3))
+	fail("off", func(n id.Node, _ []id.Node) { testkit.Must(t, c.Crash(c.ctx(), n)) })
+}
+
+// TestVirtualAddress: addresses that are in use are named and left alone, while another one is served by all nodes,
+// also by programs that move; only who may directs; without the table nothing is left.
+func TestVirtualAddress(t *testing.T) {
+	t.Parallel()
+	c, o, answer := startVirtual(t, profile("wan"))
+	heard, taken := o.listen(labVIP, 0), o.listen("10.85.0.251", 5*time.Millisecond)
+	c.cvip(3, `address = ["10.85.0.251", "10.85.0.2", "`+labVIP+`"]`+"\ndirectors = [\"node2\"]")
+	c.awaitLog(2, "this machine uses the address 10.85.0.2")
+	c.cvip(3, `address = ["10.85.0.251", "`+labVIP+`"]`+"\ndirectors = [\"node2\"]")
+	c.says(1, "cluster -v", "another machine uses the address 10.85.0.251: 02:00:00:00:00:c8")
+	c.do(1, "ssi", "port", "add", "7000-7001", "7000/udp")
+	pids := map[id.Node]string{}
+	for _, n := range first(3) {
+		pids[n] = strings.TrimSpace(c.login(n, "", answer, "7000", n.String()).stdout)
+	}
+	all := letters(first(3)...)
+	conns := o.reach("tcp", 7000, all...)
+	o.reach("udp", 7000, all...)
+	o.drains(conns["1"], 7000)
+
+	for _, move := range [][2]id.Node{{1, 2}, {2, 3}, {1, 3}, {1, 1}} { // whose server, and where to
+		c.says(1, fmt.Sprintf("migrate %d %s && where_pid %[2]s", move[1], pids[move[0]]), fmt.Sprintf(`(?m)^%d$`, move[1]))
+		o.works(fmt.Sprint("after the move ", move), conns, all...)
+		o.reach("tcp", 7000, all...)
+	}
+	o.reach("udp", 7000, all...)
+
+	c.cvip(3, `address = ["`+labVIP+`"]`+"\ndirectors = [\"1\"]")
+	heard.after(t, 2)
+	o.reach("tcp", 7000, "1", "3")
+	if !slices.Equal(heard.all(), []id.Node{2, 1}) || len(taken.all()) > 0 {
+		t.Errorf("the directors were %v, and %v answered for the address of another machine", heard.all(), taken.all())
+	}
+	c.cvip(3, `address = ["`+labVIP+`"]`+"\ninterface = \"eth7\"")
+	c.says(1, "cluster -v", "no node directs, and this one cannot: there is no Ethernet interface eth7")
+	c.cvip(3, "")
+	for _, n := range first(3) {
+		c.accepts(n, false)
+	}
+}
