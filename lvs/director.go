@@ -86,7 +86,8 @@ func (d *Director) signal() {
 // left is for how long the lease of this node still holds.
 func (d *Director) left() time.Duration {
 	var now unix.Timespec
-	if serving := d.serving.Load(); serving == nil || !*serving || unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) != nil {
+	serving := d.serving.Load()
+	if serving == nil || !*serving || unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) != nil {
 		return 0
 	}
 	return d.Cluster.ServingUntil() - time.Duration(now.Nano())
