@@ -12,13 +12,16 @@ import (
 
 func newLoads(env *Env) *cobra.Command {
 	var node, timeout string
+	var verbose bool
 	cmd := &cobra.Command{
-		Use: "loads [-n NODE]",
+		Use: "loads [-v] [-n NODE]",
 		Long: `loads prints the load of each node that is UP, a line "NODE: VALUE" each. The
 value is 100 × tasks / CPUs, where tasks is the average number of runnable tasks
 over the last minute or, if that is more, over the last five seconds: 100 means
 that every CPU has one task to run, 0 that the node is idle. fast, fastnode and
-"onnode best" take the node with the least.`,
+"onnode best" take the node with the least.
+
+With -v it adds what load levelling decides by.`,
 		Example: `  loads
   loads -n 2
   loads --json`,
@@ -40,7 +43,13 @@ that every CPU has one task to run, 0 that the node is idle. fast, fastnode and
 			var failures []string
 			err = output(cmd, env, loads, func(w io.Writer) {
 				for _, l := range loads.Loads {
-					if l.Error == "" {
+					switch {
+					case l.Error != "":
+					case verbose && l.Levelling != nil:
+						fmt.Fprintf(w, "%d: %d  %d tasks on %d CPUs of %d MHz, %d MiB available, "+
+							"pressure cpu %d%% memory %d%%, levelling %s\n", l.Node, l.Value, l.Running, l.CPUs, l.Speed,
+							l.MemAvailable>>20, l.CPUPressure, l.MemPressure, onOff(*l.Levelling))
+					default:
 						fmt.Fprintf(w, "%d: %d\n", l.Node, l.Value)
 					}
 				}
@@ -54,9 +63,10 @@ that every CPU has one task to run, 0 that the node is idle. fast, fastnode and
 		},
 	}
 	cmd.Flags().StringVarP(&node, "node", "n", "", "only this `NODE`, by number or name")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also print tasks, CPUs, memory and pressure")
 	cmd.Flags().StringVar(&timeout, "timeout", "", "wait so long for each node, a `DURATION` (default 2s)")
 	cmd.Flags().Bool("json", false, "print all that is known as JSON")
 	return Manual(cmd,
 		"0 success\n1 failure, or a node did not answer; stderr says which and why\n2 the command line makes no sense",
-		"fast(1)", "fastnode(1)", "onnode(1)", "top(1)")
+		"fast(1)", "fastnode(1)", "loadlevel(1)", "onnode(1)", "top(1)")
 }

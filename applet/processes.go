@@ -26,6 +26,9 @@ func processEntries() []Entry {
 		{Name: "restart", Short: "have a process go on from its checkpoint", Group: GroupProcess, New: newRestart,
 			NoLink: true},
 		{Name: "loads", Short: "print the loads of the nodes", Group: GroupProcess, New: newLoads},
+		{Name: "loadlevel", Short: "turn load levelling on or off", Group: GroupProcess, New: newLoadLevel},
+		{Name: "balance", Short: "explain what load levelling would move", Group: GroupProcess, New: newBalance,
+			NoLink: true},
 	}
 }
 

@@ -80,6 +80,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	defer cancel()
 	beside.Go(func() { moves{s}.serveAsked(ctx) })
 	beside.Go(func() { s.programs.Run(ctx, func(*os.File, *loadlist.List) {}) })
+	beside.Go(func() { s.level.Run(ctx) })
 	beside.Go(func() {
 		if err := usage.Limit(ctx); err != nil {
 			s.log.Warn("limits of CPU time count that of this node only", "op", "usage", "err", err)

@@ -15,6 +15,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/vproc/leveller"
 	"ssi/vproc/loadlist"
 	"ssi/vproc/place"
 	"ssi/vproc/procfs"
@@ -55,6 +56,7 @@ type Space struct {
 	remote  *remote.Remote
 	rexecve *ptrace.Server
 	files   *procfs.Node
+	level   *leveller.Leveller
 	where   *place.Table
 	asked   chan asked // by SIGMIGRATE
 
@@ -122,6 +124,7 @@ func Open(c Config) (s *Space, err error) {
 	proctab.Register(t, s.procs)
 	s.list = proctab.NewLocal(s.procs, reachable{peers{c.Cluster}})
 	s.list.Register(c.API)
+	s.openLeveller(c.API)
 
 	if s.remote, err = remote.New(remote.Config{
 		Self: self, Peers: peers{c.Cluster}, Log: c.Log, Dir: filepath.Join(keeper.RunDir, "remote"),
@@ -227,6 +230,9 @@ func (s *Space) Close() {
 	}
 	if s.remote != nil {
 		s.remote.Close()
+	}
+	if s.level != nil {
+		s.level.Close()
 	}
 	if s.procs != nil {
 		_ = s.procs.Close() // only reads

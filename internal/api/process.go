@@ -214,6 +214,15 @@ type Load struct {
 	SwapTotal    uint64 `json:"swap_total,omitempty"`
 	SwapFree     uint64 `json:"swap_free,omitempty"`
 	Uptime       int64  `json:"uptime_ms"` // milliseconds since the boot of the node's kernel
+
+	// These only from ProcessLoads.
+	Running     int   `json:"running"`             // runnable tasks at this moment
+	Speed       int   `json:"speed_mhz,omitempty"` // of a CPU
+	CPUPressure int   `json:"cpu_pressure"`        // percent of the last 10 seconds in which some task waited for a CPU
+	MemPressure int   `json:"mem_pressure"`        // and for memory
+	Levelling   *bool `json:"levelling,omitempty"` // whether it is on; nil: the node's version has none
+	Offers      int   `json:"offers,omitempty"`    // processes that it would give away
+
 	// only with ListLoads.Pick: how often the node was the best for others lately, which Value does not show yet
 	Begun int    `json:"begun,omitempty"`
 	Error string `json:"error,omitempty"`

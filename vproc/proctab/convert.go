@@ -68,6 +68,8 @@ func loadMessage(l *api.Load) *LoadMessage {
 		Value: int64(l.Value), Cpus: int32(l.CPUs), Average: l.Average[:], Recent: l.Recent, Tasks: int32(l.Tasks),
 		CpuTotalMs: l.CPUTotal, CpuIdleMs: l.CPUIdle, MemTotal: l.MemTotal, MemAvailable: l.MemAvailable,
 		SwapTotal: l.SwapTotal, SwapFree: l.SwapFree, UptimeMs: l.Uptime,
+		Running: int32(l.Running), SpeedMhz: int32(l.Speed), CpuPressure: int32(l.CPUPressure),
+		MemPressure: int32(l.MemPressure), Levelling: l.Levelling, Offers: int32(l.Offers),
 	}
 }
 
@@ -76,7 +78,9 @@ func load(n id.Node, m *LoadMessage) *api.Load {
 		Node: n, Value: int(m.GetValue()), CPUs: int(m.GetCpus()), Tasks: int(m.GetTasks()),
 		CPUTotal: m.GetCpuTotalMs(), CPUIdle: m.GetCpuIdleMs(), MemTotal: m.GetMemTotal(),
 		MemAvailable: m.GetMemAvailable(), SwapTotal: m.GetSwapTotal(), SwapFree: m.GetSwapFree(),
-		Uptime: m.GetUptimeMs(),
+		Uptime: m.GetUptimeMs(), Running: int(m.GetRunning()), Speed: int(m.GetSpeedMhz()),
+		CPUPressure: int(m.GetCpuPressure()), MemPressure: int(m.GetMemPressure()), Levelling: m.Levelling,
+		Offers: int(m.GetOffers()),
 	}
 	sane := func(v float64) bool { return v >= 0 && v <= 1e9 } // JSON knows no NaN
 	if sane(m.GetRecent()) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"math"
 	"os"
-	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -110,7 +109,7 @@ func (m *loadMeter) average(active, tasks int, at time.Time) {
 
 // read tells the load now.
 func (m *loadMeter) read() (*api.Load, error) {
-	l := &api.Load{Node: m.r.self, CPUs: runtime.NumCPU()}
+	l := &api.Load{Node: m.r.self, CPUs: cpus()}
 	loadavg := func(b []byte, l *api.Load) bool { _, ok := parseLoadavg(b, l); return ok }
 	for _, f := range []struct {
 		name  string
@@ -157,7 +156,7 @@ func (m *loadMeter) count() (running, tasks int, err error) {
 		switch {
 		case pid == self:
 		case p.Threads > 1:
-			running += m.threads(s, pid)
+			running += m.threads(s, pid, active)
 		case active(p.State):
 			running++
 		}
@@ -167,14 +166,14 @@ func (m *loadMeter) count() (running, tasks int, err error) {
 
 func active(state string) bool { return state == "R" || state == "D" }
 
-// threads counts the active threads of a process.
-func (m *loadMeter) threads(s *scratch, pid id.PID) int {
+// threads counts those of a process that are in some states.
+func (m *loadMeter) threads(s *scratch, pid id.PID, counts func(state string) bool) int {
 	const maxThreads = 1024 // of one process; more do not change what the load says
 	tids, _ := proc.Numbers(fmt.Sprintf("%s/%d/task", m.root, pid))
 	n := 0
 	var p api.Process
 	for _, tid := range tids[:min(len(tids), maxThreads)] {
-		if m.r.stat(s, pid, fmt.Sprintf("task/%d/stat", tid), &p) == nil && active(p.State) {
+		if m.r.stat(s, pid, fmt.Sprintf("task/%d/stat", tid), &p) == nil && counts(p.State) {
 			n++
 		}
 	}

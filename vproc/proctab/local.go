@@ -312,7 +312,7 @@ func (l *Local) Loads(ctx context.Context, nodes []id.Node, timeout time.Duratio
 
 func (l *Local) loadOf(ctx context.Context, n id.Node) (*api.Load, error) {
 	if n == l.cluster.Self() {
-		return l.node.load.read()
+		return l.node.loadNow()
 	}
 	var m LoadMessage
 	if err := l.cluster.Call(ctx, n, methodLoads, &LoadsRequest{}, &m); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -53,6 +54,10 @@ func Register(h Handlers, s Service) {
 
 // Node answers for the processes of this node. It is the Service of its node.
 type Node struct {
+	// Levelling, if set before the first call, tells api.Load.Levelling and Offers. It must be quick.
+	Levelling func() (on bool, offers int)
+
+	speed  func() int
 	reader *Reader
 	load   *loadMeter
 }
@@ -66,7 +71,8 @@ func NewNode(root string, self id.Node, places Places) (*Node, error) {
 		return nil, err
 	}
 	r.places = places
-	return &Node{reader: r, load: newLoadMeter(r, root)}, nil
+	return &Node{reader: r, load: newLoadMeter(r, root),
+		speed: sync.OnceValue(func() int { return speed(root) })}, nil
 }
 
 // Close ends the measuring and releases the directory; no call may be running.
@@ -152,7 +158,7 @@ func (n *Node) exists(pid id.PID) (here bool, moved id.Node) {
 
 // Loads implements the service.
 func (n *Node) Loads(context.Context, *LoadsRequest) (*LoadMessage, error) {
-	l, err := n.load.read()
+	l, err := n.loadNow()
 	if err != nil {
 		return nil, fmt.Errorf("loads: %w", err)
 	}

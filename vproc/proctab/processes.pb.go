@@ -504,6 +504,12 @@ type LoadMessage struct {
 	SwapTotal     uint64                 `protobuf:"varint,10,opt,name=swap_total,json=swapTotal,proto3" json:"swap_total,omitempty"`
 	SwapFree      uint64                 `protobuf:"varint,11,opt,name=swap_free,json=swapFree,proto3" json:"swap_free,omitempty"`
 	UptimeMs      int64                  `protobuf:"varint,12,opt,name=uptime_ms,json=uptimeMs,proto3" json:"uptime_ms,omitempty"`
+	Running       int32                  `protobuf:"varint,13,opt,name=running,proto3" json:"running,omitempty"`
+	SpeedMhz      int32                  `protobuf:"varint,14,opt,name=speed_mhz,json=speedMhz,proto3" json:"speed_mhz,omitempty"`
+	CpuPressure   int32                  `protobuf:"varint,15,opt,name=cpu_pressure,json=cpuPressure,proto3" json:"cpu_pressure,omitempty"`
+	MemPressure   int32                  `protobuf:"varint,16,opt,name=mem_pressure,json=memPressure,proto3" json:"mem_pressure,omitempty"`
+	Levelling     *bool                  `protobuf:"varint,17,opt,name=levelling,proto3,oneof" json:"levelling,omitempty"` // not there: its version does not level
+	Offers        int32                  `protobuf:"varint,18,opt,name=offers,proto3" json:"offers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -618,6 +624,48 @@ func (x *LoadMessage) GetSwapFree() uint64 {
 func (x *LoadMessage) GetUptimeMs() int64 {
 	if x != nil {
 		return x.UptimeMs
+	}
+	return 0
+}
+
+func (x *LoadMessage) GetRunning() int32 {
+	if x != nil {
+		return x.Running
+	}
+	return 0
+}
+
+func (x *LoadMessage) GetSpeedMhz() int32 {
+	if x != nil {
+		return x.SpeedMhz
+	}
+	return 0
+}
+
+func (x *LoadMessage) GetCpuPressure() int32 {
+	if x != nil {
+		return x.CpuPressure
+	}
+	return 0
+}
+
+func (x *LoadMessage) GetMemPressure() int32 {
+	if x != nil {
+		return x.MemPressure
+	}
+	return 0
+}
+
+func (x *LoadMessage) GetLevelling() bool {
+	if x != nil && x.Levelling != nil {
+		return *x.Levelling
+	}
+	return false
+}
+
+func (x *LoadMessage) GetOffers() int32 {
+	if x != nil {
+		return x.Offers
 	}
 	return 0
 }
@@ -1119,7 +1167,7 @@ const file_vproc_proctab_processes_proto_rawDesc = "" +
 	"\x04args\x18  \x03(\fR\x04args\x12\x16\n" +
 	"\x06kernel\x18! \x01(\bR\x06kernelB\f\n" +
 	"\n" +
-	"_login_uid\"\xdc\x02\n" +
+	"_login_uid\"\xa2\x04\n" +
 	"\vLoadMessage\x12\x14\n" +
 	"\x05value\x18\x01 \x01(\x03R\x05value\x12\x12\n" +
 	"\x04cpus\x18\x02 \x01(\x05R\x04cpus\x12\x18\n" +
@@ -1135,7 +1183,15 @@ const file_vproc_proctab_processes_proto_rawDesc = "" +
 	"swap_total\x18\n" +
 	" \x01(\x04R\tswapTotal\x12\x1b\n" +
 	"\tswap_free\x18\v \x01(\x04R\bswapFree\x12\x1b\n" +
-	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\"\x0e\n" +
+	"\tuptime_ms\x18\f \x01(\x03R\buptimeMs\x12\x18\n" +
+	"\arunning\x18\r \x01(\x05R\arunning\x12\x1b\n" +
+	"\tspeed_mhz\x18\x0e \x01(\x05R\bspeedMhz\x12!\n" +
+	"\fcpu_pressure\x18\x0f \x01(\x05R\vcpuPressure\x12!\n" +
+	"\fmem_pressure\x18\x10 \x01(\x05R\vmemPressure\x12!\n" +
+	"\tlevelling\x18\x11 \x01(\bH\x00R\tlevelling\x88\x01\x01\x12\x16\n" +
+	"\x06offers\x18\x12 \x01(\x05R\x06offersB\f\n" +
+	"\n" +
+	"_levelling\"\x0e\n" +
 	"\fLoadsRequest\"X\n" +
 	"\x06Caller\x12\x10\n" +
 	"\x03uid\x18\x01 \x01(\rR\x03uid\x12\x10\n" +
@@ -1233,6 +1289,7 @@ func file_vproc_proctab_processes_proto_init() {
 		return
 	}
 	file_vproc_proctab_processes_proto_msgTypes[3].OneofWrappers = []any{}
+	file_vproc_proctab_processes_proto_msgTypes[4].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{

@@ -115,18 +115,32 @@ func (s *Server) check(m *departure) error {
 		return err
 	}
 	m.Filters = own.Filters + 1
-	view, err := s.c.View()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = view.Close() }()
-	if m.View, err = sys.Inode(int(view.Fd())); err != nil {
+	if m.View, err = s.viewInode(); err != nil {
 		return err
 	}
 	if !s.isMoving(m.PID) {
 		defer usage.Spare(s.ctx, int(m.PID))()
 	}
 	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace())
+}
+
+// Fixed says why not even root may move a process: it is pinned, or outside of the process space. It only reads.
+func (s *Server) Fixed(pid id.PID) (err error) {
+	o := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid}}
+	if o.View, err = s.viewInode(); err != nil {
+		return err
+	}
+	return cmp.Or(o.inSpace(), o.allowed())
+}
+
+// viewInode is that of the mount namespace of users.
+func (s *Server) viewInode() (uint64, error) {
+	view, err := s.c.View()
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = view.Close() }()
+	return sys.Inode(int(view.Fd()))
 }
 
 // withTarget gives the order while each has a stream to the target.

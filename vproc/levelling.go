@@ -1,0 +1,27 @@
+package vproc
+
+import (
+	"context"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/vproc/leveller"
+)
+
+// openLeveller makes what moves running processes to where there is room.
+func (s *Space) openLeveller(local *api.Server) {
+	s.level = leveller.New(leveller.Config{
+		Self: s.cluster.Self(), Peers: reachable{peers{s.cluster}}, Registry: s.cluster.Registry(), Processes: s.procs,
+		Load: func(ctx context.Context, n id.Node, timeout time.Duration) api.Load {
+			return s.list.Loads(ctx, []id.Node{n}, timeout).Loads[0]
+		},
+		Listed:     func() bool { return len(s.programs.List().Programs) > 0 },
+		Registered: func(pid id.PID) bool { return s.programs.List().Registered(int(pid)) },
+		Fixed:      s.rexec.Fixed,
+		Move:       func(ctx context.Context, pid id.PID, to id.Node) error { return s.rexec.Move(ctx, pid, to, api.Peer{}) },
+		Log:        s.log,
+	})
+	s.level.Register(local, s.cluster.Transport())
+	s.procs.Levelling = s.level.State
+}
