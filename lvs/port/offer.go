@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"net"
 	"net/netip"
 	"slices"
 	"sync"
@@ -12,7 +13,9 @@ import (
 
 	"google.golang.org/protobuf/proto"
 
+	"ssi/cluster"
 	"ssi/internal/rate"
+	"ssi/internal/retry"
 	"ssi/lvs/port/portpb"
 	"ssi/lvs/table"
 )
@@ -61,15 +64,14 @@ func (s *Service) offer(ctx context.Context) {
 		c        = s.c.Cluster
 		key      = offersPrefix + c.Self().String()
 		allowed  = rate.Bucket{Burst: offerBurst, Every: offerEvery}
-		own      netip.Addr
 		mine     rules
 		revision uint64
 		want     []byte
 	)
-	if _, err := c.Serving().Wait(ctx, serves); err != nil { // the membership has this node's address then
+	own := s.address(ctx)
+	if !own.IsValid() {
 		return
 	}
-	own = addrOf(c.Members().Load().Get(c.Self()))
 	for {
 		_, changed := c.Revision().Get()
 		view := c.Registry().Stale()
@@ -107,6 +109,31 @@ func (s *Service) offer(ctx context.Context) {
 	}
 }
 
+// address waits for the first registered port, and is that of this node then; none if ctx has ended. The membership
+// may have a name in its place.
+func (s *Service) address(ctx context.Context) netip.Addr {
+	c := s.c.Cluster
+	if _, err := c.Revision().Wait(ctx, func(uint64) bool {
+		_, revision := read(c.Registry().Stale(), keyRules)
+		return revision != 0
+	}); err != nil {
+		return netip.Addr{}
+	}
+	if _, err := c.Serving().Wait(ctx, func(s cluster.Serving) bool { return s.OK }); err != nil { // it is a member
+		return netip.Addr{}
+	}
+	for range retry.Until(ctx, retryTime, time.Minute) {
+		host, _, _ := net.SplitHostPort(c.Members().Load().Get(c.Self()).Info.Addr) // else nothing is found
+		addrs, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		if err == nil {
+			s.trouble("address", nil)
+			return slices.MinFunc(addrs, func(a, b netip.Addr) int { return a.Unmap().Compare(b.Unmap()) }).Unmap()
+		}
+		s.trouble("address", fmt.Errorf("this node serves no port without its address: %w", err))
+	}
+	return netip.Addr{}
+}
+
 // note changes what the offer is made of.
 func (s *Service) note(change func()) {
 	s.mu.Lock()
@@ -140,7 +167,7 @@ func (s *Service) describe(mine rules, own netip.Addr) []byte {
 	}
 	s.trouble("listeners", excess)
 
-	offer := &portpb.Offer{Incarnation: uint64(s.c.Cluster.Incarnation())}
+	offer := &portpb.Offer{Incarnation: uint64(s.c.Cluster.Incarnation()), Addr: own.AsSlice()}
 	var checked []netip.AddrPort
 	for _, service := range served {
 		r, bound := mine.find(service, s.c.Cluster.Self()), listening[service.Proto][service.Port]

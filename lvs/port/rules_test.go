@@ -96,8 +96,8 @@ func TestTable(t *testing.T) {
 		{member.Up, 2, false, 0, -1},
 	} {
 		n := id.Node(i + 1)
-		members.Nodes = append(members.Nodes, member.Node{Node: n, State: c.state, Incarnation: 1, Info: member.Info{Addr: "10.0.0.1:1985"}})
-		value, err := proto.Marshal(&portpb.Offer{Incarnation: c.life, Listeners: []*portpb.Listener{{Proto: 6, Port: 80, Weight: 2, Failing: c.failing}}})
+		members.Nodes = append(members.Nodes, member.Node{Node: n, State: c.state, Incarnation: 1})
+		value, err := proto.Marshal(&portpb.Offer{Incarnation: c.life, Addr: ownAddr().AsSlice(), Listeners: []*portpb.Listener{{Proto: 6, Port: 80, Weight: 2, Failing: c.failing}}})
 		testkit.Must(t, err)
 		entries, loads[n] = append(entries, &registry.Entry{Key: offersPrefix + n.String(), Value: value}), c.load
 		if c.weight >= 0 {

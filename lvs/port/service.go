@@ -116,6 +116,7 @@ func (s *Service) publish(t table.Table) {
 // offer is that of a node that lives.
 type offer struct {
 	member.Node
+	addr      netip.Addr
 	listeners []*portpb.Listener
 }
 
@@ -127,9 +128,11 @@ func living(entries []*registry.Entry, members *member.View) (all []offer) {
 	}
 	for _, n := range members.Nodes {
 		var o portpb.Offer
-		if n.State.Alive() && proto.Unmarshal(values[offersPrefix+n.Node.String()], &o) == nil &&
-			len(o.Listeners) > 0 && id.Incarnation(o.Incarnation) == n.Incarnation && addrOf(n).IsValid() {
-			all = append(all, offer{n, o.Listeners})
+		if !n.State.Alive() || proto.Unmarshal(values[offersPrefix+n.Node.String()], &o) != nil {
+			continue
+		}
+		if addr, ok := netip.AddrFromSlice(o.Addr); ok && id.Incarnation(o.Incarnation) == n.Incarnation {
+			all = append(all, offer{n, addr, o.Listeners})
 		}
 	}
 	return all
@@ -138,11 +141,10 @@ func living(entries []*registry.Entry, members *member.View) (all []offer) {
 func tableOf(offers []offer, shares map[id.Node]int) table.Table {
 	t := table.Table{}
 	for _, o := range offers {
-		addr := addrOf(o.Node)
 		for _, l := range o.listeners {
 			bound, _ := netip.AddrFromSlice(l.Bound)
 			t[serviceOf(l)] = append(t[serviceOf(l)],
-				table.Server{Node: o.Node.Node, Addr: addr, Bound: bound, Weight: o.weight(l, shares)})
+				table.Server{Node: o.Node.Node, Addr: o.addr, Bound: bound, Weight: o.weight(l, shares)})
 		}
 	}
 	return t
@@ -155,13 +157,6 @@ func serviceOf(m interface {
 }) table.Service {
 	return table.Service{Proto: table.Proto(m.GetProto()), Port: uint16(m.GetPort())}
 }
-
-func addrOf(n member.Node) netip.Addr {
-	at, _ := netip.ParseAddrPort(n.Info.Addr) // else it has none
-	return at.Addr().Unmap()
-}
-
-func serves(s cluster.Serving) bool { return s.OK }
 
 // trouble notes what is wrong with something, or with nil that nothing is. It is logged when it is new.
 func (s *Service) trouble(with string, err error) {

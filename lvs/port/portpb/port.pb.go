@@ -157,6 +157,7 @@ type Offer struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Incarnation   uint64                 `protobuf:"varint,1,opt,name=incarnation,proto3" json:"incarnation,omitempty"`
 	Listeners     []*Listener            `protobuf:"bytes,2,rep,name=listeners,proto3" json:"listeners,omitempty"`
+	Addr          []byte                 `protobuf:"bytes,3,opt,name=addr,proto3" json:"addr,omitempty"` // of the node
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -201,6 +202,13 @@ func (x *Offer) GetIncarnation() uint64 {
 func (x *Offer) GetListeners() []*Listener {
 	if x != nil {
 		return x.Listeners
+	}
+	return nil
+}
+
+func (x *Offer) GetAddr() []byte {
+	if x != nil {
+		return x.Addr
 	}
 	return nil
 }
@@ -490,10 +498,11 @@ const file_lvs_port_portpb_port_proto_rawDesc = "" +
 	"\x05first\x18\x03 \x01(\rR\x05first\x12\x12\n" +
 	"\x04last\x18\x04 \x01(\rR\x04last\x12\x16\n" +
 	"\x06weight\x18\x05 \x01(\rR\x06weight\x12\x14\n" +
-	"\x05check\x18\x06 \x01(\bR\x05check\"Z\n" +
+	"\x05check\x18\x06 \x01(\bR\x05check\"n\n" +
 	"\x05Offer\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12/\n" +
-	"\tlisteners\x18\x02 \x03(\v2\x11.ssi.lvs.ListenerR\tlisteners\"|\n" +
+	"\tlisteners\x18\x02 \x03(\v2\x11.ssi.lvs.ListenerR\tlisteners\x12\x12\n" +
+	"\x04addr\x18\x03 \x01(\fR\x04addr\"|\n" +
 	"\bListener\x12\x14\n" +
 	"\x05proto\x18\x01 \x01(\rR\x05proto\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x14\n" +
