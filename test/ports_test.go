@@ -1,0 +1,127 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"testing"
+
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// startPorts makes a lab of three nodes whose director is node 1.
+func startPorts(t *testing.T) *cluster {
+	t.Helper()
+	c := start(t, 3, profile("lan"), func(o *lab.Options) { o.Root = "/" })
+	c.cvip(1, `address = ["`+labVIP+`"]`+"\n"+`directors = ["1"]`)
+	c.accepts(1, true)
+	return c
+}
+
+// background starts a program on a node; /tmp/NAME.pid has its PID there.
+func (c *cluster) background(n id.Node, name string, args ...string) {
+	c.t.Helper()
+	const script = `setsid "$@" </dev/null >/dev/null 2>&1 & echo $! >/tmp/$0.pid`
+	if got := c.login(n, "", append([]string{"sh", "-c", script, name}, args...)...); got.status != 0 {
+		c.t.Fatalf("%+v", got)
+	}
+}
+
+// served waits until these nodes, and no others, serve a port.
+func (c *cluster) served(port, nodes string) {
+	c.t.Helper()
+	c.says(1, fmt.Sprintf(`echo $(ssi port ls %s | awk 'NF == 9 && /^[0-9]/ {print $2}')`, port), "^"+nodes+"\n$")
+}
+
+// TestPorts: what listens on a registered port of any node serves the virtual address.
+func TestPorts(t *testing.T) {
+	t.Parallel()
+	c := startPorts(t)
+	c.do(1, "sh", "-c", "ln -s $(which redis-check-rdb) /srv/redis-server")
+	redis := func(n id.Node, bind string) { // it has the number of its node as its limit of memory
+		c.background(n, "redis", "/srv/redis-server", "--save", "", "--protected-mode", "no", "--dir", "/srv", "--bind", bind, "--maxmemory", n.String())
+	}
+	const answering = `echo $(for i in $(seq 12); do timeout 5 redis-cli -h ` + labVIP + ` config get maxmemory 2>&1 | tail -1; done | sort -u)`
+	const events = "ls -l /proc/[0-9]*/fd 2>/dev/null | grep -c perf_event"
+
+	redis(1, "*") // the director itself, and before the port is registered
+	redis(3, "127.0.0.1")
+	c.says(1, "redis-cli ping; onnode 3 redis-cli ping", "^PONG\nPONG\n$")
+	c.stock(nil, "ssi port add 6379 --check && setport_weight --start-port=53", "^$")
+	redis(2, "*")
+	c.served("6379", "1 2")
+	c.says(3, answering, "^1 2\n$")
+	c.says(2, "ssi port ls 6379", `(?m)^6379/tcp +1 +\* +\d+ +0 +[1-9].*\n6379/tcp +2 +\* +\d+ +0 +[1-9]`)
+	c.says(2, "ssi port ls 6379", `\* +10 `) // the share of the least loaded
+	c.says(1, events, "^[1-9]")
+	c.stock(nil, "ssi port add 6379 --node 1 --weight 0", "^$")
+	c.says(3, answering, "^2\n$")
+
+	// It has moved: the port is still that of node 2, and takes the check.
+	c.stock(nil, "migrate 3 $(onnode 2 cat /tmp/redis.pid)", "has moved")
+	c.says(1, answering, "^2\n$")
+	c.served("6379", "1 2")
+	c.stock(nil, "ssi port rm --node 1 6379; kill $(onnode 2 cat /tmp/redis.pid)", "^$")
+	c.served("6379", "1")
+	c.says(3, answering, "^1\n$")
+
+	const udp = `import socket; s = socket.socket(type=socket.SOCK_DGRAM); `
+	c.background(2, "udp", "/usr/bin/python3", "-c", udp+"s.bind(('', 53))\nwhile True: s.sendto(*s.recvfrom(9))")
+	c.says(3, `/usr/bin/python3 -c "`+udp+`s.settimeout(1); s.connect(('`+labVIP+`', 53)); s.send(b'echo'); print(s.recv(9))"`, "^b'echo'\n$")
+	c.stock(nil, "kill $(onnode 2 cat /tmp/udp.pid)", "^$")
+	c.served("53/udp", "")
+
+	// Bad input changes nothing.
+	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+	c.stockFails(nobody, "ssi port ls 53; ssi port rm 53", 1, "53/tcp +all", "only root")
+	c.stockFails(nil, "ssi port rm 54", 1, "^$", "no such port is registered")
+
+	if !testing.Short() {
+		c.manyPorts()
+		c.says(3, answering, "^1\n$")
+	}
+	c.stock(nil, "ssi port add 1-65535", "^$")
+	c.served("1985", "1 2 3")
+	testkit.Must(t, c.Crash(c.ctx(), 2))
+	c.served("1985", "1 3")
+	c.says(3, answering, "^1\n$")
+
+	c.stock(nil, "ssi port rm 1-65535 1-65535/udp && ssi port", "^No such port")
+	c.says(1, events, "^0\n$")
+}
+
+// manyPorts registers thousands, and has a program on node 2 listen on them.
+func (c *cluster) manyPorts() {
+	c.t.Helper()
+	c.stockFails(nil, "ssi port add $(seq 10001 2 29999)", 1, "^$", "the limit is 10000\n$")
+	c.stock(nil, "ssi port ls | grep -c all; ssi port add $(seq 10001 2 19999) && ssi port ls | grep -c all", "^3\n5003\n$")
+	c.background(2, "all", "/usr/bin/python3", "-c", `import resource, signal, socket
+resource.setrlimit(resource.RLIMIT_NOFILE, (12000, 12000)); all = [socket.create_server(("", p)) for p in range(10000, 20000)]; signal.pause()`)
+	c.says(1, "cluster -v", "more than 4096 registered ports")
+	c.served("10001", "2")
+}
+
+// TestPortTimes measures the time from listen() to the first connection that it gets through the virtual address.
+func TestPortTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
+	}
+	c := startPorts(t)
+	c.stock(nil, "ssi port add 7000-7099", "^$")
+	got := c.login(2, "", "/usr/bin/python3", "-c", `import socket, time
+took = []
+for port in range(7000, 7100):
+    time.sleep(0.25); began = time.monotonic()
+    with socket.create_server(("", port)) as l:
+        while True:
+            with socket.socket() as s:
+                if s.connect_ex(("`+labVIP+`", port)) == 0: l.accept()[0].close(); break
+            time.sleep(0.0002)
+        took.append(1000 * (time.monotonic() - began))
+took.sort(); print("median %.1f ms, 90%% %.1f ms, longest %.1f ms" % (took[50], took[89], took[99]))`)
+	if got.status != 0 {
+		t.Fatalf("%+v", got)
+	}
+	t.Logf("listen() on node 2 until a connection through node 1, 100 times: %s", got.stdout)
+}
