@@ -32,7 +32,7 @@ lvs                                                  # the director of the virtu
 vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where processes live; system calls in other processes; the state of a socket; a file of another node; memory that comes later
 vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts
-vproc/spawn vproc/rexec vproc/leveller               # creates processes here; and there; moves them where there is room
+vproc/spawn vproc/rexec vproc/leveller vproc/launch  # creates processes here; and there; moves them where there is room; has them begin there
 vproc                                                # the process space: its front door
 init/boot                                            # from power-on to the roles
 init/world                                           # the services of the distribution

@@ -109,7 +109,7 @@ func TestManuals(t *testing.T) {
 		}
 	})
 	for _, e := range applet.Table() {
-		if !regexp.MustCompile(`^(ssi-)?[a-z_]+$`).MatchString(e.Name) || e.Short == "" || e.Group == "" || (e.New == nil) == (e.Run == nil) {
+		if !regexp.MustCompile(`^(ssi-|bash-)?[a-z_]+$`).MatchString(e.Name) || e.Short == "" || e.Group == "" || (e.New == nil) == (e.Run == nil) {
 			t.Errorf("entry %+v", e)
 		}
 	}

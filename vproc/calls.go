@@ -14,7 +14,6 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/gate"
 	"ssi/internal/keeper"
-	"ssi/vproc/loadlist"
 	"ssi/vproc/ptrace"
 	"ssi/vproc/remote"
 	"ssi/vproc/usage"
@@ -79,7 +78,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	beside.Go(func() { moves{s}.serveAsked(ctx) })
-	beside.Go(func() { s.programs.Run(ctx, func(*os.File, *loadlist.List) {}) })
+	beside.Go(func() { s.programs.Run(ctx, s.listSeen) })
 	beside.Go(func() { s.level.Run(ctx) })
 	beside.Go(func() {
 		if err := usage.Limit(ctx); err != nil {

@@ -7,6 +7,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/vproc/leveller"
+	"ssi/vproc/loadlist"
 )
 
 // openLeveller makes what moves running processes to where there is room.
@@ -19,8 +20,13 @@ func (s *Space) openLeveller(local *api.Server) {
 		Listed:     func() bool { return len(s.programs.List().Programs) > 0 },
 		Registered: func(pid id.PID) bool { return s.programs.List().Registered(int(pid)) },
 		Fixed:      s.rexec.Fixed,
-		Move:       func(ctx context.Context, pid id.PID, to id.Node) error { return s.rexec.Move(ctx, pid, to, api.Peer{}) },
-		Log:        s.log,
+		Move: func(ctx context.Context, pid id.PID, to id.Node) error {
+			if err := loadlist.Tied(int(pid)); err != nil { // it may open there what it has named
+				return err
+			}
+			return s.rexec.Move(ctx, pid, to, api.Peer{})
+		},
+		Log: s.log,
 	})
 	s.level.Register(local, s.cluster.Transport())
 	s.procs.Levelling = s.level.State

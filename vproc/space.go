@@ -15,6 +15,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/vproc/launch"
 	"ssi/vproc/leveller"
 	"ssi/vproc/loadlist"
 	"ssi/vproc/place"
@@ -61,6 +62,7 @@ type Space struct {
 	asked   chan asked // by SIGMIGRATE
 
 	programs *loadlist.Watcher // those that are levelled
+	launcher *launch.Launcher
 }
 
 // Open lets the other nodes, the role mount and the commands ask this node. Serve does the rest. The caller
@@ -125,6 +127,7 @@ func Open(c Config) (s *Space, err error) {
 	s.list = proctab.NewLocal(s.procs, reachable{peers{c.Cluster}})
 	s.list.Register(c.API)
 	s.openLeveller(c.API)
+	s.openLauncher(c.API)
 
 	if s.remote, err = remote.New(remote.Config{
 		Self: self, Peers: peers{c.Cluster}, Log: c.Log, Dir: filepath.Join(keeper.RunDir, "remote"),
@@ -220,6 +223,9 @@ func (s *Space) Loads(ctx context.Context) map[id.Node]int {
 
 // Close ends what Open began, after Serve has returned.
 func (s *Space) Close() {
+	if s.launcher != nil {
+		s.launcher.Close()
+	}
 	if s.files != nil {
 		_ = s.files.Close() // only reads
 	}

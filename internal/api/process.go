@@ -15,6 +15,7 @@ const (
 	ProcessRenice  = "ssi.process.Renice"  // ReniceProcesses → ProcessResults
 	ProcessMigrate = "ssi.process.Migrate" // MigrateProcess → Migrated; its owner or root
 	ProcessWhere   = "ssi.process.Where"   // WhereProcess → ProcessPlace
+	ProcessShell   = "ssi.process.Shell"   // nothing → nothing; the caller is bash-ll
 	ProcessLoads   = "ssi.process.Loads"   // ListLoads → Loads
 )
 

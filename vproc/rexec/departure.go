@@ -38,6 +38,7 @@ type moveOrder struct {
 	Fork    bool     // a new child of it moves
 	Guest   bool     // it is a command here, and not at its home
 	Whole   bool     // without pre-copy
+	Names   [][]byte // see Launch; nil for other moves
 	Token   [tokenSize]byte
 	Inode   uint64 // of its pidfd
 	Filters int    // of seccomp that a process of the process space has
@@ -157,7 +158,7 @@ func (m *departure) take(set *image.Set, streams *image.Streams) error {
 		s.Return(m.Call.Thread, m.Call.Result)
 	}
 	m.snapshot, s.Ancestors, s.DryRun = s, ancestorsOf(int32(m.PID)), m.DryRun
-	return cmp.Or(s.Bound(), checkChildren(s.Process))
+	return cmp.Or(s.Bound(), checkChildren(s.Process), m.checkLaunch(s))
 }
 
 // send has the other node make a copy that stands still; in a dry run, look whether it could.

@@ -73,6 +73,7 @@
 // maxMoves leave a node at a time, each of up to maxParty processes.
 //
 //	migrate.go, calls.go      who asks, in the role node
+//	launch.go                 a program that is to begin elsewhere
 //	order.go                  its word to the role rexecd, which does all the rest
 //	party.go, company.go      the steps of those that move together, mostly one; the same on the target
 //	departure.go, move.go     what all ways share, and the stream between two nodes

@@ -1,0 +1,17 @@
+// A job of a batch: it prints its node and its arguments, and ends with the status that the first of them is.
+// With "-" it prints one line of its input, too.
+#include <stdio.h>
+#include <stdlib.h>
+#include <string.h>
+#include <unistd.h>
+
+int main(int argc, char **argv) {
+	printf("on%ld", syscall(0x5501));
+	for (int i = 1; i < argc; i++)
+		printf(" %s", argv[i]);
+	if (argc > 1 && !strcmp(argv[1], "-"))
+		for (char c = ' '; c != '\n' && putchar(c) && read(0, &c, 1) == 1;) {
+		}
+	puts("");
+	return argc > 1 ? atoi(argv[1]) : 0;
+}

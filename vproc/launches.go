@@ -1,0 +1,46 @@
+package vproc
+
+import (
+	"context"
+	"os"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/vproc/launch"
+	"ssi/vproc/loadlist"
+)
+
+// openLauncher makes what has programs begin where there is room.
+func (s *Space) openLauncher(local *api.Server) {
+	s.launcher = launch.New(launch.Config{
+		Self: s.cluster.Self(), List: s.programs.List, Table: s.level.Table, Move: s.rexec.Launch, Log: s.log,
+		Busy: func() bool {
+			running, cpus, err := s.procs.RunQueue()
+			return err == nil && running >= cpus
+		},
+	})
+	local.Handle(api.ProcessShell, api.With(s.shellBegins))
+}
+
+// listSeen has the programs of a list held when they are executed, if they could go anywhere.
+func (s *Space) listSeen(root *os.File, l *loadlist.List) {
+	if len(upNodes(s.cluster.Members().Load())) < 2 || !s.level.On() {
+		l = nil
+	}
+	s.launcher.Update(root, l)
+}
+
+// shellBegins serves api.ProcessShell.
+func (s *Space) shellBegins(_ context.Context, call *api.Call, _ struct{}) error {
+	if call.Peer.PID == 0 || !loadlist.OfShell(int(call.Peer.PID)) {
+		return errno.New(errno.Invalid, "", 0, "the caller is not bash-ll in the process space")
+	}
+	root, err := s.usersRoot()
+	if err != nil {
+		return err
+	}
+	defer func() { _ = root.Close() }()
+	s.launcher.Shell()
+	s.listSeen(root, s.programs.List())
+	return call.Reply(struct{}{})
+}
