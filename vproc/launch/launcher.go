@@ -110,8 +110,8 @@ func (l *Launcher) serve(group *os.File) {
 		if errors.Is(err, os.ErrClosed) {
 			return
 		}
-		if err != nil { // it is about one event, which is gone
-			l.tell("an execve has failed, for its file could not be opened here", "err", err)
+		if err != nil && l.mayLog() { // it is about one event, which is gone
+			l.c.Log.Warn("an execve has failed, for its file could not be opened here", "op", "loadlevel", "err", err)
 		}
 		for rest := b[:n]; len(rest) >= unix.FAN_EVENT_METADATA_LEN; rest = rest[unix.FAN_EVENT_METADATA_LEN:] {
 			file, pid := binary.NativeEndian.Uint32(rest[16:]), binary.NativeEndian.Uint32(rest[20:])
@@ -192,9 +192,9 @@ func (l *Launcher) place(h held) {
 		}
 		if err == nil {
 			on = j.Node
-		} else if p.listed && !errno.Is(err, errno.Permission) { // else it is meant to stay
-			l.tell("a program begins here though another node has more room", "pid", h.pid, "program", p.path,
-				"peer", j.Node, "err", err)
+		} else if p.listed && !errno.Is(err, errno.Permission) && l.mayLog() { // else it is meant to stay
+			l.c.Log.Info("a program begins here though another node has more room", "op", "loadlevel", "pid", h.pid,
+				"program", p.path, "peer", j.Node, "err", err)
 		}
 	}
 	l.jobs.runs(j, on)
@@ -203,12 +203,9 @@ func (l *Launcher) place(h held) {
 	}
 }
 
-// tell logs, but not for each command of a build.
-func (l *Launcher) tell(what string, args ...any) {
+// mayLog keeps the log from having a line for each command of a build.
+func (l *Launcher) mayLog() bool {
 	l.logMu.Lock()
-	may := l.logs.Take(time.Now())
-	l.logMu.Unlock()
-	if may {
-		l.c.Log.Info(what, append([]any{"op", "loadlevel"}, args...)...)
-	}
+	defer l.logMu.Unlock()
+	return l.logs.Take(time.Now())
 }
