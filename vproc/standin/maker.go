@@ -235,7 +235,11 @@ func (m *Maker) Foreground(session, group int32) error {
 func (m *Maker) Gone(pid int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if s := m.all[pid]; s != nil && pid != m.root && !s.mirror {
+	switch s := m.all[pid]; {
+	case s == nil || pid == m.root || s.mirror:
+	case s.session == pid && s.tty == 0 && len(proc.Children(pid)) == 0:
+		m.look() // nobody would notice its end, and only it can make more processes in its session
+	default:
 		m.end(s)
 	}
 }
