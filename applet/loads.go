@@ -47,8 +47,8 @@ With -v it adds what load levelling decides by.`,
 					case l.Error != "":
 					case verbose && l.Levelling != nil:
 						fmt.Fprintf(w, "%d: %d  %d tasks on %d CPUs of %d MHz, %d MiB available, "+
-							"pressure cpu %d%% memory %d%%, levelling %s\n", l.Node, l.Value, l.Running, l.CPUs, l.Speed,
-							l.MemAvailable>>20, l.CPUPressure, l.MemPressure, onOff(*l.Levelling))
+							"pressure cpu %d%% memory %d%%, levelling %s\n", l.Node, l.Value, l.Running, l.CPUs,
+							l.Speed, l.MemAvailable>>20, l.CPUPressure, l.MemPressure, onOff(*l.Levelling))
 					default:
 						fmt.Fprintf(w, "%d: %d\n", l.Node, l.Value)
 					}

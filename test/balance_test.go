@@ -111,21 +111,18 @@ func TestBalanceTimes(t *testing.T) {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	c := startLevelled(t, 4)
-	used := func() (sum time.Duration) { // by the daemon of node 1
+	used := func() time.Duration { // by the daemon of node 1
 		pid, _, _ := c.daemon(1)
-		for line := range strings.Lines(c.do(1, "sh", "-c", "cut -d' ' -f1 /proc/"+pid+"/task/*/schedstat")) {
-			ns, err := strconv.Atoi(strings.TrimSpace(line))
-			testkit.Must(t, err)
-			sum += time.Duration(ns)
-		}
-		return sum
+		ticks, err := strconv.Atoi(strings.TrimSpace(c.do(1, "awk", "{print $14 + $15}", "/proc/"+pid+"/stat")))
+		testkit.Must(t, err)
+		return time.Duration(ticks) * 10 * time.Millisecond
 	}
 	share := func(what string) {
 		for _, on := range []string{"on", "off"} {
 			c.stock(nil, "loadlevel -a "+on+"; sleep 4", "^$")
 			before, began := used(), time.Now()
 			c.stock(nil, "sleep 12", "^$")
-			t.Logf("%s, levelling %s: the daemon takes %.3f%% of a core", what, on,
+			t.Logf("%s, levelling %s: the daemon takes %.1f%% of a core", what, on,
 				100*float64(used()-before)/float64(time.Since(began)))
 		}
 		c.stock(nil, "loadlevel -a on", "^$")

@@ -219,7 +219,7 @@ type Load struct {
 	// These only from ProcessLoads.
 	Running     int   `json:"running"`             // runnable tasks at this moment
 	Speed       int   `json:"speed_mhz,omitempty"` // of a CPU
-	CPUPressure int   `json:"cpu_pressure"`        // percent of the last 10 seconds in which some task waited for a CPU
+	CPUPressure int   `json:"cpu_pressure"`        // percent of the last 10 s in which a task waited for a CPU
 	MemPressure int   `json:"mem_pressure"`        // and for memory
 	Levelling   *bool `json:"levelling,omitempty"` // whether it is on; nil: the node's version has none
 	Offers      int   `json:"offers,omitempty"`    // processes that it would give away

@@ -48,7 +48,8 @@ func (l *Leveller) turn(ctx context.Context, req api.SwitchLevelling) (struct{},
 	key := keyAll
 	if req.Node != 0 {
 		if !req.Node.Valid() {
-			return struct{}{}, errno.New(errno.Invalid, "", 0, "%d is not a node number (1 to %d)", req.Node, id.MaxNode)
+			return struct{}{}, errno.New(errno.Invalid, "", 0, "%d is not a node number (1 to %d)",
+				req.Node, id.MaxNode)
 		}
 		key = keyNode + req.Node.String()
 	}
@@ -121,7 +122,8 @@ func (l *Leveller) explain(ctx context.Context, _ *ExplainRequest) (*ExplainRepl
 		}
 	}
 	if all = append(all, b.Explain(table, time.Now())...); len(all) > maxLines {
-		all = append(all[:maxLines], balance.Decision{Why: fmt.Sprintf("%d more lines are left out", len(all)-maxLines)})
+		all = append(all[:maxLines],
+			balance.Decision{Why: fmt.Sprintf("%d more lines are left out", len(all)-maxLines)})
 	}
 	reply := &ExplainReply{}
 	for _, d := range all {
