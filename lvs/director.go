@@ -70,7 +70,7 @@ func (d *Director) Serve() {
 	d.signal()
 }
 
-// Fence tells that it does not. No ARP is answered after it; forwarding ends at once, but later.
+// Fence tells that it does not. No ARP is answered once it returns; the loop ends the forwarding.
 func (d *Director) Fence(string) {
 	d.serving.Store(new(false))
 	d.signal()
