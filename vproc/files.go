@@ -3,12 +3,14 @@ package vproc
 import (
 	"bytes"
 	"fmt"
-	"maps"
+	"io"
+	"os"
 	"slices"
 	"sync"
 	"text/tabwriter"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"ssi/cluster/links"
@@ -88,13 +90,35 @@ func (p *viewed) File(name string) []byte {
 	return nil
 }
 
-// programsFile is the registered programs, and as comments what is wrong with their list.
-func programsFile(l *loadlist.List) (b []byte) {
-	for _, name := range slices.Sorted(maps.Values(l.Programs)) {
+// programsFile is this node's own list as it is written; then the programs of the common one, and as comments what is
+// wrong with that.
+func programsFile(l *loadlist.List) []byte {
+	b := regularFile(loadlist.OwnPath, loadlist.MaxSize)
+	if len(b) > 0 && b[len(b)-1] != '\n' && len(l.Common)+len(l.Problems) > 0 {
+		b = append(b, '\n')
+	}
+	for _, name := range l.Common {
 		b = fmt.Appendln(b, name)
 	}
 	for _, problem := range l.Problems {
 		b = fmt.Appendln(b, "#", problem)
+	}
+	return b
+}
+
+// regularFile is what a regular file has, up to a limit in bytes; nothing if there is none.
+func regularFile(path string, limit int64) []byte {
+	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // a pipe would block
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = f.Close() }()
+	if st, err := f.Stat(); err != nil || !st.Mode().IsRegular() {
+		return nil
+	}
+	b, err := io.ReadAll(io.LimitReader(f, limit))
+	if err != nil {
+		return nil
 	}
 	return b
 }

@@ -1,11 +1,37 @@
 package vproc
 
 import (
+	"bytes"
+	"os"
+	"path/filepath"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"ssi/cluster/links"
 	"ssi/cluster/member"
+	"ssi/internal/testkit"
 )
+
+// TestRegularFile: an administrator's file is shown as far as the limit, and what is none
+// harms nobody.
+func TestRegularFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "list")
+	shows := func(what, want string) {
+		t.Helper()
+		if got := regularFile(path, 20); string(got) != want {
+			t.Errorf("%s: %q, want %q", what, got, want)
+		}
+	}
+	shows("no file", "")
+	testkit.Must(t, os.WriteFile(path, []byte("make\ngcc\n"), 0o600))
+	shows("a short one", "make\ngcc\n")
+	testkit.Must(t, os.WriteFile(path, bytes.Repeat([]byte("x"), 21), 0o600))
+	shows("a long one", "xxxxxxxxxxxxxxxxxxxx")
+	testkit.Must(t, os.Remove(path))
+	testkit.Must(t, unix.Mkfifo(path, 0o600))
+	shows("a pipe", "")
+}
 
 // TestEventsFile: what happened to links stands among the transitions, by its time.
 func TestEventsFile(t *testing.T) {

@@ -1,5 +1,5 @@
 // Package loadlist knows which processes load levelling may place and move: those of the programs in
-// /cluster/etc/loadlevellist, and the descendants of bash-ll.
+// /cluster/etc/loadlevellist or /etc/ssi/loadlevellist, and the descendants of bash-ll.
 //
 //	parse.go     the file
 //	list.go      its programs; List.Registered
@@ -13,7 +13,7 @@
 // A List does not change, and there are no locks. Watcher.Run has one goroutine, which it does not wait for while
 // the root file system hangs.
 //
-// Limits: maxSize bytes and maxPrograms programs in the file, maxProblems lines about it; maxNames of a command.
+// Limits: MaxSize bytes and maxPrograms programs in the file, maxProblems lines about it; maxNames of a command.
 //
 // It must never keep a caller of Watcher.List waiting, or lose the good lines of a file for a bad one.
 package loadlist

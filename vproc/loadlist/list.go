@@ -4,8 +4,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -18,6 +20,8 @@ const (
 	Path = "/cluster/etc/loadlevellist"
 	// realPath is where that leads, without a look into the clusterwide /proc, which needs this process.
 	realPath = "/etc/loadlevellist"
+	// OwnPath is a second one, which each node has for itself.
+	OwnPath = "/etc/ssi/loadlevellist"
 	// searched is where a name without a slash is looked for.
 	searched    = "/usr/local/bin:/usr/bin:/bin"
 	maxProblems = 10
@@ -32,32 +36,42 @@ func FileOf(st *unix.Stat_t) File { return File{st.Dev, st.Ino} }
 // List is the registered programs.
 type List struct {
 	Programs map[File]string // an absolute path of each
-	Problems []string        // a line for each of the file that does not count
+	Common   []string        // those of the file Path, sorted
+	Problems []string        // a line for each of that file that does not count
+	own      []string        // the same of OwnPath
 }
 
-// read makes the list of a root directory. Without the file it is empty.
+// read makes the list of a root directory. Without the files it is empty.
 func read(root *os.File) *List {
 	l := &List{Programs: map[File]string{}}
-	text, err := content(root)
+	l.Problems = l.addFile(root, realPath, Path)
+	l.Common = slices.Sorted(maps.Values(l.Programs))
+	l.own = l.addFile(root, OwnPath, OwnPath)
+	return l
+}
+
+// addFile registers the programs of a file that people know by a name, and returns what is wrong with it.
+func (l *List) addFile(root *os.File, file, name string) (problems []string) {
+	text, err := content(root, file)
 	if err != nil && !errors.Is(err, unix.ENOENT) {
-		l.Problems = []string{fmt.Sprintf("%s: %v", Path, err)}
+		problems = []string{fmt.Sprintf("%s: %v", name, err)}
 	}
 	for _, ln := range parse(text) {
 		if ln.err == nil {
 			ln.err = l.add(root, ln.name)
 		}
 		if ln.err != nil {
-			l.Problems = append(l.Problems, fmt.Sprintf("%s:%d: %v", Path, ln.number, ln.err))
+			problems = append(problems, fmt.Sprintf("%s:%d: %v", name, ln.number, ln.err))
 		}
 	}
-	if more := len(l.Problems) - maxProblems; more > 0 {
-		l.Problems = append(l.Problems[:maxProblems], fmt.Sprintf("%s: %d more lines do not count", Path, more))
+	if more := len(problems) - maxProblems; more > 0 {
+		problems = append(problems[:maxProblems], fmt.Sprintf("%s: %d more lines do not count", name, more))
 	}
-	return l
+	return problems
 }
 
-func content(root *os.File) ([]byte, error) {
-	fd, _, err := regular(root, realPath)
+func content(root *os.File, file string) ([]byte, error) {
+	fd, _, err := regular(root, file)
 	if err != nil {
 		return nil, err
 	}
@@ -67,7 +81,7 @@ func content(root *os.File) ([]byte, error) {
 		return nil, errors.Unwrap(err)
 	}
 	defer func() { _ = f.Close() }()
-	return io.ReadAll(io.LimitReader(f, maxSize+1))
+	return io.ReadAll(io.LimitReader(f, MaxSize+1))
 }
 
 // Look opens a path below a root directory as O_PATH.

@@ -54,7 +54,7 @@ func TestRead(t *testing.T) {
 		{"c\x00c\ncc", "/usr/bin/cc", "control character"},
 		{strings.Repeat("x", 5000) + "\ncc", "/usr/bin/cc", "too long"},
 		{strings.Repeat("cc\n", 2000), "/usr/bin/cc", ":1025: more than 1024 programs"},
-		{"cc\n" + strings.Repeat("#", maxSize), "/usr/bin/cc", ":2: the file has more than 64 KiB"},
+		{"cc\n" + strings.Repeat("#", MaxSize), "/usr/bin/cc", ":2: the file has more than 64 KiB"},
 	} {
 		testkit.Must(t, os.WriteFile(root.Name()+realPath, []byte(c.text), 0o644))
 		l := read(root)
@@ -74,6 +74,18 @@ func TestRead(t *testing.T) {
 	testkit.Must(t, unix.Mkfifo(root.Name()+realPath, 0o644))
 	if p := read(root).Problems; len(p) != 1 {
 		t.Errorf("a fifo: %q", p)
+	}
+}
+
+// TestOwnList: the file that each node has counts, too.
+func TestOwnList(t *testing.T) {
+	root := newRoot(t)
+	testkit.Must(t, os.Mkdir(root.Name()+"/etc/ssi", 0o755))
+	testkit.Must(t, os.WriteFile(root.Name()+realPath, []byte("cc\n"), 0o644))
+	testkit.Must(t, os.WriteFile(root.Name()+OwnPath, []byte("/opt/my sim\ngone\n"), 0o644))
+	l := read(root)
+	if programs(l) != "/opt/my sim,/usr/bin/cc" || len(l.Common) != 1 || l.Problems != nil || len(l.own) != 1 {
+		t.Errorf("%+v", l)
 	}
 }
 

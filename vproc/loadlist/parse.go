@@ -12,7 +12,8 @@ import (
 )
 
 const (
-	maxSize     = 64 << 10
+	// MaxSize is how many bytes of a file are read.
+	MaxSize     = 64 << 10
 	maxPrograms = 1024
 )
 
@@ -26,14 +27,14 @@ type line struct {
 // parse reads a file that has a program on each line. Blanks and quotes around it, empty lines and comments mean
 // nothing.
 func parse(b []byte) (lines []line) {
-	cut := len(b) > maxSize
-	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(decode(b[:min(len(b), maxSize)]))
+	cut := len(b) > MaxSize
+	text := strings.NewReplacer("\r\n", "\n", "\r", "\n").Replace(decode(b[:min(len(b), MaxSize)]))
 	all, programs := strings.Split(text, "\n"), 0
 	for i, s := range all {
 		name, err := nameIn(s)
 		switch {
 		case cut && i == len(all)-1:
-			err = fmt.Errorf("the file has more than %d KiB; the rest is not read", maxSize>>10)
+			err = fmt.Errorf("the file has more than %d KiB; the rest is not read", MaxSize>>10)
 		case err != nil:
 		case name == "":
 			continue

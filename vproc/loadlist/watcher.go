@@ -63,8 +63,8 @@ func (w *Watcher) Run(ctx context.Context, seen func(root *os.File, l *List)) {
 // look reads the list, and tells of each problem once.
 func (w *Watcher) look(root *os.File) *List {
 	before, now := w.List(), read(root)
-	for _, p := range now.Problems {
-		if !slices.Contains(before.Problems, p) {
+	for _, p := range slices.Concat(now.Problems, now.own) {
+		if !slices.Contains(before.Problems, p) && !slices.Contains(before.own, p) {
 			w.Log.Warn("load levelling passes over a line", "op", "loadlevel", "err", p)
 		}
 	}
