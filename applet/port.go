@@ -60,7 +60,7 @@ func writePorts(w io.Writer, list api.PortList) {
 		fmt.Fprintln(w, "No such port is registered; `ssi port add PORT` registers one.")
 		return
 	}
-	fmt.Fprintln(w, "REGISTERED\tNODE\tWEIGHT\tCHECK")
+	fmt.Fprintln(w, "REGISTERED\tNODE\tWEIGHT\tCHECK\tSERVICE")
 	for _, r := range list.Registered {
 		node, check := "all", "-"
 		if r.Node != 0 {
@@ -69,7 +69,7 @@ func writePorts(w io.Writer, list api.PortList) {
 		if r.Check {
 			check = "connect"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%d\t%s\n", r.PortRange, node, r.Weight, check)
+		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", r.PortRange, node, r.Weight, check, cmp.Or(r.Service, "-"))
 	}
 	if len(list.Servers) == 0 {
 		fmt.Fprintln(w, "\nNothing listens on them, or on loopback only.")

@@ -54,6 +54,12 @@ func settingsOf(v registry.View, members *member.View, self id.Node) (s settings
 	return s, err
 }
 
+// Configured reports whether a node has told of a table [cvip].
+func (d *Director) Configured() bool {
+	entries, _, _ := d.Cluster.Registry().Stale().List(settingsKey, 1, "") // the prefix is valid
+	return len(entries) > 0
+}
+
 // permits reports whether a node may direct.
 func (s settings) permits(n member.Node) bool {
 	named := func(who string) bool {

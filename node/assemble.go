@@ -122,7 +122,7 @@ func (n *role) assemble() (a *assembly, err error) {
 			return nil
 		}})
 
-	a.addLVS(c, local, space.Loads)
+	a.addLVS(c, local, space.Loads, services)
 
 	machines = machine.NewTable(c.Registry(), machine.Of(c))
 	(&machine.Control{Table: machines}).Register(local)

@@ -64,6 +64,8 @@ type Services struct {
 	differs  []string // where files of this node and of others do not say the same
 	running  int
 
+	rewritten chan struct{} // see Sockets
+
 	// Of look alone.
 	files  files
 	routes []byte // what Relay was told
@@ -82,7 +84,8 @@ type files struct {
 // New makes the part of a node; Run does its work.
 func New(c Config) *Services {
 	return &Services{Config: c, reload: Reload, wake: make(chan struct{}, 1), placed: make(chan struct{}, 1),
-		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{}}
+		doubt: make(chan struct{}, 1), jobs: map[string]job{}, left: map[string]bool{}, failed: map[string]error{},
+		rewritten: make(chan struct{})}
 }
 
 // Register adds the methods to the server of the local socket.
@@ -111,7 +114,8 @@ func (s *Services) Fence(cause string) {
 		j.cancel()
 	}
 	if s.own.Stamp == "" { // this daemon has just begun
-		s.own, _ = loadFound()
+		own, _ := loadFound()
+		s.setOwn(own)
 	}
 	names := s.own.once(flagged())
 	if len(names) == 0 {
@@ -252,7 +256,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	}
 	members, self := s.Cluster.Members().Load(), s.Cluster.Self()
 	s.mu.Lock()
-	s.own = own
+	s.setOwn(own)
 	serving := s.serving
 	left := slices.Collect(maps.Keys(s.left))
 	s.mu.Unlock()

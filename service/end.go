@@ -65,22 +65,15 @@ func end(names []string, f found) error {
 		failed = append(failed, dropAddress(address))
 	}
 	var killed []string
-	_ = filepath.WalkDir(cgroups, func(path string, d fs.DirEntry, err error) error {
-		if err != nil || !d.IsDir() || path == cgroups || filepath.Ext(path) == ".slice" {
-			return nil //nolint:nilerr // a cgroup that is gone has no processes
+	eachCgroup(func(dir, unit string) {
+		if !slices.ContainsFunc(names, func(name string) bool { return f.has(name, unit) }) {
+			return
 		}
-		if !slices.ContainsFunc(names, func(name string) bool {
-			// as systemd names what could be a file of the kernel
-			return f.has(name, strings.TrimPrefix(d.Name(), "_"))
-		}) {
-			return fs.SkipDir // a container may have units of the same names
-		}
-		if err := os.WriteFile(filepath.Join(path, "cgroup.kill"), []byte("1"), 0); err != nil &&
+		if err := os.WriteFile(filepath.Join(dir, "cgroup.kill"), []byte("1"), 0); err != nil &&
 			!errors.Is(err, fs.ErrNotExist) && !errors.Is(err, unix.ENODEV) {
 			failed = append(failed, err)
 		}
-		killed = append(killed, path)
-		return fs.SkipDir
+		killed = append(killed, dir)
 	})
 	for deadline := time.Now().Add(endTime); ; time.Sleep(endPoll) {
 		killed = slices.DeleteFunc(killed, func(path string) bool {

@@ -50,6 +50,8 @@ type found struct {
 	Stamp string                     `json:"stamp"` // of all unit files
 	Own   bool                       `json:"own"`   // no other node has them
 	Units map[string]api.ServiceUnit `json:"units"`
+	// the ports of the socket unit of each of these
+	Sockets map[string][]api.PortRange `json:"sockets"`
 	// units that do not run where only what belongs on every node does
 	Others []string          `json:"others"`
 	Alias  map[string]string `json:"alias"` // other names of units
@@ -122,7 +124,7 @@ func writeDropIn(to, unit, text string) error {
 
 // read looks at all unit files. Of two with the same name the first counts, as in systemd.unit(5).
 func read(root string, far bool) (found, error) {
-	f := found{Units: map[string]api.ServiceUnit{}, Alias: map[string]string{}}
+	f := found{Units: map[string]api.ServiceUnit{}, Sockets: map[string][]api.PortRange{}, Alias: map[string]string{}}
 	stamp, seen, options := sha256.New(), map[string]bool{}, map[string][]string{}
 	for _, dir := range unitDirs() {
 		if _, err := os.Readlink(root + "/lib"); err == nil && strings.HasPrefix(dir, "/lib/") { // to /usr/lib
@@ -195,6 +197,9 @@ func read(root string, far bool) (found, error) {
 		if Installed(root, strings.TrimSuffix(owner, path.Ext(owner))) { // else a package has left its settings
 			f.place(owner, units[owner])
 		}
+	}
+	for name := range f.Units {
+		f.Sockets[name] = socketsOf(root, name)
 	}
 	f.Others = slices.DeleteFunc(f.Others, func(unit string) bool {
 		_, placed := f.Units[strings.TrimSuffix(unit, path.Ext(unit))]

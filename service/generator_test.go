@@ -3,6 +3,7 @@ package service
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
@@ -137,5 +138,19 @@ func TestPlaced(t *testing.T) {
 	if conditions["redis-server.timer"] != mayStart("x.timer", "redis-server", "") || len(conditions) != 4 ||
 		conditions["redis-server.service"] != mayStart("x.service", "redis-server", "RequiresMountsFor=/srv/redis\nAssertPathIsMountPoint=/srv/redis\n") {
 		t.Errorf("%q", conditions)
+	}
+}
+
+// The ports of a socket unit count if its service has a place.
+func TestSockets(t *testing.T) {
+	const placed = "[X-SSI]\nPlace=any\n"
+	f, _ := generate(t, false, map[string]string{
+		lib + "dns.service": placed, lib + "plain.service": placed, lib + "other.service": "", lib + "other.socket": "[Socket]\nListenStream=1\n",
+		lib + "dns.socket": "[Socket]\nListenStream=2\n", etc + "dns.socket": "[Socket]\nListenStream=3\n",
+		lib + "dns.socket.d/a.conf": "[Socket]\nListenStream=4\n", etc + "dns.socket.d/c.conf": "[Socket]\r\nListenDatagram = [::]:53%eth0\r\n",
+		etc + "dns.socket.d/b.conf": "[Socket]\nListenFIFO=\nListenStream=0.0.0.0:53\nListenStream=/run/5\nListenStream=65536\nListenStream=853\n",
+	})
+	if got := fmt.Sprint(f.Sockets); got != "map[dns:[53/tcp 853/tcp 53/udp] plain:[]]" {
+		t.Error(got)
 	}
 }

@@ -16,7 +16,7 @@ import (
 
 // keepalived is a script that starts it on a node with its usual times, for the server of node 1.
 const keepalived = `#!/bin/sh -e
-link=$(ip -o address show to 10.55.0.0/24 | awk '{print $2; exit}')
+link=$(ip -o address show scope global to 10.55.0.0/24 | awk '{print $2; exit}')
 cat >/run/keepalived.conf <<END
 global_defs {
 	lvs_sync_daemon $link inst one

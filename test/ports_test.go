@@ -7,6 +7,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/internal/vmtest"
 	"ssi/lab"
 )
 
@@ -89,6 +90,32 @@ func TestPorts(t *testing.T) {
 
 	c.stock(nil, "ssi port rm 1-65535 1-65535/udp && ssi port", "^No such port")
 	c.says(1, events, "^0\n$")
+}
+
+// TestServicePorts: a service that has a place serves the virtual address by itself, wherever it runs.
+func TestServicePorts(t *testing.T) {
+	t.Parallel()
+	const listens = "[Service]\nExecStart=/srv/answer %d w\nType=forking\n[Install]\nWantedBy=multi-user.target\n"
+	c := startServices(t, 2, vmtest.Services, func(root string) {
+		compile(t, root+"/srv/answer", "testdata/answer.c")
+		for name, text := range map[string]string{
+			"web.service": "[X-SSI]\nPlace=any\n" + fmt.Sprintf(listens, 7000), "other.service": fmt.Sprintf(listens, 7001),
+			"dns.service": "[X-SSI]\nPlace=2\n[Service]\nExecStart=/bin/sleep 98757\n", "dns.socket": "[Socket]\nListenStream=7053\nListenDatagram=7053\n",
+		} {
+			testkit.WriteFile(t, root+"/etc/systemd/system/"+name, text, 0o644)
+		}
+	})
+	c.started(2)
+	c.says(1, "systemctl start web other dns.socket && ssi service move web 1", "web runs on node 1")
+	c.stock(nil, "ssi port", "^No such port")
+	c.do(1, "sh", "-c", `printf '[cvip]\naddress = ["`+labVIP+`"]\ndirectors = ["1"]\n' >>/etc/ssi/ssi.toml; pkill -9 -xf 'ssi node'`)
+	const registered = `ssi port | awk 'NF == 5 && /^[0-9]/ {print $1, $2, $5}' | sort | xargs`
+	c.says(1, registered, "^7000/tcp 1 web 7053/tcp 2 dns 7053/udp 2 dns\n$")
+	c.stock(nil, "ssi service move web 2", "")
+	c.served("7000", "2")
+	c.says(2, "bash -c 'exec 3<>/dev/tcp/"+labVIP+"/7000; printf ? >&3; timeout 5 head -c1 <&3'", "^w$")
+	c.stock(nil, "ssi port add 7000 --weight 0; systemctl stop dns.socket", "^$")
+	c.says(1, registered, "^7000/tcp all -\n$")
 }
 
 // manyPorts registers thousands, and has a program on node 2 listen on them.

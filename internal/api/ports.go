@@ -66,6 +66,7 @@ type PortList struct {
 type PortRule struct {
 	PortRange
 	PortTerms
+	Service string `json:"service,omitempty"` // that has registered it by itself, on Node
 }
 
 // PortServer is a node that listens on a registered port, and what the directors of today have passed to it.

@@ -125,6 +125,11 @@ func (s *Service) list(ctx context.Context, p api.PortListParams) (api.PortList,
 			if len(set) > 0 && !set.has(l.Proto, l.Port) {
 				continue
 			}
+			if len(l.Service) > 0 && len(list.Registered) < maxRules {
+				list.Registered = append(list.Registered, api.PortRule{Service: string(l.Service),
+					PortRange: api.PortRange{Proto: service.Proto.String(), First: service.Port, Last: service.Port},
+					PortTerms: api.PortTerms{Node: o.Node.Node, Weight: int(l.Weight)}})
+			}
 			if len(list.Servers) == maxListed {
 				list.Omitted++
 				continue

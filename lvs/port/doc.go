@@ -10,7 +10,7 @@
 // events only say when to ask again. They come by perf_event_open(2), which unlike an instance of tracefs leaves
 // nothing behind when the daemon is killed. Where there are none, it asks every pollTime.
 //
-//	rules.go                  what is registered
+//	rules.go, units.go        what is registered: by people, and by services
 //	sockets.go, events.go     who listens here; when that may have changed
 //	offer.go, check.go        what this node says of itself; the check by a connection
 //	service.go, weights.go    the table

@@ -64,29 +64,35 @@ func (s *Service) offer(ctx context.Context) {
 		c        = s.c.Cluster
 		key      = offersPrefix + c.Self().String()
 		allowed  = rate.Bucket{Burst: offerBurst, Every: offerEvery}
-		mine     rules
+		mine     registered
 		revision uint64
+		own      netip.Addr
 		want     []byte
 	)
-	own := s.address(ctx)
-	if !own.IsValid() {
-		return
-	}
 	for {
 		_, changed := c.Revision().Get()
 		view := c.Registry().Stale()
-		if _, now := read(view, keyRules); now != revision {
+		_, now := read(view, keyRules)
+		sockets, rewritten := s.c.Units.Sockets()
+		if len(sockets) > 0 && !s.c.Virtual() {
+			sockets = nil
+		}
+		if now != revision || !maps.EqualFunc(sockets, mine.sockets, slices.Equal) {
+			if !own.IsValid() {
+				if own = s.address(ctx); !own.IsValid() {
+					return
+				}
+			}
 			all, _, err := readRules(view)
 			s.trouble("rules", err)
-			mine, revision = all.of(c.Self()), now
+			mine, revision = registered{all.of(c.Self()), sockets}, now
 			for p, t := range map[table.Proto]*task{table.TCP: &tcp, table.UDP: &udp} {
-				t.need(ctx, slices.ContainsFunc(mine, func(r *portpb.Rule) bool { return r.Proto == uint32(p) }),
-					func(ctx context.Context) {
-						defer s.note(func() { delete(s.listening, p) })
-						s.watch(ctx, p, own, func(l listeners) { s.note(func() { s.listening[p] = l }) })
-					})
+				t.need(ctx, mine.has(p), func(ctx context.Context) {
+					defer s.note(func() { delete(s.listening, p) })
+					s.watch(ctx, p, own, func(l listeners) { s.note(func() { s.listening[p] = l }) })
+				})
 			}
-			checks.need(ctx, slices.ContainsFunc(mine, (*portpb.Rule).GetCheck), s.check)
+			checks.need(ctx, slices.ContainsFunc(mine.rules, (*portpb.Rule).GetCheck), s.check)
 			want = s.describe(mine, own)
 		}
 		var again <-chan time.Time
@@ -104,21 +110,15 @@ func (s *Service) offer(ctx context.Context) {
 		case <-s.noted:
 			want = s.describe(mine, own)
 		case <-changed:
+		case <-rewritten:
 		case <-again:
 		}
 	}
 }
 
-// address waits for the first registered port, and is that of this node then; none if ctx has ended. The membership
-// may have a name in its place.
+// address is that of this node; none if ctx has ended. The membership may have a name in its place.
 func (s *Service) address(ctx context.Context) netip.Addr {
 	c := s.c.Cluster
-	if _, err := c.Revision().Wait(ctx, func(uint64) bool {
-		_, revision := read(c.Registry().Stale(), keyRules)
-		return revision != 0
-	}); err != nil {
-		return netip.Addr{}
-	}
 	if _, err := c.Serving().Wait(ctx, func(s cluster.Serving) bool { return s.OK }); err != nil { // it is a member
 		return netip.Addr{}
 	}
@@ -146,19 +146,12 @@ func (s *Service) note(change func()) {
 }
 
 // describe is the offer, encoded; it is empty if nothing is served. It also says what is to be checked.
-func (s *Service) describe(mine rules, own netip.Addr) []byte {
+func (s *Service) describe(mine registered, own netip.Addr) []byte {
 	s.mu.Lock()
 	listening, failing := maps.Clone(s.listening), s.failing
 	s.mu.Unlock()
-	var served []table.Service
-	for p, ports := range listening {
-		for port := range ports {
-			if service := (table.Service{Proto: p, Port: port}); mine.find(service, s.c.Cluster.Self()) != nil {
-				served = append(served, service)
-			}
-		}
-	}
-	slices.SortFunc(served, table.Service.Compare)
+	terms := mine.served(listening, s.c.Cluster.Self(), sync.OnceValue(s.c.Units.Cgroups))
+	served := slices.SortedFunc(maps.Keys(terms), table.Service.Compare)
 	var excess error
 	if len(served) > maxListeners {
 		served = served[:maxListeners]
@@ -170,14 +163,15 @@ func (s *Service) describe(mine rules, own netip.Addr) []byte {
 	offer := &portpb.Offer{Incarnation: uint64(s.c.Cluster.Incarnation()), Addr: own.AsSlice()}
 	var checked []netip.AddrPort
 	for _, service := range served {
-		r, bound := mine.find(service, s.c.Cluster.Self()), listening[service.Proto][service.Port]
+		r, bound := terms[service], listening[service.Proto][service.Port].bound
 		at := netip.AddrPortFrom(own, service.Port)
-		check := r.Check && (!bound.IsValid() || bound == own) // a virtual address would lead to any server
+		check := r.check && (!bound.IsValid() || bound == own) // a virtual address would lead to any server
 		if check {
 			checked = append(checked, at)
 		}
-		offer.Listeners = append(offer.Listeners, &portpb.Listener{Proto: r.Proto, Port: uint32(service.Port),
-			Bound: bound.AsSlice(), Weight: r.Weight, Failing: check && failing[at]})
+		offer.Listeners = append(offer.Listeners, &portpb.Listener{Proto: uint32(service.Proto),
+			Port: uint32(service.Port), Bound: bound.AsSlice(), Weight: r.weight, Failing: check && failing[at],
+			Service: []byte(r.service)})
 	}
 	s.mu.Lock()
 	s.checked, s.served = checked, len(served)

@@ -32,6 +32,9 @@ type Config struct {
 	// that it forwards.
 	Loads   func(context.Context) map[id.Node]int
 	Directs func() bool
+	// Virtual reports whether the cluster has a virtual address. Only then Units register ports.
+	Virtual func() bool
+	Units   Units
 }
 
 // Service is this node's part. Any goroutine may call its methods.

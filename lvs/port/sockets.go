@@ -24,8 +24,13 @@ const (
 	never      = time.Duration(-1)
 )
 
-// listeners has for each port the address on which it is served; the zero one means all.
-type listeners map[uint16]netip.Addr
+// listeners has one for each port.
+type listeners map[uint16]listener
+
+type listener struct {
+	bound  netip.Addr // the zero one means all addresses
+	cgroup uint64     // the ID of that in which it was made
+}
 
 // watch calls found with the listeners that a node of this address has, now and after each change, until ctx ends.
 func (s *Service) watch(ctx context.Context, p table.Proto, own netip.Addr, found func(listeners)) {
@@ -87,9 +92,9 @@ func scan(p table.Proto, own netip.Addr) (listeners, error) {
 			return nil, fmt.Errorf("list the listeners of %s (modules inet_diag and %[1]s_diag): %w", p, err)
 		}
 		for _, m := range sockets {
-			port, bound, ok := parseSocket(m.Data, own)
-			if old, had := found[port]; ok && (!had || better(bound, old, own)) {
-				found[port] = bound
+			port, l, ok := parseSocket(m.Data, own)
+			if old, had := found[port]; ok && (!had || better(l.bound, old.bound, own)) {
+				found[port] = l
 			}
 		}
 	}
@@ -102,28 +107,32 @@ func better(a, b, own netip.Addr) bool {
 }
 
 // parseSocket reads a struct inet_diag_msg and its attributes; ok is false if other nodes cannot reach the socket.
-func parseSocket(b []byte, own netip.Addr) (port uint16, bound netip.Addr, ok bool) {
+func parseSocket(b []byte, own netip.Addr) (port uint16, l listener, ok bool) {
 	const size, loopback = 72, 1 // the index of lo
 	if len(b) < size || binary.NativeEndian.Uint32(b[40:]) == loopback {
-		return 0, bound, false
+		return 0, l, false
 	}
-	port, bound = binary.BigEndian.Uint16(b[4:]), netip.AddrFrom16([16]byte(b[8:])).Unmap()
+	port, bound := binary.BigEndian.Uint16(b[4:]), netip.AddrFrom16([16]byte(b[8:])).Unmap()
 	if b[0] == unix.AF_INET {
 		bound = netip.AddrFrom4([4]byte(b[8:]))
 	}
+	onlyV6, cgroup := parseAttributes(b[size:])
 	if bound.IsUnspecified() {
-		return port, netip.Addr{}, bound.Is4() == own.Is4() || bound.Is6() && !onlyV6(b[size:])
+		return port, listener{cgroup: cgroup}, bound.Is4() == own.Is4() || bound.Is6() && !onlyV6
 	}
-	return port, bound, bound.Is4() == own.Is4() && bound.IsGlobalUnicast()
+	return port, listener{bound, cgroup}, bound.Is4() == own.Is4() && bound.IsGlobalUnicast()
 }
 
-func onlyV6(attributes []byte) bool {
-	const v6only = 11 // INET_DIAG_SKV6ONLY
-	d, err := netlink.NewAttributeDecoder(attributes)
+func parseAttributes(b []byte) (onlyV6 bool, cgroup uint64) {
+	const v6only, cgroupID = 11, 21 // INET_DIAG_SKV6ONLY, INET_DIAG_CGROUP_ID
+	d, err := netlink.NewAttributeDecoder(b)
 	for err == nil && d.Next() {
-		if d.Type() == v6only {
-			return d.Uint8() != 0
+		switch d.Type() {
+		case v6only:
+			onlyV6 = d.Uint8() != 0
+		case cgroupID:
+			cgroup = d.Uint64()
 		}
 	}
-	return false
+	return onlyV6, cgroup
 }

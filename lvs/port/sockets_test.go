@@ -49,32 +49,34 @@ func follow(t *testing.T, s *Service, p table.Proto, on func(func())) (wrong str
 	defer wg.Wait()
 	defer cancel()
 	found := make(chan listeners, 100)
-	expect := func(want listeners) {
+	type bound map[uint16]netip.Addr
+	expect := func(want bound) {
 		t.Helper()
-		for got := listeners(nil); !maps.Equal(got, want); t.Log(got) {
+		same := func(l listener, addr netip.Addr) bool { return l.bound == addr }
+		for got := listeners(nil); !maps.EqualFunc(got, want, same); t.Log(got) {
 			got = testkit.Receive(t, "the listeners", found)
 		}
 	}
 	name := p.String()
 	early := listen(t, name+"4", ":1")
 	wg.Go(func() { on(func() { s.watch(ctx, p, ownAddr(), func(l listeners) { found <- l }) }) })
-	expect(listeners{1: {}})
+	expect(bound{1: {}})
 	listen(t, name, "127.0.0.1:2")
 	listen(t, name, "[::1]:3")
 	listen(t, name+"6", ":4")
 	both := listen(t, name, ":5")
 	listen(t, name, "192.0.2.9:6")
 	own := listen(t, name, "192.0.2.1:6")
-	expect(listeners{1: {}, 5: {}, 6: ownAddr()})
+	expect(bound{1: {}, 5: {}, 6: ownAddr()})
 	testkit.Must(t, early.Close())
 	testkit.Must(t, own.Close())
 	other := netip.MustParseAddr("192.0.2.9")
-	expect(listeners{5: {}, 6: other})
+	expect(bound{5: {}, 6: other})
 	for range 20 {
 		testkit.Must(t, both.Close())
-		expect(listeners{6: other})
+		expect(bound{6: other})
 		both = listen(t, name, ":5")
-		expect(listeners{5: {}, 6: other})
+		expect(bound{5: {}, 6: other})
 		if s.Status().Wrong != "" {
 			break // it is slow
 		}

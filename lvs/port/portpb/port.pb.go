@@ -220,6 +220,7 @@ type Listener struct {
 	Bound         []byte                 `protobuf:"bytes,3,opt,name=bound,proto3" json:"bound,omitempty"` // empty: all addresses
 	Weight        uint32                 `protobuf:"varint,4,opt,name=weight,proto3" json:"weight,omitempty"`
 	Failing       bool                   `protobuf:"varint,5,opt,name=failing,proto3" json:"failing,omitempty"`
+	Service       []byte                 `protobuf:"bytes,6,opt,name=service,proto3" json:"service,omitempty"` // that has registered the port by itself; empty: a rule has
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -287,6 +288,13 @@ func (x *Listener) GetFailing() bool {
 		return x.Failing
 	}
 	return false
+}
+
+func (x *Listener) GetService() []byte {
+	if x != nil {
+		return x.Service
+	}
+	return nil
 }
 
 type TrafficRequest struct {
@@ -502,13 +510,14 @@ const file_lvs_port_portpb_port_proto_rawDesc = "" +
 	"\x05Offer\x12 \n" +
 	"\vincarnation\x18\x01 \x01(\x04R\vincarnation\x12/\n" +
 	"\tlisteners\x18\x02 \x03(\v2\x11.ssi.lvs.ListenerR\tlisteners\x12\x12\n" +
-	"\x04addr\x18\x03 \x01(\fR\x04addr\"|\n" +
+	"\x04addr\x18\x03 \x01(\fR\x04addr\"\x96\x01\n" +
 	"\bListener\x12\x14\n" +
 	"\x05proto\x18\x01 \x01(\rR\x05proto\x12\x12\n" +
 	"\x04port\x18\x02 \x01(\rR\x04port\x12\x14\n" +
 	"\x05bound\x18\x03 \x01(\fR\x05bound\x12\x16\n" +
 	"\x06weight\x18\x04 \x01(\rR\x06weight\x12\x18\n" +
-	"\afailing\x18\x05 \x01(\bR\afailing\"\x10\n" +
+	"\afailing\x18\x05 \x01(\bR\afailing\x12\x18\n" +
+	"\aservice\x18\x06 \x01(\fR\aservice\"\x10\n" +
 	"\x0eTrafficRequest\":\n" +
 	"\fTrafficReply\x12*\n" +
 	"\atraffic\x18\x01 \x03(\v2\x10.ssi.lvs.TrafficR\atraffic\"\xfe\x01\n" +
