@@ -45,7 +45,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-moves test-packages test-packages-vm bench bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-moves test-packages test-packages-vm bench bench-load bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -99,7 +99,11 @@ bench: build ## measure everything beside its peer, print a table; ONLY=moves,ic
 	@.ci/deps openssh-server etcd-server etcd-client iproute2 procps pdsh strace git python3 gcc libc6-dev tar criu
 	go run -C internal/tools/bench -mod=mod . -ssi $(CURDIR)/ssi -only=$(ONLY)
 
-bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP
+bench-load: ## measure the virtual address and load levelling in labs, beside distcc
+	@.ci/deps $(APT) distcc
+	SSI_BENCH=1 go test -count=1 -v -timeout 20m -run 'TestPortTimes|TestBalanceTimes|TestExecLevellingTimes|TestBuildTimes' ./test
+
+bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP; IPVS beside keepalived
 	@.ci/deps $(APT) kea-admin kea-dhcp4-server tftpd-hpa tftp-hpa
 	SSI_BENCH_DHCP=1 go test -count=1 -v -run TestPerfdhcp ./netboot/dhcp
 	SSI_BENCH=1 go test -count=1 -v -run TestSpeed ./netboot/tftp

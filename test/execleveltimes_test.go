@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"ssi/internal/id"
+	"ssi/internal/testkit"
 )
 
 // pin gives node n the CPU n-1, for all that runs there.
@@ -30,13 +32,13 @@ func (c *cluster) timed(dir, script string) time.Duration {
 	return time.Duration(seconds * float64(time.Second))
 }
 
-// TestExecLevellingTimes measures what levelling costs an exec, and a build on nodes of one CPU each.
+// TestExecLevellingTimes measures what levelling costs an exec, on nodes of one CPU each.
 func TestExecLevellingTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	nodes := min(runtime.NumCPU(), 3)
-	c := startPatient(t, nodes, "job.c", "batch.py")
+	c := startPatient(t, nodes, "job.c")
 	for n := range nodes {
 		c.pin(id.Node(n + 1))
 	}
@@ -48,27 +50,62 @@ func TestExecLevellingTimes(t *testing.T) {
 		slices.Sort(all)
 		t.Logf("fork, exec and wait, %s: %v, best %v", what, all[2]/time.Duration(n), all[0]/time.Duration(n))
 	}
-	c.stock(nil, "cd /srv; cp job other; mkdir b; cd b; /usr/bin/python3 ../batch.py 16 40", "^$")
+	c.stock(nil, "cp /srv/job /srv/other", "^$")
 	execs("without a list", "bash", "job", 500)
 	c.stock(nil, `printf '/srv/job\ngcc\n' >/cluster/etc/loadlevellist
 until grep -q gcc /proc/cluster/loadlevellist; do sleep 0.1; done`, "^$")
 	execs("not registered", "bash", "other", 500)
 	execs("registered, with a free CPU", "bash", "job", 500)
 
-	builds := [][2]string{
-		{"one node", fmt.Sprintf("trap '' STKFLT; make -j%d", nodes)},
-		{"levelled, a job for each CPU", fmt.Sprintf("make -j%d", nodes)},
-		{"levelled, two for each", fmt.Sprintf("make -j%d", 2*nodes)},
+	execs("below bash-ll, with a free CPU", "bash-ll", "other", 500)
+	c.stock(nil, "for i in 1 2; do chrt -i 0 sh -c 'while :; do :; done' </dev/null >/dev/null 2>&1 & done\n"+leaves, "^$")
+	execs("sent to another node", "bash", "job", 40)
+}
+
+// throttle gives a node a share of a processor, in the time of which all its CPUs are: they are emulated by that.
+func (c *cluster) throttle(n id.Node, share float64) {
+	c.t.Helper()
+	const period = 10000 // µs
+	dir := fmt.Sprintf("/sys/fs/cgroup/cpu/ssi-lab-%s-%d", c.Name, n)
+	testkit.Must(c.t, os.Mkdir(dir, 0o755))
+	move := func(to, from string) {
+		testkit.Must(c.t, exec.Command("sh", "-c", `for p in $(find "$1" -name cgroup.procs | xargs cat); do echo $p >"$0"/cgroup.procs; done; :`, to, from).Run())
 	}
-	if _, err := exec.LookPath("distccd"); err == nil {
-		hosts := "localhost/2"
-		for n := 2; n <= nodes; n++ {
+	c.t.Cleanup(func() { move(filepath.Dir(dir), dir); _ = os.Remove(dir) })
+	testkit.Must(c.t, os.WriteFile(dir+"/cpu.cfs_period_us", fmt.Append(nil, period), 0))
+	testkit.Must(c.t, os.WriteFile(dir+"/cpu.cfs_quota_us", fmt.Append(nil, int(share*period)), 0))
+	own, err := filepath.Glob(fmt.Sprintf("/sys/fs/cgroup/unified/ssi-lab-%s/*%d", c.Name, n))
+	if err != nil || len(own) != 1 {
+		c.t.Fatalf("the cgroup of node %d: %q, %v", n, own, err)
+	}
+	move(dir, own[0])
+}
+
+// TestBuildTimes measures a build on three nodes of two CPUs, which together get 90% of two processors.
+func TestBuildTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
+	}
+	if _, err := os.Stat("/sys/fs/cgroup/cpu/cpu.cfs_quota_us"); err != nil {
+		t.Skip("skipped: needs the controller cpu of cgroup v1")
+	}
+	const nodes = 3
+	c := startPatient(t, nodes, "batch.py")
+	c.stock(nil, `mkdir /srv/b; cd /srv/b; /usr/bin/python3 ../batch.py 24 30; echo gcc >/cluster/etc/loadlevellist
+until grep -q gcc /proc/cluster/loadlevellist; do sleep 0.1; done`, "^$")
+	hosts := "localhost/2"
+	for _, n := range first(nodes) {
+		c.do(n, "sh", "-c", "for p in $(pgrep -f '^(/sbin/)?ssi') 1; do taskset -acp 0,1 $p; done; :")
+		if c.throttle(n, 0.6); n > 1 {
 			c.stock(nil, fmt.Sprintf("onnode -p %d distccd --daemon --allow 10.85.0.1 --listen 10.85.0.%[1]d -j 2 -N 0 "+
 				"--user nobody </dev/null >/dev/null 2>&1", n), "^$")
 			hosts += fmt.Sprintf(" 10.85.0.%d/2", n)
 		}
-		builds = append(builds, [2]string{"distcc, two for each", fmt.Sprintf("trap '' STKFLT; DISTCC_DIR=/tmp DISTCC_FALLBACK=0 "+
-			"DISTCC_HOSTS='%s' make -j%d CC='distcc gcc'", hosts, 2*nodes)})
+	}
+	builds := [][2]string{
+		{"one node", "trap '' STKFLT; make -j2"},
+		{"levelled", "make -j6"},
+		{"distcc", "trap '' STKFLT; DISTCC_DIR=/tmp DISTCC_FALLBACK=0 DISTCC_HOSTS='" + hosts + "' make -j6 CC='distcc gcc'"},
 	}
 	times := make([][]time.Duration, len(builds))
 	for range 3 {
@@ -80,8 +117,4 @@ until grep -q gcc /proc/cluster/loadlevellist; do sleep 0.1; done`, "^$")
 		slices.Sort(times[i])
 		t.Logf("build on %d nodes, %s: %v, %.2f times one node", nodes, b[0], times[i], times[0][1].Seconds()/times[i][1].Seconds())
 	}
-
-	execs("below bash-ll, with a free CPU", "bash-ll", "other", 500)
-	c.stock(nil, "for i in 1 2; do chrt -i 0 sh -c 'while :; do :; done' </dev/null >/dev/null 2>&1 & done\n"+leaves, "^$")
-	execs("sent to another node", "bash", "job", 40)
 }

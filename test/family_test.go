@@ -131,6 +131,15 @@ until [ -s $D/flows ] && K=$(pgrep -g $P md5sum); do sleep 0.01; done; for n in 
 migrate 2 $Y $K $P >/dev/null; migrate -g 3 $P >/dev/null; `+where+`; kill -PIPE $Y; end`, "^3\n[0-9a-f]{32}  -\nstatus 0\n$")
 }
 
+// TestMovedOrphans: the jobs of somebody who has logged out go to one node, one after the other.
+func TestMovedOrphans(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 2)
+	c.stock(nil, `cd /; setsid sh -c 'sh -c "sleep 98751 & sleep 98752 & wait" & sleep 98753 &' </dev/null >/dev/null 2>&1
+for n in 1 2 3; do until P=$(pgrep -xf "sleep 9875$n"); do sleep 0.01; done; place=$(ps -o ppid=,pgid=,sid= -p $P)
+migrate 2 $P >/dev/null; where_pid $P; [ "$(ps -o ppid=,pgid=,sid= -p $P)" = "$place" ]; done`, "^2\n2\n2\n$")
+}
+
 // TestDrain: what can move outlives the node.
 func TestDrain(t *testing.T) {
 	t.Parallel()

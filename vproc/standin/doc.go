@@ -17,7 +17,7 @@
 //
 // A stand-in stays while a process that is none has its number as parent, group or
 // session, and ends at once when its owner has (Maker.Gone); its children are init's
-// then, as at home. Not so the leader of a session that has neither children nor a terminal.
+// then, as at home. The leader of a session leaves a successor, by which more processes can join that.
 // Those of a daemon that was killed are ended by the next one.
 //
 // The children that a process has left behind are stand-ins, too, so that it can wait for them (Family).

@@ -68,6 +68,7 @@ type standin struct {
 	pidfd                       int
 	tty                         int  // which terminal of its session it has; 0: none
 	mirror                      bool // see Family
+	successor                   bool // of the leader of its session: see succeed
 }
 
 // Maker makes processes that have a place, and the stand-ins that they need.
@@ -235,12 +236,21 @@ func (m *Maker) Foreground(session, group int32) error {
 func (m *Maker) Gone(pid int32) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	switch s := m.all[pid]; {
-	case s == nil || pid == m.root || s.mirror:
-	case s.session == pid && s.tty == 0 && len(proc.Children(pid)) == 0:
-		m.look() // nobody would notice its end, and only it can make more processes in its session
-	default:
-		m.end(s)
+	s := m.all[pid]
+	if s == nil || pid == m.root || s.mirror {
+		return
+	}
+	if s.session == pid && s.parent == 1 {
+		m.succeed(s)
+	}
+	m.end(s)
+	for _, other := range m.all {
+		if other.parent == pid && !other.mirror {
+			other.parent = 1
+		}
+		if other.session == pid {
+			other.tty = 0
+		}
 	}
 }
 

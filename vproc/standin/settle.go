@@ -105,9 +105,37 @@ func (m *Maker) name(r *standin) error {
 // wish is where a stand-in is to stand; parent 1: below PID 1.
 type wish struct{ group, session, parent int32 }
 
-// ensureLeader finds or makes the stand-in that leads a session.
+// ensureLeader finds or makes the stand-in that leads a session, or finds its successor.
 func (m *Maker) ensureLeader(session int32) (*standin, error) {
+	for pid, s := range m.all {
+		if s.successor && s.session == session && m.living(pid) != nil {
+			return s, nil
+		}
+	}
 	return m.ensure(session, m.all[m.root], wish{group: session, session: session, parent: 1})
+}
+
+// succeed has the leader of a session, which is about to end, leave a stand-in of any number there: only a member can
+// make more processes in a session. If that fails, they have no place.
+func (m *Maker) succeed(leader *standin) {
+	sh := m.sheet()
+	clone := sys.CloneArgs(unix.CLONE_PARENT, 0, 0, 0)
+	made := sh.order(sys.Forks|sys.Needed, unix.SYS_CLONE3, sh.put(clone), uint64(len(clone)))
+	if m.carryOut(leader, sh) != nil {
+		return
+	}
+	if e, err := m.awaitResult(leader, made); e != 0 || err != nil {
+		return
+	}
+	pid, _, _ := m.arena.Result(made)
+	pidfd, err := unix.PidfdOpen(int(pid), 0)
+	if err != nil {
+		_ = unix.Kill(int(pid), unix.SIGKILL)
+		return
+	}
+	m.take(&standin{pid: int32(pid), parent: 1, group: leader.group, session: leader.session, pidfd: pidfd,
+		successor: true})
+	m.look()
 }
 
 // parentOf finds or makes the stand-in for the parent of a process of a session; it

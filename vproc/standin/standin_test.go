@@ -401,6 +401,29 @@ func TestGone(t *testing.T) {
 	}
 }
 
+// More processes of a session come when its leader has ended, and the last of them takes all stand-ins along.
+func TestSessionWithoutLeader(t *testing.T) {
+	k := start(t)
+	of := func(pid, parent int32) proc.Place {
+		return proc.Place{PID: pid, Parent: parent, ParentGroup: 40001, ParentSession: 40000, Group: 40001, GroupParent: 40000, Session: 40000}
+	}
+	all := []*command{k.create(shell(of(40002, 40001), who+"; read x"))}
+	k.m.Gone(40000)
+	for _, p := range []proc.Place{of(40003, 40001), of(40004, 1), of(40006, 40005)} {
+		all = append(all, k.create(shell(p, who+"; read x")))
+	}
+	for i, want := range []string{"40002 40001", "40003 40001", "40004 1", "40006 40005"} {
+		if got := all[i].line(); got != want+" 40001 40000" {
+			t.Errorf("%q, want %s", got, want)
+		}
+		testkit.Must(t, all[i].in.Close())
+	}
+	testkit.Eventually(t, "only the root is left", func() bool {
+		k.m.Release(40004)
+		return len(k.m.StandIns()) == 1
+	})
+}
+
 // StandIn reports whether a stand-in has this PID.
 func (m *Maker) StandIn(pid int32) bool {
 	m.mu.Lock()
