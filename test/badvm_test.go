@@ -95,7 +95,7 @@ func TestBadMachines(t *testing.T) {
 	t.Parallel()
 	m := newMachines(t, 3, 1)
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 
 	// By kernel and initramfs, as a boot loader on a disk would.
 	direct := func(name string, memory int, nics []vm.NIC, extra ...string) *vmtest.Machine {

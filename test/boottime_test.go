@@ -30,7 +30,7 @@ func TestBootTimes(t *testing.T) {
 	m := newMachines(t, 1+together, 1)
 	m.run(m.first, "ssi cluster init --name vm --node 1")
 	m.sees(m.first, 1, "UP")
-	m.first.Say("booting machines")
+	m.boots()
 	nodes := make([]*vmtest.Machine, together)
 	for i := range nodes {
 		nodes[i] = m.node(i + 2)

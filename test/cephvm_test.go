@@ -26,7 +26,7 @@ func TestMachinesCeph(t *testing.T) {
 	m := newMachinesOf(t, site{root: "ceph:10.55.0.9:/", count: 2, voters: 1})
 	files := startCeph(t, m)
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	m.until(m.first, "ssi status", "fs authorize") // it has no key yet
 	keyring, err := os.ReadFile(filepath.Join(filepath.Dir(files), "keyring"))
 	testkit.Must(t, err)

@@ -37,7 +37,7 @@ func TestMachinesFiler(t *testing.T) {
 			"etc/fstab": "LABEL=ssi-root / ext4 defaults 0 1\n", "etc/ganesha/ganesha.conf": ganeshaConfig})
 	})
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	second := m.node(2)
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()

@@ -45,7 +45,7 @@ func TestMachinesLVSLoad(t *testing.T) {
 	if _, err := exec.LookPath("wrk"); err != nil {
 		t.Skip("skipped: needs the package wrk")
 	}
-	const some = 100 // requests; more than served makes itself
+	const some = 200 // requests; the director tells of a connection with every 50th packet
 	s := newVirtualSite(t, "nginx-light", "redis-server", "redis-tools")
 	o := s.client
 	director, _ := s.heard.after(t, 0)
@@ -62,9 +62,10 @@ func TestMachinesLVSLoad(t *testing.T) {
 		addrs[n] = regexp.MustCompile(`(10\.55\.0\.\d+)/24`).FindStringSubmatch(s.run(s.first, fmt.Sprintf("ssi onnode %d ip -o address", n)))[1]
 	}
 	s.until(s.first, `echo servers=$(ssi port ls 80 6379 | grep -c '[*]')`, "servers=4")
-	// served is how many requests the web server and the database of a node have had.
+	// served is how many requests the web server and the database of a node have had. The first of a connection does
+	// not count, and so none of those that ask here.
 	served := func(n id.Node) (counts [2]int) {
-		for i, ask := range []string{"curl -sm 60 --noproxy '*' http://$0/ | awk 'NR == 3 { print $3 }'", "timeout 60 redis-cli -h $0 get counter:__rand_int__"} {
+		for i, ask := range []string{"curl -sm 60 --noproxy '*' http://$0/ | awk 'NR == 3 { print $3 - $1 }'", "timeout 60 redis-cli -h $0 get counter:__rand_int__"} {
 			var out []byte
 			testkit.Must(t, o.Do(func() (err error) {
 				out, err = exec.CommandContext(t.Context(), "sh", "-c", ask, addrs[n]).Output()
@@ -86,14 +87,17 @@ func TestMachinesLVSLoad(t *testing.T) {
 			t.Logf("%s: node %d: from %v to %v", when, n, before, served(n))
 		}
 	}
-	wrk := []string{"wrk", "-t1", "-c4", "-d1h", "--timeout", "1h", "http://" + machinesVIP + "/"}
+	wrk := []string{"wrk", "-t1", "-c4", "-d1h", "--timeout", "90s", "http://" + machinesVIP + "/"}
 	web, database := o.hammer(wrk...), o.hammer("redis-benchmark", "-h", machinesVIP, "-c", "4", "-n", "2000000000", "-t", "incr", "--csv")
 	busy("at first")
 	for i, n := range servers {
 		s.run(s.first, fmt.Sprintf("ssi migrate %d %s", servers[1-i], strings.Join(pids[n], " ")))
 		busy(fmt.Sprint("after those of node ", n, " have moved"))
 	}
-	s.until(s.first, fmt.Sprintf(`echo known=$(ssi onnode %d grep -cE ' (0050|18EB) ESTABLISHED' /proc/net/ip_vs_conn)`, backup), "known=8")
+	testkit.Eventually(t, "the backup knows all connections", func() bool {
+		out, _ := s.first.Run(fmt.Sprintf(`echo known=$(ssi onnode %d grep -cE ' (0050|18EB) ESTABLISHED' /proc/net/ip_vs_conn)`, backup))
+		return strings.Contains(out, "known=8")
+	})
 	s.nodes[director].Cut()
 	s.heard.after(t, director)
 	busy("after the director")

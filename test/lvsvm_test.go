@@ -42,7 +42,7 @@ func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
 	m.first = m.installed("first", 1, disk)
 	s.cvip(`directors = ["2", "3"]`)
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	for _, n := range []int{2, 3} {
 		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:0%d --node %[1]d", n))
 		s.nodes[id.Node(n)] = m.node(n)

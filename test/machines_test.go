@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"ssi/internal/config"
+	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
 	"ssi/netboot/initramfs"
@@ -177,6 +178,14 @@ func (m *machines) found() {
 	m.sees(m.first, 1, "UP")
 }
 
+// boots waits until the first machine has said that it boots others. That may be among the output of a command.
+func (m *machines) boots() {
+	m.t.Helper()
+	testkit.Eventually(m.t, "the first machine boots others", func() bool {
+		return strings.Contains(m.first.Console().Text(), "booting machines")
+	})
+}
+
 // makeBootFiles has ssi make what the first node boots others from, in its root
 // directory. There it finds that this was done, and does not do it on its emulated
 // processor; the initramfs of a hardware class it makes itself.
@@ -312,7 +321,7 @@ func TestMachines(t *testing.T) {
 	}
 	m := newMachines(t, 4, 3)
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	// The first node makes the initramfs of a hardware class while it boots machines.
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2 --class vm")
 	// The daemon is killed: its next life boots machines again.

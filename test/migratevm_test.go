@@ -106,7 +106,7 @@ func startTouring(t *testing.T) *machines {
 	}
 	m := newMachinesOf(t, site{root: config.RootNFS, python: true, open: true, count: 2, voters: 1, files: files})
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	m.node(2).Start()
 	m.rooted(2)

@@ -17,7 +17,7 @@ func TestMachinesGeneric(t *testing.T) {
 	m := newMachinesOf(t, site{kernel: vmtest.GenericKernel, count: 2, voters: 1})
 	m.run(m.first, "ssi cluster init --name generic --node 1 --profile wan")
 	m.sees(m.first, 1, "UP")
-	m.first.Say("booting machines")
+	m.boots()
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second := m.node(2, func(s *vm.Spec) { s.NICs[0].Model = "e1000" })
 	second.Start()

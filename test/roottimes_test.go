@@ -36,7 +36,7 @@ func TestRootTimes(t *testing.T) {
 	m.first = m.installed("first", 1, disk)
 	m.run(m.first, "ssi cluster init --name vm --node 1")
 	m.sees(m.first, 1, "UP")
-	m.first.Say("booting machines")
+	m.boots()
 	m.until(m.first, "systemctl is-system-running", "running")
 	second := m.node(2)
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
@@ -115,7 +115,7 @@ func TestStormTimes(t *testing.T) {
 	const most = 6
 	m := newMachinesOf(t, site{root: config.RootNFS, services: true, udev: true, count: 1 + most, voters: 1})
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	m.until(m.first, "systemctl is-system-running", "running")
 	nodes := make([]*vmtest.Machine, most)
 	for i := range nodes {

@@ -35,7 +35,7 @@ func TestMachinesShareRoot(t *testing.T) {
 	m := newMachinesOf(t, site{root: config.RootNFS, count: 3, voters: 3, settings: `local_files = ["/etc/issue.net"]`,
 		files: map[string]string{"etc/fstab": sharedFstab, "usr/sbin/update-grub": "#!/bin/sh\nuname -n >/boot/menu\n"}})
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	second, third := m.node(2), m.node(3, func(s *vm.Spec) { s.Disks = []vm.Disk{emptyDisk(t)} })
 	for _, a := range []string{"52:54:00:55:00:02 --node 2", "52:54:00:55:00:03 --node 3"} {
 		m.run(m.first, "ssi addnode "+a)

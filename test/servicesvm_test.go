@@ -18,7 +18,7 @@ func TestMachinesServices(t *testing.T) {
 	m.until(m.first, "ssi services systemctl is-active ssh cron | sort -u", "active")
 	m.run(m.first, `printf '[X-SSI]\nPlace=any\nAddress=10.55.0.50/24\n[Service]\nExecStart=/bin/sleep 98765\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/probe.service && systemctl enable probe`)
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	second := m.node(2)
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()

@@ -23,7 +23,7 @@ const aptInstall = "DEBIAN_FRONTEND=noninteractive apt-get install -y --no-insta
 func (m *machines) three() (second, third *vmtest.Machine) {
 	m.t.Helper()
 	m.found()
-	m.first.Say("booting machines")
+	m.boots()
 	second, third = m.node(2), m.node(3)
 	for i, on := range []*vmtest.Machine{second, third} {
 		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:%02x --node %d", i+2, i+2))
