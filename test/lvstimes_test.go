@@ -7,6 +7,7 @@ import (
 	"os"
 	"regexp"
 	"slices"
+	"sync"
 	"testing"
 	"time"
 
@@ -40,8 +41,17 @@ END
 exec keepalived -f /run/keepalived.conf </dev/null >/dev/null 2>&1
 `
 
-// TestLVSTimes measures how soon a new listener is served, what direct routing costs, and the gap of a connection whose
-// director loses its power, beside keepalived on the same machines.
+// TestListenTimes measures how soon IPVS serves a new listener.
+func TestListenTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
+	}
+	o := newVirtualSite(t).client
+	t.Logf("listen() until a connection is served, 21 times: %v", o.listens(o.reach("tcp", 7000, "1")["1"], 7000, 21))
+}
+
+// TestLVSTimes measures what direct routing costs, and the gap of a connection whose director loses its power, beside
+// keepalived on the same machines.
 func TestLVSTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
@@ -51,7 +61,6 @@ func TestLVSTimes(t *testing.T) {
 	director, _ := s.heard.after(t, 0)
 	backup := 5 - director
 	conn := o.reach("tcp", 7000, "1")["1"]
-	t.Logf("listen() until a connection is served, 21 times: %v", o.listens(conn, 7000, 21))
 
 	straight, _ := o.dial("tcp", "10.55.0.1", 7000)
 	for _, way := range []string{"down", "up"} {
@@ -91,18 +100,28 @@ func TestLVSTimes(t *testing.T) {
 }
 
 // listens is how long it takes so many times from an order to listen until the server answers there, the least first.
+// The client tries every 5 ms, and does not wait for the try before: a director refuses a few, and then is silent.
 func (o *outsider) listens(conn net.Conn, port, times int) (took []time.Duration) {
 	for range times {
 		began := time.Now()
 		_, err := order(conn, "l", testkit.Patience)
 		testkit.Must(o.t, err)
-		var second net.Conn
-		for second == nil && time.Since(began) < testkit.Patience {
-			second, _ = o.dial("tcp", o.vip, port+1)
+		var tries sync.WaitGroup
+		served := make(chan time.Duration, 1)
+		for len(served) == 0 && time.Since(began) < testkit.Patience {
+			tries.Go(func() {
+				if second, _ := o.dial("tcp", o.vip, port+1); second != nil {
+					select {
+					case served <- time.Since(began):
+					default:
+					}
+					_, _ = second.(*net.TCPConn).SetLinger(0), second.Close() // the director forgets it soon
+				}
+			})
+			<-time.After(5 * time.Millisecond)
 		}
-		took = append(took, time.Since(began).Round(100*time.Microsecond))
-		testkit.Must(o.t, second.(*net.TCPConn).SetLinger(0)) // the director forgets it soon
-		_ = second.Close()
+		tries.Wait()
+		took = append(took, testkit.Receive(o.t, "an answer", served).Round(100*time.Microsecond))
 		_, err = order(conn, "c", testkit.Patience)
 		testkit.Must(o.t, err)
 		<-time.After(time.Second) // the listener is out of the table

@@ -14,7 +14,8 @@ const (
 	// MaxVirtual is how many virtual addresses a cluster may have.
 	MaxVirtual = 8
 
-	ForwardDirect     = "direct"     // direct routing: servers answer clients themselves
+	// ForwardDirect is direct routing: servers answer clients themselves.
+	ForwardDirect = "direct"
 	ForwardMasquerade = "masquerade" // the answers go through the director
 )
 
