@@ -16,7 +16,8 @@ const (
 
 	// ForwardDirect is direct routing: servers answer clients themselves.
 	ForwardDirect = "direct"
-	ForwardMasquerade = "masquerade" // the answers go through the director
+	// ForwardMasquerade has the answers go through the director.
+	ForwardMasquerade = "masquerade"
 )
 
 // CVIP is the table [cvip]: the virtual addresses of the cluster. The registry has it in JSON, for all nodes.
