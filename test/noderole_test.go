@@ -25,6 +25,18 @@ func (c *cluster) killNodeRole(n id.Node) {
 	}
 }
 
+// TestAskedTooEarly: a node that was asked for a command before it had joined is not taken for one of the first
+// version, whose commands end with their connections.
+func TestAskedTooEarly(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1, profile("wan"))
+	c.fails(1, 255, []string{"node 2"}, "onnode", "2", "true")
+	_, err := c.Add(c.ctx())
+	testkit.Must(t, err)
+	c.settle(2)
+	c.stock(nil, talk+"run onnode 2 cat; ask a; pkill -9 -P 1 -xf 'ssi node'; ask b; end", "^a\nb\nstatus 0\n$")
+}
+
 // TestExitOfDyingDaemon: the end of a command is not lost with a daemon that was told of it and never read that.
 func TestExitOfDyingDaemon(t *testing.T) {
 	t.Parallel()

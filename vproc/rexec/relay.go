@@ -123,8 +123,9 @@ func (r *relay) open(ctx context.Context, req *request) error {
 		return errno.New(errno.Full, "", r.node, "%s: %w", r.name, err)
 	}
 	if r.bonded || r.node == r.s.c.Node {
+		unknown := r.s.gone(r.node) // then it is the node that is not found, and not the kind of stream
 		err := r.openStream(ctx, b)
-		if r.node == r.s.c.Node || !errno.Is(err, errno.NotFound) {
+		if r.node == r.s.c.Node || unknown || !errno.Is(err, errno.NotFound) {
 			return err
 		}
 		r.s.idle.noteLack(r.node) // a node of an earlier version
