@@ -23,6 +23,7 @@ cluster                                              # runs the core
 cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall   # the cluster's methods of the local socket; news of links; WireGuard; the kernel's lock manager; a way through firewalls
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together
+cfs/token cfs/lock cfs/journal                       # who may cache a file; locks of files; memory that outlives its process
 cfs/nfsd                                             # the kernel's NFS server
 cfs                                                  # the root that machines share
 service                                              # where the services of the distribution run

@@ -229,7 +229,7 @@ func written(files []source, name string) bool {
 // pure are the packages that a simulation runs: they get time and chance from
 // their caller. A file in impure is a helper beside such a core.
 const (
-	pure   = "cluster/core cluster/member cluster/registry vproc/balance"
+	pure   = "cfs/lock cfs/token cluster/core cluster/member cluster/registry vproc/balance"
 	impure = "cluster/registry/hub.go"
 )
 

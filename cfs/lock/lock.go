@@ -1,0 +1,185 @@
+// Package lock keeps the record locks of fcntl(2) and the locks of flock(2) for the processes of all nodes. The two
+// kinds do not see each other. The rules are those of Linux (fs/locks.c): the ranges of an owner split and merge, a
+// new lock does not wait behind waiters, and a conversion by flock drops the old lock first.
+//
+// It is pure: no clock, lock or goroutine. The caller serialises the calls; the same calls give the same results.
+//
+// A node may have 65,536 locks and 16,384 waiters. A call costs by the locks and waiters of its file. A search for a
+// deadlock looks at 1,024 owners at most. Only Force and Reclaim may ever leave two locks that conflict.
+package lock
+
+import (
+	"errors"
+	"slices"
+
+	"ssi/internal/id"
+)
+
+// Why a lock was not set.
+var (
+	ErrConflict = errors.New("another lock is in the way")
+	ErrDeadlock = errors.New("waiting for the lock would be a deadlock")
+	ErrLimit    = errors.New("the node has too many locks")
+)
+
+const (
+	maxLocks   = 1 << 16 // of a node
+	maxWaiters = 1 << 14 // of a node
+	maxSearch  = 1 << 10 // owners
+)
+
+// Type is what a lock is for.
+type Type uint8
+
+// The types.
+const (
+	Unlock Type = iota
+	Read
+	Write
+)
+
+// Lock is a lock, or a request for one. Node, Owner and Flock together say whose it is.
+type Lock struct {
+	Node       id.Node
+	Owner      uint64
+	Start, End uint64 // inclusive; a range that ends before its start locks nothing; they mean nothing with Flock
+	PID        uint32
+	Type       Type
+	Flock      bool
+}
+
+type owner struct {
+	node  id.Node
+	owner uint64
+	flock bool
+}
+
+func (l Lock) whose() owner { return owner{l.Node, l.Owner, l.Flock} }
+
+// blocks reports whether l is in the way of a request.
+func (l Lock) blocks(r Lock) bool {
+	return l.Flock == r.Flock && l.whose() != r.whose() && r.Type != Unlock && (l.Type != Read || r.Type != Read) &&
+		(l.Flock || max(l.Start, r.Start) <= min(l.End, r.End))
+}
+
+// Table is the locks of one file system.
+type Table struct {
+	locks   map[string][]Lock // those of an owner stand together, by their starts
+	counts  map[id.Node]int
+	queues  map[string][]*request // oldest first
+	waiters map[id.Node]map[uint64]*request
+	blocked map[owner][]*request
+}
+
+// New returns a table without locks.
+func New() *Table {
+	return &Table{
+		locks:   map[string][]Lock{},
+		counts:  map[id.Node]int{},
+		queues:  map[string][]*request{},
+		waiters: map[id.Node]map[uint64]*request{},
+		blocked: map[owner][]*request{},
+	}
+}
+
+// Test returns a lock that is in the way of l, if there is one.
+func (t *Table) Test(file string, l Lock) (Lock, bool) {
+	for _, other := range t.locks[file] {
+		if other.blocks(l) {
+			return other, true
+		}
+	}
+	return Lock{}, false
+}
+
+// Set sets, converts or removes a lock, or fails with ErrConflict or ErrLimit. The woken have their locks now. There
+// may be some beside an error: a conversion by flock that fails has dropped the old lock.
+func (t *Table) Set(file string, l Lock) (woken []Waiter, err error) {
+	if _, conflict := t.Test(file, l); conflict {
+		if !l.Flock {
+			return nil, ErrConflict
+		}
+		l.Type = Unlock
+		t.Force(file, l)
+		return t.wake(nil, file), ErrConflict
+	}
+	from, to, now := t.plan(file, l)
+	if more := len(now) - (to - from); more > 0 && t.counts[l.Node]+more > maxLocks {
+		return nil, ErrLimit
+	}
+	t.replace(file, l.Node, from, to, now)
+	return t.wake(nil, file), nil
+}
+
+// Force sets or removes a lock whatever is in the way, beyond the limit too, and wakes nobody.
+func (t *Table) Force(file string, l Lock) {
+	from, to, now := t.plan(file, l)
+	t.replace(file, l.Node, from, to, now)
+}
+
+// Locks is a copy of the locks of a file.
+func (t *Table) Locks(file string) []Lock { return slices.Clone(t.locks[file]) }
+
+// Count is how many locks a node has.
+func (t *Table) Count(node id.Node) int { return t.counts[node] }
+
+// plan finds where the locks of l's owner stand among those of the file, and what they are once l is set.
+func (t *Table) plan(file string, l Lock) (from, to int, now []Lock) {
+	all := t.locks[file]
+	for from < len(all) && all[from].whose() != l.whose() {
+		from++
+	}
+	for to = from; to < len(all) && all[to].whose() == l.whose(); {
+		to++
+	}
+	switch {
+	case !l.Flock:
+		now = overlay(all[from:to], l)
+	case l.Type != Unlock:
+		now = []Lock{l}
+	}
+	return from, to, now
+}
+
+// overlay is the record locks of one owner after l.
+func overlay(old []Lock, l Lock) []Lock {
+	if l.End < l.Start {
+		return slices.Clone(old)
+	}
+	now := make([]Lock, 0, len(old)+2)
+	add := func(next Lock) {
+		if n := len(now) - 1; n >= 0 && now[n].Type == next.Type && now[n].End+1 == next.Start {
+			now[n].End = next.End
+		} else if next.Type != Unlock {
+			now = append(now, next)
+		}
+	}
+	for _, before := range old {
+		if before.Start < l.Start {
+			before.End = min(before.End, l.Start-1)
+			add(before)
+		}
+	}
+	add(l)
+	for _, after := range old {
+		if after.End > l.End {
+			after.Start = max(after.Start, l.End+1)
+			add(after)
+		}
+	}
+	return now
+}
+
+func (t *Table) replace(file string, node id.Node, from, to int, now []Lock) {
+	t.counts[node] += len(now) - (to - from)
+	store(t.locks, file, slices.Replace(t.locks[file], from, to, now...))
+}
+
+// store keeps no empty list.
+func store[K comparable, V any](m map[K][]V, key K, list []V) {
+	if len(list) == 0 {
+		delete(m, key)
+	} else {
+		m[key] = list
+	}
+}
