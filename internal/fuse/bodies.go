@@ -96,11 +96,14 @@ const (
 	WriteKillSUIDGID             // set-user-ID and set-group-ID go
 )
 
+// ReadOwner is how a Read is meant that is not for the page cache (FUSE_READ_LOCKOWNER).
+const ReadOwner = 1 << 1
+
 // IO is that of Read, Write, Readdir, ReaddirPlus and Retrieved.
 type IO struct {
 	Handle, Offset uint64
 	Size           uint32 // the longest answer, or the length of Input
-	How            uint32 // Write: WriteCache and so on
+	How            uint32 // Write: WriteCache and so on; Read: ReadOwner
 	Owner          uint64
 	Flags          uint32 // of the open file
 }

@@ -99,18 +99,8 @@ func (c *Conn) read(handle func(*Request)) error {
 		default:
 			return fmt.Errorf("fuse: read: %w", err)
 		}
-		r, ok := parse(b, c.terms.Flags)
-		r.conn = c
-		switch {
-		case r.Op == forget, r.Op == batchForget: // no reply
-			if ok && c.Forgotten != nil {
-				c.forget(r, b)
-			}
-		case r.Op == interrupt:
-			f := fields(r.body[:])
-			c.interrupts.interrupt(f.u64())
-		case !ok:
-			r.Error(unix.EIO)
+		switch r := c.request(b); {
+		case r == nil:
 		case r.Input != nil:
 			r.buf = buf
 			handle(r)
@@ -118,6 +108,26 @@ func (c *Conn) read(handle func(*Request)) error {
 		default:
 			handle(r)
 		}
+	}
+	return nil
+}
+
+// request is what a message has for a handler; nil if it needs none.
+func (c *Conn) request(b []byte) *Request {
+	r, ok := parse(b, c.terms.Flags)
+	r.conn = c
+	switch {
+	case r.Op == forget, r.Op == batchForget: // no reply
+		if ok && c.Forgotten != nil {
+			c.forget(r, b)
+		}
+	case r.Op == interrupt:
+		f := fields(r.body[:])
+		c.interrupts.interrupt(f.u64())
+	case !ok:
+		r.Error(unix.EIO)
+	default:
+		return r
 	}
 	return nil
 }

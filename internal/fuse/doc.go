@@ -17,15 +17,15 @@
 //
 // Goroutines: Serve reads in as many as it is told and calls the handler in them; it returns when the file system or
 // device is gone, and waits for all of them. A handler that would wait must go on in a goroutine of its own, which it
-// waits for itself.
+// waits for itself. ServeInline does that for its handlers, which only say that they will wait.
 //
 // Locks: Conn.mu guards the free buffers, interrupts.mu who can be interrupted; both are leaves.
 //
 // Limits: Terms.MaxWrite bytes of a Write; readers + held buffers (see Serve) of that and headRoom; Terms.Background
 // requests that nobody waits for.
 //
-// A server must never open, list or stat a file of its own mount, never fork while it serves, and never notify the
-// kernel of a name (InvalidateEntry, Expire, Deleted) in a goroutine that a request about the same directory waits
-// for: the kernel holds the lock of the directory meanwhile. ExpireAll needs no lock. A Write with WriteCache must
-// never wait for Invalidate of its file.
+// A server that is killed while one of its threads waits for its own mount does not end before another one serves.
+// A server must never fork while it serves, and never notify the kernel of a name (InvalidateEntry, Expire, Deleted)
+// in a goroutine that a request about the same directory waits for: the kernel holds the lock of the directory
+// meanwhile. ExpireAll needs no lock. A Write with WriteCache must never wait for Invalidate of its file.
 package fuse

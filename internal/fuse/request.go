@@ -26,6 +26,7 @@ type Request struct {
 	body     [maxBody]byte
 	buf      []byte // that Input lies in
 	waits    bool   // Context was called
+	detach   func() // of ServeInline, until Detach
 	answered atomic.Bool
 }
 

@@ -65,6 +65,9 @@ const (
 // Terms is what was agreed on.
 func (c *Conn) Terms() Terms { return c.terms }
 
+// Resends reports whether the kernel knows Resend, as Linux 6.9 does.
+func (t Terms) Resends() bool { return t.Flags&hasResend != 0 }
+
 // agree answers the first request of a new connection, which is for op.
 func (c *Conn) agree(op Op, answer func(f fields, m message) message) error {
 	b, err := c.receive(c.newBuffer())

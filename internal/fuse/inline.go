@@ -1,0 +1,58 @@
+package fuse
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"golang.org/x/sys/unix"
+)
+
+// Root is the node of the root directory.
+const Root = 1
+
+// ServeInline reads one request after the other and calls handle in the goroutine that has read it, which is the
+// fastest way to answer. A handler that is about to wait calls Request.Detach. Input is valid until the handler
+// returns. ServeInline returns when the file system is gone or ctx has ended, and all handlers have returned; gone is
+// called before it waits for these. The descriptor stays open.
+func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func()) error {
+	var wg sync.WaitGroup
+	var failure error
+	buf := c.newBuffer()
+	var read func()
+	next := func() { wg.Go(read) }
+	read = func() {
+		for ctx.Err() == nil {
+			b, err := c.receive(buf)
+			if err != nil {
+				if !errors.Is(err, unix.ENODEV) {
+					failure = fmt.Errorf("fuse: read: %w", err)
+				}
+				break
+			}
+			if r := c.request(b); r != nil {
+				r.detach = next
+				if handle(r); r.detach == nil {
+					return
+				}
+			}
+		}
+		c.end()
+		gone()
+	}
+	// Nothing but a request wakes who reads.
+	defer context.AfterFunc(ctx, func() { _ = c.Retrieve(0, Root, 0, 0) })()
+	next()
+	wg.Wait()
+	return failure
+}
+
+// Detach lets another goroutine go on reading for ServeInline. Input is another slice afterwards.
+func (r *Request) Detach() {
+	if next := r.detach; next != nil {
+		r.detach, r.Input = nil, bytes.Clone(r.Input)
+		next()
+	}
+}
