@@ -24,6 +24,8 @@ cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall   # th
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together
 cfs/token cfs/lock cfs/journal                       # who may cache a file; locks of files; memory that outlives its process
+cfs/rpc                                              # what its clients and its server say to each other
+cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server
 cfs                                                  # the root that machines share
 service                                              # where the services of the distribution run

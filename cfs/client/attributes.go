@@ -1,0 +1,169 @@
+package client
+
+import (
+	"cmp"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+	"ssi/internal/wire"
+)
+
+const (
+	setID = unix.S_ISUID | unix.S_ISGID
+	// sureSize is a size that every file system takes.
+	sureSize = 1 << 34
+)
+
+func fuseAttr(a *rpc.Attr) fuse.Attr {
+	return fuse.Attr{Ino: a.Ino, Size: a.Size, Blocks: a.Blocks, Atime: a.Atime, Mtime: a.Mtime, Ctime: a.Ctime,
+		Mode: a.Mode, Nlink: a.Nlink, UID: a.UID, GID: a.GID, Rdev: a.Rdev}
+}
+
+// attrs answers with those of a node.
+func (q *request) attrs(n *node, ttl time.Duration) unix.Errno {
+	a := fuseAttr(&n.attr)
+	q.Attr(&a, ttl)
+	return 0
+}
+
+func (q *request) getattr(n *node) unix.Errno {
+	if q.own[q.PID] && n.known() {
+		return q.attrs(n, 0)
+	}
+	// Of a file that is gone, a program may still have a descriptor.
+	if e := q.hold(n, token.Read); e != 0 && !(e == unix.ESTALE && n.gone) {
+		return e
+	}
+	// Its ctime and blocks are the server's to say. For a directory that would cost a round trip with each new name.
+	if last := n.last; last != nil && n.dir == nil && !last.answered() {
+		if e := q.wait(last.done.next()); e != 0 {
+			return e
+		}
+	}
+	if q.unpin(); n.unconfirmed {
+		q.detach()
+		q.confirm(n)
+	}
+	if n.dir != nil {
+		q.pass(n)
+	}
+	switch {
+	case q.over():
+		return ended
+	case !n.fresh, q.fenced, n.revoking, n.dir != nil && n.dir.closed():
+		return q.attrs(n, 0)
+	}
+	n.kernelAttr = true
+	return q.attrs(n, forever)
+}
+
+func (q *request) setattr(n *node) unix.Errno {
+	if ch := q.resumed(); ch != nil {
+		if e := cmp.Or(q.await(ch), q.hold(n, token.Read)); e != 0 {
+			return e
+		}
+		return q.attrs(n, 0)
+	}
+	in := q.SetattrIn()
+	e := q.hold(n, token.Write)
+	if e == 0 && in.Set&fuse.SetSize != 0 {
+		e = q.notBusy(n, token.Write, rpc.Executing)
+	}
+	if e == 0 {
+		e = q.room(0)
+	}
+	if e != 0 {
+		return e
+	}
+	now := time.Now()
+	r := q.setting(n, &in, now)
+	// What chown(2) does to set-user-ID is for the server's kernel to know.
+	ch, e := q.change(r, n.attr.Mode&setID == 0 && r.Length < sureSize)
+	if q.dropCaches(n); e != 0 {
+		return e
+	}
+	if !ch.answered() {
+		foresee(&n.attr, r, now)
+	}
+	return q.attrs(n, 0)
+}
+
+// setting is the change that a Setattr asks for.
+func (q *request) setting(n *node, in *fuse.SetattrIn, now time.Time) *rpc.Request {
+	r := &rpc.Request{Op: rpc.Setattr, File: n.handle, Mode: in.Mode, UID: in.UID, GID: in.GID, Atime: in.Atime,
+		Time: in.Mtime}
+	for _, f := range [...][2]uint32{{fuse.SetMode, rpc.SetMode}, {fuse.SetUID, rpc.SetUID}, {fuse.SetGID, rpc.SetGID},
+		{fuse.SetSize, rpc.SetSize | rpc.SetMtime}, {fuse.SetAtime, rpc.SetAtime}, {fuse.SetMtime, rpc.SetMtime}} {
+		if in.Set&f[0] != 0 {
+			r.Flags |= f[1]
+		}
+	}
+	if in.Set&fuse.SetAtimeNow != 0 {
+		r.Atime = now
+	}
+	if in.Set&(fuse.SetMtime|fuse.SetMtimeNow) != fuse.SetMtime {
+		r.Time = now
+	}
+	if in.Set&fuse.SetSize != 0 {
+		r.Length = in.Size
+		if mode := q.disarmed(n); in.Set&fuse.SetKillSUIDGID != 0 && mode != n.attr.Mode {
+			r.Flags, r.Mode = r.Flags|rpc.SetMode, mode
+		}
+	}
+	return r
+}
+
+// disarmed is the mode of a file after a user has written to it (setattr_should_drop_suidgid in fs/attr.c).
+func (q *request) disarmed(n *node) uint32 {
+	if n.attr.Mode&unix.S_IXGRP == 0 && n.attr.GID == q.GID {
+		return n.attr.Mode &^ unix.S_ISUID
+	}
+	return n.attr.Mode &^ setID
+}
+
+// foresee does to attributes what a Setattr will.
+func foresee(a *rpc.Attr, r *rpc.Request, now time.Time) {
+	if a.Ctime = now; r.Flags&rpc.SetMode != 0 {
+		a.Mode = a.Mode&unix.S_IFMT | r.Mode&0o7777
+	}
+	if r.Flags&rpc.SetUID != 0 {
+		a.UID = r.UID
+	}
+	if r.Flags&rpc.SetGID != 0 {
+		a.GID = r.GID
+	}
+	if r.Flags&rpc.SetSize != 0 {
+		a.Size = r.Length
+	}
+	if r.Flags&rpc.SetAtime != 0 {
+		a.Atime = r.Atime
+	}
+	if r.Flags&rpc.SetMtime != 0 {
+		a.Mtime = r.Time
+	}
+}
+
+func (q *request) readlink(n *node) unix.Errno {
+	if e := q.hold(n, token.Read); e != 0 {
+		return e
+	}
+	reply, e := q.call(&rpc.Request{Op: rpc.Readlink, File: n.handle}, nil)
+	if e == 0 {
+		q.Data(reply.Data) // the kernel keeps it, and it never changes
+	}
+	return e
+}
+
+func (q *request) statfs() unix.Errno {
+	reply, e := q.call(&rpc.Request{Op: rpc.Statfs}, nil)
+	var st unix.Statfs_t
+	if e != 0 || !wire.Decode(reply.Data, &st) {
+		return cmp.Or(e, unix.EIO)
+	}
+	q.Statfs(&st)
+	return 0
+}

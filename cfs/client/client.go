@@ -1,0 +1,247 @@
+package client
+
+import (
+	"cmp"
+	"container/list"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/journal"
+	"ssi/cfs/lock"
+	"ssi/cfs/rpc"
+	"ssi/internal/fuse"
+)
+
+// endTime is how long Run waits for its threads that are in the kernel.
+const endTime = 2 * time.Second
+
+// Keeper holds files over the death of this process. Take fails with fs.ErrNotExist for a name that it does not have.
+type Keeper interface {
+	Put(name string, f *os.File) error
+	Take(name string) (*os.File, error)
+	Drop(name string) error
+}
+
+// Config is what a Client needs.
+type Config struct {
+	// Name is the source in /proc/mounts, and how the names of the five kept files begin.
+	Name string
+	// Dial connects to the server. It is called again whenever the connection ends.
+	Dial func(context.Context) (net.Conn, error)
+	// Keeper is nil if the mount is to end with the process.
+	Keeper Keeper
+	// Journal is how many bytes of changes the server's disk may lack, 4 MiB at least; 0 is by the machine's memory.
+	Journal int
+	Log     *slog.Logger
+}
+
+// Client is one mount.
+type Client struct {
+	config  Config
+	kernel  *fuse.Conn
+	mount   *os.File
+	proc    int // /proc
+	adopted bool
+	ended   chan struct{}
+	jobs    sync.WaitGroup
+
+	mu      sync.Mutex
+	changed signal // of the link, the room in the log, or the spare inodes
+	table   *journal.Table
+	unkept  bool            // it has been full
+	root    *os.File        // of the mount, for open_by_handle_at(2); nil until a server has answered
+	own     map[uint32]bool // threads that look at the mount
+	drains  map[uint64]chan struct{}
+	link
+	changes
+
+	nodes   map[uint64]*node
+	handles map[rpc.Handle]*node
+	lastID  uint64
+	idle    list.List
+	opens   map[uint64]*open
+	locks   *lock.Table // those that the server has granted
+	spares  [2]spares   // files, directories
+	cached  map[*node]bool
+	blocks  int // that these have
+
+	waiting map[*request]bool
+	status  Status
+}
+
+// Open makes a file system that nobody serves yet, or adopts the one that the keeper has. It needs CAP_SYS_ADMIN,
+// Linux 6.9, and the kernel's own /proc of this PID namespace.
+func Open(config Config) (*Client, error) {
+	c := &Client{config: config, proc: -1, ended: make(chan struct{}), own: map[uint32]bool{},
+		nodes: map[uint64]*node{}, handles: map[rpc.Handle]*node{}, lastID: fuse.Root, opens: map[uint64]*open{},
+		locks: lock.New(), cached: map[*node]bool{}, waiting: map[*request]bool{}}
+	c.calls, c.resent, c.drains = map[uint64]*call{}, map[uint64]*change{}, map[uint64]chan struct{}{}
+	err := fs.ErrNotExist
+	if config.Keeper != nil {
+		err = c.adopt()
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		c.close()
+		err = c.make()
+	}
+	if err == nil {
+		c.proc, err = unix.Open("/proc", unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	}
+	if err != nil {
+		c.close()
+		return nil, fmt.Errorf("mount %s by CFS: %w", config.Name, err)
+	}
+	c.kernel.Forgotten = c.forgotten
+	return c, nil
+}
+
+func (c *Client) make() (err error) {
+	var memory unix.Sysinfo_t
+	_ = unix.Sysinfo(&memory) // cannot fail
+	size := cmp.Or(c.config.Journal, int(min(256<<20, memory.Totalram*uint64(memory.Unit)/16)))
+	if c.log, err = journal.CreateLog(max(size, 4<<20)); err != nil {
+		return err
+	}
+	if c.table, err = journal.CreateTable(); err != nil {
+		return err
+	}
+	c.kernel, c.mount, err = fuse.Make(c.config.Name, "cfs", 0, fuse.Terms{MaxWrite: rpc.MaxData, Background: 1024,
+		Flags: fuse.PosixLocks | fuse.FlockLocks | fuse.DontMask | fuse.ParallelDirops | fuse.PosixACL |
+			fuse.CacheSymlinks | fuse.ExplicitInvalData | fuse.HandleKillpriv | fuse.SetxattrExt | fuse.MapDirect})
+	if err != nil {
+		return err
+	}
+	if !c.kernel.Terms().Resends() {
+		return errors.New("that needs Linux 6.9 or later")
+	}
+	c.newSession()
+	if c.config.Keeper == nil {
+		return nil
+	}
+	return c.keepFiles()
+}
+
+func (c *Client) close() {
+	if c.kernel != nil {
+		_ = c.kernel.Close() // first: nothing that is closed after it waits for an answer
+	}
+	if c.log != nil {
+		_ = c.log.Close()
+	}
+	if c.table != nil {
+		_ = c.table.Close()
+	}
+	if c.proc >= 0 {
+		_ = unix.Close(c.proc)
+	}
+	_, _ = c.root.Close(), c.mount.Close()
+	c.kernel, c.log, c.table, c.root, c.proc = nil, nil, nil, nil, -1
+}
+
+// Mount is the mount of fsmount(2), which stays the client's. It can be attached once, by move_mount(2). It is busy
+// for as long as the client has it.
+func (c *Client) Mount() *os.File { return c.mount }
+
+// Adopted reports whether the file system is that of an earlier process.
+func (c *Client) Adopted() bool { return c.adopted }
+
+// Run serves until ctx ends. With a keeper, programs wait for the next process from then on; else they get ENOTCONN.
+func (c *Client) Run(ctx context.Context) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
+	served := make(chan error, 1)
+	go func() { served <- c.kernel.ServeInline(serving, c.handle, cancel) }()
+	c.jobs.Go(c.openRoot)
+	c.connect(ctx)
+	c.mu.Lock()
+	close(c.ended)
+	c.mu.Unlock()
+	// Who notifies the kernel may need answers to come back.
+	idle := make(chan struct{})
+	go func() { c.jobs.Wait(); close(idle) }()
+	select {
+	case <-idle:
+	case <-time.After(endTime): // those of the next process
+		stop()
+		return <-served
+	}
+	stop()
+	err := <-served
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.close()
+	return err
+}
+
+func (c *Client) over() bool {
+	select {
+	case <-c.ended:
+		return true
+	default:
+		return false
+	}
+}
+
+// start starts a goroutine that has Client.mu, unless Run is about to return.
+func (c *Client) start(job func()) {
+	if c.over() {
+		return
+	}
+	c.jobs.Go(func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		job()
+	})
+}
+
+// Sync waits until all changes so far are on the server's disk.
+func (c *Client) Sync(ctx context.Context) error {
+	_, err := c.ask(ctx, "sync", &rpc.Request{Op: rpc.Sync})
+	return err
+}
+
+// Leave syncs, gives back all that this node holds, and takes its files from the keeper. Run is to end then.
+func (c *Client) Leave(ctx context.Context) error {
+	if err := c.Sync(ctx); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	c.left = true
+	conn := c.conn
+	c.send(&rpc.Request{Op: rpc.Leave})
+	c.mu.Unlock()
+	if conn != nil { // else the session ends with the node, or with its next one
+		conn.Flush()
+	}
+	if c.config.Keeper == nil {
+		return nil
+	}
+	return c.dropFiles()
+}
+
+// signal wakes all who wait for something to change. Client.mu guards it.
+type signal struct{ c chan struct{} }
+
+func (s *signal) next() <-chan struct{} {
+	if s.c == nil {
+		s.c = make(chan struct{})
+	}
+	return s.c
+}
+
+func (s *signal) wake() {
+	if s.c != nil {
+		close(s.c)
+		s.c = nil
+	}
+}

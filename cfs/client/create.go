@@ -1,0 +1,202 @@
+package client
+
+import (
+	"cmp"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+// So many spare inodes are asked for at first, and at most.
+const fewSpares, manySpares = 16, 512
+
+// spares are inodes that the server has made ahead, so that a new file has its number at once.
+type spares struct {
+	inodes  []rpc.Entry
+	batch   int
+	asking  bool
+	refused time.Time // when the server last had none
+}
+
+// create answers all requests that make a file.
+func (q *request) create(d *node) unix.Errno {
+	resumed := q.resumed()
+	if resumed != nil && q.Op != fuse.Tmpfile {
+		if e := q.await(resumed); e != 0 {
+			return e
+		}
+	}
+	if e := q.holdDir(d, token.Write); e != 0 {
+		return e
+	}
+	in, name := fuse.OpenIn{Mode: unix.S_IFLNK | 0o777}, q.Name
+	if q.Op != fuse.Symlink {
+		in = q.OpenIn()
+	}
+	if q.Op == fuse.Mkdir {
+		in.Mode |= unix.S_IFDIR
+	}
+	var n *node
+	var e unix.Errno
+	if q.Op == fuse.Tmpfile {
+		name = ""
+	} else if n, e = q.findNew(d, name); e == 0 && n != nil && resumed == nil {
+		e = q.openExisting(n, in.Flags)
+	}
+	if e == 0 && n == nil {
+		n, e = q.makeFile(d, name, in)
+	}
+	opens := q.Op == fuse.Create || q.Op == fuse.Tmpfile
+	if e == 0 && opens && n.pins == 0 {
+		e = q.hold(n, token.Write)
+	}
+	if e != 0 {
+		return e
+	}
+	var entry *fuse.Entry
+	if name != "" {
+		entry = q.named(d, name, n)
+	} else {
+		entry = q.entry(n)
+		entry.Attr.Nlink = 1 // which the kernel takes away
+	}
+	if opens {
+		q.Created(entry, q.opened(n, in.Flags))
+	} else {
+		q.Entry(entry)
+	}
+	return 0
+}
+
+// findNew is find for a name that is to be made.
+func (q *request) findNew(d *node, name string) (*node, unix.Errno) {
+	if d.id == fuse.Root && name == rpc.StateDir {
+		return nil, unix.EPERM
+	}
+	return q.find(d, name)
+}
+
+// openExisting is for a name that another node has made since the kernel looked. That takes the file for new, and
+// neither checks the permission nor truncates; where it matters, ESTALE has it begin again.
+func (q *request) openExisting(n *node, flags uint32) unix.Errno {
+	if q.Op != fuse.Create || flags&unix.O_EXCL != 0 {
+		return unix.EEXIST
+	}
+	if rpc.Type(n.handle) != unix.S_IFREG {
+		return unix.ESTALE
+	}
+	if e := cmp.Or(q.hold(n, token.Write), q.room(0)); e != 0 {
+		return e
+	}
+	if a := &n.attr; n.others&rpc.Executing != 0 || a.Mode&setID != 0 ||
+		q.UID != 0 && (q.UID != a.UID || a.Mode&0o600 != 0o600) {
+		return unix.ESTALE
+	}
+	if flags&unix.O_TRUNC == 0 || n.attr.Size == 0 {
+		return 0
+	}
+	r := &rpc.Request{Op: rpc.Setattr, File: n.handle, Flags: rpc.SetSize | rpc.SetMtime, Time: time.Now()}
+	q.dropCaches(n)
+	_, e := q.change(r, false)
+	return e
+}
+
+// makeFile makes a file in a held directory: of a spare inode if it can, which is then pinned.
+func (q *request) makeFile(d *node, name string, in fuse.OpenIn) (*node, unix.Errno) {
+	r := &rpc.Request{Op: rpc.Create, Dir: d.handle, Name: name, Mode: in.Mode, UID: q.UID, GID: q.GID, Rdev: in.Rdev,
+		Flags: in.Umask, Data: []byte(q.Name2)}
+	kind := in.Mode & unix.S_IFMT
+	if d.attr.Mode&unix.S_ISGID != 0 { // inode_init_owner in fs/inode.c
+		if r.GID = d.attr.GID; kind == unix.S_IFDIR {
+			r.Mode |= unix.S_ISGID
+		}
+	}
+	pool := &spares{refused: time.Now()}
+	if d.traits&rpc.Unusual == 0 && kind == unix.S_IFREG {
+		pool = &q.spares[0]
+	} else if d.traits&rpc.Unusual == 0 && kind == unix.S_IFDIR {
+		pool = &q.spares[1]
+	}
+	for {
+		if e := q.room(len(r.Data)); e != 0 {
+			return nil, e
+		}
+		if q.reserve(pool, kind); len(pool.inodes) > 0 || !pool.asking {
+			break
+		}
+		if e := q.wait(q.changed.next()); e != 0 {
+			return nil, e
+		}
+	}
+	if r.Time = time.Now(); len(pool.inodes) == 0 {
+		return q.makeThere(d, r)
+	}
+	spare := pool.inodes[0]
+	pool.inodes = pool.inodes[1:]
+	r.File, r.ToName, r.Mode = spare.File, spare.Name, r.Mode&^in.Umask
+	n := q.node(spare.File)
+	n.attr, n.token, n.fresh, n.pins, q.pinned = spare.Attr, token.Write, true, 1, append(q.pinned, n)
+	foresee(&n.attr, &rpc.Request{Flags: ^uint32(rpc.SetSize), Mode: r.Mode, UID: r.UID, GID: r.GID, Time: r.Time,
+		Atime: r.Time}, r.Time)
+	if n.dir != nil {
+		n.dir.complete = true
+	} else if name == "" {
+		n.attr.Nlink = 0
+	}
+	ch, e := q.change(r, true)
+	if e != 0 {
+		q.vanish(n)
+		return nil, e
+	}
+	if name != "" {
+		d.edit(ch, r.Time, n.subdirectories())
+	}
+	return n, 0
+}
+
+// makeThere has the server make a file.
+func (q *request) makeThere(d *node, r *rpc.Request) (*node, unix.Errno) {
+	ch, e := q.change(r, false)
+	if e != 0 {
+		return nil, e
+	}
+	if r.Name == "" {
+		if len(ch.entries) < 2 { // the server was killed, and has forgotten which one it was
+			return nil, again
+		}
+		q.met(&ch.entries[0])
+		return q.node(ch.entries[0].File), 0
+	}
+	d.dir.edited()
+	var n *node
+	_, e = q.call(&rpc.Request{Op: rpc.Lookup, File: d.handle, Names: []string{r.Name}}, func(reply *rpc.Reply) {
+		q.met(&reply.Entries[0])
+		n = q.handles[reply.Entries[0].File]
+	})
+	if e == 0 && n == nil {
+		e = unix.EIO
+	}
+	return n, e
+}
+
+// reserve asks for more spare inodes before they run out.
+func (c *Client) reserve(s *spares, kind uint32) {
+	if s.asking || len(s.inodes) > s.batch/2 || time.Since(s.refused) < time.Second {
+		return
+	}
+	s.asking, s.batch = true, min(max(fewSpares, 2*s.batch), manySpares)
+	if kind == unix.S_IFDIR {
+		s.batch = min(s.batch, manySpares/4) // each takes a block
+	}
+	c.begin(&rpc.Request{Op: rpc.Reserve, Mode: kind, Length: uint64(s.batch)}, func(reply *rpc.Reply) {
+		if s.asking, s.inodes = false, append(s.inodes, reply.Entries...); len(reply.Entries) == 0 {
+			s.refused = time.Now()
+		}
+		c.changed.wake()
+	})
+	c.flushSoon()
+}

@@ -1,0 +1,40 @@
+// Package client is the client of CFS: it serves one export to the kernel of its node, by FUSE.
+//
+// # Tokens
+//
+// Under a read token of an inode the client answers for it without a message, and lets the kernel keep attributes and
+// pages for ever. Under a write token it changes it: the change goes into a log, the program goes on, and the server
+// hears of it within a millisecond. Only what may fail is waited for. A request pins the tokens that it needs
+// (token.go), directories first and then by handle, so no two nodes wait for each other; a revoke waits for the pins
+// and takes from the kernel what it has (revoke.go).
+//
+// # The kernel's caches
+//
+// Three rules keep a revoke from waiting for a lock of the kernel whose holder waits for a token:
+//
+//   - Files that are open to write bypass the page cache, but for mmap(2). So only reads hold pages locked.
+//   - Names stay in the kernel when the token of their directory goes. Its attributes go, and the kernel asks for
+//     these before it uses any name in it. That request waits until the names that have changed are gone (gate.go).
+//   - Only the answer to Getattr is valid for any time: no other is checked against an invalidation that overtakes it.
+//
+// # Death
+//
+// The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connection to the
+// kernel. A new process reads them, has the kernel send again what was not answered, and tells the server what it
+// holds, as after any lost connection (link.go).
+//
+// # Goroutines and locks
+//
+// Run has one that receives from the server, and one that reads from the kernel and answers; when that must wait,
+// another one takes its place. Others notify the kernel, one for a file that is revoked and one for a directory with
+// stale names. Client.mu guards everything, and is let go only to wait. Nothing that may block is done under it.
+//
+// # Limits
+//
+// Config.Journal bytes of changes; maxIdle inodes that the kernel does not know; maxAbsent absent names in a
+// directory; maxCached bytes of data. Requests wait for a server that is away without a limit, as on a hard mount of
+// NFS.
+//
+// It must never answer from a cache without a token, wait for a token or the kernel in the goroutine that receives,
+// nor hold a pin while it waits for a lock of the kernel.
+package client

@@ -1,0 +1,184 @@
+package client
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+
+	"ssi/cfs/journal"
+	"ssi/cfs/lock"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+	"ssi/internal/wire"
+)
+
+// The kept files. The connection is kept last and dropped first: with it, all are there but the root.
+const (
+	keptConn  = ".fuse"
+	keptMount = ".mount"
+	keptLog   = ".log"
+	keptTable = ".table"
+	keptRoot  = ".root"
+)
+
+// The table has what the kernel believes, and so the next process must know. A key is one of these, and a number.
+// Each is written before the kernel is told.
+const (
+	keySession = 's' // 0: a keptSession
+	keyNode    = 'n' // its ID: token, lookups, handle
+	keyName    = 'e' // the ID of a directory, and a name: the handle, if it is not absent
+	keyOpen    = 'o' // its file handle: a keptOpen, and the owners of its locks
+	keyLocks   = 'l' // the ID of a node: its locks
+)
+
+type keptSession struct {
+	Session uint64
+	Resume  bool
+	Terms   fuse.Terms
+}
+
+type keptOpen struct {
+	Node   uint64
+	Flags  uint32
+	Broken bool
+}
+
+func (c *Client) keepFiles() error {
+	k, name := c.config.Keeper, c.config.Name
+	if err := errors.Join(c.dropFiles(), k.Put(name+keptLog, c.log.File()), k.Put(name+keptTable, c.table.File()),
+		k.Put(name+keptMount, c.mount)); err != nil {
+		return err
+	}
+	return k.Put(name+keptConn, c.kernel.File())
+}
+
+func (c *Client) dropFiles() (err error) {
+	for _, file := range [...]string{keptConn, keptRoot, keptMount, keptLog, keptTable} {
+		err = errors.Join(err, c.config.Keeper.Drop(c.config.Name+file))
+	}
+	return err
+}
+
+// adopt goes on with the file system of an earlier process. It fails with fs.ErrNotExist if there is none.
+func (c *Client) adopt() error {
+	var files [4]*os.File
+	for i, name := range [...]string{keptConn, keptMount, keptLog, keptTable} {
+		var err error
+		if files[i], err = c.config.Keeper.Take(c.config.Name + name); err != nil {
+			for _, f := range files[:i] {
+				_ = f.Close()
+			}
+			return err
+		}
+	}
+	c.mount = files[1]
+	c.root, _ = c.config.Keeper.Take(c.config.Name + keptRoot) // else it is opened
+	var errs [3]error
+	c.log, errs[0] = journal.OpenLog(files[2])
+	c.table, errs[1] = journal.OpenTable(files[3])
+	entries, session := map[byte][][2][]byte{}, keptSession{}
+	if errs[1] == nil {
+		for key, value := range c.table.All() {
+			entries[key[0]] = append(entries[key[0]], [2][]byte{key[1:], value})
+		}
+	}
+	for _, e := range entries[keySession] {
+		wire.Decode(e[1], &session)
+	}
+	c.kernel, errs[2] = fuse.Adopt(files[0], session.Terms)
+	if err := errors.Join(errs[:]...); err != nil {
+		return fmt.Errorf("what the last daemon has left: %w", err)
+	}
+	if c.kernel.Resend() != nil { // somebody has aborted the connection
+		return fs.ErrNotExist
+	}
+	c.session, c.resume, c.adopted = session.Session, session.Resume, true
+	c.load(entries)
+	return c.loadLog()
+}
+
+// load makes the nodes of a table. All that the kernel may have of them, it is taken to have.
+func (c *Client) load(entries map[byte][][2][]byte) {
+	number := binary.BigEndian.Uint64
+	for _, e := range entries[keyNode] {
+		n := c.node(string(e[1][9:]))
+		n.id, n.token, n.lookups = number(e[0]), token.Mode(e[1][0]), number(e[1][1:])
+		n.kernelAttr, n.paged = n.token != token.None, n.token != token.None
+		if n.dir != nil {
+			n.dir.listed = true
+		}
+		c.nodes[n.id], c.lastID = n, max(c.lastID, n.id)
+		c.tidy(n)
+	}
+	for _, e := range entries[keyName] {
+		if d := c.nodes[number(e[0])]; d != nil {
+			d.dir.set(string(e[0][8:]), dentry{file: string(e[1]), kernel: true})
+		}
+	}
+	for _, e := range entries[keyOpen] {
+		var kept keptOpen
+		size := binary.Size(kept)
+		if wire.Decode(e[1][:size], &kept); c.nodes[kept.Node] != nil {
+			o := c.addOpen(c.nodes[kept.Node], number(e[0]), kept.Flags)
+			o.broken, o.owners = kept.Broken, make([]owner, len(e[1][size:])/binary.Size(owner{}))
+			if wire.Decode(e[1][size:], o.owners); len(o.owners) > 0 {
+				o.node.addLocker(o)
+			}
+		}
+	}
+	for _, e := range entries[keyLocks] {
+		locks := make([]lock.Lock, len(e[1])/binary.Size(lock.Lock{}))
+		if n := c.nodes[number(e[0])]; n != nil && wire.Decode(e[1], locks) {
+			for _, l := range locks {
+				c.locks.Force(n.handle, l)
+			}
+		}
+	}
+}
+
+func key(kind byte, number uint64, name string) []byte {
+	return append(binary.BigEndian.AppendUint64(append(make([]byte, 0, 64), kind), number), name...)
+}
+
+func (c *Client) put(key, value []byte) {
+	if err := c.table.Put(key, value); err != nil && !c.unkept {
+		c.unkept = true
+		c.config.Log.Warn("the mount will not survive its daemon", "op", "cfs", "mount", c.config.Name, "err", err)
+	}
+}
+
+func (c *Client) unkeep(kind byte, number uint64, name string) {
+	_ = c.table.Delete(key(kind, number, name)) // too much does no harm
+}
+
+func (c *Client) keepSession() {
+	c.put(key(keySession, 0, ""), wire.Append(nil, keptSession{c.session, c.resume, c.kernel.Terms()}))
+}
+
+func (c *Client) keepNode(n *node) {
+	if n.id != 0 {
+		value := binary.BigEndian.AppendUint64(append(make([]byte, 0, 64), byte(n.token)), n.lookups)
+		c.put(key(keyNode, n.id, ""), append(value, n.handle...))
+	}
+}
+
+func (c *Client) keepOpen(o *open) {
+	value := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, 16), o.node.id), o.flags)
+	if value = append(value, 0); o.broken {
+		value[12] = 1
+	}
+	if len(o.owners) > 0 {
+		value = wire.Append(value, o.owners)
+	}
+	c.put(key(keyOpen, o.handle, ""), value)
+}
+
+func (c *Client) keepLocks(n *node) {
+	if locks := c.locks.Locks(n.handle); len(locks) > 0 {
+		c.put(key(keyLocks, n.id, ""), wire.Append(nil, locks))
+	} else {
+		c.unkeep(keyLocks, n.id, "")
+	}
+}

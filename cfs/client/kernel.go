@@ -1,0 +1,101 @@
+package client
+
+import (
+	"encoding/binary"
+	"fmt"
+	"os"
+	"runtime"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// invalidateAttr takes the attributes of a node from the kernel, with its ACLs. That needs no lock there.
+func (c *Client) invalidateAttr(n *node) {
+	if n.kernelAttr {
+		n.kernelAttr = false
+		_ = c.kernel.Invalidate(n.id, false) // fails only when the mount is gone
+	}
+}
+
+// invalidatePages takes so many bytes from the kernel, 0 for all from an offset on. It lets go of Client.mu.
+func (c *Client) invalidatePages(n *node, offset, length uint64) {
+	id, kernel := n.id, c.kernel
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	_ = kernel.InvalidateRange(id, int64(offset), int64(length))
+}
+
+// openRoot opens the root of the mount, which waits for the server.
+func (c *Client) openRoot() {
+	if c.root != nil {
+		return
+	}
+	fd, err := unix.Openat(int(c.mount.Fd()), ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	var x unix.Statx_t
+	if err == nil {
+		err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x)
+	}
+	if err != nil {
+		return // Run has ended
+	}
+	// Each read is a round trip, and the kernel's own 128 KiB are too little for that. It works without.
+	_ = os.WriteFile(fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", x.Dev_major, x.Dev_minor), []byte("1024"), 0)
+	root := os.NewFile(uintptr(fd), c.config.Name)
+	c.mu.Lock()
+	c.root = root
+	c.mu.Unlock()
+	if c.config.Keeper != nil {
+		_ = c.config.Keeper.Put(c.config.Name+keptRoot, root) // else the next process opens it again
+	}
+}
+
+// look calls f with a descriptor (O_PATH) of a node of the own mount, if the kernel has it. It lets go of Client.mu.
+// The requests that f causes are known by their thread, and wait neither for a gate nor for a token.
+func (c *Client) look(n *node, f func(fd int)) {
+	if c.root == nil || n.id == 0 {
+		return
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	tid, root := uint32(unix.Gettid()), int(c.root.Fd())
+	c.own[tid] = true
+	defer delete(c.own, tid)
+	// fuse_encode_fh in fs/fuse/inode.c; the generation is always 0.
+	const fileIDIno64Gen = 0x81
+	handle := binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(nil, uint32(n.id>>32)), uint32(n.id))
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	fd, err := unix.OpenByHandleAt(root, unix.NewFileHandle(fileIDIno64Gen, append(handle, 0, 0, 0, 0)),
+		unix.O_PATH|unix.O_CLOEXEC)
+	if err == nil {
+		f(fd)
+		_ = unix.Close(fd)
+	}
+}
+
+// confirm makes sure that the kernel has the size, mode and owner of a node. It throws an answer to Getattr away if
+// the inode was invalidated or told anything since it asked, and goes on with what it had: a read would end at the
+// old size, a mapping give SIGBUS there, a permission be checked against the old mode.
+func (c *Client) confirm(n *node) {
+	const tries, mask = 8, unix.STATX_BASIC_STATS
+	for i := 0; n.unconfirmed && i < tries; i++ {
+		var has unix.Statx_t
+		err := error(unix.ESTALE)
+		c.look(n, func(fd int) {
+			if err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, mask, &has); err == nil {
+				err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, mask, &has)
+			}
+		})
+		if a := &n.attr; err != nil || uint32(has.Mode) == a.Mode && has.Uid == a.UID && has.Gid == a.GID &&
+			(has.Size == a.Size || n.dir != nil) {
+			n.unconfirmed = false
+		}
+	}
+}
+
+// nap sleeps for less than the millisecond that a timer of an idle Go program takes.
+func nap(d time.Duration) {
+	t := unix.NsecToTimespec(d.Nanoseconds())
+	_ = unix.Nanosleep(&t, nil) // a signal makes it shorter
+}

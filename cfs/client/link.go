@@ -1,0 +1,260 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+	"ssi/internal/retry"
+)
+
+const (
+	firstPause = 5 * time.Millisecond // between attempts to connect
+	lastPause  = 500 * time.Millisecond
+	helloTime  = time.Minute
+)
+
+// link is the session with the server, over all its connections.
+type link struct {
+	session  uint64
+	resume   bool      // a server knows the session
+	welcomed bool      // and has answered this process
+	conn     *rpc.Conn // nil: there is none, or Hello is not answered
+	serving  bool      // Ready is answered
+	fenced   bool      // see Fence
+	left     bool      // see Leave
+	lastTag  uint64
+	calls    map[uint64]*call
+	scratch  []byte
+}
+
+// call is a request that waits for its answer. It is sent again on each new connection.
+type call struct {
+	request *rpc.Request
+	// then is called with the answer before the next message is looked at.
+	then      func(*rpc.Reply)
+	cancelled bool
+}
+
+func (c *Client) newSession() {
+	c.session, c.resume = rand.Uint64(), false
+	c.keepSession()
+}
+
+// connect keeps a connection until ctx ends.
+func (c *Client) connect(ctx context.Context) {
+	var told string
+	for ctx.Err() == nil {
+		for range retry.Until(ctx, firstPause, lastPause) {
+			served, err := c.converse(ctx)
+			if served {
+				told = ""
+			}
+			if err != nil && ctx.Err() == nil && err.Error() != told {
+				told = err.Error()
+				c.config.Log.Warn("the server is waited for", "op", "cfs", "mount", c.config.Name, "err", err)
+			}
+			if served {
+				break
+			}
+		}
+	}
+}
+
+// converse makes a connection and receives until it ends.
+func (c *Client) converse(ctx context.Context) (served bool, err error) {
+	c.mu.Lock()
+	left, hello := c.left, &rpc.Request{Op: rpc.Hello, Offset: c.session, Length: rpc.Version}
+	if c.resume {
+		hello.Flags = rpc.Resume
+	}
+	c.mu.Unlock()
+	if left {
+		<-ctx.Done()
+		return false, nil
+	}
+	raw, err := c.config.Dial(ctx)
+	if err != nil {
+		return false, err
+	}
+	conn := rpc.NewConn(raw)
+	defer conn.Close()
+	defer context.AfterFunc(ctx, conn.Abort)()
+	late := time.AfterFunc(helloTime, conn.Abort)
+	defer late.Stop()
+	conn.Queue(hello.Append(nil), nil)
+	conn.Flush()
+	for err == nil {
+		var b []byte
+		var reply *rpc.Reply
+		if b, err = conn.Receive(nil); err == nil {
+			reply, err = rpc.DecodeReply(b)
+		}
+		c.mu.Lock()
+		if err == nil && c.conn == nil {
+			late.Stop()
+			err = c.welcome(conn, reply)
+		} else if err == nil {
+			err = c.receive(reply)
+		}
+		if err != nil {
+			served, left = c.serving, c.left
+			c.conn, c.serving, c.credit = nil, false, 0
+		}
+		c.mu.Unlock()
+	}
+	if left {
+		return false, nil
+	}
+	return served, err
+}
+
+// welcome takes the answer to Hello, and sends all that the server must know.
+func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
+	switch {
+	case reply.Errno == unix.ESTALE:
+		c.evicted()
+		return errors.New("it has evicted this node: unwritten changes and locks are lost")
+	case reply.Errno == unix.EPROTO:
+		return errors.New("it is of another version")
+	case reply.Errno != 0:
+		return fmt.Errorf("it refuses: %w", reply.Errno)
+	case len(reply.Entries) != 1 || rpc.Type(reply.Entries[0].File) != unix.S_IFDIR:
+		return rpc.ErrGarbled
+	}
+	if root, handle := c.nodes[fuse.Root], reply.Entries[0].File; root == nil {
+		root = c.node(handle)
+		root.id, root.lookups, c.nodes[fuse.Root] = fuse.Root, 1, root
+		c.keepNode(root)
+		c.tidy(root)
+	} else if root.handle != handle { // another file system is served now
+		delete(c.handles, root.handle)
+		root.handle, root.gone, c.handles[handle] = handle, false, root
+		c.keepNode(root)
+	}
+	c.conn, c.resume, c.welcomed, c.clock = conn, true, true, max(c.clock, reply.Clock)
+	c.keepSession()
+	c.replay()
+	for claims := range slices.Chunk(c.claims(), rpc.MaxList) {
+		c.send(&rpc.Request{Op: rpc.Claim, Claims: claims})
+	}
+	c.send(&rpc.Request{Op: rpc.Ready})
+	for _, tag := range slices.Sorted(maps.Keys(c.calls)) {
+		if c.send(c.calls[tag].request); c.calls[tag].cancelled {
+			c.send(&rpc.Request{Op: rpc.Cancel, Offset: tag})
+		}
+	}
+	for i := range c.spares {
+		c.spares[i].inodes = nil // the server removes them
+	}
+	conn.FlushSoon()
+	c.changed.wake()
+	return nil
+}
+
+func (c *Client) claims() (claims []rpc.Held) {
+	for _, n := range c.handles {
+		if n.told = n.use(); n.token != token.None || n.told != 0 {
+			claims = append(claims, rpc.Held{File: n.handle, Token: n.token, Use: n.told})
+		}
+		for _, l := range c.locks.Locks(n.handle) {
+			claims = append(claims, rpc.Held{File: n.handle, Lock: l})
+		}
+	}
+	return claims
+}
+
+// receive acts on a message of the server.
+func (c *Client) receive(reply *rpc.Reply) error {
+	switch call := c.calls[reply.Tag]; {
+	case reply.Kind == rpc.Done:
+		c.done(reply)
+	case reply.Kind == rpc.Revoke && len(reply.Entries) == 1:
+		c.revoke(c.handles[reply.Entries[0].File], reply.Entries[0].Token)
+	case reply.Kind == rpc.Answer && reply.Tag == 0: // to Ready
+		c.serving, c.fenced = true, false
+		c.changed.wake()
+	case reply.Kind == rpc.Answer && call != nil && fits(call.request, reply):
+		delete(c.calls, reply.Tag)
+		call.then(reply)
+	case reply.Kind != rpc.News:
+		return rpc.ErrGarbled
+	}
+	c.clock = max(c.clock, reply.Clock)
+	if c.serving { // until then, what the server calls stable may still be in the queue
+		c.credit, c.stable = reply.Credit, max(c.stable, reply.Stable)
+		c.trim()
+	}
+	return nil
+}
+
+// fits reports whether an answer has the entries that its request calls for.
+func fits(r *rpc.Request, reply *rpc.Reply) bool {
+	switch {
+	case reply.Errno != 0:
+		return true
+	case r.Op == rpc.Acquire, r.Op == rpc.Stat:
+		return len(reply.Entries) > 0
+	}
+	return r.Op != rpc.Lookup || len(reply.Entries) == len(r.Names)
+}
+
+// send queues a request, if there is a connection.
+func (c *Client) send(r *rpc.Request) {
+	if c.conn != nil {
+		c.status.Messages++
+		c.scratch = r.Append(c.scratch[:0])
+		c.conn.Queue(c.scratch, r.Data)
+	}
+}
+
+// flushSoon sends what is queued, without waiting.
+func (c *Client) flushSoon() {
+	if c.conn != nil {
+		c.conn.FlushSoon()
+	}
+}
+
+// begin queues a call.
+func (c *Client) begin(r *rpc.Request, then func(*rpc.Reply)) {
+	c.lastTag++
+	r.Tag, c.calls[c.lastTag] = c.lastTag, &call{request: r, then: then}
+	c.send(r)
+}
+
+// ask makes a call for a method of Client.
+func (c *Client) ask(ctx context.Context, what string, r *rpc.Request) (*rpc.Reply, error) {
+	answer := make(chan *rpc.Reply, 1)
+	c.mu.Lock()
+	c.begin(r, func(reply *rpc.Reply) { answer <- reply })
+	c.flushSoon()
+	c.mu.Unlock()
+	var err error
+	select {
+	case reply := <-answer:
+		if err = reply.Errno; reply.Errno == 0 {
+			return reply, nil
+		} else if reply.Errno == again {
+			err = errors.New("the server has evicted this node")
+		}
+	case <-ctx.Done():
+		err = fmt.Errorf("its server does not answer: %w", context.Cause(ctx))
+		c.mu.Lock()
+		if c.conn == nil { // else the answer may still come
+			delete(c.calls, r.Tag)
+		}
+		c.mu.Unlock()
+	case <-c.ended:
+		err = unix.ENOTCONN
+	}
+	return nil, fmt.Errorf("%s %s: %w", what, c.config.Name, err)
+}

@@ -1,0 +1,99 @@
+package client
+
+import (
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+// listSize is how many names are asked for at once.
+const listSize = 512
+
+// listing is how far a directory has been read.
+type listing struct {
+	listed   bool   // by the kernel, which keeps that
+	reached  uint64 // all names before this offset are in directory.names
+	complete bool   // all are
+	// The rest of the server's last answer, of which the kernel takes a page at a time.
+	rest    []rpc.Entry
+	restAt  uint64
+	restEnd bool
+	edits   uint64 // count what outdates it
+}
+
+// edited is called when a name has changed.
+func (l *listing) edited() { l.rest, l.restEnd, l.edits = nil, false, l.edits+1 }
+
+// staleListing is called when another node has changed a name.
+func (c *Client) staleListing(d *node) {
+	if d.dir.edited(); d.dir.listed {
+		d.dir.listed = false
+		c.wrong(d, ".", 0)
+	}
+}
+
+// forgetListing is called when any name may have changed.
+func (c *Client) forgetListing(d *node) {
+	c.staleListing(d)
+	d.dir.reached, d.dir.complete, d.dir.misses = 0, false, 0
+}
+
+// worthListing reports whether asking for names one by one has cost as much as asking for all would.
+func (d *node) worthListing() bool {
+	const bytesPerCall, most = 1024, 4 << 20
+	return d.attr.Size <= most && d.dir.misses > 4+int(d.attr.Size/bytesPerCall)
+}
+
+// list asks for the names of a held directory from an offset on.
+func (q *request) list(d *node, offset uint64) (entries []rpc.Entry, end bool, e unix.Errno) {
+	reply, e := q.askNames(d, &rpc.Request{Op: rpc.List, File: d.handle, Offset: offset, Length: listSize})
+	if e != 0 {
+		return nil, false, e
+	}
+	entries, end = reply.Entries, reply.Count == 1 || len(reply.Entries) == 0
+	if l := &d.dir.listing; offset == l.reached && end {
+		l.complete = true
+	} else if offset == l.reached {
+		l.reached = entries[len(entries)-1].Next
+	}
+	return entries, end, 0
+}
+
+func (q *request) listAll(d *node) (e unix.Errno) {
+	for !d.dir.complete && e == 0 {
+		_, _, e = q.list(d, d.dir.reached)
+	}
+	return e
+}
+
+func (q *request) readdir(d *node) unix.Errno {
+	if e := q.holdDir(d, token.Read); e != 0 {
+		return e
+	}
+	l, at := &d.dir.listing, q.IO().Offset
+	entries, end, edits := l.rest, l.restEnd, l.edits
+	if at != l.restAt || len(entries) == 0 && !end {
+		var e unix.Errno
+		if entries, end, e = q.list(d, at); e != 0 {
+			return e
+		}
+	}
+	page := q.Listing()
+	for ; len(entries) > 0; entries = entries[1:] {
+		e := &entries[0]
+		if !page.Add(&fuse.Dirent{Name: e.Name, Node: e.Attr.Ino, Off: e.Next, Type: e.Attr.Mode & unix.S_IFMT}, nil) {
+			break
+		}
+		at = e.Next
+	}
+	if edits == l.edits {
+		if l.rest, l.restAt, l.restEnd = nil, at, end; len(entries) > 0 {
+			l.rest = entries
+		}
+	}
+	l.listed, d.paged = true, true
+	page.Send()
+	return 0
+}

@@ -1,0 +1,114 @@
+package client
+
+import (
+	"context"
+	"math"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/lock"
+	"ssi/cfs/rpc"
+	"ssi/internal/fuse"
+)
+
+// owner is that of locks: a table of descriptors or an open file, as the kernel has scrambled it.
+type owner struct {
+	Number uint64
+	Flock  bool
+}
+
+// lockTypes are those of fcntl(2), by those of package lock.
+var lockTypes = [...]uint32{lock.Unlock: unix.F_UNLCK, lock.Read: unix.F_RDLCK, lock.Write: unix.F_WRLCK}
+
+// lock answers Getlk, Setlk and Setlkw. The server decides; the client notes what it has, to claim it.
+func (q *request) lock(n *node) unix.Errno {
+	in := q.LockIn()
+	o, kind := q.opens[in.Handle], slices.Index(lockTypes[:], in.Lock.Type)
+	if o == nil || kind < 0 {
+		return unix.EINVAL
+	}
+	l := lock.Lock{Node: 1, Owner: in.Owner, Start: in.Lock.Start, End: in.Lock.End, PID: in.Lock.PID,
+		Type: lock.Type(kind), Flock: in.Flock}
+	if o.broken && l.Type != lock.Unlock {
+		return unix.EIO
+	}
+	if q.Op == fuse.Getlk {
+		reply, e := q.call(&rpc.Request{Op: rpc.TestLock, File: n.handle, Lock: l}, nil)
+		if e == 0 {
+			found := reply.Lock
+			q.Lock(fuse.Lock{Start: found.Start, End: found.End, Type: lockTypes[min(found.Type, lock.Write)],
+				PID: found.PID})
+		}
+		return e
+	}
+	if who := (owner{in.Owner, in.Flock}); !slices.Contains(o.owners, who) && l.Type != lock.Unlock {
+		o.owners = append(o.owners, who)
+		n.addLocker(o)
+		q.keepOpen(o)
+	}
+	return q.setLock(n, l)
+}
+
+func (n *node) addLocker(o *open) {
+	if n.lockers == nil {
+		n.lockers = map[*open]bool{}
+	}
+	n.lockers[o] = true
+}
+
+func (q *request) setLock(n *node, l lock.Lock) unix.Errno {
+	note := func(l lock.Lock) {
+		q.locks.Force(n.handle, l)
+		q.keepLocks(n)
+	}
+	// What the server may give to others as soon as it hears of this must not be claimed any more. flock(2) lets go
+	// of a lock before it asks for another kind.
+	if none := l; l.Type == lock.Unlock || l.Flock && !slices.ContainsFunc(q.locks.Locks(n.handle),
+		func(held lock.Lock) bool { return held.Flock && held.Owner == l.Owner && held.Type == l.Type }) {
+		none.Type = lock.Unlock
+		note(none)
+	}
+	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l}
+	if q.Op == fuse.Setlkw && l.Type != lock.Unlock {
+		r.Flags = rpc.Wait
+		defer context.AfterFunc(q.Context(context.Background()), func() { q.cancel(r) })()
+	}
+	_, e := q.call(r, func(*rpc.Reply) { note(l) })
+	return e
+}
+
+// cancel ends the wait for a lock, whose program has got a signal.
+func (c *Client) cancel(r *rpc.Request) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	call := c.calls[r.Tag]
+	if call == nil || c.over() {
+		return
+	}
+	if c.conn == nil {
+		delete(c.calls, r.Tag)
+		call.then(&rpc.Reply{Errno: unix.EINTR})
+		return
+	}
+	call.cancelled = true
+	c.send(&rpc.Request{Op: rpc.Cancel, Offset: r.Tag})
+	c.flushSoon()
+}
+
+// unlock ends the locks that an owner has on a file.
+func (q *request) unlock(n *node, who owner) unix.Errno {
+	if slices.ContainsFunc(q.locks.Locks(n.handle), func(l lock.Lock) bool { return owner{l.Owner, l.Flock} == who }) {
+		all := lock.Lock{Node: 1, Owner: who.Number, End: math.MaxInt64, Flock: who.Flock}
+		if e := q.setLock(n, all); e == ended || e == again {
+			return e
+		}
+	}
+	for o := range n.lockers {
+		if i := slices.Index(o.owners, who); i >= 0 {
+			o.owners = slices.Delete(o.owners, i, i+1)
+			q.keepOpen(o)
+		}
+	}
+	return 0
+}

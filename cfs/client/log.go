@@ -1,0 +1,265 @@
+package client
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/journal"
+	"ssi/cfs/rpc"
+)
+
+const (
+	// A record is the number of the kernel's request, whether the server has answered, its errno and count, and the
+	// change.
+	atAnswered, atErrno, atCount, recordHead = 8, 9, 11, 15
+	// changeCost is above what a record has beside its data, and what it takes of the disk.
+	changeCost = 8 << 10
+)
+
+// changes is the log: what this node has changed, until the server's disk has it.
+type changes struct {
+	log      *journal.Log
+	unstable []*change // those in the log
+	answered int       // how many of these, from the first on
+	clock    uint64
+	stable   uint64
+	credit   uint64
+	debt     uint64             // what those cost that are not answered
+	syncing  bool               // a checkpoint was asked for
+	resent   map[uint64]*change // those of an earlier process, by the kernel's request
+}
+
+// change is a record of the log.
+type change struct {
+	record  []byte
+	stamp   uint64
+	nodes   []*node // until it is answered
+	awaited bool    // by its request, which then tells its program of an error
+	held    bool    // that has not answered the kernel: the next process needs the record
+	done    signal
+	entries []rpc.Entry
+}
+
+func (ch *change) answered() bool { return ch.record[atAnswered] != 0 }
+
+func (ch *change) errno() unix.Errno { return unix.Errno(binary.BigEndian.Uint16(ch.record[atErrno:])) }
+
+func (ch *change) count() uint64 { return uint64(binary.BigEndian.Uint32(ch.record[atCount:])) }
+
+func (ch *change) cost() uint64 { return uint64(len(ch.record)) + changeCost }
+
+func (ch *change) request() *rpc.Request {
+	r, _ := rpc.DecodeRequest(ch.record[recordHead:]) // loadLog has checked it
+	return r
+}
+
+// loadLog reads what an earlier process has left.
+func (c *Client) loadLog() error {
+	for record := range c.log.Records() {
+		r, err := rpc.DecodeRequest(record[min(recordHead, len(record)):])
+		if err != nil {
+			return fmt.Errorf("the log of the last daemon: %w", err)
+		}
+		ch := &change{record: record, stamp: r.Tag, held: true}
+		c.unstable, c.clock = append(c.unstable, ch), r.Tag
+		if c.resent[binary.BigEndian.Uint64(record)] = ch; ch.answered() {
+			c.answered++
+		} else {
+			c.debt += ch.cost()
+		}
+	}
+	delete(c.resent, 0)
+	return nil
+}
+
+// endResent lets go of the records that no request has come back for. The kernel sends those again before all others.
+func (c *Client) endResent() {
+	for _, ch := range c.unstable {
+		ch.held = ch.awaited
+	}
+	c.resent = nil
+}
+
+// room waits until the log takes a change with so much data.
+func (q *request) room(size int) unix.Errno {
+	for !q.log.Fits(size + 2*changeCost) {
+		q.checkpoint()
+		if e := q.wait(q.changed.next()); e != 0 {
+			return e
+		}
+	}
+	return q.valid()
+}
+
+// checkpoint asks for one, so that the log becomes shorter.
+func (c *Client) checkpoint() {
+	if c.syncing {
+		return
+	}
+	c.syncing = true
+	c.begin(&rpc.Request{Op: rpc.Sync}, func(reply *rpc.Reply) {
+		c.syncing = false
+		if reply.Errno != 0 && reply.Errno != again && c.answered > 0 {
+			// The disk is broken, and will never have them. Whoever syncs is told.
+			c.stable = max(c.stable, c.unstable[c.answered-1].stamp)
+		}
+		c.changed.wake()
+	})
+	c.flushSoon()
+}
+
+// record puts a change into the log, for which there is room, and sends it. If it is the last one of its request, a
+// later process knows by it that the request is done.
+func (q *request) record(r *rpc.Request, last bool) *change {
+	q.clock++
+	r.Tag = q.clock
+	head := append(q.scratch[:0], make([]byte, recordHead)...)
+	if last {
+		binary.BigEndian.PutUint64(head, q.Unique)
+	}
+	q.scratch = r.Append(head)
+	record, _ := q.log.Append(q.scratch, r.Data)
+	ch := &change{record: record, stamp: r.Tag, held: true}
+	for _, h := range r.Files() {
+		n := q.node(h)
+		n.pending, n.last, ch.nodes = n.pending+1, ch, append(ch.nodes, n)
+	}
+	q.unstable, q.recorded, q.debt = append(q.unstable, ch), append(q.recorded, ch), q.debt+ch.cost()
+	if q.conn != nil {
+		q.status.Messages++
+		q.conn.Queue(nil, record[recordHead:])
+		q.conn.FlushLater()
+	}
+	if q.log.Used() > q.log.Size()/2 {
+		q.checkpoint()
+	}
+	return ch
+}
+
+// change records the change of a request. It waits for the answer, unless the caller is sure of it and the server has
+// promised the room; then the caller is to do to the attributes what the server will.
+func (q *request) change(r *rpc.Request, sure bool) (ch *change, e unix.Errno) {
+	ch = q.record(r, true)
+	for _, n := range ch.nodes {
+		sure = sure && n.traits&rpc.Unusual == 0
+	}
+	if sure && q.debt <= q.credit {
+		return ch, 0
+	}
+	return ch, q.await(ch)
+}
+
+// await waits for the answer to the change of this request.
+func (q *request) await(ch *change) unix.Errno {
+	ch.awaited = true
+	for !ch.answered() {
+		if e := q.wait(ch.done.next()); e != 0 {
+			return e
+		}
+	}
+	return ch.errno()
+}
+
+// resumed is the change that an earlier process has recorded for this request, if it has.
+func (q *request) resumed() *change {
+	ch := q.resumes
+	if q.resumes = nil; ch != nil {
+		q.recorded = append(q.recorded, ch)
+	}
+	return ch
+}
+
+// replay queues all that the server's disk may lack.
+func (c *Client) replay() {
+	for _, ch := range c.unstable {
+		if ch.stamp > c.stable && ch.errno() == 0 {
+			c.conn.Queue(nil, ch.record[recordHead:])
+		}
+	}
+}
+
+// done takes the answer to a change. They come in order, and again after a replay.
+func (c *Client) done(reply *rpc.Reply) {
+	if c.answered == len(c.unstable) || c.unstable[c.answered].stamp != reply.Tag {
+		return
+	}
+	ch := c.unstable[c.answered]
+	nodes := ch.nodes
+	c.answer(ch, reply)
+	for _, n := range nodes {
+		for i := range reply.Entries {
+			if e := &reply.Entries[i]; e.File == n.handle && n.pending == 0 {
+				c.settle(n, &e.Attr)
+			}
+		}
+	}
+	if ch.awaited {
+		ch.entries = reply.Entries
+		return
+	}
+	e := reply.Errno
+	if e == 0 && reply.Count > 0 && reply.Count < uint64(len(ch.request().Data)) {
+		e = unix.ENOSPC
+	}
+	if e != 0 {
+		r := ch.request()
+		c.config.Log.Warn("a change has failed late", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
+		c.failed(r, e)
+	}
+}
+
+func (c *Client) answer(ch *change, reply *rpc.Reply) {
+	binary.BigEndian.PutUint16(ch.record[atErrno:], uint16(reply.Errno))
+	binary.BigEndian.PutUint32(ch.record[atCount:], uint32(reply.Count))
+	ch.record[atAnswered] = 1
+	c.answered, c.debt = c.answered+1, c.debt-ch.cost()
+	for _, n := range ch.nodes {
+		if n.pending--; n.pending == 0 {
+			n.last = nil
+		}
+	}
+	ch.nodes = nil
+	ch.done.wake()
+}
+
+// trim drops the records that are stable.
+func (c *Client) trim() {
+	n := 0
+	for n < c.answered && c.unstable[n].stamp <= c.stable && !c.unstable[n].held {
+		c.unstable[n].record = []byte{atAnswered: 1, recordHead - 1: 0} // somebody may still look
+		n++
+	}
+	if n == 0 {
+		return
+	}
+	c.log.Trim(n)
+	clear(c.unstable[:n])
+	if c.unstable, c.answered = c.unstable[n:], c.answered-n; len(c.unstable) == 0 {
+		c.unstable = nil
+		c.log.Shrink()
+	}
+	c.changed.wake()
+}
+
+// loseChanges gives up the log.
+func (c *Client) loseChanges() {
+	for i, ch := range c.unstable {
+		if ch.stamp <= c.stable {
+			continue
+		}
+		r := ch.request()
+		if i >= c.answered {
+			c.answer(ch, &rpc.Reply{Errno: unix.EIO})
+		}
+		ch.record[atErrno+1] = byte(unix.EIO) // so no later process sends it
+		for _, h := range r.Files() {
+			if n := c.handles[h]; n != nil {
+				n.err = unix.EIO
+			}
+		}
+	}
+	c.stable = c.clock
+	c.trim()
+}

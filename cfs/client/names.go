@@ -1,0 +1,218 @@
+package client
+
+import (
+	"maps"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+const (
+	// maxAbsent is how many absent names a directory has at most, and as many again as it has others.
+	maxAbsent = 4096
+	// doubtful stands for the file of a name that the kernel may have wrong. It is no handle.
+	doubtful = "?"
+)
+
+// directory is the names of a node. They outlast its token: the next one comes with those that have changed.
+type directory struct {
+	names   map[string]dentry
+	absent  int    // of these
+	version uint64 // of the server's history, up to which they are right; 0: none
+	asked   int    // questions under way, whose answers may be older than a change here
+	misses  int
+	parent  *node // in which the kernel has it
+	listing
+	gate
+}
+
+// dentry is what a name leads to.
+type dentry struct {
+	file   rpc.Handle // "": nothing
+	kernel bool       // it has been told
+}
+
+func (d *directory) set(name string, e dentry) {
+	if d.unset(name); e.file == "" {
+		d.absent++
+	}
+	d.names[name] = e
+}
+
+func (d *directory) unset(name string) {
+	if old, ok := d.names[name]; ok && old.file == "" {
+		d.absent--
+	}
+	delete(d.names, name)
+}
+
+// renamed is called for a name that may lead elsewhere, by the act of another node.
+func (c *Client) renamed(d *node, name string, file rpc.Handle) {
+	old, known := d.dir.names[name]
+	if !known || old.file != file {
+		if d.dir.set(name, dentry{file: file}); old.kernel && old.file == "" {
+			c.wrong(d, name, wronglyAbsent)
+		} else if old.kernel {
+			c.wrong(d, name, wronglyThere)
+		}
+		c.staleListing(d)
+	}
+	if n := c.handles[file]; n != nil {
+		c.follow(d, name, n)
+	}
+}
+
+// follow has the kernel move a directory to a name in d, if it has it in another parent.
+func (c *Client) follow(d *node, name string, n *node) {
+	if n.dir != nil && n.id != 0 && n.dir.parent != d {
+		n.dir.parent = d
+		c.wrong(d, name, moved)
+	}
+}
+
+// tell notes what the kernel is about to have for a name.
+func (c *Client) tell(d *node, name string, file rpc.Handle) {
+	if old := d.dir.names[name]; old.kernel && old.file == file {
+		return
+	}
+	d.dir.set(name, dentry{file: file, kernel: true})
+	c.put(key(keyName, d.id, name), []byte(file))
+	if d.dir.absent > maxAbsent+len(d.dir.names)/2 && d.dir.asked == 0 {
+		for other, e := range d.dir.names {
+			if e.file != "" || other == name {
+				continue
+			}
+			if d.dir.unset(other); e.kernel {
+				c.wrong(d, other, wronglyAbsent)
+			}
+		}
+	}
+}
+
+// removed notes that this node has taken a name away. The kernel asks again before it believes that.
+func (c *Client) removed(d *node, name string) {
+	if d.dir.unset(name); d.dir.asked > 0 {
+		d.dir.set(name, dentry{})
+	}
+	c.unkeep(keyName, d.id, name)
+}
+
+// forgetNames is called when the kernel has forgotten a directory, and so its names.
+func (c *Client) forgetNames(d *node) {
+	for name, e := range d.dir.names {
+		if e.kernel {
+			d.dir.names[name] = dentry{file: e.file}
+			c.unkeep(keyName, d.id, name)
+		}
+	}
+	d.dir.listed, d.dir.parent = false, nil
+}
+
+// verify asks for all names that the kernel has of a pinned directory, and forgets the others.
+func (q *request) verify(d *node) unix.Errno {
+	q.forgetListing(d)
+	for name, e := range d.dir.names {
+		if !e.kernel {
+			d.dir.unset(name)
+		}
+	}
+	for names := range slices.Chunk(slices.Collect(maps.Keys(d.dir.names)), rpc.MaxList) {
+		_, e := q.call(&rpc.Request{Op: rpc.Lookup, File: d.handle, Names: names}, func(reply *rpc.Reply) {
+			for i := range reply.Entries {
+				q.met(&reply.Entries[i])
+				q.renamed(d, names[i], reply.Entries[i].File)
+			}
+		})
+		if e != 0 {
+			return e
+		}
+	}
+	d.dir.version = d.attr.Version
+	return 0
+}
+
+// askNames makes a call whose answer has names of a held directory, and notes these.
+func (q *request) askNames(d *node, r *rpc.Request) (*rpc.Reply, unix.Errno) {
+	d.dir.asked++
+	defer func() { d.dir.asked-- }()
+	return q.call(r, func(reply *rpc.Reply) {
+		for i := range reply.Entries {
+			e := &reply.Entries[i]
+			q.met(e)
+			if _, known := d.dir.names[e.Name]; !known && e.Name != "." && e.Name != ".." {
+				d.dir.set(e.Name, dentry{file: e.File})
+			}
+		}
+	})
+}
+
+// find is the node that a name in a held directory leads to, with attributes; nil if there is none.
+func (q *request) find(d *node, name string) (*node, unix.Errno) {
+	if len(name) > rpc.MaxName {
+		return nil, unix.ENAMETOOLONG
+	}
+	for range 3 {
+		found, known := d.dir.names[name]
+		if n := q.handles[found.file]; n != nil && n.known() || found.file == "" && (known || d.dir.complete) {
+			return n, 0
+		}
+		var e unix.Errno
+		if d.dir.misses++; !known && d.worthListing() {
+			e = q.listAll(d)
+		} else {
+			_, e = q.askNames(d, &rpc.Request{Op: rpc.Lookup, File: d.handle, Names: []string{name}})
+		}
+		if e != 0 {
+			return nil, e
+		}
+	}
+	// The server says something else than it has: its disk was changed past it.
+	d.fresh = false
+	return nil, unix.ESTALE
+}
+
+// holdDir is hold for a directory in which a name is wanted.
+func (q *request) holdDir(d *node, mode token.Mode) unix.Errno {
+	if d.dir == nil {
+		return unix.ENOTDIR
+	}
+	return absent(q.hold(d, mode))
+}
+
+// absent is the error for a name whose file or directory is gone.
+func absent(e unix.Errno) unix.Errno {
+	if e == unix.ESTALE {
+		return unix.ENOENT
+	}
+	return e
+}
+
+func (q *request) lookup(d *node) unix.Errno {
+	if e := q.holdDir(d, token.Read); e != 0 {
+		return e
+	}
+	n, e := q.find(d, q.Name)
+	switch {
+	case e != 0:
+		return e
+	case n == nil:
+		q.tell(d, q.Name, "")
+		q.Entry(&fuse.Entry{EntryTTL: forever})
+	default:
+		q.follow(d, q.Name, n)
+		q.Entry(q.named(d, q.Name, n))
+	}
+	return 0
+}
+
+// named is the entry of a name for the kernel.
+func (c *Client) named(d *node, name string, n *node) *fuse.Entry {
+	if c.tell(d, name, n.handle); n.dir != nil {
+		n.dir.parent = d
+	}
+	return c.entry(n)
+}

@@ -1,0 +1,175 @@
+package client
+
+import (
+	"container/list"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+// maxIdle is how many nodes are kept, with their tokens, that the kernel does not know.
+const maxIdle = 1 << 16
+
+// node is an inode of the server.
+type node struct {
+	handle rpc.Handle
+	attr   rpc.Attr // as last known; zero if never
+	traits rpc.Traits
+	others rpc.Use // of other nodes, when the token came; since then it can only have become less
+	gone   bool    // it was removed
+	dir    *directory
+
+	token    token.Mode
+	fresh    bool // attr, and the names of a directory, are right under the token
+	asking   bool // for a token
+	checking bool // somebody makes it fresh
+	revoking bool
+	keep     token.Mode // what the revoke leaves
+	pins     int
+	waiters  []*waiter
+	changed  signal // of pins and checking
+
+	pending int        // changes that the server has not answered
+	last    *change    // of these
+	err     unix.Errno // of one that failed late; for the next fsync(2) or close(2)
+
+	// What the kernel has.
+	id          uint64 // 0: nothing
+	lookups     uint64
+	kernelAttr  bool // attributes that it believes
+	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
+	paged       bool // pages
+	pagedAt     time.Time
+	lost        int // that are being dropped, of a lost session
+	idle        *list.Element
+
+	opens, writers, mappers, runners int     // open files: all, to write, to read and write, to execute
+	told                             rpc.Use // the server
+	lockers                          map[*open]bool
+
+	caches
+}
+
+func (n *node) known() bool { return n.attr.Mode != 0 }
+
+// node finds or makes one.
+func (c *Client) node(h rpc.Handle) *node {
+	n := c.handles[h]
+	if n != nil {
+		return n
+	}
+	// Those that are busy go to the back, so two steps for each new one keep the list short.
+	for i := 0; i < 2 && c.idle.Len() >= maxIdle; i++ {
+		if old := c.idle.Front(); !c.drop(old.Value.(*node)) {
+			c.idle.MoveToBack(old)
+		}
+	}
+	n = &node{handle: h}
+	if rpc.Type(h) == unix.S_IFDIR {
+		n.dir = &directory{names: map[string]dentry{}}
+	}
+	c.handles[h], n.idle = n, c.idle.PushBack(n)
+	return n
+}
+
+// tidy is called when the kernel has begun or ceased to know a node, or a request is done with it.
+func (c *Client) tidy(n *node) {
+	switch {
+	case c.handles[n.handle] != n:
+	case n.lookups > 0:
+		if n.idle != nil {
+			c.idle.Remove(n.idle)
+			n.idle = nil
+		}
+	case (n.gone || n.known() && n.attr.Nlink == 0) && c.drop(n): // the server frees its blocks
+	case n.idle == nil:
+		n.idle = c.idle.PushBack(n)
+	}
+}
+
+// drop forgets a node that the kernel does not know, unless it is busy.
+func (c *Client) drop(n *node) bool {
+	if n.pins > 0 || len(n.waiters) > 0 || n.asking || n.revoking {
+		return false
+	}
+	if n.token != token.None || n.told != 0 {
+		if c.send(&rpc.Request{Op: rpc.Release, File: n.handle}); c.conn != nil {
+			c.conn.FlushLater()
+		}
+	}
+	if n.idle != nil {
+		c.idle.Remove(n.idle)
+	}
+	c.lower(n, token.None)
+	delete(c.handles, n.handle)
+	return true
+}
+
+// entry is a node for the kernel, which counts that as a lookup.
+func (c *Client) entry(n *node) *fuse.Entry {
+	if n.id == 0 {
+		c.lastID++
+		n.id, c.nodes[c.lastID], n.unconfirmed = c.lastID, n, false
+	}
+	n.lookups++
+	c.keepNode(n)
+	c.tidy(n)
+	return &fuse.Entry{Node: n.id, EntryTTL: forever, Attr: fuseAttr(&n.attr)}
+}
+
+// forgotten is called when the kernel forgets lookups of a node.
+func (c *Client) forgotten(id, lookups uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	n := c.nodes[id]
+	if n == nil || id == fuse.Root || c.over() {
+		return
+	}
+	if n.lookups -= min(lookups, n.lookups); n.lookups > 0 {
+		c.keepNode(n)
+		return
+	}
+	if n.dir != nil {
+		c.forgetNames(n)
+	}
+	c.unkeep(keyNode, id, "")
+	delete(c.nodes, id)
+	n.id, n.kernelAttr, n.paged = 0, false, false
+	c.tidy(n)
+}
+
+// learn takes attributes from the server.
+func (n *node) learn(a *rpc.Attr) {
+	old := &n.attr
+	if old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID || old.Size != a.Size && n.dir == nil {
+		n.unconfirmed = true
+	}
+	n.attr = *a
+}
+
+// settle takes the attributes that the changes of this node have led to.
+func (c *Client) settle(n *node, a *rpc.Attr) {
+	n.attr = *a
+	c.invalidateAttr(n) // it may have the foreseen ones
+	if n.dir != nil && n.fresh {
+		n.dir.version = a.Version
+	}
+}
+
+// vanish is called for a node that the server does not have any more.
+func (c *Client) vanish(n *node) {
+	if c.invalidateAttr(n); n.token != token.None {
+		c.send(&rpc.Request{Op: rpc.Release, File: n.handle})
+	}
+	c.lower(n, token.None)
+	n.gone, n.attr.Nlink = true, 0
+	if n.attr.Mode |= rpc.Type(n.handle); n.dir != nil {
+		for name := range n.dir.names {
+			c.renamed(n, name, "")
+		}
+	}
+}

@@ -1,0 +1,147 @@
+package client
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+const (
+	// executes is among the flags of an open for execve(2) (__FMODE_EXEC).
+	executes = 0x20
+	// busyTime is how long a file that another node has open is waited for before ETXTBSY: its kernel tells of a close
+	// after the program has gone on.
+	busyTime = time.Second
+)
+
+// open is an open file.
+type open struct {
+	handle uint64
+	node   *node
+	flags  uint32
+	broken bool    // its locks were lost
+	owners []owner // who have locked through it
+}
+
+func writes(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_RDONLY }
+
+func (n *node) use() (use rpc.Use) {
+	for bit, count := range [...]int{n.opens, n.writers, n.runners} {
+		if count > 0 {
+			use |= rpc.Open << bit
+		}
+	}
+	return use
+}
+
+func (o *open) count(by int) {
+	n := o.node
+	if n.opens += by; writes(o.flags) {
+		n.writers += by
+	}
+	if o.flags&unix.O_ACCMODE == unix.O_RDWR {
+		n.mappers += by
+	}
+	if o.flags&executes != 0 {
+		n.runners += by
+	}
+}
+
+func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
+	o := c.opens[handle]
+	if o == nil {
+		o = &open{handle: handle, node: n, flags: flags}
+		o.count(1)
+		c.opens[handle] = o
+	}
+	return o
+}
+
+// opened notes that the request opens a held file. Its number is the handle, so that it counts once if it comes again.
+func (q *request) opened(n *node, flags uint32) fuse.Opened {
+	q.keepOpen(q.addOpen(n, q.Unique, flags))
+	if writes(flags) {
+		return fuse.Opened{Handle: q.Unique, How: fuse.OpenKeepCache | fuse.OpenDirect}
+	}
+	return fuse.Opened{Handle: q.Unique, How: fuse.OpenKeepCache}
+}
+
+func (q *request) open(n *node) unix.Errno {
+	flags, mode, conflict := q.OpenIn().Flags, token.Read, rpc.Use(0)
+	if writes(flags) {
+		mode, conflict = token.Write, rpc.Executing
+	} else if flags&executes != 0 {
+		conflict = rpc.Writing
+	}
+	e := q.hold(n, mode)
+	if e == 0 {
+		e = q.notBusy(n, mode, conflict)
+	}
+	if e == 0 {
+		q.Opened(q.opened(n, flags))
+	}
+	return e
+}
+
+// notBusy is ETXTBSY if another node has a use of the one file that the request holds.
+func (q *request) notBusy(n *node, mode token.Mode, use rpc.Use) (e unix.Errno) {
+	for pause := time.Duration(0); n.others&use != 0 && e == 0; pause = 2*pause + time.Millisecond {
+		if pause > busyTime/2+busyTime/4 {
+			return unix.ETXTBSY
+		}
+		q.unpin()
+		q.detach()
+		q.sleep(nil, time.After(pause))
+		if e = q.hold(n, mode); e == 0 {
+			e = q.stat(n)
+		}
+	}
+	return e
+}
+
+// flush is a close(2).
+func (q *request) flush(n *node) unix.Errno {
+	in := q.CloseIn()
+	if len(n.lockers) > 0 {
+		if e := q.unlock(n, owner{Number: in.Owner}); e != 0 {
+			return e
+		}
+	}
+	if o := q.opens[in.Handle]; o != nil && writes(o.flags) {
+		return n.lateError()
+	}
+	return 0
+}
+
+// lateError is that of a change that has failed late, once.
+func (n *node) lateError() (e unix.Errno) {
+	e, n.err = n.err, 0
+	return e
+}
+
+// release is the last close of an open file, after its last mapping is gone.
+func (q *request) release(n *node) unix.Errno {
+	o := q.opens[q.CloseIn().Handle]
+	if o == nil {
+		return 0
+	}
+	for len(o.owners) > 0 { // of flock(2), and of open file descriptions
+		if e := q.unlock(n, o.owners[0]); e != 0 {
+			return e
+		}
+	}
+	o.count(-1)
+	delete(q.opens, o.handle)
+	delete(n.lockers, o)
+	if q.unkeep(keyOpen, o.handle, ""); n.told&^n.use() != 0 {
+		n.told &= n.use()
+		// All of the token is kept, also of one that is under way.
+		q.send(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.told})
+		q.flushSoon()
+	}
+	return 0
+}

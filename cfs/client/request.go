@@ -1,0 +1,179 @@
+package client
+
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/internal/fuse"
+)
+
+// Errors that the kernel is not told.
+const (
+	again = unix.ERESTART  // the session was lost under a request, which begins anew
+	ended = unix.ESHUTDOWN // Run ends
+)
+
+// forever is the longest that the kernel is let believe anything.
+const forever = 100 * 365 * 24 * time.Hour
+
+// request is one of the kernel. Its methods are called with Client.mu, and those that wait let go of it meanwhile.
+type request struct {
+	*Client
+	*fuse.Request
+	began    uint64 // the session in which it did
+	pinned   []*node
+	recorded []*change
+	resumes  *change
+	since    time.Time // when it first waited
+}
+
+// handle answers a request.
+func (c *Client) handle(r *fuse.Request) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if r.Op == fuse.Retrieved {
+		c.retrieved(r.Unique)
+		return
+	}
+	q := &request{Client: c, Request: r}
+	if c.resent != nil {
+		if q.resumes = c.resent[r.Unique]; q.resumes != nil {
+			q.resumes.awaited = true
+		} else if !r.Resent {
+			c.endResent()
+		}
+	}
+	e := again
+	for e == again {
+		q.began = c.session
+		e = q.answer()
+		q.unpin()
+	}
+	if e == ended {
+		if c.config.Keeper != nil && !c.left {
+			return // the next process does
+		}
+		e = unix.ENOTCONN
+	}
+	r.Error(e) // unless it is answered
+	for _, ch := range q.recorded {
+		ch.held = false
+	}
+	if len(q.recorded) > 0 && !c.over() {
+		c.trim()
+	}
+	c.count(q)
+}
+
+// answer answers the request, or returns the error to answer with; 0 is one for requests that tell nothing else.
+func (q *request) answer() unix.Errno {
+	for !q.welcomed || q.over() {
+		if e := q.wait(q.changed.next()); e != 0 {
+			return e
+		}
+	}
+	n := q.nodes[q.Node]
+	if n == nil {
+		return unix.ESTALE
+	}
+	switch q.Op {
+	case fuse.Lookup:
+		return q.lookup(n)
+	case fuse.Readdir:
+		return q.readdir(n)
+	case fuse.Getattr:
+		return q.getattr(n)
+	case fuse.Setattr:
+		return q.setattr(n)
+	case fuse.Readlink:
+		return q.readlink(n)
+	case fuse.Create, fuse.Tmpfile, fuse.Mknod, fuse.Mkdir, fuse.Symlink:
+		return q.create(n)
+	case fuse.Link:
+		return q.hardlink(n)
+	case fuse.Unlink, fuse.Rmdir:
+		return q.unlink(n)
+	case fuse.Rename, fuse.Rename2:
+		return q.rename(n)
+	case fuse.Open:
+		return q.open(n)
+	case fuse.Flush:
+		return q.flush(n)
+	case fuse.Release:
+		return q.release(n)
+	case fuse.Read:
+		return q.read(n)
+	case fuse.Write:
+		return q.write(n)
+	case fuse.Fallocate:
+		return q.fallocate(n)
+	case fuse.Lseek:
+		return q.seek(n)
+	case fuse.Fsync, fuse.Fsyncdir:
+		return q.fsync(n, q.CloseIn().Flags)
+	case fuse.Getxattr, fuse.Listxattr:
+		return q.getxattr(n)
+	case fuse.Setxattr, fuse.Removexattr:
+		return q.setxattr(n)
+	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
+		return q.lock(n)
+	case fuse.Statfs:
+		return q.statfs()
+	}
+	// Without Opendir the kernel keeps listings by itself; without CopyFileRange it reads and writes.
+	return unix.ENOSYS
+}
+
+// valid is again if the tokens that the request has pinned are lost.
+func (q *request) valid() unix.Errno {
+	if q.began != q.session {
+		return again
+	}
+	return 0
+}
+
+// detach is called before the request lets go of Client.mu: others are served meanwhile.
+func (q *request) detach() {
+	if q.since.IsZero() {
+		q.since, q.waiting[q] = time.Now(), true
+		q.Detach()
+	}
+}
+
+// wait sends what is queued, and waits until done is closed.
+func (q *request) wait(done <-chan struct{}) unix.Errno {
+	conn := q.conn
+	q.detach()
+	q.mu.Unlock()
+	if conn != nil {
+		conn.Flush()
+	}
+	select {
+	case <-done:
+	case <-q.ended:
+	}
+	if q.mu.Lock(); q.over() {
+		return ended
+	}
+	return 0
+}
+
+// call asks the server. then, if there is one, is that of a call that succeeds.
+func (q *request) call(r *rpc.Request, then func(*rpc.Reply)) (reply *rpc.Reply, e unix.Errno) {
+	if e := q.valid(); e != 0 {
+		return nil, e
+	}
+	done := make(chan struct{})
+	q.begin(r, func(answer *rpc.Reply) {
+		if reply = answer; then != nil && reply.Errno == 0 {
+			then(reply)
+		}
+		close(done)
+	})
+	if e := q.wait(done); e != 0 {
+		return nil, e
+	}
+	return reply, reply.Errno
+}

@@ -1,0 +1,146 @@
+package client
+
+import (
+	"cmp"
+	"slices"
+	"time"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+const (
+	// stuckTime is after how long the kernel is taken to wait for a request that waits for the revoke.
+	stuckTime = time.Millisecond
+	// pageTime is how long a page that was just read stays at least. Else two nodes that fault on it could take it
+	// from each other for ever, before either has touched it.
+	pageTime = 100 * time.Microsecond
+	pageSize = 4096
+)
+
+// span is bytes of a file.
+type span struct{ from, to uint64 }
+
+// revoke begins to give a token back.
+func (c *Client) revoke(n *node, keep token.Mode) {
+	if n == nil || n.token <= keep {
+		return // its Release is under way
+	}
+	if c.status.Revokes++; n.mappers > 0 {
+		keep = token.None
+	}
+	if n.revoking {
+		n.keep = min(n.keep, keep)
+		return
+	}
+	if n.revoking, n.keep = true, keep; n.pins == 0 && !n.mustDrop() {
+		c.giveBack(n)
+		return
+	}
+	c.start(func() {
+		for !c.over() {
+			if n.pins > 0 {
+				c.sleep(n.changed.next(), nil)
+			} else if n.mustDrop() {
+				c.dropPages(n)
+			} else {
+				c.giveBack(n)
+				return
+			}
+		}
+	})
+}
+
+// mustDrop reports whether the kernel has pages that a revoke must take.
+func (n *node) mustDrop() bool { return n.paged && (n.keep == token.None || n.mappers > 0) }
+
+// giveBack ends a revoke.
+func (c *Client) giveBack(n *node) {
+	if n.mappers > 0 {
+		n.keep = token.None
+	}
+	if n.keep == token.None {
+		c.invalidateAttr(n)
+	}
+	c.lower(n, n.keep)
+	n.revoking, n.told = false, n.use()
+	c.send(&rpc.Request{Op: rpc.Release, File: n.handle, Token: n.token, Use: n.told})
+	n.admit(0, nil)
+	c.flushSoon()
+	c.tidy(n)
+}
+
+// dropPages has the kernel write back and drop the pages of a file. It leaves out those that it keeps locked for a
+// read which waits: they have nothing yet. A read that comes meanwhile may lock a page that the kernel then waits
+// for; that one is answered under the old token, and sets n.paged for another round.
+func (c *Client) dropPages(n *node) {
+	if young := pageTime - time.Since(n.pagedAt); young > 0 && n.mappers > 0 {
+		c.mu.Unlock()
+		nap(young)
+		c.mu.Lock()
+	}
+	var reads []*waiter
+	for _, w := range n.waiters {
+		if w.pages.to > 0 {
+			reads = append(reads, w)
+		}
+	}
+	slices.SortFunc(reads, func(a, b *waiter) int { return cmp.Compare(a.pages.from, b.pages.from) })
+	n.paged = false
+	var stuck *time.Timer
+	stuck = time.AfterFunc(stuckTime, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if stuck != nil && !c.over() {
+			n.admit(0, func(w *waiter) bool { return w.mode > n.token || slices.Contains(reads, w) })
+			stuck.Reset(stuckTime)
+		}
+	})
+	from := uint64(0)
+	for _, w := range reads {
+		if w.pages.from > from {
+			c.invalidatePages(n, from, w.pages.from-from)
+		}
+		from = max(from, w.pages.to)
+	}
+	c.invalidatePages(n, from, 0)
+	if n.mappers > 0 {
+		c.drain()
+	}
+	stuck.Stop()
+	stuck = nil
+}
+
+// drain waits until all requests are read that the kernel has queued. Before Linux 6.16 a page is clean as soon as its
+// write is among these.
+func (c *Client) drain() {
+	const nothing = 0
+	c.lastTag++
+	tag, done := c.lastTag, make(chan struct{})
+	c.drains[tag] = done
+	defer delete(c.drains, tag)
+	if !c.over() && c.kernel.Retrieve(tag, fuse.Root, 0, nothing) == nil {
+		c.sleep(done, nil)
+	}
+}
+
+func (c *Client) retrieved(tag uint64) {
+	if done := c.drains[tag]; done != nil {
+		delete(c.drains, tag)
+		close(done)
+	}
+}
+
+// sleep waits without Client.mu, and reports whether done has ended that, and not late or the end of Run.
+func (c *Client) sleep(done <-chan struct{}, late <-chan time.Time) bool {
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	select {
+	case <-done:
+		return true
+	case <-late:
+	case <-c.ended:
+	}
+	return false
+}

@@ -1,0 +1,109 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"time"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+const maxSlow = 5
+
+// Status is what a client tells of itself. The counts begin with its process.
+type Status struct {
+	Connected    bool          `json:"connected"`
+	Waiting      time.Duration `json:"waiting"`  // the longest that a request does now, but for a lock
+	Requests     uint64        `json:"requests"` // of the kernel
+	Hits         uint64        `json:"hits"`     // of these, answered without waiting
+	Messages     uint64        `json:"messages"` // to the server
+	BytesRead    uint64        `json:"bytes_read"`
+	BytesWritten uint64        `json:"bytes_written"`
+	Revokes      uint64        `json:"revokes"`
+	Evictions    uint64        `json:"evictions"`
+	Inodes       int           `json:"inodes"`
+	Tokens       int           `json:"tokens"`
+	Journal      int           `json:"journal"` // bytes that the server's disk may lack
+	Slowest      []Slow        `json:"slowest"`
+}
+
+// Slow is the longest that a kind of request has taken.
+type Slow struct {
+	Op   string        `json:"op"`
+	Took time.Duration `json:"took"`
+}
+
+var opNames = [...]string{fuse.Lookup: "lookup", fuse.Getattr: "getattr", fuse.Setattr: "setattr",
+	fuse.Readlink: "readlink", fuse.Symlink: "symlink", fuse.Mknod: "mknod", fuse.Mkdir: "mkdir",
+	fuse.Unlink: "unlink", fuse.Rmdir: "rmdir", fuse.Rename: "rename", fuse.Rename2: "rename", fuse.Link: "link",
+	fuse.Open: "open", fuse.Read: "read", fuse.Write: "write", fuse.Statfs: "statfs", fuse.Release: "close",
+	fuse.Flush: "close", fuse.Fsync: "fsync", fuse.Fsyncdir: "fsync", fuse.Setxattr: "setxattr",
+	fuse.Removexattr: "setxattr", fuse.Getxattr: "getxattr", fuse.Listxattr: "getxattr", fuse.Readdir: "readdir",
+	fuse.Getlk: "lock", fuse.Setlk: "lock", fuse.Create: "create", fuse.Tmpfile: "create",
+	fuse.Fallocate: "fallocate", fuse.Lseek: "lseek"}
+
+// count counts a request that is answered.
+func (c *Client) count(q *request) {
+	s := &c.status
+	if s.Requests++; q.since.IsZero() {
+		s.Hits++
+		return
+	}
+	if delete(c.waiting, q); int(q.Op) >= len(opNames) || opNames[q.Op] == "" {
+		return
+	}
+	slow := Slow{opNames[q.Op], time.Since(q.since)}
+	if i := slices.IndexFunc(s.Slowest, func(old Slow) bool { return old.Op == slow.Op }); i < 0 {
+		s.Slowest = append(s.Slowest, slow)
+	} else {
+		s.Slowest[i].Took = max(s.Slowest[i].Took, slow.Took)
+	}
+}
+
+// Status is that of now.
+func (c *Client) Status() Status {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	s := c.status
+	s.Slowest = slices.SortedFunc(slices.Values(s.Slowest), func(a, b Slow) int { return cmp.Compare(b.Took, a.Took) })
+	s.Slowest, s.Connected, s.Inodes = s.Slowest[:min(len(s.Slowest), maxSlow)], c.serving, len(c.handles)
+	if !c.over() {
+		s.Journal = c.log.Used()
+	}
+	for _, n := range c.handles {
+		if n.token != token.None {
+			s.Tokens++
+		}
+	}
+	for q := range c.waiting {
+		if q.Op != fuse.Setlkw {
+			s.Waiting = max(s.Waiting, time.Since(q.since))
+		}
+	}
+	return s
+}
+
+// ServerStatus asks the server for its own.
+func (c *Client) ServerStatus(ctx context.Context) (s rpc.Status, err error) {
+	reply, err := c.ask(ctx, "ask the server of", &rpc.Request{Op: rpc.Report})
+	if err != nil {
+		return s, err
+	}
+	err = json.Unmarshal(reply.Data, &s)
+	return s, err
+}
+
+// Who tells which nodes have to do with a file, by its path from the root of the export. That a node has it open is
+// known once another node has wanted its token.
+func (c *Client) Who(ctx context.Context, path string) (users []rpc.User, err error) {
+	reply, err := c.ask(ctx, "look for "+path+" in", &rpc.Request{Op: rpc.Who, Name: path[:min(len(path), 4096)]})
+	if err != nil {
+		return nil, err
+	}
+	err = json.Unmarshal(reply.Data, &users)
+	return users, err
+}

@@ -1,0 +1,203 @@
+package client
+
+import (
+	"cmp"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+)
+
+// waiter is a request that waits for a token.
+type waiter struct {
+	mode   token.Mode
+	pages  span // that the kernel keeps locked meanwhile
+	done   chan struct{}
+	pinned bool
+	errno  unix.Errno
+}
+
+// hold pins a token until the end of the request, and makes the node fresh. ESTALE says that the file is gone.
+func (q *request) hold(n *node, mode token.Mode) unix.Errno {
+	if e := q.pin(n, mode, span{}); e != 0 {
+		return e
+	}
+	return q.refresh(n)
+}
+
+func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
+	for {
+		if n.mappers > 0 {
+			// The kernel does not tell when a mapped page is written to, so whoever has one may have done that.
+			mode = token.Write
+		}
+		switch e := q.valid(); {
+		case e != 0:
+			return e
+		case q.fenced:
+			if e := q.wait(q.changed.next()); e != 0 {
+				return e
+			}
+			continue
+		case n.gone:
+			return unix.ESTALE
+		case n.revoking:
+		case n.token >= mode:
+			n.pins, q.pinned = n.pins+1, append(q.pinned, n)
+			return 0
+		case !n.asking:
+			q.acquire(n, mode)
+		}
+		w := &waiter{mode: mode, pages: pages, done: make(chan struct{})}
+		n.waiters = append(n.waiters, w)
+		e := cmp.Or(q.wait(w.done), w.errno)
+		if w.pinned {
+			q.pinned = append(q.pinned, n)
+			return cmp.Or(e, q.valid())
+		}
+		if e != 0 {
+			return e
+		}
+	}
+}
+
+// admit wakes the waiters of a node but those that are to stay. Who can do with its token has it pinned: so each
+// grant is good for something, however soon it is revoked.
+func (n *node) admit(e unix.Errno, stay func(*waiter) bool) {
+	n.waiters = slices.DeleteFunc(n.waiters, func(w *waiter) bool {
+		if stay != nil && stay(w) {
+			return false
+		}
+		if w.errno, w.pinned = e, n.token >= w.mode; w.pinned {
+			n.pins++
+		}
+		close(w.done)
+		return true
+	})
+}
+
+// unpin lets go of all tokens of the request.
+func (q *request) unpin() {
+	for _, n := range q.pinned {
+		if n.pins--; n.pins == 0 && !q.over() {
+			n.changed.wake()
+			q.tidy(n)
+		}
+	}
+	q.pinned = q.pinned[:0]
+}
+
+// lockOrder is that in which tokens are pinned.
+func lockOrder(a, b rpc.Handle) int {
+	file := func(h rpc.Handle) uint32 { return min(1, rpc.Type(h)^unix.S_IFDIR) }
+	return cmp.Or(cmp.Compare(file(a), file(b)), cmp.Compare(a, b))
+}
+
+// holdAll holds the write tokens of files, of which none comes before one that is pinned.
+func (q *request) holdAll(files ...rpc.Handle) unix.Errno {
+	slices.SortFunc(files, lockOrder)
+	for _, h := range slices.Compact(files) {
+		if e := q.hold(q.node(h), token.Write); e != 0 {
+			return e
+		}
+	}
+	return 0
+}
+
+func (c *Client) acquire(n *node, mode token.Mode) {
+	r := &rpc.Request{Op: rpc.Acquire, File: n.handle, Token: mode}
+	if n.asking = true; n.dir != nil {
+		r.Offset = n.dir.version
+	}
+	c.begin(r, func(reply *rpc.Reply) {
+		n.asking = false
+		switch reply.Errno {
+		case 0:
+			c.granted(n, reply)
+		case unix.ESTALE:
+			c.vanish(n)
+		default:
+			c.revoke(n, token.None) // the server has taken what it had
+		}
+		n.admit(reply.Errno, nil)
+	})
+}
+
+// granted takes the answer to Acquire.
+func (c *Client) granted(n *node, reply *rpc.Reply) {
+	upgrade := n.token != token.None
+	if c.take(n, &reply.Entries[0]); n.dir == nil || upgrade {
+		return
+	}
+	for _, e := range reply.Entries[1:] {
+		c.met(&e)
+		c.renamed(n, e.Name, e.File)
+	}
+	if n.fresh = reply.Count == 1 || len(n.dir.names) == 0; reply.Count != 1 {
+		c.forgetListing(n)
+	}
+	if n.fresh {
+		n.dir.version = n.attr.Version
+	}
+}
+
+// take takes a token, and what comes with it.
+func (c *Client) take(n *node, e *rpc.Entry) {
+	n.learn(&e.Attr)
+	n.token, n.traits, n.others, n.fresh = max(n.token, e.Token), e.Traits, e.Others, n.fresh || n.dir == nil
+	c.keepNode(n)
+}
+
+// met notes the file of an entry in a directory, with its token if it has one.
+func (c *Client) met(e *rpc.Entry) {
+	if e.File == "" {
+		return
+	}
+	if n := c.node(e.File); e.Token != token.None {
+		c.take(n, e)
+	} else if !n.known() {
+		n.learn(&e.Attr)
+	}
+}
+
+// lower keeps no more than so much of a token.
+func (c *Client) lower(n *node, keep token.Mode) {
+	if n.token = min(n.token, keep); n.token == token.None {
+		n.fresh = false
+		c.dropCaches(n)
+	}
+	c.keepNode(n)
+}
+
+// refresh makes a pinned node fresh. It is not after a restart, after a change that failed late, and if the server
+// could not tell which names have changed.
+func (q *request) refresh(n *node) (e unix.Errno) {
+	for !n.fresh && e == 0 {
+		if n.checking {
+			e = q.wait(n.changed.next())
+			continue
+		}
+		n.checking = true
+		if e = q.stat(n); e == 0 && n.dir != nil {
+			e = q.verify(n)
+		}
+		n.checking, n.fresh = false, e == 0 && q.valid() == 0
+		n.changed.wake()
+		if e == unix.ESTALE {
+			q.vanish(n)
+		}
+	}
+	return e
+}
+
+// stat asks for what comes with the token of a pinned node.
+func (q *request) stat(n *node) unix.Errno {
+	_, e := q.call(&rpc.Request{Op: rpc.Stat, File: n.handle}, func(reply *rpc.Reply) {
+		if n.others = reply.Entries[0].Others; !n.fresh {
+			q.take(n, &reply.Entries[0])
+		}
+	})
+	return e
+}

@@ -1,0 +1,84 @@
+package client
+
+import (
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+// Of a file, so many answers of so many bytes are kept.
+const maxXattrs, maxXattr = 16, 1024
+
+// xattr is an answer to Getxattr or, for the name "", to Listxattr.
+type xattr struct {
+	value []byte
+	errno unix.Errno
+}
+
+func (q *request) getxattr(n *node) unix.Errno {
+	r := &rpc.Request{Op: rpc.Getxattr, File: n.handle, Name: q.Name}
+	x := xattr{errno: unix.ENODATA}
+	if q.Op == fuse.Listxattr {
+		r.Op, x.errno = rpc.Listxattr, 0
+	}
+	if e := q.hold(n, token.Read); e != 0 && !n.gone {
+		return e
+	}
+	if kept, ok := n.xattrs[q.Name]; ok {
+		x = kept
+	} else if n.traits&rpc.HasXattrs != 0 && !n.gone {
+		edits := n.edits
+		reply, e := q.call(r, nil)
+		if e != 0 && e != unix.ENODATA {
+			return e
+		}
+		if x = (xattr{reply.Data, e}); edits == n.edits && len(n.xattrs) < maxXattrs && len(x.value) <= maxXattr {
+			if n.xattrs == nil {
+				n.xattrs = map[string]xattr{}
+			}
+			n.xattrs[q.Name] = x
+		}
+	}
+	// The kernel keeps an ACL until it is invalidated.
+	if n.kernelAttr = n.token != token.None; x.errno == 0 {
+		q.Xattr(x.value)
+	}
+	return x.errno
+}
+
+func (q *request) setxattr(n *node) unix.Errno {
+	if ch := q.resumed(); ch != nil {
+		return q.await(ch)
+	}
+	if e := q.hold(n, token.Write); e != 0 {
+		return e
+	}
+	if e := q.room(len(q.Input)); e != 0 {
+		return e
+	}
+	r := &rpc.Request{Op: rpc.Removexattr, File: n.handle, Name: q.Name, UID: q.UID}
+	if q.Op == fuse.Setxattr {
+		in := q.XattrIn()
+		r.Op, r.Data, r.Flags = rpc.Setxattr, q.Input, in.Flags
+		if n.traits |= rpc.HasXattrs; q.Name == "system.posix_acl_default" {
+			n.traits |= rpc.Unusual
+		}
+		if in.KillSGID {
+			q.chmod(n, n.attr.Mode&^unix.S_ISGID)
+		}
+	}
+	q.dropCaches(n)
+	_, e := q.change(r, false)
+	return e
+}
+
+// chmod takes bits from the mode of a file, before the change that a request is about.
+func (q *request) chmod(n *node, mode uint32) {
+	if mode != n.attr.Mode {
+		q.record(&rpc.Request{Op: rpc.Setattr, File: n.handle, Flags: rpc.SetMode, Mode: mode}, false)
+		n.attr.Mode = mode
+		q.invalidateAttr(n)
+	}
+}

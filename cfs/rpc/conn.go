@@ -1,0 +1,164 @@
+package rpc
+
+import (
+	"bufio"
+	"encoding/binary"
+	"io"
+	"net"
+	"sync"
+	"time"
+)
+
+const (
+	maxFrame  = MaxData + 64<<10
+	writeTime = 2 * time.Minute
+	// batchTime and batchSize are how long and how much is gathered for FlushLater. Each batch wakes the other end,
+	// which costs more than a small change does.
+	batchTime = time.Millisecond
+	batchSize = 256 << 10
+	// copySize is up to which size data is copied into the queue, and not written by itself.
+	copySize = 16 << 10
+)
+
+// Conn is a stream of messages. One goroutine receives; all may send. An error of sending closes the connection, so
+// that the receiver learns of it.
+type Conn struct {
+	conn   net.Conn
+	reader *bufio.Reader
+	kick   chan struct{}
+	timer  *time.Timer
+	closed chan struct{}
+	close  func()
+	writer sync.WaitGroup
+
+	writing sync.Mutex
+	spare   []byte // what tail was at the last Flush
+
+	mu     sync.Mutex
+	queue  [][]byte
+	tail   []byte // follows the queue
+	queued int    // bytes
+	timed  bool
+}
+
+// NewConn takes conn.
+func NewConn(conn net.Conn) *Conn {
+	c := &Conn{conn: conn, reader: bufio.NewReaderSize(conn, 64<<10), kick: make(chan struct{}, 1),
+		timer: time.NewTimer(0), closed: make(chan struct{})}
+	c.close = sync.OnceFunc(func() {
+		close(c.closed)
+		_ = conn.SetDeadline(time.Now()) // TLS says goodbye, which must not wait for a peer that is gone
+	})
+	c.writer.Go(func() {
+		for {
+			select {
+			case <-c.kick:
+			case <-c.timer.C:
+			case <-c.closed:
+				_ = conn.Close()
+				return
+			}
+			c.Flush()
+		}
+	})
+	return c
+}
+
+// Abort makes Receive and Flush fail. It does not wait.
+func (c *Conn) Abort() { c.close() }
+
+// Close ends the connection. Nothing that was queued is looked at afterwards.
+func (c *Conn) Close() {
+	c.close()
+	c.writer.Wait()
+	c.Flush() // waits for those of others
+}
+
+// Receive returns the next message, in buf if that has the room.
+func (c *Conn) Receive(buf []byte) ([]byte, error) {
+	head, err := c.reader.Peek(4)
+	if err != nil {
+		return nil, err
+	}
+	size := int(binary.BigEndian.Uint32(head))
+	if size > maxFrame {
+		return nil, ErrGarbled
+	}
+	if size > cap(buf) {
+		buf = make([]byte, size)
+	}
+	_, _ = c.reader.Discard(4) // they are there
+	_, err = io.ReadFull(c.reader, buf[:size])
+	return buf[:size], err
+}
+
+// More reports whether the next message has begun to arrive.
+func (c *Conn) More() bool { return c.reader.Buffered() > 0 }
+
+// Queue queues a message in two parts, and does not wait. data must not change until it is sent.
+func (c *Conn) Queue(head, data []byte) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.queued += len(head) + len(data)
+	c.tail = append(binary.BigEndian.AppendUint32(c.tail, uint32(len(head)+len(data))), head...)
+	if len(data) <= copySize {
+		c.tail = append(c.tail, data...)
+		return
+	}
+	c.queue, c.tail = append(c.queue, c.tail, data), c.tail[len(c.tail):]
+}
+
+// Full reports whether so much is queued that it is time to Flush.
+func (c *Conn) Full() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.queued >= batchSize
+}
+
+// Flush sends what is queued, and waits for the network to take it.
+func (c *Conn) Flush() {
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	c.mu.Lock()
+	queue, tail := c.queue, c.tail
+	c.queue, c.tail, c.queued, c.timed = nil, c.spare[:0], 0, false
+	c.mu.Unlock()
+	c.spare = tail
+	if len(queue) == 0 && len(tail) == 0 {
+		return
+	}
+	err := c.conn.SetWriteDeadline(time.Now().Add(writeTime))
+	select {
+	case <-c.closed: // after the deadline is set, which would undo that of Abort
+		return
+	default:
+	}
+	for _, b := range append(queue, tail) {
+		if err == nil && len(b) > 0 {
+			_, err = c.conn.Write(b)
+		}
+	}
+	if err != nil {
+		c.close()
+	}
+}
+
+// FlushSoon has another goroutine Flush.
+func (c *Conn) FlushSoon() {
+	select {
+	case c.kick <- struct{}{}:
+	default:
+	}
+}
+
+// FlushLater has it Flush when more has come together.
+func (c *Conn) FlushLater() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.queued >= batchSize {
+		c.FlushSoon()
+	} else if !c.timed {
+		c.timed = true
+		c.timer.Reset(batchTime)
+	}
+}

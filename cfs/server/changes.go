@@ -1,0 +1,109 @@
+package server
+
+import (
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+)
+
+// change carries out a change, unless that was done before, and answers it.
+func (s *Server) change(l *link, r *rpc.Request) error {
+	if r.Op > rpc.Rename || r.Tag > 1<<62 {
+		return rpc.ErrGarbled
+	}
+	if s.recovering && r.Tag > l.done {
+		s.awaitTurn(l, r.Tag)
+	}
+	if !l.current() {
+		return errReplaced
+	}
+	var reply rpc.Reply
+	m := &l.mark
+	if r.Tag <= m.Applied {
+		// After a power cut the disk has the names that the mark counts, but perhaps not the data. All that is
+		// done to a single inode may be done again, as long as all of it is, in order.
+		if r.Tag > l.done && !r.Op.Names() {
+			_, _ = s.apply(l, r) // its file may be gone since
+		}
+		reply.Count, reply.Errno = m.repeat(r)
+	} else {
+		count, err := s.apply(l, r)
+		if reply.Count = count; err != nil {
+			reply.Errno = errno(err)
+		}
+		if err != nil || r.Op == rpc.Write && count < uint64(len(r.Data)) {
+			m.FailedBefore, m.Failed, m.Count, m.Errno = m.Failed, r.Tag, uint32(count), uint16(reply.Errno)
+		}
+		m.Applied = r.Tag
+	}
+	l.done, s.clock = max(l.done, r.Tag), max(s.clock, r.Tag)
+	if r.Op.Names() || reply.Errno != 0 || !l.More() {
+		s.writeMark(l.session)
+	}
+	for _, h := range r.Files() {
+		if e, err := s.describe(h, nil); err == nil {
+			reply.Entries = append(reply.Entries, e)
+		}
+	}
+	s.answer(l, r, &reply, nil)
+	return nil
+}
+
+// apply carries out a change; count is for Write.
+func (s *Server) apply(l *link, r *rpc.Request) (count uint64, err error) {
+	for _, h := range r.Files() {
+		// What is replayed was made under tokens that may be given back since.
+		if l.serving && s.tokens.Held(l.node, h) != token.Write && (r.Op != rpc.Create || h != r.File) {
+			return 0, unix.ESTALE
+		}
+		s.changed(h, l.node)
+	}
+	s.spend(len(r.Data) + int(min(r.Length, 1<<40)))
+	if r.Op.Names() {
+		return 0, asUser(s.space.owner(r), func() error { return s.changeNames(l, r) })
+	}
+	uid := s.space.owner(r)
+	s.mu.Unlock()
+	err = s.files.with(r.File, r.Op == rpc.Write || r.Op == rpc.Fallocate || r.Op == rpc.Setattr &&
+		r.Flags&rpc.SetSize != 0, func(f *file) error {
+		return asUser(uid, func() (err error) {
+			count, err = f.change(r)
+			return err
+		})
+	})
+	s.mu.Lock()
+	l.wrote += count
+	return count, err
+}
+
+// change carries out a change of a single inode.
+func (f *file) change(r *rpc.Request) (count uint64, err error) {
+	switch r.Op {
+	case rpc.Write:
+		for count < uint64(len(r.Data)) && err == nil {
+			var n int
+			n, err = unix.Pwrite(f.fd, r.Data[count:], int64(r.Offset+count))
+			count += uint64(max(n, 0))
+		}
+		if count > 0 {
+			touch(f.fd, r.Time)
+			return count, nil
+		}
+	case rpc.Fallocate:
+		// The modes that move data could not be replayed; FUSE does not know them.
+		if r.Flags&^(unix.FALLOC_FL_KEEP_SIZE|unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
+			return 0, unix.EOPNOTSUPP
+		}
+		if err = unix.Fallocate(f.fd, r.Flags, int64(r.Offset), int64(r.Length)); err == nil {
+			touch(f.fd, r.Time)
+		}
+	case rpc.Setattr:
+		err = f.setattr(r)
+	case rpc.Setxattr:
+		err = unix.Setxattr(f.path(), r.Name, r.Data, int(r.Flags))
+	case rpc.Removexattr:
+		err = unix.Removexattr(f.path(), r.Name)
+	}
+	return 0, err
+}

@@ -1,0 +1,160 @@
+package server
+
+import (
+	"errors"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+)
+
+const maxSpares = 2048
+
+// create carries out Create, and sets r.File. With a spare inode comes its write token.
+func (s *Server) create(l *link, dir *file, r *rpc.Request) error {
+	if r.File == "" {
+		return s.createAnew(l, dir, r)
+	}
+	err := s.takeSpare(l, dir, r)
+	if err == nil && l.serving {
+		s.tokens.TryAcquire(l.node, r.File, token.Write) // nobody else knows it
+		if rpc.Type(r.File) == unix.S_IFDIR {
+			s.history.of(r.File)
+		}
+	}
+	return err
+}
+
+// takeSpare names an inode whose number the client has told its programs already.
+func (s *Server) takeSpare(l *link, dir *file, r *rpc.Request) error {
+	if err := s.checkName(r.Dir, r.ToName); err != nil {
+		return err
+	}
+	spare, err := s.files.entry(l.dir, r.ToName)
+	switch {
+	case errors.Is(err, unix.ENOENT) && !l.serving:
+		return s.files.with(r.File, false, func(*file) error { return nil })
+	case err != nil || spare.File != r.File:
+		return unix.ESTALE
+	}
+	err = s.files.with(r.File, true, func(f *file) error { return f.initialize(r, spare.Attr, r.Mode) })
+	if err == nil && r.Name == "" {
+		err = s.orphan(l.dir, r.ToName, r.File)
+	} else if err == nil {
+		err = unix.Renameat2(l.dir, r.ToName, dir.fd, r.Name, unix.RENAME_NOREPLACE)
+	}
+	if err == nil {
+		l.spares--
+	}
+	return err
+}
+
+// initialize gives a new inode its owner, mode and times.
+func (f *file) initialize(r *rpc.Request, is rpc.Attr, mode uint32) error {
+	set := rpc.Request{Flags: rpc.SetAtime | rpc.SetMtime, UID: r.UID, GID: r.GID, Mode: mode, Atime: r.Time,
+		Time: r.Time}
+	if is.UID != r.UID || is.GID != r.GID {
+		set.Flags |= rpc.SetUID | rpc.SetGID
+	}
+	if (is.Mode^mode)&0o7777 != 0 && rpc.Type(f.handle) != unix.S_IFLNK {
+		set.Flags |= rpc.SetMode
+	}
+	return f.setattr(&set)
+}
+
+// createAnew makes an inode in its directory, from which it may inherit. A replay would make another one, so it is
+// on the disk before anybody is told.
+func (s *Server) createAnew(l *link, dir *file, r *rpc.Request) error {
+	at, name := dir.fd, r.Name
+	_, err := unix.Fgetxattr(dir.fd, defaultACL, nil)
+	inherits, mode := err == nil, r.Mode&0o777
+	switch r.Mode & unix.S_IFMT {
+	case unix.S_IFDIR:
+		err = unix.Mkdirat(at, name, mode)
+	case unix.S_IFLNK:
+		err = unix.Symlinkat(string(r.Data), at, name)
+	default:
+		if name != "" {
+			err = unix.Mknodat(at, name, r.Mode&unix.S_IFMT|mode, int(r.Rdev))
+		} else if at, err = unix.Openat(at, ".", unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, mode); err == nil {
+			defer closeFD(at)
+		}
+	}
+	if err != nil && (!errors.Is(err, unix.EEXIST) || l.serving) {
+		return err
+	}
+	e, err := s.files.entry(at, name)
+	if err != nil {
+		return err
+	}
+	if mode &^= r.Flags; inherits {
+		mode = e.Attr.Mode & 0o777
+	}
+	err = s.files.with(e.File, false, func(f *file) error { return f.initialize(r, e.Attr, mode|r.Mode&0o7000) })
+	if err == nil && name == "" {
+		err = s.keep(at, "", e.File)
+	} else if err != nil && name != "" { // over the quota of its owner
+		s.files.forget(e.File)
+		_ = remove(at, name)
+	}
+	if err != nil {
+		return err
+	}
+	r.File = e.File
+	// Nobody else can look at the directory before its token is given back, which comes later in this stream.
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	return unix.Fsync(at)
+}
+
+// reserve answers Reserve: it makes spare inodes, which outlast a power cut.
+func (s *Server) reserve(l *link, r *rpc.Request, reply *rpc.Reply) (err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n := int(min(r.Length, rpc.MaxList, uint64(max(0, maxSpares-l.spares))))
+	if !l.current() || !s.space.spares || r.Mode != unix.S_IFREG && r.Mode != unix.S_IFDIR {
+		return nil
+	}
+	first := l.spareName
+	l.spareName += uint64(n)
+	l.spares += n
+	s.unlocked(l, func(dir int) {
+		for i := range uint64(n) {
+			name := strconv.FormatUint(first+i, 36)
+			if r.Mode == unix.S_IFDIR {
+				err = unix.Mkdirat(dir, name, 0o755)
+			} else {
+				err = unix.Mknodat(dir, name, unix.S_IFREG|0o644, 0)
+			}
+			var e rpc.Entry
+			if err == nil {
+				e, err = s.files.entry(dir, name)
+			}
+			if err != nil {
+				break
+			}
+			reply.Entries = append(reply.Entries, e)
+		}
+		err = unix.Fsync(dir)
+	})
+	l.spares -= n - len(reply.Entries)
+	return err
+}
+
+// dropSpares removes those of a session, whose client has forgotten them.
+func (s *Server) dropSpares(c *session) {
+	names, _ := readNames(c.dir) // it has no directory
+	for _, name := range names {
+		_ = remove(c.dir, name) // the next connection tries again
+	}
+	c.spares = 0
+}
+
+func remove(dir int, name string) error {
+	if err := unix.Unlinkat(dir, name, 0); !errors.Is(err, unix.EISDIR) {
+		return err
+	}
+	return unix.Unlinkat(dir, name, unix.AT_REMOVEDIR)
+}

@@ -1,0 +1,56 @@
+package server
+
+import (
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/lock"
+	"ssi/cfs/rpc"
+)
+
+func validLock(l lock.Lock) bool { return l.Type <= lock.Write && l.Start <= l.End }
+
+// lock works on TestLock, SetLock and Cancel.
+func (s *Server) lock(l *link, r *rpc.Request) {
+	var reply rpc.Reply
+	var woken []lock.Waiter
+	var err error
+	granted := true
+	switch r.Lock.Node = l.node; {
+	case r.Op == rpc.Cancel:
+		if s.locks.Cancel(lock.Waiter{Node: l.node, Tag: r.Offset}) {
+			s.send(l, &rpc.Reply{Kind: rpc.Answer, Tag: r.Offset, Errno: unix.EINTR})
+		}
+		return
+	case !validLock(r.Lock):
+		err = unix.EINVAL
+	case !s.files.signed(r.File):
+		err = unix.ESTALE
+	case r.Op == rpc.TestLock:
+		reply.Lock, _ = s.locks.Test(r.File, r.Lock)
+	case r.Flags&rpc.Wait != 0:
+		granted, woken, err = s.locks.Wait(r.File, r.Lock, r.Tag)
+	default:
+		woken, err = s.locks.Set(r.File, r.Lock)
+	}
+	switch {
+	case errors.Is(err, lock.ErrConflict):
+		err = unix.EAGAIN
+	case errors.Is(err, lock.ErrDeadlock):
+		err = unix.EDEADLK
+	case errors.Is(err, lock.ErrLimit):
+		err = unix.ENOLCK
+	}
+	if granted || err != nil {
+		s.answer(l, r, &reply, err)
+	}
+	s.wake(woken)
+}
+
+// wake tells those who have waited that they have their locks.
+func (s *Server) wake(waiters []lock.Waiter) {
+	for _, w := range waiters {
+		s.tell(w.Node, &rpc.Reply{Kind: rpc.Answer, Tag: w.Tag})
+	}
+}

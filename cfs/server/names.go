@@ -1,0 +1,116 @@
+package server
+
+import (
+	"cmp"
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+)
+
+// changeNames carries out a change of names. Each says what it expects them to lead to: so one that is replayed is seen
+// to be done already, and one that rests on what a dead client has lost harms no other file.
+func (s *Server) changeNames(l *link, r *rpc.Request) error {
+	if r.Op != rpc.Create || r.Name != "" {
+		if err := s.checkName(r.Dir, r.Name); err != nil {
+			return err
+		}
+	}
+	return s.files.with(r.Dir, false, func(dir *file) (err error) {
+		switch r.Op {
+		case rpc.Create:
+			err = s.create(l, dir, r)
+		case rpc.Link:
+			err = s.link(l, dir, r)
+		case rpc.Unlink:
+			err = s.unlink(l, dir, r)
+		case rpc.Rename:
+			err = s.rename(l, dir, r)
+		}
+		if err == nil && r.Name != "" {
+			s.named(l, dir, r.Name, r)
+		}
+		return err
+	})
+}
+
+// named is called for each name that has changed.
+func (s *Server) named(l *link, dir *file, name string, r *rpc.Request) {
+	touch(dir.fd, r.Time)
+	s.history.note(dir.handle, name, l.node)
+}
+
+// target is what a name leads to; without a file if there is none.
+func (s *Server) target(dir *file, name string) (rpc.Entry, error) {
+	e, err := s.files.entry(dir.fd, name)
+	if errors.Is(err, unix.ENOENT) {
+		return rpc.Entry{}, nil
+	}
+	return e, err
+}
+
+func (s *Server) link(l *link, dir *file, r *rpc.Request) error {
+	err := s.files.with(r.File, false, func(f *file) error {
+		return unix.Linkat(f.fd, "", dir.fd, r.Name, unix.AT_EMPTY_PATH)
+	})
+	if errors.Is(err, unix.EEXIST) && !l.serving {
+		if e, _ := s.target(dir, r.Name); e.File == r.File {
+			err = nil
+		}
+	}
+	if err == nil {
+		s.adopt(r.File)
+	}
+	return err
+}
+
+func (s *Server) unlink(l *link, dir *file, r *rpc.Request) error {
+	switch e, err := s.target(dir, r.Name); {
+	case err != nil, e.File == "" && !l.serving:
+		return err
+	case e.File == "" || e.File != r.File:
+		return unix.ENOENT
+	case rpc.Type(e.File) == unix.S_IFDIR:
+		if err = unix.Unlinkat(dir.fd, r.Name, unix.AT_REMOVEDIR); err == nil {
+			s.files.forget(e.File)
+			s.gone(e.File)
+		}
+		return err
+	case e.Attr.Nlink == 1 && s.orphan(dir.fd, r.Name, e.File) == nil:
+		return nil
+	default:
+		return s.unname(dir, e, func() error { return unix.Unlinkat(dir.fd, r.Name, 0) })
+	}
+}
+
+func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
+	if err := s.checkName(r.ToDir, r.ToName); err != nil {
+		return err
+	}
+	return s.files.with(r.ToDir, false, func(to *file) error {
+		old, err := s.target(from, r.Name)
+		other, err2 := s.target(to, r.ToName)
+		rename := func() error { return unix.Renameat2(from.fd, r.Name, to.fd, r.ToName, uint(r.Flags)) }
+		switch err = cmp.Or(err, err2); {
+		case err != nil, other.File == r.File && !l.serving:
+		case old.File != r.File || old.File == "":
+			err = unix.ENOENT
+		case other.File != r.Other:
+			err = unix.EEXIST
+		case other.File == "" || r.Flags&unix.RENAME_EXCHANGE != 0:
+			err = rename()
+		case rpc.Type(other.File) != unix.S_IFDIR:
+			err = s.unname(to, other, rename)
+		default:
+			if err = rename(); err == nil {
+				s.files.forget(other.File)
+				s.gone(other.File)
+			}
+		}
+		if err == nil {
+			s.named(l, to, r.ToName, r)
+		}
+		return err
+	})
+}

@@ -1,0 +1,133 @@
+package server
+
+import (
+	"encoding/hex"
+	"errors"
+	"fmt"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+)
+
+// orphanTime is how long a file outlives its last name at least, unless its room is wanted: a program elsewhere may
+// have looked the name up, and be about to open it.
+const orphanTime = time.Second
+
+// orphans are the files that have lost their last name. They stay until nobody has them open.
+type orphans struct {
+	dir   int // has a link to each; -1: there is none
+	files map[rpc.Handle]*orphan
+}
+
+type orphan struct {
+	since time.Time
+	fd    int  // holds one for which a full disk had no link; else -1
+	going bool // it is being removed
+}
+
+func orphanName(h rpc.Handle) string { return hex.EncodeToString([]byte(h)) }
+
+func (s *Server) loadOrphans() (err error) {
+	if s.orphans.dir, err = makeDir(s.state, "orphans"); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EROFS) {
+		return nil
+	}
+	var names []string
+	if err == nil {
+		names, err = readNames(s.orphans.dir)
+	}
+	for _, name := range names {
+		// After a restore from a backup the handle is another.
+		if e, err := s.files.entry(s.orphans.dir, name); err == nil && name == orphanName(e.File) {
+			s.orphans.files[e.File] = &orphan{fd: -1}
+		} else {
+			_ = remove(s.orphans.dir, name)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("its removed files: %w", err)
+	}
+	return nil
+}
+
+// orphan takes the last name of a file away.
+func (s *Server) orphan(dir int, name string, h rpc.Handle) error {
+	err := unix.Renameat2(dir, name, s.orphans.dir, orphanName(h), unix.RENAME_NOREPLACE)
+	if err == nil {
+		s.orphans.files[h] = &orphan{since: time.Now(), fd: -1}
+	}
+	return err
+}
+
+// keep makes an orphan of a file that is about to lose its last name, or, without one, of dir itself.
+func (s *Server) keep(dir int, name string, h rpc.Handle) (err error) {
+	o := &orphan{since: time.Now(), fd: -1}
+	if unix.Linkat(dir, name, s.orphans.dir, orphanName(h), unix.AT_EMPTY_PATH) != nil {
+		err = s.files.with(h, false, func(f *file) (err error) {
+			o.fd, err = unix.FcntlInt(uintptr(f.fd), unix.F_DUPFD_CLOEXEC, 0)
+			return err
+		})
+	}
+	if err == nil {
+		s.orphans.files[h] = o
+	}
+	return err
+}
+
+// unname has do take a name from a file that is no directory.
+func (s *Server) unname(dir *file, e rpc.Entry, do func() error) error {
+	if e.Attr.Nlink > 1 {
+		return do()
+	}
+	err := s.keep(dir.fd, e.Name, e.File)
+	if err == nil {
+		if err = do(); err != nil {
+			s.adopt(e.File)
+		}
+	}
+	return err
+}
+
+// adopt is called for a file that has a name: it is no orphan.
+func (s *Server) adopt(h rpc.Handle) {
+	if o := s.orphans.files[h]; o != nil {
+		delete(s.orphans.files, h)
+		s.drop(h, o)
+	}
+}
+
+func (s *Server) drop(h rpc.Handle, o *orphan) {
+	s.files.forget(h)
+	closeFD(o.fd)
+	_ = unix.Unlinkat(s.orphans.dir, orphanName(h), 0) // else the next server does it
+}
+
+// collect frees what nobody needs.
+func (s *Server) collect() {
+	s.files.closeIdle()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.reap(false)
+}
+
+// reap removes the orphans that nobody has open; in a hurry also young ones. It lets go of Server.mu meanwhile.
+func (s *Server) reap(hurry bool) {
+	if s.recovering {
+		return
+	}
+	now := time.Now()
+	for h, o := range s.orphans.files {
+		switch old := now.Sub(o.since) > orphanTime; {
+		case !old && !hurry, o.going, s.uses(h, nil) != 0:
+		case !s.tokens.Busy(h):
+			o.going = true
+			s.mu.Unlock()
+			s.drop(h, o) // a large one takes long
+			s.mu.Lock()
+			delete(s.orphans.files, h)
+		case old: // who holds a token has not told whether he has it open
+			s.dispatch(s.tokens.Recall(h, now))
+		}
+	}
+}

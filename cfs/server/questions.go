@@ -1,0 +1,126 @@
+package server
+
+import (
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/wire"
+)
+
+// question works on a request that is no change.
+func (s *Server) question(l *link, r *rpc.Request) error {
+	s.writeMark(l.session) // before another node can build on the changes so far
+	var reply rpc.Reply
+	var err error
+	switch r.Op {
+	case rpc.Acquire:
+		s.acquire(l, r)
+		return nil
+	case rpc.Release:
+		s.release(l, r)
+		return nil
+	case rpc.SetLock, rpc.TestLock, rpc.Cancel:
+		s.lock(l, r)
+		return nil
+	case rpc.Fsync:
+		s.fsync(l, r)
+		return nil
+	case rpc.Sync:
+		s.background(l, r, func(*rpc.Reply) error { return s.checkpoint() })
+		return nil
+	case rpc.Reserve:
+		s.background(l, r, func(reply *rpc.Reply) error { return s.reserve(l, r, reply) })
+		return nil
+	case rpc.Leave:
+		s.evict(l.session, "")
+		return errReplaced
+	case rpc.Statfs:
+		s.reap(true)
+		var st unix.Statfs_t
+		err = unix.Fstatfs(s.files.root, &st)
+		reply.Data = wire.Append(nil, st)
+	case rpc.Report:
+		reply.Data, err = s.report()
+	case rpc.Who:
+		reply.Data, err = s.who(r.Name)
+	case rpc.Stat, rpc.Lookup, rpc.List, rpc.Read, rpc.Seek, rpc.Readlink, rpc.Getxattr, rpc.Listxattr:
+		if s.tokens.Held(l.node, r.File) == token.None {
+			err = unix.ESTALE
+		} else if r.Op == rpc.Read {
+			s.read(l, r)
+			return nil
+		} else {
+			err = s.look(l, r, &reply)
+		}
+	default:
+		return rpc.ErrGarbled
+	}
+	s.answer(l, r, &reply, err)
+	return nil
+}
+
+// look answers a question about a file of which the client holds a token.
+func (s *Server) look(l *link, r *rpc.Request, reply *rpc.Reply) error {
+	return s.files.with(r.File, false, func(f *file) (err error) {
+		switch r.Op {
+		case rpc.Stat:
+			reply.Entries = make([]rpc.Entry, 1)
+			reply.Entries[0], err = s.describe(r.File, l.session)
+		case rpc.Lookup:
+			s.warm(f, r.Names)
+			reply.Entries, err = s.lookup(l, r.File, r.Names)
+		case rpc.List:
+			err = s.list(l, f, r, reply)
+		case rpc.Seek:
+			var at int64
+			at, err = unix.Seek(f.fd, int64(r.Offset), int(r.Flags))
+			reply.Count = uint64(at)
+		case rpc.Readlink:
+			b := make([]byte, unix.PathMax)
+			var n int
+			n, err = unix.Readlinkat(f.fd, "", b)
+			reply.Data = b[:max(n, 0)]
+		case rpc.Getxattr:
+			reply.Data, err = sized(func(b []byte) (int, error) { return unix.Getxattr(f.path(), r.Name, b) })
+		case rpc.Listxattr:
+			reply.Data, err = f.listxattr()
+		}
+		return err
+	})
+}
+
+// read answers Read: at once if little is asked for and the disk is not needed.
+func (s *Server) read(l *link, r *rpc.Request) {
+	const little = 64 << 10
+	if r.Length > rpc.MaxData {
+		s.answer(l, r, &rpc.Reply{}, unix.EINVAL)
+		return
+	}
+	if r.Length <= little {
+		var reply rpc.Reply
+		s.mu.Unlock()
+		err := s.readFile(r, &reply, unix.RWF_NOWAIT)
+		s.mu.Lock()
+		if err == nil {
+			s.answer(l, r, &reply, nil)
+			return
+		}
+	}
+	s.background(l, r, func(reply *rpc.Reply) error { return s.readFile(r, reply, 0) })
+}
+
+func (s *Server) readFile(r *rpc.Request, reply *rpc.Reply, flags int) error {
+	return s.files.with(r.File, false, func(f *file) error {
+		b := make([]byte, r.Length)
+		for got := 0; got < len(b); {
+			n, err := unix.Preadv2(f.fd, [][]byte{b[got:]}, int64(r.Offset)+int64(got), flags)
+			if err != nil || n == 0 {
+				return err
+			}
+			got += n
+			reply.Data = b[:got]
+		}
+		return nil
+	})
+}

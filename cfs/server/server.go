@@ -1,0 +1,184 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/lock"
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/id"
+	"ssi/internal/sys"
+)
+
+const (
+	tickTime       = 250 * time.Millisecond // of housekeeping
+	checkpointTime = 5 * time.Second        // as the journal of ext4 has it
+)
+
+// Config is what a Server serves.
+type Config struct {
+	// Dir is the tree, in the mount namespace of the thread that calls Open. What is mounted below it is left out.
+	Dir string
+	// Boot changes when what was not synced may be lost. "" is the boot ID of the kernel.
+	Boot string
+	// RevokeTime is after how long a client that does not give a token back is evicted; 0 is 30 s.
+	RevokeTime time.Duration
+	// Grace is how long a new server waits for the clients of the last one; 0 is 60 s.
+	Grace time.Duration
+	Log   *slog.Logger
+}
+
+// Server serves one export.
+type Server struct {
+	config  Config
+	files   *files
+	state   int // the directory rpc.StateDir; -1 if the file system takes none
+	boot    uint64
+	serving sync.WaitGroup
+
+	syncing sync.Mutex
+
+	mu       sync.Mutex
+	moved    *sync.Cond // a recovery has come further, or a connection has ended
+	ended    bool
+	sessions map[id.Node]*session
+	tokens   *token.Table
+	locks    *lock.Table
+	history  history
+	orphans  orphans
+	space    space
+	clock    uint64
+	// unstable is who has changed a file since the last checkpoint began, and before that; 0 is several.
+	unstable, stabilizing map[rpc.Handle]id.Node
+	recovering            bool
+	graceEnd              time.Time
+}
+
+// Open makes a server. It needs CAP_SYS_ADMIN and CAP_DAC_READ_SEARCH, and a file system with file handles and
+// extended attributes.
+func Open(c Config) (_ *Server, err error) {
+	c.RevokeTime, c.Grace = cmp.Or(c.RevokeTime, 30*time.Second), cmp.Or(c.Grace, time.Minute)
+	s := &Server{config: c, state: -1, sessions: map[id.Node]*session{}, tokens: token.New(), locks: lock.New(),
+		unstable: map[rpc.Handle]id.Node{}, graceEnd: time.Now().Add(c.Grace),
+		orphans: orphans{dir: -1, files: map[rpc.Handle]*orphan{}},
+		history: history{version: 1<<62 + rand.Uint64N(1<<62), dirs: map[rpc.Handle]*changedNames{}}}
+	s.moved = sync.NewCond(&s.mu)
+	defer func() {
+		if err != nil {
+			s.close()
+			err = fmt.Errorf("serve %s by CFS: %w", c.Dir, err)
+		}
+	}()
+	if c.Boot == "" {
+		if c.Boot, err = sys.BootID(); err != nil {
+			return nil, err
+		}
+	}
+	s.boot = hash(c.Boot)
+	if s.files, err = openFiles(c.Dir); err != nil {
+		return nil, err
+	}
+	if err := s.loadState(); err != nil {
+		return nil, err
+	}
+	s.recovering = len(s.sessions) > 0
+	s.measure()
+	return s, nil
+}
+
+// Run keeps house until ctx ends. Then it ends all connections, syncs and closes: another server may follow, on any
+// node that gets the disk.
+func (s *Server) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	wg.Go(func() { every(ctx, tickTime, s.tick) })
+	wg.Go(func() { every(ctx, tickTime, s.collect) })
+	every(ctx, checkpointTime, func() { _ = s.checkpoint() }) // it has logged
+	wg.Wait()
+	s.mu.Lock()
+	s.ended = true
+	for _, c := range s.sessions {
+		s.disconnect(c)
+	}
+	s.mu.Unlock()
+	s.serving.Wait()
+	defer s.close()
+	return s.checkpoint()
+}
+
+func every(ctx context.Context, d time.Duration, f func()) {
+	t := time.NewTicker(d)
+	defer t.Stop()
+	for {
+		select {
+		case <-t.C:
+			f()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// tick evicts who is late, and looks at the room on the disk.
+func (s *Server) tick() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	now := time.Now()
+	for _, node := range s.tokens.Overdue(now.Add(-s.config.RevokeTime)) {
+		s.evict(s.sessions[node], "it has not given a token back")
+	}
+	if s.recovering && now.After(s.graceEnd) {
+		for _, c := range s.sessions {
+			// One that replays may only have waited for those that never came.
+			if !c.ready && (c.link == nil || now.After(s.graceEnd.Add(s.config.Grace))) {
+				s.evict(c, "it has not come back")
+			}
+		}
+	}
+	s.measure()
+}
+
+func (s *Server) close() {
+	for _, c := range s.sessions {
+		closeFD(c.dir)
+	}
+	for _, o := range s.orphans.files {
+		closeFD(o.fd)
+	}
+	closeFD(s.orphans.dir)
+	closeFD(s.state)
+	if s.files != nil {
+		s.files.close()
+	}
+}
+
+func closeFD(fd int) {
+	if fd >= 0 {
+		_ = unix.Close(fd)
+	}
+}
+
+// Evict ends the session of a node that is dead: its tokens, locks and opens go, and a recovery does not wait for it.
+func (s *Server) Evict(node id.Node) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.ended {
+		s.evict(s.sessions[node], "its node is gone")
+	}
+}
+
+// Nodes are those with a session, also one that the last server had.
+func (s *Server) Nodes() []id.Node {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Sorted(maps.Keys(s.sessions))
+}
