@@ -50,7 +50,7 @@ test internal/tools/*                                # tests of whole clusters; 
 
 // testOnly are packages that only tests may import; they may import anything
 // below the ends.
-const testOnly = "internal/simnet internal/lincheck internal/testkit internal/vmtest"
+const testOnly = "internal/simnet internal/lincheck internal/testkit internal/vmtest cfs/cfstest"
 
 // layer is where a package stands, from 1; 0 is nowhere.
 func layer(pkg string) int {

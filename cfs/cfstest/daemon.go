@@ -1,0 +1,158 @@
+package cfstest
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"net"
+	netrpc "net/rpc"
+	"os"
+	"os/signal"
+	"regexp"
+	"runtime/pprof"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/client"
+	"ssi/cfs/rpc"
+	"ssi/cfs/server"
+	"ssi/internal/id"
+	"ssi/internal/sys"
+)
+
+// daemon is the process of the server or of a client. Its exported methods are called by the parent and the test.
+type daemon struct {
+	spec
+	log    *slog.Logger
+	parent *netrpc.Client
+	server *server.Server
+	client *client.Client
+	addr   string // where the server listens
+}
+
+// runDaemon serves until SIGTERM.
+func runDaemon(s spec) (err error) {
+	ctx, cancel := signal.NotifyContext(context.Background(), unix.SIGTERM)
+	defer cancel()
+	d := &daemon{spec: s, log: slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelDebug}))}
+	d.log.Info("the daemon starts", "pid", os.Getpid())
+	if d.parent, err = netrpc.Dial("unix", s.socket(parentNode)); err != nil {
+		return err
+	}
+	open := d.openClient
+	if s.Node == Server {
+		open = d.openServer
+	}
+	run, err := open()
+	if err != nil {
+		return err
+	}
+	if _, err := serveCalls(s.socket(s.Node), "Daemon", d); err != nil {
+		return err
+	}
+	ended := make(chan error, 2)
+	go func() {
+		err := run(ctx)
+		if err == nil {
+			<-ctx.Done() // after Leave
+		}
+		ended <- err
+	}()
+	go func() { ended <- sys.OnThread(d.witness) }()
+	return <-ended
+}
+
+// witness says that the daemon serves, and is then the thread by whose end the parent knows of that of the daemon.
+func (d *daemon) witness() error {
+	if d.client != nil && !d.client.Adopted() {
+		err := sys.Control(d.client.Mount(), func(fd int) error {
+			return unix.MoveMount(fd, "", unix.AT_FDCWD, d.dir(d.Node), unix.MOVE_MOUNT_F_EMPTY_PATH)
+		})
+		if err != nil {
+			return fmt.Errorf("attach the mount: %w", err)
+		}
+	}
+	if err := d.parent.Call("Parent.Ready", greeting{d.Node, unix.Gettid(), d.addr}, &none{}); err != nil {
+		return err
+	}
+	select {}
+}
+
+func (d *daemon) openServer() (run func(context.Context) error, err error) {
+	d.server, err = server.Open(server.Config{Dir: d.export(), Boot: fmt.Sprint("boot ", d.Boot),
+		RevokeTime: d.RevokeTime, Grace: d.Grace, Log: d.log})
+	if err != nil {
+		return nil, err
+	}
+	l, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return nil, err
+	}
+	d.addr = l.Addr().String()
+	go func() {
+		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
+			go func() {
+				node, conn, err := d.accept(conn)
+				if err == nil {
+					err = d.server.Serve(node, conn)
+				}
+				d.log.Info("a connection has ended", "node", node, "err", err)
+			}()
+		}
+	}()
+	return d.server.Run, nil
+}
+
+func (d *daemon) openClient() (run func(context.Context) error, err error) {
+	d.client, err = client.Open(client.Config{Name: fmt.Sprint("cfs", d.Node), Keeper: keeper{d.parent, d.Node},
+		Journal: d.Journal, Log: d.log,
+		Dial: func(ctx context.Context) (net.Conn, error) { return d.dial(ctx, d.parent, d.Node) }})
+	if err != nil {
+		return nil, err
+	}
+	return d.client.Run, nil
+}
+
+// Dump logs the goroutines of the file system.
+func (d *daemon) Dump(none, *none) error {
+	var all strings.Builder
+	err := pprof.Lookup("goroutine").WriteTo(&all, 2)
+	product := regexp.MustCompile(`ssi/(cfs/(client|server|rpc)|internal/fuse)`)
+	for goroutine := range strings.SplitSeq(all.String(), "\n\n") {
+		if product.MatchString(goroutine) {
+			fmt.Fprintf(os.Stderr, "%s\n\n", goroutine)
+		}
+	}
+	return err
+}
+
+// Evict is that of the server.
+func (d *daemon) Evict(node int, _ *none) error {
+	d.server.Evict(id.Node(node))
+	return nil
+}
+
+// Fence is that of the client, as are the methods that follow. The patience of the parent bounds them.
+func (d *daemon) Fence(none, *none) error {
+	d.client.Fence()
+	return nil
+}
+
+func (d *daemon) Sync(none, *none) error  { return d.client.Sync(context.Background()) }
+func (d *daemon) Leave(none, *none) error { return d.client.Leave(context.Background()) }
+
+func (d *daemon) Status(_ none, s *client.Status) error {
+	*s = d.client.Status()
+	return nil
+}
+
+func (d *daemon) ServerStatus(_ none, s *rpc.Status) (err error) {
+	*s, err = d.client.ServerStatus(context.Background())
+	return err
+}
+
+func (d *daemon) Who(path string, users *[]rpc.User) (err error) {
+	*users, err = d.client.Who(context.Background(), path)
+	return err
+}

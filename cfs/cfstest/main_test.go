@@ -1,0 +1,76 @@
+package cfstest_test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/vishvananda/netlink"
+
+	"ssi/cfs/cfstest"
+	"ssi/internal/testkit"
+	"ssi/internal/vm"
+	"ssi/internal/vmtest"
+	"ssi/netboot/initramfs"
+)
+
+func allInside() vmtest.Inside {
+	return vmtest.Inside{Test: "Test.*", Modules: []string{"fuse", "loop", "ext4"}, Env: "SSI_TEST_IN_MACHINE"}
+}
+
+func TestMain(m *testing.M) {
+	if os.Args[0] != "/init" {
+		cfstest.Enter()
+	}
+	if os.Getenv(allInside().Env) != "" {
+		os.Setenv("PATH", "/bin")
+		if err := netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}); err != nil {
+			fmt.Println("loopback:", err)
+			os.Exit(1)
+		}
+	}
+	allInside().Main(m)
+}
+
+// The tests of the package pass with the kernel that machines boot, too. They need more memory than vmtest.Inside
+// gives, and two processors for the races.
+func TestMachineKernel(t *testing.T) {
+	if os.Getenv(allInside().Env) != "" {
+		t.Skip("skipped: this is the machine")
+	}
+	vmtest.Long(t)
+	n, kernel, dir := vmtest.New(t, 1), vmtest.CloudKernel(t), t.TempDir()
+	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
+		Modules: allInside().Modules, Plain: true}
+	for _, name := range []string{"mkfs.ext4", "sh"} {
+		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
+	}
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-o", config.Binary, ".")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64", "GOFLAGS=")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the tests: %v\n%s", err, out)
+	}
+	_, err := initramfs.Build(t.Context(), config, filepath.Join(dir, "initrd"))
+	testkit.Must(t, err)
+	m := n.Machine(vm.Spec{Name: "inside", Memory: 2048, CPUs: 2, Kernel: kernel.ELF, Initrd: filepath.Join(dir, "initrd"),
+		Append: "console=ttyS0 panic=-1 quiet loglevel=4"})
+	m.Start()
+	for passed := ""; ; { // each test has the patience of a machine
+		said := m.Say(`(?sm)(.*?)^(--- \w+: Test.*?|INIT: the tests ended with .*?)\r?\n`)
+		switch t.Log(said[2]); {
+		case strings.HasPrefix(said[2], "--- PASS"):
+			passed += said[2]
+		case strings.HasPrefix(said[2], "--- FAIL"):
+			t.Error(said[1])
+		case strings.HasPrefix(said[2], "INIT"):
+			if !strings.HasSuffix(said[2], "status 0, <nil>") || !strings.Contains(passed, "TestLinearizable") {
+				t.Errorf("on %s not all has passed:\n%s", kernel.Version, said[1])
+			}
+			m.Off()
+			return
+		}
+	}
+}
