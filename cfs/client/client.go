@@ -215,13 +215,8 @@ func (c *Client) Leave(ctx context.Context) error {
 	if err := c.Sync(ctx); err != nil {
 		return err
 	}
-	c.mu.Lock()
-	c.left = true
-	conn := c.conn
-	c.send(&rpc.Request{Op: rpc.Leave})
-	c.mu.Unlock()
-	if conn != nil { // else the session ends with the node, or with its next one
-		conn.Flush()
+	if _, err := c.ask(ctx, "leave", &rpc.Request{Op: rpc.Leave}); err != nil {
+		return err
 	}
 	if c.config.Keeper == nil {
 		return nil

@@ -158,6 +158,11 @@ func (q *request) fallocate(n *node) unix.Errno {
 }
 
 func (q *request) seek(n *node) unix.Errno {
+	if n.mappers > 0 && n.paged { // a hole may have been written to
+		q.detach()
+		q.invalidatePages(n, 0, 0)
+		q.drain(n)
+	}
 	if e := q.hold(n, token.Read); e != 0 {
 		return e
 	}

@@ -185,6 +185,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 		c.changed.wake()
 	case reply.Kind == rpc.Answer && call != nil && fits(call.request, reply):
 		delete(c.calls, reply.Tag)
+		c.left = c.left || call.request.Op == rpc.Leave
 		call.then(reply)
 	case reply.Kind != rpc.News:
 		return rpc.ErrGarbled

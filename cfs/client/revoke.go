@@ -7,7 +7,6 @@ import (
 
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
-	"ssi/internal/fuse"
 )
 
 const (
@@ -106,7 +105,7 @@ func (c *Client) dropPages(n *node) {
 	}
 	c.invalidatePages(n, from, 0)
 	if n.mappers > 0 {
-		c.drain()
+		c.drain(n)
 	}
 	stuck.Stop()
 	stuck = nil
@@ -114,13 +113,13 @@ func (c *Client) dropPages(n *node) {
 
 // drain waits until all requests are read that the kernel has queued. Before Linux 6.16 a page is clean as soon as its
 // write is among these.
-func (c *Client) drain() {
+func (c *Client) drain(n *node) {
 	const nothing = 0
 	c.lastTag++
 	tag, done := c.lastTag, make(chan struct{})
 	c.drains[tag] = done
 	defer delete(c.drains, tag)
-	if !c.over() && c.kernel.Retrieve(tag, fuse.Root, 0, nothing) == nil {
+	if !c.over() && c.kernel.Retrieve(tag, n.id, 0, nothing) == nil {
 		c.sleep(done, nil)
 	}
 }

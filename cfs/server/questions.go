@@ -33,7 +33,7 @@ func (s *Server) question(l *link, r *rpc.Request) error {
 		s.background(l, r, func(reply *rpc.Reply) error { return s.reserve(l, r, reply) })
 		return nil
 	case rpc.Leave:
-		s.evict(l.session, "")
+		s.leave(l, r)
 		return errReplaced
 	case rpc.Statfs:
 		s.reap(true)

@@ -276,6 +276,18 @@ func (s *Server) disconnect(c *session) {
 	s.moved.Broadcast()
 }
 
+// leave answers Leave, once no server would wait for the client.
+func (s *Server) leave(l *link, r *rpc.Request) {
+	_ = unix.Fremovexattr(l.dir, markAttr)
+	s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) })
+	s.answer(l, r, &rpc.Reply{}, nil)
+	s.mu.Unlock()
+	l.Flush()
+	if s.mu.Lock(); l.current() {
+		s.evict(l.session, "")
+	}
+}
+
 // evict ends a session, if there is one. Without a reason it has asked for that.
 func (s *Server) evict(c *session, why string) {
 	if c == nil {
@@ -289,8 +301,12 @@ func (s *Server) evict(c *session, why string) {
 	if c.dir >= 0 {
 		_ = unix.Fremovexattr(c.dir, markAttr) // else the next server waits for it, or finds its claims taken
 		s.dropSpares(c)
-		closeFD(c.dir)
+		dir := c.dir
 		c.dir = -1
+		s.serving.Go(func() {
+			_ = unix.Fsync(dir)
+			closeFD(dir)
+		})
 	}
 	s.wake(s.locks.Reclaim(c.node, nil))
 	s.dispatch(s.tokens.Drop(c.node, time.Now()))

@@ -71,21 +71,30 @@ func (c *Conn) Serve(readers, held int, handle func(*Request)) error {
 // ServeUntil is Serve with one reader, which also returns when ctx ends. Unless others have the descriptor, all that
 // is asked of the file system fails from then on.
 func (c *Conn) ServeUntil(ctx context.Context, handle func(*Request)) error {
-	ended, stop, err := os.Pipe()
+	done, err := c.until(ctx)
 	if err != nil {
 		return errors.Join(err, c.Close())
 	}
-	defer func() { _, _ = ended.Close(), stop.Close() }()
-	defer context.AfterFunc(ctx, func() { _ = stop.Close() })()
+	defer done()
+	return c.Serve(1, 1, handle)
+}
+
+// until makes receive fail with ENODEV when ctx has ended, until done is called.
+func (c *Conn) until(ctx context.Context) (done func(), err error) {
+	if err := unix.SetNonblock(c.fd, true); err != nil {
+		return nil, err
+	}
+	ended, stop, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	files := []unix.PollFd{{Fd: int32(c.fd), Events: unix.POLLIN}, {Fd: int32(ended.Fd())}}
 	c.await = func() bool {
-		files := []unix.PollFd{{Fd: int32(c.fd), Events: unix.POLLIN}, {Fd: int32(ended.Fd())}}
 		_, _ = unix.Poll(files, -1) // else it reads in vain
 		return ctx.Err() == nil
 	}
-	if err := unix.SetNonblock(c.fd, true); err != nil {
-		return errors.Join(err, c.Close())
-	}
-	return c.Serve(1, 1, handle)
+	unwatch := context.AfterFunc(ctx, func() { _ = stop.Close() })
+	return func() { _, _, _ = unwatch(), ended.Close(), stop.Close() }, nil
 }
 
 func (c *Conn) read(handle func(*Request)) error {

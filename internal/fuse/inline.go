@@ -18,13 +18,19 @@ const Root = 1
 // returns. ServeInline returns when the file system is gone or ctx has ended, and all handlers have returned; gone is
 // called before it waits for these. The descriptor stays open.
 func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func()) error {
+	done, err := c.until(ctx)
+	if err != nil {
+		gone()
+		return fmt.Errorf("fuse: %w", err)
+	}
+	defer done()
 	var wg sync.WaitGroup
 	var failure error
 	buf := c.newBuffer()
 	var read func()
 	next := func() { wg.Go(read) }
 	read = func() {
-		for ctx.Err() == nil {
+		for {
 			b, err := c.receive(buf)
 			if err != nil {
 				if !errors.Is(err, unix.ENODEV) {
@@ -42,8 +48,6 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 		c.end()
 		gone()
 	}
-	// Nothing but a request wakes who reads.
-	defer context.AfterFunc(ctx, func() { _ = c.Retrieve(0, Root, 0, 0) })()
 	next()
 	wg.Wait()
 	return failure
