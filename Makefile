@@ -45,7 +45,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-moves test-packages test-packages-vm bench bench-load bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-moves test-packages test-packages-vm bench bench-load bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -84,6 +84,10 @@ test-ceph: deps ## machines live in the root of a CephFS; installs Ceph, 250 MB
 test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 	@.ci/deps gfs2-utils
 	SSI_TEST_GFS2=1 go test -count=1 -timeout 40m -v -run TestMachinesGFS2 ./test
+
+test-cfs: deps ## SQLite, git, gcc, redis and PostgreSQL in a root by CFS; its faults and its disks
+	@.ci/deps redis-server postgresql
+	SSI_TEST_CFS=1 go test -count=1 -timeout 30m -parallel 1 -v -run '^TestCFS' ./test
 
 test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM and node; ten minutes
 	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs

@@ -27,6 +27,7 @@ cfs/token cfs/lock cfs/journal                       # who may cache a file; loc
 cfs/rpc                                              # what its clients and its server say to each other
 cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server
+cfs/cfsd                                             # the role that runs the clients and servers of a node
 cfs                                                  # the root that machines share
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port

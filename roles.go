@@ -9,6 +9,7 @@ import (
 
 	"ssi/applet"
 	"ssi/cfs"
+	"ssi/cfs/cfsd"
 	pid1 "ssi/init"
 	"ssi/init/boot"
 	"ssi/init/world"
@@ -63,6 +64,7 @@ func roleEntries() []applet.Entry {
 		role("bootfiles", "makes what other machines boot", class,
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),
 		lasting("mount", "serves the clusterwide /proc", func() int { return procfs.Run(host.Log("mount", "info")) }),
+		lasting("cfs", "the clients and servers of the cluster file system", runCFS),
 		role("spawn", "creates the processes of users", nothing,
 			func([]string) int { return withState("spawn", runSpawn) }),
 		lasting("rexecd", "runs the commands of other nodes",
@@ -113,7 +115,8 @@ func lasting(name, short string, run func() int) applet.Entry {
 // runInit is the role init.
 func runInit() int {
 	return pid1.Run(pid1.Options{
-		Mount: []string{"mount"}, Rexecd: []string{"rexecd"}, Boot: []string{"boot"}, Getty: []string{"getty"},
+		Mount: []string{"mount"}, Rexecd: []string{"rexecd"}, CFS: []string{"cfs"},
+		Boot: []string{"boot"}, Getty: []string{"getty"},
 		Services: []pid1.Service{{Name: "initctl", Args: []string{"initctl"}}},
 		World:    pid1.World{Args: []string{"world"}, Wanted: host.WorldWanted},
 	})
@@ -137,6 +140,14 @@ func withState(name string, run func(log *slog.Logger, stateDir string) int) int
 		return 1
 	}
 	return run(log, cfg.StateDir)
+}
+
+// runCFS is the role cfs. Who types its name means the command.
+func runCFS() int {
+	if os.Getenv(keeper.FDEnv) == "" {
+		return applet.Main(applet.System([]string{"ssi", "cfs", "status"}, version), table())
+	}
+	return withState("cfs", cfsd.Run)
 }
 
 // runSpawn is the role spawn.

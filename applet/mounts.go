@@ -82,6 +82,9 @@ func printMounts(w io.Writer, m mounts) {
 	if m.Root.Device != "" {
 		from = m.Root.Device
 	}
+	if m.Root.CFS {
+		from += ", by CFS"
+	}
 	fmt.Fprintf(w, "/\t%s\troot\t-\n", from)
 	for _, d := range m.Root.Disks {
 		fmt.Fprintf(w, "%s\t%s\tdisk\t-\n", d, from)

@@ -56,6 +56,9 @@ func machines() map[string]elf.Machine {
 	return map[string]elf.Machine{"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64}
 }
 
+// machineDirs is the mounts that belong to the machine, in whatever root.
+func machineDirs() []string { return []string{"/proc", "/sys", "/dev", "/run", "/cluster"} }
+
 // become makes the root that is mounted at dir that of this mount namespace, and takes along what belongs to the
 // machine. Who enters the namespace later has it, and so do the children of the calling thread; processes that are in
 // it keep the old one.
@@ -63,7 +66,7 @@ func machines() map[string]elf.Machine {
 // It is done as by switch_root(8), for pivot_root(2) refuses the root that the kernel itself mounted.
 func become(dir string) error {
 	var moved []string
-	for _, d := range []string{"/proc", "/sys", "/dev", "/run", "/cluster"} {
+	for _, d := range machineDirs() {
 		err := os.Mkdir(dir+d, 0o755)
 		if err == nil || errors.Is(err, fs.ErrExist) {
 			err = unix.Mount(d, dir+d, "", unix.MS_MOVE, "")

@@ -5,22 +5,45 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
-	"ssi/internal/id"
 	"ssi/internal/whole"
 )
 
 // toolDir is first in the PATH of the scripts of packages: see packaging/etc/apt/apt.conf.d/90ssi.
 const toolDir = "/run/ssi/sbin"
 
+// deviceDir has a link to its disk for each CFS that this node serves. grub-probe(8) takes the source of a mount for
+// the path of a device, and finds it if that is its working directory.
+const deviceDir = "/run/ssi/disks"
+
 // offerBootTools has packages that are installed here make initramfs and boot menu on the node that starts by them:
 // these programs look at the disks of the machine that they run on.
-func offerBootTools(server id.Node) error {
+func offerBootTools(root Place) error {
+	there := "/usr/sbin"
+	if root.CFS {
+		there = toolDir
+	}
+	return writeTools(fmt.Sprintf(`exec /sbin/ssi onnode %d %s/NAME "$@" </dev/null`, root.Node, there))
+}
+
+// offerOwnTools has them find the disks beneath CFS on that node.
+func offerOwnTools() error {
+	return writeTools(`{ cd ` + deviceDir + ` && exec /usr/sbin/NAME "$@"; }`)
+}
+
+// writeTools has a command run in place of each, with its name for NAME.
+func writeTools(command string) error {
 	err := os.MkdirAll(toolDir, 0o755)
 	for _, name := range []string{"update-initramfs", "update-grub"} {
-		script := fmt.Appendf(nil, "#!/bin/sh\n[ ! -x %[1]s ] || exec /sbin/ssi onnode %d %[1]s \"$@\" </dev/null\n",
-			"/usr/sbin/"+name, server)
-		err = errors.Join(err, whole.Write(filepath.Join(toolDir, name), 0o755, script))
+		script := strings.ReplaceAll("#!/bin/sh\n[ ! -x /usr/sbin/NAME ] || "+command+"\n", "NAME", name)
+		err = errors.Join(err, whole.Write(filepath.Join(toolDir, name), 0o755, []byte(script)))
 	}
 	return err
+}
+
+// showDevice makes a link in deviceDir.
+func showDevice(source, device string) error {
+	link := filepath.Join(deviceDir, source)
+	return errors.Join(os.MkdirAll(deviceDir, 0o755), os.RemoveAll(link), os.Symlink(device, link))
 }

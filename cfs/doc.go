@@ -6,6 +6,10 @@
 // programs that other nodes start. ssi itself stays in memory, so the machine is reached and can be mended when the
 // root fails.
 //
+// With root = "cfs" the role cfs (package cfsd) serves it instead, and users of that node live in it by CFS as all
+// others do (serveCFS); so it is with every disk that a node mounts for all (diskLook). The daemon tells the role what
+// to run and which nodes are alive (Watch, Fence, Gone), and makes the mounts.
+//
 // The root may also be a GFS2 on a disk that those machines share; package dlm does the locking and fencing for it.
 //
 // What must not be shared lies over the shared root, on each machine its own: by a table (places), and by mklocalfile
@@ -17,7 +21,7 @@
 //
 // Run serves the root or takes it. It begins another one that looks after the mounts, once users live in the shared
 // root, and one for the tunnel between the nodes if that is needed; both end before it returns. Root.mu guards what
-// Status and MountStatus tell, opening.mu an error; both are leaves.
+// Status, MountStatus and CFSStatus tell, opening.mu an error; both are leaves.
 //
 // # Limits
 //
@@ -25,5 +29,6 @@
 // most; a mount or the tunnel may take openTime.
 //
 // It must never touch a file of the shared root from outside of the users' mount namespace, where a server that is
-// gone would hold up the node daemon, nor let anybody mount the root who is no node.
+// gone would hold up the node daemon, nor let anybody mount the root who is no node, nor write
+// beneath a server of CFS.
 package cfs

@@ -146,18 +146,31 @@ func (e *enforcer) look(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	served, wrong := e.serveDisks(ctx, mounted, root)
-	here := append(candidates(mounted, root, e.Cluster.Self(), localDirs(e.fstab)), served...)
+	if err := changedOver(mounted, root); err != nil {
+		return err
+	}
+	_, stays := os.Stat(keeper.EndMark)
+	leaving := e.Cluster.Leaving() || stays == nil
+	disks := diskLook{enforcer: e, mounted: mounted, all: all, local: localDirs(e.fstab)}
+	var served []api.MountInfo
+	if rootMount(mounted).Kind != api.KindCFS {
+		served, disks.wrong = e.serveDisks(ctx, mounted, root)
+	} else if !leaving {
+		disks.own(ctx)
+		disks.others(ctx)
+	}
+	here := append(candidates(mounted, root, e.Cluster.Self(), disks.local), served...)
 	for _, m := range all {
 		if e.disks.owns(m) { // that of an earlier life of this machine is none that it has to mount
 			e.had[m.Dir] = true
 		}
 	}
-	p := compare(here, all, e.had)
-	_, stays := os.Stat(keeper.EndMark)
-	e.remember(here, all, &p, e.Cluster.Leaving() || stays == nil)
+	plain := slices.DeleteFunc(slices.Clone(all), func(m api.MountInfo) bool { return m.Kind == api.KindCFS })
+	p := compare(here, plain, e.had)
+	e.remember(here, plain, &p, leaving)
 	maps.DeleteFunc(e.failed, func(dir string, _ failure) bool {
-		return !contains(p.mount, dir) && !contains(p.unmount, dir) && !slices.ContainsFunc(e.due, at(dir))
+		return !contains(p.mount, dir) && !contains(p.unmount, dir) && !slices.ContainsFunc(e.due, at(dir)) &&
+			!slices.Contains(disks.open, dir)
 	})
 	for _, m := range p.unmount {
 		e.try(m, false, func() error {
@@ -167,12 +180,17 @@ func (e *enforcer) look(ctx context.Context) error {
 	for _, m := range p.mount {
 		e.try(m, true, func() error { return e.mount(ctx, m) })
 	}
-	wrong = errors.Join(wrong, e.mountLines(ctx, mounted))
-	if len(p.share)+len(p.withdraw) == 0 {
-		return wrong
+	return errors.Join(disks.wrong, e.mountLines(ctx, mounted), e.tellOthers(ctx, p, &disks, revision))
+}
+
+// tellOthers writes what a look has found to share and to withdraw.
+func (e *enforcer) tellOthers(ctx context.Context, p plan, disks *diskLook, revision uint64) error {
+	share, withdraw := slices.Concat(p.share, disks.share), slices.Concat(p.withdraw, disks.withdraw)
+	if len(share)+len(withdraw) == 0 {
+		return nil
 	}
-	now := slices.DeleteFunc(slices.Clone(all), func(m api.MountInfo) bool { return contains(p.withdraw, m.Dir) })
-	if err := e.shareMounts(ctx, append(now, p.share...), revision); err != nil {
+	now := slices.DeleteFunc(slices.Clone(disks.all), func(m api.MountInfo) bool { return contains(withdraw, m.Dir) })
+	if err := e.shareMounts(ctx, append(now, share...), revision); err != nil {
 		return err
 	}
 	for _, m := range p.share {
@@ -181,7 +199,7 @@ func (e *enforcer) look(ctx context.Context) error {
 	for _, m := range p.withdraw {
 		delete(e.had, m.Dir)
 	}
-	return wrong
+	return nil
 }
 
 // remember notes what this node has of what all have, and takes out of the plan what was missed only now: a machine

@@ -48,8 +48,8 @@ func (r *Root) KernelAddress(ctx context.Context) (at netip.Addr, inTunnel bool,
 		return at, false, context.Cause(ctx)
 	}
 	p, err := placeIn(r.Cluster.Registry().Stale())
-	if _, disk := config.RootDisk(r.Kind); disk || r.Kind == config.RootNFS { // it may not have told that yet
-		p.Tunnel = r.Tunnel
+	if _, disk := config.RootDisk(r.Kind); disk || r.Kind == config.RootNFS || r.Kind == config.RootCFS {
+		p.Tunnel = r.Tunnel // it may not have told that yet
 	}
 	if err == nil && p.Tunnel {
 		err = r.tunnel.await(ctx)

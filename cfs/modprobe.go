@@ -29,6 +29,9 @@ const (
 // offerModules has the kernel find the modules of the shared root: the root in memory has those that the machine
 // needed to boot. It is for nodes that live in the shared root.
 func (r *Root) offerModules(ctx context.Context) error {
+	if r.Container {
+		return nil
+	}
 	namespace, err := r.openOfUsers(ctx, "ns/mnt")
 	if err != nil {
 		return err

@@ -240,11 +240,12 @@ func settleOnce(n id.Node, more []string) error {
 }
 
 // linkOwn has OwnDir lead to the files of the node that has the root on its disk where nothing is mounted there: early
-// in its start, under the distribution's own init, and when ssi is uninstalled. The caller is not where users are.
-func linkOwn(root string, n id.Node) error {
-	tops, err := os.ReadDir(filepath.Join(root, keptDir, n.String()))
+// in its start, under the distribution's own init, and when ssi is uninstalled. kept is keptDir without its mounts.
+func linkOwn(kept string, n id.Node) error {
+	tops, err := os.ReadDir(filepath.Join(kept, n.String()))
 	for _, top := range tops {
-		lerr := os.Symlink(filepath.Join("..", n.String(), top.Name()), filepath.Join(root, OwnDir, top.Name()))
+		lerr := os.Symlink(filepath.Join("..", n.String(), top.Name()),
+			filepath.Join(kept, filepath.Base(OwnDir), top.Name()))
 		if !errors.Is(lerr, fs.ErrExist) {
 			err = errors.Join(err, lerr)
 		}

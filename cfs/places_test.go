@@ -152,7 +152,7 @@ func TestLinkOwn(t *testing.T) {
 	root := t.TempDir()
 	testkit.WriteFile(t, root+"/etc/motd", "hello", 0o644)
 	testkit.Must(t, errors.Join(os.MkdirAll(root+OwnDir, 0o755), os.Mkdir(root+keptDir+"/1", 0o755)))
-	testkit.Must(t, errors.Join(makeLocal(root, "/etc/motd"), linkOwn(root, 1), linkOwn(root, 1)))
+	testkit.Must(t, errors.Join(makeLocal(root, "/etc/motd"), linkOwn(root+keptDir, 1), linkOwn(root+keptDir, 1)))
 	if b, err := os.ReadFile(root + OwnDir + "/etc/motd"); string(b) != "hello" {
 		t.Errorf("%q, %v", b, err)
 	}

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"ssi/cfs/cfsd"
 	"ssi/cluster"
 	"ssi/cluster/registry"
 	"ssi/internal/api"
@@ -32,15 +33,16 @@ const maxHosts = 8
 type Place api.RootInfo
 
 func (p Place) check() error {
-	if p.Node == 0 || len(p.Hosts) == 0 && p.Device == "" || len(p.Hosts) > maxHosts || !filepath.IsAbs(p.Path) {
+	somewhere := len(p.Hosts) > 0 || p.Device != "" || p.CFS
+	if p.Node == 0 || !somewhere || len(p.Hosts) > maxHosts || !filepath.IsAbs(p.Path) {
 		return fmt.Errorf("%+v is no place of a root", p)
 	}
 	return nil
 }
 
 func (p Place) same(q Place) bool {
-	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.Tunnel == q.Tunnel &&
-		p.Services == q.Services && slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path &&
+	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.CFS == q.CFS &&
+		p.Tunnel == q.Tunnel && p.Services == q.Services && slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path &&
 		slices.Equal(p.Disks, q.Disks) && slices.Equal(p.LocalFiles, q.LocalFiles) && p.Device == q.Device
 }
 
@@ -48,6 +50,9 @@ func (p Place) same(q Place) bool {
 func (p Place) source() string {
 	if p.Device != "" {
 		return p.Device
+	}
+	if p.CFS {
+		return fmt.Sprintf("node %d, by CFS", p.Node)
 	}
 	if p.Ceph {
 		return cephSource(p.Hosts, p.Path)
@@ -100,6 +105,13 @@ func (r *Root) publish(ctx context.Context, want Place) error {
 	if !want.Ceph { // nobody needs the key of an earlier root
 		ops = append(ops, registry.DeleteOp(api.KeyRootSecret))
 	}
+	if now.CFS != want.CFS { // the disks of nodes come in another way, and all machines start anew
+		mounts, err := json.Marshal(r.ownDisks())
+		if err != nil {
+			return err
+		}
+		ops = append(ops, registry.PutOp(api.KeyMounts, mounts, 0))
+	}
 	return r.write(ctx, ops...)
 }
 
@@ -127,7 +139,10 @@ type Config struct {
 	Services   bool     // services of [machine]
 	LocalFiles []string // local_files of ssi.toml
 	Memory     bool     // its own root is in memory: it takes the shared one
+	Container  bool     // so it does, but the kernel is not its own, and the root can only come by CFS
+	Refused    error    // why Kind is not what ssi.toml says: see KindNow
 	Cluster    *cluster.Cluster
+	Role       *cfsd.Control
 	// Load loads a module of the kernel with what it needs.
 	Load func(module string) error
 	// Locks waits until the kernel's lock manager works; it is needed with Memory.
@@ -154,14 +169,17 @@ type Root struct {
 	released context.Context // ends with ReleaseDisks
 	release  func()
 
+	news chan struct{} // of capacity 1: Watch has something to tell the role
+
 	mu          sync.Mutex
+	cfsStatus   api.PartInfo
 	status      api.PartInfo
 	mountStatus api.PartInfo
 }
 
 // New makes the part of a node; Run does its work.
 func New(c Config) *Root {
-	r := &Root{Config: c, settled: make(chan struct{}), running: make(chan struct{})}
+	r := &Root{Config: c, settled: make(chan struct{}), running: make(chan struct{}), news: make(chan struct{}, 1)}
 	r.released, r.release = context.WithCancel(context.Background())
 	r.settle = sync.OnceFunc(func() { close(r.settled) })
 	return r
@@ -175,6 +193,9 @@ func (r *Root) Settled() <-chan struct{} { return r.settled }
 func (r *Root) Status() api.PartInfo {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.Refused != nil && r.status.Wrong == "" {
+		return api.PartInfo{Does: r.status.Does, Wrong: r.Refused.Error()}
+	}
 	return r.status
 }
 
@@ -198,7 +219,12 @@ func (r *Root) tell(does string, wrong error, todo string) {
 
 // Run serves the root, or takes it, until ctx ends. It never fails: a node without the root is still a node.
 func (r *Root) Run(ctx context.Context) {
-	if _, err := r.Cluster.Serving().Wait(ctx, func(s cluster.Serving) bool { return s.OK }); err != nil {
+	if r.Refused != nil {
+		r.Log.Warn("the shared root", "op", "root", "err", r.Refused)
+	}
+	if _, err := r.Cluster.Serving().Wait(ctx, func(s cluster.Serving) bool {
+		return s.OK || r.Kind == config.RootCFS // its own users wait for it
+	}); err != nil {
 		return // the node ends
 	}
 	var wg sync.WaitGroup
@@ -236,6 +262,8 @@ func (r *Root) work(ctx context.Context) error {
 		return r.announce(ctx, servers)
 	case r.Kind == config.RootNFS:
 		return r.serve(ctx)
+	case r.Kind == config.RootCFS:
+		return r.serveCFS(ctx)
 	}
 	if err := r.withdraw(ctx); err != nil || !r.Memory {
 		return err

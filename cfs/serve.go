@@ -64,7 +64,7 @@ func (r *Root) serve(ctx context.Context) error {
 		}
 		if err == nil {
 			r.lives()
-			err = cmp.Or(writable("/"), linkOwn("/", r.Cluster.Self()))
+			err = cmp.Or(writable("/"), linkOwn(keptDir, r.Cluster.Self()))
 		}
 		r.tell("its root is that of machines without a disk", err, "it is tried again")
 		select {

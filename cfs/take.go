@@ -31,8 +31,10 @@ func Modules(root string) []string {
 		return []string{"gfs2", "wireguard"}
 	}
 	switch s, _ := config.RootServers(root); {
-	case root == config.RootLocal || root == config.RootShared:
+	case root == config.RootLocal || root == config.RootShared || root == config.RootTaken:
 		return nil
+	case root == config.RootCFS:
+		return []string{"fuse", "wireguard"}
 	case s.Ceph:
 		return cephModules()
 	}
@@ -56,12 +58,23 @@ func (r *Root) take(ctx context.Context) error {
 		return err
 	}
 	r.tell("takes its root from "+place.source(), nil, "")
-	if place.Device != "" {
+	mounted, err := r.mounted(ctx)
+	if err == nil {
+		err = changedOver(mounted, place)
+	}
+	if err != nil {
+		return err
+	}
+	switch {
+	case place.CFS:
+	case r.Container:
+		err = errors.New("a container takes a root by CFS only")
+	case place.Device != "":
 		var path string
 		if path, err = r.prepareDisk(ctx, place.Device); err == nil {
 			place.Device = path
 		}
-	} else {
+	default:
 		err = r.prepareServer(ctx, place)
 	}
 	if err != nil {
@@ -74,17 +87,20 @@ func (r *Root) take(ctx context.Context) error {
 		}
 		r.tell("", r.without(place, errors.New(why)), "it is waited for")
 	})
-	var news bool
-	err = r.View(ctx, func() (err error) {
-		news, err = r.enter(place)
-		return err
-	})
+	_, rooted := Rooted()
+	news := place.CFS && !rooted // an earlier daemon may have ended half way
+	if rootMount(mounted).Kind != api.KindCFS {
+		err = r.View(ctx, func() (err error) {
+			news, err = r.enter(ctx, place)
+			return err
+		})
+	}
 	slow.Stop()
 	if err == nil && news {
 		err = r.Renew()
 	}
 	if err == nil && !place.Outside {
-		err = offerBootTools(place.Node)
+		err = offerBootTools(place)
 	}
 	if err == nil {
 		if merr := r.offerModules(ctx); merr != nil {
@@ -146,7 +162,7 @@ func (r *Root) await(ctx context.Context) (Place, error) {
 
 // enter mounts the root and makes it that of this mount namespace; news is false if it was that already. The calling
 // thread must see /proc without its help: that is the clusterwide one.
-func (r *Root) enter(p Place) (news bool, err error) {
+func (r *Root) enter(ctx context.Context, p Place) (news bool, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs("/", &st); err != nil || st.Type == unix.NFS_SUPER_MAGIC || st.Type == cephMagic ||
 		st.Type == gfs2Magic {
@@ -155,7 +171,7 @@ func (r *Root) enter(p Place) (news bool, err error) {
 	if err := os.MkdirAll(mountDir, 0o700); err != nil {
 		return false, err
 	}
-	if err := r.mount(p); err != nil {
+	if err := r.mount(ctx, p); err != nil {
 		return false, err
 	}
 	defer func() {
@@ -187,7 +203,10 @@ func (r *Root) enter(p Place) (news bool, err error) {
 }
 
 // mount mounts the root at mountDir, if people could live there.
-func (r *Root) mount(p Place) (err error) {
+func (r *Root) mount(ctx context.Context, p Place) (err error) {
+	if p.CFS {
+		return r.takeCFS(ctx, p)
+	}
 	if p.Device != "" {
 		return mountGFS2(p.Device)
 	}

@@ -35,6 +35,12 @@ func (c *Cluster) revokedBefore(n id.Node) (before time.Time, revoked bool) {
 	return before, true
 }
 
+// Revoked is the same for those who check certificates in another process; the zero time: none is revoked.
+func (c *Cluster) Revoked(n id.Node) time.Time {
+	before, _ := c.revokedBefore(n)
+	return before
+}
+
 // recheckRevoked ends connections whose certificate was revoked, when the
 // registry changed.
 func (c *Cluster) recheckRevoked() {

@@ -42,7 +42,7 @@ func TestMain(m *testing.M) {
 				_ = unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, "")
 				_ = unix.Mount("proc", "/proc", "proc", 0, "")
 			}
-			o := Options{RunDir: os.Getenv("TEST_DIR"), Cgroup: cgroupOf(os.Getenv("TEST_DIR")), Log: log}
+			o := Options{RunDir: os.Getenv("TEST_DIR"), Cgroup: cgroupOf(os.Getenv("TEST_DIR")), Log: log, CFS: []string{"cfs"}}
 			if os.Getenv("TEST_BOOT") != "" {
 				o.Boot, o.testBoot = []string{"boot"}, true
 			}
@@ -67,6 +67,8 @@ func TestMain(m *testing.M) {
 			os.Exit(boot.RunGetty(boot.RoleLog("getty", slog.LevelInfo), boot.Space{}, os.Args[2:]))
 		case "node":
 			os.Exit(testNode(log))
+		case "cfs":
+			os.Exit(testCFS())
 		case "spawn": // a child of PID 1 that creates nothing
 			for {
 				_ = unix.Pause() // select{} would be a deadlock to the runtime
@@ -109,6 +111,8 @@ func testNode(log *slog.Logger) int {
 			err = k.Shutdown(keeper.Halt)
 		case "respawn":
 			err = k.RestartSpawn()
+		case "cfs":
+			err = k.StartCFS()
 		case "put":
 			var f *os.File
 			if f, err = os.CreateTemp(dir, "kept"); err == nil {

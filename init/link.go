@@ -34,7 +34,7 @@ type rights int
 const (
 	keepsFiles    rights = iota // nothing
 	letsIn                      // nothing, and it leaves keeper.Reserved files to others
-	runsNode                    // OpEnd, OpRespawn, OpReady; it is told of exits and files
+	runsNode                    // OpEnd, OpRespawn, OpReady, OpCFS; it is told of exits and files
 	startsMachine               // OpEnd, OpSwitchRoot, OpWatchdog
 )
 
@@ -44,7 +44,7 @@ func (r rights) may(op keeper.Op, arg string) bool {
 	case keeper.OpEnd:
 		return (r == runsNode || r == startsMachine) && len(arg) == 1 && arg[0] >= byte(keeper.Halt) &&
 			arg[0] <= byte(keeper.Kexec)
-	case keeper.OpRespawn, keeper.OpReady:
+	case keeper.OpRespawn, keeper.OpReady, keeper.OpCFS:
 		return r == runsNode
 	case keeper.OpSwitchRoot:
 		return r == startsMachine && strings.HasPrefix(arg, "/") && !strings.ContainsRune(arg, 0)
@@ -154,6 +154,9 @@ func (l *link) serve(b []byte, files []*os.File) error {
 		l.store.drop(arg)
 	case l.rights.may(op, arg):
 		result = l.pass(request{op, arg})
+		if op == keeper.OpRespawn { // nobody who hears of it may reach the old one: two more fill the channel again
+			_, _ = l.pass(request{}), l.pass(request{})
+		}
 	default:
 		result = keeper.BadRequest
 	}

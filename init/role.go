@@ -40,6 +40,8 @@ type role struct {
 	// what to do when that has ended; the descriptors are closed by start.
 	prepare func() (files []*os.File, env []string, end func(), err error)
 	end     func()
+
+	pulse <-chan struct{} // closed when this life is over, though it may not be reaped yet; nil: only wait(2) tells
 }
 
 // start runs the role. An error makes it due again later.

@@ -29,6 +29,7 @@ type Options struct {
 	Spawn    []string     // arguments that make it the spawn role; default {"spawn"}
 	Mount    []string     // arguments that make it the mount role; without them there is none
 	Rexecd   []string     // arguments that make it the role rexecd; without them there is none
+	CFS      []string     // arguments that make it the role cfs, which runs once the node role asks for it
 	Boot     []string     // arguments that make it the role boot; without them a machine starts without it
 	Getty    []string     // arguments, besides the terminal, that make it the role getty; without them there is none
 	Services []Service    // more roles of a machine
@@ -64,6 +65,8 @@ type initd struct {
 	link     *link         // to the node role; nil: it does not run
 	mount    *role         // nil: none
 	rexecd   *role         // nil: none
+	cfs      *role         // nil: none
+	stopped  chan struct{} // of capacity 1: the pulse of a life of the role cfs has stopped
 	world    *role         // nil: none
 	late     time.Time     // when logins may begin at the latest; zero: they have, or there are none
 	offered  bool          // by offerLinks
@@ -140,6 +143,7 @@ func newInitd(o Options) *initd {
 		ring:     &ring{more: make(chan struct{}, 1)},
 		requests: make(chan request, 1),
 		signals:  make(chan asked),
+		stopped:  make(chan struct{}, 1),
 		children: make(chan struct{}), seen: make(chan struct{}), forked: make(chan struct{}, 1),
 	}
 	d.spawn = &role{name: "spawn", args: o.Spawn, prepare: d.prepareSpawn}
@@ -371,6 +375,8 @@ func (d *initd) step() {
 		d.end(s.ending, s.by)
 	case r := <-d.requests:
 		d.requested(r)
+	case <-d.stopped:
+		d.lookAtPulse()
 	case <-t.C:
 	}
 }
@@ -380,6 +386,8 @@ func (d *initd) requested(r request) {
 	switch r.op {
 	case keeper.OpRespawn:
 		d.spawn.signal(unix.SIGKILL)
+	case keeper.OpCFS:
+		d.addCFS()
 	case keeper.OpReady:
 		if r.arg == keeper.ReadyServices && !d.hasAll() { // the init of the machine is the world
 			d.note(d.offerLinks())

@@ -17,6 +17,7 @@ import (
 // How long an orderly end waits for each of its steps.
 const (
 	nodeTime = 10 * time.Second // the node role leaves the cluster
+	cfsTime  = 30 * time.Second // the role cfs sends what users have written
 	termTime = 5 * time.Second  // processes end after SIGTERM
 	killTime = 2 * time.Second  // processes end after SIGKILL
 	syncTime = 10 * time.Second // file systems are written
@@ -26,7 +27,7 @@ const (
 )
 
 // shutdown ends everything: the users' processes while all roles still serve them, then
-// the node role, which leaves the cluster, and the others.
+// the role cfs, the node role, which leaves the cluster, and the others.
 func (d *initd) shutdown() {
 	if d.isInit || d.inWorld { // else this is a service, and the machine goes on
 		if err := os.WriteFile(keeper.EndMark, nil, 0o644); err != nil {
@@ -37,6 +38,7 @@ func (d *initd) shutdown() {
 	if !d.endUsers() {
 		d.signalUsers(unix.SIGKILL)
 	}
+	d.endCFS()
 	d.node.signal(unix.SIGTERM)
 	if !d.await(nodeTime, func(bool) bool { return d.node.pid == 0 }) {
 		d.log.Warn("the node role did not end", "op", "shutdown", "after", nodeTime)
@@ -79,7 +81,7 @@ func (d *initd) shutdown() {
 
 // serves reports whether a process is one of the roles that users' processes need.
 func (d *initd) serves(pid int) bool {
-	return slices.ContainsFunc([]*role{d.node, d.spawn, d.mount, d.rexecd},
+	return slices.ContainsFunc([]*role{d.node, d.spawn, d.mount, d.rexecd, d.cfs},
 		func(r *role) bool { return r != nil && r.pid == pid })
 }
 
@@ -108,7 +110,7 @@ func (d *initd) signalUsers(s unix.Signal) {
 }
 
 // users calls f with the PID of every process of users until f returns false. To process 1 that
-// is every one but itself, the roles node, mount, spawn and rexecd, stand-ins, threads of the kernel and what has
+// is every one but itself, the roles that serve them, stand-ins, threads of the kernel and what has
 // ended. Another init has those of its cgroup; all others are none of its business.
 func (d *initd) users(f func(pid int) bool) {
 	var pids []int
@@ -157,6 +159,8 @@ func (d *initd) await(limit time.Duration, done func(left bool) bool) bool {
 		case s := <-d.signals: // the first one counts, also when what an earlier init left is ended
 			d.end(s.ending, s.by)
 		case <-d.requests:
+		case <-d.stopped:
+			d.lookAtPulse()
 		case <-ping.C:
 		case <-t.C:
 			return false

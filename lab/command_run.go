@@ -47,6 +47,8 @@ func (s *startFlags) add(cmd *cobra.Command) {
 		"a directory with a distribution (/ is this machine's): the one root of all nodes, which do not change it")
 	f.BoolVar(&s.Apart, "apart", false,
 		"with --root: each node has a copy of it, as machines have that were installed one by one")
+	f.BoolVar(&s.CFS, "cfs", false,
+		"all nodes live in the root of node 1, by the cluster file system: that of this machine, or --root")
 	f.BoolVar(&s.Services, "services", false,
 		"with --root: run the services of that distribution, too, under its systemd")
 	f.Uint64Var(&s.Seed, "seed", 0, "seed of the random losses")
@@ -76,6 +78,12 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	if o.Apart && (o.Root == "" || s.vm) {
 		return o, applet.Usagef("--apart is for --root without --vm: each node has a copy of that directory")
 	}
+	if o.CFS && (o.Apart || len(o.Share) > 0) {
+		return o, applet.Usagef("--cfs gives all nodes one root: it goes with neither --apart nor --share")
+	}
+	if o.CFS && s.vm && o.Root == "" {
+		return o, applet.Usagef("--cfs with --vm needs --root: machines see no files of this one")
+	}
 	if s.vm {
 		for _, name := range []string{"disk", "share"} {
 			if s.changed(name) {
@@ -91,7 +99,7 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	if s.machine.Kernel != "" || s.machine.Modules != "" {
 		return o, applet.Usagef("--kernel and --modules are for --vm: other nodes run the kernel of this machine")
 	}
-	if dir, err := os.Getwd(); err == nil && o.Root == "" && unseen(dir) {
+	if dir, err := os.Getwd(); err == nil && o.Root == "" && !o.CFS && unseen(dir) {
 		o.Share = append(o.Share, dir)
 	}
 	return o, nil

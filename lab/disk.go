@@ -8,10 +8,12 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/config"
+	"ssi/internal/id"
 )
 
 // Directories of a node.
@@ -44,7 +46,7 @@ func (m *machine) layDisk() error {
 		}
 		return m.writeFiles()
 	}
-	if err := layer(disk, "root", m.s.host.base, root); err != nil {
+	if err := layer(disk, "root", m.s.host.base, root, m.rootOptions()...); err != nil {
 		return err
 	}
 	for i, dir := range m.s.opts.Share {
@@ -69,7 +71,7 @@ func (m *machine) layDisk() error {
 
 // layer mounts at the path at the directory lower with a writable layer of its
 // own on the disk.
-func layer(disk, name, lower, at string) error {
+func layer(disk, name, lower, at string, more ...string) error {
 	upper, work := filepath.Join(disk, name, "upper"), filepath.Join(disk, name, "work")
 	if err := os.MkdirAll(work, 0o755); err != nil {
 		return fmt.Errorf("lab: %w", err)
@@ -82,8 +84,8 @@ func layer(disk, name, lower, at string) error {
 			return err
 		}
 	}
-	return mountFS("overlay", at, 0,
-		"redirect_dir=on,index=off,metacopy=off,lowerdir="+lower+",upperdir="+upper+",workdir="+work)
+	return mountFS("overlay", at, 0, strings.Join(append([]string{"redirect_dir=on", "index=off", "metacopy=off",
+		"lowerdir=" + lower, "upperdir=" + upper, "workdir=" + work}, more...), ","))
 }
 
 // hide covers the host's own state with empty directories.
@@ -154,8 +156,16 @@ func likeHost(host, at string) error {
 func (m *machine) writeFiles() error {
 	text := fmt.Sprintf("# Written by ssi lab.\nprofile = %q\nname = %q\naddr = %q\n", m.s.opts.Profile, Host(m.n),
 		Addr(m.n)+":"+icsPort)
-	if m.s.opts.oneRoot() {
+	switch {
+	case m.s.opts.oneRoot():
 		text += fmt.Sprintf("root = %q\n", config.RootShared)
+	case m.s.opts.CFS && m.n == 1:
+		text += fmt.Sprintf("root = %q\n", config.RootCFS)
+		if err := writeNew(m.pathIn("/etc/fstab"), "", 0o644); err != nil { // nodes would mount what the host does
+			return err
+		}
+	case m.s.opts.CFS:
+		text += fmt.Sprintf("root = %q\n", config.RootTaken)
 	}
 	if m.s.opts.Services {
 		text += "\n[machine]\nservices = true\n"
@@ -192,12 +202,16 @@ func writeNew(path, text string, mode os.FileMode) error {
 	return nil
 }
 
-// hostsFile is /etc/hosts of a lab of so many nodes.
-func hostsFile(ms []*machine) string {
+// hostsFile is /etc/hosts. With CFS it has all nodes that may come, for nobody may write beneath the server.
+func (s *supervisor) hostsFile() string {
+	last := s.count()
+	if s.opts.CFS {
+		last = MaxNodes
+	}
 	var b bytes.Buffer
 	b.WriteString("127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\n")
-	for _, m := range ms {
-		fmt.Fprintf(&b, "%s\t%s\n", Addr(m.n), Host(m.n))
+	for n := range id.Node(last) {
+		fmt.Fprintf(&b, "%s\t%s\n", Addr(n+1), Host(n+1))
 	}
 	return b.String()
 }
@@ -205,12 +219,11 @@ func hostsFile(ms []*machine) string {
 // writeHosts writes /etc/hosts of all nodes whose disk is there; the disk of a
 // new node gets it when it is laid.
 func (s *supervisor) writeHosts() error {
-	ms := s.all()
-	text := hostsFile(ms)
-	for _, m := range ms {
+	text := s.hostsFile()
+	for _, m := range s.all() {
 		m.op.Lock()
 		err := error(nil)
-		if m.laid {
+		if m.laid && !s.opts.CFS {
 			err = writeNew(m.pathIn("/etc/hosts"), text, 0o644)
 		}
 		m.op.Unlock()

@@ -104,7 +104,7 @@ func (m *machine) boot(ctx context.Context, prepared func() (*join, error)) (_ *
 		if err := m.layDisk(); err != nil {
 			return nil, err
 		}
-		if err := writeNew(m.pathIn("/etc/hosts"), hostsFile(m.s.all()), 0o644); err != nil {
+		if err := writeNew(m.pathIn("/etc/hosts"), m.s.hostsFile(), 0o644); err != nil {
 			return nil, err
 		}
 		m.laid = true
@@ -270,7 +270,7 @@ func (m *machine) crash() error {
 	}
 	// The wire first: not even a reset may reach the others.
 	m.s.net.silence(m.n)
-	if err := m.s.cg.kill(m.cgroup()); err != nil {
+	if err := m.kill(l); err != nil {
 		return err
 	}
 	<-l.done

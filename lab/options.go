@@ -48,6 +48,8 @@ type Options struct {
 	Root string `json:"root"`
 	// each node has a copy of Root instead, as machines have that are installed one by one
 	Apart bool `json:"apart"`
+	// node 1 serves the one root by CFS: Root, or that of the host
+	CFS bool `json:"cfs"`
 	// those of the distribution in Root run, each where the cluster places it
 	Services bool   `json:"services"`
 	Binary   string `json:"binary"` // what the nodes and the supervisor run; default this program
@@ -113,6 +115,10 @@ func (o *Options) complete() error {
 	if (o.Services || o.Apart) && o.Root == "" {
 		return errno.New(errno.Invalid, "lab", 0, "services are those of a distribution: say where its root is")
 	}
+	if o.CFS && (o.Apart || len(o.Share) > 0 || o.VM != nil && o.Root == "") {
+		return errno.New(errno.Invalid, "lab", 0,
+			"by CFS all nodes have one root and nothing beside it, and machines need that of a distribution")
+	}
 	if o.Apart && o.VM != nil {
 		return errno.New(errno.Invalid, "lab", 0,
 			"machines live in the root of the first: only nodes without --vm have one each")
@@ -133,8 +139,8 @@ func (o *Options) complete() error {
 	return nil
 }
 
-// oneRoot reports whether all nodes have one root file system.
-func (o *Options) oneRoot() bool { return o.Root != "" && !o.Apart }
+// oneRoot reports whether all nodes have one root file system from their start.
+func (o *Options) oneRoot() bool { return o.Root != "" && !o.Apart && !o.CFS }
 
 // ownDirs are what every node has of its own and cannot be shared.
 func ownDirs() []string { return []string{"/run", "/dev", "/proc", "/sys", configDir, stateDir} }

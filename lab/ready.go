@@ -140,6 +140,8 @@ func (s *supervisor) upCheck() (time.Duration, func(context.Context) (string, er
 			info, _ := status.Find(m.n)
 			if info.State != api.Up {
 				missing = append(missing, fmt.Sprintf("node %d is %s", m.n, cmp.Or(info.State, api.NeverUp)))
+			} else if s.opts.CFS && !m.rooted() {
+				missing = append(missing, fmt.Sprintf("node %d does not have the root yet", m.n))
 			}
 		}
 		return strings.Join(missing, ", "), nil

@@ -199,6 +199,7 @@ func (s *supervisor) awaitEnd(owner *os.File, served <-chan error) {
 // teardown ends all nodes. The kernel removes their mounts, namespaces and
 // interfaces.
 func (s *supervisor) teardown(server *api.Server) error {
+	s.killCFS()
 	// Commands that run in nodes end with them, and so do their connections.
 	err := s.cg.remove(s.cgroup())
 	server.Close()

@@ -147,7 +147,7 @@ func (v *VM) pack(ctx context.Context, o *Options) error {
 	c := v.Initramfs()
 	c.Binary, c.Kernel, c.Tree, c.Classes = o.Binary, v.Kernel, v.Modules, []string{"vm"}
 	if o.Root != "" {
-		c.Modules = append(slices.Clone(c.Modules), cfs.Modules(config.RootNFS)...)
+		c.Modules = append(slices.Clone(c.Modules), cfs.Modules(o.served())...)
 	}
 	others := filepath.Join(state, "netboot")
 	if err := os.MkdirAll(others, 0o755); err != nil {
@@ -190,17 +190,25 @@ func (v *VM) pack(ctx context.Context, o *Options) error {
 	return nil
 }
 
+// served is root in the configuration of node 1.
+func (o *Options) served() string {
+	switch {
+	case o.CFS:
+		return config.RootCFS
+	case o.Root != "":
+		return config.RootNFS
+	}
+	return config.RootLocal
+}
+
 // firstConfig is the configuration of node 1. The others take all they need from
 // their kernel command line. What the daemons log stands between the output of
 // commands on the console, so it is little. In a lab of two, node 1 alone votes:
 // two voters would have no majority when one of them is gone.
 func firstConfig(o *Options) string {
-	voters, root := 3, config.RootLocal
+	voters := 3
 	if o.Nodes < 3 {
 		voters = 1
-	}
-	if o.Root != "" {
-		root = config.RootNFS
 	}
 	return fmt.Sprintf(`name = %q
 max_voters = %d
@@ -221,7 +229,7 @@ cmdline = "console=ttyS0 ssi.console=shell ssi.log_level=error %s"
 
 [machine]
 services = %v
-`, Host(1), voters, root, vmMAC(1), Addr(1), subnet, subnet, vm.Emulated, o.Services)
+`, Host(1), voters, o.served(), vmMAC(1), Addr(1), subnet, subnet, vm.Emulated, o.Services)
 }
 
 // vmMAC is the address of the interface of node n.

@@ -156,7 +156,8 @@ func makeDisk(ctx context.Context, disk, from, label string, size int64) error {
 // whereShell tells by its exit status where a shell lives: 0 in the root of node 1, 1 in memory, 2 in the memory that
 // its machine has left, out of which /run was moved.
 const whereShell = `test -e ` + keeper.RunDir + ` || exit 2
-while read -r _ at kind _; do case "$at $kind" in "/ nfs"*) exit 0;; esac; done 2>/dev/null </proc/mounts; exit 1`
+while read -r _ at kind _; do case "$at $kind" in "/ nfs"*|"/ fuse.cfs") exit 0;; esac; done 2>/dev/null </proc/mounts
+exit 1`
 
 // moveIn waits until the machine has the root of node 1, and has the shell on its console be one that lives there.
 func (g *guest) moveIn(ctx context.Context) error {

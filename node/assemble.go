@@ -6,6 +6,7 @@ import (
 	"sync"
 
 	"ssi/cfs"
+	"ssi/cfs/cfsd"
 	"ssi/cluster"
 	"ssi/cluster/control"
 	"ssi/cluster/firewall"
@@ -81,23 +82,19 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil
 	}})
 
-	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log})
+	files, err := cfsd.NewControl(n.keep, c.Self())
+	if err != nil {
+		return nil, err
+	}
+	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
+		CFS: func() []byte { return cfs.Counters(files) }})
 	if err != nil {
 		return nil, err
 	}
 	a.add(Part{Name: "process space", Run: space.Serve, Serve: space.Unfence, Fence: space.Fence,
 		Gone: space.NodeDown, Status: space.Status, Close: space.Close})
 
-	root := cfs.New(cfs.Config{Kind: n.cfg.Root, Tunnel: n.cfg.Tunnel, Services: n.cfg.Machine.Services,
-		LocalFiles: n.cfg.LocalFiles, Memory: n.machine != nil && boot.InMemory(), Cluster: c,
-		Load: n.machine.Load, View: space.InView, Renew: n.keep.RestartSpawn, StateDir: n.cfg.StateDir, Log: n.log})
-	a.rooted = root.Settled()
-	a.add(n.lockManager(root))
-	a.add(Part{Name: "mounts", Status: root.MountStatus})
-	a.add(Part{Name: "root", Status: root.Status, Run: func(ctx context.Context) error {
-		root.Run(ctx)
-		return nil
-	}})
+	root := a.addRoot(files, space, local)
 
 	a.add(Part{Name: "world", Status: n.worldStatus})
 	if os.Getenv(keeper.WorldEnv) != "" { // packages run here, and the network is ours
@@ -131,7 +128,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		var wg sync.WaitGroup
 		wg.Go(func() { boot.Mirror(ctx) })
 		wg.Go(func() { boot.Assist(ctx) })
-		if n.cfg.Root == config.RootNFS {
+		if n.cfg.Root == config.RootNFS || n.cfg.Root == config.RootCFS {
 			wg.Go(func() { boot.Offer(ctx) })
 		}
 		wg.Wait()
@@ -158,6 +155,27 @@ func (n *role) assemble() (a *assembly, err error) {
 	a.add(Part{Name: "identity", Run: a.watchIdentity})
 	a.add(Part{Name: "local socket", Run: func(ctx context.Context) error { return serveLocal(ctx, local, n.local) }})
 	return a, nil
+}
+
+// addRoot adds the parts of the shared root.
+func (a *assembly) addRoot(files *cfsd.Control, space *vproc.Space, local *api.Server) *cfs.Root {
+	container := a.cfg.Root == config.RootTaken
+	root := cfs.New(cfs.Config{Kind: a.cfg.Root, Refused: a.refused, Tunnel: a.cfg.Tunnel,
+		Services: a.cfg.Machine.Services, LocalFiles: a.cfg.LocalFiles, Container: container,
+		Memory: container || a.machine != nil && boot.InMemory(), Cluster: a.cluster, Role: files,
+		Load: a.machine.Load, View: space.InView, Renew: a.keep.RestartSpawn, StateDir: a.cfg.StateDir, Log: a.log})
+	a.rooted = root.Settled()
+	root.Register(local)
+	a.cluster.Transport().HandleApart(files.Accept)
+	a.add(Part{Name: "cfs", Run: root.Watch, Serve: root.Serve, Fence: root.Fence, Gone: root.Gone, Leave: root.Leave,
+		Status: root.CFSStatus})
+	a.add(a.lockManager(root))
+	a.add(Part{Name: "mounts", Status: root.MountStatus})
+	a.add(Part{Name: "root", Status: root.Status, Run: func(ctx context.Context) error {
+		root.Run(ctx)
+		return nil
+	}})
+	return root
 }
 
 // close undoes assemble, the last part first.

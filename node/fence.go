@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ssi/cluster"
+	"ssi/internal/config"
 	"ssi/internal/id"
 )
 
@@ -97,6 +98,13 @@ func (a *assembly) tellReady(ctx context.Context) {
 	case <-ctx.Done():
 		return
 	case <-a.ready:
+	}
+	if a.cfg.Root == config.RootCFS { // who came before would live beneath it
+		select {
+		case <-ctx.Done():
+			return
+		case <-a.rooted:
+		}
 	}
 	a.letIn()
 	select {

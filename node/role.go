@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs"
 	"ssi/cluster"
 	"ssi/internal/config"
 	"ssi/internal/keeper"
@@ -45,6 +46,9 @@ func Run(version string) int {
 	cfg, cfgErr := host.LoadConfig()
 	log := host.Log("node", cfg.LogLevel, host.ConsoleNews()...)
 	n := &role{cfg: cfg, log: log, version: version}
+	if cfgErr == nil {
+		n.cfg.Root, n.refused = cfs.KindNow(cfg.Root)
+	}
 	keep, err := keeper.Open(log, n.exits.Exited)
 	if err != nil {
 		log.Error("start", "err", err)
@@ -76,6 +80,7 @@ func Run(version string) int {
 type role struct {
 	cfg     config.Config
 	log     *slog.Logger
+	refused error // why the root is not that of ssi.toml
 	version string
 	keep    *keeper.Client
 	local   *net.UnixListener
@@ -110,7 +115,11 @@ func (n *role) run(ctx context.Context) error {
 		return err
 	}
 	var err error
-	if n.machine, err = host.Open(n.cfg, n.log, n.inUse); err != nil {
+	resolvConf := "/etc/resolv.conf"
+	if n.cfg.Root == config.RootCFS {
+		resolvConf = cfs.ResolvConf
+	}
+	if n.machine, err = host.Open(n.cfg, resolvConf, n.log, n.inUse); err != nil {
 		return err
 	}
 	defer n.machine.Close()

@@ -48,14 +48,24 @@ func RunServices(log *slog.Logger, args []string) int {
 // servicesRoot is where they run.
 func servicesRoot(log *slog.Logger, exe string) world.Root {
 	enter := func(keep *keeper.Client) error { return procfs.Setup(log, keep) }
-	if boot.InMemory() {
+	cfg, err := host.LoadConfig()
+	if boot.InMemory() || cfg.Root == config.RootTaken {
 		return world.Root{Kind: world.RootTaken, Exe: "/sbin/ssi", Enter: enter, There: func() bool {
 			services, _ := cfs.Rooted()
 			return services
 		}}
 	}
-	cfg, err := host.LoadConfig()
-	return world.Root{Kind: rootOf(cfg), Exe: exe, There: func() bool { return err == nil }, // else the node says why
+	there := func() bool { return err == nil } // else the node says why
+	if err == nil {
+		cfg.Root, _ = cfs.KindNow(cfg.Root)
+	}
+	if err == nil && cfg.Root == config.RootCFS {
+		there = func() bool {
+			_, rooted := cfs.Rooted()
+			return rooted
+		}
+	}
+	return world.Root{Kind: rootOf(cfg), Exe: exe, There: there,
 		Enter: func(keep *keeper.Client) error {
 			if err := enter(keep); err != nil {
 				log.Warn("services do not see what people mount", "op", "world", "err", err)
@@ -73,9 +83,9 @@ func (n *role) worldStatus() api.PartInfo {
 // rootOf is whose root the services of a machine with a disk live in.
 func rootOf(cfg config.Config) string {
 	switch cfg.Root {
-	case config.RootNFS:
+	case config.RootNFS, config.RootCFS:
 		return world.RootServed
-	case config.RootShared:
+	case config.RootShared, config.RootTaken:
 		return world.RootTaken
 	}
 	return world.RootOwn

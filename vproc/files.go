@@ -26,6 +26,7 @@ type viewed struct {
 	peers
 	where    *place.Table
 	programs *loadlist.Watcher
+	cfs      func() []byte
 
 	mu   sync.Mutex
 	view *member.View // of now
@@ -68,7 +69,7 @@ func (p *viewed) Serves() (ok bool, changed <-chan struct{}) {
 }
 
 // clusterFiles is the names in /proc/cluster.
-func clusterFiles() []string { return []string{"self", "nodes", "events", "loadlevellist"} }
+func clusterFiles() []string { return []string{"self", "nodes", "events", "loadlevellist", "cfs"} }
 
 // File makes a file of /proc/cluster: tables with a head, as /proc/swaps is one, columns divided by
 // blanks, and what may contain blanks last.
@@ -86,6 +87,8 @@ func (p *viewed) File(name string) []byte {
 		return eventsFile(view, p.links.All)
 	case "loadlevellist":
 		return programsFile(p.programs.List())
+	case "cfs":
+		return p.cfs()
 	}
 	return nil
 }

@@ -43,6 +43,7 @@ type Config struct {
 	Cluster *cluster.Cluster // it does not run yet
 	API     *api.Server      // gets the methods
 	Log     *slog.Logger
+	CFS     func() []byte // makes /proc/cluster/cfs
 }
 
 // Space makes the processes of all nodes one system, for programs that know nothing of ssi too.
@@ -150,7 +151,8 @@ func Open(c Config) (s *Space, err error) {
 	}
 	s.files.Goto = moves{s}.written
 	procfs.Register(t, s.files)
-	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where, programs: s.programs}, c.Log)
+	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where, programs: s.programs, cfs: c.CFS},
+		c.Log)
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })
 	c.API.Handle(procfs.Method, func(ctx context.Context, call *api.Call) error {
 		// Before it serves this node does not know who else there is, and the role mount

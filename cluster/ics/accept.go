@@ -58,6 +58,11 @@ func (t *Transport) accept(l net.Listener) error {
 // receive takes an accepted connection through handshake and hello and hands
 // it to its protocol. leave gives its place at the gate back.
 func (t *Transport) receive(c *conn, addr netip.Addr, leave func()) {
+	_ = c.raw.SetDeadline(time.Now().Add(t.limits.Handshake)) // a dead descriptor fails in Read
+	if t.handOver(c, addr) {
+		leave()
+		return
+	}
 	who, tc, h, err := t.handshake(c)
 	leave()
 	if err != nil {
@@ -95,9 +100,6 @@ func (t *Transport) handshake(c *conn) (accepted, *tls.Conn, hello, error) {
 	var who accepted
 	ctx, cancel := context.WithTimeout(t.ctx, t.limits.Handshake)
 	defer cancel()
-	if err := c.raw.SetDeadline(time.Now().Add(t.limits.Handshake)); err != nil {
-		return who, nil, hello{}, err
-	}
 	c.sock = &socket{Conn: c.raw}
 	tc := tls.Server(c.sock, t.serverTLS(ctx, &who))
 	if err := tc.HandshakeContext(ctx); err != nil {

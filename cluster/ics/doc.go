@@ -7,6 +7,8 @@
 //	ssi-bulk  raw streams: file data, pages, terminals
 //	ssi-join  the conversation of a machine that has a token
 //
+// A connection that begins with Apart is another process's, which does its TLS (apart.go).
+//
 // Who the peer is comes from its certificate, never from its address. After
 // the handshake the client sends a hello (its incarnation and epoch, for bulk
 // also what it wants) and the server answers; see wire.go.

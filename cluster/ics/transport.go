@@ -31,6 +31,7 @@ type Transport struct {
 
 	messages func(from id.Node, msg []byte)
 	join     JoinHandler
+	apart    ApartHandler
 
 	view    atomic.Pointer[view]
 	service atomic.Pointer[service]

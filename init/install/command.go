@@ -49,7 +49,7 @@ func Command(env Env) *cobra.Command {
 	var noCluster, hooks bool
 	var man, binary string
 	cmd := &cobra.Command{
-		Use:   "install [--dry-run] [--share] [--root DIR] [--name NAME] [--addr HOST:PORT]",
+		Use:   "install [--dry-run] [--share | --cfs] [--root DIR] [--name NAME] [--addr HOST:PORT]",
 		Short: "make this Debian machine the first node of a cluster",
 		Long: `install adds ssi to a Debian installation: this program as /sbin/ssi, a link for
 each command in /usr/local/bin, a configuration /etc/ssi/ssi.toml with the network
@@ -110,6 +110,7 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 	f.StringVar(&o.Root, "root", "/", "install into the system in `DIR`")
 	f.BoolVar(&o.Default, "default", false, "make the new boot entry the default")
 	f.BoolVar(&o.Share, "share", false, "have machines without a disk live in this Debian, and its services run")
+	f.BoolVar(&o.CFS, "cfs", false, "--share, by the cluster file system instead of NFS")
 	f.BoolVar(&noCluster, "no-cluster", false, "found no cluster: cluster init or cluster join follows")
 	f.BoolVar(&hooks, "hooks", false, "only write the files for other programs")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
@@ -117,7 +118,7 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&man, "man", "", "also install the man pages in `DIR`, as made by make man")
 	f.StringVar(&binary, "program", "", "install `FILE` instead of the program that runs")
-	for _, other := range []string{"dry-run", "default", "share"} {
+	for _, other := range []string{"dry-run", "default", "share", "cfs"} {
 		cmd.MarkFlagsMutuallyExclusive("hooks", other)
 	}
 	return applet.Manual(cmd, exitInstall, "ssi-uninstall(1)", "cluster-init(1)", "ssi-doctor(1)")

@@ -25,9 +25,13 @@ func isExample(d *disk, o Options) (bool, error) {
 // network, which nobody else configures once ssi is init. c is the configuration
 // that there will be.
 func configure(d *disk, o Options) (text []byte, c config.Config, notes []string, err error) {
-	if text = o.Config; o.Share {
+	share, flag, root := o.Share || o.CFS, "--share", config.RootNFS
+	if o.CFS {
+		flag, root = "--cfs", config.RootCFS
+	}
+	if text = o.Config; share {
 		text = []byte(strings.NewReplacer(
-			"\nroot = \"local\"\n", "\nroot = \"nfs\"\n", "\nservices = false\n",
+			"\nroot = \"local\"\n", "\nroot = \""+root+"\"\n", "\nservices = false\n",
 			"\nservices = true\n").Replace(string(text)))
 	}
 	there, err := d.look(configFile)
@@ -42,9 +46,10 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	if c, err = config.Parse(configFile, whole); err != nil {
 		return nil, c, nil, fmt.Errorf("nothing was changed: %w", err)
 	}
-	if o.Share && (c.Root != config.RootNFS || !c.Machine.Services) {
-		return nil, c, nil,
-			fmt.Errorf(`nothing was changed: --share: %s is yours: write root = "nfs" there, and services = true in [machine]`, configFile)
+	if share && (c.Root != root && c.Root != config.RootCFS || !c.Machine.Services) {
+		return nil, c, nil, fmt.Errorf(
+			"nothing was changed: %s: %s is yours: write root = %q there, and services = true in [machine]",
+			flag, configFile, root)
 	}
 	if len(c.Interfaces) > 0 {
 		return text, c, nil, nil

@@ -71,6 +71,20 @@ func TestShare(t *testing.T) {
 	}
 }
 
+func TestShareByCFS(t *testing.T) {
+	root := fakeRoot(t)
+	o := options(root)
+	o.CFS, o.Config = true, []byte(read(t, "../..", "docs/ssi.toml"))
+	testkit.Must(t, Install(t.Context(), o))
+	if c, err := config.Load(filepath.Join(root, configFile)); err != nil || c.Root != config.RootCFS || !c.Machine.Services {
+		t.Errorf("%+v, %v", c, err)
+	}
+	write(t, root, "etc/ssi/ssi.toml", "root = \"nfs\"\n[machine]\nservices = true\n")
+	if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), `write root = "cfs" there`) {
+		t.Errorf("with a root by NFS: %v", err)
+	}
+}
+
 // A dry run names what the real one does, and changes nothing.
 func TestDryRun(t *testing.T) {
 	root := fakeRoot(t)

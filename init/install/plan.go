@@ -23,6 +23,7 @@ type Options struct {
 	Config  []byte            // example for /etc/ssi/ssi.toml
 	Files   fs.FS             // for other programs; may be nil
 	Default bool              // boot ssi by default
+	CFS     bool              // as Share, by CFS instead of NFS
 	Share   bool              // machines without a disk live in this root, with its services
 	DryRun  bool              // print, change nothing
 	Missing []string          // required features that the running kernel lacks; only for this machine

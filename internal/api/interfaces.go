@@ -42,6 +42,7 @@ func methods() []method {
 		{MethodRegistryRevoke, LeaseParams{}, LeaseReply{}}, {MethodServiceMove, ServiceMoveParams{}, struct{}{}},
 		{MethodPortAdd, PortAddParams{}, struct{}{}}, {MethodPortRemove, PortRemoveParams{}, struct{}{}},
 		{MethodPortList, PortListParams{}, PortList{}},
+		{MethodCFSStatus, struct{}{}, CFSStatus{}}, {MethodCFSWho, CFSWhoParams{}, CFSUsers{}},
 		{ProcessShell, struct{}{}, struct{}{}},
 	}
 }

@@ -29,6 +29,7 @@ type RootInfo struct {
 	Outside  bool         `json:"outside,omitempty"`  // the server is no node of the cluster
 	Ceph     bool         `json:"ceph,omitempty"`     // it is a CephFS, of which Hosts are the monitors; otherwise NFS
 	Device   string       `json:"device,omitempty"`   // it is the GFS2 on this shared disk: Outside, without Hosts
+	CFS      bool         `json:"cfs,omitempty"`      // by CFS; it has no Hosts, so earlier versions refuse it
 	Tunnel   bool         `json:"tunnel,omitempty"`   // it is reached by the tunnel between the nodes
 	Hosts    []netip.Addr `json:"hosts"`              // addresses of the server, the preferred one first
 	Path     string       `json:"path"`               // there, absolute
@@ -41,7 +42,7 @@ type RootInfo struct {
 // MountInfo is a file system that every node can reach, and that all have mounted.
 type MountInfo struct {
 	Dir     string   `json:"dir"`
-	Kind    string   `json:"kind"` // nfs4, gfs2 …
+	Kind    string   `json:"kind"` // nfs4, gfs2, KindCFS …
 	Source  string   `json:"source"`
 	Options []string `json:"options"` // as mountinfo has them
 	Node    id.Node  `json:"node"`    // where somebody mounted it

@@ -114,7 +114,7 @@ func TestMistakes(t *testing.T) {
 		{"log_level = \"loud\"", "f:1:1: ", "the levels are: debug, info, warn, error"},
 		{"state_dir = \"var/lib\"", "f:1:1: ", "an absolute path"},
 		{"hooks_dir = \"/etc/../ssi\"", "f:1:1: ", "an absolute path"},
-		{"root = \"nfs:\"", "f:1:1: ", `"nfs:" is no root; it may be: local, nfs, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:`},
+		{"root = \"nfs:\"", "f:1:1: ", `"nfs:" is no root; it may be: local, nfs, cfs, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:`},
 		{"root = \"gfs2:sdb\"", "f:1:1: ", "names no disk"},
 		{"root = \"ocfs2:/dev/sdb\"", "f:1:1: ", "is a GFS2"},
 		{"root = \"nfs:filer\"", "f:1:1: ", `"nfs:filer" is no root`},

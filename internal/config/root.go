@@ -10,6 +10,9 @@ import (
 const (
 	RootLocal = "local" // nothing
 	RootNFS   = "nfs"   // its own root, over the kernel's NFS
+	RootCFS   = "cfs"   // its own root, over CFS, in which its own users live, too
+	// RootTaken is for containers: they take the root that another node serves by CFS, as machines without a disk do.
+	RootTaken = "taken"
 	// RootShared is for containers: their own root is that of all nodes, and they get it from whoever starts them.
 	RootShared = "shared"
 	rootCeph   = "ceph" // with servers only
@@ -47,7 +50,7 @@ func RootServers(root string) (s Servers, ok bool) {
 func RootDisk(root string) (device string, ok bool) { return strings.CutPrefix(root, "gfs2:") }
 
 func checkRoot(root string) error {
-	if root == RootLocal || root == RootNFS || root == RootShared {
+	if root == RootLocal || root == RootNFS || root == RootCFS || root == RootShared || root == RootTaken {
 		return nil
 	}
 	if s, ok := RootServers(root); ok && !strings.ContainsAny(strings.Join(s.Hosts, "")+s.Path, " \t\n,") {
@@ -62,6 +65,7 @@ func checkRoot(root string) error {
 	if strings.HasPrefix(root, "ocfs2:") {
 		return fmt.Errorf("%q: a root on a shared disk is a GFS2 (docs/gfs2.md)", root)
 	}
-	return fmt.Errorf(`%q is no root; it may be: %s, %s, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:DEVICE"`,
-		root, RootLocal, RootNFS)
+	return fmt.Errorf(
+		`%q is no root; it may be: %s, %s, %s, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:DEVICE"`,
+		root, RootLocal, RootNFS, RootCFS)
 }

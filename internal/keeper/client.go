@@ -255,6 +255,12 @@ func (c *Client) RestartSpawn() error {
 	return err
 }
 
+// StartCFS has PID 1 run the role cfs from now on, if it does not yet. Only the node role may.
+func (c *Client) StartCFS() error {
+	_, err := c.ask(OpCFS, "", nil)
+	return err
+}
+
 // Ready tells PID 1 that the node serves, and whether the distribution's services are the cluster's. Only
 // the node role may.
 func (c *Client) Ready(services bool) error {

@@ -51,6 +51,11 @@ const (
 	// Socket is that of the one for Dial.
 	Socket = "keeper.sock"
 
+	// CFSPlan is the name of the kept file that says what the role cfs is to do.
+	CFSPlan = "plan of cfs"
+	// PulseFD is the descriptor by which the role cfs shows that it lives: see Pulse.
+	PulseFD = 4
+
 	// MaxFiles is how many files are kept.
 	MaxFiles = 256
 	// Reserved is how many of these logins leave to the other roles.
@@ -78,6 +83,7 @@ const (
 	// the node serves: what leaves it the processor until then may start; of the node role, followed by ReadyServices
 	// or nothing
 	OpReady Op = 'U'
+	OpCFS   Op = 'C' // have the role cfs run from now on; of the node role
 
 	OpSwitchRoot Op = 'R' // followed by the path of the init in the new root; of the role boot
 	OpWatchdog   Op = 'W' // followed by seconds, 4 bytes; of the role boot

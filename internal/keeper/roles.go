@@ -6,5 +6,6 @@ func LastingRoles() []string { return []string{"init", "node", "mount", "spawn",
 // PassingRoles is the other roles that are processes of the system and not of a user. Nobody sees any of them in
 // /proc, and what a program does to all processes does not reach them.
 func PassingRoles() []string {
-	return []string{"boot", "getty", "initctl", "world", "ssi-place", "bootfiles", "modprobe", "fstab", "relay", "pam"}
+	return []string{"boot", "getty", "initctl", "world", "ssi-place", "bootfiles", "modprobe", "fstab", "relay", "pam",
+		"cfs"}
 }

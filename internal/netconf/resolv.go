@@ -73,6 +73,9 @@ func dangling(path string, info fs.FileInfo) bool {
 	return errors.Is(err, fs.ErrNotExist)
 }
 
+// CopyResolv does with a resolv.conf what a Manager does, by the text that one has written elsewhere.
+func CopyResolv(path string, text []byte) error { return writeResolv(path, string(text)) }
+
 // writeResolv writes a resolv.conf unless it belongs to another program.
 func writeResolv(path, text string) error {
 	info, err := os.Lstat(path)

@@ -36,13 +36,13 @@ type Machine struct {
 
 // Open configures the network of this machine and watches its devices. It
 // is nil where another init does that.
-func Open(cfg config.Config, log *slog.Logger, inUse func() []netip.Addr) (*Machine, error) {
+func Open(cfg config.Config, resolvConf string, log *slog.Logger, inUse func() []netip.Addr) (*Machine, error) {
 	if !Owned() {
 		return nil, nil
 	}
 	loader := sync.OnceValues(newLoader) // reading the index takes a slow machine a while
 	o := netconf.Options{Interfaces: cfg.Interfaces, Interconnects: cfg.Interconnects(),
-		ResolvConf: "/etc/resolv.conf", InUse: inUse, Log: log}
+		ResolvConf: resolvConf, InUse: inUse, Log: log}
 	if name, err := NodeName(cfg); err == nil {
 		o.Host = name
 	}

@@ -21,7 +21,7 @@ func isRole(uid uint32, cmdline []byte) bool {
 		return false
 	}
 	role, args, _ := bytes.Cut(rest, []byte("\x00"))
-	if string(role) == "node" { // the name of a command, too
+	if string(role) == "node" || string(role) == "cfs" { // the names of commands, too
 		return len(args) == 0
 	}
 	return slices.Contains(slices.Concat(keeper.LastingRoles(), keeper.PassingRoles()), string(role))

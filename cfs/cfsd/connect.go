@@ -1,0 +1,250 @@
+package cfsd
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/pki"
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+)
+
+const (
+	protocol      = "ssi-cfs" // of ALPN
+	connectTime   = 2 * time.Second
+	handshakeTime = 5 * time.Second
+	// silentTime is well below the time in which a server evicts a client that does not answer: that has stopped
+	// believing its caches by then.
+	silentTime = 15 * time.Second
+	probeTime  = 3 * time.Second
+	maxFrame   = 1 << 10
+)
+
+// tlsConfig is that of both sides; peer decides about the node that the other certificate names.
+func (d *daemon) tlsConfig(peer func(id.Node) error) (*tls.Config, error) {
+	m, err := pki.Load(d.stateDir) // each time: a machine may join anew
+	if err != nil {
+		return nil, err
+	}
+	own := pki.NewCredentials(m, func(who pki.Identity) bool {
+		before := d.current().node(who.Node).Revoked
+		return !before.IsZero() && !who.NotBefore.After(before)
+	})
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, NextProtos: []string{protocol}, Certificates: []tls.Certificate{*m.TLS()},
+		SessionTicketsDisabled: true, DynamicRecordSizingDisabled: true, ClientAuth: tls.RequireAnyClientCert,
+		InsecureSkipVerify: true, //nolint:gosec // no host names here: VerifyConnection checks CA, cluster and number
+		VerifyConnection: func(cs tls.ConnectionState) error {
+			n, role, err := own.VerifyPeer(cs.PeerCertificates)
+			if err == nil && role != string(pki.RoleNode) {
+				err = fmt.Errorf("node %d is a %s, which has no files", n, role)
+			}
+			if err != nil {
+				return err
+			}
+			return peer(n)
+		},
+	}, nil
+}
+
+// dial connects a client to its server.
+func (d *daemon) dial(ctx context.Context, m Mount) (net.Conn, error) {
+	plan := d.current()
+	if m.Node == plan.Self {
+		return d.dialSelf(m)
+	}
+	if plan.Fenced {
+		return nil, errors.New("this node has no contact with the cluster")
+	}
+	err := errors.New("its address is not known")
+	for _, addr := range plan.node(m.Node).Addrs {
+		var c net.Conn
+		if c, err = d.dialAt(ctx, m, addr); err == nil {
+			return c, nil
+		}
+	}
+	return nil, fmt.Errorf("node %d: %w", m.Node, err)
+}
+
+func (d *daemon) dialSelf(m Mount) (net.Conn, error) {
+	ours, file, err := sys.SocketPair(unix.SOCK_STREAM, "cfs")
+	if err != nil {
+		return nil, err
+	}
+	theirs, err := net.FileConn(file)
+	if err = errors.Join(err, file.Close()); err == nil {
+		if err = d.serve(m.Name(), m.Node, theirs, func() error { return nil }); err != nil {
+			_ = theirs.Close()
+		}
+	}
+	if err != nil {
+		_ = ours.Close()
+		return nil, err
+	}
+	return ours, nil
+}
+
+func (d *daemon) dialAt(ctx context.Context, m Mount, addr string) (net.Conn, error) {
+	config, err := d.tlsConfig(func(n id.Node) error {
+		if n != m.Node {
+			return fmt.Errorf("node %d answers at %s", n, addr)
+		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	raw, err := (&net.Dialer{Timeout: connectTime}).DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	c := d.track(raw.(*net.TCPConn))
+	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
+	secure := tls.Client(c, config)
+	if _, err = c.Write([]byte{ics.Apart}); err == nil {
+		err = writeFrame(secure, m.Name())
+	}
+	if err == nil {
+		err = readRefusal(secure)
+	}
+	if err == nil && d.current().Fenced {
+		err = errors.New("this node has lost the cluster")
+	}
+	if err = errors.Join(err, c.SetDeadline(time.Time{})); err != nil {
+		_ = c.Close()
+		return nil, err
+	}
+	return abrupt{secure}, nil
+}
+
+// accept takes a connection from the node daemon, and tells that what came of it.
+func (d *daemon) accept(_ context.Context, call *api.Call) error {
+	up, err := call.Upgrade(struct{}{})
+	if err != nil {
+		return err
+	}
+	_ = up.SetDeadline(time.Now().Add(2 * handshakeTime)) // a dead descriptor fails in what follows
+	oob := make([]byte, unix.CmsgSpace(4))
+	_, n, _, _, err := up.(passing).ReadMsgUnix(make([]byte, 1), oob)
+	fds, _ := sys.Rights(oob[:max(n, 0)])
+	if len(fds) != 1 {
+		return errors.Join(err, errors.New("no connection came"))
+	}
+	file := os.NewFile(uintptr(fds[0]), "cfs")
+	raw, err := net.FileConn(file)
+	if err = errors.Join(err, file.Close()); err != nil {
+		return err
+	}
+	tcp, ok := raw.(*net.TCPConn)
+	if !ok {
+		return errors.Join(errors.New("what came is no connection by TCP"), raw.Close())
+	}
+	c := d.track(tcp)
+	if err := d.greet(c); err != nil {
+		_ = c.Close()
+		return writeFrame(up, "CFS: "+err.Error())
+	}
+	return writeFrame(up, "")
+}
+
+// greet is the server's side of dialAt.
+func (d *daemon) greet(c net.Conn) error {
+	var peer id.Node
+	config, err := d.tlsConfig(func(n id.Node) error {
+		peer = n
+		return nil
+	})
+	if err == nil {
+		_, err = io.ReadFull(c, make([]byte, 1)) // ics.Apart
+	}
+	if err != nil {
+		return err
+	}
+	secure := tls.Server(c, config)
+	name, err := wire.ReadFrame(secure, maxFrame)
+	if err != nil {
+		return err
+	}
+	if plan := d.current(); peer == plan.Self || !plan.node(peer).Alive {
+		err = fmt.Errorf("node %d is no member of the cluster for node %d", peer, plan.Self)
+	} else {
+		err = d.serve(string(name), peer, abrupt{secure}, func() error {
+			return errors.Join(writeFrame(secure, ""), c.SetDeadline(time.Time{}))
+		})
+	}
+	if err != nil {
+		_ = writeFrame(secure, err.Error()) // the daemon is told in any case
+	}
+	return err
+}
+
+func writeFrame(w io.Writer, text string) error {
+	text = text[:min(len(text), maxFrame)]
+	_, err := w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...))
+	return err
+}
+
+func readRefusal(r io.Reader) error {
+	why, err := wire.ReadFrame(r, maxFrame)
+	if err == nil && len(why) > 0 {
+		err = errors.New(string(why))
+	}
+	return err
+}
+
+// abrupt is closed without a word, for which TLS would wait for a peer that does not read.
+type abrupt struct{ *tls.Conn }
+
+func (a abrupt) Close() error { return a.NetConn().Close() }
+
+// tracked is a connection that PID 1 has, too.
+type tracked struct {
+	*net.TCPConn
+	drop func()
+}
+
+func (t *tracked) Close() error {
+	t.drop()
+	return t.TCPConn.Close()
+}
+
+// track has a new connection end when its network falls silent, or this role is started anew. It has handshakeTime.
+func (d *daemon) track(c *net.TCPConn) net.Conn {
+	// All are wishes: without them the connection still carries the data.
+	_ = c.SetDeadline(time.Now().Add(handshakeTime))
+	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true, Idle: probeTime, Interval: probeTime})
+	_ = sys.Control(c, func(fd int) error {
+		return unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(silentTime.Milliseconds()))
+	})
+	file, err := c.File()
+	if err != nil {
+		return c
+	}
+	defer func() { _ = file.Close() }()
+	box, err := d.shelf.Put(file)
+	if err != nil {
+		return c
+	}
+	return &tracked{c, sync.OnceFunc(box.Drop)}
+}
+
+// hangUp ends the connections of an earlier life.
+func hangUp(set []*os.File) {
+	for _, f := range set {
+		_ = sys.Control(f, sys.Disconnect) // or it has ended
+		_ = f.Close()
+	}
+}

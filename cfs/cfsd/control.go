@@ -1,0 +1,202 @@
+package cfsd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+)
+
+// How often, at first and at last, the role is asked whether a file system is there.
+const firstPoll, lastPoll = 2 * time.Millisecond, 100 * time.Millisecond
+
+// Control is the node daemon's side of the role. Until there is a mount it neither keeps nor starts anything. Its
+// methods are safe for concurrent use.
+type Control struct {
+	keep *keeper.Client
+
+	mu   sync.Mutex
+	plan Plan
+	kept bool // PID 1 has the plan, and runs the role
+}
+
+// NewControl goes on with the plan of an earlier daemon.
+func NewControl(keep *keeper.Client, self id.Node) (*Control, error) {
+	plan, err := readPlan(keep)
+	if err != nil {
+		return nil, err
+	}
+	c := &Control{keep: keep, plan: plan, kept: plan.Self != 0}
+	if c.plan.Self = self; c.kept {
+		err = keep.StartCFS() // that daemon may have ended before it asked
+	}
+	return c, err
+}
+
+// Plan is what the role was told. The caller changes nothing of it.
+func (c *Control) Plan() Plan {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.plan
+}
+
+// Change changes the plan, of which change may replace the Nodes. The role follows it within followTime, or by Heed.
+func (c *Control) Change(change func(*Plan)) (changed bool, err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	next := c.plan
+	next.Mounts = slices.Clone(next.Mounts)
+	if change(&next); reflect.DeepEqual(next, c.plan) {
+		return false, nil
+	}
+	if len(next.Mounts) > MaxMounts {
+		return false, fmt.Errorf("a node has at most %d file systems by CFS", MaxMounts)
+	}
+	if c.kept || len(next.Mounts) > 0 {
+		if err := c.put(next); err != nil {
+			return false, fmt.Errorf("tell the role cfs: %w", err)
+		}
+	}
+	c.plan = next
+	return true, nil
+}
+
+func (c *Control) put(p Plan) error {
+	text, err := json.Marshal(p)
+	if err != nil {
+		return err
+	}
+	f, err := sys.MemoryFile("plan", 0, text)
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(c.keep.Put(keeper.CFSPlan, f), f.Close()); err != nil || c.kept {
+		return err
+	}
+	if err := makeDir(); err != nil {
+		return err
+	}
+	l, err := c.keep.Listen("cfs", "unix", socket) // calls wait there while the role starts
+	if err != nil {
+		return err
+	}
+	if err := errors.Join(l.Close(), unix.Chmod(socket, 0o600), c.keep.StartCFS()); err != nil {
+		return err
+	}
+	c.kept = true
+	return nil
+}
+
+// runs reports whether there is a role to ask.
+func (c *Control) runs() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.kept
+}
+
+// Heed returns when the role has carried out the fence and the evictions of the plan, and has begun with the rest.
+func (c *Control) Heed(ctx context.Context) error {
+	if !c.runs() {
+		return nil
+	}
+	return call(ctx, methodHeed, struct{}{}, nil)
+}
+
+// Want adds a file system to the plan, or changes it, and waits until it is attached at its Path.
+func (c *Control) Want(ctx context.Context, m Mount) error {
+	_, err := c.Change(func(p *Plan) {
+		p.Mounts = append(slices.DeleteFunc(p.Mounts, func(o Mount) bool { return o.Name() == m.Name() }), m)
+	})
+	if err != nil {
+		return err
+	}
+	for range retry.Until(ctx, firstPoll, lastPoll) {
+		var s api.CFSStatus
+		if err = c.Heed(ctx); err == nil {
+			s, err = c.Status(ctx, false)
+		}
+		for _, is := range s.Mounts {
+			if is.Name == m.Name() && is.Ready {
+				return nil
+			} else if is.Name == m.Name() && is.Error != "" {
+				return errors.New(is.Error)
+			}
+		}
+	}
+	return errors.Join(err, context.Cause(ctx))
+}
+
+// Status is the file systems of the plan; with servers, these are asked too.
+func (c *Control) Status(ctx context.Context, servers bool) (s api.CFSStatus, err error) {
+	if !c.runs() {
+		return api.CFSStatus{Mounts: []api.CFSMount{}}, nil
+	}
+	err = call(ctx, methodStatus, statusParams{servers}, &s)
+	return s, err
+}
+
+// Who is the nodes that have to do with a file.
+func (c *Control) Who(ctx context.Context, p api.CFSWhoParams) (users api.CFSUsers, err error) {
+	if !c.runs() {
+		return users, errno.New(errno.NotFound, "", c.Plan().Self, "it has no CFS")
+	}
+	err = call(ctx, methodWho, p, &users)
+	return users, err
+}
+
+func call(ctx context.Context, method string, params, result any) error {
+	c, err := api.DialPath(ctx, socket)
+	if err == nil {
+		err = c.Call(ctx, method, params, result)
+		_ = c.Close()
+	}
+	// What the client of the socket says is of the node daemon.
+	if e := (*errno.Error)(nil); errors.As(err, &e) && e.Node == 0 && e.Op != "" {
+		return errno.New(e.Kind, "", 0, "the role cfs does not answer; it is started anew if it has crashed")
+	}
+	return err
+}
+
+// Accept gives the role the connection of another node, and returns when that is authenticated or refused.
+func (c *Control) Accept(ctx context.Context, conn *net.TCPConn) error {
+	if !slices.ContainsFunc(c.Plan().Mounts, func(m Mount) bool { return m.Disk != "" }) {
+		return errors.New("asks for CFS, which this node does not serve")
+	}
+	client, err := api.DialPath(ctx, socket)
+	if err != nil {
+		return fmt.Errorf("the role cfs: %w", err)
+	}
+	defer func() { _ = client.Close() }()
+	up, err := client.Upgrade(ctx, methodAccept, struct{}{}, nil)
+	if err != nil {
+		return fmt.Errorf("the role cfs: %w", err)
+	}
+	defer context.AfterFunc(ctx, func() { _ = up.Close() })()
+	if err := sys.Control(conn, func(fd int) error {
+		_, _, err := up.(passing).WriteMsgUnix([]byte{0}, unix.UnixRights(fd), nil)
+		return err
+	}); err != nil {
+		return fmt.Errorf("the role cfs: %w", err)
+	}
+	return readRefusal(up)
+}
+
+// passing is what an upgraded connection of package api can do beside.
+type passing interface {
+	ReadMsgUnix(b, oob []byte) (n, oobn, flags int, addr *net.UnixAddr, err error)
+	WriteMsgUnix(b, oob []byte, addr *net.UnixAddr) (n, oobn int, err error)
+}

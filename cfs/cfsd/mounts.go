@@ -1,0 +1,187 @@
+package cfsd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net"
+	"sync"
+
+	"ssi/cfs/client"
+	"ssi/cfs/server"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+)
+
+// export is a server that runs.
+type export struct {
+	server *server.Server
+	stop   context.CancelFunc
+	done   chan struct{}
+}
+
+// mount is a client that runs.
+type mount struct {
+	Mount
+	client  *client.Client
+	stop    context.CancelFunc
+	leaving bool // guarded by daemon.mu
+	left    sync.Once
+}
+
+// follow starts and ends servers and clients, as the plan says. One goroutine calls it.
+func (d *daemon) follow() {
+	plan := d.current()
+	exports, mounts := d.running()
+	for name, m := range mounts {
+		if now, ok := plan.Mount(name); !ok || now.Draining {
+			d.mu.Lock()
+			if !m.leaving {
+				m.leaving = true
+				d.wg.Go(func() { d.leave(m) })
+			}
+			d.mu.Unlock()
+		}
+	}
+	for name, e := range exports {
+		if _, ok := plan.Mount(name); !ok && mounts[name] == nil {
+			e.stop()
+			<-e.done
+			d.mu.Lock()
+			delete(d.exports, name)
+			d.mu.Unlock()
+		}
+	}
+	d.mu.Lock()
+	maps.DeleteFunc(d.failed, func(name string, _ error) bool { _, ok := plan.Mount(name); return !ok })
+	d.mu.Unlock()
+	for _, m := range plan.Mounts {
+		var err error
+		if m.Disk != "" && exports[m.Name()] == nil {
+			err = d.startServer(m)
+		}
+		if err == nil && !m.Draining && mounts[m.Name()] == nil {
+			err = d.startClient(m)
+		}
+		if err != nil {
+			d.fail(m, err)
+		}
+	}
+}
+
+// fail notes what is wrong with a file system; nil: nothing any more.
+func (d *daemon) fail(m Mount, err error) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	if old := d.failed[m.Name()]; err != nil && old == nil {
+		d.log.Info("CFS", "op", "cfs", "dir", m.Dir, "err", err) // the node daemon warns, if it lasts
+	}
+	d.failed[m.Name()] = err
+}
+
+// crash ends the role for a client or server that cannot go on; the next life takes over.
+func (d *daemon) crash(ctx context.Context, m Mount, err error) {
+	if err != nil && ctx.Err() == nil {
+		d.log.Error("CFS", "op", "cfs", "dir", m.Dir, "err", err)
+		d.quit()
+	}
+}
+
+func (d *daemon) startServer(m Mount) error {
+	s, err := server.Open(server.Config{Dir: m.Disk, Log: d.log.With("dir", m.Dir)})
+	if err != nil {
+		return fmt.Errorf("serve %s: %w", m.Dir, err)
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	e := &export{server: s, stop: stop, done: make(chan struct{})}
+	d.wg.Go(func() {
+		defer close(e.done)
+		d.crash(ctx, m, s.Run(ctx))
+	})
+	d.mu.Lock()
+	d.exports[m.Name()] = e
+	d.mu.Unlock()
+	d.heeding.Lock()
+	defer d.heeding.Unlock()
+	d.evict(e, d.current())
+	return nil
+}
+
+func (d *daemon) startClient(m Mount) error {
+	c, err := client.Open(client.Config{Name: m.Name(), Keeper: d.keep, Log: d.log.With("dir", m.Dir),
+		Dial: func(ctx context.Context) (net.Conn, error) {
+			conn, err := d.dial(ctx, m)
+			d.fail(m, err)
+			return conn, err
+		}})
+	if err != nil {
+		return fmt.Errorf("mount %s: %w", m.Dir, err)
+	}
+	if !c.Adopted() {
+		Detach(m.Path()) // one that is dead
+	}
+	if err := sys.Control(c.Mount(), func(fd int) error { return Attach(fd, m.Path()) }); err != nil {
+		d.crash(context.Background(), m, err)
+		return err
+	}
+	ctx, stop := context.WithCancel(context.Background())
+	run := &mount{Mount: m, client: c, stop: stop}
+	d.heeding.Lock()
+	defer d.heeding.Unlock()
+	if plan := d.current(); plan.Fenced && m.Node != plan.Self {
+		c.Fence()
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.mounts[m.Name()] = run
+	delete(d.failed, m.Name())
+	d.wg.Go(func() { d.crash(ctx, m, c.Run(ctx)) })
+	return nil
+}
+
+// leave ends a client for good.
+func (d *daemon) leave(m *mount) {
+	m.left.Do(func() {
+		ctx, cancel := context.WithTimeout(context.Background(), leaveTime)
+		defer cancel()
+		if err := m.client.Leave(ctx); err != nil && m.client.Status().Journal > 0 {
+			d.log.Error("what was written last may be lost", "op", "cfs", "dir", m.Dir, "err", err)
+		}
+		m.stop()
+		Detach(m.Path())
+		if err := dropAll(d.keep, m.Name()); err != nil {
+			d.log.Warn("the files of a client stay", "op", "cfs", "dir", m.Dir, "err", err)
+		}
+		d.mu.Lock()
+		defer d.mu.Unlock()
+		delete(d.mounts, m.Name())
+	})
+}
+
+// dropAll drops what a client has had kept: who still waits for its file system gets an error.
+func dropAll(keep *keeper.Client, name string) error {
+	names, err := keep.Names(name)
+	for _, name := range names {
+		err = errors.Join(err, keep.Drop(name))
+	}
+	return err
+}
+
+// serve has the server of a file system serve a connection, after agree. With an error that is still the caller's.
+func (d *daemon) serve(name string, peer id.Node, c net.Conn, agree func() error) error {
+	exports, _ := d.running()
+	e := exports[name]
+	if e == nil {
+		return fmt.Errorf("node %d does not serve %.40q", d.current().Self, name)
+	}
+	if err := agree(); err != nil {
+		return err
+	}
+	d.wg.Go(func() {
+		err := e.server.Serve(peer, c)
+		d.log.Debug("a connection has ended", "op", "cfs", "peer", peer, "err", err)
+	})
+	return nil
+}

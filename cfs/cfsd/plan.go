@@ -1,0 +1,149 @@
+package cfsd
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+)
+
+const (
+	// Dir has the mounts of the role, outside of what users see: each file system under its name, and the disks.
+	Dir = keeper.RunDir + "/cfs"
+	// MaxMounts is how many file systems a node has. PID 1 keeps five files of each.
+	MaxMounts = 16
+
+	maxPlan = 1 << 20
+	socket  = keeper.RunDir + "/cfs.sock"
+
+	methodHeed   = "ssi.cfsd.Heed"   // nothing → nothing, once fence and evictions of the plan are carried out
+	methodStatus = "ssi.cfsd.Status" // statusParams → api.CFSStatus
+	methodWho    = "ssi.cfsd.Who"    // api.CFSWhoParams → api.CFSUsers
+	methodAccept = "ssi.cfsd.Accept" // upgrades; a byte with the connection → a frame with the reason of a refusal
+)
+
+type statusParams struct {
+	Servers bool `json:"servers"` // ask them, too
+}
+
+// Plan is what the role has to do.
+type Plan struct {
+	Self   id.Node `json:"self"`
+	Fenced bool    `json:"fenced"`
+	Nodes  []Node  `json:"nodes"` // none: the node has not served yet, and knows of nobody whether it is alive
+	Mounts []Mount `json:"mounts"`
+}
+
+// Node is one of the cluster.
+type Node struct {
+	Node    id.Node   `json:"node"`
+	Alive   bool      `json:"alive"`
+	Addrs   []string  `json:"addrs"`
+	Revoked time.Time `json:"revoked,omitzero"` // up to which beginning its certificates are
+}
+
+// Mount is a file system that this node has, or serves.
+type Mount struct {
+	Node id.Node `json:"node"` // that serves it
+	Dir  string  `json:"dir"`  // where users see it
+	// On that node: where the role finds the disk, its MAJOR:MINOR, the options of its mount with commas between,
+	// and whether it is served to others alone.
+	Disk     string `json:"disk,omitempty"`
+	Dev      string `json:"dev,omitempty"`
+	Options  string `json:"options,omitempty"`
+	Draining bool   `json:"draining,omitempty"`
+}
+
+// Name is the same on all nodes, and the source in /proc/mounts.
+func (m Mount) Name() string {
+	if m.Dir == "/" {
+		return "cfs-root"
+	}
+	return fmt.Sprintf("cfs-%d-%08x", m.Node, crc32.ChecksumIEEE([]byte(m.Dir)))
+}
+
+// Path is where the role attaches it.
+func (m Mount) Path() string { return filepath.Join(Dir, m.Name()) }
+
+func (p Plan) node(n id.Node) Node {
+	if i := slices.IndexFunc(p.Nodes, func(o Node) bool { return o.Node == n }); i >= 0 {
+		return p.Nodes[i]
+	}
+	return Node{}
+}
+
+// Mount finds a file system by its name.
+func (p Plan) Mount(name string) (Mount, bool) {
+	if i := slices.IndexFunc(p.Mounts, func(m Mount) bool { return m.Name() == name }); i >= 0 {
+		return p.Mounts[i], true
+	}
+	return Mount{}, false
+}
+
+// readPlan is what PID 1 keeps; the zero value if there is none.
+func readPlan(keep *keeper.Client) (p Plan, err error) {
+	f, err := keep.Take(keeper.CFSPlan)
+	if errors.Is(err, fs.ErrNotExist) {
+		return p, nil
+	}
+	if err == nil {
+		err = errors.Join(json.NewDecoder(io.NewSectionReader(f, 0, maxPlan)).Decode(&p), f.Close())
+	}
+	if err != nil {
+		return Plan{}, fmt.Errorf("the plan of the role cfs: %w", err)
+	}
+	return p, nil
+}
+
+// Attach attaches a mount that is nowhere yet at a path in Dir, unless something is there.
+func Attach(mount int, path string) error {
+	if attached(path) {
+		return nil
+	}
+	if err := os.MkdirAll(path, 0o700); err != nil {
+		return err
+	}
+	if err := unix.MoveMount(mount, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+		return fmt.Errorf("attach %s: %w", path, err)
+	}
+	return nil
+}
+
+// Detach undoes that, if it was done.
+func Detach(path string) {
+	_ = unix.Unmount(path, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+	_ = unix.Rmdir(path)
+}
+
+// attached reports whether something is mounted at a path, without asking that.
+func attached(path string) bool {
+	text, _ := os.ReadFile("/proc/self/mountinfo") // then the mount fails, and says why
+	return slices.ContainsFunc(proc.Mounts(string(text)), func(m proc.Mount) bool { return m.Dir == path })
+}
+
+// makeDir makes Dir a mount that is not shared: users do not see what is attached there.
+func makeDir() error {
+	err := os.MkdirAll(Dir, 0o700)
+	if err == nil && !attached(Dir) {
+		err = unix.Mount("tmpfs", Dir, "tmpfs", 0, "mode=700")
+	}
+	if err == nil {
+		err = unix.Mount("", Dir, "", unix.MS_PRIVATE, "")
+	}
+	if err != nil {
+		return fmt.Errorf("%s: %w", Dir, err)
+	}
+	return nil
+}

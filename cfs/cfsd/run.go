@@ -1,0 +1,199 @@
+package cfsd
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"os/signal"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/keeper"
+)
+
+const (
+	// followTime is how often the plan is looked at without a call, and what failed is tried again.
+	followTime = time.Second
+	// leaveTime is how long a client may take to get all stored; PID 1 waits a little longer than that and endTime.
+	leaveTime = 20 * time.Second
+	endTime   = 8 * time.Second
+)
+
+// daemon is the state of the role.
+type daemon struct {
+	log      *slog.Logger
+	stateDir string
+	keep     *keeper.Client
+	shelf    *keeper.Shelf
+	news     chan struct{} // of capacity 1: the plan was read anew
+	quit     func()        // ends this life
+	wg       sync.WaitGroup
+
+	heeding sync.Mutex // no older plan follows a newer one
+
+	mu      sync.Mutex
+	plan    Plan
+	exports map[string]*export
+	mounts  map[string]*mount
+	failed  map[string]error // why a file system is not there, or its server was not reached
+}
+
+// Run is the role; it returns its exit status.
+func Run(log *slog.Logger, stateDir string) int {
+	if err := run(log, stateDir); err != nil {
+		log.Error("the role cfs cannot run", "op", "cfs", "err", err)
+		return 1
+	}
+	return 0
+}
+
+func run(log *slog.Logger, stateDir string) error {
+	if err := keeper.Pulse(); err != nil {
+		return err
+	}
+	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
+	defer stop()
+	late := machineEnds() // PID 1 has started it only to store what an earlier life has left
+	d := &daemon{log: log, stateDir: stateDir, news: make(chan struct{}, 1), quit: stop,
+		exports: map[string]*export{}, mounts: map[string]*mount{}, failed: map[string]error{}}
+	var err error
+	if d.keep, err = keeper.Open(log, nil); err != nil {
+		return err
+	}
+	defer func() { _ = d.keep.Close() }()
+	if d.shelf, err = keeper.NewShelf(); err != nil {
+		return err
+	}
+	l, err := d.keep.Listen("cfs", "unix", socket)
+	if err = errors.Join(err, d.keep.Replace("connections of cfs", d.shelf, hangUp), d.heed()); err != nil {
+		return err
+	}
+	d.follow()
+	calls := d.server()
+	d.wg.Go(func() {
+		if err := calls.Serve(l.(*net.UnixListener)); err != nil {
+			log.Error("the node daemon is not heard", "op", "cfs", "err", err)
+			stop()
+		}
+	})
+	tick := time.NewTicker(followTime)
+	defer tick.Stop()
+	for !late && ctx.Err() == nil {
+		select {
+		case <-ctx.Done():
+		case <-d.news:
+			d.follow()
+		case <-tick.C:
+			if err := d.heed(); err != nil {
+				return err
+			}
+		}
+	}
+	return d.end(calls)
+}
+
+func machineEnds() bool {
+	_, err := os.Stat(keeper.EndMark)
+	return err == nil
+}
+
+// current is the plan.
+func (d *daemon) current() Plan {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.plan
+}
+
+// running is what runs now.
+func (d *daemon) running() (map[string]*export, map[string]*mount) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return maps.Clone(d.exports), maps.Clone(d.mounts)
+}
+
+// heed reads the plan, and does what cannot wait.
+func (d *daemon) heed() error {
+	d.heeding.Lock()
+	defer d.heeding.Unlock()
+	plan, err := readPlan(d.keep)
+	if err != nil {
+		return err
+	}
+	d.mu.Lock()
+	fence := plan.Fenced && !d.plan.Fenced
+	d.plan = plan
+	d.mu.Unlock()
+	exports, mounts := d.running()
+	for _, m := range mounts {
+		if fence && m.Node != plan.Self { // its own server does not take this node for dead
+			m.client.Fence()
+		}
+	}
+	for _, e := range exports {
+		d.evict(e, plan)
+	}
+	select {
+	case d.news <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// evict ends the sessions of nodes that are not alive.
+func (d *daemon) evict(e *export, plan Plan) {
+	if len(plan.Nodes) == 0 {
+		return
+	}
+	for _, n := range e.server.Nodes() {
+		if n != plan.Self && !plan.node(n).Alive {
+			e.server.Evict(n)
+		}
+	}
+}
+
+// server answers the node daemon.
+func (d *daemon) server() *api.Server {
+	s := api.NewServer(d.log)
+	s.Handle(methodHeed, api.Limited(true, func(context.Context, *api.Call) error { return d.heed() }))
+	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
+	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
+	s.Handle(methodAccept, api.Limited(true, d.accept))
+	return s
+}
+
+// end stops all. If the machine goes on, so do the file systems, with the next life.
+func (d *daemon) end(calls *api.Server) (err error) {
+	exports, mounts := d.running()
+	if machineEnds() {
+		var leaving sync.WaitGroup
+		for _, m := range mounts {
+			leaving.Go(func() { d.leave(m) })
+		}
+		leaving.Wait()
+		err = d.keep.Drop(keeper.CFSPlan)
+	}
+	for _, m := range mounts {
+		m.stop()
+	}
+	for _, e := range exports {
+		e.stop()
+	}
+	ended := make(chan struct{})
+	go func() { // it ends with this process, if a thread sleeps until the next life answers
+		calls.Close()
+		d.wg.Wait()
+		close(ended)
+	}()
+	select {
+	case <-ended:
+		return err
+	case <-time.After(endTime):
+		return errors.Join(err, errors.New("its clients and servers do not end"))
+	}
+}

@@ -1,0 +1,91 @@
+package cfsd
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"ssi/cfs/client"
+	"ssi/internal/api"
+	"ssi/internal/errno"
+)
+
+// askTime is how long a server may take to say how it is.
+const askTime = 3 * time.Second
+
+func (d *daemon) status(ctx context.Context, p statusParams) (api.CFSStatus, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	plan := d.current()
+	all := make([]api.CFSMount, len(plan.Mounts))
+	for i, m := range plan.Mounts {
+		is := &all[i]
+		*is = api.CFSMount{Name: m.Name(), Dir: m.Dir, Node: m.Node}
+		d.mu.Lock()
+		e, run, err := d.exports[is.Name], d.mounts[is.Name], d.failed[is.Name]
+		leaves := run != nil && run.leaving
+		d.mu.Unlock()
+		if err != nil && !leaves {
+			is.Error = err.Error()
+		}
+		if e != nil {
+			is.Sessions = e.server.Nodes()
+		}
+		if is.Ready = run != nil && !leaves; !is.Ready {
+			continue
+		}
+		if count(is, run.client.Status()); p.Servers && is.Connected {
+			wg.Go(func() { is.Server = askServer(ctx, run.client) })
+		}
+	}
+	return api.CFSStatus{Mounts: all}, nil
+}
+
+func count(m *api.CFSMount, s client.Status) {
+	m.Connected, m.Waiting, m.Requests, m.Hits, m.Messages = s.Connected, s.Waiting, s.Requests, s.Hits, s.Messages
+	m.BytesRead, m.BytesWritten, m.Revokes, m.Evictions = s.BytesRead, s.BytesWritten, s.Revokes, s.Evictions
+	m.Inodes, m.Tokens, m.Journal = s.Inodes, s.Tokens, s.Journal
+	for _, slow := range s.Slowest {
+		m.Slowest = append(m.Slowest, api.CFSSlow{Op: slow.Op, Took: slow.Took})
+	}
+}
+
+// askServer is nil if that does not answer.
+func askServer(ctx context.Context, c *client.Client) *api.CFSServer {
+	s, err := c.ServerStatus(ctx)
+	if err != nil {
+		return nil
+	}
+	is := &api.CFSServer{Recovering: s.Recovering, Inodes: s.Inodes, Orphans: s.Orphans}
+	for _, c := range s.Clients {
+		is.Clients = append(is.Clients, api.CFSClient{Node: c.Node, Connected: c.Connected, Tokens: c.Tokens,
+			Locks: c.Locks, Requests: c.Requests, BytesRead: c.BytesRead, BytesWritten: c.BytesWritten})
+	}
+	return is
+}
+
+func (d *daemon) who(ctx context.Context, p api.CFSWhoParams) (api.CFSUsers, error) {
+	all := api.CFSUsers{Users: []api.CFSUser{}}
+	_, mounts := d.running()
+	m := mounts[p.Name]
+	if m == nil {
+		return all, errno.New(errno.NotFound, "", d.current().Self, "it has no CFS %.40q", p.Name)
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	users, err := m.client.Who(ctx, string(p.Path))
+	if err != nil {
+		return all, errno.New(errno.KindOf(err), "", m.Node, "%w", err)
+	}
+	for _, u := range users {
+		is := api.CFSUser{Node: u.Node, Token: u.Token, Open: u.Open, Writing: u.Writing, Executing: u.Executing}
+		for _, l := range u.Locks {
+			is.Locks = append(is.Locks, api.CFSLock{Start: l.Start, End: l.End, PID: l.PID, Write: l.Write,
+				Flock: l.Flock})
+		}
+		all.Users = append(all.Users, is)
+	}
+	return all, nil
+}

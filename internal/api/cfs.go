@@ -1,0 +1,102 @@
+package api
+
+import (
+	"time"
+
+	"ssi/internal/id"
+)
+
+// Methods of the cluster file system.
+const (
+	MethodCFSStatus = "ssi.cfs.Status" // nothing → CFSStatus
+	MethodCFSWho    = "ssi.cfs.Who"    // CFSWhoParams → CFSUsers; root
+)
+
+// KindCFS is the kind of its mounts, as mountinfo has it.
+const KindCFS = "fuse.cfs"
+
+// CFSStatus is what one node knows of it.
+type CFSStatus struct {
+	Mounts []CFSMount `json:"mounts"`
+}
+
+// CFSMount is one file system, as the client of a node sees it. It counts since the role cfs was started.
+type CFSMount struct {
+	Name      string        `json:"name"` // the source in /proc/mounts
+	Dir       string        `json:"dir"`
+	Node      id.Node       `json:"node"`            // that serves it
+	Ready     bool          `json:"ready"`           // it can be mounted
+	Error     string        `json:"error,omitempty"` // why not, or why the server was not reached last
+	Connected bool          `json:"connected"`
+	Waiting   time.Duration `json:"waiting"` // the longest wait for the server now
+
+	Requests     uint64    `json:"requests"` // of the kernel
+	Hits         uint64    `json:"hits"`     // those answered without the server
+	Messages     uint64    `json:"messages"`
+	BytesRead    uint64    `json:"bytes_read"`
+	BytesWritten uint64    `json:"bytes_written"`
+	Revokes      uint64    `json:"revokes"`
+	Evictions    uint64    `json:"evictions"`
+	Inodes       int       `json:"inodes"`
+	Tokens       int       `json:"tokens"`
+	Journal      int       `json:"journal"` // bytes that the disk of the server does not have yet
+	Slowest      []CFSSlow `json:"slowest,omitempty"`
+
+	Sessions []id.Node  `json:"sessions,omitempty"` // on the node that serves it: who has one
+	Server   *CFSServer `json:"server,omitempty"`   // nil: it was not asked, or does not answer
+}
+
+// CFSSlow is an operation that took long.
+type CFSSlow struct {
+	Op   string        `json:"op"`
+	Took time.Duration `json:"took"`
+}
+
+// CFSServer is what the server of a file system says.
+type CFSServer struct {
+	Recovering bool        `json:"recovering"` // it waits for the clients of the last one
+	Inodes     int         `json:"inodes"`
+	Orphans    int         `json:"orphans"` // files without a name that are open
+	Clients    []CFSClient `json:"clients"`
+}
+
+// CFSClient is a node that has a session with a server.
+type CFSClient struct {
+	Node         id.Node `json:"node"`
+	Connected    bool    `json:"connected"`
+	Tokens       int     `json:"tokens"`
+	Locks        int     `json:"locks"`
+	Requests     uint64  `json:"requests"`
+	BytesRead    uint64  `json:"bytes_read"`
+	BytesWritten uint64  `json:"bytes_written"`
+}
+
+// CFSWhoParams names a file.
+type CFSWhoParams struct {
+	Name string `json:"name"` // of the CFSMount
+	Path []byte `json:"path"` // from its root; names need not be UTF-8
+}
+
+// CFSUsers is the nodes that have to do with a file.
+type CFSUsers struct {
+	Users []CFSUser `json:"users"`
+}
+
+// CFSUser is one of them.
+type CFSUser struct {
+	Node      id.Node   `json:"node"`
+	Token     string    `json:"token"`
+	Open      bool      `json:"open"`
+	Writing   bool      `json:"writing"`
+	Executing bool      `json:"executing"`
+	Locks     []CFSLock `json:"locks,omitempty"`
+}
+
+// CFSLock is a lock of fcntl(2) or flock(2).
+type CFSLock struct {
+	Start uint64 `json:"start"`
+	End   uint64 `json:"end"` // the last byte
+	PID   uint32 `json:"pid"`
+	Write bool   `json:"write"`
+	Flock bool   `json:"flock"`
+}

@@ -1,0 +1,61 @@
+package lab
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/cfsd"
+	"ssi/internal/api"
+	"ssi/internal/sys"
+)
+
+// rootOptions is more options of the node's root file system: a server needs handles, and inode numbers that differ.
+func (m *machine) rootOptions() []string {
+	if m.s.opts.CFS && m.n == 1 {
+		return []string{"index=on", "nfs_export=on", "xino=on"}
+	}
+	return nil
+}
+
+// rooted reports whether the users of a node have the root of all.
+func (m *machine) rooted() bool {
+	l, err := m.alive()
+	if err == nil {
+		_, err = os.Stat(fmt.Sprintf("/proc/%d/root%s", l.pid, api.RootMark))
+	}
+	return err == nil
+}
+
+// kill ends all processes of a node. Those that wait for its CFS may wait for each other, also when they are killed,
+// and the kernel stays: so its mounts are aborted then.
+func (m *machine) kill(l *life) error {
+	if !m.s.opts.CFS {
+		return m.s.cg.kill(m.cgroup())
+	}
+	return sys.OnThread(func() error {
+		inside := enter(l.pidfd) == nil // else it has ended
+		if err := m.s.cg.kill(m.cgroup()); err != nil || !inside {
+			return err
+		}
+		mounts, _ := os.ReadDir(cfsd.Dir) // none: it has no CFS yet
+		for _, e := range mounts {
+			_ = unix.Unmount(filepath.Join(cfsd.Dir, e.Name()), unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW) // it is busy
+		}
+		return nil
+	})
+}
+
+// killCFS does so with all nodes of a lab with CFS.
+func (s *supervisor) killCFS() {
+	for _, m := range s.all() {
+		m.mu.Lock()
+		l := m.life
+		m.mu.Unlock()
+		if s.opts.CFS && l != nil {
+			_ = m.kill(l) // the cgroup of the lab is killed next, and says what is wrong
+		}
+	}
+}

@@ -1,0 +1,185 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+)
+
+// longCFS is startCFS for the tests of `make test-cfs`.
+func longCFS(t *testing.T, n int) *cluster {
+	t.Helper()
+	if os.Getenv("SSI_TEST_CFS") == "" {
+		t.Skip("skipped: it takes long; `make test-cfs` runs it")
+	}
+	return startCFS(t, n)
+}
+
+// TestCFSSQLite: two nodes write to one database. With WAL they share its index by mmap.
+func TestCFSSQLite(t *testing.T) {
+	c := longCFS(t, 3)
+	const rows = 200
+	for _, mode := range []string{"delete", "wal"} {
+		sql := "sqlite3 -bail -cmd '.timeout 60000' /srv/" + mode + ".db "
+		c.user(1, sql+"'pragma journal_mode="+mode+"; create table t(who, i, more); create index x on t(i, who)'")
+		for _, n := range []id.Node{2, 3} {
+			c.behind(n, mode, fmt.Sprintf(`seq %d | sed 's/.*/insert into t values(%d, &, randomblob(900));/' | %s`, rows, n, sql))
+		}
+		c.ends(2, mode)
+		c.ends(3, mode)
+		got := c.user(1, sql+"'pragma integrity_check; select who, count(distinct i) from t group by who'")
+		if want := fmt.Sprintf("ok\n2|%d\n3|%[1]d", rows); got != want {
+			t.Errorf("%s: %q, want %q", mode, got, want)
+		}
+	}
+}
+
+// cfsSources makes a repository with a program that prints the sum of 1 to 40.
+const cfsSources = `mkdir /srv/src; cd /srv/src; git init -q .
+for i in $(seq 40); do printf '#include <stdio.h>\nint f%d(void) { return %d; }\n' $i $i >f$i.c; done
+{ echo '#include <stdio.h>'; seq -f 'int f%g(void);' 40; echo 'int main(void) { printf("%d", 0'; seq -f '+f%g()' 40; echo '); }'; } >main.c
+echo 'main: $(patsubst %.c,%.o,$(wildcard *.c))' >Makefile
+cp -r /usr/include/linux headers
+git add .; git -c user.name=Ann -c user.email=ann@example.org commit -qm sources`
+
+// TestCFSBuild: two nodes clone and build at once, and each goes on with the work of the other.
+func TestCFSBuild(t *testing.T) {
+	c := longCFS(t, 3)
+	c.user(1, cfsSources)
+	for _, n := range []id.Node{2, 3} {
+		c.behind(n, "build", fmt.Sprintf("cd /srv; git clone -q --no-local src %d; make -s -j2 -C %[1]d", n))
+	}
+	c.ends(2, "build")
+	c.ends(3, "build")
+	for n, other := range map[id.Node]id.Node{2: 3, 3: 2} {
+		got := c.user(n, fmt.Sprintf(`cd /srv/%d; git fsck --strict; git diff --exit-code; make -q; ./main; echo
+sed -i 's/return 1;/return 101;/' f1.c; onnode %[1]d make -s; ./main`, other))
+		if got != "820\n920" {
+			t.Errorf("node %d, in the tree of node %d: %q", n, other, got)
+		}
+	}
+}
+
+// TestCFSDatabases: redis and PostgreSQL lose nothing, and see no error, when the server of their files is killed.
+func TestCFSDatabases(t *testing.T) {
+	c := longCFS(t, 3)
+	testkit.Program(t, "redis-server")
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
+	if len(found) == 0 {
+		t.Skip("skipped: PostgreSQL is not installed")
+	}
+	const redis = "redis-server --dir /srv/redis --port 0 --unixsocket /run/redis --appendonly yes --appendfsync always --daemonize yes"
+	pg := "cd /; setpriv --reuid=postgres --regid=postgres --clear-groups " + found[0] + "/"
+	startPG := pg + "pg_ctl -D /srv/pg -l /srv/pg/log -o '-k /tmp -h \"\"' -w start >/dev/null"
+	psql := pg + "psql -h /tmp -qAt -v ON_ERROR_STOP=1 "
+	c.user(2, "mkdir /srv/redis; "+redis+"; install -d -o postgres /srv/pg; "+pg+"initdb -k /srv/pg; "+startPG+"; "+
+		psql+"-c 'create table t(i int primary key)'")
+	c.userSees(2, "redis-cli -s /run/redis ping", "PONG")
+	c.behind(2, "clients", `i=0; until [ -e /run/enough ]; do i=$((i+1)); test $(redis-cli -s /run/redis incr n) = $i; `+
+		psql+`-c "insert into t values($i)"; done; echo $i`)
+	more := func() {
+		before := c.user(2, psql+"-c 'select count(*) from t'")
+		c.userSees(2, psql+"-c 'select count(*) > "+before+" + 3 from t'", "t")
+	}
+	for _, n := range []id.Node{1, 2, 1} {
+		more()
+		c.killRole(n, "cfs")
+	}
+	more()
+	c.do(2, "touch", "/run/enough")
+	last := c.ends(2, "clients")
+
+	// What they have confirmed outlives their node.
+	testkit.Must(t, c.Crash(c.ctx(), 2))
+	c.state(1, 2, api.Down)
+	c.user(3, redis+"; rm /srv/pg/postmaster.pid; "+startPG)
+	c.userSees(3, "redis-cli -s /run/redis ping", "PONG")
+	if got := c.user(3, "redis-cli -s /run/redis get n; "+psql+"-c 'select count(*) from t'"); got != last+"\n"+last {
+		t.Errorf("they have %q, and %s were confirmed", got, last)
+	}
+	c.user(3, pg+"pg_ctl -D /srv/pg -w stop; "+pg+"pg_checksums -D /srv/pg")
+}
+
+// TestCFSFaults: a program writes while daemons are killed, and the node of the server is cut off, crashes and reboots.
+func TestCFSFaults(t *testing.T) {
+	c := longCFS(t, 3)
+	c.user(2, ": >/srv/count")
+	c.behind(2, "counting", counting)
+	for _, n := range []id.Node{1, 2} {
+		c.goesOn(3)
+		c.killRole(n, "node")
+		c.goesOn(3)
+		c.do(n, "pkill", "-9", "-P", "1", "-xf", "ssi (node|cfs)")
+		c.state(n, n, api.Up)
+	}
+	c.goesOn(3)
+	testkit.Must(t, c.Crash(c.ctx(), 1))
+	testkit.Eventually(t, "the nodes that hang are named", func() bool {
+		out, _ := c.try(3, "cluster", "-v")
+		return strings.Contains(out, "its root hangs: the server, node 1, ")
+	})
+	testkit.Must(t, c.StartNode(c.ctx(), 1))
+	c.settle(3)
+	c.goesOn(3)
+	c.reboot(1)
+	c.goesOn(3)
+	c.counted(2, 3)
+
+	// What a node has written when it ends in order is there.
+	c.user(3, "head -c 20M /dev/zero >/srv/large")
+	c.reboot(3)
+	if got := c.user(2, "wc -c </srv/large"); got != "20971520" {
+		t.Errorf("%s bytes of 20 MiB", got)
+	}
+}
+
+// reboot has a node end in order, and waits until it has its root again.
+func (c *cluster) reboot(n id.Node) {
+	c.t.Helper()
+	before := strings.Count(c.console(int(n)), "the shared root")
+	c.do(n, "kill", "-INT", "1")
+	testkit.Eventually(c.t, "it is back", func() bool {
+		_, status, err := c.Console(c.ctx(), n, "sh", "-c", "test -e /run/ssi/root && ! test -e /run/ssi/ending")
+		return err == nil && status == 0 && strings.Count(c.console(int(n)), "the shared root") > before
+	})
+	c.settle(3)
+}
+
+// TestCFSDisks: a disk of any node is seen by all, also one in another, until its node unmounts it.
+func TestCFSDisks(t *testing.T) {
+	c := longCFS(t, 2)
+	for _, name := range []string{"a", "b"} {
+		out, err := exec.Command("losetup", "--find", "--show", emptyDisk(t).Path).CombinedOutput()
+		if err != nil {
+			t.Skipf("skipped: no loop device: %v: %s", err, out)
+		}
+		device := strings.TrimSpace(string(out))
+		t.Cleanup(func() { testkit.Must(t, exec.Command("losetup", "--detach", device).Run()) })
+		number, err := os.ReadFile("/sys/block/" + filepath.Base(device) + "/dev")
+		testkit.Must(t, err)
+		c.user(2, "mknod /dev/"+name+" b "+strings.ReplaceAll(string(number), ":", " "))
+	}
+	c.user(2, "mkdir /srv/a; mount -o nosuid /dev/a /srv/a; mkdir /srv/a/b; mount /dev/b /srv/a/b")
+	c.userSees(1, "findmnt -no FSTYPE /srv/a/b", api.KindCFS)
+	c.stock(nil, "echo one >/srv/a/b/file; onnode 2 cat /srv/a/b/file; findmnt -no OPTIONS /srv/a; onnode 2 findmnt -no FSTYPE /srv/a",
+		"^one\n.*nosuid.*\nfuse.cfs\n$")
+	c.killRole(2, "cfs")
+	c.user(1, "echo two >>/srv/a/b/file; umount /srv/a/b") // it is not this node's to end
+	c.userSees(1, "cat /srv/a/b/file", "one\ntwo")
+
+	c.user(1, "echo three >>/srv/a/b/file")
+	c.user(2, "umount /srv/a/b /srv/a")
+	for _, n := range []id.Node{1, 2} {
+		c.userSees(n, "echo $(wc -l </proc/cluster/cfs) lines", "2 lines")
+	}
+	if got := c.user(2, "mount -o x-ssi.local /dev/b /mnt; cat /mnt/file"); got != "one\ntwo\nthree" {
+		t.Errorf("the disk has %q", got)
+	}
+}
