@@ -11,15 +11,44 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/internal/vmtest"
+	"ssi/lab"
 )
 
 // longCFS is startCFS for the tests of `make test-cfs`.
 func longCFS(t *testing.T, n int) *cluster {
 	t.Helper()
+	askedForCFS(t)
+	return startCFS(t, n)
+}
+
+func askedForCFS(t *testing.T) {
+	t.Helper()
 	if os.Getenv("SSI_TEST_CFS") == "" {
 		t.Skip("skipped: it takes long; `make test-cfs` runs it")
 	}
-	return startCFS(t, n)
+}
+
+// TestCFSServices: systemd lives in CFS on every node, and both kinds of nodes reboot. Then the first changes its mind.
+func TestCFSServices(t *testing.T) {
+	askedForCFS(t)
+	c := startServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.CFS = true })
+	const runs = "systemctl is-system-running --wait; systemctl --failed --no-legend; findmnt -N 1 -no FSTYPE /"
+	for _, n := range []id.Node{1, 2} {
+		c.says(n, runs, "^running\nfuse.cfs\n$")
+	}
+	c.user(2, strings.ReplaceAll(makePackage, "\n", " "))
+	c.stock(nil, "greet", "^hello from node1\n$")
+	for _, n := range []id.Node{2, 1} {
+		c.user(n, "echo "+n.String()+" >/srv/last")
+		c.reboot(n)
+		c.says(n, runs, "^running\nfuse.cfs\n$")
+		c.says(3, "cat /srv/last", "^"+n.String()+"\n$")
+	}
+	c.user(1, `sed -i 's/^root = .*/root = "local"/' /etc/ssi/ssi.toml`)
+	c.do(1, "pkill", "-9", "-xf", "ssi node")
+	c.says(2, "ssi status", `root = "local" in ssi.toml counts from the next start`)
+	c.stock(nil, "onnode 2 greet", "^hello from node2\n$")
 }
 
 // TestCFSSQLite: two nodes write to one database. With WAL they share its index by mmap.
