@@ -74,6 +74,7 @@ type Client struct {
 	cached  map[*node]bool
 	blocks  int // that these have
 
+	echoes
 	waiting map[*request]bool
 	status  Status
 }

@@ -24,7 +24,7 @@ func (c *Client) Fence() {
 	c.fenced = true
 	for _, n := range c.nodes {
 		c.invalidateAttr(n)
-		if n.paged && (n.use() != 0 || n.dir != nil) { // others are asked for before they are read
+		if n.paged && (n.opens > 0 || n.dir != nil) { // others are asked for before they are read
 			c.start(func() { c.invalidatePages(n, 0, 0) })
 		}
 	}

@@ -61,17 +61,20 @@ func (c *Client) look(n *node, f func(fd int)) {
 	tid, root := uint32(unix.Gettid()), int(c.root.Fd())
 	c.own[tid] = true
 	defer delete(c.own, tid)
-	// fuse_encode_fh in fs/fuse/inode.c; the generation is always 0.
-	const fileIDIno64Gen = 0x81
-	handle := binary.NativeEndian.AppendUint32(binary.NativeEndian.AppendUint32(nil, uint32(n.id>>32)), uint32(n.id))
+	id := n.id
 	c.mu.Unlock()
 	defer c.mu.Lock()
-	fd, err := unix.OpenByHandleAt(root, unix.NewFileHandle(fileIDIno64Gen, append(handle, 0, 0, 0, 0)),
-		unix.O_PATH|unix.O_CLOEXEC)
-	if err == nil {
+	if fd, err := openNode(root, id, unix.O_PATH); err == nil {
 		f(fd)
 		_ = unix.Close(fd)
 	}
+}
+
+// openNode opens a node that the kernel has, by the handle of fuse_encode_fh in fs/fuse/inode.c.
+func openNode(root int, id uint64, flags int) (int, error) {
+	const fileIDIno64Gen, generation = 0x81, 0
+	handle, _ := binary.Append(nil, binary.NativeEndian, []uint32{uint32(id >> 32), uint32(id), generation})
+	return unix.OpenByHandleAt(root, unix.NewFileHandle(fileIDIno64Gen, handle), flags|unix.O_CLOEXEC)
 }
 
 // confirm makes sure that the kernel has the size, mode and owner of a node. It throws an answer to Getattr away if

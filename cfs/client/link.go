@@ -187,7 +187,9 @@ func (c *Client) receive(reply *rpc.Reply) error {
 		delete(c.calls, reply.Tag)
 		c.left = c.left || call.request.Op == rpc.Leave
 		call.then(reply)
-	case reply.Kind != rpc.News:
+	case reply.Kind == rpc.News:
+		c.heard(reply.Events)
+	default:
 		return rpc.ErrGarbled
 	}
 	c.clock = max(c.clock, reply.Clock)
@@ -215,6 +217,13 @@ func (c *Client) send(r *rpc.Request) {
 		c.status.Messages++
 		c.scratch = r.Append(c.scratch[:0])
 		c.conn.Queue(c.scratch, r.Data)
+	}
+}
+
+// post sends a request that nobody waits for, with others.
+func (c *Client) post(r *rpc.Request) {
+	if c.send(r); c.conn != nil {
+		c.conn.FlushLater()
 	}
 }
 

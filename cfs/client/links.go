@@ -220,8 +220,8 @@ func (c *Client) moved(ch *change, now time.Time, to *place, n *node, stale bool
 	c.invalidateAttr(n)
 	if to.dir.edit(ch, now, 0); stale {
 		c.wrong(to.dir, to.name, wronglyThere)
-	} else if n.dir != nil {
-		n.dir.parent = to.dir
+	} else {
+		n.parent, n.name = to.dir, to.name
 	}
 	if n.dir != nil && n.dir.listed && n.token != token.None { // it has another ".."
 		c.staleListing(n)

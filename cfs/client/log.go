@@ -114,7 +114,9 @@ func (c *Client) checkpoint() {
 // later process knows by it that the request is done.
 func (q *request) record(r *rpc.Request, last bool) *change {
 	q.clock++
-	r.Tag = q.clock
+	if r.Tag = q.clock; !r.Op.Names() {
+		q.node(r.File).placed(r)
+	}
 	head := append(q.scratch[:0], make([]byte, recordHead)...)
 	if last {
 		binary.BigEndian.PutUint64(head, q.Unique)

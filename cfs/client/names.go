@@ -25,7 +25,6 @@ type directory struct {
 	version uint64 // of the server's history, up to which they are right; 0: none
 	asked   int    // questions under way, whose answers may be older than a change here
 	misses  int
-	parent  *node // in which the kernel has it
 	listing
 	gate
 }
@@ -68,8 +67,8 @@ func (c *Client) renamed(d *node, name string, file rpc.Handle) {
 
 // follow has the kernel move a directory to a name in d, if it has it in another parent.
 func (c *Client) follow(d *node, name string, n *node) {
-	if n.dir != nil && n.id != 0 && n.dir.parent != d {
-		n.dir.parent = d
+	if n.dir != nil && n.id != 0 && n.parent != d {
+		n.parent, n.name = d, name
 		c.wrong(d, name, moved)
 	}
 }
@@ -109,7 +108,7 @@ func (c *Client) forgetNames(d *node) {
 			c.unkeep(keyName, d.id, name)
 		}
 	}
-	d.dir.listed, d.dir.parent = false, nil
+	d.dir.listed = false
 }
 
 // verify asks for all names that the kernel has of a pinned directory, and forgets the others.
@@ -211,8 +210,7 @@ func (q *request) lookup(d *node) unix.Errno {
 
 // named is the entry of a name for the kernel.
 func (c *Client) named(d *node, name string, n *node) *fuse.Entry {
-	if c.tell(d, name, n.handle); n.dir != nil {
-		n.dir.parent = d
-	}
+	c.tell(d, name, n.handle)
+	n.parent, n.name = d, name
 	return c.entry(n)
 }

@@ -40,6 +40,8 @@ type node struct {
 	// What the kernel has.
 	id          uint64 // 0: nothing
 	lookups     uint64
+	parent      *node // where it has last been told of it
+	name        string
 	kernelAttr  bool // attributes that it believes
 	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
 	paged       bool // pages
@@ -55,6 +57,14 @@ type node struct {
 }
 
 func (n *node) known() bool { return n.attr.Mode != 0 }
+
+// placed adds to a request about a node where that is.
+func (n *node) placed(r *rpc.Request) *rpc.Request {
+	if n.parent != nil {
+		r.Parent, r.ToName = n.parent.handle, n.name
+	}
+	return r
+}
 
 // node finds or makes one.
 func (c *Client) node(h rpc.Handle) *node {
@@ -97,9 +107,8 @@ func (c *Client) drop(n *node) bool {
 		return false
 	}
 	if n.token != token.None || n.told != 0 {
-		if c.send(&rpc.Request{Op: rpc.Release, File: n.handle}); c.conn != nil {
-			c.conn.FlushLater()
-		}
+		c.post(&rpc.Request{Op: rpc.Release, File: n.handle})
+		n.told = 0
 	}
 	if n.idle != nil {
 		c.idle.Remove(n.idle)
@@ -138,8 +147,9 @@ func (c *Client) forgotten(id, lookups uint64) {
 	}
 	c.unkeep(keyNode, id, "")
 	delete(c.nodes, id)
-	n.id, n.kernelAttr, n.paged = 0, false, false
+	n.id, n.parent, n.kernelAttr, n.paged = 0, nil, false, false
 	c.tidy(n)
+	c.retell(n)
 }
 
 // learn takes attributes from the server.
@@ -163,7 +173,7 @@ func (c *Client) settle(n *node, a *rpc.Attr) {
 // vanish is called for a node that the server does not have any more.
 func (c *Client) vanish(n *node) {
 	if c.invalidateAttr(n); n.token != token.None {
-		c.send(&rpc.Request{Op: rpc.Release, File: n.handle})
+		c.post(&rpc.Request{Op: rpc.Release, File: n.handle})
 	}
 	c.lower(n, token.None)
 	n.gone, n.attr.Nlink = true, 0

@@ -30,7 +30,7 @@ type open struct {
 func writes(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_RDONLY }
 
 func (n *node) use() (use rpc.Use) {
-	for bit, count := range [...]int{n.opens, n.writers, n.runners} {
+	for bit, count := range [...]int{n.opens, n.writers, n.runners, int(min(n.id, 1))} {
 		if count > 0 {
 			use |= rpc.Open << bit
 		}
@@ -137,11 +137,18 @@ func (q *request) release(n *node) unix.Errno {
 	o.count(-1)
 	delete(q.opens, o.handle)
 	delete(n.lockers, o)
-	if q.unkeep(keyOpen, o.handle, ""); n.told&^n.use() != 0 {
+	if q.unkeep(keyOpen, o.handle, ""); writes(o.flags) {
+		q.post(n.placed(&rpc.Request{Op: rpc.Closed, File: n.handle}))
+	}
+	q.retell(n)
+	return 0
+}
+
+// retell tells the server of a use that has ended, if it was told of it.
+func (c *Client) retell(n *node) {
+	if n.told&^n.use() != 0 {
 		n.told &= n.use()
 		// All of the token is kept, also of one that is under way.
-		q.send(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.told})
-		q.flushSoon()
+		c.post(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.told})
 	}
-	return 0
 }

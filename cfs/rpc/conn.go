@@ -108,12 +108,15 @@ func (c *Conn) Queue(head, data []byte) {
 	c.queue, c.tail = append(c.queue, c.tail, data), c.tail[len(c.tail):]
 }
 
-// Full reports whether so much is queued that it is time to Flush.
-func (c *Conn) Full() bool {
+// Queued is how many bytes wait for a Flush.
+func (c *Conn) Queued() int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.queued >= batchSize
+	return c.queued
 }
+
+// Full reports whether it is time for one.
+func (c *Conn) Full() bool { return c.Queued() >= batchSize }
 
 // Flush sends what is queued, and waits for the network to take it.
 func (c *Conn) Flush() {

@@ -17,7 +17,7 @@ const (
 	Answer Kind = iota + 1 // to the request with its Tag
 	Done                   // the answer to the change with this stamp
 	Revoke                 // of the file of its entry the client may keep that Token, and is to Release
-	News                   // has only what all replies have
+	News                   // has what all replies have, and perhaps Events
 )
 
 // Reply is a message of the server.
@@ -35,7 +35,10 @@ type Reply struct {
 	// Entries of Acquire are the file, and for a directory the names that others have changed since the version in
 	// the request. Count is 1 if these are all.
 	Entries []Entry
-	Data    []byte
+	// Events are changes of other nodes, and their Closed, without Data. Length is the links that are left of a file
+	// which has lost a name.
+	Events []Request
+	Data   []byte
 }
 
 // Entry is a file, or a name.
@@ -84,6 +87,7 @@ func (r *Reply) code(c *coder) {
 		number(c, &e.Traits)
 		number(c, &e.Others)
 	})
+	list(c, &r.Events, func(e *Request) { e.code(c) })
 }
 
 // Append appends the reply to b, but for its Data, which is to follow.

@@ -44,6 +44,7 @@ const (
 
 	Acquire // File, Token, Offset (Attr.Version as last seen): see Reply.Entries
 	Release // File, Token (what is kept), Use; no answer
+	Closed  // File, Parent, ToName: it was open to write; no answer
 
 	// These need a token of File.
 
@@ -67,6 +68,7 @@ const (
 	Who      // Name (a path): Data, Users in JSON
 
 	// The changes need write tokens of all files that they name. Their answers have an entry for each of these.
+	// Those of a single inode have Parent and ToName, where the client has last seen it, for who watches there.
 
 	Write       // File, Offset, Data, Time, UID: Count
 	Setattr     // File, Flags (SetMode...), Mode, UID, GID, Length, Atime, Time
@@ -103,7 +105,7 @@ const (
 	SetMtime
 )
 
-// Use is how the processes of a node have a file open.
+// Use is what a node has to do with a file.
 type Use uint8
 
 // The bits of a Use.
@@ -111,6 +113,7 @@ const (
 	Open Use = 1 << iota
 	Writing
 	Executing
+	Known // its kernel has the inode, and so somebody may watch it
 )
 
 // Request is a message of a client.
@@ -120,6 +123,7 @@ type Request struct {
 	// before it on this node, and than every Reply.Clock that it has seen.
 	Tag                     uint64
 	File, Dir, ToDir, Other Handle
+	Parent                  Handle
 	Name, ToName            string
 	Token                   token.Mode
 	Use                     Use
@@ -158,7 +162,7 @@ type Held struct {
 func (r *Request) code(c *coder) {
 	number(c, &r.Op)
 	number(c, &r.Tag)
-	c.texts(&r.File, &r.Dir, &r.ToDir, &r.Other, &r.Name, &r.ToName)
+	c.texts(&r.File, &r.Dir, &r.ToDir, &r.Other, &r.Parent, &r.Name, &r.ToName)
 	number(c, &r.Token)
 	number(c, &r.Use)
 	number(c, &r.Offset, &r.Length)

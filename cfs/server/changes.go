@@ -19,7 +19,7 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		return errReplaced
 	}
 	var reply rpc.Reply
-	m := &l.mark
+	m, news := &l.mark, false
 	if r.Tag <= m.Applied {
 		// After a power cut the disk has the names that the mark counts, but perhaps not the data. All that is
 		// done to a single inode may be done again, as long as all of it is, in order.
@@ -35,7 +35,7 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		if err != nil || r.Op == rpc.Write && count < uint64(len(r.Data)) {
 			m.FailedBefore, m.Failed, m.Count, m.Errno = m.Failed, r.Tag, uint32(count), uint16(reply.Errno)
 		}
-		m.Applied = r.Tag
+		m.Applied, news = r.Tag, err == nil
 	}
 	l.done, s.clock = max(l.done, r.Tag), max(s.clock, r.Tag)
 	if r.Op.Names() || reply.Errno != 0 || !l.More() {
@@ -46,7 +46,9 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 			reply.Entries = append(reply.Entries, e)
 		}
 	}
-	s.answer(l, r, &reply, nil)
+	if s.answer(l, r, &reply, nil); news {
+		s.announce(l, r, reply.Entries)
+	}
 	return nil
 }
 

@@ -119,7 +119,7 @@ func (s *Server) reap(hurry bool) {
 	now := time.Now()
 	for h, o := range s.orphans.files {
 		switch old := now.Sub(o.since) > orphanTime; {
-		case !old && !hurry, o.going, s.uses(h, nil) != 0:
+		case !old && !hurry, o.going, s.uses(h, nil)&rpc.Open != 0:
 		case !s.tokens.Busy(h):
 			o.going = true
 			s.mu.Unlock()

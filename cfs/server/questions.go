@@ -20,6 +20,9 @@ func (s *Server) question(l *link, r *rpc.Request) error {
 	case rpc.Release:
 		s.release(l, r)
 		return nil
+	case rpc.Closed:
+		s.announce(l, r, nil)
+		return nil
 	case rpc.SetLock, rpc.TestLock, rpc.Cancel:
 		s.lock(l, r)
 		return nil

@@ -55,10 +55,12 @@ type link struct {
 	serving bool // and no recovery goes on
 	claims  []rpc.Held
 	// versions is the Offset of each Acquire that waits, by its tag.
-	versions map[uint64]uint64
-	scratch  []byte
-	jobs     sync.WaitGroup
-	slots    chan struct{}
+	versions  map[uint64]uint64
+	events    []rpc.Request // that are about to be sent
+	gathering bool          // a timer will send them
+	scratch   []byte
+	jobs      sync.WaitGroup
+	slots     chan struct{}
 }
 
 // current reports whether the session still goes by this connection.

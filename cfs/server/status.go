@@ -41,7 +41,7 @@ func (s *Server) who(path string) ([]byte, error) {
 	users, locks := []rpc.User{}, s.locks.Locks(e.File)
 	for _, node := range slices.Sorted(maps.Keys(s.sessions)) {
 		use, held := s.sessions[node].uses[e.File], s.tokens.Held(node, e.File)
-		u := rpc.User{Node: node, Token: held.String(), Open: use != 0, Writing: use&rpc.Writing != 0,
+		u := rpc.User{Node: node, Token: held.String(), Open: use&rpc.Open != 0, Writing: use&rpc.Writing != 0,
 			Executing: use&rpc.Executing != 0}
 		for _, l := range locks {
 			if l.Node == node && len(u.Locks) < maxLocks {
@@ -49,7 +49,7 @@ func (s *Server) who(path string) ([]byte, error) {
 					Write: l.Type == lock.Write, Flock: l.Flock})
 			}
 		}
-		if use != 0 || held != token.None || len(u.Locks) > 0 {
+		if u.Open || held != token.None || len(u.Locks) > 0 {
 			users = append(users, u)
 		}
 	}

@@ -1,0 +1,189 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/internal/sys"
+)
+
+const (
+	// maxEvents wait to be echoed; more are dropped.
+	maxEvents = 1 << 16
+	// The search for watches takes at most one part in searchShare of a processor, and is made every searchTime at most.
+	searchShare, searchTime = 50, 20 * time.Millisecond
+)
+
+// echoes is the changes of other nodes, until those here are told who watch them. FUSE has no message for that. So a
+// thread makes each change once more, on the own mount, and the client only pretends to carry it out (pretend.go).
+type echoes struct {
+	events  []rpc.Request
+	news    signal
+	echoing bool // its goroutine runs
+	watches watches
+	next    time.Time       // when they may be searched for again
+	cast    map[cast]player // of the change that is echoed now
+}
+
+// heard takes the events of the server.
+func (c *Client) heard(events []rpc.Request) {
+	for _, e := range events {
+		if len(c.events) == maxEvents {
+			c.status.EventsLost++
+		} else if c.concerns(&e, func(n *node) bool { return true }) {
+			c.events = append(c.events, e)
+		}
+	}
+	if c.news.wake(); len(c.events) > 0 && !c.echoing && c.root != nil {
+		c.echoing = true
+		c.start(func() {
+			c.mu.Unlock()
+			defer c.mu.Lock()
+			_ = sys.OnThread(c.echoAll) // has no error
+		})
+	}
+}
+
+// concerns reports whether the kernel has an inode of an event that is one of some.
+func (c *Client) concerns(e *rpc.Request, some func(*node) bool) bool {
+	return slices.ContainsFunc(append(e.Files(), e.Parent), func(h rpc.Handle) bool {
+		n := c.handles[h]
+		return n != nil && n.id != 0 && some(n)
+	})
+}
+
+func (c *Client) watched(n *node) bool { return c.watches.all || c.watches.nodes[n.id] }
+
+// echoAll echoes events until the end. One that nobody is known to watch is dropped only by a search that began after
+// it had come, and waits for that; those behind it wait, too, if they are watched, until the search or its own time.
+func (c *Client) echoAll() error {
+	_ = unix.Setfsgid(echoGID) // cannot fail
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for searched := 0; !c.over(); {
+		switch {
+		case len(c.events) == 0:
+			c.events = nil
+			c.sleep(c.news.next(), nil)
+		case c.concerns(&c.events[0], c.watched):
+			e := c.events[0]
+			c.events, searched = c.events[1:], max(0, searched-1)
+			c.echo(&e)
+		case searched > 0:
+			c.events, searched = c.events[1:], searched-1
+		default:
+			c.sleep(nil, time.After(time.Until(c.next)))
+			searched = len(c.events)
+			c.search()
+		}
+	}
+	return nil
+}
+
+func (c *Client) search() {
+	root := int(c.root.Fd())
+	c.mu.Unlock()
+	var x unix.Statx_t
+	var before, after unix.Timespec
+	_ = unix.Statx(root, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x) // asks nobody
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &before)
+	found := findWatches(c.proc, unix.Mkdev(x.Dev_major, x.Dev_minor))
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after)
+	c.mu.Lock()
+	c.watches, c.next = found, time.Now().Add(max(searchTime, searchShare*time.Duration(after.Nano()-before.Nano())))
+}
+
+// echo makes the system call that gives the events of a change. Its errors are of no interest: what it is about may
+// have changed again.
+func (c *Client) echo(e *rpc.Request) {
+	c.cast = map[cast]player{}
+	defer func() { c.cast = nil }()
+	isDir := rpc.Type(e.File) == unix.S_IFDIR
+	switch e.Op {
+	case rpc.Create, rpc.Link:
+		c.act([]cast{c.play(e.Dir, e.Name, "", false, 0)}, func(dirs []int) {
+			if isDir {
+				_ = unix.Mkdirat(dirs[0], e.Name, 0)
+			} else {
+				_ = unix.Mknodat(dirs[0], e.Name, unix.S_IFREG, 0)
+			}
+		})
+	case rpc.Unlink:
+		c.act([]cast{c.play(e.Dir, e.Name, e.File, false, e.Length+1)}, func(dirs []int) {
+			if isDir {
+				_ = unix.Unlinkat(dirs[0], e.Name, unix.AT_REMOVEDIR)
+			} else {
+				_ = unix.Unlinkat(dirs[0], e.Name, 0)
+			}
+		})
+	case rpc.Rename:
+		c.act([]cast{c.play(e.Dir, e.Name, e.File, false, 0), c.play(e.ToDir, e.ToName, e.Other, false, e.Length+1)},
+			func(dirs []int) {
+				_ = unix.Renameat2(dirs[0], e.Name, dirs[1], e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE))
+			})
+	default:
+		c.echoInode(e)
+	}
+}
+
+// echoInode is echo for a change of a single inode.
+func (c *Client) echoInode(e *rpc.Request) {
+	// Setting the mtime alone is IN_MODIFY, both times IN_ATTRIB (fsnotify_change in include/linux/fsnotify.h).
+	times := []unix.Timespec{{Nsec: unix.UTIME_NOW}, {Nsec: unix.UTIME_NOW}}
+	if e.Op == rpc.Write || e.Op == rpc.Fallocate || e.Op == rpc.Setattr && (e.Flags&rpc.SetSize != 0 ||
+		e.Flags == rpc.SetMtime) {
+		times[0].Nsec = unix.UTIME_OMIT
+	}
+	n, d := c.handles[e.File], c.handles[e.Parent]
+	if known := n != nil && n.id != 0; d != nil && d.id != 0 && c.watched(d) && (!known || n.dir == nil) {
+		c.act([]cast{c.play(e.Parent, e.ToName, e.File, true, 0)}, func(dirs []int) {
+			if e.Op != rpc.Closed {
+				_ = unix.UtimesNanoAt(dirs[0], e.ToName, times, unix.AT_SYMLINK_NOFOLLOW)
+			} else if fd, err := unix.Openat(dirs[0], e.ToName, unix.O_WRONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|
+				unix.O_CLOEXEC, 0); err == nil {
+				_ = unix.Close(fd)
+			}
+		})
+	} else if known {
+		root, id, flags := int(c.root.Fd()), n.id, unix.O_PATH
+		if e.Op == rpc.Closed {
+			flags = unix.O_WRONLY | unix.O_NONBLOCK
+		}
+		c.mu.Unlock()
+		defer c.mu.Lock()
+		if fd, err := openNode(root, id, flags); err == nil {
+			if e.Op != rpc.Closed {
+				_ = unix.UtimesNanoAt(fd, "", times, unix.AT_EMPTY_PATH)
+			}
+			_ = unix.Close(fd)
+		}
+	}
+}
+
+// act calls do, without Client.mu, with the directories of some names. The kernel asks for these names anew, before and
+// afterwards.
+func (c *Client) act(names []cast, do func(dirs []int)) {
+	root, kernel := int(c.root.Fd()), c.kernel
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	var dirs []int
+	for _, at := range names {
+		var dir int
+		var err error
+		if at.dir == nowhere {
+			dir, err = unix.Openat(root, rpc.StateDir, unix.O_PATH|unix.O_CLOEXEC, 0)
+		} else {
+			dir, err = openNode(root, at.dir, unix.O_PATH)
+		}
+		if err != nil {
+			return
+		}
+		_ = kernel.Expire(at.dir, at.name)
+		defer func() { _, _ = kernel.Expire(at.dir, at.name), unix.Close(dir) }()
+		dirs = append(dirs, dir)
+	}
+	do(dirs)
+}

@@ -1,0 +1,111 @@
+package client
+
+import (
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+)
+
+const (
+	// echoGID is the group of the thread that echoes. By it a later process, too, knows that its requests must not be
+	// carried out.
+	echoGID = 1<<32 - 3
+	// From phantom on, nodes are no files of the server. The odd ones are directories.
+	phantom = 1 << 62
+	// nowhere is the directory that stands for one which the kernel does not have. Its name is rpc.StateDir.
+	nowhere = phantom + 1
+)
+
+// cast is a name, in a node of the kernel.
+type cast struct {
+	dir  uint64
+	name string
+}
+
+// player is what an echo finds under a name.
+type player struct {
+	node  *node // nil: a phantom
+	isDir bool
+	links uint32 // 0: as the node has
+}
+
+// play decides what the echo is to find under a name. A phantom disturbs no file; the file itself is needed if it is
+// watched, or if its name may be in use.
+func (c *Client) play(dir rpc.Handle, name string, file rpc.Handle, inUse bool, links uint64) cast {
+	at := cast{nowhere, name}
+	if d := c.handles[dir]; d != nil && d.id != 0 && !d.gone {
+		at.dir = d.id
+	}
+	if file == "" {
+		return at
+	}
+	p := player{isDir: rpc.Type(file) == unix.S_IFDIR, links: uint32(links)}
+	if n := c.handles[file]; n != nil && n.id != 0 && n.known() && (inUse || c.watches.nodes[n.id]) {
+		if p.node = n; p.isDir {
+			n.parent = nil // the kernel moves it there
+		}
+	}
+	c.cast[at] = p
+	return at
+}
+
+// pretend answers a request of an echo, or about a phantom. The kernel is to believe none of it for any time.
+func (q *request) pretend(n *node) unix.Errno {
+	switch q.Op {
+	case fuse.Lookup:
+		p, there := q.cast[cast{q.Node, q.Name}]
+		switch {
+		case q.Node == fuse.Root && q.Name == rpc.StateDir:
+			q.Entry(&fuse.Entry{Node: nowhere, Attr: phantomAttr(nowhere)})
+		case !there || q.GID != echoGID:
+			return unix.ENOENT
+		case p.node != nil && p.node.id != 0:
+			e := q.entry(p.node)
+			if e.EntryTTL = 0; p.links != 0 {
+				e.Attr.Nlink = p.links
+			}
+			q.Entry(e)
+		default:
+			q.Entry(q.phantom(p.isDir))
+		}
+	case fuse.Mknod, fuse.Mkdir:
+		q.Entry(q.phantom(q.Op == fuse.Mkdir))
+	case fuse.Getattr, fuse.Setattr:
+		a := phantomAttr(q.Node)
+		if n != nil && !n.known() || n != nil && q.Op == fuse.Setattr && n.dir == nil {
+			if e := q.hold(n, token.Read); e != 0 && !n.gone { // the kernel takes this size, whatever it has
+				return e
+			}
+		}
+		if n != nil {
+			a = fuseAttr(&n.attr)
+		}
+		q.Attr(&a, 0)
+	case fuse.Open:
+		q.Opened(fuse.Opened{How: fuse.OpenKeepCache | fuse.OpenDirect | fuse.OpenNoFlush})
+	case fuse.Getxattr:
+		return unix.ENODATA
+	case fuse.Unlink, fuse.Rmdir, fuse.Rename, fuse.Rename2, fuse.Release, fuse.Flush:
+	default:
+		return unix.ESTALE
+	}
+	return 0
+}
+
+func (q *request) phantom(isDir bool) *fuse.Entry {
+	e := &fuse.Entry{Node: phantom + 2*q.Unique} // new each time
+	if isDir {
+		e.Node++
+	}
+	e.Attr = phantomAttr(e.Node)
+	return e
+}
+
+func phantomAttr(node uint64) fuse.Attr {
+	if node&1 != 0 {
+		return fuse.Attr{Mode: unix.S_IFDIR | 0o700, Nlink: 2}
+	}
+	return fuse.Attr{Mode: unix.S_IFREG | 0o600, Nlink: 1}
+}
