@@ -69,7 +69,17 @@ func (q *request) setattr(n *node) unix.Errno {
 		return q.attrs(n, 0)
 	}
 	in := q.SetattrIn()
+	if in.Set&^(fuse.SetHandle|fuse.SetOwner|fuse.SetCtime|fuse.SetKillSUIDGID) == 0 {
+		// The kernel sends this unchecked, for chown(2) with -1 and -1, and before fallocate(2).
+		if e := q.hold(n, token.Read); e != 0 {
+			return e
+		}
+		return q.attrs(n, 0)
+	}
 	e := q.hold(n, token.Write)
+	if e == 0 && forOwner(in.Set) && !q.owns(n) {
+		e = unix.EPERM
+	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
 		e = q.notBusy(n, token.Write, rpc.Executing)
 	}
@@ -89,8 +99,19 @@ func (q *request) setattr(n *node) unix.Errno {
 	if !ch.answered() {
 		foresee(&n.attr, r, now)
 	}
+	q.keepNode(n)
 	return q.attrs(n, 0)
 }
+
+// forOwner reports whether only the owner of a file may set that (setattr_prepare in fs/attr.c).
+func forOwner(set uint32) bool {
+	return set&(fuse.SetMode|fuse.SetUID|fuse.SetGID) != 0 || set&(fuse.SetAtime|fuse.SetAtimeNow) == fuse.SetAtime ||
+		set&(fuse.SetMtime|fuse.SetMtimeNow) == fuse.SetMtime
+}
+
+// owns reports whether the caller may do what is for the owner of a held file. The kernel has checked that, but
+// against an owner that it has not asked for.
+func (q *request) owns(n *node) bool { return !n.reowned || q.UID == 0 || q.UID == n.attr.UID }
 
 // setting is the change that a Setattr asks for.
 func (q *request) setting(n *node, in *fuse.SetattrIn, now time.Time) *rpc.Request {
@@ -107,6 +128,11 @@ func (q *request) setting(n *node, in *fuse.SetattrIn, now time.Time) *rpc.Reque
 	}
 	if in.Set&(fuse.SetMtime|fuse.SetMtimeNow) != fuse.SetMtime {
 		r.Time = now
+	}
+	for _, t := range [...]*time.Time{&r.Atime, &r.Time} {
+		if t.IsZero() { // a time like any other to the kernel, and none to Go
+			*t = t.Add(1)
+		}
 	}
 	if in.Set&fuse.SetSize != 0 {
 		r.Length = in.Size

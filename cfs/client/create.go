@@ -61,6 +61,7 @@ func (q *request) create(d *node) unix.Errno {
 	if name != "" {
 		entry = q.named(d, name, n)
 	} else {
+		n.linkable = true
 		entry = q.entry(n)
 		entry.Attr.Nlink = 1 // which the kernel takes away
 	}

@@ -74,7 +74,7 @@ func (q *request) write(n *node) unix.Errno {
 	}
 	if e != 0 {
 		if mapped && e != again && e != ended {
-			n.err = e
+			n.fail(e)
 		}
 		return e
 	}
@@ -85,7 +85,7 @@ func (q *request) write(n *node) unix.Errno {
 	}
 	if !mapped && in.Flags&unix.O_DSYNC != 0 {
 		q.began = q.session // it is not written twice
-		if e := q.fsync(n, 0); e == again {
+		if e := q.fsync(n, in.Handle, 0); e == again {
 			return unix.EIO
 		} else if e != 0 {
 			return e
@@ -151,7 +151,9 @@ func (q *request) fallocate(n *node) unix.Errno {
 	if e := cmp.Or(q.usable(in.Handle), q.room(0)); e != 0 {
 		return e
 	}
-	q.dropCaches(n)
+	if q.dropCaches(n); q.UID != 0 {
+		q.chmod(n, q.disarmed(n))
+	}
 	_, e := q.change(&rpc.Request{Op: rpc.Fallocate, File: n.handle, Flags: in.Mode, Offset: in.Offset,
 		Length: in.Length, UID: q.UID, Time: time.Now()}, false)
 	return e
@@ -175,7 +177,7 @@ func (q *request) seek(n *node) unix.Errno {
 }
 
 // fsync needs no token: what other nodes have written and not yet sent, they have not been asked to sync.
-func (q *request) fsync(n *node, flags uint32) unix.Errno {
+func (q *request) fsync(n *node, handle uint64, flags uint32) unix.Errno {
 	_, e := q.call(&rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags}, nil)
 	if e == again || e == ended {
 		return e
@@ -183,5 +185,5 @@ func (q *request) fsync(n *node, flags uint32) unix.Errno {
 	if n.gone {
 		e = 0
 	}
-	return cmp.Or(n.lateError(), e)
+	return cmp.Or(n.lateError(q.opens[handle]), e)
 }

@@ -13,7 +13,8 @@ import (
 const (
 	// maxEvents wait to be echoed; more are dropped.
 	maxEvents = 1 << 16
-	// The search for watches takes at most one part in searchShare of a processor, and is made every searchTime at most.
+	// The search for watches takes at most one part in searchShare of a processor, and is made every searchTime at
+	// most.
 	searchShare, searchTime = 50, 20 * time.Millisecond
 )
 
@@ -30,12 +31,23 @@ type echoes struct {
 
 // heard takes the events of the server.
 func (c *Client) heard(events []rpc.Request) {
+	var reowned []*node
 	for _, e := range events {
+		if n := c.handles[e.File]; n != nil && n.id != 0 && e.Op == rpc.Setattr && e.Flags&rpc.SetUID != 0 {
+			reowned = append(reowned, n)
+		}
 		if len(c.events) == maxEvents {
 			c.status.EventsLost++
 		} else if c.concerns(&e, func(n *node) bool { return true }) {
 			c.events = append(c.events, e)
 		}
+	}
+	if len(reowned) > 0 && c.root != nil {
+		c.start(func() {
+			for _, n := range reowned {
+				c.renew(n)
+			}
+		})
 	}
 	if c.news.wake(); len(c.events) > 0 && !c.echoing && c.root != nil {
 		c.echoing = true
@@ -57,27 +69,31 @@ func (c *Client) concerns(e *rpc.Request, some func(*node) bool) bool {
 
 func (c *Client) watched(n *node) bool { return c.watches.all || c.watches.nodes[n.id] }
 
-// echoAll echoes events until the end. One that nobody is known to watch is dropped only by a search that began after
-// it had come, and waits for that; those behind it wait, too, if they are watched, until the search or its own time.
+// echoAll echoes events until the end. That nobody watches an inode is known only by a search that began after the
+// event had come; all behind it wait for that.
 func (c *Client) echoAll() error {
 	_ = unix.Setfsgid(echoGID) // cannot fail
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for searched := 0; !c.over(); {
-		switch {
-		case len(c.events) == 0:
+		if len(c.events) == 0 {
 			c.events = nil
 			c.sleep(c.news.next(), nil)
-		case c.concerns(&c.events[0], c.watched):
-			e := c.events[0]
-			c.events, searched = c.events[1:], max(0, searched-1)
-			c.echo(&e)
-		case searched > 0:
-			c.events, searched = c.events[1:], searched-1
-		default:
+			continue
+		}
+		e := c.events[0]
+		wanted := c.concerns(&e, c.watched)
+		// An echo of a name reaches the file's own watchers only if it is known to have some: see play.
+		doubt := e.Op.Names() && c.concerns(&rpc.Request{File: e.File, Other: e.Other},
+			func(n *node) bool { return !c.watched(n) })
+		if searched == 0 && (!wanted || doubt) {
 			c.sleep(nil, time.After(time.Until(c.next)))
 			searched = len(c.events)
 			c.search()
+			continue
+		}
+		if c.events, searched = c.events[1:], max(0, searched-1); wanted {
+			c.echo(&e)
 		}
 	}
 	return nil
@@ -163,8 +179,8 @@ func (c *Client) echoInode(e *rpc.Request) {
 	}
 }
 
-// act calls do, without Client.mu, with the directories of some names. The kernel asks for these names anew, before and
-// afterwards.
+// act calls do, without Client.mu, with the directories of some names. The kernel asks for these names anew, before
+// and afterwards.
 func (c *Client) act(names []cast, do func(dirs []int)) {
 	root, kernel := int(c.root.Fd()), c.kernel
 	c.mu.Unlock()

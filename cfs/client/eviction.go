@@ -71,7 +71,8 @@ func (c *Client) failed(r *rpc.Request, e unix.Errno) {
 		if n == nil {
 			continue
 		}
-		if n.err, n.fresh = e, false; r.Op == rpc.Create && h == r.File {
+		n.fail(e)
+		if n.fresh = false; r.Op == rpc.Create && h == r.File {
 			c.vanish(n)
 		}
 		c.dropCaches(n)

@@ -17,9 +17,9 @@ const (
 	blindTime = 50 * time.Millisecond
 )
 
-// gate is what the kernel has wrong of a directory. Mending it takes the kernel's lock of the directory, and the holder
-// of that may be waiting for the token. So it is done beside all requests, and those wait for it that are about to
-// use a name and hold no lock.
+// gate is what the kernel has wrong of a directory. Mending it takes the kernel's lock of the directory, and the
+// holder of that may be waiting for the token. So it is done beside all requests, and those wait for it that are about
+// to use a name and hold no lock.
 type gate struct {
 	faults        map[string]fault // by name; "." is the listing
 	noted, mended uint64           // count the faults

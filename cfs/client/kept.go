@@ -27,11 +27,13 @@ const (
 // Each is written before the kernel is told.
 const (
 	keySession = 's' // 0: a keptSession
-	keyNode    = 'n' // its ID: token, lookups, handle
+	keyNode    = 'n' // its ID: token, bits (keptLinkable...), lookups, owner, handle
 	keyName    = 'e' // the ID of a directory, and a name: the handle, if it is not absent
 	keyOpen    = 'o' // its file handle: a keptOpen, and the owners of its locks
 	keyLocks   = 'l' // the ID of a node: its locks
 )
+
+const keptLinkable, keptReowned = 1, 2
 
 type keptSession struct {
 	Session uint64
@@ -103,8 +105,11 @@ func (c *Client) adopt() error {
 func (c *Client) load(entries map[byte][][2][]byte) {
 	number := binary.BigEndian.Uint64
 	for _, e := range entries[keyNode] {
-		n := c.node(string(e[1][9:]))
-		n.id, n.token, n.lookups = number(e[0]), token.Mode(e[1][0]), number(e[1][1:])
+		r := wire.Reader{B: e[1]}
+		mode, bits, lookups, uid := r.Uint(1), r.Uint(1), r.Uint(8), r.Uint(4)
+		n := c.node(string(r.B))
+		n.id, n.token, n.lookups, n.attr.UID = number(e[0]), token.Mode(mode), lookups, uint32(uid)
+		n.linkable, n.reowned = bits&keptLinkable != 0, bits&keptReowned != 0
 		n.kernelAttr, n.paged = n.token != token.None, n.token != token.None
 		if n.dir != nil {
 			n.dir.listed = true
@@ -158,10 +163,18 @@ func (c *Client) keepSession() {
 }
 
 func (c *Client) keepNode(n *node) {
-	if n.id != 0 {
-		value := binary.BigEndian.AppendUint64(append(make([]byte, 0, 64), byte(n.token)), n.lookups)
-		c.put(key(keyNode, n.id, ""), append(value, n.handle...))
+	if n.id == 0 {
+		return
 	}
+	value := append(make([]byte, 0, 64), byte(n.token), 0)
+	if n.linkable {
+		value[1] |= keptLinkable
+	}
+	if n.reowned {
+		value[1] |= keptReowned
+	}
+	value = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(value, n.lookups), n.attr.UID)
+	c.put(key(keyNode, n.id, ""), append(value, n.handle...))
 }
 
 func (c *Client) keepOpen(o *open) {

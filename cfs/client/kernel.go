@@ -77,9 +77,9 @@ func openNode(root int, id uint64, flags int) (int, error) {
 	return unix.OpenByHandleAt(root, unix.NewFileHandle(fileIDIno64Gen, handle), flags|unix.O_CLOEXEC)
 }
 
-// confirm makes sure that the kernel has the size, mode and owner of a node. It throws an answer to Getattr away if
-// the inode was invalidated or told anything since it asked, and goes on with what it had: a read would end at the
-// old size, a mapping give SIGBUS there, a permission be checked against the old mode.
+// confirm makes sure that the kernel has the size, links, mode and owner of a node. It throws an answer to Getattr
+// away if the inode was invalidated or told anything since it asked, and goes on with what it had: a read would end at
+// the old size, a mapping give SIGBUS there, a permission be checked against the old mode.
 func (c *Client) confirm(n *node) {
 	const tries, mask = 8, unix.STATX_BASIC_STATS
 	for i := 0; n.unconfirmed && i < tries; i++ {
@@ -91,9 +91,19 @@ func (c *Client) confirm(n *node) {
 			}
 		})
 		if a := &n.attr; err != nil || uint32(has.Mode) == a.Mode && has.Uid == a.UID && has.Gid == a.GID &&
-			(has.Size == a.Size || n.dir != nil) {
+			(has.Size == a.Size && has.Nlink == a.Nlink || n.dir != nil) {
 			n.unconfirmed = false
 		}
+	}
+}
+
+// renew has the kernel ask for the attributes of a node. It checks the owner for chmod(2) without asking.
+func (c *Client) renew(n *node) {
+	root, id := int(c.root.Fd()), n.id
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	if fd, err := openNode(root, id, unix.O_PATH); err == nil {
+		_, _ = unix.Statx(fd, "", unix.AT_EMPTY_PATH, unix.STATX_UID, &unix.Statx_t{}), unix.Close(fd)
 	}
 }
 

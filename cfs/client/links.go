@@ -14,9 +14,10 @@ import (
 
 // place is a name in a directory, and what it leads to.
 type place struct {
-	dir  *node
-	name string
-	node *node
+	dir       *node
+	name      string
+	node      *node
+	confirmed bool // the kernel was told its links
 }
 
 // holdPlaces holds the write tokens of directories, and of what names in them lead to. Which those are is known only
@@ -60,8 +61,18 @@ func (q *request) holdPlaces(places ...*place) unix.Errno {
 			return absent(e)
 		}
 		for _, p := range places {
-			if p.node != nil {
-				p.node = q.node(p.node.handle) // it may have been dropped before it was pinned
+			if p.node == nil {
+				continue
+			}
+			// It may have been dropped before it was pinned.
+			if p.node = q.node(p.node.handle); p.node.unconfirmed && p.node.dir == nil && p.node.attr.Nlink > 1 &&
+				!p.confirmed {
+				// The kernel counts the links down from what it has, and lets nobody link to a file with none.
+				q.unpin()
+				q.detach()
+				q.confirm(p.node)
+				p.confirmed = true
+				return q.holdPlaces(places...)
 			}
 		}
 		return q.room(0)
@@ -74,10 +85,10 @@ func (p *place) stale() bool {
 	return wrong
 }
 
-// mayRemove checks what the kernel could not, for a stale name: the sticky bit.
+// mayRemove checks what the kernel could not, for a name or an owner that it has wrong: the sticky bit.
 func (q *request) mayRemove(p *place) unix.Errno {
-	if p.node != nil && p.stale() && p.dir.attr.Mode&unix.S_ISVTX != 0 && q.UID != 0 && q.UID != p.dir.attr.UID &&
-		q.UID != p.node.attr.UID {
+	if p.node != nil && (p.stale() || p.node.reowned) && p.dir.attr.Mode&unix.S_ISVTX != 0 && q.UID != 0 &&
+		q.UID != p.dir.attr.UID && q.UID != p.node.attr.UID {
 		return unix.EPERM
 	}
 	return 0
@@ -123,6 +134,8 @@ func (q *request) hardlink(d *node) unix.Errno {
 		e = q.await(resumed)
 	} else if other, err := q.findNew(d, q.Name); err != 0 || other != nil {
 		e = cmp.Or(err, unix.EEXIST)
+	} else if n.attr.Nlink == 0 && !n.linkable {
+		e = unix.ENOENT
 	} else if e = q.room(0); e == 0 {
 		const sureLinks = 1000
 		r := &rpc.Request{Op: rpc.Link, File: n.handle, Dir: d.handle, Name: q.Name, UID: q.UID, Time: time.Now()}
@@ -134,6 +147,7 @@ func (q *request) hardlink(d *node) unix.Errno {
 		}
 	}
 	if e == 0 {
+		n.linkable = false
 		q.Entry(q.named(d, q.Name, n))
 	}
 	return e

@@ -258,7 +258,7 @@ func (c *Client) loseChanges() {
 		ch.record[atErrno+1] = byte(unix.EIO) // so no later process sends it
 		for _, h := range r.Files() {
 			if n := c.handles[h]; n != nil {
-				n.err = unix.EIO
+				n.fail(unix.EIO)
 			}
 		}
 	}

@@ -16,12 +16,13 @@ const maxIdle = 1 << 16
 
 // node is an inode of the server.
 type node struct {
-	handle rpc.Handle
-	attr   rpc.Attr // as last known; zero if never
-	traits rpc.Traits
-	others rpc.Use // of other nodes, when the token came; since then it can only have become less
-	gone   bool    // it was removed
-	dir    *directory
+	handle   rpc.Handle
+	attr     rpc.Attr // as last known; zero if never
+	traits   rpc.Traits
+	others   rpc.Use // of other nodes, when the token came; since then it can only have become less
+	gone     bool    // it was removed
+	linkable bool    // it was made without a name, and has not had one
+	dir      *directory
 
 	token    token.Mode
 	fresh    bool // attr, and the names of a directory, are right under the token
@@ -33,9 +34,9 @@ type node struct {
 	waiters  []*waiter
 	changed  signal // of pins and checking
 
-	pending int        // changes that the server has not answered
-	last    *change    // of these
-	err     unix.Errno // of one that failed late; for the next fsync(2) or close(2)
+	pending int     // changes that the server has not answered
+	last    *change // of these
+	lateErrors
 
 	// What the kernel has.
 	id          uint64 // 0: nothing
@@ -44,6 +45,7 @@ type node struct {
 	name        string
 	kernelAttr  bool // attributes that it believes
 	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
+	reowned     bool // another node has changed its owner
 	paged       bool // pages
 	pagedAt     time.Time
 	lost        int // that are being dropped, of a lost session
@@ -147,7 +149,7 @@ func (c *Client) forgotten(id, lookups uint64) {
 	}
 	c.unkeep(keyNode, id, "")
 	delete(c.nodes, id)
-	n.id, n.parent, n.kernelAttr, n.paged = 0, nil, false, false
+	n.id, n.parent, n.kernelAttr, n.paged, n.reowned = 0, nil, false, false, false
 	c.tidy(n)
 	c.retell(n)
 }
@@ -155,10 +157,11 @@ func (c *Client) forgotten(id, lookups uint64) {
 // learn takes attributes from the server.
 func (n *node) learn(a *rpc.Attr) {
 	old := &n.attr
-	if old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID || old.Size != a.Size && n.dir == nil {
+	if old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID ||
+		n.dir == nil && (old.Size != a.Size || old.Nlink != a.Nlink) {
 		n.unconfirmed = true
 	}
-	n.attr = *a
+	n.attr, n.reowned = *a, n.reowned || n.id != 0 && old.UID != a.UID
 }
 
 // settle takes the attributes that the changes of this node have led to.

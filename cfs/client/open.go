@@ -23,6 +23,7 @@ type open struct {
 	handle uint64
 	node   *node
 	flags  uint32
+	errors uint32  // of lateErrors, that it was told
 	broken bool    // its locks were lost
 	owners []owner // who have locked through it
 }
@@ -54,7 +55,9 @@ func (o *open) count(by int) {
 func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
 	o := c.opens[handle]
 	if o == nil {
-		o = &open{handle: handle, node: n, flags: flags}
+		if o = (&open{handle: handle, node: n, flags: flags, errors: n.errors}); n.untold {
+			o.errors--
+		}
 		o.count(1)
 		c.opens[handle] = o
 	}
@@ -112,15 +115,30 @@ func (q *request) flush(n *node) unix.Errno {
 		}
 	}
 	if o := q.opens[in.Handle]; o != nil && writes(o.flags) {
-		return n.lateError()
+		return n.lateError(o)
 	}
 	return 0
 }
 
-// lateError is that of a change that has failed late, once.
-func (n *node) lateError() (e unix.Errno) {
-	e, n.err = n.err, 0
-	return e
+// lateErrors are those of changes whose programs had gone on. As with errseq_t of Linux, each open file is told once,
+// by fsync(2) or close(2), and one that is opened later if nobody was.
+type lateErrors struct {
+	err    unix.Errno
+	errors uint32 // counts them
+	untold bool
+}
+
+func (l *lateErrors) fail(e unix.Errno) { l.err, l.errors, l.untold = e, l.errors+1, true }
+
+// lateError is what an open file has not been told. A directory has none.
+func (l *lateErrors) lateError(o *open) unix.Errno {
+	if o == nil && !l.untold || o != nil && o.errors == l.errors {
+		return 0
+	}
+	if l.untold = false; o != nil {
+		o.errors = l.errors
+	}
+	return l.err
 }
 
 // release is the last close of an open file, after its last mapping is gone.

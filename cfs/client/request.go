@@ -114,7 +114,7 @@ func (q *request) answer() unix.Errno {
 	case fuse.Lseek:
 		return q.seek(n)
 	case fuse.Fsync, fuse.Fsyncdir:
-		return q.fsync(n, q.CloseIn().Flags)
+		return q.fsync(n, q.CloseIn().Handle, q.CloseIn().Flags)
 	case fuse.Getxattr, fuse.Listxattr:
 		return q.getxattr(n)
 	case fuse.Setxattr, fuse.Removexattr:

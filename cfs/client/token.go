@@ -42,6 +42,9 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 			}
 			continue
 		case n.gone:
+			if n.opens > 0 && mode == token.Write && n.err != 0 { // it could not be made
+				return n.err
+			}
 			return unix.ESTALE
 		case n.revoking:
 		case n.token >= mode:

@@ -1,6 +1,10 @@
 package client
 
 import (
+	"bytes"
+	"slices"
+	"strings"
+
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
@@ -41,6 +45,12 @@ func (q *request) getxattr(n *node) unix.Errno {
 			n.xattrs[q.Name] = x
 		}
 	}
+	if q.Op == fuse.Listxattr && q.UID != 0 { // xattr(7)
+		names := bytes.SplitAfter(x.value, []byte{0})
+		x.value = bytes.Join(slices.DeleteFunc(names, func(name []byte) bool {
+			return bytes.HasPrefix(name, []byte("trusted."))
+		}), nil)
+	}
 	// The kernel keeps an ACL until it is invalidated.
 	if n.kernelAttr = n.token != token.None; x.errno == 0 {
 		q.Xattr(x.value)
@@ -57,6 +67,9 @@ func (q *request) setxattr(n *node) unix.Errno {
 	}
 	if e := q.room(len(q.Input)); e != 0 {
 		return e
+	}
+	if strings.HasPrefix(q.Name, "system.") && !q.owns(n) {
+		return unix.EPERM
 	}
 	r := &rpc.Request{Op: rpc.Removexattr, File: n.handle, Name: q.Name, UID: q.UID}
 	if q.Op == fuse.Setxattr {

@@ -95,7 +95,7 @@ const (
 	Wait   = 1
 )
 
-// What Setattr sets. With none of them, it takes set-user-ID and set-group-ID away as chown(2) does.
+// What Setattr sets.
 const (
 	SetMode = 1 << iota
 	SetUID

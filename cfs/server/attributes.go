@@ -68,7 +68,7 @@ func (f *file) setattr(r *rpc.Request) (err error) {
 	if r.Flags&rpc.SetSize != 0 {
 		err = unix.Ftruncate(f.fd, int64(r.Length))
 	}
-	if err == nil && (r.Flags&(rpc.SetUID|rpc.SetGID) != 0 || r.Flags == 0) {
+	if err == nil && r.Flags&(rpc.SetUID|rpc.SetGID) != 0 {
 		uid, gid := -1, -1
 		if r.Flags&rpc.SetUID != 0 {
 			uid = int(r.UID)

@@ -15,8 +15,8 @@ const (
 	maxEvents = 32
 )
 
-// announce tells the other nodes of a change, if they have one of its inodes: somebody there may watch it by inotify(7).
-// after is the entries of the answer.
+// announce tells the other nodes of a change, if they have one of its inodes: somebody there may watch it by
+// inotify(7). after is the entries of the answer.
 func (s *Server) announce(by *link, r *rpc.Request, after []rpc.Entry) {
 	if len(s.sessions) == 1 || r.Op == rpc.Create && r.Name == "" {
 		return

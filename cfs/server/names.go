@@ -9,8 +9,8 @@ import (
 	"ssi/cfs/rpc"
 )
 
-// changeNames carries out a change of names. Each says what it expects them to lead to: so one that is replayed is seen
-// to be done already, and one that rests on what a dead client has lost harms no other file.
+// changeNames carries out a change of names. Each says what it expects them to lead to: so one that is replayed is
+// seen to be done already, and one that rests on what a dead client has lost harms no other file.
 func (s *Server) changeNames(l *link, r *rpc.Request) error {
 	if r.Op != rpc.Create || r.Name != "" {
 		if err := s.checkName(r.Dir, r.Name); err != nil {
