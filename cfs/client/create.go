@@ -108,13 +108,11 @@ func (q *request) openExisting(n *node, flags uint32) unix.Errno {
 
 // makeFile makes a file in a held directory: of a spare inode if it can, which is then pinned.
 func (q *request) makeFile(d *node, name string, in fuse.OpenIn) (*node, unix.Errno) {
-	r := &rpc.Request{Op: rpc.Create, Dir: d.handle, Name: name, Mode: in.Mode, UID: q.UID, GID: q.GID, Rdev: in.Rdev,
-		Flags: in.Umask, Data: []byte(q.Name2)}
+	r := &rpc.Request{Op: rpc.Create, Dir: d.handle, Name: name, Mode: in.Mode, UID: q.UID, GID: q.groupIn(d),
+		Rdev: in.Rdev, Flags: in.Umask, Data: []byte(q.Name2)}
 	kind := in.Mode & unix.S_IFMT
-	if d.attr.Mode&unix.S_ISGID != 0 { // inode_init_owner in fs/inode.c
-		if r.GID = d.attr.GID; kind == unix.S_IFDIR {
-			r.Mode |= unix.S_ISGID
-		}
+	if kind == unix.S_IFDIR {
+		r.Mode |= d.attr.Mode & unix.S_ISGID
 	}
 	pool := &spares{refused: time.Now()}
 	if d.traits&rpc.Unusual == 0 && kind == unix.S_IFREG {
@@ -157,6 +155,14 @@ func (q *request) makeFile(d *node, name string, in fuse.OpenIn) (*node, unix.Er
 		d.edit(ch, r.Time, n.subdirectories())
 	}
 	return n, 0
+}
+
+// groupIn is the group of a file that the caller makes in a directory (inode_init_owner in fs/inode.c).
+func (q *request) groupIn(d *node) uint32 {
+	if d.attr.Mode&unix.S_ISGID != 0 {
+		return d.attr.GID
+	}
+	return q.GID
 }
 
 // makeThere has the server make a file.

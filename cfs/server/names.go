@@ -108,6 +108,9 @@ func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
 				s.gone(other.File)
 			}
 		}
+		if err == nil && r.Flags&unix.RENAME_WHITEOUT != 0 {
+			err = unix.Fchownat(from.fd, r.Name, int(r.UID), int(r.GID), unix.AT_SYMLINK_NOFOLLOW)
+		}
 		if err == nil {
 			s.named(l, to, r.ToName, r)
 		}
