@@ -1,6 +1,8 @@
 package server
 
 import (
+	"time"
+
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
@@ -21,10 +23,8 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 	var reply rpc.Reply
 	m, news := &l.mark, false
 	if r.Tag <= m.Applied {
-		// After a power cut the disk has the names that the mark counts, but perhaps not the data. All that is
-		// done to a single inode may be done again, as long as all of it is, in order.
-		if r.Tag > l.done && !r.Op.Names() {
-			_, _ = s.apply(l, r) // its file may be gone since
+		if r.Tag > l.done {
+			s.redo(l, r)
 		}
 		reply.Count, reply.Errno = m.repeat(r)
 	} else {
@@ -50,6 +50,20 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		s.announce(l, r, reply.Entries)
 	}
 	return nil
+}
+
+// redo is for a change that the mark counts, after a power cut: the disk has its names, but perhaps not its data. What
+// it does to single inodes may be done again, as long as all of that is, in order. They may be gone since.
+func (s *Server) redo(l *link, r *rpc.Request) {
+	if !r.Op.Names() {
+		_, _ = s.apply(l, r)
+		return
+	}
+	for _, dir := range [...]rpc.Handle{r.Dir, r.ToDir} {
+		if r.Name != "" {
+			_ = s.files.with(dir, false, func(f *file) error { return setTimes(f.fd, time.Time{}, r.Time) })
+		}
+	}
 }
 
 // apply carries out a change; count is for Write.
