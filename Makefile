@@ -45,7 +45,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-moves test-packages test-packages-vm bench bench-load bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-moves test-packages test-packages-vm bench bench-load bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -88,6 +88,14 @@ test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 test-cfs: deps ## SQLite, git, gcc, redis and PostgreSQL in a root by CFS; its faults and its disks
 	@.ci/deps redis-server postgresql
 	SSI_TEST_CFS=1 go test -count=1 -timeout 30m -parallel 1 -v -run '^TestCFS' ./test
+
+test-cfs-suites: deps ## fio, dbench and stress-ng on the cluster file system; pjdfstest, if SSI_TEST_PJDFSTEST=DIR has it built
+	@.ci/deps fio dbench
+	SSI_TEST_CFS_SUITES=1 go test -count=1 -timeout 60m -v -run TestSuite ./cfs/cfstest
+
+soak: deps ## the cluster file system under random loads and faults, for ten minutes or SSI_TEST_SOAK=1h
+	@.ci/deps xfsprogs btrfs-progs
+	SSI_TEST_SOAK=$${SSI_TEST_SOAK:-10m} go test -count=1 -timeout 0 -v -run TestSoak ./cfs/cfstest
 
 test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM and node; ten minutes
 	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs

@@ -3,6 +3,7 @@ package cfstest_test
 import (
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -105,5 +106,42 @@ func TestEvents(t *testing.T) {
 		if trees[0] != trees[1] {
 			t.Errorf("%s: the watcher's node has\n%s, want\n%s", script, trees[1], trees[0])
 		}
+	}
+}
+
+// The same by fanotify(7). It merges the events of a name, so only their kinds are compared.
+func TestFanotify(t *testing.T) {
+	c := Start(t, Options{Twin: true})
+	var kinds [2]map[string]uint64
+	for i, roots := range [][2]string{{c.Twin, c.Twin}, {c.Dir(1), c.Dir(2)}} {
+		fd, err := unix.FanotifyInit(unix.FAN_REPORT_DFID_NAME|unix.FAN_CLOEXEC|unix.FAN_NONBLOCK, 0)
+		if err != nil {
+			t.Skipf("skipped: fanotify_init: %v", err)
+		}
+		group := os.NewFile(uintptr(fd), "fanotify")
+		defer group.Close()
+		testkit.Must(t, unix.FanotifyMark(fd, unix.FAN_MARK_ADD, unix.FAN_CREATE|unix.FAN_DELETE|unix.FAN_MOVE|
+			unix.FAN_MODIFY|unix.FAN_ATTRIB|unix.FAN_CLOSE_WRITE|unix.FAN_ONDIR|unix.FAN_EVENT_ON_CHILD,
+			unix.AT_FDCWD, roots[0]))
+		const script = "echo a >a; echo b >b; chmod 600 b; mv a c; rm c; mkdir d; rmdir d; mkdir done"
+		if out, err := c.Command(roots[1], script).CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
+		kinds[i] = map[string]uint64{}
+		testkit.Must(t, group.SetReadDeadline(time.Now().Add(testkit.Patience)))
+		for buf := make([]byte, 64<<10); kinds[i]["done"] == 0; {
+			n, err := group.Read(buf)
+			if err != nil {
+				t.Fatalf("%v, after %x", err, kinds[i])
+			}
+			for b := buf[:n]; len(b) > 0; b = b[binary.NativeEndian.Uint32(b):] {
+				handle := b[unix.FAN_EVENT_METADATA_LEN+12:] // after the head of the record, and the fsid
+				name := unix.ByteSliceToString(handle[8+binary.NativeEndian.Uint32(handle):])
+				kinds[i][name] |= binary.NativeEndian.Uint64(b[8:])
+			}
+		}
+	}
+	if !maps.Equal(kinds[0], kinds[1]) {
+		t.Errorf("%x, want %x", kinds[1], kinds[0])
 	}
 }

@@ -45,7 +45,7 @@ func TestMachineKernel(t *testing.T) {
 	n, kernel, dir := vmtest.New(t, 1), vmtest.CloudKernel(t), t.TempDir()
 	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
 		Modules: allInside().Modules, Plain: true}
-	for _, name := range []string{"mkfs.ext4", "sh"} {
+	for _, name := range strings.Fields("mkfs.ext4 sh chmod find grep ln mkdir mkfifo mv rm rmdir sort touch truncate") {
 		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
 	}
 	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-o", config.Binary, ".")
