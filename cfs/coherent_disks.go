@@ -162,12 +162,15 @@ func (l *diskLook) own(ctx context.Context) {
 			l.wrong = errors.Join(l.wrong, l.drain(ctx, m))
 		}
 	}
-	for _, m := range l.all {
-		if m.Kind == api.KindCFS && m.Node == self && !comes(m.Dir) &&
-			!hasCFS(l.mounted, cfsd.Mount{Node: self, Dir: m.Dir}) {
-			l.withdraw = append(l.withdraw, m)
-		}
-	}
+	before := l.lacked
+	l.lacked = slices.DeleteFunc(slices.Clone(l.all), func(m api.MountInfo) bool {
+		return m.Kind != api.KindCFS || m.Node != self || comes(m.Dir) ||
+			hasCFS(l.mounted, cfsd.Mount{Node: self, Dir: m.Dir})
+	})
+	// Not at the first look: a machine that ends unmounts everything, and others are to wait for it.
+	l.withdraw = slices.DeleteFunc(slices.Clone(l.lacked), func(m api.MountInfo) bool {
+		return !contains(before, m.Dir)
+	})
 }
 
 // diskInfo is how the others mount a disk of this node.
@@ -192,11 +195,16 @@ func (l *diskLook) drain(ctx context.Context, m cfsd.Mount) error {
 	}); err != nil || !m.Draining {
 		return err
 	}
+	return l.forgetUnless(ctx, m, func(is api.CFSMount) bool { return is.Ready || len(is.Sessions) > 0 })
+}
+
+// forgetUnless has the role end a file system, unless it says that this is needed.
+func (l *diskLook) forgetUnless(ctx context.Context, m cfsd.Mount, needed func(api.CFSMount) bool) error {
 	ctx, cancel := context.WithTimeout(ctx, tryTime)
 	defer cancel()
 	s, err := l.Role.Status(ctx, false)
 	if err != nil || slices.ContainsFunc(s.Mounts, func(is api.CFSMount) bool {
-		return is.Name == m.Name() && (is.Ready || len(is.Sessions) > 0)
+		return is.Name == m.Name() && needed(is)
 	}) {
 		return err
 	}
@@ -217,7 +225,9 @@ func (l *diskLook) others(ctx context.Context) {
 				return l.View(ctx, func() error { return unix.Unmount(m.Dir, unix.UMOUNT_NOFOLLOW) })
 			})
 		case !trying && !bound(l.mounted, m):
-			l.wrong = errors.Join(l.wrong, l.forget(m))
+			l.wrong = errors.Join(l.wrong, l.forgetUnless(ctx, m, func(is api.CFSMount) bool {
+				return is.Journal > 0 // its node may be away, and come back
+			}))
 		}
 	}
 	for _, info := range byDir(l.all) {

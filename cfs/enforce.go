@@ -118,6 +118,7 @@ type enforcer struct {
 	due    []fstab.Mount      // those that it has not mounted since its start
 	had    map[string]bool    // directories where this node had what all have
 	missed map[string]bool    // those where it did not at the last look
+	lacked []api.MountInfo    // its own disks that all have by CFS, and it had not at the last look
 	failed map[string]failure // by directory
 	trying map[string]attempt
 }

@@ -60,6 +60,9 @@ func (r *roles) pids() []int {
 // complete tells whether pids has each role once; seen are their roles.
 func complete(pids []int, seen map[string]bool) bool {
 	all := keeper.LastingRoles()
+	if unix.Access(keeper.CFSSocket, unix.F_OK) == nil {
+		all = append(all, "cfs")
+	}
 	return len(pids) == len(all) && !slices.ContainsFunc(all, func(role string) bool { return !seen[role] })
 }
 
@@ -75,8 +78,8 @@ func roleOf(pid int, own string) string {
 	if err != nil {
 		return ""
 	}
-	role, _, _ := strings.Cut(strings.TrimPrefix(string(line[:n]), "ssi\x00"), "\x00")
-	if !slices.Contains(keeper.LastingRoles(), role) {
+	role, args, _ := strings.Cut(strings.TrimPrefix(string(line[:n]), "ssi\x00"), "\x00")
+	if !slices.Contains(keeper.LastingRoles(), role) && (role != "cfs" || args != "") { // else it is the command
 		return ""
 	}
 	return role

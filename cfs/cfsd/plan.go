@@ -26,7 +26,7 @@ const (
 	MaxMounts = 16
 
 	maxPlan = 1 << 20
-	socket  = keeper.RunDir + "/cfs.sock"
+	socket  = keeper.CFSSocket
 
 	methodHeed   = "ssi.cfsd.Heed"   // nothing → nothing, once fence and evictions of the plan are carried out
 	methodStatus = "ssi.cfsd.Status" // statusParams → api.CFSStatus

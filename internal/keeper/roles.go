@@ -1,5 +1,8 @@
 package keeper
 
+// CFSSocket is where the role cfs listens. It is there on nodes that have that role, which lasts then.
+const CFSSocket = RunDir + "/cfs.sock"
+
 // LastingRoles is the roles that run all the time while a node serves.
 func LastingRoles() []string { return []string{"init", "node", "mount", "spawn", "rexecd"} }
 
