@@ -59,8 +59,7 @@ func (d *initd) lookAtPulse() {
 		return
 	}
 	pid := r.pid
-	r.signal(unix.SIGKILL)
-	r.exited(unix.WaitStatus(unix.SIGKILL), time.Now())
+	r.abandon(unix.WaitStatus(unix.SIGKILL))
 	if d.ending == 0 {
 		d.log.Warn("role ended", "op", r.name, "pid", pid, "again_in", r.delay)
 	}

@@ -91,6 +91,14 @@ func (r *role) exited(ws unix.WaitStatus, now time.Time) {
 	r.retry(now)
 }
 
+// abandon kills the role, and takes it for ended with a status before wait(2) says so.
+func (r *role) abandon(ws unix.WaitStatus) {
+	if r.pid != 0 {
+		r.signal(unix.SIGKILL)
+		r.exited(ws, time.Now())
+	}
+}
+
 func (r *role) retry(now time.Time) {
 	r.delay = min(max(2*r.delay, firstDelay), lastDelay)
 	r.due = now.Add(r.delay)

@@ -386,6 +386,8 @@ func (d *initd) requested(r request) {
 	switch r.op {
 	case keeper.OpRespawn:
 		d.spawn.signal(unix.SIGKILL)
+	case keeper.OpAnew:
+		d.node.abandon(0)
 	case keeper.OpCFS:
 		d.addCFS()
 	case keeper.OpReady:

@@ -82,19 +82,18 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil
 	}})
 
-	files, err := cfsd.NewControl(n.keep, c.Self())
-	if err != nil {
+	if n.files, err = cfsd.NewControl(n.keep, c.Self()); err != nil {
 		return nil, err
 	}
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
-		CFS: func() []byte { return cfs.Counters(files) }})
+		CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}
 	a.add(Part{Name: "process space", Run: space.Serve, Serve: space.Unfence, Fence: space.Fence,
 		Gone: space.NodeDown, Status: space.Status, Close: space.Close})
 
-	root := a.addRoot(files, space, local)
+	root := a.addRoot(space, local)
 
 	a.add(Part{Name: "world", Status: n.worldStatus})
 	if os.Getenv(keeper.WorldEnv) != "" { // packages run here, and the network is ours
@@ -158,15 +157,15 @@ func (n *role) assemble() (a *assembly, err error) {
 }
 
 // addRoot adds the parts of the shared root.
-func (a *assembly) addRoot(files *cfsd.Control, space *vproc.Space, local *api.Server) *cfs.Root {
+func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 	container := a.cfg.Root == config.RootTaken
 	root := cfs.New(cfs.Config{Kind: a.cfg.Root, Refused: a.refused, Tunnel: a.cfg.Tunnel,
 		Services: a.cfg.Machine.Services, LocalFiles: a.cfg.LocalFiles, Container: container,
-		Memory: container || a.machine != nil && boot.InMemory(), Cluster: a.cluster, Role: files,
+		Memory: container || a.machine != nil && boot.InMemory(), Cluster: a.cluster, Role: a.files,
 		Load: a.machine.Load, View: space.InView, Renew: a.keep.RestartSpawn, StateDir: a.cfg.StateDir, Log: a.log})
 	a.rooted = root.Settled()
 	root.Register(local)
-	a.cluster.Transport().HandleApart(files.Accept)
+	a.cluster.Transport().HandleApart(a.files.Accept)
 	a.add(Part{Name: "cfs", Run: root.Watch, Serve: root.Serve, Fence: root.Fence, Gone: root.Gone, Leave: root.Leave,
 		Status: root.CFSStatus})
 	a.add(a.lockManager(root))

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs"
+	"ssi/cfs/cfsd"
 	"ssi/cluster"
 	"ssi/internal/config"
 	"ssi/internal/keeper"
@@ -34,6 +35,8 @@ const (
 	failedPause = 10 * time.Second
 	// leaveTimeout is how long an orderly departure may take.
 	leaveTimeout = 8 * time.Second
+	// partsTimeout is how long the parts may take to end where they may wait for CFS.
+	partsTimeout = 5 * time.Second
 )
 
 // Run is the role node. It returns when the daemon is to be started anew.
@@ -67,6 +70,9 @@ func Run(version string) int {
 		return 0
 	case errors.Is(err, cluster.ErrRestart):
 		log.Warn("starting anew", "err", err)
+		if n.hasCFS() { // which answers no thread of this daemon before the next one has joined
+			_ = keep.StartAnew() // else PID 1 waits, as for any other
+		}
 		return 0
 	}
 	log.Error("the node cannot run", "err", err)
@@ -87,10 +93,14 @@ type role struct {
 	machine *host.Machine // nil: another init cares for it
 	reports *reporter     // nil: no other node booted this one
 	exits   vproc.Exits
+	files   *cfsd.Control // nil before the node is assembled
 
 	mu    sync.Mutex
 	talks func() []netip.Addr // the addresses over which the nodes talk now; nil before they do
 }
+
+// hasCFS reports whether users of this node have files by CFS.
+func (n *role) hasCFS() bool { return n.files != nil && len(n.files.Plan().Mounts) > 0 }
 
 // inUse are the addresses that must not go while the nodes talk over them.
 func (n *role) inUse() []netip.Addr {

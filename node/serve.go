@@ -20,7 +20,7 @@ func (a *assembly) serve(ctx context.Context) error {
 	}
 	run, stop := context.WithCancelCause(context.WithoutCancel(ctx))
 	var wg sync.WaitGroup
-	defer wg.Wait()
+	defer a.awaitParts(&wg)
 	defer stop(nil)
 	for _, p := range a.parts {
 		if p.Run != nil {
@@ -47,6 +47,25 @@ func (a *assembly) serve(ctx context.Context) error {
 		stop(context.Cause(ctx))
 	})
 	return a.cluster.Run(run, l)
+}
+
+// awaitParts waits for their end. CFS may answer a part only when the next daemon has joined the cluster, so with that
+// it waits for partsTimeout: the process ends in any case.
+func (a *assembly) awaitParts(wg *sync.WaitGroup) {
+	if !a.hasCFS() {
+		wg.Wait()
+		return
+	}
+	ended := make(chan struct{})
+	go func() {
+		wg.Wait()
+		close(ended)
+	}()
+	select {
+	case <-ended:
+	case <-time.After(partsTimeout):
+		a.log.Warn("a part of the node still waits for CFS", "op", "end", "after", partsTimeout)
+	}
 }
 
 // leave takes the node out of the cluster, if its parts can do without.

@@ -169,6 +169,28 @@ func TestCFSFaults(t *testing.T) {
 	}
 }
 
+// TestCFSCutOff: a node that is declared dead while it waits for its root joins again, and sees what has changed.
+func TestCFSCutOff(t *testing.T) {
+	c := longCFS(t, 3)
+	c.user(2, "echo old >/srv/file; sync /srv/file")
+	c.behind(2, "reader", "exec 3</srv/file; until [ -e /run/now ]; do :; done; read line <&3; echo $line")
+	for _, n := range []id.Node{1, 3} {
+		testkit.Must(t, c.Cut(c.ctx(), 2, n, false))
+	}
+	c.user(1, "echo new >/srv/file")
+	c.state(1, 2, api.Down)
+	c.do(2, "touch", "/run/now")
+	testkit.Eventually(t, "its daemon waits for the root", func() bool {
+		return strings.Contains(c.do(2, "sh", "-c", `cat /proc/$(pgrep -xf "ssi node")/task/*/wchan`), "request_wait")
+	})
+	testkit.Must(t, c.Heal(c.ctx(), 0, 0))
+	c.state(1, 2, api.Up)
+	if got := c.ends(2, "reader"); got != "new" {
+		t.Errorf("the node that was cut off has read %q", got)
+	}
+	c.says(2, "ssi cfs status", "evictions: 1")
+}
+
 // reboot has a node end in order, and waits until it has its root again.
 func (c *cluster) reboot(n id.Node) {
 	c.t.Helper()

@@ -261,6 +261,13 @@ func (c *Client) StartCFS() error {
 	return err
 }
 
+// StartAnew has PID 1 kill this process, the node role, and start the next one at once: it has closed all that this
+// needs, but a thread may sleep in the kernel until then.
+func (c *Client) StartAnew() error {
+	_, err := c.ask(OpAnew, "", nil)
+	return err
+}
+
 // Ready tells PID 1 that the node serves, and whether the distribution's services are the cluster's. Only
 // the node role may.
 func (c *Client) Ready(services bool) error {

@@ -84,6 +84,7 @@ const (
 	// or nothing
 	OpReady Op = 'U'
 	OpCFS   Op = 'C' // have the role cfs run from now on; of the node role
+	OpAnew  Op = 'A' // kill the node role, and start it anew without waiting for its end; of that role
 
 	OpSwitchRoot Op = 'R' // followed by the path of the init in the new root; of the role boot
 	OpWatchdog   Op = 'W' // followed by seconds, 4 bytes; of the role boot
