@@ -157,7 +157,7 @@ func (m *Maker) hollow(s *standin) error {
 		return err
 	}
 	defer func() { _ = program.Close() }()
-	m.arena.Reset()
+	started := m.expectStart()
 	err = sys.OnThread(func() error {
 		ctx, cancel := context.WithTimeout(context.Background(), orderTime)
 		defer cancel()
@@ -183,7 +183,7 @@ func (m *Maker) hollow(s *standin) error {
 		return p.Detach()
 	})
 	if err == nil {
-		err = m.arena.Await(sys.First, orderTime)
+		err = m.arena.Await(started, orderTime)
 	}
 	if err != nil {
 		return err

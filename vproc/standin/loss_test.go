@@ -140,3 +140,18 @@ func TestSamePID(t *testing.T) {
 		t.Errorf("%+v", e)
 	}
 }
+
+// TestNewProgram: when one more stand-in executes their program, the others do not take later orders for such that they have
+// carried out.
+func TestNewProgram(t *testing.T) {
+	k := start(t)
+	_, err := k.try(&proc.Spec{Argv: []string{"cat"}, Place: home(40001, 40001)})
+	testkit.Must(t, err)
+	k.m.mu.Lock()
+	defer k.m.mu.Unlock()
+	for range 2 {
+		k.m.end(k.m.all[k.m.root])
+		testkit.Must(t, k.m.ensureRoot(t.Context()))
+		testkit.Must(t, k.m.name(k.m.all[40000]))
+	}
+}

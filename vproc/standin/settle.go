@@ -72,7 +72,7 @@ func (m *Maker) ensureRoot(ctx context.Context) error {
 		return err
 	}
 	defer func() { _ = program.Close() }()
-	m.arena.Reset()
+	started := m.expectStart()
 	// 0 is its memory, 1 where it reports; 2 stays open, so that 3 is the lowest that is free.
 	spec := &proc.Spec{Argv: []string{proc.StandIn}, Path: "/proc/self/fd/2", Dir: "/", Umask: 0o77}
 	pid, pidfd, err := m.c.Spawn.Spawn(ctx, spec, []*os.File{m.memory, m.toUs, program})
@@ -85,7 +85,7 @@ func (m *Maker) ensureRoot(ctx context.Context) error {
 		return err
 	}
 	r := &standin{pid: pid, parent: 1, group: pid, session: pid, pidfd: own}
-	if err := m.arena.Await(sys.First, orderTime); err != nil {
+	if err := m.arena.Await(started, orderTime); err != nil {
 		_ = unix.PidfdSendSignal(own, unix.SIGKILL, nil, 0)
 		_ = unix.Close(own)
 		return fmt.Errorf("the first stand-in does not start: %w", err)

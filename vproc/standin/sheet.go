@@ -98,6 +98,10 @@ func (m *Maker) give(s *standin, sh *sheet) (uint32, error) {
 	return n, nil
 }
 
+// expectStart returns the number that a stand-in tells when it has executed its program. None is used twice: one
+// passes over the orders that have the number of its last.
+func (m *Maker) expectStart() uint32 { return m.arena.Give(0, nil) }
+
 // carryOut has a stand-in carry out orders, and waits for it. One that does not is
 // ended.
 func (m *Maker) carryOut(s *standin, sh *sheet) error {
