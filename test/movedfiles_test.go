@@ -107,7 +107,7 @@ func tours() []string {
 // TestCarriedFiles: pidfds, and descriptors that are on their way through sockets.
 func TestCarriedFiles(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3, "carried.py")
+	c := startMoving(t, 3, "carried.py", "parent.py")
 	for _, tour := range tours() {
 		c.stock(nil, talk+`other=$(onnode 3 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!')
 run /usr/bin/python3 /srv/carried.py $other; ask; migrate -n 2 $P >/dev/null; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; end`,
@@ -121,6 +121,16 @@ child = os.pidfd_open(os.fork() or (os.closerange(0, 3), signal.pause())); print
 signal.pidfd_send_signal(child, 15); print(os.waitid(os.P_PIDFD, child, os.WEXITED).si_status)'; ask a
 migrate 2 $(pgrep -P $P) >/dev/null; migrate 2 $P >/dev/null; ask; end`,
 		"^a\n15\nstatus 0\n$")
+	// Children stay, on each node that it has been to, and its pidfds reach them. So they do when one has followed it, and gone on.
+	const parent = talk + `run setsid /usr/bin/python3 /srv/parent.py; ask; first=$(pgrep -oP $P)
+over() { end; while pgrep -s $P -r R,S,T >/dev/null; do sleep 0.01; done; }
+`
+	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+	for _, tour := range tours() {
+		c.stock(nobody, parent+`migrate -n 2 $P >/dev/null; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; over`,
+			"^(ok\n)+status 42\n$")
+	}
+	c.stock(nil, parent+`for how in "2 $P" "2 $first" "3 $first"; do migrate $how >/dev/null; ask; done; over`, "^(ok\n){4}status 42\n$")
 }
 
 // TestSharedOffsets: each byte of a file goes to one of the processes that read it, wherever they are.

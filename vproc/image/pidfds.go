@@ -17,9 +17,11 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/socket"
 )
 
-// Values of a pidfd are a PID, and what its process is to the one that has it.
+// Values of a pidfd are a PID, and what its process is to the one that has it; of pidfdOfChild then the real and the
+// saved user of that.
 const (
 	kindPidfd = "pidfd"
 
@@ -82,8 +84,33 @@ func describePidfd(s *Snapshot, f *openFile) error {
 	case !isPipe(f) && !f.caught():
 		return fmt.Errorf("it is a pidfd of process %d, which no signal by it would reach from another node", pid)
 	}
-	f.Values = []uint64{uint64(pid), of}
+	if f.Values = []uint64{uint64(pid), of}; of != pidfdOfChild {
+		return nil
+	}
+	var user, saved uint64
+	status, _ := proc.File(pid, "status")
+	if _, err := fmt.Sscan(string(proc.Field(status, "Uid")), &user, new(uint64), &saved); err != nil {
+		return fmt.Errorf("its child %d has just ended; %w", pid, socket.ErrBusy)
+	}
+	f.Values = append(f.Values, user, saved)
 	return nil
+}
+
+// Signalled is a child that stays behind, and of which its parent has a pidfd. A signal by that does not pass the
+// gate, so what stands for the child must take it from those users who may signal the child, and pass it on.
+type Signalled struct {
+	PID         int32
+	User, Saved uint32
+}
+
+// Signalled is those of the process.
+func (p *Process) Signalled() (children []Signalled) {
+	for _, f := range p.Files {
+		if v := f.Values; f.Kind == kindPidfd && len(v) >= 4 && !slices.Contains(p.Members, int32(v[0])) {
+			children = append(children, Signalled{int32(v[0]), uint32(v[2]), uint32(v[3])})
+		}
+	}
+	return children
 }
 
 // caught reports whether the gate hears of signals by all descriptors of a file.
@@ -91,8 +118,8 @@ func (f *File) caught() bool {
 	return f.first() >= call.FirstFile && slices.Max(slices.Collect(maps.Keys(f.Descriptors))) < call.EndFile
 }
 
-// checkPidfds fails if a signal by one would reach the mirror of a child, and not the child, or if the process
-// might not be let ask the gate.
+// checkPidfds fails if a signal by one would end at the mirror of a child (see Signalled), or if the process might not
+// be let ask the gate.
 func (r *Restorer) checkPidfds() error {
 	for _, f := range r.Files {
 		if f.Kind != kindPidfd || len(f.Values) < 2 {

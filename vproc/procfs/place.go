@@ -6,6 +6,7 @@ import (
 
 	"ssi/internal/fuse"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 )
 
@@ -20,11 +21,25 @@ const maxSettled = 4096
 // place says how a PID that exists on this node is to be shown; see Table.place.
 func (t *tree) place(pid id.PID) (q *process, local bool) { return t.table.place(pid, t.standin) }
 
-// standin reports whether a process of this node is a stand-in.
+// surrogateName is Name of package surrogate, and surrogateProgram where package rexec has that.
+const (
+	surrogateName    = "ssi-surrogate"
+	surrogateProgram = keeper.RunDir + "/idle/" + surrogateName
+)
+
+// standin reports whether a process of this node, with a PID of another one, is a stand-in or a surrogate.
 func (t *tree) standin(pid id.PID) bool {
 	status, err := t.status(uint32(pid), make([]byte, 1024))
-	return err == nil && bytes.HasPrefix(status, []byte("Name:\t"+proc.StandIn+"\n")) &&
-		bytes.Equal(proc.Field(status, "Uid"), []byte("0\t0\t0\t0"))
+	named := func(name string) bool { return err == nil && bytes.HasPrefix(status, []byte("Name:\t"+name+"\n")) }
+	if !named(surrogateName) {
+		return named(proc.StandIn) && bytes.Equal(proc.Field(status, "Uid"), []byte("0\t0\t0\t0"))
+	}
+	link := func(path string) string {
+		to, _ := readLink(int(t.real.Fd()), path) // else it has ended
+		return string(to)
+	}
+	// Any user can take the name, and in a user namespace the path.
+	return link(pidName(pid)+"/exe") == surrogateProgram && link(pidName(pid)+"/ns/user") == link("self/ns/user")
 }
 
 // foreign reports whether a PID is of another node.

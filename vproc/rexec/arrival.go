@@ -260,6 +260,11 @@ func (a *arrival) attach(pid int32, pidfd *os.File) {
 
 // prepare is image.Prepare. Files that are not here the other node is asked to serve.
 func (a *arrival) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
+	for _, child := range in.Process.Signalled() {
+		if err := a.s.retireMirror(int32(pid), child); err != nil {
+			return nil, fmt.Errorf("what stands for its child %d: %w", child.PID, err)
+		}
+	}
 	r, err := image.Prepare(a.s.ctx, pid, in, a)
 	missing, is := errors.AsType[*image.Missing](err)
 	if !is {

@@ -84,6 +84,7 @@
 //	pages.go                  the way to package postcopy, for memory that comes later
 //	tunnel.go                 the streams of package steer between nodes, for files that stay
 //	children.go, remnant.go   children that stay; its surrogate on another node than its home
+//	signalled.go              signals by the pidfd of a child that is elsewhere
 //
 // # Loss
 //

@@ -29,6 +29,8 @@ type Places interface {
 	Mirrors(pid int32) bool
 	// MirrorsOf is those of the children of a process.
 	MirrorsOf(parent int32) []int32
+	// Yield leaves one to the caller, and reports whether it was there.
+	Yield(parent, pid int32) bool
 	// Stands reports whether a process is a stand-in, or a mirror.
 	Stands(pid int32) bool
 	// Claim and Placed are Create for a process that is made in its surrogate: before that, and when it is done.

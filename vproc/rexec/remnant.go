@@ -2,7 +2,6 @@ package rexec
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -20,7 +19,8 @@ import (
 
 // A process that leaves another node than its home may have its parent there, or children. Then it leaves a surrogate
 // there, too: a remnant. To its parent that is a mirror (standin.Family). Of its children it tells its home, by the
-// link of the command that it was (heir.go). When the process comes back it takes the place of its remnant.
+// link of the command that it was (heir.go). When the process comes back it takes the place of its remnant. Its
+// signals are passed on (signalled.go).
 
 // reviewTime is how often it is looked whether anybody needs one.
 const reviewTime = 2 * time.Second
@@ -100,8 +100,9 @@ func (d *Daemon) retire(p *inject.Process, was *command, token [tokenSize]byte, 
 	if err != nil {
 		return err
 	}
-	_ = p.Detach() // else it was killed
 	pid := int32(p.PID)
+	signals := d.newPasser(pid)
+	_ = p.Detach() // else it was killed
 	d.mu.Lock()
 	r := cmp.Or(d.remnants[pid], &remnant{pid: pid, was: was, over: make(chan struct{})})
 	d.remnants[pid] = r
@@ -115,12 +116,12 @@ func (d *Daemon) retire(p *inject.Process, was *command, token [tokenSize]byte, 
 	for _, child := range d.c.Places.MirrorsOf(pid) { // nobody is going to tell them anything
 		_ = d.c.Places.Mirror(pid, child, unix.WaitStatus(unix.SIGKILL))
 	}
-	d.keepRemnant(r)
+	d.keepRemnant(r, signals)
 	return nil
 }
 
 // keepRemnant holds one until nobody needs it, or its process comes. The next daemon hangs it up.
-func (d *Daemon) keepRemnant(r *remnant) {
+func (d *Daemon) keepRemnant(r *remnant, signals *passer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
@@ -137,10 +138,9 @@ func (d *Daemon) keepRemnant(r *remnant) {
 	r.p.Store(p)
 	d.tasks.Go(func() {
 		for d.review(r, p) {
-			ctx, cancel := context.WithTimeout(d.ctx, reviewTime)
-			_, _ = p.Next(ctx.Done()) // its signals are for nobody
-			cancel()
+			signals.passNext(p)
 		}
+		signals.passRest(p)
 	})
 }
 

@@ -20,7 +20,8 @@
 // then, as at home. The leader of a session leaves a successor, by which more processes can join that.
 // Those of a daemon that was killed are ended by the next one.
 //
-// The children that a process has left behind are stand-ins, too, so that it can wait for them (Family).
+// The children that a process has left behind are stand-ins, too, so that it can wait for them (Family). One that is
+// to pass on signals is given away (Maker.Yield).
 //
 // In a session that is here already, with its surrogates or its real processes, one of the former makes the first
 // stand-in (graft.go).

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -50,6 +51,9 @@ func (m *Maker) ensureMirror(c proc.Place, parent *standin) (err error) {
 	case has != nil || ofNoNode(c.PID):
 		return unplaceable("the PID of its child %d is in use here", c.PID)
 	default:
+		if _, ended := proc.Zombie(c.PID); ended { // what has stood for it when its parent was here before
+			m.dying[c.PID] = time.Now()
+		}
 		has, err = m.ensure(c.PID, parent, w)
 	}
 	if has != nil {
@@ -92,6 +96,20 @@ func (m *Maker) Mirrors(pid int32) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.all[pid] != nil && m.all[pid].mirror
+}
+
+// Yield leaves the mirror of a child of parent to the caller, who makes something else of it that stands for the
+// child, or kills it. It reports whether there is one. Config.Changed is not told.
+func (m *Maker) Yield(parent, pid int32) bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s := m.living(pid)
+	if s == nil || !s.mirror || s.parent != parent {
+		return false
+	}
+	delete(m.all, pid)
+	_ = unix.Close(s.pidfd)
+	return true
 }
 
 // MirrorsOf is those that were made for the children of a process.

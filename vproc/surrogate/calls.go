@@ -158,10 +158,16 @@ func (p *Process) Signal(sig unix.Signal) {
 	_ = p.do(func(t *tracee) error { return unix.PidfdSendSignal(t.pidfd, sig, nil, 0) })
 }
 
-// Exit ends it as wait(2) is to tell, but without a core dump, and returns when its parent can know.
+// Exit ends it as wait(2) is to tell, but without a core dump, and returns when its parent can know. The
+// signals that it has not taken yet are left for Next.
 func (p *Process) Exit(ws unix.WaitStatus) {
 	_ = p.do(func(t *tracee) error {
+		pending, _ := sys.PendingSignals(t.PID, true) // else it was killed
+		for _, info := range pending {
+			t.caught(info)
+		}
 		code := ws.ExitStatus()
+		t.exits = true
 		if ws.Signaled() {
 			_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_DUMPABLE, 0)
 			_, code = t.raise(ws.Signal()), 128+int(ws.Signal())

@@ -36,6 +36,7 @@ type Process struct {
 
 	tracer sys.Thread
 	done   chan struct{}
+	killed bool // of the tracer, until done is closed
 
 	turn   sync.Mutex
 	orders chan func(*tracee) // of capacity 1
@@ -71,6 +72,12 @@ func Hold(pid int) (*Process, error) {
 
 // Done is closed when it has ended, and its parent can know that; or is released.
 func (p *Process) Done() <-chan struct{} { return p.done }
+
+// Killed waits until it is done, and reports whether that was by a SIGKILL, and not by Exit.
+func (p *Process) Killed() bool {
+	<-p.done
+	return p.killed
+}
 
 // do calls f while it stands still.
 func (p *Process) do(f func(*tracee) error) error {

@@ -24,6 +24,7 @@ type tracee struct {
 	pidfd     int
 	registers inject.Registers
 	over      bool        // it has ended, or is released
+	exits     bool        // it is to end
 	stopped   bool        // as by SIGSTOP, when it last told of that
 	stops     int         // how often it has
 	passes    unix.Signal // it is to get this one, once
@@ -89,7 +90,7 @@ func (t *tracee) wait() (ws unix.WaitStatus, err error) {
 	}
 	switch sig := ws.StopSignal(); {
 	case err != nil || !ws.Stopped():
-		t.over = true
+		t.over, t.killed = true, err == nil && ws.Signal() == unix.SIGKILL && !t.exits
 		return ws, ErrEnded
 	case ws>>16 == unix.PTRACE_EVENT_STOP:
 		if t.stopped = sig != unix.SIGTRAP; t.stopped {
