@@ -40,6 +40,12 @@ until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l;
 	}
 	c.stock(nil, `P=$(onnode 2 sh -c 'setsid sh -c "while :; do :; done" </dev/null >/dev/null 2>&1 & echo $!')
 perf stat -x, -e task-clock -p $P sleep 0.2 2>&1; kill $P`, `^\d*[1-9].*,task-clock,`)
+	// It writes to a file that all nodes have, or that only its own has, and which its command has open, too, until that begins.
+	for _, dir := range []string{"/srv", "/tmp"} {
+		c.stock(nil, `P=$(onnode 2 sh -c 'setsid sha1sum /dev/zero </dev/null >/dev/null 2>&1 & echo $!'); cd `+dir+`; export HOME=/srv
+perf record -o data -e cpu-clock -p $P sh -c 'sleep 1; echo done' 2>&1; echo $?; kill $P; perf script -i data -F comm,pid | sort -u | sed "s/$P/P/"`,
+			`^done\n(\[ perf record: .*\n){2}0\n *sha1sum +P *\n$`)
+	}
 	const get = `get() { onnode 3 curl -sSf http://$HOST:8080/nouns </dev/null | cmp - /srv/nouns; }
 until get 2>/dev/null; do sleep 0.1; done; all() { work get && echo all served; }; roam all; kill $P; end 2>/dev/null`
 	for _, server := range []string{

@@ -55,9 +55,14 @@ func (m moves) target(ctx context.Context, pid id.PID, node int) (id.Node, bool)
 	return id.Node(node), node > 0 && node <= int(id.MaxNode)
 }
 
+// peerOf is a caller as who asks for a move.
+func peerOf(c *call.Caller) api.Peer {
+	return api.Peer{UID: c.EUID, Limited: c.Caps&(1<<unix.CAP_SYS_ADMIN) == 0}
+}
+
 // signalled is remote.Config.Move. A signal does not wait for its effect, and its sender may be who is to move.
 func (m moves) signalled(c *call.Caller, pid id.PID, value *int32) unix.Errno {
-	a := asked{pid, bestNode, api.Peer{UID: c.EUID, Limited: c.Caps&(1<<unix.CAP_SYS_ADMIN) == 0}}
+	a := asked{pid, bestNode, peerOf(c)}
 	if value != nil {
 		a.node = int(*value)
 	}
@@ -99,7 +104,7 @@ func (m moves) tracer(ctx context.Context, r *call.Request, refusal unix.Errno) 
 	if err != nil || to == m.cluster.Self() {
 		return call.Fail(refusal)
 	}
-	return call.Fail(m.rexec.Follow(id.PID(r.Caller.PID), int(r.Caller.TID), to, refusal))
+	return call.Fail(m.rexec.Follow(r, peerOf(&r.Caller), to, refusal))
 }
 
 // written serves what a user writes to /proc/PID/goto; there, as in OpenSSI, all numbers below 1 mean home.

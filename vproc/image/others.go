@@ -91,6 +91,21 @@ func (o *others) sharer(f *openFile) int {
 	return 0
 }
 
+// Inheritors is the children of a process that still have, beside the standard streams, an open file of it.
+func Inheritors(pid int) []int32 {
+	fds, _ := proc.Numbers(pathOf(pid, "fd")) // it has ended
+	return slices.DeleteFunc(proc.Children(int32(pid)), func(child int32) bool {
+		return !slices.ContainsFunc(fds, func(fd int) bool {
+			f := &openFile{holder: holder{pid, fd}}
+			if fd <= 2 || !f.same(holder{int(child), fd}) {
+				return false
+			}
+			f.link, _ = os.Readlink(f.path()) // else it was closed
+			return f.shareable()
+		})
+	})
+}
+
 // unused fails if one of them has an unlinked inode open or mapped.
 func (o *others) unused(in *Inode) error {
 	o.find()

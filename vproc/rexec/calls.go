@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/call"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
@@ -26,6 +27,7 @@ type ownCall struct {
 	Thread  int
 	Result  int64      // on the target
 	Refusal unix.Errno // if it stays; 0: by ErrnoOf
+	Perf    bool       // it is perf_event_open(2)
 }
 
 // refuse has the call fail. c may be nil.
@@ -65,10 +67,25 @@ func (s *Server) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
 	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.migrate)
 }
 
-// Follow moves a process to a node, where its thread makes the call again in which it waits for the gate. If it stays,
-// that fails with refusal.
-func (s *Server) Follow(pid id.PID, tid int, to id.Node, refusal unix.Errno) unix.Errno {
-	return s.serveCall(pid, to, &ownCall{Thread: tid, Result: inject.Again, Refusal: refusal}, s.migrate)
+// Follow moves a caller to a node, where its thread makes the call again in which it waits for the gate. If it stays,
+// that fails with refusal. Children that have its files go along, if it may move them: perf(1) has made its command by
+// then, which waits with the file that perf is going to seek in.
+func (s *Server) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.Errno) unix.Errno {
+	own := &ownCall{Thread: int(r.Caller.TID), Result: inject.Again, Refusal: refusal,
+		Perf: r.Nr == call.PerfEventOpen}
+	return s.serveCall(id.PID(r.Caller.PID), to, own, func(ctx context.Context, m *departure) error {
+		if err := s.check(m); err != nil {
+			return err
+		}
+		g := party{m}
+		for _, child := range image.Inheritors(int(m.PID)) {
+			order := moveOrder{MigrateProcess: api.MigrateProcess{PID: id.PID(child), To: to}, By: by, Whole: true}
+			if c := (&departure{moveOrder: order}); len(g) < maxParty && s.check(c) == nil {
+				g = append(g, c)
+			}
+		}
+		return s.attemptAll(ctx, g)
+	})
 }
 
 // Fork serves the system call rfork, as Migrate does.

@@ -110,6 +110,7 @@ func (m *departure) prepare(d *Daemon) (err error) {
 	if m.files, err = d.steering.Depart(int(m.PID)); err != nil {
 		return err
 	}
+	m.files.Cache = m.Call != nil && m.Call.Perf
 	if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
 		m.files.Quiet(d.ctx, fds)
 	}

@@ -4,6 +4,7 @@
 //
 // It can be read, written, truncated, synchronised and looked at, and nothing is cached. It cannot be locked, mapped
 // to write or given another mode. When the socket ends, or is silent for answerTime, all fails with EIO.
+// File.Cached says what differs for the files of perf(1).
 //
 // Goroutines: those of File.Run. Lock: File.mu, from a question to its answer.
 //

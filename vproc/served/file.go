@@ -33,6 +33,10 @@ const (
 type File struct {
 	Mount  string // the number of its mount, as MountOf tells it
 	Stream bool   // its offset is that of the open file over there, which others have, too
+	// Cached, if set before Run, has it go through the page cache, which writes at once and drops what it has when the
+	// time or the size of the file changes. Only so the kernel writes from memory that it cannot pin, such as the ring
+	// of perf_event_open(2). It may be reading ahead while the process stands still.
+	Cached bool
 
 	fs      *fuse.Conn
 	started atomic.Bool
@@ -45,7 +49,7 @@ type File struct {
 func New(conn net.Conn, stream bool) (f *File, dir *os.File, err error) {
 	f = &File{conn: conn, Stream: stream}
 	f.fs, dir, err = fuse.Make("ssi", "ssi-served", unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV,
-		fuse.Terms{MaxWrite: maxData, Flags: fuse.PosixLocks | fuse.FlockLocks})
+		fuse.Terms{MaxWrite: maxData, Flags: fuse.PosixLocks | fuse.FlockLocks | fuse.AutoInvalData})
 	if err != nil {
 		return nil, nil, err
 	}
@@ -81,6 +85,8 @@ func (f *File) handle(r *fuse.Request) {
 		how := uint32(fuse.OpenDirect | fuse.OpenNoFlush)
 		if f.Stream {
 			how |= fuse.OpenStream
+		} else if f.Cached {
+			how &^= fuse.OpenDirect
 		}
 		r.Opened(fuse.Opened{How: how})
 		return

@@ -23,6 +23,8 @@ const quietTime = 500 * time.Millisecond
 
 // Departure is the files of one process that is to leave this node. End must be called. It is for one goroutine.
 type Departure struct {
+	Cache bool // regular files that stay are cached where it goes: see served.File
+
 	s          *Steering
 	pid, pidfd int
 	sockets    []*leaving

@@ -37,7 +37,9 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 	d.s.mu.Lock()
 	g := d.s.guestFiles[served.MountOf(d.pid, fd)]
 	d.s.mu.Unlock()
-	if g != nil {
+	if g != nil && g.Cached {
+		return nil, errors.New("it is on another node, and cached here")
+	} else if g != nil {
 		var description []byte
 		err := sys.Control(g.conn, func(own int) (err error) {
 			description, err = d.take(own, true, false,
@@ -62,7 +64,7 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 		return nil, err
 	}
 	defer func() { _ = theirs.Close() }()
-	description := &Served{Key: rand.Text(), Stream: stream}
+	description := &Served{Key: rand.Text(), Stream: stream, Cached: d.Cache && !stream}
 	d.s.serve(description.Key, file, user, ours)
 	return d.take(int(theirs.Fd()), true, false, &File{Served: description})
 }
@@ -116,6 +118,7 @@ func (a *Arrival) reopenFile(description *Served, substitute int) (int, error) {
 		return -1, errors.Join(err, conn.Close())
 	}
 	defer func() { _ = dir.Close() }()
+	f.Cached = description.Cached
 	g := &guestFile{f, conn.(*net.UnixConn), description.Key}
 	s.guestFiles[f.Mount], a.files = g, append(a.files, f)
 	s.wg.Go(func() {

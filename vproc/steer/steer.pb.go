@@ -199,6 +199,7 @@ type Served struct {
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`        // by which its owner knows it
 	Stream        bool                   `protobuf:"varint,2,opt,name=stream,proto3" json:"stream,omitempty"` // its offset stays there
 	Offset        int64                  `protobuf:"varint,3,opt,name=offset,proto3" json:"offset,omitempty"` // else this is it
+	Cached        bool                   `protobuf:"varint,4,opt,name=cached,proto3" json:"cached,omitempty"` // see served.File
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -252,6 +253,13 @@ func (x *Served) GetOffset() int64 {
 		return x.Offset
 	}
 	return 0
+}
+
+func (x *Served) GetCached() bool {
+	if x != nil {
+		return x.Cached
+	}
+	return false
 }
 
 // Substitute is what a process has in place of a file that has stayed.
@@ -407,11 +415,12 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\aoptions\x18\x04 \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
 	"\asenders\x18\x05 \x03(\fR\asenders\x12\x16\n" +
 	"\x06unread\x18\x06 \x03(\fR\x06unread\x12\x18\n" +
-	"\aanswers\x18\a \x03(\fR\aanswers\"J\n" +
+	"\aanswers\x18\a \x03(\fR\aanswers\"b\n" +
 	"\x06Served\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x06stream\x18\x02 \x01(\bR\x06stream\x12\x16\n" +
-	"\x06offset\x18\x03 \x01(\x03R\x06offset\"\xbb\x02\n" +
+	"\x06offset\x18\x03 \x01(\x03R\x06offset\x12\x16\n" +
+	"\x06cached\x18\x04 \x01(\bR\x06cached\"\xbb\x02\n" +
 	"\n" +
 	"Substitute\x12\x12\n" +
 	"\x04type\x18\x01 \x01(\x05R\x04type\x12\x14\n" +
