@@ -23,8 +23,8 @@ import (
 )
 
 // A parent's pidfd of a child that is elsewhere is one of what stands for that here, so poll(2) and waitid(2) are the
-// kernel's. So is a signal by it: the gate does not hear of that. A mirror is root's and deaf, so it becomes a remnant,
-// and each remnant has its signals sent on to its process.
+// kernel's. So is a signal by it: the gate does not hear of that. A mirror is root's and deaf, so it becomes a
+// remnant, and each remnant has its signals sent on to its process.
 
 const (
 	// passTime is for how long that is tried.
@@ -82,8 +82,8 @@ func (d *Daemon) newPasser(pid int32) *passer {
 	return s
 }
 
-// passNext waits for one, at most for reviewTime, and reports whether it has come. Only those by a pidfd are passed on:
-// one to its process group or from its terminal has reached the process by itself.
+// passNext waits for one, at most for reviewTime, and reports whether it has come. Only those by a pidfd are passed
+// on: one to its process group or from its terminal has reached the process by itself.
 func (s *passer) passNext(p *surrogate.Process) bool {
 	const siUser, siQueue = 0, -1
 	ctx, cancel := context.WithTimeout(s.d.ctx, reviewTime)
