@@ -36,6 +36,10 @@ for line in sys.stdin: line == "raise\n" and s.raise_signal(16); print(line, end
 	c.stock(nil, talk+"setsid sleep 600 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; /bin/kill -16 -q 9 $P", "^$")
 	c.awaitLog(1, "does not move by SIGMIGRATE", "no such node")
 
+	// While a process is made anew at home it is traced, and only its real user is its own. That one is not refused then.
+	c.stock(nil, talk+`setpriv --ruid=65534 sleep 600 & P=$!; asleep $P; send() { setpriv --reuid=65534 /bin/kill -16 $P 2>/dev/null; echo $?; }
+send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do sleep 0.01; done; send; kill $P; wait 2>/dev/null`, "^1\n0\n$")
+
 	// Who takes it, gets it.
 	for _, takes := range []string{
 		`s.signal(16, lambda *_: print("got")); print("a"); sys.stdin.read()`,

@@ -19,6 +19,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
+	"ssi/vproc/surrogate"
 )
 
 // ownCall is the system call by which a process has asked to move. Its thread waits for the gate, and cannot be
@@ -217,8 +218,15 @@ func (s *Server) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	}
 }
 
-// MayMove says why a user may not move a process of this node.
+// MayMove says why a user may not move a process of this node. Of one that may just be made anew in its surrogate only
+// the real user is known; the move itself looks again.
 func MayMove(pid id.PID, by api.Peer) error {
+	unmade := surrogate.Is(int(pid)) // first: from that it goes on to be traced
+	status, _ := proc.File(int(pid), "status")
+	if (unmade || string(proc.Field(status, "TracerPid")) != "0") &&
+		strings.HasPrefix(string(proc.Field(status, "Uid")), fmt.Sprint(by.UID, "\t")) {
+		return nil
+	}
 	return (&moveOrder{MigrateProcess: api.MigrateProcess{PID: pid}, By: by}).allowed()
 }
 
