@@ -60,7 +60,10 @@ func runDaemon(s spec) (err error) {
 		ended <- err
 	}()
 	go func() { ended <- sys.OnThread(d.witness) }()
-	return <-ended
+	if err := <-ended; err != nil {
+		return err
+	}
+	return d.parent.Call("Parent.Ended", s.Node, &none{})
 }
 
 // witness says that the daemon serves, and is then the thread by whose end the parent knows of that of the daemon.

@@ -32,11 +32,13 @@ func (h *history) add(format string, args ...any) {
 	*h = append(*h, fmt.Sprintf("%5d ", len(*h))+fmt.Sprintf(format, args...))
 }
 
+func (h history) last() string { return strings.Join(h[max(0, len(h)-*lastFlag):], "\n") }
+
 func (h history) explain(seed uint64, err error) error {
 	if err == nil {
 		return nil
 	}
-	return fmt.Errorf("-seed %d:\n%s\n%w", seed, strings.Join(h[max(0, len(h)-*lastFlag):], "\n"), err)
+	return fmt.Errorf("-seed %d:\n%s\n%w", seed, h.last(), err)
 }
 
 const (

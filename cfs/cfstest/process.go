@@ -20,11 +20,12 @@ type process struct {
 	*os.Process
 	witness atomic.Int64 // a thread that only waits; 0 until the daemon serves
 	doomed  atomic.Bool  // its end was asked for
+	orderly atomic.Bool  // its Run has returned no error
 	reaped  atomic.Bool
 	status  error // once it is reaped
 }
 
-// dead does not wait for wait(2): a killed client may have threads that stick in its mount until the next one serves.
+// dead does not wait for wait(2): a client may leave threads that stick in its mount until the next one serves.
 func (d *process) dead() bool {
 	tid := d.witness.Load()
 	return d.reaped.Load() || tid != 0 && unix.Access(fmt.Sprintf("/proc/%d/task/%d", d.Pid, tid), unix.F_OK) != nil
@@ -137,7 +138,7 @@ func (p *parent) end(node int, signal unix.Signal) error {
 		return err
 	}
 	gone := d.reaped.Load
-	if node != Server && signal == unix.SIGKILL {
+	if node != Server {
 		gone = d.dead
 	}
 	if err := poll(patience, "its end", gone); err != nil {
@@ -146,10 +147,19 @@ func (p *parent) end(node int, signal unix.Signal) error {
 	p.mu.Lock()
 	delete(p.daemons, node)
 	p.mu.Unlock()
-	if signal == unix.SIGKILL {
-		return nil
+	if signal != unix.SIGKILL && !d.orderly.Load() {
+		return errors.New("it has failed, as its log says")
 	}
-	return d.status
+	return nil
+}
+
+// Ended notes that a daemon ends without an error.
+func (p *parent) Ended(node int, _ *none) error {
+	d, err := p.daemon(node)
+	if err == nil {
+		d.orderly.Store(true)
+	}
+	return err
 }
 
 // pause stops a daemon. A thread of a client may wait in its own mount instead, and stops when it returns.

@@ -20,7 +20,7 @@ func startSuite(t *testing.T, program string) *cfstest.Cluster {
 		t.Skip("skipped: SSI_TEST_CFS_SUITES is not set: `make test-cfs-suites` takes ten minutes")
 	}
 	testkit.Program(t, program)
-	return cfstest.Start(t, cfstest.Options{FS: "ext4", Size: 4 << 30, Local: *localFlag})
+	return cfstest.Start(t, cfstest.Options{FS: "ext4", Size: 4 << 30, Patience: 10 * time.Minute, Local: *localFlag})
 }
 
 // script is the output of a script that shows by it that it gets on.

@@ -106,7 +106,7 @@ func oneDirectory(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, betw
 				err = errors.Join(err, isAs(other+path(k), size, step%5 == 0))
 			}
 			if err != nil {
-				return h.explain(seed, err)
+				return fmt.Errorf("\n%s\n%w", h.last(), err)
 			}
 		}
 		return nil
