@@ -60,7 +60,7 @@ func (r *Root) Fence(string) {
 	ctx, cancel := context.WithTimeout(context.Background(), quickTime)
 	defer cancel()
 	_, err := r.Role.Change(func(p *cfsd.Plan) { p.Fenced = true })
-	if err = errors.Join(err, r.Role.Heed(ctx)); err != nil { // it reads the plan when it goes on
+	if err = errors.Join(err, r.Role.Heed(ctx)); err != nil { // Watch tells it again
 		r.Log.Warn("CFS", "op", "fence", "err", err)
 	}
 }
@@ -75,7 +75,7 @@ func (r *Root) Serve() {
 	}
 }
 
-// Gone has the servers of CFS evict a node. A role that does not answer does so when it goes on.
+// Gone has the servers of CFS evict a node. Watch tells a role that does not answer now.
 func (r *Root) Gone(ctx context.Context, _ id.Node, _ string) error {
 	if len(r.Role.Plan().Mounts) == 0 {
 		return nil

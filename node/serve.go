@@ -90,7 +90,7 @@ func serveLocal(ctx context.Context, s *api.Server, l *net.UnixListener) error {
 }
 
 // watchIdentity has the daemon start anew when this machine was made a node anew
-// (`ssi cluster init --force`, `ssi cluster join --force`).
+// (`ssi cluster init --force`, `ssi cluster join --force`), or it has lost PID 1.
 func (a *assembly) watchIdentity(ctx context.Context) error {
 	tick := time.NewTicker(identityCheck)
 	defer tick.Stop()
@@ -98,6 +98,8 @@ func (a *assembly) watchIdentity(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
+		case <-a.keep.Done():
+			return fmt.Errorf("%w: %w", cluster.ErrRestart, keeper.ErrLost)
 		case <-tick.C:
 		}
 	}

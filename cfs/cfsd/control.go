@@ -32,6 +32,8 @@ type Control struct {
 	mu   sync.Mutex
 	plan Plan
 	kept bool // PID 1 has the plan, and runs the role
+	// How many plans it was given, and how many of them the role is known to have read.
+	written, heeded int
 }
 
 // NewControl goes on with the plan of an earlier daemon.
@@ -40,7 +42,7 @@ func NewControl(keep *keeper.Client, self id.Node) (*Control, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Control{keep: keep, plan: plan, kept: plan.Self != 0}
+	c := &Control{keep: keep, plan: plan, kept: plan.Self != 0, written: 1}
 	if c.plan.Self = self; c.kept {
 		err = keep.StartCFS() // that daemon may have ended before it asked
 	}
@@ -54,7 +56,7 @@ func (c *Control) Plan() Plan {
 	return c.plan
 }
 
-// Change changes the plan, of which change may replace the Nodes. The role follows it within followTime, or by Heed.
+// Change changes the plan, of which change may replace the Nodes. The role follows it after Heed.
 func (c *Control) Change(change func(*Plan)) (changed bool, err error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -72,6 +74,7 @@ func (c *Control) Change(change func(*Plan)) (changed bool, err error) {
 		}
 	}
 	c.plan = next
+	c.written++
 	return true, nil
 }
 
@@ -110,10 +113,19 @@ func (c *Control) runs() bool {
 
 // Heed returns when the role has carried out the fence and the evictions of the plan, and has begun with the rest.
 func (c *Control) Heed(ctx context.Context) error {
-	if !c.runs() {
+	c.mu.Lock()
+	written, due := c.written, c.kept && c.heeded < c.written
+	c.mu.Unlock()
+	if !due {
 		return nil
 	}
-	return call(ctx, methodHeed, struct{}{}, nil)
+	if err := call(ctx, methodHeed, struct{}{}, nil); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.heeded = max(c.heeded, written)
+	return nil
 }
 
 // Want adds a file system to the plan, or changes it, and waits until it is attached at its Path.

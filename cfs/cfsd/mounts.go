@@ -103,9 +103,7 @@ func (d *daemon) startServer(m Mount) error {
 	d.mu.Lock()
 	d.exports[m.Name()] = e
 	d.mu.Unlock()
-	d.heeding.Lock()
-	defer d.heeding.Unlock()
-	d.evict(e, d.current())
+	d.sweep()
 	return nil
 }
 

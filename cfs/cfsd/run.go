@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// followTime is how often the plan is looked at without a call, and what failed is tried again.
+	// followTime is how often what has failed is tried again.
 	followTime = time.Second
 	// leaveTime is how long a client may take to get all stored; PID 1 waits a little longer than that and endTime.
 	leaveTime = 20 * time.Second
@@ -90,9 +90,10 @@ func run(log *slog.Logger, stateDir string) error {
 		case <-d.news:
 			d.follow()
 		case <-tick.C:
-			if err := d.heed(); err != nil {
-				return err
-			}
+			d.sweep() // a node may have died while it was let in
+			d.follow()
+		case <-d.keep.Done():
+			return errors.Join(keeper.ErrLost, d.end(calls))
 		}
 	}
 	return d.end(calls)
@@ -143,6 +144,16 @@ func (d *daemon) heed() error {
 	default:
 	}
 	return nil
+}
+
+// sweep evicts by the plan that was read last.
+func (d *daemon) sweep() {
+	d.heeding.Lock()
+	defer d.heeding.Unlock()
+	exports, _ := d.running()
+	for _, e := range exports {
+		d.evict(e, d.current())
+	}
 }
 
 // evict ends the sessions of nodes that are not alive.

@@ -19,8 +19,9 @@ import (
 	"ssi/internal/proc"
 )
 
-// requestTime is how long PID 1 may take to answer.
-const requestTime = 5 * time.Second
+// requestTime is how long PID 1 may take to answer. The connection is lost for good then, and a machine that swaps, or
+// is emulated on a busy one, stands still for seconds.
+const requestTime = time.Minute
 
 // ErrLost is the cause when PID 1 is not there (any more).
 var ErrLost = errors.New("the connection to PID 1 is lost")
