@@ -38,8 +38,9 @@ func (q *request) getattr(n *node) unix.Errno {
 	if e := q.hold(n, token.Read); e != 0 && !(e == unix.ESTALE && n.gone) {
 		return e
 	}
-	// Its ctime and blocks are the server's to say. For a directory that would cost a round trip with each new name.
-	if last := n.last; last != nil && n.dir == nil && !last.answered() {
+	// Its ctime and blocks are the server's to say. For a directory, or a file that has only been made, that would
+	// cost a round trip with each new name: the kernel asks, to check permissions.
+	if last := n.last; last != nil && n.dir == nil && last.op != rpc.Create {
 		if e := q.wait(last.done.next()); e != 0 {
 			return e
 		}

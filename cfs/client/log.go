@@ -35,6 +35,7 @@ type changes struct {
 type change struct {
 	record  []byte
 	stamp   uint64
+	op      rpc.Op
 	nodes   []*node // until it is answered
 	awaited bool    // by its request, which then tells its program of an error
 	held    bool    // that has not answered the kernel: the next process needs the record
@@ -123,7 +124,7 @@ func (q *request) record(r *rpc.Request, last bool) *change {
 	}
 	q.scratch = r.Append(head)
 	record, _ := q.log.Append(q.scratch, r.Data)
-	ch := &change{record: record, stamp: r.Tag, held: true}
+	ch := &change{record: record, stamp: r.Tag, op: r.Op, held: true}
 	for _, h := range r.Files() {
 		n := q.node(h)
 		n.pending, n.last, ch.nodes = n.pending+1, ch, append(ch.nodes, n)
