@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/rpc"
 	"ssi/cluster/ics"
 	"ssi/cluster/pki"
 	"ssi/internal/api"
@@ -113,7 +114,7 @@ func (d *daemon) dialAt(ctx context.Context, m Mount, addr string) (net.Conn, er
 	}
 	c := d.track(raw.(*net.TCPConn))
 	defer context.AfterFunc(ctx, func() { _ = c.Close() })()
-	secure := tls.Client(c, config)
+	secure := tls.Client(rpc.Buffer(c), config)
 	if _, err = c.Write([]byte{ics.Apart}); err == nil {
 		err = writeFrame(secure, m.Name())
 	}
@@ -173,7 +174,7 @@ func (d *daemon) greet(c net.Conn) error {
 	if err != nil {
 		return err
 	}
-	secure := tls.Server(c, config)
+	secure := tls.Server(rpc.Buffer(c), config)
 	name, err := wire.ReadFrame(secure, maxFrame)
 	if err != nil {
 		return err

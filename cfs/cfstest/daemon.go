@@ -40,6 +40,7 @@ func runDaemon(s spec) (err error) {
 	if d.parent, err = netrpc.Dial("unix", s.socket(parentNode)); err != nil {
 		return err
 	}
+	_ = sys.CalmMonitor() // as the role does; it works without
 	open := d.openClient
 	if s.Node == Server {
 		open = d.openServer

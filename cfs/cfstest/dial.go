@@ -12,6 +12,7 @@ import (
 	netrpc "net/rpc"
 	"time"
 
+	"ssi/cfs/rpc"
 	"ssi/internal/id"
 )
 
@@ -52,7 +53,7 @@ func (s spec) dial(ctx context.Context, parent *netrpc.Client, node int) (net.Co
 	}
 	roots := x509.NewCertPool()
 	roots.AddCert(cert)
-	return tls.Client(conn, &tls.Config{ServerName: serverName, RootCAs: roots}), nil
+	return tls.Client(rpc.Buffer(conn), &tls.Config{ServerName: serverName, RootCAs: roots}), nil
 }
 
 // accept is the other side of dial.
@@ -63,7 +64,7 @@ func (s spec) accept(conn net.Conn) (node id.Node, _ net.Conn, err error) {
 	}
 	if s.TLS {
 		cert := tls.Certificate{Certificate: [][]byte{s.Cert}, PrivateKey: ed25519.PrivateKey(s.Key)}
-		conn = tls.Server(conn, &tls.Config{Certificates: []tls.Certificate{cert}})
+		conn = tls.Server(rpc.Buffer(conn), &tls.Config{Certificates: []tls.Certificate{cert}})
 	}
 	return node, conn, nil
 }

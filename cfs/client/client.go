@@ -75,8 +75,9 @@ type Client struct {
 	blocks  int // that these have
 
 	echoes
-	waiting map[*request]bool
-	status  Status
+	waiting  map[*request]bool // false: its program was killed
+	watching bool              // see watchWaiting
+	status   Status
 }
 
 // Open makes a file system that nobody serves yet, or adopts the one that the keeper has. It needs CAP_SYS_ADMIN,

@@ -52,7 +52,9 @@ func (q *request) create(d *node) unix.Errno {
 	}
 	opens := q.Op == fuse.Create || q.Op == fuse.Tmpfile
 	if e == 0 && opens && n.pins == 0 {
-		e = q.hold(n, token.Write)
+		if e = q.hold(n, token.Write); e != 0 {
+			q.distrust(d) // it has a name that the kernel is not told of
+		}
 	}
 	if e != 0 {
 		return e
@@ -148,7 +150,9 @@ func (q *request) makeFile(d *node, name string, in fuse.OpenIn) (*node, unix.Er
 	}
 	ch, e := q.change(r, true)
 	if e != 0 {
-		q.vanish(n)
+		if ch.answered() {
+			q.vanish(n)
+		}
 		return nil, e
 	}
 	if name != "" {
@@ -187,7 +191,11 @@ func (q *request) makeThere(d *node, r *rpc.Request) (*node, unix.Errno) {
 	if e == 0 && n == nil {
 		e = unix.EIO
 	}
-	return n, e
+	if e != 0 {
+		q.distrust(d)
+		return nil, e
+	}
+	return n, 0
 }
 
 // reserve asks for more spare inodes before they run out.

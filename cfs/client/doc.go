@@ -33,7 +33,7 @@
 //
 // Config.Journal bytes of changes; maxIdle inodes that the kernel does not know; maxAbsent absent names in a
 // directory; maxCached bytes of data. Requests wait for a server that is away without a limit, as on a hard mount of
-// NFS.
+// NFS, or until their programs are killed.
 //
 // It must never answer from a cache without a token, wait for a token or the kernel in the goroutine that receives,
 // nor hold a pin while it waits for a lock of the kernel.

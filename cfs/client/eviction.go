@@ -72,10 +72,8 @@ func (c *Client) failed(r *rpc.Request, e unix.Errno) {
 			continue
 		}
 		n.fail(e)
-		if n.fresh = false; r.Op == rpc.Create && h == r.File {
+		if c.distrust(n); r.Op == rpc.Create && h == r.File {
 			c.vanish(n)
 		}
-		c.dropCaches(n)
-		c.invalidateAttr(n)
 	}
 }

@@ -72,18 +72,23 @@ func (q *request) setLock(n *node, l lock.Lock) unix.Errno {
 	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l}
 	if q.Op == fuse.Setlkw && l.Type != lock.Unlock {
 		r.Flags = rpc.Wait
-		defer context.AfterFunc(q.Context(context.Background()), func() { q.cancel(r) })()
+		defer context.AfterFunc(q.Context(context.Background()), func() {
+			q.mu.Lock()
+			defer q.mu.Unlock()
+			q.cancel(r)
+		})()
 	}
 	_, e := q.call(r, func(*rpc.Reply) { note(l) })
+	if e == unix.EINTR && r.Flags == rpc.Wait {
+		q.cancel(r)
+	}
 	return e
 }
 
 // cancel ends the wait for a lock, whose program has got a signal.
 func (c *Client) cancel(r *rpc.Request) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
 	call := c.calls[r.Tag]
-	if call == nil || c.over() {
+	if call == nil || call.cancelled || c.over() {
 		return
 	}
 	if c.conn == nil {
@@ -98,7 +103,11 @@ func (c *Client) cancel(r *rpc.Request) {
 
 // unlock ends the locks that an owner has on a file.
 func (q *request) unlock(n *node, who owner) unix.Errno {
-	if slices.ContainsFunc(q.locks.Locks(n.handle), func(l lock.Lock) bool { return owner{l.Owner, l.Flock} == who }) {
+	locked := false // or has asked to: if it was killed meanwhile, the lock may still come
+	for o := range n.lockers {
+		locked = locked || slices.Contains(o.owners, who)
+	}
+	if locked {
 		all := lock.Lock{Node: 1, Owner: who.Number, End: math.MaxInt64, Flock: who.Flock}
 		if e := q.setLock(n, all); e == ended || e == again {
 			return e

@@ -158,7 +158,10 @@ func (q *request) change(r *rpc.Request, sure bool) (ch *change, e unix.Errno) {
 func (q *request) await(ch *change) unix.Errno {
 	ch.awaited = true
 	for !ch.answered() {
-		if e := q.wait(ch.done.next()); e != 0 {
+		if e := q.wait(ch.done.next()); e == ended {
+			return e
+		} else if e != 0 && !ch.answered() {
+			q.abandon(ch)
 			return e
 		}
 	}

@@ -3,6 +3,7 @@ package client
 import (
 	"maps"
 	"slices"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -137,8 +138,9 @@ func (q *request) verify(d *node) unix.Errno {
 // askNames makes a call whose answer has names of a held directory, and notes these.
 func (q *request) askNames(d *node, r *rpc.Request) (*rpc.Reply, unix.Errno) {
 	d.dir.asked++
-	defer func() { d.dir.asked-- }()
-	return q.call(r, func(reply *rpc.Reply) {
+	answered := sync.OnceFunc(func() { d.dir.asked-- })
+	reply, e := q.call(r, func(reply *rpc.Reply) {
+		answered()
 		for i := range reply.Entries {
 			e := &reply.Entries[i]
 			q.met(e)
@@ -147,6 +149,10 @@ func (q *request) askNames(d *node, r *rpc.Request) (*rpc.Reply, unix.Errno) {
 			}
 		}
 	})
+	if e != unix.EINTR {
+		answered()
+	}
+	return reply, e
 }
 
 // find is the node that a name in a held directory leads to, with attributes; nil if there is none.

@@ -22,11 +22,12 @@ const forever = 100 * 365 * 24 * time.Hour
 type request struct {
 	*Client
 	*fuse.Request
-	began    uint64 // the session in which it did
-	pinned   []*node
-	recorded []*change
-	resumes  *change
-	since    time.Time // when it first waited
+	began     uint64 // the session in which it did
+	pinned    []*node
+	recorded  []*change
+	resumes   *change
+	since     time.Time // when it first waited
+	abandoned chan struct{}
 }
 
 // handle answers a request.
@@ -49,7 +50,9 @@ func (c *Client) handle(r *fuse.Request) {
 	for e == again {
 		q.began = c.session
 		e = q.answer()
-		q.unpin()
+		if q.unpin(); e == again && q.killed() { // as a fence does: its work may be another node's by now
+			e = unix.EINTR
+		}
 	}
 	if e == ended {
 		if c.config.Keeper != nil && !c.left {
@@ -139,13 +142,16 @@ func (q *request) valid() unix.Errno {
 // detach is called before the request lets go of Client.mu: others are served meanwhile.
 func (q *request) detach() {
 	if q.since.IsZero() {
-		q.since, q.waiting[q] = time.Now(), true
-		q.Detach()
+		q.since, q.abandoned, q.waiting[q] = time.Now(), make(chan struct{}), true
+		if q.Detach(); !q.watching {
+			q.watching = true
+			q.start(q.watchWaiting)
+		}
 	}
 }
 
-// wait sends what is queued, and waits until done is closed.
-func (q *request) wait(done <-chan struct{}) unix.Errno {
+// wait sends what is queued, and waits until done is closed. EINTR says that the caller was killed.
+func (q *request) wait(done <-chan struct{}) (e unix.Errno) {
 	conn := q.conn
 	q.detach()
 	q.mu.Unlock()
@@ -155,18 +161,21 @@ func (q *request) wait(done <-chan struct{}) unix.Errno {
 	select {
 	case <-done:
 	case <-q.ended:
+	case <-q.abandoned:
+		e = unix.EINTR
 	}
 	if q.mu.Lock(); q.over() {
 		return ended
 	}
-	return 0
+	return e
 }
 
-// call asks the server. then, if there is one, is that of a call that succeeds.
-func (q *request) call(r *rpc.Request, then func(*rpc.Reply)) (reply *rpc.Reply, e unix.Errno) {
+// call asks the server. then, if there is one, is that of a call that succeeds, even after EINTR.
+func (q *request) call(r *rpc.Request, then func(*rpc.Reply)) (*rpc.Reply, unix.Errno) {
 	if e := q.valid(); e != 0 {
 		return nil, e
 	}
+	var reply *rpc.Reply
 	done := make(chan struct{})
 	q.begin(r, func(answer *rpc.Reply) {
 		if reply = answer; then != nil && reply.Errno == 0 {

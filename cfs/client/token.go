@@ -61,6 +61,7 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 			return cmp.Or(e, q.valid())
 		}
 		if e != 0 {
+			n.waiters = slices.DeleteFunc(n.waiters, func(other *waiter) bool { return other == w })
 			return e
 		}
 	}

@@ -3,6 +3,7 @@ package rpc
 import (
 	"bufio"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
 	"sync"
@@ -24,6 +25,7 @@ const (
 // that the receiver learns of it.
 type Conn struct {
 	conn   net.Conn
+	below  *buffered
 	reader *bufio.Reader
 	kick   chan struct{}
 	timer  *time.Timer
@@ -43,8 +45,8 @@ type Conn struct {
 
 // NewConn takes conn.
 func NewConn(conn net.Conn) *Conn {
-	c := &Conn{conn: conn, reader: bufio.NewReaderSize(conn, 64<<10), kick: make(chan struct{}, 1),
-		timer: time.NewTimer(0), closed: make(chan struct{})}
+	c := &Conn{conn: conn, below: bufferOf(conn), reader: bufio.NewReaderSize(conn, 64<<10),
+		kick: make(chan struct{}, 1), timer: time.NewTimer(0), closed: make(chan struct{})}
 	c.close = sync.OnceFunc(func() {
 		close(c.closed)
 		_ = conn.SetDeadline(time.Now()) // TLS says goodbye, which must not wait for a peer that is gone
@@ -92,8 +94,10 @@ func (c *Conn) Receive(buf []byte) ([]byte, error) {
 	return buf[:size], err
 }
 
-// More reports whether the next message has begun to arrive.
-func (c *Conn) More() bool { return c.reader.Buffered() > 0 }
+// More reports whether the next message has begun to arrive. It is for the goroutine that receives.
+func (c *Conn) More() bool {
+	return c.reader.Buffered() > 0 || c.below != nil && c.below.reader.Buffered() > 0
+}
 
 // Queue queues a message in two parts, and does not wait. data must not change until it is sent.
 func (c *Conn) Queue(head, data []byte) {
@@ -136,12 +140,13 @@ func (c *Conn) Flush() {
 		return
 	default:
 	}
+	err = errors.Join(err, c.below.cork(true))
 	for _, b := range append(queue, tail) {
 		if err == nil && len(b) > 0 {
 			_, err = c.conn.Write(b)
 		}
 	}
-	if err != nil {
+	if c.below.cork(false) != nil || err != nil {
 		c.close()
 	}
 }

@@ -1,0 +1,55 @@
+package rpc
+
+import (
+	"bufio"
+	"net"
+	"sync"
+)
+
+// buffered is a connection below TLS, which by itself makes a system call for each 16 KiB.
+type buffered struct {
+	net.Conn
+	reader *bufio.Reader
+
+	mu     sync.Mutex
+	writer *bufio.Writer
+	corked bool
+}
+
+// Buffer is a connection to put below TLS. A Conn over that, or over anything else with NetConn, reads and writes in
+// large pieces.
+func Buffer(conn net.Conn) net.Conn {
+	return &buffered{Conn: conn, reader: bufio.NewReaderSize(conn, batchSize/2),
+		writer: bufio.NewWriterSize(conn, batchSize/2)}
+}
+
+func (b *buffered) Read(p []byte) (int, error) { return b.reader.Read(p) }
+
+func (b *buffered) Write(p []byte) (int, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if !b.corked {
+		return b.Conn.Write(p)
+	}
+	return b.writer.Write(p)
+}
+
+// cork begins or ends gathering what is written. It does nothing to nil.
+func (b *buffered) cork(on bool) error {
+	if b == nil {
+		return nil
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.corked = on
+	return b.writer.Flush()
+}
+
+// bufferOf is what Buffer has put below a connection, if it has.
+func bufferOf(conn net.Conn) *buffered {
+	if secure, ok := conn.(interface{ NetConn() net.Conn }); ok {
+		conn = secure.NetConn()
+	}
+	b, _ := conn.(*buffered)
+	return b
+}
