@@ -45,7 +45,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-moves test-packages test-packages-vm bench bench-load bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-packages test-packages-vm bench bench-load bench-cfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -97,6 +97,9 @@ soak: deps ## the cluster file system under random loads and faults, for ten min
 	@.ci/deps xfsprogs btrfs-progs
 	SSI_TEST_SOAK=$${SSI_TEST_SOAK:-10m} go test -count=1 -timeout 0 -v -run TestSoak ./cfs/cfstest
 
+test-cfs-huge: deps ## a million files in a directory of the cluster file system, and 10,000 open ones
+	SSI_TEST_CFS_HUGE=1 go test -count=1 -timeout 60m -v -run 'TestHugeDirectory|TestManyOpenFiles' ./cfs/cfstest
+
 test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM and node; ten minutes
 	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs
 	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms|TestRandomMoves|TestRelayLosses|TestMemoryLosses' ./test
@@ -114,6 +117,10 @@ bench: build ## measure everything beside its peer, print a table; ONLY=moves,ic
 bench-load: ## measure the virtual address and load levelling in labs, beside distcc
 	@.ci/deps $(APT) distcc
 	SSI_BENCH=1 go test -count=1 -v -timeout 20m -run 'TestPortTimes|TestBalanceTimes|TestExecLevellingTimes|TestBuildTimes' ./test
+
+bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB of memory; ONLY=stat measures these rows
+	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/$(ONLY)' ./cfs/cfstest
 
 bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP; IPVS beside keepalived
 	@.ci/deps $(APT) kea-admin kea-dhcp4-server tftpd-hpa tftp-hpa

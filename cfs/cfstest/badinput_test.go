@@ -1,0 +1,439 @@
+package cfstest_test
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/cfstest"
+	"ssi/internal/sys"
+	"ssi/internal/testkit"
+)
+
+// scene is a directory as two nodes have it, and what was seen in it.
+type scene struct {
+	*testing.T
+	a, b string
+	disk string // where the local file system below is mounted
+	seen []string
+}
+
+// note records results; of an error only its number counts.
+func (s *scene) note(what string, results ...any) {
+	for _, r := range results {
+		var e unix.Errno
+		if err, ok := r.(error); ok && errors.As(err, &e) {
+			r = unix.ErrnoName(e)
+		}
+		what += fmt.Sprintf(" | %.300s", fmt.Sprint(r))
+	}
+	s.seen = append(s.seen, what)
+}
+
+// likeExt4 plays a scene on ext4, and on two nodes that have ext4 by CFS. Both must see the same.
+func likeExt4(t *testing.T, o cfstest.Options, play func(*scene, *cfstest.Cluster)) *cfstest.Cluster {
+	o.FS, o.Twin = "ext4", true
+	c := cfstest.Start(t, o)
+	want, got := &scene{T: t, a: c.Twin, b: c.Twin, disk: c.Twin}, &scene{T: t, a: c.Dir(1), b: c.Dir(2), disk: c.Export}
+	play(want, c)
+	play(got, c)
+	t.Logf("ext4:\n%.2000s", strings.Join(want.seen, "\n"))
+	if len(got.seen) != len(want.seen) {
+		t.Errorf("%d results, and %d on ext4", len(got.seen), len(want.seen))
+	}
+	for i := range min(len(got.seen), len(want.seen)) {
+		if got.seen[i] != want.seen[i] {
+			t.Errorf("\n CFS: %s\next4: %s", got.seen[i], want.seen[i])
+		}
+	}
+	return c
+}
+
+func errorOf[T any](_ T, err error) error { return err }
+
+func sortedNames(t *testing.T, dir string) []string {
+	f, err := os.Open(dir)
+	testkit.Must(t, err)
+	defer f.Close()
+	names, err := f.Readdirnames(0)
+	testkit.Must(t, err)
+	slices.Sort(names)
+	return names
+}
+
+func (s *scene) noteContent(what, path string) {
+	text, err := os.ReadFile(path)
+	s.note(what, len(text), string(text), err)
+}
+
+func TestOddNames(t *testing.T) {
+	var anyBytes []byte
+	for b := range byte(255) {
+		anyBytes = append(anyBytes, b+1)
+	}
+	long := strings.Repeat("n", 254)
+	names := []string{strings.Replace(string(anyBytes), "/", "_", 1), long + "1", long + "2", long + "12",
+		strings.Repeat("n", 1024), strings.Repeat("n", 1025), "...", " ", "\n", "\xff\xfe", "\u00e9", "e\u0301", "a", "A",
+		".cfs", ".fuse_hidden0001"}
+	c := likeExt4(t, cfstest.Options{}, func(s *scene, _ *cfstest.Cluster) {
+		a, b := s.a+"/d/", s.b+"/d/"
+		testkit.Must(t, os.Mkdir(a, 0o755))
+		for i, name := range names {
+			what := fmt.Sprintf("%.8q (%d bytes): ", name, len(name))
+			s.note(what+"stat", errorOf(os.Lstat(b+name)))
+			s.note(what+"mkdir, rmdir", unix.Mkdir(a+name, 0o755), unix.Rmdir(b+name))
+			s.note(what+"symlink", unix.Symlink(name, b+name))
+			target, err := os.Readlink(a + name)
+			s.note(what+"readlink, unlink", target == name, err, unix.Unlink(a+name))
+			s.note(what+"mknod, unlink", unix.Mknod(a+name, unix.S_IFIFO, 0), unix.Unlink(a+name))
+			s.note(what+"create", os.WriteFile(a+name, []byte{byte(i)}, 0o644))
+			s.note(what+"rename", unix.Rename(b+name, b+"other"), os.WriteFile(a+"other", []byte(what), 0o644))
+			s.note(what+"link, rename", unix.Link(a+"other", a+name), unix.Unlink(b+name), unix.Rename(a+"other", a+name))
+			s.noteContent(what+"read", b+name)
+			s.note(what+"xattr", unix.Setxattr(a, "user."+name, []byte(what), 0),
+				errorOf(unix.Getxattr(b, "user."+name, nil)), unix.Removexattr(b, "user."+name))
+		}
+		for _, name := range sortedNames(t, b) {
+			s.note("listed", strconv.Quote(name))
+		}
+	})
+	testkit.Must(t, allAgree(c))
+}
+
+func TestLongPaths(t *testing.T) {
+	likeExt4(t, cfstest.Options{}, func(s *scene, _ *cfstest.Cluster) {
+		var dirs []int
+		for _, dir := range []string{s.a, s.b} {
+			f, err := os.Open(dir)
+			testkit.Must(t, err)
+			defer f.Close()
+			dirs = append(dirs, int(f.Fd()))
+		}
+		a, b := dirs[0], dirs[1]
+		for _, length := range []int{255, 31} {
+			path := strings.Repeat("d", length)
+			for ; len(path)+length < unix.PathMax-1; path += "/" + path[:length] {
+				testkit.Must(t, unix.Mkdirat(a, path, 0o755))
+			}
+			var st unix.Stat_t
+			s.note("path", len(path), unix.Mknodat(a, path, unix.S_IFREG|0o644, 0), unix.Fstatat(b, path, &st, 0))
+			s.note("a byte more", unix.Fstatat(b, path+"d", &st, 0))
+			s.note("a link to it", unix.Symlinkat(path, a, "link"), unix.Fstatat(b, "link", &st, 0))
+			buf := make([]byte, 2*unix.PathMax)
+			n, err := unix.Readlinkat(b, "link", buf)
+			s.note("readlink", n, err, string(buf[:max(n, 0)]) == path, unix.Unlinkat(b, "link", 0))
+			s.note("a longer link", unix.Symlinkat(path+"d", a, "link"))
+			s.note("into itself", unix.Renameat(b, path[:length], b, path[:len(path)-1]))
+			s.note("remove", os.RemoveAll(s.b+"/"+path[:length]), unix.Fstatat(a, path, &st, 0))
+		}
+		s.note("a loop", unix.Symlinkat("loop", a, "loop"), errorOf(os.Stat(s.b+"/loop")))
+	})
+}
+
+// What the disk refuses, a client must not have promised.
+func TestOddNumbers(t *testing.T) {
+	likeExt4(t, cfstest.Options{}, func(s *scene, _ *cfstest.Cluster) {
+		const ext4Size = 1<<44 - 4096 // of a file at most
+		f, err := os.Create(s.a + "/f")
+		testkit.Must(t, err)
+		defer f.Close()
+		fd := int(f.Fd())
+		size := func() int64 {
+			var st unix.Stat_t
+			testkit.Must(t, unix.Stat(s.b+"/f", &st))
+			return st.Size
+		}
+		for _, at := range []int64{1 << 32, ext4Size - 2, ext4Size - 1, ext4Size, 1 << 62, math.MaxInt64 - 2, -1} {
+			// Each change after one that has taken the token.
+			testkit.Must(t, f.Truncate(0))
+			n, err := unix.Pwrite(fd, []byte("xy"), at)
+			s.note("write", at, n, err, f.Sync(), size())
+			testkit.Must(t, f.Truncate(0))
+			s.note("truncate", at, unix.Ftruncate(fd, at), f.Sync(), size())
+			testkit.Must(t, f.Truncate(0))
+			s.note("fallocate", at, unix.Fallocate(fd, 0, at, 1), f.Sync(), size())
+		}
+		for _, n := range []int{0, 3000, 5000, 65536, 65537} {
+			s.note("xattr", n, unix.Fsetxattr(fd, "user.x", make([]byte, n), 0))
+			n, err := unix.Getxattr(s.b+"/f", "user.x", make([]byte, 4000))
+			s.note("getxattr", n, err)
+		}
+		for _, sec := range []int64{0, -1, -1 << 31, -1 << 40, 1 << 33, 1 << 40, math.MaxInt64, -62135596800} {
+			s.note("utimes", sec, unix.UtimesNano(s.a+"/f", []unix.Timespec{{Sec: sec}, {Sec: sec}}))
+			var here, there unix.Stat_t
+			s.note("stat", unix.Fstat(fd, &here), unix.Stat(s.b+"/f", &there), here.Mtim, there.Mtim)
+		}
+	})
+}
+
+// hugeOr is a number of files.
+func hugeOr(t *testing.T, huge, usual int) int {
+	if os.Getenv("SSI_TEST_CFS_HUGE") != "" {
+		return huge
+	}
+	t.Logf("only %d files; make test-cfs-huge has %d", usual, huge)
+	return usual
+}
+
+func TestManyOpenFiles(t *testing.T) {
+	files := hugeOr(t, 10_000, 800) // more than the server keeps open
+	var limit unix.Rlimit
+	if testkit.Must(t, unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)); limit.Cur < uint64(files+200) {
+		t.Skipf("skipped: only %d files may be open", limit.Cur)
+	}
+	c := cfstest.Start(t, cfstest.Options{FS: "ext4"})
+	var open []*os.File
+	defer func() {
+		for _, f := range open {
+			f.Close()
+			c.Alive()
+		}
+	}()
+	for i := range files {
+		f, err := os.Create(fmt.Sprint(c.Dir(1), "/", i))
+		testkit.Must(t, err)
+		open = append(open, f)
+		testkit.Must(t, errorOf(fmt.Fprint(f, i)))
+		c.Alive()
+	}
+	for i := 0; i < files; i += 10 {
+		testkit.Must(t, os.Remove(fmt.Sprint(c.Dir(2), "/", i)))
+		c.Alive()
+	}
+	c.Do(cfstest.Kill(cfstest.Server), cfstest.Run(cfstest.Server), cfstest.Kill(1), cfstest.Run(1))
+	for i, f := range open {
+		want, buf := fmt.Sprint(i, "+"), make([]byte, 16)
+		testkit.Must(t, errorOf(f.WriteString("+")))
+		if n, err := f.ReadAt(buf, 0); string(buf[:n]) != want {
+			t.Fatalf("file %d has %q: %v", i, buf[:n], err)
+		}
+		if i%10 == 1 {
+			if text, err := os.ReadFile(fmt.Sprint(c.Dir(2), "/", i)); string(text) != want {
+				t.Fatalf("on the other node file %d has %q: %v", i, text, err)
+			}
+		}
+		c.Alive()
+	}
+}
+
+func TestHugeDirectory(t *testing.T) {
+	files := hugeOr(t, 1_000_000, 1200) // more than a message has
+	c := cfstest.Start(t, cfstest.Options{FS: "ext4", Size: 4 << 30, Format: []string{"-N", fmt.Sprint(files + 100_000)}})
+	testkit.Must(t, os.Mkdir(c.Dir(1)+"/d", 0o755))
+	var names []string
+	for i := range files {
+		names = append(names, fmt.Sprintf("file %07d", i))
+		testkit.Must(t, os.WriteFile(c.Dir(1)+"/d/"+names[i], nil, 0o644))
+		c.Alive()
+	}
+	for node := 1; node <= 2; node++ {
+		if got := sortedNames(t, c.Dir(node)+"/d"); !slices.Equal(got, names) {
+			t.Fatalf("node %d lists %d names, not the %d that were made", node, len(got), files)
+		}
+		c.Alive()
+	}
+	if err := unix.Rmdir(c.Dir(2) + "/d"); !errors.Is(err, unix.ENOTEMPTY) {
+		t.Fatalf("rmdir: %v", err)
+	}
+	// As rm -r does: it removes what it has listed so far, and must get each name once.
+	dir, err := os.Open(c.Dir(2) + "/d")
+	testkit.Must(t, err)
+	defer dir.Close()
+	for some, _ := dir.Readdirnames(100); len(some) > 0; some, _ = dir.Readdirnames(100) {
+		for _, name := range some {
+			testkit.Must(t, unix.Unlink(c.Dir(2)+"/d/"+name))
+		}
+		c.Alive()
+	}
+	if _, err := os.Stat(c.Dir(1) + "/d/" + names[files/2]); !errors.Is(err, unix.ENOENT) {
+		t.Fatalf("a removed file: %v", err)
+	}
+	testkit.Must(t, unix.Rmdir(c.Dir(1)+"/d"))
+}
+
+// fillFile writes until that fails, and checks that all is there which was taken.
+func (s *scene) fillFile(name string, uid int) {
+	f, err := os.Create(s.a + "/" + name)
+	testkit.Must(s.T, err)
+	testkit.Must(s.T, f.Chown(uid, uid))
+	var written []byte
+	asUID(s.T, uid, func() {
+		for step := 0; err == nil && step < 4000; step++ {
+			chunk := stamp(make([]byte, 100_000), step)
+			var n int
+			n, err = f.Write(chunk)
+			written = append(written, chunk[:n]...)
+		}
+	})
+	s.note("fill "+name, err, "sync", f.Sync(), "close", f.Close())
+	got, err := os.ReadFile(s.b + "/" + name)
+	s.note("read "+name, err, len(written) > 0, sameBytes(got, written, 0))
+}
+
+// asUID calls f as a user, on a thread that ends with it.
+func asUID(t *testing.T, uid int, f func()) {
+	testkit.Must(t, sys.OnThread(func() error {
+		if err := become(sys.Credentials{UID: uint32(uid), GID: uint32(uid)}); err != nil {
+			return err
+		}
+		f()
+		return nil
+	}))
+}
+
+func TestFullDisk(t *testing.T) {
+	// On the larger one, clients begin by writing behind.
+	for _, size := range []int64{16 << 20, 56 << 20} {
+		t.Run(fmt.Sprint(size>>20, "MiB"), func(t *testing.T) {
+			likeExt4(t, cfstest.Options{Size: size}, func(s *scene, c *cfstest.Cluster) {
+				testkit.WriteFile(t, s.a+"/old", "old", 0o644)
+				s.fillFile("a user's", 1000)
+				s.fillFile("root's", 0) // what ext4 keeps for root
+				// Blocks that were set aside for writes under way come free once these are on the disk.
+				for i := 0; i < 1000 && os.WriteFile(fmt.Sprint(s.b, "/rest", i), make([]byte, 4096), 0o644) == nil; i++ {
+				}
+				big := make([]byte, 1<<20)
+				s.note("write", os.WriteFile(s.b+"/new", big, 0o644))
+				f, err := os.OpenFile(s.b+"/old", os.O_RDWR, 0)
+				testkit.Must(t, err)
+				s.note("fallocate", unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, 1<<20))
+				s.note("overwrite", errorOf(f.WriteString("new")), f.Sync(), f.Close())
+				s.note("rename", os.Rename(s.a+"/old", s.a+"/new"))
+				s.noteContent("read", s.b+"/new")
+				s.note("remove", os.Remove(s.a+"/a user's"))
+				testkit.Eventually(t, "the room of a removed file is free", func() bool {
+					return os.WriteFile(s.b+"/again", big, 0o644) == nil
+				})
+				c.Alive()
+			})
+		})
+	}
+}
+
+func TestFullInodeTable(t *testing.T) {
+	c := likeExt4(t, cfstest.Options{Size: 128 << 20, Format: []string{"-N", "200"}}, func(s *scene, _ *cfstest.Cluster) {
+		var err error
+		made := 0
+		for ; err == nil && made < 1000; made++ {
+			err = os.WriteFile(fmt.Sprint([]string{s.a, s.b}[made/50%2], "/", made), []byte("x"), 0o644)
+		}
+		s.note("create", err, made > 150, "are there", len(sortedNames(t, s.b)) == made-1)
+		s.note("others", unix.Mkdir(s.a+"/d", 0o755), unix.Symlink("x", s.b+"/l"), unix.Mkfifo(s.a+"/p", 0o644),
+			errorOf(unix.Open(s.b, unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0o644)))
+		s.note("what takes no inode", os.Link(s.a+"/0", s.a+"/link"), os.Rename(s.b+"/1", s.b+"/moved"),
+			os.WriteFile(s.a+"/2", make([]byte, 1<<20), 0o644))
+		s.note("remove and create", os.Remove(s.a+"/3"), os.WriteFile(s.a+"/new", nil, 0o644))
+		s.note("remove", os.Remove(s.a+"/4"))
+		testkit.Eventually(t, "the inode of a removed file is free on another node", func() bool {
+			return os.WriteFile(s.b+"/newer", nil, 0o644) == nil
+		})
+	})
+	testkit.Must(t, allAgree(c))
+}
+
+// Quotas of tmpfs, for those of ext4 need a format that many kernels lack, and tools.
+func TestQuota(t *testing.T) {
+	testkit.NeedRoot(t, "it mounts file systems")
+	fd, err := unix.Fsopen("tmpfs", unix.FSOPEN_CLOEXEC)
+	if err == nil {
+		err = unix.FsconfigSetFlag(fd, "usrquota")
+		unix.Close(fd)
+	}
+	if err != nil {
+		t.Skipf("skipped: the tmpfs of this kernel has no quotas: %v", err)
+	}
+	c := cfstest.Start(t, cfstest.Options{Twin: true, Format: []string{"usrquota", "usrquota_block_hardlimit=2m"}})
+	want, got := &scene{T: t, a: c.Twin, b: c.Twin}, &scene{T: t, a: c.Dir(1), b: c.Dir(2)}
+	for _, s := range []*scene{want, got} {
+		s.fillFile("one's", 1000)
+		s.fillFile("another's", 1001)
+	}
+	if !slices.Equal(got.seen, want.seen) || !strings.Contains(want.seen[0], "EDQUOT") {
+		t.Fatalf("%q, and on tmpfs %q", got.seen, want.seen)
+	}
+}
+
+// writeSynced is the first error of writing a file that must be on the disk.
+func writeSynced(path, text string) error {
+	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE, 0o644)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(errorOf(f.WriteString(text)), f.Sync(), f.Close())
+}
+
+func remountReadOnly(t *testing.T, dir string) {
+	testkit.Eventually(t, "no file is open to write", func() bool {
+		return unix.Mount("", dir, "", unix.MS_REMOUNT|unix.MS_RDONLY, "") == nil
+	})
+}
+
+func TestReadOnlyRemount(t *testing.T) {
+	c := likeExt4(t, cfstest.Options{}, func(s *scene, c *cfstest.Cluster) {
+		testkit.Must(t, writeSynced(s.a+"/old", "old"))
+		c.Do(cfstest.Sync(1))
+		remountReadOnly(t, s.disk)
+		// Until a client has heard of it, it may learn of the error only by syncing.
+		s.note("write", writeSynced(s.a+"/old", "new"))
+		s.note("create", writeSynced(s.a+"/new", "new"))
+		for _, dir := range []string{s.a, s.b} {
+			testkit.Eventually(t, "changes are refused at once", func() bool { return os.Chmod(dir+"/old", 0o644) != nil })
+			s.note("changes", unix.Mkdir(dir+"/d", 0o755), unix.Unlink(dir+"/old"), unix.Rename(dir+"/old", dir+"/x"),
+				unix.Chmod(dir+"/old", 0), unix.Truncate(dir+"/old", 0), os.WriteFile(dir+"/newer", nil, 0o644))
+			s.noteContent("read", dir+"/old")
+			s.note("list", sortedNames(t, dir))
+		}
+		testkit.Must(t, unix.Mount("", s.disk, "", unix.MS_REMOUNT, ""))
+		s.note("write again", writeSynced(s.b+"/new", "new"))
+		s.noteContent("read", s.a+"/new")
+	})
+	testkit.Must(t, allAgree(c))
+}
+
+// A write that fails after its program was told otherwise is reported to that program, whoever else is told.
+func TestLateErrorReachesTheWriter(t *testing.T) {
+	c := cfstest.Start(t, cfstest.Options{Nodes: 1, FS: "ext4"})
+	var files [2]*os.File
+	for i := range files {
+		f, err := os.OpenFile(c.Dir(1)+"/f", os.O_WRONLY|os.O_CREATE, 0o644)
+		testkit.Must(t, err)
+		defer f.Close()
+		files[i] = f
+	}
+	testkit.Must(t, errorOf(files[0].WriteString("old")))
+	c.Do(cfstest.Sync(1), cfstest.Silence(1))
+	remountReadOnly(t, c.Export)
+	testkit.Must(t, errorOf(files[0].WriteString("lost")))
+	c.Do(cfstest.Mend(1))
+	for _, f := range slices.Backward(files[:]) {
+		if err := f.Sync(); !errors.Is(err, unix.EROFS) {
+			t.Errorf("fsync: %v; it is the writer's: %v", err, f == files[0])
+		}
+	}
+}
+
+// The option abort does to ext4 what an error of its disk does. Kernels differ in the errors that follow, and in
+// whether files can still be read.
+func TestDiskError(t *testing.T) {
+	likeExt4(t, cfstest.Options{Format: []string{"-e", "remount-ro"}}, func(s *scene, c *cfstest.Cluster) {
+		testkit.Must(t, writeSynced(s.a+"/old", "old"))
+		c.Do(cfstest.Sync(1))
+		if err := unix.Mount("", s.disk, "", unix.MS_REMOUNT, "abort"); !errors.Is(err, unix.EROFS) {
+			testkit.Must(t, err)
+		}
+		for _, dir := range []string{s.a, s.b} {
+			s.note("writes fail", writeSynced(dir+"/old", "new") != nil, writeSynced(dir+"/new", "new") != nil)
+			text, err := os.ReadFile(dir + "/old")
+			s.note("what failed is not read", err != nil || bytes.Equal(text, []byte("old")))
+		}
+	})
+}
