@@ -218,5 +218,9 @@ func (q *request) lookup(d *node) unix.Errno {
 func (c *Client) named(d *node, name string, n *node) *fuse.Entry {
 	c.tell(d, name, n.handle)
 	n.parent, n.name = d, name
-	return c.entry(n)
+	e := c.entry(n)
+	if _, echoed := c.cast[cast{d.id, name}]; echoed { // an echo may be about to move it
+		e.EntryTTL = 0
+	}
+	return e
 }

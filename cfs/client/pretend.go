@@ -29,6 +29,7 @@ type player struct {
 	node  *node // nil: a phantom
 	isDir bool
 	links uint32 // 0: as the node has
+	found bool   // the echo has asked for it, so the kernel does not believe the name
 }
 
 // play decides what the echo is to find under a name. A phantom disturbs no file; the file itself is needed if it is
@@ -56,6 +57,9 @@ func (q *request) pretend(n *node) unix.Errno {
 	switch q.Op {
 	case fuse.Lookup:
 		p, there := q.cast[cast{q.Node, q.Name}]
+		if p.found = true; there && q.GID == echoGID {
+			q.cast[cast{q.Node, q.Name}] = p
+		}
 		switch {
 		case q.Node == fuse.Root && q.Name == rpc.StateDir:
 			q.Entry(&fuse.Entry{Node: nowhere, Attr: phantomAttr(nowhere)})
@@ -87,7 +91,14 @@ func (q *request) pretend(n *node) unix.Errno {
 		q.Opened(fuse.Opened{How: fuse.OpenKeepCache | fuse.OpenDirect | fuse.OpenNoFlush})
 	case fuse.Getxattr:
 		return unix.ENODATA
-	case fuse.Unlink, fuse.Rmdir, fuse.Rename, fuse.Rename2, fuse.Release, fuse.Flush:
+	case fuse.Rename, fuse.Rename2:
+		// What the kernel believes it would go on believing under the new name. After ESTALE it asks.
+		in := q.NodeIn()
+		if !q.cast[cast{q.Node, q.Name}].found ||
+			in.Flags&unix.RENAME_EXCHANGE != 0 && !q.cast[cast{in.Node, q.Name2}].found {
+			return unix.ESTALE
+		}
+	case fuse.Unlink, fuse.Rmdir, fuse.Release, fuse.Flush:
 	default:
 		return unix.ESTALE
 	}

@@ -78,7 +78,7 @@ func (q *request) setxattr(n *node) unix.Errno {
 		if n.traits |= rpc.HasXattrs; q.Name == "system.posix_acl_default" {
 			n.traits |= rpc.Unusual
 		}
-		if in.KillSGID {
+		if in.KillSGID && q.Name == "system.posix_acl_access" {
 			q.chmod(n, n.attr.Mode&^unix.S_ISGID)
 		}
 	}

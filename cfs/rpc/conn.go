@@ -140,7 +140,8 @@ func (c *Conn) Flush() {
 		return
 	default:
 	}
-	err = errors.Join(err, c.below.cork(true))
+	// Not for little: that may be the first write, and a handshake, which waits for its answer.
+	err = errors.Join(err, c.below.cork(len(queue) > 0 || len(tail) > copySize))
 	for _, b := range append(queue, tail) {
 		if err == nil && len(b) > 0 {
 			_, err = c.conn.Write(b)
