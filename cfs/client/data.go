@@ -35,31 +35,32 @@ func (q *request) read(n *node) unix.Errno {
 		return e
 	}
 	n.paged = n.paged || pages.to > 0
-	var data []byte
+	reply := &rpc.Reply{}
 	switch size := min(uint64(in.Size), n.attr.Size-min(in.Offset, n.attr.Size)); {
 	case size == 0:
 	case pages.to == 0 && size <= blockSize && in.Flags&unix.O_DIRECT == 0:
-		data, e = q.readBlocks(n, in.Offset, size)
+		reply.Data, e = q.readBlocks(n, in.Offset, size)
 	default:
-		data, e = q.fetch(n, in.Offset, size)
+		reply, e = q.fetch(n, in.Offset, size)
 	}
-	if e == 0 {
-		q.Data(data)
+	if e != 0 {
+		return e
 	}
-	if pages.to > 0 {
+	q.Data(reply.Data)
+	if q.pool.Put(reply.Frame); pages.to > 0 {
 		n.pagedAt = time.Now()
 	}
-	return e
+	return 0
 }
 
 // fetch reads from the server, which has all changes of this node by then.
-func (q *request) fetch(n *node, offset, size uint64) ([]byte, unix.Errno) {
+func (q *request) fetch(n *node, offset, size uint64) (*rpc.Reply, unix.Errno) {
 	reply, e := q.call(&rpc.Request{Op: rpc.Read, File: n.handle, Offset: offset, Length: size}, nil)
-	if e != 0 {
-		return nil, e
+	if e == 0 {
+		reply.Data = reply.Data[:min(size, uint64(len(reply.Data)))]
+		q.status.BytesRead += uint64(len(reply.Data))
 	}
-	q.status.BytesRead += uint64(len(reply.Data))
-	return reply.Data[:min(size, uint64(len(reply.Data)))], 0
+	return reply, e
 }
 
 func (q *request) write(n *node) unix.Errno {

@@ -17,6 +17,11 @@
 //     these before it uses any name in it. That request waits until the names that have changed are gone (gate.go).
 //   - Only the answer to Getattr is valid for any time: no other is checked against an invalidation that overtakes it.
 //
+// # Events
+//
+// FUSE cannot tell inotify(7) of the changes of other nodes. A thread makes each once more, on the own mount, if
+// anybody watches it, and the client pretends to carry it out (echo.go).
+//
 // # Death
 //
 // The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connection to the
@@ -27,13 +32,14 @@
 //
 // Run has one that receives from the server, and one that reads from the kernel and answers; when that must wait,
 // another one takes its place. Others notify the kernel, one for a file that is revoked and one for a directory with
-// stale names. Client.mu guards everything, and is let go only to wait. Nothing that may block is done under it.
+// stale names; one echoes events, and one looks for killed programs. Client.mu guards everything, and is let go only
+// to wait. Nothing that may block is done under it.
 //
 // # Limits
 //
 // Config.Journal bytes of changes; maxIdle inodes that the kernel does not know; maxAbsent absent names in a
-// directory; maxCached bytes of data. Requests wait for a server that is away without a limit, as on a hard mount of
-// NFS, or until their programs are killed.
+// directory; maxCached bytes of data; maxEvents events. Requests wait for a server that is away without a limit, as on
+// a hard mount of NFS, or until their programs are killed.
 //
 // It must never answer from a cache without a token, wait for a token or the kernel in the goroutine that receives,
 // nor hold a pin while it waits for a lock of the kernel.

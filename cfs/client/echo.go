@@ -21,12 +21,12 @@ const (
 // echoes is the changes of other nodes, until those here are told who watch them. FUSE has no message for that. So a
 // thread makes each change once more, on the own mount, and the client only pretends to carry it out (pretend.go).
 type echoes struct {
-	events  []rpc.Request
-	news    signal
-	echoing bool // its goroutine runs
-	watches watches
-	next    time.Time       // when they may be searched for again
-	cast    map[cast]player // of the change that is echoed now
+	events     []rpc.Request
+	news       signal
+	echoing    bool // its goroutine runs
+	watches    watches
+	nextSearch time.Time       // when they may be searched for again
+	cast       map[cast]player // of the change that is echoed now
 }
 
 // heard takes the events of the server.
@@ -87,7 +87,7 @@ func (c *Client) echoAll() error {
 		doubt := e.Op.Names() && c.concerns(&rpc.Request{File: e.File, Other: e.Other},
 			func(n *node) bool { return !c.watched(n) })
 		if searched == 0 && (!wanted || doubt) {
-			c.sleep(nil, time.After(time.Until(c.next)))
+			c.sleep(nil, time.After(time.Until(c.nextSearch)))
 			searched = len(c.events)
 			c.search()
 			continue
@@ -109,7 +109,7 @@ func (c *Client) search() {
 	found := findWatches(c.proc, unix.Mkdev(x.Dev_major, x.Dev_minor))
 	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after)
 	c.mu.Lock()
-	c.watches, c.next = found, time.Now().Add(max(searchTime, searchShare*time.Duration(after.Nano()-before.Nano())))
+	c.watches, c.nextSearch = found, time.Now().Add(max(searchTime, searchShare*time.Duration(after.Nano()-before.Nano())))
 }
 
 // echo makes the system call that gives the events of a change. Its errors are of no interest: what it is about may

@@ -35,6 +35,7 @@ type link struct {
 	lastTag  uint64
 	calls    map[uint64]*call
 	scratch  []byte
+	pool     rpc.Pool
 }
 
 // call is a request that waits for its answer. It is sent again on each new connection.
@@ -94,11 +95,8 @@ func (c *Client) converse(ctx context.Context) (served bool, err error) {
 	conn.Queue(hello.Append(nil), nil)
 	conn.Flush()
 	for err == nil {
-		var b []byte
 		var reply *rpc.Reply
-		if b, err = conn.Receive(nil); err == nil {
-			reply, err = rpc.DecodeReply(b)
-		}
+		reply, err = c.nextReply(conn)
 		c.mu.Lock()
 		if err == nil && c.conn == nil {
 			late.Stop()
@@ -116,6 +114,20 @@ func (c *Client) converse(ctx context.Context) (served bool, err error) {
 		return false, nil
 	}
 	return served, err
+}
+
+func (c *Client) nextReply(conn *rpc.Conn) (*rpc.Reply, error) {
+	size, err := conn.Next()
+	if err != nil {
+		return nil, err
+	}
+	b, err := conn.Receive(c.pool.Get(size))
+	if err != nil {
+		return nil, err
+	}
+	reply, err := rpc.DecodeReply(b)
+	reply.Frame = b
+	return reply, err
 }
 
 // welcome takes the answer to Hello, and sends all that the server must know.

@@ -76,15 +76,23 @@ func (c *Conn) Close() {
 	c.Flush() // waits for those of others
 }
 
-// Receive returns the next message, in buf if that has the room.
-func (c *Conn) Receive(buf []byte) ([]byte, error) {
+// Next waits for the next message to begin, and tells its size.
+func (c *Conn) Next() (int, error) {
 	head, err := c.reader.Peek(4)
 	if err != nil {
-		return nil, err
+		return 0, err
 	}
-	size := int(binary.BigEndian.Uint32(head))
-	if size > maxFrame {
-		return nil, ErrGarbled
+	if size := binary.BigEndian.Uint32(head); size <= maxFrame {
+		return int(size), nil
+	}
+	return 0, ErrGarbled
+}
+
+// Receive returns the next message, in buf if that has the room.
+func (c *Conn) Receive(buf []byte) ([]byte, error) {
+	size, err := c.Next()
+	if err != nil {
+		return nil, err
 	}
 	if size > cap(buf) {
 		buf = make([]byte, size)

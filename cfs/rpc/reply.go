@@ -39,6 +39,7 @@ type Reply struct {
 	// which has lost a name.
 	Events []Request
 	Data   []byte
+	Frame  []byte // is not sent: what Data lies in, for a Pool
 }
 
 // Entry is a file, or a name.

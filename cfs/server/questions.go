@@ -115,7 +115,8 @@ func (s *Server) read(l *link, r *rpc.Request) {
 
 func (s *Server) readFile(r *rpc.Request, reply *rpc.Reply, flags int) error {
 	return s.files.with(r.File, false, func(f *file) error {
-		b := make([]byte, r.Length)
+		b := s.pool.Get(int(r.Length))
+		reply.Frame = b
 		for got := 0; got < len(b); {
 			n, err := unix.Preadv2(f.fd, [][]byte{b[got:]}, int64(r.Offset)+int64(got), flags)
 			if err != nil || n == 0 {

@@ -45,6 +45,7 @@ type Server struct {
 	state   int // the directory rpc.StateDir; -1 if the file system takes none
 	boot    uint64
 	serving sync.WaitGroup
+	pool    rpc.Pool
 
 	syncing sync.Mutex
 

@@ -230,6 +230,7 @@ func (s *Server) background(l *link, r *rpc.Request, do func(*rpc.Reply) error) 
 		s.answer(l, r, &reply, err)
 		s.mu.Unlock()
 		l.Flush()
+		s.pool.Put(reply.Frame)
 	})
 }
 
