@@ -199,6 +199,27 @@ func TestUnansweredRevoke(t *testing.T) {
 	}
 }
 
+// A client that keeps a token because it waits for that of a dead one is not evicted with it.
+func TestWaiterIsNotEvicted(t *testing.T) {
+	c := cfstest.Start(t, cfstest.Options{Nodes: 1, RevokeTime: 4 * time.Second})
+	testkit.WriteFile(t, c.Export+"/kept", "", 0o644)
+	testkit.WriteFile(t, c.Export+"/wanted", "", 0o644)
+	var strays [3]*stray
+	for i := range strays {
+		conn, err := c.Dial(t.Context(), strayNode+i)
+		testkit.Must(t, err)
+		strays[i] = strayOn(t, conn).join(1, 0)
+	}
+	waiter, dead, third := strays[0], strays[1], strays[2]
+	kept, wanted := waiter.find("kept"), dead.find("wanted")
+	waiter.acquire(kept, token.Write)
+	dead.acquire(wanted, token.Write)
+	third.send(rpc.Request{Op: rpc.Acquire, File: kept, Token: token.Read})
+	third.must(rpc.Request{Op: rpc.Statfs}) // so the older revoke is the waiter's
+	waiter.acquire(wanted, token.Write)
+	dead.dropped()
+}
+
 // fileOps are those that have a File, and an answer.
 func fileOps() []rpc.Op {
 	return []rpc.Op{rpc.Stat, rpc.Lookup, rpc.List, rpc.Read, rpc.Seek, rpc.Readlink, rpc.Getxattr, rpc.Listxattr,

@@ -109,7 +109,8 @@ func (c *Client) search() {
 	found := findWatches(c.proc, unix.Mkdev(x.Dev_major, x.Dev_minor))
 	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after)
 	c.mu.Lock()
-	c.watches, c.nextSearch = found, time.Now().Add(max(searchTime, searchShare*time.Duration(after.Nano()-before.Nano())))
+	c.watches = found
+	c.nextSearch = time.Now().Add(max(searchTime, searchShare*time.Duration(after.Nano()-before.Nano())))
 }
 
 // echo makes the system call that gives the events of a change. Its errors are of no interest: what it is about may

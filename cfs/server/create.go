@@ -10,8 +10,6 @@ import (
 	"ssi/cfs/token"
 )
 
-const maxSpares = 2048
-
 // create carries out Create, and sets r.File. With a spare inode comes its write token.
 func (s *Server) create(l *link, dir *file, r *rpc.Request) error {
 	if r.File == "" {
@@ -113,8 +111,8 @@ func (s *Server) createAnew(l *link, dir *file, r *rpc.Request) error {
 func (s *Server) reserve(l *link, r *rpc.Request, reply *rpc.Reply) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := int(min(r.Length, rpc.MaxList, uint64(max(0, maxSpares-l.spares))))
-	if !l.current() || !s.space.spares || r.Mode != unix.S_IFREG && r.Mode != unix.S_IFDIR {
+	n := int(min(r.Length, rpc.MaxList, uint64(max(0, s.space.spares-l.spares))))
+	if !l.current() || n == 0 || r.Mode != unix.S_IFREG && r.Mode != unix.S_IFDIR {
 		return nil
 	}
 	first := l.spareName

@@ -31,7 +31,8 @@ type Config struct {
 	Dir string
 	// Boot changes when what was not synced may be lost. "" is the boot ID of the kernel.
 	Boot string
-	// RevokeTime is after how long a client that does not give a token back is evicted; 0 is 30 s.
+	// RevokeTime is after how long a client that does not give a token back is evicted; 0 is 30 s. One that
+	// waits for the server has four times as long.
 	RevokeTime time.Duration
 	// Grace is how long a new server waits for the clients of the last one; 0 is 60 s.
 	Grace time.Duration
@@ -134,8 +135,18 @@ func (s *Server) tick() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	now := time.Now()
-	for _, node := range s.tokens.Overdue(now.Add(-s.config.RevokeTime)) {
-		s.evict(s.sessions[node], "it has not given a token back")
+	for _, c := range s.sessions {
+		if l := c.link; l != nil && len(l.versions)+len(l.slots) > 0 {
+			c.waited = now
+		}
+	}
+	// One that waits itself, for the disk or for the token of a dead node, cannot give back what it has pinned.
+	limit := s.config.RevokeTime
+	hopeless := s.tokens.Overdue(now.Add(-4 * limit))
+	for _, node := range s.tokens.Overdue(now.Add(-limit)) {
+		if c := s.sessions[node]; c != nil && (now.Sub(c.waited) > limit/2 || slices.Contains(hopeless, node)) {
+			s.evict(c, "it has not given a token back")
+		}
 	}
 	if s.recovering && now.After(s.graceEnd) {
 		for _, c := range s.sessions {

@@ -28,6 +28,7 @@ type session struct {
 	link    *link // nil: it is away
 	ready   bool  // it has claimed from this server
 	uses    map[rpc.Handle]rpc.Use
+	waited  time.Time // when it was last seen to wait for the server
 
 	dir           int // -1: none
 	mark, written mark

@@ -11,8 +11,9 @@ import (
 )
 
 const (
-	maxCredit = 64 << 20
-	minCredit = 4 << 20
+	maxCredit            = 64 << 20
+	minCredit            = 4 << 20
+	minSpares, maxSpares = 256, 2048
 	// changeCost is what a change may take beside its data: a block of a directory, of extents.
 	changeCost = 8 << 10
 )
@@ -20,7 +21,7 @@ const (
 // space is the room on the disk. While there is plenty, clients need not wait to learn that a change has found some.
 type space struct {
 	credit uint64 // of each client
-	spares bool   // inodes may be made ahead
+	spares int    // so many inodes may be made ahead for each
 	spent  uint64 // since it was measured
 }
 
@@ -34,10 +35,14 @@ func (s *Server) measure() {
 		if now.credit = maxCredit; st.Blocks > 0 {
 			now.credit = min(maxCredit, st.Bavail*uint64(st.Bsize)/share)
 		}
-		if now.credit < minCredit {
-			now.credit = 0
+		if now.spares = maxSpares; st.Files > 0 {
+			now.spares = int(min(maxSpares, st.Ffree/share))
 		}
-		now.spares = now.credit > 0 && (st.Files == 0 || st.Ffree/share > maxSpares)
+		if now.credit < minCredit {
+			now = space{}
+		} else if now.spares < minSpares {
+			now.spares = 0
+		}
 	}
 	news := (now.credit == 0) != (s.space.credit == 0)
 	if s.space = now; news {
@@ -52,7 +57,7 @@ func (s *Server) spend(bytes int) {
 	if s.space.spent += uint64(bytes) + changeCost; s.space.spent > s.space.credit/4 {
 		s.measure()
 	}
-	if !s.space.spares {
+	if s.space.spares == 0 {
 		s.reap(true)
 	}
 }
