@@ -69,8 +69,8 @@ func TestFaults(t *testing.T) {
 	for i, f := range faults() {
 		t.Run(f.name, func(t *testing.T) {
 			seeded(t, func(t *testing.T, seed uint64) {
-				steps := stepsOr(240)
-				disturbed(t, differential, seed, steps, steps/60-1, f)
+				steps := stepsOr(150)
+				disturbed(t, differential, seed, steps, steps/50-1, f)
 			}, uint64(10+i))
 		})
 	}

@@ -1,6 +1,7 @@
 package cfstest_test
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -17,8 +18,13 @@ import (
 	"ssi/netboot/initramfs"
 )
 
+// insideEnv names a variable that keeps the machine to some tests, such as Test(Storm|Faults). It reaches its init by
+// the kernel's command line.
+const insideEnv = "SSI_TEST_CFS_INSIDE"
+
 func allInside() vmtest.Inside {
-	return vmtest.Inside{Test: "Test.*", Modules: []string{"fuse", "loop", "ext4"}, Env: "SSI_TEST_IN_MACHINE"}
+	return vmtest.Inside{Test: cmp.Or(os.Getenv(insideEnv), "Test.*"), Modules: []string{"fuse", "loop", "ext4"},
+		Env: "SSI_TEST_IN_MACHINE"}
 }
 
 func TestMain(m *testing.M) {
@@ -56,17 +62,17 @@ func TestMachineKernel(t *testing.T) {
 	_, err := initramfs.Build(t.Context(), config, filepath.Join(dir, "initrd"))
 	testkit.Must(t, err)
 	m := n.Machine(vm.Spec{Name: "inside", Memory: 2048, CPUs: 2, Kernel: kernel.ELF, Initrd: filepath.Join(dir, "initrd"),
-		Append: "console=ttyS0 panic=-1 quiet loglevel=4"})
+		Append: "console=ttyS0 panic=-1 quiet loglevel=4 " + insideEnv + "=" + allInside().Test})
 	m.Start()
-	for passed := ""; ; { // each test has the patience of a machine
+	for passed := false; ; { // each test has the patience of a machine
 		said := m.Say(`(?sm)(.*?)^(--- \w+: Test.*?|INIT: the tests ended with .*?)\r?\n`)
 		switch t.Log(said[2]); {
 		case strings.HasPrefix(said[2], "--- PASS"):
-			passed += said[2]
+			passed = true
 		case strings.HasPrefix(said[2], "--- FAIL"):
 			t.Error(said[1])
 		case strings.HasPrefix(said[2], "INIT"):
-			if !strings.HasSuffix(said[2], "status 0, <nil>") || !strings.Contains(passed, "TestLinearizable") {
+			if !strings.HasSuffix(said[2], "status 0, <nil>") || !passed {
 				t.Errorf("on %s not all has passed:\n%s", kernel.Version, said[1])
 			}
 			m.Off()

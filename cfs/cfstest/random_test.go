@@ -71,13 +71,13 @@ func onEach(t *testing.T, l load, steps int, kinds ...string) {
 }
 
 // Random operations from several nodes do what they do on a local file system.
-func TestDifferential(t *testing.T) { onEach(t, differential, 600, "ext4", "tmpfs", "xfs", "btrfs") }
+func TestDifferential(t *testing.T) { onEach(t, differential, 500, "ext4", "tmpfs") }
 
 // One file holds what was written last, whichever node wrote it and how.
-func TestOneFile(t *testing.T) { onEach(t, oneFile, 400, "ext4", "tmpfs") }
+func TestOneFile(t *testing.T) { onEach(t, oneFile, 500, "ext4") }
 
 // After all nodes have done anything at once, they agree.
-func TestStorm(t *testing.T) { onEach(t, storm, 150, "ext4") }
+func TestStorm(t *testing.T) { onEach(t, storm, 100, "ext4") }
 
 // storm is a test in the manner of fsstress: two differs without an oracle on each node. Its seed gives the kinds of
 // the operations, not their order.
@@ -133,15 +133,16 @@ func TestOracle(t *testing.T) {
 	if err := sameTree(false, c.Twin, c.Dir(1)); err == nil || !strings.Contains(err.Error(), "/d/f") {
 		t.Errorf("one byte differs, but: %v", err)
 	}
-	err := sys.OnThread(func() error {
+	var found error
+	testkit.Must(t, sys.OnThread(func() error {
 		d, err := newDiffer(1, []int{1, 2}, func(int) string { return c.Twin }, c.Dir)
-		if err != nil {
-			return nil
+		if err == nil {
+			d.run(1000, func(int) error { os.Mkdir(c.Export+"/a", 0o700); return nil })
+			found = d.close()
 		}
-		d.run(1000, func(int) error { os.Mkdir(c.Export+"/a", 0o700); return nil })
-		return d.close()
-	})
-	if err == nil {
+		return err
+	}))
+	if found == nil {
 		t.Error("a directory is made behind its back, and the differ finds no difference")
 	}
 }

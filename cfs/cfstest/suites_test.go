@@ -13,12 +13,17 @@ import (
 	"ssi/internal/testkit"
 )
 
-// startSuite starts a cluster for a program of others.
-func startSuite(t *testing.T, program string) *cfstest.Cluster {
+func needSuites(t *testing.T) {
 	t.Helper()
 	if os.Getenv("SSI_TEST_CFS_SUITES") == "" {
 		t.Skip("skipped: SSI_TEST_CFS_SUITES is not set: `make test-cfs-suites` takes ten minutes")
 	}
+}
+
+// startSuite starts a cluster for a program of others.
+func startSuite(t *testing.T, program string) *cfstest.Cluster {
+	t.Helper()
+	needSuites(t)
 	testkit.Program(t, program)
 	return cfstest.Start(t, cfstest.Options{FS: "ext4", Size: 4 << 30, Patience: 10 * time.Minute, Local: *localFlag})
 }
@@ -96,7 +101,7 @@ func TestSuiteDbench(t *testing.T) {
 
 // The stressors of the class filesystem that keep to their directory, and those of mapped files.
 func TestSuiteStressNG(t *testing.T) {
-	c := startSuite(t, "stress-ng")
+	needSuites(t)
 	for _, stressor := range []string{"access", "chdir --chdir-dirs 256", "chmod", "chown",
 		"copy-file --copy-file-bytes 128m", "dentry", "dir --dir-dirs 512", "dirdeep --dirdeep-inodes 2000", "dirmany",
 		"fallocate --fallocate-bytes 32m", "fcntl", "filename", "flock", "fpunch", "fsize", "hdd --hdd-bytes 32m",
@@ -104,8 +109,9 @@ func TestSuiteStressNG(t *testing.T) {
 		"readahead --readahead-bytes 16m", "rename", "seek", "sendfile", "symlink", "touch", "utime", "xattr"} {
 		name, options, _ := strings.Cut(stressor, " ")
 		t.Run(name, func(t *testing.T) {
+			c := startSuite(t, "stress-ng")
 			onBoth(t, c, " successful run", "stress-ng --temp-path . --verify --timeout 3 --"+name+" 2 "+options)
+			testkit.Must(t, allAgree(c))
 		})
 	}
-	testkit.Must(t, allAgree(c))
 }
