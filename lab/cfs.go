@@ -9,8 +9,19 @@ import (
 
 	"ssi/cfs/cfsd"
 	"ssi/internal/api"
+	"ssi/internal/errno"
 	"ssi/internal/sys"
 )
+
+// CheckCFS says why a lab cannot serve a directory of this machine by CFS.
+func CheckCFS(dir string) error {
+	if _, _, err := unix.NameToHandleAt(unix.AT_FDCWD, dir, 0); err != nil {
+		return errno.New(errno.Invalid, "lab", 0,
+			"CFS needs handles of files, which the file system of %s does not give (%w): say --root on another one",
+			dir, err)
+	}
+	return nil
+}
 
 // rootOptions is more options of the node's root file system: a server needs handles, and inode numbers that differ.
 func (m *machine) rootOptions() []string {

@@ -1,6 +1,7 @@
 package lab
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -118,6 +119,11 @@ func (o *Options) complete() error {
 	if o.CFS && (o.Apart || len(o.Share) > 0 || o.VM != nil && o.Root == "") {
 		return errno.New(errno.Invalid, "lab", 0,
 			"by CFS all nodes have one root and nothing beside it, and machines need that of a distribution")
+	}
+	if o.CFS && o.VM == nil {
+		if err := CheckCFS(cmp.Or(o.Root, "/")); err != nil {
+			return err
+		}
 	}
 	if o.Apart && o.VM != nil {
 		return errno.New(errno.Invalid, "lab", 0,

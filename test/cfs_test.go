@@ -12,9 +12,12 @@ import (
 )
 
 // startCFS makes a lab whose nodes live in the root of the first. Its profile stands a daemon that is started anew.
-func startCFS(t *testing.T, n int, change ...func(*lab.Options)) *cluster {
+func startCFS(t *testing.T, n int) *cluster {
 	t.Helper()
-	return start(t, n, append(change, profile("lan"), func(o *lab.Options) { o.CFS = true })...)
+	if err := lab.CheckCFS("/"); err != nil {
+		t.Skipf("skipped: %v", err)
+	}
+	return start(t, n, profile("lan"), func(o *lab.Options) { o.CFS = true })
 }
 
 // user runs a script in a login, where it must succeed, and returns what it prints.
@@ -90,12 +93,9 @@ func TestCFS(t *testing.T) {
 
 	c.user(2, ": >/srv/count")
 	c.behind(2, "counting", counting)
-	for _, kill := range []struct {
-		node id.Node
-		role string
-	}{{2, "cfs"}, {1, "cfs"}} {
+	for _, n := range []id.Node{2, 1} {
 		c.goesOn(1)
-		c.killRole(kill.node, kill.role)
+		c.killRole(n, "cfs")
 	}
 	c.goesOn(1)
 	c.counted(2, 1)
