@@ -87,7 +87,7 @@ func list(view registry.View, prefix string) (all []*registry.Entry, err error) 
 // fails, leases of the earlier ones are kept that no machine was told of: the
 // address stays free for its machine, and for all when the lease expires.
 func (l *leases) Commit(ctx context.Context, changes []dhcp.Change) error {
-	for part := range slices.Chunk(changes, leaseOps) {
+	for part := range slices.Chunk(lastOfEach(changes), leaseOps) {
 		ops := make([]*registry.Op, 0, len(part))
 		for _, c := range part {
 			key := keyLeases + "/" + c.Lease.Addr.String()
@@ -112,6 +112,20 @@ func (l *leases) Commit(ctx context.Context, changes []dhcp.Change) error {
 		}
 	}
 	return nil
+}
+
+// lastOfEach is the last change of each address: a transaction may name a key only once.
+func lastOfEach(changes []dhcp.Change) (all []dhcp.Change) {
+	last := map[netip.Addr]int{}
+	for i, c := range changes {
+		last[c.Lease.Addr] = i
+	}
+	for i, c := range changes {
+		if last[c.Lease.Addr] == i {
+			all = append(all, c)
+		}
+	}
+	return all
 }
 
 // maxAddresses is how many addresses are remembered: as many as a pool has.

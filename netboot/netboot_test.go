@@ -93,6 +93,21 @@ func TestLeases(t *testing.T) {
 	}
 }
 
+// A machine that asks again while a commit is slow has several changes in the next one: the last counts.
+func TestLeaseChangedTwice(t *testing.T) {
+	l := &leases{reg: &memory{store: registry.NewStore()}}
+	_, err := l.Load(t.Context())
+	testkit.Must(t, err)
+	lease := func(ip, mac byte) dhcp.Lease {
+		return dhcp.Lease{Addr: netip.AddrFrom4([4]byte{10, 0, 0, ip}), MAC: dhcp.MAC{2, 0, 0, 0, 0, mac}, Expires: time.Now().Add(time.Hour)}
+	}
+	testkit.Must(t, l.Commit(t.Context(), []dhcp.Change{{Lease: lease(1, 1)}, {Lease: lease(2, 2)},
+		{Lease: lease(1, 1), Delete: true}, {Lease: lease(1, 3)}, {Lease: lease(2, 2), Delete: true}}))
+	if all, err := l.Load(t.Context()); err != nil || len(all) != 1 || all[0].MAC != lease(1, 3).MAC {
+		t.Errorf("the leases are %v, %v", all, err)
+	}
+}
+
 // The last part of the pool is for machines that may not boot yet.
 func TestSubnet(t *testing.T) {
 	own := netip.MustParsePrefix("10.0.0.1/24")
