@@ -20,6 +20,9 @@ const (
 	News                   // has what all replies have, and perhaps Events
 )
 
+// Forgotten is the Errno of a change that comes again, if the server does not know any more whether it has failed.
+const Forgotten = unix.ENOTRECOVERABLE
+
 // Reply is a message of the server.
 type Reply struct {
 	Kind  Kind

@@ -62,8 +62,7 @@ func (f *file) initialize(r *rpc.Request, is rpc.Attr, mode uint32) error {
 	return f.setattr(&set)
 }
 
-// createAnew makes an inode in its directory, from which it may inherit. A replay would make another one, so it is
-// on the disk before anybody is told.
+// createAnew makes an inode in its directory, from which it may inherit.
 func (s *Server) createAnew(l *link, dir *file, r *rpc.Request) error {
 	at, name := dir.fd, r.Name
 	_, err := unix.Fgetxattr(dir.fd, defaultACL, nil)
@@ -101,10 +100,15 @@ func (s *Server) createAnew(l *link, dir *file, r *rpc.Request) error {
 		return err
 	}
 	r.File = e.File
-	// Nobody else can look at the directory before its token is given back, which comes later in this stream.
+	return s.stabilize(at)
+}
+
+// stabilize puts a new inode on the disk, by its directory or itself: a replay would make another one. It lets go of
+// Server.mu; nobody else can look at the directory before its token is given back, which comes later in this stream.
+func (s *Server) stabilize(fd int) error {
 	s.mu.Unlock()
 	defer s.mu.Lock()
-	return unix.Fsync(at)
+	return unix.Fsync(fd)
 }
 
 // reserve answers Reserve: it makes spare inodes, which outlast a power cut.

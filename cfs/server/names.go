@@ -110,6 +110,7 @@ func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
 		}
 		if err == nil && r.Flags&unix.RENAME_WHITEOUT != 0 {
 			err = unix.Fchownat(from.fd, r.Name, int(r.UID), int(r.GID), unix.AT_SYMLINK_NOFOLLOW)
+			err = cmp.Or(err, s.stabilize(from.fd))
 		}
 		if err == nil {
 			s.named(l, to, r.ToName, r)

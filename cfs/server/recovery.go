@@ -95,8 +95,8 @@ func (m *mark) repeat(r *rpc.Request) (count uint64, e unix.Errno) {
 	switch {
 	case r.Tag == m.Failed:
 		return uint64(m.Count), unix.Errno(m.Errno)
-	case r.Tag <= m.FailedBefore: // it may have failed, too
-		return 0, unix.EIO
+	case r.Tag <= m.FailedBefore:
+		return 0, rpc.Forgotten
 	}
 	return uint64(len(r.Data)), 0
 }
