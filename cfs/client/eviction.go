@@ -22,11 +22,43 @@ func (c *Client) Fence() {
 		c.conn.Abort()
 	}
 	c.fenced = true
-	for _, n := range c.nodes {
-		c.invalidateAttr(n)
-		if n.paged && (n.opens > 0 || n.dir != nil) { // others are asked for before they are read
-			c.start(func() { c.invalidatePages(n, 0, 0) })
+	c.invalidateAll(false)
+}
+
+// invalidateAll takes all attributes and pages from the kernel. If they are lost, it may not write the pages back.
+func (c *Client) invalidateAll(lost bool) {
+	drop := func(n *node) {
+		if c.invalidatePages(n, 0, 0); lost {
+			n.lost--
 		}
+	}
+	var closed []*node
+	for _, n := range c.nodes {
+		if c.invalidateAttr(n); !n.paged {
+			continue
+		}
+		if lost {
+			n.lost++
+		}
+		if n.opens > 0 { // it may wait for a read
+			c.start(func() { drop(n) })
+		} else {
+			closed = append(closed, n)
+		}
+	}
+	c.start(func() {
+		for _, n := range closed {
+			drop(n)
+		}
+	})
+}
+
+// rebooted is called for a server whose disk may have gone back. This node's own changes are replayed, but it may have
+// seen those of one that is dead now.
+func (c *Client) rebooted() {
+	c.invalidateAll(false)
+	for _, n := range c.handles {
+		c.distrust(n)
 	}
 }
 
@@ -40,15 +72,8 @@ func (c *Client) evicted() {
 		}
 	}
 	c.locks = lock.New()
+	c.invalidateAll(true)
 	for _, n := range c.handles {
-		c.invalidateAttr(n)
-		if n.paged {
-			n.lost++
-			c.start(func() {
-				c.invalidatePages(n, 0, 0)
-				n.lost--
-			})
-		}
 		c.lower(n, token.None)
 		c.unkeep(keyLocks, n.id, "")
 		if n.dir != nil {

@@ -36,9 +36,9 @@ const (
 const keptLinkable, keptReowned = 1, 2
 
 type keptSession struct {
-	Session uint64
-	Resume  bool
-	Terms   fuse.Terms
+	Session, Boot uint64
+	Resume        bool
+	Terms         fuse.Terms
 }
 
 type keptOpen struct {
@@ -96,7 +96,7 @@ func (c *Client) adopt() error {
 	if c.kernel.Resend() != nil { // somebody has aborted the connection
 		return fs.ErrNotExist
 	}
-	c.session, c.resume, c.adopted = session.Session, session.Resume, true
+	c.session, c.boot, c.resume, c.adopted = session.Session, session.Boot, session.Resume, true
 	c.load(entries)
 	return c.loadLog()
 }
@@ -159,7 +159,7 @@ func (c *Client) unkeep(kind byte, number uint64, name string) {
 }
 
 func (c *Client) keepSession() {
-	c.put(key(keySession, 0, ""), wire.Append(nil, keptSession{c.session, c.resume, c.kernel.Terms()}))
+	c.put(key(keySession, 0, ""), wire.Append(nil, keptSession{c.session, c.boot, c.resume, c.kernel.Terms()}))
 }
 
 func (c *Client) keepNode(n *node) {

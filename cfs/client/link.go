@@ -26,6 +26,7 @@ const (
 // link is the session with the server, over all its connections.
 type link struct {
 	session  uint64
+	boot     uint64    // of the last server
 	resume   bool      // a server knows the session
 	welcomed bool      // and has answered this process
 	conn     *rpc.Conn // nil: there is none, or Hello is not answered
@@ -152,6 +153,10 @@ func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
 		delete(c.handles, root.handle)
 		root.handle, root.gone, c.handles[handle] = handle, false, root
 		c.keepNode(root)
+	}
+	if reply.Count != c.boot {
+		c.boot = reply.Count
+		c.rebooted()
 	}
 	c.conn, c.resume, c.welcomed, c.clock = conn, true, true, max(c.clock, reply.Clock)
 	c.keepSession()

@@ -37,7 +37,7 @@ type Op uint8
 
 // The operations, each with its fields, and after the colon with those of its answer.
 const (
-	Hello Op = iota + 1 // Offset (the session), Length (Version), Flags (Resume): an entry, the root. ESTALE: evicted
+	Hello Op = iota + 1 // Offset (the session), Length (Version), Flags (Resume): the root; Count (its boot)
 	Claim               // Claims; no answer
 	Ready               // the changes so far were replayed, the claims are complete
 	Leave               // the session ends
@@ -91,7 +91,7 @@ func (o Op) Names() bool { return o >= Create }
 
 // Flags of Hello and SetLock.
 const (
-	Resume = 1 // a server has welcomed this session before
+	Resume = 1 // a server has welcomed this session before; ESTALE says that it is evicted since
 	Wait   = 1
 )
 

@@ -181,7 +181,7 @@ func (s *Server) welcome(l *link, r *rpc.Request) {
 	if s.writeMark(l.session); r.Flags&rpc.Resume == 0 {
 		s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) }) // else it is evicted then
 	}
-	s.answer(l, r, &rpc.Reply{Entries: []rpc.Entry{{File: s.files.rootHandle}}}, nil)
+	s.answer(l, r, &rpc.Reply{Entries: []rpc.Entry{{File: s.files.rootHandle}}, Count: s.boot}, nil)
 }
 
 // unlocked calls f without Server.mu, with the directory of a session that has one.
