@@ -39,6 +39,13 @@ func KindNow(wanted string) (kind string, why error) {
 	return kind, why
 }
 
+// Coming reports whether this machine is to serve its root by CFS, and its users do not live there yet.
+func Coming() bool {
+	kind, _ := os.ReadFile(kindMark) // none: its daemon has not run
+	_, rooted := Rooted()
+	return string(kind) == config.RootCFS && !rooted
+}
+
 // release is that of the kernel.
 func release() string {
 	var u unix.Utsname

@@ -34,6 +34,10 @@ func LoginSpace() boot.Space {
 			_, rooted := cfs.Rooted()
 			return rooted
 		},
+		Coming: func() bool {
+			_, none := cluster.ReadIdentity(cfg.StateDir)
+			return none == nil && cfs.Coming()
+		},
 	}
 }
 
@@ -42,6 +46,9 @@ func LoginSpace() boot.Space {
 func serves(ctx context.Context, stateDir string) (ready bool, why string) {
 	if _, err := cluster.ReadIdentity(stateDir); errors.Is(err, fs.ErrNotExist) {
 		return false, ""
+	}
+	if cfs.Coming() { // who entered now would lose /run and /proc to the new root
+		return false, "its root is not served by CFS yet"
 	}
 	c, err := api.DialPath(ctx, api.Socket)
 	if err != nil {

@@ -96,6 +96,7 @@ func RunGetty(log *slog.Logger, space Space, args []string) int {
 		return 2
 	}
 	tty := args[0]
+	space.awaitRoot(log)
 	passwd, err := readLimited("/etc/passwd", 1<<20)
 	if err != nil && !errors.Is(err, os.ErrNotExist) {
 		log.Error("getty", "op", "getty", "tty", tty, "err", err)

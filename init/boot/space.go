@@ -25,6 +25,8 @@ const (
 	// enterTime is how long it may take to enter the process space. Beyond it the
 	// login is one of this machine alone.
 	enterTime = 10 * time.Second
+	// comingTime is a little longer than a new server of CFS waits for the clients of the last one.
+	comingTime = 75 * time.Second
 )
 
 // Space lets logins on the console into the process space of the cluster. What is
@@ -39,6 +41,8 @@ type Space struct {
 	Enter func(keep *keeper.Client) error
 	// Rooted reports whether who enters finds a root with users there, unlike that of this process.
 	Rooted func() bool
+	// Coming reports whether the root of this machine is about to be served by CFS: nobody is to log in beneath that.
+	Coming func() bool
 
 	limit time.Duration // instead of enterTime
 }
@@ -107,6 +111,17 @@ func (s Space) start(ctx context.Context, log *slog.Logger, argv, env []string, 
 	}
 	r := <-done
 	return r.pid, r.err
+}
+
+// awaitRoot waits for a root that is coming, up to comingTime.
+func (s Space) awaitRoot(log *slog.Logger) {
+	if s.Coming == nil || !s.Coming() {
+		return
+	}
+	log.Warn("logins wait until the root is served", "op", "getty", "at_most", comingTime)
+	for end := time.Now().Add(comingTime); s.Coming() && time.Now().Before(end); {
+		time.Sleep(rootPoll)
+	}
 }
 
 // errNotReady is the error of a machine of which nobody expects to be a node.
