@@ -22,6 +22,7 @@ import (
 // scene is a directory as two nodes have it, and what was seen in it.
 type scene struct {
 	*testing.T
+	c    *cfstest.Cluster
 	a, b string
 	disk string // where the local file system below is mounted
 	seen []string
@@ -37,15 +38,17 @@ func (s *scene) note(what string, results ...any) {
 		what += fmt.Sprintf(" | %.300s", fmt.Sprint(r))
 	}
 	s.seen = append(s.seen, what)
+	s.c.Alive()
 }
 
 // likeExt4 plays a scene on ext4, and on two nodes that have ext4 by CFS. Both must see the same.
-func likeExt4(t *testing.T, o cfstest.Options, play func(*scene, *cfstest.Cluster)) *cfstest.Cluster {
+func likeExt4(t *testing.T, o cfstest.Options, play func(*scene)) *cfstest.Cluster {
 	o.FS, o.Twin = "ext4", true
 	c := cfstest.Start(t, o)
-	want, got := &scene{T: t, a: c.Twin, b: c.Twin, disk: c.Twin}, &scene{T: t, a: c.Dir(1), b: c.Dir(2), disk: c.Export}
-	play(want, c)
-	play(got, c)
+	want := &scene{T: t, c: c, a: c.Twin, b: c.Twin, disk: c.Twin}
+	got := &scene{T: t, c: c, a: c.Dir(1), b: c.Dir(2), disk: c.Export}
+	play(want)
+	play(got)
 	t.Logf("ext4:\n%.2000s", strings.Join(want.seen, "\n"))
 	if len(got.seen) != len(want.seen) {
 		t.Errorf("%d results, and %d on ext4", len(got.seen), len(want.seen))
@@ -84,7 +87,7 @@ func TestOddNames(t *testing.T) {
 	names := []string{strings.Replace(string(anyBytes), "/", "_", 1), long + "1", long + "2", long + "12",
 		strings.Repeat("n", 1024), strings.Repeat("n", 1025), "...", " ", "\n", "\xff\xfe", "\u00e9", "e\u0301", "a", "A",
 		".cfs", ".fuse_hidden0001"}
-	c := likeExt4(t, cfstest.Options{}, func(s *scene, _ *cfstest.Cluster) {
+	c := likeExt4(t, cfstest.Options{}, func(s *scene) {
 		a, b := s.a+"/d/", s.b+"/d/"
 		testkit.Must(t, os.Mkdir(a, 0o755))
 		for i, name := range names {
@@ -110,7 +113,7 @@ func TestOddNames(t *testing.T) {
 }
 
 func TestLongPaths(t *testing.T) {
-	likeExt4(t, cfstest.Options{}, func(s *scene, _ *cfstest.Cluster) {
+	likeExt4(t, cfstest.Options{}, func(s *scene) {
 		var dirs []int
 		for _, dir := range []string{s.a, s.b} {
 			f, err := os.Open(dir)
@@ -141,7 +144,7 @@ func TestLongPaths(t *testing.T) {
 
 // What the disk refuses, a client must not have promised.
 func TestOddNumbers(t *testing.T) {
-	likeExt4(t, cfstest.Options{}, func(s *scene, _ *cfstest.Cluster) {
+	likeExt4(t, cfstest.Options{}, func(s *scene) {
 		const ext4Size = 1<<44 - 4096 // of a file at most
 		f, err := os.Create(s.a + "/f")
 		testkit.Must(t, err)
@@ -272,6 +275,7 @@ func (s *scene) fillFile(name string, uid int) {
 			var n int
 			n, err = f.Write(chunk)
 			written = append(written, chunk[:n]...)
+			s.c.Alive()
 		}
 	})
 	s.note("fill "+name, err, "sync", f.Sync(), "close", f.Close())
@@ -294,7 +298,7 @@ func TestFullDisk(t *testing.T) {
 	// On the larger one, clients begin by writing behind.
 	for _, size := range []int64{16 << 20, 56 << 20} {
 		t.Run(fmt.Sprint(size>>20, "MiB"), func(t *testing.T) {
-			likeExt4(t, cfstest.Options{Size: size}, func(s *scene, c *cfstest.Cluster) {
+			likeExt4(t, cfstest.Options{Size: size}, func(s *scene) {
 				testkit.WriteFile(t, s.a+"/old", "old", 0o644)
 				s.fillFile("a user's", 1000)
 				s.fillFile("root's", 0) // what ext4 keeps for root
@@ -313,14 +317,13 @@ func TestFullDisk(t *testing.T) {
 				testkit.Eventually(t, "the room of a removed file is free", func() bool {
 					return os.WriteFile(s.b+"/again", big, 0o644) == nil
 				})
-				c.Alive()
 			})
 		})
 	}
 }
 
 func TestFullInodeTable(t *testing.T) {
-	c := likeExt4(t, cfstest.Options{Size: 128 << 20, Format: []string{"-N", "200"}}, func(s *scene, _ *cfstest.Cluster) {
+	c := likeExt4(t, cfstest.Options{Size: 128 << 20, Format: []string{"-N", "200"}}, func(s *scene) {
 		var err error
 		made := 0
 		for ; err == nil && made < 1000; made++ {
@@ -352,7 +355,7 @@ func TestQuota(t *testing.T) {
 		t.Skipf("skipped: the tmpfs of this kernel has no quotas: %v", err)
 	}
 	c := cfstest.Start(t, cfstest.Options{Twin: true, Format: []string{"usrquota", "usrquota_block_hardlimit=2m"}})
-	want, got := &scene{T: t, a: c.Twin, b: c.Twin}, &scene{T: t, a: c.Dir(1), b: c.Dir(2)}
+	want, got := &scene{T: t, c: c, a: c.Twin, b: c.Twin}, &scene{T: t, c: c, a: c.Dir(1), b: c.Dir(2)}
 	for _, s := range []*scene{want, got} {
 		s.fillFile("one's", 1000)
 		s.fillFile("another's", 1001)
@@ -378,9 +381,9 @@ func remountReadOnly(t *testing.T, dir string) {
 }
 
 func TestReadOnlyRemount(t *testing.T) {
-	c := likeExt4(t, cfstest.Options{}, func(s *scene, c *cfstest.Cluster) {
+	c := likeExt4(t, cfstest.Options{}, func(s *scene) {
 		testkit.Must(t, writeSynced(s.a+"/old", "old"))
-		c.Do(cfstest.Sync(1))
+		s.c.Do(cfstest.Sync(1))
 		remountReadOnly(t, s.disk)
 		// Until a client has heard of it, it may learn of the error only by syncing.
 		s.note("write", writeSynced(s.a+"/old", "new"))
@@ -424,9 +427,9 @@ func TestLateErrorReachesTheWriter(t *testing.T) {
 // The option abort does to ext4 what an error of its disk does. Kernels differ in the errors that follow, and in
 // whether files can still be read.
 func TestDiskError(t *testing.T) {
-	likeExt4(t, cfstest.Options{Format: []string{"-e", "remount-ro"}}, func(s *scene, c *cfstest.Cluster) {
+	likeExt4(t, cfstest.Options{Format: []string{"-e", "remount-ro"}}, func(s *scene) {
 		testkit.Must(t, writeSynced(s.a+"/old", "old"))
-		c.Do(cfstest.Sync(1))
+		s.c.Do(cfstest.Sync(1))
 		if err := unix.Mount("", s.disk, "", unix.MS_REMOUNT, "abort"); !errors.Is(err, unix.EROFS) {
 			testkit.Must(t, err)
 		}
