@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -343,26 +344,44 @@ func TestFullInodeTable(t *testing.T) {
 	testkit.Must(t, allAgree(c))
 }
 
-// Quotas of tmpfs, for those of ext4 need a format that many kernels lack, and tools.
+// limitUser turns on the quotas of users, and gives one so many KiB and inodes (quotactl(2)).
+func limitUser(t *testing.T, dir string, uid int, kib, inodes uint64) {
+	const quotaOn, setQuota, limits = 0x800002 << 8, 0x800008 << 8, 1 | 4 // for USRQUOTA; QIF_LIMITS
+	f, err := os.Open(dir)
+	testkit.Must(t, err)
+	defer f.Close()
+	block := [9]uint64{0: kib, 3: inodes, 8: limits} // struct if_dqblk
+	_, _, on := unix.Syscall6(unix.SYS_QUOTACTL_FD, f.Fd(), quotaOn, 0, 0, 0, 0)
+	_, _, set := unix.Syscall6(unix.SYS_QUOTACTL_FD, f.Fd(), setQuota, uintptr(uid), uintptr(unsafe.Pointer(&block)), 0, 0)
+	if on != 0 && on != unix.EEXIST || set != 0 {
+		t.Fatalf("quotactl: %v, %v", on, set)
+	}
+}
+
 func TestQuota(t *testing.T) {
-	testkit.NeedRoot(t, "it mounts file systems")
-	fd, err := unix.Fsopen("tmpfs", unix.FSOPEN_CLOEXEC)
-	if err == nil {
-		err = unix.FsconfigSetFlag(fd, "usrquota")
-		unix.Close(fd)
+	if _, err := os.Stat("/sys/module/quota_v2"); err != nil {
+		t.Skip("skipped: the module quota_v2 is not loaded; TestMachineKernel has it")
 	}
-	if err != nil {
-		t.Skipf("skipped: the tmpfs of this kernel has no quotas: %v", err)
-	}
-	c := cfstest.Start(t, cfstest.Options{Twin: true, Format: []string{"usrquota", "usrquota_block_hardlimit=2m"}})
-	want, got := &scene{T: t, c: c, a: c.Twin, b: c.Twin}, &scene{T: t, c: c, a: c.Dir(1), b: c.Dir(2)}
-	for _, s := range []*scene{want, got} {
-		s.fillFile("one's", 1000)
-		s.fillFile("another's", 1001)
-	}
-	if !slices.Equal(got.seen, want.seen) || !strings.Contains(want.seen[0], "EDQUOT") {
-		t.Fatalf("%q, and on tmpfs %q", got.seen, want.seen)
-	}
+	likeExt4(t, cfstest.Options{Size: 256 << 20, Format: []string{"-O", "quota"}}, func(s *scene) {
+		limitUser(t, s.disk, 1000, 512, 0)
+		limitUser(t, s.disk, 1001, 0, 5)
+		testkit.Must(t, os.Chmod(s.a, 0o777))
+		s.fillFile("a user's", 1000)
+		info, err := os.Stat(s.b + "/a user's")
+		testkit.Must(t, err)
+		s.note("within the quota", info.Size() > 400<<10, info.Size() <= 512<<10)
+		asUID(t, 1001, func() {
+			for i := range 8 {
+				s.note("create", os.WriteFile(fmt.Sprint([]string{s.a, s.b}[i%2], "/", i), make([]byte, 100_000), 0o644))
+			}
+			s.note("mkdir", os.Mkdir(s.a+"/d", 0o755))
+			s.note("remove and create", os.Remove(s.a+"/0"), os.WriteFile(s.a+"/new", nil, 0o644))
+		})
+		s.note("root", os.WriteFile(s.b+"/a user's", make([]byte, 1<<20), 0o644))
+		if !strings.Contains(s.seen[0], "EDQUOT") {
+			t.Errorf("the quota does not hold: %s", s.seen[0])
+		}
+	})
 }
 
 // writeSynced is the first error of writing a file that must be on the disk.
@@ -413,13 +432,18 @@ func TestLateErrorReachesTheWriter(t *testing.T) {
 		files[i] = f
 	}
 	testkit.Must(t, errorOf(files[0].WriteString("old")))
+	sortedNames(t, c.Dir(1))
 	c.Do(cfstest.Sync(1), cfstest.Silence(1))
 	remountReadOnly(t, c.Export)
 	testkit.Must(t, errorOf(files[0].WriteString("lost")))
+	unmade, err := os.Create(c.Dir(1) + "/new")
+	testkit.Must(t, err)
+	defer unmade.Close()
+	testkit.Must(t, errorOf(unmade.WriteString("lost")))
 	c.Do(cfstest.Mend(1))
-	for _, f := range slices.Backward(files[:]) {
+	for i, f := range []*os.File{files[1], files[0], unmade} {
 		if err := f.Sync(); !errors.Is(err, unix.EROFS) {
-			t.Errorf("fsync: %v; it is the writer's: %v", err, f == files[0])
+			t.Errorf("fsync %d: %v", i, err)
 		}
 	}
 }

@@ -23,7 +23,7 @@ import (
 const insideEnv = "SSI_TEST_CFS_INSIDE"
 
 func allInside() vmtest.Inside {
-	return vmtest.Inside{Test: cmp.Or(os.Getenv(insideEnv), "Test.*"), Modules: []string{"fuse", "loop", "ext4"},
+	return vmtest.Inside{Test: cmp.Or(os.Getenv(insideEnv), "Test.*"), Modules: []string{"fuse", "loop", "ext4", "quota_v2"},
 		Env: "SSI_TEST_IN_MACHINE"}
 }
 
