@@ -184,6 +184,9 @@ func hugeOr(t *testing.T, huge, usual int) int {
 	if os.Getenv("SSI_TEST_CFS_HUGE") != "" {
 		return huge
 	}
+	if os.Getenv(allInside().Env) != "" { // its processors may be emulated
+		usual /= 4
+	}
 	t.Logf("only %d files; make test-cfs-huge has %d", usual, huge)
 	return usual
 }
