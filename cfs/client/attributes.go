@@ -45,7 +45,8 @@ func (q *request) getattr(n *node) unix.Errno {
 			return e
 		}
 	}
-	if q.unpin(); n.unconfirmed {
+	q.unpin()
+	if n.unconfirmed {
 		q.detach()
 		q.confirm(n)
 	}
@@ -94,7 +95,8 @@ func (q *request) setattr(n *node) unix.Errno {
 	r := q.setting(n, &in, now)
 	// What chown(2) does to set-user-ID is for the server's kernel to know.
 	ch, e := q.change(r, n.attr.Mode&setID == 0 && r.Length < sureSize)
-	if q.dropCaches(n); e != 0 {
+	q.dropCaches(n)
+	if e != 0 {
 		return e
 	}
 	if !ch.answered() {
@@ -154,7 +156,8 @@ func (q *request) disarmed(n *node) uint32 {
 
 // foresee does to attributes what a Setattr will.
 func foresee(a *rpc.Attr, r *rpc.Request, now time.Time) {
-	if a.Ctime = now; r.Flags&rpc.SetMode != 0 {
+	a.Ctime = now
+	if r.Flags&rpc.SetMode != 0 {
 		a.Mode = a.Mode&unix.S_IFMT | r.Mode&0o7777
 	}
 	if r.Flags&rpc.SetUID != 0 {

@@ -36,7 +36,8 @@ func (q *request) readBlocks(n *node, offset, size uint64) ([]byte, unix.Errno) 
 			if e != 0 {
 				return nil, e
 			}
-			if block = append(got.Data, make([]byte, blockSize-len(got.Data))...); edits == n.edits {
+			block = append(got.Data, make([]byte, blockSize-len(got.Data))...)
+			if edits == n.edits {
 				q.keepBlock(n, at, block)
 			}
 		}

@@ -126,14 +126,16 @@ func (q *request) makeFile(d *node, name string, in fuse.OpenIn) (*node, unix.Er
 		if e := q.room(len(r.Data)); e != 0 {
 			return nil, e
 		}
-		if q.reserve(pool, kind); len(pool.inodes) > 0 || !pool.asking {
+		q.reserve(pool, kind)
+		if len(pool.inodes) > 0 || !pool.asking {
 			break
 		}
 		if e := q.wait(q.changed.next()); e != 0 {
 			return nil, e
 		}
 	}
-	if r.Time = time.Now(); len(pool.inodes) == 0 {
+	r.Time = time.Now()
+	if len(pool.inodes) == 0 {
 		return q.makeThere(d, r)
 	}
 	spare := pool.inodes[0]
@@ -208,7 +210,8 @@ func (c *Client) reserve(s *spares, kind uint32) {
 		s.batch = min(s.batch, manySpares/4) // each takes a block
 	}
 	c.begin(&rpc.Request{Op: rpc.Reserve, Mode: kind, Length: uint64(s.batch)}, func(reply *rpc.Reply) {
-		if s.asking, s.inodes = false, append(s.inodes, reply.Entries...); len(reply.Entries) == 0 {
+		s.asking, s.inodes = false, append(s.inodes, reply.Entries...)
+		if len(reply.Entries) == 0 {
 			s.refused = time.Now()
 		}
 		c.changed.wake()

@@ -47,7 +47,8 @@ func (q *request) read(n *node) unix.Errno {
 		return e
 	}
 	q.Data(reply.Data)
-	if q.pool.Put(reply.Frame); pages.to > 0 {
+	q.pool.Put(reply.Frame)
+	if pages.to > 0 {
 		n.pagedAt = time.Now()
 	}
 	return 0
@@ -79,7 +80,8 @@ func (q *request) write(n *node) unix.Errno {
 		}
 		return e
 	}
-	if q.unpin(); !mapped && n.paged && written.to > written.from {
+	q.unpin()
+	if !mapped && n.paged && written.to > written.from {
 		// The kernel drops these pages before it writes, but a reader may have brought them back.
 		q.detach()
 		q.invalidatePages(n, written.from, written.to-written.from)
@@ -152,7 +154,8 @@ func (q *request) fallocate(n *node) unix.Errno {
 	if e := cmp.Or(q.usable(in.Handle), q.room(0)); e != 0 {
 		return e
 	}
-	if q.dropCaches(n); q.UID != 0 {
+	q.dropCaches(n)
+	if q.UID != 0 {
 		q.chmod(n, q.disarmed(n))
 	}
 	_, e := q.change(&rpc.Request{Op: rpc.Fallocate, File: n.handle, Flags: in.Mode, Offset: in.Offset,

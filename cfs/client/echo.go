@@ -49,7 +49,8 @@ func (c *Client) heard(events []rpc.Request) {
 			}
 		})
 	}
-	if c.news.wake(); len(c.events) > 0 && !c.echoing && c.root != nil {
+	c.news.wake()
+	if len(c.events) > 0 && !c.echoing && c.root != nil {
 		c.echoing = true
 		c.start(func() {
 			c.mu.Unlock()
@@ -92,7 +93,8 @@ func (c *Client) echoAll() error {
 			c.search()
 			continue
 		}
-		if c.events, searched = c.events[1:], max(0, searched-1); wanted {
+		c.events, searched = c.events[1:], max(0, searched-1)
+		if wanted {
 			c.echo(&e)
 		}
 	}

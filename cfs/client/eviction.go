@@ -28,13 +28,15 @@ func (c *Client) Fence() {
 // invalidateAll takes all attributes and pages from the kernel. If they are lost, it may not write the pages back.
 func (c *Client) invalidateAll(lost bool) {
 	drop := func(n *node) {
-		if c.invalidatePages(n, 0, 0); lost {
+		c.invalidatePages(n, 0, 0)
+		if lost {
 			n.lost--
 		}
 	}
 	var closed []*node
 	for _, n := range c.nodes {
-		if c.invalidateAttr(n); !n.paged {
+		c.invalidateAttr(n)
+		if !n.paged {
 			continue
 		}
 		if lost {
@@ -97,7 +99,8 @@ func (c *Client) failed(r *rpc.Request, e unix.Errno) {
 			continue
 		}
 		n.fail(e)
-		if c.distrust(n); r.Op == rpc.Create && h == r.File {
+		c.distrust(n)
+		if r.Op == rpc.Create && h == r.File {
 			c.vanish(n)
 		}
 	}

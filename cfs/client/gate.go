@@ -67,13 +67,15 @@ func (c *Client) mend(d *node) {
 	for g.closed() && !c.over() {
 		noted := g.noted
 		for name, f := range g.faults {
-			if c.mendName(d, name, f.kinds); c.over() {
+			c.mendName(d, name, f.kinds)
+			if c.over() {
 				return
 			}
 			if g.faults[name] != f {
 				continue
 			}
-			if delete(g.faults, name); !d.dir.names[name].kernel {
+			delete(g.faults, name)
+			if !d.dir.names[name].kernel {
 				c.unkeep(keyName, d.id, name)
 			}
 		}
@@ -94,7 +96,8 @@ func (c *Client) mendName(d *node, name string, kinds faultKinds) {
 	case kinds&wronglyAbsent != 0: // it may have been made here since, and be open
 		_ = kernel.Expire(id, name)
 	}
-	if c.mu.Lock(); kinds&moved == 0 {
+	c.mu.Lock()
+	if kinds&moved == 0 {
 		return
 	}
 	c.look(d, func(fd int) {

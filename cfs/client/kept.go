@@ -125,10 +125,12 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 	for _, e := range entries[keyOpen] {
 		var kept keptOpen
 		size := binary.Size(kept)
-		if wire.Decode(e[1][:size], &kept); c.nodes[kept.Node] != nil {
+		wire.Decode(e[1][:size], &kept)
+		if c.nodes[kept.Node] != nil {
 			o := c.addOpen(c.nodes[kept.Node], number(e[0]), kept.Flags)
 			o.broken, o.owners = kept.Broken, make([]owner, len(e[1][size:])/binary.Size(owner{}))
-			if wire.Decode(e[1][size:], o.owners); len(o.owners) > 0 {
+			wire.Decode(e[1][size:], o.owners)
+			if len(o.owners) > 0 {
 				o.node.addLocker(o)
 			}
 		}
@@ -179,7 +181,8 @@ func (c *Client) keepNode(n *node) {
 
 func (c *Client) keepOpen(o *open) {
 	value := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, 16), o.node.id), o.flags)
-	if value = append(value, 0); o.broken {
+	value = append(value, 0)
+	if o.broken {
 		value[12] = 1
 	}
 	if len(o.owners) > 0 {

@@ -58,7 +58,8 @@ func (q *request) killed() bool {
 // kernel does not know.
 func (c *Client) abandon(ch *change) {
 	for _, n := range ch.nodes {
-		if c.distrust(n); n.paged {
+		c.distrust(n)
+		if n.paged {
 			c.start(func() { c.invalidatePages(n, 0, 0) })
 		}
 	}

@@ -166,7 +166,8 @@ func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
 	}
 	c.send(&rpc.Request{Op: rpc.Ready})
 	for _, tag := range slices.Sorted(maps.Keys(c.calls)) {
-		if c.send(c.calls[tag].request); c.calls[tag].cancelled {
+		c.send(c.calls[tag].request)
+		if c.calls[tag].cancelled {
 			c.send(&rpc.Request{Op: rpc.Cancel, Offset: tag})
 		}
 	}
@@ -180,7 +181,8 @@ func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
 
 func (c *Client) claims() (claims []rpc.Held) {
 	for _, n := range c.handles {
-		if n.told = n.use(); n.token != token.None || n.told != 0 {
+		n.told = n.use()
+		if n.token != token.None || n.told != 0 {
 			claims = append(claims, rpc.Held{File: n.handle, Token: n.token, Use: n.told})
 		}
 		for _, l := range c.locks.Locks(n.handle) {
@@ -239,7 +241,8 @@ func (c *Client) send(r *rpc.Request) {
 
 // post sends a request that nobody waits for, with others.
 func (c *Client) post(r *rpc.Request) {
-	if c.send(r); c.conn != nil {
+	c.send(r)
+	if c.conn != nil {
 		c.conn.FlushLater()
 	}
 }
@@ -268,7 +271,8 @@ func (c *Client) ask(ctx context.Context, what string, r *rpc.Request) (*rpc.Rep
 	var err error
 	select {
 	case reply := <-answer:
-		if err = reply.Errno; reply.Errno == 0 {
+		err = reply.Errno
+		if reply.Errno == 0 {
 			return reply, nil
 		} else if reply.Errno == again {
 			err = errors.New("the server has evicted this node")

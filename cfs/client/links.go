@@ -48,7 +48,8 @@ func (q *request) holdPlaces(places ...*place) unix.Errno {
 			} else if p.node == nil {
 				continue
 			}
-			if guess = append(guess, p.node.handle); !slices.Contains(q.pinned, p.node) {
+			guess = append(guess, p.node.handle)
+			if !slices.Contains(q.pinned, p.node) {
 				more = append(more, p.node.handle)
 			}
 		}
@@ -65,7 +66,8 @@ func (q *request) holdPlaces(places ...*place) unix.Errno {
 				continue
 			}
 			// It may have been dropped before it was pinned.
-			if p.node = q.node(p.node.handle); p.node.unconfirmed && p.node.dir == nil && p.node.attr.Nlink > 1 &&
+			p.node = q.node(p.node.handle)
+			if p.node.unconfirmed && p.node.dir == nil && p.node.attr.Nlink > 1 &&
 				!p.confirmed {
 				// The kernel counts the links down from what it has, and lets nobody link to a file with none.
 				q.unpin()
@@ -104,17 +106,20 @@ func (n *node) subdirectories() int {
 
 // edit does to a directory what a change of its names does.
 func (d *node) edit(ch *change, now time.Time, subdirectories int) {
-	if d.dir.edited(); ch.answered() {
+	d.dir.edited()
+	if ch.answered() {
 		return
 	}
-	if d.attr.Mtime, d.attr.Ctime = now, now; d.attr.Nlink > 1 { // btrfs does not count them
+	d.attr.Mtime, d.attr.Ctime = now, now
+	if d.attr.Nlink > 1 { // btrfs does not count them
 		d.attr.Nlink = uint32(int(d.attr.Nlink) + subdirectories)
 	}
 }
 
 // unlinked is called for a file that has lost a name.
 func (c *Client) unlinked(ch *change, n *node) {
-	if c.invalidateAttr(n); n.dir != nil {
+	c.invalidateAttr(n)
+	if n.dir != nil {
 		c.vanish(n)
 	} else if !ch.answered() {
 		n.attr.Nlink--
@@ -141,7 +146,8 @@ func (q *request) hardlink(d *node) unix.Errno {
 		r := &rpc.Request{Op: rpc.Link, File: n.handle, Dir: d.handle, Name: q.Name, UID: q.UID, Time: time.Now()}
 		var ch *change
 		if ch, e = q.change(r, n.attr.Nlink < sureLinks); e == 0 {
-			if d.edit(ch, r.Time, 0); !ch.answered() {
+			d.edit(ch, r.Time, 0)
+			if !ch.answered() {
 				n.attr.Nlink++
 			}
 		}
@@ -222,7 +228,8 @@ func (q *request) rename(d *node) unix.Errno {
 		q.unlinked(ch, other)
 	}
 	q.removed(d, from.name)
-	if d.edit(ch, r.Time, 0); in.Flags&unix.RENAME_WHITEOUT != 0 {
+	d.edit(ch, r.Time, 0)
+	if in.Flags&unix.RENAME_WHITEOUT != 0 {
 		q.forgetListing(d) // it has the name again
 	}
 	return 0
@@ -232,7 +239,8 @@ func (q *request) rename(d *node) unix.Errno {
 func (c *Client) moved(ch *change, now time.Time, to *place, n *node, stale bool) {
 	c.tell(to.dir, to.name, n.handle)
 	c.invalidateAttr(n)
-	if to.dir.edit(ch, now, 0); stale {
+	to.dir.edit(ch, now, 0)
+	if stale {
 		c.wrong(to.dir, to.name, wronglyThere)
 	} else {
 		n.parent, n.name = to.dir, to.name

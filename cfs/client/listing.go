@@ -28,7 +28,8 @@ func (l *listing) edited() { l.rest, l.restEnd, l.edits = nil, false, l.edits+1 
 
 // staleListing is called when another node has changed a name.
 func (c *Client) staleListing(d *node) {
-	if d.dir.edited(); d.dir.listed {
+	d.dir.edited()
+	if d.dir.listed {
 		d.dir.listed = false
 		c.wrong(d, ".", 0)
 	}
@@ -89,7 +90,8 @@ func (q *request) readdir(d *node) unix.Errno {
 		at = e.Next
 	}
 	if edits == l.edits {
-		if l.rest, l.restAt, l.restEnd = nil, at, end; len(entries) > 0 {
+		l.rest, l.restAt, l.restEnd = nil, at, end
+		if len(entries) > 0 {
 			l.rest = entries
 		}
 	}

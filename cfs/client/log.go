@@ -67,7 +67,8 @@ func (c *Client) loadLog() error {
 		}
 		ch := &change{record: record, stamp: r.Tag, held: true}
 		c.unstable, c.clock = append(c.unstable, ch), r.Tag
-		if c.resent[binary.BigEndian.Uint64(record)] = ch; ch.answered() {
+		c.resent[binary.BigEndian.Uint64(record)] = ch
+		if ch.answered() {
 			c.answered++
 		} else {
 			c.debt += ch.cost()
@@ -117,7 +118,8 @@ func (c *Client) checkpoint() {
 // later process knows by it that the request is done.
 func (q *request) record(r *rpc.Request, last bool) *change {
 	q.clock++
-	if r.Tag = q.clock; !r.Op.Names() {
+	r.Tag = q.clock
+	if !r.Op.Names() {
 		q.node(r.File).placed(r)
 	}
 	head := append(q.scratch[:0], make([]byte, recordHead)...)
@@ -173,7 +175,8 @@ func (q *request) await(ch *change) unix.Errno {
 // resumed is the change that an earlier process has recorded for this request, if it has.
 func (q *request) resumed() *change {
 	ch := q.resumes
-	if q.resumes = nil; ch != nil {
+	q.resumes = nil
+	if ch != nil {
 		q.recorded = append(q.recorded, ch)
 	}
 	return ch
@@ -247,7 +250,8 @@ func (c *Client) answer(ch *change, reply *rpc.Reply) {
 	ch.record[atAnswered] = 1
 	c.answered, c.debt = c.answered+1, c.debt-ch.cost()
 	for _, n := range ch.nodes {
-		if n.pending--; n.pending == 0 {
+		n.pending--
+		if n.pending == 0 {
 			n.last = nil
 		}
 	}
@@ -267,7 +271,8 @@ func (c *Client) trim() {
 	}
 	c.log.Trim(n)
 	clear(c.unstable[:n])
-	if c.unstable, c.answered = c.unstable[n:], c.answered-n; len(c.unstable) == 0 {
+	c.unstable, c.answered = c.unstable[n:], c.answered-n
+	if len(c.unstable) == 0 {
 		c.unstable = nil
 		c.log.Shrink()
 	}

@@ -37,7 +37,8 @@ type dentry struct {
 }
 
 func (d *directory) set(name string, e dentry) {
-	if d.unset(name); e.file == "" {
+	d.unset(name)
+	if e.file == "" {
 		d.absent++
 	}
 	d.names[name] = e
@@ -54,7 +55,8 @@ func (d *directory) unset(name string) {
 func (c *Client) renamed(d *node, name string, file rpc.Handle) {
 	old, known := d.dir.names[name]
 	if !known || old.file != file {
-		if d.dir.set(name, dentry{file: file}); old.kernel && old.file == "" {
+		d.dir.set(name, dentry{file: file})
+		if old.kernel && old.file == "" {
 			c.wrong(d, name, wronglyAbsent)
 		} else if old.kernel {
 			c.wrong(d, name, wronglyThere)
@@ -86,7 +88,8 @@ func (c *Client) tell(d *node, name string, file rpc.Handle) {
 			if e.file != "" || other == name {
 				continue
 			}
-			if d.dir.unset(other); e.kernel {
+			d.dir.unset(other)
+			if e.kernel {
 				c.wrong(d, other, wronglyAbsent)
 			}
 		}
@@ -95,7 +98,8 @@ func (c *Client) tell(d *node, name string, file rpc.Handle) {
 
 // removed notes that this node has taken a name away. The kernel asks again before it believes that.
 func (c *Client) removed(d *node, name string) {
-	if d.dir.unset(name); d.dir.asked > 0 {
+	d.dir.unset(name)
+	if d.dir.asked > 0 {
 		d.dir.set(name, dentry{})
 	}
 	c.unkeep(keyName, d.id, name)
@@ -166,7 +170,8 @@ func (q *request) find(d *node, name string) (*node, unix.Errno) {
 			return n, 0
 		}
 		var e unix.Errno
-		if d.dir.misses++; !known && d.worthListing() {
+		d.dir.misses++
+		if !known && d.worthListing() {
 			e = q.listAll(d)
 		} else {
 			_, e = q.askNames(d, &rpc.Request{Op: rpc.Lookup, File: d.handle, Names: []string{name}})

@@ -140,7 +140,8 @@ func (c *Client) forgotten(id, lookups uint64) {
 	if n == nil || id == fuse.Root || c.over() {
 		return
 	}
-	if n.lookups -= min(lookups, n.lookups); n.lookups > 0 {
+	n.lookups -= min(lookups, n.lookups)
+	if n.lookups > 0 {
 		c.keepNode(n)
 		return
 	}
@@ -175,12 +176,14 @@ func (c *Client) settle(n *node, a *rpc.Attr) {
 
 // vanish is called for a node that the server does not have any more.
 func (c *Client) vanish(n *node) {
-	if c.invalidateAttr(n); n.token != token.None {
+	c.invalidateAttr(n)
+	if n.token != token.None {
 		c.post(&rpc.Request{Op: rpc.Release, File: n.handle})
 	}
 	c.lower(n, token.None)
 	n.gone, n.attr.Nlink = true, 0
-	if n.attr.Mode |= rpc.Type(n.handle); n.dir != nil {
+	n.attr.Mode |= rpc.Type(n.handle)
+	if n.dir != nil {
 		for name := range n.dir.names {
 			c.renamed(n, name, "")
 		}

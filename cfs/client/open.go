@@ -41,7 +41,8 @@ func (n *node) use() (use rpc.Use) {
 
 func (o *open) count(by int) {
 	n := o.node
-	if n.opens += by; writes(o.flags) {
+	n.opens += by
+	if writes(o.flags) {
 		n.writers += by
 	}
 	if o.flags&unix.O_ACCMODE == unix.O_RDWR {
@@ -55,7 +56,8 @@ func (o *open) count(by int) {
 func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
 	o := c.opens[handle]
 	if o == nil {
-		if o = (&open{handle: handle, node: n, flags: flags, errors: n.errors}); n.untold {
+		o = (&open{handle: handle, node: n, flags: flags, errors: n.errors})
+		if n.untold {
 			o.errors--
 		}
 		o.count(1)
@@ -135,7 +137,8 @@ func (l *lateErrors) lateError(o *open) unix.Errno {
 	if o == nil && !l.untold || o != nil && o.errors == l.errors {
 		return 0
 	}
-	if l.untold = false; o != nil {
+	l.untold = false
+	if o != nil {
 		o.errors = l.errors
 	}
 	return l.err
@@ -155,7 +158,8 @@ func (q *request) release(n *node) unix.Errno {
 	o.count(-1)
 	delete(q.opens, o.handle)
 	delete(n.lockers, o)
-	if q.unkeep(keyOpen, o.handle, ""); writes(o.flags) {
+	q.unkeep(keyOpen, o.handle, "")
+	if writes(o.flags) {
 		q.post(n.placed(&rpc.Request{Op: rpc.Closed, File: n.handle}))
 	}
 	q.retell(n)

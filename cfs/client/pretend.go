@@ -44,7 +44,8 @@ func (c *Client) play(dir rpc.Handle, name string, file rpc.Handle, inUse bool, 
 	}
 	p := player{isDir: rpc.Type(file) == unix.S_IFDIR, links: uint32(links)}
 	if n := c.handles[file]; n != nil && n.id != 0 && n.known() && (inUse || c.watches.nodes[n.id]) {
-		if p.node = n; p.isDir {
+		p.node = n
+		if p.isDir {
 			n.parent = nil // the kernel moves it there
 		}
 	}
@@ -57,7 +58,8 @@ func (q *request) pretend(n *node) unix.Errno {
 	switch q.Op {
 	case fuse.Lookup:
 		p, there := q.cast[cast{q.Node, q.Name}]
-		if p.found = true; there && q.GID == echoGID {
+		p.found = true
+		if there && q.GID == echoGID {
 			q.cast[cast{q.Node, q.Name}] = p
 		}
 		switch {
@@ -67,7 +69,8 @@ func (q *request) pretend(n *node) unix.Errno {
 			return unix.ENOENT
 		case p.node != nil && p.node.id != 0:
 			e := q.entry(p.node)
-			if e.EntryTTL = 0; p.links != 0 {
+			e.EntryTTL = 0
+			if p.links != 0 {
 				e.Attr.Nlink = p.links
 			}
 			q.Entry(e)

@@ -40,7 +40,8 @@ func (c *Client) handle(r *fuse.Request) {
 	}
 	q := &request{Client: c, Request: r}
 	if c.resent != nil {
-		if q.resumes = c.resent[r.Unique]; q.resumes != nil {
+		q.resumes = c.resent[r.Unique]
+		if q.resumes != nil {
 			q.resumes.awaited = true
 		} else if !r.Resent {
 			c.endResent()
@@ -50,7 +51,8 @@ func (c *Client) handle(r *fuse.Request) {
 	for e == again {
 		q.began = c.session
 		e = q.answer()
-		if q.unpin(); e == again && q.killed() { // as a fence does: its work may be another node's by now
+		q.unpin()
+		if e == again && q.killed() { // as a fence does: its work may be another node's by now
 			e = unix.EINTR
 		}
 	}
@@ -143,7 +145,8 @@ func (q *request) valid() unix.Errno {
 func (q *request) detach() {
 	if q.since.IsZero() {
 		q.since, q.abandoned, q.waiting[q] = time.Now(), make(chan struct{}), true
-		if q.Detach(); !q.watching {
+		q.Detach()
+		if !q.watching {
 			q.watching = true
 			q.start(q.watchWaiting)
 		}
@@ -164,7 +167,8 @@ func (q *request) wait(done <-chan struct{}) (e unix.Errno) {
 	case <-q.abandoned:
 		e = unix.EINTR
 	}
-	if q.mu.Lock(); q.over() {
+	q.mu.Lock()
+	if q.over() {
 		return ended
 	}
 	return e
@@ -178,7 +182,8 @@ func (q *request) call(r *rpc.Request, then func(*rpc.Reply)) (*rpc.Reply, unix.
 	var reply *rpc.Reply
 	done := make(chan struct{})
 	q.begin(r, func(answer *rpc.Reply) {
-		if reply = answer; then != nil && reply.Errno == 0 {
+		reply = answer
+		if then != nil && reply.Errno == 0 {
 			then(reply)
 		}
 		close(done)

@@ -26,14 +26,16 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 	if n == nil || n.token <= keep {
 		return // its Release is under way
 	}
-	if c.status.Revokes++; n.mappers > 0 {
+	c.status.Revokes++
+	if n.mappers > 0 {
 		keep = token.None
 	}
 	if n.revoking {
 		n.keep = min(n.keep, keep)
 		return
 	}
-	if n.revoking, n.keep = true, keep; n.pins == 0 && !n.mustDrop() {
+	n.revoking, n.keep = true, keep
+	if n.pins == 0 && !n.mustDrop() {
 		c.giveBack(n)
 		return
 	}

@@ -50,11 +50,13 @@ var opNames = [...]string{fuse.Lookup: "lookup", fuse.Getattr: "getattr", fuse.S
 // count counts a request that is answered.
 func (c *Client) count(q *request) {
 	s := &c.status
-	if s.Requests++; q.since.IsZero() {
+	s.Requests++
+	if q.since.IsZero() {
 		s.Hits++
 		return
 	}
-	if delete(c.waiting, q); int(q.Op) >= len(opNames) || opNames[q.Op] == "" {
+	delete(c.waiting, q)
+	if int(q.Op) >= len(opNames) || opNames[q.Op] == "" {
 		return
 	}
 	slow := Slow{opNames[q.Op], time.Since(q.since)}

@@ -74,7 +74,8 @@ func (n *node) admit(e unix.Errno, stay func(*waiter) bool) {
 		if stay != nil && stay(w) {
 			return false
 		}
-		if w.errno, w.pinned = e, n.token >= w.mode; w.pinned {
+		w.errno, w.pinned = e, n.token >= w.mode
+		if w.pinned {
 			n.pins++
 		}
 		close(w.done)
@@ -85,7 +86,8 @@ func (n *node) admit(e unix.Errno, stay func(*waiter) bool) {
 // unpin lets go of all tokens of the request.
 func (q *request) unpin() {
 	for _, n := range q.pinned {
-		if n.pins--; n.pins == 0 && !q.over() {
+		n.pins--
+		if n.pins == 0 && !q.over() {
 			n.changed.wake()
 			q.tidy(n)
 		}
@@ -112,7 +114,8 @@ func (q *request) holdAll(files ...rpc.Handle) unix.Errno {
 
 func (c *Client) acquire(n *node, mode token.Mode) {
 	r := &rpc.Request{Op: rpc.Acquire, File: n.handle, Token: mode}
-	if n.asking = true; n.dir != nil {
+	n.asking = true
+	if n.dir != nil {
 		r.Offset = n.dir.version
 	}
 	c.begin(r, func(reply *rpc.Reply) {
@@ -132,14 +135,16 @@ func (c *Client) acquire(n *node, mode token.Mode) {
 // granted takes the answer to Acquire.
 func (c *Client) granted(n *node, reply *rpc.Reply) {
 	upgrade := n.token != token.None
-	if c.take(n, &reply.Entries[0]); n.dir == nil || upgrade {
+	c.take(n, &reply.Entries[0])
+	if n.dir == nil || upgrade {
 		return
 	}
 	for _, e := range reply.Entries[1:] {
 		c.met(&e)
 		c.renamed(n, e.Name, e.File)
 	}
-	if n.fresh = reply.Count == 1 || len(n.dir.names) == 0; reply.Count != 1 {
+	n.fresh = reply.Count == 1 || len(n.dir.names) == 0
+	if reply.Count != 1 {
 		c.forgetListing(n)
 	}
 	if n.fresh {
@@ -168,7 +173,8 @@ func (c *Client) met(e *rpc.Entry) {
 
 // lower keeps no more than so much of a token.
 func (c *Client) lower(n *node, keep token.Mode) {
-	if n.token = min(n.token, keep); n.token == token.None {
+	n.token = min(n.token, keep)
+	if n.token == token.None {
 		n.fresh = false
 		c.dropCaches(n)
 	}
@@ -199,7 +205,8 @@ func (q *request) refresh(n *node) (e unix.Errno) {
 // stat asks for what comes with the token of a pinned node.
 func (q *request) stat(n *node) unix.Errno {
 	_, e := q.call(&rpc.Request{Op: rpc.Stat, File: n.handle}, func(reply *rpc.Reply) {
-		if n.others = reply.Entries[0].Others; !n.fresh {
+		n.others = reply.Entries[0].Others
+		if !n.fresh {
 			q.take(n, &reply.Entries[0])
 		}
 	})

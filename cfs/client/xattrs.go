@@ -38,7 +38,8 @@ func (q *request) getxattr(n *node) unix.Errno {
 		if e != 0 && e != unix.ENODATA {
 			return e
 		}
-		if x = (xattr{reply.Data, e}); edits == n.edits && len(n.xattrs) < maxXattrs && len(x.value) <= maxXattr {
+		x = (xattr{reply.Data, e})
+		if edits == n.edits && len(n.xattrs) < maxXattrs && len(x.value) <= maxXattr {
 			if n.xattrs == nil {
 				n.xattrs = map[string]xattr{}
 			}
@@ -52,7 +53,8 @@ func (q *request) getxattr(n *node) unix.Errno {
 		}), nil)
 	}
 	// The kernel keeps an ACL until it is invalidated.
-	if n.kernelAttr = n.token != token.None; x.errno == 0 {
+	n.kernelAttr = n.token != token.None
+	if x.errno == 0 {
 		q.Xattr(x.value)
 	}
 	return x.errno
@@ -75,7 +77,8 @@ func (q *request) setxattr(n *node) unix.Errno {
 	if q.Op == fuse.Setxattr {
 		in := q.XattrIn()
 		r.Op, r.Data, r.Flags = rpc.Setxattr, q.Input, in.Flags
-		if n.traits |= rpc.HasXattrs; q.Name == "system.posix_acl_default" {
+		n.traits |= rpc.HasXattrs
+		if q.Name == "system.posix_acl_default" {
 			n.traits |= rpc.Unusual
 		}
 		if in.KillSGID && q.Name == "system.posix_acl_access" {

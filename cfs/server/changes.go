@@ -29,7 +29,8 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 		reply.Count, reply.Errno = m.repeat(r)
 	} else {
 		count, err := s.apply(l, r)
-		if reply.Count = count; err != nil {
+		reply.Count = count
+		if err != nil {
 			reply.Errno = errno(err)
 		}
 		if err != nil || r.Op == rpc.Write && count < uint64(len(r.Data)) {
@@ -46,7 +47,8 @@ func (s *Server) change(l *link, r *rpc.Request) error {
 			reply.Entries = append(reply.Entries, e)
 		}
 	}
-	if s.answer(l, r, &reply, nil); news {
+	s.answer(l, r, &reply, nil)
+	if news {
 		s.announce(l, r, reply.Entries)
 	}
 	return nil

@@ -86,7 +86,8 @@ func (s *Server) createAnew(l *link, dir *file, r *rpc.Request) error {
 	if err != nil {
 		return err
 	}
-	if mode &^= r.Flags; inherits {
+	mode &^= r.Flags
+	if inherits {
 		mode = e.Attr.Mode & 0o777
 	}
 	err = s.files.with(e.File, false, func(f *file) error { return f.initialize(r, e.Attr, mode|r.Mode&0o7000) })

@@ -48,7 +48,8 @@ func (s *Server) announce(by *link, r *rpc.Request, after []rpc.Entry) {
 				s.sendEvents(l)
 			})
 		}
-		if l.events = append(l.events, e); len(l.events) == maxEvents {
+		l.events = append(l.events, e)
+		if len(l.events) == maxEvents {
 			s.sendEvents(l)
 		}
 	}

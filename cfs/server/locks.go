@@ -17,7 +17,8 @@ func (s *Server) lock(l *link, r *rpc.Request) {
 	var woken []lock.Waiter
 	var err error
 	granted := true
-	switch r.Lock.Node = l.node; {
+	r.Lock.Node = l.node
+	switch {
 	case r.Op == rpc.Cancel:
 		if s.locks.Cancel(lock.Waiter{Node: l.node, Tag: r.Offset}) {
 			s.send(l, &rpc.Reply{Kind: rpc.Answer, Tag: r.Offset, Errno: unix.EINTR})

@@ -36,7 +36,8 @@ func (s *Server) reclaim(l *link, r *rpc.Request) error {
 	tokens, locks := map[rpc.Handle]token.Mode{}, map[rpc.Handle][]lock.Lock{}
 	uses := map[rpc.Handle]rpc.Use{}
 	for _, h := range l.claims {
-		switch h.Lock.Node = l.node; {
+		h.Lock.Node = l.node
+		switch {
 		case h.Token > token.Write || !validLock(h.Lock):
 			return rpc.ErrGarbled
 		case !s.files.signed(h.File): // of an export that keeps no key
@@ -84,7 +85,8 @@ func (s *Server) recovered() {
 	s.recovering = false
 	for _, c := range s.sessions {
 		c.mark.Boot = s.boot
-		if s.writeMark(c); c.link != nil {
+		s.writeMark(c)
+		if c.link != nil {
 			c.link.serving = c.link.claimed // all at once: the first to ask may need a token of the last
 		}
 	}

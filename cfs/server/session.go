@@ -178,7 +178,8 @@ func (s *Server) welcome(l *link, r *rpc.Request) {
 	if !l.current() {
 		return
 	}
-	if s.writeMark(l.session); r.Flags&rpc.Resume == 0 {
+	s.writeMark(l.session)
+	if r.Flags&rpc.Resume == 0 {
 		s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) }) // else it is evicted then
 	}
 	s.answer(l, r, &rpc.Reply{Entries: []rpc.Entry{{File: s.files.rootHandle}}, Count: s.boot}, nil)
@@ -240,7 +241,8 @@ func (s *Server) answer(l *link, r *rpc.Request, reply *rpc.Reply, err error) {
 	if err != nil {
 		*reply = rpc.Reply{Errno: errno(err)}
 	}
-	if reply.Kind, reply.Tag = rpc.Answer, r.Tag; r.Op.Changes() {
+	reply.Kind, reply.Tag = rpc.Answer, r.Tag
+	if r.Op.Changes() {
 		reply.Kind = rpc.Done
 	} else if r.Op == rpc.Read {
 		l.read += uint64(len(reply.Data))
@@ -287,7 +289,8 @@ func (s *Server) leave(l *link, r *rpc.Request) {
 	s.answer(l, r, &rpc.Reply{}, nil)
 	s.mu.Unlock()
 	l.Flush()
-	if s.mu.Lock(); l.current() {
+	s.mu.Lock()
+	if l.current() {
 		s.evict(l.session, "")
 	}
 }

@@ -32,10 +32,12 @@ func (s *Server) measure() {
 	if unix.Fstatfs(s.files.root, &st) == nil && st.Flags&unix.ST_RDONLY == 0 && !sys.HasQuotas(s.files.root) {
 		// All clients together may use up a quarter before they hear anything.
 		share := uint64(4 * max(1, len(s.sessions)))
-		if now.credit = maxCredit; st.Blocks > 0 {
+		now.credit = maxCredit
+		if st.Blocks > 0 {
 			now.credit = min(maxCredit, st.Bavail*uint64(st.Bsize)/share)
 		}
-		if now.spares = maxSpares; st.Files > 0 {
+		now.spares = maxSpares
+		if st.Files > 0 {
 			now.spares = int(min(maxSpares, st.Ffree/share))
 		}
 		if now.credit < minCredit {
@@ -45,7 +47,8 @@ func (s *Server) measure() {
 		}
 	}
 	news := (now.credit == 0) != (s.space.credit == 0)
-	if s.space = now; news {
+	s.space = now
+	if news {
 		for node := range s.sessions {
 			s.tell(node, &rpc.Reply{Kind: rpc.News})
 		}
@@ -54,7 +57,8 @@ func (s *Server) measure() {
 
 // spend is called before a change of so many bytes. It may let go of Server.mu.
 func (s *Server) spend(bytes int) {
-	if s.space.spent += uint64(bytes) + changeCost; s.space.spent > s.space.credit/4 {
+	s.space.spent += uint64(bytes) + changeCost
+	if s.space.spent > s.space.credit/4 {
 		s.measure()
 	}
 	if s.space.spares == 0 {

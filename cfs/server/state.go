@@ -50,7 +50,8 @@ func (s *Server) loadState() (err error) {
 	if err != nil {
 		return fmt.Errorf("it must be on a file system with file handles, as ext4, xfs, btrfs or tmpfs: %w", err)
 	}
-	if s.files.rootHandle = root.File; s.state < 0 {
+	s.files.rootHandle = root.File
+	if s.state < 0 {
 		return nil
 	}
 	if err := s.loadOrphans(); err != nil {
@@ -90,7 +91,8 @@ func (s *Server) loadSessions() error {
 			closeFD(c.dir)
 			continue
 		}
-		if c.done = c.mark.Applied; c.mark.Boot != s.boot {
+		c.done = c.mark.Applied
+		if c.mark.Boot != s.boot {
 			c.done = c.mark.Stable
 		}
 		s.sessions[node], s.clock = c, max(s.clock, c.mark.Applied)

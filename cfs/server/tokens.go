@@ -51,11 +51,13 @@ func (s *Server) dispatchFor(own *link, events []token.Event) {
 		}
 		reply := &rpc.Reply{Kind: rpc.Revoke, Entries: []rpc.Entry{{File: e.File, Token: e.Mode}}}
 		if !e.Revoke {
-			if reply = s.grant(c.link, e); reply.Errno != 0 {
+			reply = s.grant(c.link, e)
+			if reply.Errno != 0 {
 				events = append(events, s.tokens.Release(e.Node, e.File, token.None, time.Now())...)
 			}
 		}
-		if s.send(c.link, reply); c.link != own {
+		s.send(c.link, reply)
+		if c.link != own {
 			c.link.FlushSoon()
 		}
 	}

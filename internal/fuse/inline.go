@@ -40,7 +40,8 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 			}
 			if r := c.request(b); r != nil {
 				r.detach = next
-				if handle(r); r.detach == nil {
+				handle(r)
+				if r.detach == nil {
 					return
 				}
 			}
