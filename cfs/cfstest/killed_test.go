@@ -60,3 +60,17 @@ func TestKilledWhileWaiting(t *testing.T) {
 		})
 	}
 }
+
+// A daemon is killed between recording a change and answering for it. The next one answers, and lets go of the record.
+func TestKilledBeforeItsAnswer(t *testing.T) {
+	c := Start(t, Options{})
+	cmd := blocked(t, c, "mkdir dir; test ! -e other", "exec mv dir other", Pause(Server))
+	c.Do(Kill(1), Run(1), Resume(Server))
+	testkit.Must(t, cmd.Wait())
+	testkit.WriteFile(t, c.Dir(1)+"/other/file", "text", 0o644)
+	testkit.Eventually(t, "the log is empty", func() bool {
+		c.Do(Sync(1))
+		return c.Status(1).Journal == 0
+	})
+	testkit.Must(t, allAgree(c))
+}

@@ -26,7 +26,7 @@
 //
 // The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connection to the
 // kernel. A new process reads them, has the kernel send again what was not answered, and tells the server what it
-// holds, as after any lost connection (link.go).
+// holds, as after any lost connection (connection.go).
 //
 // # Goroutines and locks
 //

@@ -1,0 +1,79 @@
+package client
+
+import (
+	"cmp"
+	"encoding/binary"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+)
+
+// done takes the answer to a change. They come in order, and again after a replay.
+func (c *Client) done(reply *rpc.Reply) {
+	if c.answered == len(c.unstable) || c.unstable[c.answered].stamp != reply.Tag {
+		c.replayed(reply)
+		return
+	}
+	if reply.Errno == rpc.Forgotten {
+		reply.Errno = unix.EIO
+	}
+	ch := c.unstable[c.answered]
+	nodes := ch.nodes
+	for _, n := range nodes {
+		if reply.Errno == unix.ESTALE && n.gone && n.err != 0 { // it could not be made
+			reply.Errno = n.err
+		}
+	}
+	c.answer(ch, reply)
+	for _, n := range nodes {
+		for i := range reply.Entries {
+			if e := &reply.Entries[i]; e.File == n.handle && n.pending == 0 {
+				c.settle(n, &e.Attr)
+			}
+		}
+	}
+	if ch.awaited {
+		ch.entries = reply.Entries
+		return
+	}
+	e := reply.Errno
+	if e == 0 && reply.Count > 0 && reply.Count < uint64(len(ch.request().Data)) {
+		e = unix.ENOSPC
+	}
+	if e != 0 {
+		r := ch.request()
+		c.config.Log.Warn("a change has failed late", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
+		c.failed(r, e)
+	}
+}
+
+// replayed takes the answer to a change that had succeeded before. It fails now if it rests on one that a node has
+// lost which died with the server.
+func (c *Client) replayed(reply *rpc.Reply) {
+	i, found := slices.BinarySearchFunc(c.unstable[:c.answered], reply.Tag,
+		func(ch *change, stamp uint64) int { return cmp.Compare(ch.stamp, stamp) })
+	if !found || reply.Errno == 0 || reply.Errno == rpc.Forgotten {
+		return
+	}
+	r := c.unstable[i].request()
+	binary.BigEndian.PutUint16(c.unstable[i].record[atErrno:], uint16(reply.Errno))
+	c.config.Log.Warn("a change is lost", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
+	c.failed(r, unix.EIO)
+}
+
+func (c *Client) answer(ch *change, reply *rpc.Reply) {
+	binary.BigEndian.PutUint16(ch.record[atErrno:], uint16(reply.Errno))
+	binary.BigEndian.PutUint32(ch.record[atCount:], uint32(reply.Count))
+	ch.record[atAnswered] = 1
+	c.answered, c.debt = c.answered+1, c.debt-ch.cost()
+	for _, n := range ch.nodes {
+		n.pending--
+		if n.pending == 0 {
+			n.last = nil
+		}
+	}
+	ch.nodes = nil
+	ch.done.wake()
+}

@@ -1,0 +1,75 @@
+package client
+
+import (
+	"cmp"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+)
+
+func (q *request) rename(d *node) unix.Errno {
+	in := q.NodeIn()
+	from, to := &place{dir: d, name: q.Name}, &place{dir: q.nodes[in.Node], name: q.Name2}
+	exchange := in.Flags&unix.RENAME_EXCHANGE != 0
+	if ch := q.resumed(); ch != nil && to.dir != nil {
+		e := q.await(ch)
+		q.wrong(from.dir, from.name, wronglyThere)
+		q.wrong(to.dir, to.name, wronglyThere)
+		return e
+	}
+	if e := q.holdPlaces(from, to); e != 0 {
+		return e
+	}
+	n, other, stale := from.node, to.node, from.stale() || to.stale()
+	switch e := cmp.Or(q.mayRemove(from), q.mayRemove(to)); {
+	case e != 0 || n == nil || other == nil && exchange:
+		return cmp.Or(e, unix.ENOENT)
+	case other != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
+		return unix.EEXIST
+	case other == n: // nothing happens, but the kernel did not know
+		q.wrong(to.dir, to.name, wronglyThere)
+		return 0
+	}
+	r := &rpc.Request{Op: rpc.Rename, File: n.handle, Dir: d.handle, Name: from.name, ToDir: to.dir.handle,
+		ToName: to.name, Flags: in.Flags, UID: q.UID, GID: q.groupIn(d), Time: time.Now()}
+	if other != nil {
+		r.Other = other.handle
+	}
+	// Only the server knows whether a directory would come to lie in itself.
+	ch, e := q.change(r, n.dir == nil && (other == nil || other.dir == nil) && in.Flags&unix.RENAME_WHITEOUT == 0)
+	if e != 0 {
+		return e
+	}
+	q.moved(ch, r.Time, to, n, stale)
+	switch {
+	case exchange:
+		q.moved(ch, r.Time, from, other, stale)
+		return 0
+	case other != nil:
+		q.unlinked(ch, other)
+	}
+	q.removed(d, from.name)
+	d.edit(ch, r.Time, 0)
+	if in.Flags&unix.RENAME_WHITEOUT != 0 {
+		q.forgetListing(d) // it has the name again
+	}
+	return 0
+}
+
+// moved notes that a node has come to a place, where the kernel now puts what it had for it.
+func (c *Client) moved(ch *change, now time.Time, to *place, n *node, stale bool) {
+	c.tell(to.dir, to.name, n.handle)
+	c.invalidateAttr(n)
+	to.dir.edit(ch, now, 0)
+	if stale {
+		c.wrong(to.dir, to.name, wronglyThere)
+	} else {
+		n.parent, n.name = to.dir, to.name
+	}
+	if n.dir != nil && n.dir.listed && n.token != token.None { // it has another ".."
+		c.staleListing(n)
+	}
+}

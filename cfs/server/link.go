@@ -1,0 +1,183 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/internal/id"
+)
+
+const (
+	helloTime = time.Minute
+	maxJobs   = 64
+)
+
+// link is a connection of a session.
+type link struct {
+	*rpc.Conn
+	*session
+	claimed bool // Ready has come
+	serving bool // and no recovery goes on
+	claims  []rpc.Held
+	// versions is the Offset of each Acquire that waits, by its tag.
+	versions  map[uint64]uint64
+	events    []rpc.Request // that are about to be sent
+	gathering bool          // a timer will send them
+	scratch   []byte
+	jobs      sync.WaitGroup
+	slots     chan struct{}
+}
+
+// current reports whether the session still goes by this connection.
+func (l *link) current() bool { return l.link == l }
+
+var errReplaced = errors.New("the connection was replaced, or its client evicted")
+
+// Serve serves a connection of a node whose certificate was checked, until it ends, and closes it.
+func (s *Server) Serve(node id.Node, conn net.Conn) error {
+	_ = conn.SetReadDeadline(time.Now().Add(helloTime))
+	l := &link{Conn: rpc.NewConn(conn), slots: make(chan struct{}, maxJobs), versions: map[uint64]uint64{}}
+	defer l.Close()
+	s.mu.Lock()
+	ended := s.ended
+	if !ended {
+		s.serving.Add(1)
+		defer s.serving.Done()
+	}
+	s.mu.Unlock()
+	if ended {
+		return nil
+	}
+	hello, _, err := receive(l, nil)
+	if err == nil {
+		_ = conn.SetReadDeadline(time.Time{})
+		err = s.serve(l, node, hello)
+	}
+	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, errReplaced) {
+		return nil
+	}
+	return fmt.Errorf("CFS of %s for node %d: %w", s.config.Dir, node, err)
+}
+
+func receive(l *link, buf []byte) (*rpc.Request, []byte, error) {
+	buf, err := l.Receive(buf)
+	if err != nil {
+		return nil, nil, err
+	}
+	r, err := rpc.DecodeRequest(buf)
+	return r, buf, err
+}
+
+func (s *Server) serve(l *link, node id.Node, hello *rpc.Request) (err error) {
+	if e := s.admit(l, node, hello); e != 0 {
+		l.Queue((&rpc.Reply{Kind: rpc.Answer, Tag: hello.Tag, Errno: e}).Append(nil), nil)
+		l.Flush()
+		return fmt.Errorf("its session is refused: %w", e)
+	}
+	l.working.Lock()
+	defer l.working.Unlock()
+	defer l.jobs.Wait()
+	defer func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if l.current() {
+			s.disconnect(l.session)
+		} else {
+			err = errReplaced
+		}
+	}()
+	s.welcome(l, hello)
+	var buf []byte
+	for {
+		if !l.More() || l.Full() {
+			l.Flush()
+		}
+		var r *rpc.Request
+		if r, buf, err = receive(l, buf); err != nil {
+			return err
+		}
+		if err := s.work(l, r); err != nil {
+			return err
+		}
+	}
+}
+
+// work works on a request. An error ends the connection.
+func (s *Server) work(l *link, r *rpc.Request) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !l.current() {
+		return errReplaced
+	}
+	l.requests++
+	switch {
+	case r.Op.Changes():
+		return s.change(l, r)
+	case l.serving:
+		return s.question(l, r)
+	case r.Op == rpc.Claim && len(l.claims) < maxClaims:
+		l.claims = append(l.claims, r.Claims...)
+		return nil
+	case r.Op == rpc.Ready:
+		return s.reclaim(l, r)
+	}
+	return rpc.ErrGarbled
+}
+
+// background answers a request that waits for the disk, while others go on. do runs without Server.mu.
+func (s *Server) background(l *link, r *rpc.Request, do func(*rpc.Reply) error) {
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	l.slots <- struct{}{}
+	l.jobs.Go(func() {
+		defer func() { <-l.slots }()
+		var reply rpc.Reply
+		err := do(&reply)
+		s.mu.Lock()
+		s.answer(l, r, &reply, err)
+		s.mu.Unlock()
+		l.Flush()
+		s.pool.Put(reply.Frame)
+	})
+}
+
+// answer queues the answer to a request.
+func (s *Server) answer(l *link, r *rpc.Request, reply *rpc.Reply, err error) {
+	if err != nil {
+		*reply = rpc.Reply{Errno: errno(err)}
+	}
+	reply.Kind, reply.Tag = rpc.Answer, r.Tag
+	if r.Op.Changes() {
+		reply.Kind = rpc.Done
+	} else if r.Op == rpc.Read {
+		l.read += uint64(len(reply.Data))
+	}
+	s.send(l, reply)
+}
+
+func (s *Server) send(l *link, reply *rpc.Reply) {
+	reply.Clock, reply.Stable, reply.Credit = s.clock, l.stable, s.space.credit
+	l.scratch = reply.Append(l.scratch[:0])
+	l.Queue(l.scratch, reply.Data)
+}
+
+// tell sends to a node, if it is there; else it asks or is asked again when it is back.
+func (s *Server) tell(node id.Node, reply *rpc.Reply) {
+	if c := s.sessions[node]; c != nil && c.link != nil && c.link.serving {
+		s.send(c.link, reply)
+		c.link.FlushSoon()
+	}
+}
+
+func errno(err error) unix.Errno {
+	e := unix.EIO
+	errors.As(err, &e)
+	return e
+}
