@@ -65,9 +65,6 @@ type Arena []byte
 
 func (a Arena) word(at int) *uint32 { return (*uint32)(unsafe.Pointer(&a[at])) }
 
-// Reset makes the arena that of a hollow process that is about to start.
-func (a Arena) Reset() { atomic.StoreUint32(a.word(seqAt), 1) }
-
 // Give writes orders for the process target (its PID as it sees it itself) and
 // returns their number for Await. The target looks at them when it gets SIGUSR1.
 func (a Arena) Give(target int, orders []Order) uint32 {
@@ -91,9 +88,6 @@ func (a Arena) Give(target int, orders []Order) uint32 {
 	atomic.StoreUint64(to, uint64(target))
 	return n
 }
-
-// First is the number of what a hollow process does when it starts.
-const First uint32 = 1
 
 // Await waits until the orders of that number were carried out, at most for limit
 // (unix.ETIMEDOUT); futex(2). What the process needs of this program meanwhile, such

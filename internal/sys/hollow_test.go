@@ -39,7 +39,7 @@ func startHollow(t *testing.T) (pid int, a Arena, reports *os.File) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Munmap(a) })
-	a.Reset()
+	started := a.Give(0, nil)
 	reports, w, err := os.Pipe()
 	testkit.Must(t, err)
 	defer w.Close()
@@ -47,7 +47,7 @@ func startHollow(t *testing.T) (pid int, a Arena, reports *os.File) {
 	cmd.Stdin, cmd.Stdout = arena, w
 	testkit.Must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Process.Kill(); _ = cmd.Wait(); _ = reports.Close() })
-	if err := a.Await(First, hollowTime); err != nil {
+	if err := a.Await(started, hollowTime); err != nil {
 		t.Fatal("it does not start: ", err)
 	}
 	return cmd.Process.Pid, a, reports
