@@ -6,20 +6,36 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/vproc/image"
 	"ssi/vproc/launch"
 	"ssi/vproc/loadlist"
+	"ssi/vproc/procfs"
 )
 
 // openLauncher makes what has programs begin where there is room.
 func (s *Space) openLauncher(local *api.Server) {
 	s.launcher = launch.New(launch.Config{
 		Self: s.cluster.Self(), List: s.programs.List, Table: s.level.Table, Move: s.rexec.Launch, Log: s.log,
+		CFS: s.usersCFS,
 		Busy: func() bool {
 			running, cpus, err := s.procs.RunQueue()
 			return err == nil && running >= cpus
 		},
 	})
 	local.Handle(api.ProcessShell, api.With(s.shellBegins))
+}
+
+// usersCFS is launch.Config.CFS. It is empty if that cannot be told: programs begin where they are then.
+func (s *Space) usersCFS() map[uint64]bool {
+	var mounts []byte
+	if own, err := os.OpenRoot("/proc"); err == nil { // not that of the view
+		defer func() { _ = own.Close() }()
+		_ = procfs.InView(s.keep, func() (err error) {
+			mounts, err = own.ReadFile("thread-self/mountinfo")
+			return err
+		})
+	}
+	return image.CFSDevices(string(mounts))
 }
 
 // listSeen has the programs of a list held when they are executed, if they could go anywhere.

@@ -33,6 +33,9 @@ func (q *request) lock(n *node) unix.Errno {
 	if o.broken && l.Type != lock.Unlock {
 		return unix.EIO
 	}
+	if q.Op == fuse.Getlk && l.Type == lock.Unlock {
+		return q.ownLock(n, l)
+	}
 	if q.Op == fuse.Getlk {
 		reply, e := q.call(&rpc.Request{Op: rpc.TestLock, File: n.handle, Lock: l}, nil)
 		if e == 0 {

@@ -126,6 +126,8 @@ func (q *request) answer() unix.Errno {
 		return q.setxattr(n)
 	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
 		return q.lock(n)
+	case fuse.Ioctl:
+		return q.listLocks(n)
 	case fuse.Statfs:
 		return q.statfs()
 	}

@@ -131,7 +131,7 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 		return err
 	}
 	defer func() { _ = unix.Close(f.own) }() // which has NFS write what waits
-	if err := cmp.Or(unix.Fstat(f.own, &f.stat), f.takeLocks()); err != nil {
+	if err := cmp.Or(unix.Fstat(f.own, &f.stat), f.takeLocks(), s.takeCFSLocks(f)); err != nil {
 		return err
 	}
 	if f.stay = s.streams == nil; !f.stay {

@@ -66,12 +66,17 @@ func (s *Snapshot) takeInode(link string, written bool) (uint32, error) {
 				in.Seals, s.Size = sealsOf(link), s.Size+512*st.Blocks
 			}
 		}
-		s.Inodes, s.links = append(s.Inodes, in), append(s.links, link)
-		s.numbers[key] = uint32(len(s.Inodes))
+		s.addInode(in, link)
 	}
 	in := s.Inodes[s.numbers[key]-1]
 	in.Written = in.Written || written
 	return s.numbers[key], nil
+}
+
+func (s *Snapshot) addInode(in *Inode, link string) {
+	in.Networked = in.Networked || s.cfs[in.Device]
+	s.Inodes, s.links = append(s.Inodes, in), append(s.links, link)
+	s.numbers[[2]uint64{in.Device, in.Number}] = uint32(len(s.Inodes))
 }
 
 // sealsOf is those of fcntl(2); what cannot have any is to get none.

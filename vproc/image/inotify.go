@@ -83,8 +83,7 @@ func (s *Snapshot) takeHandle(mount string, handle unix.FileHandle) (uint32, err
 	}
 	key := [2]uint64{in.Device, in.Number}
 	if s.numbers[key] == 0 {
-		s.Inodes, s.links = append(s.Inodes, in), append(s.links, path)
-		s.numbers[key] = uint32(len(s.Inodes))
+		s.addInode(in, path)
 	}
 	s.Inodes[s.numbers[key]-1].Watched = true
 	return s.numbers[key], nil

@@ -140,6 +140,7 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 		if a.has("ht") && in.PageSize == 0 {
 			return errors.New("it is of a file of hugetlbfs that has a name")
 		}
+		in.Written = in.Written || a.has("ms") && s.cfs[in.Device] // by others, which it sees wherever it is
 		if in.Mapped = true; in.Unlinked && a.has("ms") {
 			return s.others.unused(in)
 		}

@@ -20,7 +20,7 @@ func (s *Snapshot) Need(fd int) error {
 func (s *Snapshot) NeedFiles() error {
 	for _, f := range s.open {
 		switch {
-		case f.Kind == "file" && f.Flags&unix.O_APPEND != 0:
+		case f.Kind == "file" && f.Flags&unix.O_APPEND != 0 && !s.cfs[s.Inodes[f.Inode-1].Device]:
 			return fmt.Errorf("%s: nodes that append to one file may lose lines", f)
 		case f.Kind == "file":
 			s.Inodes[f.Inode-1].Watched = true

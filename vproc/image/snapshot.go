@@ -25,6 +25,7 @@ type Snapshot struct {
 	pages   []sys.PageRegion     // what it has written to
 	links   []string             // where /proc has each of Inodes
 	numbers map[[2]uint64]uint32 // of these, by device and inode
+	cfs     map[uint64]bool      // see CFSDevices
 	openFiles
 	streams *Streams // these are of Leaving
 	keeper  Keeper
@@ -74,7 +75,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	}
 	for _, step := range []func() error{
 		func() error { return s.alone(filters) }, s.takeChildren, s.takeMachine, s.takeCredentials,
-		s.takeFiles, s.takeAreas, s.countHugePages,
+		s.findCFS, s.takeFiles, s.takeAreas, s.countHugePages,
 		// These have it make calls, for which it gets one more area.
 		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals, p.Tidy,
 	} {
@@ -106,17 +107,18 @@ func (s *Snapshot) alone(filters int) error {
 }
 
 // Bound says why the process cannot go on on another machine, though it could on this one.
-func (p *Process) Bound() error {
-	for _, f := range p.Files {
+func (s *Snapshot) Bound() error {
+	for _, f := range s.Files {
 		if len(f.Locks) > 0 {
 			return fmt.Errorf("descriptor %d has a lock, which another process could take meanwhile; %w", f.first(),
 				socket.ErrBusy)
 		}
 	}
-	for _, a := range p.Areas {
-		if a.has("sh") && a.Inode != 0 && !p.Inodes[a.Inode-1].Unlinked {
-			return fmt.Errorf("it has %s mapped to write, which is not coherent between nodes",
-				p.Inodes[a.Inode-1].Path)
+	for _, a := range s.Areas {
+		if a.has("sh") && a.Inode != 0 && !s.Inodes[a.Inode-1].Unlinked {
+			if err := s.checkWritten(a.Inode); err != nil {
+				return err
+			}
 		}
 	}
 	return nil

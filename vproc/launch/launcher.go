@@ -35,7 +35,9 @@ type Config struct {
 	Table func(ctx context.Context, maxAge time.Duration) balance.Table
 	// Move is rexec.Server.Launch.
 	Move func(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error
-	Log  *slog.Logger
+	// CFS is the devices of the mounts of CFS that users have.
+	CFS func() map[uint64]bool
+	Log *slog.Logger
 }
 
 // Launcher places the programs that begin on this node.
@@ -59,6 +61,7 @@ func New(c Config) *Launcher {
 	l := &Launcher{c: c, jobs: jobs{of: map[int]*job{}, longest: map[loadlist.File]time.Duration{}},
 		opened: make(chan *os.File), places: make(chan struct{}, maxLeaving),
 		logs: rate.Bucket{Burst: 20, Every: 10 * time.Second}}
+	l.marks.cfs = c.CFS
 	l.ctx, l.cancel = context.WithCancel(context.Background())
 	l.tasks.Go(func() {
 		select {

@@ -33,6 +33,8 @@ type marks struct {
 	shell   bool     // bash-ll or a descendant runs here
 	updates int
 	marked  wanted
+	cfs     func() map[uint64]bool // Config.CFS
+	known   map[uint64]bool        // its answer, in this update
 }
 
 // wanted is what the marks are for.
@@ -49,6 +51,7 @@ func (m *marks) update(root *os.File, l *loadlist.List, opened func(*os.File)) e
 		pids, _ := proc.Numbers("/proc") // then there is none
 		m.shell = slices.ContainsFunc(pids, loadlist.OfShell)
 	}
+	m.known = nil
 	var want wanted
 	if l != nil && (len(l.Programs) > 0 || m.shell) {
 		want = wanted{l.Programs, m.shell, mountOf(int(root.Fd()))}
@@ -115,10 +118,20 @@ func (m *marks) markPath(root *os.File, name string, flags uint) error {
 	switch {
 	case unix.Statx(unix.AT_FDCWD, name, 0, unix.STATX_MNT_ID, &own) == nil && own.Mnt_id == mountOf(fd):
 		return nil // there is no process space yet
-	case unix.Fstatfs(fd, &fs) == nil && fs.Type == unix.FUSE_SUPER_MAGIC:
+	case unix.Fstatfs(fd, &fs) == nil && fs.Type == unix.FUSE_SUPER_MAGIC && !m.onCFS(fd):
 		return errors.New("it is on FUSE, where an execve can be interrupted")
 	}
 	return mark(m.group, fd, flags)
+}
+
+// onCFS reports whether a file is of CFS, which goes on with a request when its process is told to stop.
+func (m *marks) onCFS(fd int) bool {
+	if m.known == nil {
+		m.known = m.cfs()
+	}
+	var st unix.Statx_t
+	return unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &st) == nil &&
+		m.known[unix.Mkdev(st.Dev_major, st.Dev_minor)]
 }
 
 func mark(group *os.File, fd int, flags uint) error {

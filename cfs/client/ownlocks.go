@@ -1,0 +1,51 @@
+package client
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/lock"
+	"ssi/internal/fuse"
+	"ssi/internal/sys"
+)
+
+// listLocks answers Ioctl. It tells what proc_pid_fdinfo(5) tells of other file systems: a process that moves must
+// not lose a lock.
+func (q *request) listLocks(n *node) unix.Errno {
+	in := q.IoctlIn()
+	o := q.opens[in.Handle]
+	if o == nil || in.Command != sys.CFSOwnLocks && in.Command != sys.CFSNodeLocks {
+		return unix.ENOTTY
+	}
+	if o.broken {
+		return unix.EIO
+	}
+	var locks []sys.CFSLock
+	for _, l := range q.locks.Locks(n.handle) {
+		if in.Command == sys.CFSNodeLocks || slices.Contains(o.owners, owner{l.Owner, l.Flock}) {
+			locks = append(locks, sys.CFSLock{Start: int64(l.Start), End: int64(l.End), Write: l.Type == lock.Write,
+				Flock: l.Flock})
+		}
+	}
+	out, err := binary.Append(nil, binary.NativeEndian, locks)
+	if err != nil || len(out) > sys.CFSLocksSize {
+		return unix.E2BIG
+	}
+	q.Result(int32(len(locks)), out)
+	return 0
+}
+
+// ownLock answers F_OFD_GETLK for F_UNLCK, which asks for a lock of the open file description itself (Linux 6.5).
+func (q *request) ownLock(n *node, asked lock.Lock) unix.Errno {
+	found := fuse.Lock{Type: unix.F_UNLCK}
+	for _, l := range q.locks.Locks(n.handle) {
+		if !l.Flock && l.Owner == asked.Owner && l.Start <= asked.End && asked.Start <= l.End {
+			found = fuse.Lock{Start: l.Start, End: l.End, Type: lockTypes[l.Type], PID: l.PID}
+			break
+		}
+	}
+	q.Lock(found)
+	return 0
+}

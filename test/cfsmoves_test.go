@@ -1,0 +1,116 @@
+package test
+
+import (
+	"slices"
+	"testing"
+
+	"ssi/internal/testkit"
+)
+
+// evaluator has a script run a program that executes $1, and then prints the value of each line.
+const evaluator = talk + `evaluate() { run /usr/bin/python3 -Suc 'import ctypes, fcntl, mmap, os, struct, sys
+c = ctypes.CDLL(None); c.mmap.restype = ctypes.c_void_p
+exec(sys.argv[1])
+for line in sys.stdin: print(eval(line))' "$1"; }
+`
+
+// TestCFSMovedLocks: a process with a lock stays, and keeps it; a checkpoint has it. The kernel knows of none of them.
+func TestCFSMovedLocks(t *testing.T) {
+	c := longCFS(t, 2)
+	const script = evaluator + `: >/srv/f; open='f = os.open("/srv/f", os.O_RDWR); '
+locks() { ssi cfs who /srv/f | grep -o '\(read\|write\) [^ ]* by PID' | sort; }
+`
+	const ofd = `fcntl.fcntl(f, fcntl.F_OFD_SETLK, struct.pack("qqqq", fcntl.F_WRLCK, 5, 3, 0))`
+	for _, takes := range []string{
+		`os.lockf(f, os.F_LOCK, 0)`,
+		`fcntl.lockf(os.open("/srv/f", 0), fcntl.LOCK_SH, 2, 7)`,
+		ofd,
+		`fcntl.flock(f, fcntl.LOCK_SH)`,
+		`os.set_inheritable(f, True); os.system("flock 3")`, // by a process that has ended
+		`fcntl.flock(f, fcntl.LOCK_EX); c.mmap(0, 4096, 3, mmap.MAP_SHARED, f, 0); os.close(f)`,
+	} {
+		c.stockFails(nil, script+`evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
+			0, "^1\n1\n2\n1\nstatus 0\n$", "^migrate: .* does not move: .*a lock.*\n$")
+	}
+	// Neither the locks of others nor those that it had hold it back.
+	c.stock(nil, script+`exec 5</srv/f; flock 5; evaluate "os.close(5); $open"'os.lockf(f, os.F_LOCK, 0); os.lockf(f, os.F_ULOCK, 0)'
+ask 1; migrate 2 $P >/dev/null; ask 'c.syscall(0x5501)'; end`, "^1\n2\nstatus 0\n$")
+	// Closing another descriptor of the file ends only that of POSIX.
+	c.stock(nil, script+`evaluate "$open"'os.lockf(f, os.F_LOCK, 2); fcntl.flock(f, fcntl.LOCK_SH); `+ofd+`'
+ask 1; locks >before; wc -l <before; ssi checkpoint -k $P img; wait 2>/dev/null; until [ -z "$(locks)" ]; do sleep 0.01; done
+run ssi restart img; ask 2; locks | diff before -; ask 'open("/srv/f").close()'; locks | wc -l; end`,
+		"^1\n3\n2\nNone\n2\nstatus 0\n$")
+}
+
+// TestCFSMovedFiles: the files of the root are the same ones on each node, and after a restart.
+func TestCFSMovedFiles(t *testing.T) {
+	c := longCFS(t, 3)
+	const script = evaluator + `rm -rf /srv/d; mkdir -p /srv/d/watched; cd /srv/d; seq 9 >in
+evaluate 'r, w, a = os.open("in", 0), os.open("out", os.O_WRONLY | os.O_CREAT), os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
+d, gone = os.open("watched", 0), os.open("gone", os.O_RDWR | os.O_CREAT); os.unlink("gone")
+i = c.inotify_init(); c.inotify_add_watch(i, b"watched", 0x100)
+def step(n):
+    os.write(w, n), os.write(a, n), os.write(gone, n), os.mkdir(n, dir_fd=d)
+    copies = [l for l in open("/proc/self/maps") if "memfd" in l]
+    names = [os.readlink("/proc/self/" + l) for l in ("fd/3", "fd/4", "fd/5", "fd/6", "cwd")]
+    return int(os.read(r, 2)), os.pread(gone, 9, 0), os.read(i, 99)[16:17], len(os.listdir(d)), copies, names'
+pid=$P; step() { printf - >>log; ask "step(b'$1')"; }; over() { end; cat out log; }; step a
+`
+	const names = ` \[\], \['/srv/d/in', '/srv/d/out', '/srv/d/log', '/srv/d/watched', '/srv/d'\]\)\n`
+	const want = `^\(1, b'a', b'a', 1,` + names + `\(2, b'ab', b'b', 2,` + names +
+		`\(3, b'abc', b'c', 3,` + names + `\(4, b'abcd', b'd', 4,` + names + "status 0\nabcd-a-b-c-d$"
+	c.stock(nil, script+"step b; step c; step d; over", want)
+	c.stock(nil, script+`go() { migrate $1 $P >/dev/null; step $2; }; go 2 b; go 3 c; go 1 d; over`, want)
+	c.stock(nil, script+`for n in b c d; do ssi checkpoint -k $pid /srv/img; wait $P 2>/dev/null; run ssi restart /srv/img; step $n; done
+over`, want)
+	c.stock(nil, evaluator+`cd /srv; run onnode 2 sh -c 'exec 5>>far; while read -r l; do echo $l >&5; readlink /proc/$$/fd/5; done'
+ask a; migrate 3 $P >/dev/null; ask b; end; cat far`, "^(/srv/far\n){2}status 0\na\nb\n$")
+}
+
+// TestCFSMovedMapping: two processes count in one page of a file, and one of them goes round the nodes meanwhile.
+func TestCFSMovedMapping(t *testing.T) {
+	c := longCFS(t, 3)
+	c.stock(nil, evaluator+`head -c 4096 /dev/zero >/srv/page
+count='import threading, time
+words, n, on = memoryview(mmap.mmap(os.open("/srv/page", os.O_RDWR), 0)).cast("q"), 0, True
+def count():
+    global n
+    while on: words[me] += 1; n += 1; time.sleep(0.002)
+t = threading.Thread(target=count); t.start()
+def sees():
+    was = words[1 - me]
+    while words[1 - me] < was + 5: time.sleep(0.01)
+    return c.syscall(0x5501)
+def stop():
+    global on
+    on = False; t.join(); return n'
+evaluate "me = 0; $count"; exec 5>&3 6<&4; rm $D/in $D/out; mkfifo $D/in $D/out; evaluate "os.closerange(5, 7); me = 1; $count"
+other() { ask "$@" 3>&5 4<&6; }; ask 'sees()'
+for n in 2 3 1 2; do migrate $n $P >/dev/null; ask 'sees()'; other 'sees()'; done
+counts="$(other 'stop()') $(ask 'stop()')"; end; exec 5>&-; wait
+has=$(echo $(onnode 3 od -An -td8 -N16 /srv/page)); [ "$has" = "$counts" ] || echo "$has, not $counts"`,
+		"^1\n2\n1\n3\n1\n1\n1\n2\n1\nstatus 0\n$")
+	// Who only reads finds the file changed when it arrives.
+	c.stock(nil, evaluator+`echo a >/srv/read; evaluate 'm = mmap.mmap(os.open("/srv/read", 0), 0, prot=mmap.PROT_READ)'; ask 'm[:1]'
+ssi checkpoint -k $P img; wait 2>/dev/null; echo b 1<>/srv/read; run ssi restart img; ask 'm[:1]'; end`, "^b'a'\nb'b'\nstatus 0\n$")
+	c.stockFails(nil, evaluator+`stat -fc %T /run; echo a >/run/own; evaluate 'm = mmap.mmap(os.open("/run/own", os.O_RDWR), 0)'; ask 1; migrate 2 $P; end`,
+		0, "^tmpfs\n1\nstatus 0\n$", "/run/own mapped to write")
+}
+
+// TestCFSExecLevelling: a registered program of the root begins on another node, also one that appends to a file.
+func TestCFSExecLevelling(t *testing.T) {
+	c := longCFS(t, 2)
+	c.bring("job.c")
+	c.user(1, "echo /srv/job >/cluster/etc/loadlevellist")
+	c.crowd(2)
+	for _, script := range []string{"./job 3", "./job >out; cat out", "./job >>out; tail -1 out", "seq 4 | { ./job -; cat; }"} {
+		testkit.Eventually(t, "it leaves: "+script, func() bool { return slices.Contains(c.batch(script), "on2") || t.Failed() })
+	}
+	for _, script := range []string{"cd /tmp; /srv/job", "{ flock 0; ./job; } <job"} {
+		if nodes := c.batch(script); !slices.Equal(nodes, []string{"on1"}) {
+			t.Errorf("%s has run %s", script, nodes)
+		}
+	}
+	c.stock(nil, "onnode 2 sh -c 'cd /srv; cp job new; mv new job'; "+leaves, "^$")
+	c.stock(nil, `cd /srv; bash-ll -c 'until cp job new$((++i)); [ $(./new$i) != on1 ]; do sleep 0.05; done; exit 7'; echo $?`, "^7\n$")
+}

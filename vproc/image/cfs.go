@@ -1,0 +1,95 @@
+package image
+
+import (
+	"fmt"
+	"math"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/socket"
+)
+
+func (s *Snapshot) findCFS() error {
+	mounts, err := s.file("mountinfo")
+	s.cfs = CFSDevices(mounts)
+	return err
+}
+
+// CFSDevices is those of the mounts of CFS in a proc_pid_mountinfo(5). statfs(2) tells only that they are of FUSE.
+func CFSDevices(mountinfo string) map[uint64]bool {
+	devices := map[uint64]bool{}
+	for _, m := range proc.Mounts(mountinfo) {
+		if m.Kind != api.KindCFS {
+			continue
+		}
+		var major, minor uint32
+		if _, err := fmt.Sscanf(m.Dev, "%d:%d", &major, &minor); err == nil {
+			devices[unix.Mkdev(major, minor)] = true
+		}
+	}
+	return devices
+}
+
+// takeCFSLocks describes those that /proc does not show. One of POSIX counts for all who have the open file
+// description through which it was taken.
+func (s *Snapshot) takeCFSLocks(f *openFile) error {
+	if !s.cfs[f.stat.Dev] || f.stat.Mode&unix.S_IFMT != unix.S_IFREG || f.Flags&unix.O_PATH != 0 {
+		return nil
+	}
+	locks, err := sys.CFSLocks(f.own, sys.CFSOwnLocks)
+	if err != nil {
+		return fmt.Errorf("list its locks: %w", err)
+	}
+	for _, held := range locks {
+		l := &Lock{Kind: "FLOCK", Write: held.Write, Start: held.Start}
+		if held.End != math.MaxInt64 {
+			l.Length = held.End + 1 - held.Start
+		}
+		if !held.Flock {
+			if l.Write && f.mode() == unix.O_RDONLY || !l.Write && f.mode() == unix.O_WRONLY {
+				continue // it was taken through another descriptor
+			}
+			if l.Kind, err = l.kindAt(f.own); err != nil {
+				return fmt.Errorf("ask for its lock: %w", err)
+			}
+		}
+		f.Locks = append(f.Locks, l)
+	}
+	return nil
+}
+
+// kindAt tells whether a lock of fcntl(2) is of an open file description or of a process; FUSE is not told that.
+func (l *Lock) kindAt(fd int) (string, error) {
+	own := unix.Flock_t{Type: unix.F_UNLCK, Start: l.Start, Len: l.Length}
+	err := unix.FcntlFlock(uintptr(fd), unix.F_OFD_GETLK, &own)
+	if own.Type != unix.F_UNLCK && own.Start == l.Start && own.Len == l.Length {
+		return "OFDLCK", err
+	}
+	return "POSIX", err
+}
+
+// checkWritten says why a file that the process has mapped to write binds it to its machine.
+func (s *Snapshot) checkWritten(n uint32) error {
+	in := s.Inodes[n-1]
+	if !s.cfs[in.Device] {
+		return fmt.Errorf("it has %s mapped to write, which is not coherent between nodes", in.Path)
+	}
+	// A mapping keeps the locks of its open file description, which cannot be asked without a descriptor.
+	f, err := os.Open(s.links[n-1])
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	locks, err := sys.CFSLocks(int(f.Fd()), sys.CFSNodeLocks)
+	if err != nil {
+		return fmt.Errorf("list the locks of %s: %w", in.Path, err)
+	}
+	if len(locks) > 0 {
+		return fmt.Errorf("it has %s mapped to write, and this node has a lock on that; %w", in.Path, socket.ErrBusy)
+	}
+	return nil
+}
