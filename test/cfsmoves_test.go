@@ -40,6 +40,11 @@ ask 1; migrate 2 $P >/dev/null; ask 'c.syscall(0x5501)'; end`, "^1\n2\nstatus 0\
 ask 1; locks >before; wc -l <before; ssi checkpoint -k $P img; wait 2>/dev/null; until [ -z "$(locks)" ]; do sleep 0.01; done
 run ssi restart img; ask 2; locks | diff before -; ask 'open("/srv/f").close()'; locks | wc -l; end`,
 		"^1\n3\n2\nNone\n2\nstatus 0\n$")
+
+	c.behind(1, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
+	c.userSees(1, "cat /proc/$(cat /run/pid)/comm", "sleep")
+	c.killRole(1, "cfs") // the next one knows the lock, too
+	c.stockFails(nil, "migrate 2 $(cat /run/pid)", 1, "^$", "descriptor 3 has a lock")
 }
 
 // TestCFSMovedFiles: the files of the root are the same ones on each node, and after a restart.
@@ -65,6 +70,11 @@ pid=$P; step() { printf - >>log; ask "step(b'$1')"; }; over() { end; cat out log
 over`, want)
 	c.stock(nil, evaluator+`cd /srv; run onnode 2 sh -c 'exec 5>>far; while read -r l; do echo $l >&5; readlink /proc/$$/fd/5; done'
 ask a; migrate 3 $P >/dev/null; ask b; end; cat far`, "^(/srv/far\n){2}status 0\na\nb\n$")
+	// Another node has given its file another name.
+	c.stock(nil, evaluator+`cd /srv; evaluate 'f = os.open("old", os.O_WRONLY | os.O_CREAT)'; ask 'os.write(f, b"a")'
+onnode 3 sh -c 'mv old new; echo x >old'; migrate 2 $P >/dev/null; ask 'os.write(f, b"b")'; end; cat old new`, "^1\n1\nstatus 0\nx\nab$")
+	c.bring("nouns.c")
+	c.stock(nil, talk+"run /srv/nouns /srv; ask; for n in 2 3 2; do migrate $n $P >/dev/null; ask; done; end", "^(ok\n){4}status 42\n$")
 }
 
 // TestCFSMovedMapping: two processes count in one page of a file, and one of them goes round the nodes meanwhile.
