@@ -120,7 +120,7 @@ bench-load: ## measure the virtual address and load levelling in labs, beside di
 
 bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB of memory; ONLY=stat measures these rows
 	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server
-	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/$(ONLY)' ./cfs/cfstest
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/($(ONLY))' ./cfs/cfstest
 
 bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP; IPVS beside keepalived
 	@.ci/deps $(APT) kea-admin kea-dhcp4-server tftpd-hpa tftp-hpa
