@@ -35,7 +35,7 @@ func (q *request) getattr(n *node) unix.Errno {
 		return q.attrs(n, 0)
 	}
 	// Of a file that is gone, a program may still have a descriptor.
-	if e := q.hold(n, token.Read); e != 0 && !(e == unix.ESTALE && n.gone) {
+	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone) {
 		return e
 	}
 	// Its ctime and blocks are the server's to say. For a directory, or a file that has only been made, that would

@@ -271,11 +271,13 @@ func (c *Client) ask(ctx context.Context, what string, r *rpc.Request) (*rpc.Rep
 	var err error
 	select {
 	case reply := <-answer:
-		err = reply.Errno
-		if reply.Errno == 0 {
+		switch reply.Errno {
+		case 0:
 			return reply, nil
-		} else if reply.Errno == again {
+		case again:
 			err = errors.New("the server has evicted this node")
+		default:
+			err = reply.Errno
 		}
 	case <-ctx.Done():
 		err = fmt.Errorf("its server does not answer: %w", context.Cause(ctx))

@@ -19,14 +19,14 @@ func (n *node) subdirectories() int {
 }
 
 // edit does to a directory what a change of its names does.
-func (d *node) edit(ch *change, now time.Time, subdirectories int) {
-	d.dir.edited()
+func (n *node) edit(ch *change, now time.Time, subdirectories int) {
+	n.dir.edited()
 	if ch.answered() {
 		return
 	}
-	d.attr.Mtime, d.attr.Ctime = now, now
-	if d.attr.Nlink > 1 { // btrfs does not count them
-		d.attr.Nlink = uint32(int(d.attr.Nlink) + subdirectories)
+	n.attr.Mtime, n.attr.Ctime = now, now
+	if n.attr.Nlink > 1 { // btrfs does not count them
+		n.attr.Nlink = uint32(int(n.attr.Nlink) + subdirectories)
 	}
 }
 

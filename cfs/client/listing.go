@@ -42,9 +42,9 @@ func (c *Client) forgetListing(d *node) {
 }
 
 // worthListing reports whether asking for names one by one has cost as much as asking for all would.
-func (d *node) worthListing() bool {
+func (n *node) worthListing() bool {
 	const bytesPerCall, most = 1024, 4 << 20
-	return d.attr.Size <= most && d.dir.misses > 4+int(d.attr.Size/bytesPerCall)
+	return n.attr.Size <= most && n.dir.misses > 4+int(n.attr.Size/bytesPerCall)
 }
 
 // list asks for the names of a held directory from an offset on.

@@ -160,11 +160,14 @@ func (q *request) change(r *rpc.Request, sure bool) (ch *change, e unix.Errno) {
 func (q *request) await(ch *change) unix.Errno {
 	ch.awaited = true
 	for !ch.answered() {
-		if e := q.wait(ch.done.next()); e == ended {
-			return e
-		} else if e != 0 && !ch.answered() {
-			q.abandon(ch)
-			return e
+		switch q.wait(ch.done.next()) {
+		case ended:
+			return ended
+		case unix.EINTR:
+			if !ch.answered() {
+				q.abandon(ch)
+				return unix.EINTR
+			}
 		}
 	}
 	return ch.errno()

@@ -61,8 +61,13 @@ func (c *Client) giveBack(n *node) {
 	if n.mappers > 0 {
 		n.keep = token.None
 	}
-	if n.keep == token.None {
+	// The kernel learns of this node's last change when its thread runs again, which may be after another node has
+	// seen it. That thread has the lock of the directory until then.
+	if n.keep == token.None || n.token == token.Write {
 		c.invalidateAttr(n)
+	}
+	if n.dir != nil && n.token == token.Write {
+		c.wrong(n, ".", 0)
 	}
 	c.lower(n, n.keep)
 	n.revoking, n.told = false, n.use()
