@@ -218,3 +218,14 @@ func TestReplayKeepsTimes(t *testing.T) {
 	c.Do(PowerCut(Server), Run(Server))
 	testkit.Must(t, allAgree(c))
 }
+
+// The whiteout of a rename is a new inode. Later changes name it, so a replay must not make another one.
+func TestReplayKeepsWhiteout(t *testing.T) {
+	c := Start(t, Options{FS: "ext4"})
+	file := testkit.WriteFile(t, c.Dir(1)+"/a", "text", 0o644)
+	testkit.Must(t, unix.Renameat2(unix.AT_FDCWD, file, unix.AT_FDCWD, c.Dir(1)+"/b", unix.RENAME_WHITEOUT))
+	testkit.Must(t, os.Rename(file, c.Dir(1)+"/c"))
+	c.Do(PowerCut(Server), Run(Server))
+	testkit.Must(t, allAgree(c))
+	testkit.Must(t, isAs(c.Dir(2)+"/a", 0, true))
+}

@@ -235,6 +235,10 @@ func (d *differ) cat() {
 func (d *differ) truncate() {
 	p := d.pick(unix.DT_REG)
 	size, _ := d.extent()
+	var st unix.Stat_t
+	if unix.Fstatat(d.sides[0].dir(p), p.path, &st, 0) == nil && st.Size == size {
+		size++ // else file systems differ on the mtime
+	}
 	d.change("truncate", p, size, inDirectory(func() error { return unix.Truncate(p.path, size) }))
 }
 
@@ -247,6 +251,10 @@ func (d *differ) fallocate(i int) {
 	offset, size := d.extent()
 	mode := oneOf[uint32](d.Rand, 0, unix.FALLOC_FL_KEEP_SIZE, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE,
 		unix.FALLOC_FL_ZERO_RANGE, unix.FALLOC_FL_ZERO_RANGE|unix.FALLOC_FL_KEEP_SIZE)
+	var fs unix.Statfs_t
+	if unix.Fstatfs(d.sides[0].fds[i], &fs) == nil && fs.Type == unix.TMPFS_MAGIC {
+		mode &^= unix.FALLOC_FL_ZERO_RANGE // which it refuses, when FUSE has taken the file's privileges already
+	}
 	d.try(fmt.Sprintf("fallocate #%d mode %#x %d+%d", i, mode, offset, size), func(s *side) error {
 		return unix.Fallocate(s.fds[i], mode, offset, int64(size))
 	})

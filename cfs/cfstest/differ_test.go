@@ -282,6 +282,10 @@ func (d *differ) pick(want uint8) place {
 	if d.chance(25) {
 		p.from = d.held(func(f slot) bool { return f.kind == unix.S_IFDIR })
 	}
+	removed := p.from != fromTop && d.removedDirectory(p.from)
+	if removed {
+		d.user = sys.Credentials{} // a node has the permissions that it last saw
+	}
 	oracle := d.sides[0]
 	oracle.root = oracle.roots[d.node]
 	for depth := 0; ; depth++ {
@@ -303,7 +307,7 @@ func (d *differ) pick(want uint8) place {
 			continue
 		case len(fitting) > 0 && d.chance(92):
 			p.path = path.Join(p.path, oneOf(d.Rand, fitting...))
-		case want == unix.DT_DIR && d.chance(80) && (p.from == fromTop || !d.removedDirectory(p.from)): // this one
+		case want == unix.DT_DIR && d.chance(80) && !removed: // this one
 		default:
 			p.path = path.Join(p.path, d.name())
 		}

@@ -25,6 +25,15 @@
 // A test must not execute a program of a mount directly, nor give one as exec.Cmd.Dir, while that can wait: Go stops
 // a thread, and then its garbage collector, until the child has executed. Command leaves both to a shell.
 //
+// # Replaying
+//
+// A random test that fails prints its seed and its last steps. The same steps come again with -seed and the same
+// -steps, though faults and concurrent workers have their own timing; -last prints more of them, -without leaves out
+// kinds of operations, and -local runs a test on bind mounts, to see whether it is wrong itself.
+//
+//	go test ./cfs/cfstest -run Differential/ext4 -seed 7 -steps 5000
+//	SSI_TEST_SOAK=1m go test ./cfs/cfstest -run Soak/storm-faults -seed 7
+//
 // # Locks, goroutines, limits
 //
 // parent.mu and relay.mu are never held together, nor while anything waits. The goroutine that waits for the parent

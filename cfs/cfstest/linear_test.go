@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"slices"
 	"strconv"
@@ -52,6 +53,9 @@ func registerModel() porcupine.Model {
 type registers struct {
 	worker
 	fd int // of the file
+	// sizing is that of the node. While it truncates a file, its kernel tells stat(2) the size that it had before,
+	// whatever it is answered.
+	sizing *sync.RWMutex
 }
 
 func (r registers) get(register string) (int, error) {
@@ -74,6 +78,8 @@ func (r registers) get(register string) (int, error) {
 		err := unix.Fstat(r.fd, &st)
 		return int(st.Uid), err
 	case "size":
+		r.sizing.RLock()
+		defer r.sizing.RUnlock()
 		err := unix.Stat(r.dir+"/d/sized", &st)
 		return int(st.Size), err
 	case "xattr":
@@ -97,6 +103,8 @@ func (r registers) change(op registerOp) (err error) {
 	case "owner put":
 		err = unix.Chown(r.dir+"/d/file", op.value, -1)
 	case "size put":
+		r.sizing.Lock()
+		defer r.sizing.Unlock()
 		err = unix.Truncate(r.dir+"/d/sized", int64(op.value))
 	case "xattr put":
 		err = unix.Fsetxattr(r.fd, "user.r", value, 0)
@@ -127,13 +135,15 @@ func (r registers) do(op registerOp) (int, error) {
 func linearizable(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, between func(int) error) {
 	testkit.WriteFile(t, c.Dir(1)+"/d/sized", "", 0o644)
 	testkit.Must(t, unix.Setxattr(testkit.WriteFile(t, c.Dir(1)+"/d/file", "\x00", 0o644), "user.r", []byte{0}, 0))
+	all := slices.DeleteFunc([]string{"content", "owner", "size", "xattr", "name", "name"}, without)
 	var clock, values atomic.Int64
 	var mu sync.Mutex
+	sizing := make([]sync.RWMutex, c.Nodes()+1)
 	histories := map[string][]porcupine.Operation{}
 	together(t, c, 2, seed, steps, between, func(w worker) error {
 		fd, err := unix.Open(w.dir+"/d/file", unix.O_RDWR|unix.O_CLOEXEC, 0)
 		for step := 0; step < steps && err == nil; step++ {
-			op := registerOp{register: oneOf(w.Rand, "content", "owner", "size", "xattr", "name", "name"), verb: "get"}
+			op := registerOp{register: oneOf(w.Rand, all...), verb: "get"}
 			if w.IntN(3) == 0 {
 				op.verb, op.value = "put", 1+int(values.Add(1)%255)
 			}
@@ -141,7 +151,7 @@ func linearizable(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, betw
 				op.verb = oneOf(w.Rand, "put", "create", "delete")
 			}
 			o := porcupine.Operation{ClientId: w.id, Input: op, Call: clock.Add(1)}
-			if o.Output, err = (registers{w, fd}).do(op); err != nil {
+			if o.Output, err = (registers{w, fd, &sizing[w.node]}).do(op); err != nil {
 				err = fmt.Errorf("node %d: %v: %w", w.node, op, err)
 			}
 			o.Return = clock.Add(1)
@@ -152,29 +162,36 @@ func linearizable(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, betw
 		}
 		return errors.Join(err, unix.Close(fd))
 	})
-	for register, all := range histories {
-		if err := checkRegister(all, c.Nodes()); err != nil {
+	for register, history := range histories {
+		if err := checkRegister(history, c.Nodes()); err != nil {
 			t.Errorf("-seed %d: the history of the %s %v", seed, register, err)
 		}
 	}
 }
 
-// checkRegister shows the operations around the first one that has no place in any order.
+// checkRegister shows the first operation that has no place in any order, and those beside and just before it.
 func checkRegister(all []porcupine.Operation, nodes int) error {
 	slices.SortFunc(all, func(a, b porcupine.Operation) int { return cmp.Compare(a.Call, b.Call) })
 	result, info := porcupine.CheckOperationsVerbose(registerModel(), all, testkit.Patience/2)
 	if result != porcupine.Illegal {
 		return nil // a check that a slow computer does not finish finds no fault
 	}
-	placed := 0
-	for _, order := range info.PartialLinearizations()[0] {
-		placed = max(placed, len(order))
+	placed := make([]bool, len(all))
+	for _, i := range slices.MaxFunc(info.PartialLinearizations()[0], func(a, b []int) int { return len(a) - len(b) }) {
+		placed[i] = true
 	}
-	text := ""
-	for _, o := range all[max(0, placed-15):min(len(all), placed+10)] {
-		text += fmt.Sprintf("\n%6d-%d node %d: %v: %v", o.Call, o.Return, 1+o.ClientId%nodes, o.Input, o.Output)
+	stuck, text := int64(math.MaxInt64), ""
+	for i, o := range all {
+		if !placed[i] {
+			stuck = min(stuck, o.Return)
+		}
 	}
-	return fmt.Errorf("is not linearizable:%s", text)
+	for _, o := range all {
+		if o.Call < stuck && o.Return > stuck-40 {
+			text += fmt.Sprintf("\n%6d-%d node %d: %v: %v", o.Call, o.Return, 1+o.ClientId%nodes, o.Input, o.Output)
+		}
+	}
+	return fmt.Errorf("is not linearizable at %d:%s", stuck, text)
 }
 
 func TestOracleOfRegisters(t *testing.T) {

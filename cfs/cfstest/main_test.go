@@ -42,7 +42,7 @@ func TestMain(m *testing.M) {
 }
 
 // The tests of the package pass with the kernel that machines boot, too. They need more memory than vmtest.Inside
-// gives, and two processors for the races.
+// gives.
 func TestMachineKernel(t *testing.T) {
 	if os.Getenv(allInside().Env) != "" {
 		t.Skip("skipped: this is the machine")
@@ -54,14 +54,14 @@ func TestMachineKernel(t *testing.T) {
 	for _, name := range strings.Fields("mkfs.ext4 sh chmod find grep ln mkdir mkfifo mv rm rmdir sort touch truncate") {
 		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
 	}
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-o", config.Binary, ".")
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-ldflags=-s", "-o", config.Binary, ".")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64", "GOFLAGS=")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build the tests: %v\n%s", err, out)
 	}
 	_, err := initramfs.Build(t.Context(), config, filepath.Join(dir, "initrd"))
 	testkit.Must(t, err)
-	m := n.Machine(vm.Spec{Name: "inside", Memory: 2048, CPUs: 2, Kernel: kernel.ELF, Initrd: filepath.Join(dir, "initrd"),
+	m := n.Machine(vm.Spec{Name: "inside", Memory: 2048, Kernel: kernel.ELF, Initrd: filepath.Join(dir, "initrd"),
 		Append: "console=ttyS0 panic=-1 quiet loglevel=4 " + insideEnv + "=" + allInside().Test})
 	m.Start()
 	for passed := false; ; { // each test has the patience of a machine
