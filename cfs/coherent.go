@@ -42,6 +42,9 @@ func (r *Root) serveCFS(ctx context.Context) error {
 		if serving.OK {
 			err = cmp.Or(r.announceCFS(ctx), err)
 		}
+		if machineEnds() {
+			return nil
+		}
 		r.tell("its root is that of all nodes, by CFS", err, "it is tried again")
 		select {
 		case <-ctx.Done():

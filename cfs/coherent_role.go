@@ -60,7 +60,7 @@ func (r *Root) Fence(string) {
 	ctx, cancel := context.WithTimeout(context.Background(), quickTime)
 	defer cancel()
 	_, err := r.Role.Change(func(p *cfsd.Plan) { p.Fenced = true })
-	if err = errors.Join(err, r.Role.Heed(ctx)); err != nil { // Watch tells it again
+	if err = errors.Join(err, r.Role.Heed(ctx)); err != nil && !machineEnds() { // Watch tells it again
 		r.Log.Warn("CFS", "op", "fence", "err", err)
 	}
 }
@@ -89,10 +89,16 @@ func (r *Root) Gone(ctx context.Context, _ id.Node, _ string) error {
 
 // Leave keeps the node in the cluster if only its daemon ends: it would be evicted, with programs that use CFS.
 func (r *Root) Leave(context.Context) error {
-	if _, err := os.Stat(keeper.EndMark); err != nil && len(r.Role.Plan().Mounts) > 0 {
+	if !machineEnds() && len(r.Role.Plan().Mounts) > 0 {
 		return errors.New("it is in use, and the next daemon goes on with it")
 	}
 	return nil
+}
+
+// machineEnds reports whether it does. The role cfs ends before this daemon then.
+func machineEnds() bool {
+	_, err := os.Stat(keeper.EndMark)
+	return err == nil
 }
 
 // Watch tells the role cfs of the nodes, and looks how it is, until ctx ends. It sleeps while there is none.
@@ -118,7 +124,7 @@ func (r *Root) Watch(ctx context.Context) error {
 		if err == nil {
 			s, err = r.Role.Status(ask, false)
 		}
-		if cancel(); ctx.Err() != nil {
+		if cancel(); ctx.Err() != nil || machineEnds() {
 			return nil
 		}
 		r.tellCFS(judge(s, err))

@@ -195,7 +195,7 @@ func TestCFSCutOff(t *testing.T) {
 func (c *cluster) reboot(n id.Node) {
 	c.t.Helper()
 	before := strings.Count(c.console(int(n)), "the shared root")
-	c.do(n, "kill", "-INT", "1")
+	c.try(n, "kill", "-INT", "1") // it may be ended itself
 	testkit.Eventually(c.t, "it is back", func() bool {
 		_, status, err := c.Console(c.ctx(), n, "sh", "-c", "test -e /run/ssi/root && ! test -e /run/ssi/ending")
 		return err == nil && status == 0 && strings.Count(c.console(int(n)), "the shared root") > before

@@ -62,6 +62,7 @@ func TestMachinesCFS(t *testing.T) {
 	second.Off()
 	m.restart()
 	m.prints(m.first, kind, "ext4")
+	m.until(m.first, "cat /proc/net/udp", "0043") // port 67: it has made an initramfs with the modules of NFS
 	second.Start()
 	m.until(m.first, "ssi onnode 2 "+kind, "nfs4")
 	m.prints(m.first, "ssi onnode 2 cat /home/file", "last")
