@@ -32,6 +32,7 @@ type link struct {
 	conn     *rpc.Conn // nil: there is none, or Hello is not answered
 	serving  bool      // Ready is answered
 	fenced   bool      // see Fence
+	dropping int       // files whose pages invalidateAll has yet to take
 	left     bool      // see Leave
 	lastTag  uint64
 	calls    map[uint64]*call

@@ -2,6 +2,7 @@ package client
 
 import (
 	"maps"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -23,6 +24,12 @@ func (c *Client) Fence() {
 	}
 	c.fenced = true
 	c.invalidateAll(false)
+	// read(2) asks nobody for a page that the kernel has. One that a read has locked may wait for the server.
+	late := time.NewTimer(endTime)
+	defer late.Stop()
+	for waits := true; waits && c.dropping > 0; {
+		waits = c.sleep(c.changed.next(), late.C)
+	}
 }
 
 // invalidateAll takes all attributes and pages from the kernel. If they are lost, it may not write the pages back.
@@ -32,6 +39,10 @@ func (c *Client) invalidateAll(lost bool) {
 		if lost {
 			n.lost--
 		}
+		c.dropping--
+		if c.dropping == 0 {
+			c.changed.wake()
+		}
 	}
 	var closed []*node
 	for _, n := range c.nodes {
@@ -39,6 +50,7 @@ func (c *Client) invalidateAll(lost bool) {
 		if !n.paged {
 			continue
 		}
+		c.dropping++
 		if lost {
 			n.lost++
 		}

@@ -74,6 +74,7 @@ func (c *Client) Status() Status {
 	s := c.status
 	s.Slowest = slices.SortedFunc(slices.Values(s.Slowest), func(a, b Slow) int { return cmp.Compare(b.Took, a.Took) })
 	s.Slowest, s.Connected, s.Inodes = s.Slowest[:min(len(s.Slowest), maxSlow)], c.serving, len(c.handles)
+	s.Connected = s.Connected && c.dropping == 0
 	if !c.over() {
 		s.Journal = c.log.Used()
 	}
