@@ -37,6 +37,7 @@ type CFSMount struct {
 	BytesWritten uint64    `json:"bytes_written"`
 	Revokes      uint64    `json:"revokes"`
 	Evictions    uint64    `json:"evictions"`
+	EventsLost   uint64    `json:"events_lost,omitempty"` // of other nodes, that watchers here may have missed
 	Inodes       int       `json:"inodes"`
 	Tokens       int       `json:"tokens"`
 	Journal      int       `json:"journal"` // bytes that the disk of the server does not have yet
