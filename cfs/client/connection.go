@@ -182,7 +182,9 @@ func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
 
 func (c *Client) claims() (claims []rpc.Held) {
 	for _, n := range c.handles {
-		n.told = n.use()
+		// A revoke ends with its connection; the server asks again if need be. It may grant more meanwhile, which a
+		// Release that it does not expect would take away behind this client's back.
+		n.told, n.keep = n.use(), token.Write
 		if n.token != token.None || n.told != 0 {
 			claims = append(claims, rpc.Held{File: n.handle, Token: n.token, Use: n.told})
 		}

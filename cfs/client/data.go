@@ -186,7 +186,7 @@ func (q *request) fsync(n *node, handle uint64, flags uint32) unix.Errno {
 	if e == again || e == ended {
 		return e
 	}
-	if n.gone {
+	if e == unix.ESTALE { // it is gone, and there is nothing to sync
 		e = 0
 	}
 	return cmp.Or(n.lateError(q.opens[handle]), e)

@@ -108,10 +108,11 @@ func (c *Client) drop(n *node) bool {
 	if n.pins > 0 || len(n.waiters) > 0 || n.asking || n.revoking {
 		return false
 	}
-	if n.token != token.None || n.told != 0 {
+	if n.token != token.None {
 		c.post(&rpc.Request{Op: rpc.Release, File: n.handle})
 		n.told = 0
 	}
+	c.retell(n)
 	if n.idle != nil {
 		c.idle.Remove(n.idle)
 	}

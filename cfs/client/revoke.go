@@ -43,6 +43,11 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 		for !c.over() {
 			if n.pins > 0 {
 				c.sleep(n.changed.next(), nil)
+			} else if n.keep == token.Write { // see claims
+				n.revoking = false
+				n.admit(0, nil)
+				c.tidy(n)
+				return
 			} else if n.mustDrop() {
 				c.dropPages(n)
 			} else {

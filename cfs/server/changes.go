@@ -113,7 +113,9 @@ func (f *file) change(r *rpc.Request) (count uint64, err error) {
 		if r.Flags&^(unix.FALLOC_FL_KEEP_SIZE|unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
 			return 0, unix.EOPNOTSUPP
 		}
-		if err = unix.Fallocate(f.fd, r.Flags, int64(r.Offset), int64(r.Length)); err == nil {
+		before, _, _ := stat(f.fd, "")
+		err = unix.Fallocate(f.fd, r.Flags, int64(r.Offset), int64(r.Length))
+		if after, _, _ := stat(f.fd, ""); !after.Mtime.Equal(before.Mtime) { // file systems differ on when it does
 			touch(f.fd, r.Time)
 		}
 	case rpc.Setattr:
