@@ -307,6 +307,11 @@ func (d *differ) getxattr() {
 
 func (d *differ) listxattr() {
 	p, size := d.pick(anyEntry), oneOf(d.Rand, 0, 4, 256, 256)
+	// Btrfs shows users the names that are root's, against xattr(7). CFS does not, on any file system.
+	var fs unix.Statfs_t
+	if d.user.UID != 0 && unix.Fstatfs(d.sides[0].dir(p), &fs) == nil && fs.Type == unix.BTRFS_SUPER_MAGIC {
+		return
+	}
 	d.do(fmt.Sprintf("listxattr %v into %d", p, size), func(s *side) outcome {
 		var n int
 		err := inDirectory(func() (err error) { n, err = unix.Llistxattr(p.path, s.buf[:size]); return })(s.dir(p))
