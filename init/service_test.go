@@ -63,6 +63,8 @@ func TestSecondInit(t *testing.T) {
 	if c, err := os.Stat(filepath.Join(x.dir, "spawn.sock")); err != nil || c.Mode().Type() != os.ModeSocket {
 		t.Errorf("the socket of the spawn role: %v", err)
 	}
+	_ = x.cmd.Process.Signal(unix.SIGTERM) // which ends the user's program, too
+	testkit.Must(t, x.cmd.Wait())
 }
 
 // Users' programs get SIGTERM when the service ends, and nobody else's do.
