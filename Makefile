@@ -33,7 +33,9 @@ SYSTEM := ./test ./lab ./internal/vmtest
 # no processor are declared dead.
 RACING := SSI_TEST_VM_LATER=all GORACE=atexit_sleep_ms=0 CGO_ENABLED=1
 LABS   := $(RACING) $(GOTEST) -race -p 1 -parallel 2
-RACE   := $(RACING) $(CACHED) -race -p 2 -parallel 2 $(filter-out ssi/cluster/core $(SYSTEM:./%=ssi/%),$(shell go list ./...))
+RACE   := $(RACING) $(CACHED) -race -p 2 -parallel 2 $(filter-out ssi/cluster/core ssi/cfs/cfstest $(SYSTEM:./%=ssi/%),$(shell go list ./...))
+# The daemons of the file system's tests run when no node does: beside them one took seconds to start, and lost its lease.
+CFS    := $(LABS) ./cfs/cfstest
 # Without it: cluster/core, which has no goroutines (see TestPure), and what is ten times as much there, or is measured.
 PLAIN := $(CACHED) ./cluster/core ./cluster/raftlog ./cluster/registry && $(GOTEST) -run TestMemory ./init
 # Machines under QEMU boot the program as it is released: the packages that have such tests, the longest first, and the
@@ -65,10 +67,10 @@ deps: ## install by apt what the tests need, or say what is missing
 # What only computes gets what all others leave of the processors: nodes of labs must hear from each other in time, and the
 # kernel of a machine that gets no processor for seconds panics.
 test: deps build ## what every change goes through: the linter, and all tests but the long ones of machines
-	@$(CHECK) "compile=$(COMPILE)" -- "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
+	@$(CHECK) "compile=$(COMPILE)" -- "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "cfs=$(CFS)" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
 
 test-race: deps ## all packages under the race detector, labs with all their rounds
-	@$(CHECK) "labs=$(LABS) $(SYSTEM)" "race=$(RACE)"
+	@$(CHECK) "labs=$(LABS) $(SYSTEM)" "race=$(RACE)" -- "cfs=$(CFS)"
 
 test-vm: GOTEST += -timeout 120m
 test-vm: deps ## all tests of machines under QEMU: power-on, PXE, power cuts; SSI_TEST_DEBIAN=trixie has them run Debian 13
