@@ -31,9 +31,10 @@ func (s puppet) until(op rpc.Op) *rpc.Request {
 		testkit.Must(s.t, err)
 		r, err := rpc.DecodeRequest(b)
 		testkit.Must(s.t, err)
-		if r.Op == op {
+		switch r.Op {
+		case op:
 			return r
-		} else if r.Op == rpc.Release {
+		case rpc.Release:
 			s.t.Fatalf("the client keeps %v, which this server has not asked for", r.Token)
 		}
 	}

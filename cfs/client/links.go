@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/rpc"
+	"ssi/cfs/token"
 	"ssi/internal/fuse"
 )
 
@@ -37,6 +38,15 @@ func (c *Client) unlinked(ch *change, n *node) {
 		c.vanish(n)
 	} else if !ch.answered() {
 		n.attr.Nlink--
+	}
+}
+
+// free lets the server remove a file that has lost its last name, if room is short. Else that waits until the kernel
+// forgets it, and the program's next change may come first. The request is done with its tokens.
+func (q *request) free(n *node) {
+	if q.credit == 0 && n.attr.Nlink == 0 && n.opens == 0 {
+		q.unpin()
+		q.revoke(n, token.None)
 	}
 }
 
@@ -108,6 +118,7 @@ func (q *request) unlink(d *node) unix.Errno {
 		q.removed(d, q.Name)
 		d.edit(ch, r.Time, -n.subdirectories())
 		q.unlinked(ch, n)
+		q.free(n)
 	}
 	return e
 }

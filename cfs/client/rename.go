@@ -56,6 +56,9 @@ func (q *request) rename(d *node) unix.Errno {
 	if in.Flags&unix.RENAME_WHITEOUT != 0 {
 		q.forgetListing(d) // it has the name again
 	}
+	if other != nil {
+		q.free(other)
+	}
 	return 0
 }
 

@@ -40,10 +40,8 @@ func (s *Server) measure() {
 		if st.Files > 0 {
 			now.spares = int(min(maxSpares, st.Ffree/share))
 		}
-		if now.credit < minCredit {
+		if now.credit < minCredit || now.spares < minSpares {
 			now = space{}
-		} else if now.spares < minSpares {
-			now.spares = 0
 		}
 	}
 	news := (now.credit == 0) != (s.space.credit == 0)
