@@ -171,18 +171,22 @@ func (c *Client) Run(ctx context.Context) error {
 	// Who notifies the kernel may need answers to come back.
 	idle := make(chan struct{})
 	go func() { c.jobs.Wait(); close(idle) }()
+	defer stop()
 	select {
 	case <-idle:
 	case <-time.After(endTime): // those of the next process
-		stop()
-		return <-served
+		return nil
 	}
 	stop()
-	err := <-served
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.close()
-	return err
+	select {
+	case err := <-served:
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.close()
+		return err
+	case <-time.After(endTime): // so does a request that drops pages
+		return nil
+	}
 }
 
 func (c *Client) over() bool {

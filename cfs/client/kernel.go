@@ -53,9 +53,11 @@ func (c *Client) openRoot() {
 // look calls f with a descriptor (O_PATH) of a node of the own mount, if the kernel has it. It lets go of Client.mu.
 // The requests that f causes are known by their thread, and wait neither for a gate nor for a token.
 func (c *Client) look(n *node, f func(fd int)) {
-	if c.root == nil || n.id == 0 {
+	if c.root == nil || n.id == 0 || c.over() {
 		return
 	}
+	c.jobs.Add(1) // Run goes on answering for it
+	defer c.jobs.Done()
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	tid, root := uint32(unix.Gettid()), int(c.root.Fd())
