@@ -59,12 +59,7 @@ func askServer(ctx context.Context, c *client.Client) *api.CFSServer {
 	if err != nil {
 		return nil
 	}
-	is := &api.CFSServer{Recovering: s.Recovering, Inodes: s.Inodes, Orphans: s.Orphans}
-	for _, c := range s.Clients {
-		is.Clients = append(is.Clients, api.CFSClient{Node: c.Node, Connected: c.Connected, Tokens: c.Tokens,
-			Locks: c.Locks, Requests: c.Requests, BytesRead: c.BytesRead, BytesWritten: c.BytesWritten})
-	}
-	return is
+	return &s
 }
 
 func (d *daemon) who(ctx context.Context, p api.CFSWhoParams) (api.CFSUsers, error) {
@@ -80,13 +75,6 @@ func (d *daemon) who(ctx context.Context, p api.CFSWhoParams) (api.CFSUsers, err
 	if err != nil {
 		return all, errno.New(errno.KindOf(err), "", m.Node, "%w", err)
 	}
-	for _, u := range users {
-		is := api.CFSUser{Node: u.Node, Token: u.Token, Open: u.Open, Writing: u.Writing, Executing: u.Executing}
-		for _, l := range u.Locks {
-			is.Locks = append(is.Locks, api.CFSLock{Start: l.Start, End: l.End, PID: l.PID, Write: l.Write,
-				Flock: l.Flock})
-		}
-		all.Users = append(all.Users, is)
-	}
+	all.Users = append(all.Users, users...)
 	return all, nil
 }

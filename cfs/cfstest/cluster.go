@@ -16,7 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/client"
-	"ssi/cfs/rpc"
+	"ssi/internal/api"
 	"ssi/internal/sys"
 )
 
@@ -209,14 +209,14 @@ func (c *Cluster) Status(node int) (s client.Status) {
 }
 
 // ServerStatus is what the server tells a client.
-func (c *Cluster) ServerStatus(node int) (s rpc.Status) {
+func (c *Cluster) ServerStatus(node int) (s api.CFSServer) {
 	c.t.Helper()
 	must(c.t, c.spec.ask(node, "ServerStatus", none{}, &s))
 	return s
 }
 
 // Who has a client ask for the users of a file; path is from the root of the export.
-func (c *Cluster) Who(node int, path string) (users []rpc.User, err error) {
+func (c *Cluster) Who(node int, path string) (users []api.CFSUser, err error) {
 	err = c.spec.ask(node, "Who", path, &users)
 	return users, err
 }

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/client"
-	"ssi/cfs/rpc"
 	"ssi/cfs/server"
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/sys"
 )
@@ -151,12 +151,12 @@ func (d *daemon) Status(_ none, s *client.Status) error {
 	return nil
 }
 
-func (d *daemon) ServerStatus(_ none, s *rpc.Status) (err error) {
+func (d *daemon) ServerStatus(_ none, s *api.CFSServer) (err error) {
 	*s, err = d.client.ServerStatus(context.Background())
 	return err
 }
 
-func (d *daemon) Who(path string, users *[]rpc.User) (err error) {
+func (d *daemon) Who(path string, users *[]api.CFSUser) (err error) {
 	*users, err = d.client.Who(context.Background(), path)
 	return err
 }

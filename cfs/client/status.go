@@ -9,6 +9,7 @@ import (
 
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/api"
 	"ssi/internal/fuse"
 )
 
@@ -92,7 +93,7 @@ func (c *Client) Status() Status {
 }
 
 // ServerStatus asks the server for its own.
-func (c *Client) ServerStatus(ctx context.Context) (s rpc.Status, err error) {
+func (c *Client) ServerStatus(ctx context.Context) (s api.CFSServer, err error) {
 	reply, err := c.ask(ctx, "ask the server of", &rpc.Request{Op: rpc.Report})
 	if err != nil {
 		return s, err
@@ -103,7 +104,7 @@ func (c *Client) ServerStatus(ctx context.Context) (s rpc.Status, err error) {
 
 // Who tells which nodes have to do with a file, by its path from the root of the export. That a node has it open is
 // known once another node has wanted its token.
-func (c *Client) Who(ctx context.Context, path string) (users []rpc.User, err error) {
+func (c *Client) Who(ctx context.Context, path string) (users []api.CFSUser, err error) {
 	reply, err := c.ask(ctx, "look for "+path+" in", &rpc.Request{Op: rpc.Who, Name: path[:min(len(path), 4096)]})
 	if err != nil {
 		return nil, err

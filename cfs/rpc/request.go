@@ -64,8 +64,8 @@ const (
 	TestLock // File, Lock: Lock
 	SetLock  // File, Lock, Flags (Wait)
 	Cancel   // Offset (the Tag of a SetLock that waits); no answer
-	Report   // Data, a Status in JSON
-	Who      // Name (a path): Data, Users in JSON
+	Report   // Data, an api.CFSServer in JSON
+	Who      // Name (a path): Data, a list of api.CFSUser in JSON
 
 	// The changes need write tokens of all files that they name. Their answers have an entry for each of these.
 	// Those of a single inode have Parent and ToName, where the client has last seen it, for who watches there.

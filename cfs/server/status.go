@@ -10,15 +10,16 @@ import (
 	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/api"
 )
 
 // report answers Report.
 func (s *Server) report() ([]byte, error) {
-	status := rpc.Status{Recovering: s.recovering, Orphans: len(s.orphans.files)}
+	status := api.CFSServer{Recovering: s.recovering, Orphans: len(s.orphans.files)}
 	for _, node := range slices.Sorted(maps.Keys(s.sessions)) {
 		c := s.sessions[node]
 		status.Inodes += s.tokens.Count(node)
-		status.Clients = append(status.Clients, rpc.ClientStatus{Node: node, Connected: c.link != nil,
+		status.Clients = append(status.Clients, api.CFSClient{Node: node, Connected: c.link != nil,
 			Tokens: s.tokens.Count(node), Locks: s.locks.Count(node), Requests: c.requests, BytesRead: c.read,
 			BytesWritten: c.wrote})
 	}
@@ -38,14 +39,14 @@ func (s *Server) who(path string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	users, locks := []rpc.User{}, s.locks.Locks(e.File)
+	users, locks := []api.CFSUser{}, s.locks.Locks(e.File)
 	for _, node := range slices.Sorted(maps.Keys(s.sessions)) {
 		use, held := s.sessions[node].uses[e.File], s.tokens.Held(node, e.File)
-		u := rpc.User{Node: node, Token: held.String(), Open: use&rpc.Open != 0, Writing: use&rpc.Writing != 0,
+		u := api.CFSUser{Node: node, Token: held.String(), Open: use&rpc.Open != 0, Writing: use&rpc.Writing != 0,
 			Executing: use&rpc.Executing != 0}
 		for _, l := range locks {
 			if l.Node == node && len(u.Locks) < maxLocks {
-				u.Locks = append(u.Locks, rpc.Lock{Start: l.Start, End: l.End, Owner: l.Owner, PID: l.PID,
+				u.Locks = append(u.Locks, api.CFSLock{Start: l.Start, End: l.End, PID: l.PID,
 					Write: l.Type == lock.Write, Flock: l.Flock})
 			}
 		}

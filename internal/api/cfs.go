@@ -56,8 +56,8 @@ type CFSSlow struct {
 // CFSServer is what the server of a file system says.
 type CFSServer struct {
 	Recovering bool        `json:"recovering"` // it waits for the clients of the last one
-	Inodes     int         `json:"inodes"`
-	Orphans    int         `json:"orphans"` // files without a name that are open
+	Inodes     int         `json:"inodes"`     // tokens, of all clients
+	Orphans    int         `json:"orphans"`    // files without a name that are open
 	Clients    []CFSClient `json:"clients"`
 }
 
