@@ -133,7 +133,7 @@ func (d *differ) openDirectory() {
 
 func (d *differ) tmpfile() {
 	// In a removed directory each file system has an errno of its own.
-	if p := d.pick(unix.DT_DIR); p.from == fromTop || !d.removedDirectory(p.from) {
+	if p := d.pick(unix.DT_DIR); p.from == fromTop || !d.sides[0].removed(p.from, "") {
 		d.open(p, unix.O_TMPFILE|unix.O_RDWR|oneOf(d.Rand, 0, 0, 0, unix.O_EXCL))
 	}
 }
@@ -162,9 +162,6 @@ func (d *differ) fstat(i int) {
 }
 
 func (d *differ) changeHeld(i int) {
-	if d.removedDirectory(i) {
-		return
-	}
 	switch d.IntN(3) {
 	case 0:
 		mode := d.mode()

@@ -157,21 +157,18 @@ func (d *differ) listHeld() {
 // status describes a file, and says which slots have it open: numbers of inodes differ, but not which are equal.
 func (d *differ) status(s *side, st *unix.Stat_t, err error) outcome {
 	o := outcome{err: err, text: attributes(st)}
-	if st.Mode&unix.S_IFMT == unix.S_IFDIR && st.Nlink == 0 {
-		return o
-	}
 	for i, f := range d.slots {
-		if f.node != 0 && s.inos[i] == st.Ino && !d.removedDirectory(i) {
+		if f.node != 0 && s.inos[i] == st.Ino {
 			o.text += fmt.Sprintf(" is #%d", i)
 		}
 	}
 	return o
 }
 
-// removedDirectory: the server does not keep one. It cannot be changed, and its number may be used again.
-func (d *differ) removedDirectory(i int) bool {
+// removed reports whether a path from an open directory leads to a removed one.
+func (s *side) removed(slot int, path string) bool {
 	var st unix.Stat_t
-	return d.slots[i].kind == unix.S_IFDIR && unix.Fstat(d.sides[0].fds[i], &st) == nil && st.Nlink == 0
+	return unix.Fstatat(s.fds[slot], path, &st, unix.AT_EMPTY_PATH) == nil && st.Nlink == 0
 }
 
 func (d *differ) stat(p place) {

@@ -282,9 +282,10 @@ func (d *differ) pick(want uint8) place {
 	if d.chance(25) {
 		p.from = d.held(func(f slot) bool { return f.kind == unix.S_IFDIR })
 	}
-	removed := p.from != fromTop && d.removedDirectory(p.from)
-	if removed {
-		d.user = sys.Credentials{} // a node has the permissions that it last saw
+	// A kernel cannot be told that a directory is removed once its parent there is, and checks permissions first.
+	if last := d.sides[len(d.sides)-1]; p.from != fromTop && len(d.sides) > 1 && d.sides[0].removed(p.from, "") &&
+		last.removed(p.from, "..") {
+		p.from = fromTop
 	}
 	oracle := d.sides[0]
 	oracle.root = oracle.roots[d.node]
@@ -307,7 +308,7 @@ func (d *differ) pick(want uint8) place {
 			continue
 		case len(fitting) > 0 && d.chance(92):
 			p.path = path.Join(p.path, oneOf(d.Rand, fitting...))
-		case want == unix.DT_DIR && d.chance(80) && !removed: // this one
+		case want == unix.DT_DIR && d.chance(80): // this one
 		default:
 			p.path = path.Join(p.path, d.name())
 		}

@@ -28,10 +28,11 @@ func (c *Client) done(reply *rpc.Reply) {
 	}
 	c.answer(ch, reply)
 	for _, n := range nodes {
-		for i := range reply.Entries {
-			if e := &reply.Entries[i]; e.File == n.handle && n.pending == 0 {
-				c.settle(n, &e.Attr)
-			}
+		switch i := slices.IndexFunc(reply.Entries, func(e rpc.Entry) bool { return e.File == n.handle }); {
+		case i >= 0 && n.pending == 0:
+			c.settle(n, &reply.Entries[i].Attr)
+		case i < 0 && reply.Errno == 0 && victim(ch.request()) == n.handle: // the server could not keep it
+			c.vanish(n)
 		}
 	}
 	if ch.awaited {

@@ -68,6 +68,8 @@ func (q *request) create(d *node) unix.Errno {
 func (q *request) findNew(d *node, name string) (*node, unix.Errno) {
 	if d.id == fuse.Root && name == rpc.StateDir {
 		return nil, unix.EPERM
+	} else if d.dead() {
+		return nil, unix.ENOENT
 	}
 	return q.find(d, name)
 }

@@ -94,8 +94,11 @@ func (c *Client) echoAll() error {
 			continue
 		}
 		c.events, searched = c.events[1:], max(0, searched-1)
-		if wanted {
+		if wanted && e.Op != rpc.Release {
 			c.echo(&e)
+		}
+		if n := c.handles[victim(&e)]; n != nil {
+			c.letGo(n)
 		}
 	}
 	return nil

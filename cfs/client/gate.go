@@ -24,6 +24,7 @@ type gate struct {
 	faults        map[string]fault // by name; "." is the listing
 	noted, mended uint64           // count the faults
 	changed       signal
+	buried        bool // the kernel knows that it is removed, or cannot be told
 }
 
 type fault struct {
@@ -39,6 +40,7 @@ const (
 	// moved is a directory that the kernel has in another parent. It moves it at the next lookup, but cannot while
 	// anybody renames; a rename of it fails for that very reason, and is tried once more.
 	moved
+	unburied // of ".": another node has removed the directory
 )
 
 func (g *gate) closed() bool { return g.mended < g.noted }
@@ -65,7 +67,7 @@ func (c *Client) wrong(d *node, name string, kind faultKinds) {
 func (c *Client) mend(d *node) {
 	g := &d.dir.gate
 	for g.closed() && !c.over() {
-		noted := g.noted
+		noted, bury := g.noted, false
 		for name, f := range g.faults {
 			c.mendName(d, name, f.kinds)
 			if c.over() {
@@ -74,10 +76,14 @@ func (c *Client) mend(d *node) {
 			if g.faults[name] != f {
 				continue
 			}
+			bury = bury || f.kinds&unburied != 0
 			delete(g.faults, name)
 			if !d.dir.names[name].kernel {
 				c.unkeep(keyName, d.id, name)
 			}
+		}
+		if bury { // last: the kernel must have no name in it
+			c.bury(d)
 		}
 		g.mended = noted
 		g.changed.wake()
@@ -97,25 +103,31 @@ func (c *Client) mendName(d *node, name string, kinds faultKinds) {
 		_ = kernel.Expire(id, name)
 	}
 	c.mu.Lock()
-	if kinds&moved == 0 {
-		return
+	if kinds&moved != 0 {
+		c.look(d, func(fd int) { lookUp(fd, name) })
 	}
-	c.look(d, func(fd int) {
-		var x unix.Statx_t
-		for pause := 50 * time.Microsecond; pause < time.Second; pause += pause / 2 {
-			err := unix.Statx(fd, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &x)
-			if !errors.Is(err, unix.ESTALE) {
-				return
-			}
-			nap(pause)
+}
+
+// lookUp has the kernel look up the name of a directory, and move that there.
+func lookUp(dir int, name string) {
+	var x unix.Statx_t
+	for pause := 50 * time.Microsecond; pause < time.Second; pause += pause / 2 {
+		err := unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &x)
+		if !errors.Is(err, unix.ESTALE) {
+			return
 		}
-	})
+		nap(pause)
+	}
 }
 
 // pass is called before the attributes of a directory are told. It waits until the faults are mended that are known
 // now, unless the caller may hold the lock that this takes.
 func (q *request) pass(d *node) {
 	g := &d.dir.gate
+	if d.dead() && !g.buried {
+		g.buried = true
+		q.wrong(d, ".", unburied)
+	}
 	noted := g.noted
 	if !g.closed() {
 		return

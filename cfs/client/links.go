@@ -35,7 +35,7 @@ func (n *node) edit(ch *change, now time.Time, subdirectories int) {
 func (c *Client) unlinked(ch *change, n *node) {
 	c.invalidateAttr(n)
 	if n.dir != nil {
-		c.vanish(n)
+		n.attr.Nlink, n.dir.buried = 0, true
 	} else if !ch.answered() {
 		n.attr.Nlink--
 	}

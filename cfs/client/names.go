@@ -113,7 +113,7 @@ func (c *Client) forgetNames(d *node) {
 			c.unkeep(keyName, d.id, name)
 		}
 	}
-	d.dir.listed = false
+	d.dir.listed, d.dir.buried = false, false
 }
 
 // verify asks for all names that the kernel has of a pinned directory, and forgets the others.
@@ -190,7 +190,10 @@ func (q *request) holdDir(d *node, mode token.Mode) unix.Errno {
 	if d.dir == nil {
 		return unix.ENOTDIR
 	}
-	return absent(q.hold(d, mode))
+	if e := q.hold(d, mode); e != 0 || !d.dead() {
+		return absent(e)
+	}
+	return unix.ENOENT
 }
 
 // absent is the error for a name whose file or directory is gone.
@@ -202,6 +205,9 @@ func absent(e unix.Errno) unix.Errno {
 }
 
 func (q *request) lookup(d *node) unix.Errno {
+	if q.atTomb(d) {
+		return 0
+	}
 	if e := q.holdDir(d, token.Read); e != 0 {
 		return e
 	}

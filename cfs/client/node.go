@@ -20,7 +20,7 @@ type node struct {
 	attr     rpc.Attr // as last known; zero if never
 	traits   rpc.Traits
 	others   rpc.Use // of other nodes, when the token came; since then it can only have become less
-	gone     bool    // it was removed
+	gone     bool    // the server does not have it any more
 	linkable bool    // it was made without a name, and has not had one
 	dir      *directory
 
@@ -126,6 +126,10 @@ func (c *Client) entry(n *node) *fuse.Entry {
 	if n.id == 0 {
 		c.lastID++
 		n.id, c.nodes[c.lastID], n.unconfirmed = c.lastID, n, false
+		if n.dir != nil && n.token == token.None { // no revoke will tell the server to keep it, should it be removed
+			n.told |= rpc.Known
+			c.post(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.told})
+		}
 	}
 	n.lookups++
 	c.keepNode(n)

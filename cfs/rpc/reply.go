@@ -39,7 +39,7 @@ type Reply struct {
 	// the request. Count is 1 if these are all.
 	Entries []Entry
 	// Events are changes of other nodes, and their Closed, without Data. Length is the links that are left of a file
-	// which has lost a name.
+	// which has lost a name. A Release asks to let go of the removed directory File.
 	Events []Request
 	Data   []byte
 	Frame  []byte // is not sent: what Data lies in, for a Pool

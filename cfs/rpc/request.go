@@ -113,7 +113,7 @@ const (
 	Open Use = 1 << iota
 	Writing
 	Executing
-	Known // its kernel has the inode, and so somebody may watch it
+	Known // its kernel has the inode, and so somebody may watch it, or be in a directory
 )
 
 // Request is a message of a client.

@@ -33,6 +33,8 @@ func (s *Server) describe(h rpc.Handle, c *session) (e rpc.Entry, err error) {
 	case err != nil:
 	case o == nil && e.Attr.Nlink == 0, o != nil && o.going: // the kernel still has it in memory
 		err = unix.ESTALE
+	case o != nil && rpc.Type(h) == unix.S_IFDIR:
+		e.Attr.Nlink, e.Traits = 0, e.Traits|rpc.Unusual // no client may promise a name in it
 	case o != nil && o.fd < 0, h == s.files.rootHandle && s.state >= 0 && e.Attr.Nlink > 2:
 		e.Attr.Nlink-- // that of the server's own directory
 	}

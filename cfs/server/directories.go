@@ -75,7 +75,7 @@ func (s *Server) lookup(l *link, dir rpc.Handle, names []string) (entries []rpc.
 // list answers List. The offsets are those of the file system, which hold while names come and go.
 func (s *Server) list(l *link, dir *file, r *rpc.Request, reply *rpc.Reply) error {
 	s.mu.Unlock()
-	found, end, err := readDir(dir.fd, r.Offset, int(min(r.Length, rpc.MaxList)))
+	found, end, err := readDir(dir.fd, ".", r.Offset, int(min(r.Length, rpc.MaxList)))
 	s.mu.Lock()
 	if err != nil {
 		return err
@@ -106,9 +106,9 @@ func (s *Server) list(l *link, dir *file, r *rpc.Request, reply *rpc.Reply) erro
 	return nil
 }
 
-// readDir is up to so many names from an offset on, with their inode numbers (getdents(2)).
-func readDir(dir int, offset uint64, most int) (found []rpc.Entry, end bool, err error) {
-	fd, err := openDir(dir, ".")
+// readDir is up to so many names of a directory from an offset on, with their inode numbers (getdents(2)).
+func readDir(at int, dir string, offset uint64, most int) (found []rpc.Entry, end bool, err error) {
+	fd, err := openDir(at, dir)
 	if err != nil {
 		return nil, false, err
 	}

@@ -6,7 +6,7 @@
 // All that another server needs to go on is on that file system, in the directory rpc.StateDir, or with the clients:
 //
 //	.cfs           has the key that handles are signed with
-//	.cfs/orphans   files without a name that may be open
+//	.cfs/orphans   files without a name that may be open, and removed directories that a kernel may have
 //	.cfs/NODE      a session: its spare inodes, and its mark, which says how far its changes have come
 //
 // A client keeps a change until a checkpoint has put it on the disk. A new server grants nothing before all clients

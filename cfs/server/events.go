@@ -36,22 +36,36 @@ func (s *Server) announce(by *link, r *rpc.Request, after []rpc.Entry) {
 		}) {
 			continue
 		}
-		switch n := len(l.events); {
-		case n > 0 && e.Op == rpc.Write && l.events[n-1].Op == rpc.Write && l.events[n-1].File == e.File:
-			continue
-		case !l.gathering:
-			l.gathering = true
-			time.AfterFunc(eventTime, func() {
-				s.mu.Lock()
-				defer s.mu.Unlock()
-				l.gathering = false
-				s.sendEvents(l)
-			})
+		s.addEvent(l, &e)
+	}
+}
+
+// remind asks the nodes that have a removed directory to let go of it. One may have missed the event, and its kernel
+// would keep the name until somebody looks at the parent.
+func (s *Server) remind(dir rpc.Handle) {
+	for _, c := range s.sessions {
+		if l := c.link; l != nil && l.serving && c.uses[dir]&rpc.Known != 0 {
+			s.addEvent(l, &rpc.Request{Op: rpc.Release, File: dir})
 		}
-		l.events = append(l.events, e)
-		if len(l.events) == maxEvents {
+	}
+}
+
+func (s *Server) addEvent(l *link, e *rpc.Request) {
+	switch n := len(l.events); {
+	case n > 0 && e.Op == rpc.Write && l.events[n-1].Op == rpc.Write && l.events[n-1].File == e.File:
+		return
+	case !l.gathering:
+		l.gathering = true
+		time.AfterFunc(eventTime, func() {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			l.gathering = false
 			s.sendEvents(l)
-		}
+		})
+	}
+	l.events = append(l.events, *e)
+	if len(l.events) == maxEvents {
+		s.sendEvents(l)
 	}
 }
 

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"errors"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,6 +17,9 @@ func (s *Server) changeNames(l *link, r *rpc.Request) error {
 		if err := s.checkName(r.Dir, r.Name); err != nil {
 			return err
 		}
+	}
+	if s.orphans.files[r.Dir] != nil || s.orphans.files[r.ToDir] != nil {
+		return unix.ENOENT
 	}
 	return s.files.with(r.Dir, false, func(dir *file) (err error) {
 		switch r.Op {
@@ -72,16 +76,60 @@ func (s *Server) unlink(l *link, dir *file, r *rpc.Request) error {
 	case e.File == "" || e.File != r.File:
 		return unix.ENOENT
 	case rpc.Type(e.File) == unix.S_IFDIR:
-		if err = unix.Unlinkat(dir.fd, r.Name, unix.AT_REMOVEDIR); err == nil {
-			s.files.forget(e.File)
-			s.gone(e.File)
-		}
-		return err
+		return s.rmdir(dir, r.Name, e.File)
 	case e.Attr.Nlink == 1 && s.orphan(dir.fd, r.Name, e.File) == nil:
 		return nil
 	default:
 		return s.unname(dir, e, func() error { return unix.Unlinkat(dir.fd, r.Name, 0) })
 	}
+}
+
+// rmdir removes a directory. A kernel may still have it.
+func (s *Server) rmdir(dir *file, name string, h rpc.Handle) error {
+	if s.mayKeep(dir, name) && s.orphan(dir.fd, name, h) == nil {
+		return nil
+	}
+	err := unix.Unlinkat(dir.fd, name, unix.AT_REMOVEDIR)
+	if err == nil {
+		s.gone(h)
+	}
+	return err
+}
+
+// mayKeep reports whether a directory can become an orphan: it is empty, and its room is not wanted at once.
+func (s *Server) mayKeep(dir *file, name string) bool {
+	const dots = 2
+	if s.space.spares == 0 {
+		return false
+	}
+	_, end, err := readDir(dir.fd, name, 0, dots)
+	return end && err == nil
+}
+
+// replaceDir carries out a Rename to the name of a directory. To keep that, it exchanges them first: so the name is
+// always there, and all that can fail has been checked before anything is removed.
+func (s *Server) replaceDir(from, to *file, r *rpc.Request, both ...rpc.Entry) error {
+	if r.Flags&^unix.RENAME_WHITEOUT == 0 && rpc.Type(r.File) == unix.S_IFDIR && s.mayKeep(to, r.ToName) &&
+		unix.Renameat2(from.fd, r.Name, to.fd, r.ToName, unix.RENAME_EXCHANGE) == nil {
+		for _, e := range both { // XFS takes their new ".." for a change
+			_ = s.files.with(e.File, false, func(f *file) error { return setTimes(f.fd, time.Time{}, e.Attr.Mtime) })
+		}
+		return s.endReplacement(from, r)
+	}
+	err := unix.Renameat2(from.fd, r.Name, to.fd, r.ToName, uint(r.Flags))
+	if err == nil {
+		s.gone(r.Other)
+	}
+	return err
+}
+
+// endReplacement removes the directory that replaceDir has exchanged, perhaps in the last server.
+func (s *Server) endReplacement(from *file, r *rpc.Request) error {
+	err := s.rmdir(from, r.Name, r.Other)
+	if err == nil && r.Flags&unix.RENAME_WHITEOUT != 0 {
+		err = unix.Mknodat(from.fd, r.Name, unix.S_IFCHR, 0)
+	}
+	return err
 }
 
 func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
@@ -93,7 +141,11 @@ func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
 		other, err2 := s.target(to, r.ToName)
 		rename := func() error { return unix.Renameat2(from.fd, r.Name, to.fd, r.ToName, uint(r.Flags)) }
 		switch err = cmp.Or(err, err2); {
-		case err != nil, other.File == r.File && !l.serving:
+		case err != nil:
+		case other.File == r.File && !l.serving:
+			if r.Flags&unix.RENAME_EXCHANGE == 0 && old.File == r.Other && rpc.Type(r.Other) == unix.S_IFDIR {
+				err = s.endReplacement(from, r)
+			}
 		case old.File != r.File || old.File == "":
 			err = unix.ENOENT
 		case other.File != r.Other:
@@ -103,10 +155,7 @@ func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
 		case rpc.Type(other.File) != unix.S_IFDIR:
 			err = s.unname(to, other, rename)
 		default:
-			if err = rename(); err == nil {
-				s.files.forget(other.File)
-				s.gone(other.File)
-			}
+			err = s.replaceDir(from, to, r, old, other)
 		}
 		if err == nil && r.Flags&unix.RENAME_WHITEOUT != 0 {
 			err = unix.Fchownat(from.fd, r.Name, int(r.UID), int(r.GID), unix.AT_SYMLINK_NOFOLLOW)

@@ -15,16 +15,21 @@ import (
 // have looked the name up, and be about to open it.
 const orphanTime = time.Second
 
-// orphans are the files that have lost their last name. They stay until nobody has them open.
+// remindTime is how often at least a node is asked to let go of a removed directory.
+const remindTime = time.Minute
+
+// orphans are the files that have lost their last name. They stay until nobody has them open; a directory, whose opens
+// FUSE does not tell, until no kernel has it.
 type orphans struct {
 	dir   int // has a link to each; -1: there is none
 	files map[rpc.Handle]*orphan
 }
 
 type orphan struct {
-	since time.Time
-	fd    int  // holds one for which a full disk had no link; else -1
-	going bool // it is being removed
+	since    time.Time
+	reminded time.Duration // how old it was at the last remind
+	fd       int           // holds one for which a full disk had no link; else -1
+	going    bool          // it is being removed
 }
 
 func orphanName(h rpc.Handle) string { return hex.EncodeToString([]byte(h)) }
@@ -40,7 +45,7 @@ func (s *Server) loadOrphans() (err error) {
 	for _, name := range names {
 		// After a restore from a backup the handle is another.
 		if e, err := s.files.entry(s.orphans.dir, name); err == nil && name == orphanName(e.File) {
-			s.orphans.files[e.File] = &orphan{fd: -1}
+			s.orphans.files[e.File] = &orphan{since: time.Now().Add(-orphanTime), fd: -1}
 		} else {
 			_ = remove(s.orphans.dir, name)
 		}
@@ -100,7 +105,7 @@ func (s *Server) adopt(h rpc.Handle) {
 func (s *Server) drop(h rpc.Handle, o *orphan) {
 	s.files.forget(h)
 	closeFD(o.fd)
-	_ = unix.Unlinkat(s.orphans.dir, orphanName(h), 0) // else the next server does it
+	_ = remove(s.orphans.dir, orphanName(h)) // else the next server does it
 }
 
 // collect frees what nobody needs.
@@ -120,6 +125,11 @@ func (s *Server) reap(hurry bool) {
 	for h, o := range s.orphans.files {
 		switch old := now.Sub(o.since) > orphanTime; {
 		case !old && !hurry, o.going, s.uses(h, nil)&rpc.Open != 0:
+		case rpc.Type(h) == unix.S_IFDIR && s.uses(h, nil)&rpc.Known != 0:
+			if age := now.Sub(o.since); old && age > min(2*o.reminded, o.reminded+remindTime) {
+				o.reminded = age
+				s.remind(h)
+			}
 		case !s.tokens.Busy(h):
 			o.going = true
 			s.mu.Unlock()

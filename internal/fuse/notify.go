@@ -72,9 +72,10 @@ func (c *Conn) Retrieve(number, node, offset uint64, size uint32) error {
 	return c.notify(5, begin().u64(number, node, offset).u32(size, 0), nil)
 }
 
-// Deleted is InvalidateEntry for a name that led to node and is gone: who watches it by inotify(7) is told.
+// Deleted is InvalidateEntry for a name that led to node and is gone: who watches it by inotify(7) is told, and a
+// directory takes no more names. It fails with ENOENT if the kernel has the name for no such node.
 func (c *Conn) Deleted(dir, node uint64, name string) error {
-	return c.tell(6, begin().u64(dir, node).u32(uint32(len(name)), 0), name)
+	return c.notify(6, begin().u64(dir, node).u32(uint32(len(name)), 0), append([]byte(name), 0))
 }
 
 // Resend asks the kernel to send again every request that was read and not

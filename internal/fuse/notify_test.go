@@ -132,8 +132,11 @@ func TestNotifyNames(t *testing.T) {
 	if since(t, "6.18", conn.Prune(storeFile)) {
 		server.says(t, fmt.Sprint("forgotten ", storeFile))
 	}
-	for _, err := range []error{conn.Expire(1, "unknown"), conn.Invalidate(77, false), conn.Deleted(77, 78, "unknown"), conn.Wake(77)} {
+	for _, err := range []error{conn.Expire(1, "unknown"), conn.Invalidate(77, false), conn.Wake(77)} {
 		testkit.Must(t, err)
+	}
+	if err := conn.Deleted(1, 78, "unknown"); !errors.Is(err, unix.ENOENT) {
+		t.Errorf("a name that the kernel does not have is deleted: %v", err)
 	}
 }
 
