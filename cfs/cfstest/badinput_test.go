@@ -467,3 +467,19 @@ func TestDiskError(t *testing.T) {
 		}
 	})
 }
+
+// File systems differ on the directory from which a whiteout inherits its group.
+func TestGroupOfWhiteout(t *testing.T) {
+	for _, fs := range []string{"ext4", "xfs"} {
+		t.Run(fs, func(t *testing.T) {
+			c := cfstest.Start(t, cfstest.Options{Nodes: 1, FS: fs, Twin: true})
+			for _, root := range []string{c.Twin, c.Dir(1)} {
+				a, b := testkit.WriteFile(t, root+"/a", "", 0o644), testkit.WriteFile(t, root+"/d/b", "", 0o644)
+				testkit.Must(t, errors.Join(unix.Chown(root+"/d", 0, 7), unix.Chmod(root+"/d", 0o2755),
+					unix.Renameat2(unix.AT_FDCWD, a, unix.AT_FDCWD, root+"/d/a", unix.RENAME_WHITEOUT),
+					unix.Renameat2(unix.AT_FDCWD, b, unix.AT_FDCWD, root+"/b", unix.RENAME_WHITEOUT)))
+			}
+			testkit.Must(t, sameTree(false, c.Twin, c.Dir(1)))
+		})
+	}
+}

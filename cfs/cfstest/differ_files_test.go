@@ -148,6 +148,7 @@ func (d *differ) reopen(i int) {
 
 func (d *differ) linkHeld(i int) {
 	to := d.pick(anyName)
+	d.showMode(place{i, ""})
 	d.try(fmt.Sprintf("link #%d to %v", i, to), func(s *side) error {
 		return unix.Linkat(unix.AT_FDCWD, s.magicLink(i), s.dir(to), to.path, unix.AT_SYMLINK_FOLLOW)
 	})

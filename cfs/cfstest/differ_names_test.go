@@ -108,10 +108,24 @@ func (d *differ) renameFrom(from place) {
 
 func (d *differ) link() {
 	from, to := d.pick(anyEntry), d.pick(anyName)
+	d.showMode(from)
 	d.try(fmt.Sprintf("link %v to %v", from, to), func(s *side) error {
 		return unix.Linkat(s.dir(from), from.path, s.dir(to), to.path, 0)
 	})
 	d.changed(from)
+}
+
+// showMode has this node stat a file that it takes for set-user-ID or set-group-ID. By that its kernel refuses a link,
+// and does not ask.
+func (d *differ) showMode(p place) {
+	const flags = unix.AT_SYMLINK_NOFOLLOW | unix.AT_EMPTY_PATH
+	s := d.sides[len(d.sides)-1]
+	s.root = s.roots[d.node]
+	var x unix.Statx_t
+	if d.user.UID != 0 && unix.Statx(s.dir(p), p.path, flags|unix.AT_STATX_DONT_SYNC, unix.STATX_MODE, &x) == nil &&
+		x.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 {
+		unix.Fstatat(s.dir(p), p.path, &unix.Stat_t{}, flags)
+	}
 }
 
 func (d *differ) symlink() {

@@ -70,3 +70,17 @@ func TestStrangerKeepsSetID(t *testing.T) {
 		t.Errorf("the mode is %o after the chown of another user (%v)", st.Mode, err)
 	}
 }
+
+// A file that has lost set-user-ID on another node can be linked to, although nobody asks for its attributes.
+func TestLinkAfterSetID(t *testing.T) {
+	if text, _ := os.ReadFile("/proc/sys/fs/protected_hardlinks"); string(text) != "1\n" {
+		t.Skip("skipped: fs.protected_hardlinks is not set")
+	}
+	c := cfstest.Start(t, cfstest.Options{Local: *localFlag})
+	path := testkit.WriteFile(t, c.Dir(1)+"/f", "x", 0o644)
+	testkit.Must(t, errors.Join(unix.Chmod(c.Dir(1), 0o777), unix.Chmod(path, 0o4666), isAs(path, 1, false),
+		unix.Chmod(c.Dir(2)+"/f", 0o666)))
+	testkit.Eventually(t, "a user may link to it", func() bool {
+		return sys.As(sys.Credentials{UID: 1001, GID: 1001}, func() error { return unix.Link(path, path+"2") }) == nil
+	})
+}

@@ -33,7 +33,8 @@ type echoes struct {
 func (c *Client) heard(events []rpc.Request) {
 	var reowned []*node
 	for _, e := range events {
-		if n := c.handles[e.File]; n != nil && n.id != 0 && e.Op == rpc.Setattr && e.Flags&rpc.SetUID != 0 {
+		if n := c.handles[e.File]; n != nil && n.id != 0 && e.Op == rpc.Setattr &&
+			(e.Flags&rpc.SetUID != 0 || n.dir == nil && (!n.known() || n.attr.Mode&setID != 0)) {
 			reowned = append(reowned, n)
 		}
 		if len(c.events) == maxEvents {

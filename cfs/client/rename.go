@@ -34,7 +34,7 @@ func (q *request) rename(d *node) unix.Errno {
 		return 0
 	}
 	r := &rpc.Request{Op: rpc.Rename, File: n.handle, Dir: d.handle, Name: from.name, ToDir: to.dir.handle,
-		ToName: to.name, Flags: in.Flags, UID: q.UID, GID: q.groupIn(d), Time: time.Now()}
+		ToName: to.name, Flags: in.Flags, UID: q.UID, GID: q.GID, Time: time.Now()}
 	if other != nil {
 		r.Other = other.handle
 	}

@@ -158,12 +158,25 @@ func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
 			err = s.replaceDir(from, to, r, old, other)
 		}
 		if err == nil && r.Flags&unix.RENAME_WHITEOUT != 0 {
-			err = unix.Fchownat(from.fd, r.Name, int(r.UID), int(r.GID), unix.AT_SYMLINK_NOFOLLOW)
-			err = cmp.Or(err, s.stabilize(from.fd))
+			err = cmp.Or(ownWhiteout(from, to, r), s.stabilize(from.fd))
 		}
 		if err == nil {
 			s.named(l, to, r.ToName, r)
 		}
 		return err
 	})
+}
+
+// ownWhiteout gives the whiteout of a Rename to its caller. It may inherit the group of the directory that it was made
+// in, which on XFS is the other one (xfs_rename_alloc_whiteout in fs/xfs/xfs_inode.c).
+func ownWhiteout(from, to *file, r *rpc.Request) error {
+	var fs unix.Statfs_t
+	madeIn, gid := from, r.GID
+	if unix.Fstatfs(from.fd, &fs) == nil && fs.Type == unix.XFS_SUPER_MAGIC {
+		madeIn = to
+	}
+	if a, _, err := stat(madeIn.fd, ""); err == nil && a.Mode&unix.S_ISGID != 0 {
+		gid = a.GID
+	}
+	return unix.Fchownat(from.fd, r.Name, int(r.UID), int(gid), unix.AT_SYMLINK_NOFOLLOW)
 }
