@@ -60,6 +60,8 @@ func roleEntries() []applet.Entry {
 			func(args []string) int { return ended(cfs.ModprobeRole, node.LoadModules(args)) }),
 		role(cfs.FstabRole, "mounts a line of the fstab that nodes share", nothing,
 			func([]string) int { return ended(cfs.FstabRole, cfs.RunFstab()) }),
+		role(cfs.HookRole, "runs a program of nodeup.d or nodedown.d in the cluster file system", some,
+			func(args []string) int { return ended(cfs.HookRole, cfs.RunHook(args, procfs.Local)) }),
 		lasting("node", "the node daemon", func() int { return node.Run(version) }),
 		role("bootfiles", "makes what other machines boot", class,
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),

@@ -9,13 +9,10 @@ import (
 	"io/fs"
 	"os"
 	"os/exec"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
-
-	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
 	"ssi/internal/fstab"
@@ -124,13 +121,11 @@ func (r *Root) mountLine(ctx context.Context, m fstab.Mount) error {
 
 // RunFstab is FstabRole. Descriptor 3 is the mount namespace of people.
 func RunFstab() error {
-	const users = 3
-	runtime.LockOSThread() // for good: the thread is elsewhere then
-	if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(users, unix.CLONE_NEWNS)); err != nil {
-		return fmt.Errorf("enter the shared root: %w", err)
+	if err := enterUsers(); err != nil {
+		return err
 	}
 	var m fstab.Mount
-	if err := errors.Join(json.NewDecoder(os.Stdin).Decode(&m), unix.Close(users)); err != nil {
+	if err := json.NewDecoder(os.Stdin).Decode(&m); err != nil {
 		return err
 	}
 	// They read the line from a table of its own, by which a password is in no list of processes.

@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -63,6 +64,9 @@ type Config struct {
 	// Machine, if set, is what this node tells of its machine when it is asked; see
 	// Machines. It must be quick.
 	Machine func() []byte
+	// PrepareHook, if set, may change the command of a hook before it is started, within the time of that. Its
+	// ExtraFiles are closed afterwards.
+	PrepareHook func(context.Context, *exec.Cmd) error
 
 	snapshotEntries uint64                           // core.Config.SnapshotEntries; for tests
 	free            func(dir string) (uint64, error) // how much room the disk has; for tests

@@ -31,7 +31,8 @@
 //
 // maxInbox messages of maxInboxBytes wait for the loop; more are dropped, as the
 // network might. Calls wait for the loop until their context ends. The core bounds
-// open proposals. A hook has hookTimeout, one runs at a time.
+// open proposals. A hook has hookTimeout, one runs at a time; one that outlives
+// its kill by hookEnd is left to a goroutine that nobody waits for.
 //
 // # Never
 //

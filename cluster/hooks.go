@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -21,6 +22,8 @@ import (
 const (
 	// hookTimeout bounds one hook; it is killed with its process group then.
 	hookTimeout = 30 * time.Second
+	// hookEnd is how long one that was killed is waited for: it cannot end while its file system does not answer.
+	hookEnd = 3 * time.Second
 	// hookOutput is how many bytes of a hook's output are kept for the log.
 	hookOutput = 4 << 10
 )
@@ -33,11 +36,14 @@ type hookEvent struct {
 	cause string
 }
 
+// prepareHook is Config.PrepareHook.
+type prepareHook = func(context.Context, *exec.Cmd) error
+
 // runHooks runs the executables of dir in the order of their names, as
 // run-parts(8) does: names of letters, digits, dashes and underscores only.
 // One that fails or takes too long is reported and does not keep the others from
 // running. A missing directory has no hooks.
-func runHooks(ctx context.Context, log *slog.Logger, dir string, e hookEvent) error {
+func runHooks(ctx context.Context, log *slog.Logger, dir string, e hookEvent, prepare prepareHook) error {
 	entries, err := os.ReadDir(dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -54,7 +60,7 @@ func runHooks(ctx context.Context, log *slog.Logger, dir string, e hookEvent) er
 			continue
 		}
 		start := time.Now()
-		out, err := runHook(ctx, path, e)
+		out, err := runHook(ctx, path, e, prepare)
 		if err == nil {
 			log.Info("hook ran", "path", path, "node", e.node, "took", time.Since(start).Round(time.Millisecond),
 				"output", out)
@@ -68,7 +74,7 @@ func runHooks(ctx context.Context, log *slog.Logger, dir string, e hookEvent) er
 	return errors.Join(failed...)
 }
 
-func runHook(ctx context.Context, path string, e hookEvent) (string, error) {
+func runHook(ctx context.Context, path string, e hookEvent, prepare prepareHook) (string, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, hookTimeout, fmt.Errorf("not done after %v", hookTimeout))
 	defer cancel()
 	cmd := exec.CommandContext(ctx, path, e.node.String())
@@ -83,14 +89,33 @@ func runHook(ctx context.Context, path string, e hookEvent) (string, error) {
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // a group, too; the kernel schedules by sessions
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	cmd.WaitDelay = time.Second // a daemon that a hook left behind may hold the pipe
-	err := sys.RunOrdinary(cmd)
-	if errors.Is(err, exec.ErrWaitDelay) {
-		err = nil
+	if prepare != nil {
+		if err := prepare(ctx, cmd); err != nil {
+			return "", err
+		}
 	}
-	if ctx.Err() != nil {
-		err = context.Cause(ctx)
+	ended := make(chan error, 1)
+	go func() {
+		err := sys.RunOrdinary(cmd)
+		for _, f := range cmd.ExtraFiles {
+			_ = f.Close() // the hook has written to none
+		}
+		ended <- err
+	}()
+	select {
+	case err := <-ended:
+		if errors.Is(err, exec.ErrWaitDelay) {
+			err = nil
+		}
+		return out.String(), cmp.Or(context.Cause(ctx), err)
+	case <-ctx.Done():
 	}
-	return out.String(), err
+	select {
+	case <-ended:
+		return out.String(), context.Cause(ctx)
+	case <-time.After(hookEnd): // the goroutine ends with it
+		return "", fmt.Errorf("%w; it is killed, and still waits for a file system", context.Cause(ctx))
+	}
 }
 
 // tail keeps the last hookOutput bytes written to it.

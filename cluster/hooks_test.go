@@ -25,7 +25,7 @@ func TestHooks(t *testing.T) {
 	writeHook(t, dir, "10-first", `echo "1 $SSI_NODE" >>`+out+"; echo oops >&2; exit 3", 0o755)
 	writeHook(t, dir, "30-not-executable", `echo 3 >>`+out, 0o644)
 	writeHook(t, dir, "40.dpkg-old", `echo 4 >>`+out, 0o755)
-	err := runHooks(t.Context(), slog.New(slog.DiscardHandler), dir, hookEvent{node: 7, name: "n7", epoch: 12, cause: "power cut"})
+	err := runHooks(t.Context(), slog.New(slog.DiscardHandler), dir, hookEvent{node: 7, name: "n7", epoch: 12, cause: "power cut"}, nil)
 	if err == nil || !strings.Contains(err.Error(), `10-first for node 7: exit status 3; it said "oops"`) {
 		t.Errorf("err = %v", err)
 	}
@@ -37,7 +37,7 @@ func TestHooks(t *testing.T) {
 }
 
 func TestHooksMissingDirectory(t *testing.T) {
-	if err := runHooks(t.Context(), slog.New(slog.DiscardHandler), filepath.Join(t.TempDir(), "none"), hookEvent{}); err != nil {
+	if err := runHooks(t.Context(), slog.New(slog.DiscardHandler), filepath.Join(t.TempDir(), "none"), hookEvent{}, nil); err != nil {
 		t.Error(err)
 	}
 }
@@ -54,7 +54,7 @@ func TestHookEnds(t *testing.T) {
 		testkit.Eventually(t, "the hook", func() bool { b, _ := os.ReadFile(pid); return len(b) > 0 })
 		cancel(errors.New("init moved"))
 	}()
-	err := runHooks(ctx, slog.New(slog.DiscardHandler), dir, hookEvent{node: 7})
+	err := runHooks(ctx, slog.New(slog.DiscardHandler), dir, hookEvent{node: 7}, nil)
 	if err == nil || !strings.Contains(err.Error(), "init moved") || strings.Contains(err.Error(), "20-never") || len(err.Error()) > 4*hookOutput {
 		t.Errorf("err = %.200v", err)
 	}

@@ -69,7 +69,7 @@ func (c *Cluster) hooks(ctx context.Context, dir string, e hookEvent, wanted fun
 	if wanted != nil && !wanted() {
 		return
 	}
-	if err := runHooks(ctx, c.log, filepath.Join(c.cfg.HooksDir, dir), e); err != nil {
+	if err := runHooks(ctx, c.log, filepath.Join(c.cfg.HooksDir, dir), e, c.cfg.PrepareHook); err != nil {
 		c.log.Warn("hooks", "op", dir, "err", err)
 	}
 }

@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"os"
+	"os/exec"
 	"sync"
 
 	"ssi/cfs"
@@ -57,6 +58,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil, err
 	}
 	var machines *machine.Table
+	var root *cfs.Root
 	a.cluster, err = cluster.New(cluster.Config{
 		Dir: n.cfg.StateDir, RunDir: keeper.RunDir, HooksDir: n.cfg.HooksDir, MaxVoters: n.cfg.MaxVoters, Log: n.log,
 		Info: member.Info{Name: self.Name, Addr: self.Addrs[0], Others: self.Addrs[1:], Capable: n.cfg.Capable,
@@ -64,6 +66,12 @@ func (n *role) assemble() (a *assembly, err error) {
 		Machine:   func() []byte { return self.Encoded(a.status()) },
 		Reserved:  func(name string) id.Node { return machines.Reserved(name) },
 		OnServing: a.onServing, OnGone: a.onGone, InitWork: []func(context.Context){a.init},
+		PrepareHook: func(ctx context.Context, cmd *exec.Cmd) error {
+			if n.cfg.Root != config.RootCFS { // without a disk they run in memory, also when the server is gone
+				return nil
+			}
+			return root.HookInRoot(ctx, cmd)
+		},
 	})
 	if err != nil {
 		return nil, err
@@ -93,7 +101,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	a.add(Part{Name: "process space", Run: space.Serve, Serve: space.Unfence, Fence: space.Fence,
 		Gone: space.NodeDown, Status: space.Status, Close: space.Close})
 
-	root := a.addRoot(space, local)
+	root = a.addRoot(space, local)
 
 	a.add(Part{Name: "world", Status: n.worldStatus})
 	if os.Getenv(keeper.WorldEnv) != "" { // packages run here, and the network is ours

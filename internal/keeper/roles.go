@@ -10,5 +10,5 @@ func LastingRoles() []string { return []string{"init", "node", "mount", "spawn",
 // /proc, and what a program does to all processes does not reach them.
 func PassingRoles() []string {
 	return []string{"boot", "getty", "initctl", "world", "ssi-place", "bootfiles", "modprobe", "fstab", "relay", "pam",
-		"cfs"}
+		"cfs", "hook"}
 }
