@@ -49,7 +49,7 @@ func Command(env Env) *cobra.Command {
 	var noCluster, hooks bool
 	var man, binary string
 	cmd := &cobra.Command{
-		Use:   "install [--dry-run] [--share | --cfs] [--root DIR] [--name NAME] [--addr HOST:PORT]",
+		Use:   "install [--dry-run] [--share | --cfs | --nfs] [--root DIR] [--name NAME] [--addr HOST:PORT]",
 		Short: "make this Debian machine the first node of a cluster",
 		Long: `install adds ssi to a Debian installation: this program as /sbin/ssi, a link for
 each command in /usr/local/bin, a configuration /etc/ssi/ssi.toml with the network
@@ -61,6 +61,10 @@ stays the default, unless --default is given.
 Everything is recorded in /var/lib/ssi/install.json before it is done, so install
 can be repeated after an interruption or to bring a newer ssi, and ssi uninstall
 takes back exactly what was done.
+
+--share has the other machines live in this Debian, by the cluster file system; by
+NFS if its root is not on ext4, XFS or Btrfs. A configuration that is there stays
+as it is, and with it the way in which the root is shared.
 
 With --root DIR it works on a system that does not run: mounted, or an image in
 the making. Its boot menu is then left to be made with update-grub in it.
@@ -85,6 +89,7 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 				return err
 			}
 			o.Links, o.Config, o.Files, o.Out = env.Links, env.Config, env.Files, env.Out
+			o.RootFS = mountedAt(o.Root)
 			if o.Root == "/" {
 				o.Missing = env.Missing(cmd.Context())
 				o.Update = runUpdateGrub(env)
@@ -110,7 +115,8 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 	f.StringVar(&o.Root, "root", "/", "install into the system in `DIR`")
 	f.BoolVar(&o.Default, "default", false, "make the new boot entry the default")
 	f.BoolVar(&o.Share, "share", false, "have machines without a disk live in this Debian, and its services run")
-	f.BoolVar(&o.CFS, "cfs", false, "--share, by the cluster file system instead of NFS")
+	f.BoolVar(&o.CFS, "cfs", false, "--share, by the cluster file system in any case")
+	f.BoolVar(&o.NFS, "nfs", false, "--share, by the kernel's NFS")
 	f.BoolVar(&noCluster, "no-cluster", false, "found no cluster: cluster init or cluster join follows")
 	f.BoolVar(&hooks, "hooks", false, "only write the files for other programs")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
@@ -118,9 +124,10 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&man, "man", "", "also install the man pages in `DIR`, as made by make man")
 	f.StringVar(&binary, "program", "", "install `FILE` instead of the program that runs")
-	for _, other := range []string{"dry-run", "default", "share", "cfs"} {
+	for _, other := range []string{"dry-run", "default", "share", "cfs", "nfs"} {
 		cmd.MarkFlagsMutuallyExclusive("hooks", other)
 	}
+	cmd.MarkFlagsMutuallyExclusive("cfs", "nfs")
 	return applet.Manual(cmd, exitInstall, "ssi-uninstall(1)", "cluster-init(1)", "ssi-doctor(1)")
 }
 

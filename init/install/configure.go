@@ -25,11 +25,8 @@ func isExample(d *disk, o Options) (bool, error) {
 // network, which nobody else configures once ssi is init. c is the configuration
 // that there will be.
 func configure(d *disk, o Options) (text []byte, c config.Config, notes []string, err error) {
-	share, flag, root := o.Share || o.CFS, "--share", config.RootNFS
-	if o.CFS {
-		flag, root = "--cfs", config.RootCFS
-	}
-	if text = o.Config; share {
+	root, _, note := sharedRoot(o)
+	if text = o.Config; root != "" {
 		text = []byte(strings.NewReplacer(
 			"\nroot = \"local\"\n", "\nroot = \""+root+"\"\n", "\nservices = false\n",
 			"\nservices = true\n").Replace(string(text)))
@@ -46,40 +43,50 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	if c, err = config.Parse(configFile, whole); err != nil {
 		return nil, c, nil, fmt.Errorf("nothing was changed: %w", err)
 	}
-	if share && (c.Root != root && c.Root != config.RootCFS || !c.Machine.Services) {
-		return nil, c, nil, fmt.Errorf(
-			"nothing was changed: %s: %s is yours: write root = %q there, and services = true in [machine]",
-			flag, configFile, root)
+	if exists {
+		if note, err = checkShared(o, c); err != nil {
+			return nil, c, nil, err
+		}
 	}
+	text, c, notes = keepNetwork(o, text, whole, c, exists)
+	if note != "" {
+		notes = append(notes, note)
+	}
+	return text, c, notes, nil
+}
+
+// keepNetwork is the rest of configure. whole is the text of c, which exists or else is text.
+func keepNetwork(o Options, text []byte, whole string, c config.Config,
+	exists bool) ([]byte, config.Config, []string) {
 	if len(c.Interfaces) > 0 {
-		return text, c, nil, nil
+		return text, c, nil
 	}
 	const without = configFile + " has no [[interface]], and only ssi configures the network once it is init: "
 	if o.Network == nil {
-		return text, c, []string{without + "write one before you boot with ssi"}, nil
+		return text, c, []string{without + "write one before you boot with ssi"}
 	}
 	n, err := o.Network()
 	if err != nil {
 		return text, c, []string{without +
-			fmt.Sprintf("write one before you boot with ssi; how it is now could not be found out: %v", err)}, nil
+			fmt.Sprintf("write one before you boot with ssi; how it is now could not be found out: %v", err)}
 	}
 	tables, notes := n.tables(addrOf(o.Addr))
 	lines := tomlOf(tables)
 	if len(tables) == 0 {
 		return text, c, append(notes,
-			without+"this machine has no address now that could be kept; write one before you boot with ssi"), nil
+			without+"this machine has no address now that could be kept; write one before you boot with ssi")
 	}
 	whole = strings.TrimRight(whole, "\n") + "\n" + networkHead + "\n" + lines
 	kept, err := config.Parse(configFile, whole)
 	if err != nil {
 		return text, c, append(notes,
-			without+fmt.Sprintf("write one before you boot with ssi; what it has now cannot be kept: %v", err)), nil
+			without+fmt.Sprintf("write one before you boot with ssi; what it has now cannot be kept: %v", err))
 	}
 	if exists {
-		return text, c, append(notes, without+"add these lines, which keep it as it is now:"+indent(lines)), nil
+		return text, c, append(notes, without+"add these lines, which keep it as it is now:"+indent(lines))
 	}
 	return []byte(whole), kept, append(notes,
-		configFile+" keeps the network as it is now; look whether that is what you want:"+indent(lines)), nil
+		configFile+" keeps the network as it is now; look whether that is what you want:"+indent(lines))
 }
 
 // indent sets lines off from the text before them.

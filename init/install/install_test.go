@@ -8,7 +8,6 @@ import (
 	"strings"
 	"testing"
 
-	"ssi/internal/config"
 	"ssi/internal/testkit"
 
 	"github.com/google/go-cmp/cmp"
@@ -50,39 +49,6 @@ func TestInstallAndUninstall(t *testing.T) {
 		t.Errorf("uninstall left:\n%s", diff)
 	}
 	testkit.Must(t, Uninstall(t.Context(), undoOptions(root)))
-}
-
-// --share makes the root that of all, but writes into no configuration of the operator.
-func TestShare(t *testing.T) {
-	root := fakeRoot(t)
-	before, o := tree(t, root), options(root)
-	o.Share, o.Config = true, []byte(read(t, "../..", "docs/ssi.toml"))
-	testkit.Must(t, Install(t.Context(), o))
-	if c, err := config.Load(filepath.Join(root, configFile)); err != nil || c.Root != config.RootNFS || !c.Machine.Services {
-		t.Errorf("%+v, %v", c, err)
-	}
-	testkit.Must(t, Uninstall(t.Context(), undoOptions(root)))
-	if diff := cmp.Diff(before, tree(t, root)); diff != "" {
-		t.Errorf("uninstall left:\n%s", diff)
-	}
-	write(t, root, "etc/ssi/ssi.toml", "name = \"mine\"\n")
-	if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), `write root = "nfs" there`) {
-		t.Errorf("with a configuration: %v", err)
-	}
-}
-
-func TestShareByCFS(t *testing.T) {
-	root := fakeRoot(t)
-	o := options(root)
-	o.CFS, o.Config = true, []byte(read(t, "../..", "docs/ssi.toml"))
-	testkit.Must(t, Install(t.Context(), o))
-	if c, err := config.Load(filepath.Join(root, configFile)); err != nil || c.Root != config.RootCFS || !c.Machine.Services {
-		t.Errorf("%+v, %v", c, err)
-	}
-	write(t, root, "etc/ssi/ssi.toml", "root = \"nfs\"\n[machine]\nservices = true\n")
-	if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), `write root = "cfs" there`) {
-		t.Errorf("with a root by NFS: %v", err)
-	}
 }
 
 // A dry run names what the real one does, and changes nothing.

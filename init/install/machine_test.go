@@ -349,16 +349,17 @@ func TestInstalledMachine(t *testing.T) {
 	s.must("grub-reboot ssi")
 	s.reboot()
 	s.says(fmt.Sprintf("readlink /proc/%d/exe", keeper.WorldPID), "/sbin/ssi")
-	s.says("findmnt -nro SOURCE,FSTYPE,OPTIONS /", "/dev/vda1 ext4 rw")
+	s.says("findmnt -nro FSTYPE,OPTIONS /", "fuse.cfs rw")
 	s.says("cat /etc/debian_version; stat -c %m /etc", "12.", "\n/")
 	s.until("ssi clusternode_getstate 1", "UP")
 	t.Logf("from the start of the kernel, ssi: %v", s.upTime())
 	s.says("cluster", "stock")
 	s.says("ip -br addr show dev "+stockIface, "10.66.0.1/24")
 	s.says("ip route", "default via 10.66.0.254")
-	s.until("cluster -v", "its root is that of machines without a disk")
+	s.until("cluster -v", "its root is that of all nodes, by CFS")
 	s.must("mklocalfile /etc/issue.net")
 	s.until("systemctl is-system-running --wait", "running")
+	s.must("PATH=/run/ssi/sbin:$PATH update-grub && grep -q init=/sbin/ssi /boot/grub/grub.cfg") // as apt runs it
 	if out, status := s.Run("ssi uninstall"); status == 0 || !strings.Contains(out, "boot the other entry first") {
 		t.Errorf("uninstall under ssi: status %d: %s", status, out)
 	}

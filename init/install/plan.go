@@ -23,8 +23,10 @@ type Options struct {
 	Config  []byte            // example for /etc/ssi/ssi.toml
 	Files   fs.FS             // for other programs; may be nil
 	Default bool              // boot ssi by default
-	CFS     bool              // as Share, by CFS instead of NFS
-	Share   bool              // machines without a disk live in this root, with its services
+	Share   bool              // machines without a disk live in this root, with its services; by CFS if it can be
+	CFS     bool              // as Share, by CFS in any case
+	NFS     bool              // as Share, by NFS
+	RootFS  string            // the kind of the file system of Root; "": not known
 	DryRun  bool              // print, change nothing
 	Missing []string          // required features that the running kernel lacks; only for this machine
 

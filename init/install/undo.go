@@ -7,6 +7,8 @@ import (
 	"io"
 	"path"
 	"slices"
+
+	"ssi/cfs/rpc"
 )
 
 // UndoOptions is how to uninstall.
@@ -56,6 +58,9 @@ func undo(ctx context.Context, d *disk, o UndoOptions) error {
 			return fmt.Errorf("%s: %w; run it again when that is repaired", e.Path, err)
 		}
 	}
+	if err := removeServed(d, o); err != nil {
+		return err
+	}
 	if o.DryRun {
 		return previewEnd(d, o, r)
 	}
@@ -63,6 +68,24 @@ func undo(ctx context.Context, d *disk, o UndoOptions) error {
 		return err
 	}
 	return end(d, o, r)
+}
+
+// removeServed removes what the server of CFS has kept in the root. None runs: ssi is not the init of this system.
+func removeServed(d *disk, o UndoOptions) error {
+	const dir = "/" + rpc.StateDir
+	there, err := d.look(dir)
+	if err != nil || there.kind != kindDir {
+		return err
+	}
+	verb := "would remove"
+	if !o.DryRun {
+		if err := d.removeAll(dir); err != nil {
+			return fmt.Errorf("%s: %w; run it again when that is repaired", dir, err)
+		}
+		verb = "removed"
+	}
+	_, err = fmt.Fprintf(o.Out, "%-13s%s/\n", verb, dir)
+	return err
 }
 
 // takeBack undoes one entry and drops it from the record.
