@@ -49,6 +49,7 @@ func (s *startFlags) add(cmd *cobra.Command) {
 		"with --root: each node has a copy of it, as machines have that were installed one by one")
 	f.BoolVar(&s.CFS, "cfs", false,
 		"all nodes live in the root of node 1, by the cluster file system: that of this machine, or --root")
+	f.BoolVar(&s.NFS, "nfs", false, "with --vm and --root: the machines have it by NFS instead of CFS")
 	f.BoolVar(&s.Services, "services", false,
 		"with --root: run the services of that distribution, too, under its systemd")
 	f.Uint64Var(&s.Seed, "seed", 0, "seed of the random losses")
@@ -83,6 +84,9 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	}
 	if o.CFS && s.vm && o.Root == "" {
 		return o, applet.Usagef("--cfs with --vm needs --root: machines see no files of this one")
+	}
+	if o.NFS && (o.CFS || !s.vm || o.Root == "") {
+		return o, applet.Usagef("--nfs is for --vm with --root, instead of --cfs")
 	}
 	if s.vm {
 		for _, name := range []string{"disk", "share"} {

@@ -49,8 +49,10 @@ type Options struct {
 	Root string `json:"root"`
 	// each node has a copy of Root instead, as machines have that are installed one by one
 	Apart bool `json:"apart"`
-	// node 1 serves the one root by CFS: Root, or that of the host
+	// node 1 serves the one root by CFS: Root, or that of the host; the default of machines with a Root
 	CFS bool `json:"cfs"`
+	// machines have their Root by NFS instead
+	NFS bool `json:"nfs"`
 	// those of the distribution in Root run, each where the cluster places it
 	Services bool   `json:"services"`
 	Binary   string `json:"binary"` // what the nodes and the supervisor run; default this program
@@ -115,6 +117,12 @@ func (o *Options) complete() error {
 	}
 	if (o.Services || o.Apart) && o.Root == "" {
 		return errno.New(errno.Invalid, "lab", 0, "services are those of a distribution: say where its root is")
+	}
+	if o.VM != nil && o.Root != "" && !o.NFS {
+		o.CFS = true
+	}
+	if o.NFS && (o.CFS || o.VM == nil || o.Root == "") {
+		return errno.New(errno.Invalid, "lab", 0, "NFS is for machines with a distribution, instead of CFS")
 	}
 	if o.CFS && (o.Apart || len(o.Share) > 0 || o.VM != nil && o.Root == "") {
 		return errno.New(errno.Invalid, "lab", 0,

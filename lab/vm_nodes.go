@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -39,6 +40,8 @@ type vmNodes struct {
 	s     *supervisor
 	net   *vm.Network
 	boots chan struct{} // holds one value for each machine that boots
+
+	founded atomic.Bool // node 1 has a cluster
 
 	mu     sync.Mutex
 	guests []*guest // by number
@@ -87,6 +90,16 @@ func (v *vmNodes) firstBoot() error {
 	}
 	if err := v.found(ctx, first); err != nil {
 		return err
+	}
+	if v.founded.Store(true); v.s.opts.CFS {
+		release, err := first.shell.hold(ctx)
+		if err != nil {
+			return err
+		}
+		err = first.moveIn(ctx)
+		if release(); err != nil {
+			return err
+		}
 	}
 	errs := make([]error, v.s.opts.Nodes-1)
 	var wg sync.WaitGroup
@@ -210,7 +223,7 @@ func (g *guest) turnOn(ctx context.Context) error {
 	if err := g.shell.open(ctx); err != nil {
 		return errno.New(errno.Timeout, "start", g.n, "no shell on its console: %w", err)
 	}
-	if g.v.s.opts.Root != "" && g.n != 1 {
+	if g.v.s.opts.Root != "" && g.n != 1 || g.v.s.opts.CFS && g.v.founded.Load() {
 		if err := g.moveIn(ctx); err != nil {
 			return err
 		}

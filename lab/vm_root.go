@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
@@ -154,12 +155,14 @@ func makeDisk(ctx context.Context, disk, from, label string, size int64) error {
 }
 
 // whereShell tells by its exit status where a shell lives: 0 in the root of node 1, 1 in memory, 2 in the memory that
-// its machine has left, out of which /run was moved.
+// its machine has left, out of which /run was moved, or beside a root that a new login would get.
 const whereShell = `test -e ` + keeper.RunDir + ` || exit 2
 while read -r _ at kind _; do case "$at $kind" in "/ nfs"*|"/ fuse.cfs") exit 0;; esac; done 2>/dev/null </proc/mounts
+test -e ` + api.RootMark + ` && test "$(ssi clusternode_getstate 1)" = UP && exit 2
 exit 1`
 
 // moveIn waits until the machine has the root of node 1, and has the shell on its console be one that lives there.
+// By CFS node 1 needs that, too: what it wrote to its bare disk the others would miss.
 func (g *guest) moveIn(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, shellTime)
 	defer cancel()
@@ -182,6 +185,6 @@ func (g *guest) moveIn(ctx context.Context) error {
 	if err := g.m.Send("exit"); err != nil {
 		return err
 	}
-	g.shell.ready = false
+	g.shell.ready, g.shell.offered = false, g.n != 1 // that one asks for a login again
 	return g.shell.open(ctx)
 }

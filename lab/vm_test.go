@@ -193,7 +193,7 @@ func TestOpenRoot(t *testing.T) {
 	}
 }
 
-// TestVMRoot: machines live in the distribution that they are given.
+// TestVMRoot: machines live in the distribution that they are given, by CFS unless they are told otherwise.
 func TestVMRoot(t *testing.T) {
 	vmtest.Long(t)
 	needRoot(t)
@@ -206,10 +206,20 @@ func TestVMRoot(t *testing.T) {
 	if out, err := exec.Command("tar", "-C", debian, "-xf", vmtest.DebianRoot(t, "")).CombinedOutput(); err != nil {
 		t.Fatalf("tar: %v: %s", err, out)
 	}
-	out, err := exec.CommandContext(t.Context(), binary, "lab", "run", "--name="+labName("VMRoot"), "--vm", "--root", debian, "-n", "2", "--kernel", kernel.Image,
-		"--modules", kernel.Modules, "--", "sh", "-c", "echo hello >/srv/file; ssi onnode 2 sh -c 'uname -n; stat -f -c %T /; cat /srv/file'").CombinedOutput()
-	if err != nil || !strings.Contains(strings.ReplaceAll(string(out), "\r", ""), "node2\nnfs\nhello\n") {
-		t.Errorf("%v: %s", err, out)
+	for name, c := range map[string]struct {
+		flags []string
+		want  string
+	}{"default": {nil, "fuse.cfs\nnode2\nfuse.cfs\nhello\n"}, "NFS": {[]string{"--nfs"}, "ext4\nnode2\nnfs4\nhello\n"}} {
+		t.Run(name, func(t *testing.T) {
+			const kind = "findmnt -no FSTYPE /"
+			args := slices.Concat([]string{"lab", "run", "--name=" + labName("VMRoot"), "--vm", "--root", debian, "-n", "2",
+				"--kernel", kernel.Image, "--modules", kernel.Modules}, c.flags, []string{"--", "sh", "-c",
+				kind + "; echo hello >/srv/file; ssi onnode 2 sh -c 'uname -n; " + kind + "; cat /srv/file'"})
+			out, err := exec.CommandContext(t.Context(), binary, args...).CombinedOutput()
+			if err != nil || !strings.Contains(strings.ReplaceAll(string(out), "\r", ""), c.want) {
+				t.Errorf("%v: %s", err, out)
+			}
+		})
 	}
 	if _, err := os.Stat(filepath.Join(debian, "srv/file")); err == nil {
 		t.Error("the directory was changed")
