@@ -39,11 +39,16 @@ func KindNow(wanted string) (kind string, why error) {
 	return kind, why
 }
 
-// Coming reports whether this machine is to serve its root by CFS, and its users do not live there yet.
-func Coming() bool {
+// Serves reports whether this machine is to serve its root by CFS.
+func Serves() bool {
 	kind, _ := os.ReadFile(kindMark) // none: its daemon has not run
+	return string(kind) == config.RootCFS
+}
+
+// Coming reports whether it is, and its users do not live there yet.
+func Coming() bool {
 	_, rooted := Rooted()
-	return string(kind) == config.RootCFS && !rooted
+	return Serves() && !rooted
 }
 
 // release is that of the kernel.

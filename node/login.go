@@ -34,11 +34,29 @@ func LoginSpace() boot.Space {
 			_, rooted := cfs.Rooted()
 			return rooted
 		},
-		Coming: func() bool {
-			_, none := cluster.ReadIdentity(cfg.StateDir)
-			return none == nil && cfs.Coming()
-		},
+		Coming: func() bool { return coming(cfg.StateDir) },
 	}
+}
+
+const (
+	// enteredMark is there once a console has found the root by CFS open to logins.
+	enteredMark = keeper.RunDir + "/root-entered"
+	comingAsk   = 2 * time.Second
+)
+
+// coming reports whether a login now would be beneath CFS only because the machine still starts. Its root may be
+// served some time before the node is UP.
+func coming(stateDir string) bool {
+	if _, err := os.Stat(enteredMark); err == nil || !cfs.Serves() {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), comingAsk)
+	defer cancel()
+	ready, why := serves(ctx, stateDir)
+	if ready {
+		_ = os.WriteFile(enteredMark, nil, 0o644) // else a console waits when the node has lost its cluster
+	}
+	return why != ""
 }
 
 // serves reports whether this machine is a node that is UP, as its daemon says, and

@@ -115,7 +115,7 @@ func TestMachinesChangeRoot(t *testing.T) {
 		m.until(second, "systemctl is-system-running", "running")
 		m.run(second, "echo "+way.root+" | tee -a /srv/file /home/file /var/log/own")
 		written += way.root + " "
-		m.prints(m.first, "echo $(cat /srv/file /home/file /cluster/node2/var/log/own)", strings.TrimSpace(strings.Repeat(written, 3)))
+		m.prints(m.first, "echo $(cat /srv/file /home/file /var/lib/ssi-nodes/2/var/log/own)", strings.TrimSpace(strings.Repeat(written, 3)))
 		m.until(m.first, "ssi status", "Nothing is wrong")
 	}
 }

@@ -59,6 +59,10 @@ func loginOf(tty, exe, agetty, loginProgram, passwd string, c CommandLine, inMem
 // sharedLogin serves the terminal by the programs and users of the root that the process space has, and returns when
 // the user has logged out.
 func sharedLogin(ctx context.Context, log *slog.Logger, space Space, name string) error {
+	// Before start uses up the link to PID 1: with that the role login may still enter, when somebody comes.
+	if err := space.serves(ctx); err != nil {
+		return err
+	}
 	tty, err := os.OpenFile("/dev/"+name, os.O_RDWR|unix.O_NOCTTY, 0)
 	if err != nil {
 		return err

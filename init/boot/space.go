@@ -47,6 +47,22 @@ type Space struct {
 	limit time.Duration // instead of enterTime
 }
 
+// serves says why nobody can enter now.
+func (s Space) serves(ctx context.Context) error {
+	if s.Ready == nil || s.Enter == nil {
+		return errNotReady
+	}
+	ctx, cancel := context.WithTimeout(ctx, readyTime)
+	defer cancel()
+	switch ready, why := s.Ready(ctx); {
+	case ready:
+		return nil
+	case why != "":
+		return errors.New(why)
+	}
+	return errNotReady
+}
+
 // start starts a program in the process space, as the leader of a new session whose
 // terminal is the first of files. An error says why that cannot be, and that
 // nothing was started: the login must not depend on the cluster.
@@ -55,17 +71,9 @@ func (s Space) start(ctx context.Context, log *slog.Logger, argv, env []string, 
 	if err != nil {
 		return 0, err
 	}
-	if s.Ready == nil || s.Enter == nil {
-		return 0, errors.Join(errNotReady, keep.Close())
-	}
 	defer func() { _ = keep.Close() }()
-	ask, cancel := context.WithTimeout(ctx, readyTime)
-	ready, why := s.Ready(ask)
-	cancel()
-	if !ready && why == "" {
-		return 0, errNotReady
-	} else if !ready {
-		return 0, errors.New(why)
+	if err := s.serves(ctx); err != nil {
+		return 0, err
 	}
 	limit := s.limit
 	if limit == 0 {
@@ -118,7 +126,7 @@ func (s Space) awaitRoot(log *slog.Logger) {
 	if s.Coming == nil || !s.Coming() {
 		return
 	}
-	log.Warn("logins wait until the root is served", "op", "getty", "at_most", comingTime)
+	log.Warn("logins wait until the root is served and the node is UP", "op", "getty", "at_most", comingTime)
 	for end := time.Now().Add(comingTime); s.Coming() && time.Now().Before(end); {
 		time.Sleep(rootPoll)
 	}
