@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -416,4 +417,22 @@ func TestGarbledReplies(t *testing.T) {
 		}
 	}
 	testkit.Receive(t, "a connection", conns).Close()
+}
+
+// The handle of a file of mke2fs -d does not lead to the next one that has its inode.
+func TestHandleWithoutGeneration(t *testing.T) {
+	content := t.TempDir()
+	testkit.WriteFile(t, content+"/f", "old", 0o644)
+	c := cfstest.Start(t, cfstest.Options{Nodes: 1, FS: "ext4", Format: []string{"-d", content}})
+	s := dialStray(t, c).join(1, 0)
+	file := s.find("f")
+	var old, st unix.Stat_t
+	testkit.Must(t, errors.Join(unix.Stat(c.Export+"/f", &old), os.Remove(c.Export+"/f")))
+	for i := 0; st.Ino < old.Ino; i++ {
+		testkit.Must(t, unix.Stat(testkit.WriteFile(t, fmt.Sprint(c.Export, "/", i), "new", 0o644), &st))
+	}
+	if st.Ino != old.Ino {
+		t.Skip("skipped: ext4 has not used the inode again")
+	}
+	s.refused(rpc.Request{Op: rpc.Acquire, File: file, Token: token.Read})
 }

@@ -8,28 +8,37 @@ import (
 	"ssi/cfs/rpc"
 )
 
-// stat tells of a name in a directory, or without one of dir itself; attributes are those of statx(2).
-func stat(dir int, name string) (a rpc.Attr, attributes uint64, err error) {
+// stat tells of a name in a directory, or without one of dir itself.
+func stat(dir int, name string) (a rpc.Attr, traits rpc.Traits, err error) {
+	const unusual = unix.STATX_ATTR_IMMUTABLE | unix.STATX_ATTR_APPEND | unix.STATX_ATTR_ENCRYPTED |
+		unix.STATX_ATTR_COMPRESSED | unix.STATX_ATTR_NODUMP | unix.STATX_ATTR_VERITY
 	var x unix.Statx_t
 	err = unix.Statx(dir, name, unix.AT_EMPTY_PATH|unix.AT_SYMLINK_NOFOLLOW, unix.STATX_BASIC_STATS, &x)
+	if x.Attributes&unusual != 0 {
+		traits = rpc.Unusual
+	}
 	stamp := func(t unix.StatxTimestamp) time.Time { return time.Unix(t.Sec, int64(t.Nsec)) }
 	return rpc.Attr{Ino: x.Ino, Size: x.Size, Blocks: x.Blocks, Atime: stamp(x.Atime), Mtime: stamp(x.Mtime),
 		Ctime: stamp(x.Ctime), Mode: uint32(x.Mode), Nlink: x.Nlink, UID: x.Uid, GID: x.Gid,
-		Rdev: uint32(unix.Mkdev(x.Rdev_major, x.Rdev_minor))}, x.Attributes, err
+		Rdev: uint32(unix.Mkdev(x.Rdev_major, x.Rdev_minor))}, traits, err
 }
 
 // describe is the entry of a file as clients see it. With a session it has what comes with a token.
 func (s *Server) describe(h rpc.Handle, c *session) (e rpc.Entry, err error) {
 	e.File = h
-	err = s.files.with(h, false, func(f *file) (err error) {
-		var attributes uint64
-		if e.Attr, attributes, err = stat(f.fd, ""); err == nil && c != nil {
-			xattrs, _ := f.listxattr() // then it has none
-			e.Traits, e.Others = traits(attributes, xattrs), s.uses(h, c)
-		}
-		return err
-	})
-	switch o := s.orphans.files[h]; {
+	o := s.orphans.files[h]
+	if c == nil && o != nil && o.fd < 0 { // most are never opened
+		e.Attr, _, err = stat(s.orphans.dir, orphanName(h))
+	} else {
+		err = s.files.with(h, false, func(f *file) (err error) {
+			if e.Attr, e.Traits, err = stat(f.fd, ""); err == nil && c != nil {
+				xattrs, _ := f.listxattr() // then it has none
+				e.Traits, e.Others = e.Traits|xattrTraits(xattrs), s.uses(h, c)
+			}
+			return err
+		})
+	}
+	switch {
 	case err != nil:
 	case o == nil && e.Attr.Nlink == 0, o != nil && o.going: // the kernel still has it in memory
 		err = unix.ESTALE

@@ -29,7 +29,11 @@ func (s *Server) takeSpare(l *link, dir *file, r *rpc.Request) error {
 	if err := s.checkName(r.Dir, r.ToName); err != nil {
 		return err
 	}
-	spare, err := s.files.entry(l.dir, r.ToName)
+	var err error
+	spare, known := l.spares[r.ToName]
+	if !known {
+		spare, err = s.files.entry(l.dir, r.ToName)
+	}
 	switch {
 	case errors.Is(err, unix.ENOENT) && !l.serving:
 		return s.files.with(r.File, false, func(*file) error { return nil })
@@ -43,7 +47,7 @@ func (s *Server) takeSpare(l *link, dir *file, r *rpc.Request) error {
 		err = unix.Renameat2(l.dir, r.ToName, dir.fd, r.Name, unix.RENAME_NOREPLACE)
 	}
 	if err == nil {
-		l.spares--
+		delete(l.spares, r.ToName)
 	}
 	return err
 }

@@ -43,6 +43,7 @@ func (s *Server) lookup(l *link, dir rpc.Handle, names []string) (entries []rpc.
 	if len(names) == 0 {
 		return nil, nil
 	}
+	entries = make([]rpc.Entry, 0, len(names))
 	err = s.files.with(dir, false, func(d *file) error {
 		for _, name := range names {
 			e, err := rpc.Entry{}, s.checkName(dir, name)
@@ -55,21 +56,24 @@ func (s *Server) lookup(l *link, dir rpc.Handle, names []string) (entries []rpc.
 			e.Name = name
 			entries = append(entries, e)
 		}
+		for i := 0; i < len(entries) && l != nil && l.current(); i++ {
+			s.offer(l, d, &entries[i])
+		}
 		return nil
 	})
-	for i := range entries {
-		// A directory's comes with its changed names; who may write by mmap(2) takes no read tokens.
-		h := entries[i].File
-		if err != nil || l == nil || !l.current() || h == "" || rpc.Type(h) == unix.S_IFDIR ||
-			l.uses[h]&rpc.Writing != 0 || s.tokens.Held(l.node, h) != token.None {
-			continue
-		}
-		if e, err := s.describe(h, l.session); err == nil && s.tokens.TryAcquire(l.node, h, token.Read) {
-			e.Name, e.Token = entries[i].Name, token.Read
-			entries[i] = e
-		}
-	}
 	return entries, err
+}
+
+// offer adds the read token to an entry that was made under Server.mu, if that is free. A directory's comes with its
+// changed names; who may write by mmap(2) takes none.
+func (s *Server) offer(l *link, dir *file, e *rpc.Entry) {
+	if e.File == "" || rpc.Type(e.File) == unix.S_IFDIR || l.uses[e.File]&rpc.Writing != 0 ||
+		!s.tokens.TryAcquire(l.node, e.File, token.Read) {
+		return
+	}
+	// By its name: to open it would cost more than all the rest. After an error it has none.
+	xattrs, _ := sized(func(b []byte) (int, error) { return unix.Llistxattr(dir.path()+"/"+e.Name, b) })
+	e.Token, e.Traits, e.Others = token.Read, e.Traits|xattrTraits(xattrs), s.uses(e.File, l.session)
 }
 
 // list answers List. The offsets are those of the file system, which hold while names come and go.
@@ -91,6 +95,7 @@ func (s *Server) list(l *link, dir *file, r *rpc.Request, reply *rpc.Reply) erro
 	if err != nil {
 		return err
 	}
+	reply.Entries = make([]rpc.Entry, 0, len(found))
 	for _, e := range found {
 		if len(entries) > 0 && entries[0].Name == e.Name {
 			entries[0].Next = e.Next

@@ -1,10 +1,12 @@
 package server
 
 import (
+	"cmp"
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"hash"
 	"strconv"
 	"strings"
 	"sync"
@@ -26,6 +28,7 @@ type files struct {
 	mount, root int // the private mount, and its root
 	rootHandle  rpc.Handle
 	key         []byte
+	macs        sync.Pool // of hash.Hash: to set one up costs more than to use it
 
 	mu   sync.Mutex
 	open map[rpc.Handle]*file
@@ -68,7 +71,12 @@ func (t *files) close() {
 }
 
 func (t *files) signature(b []byte) []byte {
-	mac := hmac.New(sha256.New, t.key)
+	mac, ok := t.macs.Get().(hash.Hash)
+	if !ok {
+		mac = hmac.New(sha256.New, t.key)
+	}
+	defer t.macs.Put(mac)
+	mac.Reset()
 	mac.Write(b)
 	return mac.Sum(nil)[:signatureLen]
 }
@@ -79,9 +87,9 @@ func (t *files) signed(h rpc.Handle) bool {
 	return body > handleHead && hmac.Equal(t.signature([]byte(h[:body])), []byte(h[body:]))
 }
 
-// entry is what a name in a directory leads to; without a name, dir itself.
+// entry is what a name in a directory leads to; without a name, dir itself. It lacks the traits of xattrTraits.
 func (t *files) entry(dir int, name string) (rpc.Entry, error) {
-	attr, _, err := stat(dir, name)
+	attr, traits, err := stat(dir, name)
 	if err != nil {
 		return rpc.Entry{}, err
 	}
@@ -90,7 +98,7 @@ func (t *files) entry(dir int, name string) (rpc.Entry, error) {
 		return rpc.Entry{}, err
 	}
 	h := append([]byte{byte(attr.Mode >> 12), byte(kernel.Type())}, kernel.Bytes()...)
-	return rpc.Entry{Name: name, File: rpc.Handle(append(h, t.signature(h)...)), Attr: attr}, nil
+	return rpc.Entry{Name: name, File: rpc.Handle(append(h, t.signature(h)...)), Attr: attr, Traits: traits}, nil
 }
 
 // get opens a file. It is given back by put.
@@ -119,6 +127,14 @@ func (t *files) get(h rpc.Handle, write bool) (*file, error) {
 	}
 	if err != nil {
 		return nil, err
+	}
+	// ext4 takes a handle of generation 0, as mke2fs -d makes them, for whatever has its inode now
+	// (ext4_nfs_get_inode in fs/ext4/super.c).
+	if strings.HasSuffix(h[:len(h)-signatureLen], "\x00\x00\x00\x00") {
+		if is, err := t.entry(fd, ""); err != nil || is.File != h {
+			closeFD(fd)
+			return nil, cmp.Or(err, error(unix.ESTALE))
+		}
 	}
 	f := &file{fd: fd, handle: h, writable: write, users: 2, recent: true}
 	t.mu.Lock()
@@ -210,14 +226,12 @@ func sized(get func([]byte) (int, error)) ([]byte, error) {
 	return b[:max(n, 0)], err
 }
 
-// traits tells those of a file, given its attributes of statx(2) and the names of its extended ones.
-func traits(attributes uint64, xattrs []byte) (t rpc.Traits) {
-	const unusual = unix.STATX_ATTR_IMMUTABLE | unix.STATX_ATTR_APPEND | unix.STATX_ATTR_ENCRYPTED |
-		unix.STATX_ATTR_COMPRESSED | unix.STATX_ATTR_NODUMP | unix.STATX_ATTR_VERITY
+// xattrTraits tells those that a file has by the names of its extended attributes.
+func xattrTraits(xattrs []byte) (t rpc.Traits) {
 	if len(xattrs) > 0 {
 		t |= rpc.HasXattrs
 	}
-	if attributes&unusual != 0 || strings.Contains(string(xattrs), defaultACL+"\x00") {
+	if strings.Contains(string(xattrs), defaultACL+"\x00") {
 		t |= rpc.Unusual
 	}
 	return t
@@ -225,7 +239,7 @@ func traits(attributes uint64, xattrs []byte) (t rpc.Traits) {
 
 const defaultACL = "system.posix_acl_default"
 
-func hash(text string) uint64 {
+func digest(text string) uint64 {
 	sum := sha256.Sum256([]byte(text))
 	return binary.BigEndian.Uint64(sum[:])
 }

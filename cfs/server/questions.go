@@ -10,7 +10,10 @@ import (
 
 // question works on a request that is no change.
 func (s *Server) question(l *link, r *rpc.Request) error {
-	s.writeMark(l.session) // before another node can build on the changes so far
+	// Before another node can build on the changes so far. A close lets none, and follows each new file.
+	if r.Op != rpc.Closed || !l.More() {
+		s.writeMark(l.session)
+	}
 	var reply rpc.Reply
 	var err error
 	switch r.Op {

@@ -86,7 +86,7 @@ func Open(c Config) (_ *Server, err error) {
 			return nil, err
 		}
 	}
-	s.boot = hash(c.Boot)
+	s.boot = digest(c.Boot)
 	if s.files, err = openFiles(c.Dir); err != nil {
 		return nil, err
 	}

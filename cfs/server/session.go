@@ -27,8 +27,10 @@ type session struct {
 	done          uint64 // changes up to this stamp need not be carried out
 	next          uint64 // in a recovery: the stamp that waits for its turn
 	stable        uint64 // as it is told
-	spares        int    // how many it has
-	spareName     uint64 // of the last
+
+	spares    map[string]rpc.Entry // by name, those that this server has made
+	reserving int                  // so many more are being made
+	spareName uint64               // of the last
 
 	requests, read, wrote uint64
 }
@@ -36,7 +38,7 @@ type session struct {
 func newSession(node id.Node) *session {
 	// The name of a spare inode is never used again: a change that is replayed may have it.
 	return &session{node: node, dir: -1, working: &sync.Mutex{}, uses: map[rpc.Handle]rpc.Use{},
-		spareName: rand.Uint64()}
+		spares: map[string]rpc.Entry{}, spareName: rand.Uint64()}
 }
 
 // admit makes l the connection of its session.

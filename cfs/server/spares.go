@@ -12,13 +12,13 @@ import (
 func (s *Server) reserve(l *link, r *rpc.Request, reply *rpc.Reply) (err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	n := int(min(r.Length, rpc.MaxList, uint64(max(0, s.space.spares-l.spares))))
+	n := int(min(r.Length, rpc.MaxList, uint64(max(0, s.space.spares-len(l.spares)-l.reserving))))
 	if !l.current() || n == 0 || r.Mode != unix.S_IFREG && r.Mode != unix.S_IFDIR {
 		return nil
 	}
 	first := l.spareName
 	l.spareName += uint64(n)
-	l.spares += n
+	l.reserving += n
 	s.unlocked(l, func(dir int) {
 		for i := range uint64(n) {
 			name := strconv.FormatUint(first+i, 36)
@@ -38,7 +38,10 @@ func (s *Server) reserve(l *link, r *rpc.Request, reply *rpc.Reply) (err error) 
 		}
 		err = unix.Fsync(dir)
 	})
-	l.spares -= n - len(reply.Entries)
+	l.reserving -= n
+	for i := 0; i < len(reply.Entries) && l.current(); i++ {
+		l.spares[reply.Entries[i].Name] = reply.Entries[i]
+	}
 	return err
 }
 
@@ -48,5 +51,5 @@ func (s *Server) dropSpares(c *session) {
 	for _, name := range names {
 		_ = remove(c.dir, name) // the next connection tries again
 	}
-	c.spares = 0
+	clear(c.spares)
 }
