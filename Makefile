@@ -47,7 +47,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-packages test-packages-vm bench bench-load bench-cfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-packages test-packages-vm bench bench-load bench-cfs bench-cfs-move bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -88,7 +88,7 @@ test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 	SSI_TEST_GFS2=1 go test -count=1 -timeout 40m -v -run TestMachinesGFS2 ./test
 
 test-cfs: deps ## SQLite, git, gcc, redis and PostgreSQL in a root by CFS; its faults and its disks
-	@.ci/deps redis-server postgresql
+	@.ci/deps redis-server postgresql xfsprogs btrfs-progs
 	SSI_TEST_CFS=1 go test -count=1 -timeout 30m -parallel 1 -v -run '^TestCFS' ./test
 
 test-cfs-suites: deps ## fio, dbench and stress-ng on the cluster file system; pjdfstest, if SSI_TEST_PJDFSTEST=DIR has it built
@@ -123,6 +123,9 @@ bench-load: ## measure the virtual address and load levelling in labs, beside di
 bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB of memory; ONLY=stat measures these rows
 	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/($(ONLY))' ./cfs/cfstest
+
+bench-cfs-move: deps ## measure the pause of programs while the server of their disk moves
+	SSI_BENCH=1 go test -count=1 -v -run TestCFSServerPause ./test
 
 bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP; IPVS beside keepalived
 	@.ci/deps $(APT) kea-admin kea-dhcp4-server tftpd-hpa tftp-hpa

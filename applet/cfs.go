@@ -24,13 +24,14 @@ func newCFS(env *Env) *cobra.Command {
 		Long: `cfs shows the cluster file system, by which all nodes have the same root and the
 same disks where ssi.toml of the first node says root = "cfs".`,
 		Example: `  ssi cfs status
-  ssi cfs who /var/lib/dpkg/lock`,
+  ssi cfs who /var/lib/dpkg/lock
+  ssi cfs move /srv/big 3`,
 		Args: Args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return answer(cmd, env, api.MethodCFSStatus, struct{}{}, writeCFS)
 		},
 	}
-	cmd.AddCommand(cfsStatus(env), cfsWho(env))
+	cmd.AddCommand(cfsStatus(env), cfsWho(env), cfsMove(env))
 	return Manual(cmd, ExitPlain, "ssi-mounts(1)", "ssi-status(1)")
 }
 
@@ -102,6 +103,9 @@ func cfsState(m api.CFSMount) string {
 		state = "the server does not answer"
 	case m.Server.Recovering:
 		state = "the server waits for its former clients"
+	}
+	if m.MovesTo != 0 {
+		state += fmt.Sprintf("; it moves to node %d", m.MovesTo)
 	}
 	if m.Waiting >= time.Second {
 		state += "; programs wait for " + age(m.Waiting)

@@ -61,7 +61,7 @@ func clusterEntries() []Entry {
 		{Name: "clustername", Short: "print the name of the cluster", Group: GroupCluster, New: newClusterName},
 		{Name: "mounts", Short: "list the file systems that all nodes have", Group: GroupCluster, New: newMounts,
 			NoLink: true},
-		{Name: "cfs", Short: "show the cluster file system, and who uses a file", Group: GroupCluster, New: newCFS,
+		{Name: "cfs", Short: "show the cluster file system, and move its servers", Group: GroupCluster, New: newCFS,
 			NoLink: true},
 		{Name: "service", Short: "say where services run, and move them", Group: GroupCluster, New: newService,
 			NoLink: true},

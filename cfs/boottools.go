@@ -45,5 +45,8 @@ func writeTools(command string) error {
 // showDevice makes a link in deviceDir.
 func showDevice(source, device string) error {
 	link := filepath.Join(deviceDir, source)
+	if now, _ := os.Readlink(link); now == device { // a move trusts that it is there while the disk is mounted
+		return nil
+	}
 	return errors.Join(os.MkdirAll(deviceDir, 0o755), os.RemoveAll(link), os.Symlink(device, link))
 }

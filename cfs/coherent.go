@@ -170,8 +170,9 @@ func (r *Root) takeCFS(ctx context.Context, p Place) error {
 	}
 	all, _, err := mountsIn(r.Cluster.Registry().Stale())
 	for _, m := range byDir(all) {
-		if err == nil && m.Kind == api.KindCFS && m.Node == p.Node {
-			err = r.mountCFS(ctx, cfsd.Mount{Node: m.Node, Dir: m.Dir}, mountDir+m.Dir, m.Options, 0)
+		inside := func(o api.MountInfo) bool { return o.Node != p.Node && above(m.Dir)(o.Dir) } // that comes later
+		if err == nil && m.Kind == api.KindCFS && !slices.ContainsFunc(all, inside) {
+			err = r.mountCFS(ctx, mountOf(m), mountDir+m.Dir, m.Options, 0)
 		}
 	}
 	if err = cmp.Or(err, usable(mountDir)); err != nil {

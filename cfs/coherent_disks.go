@@ -42,8 +42,14 @@ func hasCFS(mounted []proc.Mount, m cfsd.Mount) bool {
 // replaceDisk gives a disk to the role, and users the same files by CFS in its place, without a moment between.
 func (r *Root) replaceDisk(ctx context.Context, disk proc.Mount) error {
 	m := cfsd.Mount{Node: r.Cluster.Self(), Dir: disk.Dir, Dev: disk.Dev, Options: strings.Join(disk.Options, ",")}
-	m.Disk = m.Path() + ".disk"
-	old, served := r.Role.Plan().Mount(m.Name())
+	plan := r.Role.Plan()
+	if i := slices.IndexFunc(plan.Mounts, func(o cfsd.Mount) bool {
+		return o.Dir == m.Dir && o.Node == m.Node
+	}); i >= 0 {
+		m.Source, m.Shared = plan.Mounts[i].Source, plan.Mounts[i].Shared // it may have moved here
+	}
+	m.Disk = m.DiskPath()
+	old, served := plan.Mount(m.Name())
 	if served && old.Dev != m.Dev {
 		return errors.New("nodes still use another disk that was there")
 	}
@@ -121,6 +127,7 @@ func (r *Root) forget(m cfsd.Mount) error {
 type diskLook struct {
 	*enforcer
 	mounted []proc.Mount
+	planned []cfsd.Mount    // no newer than all
 	all     []api.MountInfo // of the registry
 	local   []string
 
@@ -140,7 +147,7 @@ func (l *diskLook) own(ctx context.Context) {
 	self := l.Cluster.Self()
 	for _, disk := range l.servable(l.mounted, l.local) {
 		if i := slices.IndexFunc(l.all, func(m api.MountInfo) bool {
-			return m.Dir == disk.Dir && m.Node != self
+			return m.Dir == disk.Dir && (m.Node != self || l.owed(m))
 		}); i >= 0 {
 			l.wrong = errors.Join(l.wrong, fmt.Errorf("%s: the others have there what node %d has mounted", disk.Dir,
 				l.all[i].Node))
@@ -155,6 +162,9 @@ func (l *diskLook) own(ctx context.Context) {
 		switch {
 		case m.Node != self || m.Dir == "/":
 		case hasCFS(l.mounted, m):
+			if m.Due {
+				l.wrong = errors.Join(l.wrong, l.Role.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false }))
+			}
 			if !contains(l.all, m.Dir) {
 				l.share = append(l.share, diskInfo(m))
 			}
@@ -164,8 +174,8 @@ func (l *diskLook) own(ctx context.Context) {
 	}
 	before := l.lacked
 	l.lacked = slices.DeleteFunc(slices.Clone(l.all), func(m api.MountInfo) bool {
-		return m.Kind != api.KindCFS || m.Node != self || comes(m.Dir) ||
-			hasCFS(l.mounted, cfsd.Mount{Node: self, Dir: m.Dir})
+		return m.Kind != api.KindCFS || m.Node != self || comes(m.Dir) || hasCFS(l.mounted, mountOf(m)) ||
+			m.Move.Step != "" || l.owed(m)
 	})
 	// Not at the first look: a machine that ends unmounts everything, and others are to wait for it.
 	l.withdraw = slices.DeleteFunc(slices.Clone(l.lacked), func(m api.MountInfo) bool {
@@ -173,10 +183,38 @@ func (l *diskLook) own(ctx context.Context) {
 	})
 }
 
+// owed reports whether users have yet to get a disk that has moved to this node before it started.
+func (l *diskLook) owed(info api.MountInfo) bool {
+	m, ok := l.Role.Plan().Mount(info.Source)
+	return info.Shared.UUID != "" && (!ok || m.Due)
+}
+
+// mountOf is a disk that all have, as a client needs it.
+func mountOf(info api.MountInfo) cfsd.Mount {
+	m := cfsd.Mount{Node: info.Node, Dir: info.Dir, Shared: info.Shared}
+	if m.Name() != info.Source {
+		m.Source = info.Source
+	}
+	if info.Move.Step != "" {
+		m.To = info.Move.To
+	}
+	return m
+}
+
+// sameDisk matches what the registry has of a file system. The name of one that has moved is given again to the next
+// disk that its first server mounts there.
+func sameDisk(m cfsd.Mount) func(api.MountInfo) bool {
+	return func(info api.MountInfo) bool {
+		return info.Dir == m.Dir && info.Source == m.Name() &&
+			(info.Node == m.Node || m.Shared.UUID == "" || m.Shared.UUID == info.Shared.UUID)
+	}
+}
+
 // diskInfo is how the others mount a disk of this node.
 func diskInfo(m cfsd.Mount) api.MountInfo {
 	options := slices.DeleteFunc(strings.Split(m.Options, ","), func(o string) bool { return restrictions()[o] == 0 })
-	return api.MountInfo{Dir: m.Dir, Kind: api.KindCFS, Source: m.Name(), Options: options, Node: m.Node}
+	return api.MountInfo{Dir: m.Dir, Kind: api.KindCFS, Source: m.Name(), Options: options, Node: m.Node,
+		Shared: m.Shared}
 }
 
 // bound reports whether users have a file system of the role anywhere.
@@ -214,12 +252,10 @@ func (l *diskLook) forgetUnless(ctx context.Context, m cfsd.Mount, needed func(a
 // others mounts the disks of other nodes, and unmounts those that these have not any more.
 func (l *diskLook) others(ctx context.Context) {
 	self := l.Cluster.Self()
-	for _, m := range slices.Backward(l.Role.Plan().Mounts) {
+	for _, m := range slices.Backward(l.planned) {
 		_, trying := l.trying[m.Dir]
 		switch {
-		case m.Node == self || m.Dir == "/" || slices.ContainsFunc(l.all, func(o api.MountInfo) bool {
-			return o.Dir == m.Dir && o.Source == m.Name()
-		}):
+		case m.Node == self || m.Dir == "/" || slices.ContainsFunc(l.all, sameDisk(m)):
 		case topMount(l.mounted, m.Dir).Source == m.Name():
 			l.change(m.Dir, func() error {
 				return l.View(ctx, func() error { return unix.Unmount(m.Dir, unix.UMOUNT_NOFOLLOW) })
@@ -231,9 +267,11 @@ func (l *diskLook) others(ctx context.Context) {
 		}
 	}
 	for _, info := range byDir(l.all) {
-		m := cfsd.Mount{Node: info.Node, Dir: info.Dir}
-		if info.Kind != api.KindCFS || m.Node == self || topMount(l.mounted, m.Dir).Dir != "" ||
-			slices.ContainsFunc(l.open, above(m.Dir)) {
+		m := mountOf(info)
+		m.Due = m.Node == self
+		old, known := cfsd.Plan{Mounts: l.planned}.Mount(m.Name())
+		if info.Kind != api.KindCFS || m.Due && !l.owed(info) || topMount(l.mounted, m.Dir).Dir != "" ||
+			slices.ContainsFunc(l.open, above(m.Dir)) || known && !sameDisk(old)(info) {
 			continue
 		}
 		l.change(m.Dir, func() error {

@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync"
 	"text/tabwriter"
 	"time"
 
 	"ssi/cfs/cfsd"
+	"ssi/cluster/ics"
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -101,7 +103,8 @@ func machineEnds() bool {
 	return err == nil
 }
 
-// Watch tells the role cfs of the nodes, and looks how it is, until ctx ends. It sleeps while there is none.
+// Watch tells the role cfs of the nodes and of disks that move, and looks how it is, until ctx ends. It sleeps while
+// there is none.
 func (r *Root) Watch(ctx context.Context) error {
 	if len(r.Role.Plan().Mounts) == 0 {
 		select {
@@ -110,6 +113,9 @@ func (r *Root) Watch(ctx context.Context) error {
 		case <-r.news:
 		}
 	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { r.tendMoves(ctx) })
 	tick := time.NewTicker(lookTime)
 	defer tick.Stop()
 	for {
@@ -176,14 +182,19 @@ func (r *Root) tellCFS(s api.PartInfo) {
 func (r *Root) CFSStatus() api.PartInfo {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if r.cfsStatus.Wrong == "" || r.moveStatus.Wrong != "" {
+		return r.moveStatus
+	}
 	return r.cfsStatus
 }
 
-// Register adds the methods of CFS to the local socket.
+// Register adds the methods of CFS to the local socket, and for other nodes.
 func (r *Root) Register(s *api.Server) {
 	s.Handle(api.MethodCFSStatus, api.Limited(false,
 		api.Answers(func(ctx context.Context, _ struct{}) (api.CFSStatus, error) { return r.Role.Status(ctx, true) })))
 	s.Handle(api.MethodCFSWho, api.Limited(true, api.Answers(r.Role.Who)))
+	s.Handle(api.MethodCFSMove, api.Limited(true, api.Answers(r.move)))
+	r.Cluster.Transport().Handle(methodCheck, ics.Unary(r.serveCheck))
 }
 
 // Counters is /proc/cluster/cfs.

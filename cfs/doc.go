@@ -8,7 +8,8 @@
 //
 // With root = "cfs" the role cfs (package cfsd) serves it instead, and users of that node live in it by CFS as all
 // others do (serveCFS); so it is with every disk that a node mounts for all (diskLook). The daemon tells the role what
-// to run and which nodes are alive (Watch, Fence, Gone), and makes the mounts.
+// to run and which nodes are alive (Watch, Fence, Gone), and makes the mounts. The server of a disk that two nodes
+// reach moves on command (move), in steps that the registry keeps (mover).
 //
 // The root may also be a GFS2 on a disk that those machines share; package dlm does the locking and fencing for it.
 //
@@ -20,15 +21,17 @@
 // # Goroutines and locks
 //
 // Run serves the root or takes it. It begins another one that looks after the mounts, once users live in the shared
-// root, and one for the tunnel between the nodes if that is needed; both end before it returns. Root.mu guards what
-// Status, MountStatus and CFSStatus tell, opening.mu an error; both are leaves.
+// root, and one for the tunnel between the nodes if that is needed; both end before it returns. Watch has
+// one for the mover, and one that tells the role where servers have moved. Root.mu guards what Status, MountStatus and
+// CFSStatus tell, opening.mu an error; both are leaves.
 //
 // # Limits
 //
 // maxHosts addresses of a server, maxMounts mounts for all nodes. What fails is tried again, with pauses of 30 s at
-// most; a mount or the tunnel may take openTime.
+// most; a mount or the tunnel may take openTime. A move waits freeTime for the kernel to let go of a disk, and
+// takeTime for its target.
 //
 // It must never touch a file of the shared root from outside of the users' mount namespace, where a server that is
 // gone would hold up the node daemon, nor let anybody mount the root who is no node, nor write
-// beneath a server of CFS.
+// beneath a server of CFS, nor mount a disk that another machine may have mounted.
 package cfs

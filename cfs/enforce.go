@@ -138,6 +138,7 @@ func (e *enforcer) look(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	planned := e.Role.Plan().Mounts
 	view := e.Cluster.Registry().Stale()
 	root, err := placeIn(view)
 	if err != nil {
@@ -152,7 +153,7 @@ func (e *enforcer) look(ctx context.Context) error {
 	}
 	_, stays := os.Stat(keeper.EndMark)
 	leaving := e.Cluster.Leaving() || stays == nil
-	disks := diskLook{enforcer: e, mounted: mounted, all: all, local: localDirs(e.fstab)}
+	disks := diskLook{enforcer: e, mounted: mounted, planned: planned, all: all, local: localDirs(e.fstab)}
 	var served []api.MountInfo
 	if rootMount(mounted).Kind != api.KindCFS {
 		served, disks.wrong = e.serveDisks(ctx, mounted, root)

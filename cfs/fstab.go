@@ -80,7 +80,12 @@ func (e *enforcer) mountLines(ctx context.Context, mounted []proc.Mount) error {
 		if slices.ContainsFunc(e.due, m.Needs) {
 			continue
 		}
-		e.try(api.MountInfo{Dir: m.Dir, Source: m.Spec}, false, func() error { return e.mountLine(ctx, m) })
+		e.try(api.MountInfo{Dir: m.Dir, Source: m.Spec}, false, func() error {
+			if moved, err := e.hasMoved(ctx, m.Dir); moved || err != nil {
+				return err
+			}
+			return e.mountLine(ctx, m)
+		})
 	}
 	if len(e.due) > 0 {
 		return nil

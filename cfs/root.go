@@ -173,6 +173,7 @@ type Root struct {
 
 	mu          sync.Mutex
 	cfsStatus   api.PartInfo
+	moveStatus  api.PartInfo
 	status      api.PartInfo
 	mountStatus api.PartInfo
 }

@@ -3,7 +3,6 @@ package test
 import (
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -207,15 +206,7 @@ func (c *cluster) reboot(n id.Node) {
 func TestCFSDisks(t *testing.T) {
 	c := longCFS(t, 2)
 	for _, name := range []string{"a", "b"} {
-		out, err := exec.Command("losetup", "--find", "--show", emptyDisk(t).Path).CombinedOutput()
-		if err != nil {
-			t.Skipf("skipped: no loop device: %v: %s", err, out)
-		}
-		device := strings.TrimSpace(string(out))
-		t.Cleanup(func() { testkit.Must(t, exec.Command("losetup", "--detach", device).Run()) })
-		number, err := os.ReadFile("/sys/block/" + filepath.Base(device) + "/dev")
-		testkit.Must(t, err)
-		c.user(2, "mknod /dev/"+name+" b "+strings.ReplaceAll(string(number), ":", " "))
+		c.user(2, "mknod /dev/"+name+" b "+loopDevice(t, emptyDisk(t).Path))
 	}
 	c.user(2, "mkdir /srv/a; mount -o nosuid /dev/a /srv/a; mkdir /srv/a/b; mount /dev/b /srv/a/b")
 	c.userSees(1, "findmnt -no FSTYPE /srv/a/b", api.KindCFS)

@@ -31,7 +31,9 @@ const (
 	// believing its caches by then.
 	silentTime = 15 * time.Second
 	probeTime  = 3 * time.Second
-	maxFrame   = 1 << 10
+	// moveTime is how long a client waits for the end of a move before it tries who serves by then.
+	moveTime = time.Second
+	maxFrame = 1 << 10
 )
 
 // tlsConfig is that of both sides; peer decides about the node that the other certificate names.
@@ -59,6 +61,30 @@ func (d *daemon) tlsConfig(peer func(id.Node) error) (*tls.Config, error) {
 			return peer(n)
 		},
 	}, nil
+}
+
+// settled is a file system as the plan has it now, or m if it has not. It waits for the end of a move: a client that
+// has failed to connect pauses longer each time.
+func (d *daemon) settled(ctx context.Context, m Mount) Mount {
+	ctx, cancel := context.WithTimeout(ctx, moveTime)
+	defer cancel()
+	for {
+		d.mu.Lock()
+		plan, renewed := d.plan, d.renewed
+		d.mu.Unlock()
+		now, ok := plan.Mount(m.Name())
+		if !ok {
+			return m
+		}
+		if m = now; m.To == 0 {
+			return m
+		}
+		select {
+		case <-renewed:
+		case <-ctx.Done():
+			return m
+		}
+	}
 }
 
 // dial connects a client to its server.

@@ -1,6 +1,7 @@
 package cfsd
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -128,9 +129,47 @@ func (c *Control) Heed(ctx context.Context) error {
 	return nil
 }
 
-// Want adds a file system to the plan, or changes it, and waits until it is attached at its Path.
+// Follow returns when the role has started and ended its servers as the plan says, and fails if that of the file
+// system with this name could not be started. It waits for a role that is started anew.
+func (c *Control) Follow(ctx context.Context, name string) (err error) {
+	if !c.runs() {
+		return nil
+	}
+	for range retry.Until(ctx, firstPoll, lastPoll) {
+		var wrong unserved
+		if err = call(ctx, methodFollow, struct{}{}, &wrong); wrong[name] != "" {
+			return errors.New(wrong[name])
+		}
+		if err == nil || errno.Is(err, errno.NotFound) { // a role of an earlier version
+			return err
+		}
+	}
+	return cmp.Or(err, context.Cause(ctx))
+}
+
+// Edit changes a file system of the plan. It fails if there is none of the name.
+func (c *Control) Edit(name string, edit func(*Mount)) error {
+	found := false
+	_, err := c.Change(func(p *Plan) {
+		for i := range p.Mounts {
+			if p.Mounts[i].Name() == name {
+				edit(&p.Mounts[i])
+				found = true
+			}
+		}
+	})
+	if err == nil && !found {
+		err = fmt.Errorf("this node does not have %s any more", name)
+	}
+	return err
+}
+
+// Want adds a file system to the plan, or gives it its disk, and waits until it is attached at its Path.
 func (c *Control) Want(ctx context.Context, m Mount) error {
 	_, err := c.Change(func(p *Plan) {
+		if _, ok := p.Mount(m.Name()); ok && m.Disk == "" && m.Dir != "/" { // it may have moved since
+			return
+		}
 		p.Mounts = append(slices.DeleteFunc(p.Mounts, func(o Mount) bool { return o.Name() == m.Name() }), m)
 	})
 	if err != nil {

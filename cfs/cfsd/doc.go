@@ -4,6 +4,8 @@
 // The daemon decides and the role acts. All that the role has to know is a Plan, which PID 1 keeps beside the files of
 // the clients; so either may be killed, or both, and the next one goes on. The daemon writes it and calls Heed on the
 // role's socket. The role attaches each file system below Dir, from where the daemon binds it for users.
+// When a server moves, its file system keeps its name and its clients: the plan names another node, and gives that
+// the disk.
 //
 // # Connections
 //

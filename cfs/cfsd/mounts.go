@@ -8,6 +8,8 @@ import (
 	"net"
 	"sync"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/cfs/client"
 	"ssi/cfs/server"
 	"ssi/internal/id"
@@ -32,8 +34,8 @@ type mount struct {
 }
 
 // follow starts and ends servers and clients, as the plan says. One goroutine calls it.
-func (d *daemon) follow() {
-	plan := d.current()
+func (d *daemon) follow() unserved {
+	plan, wrong := d.current(), unserved{}
 	exports, mounts := d.running()
 	for name, m := range mounts {
 		if now, ok := plan.Mount(name); !ok || now.Draining {
@@ -46,7 +48,7 @@ func (d *daemon) follow() {
 		}
 	}
 	for name, e := range exports {
-		if _, ok := plan.Mount(name); !ok && mounts[name] == nil {
+		if now, ok := plan.Mount(name); !ok && mounts[name] == nil || ok && now.Disk == "" {
 			e.stop()
 			<-e.done
 			d.mu.Lock()
@@ -60,7 +62,9 @@ func (d *daemon) follow() {
 	for _, m := range plan.Mounts {
 		var err error
 		if m.Disk != "" && exports[m.Name()] == nil {
-			err = d.startServer(m)
+			if err = d.startServer(m); err != nil {
+				wrong[m.Name()] = err.Error()
+			}
 		}
 		if err == nil && !m.Draining && mounts[m.Name()] == nil {
 			err = d.startClient(m)
@@ -69,6 +73,7 @@ func (d *daemon) follow() {
 			d.fail(m, err)
 		}
 	}
+	return wrong
 }
 
 // fail notes what is wrong with a file system; nil: nothing any more.
@@ -90,7 +95,19 @@ func (d *daemon) crash(ctx context.Context, m Mount, err error) {
 }
 
 func (d *daemon) startServer(m Mount) error {
-	s, err := server.Open(server.Config{Dir: m.Disk, Log: d.log.With("dir", m.Dir)})
+	if m.Dir != "/" && !attached(m.Disk) { // a server of the empty directory would evict all clients
+		return fmt.Errorf("serve %s: its disk is not mounted", m.Dir)
+	}
+	config := server.Config{Dir: m.Disk, Log: d.log.With("dir", m.Dir)}
+	if m.Shared.UUID != "" { // between two mounts here, another machine may have had it, and lost its power
+		var st unix.Statx_t
+		boot, err := sys.BootID()
+		if err = errors.Join(err, unix.Statx(unix.AT_FDCWD, m.Disk, 0, unix.STATX_MNT_ID_UNIQUE, &st)); err != nil {
+			return fmt.Errorf("serve %s: %w", m.Dir, err)
+		}
+		config.Boot = fmt.Sprint(boot, " ", st.Mnt_id)
+	}
+	s, err := server.Open(config)
 	if err != nil {
 		return fmt.Errorf("serve %s: %w", m.Dir, err)
 	}
@@ -108,10 +125,12 @@ func (d *daemon) startServer(m Mount) error {
 }
 
 func (d *daemon) startClient(m Mount) error {
+	last := m // a client that leaves is not in the plan any more
 	c, err := client.Open(client.Config{Name: m.Name(), Keeper: d.keep, Log: d.log.With("dir", m.Dir),
 		Dial: func(ctx context.Context) (net.Conn, error) {
-			conn, err := d.dial(ctx, m)
-			d.fail(m, err)
+			last = d.settled(ctx, last)
+			conn, err := d.dial(ctx, last)
+			d.fail(last, err)
 			return conn, err
 		}})
 	if err != nil {

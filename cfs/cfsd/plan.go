@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
@@ -29,6 +30,7 @@ const (
 	socket  = keeper.CFSSocket
 
 	methodHeed   = "ssi.cfsd.Heed"   // nothing → nothing, once fence and evictions of the plan are carried out
+	methodFollow = "ssi.cfsd.Follow" // nothing → unserved, once its servers were started and ended, too
 	methodStatus = "ssi.cfsd.Status" // statusParams → api.CFSStatus
 	methodWho    = "ssi.cfsd.Who"    // api.CFSWhoParams → api.CFSUsers
 	methodAccept = "ssi.cfsd.Accept" // upgrades; a byte with the connection → a frame with the reason of a refusal
@@ -37,6 +39,9 @@ const (
 type statusParams struct {
 	Servers bool `json:"servers"` // ask them, too
 }
+
+// unserved is why servers could not be started, by the names of their file systems.
+type unserved map[string]string
 
 // Plan is what the role has to do.
 type Plan struct {
@@ -64,10 +69,19 @@ type Mount struct {
 	Dev      string `json:"dev,omitempty"`
 	Options  string `json:"options,omitempty"`
 	Draining bool   `json:"draining,omitempty"`
+
+	// Source is its name, if Node and Dir do not give that: it keeps the one that it had with its first server.
+	Source string         `json:"source,omitempty"`
+	Shared api.SharedDisk `json:"shared,omitzero"`
+	To     id.Node        `json:"to,omitempty"`  // where its server moves now
+	Due    bool           `json:"due,omitempty"` // users here have not had it yet, so none has unmounted it
 }
 
 // Name is the same on all nodes, and the source in /proc/mounts.
 func (m Mount) Name() string {
+	if m.Source != "" {
+		return m.Source
+	}
 	if m.Dir == "/" {
 		return "cfs-root"
 	}
@@ -76,6 +90,9 @@ func (m Mount) Name() string {
 
 // Path is where the role attaches it.
 func (m Mount) Path() string { return filepath.Join(Dir, m.Name()) }
+
+// DiskPath is where it has the disk of any but the root.
+func (m Mount) DiskPath() string { return m.Path() + ".disk" }
 
 func (p Plan) node(n id.Node) Node {
 	if i := slices.IndexFunc(p.Nodes, func(o Node) bool { return o.Node == n }); i >= 0 {

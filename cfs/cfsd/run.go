@@ -31,14 +31,16 @@ type daemon struct {
 	stateDir string
 	keep     *keeper.Client
 	shelf    *keeper.Shelf
-	news     chan struct{} // of capacity 1: the plan was read anew
-	quit     func()        // ends this life
+	news     chan struct{}      // of capacity 1: the plan was read anew
+	asks     chan chan unserved // of those who wait until the plan was followed
+	quit     func()             // ends this life
 	wg       sync.WaitGroup
 
 	heeding sync.Mutex // no older plan follows a newer one
 
 	mu      sync.Mutex
 	plan    Plan
+	renewed chan struct{} // closed when it was read anew
 	exports map[string]*export
 	mounts  map[string]*mount
 	failed  map[string]error // why a file system is not there, or its server was not reached
@@ -61,6 +63,7 @@ func run(log *slog.Logger, stateDir string) error {
 	defer stop()
 	late := machineEnds() // PID 1 has started it only to store what an earlier life has left
 	d := &daemon{log: log, stateDir: stateDir, news: make(chan struct{}, 1), quit: stop,
+		asks: make(chan chan unserved), renewed: make(chan struct{}),
 		exports: map[string]*export{}, mounts: map[string]*mount{}, failed: map[string]error{}}
 	var err error
 	if d.keep, err = keeper.Open(log, nil); err != nil {
@@ -89,6 +92,8 @@ func run(log *slog.Logger, stateDir string) error {
 		case <-ctx.Done():
 		case <-d.news:
 			d.follow()
+		case done := <-d.asks:
+			done <- d.follow()
 		case <-tick.C:
 			d.sweep() // a node may have died while it was let in
 			d.follow()
@@ -129,10 +134,13 @@ func (d *daemon) heed() error {
 	d.mu.Lock()
 	fence := plan.Fenced && !d.plan.Fenced
 	d.plan = plan
+	close(d.renewed)
+	d.renewed = make(chan struct{})
 	d.mu.Unlock()
 	exports, mounts := d.running()
-	for _, m := range mounts {
-		if fence && m.Node != plan.Self { // its own server does not take this node for dead
+	for name, m := range mounts {
+		// Its own server does not take this node for dead.
+		if now, _ := plan.Mount(name); fence && now.Node != plan.Self {
 			m.client.Fence()
 		}
 	}
@@ -144,6 +152,20 @@ func (d *daemon) heed() error {
 	default:
 	}
 	return nil
+}
+
+// followNow returns when the plan was followed, with the servers that do not run all the same.
+func (d *daemon) followNow(ctx context.Context, _ struct{}) (unserved, error) {
+	if err := d.heed(); err != nil {
+		return nil, err
+	}
+	done := make(chan unserved, 1)
+	select {
+	case d.asks <- done:
+		return <-done, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
 }
 
 // sweep evicts by the plan that was read last.
@@ -172,6 +194,7 @@ func (d *daemon) evict(e *export, plan Plan) {
 func (d *daemon) server() *api.Server {
 	s := api.NewServer(d.log)
 	s.Handle(methodHeed, api.Limited(true, func(context.Context, *api.Call) error { return d.heed() }))
+	s.Handle(methodFollow, api.Limited(true, api.Answers(d.followNow)))
 	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
 	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
 	s.Handle(methodAccept, api.Limited(true, d.accept))

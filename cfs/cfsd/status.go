@@ -22,7 +22,7 @@ func (d *daemon) status(ctx context.Context, p statusParams) (api.CFSStatus, err
 	all := make([]api.CFSMount, len(plan.Mounts))
 	for i, m := range plan.Mounts {
 		is := &all[i]
-		*is = api.CFSMount{Name: m.Name(), Dir: m.Dir, Node: m.Node}
+		*is = api.CFSMount{Name: m.Name(), Dir: m.Dir, Node: m.Node, MovesTo: m.To}
 		d.mu.Lock()
 		e, run, err := d.exports[is.Name], d.mounts[is.Name], d.failed[is.Name]
 		leaves := run != nil && run.leaving

@@ -10,6 +10,7 @@ import (
 const (
 	MethodCFSStatus = "ssi.cfs.Status" // nothing → CFSStatus
 	MethodCFSWho    = "ssi.cfs.Who"    // CFSWhoParams → CFSUsers; root
+	MethodCFSMove   = "ssi.cfs.Move"   // CFSMoveParams → nothing, when the node serves the disk; root
 )
 
 // KindCFS is the kind of its mounts, as mountinfo has it.
@@ -24,9 +25,10 @@ type CFSStatus struct {
 type CFSMount struct {
 	Name      string        `json:"name"` // the source in /proc/mounts
 	Dir       string        `json:"dir"`
-	Node      id.Node       `json:"node"`            // that serves it
-	Ready     bool          `json:"ready"`           // it can be mounted
-	Error     string        `json:"error,omitempty"` // why not, or why the server was not reached last
+	Node      id.Node       `json:"node"`               // that serves it
+	MovesTo   id.Node       `json:"moves_to,omitempty"` // while its server moves
+	Ready     bool          `json:"ready"`              // it can be mounted
+	Error     string        `json:"error,omitempty"`    // why not, or why the server was not reached last
 	Connected bool          `json:"connected"`
 	Waiting   time.Duration `json:"waiting"` // the longest wait for the server now
 
@@ -100,4 +102,34 @@ type CFSLock struct {
 	PID   uint32 `json:"pid"`
 	Write bool   `json:"write"`
 	Flock bool   `json:"flock"`
+}
+
+// CFSMoveParams has another node serve a disk.
+type CFSMoveParams struct {
+	Dir   string  `json:"dir"`
+	Node  id.Node `json:"node"`
+	Force bool    `json:"force,omitempty"` // the caller knows that its server, which is down, is switched off
+}
+
+// SharedDisk is how any node that reaches a disk mounts it.
+type SharedDisk struct {
+	UUID    string `json:"uuid"`    // of the file system
+	Kind    string `json:"kind"`    // ext4, xfs …
+	Options string `json:"options"` // as mountinfo has them, with commas between
+}
+
+// The steps of a DiskMove.
+const (
+	MoveAsked = "asked" // the server is to end, and to unmount the disk
+	MoveFree  = "free"  // no node has it mounted
+	MoveTaken = "taken" // the target may have
+)
+
+// DiskMove is a move of the server of a SharedDisk.
+type DiskMove struct {
+	From  id.Node `json:"from"`
+	To    id.Node `json:"to"`
+	Step  string  `json:"step,omitempty"`  // none: it has ended
+	Stamp int32   `json:"stamp,omitempty"` // which the disk has, and no copy of it; 0: none
+	Error string  `json:"error,omitempty"` // why it has failed
 }

@@ -43,6 +43,7 @@ func methods() []method {
 		{MethodPortAdd, PortAddParams{}, struct{}{}}, {MethodPortRemove, PortRemoveParams{}, struct{}{}},
 		{MethodPortList, PortListParams{}, PortList{}},
 		{MethodCFSStatus, struct{}{}, CFSStatus{}}, {MethodCFSWho, CFSWhoParams{}, CFSUsers{}},
+		{MethodCFSMove, CFSMoveParams{}, struct{}{}},
 		{ProcessShell, struct{}{}, struct{}{}},
 	}
 }

@@ -45,5 +45,9 @@ type MountInfo struct {
 	Kind    string   `json:"kind"` // nfs4, gfs2, KindCFS …
 	Source  string   `json:"source"`
 	Options []string `json:"options"` // as mountinfo has them
-	Node    id.Node  `json:"node"`    // where somebody mounted it
+	Node    id.Node  `json:"node"`    // where somebody mounted it; of KindCFS, which serves it
+
+	// Of KindCFS, once somebody has asked for a move: the disk, and the last move.
+	Shared SharedDisk `json:"shared,omitzero"`
+	Move   DiskMove   `json:"move,omitzero"`
 }

@@ -1,0 +1,212 @@
+package cfs
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"reflect"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"ssi/cfs/cfsd"
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+)
+
+// freeTime is how long the kernel may take to let go of a disk that was unmounted.
+const freeTime = 2 * time.Second
+
+// tendMoves does this node's part in all moves, until ctx ends. Its clients follow one disk while it works on another.
+func (r *Root) tendMoves(ctx context.Context) {
+	for range retry.Until(ctx, firstPause/10, firstPause) {
+		if r.Cluster.Barrier(ctx) == nil { // the plan may be newer than what a new daemon has of the registry
+			break
+		}
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { r.tend(ctx, r.followMoves) })
+	m := &mover{self: r.Cluster.Self(), site: machine{r}, now: time.Now, free: map[string]time.Time{}}
+	r.tend(ctx, func(ctx context.Context) (err error) {
+		for _, info := range r.sharedDisks() {
+			if wrong := m.step(ctx, info); wrong != nil && !errno.Is(wrong, errno.Exists) { // else there is news
+				err = errors.Join(err, fmt.Errorf("%s: %w", info.Dir, wrong))
+			}
+		}
+		r.tellMoves(err)
+		return err
+	})
+}
+
+// tend calls f whenever the registry or the membership changes, and each lookTime. After an error it pauses: f may
+// have changed the registry itself.
+func (r *Root) tend(ctx context.Context, f func(context.Context) error) {
+	tick := time.NewTicker(lookTime)
+	defer tick.Stop()
+	for ctx.Err() == nil && !machineEnds() {
+		_, written := r.Cluster.Revision().Get()
+		_, members := r.Cluster.Members().Get()
+		if r.Cluster.Serving().Load().OK && f(ctx) != nil {
+			written, members = nil, nil
+		}
+		select {
+		case <-ctx.Done():
+		case <-written:
+		case <-members:
+		case <-tick.C:
+		}
+	}
+}
+
+// sharedDisks is what the registry has of the disks of this node's plan that may move.
+func (r *Root) sharedDisks() []api.MountInfo {
+	plan := r.Role.Plan()
+	all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // enforce says what is wrong with it
+	return slices.DeleteFunc(all, func(info api.MountInfo) bool {
+		m, ok := plan.Mount(info.Source)
+		return info.Shared.UUID == "" || !ok || !sameDisk(m)(info)
+	})
+}
+
+// followMoves tells the role where the servers are.
+func (r *Root) followMoves(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, hangTime)
+	defer cancel()
+	all := r.sharedDisks()
+	if len(all) == 0 {
+		return nil
+	}
+	var err error
+	for _, info := range all {
+		err = errors.Join(err, r.Role.Edit(info.Source, func(m *cfsd.Mount) {
+			now := mountOf(info)
+			m.Node, m.Source, m.Shared, m.To = now.Node, now.Source, now.Shared, now.To
+		}))
+	}
+	_ = r.Role.Heed(ctx) // a new role reads the plan, and Watch tells one that does not answer now
+	return err
+}
+
+func (r *Root) tellMoves(err error) {
+	var s api.PartInfo
+	if err != nil {
+		s.Wrong = "a shared disk is not served: " + strings.ReplaceAll(err.Error(), "\n", "; ")
+		s.Todo = "it is tried again; `ssi cfs move` has another node serve it"
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err != nil && s != r.moveStatus {
+		r.Log.Warn("CFS", "op", "move", "err", s.Wrong)
+	}
+	r.moveStatus = s
+}
+
+// hasMoved reports whether a line of fstab(5) must be left alone, for another node or the mover has its disk.
+func (r *Root) hasMoved(ctx context.Context, dir string) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, writeTime)
+	defer cancel()
+	view, err := r.Cluster.Registry().View(ctx)
+	if err != nil {
+		return false, err
+	}
+	all, _, err := mountsIn(view)
+	return slices.ContainsFunc(all, func(m api.MountInfo) bool { return m.Dir == dir && m.Shared.UUID != "" }), err
+}
+
+// machine is the site of a real mover.
+type machine struct{ *Root }
+
+func (m machine) write(ctx context.Context, was, now api.MountInfo) error {
+	all, revision, err := mountsIn(m.Cluster.Registry().Stale())
+	if err != nil {
+		return err
+	}
+	i := slices.IndexFunc(all, func(info api.MountInfo) bool { return reflect.DeepEqual(info, was) })
+	if i < 0 {
+		return errno.New(errno.Exists, "", 0, "%s has changed meanwhile; try again", was.Dir)
+	}
+	all[i] = now
+	return m.shareMounts(ctx, all, revision)
+}
+
+func (m machine) alive(n id.Node) bool { return m.Cluster.Members().Load().Get(n).State.Alive() }
+
+func (m machine) serves(info api.MountInfo) bool {
+	planned, _ := m.Role.Plan().Mount(info.Source)
+	return planned.Disk != ""
+}
+
+func (m machine) find(info api.MountInfo, unused bool) (string, error) {
+	device, err := findDevice("/dev", info.Shared.UUID)
+	if err == nil && unused {
+		err = checkUnused(device)
+	}
+	return device, err
+}
+
+func (m machine) serve(ctx context.Context, info api.MountInfo, device string) error {
+	path := mountOf(info).DiskPath()
+	disk, err := ownMount(path)
+	if err == nil && disk.Dir == "" {
+		if err = showDevice(info.Source, device); err == nil {
+			err = mountDevice(device, path, info.Shared)
+		}
+		if err == nil {
+			disk, err = ownMount(path)
+		}
+	}
+	if err == nil && info.Move.Step != "" {
+		err = checkStamp(path, info.Move.Stamp)
+	}
+	if err != nil {
+		return err
+	}
+	if err := m.Role.Edit(info.Source, func(p *cfsd.Mount) {
+		p.Disk, p.Dev, p.Options, p.Shared = path, disk.Dev, info.Shared.Options, info.Shared
+	}); err != nil {
+		cfsd.Detach(path) // somebody has unmounted it for all
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, openTime)
+	defer cancel()
+	return m.Role.Follow(ctx, info.Source)
+}
+
+func (m machine) release(ctx context.Context, info api.MountInfo) error {
+	ctx, cancel := context.WithTimeout(ctx, openTime)
+	defer cancel()
+	err := m.Role.Edit(info.Source, func(p *cfsd.Mount) { p.Disk, p.Dev = "", "" })
+	if err == nil {
+		err = m.Role.Follow(ctx, info.Source)
+	}
+	if err != nil {
+		return fmt.Errorf("its server does not end: %w", err)
+	}
+	path, link := mountOf(info).DiskPath(), filepath.Join(deviceDir, info.Source)
+	device, err := os.Readlink(link)
+	if errors.Is(err, fs.ErrNotExist) {
+		if disk, unread := ownMount(path); unread == nil && disk.Dir == "" {
+			return nil // it was not mounted since it was last known to be free
+		}
+	}
+	if err != nil {
+		return err
+	}
+	cfsd.Detach(path)
+	ctx, stop := context.WithTimeout(ctx, freeTime)
+	defer stop()
+	for range retry.Until(ctx, time.Millisecond, freeTime/20) {
+		if err = checkUnused(device); err == nil {
+			return os.Remove(link)
+		}
+	}
+	return cmp.Or(err, context.Cause(ctx))
+}
