@@ -2,7 +2,6 @@ package cfstest_test
 
 import (
 	"bytes"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -17,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/cfstest"
-	"ssi/cfs/client"
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 	"ssi/internal/testkit"
@@ -375,25 +373,9 @@ func TestCutAndGarbledMessages(t *testing.T) {
 	hasText(t, c.Dir(1)+"/f", "two")
 }
 
-// A client ends a connection on which it hears nonsense, and makes another. Its mount is not attached anywhere.
+// A client ends a connection on which it hears nonsense, and makes another.
 func TestGarbledReplies(t *testing.T) {
-	cfstest.NeedNamespace(t)
-	conns := make(chan net.Conn)
-	c, err := client.Open(client.Config{Name: "cfs", Log: testkit.NewLog(t, "the client").Logger,
-		Dial: func(ctx context.Context) (net.Conn, error) {
-			ours, theirs := net.Pipe()
-			select {
-			case conns <- ours:
-				return theirs, nil
-			case <-ctx.Done():
-				return nil, ctx.Err()
-			}
-		}})
-	testkit.Must(t, err)
-	ended := make(chan error, 1)
-	go func() { ended <- c.Run(t.Context()) }()
-	t.Cleanup(func() { testkit.Must(t, testkit.Receive(t, "the end of the client", ended)) })
-
+	_, conns := pipedClient(t)
 	reply := func(r rpc.Reply) []byte { return withLength(r.Append(nil)) }
 	root, huge := []rpc.Entry{{File: "\x04root"}}, []byte{0xff, 0xff, 0xff, 0xff}
 	ready := slices.Concat(reply(rpc.Reply{Kind: rpc.Answer, Entries: root}), reply(rpc.Reply{Kind: rpc.Answer}))

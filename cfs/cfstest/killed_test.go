@@ -1,11 +1,17 @@
 package cfstest_test
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
+	"slices"
 	"testing"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 
 	. "ssi/cfs/cfstest"
 	"ssi/internal/testkit"
@@ -73,4 +79,33 @@ func TestKilledBeforeItsAnswer(t *testing.T) {
 		return c.Status(1).Journal == 0
 	})
 	testkit.Must(t, allAgree(c))
+}
+
+// A daemon ends although one of its requests is in the kernel, and waits there for a page that only the next daemon
+// will read.
+func TestEndWhileDroppingPages(t *testing.T) {
+	c := Start(t, Options{Nodes: 1})
+	testkit.WriteFile(t, c.Export+"/file", "text", 0o644)
+	writer := keptOpen(t, c.Dir(1)+"/file", "", 0)
+	reader, err := os.Open(writer.Name())
+	testkit.Must(t, err)
+	defer reader.Close()
+	testkit.Must(t, errorOf(reader.Stat()))
+	c.Do(Sync(1), Silence(1))
+	var calls errgroup.Group
+	sent, text := c.Status(1).Messages, make([]byte, 4)
+	calls.Go(func() error { return errorOf(reader.ReadAt(text, 0)) })
+	testkit.Eventually(t, "the read waits for the server", func() bool { return c.Status(1).Messages > sent })
+	calls.Go(func() error { return errorOf(writer.Seek(0, unix.SEEK_DATA)) }) // which drops the pages first
+	testkit.Eventually(t, "a thread of the daemon waits for the page", func() bool {
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", c.PID(1)))
+		return slices.ContainsFunc(threads, func(thread string) bool {
+			stat, _ := os.ReadFile(thread)
+			return bytes.Contains(stat, []byte(") D "))
+		})
+	})
+	c.Do(End(1), Mend(1), Run(1))
+	if err := calls.Wait(); err != nil || string(text) != "text" {
+		t.Errorf("%q is read: %v", text, err)
+	}
 }

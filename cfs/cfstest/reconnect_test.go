@@ -45,9 +45,9 @@ func (s puppet) say(kind rpc.Kind, tag uint64, entries ...rpc.Entry) {
 	testkit.Must(s.t, err)
 }
 
-// A revoke ends with its connection. Else its Release could cross a grant of the next server, and the client would
-// believe in a token that another one gets.
-func TestRevokeEndsWithItsConnection(t *testing.T) {
+// pipedClient runs a client until the test ends, and gives the server's end of each connection that it makes. Its mount
+// is not attached anywhere.
+func pipedClient(t *testing.T) (*client.Client, <-chan net.Conn) {
 	cfstest.NeedNamespace(t)
 	conns := make(chan net.Conn)
 	c, err := client.Open(client.Config{Name: "cfs", Log: testkit.NewLog(t, "the client").Logger,
@@ -61,9 +61,18 @@ func TestRevokeEndsWithItsConnection(t *testing.T) {
 			}
 		}})
 	testkit.Must(t, err)
-	var run, calls errgroup.Group
-	run.Go(func() error { return c.Run(t.Context()) })
-	t.Cleanup(func() { testkit.Must(t, run.Wait()); calls.Wait() })
+	ended := make(chan error, 1)
+	go func() { ended <- c.Run(t.Context()) }()
+	t.Cleanup(func() { testkit.Must(t, testkit.Receive(t, "the end of the client", ended)) })
+	return c, conns
+}
+
+// A revoke ends with its connection. Else its Release could cross a grant of the next server, and the client would
+// believe in a token that another one gets.
+func TestRevokeEndsWithItsConnection(t *testing.T) {
+	var calls errgroup.Group
+	t.Cleanup(func() { calls.Wait() })
+	c, conns := pipedClient(t)
 	root := func(mode token.Mode) rpc.Entry {
 		return rpc.Entry{File: "\x04root", Token: mode, Traits: rpc.HasXattrs,
 			Attr: rpc.Attr{Ino: 2, Mode: unix.S_IFDIR | 0o755, Nlink: 2}}
