@@ -3,7 +3,9 @@ package test
 import (
 	"slices"
 	"testing"
+	"time"
 
+	"ssi/internal/id"
 	"ssi/internal/testkit"
 )
 
@@ -14,24 +16,45 @@ exec(sys.argv[1])
 for line in sys.stdin: print(eval(line))' "$1"; }
 `
 
-// TestCFSMovedLocks: a process with a lock stays, and keeps it; a checkpoint has it. The kernel knows of none of them.
+// TestCFSMovedLocks: a process moves with its locks, or stays and keeps them; a checkpoint has them. The kernel knows of
+// none of them.
 func TestCFSMovedLocks(t *testing.T) {
-	c := longCFS(t, 2)
+	c := longCFS(t, 3)
 	const script = evaluator + `: >/srv/f; open='f = os.open("/srv/f", os.O_RDWR); '
 locks() { ssi cfs who /srv/f | grep -o '\(read\|write\) [^ ]* by PID' | sort; }
 `
 	const ofd = `fcntl.fcntl(f, fcntl.F_OFD_SETLK, struct.pack("qqqq", fcntl.F_WRLCK, 5, 3, 0))`
+	const mapped = `; c.mmap(0, 4096, 3, mmap.MAP_SHARED, f, 0)`
+	// Who waits for the lock would get it in any moment in which it is free.
+	for takes, waits := range map[string]string{
+		`os.lockf(f, os.F_LOCK, 0)`:                                     "lockf",
+		`os.lockf(f, os.F_LOCK, 9)` + mapped:                            "lockf",
+		`f = os.open("/srv/f", 0); fcntl.lockf(f, fcntl.LOCK_SH, 2, 7)`: "lockf",
+		ofd:                             "lockf",
+		`fcntl.flock(f, fcntl.LOCK_SH)`: "flock",
+		`os.set_inheritable(f, True); os.system("flock 3")`: "flock", // by a process that has ended
+	} {
+		c.stock(nil, script+`evaluate "$open"'`+takes+`'; ask 1; locks >before; `+waiter(waits)+`
+for n in 2 3 1 2; do migrate $n $P >/dev/null; ask 'c.syscall(0x5501)'; locks | diff before -; ssi cfs who /srv/f | awk '/PID/ { print $1 }'; done
+cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\nNone\ngot\nstatus 0\n$")
+	}
 	for _, takes := range []string{
-		`os.lockf(f, os.F_LOCK, 0)`,
-		`fcntl.lockf(os.open("/srv/f", 0), fcntl.LOCK_SH, 2, 7)`,
-		ofd,
-		`fcntl.flock(f, fcntl.LOCK_SH)`,
-		`os.set_inheritable(f, True); os.system("flock 3")`, // by a process that has ended
-		`fcntl.flock(f, fcntl.LOCK_EX); c.mmap(0, 4096, 3, mmap.MAP_SHARED, f, 0); os.close(f)`,
+		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped,
+		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped + `; os.close(f)`,
+		`fcntl.flock(f, fcntl.LOCK_EX); os.fork() or (c.prctl(1, 9), c.pause())`,
 	} {
 		c.stockFails(nil, script+`evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
 			0, "^1\n1\n2\n1\nstatus 0\n$", "^migrate: .* does not move: .*a lock.*\n$")
 	}
+	// flock(1) and its command have one open file.
+	c.stock(nil, script+`run flock /srv/f sh -c 'while read l; do clusternode_num; done'; ask; `+waiter("flock")+`
+both="$P $(pgrep -P $P)"; for n in 2 3 1; do migrate -t $n $both >/dev/null; ask; done; cat got; end; wait $W; cat got`, "^1\n2\n3\n1\nstatus 0\ngot\n$")
+	// SQLite, within a transaction: it has locks on two files, and one of them mapped.
+	c.stock(nil, script+`evaluate 'import sqlite3; db = sqlite3.connect("/srv/db", isolation_level=None)
+db.executescript("pragma journal_mode=wal; create table t(n); begin immediate")'; ask 1
+for n in 2 3 1; do migrate $n $P >/dev/null; ask 'db.execute("insert into t values(?)", [c.syscall(0x5501)]).rowcount'
+onnode $((n % 3 + 1)) sqlite3 /srv/db 'insert into t values(0)' 2>&1 | grep -o 'is locked'; done
+ask 'db.commit()'; end; sqlite3 /srv/db 'pragma integrity_check; select * from t'`, "^1\n(1\nis locked\n){3}None\nstatus 0\nok\n2\n3\n1\n$")
 	// Neither the locks of others nor those that it had hold it back.
 	c.stock(nil, script+`exec 5</srv/f; flock 5; evaluate "os.close(5); $open"'os.lockf(f, os.F_LOCK, 0); os.lockf(f, os.F_ULOCK, 0)'
 ask 1; migrate 2 $P >/dev/null; ask 'c.syscall(0x5501)'; end`, "^1\n2\nstatus 0\n$")
@@ -44,7 +67,74 @@ run ssi restart img; ask 2; locks | diff before -; ask 'open("/srv/f").close()';
 	c.behind(1, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
 	c.userSees(1, "cat /proc/$(cat /run/pid)/comm", "sleep")
 	c.killRole(1, "cfs") // the next one knows the lock, too
-	c.stockFails(nil, "migrate 2 $(cat /run/pid)", 1, "^$", "descriptor 3 has a lock")
+	c.user(1, "migrate 2 $(cat /run/pid)")
+	c.killRole(1, "cfs")
+	c.killRole(2, "cfs")
+	c.stockFails(nil, "flock -n /srv/f true", 1, "^$", "^$")
+}
+
+// waiter has process $W of node 3 wait for the lock of all of /srv/f, and then write to the file got.
+func waiter(call string) string {
+	return `: >got; onnode -n 3 python3 -Sc 'import fcntl; f = open("/srv/f", "r+"); fcntl.` + call + `(f, fcntl.LOCK_EX); print("got")' >got 3>&- 4<&- &
+W=$!; until grep -qs request_wait /proc/$W/wchan && ls -l /proc/$W/fd 2>&1 | grep -q /srv/f; do sleep 0.01; done`
+}
+
+// TestCFSMovedLockLoad: two processes count under a lock, and one goes round the nodes, at whatever moment.
+func TestCFSMovedLockLoad(t *testing.T) {
+	c := longCFS(t, 3)
+	c.stock(nil, evaluator+`: >/srv/f; count='import threading, time
+f, n, on = os.open("/srv/f", os.O_RDWR), 0, True
+def count():
+    global n
+    while on:
+        lock(f, fcntl.LOCK_EX); was = int(os.pread(f, 9, 0) or 0); time.sleep(0.004)
+        os.pwrite(f, b"%9d" % (was + 1), 0); n += 1; lock(f, fcntl.LOCK_UN)
+t = threading.Thread(target=count); t.start()
+def stop():
+    global on
+    on = False; t.join(); return n'
+for call in lockf flock; do : >/srv/f; rm $D/in $D/out; mkfifo $D/in $D/out
+evaluate "lock = fcntl.$call; $count"; exec 5>&3 6<&4; rm $D/in $D/out; mkfifo $D/in $D/out
+evaluate "os.closerange(5, 7); lock = fcntl.$call; $count"; ask 1
+for i in $(seq 30); do migrate $((i % 3 + 1)) $P >/dev/null; done
+sum=$(($(ask 'stop()' 3>&5 4<&6) + $(ask 'stop()'))); end; exec 5>&-; wait; echo $((sum - $(cat /srv/f))); done`,
+		"^(1\nstatus 0\n0\n){2}$")
+}
+
+// TestCFSMovedLockFaults: when a move fails while both nodes have the lock, it stays with the process, and ends with it.
+func TestCFSMovedLockFaults(t *testing.T) {
+	c := longCFS(t, 4)
+	c.user(1, ": >/srv/f")
+	const holders = "echo nodes $(ssi cfs who /srv/f | awk '/PID/ { print $1 }')."
+	begin := func(to id.Node) (pid string) {
+		c.behind(2, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
+		c.userSees(2, "cat /proc/$(cat /run/pid)/comm", "sleep")
+		c.behind(1, "waiter", "flock /srv/f true")
+		testkit.Must(t, c.Delay(c.ctx(), 2, to, 300*time.Millisecond))
+		c.behind(2, "move", "migrate --memory full "+to.String()+" $(cat /run/pid)")
+		c.user(1, "until "+holders+" | grep -q '2 "+to.String()+"'; do :; done")
+		return c.user(2, "cat /run/pid")
+	}
+	for _, fault := range []func(){
+		func() { c.killRole(3, "rexecd") },
+		func() { testkit.Must(t, c.Crash(c.ctx(), 3)) },
+	} {
+		pid := begin(3)
+		fault()
+		c.userSees(2, "cat /run/move", "status 1")
+		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
+		c.userSees(1, holders, "nodes 2.")
+		if said := c.do(1, "cat", "/run/waiter"); said != "" {
+			t.Fatalf("another process has got the lock: %s", said)
+		}
+		c.user(2, "kill "+pid)
+		c.ends(1, "waiter")
+	}
+	testkit.Must(t, c.StartNode(c.ctx(), 3))
+	c.settle(4)
+	begin(4)
+	testkit.Must(t, c.Crash(c.ctx(), 2))
+	c.ends(1, "waiter")
 }
 
 // TestCFSMovedFiles: the files of the root are the same ones on each node, and after a restart.

@@ -45,12 +45,20 @@ func (q *request) lock(n *node) unix.Errno {
 		}
 		return e
 	}
-	if who := (owner{in.Owner, in.Flock}); !slices.Contains(o.owners, who) && l.Type != lock.Unlock {
-		o.owners = append(o.owners, who)
-		n.addLocker(o)
-		q.keepOpen(o)
+	q.addOwner(o, l)
+	if q.Op == fuse.Setlk && q.reserved(n, l) {
+		return q.inherit(n, l, l.PID)
 	}
 	return q.setLock(n, l)
+}
+
+// addOwner has a lock that is about to be asked for end with an open file, at the latest.
+func (c *Client) addOwner(o *open, l lock.Lock) {
+	if who := (owner{l.Owner, l.Flock}); !slices.Contains(o.owners, who) && l.Type != lock.Unlock {
+		o.owners = append(o.owners, who)
+		o.node.addLocker(o)
+		c.keepOpen(o)
+	}
 }
 
 func (n *node) addLocker(o *open) {

@@ -16,24 +16,37 @@ import (
 func (q *request) listLocks(n *node) unix.Errno {
 	in := q.IoctlIn()
 	o := q.opens[in.Handle]
-	if o == nil || in.Command != sys.CFSOwnLocks && in.Command != sys.CFSNodeLocks {
+	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
+		sys.CFSLetGo}, in.Command) {
 		return unix.ENOTTY
 	}
 	if o.broken {
 		return unix.EIO
 	}
+	if in.Command != sys.CFSOwnLocks && in.Command != sys.CFSNodeLocks {
+		return q.moveLocks(o, in.Command)
+	}
 	var locks []sys.CFSLock
 	for _, l := range q.locks.Locks(n.handle) {
 		if in.Command == sys.CFSNodeLocks || slices.Contains(o.owners, owner{l.Owner, l.Flock}) {
-			locks = append(locks, sys.CFSLock{Start: int64(l.Start), End: int64(l.End), Write: l.Type == lock.Write,
-				Flock: l.Flock})
+			locks = append(locks, told(l))
 		}
 	}
-	out, err := binary.Append(nil, binary.NativeEndian, locks)
+	return q.tellLocks(len(locks), locks)
+}
+
+// told is a lock as Ioctl tells it.
+func told(l lock.Lock) sys.CFSLock {
+	return sys.CFSLock{Start: int64(l.Start), End: int64(l.End), Write: l.Type == lock.Write, Flock: l.Flock}
+}
+
+// tellLocks answers Ioctl with so many entries.
+func (q *request) tellLocks(count int, entries any) unix.Errno {
+	out, err := binary.Append(nil, binary.NativeEndian, entries)
 	if err != nil || len(out) > sys.CFSLocksSize {
 		return unix.E2BIG
 	}
-	q.Result(int32(len(locks)), out)
+	q.Result(int32(count), out)
 	return 0
 }
 

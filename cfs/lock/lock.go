@@ -5,7 +5,7 @@
 // It is pure: no clock, lock or goroutine. The caller serialises the calls; the same calls give the same results.
 //
 // A node may have 65,536 locks and 16,384 waiters. A call costs by the locks and waiters of its file. A search for a
-// deadlock looks at 1,024 owners at most. Only Force and Reclaim may ever leave two locks that conflict.
+// deadlock looks at 1,024 owners at most. Only Force, Reclaim and Inherit may leave two locks that conflict.
 package lock
 
 import (
@@ -62,6 +62,12 @@ func (l Lock) blocks(r Lock) bool {
 		(l.Flock || max(l.Start, r.Start) <= min(l.End, r.End))
 }
 
+// Covers reports whether l is of another owner, and has all that a request asks for.
+func (l Lock) Covers(r Lock) bool {
+	return l.Flock == r.Flock && l.whose() != r.whose() && l.Type == r.Type &&
+		(l.Flock || l.Start <= r.Start && r.End <= l.End)
+}
+
 // Table is the locks of one file system.
 type Table struct {
 	locks   map[string][]Lock // those of an owner stand together, by their starts
@@ -103,6 +109,20 @@ func (t *Table) Set(file string, l Lock) (woken []Waiter, err error) {
 		t.Force(file, l)
 		return t.wake(nil, file), ErrConflict
 	}
+	return t.grant(file, l)
+}
+
+// Inherit sets a lock beside one with a PID that covers it, for a process that moves. Both owners have it then, and
+// others get it when both have let go. It fails with ErrConflict if that one is gone, or with ErrLimit.
+func (t *Table) Inherit(file string, l Lock, pid uint32) (woken []Waiter, err error) {
+	if !slices.ContainsFunc(t.locks[file], func(held Lock) bool { return held.PID == pid && held.Covers(l) }) {
+		return nil, ErrConflict
+	}
+	return t.grant(file, l)
+}
+
+// grant sets a lock within the limit of its node.
+func (t *Table) grant(file string, l Lock) (woken []Waiter, err error) {
 	from, to, now := t.plan(file, l)
 	if more := len(now) - (to - from); more > 0 && t.counts[l.Node]+more > maxLocks {
 		return nil, ErrLimit

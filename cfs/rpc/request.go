@@ -62,7 +62,7 @@ const (
 	Statfs   // Data, a unix.Statfs_t
 	Reserve  // Mode (the type), Length: up to so many entries of spare inodes
 	TestLock // File, Lock: Lock
-	SetLock  // File, Lock, Flags (Wait)
+	SetLock  // File, Lock, Flags (Wait, or Inherit with Offset)
 	Cancel   // Offset (the Tag of a SetLock that waits); no answer
 	Report   // Data, an api.CFSServer in JSON
 	Who      // Name (a path): Data, a list of api.CFSUser in JSON
@@ -93,6 +93,8 @@ func (o Op) Names() bool { return o >= Create }
 const (
 	Resume = 1 // a server has welcomed this session before; ESTALE says that it is evicted since
 	Wait   = 1
+	// Inherit asks for a lock beside the one that has the PID Offset.
+	Inherit = 2
 )
 
 // What Setattr sets.

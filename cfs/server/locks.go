@@ -30,6 +30,8 @@ func (s *Server) lock(l *link, r *rpc.Request) {
 		err = unix.ESTALE
 	case r.Op == rpc.TestLock:
 		reply.Lock, _ = s.locks.Test(r.File, r.Lock)
+	case r.Flags&rpc.Inherit != 0:
+		woken, err = s.locks.Inherit(r.File, r.Lock, uint32(r.Offset))
 	case r.Flags&rpc.Wait != 0:
 		granted, woken, err = s.locks.Wait(r.File, r.Lock, r.Tag)
 	default:

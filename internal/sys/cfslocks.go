@@ -13,20 +13,60 @@ const (
 	CFSLocksSize = 16000
 )
 
+// The requests by which root lets locks move with a process.
+const (
+	// CFSListHeld is CFSNodeLocks with a CFSHeld for each.
+	CFSListHeld = CFSOwnLocks + 2
+	// CFSReserve takes a CFSReservation: this open file description gets a lock beside the one that has it, or EAGAIN.
+	CFSReserve = 1<<30 | cfsReservationSize<<16 | 'C'<<8 | 0xf3 // _IOW
+	// CFSLetGo ends the locks of CFSOwnLocks, and reservations, before it returns. close(2) does that later.
+	CFSLetGo = 'C'<<8 | 0xf4 // _IO
+
+	cfsReservationSize = 26
+)
+
+// CFSHeld is a lock with whose it is.
+type CFSHeld struct {
+	CFSLock
+	Owner uint64 // the same for the locks of one process, or of one open file description
+	PID   uint32 // of who took it
+	Own   bool   // it is among CFSOwnLocks
+}
+
+// CFSReservation is a lock that the process For may take, as long as it is reserved, though From has it.
+type CFSReservation struct {
+	CFSLock
+	From, For uint32 // PIDs
+}
+
 // CFSLock is one of fcntl(2) or of flock(2).
 type CFSLock struct {
 	Start, End   int64 // its first and last byte; math.MaxInt64: to the end
 	Write, Flock bool
 }
 
-// CFSLocks makes one of these requests.
-func CFSLocks(fd int, request uintptr) ([]CFSLock, error) {
+// CFSLocks makes the request CFSOwnLocks or CFSNodeLocks.
+func CFSLocks(fd int, request uintptr) ([]CFSLock, error) { return cfsList[CFSLock](fd, request) }
+
+// CFSHeldLocks makes the request CFSListHeld.
+func CFSHeldLocks(fd int) ([]CFSHeld, error) { return cfsList[CFSHeld](fd, CFSListHeld) }
+
+func cfsList[T any](fd int, request uintptr) ([]T, error) {
 	arg := make([]byte, CFSLocksSize)
 	n, err := Ioctl(fd, request, arg)
 	if err != nil {
 		return nil, err
 	}
-	locks := make([]CFSLock, min(n, CFSLocksSize))
+	locks := make([]T, min(n, CFSLocksSize))
 	_, err = binary.Decode(arg, binary.NativeEndian, locks)
 	return locks, err
+}
+
+// CFSReserveLock makes the request CFSReserve.
+func CFSReserveLock(fd int, r CFSReservation) error {
+	arg, err := binary.Append(nil, binary.NativeEndian, r)
+	if err == nil {
+		_, err = Ioctl(fd, CFSReserve, arg)
+	}
+	return err
 }

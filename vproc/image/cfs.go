@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -84,11 +85,12 @@ func (s *Snapshot) checkWritten(n uint32) error {
 		return err
 	}
 	defer func() { _ = f.Close() }()
-	locks, err := sys.CFSLocks(int(f.Fd()), sys.CFSNodeLocks)
+	locks, err := sys.CFSHeldLocks(int(f.Fd()))
 	if err != nil {
 		return fmt.Errorf("list the locks of %s: %w", in.Path, err)
 	}
-	if len(locks) > 0 {
+	stays := func(l sys.CFSHeld) bool { return l.Flock || !slices.Contains(s.posix, l.Owner) }
+	if slices.ContainsFunc(locks, stays) {
 		return fmt.Errorf("it has %s mapped to write, and this node has a lock on that; %w", in.Path, socket.ErrBusy)
 	}
 	return nil

@@ -10,7 +10,8 @@
 // the format, precopy.go the way to send memory before the process stops, postcopy.go what may come after it has gone
 // on, and set.go what several processes have in common.
 //
-// Memory of hugetlbfs goes as unlinked files do; huge.go has what differs. cfs.go has that for the files of CFS.
+// Memory of hugetlbfs goes as unlinked files do; huge.go has what differs. cfs.go has that for the files of CFS,
+// and locks.go for their locks.
 //
 // Everything is for the thread that has seized the process. There are no goroutines; Commons has a lock.
 //

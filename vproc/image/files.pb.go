@@ -413,6 +413,8 @@ type Lock struct {
 	Write         bool                   `protobuf:"varint,2,opt,name=write,proto3" json:"write,omitempty"`
 	Start         int64                  `protobuf:"varint,3,opt,name=start,proto3" json:"start,omitempty"`
 	Length        int64                  `protobuf:"varint,4,opt,name=length,proto3" json:"length,omitempty"` // 0: to the end
+	Moves         bool                   `protobuf:"varint,5,opt,name=moves,proto3" json:"moves,omitempty"`   // it is of CFS, and still held on the node that the process leaves
+	Pid           uint32                 `protobuf:"varint,6,opt,name=pid,proto3" json:"pid,omitempty"`       // under which that is
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -475,6 +477,20 @@ func (x *Lock) GetLength() int64 {
 	return 0
 }
 
+func (x *Lock) GetMoves() bool {
+	if x != nil {
+		return x.Moves
+	}
+	return false
+}
+
+func (x *Lock) GetPid() uint32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
 var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
@@ -521,12 +537,14 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\x05value\x18\x02 \x01(\bR\x05value:\x028\x01\"@\n" +
 	"\x06Parcel\x12\x14\n" +
 	"\x05piece\x18\x01 \x01(\rR\x05piece\x12 \n" +
-	"\vdescriptors\x18\x02 \x03(\x05R\vdescriptors\"^\n" +
+	"\vdescriptors\x18\x02 \x03(\x05R\vdescriptors\"\x86\x01\n" +
 	"\x04Lock\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12\x14\n" +
 	"\x05write\x18\x02 \x01(\bR\x05write\x12\x14\n" +
 	"\x05start\x18\x03 \x01(\x03R\x05start\x12\x16\n" +
-	"\x06length\x18\x04 \x01(\x03R\x06lengthB\x11Z\x0fssi/vproc/imageb\x06proto3"
+	"\x06length\x18\x04 \x01(\x03R\x06length\x12\x14\n" +
+	"\x05moves\x18\x05 \x01(\bR\x05moves\x12\x10\n" +
+	"\x03pid\x18\x06 \x01(\rR\x03pidB\x11Z\x0fssi/vproc/imageb\x06proto3"
 
 var (
 	file_vproc_image_files_proto_rawDescOnce sync.Once

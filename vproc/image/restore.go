@@ -33,6 +33,7 @@ type Restorer struct {
 	opened   []int    // all descriptors of this process
 	spool    *os.File // see Spool
 	reserved [][]byte // huge pages
+	locks    []int    // those of opened that have reservations
 }
 
 // Move is the node that a process comes from, and what keeps its files alive here.
@@ -64,7 +65,7 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 		return nil, err
 	}
 	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.reserveHugePages,
-		r.findInodes, r.reopenSteered, r.findPuller, r.tellLacks} {
+		r.findInodes, r.reopenSteered, r.findPuller, func() error { return r.reserveLocks(pid) }, r.tellLacks} {
 		if err := step(); err != nil {
 			r.Close()
 			return nil, err
@@ -114,8 +115,8 @@ func (r *Restorer) Restore(p *inject.Process) error {
 		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.pull, r.setClocks, r.finishMemory, r.makeThreads,
 		r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
-		r.finishThreads, r.setSettings, r.finishFiles, r.setActions, r.setTimers, r.setPending, r.setUsage,
-		r.setRegisters,
+		r.finishThreads, r.setSettings, r.finishFiles, r.endReservations, r.setActions, r.setTimers, r.setPending,
+		r.setUsage, r.setRegisters,
 	} {
 		if err := step(); err != nil {
 			return err

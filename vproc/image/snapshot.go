@@ -27,6 +27,7 @@ type Snapshot struct {
 	numbers map[[2]uint64]uint32 // of these, by device and inode
 	cfs     map[uint64]bool      // see CFSDevices
 	openFiles
+	leavingLocks
 	streams *Streams // these are of Leaving
 	keeper  Keeper
 	precopy *Precopy
@@ -108,10 +109,12 @@ func (s *Snapshot) alone(filters int) error {
 
 // Bound says why the process cannot go on on another machine, though it could on this one.
 func (s *Snapshot) Bound() error {
-	for _, f := range s.Files {
-		if len(f.Locks) > 0 {
-			return fmt.Errorf("descriptor %d has a lock, which another process could take meanwhile; %w", f.first(),
-				socket.ErrBusy)
+	for _, f := range s.open {
+		if len(f.Locks) == 0 {
+			continue
+		}
+		if err := s.takeAlong(f); err != nil {
+			return fmt.Errorf("descriptor %d has a lock, %w; %w", f.first(), err, socket.ErrBusy)
 		}
 	}
 	for _, a := range s.Areas {

@@ -19,7 +19,7 @@ import (
 // and bytes so far; numbers are little-endian. The first record is the Process; the last one says that it is.
 const (
 	magic   = "ssi process image\n"
-	version = 3 // the highest
+	version = 4 // the highest
 
 	maxHead = 64 << 20  // bytes of the Process
 	maxData = 256 << 10 // of any other record
@@ -140,6 +140,9 @@ func (r *Reader) record(most uint32) (h header, data []byte, err error) {
 
 // version is the lowest one whose readers do right by the process.
 func (p *Process) version() byte {
+	if slices.ContainsFunc(p.Files, (*File).hasMovingLocks) {
+		return 4
+	}
 	if p.filtered() || len(p.Controls) > 0 || len(p.Set) > 0 {
 		return 3
 	}

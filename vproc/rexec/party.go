@@ -240,6 +240,9 @@ func (g party) commit(d *Daemon, share bool) (err error) {
 			_ = m.write(moveBack) // else it asks
 		}
 	}
+	for _, m := range left {
+		m.snapshot.LetGo()
+	}
 	sent := make([]error, len(left))
 	for i, m := range left {
 		m.files.End(true)

@@ -1,0 +1,75 @@
+package client
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/lock"
+	"ssi/cfs/rpc"
+	"ssi/internal/sys"
+)
+
+// A lock moves with its process by being held more than once. Root on the target reserves it beside that of the
+// process, the copy of the process takes it beside the reservation, and each of the three ends with its open file or
+// its node, as any lock does. So there is nothing to undo when the move fails.
+
+// moveLocks answers the requests of Ioctl that are for that.
+func (q *request) moveLocks(o *open, command uint32) (e unix.Errno) {
+	n := o.node
+	switch {
+	case q.UID != 0:
+		return unix.EPERM
+	case command == sys.CFSListHeld:
+		var all []sys.CFSHeld
+		for _, l := range q.locks.Locks(n.handle) {
+			all = append(all, sys.CFSHeld{CFSLock: told(l), Owner: l.Owner, PID: l.PID,
+				Own: slices.Contains(o.owners, owner{l.Owner, l.Flock})})
+		}
+		return q.tellLocks(len(all), all)
+	case command == sys.CFSReserve:
+		e = q.reserveLock(o)
+	default:
+		for len(o.owners) > 0 && e == 0 {
+			e = q.unlock(n, o.owners[0])
+		}
+	}
+	if e == 0 {
+		q.Result(0, nil)
+	}
+	return e
+}
+
+// reserveLock takes one for a process that is about to come. Its owner is the complement of the handle of the open
+// file, by which the next client knows it for a reservation, too.
+func (q *request) reserveLock(o *open) unix.Errno {
+	var r sys.CFSReservation
+	if _, err := binary.Decode(q.Input, binary.NativeEndian, &r); err != nil || r.Start < 0 || r.End < r.Start {
+		return unix.EINVAL
+	}
+	l := lock.Lock{Node: 1, Owner: ^o.handle, Start: uint64(r.Start), End: uint64(r.End), PID: r.For, Type: lock.Read,
+		Flock: r.Flock}
+	if r.Write {
+		l.Type = lock.Write
+	}
+	q.addOwner(o, l)
+	return q.inherit(o.node, l, r.From)
+}
+
+// reserved reports whether a lock is, for the process that asks for it.
+func (c *Client) reserved(n *node, l lock.Lock) bool {
+	return slices.ContainsFunc(c.locks.Locks(n.handle), func(held lock.Lock) bool {
+		return c.opens[^held.Owner] != nil && held.PID == l.PID && held.Covers(l)
+	})
+}
+
+// inherit takes a lock beside the one that has a PID.
+func (q *request) inherit(n *node, l lock.Lock, pid uint32) unix.Errno {
+	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l, Flags: rpc.Inherit, Offset: uint64(pid)}
+	_, e := q.call(r, func(*rpc.Reply) {
+		q.locks.Force(n.handle, l)
+		q.keepLocks(n)
+	})
+	return e
+}

@@ -1,0 +1,114 @@
+package image
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// The locks of CFS move with their process, and are never free: Prepare reserves each beside the one of the process,
+// and the restored process takes it beside the reservation. That is needed between the two, for a process that comes
+// home is restored when it has ended elsewhere.
+
+// leavingLocks is what a Snapshot knows of them.
+type leavingLocks struct {
+	locked []int    // those of held that have some
+	posix  []uint64 // the owners that are the process itself
+}
+
+// takeAlong has the locks of a file move, or says what kind they are that they cannot.
+func (s *Snapshot) takeAlong(f *openFile) error {
+	if pid := s.others.sharer(f); pid != 0 {
+		return fmt.Errorf("and process %d has that open file, too", pid)
+	}
+	if !s.cfs[f.stat.Dev] || f.stat.Mode&unix.S_IFMT != unix.S_IFREG || f.Kind != "file" || f.Passed ||
+		s.Inodes[f.Inode-1].Unlinked {
+		return errors.New("which another process could take meanwhile")
+	}
+	fd, err := s.copyOf(f)
+	var held []sys.CFSHeld
+	if err == nil {
+		s.held, s.locked = append(s.held, fd), append(s.locked, fd)
+		held, err = sys.CFSHeldLocks(fd)
+	}
+	if err != nil {
+		return fmt.Errorf("whose owner is not known: %w", err)
+	}
+	in := s.Inodes[f.Inode-1]
+	for _, l := range f.Locks {
+		is := func(h sys.CFSHeld) bool { return h.Own && h.CFSLock == l.ofCFS() }
+		i := slices.IndexFunc(held, is)
+		switch {
+		case i < 0 || slices.ContainsFunc(held[i+1:], is):
+			return errors.New("whose owner is not known")
+		case l.Kind != "POSIX" && in.Mapped: // the mapping would not keep it over there
+			return errors.New("which a mapping of the file may have, too")
+		case l.Kind == "POSIX" && held[i].PID != uint32(s.p.PID):
+			return fmt.Errorf("which is that of process %d", held[i].PID)
+		case l.Kind == "POSIX":
+			s.posix = append(s.posix, held[i].Owner)
+		}
+		l.Moves, l.Pid = true, held[i].PID
+	}
+	in.Watched = true // no other file will do
+	return nil
+}
+
+func (l *Lock) ofCFS() sys.CFSLock {
+	end := int64(math.MaxInt64)
+	if l.Length != 0 {
+		end = l.Start + l.Length - 1
+	}
+	return sys.CFSLock{Start: l.Start, End: end, Write: l.Write, Flock: l.Kind == "FLOCK"}
+}
+
+// hasMovingLocks reports whether a file has locks that move.
+func (f *File) hasMovingLocks() bool {
+	return slices.ContainsFunc(f.Locks, func(l *Lock) bool { return l.Moves })
+}
+
+// LetGo ends the locks of a process that has left, which would be in the way of its copy until its files are closed.
+func (s *Snapshot) LetGo() {
+	for _, fd := range s.locked {
+		_, _ = unix.IoctlRetInt(fd, sys.CFSLetGo) // they end with Close then
+	}
+}
+
+// reserveLocks keeps them for the process.
+func (r *Restorer) reserveLocks(pid int) error {
+	for _, f := range r.Files {
+		if !f.hasMovingLocks() || r.DryRun || r.Provisional {
+			continue
+		}
+		if f.Inode == 0 {
+			return fmt.Errorf("%w: descriptor %d has a lock, and no file", ErrDamaged, f.first())
+		}
+		fd, err := r.reopen(f.Inode, unix.O_RDONLY)
+		for _, l := range f.Locks {
+			if err == nil {
+				err = sys.CFSReserveLock(fd, sys.CFSReservation{CFSLock: l.ofCFS(), From: l.Pid, For: uint32(pid)})
+			}
+		}
+		if err != nil {
+			return fmt.Errorf("take over the lock of descriptor %d: %w", f.first(), err)
+		}
+		r.locks = append(r.locks, fd)
+	}
+	return nil
+}
+
+// endReservations is for a process that has its locks. It fails if this node has lost them meanwhile.
+func (r *Restorer) endReservations() (failed error) {
+	for _, fd := range r.locks {
+		if _, err := unix.IoctlRetInt(fd, sys.CFSLetGo); err != nil {
+			failed = cmp.Or(failed, fmt.Errorf("its locks may have been another's meanwhile: %w", err))
+		}
+	}
+	return failed
+}
