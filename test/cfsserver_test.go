@@ -131,18 +131,24 @@ func (c *cluster) tallied(nodes ...id.Node) {
 	c.user(1, "test $(cat /srv/d/tally) = $(("+sum+"))")
 }
 
-// checkImage has e2fsck look at a disk that no node has any more.
-func (c *cluster) checkImage(image string, nodes ...id.Node) {
+// unmounted waits until no node has a disk any more, and checks it.
+func (c *cluster) unmounted(image string, nodes ...id.Node) {
 	c.t.Helper()
 	for _, n := range nodes {
 		c.userSees(n, "echo $(wc -l </proc/cluster/cfs) lines", "2 lines")
 	}
-	testkit.Eventually(c.t, "the disk is unmounted", func() bool {
+	checkImage(c.t, image)
+}
+
+// checkImage has e2fsck look at a disk, once that is unmounted.
+func checkImage(t *testing.T, image string) {
+	t.Helper()
+	testkit.Eventually(t, "the disk is unmounted", func() bool {
 		out, _ := exec.Command("dumpe2fs", "-h", image).Output()
 		return len(out) > 0 && !strings.Contains(string(out), "needs_recovery")
 	})
 	if out, err := exec.Command("e2fsck", "-fn", image).CombinedOutput(); err != nil {
-		c.t.Errorf("e2fsck: %v\n%s", err, out)
+		t.Errorf("e2fsck: %v\n%s", err, out)
 	}
 }
 
@@ -178,5 +184,5 @@ func TestCFSServerMoves(t *testing.T) {
 	c.tallied(1, 2, 3)
 	c.stock(nil, "onall ssi cfs status --json | grep evictions | sort -u", `^(.*"evictions": 0,\n)+$`)
 	c.user(1, "umount /srv/d")
-	c.checkImage(image, 1, 2, 3)
+	c.unmounted(image, 1, 2, 3)
 }

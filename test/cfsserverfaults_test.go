@@ -159,7 +159,7 @@ func TestCFSServerDeaths(t *testing.T) {
 			server, _ := c.settled()
 			c.tallied(working...)
 			c.user(server, "umount /srv/d")
-			c.checkImage(c.image, 1, 2, 3)
+			c.unmounted(c.image, 1, 2, 3)
 		})
 	}
 }
@@ -246,7 +246,7 @@ func TestCFSServerRestarts(t *testing.T) {
 
 	// Its name is free again afterwards.
 	c.user(3, "umount /srv/d")
-	c.checkImage(c.image, 1, 2, 3)
+	c.unmounted(c.image, 1, 2, 3)
 	c.mountShared("rw")
 	c.user(3, "test -s /srv/d/tally")
 }
