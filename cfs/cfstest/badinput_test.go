@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -234,7 +235,8 @@ func TestManyOpenFiles(t *testing.T) {
 
 func TestHugeDirectory(t *testing.T) {
 	files := hugeOr(t, 1_000_000, 1200) // more than a message has
-	c := cfstest.Start(t, cfstest.Options{FS: "ext4", Size: 4 << 30, Format: []string{"-N", fmt.Sprint(files + 100_000)}})
+	c := cfstest.Start(t, cfstest.Options{FS: "ext4", Size: 4 << 30, Format: []string{"-N", fmt.Sprint(files + 100_000)},
+		Patience: testkit.Patience + time.Duration(files)*time.Millisecond}) // a listing gives no sign of life
 	testkit.Must(t, os.Mkdir(c.Dir(1)+"/d", 0o755))
 	var names []string
 	for i := range files {
