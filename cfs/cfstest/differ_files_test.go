@@ -148,7 +148,7 @@ func (d *differ) reopen(i int) {
 
 func (d *differ) linkHeld(i int) {
 	to := d.pick(anyName)
-	d.showMode(place{i, ""})
+	d.showMode(place{i, ""}, unix.S_ISUID|unix.S_ISGID)
 	d.try(fmt.Sprintf("link #%d to %v", i, to), func(s *side) error {
 		return unix.Linkat(unix.AT_FDCWD, s.magicLink(i), s.dir(to), to.path, unix.AT_SYMLINK_FOLLOW)
 	})
@@ -173,6 +173,7 @@ func (d *differ) changeHeld(i int) {
 		d.showOwner(place{i, ""})
 	default:
 		value := stamp(make([]byte, 5), len(d.history))
+		d.showMode(place{i, ""}, unix.S_ISVTX)
 		d.try(fmt.Sprintf("fsetxattr #%d", i), func(s *side) error { return unix.Fsetxattr(s.fds[i], "user.b", value, 0) })
 	}
 }

@@ -108,23 +108,31 @@ func (d *differ) renameFrom(from place) {
 
 func (d *differ) link() {
 	from, to := d.pick(anyEntry), d.pick(anyName)
-	d.showMode(from)
+	d.showMode(from, unix.S_ISUID|unix.S_ISGID)
 	d.try(fmt.Sprintf("link %v to %v", from, to), func(s *side) error {
 		return unix.Linkat(s.dir(from), from.path, s.dir(to), to.path, 0)
 	})
 	d.changed(from)
 }
 
-// showMode has this node stat a file that it takes for set-user-ID or set-group-ID. By that its kernel refuses a link,
-// and does not ask.
-func (d *differ) showMode(p place) {
+// showMode has this node stat a file of which its kernel has wrong a bit that it checks without asking.
+func (d *differ) showMode(p place, bits uint16) {
 	const flags = unix.AT_SYMLINK_NOFOLLOW | unix.AT_EMPTY_PATH
-	s := d.sides[len(d.sides)-1]
-	s.root = s.roots[d.node]
-	var x unix.Statx_t
-	if d.user.UID != 0 && unix.Statx(s.dir(p), p.path, flags|unix.AT_STATX_DONT_SYNC, unix.STATX_MODE, &x) == nil &&
-		x.Mode&(unix.S_ISUID|unix.S_ISGID) != 0 {
-		unix.Fstatat(s.dir(p), p.path, &unix.Stat_t{}, flags)
+	if d.user.UID == 0 {
+		return
+	}
+	var wrong uint16
+	for _, s := range d.sides {
+		var x unix.Statx_t
+		s.root = s.roots[d.node]
+		unix.Statx(s.dir(p), p.path, flags|unix.AT_STATX_DONT_SYNC, unix.STATX_MODE, &x)
+		if x.Mode&unix.S_IXGRP == 0 {
+			x.Mode &^= unix.S_ISGID
+		}
+		wrong ^= x.Mode
+	}
+	if wrong&bits != 0 {
+		unix.Fstatat(d.sides[len(d.sides)-1].dir(p), p.path, &unix.Stat_t{}, flags)
 	}
 }
 
@@ -276,6 +284,7 @@ func (d *differ) xattrName() string {
 }
 
 func (d *differ) putXattr(p place, name string, value []byte, flags int) {
+	d.showMode(p, unix.S_ISVTX)
 	d.change("setxattr", p, fmt.Sprintf("%s=%x flags %d", name, value, flags),
 		inDirectory(func() error { return unix.Lsetxattr(p.path, name, value, flags) }))
 }
@@ -332,5 +341,6 @@ func (d *differ) listxattr() {
 
 func (d *differ) removexattr() {
 	p, name := d.pick(anyEntry), d.xattrName()
+	d.showMode(p, unix.S_ISVTX)
 	d.change("removexattr", p, name, inDirectory(func() error { return unix.Lremovexattr(p.path, name) }))
 }

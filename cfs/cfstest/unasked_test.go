@@ -84,3 +84,18 @@ func TestLinkAfterSetID(t *testing.T) {
 		return sys.As(sys.Credentials{UID: 1001, GID: 1001}, func() error { return unix.Link(path, path+"2") }) == nil
 	})
 }
+
+// Only its owner sets attributes of a directory that another node has made sticky, and all do once that is undone.
+func TestStickyDirectoryKeepsXattrs(t *testing.T) {
+	c := cfstest.Start(t, cfstest.Options{FS: "ext4", Local: *localFlag})
+	one, two := c.Dir(1)+"/d", c.Dir(2)+"/d"
+	set := func() error {
+		return sys.As(sys.Credentials{UID: 1001, GID: 1001}, func() error { return unix.Setxattr(one, "user.a", nil, 0) })
+	}
+	testkit.Must(t, errors.Join(os.Mkdir(one, 0), unix.Chmod(one, 0o777), set(), unix.Chmod(two, 0o1777)))
+	if err := set(); !errors.Is(err, unix.EPERM) {
+		t.Errorf("setxattr by another user: %v, want EPERM", err)
+	}
+	testkit.Must(t, errors.Join(errorOf(os.Stat(one)), unix.Chmod(two, 0o777)))
+	testkit.Eventually(t, "another user may again", func() bool { return set() == nil })
+}

@@ -33,8 +33,7 @@ type echoes struct {
 func (c *Client) heard(events []rpc.Request) {
 	var reowned []*node
 	for _, e := range events {
-		if n := c.handles[e.File]; n != nil && n.id != 0 && e.Op == rpc.Setattr &&
-			(e.Flags&rpc.SetUID != 0 || n.dir == nil && (!n.known() || n.attr.Mode&setID != 0)) {
+		if n := c.handles[e.File]; n != nil && n.id != 0 && n.misleads(&e) {
 			reowned = append(reowned, n)
 		}
 		if len(c.events) == maxEvents {
@@ -59,6 +58,12 @@ func (c *Client) heard(events []rpc.Request) {
 			_ = sys.OnThread(c.echoAll) // has no error
 		})
 	}
+}
+
+// misleads reports whether an event may change what the kernel checks without asking: see renew.
+func (n *node) misleads(e *rpc.Request) bool {
+	special := !n.known() || (n.attr.Mode|e.Mode)&(setID|unix.S_ISVTX) != 0
+	return e.Op == rpc.Setattr && (e.Flags&rpc.SetUID != 0 || e.Flags&(rpc.SetMode|rpc.SetGID) != 0 && special)
 }
 
 // concerns reports whether the kernel has an inode of an event that is one of some.

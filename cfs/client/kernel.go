@@ -99,8 +99,8 @@ func (c *Client) confirm(n *node) {
 	}
 }
 
-// renew has the kernel ask for the attributes of a node. It checks the owner for chmod(2) without asking, and
-// set-user-ID for link(2).
+// renew has the kernel ask for the attributes of a node. Without asking it checks the owner for chmod(2),
+// set-user-ID for link(2) and the sticky bit for setxattr(2).
 func (c *Client) renew(n *node) {
 	root, id := int(c.root.Fd()), n.id
 	c.mu.Unlock()

@@ -45,7 +45,7 @@ type node struct {
 	name        string
 	kernelAttr  bool // attributes that it believes
 	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
-	reowned     bool // another node has changed its owner
+	reowned     bool // another node has changed its owner, or made it sticky
 	paged       bool // pages
 	pagedAt     time.Time
 	lost        int // that are being dropped, of a lost session
@@ -167,7 +167,7 @@ func (n *node) learn(a *rpc.Attr) {
 		n.dir == nil && (old.Size != a.Size || old.Nlink != a.Nlink) {
 		n.unconfirmed = true
 	}
-	n.attr, n.reowned = *a, n.reowned || n.id != 0 && old.UID != a.UID
+	n.attr, n.reowned = *a, n.reowned || n.id != 0 && (old.UID != a.UID || a.Mode&^old.Mode&unix.S_ISVTX != 0)
 }
 
 // settle takes the attributes that the changes of this node have led to.

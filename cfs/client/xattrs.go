@@ -70,7 +70,8 @@ func (q *request) setxattr(n *node) unix.Errno {
 	if e := q.room(len(q.Input)); e != 0 {
 		return e
 	}
-	if strings.HasPrefix(q.Name, "system.") && !q.owns(n) {
+	sticky := n.dir != nil && n.attr.Mode&unix.S_ISVTX != 0 // xattr_permission in fs/xattr.c
+	if (strings.HasPrefix(q.Name, "system.") || sticky && strings.HasPrefix(q.Name, "user.")) && !q.owns(n) {
 		return unix.EPERM
 	}
 	r := &rpc.Request{Op: rpc.Removexattr, File: n.handle, Name: q.Name, UID: q.UID}

@@ -22,7 +22,7 @@ func (s *Server) announce(by *link, r *rpc.Request, after []rpc.Entry) {
 		return
 	}
 	e := rpc.Request{Op: r.Op, File: r.File, Dir: r.Dir, ToDir: r.ToDir, Other: r.Other, Parent: r.Parent,
-		Name: r.Name, ToName: r.ToName, Flags: r.Flags}
+		Name: r.Name, ToName: r.ToName, Flags: r.Flags, Mode: r.Mode}
 	for _, left := range after {
 		if left.File == r.Other || left.File == r.File && r.Op == rpc.Unlink {
 			e.Length = uint64(left.Attr.Nlink)
