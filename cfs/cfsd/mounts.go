@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"maps"
 	"net"
+	"os"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/client"
+	"ssi/cfs/rpc"
 	"ssi/cfs/server"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
@@ -132,14 +134,20 @@ func (d *daemon) startClient(m Mount) error {
 			conn, err := d.dial(ctx, last)
 			d.fail(last, err)
 			return conn, err
+		},
+		Disk: func(h rpc.Handle) (*os.File, error) {
+			if exports, _ := d.running(); exports[m.Name()] != nil {
+				return exports[m.Name()].server.File(h)
+			}
+			return nil, os.ErrNotExist
 		}})
 	if err != nil {
 		return fmt.Errorf("mount %s: %w", m.Dir, err)
 	}
 	if !c.Adopted() {
-		Detach(m.Path()) // one that is dead
+		m.detach() // one that is dead
 	}
-	if err := sys.Control(c.Mount(), func(fd int) error { return Attach(fd, m.Path()) }); err != nil {
+	if err := m.attach(c); err != nil {
 		d.crash(context.Background(), m, err)
 		return err
 	}
@@ -158,6 +166,21 @@ func (d *daemon) startClient(m Mount) error {
 	return nil
 }
 
+// secondSuffix makes the place of a second mount. It is attached only so that it can be aborted, as a lab does.
+const secondSuffix = ".second"
+
+func (m Mount) attach(c *client.Client) (err error) {
+	if c.Second() != nil {
+		err = sys.Control(c.Second(), func(fd int) error { return Attach(fd, m.Path()+secondSuffix) })
+	}
+	return errors.Join(err, sys.Control(c.Mount(), func(fd int) error { return Attach(fd, m.Path()) }))
+}
+
+func (m Mount) detach() {
+	Detach(m.Path())
+	Detach(m.Path() + secondSuffix)
+}
+
 // leave ends a client for good.
 func (d *daemon) leave(m *mount) {
 	m.left.Do(func() {
@@ -167,7 +190,7 @@ func (d *daemon) leave(m *mount) {
 			d.log.Error("what was written last may be lost", "op", "cfs", "dir", m.Dir, "err", err)
 		}
 		m.stop()
-		Detach(m.Path())
+		m.detach()
 		if err := dropAll(d.keep, m.Name()); err != nil {
 			d.log.Warn("the files of a client stay", "op", "cfs", "dir", m.Dir, "err", err)
 		}

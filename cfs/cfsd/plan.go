@@ -23,7 +23,7 @@ import (
 const (
 	// Dir has the mounts of the role, outside of what users see: each file system under its name, and the disks.
 	Dir = keeper.RunDir + "/cfs"
-	// MaxMounts is how many file systems a node has. PID 1 keeps five files of each.
+	// MaxMounts is how many file systems a node has. PID 1 keeps seven files of each.
 	MaxMounts = 16
 
 	maxPlan = 1 << 20

@@ -46,7 +46,7 @@ func (d *daemon) status(ctx context.Context, p statusParams) (api.CFSStatus, err
 func count(m *api.CFSMount, s client.Status) {
 	m.Connected, m.Waiting, m.Requests, m.Hits, m.Messages = s.Connected, s.Waiting, s.Requests, s.Hits, s.Messages
 	m.BytesRead, m.BytesWritten, m.Revokes, m.Evictions = s.BytesRead, s.BytesWritten, s.Revokes, s.Evictions
-	m.EventsLost = s.EventsLost
+	m.EventsLost, m.Passed = s.EventsLost, s.Passed
 	m.Inodes, m.Tokens, m.Journal = s.Inodes, s.Tokens, s.Journal
 	for _, slow := range s.Slowest {
 		m.Slowest = append(m.Slowest, api.CFSSlow{Op: slow.Op, Took: slow.Took})

@@ -2,6 +2,7 @@ package cfstest
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"log/slog"
 	"net"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/client"
+	"ssi/cfs/rpc"
 	"ssi/cfs/server"
 	"ssi/internal/api"
 	"ssi/internal/id"
@@ -70,10 +72,8 @@ func runDaemon(s spec) (err error) {
 // witness says that the daemon serves, and is then the thread by whose end the parent knows of that of the daemon.
 func (d *daemon) witness() error {
 	if d.client != nil && !d.client.Adopted() {
-		err := sys.Control(d.client.Mount(), func(fd int) error {
-			return unix.MoveMount(fd, "", unix.AT_FDCWD, d.dir(d.Node), unix.MOVE_MOUNT_F_EMPTY_PATH)
-		})
-		if err != nil {
+		if err := errors.Join(attachMount(d.client.Mount(), d.dir(d.Node)),
+			attachMount(d.client.Second(), d.dir(d.Node)+secondSuffix)); err != nil {
 			return fmt.Errorf("attach the mount: %w", err)
 		}
 	}
@@ -81,6 +81,19 @@ func (d *daemon) witness() error {
 		return err
 	}
 	select {}
+}
+
+// secondSuffix makes the place of a client's second mount.
+const secondSuffix = ".second"
+
+func attachMount(mount *os.File, dir string) error {
+	if mount == nil {
+		return nil
+	}
+	_ = os.Mkdir(dir, 0o700) // it may be there
+	return sys.Control(mount, func(fd int) error {
+		return unix.MoveMount(fd, "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH)
+	})
 }
 
 func (d *daemon) openServer() (run func(context.Context) error, err error) {
@@ -109,14 +122,44 @@ func (d *daemon) openServer() (run func(context.Context) error, err error) {
 }
 
 func (d *daemon) openClient() (run func(context.Context) error, err error) {
-	d.client, err = client.Open(client.Config{Name: fmt.Sprint("cfs", d.Node), Keeper: keeper{d.parent, d.Node},
-		Journal: d.Journal, Log: d.log,
-		Dial: func(ctx context.Context) (net.Conn, error) { return d.dial(ctx, d.parent, d.Node) }})
-	if err != nil {
+	config := client.Config{Name: fmt.Sprint("cfs", d.Node), Keeper: keeper{d.parent, d.Node},
+		Journal: d.Journal, TwinSize: d.TwinSize, Log: d.log,
+		Dial: func(ctx context.Context) (net.Conn, error) { return d.dial(ctx, d.parent, d.Node) }}
+	if d.Beside && d.Node == 1 {
+		config.Disk = d.fromDisk
+	}
+	if d.client, err = client.Open(config); err != nil {
 		return nil, err
 	}
 	return d.client.Run, nil
 }
+
+// fromDisk is server.Server.File for a client in another process.
+func (d *daemon) fromDisk(h rpc.Handle) (*os.File, error) {
+	var lent keptFile
+	if err := d.ask(Server, "Lend", h, &lent); err != nil {
+		return nil, err
+	}
+	fd, err := fetch(lent.PID, lent.FD)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), "disk"), d.ask(Server, "Close", lent.FD, &none{})
+}
+
+// Lend opens a file of the server, until Close.
+func (d *daemon) Lend(h rpc.Handle, lent *keptFile) error {
+	f, err := d.server.File(h)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	lent.PID = os.Getpid()
+	lent.FD, err = unix.Dup(int(f.Fd()))
+	return err
+}
+
+func (d *daemon) Close(fd int, _ *none) error { return unix.Close(fd) }
 
 // Dump logs the goroutines of the file system.
 func (d *daemon) Dump(none, *none) error {

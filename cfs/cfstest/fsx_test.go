@@ -61,7 +61,7 @@ func oneFile(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, between f
 	ops := deck([]kind{{"read", 6, m.read}, {"write", 6, m.write}, {"mapread", 6, m.mapRead},
 		{"mapwrite", 6, m.mapWrite}, {"truncate", 2, m.truncate}, {"fallocate", 2, m.fallocate}, {"size", 2, m.size},
 		{"copy", 1, m.copyRange}, {"seek", 1, m.seek}, {"sendfile", 1, m.sendfile}, {"sync", 1, m.sync},
-		{"sigbus", 1, m.beyond}, {"close", 2, m.close}})
+		{"sigbus", 1, m.beyond}, {"close", 2, m.close}, {"closeall", 1, m.closeAll}})
 	m.v = m.views[0]
 	for step := 0; step < steps && m.err == nil; step++ {
 		c.Alive()
@@ -116,6 +116,13 @@ func (m *mix) close() {
 	}
 	m.v.fd, m.v.mapping = -1, nil
 	m.did(err, "close")
+}
+
+// closeAll lets the next one who opens the file have a twin of it.
+func (m *mix) closeAll() {
+	for _, m.v = range m.views {
+		m.close()
+	}
 }
 
 // catchUp comes before mappings and splices: for them the file ends where the kernel last saw it end, and it does not

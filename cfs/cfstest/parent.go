@@ -163,8 +163,9 @@ func (p *parent) clean() error {
 	return err
 }
 
-// abort ends the FUSE connection of a mount, so that all fail who wait in it, and unmounts it.
+// abort ends the FUSE connections of a client, so that all fail who wait in it, and unmounts it.
 func abort(dir string) error {
+	_ = unix.Unmount(dir+secondSuffix, unix.MNT_FORCE|unix.MNT_DETACH) // the kernel may have no passthrough
 	return os.NewSyscallError("umount "+dir, unix.Unmount(dir, unix.MNT_FORCE|unix.MNT_DETACH))
 }
 

@@ -21,11 +21,12 @@ type load func(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, between
 
 func undisturbed(int) error { return nil }
 
-// startFor starts a cluster that varies with the seed: two or three nodes, a small journal, TLS.
+// startFor starts a cluster that varies with the seed: two or three nodes, a small journal, TLS, and which
+// files are opened in the second mount.
 func startFor(t *testing.T, seed uint64, fs string) *cfstest.Cluster {
 	t.Helper()
 	return cfstest.Start(t, cfstest.Options{Nodes: 2 + int(seed%2), FS: fs, Twin: true, TLS: seed%3 == 0,
-		Journal: []int{0, 8 << 20}[seed/2%2], Local: *localFlag})
+		Journal: []int{0, 8 << 20}[seed/2%2], TwinSize: []uint64{0, 1, 1}[seed/8%3], Local: *localFlag})
 }
 
 // spectator is an inotify(7) group that nobody reads, or -1. For its sake clients echo the changes of other nodes,
@@ -74,7 +75,19 @@ func onEach(t *testing.T, l load, steps int, kinds ...string) {
 func TestDifferential(t *testing.T) { onEach(t, differential, 500, "ext4", "tmpfs") }
 
 // One file holds what was written last, whichever node wrote it and how.
-func TestOneFile(t *testing.T) { onEach(t, oneFile, 500, "ext4") }
+func TestOneFile(t *testing.T) {
+	onEach(t, oneFile, 500, "ext4")
+	t.Run("twins", func(t *testing.T) {
+		seeded(t, func(t *testing.T, seed uint64) {
+			c := startFor(t, seed, "ext4")
+			twin(t, c, "/other") // or it skips
+			oneFile(t, c, seed, stepsOr(700), undisturbed)
+			if c.Status(1).Passed+c.Status(2).Passed < 3 {
+				t.Error("the file has hardly had a twin")
+			}
+		}, 8)
+	})
+}
 
 // After all nodes have done anything at once, they agree.
 func TestStorm(t *testing.T) { onEach(t, storm, 100, "ext4") }

@@ -34,9 +34,17 @@ func (q *request) getattr(n *node) unix.Errno {
 	if q.own[q.PID] && n.known() {
 		return q.attrs(n, 0)
 	}
+	if e := q.writeBack(n); e != 0 {
+		return e
+	}
 	// Of a file that is gone, a program may still have a descriptor.
 	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone) {
 		return e
+	}
+	if !n.gone { // for its mappings
+		if e := q.fit(n); e != 0 {
+			return e
+		}
 	}
 	// Its ctime and blocks are the server's to say. For a directory, or a file that has only been made, that would
 	// cost a round trip with each new name: the kernel asks, to check permissions.
@@ -64,10 +72,17 @@ func (q *request) getattr(n *node) unix.Errno {
 }
 
 func (q *request) setattr(n *node) unix.Errno {
+	if q.isLocking(n) {
+		return unix.EPERM // and so no event of inotify(7)
+	}
+	if e := q.writeBack(n); e != 0 {
+		return e
+	}
 	if ch := q.resumed(); ch != nil {
 		if e := cmp.Or(q.await(ch), q.hold(n, token.Read)); e != 0 {
 			return e
 		}
+		q.refit(n)
 		return q.attrs(n, 0)
 	}
 	in := q.SetattrIn()
@@ -78,12 +93,24 @@ func (q *request) setattr(n *node) unix.Errno {
 		}
 		return q.attrs(n, 0)
 	}
+	if e := q.set(n, &in); e != 0 {
+		return e
+	}
+	return q.attrs(n, 0)
+}
+
+// set makes the change of a Setattr.
+func (q *request) set(n *node, in *fuse.SetattrIn) unix.Errno {
 	e := q.hold(n, token.Write)
 	if e == 0 && forOwner(in.Set) && !q.owns(n) {
 		e = unix.EPERM
 	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
 		e = q.notBusy(n, token.Write, rpc.Executing)
+	}
+	if e == 0 && in.Set&fuse.SetSize != 0 {
+		e = q.cut(n, in.Size)
+		defer q.refit(n)
 	}
 	if e == 0 {
 		e = q.room(0)
@@ -92,7 +119,7 @@ func (q *request) setattr(n *node) unix.Errno {
 		return e
 	}
 	now := time.Now()
-	r := q.setting(n, &in, now)
+	r := q.setting(n, in, now)
 	// What chown(2) does to set-user-ID is for the server's kernel to know.
 	ch, e := q.change(r, n.attr.Mode&setID == 0 && r.Length < sureSize)
 	q.dropCaches(n)
@@ -103,7 +130,8 @@ func (q *request) setattr(n *node) unix.Errno {
 		foresee(&n.attr, r, now)
 	}
 	q.keepNode(n)
-	return q.attrs(n, 0)
+	q.recheck(n) // it may be set-user-ID now
+	return 0
 }
 
 // forOwner reports whether only the owner of a file may set that (setattr_prepare in fs/attr.c).

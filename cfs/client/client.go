@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/journal"
@@ -33,7 +34,7 @@ type Keeper interface {
 
 // Config is what a Client needs.
 type Config struct {
-	// Name is the source in /proc/mounts, and how the names of the five kept files begin.
+	// Name is the source in /proc/mounts, and how the names of the seven kept files begin.
 	Name string
 	// Dial connects to the server. It is called again whenever the connection ends.
 	Dial func(context.Context) (net.Conn, error)
@@ -41,7 +42,11 @@ type Config struct {
 	Keeper Keeper
 	// Journal is how many bytes of changes the server's disk may lack, 4 MiB at least; 0 is by the machine's memory.
 	Journal int
-	Log     *slog.Logger
+	// TwinSize is how many bytes a file has at least that is opened in the second mount; 0 is 64 KiB.
+	TwinSize uint64
+	// Disk opens a file where the server has it, to be read. It is nil, or fails, if that is on another node.
+	Disk func(rpc.Handle) (*os.File, error)
+	Log  *slog.Logger
 }
 
 // Client is one mount.
@@ -49,18 +54,20 @@ type Client struct {
 	config  Config
 	kernel  *fuse.Conn
 	mount   *os.File
-	proc    int // /proc
+	second  *second // nil if the kernel has no passthrough
+	proc    int     // /proc
 	adopted bool
 	ended   chan struct{}
 	jobs    sync.WaitGroup
 
-	mu      sync.Mutex
-	changed signal // of the link, the room in the log, or the spare inodes
-	table   *journal.Table
-	unkept  bool            // it has been full
-	root    *os.File        // of the mount, for open_by_handle_at(2); nil until a server has answered
-	own     map[uint32]bool // threads that look at the mount
-	drains  map[uint64]chan struct{}
+	mu       sync.Mutex
+	changed  signal // of the link, the room in the log, or the spare inodes
+	table    *journal.Table
+	unkept   bool            // it has been full
+	unbacked bool            // the kernel refuses backing files
+	root     *os.File        // of the mount, for open_by_handle_at(2); nil until a server has answered
+	own      map[uint32]bool // threads that look at the mount
+	drains   map[uint64]chan struct{}
 	link
 	changes
 
@@ -83,6 +90,7 @@ type Client struct {
 // Open makes a file system that nobody serves yet, or adopts the one that the keeper has. It needs CAP_SYS_ADMIN,
 // Linux 6.9, and the kernel's own /proc of this PID namespace.
 func Open(config Config) (*Client, error) {
+	config.TwinSize = cmp.Or(config.TwinSize, twinSize)
 	c := &Client{config: config, proc: -1, ended: make(chan struct{}), own: map[uint32]bool{},
 		nodes: map[uint64]*node{}, handles: map[rpc.Handle]*node{}, lastID: fuse.Root, opens: map[uint64]*open{},
 		locks: lock.New(), cached: map[*node]bool{}, waiting: map[*request]bool{}}
@@ -118,12 +126,18 @@ func (c *Client) make() (err error) {
 	}
 	c.kernel, c.mount, err = fuse.Make(c.config.Name, "cfs", 0, fuse.Terms{MaxWrite: rpc.MaxData, Background: 1024,
 		Flags: fuse.PosixLocks | fuse.FlockLocks | fuse.DontMask | fuse.ParallelDirops | fuse.PosixACL |
-			fuse.CacheSymlinks | fuse.ExplicitInvalData | fuse.HandleKillpriv | fuse.SetxattrExt | fuse.MapDirect})
+			fuse.CacheSymlinks | fuse.ExplicitInvalData | fuse.HandleKillpriv | fuse.SetxattrExt | fuse.MapDirect |
+			fuse.Passthrough})
 	if err != nil {
 		return err
 	}
 	if !c.kernel.Terms().Resends() {
 		return errors.New("that needs Linux 6.9 or later")
+	}
+	if c.kernel.Terms().Flags&fuse.Passthrough != 0 {
+		if c.second, err = makeSecond(c.config.Name); err != nil {
+			return err
+		}
 	}
 	c.newSession()
 	if c.config.Keeper == nil {
@@ -136,6 +150,9 @@ func (c *Client) close() {
 	if c.kernel != nil {
 		_ = c.kernel.Close() // first: nothing that is closed after it waits for an answer
 	}
+	if c.second != nil {
+		_, _ = c.second.conn.Close(), c.second.mount.Close()
+	}
 	if c.log != nil {
 		_ = c.log.Close()
 	}
@@ -146,12 +163,20 @@ func (c *Client) close() {
 		_ = unix.Close(c.proc)
 	}
 	_, _ = c.root.Close(), c.mount.Close()
-	c.kernel, c.log, c.table, c.root, c.proc = nil, nil, nil, nil, -1
+	c.kernel, c.second, c.log, c.table, c.root, c.proc = nil, nil, nil, nil, nil, -1
 }
 
 // Mount is the mount of fsmount(2), which stays the client's. It can be attached once, by move_mount(2). It is busy
 // for as long as the client has it.
 func (c *Client) Mount() *os.File { return c.mount }
+
+// Second is the second mount, or nil. It is of use to nobody else, but who aborts Mount must abort it, too.
+func (c *Client) Second() *os.File {
+	if c.second == nil {
+		return nil
+	}
+	return c.second.mount
+}
 
 // Adopted reports whether the file system is that of an earlier process.
 func (c *Client) Adopted() bool { return c.adopted }
@@ -162,7 +187,7 @@ func (c *Client) Run(ctx context.Context) error {
 	defer cancel()
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	served := make(chan error, 1)
-	go func() { served <- c.kernel.ServeInline(serving, c.handle, cancel) }()
+	go func() { served <- c.serve(serving, cancel) }()
 	c.jobs.Go(c.openRoot)
 	c.connect(ctx)
 	c.mu.Lock()
@@ -189,6 +214,16 @@ func (c *Client) Run(ctx context.Context) error {
 	}
 }
 
+// serve answers the kernel until ctx ends, and calls gone if a mount ends.
+func (c *Client) serve(ctx context.Context, gone func()) error {
+	var both errgroup.Group
+	both.Go(func() error { return c.kernel.ServeInline(ctx, c.handle, gone) })
+	if c.second != nil {
+		both.Go(func() error { return c.second.conn.ServeInline(ctx, c.handleSecond, gone) })
+	}
+	return both.Wait()
+}
+
 func (c *Client) over() bool {
 	select {
 	case <-c.ended:
@@ -212,6 +247,9 @@ func (c *Client) start(job func()) {
 
 // Sync waits until all changes so far are on the server's disk.
 func (c *Client) Sync(ctx context.Context) error {
+	if err := c.writeBackAll(ctx); err != nil {
+		return fmt.Errorf("sync %s: its server does not answer: %w", c.config.Name, err)
+	}
 	_, err := c.ask(ctx, "sync", &rpc.Request{Op: rpc.Sync})
 	return err
 }

@@ -86,7 +86,7 @@ func (q *request) openExisting(n *node, flags uint32) unix.Errno {
 	if e := cmp.Or(q.hold(n, token.Write), q.room(0)); e != 0 {
 		return e
 	}
-	if a := &n.attr; n.others&rpc.Executing != 0 || a.Mode&setID != 0 ||
+	if a := &n.attr; n.backing != 0 || n.busy(rpc.Executing) || a.Mode&setID != 0 ||
 		q.UID != 0 && (q.UID != a.UID || a.Mode&0o600 != 0o600) {
 		return unix.ESTALE
 	}

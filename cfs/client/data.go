@@ -25,11 +25,17 @@ func (q *request) read(n *node) unix.Errno {
 		pages = span{in.Offset, (in.Offset + uint64(in.Size) + pageSize - 1) &^ (pageSize - 1)}
 	}
 	e := q.usable(in.Handle)
+	if n.twin != nil && !q.onSecond() { // readahead(2), into a cache that nobody uses
+		e = unix.EIO
+	}
 	if e == 0 {
 		e = q.pin(n, token.Read, pages)
 	}
 	if e == 0 {
 		e = q.refresh(n)
+	}
+	if e == 0 {
+		e = q.fit(n)
 	}
 	if e != 0 {
 		return e
@@ -81,12 +87,13 @@ func (q *request) write(n *node) unix.Errno {
 		return e
 	}
 	q.unpin()
-	if !mapped && n.paged && written.to > written.from {
+	direct := !mapped && !q.onSecond() // else the kernel looks after its pages, and after O_SYNC
+	if direct && n.paged && written.to > written.from {
 		// The kernel drops these pages before it writes, but a reader may have brought them back.
 		q.detach()
 		q.invalidatePages(n, written.from, written.to-written.from)
 	}
-	if !mapped && in.Flags&unix.O_DSYNC != 0 {
+	if direct && in.Flags&unix.O_DSYNC != 0 {
 		q.began = q.session // it is not written twice
 		if e := q.fsync(n, in.Handle, 0); e == again {
 			return unix.EIO
@@ -120,10 +127,10 @@ func (q *request) writeHeld(n *node, in *fuse.IO, mapped bool) (span, unix.Errno
 	r := &rpc.Request{Op: rpc.Write, File: n.handle, Offset: in.Offset, Data: q.Input, UID: q.UID, Time: time.Now()}
 	if mapped {
 		r.UID = n.attr.UID
-	} else if in.Flags&unix.O_APPEND != 0 {
+	} else if in.Flags&unix.O_APPEND != 0 && !q.onSecond() {
 		r.Offset = n.attr.Size // the kernel's may be old
 	}
-	if in.How&fuse.WriteKillSUIDGID != 0 {
+	if in.How&fuse.WriteKillSUIDGID != 0 && (q.UID != 0 || !q.onSecond()) {
 		q.chmod(n, q.disarmed(n))
 	}
 	count := uint64(len(r.Data))
@@ -144,13 +151,30 @@ func (q *request) writeHeld(n *node, in *fuse.IO, mapped bool) (span, unix.Errno
 }
 
 func (q *request) fallocate(n *node) unix.Errno {
-	if ch := q.resumed(); ch != nil {
-		return q.await(ch)
+	in, ch := q.RangeIn(), q.resumed()
+	e := q.writeBack(n)
+	if e == 0 && ch != nil {
+		e = q.await(ch)
 	}
-	in := q.RangeIn()
-	if e := q.hold(n, token.Write); e != 0 {
+	if e == 0 {
+		e = q.hold(n, token.Write)
+	}
+	if e != 0 {
 		return e
 	}
+	if ch == nil {
+		e = q.fallocateHeld(n, &in)
+	}
+	q.refit(n)
+	q.unpin()
+	if n.twin != nil && !q.over() && in.Mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
+		q.detach()
+		q.invalidatePages(n, in.Offset, in.Length)
+	}
+	return e
+}
+
+func (q *request) fallocateHeld(n *node, in *fuse.RangeIn) unix.Errno {
 	if e := cmp.Or(q.usable(in.Handle), q.room(0)); e != 0 {
 		return e
 	}
@@ -164,7 +188,11 @@ func (q *request) fallocate(n *node) unix.Errno {
 }
 
 func (q *request) seek(n *node) unix.Errno {
-	if n.mappers > 0 && n.paged { // a hole may have been written to
+	if n.twin != nil { // a hole may have been written to
+		if e := q.writeBack(n); e != 0 {
+			return e
+		}
+	} else if n.mappers > 0 && n.paged {
 		q.detach()
 		q.invalidatePages(n, 0, 0)
 		q.drain(n)

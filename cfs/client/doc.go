@@ -17,6 +17,11 @@
 //     these before it uses any name in it. That request waits until the names that have changed are gone (gate.go).
 //   - Only the answer to Getattr is valid for any time: no other is checked against an invalidation that overtakes it.
 //
+// # Passthrough
+//
+// The first open of a file may give it a backing file, on which the kernel reads and writes by itself (backing.go):
+// its twin in a second mount with a write-back cache (second.go, twin.go), or the file on the server's disk.
+//
 // # Events
 //
 // FUSE cannot tell inotify(7) of the changes of other nodes. A thread makes each once more, on the own mount, if
@@ -24,16 +29,16 @@
 //
 // # Death
 //
-// The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connection to the
+// The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connections to the
 // kernel. A new process reads them, has the kernel send again what was not answered, and tells the server what it
 // holds, as after any lost connection (connection.go).
 //
 // # Goroutines and locks
 //
-// Run has one that receives from the server, and one that reads from the kernel and answers; when that must wait,
-// another one takes its place. Others notify the kernel, one for a file that is revoked and one for a directory with
-// stale names; one echoes events, and one looks for killed programs. Client.mu guards everything, and is let go only
-// to wait. Nothing that may block is done under it.
+// Run has one that receives from the server, and for each mount one that reads from the kernel and answers; when that
+// must wait, another one takes its place. Others notify the kernel, one for a file that is revoked, one for a twin that
+// is written to and one for a directory with stale names; one echoes events, and one looks for killed programs.
+// Client.mu guards everything, and is let go only to wait. Nothing that may block is done under it.
 //
 // # Limits
 //
@@ -42,5 +47,6 @@
 // a hard mount of NFS, or until their programs are killed.
 //
 // It must never answer from a cache without a token, wait for a token or the kernel in the goroutine that receives,
-// nor hold a pin while it waits for a lock of the kernel.
+// hold a pin while it waits for a lock of the kernel whose holder it does not let go on (node.tolerate), nor open a
+// twin.
 package client

@@ -43,6 +43,10 @@ func (c *Client) invalidateAll(lost bool) {
 		if c.dropping == 0 {
 			c.changed.wake()
 		}
+		if t := n.twin; t != nil { // its end would be believed
+			t.open = false
+			c.writeBack(t)
+		}
 	}
 	var closed []*node
 	for _, n := range c.nodes {
@@ -83,6 +87,9 @@ func (c *Client) evicted() {
 		if len(c.locks.Locks(o.node.handle)) > 0 {
 			o.broken = true // as of NFS: its program must not go on as if it had them
 			c.keepOpen(o)
+			if t := o.node.twin; t != nil {
+				t.broken = true
+			}
 		}
 	}
 	c.locks = lock.New()

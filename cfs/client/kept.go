@@ -14,13 +14,17 @@ import (
 	"ssi/internal/wire"
 )
 
-// The kept files. The connection is kept last and dropped first: with it, all are there but the root.
+// The kept files. The connection is kept last and dropped first: with it, all are there but the root and, if
+// there is none, the second mount.
 const (
 	keptConn  = ".fuse"
 	keptMount = ".mount"
 	keptLog   = ".log"
 	keptTable = ".table"
 	keptRoot  = ".root"
+
+	keptSecondConn  = ".fuse2"
+	keptSecondMount = ".mount2"
 )
 
 // The table has what the kernel believes, and so the next process must know. A key is one of these, and a number.
@@ -31,9 +35,10 @@ const (
 	keyName    = 'e' // the ID of a directory, and a name: the handle, if it is not absent
 	keyOpen    = 'o' // its file handle: a keptOpen, and the owners of its locks
 	keyLocks   = 'l' // the ID of a node: its locks
+	keyBacking = 'b' // the ID of a node: a keptBacking
 )
 
-const keptLinkable, keptReowned = 1, 2
+const keptLinkable, keptReowned, keptFitted = 1, 2, 4
 
 type keptSession struct {
 	Session, Boot uint64
@@ -47,17 +52,29 @@ type keptOpen struct {
 	Broken bool
 }
 
+type keptBacking struct {
+	Backing int32
+	Twin    uint64 // 0: it is on the disk
+}
+
 func (c *Client) keepFiles() error {
 	k, name := c.config.Keeper, c.config.Name
 	if err := errors.Join(c.dropFiles(), k.Put(name+keptLog, c.log.File()), k.Put(name+keptTable, c.table.File()),
 		k.Put(name+keptMount, c.mount)); err != nil {
 		return err
 	}
+	if s := c.second; s != nil {
+		err := errors.Join(k.Put(name+keptSecondMount, s.mount), k.Put(name+keptSecondConn, s.conn.File()))
+		if err != nil {
+			return err
+		}
+	}
 	return k.Put(name+keptConn, c.kernel.File())
 }
 
 func (c *Client) dropFiles() (err error) {
-	for _, file := range [...]string{keptConn, keptRoot, keptMount, keptLog, keptTable} {
+	for _, file := range [...]string{keptConn, keptRoot, keptMount, keptLog, keptTable, keptSecondConn,
+		keptSecondMount} {
 		err = errors.Join(err, c.config.Keeper.Drop(c.config.Name+file))
 	}
 	return err
@@ -96,14 +113,43 @@ func (c *Client) adopt() error {
 	if c.kernel.Resend() != nil { // somebody has aborted the connection
 		return fs.ErrNotExist
 	}
+	_ = c.kernel.Retrieve(lastResent, fuse.Root, 0, 0)
+	if session.Terms.Flags&fuse.Passthrough != 0 {
+		if err := c.adoptSecond(); err != nil {
+			return err
+		}
+	}
 	c.session, c.boot, c.resume, c.adopted = session.Session, session.Boot, session.Resume, true
 	c.load(entries)
 	return c.loadLog()
 }
 
+func (c *Client) adoptSecond() error {
+	file, err := c.config.Keeper.Take(c.config.Name + keptSecondConn)
+	if err != nil {
+		return err
+	}
+	conn, err := fuse.Adopt(file, secondTerms())
+	if err != nil {
+		return err
+	}
+	c.second = &second{conn: conn, nodes: map[uint64]*node{}}
+	c.second.mount, err = c.config.Keeper.Take(c.config.Name + keptSecondMount)
+	if err == nil && conn.Resend() != nil {
+		return fs.ErrNotExist
+	}
+	return err
+}
+
 // load makes the nodes of a table. All that the kernel may have of them, it is taken to have.
 func (c *Client) load(entries map[byte][][2][]byte) {
 	number := binary.BigEndian.Uint64
+	backings := map[uint64]keptBacking{}
+	for _, e := range entries[keyBacking] {
+		var kept keptBacking
+		wire.Decode(e[1], &kept)
+		backings[number(e[0])] = kept
+	}
 	for _, e := range entries[keyNode] {
 		r := wire.Reader{B: e[1]}
 		mode, bits, lookups, uid := r.Uint(1), r.Uint(1), r.Uint(8), r.Uint(4)
@@ -114,7 +160,12 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 		if n.dir != nil {
 			n.dir.listed = true
 		}
-		c.nodes[n.id], c.lastID = n, max(c.lastID, n.id)
+		kept := backings[n.id]
+		if n.backing = kept.Backing; kept.Twin != 0 {
+			n.twin = &twin{id: kept.Twin, size: unknownSize, fitted: bits&keptFitted != 0}
+			c.second.nodes[kept.Twin] = n
+		}
+		c.nodes[n.id], c.lastID = n, max(c.lastID, n.id, kept.Twin)
 		c.tidy(n)
 	}
 	for _, e := range entries[keyName] {
@@ -132,6 +183,9 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 			wire.Decode(e[1][size:], o.owners)
 			if len(o.owners) > 0 {
 				o.node.addLocker(o)
+			}
+			if t := o.node.twin; t != nil && o.broken {
+				t.broken = true
 			}
 		}
 	}
@@ -175,8 +229,19 @@ func (c *Client) keepNode(n *node) {
 	if n.reowned {
 		value[1] |= keptReowned
 	}
+	if n.twin != nil && n.twin.fitted {
+		value[1] |= keptFitted
+	}
 	value = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(value, n.lookups), n.attr.UID)
 	c.put(key(keyNode, n.id, ""), append(value, n.handle...))
+}
+
+func (c *Client) keepBacking(n *node) {
+	kept := keptBacking{Backing: n.backing}
+	if n.twin != nil {
+		kept.Twin = n.twin.id
+	}
+	c.put(key(keyBacking, n.id, ""), wire.Append(nil, kept))
 }
 
 func (c *Client) keepOpen(o *open) {

@@ -20,10 +20,22 @@ func (c *Client) invalidateAttr(n *node) {
 
 // invalidatePages takes so many bytes from the kernel, 0 for all from an offset on. It lets go of Client.mu.
 func (c *Client) invalidatePages(n *node, offset, length uint64) {
-	id, kernel := n.id, c.kernel
+	kernel, id := c.cache(n)
 	c.mu.Unlock()
 	defer c.mu.Lock()
 	_ = kernel.InvalidateRange(id, int64(offset), int64(length))
+}
+
+// outside calls f without Client.mu, unless Run is about to return. That goes on answering the kernel for it.
+func (c *Client) outside(f func()) {
+	if c.over() {
+		return
+	}
+	c.jobs.Add(1)
+	defer c.jobs.Done()
+	c.mu.Unlock()
+	defer c.mu.Lock()
+	f()
 }
 
 // openRoot opens the root of the mount, which waits for the server.
@@ -32,15 +44,13 @@ func (c *Client) openRoot() {
 		return
 	}
 	fd, err := unix.Openat(int(c.mount.Fd()), ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	var x unix.Statx_t
-	if err == nil {
-		err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x)
-	}
 	if err != nil {
 		return // Run has ended
 	}
-	// Each read is a round trip, and the kernel's own 128 KiB are too little for that. It works without.
-	_ = os.WriteFile(fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", x.Dev_major, x.Dev_minor), []byte("1024"), 0)
+	readAhead(c.mount)
+	if c.second != nil {
+		readAhead(c.second.mount)
+	}
 	root := os.NewFile(uintptr(fd), c.config.Name)
 	c.mu.Lock()
 	c.root = root
@@ -50,26 +60,34 @@ func (c *Client) openRoot() {
 	}
 }
 
+// readAhead sets that of a mount. Each read is a round trip, and the kernel's own 128 KiB are too little for that. It
+// works without.
+func readAhead(mount *os.File) {
+	var x unix.Statx_t
+	if unix.Statx(int(mount.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x) == nil {
+		path := fmt.Sprintf("/sys/class/bdi/%d:%d/read_ahead_kb", x.Dev_major, x.Dev_minor)
+		_ = os.WriteFile(path, []byte("1024"), 0)
+	}
+}
+
 // look calls f with a descriptor (O_PATH) of a node of the own mount, if the kernel has it. It lets go of Client.mu.
 // The requests that f causes are known by their thread, and wait neither for a gate nor for a token.
 func (c *Client) look(n *node, f func(fd int)) {
 	if c.root == nil || n.id == 0 || c.over() {
 		return
 	}
-	c.jobs.Add(1) // Run goes on answering for it
-	defer c.jobs.Done()
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	tid, root := uint32(unix.Gettid()), int(c.root.Fd())
 	c.own[tid] = true
 	defer delete(c.own, tid)
 	id := n.id
-	c.mu.Unlock()
-	defer c.mu.Lock()
-	if fd, err := openNode(root, id, unix.O_PATH); err == nil {
-		f(fd)
-		_ = unix.Close(fd)
-	}
+	c.outside(func() {
+		if fd, err := openNode(root, id, unix.O_PATH); err == nil {
+			f(fd)
+			_ = unix.Close(fd)
+		}
+	})
 }
 
 // openNode opens a node that the kernel has, by the handle of fuse_encode_fh in fs/fuse/inode.c.

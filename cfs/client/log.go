@@ -76,6 +76,9 @@ func (c *Client) loadLog() error {
 	return nil
 }
 
+// lastResent is the number of a Retrieve that follows the requests which are sent again, should no other one follow.
+const lastResent = 0
+
 // endResent lets go of the records that no request has come back for. The kernel sends those again before all others.
 func (c *Client) endResent() {
 	for _, ch := range c.unstable {

@@ -50,6 +50,8 @@ type node struct {
 	pagedAt     time.Time
 	lost        int // that are being dropped, of a lost session
 	idle        *list.Element
+	backing     int32 // that its opens pass through to; 0: none
+	twin        *twin // if that is in the second mount
 
 	opens, writers, mappers, runners int     // open files: all, to write, to read and write, to execute
 	told                             rpc.Use // the server
@@ -59,6 +61,10 @@ type node struct {
 }
 
 func (n *node) known() bool { return n.attr.Mode != 0 }
+
+// exclusive reports whether the kernel may change the pages of a file without telling, so that whoever has one may
+// have done that.
+func (n *node) exclusive() bool { return n.mappers > 0 || n.twin != nil && n.writers > 0 }
 
 // placed adds to a request about a node where that is.
 func (n *node) placed(r *rpc.Request) *rpc.Request {
@@ -141,10 +147,12 @@ func (c *Client) entry(n *node) *fuse.Entry {
 func (c *Client) forgotten(id, lookups uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	n := c.nodes[id]
-	if n == nil || id == fuse.Root || c.over() {
-		return
+	if n := c.nodes[id]; n != nil && id != fuse.Root && !c.over() {
+		c.forget(n, lookups)
 	}
+}
+
+func (c *Client) forget(n *node, lookups uint64) {
 	n.lookups -= min(lookups, n.lookups)
 	if n.lookups > 0 {
 		c.keepNode(n)
@@ -153,8 +161,8 @@ func (c *Client) forgotten(id, lookups uint64) {
 	if n.dir != nil {
 		c.forgetNames(n)
 	}
-	c.unkeep(keyNode, id, "")
-	delete(c.nodes, id)
+	c.unkeep(keyNode, n.id, "")
+	delete(c.nodes, n.id)
 	n.id, n.parent, n.kernelAttr, n.paged, n.reowned = 0, nil, false, false, false
 	c.tidy(n)
 	c.retell(n)

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -36,7 +37,15 @@ func (n *node) use() (use rpc.Use) {
 			use |= rpc.Open << bit
 		}
 	}
+	if n.onDisk() {
+		use |= rpc.Executing
+	}
 	return use
+}
+
+// busy reports whether there is a use of a file of which this node's kernel does not know.
+func (n *node) busy(use rpc.Use) bool {
+	return n.others&use != 0 || use == rpc.Executing && n.onDisk()
 }
 
 func (o *open) count(by int) {
@@ -69,6 +78,14 @@ func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
 // opened notes that the request opens a held file. Its number is the handle, so that it counts once if it comes again.
 func (q *request) opened(n *node, flags uint32) fuse.Opened {
 	q.keepOpen(q.addOpen(n, q.Unique, flags))
+	if n.twin != nil {
+		n.paged = true
+		q.recheck(n)
+	}
+	if n.backing != 0 {
+		q.status.Passed++
+		return fuse.Opened{Handle: q.Unique, How: fuse.OpenPassthrough, Backing: n.backing}
+	}
 	if writes(flags) {
 		return fuse.Opened{Handle: q.Unique, How: fuse.OpenKeepCache | fuse.OpenDirect}
 	}
@@ -87,14 +104,23 @@ func (q *request) open(n *node) unix.Errno {
 		e = q.notBusy(n, mode, conflict)
 	}
 	if e == 0 {
-		q.Opened(q.opened(n, flags))
+		q.back(n, flags)
+		e = cmp.Or(q.valid(), q.fit(n))
 	}
-	return e
+	if q.over() {
+		return ended
+	}
+	if e != 0 {
+		q.unback(n)
+		return e
+	}
+	q.Opened(q.opened(n, flags))
+	return 0
 }
 
 // notBusy is ETXTBSY if another node has a use of the one file that the request holds.
 func (q *request) notBusy(n *node, mode token.Mode, use rpc.Use) (e unix.Errno) {
-	for pause := time.Duration(0); n.others&use != 0 && e == 0; pause = 2*pause + time.Millisecond {
+	for pause := time.Duration(0); n.busy(use) && e == 0; pause = 2*pause + time.Millisecond {
 		if pause > busyTime/2+busyTime/4 {
 			return unix.ETXTBSY
 		}
@@ -111,12 +137,18 @@ func (q *request) notBusy(n *node, mode token.Mode, use rpc.Use) (e unix.Errno) 
 // flush is a close(2).
 func (q *request) flush(n *node) unix.Errno {
 	in := q.CloseIn()
+	o := q.opens[in.Handle]
+	if o != nil && writes(o.flags) {
+		if e := q.writeBack(n); e == ended {
+			return e
+		}
+	}
 	if len(n.lockers) > 0 {
 		if e := q.unlock(n, owner{Number: in.Owner}); e != 0 {
 			return e
 		}
 	}
-	if o := q.opens[in.Handle]; o != nil && writes(o.flags) {
+	if o != nil && writes(o.flags) {
 		return n.lateError(o)
 	}
 	return 0
@@ -159,9 +191,10 @@ func (q *request) release(n *node) unix.Errno {
 	delete(q.opens, o.handle)
 	delete(n.lockers, o)
 	q.unkeep(keyOpen, o.handle, "")
-	if writes(o.flags) {
+	if writes(o.flags) && !q.onSecond() {
 		q.post(n.placed(&rpc.Request{Op: rpc.Closed, File: n.handle}))
 	}
+	q.unback(n)
 	q.retell(n)
 	return 0
 }

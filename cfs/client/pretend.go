@@ -91,7 +91,11 @@ func (q *request) pretend(n *node) unix.Errno {
 		}
 		q.Attr(&a, 0)
 	case fuse.Open:
-		q.Opened(fuse.Opened{How: fuse.OpenKeepCache | fuse.OpenDirect | fuse.OpenNoFlush})
+		o := fuse.Opened{How: fuse.OpenKeepCache | fuse.OpenDirect | fuse.OpenNoFlush}
+		if n != nil && n.twin != nil {
+			o = fuse.Opened{How: fuse.OpenPassthrough | fuse.OpenNoFlush, Backing: n.backing}
+		}
+		q.Opened(o)
 	case fuse.Getxattr:
 		return unix.ENODATA
 	case fuse.Rename, fuse.Rename2:

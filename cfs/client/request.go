@@ -35,7 +35,9 @@ func (c *Client) handle(r *fuse.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r.Op == fuse.Retrieved {
-		c.retrieved(r.Unique)
+		if c.retrieved(r.Unique); r.Unique == lastResent && c.resent != nil {
+			c.endResent()
+		}
 		return
 	}
 	q := &request{Client: c, Request: r}
@@ -43,7 +45,7 @@ func (c *Client) handle(r *fuse.Request) {
 		q.resumes = c.resent[r.Unique]
 		if q.resumes != nil {
 			q.resumes.awaited = true
-		} else if !r.Resent {
+		} else if !r.Resent && !q.onSecond() {
 			c.endResent()
 		}
 	}
@@ -78,6 +80,9 @@ func (q *request) answer() unix.Errno {
 		if e := q.wait(q.changed.next()); e != 0 {
 			return e
 		}
+	}
+	if q.onSecond() {
+		return q.answerSecond()
 	}
 	n := q.nodes[q.Node]
 	if q.UID == 0 && q.GID == echoGID && q.Op != fuse.Getxattr || q.Node >= phantom {
@@ -119,6 +124,9 @@ func (q *request) answer() unix.Errno {
 	case fuse.Lseek:
 		return q.seek(n)
 	case fuse.Fsync, fuse.Fsyncdir:
+		if e := q.writeBack(n); e != 0 {
+			return e
+		}
 		return q.fsync(n, q.CloseIn().Handle, q.CloseIn().Flags)
 	case fuse.Getxattr, fuse.Listxattr:
 		return q.getxattr(n)

@@ -27,7 +27,7 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 		return // its Release is under way
 	}
 	c.status.Revokes++
-	if n.mappers > 0 {
+	if n.exclusive() {
 		keep = token.None
 	}
 	if n.revoking {
@@ -59,11 +59,11 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 }
 
 // mustDrop reports whether the kernel has pages that a revoke must take.
-func (n *node) mustDrop() bool { return n.paged && (n.keep == token.None || n.mappers > 0) }
+func (n *node) mustDrop() bool { return n.paged && (n.keep == token.None || n.exclusive()) }
 
 // giveBack ends a revoke.
 func (c *Client) giveBack(n *node) {
-	if n.mappers > 0 {
+	if n.exclusive() {
 		n.keep = token.None
 	}
 	// The kernel learns of this node's last change when its thread runs again, which may be after another node has
@@ -86,10 +86,13 @@ func (c *Client) giveBack(n *node) {
 // read which waits: they have nothing yet. A read that comes meanwhile may lock a page that the kernel then waits
 // for; that one is answered under the old token, and sets n.paged for another round.
 func (c *Client) dropPages(n *node) {
-	if young := pageTime - time.Since(n.pagedAt); young > 0 && n.mappers > 0 {
+	if young := pageTime - time.Since(n.pagedAt); young > 0 && n.exclusive() {
 		c.mu.Unlock()
 		nap(young)
 		c.mu.Lock()
+	}
+	if n.twin != nil {
+		c.stopWrites(n)
 	}
 	var reads []*waiter
 	for _, w := range n.waiters {
@@ -104,7 +107,7 @@ func (c *Client) dropPages(n *node) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if stuck != nil && !c.over() {
-			n.admit(0, func(w *waiter) bool { return w.mode > n.token || slices.Contains(reads, w) })
+			n.admit(0, func(w *waiter) bool { return w.mode > n.token || w.atGate || slices.Contains(reads, w) })
 			stuck.Reset(stuckTime)
 		}
 	})
@@ -116,7 +119,7 @@ func (c *Client) dropPages(n *node) {
 		from = max(from, w.pages.to)
 	}
 	c.invalidatePages(n, from, 0)
-	if n.mappers > 0 {
+	if n.exclusive() {
 		c.drain(n)
 	}
 	stuck.Stop()
@@ -131,7 +134,7 @@ func (c *Client) drain(n *node) {
 	tag, done := c.lastTag, make(chan struct{})
 	c.drains[tag] = done
 	defer delete(c.drains, tag)
-	if !c.over() && c.kernel.Retrieve(tag, n.id, 0, nothing) == nil {
+	if kernel, id := c.cache(n); !c.over() && kernel.Retrieve(tag, id, 0, nothing) == nil {
 		c.sleep(done, nil)
 	}
 }

@@ -27,6 +27,7 @@ type Status struct {
 	Revokes      uint64        `json:"revokes"`
 	Evictions    uint64        `json:"evictions"`
 	EventsLost   uint64        `json:"events_lost"` // of other nodes, that watchers here may have missed
+	Passed       uint64        `json:"passed"`      // opens that have passed through, to the second mount or the disk
 	Inodes       int           `json:"inodes"`
 	Tokens       int           `json:"tokens"`
 	Journal      int           `json:"journal"` // bytes that the server's disk may lack

@@ -14,6 +14,7 @@ import (
 type waiter struct {
 	mode   token.Mode
 	pages  span // that the kernel keeps locked meanwhile
+	atGate bool // of a twin
 	done   chan struct{}
 	pinned bool
 	errno  unix.Errno
@@ -29,8 +30,7 @@ func (q *request) hold(n *node, mode token.Mode) unix.Errno {
 
 func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 	for {
-		if n.mappers > 0 {
-			// The kernel does not tell when a mapped page is written to, so whoever has one may have done that.
+		if n.exclusive() {
 			mode = token.Write
 		}
 		switch e := q.valid(); {
@@ -46,14 +46,14 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 				return n.err
 			}
 			return unix.ESTALE
-		case n.revoking:
+		case n.revoking && (n.token < mode || !n.lets(q.atGate())):
 		case n.token >= mode:
 			n.pins, q.pinned = n.pins+1, append(q.pinned, n)
 			return 0
 		case !n.asking:
 			q.acquire(n, mode)
 		}
-		w := &waiter{mode: mode, pages: pages, done: make(chan struct{})}
+		w := &waiter{mode: mode, pages: pages, atGate: q.atGate(), done: make(chan struct{})}
 		n.waiters = append(n.waiters, w)
 		e := cmp.Or(q.wait(w.done), w.errno)
 		if w.pinned {
@@ -177,6 +177,9 @@ func (c *Client) lower(n *node, keep token.Mode) {
 	if n.token == token.None {
 		n.fresh = false
 		c.dropCaches(n)
+		if n.twin != nil {
+			n.twin.fitted = false
+		}
 	}
 	c.keepNode(n)
 }
@@ -197,6 +200,8 @@ func (q *request) refresh(n *node) (e unix.Errno) {
 		n.changed.wake()
 		if e == unix.ESTALE {
 			q.vanish(n)
+		} else if n.twin != nil && n.twin.fitted { // its size can be mended only while nobody writes
+			q.revoke(n, token.None)
 		}
 	}
 	return e

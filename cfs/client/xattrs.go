@@ -64,6 +64,9 @@ func (q *request) setxattr(n *node) unix.Errno {
 	if ch := q.resumed(); ch != nil {
 		return q.await(ch)
 	}
+	if e := q.writeBack(n); e != 0 { // a later write would take capabilities away
+		return e
+	}
 	if e := q.hold(n, token.Write); e != 0 {
 		return e
 	}

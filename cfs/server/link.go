@@ -45,16 +45,10 @@ func (s *Server) Serve(node id.Node, conn net.Conn) error {
 	_ = conn.SetReadDeadline(time.Now().Add(helloTime))
 	l := &link{Conn: rpc.NewConn(conn), slots: make(chan struct{}, maxJobs), versions: map[uint64]uint64{}}
 	defer l.Close()
-	s.mu.Lock()
-	ended := s.ended
-	if !ended {
-		s.serving.Add(1)
-		defer s.serving.Done()
-	}
-	s.mu.Unlock()
-	if ended {
+	if !s.enter() {
 		return nil
 	}
+	defer s.serving.Done()
 	hello, _, err := receive(l, nil)
 	if err == nil {
 		_ = conn.SetReadDeadline(time.Time{})

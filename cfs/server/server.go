@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"maps"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -193,4 +194,28 @@ func (s *Server) Nodes() []id.Node {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Sorted(maps.Keys(s.sessions))
+}
+
+// File opens a regular file to be read by the client on this node, which has its token.
+func (s *Server) File(h rpc.Handle) (*os.File, error) {
+	if !s.enter() {
+		return nil, unix.EAGAIN
+	}
+	defer s.serving.Done()
+	f, err := s.files.get(h, false)
+	if err != nil {
+		return nil, err
+	}
+	defer s.files.put(f)
+	return os.Open(f.path())
+}
+
+// enter reports whether Run goes on, which then waits for Server.serving.Done.
+func (s *Server) enter() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.ended {
+		s.serving.Add(1)
+	}
+	return !s.ended
 }

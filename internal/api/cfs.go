@@ -40,6 +40,7 @@ type CFSMount struct {
 	Revokes      uint64    `json:"revokes"`
 	Evictions    uint64    `json:"evictions"`
 	EventsLost   uint64    `json:"events_lost,omitempty"` // of other nodes, that watchers here may have missed
+	Passed       uint64    `json:"passed,omitempty"`      // opens, through to the second mount or the disk
 	Inodes       int       `json:"inodes"`
 	Tokens       int       `json:"tokens"`
 	Journal      int       `json:"journal"` // bytes that the disk of the server does not have yet
