@@ -36,8 +36,8 @@
 // # Goroutines and locks
 //
 // Run has one that receives from the server, and for each mount one that reads from the kernel and answers; when that
-// must wait, another one takes its place. Others notify the kernel, one for a file that is revoked, one for a twin that
-// is written to and one for a directory with stale names; one echoes events, and one looks for killed programs.
+// must wait, another one takes its place. Others notify the kernel, one for a file that is revoked, one for a twin
+// that is written to and one for a directory with stale names; one echoes events, and one looks for killed programs.
 // Client.mu guards everything, and is let go only to wait. Nothing that may block is done under it.
 //
 // # Limits
