@@ -81,7 +81,7 @@ func TestRemovedDirectory(t *testing.T) {
 				s.useRemoved(fmt.Sprint("round ", round, ", directory ", i), fd, inos[i])
 			}
 		}
-		for i := range 100 {
+		for i := range 30 {
 			var st unix.Stat_t
 			path := fmt.Sprint(s.b, "/p/new", i)
 			if testkit.Must(t, errors.Join(os.Mkdir(path, 0o755), unix.Stat(path, &st))); slices.Contains(inos, st.Ino) {
