@@ -1,9 +1,14 @@
 package client
 
-import "golang.org/x/sys/unix"
+import (
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/internal/fuse"
+)
 
 const (
-	blockSize = 16 << 10
+	blockSize = rpc.Block
 	maxCached = 32 << 20
 )
 
@@ -36,7 +41,7 @@ func (q *request) readBlocks(n *node, offset, size uint64) ([]byte, unix.Errno) 
 			if e != 0 {
 				return nil, e
 			}
-			block = append(got.Data, make([]byte, blockSize-len(got.Data))...)
+			block = padded(got.Data)
 			if edits == n.edits {
 				q.keepBlock(n, at, block)
 			}
@@ -45,6 +50,21 @@ func (q *request) readBlocks(n *node, offset, size uint64) ([]byte, unix.Errno) 
 		data, offset = append(data, part...), offset+uint64(len(part))
 	}
 	return data, 0
+}
+
+// padded is a block that begins with some data.
+func padded(data []byte) []byte {
+	block := make([]byte, blockSize)
+	copy(block, data)
+	return block
+}
+
+// wantedBlock is the end of the block with which a small Read begins; else 0.
+func (q *request) wantedBlock() uint64 {
+	if in := q.IO(); q.Op == fuse.Read && in.Size <= blockSize && in.Flags&unix.O_DIRECT == 0 {
+		return in.Offset&^(blockSize-1) + blockSize
+	}
+	return 0
 }
 
 func (c *Client) keepBlock(n *node, at uint64, block []byte) {

@@ -67,6 +67,7 @@ type Client struct {
 	unbacked bool            // the kernel refuses backing files
 	root     *os.File        // of the mount, for open_by_handle_at(2); nil until a server has answered
 	own      map[uint32]bool // threads that look at the mount
+	births   []*node         // see invalidateLater
 	drains   map[uint64]chan struct{}
 	link
 	changes

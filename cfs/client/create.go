@@ -56,6 +56,9 @@ func (q *request) create(d *node) unix.Errno {
 		entry = q.entry(n)
 		entry.Attr.Nlink = 1 // which the kernel takes away
 	}
+	if opens && name != "" {
+		q.vouch(n, entry)
+	}
 	if opens {
 		q.Created(entry, q.opened(n, in.Flags))
 	} else {

@@ -42,9 +42,10 @@ func (q *request) read(n *node) unix.Errno {
 	}
 	n.paged = n.paged || pages.to > 0
 	reply := &rpc.Reply{}
+	byBlocks := in.Flags&unix.O_DIRECT == 0 && (pages.to == 0 || n.blocks[in.Offset&^(blockSize-1)] != nil)
 	switch size := min(uint64(in.Size), n.attr.Size-min(in.Offset, n.attr.Size)); {
 	case size == 0:
-	case pages.to == 0 && size <= blockSize && in.Flags&unix.O_DIRECT == 0:
+	case size <= blockSize && byBlocks:
 		reply.Data, e = q.readBlocks(n, in.Offset, size)
 	default:
 		reply, e = q.fetch(n, in.Offset, size)

@@ -16,6 +16,7 @@
 //   - Names stay in the kernel when the token of their directory goes. Its attributes go, and the kernel asks for
 //     these before it uses any name in it. That request waits until the names that have changed are gone (gate.go).
 //   - Only the answer to Getattr is valid for any time: no other is checked against an invalidation that overtakes it.
+//     The first entry of a file is, too, and a revoke waits until the kernel has taken it (birth.go).
 //
 // # Passthrough
 //

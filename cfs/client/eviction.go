@@ -27,7 +27,7 @@ func (c *Client) Fence() {
 	// read(2) asks nobody for a page that the kernel has. One that a read has locked may wait for the server.
 	late := time.NewTimer(endTime)
 	defer late.Stop()
-	for waits := true; waits && c.dropping > 0; {
+	for waits := true; waits && c.dropping+len(c.births) > 0; {
 		waits = c.sleep(c.changed.next(), late.C)
 	}
 }

@@ -13,7 +13,9 @@ import (
 // invalidateAttr takes the attributes of a node from the kernel, with its ACLs. That needs no lock there.
 func (c *Client) invalidateAttr(n *node) {
 	if n.kernelAttr {
-		n.kernelAttr = false
+		if n.kernelAttr = n.unborn; n.unborn {
+			c.invalidateLater(n)
+		}
 		_ = c.kernel.Invalidate(n.id, false) // fails only when the mount is gone
 	}
 }

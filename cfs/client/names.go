@@ -220,7 +220,9 @@ func (q *request) lookup(d *node) unix.Errno {
 		q.Entry(&fuse.Entry{EntryTTL: forever})
 	default:
 		q.follow(d, q.Name, n)
-		q.Entry(q.named(d, q.Name, n))
+		e := q.named(d, q.Name, n)
+		q.vouch(n, e)
+		q.Entry(e)
 	}
 	return 0
 }

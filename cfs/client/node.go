@@ -44,6 +44,7 @@ type node struct {
 	parent      *node // where it has last been told of it
 	name        string
 	kernelAttr  bool // attributes that it believes
+	unborn      bool // or will, once it has made the inode: see vouch
 	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
 	reowned     bool // another node has changed its owner, or made it sticky
 	paged       bool // pages
@@ -163,7 +164,7 @@ func (c *Client) forget(n *node, lookups uint64) {
 	}
 	c.unkeep(keyNode, n.id, "")
 	delete(c.nodes, n.id)
-	n.id, n.parent, n.kernelAttr, n.paged, n.reowned = 0, nil, false, false, false
+	n.id, n.parent, n.kernelAttr, n.unborn, n.paged, n.reowned = 0, nil, false, false, false, false
 	c.tidy(n)
 	c.retell(n)
 }

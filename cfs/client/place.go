@@ -76,6 +76,7 @@ func (q *request) findPlaces(places []*place) (found []rpc.Handle, e unix.Errno)
 		}
 		if p.node != nil {
 			found = append(found, p.node.handle)
+			p.node.unborn = p.node.unborn && p.stale() // the caller has it
 		}
 	}
 	return found, 0

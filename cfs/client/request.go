@@ -90,6 +90,7 @@ func (q *request) answer() unix.Errno {
 	} else if n == nil {
 		return unix.ESTALE
 	}
+	n.unborn = n.unborn && q.own[q.PID]
 	switch q.Op {
 	case fuse.Lookup:
 		return q.lookup(n)

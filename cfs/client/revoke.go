@@ -35,7 +35,7 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 		return
 	}
 	n.revoking, n.keep = true, keep
-	if n.pins == 0 && !n.mustDrop() {
+	if n.pins == 0 && !n.unborn && !n.mustDrop() {
 		c.giveBack(n)
 		return
 	}
@@ -48,6 +48,8 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 				n.admit(0, nil)
 				c.tidy(n)
 				return
+			} else if n.unborn {
+				c.awaitBirth(n)
 			} else if n.mustDrop() {
 				c.dropPages(n)
 			} else {

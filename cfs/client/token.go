@@ -51,7 +51,7 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 			n.pins, q.pinned = n.pins+1, append(q.pinned, n)
 			return 0
 		case !n.asking:
-			q.acquire(n, mode)
+			q.acquire(n, mode, q.wantedBlock())
 		}
 		w := &waiter{mode: mode, pages: pages, atGate: q.atGate(), done: make(chan struct{})}
 		n.waiters = append(n.waiters, w)
@@ -112,8 +112,9 @@ func (q *request) holdAll(files ...rpc.Handle) unix.Errno {
 	return 0
 }
 
-func (c *Client) acquire(n *node, mode token.Mode) {
-	r := &rpc.Request{Op: rpc.Acquire, File: n.handle, Token: mode}
+// acquire asks for a token, and for the block that ends at an offset, unless that is 0.
+func (c *Client) acquire(n *node, mode token.Mode, block uint64) {
+	r := &rpc.Request{Op: rpc.Acquire, File: n.handle, Token: mode, Offset: block}
 	n.asking = true
 	if n.dir != nil {
 		r.Offset = n.dir.version
@@ -123,6 +124,9 @@ func (c *Client) acquire(n *node, mode token.Mode) {
 		switch reply.Errno {
 		case 0:
 			c.granted(n, reply)
+			if block != 0 && reply.Count == 1 {
+				c.keepBlock(n, block-blockSize, padded(reply.Data))
+			}
 		case unix.ESTALE:
 			c.vanish(n)
 		default:

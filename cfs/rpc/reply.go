@@ -36,7 +36,7 @@ type Reply struct {
 	Count uint64
 	Lock  lock.Lock
 	// Entries of Acquire are the file, and for a directory the names that others have changed since the version in
-	// the request. Count is 1 if these are all.
+	// the request. Count is 1 if these are all, or if Data is the Block that was wanted of a regular file.
 	Entries []Entry
 	// Events are changes of other nodes, and their Closed, without Data. Length is the links that are left of a file
 	// which has lost a name. A Release asks to let go of the removed directory File.

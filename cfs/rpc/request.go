@@ -12,6 +12,8 @@ const (
 	Version = 1
 	// MaxData is how many bytes one request reads or writes.
 	MaxData = 1 << 20
+	// Block is how many bytes of a file may come with its token.
+	Block = 16 << 10
 	// MaxList is how many names, claims or entries a message has.
 	MaxList = 1024
 	// MaxName is how many bytes a name has (NAME_MAX).
@@ -42,7 +44,7 @@ const (
 	Ready               // the changes so far were replayed, the claims are complete
 	Leave               // the session ends
 
-	Acquire // File, Token, Offset (Attr.Version as last seen): see Reply.Entries
+	Acquire // File, Token, Offset (Attr.Version as last seen, or the end of a wanted Block): see Reply.Entries
 	Release // File, Token (what is kept), Use; no answer
 	Closed  // File, Parent, ToName: it was open to write; no answer
 

@@ -84,6 +84,13 @@ func (s *Server) grant(l *link, e token.Event) *rpc.Reply {
 				reply.Entries, reply.Count = append(reply.Entries, changed...), 1
 			}
 		}
+	} else if version >= rpc.Block && rpc.Type(e.File) == unix.S_IFREG {
+		// It saves a round trip. What needs the disk the client asks for.
+		wanted := &rpc.Request{File: e.File, Offset: version - rpc.Block}
+		wanted.Length = min(rpc.Block, entry.Attr.Size-min(wanted.Offset, entry.Attr.Size))
+		if s.readFile(wanted, reply, unix.RWF_NOWAIT) == nil {
+			reply.Count = 1
+		}
 	}
 	return reply
 }

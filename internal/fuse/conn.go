@@ -22,7 +22,7 @@ type Conn struct {
 	ctx        context.Context // until the mount or device is gone
 	end        context.CancelFunc
 	interrupts interrupts
-	await      func() bool // of ServeUntil: waits for a request, and reports whether to go on
+	await      func() bool // may wait for a request, and reports whether to go on
 
 	used chan struct{} // one for each buffer that is in use
 	mu   sync.Mutex

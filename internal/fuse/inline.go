@@ -13,17 +13,26 @@ import (
 // Root is the node of the root directory.
 const Root = 1
 
+// lastRetrieve is the number of the Retrieve that ends ServeInline.
+const lastRetrieve = 1<<62 - 2
+
 // ServeInline reads one request after the other and calls handle in the goroutine that has read it, which is the
 // fastest way to answer. A handler that is about to wait calls Request.Detach. Input is valid until the handler
 // returns. ServeInline returns when the file system is gone or ctx has ended, and all handlers have returned; gone is
 // called before it waits for these. The descriptor stays open.
 func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func()) error {
-	done, err := c.until(ctx)
-	if err != nil {
-		gone()
-		return fmt.Errorf("fuse: %w", err)
-	}
-	defer done()
+	// The reader sleeps in read(2) itself, which saves it a poll(2) for each request. Only a request wakes it there.
+	c.await = func() bool { return ctx.Err() == nil }
+	woken := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		_ = c.Retrieve(lastRetrieve, Root, 0, 0) // else the file system is gone, which wakes it, too
+		close(woken)
+	})
+	defer func() {
+		if !stop() {
+			<-woken
+		}
+	}()
 	var wg sync.WaitGroup
 	var failure error
 	buf := c.newBuffer()
@@ -38,7 +47,7 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 				}
 				break
 			}
-			if r := c.request(b); r != nil {
+			if r := c.request(b); r != nil && (r.Op != Retrieved || r.Unique != lastRetrieve) {
 				r.detach = next
 				handle(r)
 				if r.detach == nil {
