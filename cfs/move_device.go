@@ -88,7 +88,8 @@ func findDevice(dir, uuid string) (string, error) {
 func checkUnused(device string) error {
 	fd, err := unix.Open(device, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return fmt.Errorf("%s is still mounted there, perhaps in the mount namespace of a program: %w", device, err)
+		return fmt.Errorf("%s is still mounted there; a program may have a large read-only file of it open, "+
+			"or the disk in its mount namespace: %w", device, err)
 	} else if err != nil {
 		return fmt.Errorf("open %s: %w", device, err)
 	}

@@ -20,7 +20,7 @@ for line in sys.stdin: print(eval(line))' "$1"; }
 // none of them.
 func TestCFSMovedLocks(t *testing.T) {
 	c := longCFS(t, 3)
-	const script = evaluator + `: >/srv/f; open='f = os.open("/srv/f", os.O_RDWR); '
+	const script = evaluator + `head -c 128K /dev/zero >/srv/f; open='f = os.open("/srv/f", os.O_RDWR); '
 locks() { ssi cfs who /srv/f | grep -o '\(read\|write\) [^ ]* by PID' | sort; }
 `
 	const ofd = `fcntl.fcntl(f, fcntl.F_OFD_SETLK, struct.pack("qqqq", fcntl.F_WRLCK, 5, 3, 0))`
@@ -43,7 +43,8 @@ cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\
 		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped + `; os.close(f)`,
 		`fcntl.flock(f, fcntl.LOCK_EX); os.fork() or (c.prctl(1, 9), c.pause())`,
 	} {
-		c.stockFails(nil, script+`evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
+		// A small file: the mapping of a large one is of the second mount, and does not keep the lock.
+		c.stockFails(nil, script+`: >/srv/f; evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
 			0, "^1\n1\n2\n1\nstatus 0\n$", "^migrate: .* does not move: .*a lock.*\n$")
 	}
 	// flock(1) and its command have one open file.

@@ -66,14 +66,14 @@ func (c *cluster) refused(args, says string) {
 
 // tallying is a program that holds a file without a name, a mapping and a lock, and counts under another lock, until
 // it is told to end. It prints how often it has counted, and has that in its mapping, too.
-const tallying = `exec python3 - $(clusternode_num) <<'END'
+const tallying = `head -c 128K /dev/zero >/srv/d/own$(clusternode_num) # large enough for the second mount
+exec python3 - $(clusternode_num) <<'END'
 import fcntl, mmap, os, sys, time
 os.chdir("/srv/d")
 me = sys.argv[1]
 def create(name): return os.open(name, os.O_RDWR | os.O_CREAT)
 gone, own, tally = create("gone" + me), create("own" + me), create("tally")
 os.unlink("gone" + me)
-os.ftruncate(own, 4096)
 page = mmap.mmap(own, 4096)
 fcntl.flock(own, fcntl.LOCK_EX)
 i = 0
@@ -85,6 +85,8 @@ while not os.path.exists("/run/enough"):
     fcntl.lockf(tally, fcntl.LOCK_UN)
     os.write(gone, b"%9d" % i)
     page[:9] = b"%9d" % i
+    assert int(os.pread(own, 9, 65536).strip(b"\0") or 0) == i - 1
+    os.pwrite(own, b"%9d" % i, 65536)
     with open("new" + me, "w") as f: f.write(str(i))
     os.rename("new" + me, "last" + me)
     if i % 10 == 0: os.fsync(gone)

@@ -176,6 +176,26 @@ func TestCFSServerRefusals(t *testing.T) {
 			t.Fatalf("%s: node %d serves", says, server)
 		}
 	}
+	// An open that passes through to the disk keeps that; later ones do not.
+	c.user(2, "head -c 2M /dev/urandom >/srv/d/large; chmod 444 /srv/d/large; sync /srv/d/large")
+	const reader = "exec 3</srv/d/large; echo open; until rm /run/read 2>/dev/null; do sleep 0.1; done; wc -c <&3"
+	read := func() {
+		t.Helper()
+		c.do(2, "touch", "/run/read")
+		if got := c.ends(2, "reader"); got != "open\n2097152" {
+			t.Errorf("the reader says %q", got)
+		}
+	}
+	c.behind(2, "reader", reader)
+	c.userSees(2, "cat /run/reader", "open")
+	stays("a program may have a large read-only file of it open")
+	read()
+	c.do(2, "rm", "/run/reader")
+	c.behind(2, "reader", reader)
+	c.userSees(2, "cat /run/reader", "open")
+	c.user(1, "ssi cfs move /srv/d 3; ssi cfs move /srv/d 2")
+	read()
+
 	release := c.hold(2)
 	stays("it stays with node 2: node 2: /dev/disk2 is still mounted there")
 	release()

@@ -136,7 +136,9 @@ func (d *daemon) startClient(m Mount) error {
 			return conn, err
 		},
 		Disk: func(h rpc.Handle) (*os.File, error) {
-			if exports, _ := d.running(); exports[m.Name()] != nil {
+			// Such an open keeps the disk mounted, so there are no more once somebody has wanted to move that.
+			now, _ := d.current().Mount(m.Name())
+			if exports, _ := d.running(); exports[m.Name()] != nil && now.Shared.UUID == "" {
 				return exports[m.Name()].server.File(h)
 			}
 			return nil, os.ErrNotExist
