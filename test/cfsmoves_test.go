@@ -171,7 +171,8 @@ onnode 3 sh -c 'mv old new; echo x >old'; migrate 2 $P >/dev/null; ask 'os.write
 // TestCFSMovedMapping: two processes count in one page of a file, and one of them goes round the nodes meanwhile.
 func TestCFSMovedMapping(t *testing.T) {
 	c := longCFS(t, 3)
-	c.stock(nil, evaluator+`head -c 4096 /dev/zero >/srv/page
+	device := loopDevice(t, emptyDisk(t).Path)
+	const counting = `
 count='import threading, time
 words, n, on = memoryview(mmap.mmap(os.open("/srv/page", os.O_RDWR), 0)).cast("q"), 0, True
 def count():
@@ -189,8 +190,17 @@ evaluate "me = 0; $count"; exec 5>&3 6<&4; rm $D/in $D/out; mkfifo $D/in $D/out;
 other() { ask "$@" 3>&5 4<&6; }; ask 'sees()'
 for n in 2 3 1 2; do migrate $n $P >/dev/null; ask 'sees()'; other 'sees()'; done
 counts="$(other 'stop()') $(ask 'stop()')"; end; exec 5>&-; wait
-has=$(echo $(onnode 3 od -An -td8 -N16 /srv/page)); [ "$has" = "$counts" ] || echo "$has, not $counts"`,
-		"^1\n2\n1\n3\n1\n1\n1\n2\n1\nstatus 0\n$")
+has=$(echo $(onnode 3 od -An -td8 -N16 /srv/page)); [ "$has" = "$counts" ] || echo "$has, not $counts"`
+	for _, size := range []string{"4K", "128K"} { // the larger one is mapped in the second mount
+		c.stock(nil, evaluator+"head -c "+size+" /dev/zero >/srv/page"+counting, "^1\n2\n1\n3\n1\n1\n1\n2\n1\nstatus 0\n$")
+	}
+	// One that node 2 has straight from its disk.
+	c.plug(device, 2)
+	c.mountShared("noatime")
+	c.stock(nil, evaluator+`yes | head -c 2M >/srv/d/f; chmod a-w /srv/d/f; sync /srv/d/f
+evaluate 'm = mmap.mmap(os.open("/srv/d/f", 0), 0, prot=mmap.PROT_READ)'; ask 'm[0]'
+for n in 2 3; do migrate $n $P >/dev/null; ask 'm[-2], "/srv/d/f" in open("/proc/self/maps").read()'
+[ $n = 3 ] || ! true 2>/dev/null >>/srv/d/f || echo written; done; end`, `^121\n\(121, True\)\n\(121, True\)\nstatus 0\n$`)
 	// Who only reads finds the file changed when it arrives.
 	c.stock(nil, evaluator+`echo a >/srv/read; evaluate 'm = mmap.mmap(os.open("/srv/read", 0), 0, prot=mmap.PROT_READ)'; ask 'm[:1]'
 ssi checkpoint -k $P img; wait 2>/dev/null; echo b 1<>/srv/read; run ssi restart img; ask 'm[:1]'; end`, "^b'a'\nb'b'\nstatus 0\n$")

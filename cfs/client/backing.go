@@ -9,8 +9,12 @@ import (
 	"ssi/internal/fuse"
 )
 
-// Files of less than so many bytes are not worth a twin, or the disk.
-const twinSize, diskSize = 64 << 10, 1 << 20
+const (
+	// Files of less than so many bytes are not worth a twin, or the disk.
+	twinSize, diskSize = 64 << 10, 1 << 20
+	// maxTwins bounds the threads that wait for their pages while the server is away.
+	maxTwins = 1024
+)
 
 // onDisk reports whether the opens of a file pass through to the server's disk. That cannot be taken back, so nobody
 // may open it to write meanwhile, as with a program that runs.
@@ -24,7 +28,7 @@ func (q *request) back(n *node, flags uint32) {
 	case q.second == nil || q.unbacked || n.opens > 0 || n.backing != 0:
 	case writes(flags):
 		if flags&(unix.O_APPEND|unix.O_DIRECT|unix.O_DSYNC) == 0 && n.attr.Size >= q.config.TwinSize &&
-			n.others&rpc.Open == 0 && !q.writesThrough(n) {
+			n.others&rpc.Open == 0 && !q.writesThrough(n) && len(q.second.nodes) < maxTwins {
 			err = q.backByTwin(n)
 		}
 	case q.config.Disk != nil && flags&executes == 0 && n.attr.Mode&0o222 == 0 && n.attr.Size >= diskSize &&

@@ -29,7 +29,7 @@ func (c *Client) awaitBirth(n *node) {
 		var has unix.Statx_t
 		id := n.id
 		c.look(n, func(fd int) {
-			_ = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &has) // else it has none
+			_ = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &has) // else none
 		})
 		if n.id == id && (has.Ino != 0 || pause > birthTime/2) {
 			n.unborn = false

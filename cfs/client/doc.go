@@ -44,8 +44,8 @@
 // # Limits
 //
 // Config.Journal bytes of changes; maxIdle inodes that the kernel does not know; maxAbsent absent names in a
-// directory; maxCached bytes of data; maxEvents events. Requests wait for a server that is away without a limit, as on
-// a hard mount of NFS, or until their programs are killed.
+// directory; maxCached bytes of data; maxTwins twins; maxEvents events. Requests wait for a server that is away
+// without a limit, as on a hard mount of NFS, or until their programs are killed.
 //
 // It must never answer from a cache without a token, wait for a token or the kernel in the goroutine that receives,
 // hold a pin while it waits for a lock of the kernel whose holder it does not let go on (node.tolerate), nor open a
