@@ -47,7 +47,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-packages test-packages-vm bench bench-load bench-cfs bench-cfs-move bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-packages test-packages-vm bench bench-load bench-cfs bench-cfs-move bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -126,6 +126,9 @@ bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB
 
 bench-cfs-move: deps ## measure the pause of programs while the server of their disk moves
 	SSI_BENCH=1 go test -count=1 -v -run TestCFSServerPause ./test
+
+bench-cfs-nfs: deps ## measure the cluster file system beside the kernel's NFS and ext4, in one emulated machine
+	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestBesideNFS ./cfs/cfstest
 
 bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP; IPVS beside keepalived
 	@.ci/deps $(APT) kea-admin kea-dhcp4-server tftpd-hpa tftp-hpa

@@ -36,6 +36,7 @@ type subject struct {
 	dirs [benchNodes]string
 	// forget empties the caches of the second node; those of a server stay. Local ext4 goes to its disk for a file.
 	forget func(t *testing.T, file string)
+	shrink int // counts and sizes are halved so often
 }
 
 // budget is the most that a time may be, or the least for a rate: in the unit of its row, or in times ext4.
@@ -69,8 +70,8 @@ func measurements() []measurement {
 		{"unlink, four nodes", "files/s", 3, is(12000), func(s subject) float64 { return s.churn(benchNodes)[1] }},
 		{"untar", "files/s", 3, is(4000), subject.untar},
 		{"write 4K", "writes/s", 3, append(is(60_000), budget{limit: 200_000, when: " with a second mount"}),
-			func(s subject) float64 { return 20_000 / s.write("/small", 4096, 20_000) }},
-		{"write 1 GiB", "MB/s", 3, is(500), func(s subject) float64 { return bigSize / 1e6 / s.write("/big", 1<<20, 1<<10) }},
+			func(s subject) float64 { return float64(s.of(20_000)) / s.write("/small", 4096, 20_000) }},
+		{"write 1 GiB", "MB/s", 3, is(500), func(s subject) float64 { return s.big() / s.write("/big", 1<<20, 1<<10) }},
 		{"read 1 GiB, cold", "MB/s", 3, is(400), func(s subject) float64 { return s.read(true) }},
 		{"read 1 GiB, warm", "MB/s", 3, times(0.8), func(s subject) float64 { return s.read(false) }},
 		{"stat, cold", "files/s", 3, is(12000), subject.coldStat},
@@ -97,6 +98,11 @@ func microseconds(f func()) float64 {
 	return time.Since(begin).Seconds() * 1e6 / float64(n)
 }
 
+func (s subject) of(n int) int { return n >> s.shrink }
+
+// big is the MB of the large file.
+func (s subject) big() float64 { return float64(s.of(bigSize)) / 1e6 }
+
 func (s subject) must(err error) { testkit.Must(s.T, err) }
 
 func (s subject) shell(script string, input []byte) {
@@ -114,10 +120,10 @@ func (s subject) arrived(node int, path string) error {
 
 func treeFile(i int) string { return fmt.Sprintf("a%d/b%d/c%d/f%d.h", i/600, i/120%5, i/30%4, i) }
 
-func treeArchive() []byte {
+func (s subject) treeArchive() []byte {
 	var b bytes.Buffer
 	w := tar.NewWriter(&b)
-	for i := range treeFiles {
+	for i := range s.of(treeFiles) {
 		text := fmt.Sprintf("#define N%d %d\n/*%s*/\n", i, i, strings.Repeat(" ", 4096))
 		w.WriteHeader(&tar.Header{Name: treeFile(i), Mode: 0o644, Size: int64(len(text)), ModTime: time.Unix(1e9, 0)})
 		io.WriteString(w, text)
@@ -129,7 +135,7 @@ func treeArchive() []byte {
 // prepare makes a tree in git, and a program that includes some of it.
 func (s subject) prepare() {
 	s.shell("mkdir tree; cd tree; tar x; git init -q; git add .; "+
-		"git -c user.name=n -c user.email=n@example.org -c gc.auto=0 commit -qm tree", treeArchive())
+		"git -c user.name=n -c user.email=n@example.org -c gc.auto=0 commit -qm tree", s.treeArchive())
 	for i := range 10 {
 		text := "#include <stdio.h>\n"
 		for n := i * 30; n < i*30+30; n++ {
@@ -173,7 +179,7 @@ func (s subject) warm(script string) float64 {
 
 // churn is how many files are created and then removed in a second, by nodes that have a directory each.
 func (s subject) churn(nodes int) (rates [2]float64) {
-	const files = 6000
+	files := s.of(6000)
 	text := make([]byte, 1024)
 	create := func(path string) error {
 		fd, err := unix.Open(path, unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o644)
@@ -188,7 +194,7 @@ func (s subject) churn(nodes int) (rates [2]float64) {
 	for phase, do := range []func(string) error{create, unix.Unlink} {
 		errs := make([]error, nodes)
 		var all sync.WaitGroup
-		rates[phase] = files / seconds(func() {
+		rates[phase] = float64(files) / seconds(func() {
 			for node := range nodes {
 				all.Go(func() {
 					dir := fmt.Sprint("/churn", node)
@@ -206,12 +212,12 @@ func (s subject) churn(nodes int) (rates [2]float64) {
 }
 
 func (s subject) untar() float64 {
-	archive := treeArchive()
+	archive := s.treeArchive()
 	s.shell("rm -rf untar; mkdir untar", nil)
 	s.must(s.arrived(0, "/untar"))
-	return treeFiles / seconds(func() {
+	return float64(s.of(treeFiles)) / seconds(func() {
 		s.shell("tar -C untar -x", archive)
-		s.must(s.arrived(0, "/untar/"+treeFile(treeFiles-1)))
+		s.must(s.arrived(0, "/untar/"+treeFile(s.of(treeFiles)-1)))
 	})
 }
 
@@ -223,7 +229,7 @@ func (s subject) write(path string, size, count int) float64 {
 	s.must(unix.Close(fd)) // ext4 writes out at its close what follows a truncation
 	fd = s.open(s.dirs[0]+path, unix.O_WRONLY)
 	return seconds(func() {
-		for range count {
+		for range s.of(count) {
 			if n, err := unix.Write(fd, buf); n != size {
 				s.Fatalf("write: %d bytes: %v", n, err)
 			}
@@ -234,14 +240,14 @@ func (s subject) write(path string, size, count int) float64 {
 }
 
 func (s subject) read(cold bool) float64 {
-	if info, err := os.Stat(s.dirs[0] + "/big"); err != nil || info.Size() != bigSize {
+	if info, err := os.Stat(s.dirs[0] + "/big"); err != nil || info.Size() != int64(s.of(bigSize)) {
 		s.write("/big", 1<<20, 1<<10)
 	}
 	buf := make([]byte, 1<<20)
 	read := func() {
 		fd, total := s.open(s.dirs[1]+"/big", unix.O_RDONLY), 0
 		defer unix.Close(fd)
-		for total < bigSize {
+		for total < s.of(bigSize) {
 			n, err := unix.Read(fd, buf)
 			if total += n; n <= 0 {
 				s.Fatalf("read after %d bytes: %v", total, err)
@@ -253,15 +259,15 @@ func (s subject) read(cold bool) float64 {
 	} else {
 		read()
 	}
-	return bigSize / 1e6 / seconds(read)
+	return s.big() / seconds(read)
 }
 
 // coldStat goes by names that it knows, without listing.
 func (s subject) coldStat() float64 {
 	s.forget(s.T, deepFile)
 	var st unix.Stat_t
-	return treeFiles / seconds(func() {
-		for i := range treeFiles {
+	return float64(s.of(treeFiles)) / seconds(func() {
+		for i := range s.of(treeFiles) {
 			s.must(unix.Stat(s.dirs[1]+"/tree/"+treeFile(i), &st))
 		}
 	})
@@ -361,20 +367,15 @@ func (m measurement) judge(ext4, cfs, sshfs float64) string {
 	return map[bool]string{true: "yes", false: "NO"}[within(sshfs)] + "\t" + strings.Join(verdicts, "; ")
 }
 
-// TestTimes prints the table of make bench-cfs. The subjects take turns, so that a noisy moment hits all alike.
-func TestTimes(t *testing.T) {
-	if os.Getenv("SSI_BENCH") == "" {
-		t.Skip("skipped: a measurement; make bench-cfs runs it")
-	}
-	c := cfstest.Start(t, cfstest.Options{Nodes: benchNodes, FS: "ext4", Size: 4 << 30, Twin: true, TLS: true,
-		Direct: true, Patience: time.Hour})
-	ext4 := subject{forget: func(t *testing.T, file string) {
+// subjectsOf is the twin of a cluster, and the cluster.
+func subjectsOf(t *testing.T, c *cfstest.Cluster) (ext4, cfs subject) {
+	ext4 = subject{forget: func(t *testing.T, file string) {
 		f, err := os.Open(c.Twin + "/here" + file)
 		testkit.Must(t, err)
 		testkit.Must(t, errors.Join(unix.Syncfs(int(f.Fd())), unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED), f.Close(),
 			unix.Mount("", c.Twin, "", unix.MS_REMOUNT, ""))) // which drops its names
 	}}
-	cfs := subject{forget: func(t *testing.T, _ string) {
+	cfs = subject{forget: func(t *testing.T, _ string) {
 		testkit.Must(t, c.Try(cfstest.Sync(1), cfstest.Leave(2), cfstest.Run(2)))
 		testkit.Must(t, errorOf(os.Stat(c.Dir(2)))) // it has connected
 	}}
@@ -382,6 +383,17 @@ func TestTimes(t *testing.T) {
 	for node := range benchNodes {
 		ext4.dirs[node], cfs.dirs[node] = c.Twin+"/here", c.Dir(node+1)+"/here"
 	}
+	return ext4, cfs
+}
+
+// TestTimes prints the table of make bench-cfs. The subjects take turns, so that a noisy moment hits all alike.
+func TestTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; make bench-cfs runs it")
+	}
+	c := cfstest.Start(t, cfstest.Options{Nodes: benchNodes, FS: "ext4", Size: 4 << 30, Twin: true, TLS: true,
+		Direct: true, Patience: time.Hour})
+	ext4, cfs := subjectsOf(t, c)
 	subjects := []subject{ext4, cfs, overSSH(t, c.Twin+"/ssh")}
 	for _, s := range subjects {
 		s.T = t

@@ -23,8 +23,8 @@ import (
 const insideEnv = "SSI_TEST_CFS_INSIDE"
 
 func allInside() vmtest.Inside {
-	return vmtest.Inside{Test: cmp.Or(os.Getenv(insideEnv), "Test.*"), Modules: []string{"fuse", "loop", "ext4", "quota_v2"},
-		Env: "SSI_TEST_IN_MACHINE"}
+	return vmtest.Inside{Test: cmp.Or(os.Getenv(insideEnv), "Test.*"), Modules: []string{"fuse", "loop", "ext4", "quota_v2",
+		"nfsd", "nfsv4"}, Env: "SSI_TEST_IN_MACHINE"}
 }
 
 func TestMain(m *testing.M) {
@@ -48,22 +48,7 @@ func TestMachineKernel(t *testing.T) {
 		t.Skip("skipped: this is the machine")
 	}
 	vmtest.Long(t)
-	n, kernel, dir := vmtest.New(t, 1), vmtest.CloudKernel(t), t.TempDir()
-	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
-		Modules: allInside().Modules, Plain: true}
-	for _, name := range strings.Fields("mkfs.ext4 sh chmod find grep ln mkdir mkfifo mv rm rmdir sort touch truncate") {
-		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
-	}
-	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-ldflags=-s", "-o", config.Binary, ".")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64", "GOFLAGS=")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build the tests: %v\n%s", err, out)
-	}
-	_, err := initramfs.Build(t.Context(), config, filepath.Join(dir, "initrd"))
-	testkit.Must(t, err)
-	m := n.Machine(vm.Spec{Name: "inside", Memory: 2048, Kernel: kernel.ELF, Initrd: filepath.Join(dir, "initrd"),
-		Append: "console=ttyS0 panic=-1 quiet loglevel=4 " + insideEnv + "=" + allInside().Test})
-	m.Start()
+	m, kernel := startInside(t, allInside().Test, 2048, "")
 	for passed := false; ; { // each test has the patience of a machine
 		said := m.Say(`(?sm)(.*?)^(--- \w+: Test.*?|INIT: the tests ended with .*?)\r?\n`)
 		switch t.Log(said[2]); {
@@ -79,4 +64,25 @@ func TestMachineKernel(t *testing.T) {
 			return
 		}
 	}
+}
+
+// startInside starts a machine with so many MiB that runs tests of this package. It has some programs, and these.
+func startInside(t *testing.T, tests string, memory int, programs string) (*vmtest.Machine, vmtest.Kernel) {
+	n, kernel, dir := vmtest.New(t, 1), vmtest.CloudKernel(t), t.TempDir()
+	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
+		Modules: allInside().Modules, Plain: true}
+	for _, name := range strings.Fields("mkfs.ext4 sh chmod find grep ln mkdir mkfifo mv rm rmdir sort touch truncate " + programs) {
+		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
+	}
+	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-ldflags=-s", "-o", config.Binary, ".")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64", "GOFLAGS=")
+	if out, err := build.CombinedOutput(); err != nil {
+		t.Fatalf("build the tests: %v\n%s", err, out)
+	}
+	_, err := initramfs.Build(t.Context(), config, filepath.Join(dir, "initrd"))
+	testkit.Must(t, err)
+	m := n.Machine(vm.Spec{Name: "inside", Memory: memory, Kernel: kernel.ELF, Initrd: filepath.Join(dir, "initrd"),
+		Append: "console=ttyS0 panic=-1 quiet loglevel=4 " + insideEnv + "=" + tests})
+	m.Start()
+	return m, kernel
 }
