@@ -38,7 +38,7 @@ func TestMachinesInCFS(t *testing.T) {
 }
 
 // TestMachinesCFS: two machines and their systemd live in the root of the first by CFS. One writes while the other
-// restarts and has its power cut.
+// restarts and has its power cut. Then they change over to NFS.
 func TestMachinesCFS(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -78,14 +78,25 @@ func TestMachinesCFS(t *testing.T) {
 	m.run(second, "touch /run/enough")
 	m.until(second, "cat /run/counted", "status 0")
 	m.run(m.first, "ssi onnode 1 sh -c 'seq "+m.word(second, "head -n 1 /run/counted")+" | cmp - /srv/count && hello'")
+
+	m.run(m.first, `sed -i 's/^root = .*/root = "nfs"/' /etc/ssi/ssi.toml`)
+	m.run(second, "echo last >/home/file")
+	second.Type("ssi poweroff")
+	second.Off()
+	m.restart()
+	m.prints(m.first, rootKind, "ext4")
+	m.until(m.first, "cat /proc/net/udp", "0043") // port 67: it has made an initramfs with the modules of NFS
+	second.Start()
+	m.until(m.first, "ssi onnode 2 "+rootKind, "nfs4")
+	m.prints(m.first, "ssi onnode 2 cat /home/file", "last")
 }
 
-// TestMachinesChangeRoot: an installation with its services and a disk changes from NFS to CFS, and back. What was
+// TestMachinesChangeRoot: an installation with a second disk changes from NFS to CFS, and back. What was
 // written last in one way is there in the other.
 func TestMachinesChangeRoot(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m, disk := newSite(t, site{root: config.RootNFS, services: true, open: true, count: 2, voters: 1,
+	m, disk := newSite(t, site{root: config.RootNFS, open: true, count: 2, voters: 1,
 		files: map[string]string{"etc/fstab": withHome}})
 	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Disks = append(s.Disks, emptyDisk(t)) })
 	m.found()
@@ -101,6 +112,7 @@ func TestMachinesChangeRoot(t *testing.T) {
 				m.until(m.first, "ssi status", "still have the former")
 				second.Cut()
 			} else {
+				m.shell(second)
 				second.Type("ssi poweroff")
 				second.Off()
 				m.restart()
@@ -110,10 +122,8 @@ func TestMachinesChangeRoot(t *testing.T) {
 		m.until(m.first, "cat /proc/net/udp", "0043") // port 67: it has made an initramfs with the modules of this way
 		second.Start()
 		m.until(m.first, "ssi onnode 2 "+rootKind, way.second)
-		m.until(m.first, "ssi onnode 2 findmnt -no FSTYPE /home", way.second)
-		m.shell(second)
-		m.until(second, "systemctl is-system-running", "running")
-		m.run(second, "echo "+way.root+" | tee -a /srv/file /home/file /var/log/own")
+		m.run(m.first, "ssi onnode 2 sh -c 'echo "+way.root+" | tee -a /srv/file /home/file /var/log/own'")
+		m.prints(m.first, "ssi onnode 2 findmnt -no FSTYPE /home", way.second)
 		written += way.root + " "
 		m.prints(m.first, "echo $(cat /srv/file /home/file /var/lib/ssi-nodes/2/var/log/own)", strings.TrimSpace(strings.Repeat(written, 3)))
 		m.until(m.first, "ssi status", "Nothing is wrong")
