@@ -124,8 +124,8 @@ bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB
 	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/($(ONLY))' ./cfs/cfstest
 
-bench-cfs-move: deps ## measure the pause of programs while the server of their disk moves
-	SSI_BENCH=1 go test -count=1 -v -run TestCFSServerPause ./test
+bench-cfs-move: deps ## measure the pause of programs while the server of their disk moves, and after a node has died
+	SSI_BENCH=1 go test -count=1 -v -parallel 1 -run 'TestCFSServerPause|TestCFSStall' ./test
 
 bench-cfs-nfs: deps ## measure the cluster file system beside the kernel's NFS and ext4, in one emulated machine
 	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestBesideNFS ./cfs/cfstest

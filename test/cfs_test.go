@@ -2,10 +2,14 @@ package test
 
 import (
 	"fmt"
+	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
@@ -110,4 +114,29 @@ func TestCFS(t *testing.T) {
 	c.stockFails([]string{"setpriv", "--reuid=65534"}, "ssi cfs who /srv/file", 1, "^$", "only root")
 	testkit.Must(t, c.Crash(c.ctx(), 3))
 	c.user(2, "flock /srv/file true")
+}
+
+// TestCFSStall measures how long others wait for the token and the lock of a dead node, once that is known to be dead.
+func TestCFSStall(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: it measures; `make bench-cfs-move` runs it")
+	}
+	c := startCFS(t, 4)
+	var stalls []time.Duration
+	for range 7 {
+		c.userSees(4, "findmnt -no FSTYPE /", api.KindCFS)
+		c.behind(4, "holder", "exec 3>/srv/f; flock 3; echo >&3; echo holds; exec sleep 1000")
+		c.userSees(4, "cat /run/holder", "holds")
+		before := len(c.history(1))
+		testkit.Must(t, c.Crash(c.ctx(), 4))
+		went, err := time.Parse(time.RFC3339Nano,
+			c.user(2, `python3 -Sc 'import datetime as d, fcntl; fcntl.flock(open("/srv/f"), fcntl.LOCK_EX)
+print(d.datetime.now(d.timezone.utc).isoformat())'`))
+		testkit.Must(t, err)
+		stalls = append(stalls, went.Sub(c.history(1)[before].Time))
+		testkit.Must(t, c.StartNode(c.ctx(), 4))
+		c.settle(4)
+	}
+	slices.Sort(stalls)
+	t.Log("from the first transition of the dead node until a program has its file and its lock:", stalls)
 }

@@ -98,6 +98,37 @@ func TestTwinOutlastsItsDescriptor(t *testing.T) {
 	})
 }
 
+// A lock of an open file ends with its last mapping, or else at once with its close.
+func TestTwinKeepsItsLock(t *testing.T) {
+	c := Start(t, Options{})
+	locked := func(node int) bool {
+		f, err := os.Open(c.Dir(node) + "/f")
+		testkit.Must(t, err)
+		defer f.Close()
+		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
+			testkit.Must(t, unix.Flock(int(f.Fd()), unix.LOCK_UN))
+		}
+		return errors.Is(err, unix.EWOULDBLOCK)
+	}
+	twin(t, c, "/f")
+	for range 100 {
+		f := keptOpen(t, c.Dir(1)+"/f", "", 0)
+		if testkit.Must(t, errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_EX), f.Close())); locked(1) {
+			t.Fatal("the lock outlasts the close")
+		}
+	}
+	f := passed(t, c, "/f", os.O_RDWR)
+	mapping, err := unix.Mmap(int(f.Fd()), 0, page, unix.PROT_READ, unix.MAP_SHARED)
+	testkit.Must(t, errors.Join(err, unix.Flock(int(f.Fd()), unix.LOCK_EX)))
+	c.Do(Kill(1), Run(1))
+	if testkit.Must(t, f.Close()); !locked(1) || !locked(2) {
+		t.Error("the lock has ended while the file is mapped")
+	}
+	if testkit.Must(t, unix.Munmap(mapping)); locked(1) {
+		t.Error("the lock outlasts the mapping")
+	}
+}
+
 // What only the kernel has outlasts the client, and is written back unasked.
 func TestTwinOutlastsItsClient(t *testing.T) {
 	c := Start(t, Options{})
@@ -135,7 +166,7 @@ func TestTwinOnAFullDisk(t *testing.T) {
 	c := Start(t, Options{FS: "ext4", Size: 64 << 20})
 	f := twin(t, c, "/f")
 	_, err := f.WriteAt(make([]byte, page), 0)
-	testkit.Must(t, err)
+	testkit.Must(t, errors.Join(err, f.Sync())) // which leaves the kernel free to write
 	filler, block := keptOpen(t, c.Dir(1)+"/filler", "", 0), make([]byte, 256<<10)
 	for err == nil {
 		_, err = filler.Write(block)

@@ -2,6 +2,7 @@ package client
 
 import (
 	"errors"
+	"math/rand/v2"
 
 	"golang.org/x/sys/unix"
 
@@ -43,8 +44,8 @@ func (q *request) back(n *node, flags uint32) {
 }
 
 func (q *request) backByTwin(n *node) (err error) {
-	q.lastID++
-	t, backing := &twin{id: q.lastID, size: n.attr.Size}, int32(0)
+	// Not counted: the kernel may still have one, with its pages, that the last process had just dropped.
+	t, backing := newTwin(fuse.Root+1+rand.Uint64N(1<<62), n.attr.Size), int32(0)
 	q.second.nodes[t.id] = n
 	q.detach()
 	if n.paged {

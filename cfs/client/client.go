@@ -248,8 +248,13 @@ func (c *Client) start(job func()) {
 
 // Sync waits until all changes so far are on the server's disk.
 func (c *Client) Sync(ctx context.Context) error {
-	if err := c.writeBackAll(ctx); err != nil {
-		return fmt.Errorf("sync %s: its server does not answer: %w", c.config.Name, err)
+	c.mu.Lock()
+	written := c.writeBackAll()
+	c.mu.Unlock()
+	select { // else ask tells why
+	case <-written:
+	case <-c.ended:
+	case <-ctx.Done():
 	}
 	_, err := c.ask(ctx, "sync", &rpc.Request{Op: rpc.Sync})
 	return err

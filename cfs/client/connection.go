@@ -217,9 +217,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 	c.clock = max(c.clock, reply.Clock)
 	if c.serving { // until then, what the server calls stable may still be in the queue
 		if c.credit > 0 && reply.Credit == 0 {
-			for _, n := range c.twins() {
-				c.recheck(n)
-			}
+			c.writeThroughAll()
 		}
 		c.credit, c.stable = reply.Credit, max(c.stable, reply.Stable)
 		c.trim()

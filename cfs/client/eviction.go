@@ -97,6 +97,9 @@ func (c *Client) evicted() {
 	for _, n := range c.handles {
 		c.lower(n, token.None)
 		c.unkeep(keyLocks, n.id, "")
+		if n.twin != nil {
+			n.twin.size = unknownSize
+		}
 		if n.dir != nil {
 			n.dir.version = 0 // what it has changed itself may be lost
 		}

@@ -14,8 +14,8 @@ import (
 	"ssi/internal/wire"
 )
 
-// The kept files. The connection is kept last and dropped first: with it, all are there but the root and, if
-// there is none, the second mount.
+// The kept files. The connection is kept last and dropped first: with it, all are there that the client has,
+// but the root.
 const (
 	keptConn  = ".fuse"
 	keptMount = ".mount"
@@ -36,6 +36,7 @@ const (
 	keyOpen    = 'o' // its file handle: a keptOpen, and the owners of its locks
 	keyLocks   = 'l' // the ID of a node: its locks
 	keyBacking = 'b' // the ID of a node: a keptBacking
+	keyHeir    = 'h' // a file handle: open.heir
 )
 
 const keptLinkable, keptReowned, keptFitted = 1, 2, 4
@@ -162,10 +163,10 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 		}
 		kept := backings[n.id]
 		if n.backing = kept.Backing; kept.Twin != 0 {
-			n.twin = &twin{id: kept.Twin, size: unknownSize, fitted: bits&keptFitted != 0}
-			c.second.nodes[kept.Twin] = n
+			n.twin = newTwin(kept.Twin, unknownSize)
+			n.twin.fitted, c.second.nodes[kept.Twin] = bits&keptFitted != 0, n
 		}
-		c.nodes[n.id], c.lastID = n, max(c.lastID, n.id, kept.Twin)
+		c.nodes[n.id], c.lastID = n, max(c.lastID, n.id)
 		c.tidy(n)
 	}
 	for _, e := range entries[keyName] {
@@ -187,6 +188,11 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 			if t := o.node.twin; t != nil && o.broken {
 				t.broken = true
 			}
+		}
+	}
+	for _, e := range entries[keyHeir] {
+		if o := c.opens[number(e[0])]; o != nil {
+			o.heir = number(e[1])
 		}
 	}
 	for _, e := range entries[keyLocks] {

@@ -23,6 +23,9 @@ var lockTypes = [...]uint32{lock.Unlock: unix.F_UNLCK, lock.Read: unix.F_RDLCK, 
 
 // lock answers Getlk, Setlk and Setlkw. The server decides; the client notes what it has, to claim it.
 func (q *request) lock(n *node) unix.Errno {
+	if q.awaitHeirs(n); q.over() {
+		return ended
+	}
 	in := q.LockIn()
 	o, kind := q.opens[in.Handle], slices.Index(lockTypes[:], in.Lock.Type)
 	if o == nil || kind < 0 {
@@ -30,6 +33,9 @@ func (q *request) lock(n *node) unix.Errno {
 	}
 	l := lock.Lock{Node: 1, Owner: in.Owner, Start: in.Lock.Start, End: in.Lock.End, PID: in.Lock.PID,
 		Type: lock.Type(kind), Flock: in.Flock}
+	if l.Flock && n.twin != nil { // see bequeath
+		l.Owner = o.handle
+	}
 	if o.broken && l.Type != lock.Unlock {
 		return unix.EIO
 	}

@@ -27,6 +27,7 @@ type open struct {
 	errors uint32  // of lateErrors, that it was told
 	broken bool    // its locks were lost
 	owners []owner // who have locked through it
+	heir   uint64  // the handle of its open file in the second mount, if it has one
 }
 
 func writes(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_RDONLY }
@@ -79,7 +80,7 @@ func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
 func (q *request) opened(n *node, flags uint32) fuse.Opened {
 	q.keepOpen(q.addOpen(n, q.Unique, flags))
 	if n.twin != nil {
-		n.paged = true
+		n.paged, n.twin.opening[q.PID] = true, q.Unique
 		q.recheck(n)
 	}
 	if n.backing != 0 {
@@ -139,8 +140,8 @@ func (q *request) flush(n *node) unix.Errno {
 	in := q.CloseIn()
 	o := q.opens[in.Handle]
 	if o != nil && writes(o.flags) {
-		if e := q.writeBack(n); e == ended {
-			return e
+		if q.writeBack(n) == ended { // who was killed meanwhile still loses his locks
+			return ended
 		}
 	}
 	if len(n.lockers) > 0 {
@@ -182,6 +183,7 @@ func (q *request) release(n *node) unix.Errno {
 	if o == nil {
 		return 0
 	}
+	q.bequeath(o)
 	for len(o.owners) > 0 { // of flock(2), and of open file descriptions
 		if e := q.unlock(n, o.owners[0]); e != 0 {
 			return e

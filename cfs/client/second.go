@@ -104,7 +104,9 @@ func (q *request) answerSecond() unix.Errno {
 		}
 		q.Attr(&a, q.twinTTL(n))
 	case fuse.Open:
-		q.keepOpen(q.addOpen(n, q.Unique, q.OpenIn().Flags))
+		o := q.addOpen(n, q.Unique, q.OpenIn().Flags)
+		q.keepOpen(o)
+		q.pair(n.twin, o)
 		q.Opened(fuse.Opened{Handle: q.Unique, How: fuse.OpenKeepCache})
 	case fuse.Release:
 		return q.release(n)

@@ -1,7 +1,6 @@
 package client
 
 import (
-	"context"
 	"maps"
 	"slices"
 	"strconv"
@@ -31,14 +30,17 @@ type twin struct {
 	open    bool   // the gate, perhaps
 	fitted  bool   // the kernel's size is that of the file, or more by what is still to be written back
 	fitting bool
-	broken  bool // an open file of it is
-	due     int  // so many times it is still to be written back
+	broken  bool              // an open file of it is
+	due     int               // so many times it is still to be written back
+	opening map[uint32]uint64 // by their threads, the open files of the first mount that are about to open it
 
 	// While the client waits for locks of the kernel, their holders go on under a token that is revoked.
 	lenient int
 	passes  bool          // so do those at the gate
 	locked  chan struct{} // is closed when the lock of the first mount's inode was had; nil if nobody waits for it
 }
+
+func newTwin(id, size uint64) *twin { return &twin{id: id, size: size, opening: map[uint32]uint64{}} }
 
 // lets reports whether a request of a node goes on during a revoke.
 func (n *node) lets(atGate bool) bool {
@@ -97,10 +99,9 @@ func (q *request) writeBack(n *node) unix.Errno {
 	return q.wait(done)
 }
 
-// writeBackAll is writeBack for all twins.
-func (c *Client) writeBackAll(ctx context.Context) error {
+// writeBackAll begins writeBack for all twins.
+func (c *Client) writeBackAll() <-chan struct{} {
 	done := make(chan struct{})
-	c.mu.Lock()
 	c.start(func() {
 		for _, n := range c.twins() {
 			if n.twin != nil {
@@ -109,13 +110,15 @@ func (c *Client) writeBackAll(ctx context.Context) error {
 		}
 		close(done)
 	})
-	c.mu.Unlock()
-	select {
-	case <-done:
-	case <-c.ended:
-	case <-ctx.Done():
+	return done
+}
+
+// writeThroughAll is called when the disk is nearly full: what the kernel has comes while there is still room.
+func (c *Client) writeThroughAll() {
+	for _, n := range c.twins() {
+		c.recheck(n)
 	}
-	return context.Cause(ctx)
+	c.writeBackAll()
 }
 
 // writeBackLater is called when the gate opens. The second time is for a write(2) that had just passed it.
