@@ -69,11 +69,14 @@ func measurements() []measurement {
 		{"create 1K, four nodes", "files/s", 3, is(12000), func(s subject) float64 { return s.churn(benchNodes)[0] }},
 		{"unlink, four nodes", "files/s", 3, is(12000), func(s subject) float64 { return s.churn(benchNodes)[1] }},
 		{"untar", "files/s", 3, is(4000), subject.untar},
-		{"write 4K", "writes/s", 3, append(is(60_000), budget{limit: 200_000, when: " with a second mount"}),
-			func(s subject) float64 { return float64(s.of(20_000)) / s.write("/small", 4096, 20_000) }},
-		{"write 1 GiB", "MB/s", 3, is(500), func(s subject) float64 { return s.big() / s.write("/big", 1<<20, 1<<10) }},
+		{"write 4K", "writes/s", 3, is(60_000),
+			func(s subject) float64 { return float64(s.of(20_000)) / s.write("/small", 0, 4096, 20_000) }},
+		{"write 4K in place", "writes/s", 3, is(200_000),
+			func(s subject) float64 { return float64(s.of(20_000)) / s.write("/small", 4096*20_000, 4096, 20_000) }},
+		{"write 1 GiB", "MB/s", 3, is(500), func(s subject) float64 { return s.big() / s.write("/big", 0, 1<<20, 1<<10) }},
 		{"read 1 GiB, cold", "MB/s", 3, is(400), func(s subject) float64 { return s.read(true) }},
 		{"read 1 GiB, warm", "MB/s", 3, times(0.8), func(s subject) float64 { return s.read(false) }},
+		{"read 1 GiB at the server", "MB/s", 3, times(0.8), subject.readFixed},
 		{"stat, cold", "files/s", 3, is(12000), subject.coldStat},
 		{"page from writer to writer", "µs", 5, is(300), subject.handOver},
 		{"byte just written elsewhere", "µs", 5, is(200), subject.freshByte},
@@ -221,11 +224,11 @@ func (s subject) untar() float64 {
 	})
 }
 
-// write is the seconds that it takes to write a file anew.
-func (s subject) write(path string, size, count int) float64 {
+// write is the seconds that it takes to write a file that is a hole of some bytes.
+func (s subject) write(path string, hole, size, count int) float64 {
 	buf := stamp(make([]byte, size), 1)
 	fd := s.open(s.dirs[0]+path, unix.O_WRONLY|unix.O_CREAT|unix.O_TRUNC)
-	s.must(unix.Fsync(fd))
+	s.must(errors.Join(unix.Ftruncate(fd, int64(s.of(hole))), unix.Fsync(fd)))
 	s.must(unix.Close(fd)) // ext4 writes out at its close what follows a truncation
 	fd = s.open(s.dirs[0]+path, unix.O_WRONLY)
 	return seconds(func() {
@@ -239,13 +242,17 @@ func (s subject) write(path string, size, count int) float64 {
 	})
 }
 
-func (s subject) read(cold bool) float64 {
+func (s subject) makeBig() {
 	if info, err := os.Stat(s.dirs[0] + "/big"); err != nil || info.Size() != int64(s.of(bigSize)) {
-		s.write("/big", 1<<20, 1<<10)
+		s.write("/big", 0, 1<<20, 1<<10)
 	}
+}
+
+// readBig is the MB/s of a node.
+func (s subject) readBig(node int) float64 {
 	buf := make([]byte, 1<<20)
-	read := func() {
-		fd, total := s.open(s.dirs[1]+"/big", unix.O_RDONLY), 0
+	return s.big() / seconds(func() {
+		fd, total := s.open(s.dirs[node]+"/big", unix.O_RDONLY), 0
 		defer unix.Close(fd)
 		for total < s.of(bigSize) {
 			n, err := unix.Read(fd, buf)
@@ -253,13 +260,25 @@ func (s subject) read(cold bool) float64 {
 				s.Fatalf("read after %d bytes: %v", total, err)
 			}
 		}
-	}
-	if cold {
+	})
+}
+
+func (s subject) read(cold bool) float64 {
+	if s.makeBig(); cold {
 		s.forget(s.T, "/big")
 	} else {
-		read()
+		s.readBig(1)
 	}
-	return s.big() / seconds(read)
+	return s.readBig(1)
+}
+
+// readFixed reads a file that nobody may write, on the server's node.
+func (s subject) readFixed() float64 {
+	s.makeBig()
+	s.must(errors.Join(os.Chmod(s.dirs[0]+"/big", 0o444), s.arrived(0, "/big")))
+	defer func() { s.must(os.Chmod(s.dirs[0]+"/big", 0o644)) }()
+	s.readBig(0)
+	return s.readBig(0)
 }
 
 // coldStat goes by names that it knows, without listing.
@@ -392,7 +411,7 @@ func TestTimes(t *testing.T) {
 		t.Skip("skipped: a measurement; make bench-cfs runs it")
 	}
 	c := cfstest.Start(t, cfstest.Options{Nodes: benchNodes, FS: "ext4", Size: 4 << 30, Twin: true, TLS: true,
-		Direct: true, Patience: time.Hour})
+		Direct: true, Beside: true, Patience: time.Hour})
 	ext4, cfs := subjectsOf(t, c)
 	subjects := []subject{ext4, cfs, overSSH(t, c.Twin+"/ssh")}
 	for _, s := range subjects {
