@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -145,4 +146,18 @@ func TestReplacementKeepsTime(t *testing.T) {
 	if info, err := os.Stat(c.Dir(2) + "/d/to"); err != nil || !info.ModTime().Equal(old) {
 		t.Errorf("%+v, %v", info, err)
 	}
+}
+
+// The event alone deletes a removed directory that the kernel has by no name. It gets one for that.
+func TestRemovedWithoutName(t *testing.T) {
+	c := Start(t, Options{})
+	one, two := c.Dir(1), c.Dir(2)
+	testkit.Must(t, errors.Join(os.MkdirAll(one+"/a/b", 0o755), os.Mkdir(two+"/unseen", 0o755)))
+	held := fmt.Sprint("/proc/self/fd/", heldDirectory(t, one+"/a/b", unix.O_PATH))
+	testkit.Must(t, errors.Join(os.Rename(two+"/a/b", two+"/unseen/b"), errorOf(os.ReadDir(one+"/a")),
+		unix.Rmdir(two+"/unseen/b")))
+	testkit.Eventually(t, "it is deleted", func() bool {
+		path, _ := os.Readlink(held)
+		return strings.Contains(path, "/a/.removed-") && strings.HasSuffix(path, " (deleted)")
+	})
 }

@@ -205,9 +205,6 @@ func absent(e unix.Errno) unix.Errno {
 }
 
 func (q *request) lookup(d *node) unix.Errno {
-	if q.atTomb(d) {
-		return 0
-	}
 	if e := q.holdDir(d, token.Read); e != 0 {
 		return e
 	}

@@ -85,6 +85,9 @@ func (q *request) answer() unix.Errno {
 		return q.answerSecond()
 	}
 	n := q.nodes[q.Node]
+	if q.Op == fuse.Lookup && n != nil && q.atTomb(n) { // also of the thread that echoes
+		return 0
+	}
 	if q.UID == 0 && q.GID == echoGID && q.Op != fuse.Getxattr || q.Node >= phantom {
 		return q.pretend(n)
 	} else if n == nil {
