@@ -197,6 +197,21 @@ func TestTwinLosesSetID(t *testing.T) {
 	}
 }
 
+// Only a write takes the capabilities of a twin, and no revoke does.
+func TestTwinKeepsCapabilities(t *testing.T) {
+	const name = "security.capability"
+	c := Start(t, Options{})
+	f := twin(t, c, "/f")
+	netRaw := []byte{3: 2, 5: 0x20, 19: 0} // struct vfs_cap_data, revision 2
+	testkit.Must(t, errors.Join(writeAt(f, 0, "before"), unix.Setxattr(f.Name(), name, netRaw, 0)))
+	for _, want := range []error{nil, unix.ENODATA} {
+		if _, err := unix.Getxattr(c.Dir(2)+"/f", name, nil); !errors.Is(err, want) {
+			t.Errorf("getxattr: %v, want %v", err, want)
+		}
+		testkit.Must(t, writeAt(f, 0, "after"))
+	}
+}
+
 // A splice(2) that waits for its pipe has the lock of the file. That does not keep other nodes from it.
 func TestTwinWhileSplicing(t *testing.T) {
 	c := Start(t, Options{})

@@ -72,9 +72,6 @@ func (q *request) getattr(n *node) unix.Errno {
 }
 
 func (q *request) setattr(n *node) unix.Errno {
-	if q.isLocking(n) {
-		return unix.EPERM // and so no event of inotify(7)
-	}
 	if e := q.writeBack(n); e != 0 {
 		return e
 	}

@@ -17,6 +17,8 @@ const (
 	writeBackTime = time.Second
 	// For the lock of a file that is revoked, passTime is waited while others may use it, and lockTime after that.
 	passTime, lockTime = 100 * time.Millisecond, time.Second
+	// noXattr is the name of none. A chown(2) that changes nothing would take the capabilities of the file.
+	noXattr = "trusted.cfs.none"
 )
 
 // twin is a file in the second mount.
@@ -148,7 +150,7 @@ func (c *Client) recheck(n *node) {
 }
 
 // stopWrites closes the gate of a twin, and waits for the write(2) that may have passed it. That has the lock of the
-// inode in the first mount, which a chown(2) of the client therefore waits for (see isLocking).
+// inode in the first mount, which a removexattr(2) of the client therefore waits for (see isLocking).
 //
 // Others may keep that lock for ever: a splice(2) from an empty pipe, an unlink(2) that waits for the node which wants
 // this file. After lockTime with the gate closed, the holder is taken for one of these.
@@ -164,7 +166,7 @@ func (c *Client) stopWrites(n *node) {
 		t.locked = make(chan struct{})
 		locked := t.locked
 		c.start(func() {
-			c.look(n, func(fd int) { _ = unix.Fchownat(fd, "", -1, -1, unix.AT_EMPTY_PATH) })
+			c.look(n, func(fd int) { _ = unix.Removexattr("/proc/self/fd/"+strconv.Itoa(fd), noXattr) })
 			if t.locked == locked { // the kernel has no such inode any more
 				t.hasLock()
 			}
@@ -180,7 +182,7 @@ func (c *Client) stopWrites(n *node) {
 	}
 }
 
-// isLocking reports whether a Setattr is that of stopWrites, and notes that it has the lock.
+// isLocking reports whether a Removexattr is that of stopWrites, and notes that it has the lock.
 func (q *request) isLocking(n *node) bool {
 	if t := n.twin; q.own[q.PID] && t != nil && t.locked != nil {
 		t.hasLock()

@@ -61,6 +61,9 @@ func (q *request) getxattr(n *node) unix.Errno {
 }
 
 func (q *request) setxattr(n *node) unix.Errno {
+	if q.isLocking(n) {
+		return unix.ENODATA
+	}
 	if ch := q.resumed(); ch != nil {
 		return q.await(ch)
 	}
