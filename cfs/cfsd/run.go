@@ -8,11 +8,13 @@ import (
 	"net"
 	"os"
 	"os/signal"
+	"runtime"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/client"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
 )
@@ -48,6 +50,7 @@ type daemon struct {
 
 // Run is the role; it returns its exit status.
 func Run(log *slog.Logger, stateDir string) int {
+	runtime.GOMAXPROCS(runtime.NumCPU() + client.Processors)
 	if err := run(log, stateDir); err != nil {
 		log.Error("the role cfs cannot run", "op", "cfs", "err", err)
 		return 1

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/signal"
 	"regexp"
+	"runtime"
 	"runtime/pprof"
 	"strings"
 
@@ -42,7 +43,8 @@ func runDaemon(s spec) (err error) {
 	if d.parent, err = netrpc.Dial("unix", s.socket(parentNode)); err != nil {
 		return err
 	}
-	_ = sys.CalmMonitor() // as the role does; it works without
+	runtime.GOMAXPROCS(runtime.NumCPU() + client.Processors) // as the role does
+	_ = sys.CalmMonitor()                                    // that too; it works without
 	open := d.openClient
 	if s.Node == Server {
 		open = d.openServer

@@ -25,6 +25,10 @@ import (
 // endTime is how long Run waits for its threads that are in the kernel.
 const endTime = 2 * time.Second
 
+// Processors is how many more than the machine has a process with clients wants (runtime.GOMAXPROCS). A goroutine
+// that waits for the kernel keeps one for up to 10 ms, in which the server would not be heard.
+const Processors = 3
+
 // Keeper holds files over the death of this process. Take fails with fs.ErrNotExist for a name that it does not have.
 type Keeper interface {
 	Put(name string, f *os.File) error
