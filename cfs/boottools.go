@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/whole"
 )
 
@@ -27,8 +29,10 @@ func offerBootTools(root Place) error {
 	return writeTools(fmt.Sprintf(`exec /sbin/ssi onnode %d %s/NAME "$@" </dev/null`, root.Node, there))
 }
 
-// offerOwnTools has them find the disks beneath CFS on that node.
+// offerOwnTools has them find the disks beneath CFS on that node. It is called in the mount namespace of users.
 func offerOwnTools() error {
+	// Debian's initramfs mounts it noexec. Where its flags are locked, as in a container, there is no boot menu.
+	_ = unix.Mount("", "/run", "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_NOSUID|unix.MS_NODEV, "")
 	return writeTools(`{ cd ` + deviceDir + ` && exec /usr/sbin/NAME "$@"; }`)
 }
 
