@@ -20,7 +20,7 @@ internal/gate internal/netconf                       # catches the system calls 
 cluster/member cluster/registry cluster/pki cluster/raftlog   # replicated states, keys, disk
 cluster/core cluster/ics cluster/ntp                 # consensus; transport; time
 cluster                                              # runs the core
-cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall   # the cluster's methods of the local socket; news of links; WireGuard; the kernel's lock manager; a way through firewalls
+cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall cluster/iod   # the cluster's methods of the local socket; news of links; WireGuard; the kernel's lock manager; a way through firewalls; the role for IPC and devices
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together
 cfs/token cfs/lock cfs/journal                       # who may cache a file; locks of files; memory that outlives its process
@@ -29,6 +29,7 @@ cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server
 cfs/cfsd                                             # the role that runs the clients and servers of a node
 cfs                                                  # the root that machines share
+ipc/names                                            # which node has a name
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it

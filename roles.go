@@ -67,6 +67,7 @@ func roleEntries() []applet.Entry {
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),
 		lasting("mount", "serves the clusterwide /proc", func() int { return procfs.Run(host.Log("mount", "info")) }),
 		lasting("cfs", "the clients and servers of the cluster file system", runCFS),
+		lasting("iod", "IPC and devices of other nodes", func() int { return withState("iod", node.RunIOD) }),
 		role("spawn", "creates the processes of users", nothing,
 			func([]string) int { return withState("spawn", runSpawn) }),
 		lasting("rexecd", "runs the commands of other nodes",
@@ -117,7 +118,7 @@ func lasting(name, short string, run func() int) applet.Entry {
 // runInit is the role init.
 func runInit() int {
 	return pid1.Run(pid1.Options{
-		Mount: []string{"mount"}, Rexecd: []string{"rexecd"}, CFS: []string{"cfs"},
+		Mount: []string{"mount"}, Rexecd: []string{"rexecd"}, CFS: []string{"cfs"}, IOD: []string{"iod"},
 		Boot: []string{"boot"}, Getty: []string{"getty"},
 		Services: []pid1.Service{{Name: "initctl", Args: []string{"initctl"}}},
 		World:    pid1.World{Args: []string{"world"}, Wanted: host.WorldWanted},

@@ -12,8 +12,8 @@
 // again. Without them the next one ends the programs first. A place has one init: who comes second finds the file of
 // the first locked (claim), says so and changes nothing.
 //
-// The role cfs runs only where the node role asks for it. It is started anew when its pulse stops, which may be long
-// before it can be reaped (cfs.go).
+// The roles cfs and iod run only where the node role asks for them. Each is started anew when its pulse stops, which
+// may be long before it can be reaped (pulse.go).
 //
 // Where the services of the distribution run, process 1 has one role, world. In its PID namespace there is another
 // role init, which has all the others, and ends them after the services; its exit status says how the machine is to
@@ -54,7 +54,7 @@
 //	watchChildren, readSignals   tell it what there is to reap, and what signals ask for; they end with the process
 //	link.read      one for each life of a role: takes its messages; link.close waits
 //	link.report    one for each life of the role node: sends it exits; link.close waits
-//	the pulse      one for each life of the role cfs: waits for its end; the role's end waits
+//	the pulse      one for each life of cfs and iod: waits for its end; the role's end waits
 //	acceptLinks    maxLogins, where services run: serve who lets a login in; they end with the process
 //	the last sync  writes the file systems at the end, waited for up to syncTime
 //

@@ -34,7 +34,7 @@ type rights int
 const (
 	keepsFiles    rights = iota // nothing
 	letsIn                      // nothing, and it leaves keeper.Reserved files to others
-	runsNode                    // OpEnd, OpRespawn, OpReady, OpCFS, OpAnew; it is told of exits and files
+	runsNode                    // OpEnd, OpRespawn, OpReady, OpCFS, OpIOD, OpAnew; it is told of exits and files
 	startsMachine               // OpEnd, OpSwitchRoot, OpWatchdog
 )
 
@@ -44,7 +44,7 @@ func (r rights) may(op keeper.Op, arg string) bool {
 	case keeper.OpEnd:
 		return (r == runsNode || r == startsMachine) && len(arg) == 1 && arg[0] >= byte(keeper.Halt) &&
 			arg[0] <= byte(keeper.Kexec)
-	case keeper.OpRespawn, keeper.OpReady, keeper.OpCFS, keeper.OpAnew:
+	case keeper.OpRespawn, keeper.OpReady, keeper.OpCFS, keeper.OpIOD, keeper.OpAnew:
 		return r == runsNode
 	case keeper.OpSwitchRoot:
 		return r == startsMachine && strings.HasPrefix(arg, "/") && !strings.ContainsRune(arg, 0)

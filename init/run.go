@@ -30,6 +30,7 @@ type Options struct {
 	Mount    []string     // arguments that make it the mount role; without them there is none
 	Rexecd   []string     // arguments that make it the role rexecd; without them there is none
 	CFS      []string     // arguments that make it the role cfs, which runs once the node role asks for it
+	IOD      []string     // the same for the role iod
 	Boot     []string     // arguments that make it the role boot; without them a machine starts without it
 	Getty    []string     // arguments, besides the terminal, that make it the role getty; without them there is none
 	Services []Service    // more roles of a machine
@@ -65,8 +66,8 @@ type initd struct {
 	link     *link         // to the node role; nil: it does not run
 	mount    *role         // nil: none
 	rexecd   *role         // nil: none
-	cfs      *role         // nil: none
-	stopped  chan struct{} // of capacity 1: the pulse of a life of the role cfs has stopped
+	cfs, iod *role         // nil: none
+	stopped  chan struct{} // of capacity 1: the pulse of a life of one of these has stopped
 	world    *role         // nil: none
 	late     time.Time     // when logins may begin at the latest; zero: they have, or there are none
 	offered  bool          // by offerLinks
@@ -376,7 +377,8 @@ func (d *initd) step() {
 	case r := <-d.requests:
 		d.requested(r)
 	case <-d.stopped:
-		d.lookAtPulse()
+		d.lookAtPulse(d.cfs)
+		d.lookAtPulse(d.iod)
 	case <-t.C:
 	}
 }
@@ -389,7 +391,9 @@ func (d *initd) requested(r request) {
 	case keeper.OpAnew:
 		d.node.abandon(0)
 	case keeper.OpCFS:
-		d.addCFS()
+		d.addPulsing(&d.cfs, "cfs", d.o.CFS)
+	case keeper.OpIOD:
+		d.addPulsing(&d.iod, "iod", d.o.IOD)
 	case keeper.OpReady:
 		if r.arg == keeper.ReadyServices && !d.hasAll() { // the init of the machine is the world
 			d.note(d.offerLinks())

@@ -55,10 +55,11 @@ func (d *initd) shutdown() {
 			_ = unix.Kill(-1, unix.SIGKILL)
 		}
 	} else {
-		if d.rexecd != nil {
-			d.rexecd.signal(unix.SIGTERM)
+		for _, r := range []*role{d.rexecd, d.iod, d.spawn} {
+			if r != nil {
+				r.signal(unix.SIGTERM)
+			}
 		}
-		d.spawn.signal(unix.SIGTERM)
 		d.cgroup.kill()
 		if d.mount != nil { // last: until now it answered those that are ended
 			d.mount.signal(unix.SIGTERM)
@@ -81,7 +82,7 @@ func (d *initd) shutdown() {
 
 // serves reports whether a process is one of the roles that users' processes need.
 func (d *initd) serves(pid int) bool {
-	return slices.ContainsFunc([]*role{d.node, d.spawn, d.mount, d.rexecd, d.cfs},
+	return slices.ContainsFunc([]*role{d.node, d.spawn, d.mount, d.rexecd, d.cfs, d.iod},
 		func(r *role) bool { return r != nil && r.pid == pid })
 }
 
@@ -160,7 +161,7 @@ func (d *initd) await(limit time.Duration, done func(left bool) bool) bool {
 			d.end(s.ending, s.by)
 		case <-d.requests:
 		case <-d.stopped:
-			d.lookAtPulse()
+			d.lookAtPulse(d.cfs)
 		case <-ping.C:
 		case <-t.C:
 			return false

@@ -11,6 +11,8 @@ import (
 	"ssi/cluster"
 	"ssi/cluster/control"
 	"ssi/cluster/firewall"
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
 	"ssi/cluster/member"
 	"ssi/cluster/tunnel"
 	"ssi/init/boot"
@@ -93,8 +95,13 @@ func (n *role) assemble() (a *assembly, err error) {
 	if n.files, err = cfsd.NewControl(n.keep, c.Self()); err != nil {
 		return nil, err
 	}
+	io, err := iod.NewControl(n.keep, c, local, n.log)
+	if err != nil {
+		return nil, err
+	}
+	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
-		CFS: func() []byte { return cfs.Counters(n.files) }})
+		Desk: io.Desk, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}
@@ -173,7 +180,7 @@ func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 		Load: a.machine.Load, View: space.InView, Renew: a.keep.RestartSpawn, StateDir: a.cfg.StateDir, Log: a.log})
 	a.rooted = root.Settled()
 	root.Register(local)
-	a.cluster.Transport().HandleApart(a.files.Accept)
+	a.cluster.Transport().HandleApart(ics.Apart, a.files.Accept)
 	a.add(Part{Name: "cfs", Run: root.Watch, Serve: root.Serve, Fence: root.Fence, Gone: root.Gone, Leave: root.Leave,
 		Status: root.CFSStatus})
 	a.add(a.lockManager(root))

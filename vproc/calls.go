@@ -55,10 +55,6 @@ func (c caughtCalls) Quick(r *call.Request) (o call.Outcome, ok bool) {
 	return c.remote.Quick(r)
 }
 
-// keptGate begins the names under which PID 1 keeps the listeners of the gate;
-// their numbers follow.
-const keptGate = "gate."
-
 // Serve receives caught calls until ctx ends. It begins when this node serves:
 // before that it does not know who the other nodes are, and callers wait.
 func (s *Space) Serve(ctx context.Context) error {
@@ -88,7 +84,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	calls := caughtCalls{s.remote, s.rexecve, moves{s}}
 	g, err := gate.New(gate.Config{
 		Log: s.log, Node: s.cluster.Self(), Journal: filepath.Join(keeper.RunDir, "gate.journal"), Handler: calls,
-		Quick: calls.Quick, Kept: listeners,
+		Quick: calls.Quick, Kept: listeners, Desk: s.desk,
 		Gone: func(n uint64) {
 			if err := s.keep.Drop(listenerName(n)); err != nil {
 				s.log.Warn("listener of the gate", "op", "keeper", "err", err)
@@ -127,17 +123,17 @@ func (s *Space) Serve(ctx context.Context) error {
 	}
 }
 
-func listenerName(n uint64) string { return keptGate + strconv.FormatUint(n, 10) }
+func listenerName(n uint64) string { return keeper.GatePrefix + strconv.FormatUint(n, 10) }
 
 // listeners takes those that PID 1 keeps and that are not known yet.
 func (s *Space) listeners(known map[uint64]bool) (map[uint64]*os.File, error) {
-	names, err := s.keep.Names(keptGate)
+	names, err := s.keep.Names(keeper.GatePrefix)
 	if err != nil {
 		return nil, fmt.Errorf("listeners of the gate: %w", err)
 	}
 	found := map[uint64]*os.File{}
 	for _, name := range names {
-		n, err := strconv.ParseUint(strings.TrimPrefix(name, keptGate), 10, 64)
+		n, err := strconv.ParseUint(strings.TrimPrefix(name, keeper.GatePrefix), 10, 64)
 		if err != nil || known[n] {
 			continue
 		}

@@ -60,8 +60,10 @@ func (r *roles) pids() []int {
 // complete tells whether pids has each role once; seen are their roles.
 func complete(pids []int, seen map[string]bool) bool {
 	all := keeper.LastingRoles()
-	if unix.Access(keeper.CFSSocket, unix.F_OK) == nil {
-		all = append(all, "cfs")
+	for _, asked := range [...][2]string{{"cfs", keeper.CFSSocket}, {"iod", keeper.IODSocket}} {
+		if unix.Access(asked[1], unix.F_OK) == nil {
+			all = append(all, asked[0])
+		}
 	}
 	return len(pids) == len(all) && !slices.ContainsFunc(all, func(role string) bool { return !seen[role] })
 }
@@ -79,7 +81,8 @@ func roleOf(pid int, own string) string {
 		return ""
 	}
 	role, args, _ := strings.Cut(strings.TrimPrefix(string(line[:n]), "ssi\x00"), "\x00")
-	if !slices.Contains(keeper.LastingRoles(), role) && (role != "cfs" || args != "") { // else it is the command
+	asked := role == "iod" || role == "cfs" && args == "" // else it is the command
+	if !asked && !slices.Contains(keeper.LastingRoles(), role) {
 		return ""
 	}
 	return role

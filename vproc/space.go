@@ -44,6 +44,7 @@ type Config struct {
 	API     *api.Server      // gets the methods
 	Log     *slog.Logger
 	CFS     func() []byte // makes /proc/cluster/cfs
+	Desk    func() int    // see gate.Config
 }
 
 // Space makes the processes of all nodes one system, for programs that know nothing of ssi too.
@@ -60,6 +61,7 @@ type Space struct {
 	files   *procfs.Node
 	level   *leveller.Leveller
 	where   *place.Table
+	desk    func() int
 	asked   chan asked // by SIGMIGRATE
 
 	programs *loadlist.Watcher // those that are levelled
@@ -70,7 +72,7 @@ type Space struct {
 // must close the space.
 func Open(c Config) (s *Space, err error) {
 	self, t := c.Cluster.Self(), c.Cluster.Transport()
-	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, asked: make(chan asked, maxAsked)}
+	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, desk: c.Desk, asked: make(chan asked, maxAsked)}
 	defer func() {
 		if err != nil {
 			s.Close()

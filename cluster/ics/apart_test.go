@@ -18,7 +18,7 @@ func TestApart(t *testing.T) {
 	tr, err := New(Config{Self: 1, Credentials: pki.NewCredentials(newNet(t).material(1), nil), Log: log.Logger,
 		Limits: Limits{Handshake: testkit.Patience}})
 	testkit.Must(t, err)
-	tr.HandleApart(func(_ context.Context, c *net.TCPConn) error {
+	tr.HandleApart(Apart, func(_ context.Context, c *net.TCPConn) error {
 		_, err := io.CopyN(c, c, 3)
 		return err
 	})

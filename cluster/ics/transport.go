@@ -31,7 +31,7 @@ type Transport struct {
 
 	messages func(from id.Node, msg []byte)
 	join     JoinHandler
-	apart    ApartHandler
+	apart    map[byte]ApartHandler
 
 	view    atomic.Pointer[view]
 	service atomic.Pointer[service]
@@ -75,6 +75,7 @@ func New(cfg Config) (*Transport, error) {
 		conns:   make(map[*conn]struct{}),
 		bulk:    make(map[string]BulkHandler),
 		methods: make(map[string]method),
+		apart:   make(map[byte]ApartHandler),
 	}
 	t.ctx, t.stop = context.WithCancelCause(context.Background())
 	t.joins = make(chan struct{}, t.limits.Joins)

@@ -114,6 +114,8 @@ type Call struct {
 	Manner Manner  // of the home of whom it names
 	Native uintptr // its number on the architecture of this program, for the home
 	Mem    [2]Memory
+	// Commands are those of class Control.
+	Commands []uint32
 }
 
 // Table returns all calls, in the order of their numbers Nr; a call that i386 has

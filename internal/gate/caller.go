@@ -7,6 +7,7 @@ import (
 	"os"
 	"strconv"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -33,6 +34,7 @@ type identities struct {
 	own     proc.Privileges // of this process
 	pidNS   uint64          // the inode of its PID namespace
 	userNS  string          // its user namespace, as links say it
+	given   atomic.Uint64   // descriptors; see number
 	buffers sync.Pool       // *[firstStatus]byte
 }
 

@@ -36,7 +36,7 @@ func (c *caught) directory(f *frame, m *taskMemory) {
 	}
 	defer func() { _ = dir.Close() }()
 	var fs unix.Statfs_t
-	at, e := c.number()
+	at, e := c.g.ids.number(c.n.TID)
 	if e != 0 || unix.Fstatfs(int(dir.Fd()), &fs) != nil || fs.Type != unix.FUSE_SUPER_MAGIC {
 		c.goOn()
 		return
@@ -92,17 +92,17 @@ func processPath(m memory, addr uint64) (pid string, ok bool) {
 //
 // Calls at the same time get different ones. A thread that takes the same number by itself, with dup2(2), loses either
 // file; the kernel gives out numbers from below.
-func (c *caught) number() (int, syscall.Errno) {
-	limits, err := proc.LimitsOf(int(c.n.TID))
+func (d *identities) number(tid uint32) (int, syscall.Errno) {
+	limits, err := proc.LimitsOf(int(tid))
 	if err != nil || len(limits) <= unix.RLIMIT_NOFILE {
 		return 0, unix.EAGAIN
 	}
 	end := min(limits[unix.RLIMIT_NOFILE].Cur, call.EndFile)
-	open := strconv.FormatUint(uint64(c.n.TID), 10) + "/fd/"
+	open := strconv.FormatUint(uint64(tid), 10) + "/fd/"
 	for n := uint64(call.FirstFile); n < end; n++ {
-		at := int(end - 1 - c.g.given.Add(1)%(end-call.FirstFile))
+		at := int(end - 1 - d.given.Add(1)%(end-call.FirstFile))
 		var st unix.Stat_t
-		if err := unix.Fstatat(c.g.ids.dir, open+strconv.Itoa(at), &st, unix.AT_SYMLINK_NOFOLLOW); errors.Is(err,
+		if err := unix.Fstatat(d.dir, open+strconv.Itoa(at), &st, unix.AT_SYMLINK_NOFOLLOW); errors.Is(err,
 			unix.ENOENT) {
 			return at, 0
 		}

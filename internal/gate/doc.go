@@ -21,6 +21,9 @@
 // stands for a process elsewhere has a high descriptor, so that signals by other ones stay in the kernel
 // (directory.go).
 //
+// The calls of IPC are passed on, unread, to the Desk of another process (pass.go), which answers them itself. They
+// may wait there as long as they would in the kernel, and end by a signal as they would there (alarms.go).
+//
 // Calls are received straight into the journal, a mapped file: the kernel either
 // writes a call there or still has it (sys.ReceiveNotification), so a daemon that is
 // killed loses none. The next one finds what was received and not answered, asks

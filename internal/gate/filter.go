@@ -48,7 +48,7 @@ func Filter(node id.Node, quiet ...uint32) ([]unix.SockFilter, error) {
 		return nil, fmt.Errorf("filter: no window for node %d", node)
 	}
 	first, end := node.Window()
-	b := builder{first: uint32(first), end: uint32(end), quiet: quiet}
+	b := builder{node: node, first: uint32(first), end: uint32(end), quiet: quiet}
 	x64 := b.lookup(func(c *call.Call) int { return c.X64 })
 	i386 := b.lookup(func(c *call.Call) int { return c.I386 })
 	var prog []unix.SockFilter
@@ -92,6 +92,7 @@ func jumpUnless(test uint16, k uint32, n int) []unix.SockFilter {
 
 // builder makes the programs of one node.
 type builder struct {
+	node       id.Node
 	first, end uint32
 	quiet      []uint32
 }
@@ -105,7 +106,7 @@ type rule struct {
 // return. The accumulator holds the number.
 func (b *builder) lookup(number func(*call.Call) int) []unix.SockFilter {
 	var rules []rule
-	for _, c := range call.Table() {
+	for _, c := range slices.Concat(call.Table(), call.IPC()) {
 		if n := number(&c); n >= 0 {
 			rules = append(rules, rule{uint32(n), c})
 		}
@@ -185,6 +186,18 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		p.begin(1)
 		p.test(jeq, unix.F_DUPFD, notify)
 		p.test(jeq, unix.F_DUPFD_CLOEXEC, notify)
+	case call.Object, call.Control:
+		if c.Class == call.Control {
+			p.begin(c.PID)
+			for _, command := range c.Commands {
+				p.test(jeq, command, notify)
+			}
+		}
+		p.begin(0)
+		p.and(^uint32(1<<call.HomeShift - 1))
+		p.test(jeq, uint32(b.node)<<call.HomeShift, allow)
+		p.test(jge, negative, allow)
+		p.test(jge, 1, notify)
 	case call.Directory:
 		p.begin(c.PID)
 		p.and(^uint32(largeFile))

@@ -278,7 +278,7 @@ func TestFilterOfOtherCalls(t *testing.T) {
 	const node = 3
 	e := newEmulator(t, node)
 	x64, i386 := map[uint32]bool{}, map[uint32]bool{}
-	for _, c := range call.Table() {
+	for _, c := range slices.Concat(call.Table(), call.IPC()) {
 		x64[uint32(c.X64)], i386[uint32(c.I386)] = true, true
 	}
 	numbers := []uint32{1<<30 - 1, 1 << 31, 1<<32 - 1}
@@ -313,7 +313,7 @@ func TestFilterOfOtherCalls(t *testing.T) {
 func TestFilterLoadsLate(t *testing.T) {
 	e := newEmulator(t, 5)
 	hooked := map[string]bool{}
-	for _, c := range call.Table() {
+	for _, c := range slices.Concat(call.Table(), call.IPC()) {
 		hooked[fmt.Sprint(unix.AUDIT_ARCH_X86_64, c.X64)], hooked[fmt.Sprint(unix.AUDIT_ARCH_I386, c.I386)] = true, true
 	}
 	for _, arch := range []uint32{unix.AUDIT_ARCH_X86_64, unix.AUDIT_ARCH_I386} {

@@ -8,7 +8,6 @@ import (
 	"math"
 	"os"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"ssi/internal/call"
@@ -59,6 +58,9 @@ type Config struct {
 	// Gone, if set, is told the number of a listener whose filter no process has any
 	// more: there is no use in keeping it. It must not call the gate.
 	Gone func(number uint64)
+	// Desk, if set, is the descriptor to write of the pipe to a Desk (NewPipe), or -1 if there is none: then the
+	// calls of IPC stay in the kernel.
+	Desk func() int
 }
 
 // Gate receives and answers caught calls.
@@ -73,7 +75,7 @@ type Gate struct {
 	rows    rows
 	limits  limits
 	looks   chan struct{} // one for each call that is looked at; see maxLooks
-	given   atomic.Uint64 // descriptors; see caught.number
+	desk    func() int
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -113,7 +115,7 @@ func newGate(c Config, l limits) (*Gate, error) {
 		return nil, fmt.Errorf("gate: %w", err)
 	}
 	g := &Gate{
-		log: c.Log, handler: c.Handler, quick: c.Quick, gone: c.Gone, node: c.Node, journal: j, ids: ids,
+		log: c.Log, handler: c.Handler, quick: c.Quick, gone: c.Gone, node: c.Node, journal: j, ids: ids, desk: c.Desk,
 		rows: newRows(), limits: l, listeners: map[uint64]*listener{}, looks: make(chan struct{}, maxLooks),
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())

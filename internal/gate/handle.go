@@ -41,6 +41,8 @@ func (g *Gate) begin(l *listener, i int, again bool) (ok bool) {
 	row := g.rows.of(&c.n)
 	ended := true
 	switch {
+	case c.n.Arch == unix.AUDIT_ARCH_X86_64 && g.rows.ipc[c.n.Nr] && c.n.TID != 0:
+		g.pass(c, again)
 	case row == nil || c.n.TID == 0: // a filter of another version; a stranger
 		c.goOn()
 	case row.Nr == call.LandlockRestrictSelf:
@@ -219,7 +221,7 @@ func (c *caught) conclude(f *frame, m memory, o *call.Outcome) {
 		c.goOn()
 		return
 	case o.File != nil:
-		if at, e := c.number(); e != 0 {
+		if at, e := c.g.ids.number(c.n.TID); e != 0 {
 			c.fail(e)
 		} else {
 			c.give(o.File, at, o.CloseOnExec)
@@ -265,22 +267,17 @@ func (c *caught) fail(e syscall.Errno) {
 
 // give answers with a file as the caller's descriptor at, or with the reason why he cannot take it.
 func (c *caught) give(f *os.File, at int, closeOnExec bool) {
-	c.answer(func() error {
-		raw, err := f.SyscallConn()
-		if err != nil {
-			return errors.Join(err, sys.AnswerNotification(c.l.fd, c.n.ID, 0, unix.EIO))
-		}
-		var given error
-		err = raw.Control(func(fd uintptr) {
-			given = sys.AnswerWithFile(c.l.fd, c.n.ID, int(fd), at, closeOnExec)
-		})
-		var e syscall.Errno
-		switch {
-		case err != nil:
-			return errors.Join(err, sys.AnswerNotification(c.l.fd, c.n.ID, 0, unix.EIO))
-		case errors.As(given, &e) && !errors.Is(given, unix.ENOENT):
-			return sys.AnswerNotification(c.l.fd, c.n.ID, 0, e)
-		}
-		return given
-	})
+	c.answer(func() error { return answerWithFile(c.l.fd, c.n.ID, f, at, closeOnExec) })
+}
+
+func answerWithFile(listener int, id uint64, f *os.File, at int, closeOnExec bool) error {
+	err := sys.Control(f, func(fd int) error { return sys.AnswerWithFile(listener, id, fd, at, closeOnExec) })
+	var e syscall.Errno
+	switch {
+	case err == nil || errors.Is(err, unix.ENOENT):
+		return err
+	case errors.As(err, &e):
+		return sys.AnswerNotification(listener, id, 0, e)
+	}
+	return errors.Join(err, sys.AnswerNotification(listener, id, 0, unix.EIO))
 }

@@ -10,10 +10,16 @@ import (
 )
 
 // rows finds the rows of the table by architecture and number.
-type rows struct{ x64, i386 map[int32]*call.Call }
+type rows struct {
+	x64, i386 map[int32]*call.Call
+	ipc       map[int32]bool // on x86-64
+}
 
 func newRows() rows {
-	r := rows{map[int32]*call.Call{}, map[int32]*call.Call{}}
+	r := rows{map[int32]*call.Call{}, map[int32]*call.Call{}, map[int32]bool{}}
+	for _, c := range call.IPC() {
+		r.ipc[int32(c.X64)] = true
+	}
 	for _, c := range call.Table() {
 		if c.X64 >= 0 {
 			r.x64[int32(c.X64)] = &c

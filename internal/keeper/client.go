@@ -262,6 +262,12 @@ func (c *Client) StartCFS() error {
 	return err
 }
 
+// StartIOD is the same for the role iod. PID 1 of an earlier version refuses it.
+func (c *Client) StartIOD() error {
+	_, err := c.ask(OpIOD, "", nil)
+	return err
+}
+
 // StartAnew has PID 1 kill this process, the node role, and start the next one at once: it has closed all that this
 // needs, but a thread may sleep in the kernel until then.
 func (c *Client) StartAnew() error {

@@ -53,7 +53,9 @@ const (
 
 	// CFSPlan is the name of the kept file that says what the role cfs is to do.
 	CFSPlan = "plan of cfs"
-	// PulseFD is the descriptor by which the role cfs shows that it lives: see Pulse.
+	// GatePrefix begins the names of the listeners of the gate; their numbers follow.
+	GatePrefix = "gate."
+	// PulseFD is the descriptor by which the roles cfs and iod show that they live: see Pulse.
 	PulseFD = 4
 
 	// MaxFiles is how many files are kept.
@@ -84,6 +86,7 @@ const (
 	// or nothing
 	OpReady Op = 'U'
 	OpCFS   Op = 'C' // have the role cfs run from now on; of the node role
+	OpIOD   Op = 'I' // the same for the role iod
 	OpAnew  Op = 'A' // kill the node role, and start it anew without waiting for its end; of that role
 
 	OpSwitchRoot Op = 'R' // followed by the path of the init in the new root; of the role boot

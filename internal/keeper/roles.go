@@ -3,6 +3,9 @@ package keeper
 // CFSSocket is where the role cfs listens. It is there on nodes that have that role, which lasts then.
 const CFSSocket = RunDir + "/cfs.sock"
 
+// IODSocket is the same for the role iod.
+const IODSocket = RunDir + "/iod.sock"
+
 // LastingRoles is the roles that run all the time while a node serves.
 func LastingRoles() []string { return []string{"init", "node", "mount", "spawn", "rexecd"} }
 
@@ -10,5 +13,5 @@ func LastingRoles() []string { return []string{"init", "node", "mount", "spawn",
 // /proc, and what a program does to all processes does not reach them.
 func PassingRoles() []string {
 	return []string{"boot", "getty", "initctl", "world", "ssi-place", "bootfiles", "modprobe", "fstab", "relay", "pam",
-		"cfs", "hook"}
+		"cfs", "hook", "iod"}
 }

@@ -1,0 +1,231 @@
+package iod
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+
+	"ssi/cluster/ics"
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/gate"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+)
+
+const (
+	// fencedTime is how long a node that has lost the cluster lets its programs wait for other nodes.
+	fencedTime = 30 * time.Second
+	// tryTime is how long a try of Call has, and againTime how long it is tried at most.
+	tryTime, againTime = 10 * time.Second, time.Minute
+	// absentTime is how long it is believed that a node has no role.
+	absentTime = 5 * time.Second
+)
+
+// ErrGone is why the Life of a node has ended; ErrAbsent says that a node has no role iod.
+var (
+	ErrGone   = errors.New("it has left the cluster")
+	ErrAbsent = errors.New("it shares no IPC and no devices before it starts anew with this version of ssi")
+)
+
+// Host is what the parts of the role have. They set their handlers when they are made.
+type Host struct {
+	Self id.Node
+	Log  *slog.Logger
+	Keep *keeper.Client
+	// Transport reaches the role on other nodes, and on this one. A call or stream fails when either role is killed,
+	// and does not notice when a node daemon is.
+	Transport *ics.Transport
+	Calls     *gate.Desk
+	// API is keeper.IODSocket, to which all users may connect.
+	API *api.Server
+
+	runsOn      func(context.Context, id.Node) (bool, error) // asks the daemon
+	revocations atomic.Pointer[map[id.Node]time.Time]        // of the plan: a handshake must not wait for mu
+
+	mu      sync.Mutex
+	plan    plan
+	fenced  time.Time     // since when; zero: it serves
+	changed chan struct{} // closed by the next plan
+	lives   map[id.Node]*life
+}
+
+// life is that of a member.
+type life struct {
+	id     id.Incarnation
+	ctx    context.Context
+	end    context.CancelCauseFunc
+	runs   bool      // it is known to have the role
+	absent time.Time // when it was known not to
+}
+
+// follow takes a new plan.
+func (h *Host) follow(p plan) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	anew := h.plan.Life != 0 && h.plan.Life != p.Life // for the others this node was dead
+	if !p.Serving.OK {
+		p.Epoch, p.Peers, p.Revoked = h.plan.Epoch, h.plan.Peers, h.plan.Revoked
+		if h.fenced.IsZero() {
+			h.fenced = time.Now()
+		}
+	} else {
+		h.fenced = time.Time{}
+	}
+	h.revocations.Store(&p.Revoked)
+	if anew {
+		h.Transport.SetView(h.plan.Epoch, nil)
+	}
+	for n, l := range h.lives {
+		if now := p.Peers[n]; n != h.Self && (anew || !now.Member || now.Incarnation != l.id) {
+			l.end(ErrGone)
+			delete(h.lives, n)
+		}
+	}
+	if p.Serving.OK {
+		h.Transport.SetView(p.Epoch, p.Peers)
+		for n, peer := range p.Peers {
+			if peer.Member && h.lives[n] == nil {
+				h.lives[n] = newLife(peer.Incarnation)
+			}
+		}
+	}
+	h.Transport.SetServing(p.Serving.OK, p.Serving.Cause)
+	h.plan = p
+	close(h.changed)
+	h.changed = make(chan struct{})
+}
+
+func newLife(of id.Incarnation) *life {
+	l := &life{id: of}
+	l.ctx, l.end = context.WithCancelCause(context.Background())
+	return l
+}
+
+// Members is the nodes that are alive, in order and with this one, and a channel that is closed when that may have
+// changed.
+func (h *Host) Members() ([]id.Node, <-chan struct{}) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Sorted(maps.Keys(h.lives)), h.changed
+}
+
+// Others is the Members without this node.
+func (h *Host) Others() []id.Node {
+	all, _ := h.Members()
+	return slices.DeleteFunc(all, func(n id.Node) bool { return n == h.Self })
+}
+
+// Life ends when a node is declared dead, or this one was and has joined again: all that the two had with each other
+// is void then. It has ended if the node is no member. That of this node does not end.
+func (h *Host) Life(n id.Node) context.Context {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	l := h.lives[n]
+	if l == nil {
+		l = newLife(0)
+		l.end(ErrGone)
+	}
+	return l.ctx
+}
+
+// Call is Transport.Call for a request that may be made twice: it is tried again while the node is a member and its
+// role does not answer, for againTime at most. A try has tryTime. The error is ErrGone or ErrAbsent if it is so.
+func (h *Host) Call(ctx context.Context, n id.Node, method string, req, reply proto.Message) error {
+	return h.Try(ctx, n, func(ctx context.Context) error { return h.Transport.Call(ctx, n, method, req, reply) })
+}
+
+// Open is Transport.OpenBulk, tried as by Call.
+func (h *Host) Open(ctx context.Context, n id.Node, name string, header []byte) (s ics.Stream, err error) {
+	err = h.Try(ctx, n, func(ctx context.Context) (err error) {
+		s, err = h.Transport.OpenBulk(ctx, n, name, header)
+		return err
+	})
+	return s, err
+}
+
+// Try is Call for any use of the Transport.
+func (h *Host) Try(ctx context.Context, n id.Node, try func(context.Context) error) (err error) {
+	life, began := h.Life(n), time.Now()
+	for range retry.Until(ctx, time.Millisecond, 200*time.Millisecond) {
+		switch {
+		case life.Err() != nil:
+			return errno.New(errno.Unavailable, "", n, "%w", ErrGone)
+		case !h.runs(ctx, n):
+			return errno.New(errno.NotFound, "", n, "%w", ErrAbsent)
+		}
+		limited, cancel := context.WithTimeout(ctx, tryTime)
+		err = try(limited)
+		cancel()
+		switch errno.KindOf(err) {
+		case errno.Unavailable, errno.Stale, errno.Fenced, errno.Timeout, errno.Unknown:
+		default:
+			return err
+		}
+		if life.Err() == nil && (h.cutOff() || time.Since(began) > againTime) {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
+// cutOff reports whether this node has been without the cluster for long.
+func (h *Host) cutOff() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return !h.fenced.IsZero() && time.Since(h.fenced) > fencedTime
+}
+
+// runs reports whether a node has the role, or may have it.
+func (h *Host) runs(ctx context.Context, n id.Node) bool {
+	h.mu.Lock()
+	l := h.lives[n]
+	known, absent := l == nil || l.runs, l != nil && time.Since(l.absent) < absentTime
+	h.mu.Unlock()
+	if known || absent {
+		return known
+	}
+	runs, err := h.runsOn(ctx, n)
+	if err != nil {
+		return true
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if l.runs = runs; !runs {
+		l.absent = time.Now()
+	}
+	return runs
+}
+
+// All calls ask for each of the other nodes at once, and returns the answers by node. A node that dies meanwhile, or
+// has no role, has none and is no error.
+func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
+	others := h.Others()
+	values, errs := make([]T, len(others)), make([]error, len(others))
+	var wg sync.WaitGroup
+	for i, n := range others {
+		if i == len(others)-1 { // to wake another goroutine takes as long as the call
+			values[i], errs[i] = ask(n)
+		} else {
+			wg.Go(func() { values[i], errs[i] = ask(n) })
+		}
+	}
+	wg.Wait()
+	answers := map[id.Node]T{}
+	for i, n := range others {
+		if errs[i] == nil {
+			answers[n] = values[i]
+		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) {
+			errs[i] = nil
+		}
+	}
+	return answers, errors.Join(errs...)
+}

@@ -1,0 +1,237 @@
+package iod
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster"
+	"ssi/cluster/ics"
+	"ssi/cluster/pki"
+	"ssi/internal/api"
+	"ssi/internal/gate"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+)
+
+const (
+	streamsPerPeer, callsPerConn = 4096, 8192
+	// spareProcessors are for the goroutines that wait in the kernel, and keep one for some time.
+	spareProcessors = 6
+	reportTime      = 2 * time.Second
+	endTime         = 3 * time.Second
+)
+
+// Part is something that the role does. What it has no use for is nil.
+type Part struct {
+	Name string
+	// Run serves until ctx ends, and returns when all has ended that it began. It begins when the members are known.
+	// An error ends the role, which is started anew. What an earlier life has left it takes over or removes first.
+	Run func(ctx context.Context) error
+	// Status is what `cluster -v` shows of it, if anything. It must be quick.
+	Status func() api.PartInfo
+}
+
+// Run is the role; it returns its exit status. assemble makes the parts.
+func Run(log *slog.Logger, stateDir string, assemble func(*Host) ([]Part, error)) int {
+	runtime.GOMAXPROCS(runtime.NumCPU() + spareProcessors)
+	if err := run(log, stateDir, assemble); err != nil {
+		log.Error("the role iod cannot run", "op", "iod", "err", err)
+		return 1
+	}
+	return 0
+}
+
+func run(log *slog.Logger, stateDir string, assemble func(*Host) ([]Part, error)) error {
+	if err := keeper.Pulse(); err != nil {
+		return err
+	}
+	signalled, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
+	defer stop()
+	ctx, fail := context.WithCancelCause(signalled)
+	defer fail(nil)
+	h, err := newHost(log, stateDir)
+	if err != nil {
+		return err
+	}
+	parts, err := assemble(h)
+	if err != nil {
+		return err
+	}
+	var wg sync.WaitGroup
+	_, known := h.Members()
+	wg.Go(func() { h.followDaemon(ctx) })
+	select {
+	case <-known:
+		err = h.serve(ctx, fail, &wg, parts)
+	case <-ctx.Done():
+	}
+	if err == nil {
+		select {
+		case <-ctx.Done():
+			if signalled.Err() == nil {
+				err = context.Cause(ctx)
+			}
+		case <-h.Keep.Done():
+			err = keeper.ErrLost
+		}
+	}
+	fail(err)
+	ended := make(chan struct{})
+	go func() { // it ends with this process, if a thread sleeps until the next life answers
+		h.API.Close()
+		_ = h.Transport.Close() // always nil
+		wg.Wait()
+		close(ended)
+	}()
+	select {
+	case <-ended:
+		return err
+	case <-time.After(endTime):
+		return errors.Join(err, errors.New("its parts do not end"))
+	}
+}
+
+// newHost makes what lasts as long as the process.
+func newHost(log *slog.Logger, stateDir string) (*Host, error) {
+	ident, err := cluster.ReadIdentity(stateDir)
+	if err != nil {
+		return nil, err
+	}
+	m, err := pki.Load(stateDir)
+	if err != nil {
+		return nil, err
+	}
+	h := &Host{Self: ident.Node, Log: log, API: api.NewServer(log), changed: make(chan struct{}),
+		lives: map[id.Node]*life{ident.Node: newLife(0)}}
+	h.lives[h.Self].runs = true
+	h.runsOn = func(ctx context.Context, n id.Node) (runs bool, err error) {
+		ctx, cancel := context.WithTimeout(ctx, reportTime)
+		defer cancel()
+		return runs, askDaemon(ctx, methodRuns, n, &runs)
+	}
+	if h.Keep, err = keeper.Open(log, nil); err != nil {
+		return nil, err
+	}
+	pipe, err := h.Keep.Take(keptCallsIn)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", keptCallsIn, err)
+	}
+	if h.Calls, err = gate.NewDesk(gate.DeskConfig{Log: log, Node: h.Self, Pipe: pipe,
+		Journal: filepath.Join(keeper.RunDir, "iod.journal"), Listener: func(number uint64) (*os.File, error) {
+			return h.Keep.Take(keeper.GatePrefix + strconv.FormatUint(number, 10))
+		}}); err != nil {
+		return nil, err
+	}
+	h.Transport, err = ics.New(ics.Config{Self: h.Self, Log: log, Dial: dial,
+		Credentials: pki.NewCredentials(m, h.revoked),
+		Limits: ics.Limits{StreamsPerPeer: streamsPerPeer, CallsPerConn: callsPerConn,
+			BackoffMax: 200 * time.Millisecond}})
+	return h, err
+}
+
+func (h *Host) revoked(who pki.Identity) bool {
+	before := (*h.revocations.Load())[who.Node]
+	return !before.IsZero() && !who.NotBefore.After(before)
+}
+
+// serve starts the parts, and lets the others in.
+func (h *Host) serve(ctx context.Context, fail func(error), wg *sync.WaitGroup, parts []Part) error {
+	local, err := h.Keep.Listen("iod", "unix", keeper.IODSocket)
+	if err != nil {
+		return err
+	}
+	conns, err := newListener(h.Keep)
+	if err != nil {
+		return err
+	}
+	start := func(name string, run func() error) {
+		wg.Go(func() {
+			if err := run(); err != nil {
+				fail(fmt.Errorf("%s: %w", name, err))
+			}
+		})
+	}
+	for _, p := range parts {
+		if p.Run != nil {
+			start(p.Name, func() error { return p.Run(ctx) })
+		}
+	}
+	start("local socket", func() error { return h.API.Serve(local.(*net.UnixListener)) })
+	start("transport", func() error { return h.Transport.Serve(conns) })
+	wg.Go(func() { h.Calls.Serve(ctx) })
+	wg.Go(func() { report(ctx, parts) })
+	return nil
+}
+
+// followDaemon takes the plans of the node daemon and of those after it, until ctx ends.
+func (h *Host) followDaemon(ctx context.Context) {
+	for range retry.Until(ctx, 10*time.Millisecond, 100*time.Millisecond) {
+		c, err := api.Dial(ctx)
+		if err != nil {
+			continue
+		}
+		_ = c.Stream(ctx, methodPlan, struct{}{}, func(text json.RawMessage) error { // until it is killed
+			var p plan
+			if err := json.Unmarshal(text, &p); err != nil {
+				return err
+			}
+			h.follow(p)
+			return nil
+		})
+		_ = c.Close()
+	}
+}
+
+// report tells the daemon how the parts are, until ctx ends. One that has nothing to say rests.
+func report(ctx context.Context, parts []Part) {
+	for told := (api.PartInfo{Does: "unknown"}); retry.Pause(ctx, reportTime) == nil; {
+		var does, wrong, todo []string
+		for _, p := range parts {
+			if p.Status != nil {
+				s := p.Status()
+				does, wrong, todo = add(does, s.Does), add(wrong, s.Wrong), add(todo, s.Todo)
+			}
+		}
+		now := api.PartInfo{Does: strings.Join(does, "; "), Wrong: strings.Join(wrong, "; "),
+			Todo: strings.Join(todo, "; ")}
+		if now == (api.PartInfo{}) && told == now {
+			continue
+		}
+		limited, cancel := context.WithTimeout(ctx, reportTime)
+		if askDaemon(limited, methodReport, now, nil) == nil {
+			told = now
+		}
+		cancel()
+	}
+}
+
+func add(texts []string, text string) []string {
+	if text == "" {
+		return texts
+	}
+	return append(texts, text)
+}
+
+func askDaemon(ctx context.Context, method string, params, result any) error {
+	c, err := api.Dial(ctx)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = c.Close() }()
+	return c.Call(ctx, method, params, result)
+}

@@ -1,0 +1,56 @@
+package call
+
+import (
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+)
+
+// The classes of the calls of IPC.
+const (
+	// Object: argument 0 is a System V identifier whose Home is another node.
+	Object Class = iota + Used + 1
+	// Control: as Object, and for any identifier if the argument PID is one of the row's Commands.
+	Control
+	// Mapping: mmap(2) of a file with MAP_SHARED.
+	Mapping
+)
+
+// HomeShift is where a System V identifier has its node: in the bits above, of which the sign is none.
+const HomeShift = 24
+
+// Home is the node whose kernel has the System V object of an identifier. It is 0 for what no node has given out, as
+// for the objects of containers: these are each node's own.
+func Home(identifier int32) id.Node { return id.Node(max(identifier, 0) >> HomeShift) }
+
+// Commands of semctl(2), msgctl(2) and shmctl(2) that x/sys lacks: linux/sem.h, msg.h and shm.h.
+const (
+	IPCInfo                                      = 3
+	GetPID, GetVal, GetAll, GetNCnt, GetZCnt     = 11, 12, 13, 14, 15
+	SetVal, SetAll, SemStat, SemInfo, SemStatAny = 16, 17, 18, 19, 20
+	MsgStat, MsgInfo, MsgStatAny                 = 11, 12, 13
+	ShmLock, ShmUnlock                           = 11, 12
+	ShmStat, ShmInfo, ShmStatAny                 = 13, 14, 15
+)
+
+// IPC returns the calls of interprocess communication. The gate passes them on, unread, to the role iod. They have no
+// Nr, and are known by X64, which is unix.SYS_* there; those of programs of 32 bits stay in the kernel.
+func IPC() []Call {
+	always := func(name string, nr int) Call { return Call{Name: name, X64: nr, I386: -1, Class: Always} }
+	of := func(class Class, name string, nr int) Call { return Call{Name: name, X64: nr, I386: -1, Class: class} }
+	control := func(name string, nr, arg int, commands ...uint32) Call {
+		return Call{Name: name, X64: nr, I386: -1, Class: Control, PID: arg, Commands: commands}
+	}
+	return []Call{
+		always("semget", 64), of(Object, "semop", 65), of(Object, "semtimedop", 220),
+		control("semctl", 66, 2, GetPID),
+		always("msgget", 68), of(Object, "msgsnd", 69), of(Object, "msgrcv", 70),
+		control("msgctl", 71, 1, unix.IPC_STAT),
+		always("shmget", 29), always("shmat", 30), always("shmdt", 67),
+		control("shmctl", 31, 1, unix.IPC_STAT),
+		always("mq_open", 240), always("mq_unlink", 241),
+		of(File, "mq_timedsend", 242), of(File, "mq_timedreceive", 243),
+		of(File, "mq_notify", 244), of(File, "mq_getsetattr", 245),
+		always("listen", 50),
+	}
+}

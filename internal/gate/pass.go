@@ -1,0 +1,38 @@
+package gate
+
+import (
+	"encoding/binary"
+	"errors"
+
+	"golang.org/x/sys/unix"
+)
+
+// offAgain is where a slot on its way to a Desk says that an earlier daemon may have passed it, too.
+const offAgain = offListener + 8
+
+// pass leaves the call in slot i to the Desk. A write to a pipe is whole, and that keeps it while the role is away.
+func (g *Gate) pass(c *caught, again bool) {
+	pipe := -1
+	if g.desk != nil {
+		pipe = g.desk()
+	}
+	if pipe < 0 {
+		c.goOn()
+		return
+	}
+	var slot [slotSize]byte
+	copy(slot[:], g.journal.slot(c.i))
+	if again {
+		binary.LittleEndian.PutUint64(slot[offAgain:], 1)
+	}
+	for {
+		_, err := unix.Write(pipe, slot[:])
+		if errors.Is(err, unix.EINTR) {
+			continue
+		}
+		if err != nil { // more than maxPassed wait; all these calls may say so
+			c.fail(unix.ENOMEM)
+		}
+		return
+	}
+}

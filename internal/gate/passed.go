@@ -1,0 +1,181 @@
+package gate
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/call"
+	"ssi/internal/sys"
+)
+
+// What the kernel makes of a call that a signal has interrupted (linux/errno.h). They are answers only after
+// ErrInterrupted: else the program would see them.
+const (
+	RestartIfAsked   unix.Errno = 512 // ERESTARTSYS: EINTR after a handler without SA_RESTART, else it begins anew
+	RestartUnhandled unix.Errno = 514 // ERESTARTNOHAND: EINTR after any handler, else it begins anew
+)
+
+// Call is a system call that waits at a Desk. It is for one goroutine at a time, and ends with its first answer.
+type Call struct {
+	Nr   int // on x86-64
+	Args [6]uint64
+	TID  int
+	// Seq tells it from all other calls of this node since its boot.
+	Seq uint64
+	// Again tells that an earlier Desk had it, and may have done any part of it.
+	Again bool
+
+	desk         *Desk
+	held         *held
+	slot         int
+	id, listener uint64
+	piece        uint64 // of the relief; 0: its goroutine does not read
+	answered     bool
+}
+
+// Int is argument i as the int that it is.
+func (c *Call) Int(i int) int32 { return int32(c.Args[i]) }
+
+// Waits reports whether it still waits. Then what was found under its TID before was the caller's.
+func (c *Call) Waits() bool { return c.valid() == nil }
+
+func (c *Call) valid() error { return sys.NotificationValid(c.held.fd, c.id) }
+
+// Caller is who calls. ok is false if the call is its kernel's alone: the caller has a PID or IPC namespace of its
+// own, is confined by what no other kernel knows (confined.go), or is gone.
+func (c *Call) Caller() (who call.Caller, ok bool) {
+	d := c.desk
+	d.knowing.Lock()
+	nested, err := d.known.nested(uint32(c.TID))
+	var is identity
+	if err == nil && !nested {
+		is, err = d.known.of(uint32(c.TID))
+	}
+	d.knowing.Unlock()
+	if err != nil || nested || is.by == labelled {
+		return who, false
+	}
+	ns, err := d.ids.namespace(strconv.Itoa(c.TID) + "/ns/ipc")
+	return is.Caller, err == nil && ns == d.ipcNS && c.Waits()
+}
+
+// LocalView reports whether the caller sees the processes of its node only, as under localview.
+func (c *Call) LocalView() bool {
+	var fs unix.Statfs_t
+	return unix.Statfs("/proc/"+strconv.Itoa(c.TID)+"/root/proc", &fs) == nil && fs.Type == unix.PROC_SUPER_MAGIC
+}
+
+func (c *Call) memory() *taskMemory {
+	return &taskMemory{tid: c.TID, proc: "/proc/" + strconv.Itoa(c.TID), valid: c.valid}
+}
+
+// Read fills b from the caller's memory: all, or EFAULT.
+func (c *Call) Read(at uint64, b []byte) unix.Errno {
+	if len(b) > 0 && (c.memory().read(at, b) != 0 || !c.Waits()) {
+		return unix.EFAULT
+	}
+	return 0
+}
+
+// Write writes b to the caller's memory: all, or EFAULT.
+func (c *Call) Write(at uint64, b []byte) unix.Errno {
+	if len(b) == 0 {
+		return 0
+	}
+	return c.memory().write(at, b)
+}
+
+// String reads a string of less than most bytes: or EFAULT, ENAMETOOLONG.
+func (c *Call) String(at uint64, most int) (string, unix.Errno) {
+	var text []byte
+	for len(text) < most {
+		next := at + uint64(len(text))
+		b := make([]byte, min(most-len(text), int(pageSize-next%pageSize))) // the next page may be missing
+		if e := c.Read(next, b); e != 0 {
+			return "", e
+		}
+		b, _, whole := bytes.Cut(b, []byte{0})
+		if text = append(text, b...); whole {
+			return string(text), 0
+		}
+	}
+	return "", unix.ENAMETOOLONG
+}
+
+// File is the caller's open file of a descriptor. The error is EBADF if it has none.
+func (c *Call) File(fd int32) (*os.File, error) {
+	f, none, err := callerFile(c.TID, fd, c.valid, true)
+	if none {
+		return nil, unix.EBADF
+	}
+	return f, err
+}
+
+// Aside has another goroutine read the next calls. A handler calls it before it waits for more than an answer of
+// another node; else those wait for some milliseconds.
+func (c *Call) Aside() {
+	if c.piece != 0 && c.desk.relief.End(c.piece) {
+		c.desk.another()
+	}
+}
+
+// Wait is Aside for a call that may wait without a limit, on behalf of the real user uid. The context that it returns
+// ends with ctx, and with the cause ErrInterrupted when the caller has a signal, is to stop, or is gone. end must be
+// called. The error is ENOMEM if too many calls of that user wait.
+func (c *Call) Wait(ctx context.Context, uid uint32) (_ context.Context, end func(), e unix.Errno) {
+	d, each := c.desk, deskUserCalls
+	if uid == 0 {
+		each = math.MaxInt
+	}
+	if !d.users.Take(uid, deskSlots-deskUserCalls, each) { // some slots stay for those who end a wait
+		return nil, nil, unix.ENOMEM
+	}
+	c.Aside()
+	ctx, cancel := context.WithCancelCause(ctx)
+	forget := d.alarms.add(c, cancel)
+	return ctx, func() {
+		forget()
+		cancel(nil)
+		d.users.Give(uid)
+	}, 0
+}
+
+// Answer ends it with a value or, if e is not 0, with that error.
+func (c *Call) Answer(value int64, e unix.Errno) {
+	c.answer(func() error { return sys.AnswerNotification(c.held.fd, c.id, value, e) })
+}
+
+// Fail ends it with an error.
+func (c *Call) Fail(e unix.Errno) { c.Answer(0, e) }
+
+// Continue has the caller's kernel execute it, with what is in the caller's memory by then.
+func (c *Call) Continue() {
+	c.answer(func() error { return sys.ContinueNotification(c.held.fd, c.id) })
+}
+
+// Give ends it with a descriptor of f from call.FirstFile on, by which the filter knows it.
+func (c *Call) Give(f *os.File, closeOnExec bool) {
+	at, e := c.desk.ids.number(uint32(c.TID))
+	if e != 0 {
+		c.Fail(e)
+		return
+	}
+	c.answer(func() error { return answerWithFile(c.held.fd, c.id, f, at, closeOnExec) })
+}
+
+func (c *Call) answer(send func() error) {
+	if c.answered {
+		return
+	}
+	c.answered = true
+	if err := send(); err != nil && !errors.Is(err, unix.ENOENT) {
+		c.desk.config.Log.Error("a call cannot be answered", "op", "desk", "err", fmt.Errorf("call %d: %w", c.Nr, err))
+	}
+}

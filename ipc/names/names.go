@@ -1,0 +1,156 @@
+// Package names finds the node that has a name of IPC, and lets one node at a time make a name that none has.
+//
+// There is no table beside the kernels': each node is asked whether it has the name. So nothing has to outlive a role,
+// and the names of a dead node are gone with it. Who wants to make one says so to all that ask, and then asks; of two
+// that hear of each other the node with the higher number steps back (Dekker's algorithm).
+//
+// A name that is not on the caller's node costs a call to each other node, at once. There are no goroutines but for
+// these calls; Table.mu is a leaf. It must never take a node that does not answer for one that has not the name.
+package names
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+)
+
+// The first byte of an answer. What the node tells of a name that it has follows.
+const (
+	lacks = iota
+	has
+	makes
+)
+
+// Table is the names of one kind.
+type Table struct {
+	host   *iod.Host
+	method string
+	local  func(name string) (value []byte, ok bool)
+
+	mu     sync.Mutex
+	claims map[string]*claim
+}
+
+// claim is this node's wish to make a name.
+type claim struct {
+	told bool          // other nodes hear of it
+	over chan struct{} // closed at its end
+}
+
+// Found is where a name is, and what that node tells of it. Node is 0 if it is nowhere.
+type Found struct {
+	Node  id.Node
+	Value []byte
+}
+
+// New answers other nodes for a kind of names. local looks whether this node has one.
+func New(h *iod.Host, kind string, local func(name string) (value []byte, ok bool)) *Table {
+	t := &Table{host: h, method: "ssi.ipc.Names/" + kind, local: local, claims: map[string]*claim{}}
+	h.Transport.Handle(t.method, ics.Unary(t.answer))
+	return t
+}
+
+func (t *Table) answer(_ context.Context, name *wrapperspb.BytesValue) (*wrapperspb.BytesValue, error) {
+	t.mu.Lock() // first: a claim ends after the name is made
+	c := t.claims[string(name.GetValue())]
+	making := c != nil && c.told
+	t.mu.Unlock()
+	if value, ok := t.local(string(name.GetValue())); ok {
+		return wrapperspb.Bytes(append([]byte{has}, value...)), nil
+	} else if making {
+		return wrapperspb.Bytes([]byte{makes}), nil
+	}
+	return wrapperspb.Bytes([]byte{lacks}), nil
+}
+
+// Find looks for a name, on this node first.
+func (t *Table) Find(ctx context.Context, name string) (Found, error) {
+	found, _, err := t.ask(ctx, name)
+	return found, err
+}
+
+// ask is Find, and the least other node that wants to make the name, or 0.
+func (t *Table) ask(ctx context.Context, name string) (found Found, rival id.Node, err error) {
+	if value, ok := t.local(name); ok {
+		return Found{t.host.Self, value}, 0, nil
+	}
+	answers, err := iod.All(t.host, func(n id.Node) ([]byte, error) {
+		var answer wrapperspb.BytesValue
+		err := t.host.Call(ctx, n, t.method, wrapperspb.Bytes([]byte(name)), &answer)
+		return answer.GetValue(), err
+	})
+	for n, answer := range answers {
+		switch {
+		case len(answer) == 0:
+		case answer[0] == has && (found.Node == 0 || n < found.Node):
+			found, err = Found{n, answer[1:]}, nil
+		case answer[0] == makes && (rival == 0 || n < rival):
+			rival = n
+		}
+	}
+	return found, rival, err
+}
+
+// Claim is Find for who makes the name if it is nowhere. Without an error nobody else, on any node, is told that it
+// is nowhere until release is called.
+func (t *Table) Claim(ctx context.Context, name string) (found Found, release func(), err error) {
+	c, err := t.begin(ctx, name)
+	if err != nil {
+		return found, nil, err
+	}
+	release = func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		delete(t.claims, name)
+		close(c.over)
+	}
+	for range retry.Until(ctx, 100*time.Microsecond, 20*time.Millisecond) {
+		t.tell(c, true)
+		var rival id.Node
+		if found, rival, err = t.ask(ctx, name); err != nil {
+			break
+		}
+		if found.Node != 0 || rival == 0 {
+			return found, release, nil
+		}
+		t.tell(c, t.host.Self < rival)
+	}
+	release()
+	if err == nil {
+		err = context.Cause(ctx)
+	}
+	return found, nil, err
+}
+
+// begin waits for the claims of this node that came before.
+func (t *Table) begin(ctx context.Context, name string) (*claim, error) {
+	for {
+		t.mu.Lock()
+		c, taken := t.claims[name]
+		if !taken {
+			c = &claim{over: make(chan struct{})}
+			t.claims[name] = c
+		}
+		if t.mu.Unlock(); !taken {
+			return c, nil
+		}
+		select {
+		case <-c.over:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+func (t *Table) tell(c *claim, told bool) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	c.told = told
+}
