@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -46,10 +47,10 @@ func (s *Snapshot) peek(f *openFile) error {
 		return err
 	}
 	defer func() { _ = unix.Close(own) }()
-	if socket.Listens(own) { // they are for connections that wait
+	if usock.Listens(own) { // they are for connections that wait
 		return nil
 	}
-	messages, err := socket.Peek(own)
+	messages, err := usock.Peek(own)
 	for _, m := range messages {
 		s.held = append(s.held, m.Files...)
 	}
@@ -97,14 +98,14 @@ func (s *Snapshot) passed(fd int) (*openFile, error) {
 // Close closes the copies of files that are on their way. It may be called on nil.
 func (s *Snapshot) Close() {
 	if s != nil {
-		socket.CloseAll(s.held)
+		usock.CloseAll(s.held)
 		s.held = nil
 	}
 }
 
 // sendAll gives a socket what it had received, through its peer.
 func (r *Restorer) sendAll(peer int, f *File) error {
-	messages := make([]socket.Message, len(f.Pieces))
+	messages := make([]usock.Message, len(f.Pieces))
 	for i, piece := range f.Pieces {
 		messages[i].Data = piece
 	}
@@ -120,5 +121,5 @@ func (r *Restorer) sendAll(peer int, f *File) error {
 			messages[p.Piece].Files = append(messages[p.Piece].Files, own)
 		}
 	}
-	return socket.Fill(peer, messages)
+	return usock.Fill(peer, messages)
 }

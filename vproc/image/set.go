@@ -11,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
+	"ssi/internal/usock"
 	"ssi/vproc/inject"
-	"ssi/vproc/socket"
 )
 
 // Processes that stand still together are a Set, and keep what they have in common: open file descriptions, pipes,
@@ -127,7 +127,7 @@ func (s *Snapshot) borrowEnds(f *openFile) error {
 		if err != nil {
 			return err
 		}
-		if d, err := socket.Diagnose(own); err == nil { // else it is not of unix(7)
+		if d, err := usock.Diagnose(own); err == nil { // else it is not of unix(7)
 			other = fmt.Sprintf("socket:[%d]", d.Peer)
 		}
 		_ = unix.Close(own)

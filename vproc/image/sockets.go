@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -29,7 +30,7 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	}
 	kind, failed := unix.GetsockoptInt(f.own, unix.SOL_SOCKET, unix.SO_TYPE)
 	_, alone := unix.Getpeername(f.own)
-	switch name, peerName := socket.Names(f.own); {
+	switch name, peerName := usock.Names(f.own); {
 	case err != nil || failed != nil:
 		return cmp.Or(err, failed)
 	case name != "" && alone != nil:
@@ -43,7 +44,7 @@ func describeSocket(s *Snapshot, f *openFile) error {
 			return s.leaveSocket(f, err)
 		}
 	}
-	user, group := socket.PeerOf(f.own)
+	user, group := usock.PeerOf(f.own)
 	f.Values = []uint64{f.stat.Ino, uint64(kind), peer, shut, uint64(user), uint64(group)}
 	f.Options = socket.Options(f.own)
 	if err := sharedWith(s.sharer(f)); err != nil || peer == unconnected {
@@ -53,7 +54,7 @@ func describeSocket(s *Snapshot, f *openFile) error {
 		f.Kind = kindCarrier
 		return nil
 	}
-	messages, err := socket.Peek(f.own)
+	messages, err := usock.Peek(f.own)
 	for _, m := range messages {
 		f.Pieces = append(f.Pieces, m.Data)
 	}
@@ -69,7 +70,7 @@ func (s *Snapshot) leaveNamed(f *openFile, name string, kind int) (err error) {
 		return sharedWith(sharer)
 	case f.carries():
 		return fmt.Errorf("descriptors are on their way through it; %w", socket.ErrBusy)
-	case kind != unix.SOCK_DGRAM && !socket.Listens(f.own):
+	case kind != unix.SOCK_DGRAM && !usock.Listens(f.own):
 		return fmt.Errorf("it has the name %s, and neither listens nor is connected; %w", name, socket.ErrBusy)
 	}
 	f.Kind = kindSteered
@@ -92,7 +93,7 @@ func (s *Snapshot) leaveSocket(f *openFile, why error) error {
 
 // peerOf fails unless the peer of a socket goes with the process.
 func (s *Snapshot) peerOf(f *openFile) (peer, shut uint64, err error) {
-	d, err := socket.Diagnose(f.own)
+	d, err := usock.Diagnose(f.own)
 	if err != nil {
 		return 0, 0, fmt.Errorf("its peer is not known: %w", err)
 	}
@@ -119,7 +120,7 @@ func reopenSocket(r *Restorer, f *File) (int, error) {
 	if ends, made := r.pairs[inode]; made {
 		return ends[0], nil
 	}
-	ends, err := socket.Pair(kind, uint32(f.Values[4]), uint32(f.Values[5]), false)
+	ends, err := usock.Pair(kind, uint32(f.Values[4]), uint32(f.Values[5]), false)
 	if err != nil {
 		return -1, err
 	}

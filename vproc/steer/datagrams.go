@@ -10,7 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
-	"ssi/vproc/socket"
+	"ssi/internal/usock"
 )
 
 // The channel of a socket of datagrams carries these both ways, each after the length of a name in a byte and that
@@ -41,11 +41,11 @@ func addressOf(message []byte) (name string, data []byte) {
 }
 
 // receiveDatagram reads one that a channel can carry, or nothing. Others are lost.
-func receiveDatagram(fd int, room []byte) (m socket.Message, ok bool) {
+func receiveDatagram(fd int, room []byte) (m usock.Message, ok bool) {
 	const longestName = 128
 	for {
-		m, size, err := socket.Receive(fd, room[:maxMessage-longestName], 0)
-		if socket.CloseAll(m.Files); err != nil || size == len(m.Data) && len(m.Files) == 0 {
+		m, size, err := usock.Receive(fd, room[:maxMessage-longestName], 0)
+		if usock.CloseAll(m.Files); err != nil || size == len(m.Data) && len(m.Files) == 0 {
 			return m, err == nil
 		}
 	}
@@ -121,7 +121,7 @@ func (f *forwarder) proxyOf(sender string) (int, error) {
 		_ = unix.Close(f.proxies[0].fd)
 		f.proxies = f.proxies[1:]
 	}
-	alias, _ := socket.Names(fd)
+	alias, _ := usock.Names(fd)
 	f.proxies = append(f.proxies, proxy{fd, sender, alias})
 	return fd, nil
 }
@@ -196,9 +196,9 @@ func (f *forwarder) describeDatagrams(fd int, named *Named) error {
 	for _, p := range f.proxies {
 		named.Senders, senders[p.alias] = append(named.Senders, []byte(p.sender)), p.sender
 	}
-	unread, err := socket.Peek(fd)
+	unread, err := usock.Peek(fd)
 	for _, m := range unread {
-		socket.CloseAll(m.Files)
+		usock.CloseAll(m.Files)
 		named.Unread = append(named.Unread, addressed(cmp.Or(senders[m.From], m.From), m.Data))
 	}
 	named.Unread, named.Answers = append(named.Unread, f.Unread...), f.Answers

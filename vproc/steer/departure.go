@@ -15,6 +15,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -65,15 +66,15 @@ func (d *Departure) Quiet(ctx context.Context, fds []int) {
 		if err != nil {
 			continue
 		}
-		if socket.Listens(own) && d.haltForwarder(own) != nil {
+		if usock.Listens(own) && d.haltForwarder(own) != nil {
 			substitutes = append(substitutes, own)
 			continue
-		} else if socket.Listens(own) {
+		} else if usock.Listens(own) {
 			_, _ = d.hold(own)
 		}
 		_ = unix.Close(own)
 	}
-	defer socket.CloseAll(substitutes)
+	defer usock.CloseAll(substitutes)
 	waits := func(fd int) bool { return sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0 }
 	ctx, cancel := context.WithTimeout(ctx, quietTime)
 	defer cancel()
@@ -187,7 +188,7 @@ func dup(fd int) (int, error) { return unix.FcntlInt(uintptr(fd), unix.F_DUPFD_C
 
 // divert finds out whose a socket is, and gives it a route or a mark.
 func (s *Steering) divert(l *leaving) error {
-	cookie, err := socket.Namespace(l.fd)
+	cookie, err := usock.Namespace(l.fd)
 	if err != nil {
 		return err
 	}
@@ -206,7 +207,7 @@ func (s *Steering) divert(l *leaving) error {
 	if err := s.openCapture(); err != nil {
 		return err
 	}
-	if ours, err := socket.Namespace(s.raw.four); err != nil || ours != cookie {
+	if ours, err := usock.Namespace(s.raw.four); err != nil || ours != cookie {
 		return cmp.Or(err, errors.New("it is of another network namespace"))
 	}
 	return s.park(l.flow, l.State)

@@ -10,6 +10,7 @@ import (
 
 	"ssi/internal/retry"
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -99,7 +100,7 @@ func (f *forwarder) connect(of *Substitute) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	if !socket.Abstract(string(of.PeerName)) || f.file < 0 { // else it would take that name on this node
+	if !usock.Abstract(string(of.PeerName)) || f.file < 0 { // else it would take that name on this node
 		name(fd, of.PeerName)
 	}
 	if err := sys.As(sys.Credentials{UID: of.User, GID: of.Group}, func() error {

@@ -12,6 +12,7 @@ import (
 
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -40,7 +41,7 @@ func (f *forwarder) close() {
 	for _, p := range f.proxies {
 		_ = unix.Close(p.fd)
 	}
-	socket.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm})
+	usock.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm})
 }
 
 // TakeNamed is Take for a socket of unix(7) that listens, or is bound and takes datagrams from anybody.
@@ -67,9 +68,9 @@ func namedOf(fd int) (*Named, error) {
 	if err := untold(fd); err != nil {
 		return nil, err
 	}
-	name, _ := socket.Names(fd)
+	name, _ := usock.Names(fd)
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
-	diagnosis, failed := socket.Diagnose(fd)
+	diagnosis, failed := usock.Diagnose(fd)
 	if diagnosis.Shutdown != 0 {
 		return nil, errors.New("it has a name, and is shut down")
 	}
@@ -92,7 +93,7 @@ func (d *Departure) keepNamed(fd int) ([]byte, error) {
 	kept, err := dup(fd)
 	s := d.s
 	d.kept = append(d.kept, func(left bool) {
-		defer socket.CloseAll([]int{kept, channel[0]})
+		defer usock.CloseAll([]int{kept, channel[0]})
 		if left {
 			s.serveNamed(named, kept, channel[0], user)
 		}
@@ -122,7 +123,7 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 		}
 		return err
 	}
-	if socket.Abstract(string(named.Name)) || named.Type == unix.SOCK_DGRAM {
+	if usock.Abstract(string(named.Name)) || named.Type == unix.SOCK_DGRAM {
 		err = sys.Apart(sys.Credentials{}, open)
 	} else {
 		err = open()
@@ -140,7 +141,7 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 // prepare makes a new socket its substitute.
 func (f *forwarder) prepare(fd int) (err error) {
 	var errs [4]error
-	f.file, errs[0] = socket.Name(fd, string(f.Name))
+	f.file, errs[0] = usock.Name(fd, string(f.Name))
 	f.inode, errs[1] = sys.Inode(fd)
 	f.watch, errs[2] = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	f.alarm, errs[3] = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
@@ -162,7 +163,7 @@ func (f *forwarder) dial() (fd int, address unix.Sockaddr, err error) {
 	if f.file >= 0 {
 		name = fmt.Sprint("/proc/self/fd/", f.file)
 	}
-	fd, err = socket.Beside(f.beside, unix.AF_UNIX, int(f.Type)|unix.SOCK_NONBLOCK, 0)
+	fd, err = usock.Beside(f.beside, unix.AF_UNIX, int(f.Type)|unix.SOCK_NONBLOCK, 0)
 	return fd, &unix.SockaddrUnix{Name: name}, err
 }
 

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -82,7 +83,7 @@ func (n *netns) open() (err error) {
 	}
 	n.tap = os.NewFile(uintptr(fd), "tap")
 	const markAt = 1<<32 - 0x1000 + 20 // SKF_AD_OFF + SKF_AD_MARK
-	n.cookie, err = socket.Namespace(fd)
+	n.cookie, err = usock.Namespace(fd)
 	return cmp.Or(err, unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_IGNORE_OUTGOING, 1),
 		unix.SetsockoptInt(fd, unix.SOL_PACKET, unix.PACKET_VNET_HDR, 1),
 		unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_RCVBUFFORCE, maxQueued),

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
-	"ssi/vproc/socket"
+	"ssi/internal/usock"
 )
 
 const (
@@ -79,7 +79,7 @@ func newRelay(near, far, kind int, in, out bool) (r *relay, err error) {
 
 func (r *relay) messages() bool { return r.kind != unix.SOCK_STREAM }
 
-func (r *relay) close() { socket.CloseAll([]int{r.near, r.far, r.alarm, r.sluice[0], r.sluice[1]}) }
+func (r *relay) close() { usock.CloseAll([]int{r.near, r.far, r.alarm, r.sluice[0], r.sluice[1]}) }
 
 func ring(alarm int) { _, _ = unix.Write(alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
 

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -32,7 +33,7 @@ func (d *Departure) relay(fd int, alone, packets bool) (sub *Substitute, far int
 	}
 	other := inode // both ends of a pipe have one
 	if sub.Packets = packets; sub.Type != 0 {
-		diagnosis, _ := socket.Diagnose(fd) // else it is no substitute
+		diagnosis, _ := usock.Diagnose(fd) // else it is no substitute
 		other = diagnosis.Peer
 	}
 	if r := d.s.halt(other, alone); r != nil {
@@ -73,10 +74,10 @@ func substituteFor(fd int) (*Substitute, error) {
 		return &Substitute{Reads: !writes, Writes: writes, Capacity: int32(capacity)}, nil
 	}
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
-	own, peer := socket.Names(fd)
+	own, peer := usock.Names(fd)
 	sub := &Substitute{Type: int32(kind), Reads: true, Writes: true, Name: []byte(own), PeerName: []byte(peer),
 		Options: socket.Options(fd)}
-	sub.User, sub.Group = socket.PeerOf(fd)
+	sub.User, sub.Group = usock.PeerOf(fd)
 	return sub, cmp.Or(err, untold(fd))
 }
 
@@ -133,8 +134,8 @@ func (r *relay) describe(fd int, sub *Substitute) (err error) {
 	var unread [][]byte
 	switch {
 	case sub.Type != 0:
-		var messages []socket.Message
-		messages, err = socket.Peek(fd)
+		var messages []usock.Message
+		messages, err = usock.Peek(fd)
 		for _, m := range messages {
 			unread = append(unread, m.Data)
 		}
@@ -169,13 +170,13 @@ func (sub *Substitute) make() (theirs, near int, err error) {
 		}
 		return ends[0], ends[1], err
 	}
-	ends, err := socket.Pair(sub.kind(), sub.User, sub.Group,
-		socket.Abstract(string(sub.Name)) || socket.Abstract(string(sub.PeerName)))
+	ends, err := usock.Pair(sub.kind(), sub.User, sub.Group,
+		usock.Abstract(string(sub.Name)) || usock.Abstract(string(sub.PeerName)))
 	if err != nil {
 		return -1, -1, err
 	}
 	if err := socket.SetOptions(ends[0], sub.Options); err != nil {
-		socket.CloseAll(ends[:])
+		usock.CloseAll(ends[:])
 		return -1, -1, err
 	}
 	if !sub.Writes {
@@ -197,7 +198,7 @@ func (sub *Substitute) kind() int {
 // name gives a socket one for getsockname(2) and getpeername(2), if it can.
 func name(fd int, name []byte) {
 	if len(name) > 0 {
-		file, _ := socket.Name(fd, string(name))
+		file, _ := usock.Name(fd, string(name))
 		_ = unix.Close(file)
 	}
 }

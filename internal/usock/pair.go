@@ -1,4 +1,4 @@
-package socket
+package usock
 
 import (
 	"golang.org/x/sys/unix"
