@@ -30,6 +30,7 @@ cfs/nfsd                                             # the kernel's NFS server
 cfs/cfsd                                             # the role that runs the clients and servers of a node
 cfs                                                  # the root that machines share
 ipc/names                                            # which node has a name
+ipc/relay                                            # joins sockets and pipes of two nodes
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it

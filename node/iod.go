@@ -4,6 +4,8 @@ import (
 	"log/slog"
 
 	"ssi/cluster/iod"
+	"ssi/ipc/relay"
+	"ssi/vproc/procfs"
 )
 
 // RunIOD is the role iod.
@@ -15,7 +17,8 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 
 	// shared memory
 
-	// sockets and fifos
+	links := relay.New(h, func(f func() error) error { return procfs.InView(h.Keep, f) })
+	parts = append(parts, links.Part())
 
 	// POSIX message queues, names of sockets
 

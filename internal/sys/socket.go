@@ -26,3 +26,18 @@ func Disconnect(fd int) error {
 	}
 	return nil
 }
+
+// Sendmsg is sendmsg(2) to an address in bytes, or none. Unlike that of package unix it adds no byte to an empty
+// message with control data.
+func Sendmsg(fd int, data, control, to []byte, flags int) (int, error) {
+	piece := unix.Iovec{Base: unsafe.SliceData(data)}
+	piece.SetLen(len(data))
+	m := unix.Msghdr{Name: unsafe.SliceData(to), Namelen: uint32(len(to)), Iov: &piece, Iovlen: 1,
+		Control: unsafe.SliceData(control)}
+	m.SetControllen(len(control))
+	n, _, e := unix.Syscall(unix.SYS_SENDMSG, uintptr(fd), uintptr(unsafe.Pointer(&m)), uintptr(flags))
+	if e != 0 {
+		return 0, e
+	}
+	return int(n), nil
+}

@@ -1,0 +1,274 @@
+package relay
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/relaypb"
+)
+
+// A socket of datagrams has a proxy on the node that has dialed it, to which all there send. On its own node each of
+// these senders that has a name has a socket that stands for it, so that replies find their way back.
+
+const (
+	maxSenders = 256
+	// replyTime is how long a reply waits for room, and holds up those for other senders.
+	replyTime = time.Second
+	// lookTime is how often it is looked whether the far socket is still open: the kernel does not tell.
+	lookTime = 500 * time.Millisecond
+)
+
+// recent is the last maxSenders things that were put, by name.
+type recent[T any] struct {
+	byName map[string]T
+	order  []string
+}
+
+// put returns the one that has had to go, if any.
+func (r *recent[T]) put(name string, v T) (gone T) {
+	if r.byName == nil {
+		r.byName = map[string]T{}
+	}
+	r.byName[name] = v
+	if i := slices.Index(r.order, name); i >= 0 {
+		r.order = slices.Delete(r.order, i, i+1)
+	}
+	if r.order = append(r.order, name); len(r.order) > maxSenders {
+		gone = r.byName[r.order[0]]
+		delete(r.byName, r.order[0])
+		r.order = r.order[1:]
+	}
+	return gone
+}
+
+// datagrams sends those of a socket to the other node, under the names that it is told.
+func (l *Link) datagrams(f *file, name func(received) string) error {
+	for oob := make([]byte, oobSize); ; {
+		m, err := l.receive(f, maxMessage, oob)
+		if err == nil {
+			err = l.forward(m, &relaypb.Control{Sender: senderToWire(m.sender), Name: []byte(name(m))})
+		}
+		if err := l.lose(err); err != nil {
+			return err
+		}
+	}
+}
+
+// lose logs a refusal, which costs one datagram: the link is that of other senders, too.
+func (l *Link) lose(err error) error {
+	if !errors.As(err, &refusal{}) {
+		return err
+	}
+	l.relay.host.Log.Warn("a datagram between nodes is lost", "op", "relay", "name", l.call.Name, "peer", l.node,
+		"err", err, "todo", "run both programs on one node")
+	return nil
+}
+
+// proxy is the near end.
+type proxy struct {
+	*file
+	link  *Link
+	voice voice
+
+	mu      sync.Mutex
+	senders recent[unix.Ucred] // that have a path
+}
+
+func newProxy(l *Link, fd int) (side, error) {
+	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket
+	f, err := newFile(fd, false)
+	return &proxy{file: f, link: l}, err
+}
+
+func (p *proxy) produce() error {
+	return p.link.datagrams(p.file, func(m received) string {
+		if m.from != "" && !usock.Abstract(m.from) {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.senders.put(m.from, m.sender)
+		}
+		return m.from
+	})
+}
+
+// deliver sends a reply. One for a socket that is gone is lost, and nobody misses it.
+func (p *proxy) deliver(data []byte, with *relaypb.Control) error {
+	files, err := p.link.reopen(with.GetFiles())
+	if err != nil {
+		return p.link.lose(err)
+	}
+	defer usock.CloseAll(files)
+	to := string(with.GetName())
+	if !usock.Abstract(to) {
+		fd, err := p.find(to)
+		if err != nil {
+			return nil
+		}
+		defer func() { _ = unix.Close(fd) }()
+		to = PathOf(fd)
+	}
+	p.voice.become(with.GetSender())
+	send := func(fd int) { _, err = p.voice.send(fd, data, files, to) }
+	if p.use(send); !errors.Is(err, unix.EAGAIN) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(p.link.ctx, replyTime)
+	defer cancel()
+	for range retry.Until(ctx, 100*time.Microsecond, 10*time.Millisecond) { // no event tells of room there
+		if p.use(send); !errors.Is(err, unix.EAGAIN) {
+			return nil
+		}
+	}
+	return p.link.lose(refusal{fmt.Errorf("%s does not read its replies", with.GetName())})
+}
+
+// find opens the path of a sender, as that sees it. The role may write to any socket, so it must be the sender's own.
+func (p *proxy) find(name string) (int, error) {
+	p.mu.Lock()
+	sender, known := p.senders.byName[name]
+	p.mu.Unlock()
+	if !known {
+		return -1, unix.ENOENT
+	}
+	from, how := "cwd", unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_MAGICLINKS}
+	if strings.HasPrefix(name, "/") {
+		from, how.Resolve = "root", how.Resolve|unix.RESOLVE_IN_ROOT
+	}
+	dir, err := unix.Open(fmt.Sprintf("/proc/%d/%s", sender.Pid, from), unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, err
+	}
+	defer func() { _ = unix.Close(dir) }()
+	fd, err := unix.Openat2(dir, name, &how)
+	if err != nil {
+		return -1, err
+	}
+	var st unix.Stat_t
+	if unix.Fstat(fd, &st) != nil || st.Uid != sender.Uid && sender.Uid != 0 {
+		_ = unix.Close(fd)
+		return -1, unix.EACCES
+	}
+	return fd, nil
+}
+
+func (p *proxy) end()    {}
+func (p *proxy) refuse() { p.close() }
+
+// senders is the far end.
+type senders struct {
+	link    *Link
+	unnamed *file
+	voice   voice
+	closed  context.Context
+	stop    context.CancelFunc
+	wg      sync.WaitGroup
+
+	mu    sync.Mutex
+	named recent[*file]
+}
+
+func newSenders(l *Link, fd int) (side, error) {
+	f, err := newFile(fd, false)
+	s := &senders{link: l, unnamed: f}
+	s.closed, s.stop = context.WithCancel(l.ctx)
+	return s, err
+}
+
+// produce only waits for the end: the sockets of the senders have goroutines of their own.
+func (s *senders) produce() error {
+	for open := true; open && retry.Pause(s.closed, lookTime) == nil; {
+		s.unnamed.use(func(fd int) {
+			d, err := usock.Diagnose(fd)
+			open = err != nil || d.Peer != 0
+		})
+	}
+	s.close()
+	s.wg.Wait()
+	return nil
+}
+
+func (s *senders) deliver(data []byte, with *relaypb.Control) error {
+	files, err := s.link.reopen(with.GetFiles())
+	if err != nil {
+		return s.link.lose(err)
+	}
+	defer usock.CloseAll(files)
+	f, err := s.of(string(with.GetName()))
+	if err == nil {
+		s.voice.become(with.GetSender())
+		err = f.write(func(fd int) error {
+			_, err := s.voice.send(fd, data, files, "")
+			return err
+		})
+	}
+	if err != nil { // the next sender dials again, and learns why
+		s.close()
+		return unix.EPIPE
+	}
+	return nil
+}
+
+// of is the socket that stands for a sender. Its name is abstract: "ssi/", the node, and the sender's own.
+func (s *senders) of(name string) (*file, error) {
+	if name == "" {
+		return s.unnamed, nil
+	}
+	s.mu.Lock()
+	f := s.named.byName[name]
+	if f != nil {
+		s.named.put(name, f)
+	}
+	if s.mu.Unlock(); f != nil {
+		return f, nil
+	}
+	end, err := s.link.dialHere(s.closed)
+	if err != nil {
+		return nil, err
+	}
+	if unix.Bind(end.FD, &unix.SockaddrUnix{Name: fmt.Sprintf("@ssi/%d/%s", s.link.node, name)}) != nil {
+		_ = unix.Bind(end.FD, &unix.SockaddrUnix{}) // it is too long or taken: the kernel makes one up
+	}
+	_ = unix.SetsockoptInt(end.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket
+	if f, err = newFile(end.FD, false); err != nil {
+		return nil, err
+	}
+	s.mu.Lock()
+	gone := f
+	if s.closed.Err() == nil {
+		gone = s.named.put(name, f)
+		s.wg.Go(func() {
+			if err := s.link.datagrams(f, func(received) string { return name }); !errors.Is(err, os.ErrClosed) {
+				s.link.fail(err)
+			}
+		})
+	}
+	if s.mu.Unlock(); gone != nil {
+		gone.close()
+	}
+	return f, nil
+}
+
+func (s *senders) end()    {}
+func (s *senders) refuse() { s.close() }
+
+func (s *senders) close() {
+	s.mu.Lock()
+	s.stop()
+	named := s.named.byName
+	s.named = recent[*file]{}
+	s.mu.Unlock()
+	for _, f := range named {
+		f.close()
+	}
+	s.unnamed.close()
+}

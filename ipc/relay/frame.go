@@ -1,0 +1,108 @@
+package relay
+
+import (
+	"bufio"
+	"encoding/binary"
+	"fmt"
+	"io"
+	"sync"
+
+	"google.golang.org/protobuf/proto"
+)
+
+// A frame is a byte of its kind, three of its length, and the body.
+const (
+	frameAnswer  = iota + 1 // relaypb.Answer
+	frameData               // a message, or a piece of a stream or of a pipe
+	frameControl            // relaypb.Control
+	frameEnd                // no more data follow
+	frameClosed             // nor are any read
+
+	headerSize = 4
+	maxMessage = 1 << 20
+	// chunk is how much of a stream or a pipe is read at once, and smallSize what takes no buffer of the pool.
+	chunk, smallSize = 256 << 10, 4 << 10
+)
+
+// buffer has room for a frame.
+type buffer [headerSize + maxMessage]byte
+
+// buffers are taken only while there is something to move, so an idle link has none.
+type buffers struct{ pool sync.Pool }
+
+func (p *buffers) get() *buffer {
+	if b, ok := p.pool.Get().(*buffer); ok {
+		return b
+	}
+	return new(buffer)
+}
+
+func (p *buffers) put(b *buffer) {
+	if b != nil {
+		p.pool.Put(b)
+	}
+}
+
+func appendHeader(b []byte, kind byte, size int) []byte {
+	return binary.BigEndian.AppendUint32(b, uint32(kind)<<24|uint32(size))
+}
+
+func appendMessage(b []byte, kind byte, m proto.Message) []byte {
+	b, _ = proto.MarshalOptions{}.MarshalAppend(appendHeader(b, kind, proto.Size(m)), m) // its only text is ours
+	return b
+}
+
+// frames reads them.
+type frames struct {
+	in    *bufio.Reader
+	pool  *buffers
+	taken *buffer
+}
+
+func newFrames(r io.Reader, pool *buffers) *frames {
+	return &frames{in: bufio.NewReaderSize(r, smallSize), pool: pool}
+}
+
+// next reads one, whose body lasts until the next call. The error is io.EOF only between two.
+func (f *frames) next() (kind byte, body []byte, err error) {
+	f.pool.put(f.taken)
+	f.taken = nil
+	if _, err := f.in.Peek(1); err != nil {
+		return 0, nil, err
+	}
+	header, err := f.take(headerSize)
+	if err == nil {
+		kind = header[0]
+		body, err = f.take(int(binary.BigEndian.Uint32(header) & (1<<24 - 1)))
+	}
+	if err == io.EOF { //nolint:errorlint // as io.Reader says
+		err = io.ErrUnexpectedEOF
+	}
+	return kind, body, err
+}
+
+func (f *frames) take(size int) (b []byte, err error) {
+	switch {
+	case size > maxMessage:
+		return nil, fmt.Errorf("a frame of %d bytes", size)
+	case size > smallSize:
+		f.taken = f.pool.get()
+		_, err = io.ReadFull(f.in, f.taken[:size])
+		return f.taken[:size], err
+	}
+	if b, err = f.in.Peek(size); err == nil {
+		_, err = f.in.Discard(size)
+	}
+	return b, err
+}
+
+// message reads one that must be of a kind.
+func (f *frames) message(want byte, m proto.Message) error {
+	kind, body, err := f.next()
+	if err != nil {
+		return err
+	} else if kind != want {
+		return fmt.Errorf("a frame of kind %d, not %d", kind, want)
+	}
+	return proto.Unmarshal(body, m)
+}

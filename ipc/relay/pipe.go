@@ -1,0 +1,108 @@
+package relay
+
+import (
+	"errors"
+	"io"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/relaypb"
+)
+
+// pipe is one end of a pipe or a fifo. Each frame is what a sys.Sluice has read and is one write, so what was atomic
+// stays so.
+type pipe struct {
+	*file
+	link  *Link
+	reads bool
+	more  func(fd int) bool
+}
+
+func newPipe(l *Link, e End) (side, error) {
+	flags, _ := unix.FcntlInt(uintptr(e.FD), unix.F_GETFL, 0) // it is open
+	if e.More == nil {
+		e.More = func(int) bool { return false }
+	}
+	f, err := newFile(e.FD, false)
+	return &pipe{file: f, link: l, reads: flags&unix.O_ACCMODE == unix.O_RDONLY, more: e.More}, err
+}
+
+func (p *pipe) produce() error {
+	if !p.reads {
+		return p.read(func(fd int) error {
+			if sys.Events(fd, 0)&unix.POLLERR == 0 || p.more(fd) {
+				return unix.EAGAIN
+			}
+			return nil
+		})
+	}
+	sluice, err := sys.Pipe(sys.PipeBuffer)
+	if err != nil {
+		return err
+	}
+	defer usock.CloseAll(sluice[:])
+	for more := true; more; {
+		if err := p.pass(sluice); errors.Is(err, io.EOF) {
+			more = false
+			p.use(func(fd int) { more = p.more(fd) })
+		} else if err != nil {
+			return err
+		}
+	}
+	p.close() // so that the next writer waits for a reader
+	return nil
+}
+
+// pass waits for something in the pipe, and sends what is there.
+func (p *pipe) pass(sluice sys.Sluice) error {
+	var b *buffer
+	size := 0
+	err := p.read(func(fd int) error {
+		b = p.link.relay.pool.get()
+		for waiting := min(sys.Unread(fd), chunk); size == 0 || size < waiting; {
+			n, err := sluice.Read(fd, b[size+headerSize:][:chunk])
+			switch {
+			case n > 0:
+				appendHeader(b[:size], frameData, n)
+				size += headerSize + n
+				continue
+			case size > 0:
+				return nil
+			case err == nil:
+				err = io.EOF
+			}
+			p.link.relay.pool.put(b)
+			return err
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	defer p.link.relay.pool.put(b)
+	return p.link.send(b[:size])
+}
+
+func (p *pipe) deliver(data []byte, _ *relaypb.Control) error {
+	err := p.write(func(fd int) error {
+		for len(data) > 0 {
+			n, err := unix.Write(fd, data)
+			if err != nil {
+				return err
+			}
+			data = data[n:]
+		}
+		return nil
+	})
+	if errors.Is(err, unix.EPIPE) || errors.Is(err, os.ErrClosed) {
+		p.close()
+		return unix.EPIPE
+	}
+	return err
+}
+
+func (p *pipe) end()    { p.close() }
+func (p *pipe) refuse() { p.close() }

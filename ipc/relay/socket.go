@@ -1,0 +1,182 @@
+package relay
+
+import (
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/relaypb"
+)
+
+// oobSize has room for SCM_MAX_FD descriptors, and credentials.
+const oobSize = 2 << 10
+
+// socket is a connected one: a stream, or packets.
+type socket struct {
+	*file
+	link    *Link
+	local   bool // of unix(7)
+	packets bool
+	shared  bool
+	peer    unix.Ucred // who has sent what names no sender
+	voice   voice
+}
+
+func newSocket(l *Link, e End, kind int) (side, error) {
+	family, _ := unix.GetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_DOMAIN) // it is a socket
+	s := &socket{link: l, local: family == unix.AF_UNIX, packets: kind == unix.SOCK_SEQPACKET, shared: e.Shared,
+		peer: unix.Ucred{Uid: nobody, Gid: nobody}}
+	s.voice.become(nil)
+	if !s.local {
+		_ = unix.SetsockoptInt(e.FD, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // the program's socket has waited
+	} else if _ = unix.SetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1); !e.Shared {
+		if c, err := unix.GetsockoptUcred(e.FD, unix.SOL_SOCKET, unix.SO_PEERCRED); err == nil {
+			s.peer = *c
+		}
+	}
+	var err error
+	s.file, err = newFile(e.FD, e.Shared)
+	return s, err
+}
+
+// received is a message of a program, or a piece of its stream.
+type received struct {
+	heard
+	buffer *buffer
+	size   int
+	from   string
+}
+
+// receive waits for one; oob is nil but for unix(7). The caller gives it to forward.
+func (l *Link) receive(f *file, limit int, oob []byte) (m received, err error) {
+	err = f.read(func(fd int) error {
+		b := l.relay.pool.get()
+		for {
+			size, oobn, flags, from, err := unix.Recvmsg(fd, b[headerSize:][:limit], oob,
+				unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+			if errors.Is(err, unix.ECONNRESET) { // it has closed with data unread; what it has sent may follow
+				continue
+			} else if err != nil {
+				l.relay.pool.put(b)
+				return err
+			}
+			m = received{hear(oob[:oobn]), b, size, usock.NameOf(from)}
+			if flags&unix.MSG_TRUNC != 0 {
+				err = refusal{fmt.Errorf("a message has more than %d bytes", maxMessage)}
+			} else if flags&unix.MSG_CTRUNC != 0 {
+				err = refusal{errors.New("there is no room for the descriptors that are sent")}
+			}
+			if err != nil {
+				usock.CloseAll(m.files)
+			}
+			return err
+		}
+	})
+	return m, err
+}
+
+// forward sends it to the other node.
+func (l *Link) forward(m received, with *relaypb.Control) (err error) {
+	defer l.relay.pool.put(m.buffer)
+	if len(m.files) > 0 {
+		if with == nil {
+			with = &relaypb.Control{}
+		}
+		if with.Files, err = l.describe(m.files); err != nil {
+			return refusal{fmt.Errorf("process %d sends a descriptor that cannot go to another node: %w",
+				m.sender.Pid, err)}
+		}
+	}
+	return l.sendData(m.buffer, m.size, with)
+}
+
+func (s *socket) produce() error {
+	var oob []byte
+	limit := chunk
+	if s.local {
+		oob = make([]byte, oobSize)
+	}
+	if s.packets {
+		limit = maxMessage
+	}
+	for last := (unix.Ucred{Uid: nobody, Gid: nobody}); ; {
+		m, err := s.link.receive(s.file, limit, oob)
+		if err != nil {
+			return err
+		}
+		if m.size == 0 && (!s.packets || m.sender == unix.Ucred{}) { // an empty packet has credentials
+			s.link.relay.pool.put(m.buffer)
+			return s.awaitClose()
+		}
+		var with *relaypb.Control
+		if m.sender.Pid == 0 {
+			m.sender = s.peer
+		}
+		if m.sender != last {
+			last, with = m.sender, &relaypb.Control{Sender: senderToWire(m.sender)}
+		}
+		if err := s.link.forward(m, with); err != nil {
+			return err
+		}
+	}
+}
+
+// awaitClose is for a socket from which no more comes.
+func (s *socket) awaitClose() (err error) {
+	closed := func(fd int) error {
+		if sys.Events(fd, 0)&unix.POLLHUP == 0 {
+			return unix.EAGAIN
+		}
+		return nil
+	}
+	if s.use(func(fd int) { err = closed(fd) }); err == nil {
+		return nil
+	}
+	if err := s.link.send(appendHeader(nil, frameEnd, 0)); err != nil {
+		return err
+	}
+	return s.read(closed)
+}
+
+func (s *socket) deliver(data []byte, with *relaypb.Control) error {
+	if with.GetSender() != nil {
+		s.voice.become(with.Sender)
+	}
+	files, err := s.link.reopen(with.GetFiles())
+	if err != nil {
+		return err
+	}
+	defer usock.CloseAll(files)
+	err = s.write(func(fd int) (err error) {
+		for n, more := 0, true; more; more = len(data) > 0 {
+			if s.local {
+				n, err = s.voice.send(fd, data, files, "")
+			} else {
+				n, err = unix.SendmsgN(fd, data, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+			}
+			if err != nil {
+				return err
+			}
+			data, files = data[n:], nil
+		}
+		return nil
+	})
+	if errors.Is(err, unix.ECONNRESET) || errors.Is(err, unix.ENOTCONN) || errors.Is(err, os.ErrClosed) {
+		return unix.EPIPE
+	}
+	return err
+}
+
+func (s *socket) end() { s.use(func(fd int) { _ = unix.Shutdown(fd, unix.SHUT_WR) }) }
+
+func (s *socket) refuse() {
+	if !s.local { // TCP has no word for it but a reset
+		s.close()
+	} else if !s.shared {
+		s.use(func(fd int) { _ = unix.Shutdown(fd, unix.SHUT_RD) })
+	}
+}
