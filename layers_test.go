@@ -31,6 +31,7 @@ cfs/cfsd                                             # the role that runs the cl
 cfs                                                  # the root that machines share
 ipc/names                                            # which node has a name
 ipc/relay                                            # joins sockets and pipes of two nodes
+ipc/sysv                                             # keys, semaphores and message queues of System V
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it

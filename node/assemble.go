@@ -101,7 +101,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	}
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
-		Desk: io.Desk, CFS: func() []byte { return cfs.Counters(n.files) }})
+		Desk: io.Desk, SysV: io.SysVFile, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}

@@ -5,6 +5,7 @@ import (
 
 	"ssi/cluster/iod"
 	"ssi/ipc/relay"
+	"ssi/ipc/sysv"
 	"ssi/vproc/procfs"
 )
 
@@ -13,7 +14,11 @@ func RunIOD(log *slog.Logger, stateDir string) int { return iod.Run(log, stateDi
 
 // assembleIOD says what that role does.
 func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
-	// System V semaphores and message queues
+	objects, err := sysv.New(h)
+	if err != nil {
+		return nil, err
+	}
+	parts = append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status})
 
 	// shared memory
 

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"sync"
 	"text/tabwriter"
 	"time"
@@ -27,6 +28,7 @@ type viewed struct {
 	where    *place.Table
 	programs *loadlist.Watcher
 	cfs      func() []byte
+	sysv     func(kind string) []byte
 
 	mu   sync.Mutex
 	view *member.View // of now
@@ -89,6 +91,9 @@ func (p *viewed) File(name string) []byte {
 		return programsFile(p.programs.List())
 	case "cfs":
 		return p.cfs()
+	}
+	if kind, ok := strings.CutPrefix(name, procfs.SysV); ok {
+		return p.sysv(kind)
 	}
 	return nil
 }

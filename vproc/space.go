@@ -43,8 +43,9 @@ type Config struct {
 	Cluster *cluster.Cluster // it does not run yet
 	API     *api.Server      // gets the methods
 	Log     *slog.Logger
-	CFS     func() []byte // makes /proc/cluster/cfs
-	Desk    func() int    // see gate.Config
+	CFS     func() []byte            // makes /proc/cluster/cfs
+	SysV    func(kind string) []byte // makes a file of /proc/sysvipc
+	Desk    func() int               // see gate.Config
 }
 
 // Space makes the processes of all nodes one system, for programs that know nothing of ssi too.
@@ -153,8 +154,8 @@ func Open(c Config) (s *Space, err error) {
 	}
 	s.files.Goto = moves{s}.written
 	procfs.Register(t, s.files)
-	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where, programs: s.programs, cfs: c.CFS},
-		c.Log)
+	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where, programs: s.programs, cfs: c.CFS,
+		sysv: c.SysV}, c.Log)
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })
 	c.API.Handle(procfs.Method, func(ctx context.Context, call *api.Call) error {
 		// Before it serves this node does not know who else there is, and the role mount

@@ -27,6 +27,9 @@ import (
 // Apart is the first byte of a connection to the role; see ics.Apart.
 const Apart = 0xce
 
+// fileTime is a little less than the role mount waits for a file.
+const fileTime = 2500 * time.Millisecond
+
 // The names under which PID 1 keeps the ends of the ways to the role.
 const (
 	keptCallsIn, keptCallsOut = "calls for iod, to read", "calls for iod, to write"
@@ -36,10 +39,16 @@ const (
 // Methods of the node daemon.
 const (
 	methodPlan   = "ssi.iod.Plan"      // nothing → a stream of plan; root
-	methodRuns   = "ssi.iod.Runs"      // id.Node → whether that has the role; root
+	methodRuns   = "ssi.iod.Runs"      // role → role; root
 	methodReport = "ssi.iod.Report"    // api.PartInfo → nothing; root
 	callRuns     = "ssi.iod.Role/Runs" // between nodes: BoolValue each way
 )
+
+// role tells whether a node has the role.
+type role struct {
+	Node id.Node
+	Runs bool
+}
 
 // plan is what the role knows of the cluster.
 type plan struct {
@@ -154,6 +163,18 @@ func (c *Control) Desk() (pipe int) {
 	return pipe
 }
 
+// SysVFile is the file of /proc/sysvipc of a name, for all nodes; for this one if the role does not answer.
+func (c *Control) SysVFile(name string) []byte {
+	ctx, cancel := context.WithTimeout(context.Background(), fileTime)
+	defer cancel()
+	f := api.SysVFile{Name: name}
+	if c.runs() && ask(ctx, keeper.IODSocket, api.MethodSysVFile, f, &f) == nil {
+		return []byte(f.Text)
+	}
+	own, _ := os.ReadFile("/proc/sysvipc/" + name)
+	return own
+}
+
 // Status is what the role has last said of itself.
 func (c *Control) Status() api.PartInfo {
 	c.mu.Lock()
@@ -180,13 +201,13 @@ func (c *Control) accept(_ context.Context, conn *net.TCPConn) error {
 }
 
 // runsOn asks whether a node has the role.
-func (c *Control) runsOn(ctx context.Context, n id.Node) (bool, error) {
+func (c *Control) runsOn(ctx context.Context, r role) (role, error) {
 	var runs wrapperspb.BoolValue
-	err := c.cluster.Transport().Call(ctx, n, callRuns, &wrapperspb.BoolValue{}, &runs)
+	err := c.cluster.Transport().Call(ctx, r.Node, callRuns, &wrapperspb.BoolValue{}, &runs)
 	if errno.Is(err, errno.NotFound) {
-		return false, nil
+		err = nil
 	}
-	return runs.GetValue(), err
+	return role{r.Node, runs.GetValue()}, err
 }
 
 // tell sends the role the plan, and each newer one. A daemon that starts knows less than the role does: it is silent

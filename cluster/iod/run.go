@@ -119,10 +119,12 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 	h := &Host{Self: ident.Node, Log: log, API: api.NewServer(log), changed: make(chan struct{}),
 		lives: map[id.Node]*life{ident.Node: newLife(0)}}
 	h.lives[h.Self].runs = true
-	h.runsOn = func(ctx context.Context, n id.Node) (runs bool, err error) {
+	h.runsOn = func(ctx context.Context, n id.Node) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTime)
 		defer cancel()
-		return runs, askDaemon(ctx, methodRuns, n, &runs)
+		r := role{Node: n}
+		err := ask(ctx, api.Socket, methodRuns, r, &r)
+		return r.Runs, err
 	}
 	if h.Keep, err = keeper.Open(log, nil); err != nil {
 		return nil, err
@@ -213,7 +215,7 @@ func report(ctx context.Context, parts []Part) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, reportTime)
-		if askDaemon(limited, methodReport, now, nil) == nil {
+		if ask(limited, api.Socket, methodReport, now, nil) == nil {
 			told = now
 		}
 		cancel()
@@ -227,8 +229,9 @@ func add(texts []string, text string) []string {
 	return append(texts, text)
 }
 
-func askDaemon(ctx context.Context, method string, params, result any) error {
-	c, err := api.Dial(ctx)
+// ask makes one call at a local socket.
+func ask(ctx context.Context, socket, method string, params, result any) error {
+	c, err := api.DialPath(ctx, socket)
 	if err != nil {
 		return err
 	}

@@ -1,18 +1,13 @@
 package gate
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"maps"
-	"strconv"
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ssi/internal/retry"
-	"ssi/internal/sys"
 )
 
 // ErrInterrupted is why the context of Call.Wait ends, if its caller must not wait any longer.
@@ -63,20 +58,10 @@ func (a *alarms) run(ctx context.Context) {
 		now := maps.Clone(a.waiting)
 		a.mu.Unlock()
 		for c, cancel := range now {
-			if c.signalled() {
+			if state, _ := c.state(); state == 'D' || !c.Waits() {
 				cancel(ErrInterrupted)
 			}
 		}
 		some = len(now)
 	}
-}
-
-func (c *Call) signalled() bool {
-	var stat [128]byte // the state follows the name, which has 64 bytes at most
-	n, err := sys.ReadFileAt(c.desk.ids.dir, []byte(strconv.Itoa(c.TID)+"/stat\x00"), stat[:])
-	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
-		return true
-	}
-	at := bytes.LastIndexByte(stat[:max(n, 0)], ')') + len(") ")
-	return at < n && stat[at] == 'D' || !c.Waits()
 }

@@ -8,6 +8,7 @@ import (
 	"math"
 	"os"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -158,6 +159,41 @@ func (c *Call) Fail(e unix.Errno) { c.Answer(0, e) }
 // Continue has the caller's kernel execute it, with what is in the caller's memory by then.
 func (c *Call) Continue() {
 	c.answer(func() error { return sys.ContinueNotification(c.held.fd, c.id) })
+}
+
+// ContinueUntil is Continue, and returns when done reports true, or else when the caller's kernel is through with the
+// call, which must be one that never sleeps interruptibly: after limit at the latest. It reports what done did last.
+func (c *Call) ContinueUntil(ctx context.Context, limit time.Duration, done func() bool) bool {
+	const ticks = 2 // of the caller's CPU time, in proc(5): more than any such call takes
+	_, before := c.state()
+	c.Continue() // the caller is running when it returns
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	for pause := 20 * time.Microsecond; !done(); pause = min(2*pause, time.Millisecond) {
+		if state, used := c.state(); state != 'R' && state != 'D' || used >= before+ticks || ctx.Err() != nil {
+			return done()
+		}
+		nap := unix.NsecToTimespec(int64(pause)) // the runtime would make it a millisecond
+		_ = unix.Nanosleep(&nap, nil)
+	}
+	return true
+}
+
+// state is that of the caller in proc_pid_stat(5), or 0 if it is gone, and its CPU time in ticks.
+func (c *Call) state() (state byte, used uint64) {
+	const utime, stime = 11, 12 // after the name
+	var stat [512]byte
+	n, _ := sys.ReadFileAt(c.desk.ids.dir, fmt.Appendf(nil, "%d/task/%[1]d/stat\x00", c.TID), stat[:])
+	text := stat[:max(n, 0)]
+	fields := bytes.Fields(text[bytes.LastIndexByte(text, ')')+1:])
+	if len(fields) <= stime {
+		return 0, 0
+	}
+	for _, ticks := range fields[utime : stime+1] {
+		v, _ := strconv.ParseUint(string(ticks), 10, 64)
+		used += v
+	}
+	return fields[0][0], used
 }
 
 // Give ends it with a descriptor of f from call.FirstFile on, by which the filter knows it.

@@ -2,6 +2,8 @@ package sys
 
 import (
 	"fmt"
+	"math"
+	"os"
 	"runtime"
 	"unsafe"
 
@@ -75,4 +77,26 @@ func become(c Credentials) error {
 		return fmt.Errorf("setresuid: %w", e)
 	}
 	return nil
+}
+
+// Assume gives this thread the effective user, group and capabilities of who and its groups, as As does, and may do so
+// again. The thread must be one that ends (OnThread).
+func Assume(who Identity) error {
+	permitted := PermittedCaps()
+	set := func(effective uint64) error {
+		caps := [2]unix.CapUserData{{Effective: uint32(effective), Permitted: uint32(permitted)},
+			{Effective: uint32(effective >> 32), Permitted: uint32(permitted >> 32)}}
+		return os.NewSyscallError("capset",
+			unix.Capset(&unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, &caps[0]))
+	}
+	if who.EUID == math.MaxUint32 || who.EGID == math.MaxUint32 { // that would leave them as they are
+		return unix.EINVAL
+	}
+	if err := set(permitted); err != nil {
+		return err
+	}
+	if err := become(Credentials{who.EUID, who.EGID, who.Groups}); err != nil {
+		return err
+	}
+	return set(who.Caps & permitted)
 }

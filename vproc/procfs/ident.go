@@ -23,7 +23,7 @@ const (
 	kindRemote             // rest: serial 20 | file 8; file 0 is the directory of the process
 	kindItem               // a numbered thing in a directory of a process; rest: directory 4 | number 24
 	kindTask               // rest: thread 22 | file 6
-	kindInfo               // a file of /proc/cluster; rest: hash of its name
+	kindInfo               // a file of /proc/cluster; rest: hash of its name. With a node see sysvChild
 	kindFar                // a file of /cluster/nodeN; rest: what, see farNode and so on
 )
 
@@ -38,6 +38,7 @@ const (
 	selfLinkID       // /proc/self for who follows it
 	threadSelfLinkID // and thread-self
 	commonID         // /cluster/etc
+	sysvID           // /proc/sysvipc
 )
 
 // The rest of kindFar.

@@ -169,6 +169,10 @@ func (t *tree) list(ctx context.Context, r *fuse.Request, i ident) ([]item, unix
 		for k, name := range t.table.clusterFiles() {
 			add(k, name, named(kindInfo, 0, name), open)
 		}
+	case r.Node == sysvID:
+		for k, name := range sysvFiles {
+			add(k, name, 0, open)
+		}
 	case r.Node == farDirID:
 		add(0, "etc", commonID, symlink)
 		nodes := append(t.table.nodes(), t.table.itself())
@@ -290,7 +294,7 @@ func (t *tree) listRoot(ctx context.Context, localOnly bool) ([]item, unix.Errno
 			one.node = threadSelfID
 		default:
 			one.node = t.staticID(name)
-			if t.bound[name] {
+			if t.bound[name] || name == sysvName {
 				one.kind = unix.S_IFDIR
 			}
 		}

@@ -51,6 +51,8 @@ func (t *tree) child(n uint64, i ident, name string) (uint64, bool) {
 	switch {
 	case n == clusterID:
 		return named(kindInfo, 0, name), slices.Contains(t.table.clusterFiles(), name)
+	case n == sysvID:
+		return t.sysvChild(name)
 	case n == farDirID && name == "etc":
 		return commonID, true
 	case n == farDirID:
@@ -181,6 +183,8 @@ func (t *tree) lookupRoot(r *fuse.Request) {
 		t.lookupPID(r, pid)
 	case r.Name == "self" || r.Name == "thread-self":
 		t.lookupSelf(r)
+	case r.Name == sysvName && !t.bound[r.Name] && t.sharesIPC(r.PID):
+		t.found(r, sysvID)
 	case fixedName(r.Name) != 0:
 		t.found(r, fixedName(r.Name))
 	default:

@@ -63,6 +63,9 @@ func (t *tree) object(n uint64) (object, bool) {
 	case kindStatic:
 		return t.static(n)
 	case kindInfo:
+		if i.node != 0 {
+			return t.sysvFile(n, i)
+		}
 		return t.info(n)
 	case kindFar:
 		return t.farObject(n, i)
@@ -85,6 +88,10 @@ func (t *tree) fixed(n uint64) (object, bool) {
 	switch n {
 	case rootID, localID, clusterID, farDirID:
 		return mountPoint(), true
+	case sysvID:
+		o := directory()
+		o.name = 0 // see sharesIPC
+		return o, true
 	case commonID:
 		return linkTo("/etc"), true
 	case selfLinkID:
@@ -123,7 +130,11 @@ func (t *tree) static(n uint64) (object, bool) {
 		to, err := readLink(int(t.real.Fd()), name)
 		return linkTo(string(to)), err == nil
 	}
-	return linkTo(".local/" + name), true
+	o := linkTo(".local/" + name)
+	if name == sysvName {
+		o.name = 0
+	}
+	return o, true
 }
 
 func (t *tree) staticName(n uint64) (string, bool) {

@@ -88,7 +88,8 @@ type Nodes interface {
 	// Serves is whether this node has contact with the cluster now, and a channel that is closed when that
 	// changes. Without it nobody can tell what runs elsewhere: there are no other nodes then.
 	Serves() (ok bool, changed <-chan struct{})
-	// File is what a file of /proc/cluster has now; nil if there is none of that name.
+	// File is what a file of /proc/cluster has now, or with SysV before its name one of /proc/sysvipc; nil if there is
+	// none of that name.
 	File(name string) []byte
 }
 

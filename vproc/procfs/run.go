@@ -172,7 +172,7 @@ func (m *mounter) make() (conn *fuse.Conn, mount *os.File, bound []string, err e
 		return nil, nil, nil, err
 	}
 	for _, e := range list {
-		if _, pid := pidOf(e.Name()); e.IsDir() && !pid {
+		if _, pid := pidOf(e.Name()); e.IsDir() && !pid && e.Name() != sysvName {
 			bound = append(bound, e.Name())
 		}
 	}

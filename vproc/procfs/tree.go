@@ -35,14 +35,15 @@ type tree struct {
 	bound map[string]bool // its directories that are bind mounts in the view
 	ids   ownID           // who this process is
 
-	answers answers
-	callers callers
-	lists   listings
-	walkers walkers
-	threads threads
-	far     atomic.Bool // somebody looked below /cluster
-	wg      sync.WaitGroup
-	ctx     context.Context // of the requests that wait
+	answers    answers
+	callers    callers
+	lists      listings
+	walkers    walkers
+	threads    threads
+	far        atomic.Bool   // somebody looked below /cluster
+	sysvSerial atomic.Uint32 // see sysvChild
+	wg         sync.WaitGroup
+	ctx        context.Context // of the requests that wait
 
 	slow rate.Places[uint32] // requests that wait, by user
 

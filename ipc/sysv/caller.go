@@ -1,0 +1,257 @@
+package sysv
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"math"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"ssi/cluster/iod"
+	"ssi/internal/call"
+	"ssi/internal/errno"
+	"ssi/internal/gate"
+	"ssi/internal/id"
+)
+
+const (
+	// maxMessage is the longest message between nodes, in bytes; kernel.msgmax is 8,192 unless it is raised.
+	maxMessage = 8 << 20
+	// maxOperations is above any sensible SEMOPM, which is 500 unless it is raised.
+	maxOperations = 1 << 16
+	// The sizes of struct sembuf, and of the type before the text of a message.
+	operationSize, typeSize = 6, 8
+)
+
+var errTimeUp = errors.New("the time of the call is up")
+
+func newRequest(c *gate.Call, who *call.Caller) *Request {
+	r := &Request{Seq: c.Seq, Nr: uint32(c.Nr), Args: append([]uint64(nil), c.Args[:5]...), Pid: who.PID, Tid: who.TID,
+		Uid: who.EUID, Gid: who.EGID, Groups: who.Groups, Caps: who.Caps}
+	if c.Again { // an earlier role may have made an attempt
+		r.Attempt = now()
+	}
+	return r
+}
+
+// read gives a request the caller's memory. If that cannot be read the home's kernel says what is wrong first.
+func (r *Request) read(c *gate.Call, at uint64, size int) {
+	if r.In = make([]byte, size); c.Read(at, r.In) != 0 {
+		r.In, r.Fault = nil, true
+	}
+}
+
+// operate handles semop(2), semtimedop(2), msgsnd(2) and msgrcv(2).
+func (s *Service) operate(ctx context.Context, c *gate.Call) {
+	who, ok := c.Caller()
+	if !ok {
+		return
+	}
+	home, r := call.Home(c.Int(0)), newRequest(c, &who)
+	limit, e := s.prepare(c, r)
+	if e == 0 && !c.Again && s.host.Life(home).Err() != nil {
+		e = unix.EINVAL
+	}
+	if e != 0 {
+		c.Fail(e)
+		return
+	}
+	reply, err := s.ask(ctx, home, r)
+	if err == nil && !reply.GetDone() {
+		waiting, end, e := c.Wait(ctx, who.UID)
+		if e != 0 {
+			c.Fail(e)
+			return
+		}
+		defer end()
+		waiting, cancel := context.WithTimeoutCause(waiting, limit, errTimeUp)
+		defer cancel()
+		reply, err = s.await(ctx, waiting, home, r)
+	}
+	s.conclude(ctx, c, reply, err, c.Args[1])
+}
+
+// prepare reads what an operation needs, and how long it may wait.
+func (s *Service) prepare(c *gate.Call, r *Request) (limit time.Duration, e unix.Errno) {
+	limit = math.MaxInt64
+	switch size := c.Args[2]; c.Nr {
+	case unix.SYS_MSGRCV:
+	case unix.SYS_MSGSND:
+		if size > maxMessage {
+			return 0, unix.EINVAL
+		}
+		if r.read(c, c.Args[1], typeSize+int(size)); r.GetFault() {
+			return 0, unix.EFAULT
+		}
+	default:
+		if c.Nr == unix.SYS_SEMTIMEDOP && c.Args[3] != 0 {
+			if limit, e = timeLimit(c, c.Args[3]); e != 0 {
+				return 0, e
+			}
+		}
+		if uint32(size) > maxOperations {
+			return 0, unix.E2BIG
+		}
+		r.read(c, c.Args[1], int(uint32(size))*operationSize)
+		s.watched.flush()
+	}
+	return limit, 0
+}
+
+func timeLimit(c *gate.Call, at uint64) (time.Duration, unix.Errno) {
+	var b [16]byte // struct timespec
+	if e := c.Read(at, b[:]); e != 0 {
+		return 0, e
+	}
+	seconds, nanos := int64(binary.NativeEndian.Uint64(b[:])), binary.NativeEndian.Uint64(b[8:])
+	if seconds < 0 || nanos >= uint64(time.Second) {
+		return 0, unix.EINVAL
+	}
+	return time.Duration(min(seconds, math.MaxInt64/int64(time.Second)-1))*time.Second + time.Duration(nanos), 0
+}
+
+// control handles semctl(2), msgctl(2) and shmctl(2).
+func (s *Service) control(ctx context.Context, c *gate.Call) {
+	k := s.kindOf(c.Nr)
+	identifier, command, at := c.Int(0), c.Int(k.command), c.Args[k.command+1]
+	byIndex := command == k.stat || command == k.statAny
+	if byIndex {
+		identifier = s.indexes.identifier(c.TID, k, identifier)
+	}
+	home := call.Home(identifier)
+	here := home == 0 || home == s.host.Self
+	if identifier < 0 || command == call.IPCInfo || here && command != k.info && !s.last.has(k.name, identifier) {
+		return
+	}
+	who, ok := c.Caller()
+	switch {
+	case !ok:
+		return
+	case command == k.info:
+		s.info(ctx, c, k)
+		return
+	case !c.Again && s.host.Life(home).Err() != nil:
+		c.Fail(unix.EINVAL)
+		return
+	}
+	s.watched.flush()
+	r := newRequest(c, &who)
+	r.Args[0] = uint64(identifier)
+	switch {
+	case command == unix.IPC_SET:
+		r.read(c, at, k.size)
+	case c.Nr == unix.SYS_SEMCTL && command == call.SetAll:
+		count, err := s.count(ctx, home, r)
+		if err != nil {
+			s.fail(ctx, c, err)
+			return
+		}
+		r.read(c, at, 2*count)
+	}
+	reply, err := s.ask(ctx, home, r)
+	s.conclude(ctx, c, reply, err, at)
+}
+
+// count is how many semaphores the set of a request has; 0 if there is none.
+func (s *Service) count(ctx context.Context, home id.Node, r *Request) (int, error) {
+	args := []uint64{r.GetArgs()[0], 0, call.SemStatAny, 0, 0} // that needs no right
+	reply, err := s.ask(ctx, home, &Request{Nr: unix.SYS_SEMCTL, Args: args})
+	return countOf(reply.GetOut()), err
+}
+
+// countOf is sem_nsems of a struct semid64_ds, or 0 without one.
+func countOf(description []byte) int {
+	if len(description) < offSemCount+4 {
+		return 0
+	}
+	return int(min(binary.NativeEndian.Uint32(description[offSemCount:]), maxMessage/2))
+}
+
+// ask has the home make a call that does not wait. It is not done if it would have to.
+func (s *Service) ask(ctx context.Context, home id.Node, r *Request) (reply *Reply, err error) {
+	reply = &Reply{}
+	err = s.host.Try(ctx, home, func(ctx context.Context) error {
+		if r.GetAttempt() != 0 {
+			if err := s.host.Transport.Call(ctx, home, methodSettle, r.head(), reply); err != nil || reply.GetDone() {
+				return err
+			}
+		}
+		r.Attempt = now()
+		return s.host.Transport.Call(ctx, home, methodTry, r, reply)
+	})
+	return reply, err
+}
+
+// await has the home make a call that waits. If waiting ends before it is done, the error is the cause of that.
+func (s *Service) await(ctx, waiting context.Context, home id.Node, r *Request) (*Reply, error) {
+	waiting, cancel := context.WithCancelCause(waiting)
+	defer cancel(nil)
+	life := s.host.Life(home)
+	defer context.AfterFunc(life, func() { cancel(iod.ErrGone) })()
+	for waiting.Err() == nil {
+		reply := &Reply{}
+		r.Attempt = now()
+		err := s.host.Transport.Stream(waiting, home, methodWait, r, func(b []byte) error {
+			return proto.Unmarshal(b, reply)
+		})
+		switch {
+		case reply.GetDone():
+			return reply, nil
+		case errno.Is(err, errno.Full):
+			return nil, err
+		case life.Err() != nil:
+			return nil, iod.ErrGone
+		}
+		if err := s.host.Call(ctx, home, methodSettle, r.head(), reply); err != nil || reply.GetDone() {
+			return reply, err
+		}
+	}
+	return nil, context.Cause(waiting)
+}
+
+// head is what Settle needs of a request.
+func (r *Request) head() *Request { return &Request{Seq: r.GetSeq(), Attempt: r.GetAttempt()} }
+
+// now numbers the attempts, also those of the next role.
+func now() uint64 {
+	var t unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // every kernel has it
+	return uint64(t.Nano())
+}
+
+// conclude answers a call with what came of it. What it has written goes to the address out.
+func (s *Service) conclude(ctx context.Context, c *gate.Call, reply *Reply, err error, out uint64) {
+	switch value := reply.GetValue(); {
+	case err != nil:
+		s.fail(ctx, c, err)
+	case value < 0:
+		c.Fail(unix.Errno(-value))
+	default:
+		c.Answer(value, c.Write(out, reply.GetOut()))
+	}
+}
+
+// fail answers a call that has no result.
+func (s *Service) fail(ctx context.Context, c *gate.Call, err error) {
+	switch {
+	case ctx.Err() != nil: // it is for the next role
+	case errors.Is(err, errTimeUp):
+		c.Fail(unix.EAGAIN)
+	case errors.Is(err, gate.ErrInterrupted) && (c.Nr == unix.SYS_MSGSND || c.Nr == unix.SYS_MSGRCV):
+		c.Fail(gate.RestartUnhandled) // as ipc/msg.c
+	case errors.Is(err, gate.ErrInterrupted):
+		c.Fail(unix.EINTR)
+	case errors.Is(err, iod.ErrGone):
+		c.Fail(unix.EIDRM)
+	case errors.Is(err, iod.ErrAbsent):
+		c.Fail(unix.EINVAL)
+	case errno.Is(err, errno.Full):
+		c.Fail(unix.ENOMEM)
+	default:
+		s.host.Log.Warn("a call of System V IPC has failed", "op", "sysv", "call", c.Nr, "tid", c.TID, "err", err)
+		c.Fail(unix.EIO)
+	}
+}

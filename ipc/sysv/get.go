@@ -1,0 +1,105 @@
+package sysv
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/call"
+	"ssi/internal/gate"
+	"ssi/ipc/names"
+)
+
+// get handles semget(2), msgget(2) and shmget(2).
+func (s *Service) get(ctx context.Context, c *gate.Call) {
+	k := s.kindOf(c.Nr)
+	key, flags := c.Int(0), c.Int(k.flags)
+	creates := key == unix.IPC_PRIVATE || flags&unix.IPC_CREAT != 0
+	identifier, here := k.find(key)
+	if here && (!creates || call.Home(identifier) != s.host.Self) {
+		return
+	}
+	who, ok := c.Caller()
+	if !ok || c.LocalView() {
+		return
+	}
+	if key == unix.IPC_PRIVATE {
+		s.create(ctx, c, k)
+		return
+	}
+	for range 8 { // it may be removed, and made on another node, at any time
+		if s.getKey(ctx, c, k, &who, creates) {
+			return
+		}
+	}
+	c.Fail(unix.ENOENT)
+}
+
+// getKey reports false if the key has gone from where it was found.
+func (s *Service) getKey(ctx context.Context, c *gate.Call, k *kind, who *call.Caller, creates bool) bool {
+	var found names.Found
+	var err error
+	if creates {
+		c.Aside()
+		var release func()
+		if found, release, err = k.keys.Claim(ctx, keyName(c.Int(0))); err == nil {
+			defer release()
+		}
+	} else {
+		found, err = k.keys.Find(ctx, keyName(c.Int(0)))
+	}
+	switch {
+	case err != nil:
+		s.fail(ctx, c, err)
+	case found.Node == 0 || found.Node == s.host.Self:
+		if creates {
+			s.create(ctx, c, k)
+		}
+	case creates && c.Int(k.flags)&unix.IPC_EXCL != 0:
+		c.Fail(unix.EEXIST)
+	default:
+		reply, err := s.ask(ctx, found.Node, newRequest(c, who))
+		if err != nil && s.host.Life(found.Node).Err() != nil || reply.GetValue() == -int64(unix.ENOENT) {
+			return false
+		}
+		s.conclude(ctx, c, reply, err, 0)
+	}
+	return true
+}
+
+// create has the caller's kernel go on with a call that may make an object, with an identifier of this node. It
+// returns when that is over.
+func (s *Service) create(ctx context.Context, c *gate.Call, k *kind) {
+	c.Aside()
+	select {
+	case k.turn <- struct{}{}:
+		defer func() { <-k.turn }()
+	case <-ctx.Done():
+		return
+	}
+	// Below the node come 9 bits that the kernel takes as they are, and 15 where it begins to look for a free index
+	// (ipc_idr_alloc in ipc/util.c); it has 32,000 objects at most. So an identifier comes again after 2^18 others.
+	const turns, indexBits = 1 << 9, 15
+	k.made++
+	next := uint32(s.host.Self)<<call.HomeShift | k.made%turns<<indexBits | k.made/turns%turns
+	path := "/proc/sys/kernel/" + k.name + "_next_id"
+	if err := os.WriteFile(path, strconv.AppendUint(nil, uint64(next), 10), 0); err != nil {
+		s.host.Log.Warn("an object of System V is this node's own", "op", k.name+"get", "err", err)
+		return
+	}
+	taken := func() bool {
+		now, err := os.ReadFile(path)
+		return err != nil || bytes.HasPrefix(now, []byte("-"))
+	}
+	if !c.ContinueUntil(ctx, time.Second, taken) {
+		// Nobody can take the number back, and it is not for the next object of a service.
+		args := [6]uint64{unix.IPC_PRIVATE, 1}
+		if identifier := system(k.get, args, 0, nil); identifier >= 0 {
+			k.control(int32(identifier), unix.IPC_RMID, nil)
+		}
+	}
+}

@@ -1,0 +1,199 @@
+package sysv
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/iod"
+	"ssi/internal/api"
+	"ssi/internal/call"
+	"ssi/internal/errno"
+	"ssi/internal/gate"
+	"ssi/internal/id"
+)
+
+// listTime is how long other nodes have to tell their objects; those of a slower one are missing.
+const listTime = 2 * time.Second
+
+// Columns of the files in /proc/sysvipc; see proc_sysvipc(5).
+const (
+	columnID                                      = 1
+	columnCount                                   = 3 // of sem
+	columnBytes, columnMessages, columnLastSender = 3, 4, 5
+	columnSize, columnResident, columnSwapped     = 3, 14, 15
+)
+
+// column is a number in a line of these, or 0.
+func column(line []byte, n int) int64 {
+	if all := bytes.Fields(line); n < len(all) {
+		v, _ := strconv.ParseInt(string(all[n]), 10, 64)
+		return v
+	}
+	return 0
+}
+
+// withColumn is a line with another number in a column.
+func withColumn(line []byte, n int, v int64) []byte {
+	start, end := 0, 0
+	for range n + 1 {
+		start = end
+		word := start + len(line[start:]) - len(bytes.TrimLeft(line[start:], " "))
+		end = word + max(0, bytes.IndexAny(line[word:], " \n"))
+	}
+	return slices.Concat(line[:start], fmt.Appendf(nil, " %*d", max(0, end-start-1), v), line[end:])
+}
+
+// lines is this node's file of a kind: its head, and its objects.
+func (s *Service) lines(k *kind) (lines [][]byte, err error) {
+	text, err := os.ReadFile("/proc/sysvipc/" + k.name)
+	for line := range bytes.Lines(text) {
+		o := object{k.name, int32(column(line, columnID))}
+		if k == s.kinds[queues] && s.last.has(o.kind, o.identifier) {
+			for i, which := range [...]int{offLastSender, offLastReceiver} {
+				told := int32(column(line, columnLastSender+i))
+				line = withColumn(line, columnLastSender+i, int64(s.last.right(o, which, told)))
+			}
+		}
+		lines = append(lines, line)
+	}
+	return lines, err
+}
+
+// listHere serves the method List: the objects that other nodes can use.
+func (s *Service) listHere(_ context.Context, r *Request) (*Reply, error) {
+	lines, err := s.lines(s.kindOf(int(r.GetNr())))
+	return &Reply{Out: bytes.Join(slices.DeleteFunc(lines, func(line []byte) bool {
+		return call.Home(int32(column(line, columnID))) != s.host.Self
+	}), nil)}, err
+}
+
+// elsewhere is the lines of the other nodes.
+func (s *Service) elsewhere(ctx context.Context, k *kind) (lines [][]byte) {
+	ctx, cancel := context.WithTimeout(ctx, listTime)
+	defer cancel()
+	texts, _ := iod.All(s.host, func(n id.Node) ([]byte, error) {
+		var reply Reply
+		err := s.host.Call(ctx, n, methodList, &Request{Nr: uint32(k.get)}, &reply)
+		return reply.GetOut(), err
+	})
+	for _, n := range slices.Sorted(maps.Keys(texts)) {
+		lines = slices.AppendSeq(lines, bytes.Lines(texts[n]))
+	}
+	return lines
+}
+
+// file serves api.MethodSysVFile.
+func (s *Service) file(ctx context.Context, f api.SysVFile) (api.SysVFile, error) {
+	for _, k := range s.kinds {
+		if k.name == f.Name {
+			lines, err := s.lines(k)
+			f.Text = string(bytes.Join(append(lines, s.elsewhere(ctx, k)...), nil))
+			return f, err
+		}
+	}
+	return f, errno.New(errno.NotFound, "", s.host.Self, "/proc/sysvipc has no file %q", f.Name)
+}
+
+// info handles SEM_INFO, MSG_INFO and SHM_INFO: what all nodes have together, and the highest index. For the thread
+// that asks, the indexes above those of this node's kernel mean the objects of the others from then on.
+func (s *Service) info(ctx context.Context, c *gate.Call, k *kind) {
+	if c.LocalView() {
+		return
+	}
+	c.Aside()
+	lines := s.elsewhere(ctx, k)
+	sizes := [...]int{semaphores: 40, queues: 32, segments: 48} // struct seminfo, msginfo, shm_info
+	place, _ := placeOf(k.ctl)
+	sums := make([]byte, sizes[place])
+	highest := k.control(0, k.info, sums)
+	var identifiers []int32
+	for _, line := range lines {
+		identifiers = append(identifiers, int32(column(line, columnID)))
+		addTo(sums, place, line)
+	}
+	if s.indexes.put(c.TID, k, int32(highest)+1, identifiers); highest >= 0 && len(lines) > 0 {
+		c.Answer(highest+int64(len(lines)), c.Write(c.Args[k.command+1], sums))
+	}
+}
+
+// addTo counts an object into the structure of info.
+func addTo(sums []byte, place int, line []byte) {
+	integer := func(at int, v int64) {
+		binary.NativeEndian.PutUint32(sums[at:], binary.NativeEndian.Uint32(sums[at:])+uint32(v))
+	}
+	pages := func(at int, bytes int64) {
+		size := int64(unix.Getpagesize())
+		binary.NativeEndian.PutUint64(sums[at:], binary.NativeEndian.Uint64(sums[at:])+uint64((bytes+size-1)/size))
+	}
+	switch place {
+	case semaphores:
+		integer(28, 1)                         // semusz
+		integer(36, column(line, columnCount)) // semaem
+	case queues:
+		integer(0, 1)                            // msgpool
+		integer(4, column(line, columnMessages)) // msgmap
+		integer(24, column(line, columnBytes))   // msgtql
+	case segments:
+		integer(0, 1)                           // used_ids
+		pages(8, column(line, columnSize))      // shm_tot
+		pages(16, column(line, columnResident)) // shm_rss
+		pages(24, column(line, columnSwapped))  // shm_swp
+	}
+}
+
+// maxIndexes is for how many threads at a time indexes mean objects of other nodes.
+const maxIndexes = 64
+
+// indexes is what the indexes above those of the kernel mean to the threads that have asked for the highest.
+type indexes struct {
+	mu   sync.Mutex
+	told []told // the newest last
+}
+
+type told struct {
+	tid         int
+	kind        *kind
+	first       int32
+	identifiers []int32
+}
+
+func (x *indexes) put(tid int, k *kind, first int32, identifiers []int32) {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.told = slices.DeleteFunc(x.told, func(t told) bool { return t.tid == tid && t.kind == k })
+	if len(identifiers) > 0 {
+		x.told = append(x.told[max(0, len(x.told)+1-maxIndexes):], told{tid, k, first, identifiers})
+	}
+}
+
+// identifier is the object of another node that an index means, or else the index. The kernel takes an identifier for
+// an index, too.
+func (x *indexes) identifier(tid int, k *kind, index int32) int32 {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	for _, t := range x.told {
+		if t.tid == tid && t.kind == k && index >= t.first && int(index-t.first) < len(t.identifiers) {
+			return t.identifiers[index-t.first]
+		}
+	}
+	return index
+}
+
+// sweep forgets the threads that have ended.
+func (x *indexes) sweep() {
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	x.told = slices.DeleteFunc(x.told, func(t told) bool {
+		return unix.Access("/proc/"+strconv.Itoa(t.tid), unix.F_OK) != nil
+	})
+}

@@ -1,0 +1,89 @@
+package sysv
+
+import (
+	"context"
+	"fmt"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/api"
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+)
+
+// The methods of sysv.proto.
+const (
+	methodTry    = "ssi.ipc.sysv.SysV/Try"
+	methodWait   = "ssi.ipc.sysv.SysV/Wait"
+	methodSettle = "ssi.ipc.sysv.SysV/Settle"
+	methodWatch  = "ssi.ipc.sysv.SysV/Watch"
+	methodList   = "ssi.ipc.sysv.SysV/List"
+)
+
+// sweepTime is how often what nobody needs any more is forgotten.
+const sweepTime = 30 * time.Second
+
+// Service is both sides: that of this node's callers, and that of the home.
+type Service struct {
+	host     *iod.Host
+	kinds    [3]*kind
+	ledger   *ledger
+	deputies deputies
+	undo     undo
+	watched  watched
+	last     lastUsers
+	indexes  indexes
+}
+
+// New takes the calls of System V, but for shmat(2) and shmdt(2).
+func New(h *iod.Host) (s *Service, err error) {
+	s = &Service{host: h, kinds: newKinds(h)}
+	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
+	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
+	if s.ledger, err = openLedger(filepath.Join(keeper.RunDir, "sysv.ledger")); err == nil {
+		err = s.watched.open()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("System V IPC: %w", err)
+	}
+	for _, k := range s.kinds {
+		h.Calls.Handle(k.get, s.get)
+		h.Calls.Handle(k.ctl, s.control)
+	}
+	for _, nr := range []int{unix.SYS_SEMOP, unix.SYS_SEMTIMEDOP, unix.SYS_MSGSND, unix.SYS_MSGRCV} {
+		h.Calls.Handle(nr, s.operate)
+	}
+	h.Transport.Handle(methodTry, ics.Unary(s.try))
+	h.Transport.HandleStream(methodWait, ics.Streaming(s.wait))
+	h.Transport.Handle(methodSettle, ics.Unary(s.settle))
+	h.Transport.HandleStream(methodWatch, ics.Streaming(s.watched.watch))
+	h.Transport.Handle(methodList, ics.Unary(s.listHere))
+	h.API.Handle(api.MethodSysVFile, api.Answers(s.file))
+	return s, nil
+}
+
+// Run serves until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	for retry.Pause(ctx, sweepTime) == nil {
+		s.ledger.sweep(time.Now().Add(-keptTime))
+		s.last.sweep()
+		s.indexes.sweep()
+	}
+	s.undo.close()
+	s.deputies.close()
+	return nil
+}
+
+// Status tells of the calls of other nodes.
+func (s *Service) Status() (p api.PartInfo) {
+	if n := s.deputies.busy(); n >= maxDeputies {
+		p.Wrong = fmt.Sprintf("%d processes of other nodes wait for semaphores and queues here or have SEM_UNDO, "+
+			"which is the limit", n)
+		p.Todo = "run them on this node"
+	}
+	return p
+}

@@ -1,0 +1,126 @@
+package test
+
+import (
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+)
+
+// withSysV is a command that runs Python with the functions of sysv.py.
+func withSysV(script string) string {
+	return fmt.Sprintf("/usr/bin/python3 -BSuc 'import sys; sys.path[:0] = [\"/srv\"]; from sysv import *\n%s'", script)
+}
+
+// TestSysV: keys, semaphores and message queues are the same on all nodes, whatever dies.
+func TestSysV(t *testing.T) {
+	t.Parallel()
+	c := startMoving(t, 3, "sysv.py")
+	each := func(name string, f func(c *cluster)) { t.Run(name, func(t *testing.T) { f(&cluster{c.Lab, t}) }) }
+	each("as on Linux", sysvAsOnLinux)
+	each("tools", sysvTools)
+	each("one key", sysvOneKey)
+	each("moves", sysvMoves)
+	each("daemons die", sysvDaemonsDie)
+	each("a node dies", sysvNodeDies)
+}
+
+func sysvAsOnLinux(c *cluster) {
+	want, err := exec.Command("unshare", "--ipc", "/usr/bin/python3", "testdata/sysv.py", "-").CombinedOutput()
+	if err != nil || !strings.Contains(string(want), "segments removed") {
+		c.t.Fatalf("on plain Linux: %v\n%s", err, want)
+	}
+	for _, home := range []string{"1", "2"} {
+		got := strings.Split(c.user(1, "/usr/bin/python3 /srv/sysv.py "+home), "\n")
+		for i, line := range strings.Split(strings.TrimSpace(string(want)), "\n") {
+			if i >= len(got) || got[i] != line {
+				c.t.Errorf("objects of node %s:\n%s\nLinux says\n%s", home, got[min(i, len(got)-1)], line)
+			}
+		}
+	}
+}
+
+func sysvTools(c *cluster) {
+	c.stock(nil, `ids() { ipcs $1 | awk '/^0x/ { printf "%d ", $2 / 2^24 } END { print "." }'; }
+for n in 1 2 3; do onnode $n ipcmk -Q -S 2 -M 9999 >/dev/null; done; localview ipcmk -Q >/dev/null
+ids -q; ids -s; ids -m; ipcs -u | grep -E 'queues =|arrays =|segments allocated'
+unshare --ipc sh -c 'ipcmk -Q; ipcs -q | grep -c ^0x'; localview ipcs -q | grep -c ^0x; onnode 2 ipcs -q | grep -c ^0x
+ipcs -s -i $(ipcs -s | awk '/^0x/ { id = $2 } END { print id }') | grep -c '^[01] '
+ipcrm -Q $(ipcs -q | awk '/^0x/ { key = $1 } END { print key }'); ids -q
+ipcrm -a; ids; onnode 2 ipcs | grep -c ^0x || true`,
+		`^(1 0|0 1) 2 3 \.\n1 2 3 \.\n1 2 3 \.\nallocated queues = 4\nsegments allocated 3\nused arrays = 3\n`+
+			`Message queue id: 0\n1\n2\n3\n2\n(1 0|0 1) 2 \.\n\.\n0\n$`)
+}
+
+// Of those who make a key at the same time, on any node, one does.
+func sysvOneKey(c *cluster) {
+	c.stock(nil, `s=$(ipcmk -S 1 | tr -dc 0-9); for n in 1 2 3 1; do onnode $n `+withSysV(`s = int(sys.argv[1])
+semop(s, (0, 1, 0)), until(lambda: values(s, 1) == (4,))
+print(sum(call("msgget", key, CREAT | EXCL) != "EEXIST" for key in range(1, 101)))`)+` $s & done |
+awk '{ sum += $1 } END { print sum }'; ipcs -q | grep -c ^0x; ipcrm -a`, "^100\n100\n$")
+}
+
+// A process moves while it waits, and keeps what it has taken with SEM_UNDO until its end.
+func sysvMoves(c *cluster) {
+	c.stock(nil, withSysV(`s, q = there(3, "call(\"semget\", 0, 1, 0o600), call(\"msgget\", 0, 0o600)")
+semop(s, (0, 2, 0))
+mover = subprocess.Popen([sys.executable, "-BSc", f"from sysv import *; semop({s}, (0, -1, UNDO)); print(receive({q}))"], cwd="/srv")
+in_call(mover.pid, 70)
+for node in "2", "3", "2":
+    subprocess.run(["migrate", node, str(mover.pid)], check=True, stdout=subprocess.DEVNULL)
+    print(values(s, 1))
+send(q, 1, b"hello"), mover.wait(), until(lambda: values(s, 1) == (2,))`)+"; ipcrm -a", `^(\(1,\)\n){3}\(1, b'hello'\)\n$`)
+}
+
+// No message is lost or doubled when the daemons and the caller's role are killed; who waits goes on waiting.
+func sysvDaemonsDie(c *cluster) {
+	q := c.user(2, "ipcmk -Q | tr -dc 0-9")
+	c.behind(1, "waiter", withSysV(`print(receive(`+q+`, kind=1 << 40))`))
+	c.behind(1, "counter", withSysV(`n = 0
+while not os.path.exists("/run/enough"):
+    n += 1
+    assert (got := (send(`+q+`, n, b"x"), receive(`+q+`, kind=-(1 << 39)))) == (0, (n, b"x")), got
+    if n % 100 == 0:
+        open("/run/count", "w").write(f"{n}\n")`))
+	for _, victim := range []struct {
+		n    id.Node
+		role string
+	}{{1, "iod"}, {2, "node"}, {1, "node"}, {1, "iod"}} {
+		c.do(1, "rm", "-f", "/run/count")
+		c.says(1, "cat /run/count /run/counter", `^\d+\n$`)
+		c.killRole(victim.n, victim.role)
+	}
+	c.do(1, "touch", "/run/enough")
+	c.ends(1, "counter")
+	c.user(3, withSysV(`send(`+q+`, 1 << 40, b"late")`))
+	if got := c.ends(1, "waiter"); !strings.Contains(got, "b'late'") {
+		c.t.Errorf("who has waited got %s", got)
+	}
+
+	// Of a call that the home's role had when it was killed nobody knows what came. The objects stay.
+	s := c.user(2, "ipcmk -S 1 | tr -dc 0-9")
+	c.behind(1, "unknown", withSysV(`print(semop(`+s+`, (0, -1, 0)), semop(`+s+`, (0, 1, 0)), values(`+s+`, 1))`))
+	c.userSees(2, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`), "1")
+	c.killRole(2, "iod")
+	if got := strings.TrimSpace(c.ends(1, "unknown")); got != "EIO 0 (1,)" {
+		c.t.Errorf("after the death of the home's role: %s", got)
+	}
+	c.user(1, "ipcrm -a")
+}
+
+func sysvNodeDies(c *cluster) {
+	theirs := c.user(3, withSysV(`print(call("semget", 77, 1, CREAT))`))
+	ours := c.user(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
+	c.behind(3, "holder", withSysV(`semop(`+ours+`, (0, -1, UNDO)), semop(`+theirs+`, (0, -1, 0))`))
+	c.userSees(1, withSysV(`print(values(`+ours+`, 1))`), "(0,)")
+	c.behind(2, "taker", withSysV(`print(semop(`+ours+`, (0, -1, 0)))`))
+	c.behind(2, "orphan", withSysV(`print(semop(`+theirs+`, (0, -1, 0)), semop(`+theirs+`, (0, 1, 0)), call("semget", 77, 1, CREAT) >> 24)`))
+	c.userSees(1, withSysV(`print(call("semctl", `+theirs+`, 0, GETNCNT))`), "2")
+	testkit.Must(c.t, c.Crash(c.ctx(), 3))
+	if got := strings.Fields(c.ends(2, "taker") + " " + c.ends(2, "orphan")); fmt.Sprint(got) != "[0 EIDRM EINVAL 2]" {
+		c.t.Errorf("after the death of a node: %s", got)
+	}
+}
