@@ -4,6 +4,7 @@ import (
 	"log/slog"
 
 	"ssi/cluster/iod"
+	"ssi/ipc/mqueue"
 	"ssi/ipc/relay"
 	"ssi/ipc/sysv"
 	"ssi/vproc/procfs"
@@ -25,7 +26,11 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 	links := relay.New(h, func(f func() error) error { return procfs.InView(h.Keep, f) })
 	parts = append(parts, links.Part())
 
-	// POSIX message queues, names of sockets
+	queues, err := mqueue.New(h)
+	if err != nil {
+		return nil, err
+	}
+	parts = append(parts, queues)
 
 	// devices
 

@@ -103,10 +103,10 @@ func (m *Remote) toFile(ctx context.Context, r *call.Request) call.Outcome {
 		pid, directory = kernelsProcess(r.File)
 	}
 	switch {
+	case (r.Nr == call.Dup || r.Nr == call.Fcntl) && (e != nil || directory || isQueue(r.File)):
+		return call.Outcome{File: r.File, CloseOnExec: r.Nr == call.Fcntl && r.Int(1) == unix.F_DUPFD_CLOEXEC}
 	case e == nil && !directory:
 		return call.Outcome{Continue: true}
-	case r.Nr == call.Dup, r.Nr == call.Fcntl:
-		return call.Outcome{File: r.File, CloseOnExec: r.Nr == call.Fcntl && r.Int(1) == unix.F_DUPFD_CLOEXEC}
 	case directory:
 		return m.toDirectory(ctx, r, pid)
 	}
@@ -118,6 +118,15 @@ func (m *Remote) toFile(ctx context.Context, r *call.Request) call.Outcome {
 		return call.Fail(unix.ESRCH)
 	}
 	return call.Outcome{Reply: reply}
+}
+
+// isQueue reports whether a file stands for a message queue of another node, which needs a high descriptor, too.
+func isQueue(file *os.File) bool {
+	var link string
+	return file != nil && sys.Control(file, func(fd int) (err error) {
+		link, err = os.Readlink("/proc/self/fd/" + strconv.Itoa(fd))
+		return err
+	}) == nil && strings.HasPrefix(link, call.QueueFiles)
 }
 
 // find recognises a file that add made: it is, by its own inode, in the directory,

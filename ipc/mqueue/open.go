@@ -1,0 +1,236 @@
+package mqueue
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"os"
+	"path"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/gate"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/ipc/names"
+)
+
+const (
+	// findTime is how long a name is looked for.
+	findTime = time.Minute
+	// makeTime is how long the kernel has at most to make a queue whose name is claimed.
+	makeTime = 5 * time.Second
+)
+
+// validName reports whether a name, without its slash, can be that of a queue.
+func validName(name string) bool {
+	return name != "" && name != "." && name != ".." && len(name) <= unix.NAME_MAX &&
+		!strings.ContainsAny(name, "/\x00")
+}
+
+// shared is the name that a call is about, and its caller. ok is false if the call is the kernel's alone, which also
+// knows the errors of what is no name.
+func (q *Queues) shared(ctx context.Context, c *gate.Call) (name string, who *Who, ok bool) {
+	q.returned(c.TID)
+	name, e := c.String(c.Args[0], unix.NAME_MAX+1)
+	caller, ok := c.Caller()
+	return name, forFiles(caller), e == 0 && ok && validName(name) && !c.LocalView() && q.begun(ctx)
+}
+
+// open is mq_open(2).
+func (q *Queues) open(ctx context.Context, c *gate.Call) {
+	name, who, ok := q.shared(ctx, c)
+	if !ok || c.Args[3] != 0 && c.Read(c.Args[3], make([]byte, attrSize)) != 0 {
+		return
+	}
+	finding, cancel := context.WithTimeout(ctx, findTime)
+	defer cancel()
+	e := unix.ENOENT
+	for range retry.Until(finding, time.Millisecond, 100*time.Millisecond) {
+		if e = q.tryOpen(finding, c, name, who); e != unix.ENOENT { // else it was removed since it was found
+			break
+		}
+	}
+	if e != 0 && ctx.Err() == nil {
+		c.Fail(e)
+	}
+}
+
+// tryOpen answers the call, or returns an error.
+func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Who) unix.Errno {
+	const exclusive = unix.O_CREAT | unix.O_EXCL
+	flags := int(c.Int(1))
+	found, release, err := names.Found{}, func() {}, error(nil)
+	if flags&unix.O_CREAT != 0 {
+		found, release, err = q.names.Claim(ctx, name)
+	} else {
+		found, err = q.names.Find(ctx, name)
+	}
+	if err != nil {
+		q.host.Log.Warn("a queue cannot be looked for", "op", "mqueue", "name", name, "err", err)
+		return unix.EIO
+	}
+	defer release()
+	switch {
+	case found.Node == 0 && flags&unix.O_CREAT != 0:
+		q.create(ctx, c, name)
+	case found.Node != 0 && flags&exclusive == exclusive:
+		return unix.EEXIST
+	case found.Node == 0 || found.Node == q.host.Self:
+		c.Continue()
+	default:
+		m, e := q.newMirror(ctx, found.Node, who.Uid, &Request{Op: Op_OPEN, Who: who, Name: []byte(name),
+			Access: uint32(flags & unix.O_ACCMODE)})
+		if e != 0 && m != nil && m.life.Err() != nil {
+			return unix.ENOENT
+		} else if e != 0 {
+			return e
+		}
+		defer m.await(0)
+		return m.give(c, flags&unix.O_NONBLOCK)
+	}
+	return 0
+}
+
+// create has the caller's kernel make the queue, which so charges and judges the caller itself, and returns when that
+// is over. Nothing tells of that if it fails, but the thread's next sleep or call.
+func (q *Queues) create(ctx context.Context, c *gate.Call, name string) {
+	ctx, cancel := context.WithTimeout(ctx, makeTime)
+	defer cancel()
+	q.mu.Lock()
+	q.makers[c.TID] = cancel
+	q.mu.Unlock()
+	c.Continue()
+	c.Aside()
+	for range retry.Until(ctx, 50*time.Microsecond, 10*time.Millisecond) {
+		if _, made := q.home.inodeOf(name); made {
+			break
+		}
+		in, err := proc.File(c.TID, "syscall")
+		if nr := strings.Fields(string(in)); err != nil || len(nr) == 0 ||
+			nr[0] != "running" && nr[0] != strconv.Itoa(nrOpen) {
+			break
+		}
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if ctx.Err() != context.Canceled { //nolint:errorlint // else the entry is gone, or that of its next call
+		delete(q.makers, c.TID)
+	}
+}
+
+// returned notes that a thread is past its last mq_open(2).
+func (q *Queues) returned(tid int) {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	if cancel := q.makers[tid]; cancel != nil {
+		cancel()
+		delete(q.makers, tid)
+	}
+}
+
+// newMirror makes one, and by r its handle. It is awaited. The FIFO is first: by that the next life of the role
+// finds the handle.
+func (q *Queues) newMirror(ctx context.Context, home id.Node, user uint32, r *Request) (*mirror, unix.Errno) {
+	m := &mirror{home: home, user: user, handle: rand.Text(), awaited: time.Now().Add(2 * findTime)}
+	err := unix.Mkfifo(m.path(), 0o600)
+	if err == nil {
+		err = q.add(m)
+	}
+	if err != nil {
+		_ = os.Remove(m.path())
+		return nil, unix.ENFILE
+	}
+	_, e := m.ask(ctx, r)
+	if e != 0 {
+		m.await(0)
+	}
+	return m, e
+}
+
+// give answers a call with a descriptor of it.
+func (m *mirror) give(c *gate.Call, flags int) unix.Errno {
+	fd, err := unix.Open(m.path(), unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return unix.ENFILE
+	}
+	f := os.NewFile(uintptr(fd), "queue")
+	defer func() { _ = f.Close() }()
+	if err = unix.SetNonblock(fd, flags != 0); err == nil {
+		err = unix.Flock(fd, unix.LOCK_SH)
+	}
+	if err == nil {
+		c.Give(f, true) // as do_mq_open in ipc/mqueue.c, whatever the flags
+	}
+	return sys.Errno(err)
+}
+
+// unlink is mq_unlink(2).
+func (q *Queues) unlink(ctx context.Context, c *gate.Call) {
+	name, who, ok := q.shared(ctx, c)
+	if !ok {
+		return
+	}
+	found, err := q.names.Find(ctx, name)
+	e := unix.EIO
+	switch {
+	case err != nil, found.Node == 0 && c.Again: // an earlier life of the role may have removed it
+	case found.Node == 0 || found.Node == q.host.Self:
+		return
+	default:
+		inode, _ := binary.Uvarint(found.Value)
+		reply, tries, _ := q.ask(ctx, found.Node, &Request{Op: Op_UNLINK, Who: who, Name: []byte(name), Inode: inode})
+		if e = unix.Errno(reply.Errno); e == unix.ENOENT && tries > 1 { // by a try whose answer was lost
+			e = 0
+		}
+	}
+	if e == 0 || ctx.Err() == nil {
+		c.Answer(0, e)
+	}
+}
+
+// copyMirror is api.MethodCopyQueue.
+func (q *Queues) copyMirror(ctx context.Context, p api.CopyQueue) (name string, err error) {
+	const op = "open a message queue"
+	var old mirror
+	if !old.parse(p.Name) {
+		return "", errno.New(errno.Invalid, op, 0, "%q is not the name of an open one", p.Name)
+	} else if !q.begun(ctx) {
+		return "", context.Cause(ctx)
+	}
+	m, e := q.newMirror(ctx, old.home, old.user, &Request{Op: Op_COPY, Name: []byte(old.handle), Close: p.Close})
+	if e != 0 {
+		return "", errno.New(errno.Unavailable, op, old.home, "%w", e)
+	}
+	m.await(arrivalTime)
+	return path.Base(m.path()), nil
+}
+
+// list is api.MethodQueues.
+func (s *home) list(context.Context, struct{}) (api.Queues, error) {
+	entries, err := os.ReadDir(ownPath(s.dir))
+	all := api.Queues{Queues: []api.Queue{}}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, entry := range entries {
+		var st unix.Stat_t
+		q, err := openQueue(s.dir, entry.Name())
+		if err != nil { // it was removed
+			continue
+		}
+		_ = unix.Fstat(q.fd, &st) // it is open
+		info := api.Queue{Name: "/" + entry.Name(), UID: st.Uid, GID: st.Gid, Mode: st.Mode & 0o7777,
+			OpenOn: s.nodesOf(st.Ino)}
+		info.MaxMessages, info.MessageSize, info.Messages = q.attributes()
+		s.close(q)
+		all.Queues = append(all.Queues, info)
+	}
+	return all, err
+}
