@@ -250,25 +250,26 @@ func (c *cluster) queueFaults() {
 // TestIPCQueuesOnce: while roles are killed and connections break, each message arrives once and in order.
 func TestIPCQueuesOnce(t *testing.T) {
 	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("it takes long: make test-ipc")
+		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
 	}
 	c := start(t, 3)
 	home, sender, receiver := c.puppet(1), c.puppet(2), c.puppet(3)
 	home.does(`q = mq_open("/once", O_RDWR | O_CREAT, most=8)`)
-	sender.does(`q, n = mq_open("/once"), 0; signal.signal(signal.SIGUSR1, lambda *_: called.set()); signal.siginterrupt(signal.SIGUSR1, False)`)
-	receiver.does(`q = mq_open("/once"); signal.siginterrupt(signal.SIGUSR1, False)`)
-	receiver.does(`signal.signal(signal.SIGALRM, lambda *_: None); signal.siginterrupt(signal.SIGALRM, False); signal.setitimer(0, 0.003, 0.003)`)
-	sender.begin(`while not called.is_set(): send(q, str(n)); n += 1`)
+	sender.does(`q, n = mq_open("/once"), 0`)
+	sender.does(`t = threading.Thread(target=exec, args=["while not called.is_set(): send(q, str(n)); n += 1", globals()]); t.start()`)
+	receiver.does(`q = mq_open("/once"); signal.signal(signal.SIGALRM, lambda *_: None)`)
+	receiver.does(`signal.siginterrupt(signal.SIGALRM, False); signal.setitimer(0, 0.003, 0.003)`)
 	receiver.begin(`got = list(iter(lambda: receive(q), ":0"))`)
 	role := strings.TrimSpace(c.do(1, "pgrep", "-P", "1", "-xf", "ssi iod"))
-	for round := range 30 {
-		c.killRole(id.Node(2+round%2), "iod")
-		for range 5 {
+	for round := range 200 {
+		sender.comesTo("n > 20 + "+sender.ask("n"), "True")
+		if round%25 == 0 {
+			c.killRole(id.Node(2+round%2), "iod")
+		} else {
 			home.does("break_connections(%s)", role)
 		}
 	}
-	sender.signal("USR1")
-	sender.then("None")
+	sender.does(`called.set(); t.join()`)
 	sender.says(`send(q, "")`, "0")
 	receiver.then("None")
 	sent := sender.ask("n")

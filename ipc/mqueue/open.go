@@ -6,7 +6,6 @@ import (
 	"encoding/binary"
 	"os"
 	"path"
-	"strconv"
 	"strings"
 	"time"
 
@@ -16,7 +15,6 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/gate"
 	"ssi/internal/id"
-	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
@@ -38,7 +36,6 @@ func validName(name string) bool {
 // shared is the name that a call is about, and its caller. ok is false if the call is the kernel's alone, which also
 // knows the errors of what is no name.
 func (q *Queues) shared(ctx context.Context, c *gate.Call) (name string, who *Who, ok bool) {
-	q.returned(c.TID)
 	name, e := c.String(c.Args[0], unix.NAME_MAX+1)
 	caller, ok := c.Caller()
 	return name, forFiles(caller), e == 0 && ok && validName(name) && !c.LocalView() && q.begun(ctx)
@@ -80,7 +77,10 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 	defer release()
 	switch {
 	case found.Node == 0 && flags&unix.O_CREAT != 0:
-		q.create(ctx, c, name)
+		c.ContinueUntil(ctx, makeTime, func() bool { // so the kernel charges and judges the caller itself
+			_, made := q.home.inodeOf(name)
+			return made
+		})
 	case found.Node != 0 && flags&exclusive == exclusive:
 		return unix.EEXIST
 	case found.Node == 0 || found.Node == q.host.Self:
@@ -97,43 +97,6 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 		return m.give(c, flags&unix.O_NONBLOCK)
 	}
 	return 0
-}
-
-// create has the caller's kernel make the queue, which so charges and judges the caller itself, and returns when that
-// is over. Nothing tells of that if it fails, but the thread's next sleep or call.
-func (q *Queues) create(ctx context.Context, c *gate.Call, name string) {
-	ctx, cancel := context.WithTimeout(ctx, makeTime)
-	defer cancel()
-	q.mu.Lock()
-	q.makers[c.TID] = cancel
-	q.mu.Unlock()
-	c.Continue()
-	c.Aside()
-	for range retry.Until(ctx, 50*time.Microsecond, 10*time.Millisecond) {
-		if _, made := q.home.inodeOf(name); made {
-			break
-		}
-		in, err := proc.File(c.TID, "syscall")
-		if nr := strings.Fields(string(in)); err != nil || len(nr) == 0 ||
-			nr[0] != "running" && nr[0] != strconv.Itoa(nrOpen) {
-			break
-		}
-	}
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if ctx.Err() != context.Canceled { //nolint:errorlint // else the entry is gone, or that of its next call
-		delete(q.makers, c.TID)
-	}
-}
-
-// returned notes that a thread is past its last mq_open(2).
-func (q *Queues) returned(tid int) {
-	q.mu.Lock()
-	defer q.mu.Unlock()
-	if cancel := q.makers[tid]; cancel != nil {
-		cancel()
-		delete(q.makers, tid)
-	}
 }
 
 // newMirror makes one, and by r its handle. It is awaited. The FIFO is first: by that the next life of the role

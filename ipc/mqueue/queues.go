@@ -49,13 +49,12 @@ type Queues struct {
 	mirrors  map[string]*mirror
 	byInode  map[uint64]*mirror
 	followed map[id.Node]context.Context // the life of each home
-	makers   map[int]context.CancelFunc  // the threads in create
 }
 
 // New makes the part of the role. It does nothing where the kernel has no such queues.
 func New(h *iod.Host) (iod.Part, error) {
 	q := &Queues{host: h, ready: make(chan struct{}), mirrors: map[string]*mirror{}, byInode: map[uint64]*mirror{},
-		followed: map[id.Node]context.Context{}, makers: map[int]context.CancelFunc{}}
+		followed: map[id.Node]context.Context{}}
 	var st unix.Stat_t
 	err := errors.Join(os.MkdirAll(call.QueueFiles, 0o700), unix.Stat(call.QueueFiles, &st))
 	if q.device = st.Dev; err == nil {
