@@ -4,8 +4,10 @@ import (
 	"log/slog"
 
 	"ssi/cluster/iod"
+	"ssi/ipc/dsm"
 	"ssi/ipc/mqueue"
 	"ssi/ipc/relay"
+	"ssi/ipc/shm"
 	"ssi/ipc/sysv"
 	"ssi/vproc/procfs"
 )
@@ -21,7 +23,13 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 	}
 	parts = append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status})
 
-	// shared memory
+	pages, err := dsm.New(h)
+	if err != nil {
+		return nil, err
+	}
+	segments := shm.New(h, pages)
+	parts = append(parts, iod.Part{Name: "shared memory", Run: pages.Run},
+		iod.Part{Name: "segments", Run: segments.Run})
 
 	links := relay.New(h, func(f func() error) error { return procfs.InView(h.Keep, f) })
 	parts = append(parts, links.Part())

@@ -147,27 +147,3 @@ func resultOfIoctl(fd int, op uintptr, p unsafe.Pointer) (uintptr, error) {
 		}
 	}
 }
-
-// mappingQuery is struct procmap_query of linux/fs.h.
-type mappingQuery struct {
-	size, flags, addr             uint64
-	start, end, vmaFlags          uint64
-	pageSize, offset, inode       uint64
-	major, minor, nameSize, idLen uint32
-	name, id                      uint64
-}
-
-// WritableMapping is the end of the mapping that holds addr, in the process whose
-// open /proc/PID/maps is fd, if that process may write to it: PROCMAP_QUERY of
-// proc_pid_maps(5), from Linux 6.11 on. ENOENT: there is none.
-func WritableMapping(fd int, addr uint64) (end uint64, err error) {
-	const (
-		query    = 3<<30 | unsafe.Sizeof(mappingQuery{})<<16 | 'f'<<8 | 17 // PROCMAP_QUERY
-		writable = 2                                                       // PROCMAP_QUERY_VMA_WRITABLE
-	)
-	q := mappingQuery{size: uint64(unsafe.Sizeof(mappingQuery{})), flags: writable, addr: addr}
-	if err := retryIoctl(fd, query, unsafe.Pointer(&q)); err != nil {
-		return 0, err
-	}
-	return q.end, nil
-}

@@ -16,6 +16,7 @@ const (
 	uffdAPI, uffdRegister, uffdWake    = 0xc018aa3f, 0xc020aa00, 0x8010aa02
 	uffdCopy, uffdZeropage             = 0xc028aa03, 0xc020aa04
 	uffdContinue, uffdPoison           = 0xc020aa07, 0xc020aa08
+	uffdProtect, uffdMinor             = 0xc018aa06, 4
 	uffdVersion                        = 0xaa
 	uffdMissing, uffdProtected         = 1, 2
 	uffdEvents                         = 1<<1 | 1<<2 | 1<<3 | 1<<6 // UFFD_FEATURE_EVENT_FORK, REMAP, REMOVE, UNMAP
@@ -24,6 +25,10 @@ const (
 	uffdPage, uffdLowest, uffdLastPage = 4096, 1 << 16, 1<<47 - 2*uffdPage
 	// UserModeOnly is the flag of userfaultfd(2) that needs no privilege.
 	UserModeOnly = 1
+	// NewUserfault is the request by which /dev/userfaultfd makes one, whoever asks: USERFAULTFD_IOC_NEW.
+	NewUserfault = 0xaa00
+	// FaultWrites is the flag of an EventFault by a write.
+	FaultWrites = 1
 )
 
 // UserfaultMessage is struct uffd_msg.
@@ -35,7 +40,7 @@ type UserfaultMessage struct {
 
 // Its events, and their arguments.
 const (
-	EventFault  = 0x12 // flags, address
+	EventFault  = 0x12 // flags, address, thread
 	EventFork   = 0x13 // the userfaultfd of the child
 	EventRemap  = 0x14 // from, to, bytes
 	EventRemove = 0x15 // start, end
@@ -131,6 +136,35 @@ func (u Userfault) State() error {
 	}
 	return nil
 }
+
+// BeginShared is Begin for shared memory. It tells which thread has a fault, and nothing of madvise(2).
+func (u Userfault) BeginShared() error {
+	const removes, threads = 1 << 3, 1 << 8 // UFFD_FEATURE_EVENT_REMOVE, THREAD_ID
+	const shmem = 1<<5 | 1<<10 | 1<<12      // UFFD_FEATURE_MISSING_SHMEM, MINOR_SHMEM, WP_HUGETLBFS_SHMEM
+	return uffdCall(int(u), uffdAPI, uffdVersion, uffdEvents&^removes|uffdPoisons|threads|shmem, 0)
+}
+
+// RegisterShared has all wait who touch a page between two addresses that is not in their page table, whether its file
+// has it or not, or write to one that is protected.
+func (u Userfault) RegisterShared(start, end uint64) error {
+	return uffdCall(int(u), uffdRegister, start, end-start, uffdMissing|uffdProtected|uffdMinor, 0)
+}
+
+// Continue enters a page of the file into the page table. The error is EFAULT if the file has a hole there, and EEXIST
+// if the table has the page.
+func (u Userfault) Continue(at uint64, protected bool) error {
+	mode := uint64(0)
+	if protected {
+		mode = 2 // UFFDIO_CONTINUE_MODE_WP
+	}
+	return uffdCall(int(u), uffdContinue, at, uffdPage, mode, 0)
+}
+
+// Protect has all wait who write to a page.
+func (u Userfault) Protect(at uint64) error { return uffdCall(int(u), uffdProtect, at, uffdPage, 1) }
+
+// Unprotect ends that, and wakes them.
+func (u Userfault) Unprotect(at uint64) error { return uffdCall(int(u), uffdProtect, at, uffdPage, 0) }
 
 // HoldMemory keeps the memory of a process until release is called: neither execve(2) nor its end frees it, and its
 // proc_pid_mem(5) still reads it. A read of that at an address does it, into a page that is not there yet.

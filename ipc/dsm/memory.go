@@ -1,0 +1,118 @@
+package dsm
+
+import (
+	"bytes"
+	"errors"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/ipc/coherence"
+)
+
+// memory is an object as coherence.Memory.
+type memory struct{ *Object }
+
+func (o memory) Send(to id.Node, m coherence.Message) { o.send(to, m) }
+
+// Stop protects the page in every mapping. The kernel refuses that while an event of one is unread: a child that has
+// the page, or a new address, would be missed.
+func (o memory) Stop(p coherence.Page, has coherence.Access) bool {
+	if rest := o.pinned(p); rest > 0 {
+		o.stall(rest)
+		return false
+	}
+	if has != coherence.Write {
+		return true
+	}
+	for _, m := range o.mappings {
+		if err := m.protect(p); err != nil {
+			o.stall(minPin)
+			return false
+		}
+	}
+	return true
+}
+
+func (o *Object) stall(d time.Duration) {
+	o.s.stalled[o] = true
+	o.s.wakeIn(d)
+}
+
+// Get is good until the next call. It panics if the page cannot be read: zeros would be a wrong result.
+func (o memory) Get(p coherence.Page) []byte {
+	n, err := unix.Pread(o.fd, o.s.scratch[:], int64(p)*pageSize)
+	if err != nil {
+		panic(errors.Join(errors.New("read a page of "+o.Key.String()), err))
+	}
+	if data := o.s.scratch[:n]; bytes.Count(data, []byte{0}) < n {
+		return data
+	}
+	return nil
+}
+
+func (o memory) Put(p coherence.Page, data []byte) bool {
+	at := uint64(p) * pageSize
+	if at >= o.size {
+		return o.mark(p, 0)
+	}
+	if len(data) < pageSize {
+		o.punch(int64(at), pageSize)
+	}
+	if data = data[:min(uint64(len(data)), o.size-at)]; len(data) > 0 {
+		if n, _ := unix.Pwrite(o.fd, data, int64(at)); n < len(data) {
+			return false
+		}
+	}
+	return o.mark(p, 0)
+}
+
+func (o memory) Drop(p coherence.Page) {
+	if !o.mark(p, 1) {
+		panic("no memory to note that a page of " + o.Key.String() + " leaves") // it is still here for the next life
+	}
+	o.punch(int64(p)*pageSize, pageSize)
+	o.doubt()
+}
+
+// mark notes for the next life whether a page is away from home.
+func (o *Object) mark(p coherence.Page, away byte) bool {
+	if o.away == nil {
+		return true
+	}
+	_, err := unix.Pwrite(int(o.away.Fd()), []byte{away}, int64(p))
+	return err == nil
+}
+
+// punch takes bytes out of the file, and out of all page tables. Only a seal would prevent that, and create has
+// looked.
+func (o *Object) punch(at, size int64) {
+	for errors.Is(unix.Fallocate(o.fd, unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, at, size), unix.EINTR) {
+	}
+}
+
+func (o memory) Truncate(size uint64) {
+	err := unix.Ftruncate(o.fd, int64(size))
+	if o.size = size; o.away != nil && err == nil {
+		err = o.away.Truncate(int64(coherence.Pages(size)))
+	}
+	if err != nil {
+		o.s.h.Log.Error("shared memory keeps its size", "op", "dsm", "object", o.Key.Name, "size", size, "err", err)
+	}
+}
+
+func (o memory) Arrived(p coherence.Page, ok bool) {
+	waiters := o.waiting[p]
+	delete(o.waiting, p)
+	for _, w := range waiters {
+		w(ok)
+	}
+}
+
+func (o memory) Resized() {
+	if len(o.resizes) > 0 {
+		*o.resizes[0], o.resizes = true, o.resizes[1:]
+		o.announce()
+	}
+}

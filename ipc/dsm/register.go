@@ -1,0 +1,295 @@
+package dsm
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/gate"
+	"ssi/internal/sys"
+	"ssi/vproc/inject"
+)
+
+// maxRounds is how often all processes are looked at, while they fork faster than they are registered.
+const maxRounds = 50
+
+// Request is the arguments of mmap(2).
+type Request struct {
+	At, Length, Offset uint64
+	Prot, Flags        int
+	FD                 int        // of the caller; -1: it has none
+	ReadOnly           bool       // it may never write to the object
+	Occupied           unix.Errno // if set, it stands for EEXIST
+}
+
+// Mmap ends a caught mmap(2) of a descriptor that has these flags of open(2), and stands for the object: at home it
+// must map that. See Pass and Map.
+func (o *Object) Mmap(ctx context.Context, c *gate.Call, openFlags int) {
+	r := Request{At: c.Args[0], Length: c.Args[1], Prot: int(c.Int(2)), Flags: int(c.Int(3)), FD: int(c.Int(4)),
+		Offset: c.Args[5], ReadOnly: openFlags&unix.O_ACCMODE != unix.O_RDWR}
+	if !o.atHome() {
+		r.FD = -1
+	}
+	if openFlags&unix.O_ACCMODE == unix.O_WRONLY ||
+		r.ReadOnly && r.Prot&unix.PROT_WRITE != 0 && r.Flags&unix.MAP_TYPE != unix.MAP_PRIVATE {
+		c.Fail(unix.EACCES)
+	} else if !o.s.Pass(c, o.Key) {
+		o.Map(ctx, c, r)
+	}
+}
+
+// Map ends a caught call with a mapping of the object, which is registered before the program runs, and reports
+// whether that has succeeded.
+func (o *Object) Map(ctx context.Context, c *gate.Call, r Request) bool {
+	defer o.hold()()
+	return o.s.Instead(ctx, c, func(p *inject.Process, t *inject.Thread) (uint64, error) {
+		return o.mapIn(p, t, r)
+	})
+}
+
+// hold keeps it from being native.
+func (o *Object) hold() (release func()) {
+	o.s.mu.Lock()
+	defer o.s.unlock()
+	if o.holds++; o.native() {
+		o.direct(nil)
+	}
+	return func() {
+		o.s.mu.Lock()
+		defer o.s.unlock()
+		o.holds--
+	}
+}
+
+// mapIn gives a process a registered mapping. That has no rights before: the kernel might fill its page table.
+//
+// A userfaultfd takes no shared mapping that can never be written to. Such a one is private instead, and shows the
+// pages of the file all the same.
+func (o *Object) mapIn(p *inject.Process, t *inject.Thread, r Request) (uint64, error) {
+	uffd, err := newUserfault(p, t)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = uffd.Close() }()
+	if r.FD < 0 {
+		if r.FD, err = o.lendFile(p, t, r.ReadOnly); err != nil {
+			return 0, err
+		}
+		defer func() { _, _ = t.Call("", unix.SYS_CLOSE, r.FD) }()
+	}
+	if err := p.Tidy(); err != nil { // its memory for arguments may be where the program wants this
+		return 0, err
+	}
+	if r.ReadOnly {
+		r.Flags = r.Flags&^unix.MAP_TYPE | unix.MAP_PRIVATE
+	}
+	at, err := call(t, unix.SYS_MMAP, r.At, r.Length, unix.PROT_NONE, r.Flags&^unix.MAP_POPULATE, r.FD, r.Offset)
+	if errors.Is(err, unix.EEXIST) && r.Occupied != 0 {
+		return 0, r.Occupied
+	} else if err != nil {
+		return 0, err
+	}
+	size := (r.Length + pageSize - 1) &^ (pageSize - 1)
+	if err = o.register(uffd, window{at, at + size, r.Offset}, r.Flags&unix.MAP_TYPE == unix.MAP_PRIVATE); err == nil {
+		_, err = call(t, unix.SYS_MPROTECT, at, size, r.Prot&(unix.PROT_READ|unix.PROT_WRITE|unix.PROT_EXEC))
+	}
+	if err != nil {
+		_, _ = call(t, unix.SYS_MUNMAP, at, size)
+	}
+	return at, err
+}
+
+// call has a thread make one. What the kernel says to that is an errno that is not wrapped.
+func call(t *inject.Thread, nr int, args ...any) (uint64, error) {
+	var b inject.Batch
+	c := b.Try(nr, args...)
+	if err := t.Run(&b); err != nil {
+		return 0, fmt.Errorf("call %d: %w", nr, err)
+	}
+	return uint64(c.Value), c.Err()
+}
+
+// register serves a mapping of a process that stands still, by a new userfaultfd of that. uffd stays the caller's.
+func (o *Object) register(uffd *os.File, w window, private bool) error {
+	own, err := sys.Dup(uffd)
+	if err != nil {
+		return fmt.Errorf("register %s: %w", o.Key, err)
+	}
+	o.s.mu.Lock()
+	defer o.s.unlock()
+	m, err := o.add(own, layout{Private: private, Windows: windows{w}})
+	if err = cmp.Or(err, m.uffd.RegisterShared(w.Start, w.End)); err != nil {
+		m.close()
+		return fmt.Errorf("register %s at %#x: %w", o.Key, w.Start, err)
+	}
+	return nil
+}
+
+// newUserfault has a process make one. It must also serve faults inside system calls, which is not for every user to
+// ask of userfaultfd(2), but for who has the device open.
+func newUserfault(p *inject.Process, t *inject.Thread) (*os.File, error) {
+	const flags = unix.O_CLOEXEC | unix.O_NONBLOCK
+	fd, err := t.Call("userfaultfd", unix.SYS_USERFAULTFD, flags)
+	if errors.Is(err, unix.EPERM) {
+		var device int
+		if device, err = lend(p, t, "/dev/userfaultfd", unix.O_RDONLY); err == nil {
+			fd, err = t.Call("/dev/userfaultfd", unix.SYS_IOCTL, device, sys.NewUserfault, flags)
+			_, _ = t.Call("", unix.SYS_CLOSE, device)
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	own, err := p.File(int(fd))
+	if _, _ = t.Call("", unix.SYS_CLOSE, fd); err != nil {
+		return nil, err
+	}
+	if err := sys.Userfault(own).BeginShared(); err != nil {
+		return nil, errors.Join(fmt.Errorf("userfaultfd for shared memory: %w", err), unix.Close(own))
+	}
+	return os.NewFile(uintptr(own), "userfaultfd"), nil
+}
+
+func (o *Object) lendFile(p *inject.Process, t *inject.Thread, readOnly bool) (int, error) {
+	mode := unix.O_RDWR
+	if readOnly {
+		mode = unix.O_RDONLY
+	}
+	return lend(p, t, fmt.Sprintf("/proc/self/fd/%d", o.fd), mode)
+}
+
+// lend opens a file, and gives a process a descriptor of it by a socket.
+func lend(p *inject.Process, t *inject.Thread, path string, mode int) (int, error) {
+	file, err := unix.Open(path, mode|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return -1, &os.PathError{Op: "open", Path: path, Err: err}
+	}
+	defer func() { _ = unix.Close(file) }()
+	pair := make([]byte, 8)
+	if _, err := t.Call("socketpair", unix.SYS_SOCKETPAIR, unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0,
+		pair); err != nil {
+		return -1, err
+	}
+	in, out := int(binary.NativeEndian.Uint32(pair)), int(binary.NativeEndian.Uint32(pair[4:]))
+	defer func() {
+		var b inject.Batch
+		b.Try(unix.SYS_CLOSE, in)
+		b.Try(unix.SYS_CLOSE, out)
+		_ = t.Run(&b) // else it has ended
+	}()
+	own, err := p.File(out)
+	if err != nil {
+		return -1, err
+	}
+	defer func() { _ = unix.Close(own) }()
+	if err := unix.Sendmsg(own, []byte{0}, unix.UnixRights(file), nil, unix.MSG_DONTWAIT); err != nil {
+		return -1, fmt.Errorf("pass %s: %w", path, err)
+	}
+	var b inject.Batch
+	control := make([]byte, unix.CmsgSpace(4))
+	b.Call("recvmsg", unix.SYS_RECVMSG, in, b.Words(0, 0, 0, 0, control, len(control), 0),
+		unix.MSG_CMSG_CLOEXEC|unix.MSG_DONTWAIT)
+	if err := t.Run(&b); err != nil {
+		return -1, err
+	}
+	if fds, _ := sys.Rights(control); len(fds) == 1 {
+		return fds[0], nil
+	}
+	return -1, fmt.Errorf("pass %s: %w", path, unix.EMFILE)
+}
+
+// registerAll registers the mappings that processes at home have made while the object was native. A child that is
+// forked before its parent is registered is found in the next round.
+func (o *Object) registerAll() error {
+	s := o.s
+	if err := sys.ServesFaults(); err != nil {
+		return fmt.Errorf("userfaultfd: %w", err)
+	}
+	var late []int
+	s.mu.Lock()
+	for tid, p := range s.passed {
+		if p.name == o.Key.Name {
+			late = append(late, tid)
+			delete(s.passed, tid)
+		}
+	}
+	s.unlock()
+	for _, tid := range late { // it stops only after its call
+		if pid := processOf(tid); pid != 0 && tracerOf(pid) == 0 {
+			_ = s.stop(s.ctx, pid, nil, o.registerIn) // if it has a mapping, it is tried again
+		}
+	}
+	var err error
+	for range maxRounds {
+		clean := true
+		for _, pid := range others() {
+			if len(o.unregisteredIn(pid)) == 0 {
+				continue
+			}
+			clean = false
+			if failed := s.stop(s.ctx, pid, nil, o.registerIn); failed != nil {
+				if err != nil && len(o.unregisteredIn(pid)) > 0 { // the first time it may just have been ending
+					return fmt.Errorf("process %d: %w", pid, failed)
+				}
+				err = failed
+			}
+		}
+		if clean {
+			return nil
+		}
+	}
+	return errors.Join(errors.New("new processes map it all the time"), err)
+}
+
+// registerIn does so in one process. Two kinds of mappings take no userfaultfd, and are replaced by one of the same
+// file: see mapIn for the first; the other are those of shmat(2), which the kernel does not take for shared memory.
+func (o *Object) registerIn(p *inject.Process) error {
+	t := p.Main()
+	defer o.s.divert(t.TID)()
+	for _, a := range o.unregisteredIn(p.PID) {
+		uffd, err := newUserfault(p, t)
+		if err != nil {
+			return err
+		}
+		w, private := window{a.Start, a.End, a.Offset}, !a.has("sh")
+		if err = o.register(uffd, w, private); errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EPERM) {
+			if err = o.replace(p, t, a); err == nil {
+				err = o.register(uffd, w, private)
+			}
+		}
+		if _ = uffd.Close(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (o *Object) replace(p *inject.Process, t *inject.Thread, a area) error {
+	prot, flags := 0, unix.MAP_FIXED|unix.MAP_PRIVATE
+	if a.has("sh") {
+		flags = unix.MAP_FIXED | unix.MAP_SHARED
+	}
+	for flag, bit := range map[string]int{"rd": unix.PROT_READ, "wr": unix.PROT_WRITE, "ex": unix.PROT_EXEC} {
+		if a.has(flag) {
+			prot |= bit
+		}
+	}
+	fd, err := o.lendFile(p, t, !a.has("sh"))
+	if err != nil {
+		return err
+	}
+	defer func() { _, _ = t.Call("", unix.SYS_CLOSE, fd) }()
+	var b inject.Batch
+	b.Call("map it anew", unix.SYS_MMAP, a.Start, a.End-a.Start, prot, flags, fd, a.Offset)
+	for flag, advice := range map[string]int{"dc": unix.MADV_DONTFORK, "dd": unix.MADV_DONTDUMP} {
+		if a.has(flag) {
+			b.Call("madvise", unix.SYS_MADVISE, a.Start, a.End-a.Start, advice)
+		}
+	}
+	return t.Run(&b)
+}

@@ -1,0 +1,160 @@
+package shm
+
+import (
+	"context"
+	"errors"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/iod"
+	"ssi/internal/call"
+	"ssi/internal/gate"
+	"ssi/internal/sys"
+	"ssi/ipc/dsm"
+	"ssi/vproc/inject"
+)
+
+// Flags of shmat(2) that x/sys lacks: linux/shm.h.
+const shmRemap, shmExec = 0o40000, 0o100000
+
+// request is what do_shmat of ipc/shm.c makes of the arguments, but for the length; and the rights that it takes.
+func request(at uint64, flags int32) (r dsm.Request, rights uint32, ok bool) {
+	r = dsm.Request{At: at &^ (pageSize - 1), Prot: unix.PROT_READ, Flags: unix.MAP_SHARED, FD: -1,
+		ReadOnly: flags&unix.SHM_RDONLY != 0}
+	switch remap := flags&shmRemap != 0; {
+	case r.At != at && flags&unix.SHM_RND == 0, r.At == 0 && remap:
+		return r, 0, false
+	case remap:
+		r.Flags |= unix.MAP_FIXED
+	case at != 0:
+		r.Flags, r.Occupied = r.Flags|unix.MAP_FIXED_NOREPLACE, unix.EINVAL
+	}
+	if rights = unix.S_IROTH; !r.ReadOnly {
+		r.Prot, rights = r.Prot|unix.PROT_WRITE, rights|unix.S_IWOTH
+	}
+	if flags&shmExec != 0 {
+		r.Prot, rights = r.Prot|unix.PROT_EXEC, rights|unix.S_IXOTH
+	}
+	return r, rights, true
+}
+
+// attach handles shmat(2).
+func (s *Service) attach(ctx context.Context, c *gate.Call) {
+	identifier := c.Int(0)
+	key := keyOf(identifier)
+	r, rights, ok := request(c.Args[1], c.Int(2))
+	if !ok || key.Home == 0 || !s.isOpen(identifier) && s.pages.Pass(c, key) {
+		return
+	}
+	who, ok := c.Caller()
+	if !ok {
+		return
+	}
+	o, size, err := s.open(ctx, &Use{Identifier: identifier, Pid: who.PID, Rights: rights, User: who.EUID,
+		Groups: append([]uint32{who.FSGID}, who.Groups...), Privileged: who.Caps&(1<<unix.CAP_IPC_OWNER) != 0})
+	if err != nil {
+		s.fail(ctx, c, err)
+		return
+	}
+	defer o.Close()
+	if r.Length = size; r.At+size < r.At && r.Occupied != 0 {
+		c.Fail(unix.EINVAL)
+	} else if !s.pages.Pass(c, key) {
+		o.Map(ctx, c, r)
+	}
+}
+
+// open asks the home of a segment, and takes part in its object. The caller closes that.
+func (s *Service) open(ctx context.Context, u *Use) (o *dsm.Object, size uint64, err error) {
+	key := keyOf(u.GetIdentifier())
+	for range 3 { // the home may give it up in between
+		a, err := s.ask(ctx, methodAttach, u, s.attached)
+		if err != nil {
+			return nil, 0, err
+		}
+		if key.Home == s.host.Self {
+			o = s.pages.Find(key)
+		} else if o, err = s.pages.Join(ctx, key); err != nil && !errors.Is(err, unix.ENOENT) {
+			return nil, 0, err
+		}
+		if o != nil {
+			return o, a.GetValue(), nil
+		}
+	}
+	return nil, 0, unix.EIDRM
+}
+
+// ask calls the home of a segment; here is what this node does as that. The errno of an answer is not wrapped.
+func (s *Service) ask(ctx context.Context, method string, u *Use,
+	here func(context.Context, *Use) (*Answer, error)) (a *Answer, err error) {
+	if home := call.Home(u.GetIdentifier()); home == s.host.Self {
+		a, err = here(ctx, u)
+	} else {
+		a = &Answer{}
+		err = s.host.Call(ctx, home, method, u, a)
+	}
+	if err == nil && a.GetErrno() != 0 {
+		err = unix.Errno(a.GetErrno())
+	}
+	return a, err
+}
+
+func (s *Service) fail(ctx context.Context, c *gate.Call, err error) {
+	e, plain := err.(unix.Errno) //nolint:errorlint // see ask
+	switch {
+	case ctx.Err() != nil: // it is for the next role
+	case plain:
+		c.Fail(e)
+	case errors.Is(err, iod.ErrGone), errors.Is(err, iod.ErrAbsent):
+		c.Fail(unix.EINVAL)
+	default:
+		s.host.Log.Warn("a segment cannot be attached", "op", "shm", "id", c.Int(0), "tid", c.TID, "err", err)
+		c.Fail(unix.ENOMEM)
+	}
+}
+
+// attachment is what ksys_shmdt of ipc/shm.c would take of the mappings of a segment: those that are where they would
+// be if all of it were attached at an address.
+func attachment(all []sys.Mapping, at uint64) (parts []sys.Mapping) {
+	for _, m := range all {
+		if m.Start >= at && m.Start-at == m.Offset {
+			parts = append(parts, m)
+		}
+	}
+	return parts
+}
+
+// detach handles shmdt(2).
+func (s *Service) detach(ctx context.Context, c *gate.Call) {
+	at := c.Args[0]
+	var o *dsm.Object
+	for _, each := range s.pages.Objects(prefix) {
+		if o == nil && len(attachment(each.In(c.TID), at)) > 0 {
+			o = each
+		} else {
+			each.Close()
+		}
+	}
+	if o == nil {
+		return
+	}
+	defer o.Close()
+	s.pages.Instead(ctx, c, func(p *inject.Process, t *inject.Thread) (uint64, error) {
+		parts := attachment(o.In(p.PID), at)
+		if len(parts) == 0 { // another thread was faster
+			return 0, unix.EINVAL
+		}
+		var b inject.Batch
+		for _, m := range parts { // that detaches what shmat(2) has made, too
+			b.Call("detach a segment", unix.SYS_MUNMAP, m.Start, m.End-m.Start)
+		}
+		if err := t.Run(&b); err != nil {
+			return 0, err
+		}
+		limited, cancel := context.WithTimeout(ctx, tellTime)
+		defer cancel()
+		// If the home does not hear of it, it finds out by itself.
+		_, _ = s.ask(limited, methodDetach, &Use{Identifier: identifierOf(o.Key), Pid: int32(p.PID)}, s.detached)
+		return 0, nil
+	})
+}

@@ -1,0 +1,313 @@
+package shm
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/call"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/ipc/dsm"
+)
+
+// The methods of shm.proto.
+const (
+	methodAttach = "ssi.ipc.shm.Shm/Attach"
+	methodDetach = "ssi.ipc.shm.Shm/Detach"
+	methodCount  = "ssi.ipc.shm.Shm/Count"
+)
+
+const (
+	pageSize = 4096
+	// prefix begins the names of the objects.
+	prefix = "sysv/"
+	// removed is SHM_DEST, in the mode of a segment.
+	removed = 0o1000
+	// sweepTime is how often it is looked whether a segment is still used. One that was asked for stays for graceTime.
+	sweepTime, graceTime = 250 * time.Millisecond, time.Second
+	// tellTime is how long a call waits for what only keeps the counts right.
+	tellTime = 2 * time.Second
+)
+
+// Service is both sides: that of this node's callers, and that of the home.
+type Service struct {
+	host   *iod.Host
+	pages  *dsm.Service
+	opened chan struct{} // for Run
+
+	mu       sync.Mutex
+	segments map[int32]*segment
+	lastPIDs map[int32]int32 // of those that had an object; the kernel has this process for them
+}
+
+// segment is one of this node that has an object.
+type segment struct {
+	identifier int32
+	object     *dsm.Object
+	anchor     sys.Mapping // zero: it has none
+	used       time.Time
+	user       int // a process here that had it attached
+
+	lastPID            int32
+	attached, detached int64 // seconds
+}
+
+func keyOf(identifier int32) dsm.Key {
+	return dsm.Key{Home: call.Home(identifier), Name: prefix + strconv.Itoa(int(identifier))}
+}
+
+func identifierOf(key dsm.Key) int32 {
+	n, _ := strconv.ParseInt(strings.TrimPrefix(key.Name, prefix), 10, 32) // keyOf has made it
+	return int32(n)
+}
+
+// New takes the calls, and the segments of an earlier life. It comes before the Run of pages.
+func New(h *iod.Host, pages *dsm.Service) *Service {
+	s := &Service{host: h, pages: pages, opened: make(chan struct{}, 1), segments: map[int32]*segment{},
+		lastPIDs: map[int32]int32{}}
+	for _, o := range pages.Objects(prefix) {
+		if o.Key.Home != h.Self {
+			o.Close()
+			continue
+		}
+		d, _ := describe(identifierOf(o.Key)) // it may have gone with the anchor
+		g := newSegment(identifierOf(o.Key), &d)
+		g.object, s.segments[g.identifier] = o, g
+		_ = g.hold()
+	}
+	h.Calls.Handle(unix.SYS_SHMAT, s.attach)
+	h.Calls.Handle(unix.SYS_SHMDT, s.detach)
+	h.Transport.Handle(methodAttach, ics.Unary(s.attached))
+	h.Transport.Handle(methodDetach, ics.Unary(s.detached))
+	h.Transport.Handle(methodCount, ics.Unary(s.countHere))
+	return s
+}
+
+func newSegment(identifier int32, d *unix.SysvShmDesc) *segment {
+	return &segment{identifier: identifier, lastPID: d.Lpid, attached: d.Atime, detached: d.Dtime}
+}
+
+func describe(identifier int32) (d unix.SysvShmDesc, err error) {
+	_, err = unix.SysvShmCtl(int(identifier), unix.IPC_STAT, &d)
+	return d, err
+}
+
+// hold gives it an anchor, unless it has one.
+func (g *segment) hold() error {
+	if g.anchor.End != 0 {
+		return nil
+	}
+	d, err := describe(g.identifier)
+	if err == nil {
+		g.anchor, err = sys.Anchor(g.identifier, d.Segsz)
+	}
+	return err
+}
+
+func (g *segment) letGo() {
+	if g.anchor.End != 0 {
+		sys.Unanchor(g.anchor)
+		g.anchor = sys.Mapping{}
+	}
+}
+
+func (s *Service) isOpen(identifier int32) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.segments[identifier] != nil
+}
+
+// permits is ipcperms of ipc/util.c.
+func permits(p *unix.SysvIpcPerm, u *Use) bool {
+	granted := p.Mode
+	if u.GetUser() == p.Uid || u.GetUser() == p.Cuid {
+		granted >>= 6
+	} else if slices.Contains(u.GetGroups(), p.Gid) || slices.Contains(u.GetGroups(), p.Cgid) {
+		granted >>= 3
+	}
+	return u.GetRights()&^(granted&7) == 0 || u.GetPrivileged()
+}
+
+// attached serves Attach.
+func (s *Service) attached(ctx context.Context, u *Use) (*Answer, error) {
+	identifier := u.GetIdentifier()
+	d, err := describe(identifier)
+	switch {
+	case err != nil:
+	case call.Home(identifier) != s.host.Self, d.Perm.Mode&removed != 0 && !s.Correct(ctx, identifier, &d):
+		err = unix.EINVAL
+	case !permits(&d.Perm, u):
+		err = unix.EACCES
+	}
+	if err != nil {
+		return &Answer{Errno: uint32(sys.Errno(err))}, nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g := cmp.Or(s.segments[identifier], newSegment(identifier, &d))
+	if err = g.hold(); err == nil && g.object == nil {
+		if g.object, err = s.share(g, d.Segsz); err != nil {
+			g.letGo()
+			s.host.Log.Warn("a segment is this node's own", "op", "shm", "id", identifier, "err", err)
+			err = unix.EINVAL
+		}
+	}
+	if err != nil {
+		return &Answer{Errno: uint32(sys.Errno(err))}, nil
+	}
+	s.segments[identifier] = g
+	g.lastPID, g.attached, g.used = u.GetPid(), time.Now().Unix(), time.Now()
+	select {
+	case s.opened <- struct{}{}:
+	default:
+	}
+	return &Answer{Value: d.Segsz}, nil
+}
+
+// share makes an object of the file behind a segment.
+func (s *Service) share(g *segment, size uint64) (*dsm.Object, error) {
+	f, err := os.OpenFile(dsm.FileOf(os.Getpid(), g.anchor), os.O_RDWR, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = f.Close() }()
+	// Programs may use the rest of the last page. Who is lent the file to read must not open it anew.
+	if err := cmp.Or(f.Truncate(int64((size+pageSize-1)&^(pageSize-1))), f.Chown(0, 0), f.Chmod(0o600)); err != nil {
+		return nil, fmt.Errorf("its file: %w", err)
+	}
+	return s.pages.Share(keyOf(g.identifier).Name, dsm.File{File: f})
+}
+
+// detached serves Detach.
+func (s *Service) detached(ctx context.Context, u *Use) (*Answer, error) {
+	s.mu.Lock()
+	if g := s.segments[u.GetIdentifier()]; g != nil {
+		g.lastPID, g.detached = u.GetPid(), time.Now().Unix()
+	}
+	s.mu.Unlock()
+	s.count(ctx, u.GetIdentifier())
+	return &Answer{}, nil
+}
+
+// countHere serves Count.
+func (s *Service) countHere(_ context.Context, u *Use) (*Answer, error) {
+	a := &Answer{}
+	if o := s.pages.Find(keyOf(u.GetIdentifier())); o != nil {
+		defer o.Close()
+		for _, mappings := range o.Users() {
+			a.Value += uint64(len(mappings))
+		}
+	}
+	return a, nil
+}
+
+// count is shm_nattch of a segment that has an object. If that is 0, it has no anchor any more.
+func (s *Service) count(ctx context.Context, identifier int32) (n uint64, has bool) {
+	ctx, cancel := context.WithTimeout(ctx, tellTime)
+	defer cancel()
+	s.mu.Lock()
+	g := s.segments[identifier]
+	if g == nil {
+		s.mu.Unlock()
+		return 0, false
+	}
+	members, used, u := g.object.State().Members, g.used, &Use{Identifier: identifier}
+	s.mu.Unlock()
+	here, _ := s.countHere(ctx, u)
+	n = here.GetValue()
+	for _, node := range members {
+		there := &Answer{}
+		if s.host.Call(ctx, node, methodCount, u, there) != nil && s.host.Life(node).Err() == nil {
+			there.Value = 1 // it takes part for somebody
+		}
+		n += there.GetValue()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if n == 0 && g.used.Equal(used) {
+		g.letGo()
+	}
+	return n, true
+}
+
+// Knows reports whether this node's kernel may be wrong about one of its segments. It is quick.
+func (s *Service) Knows(identifier int32) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.segments[identifier] != nil || s.lastPIDs[identifier] != 0
+}
+
+// Correct puts right what this node's kernel has said of one of its segments, and may ask other nodes for that. It
+// reports whether the segment exists: one that was removed may turn out to have no users.
+func (s *Service) Correct(ctx context.Context, identifier int32, d *unix.SysvShmDesc) bool {
+	n, has := s.count(ctx, identifier)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if g := s.segments[identifier]; g != nil && has {
+		d.Nattch, d.Lpid, d.Atime, d.Dtime = n, g.lastPID, g.attached, g.detached
+	} else if pid := s.lastPIDs[identifier]; pid != 0 && int(d.Lpid) == os.Getpid() {
+		d.Lpid = pid
+	}
+	return d.Nattch > 0 || d.Perm.Mode&removed == 0
+}
+
+// Run gives up the anchors and objects that are not needed any more, until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	for retry.Pause(ctx, sweepTime) == nil {
+		s.mu.Lock()
+		all := slices.Collect(maps.Values(s.segments))
+		s.mu.Unlock()
+		for _, g := range all {
+			s.sweep(g)
+		}
+		if len(all) == 0 {
+			select {
+			case <-s.opened:
+			case <-ctx.Done():
+			}
+		}
+	}
+	return nil
+}
+
+func (s *Service) sweep(g *segment) {
+	began, state := time.Now(), g.object.State()
+	used := len(state.Members) > 0 || state.Mappings > 0 || g.user != 0 && g.object.In(g.user) != nil
+	if !used {
+		for g.user = range g.object.Users() {
+			used = true
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if began.Sub(g.used) < graceTime {
+		return
+	}
+	if used {
+		_ = g.hold() // count may have missed one that was being attached; or it is gone
+		return
+	}
+	g.letGo()
+	if _, err := describe(g.identifier); err == nil && !state.Native {
+		return // it may have lost pages
+	}
+	g.object.Close()
+	delete(s.segments, g.identifier)
+	s.lastPIDs[g.identifier] = g.lastPID
+	maps.DeleteFunc(s.lastPIDs, func(identifier, _ int32) bool {
+		_, err := describe(identifier)
+		return err != nil
+	})
+}
