@@ -10,6 +10,7 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/keeper"
 	"ssi/internal/retry"
 )
 
@@ -62,6 +63,22 @@ func (m *machine) cluster(ctx context.Context) (status api.ClusterStatus, err er
 	}
 	defer c.Close()
 	return status, c.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status)
+}
+
+// shares reports whether a node has what it shares with the others of IPC and devices, if it has a role for that.
+func (m *machine) shares(ctx context.Context) bool {
+	l, err := m.alive()
+	if err != nil {
+		return false
+	}
+	ctx, cancel := context.WithTimeout(ctx, readyCall)
+	defer cancel()
+	c, err := api.DialPath(ctx, fmt.Sprintf("/proc/%d/root%s", l.pid, keeper.IODSocket))
+	if err != nil {
+		return true
+	}
+	defer c.Close()
+	return c.Call(ctx, "org.varlink.service.GetInfo", struct{}{}, nil) == nil
 }
 
 // awaitBooted returns when the first start of all nodes is over; then bootErr says how.
@@ -142,6 +159,8 @@ func (s *supervisor) upCheck() (time.Duration, func(context.Context) (string, er
 				missing = append(missing, fmt.Sprintf("node %d is %s", m.n, cmp.Or(info.State, api.NeverUp)))
 			} else if s.opts.CFS && !m.rooted() {
 				missing = append(missing, fmt.Sprintf("node %d does not have the root yet", m.n))
+			} else if !m.shares(ctx) {
+				missing = append(missing, fmt.Sprintf("the role iod of node %d does not answer yet", m.n))
 			}
 		}
 		return strings.Join(missing, ", "), nil

@@ -1,9 +1,12 @@
 package node
 
 import (
+	"context"
 	"log/slog"
 
 	"ssi/cluster/iod"
+	"ssi/internal/keeper"
+	"ssi/ipc/devshm"
 	"ssi/ipc/dsm"
 	"ssi/ipc/mqueue"
 	"ssi/ipc/relay"
@@ -14,6 +17,11 @@ import (
 
 // RunIOD is the role iod.
 func RunIOD(log *slog.Logger, stateDir string) int { return iod.Run(log, stateDir, assembleIOD) }
+
+// awaitView is procfs.AwaitView for a part.
+func awaitView(keep *keeper.Client) func(context.Context, func() error) error {
+	return func(ctx context.Context, f func() error) error { return procfs.AwaitView(ctx, keep, f) }
+}
 
 // assembleIOD says what that role does.
 func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
@@ -30,6 +38,8 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 	segments := shm.New(h, pages)
 	parts = append(parts, iod.Part{Name: "shared memory", Run: pages.Run},
 		iod.Part{Name: "segments", Run: segments.Run})
+
+	parts = append(parts, devshm.New(h, awaitView(h.Keep)).Part())
 
 	links := relay.New(h, func(f func() error) error { return procfs.InView(h.Keep, f) })
 	parts = append(parts, links.Part())

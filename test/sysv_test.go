@@ -10,6 +10,29 @@ import (
 	"ssi/internal/testkit"
 )
 
+// each runs a subtest in the same lab.
+func (c *cluster) each(name string, f func(*cluster)) {
+	c.t.Run(name, func(t *testing.T) { f(&cluster{c.Lab, t}) })
+}
+
+// asOnLinux compares what a script of testdata prints on plain Linux with what it does on node 1, together with node 1 and with
+// node 2.
+func (c *cluster) asOnLinux(script string) {
+	want, err := exec.Command("unshare", "--ipc", "--mount", "sh", "-c",
+		"mount -t tmpfs tmpfs /dev/shm && /usr/bin/python3 -B testdata/"+script+" -").CombinedOutput()
+	if err != nil || !strings.HasSuffix(string(want), "\nend\n") {
+		c.t.Fatalf("on plain Linux: %v\n%s", err, want)
+	}
+	for _, other := range []string{"1", "2"} {
+		got := strings.Split(c.user(1, "/usr/bin/python3 -B /srv/"+script+" "+other), "\n")
+		for i, line := range strings.Split(strings.TrimSpace(string(want)), "\n") {
+			if i >= len(got) || got[i] != line {
+				c.t.Errorf("with node %s:\n%s\nLinux says\n%s", other, got[min(i, len(got)-1)], line)
+			}
+		}
+	}
+}
+
 // withSysV is a command that runs Python with the functions of sysv.py.
 func withSysV(script string) string {
 	return fmt.Sprintf("/usr/bin/python3 -BSuc 'import sys; sys.path[:0] = [\"/srv\"]; from sysv import *\n%s'", script)
@@ -19,28 +42,12 @@ func withSysV(script string) string {
 func TestSysV(t *testing.T) {
 	t.Parallel()
 	c := startMoving(t, 3, "sysv.py")
-	each := func(name string, f func(c *cluster)) { t.Run(name, func(t *testing.T) { f(&cluster{c.Lab, t}) }) }
-	each("as on Linux", sysvAsOnLinux)
-	each("tools", sysvTools)
-	each("one key", sysvOneKey)
-	each("moves", sysvMoves)
-	each("daemons die", sysvDaemonsDie)
-	each("a node dies", sysvNodeDies)
-}
-
-func sysvAsOnLinux(c *cluster) {
-	want, err := exec.Command("unshare", "--ipc", "/usr/bin/python3", "testdata/sysv.py", "-").CombinedOutput()
-	if err != nil || !strings.Contains(string(want), "segments removed") {
-		c.t.Fatalf("on plain Linux: %v\n%s", err, want)
-	}
-	for _, home := range []string{"1", "2"} {
-		got := strings.Split(c.user(1, "/usr/bin/python3 /srv/sysv.py "+home), "\n")
-		for i, line := range strings.Split(strings.TrimSpace(string(want)), "\n") {
-			if i >= len(got) || got[i] != line {
-				c.t.Errorf("objects of node %s:\n%s\nLinux says\n%s", home, got[min(i, len(got)-1)], line)
-			}
-		}
-	}
+	c.each("as on Linux", func(c *cluster) { c.asOnLinux("sysv.py") })
+	c.each("tools", sysvTools)
+	c.each("one key", sysvOneKey)
+	c.each("moves", sysvMoves)
+	c.each("daemons die", sysvDaemonsDie)
+	c.each("a node dies", sysvNodeDies)
 }
 
 func sysvTools(c *cluster) {

@@ -14,7 +14,6 @@ import (
 	"ssi/internal/gate"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
-	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/procfs"
 	"ssi/vproc/ptrace"
@@ -40,15 +39,7 @@ func Enter(log *slog.Logger, stateDir string, keep *keeper.Client) error {
 // InView calls f on a thread in the mount namespace of users' processes, once there is one. The clusterwide /proc is
 // mounted there, which the node daemon must not read.
 func (s *Space) InView(ctx context.Context, f func() error) error {
-	for {
-		err := procfs.InView(s.keep, f)
-		if !errors.Is(err, procfs.ErrNoView) {
-			return err
-		}
-		if err := retry.Pause(ctx, IdentityPoll); err != nil {
-			return err
-		}
-	}
+	return procfs.AwaitView(ctx, s.keep, f)
 }
 
 // usersRoot opens the root directory of users' processes, which on a machine without a disk is not that of the daemon.

@@ -71,6 +71,9 @@ type Control struct {
 
 // NewControl makes the ways to the role, or takes those of an earlier daemon. The caller must close it.
 func NewControl(keep *keeper.Client, c *cluster.Cluster, local *api.Server, log *slog.Logger) (*Control, error) {
+	if err := listen(keep); err != nil {
+		return nil, fmt.Errorf("socket of the role iod: %w", err)
+	}
 	calls, err := way(keep, keptCallsIn, keptCallsOut, gate.NewPipe)
 	if err != nil {
 		return nil, fmt.Errorf("calls for the role iod: %w", err)
@@ -81,10 +84,7 @@ func NewControl(keep *keeper.Client, c *cluster.Cluster, local *api.Server, log 
 	}
 	ctl := &Control{cluster: c, calls: calls, conns: conns}
 	ctl.runs = sync.OnceValue(func() bool {
-		err := listen(keep)
-		if err == nil {
-			err = keep.StartIOD()
-		}
+		err := keep.StartIOD()
 		if err != nil {
 			log.Warn("IPC and devices are this node's own until it starts anew", "op", "iod", "err", err)
 			_ = os.Remove(keeper.IODSocket) // nobody would answer there

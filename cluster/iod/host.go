@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"ssi/cluster/ics"
 	"ssi/internal/api"
@@ -22,8 +23,9 @@ import (
 )
 
 const (
+	callPing = "ssi.iod.Role/Ping"
 	// fencedTime is how long a node that has lost the cluster lets its programs wait for other nodes.
-	fencedTime = 30 * time.Second
+	fencedTime = 10 * time.Second
 	// tryTime is how long a try of Call has, and againTime how long it is tried at most.
 	tryTime, againTime = 10 * time.Second, time.Minute
 	// absentTime is how long it is believed that a node has no role.
@@ -143,6 +145,15 @@ func (h *Host) Call(ctx context.Context, n id.Node, method string, req, reply pr
 	return h.Try(ctx, n, func(ctx context.Context) error { return h.Transport.Call(ctx, n, method, req, reply) })
 }
 
+// Once is Call for a request that must not be made twice. It is sent when the role there has just answered; if it
+// fails then, it may have been done.
+func (h *Host) Once(ctx context.Context, n id.Node, method string, req, reply proto.Message) error {
+	if err := h.Call(ctx, n, callPing, &emptypb.Empty{}, &emptypb.Empty{}); err != nil {
+		return err
+	}
+	return h.Transport.Call(ctx, n, method, req, reply)
+}
+
 // Open is Transport.OpenBulk, tried as by Call.
 func (h *Host) Open(ctx context.Context, n id.Node, name string, header []byte) (s ics.Stream, err error) {
 	err = h.Try(ctx, n, func(ctx context.Context) (err error) {
@@ -206,8 +217,11 @@ func (h *Host) runs(ctx context.Context, n id.Node) bool {
 }
 
 // All calls ask for each of the other nodes at once, and returns the answers by node. A node that dies meanwhile, or
-// has no role, has none and is no error.
+// has no role, has none and is no error; nor has any when this one has been without the cluster for fencedTime.
 func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
+	if h.cutOff() {
+		return nil, nil
+	}
 	others := h.Others()
 	values, errs := make([]T, len(others)), make([]error, len(others))
 	var wg sync.WaitGroup
@@ -223,7 +237,7 @@ func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
 	for i, n := range others {
 		if errs[i] == nil {
 			answers[n] = values[i]
-		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) {
+		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) || h.cutOff() {
 			errs[i] = nil
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"ssi/cluster"
 	"ssi/cluster/ics"
@@ -33,12 +34,16 @@ const (
 	// spareProcessors are for the goroutines that wait in the kernel, and keep one for some time.
 	spareProcessors = 6
 	reportTime      = 2 * time.Second
+	startTime       = 2 * time.Second
 	endTime         = 3 * time.Second
 )
 
 // Part is something that the role does. What it has no use for is nil.
 type Part struct {
 	Name string
+	// Start, if set, makes what users' first command needs. It runs beside Run, and the role's socket answers when it
+	// has returned, or after startTime.
+	Start func(ctx context.Context) error
 	// Run serves until ctx ends, and returns when all has ended that it began. It begins when the members are known.
 	// An error ends the role, which is started anew. What an earlier life has left it takes over or removes first.
 	Run func(ctx context.Context) error
@@ -143,7 +148,13 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		Credentials: pki.NewCredentials(m, h.revoked),
 		Limits: ics.Limits{StreamsPerPeer: streamsPerPeer, CallsPerConn: callsPerConn,
 			BackoffMax: 200 * time.Millisecond}})
-	return h, err
+	if err != nil {
+		return nil, err
+	}
+	h.Transport.Handle(callPing, ics.Unary(func(_ context.Context, e *emptypb.Empty) (*emptypb.Empty, error) {
+		return e, nil
+	}))
+	return h, nil
 }
 
 func (h *Host) revoked(who pki.Identity) bool {
@@ -168,12 +179,26 @@ func (h *Host) serve(ctx context.Context, fail func(error), wg *sync.WaitGroup, 
 			}
 		})
 	}
+	var starts []context.Context
 	for _, p := range parts {
 		if p.Run != nil {
 			start(p.Name, func() error { return p.Run(ctx) })
 		}
+		if p.Start != nil {
+			over, end := context.WithTimeout(ctx, startTime)
+			starts = append(starts, over)
+			start(p.Name, func() error {
+				defer end()
+				return p.Start(ctx)
+			})
+		}
 	}
-	start("local socket", func() error { return h.API.Serve(local.(*net.UnixListener)) })
+	start("local socket", func() error {
+		for _, over := range starts {
+			<-over.Done()
+		}
+		return h.API.Serve(local.(*net.UnixListener))
+	})
 	start("transport", func() error { return h.Transport.Serve(conns) })
 	wg.Go(func() { h.Calls.Serve(ctx) })
 	wg.Go(func() { report(ctx, parts) })

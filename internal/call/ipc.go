@@ -16,6 +16,12 @@ const (
 	Mapping
 )
 
+// MmapX64 is the number of mmap(2). MappedLink names the file system whose mappings concern the cluster.
+const (
+	MmapX64    = 9
+	MappedLink = "/run/ssi/mapped"
+)
+
 // HomeShift is where a System V identifier has its node: in the bits above, of which the sign is none.
 const HomeShift = 24
 
@@ -51,6 +57,6 @@ func IPC() []Call {
 		always("mq_open", 240), always("mq_unlink", 241),
 		of(File, "mq_timedsend", 242), of(File, "mq_timedreceive", 243),
 		of(File, "mq_notify", 244), of(File, "mq_getsetattr", 245),
-		always("listen", 50),
+		always("listen", 50), of(Mapping, "mmap", MmapX64),
 	}
 }

@@ -45,6 +45,9 @@ func (c *Conn) Invalidate(node uint64, data bool) error {
 	return c.InvalidateRange(node, -1, 0)
 }
 
+// Knows reports whether the kernel has a node, of which it forgets the attributes.
+func (c *Conn) Knows(node uint64) bool { return c.notify(2, begin().u64(node, 1<<64-1, 0), nil) == nil }
+
 // InvalidateRange is Invalidate for length bytes of the content; 0 is for all from the offset on.
 func (c *Conn) InvalidateRange(node uint64, offset, length int64) error {
 	return c.tell(2, begin().u64(node, uint64(offset), uint64(length)), "")

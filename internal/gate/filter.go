@@ -43,12 +43,15 @@ const negative = 0x80000000
 // kernel/seccomp.c).
 //
 // quiet is where in a page the paths begin that a call of class Path is not notified for.
-func Filter(node id.Node, quiet ...uint32) ([]unix.SockFilter, error) {
+func Filter(node id.Node, quiet ...uint32) ([]unix.SockFilter, error) { return filter(node, quiet, 0) }
+
+// filter is Filter, and no mapping to read of quietLength bytes is notified.
+func filter(node id.Node, quiet []uint32, quietLength uint32) ([]unix.SockFilter, error) {
 	if !node.Valid() {
 		return nil, fmt.Errorf("filter: no window for node %d", node)
 	}
 	first, end := node.Window()
-	b := builder{node: node, first: uint32(first), end: uint32(end), quiet: quiet}
+	b := builder{node: node, first: uint32(first), end: uint32(end), quiet: quiet, quietLength: quietLength}
 	x64 := b.lookup(func(c *call.Call) int { return c.X64 })
 	i386 := b.lookup(func(c *call.Call) int { return c.I386 })
 	var prog []unix.SockFilter
@@ -92,9 +95,10 @@ func jumpUnless(test uint16, k uint32, n int) []unix.SockFilter {
 
 // builder makes the programs of one node.
 type builder struct {
-	node       id.Node
-	first, end uint32
-	quiet      []uint32
+	node        id.Node
+	first, end  uint32
+	quiet       []uint32
+	quietLength uint32
 }
 
 type rule struct {
@@ -198,6 +202,14 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		p.test(jeq, uint32(b.node)<<call.HomeShift, allow)
 		p.test(jge, negative, allow)
 		p.test(jge, 1, notify)
+	case call.Mapping:
+		p.begin(3)
+		p.and(unix.MAP_SHARED | unix.MAP_ANONYMOUS) // MAP_SHARED_VALIDATE has that bit, too
+		p.testNot(jeq, unix.MAP_SHARED, allow)
+		p.load(2)
+		p.testNot(jeq, unix.PROT_READ, notify)
+		p.load(1)
+		p.testNot(jeq, b.quietLength, notify)
 	case call.Directory:
 		p.begin(c.PID)
 		p.and(^uint32(largeFile))

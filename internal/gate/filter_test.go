@@ -352,3 +352,37 @@ func FuzzFilter(f *testing.F) {
 		}
 	})
 }
+
+// The calls of IPC that concern this node alone, and the mappings of ordinary programs, stay in the kernel.
+func TestFilterOfIPC(t *testing.T) {
+	const node, own, other = 3, 3<<call.HomeShift | 77, 4<<call.HomeShift | 77
+	const read, both = unix.PROT_READ, unix.PROT_READ | unix.PROT_WRITE
+	e := newEmulator(t, node)
+	numbers := map[string]uint32{}
+	for _, c := range call.IPC() {
+		numbers[c.Name] = uint32(c.X64)
+	}
+	for _, c := range []struct {
+		name   string
+		args   [6]uint64
+		caught bool
+	}{
+		{"semget", [6]uint64{}, true}, {"shmat", [6]uint64{own}, true},
+		{"semop", [6]uint64{own}, false}, {"semop", [6]uint64{77}, false}, {"semop", [6]uint64{1<<32 - 1}, false},
+		{"semop", [6]uint64{other}, true}, {"semop", [6]uint64{1 << call.HomeShift}, true},
+		{"msgrcv", [6]uint64{1<<32 | own}, false}, {"msgsnd", [6]uint64{1<<31 - 1}, true},
+		{"semctl", [6]uint64{own, call.GetPID, call.GetVal}, false}, {"semctl", [6]uint64{own, 0, call.GetPID}, true},
+		{"semctl", [6]uint64{other, 0, call.GetVal}, true}, {"semctl", [6]uint64{0, 0, call.SemInfo}, true},
+		{"msgctl", [6]uint64{own, unix.IPC_RMID}, false}, {"shmctl", [6]uint64{5, call.ShmStat}, true},
+		{"mq_timedsend", [6]uint64{3}, false}, {"mq_timedsend", [6]uint64{call.FirstFile}, true},
+		{"mmap", [6]uint64{0, 4096, both, unix.MAP_PRIVATE}, false},
+		{"mmap", [6]uint64{0, 4096, both, unix.MAP_SHARED | unix.MAP_ANONYMOUS}, false},
+		{"mmap", [6]uint64{0, 4096, read, unix.MAP_SHARED}, true},
+		{"mmap", [6]uint64{0, 4096, both, unix.MAP_SHARED_VALIDATE | unix.MAP_FIXED}, true},
+	} {
+		got, _ := e.run(t, data{numbers[c.name], unix.AUDIT_ARCH_X86_64, c.args})
+		if c.caught != (got == unix.SECCOMP_RET_USER_NOTIF) {
+			t.Errorf("%s %x: %x", c.name, c.args, got)
+		}
+	}
+}

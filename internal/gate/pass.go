@@ -5,6 +5,8 @@ import (
 	"errors"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/call"
 )
 
 // offAgain is where a slot on its way to a Desk says that an earlier daemon may have passed it, too.
@@ -13,7 +15,7 @@ const offAgain = offListener + 8
 // pass leaves the call in slot i to the Desk. A write to a pipe is whole, and that keeps it while the role is away.
 func (g *Gate) pass(c *caught, again bool) {
 	pipe := -1
-	if g.desk != nil {
+	if g.desk != nil && (c.n.Nr != call.MmapX64 || c.mapsShared()) {
 		pipe = g.desk()
 	}
 	if pipe < 0 {

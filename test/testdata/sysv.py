@@ -178,3 +178,4 @@ if __name__ == "__main__":
     for part in semaphores, queues, segments:
         for step in part(sys.argv[1]):
             print(part.__name__, *step, flush=True)
+    print("end")

@@ -2,6 +2,7 @@ package procfs
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -9,11 +10,14 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -23,6 +27,8 @@ const (
 	setupPoll = 10 * time.Millisecond
 	// clusterDir is where the procfs of each node is: /cluster/nodeN/proc.
 	clusterDir = "/cluster"
+	// The /dev/shm of all nodes (package devshm) lies over the node's own.
+	shmDir, shmType = "/dev/shm", "fuse.ssi.shm"
 )
 
 // Setup puts the calling thread, and so the processes that it creates, into the
@@ -150,6 +156,16 @@ func InView(keep *keeper.Client, f func() error) error {
 	})
 }
 
+// AwaitView is InView, once there is a view.
+func AwaitView(ctx context.Context, keep *keeper.Client, f func() error) error {
+	for range retry.Until(ctx, setupPoll, 10*setupPoll) {
+		if err := InView(keep, f); !errors.Is(err, ErrNoView) {
+			return err
+		}
+	}
+	return context.Cause(ctx)
+}
+
 // build makes the view around the calling thread and has PID 1 keep it.
 func build(log *slog.Logger, keep *keeper.Client, mount, bound *os.File) (err error) {
 	before, err := os.Open("/proc/thread-self/ns/mnt")
@@ -229,7 +245,7 @@ func placeCluster() error {
 }
 
 // Local puts the calling thread, and what is executed by it, into a mount
-// namespace of its own in which /proc shows the processes of this node only: for
+// namespace of its own in which /proc shows the processes of this node only, and /dev/shm its files: for
 // localview. The thread stays locked (runtime.LockOSThread). Where /proc is plain it
 // does nothing. Only root may: otherwise the error is EPERM.
 func Local() error {
@@ -245,6 +261,15 @@ func Local() error {
 	}
 	if err := unix.Mount("/proc/.local", "/proc", "", unix.MS_BIND|unix.MS_REC, ""); err != nil {
 		return fmt.Errorf("local view: bind /proc: %w", err)
+	}
+	mounts, err := os.ReadFile("/proc/thread-self/mountinfo") // its server is not asked: that may be away
+	if err == nil && slices.ContainsFunc(proc.Mounts(string(mounts)), func(m proc.Mount) bool {
+		return m.Dir == shmDir && m.Kind == shmType
+	}) {
+		err = unix.Unmount(shmDir, unix.MNT_DETACH)
+	}
+	if err != nil {
+		return fmt.Errorf("local view: %s: %w", shmDir, err)
 	}
 	return nil
 }

@@ -1,0 +1,267 @@
+package devshm
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/proto"
+
+	"ssi/cluster/iod"
+	"ssi/internal/fuse"
+	"ssi/internal/id"
+	"ssi/ipc/names"
+)
+
+// listTime is how long other nodes have to tell their files; those of a slower one are missing.
+const listTime = 2 * time.Second
+
+// elsewhere is the file that another node was found to have, or nil.
+func (s *Server) elsewhere(found names.Found) *Attr {
+	a := &Attr{}
+	if found.Node == 0 || found.Node == s.host.Self || proto.Unmarshal(found.Value, a) != nil ||
+		homeOf(a.GetNode()) != found.Node || !a.regular() {
+		return nil
+	}
+	return a
+}
+
+// find is the file of a name: this node's, if it has one.
+func (q request) find(dir uint64, name string) (*Attr, error) {
+	a, err := q.s.tmpfs.lookup(dir, name)
+	if dir != fuse.Root || !errors.Is(err, unix.ENOENT) {
+		return a, err
+	}
+	q.Detach()
+	found, err := q.s.names.Find(q.ctx, name)
+	if err != nil {
+		return nil, unix.EIO
+	}
+	if a = q.s.elsewhere(found); a == nil {
+		return q.s.tmpfs.lookup(dir, name)
+	}
+	return a, nil
+}
+
+// claim is names.Table.Claim for a name of any directory: the file that another node has of it, if any.
+func (q request) claim(dir uint64, name string) (theirs *Attr, release func(), err error) {
+	if dir != fuse.Root {
+		return nil, func() {}, nil
+	}
+	q.Detach()
+	found, release, err := q.s.names.Claim(q.ctx, name)
+	if err != nil {
+		return nil, nil, unix.EIO
+	}
+	return q.s.elsewhere(found), release, nil
+}
+
+func (q request) lookup() error {
+	a, err := q.find(q.Node, q.Name)
+	if err == nil {
+		q.Entry(q.s.entry(a))
+	}
+	return err
+}
+
+// make makes a file of any kind.
+func (q request) make() (err error) {
+	o := owner{q.UID, q.GID, unix.S_IFLNK}
+	if q.Op != fuse.Symlink {
+		o.mode = q.OpenIn().Mode
+	}
+	if q.Op == fuse.Mkdir {
+		o.mode |= unix.S_IFDIR
+	}
+	if o.mode&unix.S_IFMT == unix.S_IFREG {
+		return q.create(o)
+	}
+	a, err := q.s.tmpfs.make(q.Node, q.Name, o, func(dir int) error {
+		switch q.Op {
+		case fuse.Symlink:
+			return unix.Symlinkat(q.Name2, dir, q.Name)
+		case fuse.Mkdir:
+			return unix.Mkdirat(dir, q.Name, 0)
+		}
+		return unix.Mknodat(dir, q.Name, o.mode&unix.S_IFMT, int(q.OpenIn().Rdev))
+	})
+	if err == nil {
+		q.Entry(q.s.entry(a))
+	}
+	return err
+}
+
+// create makes a regular file.
+func (q request) create(o owner) error {
+	name, taken := "", unix.EEXIST
+	if q.Op == fuse.Create && q.OpenIn().Flags&unix.O_EXCL == 0 {
+		taken = unix.ESTALE // the kernel begins anew, and looks at the permissions of what it finds
+	}
+	if q.Op != fuse.Tmpfile {
+		theirs, release, err := q.claim(q.Node, q.Name)
+		if err != nil {
+			return err
+		}
+		defer release()
+		if theirs != nil {
+			return taken
+		}
+		name = q.Name
+	}
+	file, a, err := q.s.tmpfs.create(q.Node, name, o)
+	if errors.Is(err, unix.EEXIST) {
+		return taken
+	} else if err != nil {
+		return err
+	}
+	if q.Op == fuse.Mknod {
+		q.Entry(q.s.entry(a))
+		return file.Close()
+	}
+	given := false
+	opened, err := q.s.opened(a.GetNode(), func() (*os.File, error) {
+		given = true
+		return file, nil
+	})
+	if !given { // another node has opened it already
+		_ = file.Close()
+	}
+	if err == nil {
+		q.Created(q.s.entry(a), opened)
+	}
+	return err
+}
+
+func (q request) remove() error {
+	a, err := q.find(q.Node, q.Name)
+	if err != nil {
+		return err
+	}
+	r := &Request{Op: uint32(fuse.Unlink), Node: q.Node, Name: []byte(q.Name)}
+	if q.Op == fuse.Rmdir {
+		r.Flags = unix.AT_REMOVEDIR
+	}
+	_, err = q.do(homeOf(a.GetNode()), r)
+	return err
+}
+
+// rename leaves a file at its home. If another node has the new name, that loses it just afterwards.
+func (q request) rename() error {
+	to := q.NodeIn()
+	moved, err := q.find(q.Node, q.Name)
+	if err != nil {
+		return err
+	}
+	home := homeOf(moved.GetNode())
+	replaced, release, err := q.claim(to.Node, q.Name2)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if replaced == nil {
+		replaced, _ = q.s.tmpfs.lookup(to.Node, q.Name2)
+	}
+	apart := replaced != nil && homeOf(replaced.GetNode()) != home
+	switch {
+	case home != 0 && to.Node != fuse.Root, apart && to.Flags&unix.RENAME_EXCHANGE != 0:
+		return unix.EXDEV
+	case apart && to.Flags&unix.RENAME_NOREPLACE != 0:
+		return unix.EEXIST
+	}
+	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
+		Name2: []byte(q.Name2), Flags: to.Flags})
+	if err == nil && apart { // if that fails it is gone already, or its node is
+		_, _ = q.do(homeOf(replaced.GetNode()),
+			&Request{Op: uint32(fuse.Unlink), Node: to.Node, Name: []byte(q.Name2)})
+	}
+	return err
+}
+
+func (q request) link() error {
+	node := q.NodeIn().Node
+	if homeOf(node) != 0 && q.Node != fuse.Root {
+		return unix.EXDEV
+	}
+	theirs, release, err := q.claim(q.Node, q.Name)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if _, err := q.s.tmpfs.lookup(q.Node, q.Name); theirs != nil || err == nil {
+		return unix.EEXIST
+	}
+	reply, err := q.do(homeOf(node), &Request{Op: uint32(fuse.Link), Node: node, Node2: q.Node, Name2: []byte(q.Name)})
+	if err == nil {
+		q.Entry(q.s.entry(reply.GetAttr()))
+	}
+	return err
+}
+
+// list serves an open directory, as it was when its beginning was read.
+func (q request) list() error {
+	s := q.s
+	s.mu.Lock()
+	switch q.Op {
+	case fuse.Opendir:
+		defer s.mu.Unlock()
+		s.handles++
+		q.Opened(fuse.Opened{Handle: s.life | uint64(s.handles)})
+		return nil
+	case fuse.Releasedir:
+		defer s.mu.Unlock()
+		delete(s.listings, q.CloseIn().Handle)
+		return nil
+	}
+	in := q.IO()
+	all := s.listings[in.Handle]
+	s.mu.Unlock()
+	if all == nil || in.Offset == 0 {
+		var err error
+		if all, err = q.listing(); err != nil {
+			return err
+		}
+		s.mu.Lock()
+		s.listings[in.Handle] = all
+		s.mu.Unlock()
+	}
+	l := q.Listing()
+	for i := in.Offset; i < uint64(len(all)); i++ {
+		a := all[i].GetAttr()
+		if !l.Add(&fuse.Dirent{Name: string(all[i].GetName()), Node: a.GetNode(), Off: i + 1,
+			Type: a.GetMode() & unix.S_IFMT}, nil) {
+			break
+		}
+	}
+	l.Send()
+	return nil
+}
+
+// listing is the names in the directory.
+func (q request) listing() (all []*Name, err error) {
+	q.Detach()
+	own, err := q.s.tmpfs.names(q.Node)
+	for _, name := range own {
+		if a, err := q.s.tmpfs.lookup(q.Node, name); err == nil {
+			all = append(all, &Name{Name: []byte(name), Attr: &Attr{Node: a.GetNode(), Mode: a.GetMode()}})
+		}
+	}
+	if q.Node == fuse.Root {
+		ctx, cancel := context.WithTimeout(q.ctx, listTime)
+		defer cancel()
+		theirs, _ := iod.All(q.s.host, func(n id.Node) (*Reply, error) {
+			reply := &Reply{}
+			return reply, q.s.host.Call(ctx, n, methodDo, &Request{Op: uint32(fuse.Readdir)}, reply)
+		})
+		for _, reply := range theirs {
+			all = append(all, reply.GetNames()...)
+		}
+	}
+	slices.SortStableFunc(all, func(a, b *Name) int { return bytes.Compare(a.GetName(), b.GetName()) })
+	all = slices.CompactFunc(all, func(a, b *Name) bool { return bytes.Equal(a.GetName(), b.GetName()) })
+	self := &Attr{Node: q.Node, Mode: unix.S_IFDIR}
+	return append([]*Name{{Name: []byte("."), Attr: self}, {Name: []byte(".."), Attr: self}}, all...), err
+}

@@ -1,0 +1,25 @@
+// Package devshm makes the files in /dev/shm those of all nodes: what shm_open(3) and sem_open(3) make.
+//
+// Users have a file system of FUSE there, over the node's own tmpfs, which has all that is in it. A regular file that
+// they have made directly in /dev/shm is seen by all nodes (package names); the node whose tmpfs has it is its home.
+// Everything else is each node's own: directories, what is in them, sockets, and what services have made.
+//
+// Nothing is cached. What is asked of a file is done by its home (Request), also if that is this node. Only mappings
+// do not pass this package: at home the kernel maps the file of the tmpfs itself (FUSE passthrough), and when another
+// node maps it, package dsm keeps the pages coherent (mapping.go).
+//
+// A node ID says what it stands for (ident.go), and PID 1 keeps the connection and the files that are open or have no
+// name any more (held.go). So the next role goes on.
+//
+// # Goroutines and locks
+//
+// Run has one that reads from the kernel and answers; one that must wait for another node leaves that to a new one.
+// One takes names from the kernel. All mutexes are leaves.
+//
+// # Limits
+//
+// 2^31 files made in a tmpfs since it was mounted: beyond, EOVERFLOW. maxData bytes of a request.
+//
+// It must never look at its own mount, follow a link in the tmpfs, or do for another node anything but what concerns
+// a file that all nodes see. The kernel of the caller has checked the permissions.
+package devshm

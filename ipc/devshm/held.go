@@ -1,0 +1,214 @@
+package devshm
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"sync"
+
+	"ssi/internal/fuse"
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+)
+
+// keptFiles is the name of the shelf with PID 1.
+const keptFiles = "files of /dev/shm"
+
+// held is the files of this node that must stay: those that are open, on any node, and those without a name that the
+// kernel still knows, as it does while they are mapped.
+type held struct {
+	conn    *fuse.Conn
+	shelf   *keeper.Shelf
+	adopted []uint64
+
+	mu      sync.Mutex
+	files   map[uint64]*file
+	lookups map[uint64]uint64 // by node: how often the kernel was told of it; as far as this role knows
+}
+
+type file struct {
+	*os.File
+	box     *keeper.Box
+	backing int32 // all opens of a file must pass through to the same
+	opens   int
+	others  map[context.Context]func() bool // the lives of the nodes that have it open, and who waits for their ends
+	pinned  bool                            // until the kernel forgets it
+	adopted bool                            // until the other nodes were asked
+}
+
+// note is what PID 1 keeps beside a file.
+type note struct {
+	Node    uint64
+	Backing int32
+}
+
+// adopt takes the files of an earlier role. Which other nodes have them open is not known yet.
+func (h *held) adopt(keep *keeper.Client) (err error) {
+	h.files, h.lookups = map[uint64]*file{}, map[uint64]uint64{}
+	if h.shelf, err = keeper.NewShelf(); err != nil {
+		return err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return keep.Replace(keptFiles, h.shelf, func(set []*os.File) {
+		var n note
+		text, _ := io.ReadAll(io.NewSectionReader(set[len(set)-1], 0, 64))
+		box, err := h.shelf.Put(set...)
+		if keeper.CloseAll(set[1:]); err != nil || !wire.Decode(text, &n) {
+			_ = set[0].Close()
+			return
+		}
+		f := &file{File: set[0], box: box, backing: n.Backing, pinned: h.conn.Knows(n.Node), adopted: true}
+		if h.files[n.Node] = f; f.pinned {
+			h.lookups[n.Node] = 1
+		}
+		h.adopted = append(h.adopted, n.Node)
+	})
+}
+
+// file is that of a node, which may be closed at any time, or nil.
+func (h *held) file(node uint64) *os.File {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if f := h.files[node]; f != nil {
+		return f.File
+	}
+	return nil
+}
+
+// hold calls change with the file of a node. If that is not held it is opened, without the lock.
+func (h *held) hold(node uint64, open func() (*os.File, error), change func(*file)) error {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.files[node] == nil {
+		h.mu.Unlock()
+		f, err := h.keep(node, open)
+		if h.mu.Lock(); err != nil {
+			return err
+		}
+		if h.files[node] == nil {
+			h.files[node] = f
+		} else {
+			h.drop(f)
+		}
+	}
+	change(h.files[node])
+	h.review(node)
+	return nil
+}
+
+func (h *held) keep(node uint64, open func() (*os.File, error)) (*file, error) {
+	opened, err := open()
+	if err != nil {
+		return nil, err
+	}
+	f := &file{File: opened}
+	if f.backing, err = h.conn.Back(opened); err != nil {
+		return nil, errors.Join(err, opened.Close())
+	}
+	text, err := sys.MemoryFile("note", 0, wire.Append(nil, note{node, f.backing}))
+	if err == nil {
+		f.box, err = h.shelf.Put(opened, text)
+		_ = text.Close()
+	}
+	if err != nil {
+		return nil, errors.Join(err, h.conn.Unback(f.backing), opened.Close())
+	}
+	return f, nil
+}
+
+func (h *held) drop(f *file) {
+	f.box.Drop()
+	_, _ = h.conn.Unback(f.backing), f.Close() // the connection may be gone
+}
+
+// review lets a file go that need not stay. h.mu is held.
+func (h *held) review(node uint64) {
+	f := h.files[node]
+	if f != nil && f.opens == 0 && len(f.others) == 0 && !f.adopted && (!f.pinned || h.lookups[node] == 0) {
+		delete(h.files, node)
+		h.drop(f)
+	}
+}
+
+// change calls f with the file of a node, if that is held.
+func (h *held) change(node uint64, f func(*file)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.files[node] != nil {
+		f(h.files[node])
+		h.review(node)
+	}
+}
+
+// addOther has a file stay for another node, until its life ends. h.mu is held.
+func (h *held) addOther(node uint64, f *file, life context.Context) {
+	if f.others == nil {
+		f.others = map[context.Context]func() bool{}
+	}
+	if f.others[life] == nil {
+		f.others[life] = context.AfterFunc(life, func() { h.removeOther(node, life) })
+	}
+}
+
+func (h *held) removeOther(node uint64, life context.Context) {
+	h.change(node, func(f *file) {
+		if stop := f.others[life]; stop != nil {
+			stop()
+			delete(f.others, life)
+		}
+	})
+}
+
+// told counts that the kernel is told of a node.
+func (h *held) told(node uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.lookups[node]++
+}
+
+// known reports whether the kernel has a node.
+func (h *held) known(node uint64) bool {
+	h.mu.Lock()
+	told := h.lookups[node] > 0
+	h.mu.Unlock()
+	return told || h.conn.Knows(node)
+}
+
+// forget counts that the kernel has forgotten a node.
+func (h *held) forget(node, lookups uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.lookups[node] > lookups {
+		h.lookups[node] -= lookups
+		return
+	}
+	delete(h.lookups, node)
+	if f := h.files[node]; f != nil {
+		f.opens = 0 // one that was sent again may count twice
+		h.review(node)
+	}
+}
+
+// pin has a file stay for as long as the kernel has it.
+func (h *held) pin(node uint64, open func() (*os.File, error)) {
+	if h.known(node) {
+		_ = h.hold(node, open, func(f *file) { // else it cannot be opened again by /proc
+			f.pinned, h.lookups[node] = true, max(h.lookups[node], 1)
+		})
+	}
+}
+
+// find is the node that is held and has these lower bits, or 0.
+func (h *held) find(is func(node uint64) bool) uint64 {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	for node := range h.files {
+		if is(node) {
+			return node
+		}
+	}
+	return 0
+}

@@ -1,0 +1,262 @@
+package devshm
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/iod"
+	"ssi/internal/fuse"
+	"ssi/internal/id"
+	"ssi/internal/sys"
+)
+
+// rootTime is how long the kernel believes the attributes of /dev/shm itself, which each path needs.
+const rootTime = time.Second
+
+// handle answers a request of the kernel.
+func (s *Server) handle(ctx context.Context, r *fuse.Request) {
+	q := request{s, ctx, r}
+	if homeOf(r.Node) != 0 {
+		r.Detach()
+	}
+	var err error
+	switch r.Op {
+	case fuse.Lookup:
+		err = q.lookup()
+	case fuse.Getattr, fuse.Setattr:
+		err = q.attributes()
+	case fuse.Create, fuse.Tmpfile, fuse.Mknod, fuse.Mkdir, fuse.Symlink:
+		err = q.make()
+	case fuse.Unlink, fuse.Rmdir:
+		err = q.remove()
+	case fuse.Rename, fuse.Rename2:
+		err = q.rename()
+	case fuse.Link:
+		err = q.link()
+	case fuse.Open:
+		err = q.open()
+	case fuse.Release:
+		q.release()
+	case fuse.Read, fuse.Write, fuse.Fallocate, fuse.Lseek:
+		err = q.transfer()
+	case fuse.Opendir, fuse.Readdir, fuse.Releasedir:
+		err = q.list()
+	case fuse.Readlink:
+		err = q.readlink()
+	case fuse.Getxattr, fuse.Listxattr, fuse.Setxattr, fuse.Removexattr:
+		err = q.xattr()
+	case fuse.Statfs:
+		var st unix.Statfs_t
+		if err = unix.Fstatfs(s.tmpfs.root, &st); err == nil {
+			r.Statfs(&st)
+		}
+	default:
+		err = unix.ENOSYS
+	}
+	if ctx.Err() == nil { // else it is for the next role, if it has no answer
+		r.Error(sys.Errno(err))
+	}
+}
+
+// request is one of the kernel. Its methods leave it without an answer if that is only an error number.
+type request struct {
+	s   *Server
+	ctx context.Context
+	*fuse.Request
+}
+
+// do has a request done at a home; 0 is this node.
+func (q request) do(home id.Node, r *Request) (*Reply, error) {
+	if home == 0 {
+		reply := q.s.execute(q.ctx, r)
+		return reply, reply.err()
+	}
+	q.Detach()
+	return q.s.ask(q.ctx, home, r)
+}
+
+func (r *Reply) err() error {
+	if r.GetErrno() != 0 {
+		return unix.Errno(r.GetErrno())
+	}
+	return nil
+}
+
+// ask has another node do a request.
+func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, error) {
+	reply := &Reply{}
+	var err error
+	switch op := fuse.Op(r.GetOp()); {
+	case op == fuse.Write && r.GetFlags()&unix.O_APPEND != 0, op == fuse.Unlink, op == fuse.Rename, op == fuse.Link:
+		err = s.host.Once(ctx, home, methodDo, r, reply)
+	default:
+		err = s.host.Call(ctx, home, methodDo, r, reply)
+	}
+	switch {
+	case errors.Is(err, iod.ErrGone):
+		return nil, unix.ESTALE // who has used its name is told that there is none
+	case err != nil:
+		return nil, unix.EIO
+	}
+	return reply, reply.err()
+}
+
+// entry tells the kernel of a file.
+func (s *Server) entry(a *Attr) *fuse.Entry {
+	s.held.told(a.GetNode())
+	return &fuse.Entry{Node: a.GetNode(), Generation: 1, Attr: a.fuse()}
+}
+
+func (q request) attributes() error {
+	r := &Request{Op: uint32(q.Op), Node: q.Node}
+	if q.Op == fuse.Setattr {
+		in := q.SetattrIn()
+		r.Flags, r.Size = in.Set, in.Size
+		r.Attr = &Attr{Mode: in.Mode, Uid: in.UID, Gid: in.GID, Atime: timeOf(in.Atime), Mtime: timeOf(in.Mtime)}
+		q.aside()
+	}
+	reply, err := q.do(homeOf(q.Node), r)
+	if err != nil {
+		return err
+	}
+	a, ttl := reply.GetAttr().fuse(), time.Duration(0)
+	if q.Node == fuse.Root {
+		ttl = rootTime
+	}
+	q.Attr(&a, ttl)
+	return nil
+}
+
+// aside is Detach if the content of the file may have to come from other nodes.
+func (q request) aside() {}
+
+func (q request) open() error {
+	home := homeOf(q.Node)
+	if home == 0 {
+		o, err := q.s.opened(q.Node, func() (*os.File, error) { return q.s.tmpfs.open(q.Node) })
+		if err == nil {
+			q.Opened(o)
+		}
+		return err
+	}
+	q.s.count(q.Node, 1)
+	if _, err := q.do(home, &Request{Op: uint32(fuse.Open), Node: q.Node}); err != nil {
+		q.s.count(q.Node, -1)
+		return err
+	}
+	q.Opened(fuse.Opened{Handle: q.s.life, How: fuse.OpenDirect | fuse.OpenNoFlush})
+	return nil
+}
+
+// opened counts an open of a file of this node. Reads and writes come here all the same: another node may map it.
+func (s *Server) opened(node uint64, open func() (*os.File, error)) (o fuse.Opened, err error) {
+	o = fuse.Opened{Handle: s.life, How: fuse.OpenDirect | fuse.OpenPassthrough | fuse.OpenNoFlush}
+	err = s.held.hold(node, open, func(f *file) {
+		f.opens++
+		o.Backing = f.backing
+	})
+	return o, err
+}
+
+// count counts the opens of a file of another node, and is how many there are.
+func (s *Server) count(node uint64, more int) int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	n := s.opens[node] + more
+	if s.opens[node] = n; n <= 0 {
+		delete(s.opens, node)
+	}
+	return n
+}
+
+func (q request) release() {
+	counted := 0 // not what an earlier role has opened
+	if q.CloseIn().Handle == q.s.life {
+		counted = 1
+	}
+	if home := homeOf(q.Node); home == 0 {
+		a, _ := q.s.tmpfs.stat(q.Node)
+		q.s.held.change(q.Node, func(f *file) {
+			f.opens, f.pinned = max(f.opens-counted, 0), f.pinned || a.GetLinks() == 0
+		})
+	} else if q.s.count(q.Node, -counted) == 0 {
+		_, _ = q.do(home, &Request{Op: uint32(fuse.Release), Node: q.Node}) // else it stays while this node lives
+		if q.s.count(q.Node, 0) > 0 {                                       // it has overtaken an Open
+			_, _ = q.do(home, &Request{Op: uint32(fuse.Open), Node: q.Node})
+		}
+	}
+}
+
+func (q request) transfer() error {
+	q.aside()
+	r := &Request{Op: uint32(q.Op), Node: q.Node, Data: q.Input}
+	if q.Op == fuse.Read || q.Op == fuse.Write {
+		in := q.IO()
+		r.Offset, r.Size, r.Flags = in.Offset, uint64(in.Size), in.Flags&unix.O_APPEND
+		if q.Op == fuse.Write && q.Resent && r.GetFlags() != 0 {
+			return unix.EIO
+		}
+	} else {
+		in := q.RangeIn()
+		r.Offset, r.Size, r.Flags = in.Offset, in.Length, in.Mode
+	}
+	reply, err := q.do(homeOf(q.Node), r)
+	switch {
+	case errors.Is(err, unix.ESTALE):
+		return unix.EIO
+	case err != nil || q.Op == fuse.Fallocate:
+	case q.Op == fuse.Read:
+		q.Data(reply.GetData())
+	default:
+		q.Count(reply.GetCount())
+	}
+	return err
+}
+
+func (q request) readlink() error {
+	return q.s.tmpfs.with(q.Node, func(fd int) error {
+		b := make([]byte, unix.PathMax)
+		n, err := unix.Readlinkat(fd, "", b)
+		if err == nil {
+			q.Data(b[:n])
+		}
+		return err
+	})
+}
+
+// xattr serves the extended attributes of users, on the node that has the file.
+func (q request) xattr() error {
+	const users = "user."
+	if homeOf(q.Node) != 0 || q.Op != fuse.Listxattr && !strings.HasPrefix(q.Name, users) {
+		return unix.EOPNOTSUPP
+	}
+	return q.s.tmpfs.with(q.Node, func(fd int) (err error) {
+		b, n := make([]byte, 64<<10), 0 // XATTR_SIZE_MAX
+		switch q.Op {
+		case fuse.Setxattr:
+			return unix.Setxattr(pathOf(fd), q.Name, q.Input, int(q.XattrIn().Flags))
+		case fuse.Removexattr:
+			return unix.Removexattr(pathOf(fd), q.Name)
+		case fuse.Getxattr:
+			n, err = unix.Getxattr(pathOf(fd), q.Name, b)
+		default:
+			n, err = unix.Listxattr(pathOf(fd), b)
+			all := strings.SplitAfter(string(b[:max(n, 0)]), "\x00")
+			n = 0
+			for _, name := range all {
+				if strings.HasPrefix(name, users) {
+					n += copy(b[n:], name)
+				}
+			}
+		}
+		if err == nil {
+			q.Xattr(b[:n])
+		}
+		return err
+	})
+}

@@ -1,0 +1,219 @@
+package devshm
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math/rand/v2"
+	"os"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/api"
+	"ssi/internal/call"
+	"ssi/internal/fuse"
+	"ssi/internal/gate"
+	"ssi/internal/sys"
+	"ssi/ipc/names"
+)
+
+const (
+	// Dir is where it is.
+	Dir = "/dev/shm"
+
+	methodDo, methodOpen = "ssi.ipc.devshm.DevShm/Do", "ssi.ipc.devshm.DevShm/Open"
+	// The names under which PID 1 keeps the connection, and the file system until it is mounted.
+	keptConn, keptMount = "connection of /dev/shm", "mount of /dev/shm"
+	// maxChanged is how many names wait to be taken from the kernel.
+	maxChanged = 1024
+)
+
+// Server is the file system on this node, and the home of its files.
+type Server struct {
+	host    *iod.Host
+	inView  func(context.Context, func() error) error
+	conn    *fuse.Conn
+	names   *names.Table
+	tmpfs   tmpfs
+	held    held
+	adopted bool   // an earlier role has served
+	life    uint64 // in the upper half of the handles that this role gives out
+	// serves ends with the file system; its cause is why there is none.
+	serves  context.Context
+	end     context.CancelCauseFunc
+	changed chan string // names that other nodes have changed
+
+	mu       sync.Mutex
+	told     map[uint64]uint64  // node IDs, by what other nodes were told
+	opens    map[uint64]int     // of files of other nodes
+	listings map[uint64][]*Name // of open directories, by handle
+	handles  uint32
+}
+
+// New takes over the file system of an earlier role, or makes one. inView calls a function in the mount namespace of
+// users, when there is one. A kernel or a /dev/shm that cannot do it is no error: that is this node's own then.
+func New(h *iod.Host, inView func(context.Context, func() error) error) *Server {
+	s := &Server{host: h, inView: inView, life: rand.Uint64() << 32, changed: make(chan string, maxChanged),
+		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{}}
+	s.serves, s.end = context.WithCancelCause(context.Background())
+	s.tmpfs.held = &s.held
+	if err := s.open(); err != nil {
+		h.Log.Info("/dev/shm is this node's own", "op", "devshm", "err", err)
+		s.end(err)
+	}
+	s.names = names.New(h, "devshm", s.has)
+	h.Transport.Handle(methodDo, ics.Unary(s.serve))
+	h.Transport.Handle(methodOpen, ics.Unary(s.openHere))
+	h.API.Handle(api.MethodShmFiles, api.Answers(s.files))
+	return s
+}
+
+// terms must not change: a role of another version goes by the same.
+func terms() fuse.Terms {
+	return fuse.Terms{MaxWrite: maxData, Background: 64, Flags: fuse.ParallelDirops | fuse.Passthrough}
+}
+
+func (s *Server) open() (err error) {
+	if s.tmpfs.root, err = unix.Open(Dir, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0); err != nil {
+		return &fs.PathError{Op: "open", Path: Dir, Err: err}
+	}
+	f, err := s.host.Keep.Take(keptConn)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = s.make()
+	} else if err == nil {
+		s.adopted = true
+		if s.conn, err = fuse.Adopt(f, terms()); err == nil {
+			err = s.conn.Resend()
+		}
+	}
+	if err != nil {
+		return err
+	}
+	s.held.conn, s.conn.Forgotten = s.conn, s.held.forget
+	return s.held.adopt(s.host.Keep)
+}
+
+// make makes the file system, if all that it needs works.
+func (s *Server) make() error {
+	var under unix.Statfs_t
+	if err := unix.Fstatfs(s.tmpfs.root, &under); err != nil || under.Type != unix.TMPFS_MAGIC {
+		return errors.New("it is no tmpfs")
+	}
+	attrs := unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV
+	if under.Flags&unix.ST_NOEXEC != 0 {
+		attrs |= unix.MOUNT_ATTR_NOEXEC
+	}
+	conn, mount, err := fuse.Make("ssi", "ssi.shm", attrs, terms())
+	if err != nil {
+		return err
+	}
+	defer func() { _ = mount.Close() }()
+	if err = cmp.Or(s.probe(conn), announce(mount)); err == nil {
+		if err = s.host.Keep.Put(keptMount, mount); err == nil { // first: who finds the connection needs it
+			err = s.host.Keep.Put(keptConn, conn.File())
+		}
+	}
+	if err != nil {
+		return errors.Join(err, conn.Close())
+	}
+	s.conn = conn
+	return nil
+}
+
+// announce has the gate pass on the mappings of a file system.
+func announce(mount *os.File) error {
+	device, err := gate.Device(int(mount.Fd()), "")
+	if err != nil {
+		return err
+	}
+	_ = os.Remove(call.MappedLink) // of an earlier start of ssi
+	return os.Symlink(device, call.MappedLink)
+}
+
+// probe tries what needs root of the machine, Linux 6.9, and a tmpfs with extended attributes.
+func (s *Server) probe(conn *fuse.Conn) error {
+	file, _, err := s.tmpfs.create(fuse.Root, "", owner{mode: unix.S_IFREG})
+	if err != nil {
+		return fmt.Errorf("make a file: %w", err)
+	}
+	defer func() { _ = file.Close() }()
+	backing, err := conn.Back(file)
+	if err != nil {
+		return fmt.Errorf("FUSE passthrough: %w", err)
+	}
+	root, err := nodeOf(s.tmpfs.root)
+	if err == nil {
+		_, err = s.tmpfs.stat(root)
+	}
+	if err != nil {
+		return fmt.Errorf("open_by_handle_at: %w", err)
+	}
+	return conn.Unback(backing)
+}
+
+// Part is the server for the role.
+func (s *Server) Part() iod.Part {
+	return iod.Part{Name: Dir, Start: s.attach, Run: s.run}
+}
+
+// attach mounts the file system for users, unless an earlier role has.
+func (s *Server) attach(ctx context.Context) error {
+	mount, err := s.host.Keep.Take(keptMount)
+	if s.serves.Err() != nil || errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	defer func() { _ = mount.Close() }()
+	err = s.inView(ctx, func() error {
+		return sys.Control(mount, func(fd int) error {
+			return unix.MoveMount(fd, "", unix.AT_FDCWD, Dir, unix.MOVE_MOUNT_F_EMPTY_PATH)
+		})
+	})
+	if ctx.Err() != nil {
+		return nil //nolint:nilerr // the role ends
+	}
+	if err != nil { // also if a role was killed just after it had done so
+		s.host.Log.Info("/dev/shm may be this node's own", "op", "mount", "err", err)
+	}
+	return s.host.Keep.Drop(keptMount)
+}
+
+// run serves until ctx ends, or the file system: root may unmount it.
+func (s *Server) run(ctx context.Context) error {
+	if s.serves.Err() != nil {
+		return nil
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { s.findOpeners(ctx) })
+	wg.Go(func() {
+		for {
+			select {
+			case name := <-s.changed:
+				_ = s.conn.InvalidateEntry(fuse.Root, name) // it fails when the file system is gone
+			case <-s.serves.Done():
+				return
+			}
+		}
+	})
+	return s.conn.ServeInline(ctx, func(r *fuse.Request) { s.handle(ctx, r) }, func() { s.end(nil) })
+}
+
+// files serves api.MethodShmFiles.
+func (s *Server) files(context.Context, struct{}) (all api.ShmFiles, _ error) {
+	all.Files = []api.ShmFile{}
+	if s.serves.Err() == nil {
+		for _, n := range s.listShared() {
+			a := n.GetAttr()
+			all.Files = append(all.Files, api.ShmFile{Name: string(n.GetName()), Size: a.GetSize(), UID: a.GetUid(),
+				Mode: a.GetMode() &^ unix.S_IFMT})
+		}
+	}
+	return all, nil
+}

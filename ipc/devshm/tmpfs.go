@@ -1,0 +1,234 @@
+package devshm
+
+import (
+	"cmp"
+	"errors"
+	"os"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/fuse"
+	"ssi/internal/sys"
+)
+
+// mark is the extended attribute of the regular files that users have made, and not services.
+const mark = "trusted.ssi.shared"
+
+// tmpfs is the node's own /dev/shm.
+type tmpfs struct {
+	root int
+	held *held
+}
+
+// with calls f with a descriptor of a file: one to read and write if it is held, else one of O_PATH.
+func (t *tmpfs) with(node uint64, f func(fd int) error) error {
+	if node == fuse.Root {
+		return f(t.root)
+	}
+	if file := t.held.file(node); file != nil {
+		if err := sys.Control(file, f); !closing(err) {
+			return err
+		}
+	}
+	fd, err := unix.OpenByHandleAt(t.root, handleOf(node), unix.O_PATH|unix.O_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(fd) }()
+	return f(fd)
+}
+
+// closing reports whether an error is no answer of the kernel, but that of a file that was closed meanwhile.
+func closing(err error) bool {
+	var e unix.Errno
+	return err != nil && !errors.As(err, &e)
+}
+
+// open opens a regular file to read and write.
+func (t *tmpfs) open(node uint64) (file *os.File, err error) {
+	err = t.with(node, func(path int) error {
+		file, err = reopen(path)
+		return err
+	})
+	return file, err
+}
+
+func reopen(path int) (*os.File, error) {
+	if a, err := describe(path, 0); err != nil || !a.regular() {
+		return nil, cmp.Or(err, error(unix.EINVAL))
+	}
+	fd, err := sys.OpenAgain(path, unix.O_RDWR)
+	if errors.Is(err, unix.ETXTBSY) { // a service executes it
+		fd, err = sys.OpenAgain(path, unix.O_RDONLY)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), "file of /dev/shm"), nil
+}
+
+// pathOf is a path to the file of a descriptor, for the calls that take none of O_PATH.
+func pathOf(fd int) string { return "/proc/self/fd/" + strconv.Itoa(fd) }
+
+// named calls f with a descriptor of O_PATH for a name, and its attributes.
+func (t *tmpfs) named(dir uint64, name string, f func(fd int, a *Attr) error) error {
+	return t.with(dir, func(dir int) error {
+		fd, err := unix.Openat2(dir, name, &unix.OpenHow{Flags: unix.O_PATH | unix.O_NOFOLLOW | unix.O_CLOEXEC,
+			Resolve: unix.RESOLVE_BENEATH | unix.RESOLVE_NO_SYMLINKS | unix.RESOLVE_NO_XDEV})
+		if err != nil {
+			return err
+		}
+		defer func() { _ = unix.Close(fd) }()
+		node, err := nodeOf(fd)
+		if err != nil {
+			return err
+		}
+		a, err := describe(fd, node)
+		if err != nil {
+			return err
+		}
+		return f(fd, a)
+	})
+}
+
+func (t *tmpfs) lookup(dir uint64, name string) (found *Attr, err error) {
+	err = t.named(dir, name, func(_ int, a *Attr) error {
+		found = a
+		return nil
+	})
+	return found, err
+}
+
+// shared is the file of a name that all nodes see, or nil.
+func (t *tmpfs) shared(name string) (found *Attr) {
+	_ = t.named(fuse.Root, name, func(fd int, a *Attr) error {
+		if a.regular() {
+			if _, err := unix.Getxattr(pathOf(fd), mark, nil); err == nil {
+				found = a
+			}
+		}
+		return nil
+	})
+	return found
+}
+
+func (t *tmpfs) stat(node uint64) (a *Attr, err error) {
+	err = t.with(node, func(fd int) error {
+		a, err = describe(fd, node)
+		return err
+	})
+	return a, err
+}
+
+// names is those in a directory.
+func (t *tmpfs) names(node uint64) (names []string, err error) {
+	err = t.with(node, func(path int) error {
+		fd, err := sys.OpenAgain(path, unix.O_RDONLY|unix.O_DIRECTORY)
+		if err != nil {
+			return err
+		}
+		dir := os.NewFile(uintptr(fd), "directory")
+		defer func() { _ = dir.Close() }()
+		names, err = dir.Readdirnames(0)
+		return errors.Unwrap(err)
+	})
+	return names, err
+}
+
+// owner is who makes a file.
+type owner struct{ uid, gid, mode uint32 }
+
+// give makes a new file in a directory its owner's.
+func (o owner) give(dir, fd int) error {
+	parent, err := describe(dir, 0)
+	if err != nil {
+		return err
+	}
+	if parent.GetMode()&unix.S_ISGID != 0 { // see inode(7)
+		if o.gid = parent.GetGid(); o.mode&unix.S_IFMT == unix.S_IFDIR {
+			o.mode |= unix.S_ISGID
+		}
+	}
+	if err := unix.Fchownat(fd, "", int(o.uid), int(o.gid), unix.AT_EMPTY_PATH); err != nil ||
+		o.mode&unix.S_IFMT == unix.S_IFLNK {
+		return err
+	}
+	return unix.Chmod(pathOf(fd), o.mode&^unix.S_IFMT)
+}
+
+// create makes a regular file, which has a name only when it is whole; "" is none.
+func (t *tmpfs) create(dir uint64, name string, o owner) (file *os.File, a *Attr, err error) {
+	err = t.with(dir, func(dir int) error {
+		fd, err := unix.Openat(dir, ".", unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		file = os.NewFile(uintptr(fd), "file of /dev/shm")
+		node, err := nodeOf(fd)
+		if err = cmp.Or(err, o.give(dir, fd), unix.Fsetxattr(fd, mark, nil, 0)); err == nil && name != "" {
+			err = unix.Linkat(fd, "", dir, name, unix.AT_EMPTY_PATH)
+		}
+		if err == nil {
+			a, err = describe(fd, node)
+		}
+		if err != nil {
+			_ = file.Close()
+		}
+		return err
+	})
+	return file, a, err
+}
+
+// make makes any other file by f, which gives it no permissions.
+func (t *tmpfs) make(dir uint64, name string, o owner, f func(dir int) error) (made *Attr, err error) {
+	err = t.with(dir, func(parent int) error {
+		if err := f(parent); err != nil {
+			return err
+		}
+		return t.named(dir, name, func(fd int, a *Attr) error {
+			// A service may have put another file there meanwhile.
+			if kind := a.GetMode() & unix.S_IFMT; a.GetUid() != 0 || kind != o.mode&unix.S_IFMT ||
+				kind != unix.S_IFLNK && a.GetMode()&0o777 != 0 {
+				return unix.EEXIST
+			}
+			if err := o.give(parent, fd); err != nil {
+				return err
+			}
+			made, err = describe(fd, a.GetNode())
+			return err
+		})
+	})
+	return made, err
+}
+
+// change sets the attributes that flags name, but for the size.
+func change(fd int, flags uint32, a *Attr) (err error) {
+	uid, gid := -1, -1
+	if flags&fuse.SetUID != 0 {
+		uid = int(a.GetUid())
+	}
+	if flags&fuse.SetGID != 0 {
+		gid = int(a.GetGid())
+	}
+	if flags&(fuse.SetUID|fuse.SetGID) != 0 {
+		err = unix.Fchownat(fd, "", uid, gid, unix.AT_EMPTY_PATH)
+	}
+	if err == nil && flags&fuse.SetMode != 0 {
+		err = unix.Chmod(pathOf(fd), a.GetMode()&^unix.S_IFMT)
+	}
+	at := func(t *Time, set, now uint32) unix.Timespec {
+		switch {
+		case flags&now != 0:
+			return unix.Timespec{Nsec: unix.UTIME_NOW}
+		case flags&set != 0:
+			return unix.Timespec{Sec: t.GetSeconds(), Nsec: t.GetNanos()}
+		}
+		return unix.Timespec{Nsec: unix.UTIME_OMIT}
+	}
+	if err == nil && flags&(fuse.SetAtime|fuse.SetMtime) != 0 {
+		err = unix.UtimesNanoAt(fd, "", []unix.Timespec{at(a.GetAtime(), fuse.SetAtime, fuse.SetAtimeNow),
+			at(a.GetMtime(), fuse.SetMtime, fuse.SetMtimeNow)}, unix.AT_EMPTY_PATH)
+	}
+	return err
+}
