@@ -34,14 +34,13 @@ ipc/names                                            # which node has a name
 ipc/relay                                            # joins sockets and pipes of two nodes
 ipc/sysv                                             # keys, semaphores and message queues of System V
 ipc/mqueue                                           # POSIX message queues
-ipc/sysv ipc/devshm                                  # keys, semaphores and message queues of System V; /dev/shm
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it
 lvs                                                  # the director of the virtual addresses
 vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where processes live; system calls in other processes; the state of a socket; a file of another node; memory that comes later
 ipc/dsm                                              # memory that nodes share
-ipc/shm                                              # segments of System V in it
+ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
 vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts
 vproc/spawn vproc/rexec vproc/leveller vproc/launch  # creates processes here; and there; moves them where there is room; has them begin there

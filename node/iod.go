@@ -25,12 +25,6 @@ func awaitView(keep *keeper.Client) func(context.Context, func() error) error {
 
 // assembleIOD says what that role does.
 func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
-	objects, err := sysv.New(h)
-	if err != nil {
-		return nil, err
-	}
-	parts = append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status})
-
 	pages, err := dsm.New(h)
 	if err != nil {
 		return nil, err
@@ -38,8 +32,12 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 	segments := shm.New(h, pages)
 	parts = append(parts, iod.Part{Name: "shared memory", Run: pages.Run},
 		iod.Part{Name: "segments", Run: segments.Run})
-
-	parts = append(parts, devshm.New(h, awaitView(h.Keep)).Part())
+	objects, err := sysv.New(h, segments)
+	if err != nil {
+		return nil, err
+	}
+	parts = append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status},
+		devshm.New(h, pages, awaitView(h.Keep)).Part())
 
 	links := relay.New(h, func(f func() error) error { return procfs.InView(h.Keep, f) })
 	parts = append(parts, links.Part())

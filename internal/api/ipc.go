@@ -19,8 +19,9 @@ type ShmFiles struct {
 
 // ShmFile is one of them.
 type ShmFile struct {
-	Name string `json:"name"`
-	Size uint64 `json:"size"` // bytes
-	UID  uint32 `json:"uid"`
-	Mode uint32 `json:"mode"` // permissions
+	Name   string `json:"name"`
+	Size   uint64 `json:"size"` // bytes
+	UID    uint32 `json:"uid"`
+	Mode   uint32 `json:"mode"`   // permissions
+	Object string `json:"object"` // its name in SharedMemory
 }

@@ -60,7 +60,9 @@ func (m *taskMemory) write(addr uint64, b []byte) unix.Errno {
 		}
 		at = end
 	}
-	if n, err := mem.WriteAt(b, int64(addr)); err != nil || n != len(b) {
+	// That file does not wait for a page that a userfaultfd(2) has to bring.
+	if n, err := mem.WriteAt(b, int64(addr)); (err != nil || n != len(b)) &&
+		(m.valid() != nil || sys.WriteMemory(m.tid, addr, b) != nil) {
 		return unix.EFAULT
 	}
 	return 0

@@ -2,61 +2,101 @@ package devshm
 
 import (
 	"context"
-	"math"
+	"errors"
+	"io"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/fuse"
 	"ssi/internal/sys"
+	"ssi/ipc/dsm"
 )
 
 // maxData is the most bytes of a Read or a Write.
 const maxData = 1 << 20
 
-// content is the bytes of a regular file of this node.
-type content struct {
-	fd int
-}
-
-// withContent calls f with that of a node.
-func (s *Server) withContent(node uint64, f func(content) error) error {
-	if file := s.held.file(node); file != nil {
-		if err := sys.Control(file, func(fd int) error { return f(content{fd}) }); !closing(err) {
+// content does a Read, Write, Fallocate or Lseek of a regular file of this node, or the size of a Setattr.
+func (s *Server) content(ctx context.Context, r *Request, reply *Reply) error {
+	s.sharing.RLock()
+	if o := s.pages.Find(s.keyOf(r.GetNode())); o != nil {
+		s.sharing.RUnlock()
+		defer o.Close()
+		return s.coherently(ctx, o, r, reply)
+	}
+	defer s.sharing.RUnlock()
+	do := func(fd int) error { return natively(fd, r, reply) }
+	if file := s.held.file(r.GetNode()); file != nil {
+		if err := sys.Control(file, do); !closing(err) {
 			return err
 		}
 	}
-	file, err := s.tmpfs.open(node)
+	file, err := s.tmpfs.open(r.GetNode())
 	if err != nil {
 		return err
 	}
 	defer func() { _ = file.Close() }()
-	return sys.Control(file, func(fd int) error { return f(content{fd}) })
+	return sys.Control(file, do)
 }
 
-func (c content) resize(_ context.Context, size uint64) error {
-	return unix.Ftruncate(c.fd, int64(size))
-}
-
-// do does a Read, Write, Fallocate or Lseek.
-func (c content) do(_ context.Context, r *Request, reply *Reply) (err error) {
-	offset, n := int64(min(r.GetOffset(), math.MaxInt64)), 0
+// natively is content for a file that no other node maps.
+func natively(fd int, r *Request, reply *Reply) (err error) {
+	offset, n := int64(r.GetOffset()), 0
 	switch fuse.Op(r.GetOp()) {
+	case fuse.Setattr:
+		err = unix.Ftruncate(fd, int64(r.GetSize()))
 	case fuse.Read:
 		b := make([]byte, min(r.GetSize(), maxData))
-		n, err = unix.Pread(c.fd, b, offset)
+		n, err = unix.Pread(fd, b, offset)
 		reply.Data = b[:max(n, 0)]
 	case fuse.Write:
 		flags := 0
 		if r.GetFlags()&unix.O_APPEND != 0 {
 			flags = unix.RWF_APPEND
 		}
-		n, err = unix.Pwritev2(c.fd, [][]byte{r.GetData()}, offset, flags)
+		n, err = unix.Pwritev2(fd, [][]byte{r.GetData()}, offset, flags)
 		reply.Count = uint64(n)
 	case fuse.Fallocate:
-		err = unix.Fallocate(c.fd, r.GetFlags(), offset, int64(r.GetSize()))
+		err = unix.Fallocate(fd, r.GetFlags(), offset, int64(r.GetSize()))
 	case fuse.Lseek:
-		offset, err = unix.Seek(c.fd, offset, int(r.GetFlags()))
+		offset, err = unix.Seek(fd, offset, int(r.GetFlags()))
 		reply.Count = uint64(offset)
+	}
+	return err
+}
+
+// coherently is content for one whose pages may be on other nodes. It has no holes then.
+func (s *Server) coherently(ctx context.Context, o *dsm.Object, r *Request, reply *Reply) (err error) {
+	offset, n := int64(r.GetOffset()), 0
+	switch fuse.Op(r.GetOp()) {
+	case fuse.Setattr:
+		err = o.Resize(ctx, int64(r.GetSize()))
+	case fuse.Read:
+		b := make([]byte, min(r.GetSize(), maxData))
+		if n, err = o.ReadAt(ctx, b, offset); n > 0 || errors.Is(err, io.EOF) {
+			reply.Data, err = b[:n], nil
+		}
+	case fuse.Write:
+		if r.GetFlags()&unix.O_APPEND != 0 {
+			s.appending.Lock()
+			defer s.appending.Unlock()
+			offset = o.Size()
+		}
+		if n, err = o.WriteAt(ctx, r.GetData(), offset); n > 0 {
+			reply.Count, err = uint64(n), nil
+		}
+	case fuse.Fallocate:
+		if r.GetFlags() != 0 {
+			return unix.EINVAL // after EOPNOTSUPP programs do not ask again
+		}
+		err = o.Grow(ctx, offset+int64(r.GetSize()))
+	case fuse.Lseek:
+		size := o.Size()
+		if offset < 0 || offset >= size {
+			return unix.ENXIO
+		}
+		if reply.Count = uint64(offset); r.GetFlags() == unix.SEEK_HOLE {
+			reply.Count = uint64(size)
+		}
 	}
 	return err
 }

@@ -14,7 +14,8 @@
 // # Goroutines and locks
 //
 // Run has one that reads from the kernel and answers; one that must wait for another node leaves that to a new one.
-// One takes names from the kernel. All mutexes are leaves.
+// One takes names from the kernel, one gives up objects of package dsm. Server.sharing and Server.appending come
+// before the lock of that package, and the former before held.mu; the others are leaves.
 //
 // # Limits
 //

@@ -110,6 +110,8 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 		defer s.forgetName(string(r.GetName2()))
 	}
 	switch node := r.GetNode(); op {
+	case opShare:
+		return fail(s.share(node))
 	case fuse.Release:
 		s.held.removeOther(node, life)
 		return &Reply{}, nil
@@ -170,7 +172,7 @@ func (s *Server) execute(ctx context.Context, r *Request) *Reply {
 		reply.Attr, err = s.tmpfs.stat(node)
 	case fuse.Setattr:
 		if r.GetFlags()&fuse.SetSize != 0 {
-			err = s.withContent(node, func(c content) error { return c.resize(ctx, r.GetSize()) })
+			err = s.content(ctx, r, reply)
 		}
 		if err == nil {
 			err = s.tmpfs.with(node, func(fd int) error { return change(fd, r.GetFlags(), r.GetAttr()) })
@@ -179,7 +181,7 @@ func (s *Server) execute(ctx context.Context, r *Request) *Reply {
 			reply.Attr, err = s.tmpfs.stat(node)
 		}
 	case fuse.Read, fuse.Write, fuse.Fallocate, fuse.Lseek:
-		err = s.withContent(node, func(c content) error { return c.do(ctx, r, reply) })
+		err = s.content(ctx, r, reply)
 	case fuse.Unlink:
 		s.pin(node, name)
 		err = s.tmpfs.with(node, func(dir int) error { return unix.Unlinkat(dir, name, int(r.GetFlags())) })

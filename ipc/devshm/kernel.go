@@ -133,7 +133,12 @@ func (q request) attributes() error {
 }
 
 // aside is Detach if the content of the file may have to come from other nodes.
-func (q request) aside() {}
+func (q request) aside() {
+	if o := q.s.pages.Find(q.s.keyOf(q.Node)); o != nil {
+		o.Close()
+		q.Detach()
+	}
+}
 
 func (q request) open() error {
 	home := homeOf(q.Node)

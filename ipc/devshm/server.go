@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
-	"os"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -17,8 +16,8 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/call"
 	"ssi/internal/fuse"
-	"ssi/internal/gate"
 	"ssi/internal/sys"
+	"ssi/ipc/dsm"
 	"ssi/ipc/names"
 )
 
@@ -39,6 +38,8 @@ type Server struct {
 	inView  func(context.Context, func() error) error
 	conn    *fuse.Conn
 	names   *names.Table
+	pages   *dsm.Service
+	device  uint64 // of the mount
 	tmpfs   tmpfs
 	held    held
 	adopted bool   // an earlier role has served
@@ -47,6 +48,12 @@ type Server struct {
 	serves  context.Context
 	end     context.CancelCauseFunc
 	changed chan string // names that other nodes have changed
+
+	// sharing guards shared, and is held to read while a file is used that is no object: none becomes one meanwhile.
+	sharing   sync.RWMutex
+	shared    map[string]*shared // by the name of their keys
+	sweeps    chan struct{}      // of capacity 1: there is one more
+	appending sync.Mutex         // is held while one of them is appended to
 
 	mu       sync.Mutex
 	told     map[uint64]uint64  // node IDs, by what other nodes were told
@@ -57,8 +64,9 @@ type Server struct {
 
 // New takes over the file system of an earlier role, or makes one. inView calls a function in the mount namespace of
 // users, when there is one. A kernel or a /dev/shm that cannot do it is no error: that is this node's own then.
-func New(h *iod.Host, inView func(context.Context, func() error) error) *Server {
-	s := &Server{host: h, inView: inView, life: rand.Uint64() << 32, changed: make(chan string, maxChanged),
+func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() error) error) *Server {
+	s := &Server{host: h, pages: pages, inView: inView, life: rand.Uint64() << 32,
+		changed: make(chan string, maxChanged), sweeps: make(chan struct{}, 1), shared: map[string]*shared{},
 		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{}}
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
@@ -69,6 +77,8 @@ func New(h *iod.Host, inView func(context.Context, func() error) error) *Server 
 	s.names = names.New(h, "devshm", s.has)
 	h.Transport.Handle(methodDo, ics.Unary(s.serve))
 	h.Transport.Handle(methodOpen, ics.Unary(s.openHere))
+	h.Calls.Handle(call.MmapX64, s.mmap)
+	s.adoptShared()
 	h.API.Handle(api.MethodShmFiles, api.Answers(s.files))
 	return s
 }
@@ -90,6 +100,9 @@ func (s *Server) open() (err error) {
 		if s.conn, err = fuse.Adopt(f, terms()); err == nil {
 			err = s.conn.Resend()
 		}
+	}
+	if err == nil {
+		s.device, err = announced()
 	}
 	if err != nil {
 		return err
@@ -123,16 +136,6 @@ func (s *Server) make() error {
 	}
 	s.conn = conn
 	return nil
-}
-
-// announce has the gate pass on the mappings of a file system.
-func announce(mount *os.File) error {
-	device, err := gate.Device(int(mount.Fd()), "")
-	if err != nil {
-		return err
-	}
-	_ = os.Remove(call.MappedLink) // of an earlier start of ssi
-	return os.Symlink(device, call.MappedLink)
 }
 
 // probe tries what needs root of the machine, Linux 6.9, and a tmpfs with extended attributes.
@@ -192,6 +195,7 @@ func (s *Server) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.findOpeners(ctx) })
+	wg.Go(func() { s.sweep(ctx) })
 	wg.Go(func() {
 		for {
 			select {
@@ -212,7 +216,7 @@ func (s *Server) files(context.Context, struct{}) (all api.ShmFiles, _ error) {
 		for _, n := range s.listShared() {
 			a := n.GetAttr()
 			all.Files = append(all.Files, api.ShmFile{Name: string(n.GetName()), Size: a.GetSize(), UID: a.GetUid(),
-				Mode: a.GetMode() &^ unix.S_IFMT})
+				Mode: a.GetMode() &^ unix.S_IFMT, Object: s.keyOf(a.GetNode()).Name})
 		}
 	}
 	return all, nil

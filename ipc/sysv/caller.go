@@ -123,7 +123,7 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	}
 	home := call.Home(identifier)
 	here := home == 0 || home == s.host.Self
-	if identifier < 0 || command == call.IPCInfo || here && command != k.info && !s.last.has(k.name, identifier) {
+	if identifier < 0 || command == call.IPCInfo || here && command != k.info && !s.corrects(k, identifier, byIndex) {
 		return
 	}
 	who, ok := c.Caller()
@@ -133,6 +133,8 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	case command == k.info:
 		s.info(ctx, c, k)
 		return
+	case here:
+		home = s.host.Self
 	case !c.Again && s.host.Life(home).Err() != nil:
 		c.Fail(unix.EINVAL)
 		return

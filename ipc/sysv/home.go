@@ -48,6 +48,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	}
 	if reply.GetDone() && reply.GetValue() >= 0 {
 		s.last.note(o, r.GetPid(), reply)
+		s.correct(ctx, o, reply)
 	}
 	return reply, err
 }

@@ -41,6 +41,7 @@ func (l *lastUsers) note(o *operation, pid int32, reply *Reply) {
 	case o.nr == unix.SYS_MSGRCV && o.args[4]&msgCopy == 0:
 		l.of(queue)[offLastReceiver] = pid
 	case o.nr == unix.SYS_MSGCTL && o.writes:
+		queue.identifier = o.identifier(reply)
 		for _, at := range [...]int{offLastSender, offLastReceiver} {
 			told := int32(binary.NativeEndian.Uint32(reply.GetOut()[at:]))
 			binary.NativeEndian.PutUint32(reply.GetOut()[at:], uint32(l.instead(queue, at, told)))

@@ -31,6 +31,7 @@ const (
 	columnCount                                   = 3 // of sem
 	columnBytes, columnMessages, columnLastSender = 3, 4, 5
 	columnSize, columnResident, columnSwapped     = 3, 14, 15
+	columnLastUser, columnAttached, columnTime    = 5, 6, 11 // of shm, too
 )
 
 // column is a number in a line of these, or 0.
@@ -54,24 +55,19 @@ func withColumn(line []byte, n int, v int64) []byte {
 }
 
 // lines is this node's file of a kind: its head, and its objects.
-func (s *Service) lines(k *kind) (lines [][]byte, err error) {
+func (s *Service) lines(ctx context.Context, k *kind) (lines [][]byte, err error) {
 	text, err := os.ReadFile("/proc/sysvipc/" + k.name)
 	for line := range bytes.Lines(text) {
-		o := object{k.name, int32(column(line, columnID))}
-		if k == s.kinds[queues] && s.last.has(o.kind, o.identifier) {
-			for i, which := range [...]int{offLastSender, offLastReceiver} {
-				told := int32(column(line, columnLastSender+i))
-				line = withColumn(line, columnLastSender+i, int64(s.last.right(o, which, told)))
-			}
+		if line = s.correctLine(ctx, k, line); line != nil {
+			lines = append(lines, line)
 		}
-		lines = append(lines, line)
 	}
 	return lines, err
 }
 
 // listHere serves the method List: the objects that other nodes can use.
-func (s *Service) listHere(_ context.Context, r *Request) (*Reply, error) {
-	lines, err := s.lines(s.kindOf(int(r.GetNr())))
+func (s *Service) listHere(ctx context.Context, r *Request) (*Reply, error) {
+	lines, err := s.lines(ctx, s.kindOf(int(r.GetNr())))
 	return &Reply{Out: bytes.Join(slices.DeleteFunc(lines, func(line []byte) bool {
 		return call.Home(int32(column(line, columnID))) != s.host.Self
 	}), nil)}, err
@@ -96,7 +92,7 @@ func (s *Service) elsewhere(ctx context.Context, k *kind) (lines [][]byte) {
 func (s *Service) file(ctx context.Context, f api.SysVFile) (api.SysVFile, error) {
 	for _, k := range s.kinds {
 		if k.name == f.Name {
-			lines, err := s.lines(k)
+			lines, err := s.lines(ctx, k)
 			f.Text = string(bytes.Join(append(lines, s.elsewhere(ctx, k)...), nil))
 			return f, err
 		}

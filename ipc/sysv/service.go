@@ -27,10 +27,19 @@ const (
 // sweepTime is how often what nobody needs any more is forgotten.
 const sweepTime = 30 * time.Second
 
+// Segments knows who has attached the segments of this node, which its kernel does not if other nodes have.
+type Segments interface {
+	// Knows reports, quickly, whether the kernel may be wrong about one.
+	Knows(identifier int32) bool
+	// Correct puts right what the kernel has said, and reports whether the segment exists.
+	Correct(ctx context.Context, identifier int32, d *unix.SysvShmDesc) bool
+}
+
 // Service is both sides: that of this node's callers, and that of the home.
 type Service struct {
 	host     *iod.Host
 	kinds    [3]*kind
+	segments Segments
 	ledger   *ledger
 	deputies deputies
 	undo     undo
@@ -40,8 +49,8 @@ type Service struct {
 }
 
 // New takes the calls of System V, but for shmat(2) and shmdt(2).
-func New(h *iod.Host) (s *Service, err error) {
-	s = &Service{host: h, kinds: newKinds(h)}
+func New(h *iod.Host, segments Segments) (s *Service, err error) {
+	s = &Service{host: h, kinds: newKinds(h), segments: segments}
 	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
 	if s.ledger, err = openLedger(filepath.Join(keeper.RunDir, "sysv.ledger")); err == nil {

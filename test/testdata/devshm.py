@@ -30,6 +30,51 @@ def read(name):
         return f.read()
 
 
+def python(script):
+    return subprocess.Popen(([] if node == "-" else ["onnode", node]) + [sys.executable, "-Buc", script], stdin=subprocess.PIPE,
+                            stdout=subprocess.PIPE, text=True)
+
+
+# Counts 300 times, under a semaphore of sem_open(3), in memory of shm_open(3).
+COUNT = """
+import ctypes, sys
+from multiprocessing import resource_tracker, shared_memory
+resource_tracker.register = lambda *_: None
+libc = ctypes.CDLL(None)
+libc.sem_open.restype = ctypes.c_void_p
+def count(memory):
+    lock, n = ctypes.c_void_p(libc.sem_open(b"/lock", 0o100, 0o600, 1)), memory.buf.cast("q")
+    for _ in range(300):
+        assert libc.sem_wait(lock) == 0
+        n[0] += 1
+        libc.sem_post(lock)
+    n.release()
+"""
+
+
+def mapped():
+    exec(COUNT, here := {})
+    memory = here["shared_memory"].SharedMemory("memory", create=True, size=1 << 20)
+    memory.buf[5000:5005] = b"early"
+    other = python(COUNT + "m = shared_memory.SharedMemory('memory'); print(bytes(m.buf[5000:5005])); count(m); m.buf[9000:9004] = b'late'; "
+                   "print(); input(); print(bytes(m.buf[9000:9008]))")
+    first = other.stdout.readline()
+    here["count"](memory), other.stdout.readline()
+    f = os.open("memory", os.O_RDWR)
+    again = mmap.mmap(os.open("memory", os.O_RDONLY), 0, prot=mmap.PROT_READ)
+    yield first.strip(), int.from_bytes(memory.buf[:8], "little"), os.pread(f, 4, 9000), again[9000:9004], os.pwrite(f, b"more", 9004), \
+        there("dd if=memory bs=1 skip=9000 count=8; rm memory"), other.communicate("\n")[0].strip()
+    there("head -c 8192 /dev/zero >theirs")
+    f = os.open("theirs", os.O_RDWR)
+    theirs = mmap.mmap(f, 0)
+    theirs[:5] = b"hello"
+    yield there("head -c 5 theirs; printf J | dd of=theirs conv=notrunc; echo tail >>theirs"), theirs[:5], os.pread(f, 9, 8192), \
+        tried(mmap.mmap, os.open("theirs", os.O_RDONLY), 0), tried(mmap.mmap, os.open("theirs", os.O_PATH), 4096, mmap.MAP_SHARED, mmap.PROT_READ)
+    there("rm theirs"), os.close(f)
+    theirs[4096:4100] = b"last"
+    yield theirs[4096:4100], theirs.close(), memory.close()
+
+
 def steps():
     there("echo one >a; printf x >'ü b'; cp /bin/echo e")
     yield sorted(os.listdir()), shape("a"), read("a"), tried(os.open, "a", os.O_CREAT | os.O_EXCL), tried(os.mkdir, "a"), tried(read, "none")
@@ -56,6 +101,7 @@ def steps():
         tried(os.rmdir, "d"), tried(os.open, "n" * 256, os.O_CREAT)
     hidden = os.open(".", os.O_TMPFILE | os.O_RDWR, 0o600)
     yield os.write(hidden, b"whole"), os.link(f"/proc/self/fd/{hidden}", "h", src_dir_fd=hidden, follow_symlinks=True), there("cat h")
+    yield from mapped()
     shutil.rmtree("d"), [os.unlink(name) for name in os.listdir()]
     yield os.listdir(), there("ls")
 

@@ -171,7 +171,13 @@ def segments(node):
     yield "keys", call("shmget", key, 0, 0) == m, call("shmget", key, 10001, 0), stranger(lambda: call("shmget", key, 0, 0o600)), \
         call("shmget", 0, 1 << 62, 0o600), call("shmget", 0, 0, 0o600)
     yield "stat", call("shmctl", m, STAT, b), struct.unpack_from("Q", b.raw, 48), call("shmctl", m, 11, 0), call("shmctl", m, 12, 0)
-    yield "removed", call("shmctl", m, RMID, 0), call("shmctl", m, STAT, b), call("shmget", key, 0, 0)
+    libc.shmat.restype = ctypes.c_long
+    at = call("shmat", m, 0, 0)
+    yield "attached", call("shmctl", m, STAT, b), struct.unpack_from("iQ", b.raw, 84)[0] == os.getpid(), struct.unpack_from("Q", b.raw, 88), \
+        [line.split()[6] for line in open("/proc/sysvipc/shm") if str(m) in line.split()]
+    q = there(node, "call('msgget', 0, 0o600)")
+    yield "as a buffer", send(q, 1, b"into it"), call("msgrcv", q, at + 4092, 9, 0, 0), ctypes.string_at(at + 4100, 7), call("msgctl", q, RMID, 0)
+    yield "removed", call("shmctl", m, RMID, 0), call("shmget", key, 0, 0), call("shmctl", m, STAT, b), call("shmdt", at), call("shmctl", m, STAT, b)
 
 
 if __name__ == "__main__":

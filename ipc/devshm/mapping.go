@@ -1,0 +1,189 @@
+package devshm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/call"
+	"ssi/internal/fuse"
+	"ssi/internal/gate"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/ipc/dsm"
+)
+
+const (
+	// keyPrefix begins the names of the objects of package dsm. The ID that other nodes have for the file follows.
+	keyPrefix = "shm/"
+	// opShare is the Request to make one. FUSE has no operation of that number.
+	opShare fuse.Op = 1 << 16
+	// sweepTime is how often it is looked whether one is still needed, and at least how long it stays.
+	sweepTime = time.Second
+)
+
+// shared is a file of this node that is such an object.
+type shared struct {
+	*dsm.Object
+	asked time.Time
+}
+
+func (s *Server) keyOf(node uint64) dsm.Key {
+	if homeOf(node) == 0 {
+		node = foreign(s.host.Self, node)
+	}
+	return dsm.Key{Home: homeOf(node), Name: keyPrefix + strconv.FormatUint(node, 16)}
+}
+
+// announce has the gate pass on the mappings of a file system.
+func announce(mount *os.File) error {
+	device, err := gate.Device(int(mount.Fd()), "")
+	if err != nil {
+		return err
+	}
+	_ = os.Remove(call.MappedLink) // of an earlier start of ssi
+	return os.Symlink(device, call.MappedLink)
+}
+
+// announced is the device number of that.
+func announced() (uint64, error) {
+	var major, minor uint32
+	text, err := os.Readlink(call.MappedLink)
+	if err == nil {
+		_, err = fmt.Sscanf(text, "%d:%d", &major, &minor)
+	}
+	return unix.Mkdev(major, minor), err
+}
+
+// mmap handles mmap(2) with MAP_SHARED. If the kernel goes on with it for a file of another node, that is ENODEV.
+func (s *Server) mmap(ctx context.Context, c *gate.Call) {
+	node, flags, ok := s.mapped(c)
+	if !ok {
+		return
+	}
+	key := s.keyOf(node)
+	if key.Home == s.host.Self {
+		for !s.pages.Pass(c, key) {
+			if o := s.pages.Find(key); o != nil {
+				defer o.Close()
+				o.Mmap(ctx, c, flags)
+				return
+			}
+		}
+		return
+	}
+	c.Aside()
+	o, err := s.join(ctx, node)
+	switch {
+	case err == nil:
+		defer o.Close()
+		o.Mmap(ctx, c, flags)
+	case ctx.Err() == nil:
+		s.host.Log.Warn("a file of /dev/shm cannot be mapped", "op", "mmap", "tid", c.TID, "home", key.Home, "err", err)
+		c.Fail(unix.ENODEV)
+	}
+}
+
+// mapped is the file of a call, if that is one of this file system, and the flags that it is open with.
+func (s *Server) mapped(c *gate.Call) (node uint64, flags int, ok bool) {
+	f, err := c.File(c.Int(4))
+	if err != nil {
+		return 0, 0, false
+	}
+	defer func() { _ = f.Close() }()
+	var st unix.Statx_t
+	err = sys.Control(f, func(fd int) (err error) {
+		if flags, err = unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0); err != nil {
+			return err
+		}
+		return unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO|unix.STATX_TYPE, &st)
+	})
+	return st.Ino, flags, err == nil && unix.Mkdev(st.Dev_major, st.Dev_minor) == s.device &&
+		st.Mode&unix.S_IFMT == unix.S_IFREG && flags&unix.O_PATH == 0 && flags&unix.O_ACCMODE != unix.O_ACCMODE
+}
+
+// join takes part in a file of another node. The caller closes the result.
+func (s *Server) join(ctx context.Context, node uint64) (o *dsm.Object, err error) {
+	for range 3 { // its home may give it up in between
+		if _, err = s.ask(ctx, homeOf(node), &Request{Op: uint32(opShare), Node: node}); err != nil {
+			break
+		}
+		if o, err = s.pages.Join(ctx, s.keyOf(node)); !errors.Is(err, unix.ENOENT) {
+			break
+		}
+	}
+	return o, err
+}
+
+// share lets other nodes join a file of this one.
+func (s *Server) share(node uint64) error {
+	file, err := s.tmpfs.open(node)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = file.Close() }()
+	s.sharing.Lock()
+	defer s.sharing.Unlock()
+	name := s.keyOf(node).Name
+	if s.shared[name] == nil {
+		o, err := s.pages.Share(name, dsm.File{File: file, Seen: sys.FileID{Device: s.device, Inode: node}})
+		if err != nil {
+			return err
+		}
+		s.shared[name] = &shared{Object: o}
+	}
+	s.shared[name].asked = time.Now()
+	select {
+	case s.sweeps <- struct{}{}:
+	default:
+	}
+	return nil
+}
+
+// adoptShared takes the objects of an earlier role.
+func (s *Server) adoptShared() {
+	for _, o := range s.pages.Objects(keyPrefix) {
+		if o.Key.Home == s.host.Self {
+			s.shared[o.Key.Name] = &shared{o, time.Now()}
+		} else {
+			o.Close()
+		}
+	}
+}
+
+// sweep gives up the objects that are native again, until ctx ends. One that has lost pages stays as long as its file:
+// that has zeros for them.
+func (s *Server) sweep(ctx context.Context) {
+	for retry.Pause(ctx, sweepTime) == nil {
+		s.sharing.Lock()
+		for name, o := range s.shared {
+			if time.Since(o.asked) > sweepTime && (o.State().Native || s.removed(o.Object)) {
+				o.Close()
+				delete(s.shared, name)
+			}
+		}
+		none := len(s.shared) == 0
+		if s.sharing.Unlock(); none {
+			select {
+			case <-s.sweeps:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+// removed reports whether the file of an object has no name, and nobody can map it any more.
+func (s *Server) removed(o *dsm.Object) (is bool) {
+	_ = sys.Control(o.File(), func(fd int) error {
+		node, _ := nodeOf(fd)
+		a, err := describe(fd, node)
+		is = err == nil && a.GetLinks() == 0 && s.held.file(node) == nil
+		return nil
+	})
+	return is
+}

@@ -1,0 +1,59 @@
+package sysv
+
+import (
+	"context"
+	"encoding/binary"
+
+	"golang.org/x/sys/unix"
+)
+
+// corrects reports whether this node's kernel may be wrong about an object, which may be named by its index.
+func (s *Service) corrects(k *kind, identifier int32, byIndex bool) bool {
+	if byIndex {
+		identifier = int32(k.control(identifier, k.statAny, make([]byte, k.size)))
+	}
+	return s.last.has(k.name, identifier) || k == s.kinds[segments] && s.segments.Knows(identifier)
+}
+
+// correct puts right what the kernel has said of a segment.
+func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) {
+	if o.nr != unix.SYS_SHMCTL || !o.writes || !s.segments.Knows(o.identifier(reply)) {
+		return
+	}
+	var d unix.SysvShmDesc
+	_, _ = binary.Decode(reply.GetOut(), binary.NativeEndian, &d) // it has that size
+	if !s.segments.Correct(ctx, o.identifier(reply), &d) {
+		reply.Value, reply.Out = -int64(unix.EINVAL), nil
+		return
+	}
+	_, _ = binary.Encode(reply.GetOut(), binary.NativeEndian, &d)
+}
+
+// identifier is that of the object of a call of ctl that has written its description: those by index return it.
+func (o *operation) identifier(reply *Reply) int32 {
+	if int32(o.args[1]) == unix.IPC_STAT {
+		return int32(o.args[0])
+	}
+	return int32(reply.GetValue())
+}
+
+// correctLine puts a line of /proc/sysvipc right; it is nil if there is no such object.
+func (s *Service) correctLine(ctx context.Context, k *kind, line []byte) []byte {
+	o := object{k.name, int32(column(line, columnID))}
+	switch {
+	case k == s.kinds[queues] && s.last.has(o.kind, o.identifier):
+		for i, which := range [...]int{offLastSender, offLastReceiver} {
+			told := int32(column(line, columnLastSender+i))
+			line = withColumn(line, columnLastSender+i, int64(s.last.right(o, which, told)))
+		}
+	case k == s.kinds[segments] && s.segments.Knows(o.identifier):
+		var d unix.SysvShmDesc
+		if _, err := unix.SysvShmCtl(int(o.identifier), unix.IPC_STAT, &d); err != nil ||
+			!s.segments.Correct(ctx, o.identifier, &d) {
+			return nil
+		}
+		line = withColumn(withColumn(line, columnLastUser, int64(d.Lpid)), columnAttached, int64(d.Nattch))
+		line = withColumn(withColumn(line, columnTime, d.Atime), columnTime+1, d.Dtime)
+	}
+	return line
+}
