@@ -34,6 +34,7 @@ ipc/names                                            # which node has a name
 ipc/relay                                            # joins sockets and pipes of two nodes
 ipc/sysv                                             # keys, semaphores and message queues of System V
 ipc/mqueue                                           # POSIX message queues
+ipc                                                  # what all nodes have of it
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it

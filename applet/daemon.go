@@ -15,6 +15,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 )
 
 // CallTimeout is how long a command waits for the answer of its node daemon.
@@ -161,3 +162,12 @@ func age(d time.Duration) string {
 
 // stamp prints a moment; the same form everywhere, sortable.
 func stamp(t time.Time) string { return t.Local().Format("2006-01-02 15:04:05") }
+
+// iodEnv is env for calls of the role iod.
+func iodEnv(env *Env) *Env {
+	other := *env
+	if env.Getenv(api.SocketEnv) == "" {
+		other.Dial = func(ctx context.Context) (*api.Client, error) { return api.DialPath(ctx, keeper.IODSocket) }
+	}
+	return &other
+}

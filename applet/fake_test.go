@@ -87,6 +87,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 	d.handleMachines()
 	d.handlePorts()
 	d.handleCFS()
+	d.handleIPC()
 	d.server.Handle(api.MethodClusterWatch, d.watch)
 	d.server.Handle(api.MethodRegistryWatch, d.watchRegistry)
 	go func() { d.served <- d.server.Serve(l) }()

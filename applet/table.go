@@ -63,6 +63,8 @@ func clusterEntries() []Entry {
 			NoLink: true},
 		{Name: "cfs", Short: "show the cluster file system, and move its servers", Group: GroupCluster, New: newCFS,
 			NoLink: true},
+		{Name: "ipc", Short: "list what programs share, and pages that bounce", Group: GroupCluster, New: newIPC,
+			NoLink: true},
 		{Name: "service", Short: "say where services run, and move them", Group: GroupCluster, New: newService,
 			NoLink: true},
 		{Name: "port", Short: "say which ports the cluster's address serves", Group: GroupCluster, New: newPort,

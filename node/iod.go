@@ -6,6 +6,7 @@ import (
 
 	"ssi/cluster/iod"
 	"ssi/internal/keeper"
+	"ssi/ipc"
 	"ssi/ipc/devshm"
 	"ssi/ipc/dsm"
 	"ssi/ipc/mqueue"
@@ -47,6 +48,8 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 		return nil, err
 	}
 	parts = append(parts, queues)
+
+	ipc.Register(h)
 
 	// devices
 

@@ -168,7 +168,7 @@ func (c *Control) SysVFile(name string) []byte {
 	ctx, cancel := context.WithTimeout(context.Background(), fileTime)
 	defer cancel()
 	f := api.SysVFile{Name: name}
-	if c.runs() && ask(ctx, keeper.IODSocket, api.MethodSysVFile, f, &f) == nil {
+	if c.runs() && Ask(ctx, keeper.IODSocket, api.MethodSysVFile, f, &f) == nil {
 		return []byte(f.Text)
 	}
 	own, _ := os.ReadFile("/proc/sysvipc/" + name)

@@ -128,7 +128,7 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTime)
 		defer cancel()
 		r := role{Node: n}
-		err := ask(ctx, api.Socket, methodRuns, r, &r)
+		err := Ask(ctx, api.Socket, methodRuns, r, &r)
 		return r.Runs, err
 	}
 	if h.Keep, err = keeper.Open(log, nil); err != nil {
@@ -240,7 +240,7 @@ func report(ctx context.Context, parts []Part) {
 			continue
 		}
 		limited, cancel := context.WithTimeout(ctx, reportTime)
-		if ask(limited, api.Socket, methodReport, now, nil) == nil {
+		if Ask(limited, api.Socket, methodReport, now, nil) == nil {
 			told = now
 		}
 		cancel()
@@ -254,8 +254,8 @@ func add(texts []string, text string) []string {
 	return append(texts, text)
 }
 
-// ask makes one call at a local socket.
-func ask(ctx context.Context, socket, method string, params, result any) error {
+// Ask makes one call at a local socket.
+func Ask(ctx context.Context, socket, method string, params, result any) error {
 	c, err := api.DialPath(ctx, socket)
 	if err != nil {
 		return err

@@ -1,10 +1,46 @@
 package api
 
+import "ssi/internal/id"
+
 // Methods of the role iod, at its own socket; for everybody.
 const (
+	MethodIPC      = "ssi.ipc.All"      // nothing → IPC
+	MethodSysV     = "ssi.ipc.SysV"     // nothing → SysVObjects
 	MethodSysVFile = "ssi.ipc.SysVFile" // SysVFile → SysVFile
 	MethodShmFiles = "ssi.ipc.ShmFiles" // nothing → ShmFiles
 )
+
+// IPC is what all nodes have.
+type IPC struct {
+	Nodes  []NodeIPC `json:"nodes"`
+	Errors []string  `json:"errors,omitempty"` // of the nodes that are missing
+}
+
+// NodeIPC is what one has.
+type NodeIPC struct {
+	Node    id.Node         `json:"node"`
+	SysV    []SysVObject    `json:"sysv,omitempty"`
+	Queues  []Queue         `json:"queues,omitempty"`
+	Files   []ShmFile       `json:"files,omitempty"`
+	Memory  []SharedMemory  `json:"memory,omitempty"`
+	Sockets []RelayedSocket `json:"sockets,omitempty"`
+}
+
+// SysVObjects is those in the kernel of a node.
+type SysVObjects struct {
+	Objects []SysVObject `json:"objects"`
+}
+
+// SysVObject is a set of semaphores, a message queue or a segment.
+type SysVObject struct {
+	Kind  string `json:"kind"` // sem, msg or shm
+	ID    int32  `json:"id"`   // below 2^24 it is the node's own
+	Key   int32  `json:"key"`
+	UID   uint32 `json:"uid"`
+	Mode  uint32 `json:"mode"`  // permissions
+	Count int64  `json:"count"` // of semaphores, messages or attachments
+	Bytes int64  `json:"bytes"` // of the messages, or the segment
+}
 
 // SysVFile is a file of /proc/sysvipc, with the objects of all nodes.
 type SysVFile struct {

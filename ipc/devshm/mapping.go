@@ -84,7 +84,7 @@ func (s *Server) mmap(ctx context.Context, c *gate.Call) {
 		defer o.Close()
 		o.Mmap(ctx, c, flags)
 	case ctx.Err() == nil:
-		s.host.Log.Warn("a file of /dev/shm cannot be mapped", "op", "mmap", "tid", c.TID, "home", key.Home, "err", err)
+		s.host.Log.Warn("a file of /dev/shm cannot be mapped", "op", "mmap", "home", key.Home, "err", err)
 		c.Fail(unix.ENODEV)
 	}
 }

@@ -20,13 +20,24 @@ func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) {
 	if o.nr != unix.SYS_SHMCTL || !o.writes || !s.segments.Knows(o.identifier(reply)) {
 		return
 	}
-	var d unix.SysvShmDesc
-	_, _ = binary.Decode(reply.GetOut(), binary.NativeEndian, &d) // it has that size
-	if !s.segments.Correct(ctx, o.identifier(reply), &d) {
+	d, ok := s.segment(ctx, o.identifier(reply))
+	if !ok {
 		reply.Value, reply.Out = -int64(unix.EINVAL), nil
 		return
 	}
-	_, _ = binary.Encode(reply.GetOut(), binary.NativeEndian, &d)
+	const offAttached, offDetached, offLastUser, offUsers = 56, 64, 84, 88 // in struct shmid64_ds
+	out := reply.GetOut()
+	binary.NativeEndian.PutUint64(out[offAttached:], uint64(d.Atime))
+	binary.NativeEndian.PutUint64(out[offDetached:], uint64(d.Dtime))
+	binary.NativeEndian.PutUint32(out[offLastUser:], uint32(d.Lpid))
+	binary.NativeEndian.PutUint64(out[offUsers:], d.Nattch)
+}
+
+// segment describes one of this node, if it exists.
+func (s *Service) segment(ctx context.Context, identifier int32) (d unix.SysvShmDesc, ok bool) {
+	_, err := unix.SysvShmCtl(int(identifier), unix.IPC_STAT, &d)
+	ok = err == nil && s.segments.Correct(ctx, identifier, &d)
+	return d, ok
 }
 
 // identifier is that of the object of a call of ctl that has written its description: those by index return it.
@@ -47,9 +58,8 @@ func (s *Service) correctLine(ctx context.Context, k *kind, line []byte) []byte 
 			line = withColumn(line, columnLastSender+i, int64(s.last.right(o, which, told)))
 		}
 	case k == s.kinds[segments] && s.segments.Knows(o.identifier):
-		var d unix.SysvShmDesc
-		if _, err := unix.SysvShmCtl(int(o.identifier), unix.IPC_STAT, &d); err != nil ||
-			!s.segments.Correct(ctx, o.identifier, &d) {
+		d, ok := s.segment(ctx, o.identifier)
+		if !ok {
 			return nil
 		}
 		line = withColumn(withColumn(line, columnLastUser, int64(d.Lpid)), columnAttached, int64(d.Nattch))

@@ -27,6 +27,7 @@ const listTime = 2 * time.Second
 
 // Columns of the files in /proc/sysvipc; see proc_sysvipc(5).
 const (
+	columnMode                                    = 2
 	columnID                                      = 1
 	columnCount                                   = 3 // of sem
 	columnBytes, columnMessages, columnLastSender = 3, 4, 5
@@ -98,6 +99,31 @@ func (s *Service) file(ctx context.Context, f api.SysVFile) (api.SysVFile, error
 		}
 	}
 	return f, errno.New(errno.NotFound, "", s.host.Self, "/proc/sysvipc has no file %q", f.Name)
+}
+
+// objects serves api.MethodSysV.
+func (s *Service) objects(ctx context.Context, _ struct{}) (all api.SysVObjects, _ error) {
+	for place, k := range s.kinds {
+		lines, err := s.lines(ctx, k)
+		if err != nil {
+			return all, err
+		}
+		for _, line := range lines[min(1, len(lines)):] {
+			mode, _ := strconv.ParseUint(string(bytes.Fields(line)[columnMode]), 8, 32)
+			o := api.SysVObject{Kind: k.name, Key: int32(column(line, 0)), ID: int32(column(line, columnID)),
+				Mode: uint32(mode) & 0o777, UID: uint32(column(line, [...]int{4, 7, 7}[place]))}
+			switch place {
+			case semaphores:
+				o.Count = column(line, columnCount)
+			case queues:
+				o.Count, o.Bytes = column(line, columnMessages), column(line, columnBytes)
+			case segments:
+				o.Count, o.Bytes = column(line, columnAttached), column(line, columnSize)
+			}
+			all.Objects = append(all.Objects, o)
+		}
+	}
+	return all, nil
 }
 
 // info handles SEM_INFO, MSG_INFO and SHM_INFO: what all nodes have together, and the highest index. For the thread

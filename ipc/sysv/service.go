@@ -72,6 +72,7 @@ func New(h *iod.Host, segments Segments) (s *Service, err error) {
 	h.Transport.HandleStream(methodWatch, ics.Streaming(s.watched.watch))
 	h.Transport.Handle(methodList, ics.Unary(s.listHere))
 	h.API.Handle(api.MethodSysVFile, api.Answers(s.file))
+	h.API.Handle(api.MethodSysV, api.Answers(s.objects))
 	return s, nil
 }
 

@@ -1,0 +1,96 @@
+// Package ipc tells what all nodes have of interprocess communication. That itself is in the packages below, which are
+// parts of the role iod:
+//
+//	sysv     keys, semaphores and message queues of System V
+//	mqueue   POSIX message queues
+//	shm      segments of System V; devshm: the files of /dev/shm
+//	dsm      the pages of both, by the protocol of coherence
+//	relay    joins sockets and pipes of two nodes
+//	names    which node has a name
+//
+// All of them leave to the kernel what stays on one node, and have the kernel of an object's home judge what does not.
+//
+// This package has no state and no goroutines of its own. A node has askTime to answer. It must never tell more than
+// the parts tell everybody.
+package ipc
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"google.golang.org/protobuf/proto"
+	"google.golang.org/protobuf/types/known/emptypb"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"ssi/cluster/iod"
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+)
+
+const (
+	methodDescribe = "ssi.ipc.Node/Describe" // Empty → BytesValue: api.NodeIPC as JSON
+	askTime        = 2 * time.Second
+)
+
+// Register serves api.MethodIPC.
+func Register(h *iod.Host) {
+	h.Transport.Handle(methodDescribe, func(ctx context.Context, _ []byte) (proto.Message, error) {
+		own, err := describe(ctx, h.Self)
+		if err != nil {
+			return nil, err
+		}
+		text, err := json.Marshal(own)
+		return wrapperspb.Bytes(text), err
+	})
+	h.API.Handle(api.MethodIPC, api.Answers(func(ctx context.Context, _ struct{}) (api.IPC, error) {
+		return gather(ctx, h)
+	}))
+}
+
+// describe asks the parts of this node.
+func describe(ctx context.Context, self id.Node) (api.NodeIPC, error) {
+	var (
+		sysv    api.SysVObjects
+		queues  api.Queues
+		files   api.ShmFiles
+		pages   api.PagesReply
+		sockets api.SocketsReply
+	)
+	ask := func(method string, result any) error {
+		return iod.Ask(ctx, keeper.IODSocket, method, struct{}{}, result)
+	}
+	err := cmp.Or(ask(api.MethodSysV, &sysv), ask(api.MethodQueues, &queues), ask(api.MethodShmFiles, &files),
+		ask(api.MethodPages, &pages), ask(api.MethodSockets, &sockets))
+	return api.NodeIPC{Node: self, SysV: sysv.Objects, Queues: queues.Queues, Files: files.Files,
+		Memory: pages.Objects, Sockets: sockets.Sockets}, err
+}
+
+func gather(ctx context.Context, h *iod.Host) (all api.IPC, _ error) {
+	own, err := describe(ctx, h.Self)
+	if err != nil {
+		return all, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTime)
+	defer cancel()
+	others, err := iod.All(h, func(n id.Node) (theirs api.NodeIPC, _ error) {
+		var text wrapperspb.BytesValue
+		if err := h.Call(ctx, n, methodDescribe, &emptypb.Empty{}, &text); err != nil {
+			return theirs, errno.New(errno.KindOf(err), "", n, "it is missing: %w", err)
+		}
+		err := json.Unmarshal(text.GetValue(), &theirs)
+		return theirs, err
+	})
+	if err != nil {
+		all.Errors = strings.Split(err.Error(), "\n")
+	}
+	all.Nodes = slices.AppendSeq([]api.NodeIPC{own}, maps.Values(others))
+	slices.SortFunc(all.Nodes, func(a, b api.NodeIPC) int { return cmp.Compare(a.Node, b.Node) })
+	return all, nil
+}
