@@ -7,8 +7,10 @@ import (
 	"ssi/cluster/iod"
 	"ssi/internal/keeper"
 	"ssi/ipc"
+	"ssi/ipc/bound"
 	"ssi/ipc/devshm"
 	"ssi/ipc/dsm"
+	"ssi/ipc/fifo"
 	"ssi/ipc/mqueue"
 	"ssi/ipc/relay"
 	"ssi/ipc/shm"
@@ -41,7 +43,7 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 		devshm.New(h, pages, awaitView(h.Keep)).Part())
 
 	links := relay.New(h, func(f func() error) error { return procfs.InView(h.Keep, f) })
-	parts = append(parts, links.Part())
+	parts = append(parts, links.Part(), bound.New(h, links), fifo.New(h, links))
 
 	queues, err := mqueue.New(h)
 	if err != nil {

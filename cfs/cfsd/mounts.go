@@ -7,6 +7,7 @@ import (
 	"maps"
 	"net"
 	"os"
+	"path"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -16,6 +17,7 @@ import (
 	"ssi/cfs/server"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/special"
 	"ssi/internal/sys"
 )
 
@@ -134,6 +136,10 @@ func (d *daemon) startClient(m Mount) error {
 			conn, err := d.dial(ctx, last)
 			d.fail(last, err)
 			return conn, err
+		},
+		Hook: func(ctx context.Context, h rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno {
+			u.File, u.Name = special.FileOf(m.Path(), h), path.Join(m.Dir, u.Name)
+			return d.hook.Tell(ctx, u, signalled)
 		},
 		Disk: func(h rpc.Handle) (*os.File, error) {
 			// Such an open keeps the disk mounted, so there are no more once somebody has wanted to move that.

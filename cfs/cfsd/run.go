@@ -17,6 +17,7 @@ import (
 	"ssi/cfs/client"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
+	"ssi/internal/special"
 )
 
 const (
@@ -33,6 +34,7 @@ type daemon struct {
 	stateDir string
 	keep     *keeper.Client
 	shelf    *keeper.Shelf
+	hook     *special.Hook
 	news     chan struct{}      // of capacity 1: the plan was read anew
 	asks     chan chan unserved // of those who wait until the plan was followed
 	quit     func()             // ends this life
@@ -65,7 +67,7 @@ func run(log *slog.Logger, stateDir string) error {
 	ctx, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
 	late := machineEnds() // PID 1 has started it only to store what an earlier life has left
-	d := &daemon{log: log, stateDir: stateDir, news: make(chan struct{}, 1), quit: stop,
+	d := &daemon{log: log, stateDir: stateDir, news: make(chan struct{}, 1), quit: stop, hook: special.NewHook(log),
 		asks: make(chan chan unserved), renewed: make(chan struct{}),
 		exports: map[string]*export{}, mounts: map[string]*mount{}, failed: map[string]error{}}
 	var err error

@@ -34,6 +34,9 @@ func (q *request) getattr(n *node) unix.Errno {
 	if q.own[q.PID] && n.known() {
 		return q.attrs(n, 0)
 	}
+	if e := q.hook(n); e != 0 {
+		return e
+	}
 	if e := q.writeBack(n); e != 0 {
 		return e
 	}
@@ -64,7 +67,7 @@ func (q *request) getattr(n *node) unix.Errno {
 	switch {
 	case q.over():
 		return ended
-	case !n.fresh, q.fenced, n.revoking, n.dir != nil && n.dir.closed():
+	case !n.fresh, q.fenced, n.revoking, q.hooked(n), n.dir != nil && n.dir.closed():
 		return q.attrs(n, 0)
 	}
 	n.kernelAttr = true

@@ -17,7 +17,7 @@ const birthTime = 5 * time.Second
 // inode when the caller runs again, and an invalidation before that finds nothing: so the node is unborn, until a
 // request about it shows that it is not.
 func (c *Client) vouch(n *node, e *fuse.Entry) {
-	sure := n.token != token.None && n.fresh && !n.revoking && !c.fenced
+	sure := n.token != token.None && n.fresh && !n.revoking && !c.fenced && !c.hooked(n)
 	if sure && n.lookups == 1 && n.dir == nil && c.root != nil && (n.last == nil || n.last.op == rpc.Create) {
 		e.AttrTTL, n.kernelAttr, n.unborn = forever, true, true
 	}

@@ -20,6 +20,7 @@ import (
 	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
 	"ssi/internal/fuse"
+	"ssi/internal/special"
 )
 
 // endTime is how long Run waits for its threads that are in the kernel.
@@ -50,6 +51,9 @@ type Config struct {
 	TwinSize uint64
 	// Disk opens a file where the server has it, to be read. It is nil, or fails, if that is on another node.
 	Disk func(rpc.Handle) (*os.File, error)
+	// Hook is special.Hook.Tell for a file, whose name is that in the file system. If it is nil, sockets and fifos are
+	// this node's own.
+	Hook func(ctx context.Context, file rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno
 	Log  *slog.Logger
 }
 

@@ -48,6 +48,7 @@ func (q *request) create(d *node) unix.Errno {
 	if e != 0 {
 		return e
 	}
+	n.bound = rpc.Type(n.handle) == unix.S_IFSOCK
 	var entry *fuse.Entry
 	if name != "" {
 		entry = q.named(d, name, n)
@@ -69,7 +70,7 @@ func (q *request) create(d *node) unix.Errno {
 
 // findNew is find for a name that is to be made.
 func (q *request) findNew(d *node, name string) (*node, unix.Errno) {
-	if d.id == fuse.Root && name == rpc.StateDir {
+	if d.id == fuse.Root && name == rpc.StateDir || secret(d.id, name) {
 		return nil, unix.EPERM
 	} else if d.dead() {
 		return nil, unix.ENOENT

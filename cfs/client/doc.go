@@ -28,6 +28,11 @@
 // FUSE cannot tell inotify(7) of the changes of other nodes. A thread makes each once more, on the own mount, if
 // anybody watches it, and the client pretends to carry it out (echo.go).
 //
+// # Sockets and fifos
+//
+// The kernel must ask for the attributes of a fifo, and of a socket of another node, before each use; the role iod
+// hears of that first (special.go).
+//
 // # Death
 //
 // The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connections to the

@@ -39,7 +39,7 @@ const (
 	keyHeir    = 'h' // a file handle: open.heir
 )
 
-const keptLinkable, keptReowned, keptFitted = 1, 2, 4
+const keptLinkable, keptReowned, keptFitted, keptBound = 1, 2, 4, 8
 
 type keptSession struct {
 	Session, Boot uint64
@@ -156,7 +156,7 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 		mode, bits, lookups, uid := r.Uint(1), r.Uint(1), r.Uint(8), r.Uint(4)
 		n := c.node(string(r.B))
 		n.id, n.token, n.lookups, n.attr.UID = number(e[0]), token.Mode(mode), lookups, uint32(uid)
-		n.linkable, n.reowned = bits&keptLinkable != 0, bits&keptReowned != 0
+		n.linkable, n.reowned, n.bound = bits&keptLinkable != 0, bits&keptReowned != 0, bits&keptBound != 0
 		n.kernelAttr, n.paged = n.token != token.None, n.token != token.None
 		if n.dir != nil {
 			n.dir.listed = true
@@ -234,6 +234,9 @@ func (c *Client) keepNode(n *node) {
 	}
 	if n.reowned {
 		value[1] |= keptReowned
+	}
+	if n.bound {
+		value[1] |= keptBound
 	}
 	if n.twin != nil && n.twin.fitted {
 		value[1] |= keptFitted

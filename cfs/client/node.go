@@ -47,6 +47,7 @@ type node struct {
 	unborn      bool // or will, once it has made the inode: see vouch
 	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
 	reowned     bool // another node has changed its owner, or made it sticky
+	bound       bool // a socket that was made here
 	paged       bool // pages
 	pagedAt     time.Time
 	lost        int // that are being dropped, of a lost session
@@ -165,6 +166,7 @@ func (c *Client) forget(n *node, lookups uint64) {
 	c.unkeep(keyNode, n.id, "")
 	delete(c.nodes, n.id)
 	n.id, n.parent, n.kernelAttr, n.unborn, n.paged, n.reowned = 0, nil, false, false, false, false
+	n.bound = false // a socket holds its inode
 	c.tidy(n)
 	c.retell(n)
 }

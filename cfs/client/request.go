@@ -28,6 +28,7 @@ type request struct {
 	resumes   *change
 	since     time.Time // when it first waited
 	abandoned chan struct{}
+	told      bool // Config.Hook
 }
 
 // handle answers a request.
@@ -83,6 +84,9 @@ func (q *request) answer() unix.Errno {
 	}
 	if q.onSecond() {
 		return q.answerSecond()
+	}
+	if q.aboutSecret() {
+		return q.answerSecret()
 	}
 	n := q.nodes[q.Node]
 	if q.Op == fuse.Lookup && n != nil && q.atTomb(n) { // also of the thread that echoes

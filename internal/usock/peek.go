@@ -77,6 +77,20 @@ func Receive(fd int, room []byte, flags int) (m Message, size int, err error) {
 	return m, size, err
 }
 
+// Plain is how many bytes at most a read of a stream may take so that descriptors, if it gets any, were sent with its
+// first byte; it is len(room) if nothing is there. The socket has SO_PASSCRED.
+func Plain(fd int, room []byte) (int, error) {
+	var oob [unix.SizeofCmsghdr + 16]byte // for credentials, and no more
+	n, _, flags, _, err := unix.Recvmsg(fd, room, oob[:], unix.MSG_PEEK|unix.MSG_DONTWAIT)
+	if err != nil || n == 0 {
+		return len(room), err
+	} else if flags&unix.MSG_CTRUNC == 0 {
+		return n, nil
+	}
+	plain, err := lastAt(fd, -1, room[:n])
+	return cmp.Or(plain, n), err
+}
+
 // lastAt is where the last of the pieces begins that the kernel has in a part of a stream. That one cannot be copied
 // if its last byte cannot, and those before it count: unix_stream_read_generic in net/unix/af_unix.c.
 func lastAt(fd, at int, room []byte) (int, error) {

@@ -54,7 +54,7 @@ func (r *recent[T]) put(name string, v T) (gone T) {
 // datagrams sends those of a socket to the other node, under the names that it is told.
 func (l *Link) datagrams(f *file, name func(received) string) error {
 	for oob := make([]byte, oobSize); ; {
-		m, err := l.receive(f, maxMessage, oob)
+		m, err := l.receive(f, false, oob)
 		if err == nil {
 			err = l.forward(m, &relaypb.Control{Sender: senderToWire(m.sender), Name: []byte(name(m))})
 		}

@@ -14,6 +14,9 @@ import (
 // nobody is the user and the group of who is not known (overflowuid of proc_sys_kernel(5)).
 const nobody = 65534
 
+// Nobody is that identity.
+func Nobody() sys.Identity { return identityFromWire(nil) }
+
 func identityToWire(who sys.Identity) *relaypb.Identity {
 	return &relaypb.Identity{Pid: int32(who.PID), Uid: who.EUID, Gid: who.EGID, Groups: who.Groups, Caps: who.Caps}
 }
@@ -31,11 +34,11 @@ func identityFromWire(who *relaypb.Identity) sys.Identity {
 func PeerOf(fd int) (sys.Identity, error) {
 	c, err := unix.GetsockoptUcred(fd, unix.SOL_SOCKET, unix.SO_PEERCRED)
 	if err != nil {
-		return identityFromWire(nil), fmt.Errorf("SO_PEERCRED: %w", err)
+		return Nobody(), fmt.Errorf("SO_PEERCRED: %w", err)
 	}
 	groups, err := sys.PeerGroups(fd)
 	if err != nil {
-		return identityFromWire(nil), err
+		return Nobody(), err
 	}
 	return identityFromWire(&relaypb.Identity{Pid: c.Pid, Uid: c.Uid, Gid: c.Gid, Groups: groups}), nil
 }

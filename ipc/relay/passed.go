@@ -233,7 +233,7 @@ func (l *Link) fetch(f *relaypb.File) (int, error) {
 	if err != nil {
 		return -1, err
 	}
-	passed, err := l.relay.Dial(l.ctx, l.node, Call{Kind: kindPassed, Type: int(f.Type), Who: identityFromWire(nil),
+	passed, err := l.relay.Dial(l.ctx, l.node, Call{Kind: kindPassed, Type: int(f.Type), Who: Nobody(),
 		Address: wire.Append(nil, f.Offer), Name: "passed by " + l.call.Name})
 	if err != nil {
 		usock.CloseAll(ends[:])

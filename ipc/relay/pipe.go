@@ -106,3 +106,12 @@ func (p *pipe) deliver(data []byte, _ *relaypb.Control) error {
 
 func (p *pipe) end()    { p.close() }
 func (p *pipe) refuse() { p.close() }
+
+// Writerless reports whether the end of a link is a pipe that has no writers, or is closed.
+func (l *Link) Writerless() bool {
+	p, is := l.joined().(*pipe)
+	if is {
+		p.use(func(fd int) { is = sys.Events(fd, 0)&unix.POLLHUP != 0 })
+	}
+	return is
+}

@@ -52,31 +52,43 @@ type received struct {
 }
 
 // receive waits for one; oob is nil but for unix(7). The caller gives it to forward.
-func (l *Link) receive(f *file, limit int, oob []byte) (m received, err error) {
+func (l *Link) receive(f *file, stream bool, oob []byte) (m received, err error) {
 	err = f.read(func(fd int) error {
-		b := l.relay.pool.get()
-		for {
-			size, oobn, flags, from, err := unix.Recvmsg(fd, b[headerSize:][:limit], oob,
-				unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
-			if errors.Is(err, unix.ECONNRESET) { // it has closed with data unread; what it has sent may follow
-				continue
-			} else if err != nil {
-				l.relay.pool.put(b)
-				return err
-			}
-			m = received{hear(oob[:oobn]), b, size, usock.NameOf(from)}
-			if flags&unix.MSG_TRUNC != 0 {
-				err = refusal{fmt.Errorf("a message has more than %d bytes", maxMessage)}
-			} else if flags&unix.MSG_CTRUNC != 0 {
-				err = refusal{errors.New("there is no room for the descriptors that are sent")}
-			}
-			if err != nil {
-				usock.CloseAll(m.files)
-			}
-			return err
+		m.buffer = l.relay.pool.get()
+		err := m.read(fd, stream, oob)
+		if errors.Is(err, unix.ECONNRESET) { // it has closed with data unread; what it has sent may follow
+			err = m.read(fd, stream, oob)
 		}
+		if err != nil {
+			usock.CloseAll(m.files)
+			l.relay.pool.put(m.buffer)
+		}
+		return err
 	})
 	return m, err
+}
+
+func (m *received) read(fd int, stream bool, oob []byte) (err error) {
+	limit := maxMessage
+	if stream && oob != nil {
+		if limit, err = usock.Plain(fd, m.buffer[:chunk]); err != nil {
+			return err
+		}
+	} else if stream {
+		limit = chunk
+	}
+	size, oobn, flags, from, err := unix.Recvmsg(fd, m.buffer[headerSize:][:limit], oob,
+		unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	m.heard, m.size, m.from = hear(oob[:oobn]), size, usock.NameOf(from)
+	if flags&unix.MSG_TRUNC != 0 {
+		return refusal{fmt.Errorf("a message has more than %d bytes", maxMessage)}
+	} else if flags&unix.MSG_CTRUNC != 0 {
+		return refusal{errors.New("there is no room for the descriptors that are sent")}
+	}
+	return nil
 }
 
 // forward sends it to the other node.
@@ -96,15 +108,11 @@ func (l *Link) forward(m received, with *relaypb.Control) (err error) {
 
 func (s *socket) produce() error {
 	var oob []byte
-	limit := chunk
 	if s.local {
 		oob = make([]byte, oobSize)
 	}
-	if s.packets {
-		limit = maxMessage
-	}
 	for last := (unix.Ucred{Uid: nobody, Gid: nobody}); ; {
-		m, err := s.link.receive(s.file, limit, oob)
+		m, err := s.link.receive(s.file, !s.packets, oob)
 		if err != nil {
 			return err
 		}

@@ -46,7 +46,7 @@ func (h holder) flags() (flags int, open bool) {
 // may reports whether it has an access mode, or both.
 func (h holder) may(mode int) bool {
 	flags, open := h.flags()
-	return open && (flags&unix.O_ACCMODE == mode || flags&unix.O_ACCMODE == unix.O_RDWR)
+	return open && flags&unix.O_PATH == 0 && (flags&unix.O_ACCMODE == mode || flags&unix.O_ACCMODE == unix.O_RDWR)
 }
 
 // pids is these processes.

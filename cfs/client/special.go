@@ -1,0 +1,123 @@
+package client
+
+import (
+	"bytes"
+	"context"
+	"path"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/fuse"
+	"ssi/internal/special"
+	"ssi/internal/sys"
+)
+
+// Sockets and fifos, as package special says.
+
+const (
+	// A phantom with this bit is a directory in which a socket is bound. It has its depth from depthShift on, and
+	// below that the socket's node.
+	binding    = phantom | 1<<61 | 1
+	depthShift = 54
+)
+
+// hooked reports whether Config.Hook is to hear of the uses of a node, so that the kernel must not keep its
+// attributes. A socket is bound once, by making it; on that node all is the kernel's.
+func (c *Client) hooked(n *node) bool {
+	kind := rpc.Type(n.handle)
+	return c.config.Hook != nil && (kind == unix.S_IFIFO || kind == unix.S_IFSOCK && !n.bound)
+}
+
+// hook is for a Getattr, whose error is that of the caller's system call.
+func (q *request) hook(n *node) unix.Errno {
+	if !q.hooked(n) || q.told || q.PID == 0 {
+		return 0
+	}
+	q.told = true
+	u := special.Use{Name: n.path(), Fifo: rpc.Type(n.handle) == unix.S_IFIFO, TID: int(q.PID)}
+	signalled := q.Context(context.Background()).Done()
+	q.detach()
+	q.mu.Unlock()
+	u.Call = asleep(q.proc, u.TID)
+	uses := u.Parse()
+	if q.mu.Lock(); !uses {
+		return 0
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	var verdict unix.Errno
+	done, hook := make(chan struct{}), q.config.Hook
+	q.jobs.Go(func() {
+		defer close(done)
+		verdict = hook(ctx, n.handle, u, signalled)
+	})
+	if e := q.wait(done); e != 0 {
+		return e
+	}
+	return verdict
+}
+
+// asleep is the system call of a thread that has sent a request, once it has gone to sleep.
+func asleep(proc, tid int) string {
+	buf := make([]byte, 256)
+	for pause := 5 * time.Microsecond; ; pause += pause / 2 {
+		line, _ := sys.ReadProcess(proc, tid, "syscall", buf) // then it is none
+		if call := string(bytes.TrimSpace(line)); call != special.Running || pause > birthTime {
+			return call
+		}
+		nap(pause)
+	}
+}
+
+// path is where the kernel has last been told of a node, as far as that is known.
+func (n *node) path() (name string) {
+	for ; n.parent != nil && len(name) < unix.PathMax; n = n.parent {
+		name = path.Join(n.name, name)
+	}
+	return name
+}
+
+// secret reports whether a name in a directory is one of package special.
+func secret(dir uint64, name string) bool {
+	return dir == fuse.Root && strings.HasPrefix(name, special.Prefix)
+}
+
+// aboutSecret reports whether the request is for answerSecret.
+func (q *request) aboutSecret() bool {
+	return q.Op == fuse.Lookup && secret(q.Node, q.Name) ||
+		q.Node&binding == binding && (q.Op == fuse.Lookup || q.Op == fuse.Mknod)
+}
+
+// answerSecret answers the role iod. The kernel is to believe none of it for any time, so nobody else finds these
+// names.
+func (q *request) answerSecret() unix.Errno {
+	n, depth := q.nodes[q.Node&(1<<depthShift-1)>>1], int(q.Node>>depthShift&special.MaxDepth)-1
+	if q.Node == fuse.Root {
+		handle, deep, ok := special.Parse(q.Name)
+		if n, depth = q.handles[handle], deep; !ok || n == nil || !n.bound && rpc.Type(handle) != unix.S_IFIFO &&
+			(depth == 0 || rpc.Type(handle) != unix.S_IFSOCK) {
+			return unix.ENOENT
+		}
+	} else if depth == 0 && q.Op == fuse.Lookup {
+		return unix.ENOENT
+	}
+	switch {
+	case q.UID != 0 || n == nil || n.id == 0:
+		return unix.ENOENT
+	case depth > 0:
+		dir := binding | uint64(depth)<<depthShift | n.id<<1
+		q.Entry(&fuse.Entry{Node: dir, Attr: phantomAttr(dir)})
+		return 0
+	}
+	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone) {
+		return e
+	}
+	e := q.entry(n)
+	e.EntryTTL = 0
+	q.Entry(e)
+	return 0
+}

@@ -1,0 +1,135 @@
+package special
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"log/slog"
+	"net"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+)
+
+// The methods of the role iod, for root: a Use, and a verdict.
+const (
+	MethodConnect = "ssi.ipc.Connect"
+	MethodOpen    = "ssi.ipc.OpenFifo"
+)
+
+const (
+	// workTime is how long the role iod works for one answer, and patience how long that is waited for.
+	workTime, patience = 5 * time.Second, 10 * time.Second
+	maxIdle            = 4
+)
+
+// ErrBlocks says that the call would block on one machine, too: it is to be tried again, or ended by a signal.
+var ErrBlocks = errors.New("it blocks")
+
+// verdict is the answer to a Use.
+type verdict struct {
+	Errno  unix.Errno `json:"errno"`  // with which the call fails
+	Again  bool       `json:"again"`  // a node does not answer, and is not known to be dead
+	Blocks bool       `json:"blocks"` // ErrBlocks
+}
+
+// Serve is the method that calls f. The errno of its error is that of the system call.
+func Serve(f func(context.Context, Use) error) api.Handler {
+	return api.Limited(true, api.Answers(func(ctx context.Context, u Use) (verdict, error) {
+		ctx, cancel := context.WithTimeout(ctx, workTime)
+		defer cancel()
+		switch err := f(ctx, u); {
+		case errors.Is(err, ErrBlocks):
+			return verdict{Blocks: true}, nil
+		case err != nil && ctx.Err() != nil:
+			return verdict{Again: true}, nil
+		default:
+			return verdict{Errno: sys.Errno(err)}, nil
+		}
+	}))
+}
+
+// Hook is the side of the role cfs.
+type Hook struct {
+	log    *slog.Logger
+	socket string
+	idle   chan *api.Client
+}
+
+// NewHook makes one that lasts as long as the process.
+func NewHook(log *slog.Logger) *Hook {
+	return &Hook{log: log, socket: keeper.IODSocket, idle: make(chan *api.Client, maxIdle)}
+}
+
+// Tell returns when the call of a Use may go on, or with the errno by which it fails; EINTR if ctx ends, or if the
+// call blocks and signalled is closed. Without a role iod all stays on this node.
+func (h *Hook) Tell(ctx context.Context, u Use, signalled <-chan struct{}) unix.Errno {
+	began := time.Now()
+	for range retry.Until(ctx, time.Millisecond, 50*time.Millisecond) {
+		u.Waited = int64(time.Since(began))
+		v, err := h.ask(ctx, u)
+		switch {
+		case ctx.Err() != nil:
+		case err != nil:
+			h.log.Warn("the role iod does not answer for a socket or a fifo", "op", "cfs", "name", u.Name, "err", err)
+			return unix.EIO
+		case v.Blocks:
+			select {
+			case <-signalled:
+				return unix.EINTR
+			default:
+			}
+		case !v.Again:
+			return v.Errno
+		}
+	}
+	return unix.EINTR
+}
+
+// ask asks the role, and the next one if that is killed.
+func (h *Hook) ask(ctx context.Context, u Use) (v verdict, err error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
+	method := MethodConnect
+	if u.Fifo {
+		method = MethodOpen
+	}
+	err = context.Canceled
+	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
+		var c *api.Client
+		if c, err = h.connect(ctx); errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED) {
+			return v, nil // PID 1 keeps the socket of a role that has run
+		} else if err != nil {
+			continue
+		}
+		if err = c.Call(ctx, method, u, &v); err == nil {
+			select {
+			case h.idle <- c:
+				return v, nil
+			default:
+			}
+		}
+		if _ = c.Close(); err == nil {
+			break
+		}
+	}
+	return v, err
+}
+
+func (h *Hook) connect(ctx context.Context) (*api.Client, error) {
+	select {
+	case c := <-h.idle:
+		return c, nil
+	default:
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", h.socket)
+	if err != nil {
+		return nil, err
+	}
+	return api.NewClient(conn.(*net.UnixConn)), nil
+}

@@ -1,0 +1,172 @@
+package bound
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/iod"
+	"ssi/internal/id"
+	"ssi/internal/special"
+	"ssi/internal/sys"
+	"ssi/ipc/names"
+	"ssi/ipc/relay"
+)
+
+const (
+	kind       = "path"
+	maxProxies = 1024
+)
+
+// sockets is those of other nodes that are in use here.
+type sockets struct {
+	relay *relay.Relay
+	homes *names.Table
+	ctx   context.Context // ends with run
+	stop  context.CancelFunc
+	wg    sync.WaitGroup
+
+	mu      sync.Mutex
+	proxies map[special.File]*proxy
+}
+
+// New makes the part of the role.
+func New(h *iod.Host, r *relay.Relay) iod.Part {
+	s := &sockets{relay: r, homes: names.New(h, kind, boundHere), proxies: map[special.File]*proxy{}}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	r.Handle(kind, connectHere)
+	h.API.Handle(special.MethodConnect, special.Serve(s.prepare))
+	return iod.Part{Name: "sockets with a path", Run: s.run}
+}
+
+func (s *sockets) run(ctx context.Context) error {
+	<-ctx.Done()
+	s.mu.Lock()
+	s.stop() // under the lock, so that no proxy is added after it
+	s.mu.Unlock()
+	s.wg.Wait()
+	return nil
+}
+
+func boundHere(file string) (_ []byte, ok bool) {
+	fd, err := special.File(file).Locate()
+	return nil, err == nil && unix.Close(fd) == nil
+}
+
+// connectHere is the relay.Dialer of the home.
+func connectHere(_ context.Context, c relay.Call) (relay.End, error) {
+	file, err := special.File(c.Address).Locate()
+	if err != nil {
+		return relay.End{}, unix.ECONNREFUSED
+	}
+	defer func() { _ = unix.Close(file) }()
+	fd, err := relay.Connect(c.Who, c.Type, relay.PathOf(file))
+	return relay.End{FD: fd}, err
+}
+
+// prepare makes ready what the kernel is about to look for.
+func (s *sockets) prepare(ctx context.Context, u special.Use) error {
+	c, err := callerOf(u)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	p := s.proxies[u.File]
+	s.mu.Unlock()
+	if p != nil && p.serves(c) {
+		return nil
+	}
+	var home id.Node
+	if p != nil {
+		home = p.home
+	} else if found, err := s.homes.Find(ctx, string(u.File)); err != nil {
+		return fmt.Errorf("%w: %w", unix.ECONNREFUSED, err)
+	} else if home = found.Node; home == 0 {
+		return nil // the kernel refuses, unless an earlier version has bound it here
+	}
+	call := relay.Call{Kind: kind, Address: []byte(u.File), Name: u.Name, Type: c.kind, Who: c.who}
+	if c.unknown {
+		return s.place(home, call, nil, u.TID)
+	}
+	link, err := s.relay.Dial(ctx, home, call)
+	if errors.Is(err, unix.EAGAIN) && c.blocks && (c.patience == 0 || time.Duration(u.Waited) < c.patience) {
+		return special.ErrBlocks
+	} else if err != nil {
+		return err
+	}
+	return s.place(home, call, link, u.TID)
+}
+
+// place takes a link, which is nil if the connection is to be made later, and sees to it that there is a proxy.
+func (s *sockets) place(home id.Node, call relay.Call, link *relay.Link, tid int) (err error) {
+	for err = errClosed; errors.Is(err, errClosed); {
+		var p *proxy
+		if p, err = s.proxyFor(home, call); err == nil {
+			err = p.expect(link, call.Who, tid)
+		}
+	}
+	if err != nil && link != nil {
+		link.Close()
+	}
+	return err
+}
+
+func (s *sockets) proxyFor(home id.Node, call relay.Call) (*proxy, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	file := special.File(call.Address)
+	switch p := s.proxies[file]; {
+	case s.ctx.Err() != nil:
+		return nil, s.ctx.Err()
+	case p != nil && p.call.Type != call.Type:
+		return nil, unix.EPROTOTYPE
+	case p != nil:
+		return p, nil
+	case len(s.proxies) >= maxProxies:
+		return nil, unix.ENOBUFS
+	}
+	s.proxies[file] = &proxy{sockets: s, home: home, call: call}
+	s.wg.Add(1) // until proxy.close
+	return s.proxies[file], nil
+}
+
+// caller is who connects or sends, and by what socket.
+type caller struct {
+	who      sys.Identity
+	kind     int
+	unknown  bool // is the socket; it is taken for a stream
+	blocks   bool
+	patience time.Duration // SO_SNDTIMEO
+}
+
+func callerOf(u special.Use) (c caller, err error) {
+	if c.who, err = u.Who(); err != nil {
+		return c, err
+	}
+	fd, err := socketOf(u)
+	if c.kind, c.unknown = unix.SOCK_STREAM, err != nil; c.unknown {
+		return c, nil
+	}
+	defer func() { _ = unix.Close(fd) }()
+	if c.kind, err = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE); err != nil {
+		return c, err
+	}
+	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0) // it is open
+	if limit, err := unix.GetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO); err == nil {
+		c.blocks, c.patience = flags&unix.O_NONBLOCK == 0, time.Duration(limit.Nano())
+	}
+	return c, nil
+}
+
+func socketOf(u special.Use) (int, error) {
+	thread, err := unix.PidfdOpen(u.TID, unix.O_EXCL) // PIDFD_THREAD
+	if err != nil {
+		return -1, err
+	}
+	defer func() { _ = unix.Close(thread) }()
+	return unix.PidfdGetfd(thread, u.Arg, 0)
+}

@@ -1,0 +1,220 @@
+package fifo
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/url"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/special"
+	"ssi/internal/sys"
+	"ssi/ipc/names"
+	"ssi/ipc/relay"
+)
+
+const (
+	kind = "fifo"
+	// The methods for other nodes; each takes a special.File and answers yes or no.
+	methodReader, methodReads = "ssi.ipc.Fifo/Reader", "ssi.ipc.Fifo/Reads"
+	// Seats without readers are given up whenever there are sweepFifos more than after the last time.
+	maxFifos, sweepFifos = 8192, 256
+	seatDir              = keeper.RunDir + "/fifos"
+)
+
+// fifos is those of a node.
+type fifos struct {
+	host    *iod.Host
+	relay   *relay.Relay
+	seats   *names.Table    // who has the seat
+	readers *names.Table    // who has readers; a node that is asked and has none gives its seat up
+	ctx     context.Context // ends with run
+	stop    context.CancelFunc
+	wg      sync.WaitGroup
+
+	mu    sync.Mutex
+	table map[special.File]*fifo
+	swept int // how many were left
+}
+
+// fifo is what this node knows of one.
+type fifo struct {
+	file  special.File
+	name  string
+	users int // of this structure
+
+	seat     bool
+	readers  door
+	arrivals int                   // counts the readers
+	dialers  map[id.Node]bool      // that may have writers; nil: all
+	inlets   map[*relay.Link]*flow // from other nodes
+
+	dialing chan struct{} // a lock
+	writers door
+	outlet  *flow // to the seat
+}
+
+// flow is a link of a fifo.
+type flow struct {
+	*relay.Link
+	to   id.Node
+	over bool // it has been told to end
+	anew bool // a writer has come since it has last asked
+}
+
+func (w *flow) ending() bool { return w.over || w.Ending() }
+
+// New makes the part of the role.
+func New(h *iod.Host, r *relay.Relay) iod.Part {
+	s := &fifos{host: h, relay: r, table: map[special.File]*fifo{}}
+	s.ctx, s.stop = context.WithCancel(context.Background())
+	s.seats, s.readers = names.New(h, "fifo-seat", s.seated), names.New(h, "fifo-readers", s.stays)
+	s.recall()
+	r.Handle(kind, s.admit)
+	h.Transport.Handle(methodReader, ics.Unary(s.hearOfReader))
+	h.Transport.Handle(methodReads, ics.Unary(s.reads))
+	h.API.Handle(special.MethodOpen, special.Serve(s.prepare))
+	return iod.Part{Name: "fifos", Run: s.run}
+}
+
+func (s *fifos) run(ctx context.Context) error {
+	<-ctx.Done()
+	s.mu.Lock()
+	s.stop()
+	s.mu.Unlock()
+	s.wg.Wait()
+	return nil
+}
+
+// start starts a goroutine that uses a fifo; it is called with mu.
+func (s *fifos) start(f *fifo, job func()) {
+	if s.ctx.Err() == nil {
+		f.users++
+		s.wg.Go(func() { defer s.put(f); job() })
+	}
+}
+
+// get finds or makes one, which is the caller's until put.
+func (s *fifos) get(file special.File) *fifo {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f := s.table[file]
+	if f == nil {
+		f = &fifo{file: file, name: kind, inlets: map[*relay.Link]*flow{}, dialing: make(chan struct{}, 1)}
+		s.table[file] = f
+	}
+	f.users++
+	return f
+}
+
+func (s *fifos) put(f *fifo) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f.users--; f.users == 0 && !f.seat && len(f.writers.openers) == 0 {
+		delete(s.table, f.file)
+	}
+}
+
+// prepare makes ready what an open needs.
+func (s *fifos) prepare(ctx context.Context, u special.Use) error {
+	who, err := u.Who()
+	if err != nil || !permitted(u, who) {
+		return err // the kernel refuses
+	}
+	if err := s.sweep(); err != nil {
+		return err
+	}
+	f := s.get(u.File)
+	defer s.put(f)
+	s.mu.Lock()
+	f.name = u.Name
+	s.mu.Unlock()
+	if u.Arg&unix.O_ACCMODE == unix.O_WRONLY {
+		return s.prepareWriter(ctx, f, newOpener(u), who)
+	}
+	return s.prepareReader(ctx, f, newOpener(u))
+}
+
+// permitted reports whether an open will be: the kernel checks that only afterwards.
+func permitted(u special.Use, who sys.Identity) bool {
+	if who.Caps&(1<<unix.CAP_DAC_OVERRIDE) != 0 {
+		return true
+	}
+	fd, err := u.File.Locate()
+	if err != nil {
+		return false
+	}
+	defer func() { _ = unix.Close(fd) }()
+	mode := [...]uint64{unix.R_OK, unix.W_OK, unix.R_OK | unix.W_OK}[u.Arg&unix.O_ACCMODE%3]
+	calls := []sys.Call{{Nr: unix.SYS_FACCESSAT2, Mem: []sys.Memory{{Arg: 1, Data: []byte{0}}},
+		Args: [6]uint64{uint64(fd), 0, mode, unix.AT_EACCESS | unix.AT_EMPTY_PATH}}}
+	who.PID = 0
+	return sys.Deputize(who, calls) == nil && calls[0].Ret == 0
+}
+
+// sweep forgets the fifos that nobody uses, from time to time.
+func (s *fifos) sweep() error {
+	var all []*fifo
+	s.mu.Lock()
+	if len(s.table) >= min(s.swept+sweepFifos, maxFifos) {
+		s.swept = len(s.table)
+		for _, f := range s.table {
+			f.users++
+			f.writers.busy()
+			all = append(all, f)
+		}
+	}
+	if s.mu.Unlock(); all == nil {
+		return nil
+	}
+	s.vacate(all...)
+	for _, f := range all {
+		s.put(f)
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.swept = len(s.table); s.swept >= maxFifos {
+		return unix.ENFILE
+	}
+	return nil
+}
+
+func (f *fifo) seatFile() string { return filepath.Join(seatDir, url.PathEscape(string(f.file))) }
+
+// note stores a seat, with the readers that may be blocked in their open: nothing else shows these.
+func (f *fifo) note() error {
+	text, err := json.Marshal(f.readers.openers)
+	if err == nil {
+		err = os.WriteFile(f.seatFile(), text, 0o600)
+	}
+	if err != nil {
+		return fmt.Errorf("note the readers of %s: %w", f.name, err)
+	}
+	return nil
+}
+
+// recall takes the seats of an earlier life.
+func (s *fifos) recall() {
+	err := os.MkdirAll(seatDir, 0o700)
+	seats, failed := os.ReadDir(seatDir)
+	if err = errors.Join(err, failed); err != nil {
+		s.host.Log.Warn("fifos on CFS cannot be read", "op", kind, "err", err)
+	}
+	for _, seat := range seats {
+		file, _ := url.PathUnescape(seat.Name()) // then no fifo has it
+		f := s.get(special.File(file))
+		text, _ := os.ReadFile(f.seatFile())
+		_ = json.Unmarshal(text, &f.readers.openers) // it was killed while it wrote
+		f.seat = true
+		s.put(f)
+	}
+}

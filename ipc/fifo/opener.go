@@ -1,0 +1,141 @@
+package fifo
+
+import (
+	"bytes"
+	"os"
+	"slices"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/retry"
+	"ssi/internal/special"
+)
+
+// opener is a thread that has been let go on with its open, and may still be in it.
+type opener struct {
+	TID   int    `json:"tid"`
+	Call  string `json:"call"`
+	Ticks int    `json:"ticks"` // of the processor, that it had used by then
+}
+
+func newOpener(u special.Use) opener { return opener{u.TID, u.Call, ticks(u.TID)} }
+
+// through reports whether it has left the call. Of one that runs that is not to be seen, but an open does not take two
+// ticks of the processor.
+func (o opener) through() bool {
+	if call := special.Doing(o.TID); call != special.Running {
+		return call != o.Call
+	}
+	return ticks(o.TID) > o.Ticks+2
+}
+
+// ticks is utime and stime of a thread: proc_pid_stat(5).
+func ticks(tid int) (sum int) {
+	stat, _ := proc.File(tid, "task/"+strconv.Itoa(tid)+"/stat") // then it has ended
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	for _, field := range fields[min(11, len(fields)):min(13, len(fields))] {
+		n, _ := strconv.Atoi(string(field)) // the kernel has written it
+		sum += n
+	}
+	return sum
+}
+
+// door is the readers or the writers of a fifo that are in their open.
+type door struct {
+	openers []opener
+	partner *os.File // an end that lets them through, however soon the link ends for which they were woken; or nil
+}
+
+// add adds one.
+func (d *door) add(o opener) {
+	d.remove(o)
+	d.openers = append(d.openers, o)
+}
+
+// remove forgets the earlier call of a thread, and all that are through: their partner is not for the next.
+func (d *door) remove(o opener) {
+	d.openers = slices.DeleteFunc(d.openers, func(old opener) bool { return old.TID == o.TID })
+	d.busy()
+}
+
+// busy forgets those that are through, and reports whether any are left.
+func (d *door) busy() bool {
+	if d.openers = slices.DeleteFunc(d.openers, opener.through); len(d.openers) == 0 {
+		_ = d.partner.Close()
+		d.partner = nil
+	}
+	return len(d.openers) > 0
+}
+
+// busy is door.busy for who has not mu.
+func (s *fifos) busy(d *door) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return d.busy()
+}
+
+// usher has a fifo open in a mode until those at a door are through.
+func (s *fifos) usher(f *fifo, d *door, mode int) error {
+	if !s.busy(d) {
+		return nil
+	}
+	fd, err := f.file.Open(mode)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if d.partner != nil {
+		return unix.Close(fd)
+	}
+	d.partner = os.NewFile(uintptr(fd), kind)
+	s.start(f, func() {
+		for range retry.Until(s.ctx, 100*time.Microsecond, 10*time.Millisecond) {
+			s.mu.Lock()
+			held := d.busy() && d.partner != nil
+			if s.mu.Unlock(); !held {
+				return
+			}
+		}
+	})
+	return nil
+}
+
+// inode names a file on this node.
+type inode struct {
+	major, minor uint32
+	number       uint64
+}
+
+// inodeAt is that of a fifo. No file system is asked.
+func inodeAt(dir int, name string) (in inode, isFifo bool) {
+	var x unix.Statx_t
+	err := unix.Statx(dir, name, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_INO, &x)
+	return inode{x.Dev_major, x.Dev_minor, x.Ino}, err == nil && x.Mode&unix.S_IFMT == unix.S_IFIFO
+}
+
+// beingRead is the fifos that other processes have open to read.
+func beingRead() map[inode]bool {
+	read := map[inode]bool{}
+	pids, _ := proc.Numbers("/proc") // then vacate finds out by trying
+	for _, pid := range slices.DeleteFunc(pids, func(pid int) bool { return pid == os.Getpid() }) {
+		dir, err := os.Open("/proc/" + strconv.Itoa(pid) + "/fd")
+		if err != nil { // it has ended
+			continue
+		}
+		fds, _ := dir.Readdirnames(-1)
+		for _, fd := range fds {
+			// The mode of such a link is that of the open: proc_pid_fd(5).
+			var link unix.Stat_t
+			in, is := inodeAt(int(dir.Fd()), fd)
+			if is && unix.Fstatat(int(dir.Fd()), fd, &link, unix.AT_SYMLINK_NOFOLLOW) == nil {
+				read[in] = read[in] || link.Mode&unix.S_IRUSR != 0
+			}
+		}
+		_ = dir.Close()
+	}
+	return read
+}

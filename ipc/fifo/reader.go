@@ -1,0 +1,242 @@
+package fifo
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/id"
+	"ssi/internal/special"
+	"ssi/internal/sys"
+	"ssi/ipc/relay"
+)
+
+// prepareReader returns when the writers of all nodes are writers here.
+func (s *fifos) prepareReader(ctx context.Context, f *fifo, o opener) error {
+	err := s.takeSeat(ctx, f, o)
+	if err == nil {
+		err = s.callWriters(ctx, f)
+	}
+	s.mu.Lock()
+	linked := len(f.inlets) > 0
+	s.mu.Unlock()
+	if linked { // also after an error: a link may have stayed for this reader
+		err = errors.Join(err, s.usher(f, &f.readers, unix.O_RDWR))
+	}
+	return err
+}
+
+// takeSeat makes a reader one of the seat.
+func (s *fifos) takeSeat(ctx context.Context, f *fifo, o opener) error {
+	for {
+		if seated, err := s.arrive(f, o, false); seated {
+			return err
+		}
+		found, release, err := s.readers.Claim(ctx, string(f.file))
+		if err != nil {
+			return err
+		}
+		if found.Node == 0 {
+			s.closeOutlet(f)
+			_, err = s.arrive(f, o, true)
+		} else if found.Node != s.host.Self {
+			err = unix.EBUSY
+			s.host.Log.Warn("a fifo is not opened to read: another node reads it", "op", kind, "name", s.nameOf(f),
+				"pid", o.TID, "peer", found.Node, "todo", "run its readers on one node")
+		}
+		if release(); found.Node != s.host.Self {
+			return err
+		}
+	}
+}
+
+func (s *fifos) nameOf(f *fifo) string {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return f.name
+}
+
+// arrive counts a reader if the seat is here, or is to be.
+func (s *fifos) arrive(f *fifo, o opener, take bool) (seated bool, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if take {
+		f.seat, f.dialers = true, nil
+	} else if !f.seat {
+		return false, nil
+	}
+	f.arrivals++
+	f.readers.add(o)
+	return true, f.note()
+}
+
+// callWriters has the nodes with writers dial.
+func (s *fifos) callWriters(ctx context.Context, f *fifo) error {
+	s.mu.Lock()
+	nodes := slices.Collect(maps.Keys(f.dialers))
+	if f.dialers == nil {
+		nodes = s.host.Others()
+	}
+	f.dialers = map[id.Node]bool{}
+	ending := slices.DeleteFunc(slices.Collect(maps.Values(f.inlets)), func(w *flow) bool { return !w.ending() })
+	s.mu.Unlock()
+	for _, w := range ending { // so that its node knows
+		_ = await(ctx, w)
+	}
+	errs := make([]error, len(nodes))
+	var all sync.WaitGroup
+	for i, n := range nodes {
+		all.Go(func() {
+			var linked wrapperspb.BoolValue
+			err := s.host.Call(ctx, n, methodReader, wrapperspb.String(string(f.file)), &linked)
+			if !errors.Is(err, iod.ErrGone) && !errors.Is(err, iod.ErrAbsent) {
+				errs[i] = err
+			}
+			if linked.Value || errs[i] != nil {
+				s.dialed(f, n)
+			}
+		})
+	}
+	all.Wait()
+	return errors.Join(errs...)
+}
+
+func await(ctx context.Context, w *flow) error {
+	select {
+	case <-w.Done():
+		return nil
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+}
+
+// dialed notes a node that the next reader has to call, and reports whether the seat is here.
+func (s *fifos) dialed(f *fifo, n id.Node) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f.dialers != nil {
+		f.dialers[n] = true
+	}
+	return f.seat
+}
+
+// openSink opens a fifo for a writer of another node. ENXIO says that there is no reader.
+func (s *fifos) openSink(f *fifo, from id.Node) (int, error) {
+	if !s.dialed(f, from) {
+		return -1, unix.ENXIO
+	}
+	if s.busy(&f.readers) { // from the moment that a reader wakes, there must be a writer
+		both, _ := f.file.Open(unix.O_RDWR) // then the next one fails, too
+		defer func() { _ = unix.Close(both) }()
+	}
+	fd, err := f.file.Open(unix.O_WRONLY)
+	if errors.Is(err, unix.ENOENT) {
+		return -1, unix.ENXIO
+	} else if err != nil {
+		return -1, err
+	}
+	if err := s.usher(f, &f.readers, unix.O_RDWR); err != nil {
+		return -1, errors.Join(err, unix.Close(fd))
+	}
+	return fd, nil
+}
+
+// admit is the relay.Dialer of the seat.
+func (s *fifos) admit(_ context.Context, c relay.Call) (relay.End, error) {
+	f := s.get(special.File(c.Address))
+	defer s.put(f)
+	fd, err := s.openSink(f, c.From)
+	w := &flow{}
+	return relay.End{FD: fd,
+		// What the readers have left is for the next one, as long as the writer writes no more.
+		More: func(fd int) bool {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			w.over = !f.readers.busy() && sys.Unread(fd) == 0 && sys.Events(fd, 0)&unix.POLLERR != 0
+			return !w.over
+		},
+		Joined: func(l *relay.Link) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			w.Link, f.inlets[l] = l, w
+			s.start(f, func() {
+				<-l.Done()
+				s.mu.Lock()
+				defer s.mu.Unlock()
+				delete(f.inlets, l)
+			})
+		}}, err
+}
+
+// reads tells a node that has a link whether there is a reader for one more writer.
+func (s *fifos) reads(ctx context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
+	f := s.get(special.File(file.GetValue()))
+	defer s.put(f)
+	from := ics.Caller(ctx)
+	fd, err := s.openSink(f, from.Node)
+	return wrapperspb.Bool(err == nil && unix.Close(fd) == nil), nil
+}
+
+func (s *fifos) seated(file string) (_ []byte, ok bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	f := s.table[special.File(file)]
+	return nil, f != nil && f.seat
+}
+
+// stays gives the seat up unless there are readers, and reports whether it is here.
+func (s *fifos) stays(file string) (_ []byte, ok bool) {
+	if _, ok := s.seated(file); ok {
+		f := s.get(special.File(file))
+		defer s.put(f)
+		s.vacate(f)
+	}
+	return s.seated(file)
+}
+
+// vacate gives up the seats of those that have no readers.
+func (s *fifos) vacate(all ...*fifo) {
+	idle := map[*fifo]int{}
+	s.mu.Lock()
+	for _, f := range all {
+		if f.seat && !f.readers.busy() {
+			idle[f] = f.arrivals
+		}
+	}
+	s.mu.Unlock()
+	read := sync.OnceValue(beingRead)
+	for f, arrivals := range idle {
+		// The list misses a descriptor that is on its way to another process.
+		if in, known := inodeAt(unix.AT_FDCWD, string(f.file)); known && (read()[in] || f.touch() == nil) {
+			continue
+		}
+		var inlets []*relay.Link
+		s.mu.Lock()
+		if f.arrivals == arrivals {
+			f.seat, inlets = false, slices.Collect(maps.Keys(f.inlets))
+			_ = os.Remove(f.seatFile()) // then the next life gives it up
+		}
+		s.mu.Unlock()
+		for _, l := range inlets {
+			l.Close()
+		}
+	}
+}
+
+// touch opens a fifo to write, and closes it. ENXIO says that it has no reader; one that it has may see the end of the
+// file.
+func (f *fifo) touch() error {
+	fd, err := f.file.Open(unix.O_WRONLY)
+	if err != nil {
+		return err
+	}
+	return unix.Close(fd)
+}

@@ -1,0 +1,208 @@
+package fifo
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/special"
+	"ssi/internal/sys"
+	"ssi/internal/usock"
+	"ssi/ipc/relay"
+)
+
+const (
+	// settleTime is how long a link whose writers have gone is given to end before the next open, which on one machine
+	// would come after that end.
+	settleTime = 50 * time.Millisecond
+	// lookTime is how often a link without writers looks for those that are in their open.
+	lookTime = 200 * time.Microsecond
+)
+
+// prepareWriter returns when there is a reader here if any node has one.
+func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Identity) error {
+	s.mu.Lock()
+	f.writers.remove(o)
+	s.mu.Unlock()
+	s.settle(ctx, f)
+	for {
+		s.mu.Lock()
+		f.writers.add(o)
+		w, seat := f.outlet, f.seat
+		if w != nil {
+			w.anew = true
+		}
+		ending := w != nil && w.ending()
+		s.mu.Unlock()
+		if seat {
+			return nil
+		} else if w == nil {
+			return s.seek(ctx, f, who)
+		}
+		if !ending {
+			var reads wrapperspb.BoolValue
+			err := s.host.Call(ctx, w.to, methodReads, wrapperspb.String(string(f.file)), &reads)
+			if reads.Value || err != nil && !errors.Is(err, iod.ErrGone) {
+				return err
+			}
+			w.Close()
+		}
+		if err := s.awaitOutlet(ctx, f, w); err != nil { // a second link would overtake it
+			return err
+		}
+	}
+}
+
+// settle waits a moment for the end of a link that has no writers.
+func (s *fifos) settle(ctx context.Context, f *fifo) {
+	s.mu.Lock()
+	w := f.outlet
+	idle := w != nil && !f.writers.busy()
+	if s.mu.Unlock(); idle && w.Writerless() {
+		ctx, cancel := context.WithTimeout(ctx, settleTime)
+		defer cancel()
+		_ = s.awaitOutlet(ctx, f, w)
+	}
+}
+
+func (s *fifos) awaitOutlet(ctx context.Context, f *fifo, w *flow) error {
+	if err := await(ctx, w); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f.outlet == w {
+		f.outlet = nil
+	}
+	return nil
+}
+
+// closeOutlet is for a node that takes the seat, whose readers it would rob.
+func (s *fifos) closeOutlet(f *fifo) {
+	s.mu.Lock()
+	w := f.outlet
+	if s.mu.Unlock(); w != nil {
+		w.Close()
+	}
+}
+
+// seek dials the seat, if there is one.
+func (s *fifos) seek(ctx context.Context, f *fifo, who sys.Identity) error {
+	found, err := s.seats.Find(ctx, string(f.file))
+	if err != nil || found.Node == 0 || found.Node == s.host.Self {
+		return err
+	}
+	return s.dial(ctx, f, found.Node, who, false)
+}
+
+// hearOfReader dials the node that calls if there are writers here. It answers whether there is a link.
+func (s *fifos) hearOfReader(ctx context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
+	f := s.get(special.File(file.GetValue()))
+	defer s.put(f)
+	from := ics.Caller(ctx)
+	s.settle(ctx, f)
+	s.mu.Lock()
+	w := f.outlet
+	if s.mu.Unlock(); w != nil && (w.Ending() || w.to != from.Node) {
+		w.Close()
+		if err := s.awaitOutlet(ctx, f, w); err != nil {
+			return nil, err
+		}
+	}
+	err := s.dial(ctx, f, from.Node, relay.Nobody(), true)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return wrapperspb.Bool(f.outlet != nil), err
+}
+
+// dial makes the link unless there is one, or no reader, or no writer. Of the last two it has to be sure before it
+// opens their partner: called says that there is a reader, and else there is a writer.
+func (s *fifos) dial(ctx context.Context, f *fifo, to id.Node, who sys.Identity, called bool) (err error) {
+	select {
+	case f.dialing <- struct{}{}:
+		defer func() { <-f.dialing }()
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
+	s.mu.Lock()
+	linked, opening, name := f.outlet != nil, f.writers.busy(), f.name
+	if s.mu.Unlock(); linked {
+		return nil
+	}
+	fd := -1
+	defer func() { _ = unix.Close(fd) }()
+	if called && !opening {
+		if fd, err = f.file.Open(unix.O_RDONLY); err != nil || !written(fd) {
+			return nothingIf(err, unix.ENOENT)
+		}
+	}
+	link, err := s.relay.Dial(ctx, to, relay.Call{Kind: kind, Address: []byte(f.file), Name: name, Who: who})
+	if err != nil {
+		return nothingIf(err, unix.ENXIO, iod.ErrGone)
+	}
+	if fd < 0 {
+		fd, err = f.file.Open(unix.O_RDONLY)
+	}
+	// The link ends by POLLHUP, which a fifo shows only to who has seen a writer.
+	if err == nil {
+		err = errors.Join(f.touch(), s.usher(f, &f.writers, unix.O_RDONLY))
+	}
+	if err != nil {
+		link.Close()
+		return nothingIf(err, unix.ENOENT)
+	}
+	source := fd
+	fd = -1
+	return s.join(f, &flow{Link: link, to: to}, source)
+}
+
+// nothingIf is nil for the errors after which the kernel knows what to do.
+func nothingIf(err error, harmless ...error) error {
+	for _, e := range harmless {
+		if errors.Is(err, e) {
+			return nil
+		}
+	}
+	return err
+}
+
+// written reports whether a fifo that has just been opened to read has a writer, or has had one since: one that was
+// blocked may be gone at once.
+func written(fd int) bool {
+	scratch, err := sys.Pipe(sys.PipeBuffer)
+	if err != nil {
+		return false
+	}
+	defer usock.CloseAll(scratch[:])
+	n, err := unix.Tee(fd, scratch[1], 1, unix.SPLICE_F_NONBLOCK)
+	return n > 0 || errors.Is(err, unix.EAGAIN) || sys.Events(fd, unix.POLLIN) != 0
+}
+
+// join takes the descriptor, whatever the error is.
+func (s *fifos) join(f *fifo, w *flow, fd int) error {
+	return w.Join(relay.End{FD: fd,
+		More: func(int) bool {
+			s.mu.Lock()
+			opening := f.writers.busy()
+			// One that is through may have written since the link has looked.
+			w.over, w.anew = !opening && !w.anew, opening
+			more := !w.over
+			if s.mu.Unlock(); opening {
+				_ = retry.Pause(s.ctx, lookTime)
+			}
+			return more
+		},
+		Joined: func(*relay.Link) {
+			s.mu.Lock()
+			defer s.mu.Unlock()
+			f.outlet, w.anew = w, true
+			s.start(f, func() { _ = s.awaitOutlet(s.ctx, f, w) })
+		}})
+}

@@ -1,0 +1,386 @@
+"""unixsockets.py DIR A B C [CASE...]: what unix(7) and fifo(7) promise, with a process on each of three nodes.
+
+With the same node three times, and a directory of its own, the kernel passes the same cases. Those that are
+marked tell how several nodes differ, and run only there."""
+import ast, os, signal, subprocess, sys
+
+AGENT = '''
+import array, errno, fcntl, hashlib, os, select, signal, socket, struct, sys, threading, time
+from socket import *
+def unix(kind=SOCK_STREAM): return socket(AF_UNIX, kind)
+def bound(name, kind=SOCK_STREAM, backlog=16):
+    s = unix(kind); s.bind(name)
+    if kind != SOCK_DGRAM: s.listen(backlog)
+    return s
+def connected(name, kind=SOCK_STREAM):
+    s = unix(kind); s.connect(name); return s
+def peer(s): return struct.unpack("iII", s.getsockopt(SOL_SOCKET, SO_PEERCRED, 12))
+def sender(s): return struct.unpack("iII", s.recvmsg(9, 99)[1][0][2])
+def rest(fd): return b"".join(iter(lambda: os.read(fd, 1 << 16), b""))
+def polls(fd, events, ms=-1):
+    p = select.poll(); p.register(fd, events); return sum(e for _, e in p.poll(ms))
+def until_error(f):
+    while True: f(); time.sleep(0.002)
+def user(uid, groups=()):
+    os.seteuid(0); os.setgroups(groups); os.setegid(uid); os.seteuid(uid)
+for line in sys.stdin:
+    *steps, last = eval(line).split("\\n")
+    try:
+        exec("\\n".join(steps))
+        try: code = compile(last, "", "eval")
+        except SyntaxError: code = compile(last, "", "exec")
+        answer = eval(code)
+    except OSError as e: answer = errno.errorcode[e.errno]
+    except Exception as e: answer = repr(e)
+    print(repr(answer), flush=True)
+'''
+
+
+class Agent:
+    """A process that evaluates lines; the result of an OSError is the name of its errno."""
+
+    def __init__(self, node):
+        self.node = node
+        self.process = subprocess.Popen(["onnode", node, "sh", "-c", '"$@"; :', "-", sys.executable, "-Sc", AGENT],
+                                        stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
+                                        text=True)
+        self.pid = self("os.getpid()")
+
+    def start(self, code):
+        self.code = code
+        print(repr(code), file=self.process.stdin, flush=True)
+
+    def result(self):
+        return ast.literal_eval(self.process.stdout.readline())
+
+    def __call__(self, code):
+        self.start(code)
+        return self.result()
+
+    def ends(self, want):
+        got = self.result()
+        assert got == want, f"node {self.node}: {self.code}: {got!r:.300}, want {want!r:.300}"
+
+    def says(self, code, want):
+        self.start(code)
+        self.ends(want)
+
+    def do(self, code):
+        self.says(code + "\nNone", None)
+
+    def blocks(self, code, where):
+        """Starts code, and waits until that sleeps in a function of the kernel."""
+        self.start(code)
+        script = f"until grep -qE '{where}' /proc/{self.pid}/wchan; do sleep 0.01; done"
+        subprocess.run(["onnode", self.node, "sh", "-c", script], stdin=subprocess.DEVNULL, check=True)
+
+    def move(self, node):
+        subprocess.run(["migrate", node, str(self.pid)], check=True)
+        self.node = node
+
+
+cases = []
+
+
+def case(f):
+    cases.append((f, False))
+
+
+def apart(f):
+    cases.append((f, True))
+
+
+def pair(kind="SOCK_STREAM"):
+    a.do(f"l = bound(name, {kind})")
+    b.do(f"s = connected(name, {kind})")
+    a.do("s = l.accept()[0]")
+
+
+@case
+def stream():
+    pair()
+    b.says("s.send(b'one'), s.getpeername() == name", (3, True))
+    a.says("s.recv(9), s.send(b'two')", (b"one", 3))
+    b.says("s.recv(9), s.shutdown(SHUT_WR)", (b"two", None))
+    a.says("s.recv(9), s.send(b'three'), s.close()", (b"", 5, None))
+    b.says("rest(s.fileno())", b"three")
+    c.do("s = connected(name); s.send(b'and gone'); s.close()")
+    a.says("s = l.accept()[0]\nrest(s.fileno())", b"and gone")
+    a.says("until_error(lambda: s.send(b'x'))", "EPIPE")
+
+
+@case
+def names():
+    a.do("os.mkdir(name); os.chdir(name); l = bound('./relative'); os.link('relative', 'linked'); os.chdir('/')")
+    b.do("os.symlink('linked', name + '/link')")
+    for to in "relative", "linked", "link":
+        b.says(f"connected(name + '/{to}').getpeername()", "./relative")
+    a.do("os.unlink(name + '/relative'); l2 = bound(name + '/relative')")
+    b.says("connected(name + '/relative').getpeername() == name + '/relative'", True)
+    c.says("bound(name + '/relative')", "EADDRINUSE")
+    b.says("sorted(os.listdir(name))", ["link", "linked", "relative"])
+
+
+@case
+def back_pressure():
+    pair()
+    b.do("s.setblocking(False); h = hashlib.md5(); n = 0")
+    b.says("while polls(s, select.POLLOUT, 300) and n < 1 << 28:\n d = os.urandom(65536); k = s.send(d)\n"
+           " h.update(d[:k]); n += k\nn < 1 << 28", True)
+    want = b("s.close()\nh.hexdigest()")
+    a.says("hashlib.md5(rest(s.fileno())).hexdigest()", want)
+
+
+@case
+def closed_behind_unread_data():
+    pair()
+    b.do("s.setblocking(False)\nwhile polls(s, select.POLLOUT, 300): s.send(bytes(65536))\ns.close()")
+    a.says("until_error(lambda: s.send(b'x'))", "EPIPE")
+
+
+@case
+def packets():
+    pair("SOCK_SEQPACKET")
+    b.do("s.setsockopt(SOL_SOCKET, 32, 1 << 20)\nfor n in 1, 0, 5000, 600000, 2: s.send(bytes(n))")
+    a.says("[len(s.recv(1 << 20)) for _ in range(5)]", [1, 0, 5000, 600000, 2])
+
+
+@case
+def credentials():
+    a.do("user(1001); l = bound(name); os.chmod(name, 0o777); l.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)")
+    b.says("user(1002, [7, 8]); s = connected(name); os.seteuid(0); os.setreuid(1002, 0); s.send(b'x')\npeer(s)",
+           (a.pid, 1001, 1001))
+    a.says("s = l.accept()[0]\npeer(s), s.getsockopt(SOL_SOCKET, 59, 8)", ((b.pid, 1002, 1002), b"\7\0\0\0\10\0\0\0"))
+    a.says("sender(s)[:2]", (b.pid, 1002))
+    b.do("s.send(b'y'); os.setreuid(0, 0)")
+    a.says("sender(s)[1]", 1002)
+
+
+@case
+def errors():
+    b.says("connected(name)", "ENOENT")
+    a.do("l = unix(); l.bind(name)")
+    b.says("connected(name)", "ECONNREFUSED")
+    a.do("l.listen(0); os.chmod(name, 0o700)")
+    b.says("connected(name, SOCK_SEQPACKET)", "EPROTOTYPE")
+    b.says("unix(SOCK_DGRAM).sendto(b'x', name)", "EPROTOTYPE")
+    b.says("user(1002); connected(name)", "EACCES")
+    b.says("os.stat(name).st_mode", 0o140700)
+    b.says("user(0); open(name)", "ENXIO")
+    b.do("first = connected(name)")
+    c.says("s = unix(); s.setblocking(False); s.connect(name)", "EAGAIN")
+    c.says("s = unix(); s.setsockopt(SOL_SOCKET, SO_SNDTIMEO, struct.pack('ll', 0, 50000)); s.connect(name)", "EAGAIN")
+    c.says("signal.signal(signal.SIGALRM, lambda *_: 1 / 0); signal.setitimer(0, 0.2); connected(name)",
+           "ZeroDivisionError('division by zero')")
+    c.start("connected(name).send(b'second')")
+    a.says("l.accept(); s = l.accept()[0]\ns.recv(9)", b"second")
+    c.ends(6)
+    a.do("l.close()")
+    b.says("connected(name)", "ECONNREFUSED")
+    c.says("connected(name)", "ECONNREFUSED")
+
+
+@case
+def many_threads():
+    a.start("l = bound(name); print(0, flush=True)\nfor _ in range(24): s = l.accept()[0]; s.send(s.recv(9))\nNone")
+    a.ends(0)
+    b.says("got = []\ndef ask(n): s = connected(name); s.send(n); got.append(s.recv(9) == n)\n"
+           "ts = [threading.Thread(target=ask, args=[b'%d' % n]) for n in range(24)]\n"
+           "[t.start() for t in ts], [t.join() for t in ts]\ngot", [True] * 24)
+    a.ends(None)
+
+
+@case
+def datagrams():
+    a.do("l = bound(name, SOCK_DGRAM); l.setsockopt(SOL_SOCKET, SO_PASSCRED, 1)")
+    b.do("unix(SOCK_DGRAM).sendto(b'x', name)")
+    a.says("sender(l)", (b.pid, 0, 0))
+    for own in "''", "name + '.reply'", "'/tmp/reply%d' % time.time_ns()":
+        for send in "s.sendto(b'', name)", "s.connect(name); s.send(b'')":
+            b.do(f"s = unix(SOCK_DGRAM); s.bind({own}); {send}")
+            a.says("data, to = l.recvfrom(9); l.sendto(b'reply', to)\ndata", b"")
+            b.says("data, by = s.recvfrom(9)\ndata, by == name", (b"reply", True))
+            b.do("if isinstance(s.getsockname(), str): os.unlink(s.getsockname())")
+    c.start("s = connected(name, SOCK_DGRAM)\nfor n in range(2000): s.send(b'%d' % n)\nNone")
+    a.says("all(l.recv(9) == b'%d' % n for n in range(2000))", True)
+    c.ends(None)
+    a.do("l.close()")
+    b.says("until_error(lambda: unix(SOCK_DGRAM).sendto(b'x', name))", "ECONNREFUSED")
+
+
+@case
+def descriptors():
+    pair()
+    b.do("(r, w), (r2, w2), (x, y) = os.pipe(), os.pipe(), socketpair(AF_UNIX, SOCK_SEQPACKET)\n"
+         "f = os.open(name + '.file', os.O_RDWR | os.O_CREAT); os.write(f, b'abc'); os.lseek(f, 1, 0)\n"
+         "fds = [r, w2, y.detach(), f, os.open(os.path.dirname(name), 0), os.open('/dev/null', 0)]\n"
+         "s.send(b'1'); send_fds(s, [b'2'], fds); [os.close(fd) for fd in fds]\n"
+         "os.write(w, b'pipe'); os.close(w); x.send(b'packet')")
+    a.says("s.recv(1); data, (r, w, y, f, d, null), _, _ = recv_fds(s, 9, 9)\ndata", b"2")
+    a.says("rest(r), os.read(y, 9), os.read(f, 9), os.path.basename(name) in os.listdir(d), os.read(null, 1)",
+           (b"pipe", b"packet", b"bc", True, b""))
+    a.do("os.write(w, b'back'); os.close(w); os.write(y, b'back'); os.close(y); os.write(f, b'd')")
+    b.says("rest(r2), rest(x.fileno()), open(name + '.file').read()", (b"back", b"back", "abcd"))
+
+
+@apart
+def descriptors_that_stay():
+    a.do("l = bound(name)")
+    for what in "os.eventfd(0)", "os.memfd_create('m')", "socket().detach()", "os.openpty()[1]", "unix().detach()":
+        b.do(f"s = connected(name); s.send(b'before'); send_fds(s, [b'with'], [{what}])")
+        b.says("until_error(lambda: s.send(b'after'))", "EPIPE")
+        a.says("s = l.accept()[0]\nb'with' in rest(s.fileno())", False)
+
+
+PARTNER = "wait_for_partner|fifo_open"
+
+
+@case
+def fifo_blocking():
+    c.do("os.mkfifo(name)")
+    for reader, writer in (a, b), (b, a), (c, a), (c, c2):
+        reader.blocks("r = os.open(name, os.O_RDONLY)\nrest(r), os.close(r)", PARTNER)
+        writer.do("w = os.open(name, os.O_WRONLY); os.write(w, b'reader first'); os.close(w)")
+        reader.ends((b"reader first", None))
+        writer.blocks("w = os.open(name, os.O_WRONLY)\nos.write(w, b'writer first'), os.close(w)", PARTNER)
+        reader.says("r = os.open(name, os.O_RDONLY)\nrest(r), os.close(r)", (b"writer first", None))
+        writer.ends((12, None))
+
+
+@case
+def fifo_races():
+    a.do("os.mkfifo(name)")
+    for n in range(20):
+        agents = [a, b, c]
+        reader, writer = agents[n % 3], agents[(n + 1 + n // 3 % 2) % 3]
+        reader.start("with open(name) as f: text = f.read()\ntext")
+        writer.do(f"with open(name, 'w') as f: f.write('{n}')")
+        reader.ends(str(n))
+
+
+@case
+def fifo_not_blocking():
+    a.do("os.mkfifo(name, 0o600)")
+    b.says("os.open(name, os.O_WRONLY | os.O_NONBLOCK)", "ENXIO")
+    a.says("r = os.open(name, os.O_RDONLY | os.O_NONBLOCK)\nos.read(r, 9)", b"")
+    b.says("user(1002); os.open(name, os.O_WRONLY)", "EACCES")
+    b.do("os.stat(name); os.access(name, os.W_OK); user(0); os.close(os.open(name, os.O_PATH))")
+    a.says("polls(r, select.POLLIN, 100)", 0)
+    b.do("w = os.open(name, os.O_WRONLY | os.O_NONBLOCK)")
+    a.says("os.read(r, 9)", "EAGAIN")
+    b.do("os.write(w, b'x'); os.close(w)")
+    a.says("polls(r, 0), os.read(r, 9), os.read(r, 9), os.close(r)", (16, b"x", b"", None))
+    b.says("os.open(name, os.O_WRONLY | os.O_NONBLOCK)", "ENXIO")
+    b.blocks("w = os.open(name, os.O_WRONLY)", PARTNER)
+    c.says("r = os.open(name, os.O_RDONLY | os.O_NONBLOCK)\nos.read(r, 9)", "EAGAIN")
+    b.ends(None)
+
+
+@case
+def fifo_readers_come_and_go():
+    a.do("os.mkfifo(name); r = os.open(name, os.O_RDWR)")
+    b.do("w = os.open(name, os.O_WRONLY); os.write(w, b'12')")
+    a.says("os.read(r, 1), os.close(r)", (b"1", None))
+    a.says("r = os.open(name, os.O_RDONLY)\nos.read(r, 1), os.close(r)", (b"2", None))
+    b.says("polls(w, 0), os.write(w, b'x')", "EPIPE")
+    for reader in c, a:
+        reader.do("r = os.open(name, os.O_RDONLY)")
+        b.do("os.write(w, b'3')")
+        reader.says("os.read(r, 9), os.close(r)", (b"3", None))
+    b.says("until_error(lambda: os.write(w, b'x'))", "EPIPE")
+
+
+@case
+def fifo_atomic():
+    a.do("os.mkfifo(name); r = os.open(name, os.O_RDONLY | os.O_NONBLOCK); os.set_blocking(r, True)")
+    writers = {b: "b", c: "c", c2: "d"}
+    for w in writers:
+        w.do("w = os.open(name, os.O_WRONLY)")
+    for w, letter in writers.items():
+        w.start(f"for n in range(1500): os.write(w, b'%04d' % n + b'{letter}' * [4091, 1, 700, 3000][n % 4] + b'\\n')\n"
+                "os.close(w)")
+    a.says("lines = rest(r).split()\n[[l for l in lines if l[4:5] == x] == [b'%04d' % n + x * [4091, 1, 700, 3000][n % 4] "
+           "for n in range(1500)] for x in (b'b', b'c', b'd')]", [True] * 3)
+    for w in writers:
+        w.ends(None)
+
+
+@apart
+def fifo_readers_on_two_nodes():
+    a.do("os.mkfifo(name)")
+    a.blocks("r = os.open(name, os.O_RDONLY)", PARTNER)
+    b.says("os.open(name, os.O_RDONLY)", "EBUSY")
+    c.do("w = os.open(name, os.O_WRONLY)")
+    a.ends(None)
+    b.says("os.open(name, os.O_RDWR)", "EBUSY")
+    c.do("os.write(w, b'x')")
+    a.says("os.read(r, 9), os.close(r)", (b"x", None))
+    b.do("os.close(os.open(name, os.O_RDONLY))")
+
+
+def kill(node, role):
+    subprocess.run(["onnode", node, "sh", "-c", f"kill -9 $(localview pgrep -P 1 -xf 'ssi {role}')"], check=True)
+
+
+@apart
+def roles_die():
+    a.do("l = bound(name); os.mkfifo(name + '.fifo')")
+    for victim in a, b:
+        b.do("s = connected(name)")
+        a.do("s = l.accept()[0]")
+        a.start("r = os.open(name + '.fifo', os.O_RDONLY)")
+        b.do("w = os.open(name + '.fifo', os.O_WRONLY)")
+        a.ends(None)
+        kill(victim.node, "cfs")
+        b.do("s.send(b'x'); os.write(w, b'y'); os.close(os.open(name + '.fifo', os.O_WRONLY)); connected(name)")
+        a.says("s.recv(9), os.read(r, 9), l.accept()[0].recv(9)", (b"x", b"y", b""))
+        kill(victim.node, "iod")
+        a.says("s.recv(9), os.read(r, 9), os.close(r)", (b"", b"", None))
+        b.says("s.recv(9), polls(w, 0), os.close(w)", (b"", 8, None))
+    for first, flags, second in (a, "O_RDONLY", b), (b, "O_WRONLY", a):
+        first.blocks(f"os.close(os.open(name + '.fifo', os.{flags}))", PARTNER)
+        kill(a.node, "iod"), kill(b.node, "iod")
+        if first is a:
+            c.says("os.open(name + '.fifo', os.O_RDONLY)", "EBUSY")
+        second.do(f"os.close(os.open(name + '.fifo', os.O_RDONLY ^ os.O_WRONLY ^ os.{flags}))")
+        first.ends(None)
+
+
+@apart
+def moves():
+    server, client = Agent(a.node), Agent(b.node)
+    for agent in server, client:
+        agent.do(f"name = '{directory}/moves'")
+    server.do("l = bound(name); d = bound(name + '.d', SOCK_DGRAM); os.mkfifo(name + '.fifo')\n"
+              "r = os.open(name + '.fifo', os.O_RDONLY | os.O_NONBLOCK); os.set_blocking(r, True)")
+    client.do("s = connected(name); w = os.open(name + '.fifo', os.O_WRONLY); d = connected(name + '.d', SOCK_DGRAM)")
+    server.do("s = l.accept()[0]")
+    for agent, to in (client, c), (server, b), (client, a), (server, c), (server, a), (client, b):
+        client.do("s.send(b'1'); os.write(w, b'1')")
+        agent.move(to.node)
+        client.do("s.send(b'2'); os.write(w, b'2'); d.send(b'3')")
+        server.says("s.recv(2, MSG_WAITALL), os.read(r, 1), os.read(r, 1), d.recv(9), s.send(b'4')",
+                    (b"12", b"1", b"2", b"3", 1))
+        client.says("s.recv(9)", b"4")
+        for other in a, b, c:
+            other.do("connected(name).send(b'5'); w = os.open(name + '.fifo', os.O_WRONLY); os.write(w, b'6'); os.close(w)")
+            server.says("l.accept()[0].recv(9), os.read(r, 9)", (b"5", b"6"))
+    client.do("os.close(w); s.close()")
+    server.says("os.read(r, 9), s.recv(9), l.close()", (b"", b"", None))
+    for other in a, b, c:
+        other.says("until_error(lambda: connected(name))", "ECONNREFUSED")
+
+
+signal.signal(signal.SIGALRM, signal.default_int_handler)  # its traceback says where
+directory, nodes, wanted = sys.argv[1], sys.argv[2:5], sys.argv[5:]
+os.makedirs(directory)
+os.chmod(directory, 0o1777)
+a, b, c, c2 = [Agent(n) for n in nodes + nodes[-1:]]
+for f, only_apart in cases:
+    if (not wanted or f.__name__ in wanted) and not (only_apart and len(set(nodes)) == 1):
+        print(f.__name__, flush=True)
+        signal.alarm(int(os.environ.get("PATIENCE", 90)))
+        for agent in a, b, c, c2:
+            agent.do(f"user(0); name = '{directory}/{f.__name__}'")
+        f()
+print("all passed")
