@@ -2,10 +2,12 @@ package vproc
 
 import (
 	"context"
+	"errors"
 	"time"
 
 	"ssi/internal/api"
 	"ssi/internal/id"
+	"ssi/vproc/image"
 	"ssi/vproc/leveller"
 	"ssi/vproc/loadlist"
 )
@@ -23,6 +25,9 @@ func (s *Space) openLeveller(local *api.Server) {
 		Move: func(ctx context.Context, pid id.PID, to id.Node) error {
 			if err := loadlist.Tied(int(pid)); err != nil { // it may open there what it has named
 				return err
+			}
+			if image.SharesMemory(int(pid)) {
+				return errors.New("it shares memory, whose pages would go to and fro")
 			}
 			return s.rexec.Move(ctx, pid, to, api.Peer{})
 		},

@@ -30,3 +30,39 @@ type HotPage struct {
 	Handovers float64 `json:"handovers"` // a second
 	PID       int32   `json:"pid"`       // who has waited last; 0: it has ended
 }
+
+// Methods of the role iod for who moves a process that maps shared memory. They are for root.
+const (
+	// MethodHoldMapping tells which object a mapping is of, and keeps that: Mapping → HeldMemory, without a Name if it
+	// is of none.
+	MethodHoldMapping = "ssi.ipc.HoldMapping"
+	// MethodHoldMemory has this node take part in an object: HeldMemory, of Home and Name → HeldMemory.
+	MethodHoldMemory = "ssi.ipc.HoldMemory"
+	// MethodServeMapping registers a mapping of its file, in a process that stands still: Mapping → nothing.
+	MethodServeMapping = "ssi.ipc.ServeMapping"
+	// MethodReleaseMemory ends what the first two have begun: HeldMemory → nothing.
+	MethodReleaseMemory = "ssi.ipc.ReleaseMemory"
+)
+
+// MemoryOfOthers begins the name of the file that a node has for the object of another one: proc_pid_maps(5).
+const MemoryOfOthers = "/memfd:ssi-shared:"
+
+// HeldMemory is an object that is kept for a move.
+type HeldMemory struct {
+	Home  id.Node `json:"home"`
+	Name  string  `json:"name"`
+	Token uint64  `json:"token,string"`
+	PID   int     `json:"pid"` // the role, and its descriptor of the object's file
+	FD    int     `json:"fd"`
+}
+
+// Mapping is one in a process.
+type Mapping struct {
+	PID   int    `json:"pid"`
+	Start uint64 `json:"start"`
+	// For MethodServeMapping.
+	End     uint64 `json:"end"`
+	Token   uint64 `json:"token,string"`
+	Uffd    int    `json:"uffd"` // the process's descriptor of a new userfaultfd
+	Private bool   `json:"private"`
+}

@@ -103,6 +103,9 @@ func (s *Service) read(fd int) *fault {
 // serve answers it, or asks for its page and returns it.
 func (f *fault) serve() (waits *fault) {
 	m, o := f.m, f.m.o
+	if o.party == nil && o.failed == nil { // its process has come before Joined
+		return nil
+	}
 	offset, ok := m.Windows.at(f.at)
 	if !ok {
 		if m.uffd.State() != nil { // the event that tells of this address is yet to be read

@@ -147,12 +147,9 @@ func parseSleeper(text string) (w sleeper, is bool) {
 
 // look wakes a sleeper if its word is of one of the objects and has changed, or is lost.
 func (s *Service) look(objects []*Object, w sleeper) {
-	var m sys.Mapping
-	for m = range Mappings(w.tid, w.at) {
-		break
-	}
+	m, ok := mappingAt(w.tid, w.at)
 	for _, o := range objects {
-		if m.Start > w.at || m.End == 0 || m.File != o.own.FileID && m.File != o.seen {
+		if !ok || m.File != o.own.FileID && m.File != o.seen {
 			continue
 		}
 		s.mu.Lock()

@@ -35,7 +35,9 @@ type Object struct {
 	party   coherence.Party // home or member; nil: it is native, being joined, or has failed
 	home    *coherence.Home
 	member  *coherence.Member
+	noted   bool // see that message
 	failed  error
+	leases  int
 	size    uint64 // with a party
 
 	mappings []*mapping
@@ -66,10 +68,10 @@ func (o *Object) File() *os.File { return o.file }
 
 // State is what State tells.
 type State struct {
-	Native   bool      // the file may be used as any other
-	Lost     bool      // some or all of its pages are
-	Mappings int       // that are registered here
-	Members  []id.Node // at home: the other nodes that take part
+	Native  bool      // the file may be used as any other
+	Lost    bool      // some or all of its pages are
+	Used    bool      // here, by a mapping that is registered or a process that moves
+	Members []id.Node // at home: the other nodes that take part
 }
 
 // State is that of the moment.
@@ -77,7 +79,7 @@ func (o *Object) State() State {
 	o.s.mu.Lock()
 	defer o.s.unlock()
 	o.prune()
-	st := State{Native: o.native(), Lost: o.failed != nil, Mappings: len(o.mappings)}
+	st := State{Native: o.native(), Lost: o.failed != nil, Used: len(o.mappings)+o.leases > 0}
 	if o.home != nil {
 		st.Lost, st.Members = o.home.Lost() > 0, append(o.home.Members(), o.joins...)
 	}
@@ -278,6 +280,7 @@ func (o *Object) admit(n id.Node) {
 	}
 	o.joins = append(o.joins, n)
 	o.begin()
+	o.send(n, coherence.Message{Kind: noted, N: o.size})
 }
 
 // begin has the processes at home registered, unless that is under way.
@@ -341,8 +344,16 @@ func (o *Object) lose(why error) {
 	for p := range o.waiting {
 		memory{o}.Arrived(p, false)
 	}
+	o.wakeAll()
 	o.doubt()
 	o.announce()
+}
+
+// wakeAll has the faults come again that were left unanswered.
+func (o *Object) wakeAll() {
+	for _, m := range o.mappings {
+		_ = m.uffd.WakeAll() // it has ended
+	}
 }
 
 // tidy does what is due when an object is used less.

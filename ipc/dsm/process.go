@@ -131,3 +131,17 @@ func statusOf(tid int, names ...string) (numbers []int) {
 func processOf(tid int) int { return statusOf(tid, "Tgid")[0] }
 
 func tracerOf(tid int) int { return statusOf(tid, "TracerPid")[0] }
+
+// isOurs reports whether a thread is of a role of ssi.
+func isOurs(tid int) bool {
+	line, _ := proc.File(tid, "cmdline") // it has ended
+	return bytes.HasPrefix(line, []byte("ssi\x00")) && statusOf(tid, "Uid")[0] == 0
+}
+
+// mappingAt is the one of a file that has an address.
+func mappingAt(pid int, at uint64) (sys.Mapping, bool) {
+	for m := range Mappings(pid, at) {
+		return m, m.Start <= at
+	}
+	return sys.Mapping{}, false
+}

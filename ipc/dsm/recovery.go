@@ -130,9 +130,7 @@ func (s *Service) recover() (err error) {
 	}
 	for o := range s.all {
 		err = cmp.Or(err, o.resume())
-	}
-	for _, m := range s.mappings {
-		_ = m.uffd.WakeAll() // its faults may have been read
+		o.wakeAll() // its faults may have been read
 	}
 	return err
 }

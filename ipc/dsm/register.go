@@ -56,13 +56,17 @@ func (o *Object) Map(ctx context.Context, c *gate.Call, r Request) bool {
 func (o *Object) hold() (release func()) {
 	o.s.mu.Lock()
 	defer o.s.unlock()
-	if o.holds++; o.native() {
-		o.direct(nil)
-	}
+	o.holdLocked()
 	return func() {
 		o.s.mu.Lock()
 		defer o.s.unlock()
 		o.holds--
+	}
+}
+
+func (o *Object) holdLocked() {
+	if o.holds++; o.native() {
+		o.direct(nil)
 	}
 }
 
@@ -149,10 +153,15 @@ func newUserfault(p *inject.Process, t *inject.Thread) (*os.File, error) {
 	if _, _ = t.Call("", unix.SYS_CLOSE, fd); err != nil {
 		return nil, err
 	}
-	if err := sys.Userfault(own).BeginShared(); err != nil {
-		return nil, errors.Join(fmt.Errorf("userfaultfd for shared memory: %w", err), unix.Close(own))
+	return begin(own)
+}
+
+// begin prepares a new userfaultfd, and takes it.
+func begin(fd int) (*os.File, error) {
+	if err := sys.Userfault(fd).BeginShared(); err != nil {
+		return nil, errors.Join(fmt.Errorf("userfaultfd for shared memory: %w", err), unix.Close(fd))
 	}
-	return os.NewFile(uintptr(own), "userfaultfd"), nil
+	return os.NewFile(uintptr(fd), "userfaultfd"), nil
 }
 
 func (o *Object) lendFile(p *inject.Process, t *inject.Thread, readOnly bool) (int, error) {

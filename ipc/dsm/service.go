@@ -58,9 +58,10 @@ type Service struct {
 	ctx         context.Context
 	cancel      context.CancelFunc
 	tasks       sync.WaitGroup
-	settled     chan struct{} // closed when no other node has pages of an earlier life
-	doubts      chan struct{} // for watchFutexes
-	made        chan struct{} // for sweep
+	kinds       []func(int, sys.Mapping) (*Object, error) // see Recognize
+	settled     chan struct{}                             // closed when no other node has pages of an earlier life
+	doubts      chan struct{}                             // for watchFutexes
+	made        chan struct{}                             // for sweep
 
 	mu       sync.Mutex
 	objects  map[Key]*Object
@@ -69,6 +70,7 @@ type Service struct {
 	mappings map[sys.Userfault]*mapping
 	links    map[id.Node]*link
 	unsent   []*link
+	leases   map[uint64]lease
 	stalled  map[*Object]bool
 	due      time.Time      // of the timer
 	waits    map[int]*fault // by thread
@@ -82,7 +84,8 @@ type Service struct {
 func New(h *iod.Host) (s *Service, err error) {
 	s = &Service{h: h, settled: make(chan struct{}), doubts: make(chan struct{}, 1), made: make(chan struct{}, 1),
 		objects: map[Key]*Object{}, all: map[*Object]bool{}, mappings: map[sys.Userfault]*mapping{},
-		links: map[id.Node]*link{}, stalled: map[*Object]bool{}, waits: map[int]*fault{}, stops: newStops()}
+		links: map[id.Node]*link{}, stalled: map[*Object]bool{}, waits: map[int]*fault{}, stops: newStops(),
+		leases: map[uint64]lease{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	if s.poll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err == nil {
 		s.timer, err = unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
@@ -95,6 +98,7 @@ func New(h *iod.Host) (s *Service, err error) {
 	}
 	h.Transport.HandleBulk(streamName, s.accept)
 	h.API.Handle(api.MethodPages, api.Limited(false, api.Answers(s.pages)))
+	s.handleMoves()
 	return s, nil
 }
 
@@ -147,12 +151,16 @@ func (s *Service) Share(name string, f File) (*Object, error) {
 
 // Join takes part in an object of another node, as long as the result is open or mapped. The error is ENOENT if the
 // home has no such object, and EBUSY if a process there cannot be registered.
-func (s *Service) Join(ctx context.Context, key Key) (o *Object, err error) {
+func (s *Service) Join(ctx context.Context, key Key) (*Object, error) {
+	return s.join(ctx, key, func(o *Object) bool { return o.party != nil })
+}
+
+func (s *Service) join(ctx context.Context, key Key, done func(*Object) bool) (o *Object, err error) {
 	if key.Home == s.h.Self {
 		return nil, fmt.Errorf("join %s: it is this node's: %w", key, unix.EINVAL)
 	}
 	const maxLabel = 249 // memfd_create(2)
-	label := fmt.Sprintf("node%d/%s", key.Home, key.Name)
+	label := strings.TrimPrefix(api.MemoryOfOthers, "/memfd:") + key.Name
 	f, err := sys.MemoryFile(label[:min(len(label), maxLabel)], 0, nil)
 	if err != nil {
 		return nil, fmt.Errorf("join %s: %w", key, err)
@@ -167,7 +175,7 @@ func (s *Service) Join(ctx context.Context, key Key) (o *Object, err error) {
 		if o, err = s.open(key, File{File: f}); err != nil {
 			return nil, err
 		}
-		if err = o.await(ctx, func() bool { return o.party != nil }); err == nil {
+		if err = o.await(ctx, func() bool { return o.failed == nil && done(o) }); err == nil {
 			return o, nil
 		}
 		if o.release(); !errors.Is(err, ErrLost) {
@@ -202,6 +210,18 @@ func (s *Service) Objects(prefix string) (found []*Object) {
 	return found
 }
 
+// First is the object with a prefix that f is true of, or nil. The caller closes it.
+func (s *Service) First(prefix string, f func(*Object) bool) (found *Object) {
+	for _, o := range s.Objects(prefix) {
+		if found == nil && f(o) {
+			found = o
+		} else {
+			o.Close()
+		}
+	}
+	return found
+}
+
 func (s *Service) open(key Key, f File) (*Object, error) {
 	o := s.objects[key]
 	if o == nil {
@@ -221,7 +241,12 @@ func (s *Service) open(key Key, f File) (*Object, error) {
 func (s *Service) sweep() {
 	for retry.Pause(s.ctx, sweepTime) == nil {
 		s.mu.Lock()
-		idle := true
+		idle := len(s.leases) == 0
+		for token, l := range s.leases {
+			if time.Since(l.since) > moveTime {
+				s.endLease(token)
+			}
+		}
 		for o := range s.all {
 			o.prune()
 			o.age()
@@ -261,6 +286,11 @@ func (s *Service) receive(from id.Node, name string, m coherence.Message) {
 		o.member = coherence.NewMember(from, memory{o})
 		o.party = o.member
 		memory{o}.Truncate(m.N)
+		o.wakeAll()
+		o.announce()
+	case m.Kind == noted:
+		memory{o}.Truncate(m.N)
+		o.noted = true
 		o.announce()
 	case m.Kind == refused:
 		o.lose(unix.Errno(m.N))

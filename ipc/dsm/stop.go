@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	// stopTime is how long a process may take to stop, or to be let go by another tracer.
-	stopTime = 5 * time.Second
+	// stopTime is how long a process may take to stop, and tracerTime how long another program may hold it.
+	stopTime, tracerTime = 5 * time.Second, 500 * time.Millisecond
 	// passTime is how long a call that was let go on may take to be made.
 	passTime = 10 * time.Second
 )
@@ -72,8 +72,6 @@ func (s *Service) Pass(c *gate.Call, key Key) bool {
 
 // stop calls f, on a thread of its own, while a process stands still. told is that of inject.Seize.
 func (s *Service) stop(ctx context.Context, pid int, told func(), f func(*inject.Process) error) error {
-	ctx, cancel := context.WithTimeout(ctx, stopTime)
-	defer cancel()
 	s.mu.Lock()
 	for s.stopped[pid] != nil {
 		if err := s.wait(ctx, s.stopped[pid]); err != nil {
@@ -90,21 +88,32 @@ func (s *Service) stop(ctx context.Context, pid int, told func(), f func(*inject
 		delete(s.stopped, pid)
 		close(done)
 	}()
-	for range retry.Until(ctx, time.Millisecond, 50*time.Millisecond) { // it may be on its way to or from another node
-		if tracerOf(pid) != 0 {
-			continue
-		}
-		return sys.OnThread(func() error {
-			limited, cancel := context.WithTimeout(s.ctx, stopTime) // for a caller, the stop itself ends ctx
-			defer cancel()
-			p, err := inject.Seize(limited, pid, told)
-			if err != nil {
-				return err
-			}
-			return cmp.Or(f(p), p.Release())
-		})
+	if err := awaitTracer(ctx, pid); err != nil {
+		return err
 	}
-	return fmt.Errorf("process %d is being traced: %w", pid, context.Cause(ctx))
+	return sys.OnThread(func() error {
+		limited, cancel := context.WithTimeout(s.ctx, stopTime) // for a caller, the stop itself ends ctx
+		defer cancel()
+		p, err := inject.Seize(limited, pid, told)
+		if err != nil {
+			return err
+		}
+		return cmp.Or(f(p), p.Release())
+	})
+}
+
+// awaitTracer waits until a process has none. A move is worth waiting for, a debugger is not.
+func awaitTracer(ctx context.Context, pid int) error {
+	began := time.Now()
+	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
+		switch tracer, waited := tracerOf(pid), time.Since(began); {
+		case tracer == 0:
+			return nil
+		case waited > moveTime, waited > tracerTime && !isOurs(tracer) && tracerOf(pid) == tracer:
+			return fmt.Errorf("it is being traced by %d; let it go, or run all who use the memory on one node", tracer)
+		}
+	}
+	return context.Cause(ctx)
 }
 
 // Instead has the thread of a caught call do something else, while its process stands still. The call ends with what f

@@ -15,6 +15,8 @@ const (
 	acknowledgement coherence.Kind = 0
 	// refused answers Join with an errno.
 	refused coherence.Kind = 64
+	// noted comes before that or Joined if the processes at home have to be registered first. It has the size.
+	noted coherence.Kind = 65
 )
 
 const (

@@ -127,14 +127,7 @@ func attachment(all []sys.Mapping, at uint64) (parts []sys.Mapping) {
 // detach handles shmdt(2).
 func (s *Service) detach(ctx context.Context, c *gate.Call) {
 	at := c.Args[0]
-	var o *dsm.Object
-	for _, each := range s.pages.Objects(prefix) {
-		if o == nil && len(attachment(each.In(c.TID), at)) > 0 {
-			o = each
-		} else {
-			each.Close()
-		}
-	}
+	o := s.pages.First(prefix, func(o *dsm.Object) bool { return len(attachment(o.In(c.TID), at)) > 0 })
 	if o == nil {
 		return
 	}

@@ -87,6 +87,7 @@ func New(h *iod.Host, pages *dsm.Service) *Service {
 		g.object, s.segments[g.identifier] = o, g
 		_ = g.hold()
 	}
+	pages.Recognize(s.recognize)
 	h.Calls.Handle(unix.SYS_SHMAT, s.attach)
 	h.Calls.Handle(unix.SYS_SHMDT, s.detach)
 	h.Transport.Handle(methodAttach, ics.Unary(s.attached))
@@ -156,8 +157,19 @@ func (s *Service) attached(ctx context.Context, u *Use) (*Answer, error) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	g := cmp.Or(s.segments[identifier], newSegment(identifier, &d))
-	if err = g.hold(); err == nil && g.object == nil {
+	g, err := s.keep(identifier, &d)
+	if err != nil {
+		return &Answer{Errno: uint32(sys.Errno(err))}, nil
+	}
+	g.lastPID, g.attached = u.GetPid(), time.Now().Unix()
+	return &Answer{Value: d.Segsz}, nil
+}
+
+// keep gives a segment an anchor and an object. s.mu is held.
+func (s *Service) keep(identifier int32, d *unix.SysvShmDesc) (*segment, error) {
+	g := cmp.Or(s.segments[identifier], newSegment(identifier, d))
+	err := g.hold()
+	if err == nil && g.object == nil {
 		if g.object, err = s.share(g, d.Segsz); err != nil {
 			g.letGo()
 			s.host.Log.Warn("a segment is this node's own", "op", "shm", "id", identifier, "err", err)
@@ -165,15 +177,35 @@ func (s *Service) attached(ctx context.Context, u *Use) (*Answer, error) {
 		}
 	}
 	if err != nil {
-		return &Answer{Errno: uint32(sys.Errno(err))}, nil
+		return nil, err
 	}
-	s.segments[identifier] = g
-	g.lastPID, g.attached, g.used = u.GetPid(), time.Now().Unix(), time.Now()
+	s.segments[identifier], g.used = g, time.Now()
 	select {
 	case s.opened <- struct{}{}:
 	default:
 	}
-	return &Answer{Value: d.Segsz}, nil
+	return g, nil
+}
+
+// recognize is for dsm.Service.Recognize. The inode of a segment is its identifier: newseg in ipc/shm.c.
+func (s *Service) recognize(pid int, m sys.Mapping) (*dsm.Object, error) {
+	name, _ := os.Readlink(dsm.FileOf(pid, m)) // it has ended
+	identifier := int32(m.File.Inode)
+	if !strings.HasPrefix(name, "/SYSV") || call.Home(identifier) != s.host.Self {
+		return nil, nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	g := s.segments[identifier] // it may have lost its identifier with an earlier life
+	if d, err := describe(identifier); err == nil {
+		if g, err = s.keep(identifier, &d); err != nil {
+			return nil, fmt.Errorf("segment %d cannot be shared with other nodes: %w", identifier, err)
+		}
+	}
+	if g == nil || !slices.Contains(g.object.In(pid), m) {
+		return nil, nil
+	}
+	return s.pages.Find(g.object.Key), nil
 }
 
 // share makes an object of the file behind a segment.
@@ -236,7 +268,7 @@ func (s *Service) count(ctx context.Context, identifier int32) (n uint64, has bo
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if n == 0 && g.used.Equal(used) {
+	if s.segments[identifier] == g && n == 0 && g.used.Equal(used) && !g.object.State().Used {
 		g.letGo()
 	}
 	return n, true
@@ -284,7 +316,7 @@ func (s *Service) Run(ctx context.Context) error {
 
 func (s *Service) sweep(g *segment) {
 	began, state := time.Now(), g.object.State()
-	used := len(state.Members) > 0 || state.Mappings > 0 || g.user != 0 && g.object.In(g.user) != nil
+	used := len(state.Members) > 0 || state.Used || g.user != 0 && g.object.In(g.user) != nil
 	if !used {
 		for g.user = range g.object.Users() {
 			used = true

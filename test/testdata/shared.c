@@ -189,7 +189,7 @@ static void step(const char *what) {
 	} else if (IS("race")) { // OFFSET TIMES: adds until others have come between so often, and adds to the next word how much
 		long mine = 0, last = -1;
 		at = number(), n = number();
-		for (__sync_fetch_and_add(&WORD(at + 16), 1); WORD(at + 16); mine++) {
+		for (__sync_fetch_and_add(&WORD(at + 16), 1); WORD(at + 16) > 0; mine++) {
 			long was = __sync_fetch_and_add(&WORD(at), 1);
 			if (was != last + 1 && --n == 0)
 				__sync_fetch_and_sub(&WORD(at + 16), 1);

@@ -11,7 +11,7 @@
 // on, and set.go what several processes have in common.
 //
 // Memory of hugetlbfs goes as unlinked files do; huge.go has what differs. cfs.go has that for the files of CFS,
-// and locks.go for their locks.
+// locks.go for their locks, and shared.go for memory that nodes share.
 //
 // Everything is for the thread that has seized the process. There are no goroutines; Commons has a lock.
 //

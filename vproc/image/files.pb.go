@@ -44,6 +44,8 @@ type Inode struct {
 	Described     bool                   `protobuf:"varint,16,opt,name=described,proto3" json:"described,omitempty"`               // by one before this
 	PageSize      uint64                 `protobuf:"varint,17,opt,name=page_size,json=pageSize,proto3" json:"page_size,omitempty"` // of one of hugetlbfs that is unlinked: see huge.go
 	Watched       bool                   `protobuf:"varint,14,opt,name=watched,proto3" json:"watched,omitempty"`                   // by an inotify
+	Object        string                 `protobuf:"bytes,18,opt,name=object,proto3" json:"object,omitempty"`                      // of memory that nodes share, and its home: see shared.go
+	Home          uint32                 `protobuf:"varint,19,opt,name=home,proto3" json:"home,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -195,6 +197,20 @@ func (x *Inode) GetWatched() bool {
 		return x.Watched
 	}
 	return false
+}
+
+func (x *Inode) GetObject() string {
+	if x != nil {
+		return x.Object
+	}
+	return ""
+}
+
+func (x *Inode) GetHome() uint32 {
+	if x != nil {
+		return x.Home
+	}
+	return 0
 }
 
 // File is an open file description.
@@ -495,7 +511,7 @@ var File_vproc_image_files_proto protoreflect.FileDescriptor
 
 const file_vproc_image_files_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xa8\x03\n" +
+	"\x17vproc/image/files.proto\x12\tssi.image\x1a\x19vproc/socket/socket.proto\"\xd4\x03\n" +
 	"\x05Inode\x12\x12\n" +
 	"\x04path\x18\x01 \x01(\fR\x04path\x12\x16\n" +
 	"\x06device\x18\x02 \x01(\x04R\x06device\x12\x16\n" +
@@ -514,7 +530,9 @@ const file_vproc_image_files_proto_rawDesc = "" +
 	"\x06common\x18\x0f \x01(\rR\x06common\x12\x1c\n" +
 	"\tdescribed\x18\x10 \x01(\bR\tdescribed\x12\x1b\n" +
 	"\tpage_size\x18\x11 \x01(\x04R\bpageSize\x12\x18\n" +
-	"\awatched\x18\x0e \x01(\bR\awatched\"\x84\x04\n" +
+	"\awatched\x18\x0e \x01(\bR\awatched\x12\x16\n" +
+	"\x06object\x18\x12 \x01(\tR\x06object\x12\x12\n" +
+	"\x04home\x18\x13 \x01(\rR\x04home\"\x84\x04\n" +
 	"\x04File\x12\x12\n" +
 	"\x04kind\x18\x01 \x01(\tR\x04kind\x12B\n" +
 	"\vdescriptors\x18\x02 \x03(\v2 .ssi.image.File.DescriptorsEntryR\vdescriptors\x12\x14\n" +

@@ -128,6 +128,8 @@ func (r *Restorer) findInodes() error {
 		n := uint32(i + 1)
 		fd, err := r.find(in)
 		switch {
+		case in.Object != "":
+			fd, err = r.findShared(in)
 		case err == nil:
 		case in.Described:
 			fd, err = r.common(commonKey{true, in.Common})

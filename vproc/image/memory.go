@@ -119,6 +119,9 @@ func (s *Snapshot) takeAreas() error {
 func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 	s.precopy.stage(a.Area)
 	a.Staged = a.Staged && !s.direct()
+	if err := s.takeShared(a); err != nil {
+		return err
+	}
 	for _, f := range areaFlags {
 		if f.refused != "" && a.has(f.name) && (f.name != "de" || !a.has("ht")) {
 			return errors.New("it is " + f.refused)
@@ -129,8 +132,9 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 		return errors.New("it has a protection key")
 	case served.Is(a.name):
 		return errors.New("it is of a file of another node")
+	case a.Inode != 0:
 	case strings.HasPrefix(a.name, "/SYSV"):
-		return errors.New("it is shared memory of System V")
+		return errors.New("it is shared memory of System V that only this node has")
 	case a.file != "00:00 0":
 		if a.Inode, err = s.takeInode(s.path(fmt.Sprintf("map_files/%x-%x", a.Start, a.End)),
 			a.has("sh")); err != nil {

@@ -100,6 +100,7 @@ func (s *Snapshot) Close() {
 	if s != nil {
 		usock.CloseAll(s.held)
 		s.held = nil
+		s.leases.release()
 	}
 }
 

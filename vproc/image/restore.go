@@ -30,6 +30,7 @@ type Restorer struct {
 	found   []int           // each of Inodes, as O_PATH or in memory; -1: there is none
 	carried map[uint32]bool // those in memory
 	reopened
+	leases   leases
 	opened   []int    // all descriptors of this process
 	spool    *os.File // see Spool
 	reserved [][]byte // huge pages
@@ -112,8 +113,8 @@ func (r *Restorer) Spool() error {
 func (r *Restorer) Restore(p *inject.Process) error {
 	r.p = p
 	for _, step := range []func() error{
-		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.pull, r.setClocks, r.finishMemory, r.makeThreads,
-		r.setLimits,
+		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.pull, r.serveShared, r.setClocks, r.finishMemory,
+		r.makeThreads, r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
 		r.finishThreads, r.setSettings, r.finishFiles, r.endReservations, r.setActions, r.setTimers, r.setPending,
 		r.setUsage, r.setRegisters,
@@ -132,6 +133,7 @@ func (r *Restorer) Close() {
 	}
 	_ = r.spool.Close() // if there is one
 	r.opened, r.spool = nil, nil
+	r.leases.release()
 	r.releaseHugePages()
 }
 

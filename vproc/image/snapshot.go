@@ -28,6 +28,7 @@ type Snapshot struct {
 	cfs     map[uint64]bool      // see CFSDevices
 	openFiles
 	leavingLocks
+	leases  leases
 	streams *Streams // these are of Leaving
 	keeper  Keeper
 	precopy *Precopy
@@ -118,7 +119,7 @@ func (s *Snapshot) Bound() error {
 		}
 	}
 	for _, a := range s.Areas {
-		if a.has("sh") && a.Inode != 0 && !s.Inodes[a.Inode-1].Unlinked {
+		if a.has("sh") && a.Inode != 0 && !s.Inodes[a.Inode-1].Unlinked && s.Inodes[a.Inode-1].Object == "" {
 			if err := s.checkWritten(a.Inode); err != nil {
 				return err
 			}

@@ -22,7 +22,8 @@ func servedAreas(pid int) (areas [][2]uint64) {
 	for line := range strings.Lines(string(smaps)) {
 		if key, flags, _ := strings.Cut(line, " "); strings.Contains(key, "-") {
 			_, _ = fmt.Sscanf(key, "%x-%x", &a[0], &a[1]) // the kernel has written it
-		} else if key == "VmFlags:" && slices.Contains(strings.Fields(flags), "um") {
+		} else if f := strings.Fields(flags); key == "VmFlags:" && slices.Contains(f, "um") &&
+			!slices.Contains(f, "ui") { // not the shared memory of ipc/dsm
 			areas = append(areas, a)
 		}
 	}

@@ -1,0 +1,246 @@
+package test
+
+import (
+	"encoding/json"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// withShared begins a script that has shared.c as $S. on runs that on a node, with the object $i; a is the same in the
+// background, and all waits for those.
+const withShared = talk + `S=/srv/shared; on() { n=$1; shift; onnode $n $S $i "$@"; }
+a() { on "$@" & A="$A $!"; }; all() { for p in $A; do wait $p || echo failed; done; A=; }
+`
+
+// asksPages prints what the role iod of a node says of its shared memory.
+const asksPages = `/usr/bin/python3 -Sc 'import _socket as s
+c = s.socket(s.AF_UNIX); c.connect("/run/ssi/iod.sock"); c.send(b"{\"method\":\"` + api.MethodPages + `\"}\0")
+print(c.recv(1 << 20)[:-1].decode())'`
+
+func asNobody() []string {
+	return []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
+}
+
+func startSharing(t *testing.T, n int) *cluster {
+	if err := sys.ServesFaults(); err != nil {
+		t.Skipf("skipped: shared memory needs userfaultfd(2) for faults of the kernel: %v", err)
+	}
+	return startMoving(t, n, "shared.c")
+}
+
+// TestSharedMemory: processes of all nodes see one memory, and SIGBUS for what has died.
+func TestSharedMemory(t *testing.T) {
+	t.Parallel()
+	c := startSharing(t, 3)
+	for _, part := range []struct {
+		name string
+		run  func(*cluster)
+	}{
+		{"as on Linux", sharedAsOnLinux}, {"coherent", sharedCoherent}, {"futexes", sharedFutexes},
+		{"native again", sharedNativeAgain}, {"bad input", sharedBadInput}, {"moves", sharedMoves},
+		{"roles die", sharedRolesDie}, {"a node dies", sharedNodeDies},
+	} {
+		t.Run(part.name, func(t *testing.T) { part.run(c.in(t)) })
+	}
+}
+
+// segment makes one on a node.
+func (c *cluster) segment(n id.Node, size int64) string {
+	c.t.Helper()
+	return c.user(n, fmt.Sprint("/srv/shared make ", size))
+}
+
+// pages is what a node says of a segment; nothing if it is native there.
+func (c *cluster) pages(n id.Node, segment string) (m api.SharedMemory) {
+	c.t.Helper()
+	var answer struct{ Parameters api.PagesReply }
+	testkit.Must(c.t, json.Unmarshal([]byte(c.user(n, asksPages)), &answer))
+	for _, o := range answer.Parameters.Objects {
+		if o.Object == "sysv/"+segment {
+			m = o
+		}
+	}
+	return m
+}
+
+// holds starts a process that takes steps with a segment, and more of them when goOn is called.
+func (c *cluster) holds(n id.Node, name, segment, steps, later string) (goOn func() string) {
+	c.t.Helper()
+	c.behind(n, name, fmt.Sprintf("mkfifo /run/%s.in; /srv/shared %s %s say ready line %s <>/run/%[1]s.in", name, segment, steps, later))
+	c.userSees(n, "cat /run/"+name, "ready\n")
+	return func() string {
+		c.t.Helper()
+		c.do(n, "sh", "-c", "echo >/run/"+name+".in")
+		_, said, _ := strings.Cut(c.ends(n, name), "ready")
+		return strings.Join(strings.Fields(said), " ")
+	}
+}
+
+func (c *cluster) hears(what, got, want string) {
+	c.t.Helper()
+	if got != want {
+		c.t.Errorf("%s: %q, want %q", what, got, want)
+	}
+}
+
+func sharedAsOnLinux(c *cluster) {
+	plain := filepath.Join(c.t.TempDir(), "shared")
+	want, err := exec.Command("unshare", "--ipc", "sh", "-ec", `gcc -pthread -w testdata/shared.c -o $0; exec 3<$0
+`+strings.Join(asNobody(), " ")+` sh -c '/dev/fd/3 $(/dev/fd/3 make 12000) calls'`, plain).CombinedOutput()
+	if err != nil || !strings.HasSuffix(string(want), "at last: EINVAL\n") {
+		c.t.Fatalf("on plain Linux: %v\n%s", err, want)
+	}
+	for _, home := range []string{"1", "2"} {
+		got := c.login(1, "", append(asNobody(), "sh", "-c", "/srv/shared $(onnode "+home+" /srv/shared make 12000) calls")...)
+		c.hears("a segment of node "+home, got.stdout+got.stderr, string(want))
+	}
+}
+
+func sharedCoherent(c *cluster) {
+	// No addition is lost and no node starves, whether its processes came before the others, are children, or have
+	// moved their mappings.
+	c.stock(asNobody(), withShared+`i=$($S make 65536); run $S $i attach fork 1 say here add 0 1 await 0 5 race 8192 20
+read x <&4; read x <&4
+a 2 attach move fork 1 add 0 1 await 0 5 race 8192 20; a 3 attach add 0 1 await 0 5 race 8192 20; all; end
+on 3 attach get 8192 get 8200 | uniq | wc -l
+for n in 1 2 3; do a $n attach forks 64 20 straddle 50; done; all; on 2 attach get 64; ipcrm -m $i`, "^status 0\n1\n120\n$")
+	// The kernel waits for pages, too. Who only reads sees what is written, and cannot write.
+	c.stock(asNobody(), withShared+`i=$($S make 65536); run $S $i readonly say here await 16384 7 get 16384; read x <&4
+a 3 readonly await 16384 7 put 16384 1; on 3 attach put 4096 7; on 2 attach copy 4096 16384; all; end; ipcrm -m $i`,
+		"^SIGSEGV\n7\nstatus 0\n$")
+	// More than a link takes at once, also on the way home.
+	c.stock(nil, withShared+`i=$($S make 4194304); on 2 attach fill 1; on 3 attach check 1 fill 2; on 1 attach check 2; ipcrm -m $i`, "^$")
+}
+
+func sharedFutexes(c *cluster) {
+	c.stock(asNobody(), withShared+`i=$($S make 8192); on 1 attach init 4
+a 1 attach barrier 10 lock 20 turns 0 2 10; a 2 attach barrier 10 lock 20 turns 1 2 10; a 3 attach fork 1 barrier 10 lock 20
+all; on 1 attach get 4096; ipcrm -m $i`, "^80\n$")
+
+	// Waiters of two nodes on one page leave it alone, and are woken from a third.
+	i := c.segment(1, 4096)
+	c.behind(1, "idle", "/srv/shared "+i+" attach init 1 put 0 1 wait 0 say woken")
+	c.behind(2, "idle", "/srv/shared "+i+" attach await 0 1 wait 1 say woken")
+	for _, n := range []id.Node{2, 1} {
+		testkit.Eventually(c.t, "the waiter sleeps, and no page is handed over", func() bool {
+			m := c.pages(n, i)
+			return len(m.PIDs) == 1 && m.Handovers == 0 && m.Pages == 1 &&
+				strings.HasPrefix(c.do(n, "cat", fmt.Sprintf("/proc/%d/syscall", m.PIDs[0])), "202 ")
+		})
+	}
+	c.user(3, "/srv/shared "+i+" attach post 0 post 1; ipcrm -m "+i)
+	c.hears("the waiters", c.ends(1, "idle")+" "+c.ends(2, "idle"), "woken woken")
+}
+
+// A segment is left alone until another node comes, and after it has gone. What nobody has touched costs nothing.
+func sharedNativeAgain(c *cluster) {
+	i := c.segment(1, 1<<40)
+	here := c.holds(1, "home", i, "attach put 0 1", "get 0 get 0xff00000000 count detach count")
+	registered := func() bool {
+		return c.user(1, "grep -c '^VmFlags:.* ui ' /proc/$(pgrep -f '^/srv/shared "+i+"')/smaps || true") != "0"
+	}
+	if registered() || c.pages(1, i).Object != "" {
+		c.t.Error("a segment of one node is not native")
+	}
+	there := c.holds(2, "guest", i, "attach put 0xff00000000 5 get 0 add 0 1", "")
+	c.stock(nil, withShared+"i="+i+"; a 1 attach race 4096 5; a 3 attach race 4096 5; all", "^$")
+	home, guest := c.pages(1, i), c.pages(2, i)
+	if !registered() || home.Size != 1<<40 || home.Pages > 2 || !slices.Contains(home.Nodes, 2) || guest.Pages != 2 ||
+		len(guest.PIDs) != 1 || guest.Home != 1 {
+		c.t.Errorf("at home %+v, on node 2 %+v", home, guest)
+	}
+	if home.Handovers > 0 && (len(home.Hottest) == 0 || home.Hottest[0].Offset != 4096) { // unless that is long ago
+		c.t.Errorf("the page that was fought for is not the hottest: %+v", home)
+	}
+	there()
+	testkit.Eventually(c.t, "it is native again", func() bool { return !registered() && c.pages(1, i).Object == "" })
+	c.user(2, "ipcrm -m "+i)
+	c.hears("at home", here(), "2 5 now: 1 attached, mode 1600 now: EINVAL")
+}
+
+func sharedBadInput(c *cluster) {
+	// A process that cannot be registered keeps the others out.
+	i := c.segment(1, 4096)
+	traced := c.holds(1, "traced", i, "attach put 0 3", "get 0")
+	c.stock(nil, withShared+"i="+i+`; run /usr/bin/python3 -Suc "import ctypes
+print(ctypes.CDLL(None).ptrace(0x4206, $(pgrep -f "^$S $i"), 0, 0)); input()"; read x <&4
+on 2 attach; echo >&3; end; on 2 attach add 0 1; ipcrm -m $i`, "^attach: ENOMEM\nstatus 0\n$")
+	c.awaitLog(1, "memory cannot be shared with other nodes", "it is being traced")
+	c.hears("the process that was traced", traced(), "4")
+	// Of another user; too large for the caller; no descriptor to spare; in another namespace.
+	c.stock(nil, withShared+`i=$(onnode 2 $S make 1073741824 0604); setpriv --reuid=9 --regid=9 --clear-groups $S $i readonly get 0 attach
+(ulimit -v 500000; $S $i attach); prlimit --nofile=4 sh -c "exec $S $i attach" 3</dev/null || true
+unshare --ipc $S $i attach; ipcrm -m $i`, "^0\nattach: EACCES\nattach: ENOMEM\n(attach: ENOMEM\n)?attach: EINVAL\n$")
+}
+
+func sharedMoves(c *cluster) {
+	// Two count in a segment that was removed, and one of them goes round; a third only reads.
+	c.stock(asNobody(), withShared+`i=$($S make 65536); on 1 attach init 1
+$S $i attach add 0 1 race 8192 1000000 & Q=$!; $S $i attach add 0 1 race 8192 1000000 & R=$!
+run $S $i readonly await 0 2 say here line get 0 await 16384 1 detach count; read x <&4
+migrate -n 2 $Q >/dev/null; for n in 2 3 1 2; do migrate $n $Q >/dev/null; migrate $n $P >/dev/null; done
+$S $i attach wait 0 add 16384 1 & W=$!; until grep -qs '^202 ' /proc/$W/syscall; do sleep 0.01; done; migrate 3 $W >/dev/null
+on 1 attach put 8208 -9 post 0; wait $Q $R $W; on 1 attach get 8192 get 8200 | uniq | wc -l; ipcrm -m $i; ask; end`,
+		"^1\n2\nnow: EINVAL\nstatus 0\n$")
+	// It is the only user of a segment that nobody can find any more.
+	c.stock(nil, withShared+`i=$($S make 8192); run $S $i attach put 4096 9 say here line get 4096 add 4096 1 line get 4096 count
+read x <&4; ipcrm -m $i; migrate 2 $P >/dev/null; ask; migrate 1 $P >/dev/null; ask; end`, "^9\n10\nnow: 1 attached, mode 1600\nstatus 0\n$")
+}
+
+func sharedRolesDie(c *cluster) {
+	// The node daemons, and a network that is away for a moment, cost nothing.
+	i := c.segment(1, 65536)
+	for _, n := range []id.Node{1, 2} {
+		c.behind(n, "race", "/srv/shared "+i+" attach add 0 1 race 8192 1000000000")
+	}
+	c.user(3, "/srv/shared "+i+" attach await 0 2")
+	c.killRole(1, "node")
+	c.killRole(2, "node")
+	c.user(2, `ss -K -t state established dst `+lab.Addr(1).String()+` >/dev/null`)
+	c.user(3, "/srv/shared "+i+" attach get 8192 put 8208 -9") // that ends them
+	c.hears("the counters", c.ends(1, "race")+c.ends(2, "race"), "")
+	c.hears("their sums", c.user(3, "/srv/shared "+i+" attach get 8192 get 8200 | uniq | wc -l; ipcrm -m "+i), "1")
+
+	// Page 1 is at home, 2 is read by all, 3 is written on node 2, and 4 on node 3.
+	const reads = "get 4096 get 8192 get 12288 get 16384"
+	i = c.segment(1, 65536)
+	home := c.holds(1, "home2", i, "attach put 4096 1 put 8192 2", reads+" add 8192 1 get 8192 detach")
+	two := c.holds(2, "two", i, "attach get 8192 put 12288 3", reads+" detach")
+	three := c.holds(3, "three", i, "attach get 8192 put 16384 4", reads)
+	c.killRole(2, "iod")
+	c.hears("on the node whose role was killed", two(), "SIGBUS SIGBUS SIGBUS SIGBUS")
+	c.hears("a new process there", c.user(2, "/srv/shared "+i+" attach "+reads+" | xargs"), "1 2 SIGBUS 4")
+	three2 := c.holds(3, "three2", i, "attach put 16384 5", "")
+	c.killRole(1, "iod")
+	c.hears("at the home whose role was killed", home(), "1 2 SIGBUS SIGBUS 3")
+	c.hears("elsewhere", three()+three2(), "SIGBUS SIGBUS SIGBUS SIGBUS")
+	c.hears("a new process", c.user(3, "/srv/shared "+i+" attach "+reads+" | xargs; ipcrm -m "+i), "1 3 SIGBUS SIGBUS")
+}
+
+func sharedNodeDies(c *cluster) {
+	ours, theirs := c.segment(1, 65536), c.segment(3, 65536)
+	c.holds(3, "dies", ours, "attach get 4096 put 8192 1", "")
+	survivor := c.holds(2, "survivor", ours, "attach put 12288 3", "put 4096 2 get 4096 get 8192 get 12288 count")
+	orphan := c.holds(2, "orphan", theirs, "attach init 1 put 4096 1", "get 4096 detach")
+	c.behind(1, "sleeper", "/srv/shared "+theirs+" attach wait 0")
+	c.userSees(1, "cat /proc/$(pgrep -f '^/srv/shared "+theirs+".*wait')/syscall", "202 ")
+	testkit.Must(c.t, c.Crash(c.ctx(), 3))
+	c.hears("of a segment of the living", survivor(), "2 SIGBUS 3 now: 1 attached, mode 600")
+	c.hears("who waits for a futex of the dead", c.ends(1, "sleeper"), "SIGBUS")
+	c.awaitLog(2, "shared memory is lost with its home")
+	c.hears("of a segment of the dead", orphan(), "SIGBUS")
+	if m := c.pages(1, ours); m.Lost != 1 {
+		c.t.Errorf("the home says %+v", m)
+	}
+	c.stock(nil, withShared+"$S "+theirs+" attach; $S "+ours+" attach get 8192 get 12288; ipcrm -m "+ours, "^attach: EINVAL\nSIGBUS\n3\n$")
+}

@@ -1,0 +1,137 @@
+package image
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+)
+
+// Memory that nodes share stays where it is: segments of System V, and files of /dev/shm. The Inode names its object,
+// which the roles iod of both nodes hold during the move (ipc/dsm). Its Path is none, so an earlier version refuses
+// it.
+
+// sharedTime is how long that role has for an answer.
+const sharedTime = 10 * time.Second
+
+// errNoRole says that a node has no role iod.
+var errNoRole = errors.New("this node shares no memory with others")
+
+func askIOD(ctx context.Context, method string, params, reply any) error {
+	ctx, cancel := context.WithTimeout(ctx, sharedTime)
+	defer cancel()
+	c, err := api.DialPath(ctx, keeper.IODSocket)
+	if err != nil {
+		return errNoRole
+	}
+	defer func() { _ = c.Close() }()
+	return c.Call(ctx, method, params, reply)
+}
+
+// leases is the objects that are held.
+type leases []api.HeldMemory
+
+func (l *leases) release() {
+	for _, held := range *l {
+		_ = askIOD(context.Background(), api.MethodReleaseMemory, held, nil) // else it ends by itself
+	}
+	*l = nil
+}
+
+func (in *Inode) is(held api.HeldMemory) bool {
+	return in.Object == held.Name && in.Home == uint32(held.Home)
+}
+
+func (a area) mayBeShared() bool {
+	return slices.ContainsFunc([]string{"/SYSV", "/dev/shm/", api.MemoryOfOthers}, func(prefix string) bool {
+		return strings.HasPrefix(a.name, prefix)
+	})
+}
+
+// SharesMemory reports whether a process maps what could be shared with other nodes.
+func SharesMemory(pid int) bool {
+	areas, _ := areasOf(pid, "maps") // it has ended
+	return slices.ContainsFunc(areas, area.mayBeShared)
+}
+
+// takeShared gives an area its Inode if it is of such an object.
+func (s *Snapshot) takeShared(a area) error {
+	if s.keeper == nil || !a.mayBeShared() {
+		return nil
+	}
+	var held api.HeldMemory
+	err := askIOD(context.Background(), api.MethodHoldMapping, api.Mapping{PID: s.p.PID, Start: a.Start}, &held)
+	if errors.Is(err, errNoRole) || err == nil && held.Name == "" {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	s.leases = append(s.leases, held)
+	i := slices.IndexFunc(s.Inodes, func(in *Inode) bool { return in.is(held) })
+	if i < 0 {
+		i, s.links = len(s.Inodes), append(s.links, "")
+		s.Inodes = append(s.Inodes, &Inode{Path: fmt.Appendf(nil, "shared memory %s of node %d", held.Name, held.Home),
+			Home: uint32(held.Home), Object: held.Name, Mapped: true, Written: true})
+	}
+	// The target's userfaultfd takes no shared mapping that can never be written to; and no page may be waited for
+	// before the process has left.
+	a.Inode, a.Flags = uint32(i+1), slices.DeleteFunc(slices.Clone(a.Flags), func(flag string) bool {
+		return flag == "um" || flag == "uw" || flag == "ms" && !a.has("sh")
+	})
+	if a.has("lo") {
+		a.Flags = append(a.Flags, "lf")
+	}
+	return nil
+}
+
+// findShared opens the file that this node has for an object.
+func (r *Restorer) findShared(in *Inode) (int, error) {
+	switch {
+	case r.move == nil:
+		return -1, errors.New("it is the image of a process that was moving")
+	case r.DryRun || r.Provisional: // to join would stop the processes at its home
+		return -1, askIOD(r.ctx, api.MethodReleaseMemory, api.HeldMemory{}, nil)
+	}
+	held := api.HeldMemory{Home: id.Node(in.Home), Name: in.Object}
+	if err := askIOD(r.ctx, api.MethodHoldMemory, held, &held); err != nil {
+		return -1, err
+	}
+	r.leases = append(r.leases, held)
+	role, err := r.keep(unix.PidfdOpen(held.PID, 0))
+	if err != nil {
+		return -1, err
+	}
+	return r.keep(unix.PidfdGetfd(role, held.FD, 0))
+}
+
+// serveShared has the role serve the areas. That needs the process to be root's, as pull does.
+func (r *Restorer) serveShared() error {
+	for _, a := range r.Areas {
+		i := slices.IndexFunc(r.leases, func(held api.HeldMemory) bool {
+			return a.Inode != 0 && r.Inodes[a.Inode-1].is(held)
+		})
+		if i < 0 {
+			continue
+		}
+		fd, err := r.p.Main().Call("userfaultfd", unix.SYS_USERFAULTFD, unix.O_CLOEXEC|unix.O_NONBLOCK)
+		if err != nil {
+			return err
+		}
+		if err := askIOD(r.ctx, api.MethodServeMapping, api.Mapping{PID: r.p.PID, Start: a.Start, End: a.End,
+			Token: r.leases[i].Token, Uffd: int(fd), Private: !a.has("sh")}, nil); err != nil {
+			return fmt.Errorf("%s: %w", r.Inodes[a.Inode-1].Path, err)
+		}
+		if _, err := r.p.Main().Call("close", unix.SYS_CLOSE, fd); err != nil {
+			return err
+		}
+	}
+	return nil
+}
