@@ -135,7 +135,7 @@ all; on 1 attach get 4096; ipcrm -m $i`, "^80\n$")
 		testkit.Eventually(c.t, "the waiter sleeps, and no page is handed over", func() bool {
 			m := c.pages(n, i)
 			return len(m.PIDs) == 1 && m.Handovers == 0 && m.Pages == 1 &&
-				strings.HasPrefix(c.do(n, "cat", fmt.Sprintf("/proc/%d/syscall", m.PIDs[0])), "202 ")
+				strings.Contains(c.do(n, "cat", fmt.Sprintf("/proc/%d/wchan", m.PIDs[0])), "futex")
 		})
 	}
 	c.user(3, "/srv/shared "+i+" attach post 0 post 1; ipcrm -m "+i)
@@ -179,17 +179,17 @@ on 2 attach; echo >&3; end; on 2 attach add 0 1; ipcrm -m $i`, "^attach: ENOMEM\
 	c.hears("the process that was traced", traced(), "4")
 	// Of another user; too large for the caller; no descriptor to spare; in another namespace.
 	c.stock(nil, withShared+`i=$(onnode 2 $S make 1073741824 0604); setpriv --reuid=9 --regid=9 --clear-groups $S $i readonly get 0 attach
-(ulimit -v 500000; $S $i attach); prlimit --nofile=4 sh -c "exec $S $i attach" 3</dev/null || true
-unshare --ipc $S $i attach; ipcrm -m $i`, "^0\nattach: EACCES\nattach: ENOMEM\n(attach: ENOMEM\n)?attach: EINVAL\n$")
+(ulimit -v 500000; $S $i attach); prlimit --nofile=4 $S $i attach
+unshare --ipc $S $i attach; ipcrm -m $i`, "^0\nattach: EACCES\nattach: ENOMEM\nattach: ENOMEM\nattach: EINVAL\n$")
 }
 
 func sharedMoves(c *cluster) {
 	// Two count in a segment that was removed, and one of them goes round; a third only reads.
 	c.stock(asNobody(), withShared+`i=$($S make 65536); on 1 attach init 1
 $S $i attach add 0 1 race 8192 1000000 & Q=$!; $S $i attach add 0 1 race 8192 1000000 & R=$!
-run $S $i readonly await 0 2 say here line get 0 await 16384 1 detach count; read x <&4
-migrate -n 2 $Q >/dev/null; for n in 2 3 1 2; do migrate $n $Q >/dev/null; migrate $n $P >/dev/null; done
-$S $i attach wait 0 add 16384 1 & W=$!; until grep -qs '^202 ' /proc/$W/syscall; do sleep 0.01; done; migrate 3 $W >/dev/null
+run $S $i readonly await 0 2 say here $(yes line get 8192 | head -4) line get 0 await 16384 1 detach count; read x <&4
+migrate -n 2 $Q >/dev/null; for n in 2 3 1 2; do migrate $n $Q >/dev/null; migrate $n $P >/dev/null; ask >/dev/null; done
+$S $i attach wait 0 add 16384 1 3>&- 4<&- & W=$!; until grep -qs futex /proc/$W/wchan; do sleep 0.01; done; migrate 3 $W >/dev/null
 on 1 attach put 8208 -9 post 0; wait $Q $R $W; on 1 attach get 8192 get 8200 | uniq | wc -l; ipcrm -m $i; ask; end`,
 		"^1\n2\nnow: EINVAL\nstatus 0\n$")
 	// It is the only user of a segment that nobody can find any more.
@@ -206,7 +206,7 @@ func sharedRolesDie(c *cluster) {
 	c.user(3, "/srv/shared "+i+" attach await 0 2")
 	c.killRole(1, "node")
 	c.killRole(2, "node")
-	c.user(2, `ss -K -t state established dst `+lab.Addr(1).String()+` >/dev/null`)
+	c.user(2, `ss -K -t state established dst `+lab.Addr(1)+` >/dev/null`)
 	c.user(3, "/srv/shared "+i+" attach get 8192 put 8208 -9") // that ends them
 	c.hears("the counters", c.ends(1, "race")+c.ends(2, "race"), "")
 	c.hears("their sums", c.user(3, "/srv/shared "+i+" attach get 8192 get 8200 | uniq | wc -l; ipcrm -m "+i), "1")
@@ -232,11 +232,11 @@ func sharedNodeDies(c *cluster) {
 	c.holds(3, "dies", ours, "attach get 4096 put 8192 1", "")
 	survivor := c.holds(2, "survivor", ours, "attach put 12288 3", "put 4096 2 get 4096 get 8192 get 12288 count")
 	orphan := c.holds(2, "orphan", theirs, "attach init 1 put 4096 1", "get 4096 detach")
-	c.behind(1, "sleeper", "/srv/shared "+theirs+" attach wait 0")
-	c.userSees(1, "cat /proc/$(pgrep -f '^/srv/shared "+theirs+".*wait')/syscall", "202 ")
+	c.behind(1, "sleeper", "{ /srv/shared "+theirs+" attach wait 0 || kill -l $?; } 2>/dev/null")
+	c.userSees(1, "cat /proc/$(pgrep -f '^/srv/shared "+theirs+".*wait')/wchan", "futex")
 	testkit.Must(c.t, c.Crash(c.ctx(), 3))
 	c.hears("of a segment of the living", survivor(), "2 SIGBUS 3 now: 1 attached, mode 600")
-	c.hears("who waits for a futex of the dead", c.ends(1, "sleeper"), "SIGBUS")
+	c.hears("who waits for a futex of the dead", c.ends(1, "sleeper"), "BUS")
 	c.awaitLog(2, "shared memory is lost with its home")
 	c.hears("of a segment of the dead", orphan(), "SIGBUS")
 	if m := c.pages(1, ours); m.Lost != 1 {

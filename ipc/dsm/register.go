@@ -7,16 +7,22 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/gate"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
 
-// maxRounds is how often all processes are looked at, while they fork faster than they are registered.
-const maxRounds = 50
+const (
+	// maxRounds is how often all processes are looked at, while they fork faster than they are registered.
+	maxRounds = 50
+	// endTime is for a process that could not be stopped because it was ending, or executing a program.
+	endTime = 20 * time.Millisecond
+)
 
 // Request is the arguments of mmap(2).
 type Request struct {
@@ -229,30 +235,31 @@ func (o *Object) registerAll() error {
 	}
 	s.unlock()
 	for _, tid := range late { // it stops only after its call
-		if pid := processOf(tid); pid != 0 && tracerOf(pid) == 0 {
-			_ = s.stop(s.ctx, pid, nil, o.registerIn) // if it has a mapping, it is tried again
+		if pid := processOf(tid); pid != 0 {
+			_ = s.stop(s.ctx, pid, func() bool { return false }, nil, o.registerIn) // a mapping is met again below
 		}
 	}
-	var err error
 	for range maxRounds {
 		clean := true
 		for _, pid := range others() {
-			if len(o.unregisteredIn(pid)) == 0 {
+			wanted := func() bool { return len(o.unregisteredIn(pid)) > 0 }
+			if !wanted() {
 				continue
 			}
 			clean = false
-			if failed := s.stop(s.ctx, pid, nil, o.registerIn); failed != nil {
-				if err != nil && len(o.unregisteredIn(pid)) > 0 { // the first time it may just have been ending
-					return fmt.Errorf("process %d: %w", pid, failed)
-				}
-				err = failed
+			err := s.stop(s.ctx, pid, wanted, nil, o.registerIn)
+			if err != nil && retry.Pause(s.ctx, endTime) == nil && wanted() {
+				err = s.stop(s.ctx, pid, wanted, nil, o.registerIn)
+			}
+			if err != nil && wanted() {
+				return fmt.Errorf("process %d: %w", pid, err)
 			}
 		}
 		if clean {
 			return nil
 		}
 	}
-	return errors.Join(errors.New("new processes map it all the time"), err)
+	return errors.New("new processes map it all the time")
 }
 
 // registerIn does so in one process. Two kinds of mappings take no userfaultfd, and are replaced by one of the same

@@ -70,8 +70,10 @@ func (s *Service) Pass(c *gate.Call, key Key) bool {
 	return pass
 }
 
-// stop calls f, on a thread of its own, while a process stands still. told is that of inject.Seize.
-func (s *Service) stop(ctx context.Context, pid int, told func(), f func(*inject.Process) error) error {
+// stop calls f, on a thread of its own, while a process stands still. told is that of inject.Seize; wanted is asked
+// while the process has another tracer.
+func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told func(),
+	f func(*inject.Process) error) error {
 	s.mu.Lock()
 	for s.stopped[pid] != nil {
 		if err := s.wait(ctx, s.stopped[pid]); err != nil {
@@ -88,7 +90,7 @@ func (s *Service) stop(ctx context.Context, pid int, told func(), f func(*inject
 		delete(s.stopped, pid)
 		close(done)
 	}()
-	if err := awaitTracer(ctx, pid); err != nil {
+	if err := awaitTracer(ctx, pid, wanted); err != nil {
 		return err
 	}
 	return sys.OnThread(func() error {
@@ -102,13 +104,16 @@ func (s *Service) stop(ctx context.Context, pid int, told func(), f func(*inject
 	})
 }
 
-// awaitTracer waits until a process has none. A move is worth waiting for, a debugger is not.
-func awaitTracer(ctx context.Context, pid int) error {
+// awaitTracer waits until a process has none. A move is worth waiting for, a debugger is not. The surrogate
+// that a move leaves has one for good.
+func awaitTracer(ctx context.Context, pid int, wanted func() bool) error {
 	began := time.Now()
 	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
 		switch tracer, waited := tracerOf(pid), time.Since(began); {
 		case tracer == 0:
 			return nil
+		case !wanted():
+			return inject.ErrEnded
 		case waited > moveTime, waited > tracerTime && !isOurs(tracer) && tracerOf(pid) == tracer:
 			return fmt.Errorf("it is being traced by %d; let it go, or run all who use the memory on one node", tracer)
 		}
@@ -139,7 +144,7 @@ func (s *Service) Instead(ctx context.Context, c *gate.Call,
 	}
 	defer end()
 	told, answered := false, false
-	err := s.stop(waiting, who[0], func() {
+	err := s.stop(waiting, who[0], c.Waits, func() {
 		if told = tracerOf(c.TID) == unix.Gettid(); told {
 			c.Fail(-inject.Again)
 		}
