@@ -34,7 +34,7 @@ ipc/names                                            # which node has a name
 ipc/relay                                            # joins sockets and pipes of two nodes
 ipc/bound ipc/fifo                                   # unix sockets with a path; fifos
 ipc/sysv                                             # keys, semaphores and message queues of System V
-ipc/mqueue                                           # POSIX message queues
+ipc/mqueue ipc/shared                                # POSIX message queues; sockets whose names are a node's own
 ipc                                                  # what all nodes have of it
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port

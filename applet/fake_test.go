@@ -86,6 +86,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 	})
 	d.handleMachines()
 	d.handlePorts()
+	d.handleSharedSockets()
 	d.handleCFS()
 	d.handleIPC()
 	d.server.Handle(api.MethodClusterWatch, d.watch)

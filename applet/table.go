@@ -71,6 +71,8 @@ func clusterEntries() []Entry {
 			NoLink: true},
 		{Name: "setport_weight", Short: "register ports for the cluster's address", Group: GroupCluster,
 			New: newSetPortWeight},
+		{Name: "socket", Short: "say which sockets of a node all nodes reach", Group: GroupCluster, New: newSocket,
+			NoLink: true},
 		{Name: "telinit", Short: "change the run level of all nodes", Group: GroupCluster, New: newTelinit,
 			NoLink: true},
 		{Name: "journal", Short: "print the journals of all nodes as one", Group: GroupCluster, New: newJournal,

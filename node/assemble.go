@@ -20,6 +20,7 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/ipc/shared"
 	"ssi/netboot/machine"
 	"ssi/node/host"
 	"ssi/service"
@@ -99,6 +100,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	if err != nil {
 		return nil, err
 	}
+	shared.Register(local, c.Registry())
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
 		Desk: io.Desk, SysV: io.SysVFile, CFS: func() []byte { return cfs.Counters(n.files) }})

@@ -13,6 +13,7 @@ import (
 	"ssi/ipc/fifo"
 	"ssi/ipc/mqueue"
 	"ssi/ipc/relay"
+	"ssi/ipc/shared"
 	"ssi/ipc/shm"
 	"ssi/ipc/sysv"
 	"ssi/vproc/procfs"
@@ -49,7 +50,11 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 	if err != nil {
 		return nil, err
 	}
-	parts = append(parts, queues)
+	sockets, err := shared.New(h, links, func(f func() error) error { return procfs.InView(h.Keep, f) })
+	if err != nil {
+		return nil, err
+	}
+	parts = append(parts, queues, sockets)
 
 	ipc.Register(h)
 

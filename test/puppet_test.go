@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -31,6 +32,11 @@ func (c *cluster) in(t *testing.T) *cluster { return &cluster{c.Lab, t} }
 // puppet starts one, by a command if there is any. It is killed at the end of the test.
 func (c *cluster) puppet(n id.Node, by ...string) *puppet {
 	c.t.Helper()
+	return c.puppetOf(n, lab.Cmd{Args: by})
+}
+
+func (c *cluster) puppetOf(n id.Node, cmd lab.Cmd) *puppet {
+	c.t.Helper()
 	script, err := os.ReadFile("testdata/puppet.py")
 	testkit.Must(c.t, err)
 	stdin, in, err := os.Pipe()
@@ -41,8 +47,9 @@ func (c *cluster) puppet(n id.Node, by ...string) *puppet {
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		defer close(p.ended)
-		_, _ = c.Run(ctx, n, lab.Cmd{Args: append(by, "/usr/bin/python3", "-Sc", string(script)), Dir: "/",
-			Stdin: stdin, Stdout: stdout, Stderr: stdout})
+		cmd.Args = slices.Concat(cmd.Args, []string{"/usr/bin/python3", "-Sc", string(script)})
+		cmd.Dir, cmd.Stdin, cmd.Stdout, cmd.Stderr = "/", stdin, stdout, stdout
+		_, _ = c.Run(ctx, n, cmd)
 		_, _ = stdin.Close(), stdout.Close()
 	}()
 	c.t.Cleanup(func() {

@@ -14,6 +14,8 @@ const (
 	Control
 	// Mapping: mmap(2) of a file with MAP_SHARED.
 	Mapping
+	// Address: argument 2 is the size of a socket address, and none of OtherAddresses.
+	Address
 )
 
 // MmapX64 is the number of mmap(2). MappedLink names the file system whose mappings concern the cluster.
@@ -21,6 +23,11 @@ const (
 	MmapX64    = 9
 	MappedLink = "/run/ssi/mapped"
 )
+
+// OtherAddresses is the sizes of the addresses of netlink, IPv4 and IPv6.
+func OtherAddresses() []uint32 {
+	return []uint32{unix.SizeofSockaddrNetlink, unix.SizeofSockaddrInet4, unix.SizeofSockaddrInet6}
+}
 
 // HomeShift is where a System V identifier has its node: in the bits above, of which the sign is none.
 const HomeShift = 24
@@ -57,6 +64,6 @@ func IPC() []Call {
 		always("mq_open", 240), always("mq_unlink", 241),
 		of(File, "mq_timedsend", 242), of(File, "mq_timedreceive", 243),
 		of(File, "mq_notify", 244), of(File, "mq_getsetattr", 245),
-		always("listen", 50), of(Mapping, "mmap", MmapX64),
+		of(Address, "bind", 49), always("listen", 50), of(Mapping, "mmap", MmapX64),
 	}
 }

@@ -210,6 +210,12 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		p.testNot(jeq, unix.PROT_READ, notify)
 		p.load(1)
 		p.testNot(jeq, b.quietLength, notify)
+	case call.Address:
+		p.begin(2)
+		for _, size := range call.OtherAddresses() {
+			p.test(jeq, size, allow)
+		}
+		p.test(jge, 0, notify)
 	case call.Directory:
 		p.begin(c.PID)
 		p.and(^uint32(largeFile))

@@ -211,7 +211,7 @@ func (s *home) look(inode uint64, sender *Who) {
 // state is that of a handle, which its node is about to be told.
 func (s *home) state(h *handle) *State {
 	s.look(h.inode, nil)
-	st := &State{Handle: h.kept.Handle, Time: now(), Inode: h.inode, Access: h.kept.Access,
+	st := &State{Handle: h.kept.Handle, Time: sys.Monotonic(), Inode: h.inode, Access: h.kept.Access,
 		Armed: s.armed[h.inode] == h, Fired: h.fired}
 	st.MaxMessages, st.MessageSize, st.Messages = h.attributes()
 	h.told = st

@@ -148,10 +148,3 @@ func (q queue) registered() (pid int) {
 	}
 	return pid
 }
-
-// now is the monotonic clock, which a new life of the role shares with the old one.
-func now() int64 {
-	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // it has no error
-	return t.Nano()
-}

@@ -21,6 +21,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/rate"
+	"ssi/internal/sys"
 	"ssi/ipc/names"
 )
 
@@ -226,7 +227,7 @@ func (q *Queues) all() []*mirror {
 func (q *Queues) ask(ctx context.Context, home id.Node, r *Request) (reply *Reply, tries int, err error) {
 	reply = new(Reply)
 	err = q.host.Try(ctx, home, func(ctx context.Context) error {
-		r.Sent = now()
+		r.Sent = sys.Monotonic()
 		tries++
 		return q.host.Transport.Call(ctx, home, methodDo, r, reply)
 	})

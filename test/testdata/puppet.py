@@ -62,6 +62,48 @@ def ready(fd, wanted=select.POLLIN | select.POLLOUT):
     return "r" * bool(events & select.POLLIN) + "w" * bool(events & select.POLLOUT)
 
 
+def address(name):
+    if isinstance(name, tuple):
+        return socket.AF_INET6 if ":" in name[0] else socket.AF_INET, name
+    return socket.AF_UNIX, "\0" + name[1:] if name.startswith("@") else name
+
+
+def serve(name, kind=socket.SOCK_STREAM):
+    """A socket that listens, or takes datagrams."""
+    family, name = address(name)
+    s = socket.socket(family, kind)
+    s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    s.bind(name)
+    if kind != socket.SOCK_DGRAM:
+        s.listen()
+    return s
+
+
+def call(name, text="hello", kind=socket.SOCK_STREAM):
+    """Connects and says something. The connection stays as the variable c."""
+    global c
+    family, name = address(name)
+    c = socket.socket(family, kind)
+    c.connect(name)
+    c.send(text.encode())
+
+
+def answer(s):
+    """Accepts a connection as the variable c, and tells what it says."""
+    global c
+    c = s.accept()[0]
+    return c.recv(99).decode()
+
+
+def peer():
+    return struct.unpack("3i", c.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))
+
+
+def owner(path):
+    s = os.stat(path)
+    return f"{s.st_uid} {s.st_gid} {s.st_mode:o}"
+
+
 def break_connections(pid):
     """Shuts down the TCP connections of a process."""
     pidfd = os.pidfd_open(pid)
@@ -84,7 +126,7 @@ for line in sys.stdin:
             code = compile(line, "test", "eval")
         except SyntaxError:
             code = compile(line, "test", "exec")
-        answer = eval(code)
+        said = eval(code)
     except OSError as e:
-        answer = errno.errorcode.get(e.errno, repr(e))
-    print(answer, flush=True)
+        said = errno.errorcode.get(e.errno, repr(e))
+    print(said, flush=True)

@@ -1,0 +1,216 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// TestSharedSockets: names that are each node's own in the kernel are reached from all nodes.
+func TestSharedSockets(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3)
+	t.Run("abstract", func(t *testing.T) { c.in(t).abstractSockets() })
+	t.Run("paths", func(t *testing.T) { c.in(t).socketsInRun() })
+	t.Run("rules", func(t *testing.T) { c.in(t).socketRules() })
+	t.Run("faults", func(t *testing.T) { c.in(t).sharedSocketFaults() })
+}
+
+// has waits until a node has that of a name: something for each node that offers it.
+func (c *cluster) has(n id.Node, name string, want ...string) {
+	c.t.Helper()
+	testkit.Eventually(c.t, fmt.Sprintf("node %d has %q of %s", n, want, name), func() bool {
+		list, err := call[api.SocketList](c.ctx(), c, n, api.MethodSocketList, struct{}{})
+		var got []string
+		for _, s := range list.Sockets {
+			if s.Name == name {
+				got = append(got, s.Here)
+			}
+		}
+		return err == nil && slices.Equal(got, want)
+	})
+}
+
+const severalNodes = "several nodes have that name"
+
+func (c *cluster) abstractSockets() {
+	server, client, other := c.puppet(1), c.puppet(2, nobody...), c.puppet(3)
+	server.does(`s = serve("@bus")`)
+	client.comesTo(`call("@bus")`, "None") // at once, unless this machine is slow
+	server.says(`answer(s), peer()`, "('hello', ("+client.pid+", 65534, 65534))")
+	client.says(`peer()`, "("+server.pid+", 0, 0)")
+
+	// It starts anew on another node, and its connection goes on.
+	server.does(`s.close()`)
+	other.does(`s = serve("@bus", socket.SOCK_SEQPACKET)`)
+	server.says(`c.send(b"bye")`, "3")
+	client.says(`c.recv(9)`, "b'bye'")
+	client.comesTo(`call("@bus", kind=socket.SOCK_SEQPACKET)`, "None")
+	other.says(`answer(s), s.close()`, "('hello', None)")
+	c.has(2, "@bus")
+	client.says(`call("@bus", kind=socket.SOCK_SEQPACKET)`, "ECONNREFUSED")
+
+	// What runs once on each node has its name on each, and keeps its clients while another one is away.
+	server.does(`s = serve("@each")`)
+	c.has(3, "@each", api.SocketProxy)
+	other.does(`s = serve("@each"); call("@each", "own")`)
+	other.says(`answer(s)`, "own")
+	c.has(2, "@each", severalNodes, severalNodes)
+	testkit.Eventually(c.t, "node 1 keeps the name to itself", func() bool {
+		return strings.Count(c.do(1, "cat", "/run/ssi/sockets.kept"), "@each") == 1
+	})
+	other.does(`s.close()`)
+	c.has(3, "@each", severalNodes)
+
+	own, service := c.puppet(1, "localview"), c.service(1)
+	own.does(`s = serve("@own")`)
+	service.does(`s = serve("@service")`)
+	server.does(`a, b, d = serve(""), serve("@ssi/x"), serve("@ninebytes"); e = serve("@last")`)
+	c.has(2, "@last", api.SocketProxy)
+	for _, name := range []string{`"@own"`, `"@service"`, `"@ssi/x"`, `"@ninebytes"`, server.ask(`ascii("@" + a.getsockname()[1:].decode())`)} {
+		client.says("call("+name+")", "ECONNREFUSED")
+	}
+}
+
+// service starts a puppet that is not behind the gate, as the services of systemd are.
+func (c *cluster) service(n id.Node, by ...string) *puppet {
+	c.t.Helper()
+	return c.puppetOf(n, lab.Cmd{Args: by, Console: true})
+}
+
+func (c *cluster) socketsInRun() {
+	const dir, name = "/run/postgresql", "/run/postgresql/.s.PGSQL.1"
+	c.do(1, "install", "-d", "-o", "7", "-g", "8", "-m", "2775", dir)
+	server, client, stranger := c.service(1), c.puppet(2), c.puppet(2, nobody...)
+	server.does(`os.seteuid(7); s = serve("/var%s"); os.chmod(%[1]q, 0o770)`, name)
+	client.comesTo(`owner("`+dir+`"), owner("`+name+`")`, "('7 8 42775', '7 8 140770')")
+	client.comesTo(`call("`+name+`")`, "None")
+	server.says(`answer(s), peer()`, "('hello', ("+client.pid+", 0, 0))")
+	client.says(`peer()[1]`, "7")
+	stranger.says(`call("`+name+`")`, "EACCES")
+	stranger.says(`serve("`+name+`")`, "EADDRINUSE")
+
+	// A server of this node wins: behind the gate as if there were no file, and else as over a stale one.
+	c.has(3, name, api.SocketProxy)
+	client.does(`s = serve(%q); call(%[1]q, "own")`, name)
+	client.says(`answer(s), s.close(), os.unlink("`+name+`")`, "('own', None, None)")
+	second := c.service(3)
+	second.does(`os.unlink(%q); os.seteuid(7); s = serve(%[1]q); call(%[1]q, "own")`, name)
+	second.says(`answer(s)`, "own")
+
+	// When that has crashed and the first one has started anew, its file is replaced.
+	second.kill()
+	server.does(`s.close(); os.unlink(%q)`, name)
+	c.has(1, name)
+	client.comesTo(`os.path.exists("`+name+`")`, "False")
+	server.does(`s = serve(%q)`, name)
+	c.has(3, name, api.SocketProxy)
+
+	// Nothing is put through a link, into the directory of another user, or over a file.
+	c.do(2, "sh", "-c", "ln -s /etc /tmp/.X11-unix; touch /run/docker.sock")
+	c.do(3, "install", "-d", "-o", "9", "/tmp/.X11-unix")
+	server.does(`os.seteuid(0); os.mkdir("/tmp/.X11-unix"); x, d = serve("/tmp/.X11-unix/X9"), serve("/run/docker.sock")`)
+	c.has(2, "/tmp/.X11-unix/X9", "too many levels of symbolic links")
+	c.has(3, "/tmp/.X11-unix/X9", "directory .X11-unix: it has another owner on this node")
+	c.has(2, "/run/docker.sock", "this node has that name itself")
+}
+
+func (c *cluster) socketRules() {
+	server, client := c.service(1), c.puppet(2, nobody...)
+	server.does(`s, d = serve(("::", 7000)), serve("@log", socket.SOCK_DGRAM); os.umask(0); p = serve("/run/log", socket.SOCK_DGRAM)`)
+	c.fails(2, 1, []string{"root"}, append(slices.Clone(nobody), "ssi", "socket", "share", "7000")...)
+	c.fails(2, 1, []string{`"53/udp" cannot be shared`}, "ssi", "socket", "share", "7000", "53/udp")
+	client.says(`call(("127.0.0.1", 7000))`, "ECONNREFUSED")
+	c.do(3, "ssi", "socket", "share", "7000", "@l?g", "/var/run/log")
+	for _, ip := range []string{"127.0.0.1", "::1"} {
+		client.comesTo(`call(("`+ip+`", 7000))`, "None")
+		server.says(`answer(s)`, "hello")
+		if out := c.do(1, "ss", "-Hte", "state", "established", "dport", "=", ":7000"); !strings.Contains(out, "uid:65534") {
+			c.t.Errorf("the connection is not the client's: %s", out)
+		}
+	}
+	for socket, name := range map[string]string{"d": "@log", "p": "/run/log"} {
+		client.comesTo(`call("`+name+`", kind=socket.SOCK_DGRAM)`, "None")
+		server.says(socket+`.recv(9)`, "b'hello'")
+	}
+	c.do(3, "ssi", "socket", "unshare", "7000", "@log", "/run/log")
+	for _, name := range []string{"127.0.0.1:7000", "@log", "/run/log"} {
+		c.has(2, name)
+	}
+	client.says(`call("/run/log")`, "ENOENT")
+	client.does(`s = serve(("127.0.0.1", 7000))`)
+}
+
+func (c *cluster) sharedSocketFaults() {
+	const path = "/tmp/.s.PGSQL.2"
+	server, client := c.puppet(3), c.puppet(2)
+	server.does(`s, p = serve("@faults"), serve(%q)`, path)
+	for _, n := range []id.Node{2, 3} {
+		c.has(2, path, api.SocketProxy)
+		client.does(`call("@faults")`)
+		server.says(`answer(s)`, "hello")
+		c.killRole(n, "iod")
+		client.says(`c.recv(1)`, "b''")
+		c.has(2, "@faults", api.SocketProxy)
+	}
+	c.has(2, path, api.SocketProxy)
+	client.does(`call(%q)`, path)
+	server.says(`answer(p)`, "hello")
+	testkit.Must(c.t, c.Crash(c.ctx(), 3))
+	client.does(`s = serve("@after")`) // it does not wait for that node
+	client.says(`c.recv(1)`, "b''")
+	client.comesTo(`os.path.exists("`+path+`")`, "False")
+	c.has(1, "@faults")
+}
+
+// TestIPCSharedServers: real servers on one node, and their clients on the others as if they were there.
+func TestIPCSharedServers(t *testing.T) {
+	if os.Getenv("SSI_TEST_IPC") == "" {
+		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
+	}
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
+	if _, err := exec.LookPath("x11perf"); err != nil || len(found) == 0 {
+		t.Skip("skipped: it needs the packages postgresql, redis-server, xvfb, x11-utils and x11-apps")
+	}
+	for name, change := range map[string]func(*lab.Options){"own": func(*lab.Options) {}, "cfs": func(o *lab.Options) { o.CFS = true }} {
+		t.Run(name, func(t *testing.T) {
+			c := start(t, 3, change)
+			const postgres = "setpriv --reuid=postgres --regid=postgres --clear-groups "
+			c.user(3, "install -d -o postgres -g postgres -m 2775 /run/postgresql; install -d -o postgres /tmp/pg; "+
+				postgres+found[0]+"/initdb -N -A peer /tmp/pg; "+postgres+found[0]+"/pg_ctl -D /tmp/pg -l /tmp/pg/log start")
+			c.behind(3, "x", "Xvfb :7")
+			c.user(3, "ssi socket share 6379; redis-server --daemonize yes --bind 127.0.0.1 --save ''")
+			const psql = postgres + `psql -Atc "select 'I am ' || current_user" 2>&1; true`
+			reached := func() {
+				for _, n := range []id.Node{1, 2} {
+					c.userSees(n, psql, "I am postgres")
+					c.userSees(n, "psql -U postgres 2>&1; true", "Peer authentication failed")
+					c.userSees(n, "redis-cli ping 2>&1; true", "PONG")
+					c.userSees(n, "DISPLAY=:7 xdpyinfo -ext MIT-SHM 2>&1; true", "MIT-SHM version")
+				}
+			}
+			reached()
+			c.userSees(2, "DISPLAY=:7 x11perf -repeat 1 -reps 5 -shmput10", "ShmPutImage")
+			for _, n := range []id.Node{2, 3} {
+				c.killRole(n, "iod")
+				reached()
+			}
+			c.behind(2, "x", "Xvfb :7 -screen 0 320x200x24") // once on each node, as ever
+			c.userSees(2, "DISPLAY=:7 xdpyinfo 2>&1; true", "320x200")
+			testkit.Must(t, c.Crash(c.ctx(), 3))
+			c.userSees(2, psql, "No such file or directory")
+			c.has(2, "127.0.0.1:6379")
+			c.user(2, "redis-server --daemonize yes --save ''")
+			c.userSees(1, "redis-cli ping 2>&1; true", "PONG")
+		})
+	}
+}
