@@ -129,7 +129,7 @@ func (m *mirror) transfer(ctx context.Context, c *gate.Call, f *os.File, r *Requ
 	defer end()
 	ready := (*State).writable
 	if r.Op == Op_RECEIVE {
-		ready, r.Late = (*State).readable, true
+		ready = (*State).readable
 		m.count(1)
 		defer m.count(-1)
 	}
@@ -139,6 +139,7 @@ func (m *mirror) transfer(ctx context.Context, c *gate.Call, f *os.File, r *Requ
 		} else if !c.Waits() { // it was killed: the message is for another one
 			return nil, unix.EINTR
 		}
+		r.Late = m.registered() != nil
 		if reply, e = m.ask(ctx, r); e != unix.EAGAIN {
 			return reply, e
 		}

@@ -92,11 +92,13 @@ func (m *mirror) ask(ctx context.Context, r *Request) (*Reply, unix.Errno) {
 	return reply, unix.Errno(reply.Errno)
 }
 
-// done notes that a call which has succeeded has its answer.
+// done notes that a call has its answer.
 func (m *mirror) done(seq uint64) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.answered = append(m.answered, seq)
+	if len(m.answered) < maxCalls { // calls that fail here ask nothing
+		m.answered = append(m.answered, seq)
+	}
 }
 
 // known is its state, of which all but the messages and the notification is for good.

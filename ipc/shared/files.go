@@ -18,7 +18,7 @@ import (
 const (
 	// viewTime is how long /run and /tmp of the view are kept open: users may get another root.
 	viewTime = 3 * time.Second
-	// staleTime is how old the file of a socket must be that is replaced: its server may be between bind and listen.
+	// staleTime is how old the file of a socket must be that is replaced: bind(2) makes it before it can be found.
 	staleTime = time.Second
 	// overrule lets a thread or a deputy pass the modes of files, as root does.
 	overrule = 1 << unix.CAP_DAC_OVERRIDE
