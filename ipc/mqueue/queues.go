@@ -203,7 +203,7 @@ func (q *Queues) add(m *mirror) error {
 	q.wg.Go(func() { m.tend(q.ctx) })
 	if q.followed[m.home] != m.life {
 		q.followed[m.home] = m.life
-		q.wg.Go(func() { q.follow(q.ctx, m.home, m.life) })
+		q.wg.Go(func() { q.follow(q.ctx, m.life, m.home) })
 	}
 	return nil
 }

@@ -117,7 +117,7 @@ func (s *home) changes(of id.Node, epoll int, events []unix.EpollEvent) (changed
 }
 
 // follow keeps the mirrors of a home up to date, until its life or ctx ends.
-func (q *Queues) follow(ctx context.Context, home id.Node, life context.Context) {
+func (q *Queues) follow(ctx, life context.Context, home id.Node) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(life, cancel)()

@@ -95,7 +95,7 @@ func (s *Sockets) fetchRules(ctx context.Context) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.kept.Rules, s.rules = reply.KV.Value, decodeRules(reply.KV.Value)
+	s.kept.Rules, s.rules, s.kept.Ruled = reply.KV.Value, decodeRules(reply.KV.Value), true
 	s.poke()
 	return nil
 }

@@ -116,6 +116,7 @@ func sorted(offers map[string]*Offer) (list []*Offer) {
 // connect is the relay.Dialer: it connects to an offered socket as the client. That has seen its connect(2) succeed,
 // so it is let wait for room, and for a listen(2) that is under way.
 func (s *Sockets) connect(ctx context.Context, c relay.Call) (end relay.End, err error) {
+	s.await(ctx, func() bool { return s.published != nil }) // other nodes have the offers of an earlier life
 	name, began := string(c.Address), time.Now()
 	for range retry.Until(ctx, 200*time.Microsecond, 20*time.Millisecond) {
 		s.mu.Lock()

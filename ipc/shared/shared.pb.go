@@ -227,6 +227,7 @@ type Kept struct {
 	Rules         []byte                 `protobuf:"bytes,1,opt,name=rules,proto3" json:"rules,omitempty"`                                                                                    // as in the registry
 	Listeners     map[uint32]*Listener   `protobuf:"bytes,2,rep,name=listeners,proto3" json:"listeners,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"bytes,2,opt,name=value"` // by the inode of the socket
 	Several       [][]byte               `protobuf:"bytes,3,rep,name=several,proto3" json:"several,omitempty"`                                                                                // the names of such offers
+	Ruled         bool                   `protobuf:"varint,4,opt,name=ruled,proto3" json:"ruled,omitempty"`                                                                                   // the rules are known
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -280,6 +281,13 @@ func (x *Kept) GetSeveral() [][]byte {
 		return x.Several
 	}
 	return nil
+}
+
+func (x *Kept) GetRuled() bool {
+	if x != nil {
+		return x.Ruled
+	}
+	return false
 }
 
 // Listener is what the gate has told of a socket.
@@ -370,11 +378,12 @@ const file_ipc_shared_shared_proto_rawDesc = "" +
 	"\x05Owner\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\rR\x04user\x12\x14\n" +
 	"\x05group\x18\x02 \x01(\rR\x05group\x12\x12\n" +
-	"\x04mode\x18\x03 \x01(\rR\x04mode\"\xc9\x01\n" +
+	"\x04mode\x18\x03 \x01(\rR\x04mode\"\xdf\x01\n" +
 	"\x04Kept\x12\x14\n" +
 	"\x05rules\x18\x01 \x01(\fR\x05rules\x12=\n" +
 	"\tlisteners\x18\x02 \x03(\v2\x1f.ssi.shared.Kept.ListenersEntryR\tlisteners\x12\x18\n" +
-	"\aseveral\x18\x03 \x03(\fR\aseveral\x1aR\n" +
+	"\aseveral\x18\x03 \x03(\fR\aseveral\x12\x14\n" +
+	"\x05ruled\x18\x04 \x01(\bR\x05ruled\x1aR\n" +
 	"\x0eListenersEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\rR\x03key\x12*\n" +
 	"\x05value\x18\x02 \x01(\v2\x14.ssi.shared.ListenerR\x05value:\x028\x01\"u\n" +

@@ -178,10 +178,13 @@ func (s *Sockets) round(ctx context.Context) bool {
 	var others map[string][]far
 	s.update(func() {
 		others, s.tops, s.wrong = s.farOffers(), t, ""
-		if err != nil {
+		switch {
+		case err != nil:
 			s.wrong = err.Error()
 			return
-		} else if v.omitted > 0 {
+		case !s.kept.Ruled || !slices.Equal(rs, s.rules): // root may have said no; another round follows
+			return
+		case v.omitted > 0:
 			s.wrong = fmt.Sprintf("%d sockets are not shared: a node offers %d, and %d of a user",
 				v.omitted, maxOffers, maxUserOffers)
 		}
