@@ -195,6 +195,18 @@ on 1 attach put 8208 -9 post 0; wait $Q $R $W; on 1 attach get 8192 get 8200 | u
 	// It is the only user of a segment that nobody can find any more.
 	c.stock(nil, withShared+`i=$($S make 8192); run $S $i attach put 4096 9 say here line get 4096 add 4096 1 line get 4096 count
 read x <&4; ipcrm -m $i; migrate 2 $P >/dev/null; ask; migrate 1 $P >/dev/null; ask; end`, "^9\n10\nnow: 1 attached, mode 1600\nstatus 0\n$")
+	// Files of /dev/shm, mapped and open, with a name and without; their other user stays.
+	c.stock(asNobody(), withShared+`i=/dev/shm/moves; truncate -s 8192 $i; $S $i attach close add 0 1 await 0 5 get 0 & Q=$!
+run /usr/bin/python3 -Suc 'import mmap, os, sys
+named, unnamed = (os.open("/dev/shm/" + name, os.O_RDWR | os.O_CREAT) for name in ("moves", "gone"))
+os.unlink("/dev/shm/gone"); os.write(unnamed, b"a" * 9)
+both, other = mmap.mmap(named, 0), mmap.mmap(unnamed, 0, prot=mmap.PROT_READ); os.lseek(unnamed, 0, 0)
+while not both[0]: pass
+for line in sys.stdin:
+    both[0] += 1; os.write(unnamed, b"b"); mmap.mmap(unnamed, 0)[8] += 1
+    print(os.readlink(f"/proc/self/fd/{named}"), os.pread(named, 1, 0)[0], other[:].decode())'
+ask; for n in 2 3 1; do migrate $n $P >/dev/null; said=$(ask); done; wait $Q; echo $said; end; rm $i`,
+		"^/dev/shm/moves 2 baaaaaaab\n5\n/dev/shm/moves 5 bbbbaaaae\nstatus 0\n$")
 }
 
 func sharedRolesDie(c *cluster) {

@@ -42,6 +42,9 @@ const (
 	MethodServeMapping = "ssi.ipc.ServeMapping"
 	// MethodReleaseMemory ends what the first two have begun: HeldMemory → nothing.
 	MethodReleaseMemory = "ssi.ipc.ReleaseMemory"
+	// MethodShmAlias tells a path by which root of any node opens a file of /dev/shm, while that is open here: its
+	// Device and Inode → string; "" if other nodes do not see it.
+	MethodShmAlias = "ssi.ipc.ShmAlias"
 )
 
 // MemoryOfOthers begins the name of the file that a node has for the object of another one: proc_pid_maps(5).

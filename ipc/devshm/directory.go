@@ -61,6 +61,10 @@ func (q request) claim(dir uint64, name string) (theirs *Attr, release func(), e
 }
 
 func (q request) lookup() error {
+	if a := q.aliased(); a != nil {
+		q.Entry(q.s.entry(a))
+		return nil
+	}
 	a, err := q.find(q.Node, q.Name)
 	if err == nil {
 		q.Entry(q.s.entry(a))

@@ -127,6 +127,10 @@ func (s *Server) share(node uint64) error {
 		return err
 	}
 	defer func() { _ = file.Close() }()
+	return s.shareFile(node, file)
+}
+
+func (s *Server) shareFile(node uint64, file *os.File) error {
 	s.sharing.Lock()
 	defer s.sharing.Unlock()
 	name := s.keyOf(node).Name
@@ -162,7 +166,7 @@ func (s *Server) sweep(ctx context.Context) {
 	for retry.Pause(ctx, sweepTime) == nil {
 		s.sharing.Lock()
 		for name, o := range s.shared {
-			if time.Since(o.asked) > sweepTime && (o.State().Native || s.removed(o.Object)) {
+			if st := o.State(); time.Since(o.asked) > sweepTime && (st.Native && !st.Used || s.removed(o.Object)) {
 				o.Close()
 				delete(s.shared, name)
 			}

@@ -79,6 +79,8 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	h.Transport.Handle(methodOpen, ics.Unary(s.openHere))
 	h.Calls.Handle(call.MmapX64, s.mmap)
 	s.adoptShared()
+	pages.Recognize(s.recognize)
+	h.API.Handle(api.MethodShmAlias, api.Limited(true, api.Answers(s.alias)))
 	h.API.Handle(api.MethodShmFiles, api.Answers(s.files))
 	return s
 }

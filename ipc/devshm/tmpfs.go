@@ -103,10 +103,8 @@ func (t *tmpfs) lookup(dir uint64, name string) (found *Attr, err error) {
 // shared is the file of a name that all nodes see, or nil.
 func (t *tmpfs) shared(name string) (found *Attr) {
 	_ = t.named(fuse.Root, name, func(fd int, a *Attr) error {
-		if a.regular() {
-			if _, err := unix.Getxattr(pathOf(fd), mark, nil); err == nil {
-				found = a
-			}
+		if a.regular() && marked(fd) {
+			found = a
 		}
 		return nil
 	})

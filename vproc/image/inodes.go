@@ -130,6 +130,8 @@ func (r *Restorer) findInodes() error {
 		switch {
 		case in.Object != "":
 			fd, err = r.findShared(in)
+		case in.Alias != "":
+			fd, err = r.findAliased(in)
 		case err == nil:
 		case in.Described:
 			fd, err = r.common(commonKey{true, in.Common})
@@ -186,7 +188,7 @@ func (r *Restorer) look(name []byte) (int, error) {
 
 // find looks for the same inode, or for one that is as good for who only reads it.
 func (r *Restorer) find(in *Inode) (int, error) {
-	if in.Unlinked {
+	if in.Unlinked || in.Object != "" || in.Alias != "" {
 		return -1, unix.ENOENT
 	}
 	fd, err := r.look(in.Path)

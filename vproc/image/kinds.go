@@ -137,6 +137,9 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 		return s.serve(f, true, why)
 	}
 	f.Kind = "file"
+	if is, err := s.takeAliased(f); is || err != nil {
+		return err
+	}
 	if f.Inode, err = s.takeInode(f.path(), f.mode() != unix.O_RDONLY); err != nil {
 		return err
 	}

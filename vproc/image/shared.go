@@ -1,6 +1,7 @@
 package image
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +14,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/sys"
 )
 
 // Memory that nodes share stays where it is: segments of System V, and files of /dev/shm. The Inode names its object,
@@ -21,6 +23,8 @@ import (
 
 // sharedTime is how long that role has for an answer.
 const sharedTime = 10 * time.Second
+
+const shmDir = "/dev/shm/"
 
 // errNoRole says that a node has no role iod.
 var errNoRole = errors.New("this node shares no memory with others")
@@ -51,7 +55,7 @@ func (in *Inode) is(held api.HeldMemory) bool {
 }
 
 func (a area) mayBeShared() bool {
-	return slices.ContainsFunc([]string{"/SYSV", "/dev/shm/", api.MemoryOfOthers}, func(prefix string) bool {
+	return slices.ContainsFunc([]string{"/SYSV", shmDir, api.MemoryOfOthers}, func(prefix string) bool {
 		return strings.HasPrefix(a.name, prefix)
 	})
 }
@@ -110,6 +114,36 @@ func (r *Restorer) findShared(in *Inode) (int, error) {
 		return -1, err
 	}
 	return r.keep(unix.PidfdGetfd(role, held.FD, 0))
+}
+
+// takeAliased gives an open file its Inode if it is one of /dev/shm that all nodes see.
+func (s *Snapshot) takeAliased(f *openFile) (bool, error) {
+	if s.keeper == nil || !strings.HasPrefix(f.link, shmDir) {
+		return false, nil
+	}
+	in := &Inode{Path: []byte(f.link), Mode: f.stat.Mode, Number: f.stat.Ino, Written: true}
+	file := sys.FileID{Device: f.stat.Dev, Inode: f.stat.Ino}
+	err := askIOD(context.Background(), api.MethodShmAlias, file, &in.Alias)
+	if errors.Is(err, errNoRole) || err == nil && in.Alias == "" {
+		return false, nil
+	}
+	s.Inodes, s.links = append(s.Inodes, in), append(s.links, f.path())
+	f.Inode = uint32(len(s.Inodes))
+	return true, err
+}
+
+// findAliased opens such a file, by its name if it still has that. So it stays when the process has left.
+func (r *Restorer) findAliased(in *Inode) (int, error) {
+	fd, err := r.look([]byte(in.Alias))
+	if err != nil {
+		return -1, err
+	}
+	var its, other unix.Stat_t
+	if named, err := r.look(in.Path); err == nil && cmp.Or(unix.Fstat(fd, &its), unix.Fstat(named, &other)) == nil &&
+		its.Dev == other.Dev && its.Ino == other.Ino {
+		fd = named
+	}
+	return r.openAgain(fd, unix.O_RDONLY)
 }
 
 // serveShared has the role serve the areas. That needs the process to be root's, as pull does.

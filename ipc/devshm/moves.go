@@ -1,0 +1,80 @@
+package devshm
+
+import (
+	"context"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/fuse"
+	"ssi/internal/sys"
+	"ssi/ipc/dsm"
+)
+
+// A process that moves keeps the files that all nodes see, also those that have no name any more: root finds each
+// under its alias, which is aliasPrefix and the ID that other nodes have for it.
+const aliasPrefix = ".ssi-moved."
+
+// marked reports whether all nodes see a file.
+func marked(fd int) bool {
+	_, err := unix.Getxattr(pathOf(fd), mark, nil)
+	return err == nil
+}
+
+// alias serves api.MethodShmAlias.
+func (s *Server) alias(_ context.Context, file sys.FileID) (string, error) {
+	node, seen := file.Inode, s.serves.Err() == nil && file.Device == s.device
+	if seen && homeOf(node) == 0 {
+		err := s.tmpfs.with(node, func(fd int) error { seen = marked(fd); return nil })
+		node, seen = foreign(s.host.Self, node), seen && err == nil
+	}
+	if !seen {
+		return "", nil
+	}
+	return Dir + "/" + aliasPrefix + strconv.FormatUint(node, 16), nil
+}
+
+// aliased is the file of the name that is looked up, or nil if that is no alias.
+func (q request) aliased() *Attr {
+	text, is := strings.CutPrefix(q.Name, aliasPrefix)
+	node, err := strconv.ParseUint(text, 16, 64)
+	home := homeOf(node)
+	if !is || err != nil || home == 0 || q.UID != 0 || q.Node != fuse.Root {
+		return nil
+	}
+	if home == q.s.host.Self {
+		home, node = 0, q.s.own(node)
+	}
+	reply, _ := q.do(home, &Request{Op: uint32(fuse.Getattr), Node: node}) // it is gone
+	return reply.GetAttr()
+}
+
+// recognize is for dsm.Service.Recognize. A mapping that package dsm has made is of the file of the tmpfs itself.
+func (s *Server) recognize(pid int, m sys.Mapping) (*dsm.Object, error) {
+	var root unix.Stat_t
+	var file *os.File
+	switch {
+	case s.serves.Err() != nil:
+	case m.File.Device == s.device && homeOf(m.File.Inode) == 0:
+		file, _ = s.tmpfs.open(m.File.Inode) // the process has ended
+	case unix.Fstat(s.tmpfs.root, &root) == nil && m.File.Device == root.Dev:
+		file, _ = os.OpenFile(dsm.FileOf(pid, m), os.O_RDWR, 0)
+	}
+	if file == nil {
+		return nil, nil
+	}
+	defer func() { _ = file.Close() }()
+	if !marked(int(file.Fd())) {
+		return nil, nil
+	}
+	node, err := nodeOf(int(file.Fd()))
+	if err == nil {
+		err = s.shareFile(node, file)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.pages.Find(s.keyOf(node)), nil
+}
