@@ -36,6 +36,9 @@ ipc/bound ipc/fifo                                   # unix sockets with a path;
 ipc/sysv                                             # keys, semaphores and message queues of System V
 ipc/mqueue ipc/shared                                # POSIX message queues; sockets whose names are a node's own
 ipc                                                  # what all nodes have of it
+devfs/class devfs/nbd                                # what a device can do from afar; the kernel's network block device
+devfs/remote                                         # a device that is open on another node
+devfs                                                # /cluster/nodeN/dev
 service                                              # where the services of the distribution run
 lvs/table                                            # which servers serve which port
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it

@@ -65,6 +65,7 @@ func clusterEntries() []Entry {
 			NoLink: true},
 		{Name: "ipc", Short: "list what programs share, and pages that bounce", Group: GroupCluster, New: newIPC,
 			NoLink: true},
+		{Name: "dev", Short: "list the devices of all nodes", Group: GroupCluster, New: newDev, NoLink: true},
 		{Name: "service", Short: "say where services run, and move them", Group: GroupCluster, New: newService,
 			NoLink: true},
 		{Name: "port", Short: "say which ports the cluster's address serves", Group: GroupCluster, New: newPort,

@@ -58,7 +58,11 @@ func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
 
 	ipc.Register(h)
 
-	// devices
+	devices, err := newDevices(h)
+	if err != nil {
+		return nil, err
+	}
+	parts = append(parts, iod.Part{Name: "devices", Run: devices.Run})
 
 	return parts, nil
 }

@@ -82,6 +82,7 @@ type Config struct {
 	Netboot      Netboot     `toml:"netboot"`
 	Time         Time        `toml:"time"`
 	CVIP         CVIP        `toml:"cvip"`
+	Devices      Devices     `toml:"devices"`
 }
 
 // Default is the configuration of a node without a file.
@@ -209,7 +210,7 @@ func (c Config) check() (path string, err error) {
 		name  string
 		check func() (key string, err error)
 	}{{"", c.checkNetwork}, {"machine", c.Machine.check}, {"netboot", c.Netboot.check}, {"time", c.Time.check},
-		{"cvip", c.CVIP.Check}} {
+		{"cvip", c.CVIP.Check}, {"devices", c.Devices.check}} {
 		if err == nil {
 			path, err = table.check()
 			path = join(table.name, path)

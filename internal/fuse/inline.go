@@ -21,18 +21,15 @@ const lastRetrieve = 1<<62 - 2
 // returns. ServeInline returns when the file system is gone or ctx has ended, and all handlers have returned; gone is
 // called before it waits for these. The descriptor stays open.
 func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func()) error {
-	// The reader sleeps in read(2) itself, which saves it a poll(2) for each request. Only a request wakes it there.
-	c.await = func() bool { return ctx.Err() == nil }
-	woken := make(chan struct{})
-	stop := context.AfterFunc(ctx, func() {
-		_ = c.Retrieve(lastRetrieve, Root, 0, 0) // else the file system is gone, which wakes it, too
-		close(woken)
-	})
-	defer func() {
-		if !stop() {
-			<-woken
-		}
-	}()
+	until := c.untilWoken
+	if c.terms.Flags == 0 { // a device, which has nothing to retrieve
+		until = c.until
+	}
+	done, err := until(ctx)
+	if err != nil {
+		return err
+	}
+	defer done()
 	var wg sync.WaitGroup
 	var failure error
 	buf := c.newBuffer()
@@ -61,6 +58,22 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 	next()
 	wg.Wait()
 	return failure
+}
+
+// untilWoken is until for a reader that sleeps in read(2) itself, which saves it a poll(2) for each request. Only a
+// request wakes it there.
+func (c *Conn) untilWoken(ctx context.Context) (done func(), err error) {
+	c.await = func() bool { return ctx.Err() == nil }
+	woken := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		_ = c.Retrieve(lastRetrieve, Root, 0, 0) // else the file system is gone, which wakes it, too
+		close(woken)
+	})
+	return func() {
+		if !stop() {
+			<-woken
+		}
+	}, nil
 }
 
 // Detach lets another goroutine go on reading for ServeInline. Input is another slice afterwards.

@@ -48,6 +48,9 @@ const (
 	farFile        // and on: nodeFiles
 )
 
+// farDev is /cluster/nodeN/dev.
+const farDev = 0x7f
+
 // farOwn and on is what the node has for itself in the shared root: ownTops.
 const farOwn = 0x80
 

@@ -186,9 +186,10 @@ func (t *tree) list(ctx context.Context, r *fuse.Request, i ident) ([]item, unix
 		return t.listHere(i)
 	case i.kind == kindFar && i.rest == farNode:
 		add(0, "proc", farID(i.node, farProc), dir)
+		add(1, "dev", farID(i.node, farDev), symlink)
 		if sharedRoot() {
 			for own, name := range ownTops()[:ownListed] {
-				add(1+own, name, farID(i.node, farOwn+own), symlink)
+				add(2+own, name, farID(i.node, farOwn+own), symlink)
 			}
 		}
 	case i.kind == kindFar && i.rest == farProc:

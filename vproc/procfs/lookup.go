@@ -62,6 +62,8 @@ func (t *tree) child(n uint64, i ident, name string) (uint64, bool) {
 	case i.kind == kindFar && i.rest == farNode:
 		if own := slices.Index(ownTops(), name); own >= 0 {
 			return farID(i.node, farOwn+own), true
+		} else if name == "dev" {
+			return farID(i.node, farDev), true
 		}
 		return farID(i.node, farProc), name == "proc"
 	case i.kind == kindFar && i.rest == farProc:

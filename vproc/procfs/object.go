@@ -189,6 +189,10 @@ func (t *tree) farObject(n uint64, i ident) (object, bool) {
 	case what == farProc && i.node == self:
 		o = linkTo("/proc/.local")
 	case what == farProc:
+	case what == farDev && i.node == self:
+		o = linkTo("/dev")
+	case what == farDev:
+		o = linkTo(api.DevicesOf(i.node))
 	case what >= farOwn && what-farOwn < len(ownTops()) && sharedRoot():
 		o = linkTo(filepath.Join(api.NodesDir, i.node.String(), ownTops()[what-farOwn]))
 	case i.node == self || what-farFile >= len(nodeFiles):

@@ -1,10 +1,12 @@
 package procfs
 
 import (
+	"bytes"
 	"context"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/fuse"
 )
 
@@ -70,6 +72,11 @@ func (t *tree) readlink(r *fuse.Request) {
 		r.Error(unix.ENOENT)
 	case o.err != 0:
 		r.Error(o.err)
+	case bytes.HasPrefix(o.content, []byte(api.DevicesDir+"/")) && devicesToCome():
+		t.wait(r, func(ctx context.Context) {
+			awaitDevices(ctx)
+			r.Data(o.content)
+		})
 	case o.from == nil:
 		r.Data(o.content)
 	default:

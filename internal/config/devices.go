@@ -1,0 +1,21 @@
+package config
+
+import "time"
+
+// Devices is the table [devices]: of those that are used by /cluster/nodeN/dev.
+type Devices struct {
+	Wait string `toml:"wait"` // how long an open one waits for its node when that has died; "" is not at all
+}
+
+// WaitTime is Wait.
+func (d Devices) WaitTime() time.Duration {
+	t, _ := time.ParseDuration(d.Wait) // check refused what is none
+	return t
+}
+
+// check returns the first setting that is wrong.
+func (d Devices) check() (key string, err error) {
+	return firstWrong(setting{"wait", optional(d.Wait, func(s string) error {
+		return checkTime(s, `such as "90s" or "10m"; leave it empty for EIO at once`, 0, 24*time.Hour)
+	})})
+}

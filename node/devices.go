@@ -1,0 +1,27 @@
+package node
+
+import (
+	"time"
+
+	"ssi/cluster/iod"
+	"ssi/devfs"
+	"ssi/node/host"
+	"ssi/vproc/procfs"
+)
+
+// newDevices makes /cluster/nodeN/dev.
+func newDevices(h *iod.Host) (*devfs.Devices, error) {
+	inView := func(f func() error) error { return procfs.InView(h.Keep, f) }
+	load := func(module string) error { return (*host.Machine)(nil).Load(module) }
+	return devfs.New(devfs.Config{Host: h, InView: inView,
+		Load: func(module string) error {
+			if load(module) == nil {
+				return nil
+			}
+			return inView(func() error { return load(module) }) // a shared root has more than one in memory
+		},
+		Wait: func() time.Duration {
+			cfg, _ := host.LoadConfig() // the daemon says what is wrong
+			return cfg.Devices.WaitTime()
+		}})
+}

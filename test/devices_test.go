@@ -1,0 +1,209 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// withDevices is what the scripts about devices begin with. They run on node 1; node 2 has the disk vdb of 64 MiB.
+const withDevices = `PATH=$PATH:/srv:/sbin:/usr/sbin; R=/cluster/node2/dev; W=$(mktemp -d); cd /
+there() { ssi onnode 2 "$@" </dev/null; }
+soon() { until "$@" >/dev/null 2>&1; do sleep 0.05; done; }
+# pair makes the terminal $T of node 2. What is written to 5 is typed there, and 6 reads what it shows.
+pair() { mkfifo $W/5 $W/6; ssi onnode 2 devices pair <$W/5 >$W/6 & exec 5>$W/5 6<$W/6; read T <&6; }
+# hold runs a command as $P, with 3 as its input and 4 as its output, and prints its first line.
+hold() { rm -f $W/3 $W/4; mkfifo $W/3 $W/4; "$@" <$W/3 >$W/4 5>&- 6<&- & P=$!; exec 3>$W/3 4<$W/4; line; }
+line() { local l; read -r l <&4; echo "$l"; }
+ask() { echo $1 >&3; line; }
+end() { exec 3>&-; wait $P; }
+shows() { local l; while read -r l <&6; do case $l in *$1*) return;; esac; done; }
+nobody() { setpriv --reuid 65534 --regid 65534 "${groups:---clear-groups}" "$@"; }
+role() { ssi onnode $1 sh -c 'for p in $(cat /proc/1/task/*/children); do
+	[ "$(tr "\0" " " </proc/$p/cmdline)" = "ssi $0 " ] && echo $p; done 2>/dev/null; true' $2 </dev/null; }
+anew() { local now=$(role $1 $2); [ "$now" ] && [ "$now" != $3 ]; }
+slay() { local old=$(role $1 $2); ssi onnode $1 sh -c "kill -9 $old" </dev/null 2>/dev/null; soon anew $1 $2 $old; }
+unused() { ! ssi dev --json --all 2 | grep -q used_by; }
+`
+
+// deviceScript is one, and a pattern of all that it prints, in one line.
+type deviceScript struct{ name, script, want string }
+
+// deviceScripts hold for devices that are regular files, as in a lab, and for those of CUSE and nbd.
+var deviceScripts = []deviceScript{
+	{"tree", `readlink /cluster/node1/dev; head -c 2 $R/zero | od -An -tx1; stat -c %t:%T $R/null
+there sh -c 'mkdir -p /dev/a/b; mknod -m 640 /dev/a/log c 1 11; chown 7:8 /dev/a/log; ln -s ../log /dev/a/b/near
+ln -s /dev/a/log /dev/a/b/far; ln -s /etc/passwd /dev/a/b/out'
+ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<2 | cut -c1 | tr 0-9 n
+there rm -r /dev/a; soon test ! -e $R/a/log; ls $R/shm /cluster/node9/dev 2>&1 | grep -c 'No such'
+touch $R/new 2>&1 | grep -o 'not permitted'; ls -lR $R/ >/dev/null && soon unused`,
+		`/dev 00 00 1:3 far near 640 7 8 640 7 8 held n 2 not permitted`},
+	{"terminal", `pair; stty -F $R/$T 4800 rows 33; there stty -F /dev/$T speed; stty -F $R/$T size
+echo out >$R/$T; shows out; devices read $R/$T n; devices read $R/$T r 100000
+stty -F $R/$T min 0 time 1; devices read $R/$T r; stty -F $R/$T min 1 time 0
+hold devices edges $R/$T n; for word in one two; do echo $word >&5; line; done; printf . >&5; end
+seq 30000 >$R/$T & head -30000 <&6 | cmp - <(seq 30000); wait $!
+hold devices cat $R/$T r; kill $P; end 2>/dev/null; echo $?
+hold devices hold $R/$T w; exec 5>&-; soon there test ! -e /dev/$T; ask 1; end; soon unused`,
+		`4800 33 0 EAGAIN EINTR 0 waits one two reads 143 held`},
+	{"ioctls", `pair; for command in 0x5412 0x5423 0x541d 0x12345678 0xc0105499 0x80045430; do devices ioctl $R/$T w $command; done
+devices ioctl $R/$T w 0x5401 8; devices ioctl $R/$T w 0x5402 8; devices ioctl $R/$T w 0x540b 99
+printf abc >&5; queued() { [ $(devices ioctl $R/$T w 0x5424) = 0 ]; }; queued && echo ok`,
+		`(ENOTTY ){6}EFAULT EFAULT EINVAL ok`},
+	{"rights", `pair; there sh -c "chown 0:77 /dev/$T; chmod 640 /dev/$T; mknod -m 666 /dev/log1 c 1 11"
+soon test "$(sleep 0.3; stat -c %g $R/$T)" = 77
+nobody devices open $R/$T r; groups=--groups=77; nobody devices open $R/$T r; nobody devices open $R/$T w
+hold devices hold $R/$T r; devices ioctl $R/$T r 0x540c 0; nobody devices open $R/$T r
+setpriv --bounding-set -sys_admin devices open $R/$T r; devices open $R/$T r; end; there rm /dev/log1`,
+		`EACCES ok EACCES held 0 EBUSY EBUSY ok`},
+	{"refused", `there sh -c 'mknod /dev/mem1 c 1 1; mknod /dev/gpu c 195 0'; for d in mem1 gpu fuse; do devices open $R/$d r; done
+ssi dev 2 | grep gpu | tr -s ' '; pair; sleep 1; devices open $R/gpu r 2>/dev/null
+mkfifo $W/7 $W/8; devices pair <$W/7 >$W/8 & exec 7>$W/7 8<$W/8; read own <&8
+until devices open $R/gpu r 2>/dev/$own >/dev/null; read -t 1 l <&8; do :; done; echo $l; there rm /dev/mem1 /dev/gpu`,
+		"(EOPNOTSUPP ){3}2 gpu mapped - - only by `onnode 2 PROGRAM`: it needs mmap or DMA EOPNOTSUPP " +
+			`ssi: /cluster/node2/dev/gpu: it needs mmap or DMA; run the program there, with /dev/gpu: onnode 2 devices \.\.\.`},
+	{"jobs", `pair; there stty -F /dev/$T sane -echo rows 31; before=$(there stty -F /dev/$T -g)
+for name in "$R/$T wc" "$R/ctty/$T w"; do
+	PS1= TERM=dumb setsid -w devices session $name bash --norc --noediting -i 5>&- 6<&- & S=$!
+	raw() { there stty -F /dev/$T -a | grep -q -- -isig; }; soon raw
+	echo 'echo $(stty size) rows' >&5; shows '31 0 rows'
+	echo 'sh -c "echo runs; exec sleep 600"' >&5; shows runs; printf '\032' >&5; shows Stopped
+	[ $slain ] || { slay 1 iod; slay 2 iod; slain=1; }
+	echo 'kill -9 %1; wait; sh -c "echo again; exec sleep 600"' >&5; shows again; printf '\003' >&5
+	echo 'exit $?' >&5; wait $S; echo $?; soon unused; [ $(there stty -F /dev/$T -g) = $before ] && echo restored
+done
+setsid -w devices session $R/ctty/$T w sh -c 'echo sleeps; exec sleep 600' 5>&- 6<&- & shows sleeps; exec 5>&-
+wait $! 2>/dev/null; echo $?`, `130 restored 130 restored 129`},
+	{"disk", `blockdev --getsize64 $R/vdb; head -c 3000000 /dev/urandom >$W/data
+dd if=$W/data of=$R/vdb bs=1M seek=1000 oflag=seek_bytes conv=notrunc status=none
+there dd if=/dev/vdb bs=1M skip=1000 count=3000000 iflag=skip_bytes,count_bytes status=none | cmp - $W/data
+for word in old new; do there sh -c "echo $word >/dev/vdb"; head -c 3 <$R/vdb 2>/dev/null | cat; echo; done
+hold devices hold $R/vdb r; ask 1; there sh -c 'echo now >/dev/vdb'; head -c 4 $R/vdb; end
+hold ssi onnode 2 devices hold /dev/vdb x; devices open $R/vdb x; devices open $R/vdb r; end
+hold devices hold $R/vdb x; there devices open /dev/vdb x; devices open $R/vdb x
+ssi dev 2 | awk '$2 == "vdb" { print $3, $4, $5 }'; slay 2 iod; there devices open /dev/vdb x; end
+soon there devices open /dev/vdb x; nobody devices open $R/vdb r
+dd if=/dev/zero of=$R/vdb bs=1M seek=64 count=1 conv=notrunc 2>&1 | grep -o 'No space'; soon unused`,
+		`67108864 old new held n now held EBUSY ok held EBUSY EBUSY disk 64M 1 EBUSY EACCES No space`},
+	{"kills", `pair; hold devices edges $R/$T n
+for who in '1 iod' '2 iod' '1 node' '2 node'; do slay $who; echo ${who/ /-} >&5; line; done; printf . >&5; end
+hold devices cat $R/$T r; for who in '1 iod' '2 iod'; do slay $who; echo ${who/ /-} >&5; line; done; printf . >&5; end
+soon unused`, `waits 1-iod 2-iod 1-node 2-node reads 1-iod 2-iod`},
+	{"moves", `to() { ssi migrate $1 $P >/dev/null; }; at() { ssi onnode $1 readlink /proc/$P/fd/3 </dev/null; }
+there sh -c 'echo abcdefgh >/dev/vdb'; hold devices hold $R/vdb r; ask 2; to 2; ask 2; at 2; to 1; ask 2; end
+hold ssi onnode 2 devices hold /dev/vdb r; ask 2; to 1; ask 2; end; soon unused
+hold devices hold $R/vdb x; to 2 2>&1 | grep -o 'exclusive use'; end
+pair; hold devices cat $R/$T r; for n in 2 1; do to $n; echo on$n >&5; line; done; printf . >&5; end; echo $?
+there mknod /dev/log2 c 1 11; hold devices hold $R/log2 r; to 2 2>&1 | grep -o 'cannot be opened again'; end
+there rm /dev/log2; soon unused`,
+		`held ab cd /dev/vdb ef held ab cd held exclusive use reads on2 on1 0 held cannot be opened again`},
+	{"command", `ssi dev ls 2 --json | grep -c '"path": "/cluster/node2/dev/vdb"'; nobody ssi dev | awk '$2 == "vdb" { print $1 }'
+ssi dev 9; ssi dev rm 2 2>&1 | head -1`, `1 2 .*node 9 is not up.* unknown command "rm".*`},
+}
+
+// deviceFiles is what is to be in /srv for some scripts.
+func deviceFiles(t *testing.T, scripts ...deviceScript) map[string]string {
+	path := filepath.Join(t.TempDir(), "devices")
+	compile(t, path, "testdata/devices.c", "-w")
+	program, err := os.ReadFile(path)
+	testkit.Must(t, err)
+	files := map[string]string{"srv/patiently": patiently, "srv/devices": string(program)}
+	for _, s := range scripts {
+		files["srv/dev-"+s.name] = withDevices + s.script
+	}
+	return files
+}
+
+// check runs a script by a shell of node 1.
+func (s deviceScript) check(t *testing.T, run func(command string) string) {
+	t.Helper()
+	var said []string
+	for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(run("/srv/patiently /srv/dev-"+s.name), -1) {
+		said = append(said, strings.TrimSpace(line[1]))
+	}
+	if !regexp.MustCompile("^" + s.want + "$").MatchString(strings.TrimSpace(strings.Join(said, " "))) {
+		t.Errorf("%s says\n%s\nwant a match of %s", s.name, strings.Join(said, "\n"), s.want)
+	}
+}
+
+// deviceLab is two nodes that outlive the second, with some scripts. plug gives that its disk, which is returned, too.
+func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options)) (c *cluster, plug func(), disk string) {
+	dir, err := os.MkdirTemp("/var/tmp", "ssi-devices")
+	testkit.Must(t, err)
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	for name, text := range deviceFiles(t, scripts...) {
+		testkit.Must(t, os.WriteFile(filepath.Join(dir, filepath.Base(name)), []byte(text), 0o755))
+	}
+	image := filepath.Join(t.TempDir(), "disk")
+	testkit.Must(t, os.WriteFile(image, nil, 0o600))
+	testkit.Must(t, os.Truncate(image, 64<<20))
+	out, err := exec.CommandContext(t.Context(), "losetup", "--find", "--show", image).CombinedOutput()
+	if err != nil {
+		t.Skipf("skipped: no loop device: %v: %s", err, out)
+	}
+	disk = strings.TrimSpace(string(out))
+	t.Cleanup(func() { _ = exec.Command("losetup", "--detach", disk).Run() })
+	var st unix.Stat_t
+	testkit.Must(t, unix.Stat(disk, &st))
+	c = start(t, 3, append(change, profile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })...)
+	for _, n := range []id.Node{1, 2} {
+		c.do(n, "sh", "-c", "mkdir -p /srv; cp "+dir+"/* /srv")
+	}
+	plug = func() {
+		c.do(2, "mknod", "-m", "600", "/dev/vdb", "b", fmt.Sprint(unix.Major(st.Rdev)), fmt.Sprint(unix.Minor(st.Rdev)))
+	}
+	plug()
+	return c, plug, disk
+}
+
+// TestDevices: those of another node, where they are regular files.
+func TestDevices(t *testing.T) {
+	t.Parallel()
+	c, plug, _ := deviceLab(t, deviceScripts)
+	for _, s := range deviceScripts {
+		t.Run(s.name, func(t *testing.T) {
+			s.check(t, func(command string) string { return c.do(1, "sh", "-c", command) })
+		})
+	}
+	t.Run("death", func(t *testing.T) {
+		// Each reads two bytes before node 2 dies and two after; the second was told to wait, and the third is killed.
+		c.do(2, "sh", "-c", "echo abcdef >/dev/vdb")
+		for _, name := range []string{"fails", "waits", "killed"} {
+			c.do(1, "sh", "-c", `cd /tmp; mkfifo $0.in; setsid -f sh -c 'echo $$ >$0.pid
+exec /srv/devices hold /cluster/node2/dev/vdb r <>$0.in >$0.out' $0 >/dev/null 2>&1; echo 2 >$0.in`, name)
+			c.hasSaid(name, "held ab")
+			c.do(1, "sh", "-c", `grep -q devices /etc/ssi/ssi.toml || printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml`)
+		}
+		testkit.Must(t, c.Crash(c.ctx(), 2))
+		c.state(1, 2, api.Down)
+		c.do(1, "sh", "-c", "for f in /tmp/*.in; do echo 2 >$f; done")
+		c.hasSaid("fails", "held ab EIO")
+		c.fails(1, 2, []string{"No such file"}, "ls", "/cluster/node2/dev/")
+		c.do(1, "sh", "-c", "p=$(cat /tmp/killed.pid); kill $p; while [ -e /proc/$p/fd/3 ]; do sleep 0.05; done")
+		testkit.Must(t, c.StartNode(c.ctx(), 2))
+		c.state(1, 2, api.Up)
+		c.do(2, "test", "-c", "/cluster/node1/dev/null") // at once
+		plug()
+		c.hasSaid("waits", "held ab cd")
+	})
+}
+
+// hasSaid waits until a file of node 1 has some lines.
+func (c *cluster) hasSaid(name, words string) {
+	c.t.Helper()
+	testkit.Eventually(c.t, name+" says "+words, func() bool {
+		out, _ := c.try(1, "cat", "/tmp/"+name+".out")
+		return strings.Join(strings.Fields(out), " ") == words
+	})
+}

@@ -1,0 +1,86 @@
+package test
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/config"
+	"ssi/internal/testkit"
+	"ssi/internal/vm"
+	"ssi/internal/vmtest"
+)
+
+// kernelScripts need CUSE and nbd. What is written to ttyS1 of node 2 comes back there.
+var kernelScripts = []deviceScript{
+	{"lazy", `grep -c '^cuse\|^nbd' /proc/modules; stat -c %F $R/rtc0 $R/vdb; ls -lLR $R/ >/dev/null 2>&1
+ls /dev/ssi /dev/nbd* 2>/dev/null; there stat -c %F /cluster/node1/dev/vda /cluster/node1/dev/ttyS0
+there sh -c 'head -c 2048 /cluster/node1/dev/vda | md5sum' | cmp - <(head -c 2048 /dev/vda | md5sum)
+there devices open /cluster/node1/dev/vda x`,
+		`0 character special file block special file block special file character special file EBUSY`},
+	{"serial", `stty -F $R/ttyS1 19200 raw -echo clocal; there stty -F /dev/ttyS1 speed
+hold devices cat $R/ttyS1 r; echo hello >$R/ttyS1; line; printf . >$R/ttyS1; end
+[ $(devices ioctl $R/ttyS1 w 0x5415) = $(there devices ioctl /dev/ttyS1 w 0x5415) ] && echo lines
+devices ioctl $R/ttyS1 w 0x5409 1; test -t 0 <$R/ttyS1 && tty <$R/ttyS1`,
+		`19200 reads hello lines 0 /run/ssi/dev/node2/ttyS1`},
+	{"clock", `there devices ioctl /dev/rtc0 r 0x80247009 >/dev/null && devices ioctl $R/rtc0 r 0x80247009 >/dev/null && echo read
+hold devices hold $R/rtc0 r; there devices open /dev/rtc0 r; end; there devices open /dev/rtc0 r
+hwclock --rtc $R/rtc0 --show | grep -c '^20..-'; soon test ! -e /dev/ssi`, `read held EBUSY ok 1`},
+	{"mount", `mkdir -p /tmp/m; mkfs.ext4 -qF -L far $R/vdb; soon test -e $R/disk/by-label/far; soon unused
+there sh -c 'mkdir -p /tmp/m; mount /dev/vdb /tmp/m'; mount $R/vdb /tmp/m 2>&1 | grep -o 'busy'; there umount /tmp/m
+mount $R/disk/by-label/far /tmp/m; there mount /dev/vdb /tmp/m 2>&1 | grep -o 'busy'
+flushes() { there awk '{ print $16 }' /sys/block/vdb/stat; }; before=$(flushes); echo 1 >/tmp/m/one; sync /tmp/m/one
+[ $(flushes) -gt $before ] && echo flushed
+head -c 1000000 /dev/urandom >$W/data
+(while [ ! -e $W/stop ]; do for i in 1 2 3; do dd if=$W/data of=/tmp/m/$i conv=fsync status=none || exit; done; done) & L=$!
+for who in '1 iod' '2 iod' '1 node' '2 node'; do slay $who; echo 2 >/tmp/m/two; sync /tmp/m/two; done
+touch $W/stop; wait $L; echo $?; umount /tmp/m; soon unused; e2fsck -fn $R/vdb >/dev/null 2>&1; echo $?; soon unused
+there sh -c 'mount /dev/vdb /tmp/m; cat /tmp/m/[123]; umount /tmp/m' | cmp - <(cat $W/data{,,})
+swapon $R/vdb 2>&1 | grep -c swapon`, `busy busy flushed 0 0 1`},
+}
+
+// deviceMachines is node 1, and node 2, which has been booted by it and has the devices.
+func deviceMachines(t *testing.T, scripts []deviceScript) (m *machines, second *vmtest.Machine) {
+	files := deviceFiles(t, scripts...)
+	m = newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: files})
+	m.found()
+	m.boots()
+	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	disk, line := sparse(t, 64<<20), filepath.Join(t.TempDir(), "line")
+	testkit.Must(t, unix.Mkfifo(line, 0o600))
+	second = m.node(2, func(s *vm.Spec) {
+		s.Extra = append(s.Extra, "-chardev", "pipe,id=line,path="+line, "-device", "isa-serial,chardev=line,index=1",
+			"-drive", "if=none,id=other,format=raw,file="+sparse(t, 1<<20), "-device", "virtio-blk-pci,drive=other",
+			"-drive", "if=none,id=far,format=raw,file="+disk, "-device", "virtio-blk-pci,drive=far,serial=far1",
+			"-device", "virtio-scsi-pci,id=scsi")
+	})
+	second.Start()
+	m.rooted(2)
+	m.first.Type("exit") // this login began before there was a process space
+	m.logIn(m.first)
+	return m, second
+}
+
+func sparse(t *testing.T, size int64) string {
+	path := filepath.Join(t.TempDir(), "disk")
+	testkit.Must(t, os.WriteFile(path, nil, 0o600))
+	testkit.Must(t, os.Truncate(path, size))
+	return path
+}
+
+// TestMachinesDevices: those of another machine are devices of this kernel.
+func TestMachinesDevices(t *testing.T) {
+	vmtest.Long(t)
+	t.Parallel()
+	scripts := slices.Concat(kernelScripts, deviceScripts)
+	m, _ := deviceMachines(t, scripts)
+	for _, s := range scripts {
+		began := time.Now()
+		s.check(t, func(command string) string { return m.run(m.first, command) })
+		t.Logf("%s: %v", s.name, time.Since(began).Round(time.Second))
+	}
+}
