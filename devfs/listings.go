@@ -10,6 +10,7 @@ import (
 	"strings"
 	"sync"
 	"time"
+	"unicode/utf8"
 
 	"golang.org/x/sys/unix"
 
@@ -36,22 +37,34 @@ type listings struct {
 }
 
 type listing struct {
-	asked   time.Time
+	told    time.Time
 	entries []*remote.Entry // in the order of their names
 }
 
 func byName(a, b *remote.Entry) int { return cmp.Compare(a.Name, b.Name) }
 
-// list is what is in a directory of a node, as of age ago at most.
-func (d *Devices) list(ctx context.Context, n id.Node, dir string, age time.Duration) ([]*remote.Entry, error) {
-	l, key, now := &d.listings, name{Node: n, Path: dir}, time.Now()
+// get is what is still believed of a directory, or nil.
+func (l *listings) get(n id.Node, dir string) []*remote.Entry {
 	l.mu.Lock()
-	have := l.all[key]
-	l.mu.Unlock()
-	if now.Sub(have.asked) < age {
-		return have.entries, nil
+	defer l.mu.Unlock()
+	if have := l.all[name{Node: n, Path: dir}]; time.Since(have.told) < listTime {
+		return have.entries
 	}
-	entries, err := remote.List(ctx, d.Host, n, dir, false)
+	return nil
+}
+
+func (l *listings) put(n id.Node, dir string, entries []*remote.Entry) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.all == nil || len(l.all) >= maxListings {
+		l.all = map[name]listing{}
+	}
+	l.all[name{Node: n, Path: dir}] = listing{time.Now(), entries}
+}
+
+// ask is remote.List with an error for the kernel.
+func (d *Devices) ask(ctx context.Context, n id.Node, r *remote.ListRequest) ([]*remote.Entry, error) {
+	entries, err := remote.List(ctx, d.Host, n, r)
 	if e, told := err.(unix.Errno); told { //nolint:errorlint // one that is wrapped is that of a socket
 		return nil, e
 	} else if errors.Is(err, iod.ErrGone) || errors.Is(err, iod.ErrAbsent) {
@@ -60,27 +73,33 @@ func (d *Devices) list(ctx context.Context, n id.Node, dir string, age time.Dura
 		return nil, interruptedOr(ctx, unix.EIO)
 	}
 	slices.SortFunc(entries, byName)
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.all == nil || len(l.all) >= maxListings {
-		l.all = map[name]listing{}
-	}
-	l.all[key] = listing{now, entries}
 	return entries, nil
 }
 
-// entry is what a node says of a path. That there is none it is asked each time: a script may have just made it.
-func (d *Devices) entry(ctx context.Context, n id.Node, name string) (*remote.Entry, error) {
-	for _, age := range [...]time.Duration{listTime, 0} {
-		entries, err := d.list(ctx, n, path.Dir(name), age)
-		if err != nil {
-			return nil, err
-		}
-		if at, found := slices.BinarySearchFunc(entries, &remote.Entry{Name: path.Base(name)}, byName); found {
-			return entries[at], nil
+// list is what is in a directory of a node. The lookups of `ls -l` that follow go by it.
+func (d *Devices) list(ctx context.Context, n id.Node, dir string) (entries []*remote.Entry, err error) {
+	if entries = d.listings.get(n, dir); entries == nil {
+		if entries, err = d.ask(ctx, n, &remote.ListRequest{Dir: dir}); err == nil {
+			d.listings.put(n, dir, entries)
 		}
 	}
-	return nil, unix.ENOENT
+	return entries, err
+}
+
+// entry is what a node says of a path.
+func (d *Devices) entry(ctx context.Context, n id.Node, name string) (*remote.Entry, error) {
+	dir, base := path.Dir(name), path.Base(name)
+	entries := d.listings.get(n, dir)
+	if at, found := slices.BinarySearchFunc(entries, &remote.Entry{Name: base}, byName); found {
+		return entries[at], nil
+	} else if !utf8.ValidString(base) {
+		return nil, unix.ENOENT
+	}
+	entries, err := d.ask(ctx, n, &remote.ListRequest{Dir: dir, Only: base})
+	if len(entries) == 0 {
+		return nil, cmp.Or(err, error(unix.ENOENT))
+	}
+	return entries[0], nil
 }
 
 // inventory is api.MethodDevices.
@@ -97,7 +116,7 @@ func (d *Devices) inventory(ctx context.Context, p api.DevicesParams) (api.Devic
 	entries, errs := make([][]*remote.Entry, len(nodes)), make([]error, len(nodes))
 	var wg sync.WaitGroup
 	for i, n := range nodes {
-		wg.Go(func() { entries[i], errs[i] = remote.List(ctx, d.Host, n, ".", true) })
+		wg.Go(func() { entries[i], errs[i] = remote.List(ctx, d.Host, n, &remote.ListRequest{Dir: ".", Deep: true}) })
 	}
 	wg.Wait()
 	list := api.DeviceList{Devices: []api.Device{}}

@@ -1,11 +1,9 @@
 package devfs
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"math/rand/v2"
 	"os"
 	"strconv"
@@ -46,17 +44,13 @@ func (d *Devices) controls(terminal name, caller intent) bool {
 	if caller.act != opens || caller.flags&unix.O_NOFOLLOW != 0 {
 		return false
 	}
-	stat, _ := proc.File(caller.tid, "stat") // else it has no fields
-	var pid, session, tty int
-	_, err1 := fmt.Sscan(string(stat), &pid)
-	_, err2 := fmt.Sscan(string(stat[bytes.LastIndexByte(stat, ')')+1:]), new(string), new(int), new(int), &session, &tty)
-	if err1 != nil || err2 != nil {
-		return false
-	} else if tty == 0 { // who sets a port up or reads it, as stty(1) and cat(1), has no use for one
-		return pid == session && caller.flags&(unix.O_ACCMODE|unix.O_NOCTTY|unix.O_NONBLOCK) == unix.O_RDWR
+	own, lives := proc.RelativesOf(int32(caller.tid))
+	if !lives || own.Terminal == 0 { // who sets a port up or reads it, as stty(1) and cat(1), has no use for one
+		return lives && int(own.Session) == caller.tid &&
+			caller.flags&(unix.O_ACCMODE|unix.O_NOCTTY|unix.O_NONBLOCK) == unix.O_RDWR
 	}
 	n, err := d.names.find(relayOf(terminal))
-	return err == nil && int(n.terminal.Load()) == tty
+	return err == nil && n.terminal.Load() == own.Terminal
 }
 
 // useRelay returns the path of the relay of a terminal, which stays until the caller has opened that.

@@ -228,7 +228,7 @@ func (d *Devices) readdir(ctx context.Context, r *fuse.Request, dir *inode) erro
 			all = append(all, plainDir("node"+n.String()))
 		}
 	} else {
-		entries, err := d.list(ctx, dir.Node, dir.Path, listTime)
+		entries, err := d.list(ctx, dir.Node, dir.Path)
 		if err != nil {
 			return err
 		}

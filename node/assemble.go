@@ -169,6 +169,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil
 	}})
 	a.add(Part{Name: "identity", Run: a.watchIdentity})
+	a.add(Part{Name: "devices", Leave: a.flushDevices})
 	a.add(Part{Name: "local socket", Run: func(ctx context.Context) error { return serveLocal(ctx, local, n.local) }})
 	return a, nil
 }

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"context"
 	"time"
 
 	"ssi/cluster/iod"
@@ -24,4 +25,12 @@ func newDevices(h *iod.Host) (*devfs.Devices, error) {
 			cfg, _ := host.LoadConfig() // the daemon says what is wrong
 			return cfg.Devices.WaitTime()
 		}})
+}
+
+// flushDevices is no reason to stay in the cluster if it fails.
+func (a *assembly) flushDevices(ctx context.Context) error {
+	if err := devfs.Flush(ctx); err != nil {
+		a.log.Warn("what was written last may be lost", "op", "devfs", "err", err)
+	}
+	return nil
 }

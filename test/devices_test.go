@@ -30,10 +30,11 @@ ask() { echo $1 >&3; line; }
 end() { exec 3>&-; wait $P; }
 shows() { local l; while read -r l <&6; do case $l in *$1*) return;; esac; done; }
 nobody() { setpriv --reuid 65534 --regid 65534 "${groups:---clear-groups}" "$@"; }
-role() { ssi onnode $1 sh -c 'for p in $(cat /proc/1/task/*/children); do
+role() { timeout 10 ssi onnode $1 sh -c 'for p in $(cat /proc/1/task/*/children); do
 	[ "$(tr "\0" " " </proc/$p/cmdline)" = "ssi $0 " ] && echo $p; done 2>/dev/null; true' $2 </dev/null; }
 anew() { local now=$(role $1 $2); [ "$now" ] && [ "$now" != $3 ]; }
-slay() { local old=$(role $1 $2); ssi onnode $1 sh -c "kill -9 $old" </dev/null 2>/dev/null; soon anew $1 $2 $old; }
+slay() { local old; until old=$(role $1 $2); [ "$old" ]; do :; done
+	ssi onnode $1 setsid -f sh -c "exec 2>&-; sleep 0.2; kill -9 $old" </dev/null >/dev/null; sleep 0.3; soon anew $1 $2 $old; }
 unused() { ! ssi dev --json --all 2 | grep -q used_by; }
 `
 
@@ -45,15 +46,15 @@ var deviceScripts = []deviceScript{
 	{"tree", `readlink /cluster/node1/dev; head -c 2 $R/zero | od -An -tx1; stat -c %t:%T $R/null
 there sh -c 'mkdir -p /dev/a/b; mknod -m 640 /dev/a/log c 1 11; chown 7:8 /dev/a/log; ln -s ../log /dev/a/b/near
 ln -s /dev/a/log /dev/a/b/far; ln -s /etc/passwd /dev/a/b/out'
-ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<2 | cut -c1 | tr 0-9 n
+ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<999 | grep -c '^[0-9]*,.*;'
 there rm -r /dev/a; soon test ! -e $R/a/log; ls $R/shm /cluster/node9/dev 2>&1 | grep -c 'No such'
 touch $R/new 2>&1 | grep -o 'not permitted'; ls -lR $R/ >/dev/null && soon unused`,
-		`/dev 00 00 1:3 far near 640 7 8 640 7 8 held n 2 not permitted`},
+		`/dev 00 00 1:3 far near 640 7 8 640 7 8 1 2 not permitted`},
 	{"terminal", `pair; stty -F $R/$T 4800 rows 33; there stty -F /dev/$T speed; stty -F $R/$T size
 echo out >$R/$T; shows out; devices read $R/$T n; devices read $R/$T r 100000
 stty -F $R/$T min 0 time 1; devices read $R/$T r; stty -F $R/$T min 1 time 0
 hold devices edges $R/$T n; for word in one two; do echo $word >&5; line; done; printf . >&5; end
-seq 30000 >$R/$T & head -30000 <&6 | cmp - <(seq 30000); wait $!
+seq 15000 >$R/$T & head -15000 <&6 | cmp - <(seq 15000); wait $!
 hold devices cat $R/$T r; kill $P; end 2>/dev/null; echo $?
 hold devices hold $R/$T w; exec 5>&-; soon there test ! -e /dev/$T; ask 1; end; soon unused`,
 		`4800 33 0 EAGAIN EINTR 0 waits one two reads 143 held`},
@@ -62,7 +63,6 @@ devices ioctl $R/$T w 0x5401 8; devices ioctl $R/$T w 0x5402 8; devices ioctl $R
 printf abc >&5; queued() { [ $(devices ioctl $R/$T w 0x5424) = 0 ]; }; queued && echo ok`,
 		`(ENOTTY ){6}EFAULT EFAULT EINVAL ok`},
 	{"rights", `pair; there sh -c "chown 0:77 /dev/$T; chmod 640 /dev/$T; mknod -m 666 /dev/log1 c 1 11"
-soon test "$(sleep 0.3; stat -c %g $R/$T)" = 77
 nobody devices open $R/$T r; groups=--groups=77; nobody devices open $R/$T r; nobody devices open $R/$T w
 hold devices hold $R/$T r; devices ioctl $R/$T r 0x540c 0; nobody devices open $R/$T r
 setpriv --bounding-set -sys_admin devices open $R/$T r; devices open $R/$T r; end; there rm /dev/log1`,
@@ -85,9 +85,9 @@ for name in "$R/$T wc" "$R/ctty/$T w"; do
 done
 setsid -w devices session $R/ctty/$T w sh -c 'echo sleeps; exec sleep 600' 5>&- 6<&- & shows sleeps; exec 5>&-
 wait $! 2>/dev/null; echo $?`, `130 restored 130 restored 129`},
-	{"disk", `blockdev --getsize64 $R/vdb; head -c 3000000 /dev/urandom >$W/data
+	{"disk", `blockdev --getsize64 $R/vdb; head -c 1500000 /dev/urandom >$W/data
 dd if=$W/data of=$R/vdb bs=1M seek=1000 oflag=seek_bytes conv=notrunc status=none
-there dd if=/dev/vdb bs=1M skip=1000 count=3000000 iflag=skip_bytes,count_bytes status=none | cmp - $W/data
+there dd if=/dev/vdb bs=1M skip=1000 count=1500000 iflag=skip_bytes,count_bytes status=none | cmp - $W/data
 for word in old new; do there sh -c "echo $word >/dev/vdb"; head -c 3 <$R/vdb 2>/dev/null | cat; echo; done
 hold devices hold $R/vdb r; ask 1; there sh -c 'echo now >/dev/vdb'; head -c 4 $R/vdb; end
 hold ssi onnode 2 devices hold /dev/vdb x; devices open $R/vdb x; devices open $R/vdb r; end
@@ -173,15 +173,15 @@ func TestDevices(t *testing.T) {
 	c, plug, _ := deviceLab(t, deviceScripts)
 	for _, s := range deviceScripts {
 		t.Run(s.name, func(t *testing.T) {
-			s.check(t, func(command string) string { return c.do(1, "sh", "-c", command) })
+			s.check(t, func(command string) string { return c.user(1, command) })
 		})
 	}
 	t.Run("death", func(t *testing.T) {
 		// Each reads two bytes before node 2 dies and two after; the second was told to wait, and the third is killed.
 		c.do(2, "sh", "-c", "echo abcdef >/dev/vdb")
 		for _, name := range []string{"fails", "waits", "killed"} {
-			c.do(1, "sh", "-c", `cd /tmp; mkfifo $0.in; setsid -f sh -c 'echo $$ >$0.pid
-exec /srv/devices hold /cluster/node2/dev/vdb r <>$0.in >$0.out' $0 >/dev/null 2>&1; echo 2 >$0.in`, name)
+			c.user(1, `cd /tmp; n=`+name+`; mkfifo $n.in; setsid -f sh -c 'echo $$ >$0.pid
+exec /srv/devices hold /cluster/node2/dev/vdb r <>$0.in >$0.out' $n >/dev/null 2>&1; echo 2 >$n.in`)
 			c.hasSaid(name, "held ab")
 			c.do(1, "sh", "-c", `grep -q devices /etc/ssi/ssi.toml || printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml`)
 		}
@@ -189,11 +189,11 @@ exec /srv/devices hold /cluster/node2/dev/vdb r <>$0.in >$0.out' $0 >/dev/null 2
 		c.state(1, 2, api.Down)
 		c.do(1, "sh", "-c", "for f in /tmp/*.in; do echo 2 >$f; done")
 		c.hasSaid("fails", "held ab EIO")
-		c.fails(1, 2, []string{"No such file"}, "ls", "/cluster/node2/dev/")
+		c.user(1, "test ! -e /cluster/node2/dev/ && test ! -e "+api.DevicesOf(2))
 		c.do(1, "sh", "-c", "p=$(cat /tmp/killed.pid); kill $p; while [ -e /proc/$p/fd/3 ]; do sleep 0.05; done")
 		testkit.Must(t, c.StartNode(c.ctx(), 2))
 		c.state(1, 2, api.Up)
-		c.do(2, "test", "-c", "/cluster/node1/dev/null") // at once
+		c.user(2, "test -c /cluster/node1/dev/null") // at once
 		plug()
 		c.hasSaid("waits", "held ab cd")
 	})

@@ -1,11 +1,11 @@
 package test
 
 import (
+	"bytes"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -43,10 +43,9 @@ there sh -c 'mount /dev/vdb /tmp/m; cat /tmp/m/[123]; umount /tmp/m' | cmp - <(c
 swapon $R/vdb 2>&1 | grep -c swapon`, `busy busy flushed 0 0 1`},
 }
 
-// deviceMachines is node 1, and node 2, which has been booted by it and has the devices.
-func deviceMachines(t *testing.T, scripts []deviceScript) (m *machines, second *vmtest.Machine) {
-	files := deviceFiles(t, scripts...)
-	m = newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: files})
+// deviceMachines is node 1, and node 2, which has been booted by it and has the devices; disk is its vdb.
+func deviceMachines(t *testing.T, scripts []deviceScript) (m *machines, second *vmtest.Machine, disk string) {
+	m = newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: deviceFiles(t, scripts...)})
 	m.found()
 	m.boots()
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
@@ -62,7 +61,7 @@ func deviceMachines(t *testing.T, scripts []deviceScript) (m *machines, second *
 	m.rooted(2)
 	m.first.Type("exit") // this login began before there was a process space
 	m.logIn(m.first)
-	return m, second
+	return m, second, disk
 }
 
 func sparse(t *testing.T, size int64) string {
@@ -72,15 +71,56 @@ func sparse(t *testing.T, size int64) string {
 	return path
 }
 
+// eventScripts have something happen to a machine between each and the next. What they leave running writes to a file.
+var eventScripts = []deviceScript{
+	{"plugged", `soon there test -b /dev/sda; test -b $R/sda && echo shown; soon ls $R/disk/by-id/*new1
+mkfs.ext4 -qF $R/sda; mkdir -p /tmp/u; mount $R/sda /tmp/u; echo 1 >/tmp/u/file; sync /tmp/u/file
+devices open $R/bsg/* r`, `shown EOPNOTSUPP`},
+	{"unplugged", `soon there test ! -e /dev/sda; test -e $R/sda || echo gone
+dd if=/dev/zero of=/tmp/u/file count=1 conv=fsync 2>&1 | grep -c 'Input/output error\|Read-only'; umount /tmp/u; soon unused`,
+		`gone 1`},
+	{"mounted", `mkdir -p /tmp/m /tmp/e; mkfs.ext4 -qF $R/vdb; mkfs.ext2 -qF $R/vda; mount $R/vda /tmp/e
+printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml; mount $R/vdb /tmp/m; echo before >/tmp/m/a; sync /tmp/m/a`, ``},
+	{"dead", `setsid -f sh -c 'echo meanwhile >/tmp/m/b; sync /tmp/m/b; echo $? >/tmp/synced' >/dev/null 2>&1
+dd if=/dev/zero of=/tmp/e/file count=1 conv=fsync 2>&1 | grep -c 'Input/output error'; umount /tmp/e; ls /tmp/synced 2>&1 | wc -w`,
+		`1 9`},
+	{"back", `soon test -s /tmp/synced; cat /tmp/synced; umount /tmp/m; soon unused; e2fsck -fn $R/vdb >/dev/null 2>&1; echo $?
+mount $R/vdb /tmp/m; cat /tmp/m/[ab]; echo at the end >/tmp/m/c`, `0 0 before meanwhile`},
+}
+
 // TestMachinesDevices: those of another machine are devices of this kernel.
 func TestMachinesDevices(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	scripts := slices.Concat(kernelScripts, deviceScripts)
-	m, _ := deviceMachines(t, scripts)
+	m, second, disk := deviceMachines(t, slices.Concat(scripts, eventScripts))
+	run := func(command string) string { return m.run(m.first, command) }
 	for _, s := range scripts {
-		began := time.Now()
-		s.check(t, func(command string) string { return m.run(m.first, command) })
-		t.Logf("%s: %v", s.name, time.Since(began).Round(time.Second))
+		t.Run(s.name, func(t *testing.T) { s.check(t, run) })
 	}
+	qemu := func(command string, arguments map[string]any) {
+		_, err := second.QMP(t.Context(), command, arguments)
+		testkit.Must(t, err)
+	}
+	t.Run("hotplug", func(t *testing.T) {
+		qemu("blockdev-add", map[string]any{"driver": "file", "node-name": "new", "filename": sparse(t, 8<<20)})
+		qemu("device_add", map[string]any{"driver": "scsi-hd", "id": "stick", "drive": "new", "serial": "new1"})
+		eventScripts[0].check(t, run)
+		qemu("device_del", map[string]any{"id": "stick"})
+		eventScripts[1].check(t, run)
+	})
+	t.Run("death", func(t *testing.T) {
+		eventScripts[2].check(t, run)
+		second.Cut()
+		m.sees(m.first, 2, "DOWN")
+		eventScripts[3].check(t, run)
+		second.Start()
+		m.sees(m.first, 2, "UP")
+		eventScripts[4].check(t, run)
+		m.first.Type("ssi poweroff")
+		m.first.Off()
+		if all, err := os.ReadFile(disk); !bytes.Contains(all, []byte("at the end\n")) {
+			t.Errorf("the disk lacks what was written last before the machine ended: %v", err)
+		}
+	})
 }

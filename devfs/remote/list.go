@@ -27,10 +27,10 @@ const (
 	maxDepth   = 8
 )
 
-// List asks a node what is in a directory of its /dev; with deep, also what is below.
-func List(ctx context.Context, nodes Nodes, n id.Node, dir string, deep bool) ([]*Entry, error) {
+// List asks a node what is in a directory of its /dev.
+func List(ctx context.Context, nodes Nodes, n id.Node, r *ListRequest) ([]*Entry, error) {
 	var l Listing
-	if err := nodes.Call(ctx, n, methodList, &ListRequest{Dir: dir, Deep: deep}, &l); err != nil {
+	if err := nodes.Call(ctx, n, methodList, r, &l); err != nil {
 		return nil, err
 	}
 	if l.Errno != 0 {
@@ -44,7 +44,7 @@ func (s *Server) list(_ context.Context, r *ListRequest) (*Listing, error) {
 	if r.Deep {
 		depth = maxDepth
 	}
-	l.Errno = uint32(sys.Errno(s.walk(l, r.Dir, "", depth)))
+	l.Errno = uint32(sys.Errno(s.walk(l, r.Dir, r.Only, "", depth)))
 	if r.Deep {
 		s.addUsers(l)
 	}
@@ -60,14 +60,17 @@ func (s *Server) beneath(name string, flags uint64) (int, error) {
 		&unix.OpenHow{Flags: flags | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_SYMLINKS})
 }
 
-func (s *Server) walk(l *Listing, dir, prefix string, depth int) error {
+func (s *Server) walk(l *Listing, dir, only, prefix string, depth int) error {
 	fd, err := s.beneath(dir, unix.O_RDONLY|unix.O_DIRECTORY)
 	if err != nil {
 		return err
 	}
 	f := os.NewFile(uintptr(fd), dir)
 	defer func() { _ = f.Close() }()
-	names, _ := f.Readdirnames(maxEntries) // a directory that is going is empty
+	names := []string{path.Base(only)}
+	if only == "" {
+		names, _ = f.Readdirnames(maxEntries) // a directory that is going is empty
+	}
 	for _, name := range names {
 		if len(l.Entries) == maxEntries {
 			break
@@ -82,7 +85,7 @@ func (s *Server) walk(l *Listing, dir, prefix string, depth int) error {
 		e.Name = prefix + name
 		l.Entries = append(l.Entries, e)
 		if depth > 0 && e.Mode&(unix.S_IFMT|0o005) == unix.S_IFDIR|0o005 {
-			_ = s.walk(l, path.Join(dir, name), e.Name+"/", depth-1) // it has just gone
+			_ = s.walk(l, path.Join(dir, name), "", e.Name+"/", depth-1) // it has just gone
 		}
 	}
 	return nil
@@ -90,12 +93,17 @@ func (s *Server) walk(l *Listing, dir, prefix string, depth int) error {
 
 // hidden reports whether a path is no device of this node, nor leads to one.
 func hidden(name string) bool {
-	if number, is := strings.CutPrefix(path.Base(name), "nbd"); is {
-		number, _, _ = strings.Cut(number, "p")
-		n, _ := strconv.Atoi(number) // else 0
-		return n >= FirstDisk
-	}
-	return name == OwnDir || name == "shm" || name == "mqueue" || name == "hugepages" || !utf8.ValidString(name)
+	return OfOthers(name) || name == OwnDir || name == "shm" || name == "mqueue" || name == "hugepages" ||
+		!utf8.ValidString(name)
+}
+
+// OfOthers reports whether a path is that of a device of nbd that stands for a disk of another node, or of a partition
+// of one.
+func OfOthers(name string) bool {
+	number, is := strings.CutPrefix(path.Base(name), "nbd")
+	number, _, _ = strings.Cut(number, "p")
+	n, _ := strconv.Atoi(number) // else 0
+	return is && n >= FirstDisk
 }
 
 // entry describes a name; nil if it means nothing to another node.
@@ -136,9 +144,13 @@ func (s *Server) classOf(st *unix.Stat_t) class.Class {
 	return class.Of(st.Rdev, subsystem[strings.LastIndexByte(subsystem, '/')+1:], path.Base(name))
 }
 
+func (s *Server) inSysfs(disk uint64, name string) string {
+	return fmt.Sprintf("%s/dev/block/%d:%d/%s", s.c.Sys, unix.Major(disk), unix.Minor(disk), name)
+}
+
 // attribute is one that sysfs has of a disk, or empty.
 func (s *Server) attribute(disk uint64, name string) string {
-	b, _ := os.ReadFile(fmt.Sprintf("%s/dev/block/%d:%d/%s", s.c.Sys, unix.Major(disk), unix.Minor(disk), name))
+	b, _ := os.ReadFile(s.inSysfs(disk, name))
 	return strings.TrimSpace(string(b))
 }
 

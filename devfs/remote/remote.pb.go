@@ -26,6 +26,7 @@ type ListRequest struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Dir           string                 `protobuf:"bytes,1,opt,name=dir,proto3" json:"dir,omitempty"`    // below /dev; "." is that itself
 	Deep          bool                   `protobuf:"varint,2,opt,name=deep,proto3" json:"deep,omitempty"` // and in all below it that anybody may read; names are paths then
+	Only          string                 `protobuf:"bytes,3,opt,name=only,proto3" json:"only,omitempty"`  // the one name that is asked for
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -72,6 +73,13 @@ func (x *ListRequest) GetDeep() bool {
 		return x.Deep
 	}
 	return false
+}
+
+func (x *ListRequest) GetOnly() string {
+	if x != nil {
+		return x.Only
+	}
+	return ""
 }
 
 type Listing struct {
@@ -640,10 +648,11 @@ var File_devfs_remote_remote_proto protoreflect.FileDescriptor
 
 const file_devfs_remote_remote_proto_rawDesc = "" +
 	"\n" +
-	"\x19devfs/remote/remote.proto\x12\tssi.devfs\"3\n" +
+	"\x19devfs/remote/remote.proto\x12\tssi.devfs\"G\n" +
 	"\vListRequest\x12\x10\n" +
 	"\x03dir\x18\x01 \x01(\tR\x03dir\x12\x12\n" +
-	"\x04deep\x18\x02 \x01(\bR\x04deep\"K\n" +
+	"\x04deep\x18\x02 \x01(\bR\x04deep\x12\x12\n" +
+	"\x04only\x18\x03 \x01(\tR\x04only\"K\n" +
 	"\aListing\x12*\n" +
 	"\aentries\x18\x01 \x03(\v2\x10.ssi.devfs.EntryR\aentries\x12\x14\n" +
 	"\x05errno\x18\x02 \x01(\rR\x05errno\"\xe5\x01\n" +

@@ -204,8 +204,13 @@ func (x *session) end() {
 	if x.over() {
 		return
 	}
+	var st unix.Stat_t
+	written := x.path.Load() != nil && x.class() == class.Disk && x.state.Open.Flags&unix.O_ACCMODE != unix.O_RDONLY &&
+		unix.Fstat(int(x.fd.Load()), &st) == nil
 	x.kept.Drop()
-	CloseAll(x.files)
+	if CloseAll(x.files); written { // so that its label gets a link also without udev, which watches for this
+		_ = os.WriteFile(x.s.inSysfs(st.Rdev, "uevent"), []byte("change"), 0) // not in a container
+	}
 	if x.notes != nil {
 		_ = unix.Munmap(x.notes.mem) // it is mapped
 	}

@@ -102,6 +102,7 @@ int main(int argc, char **argv) {
 			must(ioctl(fd, TIOCSCTTY, 0));
 		for (int i = 0; i < 3; i++)
 			dup2(fd, i);
+		signal(SIGINT, SIG_DFL); // a script has started it in the background
 		execvp(argv[4], argv + 4);
 	} else if (!strcmp(what, "times")) { // µs of an open, or of a read of a byte
 		int n = atoi(argv[5]);

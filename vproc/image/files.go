@@ -134,6 +134,9 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 	if err := cmp.Or(unix.Fstat(f.own, &f.stat), f.takeLocks(), s.takeCFSLocks(f)); err != nil {
 		return err
 	}
+	if is, err := s.takeOfNode(f); is {
+		return err
+	}
 	if f.stay = s.streams == nil; !f.stay {
 		if is, err := s.takeStream(f); is || err != nil {
 			return err

@@ -45,6 +45,7 @@ func kinds() []kind {
 		{KindStream, 0, nil, nil, reopenStream, nil},
 		{kindSteered, 0, nil, nil, steeredOf, nil},
 		{kindServed, 0, nil, nil, servedOf, finishServed},
+		{kindOfNode, 0, nil, nil, reopenOfKernel, finishOfNode},
 		{kindCarrier, 6, nil, nil, reopenSocket, nil},
 		{kindPackets, 2, nil, nil, reopenPipe, nil},
 	}
