@@ -2,7 +2,6 @@ package applet
 
 import (
 	"cmp"
-	"context"
 	"errors"
 	"fmt"
 	"io"
@@ -12,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"ssi/internal/api"
-	"ssi/internal/keeper"
 )
 
 func newDev(env *Env) *cobra.Command {
@@ -96,13 +94,4 @@ func diskSize(bytes uint64) string {
 		units = units[1:]
 	}
 	return strings.TrimSuffix(fmt.Sprintf("%.1f", size), ".0") + units[:1]
-}
-
-// iodEnv is env for calls of the role iod.
-func iodEnv(env *Env) *Env {
-	other := *env
-	if env.Getenv(api.SocketEnv) == "" {
-		other.Dial = func(ctx context.Context) (*api.Client, error) { return api.DialPath(ctx, keeper.IODSocket) }
-	}
-	return &other
 }

@@ -87,6 +87,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 	d.handleMachines()
 	d.handlePorts()
 	d.handleSharedSockets()
+	d.handleDevices()
 	d.handleCFS()
 	d.handleIPC()
 	d.server.Handle(api.MethodClusterWatch, d.watch)

@@ -170,7 +170,8 @@ func (d *Devices) refuse(r *fuse.Request, n *inode, e *remote.Entry) error {
 func runThere(r *fuse.Request, n *inode) string {
 	program, _ := proc.File(int(r.PID), "comm") // else it has no name
 	quoted := strconv.Quote(string(bytes.TrimSpace(program)))
-	return fmt.Sprintf("run the program there, with /dev/%s: onnode %d %s ...", n.Path, n.Node, quoted[1:len(quoted)-1])
+	return fmt.Sprintf("run the program there, with /dev/%s: onnode %d %s ...", n.Path, n.Node,
+		quoted[1:len(quoted)-1])
 }
 
 // tell says what an errno cannot: in the log, and on the caller's standard error if that is a terminal with room.

@@ -105,7 +105,8 @@ func New(c Config) (*Devices, error) {
 	if err := sys.FlushesIO(); err != nil {
 		d.log.Debug("writes to disks of other nodes may stall when memory is short", "err", err)
 	}
-	d.server = remote.NewServer(remote.Config{Dev: "/dev", Sys: "/sys", Nodes: h, Shelf: own, Wait: c.Wait, Log: h.Log})
+	d.server = remote.NewServer(remote.Config{Dev: "/dev", Sys: "/sys", Nodes: h, Shelf: own,
+		Wait: c.Wait, Log: h.Log})
 	d.server.Register(h.Transport)
 	h.API.Handle(api.MethodDevices, api.Limited(false, api.Answers(d.inventory)))
 	if err := errors.Join(h.Keep.Replace(keptOwn, own, d.server.Adopt),
@@ -264,7 +265,9 @@ func (d *Devices) place(mount *os.File) {
 	}
 }
 
-func (d *Devices) mark() error { return whole.Write(api.DevicesMark, 0o644, []byte(d.Host.Self.String())) }
+func (d *Devices) mark() error {
+	return whole.Write(api.DevicesMark, 0o644, []byte(d.Host.Self.String()))
+}
 
 // channel is a connection to the kernel: that of the tree, or of a device of CUSE.
 type channel struct {

@@ -1,16 +1,17 @@
 // Package devfs is /cluster/nodeN/dev, the devices of the other nodes; it is a part of the role iod. Package remote
-// has a device open on its node, package class says what can be done with it; this one makes it look like a device here.
+// has a device open on its node, package class says what can be done with it; this one makes it look like a device
+// here.
 //
 // # The tree
 //
-// A file system of FUSE at api.DevicesDir shows the /dev of each other node, as that was listTime ago at most (tree.go).
-// Its devices are nodes of devices of this kernel: of CUSE (chars.go) and of nbd (disks.go). Their numbers follow from
-// their names (names.go), so they can be shown before they exist. A device is made when somebody is about to use it,
-// and removed when nobody does.
+// A file system of FUSE at api.DevicesDir shows the /dev of each other node, as that was listTime ago at most
+// (tree.go). Its devices are nodes of devices of this kernel: of CUSE (chars.go) and of nbd (disks.go). Their numbers
+// follow from their names (names.go), so they can be shown before they exist. A device is made when somebody is about
+// to use it, and removed when nobody does.
 //
 // The kernel tells a file system nothing of the opening of a device, but it asks for the attributes before, and
-// mount(2) looks the name up. What the caller is about stands in /proc/PID/syscall meanwhile (caller.go): stat(2) makes
-// nothing, and the error of open(2) or mount(2) is that of the other node.
+// mount(2) looks the name up. What the caller is about stands in /proc/PID/syscall meanwhile (caller.go): stat(2)
+// makes nothing, and the error of open(2) or mount(2) is that of the other node.
 //
 // Where the kernel lacks a driver, or is that of several nodes as in a lab, devices are regular files of the tree.
 // files.go serves both these and those of CUSE. A terminal that is to control a session is a pseudoterminal of this

@@ -191,7 +191,8 @@ func (d *Devices) ioctl(r *fuse.Request, f *file) error {
 		in.Command == unix.BLKGETSIZE) {
 		return unix.ENOTTY
 	}
-	c, out := &remote.Control{Caller: callerOf(r), Command: in.Command, Input: make([]byte, sizes.In)}, make([]byte, sizes.Out)
+	c := &remote.Control{Caller: callerOf(r), Command: in.Command, Input: make([]byte, sizes.In)}
+	out := make([]byte, sizes.Out)
 	if sizes == (class.Ioctl{}) {
 		c.Value = in.Arg
 	} else if sys.ReadMemory(int(r.PID), in.Arg, c.Input) != sizes.In {

@@ -80,7 +80,7 @@ func openNames(path string) (*names, error) {
 	text, err := io.ReadAll(f)
 	for line := range bytes.Lines(text) {
 		var n name
-		if line[len(line)-1] != '\n' || json.Unmarshal(line, &n) != nil { // the last, which the kernel has not heard of
+		if line[len(line)-1] != '\n' || json.Unmarshal(line, &n) != nil { // the kernel has not heard of it
 			break
 		}
 		t.add(n)

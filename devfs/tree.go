@@ -19,7 +19,9 @@ import (
 // controlDir is in the directory of each node, and has its terminals as such that can control a session: relay.go.
 const controlDir = "ctty"
 
-func plainDir(name string) *remote.Entry { return &remote.Entry{Name: name, Mode: unix.S_IFDIR | 0o755} }
+func plainDir(name string) *remote.Entry {
+	return &remote.Entry{Name: name, Mode: unix.S_IFDIR | 0o755}
+}
 
 func (d *Devices) handleTree(c *channel, r *fuse.Request) error {
 	n := d.names.get(r.Node)

@@ -134,7 +134,8 @@ func (f *File) Poll(ctx context.Context, r Request, events uint16) (uint16, erro
 // ReadAt is pread(2) of a disk.
 func (f *File) ReadAt(ctx context.Context, r Request, b []byte, offset int64) (int, error) {
 	return inPieces(b, func(at int, piece []byte) (int, error) {
-		return f.do(ctx, r, &call{head: head{Op: opRead, Arg: offset + int64(at), Size: uint32(len(piece))}, out: piece})
+		h := head{Op: opRead, Arg: offset + int64(at), Size: uint32(len(piece))}
+		return f.do(ctx, r, &call{head: h, out: piece})
 	})
 }
 

@@ -3,10 +3,10 @@
 //
 // # Sessions
 //
-// An open device is a session, whose number the opener chooses, and one stream at a time carries it: Open, Opened, then
-// requests and their answers in any order (frame.go). When the stream breaks, because either role was killed, File
-// makes another and sends again what had no answer; Server lets all of the stream before end first. PID 1 keeps the
-// device open meanwhile.
+// An open device is a session, whose number the opener chooses, and one stream at a time carries it: Open, Opened,
+// then requests and their answers in any order (frame.go). When the stream breaks, because either role was killed,
+// File makes another and sends again what had no answer; Server lets all of the stream before end first. PID 1 keeps
+// the device open meanwhile.
 //
 // To read or write a disk twice does no harm. For other devices Server has a journal that PID 1 keeps, too
 // (journal.go): a request that comes again gets the answer that it had. Reads and writes never sleep in the driver, so

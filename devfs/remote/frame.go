@@ -114,8 +114,8 @@ func readHello(r io.Reader, into proto.Message) error {
 	return proto.Unmarshal(b, into)
 }
 
-// Buffers are for the data of disks. Those of more than 32 KiB, which the runtime gives pages of their own, are aligned
-// as O_DIRECT needs it.
+// Buffers are for the data of disks. Those of more than 32 KiB, which the runtime gives pages of their own, are
+// aligned as O_DIRECT needs it.
 type Buffers struct{ small, large sync.Pool }
 
 // Get returns one of n bytes, and what gives it back.

@@ -71,7 +71,9 @@ func NewServer(c Config) *Server {
 // Register has it answer the other nodes.
 func (s *Server) Register(t *ics.Transport) {
 	t.Handle(methodList, ics.Unary(s.list))
-	t.HandleBulk(streamOpen, func(_ context.Context, from ics.Remote, _ []byte, c ics.Stream) { s.serve(from.Node, c) })
+	t.HandleBulk(streamOpen, func(_ context.Context, from ics.Remote, _ []byte, c ics.Stream) {
+		s.serve(from.Node, c)
+	})
 }
 
 // Adopt takes a session that an earlier life has left on its shelf, before Run.

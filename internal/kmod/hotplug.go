@@ -140,7 +140,7 @@ func (h *Hotplug) handle(e Event) (disks bool) {
 	if e.Modalias != "" && (e.Action == "add" || e.Action == "change") {
 		h.load(e)
 	}
-	return e.Subsystem == "block" && e.Action != "bind" && e.Action != "unbind"
+	return (e.Subsystem == "block" || onUSB(e.Name)) && e.Action != "bind" && e.Action != "unbind"
 }
 
 func (h *Hotplug) load(e Event) {

@@ -30,7 +30,7 @@ var linkKinds = [...]linkKind{
 
 // Links keeps the links in /dev/disk that fstab files and mount(8) use, as udev
 // would. It owns the directories by-uuid, by-label, by-partuuid, by-partlabel, by-id and
-// by-path: it must not run beside udev.
+// by-path, and /dev/serial/by-id: it must not run beside udev.
 type Links struct{ Disks Disks }
 
 // Update makes the links those of the disks that are there now. It does what it
@@ -41,7 +41,7 @@ func (l *Links) Update() error {
 		return err
 	}
 	want := planLinks(disks)
-	var errs []error
+	errs := []error{update(filepath.Join(l.Disks.Dev, "serial/by-id"), serialLinks(l.Disks.Sys))}
 	for _, kind := range linkKinds {
 		errs = append(errs, update(filepath.Join(l.Disks.Dev, "disk", kind.dir), want[kind.dir]))
 	}

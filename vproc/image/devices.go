@@ -17,8 +17,8 @@ import (
 )
 
 // kindOfNode is that of a device that stays the one of its node: the process opens it again, by its Path below
-// /cluster. That is the same to it for a disk, a terminal and the generator of random numbers, whose open files have no
-// state but flags and offset.
+// /cluster. That is the same to it for a disk, a terminal and the generator of random numbers, whose open files have
+// no state but flags and offset.
 const kindOfNode = "device of a node"
 
 // takeOfNode describes a file if it is such a device, or one of another node.
