@@ -28,6 +28,7 @@ func TestQueues(t *testing.T) {
 	}
 	t.Run("one maker", func(t *testing.T) { c.in(t).queueMakers() })
 	t.Run("localview", func(t *testing.T) { c.in(t).ownQueues() })
+	t.Run("limits", func(t *testing.T) { c.in(t).queueLimits() })
 	t.Run("moves", func(t *testing.T) { c.in(t).queueMoves() })
 	t.Run("faults", func(t *testing.T) { c.in(t).queueFaults() })
 }
@@ -195,6 +196,22 @@ func (c *cluster) ownQueues() {
 	own.says(`mq_open("/own")`, "ENOENT")
 	own.says(`attributes(mq_open("/own", O_CREAT | O_EXCL)), mq_unlink("/own")`, "((0, 2, 16, 0), 0)")
 	home.says(`mq_unlink("/own")`, "0")
+}
+
+// queueLimits: what cannot work from another node says so.
+func (c *cluster) queueLimits() {
+	home, p := c.puppet(1), c.puppet(2, nobody...)
+	home.does(`os.umask(0); q = mq_open("/limits", O_RDWR | O_CREAT)`)
+	p.does(`import resource; q = mq_open("/limits"); low = os.dup2(q, 100)`)
+	for _, call := range []string{`send(low, "x")`, `receive(low)`, `attributes(low)`, `notify(low)`} {
+		p.says(call, "EBADF")
+	}
+	p.does(`resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512))`)
+	p.says(`mq_open("/limits")`, "EMFILE")
+	if out := c.user(3, "ssi ipc"); !strings.Contains(out, "/limits") {
+		c.t.Errorf("ssi ipc lacks the queue:\n%s", out)
+	}
+	home.says(`mq_unlink("/limits")`, "0")
 }
 
 func (c *cluster) queueMoves() {
