@@ -47,7 +47,7 @@ programs together.`,
 		},
 	}
 	cmd.Flags().Bool("json", false, "print all that is known as JSON")
-	return Manual(cmd, ExitPlain, "ipcs(1)", "migrate(1)")
+	return Manual(cmd, ExitPlain, "migrate(1)")
 }
 
 func printIPC(w io.Writer, nodes []api.NodeIPC) {

@@ -87,13 +87,16 @@ func (s *Service) create(ctx context.Context, c *gate.Call, k *kind) {
 	k.made++
 	next := uint32(s.host.Self)<<call.HomeShift | k.made%turns<<indexBits | k.made/turns%turns
 	path := "/proc/sys/kernel/" + k.name + "_next_id"
-	if err := os.WriteFile(path, strconv.AppendUint(nil, uint64(next), 10), 0); err != nil {
-		s.host.Log.Warn("an object of System V is this node's own", "op", k.name+"get", "err", err)
-		return
-	}
 	taken := func() bool {
 		now, err := os.ReadFile(path)
 		return err != nil || bytes.HasPrefix(now, []byte("-"))
+	}
+	if !taken() { // root has chosen one, as criu(8) does
+		return
+	}
+	if err := os.WriteFile(path, strconv.AppendUint(nil, uint64(next), 10), 0); err != nil {
+		s.host.Log.Warn("an object of System V is this node's own", "op", k.name+"get", "err", err)
+		return
 	}
 	if !c.ContinueUntil(ctx, time.Second, taken) {
 		// Nobody can take the number back, and it is not for the next object of a service.
