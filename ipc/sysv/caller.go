@@ -69,7 +69,9 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		defer end()
 		waiting, cancel := context.WithTimeoutCause(waiting, limit, errTimeUp)
 		defer cancel()
-		reply, err = s.await(ctx, waiting, home, r)
+		if reply, err = s.await(ctx, waiting, home, r); reply.GetValue() == -int64(unix.EINVAL) {
+			reply.Value = -int64(unix.EIDRM) // between the two attempts
+		}
 	}
 	s.conclude(ctx, c, reply, err, c.Args[1])
 }

@@ -15,8 +15,10 @@ static int has_objects;
 static int spreads(const char *whom) { return !strcmp(getenv("SPREAD") ?: "", whom); }
 
 static void go(long node) {
+	static int moves;
 	int before = errno;
-	if (syscall(CLUSTERNODE_NUM) != node)
+	// Of thousands of objects the rest is made where the process is.
+	if (syscall(CLUSTERNODE_NUM) != node && ++moves <= 40)
 		dprintf(2, syscall(MIGRATE, node) ? "spread: refused\n" : "spread: moved\n");
 	errno = before;
 }
@@ -35,9 +37,19 @@ int semget(int key, int n, int flags) { return get(SYS_semget, key, n, flags); }
 int msgget(int key, int flags) { return get(SYS_msgget, key, flags, 0); }
 int shmget(int key, size_t size, int flags) { return get(SYS_shmget, key, size, flags); }
 
+// The parent goes on when the child has arrived: that sleeps meanwhile, and would be taken for one that waits for an object.
 pid_t fork(void) {
-	pid_t pid = ((pid_t (*)(void))dlsym(RTLD_NEXT, "fork"))();
-	if (pid == 0 && has_objects && spreads("children"))
+	pid_t (*real)(void) = dlsym(RTLD_NEXT, "fork");
+	int arrived[2];
+	char none;
+	if (!has_objects || !spreads("children") || pipe(arrived))
+		return real();
+	pid_t pid = real();
+	close(arrived[pid != 0]);
+	if (pid == 0)
 		go(2);
+	else
+		while (read(arrived[0], &none, 1) < 0);
+	close(arrived[pid == 0]);
 	return pid;
 }
