@@ -3,6 +3,7 @@ package test
 import (
 	"fmt"
 	"os/exec"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -70,16 +71,20 @@ print(sum(call("msgget", key, CREAT | EXCL) != "EEXIST" for key in range(1, 101)
 awk '{ sum += $1 } END { print sum }'; ipcs -q | grep -c ^0x; ipcrm -a`, "^100\n100\n$")
 }
 
-// A process moves while it waits, and keeps what it has taken with SEM_UNDO until its end.
+// A process moves while it waits, and keeps what it has taken with SEM_UNDO until its end. Only the node of such a semaphore it can
+// neither leave nor enter.
 func sysvMoves(c *cluster) {
-	c.stock(nil, withSysV(`s, q = there(3, "call(\"semget\", 0, 1, 0o600), call(\"msgget\", 0, 0o600)")
-semop(s, (0, 2, 0))
-mover = subprocess.Popen([sys.executable, "-BSc", f"from sysv import *; semop({s}, (0, -1, UNDO)); print(receive({q}))"], cwd="/srv")
-in_call(mover.pid, 70)
-for node in "2", "3", "2":
-    subprocess.run(["migrate", node, str(mover.pid)], check=True, stdout=subprocess.DEVNULL)
-    print(values(s, 1))
-send(q, 1, b"hello"), mover.wait(), until(lambda: values(s, 1) == (2,))`)+"; ipcrm -a", `^(\(1,\)\n){3}\(1, b'hello'\)\n$`)
+	c.stock(nil, withSysV(`s, q = there(3, "call(\"semget\", 0, 200, 0o600), call(\"msgget\", 0, 0o600)")
+semop(s, (199, 2, 0), (0, 30000, 0))
+mover = subprocess.Popen([sys.executable, "-BSuc", f"""from sysv import *
+while (step := receive({q})[0]) != 9: semop({s}, (199, step - 2, UNDO)), print()"""], cwd="/srv", stdout=subprocess.PIPE)
+def step(by): send(q, by + 2, b""), mover.stdout.readline()
+def go(node):
+    moved = subprocess.run(["migrate", node, str(mover.pid)], capture_output=True, text=True)
+    print(node, moved.returncode == 0 or f"holds a semaphore of set {s}" not in moved.stderr and moved.stderr, values(s, 200)[::199])
+step(-1), go("2"), go("3"), step(1), go("3"), step(-1), go("1"), step(1), go("2"), step(-1), go("1")
+send(q, 9, b""), mover.wait(), until(lambda: values(s, 200)[199] == 2)`)+"; ipcrm -a",
+		"^"+regexp.QuoteMeta("2 True (30000, 1)\n3 False (30000, 1)\n3 True (30000, 2)\n1 False (30000, 1)\n2 True (30000, 2)\n1 True (30000, 1)\n")+"$")
 }
 
 // No message is lost or doubled when the daemons and the caller's role are killed; who waits goes on waiting.

@@ -4,10 +4,11 @@ import "ssi/internal/id"
 
 // Methods of the role iod, at its own socket; for everybody.
 const (
-	MethodIPC      = "ssi.ipc.All"      // nothing → IPC
-	MethodSysV     = "ssi.ipc.SysV"     // nothing → SysVObjects
-	MethodSysVFile = "ssi.ipc.SysVFile" // SysVFile → SysVFile
-	MethodShmFiles = "ssi.ipc.ShmFiles" // nothing → ShmFiles
+	MethodIPC           = "ssi.ipc.All"           // nothing → IPC
+	MethodSysV          = "ssi.ipc.SysV"          // nothing → SysVObjects
+	MethodHeldSemaphore = "ssi.ipc.HeldSemaphore" // HeldSemaphore → HeldSemaphore; root
+	MethodSysVFile      = "ssi.ipc.SysVFile"      // SysVFile → SysVFile
+	MethodShmFiles      = "ssi.ipc.ShmFiles"      // nothing → ShmFiles
 )
 
 // IPC is what all nodes have.
@@ -40,6 +41,12 @@ type SysVObject struct {
 	Mode  uint32 `json:"mode"`  // permissions
 	Count int64  `json:"count"` // of semaphores, messages or attachments
 	Bytes int64  `json:"bytes"` // of the messages, or the segment
+}
+
+// HeldSemaphore is a set of this node on which a process of another one has something to undo (SEM_UNDO).
+type HeldSemaphore struct {
+	PID int32 `json:"pid"`
+	ID  int32 `json:"id,omitempty"` // 0: there is none
 }
 
 // SysVFile is a file of /proc/sysvipc, with the objects of all nodes.

@@ -15,6 +15,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/gate"
 	"ssi/internal/id"
+	"ssi/internal/sys"
 )
 
 const (
@@ -23,7 +24,7 @@ const (
 	// maxOperations is above any sensible SEMOPM, which is 500 unless it is raised.
 	maxOperations = 1 << 16
 	// The sizes of struct sembuf, and of the type before the text of a message.
-	operationSize, typeSize = 6, 8
+	operationSize, typeSize = sys.OperationSize, 8
 )
 
 var errTimeUp = errors.New("the time of the call is up")

@@ -109,6 +109,16 @@ func (d *deputy) serve() error {
 // that, as its end would (ksys_unshare in kernel/fork.c). It needs no right, and no memory.
 func undoAll() { _ = unix.Unshare(unix.CLONE_SYSVSEM) }
 
+// do calls f on its thread.
+func (d *deputy) do(f func()) {
+	done := make(chan struct{})
+	d.work <- func() {
+		defer close(done)
+		f()
+	}
+	<-done
+}
+
 // run does a job. If ctx ends while that waits, it is not done.
 func (d *deputy) run(ctx context.Context, j job) (reply *Reply, err error) {
 	reply = &Reply{}

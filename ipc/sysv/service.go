@@ -73,6 +73,7 @@ func New(h *iod.Host, segments Segments) (s *Service, err error) {
 	h.Transport.Handle(methodList, ics.Unary(s.listHere))
 	h.API.Handle(api.MethodSysVFile, api.Answers(s.file))
 	h.API.Handle(api.MethodSysV, api.Answers(s.objects))
+	h.API.Handle(api.MethodHeldSemaphore, api.Limited(true, api.Answers(s.undo.held)))
 	return s, nil
 }
 

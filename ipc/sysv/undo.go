@@ -7,12 +7,15 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
 
 	"ssi/cluster/iod"
+	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
 // sliceTime is how long a thread waits in the kernel while others of its process want to.
@@ -73,6 +76,33 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 			return reply, err
 		}
 	}
+}
+
+// held serves api.MethodHeldSemaphore.
+func (u *undo) held(ctx context.Context, is api.HeldSemaphore) (api.HeldSemaphore, error) {
+	u.mu.Lock()
+	p := u.processes[processKey{id.PID(is.PID).Home(), is.PID}]
+	if u.mu.Unlock(); p == nil {
+		return is, nil
+	}
+	if err := p.take(ctx, false); err != nil {
+		return is, err
+	}
+	defer func() { <-p.turn }()
+	probes := sys.UndoProbes()
+	var err error
+	p.deputy.do(func() {
+		if err = p.deputy.become(sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER}); err != nil {
+			return
+		}
+		for _, probe := range probes {
+			args := [6]uint64{uint64(probe.ID), 0, uint64(len(probe.Operations) / operationSize)}
+			if system(unix.SYS_SEMOP, args, 1, probe.Operations) == -int64(unix.ERANGE) {
+				is.ID = int32(probe.ID)
+			}
+		}
+	})
+	return is, err
 }
 
 // take waits for the turn; patient is for who is going to wait with it.
@@ -137,12 +167,7 @@ func (u *undo) follow(key processKey, p *process) {
 		u.mu.Unlock()
 		_ = p.take(context.Background(), false) // for good; nothing ends this wait
 		close(p.ended)
-		done := make(chan struct{})
-		p.deputy.work <- func() {
-			undoAll()
-			close(done)
-		}
-		<-done
+		p.deputy.do(undoAll)
 		u.deputies.give(p.deputy)
 	})
 }
