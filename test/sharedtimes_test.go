@@ -20,8 +20,8 @@ func TestIPCTimesPages(t *testing.T) {
 	testkit.Must(t, exec.Command("gcc", "-O2", "-pthread", "-w", "testdata/shared.c", "-o", plain).Run())
 	for _, m := range []struct{ what, budget, script string }{
 		{"a page that is elsewhere, µs", "100", `i=$($S make 16777216); on 1 attach fill 1; on 2 attach time-pages`},
-		{"a page written in turn, µs", "200", `i=$($S make 8192); on 1 attach init 1
-a 1 attach time-turns 0 1000; on 2 attach time-turns 1 1000; all`},
+		{"a page written in turn, µs", "200", `i=$($S make 8192)
+{ $S $i attach time-turns 0 1000 <$D/in | on 2 attach time-turns 1 1000 >$D/in; } 2>&1`},
 		{"sem_post until sem_wait returns, µs", "-", `i=$($S make 8192); on 1 attach init 1
 a 1 attach time-sems 0 1000; on 2 attach time-sems 1 1000; all`},
 		{"reading in order, MB/s", "-", `i=$($S make 134217728); on 1 attach fill 1; on 2 attach time-stream`},

@@ -203,8 +203,10 @@ static void step(const char *what) {
 		for (n = number(); n-- && fork();)
 			;
 	} else if (IS("forks")) { // OFFSET CHILDREN: each adds 1, and ends
-		for (at = number(), n = number(); n--; wait(NULL)) {
+		for (at = number(), n = number(); n--; must(wait(ends) > 0 && !*ends, "a child")) {
 			int child = !fork();
+			if (child)
+				signal(SIGBUS, SIG_DFL);
 			if (__sync_fetch_and_add(&WORD(at), 1), child)
 				_exit(0);
 		}
@@ -258,18 +260,27 @@ static void step(const char *what) {
 		for (at = 0; at < size; at += PAGE)
 			WORD(at);
 		printf("%.0f\n", size / (now() - began));
-	} else if (IS("time-turns") || IS("time-sems")) { // WHICH TIMES: microseconds for one of two to write, or to wake
+	} else if (IS("time-turns")) { // WHICH TIMES: microseconds for a write; the two take turns by their standard streams
 		long me = number();
 		double *times = calloc(n = number(), sizeof *times);
 		for (at = 0; at < n; at++) {
-			if (at || me)
-				sem_wait(&FIRST->sem[me]);
+			must(!(at || me) || read(0, ends, 1) == 1, "read");
 			double began = now();
-			if (IS("time-turns"))
-				WORD(PAGE)++, times[at] = now() - began;
+			WORD(0)++, times[at] = now() - began;
+			must((me && at == n - 1) || write(1, "", 1) == 1, "write");
+		}
+		if (me)
+			dup2(2, 1), median(times, n);
+	} else if (IS("time-sems")) { // WHICH TIMES: microseconds for one of two to wake the other
+		long me = number();
+		double *times = calloc(n = number(), sizeof *times);
+		for (at = 0; at < n; at++) {
+			double began = now();
+			if (me)
+				sem_post(&FIRST->sem[0]), sem_wait(&FIRST->sem[1]);
 			else
-				times[at] = (began - times[n - 1]) / 2, times[n - 1] = at < n - 1 ? began : 0;
-			sem_post(&FIRST->sem[!me]);
+				sem_wait(&FIRST->sem[0]), sem_post(&FIRST->sem[1]);
+			times[at] = (now() - began) / 2;
 		}
 		if (me)
 			median(times, n);

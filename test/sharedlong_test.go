@@ -1,0 +1,75 @@
+package test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/testkit"
+)
+
+func longSharing(t *testing.T, n int) *cluster {
+	if os.Getenv("SSI_TEST_IPC") == "" {
+		t.Skip("skipped: `make test-ipc` runs it")
+	}
+	return startSharing(t, n)
+}
+
+// TestIPCSegmentOfPostgres: a server with all its buffers in a segment goes on while that is shared, read by another
+// node, and native again; clients of another node are at work meanwhile.
+func TestIPCSegmentOfPostgres(t *testing.T) {
+	programs, _ := filepath.Glob("/usr/lib/postgresql/*/bin/pgbench")
+	if len(programs) == 0 {
+		t.Skip("skipped: needs the package postgresql")
+	}
+	c := longSharing(t, 2)
+	c.stock(asNobody(), withShared+`PATH=`+filepath.Dir(programs[0])+`:$PATH; export PGHOST=10.85.0.1 PGDATABASE=postgres LC_ALL=C; set -e
+initdb -N -A trust $D/db >/dev/null; echo 'host all all all trust' >>$D/db/pg_hba.conf
+pg_ctl -s -D $D/db -l $D/log -o "-k $D -h 10.85.0.1 -F -B 16MB -c shared_memory_type=sysv" start; pgbench -iq 2>/dev/null
+i=$(awk 'NR == 7 { print $2 }' $D/db/postmaster.pid)
+work() { onnode 2 pgbench -n -c 3 -t 100 | grep -o 'processed.*'; }
+work & on 2 readonly time-stream >/dev/null; wait $!
+run onnode 2 $S $i readonly say here line time-stream line time-stream; read x <&4; work & ask >/dev/null; wait $!; ask >/dev/null; end
+while grep -q ' ui ' /proc/$(head -1 $D/db/postmaster.pid)/smaps; do sleep 0.1; done; work
+psql -Atc 'select count(*), sum(delta) = (select sum(abalance) from pgbench_accounts) from pgbench_history'
+pg_ctl -s -D $D/db stop; ipcs -m | grep -c ^0x || grep -c 'FATAL\|PANIC\|ERROR' $D/log || true`,
+		`^(processed: 300/300\n){2}status 0\nprocessed: 300/300\n900\|t\n0\n0\n$`)
+}
+
+// TestIPCPagesUnderKills: roles are killed and connections broken at any moment while three nodes attach a segment and
+// count in it. Each process ends, and a word that can still be read has all that was added to it.
+func TestIPCPagesUnderKills(t *testing.T) {
+	c := longSharing(t, 3)
+	rng, whole := rand.New(rand.NewPCG(1, 2)), 0
+	const rounds = 30
+	for round := range rounds {
+		i, victim := c.segment(1, 65536), id.Node(1+rng.IntN(3))
+		for n := id.Node(1); n <= 3; n++ {
+			c.behind(n, fmt.Sprint("count", round), "for k in 1 2 3 4 5; do /srv/shared "+i+" attach forks 4096 10 detach 2>&1 || echo failed; done")
+		}
+		testkit.Must(t, retry.Pause(t.Context(), time.Duration(rng.IntN(100))*time.Millisecond)) // the moment
+		kills := round%3 != 0
+		if kills {
+			c.killRole(victim, "iod")
+		} else {
+			c.user(victim, "ss -K -t state established >/dev/null")
+		}
+		said := ""
+		for n := id.Node(1); n <= 3; n++ {
+			said += c.ends(n, fmt.Sprint("count", round))
+		}
+		switch sum := c.user(1, "/srv/shared "+i+" attach get 4096; ipcrm -m "+i); {
+		case said == "" && sum == "300":
+			whole++
+		case !kills || said == "" && sum != "SIGBUS":
+			t.Errorf("round %d, node %d, killed: %v: the sum is %s; they said %q", round, victim, kills, sum, strings.Fields(said))
+		}
+	}
+	t.Logf("%d of %d rounds have lost nothing", whole, rounds)
+}

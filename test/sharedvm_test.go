@@ -1,0 +1,54 @@
+package test
+
+import (
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+
+	"ssi/internal/config"
+	"ssi/internal/testkit"
+	"ssi/internal/vmtest"
+)
+
+// sharedOnMachines is run by a user of node 1. What it prints is the same for a segment and for a file.
+const sharedOnMachines = talk + `S=/srv/shared; on() { n=$1; shift; ssi onnode $n $S $i "$@"; }
+truncate -s 65536 /dev/shm/file
+for i in $($S make 65536) /dev/shm/file; do
+	on 1 attach init 3; run $S $i readonly say here line get 20480 line get 20480; read x <&4
+	$S $i attach fork 1 barrier 1 race 8192 10 lock 5 & Q=$!
+	on 2 attach barrier 1 race 8192 10 lock 5 put 16384 7 copy 16384 20480; wait $Q
+	on 1 attach get 8192 get 8200 | uniq | wc -l; on 2 attach get 4096; ask
+	ssi migrate 2 $P >/dev/null; on 1 attach put 20480 8; ask; end
+done
+$S $(ssi onnode 2 $S make 12000) calls | tail -4
+`
+
+// TestMachinesShareMemory: the same with Debian's kernel, one for each node.
+func TestMachinesShareMemory(t *testing.T) {
+	vmtest.Long(t)
+	t.Parallel()
+	path := filepath.Join(t.TempDir(), "shared")
+	compile(t, path, "testdata/shared.c", "-O2", "-w", "-pthread")
+	program, err := os.ReadFile(path)
+	testkit.Must(t, err)
+	m := newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: map[string]string{
+		"srv/patiently": patiently, "srv/shared": string(program), "srv/script": sharedOnMachines,
+		"srv/as-user": strings.Join(asNobody(), " ") + " bash /srv/script"}})
+	m.found()
+	m.boots()
+	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m.node(2).Start()
+	m.rooted(2)
+	m.first.Type("exit") // this login began before there was a process space
+	m.logIn(m.first)
+	var said []string
+	for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.run(m.first, "/srv/patiently /srv/as-user"), -1) {
+		said = append(said, line[1])
+	}
+	want := strings.Repeat("1 15 7 8 status 0 ", 2) + "removed: 1 attached, mode 1400 still there: 7 after the last: EINVAL at last: EINVAL"
+	if got := strings.Join(said, " "); got != want {
+		t.Errorf("they say\n%s\nwant\n%s", got, want)
+	}
+}
