@@ -73,3 +73,17 @@ func TestIPCPagesUnderKills(t *testing.T) {
 	}
 	t.Logf("%d of %d rounds have lost nothing", whole, rounds)
 }
+
+// TestIPCPagesCutOff: a node that has lost the cluster does not go on reading its copy of a page that others write.
+func TestIPCPagesCutOff(t *testing.T) {
+	c := longSharing(t, 3)
+	i := c.segment(1, 4096)
+	c.user(1, "/srv/shared "+i+" attach put 0 1")
+	c.holds(3, "reader", i, "attach get 0", "get 0")
+	for _, n := range []id.Node{1, 2} {
+		testkit.Must(t, c.Cut(c.ctx(), 3, n, false))
+	}
+	c.hears("the home", c.user(1, "/srv/shared "+i+" attach put 0 2 get 0"), "2")
+	c.do(3, "sh", "-c", "echo >/run/reader.in")
+	c.hears("the reader", c.ends(3, "reader"), "1\nready\nSIGBUS")
+}

@@ -47,7 +47,7 @@ type Message struct {
 	Kind   Kind
 	Access Access
 	N      uint64
-	Data   []byte // the start of a page; zeros follow
+	Data   []byte // the start of a page; zeros follow. It is good during the call only
 }
 
 // Memory is the copy of an object on one node.

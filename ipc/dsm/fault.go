@@ -17,7 +17,7 @@ const (
 	// A page stays with the thread that has waited for it for minPin, and until that has run, up to maxPin.
 	minPin, maxPin = 20 * time.Microsecond, 20 * time.Millisecond
 	// After leastRun faults in a row, up to maxAhead more pages are asked for.
-	leastRun, maxAhead = 3, 64
+	leastRun, maxAhead = 3, 128
 )
 
 // fault is a thread that waits for a page.
@@ -206,7 +206,7 @@ func (f *fault) readAhead() {
 	case f.page > m.last && f.page <= m.next:
 		m.run++
 	default:
-		m.run = 0
+		m.run, m.asked = 0, 0
 	}
 	m.last, m.next = f.page, f.page+1
 	if m.run < leastRun {
@@ -221,7 +221,10 @@ func (f *fault) readAhead() {
 			m.next++
 		}
 	}
-	o.askAhead(m.next, end, f.need)
+	if first := max(m.next, m.asked); first < end && end-first >= first-f.page { // many at a time
+		o.askAhead(first, end, f.need)
+		m.asked = end
+	}
 }
 
 // pinned is for how much longer a page is not to be taken away. Else two nodes could hand it to and fro while neither

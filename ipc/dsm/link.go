@@ -24,6 +24,8 @@ const (
 	// After ackBytes the sender is told that they have come.
 	ackBytes  = 16 << 10
 	maxQueued = 1 << 20
+	// maxBatch messages are taken while faults wait for the lock.
+	maxBatch  = 32
 	greetTime = 10 * time.Second
 )
 
@@ -229,35 +231,40 @@ func (s *Service) accept(ctx context.Context, from ics.Remote, header []byte, c 
 	}
 }
 
-// read takes messages until the connection breaks, or is not the link's any more.
+// read takes messages until the connection breaks, or is not the link's any more. Those that have come together are
+// answered together.
 func (l *link) read(c ics.Stream) {
-	r := bufio.NewReaderSize(c, 64<<10)
-	for {
-		b, err := wire.ReadFrame(r, maxFrame)
-		if err != nil {
+	r := bufio.NewReaderSize(c, eagerBytes)
+	for mine := true; mine; {
+		if _, err := nextFrame(r, true); err != nil {
 			return
 		}
-		f, err := decodeFrame(b)
 		l.s.mu.Lock()
-		mine := l.in == c
-		if mine && err == nil {
-			err = l.take(f, lengthSize+len(b))
+		for range maxBatch {
+			b, _ := nextFrame(r, false) // an error comes again
+			if mine = l.in == c; b == nil || !mine {
+				break
+			}
+			if err := l.take(b); err != nil {
+				l.end(err)
+				mine = false
+				break
+			}
+			_, _ = r.Discard(len(b)) // they are there
 		}
 		l.s.unlock()
-		if err != nil {
-			l.end(err)
-		}
-		if err != nil || !mine {
-			return
-		}
 	}
 }
 
-func (l *link) take(f frame, size int) error {
+func (l *link) take(b []byte) error {
+	f, err := decodeFrame(b[lengthSize:])
+	if err != nil {
+		return err
+	}
 	if !l.ack(f.got) {
 		return errors.New("it acknowledges what was not sent")
 	}
-	if l.got += uint64(size); f.Kind != acknowledgement {
+	if l.got += uint64(len(b)); f.Kind != acknowledgement {
 		l.s.receive(l.node, f.name, f.Message)
 	}
 	if l.got-l.told > ackBytes {

@@ -25,6 +25,7 @@ type mapping struct {
 	box  *keeper.Box
 
 	last, next coherence.Page // a fault between these goes on with a sequence
+	asked      coherence.Page // up to which that has asked
 	run        int            // faults of that
 }
 
@@ -88,6 +89,14 @@ func (ws windows) moved(from, to, size uint64) windows {
 	return append(ws.without(to, end), window{to, end, offset})
 }
 
+// unpolled is the file of a userfaultfd that nobody reads yet. If the runtime saw that it does not block, each fault
+// would wake its poller, too.
+func unpolled(fd int) *os.File {
+	_ = unix.SetNonblock(fd, false) // it is open
+	defer func() { _ = unix.SetNonblock(fd, true) }()
+	return os.NewFile(uintptr(fd), "userfaultfd")
+}
+
 // add serves a userfaultfd from now on. It is served also after an error, which says that PID 1 does not keep it.
 func (o *Object) add(uffd *os.File, l layout) (*mapping, error) {
 	s := o.s
@@ -124,8 +133,7 @@ func (m *mapping) event(e sys.UserfaultMessage) {
 	var err error
 	switch o, a := m.o, e.Args; e.Event {
 	case sys.EventFork:
-		_, err = o.add(os.NewFile(uintptr(uint32(a[0])), "userfaultfd"),
-			layout{Private: m.Private, Windows: slices.Clone(m.Windows)})
+		_, err = o.add(unpolled(int(uint32(a[0]))), layout{Private: m.Private, Windows: slices.Clone(m.Windows)})
 	case sys.EventRemap:
 		m.Windows = m.Windows.moved(a[0], a[1], a[2])
 		err = m.keep()

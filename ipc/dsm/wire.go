@@ -1,6 +1,7 @@
 package dsm
 
 import (
+	"bufio"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -24,6 +25,8 @@ const (
 	maxFrame   = 8 + 1 + 1 + 8 + 1 + MaxName + pageSize
 )
 
+var errMalformed = errors.New("a malformed message about shared memory")
+
 // frame is a message on a link. It follows four bytes of length: got, kind, access, N, the length of the name, the
 // name, data.
 type frame struct {
@@ -41,6 +44,26 @@ func (f *frame) append(b []byte) []byte {
 	return b
 }
 
+// nextFrame is the one that r begins with, with its length; it stays there. Without wait it is nil unless r has all of
+// it.
+func nextFrame(r *bufio.Reader, wait bool) ([]byte, error) {
+	if !wait && r.Buffered() < lengthSize {
+		return nil, nil
+	}
+	b, err := r.Peek(lengthSize)
+	if err != nil {
+		return nil, err
+	}
+	size := int(binary.BigEndian.Uint32(b))
+	if size > maxFrame {
+		return nil, errMalformed
+	}
+	if !wait && r.Buffered() < lengthSize+size {
+		return nil, nil
+	}
+	return r.Peek(lengthSize + size)
+}
+
 // decodeFrame reads what follows the length. The data stays within b.
 func decodeFrame(b []byte) (f frame, err error) {
 	r := wire.Reader{B: b}
@@ -53,7 +76,7 @@ func decodeFrame(b []byte) (f frame, err error) {
 		most /= pageSize
 	}
 	if r.Bad || len(f.Data) > pageSize || f.Access > coherence.Write || f.N > most {
-		return f, errors.New("a malformed message about shared memory")
+		return f, errMalformed
 	}
 	return f, nil
 }
