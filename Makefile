@@ -47,7 +47,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-packages test-packages-vm bench bench-load bench-cfs bench-cfs-move bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -106,6 +106,11 @@ test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM 
 	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs
 	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms|TestRandomMoves|TestRelayLosses|TestMemoryLosses' ./test
 
+IPC_APT := postgresql redis-server apache2-bin apache2-utils xvfb x11-utils
+test-ipc: deps ## IPC under real servers and kills; the Linux Test Project, if SSI_TEST_LTP=DIR has it built
+	@.ci/deps $(IPC_APT)
+	SSI_TEST_IPC=1 go test -count=1 -timeout 60m -parallel 1 -v -run '^TestIPC' ./test
+
 test-packages: deps ## Debian's server packages under ssi and under its own init, side by side; databases whose nodes die: an hour
 	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} SSI_TEST_KILLS=$${SSI_TEST_KILLS:-100} go test -count=1 -timeout 100m -v -run 'TestPackages$$|TestDatabases$$' ./test
 
@@ -119,6 +124,9 @@ bench: build ## measure everything beside its peer, print a table; ONLY=moves,ic
 bench-load: ## measure the virtual address and load levelling in labs, beside distcc
 	@.ci/deps $(APT) distcc
 	SSI_BENCH=1 go test -count=1 -v -timeout 20m -run 'TestPortTimes|TestBalanceTimes|TestExecLevellingTimes|TestBuildTimes' ./test
+
+bench-ipc: deps ## measure IPC and devices beside plain Linux and TCP; the devices in emulated machines
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run '^TestIPCTimes' ./test
 
 bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB of memory; ONLY=stat measures these rows
 	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server
