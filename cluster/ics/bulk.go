@@ -2,6 +2,7 @@ package ics
 
 import (
 	"context"
+	"net"
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
@@ -59,6 +60,28 @@ func (t *Transport) openBulk(ctx context.Context, to id.Node, name string, heade
 	}
 	c.own(t.control(name), func(error) { release() })
 	return c, nil
+}
+
+// Hasten is for a stream of small messages that somebody waits for, before its first use. Its reader waits as those of
+// calls do (direct.go). A writer that is held up takes a thread, and only Abort wakes it.
+func Hasten(s Stream) {
+	c, ours := s.(*conn)
+	if !ours || c.sock == nil {
+		return
+	}
+	d, is := c.t.directly(c, &c.t.nearStream).(*direct)
+	if !is {
+		return
+	}
+	c.sock.Conn, c.sock.fast, d.yields = d, d, true
+}
+
+// Abort ends a stream at once, and wakes who reads or writes it. The other side reads an error after what was sent,
+// unless CloseWrite has come before.
+func Abort(s Stream) {
+	if c, ours := s.(*conn); ours {
+		c.abort(net.ErrClosed)
+	}
 }
 
 func (p *peer) countStream(dir int) (release func(), ok bool) {

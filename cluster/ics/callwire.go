@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"net"
+	"sync/atomic"
 
 	"google.golang.org/protobuf/proto"
 )
@@ -17,7 +18,7 @@ type callWire struct {
 
 // newCallWire takes a connection that had its hello.
 func (t *Transport) newCallWire(c *conn) callWire {
-	out := newEager(t.directly(c), t.spawn, func(err error) { c.abort(c.explain(err)) })
+	out := newEager(t.directly(c, &t.near), t.spawn, func(err error) { c.abort(c.explain(err)) })
 	if c.sock != nil {
 		c.sock.Conn = out
 	} else {
@@ -28,13 +29,13 @@ func (t *Transport) newCallWire(c *conn) callWire {
 	return callWire{t: t, c: c, out: out}
 }
 
-// directly has calls go past Go's poller, if c is of TCP, and returns what is below TLS then.
-func (t *Transport) directly(c *conn) net.Conn {
+// directly has a connection go past Go's poller, if c is of TCP, and returns what is below TLS then.
+func (t *Transport) directly(c *conn, near *atomic.Bool) net.Conn {
 	tcp, ok := c.raw.(*net.TCPConn)
 	if !ok {
 		return c.raw
 	}
-	d, err := newDirect(tcp, &t.near)
+	d, err := newDirect(tcp, near)
 	if err != nil { // no room for a descriptor, or it has ended
 		return c.raw
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"os"
+	"runtime"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -25,6 +26,8 @@ type direct struct {
 	farRaw   syscall.RawConn
 	near     *atomic.Bool // somebody waits in the kernel
 	more     bool         // the last read was not all
+	polled   bool         // the poller has woken the reader, whose thread was the poller's
+	yields   bool         // then it has another thread poll before it waits: the answer needs a goroutine that sleeps there
 	deadline atomic.Int64 // of writes, in ns since 1970; 0: none
 }
 
@@ -79,6 +82,10 @@ func (d *direct) Read(b []byte) (int, error) {
 		var rerr error
 		err := d.raw.Read(func(fd uintptr) bool {
 			if !d.more && d.near.CompareAndSwap(false, true) {
+				if d.yields && d.polled {
+					d.polled = false
+					runtime.Gosched()
+				}
 				_, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, nearTime) // the read tells
 				d.near.Store(false)
 			}
@@ -101,7 +108,7 @@ func (d *direct) Read(b []byte) (int, error) {
 		if err != nil {
 			return 0, err
 		}
-		d.more = true // it is there
+		d.more, d.polled = true, true // it is there
 	}
 }
 

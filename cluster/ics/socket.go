@@ -38,6 +38,7 @@ type socket struct {
 	net.Conn
 	raw   syscall.RawConn // nil: not paced
 	turns turns
+	fast  *direct // see Hasten
 
 	wmu    sync.Mutex
 	gather bool // records are collected until flush
@@ -110,6 +111,11 @@ func (s *socket) fill() error {
 	if s.inBuf == nil {
 		s.inBuf = make([]byte, bulkChunk)
 	}
+	if s.fast != nil {
+		n, err := s.fast.Read(s.inBuf)
+		s.in = s.inBuf[:n]
+		return err
+	}
 	var n int
 	var rerr error
 	err := s.raw.Read(func(fd uintptr) bool {
@@ -162,6 +168,10 @@ func (s *socket) flush() error {
 func (s *socket) flushLocked() error {
 	rest := s.out
 	s.out = s.out[:0]
+	if s.fast != nil && s.broken == nil {
+		_, s.broken = s.fast.Write(rest)
+		return s.broken
+	}
 	for len(rest) > 0 && s.broken == nil {
 		var n int
 		var werr error

@@ -16,18 +16,19 @@ import (
 
 // Transport is one node's end of the internode communication.
 type Transport struct {
-	cfg       Config
-	limits    Limits
-	ctx       context.Context // ends with Close
-	stop      context.CancelCauseFunc
-	wg        sync.WaitGroup
-	shaking   rate.Places[netip.Addr] // handshakes in progress of peers' addresses
-	strangers rate.Places[netip.Addr] // and of others
-	refusals  *refusals
-	joins     chan struct{} // one place per join conversation
-	turns     turns
-	near      atomic.Bool // see direct
-	buffers   sync.Pool   // of *[]byte: frames of calls on their way out
+	cfg        Config
+	limits     Limits
+	ctx        context.Context // ends with Close
+	stop       context.CancelCauseFunc
+	wg         sync.WaitGroup
+	shaking    rate.Places[netip.Addr] // handshakes in progress of peers' addresses
+	strangers  rate.Places[netip.Addr] // and of others
+	refusals   *refusals
+	joins      chan struct{} // one place per join conversation
+	turns      turns
+	near       atomic.Bool // see direct
+	nearStream atomic.Bool // likewise, of the streams of Hasten
+	buffers    sync.Pool   // of *[]byte: frames of calls on their way out
 
 	messages func(from id.Node, msg []byte)
 	join     JoinHandler

@@ -84,10 +84,9 @@ type proxy struct {
 	senders recent[unix.Ucred] // that have a path
 }
 
-func newProxy(l *Link, fd int) (side, error) {
+func newProxy(l *Link, fd int) side {
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket
-	f, err := newFile(fd, false)
-	return &proxy{file: f, link: l}, err
+	return &proxy{file: l.relay.newFile(fd), link: l}
 }
 
 func (p *proxy) produce() error {
@@ -177,11 +176,10 @@ type senders struct {
 	named recent[*file]
 }
 
-func newSenders(l *Link, fd int) (side, error) {
-	f, err := newFile(fd, false)
-	s := &senders{link: l, unnamed: f}
+func newSenders(l *Link, fd int) side {
+	s := &senders{link: l, unnamed: l.relay.newFile(fd)}
 	s.closed, s.stop = context.WithCancel(l.ctx)
-	return s, err
+	return s
 }
 
 // produce only waits for the end: the sockets of the senders have goroutines of their own.
@@ -239,9 +237,7 @@ func (s *senders) of(name string) (*file, error) {
 		_ = unix.Bind(end.FD, &unix.SockaddrUnix{}) // it is too long or taken: the kernel makes one up
 	}
 	_ = unix.SetsockoptInt(end.FD, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket
-	if f, err = newFile(end.FD, false); err != nil {
-		return nil, err
-	}
+	f = s.link.relay.newFile(end.FD)
 	s.mu.Lock()
 	gone := f
 	if s.closed.Err() == nil {

@@ -4,92 +4,137 @@ import (
 	"cmp"
 	"errors"
 	"os"
+	"runtime"
 	"sync"
-	"syscall"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 )
 
-// file is a descriptor that goroutines wait for. Go's poller takes only those with O_NONBLOCK, and a socket that a
-// program has, too, must keep its flags: so for each direction of one that blocks the poller gets an epoll(7).
+// nearTime is how long, in milliseconds, a reader waits in the kernel.
+const nearTime = 1
+
+// file is a descriptor that goroutines wait for, one to read and one to write.
+//
+// Go's poller wakes two threads for each event, which takes longer than all else that a message needs. So a reader
+// waits in the kernel first, one of the role at a time. The poller gets only an epoll(7), in which the descriptor is
+// while somebody waits; so a socket that a program has, too, needs no O_NONBLOCK.
 type file struct {
-	fd      int
-	polled  []*os.File
-	in, out syscall.RawConn
-	once    sync.Once
+	fd     int
+	near   *atomic.Bool // somebody waits in the kernel
+	polled bool         // the reader was woken by the poller
+	used   sync.RWMutex // is read-locked while fd is
+
+	mu     sync.Mutex
+	closed atomic.Bool
+	sets   [2]*os.File // of the reader and of the writer, once they have had to wait
 }
 
-// newFile takes the descriptor, whatever the error is.
-func newFile(fd int, shared bool) (*file, error) {
-	f := &file{fd: fd}
-	if !shared {
-		err := unix.SetNonblock(fd, true)
-		f.polled = []*os.File{os.NewFile(uintptr(fd), "end")}
-		f.in, _ = f.polled[0].SyscallConn() // it is open
-		if f.out = f.in; err != nil {
-			f.close()
+func (r *Relay) newFile(fd int) *file { return &file{fd: fd, near: &r.near} }
+
+// use calls a function that does not wait for long, unless the file is closed, which it reports.
+func (f *file) use(do func(fd int)) (open bool) {
+	f.used.RLock()
+	defer f.used.RUnlock()
+	if open = !f.closed.Load(); open {
+		do(f.fd)
+	}
+	return open
+}
+
+// attempt is use for a function that fails with EAGAIN if it has to wait. After close the error is os.ErrClosed.
+func (f *file) attempt(try func(fd int) error) (again bool, err error) {
+	if !f.use(func(fd int) { err = try(fd) }) {
+		return false, os.ErrClosed
+	}
+	return errors.Is(err, unix.EAGAIN), err
+}
+
+// read attempts until it does not have to wait for something to read.
+func (f *file) read(try func(fd int) error) error {
+	again, err := f.attempt(try)
+	if again && f.near.CompareAndSwap(false, true) {
+		if f.polled { // this thread was the poller's, which needs another one
+			f.polled = false
+			runtime.Gosched()
 		}
-		return f, err
+		n := 0
+		f.use(func(fd int) { n, _ = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, nearTime) })
+		if f.near.Store(false); n > 0 {
+			again, err = f.attempt(try)
+		}
 	}
-	var errs [2]error
-	f.in, errs[0] = f.watch(unix.EPOLLIN | unix.EPOLLRDHUP)
-	f.out, errs[1] = f.watch(unix.EPOLLOUT)
-	err := cmp.Or(errs[:]...)
-	if err != nil {
-		f.close()
+	if again {
+		f.polled = true
+		return f.await(0, unix.EPOLLIN, try)
 	}
-	return f, err
+	return err
 }
 
-func (f *file) watch(events uint32) (syscall.RawConn, error) {
-	set, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
-	if err != nil {
-		return nil, err
-	}
-	err = cmp.Or(unix.SetNonblock(set, true),
-		unix.EpollCtl(set, unix.EPOLL_CTL_ADD, f.fd, &unix.EpollEvent{Events: events | unix.EPOLLET}))
-	polled := os.NewFile(uintptr(set), "epoll")
-	f.polled = append(f.polled, polled)
-	raw, _ := polled.SyscallConn() // it is open
-	return raw, err
-}
+// watch is read for who waits only for a hang-up or an error.
+func (f *file) watch(try func(fd int) error) error { return f.await(0, 0, try) }
 
-// read calls try, and again after each event for readers while it fails with EAGAIN. After close the error is
-// os.ErrClosed.
-func (f *file) read(try func(fd int) error) error { return f.await(f.in.Read, try) }
-
-// write is read for writers.
+// write is read for the writer.
 func (f *file) write(try func(fd int) error) error {
-	if f.out != f.in {
-		return f.await(f.out.Read, try)
+	if again, err := f.attempt(try); !again {
+		return err
 	}
-	return f.await(f.out.Write, try)
+	return f.await(1, unix.EPOLLOUT, try)
 }
 
-func (f *file) await(poll func(func(uintptr) bool) error, try func(fd int) error) (err error) {
-	if poll(func(polled uintptr) bool {
-		if int(polled) != f.fd {
-			_, _ = unix.EpollWait(int(polled), make([]unix.EpollEvent, 1), 0) // so that the next event is one
+// await attempts after each event.
+func (f *file) await(who int, events uint32, try func(fd int) error) error {
+	set, err := f.set(who)
+	if err != nil {
+		return err
+	}
+	raw, _ := set.SyscallConn() // its calls tell if it is closed
+	added := false
+	if raw.Read(func(set uintptr) bool {
+		if !added {
+			added = true
+			_, err = f.attempt(func(fd int) error {
+				return unix.EpollCtl(int(set), unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{Events: events | unix.EPOLLET})
+			})
+			return err != nil
 		}
-		err = try(f.fd)
-		return !errors.Is(err, unix.EAGAIN)
+		_, _ = unix.EpollWait(int(set), make([]unix.EpollEvent, 1), 0) // so that the next event is one
+		var again bool
+		if again, err = f.attempt(try); !again {
+			f.use(func(fd int) { _ = unix.EpollCtl(int(set), unix.EPOLL_CTL_DEL, fd, nil) })
+		}
+		return !again
 	}) != nil {
 		return os.ErrClosed
 	}
 	return err
 }
 
-// use calls a function that does not wait, unless the file is closed.
-func (f *file) use(do func(fd int)) { _ = f.in.Control(func(uintptr) { do(f.fd) }) }
+func (f *file) set(who int) (*os.File, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed.Load() {
+		return nil, os.ErrClosed
+	} else if f.sets[who] != nil {
+		return f.sets[who], nil
+	}
+	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err = cmp.Or(err, unix.SetNonblock(fd, true)); err != nil {
+		return nil, err
+	}
+	f.sets[who] = os.NewFile(uintptr(fd), "epoll")
+	return f.sets[who], nil
+}
 
 // close wakes all who wait, and returns when the descriptor is closed.
 func (f *file) close() {
-	f.once.Do(func() {
-		for _, p := range f.polled {
-			_ = p.Close()
-		}
-		if f.in == nil || f.in != f.out {
-			_ = unix.Close(f.fd)
-		}
-	})
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.closed.Swap(true) {
+		return
+	}
+	_, _ = f.sets[0].Close(), f.sets[1].Close()
+	f.used.Lock()
+	defer f.used.Unlock()
+	_ = unix.Close(f.fd)
 }

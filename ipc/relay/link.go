@@ -8,7 +8,6 @@ import (
 	"os"
 	"sync"
 	"sync/atomic"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -58,6 +57,7 @@ type Link struct {
 }
 
 func (r *Relay) newLink(n id.Node, c Call, s ics.Stream) *Link {
+	ics.Hasten(s)
 	l := &Link{relay: r, node: n, call: c, stream: s, frames: newFrames(s, &r.pool), done: make(chan struct{})}
 	l.ctx, l.cancel = context.WithCancelCause(context.Background())
 	return l
@@ -74,13 +74,10 @@ func (l *Link) Join(e End) error {
 
 // take makes the side of a link, or closes it.
 func (l *Link) take(e End) error {
-	s, err := l.newSide(e)
-	if err != nil {
-		l.Close()
-		return err
-	}
+	s := l.newSide(e)
 	l.mu.Lock()
-	if err = context.Cause(l.ctx); err == nil {
+	err := context.Cause(l.ctx)
+	if err == nil {
 		l.side = s
 	}
 	l.mu.Unlock()
@@ -92,7 +89,7 @@ func (l *Link) take(e End) error {
 	return err
 }
 
-func (l *Link) newSide(e End) (side, error) {
+func (l *Link) newSide(e End) side {
 	kind, err := unix.GetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_TYPE)
 	switch {
 	case err != nil:
@@ -128,7 +125,7 @@ func (l *Link) abort(cause error) {
 	if !first {
 		return
 	}
-	_ = l.stream.SetDeadline(time.Now()) // wakes who waits for it
+	ics.Abort(l.stream)
 	if s != nil {
 		s.close()
 	} else {
@@ -137,7 +134,6 @@ func (l *Link) abort(cause error) {
 }
 
 func (l *Link) finish() {
-	_ = l.stream.Close()
 	l.relay.forget(l)
 	close(l.done)
 }
@@ -155,7 +151,7 @@ func (l *Link) run() {
 	})
 	l.fail(l.consume())
 	both.Wait()
-	l.Close()
+	l.Close() // nothing is left to read, so the kernel goes on sending
 	l.finish()
 }
 

@@ -21,18 +21,18 @@ type pipe struct {
 	more  func(fd int) bool
 }
 
-func newPipe(l *Link, e End) (side, error) {
+func newPipe(l *Link, e End) side {
 	flags, _ := unix.FcntlInt(uintptr(e.FD), unix.F_GETFL, 0) // it is open
 	if e.More == nil {
 		e.More = func(int) bool { return false }
 	}
-	f, err := newFile(e.FD, false)
-	return &pipe{file: f, link: l, reads: flags&unix.O_ACCMODE == unix.O_RDONLY, more: e.More}, err
+	_ = unix.SetNonblock(e.FD, true)
+	return &pipe{file: l.relay.newFile(e.FD), link: l, reads: flags&unix.O_ACCMODE == unix.O_RDONLY, more: e.More}
 }
 
 func (p *pipe) produce() error {
 	if !p.reads {
-		return p.read(func(fd int) error {
+		return p.watch(func(fd int) error {
 			if sys.Events(fd, 0)&unix.POLLERR == 0 || p.more(fd) {
 				return unix.EAGAIN
 			}

@@ -8,6 +8,7 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -46,7 +47,7 @@ type Call struct {
 type Dialer func(context.Context, Call) (End, error)
 
 // End is a descriptor for a link, which takes it: a connected socket of unix(7) or TCP, a socket of unix(7) for
-// datagrams, or one end of a pipe that does not block.
+// datagrams, or one end of a pipe that is no program's open file description.
 type End struct {
 	FD int
 	// Shared says that programs may have this socket, too.
@@ -64,6 +65,7 @@ type Relay struct {
 	inView  func(func() error) error
 	dialers map[string]Dialer
 	pool    buffers
+	near    atomic.Bool     // see file
 	ctx     context.Context // ends with Run
 	stop    context.CancelFunc
 	wg      sync.WaitGroup
@@ -164,7 +166,7 @@ func (r *Relay) dial(ctx context.Context, n id.Node, c Call) (*Link, error) {
 	}
 	l := r.newLink(n, c, s)
 	var answer relaypb.Answer
-	stop := context.AfterFunc(ctx, func() { _ = s.SetDeadline(time.Now()) })
+	stop := context.AfterFunc(ctx, func() { ics.Abort(s) })
 	if err = l.frames.message(frameAnswer, &answer); !stop() || err != nil {
 		err = fmt.Errorf("%w: %w", unix.ECONNREFUSED, cmp.Or(context.Cause(ctx), err))
 	} else if answer.Errno != 0 {

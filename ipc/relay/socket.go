@@ -26,10 +26,10 @@ type socket struct {
 	voice   voice
 }
 
-func newSocket(l *Link, e End, kind int) (side, error) {
+func newSocket(l *Link, e End, kind int) side {
 	family, _ := unix.GetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_DOMAIN) // it is a socket
-	s := &socket{link: l, local: family == unix.AF_UNIX, packets: kind == unix.SOCK_SEQPACKET, shared: e.Shared,
-		peer: unix.Ucred{Uid: nobody, Gid: nobody}}
+	s := &socket{file: l.relay.newFile(e.FD), link: l, local: family == unix.AF_UNIX, packets: kind == unix.SOCK_SEQPACKET,
+		shared: e.Shared, peer: unix.Ucred{Uid: nobody, Gid: nobody}}
 	s.voice.become(nil)
 	if !s.local {
 		_ = unix.SetsockoptInt(e.FD, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // the program's socket has waited
@@ -38,9 +38,7 @@ func newSocket(l *Link, e End, kind int) (side, error) {
 			s.peer = *c
 		}
 	}
-	var err error
-	s.file, err = newFile(e.FD, e.Shared)
-	return s, err
+	return s
 }
 
 // received is a message of a program, or a piece of its stream.
@@ -147,7 +145,7 @@ func (s *socket) awaitClose() (err error) {
 	if err := s.link.send(appendHeader(nil, frameEnd, 0)); err != nil {
 		return err
 	}
-	return s.read(closed)
+	return s.watch(closed)
 }
 
 func (s *socket) deliver(data []byte, with *relaypb.Control) error {
