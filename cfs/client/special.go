@@ -44,7 +44,9 @@ func (q *request) hook(n *node) unix.Errno {
 	q.mu.Unlock()
 	u.Call = asleep(q.proc, u.TID)
 	uses := u.Parse()
-	if q.mu.Lock(); !uses {
+	if q.mu.Lock(); q.over() {
+		return ended
+	} else if !uses {
 		return 0
 	}
 	ctx, cancel := context.WithCancel(context.Background())

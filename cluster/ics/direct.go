@@ -27,7 +27,7 @@ type direct struct {
 	near     *atomic.Bool // somebody waits in the kernel
 	more     bool         // the last read was not all
 	polled   bool         // the poller has woken the reader, whose thread was the poller's
-	yields   bool         // then it has another thread poll before it waits: the answer needs a goroutine that sleeps there
+	yields   bool         // then it has another thread poll before it waits in the kernel
 	deadline atomic.Int64 // of writes, in ns since 1970; 0: none
 }
 

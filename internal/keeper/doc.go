@@ -48,6 +48,8 @@ const (
 	// SpawnSocket is the name, in the run directory, of the socket that PID 1
 	// listens on for the spawn role.
 	SpawnSocket = "spawn.sock"
+	// RexecSocket is that of the role rexecd.
+	RexecSocket = "rexecd.sock"
 	// Socket is that of the one for Dial.
 	Socket = "keeper.sock"
 

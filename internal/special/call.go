@@ -3,7 +3,6 @@ package special
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"runtime"
 	"slices"
 	"strconv"
@@ -99,28 +98,4 @@ func (u *Use) word(at uint64) (int, bool) {
 	var b [4]byte
 	n := sys.ReadMemory(u.TID, at, b[:])
 	return int(int32(binary.NativeEndian.Uint32(b[:]))), n == len(b)
-}
-
-// Who is the process of the thread, and its rights. Capabilities in another user namespace are none.
-func (u *Use) Who() (who sys.Identity, err error) {
-	status, err := proc.File(u.TID, "status")
-	if err != nil {
-		return who, err
-	}
-	var unused uint32
-	if _, err := fmt.Sscanf(fmt.Sprintf("%s %s %s %s", proc.Field(status, "Tgid"), proc.Field(status, "Uid"),
-		proc.Field(status, "Gid"), proc.Field(status, "CapEff")), "%d %d %d %d %d %d %d %d %d %x", &who.PID,
-		&who.UID, &who.EUID, &unused, &unused, &who.GID, &who.EGID, &unused, &unused, &who.Caps); err != nil {
-		return who, fmt.Errorf("the status of thread %d: %w", u.TID, err)
-	}
-	for text := range strings.FieldsSeq(string(proc.Field(status, "Groups"))) {
-		group, _ := strconv.ParseUint(text, 10, 32) // the kernel has written it
-		who.Groups = append(who.Groups, uint32(group))
-	}
-	var theirs, ours unix.Stat_t
-	if who.Caps != 0 && (unix.Stat(fmt.Sprintf("/proc/%d/ns/user", u.TID), &theirs) != nil ||
-		unix.Stat("/proc/self/ns/user", &ours) != nil || theirs.Ino != ours.Ino) {
-		who.Caps = 0
-	}
-	return who, nil
 }

@@ -52,6 +52,9 @@ func (f File) Bind(fd int, name string) error {
 	if i := strings.LastIndex("/"+name, "/../"); i >= 0 { // it would lead out of the directories that are made up
 		name = name[i+len("../"):]
 	}
+	if name = strings.TrimPrefix(name, "@"); len(name) >= len(unix.RawSockaddrUnix{}.Path) { // package unix refuses
+		name = "socket"
+	}
 	depth := strings.Count(path.Clean("/"+name), "/")
 	return sys.OnThread(func() error {
 		err := unix.Unshare(unix.CLONE_FS)

@@ -11,6 +11,7 @@ import (
 
 	"ssi/cluster/iod"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/special"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
@@ -144,7 +145,7 @@ type caller struct {
 }
 
 func callerOf(u special.Use) (c caller, err error) {
-	if c.who, err = u.Who(); err != nil {
+	if c.who, err = proc.IdentityOf(u.TID); err != nil {
 		return c, err
 	}
 	fd, err := socketOf(u)

@@ -78,7 +78,7 @@ func (p *proxy) expect(link *relay.Link, who sys.Identity, tid int) (err error) 
 		return err
 	}
 	if link != nil && (link.Peer.PID != p.as.PID || link.Peer.UID != p.as.UID || link.Peer.GID != p.as.GID) {
-		if err := relay.Listen(link.Peer, p.fd, unix.SOMAXCONN); err != nil {
+		if err := relay.ListenAsSurrogate(link.Peer, p.fd, unix.SOMAXCONN); err != nil {
 			return err
 		}
 		p.as = link.Peer
@@ -103,7 +103,7 @@ func (p *proxy) open(link *relay.Link) error {
 		err = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1)
 	}
 	if err = cmp.Or(err, special.File(p.call.Address).Bind(fd, name)); err == nil && p.call.Type != unix.SOCK_DGRAM {
-		err = relay.Listen(p.as, fd, unix.SOMAXCONN)
+		err = relay.ListenAsSurrogate(p.as, fd, unix.SOMAXCONN)
 	}
 	if err != nil {
 		_ = unix.Close(fd)

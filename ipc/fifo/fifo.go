@@ -16,6 +16,7 @@ import (
 	"ssi/cluster/iod"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/proc"
 	"ssi/internal/special"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
@@ -126,7 +127,7 @@ func (s *fifos) put(f *fifo) {
 
 // prepare makes ready what an open needs.
 func (s *fifos) prepare(ctx context.Context, u special.Use) error {
-	who, err := u.Who()
+	who, err := proc.IdentityOf(u.TID)
 	if err != nil || !permitted(u, who) {
 		return err // the kernel refuses
 	}

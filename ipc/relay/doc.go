@@ -14,7 +14,7 @@
 //	frame.go      what is on the stream
 //	end.go        a descriptor that the role waits for
 //	socket.go, datagram.go, pipe.go   the kinds of ends
-//	identity.go   acting as a program
+//	identity.go, surrogate.go         acting as a program
 //
 // # Goroutines and locks
 //

@@ -50,6 +50,9 @@ func Connect(who sys.Identity, kind int, name string) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+	if connectSurrogate(who, fd, name) {
+		return fd, nil
+	}
 	address := addressOf(name)
 	if _, err = as(who, sys.Call{Nr: unix.SYS_CONNECT, Args: [6]uint64{uint64(fd), 0, uint64(len(address))},
 		Mem: []sys.Memory{{Arg: 1, Data: address}}}); err != nil {
@@ -66,7 +69,9 @@ func Listen(who sys.Identity, fd, backlog int) error {
 }
 
 // PathOf is a path of the file that a descriptor of the role leads to, for Connect.
-func PathOf(fd int) string { return fmt.Sprint("/proc/self/fd/", fd) }
+func PathOf(fd int) string { return fmt.Sprintf(pathFormat, fd) }
+
+const pathFormat = "/proc/self/fd/%d"
 
 // as has a deputy make a call.
 func as(who sys.Identity, call sys.Call) (int, error) {

@@ -28,8 +28,8 @@ type socket struct {
 
 func newSocket(l *Link, e End, kind int) side {
 	family, _ := unix.GetsockoptInt(e.FD, unix.SOL_SOCKET, unix.SO_DOMAIN) // it is a socket
-	s := &socket{file: l.relay.newFile(e.FD), link: l, local: family == unix.AF_UNIX, packets: kind == unix.SOCK_SEQPACKET,
-		shared: e.Shared, peer: unix.Ucred{Uid: nobody, Gid: nobody}}
+	s := &socket{file: l.relay.newFile(e.FD), link: l, local: family == unix.AF_UNIX, shared: e.Shared,
+		packets: kind == unix.SOCK_SEQPACKET, peer: unix.Ucred{Uid: nobody, Gid: nobody}}
 	s.voice.become(nil)
 	if !s.local {
 		_ = unix.SetsockoptInt(e.FD, unix.IPPROTO_TCP, unix.TCP_NODELAY, 1) // the program's socket has waited

@@ -39,9 +39,9 @@ for line in sys.stdin:
 class Agent:
     """A process that evaluates lines; the result of an OSError is the name of its errno."""
 
-    def __init__(self, node):
+    def __init__(self, node, shell=("sh", "-c", '"$@"; :', "-"), before=()):
         self.node = node
-        self.process = subprocess.Popen(["onnode", node, "sh", "-c", '"$@"; :', "-", sys.executable, "-Sc", AGENT],
+        self.process = subprocess.Popen([*before, "onnode", node, *shell, sys.executable, "-Sc", AGENT],
                                         stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL,
                                         text=True)
         self.pid = self("os.getpid()")
@@ -154,6 +154,18 @@ def credentials():
     a.says("sender(s)[:2]", (b.pid, 1002))
     b.do("s.send(b'y'); os.setreuid(0, 0)")
     a.says("sender(s)[1]", 1002)
+
+
+@case
+def credentials_of_commands():
+    """Their PIDs are those of surrogates on the node of this process."""
+    nobody = "setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"
+    for n, before in enumerate([(), nobody]):
+        command = Agent(b.node, shell=(), before=before)
+        a.do(f"l = bound(name + '{n}'); os.chmod(name + '{n}', 0o777)")
+        own = command(f"name = '{directory}/credentials_of_commands{n}'; s = connected(name); l = bound(name + 'b')\n"
+                      "os.getpid(), os.getuid(), os.getgid()")
+        a.says(f"peer(l.accept()[0]), peer(connected(name + '{n}b'))", (own, own))
 
 
 @case

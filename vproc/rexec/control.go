@@ -8,14 +8,16 @@ import (
 	"time"
 
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/resume"
 	"ssi/internal/retry"
+	"ssi/internal/usock"
 	"ssi/internal/wire"
 )
 
 // socketName is that of the role rexecd, in the run directory.
-const socketName = "rexecd.sock"
+const socketName = keeper.RexecSocket
 
 // The first byte of a connection to the role rexecd says what it is.
 const (
@@ -28,6 +30,8 @@ const (
 	forOwner     = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
 	forLoan      = 'L' // the number of a node, then its stream of kind Pages
 	forPull      = 'P' // the number of a node, then the stream of kind Pages that notePages has asked for
+
+	forErrand = usock.ForErrand // from the role iod
 )
 
 // A note is what the roles node and rexecd tell each other: frames of package resume.

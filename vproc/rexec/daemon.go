@@ -182,6 +182,8 @@ func (d *Daemon) serve(conn net.Conn) {
 		d.carryOut(conn)
 	case forShrinking:
 		d.shrink(conn)
+	case forErrand:
+		d.runErrand(conn)
 	case forGuests:
 		widen(conn)
 		d.steering.ServeGuests(node, conn)
