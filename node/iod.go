@@ -5,7 +5,6 @@ import (
 	"log/slog"
 
 	"ssi/cluster/iod"
-	"ssi/internal/keeper"
 	"ssi/ipc"
 	"ssi/ipc/bound"
 	"ssi/ipc/devshm"
@@ -22,47 +21,48 @@ import (
 // RunIOD is the role iod.
 func RunIOD(log *slog.Logger, stateDir string) int { return iod.Run(log, stateDir, assembleIOD) }
 
-// awaitView is procfs.AwaitView for a part.
-func awaitView(keep *keeper.Client) func(context.Context, func() error) error {
-	return func(ctx context.Context, f func() error) error { return procfs.AwaitView(ctx, keep, f) }
+// assembleIOD says what that role does. It does what it can: programs wait for it in calls as plain as listen(2).
+func assembleIOD(h *iod.Host) []iod.Part {
+	var parts []iod.Part
+	add := func(name string, made []iod.Part, err error) {
+		if err != nil {
+			made = []iod.Part{iod.Missing(h, name, err)}
+		}
+		parts = append(parts, made...)
+	}
+	inView := func(f func() error) error { return procfs.InView(h.Keep, f) }
+
+	objects, err := newObjects(h)
+	add("shared memory and System V IPC", objects, err)
+	queues, err := mqueue.New(h)
+	add("POSIX message queues", []iod.Part{queues}, err)
+
+	links := relay.New(h, inView)
+	parts = append(parts, links.Part(), bound.New(h, links), fifo.New(h, links))
+	sockets, err := shared.New(h, links, inView)
+	add("the names of sockets", []iod.Part{sockets}, err)
+
+	devices, err := newDevices(h)
+	add("devices", []iod.Part{{Name: "devices", Run: devices.Run}}, err)
+
+	ipc.Register(h)
+	return parts
 }
 
-// assembleIOD says what that role does.
-func assembleIOD(h *iod.Host) (parts []iod.Part, err error) {
+// newObjects makes the parts of System V and of shared memory.
+func newObjects(h *iod.Host) ([]iod.Part, error) {
 	pages, err := dsm.New(h)
 	if err != nil {
 		return nil, err
 	}
 	segments := shm.New(h, pages)
-	parts = append(parts, iod.Part{Name: "shared memory", Run: pages.Run},
-		iod.Part{Name: "segments", Run: segments.Run})
+	files := devshm.New(h, pages, func(ctx context.Context, f func() error) error {
+		return procfs.AwaitView(ctx, h.Keep, f)
+	})
+	parts := []iod.Part{{Name: "shared memory", Run: pages.Run}, {Name: "segments", Run: segments.Run}, files.Part()}
 	objects, err := sysv.New(h, segments)
 	if err != nil {
-		return nil, err
+		return append(parts, iod.Missing(h, "System V IPC", err)), nil
 	}
-	parts = append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status},
-		devshm.New(h, pages, awaitView(h.Keep)).Part())
-
-	links := relay.New(h, func(f func() error) error { return procfs.InView(h.Keep, f) })
-	parts = append(parts, links.Part(), bound.New(h, links), fifo.New(h, links))
-
-	queues, err := mqueue.New(h)
-	if err != nil {
-		return nil, err
-	}
-	sockets, err := shared.New(h, links, func(f func() error) error { return procfs.InView(h.Keep, f) })
-	if err != nil {
-		return nil, err
-	}
-	parts = append(parts, queues, sockets)
-
-	ipc.Register(h)
-
-	devices, err := newDevices(h)
-	if err != nil {
-		return nil, err
-	}
-	parts = append(parts, iod.Part{Name: "devices", Run: devices.Run})
-
-	return parts, nil
+	return append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status}), nil
 }

@@ -50,6 +50,7 @@ type Host struct {
 	// API is keeper.IODSocket, to which all users may connect.
 	API *api.Server
 
+	certificate []byte                                       // of this node
 	runsOn      func(context.Context, id.Node) (bool, error) // asks the daemon
 	revocations atomic.Pointer[map[id.Node]time.Time]        // of the plan: a handshake must not wait for mu
 

@@ -1,6 +1,7 @@
 package iod
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -51,8 +52,17 @@ type Part struct {
 	Status func() api.PartInfo
 }
 
+// Missing stands for a part that could not be made.
+func Missing(h *Host, name string, why error) Part {
+	h.Log.Warn("a part of the role is missing", "op", "iod", "part", name, "err", why)
+	return Part{Name: name, Status: func() api.PartInfo {
+		return api.PartInfo{Wrong: fmt.Sprintf("%s: this node takes no part: %v", name, why),
+			Todo: "mend that, and kill `ssi iod`"}
+	}}
+}
+
 // Run is the role; it returns its exit status. assemble makes the parts.
-func Run(log *slog.Logger, stateDir string, assemble func(*Host) ([]Part, error)) int {
+func Run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) int {
 	runtime.GOMAXPROCS(runtime.NumCPU() + spareProcessors)
 	if err := run(log, stateDir, assemble); err != nil {
 		log.Error("the role iod cannot run", "op", "iod", "err", err)
@@ -61,7 +71,7 @@ func Run(log *slog.Logger, stateDir string, assemble func(*Host) ([]Part, error)
 	return 0
 }
 
-func run(log *slog.Logger, stateDir string, assemble func(*Host) ([]Part, error)) error {
+func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	if err := keeper.Pulse(); err != nil {
 		return err
 	}
@@ -73,13 +83,10 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) ([]Part, error)
 	if err != nil {
 		return err
 	}
-	parts, err := assemble(h)
-	if err != nil {
-		return err
-	}
+	parts := assemble(h)
 	var wg sync.WaitGroup
 	_, known := h.Members()
-	wg.Go(func() { h.followDaemon(ctx) })
+	wg.Go(func() { fail(h.followDaemon(ctx, stateDir)) })
 	select {
 	case <-known:
 		err = h.serve(ctx, fail, &wg, parts)
@@ -122,7 +129,7 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 		return nil, err
 	}
 	h := &Host{Self: ident.Node, Log: log, API: api.NewServer(log), changed: make(chan struct{}),
-		lives: map[id.Node]*life{ident.Node: newLife(0)}}
+		lives: map[id.Node]*life{ident.Node: newLife(0)}, certificate: m.TLS().Certificate[0]}
 	h.lives[h.Self].runs = true
 	h.runsOn = func(ctx context.Context, n id.Node) (bool, error) {
 		ctx, cancel := context.WithTimeout(ctx, reportTime)
@@ -205,12 +212,16 @@ func (h *Host) serve(ctx context.Context, fail func(error), wg *sync.WaitGroup, 
 	return nil
 }
 
-// followDaemon takes the plans of the node daemon and of those after it, until ctx ends.
-func (h *Host) followDaemon(ctx context.Context) {
+// followDaemon takes the plans of the node daemon and of those after it, until ctx ends or one of them is
+// another node.
+func (h *Host) followDaemon(ctx context.Context, stateDir string) error {
 	for range retry.Until(ctx, 10*time.Millisecond, 100*time.Millisecond) {
 		c, err := api.Dial(ctx)
 		if err != nil {
 			continue
+		}
+		if m, err := pki.Load(stateDir); err == nil && !bytes.Equal(m.TLS().Certificate[0], h.certificate) {
+			return errors.Join(errors.New("this machine has joined anew, with another certificate"), c.Close())
 		}
 		_ = c.Stream(ctx, methodPlan, struct{}{}, func(text json.RawMessage) error { // until it is killed
 			var p plan
@@ -222,6 +233,7 @@ func (h *Host) followDaemon(ctx context.Context) {
 		})
 		_ = c.Close()
 	}
+	return nil
 }
 
 // report tells the daemon how the parts are, until ctx ends. One that has nothing to say rests.

@@ -17,6 +17,7 @@ import (
 
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 )
@@ -84,6 +85,9 @@ func (t *Table) ask(ctx context.Context, name string) (found Found, rival id.Nod
 	answers, err := iod.All(t.host, func(n id.Node) ([]byte, error) {
 		var answer wrapperspb.BytesValue
 		err := t.host.Call(ctx, n, t.method, wrapperspb.Bytes([]byte(name)), &answer)
+		if errno.Is(err, errno.NotFound) { // it has no names of this kind
+			err = nil
+		}
 		return answer.GetValue(), err
 	})
 	for n, answer := range answers {
