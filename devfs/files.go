@@ -71,7 +71,9 @@ func (d *Devices) handleFile(c *channel, r *fuse.Request) error {
 		return unix.ENOSYS
 	}
 	f := d.file(handle)
-	if f == nil {
+	if f == nil && r.Op == fuse.Ioctl && handle == 0 { // of a directory
+		return unix.ENOTTY
+	} else if f == nil {
 		return unix.EIO
 	}
 	err := do(r, f)

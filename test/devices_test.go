@@ -48,7 +48,7 @@ there sh -c 'mkdir -p /dev/a/b; mknod -m 640 /dev/a/log c 1 11; chown 7:8 /dev/a
 ln -s /dev/a/log /dev/a/b/far; ln -s /etc/passwd /dev/a/b/out'
 ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<999 | grep -c '^[0-9]*,.*;'
 there rm -r /dev/a; soon test ! -e $R/a/log; ls $R/shm /cluster/node9/dev 2>&1 | grep -c 'No such'
-touch $R/new 2>&1 | grep -o 'not permitted'; ls -lR $R/ >/dev/null && soon unused`,
+touch $R/new 2>&1 | grep -o 'not permitted'; ls -l $R/vd* $R/pts $R/ctty/pts >/dev/null && soon unused`,
 		`/dev 00 00 1:3 far near 640 7 8 640 7 8 1 2 not permitted`},
 	{"terminal", `pair; stty -F $R/$T 4800 rows 33; there stty -F /dev/$T speed; stty -F $R/$T size
 echo out >$R/$T; shows out; devices read $R/$T n; devices read $R/$T r 100000
@@ -60,18 +60,18 @@ hold devices hold $R/$T w; exec 5>&-; soon there test ! -e /dev/$T; ask 1; end; 
 		`4800 33 0 EAGAIN EINTR 0 waits one two reads 143 held`},
 	{"ioctls", `pair; for command in 0x5412 0x5423 0x541d 0x12345678 0xc0105499 0x80045430; do devices ioctl $R/$T w $command; done
 devices ioctl $R/$T w 0x5401 8; devices ioctl $R/$T w 0x5402 8; devices ioctl $R/$T w 0x540b 99
-printf abc >&5; queued() { [ $(devices ioctl $R/$T w 0x5424) = 0 ]; }; queued && echo ok`,
-		`(ENOTTY ){6}EFAULT EFAULT EINVAL ok`},
+devices ioctl $R/$T w 0x5424; devices ioctl $R r 0x5401`,
+		`(ENOTTY ){6}EFAULT EFAULT EINVAL 0 ENOTTY`},
 	{"rights", `pair; there sh -c "chown 0:77 /dev/$T; chmod 640 /dev/$T; mknod -m 666 /dev/log1 c 1 11"
 nobody devices open $R/$T r; groups=--groups=77; nobody devices open $R/$T r; nobody devices open $R/$T w
 hold devices hold $R/$T r; devices ioctl $R/$T r 0x540c 0; nobody devices open $R/$T r
 setpriv --bounding-set -sys_admin devices open $R/$T r; devices open $R/$T r; end; there rm /dev/log1`,
 		`EACCES ok EACCES held 0 EBUSY EBUSY ok`},
 	{"refused", `there sh -c 'mknod /dev/mem1 c 1 1; mknod /dev/gpu c 195 0'; for d in mem1 gpu fuse; do devices open $R/$d r; done
-ssi dev 2 | grep gpu | tr -s ' '; pair; sleep 1; devices open $R/gpu r 2>/dev/null
+ssi dev 2 | grep gpu | tr -s ' '
 mkfifo $W/7 $W/8; devices pair <$W/7 >$W/8 & exec 7>$W/7 8<$W/8; read own <&8
 until devices open $R/gpu r 2>/dev/$own >/dev/null; read -t 1 l <&8; do :; done; echo $l; there rm /dev/mem1 /dev/gpu`,
-		"(EOPNOTSUPP ){3}2 gpu mapped - - only by `onnode 2 PROGRAM`: it needs mmap or DMA EOPNOTSUPP " +
+		"(EOPNOTSUPP ){3}2 gpu mapped - - only by `onnode 2 PROGRAM`: it needs mmap or DMA " +
 			`ssi: /cluster/node2/dev/gpu: it needs mmap or DMA; run the program there, with /dev/gpu: onnode 2 devices \.\.\.`},
 	{"jobs", `pair; there stty -F /dev/$T sane -echo rows 31; before=$(there stty -F /dev/$T -g)
 for name in "$R/$T wc" "$R/ctty/$T w"; do

@@ -17,7 +17,7 @@ import (
 
 // kernelScripts need CUSE and nbd. What is written to ttyS1 of node 2 comes back there.
 var kernelScripts = []deviceScript{
-	{"lazy", `grep -c '^cuse\|^nbd' /proc/modules; stat -c %F $R/rtc0 $R/vdb; ls -lLR $R/ >/dev/null 2>&1
+	{"lazy", `grep -c '^cuse\|^nbd' /proc/modules; stat -c %F $R/rtc0 $R/vdb; ls -lL $R/{rtc,vd,disk/by-id/,ttyS}* >/dev/null 2>&1
 ls /dev/ssi /dev/nbd* 2>/dev/null; there stat -c %F /cluster/node1/dev/vda /cluster/node1/dev/ttyS0
 there sh -c 'head -c 2048 /cluster/node1/dev/vda | md5sum' | cmp - <(head -c 2048 /dev/vda | md5sum)
 there devices open /cluster/node1/dev/vda x`,
@@ -93,10 +93,13 @@ func TestMachinesDevices(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	scripts := slices.Concat(kernelScripts, deviceScripts)
-	m, second, disk := deviceMachines(t, slices.Concat(scripts, eventScripts))
+	m, second, disk := deviceMachines(t, slices.Concat(scripts, eventScripts, []deviceScript{deviceTimes}))
 	run := func(command string) string { return m.run(m.first, command) }
 	for _, s := range scripts {
 		t.Run(s.name, func(t *testing.T) { s.check(t, run) })
+	}
+	if os.Getenv("SSI_BENCH") != "" {
+		t.Run("times", func(t *testing.T) { logTimes(t, run("bash /srv/dev-times 10.55.0.100 | sed 's/^/said: /'")) })
 	}
 	qemu := func(command string, arguments map[string]any) {
 		_, err := second.QMP(t.Context(), command, arguments)

@@ -115,7 +115,7 @@ func (f *File) Run(ctx context.Context) error {
 			f.receive(ctx, l)
 		}
 		var err error
-		if l, err = f.reconnect(ctx); ctx.Err() != nil {
+		if l, err = f.reconnect(ctx); ctx.Err() != nil || f.Err() != nil {
 			if l != nil {
 				_ = l.Close()
 			}
@@ -137,6 +137,9 @@ func (f *File) reconnect(ctx context.Context) (l *link, err error) {
 	o.Before = f.Opened
 	var end time.Time
 	for range retry.Until(ctx, 50*time.Millisecond, 500*time.Millisecond) {
+		if f.Err() != nil {
+			break
+		}
 		l, _, err = f.connect(ctx, o)
 		switch e, _ := errors.AsType[unix.Errno](err); {
 		case err == nil:
@@ -178,7 +181,10 @@ func (f *File) receive(ctx context.Context, l *link) {
 				c.result <- h.Arg
 			}
 		}
-		if err != nil || c != nil && c.Op == opClose {
+		if err != nil {
+			return
+		} else if c != nil && c.Op == opClose { // at once: the next stream would open it again
+			f.fail(ErrClosed)
 			return
 		}
 	}

@@ -135,27 +135,18 @@ func (s *Server) addUsers(l *Listing) {
 func (s *Server) watch(x *session) {
 	life := s.c.Nodes.Life(id.Node(x.state.Node))
 	s.wg.Go(func() {
-		orphan := time.NewTimer(orphanTime)
-		defer orphan.Stop()
-		for {
-			select {
-			case <-s.ctx.Done():
-				return
-			case <-x.ended:
-				return
-			case served := <-x.served:
-				if orphan.Stop(); !served {
-					orphan.Reset(orphanTime)
-				}
-				continue
-			case <-life.Done():
-			case <-orphan.C:
-			}
-			x.evict(nil)
-			defer x.turn.Unlock()
-			x.end()
+		defer x.orphan.Stop()
+		select {
+		case <-s.ctx.Done():
 			return
+		case <-x.ended:
+			return
+		case <-life.Done():
+		case <-x.orphan.C:
 		}
+		x.evict(nil)
+		defer x.turn.Unlock()
+		x.end()
 	})
 }
 
@@ -177,8 +168,8 @@ func (s *Server) serve(from id.Node, conn net.Conn) {
 		return
 	}
 	defer x.turn.Unlock()
-	x.tell(true)
-	defer x.tell(false)
+	x.orphan.Stop()
+	defer x.orphan.Reset(orphanTime)
 	out.send(head{Op: opHello}, encode(x.state.Opened))
 	x.serve(out)
 }

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -26,7 +27,7 @@ type session struct {
 	path   atomic.Pointer[string] // once it is open
 	fd     atomic.Int32           // that is read and written
 	notes  *journal               // nil for a disk
-	served chan bool              // tells the watcher whether it has a stream
+	orphan *time.Timer            // runs while it has no stream
 	ended  chan struct{}
 
 	turn sync.Mutex // held by who serves or ends it
@@ -40,7 +41,7 @@ type session struct {
 }
 
 func (s *Server) newSession() *session {
-	return &session{s: s, state: &State{}, served: make(chan bool), ended: make(chan struct{})}
+	return &session{s: s, state: &State{}, orphan: time.NewTimer(orphanTime), ended: make(chan struct{})}
 }
 
 func (x *session) key() key { return key{id.Node(x.state.Node), x.state.Open.GetSession()} }
@@ -53,15 +54,6 @@ func (x *session) over() bool {
 		return true
 	default:
 		return false
-	}
-}
-
-func (x *session) tell(served bool) {
-	select {
-	case x.served <- served:
-	case <-x.ended:
-	case <-x.s.ctx.Done():
-	case <-x.s.c.Nodes.Life(id.Node(x.state.Node)).Done():
 	}
 }
 

@@ -1,5 +1,6 @@
 // What the tests of devices cannot do in a shell. An error is printed by its name, and is status 1.
 #define _GNU_SOURCE
+#include <arpa/inet.h>
 #include <errno.h>
 #include <fcntl.h>
 #include <poll.h>
@@ -65,6 +66,27 @@ static void edges(int fd) {
 	}
 }
 
+// tcp sends 64 MiB to who connects; with an address it takes them from there, and prints the MB/s.
+static void tcp(char *addr, char *port) {
+	static char b[1 << 20];
+	struct sockaddr_in at = {AF_INET, htons(atoi(port)), {addr ? inet_addr(addr) : 0}};
+	int s = must(socket(AF_INET, SOCK_STREAM, 0));
+	if (!addr) {
+		setsockopt(s, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
+		must(bind(s, (void *)&at, sizeof at) | listen(s, 1));
+		s = must(accept(s, NULL, NULL));
+		for (int i = 0; i < 64; i++)
+			must(write(s, b, sizeof b));
+		return;
+	}
+	while (connect(s, (void *)&at, sizeof at) < 0)
+		usleep(50000);
+	double began = now();
+	while (must(read(s, b, sizeof b)))
+		;
+	printf("%.0f\n", 64 * sizeof b / (now() - began));
+}
+
 static void nothing(int signal) {}
 
 int main(int argc, char **argv) {
@@ -72,6 +94,9 @@ int main(int argc, char **argv) {
 	char *what = argv[1], b[4096] = {0};
 	if (!strcmp(what, "pair")) {
 		pair();
+		return 0;
+	} else if (!strcmp(what, "source") || !strcmp(what, "sink")) {
+		tcp(argc > 3 ? argv[2] : NULL, argv[argc - 1]);
 		return 0;
 	}
 	char *how = argv[3]; // letters for the flags

@@ -1,0 +1,53 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+)
+
+// deviceTimes prints figures of node 1, which uses the devices of node 2; $1 is the address of that.
+var deviceTimes = deviceScript{name: "times", script: `
+rate() { local began=$(date +%s%N); "$@" 2>/dev/null; echo $((64 * 1048576 * 1000 / ($(date +%s%N) - began))); }
+best() { for i in 1 2 3; do "$@"; done | sort -n | tail -1; }
+least() { for i in 1 2 3 4 5; do "$@"; done | sort -n | head -1; }
+link() { there devices source 7016 & devices sink $1 7016; wait; }
+pair; typed() { head -c 2000 /dev/zero >&5; sleep 0.3; "$@" r read 2000; }
+echo "read of a byte: $(least typed devices times $R/$T) µs (budget 300); on its node $(least typed there devices times /dev/$T) µs"
+echo "open of a terminal: $(least devices times $R/$T r open 20) µs"; exec 5>&-; wait
+echo "TCP: $(best link $1) MB/s"
+for way in "read if=DISK of=/dev/null" "write if=/dev/zero of=DISK conv=notrunc,fsync"; do
+	set -- $way bs=1M count=64 status=none; what=$1; shift
+	home() { there bash -c "$(declare -f rate); blockdev --flushbufs /dev/vdb; rate dd ${*/DISK//dev/vdb}"; }
+	far() { there blockdev --flushbufs /dev/vdb; rate dd ${*/DISK/$R/vdb}; }
+	echo "$what of a disk: $(best far "$@") MB/s (budget: 90% of TCP or of its node); on its node $(best home "$@") MB/s"
+done`}
+
+func logTimes(t *testing.T, out string) {
+	t.Helper()
+	for line := range strings.Lines(out) {
+		if said, is := strings.CutPrefix(strings.TrimSpace(line), "said: "); is {
+			t.Log(said)
+		}
+	}
+}
+
+// TestIPCTimesDevices measures them where they are regular files; TestMachinesDevices does with CUSE and nbd.
+func TestIPCTimesDevices(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
+	}
+	c, _, _ := deviceLab(t, []deviceScript{deviceTimes})
+	logTimes(t, c.user(1, "bash /srv/dev-times 10.85.0.2 | sed 's/^/said: /'"))
+	// The console is neither behind the gate nor in the view.
+	const open = "/srv/devices times /dev/null r open 50000"
+	inside, outside := 1e9, 1e9
+	for range 15 {
+		var a, b float64
+		_, _ = fmt.Sscan(c.user(1, open)+" "+c.do(1, "sh", "-c", open), &a, &b)
+		inside, outside = min(inside, a), min(outside, b)
+	}
+	t.Logf("open and close of a device of the own node: %.3f µs; without ssi %.3f µs (budget: 3%% more for devfs)",
+		inside, outside)
+}
