@@ -15,7 +15,6 @@ import (
 	"ssi/devfs/nbd"
 	"ssi/devfs/remote"
 	"ssi/internal/fuse"
-	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
@@ -228,7 +227,7 @@ func (k *disk) serve(conn net.Conn) {
 			return
 		}
 	}
-	if _, err := os.Stat(keeper.EndMark); err == nil { // there is no next life that the last sync(2) could wait for
+	if machineEnds() { // there is no next life that the last sync(2) could wait for
 		_ = k.nbd().Disconnect(k.inode.index)
 	}
 }

@@ -16,7 +16,7 @@ import (
 // Flush is for the node daemon, before it leaves the cluster. If the machine ends, it writes what file systems have
 // cached for disks of other nodes: when they are unmounted there is no way there any more.
 func Flush(ctx context.Context) error {
-	if _, err := os.Stat(keeper.EndMark); err != nil {
+	if !machineEnds() {
 		return nil
 	}
 	done := make(chan error, 1)
@@ -43,4 +43,9 @@ func Flush(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("flush the disks of other nodes: %w", context.Cause(ctx))
 	}
+}
+
+func machineEnds() bool {
+	_, err := os.Stat(keeper.EndMark)
+	return err == nil
 }

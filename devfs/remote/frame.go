@@ -12,8 +12,10 @@ import (
 )
 
 const (
-	// MaxStream is how many bytes a request reads or writes at most; MaxDisk is that for a disk.
-	MaxStream, MaxDisk = 64 << 10, 1 << 20
+	// MaxStream is how many bytes a request reads or writes at most.
+	MaxStream = 64 << 10
+	// MaxDisk is that for a disk.
+	MaxDisk = 1 << 20
 
 	maxCalls  = 32
 	writeTime = 30 * time.Second

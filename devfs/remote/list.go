@@ -19,8 +19,9 @@ import (
 
 const (
 	// OwnDir is the directory of /dev in which the kernel puts the character devices that stand for those of other
-	// nodes, and FirstDisk the first number of nbd for their disks. Other nodes are told of neither.
-	OwnDir    = "ssi"
+	// nodes. Other nodes are not told of it.
+	OwnDir = "ssi"
+	// FirstDisk is the first number of nbd for the disks of other nodes, of which they are not told either.
 	FirstDisk = 1024
 
 	maxEntries = 16384
@@ -75,7 +76,7 @@ func (s *Server) walk(l *Listing, dir, only, prefix string, depth int) error {
 		if len(l.Entries) == maxEntries {
 			break
 		}
-		if hidden(path.Join(dir, name)) {
+		if !fs.ValidPath(name) || hidden(path.Join(dir, name)) {
 			continue
 		}
 		e := s.entry(fd, name)

@@ -14,8 +14,7 @@ import (
 
 func FuzzHello(f *testing.F) {
 	open := encode(&Open{Path: "sda", Caller: &Caller{Groups: []uint32{1}}})
-	head := make([]byte, headLen)
-	head[23], head[24] = byte(len(open)), byte(opHello)
+	head := []byte{23: byte(len(open)), 24: byte(opHello), headLen - 1: 0}
 	f.Add(append(head, open...))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		if h, err := readHead(bytes.NewReader(b)); err == nil && (h.Len > MaxDisk || h.Op == opRead && h.Size > MaxDisk) {
@@ -75,7 +74,7 @@ func TestUnknownIoctl(t *testing.T) {
 	life, _ := pipeSession(t)
 	x := life()
 	x.state.Opened = &Opened{Class: "terminal"}
-	for _, c := range []*Control{{Command: unix.TIOCSTI, Input: []byte{1}}, {Command: unix.FIOASYNC, Value: 1 << 20},
+	for _, c := range []*Control{{Command: unix.TIOCSTI, Input: []byte{1}}, {Command: unix.TIOCSETD, Value: 1 << 20},
 		{Command: unix.TIOCINQ, Input: []byte{1}}} {
 		c.Caller = &Caller{}
 		if ret, _ := x.do(t.Context(), head{ID: 1, Op: opControl}, encode(c)); ret != -int64(unix.ENOTTY) {

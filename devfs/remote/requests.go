@@ -111,10 +111,10 @@ func (x *session) read(ctx context.Context, fd int, n note, size int, wait bool)
 	if wait && x.class() == class.Terminal {
 		// With O_NONBLOCK a terminal goes by neither MIN nor TIME of termios(3); its poll(2) goes by MIN.
 		if t, err := unix.IoctlGetTermios(fd, unix.TCGETS); err == nil && t.Lflag&unix.ICANON == 0 {
-			least, tenths := int(t.Cc[unix.VMIN]), time.Duration(t.Cc[unix.VTIME])
+			least, tenths := int(t.Cc[unix.VMIN]), t.Cc[unix.VTIME]
 			if least == 0 && tenths > 0 {
 				var cancel context.CancelFunc
-				limited, cancel = context.WithTimeout(ctx, tenths*time.Second/10)
+				limited, cancel = context.WithTimeout(ctx, time.Duration(tenths)*time.Second/10)
 				defer cancel()
 			} else if least > 1 && least <= size {
 				await(ctx, fd, unix.POLLIN)
