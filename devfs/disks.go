@@ -262,7 +262,7 @@ func (k *disk) Trim(ctx context.Context, offset int64, length uint32) error {
 
 func all(done, asked int, err error) error {
 	if err == nil && done < asked {
-		return fmt.Errorf("the disk has shrunk: %w", unix.EIO)
+		return fmt.Errorf("a part of it has failed: %w", unix.EIO)
 	}
 	return err
 }

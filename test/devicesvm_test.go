@@ -5,6 +5,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -38,14 +39,16 @@ flushes() { there awk '{ print $16 }' /sys/block/vdb/stat; }; before=$(flushes);
 head -c 1000000 /dev/urandom >$W/data
 (while [ ! -e $W/stop ]; do for i in 1 2 3; do dd if=$W/data of=/tmp/m/$i conv=fsync status=none || exit; done; done) & L=$!
 for who in '1 iod' '2 iod' '1 node' '2 node'; do slay $who; echo 2 >/tmp/m/two; sync /tmp/m/two; done
-touch $W/stop; wait $L; echo $?; umount /tmp/m; soon unused; e2fsck -fn $R/vdb >/dev/null 2>&1; echo $?; soon unused
+touch $W/stop; wait $L; echo $?; umount /tmp/m; soon unused; e2fsck -fn $R/vdb >/dev/null 2>&1; echo $?
 there sh -c 'mount /dev/vdb /tmp/m; cat /tmp/m/[123]; umount /tmp/m' | cmp - <(cat $W/data{,,})
 swapon $R/vdb 2>&1 | grep -c swapon`, `busy busy flushed 0 0 1`},
 }
 
 // deviceMachines is node 1, and node 2, which has been booted by it and has the devices; disk is its vdb.
 func deviceMachines(t *testing.T, scripts []deviceScript) (m *machines, second *vmtest.Machine, disk string) {
-	m = newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: deviceFiles(t, scripts...)})
+	files := deviceFiles(t, scripts...)
+	files["srv/patiently"] = strings.Replace(patiently, "KILL 100", "KILL 320", 1) // within vmtest.Patience
+	m = newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: files})
 	m.found()
 	m.boots()
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")

@@ -17,6 +17,7 @@ import (
 const (
 	deadTime  = 2 * time.Minute
 	againTime = 5 * time.Second
+	readAhead = 2048 // KiB; with the kernel's 128 the link is idle most of the time
 
 	major = 43
 
@@ -89,11 +90,16 @@ func (d *Driver) Connect(index uint32, g Geometry, socket *os.File) error {
 	})
 	if err == nil {
 		// Without a time-out, the timer of a request only has it sent again if its socket was replaced
-		// (nbd_xmit_timeout in drivers/block/nbd.c). If this fails, that takes 30 s.
-		_ = os.WriteFile(fmt.Sprintf("/sys/block/nbd%d/queue/io_timeout", index),
-			fmt.Append(nil, againTime.Milliseconds()), 0)
+		// (nbd_xmit_timeout in drivers/block/nbd.c).
+		tune(index, "io_timeout", againTime.Milliseconds())
+		tune(index, "read_ahead_kb", readAhead)
 	}
 	return err
+}
+
+// tune sets an attribute of its queue, without which it is slower.
+func tune(index uint32, attribute string, value int64) {
+	_ = os.WriteFile(fmt.Sprintf("/sys/block/nbd%d/queue/%s", index, attribute), fmt.Append(nil, value), 0)
 }
 
 // Replace gives a device a socket for one that has ended. If it has not noticed that yet, it closes the new one.
@@ -116,6 +122,9 @@ func (d *Driver) Disconnect(index uint32) error {
 }
 
 func (d *Driver) reconfigure(index uint32, more func(*netlink.AttributeEncoder)) error {
+	if _, err := os.Stat(fmt.Sprintf("/sys/block/nbd%d/pid", index)); err != nil { // the kernel would complain aloud
+		return ErrNotConnected
+	}
 	err := d.send(cmdReconfigure, index, more)
 	if errors.Is(err, unix.EINVAL) {
 		return ErrNotConnected

@@ -2,6 +2,8 @@ package remote
 
 import (
 	"context"
+	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -133,33 +135,46 @@ func (f *File) Poll(ctx context.Context, r Request, events uint16) (uint16, erro
 
 // ReadAt is pread(2) of a disk.
 func (f *File) ReadAt(ctx context.Context, r Request, b []byte, offset int64) (int, error) {
-	return inPieces(b, func(at int, piece []byte) (int, error) {
-		h := head{Op: opRead, Arg: offset + int64(at), Size: uint32(len(piece))}
-		return f.do(ctx, r, &call{head: h, out: piece})
+	return f.inPieces(ctx, r, b, func(at int, piece []byte) *call {
+		return &call{head: head{Op: opRead, Arg: offset + int64(at), Size: uint32(len(piece))}, out: piece}
 	})
 }
 
 // WriteAt is pwrite(2) of a disk; with sync the data is on the medium afterwards.
 func (f *File) WriteAt(ctx context.Context, r Request, b []byte, offset int64, sync bool) (int, error) {
-	h := head{Op: opWrite}
+	var flags uint8
 	if sync {
-		h.Flags = flagSync
+		flags = flagSync
 	}
-	return inPieces(b, func(at int, piece []byte) (int, error) {
-		h.Arg = offset + int64(at)
-		return f.do(ctx, r, &call{head: h, in: piece})
+	return f.inPieces(ctx, r, b, func(at int, piece []byte) *call {
+		return &call{head: head{Op: opWrite, Arg: offset + int64(at), Flags: flags}, in: piece}
 	})
 }
 
-func inPieces(b []byte, do func(at int, piece []byte) (int, error)) (at int, err error) {
-	for at < len(b) {
-		piece := b[at:min(at+MaxDisk, len(b))]
-		n, err := do(at, piece)
-		if at += min(n, len(piece)); n < len(piece) {
-			return at, err
+// inPieces makes a call for each piece of b, all at once: so the disk and both ends of the link work side by side.
+func (f *File) inPieces(ctx context.Context, r Request, b []byte, of func(at int, piece []byte) *call) (int, error) {
+	const size = MaxDisk / 4
+	r.ID = 0 // to do it twice does no harm
+	pieces := slices.Collect(slices.Chunk(b, size))
+	done, errs := make([]int, len(pieces)), make([]error, len(pieces))
+	var wg sync.WaitGroup
+	for i, piece := range pieces {
+		do := func() { done[i], errs[i] = f.do(ctx, r, of(i*size, piece)) }
+		if i == len(pieces)-1 {
+			do()
+		} else {
+			wg.Go(do)
 		}
 	}
-	return at, nil
+	wg.Wait()
+	for i, piece := range pieces {
+		if n := i*size + done[i]; done[i] < len(piece) && n > 0 {
+			return n, nil
+		} else if done[i] < len(piece) {
+			return 0, errs[i]
+		}
+	}
+	return len(b), nil
 }
 
 // Flush puts all that has been written to a disk on its medium.
