@@ -118,6 +118,9 @@ for n in 1 2 3; do a $n attach forks 64 20 straddle 50; done; all; on 2 attach g
 	c.stock(asNobody(), withShared+`i=$($S make 65536); run $S $i readonly say here await 16384 7 get 16384; read x <&4
 a 3 readonly await 16384 7 put 16384 1; on 3 attach put 4096 7; on 2 attach copy 4096 16384; all; end; ipcrm -m $i`,
 		"^SIGSEGV\n7\nstatus 0\n$")
+	// So does who has a namespace of PIDs.
+	c.stock(nil, withShared+`i=$($S make 4096); run onnode 2 $S $i attach put 0 1 say here line get 0; read x <&4
+unshare -pf $S $i attach add 0 1 detach; ask; end; ipcrm -m $i`, "^2\nstatus 0\n$")
 	// More than a link takes at once, also on the way home.
 	c.stock(nil, withShared+`i=$($S make 4194304); on 2 attach fill 1; on 3 attach check 1 fill 2; on 1 attach check 2; ipcrm -m $i`, "^$")
 }

@@ -40,7 +40,7 @@ type sleeper struct {
 
 // doubt has the futexes looked at.
 func (o *Object) doubt() {
-	o.doubted = true
+	o.drops++
 	kick(o.s.doubts)
 }
 
@@ -59,10 +59,13 @@ func (s *Service) watchFutexes() {
 			relook = min(2*relook, lastRelook)
 		}
 		var objects []*Object
+		var drops []int
 		s.mu.Lock()
 		for o := range s.all {
-			if o.doubted = false; len(o.mappings) > 0 {
-				objects = append(objects, o)
+			if len(o.mappings) > 0 {
+				objects, drops = append(objects, o), append(drops, o.drops)
+			} else {
+				o.looked = o.drops
 			}
 		}
 		if pause = min(2*pause, maxLook); s.woken {
@@ -80,6 +83,11 @@ func (s *Service) watchFutexes() {
 				s.look(objects, w)
 			}
 		}
+		s.mu.Lock()
+		for i, o := range objects {
+			o.looked = drops[i]
+		}
+		s.unlock()
 		rest := max(pause, min(lookShare*time.Since(began), lastRelook/10))
 		_ = unix.Nanosleep(new(unix.NsecToTimespec(int64(rest))), nil) // a timer would take a millisecond
 		again.Reset(relook)

@@ -40,12 +40,12 @@ type Object struct {
 	leases  int
 	size    uint64 // with a party
 
-	mappings []*mapping
-	waiting  map[coherence.Page][]waiter
-	pins     map[coherence.Page]pin
-	resizes  []*bool // that are under way: whether each is done
-	evicting []coherence.Page
-	doubted  bool // a page has left since futexes were looked at
+	mappings      []*mapping
+	waiting       map[coherence.Page][]waiter
+	pins          map[coherence.Page]pin
+	resizes       []*bool // that are under way: whether each is done
+	evicting      []coherence.Page
+	drops, looked int // how often a page has left; of these, after which the futexes were looked at
 	counts
 
 	// At home.
@@ -361,7 +361,7 @@ func (o *Object) tidy() {
 	if o.registering || o.holds > 0 || !o.s.all[o] {
 		return
 	}
-	if o.home != nil && o.home.Alone() && !o.doubted && time.Since(o.used) > lingerTime {
+	if o.home != nil && o.home.Alone() && o.looked == o.drops && time.Since(o.used) > lingerTime {
 		for len(o.mappings) > 0 {
 			o.mappings[0].close()
 		}

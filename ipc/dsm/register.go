@@ -57,6 +57,24 @@ func (o *Object) Map(ctx context.Context, c *gate.Call, r Request) bool {
 	})
 }
 
+// Adopt has the caller's own kernel make a caught call that may map the object, and registers what it has mapped
+// before the program runs.
+func (o *Object) Adopt(ctx context.Context, c *gate.Call) {
+	defer o.hold()()
+	o.s.Instead(ctx, c, func(p *inject.Process, t *inject.Thread) (uint64, error) {
+		at, err := call(t, c.Nr, c.Args[0], c.Args[1], c.Args[2], c.Args[3], c.Args[4], c.Args[5])
+		if err != nil {
+			return 0, err
+		}
+		if err = o.registerIn(p); err != nil {
+			if m, is := mappingAt(p.PID, at); is {
+				_, _ = call(t, unix.SYS_MUNMAP, m.Start, m.End-m.Start)
+			}
+		}
+		return at, err
+	})
+}
+
 // hold keeps it from being native.
 func (o *Object) hold() (release func()) {
 	o.s.mu.Lock()

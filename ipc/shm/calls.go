@@ -48,6 +48,7 @@ func (s *Service) attach(ctx context.Context, c *gate.Call) {
 	}
 	who, ok := c.Caller()
 	if !ok {
+		s.attachAlone(ctx, c, key)
 		return
 	}
 	o, size, err := s.open(ctx, &Use{Identifier: identifier, Pid: who.PID, Rights: rights, User: who.EUID,
@@ -61,6 +62,18 @@ func (s *Service) attach(ctx context.Context, c *gate.Call) {
 		c.Fail(unix.EINVAL)
 	} else if !s.pages.Pass(c, key) {
 		o.Map(ctx, c, r)
+	}
+}
+
+// attachAlone is for a caller whom only its kernel can judge. It gets no segment of another node, but may get one that
+// other nodes use.
+func (s *Service) attachAlone(ctx context.Context, c *gate.Call, key dsm.Key) {
+	for key.Home == s.host.Self && !s.pages.Pass(c, key) {
+		if o := s.pages.Find(key); o != nil {
+			defer o.Close()
+			o.Adopt(ctx, c)
+			return
+		}
 	}
 }
 
