@@ -34,9 +34,12 @@ func fifoShell(c *cluster) {
 onnode -n 3 sh -c 'while read n; do echo "<$n>"; done <f' & onnode -n 2 sh -c 'seq 2 >f'; wait
 onnode -n 3 sh -c 'yes >f; echo $? >status' & head -1 f; wait; cat status
 exec 3<>f; for n in 2 3; do onnode -n $n sh -c 'hostname >f' 3>&-; read line <&3; echo $line; done; exec 3>&-
+mkfifo g /tmp/g; for next in /srv/g /tmp/g; do sh -c 'for f; do read x <$f; : >read; done' - /srv/f $next & echo >f
+until [ -e read ] && grep -q partner /proc/$!/wchan; do sleep 0.01; done
+onnode -n 2 dd if=/dev/null of=f oflag=nonblock 2>&1 | grep -o 'No such device'; echo >$next; wait; rm read; done
 head -c 20M /dev/urandom >big; onnode -n 2 sh -c 'cat big >f' & onnode -n 3 cmp f big; wait; rm big
 setpriv --reuid=65534 sh -c 'ls /.cfs:ipc:01; true' 2>&1; touch /.cfs:ipc:01 2>&1 || true`,
-		"^one\n<1>\n<2>\ny\n141\nnode2\nnode3\n.*No such file or directory\n.*Operation not permitted\n$")
+		"^one\n<1>\n<2>\ny\n141\nnode2\nnode3\n(No such device\n){2}.*No such file or directory\n.*Operation not permitted\n$")
 }
 
 // unixRoleStill: who waits for the role iod can be killed, and nobody else waits.

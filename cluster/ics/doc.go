@@ -32,6 +32,8 @@
 // their way at most, the rest waits at the sender; a small item costs as much as
 // a call, so a sender gathers.
 //
+// A stream on which small messages go to and fro can be read in the same way (Hasten).
+//
 // # Interconnects
 //
 // A peer may have several addresses, one on each network that connects the nodes.

@@ -24,6 +24,8 @@ type Use struct {
 	Call string `json:"call"`
 	// Arg is the flags of the open, or the descriptor of the socket; -1 if io_uring(7) connects.
 	Arg int `json:"arg"`
+	// PathAt is the address of the path that is opened.
+	PathAt uint64 `json:"path_at"`
 	// Waited is how long it has been told to wait, in nanoseconds.
 	Waited int64 `json:"waited"`
 }
@@ -81,6 +83,9 @@ func (u *Use) flags(nr uint64, args []uint64, x86, narrow bool) (flags int, ok b
 	open, creat, openat := uint64(open64), uint64(creat64), uint64(unix.SYS_OPENAT)
 	if narrow {
 		open, creat, openat = open32, creat32, openat32
+	}
+	if u.PathAt = args[1]; nr == open || nr == creat {
+		u.PathAt = args[0]
 	}
 	switch {
 	case nr == openat, nr == unix.SYS_OPEN_BY_HANDLE_AT && !narrow:

@@ -127,6 +127,12 @@ func (s *fifos) put(f *fifo) {
 
 // prepare makes ready what an open needs.
 func (s *fifos) prepare(ctx context.Context, u special.Use) error {
+	s.mu.Lock()
+	for _, f := range s.table { // its last call is over
+		f.readers.remove(u.TID)
+		f.writers.remove(u.TID)
+	}
+	s.mu.Unlock()
 	who, err := proc.IdentityOf(u.TID)
 	if err != nil || !permitted(u, who) {
 		return err // the kernel refuses

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/special"
+	"ssi/internal/sys"
 )
 
 // opener is a thread that has been let go on with its open, and may still be in it.
@@ -19,15 +20,27 @@ type opener struct {
 	TID   int    `json:"tid"`
 	Call  string `json:"call"`
 	Ticks int    `json:"ticks"` // of the processor, that it had used by then
+	// A loop makes the same call for another file, whose path is at the same address.
+	PathAt uint64 `json:"path_at"`
+	Path   []byte `json:"path"`
 }
 
-func newOpener(u special.Use) opener { return opener{u.TID, u.Call, ticks(u.TID)} }
+func newOpener(u special.Use) opener {
+	o := opener{TID: u.TID, Call: u.Call, Ticks: ticks(u.TID), PathAt: u.PathAt}
+	o.Path = o.path()
+	return o
+}
+
+func (o opener) path() []byte {
+	path, _ := sys.ReadText(o.TID, o.PathAt, unix.PathMax, unix.ENAMETOOLONG) // else the call decides
+	return path
+}
 
 // through reports whether it has left the call. Of one that runs that is not to be seen, but an open does not take two
 // ticks of the processor.
 func (o opener) through() bool {
 	if call := special.Doing(o.TID); call != special.Running {
-		return call != o.Call
+		return call != o.Call || !bytes.Equal(o.path(), o.Path)
 	}
 	return ticks(o.TID) > o.Ticks+2
 }
@@ -49,16 +62,19 @@ type door struct {
 	partner *os.File // an end that lets them through, however soon the link ends for which they were woken; or nil
 }
 
-// add adds one.
+// add adds one, for whom the partner of those that are through is not.
 func (d *door) add(o opener) {
-	d.remove(o)
+	d.remove(o.TID)
+	d.busy()
 	d.openers = append(d.openers, o)
 }
 
-// remove forgets the earlier call of a thread, and all that are through: their partner is not for the next.
-func (d *door) remove(o opener) {
-	d.openers = slices.DeleteFunc(d.openers, func(old opener) bool { return old.TID == o.TID })
-	d.busy()
+// remove forgets the earlier call of a thread.
+func (d *door) remove(tid int) {
+	if i := slices.IndexFunc(d.openers, func(o opener) bool { return o.TID == tid }); i >= 0 {
+		d.openers = slices.Delete(d.openers, i, i+1)
+		d.busy()
+	}
 }
 
 // busy forgets those that are through, and reports whether any are left.

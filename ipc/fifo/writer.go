@@ -28,9 +28,6 @@ const (
 
 // prepareWriter returns when there is a reader here if any node has one.
 func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Identity) error {
-	s.mu.Lock()
-	f.writers.remove(o)
-	s.mu.Unlock()
 	s.settle(ctx, f)
 	for {
 		s.mu.Lock()

@@ -19,8 +19,8 @@
 // # Goroutines and locks
 //
 // A link has one for each direction, which reads and then writes, so a message passes no other; the far end of
-// datagrams has one more for each sender. Relay.Run waits for them. Relay.mu and the mu of an end are leaves;
-// Link.writing is held while the stream is written.
+// datagrams has one more for each sender. Relay.Run waits for them. Relay.mu and the mu of a link or a side are
+// leaves; file.mu comes before file.used; Link.writing is held while the stream is written.
 //
 // # Limits
 //
