@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
 
@@ -48,6 +49,12 @@ func (s *Service) handleMoves() {
 }
 
 func (s *Service) holdMapping(_ context.Context, p api.Mapping) (held api.HeldMemory, err error) {
+	tids, _ := proc.Numbers(fmt.Sprintf("/proc/%d/task", p.PID)) // it has ended
+	s.mu.Lock()
+	for _, tid := range tids { // it stands still, so it has made its calls; and soon it is a surrogate
+		delete(s.passed, tid)
+	}
+	s.unlock()
 	m, ok := mappingAt(p.PID, p.Start)
 	if !ok {
 		return held, nil

@@ -175,7 +175,8 @@ func (o *Object) registerAll() error {
 	s.unlock()
 	for _, tid := range late { // it stops only after its call
 		if pid := processOf(tid); pid != 0 {
-			_ = s.stop(s.ctx, pid, func() bool { return false }, nil, o.registerIn) // a mapping is met again below
+			free := func() bool { return tracerOf(pid) == 0 }
+			_ = s.stop(s.ctx, pid, free, nil, o.registerIn) // a mapping is met again below
 		}
 	}
 	for range maxRounds {

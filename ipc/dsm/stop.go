@@ -71,7 +71,7 @@ func (s *Service) Pass(c *gate.Call, key Key) bool {
 }
 
 // stop calls f, on a thread of its own, while a process stands still. told is that of inject.Seize; wanted is asked
-// while the process has another tracer.
+// just before, and while the process has another tracer.
 func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told func(),
 	f func(*inject.Process) error) error {
 	s.mu.Lock()
@@ -105,15 +105,15 @@ func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told fu
 }
 
 // awaitTracer waits until a process has none. A move is worth waiting for, a debugger is not. The surrogate
-// that a move leaves has one for good.
+// that a move leaves has one for good, after a moment without: to seize it then would kill the process.
 func awaitTracer(ctx context.Context, pid int, wanted func() bool) error {
 	began := time.Now()
 	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
 		switch tracer, waited := tracerOf(pid), time.Since(began); {
-		case tracer == 0:
-			return nil
 		case !wanted():
 			return inject.ErrEnded
+		case tracer == 0:
+			return nil
 		case waited > moveTime, waited > tracerTime && !isOurs(tracer) && tracerOf(pid) == tracer:
 			return fmt.Errorf("it is being traced by %d; let it go, or run all who use the memory on one node", tracer)
 		}
