@@ -64,7 +64,10 @@ func describe(ctx context.Context, self id.Node) (api.NodeIPC, error) {
 		sockets api.SocketsReply
 	)
 	ask := func(method string, result any) error {
-		return iod.Ask(ctx, keeper.IODSocket, method, struct{}{}, result)
+		if err := iod.Ask(ctx, keeper.IODSocket, method, struct{}{}, result); !errno.Is(err, errno.NotFound) {
+			return err
+		}
+		return nil // that part is missing
 	}
 	err := cmp.Or(ask(api.MethodSysV, &sysv), ask(api.MethodQueues, &queues), ask(api.MethodShmFiles, &files),
 		ask(api.MethodPages, &pages), ask(api.MethodSockets, &sockets))
