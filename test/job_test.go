@@ -51,6 +51,7 @@ func TestJob(t *testing.T) {
 	}
 	s.keys("fg\n")
 	s.expect(`onnode 2 sleep 4742 \| cat\r\n`)
+	c.says(1, "ps -o stat= -C cat", `\+`) // the shell prints that before it gives the terminal away
 	s.keys("\x1a")
 	s.expect(`Stopped`)
 	s.expect(`READY> $`)
