@@ -106,7 +106,7 @@ test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM 
 	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs
 	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms|TestRandomMoves|TestRelayLosses|TestMemoryLosses' ./test
 
-IPC_APT := postgresql redis-server apache2-bin apache2-utils xvfb x11-utils
+IPC_APT := postgresql redis-server apache2-bin apache2-utils xvfb x11-utils x11-apps
 test-ipc: deps ## IPC under real servers and kills; the Linux Test Project, if SSI_TEST_LTP=DIR has it built
 	@.ci/deps $(IPC_APT)
 	SSI_TEST_IPC=1 go test -count=1 -timeout 60m -parallel 1 -v -run '^TestIPC' ./test

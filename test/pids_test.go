@@ -106,7 +106,7 @@ func (c *cluster) checkWindows(sleepers int) (list []api.Process) {
 	c.t.Helper()
 	seen := map[id.PID]id.Node{}
 	for _, p := range c.processes(1) {
-		own := p.PID == 1 || len(p.Args) > 1 && p.Comm == "ssi" && slices.Contains([]string{"mount", "spawn", "rexecd", "node"}, p.Args[1])
+		own := p.PID == 1 || len(p.Args) > 1 && p.Comm == "ssi" && slices.Contains([]string{"mount", "spawn", "rexecd", "node", "iod"}, p.Args[1])
 		if own {
 			continue
 		}

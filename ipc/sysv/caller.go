@@ -221,11 +221,7 @@ func (s *Service) await(ctx, waiting context.Context, home id.Node, r *Request) 
 func (r *Request) head() *Request { return &Request{Seq: r.GetSeq(), Attempt: r.GetAttempt()} }
 
 // now numbers the attempts, also those of the next role.
-func now() uint64 {
-	var t unix.Timespec
-	_ = unix.ClockGettime(unix.CLOCK_MONOTONIC, &t) // every kernel has it
-	return uint64(t.Nano())
-}
+func now() uint64 { return uint64(sys.Monotonic()) }
 
 // conclude answers a call with what came of it. What it has written goes to the address out.
 func (s *Service) conclude(ctx context.Context, c *gate.Call, reply *Reply, err error, out uint64) {
