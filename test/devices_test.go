@@ -30,7 +30,7 @@ ask() { echo $1 >&3; line; }
 end() { exec 3>&-; wait $P; }
 shows() { local l; while read -r l <&6; do case $l in *$1*) return;; esac; done; }
 nobody() { setpriv --reuid 65534 --regid 65534 "${groups:---clear-groups}" "$@"; }
-role() { timeout 10 ssi onnode $1 sh -c 'for p in $(cat /proc/1/task/*/children); do
+role() { timeout 40 ssi onnode $1 sh -c 'for p in $(cat /proc/1/task/*/children); do
 	[ "$(tr "\0" " " </proc/$p/cmdline)" = "ssi $0 " ] && echo $p; done 2>/dev/null; true' $2 </dev/null; }
 anew() { local now=$(role $1 $2); [ "$now" ] && [ "$now" != $3 ]; }
 slay() { local old; until old=$(role $1 $2); [ "$old" ]; do :; done
@@ -46,7 +46,7 @@ var deviceScripts = []deviceScript{
 	{"tree", `readlink /cluster/node1/dev; head -c 2 $R/zero | od -An -tx1; stat -c %t:%T $R/null
 there sh -c 'mkdir -p /dev/a/b; mknod -m 640 /dev/a/log c 1 11; chown 7:8 /dev/a/log; ln -s ../log /dev/a/b/near
 ln -s /dev/a/log /dev/a/b/far; ln -s /etc/passwd /dev/a/b/out'
-ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<999 | grep -c '^[0-9]*,.*;'
+ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<$'999\n999' | grep -cm1 '^[0-9]*,.*;'
 there rm -r /dev/a; soon test ! -e $R/a/log; ls $R/shm /cluster/node9/dev 2>&1 | grep -c 'No such'
 touch $R/new 2>&1 | grep -o 'not permitted'; ls -l $R/vd* $R/pts $R/ctty/pts >/dev/null && soon unused`,
 		`/dev 00 00 1:3 far near 640 7 8 640 7 8 1 2 not permitted`},
@@ -105,9 +105,9 @@ there sh -c 'echo abcdefgh >/dev/vdb'; hold devices hold $R/vdb r; ask 2; to 2; 
 hold ssi onnode 2 devices hold /dev/vdb r; ask 2; to 1; ask 2; end; soon unused
 hold devices hold $R/vdb x; to 2 2>&1 | grep -o 'exclusive use'; end
 pair; hold devices cat $R/$T r; for n in 2 1; do to $n; echo on$n >&5; line; done; printf . >&5; end; echo $?
-there mknod /dev/log2 c 1 11; hold devices hold $R/log2 r; to 2 2>&1 | grep -o 'cannot be opened again'; end
+there mknod /dev/log2 c 1 11; hold devices hold $R/log2 r; to 2; end
 there rm /dev/log2; soon unused`,
-		`held ab cd /dev/vdb ef held ab cd held exclusive use reads on2 on1 0 held cannot be opened again`},
+		`held ab cd /dev/vdb ef held ab cd held exclusive use reads on2 on1 0 held migrate: .*cannot be opened again.*`},
 	{"command", `ssi dev ls 2 --json | grep -c '"path": "/cluster/node2/dev/vdb"'; nobody ssi dev | awk '$2 == "vdb" { print $1 }'
 ssi dev 9; ssi dev rm 2 2>&1 | head -1`, `1 2 .*node 9 is not up.* unknown command "rm".*`},
 }

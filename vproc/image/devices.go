@@ -42,12 +42,12 @@ func (s *Snapshot) takeOfNode(f *openFile) (is bool, err error) {
 	}
 	_, notTerminal := unix.IoctlGetTermios(f.own, unix.TCGETS)
 	switch {
+	case notTerminal != nil && !disk && !random:
+		err = errors.New("this device has a state for who has opened it, and cannot be opened again")
 	case strings.HasSuffix(name, " (deleted)") || sys.Events(f.own, 0)&(unix.POLLERR|unix.POLLHUP) != 0:
 		err = errors.New("the device has gone")
 	case disk:
 		err = s.leaveDisk(f, far)
-	case notTerminal != nil && !random:
-		err = errors.New("this device has a state for who has opened it, and cannot be opened again")
 	}
 	f.Kind, f.Path = kindOfNode, []byte(path.Join("/cluster", node, "dev", name))
 	return true, err
