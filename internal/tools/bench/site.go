@@ -220,9 +220,10 @@ const (
 	roleSpawn  = "spawn"
 	roleMount  = "mount"
 	roleRexecd = "rexecd"
+	roleIOD    = "iod"
 )
 
-func roleNames() []string { return []string{roleInit, roleNode, roleSpawn, roleMount, roleRexecd} }
+func roleNames() []string { return []string{roleInit, roleNode, roleSpawn, roleMount, roleRexecd, roleIOD} }
 
 func (s *site) cgroup(n id.Node) string {
 	return filepath.Join(cgroupDir, "ssi-lab-"+s.lab.Name, lab.Host(n))
