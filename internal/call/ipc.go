@@ -56,11 +56,11 @@ func IPC() []Call {
 	}
 	return []Call{
 		always("semget", 64), of(Object, "semop", 65), of(Object, "semtimedop", 220),
-		control("semctl", 66, 2, GetPID, SemInfo, SemStat, SemStatAny),
+		control("semctl", 66, 2, GetPID, IPCInfo, SemInfo, SemStat, SemStatAny),
 		always("msgget", 68), of(Object, "msgsnd", 69), of(Object, "msgrcv", 70),
-		control("msgctl", 71, 1, unix.IPC_STAT, MsgInfo, MsgStat, MsgStatAny),
+		control("msgctl", 71, 1, unix.IPC_STAT, IPCInfo, MsgInfo, MsgStat, MsgStatAny),
 		always("shmget", 29), always("shmat", 30), always("shmdt", 67),
-		control("shmctl", 31, 1, unix.IPC_STAT, ShmInfo, ShmStat, ShmStatAny),
+		control("shmctl", 31, 1, unix.IPC_STAT, IPCInfo, ShmInfo, ShmStat, ShmStatAny),
 		always("mq_open", 240), always("mq_unlink", 241),
 		of(File, "mq_timedsend", 242), of(File, "mq_timedreceive", 243),
 		of(File, "mq_notify", 244), of(File, "mq_getsetattr", 245),

@@ -126,15 +126,16 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	}
 	home := call.Home(identifier)
 	here := home == 0 || home == s.host.Self
-	if identifier < 0 || command == call.IPCInfo || here && command != k.info && !s.corrects(k, identifier, byIndex) {
+	info := command == call.IPCInfo || command == k.info
+	if identifier < 0 || here && !info && !s.corrects(k, identifier, byIndex) {
 		return
 	}
 	who, ok := c.Caller()
 	switch {
 	case !ok:
 		return
-	case command == k.info:
-		s.info(ctx, c, k)
+	case info:
+		s.info(ctx, c, k, command)
 		return
 	case here:
 		home = s.host.Self

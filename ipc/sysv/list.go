@@ -126,9 +126,10 @@ func (s *Service) objects(ctx context.Context, _ struct{}) (all api.SysVObjects,
 	return all, nil
 }
 
-// info handles SEM_INFO, MSG_INFO and SHM_INFO: what all nodes have together, and the highest index. For the thread
-// that asks, the indexes above those of this node's kernel mean the objects of the others from then on.
-func (s *Service) info(ctx context.Context, c *gate.Call, k *kind) {
+// info handles IPC_INFO, which tells the limits of this node, and SEM_INFO, MSG_INFO and SHM_INFO, which tell what all
+// have together. Each returns the highest index. For the thread that asks, the indexes above those of this node's
+// kernel mean the objects of the others from then on.
+func (s *Service) info(ctx context.Context, c *gate.Call, k *kind, command int32) {
 	if c.LocalView() {
 		return
 	}
@@ -136,12 +137,17 @@ func (s *Service) info(ctx context.Context, c *gate.Call, k *kind) {
 	lines := s.elsewhere(ctx, k)
 	sizes := [...]int{semaphores: 40, queues: 32, segments: 48} // struct seminfo, msginfo, shm_info
 	place, _ := placeOf(k.ctl)
+	if command == call.IPCInfo {
+		sizes[segments] = 72 // struct shminfo64
+	}
 	sums := make([]byte, sizes[place])
-	highest := k.control(0, k.info, sums)
+	highest := k.control(0, command, sums)
 	var identifiers []int32
 	for _, line := range lines {
 		identifiers = append(identifiers, int32(column(line, columnID)))
-		addTo(sums, place, line)
+		if command != call.IPCInfo {
+			addTo(sums, place, line)
+		}
 	}
 	if s.indexes.put(c.TID, k, int32(highest)+1, identifiers); highest >= 0 && len(lines) > 0 {
 		c.Answer(highest+int64(len(lines)), c.Write(c.Args[k.command+1], sums))

@@ -84,6 +84,8 @@ def semaphores(node):
     b = ctypes.create_string_buffer(104)
     yield "stat", call("semctl", s, 0, STAT, b), struct.unpack_from("i4II", b.raw)[0] == key, \
         struct.unpack_from("4II", b.raw, 4), struct.unpack_from("Q", b.raw, 80)
+    yield "by index", [s in [call("semctl", index, 0, 18, b) for index in range(call("semctl", 0, 0, info, b) + 1)] for info in (3, 19)]
+    call("semctl", s, 0, STAT, b)
     yield "bad", semop(s), semop(s, (3, 1, 0)), semop(s, (2, 32767, 0)), semop(s, *[(0, 0, 0)] * 501), call("semop", s, BAD, 1), \
         call("semop", s, BAD, 1 << 20), call("semctl", s, 0, 99), call("semctl", s, 9, GETVAL), call("semctl", s, 0, SETVAL, -1), \
         [call("semctl", s, 0, command, BAD) for command in (STAT, SET, GETALL, SETALL)], \
