@@ -155,3 +155,18 @@ setsid -f onnode 3 sleep 98763; } </dev/null >/dev/null 2>&1`, "^$")
 	c.stock(nil, "for n in 1 2; do onnode -l $n pkill -USR1 -xf 'sleep 9876[12]'; done; true", "^$")
 	c.says(1, "cat /srv/status", "^138\n$")
 }
+
+// TestReapedChild: a child that has been at its parent's home, and was waited for elsewhere, is none when that comes home.
+func TestReapedChild(t *testing.T) {
+	t.Parallel()
+	startMoving(t, 2).stock(nil, `/usr/bin/python3 -Sc 'import ctypes, os
+go = lambda node: ctypes.CDLL(None).syscall(0x5506, node)
+go(2)
+if os.fork() == 0:
+    os._exit(go(1) + go(2))
+print(os.wait()[1], go(1))
+try:
+    print(os.waitpid(-1, os.WNOHANG))
+except ChildProcessError:
+    print("no child")'`, "^0 0\nno child\n$")
+}

@@ -23,6 +23,8 @@ func ltpExcuse(name, spread string) string {
 	switch {
 	case name == "shmctl01":
 		return "it takes a child that sleeps for one that has done its shmat, and a caught call sleeps"
+	case spread != "none" && name == "shmctl05":
+		return "it waits for remap_file_pages to fail, which knows nothing of a segment that is shared"
 	case spread != "none" && slices.Contains([]string{"msgget04", "msgget05", "shmget05", "shmget06"}, name):
 		return "it chooses an identifier by a sysctl, and that one is its node's own"
 	}

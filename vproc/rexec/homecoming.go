@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -81,9 +82,32 @@ func (a *arrival) mirrorStrangers(p *image.Process) error {
 	return a.s.c.Places.Claim(a.req.spec.Place, strangers)
 }
 
+// dropReaped takes from a surrogate that stands still the remnants of those children for which its process has waited
+// elsewhere. Nobody has told them of that.
+func (a *arrival) dropReaped(p *inject.Process, children []*image.Child) error {
+	var b inject.Batch
+	some := false
+	for _, pid := range proc.Children(int32(p.PID)) {
+		if !slices.ContainsFunc(children, func(c *image.Child) bool { return c.Pid == pid }) {
+			a.s.withRemnant(pid, func(r *remnant) {
+				a.s.endRemnant(r, unix.WaitStatus(unix.SIGKILL))
+				b.Try(unix.SYS_WAIT4, pid, 0, unix.WNOHANG, 0)
+				some = true
+			})
+		}
+	}
+	if !some {
+		return nil
+	}
+	return p.Main().Run(&b)
+}
+
 // replace turns a surrogate that stands still into its process, with the standard streams that it has given away.
 func (a *arrival) replace(p *inject.Process, idle string, streams []*os.File, r *image.Restorer) error {
 	if err := becomeRoot(p, idle, a.req.name(), streams); err != nil {
+		return err
+	}
+	if err := a.dropReaped(p, r.Children); err != nil {
 		return err
 	}
 	if a.req.term != nil { // the surrogate has made it raw
