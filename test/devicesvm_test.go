@@ -76,7 +76,7 @@ func sparse(t *testing.T, size int64) string {
 
 // eventScripts have something happen to a machine between each and the next. What they leave running writes to a file.
 var eventScripts = []deviceScript{
-	{"plugged", `soon there test -b /dev/sda; test -b $R/sda && echo shown; soon ls $R/disk/by-id/*new1
+	{"plugged", `soon there test -b /dev/sda; test -b $R/sda && echo shown; soon ls $R/disk/by-id/wwn-*
 mkfs.ext4 -qF $R/sda; mkdir -p /tmp/u; mount $R/sda /tmp/u; echo 1 >/tmp/u/file; sync /tmp/u/file
 devices open $R/bsg/* r`, `shown EOPNOTSUPP`},
 	{"unplugged", `soon there test ! -e /dev/sda; test -e $R/sda || echo gone
@@ -110,7 +110,7 @@ func TestMachinesDevices(t *testing.T) {
 	}
 	t.Run("hotplug", func(t *testing.T) {
 		qemu("blockdev-add", map[string]any{"driver": "file", "node-name": "new", "filename": sparse(t, 8<<20)})
-		qemu("device_add", map[string]any{"driver": "scsi-hd", "id": "stick", "drive": "new", "serial": "new1"})
+		qemu("device_add", map[string]any{"driver": "scsi-hd", "id": "stick", "drive": "new", "wwn": 0x5000c50015ea71ac})
 		eventScripts[0].check(t, run)
 		qemu("device_del", map[string]any{"id": "stick"})
 		eventScripts[1].check(t, run)
