@@ -2,7 +2,7 @@ package api
 
 import "ssi/internal/id"
 
-// MethodPages, of the role iod, tells of the shared memory that this node has in common with others: nothing →
+// MethodPages of the role iod tells of the shared memory that this node has in common with others: nothing →
 // PagesReply. All may ask.
 const MethodPages = "ssi.ipc.Pages"
 

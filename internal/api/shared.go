@@ -32,4 +32,7 @@ type SharedSocket struct {
 }
 
 // What a node has of a shared socket.
-const SocketOwn, SocketProxy = "own", "proxy"
+const (
+	SocketOwn   = "own"
+	SocketProxy = "proxy"
+)

@@ -38,12 +38,24 @@ func Home(identifier int32) id.Node { return id.Node(max(identifier, 0) >> HomeS
 
 // Commands of semctl(2), msgctl(2) and shmctl(2) that x/sys lacks: linux/sem.h, msg.h and shm.h.
 const (
-	IPCInfo                                      = 3
-	GetPID, GetVal, GetAll, GetNCnt, GetZCnt     = 11, 12, 13, 14, 15
-	SetVal, SetAll, SemStat, SemInfo, SemStatAny = 16, 17, 18, 19, 20
-	MsgStat, MsgInfo, MsgStatAny                 = 11, 12, 13
-	ShmLock, ShmUnlock                           = 11, 12
-	ShmStat, ShmInfo, ShmStatAny                 = 13, 14, 15
+	IPCInfo = 3
+
+	GetPID     = 11
+	GetVal     = 12
+	GetAll     = 13
+	SetVal     = 16
+	SetAll     = 17
+	SemStat    = 18
+	SemInfo    = 19
+	SemStatAny = 20
+
+	MsgStat    = 11
+	MsgInfo    = 12
+	MsgStatAny = 13
+
+	ShmStat    = 13
+	ShmInfo    = 14
+	ShmStatAny = 15
 )
 
 // IPC returns the calls of interprocess communication. The gate passes them on, unread, to the role iod. They have no

@@ -144,16 +144,16 @@ func (h *held) change(node uint64, f func(*file)) {
 }
 
 // addOther has a file stay for another node, until its life ends. h.mu is held.
-func (h *held) addOther(node uint64, f *file, life context.Context) {
+func (h *held) addOther(life context.Context, node uint64, f *file) {
 	if f.others == nil {
 		f.others = map[context.Context]func() bool{}
 	}
 	if f.others[life] == nil {
-		f.others[life] = context.AfterFunc(life, func() { h.removeOther(node, life) })
+		f.others[life] = context.AfterFunc(life, func() { h.removeOther(life, node) })
 	}
 }
 
-func (h *held) removeOther(node uint64, life context.Context) {
+func (h *held) removeOther(life context.Context, node uint64) {
 	h.change(node, func(f *file) {
 		if stop := f.others[life]; stop != nil {
 			stop()

@@ -113,11 +113,11 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	case opShare:
 		return fail(s.share(node))
 	case fuse.Release:
-		s.held.removeOther(node, life)
+		s.held.removeOther(life, node)
 		return &Reply{}, nil
 	case fuse.Open:
 		return fail(s.held.hold(node, func() (*os.File, error) { return s.tmpfs.open(node) },
-			func(f *file) { s.held.addOther(node, f, life) }))
+			func(f *file) { s.held.addOther(life, node, f) }))
 	}
 	reply := s.execute(ctx, r)
 	s.tell(reply.GetAttr())
@@ -137,14 +137,14 @@ func (s *Server) findOpeners(ctx context.Context) {
 	_, _ = iod.All(s.host, func(n id.Node) (none struct{}, _ error) {
 		life := s.host.Life(n)
 		for _, node := range s.held.adopted {
-			s.held.change(node, func(f *file) { s.held.addOther(node, f, life) })
+			s.held.change(node, func(f *file) { s.held.addOther(life, node, f) })
 		}
 		var open Files
 		err := s.host.Call(ctx, n, methodOpen, &all, &open)
 		for _, node := range s.held.adopted {
 			if (err == nil || errors.Is(err, iod.ErrAbsent)) &&
 				!slices.Contains(open.GetNodes(), foreign(s.host.Self, node)) {
-				s.held.removeOther(node, life)
+				s.held.removeOther(life, node)
 			}
 		}
 		return none, err

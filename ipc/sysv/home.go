@@ -22,7 +22,7 @@ func (s *Service) wait(ctx context.Context, r *Request, send func(*Reply) error)
 
 func (s *Service) settle(ctx context.Context, r *Request) (*Reply, error) {
 	from := ics.Caller(ctx).Node
-	return s.ledger.settle(ctx, callKey{from, r.GetSeq()}, s.host.Life(from), r.GetAttempt())
+	return s.ledger.settle(ctx, s.host.Life(from), callKey{from, r.GetSeq()}, r.GetAttempt())
 }
 
 // execute makes one attempt of a call. If ctx ends while it waits, it is not done.
@@ -34,7 +34,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	}
 	if o.changes {
 		var end func(*Reply)
-		if ctx, end, err = s.ledger.begin(ctx, callKey{from, r.GetSeq()}, s.host.Life(from), r); err != nil {
+		if ctx, end, err = s.ledger.begin(ctx, s.host.Life(from), callKey{from, r.GetSeq()}, r); err != nil {
 			return nil, err
 		}
 		defer func() { end(reply) }()

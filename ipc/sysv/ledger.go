@@ -73,7 +73,7 @@ func openLedger(path string) (*ledger, error) {
 }
 
 // entry is that of a call, which it makes if there is none. l.mu is held.
-func (l *ledger) entry(key callKey, life context.Context) (*entry, error) {
+func (l *ledger) entry(life context.Context, key callKey) (*entry, error) {
 	e := l.entries[key]
 	if e != nil && (e.life == nil || e.life == life || e.running != nil) {
 		return e, nil
@@ -99,7 +99,7 @@ func (l *ledger) forget(key callKey) {
 }
 
 // begin notes an attempt, which is to end with the context that it returns. end must be told its reply, if any.
-func (l *ledger) begin(ctx context.Context, key callKey, life context.Context, r *Request) (_ context.Context,
+func (l *ledger) begin(ctx, life context.Context, key callKey, r *Request) (_ context.Context,
 	end func(*Reply), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -110,7 +110,7 @@ func (l *ledger) begin(ctx context.Context, key callKey, life context.Context, r
 		}
 	}
 	l.latest[thread] = key
-	e, err := l.entry(key, life)
+	e, err := l.entry(life, key)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -142,10 +142,10 @@ func (l *ledger) end(e *entry, reply *Reply) {
 }
 
 // settle ends the attempts of a call up to one, and is its reply.
-func (l *ledger) settle(ctx context.Context, key callKey, life context.Context, attempt uint64) (*Reply, error) {
+func (l *ledger) settle(ctx, life context.Context, key callKey, attempt uint64) (*Reply, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	e, err := l.entry(key, life)
+	e, err := l.entry(life, key)
 	if err != nil {
 		return nil, errno.New(errno.Unavailable, "", 0, "%w", err) // it is asked again
 	}

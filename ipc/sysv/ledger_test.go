@@ -27,7 +27,7 @@ func TestOnce(t *testing.T) {
 		l, chance := newLedger(t, t.TempDir()), rand.New(rand.NewPCG(seed, 0))
 		done := map[uint64]int{}
 		arrive := func(r *Request) *Reply {
-			_, end, err := l.begin(ctx, callKey{2, r.GetSeq()}, ctx, r)
+			_, end, err := l.begin(ctx, ctx, callKey{2, r.GetSeq()}, r)
 			if err != nil {
 				return nil
 			}
@@ -55,7 +55,7 @@ func TestOnce(t *testing.T) {
 			}
 			if reply == nil {
 				var err error
-				reply, err = l.settle(ctx, callKey{2, seq}, ctx, attempt)
+				reply, err = l.settle(ctx, ctx, callKey{2, seq}, attempt)
 				testkit.Must(t, err)
 			}
 			if reply.GetDone() != (done[seq] == 1) || reply.GetDone() && reply.GetValue() != int64(attempt) {
@@ -78,14 +78,14 @@ func TestLedgerOfAKilledRole(t *testing.T) {
 	before := newLedger(t, dir)
 	replies := []*Reply{1: {Done: true, Value: 5}, {Done: true, Value: 3, Out: []byte("message")}, {}, nil}
 	for seq := 1; seq < len(replies); seq++ {
-		_, end, err := before.begin(ctx, callKey{127, uint64(seq)}, ctx, &Request{Attempt: 1, Tid: int32(seq)})
+		_, end, err := before.begin(ctx, ctx, callKey{127, uint64(seq)}, &Request{Attempt: 1, Tid: int32(seq)})
 		if testkit.Must(t, err); replies[seq] != nil {
 			end(replies[seq])
 		}
 	}
 	after, lost := newLedger(t, dir), -int64(unix.EIO)
 	for seq, want := range map[uint64]int64{1: 5, 2: lost, 3: 0, 4: lost, 5: 0} {
-		got, err := after.settle(ctx, callKey{127, seq}, ctx, 1)
+		got, err := after.settle(ctx, ctx, callKey{127, seq}, 1)
 		if testkit.Must(t, err); got.GetValue() != want || got.GetDone() != (want != 0) {
 			t.Errorf("call %d: %v, want %d", seq, got, want)
 		}
@@ -96,7 +96,7 @@ func TestLedgerIsBounded(t *testing.T) {
 	ctx, l := t.Context(), newLedger(t, t.TempDir())
 	var ends []func(*Reply)
 	begin := func(life context.Context, seq int) error {
-		_, end, err := l.begin(ctx, callKey{2, uint64(seq)}, life, &Request{Attempt: 1, Tid: int32(seq)})
+		_, end, err := l.begin(ctx, life, callKey{2, uint64(seq)}, &Request{Attempt: 1, Tid: int32(seq)})
 		if err == nil {
 			ends = append(ends, end)
 		}

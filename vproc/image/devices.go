@@ -36,7 +36,7 @@ func (s *Snapshot) takeOfNode(f *openFile) (is bool, err error) {
 		self, err := os.ReadFile(api.DevicesMark)
 		name, is = strings.CutPrefix(f.link, "/dev/")
 		if err != nil || !is || !disk && (kind != unix.S_IFCHR || !random && !s.isLine(f)) {
-			return false, nil
+			return false, nil //nolint:nilerr // it is asked whether
 		}
 		node = "node" + string(self)
 	}
