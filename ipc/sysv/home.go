@@ -41,9 +41,12 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	}
 	j := job{operation: o, wait: wait,
 		who: sys.Identity{EUID: r.GetUid(), EGID: r.GetGid(), Groups: r.GetGroups(), Caps: r.GetCaps()}}
-	if o.undo {
+	switch {
+	case o.undo:
 		reply, err = s.undo.run(ctx, from, r.GetPid(), j)
-	} else {
+	case !wait && o.anybodys(j.who):
+		reply = o.make(false)
+	default:
 		reply, err = s.deputies.run(ctx, j)
 	}
 	if reply.GetDone() && reply.GetValue() >= 0 {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/call"
+	"ssi/internal/sys"
 )
 
 // semUndo is SEM_UNDO, and offFlags the offset of sem_flg in struct sembuf.
@@ -103,6 +104,28 @@ func longest(room uint64) uint64 {
 	text, _ := os.ReadFile("/proc/sys/kernel/msgmax")
 	most, _ := strconv.ParseUint(string(bytes.TrimSpace(text)), 10, 31)
 	return min(room, max(most, small), maxMessage)
+}
+
+// anybodys reports whether it is a semop(2), msgsnd(2) or msgrcv(2) by who may both read and write its object, by
+// ipcperms of ipc/util.c. That needs no deputy, to wake which takes longer than the network does.
+func (o *operation) anybodys(who sys.Identity) bool {
+	place := queues
+	if o.nr == unix.SYS_SEMOP {
+		place = semaphores
+	} else if o.nr != unix.SYS_MSGSND && o.nr != unix.SYS_MSGRCV {
+		return false
+	}
+	var p struct{ Key, UID, GID, CUID, CGID, Mode uint32 } // the beginning of struct ipc64_perm
+	if _, err := binary.Decode(layouts()[place].describe(int32(o.args[0])), binary.NativeEndian, &p); err != nil {
+		return false
+	}
+	member := func(gid uint32) bool { return gid == who.EGID || slices.Contains(who.Groups, gid) }
+	if who.EUID == p.UID || who.EUID == p.CUID {
+		p.Mode >>= 6
+	} else if member(p.GID) || member(p.CGID) {
+		p.Mode >>= 3
+	}
+	return p.Mode&0o6 == 0o6
 }
 
 // make makes the call on this thread. Unless it is to wait, it is not done where it would.
