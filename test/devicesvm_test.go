@@ -39,7 +39,7 @@ flushes() { there awk '{ print $16 }' /sys/block/vdb/stat; }; before=$(flushes);
 head -c 1000000 /dev/urandom >$W/data
 (while [ ! -e $W/stop ]; do for i in 1 2 3; do dd if=$W/data of=/tmp/m/$i conv=fsync status=none || exit; done; done) & L=$!
 for who in '1 iod' '2 iod' '1 node' '2 node'; do slay $who; echo 2 >/tmp/m/two; sync /tmp/m/two; done
-touch $W/stop; wait $L; echo $?; umount /tmp/m; soon unused; e2fsck -fn $R/vdb >/dev/null 2>&1; echo $?
+touch $W/stop; wait $L; echo $?; umount /tmp/m; soon unused; e2fsck -fn $R/vdb >/dev/null 2>&1; echo $?; soon unused
 there sh -c 'mount /dev/vdb /tmp/m; cat /tmp/m/[123]; umount /tmp/m' | cmp - <(cat $W/data{,,})
 swapon $R/vdb 2>&1 | grep -c swapon`, `busy busy flushed 0 0 1`},
 }

@@ -223,7 +223,9 @@ const (
 	roleIOD    = "iod"
 )
 
-func roleNames() []string { return []string{roleInit, roleNode, roleSpawn, roleMount, roleRexecd, roleIOD} }
+func roleNames() []string {
+	return []string{roleInit, roleNode, roleSpawn, roleMount, roleRexecd, roleIOD}
+}
 
 func (s *site) cgroup(n id.Node) string {
 	return filepath.Join(cgroupDir, "ssi-lab-"+s.lab.Name, lab.Host(n))
