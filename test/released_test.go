@@ -131,6 +131,7 @@ func TestUpgrade(t *testing.T) {
 		for from := id.Node(1); from <= 3; from++ {
 			c.worksWith(from, from%3+1)
 		}
+		c.user(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new") // the others may take no part
 		if keys := c.do(n, "clreg", "ls", "/upgrade"); strings.Count(keys, "\n") != i+2 {
 			t.Errorf("node %d came back and sees %q", n, keys)
 		}
