@@ -10,7 +10,9 @@ func TestSurrogate(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3, profile("wan"))
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
-	const small = `ls /proc/.local/$P/fd; awk '/^VmRSS/ { print $2 <= 16 }' /proc/.local/$P/status; `
+	// It sheds both while its process runs already.
+	const small = `until [ -z "$(ls /proc/.local/$P/fd)" ] && awk '/^VmRSS/ { print $2 <= 16 }' /proc/.local/$P/status | grep 1; do
+	sleep 0.01; done; `
 	c.stock(nil, talk+"run onnode 2 cat; ask a; "+small+"end", "^a\n1\nstatus 0\n$")
 	c.stock(nil, talk+"run "+hasher+"9; ask a; prlimit --as=900000000 -p $P; migrate 2 $P >/dev/null; "+small+"end", "^60b7 9 1\n1\nstatus 0\n$")
 
