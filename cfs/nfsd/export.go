@@ -109,7 +109,8 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return err
 	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+	// Private copies would keep every disk busy that is mounted now, also after it has been unmounted.
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return err
 	}
 	ns, err := unix.Openat(int(proc.Fd()), "thread-self/ns/mnt", unix.O_RDONLY|unix.O_CLOEXEC, 0)
@@ -138,6 +139,10 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 		trees = append(trees, fd)
+		// What is mounted below it later must not appear here.
+		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Propagation: unix.MS_PRIVATE}); err != nil {
+			return fmt.Errorf("%s: %w", path, err)
+		}
 	}
 	for i, path := range paths {
 		if root == "" {
