@@ -125,7 +125,7 @@ bench-load: ## measure the virtual address and load levelling in labs, beside di
 	@.ci/deps $(APT) distcc
 	SSI_BENCH=1 go test -count=1 -v -timeout 20m -run 'TestPortTimes|TestBalanceTimes|TestExecLevellingTimes|TestBuildTimes' ./test
 
-bench-ipc: deps ## measure IPC and devices beside plain Linux and TCP; the devices in emulated machines
+bench-ipc: deps ## measure IPC and devices beside plain Linux and TCP
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run '^TestIPCTimes' ./test
 
 bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB of memory; ONLY=stat measures these rows
