@@ -139,8 +139,8 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 		trees = append(trees, fd)
-		// What is mounted below it later must not appear here.
-		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{Propagation: unix.MS_PRIVATE}); err != nil {
+		private := unix.MountAttr{Propagation: unix.MS_PRIVATE} // what is mounted below it later must not appear
+		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &private); err != nil {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 	}
