@@ -32,7 +32,7 @@ func TestMachinesIPC(t *testing.T) {
 	m.boots()
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	m.node(2).Start()
-	m.rooted(2)
+	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "fuseblk")
 	m.first.Type("exit") // this login began before there was a process space
 	m.logIn(m.first)
 	var said []string
