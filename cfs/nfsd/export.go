@@ -5,12 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"hash/fnv"
+	"io"
 	"os"
 	"path/filepath"
 	"slices"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
 
@@ -109,8 +111,7 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return err
 	}
-	// Private copies would keep every disk busy that is mounted now, also after it has been unmounted.
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
 		return err
 	}
 	ns, err := unix.Openat(int(proc.Fd()), "thread-self/ns/mnt", unix.O_RDONLY|unix.O_CLOEXEC, 0)
@@ -139,10 +140,6 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 			return fmt.Errorf("%s: %w", path, err)
 		}
 		trees = append(trees, fd)
-		private := unix.MountAttr{Propagation: unix.MS_PRIVATE} // what is mounted below it later must not appear
-		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &private); err != nil {
-			return fmt.Errorf("%s: %w", path, err)
-		}
 	}
 	for i, path := range paths {
 		if root == "" {
@@ -159,6 +156,37 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 			return err
 		}
 		t.exports = append(t.exports, export{path, top, fsid(path)})
+	}
+	return detachOthers(proc)
+}
+
+// detachOthers unmounts the copies that came with the namespace: each would keep its disk busy after it has been
+// unmounted where people see it. Only the topmost are named, so that no file system but the root is asked anything.
+func detachOthers(dir *os.File) error {
+	table, err := unix.Openat(int(dir.Fd()), "thread-self/mountinfo", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	f := os.NewFile(uintptr(table), "mountinfo")
+	text, err := io.ReadAll(f)
+	if err := errors.Join(err, f.Close()); err != nil {
+		return err
+	}
+	count := map[string]int{} // of the mounts on a directory
+	for _, m := range proc.Mounts(string(text)) {
+		count[m.Dir]++
+	}
+	for at, n := range count {
+		above := filepath.Dir(at)
+		for above != "/" && count[above] == 0 {
+			above = filepath.Dir(above)
+		}
+		if at == "/" || at == assembly || above != "/" {
+			continue
+		}
+		for range n {
+			_ = unix.Unmount(at, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW) // one that stays does not hinder serving
+		}
 	}
 	return nil
 }

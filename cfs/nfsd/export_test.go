@@ -42,7 +42,7 @@ func TestTreeHoldsNoOtherMounts(t *testing.T) {
 			return err
 		}
 		defer func() { _ = node.Close() }()
-		err = errors.Join(mount(root), unix.Mount("", root, "", unix.MS_SHARED, ""), mount(root+"/early"),
+		err = errors.Join(mount(root), mount(root+"/early"),
 			served.assemble(dir, root, nil), enter(node),
 			unix.Unmount(root+"/early", 0), mount(root+"/late"), enter(served.namespace))
 		if err == nil {
@@ -50,7 +50,7 @@ func TestTreeHoldsNoOtherMounts(t *testing.T) {
 		}
 		return err
 	}))
-	for path, want := range map[string]bool{root: true, root + "/early": false, assembly + "/late": false} {
+	for path, want := range map[string]bool{assembly: true, root + "/early": false, assembly + "/late": false} {
 		if got := strings.Contains(string(mounts), " "+path+" "); got != want {
 			t.Errorf("%s is mounted: %t, want %t", path, got, want)
 		}
