@@ -59,6 +59,12 @@ func (c *cluster) abstractSockets() {
 	c.has(2, "@bus")
 	client.says(`call("@bus", kind=socket.SOCK_SEQPACKET)`, "ECONNREFUSED")
 
+	// Programs in C often give the size of the whole address, so that the name ends in zeros.
+	const padded = `"@padded".ljust(108, "\0")`
+	server.does(`s = serve(%s)`, padded)
+	client.comesTo(`call(`+padded+`)`, "None")
+	server.says(`answer(s), s.close()`, "('hello', None)")
+
 	// What runs once on each node has its name on each, and keeps its clients while another one is away.
 	server.does(`s = serve("@each")`)
 	c.has(3, "@each", api.SocketProxy)

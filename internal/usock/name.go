@@ -4,6 +4,7 @@ import (
 	"os"
 	"path"
 	"strings"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 
@@ -34,11 +35,16 @@ func Names(fd int) (own, peer string) {
 // Abstract reports whether a name is.
 func Abstract(name string) bool { return strings.HasPrefix(name, "@") }
 
+// BindAbstract is bind(2) to an abstract name. That may fill sun_path, which package unix refuses.
+func BindAbstract(fd int, name string) error {
+	return syscall.Bind(fd, &syscall.SockaddrUnix{Name: name})
+}
+
 // Name gives a socket a name by which nobody finds it, if that is a path: it is bound in a file system of its own, and
 // file leads there. For an abstract name the socket must be of sys.Apart, and file is -1.
 func Name(fd int, name string) (file int, err error) {
 	if Abstract(name) {
-		return -1, unix.Bind(fd, &unix.SockaddrUnix{Name: name})
+		return -1, BindAbstract(fd, name)
 	}
 	fs, err := unix.Fsopen("tmpfs", unix.FSOPEN_CLOEXEC)
 	if err != nil {

@@ -68,7 +68,7 @@ func (s *Sockets) newProxy(ctx context.Context, t tops, f far) (*proxy, error) {
 
 func (p *proxy) bind(t tops) (fd int, err error) {
 	name := string(p.Name)
-	var address unix.Sockaddr = &unix.SockaddrUnix{Name: name}
+	var address unix.Sockaddr
 	if !isPort(name) {
 		fd, err = unix.Socket(unix.AF_UNIX, int(p.Type)|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, 0)
 	} else if a, _ := netip.ParseAddrPort(name); !a.Addr().IsLoopback() {
@@ -79,10 +79,13 @@ func (p *proxy) bind(t tops) (fd int, err error) {
 	if err != nil {
 		return -1, err
 	}
-	if isPath(name) {
+	switch {
+	case isPath(name):
 		p.dir, p.file, err = t.bind(fd, p.Offer)
-	} else {
+	case isPort(name):
 		err = unix.Bind(fd, address)
+	default:
+		err = usock.BindAbstract(fd, name)
 	}
 	if err != nil {
 		_ = unix.Close(fd)
