@@ -68,7 +68,8 @@ type command struct {
 	done     chan struct{} // closed when the connection has ended
 	ended    chan struct{} // closed by end, when its terminal need not be read any more
 	end      func()
-	exited   chan struct{}  // closed when the end is being told
+	over     atomic.Bool    // the end is being told
+	exited   chan struct{}  // closed when the end or a move has been told
 	fed      input          // of the goroutine of feed until that is done
 	held     atomic.Uint32  // outputs that others hold beyond the end of the command; known once draining is open
 	draining *latch         // outputs that may still hold what was written before the end
@@ -144,7 +145,7 @@ func (c *command) serve() {
 	close(c.done)
 	_ = c.conn.Close()
 	c.in.close()
-	if c.gone || closed(c.exited) || c.moved.Load() != nil || c.orphaned() {
+	if c.gone || c.over.Load() || c.moved.Load() != nil || c.orphaned() {
 		defer func() { _ = c.p.pidfd.Close() }() // the others may use it
 	} else {
 		c.s.hang.add(c.p)
@@ -290,13 +291,14 @@ func (c *command) watch() {
 	if held := c.held.Load(); held != 0 { // before the outputs go on
 		c.write(frame(kindClosed, byte(held)))
 	}
-	close(c.exited) // before the caller can know and close: that is no loss then
+	c.over.Store(true) // before the caller can know and close: that is no loss then
 	if c.refused != nil {
 		c.write(c.s.notStarted(context.Background(), c.req.name(), c.refused).frame())
 	} else {
 		c.write(frame(kindUsed, wire.Append(nil, c.p.used)...))
 		c.write(exitFrame(ws))
 	}
+	close(c.exited)
 	c.awaitOutputs()
 }
 

@@ -291,9 +291,9 @@ func (c *command) handOver(h *handing) {
 		}
 	}
 	if _ = h.stdin.Close(); !branch {
-		close(c.exited)
 		c.f.close() // it may come back at once, and needs the terminal of its session then
 		c.write(frame(kindMoveNews, wire.Append(nil, h.news)...))
+		close(c.exited)
 		_ = c.conn.SetReadDeadline(time.Now().Add(closeTime))
 		return
 	}
