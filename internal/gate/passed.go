@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/call"
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
 
@@ -68,10 +69,7 @@ func (c *Call) Caller() (who call.Caller, ok bool) {
 }
 
 // LocalView reports whether the caller sees the processes of its node only, as under localview.
-func (c *Call) LocalView() bool {
-	var fs unix.Statfs_t
-	return unix.Statfs("/proc/"+strconv.Itoa(c.TID)+"/root/proc", &fs) == nil && fs.Type == unix.PROC_SUPER_MAGIC
-}
+func (c *Call) LocalView() bool { return proc.LocalView(c.TID) }
 
 func (c *Call) memory() *taskMemory {
 	return &taskMemory{tid: c.TID, proc: "/proc/" + strconv.Itoa(c.TID), valid: c.valid}

@@ -33,6 +33,12 @@ func File(pid int, name string) ([]byte, error) {
 	}
 }
 
+// LocalView reports whether a thread sees the processes of its node only, as under localview and in a service.
+func LocalView(tid int) bool {
+	var fs unix.Statfs_t
+	return unix.Statfs("/proc/"+strconv.Itoa(tid)+"/root/proc", &fs) == nil && fs.Type == unix.PROC_SUPER_MAGIC
+}
+
 // retry repeats a system call that a signal has interrupted.
 func retry(call func() (int, error)) (int, error) {
 	for {

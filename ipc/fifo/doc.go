@@ -9,6 +9,9 @@
 // dialed, or all if the seat is new: those with writers dial again (reader.go). Nobody tells when an open is made, so
 // the end that it needs stays open until its thread is seen to have left the call (opener.go).
 //
+// A service that runs on each node may have its fifo on the shared root. So a reader that sees its own node only gets
+// a seat for the writers of that node, instead of EBUSY.
+//
 // A seat is a file under /run, so it outlives the role. Links do not.
 //
 // # Goroutines and locks

@@ -53,7 +53,7 @@ type fifo struct {
 	name  string
 	users int // of this structure
 
-	seat     bool
+	seat     seat
 	readers  door
 	arrivals int                   // counts the readers
 	dialers  map[id.Node]bool      // that may have writers; nil: all
@@ -63,6 +63,15 @@ type fifo struct {
 	writers door
 	outlet  *flow // to the seat
 }
+
+// seat is whose writers the readers of a node have.
+type seat uint8
+
+const (
+	noSeat  seat = iota
+	ownSeat      // those of this node, while another one has theSeat
+	theSeat      // those of all nodes
+)
 
 // flow is a link of a fifo.
 type flow struct {
@@ -120,7 +129,7 @@ func (s *fifos) get(file special.File) *fifo {
 func (s *fifos) put(f *fifo) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f.users--; f.users == 0 && !f.seat && len(f.writers.openers) == 0 {
+	if f.users--; f.users == 0 && f.seat == noSeat && len(f.writers.openers) == 0 {
 		delete(s.table, f.file)
 	}
 }
@@ -197,9 +206,15 @@ func (s *fifos) sweep() error {
 
 func (f *fifo) seatFile() string { return filepath.Join(seatDir, url.PathEscape(string(f.file))) }
 
-// note stores a seat, with the readers that may be blocked in their open: nothing else shows these.
+// seatNote is what is in that file.
+type seatNote struct {
+	Seat    seat     `json:"seat"`
+	Readers []opener `json:"readers"` // that may be blocked in their open: nothing else shows these
+}
+
+// note stores a seat.
 func (f *fifo) note() error {
-	text, err := json.Marshal(f.readers.openers)
+	text, err := json.Marshal(seatNote{f.seat, f.readers.openers})
 	if err == nil {
 		err = os.WriteFile(f.seatFile(), text, 0o600)
 	}
@@ -216,12 +231,13 @@ func (s *fifos) recall() {
 	if err = errors.Join(err, failed); err != nil {
 		s.host.Log.Warn("fifos on CFS cannot be read", "op", kind, "err", err)
 	}
-	for _, seat := range seats {
-		file, _ := url.PathUnescape(seat.Name()) // then no fifo has it
+	for _, entry := range seats {
+		file, _ := url.PathUnescape(entry.Name()) // then no fifo has it
 		f := s.get(special.File(file))
 		text, _ := os.ReadFile(f.seatFile())
-		_ = json.Unmarshal(text, &f.readers.openers) // it was killed while it wrote
-		f.seat = true
+		note := seatNote{Seat: theSeat}
+		_ = json.Unmarshal(text, &note) // it was killed while it wrote
+		f.seat, f.readers.openers = note.Seat, note.Readers
 		s.put(f)
 	}
 }

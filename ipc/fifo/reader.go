@@ -14,6 +14,7 @@ import (
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/special"
 	"ssi/internal/sys"
 	"ssi/ipc/relay"
@@ -21,8 +22,9 @@ import (
 
 // prepareReader returns when the writers of all nodes are writers here.
 func (s *fifos) prepareReader(ctx context.Context, f *fifo, o opener) error {
+	s.leaveOwnSeat(f)
 	err := s.takeSeat(ctx, f, o)
-	if err == nil {
+	if err == nil && s.seatOf(f) == theSeat {
 		err = s.callWriters(ctx, f)
 	}
 	s.mu.Lock()
@@ -37,20 +39,25 @@ func (s *fifos) prepareReader(ctx context.Context, f *fifo, o opener) error {
 // takeSeat makes a reader one of the seat.
 func (s *fifos) takeSeat(ctx context.Context, f *fifo, o opener) error {
 	for {
-		if seated, err := s.arrive(f, o, false); seated {
+		if seated, err := s.arrive(f, o, noSeat); seated {
 			return err
 		}
 		found, release, err := s.readers.Claim(ctx, string(f.file))
 		if err != nil {
 			return err
 		}
-		if found.Node == 0 {
+		switch {
+		case found.Node == s.host.Self:
+		case found.Node == 0:
 			s.closeOutlet(f)
-			_, err = s.arrive(f, o, true)
-		} else if found.Node != s.host.Self {
+			_, err = s.arrive(f, o, theSeat)
+		case proc.LocalView(o.TID):
+			s.closeOutlet(f)
+			_, err = s.arrive(f, o, ownSeat)
+		default:
 			err = unix.EBUSY
 			s.host.Log.Warn("a fifo is not opened to read: another node reads it", "op", kind, "name", s.nameOf(f),
-				"pid", o.TID, "peer", found.Node, "todo", "run its readers on one node")
+				"pid", o.TID, "peer", found.Node, "todo", "run its readers on one node, or under localview")
 		}
 		if release(); found.Node != s.host.Self {
 			return err
@@ -64,13 +71,26 @@ func (s *fifos) nameOf(f *fifo) string {
 	return f.name
 }
 
-// arrive counts a reader if the seat is here, or is to be.
-func (s *fifos) arrive(f *fifo, o opener, take bool) (seated bool, err error) {
+func (s *fifos) seatOf(f *fifo) seat {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if take {
-		f.seat, f.dialers = true, nil
-	} else if !f.seat {
+	return f.seat
+}
+
+// leaveOwnSeat gives that up if it has no readers: no other node asks for it.
+func (s *fifos) leaveOwnSeat(f *fifo) {
+	if s.seatOf(f) == ownSeat {
+		s.vacate(f)
+	}
+}
+
+// arrive counts a reader if this node has a seat, or is to take one.
+func (s *fifos) arrive(f *fifo, o opener, take seat) (seated bool, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if take != noSeat {
+		f.seat, f.dialers = take, nil
+	} else if f.seat == noSeat {
 		return false, nil
 	}
 	f.arrivals++
@@ -125,7 +145,7 @@ func (s *fifos) dialed(f *fifo, n id.Node) bool {
 	if f.dialers != nil {
 		f.dialers[n] = true
 	}
-	return f.seat
+	return f.seat == theSeat
 }
 
 // openSink opens a fifo for a writer of another node. ENXIO says that there is no reader.
@@ -189,7 +209,7 @@ func (s *fifos) seated(file string) (_ []byte, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	f := s.table[special.File(file)]
-	return nil, f != nil && f.seat
+	return nil, f != nil && f.seat == theSeat
 }
 
 // stays gives the seat up unless there are readers, and reports whether it is here.
@@ -207,7 +227,7 @@ func (s *fifos) vacate(all ...*fifo) {
 	idle := map[*fifo]int{}
 	s.mu.Lock()
 	for _, f := range all {
-		if f.seat && !f.readers.busy() {
+		if f.seat != noSeat && !f.readers.busy() {
 			idle[f] = f.arrivals
 		}
 	}
@@ -221,7 +241,7 @@ func (s *fifos) vacate(all ...*fifo) {
 		var inlets []*relay.Link
 		s.mu.Lock()
 		if f.arrivals == arrivals {
-			f.seat, inlets = false, slices.Collect(maps.Keys(f.inlets))
+			f.seat, inlets = noSeat, slices.Collect(maps.Keys(f.inlets))
 			_ = os.Remove(f.seatFile()) // then the next life gives it up
 		}
 		s.mu.Unlock()

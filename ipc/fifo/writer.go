@@ -28,17 +28,18 @@ const (
 
 // prepareWriter returns when there is a reader here if any node has one.
 func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Identity) error {
+	s.leaveOwnSeat(f)
 	s.settle(ctx, f)
 	for {
 		s.mu.Lock()
 		f.writers.add(o)
-		w, seat := f.outlet, f.seat
+		w, seated := f.outlet, f.seat != noSeat
 		if w != nil {
 			w.anew = true
 		}
 		ending := w != nil && w.ending()
 		s.mu.Unlock()
-		if seat {
+		if seated {
 			return nil
 		} else if w == nil {
 			return s.seek(ctx, f, who)
@@ -99,10 +100,14 @@ func (s *fifos) seek(ctx context.Context, f *fifo, who sys.Identity) error {
 	return s.dial(ctx, f, found.Node, who, false)
 }
 
-// hearOfReader dials the node that calls if there are writers here. It answers whether there is a link.
+// hearOfReader dials the node that calls if there are writers here. It answers whether the next reader has to call
+// again.
 func (s *fifos) hearOfReader(ctx context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
 	f := s.get(special.File(file.GetValue()))
 	defer s.put(f)
+	if s.leaveOwnSeat(f); s.seatOf(f) == ownSeat {
+		return wrapperspb.Bool(true), nil
+	}
 	from := ics.Caller(ctx)
 	s.settle(ctx, f)
 	s.mu.Lock()

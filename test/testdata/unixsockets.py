@@ -330,6 +330,45 @@ def fifo_readers_on_two_nodes():
     b.do("os.close(os.open(name, os.O_RDONLY))")
 
 
+@apart
+def fifo_of_each_node():
+    own = Agent(b.node, shell=("localview", "sh", "-c", '"$@"; :', "-"))
+    a.do("os.mkfifo(name); r = os.open(name, os.O_RDWR)")
+    c.do("w = os.open(name, os.O_WRONLY)")
+    own.do(f"r = os.open('{directory}/fifo_of_each_node', os.O_RDWR)")
+    send = "with open(name, 'w') as f: f.write('%s')\n"
+    for restart in False, True:
+        if restart:
+            kill(b.node, "iod")
+        a.do("os.close(os.open(name, os.O_RDONLY))")
+        b.do(send % "b"), c.do(send % "c"), c.do("os.write(w, b'w')")
+        own.says("os.read(r, 9)", b"b")
+        a.says("os.read(r, 1), os.read(r, 1)", (b"c", b"w"))
+    own.do("os.close(r)")
+    b.do(send % "b")
+    a.says("os.read(r, 9)", b"b")
+
+
+@apart
+def fifo_moves_with_both_ends():
+    daemon = Agent(a.node)
+    daemon.do(f"name = '{directory}/fifo_moves_with_both_ends'; os.mkfifo(name); f = os.open(name, os.O_RDWR)")
+    a.do("r = os.open(name, os.O_RDONLY)")
+    refusal = subprocess.run(["migrate", b.node, str(daemon.pid)], capture_output=True, text=True).stderr
+    assert str(a.pid) in refusal, refusal
+    a.do("os.close(r)")
+    for to in b, c, a:
+        daemon.do("os.write(f, b'1')")
+        daemon.move(to.node)
+        daemon.says("os.write(f, b'2'), os.read(f, 1), os.read(f, 1), fcntl.fcntl(f, fcntl.F_GETFL) & 0o4003",
+                    (1, b"1", b"2", os.O_RDWR))
+        for other in a, b, c:
+            other.do("w = os.open(name, os.O_WRONLY); os.write(w, b'3'); os.close(w)")
+            daemon.says("os.read(f, 9)", b"3")
+    daemon.do("os.close(f)")
+    b.says("until_error(lambda: os.close(os.open(name, os.O_WRONLY | os.O_NONBLOCK)))", "ENXIO")
+
+
 def kill(node, role):
     subprocess.run(["onnode", node, "sh", "-c", f"kill -9 $(localview pgrep -P 1 -xf 'ssi {role}')"], check=True)
 

@@ -5,6 +5,8 @@ import (
 	"fmt"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // Keeper keeps files of a process alive that have to do with others on the node that it leaves: see steer.Departure.
@@ -21,23 +23,27 @@ type Keeper interface {
 	PID() int
 }
 
-// kindSteered is that of a file whose Data a Keeper has told.
-const kindSteered = "steered"
+// kindSteered is that of a file whose Data a Keeper has told. kindLooped is that of a fifo that is open to read and
+// write, by its only reader: the Keeper relays the reading end, and what the process writes goes straight into that.
+const kindSteered, kindLooped = "steered", "looped"
 
 // leave describes a file by the Keeper; without one, why is the error.
 func (s *Snapshot) leave(f *openFile, alone bool, why error) (err error) {
 	if s.keeper == nil {
 		return why
 	}
-	f.Kind, f.Stream = kindSteered, 0
+	if f.Kind, f.Stream = kindSteered, 0; isPipe(f) && f.mode() == unix.O_RDWR {
+		f.Kind = kindLooped
+	}
 	f.Data, err = s.keeper.Take(f.own, alone, isPipe(f) && s.packets(f))
 	return err
 }
 
-// sharer is a process beside the Keeper that has the same end of a pipe, or the same socket; or 0.
+// sharer is a process beside the Keeper that has the same end of a pipe, or the same socket; or 0. Of both ends
+// the reading one counts.
 func (s *Snapshot) sharer(f *openFile) int {
 	for _, h := range s.others.files[f.link] {
-		if (s.keeper == nil || h.pid != s.keeper.PID()) && (f.link[0] == 's' || h.may(f.mode())) {
+		if (s.keeper == nil || h.pid != s.keeper.PID()) && (f.link[0] == 's' || h.may(f.mode()&unix.O_WRONLY)) {
 			return h.pid
 		}
 	}
@@ -50,14 +56,14 @@ func (r *Restorer) reopenSteered() error {
 		return err
 	}
 	for _, f := range r.Files {
-		if f.Kind != kindSteered && f.Kind != kindServed || r.Provisional {
+		if f.Kind != kindSteered && f.Kind != kindLooped && f.Kind != kindServed || r.Provisional {
 			continue
 		}
 		if r.move == nil {
 			return errors.New("it is the image of a process that was moving")
 		}
 		fd, err := r.keep(r.move.Reopen(f.Data))
-		if err == nil && f.Kind == kindSteered {
+		if err == nil && f.Kind != kindServed {
 			err = unix.Fchown(fd, int(r.Credentials.Users[3]), int(r.Credentials.Groups[3]))
 		}
 		if err != nil {
@@ -70,6 +76,10 @@ func (r *Restorer) reopenSteered() error {
 
 func steeredOf(r *Restorer, f *File) (int, error) {
 	return r.steered[f], unix.SetNonblock(r.steered[f], false)
+}
+
+func loopedOf(r *Restorer, f *File) (int, error) {
+	return r.keep(sys.OpenAgain(r.steered[f], unix.O_RDWR))
 }
 
 func servedOf(r *Restorer, f *File) (int, error) { return r.steered[f], nil }

@@ -44,6 +44,7 @@ func kinds() []kind {
 		{kindCommon, 0, nil, nil, reopenCommon, nil},
 		{KindStream, 0, nil, nil, reopenStream, nil},
 		{kindSteered, 0, nil, nil, steeredOf, nil},
+		{kindLooped, 0, nil, nil, loopedOf, nil},
 		{kindServed, 0, nil, nil, servedOf, finishServed},
 		{kindOfNode, 0, nil, nil, reopenOfKernel, finishOfNode},
 		{kindCarrier, 6, nil, nil, reopenSocket, nil},

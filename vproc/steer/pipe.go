@@ -30,7 +30,8 @@ func openPipe(fd int, sub *Substitute) (int, error) {
 		}
 		return near, err
 	}
-	near, err := sys.OpenAgain(fd, unix.O_RDONLY|unix.O_NONBLOCK)
+	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0) // it is open
+	near, err := sys.OpenAgain(fd, flags&unix.O_ACCMODE|unix.O_NONBLOCK)
 	if err == nil && sys.Events(fd, 0) == unix.POLLHUP { // a fifo tells that only to who has seen a writer
 		writer, _ := sys.OpenAgain(fd, unix.O_WRONLY|unix.O_NONBLOCK)
 		_ = unix.Close(writer)

@@ -67,11 +67,8 @@ func (d *Departure) relay(fd int, alone, packets bool) (sub *Substitute, far int
 func substituteFor(fd int) (*Substitute, error) {
 	if capacity, err := unix.FcntlInt(uintptr(fd), unix.F_GETPIPE_SZ, 0); err == nil {
 		flags, err := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
-		if mode := flags & unix.O_ACCMODE; err != nil || mode == unix.O_RDWR {
-			return nil, cmp.Or(err, errors.New("it is open at both ends"))
-		}
-		writes := flags&unix.O_ACCMODE == unix.O_WRONLY
-		return &Substitute{Reads: !writes, Writes: writes, Capacity: int32(capacity)}, nil
+		writes := flags&unix.O_ACCMODE == unix.O_WRONLY // who has both ends writes to itself
+		return &Substitute{Reads: !writes, Writes: writes, Capacity: int32(capacity)}, err
 	}
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	own, peer := usock.Names(fd)
