@@ -61,9 +61,16 @@ print(s.recv(1), repr(r.read())); p = select.poll(); p.register(w, 0); print(p.p
 print(socket(AF_UNIX).connect_ex("dies"))'`)
 	c.userSees(3, "cat /run/victim", "has all")
 	c.userSees(2, "cluster -v", "sockets and fifos relayed")
+	c.behind(3, "mover", python+`s.bind("follows"); s.listen(); print("listens", os.getpid())
+while True: s.accept()[0].send(b"lives")'`)
+	c.userSees(3, "cat /run/mover", "listens")
+	c.user(3, "migrate 2 $(cut -d' ' -f2 /run/mover)")
 	testkit.Must(c.t, c.Crash(c.ctx(), 3))
 	if got, want := c.ends(2, "survivor"), "b'' ''\nTrue\n111"; got != want {
 		c.t.Errorf("the peer of a dead node says %q, want %q", got, want)
+	}
+	for _, n := range []string{"1", "2"} {
+		c.stock(nil, "onnode "+n+" "+python+`s.connect("follows"); print(s.recv(9))'`, "^b'lives'\n$")
 	}
 	c.stock(nil, `cd /srv; onnode -n 2 sh -c 'echo anew >to' & cat to; wait`, "^anew\n$")
 }

@@ -54,6 +54,8 @@ type Config struct {
 	// Hook is special.Hook.Tell for a file, whose name is that in the file system. If it is nil, sockets and fifos are
 	// this node's own.
 	Hook func(ctx context.Context, file rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno
+	// Root is where the other roles find the mount.
+	Root string
 	Log  *slog.Logger
 }
 

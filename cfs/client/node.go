@@ -47,7 +47,7 @@ type node struct {
 	unborn      bool // or will, once it has made the inode: see vouch
 	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
 	reowned     bool // another node has changed its owner, or made it sticky
-	bound       bool // a socket that was made here
+	bound       bool // a socket whose home this node is
 	paged       bool // pages
 	pagedAt     time.Time
 	lost        int // that are being dropped, of a lost session

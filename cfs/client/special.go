@@ -26,7 +26,7 @@ const (
 )
 
 // hooked reports whether Config.Hook is to hear of the uses of a node, so that the kernel must not keep its
-// attributes. A socket is bound once, by making it; on that node all is the kernel's.
+// attributes. On the home of a socket, where it was made or has followed its process, all is the kernel's.
 func (c *Client) hooked(n *node) bool {
 	kind := rpc.Type(n.handle)
 	return c.config.Hook != nil && (kind == unix.S_IFIFO || kind == unix.S_IFSOCK && !n.bound)
@@ -100,8 +100,12 @@ func (q *request) answerSecret() unix.Errno {
 	n, depth := q.nodes[q.Node&(1<<depthShift-1)>>1], int(q.Node>>depthShift&special.MaxDepth)-1
 	if q.Node == fuse.Root {
 		handle, deep, ok := special.Parse(q.Name)
-		if n, depth = q.handles[handle], deep; !ok || n == nil || !n.bound && rpc.Type(handle) != unix.S_IFIFO &&
-			(depth == 0 || rpc.Type(handle) != unix.S_IFSOCK) {
+		if n, depth = q.handles[handle], deep; !ok || q.UID != 0 {
+			return unix.ENOENT
+		} else if depth == 0 && rpc.Type(handle) == unix.S_IFSOCK {
+			return q.secretEntry(q.node(handle))
+		} else if n == nil || !n.bound && rpc.Type(handle) != unix.S_IFIFO &&
+			(depth == special.Here || rpc.Type(handle) != unix.S_IFSOCK) {
 			return unix.ENOENT
 		}
 	} else if depth == 0 && q.Op == fuse.Lookup {
@@ -115,11 +119,34 @@ func (q *request) answerSecret() unix.Errno {
 		q.Entry(&fuse.Entry{Node: dir, Attr: phantomAttr(dir)})
 		return 0
 	}
-	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone) {
+	return q.secretEntry(n)
+}
+
+func (q *request) secretEntry(n *node) unix.Errno {
+	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone || n.id == 0) {
 		return e
 	}
 	e := q.entry(n)
 	e.EntryTTL = 0
 	q.Entry(e)
+	return 0
+}
+
+// aboutHome reports whether a request for an extended attribute is for answerHome.
+func (q *request) aboutHome(n *node) bool {
+	return q.Name == special.HomeAttribute && rpc.Type(n.handle) == unix.S_IFSOCK && q.config.Hook != nil
+}
+
+func (q *request) answerHome(n *node) unix.Errno {
+	switch {
+	case q.Op != fuse.Getxattr:
+		n.bound = q.Op == fuse.Setxattr
+		q.keepNode(n)
+		q.invalidateAttr(n)
+	case n.bound:
+		q.Xattr([]byte(special.FileOf(q.config.Root, n.handle)))
+	default:
+		return unix.ENODATA
+	}
 	return 0
 }

@@ -22,6 +22,9 @@ type xattr struct {
 }
 
 func (q *request) getxattr(n *node) unix.Errno {
+	if q.aboutHome(n) {
+		return q.answerHome(n)
+	}
 	r := &rpc.Request{Op: rpc.Getxattr, File: n.handle, Name: q.Name}
 	x := xattr{errno: unix.ENODATA}
 	if q.Op == fuse.Listxattr {
@@ -63,6 +66,8 @@ func (q *request) getxattr(n *node) unix.Errno {
 func (q *request) setxattr(n *node) unix.Errno {
 	if q.isLocking(n) {
 		return unix.ENODATA
+	} else if q.aboutHome(n) {
+		return q.answerHome(n)
 	}
 	if ch := q.resumed(); ch != nil {
 		return q.await(ch)

@@ -6,7 +6,7 @@
 // says with which errno the call fails.
 //
 // The role iod reaches such a file through the file system, by a name in its root that only root can look up
-// (name.go).
+// (name.go). The role rexecd has a listener change its home (home.go).
 //
 // There are no goroutines and no locks. A Hook has maxIdle connections, and waits patience for an answer.
 //

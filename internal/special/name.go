@@ -26,20 +26,27 @@ func FileOf(root, handle string) File {
 	return File(root + "/" + Prefix + hex.EncodeToString([]byte(handle)))
 }
 
-// Parse takes a name with the Prefix apart. At a depth of 0 it is the file, which this kernel must have; a socket must
-// have been bound here. Else it is a directory in which every name is one of the next lower depth, and at 1 is absent
-// until bind(2) makes it the socket.
+// Here is the depth of a name that has none.
+const Here = -1
+
+// Parse takes a name with the Prefix apart. At Here it is the file, which this kernel must have; a socket must be
+// bound here. At a depth of 0 it is a socket of any node. Else it is a directory in which every name is one of the
+// next lower depth, and at 1 is absent until bind(2) makes it the socket.
 func Parse(name string) (handle string, depth int, ok bool) {
 	text, number, deep := strings.Cut(strings.TrimPrefix(name, Prefix), ":")
 	b, err := hex.DecodeString(text)
-	if deep && err == nil {
-		depth, err = strconv.Atoi(number)
+	if !deep || err != nil {
+		return string(b), Here, err == nil
 	}
+	depth, err = strconv.Atoi(number)
 	return string(b), depth, err == nil && depth >= 0 && depth <= MaxDepth
 }
 
 // Locate opens a file as O_PATH. ENOENT says that this node has nothing to do with it.
 func (f File) Locate() (int, error) { return unix.Open(string(f), unix.O_PATH|unix.O_CLOEXEC, 0) }
+
+// Fetch is Locate for a socket of any node. While it is open, Bind finds the file.
+func (f File) Fetch() (int, error) { return (f + ":0").Locate() }
 
 // Open opens a fifo in an access mode, without waiting and without a word to the role iod.
 func (f File) Open(mode int) (int, error) { return unix.Open(string(f), mode|unseen|unix.O_CLOEXEC, 0) }

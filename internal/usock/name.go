@@ -78,3 +78,13 @@ func Name(fd int, name string) (file int, err error) {
 	})
 	return file, err
 }
+
+// FileOf opens the file to which a socket is bound, as O_PATH.
+func FileOf(fd int) (int, error) {
+	const unixFile = unix.SIOCPROTOPRIVATE // SIOCUNIXFILE of linux/un.h
+	file, err := unix.IoctlRetInt(fd, unixFile)
+	if err != nil {
+		return -1, err
+	}
+	return file, nil
+}

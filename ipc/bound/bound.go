@@ -1,6 +1,7 @@
 package bound
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster/iod"
+	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/proc"
 	"ssi/internal/special"
@@ -21,10 +23,12 @@ import (
 const (
 	kind       = "path"
 	maxProxies = 1024
+	maxHomes   = 8 // how often a caller looks for a socket that keeps following its process
 )
 
 // sockets is those of other nodes that are in use here.
 type sockets struct {
+	self  id.Node
 	relay *relay.Relay
 	homes *names.Table
 	ctx   context.Context // ends with run
@@ -37,10 +41,11 @@ type sockets struct {
 
 // New makes the part of the role.
 func New(h *iod.Host, r *relay.Relay) iod.Part {
-	s := &sockets{relay: r, homes: names.New(h, kind, boundHere), proxies: map[special.File]*proxy{}}
+	s := &sockets{self: h.Self, relay: r, homes: names.New(h, kind, boundHere), proxies: map[special.File]*proxy{}}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	r.Handle(kind, connectHere)
 	h.API.Handle(special.MethodConnect, special.Serve(s.prepare))
+	h.API.Handle(special.MethodAdopt, api.Limited(true, api.Answers(s.adopt)))
 	return iod.Part{Name: "sockets with a path", Run: s.run}
 }
 
@@ -83,30 +88,73 @@ func (s *sockets) prepare(ctx context.Context, u special.Use) error {
 	}
 	var home id.Node
 	if p != nil {
-		home = p.home
-	} else if found, err := s.homes.Find(ctx, string(u.File)); err != nil {
-		return fmt.Errorf("%w: %w", unix.ECONNREFUSED, err)
-	} else if home = found.Node; home == 0 {
-		return nil // the kernel refuses, unless an earlier version has bound it here
+		home = id.Node(p.home.Load())
 	}
 	call := relay.Call{Kind: kind, Address: []byte(u.File), Name: u.Name, Type: c.kind, Who: c.who}
-	if c.unknown {
-		return s.place(home, call, nil, u.TID)
+	var link *relay.Link
+	if !c.unknown {
+		link, home, err = s.dial(ctx, home, call)
+	} else if home == 0 {
+		home, err = s.find(ctx, call)
 	}
-	link, err := s.relay.Dial(ctx, home, call)
-	if errors.Is(err, unix.EAGAIN) && c.blocks && (c.patience == 0 || time.Duration(u.Waited) < c.patience) {
+	switch {
+	case errors.Is(err, unix.EAGAIN) && c.blocks && (c.patience == 0 || time.Duration(u.Waited) < c.patience):
 		return special.ErrBlocks
-	} else if err != nil {
-		return err
+	case err != nil || home == 0:
+		return err // without one the kernel refuses, or finds a socket of this node
 	}
 	return s.place(home, call, link, u.TID)
+}
+
+// find is the home of a socket; 0 if it has none, or that is this node. Of a socket that follows its process just
+// then, one question may miss both homes.
+func (s *sockets) find(ctx context.Context, call relay.Call) (id.Node, error) {
+	found, err := s.homes.Find(ctx, string(call.Address))
+	if err == nil && found.Node == 0 {
+		found, err = s.homes.Find(ctx, string(call.Address))
+	}
+	if err != nil {
+		return 0, fmt.Errorf("%w: %w", unix.ECONNREFUSED, err)
+	} else if found.Node == s.self {
+		return 0, nil
+	}
+	return found.Node, nil
+}
+
+// dial connects at the home, which is last known to be a node, or 0. It returns the one that it has found; with 0
+// there is no link.
+func (s *sockets) dial(ctx context.Context, home id.Node, call relay.Call) (link *relay.Link, _ id.Node, err error) {
+	for range maxHomes {
+		if home != 0 {
+			if link, err = s.relay.Dial(ctx, home, call); !errors.Is(err, unix.ECONNREFUSED) {
+				break
+			}
+		}
+		next, failed := s.find(ctx, call)
+		if next == 0 {
+			return nil, 0, cmp.Or(failed, s.unlessHere(call, err))
+		} else if next == home {
+			break
+		}
+		home = next
+	}
+	return link, home, err
+}
+
+// unlessHere is err, or nil if this node has become the home.
+func (s *sockets) unlessHere(call relay.Call, err error) error {
+	if _, here := boundHere(string(call.Address)); here {
+		return nil
+	}
+	return err
 }
 
 // place takes a link, which is nil if the connection is to be made later, and sees to it that there is a proxy.
 func (s *sockets) place(home id.Node, call relay.Call, link *relay.Link, tid int) (err error) {
 	for err = errClosed; errors.Is(err, errClosed); {
 		var p *proxy
-		if p, err = s.proxyFor(home, call); err == nil {
+		if p, err = s.proxyFor(call); err == nil {
+			p.home.Store(uint32(home))
 			err = p.expect(link, call.Who, tid)
 		}
 	}
@@ -116,7 +164,7 @@ func (s *sockets) place(home id.Node, call relay.Call, link *relay.Link, tid int
 	return err
 }
 
-func (s *sockets) proxyFor(home id.Node, call relay.Call) (*proxy, error) {
+func (s *sockets) proxyFor(call relay.Call) (*proxy, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	file := special.File(call.Address)
@@ -130,7 +178,7 @@ func (s *sockets) proxyFor(home id.Node, call relay.Call) (*proxy, error) {
 	case len(s.proxies) >= maxProxies:
 		return nil, unix.ENOBUFS
 	}
-	s.proxies[file] = &proxy{sockets: s, home: home, call: call}
+	s.proxies[file] = &proxy{sockets: s, call: call}
 	s.wg.Add(1) // until proxy.close
 	return s.proxies[file], nil
 }
@@ -148,7 +196,7 @@ func callerOf(u special.Use) (c caller, err error) {
 	if c.who, err = proc.IdentityOf(u.TID); err != nil {
 		return c, err
 	}
-	fd, err := socketOf(u)
+	fd, err := socketOf(u.TID, u.Arg)
 	if c.kind, c.unknown = unix.SOCK_STREAM, err != nil; c.unknown {
 		return c, nil
 	}
@@ -163,11 +211,12 @@ func callerOf(u special.Use) (c caller, err error) {
 	return c, nil
 }
 
-func socketOf(u special.Use) (int, error) {
-	thread, err := unix.PidfdOpen(u.TID, unix.O_EXCL) // PIDFD_THREAD
+// socketOf is a copy of a descriptor of a thread.
+func socketOf(tid, fd int) (int, error) {
+	thread, err := unix.PidfdOpen(tid, unix.O_EXCL) // PIDFD_THREAD
 	if err != nil {
 		return -1, err
 	}
 	defer func() { _ = unix.Close(thread) }()
-	return unix.PidfdGetfd(thread, u.Arg, 0)
+	return unix.PidfdGetfd(thread, fd, 0)
 }

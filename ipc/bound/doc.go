@@ -6,6 +6,8 @@
 // process that listens there; the kernel finds that one, and what it accepts is joined with the connection that is
 // waiting (package relay). A proxy for datagrams is the end of one link, for all senders.
 //
+// A listener that follows its process is bound to the same inode, too, and its node is the home then (adopt.go).
+//
 // Nothing is stored: the nodes are asked which is the home, and a proxy remembers it.
 //
 // # Goroutines and locks

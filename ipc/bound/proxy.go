@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -28,8 +29,8 @@ var errClosed = errors.New("the proxy is closed")
 // proxy stands for a socket of another node.
 type proxy struct {
 	sockets *sockets
-	home    id.Node
-	call    relay.Call // by which it was made
+	home    atomic.Uint32 // the node where it was last found
+	call    relay.Call    // by which it was made
 
 	mu       sync.Mutex
 	closed   bool
@@ -69,6 +70,11 @@ func (p *proxy) expect(link *relay.Link, who sys.Identity, tid int) (err error) 
 	case p.link != nil: // another sender was first
 		link.Close()
 		return nil
+	case p.listener == nil && p.atHome(): // since the caller has asked
+		if p.close(); link != nil {
+			link.Close()
+		}
+		return nil
 	case p.listener == nil:
 		if err = p.open(link); err != nil {
 			p.close()
@@ -87,6 +93,11 @@ func (p *proxy) expect(link *relay.Link, who sys.Identity, tid int) (err error) 
 	p.forget(func(e expected) bool { return e.tid == tid })
 	p.expected = append(p.expected, expected{link, who, tid, special.Doing(tid), time.Now()})
 	return nil
+}
+
+func (p *proxy) atHome() bool {
+	_, here := boundHere(string(p.call.Address))
+	return here
 }
 
 // open binds the socket, and starts its goroutine.
@@ -131,7 +142,9 @@ func (p *proxy) open(link *relay.Link) error {
 func (p *proxy) listen() {
 	ctx := p.sockets.ctx
 	defer context.AfterFunc(ctx, func() { _ = p.listener.SetDeadline(time.Now()) })()
+	defer func() { _ = p.listener.Close() }()
 	raw, _ := p.listener.SyscallConn() // it is open
+	over := func() bool { return ctx.Err() != nil || p.closed }
 	for open := true; open; {
 		_ = p.listener.SetDeadline(time.Now().Add(idleTime))
 		used := false
@@ -139,13 +152,13 @@ func (p *proxy) listen() {
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			used = p.accept() || used
-			return ctx.Err() != nil
+			return over()
 		})
 		p.mu.Lock()
 		p.forget(func(e expected) bool {
-			return ctx.Err() != nil || time.Since(e.since) > idleTime && special.Doing(e.tid) != e.call
+			return over() || time.Since(e.since) > idleTime && special.Doing(e.tid) != e.call
 		})
-		if open = ctx.Err() == nil && (p.accept() || used || len(p.expected) > 0); !open {
+		if open = !over() && (p.accept() || used || len(p.expected) > 0); !open {
 			p.close()
 		}
 		p.mu.Unlock()
@@ -182,8 +195,8 @@ func (p *proxy) connectLate(fd int, who sys.Identity) {
 	ctx, cancel := context.WithTimeout(p.sockets.ctx, time.Minute)
 	defer cancel()
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
-		link, err := p.sockets.relay.Dial(ctx, p.home, call)
-		if err == nil {
+		link, _, err := p.sockets.dial(ctx, id.Node(p.home.Load()), call)
+		if link != nil {
 			_ = link.Join(relay.End{FD: fd})
 			return
 		} else if !errors.Is(err, unix.EAGAIN) {
@@ -203,13 +216,13 @@ func (p *proxy) forget(over func(expected) bool) {
 	})
 }
 
-// close is called with mu. It may be called again.
+// close takes it out of the table; a listener ends by itself. It is called with mu, and may be called again.
 func (p *proxy) close() {
 	if p.closed {
 		return
 	}
 	if p.closed = true; p.listener != nil {
-		_ = p.listener.Close()
+		_ = p.listener.SetDeadline(time.Now()) // which wakes its goroutine
 	}
 	s := p.sockets
 	s.mu.Lock()

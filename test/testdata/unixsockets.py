@@ -422,6 +422,36 @@ def moves():
         other.says("until_error(lambda: connected(name))", "ECONNREFUSED")
 
 
+@apart
+def listeners_follow():
+    server = Agent(a.node)
+    server.do(f"name = '{directory}/listeners_follow'; user(1001, [1005]); l = bound(name); user(0)\n"
+              "os.chown(name, 1001, 1005); os.chmod(name, 0o770)\n"
+              "def serve():\n"
+              "    while True:\n"
+              "        with l.accept()[0] as s: s.sendall(s.recv(9))\n"
+              "threading.Thread(target=serve, daemon=True).start()")
+    for client in a, b, c:
+        client.do("user(1002, [1005]); on, wrong = True, []\n"
+                  "def ask():\n"
+                  "    with connected(name) as s: s.send(b'x'); return s.recv(9), s.getpeername(), peer(s)[1:]\n"
+                  "def keep_asking():\n"
+                  "    while on:\n"
+                  "        try: assert ask()[0] == b'x'; time.sleep(0.02)\n"
+                  "        except Exception as e: wrong.append(repr(e))\n"
+                  "asker = threading.Thread(target=keep_asking); asker.start()")
+    for to in b, c, a, c, b:
+        server.move(to.node)
+        for client in a, b, c:
+            client.says("ask()", (b"x", f"{directory}/listeners_follow", (1001, 1001)))
+    for client in a, b, c:
+        client.says("on = False; asker.join()\nwrong", [])
+    server.do("other = bound(name + '2')")
+    server.move(c.node)
+    c.do("user(0); s = connected(name + '2'); send_fds(s, [b'x'], [os.memfd_create('no relay carries it')])")
+    server.says("len(recv_fds(other.accept()[0], 9, 1)[1])", 1)
+
+
 signal.signal(signal.SIGALRM, signal.default_int_handler)  # its traceback says where
 directory, nodes, wanted = sys.argv[1], sys.argv[2:5], sys.argv[5:]
 os.makedirs(directory)

@@ -11,6 +11,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/internal/usock"
 	"ssi/vproc/socket"
 )
 
@@ -33,6 +34,18 @@ func CFSDevices(mountinfo string) map[uint64]bool {
 		}
 	}
 	return devices
+}
+
+// boundOnCFS reports whether a socket is.
+func (s *Snapshot) boundOnCFS(f *openFile) bool {
+	file, err := usock.FileOf(f.own)
+	if err != nil {
+		return false
+	}
+	defer func() { _ = unix.Close(file) }()
+	var x unix.Statx_t
+	err = unix.Statx(file, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x)
+	return err == nil && s.cfs[unix.Mkdev(x.Dev_major, x.Dev_minor)]
 }
 
 // takeCFSLocks describes those that /proc does not show. One of POSIX counts for all who have the open file

@@ -14,8 +14,9 @@ type Keeper interface {
 	// Take describes a descriptor of this process; alone says that no other process has this end of it, and
 	// packets that it is a pipe with O_DIRECT.
 	Take(fd int, alone, packets bool) ([]byte, error)
-	// TakeNamed describes one of a socket of unix(7) that others find by its name.
-	TakeNamed(fd int) ([]byte, error)
+	// TakeNamed describes one of a socket of unix(7) that others find by its name; onCFS says that the file
+	// of that name is.
+	TakeNamed(fd int, onCFS bool) ([]byte, error)
 	// TakeFile describes a descriptor that the process has of a regular file;
 	// stream says that others have its offset.
 	TakeFile(fd int, stream bool) ([]byte, error)

@@ -74,7 +74,7 @@ func (s *Snapshot) leaveNamed(f *openFile, name string, kind int) (err error) {
 		return fmt.Errorf("it has the name %s, and neither listens nor is connected; %w", name, socket.ErrBusy)
 	}
 	f.Kind = kindSteered
-	f.Data, err = s.keeper.TakeNamed(f.own)
+	f.Data, err = s.keeper.TakeNamed(f.own, s.boundOnCFS(f))
 	return err
 }
 

@@ -176,6 +176,7 @@ func (a *Arrival) End(runs bool) {
 	}
 	for _, f := range a.forwarders {
 		if runs {
+			s.follow(f)
 			s.startForwarder(f)
 		} else {
 			f.close()

@@ -20,6 +20,7 @@
 //	pipe.go                    the messages of a pipe
 //	files.go                   regular files
 //	named.go                   sockets with names; listener.go and datagrams.go have the two kinds
+//	follow.go                  a listener on CFS, which does not stay
 //	flow.go, packet.go, tunnel.go
 //
 // Goroutines: one for each raw socket, each placeholder of UDP, each relay, and each end of a file or of the channel

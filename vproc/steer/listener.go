@@ -14,23 +14,40 @@ import (
 	"ssi/vproc/socket"
 )
 
-// The channel of a listener carries the File of each connection, which becomes a relay. The answer is a byte, 1 if it
-// waits in the substitute now; until then the next one stays in the backlog of the real listener.
+// The channel of a listener carries the File of each connection, which becomes a relay. The answer is a byte; until
+// then the next one stays in the backlog of the real listener.
+const (
+	unconnected = iota
+	connected   // it waits in the substitute
+	hasFollowed // no answer: see follow.go
+)
 
 // backlogTime is how often a forwarder tries whether there is room in a backlog.
 const backlogTime = 5 * time.Millisecond
 
-// passConnections serves the real listener until the channel ends.
-func (s *Steering) passConnections(listener, channel int) {
-	_ = unix.SetNonblock(listener, true) // it is a socket
+// left is a real listener that its process has left.
+type left struct {
+	listener, channel int
+	file              string      // on CFS, if it may follow
+	draining          *time.Timer // nil: this node is the home of that
+}
+
+// passConnections serves it until the channel ends, or it is shut down and has no connections.
+func (s *Steering) passConnections(l *left) {
+	defer s.forgetLeft(l)
+	_ = unix.SetNonblock(l.listener, true) // it is a socket
 	for {
-		files := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}, {Fd: int32(channel), Events: unix.POLLIN}}
-		if _, _ = unix.Poll(files, -1); files[1].Revents != 0 {
+		files := []unix.PollFd{{Fd: int32(l.listener), Events: unix.POLLIN | unix.POLLRDHUP},
+			{Fd: int32(l.channel), Events: unix.POLLIN}}
+		if _, _ = unix.Poll(files, -1); files[1].Revents != 0 && s.hear(l) != hasFollowed {
 			return
 		}
-		conn, _, err := unix.Accept4(listener, unix.SOCK_CLOEXEC)
+		conn, _, err := unix.Accept4(l.listener, unix.SOCK_CLOEXEC)
+		if err != nil && files[0].Revents&unix.POLLRDHUP != 0 {
+			return
+		}
 		if err == nil {
-			if err = s.passConnection(conn, channel); err != nil {
+			if err = s.passConnection(conn, l); err != nil {
 				_ = unix.Shutdown(conn, unix.SHUT_RDWR) // which ends its relay
 			}
 			_ = unix.Close(conn)
@@ -42,7 +59,7 @@ func (s *Steering) passConnections(listener, channel int) {
 	}
 }
 
-func (s *Steering) passConnection(conn, channel int) error {
+func (s *Steering) passConnection(conn int, l *left) error {
 	var description []byte
 	err := socket.ErrBusy
 	for tries := 3; tries > 0 && errors.Is(err, socket.ErrBusy); tries-- {
@@ -53,14 +70,26 @@ func (s *Steering) passConnection(conn, channel int) error {
 	if err != nil {
 		return err
 	}
-	var answer [1]byte
-	if _, err := unix.SendmsgN(channel, description, nil, nil, unix.MSG_NOSIGNAL); err != nil {
+	if _, err := unix.SendmsgN(l.channel, description, nil, nil, unix.MSG_NOSIGNAL); err != nil {
 		return io.EOF
 	}
-	if _, _ = sys.Read(channel, answer[:]); answer[0] != 1 { // the other node has said why
+	answer := s.hear(l)
+	if answer == hasFollowed {
+		answer = s.hear(l)
+	}
+	if answer != connected { // the other node has said why
 		return io.EOF
 	}
 	return nil
+}
+
+// hear waits for a byte of the channel; at its end that is unconnected.
+func (s *Steering) hear(l *left) byte {
+	var b [1]byte
+	if _, _ = sys.Read(l.channel, b[:]); b[0] == hasFollowed {
+		s.leaveHome(l)
+	}
+	return b[0]
 }
 
 // forwardConnection gives the substitute the next one. That stays in the channel as long as there is no room for it.
@@ -84,9 +113,9 @@ func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
 		err = a.adopt(&file, near)
 		a.End(err == nil)
 	}
-	answer := []byte{1}
+	answer := []byte{connected}
 	if err != nil {
-		answer[0] = 0
+		answer[0] = unconnected
 		s.c.Log.Warn("a connection does not reach a process that has moved", "op", "steer", "err", err)
 	}
 	_, _, _ = unix.Recvfrom(f.channel, room, unix.MSG_DONTWAIT)
@@ -104,6 +133,9 @@ func (f *forwarder) connect(of *Substitute) (int, error) {
 		name(fd, of.PeerName)
 	}
 	if err := sys.As(sys.Credentials{UID: of.User, GID: of.Group}, func() error {
+		if f.followed { // its file has let the peer in, by groups that are not known here
+			_ = unix.Setfsuid(0) // which tells of no error
+		}
 		return unix.Connect(fd, address)
 	}); err != nil {
 		_ = unix.Close(fd)

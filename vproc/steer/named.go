@@ -18,7 +18,8 @@ import (
 
 // A socket of unix(7) that others find by its name stays with the daemon of that node. The process gets a substitute
 // of the same name that nobody finds but a forwarder. Between the two is a channel: a relay of messages whose near
-// ends are the daemons' own. What it carries is in listener.go and datagrams.go.
+// ends are the daemons' own. What it carries is in listener.go and datagrams.go. For a listener on CFS that lasts only
+// a moment: see follow.go.
 
 // lookTime is how often a forwarder looks whether its substitute is still open: the kernel does not tell.
 const lookTime = 100 * time.Millisecond
@@ -26,12 +27,14 @@ const lookTime = 100 * time.Millisecond
 // forwarder is the end of a channel on the node of the process. While it is halted its fields say all.
 type forwarder struct {
 	*Named
-	inode   uint64 // of the substitute
-	channel int
-	file    int // where the substitute is bound; -1: its name is abstract
-	beside  int // a socket in its network namespace
-	watch   int // an epoll that has it, and does not keep it open
-	proxies []proxy
+	inode    uint64 // of the substitute
+	channel  int
+	file     int // where the substitute is bound; -1: its name is abstract
+	beside   int // a socket in its network namespace
+	watch    int // an epoll that has it, and does not keep it open
+	proxies  []proxy
+	nameless int  // the substitute, until it is given a name after the commit; else -1
+	followed bool // it is the real socket now, of which the forwarder is a client like others
 
 	alarm  int       // as in relay
 	halted chan bool // as in relay
@@ -41,14 +44,14 @@ func (f *forwarder) close() {
 	for _, p := range f.proxies {
 		_ = unix.Close(p.fd)
 	}
-	usock.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm})
+	usock.CloseAll([]int{f.channel, f.file, f.beside, f.watch, f.alarm, f.nameless})
 }
 
 // TakeNamed is Take for a socket of unix(7) that listens, or is bound and takes datagrams from anybody.
-func (d *Departure) TakeNamed(fd int) ([]byte, error) {
+func (d *Departure) TakeNamed(fd int, onCFS bool) ([]byte, error) {
 	f := d.haltForwarder(fd)
 	if f == nil {
-		return d.keepNamed(fd)
+		return d.keepNamed(fd, onCFS)
 	}
 	named, err := namedOf(fd)
 	switch {
@@ -79,11 +82,14 @@ func namedOf(fd int) (*Named, error) {
 }
 
 // keepNamed describes the real socket, which is not touched unless the process leaves.
-func (d *Departure) keepNamed(fd int) ([]byte, error) {
+func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 	named, err := namedOf(fd)
 	user, failed := userOf(d.pid)
 	if err = cmp.Or(err, failed); err != nil {
 		return nil, err
+	}
+	if onCFS && named.Type != unix.SOCK_DGRAM {
+		named.Follows = listeningOf(fd)
 	}
 	channel, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -107,7 +113,7 @@ func (d *Departure) keepNamed(fd int) ([]byte, error) {
 // serveNamed serves the real socket until the channel ends. Datagrams go as the user's, who may not write to all.
 func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credentials) {
 	if named.Type != unix.SOCK_DGRAM {
-		s.passConnections(kept, channel)
+		s.passConnections(&left{listener: kept, channel: channel, file: named.Follows.GetFile()})
 	} else if err := sys.As(user, func() error { passDatagrams(kept, channel); return nil }); err != nil {
 		s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", err)
 	}
@@ -115,7 +121,7 @@ func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credenti
 
 // reopenNamed takes the substitute of a channel, and returns that of the socket.
 func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
-	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1}
+	f := &forwarder{Named: named, channel: channel, file: -1, beside: -1, watch: -1, alarm: -1, nameless: -1}
 	a.forwarders, fd = append(a.forwarders, f), -1
 	open := func() (err error) {
 		if f.beside, err = unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0); err == nil {
@@ -141,13 +147,15 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 // prepare makes a new socket its substitute.
 func (f *forwarder) prepare(fd int) (err error) {
 	var errs [4]error
-	f.file, errs[0] = usock.Name(fd, string(f.Name))
+	if f.Follows != nil {
+		f.nameless, errs[0] = dup(fd)
+	} else {
+		errs[0] = f.hide(fd)
+	}
 	f.inode, errs[1] = sys.Inode(fd)
 	f.watch, errs[2] = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	f.alarm, errs[3] = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK)
-	if err = cmp.Or(errs[:]...); err == nil && f.Type != unix.SOCK_DGRAM {
-		err = unix.Listen(fd, int(f.Backlog))
-	}
+	err = cmp.Or(errs[:]...)
 	for _, sender := range f.Senders {
 		if err == nil {
 			_, err = f.proxyOf(string(sender))
@@ -155,6 +163,14 @@ func (f *forwarder) prepare(fd int) (err error) {
 	}
 	return cmp.Or(err, socket.SetOptions(fd, f.Options),
 		unix.EpollCtl(f.watch, unix.EPOLL_CTL_ADD, fd, &unix.EpollEvent{}))
+}
+
+// hide gives the substitute its name, where nobody else finds it.
+func (f *forwarder) hide(fd int) (err error) {
+	if f.file, err = usock.Name(fd, string(f.Name)); err == nil && f.Type != unix.SOCK_DGRAM {
+		err = unix.Listen(fd, int(f.Backlog))
+	}
+	return err
 }
 
 // dial makes a socket beside the substitute, which it can connect to the address.
@@ -229,7 +245,9 @@ func (d *Departure) haltForwarder(fd int) *forwarder {
 	}
 	d.s.mu.Lock()
 	f := d.s.forwarders[inode]
-	if delete(d.s.forwarders, inode); f != nil {
+	if f != nil && f.followed {
+		f = nil
+	} else if delete(d.s.forwarders, inode); f != nil {
 		ring(f.alarm)
 	}
 	d.s.mu.Unlock()

@@ -111,6 +111,7 @@ type Named struct {
 	Senders       [][]byte               `protobuf:"bytes,5,rep,name=senders,proto3" json:"senders,omitempty"` // the names that the process can answer to
 	Unread        [][]byte               `protobuf:"bytes,6,rep,name=unread,proto3" json:"unread,omitempty"`   // messages of its channel on their way to the process
 	Answers       [][]byte               `protobuf:"bytes,7,rep,name=answers,proto3" json:"answers,omitempty"` // and on their way from it
+	Follows       *Listening             `protobuf:"bytes,8,opt,name=follows,proto3" json:"follows,omitempty"` // if set, the substitute may take the place of the real one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -194,6 +195,82 @@ func (x *Named) GetAnswers() [][]byte {
 	return nil
 }
 
+func (x *Named) GetFollows() *Listening {
+	if x != nil {
+		return x.Follows
+	}
+	return nil
+}
+
+// Listening is a listener on CFS.
+type Listening struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	File          string                 `protobuf:"bytes,1,opt,name=file,proto3" json:"file,omitempty"`  // a special.File
+	User          uint32                 `protobuf:"varint,2,opt,name=user,proto3" json:"user,omitempty"` // of who has called listen(2)
+	Group         uint32                 `protobuf:"varint,3,opt,name=group,proto3" json:"group,omitempty"`
+	Groups        []uint32               `protobuf:"varint,4,rep,packed,name=groups,proto3" json:"groups,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Listening) Reset() {
+	*x = Listening{}
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Listening) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Listening) ProtoMessage() {}
+
+func (x *Listening) ProtoReflect() protoreflect.Message {
+	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Listening.ProtoReflect.Descriptor instead.
+func (*Listening) Descriptor() ([]byte, []int) {
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{2}
+}
+
+func (x *Listening) GetFile() string {
+	if x != nil {
+		return x.File
+	}
+	return ""
+}
+
+func (x *Listening) GetUser() uint32 {
+	if x != nil {
+		return x.User
+	}
+	return 0
+}
+
+func (x *Listening) GetGroup() uint32 {
+	if x != nil {
+		return x.Group
+	}
+	return 0
+}
+
+func (x *Listening) GetGroups() []uint32 {
+	if x != nil {
+		return x.Groups
+	}
+	return nil
+}
+
 type Served struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Key           string                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`        // by which its owner knows it
@@ -206,7 +283,7 @@ type Served struct {
 
 func (x *Served) Reset() {
 	*x = Served{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	mi := &file_vproc_steer_steer_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -218,7 +295,7 @@ func (x *Served) String() string {
 func (*Served) ProtoMessage() {}
 
 func (x *Served) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[2]
+	mi := &file_vproc_steer_steer_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -231,7 +308,7 @@ func (x *Served) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Served.ProtoReflect.Descriptor instead.
 func (*Served) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{2}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Served) GetKey() string {
@@ -283,7 +360,7 @@ type Substitute struct {
 
 func (x *Substitute) Reset() {
 	*x = Substitute{}
-	mi := &file_vproc_steer_steer_proto_msgTypes[3]
+	mi := &file_vproc_steer_steer_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -295,7 +372,7 @@ func (x *Substitute) String() string {
 func (*Substitute) ProtoMessage() {}
 
 func (x *Substitute) ProtoReflect() protoreflect.Message {
-	mi := &file_vproc_steer_steer_proto_msgTypes[3]
+	mi := &file_vproc_steer_steer_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -308,7 +385,7 @@ func (x *Substitute) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Substitute.ProtoReflect.Descriptor instead.
 func (*Substitute) Descriptor() ([]byte, []int) {
-	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{3}
+	return file_vproc_steer_steer_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Substitute) GetType() int32 {
@@ -407,7 +484,7 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"substitute\x18\x03 \x01(\v2\x15.ssi.steer.SubstituteR\n" +
 	"substitute\x12)\n" +
 	"\x06served\x18\x04 \x01(\v2\x11.ssi.steer.ServedR\x06served\x12&\n" +
-	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\"\xc3\x01\n" +
+	"\x05named\x18\x05 \x01(\v2\x10.ssi.steer.NamedR\x05named\"\xf3\x01\n" +
 	"\x05Named\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\fR\x04name\x12\x12\n" +
 	"\x04type\x18\x02 \x01(\x05R\x04type\x12\x18\n" +
@@ -415,7 +492,13 @@ const file_vproc_steer_steer_proto_rawDesc = "" +
 	"\aoptions\x18\x04 \x03(\v2\x12.ssi.socket.OptionR\aoptions\x12\x18\n" +
 	"\asenders\x18\x05 \x03(\fR\asenders\x12\x16\n" +
 	"\x06unread\x18\x06 \x03(\fR\x06unread\x12\x18\n" +
-	"\aanswers\x18\a \x03(\fR\aanswers\"b\n" +
+	"\aanswers\x18\a \x03(\fR\aanswers\x12.\n" +
+	"\afollows\x18\b \x01(\v2\x14.ssi.steer.ListeningR\afollows\"a\n" +
+	"\tListening\x12\x12\n" +
+	"\x04file\x18\x01 \x01(\tR\x04file\x12\x12\n" +
+	"\x04user\x18\x02 \x01(\rR\x04user\x12\x14\n" +
+	"\x05group\x18\x03 \x01(\rR\x05group\x12\x16\n" +
+	"\x06groups\x18\x04 \x03(\rR\x06groups\"b\n" +
 	"\x06Served\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x16\n" +
 	"\x06stream\x18\x02 \x01(\bR\x06stream\x12\x16\n" +
@@ -449,27 +532,29 @@ func file_vproc_steer_steer_proto_rawDescGZIP() []byte {
 	return file_vproc_steer_steer_proto_rawDescData
 }
 
-var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
+var file_vproc_steer_steer_proto_msgTypes = make([]protoimpl.MessageInfo, 5)
 var file_vproc_steer_steer_proto_goTypes = []any{
 	(*File)(nil),          // 0: ssi.steer.File
 	(*Named)(nil),         // 1: ssi.steer.Named
-	(*Served)(nil),        // 2: ssi.steer.Served
-	(*Substitute)(nil),    // 3: ssi.steer.Substitute
-	(*socket.State)(nil),  // 4: ssi.socket.State
-	(*socket.Option)(nil), // 5: ssi.socket.Option
+	(*Listening)(nil),     // 2: ssi.steer.Listening
+	(*Served)(nil),        // 3: ssi.steer.Served
+	(*Substitute)(nil),    // 4: ssi.steer.Substitute
+	(*socket.State)(nil),  // 5: ssi.socket.State
+	(*socket.Option)(nil), // 6: ssi.socket.Option
 }
 var file_vproc_steer_steer_proto_depIdxs = []int32{
-	4, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
-	3, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
-	2, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
+	5, // 0: ssi.steer.File.socket:type_name -> ssi.socket.State
+	4, // 1: ssi.steer.File.substitute:type_name -> ssi.steer.Substitute
+	3, // 2: ssi.steer.File.served:type_name -> ssi.steer.Served
 	1, // 3: ssi.steer.File.named:type_name -> ssi.steer.Named
-	5, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
-	5, // 5: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
-	6, // [6:6] is the sub-list for method output_type
-	6, // [6:6] is the sub-list for method input_type
-	6, // [6:6] is the sub-list for extension type_name
-	6, // [6:6] is the sub-list for extension extendee
-	0, // [0:6] is the sub-list for field type_name
+	6, // 4: ssi.steer.Named.options:type_name -> ssi.socket.Option
+	2, // 5: ssi.steer.Named.follows:type_name -> ssi.steer.Listening
+	6, // 6: ssi.steer.Substitute.options:type_name -> ssi.socket.Option
+	7, // [7:7] is the sub-list for method output_type
+	7, // [7:7] is the sub-list for method input_type
+	7, // [7:7] is the sub-list for extension type_name
+	7, // [7:7] is the sub-list for extension extendee
+	0, // [0:7] is the sub-list for field type_name
 }
 
 func init() { file_vproc_steer_steer_proto_init() }
@@ -483,7 +568,7 @@ func file_vproc_steer_steer_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_vproc_steer_steer_proto_rawDesc), len(file_vproc_steer_steer_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   4,
+			NumMessages:   5,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -35,6 +35,7 @@ type Steering struct {
 	relays  map[*relay]bool
 
 	forwarders map[uint64]*forwarder // that run, by the inodes of their substitutes
+	draining   map[*left]bool        // listeners that have followed their processes
 
 	files      map[string]int        // that are served, by their keys
 	guestFiles map[string]*guestFile // by their mounts
@@ -44,7 +45,7 @@ type Steering struct {
 func New(c Config) *Steering {
 	s := &Steering{c: c, routes: map[flow]*route{}, tunnels: map[id.Node]*tunnel{}, guests: map[id.Node]*guest{},
 		relays: map[*relay]bool{}, files: map[string]int{}, guestFiles: map[string]*guestFile{},
-		forwarders: map[uint64]*forwarder{}}
+		draining: map[*left]bool{}, forwarders: map[uint64]*forwarder{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }

@@ -1,0 +1,112 @@
+package steer
+
+import (
+	"cmp"
+	"context"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/special"
+	"ssi/internal/sys"
+	"ssi/internal/usock"
+)
+
+// A listener on CFS follows its process. After the commit the substitute is bound to the real file, so for a moment
+// two nodes are its home, and both lead to the process. The forwarder then says hasFollowed; the node that was left is
+// the home no more, and closes its socket when the clients that were on their way have come.
+
+const (
+	// adoptTime is how long the process waits for the roles iod and cfs; then its listener stays where it was.
+	adoptTime = 2 * time.Second
+	// drainTime is how long a thread may take from the check of its permission to the listener.
+	drainTime = 2 * time.Second
+)
+
+// listeningOf describes a listener on CFS; nil if it cannot follow.
+func listeningOf(fd int) *Listening {
+	file, err := usock.FileOf(fd)
+	if err != nil {
+		return nil
+	}
+	defer func() { _ = unix.Close(file) }()
+	l := &Listening{File: string(special.AtHome(file))}
+	l.User, l.Group = usock.PeerOf(fd) // of a listener that is itself
+	if l.Groups, err = sys.PeerGroups(fd); err != nil || l.File == "" {
+		return nil
+	}
+	return l
+}
+
+// follow gives a substitute its name if it has none: the real one, or else a hidden one.
+func (s *Steering) follow(f *forwarder) {
+	fd := f.nameless
+	if f.nameless = -1; fd < 0 {
+		return
+	}
+	defer func() { _ = unix.Close(fd) }()
+	ctx, cancel := context.WithTimeout(s.ctx, adoptTime)
+	defer cancel()
+	err := special.Adopt(ctx, special.Adoption{File: special.File(f.Follows.File), Name: f.Name, PID: os.Getpid(),
+		FD: fd, Backlog: int(f.Backlog), User: f.Follows.User, Group: f.Follows.Group, Groups: f.Follows.Groups})
+	if err != nil && f.hide(fd) == nil { // which fails if it is bound
+		s.c.Log.Info("a socket stays on the node that its process has left", "op", "steer", "name", string(f.Name),
+			"err", err)
+		return
+	}
+	// One that it has left here before would be found when it is closed, and its connections would go round.
+	s.shutLeft(func(l *left) bool { return l.file == f.Follows.File })
+	if f.file, err = usock.FileOf(fd); err == nil && !usock.Listens(fd) { // that role has died just then
+		err = unix.Listen(fd, int(f.Backlog))
+	}
+	if f.followed = true; err == nil {
+		err = special.SetHome(f.file, true)
+	}
+	if err == nil {
+		err = unix.Sendto(f.channel, []byte{hasFollowed}, unix.MSG_NOSIGNAL, nil)
+	}
+	if err != nil {
+		s.c.Log.Warn("a socket that has moved", "op", "steer", "name", string(f.Name), "err", err)
+	}
+}
+
+// leaveHome has the clients of this node ask the others for a listener, which is shut down after drainTime.
+func (s *Steering) leaveHome(l *left) {
+	if l.file == "" || l.draining != nil {
+		return
+	}
+	s.mu.Lock()
+	s.draining[l] = true
+	s.mu.Unlock()
+	l.draining = time.AfterFunc(drainTime, func() { s.shutLeft(func(o *left) bool { return o == l }) })
+	file, err := usock.FileOf(l.listener)
+	if err == nil {
+		err = cmp.Or(special.SetHome(file, false), unix.Close(file))
+	}
+	if err != nil && s.ctx.Err() == nil {
+		l.draining.Stop()
+		s.c.Log.Warn("a socket that has moved", "op", "steer", "err", err)
+	}
+}
+
+// shutLeft has some listeners that have followed take no more connections.
+func (s *Steering) shutLeft(which func(*left) bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for l := range s.draining {
+		if which(l) {
+			_ = unix.Shutdown(l.listener, unix.SHUT_RD) // it is a socket
+		}
+	}
+}
+
+// forgetLeft is for one that is about to be closed; it may have followed without a word.
+func (s *Steering) forgetLeft(l *left) {
+	if s.leaveHome(l); l.draining != nil {
+		l.draining.Stop()
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.draining, l)
+}
