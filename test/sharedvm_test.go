@@ -33,14 +33,14 @@ func TestMachinesShareMemory(t *testing.T) {
 	compile(t, path, "testdata/shared.c", "-O2", "-w", "-pthread")
 	program, err := os.ReadFile(path)
 	testkit.Must(t, err)
-	m := newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: map[string]string{
+	m := newMachinesOf(t, site{root: config.RootCFS, open: true, count: 2, voters: 1, files: map[string]string{
 		"srv/patiently": patiently, "srv/shared": string(program), "srv/script": sharedOnMachines,
 		"srv/as-user": strings.Join(asNobody(), " ") + " bash /srv/script"}})
 	m.found()
 	m.boots()
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	m.node(2).Start()
-	m.rooted(2)
+	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "fuseblk")
 	m.first.Type("exit") // this login began before there was a process space
 	m.logIn(m.first)
 	var said []string
