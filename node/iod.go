@@ -5,6 +5,8 @@ import (
 	"log/slog"
 
 	"ssi/cluster/iod"
+	"ssi/internal/futex"
+	"ssi/internal/special"
 	"ssi/ipc"
 	"ssi/ipc/bound"
 	"ssi/ipc/devshm"
@@ -45,6 +47,7 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	devices, err := newDevices(h)
 	add("devices", []iod.Part{{Name: "devices", Run: devices.Run}}, err)
 
+	h.API.Handle(special.MethodWake, special.Serve(func(_ context.Context, w futex.Word) error { return w.Wake() }))
 	ipc.Register(h)
 	return parts
 }

@@ -131,7 +131,7 @@ func (d *daemon) startServer(m Mount) error {
 func (d *daemon) startClient(m Mount) error {
 	last := m // a client that leaves is not in the plan any more
 	c, err := client.Open(client.Config{Name: m.Name(), Keeper: d.keep, Log: d.log.With("dir", m.Dir),
-		Root: m.Path(),
+		Root: m.Path(), Wake: d.hook.Wake,
 		Dial: func(ctx context.Context) (net.Conn, error) {
 			last = d.settled(ctx, last)
 			conn, err := d.dial(ctx, last)

@@ -20,6 +20,7 @@ import (
 	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
 	"ssi/internal/fuse"
+	"ssi/internal/futex"
 	"ssi/internal/special"
 )
 
@@ -56,6 +57,8 @@ type Config struct {
 	Hook func(ctx context.Context, file rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno
 	// Root is where the other roles find the mount.
 	Root string
+	// Wake has another process wake the waiters of a word. If it is nil, futexes are this node's own.
+	Wake func(context.Context, futex.Word) error
 	Log  *slog.Logger
 }
 
@@ -93,6 +96,7 @@ type Client struct {
 	blocks  int // that these have
 
 	echoes
+	futexes
 	waiting  map[*request]bool // false: its program was killed
 	watching bool              // see watchWaiting
 	status   Status
@@ -106,6 +110,7 @@ func Open(config Config) (*Client, error) {
 		nodes: map[uint64]*node{}, handles: map[rpc.Handle]*node{}, lastID: fuse.Root, opens: map[uint64]*open{},
 		locks: lock.New(), cached: map[*node]bool{}, waiting: map[*request]bool{}}
 	c.calls, c.resent, c.drains = map[uint64]*call{}, map[uint64]*change{}, map[uint64]chan struct{}{}
+	c.watcher, c.doubted = futex.NewWatcher(), map[*node]time.Time{}
 	err := fs.ErrNotExist
 	if config.Keeper != nil {
 		err = c.adopt()
@@ -200,6 +205,7 @@ func (c *Client) Run(ctx context.Context) error {
 	served := make(chan error, 1)
 	go func() { served <- c.serve(serving, cancel) }()
 	c.jobs.Go(c.openRoot)
+	c.jobs.Go(func() { c.watcher.Run(ctx, func() bool { return c.lookForWaiters(ctx) }) })
 	c.connect(ctx)
 	c.mu.Lock()
 	close(c.ended)

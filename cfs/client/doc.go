@@ -33,6 +33,10 @@
 // The kernel must ask for the attributes of a fifo, and of a socket of another node, before each use; the role iod
 // hears of that first (special.go).
 //
+// # Futexes
+//
+// When a file that may be mapped has lost its token, its waiters are woken if their words have changed (futex.go).
+//
 // # Death
 //
 // The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connections to the
@@ -43,8 +47,9 @@
 //
 // Run has one that receives from the server, and for each mount one that reads from the kernel and answers; when that
 // must wait, another one takes its place. Others notify the kernel, one for a file that is revoked, one for a twin
-// that is written to and one for a directory with stale names; one echoes events, and one looks for killed programs.
-// Client.mu guards everything, and is let go only to wait. Nothing that may block is done under it.
+// that is written to and one for a directory with stale names; one echoes events, one looks for killed programs and
+// one for the waiters of futexes. Client.mu guards everything, and is let go only to wait. Nothing that may block is
+// done under it.
 //
 // # Limits
 //

@@ -188,6 +188,8 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 			if t := o.node.twin; t != nil && o.broken {
 				t.broken = true
 			}
+			o.node.mapped = true // the last process may have been about to wake somebody
+			c.doubt(o.node)
 		}
 	}
 	for _, e := range entries[keyHeir] {

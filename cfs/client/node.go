@@ -49,6 +49,7 @@ type node struct {
 	reowned     bool // another node has changed its owner, or made it sticky
 	bound       bool // a socket whose home this node is
 	paged       bool // pages
+	mapped      bool // or has had some, since it is open to read and write: see doubt
 	pagedAt     time.Time
 	lost        int // that are being dropped, of a lost session
 	idle        *list.Element

@@ -57,6 +57,7 @@ func (o *open) count(by int) {
 	}
 	if o.flags&unix.O_ACCMODE == unix.O_RDWR {
 		n.mappers += by
+		n.mapped = n.mapped && n.mappers > 0
 	}
 	if o.flags&executes != 0 {
 		n.runners += by

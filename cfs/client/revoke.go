@@ -103,7 +103,7 @@ func (c *Client) dropPages(n *node) {
 		}
 	}
 	slices.SortFunc(reads, func(a, b *waiter) int { return cmp.Compare(a.pages.from, b.pages.from) })
-	n.paged = false
+	n.paged, n.mapped = false, n.mappers > 0
 	var stuck *time.Timer
 	stuck = time.AfterFunc(stuckTime, func() {
 		c.mu.Lock()

@@ -181,6 +181,7 @@ func (c *Client) lower(n *node, keep token.Mode) {
 	if n.token == token.None {
 		n.fresh = false
 		c.dropCaches(n)
+		c.doubt(n)
 		if n.twin != nil {
 			n.twin.fitted = false
 		}

@@ -72,6 +72,13 @@ func parseRelatives(s string) (r Relatives, ok bool) {
 	return r, true
 }
 
+// Others is the processes in /proc but this one.
+func Others() []int {
+	pids, _ := Numbers("/proc") // no role could have started without it
+	self := os.Getpid()
+	return slices.DeleteFunc(pids, func(pid int) bool { return pid == self })
+}
+
 // Numbers lists the processes in /proc, or the threads or descriptors in a directory task or fd, by number.
 func Numbers(dir string) ([]int, error) {
 	d, err := os.Open(dir)

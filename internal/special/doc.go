@@ -8,6 +8,8 @@
 // The role iod reaches such a file through the file system, by a name in its root that only root can look up
 // (name.go). The role rexecd has a listener change its home (home.go).
 //
+// By the same Hook the role iod wakes the waiters of a futex in a file, which the role cfs may not open.
+//
 // There are no goroutines and no locks. A Hook has maxIdle connections, and waits patience for an answer.
 //
 // It must never have stat(2) wait for the role iod.

@@ -3,6 +3,7 @@ package special
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"log/slog"
 	"net"
@@ -11,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/futex"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -21,6 +23,9 @@ const (
 	MethodConnect = "ssi.ipc.Connect"
 	MethodOpen    = "ssi.ipc.OpenFifo"
 )
+
+// MethodWake is another one: a futex.Word, and a verdict.
+const MethodWake = "ssi.ipc.WakeFutex"
 
 const (
 	// workTime is how long the role iod works for one answer, and patience how long that is waited for.
@@ -39,8 +44,8 @@ type verdict struct {
 }
 
 // Serve is the method that calls f. The errno of its error is that of the system call.
-func Serve(f func(context.Context, Use) error) api.Handler {
-	return api.Limited(true, api.Answers(func(ctx context.Context, u Use) (verdict, error) {
+func Serve[T Use | futex.Word](f func(context.Context, T) error) api.Handler {
+	return api.Limited(true, api.Answers(func(ctx context.Context, u T) (verdict, error) {
 		ctx, cancel := context.WithTimeout(ctx, workTime)
 		defer cancel()
 		switch err := f(ctx, u); {
@@ -69,10 +74,13 @@ func NewHook(log *slog.Logger) *Hook {
 // Tell returns when the call of a Use may go on, or with the errno by which it fails; EINTR if ctx ends, or if the
 // call blocks and signalled is closed. Without a role iod all stays on this node.
 func (h *Hook) Tell(ctx context.Context, u Use, signalled <-chan struct{}) unix.Errno {
-	began := time.Now()
+	began, method := time.Now(), MethodConnect
+	if u.Fifo {
+		method = MethodOpen
+	}
 	for range retry.Until(ctx, time.Millisecond, 50*time.Millisecond) {
 		u.Waited = int64(time.Since(began))
-		v, err := h.ask(ctx, u)
+		v, err := h.ask(ctx, method, u)
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
@@ -91,14 +99,23 @@ func (h *Hook) Tell(ctx context.Context, u Use, signalled <-chan struct{}) unix.
 	return unix.EINTR
 }
 
+// Wake has the role iod call Wake of a word.
+func (h *Hook) Wake(ctx context.Context, w futex.Word) error {
+	switch v, err := h.ask(ctx, MethodWake, w); {
+	case err != nil:
+		return fmt.Errorf("the role iod does not answer: %w", err)
+	case v.Again:
+		return unix.ETIMEDOUT
+	case v.Errno != 0:
+		return v.Errno
+	}
+	return nil
+}
+
 // ask asks the role, and the next one if that is killed.
-func (h *Hook) ask(ctx context.Context, u Use) (v verdict, err error) {
+func (h *Hook) ask(ctx context.Context, method string, params any) (v verdict, err error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	method := MethodConnect
-	if u.Fifo {
-		method = MethodOpen
-	}
 	err = context.Canceled
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
 		var c *api.Client
@@ -107,7 +124,7 @@ func (h *Hook) ask(ctx context.Context, u Use) (v verdict, err error) {
 		} else if err != nil {
 			continue
 		}
-		if err = c.Call(ctx, method, u, &v); err == nil {
+		if err = c.Call(ctx, method, params, &v); err == nil {
 			select {
 			case h.idle <- c:
 				return v, nil

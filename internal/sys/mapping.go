@@ -1,7 +1,9 @@
 package sys
 
 import (
+	"iter"
 	"math"
+	"strconv"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -49,12 +51,34 @@ func NextMapping(fd int, addr uint64) (Mapping, error) {
 	return Mapping{q.start, q.end, q.offset, FileID{unix.Mkdev(q.major, q.minor), q.inode}}, err
 }
 
-// WakeFutex wakes all who wait for the word at an offset of a file in memory: futex(2). If its page is missing, the
-// kernel makes one of zeros.
+// Mappings is those of files in a process that end above an address, in order.
+func Mappings(pid int, from uint64) iter.Seq[Mapping] {
+	return func(yield func(Mapping) bool) {
+		maps, err := unix.Open("/proc/"+strconv.Itoa(pid)+"/maps", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+		if err != nil { // it has ended
+			return
+		}
+		defer func() { _ = unix.Close(maps) }()
+		for m, err := NextMapping(maps, from); err == nil && yield(m); {
+			m, err = NextMapping(maps, m.End)
+		}
+	}
+}
+
+// MappingAt is the one of a file that has an address.
+func MappingAt(pid int, at uint64) (Mapping, bool) {
+	for m := range Mappings(pid, at) {
+		return m, m.Start <= at
+	}
+	return Mapping{}, false
+}
+
+// WakeFutex wakes all who wait for the word at an offset of a file: futex(2). If its page is missing, the kernel reads
+// it, or makes one of zeros.
 func WakeFutex(fd int, offset uint64) error {
 	const wake = 1 // FUTEX_WAKE
 	within := offset % uffdPage
-	page, err := unix.Mmap(fd, int64(offset-within), uffdPage, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	page, err := unix.Mmap(fd, int64(offset-within), uffdPage, unix.PROT_READ, unix.MAP_SHARED)
 	if err != nil {
 		return err
 	}

@@ -33,24 +33,6 @@ func TestWindows(t *testing.T) {
 	}
 }
 
-func TestParseSleeper(t *testing.T) {
-	for text, want := range map[string]bool{
-		"202 0x7f08 0x0 0xffffffff00000002 0x0": true,
-		"202 0x7f08 0x109 0x2 0x0":              true,
-		"219 0x7f08 0x109 0x2 0x0":              true,  // it was stopped
-		"202 0x7f08 0x80 0x2 0x0":               false, // private
-		"202 0x7f08 0x6 0x2 0x0":                false, // FUTEX_LOCK_PI
-		"202 0x7f09 0x0 0x2 0x0":                false,
-		"0 0x7f08 0x0 0x2 0x0":                  false,
-		"-1 0x7ffc 0x4010":                      false,
-		"running":                               false,
-	} {
-		if w, is := parseSleeper(text); is != want || is && (w != sleeper{at: 0x7f08, value: 2}) {
-			t.Errorf("%q: %+v, %v", text, w, is)
-		}
-	}
-}
-
 // What is taken for a frame is within the limits, and is written as the same bytes.
 func FuzzFrame(f *testing.F) {
 	f.Add((&frame{7, "sysv/1", coherence.Message{Kind: coherence.Grant, Access: coherence.Write, N: 3, Data: []byte("a")}}).append(nil))

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
@@ -43,7 +44,7 @@ func newUserfault(p *inject.Process, t *inject.Thread) (*os.File, error) {
 // called: they must not get the device, or the userfaultfd. pidfd_getfd(2) needs it to be dumpable, which who shares
 // its memory could make it again.
 func seclude(p *inject.Process, t *inject.Thread) (end func(), err error) {
-	for _, pid := range others() {
+	for _, pid := range proc.Others() {
 		for _, kind := range [...]int{sys.KcmpVM, sys.KcmpFiles} {
 			if order, err := sys.Compare(t.TID, pid, kind, 0, 0); order == 0 && err == nil && pid != p.PID {
 				return nil, fmt.Errorf("process %d has its memory or its descriptors, too", pid)

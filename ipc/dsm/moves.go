@@ -55,7 +55,7 @@ func (s *Service) holdMapping(_ context.Context, p api.Mapping) (held api.HeldMe
 		delete(s.passed, tid)
 	}
 	s.unlock()
-	m, ok := mappingAt(p.PID, p.Start)
+	m, ok := sys.MappingAt(p.PID, p.Start)
 	if !ok {
 		return held, nil
 	}
@@ -137,7 +137,7 @@ func (s *Service) serveMapping(_ context.Context, p api.Mapping) (none struct{},
 		defer l.o.Close()
 	}
 	s.unlock()
-	m, ok := mappingAt(p.PID, p.Start)
+	m, ok := sys.MappingAt(p.PID, p.Start)
 	if !l.holds || !ok || !l.o.is(p.PID, m) {
 		return none, errors.New("the role iod does not hold that memory any more")
 	}

@@ -3,7 +3,6 @@ package dsm
 import (
 	"bytes"
 	"fmt"
-	"iter"
 	"os"
 	"slices"
 	"strconv"
@@ -33,20 +32,6 @@ func FileOf(pid int, m sys.Mapping) string {
 	return fmt.Sprintf("/proc/%d/map_files/%x-%x", pid, m.Start, m.End)
 }
 
-// Mappings is those of files in a process that end above an address, in order.
-func Mappings(pid int, from uint64) iter.Seq[sys.Mapping] {
-	return func(yield func(sys.Mapping) bool) {
-		maps, err := unix.Open("/proc/"+strconv.Itoa(pid)+"/maps", unix.O_RDONLY|unix.O_CLOEXEC, 0)
-		if err != nil { // it has ended
-			return
-		}
-		defer func() { _ = unix.Close(maps) }()
-		for m, err := sys.NextMapping(maps, from); err == nil && yield(m); {
-			m, err = sys.NextMapping(maps, m.End)
-		}
-	}
-}
-
 // is reports whether a mapping of a process is of this object.
 func (o *Object) is(pid int, m sys.Mapping) bool {
 	if m.File != o.own.FileID {
@@ -58,7 +43,7 @@ func (o *Object) is(pid int, m sys.Mapping) bool {
 
 // In is the mappings of the object in a process, registered or not.
 func (o *Object) In(pid int) (found []sys.Mapping) {
-	for m := range Mappings(pid, 0) {
+	for m := range sys.Mappings(pid, 0) {
 		if o.is(pid, m) {
 			found = append(found, m)
 		}
@@ -75,19 +60,12 @@ func (o *Object) In(pid int) (found []sys.Mapping) {
 // Users is In for all other processes of this node that have any.
 func (o *Object) Users() map[int][]sys.Mapping {
 	users := map[int][]sys.Mapping{}
-	for _, pid := range others() {
+	for _, pid := range proc.Others() {
 		if found := o.In(pid); found != nil {
 			users[pid] = found
 		}
 	}
 	return users
-}
-
-// others is the processes of this node but this one.
-func others() []int {
-	pids, _ := proc.Numbers("/proc") // the role could not have started without it
-	self := os.Getpid()
-	return slices.DeleteFunc(pids, func(pid int) bool { return pid == self })
 }
 
 // area is a mapping with its VmFlags of proc_pid_smaps(5).
@@ -136,12 +114,4 @@ func tracerOf(tid int) int { return statusOf(tid, "TracerPid")[0] }
 func isOurs(tid int) bool {
 	line, _ := proc.File(tid, "cmdline") // it has ended
 	return bytes.HasPrefix(line, []byte("ssi\x00")) && statusOf(tid, "Uid")[0] == 0
-}
-
-// mappingAt is the one of a file that has an address.
-func mappingAt(pid int, at uint64) (sys.Mapping, bool) {
-	for m := range Mappings(pid, at) {
-		return m, m.Start <= at
-	}
-	return sys.Mapping{}, false
 }

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/gate"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
@@ -67,7 +68,7 @@ func (o *Object) Adopt(ctx context.Context, c *gate.Call) {
 			return 0, err
 		}
 		if err = o.registerIn(p); err != nil {
-			if m, is := mappingAt(p.PID, at); is {
+			if m, is := sys.MappingAt(p.PID, at); is {
 				_, _ = call(t, unix.SYS_MUNMAP, m.Start, m.End-m.Start)
 			}
 		}
@@ -181,7 +182,7 @@ func (o *Object) registerAll() error {
 	}
 	for range maxRounds {
 		clean := true
-		for _, pid := range others() {
+		for _, pid := range proc.Others() {
 			wanted := func() bool { return len(o.unregisteredIn(pid)) > 0 }
 			if !wanted() {
 				continue

@@ -14,6 +14,7 @@ import (
 
 	"ssi/cluster/iod"
 	"ssi/internal/api"
+	"ssi/internal/futex"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
@@ -60,8 +61,8 @@ type Service struct {
 	tasks       sync.WaitGroup
 	kinds       []func(int, sys.Mapping) (*Object, error) // see Recognize
 	settled     chan struct{}                             // closed when no other node has pages of an earlier life
-	doubts      chan struct{}                             // for watchFutexes
-	made        chan struct{}                             // for sweep
+	futexes     *futex.Watcher
+	made        chan struct{} // for sweep
 
 	mu       sync.Mutex
 	objects  map[Key]*Object
@@ -75,14 +76,13 @@ type Service struct {
 	due      time.Time      // of the timer
 	waits    map[int]*fault // by thread
 	forked   time.Time      // when there last was a new mapping
-	woken    bool           // a futex, since the last look
 	stops
 	scratch [pageSize]byte
 }
 
 // New takes over what an earlier life has left. Run must follow.
 func New(h *iod.Host) (s *Service, err error) {
-	s = &Service{h: h, settled: make(chan struct{}), doubts: make(chan struct{}, 1), made: make(chan struct{}, 1),
+	s = &Service{h: h, settled: make(chan struct{}), futexes: futex.NewWatcher(), made: make(chan struct{}, 1),
 		objects: map[Key]*Object{}, all: map[*Object]bool{}, mappings: map[sys.Userfault]*mapping{},
 		links: map[id.Node]*link{}, stalled: map[*Object]bool{}, waits: map[int]*fault{}, stops: newStops(),
 		leases: map[uint64]lease{}}
@@ -108,7 +108,7 @@ func (s *Service) Run(ctx context.Context) error {
 	defer stop()
 	s.settle()
 	s.tasks.Go(s.serveFaults)
-	s.tasks.Go(s.watchFutexes)
+	s.tasks.Go(func() { s.futexes.Run(s.ctx, s.lookForWaiters) })
 	s.sweep()
 	s.mu.Lock() // after it nobody adds to tasks
 	s.wakeIn(1)

@@ -1,0 +1,121 @@
+package client
+
+import (
+	"cmp"
+	"context"
+	"encoding/binary"
+	"maps"
+	"os"
+	"slices"
+	"time"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+	"ssi/internal/futex"
+	"ssi/internal/sys"
+)
+
+// Futexes in mapped files, as package futex says. The right to read their words is a read token, under which the
+// kernel gets no page of such a file (node.exclusive): so all nodes can have one while their waiters sleep.
+
+// futexes is the files whose waiters are looked for.
+type futexes struct {
+	watcher   *futex.Watcher
+	doubted   map[*node]time.Time // since when
+	lastDoubt time.Time
+	unwoken   bool // the log has said so
+}
+
+// doubt is called for a node that has no token any more: others may write to it.
+func (c *Client) doubt(n *node) {
+	if n.mapped = n.mappers > 0 && (n.mapped || n.paged); n.mapped && c.config.Wake != nil {
+		c.lastDoubt = time.Now()
+		c.doubted[n] = c.lastDoubt
+		c.watcher.Doubt()
+	}
+}
+
+// lookForWaiters wakes those whose words have changed, and reports whether any file is still in doubt.
+func (c *Client) lookForWaiters(ctx context.Context) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	began, changed := time.Now(), c.lastDoubt
+	nodes, files := map[sys.FileID]*node{}, map[sys.FileID]bool{}
+	for _, n := range slices.Collect(maps.Keys(c.doubted)) {
+		c.look(n, func(fd int) { // a new process of the client has no attributes without a token
+			if file, err := futex.FileOf(fd); err == nil {
+				nodes[file], files[file] = n, true
+			}
+		})
+	}
+	waiters := map[sys.FileID][]futex.Waiter{}
+	if len(files) > 0 {
+		c.outside(func() {
+			for _, w := range c.watcher.Waiters(files, changed) {
+				waiters[w.File] = append(waiters[w.File], w)
+			}
+		})
+	}
+	for file, its := range waiters {
+		n := nodes[file]
+		var err error
+		for _, offset := range c.changedWords(ctx, n, its) { // no token is pinned then: the kernel reads their pages
+			c.look(n, func(fd int) {
+				err = cmp.Or(err, c.config.Wake(ctx, futex.Word{PID: os.Getpid(), FD: fd, File: file, Offset: offset}))
+			})
+			c.watcher.Woke()
+		}
+		if err != nil && !c.unwoken && ctx.Err() == nil {
+			c.config.Log.Warn("who waits for a futex in a file is not woken yet", "op", "cfs", "mount", c.config.Name,
+				"name", n.path(), "err", err)
+		}
+		if c.unwoken = err != nil; c.unwoken {
+			c.doubted[n] = time.Now()
+		}
+	}
+	maps.DeleteFunc(c.doubted, func(n *node, since time.Time) bool {
+		return n.mappers == 0 || began.Sub(since) > futex.WatchTime
+	})
+	return len(c.doubted) > 0
+}
+
+// changedWords is the offsets of those that the server does not have as their waiters believe, or cannot tell of.
+// What the kernel has not written back, a program of this node has changed, and that wakes them itself.
+func (c *Client) changedWords(ctx context.Context, n *node, waiters []futex.Waiter) (offsets []uint64) {
+	held, unpin := c.awaitToken(n)
+	defer unpin()
+	words := map[uint64][]byte{}
+	for _, w := range waiters {
+		if _, read := words[w.Offset]; held && !read {
+			r := &rpc.Request{Op: rpc.Read, File: n.handle, Offset: w.Offset, Length: 4}
+			c.outside(func() {
+				if reply, err := c.ask(ctx, "read a futex of", r); err == nil {
+					words[w.Offset] = reply.Data
+				}
+			})
+		}
+		if word := words[w.Offset]; len(word) < 4 || binary.NativeEndian.Uint32(word) != w.Value {
+			offsets = append(offsets, w.Offset)
+		}
+	}
+	slices.Sort(offsets)
+	return slices.Compact(offsets)
+}
+
+// awaitToken reports whether a node has one, and asks for that to read if need be. If it goes, doubt is called.
+func (c *Client) awaitToken(n *node) (held bool, unpin func()) {
+	q := &request{Client: c}
+	if n.token != token.None {
+		return true, q.unpin
+	}
+	if !n.asking {
+		c.acquire(n, token.Read, 0)
+		c.flushSoon()
+	}
+	w := &waiter{mode: token.Read, done: make(chan struct{})}
+	n.waiters = append(n.waiters, w)
+	if c.sleep(w.done, nil) && w.pinned {
+		q.pinned = []*node{n}
+	}
+	return w.pinned, q.unpin
+}

@@ -1,0 +1,52 @@
+package futex
+
+import (
+	"errors"
+	"os"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/testkit"
+)
+
+func TestParseWait(t *testing.T) {
+	for text, want := range map[string]bool{
+		"202 0x7f08 0x0 0xffffffff00000002 0x0": true,
+		"202 0x7f08 0x109 0x2 0x0":              true,
+		"219 0x7f08 0x109 0x2 0x0":              true,  // it was stopped
+		"202 0x7f08 0x80 0x2 0x0":               false, // private
+		"202 0x7f08 0x6 0x2 0x0":                false, // FUTEX_LOCK_PI
+		"202 0x7f09 0x0 0x2 0x0":                false,
+		"0 0x7f08 0x0 0x2 0x0":                  false,
+		"-1 0x7ffc 0x4010":                      false,
+		"running":                               false,
+	} {
+		if at, value, is := parseWait(text); is != want || is && (at != 0x7f08 || value != 2) {
+			t.Errorf("%q: %#x, %d, %v", text, at, value, is)
+		}
+	}
+}
+
+func TestWake(t *testing.T) {
+	f, err := os.Open("doc.go")
+	testkit.Must(t, err)
+	defer func() { _ = f.Close() }()
+	pid, fd := os.Getpid(), int(f.Fd())
+	file, err := FileOf(fd)
+	testkit.Must(t, err)
+	for name, c := range map[string]struct {
+		Word
+		want error
+	}{
+		"nobody waits":   {Word{pid, fd, file, 4}, nil},
+		"beyond the end": {Word{pid, fd, file, 1 << 20}, nil},
+		"not aligned":    {Word{pid, fd, file, 1}, unix.EINVAL},
+		"closed":         {Word{pid, 1 << 20, file, 4}, unix.ENOENT},
+		"another file":   {Word{pid, 0, file, 4}, unix.ESTALE},
+	} {
+		if err := c.Wake(); !errors.Is(err, c.want) {
+			t.Errorf("%s: %v, want %v", name, err, c.want)
+		}
+	}
+}

@@ -1,0 +1,146 @@
+package futex
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+)
+
+const (
+	// The pause between two looks doubles while they wake nobody, which spares a page that is busy for other reasons.
+	minLook, maxLook = 50 * time.Microsecond, 4 * time.Millisecond
+	// A thread that is just going to sleep is missed: looks go on after the last drop, ever more seldom.
+	firstRelook, lastRelook = time.Millisecond, 2 * time.Second
+	// WatchTime is for how long after a drop they must go on.
+	WatchTime = 2 * lastRelook
+	// A census that has found nobody gets one part in idleShare of a processor.
+	lookShare, idleShare = 5, 50
+)
+
+// Waiter is a thread in FUTEX_WAIT, for the word at an offset of a file to have another value.
+type Waiter struct {
+	File   sys.FileID
+	Offset uint64
+	Value  uint32
+}
+
+// Watcher says when to look for waiters, and finds them.
+type Watcher struct {
+	doubts chan struct{}
+	woken  atomic.Bool
+	began  time.Time // the look, but for its census
+
+	// The census.
+	pids  []int
+	taken time.Time
+	cost  time.Duration
+}
+
+// NewWatcher makes one. Run must follow.
+func NewWatcher() *Watcher { return &Watcher{doubts: make(chan struct{}, 1)} }
+
+// Doubt says that a page was dropped. It does not wait.
+func (w *Watcher) Doubt() {
+	select {
+	case w.doubts <- struct{}{}:
+	default:
+	}
+}
+
+// Woke says that waiters were woken.
+func (w *Watcher) Woke() { w.woken.Store(true) }
+
+// Run calls look after each Doubt, and again while that says so, until ctx ends.
+func (w *Watcher) Run(ctx context.Context, look func() (again bool)) {
+	pause, relook := minLook, firstRelook
+	timer := time.NewTimer(relook)
+	defer timer.Stop()
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-w.doubts:
+			relook = firstRelook
+		case <-timer.C:
+			relook = min(2*relook, lastRelook)
+		}
+		if w.began = time.Now(); !look() {
+			continue
+		}
+		if pause = min(2*pause, maxLook); w.woken.Swap(false) {
+			pause = minLook
+		}
+		rest := max(pause, min(lookShare*time.Since(w.began), lastRelook/10))
+		_ = unix.Nanosleep(new(unix.NsecToTimespec(int64(rest))), nil) // a timer would take a millisecond
+		timer.Reset(relook)
+	}
+}
+
+// Waiters is those of some files in other processes, for the look of Run. changed is when a process may last have
+// begun to map one of them.
+func (w *Watcher) Waiters(files map[sys.FileID]bool, changed time.Time) (found []Waiter) {
+	w.census(files, changed)
+	w.began = time.Now()
+	for _, pid := range w.pids {
+		tids, _ := proc.Numbers(fmt.Sprintf("/proc/%d/task", pid)) // it has ended
+		for _, tid := range tids {
+			text, _ := proc.File(tid, "syscall")
+			at, value, waits := parseWait(string(text))
+			if !waits {
+				continue
+			}
+			if m, is := sys.MappingAt(tid, at); is && files[m.File] {
+				found = append(found, Waiter{m.File, m.Offset + at - m.Start, value})
+			}
+		}
+	}
+	return found
+}
+
+// census finds the processes that have any of some files mapped. Nothing tells which process a child is, or when it
+// appears: so it is taken again after a change, each time after twice as long.
+func (w *Watcher) census(files map[sys.FileID]bool, changed time.Time) {
+	rest := lookShare * w.cost
+	if len(w.pids) == 0 {
+		rest = idleShare * w.cost
+	}
+	if time.Since(w.taken) < max(min(rest, lastRelook/2), w.taken.Sub(changed)) {
+		return
+	}
+	w.taken = time.Now()
+	w.pids = slices.DeleteFunc(proc.Others(), func(pid int) bool {
+		for m := range sys.Mappings(pid, 0) {
+			if files[m.File] {
+				return false
+			}
+		}
+		return true
+	})
+	w.cost = time.Since(w.taken)
+}
+
+// parseWait reads proc_pid_syscall(5) of a thread that may wait for a futex that is not private. A wait with a time
+// limit that was interrupted goes on as restart_syscall(2), with the same registers.
+func parseWait(text string) (at uint64, value uint32, is bool) {
+	const wait, waitBitset, realTime = 0, 9, 256 // FUTEX_WAIT, FUTEX_WAIT_BITSET, FUTEX_CLOCK_REALTIME
+	var words [4]uint64
+	fields := strings.Fields(text)
+	if len(fields) < len(words) {
+		return 0, 0, false
+	}
+	for i := range words {
+		words[i], _ = strconv.ParseUint(fields[i], 0, 64) // "-1" is no call
+	}
+	op := uint32(words[2]) &^ realTime
+	return words[1], uint32(words[3]), words[1]%4 == 0 && (op == wait || op == waitBitset) &&
+		(words[0] == unix.SYS_FUTEX || words[0] == unix.SYS_RESTART_SYSCALL)
+}
