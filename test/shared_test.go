@@ -236,7 +236,22 @@ func sharedRolesDie(c *cluster) {
 	c.hears("on the node whose role was killed", two(), "SIGBUS SIGBUS SIGBUS SIGBUS")
 	c.hears("a new process there", c.user(2, "/srv/shared "+i+" attach "+reads+" | xargs"), "1 2 SIGBUS 4")
 	three2 := c.holds(3, "three2", i, "attach put 16384 5", "")
+	// What PID 1 keeps of another segment is damaged: that costs this one only.
+	other := c.segment(1, 8192)
+	const last = "/proc/$(pgrep -xf 'ssi iod')/fd"
+	notes := "ls -l " + last + " | awk '/memfd:ssi-mapping/ { print $9 }'"
+	before := strings.Fields(c.do(1, "sh", "-c", notes))
+	damaged := c.holds(1, "damaged", other, "attach put 0 1", "get 0 get 4096")
+	guest := c.holds(3, "guest2", other, "attach put 4096 1", "")
+	for _, fd := range strings.Fields(c.do(1, "sh", "-c", notes)) {
+		if !slices.Contains(before, fd) {
+			c.do(1, "sh", "-c", "echo torn >"+last+"/"+fd)
+		}
+	}
 	c.killRole(1, "iod")
+	c.awaitLog(1, "shared memory is lost: what the last role iod has left of it is damaged")
+	c.hears("of the damaged one", damaged()+guest(), "SIGBUS SIGBUS")
+	c.stock(nil, withShared+"i="+other+"; on 1 attach; on 2 attach; ipcrm -m $i", "^(attach: EINVAL\n){2}$")
 	c.hears("at the home whose role was killed", home(), "1 2 SIGBUS SIGBUS 3")
 	c.hears("elsewhere", three()+three2(), "SIGBUS SIGBUS SIGBUS SIGBUS")
 	c.hears("a new process", c.user(3, "/srv/shared "+i+" attach "+reads+" | xargs; ipcrm -m "+i), "1 3 SIGBUS SIGBUS")

@@ -109,13 +109,13 @@ func (h *Home) Receive(from id.Node, m Message) {
 		h.Down(from)
 	case Want:
 		h.want(from, p, m.Access)
-	case Yield, Return:
+	case Yield, Return, Lose:
 		e := h.pages[p]
 		if e == nil {
 			return
 		}
-		if e.writer == from && (m.Kind == Return || m.Access == Write) {
-			if e.writer = self; !h.memory.Put(p, m.Data) {
+		if e.writer == from && (m.Kind != Yield || m.Access == Write) {
+			if e.writer = self; m.Kind == Lose || !h.memory.Put(p, m.Data) {
 				h.lose(e)
 			}
 		}
@@ -238,11 +238,13 @@ func (h *Home) grant(p Page, e *entry, r request) bool {
 		if has := h.Access(p); (has == Write || r.access == Write) && !h.memory.Stop(p, has) {
 			return false
 		}
-		if m.Access, m.Data = r.access, h.memory.Get(p); r.access == Write {
-			e.writer, e.readers = r.from, nil
-			h.memory.Drop(p)
-		} else {
+		switch data, ok := h.memory.Get(p); {
+		case ok && r.access != Write:
+			m.Access, m.Data = r.access, data
 			e.readers.add(r.from)
+		case ok && h.memory.Leaves(p):
+			m.Access, m.Data, e.writer, e.readers = Write, data, r.from, nil
+			h.memory.Drop(p)
 		}
 	}
 	h.memory.Send(r.from, m)

@@ -54,6 +54,8 @@ func (m *Member) Receive(_ id.Node, msg Message) {
 			m.has[p] = msg.Access
 		} else if msg.Access == Write {
 			m.memory.Send(m.home, Message{Kind: Return, N: msg.N, Data: msg.Data})
+		} else if m.has[p] == Read { // else who wants to write to it would ask for ever
+			m.drop(p)
 		}
 		m.memory.Arrived(p, ok)
 	case Recall:
@@ -76,36 +78,40 @@ func (m *Member) Retry() {
 }
 
 func (m *Member) yield(p Page) {
-	had := m.has[p]
-	if data, ok := m.lower(p, m.recalled[p]); ok {
+	if had, data, ok := m.lower(p, m.recalled[p]); ok {
 		delete(m.recalled, p)
 		m.memory.Send(m.home, Message{Kind: Yield, N: uint64(p), Access: had, Data: data})
 	}
 }
 
-// lower keeps no more than some access to a page, and returns its data if it could write it.
-func (m *Member) lower(p Page, keep Access) (data []byte, ok bool) {
-	had := m.has[p]
-	if had <= keep {
-		return nil, true
+// lower keeps no more than some access to a page. It returns what it had, and the data if that was Write.
+func (m *Member) lower(p Page, keep Access) (had Access, data []byte, ok bool) {
+	if had = m.has[p]; had <= keep {
+		return had, nil, true
 	}
 	if !m.memory.Stop(p, had) {
-		return nil, false
+		return had, nil, false
 	}
 	if had == Write {
-		data = m.memory.Get(p)
+		if data, ok = m.memory.Get(p); !ok {
+			m.memory.Send(m.home, Message{Kind: Lose, N: uint64(p)})
+			had, keep = None, None
+		}
 	}
 	if m.has[p] = keep; keep == None {
-		delete(m.has, p)
-		m.memory.Drop(p)
+		m.drop(p)
 	}
-	return data, true
+	return had, data, true
+}
+
+func (m *Member) drop(p Page) {
+	delete(m.has, p)
+	m.memory.Drop(p)
 }
 
 // Evict gives a page up, unless Memory.Stop says no.
 func (m *Member) Evict(p Page) {
-	had := m.has[p]
-	if data, ok := m.lower(p, None); ok && had == Write {
+	if had, data, ok := m.lower(p, None); ok && had == Write {
 		m.memory.Send(m.home, Message{Kind: Return, N: uint64(p), Data: data})
 	}
 }
@@ -115,8 +121,7 @@ func (m *Member) Evict(p Page) {
 func (m *Member) Distrust() {
 	for _, p := range m.Has() {
 		if m.has[p] == Read {
-			delete(m.has, p)
-			m.memory.Drop(p)
+			m.drop(p)
 		}
 	}
 }

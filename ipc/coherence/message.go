@@ -31,12 +31,13 @@ const (
 	Resize                 // bytes
 	Grow                   // bytes: as Resize, unless there are more
 	Sized                  // nothing: the answer to Size
+	Lose                   // a page that it could write, and cannot read any more
 )
 
 // From the home to a member.
 const (
 	Joined  Kind = iota + 32 // bytes
-	Grant                    // a page, for Access, and its Data; None: it is lost
+	Grant                    // a page, for Access, and its Data; None: it cannot be had
 	Recall                   // a page, of which it may keep Access
 	Size                     // bytes
 	Resized                  // nothing: the answer to Resize and Grow
@@ -56,8 +57,10 @@ type Memory interface {
 	// Stop prepares for giving up some of the access that the node has: nobody writes the page any more. If it says
 	// false, it is asked again at Retry.
 	Stop(p Page, has Access) bool
-	// Get is the data of a page that nobody writes.
-	Get(Page) []byte
+	// Get is the data of a page that nobody writes, unless that cannot be read.
+	Get(Page) (data []byte, ok bool)
+	// Leaves notes at the home that another node is about to have the only copy of a page. If that fails it stays.
+	Leaves(Page) bool
 	// Put stores a page that was dropped or never there, and reports whether there was room.
 	Put(p Page, data []byte) bool
 	// Drop forgets a page: nobody reads it any more.

@@ -56,16 +56,29 @@ func (n *node) Stop(p Page, has Access) bool {
 	return true
 }
 
-func (n *node) Get(p Page) []byte {
+// fails has a page be refused from time to time.
+func (n *node) fails(p Page) bool {
+	if n.w.calm || n.w.rand.IntN(200) != 0 {
+		return false
+	}
+	n.w.mayLose[p] = true
+	return true
+}
+
+func (n *node) Get(p Page) ([]byte, bool) {
 	if n.writable[p] {
 		n.w.Fatalf("node %d copies page %d, which its programs can write", n.id, p)
 	}
-	return binary.BigEndian.AppendUint64(nil, n.data[p])
+	if n.fails(p) {
+		return nil, false
+	}
+	return binary.BigEndian.AppendUint64(nil, n.data[p]), true
 }
 
+func (n *node) Leaves(p Page) bool { return !n.fails(p) }
+
 func (n *node) Put(p Page, data []byte) bool {
-	if !n.w.calm && n.w.rand.IntN(200) == 0 {
-		n.w.mayLose[p] = true
+	if n.fails(p) {
 		return false
 	}
 	if p < Pages(n.size) {
@@ -88,6 +101,9 @@ func (n *node) Truncate(size uint64) {
 func (n *node) Arrived(p Page, ok bool) {
 	if !ok && !n.w.mayLose[p] {
 		n.w.Fatalf("node %d is refused page %d, which nobody has lost", n.id, p)
+	}
+	if !ok && n.party.Access(p) != None {
+		n.w.Fatalf("node %d is refused page %d, and has a copy that would never give SIGBUS", n.id, p)
 	}
 	a, waits := n.waits[p]
 	if !waits {
@@ -275,7 +291,7 @@ func simulate(t *testing.T, seed uint64) (writes uint64) {
 	return w.writes
 }
 
-// Under delays, deaths, full memories and changes of the size, every read sees the last write, every request is
+// Under delays, deaths, memories that are full or fail, and changes of the size, every read sees the last write, every request is
 // answered, and only pages of the dead are lost.
 func TestSimulation(t *testing.T) {
 	first, last, writes := uint64(1), uint64(300), uint64(0)

@@ -13,7 +13,8 @@
 //
 // Messages go by one link to each node, which loses none when a connection breaks (link.go). A node counts as dead
 // when the cluster says so, or when its role has started anew. PID 1 keeps all files, so that nobody reads zeros
-// meanwhile; the next life goes on with the pages that were at home, and refuses the rest (recovery.go).
+// meanwhile; the next life goes on with the pages that were at home, and refuses the rest (recovery.go). An object
+// whose files are damaged is cut to nothing; the others go on.
 //
 // # Goroutines and locks
 //

@@ -3,9 +3,16 @@ package dsm
 import (
 	"bufio"
 	"bytes"
+	"fmt"
+	"log/slog"
+	"os"
 	"slices"
 	"testing"
 
+	"ssi/cluster/iod"
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+	"ssi/internal/testkit"
 	"ssi/ipc/coherence"
 )
 
@@ -29,6 +36,80 @@ func TestWindows(t *testing.T) {
 	} {
 		if !slices.Equal(c.got, c.want) {
 			t.Errorf("%s: %x, want %x", name, c.got, c.want)
+		}
+	}
+}
+
+// serviceOf is one of node 1 that does not run.
+func serviceOf(t *testing.T) *Service {
+	s := newService(&iod.Host{Self: 1, Log: slog.New(slog.DiscardHandler)})
+	var err error
+	s.shelf, err = keeper.NewShelf()
+	testkit.Must(t, err)
+	return s
+}
+
+func memoryFile(t *testing.T, name, content string) *os.File {
+	f, err := sys.MemoryFile(name, 0, []byte(content))
+	testkit.Must(t, err)
+	t.Cleanup(func() { _ = f.Close() })
+	return f
+}
+
+// A page that cannot be read, or whose leaving cannot be noted, is not handed out, and stays as it is.
+func TestPageThatCannotLeave(t *testing.T) {
+	o, err := serviceOf(t).Share("file", File{File: memoryFile(t, "file", "data")})
+	testkit.Must(t, err)
+	defer o.Close()
+	_ = o.away.Close()
+	if m := (memory{o}); m.Leaves(0) {
+		t.Error("it leaves without a mark")
+	} else if data, ok := m.Get(0); string(data) != "data" || !ok {
+		t.Errorf("it has %q, %v", data, ok)
+	}
+	o.fd = -1
+	if data, ok := (memory{o}).Get(0); ok {
+		t.Errorf("what cannot be read is %q", data)
+	}
+}
+
+// What is damaged costs the object that it is of, whose file is empty then.
+func TestDamagedHeritage(t *testing.T) {
+	const label = `{"Key":{"Home":1,"Name":"%s"}}`
+	note := func(kind string, serial int, text string) *os.File {
+		return memoryFile(t, fmt.Sprint(kind, " ", serial), text)
+	}
+	for name, sets := range map[string]func(file, other *os.File) [][]*os.File{
+		"a torn label": func(file, other *os.File) [][]*os.File {
+			return [][]*os.File{{note(objectNote, 2, label[:9]), file, other}}
+		},
+		"no marks": func(file, _ *os.File) [][]*os.File {
+			return [][]*os.File{{note(objectNote, 2, label), file}}
+		},
+		"marks that cannot be read": func(file, other *os.File) [][]*os.File {
+			_ = other.Close()
+			return [][]*os.File{{note(objectNote, 2, label), file, other}}
+		},
+		"a mapping without its userfaultfd": func(file, other *os.File) [][]*os.File {
+			return [][]*os.File{{note(mappingNote, 2, "{}")}, {note(objectNote, 2, label), file, other}}
+		},
+		"a torn mapping, one of no object, and a stranger": func(file, other *os.File) [][]*os.File {
+			return [][]*os.File{{note(objectNote, 2, label), file, other}, {note(mappingNote, 2, "{"), memoryFile(t, "", "")},
+				{note(mappingNote, 3, "{}"), memoryFile(t, "", "")}, {note("what", 4, ""), memoryFile(t, "", "")}}
+		},
+	} {
+		s, left, file := serviceOf(t), heritage{}, memoryFile(t, "file", "data")
+		kept, err := sys.Dup(file)
+		testkit.Must(t, err)
+		left.take(s, []*os.File{note(objectNote, 1, fmt.Sprintf(label, "whole")), memoryFile(t, "", "data"), memoryFile(t, "", "")})
+		for _, set := range sets(kept, memoryFile(t, "", "")) {
+			left.take(s, set)
+		}
+		left.resume(s)
+		st, err := file.Stat()
+		testkit.Must(t, err)
+		if whole := s.objects[Key{1, "whole"}]; len(s.objects) != 1 || whole == nil || whole.Size() != 4 || st.Size() != 0 {
+			t.Errorf("%s: the objects are %v, and the damaged one has %d bytes", name, s.objects, st.Size())
 		}
 	}
 }

@@ -113,7 +113,7 @@ func (f *fault) serve() (waits *fault) {
 			return nil
 		}
 		offset, ok = m.Windows.reach(f.at)
-		m.complain(m.keep())
+		o.complain(m.keep())
 	}
 	if f.page = coherence.Page(offset / pageSize); !ok || o.party == nil {
 		f.refuse()

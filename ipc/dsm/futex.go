@@ -52,7 +52,8 @@ func (o *Object) compare(offset uint64, value uint32) {
 	p := coherence.Page(offset / pageSize)
 	check := func(ok bool) {
 		word := make([]byte, 4)
-		if _, _ = unix.Pread(o.fd, word, int64(offset)); !ok || binary.NativeEndian.Uint32(word) != value {
+		if _, err := unix.Pread(o.fd, word, int64(offset)); !ok || err != nil ||
+			binary.NativeEndian.Uint32(word) != value {
 			_ = sys.WakeFutex(o.fd, offset) // else they are found again
 			o.s.futexes.Woke()
 		}

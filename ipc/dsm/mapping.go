@@ -31,8 +31,7 @@ type mapping struct {
 
 // layout is where a mapping is.
 type layout struct {
-	Object  uint64 // the serial
-	Private bool   // it never writes to the object
+	Private bool // it never writes to the object
 	Windows windows
 }
 
@@ -100,7 +99,6 @@ func unpolled(fd int) *os.File {
 // add serves a userfaultfd from now on. It is served also after an error, which says that PID 1 does not keep it.
 func (o *Object) add(uffd *os.File, l layout) (*mapping, error) {
 	s := o.s
-	l.Object = o.serial
 	m := &mapping{layout: l, o: o, file: uffd, last: ^coherence.Page(0)}
 	_ = sys.Control(uffd, func(fd int) error { m.uffd = sys.Userfault(fd); return nil }) // it is open
 	o.mappings, s.mappings[m.uffd], s.forked = append(o.mappings, m), m, time.Now()
@@ -145,13 +143,13 @@ func (m *mapping) event(e sys.UserfaultMessage) {
 		m.close()
 		o.tidy()
 	}
-	m.complain(err)
+	m.o.complain(err)
 }
 
-func (m *mapping) complain(err error) {
+// complain logs why PID 1 does not keep it, or a mapping of it.
+func (o *Object) complain(err error) {
 	if err != nil {
-		m.o.s.h.Log.Error("a mapping of shared memory would not survive this role", "op", "dsm",
-			"object", m.o.Key.Name, "err", err)
+		o.s.h.Log.Error("shared memory would not survive this role", "op", "dsm", "object", o.Key.Name, "err", err)
 	}
 }
 

@@ -40,49 +40,66 @@ func (o *Object) stall(d time.Duration) {
 	o.s.wakeIn(d)
 }
 
-// Get is good until the next call. It panics if the page cannot be read: zeros would be a wrong result.
-func (o memory) Get(p coherence.Page) []byte {
+// Get is good until the next call.
+func (o memory) Get(p coherence.Page) ([]byte, bool) {
 	n, err := unix.Pread(o.fd, o.s.scratch[:], int64(p)*pageSize)
 	if err != nil {
-		panic(errors.Join(errors.New("read a page of "+o.Key.String()), err))
+		o.withhold(p, "it cannot be read", err)
+		return nil, false
 	}
 	if data := o.s.scratch[:n]; bytes.Count(data, []byte{0}) < n {
-		return data
+		return data, true
 	}
-	return nil
+	return nil, true
+}
+
+func (o *Object) withhold(p coherence.Page, why string, err error) {
+	o.s.h.Log.Error("a page of shared memory cannot go to another node: who touches it there gets SIGBUS", "op", "dsm",
+		"object", o.Key.Name, "offset", uint64(p)*pageSize, "why", why, "err", err)
 }
 
 func (o memory) Put(p coherence.Page, data []byte) bool {
-	at := uint64(p) * pageSize
-	if at >= o.size {
-		return o.mark(p, 0)
-	}
-	if len(data) < pageSize {
-		o.punch(int64(at), pageSize)
-	}
-	if data = data[:min(uint64(len(data)), o.size-at)]; len(data) > 0 {
-		if n, _ := unix.Pwrite(o.fd, data, int64(at)); n < len(data) {
-			return false
+	var err error
+	if at := uint64(p) * pageSize; at < o.size {
+		if len(data) < pageSize {
+			o.punch(int64(at), pageSize)
+		}
+		if data = data[:min(uint64(len(data)), o.size-at)]; len(data) > 0 {
+			_, err = o.file.WriteAt(data, int64(at))
 		}
 	}
-	return o.mark(p, 0)
+	if err == nil {
+		err = o.mark(p, 0)
+	}
+	if err != nil {
+		o.s.h.Log.Error("a page of shared memory cannot be stored: who touches it gets SIGBUS", "op", "dsm",
+			"object", o.Key.Name, "offset", uint64(p)*pageSize, "err", err)
+	}
+	return err == nil
+}
+
+func (o memory) Leaves(p coherence.Page) bool {
+	err := o.mark(p, 1)
+	if err != nil {
+		o.withhold(p, "the next role iod would not know of that", err)
+	}
+	return err == nil
 }
 
 func (o memory) Drop(p coherence.Page) {
-	if !o.mark(p, 1) {
-		panic("no memory to note that a page of " + o.Key.String() + " leaves") // it is still here for the next life
-	}
 	o.punch(int64(p)*pageSize, pageSize)
 	o.doubt()
 }
 
 // mark notes for the next life whether a page is away from home.
-func (o *Object) mark(p coherence.Page, away byte) bool {
-	if o.away == nil {
-		return true
+func (o *Object) mark(p coherence.Page, away byte) (err error) {
+	switch {
+	case away != 0 && o.box == nil:
+		err = errors.New("PID 1 does not keep the object")
+	case o.away != nil:
+		_, err = o.away.WriteAt([]byte{away}, int64(p))
 	}
-	_, err := unix.Pwrite(int(o.away.Fd()), []byte{away}, int64(p))
-	return err == nil
+	return err
 }
 
 // punch takes bytes out of the file, and out of all page tables. Only a seal would prevent that, and create has

@@ -403,6 +403,8 @@ func (o *Object) forget() {
 	delete(o.s.all, o)
 	delete(o.s.stalled, o)
 	o.party, o.home, o.member, o.failed = nil, nil, nil, os.ErrClosed
-	o.box.Drop()
+	if o.box != nil {
+		o.box.Drop()
+	}
 	_, _ = o.file.Close(), o.away.Close()
 }

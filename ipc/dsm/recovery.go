@@ -19,10 +19,23 @@ import (
 // label is the first file of a set on the shelf. That of an object is followed by its file and, at home, by that of
 // the pages that are away; that of a mapping by its userfaultfd.
 type label struct {
-	Serial uint64     `json:",omitempty"`
 	Key    Key        `json:",omitzero"`
 	Seen   sys.FileID `json:",omitzero"`
 	Layout *layout    `json:",omitempty"`
+}
+
+// The name of that file is its kind and the serial of the object. That is known even of a label that is torn: a role
+// may be killed between two pages of one.
+const objectNote, mappingNote = "ssi-object", "ssi-mapping"
+
+func newNote(kind string, serial uint64) (*os.File, error) {
+	return sys.MemoryFile(fmt.Sprint(kind, " ", serial), 0, nil)
+}
+
+func nameOf(note *os.File) (kind string, serial uint64) {
+	link, _ := os.Readlink(fmt.Sprintf("/proc/self/fd/%d", note.Fd())) // then it is of no kind
+	_, _ = fmt.Sscanf(link, "/memfd:%s %d", &kind, &serial)
+	return kind, serial
 }
 
 // write puts it at the start of a file; what follows is not read.
@@ -50,8 +63,9 @@ func (s *Service) create(key Key, f File) (*Object, error) {
 	}); err != nil {
 		return nil, err
 	}
-	l := label{Serial: s.serial + 1, Key: key, Seen: f.Seen}
-	note, err1 := sys.MemoryFile("ssi-note", 0, nil)
+	s.serial++
+	l := label{Key: key, Seen: f.Seen}
+	note, err1 := newNote(objectNote, s.serial)
 	file, err2 := sys.Dup(f.File)
 	set, err := []*os.File{note, file}, cmp.Or(err1, err2, l.write(note))
 	if key.Home == s.h.Self && err == nil {
@@ -61,39 +75,44 @@ func (s *Service) create(key Key, f File) (*Object, error) {
 	}
 	var o *Object
 	if err == nil {
-		o, err = s.enter(l, set)
+		o, err = s.objectOf(s.serial, l, set)
+	}
+	if err == nil {
+		o.box, err = s.shelf.Put(set...)
 	}
 	if err != nil {
 		keeper.CloseAll(set)
 		return nil, err
 	}
-	s.objects[key] = o
+	_ = note.Close()
+	s.all[o], s.objects[key] = true, o
+	kick(s.made)
 	return o, nil
 }
 
-// enter makes an object of its set.
-func (s *Service) enter(l label, set []*os.File) (o *Object, err error) {
-	o = &Object{Key: l.Key, s: s, serial: l.Serial, seen: l.Seen, file: set[1], fd: int(set[1].Fd()),
-		changed: make(chan struct{}), waiting: map[coherence.Page][]waiter{}, pins: map[coherence.Page]pin{}}
-	if len(set) > 2 {
+// newObject has no file.
+func (s *Service) newObject(serial uint64, key Key) *Object {
+	return &Object{Key: key, s: s, serial: serial, fd: -1, changed: make(chan struct{}),
+		waiting: map[coherence.Page][]waiter{}, pins: map[coherence.Page]pin{}}
+}
+
+// objectOf makes one of its set.
+func (s *Service) objectOf(serial uint64, l label, set []*os.File) (o *Object, err error) {
+	o = s.newObject(serial, l.Key)
+	if len(set) < 2 || o.atHome() != (len(set) > 2) {
+		return nil, fmt.Errorf("it has %d files", len(set))
+	}
+	if o.seen, o.file, o.fd = l.Seen, set[1], int(set[1].Fd()); o.atHome() {
 		o.away = set[2]
 	}
-	if o.own, err = identify(fmt.Sprintf("/proc/self/fd/%d", o.fd)); err != nil {
-		return nil, err
-	}
-	if o.box, err = s.shelf.Put(set...); err != nil {
-		return nil, err
-	}
-	_ = set[0].Close()
-	s.all[o], s.serial = true, max(s.serial, l.Serial)
-	kick(s.made)
-	return o, nil
+	o.own, err = identify(fmt.Sprintf("/proc/self/fd/%d", o.fd))
+	return o, err
 }
 
 // keep has PID 1 keep a mapping as it is now.
 func (m *mapping) keep() (err error) {
 	if m.note == nil {
-		if m.note, err = sys.MemoryFile("ssi-note", 0, nil); err != nil {
+		if m.note, err = newNote(mappingNote, m.o.serial); err != nil {
 			return err
 		}
 	}
@@ -103,61 +122,133 @@ func (m *mapping) keep() (err error) {
 	return err
 }
 
+// heritage is what an earlier life has left, by the serials of the objects. The order of the sets is any.
+type heritage map[uint64]*remains
+
+// remains is what is left of one object.
+type remains struct {
+	object   *Object
+	file     *os.File
+	lost     []coherence.Page
+	mappings *Object // has these until all sets are there, and for good if the object cannot go on
+	damage   error
+}
+
 // recover takes what an earlier life has left. It is as if all other nodes had died.
 func (s *Service) recover() (err error) {
 	if s.shelf, err = keeper.NewShelf(); err != nil {
 		return err
 	}
-	// The order of the sets is any, so a mapping may come before its object.
-	objects, orphans := map[uint64]*Object{}, &Object{s: s}
-	err = s.h.Keep.Replace("shared memory", s.shelf, func(set []*os.File) {
-		var l label
-		err := json.NewDecoder(io.NewSectionReader(set[0], 0, math.MaxInt32)).Decode(&l)
-		if err == nil && l.Layout == nil {
-			objects[l.Serial], err = s.enter(l, set)
-		} else if err == nil {
-			orphans.serial = l.Layout.Object
-			_, err = orphans.add(set[1], *l.Layout)
-			_ = set[0].Close()
-		}
-		if err != nil { // to go on would close the old shelf
-			panic(fmt.Errorf("shared memory of the earlier life: %w", err))
-		}
-	})
-	for _, m := range orphans.mappings {
-		m.o = objects[m.Object]
-		m.o.mappings = append(m.o.mappings, m)
-	}
-	for o := range s.all {
-		err = cmp.Or(err, o.resume())
-		o.wakeAll() // its faults may have been read
-	}
+	left := heritage{}
+	err = s.h.Keep.Replace("shared memory", s.shelf, func(set []*os.File) { left.take(s, set) })
+	left.resume(s)
 	return err
 }
 
-// resume goes on with an object of an earlier life.
-func (o *Object) resume() error {
-	if !o.atHome() {
-		o.lose(ErrLost)
-		return nil
+// take puts a set on the new shelf.
+func (h heritage) take(s *Service, set []*os.File) {
+	kind, serial := nameOf(set[0])
+	r := h[serial]
+	if r == nil {
+		r = &remains{mappings: s.newObject(serial, Key{Name: "lost"})}
+		h[serial], s.serial = r, max(s.serial, serial)
 	}
-	var lost []coherence.Page
+	var l label
+	err := json.NewDecoder(io.NewSectionReader(set[0], 0, math.MaxInt32)).Decode(&l)
+	switch {
+	case len(set) < 2 || kind != objectNote && kind != mappingNote:
+		err = fmt.Errorf("%d files of the kind %q", len(set), kind)
+		keeper.CloseAll(set[1:])
+	case kind == mappingNote:
+		_, unkept := r.mappings.add(set[1], *cmp.Or(l.Layout, &layout{}))
+		r.mappings.complain(unkept)
+	default:
+		if r.file = set[1]; err == nil {
+			r.object, err = s.objectOf(serial, l, set)
+		}
+		if err == nil {
+			r.lost, err = r.object.marked()
+		}
+		if err == nil {
+			var unkept error
+			r.object.box, unkept = s.shelf.Put(set...)
+			r.object.complain(unkept)
+		} else {
+			r.object = nil
+			keeper.CloseAll(set[2:])
+		}
+	}
+	r.damage = cmp.Or(r.damage, err)
+	_ = set[0].Close()
+}
+
+// resume goes on with the objects that are whole, and gives up the others.
+func (h heritage) resume(s *Service) {
+	for _, r := range h {
+		o := r.object
+		if o == nil || r.damage != nil {
+			r.giveUp()
+			o = r.mappings
+		} else {
+			o.mappings = r.mappings.mappings
+		}
+		for _, m := range o.mappings {
+			m.o = o
+		}
+		s.all[o] = true
+		o.resume(r.lost)
+		o.wakeAll() // its faults may have been read
+	}
+	kick(s.made)
+}
+
+// giveUp cuts the file to nothing. So who has it mapped gets SIGBUS, whether that is known or not, and nobody takes
+// the holes of pages that were away for zeros.
+func (r *remains) giveUp() {
+	name, err := r.mappings.Key.Name, cmp.Or(r.damage, errors.New("only mappings are left"))
+	if r.file != nil {
+		err = errors.Join(err, r.file.Truncate(0))
+	}
+	if r.object != nil {
+		name = r.object.Key.Name
+		r.object.forget()
+	} else {
+		_ = r.file.Close()
+	}
+	r.mappings.s.h.Log.Error("shared memory is lost: what the last role iod has left of it is damaged", "op", "dsm",
+		"object", name, "err", err)
+}
+
+// marked is the pages that are away from home.
+func (o *Object) marked() (away []coherence.Page, err error) {
 	marks := make([]byte, pageSize)
-	for at := int64(0); ; at += pageSize {
-		var err error
+	for at := int64(0); o.away != nil; at += pageSize {
 		if at, err = o.away.Seek(at, unix.SEEK_DATA); errors.Is(err, unix.ENXIO) {
 			break
+		} else if err != nil {
+			return nil, err
 		}
-		n, failed := o.away.ReadAt(marks, at)
-		if n == 0 {
-			return cmp.Or(err, failed)
+		n, err := o.away.ReadAt(marks, at)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return nil, err
 		}
-		for i, away := range marks[:n] {
-			if p := at + int64(i); away != 0 {
-				lost = append(lost, coherence.Page(p))
-				o.punch(p*pageSize, pageSize)
+		for i, mark := range marks[:n] {
+			if mark != 0 {
+				away = append(away, coherence.Page(at+int64(i)))
 			}
 		}
+	}
+	return away, nil
+}
+
+// resume goes on with an object of an earlier life.
+func (o *Object) resume(lost []coherence.Page) {
+	if !o.atHome() {
+		o.lose(ErrLost)
+		return
+	}
+	for _, p := range lost {
+		o.punch(int64(p)*pageSize, pageSize)
 	}
 	if len(lost) > 0 {
 		o.s.h.Log.Warn("pages of shared memory are lost with the role iod: who touches them gets SIGBUS", "op", "dsm",
@@ -167,7 +258,6 @@ func (o *Object) resume() error {
 		o.direct(lost)
 		o.doubt()
 	}
-	return nil
 }
 
 // settle waits until the other nodes know that this life is a new one, if they may read copies of the last one's.
@@ -175,7 +265,7 @@ func (s *Service) settle() {
 	defer close(s.settled)
 	s.mu.Lock()
 	var links []*link
-	if len(s.objects) > 0 {
+	if len(s.all) > 0 {
 		for _, n := range s.h.Others() {
 			links = append(links, s.link(n))
 		}

@@ -80,13 +80,19 @@ type Service struct {
 	scratch [pageSize]byte
 }
 
-// New takes over what an earlier life has left. Run must follow.
-func New(h *iod.Host) (s *Service, err error) {
-	s = &Service{h: h, settled: make(chan struct{}), futexes: futex.NewWatcher(), made: make(chan struct{}, 1),
+func newService(h *iod.Host) *Service {
+	s := &Service{h: h, poll: -1, settled: make(chan struct{}), futexes: futex.NewWatcher(),
+		made:    make(chan struct{}, 1),
 		objects: map[Key]*Object{}, all: map[*Object]bool{}, mappings: map[sys.Userfault]*mapping{},
 		links: map[id.Node]*link{}, stalled: map[*Object]bool{}, waits: map[int]*fault{}, stops: newStops(),
 		leases: map[uint64]lease{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
+	return s
+}
+
+// New takes over what an earlier life has left. Run must follow.
+func New(h *iod.Host) (s *Service, err error) {
+	s = newService(h)
 	if s.poll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC); err == nil {
 		s.timer, err = unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	}

@@ -72,7 +72,7 @@ func decodeFrame(b []byte) (f frame, err error) {
 	f.Data = r.B
 	most := uint64(math.MaxInt64)
 	switch f.Kind {
-	case coherence.Want, coherence.Yield, coherence.Return, coherence.Grant, coherence.Recall:
+	case coherence.Want, coherence.Yield, coherence.Return, coherence.Lose, coherence.Grant, coherence.Recall:
 		most /= pageSize
 	}
 	if r.Bad || len(f.Data) > pageSize || f.Access > coherence.Write || f.N > most {

@@ -3,6 +3,7 @@ package shm
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -215,6 +216,9 @@ func (s *Service) share(g *segment, size uint64) (*dsm.Object, error) {
 		return nil, err
 	}
 	defer func() { _ = f.Close() }()
+	if st, err := f.Stat(); err != nil || uint64(st.Size()) < size { // package dsm has given it up
+		return nil, cmp.Or(err, errors.New("its pages are lost; remove it"))
+	}
 	// Programs may use the rest of the last page. Who is lent the file to read must not open it anew.
 	if err := cmp.Or(f.Truncate(int64((size+pageSize-1)&^(pageSize-1))), f.Chown(0, 0), f.Chmod(0o600)); err != nil {
 		return nil, fmt.Errorf("its file: %w", err)
