@@ -44,9 +44,9 @@ lvs/table                                            # which servers serve which
 lvs/port lvs/relay lvs/ipvs                          # who listens on registered ports; forwarding without IPVS, and with it
 lvs                                                  # the director of the virtual addresses
 vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where processes live; system calls in other processes; the state of a socket; a file of another node; memory that comes later
+vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
-vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts
 vproc/spawn vproc/rexec vproc/leveller vproc/launch  # creates processes here; and there; moves them where there is room; has them begin there
 vproc                                                # the process space: its front door

@@ -81,11 +81,10 @@ type Service struct {
 }
 
 func newService(h *iod.Host) *Service {
-	s := &Service{h: h, poll: -1, settled: make(chan struct{}), futexes: futex.NewWatcher(),
-		made:    make(chan struct{}, 1),
-		objects: map[Key]*Object{}, all: map[*Object]bool{}, mappings: map[sys.Userfault]*mapping{},
-		links: map[id.Node]*link{}, stalled: map[*Object]bool{}, waits: map[int]*fault{}, stops: newStops(),
-		leases: map[uint64]lease{}}
+	s := &Service{h: h, poll: -1, settled: make(chan struct{}), made: make(chan struct{}, 1),
+		futexes: futex.NewWatcher(), objects: map[Key]*Object{}, all: map[*Object]bool{},
+		mappings: map[sys.Userfault]*mapping{}, links: map[id.Node]*link{}, stalled: map[*Object]bool{},
+		waits: map[int]*fault{}, stops: newStops(), leases: map[uint64]lease{}}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	return s
 }

@@ -14,6 +14,7 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
+	"ssi/vproc/usage"
 )
 
 const (
@@ -90,9 +91,11 @@ func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told fu
 		delete(s.stopped, pid)
 		close(done)
 	}()
-	if err := awaitTracer(ctx, pid, wanted); err != nil {
+	leave, err := awaitTurn(ctx, pid, wanted)
+	if err != nil {
 		return err
 	}
+	defer leave()
 	return sys.OnThread(func() error {
 		limited, cancel := context.WithTimeout(s.ctx, stopTime) // for a caller, the stop itself ends ctx
 		defer cancel()
@@ -104,21 +107,25 @@ func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told fu
 	})
 }
 
-// awaitTracer waits until a process has none. A move is worth waiting for, a debugger is not. The surrogate
-// that a move leaves has one for good, after a moment without: to seize it then would kill the process.
-func awaitTracer(ctx context.Context, pid int, wanted func() bool) error {
+// awaitTurn waits until a process has no tracer, and has the other roles wait until leave is called. A move is worth
+// waiting for, a debugger is not. The surrogate that a move leaves has a tracer for good, and is not wanted.
+func awaitTurn(ctx context.Context, pid int, wanted func() bool) (leave func(), err error) {
 	began := time.Now()
 	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
+		leave = usage.Spare(ctx, pid)
 		switch tracer, waited := tracerOf(pid), time.Since(began); {
 		case !wanted():
-			return inject.ErrEnded
+			err = inject.ErrEnded
 		case tracer == 0:
-			return nil
+			return leave, nil
 		case waited > moveTime, waited > tracerTime && !isOurs(tracer) && tracerOf(pid) == tracer:
-			return fmt.Errorf("it is being traced by %d; let it go, or run all who use the memory on one node", tracer)
+			err = fmt.Errorf("it is being traced by %d; let it go, or run all who use the memory on one node", tracer)
+		}
+		if leave(); err != nil {
+			return nil, err
 		}
 	}
-	return context.Cause(ctx)
+	return nil, context.Cause(ctx)
 }
 
 // Instead has the thread of a caught call do something else, while its process stands still. The call ends with what f

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"testing"
+	"time"
 	"unsafe"
 
 	"go.uber.org/goleak"
@@ -155,6 +156,16 @@ func TestSignalsKeepOrderAndData(t *testing.T) {
 	if info, err := p.Next(nil); !errors.Is(err, io.EOF) {
 		t.Errorf("one more signal: %x, %v", info, err)
 	}
+}
+
+// Between its execve and Hold another role may have seized it, taking it for the process that it was.
+func TestHoldWaitsForAnotherTracer(t *testing.T) {
+	pid, sees := begin(t)
+	other, next := play(t, "tracer", strconv.Itoa(pid), "false")
+	next()
+	defer time.AfterFunc(50*time.Millisecond, func() { _ = other.Process.Kill() }).Stop()
+	hold(t, pid).Exit(0)
+	sees(0)
 }
 
 func TestParentSeesStops(t *testing.T) {

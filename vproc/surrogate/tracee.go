@@ -2,12 +2,15 @@ package surrogate
 
 import (
 	"cmp"
+	"context"
 	"debug/elf"
 	"encoding/binary"
 	"errors"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
@@ -17,6 +20,9 @@ const callStop = unix.SIGTRAP | 0x80
 
 // sysPause is a call that not all processors have.
 const sysPause = 34
+
+// tracerTime is for how long another tracer is waited for.
+const tracerTime = 10 * time.Second
 
 // tracee is a Process for the thread that traces it.
 type tracee struct {
@@ -37,7 +43,7 @@ func attach(p *Process) (t *tracee, err error) {
 	if t.pidfd, err = unix.PidfdOpen(p.PID, 0); err != nil {
 		return nil, err
 	}
-	if err := unix.PtraceSeize(p.PID); err != nil {
+	if err := seize(p.PID); err != nil {
 		return nil, errors.Join(err, unix.Close(t.pidfd))
 	}
 	if err = cmp.Or(t.halt(), t.filtered(false), t.load()); err != nil {
@@ -45,6 +51,19 @@ func attach(p *Process) (t *tracee, err error) {
 		return nil, err
 	}
 	return t, nil
+}
+
+// seize waits for another tracer: until here it has had none, and a role may have taken it for the process that it
+// was.
+func seize(pid int) (err error) {
+	ctx, cancel := context.WithTimeout(context.Background(), tracerTime)
+	defer cancel()
+	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
+		if err = unix.PtraceSeize(pid); !errors.Is(err, unix.EPERM) || !Is(pid) { // one that has ended is none
+			break
+		}
+	}
+	return err
 }
 
 // filtered says whether its seccomp filters see its calls. They are those of the program that it was, and may forbid
