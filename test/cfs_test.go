@@ -104,6 +104,8 @@ func TestCFS(t *testing.T) {
 	c.goesOn(1)
 	c.counted(2, 1)
 
+	t.Run("mapped files", func(t *testing.T) { mappedFiles(c.in(t)) })
+
 	c.behind(3, "holder", "exec flock /srv/file sleep 1000")
 	c.userSees(1, "ssi cfs who /srv/file", "write flock by PID")
 	c.stock(nil, "ssi cfs who /srv/file", `(?m)^3 .* write flock by PID \d+$`)

@@ -3,16 +3,13 @@ package test
 import (
 	"fmt"
 	"strings"
-	"testing"
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 )
 
-// TestMappedFiles: in a mapped file of CFS atomic instructions and process-shared objects work between nodes.
-func TestMappedFiles(t *testing.T) {
-	t.Parallel()
-	c := startCFS(t, 3)
+// mappedFiles: in a mapped file of CFS atomic instructions and process-shared objects work between three nodes.
+func mappedFiles(c *cluster) {
 	c.bring("shared.c")
 	c.user(1, "mkdir -m 777 /srv/open")
 	// The second passes through on the node that opens it first.
@@ -29,7 +26,7 @@ a 3 attach barrier 3 lock 10; all; on 3 attach get 8192 get 8200 | uniq | wc -l;
 		c.behind(n, "idle", fmt.Sprint(shared, "close wait ", n-1, " say woken"))
 		c.userSees(n, "cat /proc/$(localview pgrep -f '^"+shared+"')/wchan", "futex")
 	}
-	testkit.Eventually(t, "both nodes have a token to read", func() bool {
+	testkit.Eventually(c.t, "both nodes have a token to read", func() bool {
 		return strings.Count(c.user(1, "ssi cfs who /srv/locks"), " read ") == 2
 	})
 	c.killRole(1, "iod")

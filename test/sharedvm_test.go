@@ -12,7 +12,8 @@ import (
 	"ssi/internal/vmtest"
 )
 
-// sharedOnMachines is run by a user of node 1. What it prints is the same for a segment and for a file.
+// sharedOnMachines is run by a user of node 1. What it prints is the same for a segment and for a file of
+// /dev/shm. Then comes a file of CFS.
 const sharedOnMachines = talk + `S=/srv/shared; on() { n=$1; shift; ssi onnode $n $S $i "$@"; }
 truncate -s 65536 /dev/shm/file
 for i in $($S make 65536) /dev/shm/file; do
@@ -22,6 +23,9 @@ for i in $($S make 65536) /dev/shm/file; do
 	on 1 attach get 8192 get 8200 | uniq | wc -l; on 2 attach get 4096; ask
 	ssi migrate 2 $P >/dev/null; on 1 attach put 20480 8; ask; end
 done
+i=/srv/open/file; truncate -s 1M $i; on 1 attach init 2
+$S $i attach barrier 1 race 8192 10 lock 5 turns 0 2 3 & Q=$!; on 2 attach barrier 1 race 8192 10 lock 5 turns 1 2 3; wait $Q
+on 1 attach get 8192 get 8200 | uniq | wc -l; on 2 attach get 4096
 $S $(ssi onnode 2 $S make 12000) calls | tail -4
 `
 
@@ -43,11 +47,12 @@ func TestMachinesShareMemory(t *testing.T) {
 	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "fuseblk")
 	m.first.Type("exit") // this login began before there was a process space
 	m.logIn(m.first)
+	m.run(m.first, "mkdir -m 777 /srv/open")
 	var said []string
 	for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.run(m.first, "/srv/patiently /srv/as-user"), -1) {
 		said = append(said, line[1])
 	}
-	want := strings.Repeat("1 15 7 8 status 0 ", 2) + "removed: 1 attached, mode 1400 still there: 7 after the last: EINVAL at last: EINVAL"
+	want := strings.Repeat("1 15 7 8 status 0 ", 2) + "1 10 removed: 1 attached, mode 1400 still there: 7 after the last: EINVAL at last: EINVAL"
 	if got := strings.Join(said, " "); got != want {
 		t.Errorf("they say\n%s\nwant\n%s", got, want)
 	}
