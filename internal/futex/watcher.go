@@ -37,7 +37,8 @@ type Waiter struct {
 type Watcher struct {
 	doubts chan struct{}
 	woken  atomic.Bool
-	began  time.Time // the look, but for its census
+	began  time.Time     // the look, but for its census
+	scan   time.Duration // of that, for finding the waiters
 
 	// The census.
 	pids  []int
@@ -76,10 +77,11 @@ func (w *Watcher) Run(ctx context.Context, look func() (again bool)) {
 		if w.began = time.Now(); !look() {
 			continue
 		}
+		took := time.Since(w.began) // with the wait for the words, in which other nodes lack their pages
 		if pause = min(2*pause, maxLook); w.woken.Swap(false) {
-			pause = minLook
+			pause, took = minLook, w.scan
 		}
-		rest := max(pause, min(lookShare*time.Since(w.began), lastRelook/10))
+		rest := max(pause, min(lookShare*took, lastRelook/10))
 		_ = unix.Nanosleep(new(unix.NsecToTimespec(int64(rest))), nil) // a timer would take a millisecond
 		timer.Reset(relook)
 	}
@@ -103,6 +105,7 @@ func (w *Watcher) Waiters(files map[sys.FileID]bool, changed time.Time) (found [
 			}
 		}
 	}
+	w.scan = time.Since(w.began)
 	return found
 }
 
