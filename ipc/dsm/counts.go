@@ -44,6 +44,7 @@ func (c *counts) count(f *fault) {
 func (o *Object) age() {
 	if now := time.Now(); now.Sub(o.periods[0].began) > countTime {
 		o.periods = [2]period{{began: now}, o.periods[0]}
+		clear(o.updated)
 	}
 	maps.DeleteFunc(o.pins, func(_ coherence.Page, p pin) bool { return time.Since(p.since) > maxPin })
 }

@@ -28,6 +28,7 @@ type fault struct {
 	need coherence.Access
 	tid  int
 	runs uint64 // see runsOf; 0: not yet known
+	bets bool   // it reads, and has asked for the page to write: see ask
 }
 
 // pin is a fault that was answered.
@@ -122,14 +123,34 @@ func (f *fault) serve() (waits *fault) {
 	if before := o.s.waits[f.tid]; before != nil && before.m == m && before.at == f.at {
 		return nil // a signal has made it try again
 	}
+	f.learn()
 	if o.party.Access(f.page) >= f.need {
 		f.give()
 	} else {
 		o.s.waits[f.tid], waits = f, f
-		o.want(f.page, f.need, f.answer)
+		o.want(f.page, f.ask(), f.answer)
 	}
 	f.readAhead()
 	return waits
+}
+
+// learn notes a thread that writes to a page for which it has just waited to read it, as for a counter or a lock.
+func (f *fault) learn() {
+	o := f.m.o
+	if pin, is := o.pins[f.page]; is && pin.tid == f.tid && pin.need < f.need && len(o.updated) < maxCounted {
+		o.updated[f.page] = true
+	}
+}
+
+// ask is the access to ask for. The next reader of such a page gets it to write, which saves a round trip. It is
+// write-protected all the same, so that learn hears whether that was right.
+func (f *fault) ask() coherence.Access {
+	o := f.m.o
+	if f.bets = f.need == coherence.Read && !f.m.Private && o.updated[f.page]; !f.bets {
+		return f.need
+	}
+	delete(o.updated, f.page)
+	return coherence.Write
 }
 
 // answer is its waiter.
@@ -161,7 +182,7 @@ func (f *fault) answer(ok bool) {
 // give lets the thread go on with a page that this node has.
 func (f *fault) give() {
 	m, writable := f.m, f.m.o.party.Access(f.page) == coherence.Write
-	err := m.enter(f.at, f.page)
+	err := m.enter(f.at, f.page, f.bets)
 	if errors.Is(err, unix.EEXIST) && (writable || m.Private) {
 		err = m.uffd.Unprotect(f.at)
 	}
@@ -173,8 +194,8 @@ func (f *fault) give() {
 }
 
 // enter puts a page that this node has into the page table.
-func (m *mapping) enter(at uint64, p coherence.Page) error {
-	protected := m.o.party.Access(p) != coherence.Write && !m.Private
+func (m *mapping) enter(at uint64, p coherence.Page, protected bool) error {
+	protected = protected || m.o.party.Access(p) != coherence.Write && !m.Private
 	err := m.uffd.Continue(at, protected)
 	if errors.Is(err, unix.EFAULT) && p < coherence.Pages(m.o.size) { // a hole
 		if err = unix.Fallocate(m.o.fd, unix.FALLOC_FL_KEEP_SIZE, int64(p)*pageSize, pageSize); err == nil {
@@ -217,7 +238,7 @@ func (f *fault) readAhead() {
 		at := f.at + uint64(p-f.page)*pageSize
 		if offset, is := m.Windows.at(at); !is || offset != uint64(p)*pageSize {
 			end = p
-		} else if p == m.next && o.party.Access(p) >= f.need && m.enter(at, p) == nil {
+		} else if p == m.next && o.party.Access(p) >= f.need && m.enter(at, p, false) == nil {
 			m.next++
 		}
 	}

@@ -43,7 +43,8 @@ type Object struct {
 	mappings      []*mapping
 	waiting       map[coherence.Page][]waiter
 	pins          map[coherence.Page]pin
-	resizes       []*bool // that are under way: whether each is done
+	updated       map[coherence.Page]bool // see fault.learn
+	resizes       []*bool                 // that are under way: whether each is done
 	evicting      []coherence.Page
 	drops, looked int // how often a page has left; of these, after which the futexes were looked at
 	counts

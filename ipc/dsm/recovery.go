@@ -93,7 +93,7 @@ func (s *Service) create(key Key, f File) (*Object, error) {
 // newObject has no file.
 func (s *Service) newObject(serial uint64, key Key) *Object {
 	return &Object{Key: key, s: s, serial: serial, fd: -1, changed: make(chan struct{}),
-		waiting: map[coherence.Page][]waiter{}, pins: map[coherence.Page]pin{}}
+		waiting: map[coherence.Page][]waiter{}, pins: map[coherence.Page]pin{}, updated: map[coherence.Page]bool{}}
 }
 
 // objectOf makes one of its set.
