@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"io"
+	"log/slog"
 	"os"
 	"sync"
 
@@ -45,7 +46,7 @@ type note struct {
 }
 
 // adopt takes the files of an earlier role. Which other nodes have them open is not known yet.
-func (h *held) adopt(keep *keeper.Client) (err error) {
+func (h *held) adopt(keep *keeper.Client, log *slog.Logger) (err error) {
 	h.files, h.lookups = map[uint64]*file{}, map[uint64]uint64{}
 	if h.shelf, err = keeper.NewShelf(); err != nil {
 		return err
@@ -56,7 +57,13 @@ func (h *held) adopt(keep *keeper.Client) (err error) {
 		var n note
 		text, _ := io.ReadAll(io.NewSectionReader(set[len(set)-1], 0, 64))
 		box, err := h.shelf.Put(set...)
-		if keeper.CloseAll(set[1:]); err != nil || !wire.Decode(text, &n) {
+		if err == nil && !wire.Decode(text, &n) {
+			box.Drop()
+			err = errors.New("its note is damaged")
+		}
+		if keeper.CloseAll(set[1:]); err != nil {
+			log.Error("a file of /dev/shm that is open is not kept: it is lost if it has no name", "op", "devshm",
+				"err", err)
 			_ = set[0].Close()
 			return
 		}

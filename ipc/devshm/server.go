@@ -110,7 +110,7 @@ func (s *Server) open() (err error) {
 		return err
 	}
 	s.held.conn, s.conn.Forgotten = s.conn, s.held.forget
-	return s.held.adopt(s.host.Keep)
+	return s.held.adopt(s.host.Keep, s.host.Log)
 }
 
 // make makes the file system, if all that it needs works.
