@@ -76,8 +76,9 @@ func sparse(t *testing.T, size int64) string {
 
 // eventScripts have something happen to a machine between each and the next. What they leave running writes to a file.
 var eventScripts = []deviceScript{
-	{"plugged", `soon there test -b /dev/sda; test -b $R/sda && echo shown; soon ls $R/disk/by-id/wwn-*
-mkfs.ext4 -qF $R/sda; mkdir -p /tmp/u; mount $R/sda /tmp/u; echo 1 >/tmp/u/file; sync /tmp/u/file
+	{"plugged", `soon there test -b /dev/sda; test -b $R/sda && echo shown; soon test -b $R/disk/by-id/wwn-0x5000c50015ea71ac
+there mkfs.ext2 -qF -L near /dev/sda; soon test -b $R/disk/by-label/near
+mkfs.ext4 -qF $R/sda; soon test ! -e $R/disk/by-label/near; mkdir -p /tmp/u; mount $R/sda /tmp/u; echo 1 >/tmp/u/file; sync /tmp/u/file
 devices open $R/bsg/* r`, `shown EOPNOTSUPP`},
 	{"unplugged", `soon there test ! -e /dev/sda; test -e $R/sda || echo gone
 dd if=/dev/zero of=/tmp/u/file count=1 conv=fsync 2>&1 | grep -c 'Input/output error\|Read-only'; umount /tmp/u; soon unused`,
@@ -96,13 +97,10 @@ func TestMachinesDevices(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	scripts := slices.Concat(kernelScripts, deviceScripts)
-	m, second, disk := deviceMachines(t, slices.Concat(scripts, eventScripts, []deviceScript{deviceTimes}))
+	m, second, disk := deviceMachines(t, slices.Concat(scripts, eventScripts))
 	run := func(command string) string { return m.run(m.first, command) }
 	for _, s := range scripts {
 		t.Run(s.name, func(t *testing.T) { s.check(t, run) })
-	}
-	if os.Getenv("SSI_BENCH") != "" {
-		t.Run("times", func(t *testing.T) { logTimes(t, run("bash /srv/dev-times 10.55.0.100 | sed 's/^/said: /'")) })
 	}
 	qemu := func(command string, arguments map[string]any) {
 		_, err := second.QMP(t.Context(), command, arguments)

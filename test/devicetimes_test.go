@@ -9,12 +9,15 @@ import (
 
 // deviceTimes prints figures of node 1, which uses the devices of node 2; $1 is the address of that.
 var deviceTimes = deviceScript{name: "times", script: `
-rate() { local began=$(date +%s%N); "$@" 2>/dev/null; echo $((64 * 1048576 * 1000 / ($(date +%s%N) - began))); }
+rate() { local began=$(date +%s%N); "$@" 2>/dev/null; local took=$(($(date +%s%N) - began))
+	awk "BEGIN { printf \"%.1f\\n\", 64 * 1048576 * 1000 / $took }"; }
 best() { for i in 1 2 3; do "$@"; done | sort -n | tail -1; }
 least() { for i in 1 2 3 4 5; do "$@"; done | sort -n | head -1; }
 link() { there devices source 7016 & devices sink $1 7016; wait; }
+trip() { there devices echo 7017 & devices ping $1 7017; wait $!; }
 pair; typed() { head -c 2000 /dev/zero >&5; sleep 0.3; "$@" r read 2000; }
 echo "read of a byte: $(least typed devices times $R/$T) µs (budget 300); on its node $(least typed there devices times /dev/$T) µs"
+echo "round trip of a byte by TCP: $(least trip $1) µs"
 echo "open of a terminal: $(least devices times $R/$T r open 20) µs"; exec 5>&-; wait
 echo "TCP: $(best link $1) MB/s"
 for way in "read if=DISK of=/dev/null" "write if=/dev/zero of=DISK conv=notrunc,fsync"; do
@@ -33,7 +36,16 @@ func logTimes(t *testing.T, out string) {
 	}
 }
 
-// TestIPCTimesDevices measures them where they are regular files; TestMachinesDevices does with CUSE and nbd.
+// TestIPCTimesKernelDevices measures them with CUSE and nbd, on emulated machines.
+func TestIPCTimesKernelDevices(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
+	}
+	m, _, _ := deviceMachines(t, []deviceScript{deviceTimes})
+	logTimes(t, m.run(m.first, "bash /srv/dev-times 10.55.0.100 | sed 's/^/said: /'"))
+}
+
+// TestIPCTimesDevices measures them where they are regular files.
 func TestIPCTimesDevices(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")

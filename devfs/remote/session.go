@@ -196,13 +196,8 @@ func (x *session) end() {
 	if x.over() {
 		return
 	}
-	var st unix.Stat_t
-	written := x.path.Load() != nil && x.class() == class.Disk && x.state.Open.Flags&unix.O_ACCMODE != unix.O_RDONLY &&
-		unix.Fstat(int(x.fd.Load()), &st) == nil
 	x.kept.Drop()
-	if CloseAll(x.files); written { // so that its label gets a link also without udev, which watches for this
-		_ = os.WriteFile(x.s.inSysfs(st.Rdev, "uevent"), []byte("change"), 0) // not in a container
-	}
+	CloseAll(x.files)
 	if x.notes != nil {
 		_ = unix.Munmap(x.notes.mem) // it is mapped
 	}

@@ -47,7 +47,10 @@ type Disks struct {
 }
 
 // List finds all disks and probes them. Empty drives are left out.
-func (d Disks) List() ([]Disk, error) {
+func (d Disks) List() ([]Disk, error) { return d.list(func(Disk) bool { return true }) }
+
+// list is List of those that are wanted, which is asked before a disk is opened.
+func (d Disks) list(wanted func(Disk) bool) ([]Disk, error) {
 	entries, err := os.ReadDir(filepath.Join(d.Sys, "class/block"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil // no block device yet
@@ -62,7 +65,7 @@ func (d Disks) List() ([]Disk, error) {
 			break
 		}
 		disk, ok := d.describe(e.Name())
-		if !ok {
+		if !ok || !wanted(disk) {
 			continue
 		}
 		disk.FS, disk.Err = d.probe(disk)

@@ -266,7 +266,7 @@ func TestWait(t *testing.T) {
 // The links follow the disks; those of disks that went are removed.
 func TestLinks(t *testing.T) {
 	d, b := disks(t), images()
-	l := &Links{d}
+	l := &Links{Disks: d}
 	list := func() string {
 		all := []string{}
 		files, _ := filepath.Glob(filepath.Join(d.Dev, "disk/*/*"))

@@ -13,8 +13,8 @@
 //
 // Index, Rules, ParseEvent, ProbeFS and Links' plan are pure: bytes in,
 // decisions out. Lock: Loader.mu, held during one load. Goroutines: Scan has
-// one for each processor and waits for them; Hotplug.Run has one that reads the
-// socket and waits for it. Index and Rules do not change and may be shared.
+// one for each processor and waits for them; Hotplug.Run has two, for the
+// socket and for inotify. Index and Rules do not change and may be shared.
 //
 // Limits: MaxFile bytes for an index file, MaxModule for a module, MaxModules
 // modules, maxEvent bytes for an event, maxQueue waiting events (one more and

@@ -21,6 +21,13 @@ const lowPriority = 10
 // opened and be needed before it is Settled, such as the network.
 const missedTime = 3 * time.Second
 
+// A disk may be there before it can be read, as one that spins up, and no event tells when it can. It is tried again
+// after firstRetry, and after twice the time each, up to lastRetry.
+const firstRetry, lastRetry = 250 * time.Millisecond, time.Minute
+
+// restTime is the least time between two looks at all disks because one was written to.
+const restTime = 250 * time.Millisecond
+
 // Source gives kernel events; Events is one.
 type Source interface {
 	Next(ctx context.Context) (Event, error)
@@ -34,6 +41,10 @@ type Hotplug struct {
 	Links   *Links          // nil: none are kept
 	Sys     string          // "/sys"
 	Log     *slog.Logger
+
+	watch *watch
+	retry <-chan time.Time // nil: all disks have been read, or are given up
+	pause time.Duration    // before that
 }
 
 // Run loads the modules of each device that appears and sets the links, until ctx
@@ -58,6 +69,11 @@ func (h *Hotplug) Run(ctx context.Context) error {
 	})
 	defer reader.Wait()
 	defer cancel()
+	written := make(chan struct{}, 1)
+	var rested <-chan time.Time
+	if h.Links != nil {
+		defer h.startWatch(&reader, written)()
+	}
 
 	settled, missed := h.Settled, time.After(missedTime)
 	if settled == nil {
@@ -71,6 +87,14 @@ func (h *Hotplug) Run(ctx context.Context) error {
 			disks = false
 		}
 		select {
+		case <-written:
+			if rested == nil {
+				rested = time.After(restTime)
+			}
+		case <-rested:
+			rested, disks = nil, true
+		case <-h.retry:
+			h.linksAgain(2 * h.pause)
 		case <-again:
 			h.everything(ctx, nil)
 		case <-settled:
@@ -89,6 +113,18 @@ func (h *Hotplug) Run(ctx context.Context) error {
 			disks = h.handle(e) || disks
 		}
 	}
+}
+
+// startWatch has written told of disks that were written to, until stop is called.
+func (h *Hotplug) startWatch(owner *sync.WaitGroup, written chan<- struct{}) (stop func()) {
+	w, err := newWatch()
+	if err != nil {
+		h.Log.Warn("a new label of a disk gets no link", "err", err)
+		return func() {}
+	}
+	h.watch = w
+	owner.Go(func() { w.run(written) })
+	return func() { _ = w.file.Close() }
 }
 
 // read queues events until the socket or ctx ends.
@@ -159,11 +195,18 @@ func (h *Hotplug) load(e Event) {
 	}
 }
 
-func (h *Hotplug) links() {
+func (h *Hotplug) links() { h.linksAgain(firstRetry) }
+
+// linksAgain sets the links, and has that done again after a pause if a disk could not be read.
+func (h *Hotplug) linksAgain(pause time.Duration) {
 	if h.Links == nil {
 		return
 	}
-	if err := h.Links.Update(); err != nil {
+	unread, err := h.Links.update(h.watch)
+	if err != nil {
 		h.Log.Warn("the links to disks are not up to date", "err", err)
+	}
+	if h.retry, h.pause = nil, pause; unread && pause <= lastRetry {
+		h.retry = time.After(pause)
 	}
 }

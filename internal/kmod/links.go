@@ -31,21 +31,36 @@ var linkKinds = [...]linkKind{
 // Links keeps the links in /dev/disk that fstab files and mount(8) use, as udev
 // would. It owns the directories by-uuid, by-label, by-partuuid, by-partlabel, by-id and
 // by-path, and /dev/serial/by-id: it must not run beside udev.
-type Links struct{ Disks Disks }
+type Links struct {
+	Disks   Disks
+	Foreign func(name string) bool // disks that are never opened, and have no links; may be nil
+}
 
 // Update makes the links those of the disks that are there now. It does what it
 // can; the error joins what it could not.
 func (l *Links) Update() error {
-	disks, err := l.Disks.List()
+	_, err := l.update(nil)
+	return err
+}
+
+// update has each disk watched before it reads it, and reports whether one could not be read.
+func (l *Links) update(w *watch) (unread bool, err error) {
+	disks, err := l.Disks.list(func(d Disk) bool {
+		own := l.Foreign == nil || !l.Foreign(d.Name)
+		if own {
+			w.add(l.Disks.Dev, d)
+		}
+		return own
+	})
 	if err != nil {
-		return err
+		return true, err
 	}
 	want := planLinks(disks)
 	errs := []error{update(filepath.Join(l.Disks.Dev, "serial/by-id"), serialLinks(l.Disks.Sys))}
 	for _, kind := range linkKinds {
 		errs = append(errs, update(filepath.Join(l.Disks.Dev, "disk", kind.dir), want[kind.dir]))
 	}
-	return errors.Join(errs...)
+	return slices.ContainsFunc(disks, func(d Disk) bool { return d.Err != nil }), errors.Join(errs...)
 }
 
 // planLinks is, for each directory, the target of each link. Of two disks with

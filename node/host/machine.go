@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"ssi/devfs/remote"
 	"ssi/internal/config"
 	"ssi/internal/kmod"
 	"ssi/internal/netconf"
@@ -68,7 +69,9 @@ func Open(cfg config.Config, resolvConf string, log *slog.Logger, inUse func() [
 		return m, nil
 	}
 	hotplug := kmod.Hotplug{Loader: loader, Events: events, Settled: settled.Done(),
-		Links: &kmod.Links{Disks: kmod.Disks{Sys: "/sys", Dev: "/dev"}}, Sys: "/sys", Log: log}
+		Sys: "/sys", Log: log,
+		// A disk of another node may wait for that node for hours.
+		Links: &kmod.Links{Disks: kmod.Disks{Sys: "/sys", Dev: "/dev"}, Foreign: remote.OfOthers}}
 	m.wg.Go(func() {
 		defer func() { _ = events.Close() }()
 		if err := hotplug.Run(ctx); err != nil {

@@ -66,25 +66,39 @@ static void edges(int fd) {
 	}
 }
 
-// tcp sends 64 MiB to who connects; with an address it takes them from there, and prints the MB/s.
-static void tcp(char *addr, char *port) {
-	static char b[1 << 20];
+// tcp connects to an address; without one it waits for who does.
+static int tcp(char *addr, char *port) {
 	struct sockaddr_in at = {AF_INET, htons(atoi(port)), {addr ? inet_addr(addr) : 0}};
 	int s = must(socket(AF_INET, SOCK_STREAM, 0));
 	if (!addr) {
 		setsockopt(s, SOL_SOCKET, SO_REUSEADDR, &(int){1}, sizeof(int));
 		must(bind(s, (void *)&at, sizeof at) | listen(s, 1));
-		s = must(accept(s, NULL, NULL));
-		for (int i = 0; i < 64; i++)
-			must(write(s, b, sizeof b));
-		return;
+		return must(accept(s, NULL, NULL));
 	}
 	while (connect(s, (void *)&at, sizeof at) < 0)
 		usleep(50000);
+	return s;
+}
+
+// talk is a side of a connection: sink prints the MB/s of source, and ping the µs of a byte to echo and back.
+static void talk(char *side, int s) {
+	static char b[1 << 20];
 	double began = now();
-	while (must(read(s, b, sizeof b)))
-		;
-	printf("%.0f\n", 64 * sizeof b / (now() - began));
+	if (!strcmp(side, "source")) {
+		for (int i = 0; i < 64; i++)
+			must(write(s, b, sizeof b));
+	} else if (!strcmp(side, "sink")) {
+		while (must(read(s, b, sizeof b)))
+			;
+		printf("%.1f\n", 64 * sizeof b / (now() - began));
+	} else if (!strcmp(side, "echo")) {
+		while (must(read(s, b, 1)))
+			must(write(s, b, 1));
+	} else {
+		for (int i = 0; i < 2000; i++)
+			must(write(s, b, 1)), must(read(s, b, 1));
+		printf("%.3f\n", (now() - began) / 2000);
+	}
 }
 
 static void nothing(int signal) {}
@@ -95,8 +109,8 @@ int main(int argc, char **argv) {
 	if (!strcmp(what, "pair")) {
 		pair();
 		return 0;
-	} else if (!strcmp(what, "source") || !strcmp(what, "sink")) {
-		tcp(argc > 3 ? argv[2] : NULL, argv[argc - 1]);
+	} else if (strstr("source sink echo ping", what)) {
+		talk(what, tcp(argc > 3 ? argv[2] : NULL, argv[argc - 1]));
 		return 0;
 	}
 	char *how = argv[3]; // letters for the flags
