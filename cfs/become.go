@@ -65,6 +65,10 @@ func machineDirs() []string { return []string{"/proc", "/sys", "/dev", "/run", "
 //
 // It is done as by switch_root(8), for pivot_root(2) refuses the root that the kernel itself mounted.
 func become(dir string) error {
+	// Nothing can be moved out of a shared mount, as they are once a process has come from another node.
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return fmt.Errorf("stop the sharing of mounts: %w", err)
+	}
 	var moved []string
 	for _, d := range machineDirs() {
 		err := os.Mkdir(dir+d, 0o755)

@@ -12,6 +12,7 @@ import (
 
 	"ssi/cfs/cfsd"
 	"ssi/internal/api"
+	"ssi/internal/ctxnode"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -61,8 +62,9 @@ func (r *Root) replaceDisk(ctx context.Context, disk proc.Mount) error {
 		return errors.New("the disk is not there any more")
 	}
 	inner := children(mounted, disk)
+	byGuests := len(inner) == 0 && guestsUse(m.Dir)
 	return r.View(ctx, func() error {
-		if len(inner) == 0 && inUse(m.Dir) {
+		if byGuests || len(inner) == 0 && inUse(m.Dir) {
 			return errors.New("programs use the disk, and would not see what other nodes write: it stays this node's")
 		}
 		if !served {
@@ -93,6 +95,14 @@ func (r *Root) replaceDisk(ctx context.Context, disk proc.Mount) error {
 func inUse(dir string) bool {
 	_, _ = os.Stat(dir)
 	return errors.Is(unix.Unmount(dir, unix.MNT_EXPIRE), unix.EBUSY)
+}
+
+// guestsUse is inUse for processes that have come from other nodes, whose mounts are copies.
+func guestsUse(dir string) bool {
+	return slices.ContainsFunc(ctxnode.Dwellers(), func(pid int) (used bool) {
+		_ = sys.InMounts(pid, func() error { used = inUse(dir); return nil }) // else it has ended
+		return used
+	})
 }
 
 // giveDisk shows the role a disk of the calling thread's mount namespace.

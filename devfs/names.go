@@ -28,6 +28,8 @@ type name struct {
 	Same  uint64 `json:",omitempty"` // the number of a device of class.Local
 	Plain bool   `json:",omitempty"` // a device that is shown as a regular file
 	Relay bool   `json:",omitempty"` // a directory or link of controlDir
+
+	Context bool `json:",omitempty"` // it is, or is in, the /dev of processes that have come from Node: context.go
 }
 
 // public is how users call it.

@@ -12,6 +12,7 @@ import (
 	"ssi/devfs/class"
 	"ssi/devfs/remote"
 	"ssi/internal/api"
+	"ssi/internal/ctxnode"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 )
@@ -28,8 +29,15 @@ func (d *Devices) handleTree(c *channel, r *fuse.Request) error {
 	if n == nil && r.Node != fuse.Root {
 		return unix.ESTALE
 	}
+	if n != nil && n.Context && slices.Contains([]fuse.Op{fuse.Lookup, fuse.Getattr, fuse.Setattr, fuse.Readlink,
+		fuse.Readdir}, r.Op) {
+		return d.handleContext(d.patient(r), r, n)
+	}
 	switch r.Op {
 	case fuse.Lookup:
+		if of := ctxnode.ParseDir(r.Name); n == nil && of != 0 {
+			return d.lookupContext(d.ctx, r, of, ".")
+		}
 		return d.lookup(d.patient(r), r, n)
 	case fuse.Getattr:
 		return d.getattr(d.patient(r), r, n)
@@ -243,6 +251,11 @@ func (d *Devices) readdir(ctx context.Context, r *fuse.Request, dir *inode) erro
 			}
 		}
 	}
+	sendListing(r, all)
+	return nil
+}
+
+func sendListing(r *fuse.Request, all []*remote.Entry) {
 	// A name gets its number when it is looked up; what a device is here, too.
 	const unknown = 1<<32 - 1
 	l := r.Listing()
@@ -256,5 +269,4 @@ func (d *Devices) readdir(ctx context.Context, r *fuse.Request, dir *inode) erro
 		}
 	}
 	l.Send()
-	return nil
 }

@@ -103,7 +103,8 @@ func (n *role) assemble() (a *assembly, err error) {
 	shared.Register(local, c.Registry())
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
-		Desk: io.Desk, SysV: io.SysVFile, CFS: func() []byte { return cfs.Counters(n.files) }})
+		KeepsContext: keepsContext,
+		Desk:         io.Desk, SysV: io.SysVFile, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}

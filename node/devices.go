@@ -27,6 +27,12 @@ func newDevices(h *iod.Host) (*devfs.Devices, error) {
 		}})
 }
 
+// keepsContext goes by ssi.toml as it is now.
+func keepsContext() bool {
+	cfg, _ := host.LoadConfig() // else it is the default
+	return cfg.Devices.KeepsContext()
+}
+
 // flushDevices is no reason to stay in the cluster if it fails.
 func (a *assembly) flushDevices(ctx context.Context) error {
 	if err := devfs.Flush(ctx); err != nil {

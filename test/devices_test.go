@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
@@ -43,7 +44,7 @@ type deviceScript struct{ name, script, want string }
 
 // deviceScripts hold for devices that are regular files, as in a lab, and for those of CUSE and nbd.
 var deviceScripts = []deviceScript{
-	{"tree", `readlink /cluster/node1/dev; head -c 2 $R/zero | od -An -tx1; stat -c %t:%T $R/null
+	{"tree", `realpath /cluster/node1/dev; head -c 2 $R/zero | od -An -tx1; stat -c %t:%T $R/null
 there sh -c 'mkdir -p /dev/a/b; mknod -m 640 /dev/a/log c 1 11; chown 7:8 /dev/a/log; ln -s ../log /dev/a/b/near
 ln -s /dev/a/log /dev/a/b/far; ln -s /etc/passwd /dev/a/b/out'
 ls $R/a/b; stat -Lc '%a %u %g' $R/a/b/near $R/a/b/far; devices hold $R/a/b/far r <<<$'999\n999' | grep -cm1 '^[0-9]*,.*;'
@@ -107,7 +108,7 @@ hold devices hold $R/vdb x; to 2 2>&1 | grep -o 'exclusive use'; end
 pair; hold devices cat $R/$T r; for n in 2 1; do to $n; echo on$n >&5; line; done; printf . >&5; end; echo $?
 there mknod /dev/log2 c 1 11; hold devices hold $R/log2 r; to 2; end
 there rm /dev/log2; soon unused`,
-		`held ab cd /dev/vdb ef held ab cd held exclusive use reads on2 on1 0 held migrate: .*cannot be opened again.*`},
+		`held ab cd /dev/.local/vdb ef held ab cd held exclusive use reads on2 on1 0 held migrate: .*cannot be opened again.*`},
 	{"command", `ssi dev ls 2 --json | grep -c '"path": "/cluster/node2/dev/vdb"'; nobody ssi dev | awk '$2 == "vdb" { print $1 }'
 ssi dev 9; ssi dev rm 2 2>&1 | head -1`, `1 2 .*node 9 is not up.* unknown command "rm".*`},
 }
@@ -170,8 +171,9 @@ func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options
 // TestDevices: those of another node, where they are regular files.
 func TestDevices(t *testing.T) {
 	t.Parallel()
-	c, plug, _ := deviceLab(t, deviceScripts)
-	for _, s := range deviceScripts {
+	scripts := slices.Concat(deviceScripts, contextScripts, []deviceScript{contextsOnward})
+	c, plug, _ := deviceLab(t, scripts)
+	for _, s := range scripts {
 		t.Run(s.name, func(t *testing.T) {
 			s.check(t, func(command string) string { return c.user(1, command) })
 		})

@@ -96,7 +96,7 @@ mount $R/vdb /tmp/m; cat /tmp/m/[ab]; echo at the end >/tmp/m/c`, `0 0 before me
 func TestMachinesDevices(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	scripts := slices.Concat(kernelScripts, deviceScripts)
+	scripts := slices.Concat(kernelScripts, deviceScripts, contextScripts)
 	m, second, disk := deviceMachines(t, slices.Concat(scripts, eventScripts))
 	run := func(command string) string { return m.run(m.first, command) }
 	for _, s := range scripts {

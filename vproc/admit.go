@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster"
+	"ssi/internal/ctxnode"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
@@ -96,7 +97,8 @@ func HangUp(keep *keeper.Client) error {
 	pids, err := proc.Numbers("/proc")
 	for _, pid := range pids {
 		its, gone := os.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid))
-		if cgroup, _ := proc.File(pid, "cgroup"); gone == nil && os.SameFile(ours, its) &&
+		_, inContext := ctxnode.Of(pid)
+		if cgroup, _ := proc.File(pid, "cgroup"); gone == nil && (os.SameFile(ours, its) || inContext) &&
 			!strings.Contains(string(cgroup), "/ssi") {
 			_, _ = unix.Kill(pid, unix.SIGTERM), unix.Kill(pid, unix.SIGHUP)
 		}

@@ -9,9 +9,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/ctxnode"
+	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/procfs"
 	"ssi/vproc/rexec"
 	"ssi/vproc/spawn"
 	"ssi/vproc/standin"
@@ -51,6 +54,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	defer maker.Close()
 	d, err = rexec.NewDaemon(rexec.DaemonConfig{
 		Node: ident.Node, Spawn: spawner, Guests: guests, Places: maker, RunDir: keeper.RunDir, Log: log,
+		Context: contexts(log, keep),
 	})
 	if err != nil {
 		return fail(err)
@@ -61,6 +65,20 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 		return fail(err)
 	}
 	return 0
+}
+
+// contexts is rexec.DaemonConfig.Context.
+func contexts(log *slog.Logger, keep *keeper.Client) func(context.Context, id.Node) (ns, root int, err error) {
+	spaces := &ctxnode.Spaces{View: func() (*os.File, error) { return procfs.View(keep) }}
+	return func(ctx context.Context, n id.Node) (ns, root int, err error) {
+		if _, err := os.Stat(keeper.IODSocket); err != nil && n != 0 {
+			log.Warn("a process gets the /dev of this node, which has no role iod", "op", "migrate", "context", n)
+			return -1, -1, nil
+		} else if n != 0 {
+			procfs.AwaitDevices(ctx)
+		}
+		return spaces.Open(n)
+	}
 }
 
 // surrogates are those of a daemon that is made later.

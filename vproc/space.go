@@ -46,6 +46,8 @@ type Config struct {
 	CFS     func() []byte            // makes /proc/cluster/cfs
 	SysV    func(kind string) []byte // makes a file of /proc/sysvipc
 	Desk    func() int               // see gate.Config
+
+	KeepsContext func() bool // see rexec.Config
 }
 
 // Space makes the processes of all nodes one system, for programs that know nothing of ssi too.
@@ -93,7 +95,7 @@ func Open(c Config) (s *Space, err error) {
 		Guests:       spawn.NewGuests(nil, os.Getenv(keeper.CgroupEnv)),
 		RestartSpawn: c.Keep.RestartSpawn, Log: c.Log, Fenced: "the node is starting",
 		View:  func() (*os.File, error) { return procfs.View(c.Keep) },
-		Lease: c.Cluster.NodeLease(),
+		Lease: c.Cluster.NodeLease(), KeepsContext: c.KeepsContext,
 		Alive: func(n id.Node) bool { return c.Cluster.Members().Load().Get(n).State.Alive() },
 	}); err != nil {
 		return nil, err

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/devfs/class"
+	"ssi/internal/ctxnode"
 	"ssi/internal/id"
 	"ssi/internal/sys"
 )
@@ -95,7 +96,7 @@ func (s *Server) walk(l *Listing, dir, only, prefix string, depth int) error {
 // hidden reports whether a path is no device of this node, nor leads to one.
 func hidden(name string) bool {
 	return OfOthers(name) || name == OwnDir || name == "shm" || name == "mqueue" || name == "hugepages" ||
-		!utf8.ValidString(name)
+		name == ctxnode.LocalName || !utf8.ValidString(name)
 }
 
 // OfOthers reports whether a path is that of a device of nbd that stands for a disk of another node, or of a partition

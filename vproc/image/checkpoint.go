@@ -40,7 +40,7 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 	}
 	postcopy.Await(ctx, pid)
 	ours, _ := os.Readlink("/proc/self/ns/mnt")
-	if its, _ := os.Readlink(pathOf(pid, "ns/mnt")); its != ours {
+	if its, _ := os.Readlink(pathOf(pid, "ns/mnt")); its != ours && !ofContext(pid) {
 		return errors.New("it has another mount namespace than this command")
 	}
 	return sys.OnThread(func() error {

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/ctxnode"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
@@ -34,7 +35,7 @@ func (s *Snapshot) takeOfNode(f *openFile) (is bool, err error) {
 		return false, nil
 	} else if !far {
 		self, err := os.ReadFile(api.DevicesMark)
-		name, is = strings.CutPrefix(f.link, "/dev/")
+		name, is = strings.CutPrefix(strings.Replace(f.link, ctxnode.LocalDir, "/dev", 1), "/dev/")
 		if err != nil || !is || !disk && (kind != unix.S_IFCHR || !random && !s.isLine(f)) {
 			return false, nil //nolint:nilerr // it is asked whether
 		}

@@ -58,6 +58,7 @@ type Process struct {
 	Members       []int32                `protobuf:"varint,36,rep,packed,name=members,proto3" json:"members,omitempty"`                                                                                          // their PIDs
 	HugePages     map[uint64]uint64      `protobuf:"bytes,45,rep,name=huge_pages,json=hugePages,proto3" json:"huge_pages,omitempty" protobuf_key:"varint,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"` // how many it needs, by their size
 	Used          []byte                 `protobuf:"bytes,28,opt,name=used,proto3" json:"used,omitempty"`                                                                                                        // CPU time and the like so far: see usage.go
+	Context       uint32                 `protobuf:"varint,60,opt,name=context,proto3" json:"context,omitempty"`                                                                                                 // the node whose /dev it has, for who moves it; 0: that where it is
 	Provisional   bool                   `protobuf:"varint,26,opt,name=provisional,proto3" json:"provisional,omitempty"`                                                                                         // from version 2 on, as Area.staged: see precopy.go
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
@@ -308,6 +309,13 @@ func (x *Process) GetUsed() []byte {
 		return x.Used
 	}
 	return nil
+}
+
+func (x *Process) GetContext() uint32 {
+	if x != nil {
+		return x.Context
+	}
+	return 0
 }
 
 func (x *Process) GetProvisional() bool {
@@ -915,7 +923,7 @@ var File_vproc_image_image_proto protoreflect.FileDescriptor
 
 const file_vproc_image_image_proto_rawDesc = "" +
 	"\n" +
-	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xb3\v\n" +
+	"\x17vproc/image/image.proto\x12\tssi.image\x1a\x17vproc/image/files.proto\"\xcd\v\n" +
 	"\aProcess\x12,\n" +
 	"\amachine\x18\x01 \x01(\v2\x12.ssi.image.MachineR\amachine\x12+\n" +
 	"\athreads\x18\x02 \x03(\v2\x11.ssi.image.ThreadR\athreads\x128\n" +
@@ -949,7 +957,8 @@ const file_vproc_image_image_proto_rawDesc = "" +
 	"\amembers\x18$ \x03(\x05R\amembers\x12@\n" +
 	"\n" +
 	"huge_pages\x18- \x03(\v2!.ssi.image.Process.HugePagesEntryR\thugePages\x12\x12\n" +
-	"\x04used\x18\x1c \x01(\fR\x04used\x12 \n" +
+	"\x04used\x18\x1c \x01(\fR\x04used\x12\x18\n" +
+	"\acontext\x18< \x01(\rR\acontext\x12 \n" +
 	"\vprovisional\x18\x1a \x01(\bR\vprovisional\x1a:\n" +
 	"\fActionsEntry\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\x05R\x03key\x12\x14\n" +

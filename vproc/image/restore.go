@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
@@ -26,6 +27,7 @@ type Restorer struct {
 	p       *inject.Process
 
 	root    int             // its root directory
+	mounts  int             // the mount namespace that it is to enter; -1: none
 	tracer  int             // its descriptor for this process, above all others
 	found   []int           // each of Inodes, as O_PATH or in memory; -1: there is none
 	carried map[uint32]bool // those in memory
@@ -43,6 +45,8 @@ type Move interface {
 	Lacks(inodes []uint32) error
 	// Reopen makes what a Keeper has described. The caller closes it.
 	Reopen(description []byte) (fd int, err error)
+	// Mounts opens the mount namespace for a context node and its root, which the caller closes; -1 if pid has it.
+	Mounts(pid int, context id.Node) (ns, root int, err error)
 }
 
 // IdleProgram is a file of sys.Idle with a name, and a path by which processes of root execute it.
@@ -61,8 +65,7 @@ func IdleProgram(name string) (f *os.File, path string, err error) {
 func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, error) {
 	r := &Restorer{Process: in.Process, move: move, ctx: ctx, in: in, carried: map[uint32]bool{},
 		reopened: newReopened()}
-	var err error
-	if r.root, err = r.keep(unix.Open(pathOf(pid, "root"), unix.O_PATH|unix.O_CLOEXEC, 0)); err != nil {
+	if err := r.findRoot(pid); err != nil {
 		return nil, err
 	}
 	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.reserveHugePages,
@@ -148,6 +151,7 @@ func (r *Restorer) furnish() error {
 	if err := r.clearFiles(&b); err != nil {
 		return err
 	}
+	r.enterMounts(&b)
 	if err := r.mapAreas(&b); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package launch
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/ctxnode"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/loadlist"
@@ -82,9 +84,19 @@ func (m *marks) update(root *os.File, l *loadlist.List, opened func(*os.File)) e
 	}
 	if want.shell {
 		_ = m.markPath(root, loader, ignored) // it saves time only
-		for _, dir := range []string{"/", "/usr"} {
-			err = firstOf(err, dir, m.markPath(root, dir, unix.FAN_MARK_MOUNT))
+		err = cmp.Or(err, m.markMounts(root))
+		for _, pid := range ctxnode.Dwellers() { // who has come from another node has copies of them
+			if its, gone := os.OpenFile(fmt.Sprintf("/proc/%d/root", pid), unix.O_PATH, 0); gone == nil {
+				err = cmp.Or(err, m.markMounts(its), its.Close())
+			}
 		}
+	}
+	return err
+}
+
+func (m *marks) markMounts(root *os.File) (err error) {
+	for _, dir := range []string{"/", "/usr"} {
+		err = firstOf(err, dir, m.markPath(root, dir, unix.FAN_MARK_MOUNT))
 	}
 	return err
 }

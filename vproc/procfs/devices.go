@@ -2,10 +2,13 @@ package procfs
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"os"
 	"time"
 
 	"ssi/internal/api"
+	"ssi/internal/ctxnode"
 	"ssi/internal/keeper"
 	"ssi/internal/retry"
 )
@@ -22,7 +25,16 @@ func devicesToCome() bool {
 	return err == nil
 }
 
-func awaitDevices(ctx context.Context) {
+// nameLocalDev gives /dev its second name, by which /cluster/nodeN/dev leads there also in the context of another node.
+func nameLocalDev() error {
+	if err := os.Symlink(".", ctxnode.LocalDir); !errors.Is(err, fs.ErrExist) {
+		return err
+	}
+	return nil
+}
+
+// AwaitDevices waits until the devices of the other nodes are mounted, within devicesWait.
+func AwaitDevices(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, devicesWait)
 	defer cancel()
 	for range retry.Until(ctx, time.Millisecond, setupPoll) {

@@ -39,6 +39,7 @@ type Fetcher struct {
 	// Goto, if set, moves a process for a user; see fileGoto.
 	Goto func(ctx context.Context, pid id.PID, node int, uid uint32) unix.Errno
 
+	self  id.Node
 	dir   *os.File // the plain proc(5) of the node
 	slots chan struct{}
 }
@@ -83,6 +84,8 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 	}
 	if req.GetPath() == files[fileGoto].name {
 		return f.move(ctx, req), nil
+	} else if req.GetPath() == files[fileContext].name {
+		return &FetchReply{Data: contextOf(f.dir, id.PID(req.GetPid()), f.self)}, nil
 	}
 	select {
 	case f.slots <- struct{}{}:

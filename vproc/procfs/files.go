@@ -56,6 +56,9 @@ const (
 // fileGoto takes the number of the node to which a process is to move.
 const fileGoto = 53
 
+// fileContext is the number of the node whose /dev a process has.
+const fileContext = 54
+
 // files is the directory of a process elsewhere, of what proc_pid(5) has what can be
 // told across nodes. A node ID holds the index: append only.
 var files = [...]procFile{
@@ -113,6 +116,7 @@ var files = [...]procFile{
 	51:          {"patch_state", private, fetched},
 	52:          {"clear_refs", unix.S_IFREG | 0o200, written},
 	fileGoto:    {"goto", unix.S_IFREG | 0o200, written},
+	fileContext: {"context", open, fetched},
 }
 
 // writable reports whether a file of a process elsewhere can be written: those that tune a process. The maps

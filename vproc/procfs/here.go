@@ -1,13 +1,17 @@
 package procfs
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"hash/fnv"
+	"os"
 	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/ctxnode"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 	"ssi/internal/sys"
@@ -174,7 +178,18 @@ func (t *tree) hereFile(i ident) (object, bool) {
 }
 
 // ours reports whether a file of processes is none of the kernel.
-func ours(name string) bool { return name == files[fileWhere].name || name == files[fileGoto].name }
+func ours(name string) bool { return slices.Contains(ourNames(), name) }
+
+func ourNames() []string {
+	return []string{files[fileWhere].name, files[fileGoto].name, files[fileContext].name}
+}
+
+// contextOf is the content of fileContext for a process of this node, by the plain proc(5).
+func contextOf(real *os.File, pid id.PID, self id.Node) []byte {
+	mounts, _ := os.ReadFile(fmt.Sprintf("%s/%d/mountinfo", real.Name(), pid)) // a zombie has none
+	n, _ := ctxnode.In(string(mounts), "")
+	return []byte(cmp.Or(n, self).String() + "\n")
+}
 
 // ourFile is such a file of a local process.
 func (t *tree) ourFile(pid id.PID, name string) (object, bool) {
@@ -183,6 +198,9 @@ func (t *tree) ourFile(pid id.PID, name string) (object, bool) {
 	if name == files[fileWhere].name {
 		o.attr.Mode = files[fileWhere].mode
 		o.give([]byte(t.table.itself().String() + "\n"))
+	} else if name == files[fileContext].name {
+		o.attr.Mode = files[fileContext].mode
+		o.give(contextOf(t.real, pid, t.table.itself()))
 	} else {
 		o.attr.Mode, o.attr.Size, o.err = files[fileGoto].mode, 1, unix.EINVAL // as in ofProcess
 	}
@@ -243,7 +261,7 @@ func (t *tree) nameOf(hash uint16) string {
 	}
 	for _, dir := range []string{"self/.", "thread-self/."} { // where the links lead
 		names, _ := namesIn(t.real, dir)
-		names = append(names, files[fileWhere].name, files[fileGoto].name)
+		names = append(names, ourNames()...)
 		if i := slices.IndexFunc(names, func(name string) bool { return nameHash(name) == hash }); i >= 0 {
 			return names[i]
 		}

@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/ctxnode"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 )
@@ -190,7 +191,7 @@ func (t *tree) farObject(n uint64, i ident) (object, bool) {
 		o = linkTo("/proc/.local")
 	case what == farProc:
 	case what == farDev && i.node == self:
-		o = linkTo("/dev")
+		o = linkTo(ctxnode.LocalDir)
 	case what == farDev:
 		o = linkTo(api.DevicesOf(i.node))
 	case what >= farOwn && what-farOwn < len(ownTops()) && sharedRoot():

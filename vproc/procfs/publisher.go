@@ -103,6 +103,7 @@ func NewPublisher(root string, self id.Node, placed, hidden func(id.PID) bool) (
 	}
 	if p.boot, err = bootTime(d); err == nil {
 		p.files, err = namesIn(d, "1") // there is no self in the proc(5) of another PID namespace
+		p.files = append(p.files, files[fileContext].name)
 	}
 	if err != nil {
 		_ = d.Close()

@@ -74,7 +74,7 @@ func (t *tree) readlink(r *fuse.Request) {
 		r.Error(o.err)
 	case bytes.HasPrefix(o.content, []byte(api.DevicesDir+"/")) && devicesToCome():
 		t.wait(r, func(ctx context.Context) {
-			awaitDevices(ctx)
+			AwaitDevices(ctx)
 			r.Data(o.content)
 		})
 	case o.from == nil:

@@ -66,6 +66,7 @@ func NewNode(root string, self id.Node, placed, hidden func(id.PID) bool) (*Node
 	if err != nil {
 		return nil, errors.Join(err, p.Close())
 	}
+	f.self = self
 	return &Node{p, f}, nil
 }
 

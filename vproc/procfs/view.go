@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/ctxnode"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
@@ -45,6 +46,9 @@ const (
 func Setup(log *slog.Logger, keep *keeper.Client) error {
 	if err := setup(log, keep, setupWait); err != nil {
 		return err
+	}
+	if err := nameLocalDev(); err != nil {
+		log.Warn("/cluster/nodeN/dev of this node leads nowhere", "op", "view", "err", err)
 	}
 	for _, name := range []string{pinned, pinned + "-thread"} {
 		if err := pin("/proc/" + name); err != nil { // it costs time only
@@ -245,7 +249,7 @@ func placeCluster() error {
 }
 
 // Local puts the calling thread, and what is executed by it, into a mount
-// namespace of its own in which /proc shows the processes of this node only, and /dev/shm its files: for
+// namespace of its own in which /proc shows the processes of this node only, and /dev its files: for
 // localview. The thread stays locked (runtime.LockOSThread). Where /proc is plain it
 // does nothing. Only root may: otherwise the error is EPERM.
 func Local() error {
@@ -263,6 +267,9 @@ func Local() error {
 		return fmt.Errorf("local view: bind /proc: %w", err)
 	}
 	mounts, err := os.ReadFile("/proc/thread-self/mountinfo") // its server is not asked: that may be away
+	if err == nil {
+		err = ctxnode.Leave(string(mounts))
+	}
 	if err == nil && slices.ContainsFunc(proc.Mounts(string(mounts)), func(m proc.Mount) bool {
 		return m.Dir == shmDir && m.Kind == shmType
 	}) {

@@ -34,7 +34,7 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 		node = s.c.Node
 	}
 	if node == s.c.Node {
-		if in.Files&asSurrogate != 0 && inProcessSpace(&call.Peer) {
+		if mayBecome(call, &in) {
 			_, err := call.Upgrade(api.ExecReply{Here: true, Node: s.c.Node})
 			return err
 		}

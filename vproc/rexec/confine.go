@@ -17,7 +17,7 @@ import (
 // (api.ExecReply.Here) keeps all of it by that.
 func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) error {
 	here := in.Node == 0 || in.Node == s.c.Node
-	if here && in.Files&asSurrogate != 0 && inProcessSpace(&call.Peer) {
+	if here && mayBecome(call, in) {
 		return nil
 	}
 	own, err := s.own.Privileges()

@@ -42,6 +42,8 @@ type DaemonConfig struct {
 	Places Places  // nil: every command gets a PID of this node
 	RunDir string  // default /run/ssi; attached commands are noted in RunDir/rexec
 	Log    *slog.Logger
+	// Context is ctxnode.Spaces.Open, or gives -1 if this node has no devices of others; nil: it has none.
+	Context func(context.Context, id.Node) (ns, root int, err error)
 }
 
 // Daemon is the role rexecd: it runs the commands that the node role passes on, and

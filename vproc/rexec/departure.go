@@ -40,9 +40,10 @@ type moveOrder struct {
 	Whole   bool     // without pre-copy
 	Names   [][]byte // see Launch; nil for other moves
 	Token   [tokenSize]byte
-	Inode   uint64 // of its pidfd
-	Filters int    // of seccomp that a process of the process space has
-	View    uint64 // the inode of the mount namespace that it has
+	Inode   uint64  // of its pidfd
+	Filters int     // of seccomp that a process of the process space has
+	View    uint64  // the inode of the mount namespace that it has
+	Context id.Node // whose /dev it is to have; 0: that of its target
 }
 
 // departure is a process that leaves this node.
@@ -96,8 +97,7 @@ func (o *moveOrder) allowed() error {
 }
 
 func (o *moveOrder) inSpace() error {
-	var st unix.Stat_t
-	if unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", o.PID), &st) != nil || st.Ino != o.View || !inCluster(int32(o.PID)) {
+	if mountsOf(o.PID) != o.View || !inCluster(int32(o.PID)) {
 		return errors.New("it is not in the process space, as services and the roles of ssi, or has mounts of its own")
 	}
 	return nil
@@ -159,6 +159,7 @@ func (m *departure) take(set *image.Set, streams *image.Streams) error {
 		s.Return(m.Call.Thread, m.Call.Result)
 	}
 	m.snapshot, s.Ancestors, s.DryRun = s, ancestorsOf(int32(m.PID)), m.DryRun
+	s.Context = uint32(m.Context)
 	return cmp.Or(s.Bound(), checkChildren(s.Process), m.checkLaunch(s))
 }
 

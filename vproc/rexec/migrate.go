@@ -115,8 +115,11 @@ func (s *Server) check(m *departure) error {
 		return err
 	}
 	m.Filters = own.Filters + 1
-	if m.View, err = s.viewInode(); err != nil {
+	if err := s.findMounts(&m.moveOrder); err != nil {
 		return err
+	}
+	if m.Context == 0 && s.c.KeepsContext != nil && s.c.KeepsContext() {
+		m.Context = s.c.Node
 	}
 	if !s.isMoving(m.PID) {
 		defer usage.Spare(s.ctx, int(m.PID))()
@@ -125,22 +128,12 @@ func (s *Server) check(m *departure) error {
 }
 
 // Fixed says why not even root may move a process: it is pinned, or outside of the process space. It only reads.
-func (s *Server) Fixed(pid id.PID) (err error) {
+func (s *Server) Fixed(pid id.PID) error {
 	o := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid}}
-	if o.View, err = s.viewInode(); err != nil {
+	if err := s.findMounts(&o); err != nil {
 		return err
 	}
 	return cmp.Or(o.inSpace(), o.allowed())
-}
-
-// viewInode is that of the mount namespace of users.
-func (s *Server) viewInode() (uint64, error) {
-	view, err := s.c.View()
-	if err != nil {
-		return 0, err
-	}
-	defer func() { _ = view.Close() }()
-	return sys.Inode(int(view.Fd()))
 }
 
 // withTarget gives the order while each has a stream to the target.

@@ -54,7 +54,9 @@ type Config struct {
 	RestartSpawn func() error
 	// View opens the mount namespace of the process space; nil: no process moves.
 	View func() (*os.File, error)
-	Log  *slog.Logger
+	// KeepsContext reports whether a process that moves away keeps the /dev of this node; nil: no.
+	KeepsContext func() bool
+	Log          *slog.Logger
 }
 
 // Server is the part of the role node: it relays commands of this node's users to other

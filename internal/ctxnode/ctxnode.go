@@ -1,0 +1,95 @@
+package ctxnode
+
+import (
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"ssi/internal/id"
+	"ssi/internal/proc"
+)
+
+const (
+	// LocalName is the name in /dev of the /dev of the node where a process is, whatever its context.
+	LocalName = ".local"
+	// LocalDir is its path.
+	LocalDir = "/dev/" + LocalName
+
+	// dirPrefix and the number of a node are the directory of api.DevicesDir that is the /dev of its processes.
+	dirPrefix = ".context"
+	treeKind  = "fuse.ssi-dev"
+)
+
+// mounted is the names in /dev that are mounts of this node's own in each context.
+func mounted() []string {
+	return []string{"null", "zero", "full", "random", "urandom", "tty", "pts", "shm", "mqueue", "hugepages"}
+}
+
+// IsMounted reports whether a name in /dev is a mount in each context, if this node has it and it is no link.
+func IsMounted(name string) bool { return slices.Contains(mounted(), name) }
+
+// IsLocal reports whether a name in /dev means the node where a process is, whatever its context: what is the same
+// everywhere, what belongs to the kernel that runs it, and processors that are as good here as there.
+func IsLocal(name string) bool {
+	return IsMounted(name) || slices.ContainsFunc([]string{
+		"ptmx", "fd", "stdin", "stdout", "stderr", "log", "core",
+		"fuse", "cuse", "net", "kvm", "vhost-*", "vsock", "userfaultfd", "udmabuf", "dma_heap",
+		"dri", "kfd", "accel", "nvidia*", "infiniband",
+	}, func(pattern string) bool {
+		is, _ := path.Match(pattern, name) // the patterns are good
+		return is
+	})
+}
+
+// ParseDir is the node of a name in api.DevicesDir that is the /dev of a context; else 0.
+func ParseDir(name string) id.Node {
+	if n, err := id.ParseNode(strings.TrimPrefix(name, dirPrefix)); err == nil && name == dirPrefix+n.String() {
+		return n
+	}
+	return 0
+}
+
+// Of is the context of a process of this node; 0 is this node. plain is false then, and if the process has mounts of
+// its own.
+func Of(pid int) (n id.Node, plain bool) {
+	mounts, _ := proc.File(pid, "mountinfo") // else it has ended
+	return In(string(mounts), namespaceOf(pid))
+}
+
+// In is Of by a proc_pid_mountinfo(5), and the name of its namespace.
+func In(mountinfo, namespace string) (n id.Node, plain bool) {
+	if !strings.Contains(mountinfo, dirPrefix) {
+		return 0, false
+	}
+	for _, m := range proc.Mounts(mountinfo) {
+		if m.Dir != "/dev" {
+			continue
+		}
+		if n, plain = 0, plain || m.Source == namespace; m.Kind == treeKind {
+			n = ParseDir(path.Base(m.Root))
+		}
+	}
+	return n, plain && n != 0
+}
+
+func namespaceOf(pid int) string {
+	name, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", pid)) // else it has ended
+	return name
+}
+
+// Dwellers is a process of each namespace of a context that has one.
+func Dwellers() (pids []int) {
+	all, _ := proc.Numbers("/proc") // then there is none
+	seen := map[string]bool{"": true}
+	for _, pid := range all {
+		if name := namespaceOf(pid); !seen[name] {
+			seen[name] = true
+			if _, plain := Of(pid); plain {
+				pids = append(pids, pid)
+			}
+		}
+	}
+	return pids
+}

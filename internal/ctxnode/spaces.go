@@ -1,0 +1,194 @@
+package ctxnode
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+)
+
+// Spaces is the mount namespaces of the contexts of this node's guests. They stay until this process ends, and as long
+// as a process is in them.
+type Spaces struct {
+	View func() (*os.File, error) // opens the namespace of those whose context is this node
+
+	mu   sync.Mutex
+	made map[id.Node]*os.File
+}
+
+// Open opens the namespace of a context, 0 being this node, and its root directory as O_PATH. The caller closes both.
+func (s *Spaces) Open(n id.Node) (ns, root int, err error) {
+	view, err := s.View()
+	if err != nil {
+		return -1, -1, err
+	}
+	defer func() { _ = view.Close() }()
+	plain, err := os.OpenRoot("/proc") // that of the view may wait for the node daemon
+	if err != nil {
+		return -1, -1, err
+	}
+	defer func() { _ = plain.Close() }()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	err = sys.OnThread(func() error {
+		space := view
+		err := errors.Join(unix.Unshare(unix.CLONE_FS), enter(view))
+		if err == nil && n != 0 {
+			space, err = s.leaveFor(n, view, plain)
+		}
+		if err != nil {
+			return err
+		}
+		if root, err = unix.Open("/", unix.O_PATH|unix.O_CLOEXEC, 0); err != nil {
+			return err
+		}
+		if ns, err = unix.FcntlInt(space.Fd(), unix.F_DUPFD_CLOEXEC, 0); err != nil {
+			_ = unix.Close(root)
+		}
+		return err
+	})
+	return ns, root, err
+}
+
+func enter(ns *os.File) error {
+	return os.NewSyscallError("setns", unix.Setns(int(ns.Fd()), unix.CLONE_NEWNS))
+}
+
+// leaveFor takes a thread from the view into the namespace of a context. It makes one if there is none, or if users
+// have got another root since.
+func (s *Spaces) leaveFor(n id.Node, view *os.File, plain *os.Root) (*os.File, error) {
+	if old, now := s.made[n], rootDevice(); old != nil {
+		if err := enter(old); err != nil || rootDevice() == now {
+			return old, err
+		}
+		delete(s.made, n)
+		if err := errors.Join(old.Close(), enter(view)); err != nil {
+			return nil, err
+		}
+	}
+	if err := share(plain); err != nil {
+		return nil, fmt.Errorf("share the mounts of users: %w", err)
+	}
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return nil, os.NewSyscallError("unshare", err)
+	}
+	name, err := plain.Readlink("thread-self/ns/mnt")
+	if err == nil {
+		err = mountDev(n, name)
+	}
+	if err != nil {
+		return nil, err
+	}
+	dir, err := plain.Open("thread-self/ns") // a Root follows no link of this kind
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = dir.Close() }()
+	fd, err := unix.Openat(int(dir.Fd()), "mnt", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	if s.made == nil {
+		s.made = map[id.Node]*os.File{}
+	}
+	s.made[n] = os.NewFile(uintptr(fd), name)
+	return s.made[n], nil
+}
+
+// rootDevice does not ask the file system.
+func rootDevice() uint64 {
+	var st unix.Statx_t
+	_ = unix.Statx(unix.AT_FDCWD, "/", unix.AT_STATX_DONT_SYNC, 0, &st) // the arguments are good
+	return unix.Mkdev(st.Dev_major, st.Dev_minor)
+}
+
+// share has the mounts of the calling thread's namespace propagate to its copies and back, unless its root does so
+// already. Those of the kernel are left out, so that who unmounts a copy of them in a chroot takes nothing from
+// others; /dev/shm is not, for that of all nodes may be yet to come.
+func share(plain *os.Root) error {
+	table, err := plain.ReadFile("thread-self/mountinfo")
+	if err != nil || rootIsShared(string(table)) {
+		return err
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, ""); err != nil {
+		return err
+	}
+	for _, m := range proc.Mounts(string(table)) {
+		if slices.Contains([]string{"/proc", "/sys", "/dev", "/cluster"}, m.Dir) {
+			err = errors.Join(err, unix.Mount("", m.Dir, "", unix.MS_REC|unix.MS_SLAVE, ""))
+		}
+	}
+	_ = unix.Mount("", "/dev/shm", "", unix.MS_SHARED, "") // else it is no mount
+	return err
+}
+
+func rootIsShared(mountinfo string) (is bool) {
+	for line := range strings.Lines(mountinfo) {
+		if own, _, _ := strings.Cut(line, " - "); strings.Fields(own)[4] == "/" {
+			is = strings.Contains(own, " shared:")
+		}
+	}
+	return is
+}
+
+// mountDev puts the /dev of a context over that of the calling thread, whose namespace is new and has that name.
+func mountDev(n id.Node, namespace string) error {
+	if err := unix.Mount("", "/dev", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return fmt.Errorf("/dev: %w", err)
+	}
+	own, err := unix.OpenTree(unix.AT_FDCWD, "/dev", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
+	if err != nil {
+		return fmt.Errorf("open_tree /dev: %w", err)
+	}
+	defer func() { _ = unix.Close(own) }()
+	if err := unix.Mount(namespace, "/dev", "tmpfs", unix.MS_RDONLY, "size=4k"); err != nil {
+		return fmt.Errorf("mount on /dev: %w", err)
+	}
+	if err := bind(api.DevicesDir+"/"+dirPrefix+n.String(), "/dev"); err != nil {
+		return err
+	}
+	if err := unix.MoveMount(own, "", unix.AT_FDCWD, LocalDir, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+		return fmt.Errorf("mount on %s: %w", LocalDir, err)
+	}
+	for _, name := range mounted() {
+		var st unix.Statx_t
+		err := unix.Statx(unix.AT_FDCWD, LocalDir+"/"+name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &st)
+		if err != nil || st.Mode&unix.S_IFMT == unix.S_IFLNK {
+			continue
+		}
+		if err := bind(LocalDir+"/"+name, "/dev/"+name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// bind makes a mount that passes nothing back to where it is from.
+func bind(from, to string) error {
+	err := unix.Mount(from, to, "", unix.MS_BIND, "")
+	if err == nil {
+		err = unix.Mount("", to, "", unix.MS_SLAVE, "")
+	}
+	if err != nil {
+		return fmt.Errorf("bind %s: %w", from, err)
+	}
+	return nil
+}
+
+// Leave gives the calling thread the /dev of this node. It must have a mount namespace of its own that passes nothing
+// on, of which this is the table.
+func Leave(mountinfo string) error {
+	if n, _ := In(mountinfo, ""); n == 0 {
+		return nil
+	}
+	return errors.Join(unix.Unmount("/dev", unix.MNT_DETACH), unix.Unmount("/dev", unix.MNT_DETACH))
+}
