@@ -24,12 +24,14 @@ func Flush(ctx context.Context) error {
 		var failed error
 		all, _ := filepath.Glob("/dev/nbd*") // the pattern is good
 		for _, path := range all {
-			if !remote.OfOthers(path) {
+			if !remote.OfOthers(path) || !connected(path) {
 				continue
 			}
 			fd, err := unix.Open(path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-			if err == nil { // which syncs the file system on it, too: blkdev_flushbuf in block/ioctl.c
-				err = errors.Join(unix.IoctlSetInt(fd, unix.BLKFLSBUF, 0), unix.Close(fd))
+			if err == nil {
+				// The first syncs the file system on it, too, but tells of no error, and leaves the cache of the drive
+				// alone: blkdev_flushbuf in block/ioctl.c.
+				err = errors.Join(unix.IoctlSetInt(fd, unix.BLKFLSBUF, 0), unix.Fsync(fd), unix.Close(fd))
 			}
 			if err != nil {
 				failed = errors.Join(failed, fmt.Errorf("flush %s: %w", path, err))
@@ -43,6 +45,12 @@ func Flush(ctx context.Context) error {
 	case <-ctx.Done():
 		return fmt.Errorf("flush the disks of other nodes: %w", context.Cause(ctx))
 	}
+}
+
+// connected reports whether a device of nbd has a server, or is a partition of one.
+func connected(path string) bool {
+	size, _ := os.ReadFile("/sys/class/block/" + filepath.Base(path) + "/size") // else it has gone
+	return len(size) > 0 && string(size) != "0\n"
 }
 
 func machineEnds() bool {

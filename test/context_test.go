@@ -35,7 +35,7 @@ run 'unshare -m sh -c "cat /proc/self/context; ssi migrate 2 \$\$"'; end`,
 var contextsOnward = deviceScript{"onward", withGuest + `for n in 3 1 3; do to $n; run 'head -c 2 /dev/vdb; cat /proc/self/{where,context}'; done
 run 'ssi onnode 2 stat -c %F /dev/vdb'; end
 guest; to 2; run 'test -e /dev/vdb; echo $?; cat /proc/self/context'
-run 'bash -c "ssi migrate 3 \$\$ >/dev/null; cat /proc/self/{where,context}" 4<&-'
+run 'bash -c "ssi migrate 3 \$\$ >/dev/null; cat /proc/self/{where,context}" 4<&- 9>&-'
 to 1; run 'cat /proc/self/context; grep -c fuse.ssi-dev /proc/self/mounts'; end
 cp /etc/ssi/ssi.toml $W; printf '[devices]\ncontext = "current"\n' >>/etc/ssi/ssi.toml
 guest; to 2; run 'head -c 2 /dev/vdb; cat /proc/self/context'; end; cp $W/ssi.toml /etc/ssi; soon unused`,

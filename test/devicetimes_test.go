@@ -7,22 +7,23 @@ import (
 	"testing"
 )
 
-// deviceTimes prints figures of node 1, which uses the devices of node 2; $1 is the address of that.
-var deviceTimes = deviceScript{name: "times", script: `
+// deviceTimes prints figures of node 1, which uses the devices of node 2; $1 is the address of that, $2
+// how many MiB of the disk are used, and $3 how many bytes are read one by one.
+var deviceTimes = deviceScript{name: "times", script: `MIB=$2 BYTES=$3
 rate() { local began=$(date +%s%N); "$@" 2>/dev/null; local took=$(($(date +%s%N) - began))
-	awk "BEGIN { printf \"%.1f\\n\", 64 * 1048576 * 1000 / $took }"; }
+	awk "BEGIN { printf \"%.1f\\n\", $MIB * 1048576 * 1000 / $took }"; }
 best() { for i in 1 2 3; do "$@"; done | sort -n | tail -1; }
 least() { for i in 1 2 3 4 5; do "$@"; done | sort -n | head -1; }
 link() { there devices source 7016 & devices sink $1 7016; wait; }
 trip() { there devices echo 7017 & devices ping $1 7017; wait $!; }
-pair; typed() { head -c 2000 /dev/zero >&5; sleep 0.3; "$@" r read 2000; }
+pair; typed() { head -c $BYTES /dev/zero >&5; sleep 0.3; "$@" r read $BYTES; }
 echo "read of a byte: $(least typed devices times $R/$T) µs (budget 300); on its node $(least typed there devices times /dev/$T) µs"
 echo "round trip of a byte by TCP: $(least trip $1) µs"
-echo "open of a terminal: $(least devices times $R/$T r open 20) µs"; exec 5>&-; wait
+echo "open of a terminal: $(least devices times $R/$T r open 10) µs"; exec 5>&-; wait
 echo "TCP: $(best link $1) MB/s"
 for way in "read if=DISK of=/dev/null" "write if=/dev/zero of=DISK conv=notrunc,fsync"; do
-	set -- $way bs=1M count=64 status=none; what=$1; shift
-	home() { there bash -c "$(declare -f rate); blockdev --flushbufs /dev/vdb; rate dd ${*/DISK//dev/vdb}"; }
+	set -- $way bs=1M count=$MIB status=none; what=$1; shift
+	home() { there bash -c "MIB=$MIB; $(declare -f rate); blockdev --flushbufs /dev/vdb; rate dd ${*/DISK//dev/vdb}"; }
 	far() { there blockdev --flushbufs /dev/vdb; rate dd ${*/DISK/$R/vdb}; }
 	echo "$what of a disk: $(best far "$@") MB/s (budget: 90% of TCP or of its node); on its node $(best home "$@") MB/s"
 done`}
@@ -42,7 +43,7 @@ func TestIPCTimesKernelDevices(t *testing.T) {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	m, _, _ := deviceMachines(t, []deviceScript{deviceTimes})
-	logTimes(t, m.run(m.first, "bash /srv/dev-times 10.55.0.100 | sed 's/^/said: /'"))
+	logTimes(t, m.run(m.first, "bash /srv/dev-times 10.55.0.100 32 400 | sed 's/^/said: /'"))
 }
 
 // TestIPCTimesDevices measures them where they are regular files.
@@ -51,7 +52,7 @@ func TestIPCTimesDevices(t *testing.T) {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	c, _, _ := deviceLab(t, []deviceScript{deviceTimes})
-	logTimes(t, c.user(1, "bash /srv/dev-times 10.85.0.2 | sed 's/^/said: /'"))
+	logTimes(t, c.user(1, "bash /srv/dev-times 10.85.0.2 64 2000 | sed 's/^/said: /'"))
 	// The console is neither behind the gate nor in the view.
 	const open = "/srv/devices times /dev/null r open 50000"
 	inside, outside := 1e9, 1e9

@@ -95,9 +95,9 @@ static void talk(char *side, int s) {
 		while (must(read(s, b, 1)))
 			must(write(s, b, 1));
 	} else {
-		for (int i = 0; i < 2000; i++)
+		for (int i = 0; i < 500; i++)
 			must(write(s, b, 1)), must(read(s, b, 1));
-		printf("%.3f\n", (now() - began) / 2000);
+		printf("%.3f\n", (now() - began) / 500);
 	}
 }
 
