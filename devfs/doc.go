@@ -17,6 +17,9 @@
 // files.go serves both these and those of CUSE. A terminal that is to control a session is a pseudoterminal of this
 // node, joined to the real one (relay.go).
 //
+// The tree also has, under hidden names, the /dev of processes that have come from other nodes (context.go): links
+// into the directory of their node, and places for what is this node's own. Package ctxnode mounts it.
+//
 // # When the role is killed
 //
 // PID 1 keeps each connection to the kernel, and a record of each open device. The kernel sends again what had no

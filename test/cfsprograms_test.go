@@ -208,10 +208,13 @@ func TestCFSDisks(t *testing.T) {
 	for _, name := range []string{"a", "b"} {
 		c.user(2, "mknod /dev/"+name+" b "+loopDevice(t, emptyDisk(t).Path))
 	}
+	// A guest has copies of the mounts of node 2.
+	guest := c.user(1, "sleep 600 >/dev/null 2>&1 & until ssi migrate 2 $! >/dev/null; do :; done; echo $!")
 	c.user(2, "mkdir /srv/a; mount -o nosuid /dev/a /srv/a; mkdir /srv/a/b; mount /dev/b /srv/a/b")
 	c.userSees(1, "findmnt -no FSTYPE /srv/a/b", api.KindCFS)
 	c.stock(nil, "echo one >/srv/a/b/file; onnode 2 cat /srv/a/b/file; findmnt -no OPTIONS /srv/a; onnode 2 findmnt -no FSTYPE /srv/a",
 		"^one\n.*nosuid.*\nfuse.cfs\n$")
+	c.stock(nil, "cat /proc/"+guest+"/context; awk '$2 ~ \"^/srv/a\" { print $3 }' /proc/"+guest+"/mounts", "^1\n(fuse.cfs\n){2}$")
 	c.killRole(2, "cfs")
 	c.user(1, "echo two >>/srv/a/b/file; umount /srv/a/b") // it is not this node's to end
 	c.userSees(1, "cat /srv/a/b/file", "one\ntwo")

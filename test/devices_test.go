@@ -187,10 +187,17 @@ exec /srv/devices hold /cluster/node2/dev/vdb r <>$0.in >$0.out' $n >/dev/null 2
 			c.hasSaid(name, "held ab")
 			c.do(1, "sh", "-c", `grep -q devices /etc/ssi/ssi.toml || printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml`)
 		}
+		// This one has come from there, and node 1 has a device of the same name.
+		c.user(1, `cd /tmp; mknod /dev/vdb c 1 5; mkfifo guest.in; echo 'echo 1 >/proc/$$/goto
+until read n </proc/$$/where; [ $n = 1 ]; do :; done; echo here; read n </tmp/guest.in
+test -e /dev/vdb; echo $?; ls /dev | grep -x "vdb\|null"' >guest.sh
+setsid -f ssi onnode 2 bash -c "$(cat guest.sh)" </dev/null >guest.out 2>&1`)
+		c.hasSaid("guest", "here")
 		testkit.Must(t, c.Crash(c.ctx(), 2))
 		c.state(1, 2, api.Down)
 		c.do(1, "sh", "-c", "for f in /tmp/*.in; do echo 2 >$f; done")
 		c.hasSaid("fails", "held ab EIO")
+		c.hasSaid("guest", "here 1 null")
 		c.user(1, "test ! -e /cluster/node2/dev/ && test ! -e "+api.DevicesOf(2))
 		c.do(1, "sh", "-c", "p=$(cat /tmp/killed.pid); kill $p; while [ -e /proc/$p/fd/3 ]; do sleep 0.05; done")
 		testkit.Must(t, c.StartNode(c.ctx(), 2))

@@ -196,8 +196,13 @@ func (x *session) end() {
 	if x.over() {
 		return
 	}
-	x.kept.Drop()
-	CloseAll(x.files)
+	x.kept.Drop() // first: a tape writes its buffer and a file mark only when its last descriptor is closed
+	for _, f := range x.files {
+		if err := f.Close(); err != nil { // the kernel of its user does not wait for this
+			x.s.c.Log.Warn("what was written last to a device may be lost", "op", "close", "device", f.Name(),
+				"user", x.state.Node, "err", err)
+		}
+	}
 	if x.notes != nil {
 		_ = unix.Munmap(x.notes.mem) // it is mapped
 	}

@@ -56,6 +56,8 @@ func TestNetworkMistakes(t *testing.T) {
 		{"[netboot]\nkernel = \"../x\"", "f:2:1: ", "neither the version of a kernel"},
 		{"[netboot]\ninclude = [\"bin/x\"]", "f:2:1: ", "an absolute path"},
 		{"[netboot]\ncmdline = \"a\\nb\"", "f:2:1: ", "plain characters"},
+		{"[devices]\ncontext = \"home\"", "f:2:1: ", "origin, current"},
+		{"[devices]\ncontext = 2", "f:2:", "context"},
 		{"[netboot]\nunknown = \"kill\"", "f:2:1: ", "wait, ignore, approve"},
 		{"[netboot]\nhttp_port = 0", "f:2:1: ", "from 1 to 65535"},
 		{"[time]\nservers = [\"a b\"]", "f:2:1: ", "is no host"},
