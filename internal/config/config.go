@@ -102,6 +102,7 @@ func Default() Config {
 		Netboot:   defaultNetboot(),
 		Time:      Time{Serve: true},
 		CVIP:      CVIP{Forwarding: ForwardDirect},
+		Devices:   Devices{Context: ContextOrigin},
 	}
 }
 

@@ -5,7 +5,7 @@ import "time"
 // Devices is the table [devices]: of those that are used by /cluster/nodeN/dev.
 type Devices struct {
 	Wait string `toml:"wait"` // how long an open one waits for its node when that has died; "" is not at all
-	// Context is whose /dev a process has that moves away from this node: ContextOrigin, as with "", or ContextCurrent.
+	// Context is whose /dev a process has that moves away from this node.
 	Context string `toml:"context"`
 }
 

@@ -25,7 +25,7 @@ func devicesToCome() bool {
 	return err == nil
 }
 
-// nameLocalDev gives /dev its second name, by which /cluster/nodeN/dev leads there also in the context of another node.
+// nameLocalDev gives /dev the name by which /cluster/nodeN/dev leads there whatever the context node is.
 func nameLocalDev() error {
 	if err := os.Symlink(".", ctxnode.LocalDir); !errors.Is(err, fs.ErrExist) {
 		return err
