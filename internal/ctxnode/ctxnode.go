@@ -55,7 +55,7 @@ func ParseDir(name string) id.Node {
 // its own.
 func Of(pid int) (n id.Node, plain bool) {
 	mounts, _ := proc.File(pid, "mountinfo") // else it has ended
-	return In(string(mounts), namespaceOf(pid))
+	return In(string(mounts), link(pid, "ns/mnt"))
 }
 
 // In is Of by a proc_pid_mountinfo(5), and the name of its namespace.
@@ -74,21 +74,23 @@ func In(mountinfo, namespace string) (n id.Node, plain bool) {
 	return n, plain && n != 0
 }
 
-func namespaceOf(pid int) string {
-	name, _ := os.Readlink(fmt.Sprintf("/proc/%d/ns/mnt", pid)) // else it has ended
-	return name
+func link(pid int, name string) string {
+	to, _ := os.Readlink(fmt.Sprintf("/proc/%d/%s", pid, name)) // else it has ended
+	return to
 }
 
-// Dwellers is a process of each namespace of a context that has one.
+// Dwellers is a process of each namespace of a context. In a user namespace anybody could make what looks like one.
 func Dwellers() (pids []int) {
 	all, _ := proc.Numbers("/proc") // then there is none
-	seen := map[string]bool{"": true}
+	seen, users := map[string]bool{"": true}, link(os.Getpid(), "ns/user")
 	for _, pid := range all {
-		if name := namespaceOf(pid); !seen[name] {
-			seen[name] = true
-			if _, plain := Of(pid); plain {
-				pids = append(pids, pid)
-			}
+		name := link(pid, "ns/mnt")
+		if seen[name] || link(pid, "ns/user") != users || link(pid, "root") != "/" {
+			continue
+		}
+		seen[name] = true
+		if _, plain := Of(pid); plain {
+			pids = append(pids, pid)
 		}
 	}
 	return pids

@@ -7,8 +7,8 @@
 // node's own null, pts and so on, and all of its /dev as LocalDir. So nothing but the kernel knows who has which
 // context, and /dev/null waits for nobody.
 //
-// Spaces makes and keeps the namespaces. Its lock is held meanwhile; there are no goroutines but for the length of a
-// call. Limit: one namespace for each node.
+// Spaces makes the namespaces, and holds its lock meanwhile. Guests of one node that come within keepTime share one,
+// and it ends with its last process. Goroutines: one during a call, and a timer for each namespace that is kept.
 //
 // It must never mount anything in the view.
 package ctxnode

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,8 +17,11 @@ import (
 	"ssi/internal/sys"
 )
 
-// Spaces is the mount namespaces of the contexts of this node's guests. They stay until this process ends, and as long
-// as a process is in them.
+// keepTime is how long a namespace is given to further guests. After that only its processes keep it: it holds the
+// root that users had when it was made, which cannot be unmounted from it.
+const keepTime = 2 * time.Second
+
+// Spaces makes the mount namespaces for the contexts of this node's guests.
 type Spaces struct {
 	View func() (*os.File, error) // opens the namespace of those whose context is this node
 
@@ -43,7 +47,7 @@ func (s *Spaces) Open(n id.Node) (ns, root int, err error) {
 		space := view
 		err := errors.Join(unix.Unshare(unix.CLONE_FS), enter(view))
 		if err == nil && n != 0 {
-			space, err = s.leaveFor(n, view, plain)
+			space, err = s.leaveFor(n, plain)
 		}
 		if err != nil {
 			return err
@@ -63,17 +67,10 @@ func enter(ns *os.File) error {
 	return os.NewSyscallError("setns", unix.Setns(int(ns.Fd()), unix.CLONE_NEWNS))
 }
 
-// leaveFor takes a thread from the view into the namespace of a context. It makes one if there is none, or if users
-// have got another root since.
-func (s *Spaces) leaveFor(n id.Node, view *os.File, plain *os.Root) (*os.File, error) {
-	if old, now := s.made[n], rootDevice(); old != nil {
-		if err := enter(old); err != nil || rootDevice() == now {
-			return old, err
-		}
-		delete(s.made, n)
-		if err := errors.Join(old.Close(), enter(view)); err != nil {
-			return nil, err
-		}
+// leaveFor takes a thread from the view into the namespace of a context.
+func (s *Spaces) leaveFor(n id.Node, plain *os.Root) (*os.File, error) {
+	if ns := s.made[n]; ns != nil {
+		return ns, enter(ns)
 	}
 	if err := share(plain); err != nil {
 		return nil, fmt.Errorf("share the mounts of users: %w", err)
@@ -101,14 +98,16 @@ func (s *Spaces) leaveFor(n id.Node, view *os.File, plain *os.Root) (*os.File, e
 		s.made = map[id.Node]*os.File{}
 	}
 	s.made[n] = os.NewFile(uintptr(fd), name)
+	time.AfterFunc(keepTime, func() { s.forget(n) })
 	return s.made[n], nil
 }
 
-// rootDevice does not ask the file system.
-func rootDevice() uint64 {
-	var st unix.Statx_t
-	_ = unix.Statx(unix.AT_FDCWD, "/", unix.AT_STATX_DONT_SYNC, 0, &st) // the arguments are good
-	return unix.Mkdev(st.Dev_major, st.Dev_minor)
+func (s *Spaces) forget(n id.Node) {
+	s.mu.Lock()
+	ns := s.made[n]
+	delete(s.made, n)
+	s.mu.Unlock()
+	_ = ns.Close()
 }
 
 // share has the mounts of the calling thread's namespace propagate to its copies and back, unless its root does so
@@ -187,7 +186,7 @@ func bind(from, to string) error {
 // Leave gives the calling thread the /dev of this node. It must have a mount namespace of its own that passes nothing
 // on, of which this is the table.
 func Leave(mountinfo string) error {
-	if n, _ := In(mountinfo, ""); n == 0 {
+	if n, _ := In(mountinfo, ""); n == 0 || !strings.Contains(mountinfo, " tmpfs mnt:[") { // or a chroot has the top only
 		return nil
 	}
 	return errors.Join(unix.Unmount("/dev", unix.MNT_DETACH), unix.Unmount("/dev", unix.MNT_DETACH))
