@@ -18,7 +18,7 @@ run 'touch /dev/new' | grep -o 'not permitted'
 to 2; run 'stat -c %F /dev/vdb; cat /proc/self/context'; end; soon unused`,
 		`2 1 abc null vdb 2 2 0 1 1 1 /cluster/node1/dev/log4 /dev/log3 not permitted block special file 2`},
 	{"local", withGuest + `to 1; same='stat -Lc %d:%i /dev/{null,zero,full,random,urandom,tty,pts,shm,mqueue,fuse}'
-[ "$(run "$same")" = "$(echo $(eval $same))" ] && echo same
+[ "$(run "$same")" = "$(echo $(eval $same 2>&1))" ] && echo same
 run 'echo a >/dev/stdout; cat <(echo b); echo c | cat /dev/stdin; script -qc tty /dev/null | tr -d 0-9\\r'
 run 'echo shared >/dev/shm/guest; q=$(ipcmk -Q -p 600 | tr -dc 0-9); ssi onnode 2 ipcrm -q $q; echo $?'; there cat /dev/shm/guest; rm /dev/shm/guest
 r=$(role 1 iod); kill -STOP $r; run 'head -c 1 /dev/zero >/dev/null && echo awake'; kill -CONT $r
