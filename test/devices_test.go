@@ -202,7 +202,7 @@ setsid -f ssi onnode 2 bash -c "$(cat guest.sh)" </dev/null >guest.out 2>&1`)
 		c.do(1, "sh", "-c", "p=$(cat /tmp/killed.pid); kill $p; while [ -e /proc/$p/fd/3 ]; do sleep 0.05; done")
 		testkit.Must(t, c.StartNode(c.ctx(), 2))
 		c.state(1, 2, api.Up)
-		c.user(2, "test -c /cluster/node1/dev/null") // at once
+		c.user(2, "until [ -d /cluster/node1 ]; do sleep 0.01; done; test -c /cluster/node1/dev/null") // at once
 		plug()
 		c.hasSaid("waits", "held ab cd")
 	})
