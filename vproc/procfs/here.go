@@ -195,13 +195,14 @@ func contextOf(real *os.File, pid id.PID, self id.Node) []byte {
 func (t *tree) ourFile(pid id.PID, name string) (object, bool) {
 	o, ok := t.here(ident{pid: pid, rest: hereDir})
 	o.attr.Nlink, o.ttl = 1, 0
-	if name == files[fileWhere].name {
+	switch name {
+	case files[fileWhere].name:
 		o.attr.Mode = files[fileWhere].mode
 		o.give([]byte(t.table.itself().String() + "\n"))
-	} else if name == files[fileContext].name {
+	case files[fileContext].name:
 		o.attr.Mode = files[fileContext].mode
 		o.give(contextOf(t.real, pid, t.table.itself()))
-	} else {
+	default:
 		o.attr.Mode, o.attr.Size, o.err = files[fileGoto].mode, 1, unix.EINVAL // as in ofProcess
 	}
 	return o, ok
