@@ -71,20 +71,29 @@ print(sum(call("msgget", key, CREAT | EXCL) != "EEXIST" for key in range(1, 101)
 awk '{ sum += $1 } END { print sum }'; ipcs -q | grep -c ^0x; ipcrm -a`, "^100\n100\n$")
 }
 
-// A process moves while it waits, and keeps what it has taken with SEM_UNDO until its end. Only the node of such a semaphore it can
-// neither leave nor enter.
+// A process moves while it waits, and keeps what it has taken with SEM_UNDO until its end, wherever it goes: from and to the
+// node of the set, which may be its home. It may give back on one node what it has taken on another.
 func sysvMoves(c *cluster) {
-	c.stock(nil, withSysV(`s, q = there(3, "call(\"semget\", 0, 200, 0o600), call(\"msgget\", 0, 0o600)")
-semop(s, (199, 2, 0), (0, 30000, 0))
-mover = subprocess.Popen([sys.executable, "-BSuc", f"""from sysv import *
-while (step := receive({q})[0]) != 9: semop({s}, (199, step - 2, UNDO)), print()"""], cwd="/srv", stdout=subprocess.PIPE)
-def step(by): send(q, by + 2, b""), mover.stdout.readline()
-def go(node):
-    moved = subprocess.run(["migrate", node, str(mover.pid)], capture_output=True, text=True)
-    print(node, moved.returncode == 0 or f"holds a semaphore of set {s}" not in moved.stderr and moved.stderr, values(s, 200)[::199])
-step(-1), go("2"), go("3"), step(1), go("3"), step(-1), go("1"), step(1), go("2"), step(-1), go("1")
-send(q, 9, b""), mover.wait(), until(lambda: values(s, 200)[199] == 2)`)+"; ipcrm -a",
-		"^"+regexp.QuoteMeta("2 True (30000, 1)\n3 False (30000, 1)\n3 True (30000, 2)\n1 False (30000, 1)\n2 True (30000, 2)\n1 True (30000, 1)\n")+"$")
+	for _, home := range []string{"1", "3"} {
+		c.stock(nil, withSysV(`s, q = there(`+home+`, "call(\"semget\", 0, 200, 0o600), call(\"msgget\", 0, 0o600)")
+semop(s, (199, 9, 0), (0, 30000, 0))
+for way, end in ("2313", 9), ("31231", 8), ("32", 8):
+    mover = subprocess.Popen([sys.executable, "-BSuc", f"""from sysv import *
+semop({s}, (0, 7, UNDO))
+while (step := receive({q})[0]) != 9: print(semop({s}, (199, step - 3, UNDO)))"""], cwd="/srv", stdout=subprocess.PIPE)
+    def step(by): assert send(q, by + 3, b"") == 0 and mover.stdout.readline() == b"0\n"
+    step(-2)
+    for node in way:
+        before = values(s, 200)
+        subprocess.run(["migrate", node, str(mover.pid)], stdout=subprocess.DEVNULL, check=True)
+        assert values(s, 200) == before, (way, node)
+        step(1), step(-2)
+    print(values(s, 200)[::199], end=" ")
+    send(q, 9, b"") if end == 9 else mover.kill()
+    mover.wait(), until(lambda: values(s, 200)[::199] == (30000, 9))
+print(until(lambda: not os.path.exists(f"/proc/{mover.pid}")), values(s, 200)[::199])`)+"; ipcrm -a",
+			"^"+regexp.QuoteMeta("(30007, 3) (30007, 2) (30007, 5) None (30000, 9)\n")+"$")
+	}
 }
 
 // No message is lost or doubled when the daemons and the caller's role are killed; who waits goes on waiting.
@@ -128,6 +137,10 @@ func sysvNodeDies(c *cluster) {
 	ours := c.user(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
 	c.behind(3, "holder", withSysV(`semop(`+ours+`, (0, -1, UNDO)), semop(`+theirs+`, (0, -1, 0))`))
 	c.userSees(1, withSysV(`print(values(`+ours+`, 1))`), "(0,)")
+	// Who has outlived its origin keeps what it holds, though it has not called from where it is.
+	kept := c.user(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
+	c.behind(3, "survivor", withSysV(`migrate(1), semop(`+kept+`, (0, -1, UNDO)), migrate(2), open("/run/pid", "w").write(str(os.getpid())), signal.pause()`))
+	c.says(2, "cat /run/pid", `^\d+$`)
 	c.behind(2, "taker", withSysV(`print(semop(`+ours+`, (0, -1, 0)))`))
 	c.behind(2, "orphan", withSysV(`print(semop(`+theirs+`, (0, -1, 0)), semop(`+theirs+`, (0, 1, 0)), call("semget", 77, 1, CREAT) >> 24)`))
 	c.userSees(1, withSysV(`print(call("semctl", `+theirs+`, 0, GETNCNT))`), "2")
@@ -135,4 +148,10 @@ func sysvNodeDies(c *cluster) {
 	if got := strings.Fields(c.ends(2, "taker") + " " + c.ends(2, "orphan")); fmt.Sprint(got) != "[0 EIDRM EINVAL 2]" {
 		c.t.Errorf("after the death of a node: %s", got)
 	}
+	held := withSysV(`print(values(` + kept + `, 1))`)
+	if got := c.user(1, held); got != "(0,)" {
+		c.t.Errorf("the semaphore of a process that lives is %s", got)
+	}
+	c.user(2, "kill $(cat /run/pid)")
+	c.userSees(1, held, "(1,)")
 }

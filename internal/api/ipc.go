@@ -1,14 +1,24 @@
 package api
 
-import "ssi/internal/id"
+import (
+	"ssi/internal/id"
+	"ssi/internal/sys"
+)
 
 // Methods of the role iod, at its own socket; for everybody.
 const (
-	MethodIPC           = "ssi.ipc.All"           // nothing → IPC
-	MethodSysV          = "ssi.ipc.SysV"          // nothing → SysVObjects
-	MethodHeldSemaphore = "ssi.ipc.HeldSemaphore" // HeldSemaphore → HeldSemaphore; root
-	MethodSysVFile      = "ssi.ipc.SysVFile"      // SysVFile → SysVFile
-	MethodShmFiles      = "ssi.ipc.ShmFiles"      // nothing → ShmFiles
+	MethodIPC      = "ssi.ipc.All"      // nothing → IPC
+	MethodSysV     = "ssi.ipc.SysV"     // nothing → SysVObjects
+	MethodSysVFile = "ssi.ipc.SysVFile" // SysVFile → SysVFile
+	MethodShmFiles = "ssi.ipc.ShmFiles" // nothing → ShmFiles
+	// MethodKeepUndo is for a process that leaves: Undo → the adjustments that the role has not taken; root.
+	MethodKeepUndo = "ssi.ipc.KeepUndo"
+	// MethodTakeUndo is for one that has come: Undo, of a PID → the adjustments that the role has given up; root.
+	MethodTakeUndo = "ssi.ipc.TakeUndo"
+	// MethodWithdraw returns when other nodes have cleared up after this one's processes that have ended:
+	// nothing → nothing; root. It is of use only while there is a file SysVWaits.
+	MethodWithdraw = "ssi.ipc.Withdraw"
+	SysVWaits      = "/run/ssi/sysv.waits"
 )
 
 // IPC is what all nodes have.
@@ -43,10 +53,10 @@ type SysVObject struct {
 	Bytes int64  `json:"bytes"` // of the messages, or the segment
 }
 
-// HeldSemaphore is a set of this node on which a process of another one has something to undo (SEM_UNDO).
-type HeldSemaphore struct {
-	PID int32 `json:"pid"`
-	ID  int32 `json:"id,omitempty"` // 0: there is none
+// Undo is what a process has to undo on the semaphores of this node (SEM_UNDO).
+type Undo struct {
+	PID int32            `json:"pid"`
+	All []sys.Adjustment `json:"all,omitempty"`
 }
 
 // SysVFile is a file of /proc/sysvipc, with the objects of all nodes.

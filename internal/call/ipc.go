@@ -43,6 +43,8 @@ const (
 	GetPID     = 11
 	GetVal     = 12
 	GetAll     = 13
+	GetNCnt    = 14
+	GetZCnt    = 15
 	SetVal     = 16
 	SetAll     = 17
 	SemStat    = 18
@@ -68,7 +70,7 @@ func IPC() []Call {
 	}
 	return []Call{
 		always("semget", 64), of(Object, "semop", 65), of(Object, "semtimedop", 220),
-		control("semctl", 66, 2, GetPID, IPCInfo, SemInfo, SemStat, SemStatAny),
+		control("semctl", 66, 2, GetPID, GetNCnt, GetZCnt, IPCInfo, SemInfo, SemStat, SemStatAny),
 		always("msgget", 68), of(Object, "msgsnd", 69), of(Object, "msgrcv", 70),
 		control("msgctl", 71, 1, unix.IPC_STAT, IPCInfo, MsgInfo, MsgStat, MsgStatAny),
 		always("shmget", 29), always("shmat", 30), always("shmdt", 67),

@@ -9,12 +9,14 @@ import (
 	"os"
 	"runtime/debug"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/id"
 	"ssi/internal/rate"
 	"ssi/internal/relief"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -131,6 +133,22 @@ func (d *Desk) Serve(ctx context.Context) {
 }
 
 func (d *Desk) slot(i int) []byte { return d.journal[i*slotSize:][:slotSize] }
+
+// Unanswered is the Seq of the calls that were passed on by now, have no answer, and match by their number and first
+// argument. A handler calls Call.Aside before it waits for this.
+func (d *Desk) Unanswered(ctx context.Context, match func(nr int, first uint64) bool) (all []uint64) {
+	for range retry.Until(ctx, 100*time.Microsecond, time.Millisecond) {
+		if sys.Unread(int(d.config.Pipe.Fd())) == 0 {
+			break
+		}
+	}
+	for i := range deskSlots {
+		if n := sys.NotificationAt(d.slot(i)); n.ID != 0 && match(int(n.Nr), n.Args[0]) {
+			all = append(all, binary.LittleEndian.Uint64(d.slot(i)[offSeq:]))
+		}
+	}
+	return all
+}
 
 // read takes calls and handles them, until another goroutine does so.
 func (d *Desk) read(ctx context.Context, pipe int) {

@@ -1,10 +1,18 @@
 package proc
 
-import "slices"
+import (
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+)
 
 // StandIn is the name, in comm and exe of proc(5), of the processes of root that hold the
 // number of a process of another node here (vproc/standin).
 const StandIn = "ssi-standin"
+
+// Surrogate is that, in exe, of what a process leaves where it has relatives: see package vproc/surrogate.
+const Surrogate = "ssi-surrogate"
 
 // Place is where a process stands among the others of the cluster: the numbers
 // that getpid(2), getppid(2), getpgrp(2) and getsid(2) tell it, and what of those
@@ -48,4 +56,11 @@ func (p *Place) valid() bool {
 		}
 	}
 	return p.PID > 1 && p.Parent > 0 && p.Parent != p.PID && p.Group > 1 && p.Session > 1
+}
+
+// Program is the last part of the name of the file that a process executes; "" if it has ended.
+func Program(pid int) string {
+	exe, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
+	exe = strings.TrimSuffix(exe, " (deleted)")
+	return exe[strings.LastIndexByte(exe, '/')+1:]
 }

@@ -3,56 +3,47 @@ package sys
 import (
 	"bytes"
 	"encoding/binary"
+	"errors"
+	"fmt"
 	"os"
 	"slices"
+	"sort"
 	"strconv"
 
 	"golang.org/x/sys/unix"
 )
 
-// UndoProbe is a call of semop(2) that changes nothing. It fails with ERANGE if its caller has something to undo
-// (SEM_UNDO) on one of its semaphores, and else with EAGAIN.
+// Adjustment is what the end of a process adds to a semaphore: semadj in semop(2).
 //
-// Nothing tells a process's adjustments, but each must stay within 16 bits (perform_atomic_semop_slow in ipc/sem.c).
-// So the probe takes it, from 0, to one end of these, by pairs of operations that leave the value as it is; and ends
-// with operations that cannot be done.
-type UndoProbe struct {
-	ID         int
-	Operations []byte
+// Nothing tells or sets it. But a pair of operations, of which one has SEM_UNDO, changes it and leaves the value as it
+// is; and it must stay within 16 bits (perform_atomic_semop_slow in ipc/sem.c). So a call of such pairs, which ends
+// with operations that cannot be done, changes nothing and says by ERANGE whether it is above a number.
+type Adjustment struct {
+	Set    int `json:"set"`
+	Number int `json:"number"`
+	By     int `json:"by"`
 }
+
+// Semop has a thread call semop(2). The error is a plain unix.Errno if it is the kernel's answer.
+type Semop func(set int, operations []byte) error
 
 // OperationSize is that of struct sembuf.
 const OperationSize = 6
 
-// UndoProbes is those for all semaphores of this kernel that anybody has operated on.
-func UndoProbes() (probes []UndoProbe) {
-	const (
-		columnID, columnCount, columnOperated = 1, 3, 8 // of /proc/sysvipc/sem
-		getAll                                = 13
-		perProbe, perEnd                      = 6, 2 // operations
-	)
+// semMost is SEMVMX and SEMAEM. Half of it can be added to any value, or taken.
+const semMost, semHalf = 1<<15 - 1, 1<<14 - 1
+
+// OperatedSets is how many semaphores each set of this kernel has that anybody has operated on.
+func OperatedSets() map[int]int {
+	const columnID, columnCount, columnOperated = 1, 3, 8
 	text, _ := os.ReadFile("/proc/sysvipc/sem") // the kernel has none
-	most := 0
+	sets := map[int]int{}
 	for line := range bytes.Lines(text) {
-		if numberAt(line, columnOperated) == 0 {
-			continue
-		}
-		if most == 0 {
-			limits, _ := os.ReadFile("/proc/sys/kernel/sem")
-			most = max(1, (numberAt(limits, 2)-perEnd)/perProbe) // SEMOPM
-		}
-		id, values := numberAt(line, columnID), make([]byte, 2*numberAt(line, columnCount))
-		get := Call{Nr: unix.SYS_SEMCTL, Args: [6]uint64{uint64(id), 0, getAll}, Mem: []Memory{{Arg: 3, Data: values}}}
-		if Make(&get) != nil || get.Ret < 0 {
-			continue
-		}
-		first := 0
-		for some := range slices.Chunk(values, 2*most) {
-			probes = append(probes, UndoProbe{id, probe(first, some, true)}, UndoProbe{id, probe(first, some, false)})
-			first += most
+		if numberAt(line, columnOperated) != 0 {
+			sets[numberAt(line, columnID)] = numberAt(line, columnCount)
 		}
 	}
-	return probes
+	return sets
 }
 
 func numberAt(line []byte, column int) (n int) {
@@ -62,33 +53,123 @@ func numberAt(line []byte, column int) (n int) {
 	return n
 }
 
-// probe takes the adjustments of the semaphores from first on, which have these values, up or down.
-func probe(first int, values []byte, up bool) (operations []byte) {
-	const undo, most, half = 0x1000, 1<<15 - 1, 1<<14 - 1 // SEM_UNDO, SEMVMX
-	add := func(number, by int, flags uint16) {
-		for _, field := range []uint16{uint16(number), uint16(by), flags | unix.IPC_NOWAIT} {
-			operations = binary.NativeEndian.AppendUint16(operations, field)
+// Take takes all adjustments from the thread, but those on sets that it may not alter. With an error it returns those
+// that it has taken.
+func (do Semop) Take() (taken []Adjustment, err error) {
+	const perSemaphore, perEnd, rounds = 6, 2, 8 // operations of a probe
+	most := 0
+	for set, count := range OperatedSets() {
+		if most == 0 {
+			limits, _ := os.ReadFile("/proc/sys/kernel/sem")
+			most = max(1, (numberAt(limits, 2)-perEnd)/perSemaphore) // SEMOPM
 		}
-	}
-	steps := []int{half, half, 2}
-	if up {
-		steps[2] = 1
-	}
-	for i := range len(values) / 2 {
-		for _, by := range steps {
-			if binary.NativeEndian.Uint16(values[2*i:]) > half {
-				by = -by
-			}
-			for _, by := range []int{by, -by} {
-				if up == (by < 0) {
-					add(first+i, by, undo)
-				} else {
-					add(first+i, by, 0)
+		for first := 0; first < count; first += most {
+			// Until none is left: SETVAL may have cleared one meanwhile, and then the next round makes up for it.
+			for range rounds {
+				p := prober{do: do, set: set}
+				found := p.find(first, min(first+most, count))
+				if p.err != nil {
+					return taken, p.err
+				} else if len(found) == 0 {
+					break
+				}
+				for _, a := range found {
+					if err := do.add(Adjustment{a.Set, a.Number, -a.By}); err != nil {
+						return taken, err
+					}
+					taken = append(taken, a)
 				}
 			}
 		}
 	}
-	add(first, -most, 0)
-	add(first, -1, 0)
+	return taken, nil
+}
+
+// Give adds adjustments to those of the thread. With an error it returns those that it has not added.
+func (do Semop) Give(all []Adjustment) (rest []Adjustment, err error) {
+	for _, a := range all {
+		if failed := do.add(a); failed != nil {
+			rest, err = append(rest, a), failed
+		}
+	}
+	return rest, err
+}
+
+func (do Semop) add(a Adjustment) (err error) {
+	if a.By < -semMost-1 || a.By > semMost+1 || a.Number != int(uint16(a.Number)) {
+		return fmt.Errorf("%+v is no adjustment", a)
+	}
+	for range 3 { // the value may go from one half of its range to the other
+		err = do(a.Set, shift(nil, a.Number, valueOf(a.Set, a.Number), a.By))
+		if err == nil || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.EIDRM) { // or the set is gone
+			return nil
+		}
+	}
+	return fmt.Errorf("semaphore %d of set %d: %w", a.Number, a.Set, err)
+}
+
+func valueOf(set, number int) int {
+	const getVal = 12
+	value, _, _ := unix.Syscall(unix.SYS_SEMCTL, uintptr(set), uintptr(number), getVal) // or the set is gone
+	return int(value)
+}
+
+// prober finds adjustments on one set.
+type prober struct {
+	do  Semop
+	set int
+	err error
+}
+
+// find is those of the semaphores from first to before end.
+func (p *prober) find(first, end int) []Adjustment {
+	for _, room := range []int{semMost, -semMost - 1} {
+		if !p.overflows(first, end, room) {
+			continue
+		}
+		if middle := (first + end) / 2; middle > first {
+			return slices.Concat(p.find(first, middle), p.find(middle, end))
+		}
+		sign := max(-1, min(1, room))
+		fits := sort.Search(sign*room, func(n int) bool { return p.overflows(first, end, sign*(n+1)) })
+		return []Adjustment{{p.set, first, room - sign*fits}}
+	}
+	return nil
+}
+
+// overflows reports whether the adjustment of any of these semaphores has no room for so much more.
+func (p *prober) overflows(first, end, by int) bool {
+	var operations []byte
+	for number := first; number < end; number++ {
+		operations = shift(operations, number, valueOf(p.set, number), by)
+	}
+	err := p.do(p.set, appendOperation(appendOperation(operations, first, -semMost, 0), first, -1, 0))
+	if _, kernels := err.(unix.Errno); !kernels && p.err == nil { //nolint:errorlint // see Semop
+		p.err = err
+	}
+	return errors.Is(err, unix.ERANGE)
+}
+
+// shift appends the operations that add to the adjustment of a semaphore which has this value.
+func shift(operations []byte, number, value, by int) []byte {
+	const undo = 0x1000 // SEM_UNDO
+	for by != 0 {
+		step := max(-semHalf, min(semHalf, by))
+		changes, flags := [2]int{-step, step}, [2]uint16{undo, 0}
+		if step > 0 == (value <= semHalf) {
+			changes, flags = [2]int{step, -step}, [2]uint16{0, undo}
+		}
+		for i := range 2 {
+			operations = appendOperation(operations, number, changes[i], flags[i])
+		}
+		by -= step
+	}
+	return operations
+}
+
+func appendOperation(operations []byte, number, change int, flags uint16) []byte {
+	for _, field := range []uint16{uint16(number), uint16(change), flags | unix.IPC_NOWAIT} {
+		operations = binary.NativeEndian.AppendUint16(operations, field)
+	}
 	return operations
 }

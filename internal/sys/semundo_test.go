@@ -1,49 +1,59 @@
 package sys
 
 import (
-	"encoding/binary"
+	"slices"
 	"testing"
 
 	"golang.org/x/sys/unix"
 )
 
-func TestUndoProbes(t *testing.T) {
+// What a thread has to undo is taken from it exactly, and what it is given is undone at its end.
+func TestAdjustments(t *testing.T) {
 	if !Can(unix.CAP_SYS_ADMIN) {
 		t.Skip("skipped: an IPC namespace needs root")
 	}
 	const undo, last = 0x1000, 299
+	do := Semop(func(set int, operations []byte) error {
+		c := Call{Nr: unix.SYS_SEMOP, Args: [6]uint64{uint64(set), 0, uint64(len(operations) / OperationSize)},
+			Mem: []Memory{{Arg: 1, Data: operations}}}
+		if err := Make(&c); err != nil || c.Errno() == 0 {
+			return err
+		}
+		return c.Errno()
+	})
 	err := OnThread(func() error {
 		if err := unix.Unshare(unix.CLONE_NEWIPC); err != nil {
 			return err
 		}
-		do := func(nr uintptr, a, b, c int, memory []byte) *Call {
-			call := &Call{Nr: nr, Args: [6]uint64{uint64(a), uint64(b), uint64(c)}}
-			if memory != nil {
-				call.Mem = []Memory{{Arg: 1, Data: memory}}
+		id, _, _ := unix.Syscall(unix.SYS_SEMGET, unix.IPC_PRIVATE, last+1, 0o600)
+		set := int(id)
+		for _, step := range []struct{ plain, undone, by int }{
+			{1, 0, 0}, {0, -1, 1}, {0, 1, -1}, {-1, semMost, -semMost}, {0, -semMost, semMost}, {20000, -77, 77}, {0, 5, -5},
+		} {
+			for _, operation := range [][]byte{appendOperation(nil, last, step.plain, 0), appendOperation(nil, last, step.undone, undo)} {
+				_ = do(set, operation) // those of 0 may fail
 			}
-			_ = Make(call)
-			return call
+			before := valueOf(set, last)
+			taken, err := do.Take()
+			want := slices.DeleteFunc([]Adjustment{{set, last, step.by}}, func(a Adjustment) bool { return a.By == 0 })
+			if err != nil || !slices.Equal(taken, want) {
+				t.Errorf("after %+v: %v, %v", step, taken, err)
+			}
+			if err := unix.Unshare(unix.CLONE_SYSVSEM); err != nil || valueOf(set, last) != before {
+				t.Errorf("after %+v: %d became %d, %v", step, before, valueOf(set, last), err)
+			}
 		}
-		id := int(do(unix.SYS_SEMGET, unix.IPC_PRIVATE, last+1, 0o600, nil).Ret)
-		for _, step := range []struct {
-			by, flags int16
-			holds     bool
-		}{{1, 0, false}, {-1, undo, true}, {1, undo, false}, {1, undo, true}, {32765, 0, true}, {-1, undo, false}, {-1, undo, true}} {
-			operation, _ := binary.Append(nil, binary.NativeEndian, [3]int16{last, step.by, step.flags})
-			if e := do(unix.SYS_SEMOP, id, 0, 1, operation).Errno(); e != 0 {
-				return e
-			}
-			const getVal = 12
-			holds, before := false, do(unix.SYS_SEMCTL, id, last, getVal, nil).Ret
-			for _, p := range UndoProbes() {
-				e := do(unix.SYS_SEMOP, p.ID, 0, len(p.Operations)/OperationSize, p.Operations).Errno()
-				if holds = holds || e == unix.ERANGE; e != unix.ERANGE && e != unix.EAGAIN {
-					t.Errorf("after %+v a probe says %v", step, e)
-				}
-			}
-			if after := do(unix.SYS_SEMCTL, id, last, getVal, nil).Ret; holds != step.holds || after != before {
-				t.Errorf("after %+v: %v, and %d became %d", step, holds, before, after)
-			}
+		before := valueOf(set, last)
+		given := []Adjustment{{set, 0, 3}, {set, 1, -semMost - 1}, {set, last, -9}, {set + 1, 0, 1}, {set, 0, semMost}, {set, -1, 1}}
+		if rest, err := do.Give(given); err == nil || !slices.Equal(rest, given[4:]) {
+			t.Errorf("not given: %v, %v", rest, err)
+		}
+		if taken, err := do.Take(); err != nil || !slices.Equal(taken, given[:3]) {
+			t.Errorf("taken: %v, %v", taken, err)
+		}
+		_, _ = do.Give(given[:3])
+		if err := unix.Unshare(unix.CLONE_SYSVSEM); err != nil || valueOf(set, 0) != 3 || valueOf(set, last) != before-9 {
+			t.Errorf("at the end: %d and %d, %v", valueOf(set, 0), valueOf(set, last), err)
 		}
 		return nil
 	})

@@ -60,6 +60,7 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		c.Fail(e)
 		return
 	}
+	s.watched.flush()
 	reply, err := s.ask(ctx, home, r)
 	if err == nil && !reply.GetDone() {
 		waiting, end, e := c.Wait(ctx, who.UID)
@@ -70,6 +71,10 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		defer end()
 		waiting, cancel := context.WithTimeoutCause(waiting, limit, errTimeUp)
 		defer cancel()
+		defer s.watched.caller(who.PID, cancel)()
+		if !c.Waits() { // it has ended before a flush could know of this call
+			return
+		}
 		if reply, err = s.await(ctx, waiting, home, r); reply.GetValue() == -int64(unix.EINVAL) {
 			reply.Value = -int64(unix.EIDRM) // between the two attempts
 		}
@@ -99,7 +104,6 @@ func (s *Service) prepare(c *gate.Call, r *Request) (limit time.Duration, e unix
 			return 0, unix.E2BIG
 		}
 		r.read(c, c.Args[1], int(uint32(size))*operationSize)
-		s.watched.flush()
 	}
 	return limit, 0
 }
@@ -127,6 +131,12 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	home := call.Home(identifier)
 	here := home == 0 || home == s.host.Self
 	info := command == call.IPCInfo || command == k.info
+	if counts(c.Nr, command) && home != 0 {
+		if c.Aside(); here {
+			s.awaitWaiters(ctx, identifier)
+			return
+		}
+	}
 	if identifier < 0 || here && !info && !s.corrects(k, identifier, byIndex) {
 		return
 	}
@@ -240,6 +250,7 @@ func (s *Service) conclude(ctx context.Context, c *gate.Call, reply *Reply, err 
 func (s *Service) fail(ctx context.Context, c *gate.Call, err error) {
 	switch {
 	case ctx.Err() != nil: // it is for the next role
+	case errors.Is(err, context.Canceled) && !c.Waits():
 	case errors.Is(err, errTimeUp):
 		c.Fail(unix.EAGAIN)
 	case errors.Is(err, gate.ErrInterrupted) && (c.Nr == unix.SYS_MSGSND || c.Nr == unix.SYS_MSGRCV):

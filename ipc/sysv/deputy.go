@@ -19,6 +19,8 @@ type job struct {
 	*operation
 	who  sys.Identity
 	wait bool
+	// waiter is told who has it; nil unless it is to wait for a semaphore.
+	waiter *waiter
 }
 
 // deputy is a thread that makes the calls of others. It has a list for SEM_UNDO of its own.
@@ -127,6 +129,9 @@ func (d *deputy) run(ctx context.Context, j job) (reply *Reply, err error) {
 		defer close(done)
 		if err = d.become(j.who); err != nil {
 			return
+		}
+		if j.waiter != nil {
+			j.waiter.tid.Store(int32(unix.Gettid()))
 		}
 		for ctx.Err() == nil { // the signals of the runtime interrupt it, too
 			if reply = j.make(j.wait); reply.GetDone() || !j.wait {

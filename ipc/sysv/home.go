@@ -3,8 +3,11 @@ package sysv
 import (
 	"context"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/cluster/ics"
 	"ssi/internal/errno"
+	"ssi/internal/id"
 	"ssi/internal/sys"
 )
 
@@ -41,13 +44,30 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	}
 	j := job{operation: o, wait: wait,
 		who: sys.Identity{EUID: r.GetUid(), EGID: r.GetGid(), Groups: r.GetGroups(), Caps: r.GetCaps()}}
-	switch {
-	case o.undo:
-		reply, err = s.undo.run(ctx, from, r.GetPid(), j)
-	case !wait && o.anybodys(j.who):
-		reply = o.make(false)
-	default:
-		reply, err = s.deputies.run(ctx, j)
+	if wait && o.nr == unix.SYS_SEMOP {
+		var remove func()
+		j.waiter, remove = s.waiters.add(callKey{from, r.GetSeq()})
+		defer remove()
+	} else if counts(o.nr, int32(o.args[2])) {
+		s.awaitWaiters(ctx, int32(o.args[0]))
+	}
+	run := func(ctx context.Context) (*Reply, error) {
+		switch {
+		case o.undo:
+			return s.undo.run(ctx, from, r.GetPid(), j)
+		case !wait && o.anybodys(j.who):
+			return o.make(false), nil
+		}
+		return s.deputies.run(ctx, j)
+	}
+	var g *guest
+	if origin := id.PID(r.GetPid()).Home(); wait && origin != from && s.host.Life(origin).Err() == nil {
+		g = s.guest(r.GetPid())
+	}
+	if g != nil {
+		reply, err = g.wait(ctx, run)
+	} else {
+		reply, err = run(ctx)
 	}
 	if reply.GetDone() && reply.GetValue() >= 0 {
 		s.last.note(o, r.GetPid(), reply)

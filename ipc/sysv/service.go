@@ -17,11 +17,12 @@ import (
 
 // The methods of sysv.proto.
 const (
-	methodTry    = "ssi.ipc.sysv.SysV/Try"
-	methodWait   = "ssi.ipc.sysv.SysV/Wait"
-	methodSettle = "ssi.ipc.sysv.SysV/Settle"
-	methodWatch  = "ssi.ipc.sysv.SysV/Watch"
-	methodList   = "ssi.ipc.sysv.SysV/List"
+	methodTry       = "ssi.ipc.sysv.SysV/Try"
+	methodWait      = "ssi.ipc.sysv.SysV/Wait"
+	methodSettle    = "ssi.ipc.sysv.SysV/Settle"
+	methodWatch     = "ssi.ipc.sysv.SysV/Watch"
+	methodList      = "ssi.ipc.sysv.SysV/List"
+	methodOperating = "ssi.ipc.sysv.SysV/Operating"
 )
 
 // sweepTime is how often what nobody needs any more is forgotten.
@@ -44,13 +45,15 @@ type Service struct {
 	deputies deputies
 	undo     undo
 	watched  watched
+	guests   guests
+	waiters  waiters
 	last     lastUsers
 	indexes  indexes
 }
 
 // New takes the calls of System V, but for shmat(2) and shmdt(2).
 func New(h *iod.Host, segments Segments) (s *Service, err error) {
-	s = &Service{host: h, kinds: newKinds(h), segments: segments}
+	s = &Service{host: h, kinds: newKinds(h), segments: segments, guests: guests{all: map[int32]*guest{}}}
 	s.undo = undo{host: h, deputies: &s.deputies, processes: map[processKey]*process{}}
 	s.undo.ctx, s.undo.end = context.WithCancel(context.Background())
 	if s.ledger, err = openLedger(filepath.Join(keeper.RunDir, "sysv.ledger")); err == nil {
@@ -71,9 +74,12 @@ func New(h *iod.Host, segments Segments) (s *Service, err error) {
 	h.Transport.Handle(methodSettle, ics.Unary(s.settle))
 	h.Transport.HandleStream(methodWatch, ics.Streaming(s.watched.watch))
 	h.Transport.Handle(methodList, ics.Unary(s.listHere))
+	h.Transport.Handle(methodOperating, ics.Unary(s.operating))
+	h.API.Handle(api.MethodWithdraw, api.Limited(true, api.Answers(s.watched.withdraw)))
 	h.API.Handle(api.MethodSysVFile, api.Answers(s.file))
 	h.API.Handle(api.MethodSysV, api.Answers(s.objects))
-	h.API.Handle(api.MethodHeldSemaphore, api.Limited(true, api.Answers(s.undo.held)))
+	h.API.Handle(api.MethodKeepUndo, api.Limited(true, api.Answers(s.undo.keep)))
+	h.API.Handle(api.MethodTakeUndo, api.Limited(true, api.Answers(s.undo.giveUp)))
 	return s, nil
 }
 
@@ -81,6 +87,7 @@ func New(h *iod.Host, segments Segments) (s *Service, err error) {
 func (s *Service) Run(ctx context.Context) error {
 	for retry.Pause(ctx, sweepTime) == nil {
 		s.ledger.sweep(time.Now().Add(-keptTime))
+		s.watched.sweep()
 		s.last.sweep()
 		s.indexes.sweep()
 	}

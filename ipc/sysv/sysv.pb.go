@@ -219,6 +219,7 @@ type Process struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Pid           int32                  `protobuf:"varint,1,opt,name=pid,proto3" json:"pid,omitempty"`
 	Ended         bool                   `protobuf:"varint,2,opt,name=ended,proto3" json:"ended,omitempty"`
+	Itself        bool                   `protobuf:"varint,3,opt,name=itself,proto3" json:"itself,omitempty"` // a surrogate or a stand-in with its PID does not count
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -267,6 +268,57 @@ func (x *Process) GetEnded() bool {
 	return false
 }
 
+func (x *Process) GetItself() bool {
+	if x != nil {
+		return x.Itself
+	}
+	return false
+}
+
+type Calls struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Seqs          []uint64               `protobuf:"varint,1,rep,packed,name=seqs,proto3" json:"seqs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Calls) Reset() {
+	*x = Calls{}
+	mi := &file_ipc_sysv_sysv_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Calls) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Calls) ProtoMessage() {}
+
+func (x *Calls) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_sysv_sysv_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Calls.ProtoReflect.Descriptor instead.
+func (*Calls) Descriptor() ([]byte, []int) {
+	return file_ipc_sysv_sysv_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *Calls) GetSeqs() []uint64 {
+	if x != nil {
+		return x.Seqs
+	}
+	return nil
+}
+
 var File_ipc_sysv_sysv_proto protoreflect.FileDescriptor
 
 const file_ipc_sysv_sysv_proto_rawDesc = "" +
@@ -289,16 +341,20 @@ const file_ipc_sysv_sysv_proto_rawDesc = "" +
 	"\x05Reply\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\bR\x04done\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\x12R\x05value\x12\x10\n" +
-	"\x03out\x18\x03 \x01(\fR\x03out\"1\n" +
+	"\x03out\x18\x03 \x01(\fR\x03out\"I\n" +
 	"\aProcess\x12\x10\n" +
 	"\x03pid\x18\x01 \x01(\x05R\x03pid\x12\x14\n" +
-	"\x05ended\x18\x02 \x01(\bR\x05ended2\x92\x02\n" +
+	"\x05ended\x18\x02 \x01(\bR\x05ended\x12\x16\n" +
+	"\x06itself\x18\x03 \x01(\bR\x06itself\"\x1b\n" +
+	"\x05Calls\x12\x12\n" +
+	"\x04seqs\x18\x01 \x03(\x04R\x04seqs2\xcb\x02\n" +
 	"\x04SysV\x121\n" +
 	"\x03Try\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x124\n" +
 	"\x04Wait\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply0\x01\x124\n" +
 	"\x06Settle\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x127\n" +
 	"\x05Watch\x12\x15.ssi.ipc.sysv.Process\x1a\x15.ssi.ipc.sysv.Process0\x01\x122\n" +
-	"\x04List\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.ReplyB\x0eZ\fssi/ipc/sysvb\x06proto3"
+	"\x04List\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.Reply\x127\n" +
+	"\tOperating\x12\x15.ssi.ipc.sysv.Request\x1a\x13.ssi.ipc.sysv.CallsB\x0eZ\fssi/ipc/sysvb\x06proto3"
 
 var (
 	file_ipc_sysv_sysv_proto_rawDescOnce sync.Once
@@ -312,11 +368,12 @@ func file_ipc_sysv_sysv_proto_rawDescGZIP() []byte {
 	return file_ipc_sysv_sysv_proto_rawDescData
 }
 
-var file_ipc_sysv_sysv_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
+var file_ipc_sysv_sysv_proto_msgTypes = make([]protoimpl.MessageInfo, 4)
 var file_ipc_sysv_sysv_proto_goTypes = []any{
 	(*Request)(nil), // 0: ssi.ipc.sysv.Request
 	(*Reply)(nil),   // 1: ssi.ipc.sysv.Reply
 	(*Process)(nil), // 2: ssi.ipc.sysv.Process
+	(*Calls)(nil),   // 3: ssi.ipc.sysv.Calls
 }
 var file_ipc_sysv_sysv_proto_depIdxs = []int32{
 	0, // 0: ssi.ipc.sysv.SysV.Try:input_type -> ssi.ipc.sysv.Request
@@ -324,13 +381,15 @@ var file_ipc_sysv_sysv_proto_depIdxs = []int32{
 	0, // 2: ssi.ipc.sysv.SysV.Settle:input_type -> ssi.ipc.sysv.Request
 	2, // 3: ssi.ipc.sysv.SysV.Watch:input_type -> ssi.ipc.sysv.Process
 	0, // 4: ssi.ipc.sysv.SysV.List:input_type -> ssi.ipc.sysv.Request
-	1, // 5: ssi.ipc.sysv.SysV.Try:output_type -> ssi.ipc.sysv.Reply
-	1, // 6: ssi.ipc.sysv.SysV.Wait:output_type -> ssi.ipc.sysv.Reply
-	1, // 7: ssi.ipc.sysv.SysV.Settle:output_type -> ssi.ipc.sysv.Reply
-	2, // 8: ssi.ipc.sysv.SysV.Watch:output_type -> ssi.ipc.sysv.Process
-	1, // 9: ssi.ipc.sysv.SysV.List:output_type -> ssi.ipc.sysv.Reply
-	5, // [5:10] is the sub-list for method output_type
-	0, // [0:5] is the sub-list for method input_type
+	0, // 5: ssi.ipc.sysv.SysV.Operating:input_type -> ssi.ipc.sysv.Request
+	1, // 6: ssi.ipc.sysv.SysV.Try:output_type -> ssi.ipc.sysv.Reply
+	1, // 7: ssi.ipc.sysv.SysV.Wait:output_type -> ssi.ipc.sysv.Reply
+	1, // 8: ssi.ipc.sysv.SysV.Settle:output_type -> ssi.ipc.sysv.Reply
+	2, // 9: ssi.ipc.sysv.SysV.Watch:output_type -> ssi.ipc.sysv.Process
+	1, // 10: ssi.ipc.sysv.SysV.List:output_type -> ssi.ipc.sysv.Reply
+	3, // 11: ssi.ipc.sysv.SysV.Operating:output_type -> ssi.ipc.sysv.Calls
+	6, // [6:12] is the sub-list for method output_type
+	0, // [0:6] is the sub-list for method input_type
 	0, // [0:0] is the sub-list for extension type_name
 	0, // [0:0] is the sub-list for extension extendee
 	0, // [0:0] is the sub-list for field type_name
@@ -347,7 +406,7 @@ func file_ipc_sysv_sysv_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ipc_sysv_sysv_proto_rawDesc), len(file_ipc_sysv_sysv_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   3,
+			NumMessages:   4,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

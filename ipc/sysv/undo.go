@@ -46,16 +46,18 @@ type process struct {
 	deputy  *deputy
 	turn    chan struct{}                           // of capacity 1
 	yield   atomic.Pointer[context.CancelCauseFunc] // has who waits in the kernel give up its turn
-	node    atomic.Uint32                           // from which it has last called
+	node    atomic.Uint32                           // from which it has last called; 0: it has moved since
 	watched chan struct{}                           // closed when its origin knows of it
 	ended   chan struct{}
 }
 
 // run does a job of a process that calls from a node.
 func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply, error) {
-	p, err := u.process(from, pid)
+	p, fresh, err := u.process(from, pid)
 	if err != nil {
 		return nil, err
+	} else if fresh {
+		<-p.turn
 	}
 	select {
 	case <-p.watched:
@@ -63,6 +65,9 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 		return nil, context.Cause(ctx)
 	}
 	for {
+		if j.wait {
+			j.waiter.behind.Store(len(p.turn) > 0)
+		}
 		if err := p.take(ctx, j.wait); err != nil {
 			return nil, err
 		}
@@ -78,31 +83,57 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 	}
 }
 
-// held serves api.MethodHeldSemaphore.
-func (u *undo) held(ctx context.Context, is api.HeldSemaphore) (api.HeldSemaphore, error) {
-	u.mu.Lock()
-	p := u.processes[processKey{id.PID(is.PID).Home(), is.PID}]
-	if u.mu.Unlock(); p == nil {
-		return is, nil
-	}
-	if err := p.take(ctx, false); err != nil {
-		return is, err
-	}
-	defer func() { <-p.turn }()
-	probes := sys.UndoProbes()
-	var err error
-	p.deputy.do(func() {
-		if err = p.deputy.become(sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER}); err != nil {
-			return
+// keep serves api.MethodKeepUndo.
+func (u *undo) keep(ctx context.Context, of api.Undo) (rest []sys.Adjustment, err error) {
+	for {
+		p, fresh, err := u.process(u.host.Self, of.PID)
+		if err != nil {
+			return nil, err
 		}
-		for _, probe := range probes {
-			args := [6]uint64{uint64(probe.ID), 0, uint64(len(probe.Operations) / operationSize)}
-			if system(unix.SYS_SEMOP, args, 1, probe.Operations) == -int64(unix.ERANGE) {
-				is.ID = int32(probe.ID)
+		if p.node.Store(0); !fresh {
+			if err := p.take(ctx, false); errno.Is(err, errno.Stale) { // a new deputy undoes it at once
+				continue
+			} else if err != nil {
+				return nil, err
 			}
 		}
+		err = p.adjust(func(do sys.Semop) { rest, _ = do.Give(of.All) })
+		return rest, err
+	}
+}
+
+// giveUp serves api.MethodTakeUndo.
+func (u *undo) giveUp(ctx context.Context, of api.Undo) (all []sys.Adjustment, err error) {
+	u.mu.Lock()
+	p := u.processes[processKey{id.PID(of.PID).Home(), of.PID}]
+	if u.mu.Unlock(); p == nil {
+		return nil, nil
+	}
+	if err := p.take(ctx, false); err != nil {
+		return nil, err
+	}
+	p.node.Store(uint32(u.host.Self))
+	err = p.adjust(func(do sys.Semop) { all, _ = do.Take() }) // the deputy keeps the rest
+	return all, err
+}
+
+// adjust lets f operate as the deputy, with the right to all sets, and ends the turn that the caller has.
+func (p *process) adjust(f func(sys.Semop)) (err error) {
+	defer func() { <-p.turn }()
+	p.deputy.do(func() {
+		if err = p.deputy.become(sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER}); err == nil {
+			f(semop)
+		}
 	})
-	return is, err
+	return err
+}
+
+func semop(set int, operations []byte) error {
+	if v := system(unix.SYS_SEMOP, [6]uint64{uint64(set), 0, uint64(len(operations) / operationSize)}, 1,
+		operations); v < 0 {
+		return unix.Errno(-v)
+	}
+	return nil
 }
 
 // take waits for the turn; patient is for who is going to wait with it.
@@ -128,38 +159,57 @@ func (p *process) take(ctx context.Context, patient bool) error {
 	}
 }
 
-func (u *undo) process(from id.Node, pid int32) (*process, error) {
+// process is that of a PID. Of a fresh one the caller has the turn.
+func (u *undo) process(from id.Node, pid int32) (p *process, fresh bool, err error) {
 	key := processKey{id.PID(pid).Home(), pid}
 	if !key.origin.Valid() {
 		key.origin = from
 	}
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	p := u.processes[key]
-	if p == nil {
-		if u.ctx.Err() != nil {
-			return nil, errno.New(errno.Unavailable, "", 0, "the role iod ends")
-		}
-		d, err := u.deputies.take()
-		if err != nil {
-			return nil, err
-		}
-		p = &process{deputy: d, turn: make(chan struct{}, 1), watched: make(chan struct{}), ended: make(chan struct{})}
+	if p = u.processes[key]; p != nil {
 		p.node.Store(uint32(from))
-		u.processes[key] = p
-		u.wg.Go(func() { u.follow(key, p) })
+		return p, false, nil
 	}
+	if u.ctx.Err() != nil {
+		return nil, false, errno.New(errno.Unavailable, "", 0, "the role iod ends")
+	}
+	d, err := u.deputies.take()
+	if err != nil {
+		return nil, false, err
+	}
+	p = &process{deputy: d, turn: make(chan struct{}, 1), watched: make(chan struct{}), ended: make(chan struct{})}
+	p.turn <- struct{}{}
 	p.node.Store(uint32(from))
-	return p, nil
+	u.processes[key] = p
+	u.wg.Go(func() { u.follow(key, p) })
+	return p, true, nil
+}
+
+// begin has a goroutine call f, unless the role ends.
+func (u *undo) begin(f func()) bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	if u.ctx.Err() != nil {
+		return false
+	}
+	u.wg.Go(f)
+	return true
 }
 
 // follow waits for the end of a process, and undoes what it has left. A process outlives its origin if it runs
 // elsewhere, and its surrogate for a moment.
 func (u *undo) follow(key processKey, p *process) {
-	watched := sync.OnceFunc(func() { close(p.watched) })
-	u.awaitEnd(key.origin, key.pid, watched, func() {
-		if last := id.Node(p.node.Load()); last != key.origin {
-			u.awaitEnd(last, key.pid, watched, func() {})
+	life, watched := u.host.Life(key.origin), sync.OnceFunc(func() { close(p.watched) })
+	u.awaitEnd(key.origin, &Process{Pid: key.pid}, watched, func(bool) {
+		nodes := []id.Node{id.Node(p.node.Load())}
+		if nodes[0] == 0 || life.Err() != nil {
+			nodes, _ = u.host.Members()
+		}
+		for _, n := range nodes {
+			if n != key.origin {
+				u.awaitEnd(n, &Process{Pid: key.pid, Itself: true}, watched, func(bool) {})
+			}
 		}
 		watched()
 		u.mu.Lock()
@@ -172,24 +222,26 @@ func (u *undo) follow(key processKey, p *process) {
 	})
 }
 
-// awaitEnd calls then when a node has a process no longer, or is dead. Until that returns, it holds back the calls of
-// that node's programs for a moment; see watched.flush.
-func (u *undo) awaitEnd(n id.Node, pid int32, watched, then func()) {
-	then = sync.OnceFunc(then)
-	defer then()
+// awaitEnd calls then when a node has a process no longer, or is dead; seen tells that the node had it, and has said
+// so. Until that returns, it holds back the calls of that node's programs for a moment; see watched.flush.
+func (u *undo) awaitEnd(n id.Node, p *Process, watched func(), then func(seen bool)) {
+	var once sync.Once
+	defer once.Do(func() { then(false) })
 	ctx, cancel := context.WithCancel(u.ctx)
 	defer cancel()
 	defer context.AfterFunc(u.host.Life(n), cancel)()
+	seen := false
 	for range retry.Until(ctx, time.Millisecond, 200*time.Millisecond) {
-		_ = u.host.Transport.Stream(ctx, n, methodWatch, &Process{Pid: pid}, func(b []byte) error { // else once more
+		_ = u.host.Transport.Stream(ctx, n, methodWatch, p, func(b []byte) error { // else once more
 			var is Process
 			if err := proto.Unmarshal(b, &is); err != nil {
 				return err
 			}
 			if watched(); is.GetEnded() {
-				then()
+				once.Do(func() { then(seen) })
 				cancel()
 			}
+			seen = true
 			return nil
 		})
 		watched() // who waits for that has waited enough

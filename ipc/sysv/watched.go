@@ -4,25 +4,37 @@ import (
 	"context"
 	"errors"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/proc"
 )
 
-// flushTime is how long a call waits for other nodes to undo what a process of this one has left.
+// flushTime is how long a call waits for other nodes to clear up what a process of this one has left.
 const flushTime = 200 * time.Millisecond
 
-// watched is the processes of this node for which other nodes have something to undo.
+// watched is the processes of this node that leave something on other nodes when they end: what is to be undone, or a
+// deputy that waits for them.
 type watched struct {
 	epoll int // of their pidfds
 
 	mu     sync.Mutex
-	undone map[int32]chan struct{} // by pidfd
+	left   map[int32]*remains // by pidfd
+	marked bool               // there is api.SysVWaits
+}
+
+// remains is what one of them leaves.
+type remains struct {
+	hurry func() // may be nil
+	gone  chan struct{}
 }
 
 func (w *watched) open() (err error) {
-	w.undone = map[int32]chan struct{}{}
+	w.left = map[int32]*remains{}
 	w.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	return os.NewSyscallError("epoll_create1", err)
 }
@@ -37,7 +49,10 @@ func (w *watched) watch(ctx context.Context, p *Process, send func(*Process) err
 	}
 	pidfd := os.NewFile(uintptr(fd), "pidfd")
 	defer func() { _ = pidfd.Close() }()
-	defer w.add(fd)()
+	if p.GetItself() && standsIn(p.GetPid()) {
+		return send(&Process{Ended: true})
+	}
+	defer w.add(fd, nil)()
 	raw, err := pidfd.SyscallConn()
 	if err != nil {
 		return err
@@ -58,46 +73,85 @@ func (w *watched) watch(ctx context.Context, p *Process, send func(*Process) err
 	return err
 }
 
-func (w *watched) add(pidfd int) (remove func()) {
+// standsIn reports whether what has a PID here stands for a process elsewhere.
+func standsIn(pid int32) bool {
+	name := strings.TrimPrefix(proc.Program(int(pid)), "memfd:")
+	return name == proc.Surrogate || name == proc.StandIn
+}
+
+// caller watches a process whose call is about to wait on another node; withdraw ends that wait.
+func (w *watched) caller(pid int32, withdraw func()) (done func()) {
+	pidfd, err := unix.PidfdOpen(int(pid), 0)
+	if err != nil { // the alarms of the gate notice its end
+		return func() {}
+	}
+	remove := w.add(pidfd, withdraw)
+	return func() {
+		remove()
+		_ = unix.Close(pidfd)
+	}
+}
+
+func (w *watched) add(pidfd int, hurry func()) (remove func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	undone := make(chan struct{})
-	w.undone[int32(pidfd)] = undone
-	// Without it the undoing comes a moment later.
+	r := &remains{hurry, make(chan struct{})}
+	if w.left[int32(pidfd)] = r; !w.marked {
+		w.marked = os.WriteFile(api.SysVWaits, nil, 0o600) == nil
+	}
+	// Without it they go a moment later.
 	_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_ADD, pidfd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(pidfd)})
 	return func() {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_DEL, pidfd, nil)
-		delete(w.undone, int32(pidfd))
-		close(undone)
+		delete(w.left, int32(pidfd))
+		close(r.gone)
 	}
 }
 
-// flush returns when all is undone that processes have left which have ended by now: a parent that has waited for its
+// sweep spares the ends of commands a question, while nobody waits.
+func (w *watched) sweep() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if len(w.left) == 0 {
+		_, w.marked = os.Remove(api.SysVWaits), false // if it is there
+	}
+}
+
+// withdraw serves api.MethodWithdraw.
+func (w *watched) withdraw(context.Context, struct{}) (struct{}, error) {
+	w.flush()
+	return struct{}{}, nil
+}
+
+// flush returns when all is gone that processes have left which have ended by now: a parent that has waited for its
 // child sees that, as it does on one machine.
 func (w *watched) flush() {
 	for limit := (<-chan time.Time)(nil); ; {
 		var ended [1]unix.EpollEvent
-		var undone chan struct{}
+		var r *remains
 		w.mu.Lock()
-		if len(w.undone) > 0 {
+		if len(w.left) > 0 {
 			if n, _ := unix.EpollWait(w.epoll, ended[:], 0); n > 0 {
-				undone = w.undone[ended[0].Fd]
+				r = w.left[ended[0].Fd]
 			}
 		}
-		if w.mu.Unlock(); undone == nil {
+		if w.mu.Unlock(); r == nil {
 			return
 		}
 		if limit == nil {
 			limit = time.After(flushTime)
 		}
+		if r.hurry != nil {
+			r.hurry()
+		}
 		select {
-		case <-undone:
+		case <-r.gone:
 		case <-limit: // that node is slow: nobody else shall wait for it
 			w.mu.Lock()
 			defer w.mu.Unlock()
-			if !closed(undone) {
+			if !closed(r.gone) {
 				_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_DEL, int(ended[0].Fd), nil)
 			}
 			return

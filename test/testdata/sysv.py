@@ -1,6 +1,6 @@
 # sysv.py NODE uses semaphores and message queues that were made on a node, and prints what comes of each step. That is the same for
 # every node, and on plain Linux, for which NODE is "-". Other scripts import it.
-import ctypes, errno, os, signal, struct, subprocess, sys, threading, time
+import contextlib, ctypes, errno, os, signal, struct, subprocess, sys, threading, time
 
 libc = ctypes.CDLL(None, use_errno=True)
 CREAT, EXCL, NOWAIT, UNDO, NOERROR, EXCEPT, COPY = 0o1000, 0o2000, 0o4000, 0x1000, 0o10000, 0o20000, 0o40000
@@ -49,7 +49,11 @@ def until(holds):
 
 
 def in_call(pid, *numbers):
-    until(lambda: open(f"/proc/{pid}/syscall").read().split()[0] in map(str, numbers))
+    def now():
+        with contextlib.suppress(OSError, IndexError):  # it has not arrived
+            return open(f"/proc/{pid}/syscall").read().split()[0]
+
+    until(lambda: now() in map(str, numbers))
 
 
 class Child:
@@ -58,6 +62,7 @@ class Child:
     def __init__(self, f):
         r, w = os.pipe()
         if (pid := os.fork()) == 0:
+            os.close(r)
             os.write(w, repr(f()).encode())
             os._exit(0)
         os.close(w)
@@ -67,6 +72,16 @@ class Child:
         os.waitpid(self.pid, 0)
         with os.fdopen(self.out) as out:
             return eval(out.read() or "'killed'")
+
+
+def migrate(node):
+    assert libc.syscall(0x5506, node) == 0
+
+
+def leave(node):
+    """Moves to another node than this one, and than that of the objects."""
+    if node != "-":
+        migrate(3)
 
 
 def stranger(f):
@@ -110,6 +125,11 @@ def semaphores(node):
         child = waiter(lambda: signal.signal(signal.SIGUSR1, lambda *_: 0) or semop(s, (0, -1, 0)))
         os.kill(child.pid, sig)
         yield "signal", child.result(), until(lambda: call("semctl", s, 0, GETNCNT) == 0), values(s, 3)
+    for elsewhere in [False, True] * 3:  # who sleeps is counted, and who has ended takes nothing
+        child = Child(lambda: elsewhere and leave(node) or semop(s, (0, -1, 0)))
+        there(3, f"in_call({child.pid}, 65, 220)") if elsewhere and node != "-" else in_call(child.pid, 65, 220)
+        yield "asleep, killed", call("semctl", s, 0, GETNCNT), os.kill(child.pid, signal.SIGKILL), child.result(), \
+            semop(s, (0, 1, 0)), semop(s, (0, -1, NOWAIT))
     child = waiter(lambda: signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]) or semop(s, (0, -1, 0)))
     os.kill(child.pid, signal.SIGUSR1), os.kill(child.pid, signal.SIGWINCH), time.sleep(0.05)
     yield "blocked signal", semop(s, (0, 1, 0)), child.result()

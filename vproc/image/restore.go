@@ -116,7 +116,7 @@ func (r *Restorer) Spool() error {
 func (r *Restorer) Restore(p *inject.Process) error {
 	r.p = p
 	for _, step := range []func() error{
-		r.checkRegisters, r.checkUndo, r.furnish, r.makeZombies, r.fill, r.pull, r.serveShared, r.setClocks,
+		r.checkRegisters, r.furnish, r.makeZombies, r.fill, r.pull, r.serveShared, r.setClocks,
 		r.finishMemory, r.makeThreads, r.setLimits,
 		r.setCredentials, // from here on it can do what it could before, and no more
 		r.finishThreads, r.setSettings, r.finishFiles, r.endReservations, r.setActions, r.setTimers, r.setPending,

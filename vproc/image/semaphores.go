@@ -1,60 +1,71 @@
 package image
 
 import (
+	"context"
 	"errors"
 	"fmt"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
-	"ssi/vproc/socket"
 )
 
 // What a process has to undo on a semaphore (SEM_UNDO) is with the process while it runs on the semaphore's node, and
-// with the role iod there while it does not. It must not be in both places: neither part would be right at its end. So
-// it neither leaves nor enters that node meanwhile.
+// with the role iod there while it does not. One gives it up before the other gets it, and who cannot pass it on takes
+// it back. So it is never in both places, and the role undoes it at once if the process has been killed meanwhile.
 
-func errHolds(identifier int32) error {
-	return fmt.Errorf("it holds a semaphore of set %d by SEM_UNDO, and would leave or enter the node of that; %w",
-		identifier, socket.ErrBusy)
-}
-
-// checkUndo refuses a process that would leave it.
-func (s *Snapshot) checkUndo() error {
-	if s.keeper == nil {
+func semopOf(p *inject.Process) sys.Semop {
+	return func(set int, operations []byte) error {
+		var b inject.Batch
+		c := b.Try(unix.SYS_SEMOP, set, operations, len(operations)/sys.OperationSize)
+		if err := p.Main().Run(&b); err != nil {
+			return fmt.Errorf("semop: %w", err)
+		} else if c.Value < 0 {
+			return unix.Errno(-c.Value)
+		}
 		return nil
 	}
-	for some := range slices.Chunk(sys.UndoProbes(), 8) {
-		var b inject.Batch
-		var calls []*inject.Call
-		for _, p := range some {
-			calls = append(calls, b.Try(unix.SYS_SEMOP, p.ID, p.Operations, len(p.Operations)/sys.OperationSize))
-		}
-		if err := s.p.Main().Run(&b); err != nil {
-			return err
-		}
-		for i, c := range calls {
-			if errors.Is(c.Err(), unix.ERANGE) {
-				return errHolds(int32(some[i].ID))
-			}
-		}
+}
+
+// LeaveUndo is the last before a process leaves this node; if it stays after all, ResumeUndo follows.
+func LeaveUndo(p *inject.Process) error {
+	taken, err := semopOf(p).Take()
+	if rest, failed := keepUndo(p.PID, taken); failed != nil {
+		_, _ = semopOf(p).Give(rest) // else it was killed
+		err = failed
+	}
+	if err != nil {
+		return fmt.Errorf("what it has to undo on semaphores: %w", err)
 	}
 	return nil
 }
 
-// checkUndo refuses one that would enter it.
-func (r *Restorer) checkUndo() error {
-	if r.move == nil || len(sys.UndoProbes()) == 0 {
+// keepUndo gives adjustments to the role. With an error it returns those that this has not taken.
+func keepUndo(pid int, all []sys.Adjustment) (rest []sys.Adjustment, err error) {
+	if len(all) == 0 {
+		return nil, nil
+	}
+	if err := askIOD(context.Background(), api.MethodKeepUndo, api.Undo{PID: int32(pid), All: all}, &rest); err != nil {
+		return all, err
+	} else if len(rest) > 0 {
+		return rest, fmt.Errorf("the role iod cannot keep that of set %d", rest[0].Set)
+	}
+	return nil, nil
+}
+
+// ResumeUndo is for a process that is certain to run on this node. What it does not get stays with the role.
+func ResumeUndo(p *inject.Process) error {
+	if len(sys.OperatedSets()) == 0 {
 		return nil
 	}
-	held := api.HeldSemaphore{PID: int32(r.p.PID)}
-	if err := askIOD(r.ctx, api.MethodHeldSemaphore, held, &held); errors.Is(err, errNoRole) {
+	var all []sys.Adjustment
+	err := askIOD(context.Background(), api.MethodTakeUndo, api.Undo{PID: int32(p.PID)}, &all)
+	if errors.Is(err, errNoRole) {
 		return nil
-	} else if err != nil || held.ID == 0 {
-		return err
 	}
-	return errHolds(held.ID)
+	rest, _ := semopOf(p).Give(all) // it was killed, or has given up its right to a set
+	_, failed := keepUndo(p.PID, rest)
+	return errors.Join(err, failed)
 }

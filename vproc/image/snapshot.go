@@ -79,7 +79,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 		func() error { return s.alone(filters) }, s.takeChildren, s.takeMachine, s.takeCredentials,
 		s.findCFS, s.takeFiles, s.takeAreas, s.countHugePages,
 		// These have it make calls, for which it gets one more area.
-		s.takeLayout, s.checkUndo, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals,
+		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals,
 		p.Tidy,
 	} {
 		if err := step(); err != nil {

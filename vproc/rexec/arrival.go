@@ -127,7 +127,7 @@ func (a *arrival) build(in *image.Reader) error {
 			a.abandon(p, in.Process.Members)
 			return err
 		}
-		if a.remnant != nil {
+		if d.resumeIPC(p); a.remnant != nil {
 			d.forgetRemnant(a.remnant, false)
 		}
 		d.tellPlaced(pid, true)

@@ -316,6 +316,7 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 		select {
 		case ws := <-c.p.events:
 			if ws.Exited() || ws.Signaled() {
+				c.s.withdrawCalls()
 				return ws, true
 			}
 			switch {

@@ -106,7 +106,7 @@ func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 		_ = stream.Attach(conn, 0) // nothing was sent
 	}
 	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
-	if h.p, err = surrogate.Hold(int(h.PID)); err == nil {
+	if h.p, err = surrogate.Hold(int(h.PID), h.d.withdrawCalls); err == nil {
 		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name))) // else it was killed
 		h.makeCaller(request, stream)
 	}

@@ -61,6 +61,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 			return err
 		}
 		r.Close()
+		d.resumeIPC(p)
 		a.End(true)
 		return p.Release()
 	})

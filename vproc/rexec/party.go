@@ -218,6 +218,17 @@ func (g party) callOff() {
 // after that must not go on here with half of what it shares.
 func (g party) commit(d *Daemon, share bool) (err error) {
 	for _, m := range g {
+		defer func() {
+			if m.p != nil {
+				d.resumeIPC(m.p)
+			}
+		}()
+		if err := image.LeaveUndo(m.p); err != nil {
+			g.callOff()
+			return g.blame(m, err)
+		}
+	}
+	for _, m := range g {
 		if m.later = m.snapshot.Later(); share {
 			defer m.p.Bind()()
 		}

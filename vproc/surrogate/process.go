@@ -4,19 +4,17 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"path/filepath"
 	"runtime"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
 
 // Name is that of the file of its program.
-const Name = "ssi-surrogate"
+const Name = proc.Surrogate
 
 // maxSignals is how many may wait for Next; more are lost.
 const maxSignals = 1 << 16
@@ -25,16 +23,14 @@ const maxSignals = 1 << 16
 var ErrEnded = errors.New("the surrogate has ended")
 
 // Is reports whether a process of this node is one.
-func Is(pid int) bool {
-	exe, err := os.Readlink(fmt.Sprintf("/proc/%d/exe", pid))
-	return err == nil && filepath.Base(strings.TrimSuffix(exe, " (deleted)")) == Name
-}
+func Is(pid int) bool { return proc.Program(pid) == Name }
 
 // Process is one that is held. Its methods are safe for concurrent use.
 type Process struct {
 	PID int
 
 	tracer sys.Thread
+	ended  func()
 	done   chan struct{}
 	killed bool // of the tracer, until done is closed
 
@@ -46,12 +42,13 @@ type Process struct {
 	more    chan struct{} // of capacity 1: there are some
 }
 
-// Hold begins to trace a process that has executed the program. Exit or Release must follow.
-func Hold(pid int) (*Process, error) {
+// Hold begins to trace a process that has executed the program. Exit or Release must follow. ended is called
+// when it has ended, before its parent can know that.
+func Hold(pid int, ended func()) (*Process, error) {
 	if !Is(pid) {
 		return nil, fmt.Errorf("process %d is no surrogate", pid)
 	}
-	p := &Process{PID: pid, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
+	p := &Process{PID: pid, ended: ended, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
 		more: make(chan struct{}, 1)}
 	held := make(chan error)
 	go func() {

@@ -50,7 +50,7 @@ func TestMain(m *testing.M) {
 		}
 	case "tracer":
 		pid, _ := strconv.Atoi(os.Args[1])
-		p, err := Hold(pid)
+		p, err := Hold(pid, func() {})
 		if err != nil {
 			os.Exit(1)
 		}
@@ -99,7 +99,7 @@ func begin(t *testing.T) (pid int, sees func(unix.WaitStatus)) {
 
 func hold(t *testing.T, pid int) *Process {
 	t.Helper()
-	p, err := Hold(pid)
+	p, err := Hold(pid, func() {})
 	testkit.Must(t, err)
 	t.Cleanup(func() { p.Exit(0) })
 	return p
@@ -225,7 +225,7 @@ func TestOutlivesItsTracer(t *testing.T) {
 }
 
 func TestOnlySurrogatesAreHeld(t *testing.T) {
-	if _, err := Hold(os.Getpid()); err == nil {
+	if _, err := Hold(os.Getpid(), func() {}); err == nil {
 		t.Error("a test is held")
 	}
 }

@@ -104,7 +104,16 @@ func (t *tracee) sleep() {
 
 // wait waits for its next stop, and takes the signal that is the reason for that. The error may be EINTR.
 func (t *tracee) wait() (ws unix.WaitStatus, err error) {
-	if _, err = unix.Wait4(t.PID, &ws, unix.WALL, nil); errors.Is(err, unix.EINTR) {
+	const trapped = 4 // CLD_TRAPPED; the codes below it are those of ends
+	var next unix.Siginfo
+	err = unix.Waitid(unix.P_PID, t.PID, &next, unix.WEXITED|unix.WNOWAIT|unix.WALL, nil)
+	if err == nil && next.Code < trapped {
+		t.ended()
+	}
+	if err == nil {
+		_, err = unix.Wait4(t.PID, &ws, unix.WALL, nil)
+	}
+	if errors.Is(err, unix.EINTR) {
 		return ws, err
 	}
 	switch sig := ws.StopSignal(); {

@@ -1,0 +1,84 @@
+package sysv
+
+import (
+	"context"
+	"sync"
+	"time"
+
+	"ssi/internal/id"
+)
+
+// dyingTime is how long a call is held whose process is about to be killed.
+const dyingTime = time.Second
+
+// guests is the processes that wait here from another node than their origin. SIGKILL ends the surrogate of such a one
+// first, and its parent takes that for the end: from then on its calls must take nothing.
+type guests struct {
+	mu  sync.Mutex
+	all map[int32]*guest
+}
+
+type guest struct {
+	watched chan struct{}   // closed when its origin knows of it
+	killed  context.Context // ends with its surrogate
+	calls   sync.RWMutex    // each has it to read while it is with a deputy
+}
+
+// guest is the one of a PID, which is watched until its end; nil if there are too many.
+func (s *Service) guest(pid int32) *guest {
+	all := &s.guests
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if g := all.all[pid]; g != nil || len(all.all) >= maxDeputies {
+		return g
+	}
+	killed, kill := context.WithCancel(context.Background())
+	g := &guest{watched: make(chan struct{}), killed: killed}
+	began := s.undo.begin(func() {
+		origin := id.PID(pid).Home()
+		watched := sync.OnceFunc(func() { close(g.watched) })
+		defer watched()
+		s.undo.awaitEnd(origin, &Process{Pid: pid}, watched, func(seen bool) {
+			if seen { // else it has outlived its origin
+				kill()
+				g.calls.Lock()
+				defer g.calls.Unlock()
+			}
+			all.mu.Lock()
+			defer all.mu.Unlock()
+			delete(all.all, pid)
+		})
+	})
+	if !began {
+		kill()
+		return nil
+	}
+	all.all[pid] = g
+	return g
+}
+
+// wait calls run with a context that ends when the guest is killed, too.
+func (g *guest) wait(ctx context.Context, run func(context.Context) (*Reply, error)) (*Reply, error) {
+	sleep(ctx, flushTime, g.watched)
+	living, cancel := context.WithCancel(ctx)
+	defer cancel()
+	g.calls.RLock()
+	defer context.AfterFunc(g.killed, cancel)()
+	if g.killed.Err() != nil {
+		cancel()
+	}
+	reply, err := run(living)
+	if g.calls.RUnlock(); !reply.GetDone() && g.killed.Err() != nil {
+		sleep(ctx, dyingTime, nil) // else its node tries again
+	}
+	return reply, err
+}
+
+// sleep returns after a time, or when ctx or until ends.
+func sleep(ctx context.Context, d time.Duration, until <-chan struct{}) {
+	select {
+	case <-until:
+	case <-ctx.Done():
+	case <-time.After(d):
+	}
+}

@@ -1,0 +1,98 @@
+package sysv
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cluster/iod"
+	"ssi/internal/call"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+)
+
+// countTime is how long GETNCNT and GETZCNT wait for calls that are on their way.
+const countTime = time.Second
+
+// waiters is the calls of other nodes that are to wait for a semaphore here.
+type waiters struct {
+	mu  sync.Mutex
+	all map[callKey]*waiter
+}
+
+// waiter is one of these.
+type waiter struct {
+	tid    atomic.Int32 // of the deputy that has it; 0: none yet
+	behind atomic.Bool  // another thread of its process has that deputy
+}
+
+func (w *waiters) add(key callKey) (_ *waiter, remove func()) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.all == nil {
+		w.all = map[callKey]*waiter{}
+	}
+	one := &waiter{}
+	w.all[key] = one
+	return one, func() {
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		delete(w.all, key)
+	}
+}
+
+// sleeps reports whether a call has come as far as it can: into the queue of the kernel, or behind one that has.
+func (w *waiters) sleeps(key callKey) bool {
+	w.mu.Lock()
+	one := w.all[key]
+	if w.mu.Unlock(); one == nil {
+		return false
+	}
+	in, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/syscall", one.tid.Load())) // there is no thread 0
+	return one.behind.Load() || bytes.HasPrefix(in, fmt.Append(nil, unix.SYS_SEMOP, " "))
+}
+
+// counts reports whether a call asks how many wait.
+func counts(nr int, command int32) bool {
+	return nr == unix.SYS_SEMCTL && (command == call.GetNCnt || command == call.GetZCnt)
+}
+
+// awaitWaiters returns when this kernel has all who sleep in semop(2) for a set on other nodes by now, and none that
+// has ended. A caller sleeps from the moment when it is caught, and who sees that expects to find it counted.
+func (s *Service) awaitWaiters(ctx context.Context, set int32) {
+	ctx, cancel := context.WithTimeout(ctx, countTime)
+	defer cancel()
+	_, _ = iod.All(s.host, func(n id.Node) (struct{}, error) { // those of a node that does not answer count later
+		var missing []uint64
+		for range retry.Until(ctx, 100*time.Microsecond, 10*time.Millisecond) {
+			var now Calls
+			err := s.host.Transport.Call(ctx, n, methodOperating, &Request{Args: []uint64{uint64(set)}}, &now)
+			before := missing
+			missing = slices.DeleteFunc(now.GetSeqs(), func(seq uint64) bool {
+				return before != nil && !slices.Contains(before, seq) || s.waiters.sleeps(callKey{n, seq})
+			})
+			if err != nil || len(missing) == 0 {
+				break
+			}
+		}
+		return struct{}{}, nil
+	})
+}
+
+// operating serves the method Operating.
+func (s *Service) operating(ctx context.Context, r *Request) (*Calls, error) {
+	if len(r.GetArgs()) == 0 {
+		return nil, errRequest
+	}
+	s.watched.flush()
+	return &Calls{Seqs: s.host.Calls.Unanswered(ctx, func(nr int, first uint64) bool {
+		return (nr == unix.SYS_SEMOP || nr == unix.SYS_SEMTIMEDOP) && int32(first) == int32(r.GetArgs()[0])
+	})}, nil
+}

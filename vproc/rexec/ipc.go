@@ -1,0 +1,32 @@
+package rexec
+
+import (
+	"context"
+	"os"
+
+	"ssi/internal/api"
+	"ssi/internal/keeper"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+)
+
+// withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System V
+// IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
+func (d *Daemon) withdrawCalls() {
+	if _, err := os.Lstat(api.SysVWaits); err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(d.ctx, failTime)
+	defer cancel()
+	if c, err := api.DialPath(ctx, keeper.IODSocket); err == nil { // else the role withdraws them when it is back
+		_, _ = c.Call(ctx, api.MethodWithdraw, struct{}{}, nil), c.Close()
+	}
+}
+
+// resumeIPC gives a process that is about to run here what the role iod has kept for it.
+func (d *Daemon) resumeIPC(p *inject.Process) {
+	if err := image.ResumeUndo(p); err != nil {
+		d.log.Warn("a process has not got back what it has to undo on semaphores", "op", "migrate", "pid", p.PID,
+			"err", err)
+	}
+}
