@@ -31,44 +31,76 @@ func ltpExcuse(name, spread string) string {
 	return ""
 }
 
-// TestIPCSuite: the System V cases of the Linux Test Project do no worse on a node, and spread over two, than on plain Linux.
+// ltpCase is a program of the Linux Test Project, or the source of one of its Open POSIX Test Suite.
+type ltpCase struct{ name, path string }
+
+func ltpCases(t *testing.T, tree string) (all []ltpCase) {
+	for _, pattern := range []string{"kernel/syscalls/[sm][esh][mg]*/[sm][esh][mg]*[0-9]", "kernel/syscalls/mq_*/mq_*[0-9]",
+		"open_posix_testsuite/conformance/interfaces/mq_*/[0-9]*.c"} {
+		paths, err := filepath.Glob(tree + "/testcases/" + pattern)
+		if err != nil || len(paths) == 0 {
+			t.Fatalf("%s has no cases %s: %v", tree, pattern, err)
+		}
+		for _, path := range paths {
+			name, source := strings.CutSuffix(filepath.Base(path), ".c")
+			if source {
+				name = filepath.Base(filepath.Dir(path)) + "_" + name
+			}
+			if name != "shmget02" { // it sets vm.nr_hugepages, which is the machine's
+				all = append(all, ltpCase{name, path})
+			}
+		}
+	}
+	return all
+}
+
+// program builds it, if it is a source. Such a one tells its result by its exit status, which then becomes a line as the
+// others print them.
+func (k ltpCase) program(t *testing.T, tree string) (path, after string) {
+	if filepath.Ext(k.path) != ".c" {
+		return k.path, ""
+	}
+	path, suite := filepath.Join(t.TempDir(), k.name), tree+"/testcases/open_posix_testsuite"
+	if out, err := exec.Command("gcc", "-w", "-I"+suite+"/include", k.path, suite+"/lib/common.c", "-o", path).CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+	return path, " && echo TPASS || echo TFAIL: status $?"
+}
+
+// TestIPCSuite: the cases of System V and of POSIX message queues of the Linux Test Project do no worse on a node, and spread over
+// two, than on plain Linux.
 func TestIPCSuite(t *testing.T) {
 	tree := os.Getenv("SSI_TEST_LTP")
 	if tree == "" {
-		t.Skip("skipped: SSI_TEST_LTP=DIR names a tree of the Linux Test Project in which sem*, msg* and shm* are built")
+		t.Skip("skipped: SSI_TEST_LTP=DIR names a tree of the Linux Test Project in which sem*, msg*, shm* and mq_* of syscalls are built")
 	}
-	cases, err := filepath.Glob(tree + "/testcases/kernel/syscalls/[sm][esh][mg]*/[sm][esh][mg]*[0-9]")
-	testkit.Must(t, err)
-	// That one sets vm.nr_hugepages, which is the machine's.
-	cases = slices.DeleteFunc(cases, func(path string) bool { return filepath.Base(path) == "shmget02" })
-	if len(cases) == 0 {
-		t.Fatalf("%s has no cases", tree)
-	}
+	cases := ltpCases(t, tree)
 	c := start(t, 2, profile("lan"), func(o *lab.Options) { o.Root = "/" })
 	source, err := os.ReadFile("testdata/spread.c")
 	testkit.Must(t, err)
 	if got := c.login(1, string(source), "gcc", "-shared", "-fPIC", "-xc", "-", "-o", "/srv/spread.so"); got.status != 0 {
 		t.Fatalf("%+v", got)
 	}
-	const brief = "LTP_RUNTIME_MUL=0.1" // of those that try a race again and again
-	for _, path := range cases {
-		c.each(filepath.Base(path), func(c *cluster) {
-			plain, _ := exec.Command("unshare", "--ipc", "env", brief, path).CombinedOutput()
+	const brief = "LTP_RUNTIME_MUL=0.1 " // of those that try a race again and again
+	for _, k := range cases {
+		c.each(k.name, func(c *cluster) {
+			path, after := k.program(c.t, tree)
+			plain, _ := exec.Command("unshare", "--ipc", "sh", "-c", brief+"$0"+after, path).CombinedOutput()
 			want, wrong := ltpResults(string(plain))
 			program, err := os.ReadFile(path)
 			testkit.Must(c.t, err)
-			name := "/srv/" + filepath.Base(path)
-			c.login(1, string(program), "install", "/dev/stdin", name)
+			c.login(1, string(program), "install", "/dev/stdin", "/srv/"+k.name)
 			for _, spread := range []string{"none", "callers", "children"} {
-				got := c.login(1, "", "sh", "-c", brief+" TMPDIR=/srv LD_PRELOAD=/srv/spread.so SPREAD=$0 $1 2>&1; ipcrm -a", spread, name).stdout
+				got := c.login(1, "", "sh", "-c", brief+"TMPDIR=/srv LD_PRELOAD=/srv/spread.so SPREAD=$0 /srv/$1 2>&1"+after+
+					"; ipcrm -a; rm -f /dev/mqueue/*", spread, k.name).stdout
 				passed, bad := ltpResults(got)
 				c.t.Logf("%s: %d passed, on Linux %d; %d moves, %d refused", spread, passed, want,
 					strings.Count(got, "spread: moved"), strings.Count(got, "spread: refused"))
 				if passed < want || len(bad) > len(wrong) {
-					if why := ltpExcuse(filepath.Base(path), spread); why != "" {
+					if why := ltpExcuse(k.name, spread); why != "" {
 						c.t.Skipf("skipped: spread %s: %s", spread, why)
 					}
-					c.t.Errorf("spread: %s\n%s", spread, strings.Join(bad, "\n"))
+					c.t.Errorf("spread: %s\n%s", spread, got)
 				}
 			}
 		})

@@ -30,6 +30,7 @@ func TestQueues(t *testing.T) {
 	t.Run("localview", func(t *testing.T) { c.in(t).ownQueues() })
 	t.Run("limits", func(t *testing.T) { c.in(t).queueLimits() })
 	t.Run("moves", func(t *testing.T) { c.in(t).queueMoves() })
+	t.Run("moves from its home", func(t *testing.T) { c.in(t).queueMovesFromHome() })
 	t.Run("faults", func(t *testing.T) { c.in(t).queueFaults() })
 }
 
@@ -230,13 +231,41 @@ while (n := c.mq_receive(q, b, 16, None)) > 0: c.mq_send(answers, b, n, 1)"""], 
 		c.user(2, "migrate "+to+" "+p.ask("child.pid"))
 		home.says(`send(q, "`+to+`"), receive(answers)`, "(0, '"+to+":1')")
 	}
-	home.does(`stays = subprocess.Popen(["cat"], stdin=-1, stdout=-3, stderr=-3, pass_fds=[q])`)
+	home.does(`stays = subprocess.Popen(["cat"], stdin=-1, stdout=-3, stderr=-3, pass_fds=[os.dup2(q, 100)])`)
 	if got := c.login(1, "", "migrate", "2", home.ask("stays.pid")); got.status == 0 || !strings.Contains(got.stderr, "message queue of this node") {
 		c.t.Errorf("a process has left its queue: %+v", got)
 	}
 	home.says(`send(q, "")`, "0")
 	p.says(`child.wait()`, "0")
 	c.noQueuesOpen(1, 2, 3)
+}
+
+// queueMovesFromHome: who has made a queue moves with it, and with its registration for notification.
+func (c *cluster) queueMovesFromHome() {
+	other, p := c.puppet(2), c.puppet(1)
+	p.does(`import resource; os.umask(0o027); q = mq_open("/made", O_RDWR | O_CREAT); r = mq_open("/made", O_RDONLY | O_NONBLOCK)`)
+	p.does(`migrate = lambda node: checked(libc.syscall(0x5506, node)); size = lambda: os.fstat(q).st_size`)
+	p.says(`owner(q), size(), send(q, "first")`, "('0 0 100640', 80, 0)")
+	other.does(`q = mq_open("/made"); mq_unlink("/made")`)
+	p.says(`migrate(3), size(), receive(r)`, "(0, 0, 'first:0')")
+	for _, to := range []string{"2", "3", "1"} {
+		p.says(`notify(q), migrate(`+to+`), signal.sigpending()`, "(0, 0, set())")
+		other.says(`notify(q)`, "EBUSY")
+		other.says(`send(q, "`+to+`")`, "0")
+		p.says(`notified(), receive(q)`, "((-3, "+other.pid+"), '"+to+":0')")
+		p.says(`receive(r)`, "EAGAIN")
+		p.says(`send(r, "x")`, "EBADF")
+	}
+	p.says(`size(), notify(q)`, "(80, 0)") // it has the queue itself again
+	if got := c.login(1, "", "migrate", "2", p.pid); got.status == 0 || !strings.Contains(got.stderr, "sigev_value") {
+		c.t.Errorf("a process has left its registration: %+v", got)
+	}
+	p.says(`libc.mq_notify(q, None), migrate(2), notify(q)`, "(0, 0, 0)")
+	c.user(1, "migrate --dry-run 3 "+p.pid)
+	other.says(`send(q, "stayed")`, "0")
+	p.says(`notified()[0], receive(q), migrate(1)`, "(-3, 'stayed:0', 0)")
+	p.does(`resource.setrlimit(12, (0, 0))`) // RLIMIT_MSGQUEUE
+	p.says(`mq_open("/made", O_RDWR | O_CREAT)`, "EMFILE")
 }
 
 func (c *cluster) queueFaults() {

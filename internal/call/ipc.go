@@ -16,6 +16,8 @@ const (
 	Mapping
 	// Address: argument 2 is the size of a socket address, and none of OtherAddresses.
 	Address
+	// Queue: argument 0 is a descriptor from FirstQueue to EndFile, and no OwnQueue.
+	Queue
 )
 
 // MmapX64 is the number of mmap(2). MappedLink names the file system whose mappings concern the cluster.
@@ -76,8 +78,8 @@ func IPC() []Call {
 		always("shmget", 29), always("shmat", 30), always("shmdt", 67),
 		control("shmctl", 31, 1, unix.IPC_STAT, IPCInfo, ShmInfo, ShmStat, ShmStatAny),
 		always("mq_open", 240), always("mq_unlink", 241),
-		of(File, "mq_timedsend", 242), of(File, "mq_timedreceive", 243),
-		of(File, "mq_notify", 244), of(File, "mq_getsetattr", 245),
+		of(Queue, "mq_timedsend", 242), of(Queue, "mq_timedreceive", 243),
+		of(Queue, "mq_notify", 244), of(Queue, "mq_getsetattr", 245),
 		of(Address, "bind", 49), always("listen", 50), of(Mapping, "mmap", MmapX64),
 	}
 }

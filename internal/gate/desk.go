@@ -70,6 +70,7 @@ type Desk struct {
 	mu        sync.Mutex // a leaf
 	listeners map[uint64]*held
 	open      map[[2]uint64]bool // the calls in the journal, by listener and ID
+	reserved  map[[2]int32]bool  // descriptors that are about to be given, after their processes
 }
 
 // held is a listener, and how many calls need it.
@@ -86,7 +87,8 @@ func NewDesk(c DeskConfig) (*Desk, error) {
 		return nil, fmt.Errorf("desk of the gate: %w", err)
 	}
 	d := &Desk{config: c, ids: ids, known: known{ids: ids}, free: make(chan int, deskSlots),
-		handlers: map[int]func(context.Context, *Call){}, listeners: map[uint64]*held{}, open: map[[2]uint64]bool{}}
+		handlers: map[int]func(context.Context, *Call){}, listeners: map[uint64]*held{}, open: map[[2]uint64]bool{},
+		reserved: map[[2]int32]bool{}}
 	d.alarms = alarms{waiting: map[*Call]context.CancelCauseFunc{}, first: make(chan struct{}, 1)}
 	if d.ipcNS, err = ids.namespace("self/ns/ipc"); err == nil {
 		d.journal, err = sys.MapKept(c.Journal, deskSlots*slotSize)

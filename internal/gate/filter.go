@@ -202,6 +202,12 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		p.test(jeq, uint32(b.node)<<call.HomeShift, allow)
 		p.test(jge, negative, allow)
 		p.test(jge, 1, notify)
+	case call.Queue:
+		p.begin(0)
+		p.testNot(jge, call.FirstQueue, allow)
+		p.test(jge, call.EndFile, allow)
+		p.and(^uint32(call.QueueNumbers - 1))
+		p.testNot(jeq, uint32(call.FirstOwnQueue(b.node)), notify)
 	case call.Mapping:
 		p.begin(3)
 		p.and(unix.MAP_SHARED | unix.MAP_ANONYMOUS) // MAP_SHARED_VALIDATE has that bit, too

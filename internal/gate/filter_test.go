@@ -357,7 +357,7 @@ func FuzzFilter(f *testing.F) {
 func TestFilterOfIPC(t *testing.T) {
 	const node, own, other = 3, 3<<call.HomeShift | 77, 4<<call.HomeShift | 77
 	const read, both = unix.PROT_READ, unix.PROT_READ | unix.PROT_WRITE
-	e := newEmulator(t, node)
+	e, queue := newEmulator(t, node), uint64(call.FirstOwnQueue(node))
 	numbers := map[string]uint32{}
 	for _, c := range call.IPC() {
 		numbers[c.Name] = uint32(c.X64)
@@ -375,6 +375,10 @@ func TestFilterOfIPC(t *testing.T) {
 		{"semctl", [6]uint64{other, 0, call.GetVal}, true}, {"semctl", [6]uint64{0, 0, call.SemInfo}, true},
 		{"msgctl", [6]uint64{own, unix.IPC_RMID}, false}, {"shmctl", [6]uint64{5, call.ShmStat}, true},
 		{"mq_timedsend", [6]uint64{3}, false}, {"mq_timedsend", [6]uint64{call.FirstFile}, true},
+		{"mq_notify", [6]uint64{queue}, false}, {"mq_notify", [6]uint64{queue + call.QueueNumbers - 1}, false},
+		{"mq_notify", [6]uint64{queue - 1}, true}, {"mq_notify", [6]uint64{queue + call.QueueNumbers}, true},
+		{"mq_getsetattr", [6]uint64{call.FirstQueue - 1}, false}, {"mq_getsetattr", [6]uint64{call.FirstQueue}, true},
+		{"mq_timedreceive", [6]uint64{call.EndFile}, false}, {"semctl", [6]uint64{own, 0, call.GetZCnt}, true},
 		{"mmap", [6]uint64{0, 4096, both, unix.MAP_PRIVATE}, false},
 		{"mmap", [6]uint64{0, 4096, both, unix.MAP_SHARED | unix.MAP_ANONYMOUS}, false},
 		{"mmap", [6]uint64{0, 4096, read, unix.MAP_SHARED}, true},

@@ -201,6 +201,37 @@ func (c *Call) Give(f *os.File, closeOnExec bool) {
 		c.Fail(e)
 		return
 	}
+	c.giveAt(f, at, closeOnExec)
+}
+
+// Reserve finds a free descriptor of the caller, process pid, among so many from first on; give ends the call with
+// that, and release must be called. Both are nil if there is none, or if the caller may get these by itself meanwhile.
+func (c *Call) Reserve(pid, first, count int32) (give func(f *os.File, closeOnExec bool), release func()) {
+	const margin = 128 // descriptors that its other threads may open
+	d, dir := c.desk, strconv.Itoa(c.TID)+"/fd"
+	var st unix.Stat_t // its size is how many are open
+	limits, err := proc.LimitsOf(c.TID)
+	if err != nil || unix.Fstatat(d.ids.dir, dir, &st, 0) != nil || st.Size+margin > int64(first) {
+		return nil, nil
+	}
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for at := first; at < first+count && uint64(at) < limits[unix.RLIMIT_NOFILE].Cur; at++ {
+		key := [2]int32{pid, at}
+		if !d.reserved[key] && errors.Is(unix.Fstatat(d.ids.dir, fmt.Sprint(dir, "/", at), &st,
+			unix.AT_SYMLINK_NOFOLLOW), unix.ENOENT) {
+			d.reserved[key] = true
+			return func(f *os.File, closeOnExec bool) { c.giveAt(f, int(at), closeOnExec) }, func() {
+				d.mu.Lock()
+				defer d.mu.Unlock()
+				delete(d.reserved, key)
+			}
+		}
+	}
+	return nil, nil
+}
+
+func (c *Call) giveAt(f *os.File, at int, closeOnExec bool) {
 	c.answer(func() error { return answerWithFile(c.held.fd, c.id, f, at, closeOnExec) })
 }
 

@@ -26,3 +26,19 @@ func WriteMemory(tid int, addr uint64, b []byte) error {
 	}
 	return err
 }
+
+// AwaitStop waits for the next stop of a tracee, and takes that. If it has ended instead, stopped is false, and it stays
+// the tracer's: its parent hears nothing until that calls wait(2).
+func AwaitStop(pid int) (ws unix.WaitStatus, stopped bool, err error) {
+	const trapped, offStatus = 4, 24 // CLD_TRAPPED, below which are the ends; of si_status
+	for {
+		var info unix.Siginfo
+		if err := unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WNOWAIT|unix.WALL, nil); err != nil ||
+			info.Code < trapped {
+			return 0, false, err
+		}
+		if unix.Waitid(unix.P_PID, pid, &info, unix.WSTOPPED|unix.WNOHANG|unix.WALL, nil) == nil && info.Signo != 0 {
+			return unix.WaitStatus(*(*uint32)(unsafe.Add(unsafe.Pointer(&info), offStatus))<<8 | 0x7f), true, nil
+		}
+	}
+}

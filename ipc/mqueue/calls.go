@@ -22,13 +22,10 @@ type operation func(ctx context.Context, c *gate.Call, m *mirror, f *os.File) (i
 // onMirror answers the calls whose first argument is a mirror, and leaves the others to the kernel.
 func (q *Queues) onMirror(op operation) func(context.Context, *gate.Call) {
 	return func(ctx context.Context, c *gate.Call) {
-		st, err := statOf(c.TID, c.Int(0)) // it may be a queue of this kernel, which must not be opened and closed
-		if err != nil || st.Dev != q.device || !q.begun(ctx) {
+		if !q.begun(ctx) {
 			return
 		}
-		q.mu.Lock()
-		m := q.byInode[st.Ino]
-		q.mu.Unlock()
+		m := q.mirrorAt(c.TID, c.Int(0))
 		if m == nil {
 			return
 		}
@@ -45,6 +42,17 @@ func (q *Queues) onMirror(op operation) func(context.Context, *gate.Call) {
 			m.done(c.Seq)
 		}
 	}
+}
+
+// mirrorAt is the one that a descriptor of a thread is, or nil.
+func (q *Queues) mirrorAt(tid int, fd int32) *mirror {
+	st, err := statOf(tid, fd) // it may be a queue of this kernel, which must not be opened and closed
+	if err != nil || st.Dev != q.device {
+		return nil
+	}
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.byInode[st.Ino]
 }
 
 // send is mq_timedsend(2); the checks are in the order of ipc/mqueue.c.

@@ -327,7 +327,9 @@ func (s *home) carryOut(h *handle, r *Request) *Reply {
 			_ = s.arm(h, true) // else it stays fired
 		}
 	case Op_ARM:
-		e = s.arm(h, r.Late)
+		if !s.takeOver(h, s.handles[string(r.Name)]) {
+			e = s.arm(h, r.Late)
+		}
 	case Op_DISARM:
 		s.disarm(h)
 	default:

@@ -82,13 +82,17 @@ func execute(who *Who, c sys.Call) (int64, unix.Errno) {
 	if who == nil {
 		err = sys.Make(&calls[0])
 	} else {
-		err = sys.Deputize(sys.Identity{PID: int(who.Pid), UID: who.Uid, EUID: who.Euid, GID: who.Gid,
-			EGID: who.Egid, Groups: who.Groups, Caps: who.Caps}, calls)
+		err = sys.Deputize(who.identity(), calls)
 	}
 	if err != nil {
 		return 0, unix.EIO
 	}
 	return calls[0].Ret, calls[0].Errno()
+}
+
+func (w *Who) identity() sys.Identity {
+	return sys.Identity{PID: int(w.Pid), UID: w.Uid, EUID: w.Euid, GID: w.Gid, EGID: w.Egid, Groups: w.Groups,
+		Caps: w.Caps}
 }
 
 // forFiles is a caller as the kernel judges its access to a file.
@@ -131,12 +135,19 @@ func word(b []byte, i int) int64 { return int64(binary.NativeEndian.Uint64(b[8*i
 func (q queue) register(on bool) unix.Errno {
 	c := sys.Call{Nr: unix.SYS_MQ_NOTIFY, Args: [6]uint64{uint64(q.fd)}}
 	if on {
-		event := make([]byte, sigeventSize)
-		binary.NativeEndian.PutUint32(event[12:], sigevNone)
-		c.Mem = []sys.Memory{{Arg: 1, Data: event}}
+		c.Mem = []sys.Memory{{Arg: 1, Data: (&Registration{How: sigevNone}).event()}}
 	}
 	_, e := execute(nil, c)
 	return e
+}
+
+// event is its struct sigevent.
+func (r *Registration) event() []byte {
+	b := make([]byte, sigeventSize)
+	binary.NativeEndian.PutUint64(b, r.Value)
+	binary.NativeEndian.PutUint32(b[8:], uint32(r.Signal))
+	binary.NativeEndian.PutUint32(b[12:], uint32(r.How))
+	return b
 }
 
 // registered is the process that is so for notification, or 0.

@@ -35,6 +35,7 @@ type mirror struct {
 	poked  chan struct{} // of capacity 1
 
 	notifying sync.Mutex // of changes of registration
+	leftUntil time.Time  // under that: how long one waits for its process to arrive elsewhere
 	asking    sync.Mutex // one request at a time
 
 	mu           sync.Mutex
@@ -192,13 +193,14 @@ func (m *mirror) tend(ctx context.Context) {
 			pause = soonTime
 		case <-timer.C:
 		}
-		if m.settle(ctx) {
+		registered := m.settle(ctx)
+		if registered {
 			pause = min(pause, registeredTime)
 		}
 		st, _, _ := m.look()
 		if now, later := m.used(); later && st != nil {
 			_, _ = m.ask(ctx, &Request{Op: Op_STAT}) // to learn that a copy has taken its place
-		} else if !now && !later && m.end(ctx) {
+		} else if !now && !later && !registered && m.end(ctx) {
 			return
 		}
 		timer.Reset(pause)

@@ -33,7 +33,7 @@ const (
 	Op_UNLINK  Op = 4
 	Op_SEND    Op = 5
 	Op_RECEIVE Op = 6
-	Op_ARM     Op = 7 // register for notification
+	Op_ARM     Op = 7 // register for notification; instead of the handle that name is, if any
 	Op_DISARM  Op = 8
 )
 
@@ -600,6 +600,7 @@ type Registration struct {
 	Value         uint64                 `protobuf:"varint,7,opt,name=value,proto3" json:"value,omitempty"`
 	Cookie        []byte                 `protobuf:"bytes,8,opt,name=cookie,proto3" json:"cookie,omitempty"`  // of SIGEV_THREAD
 	Socket        uint64                 `protobuf:"varint,9,opt,name=socket,proto3" json:"socket,omitempty"` // its inode
+	Leaves        string                 `protobuf:"bytes,10,opt,name=leaves,proto3" json:"leaves,omitempty"` // the handle by which it is made, while its process may be moving
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -697,6 +698,13 @@ func (x *Registration) GetSocket() uint64 {
 	return 0
 }
 
+func (x *Registration) GetLeaves() string {
+	if x != nil {
+		return x.Leaves
+	}
+	return ""
+}
+
 var File_ipc_mqueue_mqueue_proto protoreflect.FileDescriptor
 
 const file_ipc_mqueue_mqueue_proto_rawDesc = "" +
@@ -747,7 +755,7 @@ const file_ipc_mqueue_mqueue_proto_rawDesc = "" +
 	"\x04node\x18\x02 \x01(\rR\x04node\x12\x16\n" +
 	"\x06access\x18\x03 \x01(\rR\x06access\x12\x12\n" +
 	"\x04user\x18\x04 \x01(\rR\x04user\x12\x14\n" +
-	"\x05calls\x18\x05 \x03(\x04R\x05calls\"\xdf\x01\n" +
+	"\x05calls\x18\x05 \x03(\x04R\x05calls\"\xf7\x01\n" +
 	"\fRegistration\x12\x12\n" +
 	"\x04call\x18\x01 \x01(\x04R\x04call\x12!\n" +
 	"\x03who\x18\x02 \x01(\v2\x0f.ssi.mqueue.WhoR\x03who\x12\x18\n" +
@@ -757,7 +765,9 @@ const file_ipc_mqueue_mqueue_proto_rawDesc = "" +
 	"\x06signal\x18\x06 \x01(\x05R\x06signal\x12\x14\n" +
 	"\x05value\x18\a \x01(\x04R\x05value\x12\x16\n" +
 	"\x06cookie\x18\b \x01(\fR\x06cookie\x12\x16\n" +
-	"\x06socket\x18\t \x01(\x04R\x06socket*e\n" +
+	"\x06socket\x18\t \x01(\x04R\x06socket\x12\x16\n" +
+	"\x06leaves\x18\n" +
+	" \x01(\tR\x06leaves*e\n" +
 	"\x02Op\x12\b\n" +
 	"\x04STAT\x10\x00\x12\b\n" +
 	"\x04OPEN\x10\x01\x12\b\n" +

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -45,7 +46,7 @@ func (q *Queues) notify(ctx context.Context, c *gate.Call, m *mirror, _ *os.File
 	for _, other := range same { // its process may have closed it just now
 		other.settle(ctx)
 	}
-	return 0, m.register(ctx, r)
+	return 0, m.register(ctx, r, "")
 }
 
 // readRegistration checks the arguments as do_mq_notify in ipc/mqueue.c does.
@@ -66,13 +67,7 @@ func readRegistration(c *gate.Call, who call.Caller) (*Registration, unix.Errno)
 	default:
 		return nil, unix.EINVAL
 	}
-	pidfd, err := unix.PidfdOpen(int(who.PID), 0)
-	if err != nil {
-		return nil, unix.ENOMEM
-	}
-	defer func() { _ = unix.Close(pidfd) }()
-	r.Process, err = sys.Inode(pidfd)
-	return r, sys.Errno(err)
+	return r, r.identify()
 }
 
 // readSocket takes what the C library passes for SIGEV_THREAD: a netlink socket, and a cookie to send there.
@@ -108,17 +103,23 @@ func statOf(tid int, fd int32) (st unix.Stat_t, err error) {
 	return st, err
 }
 
-func (m *mirror) register(ctx context.Context, r *Registration) unix.Errno {
+// register makes a registration; for a process that has moved, instead of that of its old handle.
+func (m *mirror) register(ctx context.Context, r *Registration, old string) unix.Errno {
 	m.notifying.Lock()
 	defer m.notifying.Unlock()
-	if old := m.registered(); old != nil && old.Call == r.Call { // by an earlier life of the role
+	if is := m.registered(); is != nil && is.Call == r.Call { // by an earlier life of the role
 		return 0
-	} else if old != nil {
+	} else if is != nil {
 		return unix.EBUSY
 	}
-	if _, e := m.ask(ctx, &Request{Op: Op_ARM, Call: r.Call}); e != 0 {
+	if _, e := m.ask(ctx, &Request{Op: Op_ARM, Call: r.Call, Name: []byte(old), Late: old != ""}); e != 0 {
 		return e
 	}
+	return m.note(r)
+}
+
+// note makes r the registration, also for the next life of the role.
+func (m *mirror) note(r *Registration) unix.Errno {
 	defer m.poke()
 	text, err := proto.Marshal(r)
 	if err != nil || whole.Write(m.path()+call.QueueNotifies, 0o600, text) != nil {
@@ -134,7 +135,7 @@ func (m *mirror) register(ctx context.Context, r *Registration) unix.Errno {
 func (m *mirror) recall() {
 	r := new(Registration)
 	if text, err := os.ReadFile(m.path() + call.QueueNotifies); err == nil && proto.Unmarshal(text, r) == nil {
-		m.registration = r
+		m.registration, m.leftUntil = r, time.Now().Add(arrivalTime)
 	}
 }
 
@@ -163,7 +164,7 @@ func (m *mirror) settle(ctx context.Context) bool {
 	r, st, lost, receivers := m.registration, m.state, m.lost, m.receivers
 	m.mu.Unlock()
 	switch {
-	case r == nil:
+	case r == nil, m.travels(r, st):
 	case !m.heldBy(r):
 		m.finish(r, nil)
 	case lost: // so that its process learns of that

@@ -5,16 +5,17 @@ import (
 	"crypto/rand"
 	"encoding/binary"
 	"os"
-	"path"
+	"strconv"
 	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
-	"ssi/internal/errno"
+	"ssi/internal/call"
 	"ssi/internal/gate"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/ipc/names"
@@ -76,13 +77,16 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 	}
 	defer release()
 	switch {
+	case found.Node == q.host.Self && flags&exclusive == exclusive && c.Again:
+		return unix.EIO // an earlier life of the role may have made it
+	case found.Node != 0 && flags&exclusive == exclusive:
+		return unix.EEXIST
+	case (found.Node == q.host.Self || found.Node == 0 && flags&unix.O_CREAT != 0) && q.openHere(c, name, who):
 	case found.Node == 0 && flags&unix.O_CREAT != 0:
 		c.ContinueUntil(ctx, makeTime, func() bool { // so the kernel charges and judges the caller itself
 			_, made := q.home.inodeOf(name)
 			return made
 		})
-	case found.Node != 0 && flags&exclusive == exclusive:
-		return unix.EEXIST
 	case found.Node == 0 || found.Node == q.host.Self:
 		c.Continue()
 	default:
@@ -97,6 +101,45 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 		return m.give(c, flags&unix.O_NONBLOCK)
 	}
 	return 0
+}
+
+// openHere answers a call for a queue of this kernel with a descriptor that the caller can move with (call.OwnQueue).
+// If it reports false, that is left to the kernel, which also knows the errors.
+func (q *Queues) openHere(c *gate.Call, name string, who *Who) bool {
+	caller, _ := c.Caller()
+	give, release := c.Reserve(caller.PID, call.FirstOwnQueue(q.host.Self), call.QueueNumbers)
+	if give == nil {
+		return false
+	}
+	defer release()
+	open := sys.Call{Nr: unix.SYS_MQ_OPEN, Args: [6]uint64{1: c.Args[1], 2: c.Args[2]},
+		Mem: []sys.Memory{{Arg: 0, Data: append([]byte(name), 0)}}}
+	if c.Args[3] != 0 {
+		open.Mem = append(open.Mem, sys.Memory{Arg: 3, Data: make([]byte, attrSize)})
+	}
+	status, _ := proc.File(c.TID, "status") // else there is no umask
+	umask, err := strconv.ParseUint(string(proc.Field(status, "Umask")), 8, 32)
+	limits, failed := proc.LimitsOf(c.TID)
+	if err != nil || failed != nil || c.Args[3] != 0 && c.Read(c.Args[3], open.Mem[1].Data) != 0 || !c.Waits() {
+		return false
+	}
+	most := binary.NativeEndian.AppendUint64(nil, limits[unix.RLIMIT_MSGQUEUE].Cur)
+	calls := []sys.Call{
+		{Nr: unix.SYS_UNSHARE, Args: [6]uint64{unix.CLONE_FS}}, {Nr: unix.SYS_UMASK, Args: [6]uint64{umask}},
+		// It fails only if the limit of this process is lower.
+		{Nr: unix.SYS_PRLIMIT64, Args: [6]uint64{0, unix.RLIMIT_MSGQUEUE},
+			Mem: []sys.Memory{{Arg: 2, Data: append(most, most...)}}},
+		open,
+	}
+	if _ = sys.Deputize(who.identity(), calls); calls[3].Ret <= 0 { // 0: it was not begun; this process has that descriptor
+		return false
+	}
+	opened := queue{os.NewFile(uintptr(calls[3].Ret), "queue"), int(calls[3].Ret)}
+	give(opened.file, true)
+	q.home.mu.Lock()
+	defer q.home.mu.Unlock()
+	q.home.close(opened)
+	return true
 }
 
 // newMirror makes one, and by r its handle. It is awaited. The FIFO is first: by that the next life of the role
@@ -157,23 +200,6 @@ func (q *Queues) unlink(ctx context.Context, c *gate.Call) {
 	if e == 0 || ctx.Err() == nil {
 		c.Answer(0, e)
 	}
-}
-
-// copyMirror is api.MethodCopyQueue.
-func (q *Queues) copyMirror(ctx context.Context, p api.CopyQueue) (name string, err error) {
-	const op = "open a message queue"
-	var old mirror
-	if !old.parse(p.Name) {
-		return "", errno.New(errno.Invalid, op, 0, "%q is not the name of an open one", p.Name)
-	} else if !q.begun(ctx) {
-		return "", context.Cause(ctx)
-	}
-	m, e := q.newMirror(ctx, old.home, old.user, &Request{Op: Op_COPY, Name: []byte(old.handle), Close: p.Close})
-	if e != 0 {
-		return "", errno.New(errno.Unavailable, op, old.home, "%w", e)
-	}
-	m.await(arrivalTime)
-	return path.Base(m.path()), nil
 }
 
 // list is api.MethodQueues.

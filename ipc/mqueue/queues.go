@@ -84,7 +84,9 @@ func (q *Queues) handle() {
 	h.Calls.Handle(nrNotify, q.onMirror(q.notify))
 	h.Calls.Handle(nrAttributes, q.onMirror(attributes))
 	h.API.Handle(api.MethodQueues, api.Limited(false, api.Answers(q.home.list)))
-	h.API.Handle(api.MethodCopyQueue, api.Limited(true, api.Answers(q.copyMirror)))
+	h.API.Handle(api.MethodLeaveQueue, api.Limited(true, api.Answers(q.leave)))
+	h.API.Handle(api.MethodEnterQueue, api.Limited(true, api.Answers(q.enter)))
+	h.API.Handle(api.MethodResumeQueue, api.Limited(true, api.Answers(q.resume)))
 	h.Transport.Handle(methodDo, ics.Unary(func(ctx context.Context, r *Request) (*Reply, error) {
 		if !q.begun(ctx) {
 			return nil, context.Cause(ctx)

@@ -8,8 +8,8 @@ import (
 	"ssi/internal/id"
 )
 
-// dyingTime is how long a call is held whose process is about to be killed.
-const dyingTime = time.Second
+// dyingTime is how long a call is held whose process is about to be killed. It may live on, if its origin shuts down.
+const dyingTime = 10 * time.Second
 
 // guests is the processes that wait here from another node than their origin. SIGKILL ends the surrogate of such a one
 // first, and its parent takes that for the end: from then on its calls must take nothing.
@@ -21,6 +21,7 @@ type guests struct {
 type guest struct {
 	watched chan struct{}   // closed when its origin knows of it
 	killed  context.Context // ends with its surrogate
+	origin  context.Context // the life of that
 	calls   sync.RWMutex    // each has it to read while it is with a deputy
 }
 
@@ -33,9 +34,9 @@ func (s *Service) guest(pid int32) *guest {
 		return g
 	}
 	killed, kill := context.WithCancel(context.Background())
-	g := &guest{watched: make(chan struct{}), killed: killed}
+	origin := id.PID(pid).Home()
+	g := &guest{watched: make(chan struct{}), killed: killed, origin: s.host.Life(origin)}
 	began := s.undo.begin(func() {
-		origin := id.PID(pid).Home()
 		watched := sync.OnceFunc(func() { close(g.watched) })
 		defer watched()
 		s.undo.awaitEnd(origin, &Process{Pid: pid}, watched, func(seen bool) {
@@ -58,7 +59,7 @@ func (s *Service) guest(pid int32) *guest {
 }
 
 // wait calls run with a context that ends when the guest is killed, too.
-func (g *guest) wait(ctx context.Context, run func(context.Context) (*Reply, error)) (*Reply, error) {
+func (g *guest) wait(ctx context.Context, w *waiter, run func(context.Context) (*Reply, error)) (*Reply, error) {
 	sleep(ctx, flushTime, g.watched)
 	living, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -69,7 +70,10 @@ func (g *guest) wait(ctx context.Context, run func(context.Context) (*Reply, err
 	}
 	reply, err := run(living)
 	if g.calls.RUnlock(); !reply.GetDone() && g.killed.Err() != nil {
-		sleep(ctx, dyingTime, nil) // else its node tries again
+		if w != nil {
+			w.aside.Store(true)
+		}
+		sleep(ctx, dyingTime, g.origin.Done()) // else its node tries again
 	}
 	return reply, err
 }

@@ -65,7 +65,7 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 		g = s.guest(r.GetPid())
 	}
 	if g != nil {
-		reply, err = g.wait(ctx, run)
+		reply, err = g.wait(ctx, j.waiter, run)
 	} else {
 		reply, err = run(ctx)
 	}

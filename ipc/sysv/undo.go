@@ -66,7 +66,7 @@ func (u *undo) run(ctx context.Context, from id.Node, pid int32, j job) (*Reply,
 	}
 	for {
 		if j.wait {
-			j.waiter.behind.Store(len(p.turn) > 0)
+			j.waiter.aside.Store(len(p.turn) > 0)
 		}
 		if err := p.take(ctx, j.wait); err != nil {
 			return nil, err

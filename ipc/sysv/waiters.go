@@ -29,8 +29,8 @@ type waiters struct {
 
 // waiter is one of these.
 type waiter struct {
-	tid    atomic.Int32 // of the deputy that has it; 0: none yet
-	behind atomic.Bool  // another thread of its process has that deputy
+	tid   atomic.Int32 // of the deputy that has it; 0: none yet
+	aside atomic.Bool  // it waits without: another thread of its process has that, or the process is being killed
 }
 
 func (w *waiters) add(key callKey) (_ *waiter, remove func()) {
@@ -48,7 +48,7 @@ func (w *waiters) add(key callKey) (_ *waiter, remove func()) {
 	}
 }
 
-// sleeps reports whether a call has come as far as it can: into the queue of the kernel, or behind one that has.
+// sleeps reports whether a call has come as far as it can: into the queue of the kernel, or aside.
 func (w *waiters) sleeps(key callKey) bool {
 	w.mu.Lock()
 	one := w.all[key]
@@ -56,7 +56,7 @@ func (w *waiters) sleeps(key callKey) bool {
 		return false
 	}
 	in, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/syscall", one.tid.Load())) // there is no thread 0
-	return one.behind.Load() || bytes.HasPrefix(in, fmt.Append(nil, unix.SYS_SEMOP, " "))
+	return one.aside.Load() || bytes.HasPrefix(in, fmt.Append(nil, unix.SYS_SEMOP, " "))
 }
 
 // counts reports whether a call asks how many wait.

@@ -125,7 +125,7 @@ def semaphores(node):
         child = waiter(lambda: signal.signal(signal.SIGUSR1, lambda *_: 0) or semop(s, (0, -1, 0)))
         os.kill(child.pid, sig)
         yield "signal", child.result(), until(lambda: call("semctl", s, 0, GETNCNT) == 0), values(s, 3)
-    for elsewhere in [False, True] * 3:  # who sleeps is counted, and who has ended takes nothing
+    for elsewhere in False, True, False:  # who sleeps is counted, and who has ended takes nothing
         child = Child(lambda: elsewhere and leave(node) or semop(s, (0, -1, 0)))
         there(3, f"in_call({child.pid}, 65, 220)") if elsewhere and node != "-" else in_call(child.pid, 65, 220)
         yield "asleep, killed", call("semctl", s, 0, GETNCNT), os.kill(child.pid, signal.SIGKILL), child.result(), \

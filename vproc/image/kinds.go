@@ -33,7 +33,7 @@ func kinds() []kind {
 		{"epoll", 0, anonymous("eventpoll"), describeEpoll, reopenEpoll, finishEpoll},
 		{"inotify", 0, isInotify, describeInotify, reopenInotify, nil},
 		{kindPidfd, 2, isPidfd, describePidfd, reopenPidfd, finishPidfd},
-		{"message queue", 0, isQueue, describeQueue, reopenQueue, nil},
+		{kindQueue, 0, isQueue, describeQueue, reopenQueue, nil},
 		{"pipe", 2, isPipe, describePipe, reopenPipe, nil},
 		{kindSocket, 6, isSocket, describeSocket, reopenSocket, nil},
 		{"device", 1, isDevice, describeDevice, reopenDevice, nil},

@@ -68,8 +68,9 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 	if err := r.findRoot(pid); err != nil {
 		return nil, err
 	}
-	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.findDirectory, r.reserveHugePages,
-		r.findInodes, r.reopenSteered, r.findPuller, func() error { return r.reserveLocks(pid) }, r.tellLacks} {
+	for _, step := range []func() error{r.checkMachine, r.checkThreads, r.checkQueues, r.findDirectory,
+		r.reserveHugePages, r.findInodes, r.reopenSteered, r.findPuller,
+		func() error { return r.reserveLocks(pid) }, r.tellLacks} {
 		if err := step(); err != nil {
 			r.Close()
 			return nil, err

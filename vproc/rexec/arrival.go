@@ -127,7 +127,7 @@ func (a *arrival) build(in *image.Reader) error {
 			a.abandon(p, in.Process.Members)
 			return err
 		}
-		if d.resumeIPC(p); a.remnant != nil {
+		if a.remnant != nil {
 			d.forgetRemnant(a.remnant, false)
 		}
 		d.tellPlaced(pid, true)
@@ -159,7 +159,10 @@ func (a *arrival) restore(p *inject.Process, in *image.Reader) error {
 	if r.Close(); err != nil {
 		return err
 	}
-	return a.awaitCommit()
+	if err = a.awaitCommit(); err == nil {
+		a.s.resumeIPC(p, r.Files)
+	}
+	return err
 }
 
 var errStayed = errors.New("it has stayed")

@@ -61,7 +61,7 @@ func (a *arrival) comeHome(in *image.Reader) error {
 			return err
 		}
 		r.Close()
-		d.resumeIPC(p)
+		d.resumeIPC(p, r.Files)
 		a.End(true)
 		return p.Release()
 	})

@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"context"
+	"errors"
 	"os"
 
 	"ssi/internal/api"
@@ -23,10 +24,11 @@ func (d *Daemon) withdrawCalls() {
 	}
 }
 
-// resumeIPC gives a process that is about to run here what the role iod has kept for it.
-func (d *Daemon) resumeIPC(p *inject.Process) {
-	if err := image.ResumeUndo(p); err != nil {
-		d.log.Warn("a process has not got back what it has to undo on semaphores", "op", "migrate", "pid", p.PID,
-			"err", err)
+// resumeIPC gives a process that is about to run here what the role iod has kept for it. files is those that it has
+// come with.
+func (d *Daemon) resumeIPC(p *inject.Process, files []*image.File) {
+	if err := errors.Join(image.ResumeUndo(p), image.ResumeNotifications(p, files)); err != nil {
+		d.log.Warn("a process lacks what it has to undo on a semaphore, or the notification by a message queue",
+			"op", "migrate", "pid", p.PID, "err", err)
 	}
 }

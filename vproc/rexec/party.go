@@ -220,7 +220,7 @@ func (g party) commit(d *Daemon, share bool) (err error) {
 	for _, m := range g {
 		defer func() {
 			if m.p != nil {
-				d.resumeIPC(m.p)
+				d.resumeIPC(m.p, nil)
 			}
 		}()
 		if err := image.LeaveUndo(m.p); err != nil {

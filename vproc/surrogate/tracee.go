@@ -104,13 +104,9 @@ func (t *tracee) sleep() {
 
 // wait waits for its next stop, and takes the signal that is the reason for that. The error may be EINTR.
 func (t *tracee) wait() (ws unix.WaitStatus, err error) {
-	const trapped = 4 // CLD_TRAPPED; the codes below it are those of ends
-	var next unix.Siginfo
-	err = unix.Waitid(unix.P_PID, t.PID, &next, unix.WEXITED|unix.WNOWAIT|unix.WALL, nil)
-	if err == nil && next.Code < trapped {
+	ws, stopped, err := sys.AwaitStop(t.PID)
+	if err == nil && !stopped {
 		t.ended()
-	}
-	if err == nil {
 		_, err = unix.Wait4(t.PID, &ws, unix.WALL, nil)
 	}
 	if errors.Is(err, unix.EINTR) {
