@@ -6,6 +6,9 @@
 // the kernel's own. Its descriptor has a number for which the gate catches the other calls (calls.go, notify.go).
 // Under any other number the kernel refuses them, as it is no queue.
 //
+// At the home a deputy opens the queue, so that it can have a number which all other nodes catch (call.OwnQueue). Its
+// process can then move, and has a mirror under that number elsewhere (moves.go).
+//
 // Nothing waits at the home: a caller waits on its own node until the mirror says that it may succeed, and tries
 // again. So a signal, a time limit or the caller's death never has to be raced against a message. The home remembers
 // what a call has done until its caller has the answer, and a call that comes again gets the same one. Only a call

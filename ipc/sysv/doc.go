@@ -4,7 +4,9 @@
 // An object lives in the kernel of the node where it was made, its home, and its identifier says which that is
 // (call.Home). Calls about it never leave the kernel there. On other nodes they are caught, and a thread of the
 // home makes them in the caller's name (deputy.go); so that kernel judges, queues who waits, and keeps what SEM_UNDO
-// is to undo (undo.go).
+// is to undo (undo.go). A process that leaves the home gives that to its deputy, and takes it when it enters.
+//
+// A deputy must not wait for longer than its caller lives, nor a count miss it: watched.go, guests.go, waiters.go.
 //
 // The calls that make an object or find a key are always caught, and the caller's own kernel makes it: it is only told
 // the identifier before (get.go). What no node has given out, the objects of containers, services, localview and
@@ -18,9 +20,10 @@
 //
 // # Goroutines and locks
 //
-// A deputy is a goroutine with a thread; each process with SEM_UNDO has one, and one more that waits for its end. Run
-// waits for them. All mutexes are leaves; kind.turn is held while the caller's kernel makes an object, and
-// process.turn while its deputy works.
+// A deputy is a goroutine with a thread; each process with SEM_UNDO has one, and one more that waits for its end, as
+// has each guest. Run waits for them. guests.mu comes before undo.mu, and that before deputies.mu; all other mutexes
+// are leaves. kind.turn is held while the caller's kernel makes an object, and process.turn and guest.calls while a
+// deputy works.
 //
 // # Limits
 //
