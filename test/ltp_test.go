@@ -92,7 +92,10 @@ func TestIPCSuite(t *testing.T) {
 			c.login(1, string(program), "install", "/dev/stdin", "/srv/"+k.name)
 			for _, spread := range []string{"none", "callers", "children"} {
 				got := c.login(1, "", "sh", "-c", brief+"TMPDIR=/srv LD_PRELOAD=/srv/spread.so SPREAD=$0 /srv/$1 2>&1"+after+
-					"; ipcrm -a; rm -f /dev/mqueue/*", spread, k.name).stdout
+					"; ipcrm -a", spread, k.name).stdout
+				if k.name == "mq_open01" { // it sets that limit, and may restore it on the other node
+					c.do(1, "sh", "-c", "echo 256 >/proc/sys/fs/mqueue/queues_max")
+				}
 				passed, bad := ltpResults(got)
 				c.t.Logf("%s: %d passed, on Linux %d; %d moves, %d refused", spread, passed, want,
 					strings.Count(got, "spread: moved"), strings.Count(got, "spread: refused"))

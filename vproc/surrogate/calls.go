@@ -126,7 +126,7 @@ func (t *tracee) forkTwice(pid int) error {
 		return err
 	}
 	defer func() { _, _ = t.call(unix.SYS_WAIT4, child, 0, unix.WALL, 0) }()
-	between, err := attach(&Process{PID: child})
+	between, err := attach(&Process{PID: child, ended: func() {}})
 	if err != nil {
 		return errors.Join(err, unix.Kill(child, unix.SIGKILL))
 	}
