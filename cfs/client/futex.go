@@ -40,11 +40,11 @@ func (c *Client) lookForWaiters(ctx context.Context) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	began, changed := time.Now(), c.lastDoubt
-	nodes, files := map[sys.FileID]*node{}, map[sys.FileID]bool{}
+	nodes, files := map[*node]sys.FileID{}, map[sys.FileID]bool{}
 	for _, n := range slices.Collect(maps.Keys(c.doubted)) {
 		c.look(n, func(fd int) { // a new process of the client has no attributes without a token
 			if file, err := futex.FileOf(fd); err == nil {
-				nodes[file], files[file] = n, true
+				nodes[n], files[file] = file, true
 			}
 		})
 	}
@@ -56,8 +56,11 @@ func (c *Client) lookForWaiters(ctx context.Context) bool {
 			}
 		})
 	}
-	for file, its := range waiters {
-		n := nodes[file]
+	for n, file := range nodes { // subvolumes of Btrfs have the same inode numbers
+		its := waiters[file]
+		if its == nil {
+			continue
+		}
 		var err error
 		for _, offset := range c.changedWords(ctx, n, its) { // no token is pinned then: the kernel reads their pages
 			c.look(n, func(fd int) {

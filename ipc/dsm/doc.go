@@ -8,8 +8,8 @@
 // read, and punched out of the file (memory.go). A node leaves when it has no use for the object any more, and returns
 // its pages; lingerTime after the last one the object is native again.
 //
-// A futex is its kernel's. So futex.go finds who waits for a word of a page that has been away, and wakes them if that
-// has changed.
+// A futex is its kernel's. So futex.go has package futex find who waits for a word of a page that has been away, and
+// wakes them if that has changed.
 //
 // Messages go by one link to each node, which loses none when a connection breaks (link.go). A node counts as dead
 // when the cluster says so, or when its role has started anew. PID 1 keeps all files, so that nobody reads zeros
