@@ -322,3 +322,23 @@ func TestIPCQueuesOnce(t *testing.T) {
 	receiver.says(`len(got), got == [f"{i}:0" for i in range(len(got))]`, "("+sent+", True)")
 	t.Log(sent, "messages")
 }
+
+// TestIPCNotifiedWhileMoving: no notification is lost or doubled, whenever in a move its message comes.
+func TestIPCNotifiedWhileMoving(t *testing.T) {
+	if os.Getenv("SSI_TEST_IPC") == "" {
+		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
+	}
+	c := start(t, 3, profile("lan"))
+	home, p := c.puppet(1), c.puppet(2)
+	home.does(`q, back = mq_open("/forth", O_RDWR | O_CREAT), mq_open("/back", O_RDWR | O_CREAT); n = 0`)
+	p.does(`q, back = mq_open("/forth", O_RDWR | O_NONBLOCK), mq_open("/back")`)
+	p.begin(`len(list(iter(lambda: (notify(q), send(back, ""), signal.sigwait([signal.SIGUSR2]), receive(q))[3], "end:0")))`)
+	home.does(`t = threading.Thread(target=exec, args=["while not called.is_set(): receive(back); time.sleep(n %% 7 / 500); ` +
+		`send(q, 'x'); n += 1", globals()]); t.start()`)
+	for round := range 90 {
+		c.user(1, fmt.Sprint("migrate ", 1+round%3, " ", p.pid))
+		home.comesTo("n > "+home.ask("n"), "True")
+	}
+	home.does(`called.set(); t.join(); receive(back); send(q, "end")`)
+	p.then(home.ask("n"))
+}

@@ -2,6 +2,7 @@ package test
 
 import (
 	"fmt"
+	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -154,4 +155,28 @@ func sysvNodeDies(c *cluster) {
 	}
 	c.user(2, "kill $(cat /run/pid)")
 	c.userSees(1, held, "(1,)")
+}
+
+// TestIPCKilledWhileMoving: what a process holds by SEM_UNDO is held while it lives and given back once, whenever in a move it is killed.
+func TestIPCKilledWhileMoving(t *testing.T) {
+	if os.Getenv("SSI_TEST_IPC") == "" {
+		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
+	}
+	c := startMoving(t, 3, "sysv.py")
+	for _, home := range []string{"1", "2"} {
+		c.stock(nil, withSysV(`s = there(`+home+`, "call(\"semget\", 0, 1, 0o600)")
+semop(s, (0, 5, 0))
+def wander():
+    semop(s, (0, -1, UNDO))
+    for n in range(1, 1 << 30): libc.syscall(0x5506, 1 + n % 3)
+for round in range(40):
+    child = Child(wander)
+    until(lambda: values(s, 1) != (5,))
+    for _ in range(3 * round): assert (time.sleep(0.001), values(s, 1))[1] == (4,), round
+    os.kill(child.pid, 9), os.waitpid(child.pid, 0), os.close(child.out)
+    limit = time.time() + 30
+    until(lambda: values(s, 1) != (4,) or time.time() > limit)
+    assert values(s, 1) == (5,), (round, values(s, 1))
+print(values(s, 1))`), `^\(5,\)\n$`)
+	}
 }

@@ -18,12 +18,11 @@ import (
 
 func semopOf(p *inject.Process) sys.Semop {
 	return func(set int, operations []byte) error {
-		var b inject.Batch
-		c := b.Try(unix.SYS_SEMOP, set, operations, len(operations)/sys.OperationSize)
-		if err := p.Main().Run(&b); err != nil {
+		value, err := p.Main().Witness(unix.SYS_SEMOP, set, operations, len(operations)/sys.OperationSize)
+		if err != nil {
 			return fmt.Errorf("semop: %w", err)
-		} else if c.Value < 0 {
-			return unix.Errno(-c.Value)
+		} else if value < 0 {
+			return unix.Errno(-value)
 		}
 		return nil
 	}

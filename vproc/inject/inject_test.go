@@ -91,3 +91,25 @@ func TestTracerDies(t *testing.T) {
 		unharmed()
 	}
 }
+
+// Of a process that is killed it is known which calls it has made.
+func TestWitness(t *testing.T) {
+	pid, _ := cat(t)
+	testkit.Must(t, sys.OnThread(func() error {
+		p, err := Seize(t.Context(), pid, nil)
+		if err != nil {
+			return err
+		}
+		defer p.Kill()
+		if value, err := p.Main().Witness(unix.SYS_CLOSE, -1); err != nil || value != -int64(unix.EBADF) {
+			t.Errorf("a call that fails: %d, %v", value, err)
+		}
+		if value, err := p.Main().Witness(unix.SYS_KILL, pid, int(unix.SIGKILL)); err != nil || value != 0 {
+			t.Errorf("the call in which it is killed: %d, %v", value, err)
+		}
+		if _, err := p.Main().Witness(unix.SYS_KILL, pid, 0); err == nil {
+			t.Error("it has made a call after its end")
+		}
+		return nil
+	}))
+}

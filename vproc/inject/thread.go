@@ -230,6 +230,8 @@ func (t *Thread) until(goOn func(tid, signal int) error, by unix.Signal) error {
 		switch pass = 0; {
 		case err != nil:
 			return err
+		case ws>>16 == unix.PTRACE_EVENT_EXIT:
+			return errDying
 		case ws>>16 != 0:
 		case ws.StopSignal() == by:
 			return nil
