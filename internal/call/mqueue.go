@@ -12,7 +12,10 @@ const (
 // A filter knows a queue by its descriptor only. Those from FirstQueue to FirstFile are in ranges of QueueNumbers, and
 // a node gives the queues of its own kernel the numbers of one. Its filter lets these pass, and catches the others: so
 // calls stay in the kernel at the home, and reach it from where the process moves.
-const FirstQueue, QueueNumbers = 256, 16
+const (
+	FirstQueue   = 256
+	QueueNumbers = 16
+)
 
 // FirstOwnQueue is where the range of a node begins. Nodes whose numbers differ by 16 have the same.
 func FirstOwnQueue(node id.Node) int32 {

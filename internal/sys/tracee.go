@@ -27,8 +27,8 @@ func WriteMemory(tid int, addr uint64, b []byte) error {
 	return err
 }
 
-// AwaitStop waits for the next stop of a tracee, and takes that. If it has ended instead, stopped is false, and it stays
-// the tracer's: its parent hears nothing until that calls wait(2).
+// AwaitStop waits for the next stop of a tracee, and takes that. If it has ended instead, stopped is false, and its
+// parent hears nothing until the tracer calls wait(2).
 func AwaitStop(pid int) (ws unix.WaitStatus, stopped bool, err error) {
 	const trapped, offStatus = 4, 24 // CLD_TRAPPED, below which are the ends; of si_status
 	for {

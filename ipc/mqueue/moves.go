@@ -67,7 +67,8 @@ func (q *Queues) leave(ctx context.Context, p api.LeavingQueue) (left api.LeftQu
 }
 
 // copyHandle makes a mirror for the queue of a handle, which waits for a process. It returns the name of that.
-func (q *Queues) copyHandle(ctx context.Context, home id.Node, user uint32, handle string, closes bool) (string, error) {
+func (q *Queues) copyHandle(ctx context.Context, home id.Node, user uint32, handle string,
+	closes bool) (string, error) {
 	m, e := q.newMirror(ctx, home, user, &Request{Op: Op_COPY, Name: []byte(handle), Close: closes})
 	if e != 0 {
 		if closes && home == q.host.Self {
@@ -120,7 +121,8 @@ func (q *Queues) enter(ctx context.Context, p api.EnteringQueue) (entered api.En
 	case !q.begun(ctx):
 		return entered, context.Cause(ctx)
 	case passes >= 0 && old.home != self:
-		return entered, refusal("descriptor %d is a message queue of node %d, and on node %d that number is for its own",
+		return entered, refusal(
+			"descriptor %d is a message queue of node %d, and node %d has that number for its own",
 			p.Descriptors[passes], old.home, self)
 	case p.Step == api.QueueChecked:
 	case passes < 0:
@@ -150,7 +152,7 @@ func (q *Queues) resume(ctx context.Context, p api.ResumingQueue) (own api.OwnRe
 	}
 	old := r.Leaves
 	if r.Call, r.Leaves = 0, ""; r.identify() != 0 {
-		return own, nil // it was killed
+		return own, nil //nolint:nilerr // it was killed
 	}
 	sender := &Who{Uid: nobody} // if it cannot be registered it is notified, and so learns of that
 	if m := q.mirrorAt(int(r.Who.GetPid()), r.Fd); m != nil {
@@ -194,7 +196,8 @@ func (s *home) takeOver(h, old *handle) bool {
 	return true
 }
 
-// travels reports whether the process of a registration is on its way, and notes if it has stayed. m.notifying is held.
+// travels reports whether the process of a registration is on its way, and notes if it has stayed. m.notifying is
+// held.
 func (m *mirror) travels(r *Registration, st *State) bool {
 	if r.Leaves == "" {
 		return false

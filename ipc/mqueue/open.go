@@ -131,7 +131,8 @@ func (q *Queues) openHere(c *gate.Call, name string, who *Who) bool {
 			Mem: []sys.Memory{{Arg: 2, Data: append(most, most...)}}},
 		open,
 	}
-	if _ = sys.Deputize(who.identity(), calls); calls[3].Ret <= 0 { // 0: it was not begun; this process has that descriptor
+	_ = sys.Deputize(who.identity(), calls)
+	if calls[3].Ret <= 0 { // 0: it was not begun, for this process has that descriptor
 		return false
 	}
 	opened := queue{os.NewFile(uintptr(calls[3].Ret), "queue"), int(calls[3].Ret)}

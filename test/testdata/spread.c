@@ -14,7 +14,7 @@
 #include <unistd.h>
 
 enum { CLUSTERNODE_NUM = 0x5501, MIGRATE = 0x5506 };
-static int has_objects, last_set = -1;
+static int has_objects, has_children, last_set = -1;
 
 static int spreads(const char *whom) { return !strcmp(getenv("SPREAD") ?: "", whom); }
 
@@ -57,7 +57,7 @@ mqd_t mq_open(const char *name, int flags, ...) {
 // sleeps before it has begun. GETNCNT returns when it has.
 static void await_waiters(void) {
 	int before = errno;
-	if (last_set >= 0 && !spreads("none"))
+	if (has_children && last_set >= 0 && !spreads("none"))
 		syscall(SYS_semctl, last_set, 0, GETNCNT, 0);
 	errno = before;
 }
@@ -79,6 +79,7 @@ pid_t fork(void) {
 	pid_t (*real)(void) = dlsym(RTLD_NEXT, "fork");
 	int arrived[2];
 	char none;
+	has_children |= has_objects;
 	if (!has_objects || !spreads("children") || pipe(arrived))
 		return real();
 	pid_t pid = real();

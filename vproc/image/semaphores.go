@@ -46,7 +46,8 @@ func keepUndo(pid int, all []sys.Adjustment) (rest []sys.Adjustment, err error) 
 	if len(all) == 0 {
 		return nil, nil
 	}
-	if err := askIOD(context.Background(), api.MethodKeepUndo, api.Undo{PID: int32(pid), All: all}, &rest); err != nil {
+	err = askIOD(context.Background(), api.MethodKeepUndo, api.Undo{PID: int32(pid), All: all}, &rest)
+	if err != nil {
 		return all, err
 	} else if len(rest) > 0 {
 		return rest, fmt.Errorf("the role iod cannot keep that of set %d", rest[0].Set)

@@ -11,8 +11,8 @@ import (
 	"ssi/vproc/inject"
 )
 
-// withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System V
-// IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
+// withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System
+// V IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
 func (d *Daemon) withdrawCalls() {
 	if _, err := os.Lstat(api.SysVWaits); err != nil {
 		return
