@@ -84,9 +84,10 @@ devices open $R/bsg/* r`, `shown EOPNOTSUPP`},
 dd if=/dev/zero of=/tmp/u/file count=1 conv=fsync 2>&1 | grep -c 'Input/output error\|Read-only'; umount /tmp/u; soon unused`,
 		`gone 1`},
 	{"mounted", `mkdir -p /tmp/m /tmp/e; mkfs.ext4 -qF $R/vdb; mkfs.ext2 -qF $R/vda; mount $R/vda /tmp/e
+echo old >/tmp/e/file; sync /tmp/e/file # ext4 says ENOSPC for a new one if it cannot read its bitmap
 printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml; mount $R/vdb /tmp/m; echo before >/tmp/m/a; sync /tmp/m/a`, ``},
 	{"dead", `setsid -f sh -c 'echo meanwhile >/tmp/m/b; sync /tmp/m/b; echo $? >/tmp/synced' >/dev/null 2>&1
-dd if=/dev/zero of=/tmp/e/file count=1 conv=fsync 2>&1 | grep -c 'Input/output error'; umount /tmp/e; ls /tmp/synced 2>&1 | wc -w`,
+dd if=/dev/zero of=/tmp/e/file count=1 conv=notrunc,fsync 2>&1 | grep -c 'Input/output error'; umount /tmp/e; ls /tmp/synced 2>&1 | wc -w`,
 		`1 9`},
 	{"back", `soon test -s /tmp/synced; cat /tmp/synced; umount /tmp/m; soon unused; e2fsck -fn $R/vdb >/dev/null 2>&1; echo $?
 mount $R/vdb /tmp/m; cat /tmp/m/[ab]; echo at the end >/tmp/m/c`, `0 0 before meanwhile`},
