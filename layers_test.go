@@ -23,7 +23,7 @@ cluster                                              # runs the core
 cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall cluster/iod   # the cluster's methods of the local socket; news of links; WireGuard; the kernel's lock manager; a way through firewalls; the role for IPC and devices
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together
-cfs/token cfs/lock cfs/journal                       # who may cache a file; locks of files; memory that outlives its process
+cfs/token cfs/lock cfs/journal cfs/reserve           # who may cache a file; locks of files; memory that outlives its process; fencing by the disk
 cfs/rpc                                              # what its clients and its server say to each other
 cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server
@@ -63,7 +63,7 @@ test internal/tools/*                                # tests of whole clusters; 
 
 // testOnly are packages that only tests may import; they may import anything
 // below the ends.
-const testOnly = "internal/simnet internal/lincheck internal/testkit internal/vmtest cfs/cfstest"
+const testOnly = "internal/simnet internal/lincheck internal/testkit internal/vmtest cfs/cfstest cfs/reserve/reservetest"
 
 // layer is where a package stands, from 1; 0 is nowhere.
 func layer(pkg string) int {

@@ -127,10 +127,11 @@ func (r *Root) forget(m cfsd.Mount) error {
 	_, err := r.Role.Change(func(p *cfsd.Plan) {
 		p.Mounts = slices.DeleteFunc(p.Mounts, func(o cfsd.Mount) bool { return o.Name() == m.Name() })
 	})
-	if err == nil && m.Disk != "" {
-		cfsd.Detach(m.Disk) // its server has a copy until it has ended
+	if err != nil || m.Disk == "" {
+		return err
 	}
-	return err
+	cfsd.Detach(m.Disk) // its server has a copy until it has ended
+	return r.unreserve(m)
 }
 
 // diskLook is one look of a node that lives in CFS at the disks of all.

@@ -90,8 +90,10 @@ func (r *Root) Gone(ctx context.Context, _ id.Node, _ string) error {
 }
 
 // Leave keeps the node in the cluster if only its daemon ends: it would be evicted, with programs that use CFS.
-func (r *Root) Leave(context.Context) error {
-	if !machineEnds() && len(r.Role.Plan().Mounts) > 0 {
+func (r *Root) Leave(ctx context.Context) error {
+	if machineEnds() {
+		r.letGo(ctx)
+	} else if len(r.Role.Plan().Mounts) > 0 {
 		return errors.New("it is in use, and the next daemon goes on with it")
 	}
 	return nil

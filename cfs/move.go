@@ -110,7 +110,7 @@ func checkNodes(disk api.MountInfo, p api.CFSMoveParams, server, target member.N
 	case disk.Shared.UUID == "":
 		return refuse(errno.Unavailable, "its server, node %d, is %v, and no other knows which disk it is", disk.Node,
 			server.State)
-	case !p.Force:
+	case !p.Force && !disk.Shared.Reserved():
 		return refuse(errno.Unavailable, "its server, node %d, is %v and may still have it mounted: start that, "+
 			"or switch it off and say --force", disk.Node, server.State)
 	}
@@ -153,24 +153,32 @@ func (r *Root) serveCheck(ctx context.Context, in *wrapperspb.BytesValue) (*wrap
 
 // checkServer says which disk it is. A server that has failed to mount one may still pass it on.
 func (r *Root) checkServer(ctx context.Context, info *api.MountInfo) error {
-	m, ok := r.Role.Plan().Mount(info.Source)
-	switch {
-	case !ok || m.Draining || m.Disk == "" && info.Shared.UUID == "":
-		return errors.New("it has not mounted the disk")
-	case m.Disk == "":
+	m, _ := r.Role.Plan().Mount(info.Source)
+	if m.Disk == "" && info.Shared.UUID != "" && !m.Draining {
 		return nil
 	}
-	device, err := os.Readlink(filepath.Join(deviceDir, info.Source))
-	if err == nil {
-		info.Shared, err = describeDisk(m.Disk, device)
-	}
-	if err == nil {
-		err = r.checkLines(ctx, *info)
-	}
+	_, err := r.describeServed(ctx, info)
 	if err == nil {
 		info.Move.Stamp, err = stampDisk(m.Disk)
 	}
 	return err
+}
+
+// describeServed fills in how another node mounts a disk of this one, and returns its device.
+func (r *Root) describeServed(ctx context.Context, info *api.MountInfo) (device string, err error) {
+	m, _ := r.Role.Plan().Mount(info.Source)
+	if m.Disk == "" || m.Draining {
+		return "", errors.New("it has not mounted the disk")
+	}
+	if device, err = os.Readlink(filepath.Join(deviceDir, info.Source)); err != nil {
+		return "", err
+	}
+	disk, err := describeDisk(m.Disk, device)
+	if err != nil {
+		return "", err
+	}
+	info.Shared.UUID, info.Shared.Kind, info.Shared.Options = disk.UUID, disk.Kind, disk.Options
+	return device, r.checkLines(ctx, *info)
 }
 
 // checkLines says which line of fstab(5) would have a machine mount a disk beside its server.

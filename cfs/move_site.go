@@ -34,14 +34,19 @@ func (r *Root) tendMoves(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { r.tend(ctx, r.followMoves) })
-	m := &mover{self: r.Cluster.Self(), site: machine{r}, now: time.Now, free: map[string]time.Time{}}
+	m := newMover(r.Cluster.Self(), machine{r}, time.Now)
 	r.tend(ctx, func(ctx context.Context) (err error) {
-		for _, info := range r.sharedDisks() {
-			if wrong := m.step(ctx, info); wrong != nil && !errno.Is(wrong, errno.Exists) { // else there is news
-				err = errors.Join(err, fmt.Errorf("%s: %w", info.Dir, wrong))
+		var all error
+		for _, info := range r.plannedDisks() {
+			wrong := m.step(ctx, info)
+			if wrong == nil || errno.Is(wrong, errno.Exists) { // there is news
+				continue
+			}
+			if all = errors.Join(all, fmt.Errorf("%s: %w", info.Dir, wrong)); !errors.As(wrong, &setback{}) {
+				err = all
 			}
 		}
-		r.tellMoves(err)
+		r.tellMoves(all)
 		return err
 	})
 }
@@ -66,13 +71,13 @@ func (r *Root) tend(ctx context.Context, f func(context.Context) error) {
 	}
 }
 
-// sharedDisks is what the registry has of the disks of this node's plan that may move.
-func (r *Root) sharedDisks() []api.MountInfo {
+// plannedDisks is what the registry has of the disks of this node's plan.
+func (r *Root) plannedDisks() []api.MountInfo {
 	plan := r.Role.Plan()
 	all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // enforce says what is wrong with it
 	return slices.DeleteFunc(all, func(info api.MountInfo) bool {
 		m, ok := plan.Mount(info.Source)
-		return info.Shared.UUID == "" || !ok || !sameDisk(m)(info)
+		return !ok || !sameDisk(m)(info)
 	})
 }
 
@@ -80,7 +85,7 @@ func (r *Root) sharedDisks() []api.MountInfo {
 func (r *Root) followMoves(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, hangTime)
 	defer cancel()
-	all := r.sharedDisks()
+	all := slices.DeleteFunc(r.plannedDisks(), func(info api.MountInfo) bool { return info.Shared.UUID == "" })
 	if len(all) == 0 {
 		return nil
 	}
@@ -98,7 +103,7 @@ func (r *Root) followMoves(ctx context.Context) error {
 func (r *Root) tellMoves(err error) {
 	var s api.PartInfo
 	if err != nil {
-		s.Wrong = "a shared disk is not served: " + strings.ReplaceAll(err.Error(), "\n", "; ")
+		s.Wrong = "a shared disk: " + strings.ReplaceAll(err.Error(), "\n", "; ")
 		s.Todo = "it is tried again; `ssi cfs move` has another node serve it"
 	}
 	r.mu.Lock()
@@ -149,6 +154,9 @@ func (m machine) find(info api.MountInfo, unused bool) (string, error) {
 	if err == nil && unused {
 		err = checkUnused(device)
 	}
+	if err == nil && info.Shared.Reserved() {
+		err = checkSerial(info.Shared, device)
+	}
 	return device, err
 }
 
@@ -156,7 +164,10 @@ func (m machine) serve(ctx context.Context, info api.MountInfo, device string) e
 	path := mountOf(info).DiskPath()
 	disk, err := ownMount(path)
 	if err == nil && disk.Dir == "" {
-		if err = showDevice(info.Source, device); err == nil {
+		if err = showDevice(info.Source, device); err == nil && info.Shared.Reserved() {
+			err = m.repair(ctx, info.Shared, device)
+		}
+		if err == nil {
 			err = mountDevice(device, path, info.Shared)
 		}
 		if err == nil {
@@ -190,6 +201,11 @@ func (m machine) release(ctx context.Context, info api.MountInfo) error {
 	if err != nil {
 		return fmt.Errorf("its server does not end: %w", err)
 	}
+	return unmountDisk(ctx, info)
+}
+
+// unmountDisk returns when this kernel has let go of a disk whose server has ended.
+func unmountDisk(ctx context.Context, info api.MountInfo) error {
 	path, link := mountOf(info).DiskPath(), filepath.Join(deviceDir, info.Source)
 	device, err := os.Readlink(link)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -28,6 +28,14 @@ type site interface {
 	serve(ctx context.Context, info api.MountInfo, device string) error
 	// release undoes that. Without an error this machine is known not to have it mounted.
 	release(ctx context.Context, info api.MountInfo) error
+
+	// servers is who may take a disk over, in order; none if it has no [[storage]].
+	servers(info api.MountInfo) []id.Node
+	// describe says how another node mounts a disk that this one serves.
+	describe(ctx context.Context, info api.MountInfo) (api.SharedDisk, error)
+	// claim reserves such a disk for its first tenure, and fence a device for the present one: package reserve.
+	claim(info api.MountInfo) error
+	fence(info api.MountInfo, device string) error
 }
 
 // mover is one node's part in the moves of disks. Three rules keep two machines from mounting one:
@@ -35,7 +43,7 @@ type site interface {
 //   - A node mounts only right after a write of its own that names it as the server. That write also defeats any
 //     earlier one of its that is still on its way.
 //   - The server gives the disk away, by MoveFree or to the former server, only right after release has succeeded.
-//   - Another node takes it only from MoveFree.
+//   - Another node takes it only from MoveFree, or by a reservation of the disk (takeover.go).
 //
 // All state is in the registry, so the next daemon goes on. One goroutine uses it.
 type mover struct {
@@ -44,6 +52,14 @@ type mover struct {
 	now  func() time.Time
 
 	free map[string]time.Time // since when disks are known to wait for their targets, by their names
+	lost map[string]time.Time // and to have a server that is dead
+
+	setbacks map[string]setback
+}
+
+func newMover(self id.Node, s site, now func() time.Time) *mover {
+	return &mover{self: self, site: s, now: now, free: map[string]time.Time{}, lost: map[string]time.Time{},
+		setbacks: map[string]setback{}}
 }
 
 // step does what is this node's to do next about a shared disk.
@@ -53,6 +69,8 @@ func (m *mover) step(ctx context.Context, info api.MountInfo) error {
 		delete(m.free, info.Source)
 	}
 	switch {
+	case info.Shared.Reserved() && m.isHeir(info):
+		return m.takeOver(ctx, info)
 	case move.Step == api.MoveFree && move.To == m.self:
 		return m.take(ctx, info)
 	case info.Node != m.self && m.site.serves(info): // it was taken by force
@@ -66,6 +84,8 @@ func (m *mover) step(ctx context.Context, info api.MountInfo) error {
 	case move.Step == api.MoveTaken:
 		return m.take(ctx, info)
 	case m.site.serves(info):
+		return m.protect(ctx, info)
+	case info.Shared.UUID == "": // it is being mounted, or unmounted
 		return nil
 	}
 	device, err := m.site.find(info, false)

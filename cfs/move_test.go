@@ -26,6 +26,7 @@ type moveWorld struct {
 	late   []lateWrite
 	nodes  []*moveNode
 	moved  int
+	asks   func() bool // whether moves are asked for by now; nil: always
 }
 
 type lateWrite struct {
@@ -35,6 +36,7 @@ type lateWrite struct {
 
 type moveNode struct {
 	*moveWorld
+	site             // for what only disks with reservations need
 	mover            *mover
 	seen             int // of the log
 	mounted, planned bool
@@ -66,7 +68,7 @@ func (w *moveWorld) happen() {
 		w.late = w.late[1:]
 	}
 	n := w.nodes[w.random.IntN(len(w.nodes))]
-	if next := w.last(); w.chance(4) && next.Move.Step == "" && next.Node != n.mover.self {
+	if next := w.last(); w.chance(4) && next.Move.Step == "" && next.Node != n.mover.self && (w.asks == nil || w.asks()) {
 		next.Move = api.DiskMove{From: next.Node, To: n.mover.self, Step: api.MoveAsked}
 		w.log = append(w.log, next)
 	}
@@ -80,7 +82,7 @@ func (w *moveWorld) happen() {
 	defer func() {
 		n.acting = false
 		if p := recover(); p == (death{}) {
-			n.mover.free = map[string]time.Time{}
+			n.mover = newMover(n.mover.self, n.mover.site, n.mover.now)
 			n.seen = w.random.IntN(n.seen + 1) // the next daemon reads its log anew
 			if w.chance(2) {                   // with its machine
 				n.mounted, n.planned = false, false
@@ -110,7 +112,7 @@ func (n *moveNode) write(_ context.Context, was, now api.MountInfo) error {
 	if err := n.pause(); err != nil {
 		return err
 	}
-	if seen := n.log[n.seen]; seen.Node != was.Node || seen.Move != was.Move {
+	if seen := n.log[n.seen]; seen.Node != was.Node || seen.Move != was.Move || seen.Shared != was.Shared {
 		return errors.New("it has changed")
 	}
 	if n.chance(6) {
@@ -124,8 +126,9 @@ func (n *moveNode) write(_ context.Context, was, now api.MountInfo) error {
 	return n.pause()
 }
 
-func (n *moveNode) alive(id.Node) bool        { return !n.chance(4) }
-func (n *moveNode) serves(api.MountInfo) bool { return n.planned }
+func (n *moveNode) servers(api.MountInfo) []id.Node { return nil }
+func (n *moveNode) alive(id.Node) bool              { return !n.chance(4) }
+func (n *moveNode) serves(api.MountInfo) bool       { return n.planned }
 
 func (n *moveNode) find(_ api.MountInfo, unused bool) (string, error) {
 	if unused && n.mounted {
@@ -168,10 +171,10 @@ func TestMoveSimulation(t *testing.T) {
 	moved := 0
 	for seed := range uint64(1000) {
 		w := &moveWorld{t: t, seed: seed, random: rand.New(rand.NewPCG(seed, 0)), faulty: true,
-			log: []api.MountInfo{{Node: 1}}}
+			log: []api.MountInfo{{Node: 1, Shared: api.SharedDisk{UUID: "u"}}}}
 		for self := id.Node(1); self <= 3; self++ {
 			n := &moveNode{moveWorld: w, mounted: self == 1, planned: self == 1}
-			n.mover = &mover{self: self, site: n, now: func() time.Time { return w.clock }, free: map[string]time.Time{}}
+			n.mover = newMover(self, n, func() time.Time { return w.clock })
 			w.nodes = append(w.nodes, n)
 		}
 		for i := range 400 {
@@ -210,6 +213,7 @@ func TestMoveRefusesNodes(t *testing.T) {
 		{plain, api.CFSMoveParams{Node: 3, Force: true}, down, up, "no other knows"},
 		{shared, api.CFSMoveParams{Node: 3}, down, up, "--force"},
 		{moving, api.CFSMoveParams{Node: 3, Force: true}, down, up, ""},
+		{api.MountInfo{Node: 2, Shared: api.SharedDisk{UUID: "u", Tenure: 1}}, api.CFSMoveParams{Node: 3}, down, up, ""},
 	} {
 		err := checkNodes(c.disk, c.p, c.server, c.target)
 		if (err == nil) != (c.says == "") || err != nil && !strings.Contains(err.Error(), c.says) {

@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"net"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 	"sync"
@@ -43,7 +44,8 @@ func (p Place) check() error {
 func (p Place) same(q Place) bool {
 	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.CFS == q.CFS &&
 		p.Tunnel == q.Tunnel && p.Services == q.Services && slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path &&
-		slices.Equal(p.Disks, q.Disks) && slices.Equal(p.LocalFiles, q.LocalFiles) && p.Device == q.Device
+		slices.Equal(p.Disks, q.Disks) && slices.Equal(p.LocalFiles, q.LocalFiles) && p.Device == q.Device &&
+		reflect.DeepEqual(p.Storage, q.Storage)
 }
 
 // source is the place as mount(8) names it: 10.0.0.1:/ or [fd00::1]:/.
@@ -88,7 +90,7 @@ func HasServices(view registry.View) bool {
 
 // publish tells all nodes where the root is, if they do not know.
 func (r *Root) publish(ctx context.Context, want Place) error {
-	want.LocalFiles = r.LocalFiles
+	want.LocalFiles, want.Storage = r.LocalFiles, storageOf(r.Storage)
 	now, err := placeIn(r.Cluster.Registry().Stale())
 	if err == nil && now.same(want) {
 		return nil
@@ -138,9 +140,10 @@ type Config struct {
 	Tunnel     bool     // tunnel of ssi.toml
 	Services   bool     // services of [machine]
 	LocalFiles []string // local_files of ssi.toml
-	Memory     bool     // its own root is in memory: it takes the shared one
-	Container  bool     // so it does, but the kernel is not its own, and the root can only come by CFS
-	Refused    error    // why Kind is not what ssi.toml says: see KindNow
+	Storage    []config.Storage
+	Memory     bool  // its own root is in memory: it takes the shared one
+	Container  bool  // so it does, but the kernel is not its own, and the root can only come by CFS
+	Refused    error // why Kind is not what ssi.toml says: see KindNow
 	Cluster    *cluster.Cluster
 	Role       *cfsd.Control
 	// Load loads a module of the kernel with what it needs.

@@ -46,6 +46,9 @@ func (l *Lab) inside(ctx context.Context, n id.Node, paused bool) (string, error
 	return "", errno.New(errno.NotFound, "", n, "there is no such node: lab %q has %d", l.Name, len(st.Nodes))
 }
 
+// Root is the root directory of the roles of node n, which is on, as this process sees it.
+func (l *Lab) Root(ctx context.Context, n id.Node) (string, error) { return l.inside(ctx, n, true) }
+
 // login runs a command as a login on the node does: the node's own daemon is
 // asked for it.
 func (l *Lab) login(ctx context.Context, n id.Node, c *Cmd, stdin io.Reader, stdout, stderr io.Writer) (int, error) {

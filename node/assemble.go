@@ -179,7 +179,7 @@ func (n *role) assemble() (a *assembly, err error) {
 func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 	container := a.cfg.Root == config.RootTaken
 	root := cfs.New(cfs.Config{Kind: a.cfg.Root, Refused: a.refused, Tunnel: a.cfg.Tunnel,
-		Services: a.cfg.Machine.Services, LocalFiles: a.cfg.LocalFiles, Container: container,
+		Services: a.cfg.Machine.Services, LocalFiles: a.cfg.LocalFiles, Storage: a.cfg.Storage, Container: container,
 		Memory: container || a.machine != nil && boot.InMemory(), Cluster: a.cluster, Role: a.files,
 		Load: a.machine.Load, View: space.InView, Renew: a.keep.RestartSpawn, StateDir: a.cfg.StateDir, Log: a.log})
 	a.rooted = root.Settled()

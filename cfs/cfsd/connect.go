@@ -68,6 +68,11 @@ func (d *daemon) tlsConfig(peer func(id.Node) error) (*tls.Config, error) {
 func (d *daemon) settled(ctx context.Context, m Mount) Mount {
 	ctx, cancel := context.WithTimeout(ctx, moveTime)
 	defer cancel()
+	return d.await(ctx, m, func(now Mount) bool { return now.To == 0 })
+}
+
+// await is a file system as the plan has it when that is as wanted, or when ctx ends; m if the plan has it not.
+func (d *daemon) await(ctx context.Context, m Mount, wanted func(Mount) bool) Mount {
 	for {
 		d.mu.Lock()
 		plan, renewed := d.plan, d.renewed
@@ -76,7 +81,7 @@ func (d *daemon) settled(ctx context.Context, m Mount) Mount {
 		if !ok {
 			return m
 		}
-		if m = now; m.To == 0 {
+		if m = now; wanted(m) {
 			return m
 		}
 		select {
@@ -87,14 +92,33 @@ func (d *daemon) settled(ctx context.Context, m Mount) Mount {
 	}
 }
 
-// dial connects a client to its server.
+// reach connects a client to its server; if another one takes over meanwhile, to that. m is what it last knew.
+func (d *daemon) reach(ctx context.Context, m *Mount) (conn net.Conn, err error) {
+	for moved := true; moved; {
+		*m = d.settled(ctx, *m)
+		dialing, stop := context.WithCancel(ctx)
+		var watch sync.WaitGroup
+		watch.Go(func() {
+			defer stop()
+			moved = d.await(dialing, *m, func(now Mount) bool { return now.Node != m.Node }).Node != m.Node
+		})
+		conn, err = d.dial(dialing, *m)
+		stop()
+		if watch.Wait(); moved && err == nil {
+			_ = conn.Close()
+		}
+	}
+	return conn, err
+}
+
+// dial connects to the server that a file system names.
 func (d *daemon) dial(ctx context.Context, m Mount) (net.Conn, error) {
 	plan := d.current()
+	if plan.fences(m) {
+		return nil, errors.New("this node has no contact with the cluster")
+	}
 	if m.Node == plan.Self {
 		return d.dialSelf(m)
-	}
-	if plan.Fenced {
-		return nil, errors.New("this node has no contact with the cluster")
 	}
 	err := errors.New("its address is not known")
 	for _, addr := range plan.node(m.Node).Addrs {

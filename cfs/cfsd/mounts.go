@@ -133,8 +133,7 @@ func (d *daemon) startClient(m Mount) error {
 	c, err := client.Open(client.Config{Name: m.Name(), Keeper: d.keep, Log: d.log.With("dir", m.Dir),
 		Root: m.Path(), Wake: d.hook.Wake,
 		Dial: func(ctx context.Context) (net.Conn, error) {
-			last = d.settled(ctx, last)
-			conn, err := d.dial(ctx, last)
+			conn, err := d.reach(ctx, &last)
 			d.fail(last, err)
 			return conn, err
 		},
@@ -164,7 +163,7 @@ func (d *daemon) startClient(m Mount) error {
 	run := &mount{Mount: m, client: c, stop: stop}
 	d.heeding.Lock()
 	defer d.heeding.Unlock()
-	if plan := d.current(); plan.Fenced && m.Node != plan.Self {
+	if d.current().fences(m) {
 		c.Fence()
 	}
 	d.mu.Lock()

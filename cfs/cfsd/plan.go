@@ -101,6 +101,10 @@ func (p Plan) node(n id.Node) Node {
 	return Node{}
 }
 
+// fences reports whether the client of a file system must not go on. Its own server does not take this node for dead,
+// but another one may take over.
+func (p Plan) fences(m Mount) bool { return p.Fenced && (m.Node != p.Self || m.Shared.Reserved()) }
+
 // Mount finds a file system by its name.
 func (p Plan) Mount(name string) (Mount, bool) {
 	if i := slices.IndexFunc(p.Mounts, func(m Mount) bool { return m.Name() == name }); i >= 0 {

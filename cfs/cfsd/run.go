@@ -137,16 +137,18 @@ func (d *daemon) heed() error {
 		return err
 	}
 	d.mu.Lock()
-	fence := plan.Fenced && !d.plan.Fenced
+	before := d.plan
 	d.plan = plan
 	close(d.renewed)
 	d.renewed = make(chan struct{})
 	d.mu.Unlock()
 	exports, mounts := d.running()
 	for name, m := range mounts {
-		// Its own server does not take this node for dead.
-		if now, _ := plan.Mount(name); fence && now.Node != plan.Self {
+		was, _ := before.Mount(name)
+		if now, ok := plan.Mount(name); plan.fences(now) && !before.fences(was) {
 			m.client.Fence()
+		} else if ok && now.Node != was.Node { // a server that has died does not close its connection
+			m.client.Disconnect()
 		}
 	}
 	for _, e := range exports {

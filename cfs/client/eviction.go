@@ -32,6 +32,15 @@ func (c *Client) Fence() {
 	}
 }
 
+// Disconnect has it dial anew.
+func (c *Client) Disconnect() {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.conn != nil {
+		c.conn.Abort()
+	}
+}
+
 // invalidateAll takes all attributes and pages from the kernel. If they are lost, it may not write the pages back.
 func (c *Client) invalidateAll(lost bool) {
 	drop := func(n *node) {

@@ -117,6 +117,26 @@ type SharedDisk struct {
 	UUID    string `json:"uuid"`    // of the file system
 	Kind    string `json:"kind"`    // ext4, xfs …
 	Options string `json:"options"` // as mountinfo has them, with commas between
+
+	// Of one that is fenced by reservations: the number of the last tenure that a node has begun, and of the first that
+	// may hold the disk. They are the same while its server does. Serial is the disk's own name, if it has one.
+	Tenure uint32 `json:"tenure,omitempty"`
+	Since  uint32 `json:"since,omitempty"`
+	Serial string `json:"serial,omitempty"`
+}
+
+// Reserved reports whether it is fenced so, and another node can take it over.
+func (d SharedDisk) Reserved() bool { return d.Tenure != 0 }
+
+// StorageShared is the kind of a Storage that is a disk with persistent reservations.
+const StorageShared = "shared"
+
+// Storage says where the data of a file system are, and who serves it when its server dies: a table [[storage]] of
+// ssi.toml.
+type Storage struct {
+	Dir     string    `json:"dir"`
+	Kind    string    `json:"kind"`
+	Servers []id.Node `json:"servers"` // in the order in which they take it over
 }
 
 // The steps of a DiskMove.

@@ -36,7 +36,8 @@ type RootInfo struct {
 	Services bool         `json:"services,omitempty"` // the distribution's services run on machines that have it
 	Disks    []string     `json:"disks,omitempty"`    // directories where the server has other disks, which all see
 
-	LocalFiles []string `json:"local_files,omitempty"` // what each node has for itself, beside the usual
+	LocalFiles []string  `json:"local_files,omitempty"` // what each node has for itself, beside the usual
+	Storage    []Storage `json:"storage,omitempty"`
 }
 
 // MountInfo is a file system that every node can reach, and that all have mounted.

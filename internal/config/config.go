@@ -83,6 +83,7 @@ type Config struct {
 	Time         Time        `toml:"time"`
 	CVIP         CVIP        `toml:"cvip"`
 	Devices      Devices     `toml:"devices"`
+	Storage      []Storage   `toml:"storage"`
 }
 
 // Default is the configuration of a node without a file.
@@ -211,7 +212,7 @@ func (c Config) check() (path string, err error) {
 		name  string
 		check func() (key string, err error)
 	}{{"", c.checkNetwork}, {"machine", c.Machine.check}, {"netboot", c.Netboot.check}, {"time", c.Time.check},
-		{"cvip", c.CVIP.Check}, {"devices", c.Devices.check}} {
+		{"cvip", c.CVIP.Check}, {"devices", c.Devices.check}, {"", c.checkStorage}} {
 		if err == nil {
 			path, err = table.check()
 			path = join(table.name, path)

@@ -1,0 +1,76 @@
+// Package reservetest has disks with persistent reservations, for tests.
+//
+// A Unit is the rules, which the tests of package reserve compare with those of the kernel's SCSI target. An Array
+// enforces them on an image, of which each machine gets a loop device of its own: so each has its own cache and
+// superblock, as real machines have.
+//
+// An Array has a goroutine for its file system and one for each socket; Close waits for them. Array.mu is a leaf, and
+// is held while the image is written.
+//
+// It must never carry out a write after the command that has fenced its machine.
+package reservetest
+
+import (
+	"maps"
+
+	"ssi/cfs/reserve"
+)
+
+// Unit is the reservations of a logical unit, whose machines have numbers from 1 on. The zero value has none.
+type Unit struct {
+	keys   map[int]uint64
+	holder int
+}
+
+// Writes reports whether a machine may.
+func (u *Unit) Writes(machine int) bool { return u.holder == 0 || u.keys[machine] != 0 }
+
+// Holder is the machine that has reserved it, or 0.
+func (u *Unit) Holder() int { return u.holder }
+
+// Key is that of a machine, or 0.
+func (u *Unit) Key(machine int) uint64 { return u.keys[machine] }
+
+// Registered is how many machines are.
+func (u *Unit) Registered() int { return len(u.keys) }
+
+// Do carries out a command of a machine: SPC-4, 5.13.7 to 5.13.11.
+func (u *Unit) Do(machine int, c reserve.Command) error {
+	own := u.keys[machine]
+	switch {
+	case c.Op == reserve.Replace, c.Op == reserve.Register && c.Old == own:
+		u.register(machine, c.Key)
+	case c.Op == reserve.Register, own == 0, own != c.Key:
+		return reserve.ErrConflict
+	case c.Op == reserve.Preempt:
+		return u.preempt(machine, c.Old)
+	case u.holder != 0 && u.holder != machine:
+		return reserve.ErrConflict
+	default:
+		u.holder = machine
+	}
+	return nil
+}
+
+func (u *Unit) register(machine int, key uint64) {
+	if u.keys == nil {
+		u.keys = map[int]uint64{}
+	}
+	if u.keys[machine] = key; key == 0 {
+		delete(u.keys, machine)
+	}
+	if key == 0 && u.holder == machine {
+		u.holder = 0
+	}
+}
+
+func (u *Unit) preempt(machine int, key uint64) error {
+	before := len(u.keys)
+	if u.holder != 0 && u.keys[u.holder] == key {
+		u.holder = machine
+	}
+	if maps.DeleteFunc(u.keys, func(m int, k uint64) bool { return k == key && m != machine }); len(u.keys) == before {
+		return reserve.ErrConflict
+	}
+	return nil
+}

@@ -1,0 +1,210 @@
+package test
+
+import (
+	"os"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"ssi/cfs/reserve"
+	"ssi/cfs/reserve/reservetest"
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+)
+
+// reservedDisk is a lab of three nodes, of which the second and the third reach a disk with reservations.
+type reservedDisk struct {
+	sharedDisk
+	array *reservetest.Array
+	ports map[id.Node]*reservetest.Port
+}
+
+// startReserved plugs it in; nobody has mounted it.
+func startReserved(t *testing.T, size string) reservedDisk {
+	t.Helper()
+	if _, err := os.Stat("/dev/loop-control"); err != nil {
+		t.Skipf("skipped: no loop devices: %v", err)
+	}
+	image := t.TempDir() + "/image"
+	testkit.Must(t, exec.Command("mkfs.ext4", "-q", image, size).Run())
+	array, err := reservetest.Open(image)
+	if err != nil {
+		t.Skipf("skipped: %v", err)
+	}
+	t.Cleanup(func() { testkit.Must(t, array.Close()) })
+	c := reservedDisk{sharedDisk{cluster: startCFS(t, 3), image: image}, array, map[id.Node]*reservetest.Port{}}
+	c.do(1, "sh", "-c", `printf '[[storage]]\ndir = "/srv/d/"\nkind = "shared"\nservers = [2, 3]\n' >>/etc/ssi/ssi.toml`)
+	c.killRole(1, "node")
+	c.connect(2)
+	c.connect(3)
+	return c
+}
+
+// connect gives a node the disk, as /dev/diskN.
+func (c reservedDisk) connect(n id.Node) {
+	c.t.Helper()
+	root, err := c.Root(c.ctx(), n)
+	testkit.Must(c.t, err)
+	c.ports[n], err = c.array.Plug(int(n), root+"/dev/disk"+n.String())
+	testkit.Must(c.t, err)
+}
+
+// heldBy waits until a node has the disk, by the registry and by the disk itself, and no other one can write.
+func (c reservedDisk) heldBy(n id.Node) {
+	c.t.Helper()
+	testkit.Eventually(c.t, "node "+n.String()+" has the disk", func() (held bool) {
+		e := c.entry()
+		c.array.With(func(u *reservetest.Unit) { held = u.Holder() == int(n) && u.Registered() == 1 })
+		return held && e.Node == n && e.Move.Step == "" && e.Shared.Reserved() && e.Shared.Since == e.Shared.Tenure
+	})
+}
+
+// powerOff is a power cut: what the node has cached does not reach the disk.
+func (c reservedDisk) powerOff(n id.Node) {
+	c.t.Helper()
+	c.ports[n].Cut()
+	testkit.Must(c.t, c.Crash(c.ctx(), n))
+}
+
+// powerOn starts a node that is off.
+func (c reservedDisk) powerOn(n id.Node) {
+	c.t.Helper()
+	c.state(1, n, api.Down)
+	testkit.Must(c.t, c.StartNode(c.ctx(), n))
+	c.connect(n)
+	c.settle(3)
+}
+
+// released unmounts the disk for all, and checks it.
+func (c reservedDisk) released() {
+	c.t.Helper()
+	c.user(c.entry().Node, "umount /srv/d")
+	c.unmounted(c.image, 1, 2, 3)
+	testkit.Eventually(c.t, "the disk is not reserved", func() (free bool) {
+		c.array.With(func(u *reservetest.Unit) { free = u.Registered() == 0 })
+		return free
+	})
+}
+
+// TestTakeover: programs go on without an error when the server of their disk loses its power, and when it stands
+// still. What that writes when it goes on, the disk refuses.
+func TestTakeover(t *testing.T) {
+	t.Parallel()
+	c := startReserved(t, "64M")
+	c.mountShared("rw")
+	c.heldBy(2)
+	c.tally(1, 3)
+
+	c.powerOff(2)
+	c.heldBy(3)
+	c.tallyGoesOn(1, 3)
+	c.powerOn(2)
+	c.servedBy(3, 2)
+	c.tallied(1, 3)
+
+	c.user(1, "rm /srv/d/*1 /srv/d/tally /run/enough /run/tallying")
+	c.tally(1)
+	root, err := c.Root(c.ctx(), 3)
+	testkit.Must(t, err)
+	stale, err := os.Create(root + "/run/ssi/cfs/" + c.entry().Source + ".disk/stale")
+	testkit.Must(t, err)
+	defer stale.Close()
+	testkit.Must(t, c.Pause(c.ctx(), 3))
+	c.heldBy(2)
+	c.tallyGoesOn(1)
+	_, _ = stale.WriteString("of a server that was fenced")
+	if err := stale.Sync(); err == nil || c.ports[3].Refused() == 0 {
+		t.Errorf("the former server syncs with %v, and %d of its writes were refused", err, c.ports[3].Refused())
+	}
+	_ = stale.Close()
+	testkit.Must(t, c.Resume(c.ctx(), 3))
+	c.settle(3)
+	c.servedBy(2, 3)
+	c.userSees(3, "cat /srv/d/stale 2>/dev/null | wc -c", "0")
+	c.tallied(1)
+	c.released()
+}
+
+// TestCFSTakeoverOnCommand: a move, and an orderly end of the server, pass the reservation on.
+func TestCFSTakeoverOnCommand(t *testing.T) {
+	askedForCFS(t)
+	c := startReserved(t, "64M")
+	c.mountShared("rw")
+	c.heldBy(2)
+	c.tally(1, 2)
+	c.stock(nil, "ssi cfs move /srv/d 3", "^Node 3 serves /srv/d.\n$")
+	c.heldBy(3)
+	c.tallyGoesOn(1, 2)
+	port := c.ports[3]
+	c.reboot(3)
+	c.heldBy(2)
+	if c.connect(3); port.Refused() > 0 {
+		t.Errorf("the server was fenced while it ended: %d writes were refused", port.Refused())
+	}
+	for _, role := range []string{"cfs", "node"} {
+		c.killRole(2, role)
+		c.tallyGoesOn(1, 2)
+		c.heldBy(2)
+	}
+	c.tallied(1, 2)
+	c.released()
+}
+
+// TestCFSTakeoverRefusals: what keeps a disk from being taken over is one line, and costs no byte of it.
+func TestCFSTakeoverRefusals(t *testing.T) {
+	askedForCFS(t)
+	c := startReserved(t, "64M")
+	const stranger, key = 9, 0x1234
+	helper := "/dev/disk2" + reserve.HelperSuffix
+	strangerDoes := func(commands ...reserve.Command) {
+		c.array.With(func(u *reservetest.Unit) {
+			for _, command := range commands {
+				testkit.Must(t, u.Do(stranger, command))
+			}
+		})
+	}
+	c.do(2, "mv", helper, helper+".away")
+	c.mountShared("rw")
+	c.says(1, "ssi status", "/srv/d: no other node can take it over: /dev/disk2: it has no persistent reservations")
+	c.do(2, "mv", helper+".away", helper)
+	c.heldBy(2)
+	c.tally(1)
+
+	c.do(3, "mv", "/dev/disk3", "/run/disk3")
+	c.powerOff(2)
+	c.says(1, "ssi status", "/srv/d: this node cannot take it over: it does not see the disk")
+
+	var held uint64
+	c.array.With(func(u *reservetest.Unit) { held = u.Key(2) })
+	strangerDoes(reserve.Command{Op: reserve.Register, Key: key}, reserve.Command{Op: reserve.Preempt, Key: key, Old: held})
+	before := digestOf(t, c.image)
+	c.do(3, "mv", "/run/disk3", "/dev/disk3")
+	c.says(1, "ssi status", "/srv/d: this node cannot take it over: /dev/disk3: another machine has reserved it")
+	if c.array.With(func(u *reservetest.Unit) {
+		if u.Holder() != stranger {
+			t.Errorf("machine %d holds the disk", u.Holder())
+		}
+	}); digestOf(t, c.image) != before {
+		t.Error("the disk of a stranger has changed")
+	}
+
+	// The kernel of the last server has noted errors.
+	if out, err := exec.Command("debugfs", "-w", "-R", "ssv state 2", c.image).CombinedOutput(); err != nil {
+		t.Fatalf("debugfs: %v: %s", err, out)
+	}
+	strangerDoes(reserve.Command{Op: reserve.Register, Old: key})
+	c.heldBy(3)
+	c.awaitLog(3, "a disk has errors, and is checked")
+	c.tallyGoesOn(1)
+	c.powerOn(2)
+	c.tallied(1)
+	c.released()
+}
+
+func digestOf(t *testing.T, path string) string {
+	t.Helper()
+	out, err := exec.Command("sha256sum", path).Output()
+	testkit.Must(t, err)
+	return strings.Fields(string(out))[0]
+}
