@@ -47,7 +47,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -89,7 +89,7 @@ test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 
 test-cfs: deps ## SQLite, git, gcc, redis and PostgreSQL in a root by CFS; its faults and its disks
 	@.ci/deps redis-server postgresql xfsprogs btrfs-progs
-	SSI_TEST_CFS=1 go test -count=1 -timeout 30m -parallel 1 -v -run '^TestCFS' ./test
+	SSI_TEST_CFS=1 go test -count=1 -timeout 90m -parallel 1 -v -run '^TestCFS' ./test
 
 test-cfs-suites: deps ## fio, dbench and stress-ng on the cluster file system; pjdfstest, if SSI_TEST_PJDFSTEST=DIR has it built
 	@.ci/deps fio dbench
@@ -134,6 +134,9 @@ bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB
 
 bench-cfs-move: deps ## measure the pause of programs while the server of their disk moves, and after a node has died
 	SSI_BENCH=1 go test -count=1 -v -parallel 1 -run 'TestCFSServerPause|TestCFSStall' ./test
+
+bench-takeover: deps ## measure the pause of programs when the server of their disk dies, and the hand-off of `ssi lock`
+	SSI_BENCH=1 go test -count=1 -v -parallel 1 -run 'TestTakeoverTimes|TestLockTimes' ./test
 
 bench-cfs-nfs: deps ## measure the cluster file system beside the kernel's NFS and ext4, in one emulated machine
 	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestBesideNFS ./cfs/cfstest

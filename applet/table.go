@@ -127,6 +127,7 @@ func runEntries() []Entry {
 		{Name: "services", Short: "run a command among the services of this node", Group: GroupRun, New: newServices,
 			NoLink: true},
 		{Name: "localview", Short: "run a program that sees its own node only", Group: GroupRun, New: newLocalView},
+		{Name: "lock", Short: "run a program with a lock of all nodes", Group: GroupRun, New: newLock, NoLink: true},
 		{Name: "bash-ll", Short: "a bash whose programs run where there is room", Group: GroupRun, New: newBashLL},
 	}
 }

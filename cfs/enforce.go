@@ -87,6 +87,9 @@ func (r *Root) enforce(ctx context.Context) {
 		}
 	}()
 	e.readLines(ctx)
+	if err := r.View(ctx, makeLocksFile); err != nil && ctx.Err() == nil {
+		r.Log.Warn("`ssi lock` may not work", "op", "locks", "err", err)
+	}
 	tick := time.NewTicker(lookTime)
 	defer tick.Stop()
 	for {

@@ -16,12 +16,12 @@ import (
 )
 
 // startCFS makes a lab whose nodes live in the root of the first. Its profile stands a daemon that is started anew.
-func startCFS(t *testing.T, n int) *cluster {
+func startCFS(t *testing.T, n int, change ...func(*lab.Options)) *cluster {
 	t.Helper()
 	if err := lab.CheckCFS("/"); err != nil {
 		t.Skipf("skipped: %v", err)
 	}
-	return start(t, n, profile("lan"), func(o *lab.Options) { o.CFS = true })
+	return start(t, n, append([]func(*lab.Options){profile("lan"), func(o *lab.Options) { o.CFS = true }}, change...)...)
 }
 
 // user runs a script in a login, where it must succeed, and returns what it prints.

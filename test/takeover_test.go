@@ -11,6 +11,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/lab"
 )
 
 // reservedDisk is a lab of three nodes, of which the second and the third reach a disk with reservations.
@@ -21,7 +22,7 @@ type reservedDisk struct {
 }
 
 // startReserved plugs it in; nobody has mounted it.
-func startReserved(t *testing.T, size string) reservedDisk {
+func startReserved(t *testing.T, size string, change ...func(*lab.Options)) reservedDisk {
 	t.Helper()
 	if _, err := os.Stat("/dev/loop-control"); err != nil {
 		t.Skipf("skipped: no loop devices: %v", err)
@@ -33,7 +34,7 @@ func startReserved(t *testing.T, size string) reservedDisk {
 		t.Skipf("skipped: %v", err)
 	}
 	t.Cleanup(func() { testkit.Must(t, array.Close()) })
-	c := reservedDisk{sharedDisk{cluster: startCFS(t, 3), image: image}, array, map[id.Node]*reservetest.Port{}}
+	c := reservedDisk{sharedDisk{cluster: startCFS(t, 3, change...), image: image}, array, map[id.Node]*reservetest.Port{}}
 	c.do(1, "sh", "-c", `printf '[[storage]]\ndir = "/srv/d/"\nkind = "shared"\nservers = [2, 3]\n' >>/etc/ssi/ssi.toml`)
 	c.killRole(1, "node")
 	c.connect(2)
@@ -94,6 +95,7 @@ func TestTakeover(t *testing.T) {
 	c := startReserved(t, "64M")
 	c.mountShared("rw")
 	c.heldBy(2)
+	c.each("ssi lock", namedLocks)
 	c.tally(1, 3)
 
 	c.powerOff(2)
@@ -112,6 +114,7 @@ func TestTakeover(t *testing.T) {
 	defer stale.Close()
 	testkit.Must(t, c.Pause(c.ctx(), 3))
 	c.heldBy(2)
+	c.user(1, "ssi lock held true") // of node 3
 	c.tallyGoesOn(1)
 	_, _ = stale.WriteString("of a server that was fenced")
 	if err := stale.Sync(); err == nil || c.ports[3].Refused() == 0 {

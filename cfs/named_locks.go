@@ -1,0 +1,74 @@
+package cfs
+
+import (
+	"crypto/sha256"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"slices"
+
+	"golang.org/x/sys/unix"
+)
+
+// locksFile is an empty file of the shared root. A named lock is one of fcntl(2) on a byte of it, so a name leaves
+// nothing behind.
+const locksFile = keptDir + "/locks"
+
+// ErrLocked is the error of a lock that is not waited for.
+var ErrLocked = errors.New("another process has it")
+
+// makeLocksFile is called where users live.
+func makeLocksFile() error {
+	f, err := os.OpenFile(locksFile, os.O_RDONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Chmod(0o666), f.Close())
+}
+
+// NamedLock is a lock of all nodes, which any user may take. It is held until all copies of its descriptor are closed.
+type NamedLock struct {
+	*os.File
+	lock unix.Flock_t
+}
+
+// OpenLock opens one, and does not take it.
+func OpenLock(name string, shared bool) (*NamedLock, error) {
+	sum := sha256.Sum256([]byte(name))
+	l := &NamedLock{lock: unix.Flock_t{Type: unix.F_WRLCK, Start: int64(binary.BigEndian.Uint64(sum[:]) >> 2), Len: 1}}
+	mode := os.O_WRONLY // nodes that could map it would take its token from each other
+	if shared {
+		l.lock.Type, mode = unix.F_RDLCK, os.O_RDONLY
+	}
+	var at unix.Statfs_t
+	err := unix.Statfs(locksFile, &at)
+	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains([]int64{unix.FUSE_SUPER_MAGIC,
+		unix.NFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, gfs2Magic}, at.Type) {
+		return nil, errors.New(`locks need a root that all nodes share, and this process has none: see root = "cfs" ` +
+			"in ssi.toml(5)")
+	}
+	if l.File, err = os.OpenFile(locksFile, mode, 0); err != nil {
+		return nil, err
+	}
+	return l, nil
+}
+
+// Take takes it, with wait after those who have it.
+func (l *NamedLock) Take(wait bool) error {
+	command := unix.F_OFD_SETLK
+	if wait {
+		command = unix.F_OFD_SETLKW
+	}
+	for {
+		switch err := unix.FcntlFlock(l.Fd(), command, &l.lock); {
+		case err == nil:
+			return nil
+		case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EACCES):
+			return ErrLocked
+		case !errors.Is(err, unix.EINTR):
+			return fmt.Errorf("lock %s: %w", locksFile, err)
+		}
+	}
+}

@@ -1,0 +1,137 @@
+package test
+
+import (
+	"cmp"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"testing"
+	"time"
+
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+)
+
+// TestCFSTakeoverKills: SQLite, redis, PostgreSQL and git count on a disk whose server loses its power at random
+// moments, SSI_TEST_KILLS times. None sees an error, and the disk has each count once.
+func TestCFSTakeoverKills(t *testing.T) {
+	askedForCFS(t)
+	kills, err := strconv.Atoi(cmp.Or(os.Getenv("SSI_TEST_KILLS"), "6"))
+	testkit.Must(t, err)
+	testkit.Program(t, "redis-server")
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
+	if len(found) == 0 {
+		t.Skip("skipped: PostgreSQL is not installed")
+	}
+	c := startReserved(t, "2G")
+	c.mountShared("rw")
+	c.heldBy(2)
+	tools := `cd /srv/d; pg() { setpriv --reuid=postgres --regid=postgres --clear-groups env PATH=` + found[0] + `:$PATH "$@"; }
+psql() { pg psql -h /tmp -qAt -v ON_ERROR_STOP=1 -c "$1"; }; redis() { redis-cli -s /run/redis "$@"; }
+start() {
+	redis-server --dir /srv/d --port 0 --unixsocket /run/redis --appendonly yes --appendfsync always --daemonize yes >/dev/null
+	pg pg_ctl -s -D pg -l pg/log -o '-k /tmp -h ""' -w start; until [ "$(redis ping 2>&1)" = PONG ]; do sleep 0.1; done
+}
+stop() { redis shutdown; pg pg_ctl -s -D pg -w stop; while pgrep -x redis-server >/dev/null; do sleep 0.1; done; }
+export GIT_AUTHOR_NAME=a GIT_AUTHOR_EMAIL=a@a GIT_COMMITTER_NAME=a GIT_COMMITTER_EMAIL=a@a
+`
+	c.user(1, tools+`install -d -o postgres pg; pg initdb -kN pg >/dev/null; start; psql 'create table t(i int primary key)'
+sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo config gc.auto 0`)
+	loads := map[string]string{
+		"sqlite":   `sqlite3 -bail db "insert into t values($i)"`,
+		"redis":    `test $(redis incr n) = $i`,
+		"postgres": `psql "insert into t values($i)"`,
+		"git":      `echo $i >repo/n; git -C repo add n; git -C repo -c core.fsync=all commit -qm $i`,
+	}
+	for name, step := range loads {
+		c.behind(1, name, tools+"i=0; until [ -e /run/enough ]; do i=$((i+1)); "+step+"; echo $i >/run/"+name+".count; done; echo $i")
+	}
+	goOn := func() {
+		for name := range loads {
+			count := "$(cat /run/" + name + ".count 2>/dev/null)"
+			c.userSees(1, "cat /run/"+name+"; test 0"+count+" -gt $((0+"+c.user(1, "echo 0"+count+" | sed 's/^0*\\(.\\)/\\1/'")+"+1)) && echo more", "more")
+		}
+	}
+	server := id.Node(2)
+	for range kills {
+		goOn()
+		time.Sleep(rand.N(time.Second)) // the moment, and no wait for anything
+		c.powerOff(server)
+		c.heldBy(5 - server)
+		c.powerOn(server)
+		c.servedBy(5-server, server)
+		server = 5 - server
+	}
+	goOn()
+	c.do(1, "touch", "/run/enough")
+	want := c.ends(1, "sqlite") + "\n" + c.ends(1, "redis") + "\n" + c.ends(1, "postgres") + "\n" + c.ends(1, "git")
+	t.Logf("%d kills; SQLite, redis, PostgreSQL and git have counted to\n%s", kills, want)
+	c.user(1, tools+"stop")
+	c.released()
+
+	// What the disk has, and no cache.
+	c.mountShared("rw")
+	if got := c.user(3, tools+`start; test $(sqlite3 db 'pragma integrity_check') = ok; git -C repo fsck --no-progress
+sqlite3 db 'select count(*) from t'; redis get n; psql 'select count(*) from t'; git -C repo rev-list --count HEAD
+stop; pg pg_checksums -D pg >/dev/null`); got != want {
+		t.Errorf("the disk has\n%s", got)
+	}
+	c.heldBy(2)
+	c.released()
+}
+
+// longestWrite prints, each time that it is asked to, the longest that a write with fdatasync has taken, in ms.
+const longestWrite = `exec python3 -u - <<'END'
+import os, time
+f, most = os.open("/srv/d/file", os.O_RDWR | os.O_CREAT), 0
+while True:
+    begin = time.monotonic()
+    os.pwrite(f, b"x" * 4096, 0)
+    os.fdatasync(f)
+    most = max(most, time.monotonic() - begin)
+    if os.path.exists("/run/ask"):
+        with open("/run/longest", "w") as answer: print(round(most * 1000), file=answer)
+        os.unlink("/run/ask")
+        most = 0
+    time.sleep(0.002)
+END`
+
+// TestTakeoverTimes measures how long a program of a third node waits.
+func TestTakeoverTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: it measures; `make bench-takeover` runs it")
+	}
+	c := startReserved(t, "256M", profile("fast"))
+	c.mountShared("rw")
+	c.heldBy(2)
+	c.behind(1, "writer", longestWrite)
+	longest := func() int {
+		ms, err := strconv.Atoi(c.user(1, "touch /run/ask; while [ -e /run/ask ]; do sleep 0.01; done; cat /run/longest"))
+		testkit.Must(t, err)
+		return ms
+	}
+	server := id.Node(2)
+	for _, event := range []struct {
+		what         string
+		happen, undo func(id.Node)
+	}{
+		{"a power cut", c.powerOff, c.powerOn},
+		{"a reboot", c.reboot, c.connect},
+		{"a move", func(n id.Node) { c.user(1, "ssi cfs move /srv/d "+(5-n).String()) }, func(id.Node) {}},
+	} {
+		var took []int
+		for range 9 {
+			longest()
+			event.happen(server)
+			c.heldBy(5 - server)
+			took = append(took, longest())
+			event.undo(server)
+			c.servedBy(5-server, server)
+			server = 5 - server
+		}
+		slices.Sort(took)
+		t.Logf("%s: median %d ms, at most %d ms", event.what, took[len(took)/2], took[len(took)-1])
+	}
+}
