@@ -23,7 +23,8 @@ goes on. The root cannot move. Only root may do it.
 From then on its server mounts the disk at each start, until umount there.
 
 --force takes a disk that has moved before from a server that is down. Switch
-that machine off first: two that mount a disk destroy its file system.`,
+that machine off first: two that mount a disk destroy its file system. A disk of
+[[storage]] in ssi.toml is fenced, and needs neither.`,
 		Example: `  ssi cfs move /srv/big 3`,
 		Args:    Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {

@@ -9,7 +9,8 @@
 // With root = "cfs" the role cfs (package cfsd) serves it instead, and users of that node live in it by CFS as all
 // others do (serveCFS); so it is with every disk that a node mounts for all (diskLook). The daemon tells the role what
 // to run and which nodes are alive (Watch, Fence, Gone), and makes the mounts. The server of a disk that two nodes
-// reach moves on command (move), in steps that the registry keeps (mover).
+// reach moves on command (move), in steps that the registry keeps (mover). One with persistent reservations is taken
+// over when its server dies (takeover.go).
 //
 // The root may also be a GFS2 on a disk that those machines share; package dlm does the locking and fencing for it.
 //
@@ -33,5 +34,5 @@
 //
 // It must never touch a file of the shared root from outside of the users' mount namespace, where a server that is
 // gone would hold up the node daemon, nor let anybody mount the root who is no node, nor write
-// beneath a server of CFS, nor mount a disk that another machine may have mounted.
+// beneath a server of CFS, nor mount a disk that another machine may have mounted and can write to.
 package cfs

@@ -86,7 +86,9 @@ func (r *Root) unreserve(m cfsd.Mount) error {
 	if err != nil {
 		return err
 	}
-	return r.reserve(m.Shared, device, func(k reserve.Keys, d reserve.Disk) error { return k.Leave(d, m.Shared.Tenure) })
+	return r.reserve(m.Shared, device, func(k reserve.Keys, d reserve.Disk) error {
+		return k.Leave(d, m.Shared.Tenure)
+	})
 }
 
 // reserve gives commands to the disk that has the device of a file system.

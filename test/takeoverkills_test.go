@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"testing"
-	"time"
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
@@ -46,18 +45,19 @@ sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo co
 		"git":      `echo $i >repo/n; git -C repo add n; git -C repo -c core.fsync=all commit -qm $i`,
 	}
 	for name, step := range loads {
-		c.behind(1, name, tools+"i=0; until [ -e /run/enough ]; do i=$((i+1)); "+step+"; echo $i >/run/"+name+".count; done; echo $i")
+		c.behind(1, name, tools+"i=0; until [ -e /run/enough ]; do i=$((i+1)); "+step+"; echo more >>/run/"+name+".counts; done; echo $i")
 	}
 	goOn := func() {
 		for name := range loads {
-			count := "$(cat /run/" + name + ".count 2>/dev/null)"
-			c.userSees(1, "cat /run/"+name+"; test 0"+count+" -gt $((0+"+c.user(1, "echo 0"+count+" | sed 's/^0*\\(.\\)/\\1/'")+"+1)) && echo more", "more")
+			c.user(1, "rm -f /run/"+name+".counts")
+			c.userSees(1, "cat /run/"+name+" /run/"+name+".counts", "more\nmore")
 		}
 	}
 	server := id.Node(2)
 	for range kills {
 		goOn()
-		time.Sleep(rand.N(time.Second)) // the moment, and no wait for anything
+		moment := c.ports[server].Written() + rand.N(500)
+		testkit.Eventually(t, "the disk is written", func() bool { return c.ports[server].Written() >= moment })
 		c.powerOff(server)
 		c.heldBy(5 - server)
 		c.powerOn(server)

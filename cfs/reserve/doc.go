@@ -1,5 +1,5 @@
-// Package reserve fences a disk that several machines reach, by the persistent reservations of SCSI-3 (SPC-4, 5.13) and
-// NVMe, as Linux offers them (Documentation/block/pr.rst).
+// Package reserve fences a disk that several machines reach, by the persistent reservations of SCSI-3 (SPC-4, 5.13)
+// and NVMe, as Linux offers them (Documentation/block/pr.rst).
 //
 // The type is "write exclusive, registrants only", which works on all paths of a multipath device, and one machine is
 // registered: the server. Each tenure of a server has a key of its own, and a machine takes the disk from earlier

@@ -46,8 +46,8 @@ func KeysOf(cluster, uuid string) Keys {
 // Of is the key of a tenure, of which the first is 1.
 func (k Keys) Of(tenure uint32) uint64 { return uint64(k) | uint64(tenure) }
 
-// Claim reserves a disk for the first tenure, and may be repeated. It leaves alone what another program of this machine
-// has registered.
+// Claim reserves a disk for the first tenure, and may be repeated. It leaves alone what another program of this
+// machine has registered.
 func (k Keys) Claim(d Disk) error {
 	key := k.Of(1)
 	err := d.Do(Command{Op: Register, Key: key})

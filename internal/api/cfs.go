@@ -118,8 +118,8 @@ type SharedDisk struct {
 	Kind    string `json:"kind"`    // ext4, xfs …
 	Options string `json:"options"` // as mountinfo has them, with commas between
 
-	// Of one that is fenced by reservations: the number of the last tenure that a node has begun, and of the first that
-	// may hold the disk. They are the same while its server does. Serial is the disk's own name, if it has one.
+	// Of one that is fenced by reservations: the number of the last tenure that a node has begun, and of the first
+	// that may hold the disk. They are the same while its server does. Serial is the disk's own name, if it has one.
 	Tenure uint32 `json:"tenure,omitempty"`
 	Since  uint32 `json:"since,omitempty"`
 	Serial string `json:"serial,omitempty"`

@@ -53,17 +53,19 @@ func TestExample(t *testing.T) {
 }
 
 // uncomment is the example of interfaces in the documented file.
-func uncomment(text string) string {
-	_, text, _ = strings.Cut(text, "shows every setting once:\n#\n")
-	text, _, _ = strings.Cut(text, "\n\n")
-	return strings.ReplaceAll("\n"+text, "\n# ", "\n")
+func uncomment(text string) (all string) {
+	for _, example := range strings.Split(text, "shows every setting once:\n#\n")[1:] {
+		example, _, _ = strings.Cut(example, "\n\n")
+		all += strings.ReplaceAll("\n"+example, "\n# ", "\n")
+	}
+	return all
 }
 
 // The example of interfaces is one that is taken.
 func TestExampleInterfaces(t *testing.T) {
 	b, err := os.ReadFile("../../docs/ssi.toml")
 	testkit.Must(t, err)
-	c, err := Parse("example", uncomment(string(b)))
+	c, err := Parse("example", `root = "cfs"`+uncomment(string(b)))
 	testkit.Must(t, err)
 	if len(c.Interfaces) != 4 || c.Interfaces[2].Bond == nil || c.Interfaces[3].VLAN == nil {
 		t.Errorf("%+v", c.Interfaces)

@@ -40,7 +40,8 @@ type Port struct {
 	loop    string // its device; it is not kept open, for its last close waits for this process
 	socket  net.Listener
 	cut     bool
-	refused int
+
+	written, refused int
 }
 
 // Open makes an array of an image. It needs CAP_SYS_ADMIN.
@@ -118,6 +119,7 @@ func (a *Array) transfer(r *fuse.Request) {
 		p.refused++
 		r.Error(unix.EBADE)
 	default:
+		p.written++
 		n, _ := a.image.WriteAt(r.Input, int64(in.Offset))
 		r.Count(uint64(n))
 	}
@@ -204,6 +206,12 @@ func (p *Port) Cut() {
 	if p.socket != nil {
 		_ = p.socket.Close()
 	}
+}
+
+// Written is how many of its writes were carried out.
+func (p *Port) Written() (n int) {
+	p.array.With(func(*Unit) { n = p.written })
+	return n
 }
 
 // Refused is how many of its writes were, for the reservation.

@@ -1,0 +1,32 @@
+package config
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestStorage(t *testing.T) {
+	const good = "[[storage]]\ndir = \"/srv/a/\"\nkind = \"shared\"\nservers = [3, 2]\n"
+	with := func(old, now string) string { return strings.Replace(good, old, now, 1) }
+	for text, want := range map[string]string{
+		good:                     "",
+		good + with("a/", "b"):   "",
+		good + with("a/", "a"):   "f:7:1: storage.dir: /srv/a is there twice",
+		with("/srv/a/", "/"):     "f:3:1: storage.dir: the root cannot be taken over",
+		with("/srv/a/", "srv"):   "f:3:1: storage.dir: \"srv\": an absolute path",
+		with("shared", "raid"):   "f:4:1: storage.kind: \"raid\" is no kind; the kinds are: shared",
+		with("3, 2", "3"):        "f:5:1: storage.servers: name two or more nodes",
+		with("3, 2", "3, 3"):     "f:5:1: storage.servers: 3 is there twice",
+		with("3, 2", "3, 0"):     "f:5:1: storage.servers: 0 is no number of a node",
+		with("3, 2", `"a", "b"`): "f:5:",
+		strings.Repeat(good, 16): "16 of them; at most 15",
+	} {
+		_, err := Parse("f", "root = \"cfs\"\n"+text)
+		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: %v, want %q", text, err, want)
+		}
+	}
+	if _, err := Parse("f", good); err == nil || !strings.Contains(err.Error(), `root = "cfs"`) {
+		t.Errorf("on another node: %v", err)
+	}
+}
