@@ -75,6 +75,10 @@ func (c reservedDisk) powerOn(n id.Node) {
 	testkit.Must(c.t, c.StartNode(c.ctx(), n))
 	c.connect(n)
 	c.settle(3)
+	testkit.Eventually(c.t, "it has its root", func() bool {
+		_, status := c.try(n, "test", "-e", api.RootMark)
+		return status == 0
+	})
 }
 
 // released unmounts the disk for all, and checks it.

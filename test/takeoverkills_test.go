@@ -28,9 +28,9 @@ func TestCFSTakeoverKills(t *testing.T) {
 	c.mountShared("rw")
 	c.heldBy(2)
 	tools := `cd /srv/d; pg() { setpriv --reuid=postgres --regid=postgres --clear-groups env PATH=` + found[0] + `:$PATH "$@"; }
-psql() { pg psql -h /tmp -qAt -v ON_ERROR_STOP=1 -c "$1"; }; redis() { redis-cli -s /run/redis "$@"; }
+psql() { pg psql -h /tmp -qAt -v ON_ERROR_STOP=1 -c "$1"; }; redis() { redis-cli -s /run/redis.sock "$@"; }
 start() {
-	redis-server --dir /srv/d --port 0 --unixsocket /run/redis --appendonly yes --appendfsync always --daemonize yes >/dev/null
+	redis-server --dir /srv/d --port 0 --unixsocket /run/redis.sock --appendonly yes --appendfsync always --daemonize yes >/dev/null
 	pg pg_ctl -s -D pg -l pg/log -o '-k /tmp -h ""' -w start; until [ "$(redis ping 2>&1)" = PONG ]; do sleep 0.1; done
 }
 stop() { redis shutdown; pg pg_ctl -s -D pg -w stop; while pgrep -x redis-server >/dev/null; do sleep 0.1; done; }
