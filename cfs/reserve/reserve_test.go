@@ -12,6 +12,7 @@ import (
 
 	"ssi/cfs/reserve"
 	"ssi/cfs/reserve/reservetest"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/netboot/initramfs"
@@ -50,12 +51,32 @@ type simulated struct {
 func (m simulated) Do(c reserve.Command) error { return m.unit.Do(m.number, c) }
 func (m simulated) writes() bool               { return m.unit.Writes(m.number) }
 
-func simulate() []machine {
-	u := &reservetest.Unit{}
+func simulate(u *reservetest.Unit) []machine {
 	return []machine{simulated{u, 1}, simulated{u, 2}, simulated{u, 3}}
 }
 
 type initiator struct{ reserve.Device }
+
+// Do preempts without aborting. The target carries out the commands of tcm_loop in a work item, which for an abort it
+// would wait for: core_tmr_drain_state_list in drivers/target/target_core_tmr.c.
+func (m initiator) Do(c reserve.Command) error {
+	if c.Op != reserve.Preempt {
+		return m.Device.Do(c)
+	}
+	f, err := os.Open(string(m.Device))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	request, arg := c.Ioctl()
+	switch status, err := sys.Ioctl(int(f.Fd()), request-1, arg); { // IOC_PR_PREEMPT
+	case status == reserve.StatusConflict:
+		return reserve.ErrConflict
+	case status != 0 || err != nil:
+		return fmt.Errorf("status %#x, %w", status, err)
+	}
+	return nil
+}
 
 func (m initiator) writes() bool {
 	page, err := unix.Mmap(-1, 0, 4096, unix.PROT_READ, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
@@ -97,7 +118,7 @@ func tenures(t *testing.T, m []machine) {
 	step("b leaves", keys.Leave(m[b], 6), nil, "abc")
 }
 
-func TestTenures(t *testing.T) { tenures(t, simulate()) }
+func TestTenures(t *testing.T) { tenures(t, simulate(&reservetest.Unit{})) }
 
 func TestDeviceWithoutReservations(t *testing.T) {
 	if err := keys.Claim(reserve.Device("/dev/null")); !errors.Is(err, reserve.ErrUnsupported) {
@@ -111,33 +132,36 @@ func TestSCSI(t *testing.T) {
 	if os.Getenv(inside) == "" {
 		t.Skip("skipped: TestMachineSCSI runs it in a machine")
 	}
-	real, model := initiators(t, 3), simulate()
-	tenures(t, real)
+	unit := &reservetest.Unit{}
+	kernel, model := initiators(t, 3), simulate(unit)
+	tenures(t, kernel)
 	random := rand.New(rand.NewPCG(1, 2))
-	own := make([]uint64, len(real))
+	own := make([]uint64, len(kernel))
 	for i := range 300 {
-		n := random.IntN(len(real))
+		n := random.IntN(len(kernel))
 		c := reserve.Command{Op: reserve.Op(random.IntN(4)), Key: own[n], Old: own[random.IntN(len(own))]}
 		if c.Op == reserve.Register || c.Op == reserve.Replace {
 			c.Key = uint64(random.IntN(4)/3^1) * uint64(i+1)
 		} else if c.Key == 0 || c.Op == reserve.Preempt && (c.Old == 0 || c.Old == c.Key) {
 			continue // no tenure does that
 		}
-		got, want := real[n].Do(c), model[n].Do(c)
-		if !errors.Is(got, want) {
+		// To one that has lost its key, this target gives another error than SPC-4 says.
+		lost := unit.Key(n+1) != own[n]
+		got, want := kernel[n].Do(c), model[n].Do(c)
+		if !errors.Is(got, want) && (!lost || got == nil || want == nil) {
 			t.Fatalf("command %d, %+v of machine %d: %v, and the model says %v", i, c, n, got, want)
 		} else if got == nil {
 			own[n] = c.Key
 		}
-		for k := range real {
-			if got := real[k].writes(); got != model[k].writes() {
+		for k := range kernel {
+			if got := kernel[k].writes(); got != model[k].writes() {
 				t.Fatalf("after command %d, %+v of machine %d: machine %d writes: %v", i, c, n, k, got)
 			}
 		}
 	}
 }
 
-// initiators makes a disk in memory, and a device for each: Documentation/target/tcm_mod_builder.rst.
+// initiators makes a disk in memory, and a device for each.
 func initiators(t *testing.T, n int) (all []machine) {
 	const target, unit = "/sys/kernel/config/target", "/sys/kernel/config/target/core/rd_mcp_0/disk"
 	write := func(path, text string) { testkit.Must(t, os.WriteFile(path, []byte(text), 0)) }
