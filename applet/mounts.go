@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -90,6 +91,22 @@ func printMounts(w io.Writer, m mounts) {
 		fmt.Fprintf(w, "%s\t%s\tdisk\t-\n", d, from)
 	}
 	for _, f := range m.Mounts {
-		fmt.Fprintf(w, "%s\t%s\t%s\tnode %d\n", f.Dir, f.Source, f.Kind, f.Node)
+		fmt.Fprintf(w, "%s\t%s\t%s\tnode %d%s\n", f.Dir, f.Source, f.Kind, f.Node, heirs(m.Root.Storage, f))
 	}
+}
+
+// heirs says who takes a disk over.
+func heirs(all []api.Storage, f api.MountInfo) (text string) {
+	i := slices.IndexFunc(all, func(s api.Storage) bool { return s.Dir == f.Dir })
+	if i < 0 {
+		return ""
+	} else if !f.Shared.Reserved() {
+		return "; no takeover, see ssi status"
+	}
+	for _, n := range all[i].Servers {
+		if n != f.Node {
+			text += ", then " + n.String()
+		}
+	}
+	return text
 }

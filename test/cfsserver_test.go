@@ -161,6 +161,10 @@ func TestCFSServerMoves(t *testing.T) {
 	device := loopDevice(t, image)
 	c := startCFS(t, 3)
 	c.plug(device, 2, 3)
+	// A process that has moved has a mount namespace for its /dev, which must follow all of it.
+	c.behind(1, "guest", `migrate 2 $$ >/dev/null; cat /proc/self/context; until [ -e /srv/d/last1 ]; do sleep 0.1; done
+findmnt -no FSTYPE /srv/d; while [ -e /srv/d/last1 ]; do sleep 0.1; done`)
+	c.userSees(1, "cat /run/guest", "1")
 	c.mountShared("nosuid,noatime,commit=7")
 	options := c.bare(2)
 	c.tally(1, 2, 3)
@@ -187,4 +191,7 @@ func TestCFSServerMoves(t *testing.T) {
 	c.stock(nil, "onall ssi cfs status --json | grep evictions | sort -u", `^(.*"evictions": 0,\n)+$`)
 	c.user(1, "umount /srv/d")
 	c.unmounted(image, 1, 2, 3)
+	if got := c.ends(1, "guest"); got != "1\n"+api.KindCFS {
+		t.Errorf("a guest of the first server says %q", got)
+	}
 }
