@@ -186,8 +186,8 @@ func bind(from, to string) error {
 // Leave gives the calling thread the /dev of this node. It must have a mount namespace of its own that passes nothing
 // on, of which this is the table.
 func Leave(mountinfo string) error {
-	if n, _ := In(mountinfo, ""); n == 0 || !strings.Contains(mountinfo, " tmpfs mnt:[") { // or a chroot has the top only
-		return nil
+	if n, _ := In(mountinfo, ""); n == 0 || !strings.Contains(mountinfo, " tmpfs mnt:[") {
+		return nil // a chroot may have the top only
 	}
 	return errors.Join(unix.Unmount("/dev", unix.MNT_DETACH), unix.Unmount("/dev", unix.MNT_DETACH))
 }
