@@ -99,8 +99,10 @@ func (d *daemon) reach(ctx context.Context, m *Mount) (conn net.Conn, err error)
 		dialing, stop := context.WithCancel(ctx)
 		var watch sync.WaitGroup
 		watch.Go(func() {
-			defer stop()
-			moved = d.await(dialing, *m, func(now Mount) bool { return now.Node != m.Node }).Node != m.Node
+			elsewhere := func(now Mount) bool { return now.Node != m.Node }
+			if moved = elsewhere(d.await(dialing, *m, elsewhere)); moved {
+				stop()
+			}
 		})
 		conn, err = d.dial(dialing, *m)
 		stop()

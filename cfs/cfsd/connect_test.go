@@ -3,6 +3,7 @@ package cfsd
 import (
 	"net"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -72,5 +73,48 @@ func TestRefusals(t *testing.T) {
 	fenced.plan.Fenced, fenced.plan.Nodes = true, []Node{{Node: 1, Alive: true, Addrs: []string{l.Addr().String()}}}
 	if _, err := fenced.dial(t.Context(), Mount{Node: 1, Dir: "/"}); err == nil || !strings.Contains(err.Error(), "no contact") {
 		t.Errorf("a node that is fenced: %v", err)
+	}
+}
+
+// A client that leaves is in no plan, and still has to reach its server. One whose server does not answer goes to the
+// next as soon as the plan names that.
+func TestReach(t *testing.T) {
+	ca, err := pki.NewCA("test", time.Now())
+	testkit.Must(t, err)
+	server, client := newDaemon(t, ca, 1, pki.RoleNode), newDaemon(t, ca, 2, pki.RoleNode)
+	var listeners [2]*net.TCPListener
+	for i := range listeners {
+		listeners[i], err = net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+		testkit.Must(t, err)
+		defer listeners[i].Close()
+	}
+	server.plan.Nodes = []Node{{Node: 1, Alive: true, Addrs: []string{listeners[0].Addr().String()}}, {Node: 2, Alive: true},
+		{Node: 3, Alive: true, Addrs: []string{listeners[1].Addr().String()}}}
+	client.plan.Nodes, client.renewed = server.plan.Nodes, make(chan struct{})
+	for _, planned := range [][]Mount{nil, {{Node: 3, Dir: "/"}}} {
+		client.plan.Mounts = planned
+		var wg sync.WaitGroup
+		wg.Go(func() {
+			if planned != nil {
+				silent, err := listeners[1].Accept()
+				if err != nil {
+					return
+				}
+				defer silent.Close()
+				client.mu.Lock()
+				client.plan.Mounts = []Mount{{Node: 1, Dir: "/"}}
+				close(client.renewed)
+				client.renewed = make(chan struct{})
+				client.mu.Unlock()
+			}
+			if raw, err := listeners[0].AcceptTCP(); err == nil {
+				conn := server.track(raw)
+				_, _ = server.greet(conn), conn.Close()
+			}
+		})
+		if _, err := client.reach(t.Context(), &Mount{Node: 1, Dir: "/"}); err == nil || !strings.Contains(err.Error(), "node 1 does not serve") {
+			t.Fatalf("with the plan %v: %v", planned, err)
+		}
+		wg.Wait()
 	}
 }
