@@ -55,7 +55,7 @@ is declared dead. It needs a root that the nodes share.`,
 	cmd.Flags().DurationVarP(&limit, "wait", "w", 0, "fail after this `time`")
 	exclusive(cmd, "nonblock", "wait")
 	return Manual(cmd, "N that of COMMAND\n75 another process has the lock\n126 COMMAND could not be run\n"+
-		"127 COMMAND was not found", "flock(1)", "ssi-cfs(1)")
+		"127 COMMAND was not found", "ssi-cfs(1)", "onall(1)")
 }
 
 // takeLock waits for a limit of time, or with 0 for ever.
