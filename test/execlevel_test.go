@@ -94,8 +94,10 @@ except OSError as e: print(e, "on1")'`,
 
 	c.stock(nil, `cd /srv; bash-ll -c 'until cp job new$((++i)); [ $(env -i ./new$i) != on1 ]; do sleep 0.05; done
 f=$(mktemp); echo a >$f; cat $f; rm $f; gcc -c b/f0.c && ls f0.o; exit 7'; echo $?; ./other`, "^a\nf0.o\n7\non1\n$")
-	c.stock(nil, `cd /srv; onnode 2 bash-ll -c 'echo 1 >/proc/$$/goto; until read n </proc/$$/where; [ $n = 1 ]; do :; done
-until [ $(./other) != on1 ]; do sleep 0.05; done; read n </proc/$$/context; echo $n' </dev/null`, "^2\n$") // on mounts of its own
+	// A guest has mounts of its own, which are watched as long as a bash-ll that has begun on that node lives.
+	c.stock(nil, `cd /srv; mkfifo /tmp/hold; bash-ll -c 'read </tmp/hold' &
+onnode 2 bash-ll -c 'echo 1 >/proc/$$/goto; until read n </proc/$$/where; [ $n = 1 ]; do :; done
+until [ $(./other) != on1 ]; do sleep 0.05; done; read n </proc/$$/context; echo $n' </dev/null; echo >/tmp/hold; wait`, "^2\n$")
 	c.stock(nil, leaves+"loadlevel -a off; until [ $(./job) = on1 ]; do :; done\n"+
 		"./job; ./job; bash-ll -c './other; exit'; loadlevel -a on\n"+leaves, "^(on1\n){3}$")
 	c.levelledJob()

@@ -135,9 +135,9 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 	c.killNodeRole(1)
 	c.do(2, "pkill", "-9", "-xf", "ssi rexecd")
 	c.running(2, "sleep 4744", 0)
-	s.line("kill -CONT $P")
-	// Without -f the shell answers at once for a job that it still takes for stopped.
-	if got := s.line("wait -f $P; echo $?"); !strings.HasSuffix(got, "255\n") {
+	// In one line, or its message may follow the prompt. Without -f the shell answers at once for a job that it still
+	// takes for stopped.
+	if got := s.line("kill -CONT $P; wait -f $P; echo $?"); !strings.HasSuffix(got, "255\n") {
 		t.Errorf("the caller ends with %q", got)
 	}
 }

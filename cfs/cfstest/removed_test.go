@@ -123,18 +123,18 @@ func TestRemovedTreeIsFreed(t *testing.T) {
 // A directory replaces another in two steps. A server that is killed between them leaves the second to the next one.
 func TestReplayEndsReplacement(t *testing.T) {
 	c := Start(t, Options{FS: "ext4"})
-	testkit.WriteFile(t, c.Dir(1)+"/dir/file", "text", 0o644)
-	testkit.Must(t, os.Mkdir(c.Dir(1)+"/empty", 0o755))
+	testkit.WriteFile(t, c.Dir(1)+"/d/dir/file", "text", 0o644) // not in the root, whose token node 2 takes when it starts
+	testkit.Must(t, os.Mkdir(c.Dir(1)+"/d/empty", 0o755))
 	testkit.Eventually(t, "the log is empty", func() bool { return c.Try(Sync(1)) == nil && c.Status(1).Journal == 0 })
 	c.Do(Kill(Server))
 	var rename errgroup.Group
-	rename.Go(func() error { return unix.Rename(c.Dir(1)+"/dir", c.Dir(1)+"/empty") })
+	rename.Go(func() error { return unix.Rename(c.Dir(1)+"/d/dir", c.Dir(1)+"/d/empty") })
 	testkit.Eventually(t, "the rename is in the log", func() bool { return c.Status(1).Journal > 0 })
-	testkit.Must(t, unix.Renameat2(unix.AT_FDCWD, c.Export+"/dir", unix.AT_FDCWD, c.Export+"/empty", unix.RENAME_EXCHANGE))
+	testkit.Must(t, unix.Renameat2(unix.AT_FDCWD, c.Export+"/d/dir", unix.AT_FDCWD, c.Export+"/d/empty", unix.RENAME_EXCHANGE))
 	c.Do(Run(Server))
 	testkit.Must(t, rename.Wait())
-	wantContent(t, c.Dir(2)+"/empty/file", "text")
-	testkit.Must(t, errors.Join(isAs(c.Dir(2)+"/dir", 0, true), allAgree(c)))
+	wantContent(t, c.Dir(2)+"/d/empty/file", "text")
+	testkit.Must(t, errors.Join(isAs(c.Dir(2)+"/d/dir", 0, true), allAgree(c)))
 }
 
 // A directory that replaces another keeps its mtime.
