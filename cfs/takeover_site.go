@@ -24,7 +24,8 @@ import (
 // storageOf is the tables of ssi.toml as all nodes get them.
 func storageOf(tables []config.Storage) (all []api.Storage) {
 	for _, t := range tables {
-		s := api.Storage{Dir: filepath.Clean(t.Dir), Kind: t.Kind}
+		s := api.Storage{Dir: filepath.Clean(t.Dir), Kind: t.Kind, Devices: t.Devices, Source: t.Source, Type: t.Type,
+			Options: t.Options}
 		for _, n := range t.Servers {
 			s.Servers = append(s.Servers, id.Node(n))
 		}

@@ -128,8 +128,12 @@ type SharedDisk struct {
 // Reserved reports whether it is fenced so, and another node can take it over.
 func (d SharedDisk) Reserved() bool { return d.Tenure != 0 }
 
-// StorageShared is the kind of a Storage that is a disk with persistent reservations.
-const StorageShared = "shared"
+// The kinds of Storage.
+const (
+	StorageShared   = "shared"   // a disk with persistent reservations
+	StorageMirror   = "mirror"   // a disk in each of two nodes, joined by DRBD
+	StorageExternal = "external" // a file system of other servers, which each node mounts
+)
 
 // Storage says where the data of a file system are, and who serves it when its server dies: a table [[storage]] of
 // ssi.toml.
@@ -137,6 +141,13 @@ type Storage struct {
 	Dir     string    `json:"dir"`
 	Kind    string    `json:"kind"`
 	Servers []id.Node `json:"servers"` // in the order in which they take it over
+	// Devices is the disk of each server of a mirror; of a shared root, the disk as its first server names it.
+	Devices []string `json:"devices,omitempty"`
+
+	// Of StorageExternal, as in fstab(5).
+	Source  string `json:"source,omitempty"`
+	Type    string `json:"type,omitempty"`
+	Options string `json:"options,omitempty"`
 }
 
 // The steps of a DiskMove.

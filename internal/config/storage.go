@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"unicode"
 
 	"ssi/internal/id"
 )
@@ -13,38 +14,110 @@ import (
 // MaxStorage is how many file systems a cluster can have beside its root.
 const MaxStorage = 15
 
-// Storage is a table [[storage]]: a file system of CFS that another node serves when its server dies.
+// The kinds of Storage.
+const (
+	StorageShared   = "shared"
+	StorageMirror   = "mirror"
+	StorageExternal = "external"
+)
+
+// Storage is a table [[storage]]: where the data of a file system are that outlives any node.
 type Storage struct {
-	Dir     string `toml:"dir"`     // where it is mounted
-	Kind    string `toml:"kind"`    // shared
-	Servers []int  `toml:"servers"` // numbers of nodes, in the order in which they take it over
+	Dir     string   `toml:"dir"` // where it is mounted
+	Kind    string   `toml:"kind"`
+	Servers []int    `toml:"servers"` // numbers of nodes, in the order in which they take it over
+	Devices []string `toml:"devices"` // one for each server of a mirror; of a shared root, that of the first
+
+	// Of StorageExternal, as in fstab(5).
+	Source  string `toml:"source"`
+	Type    string `toml:"type"`
+	Options string `toml:"options"`
 }
 
+// IsRoot reports whether it is the table of the root.
+func (s Storage) IsRoot() bool { return filepath.Clean(s.Dir) == "/" }
+
 func (c Config) checkStorage() (path string, err error) {
-	switch {
-	case len(c.Storage) > MaxStorage:
-		return "storage", fmt.Errorf("%d of them; at most %d are allowed", len(c.Storage), MaxStorage)
+	switch beside := slices.DeleteFunc(slices.Clone(c.Storage), Storage.IsRoot); {
+	case len(beside) > MaxStorage:
+		return "storage", fmt.Errorf("%d of them; at most %d are allowed", len(beside), MaxStorage)
 	case len(c.Storage) > 0 && c.Root != RootCFS:
 		return "storage[0]", errors.New(`it belongs into the ssi.toml that has root = "cfs"`)
 	}
 	for i, s := range c.Storage {
-		if key, err := firstWrong(setting{"dir", s.checkDir(c.Storage[:i])},
-			setting{"kind", oneOf("kind", s.Kind, "shared")}, setting{"servers", s.checkServers()}); err != nil {
+		if key, err := s.Check(c.Storage[:i]...); err != nil {
 			return join(fmt.Sprintf("storage[%d]", i), key), err
 		}
 	}
 	return "", nil
 }
 
+// Check says which key of a table is wrong, after some others.
+func (s Storage) Check(before ...Storage) (key string, err error) {
+	return firstWrong(setting{"dir", s.checkDir(before)},
+		setting{"kind", oneOf("kind", s.Kind, StorageShared, StorageMirror, StorageExternal)},
+		setting{"servers", s.checkServers()}, setting{"devices", s.checkDevices()},
+		setting{"source", s.checkField(s.Source, `"filer:/srv"`)}, setting{"type", s.checkType()},
+		setting{"options", s.checkOptions()})
+}
+
 func (s Storage) checkDir(before []Storage) error {
 	dir := filepath.Clean(s.Dir)
 	switch {
-	case dir == "/":
-		return errors.New("the root cannot be taken over: its server runs from that disk")
 	case slices.ContainsFunc(before, func(o Storage) bool { return filepath.Clean(o.Dir) == dir }):
 		return fmt.Errorf("%s is there twice", dir)
+	case s.IsRoot() && s.Kind == StorageExternal:
+		return errors.New(`an external root needs no table: say root = "nfs:SERVER:/PATH" or "ceph:MONITOR:/PATH"`)
+	case s.IsRoot():
+		return nil
 	}
 	return checkPath(strings.TrimRight(s.Dir, "/"))
+}
+
+func (s Storage) checkDevices() error {
+	switch n := len(s.Devices); {
+	case s.Kind == StorageMirror && n != 2:
+		return errors.New(`name the disk of each server, as ["/dev/disk/by-id/A", "/dev/disk/by-id/B"]`)
+	case s.Kind == StorageShared && s.IsRoot() && n != 1:
+		return errors.New(`name the disk as the first server has it, as ["/dev/disk/by-id/A"]`)
+	case s.Kind != StorageMirror && !s.IsRoot() && n != 0:
+		return errors.New("only a mirror and the root have them")
+	}
+	for _, device := range s.Devices {
+		if !strings.HasPrefix(device, "/dev/") || filepath.Clean(device) != device {
+			return fmt.Errorf("%q is no path of a device in /dev", device)
+		}
+	}
+	return nil
+}
+
+// checkField checks one of fstab(5); with an example it must be there.
+func (s Storage) checkField(value, example string) error {
+	switch {
+	case s.Kind != StorageExternal && value != "":
+		return errors.New(`only kind = "external" has it`)
+	case s.Kind == StorageExternal && value == "" && example != "":
+		return fmt.Errorf("it is missing; as in fstab(5), for example %s", example)
+	case strings.ContainsFunc(value, unicode.IsControl):
+		return fmt.Errorf("%q has a control character", value)
+	}
+	return nil
+}
+
+func (s Storage) checkType() error {
+	if err := s.checkField(s.Type, `"nfs"`); err != nil || s.Type == "" {
+		return err
+	}
+	return oneOf("type", s.Type, "nfs", "nfs4", "ceph", "lustre", "beegfs", "cifs", "smb3")
+}
+
+func (s Storage) checkOptions() error {
+	for option := range strings.SplitSeq(s.Options, ",") {
+		if name, _, _ := strings.Cut(option, "="); name == "secret" || strings.HasPrefix(name, "pass") {
+			return errors.New("all users can read them: put the secret into a file, by secretfile= or credentials=")
+		}
+	}
+	return s.checkField(s.Options, "")
 }
 
 func (s Storage) checkServers() error {
@@ -55,7 +128,12 @@ func (s Storage) checkServers() error {
 			return fmt.Errorf("%d is there twice", n)
 		}
 	}
-	if len(s.Servers) < 2 {
+	switch n := len(s.Servers); {
+	case s.Kind == StorageExternal && n > 0:
+		return errors.New("no node serves an external file system")
+	case s.Kind == StorageMirror && n != 2:
+		return errors.New("name the two nodes that have its disks, as [1, 2]")
+	case s.Kind == StorageShared && n < 2:
 		return errors.New("name two or more nodes that reach the disk, as [2, 3]")
 	}
 	return nil

@@ -12,7 +12,7 @@ func TestStorage(t *testing.T) {
 		good:                     "",
 		good + with("a/", "b"):   "",
 		good + with("a/", "a"):   "f:7:1: storage.dir: /srv/a is there twice",
-		with("/srv/a/", "/"):     "f:3:1: storage.dir: the root cannot be taken over",
+		with("/srv/a/", "/"):     "storage.devices: name the disk as the first server has it",
 		with("/srv/a/", "srv"):   "f:3:1: storage.dir: \"srv\": an absolute path",
 		with("shared", "raid"):   "f:4:1: storage.kind: \"raid\" is no kind; the kinds are: shared",
 		with("3, 2", "3"):        "f:5:1: storage.servers: name two or more nodes",
