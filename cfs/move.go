@@ -73,16 +73,15 @@ func (r *Root) askForMove(ctx context.Context, p api.CFSMoveParams) error {
 
 // diskIn is what the registry has of the disk at a directory.
 func diskIn(view registry.View, dir string) (api.MountInfo, error) {
-	if dir == "/" {
-		return api.MountInfo{}, errno.New(errno.Invalid, "", 0,
-			"the root cannot move: the machine that serves it runs from that disk, and cannot let go of it")
-	}
 	all, _, err := mountsIn(view)
 	if err != nil {
 		return api.MountInfo{}, err
 	}
 	i := slices.IndexFunc(all, func(m api.MountInfo) bool { return m.Dir == dir && m.Kind == api.KindCFS })
-	if i < 0 {
+	if i < 0 && dir == "/" {
+		return api.MountInfo{}, errno.New(errno.Invalid, "", 0,
+			"the root cannot move: its server runs from that disk; docs/takeover.md says how it gets one of its own")
+	} else if i < 0 {
 		return api.MountInfo{}, errno.New(errno.NotFound, "", 0,
 			"no disk is mounted there by CFS; `ssi cfs status` lists those that are")
 	}
@@ -183,6 +182,9 @@ func (r *Root) describeServed(ctx context.Context, info *api.MountInfo) (device 
 
 // checkLines says which line of fstab(5) would have a machine mount a disk beside its server.
 func (r *Root) checkLines(ctx context.Context, info api.MountInfo) error {
+	if info.Dir == "/" { // its line names the disk from which a machine starts
+		return nil
+	}
 	root, err := placeIn(r.Cluster.Registry().Stale())
 	if err != nil {
 		return err

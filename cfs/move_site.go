@@ -165,7 +165,7 @@ func (m machine) serve(ctx context.Context, info api.MountInfo, device string) e
 	disk, err := ownMount(path)
 	if err == nil && disk.Dir == "" {
 		if err = showDevice(info.Source, device); err == nil && info.Shared.Reserved() {
-			err = m.repair(ctx, info.Shared, device)
+			err = m.repair(ctx, info, device)
 		}
 		if err == nil {
 			err = mountDevice(device, path, info.Shared)

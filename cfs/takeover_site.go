@@ -1,7 +1,7 @@
 package cfs
 
 import (
-	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -168,22 +168,26 @@ func hasErrors(device string) bool {
 }
 
 // repair runs the distribution's e2fsck, if a disk needs that. A journal is replayed by the mount.
-func (r *Root) repair(ctx context.Context, disk api.SharedDisk, device string) error {
-	if !strings.HasPrefix(disk.Kind, "ext") || !hasErrors(device) {
+func (r *Root) repair(ctx context.Context, info api.MountInfo, device string) error {
+	if !strings.HasPrefix(info.Shared.Kind, "ext") || !hasErrors(device) {
 		return nil
 	}
 	r.Log.Warn("a disk has errors, and is checked", "op", "takeover", "device", device)
 	ctx, cancel := context.WithTimeout(ctx, lineTime)
 	defer cancel()
-	// Status 1 says that errors were corrected: e2fsck(8).
-	cmd := exec.CommandContext(ctx, "/bin/sh", "-c", `PATH=/usr/sbin:/sbin; e2fsck -p "$0" || [ $? = 1 ]`, device)
-	if err := r.HookInRoot(ctx, cmd); err != nil {
-		return err
+	cmd := exec.CommandContext(ctx, e2fsck, "-p", device)
+	corrected := 1 // the status: e2fsck(8)
+	if info.Dir != "/" {
+		// The role that enters the root has that status if it fails.
+		cmd, corrected = exec.CommandContext(ctx, "/bin/sh", "-c", e2fsck+` -p "$0" || [ $? = 1 ]`, device), 0
+		if err := r.HookInRoot(ctx, cmd); err != nil {
+			return err
+		}
+		defer func() { _ = cmd.ExtraFiles[0].Close() }()
 	}
-	defer func() { _ = cmd.ExtraFiles[0].Close() }()
-	if out, err := cmd.CombinedOutput(); err != nil {
-		said, _, _ := bytes.Cut(bytes.TrimSpace(out), []byte("\n"))
-		return fmt.Errorf("%s has errors; run e2fsck on it here, which says: %.200s", device, said)
+	if out, err := cmd.CombinedOutput(); err != nil && cmd.ProcessState.ExitCode() != corrected {
+		said, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
+		return fmt.Errorf("%s has errors; run e2fsck on it here, which says: %.200s", device, cmp.Or(said, err.Error()))
 	}
 	return nil
 }

@@ -99,7 +99,7 @@ func (d *daemon) crash(ctx context.Context, m Mount, err error) {
 }
 
 func (d *daemon) startServer(m Mount) error {
-	if m.Dir != "/" && !attached(m.Disk) { // a server of the empty directory would evict all clients
+	if m.Disk != "/" && !attached(m.Disk) { // a server of the empty directory would evict all clients
 		return fmt.Errorf("serve %s: its disk is not mounted", m.Dir)
 	}
 	config := server.Config{Dir: m.Disk, Log: d.log.With("dir", m.Dir)}

@@ -91,7 +91,7 @@ func (m Mount) Name() string {
 // Path is where the role attaches it.
 func (m Mount) Path() string { return filepath.Join(Dir, m.Name()) }
 
-// DiskPath is where it has the disk of any but the root.
+// DiskPath is where it has the disk, unless the machine runs from that.
 func (m Mount) DiskPath() string { return m.Path() + ".disk" }
 
 func (p Plan) node(n id.Node) Node {
