@@ -73,6 +73,8 @@ type site struct {
 	packages      []string                       // that apt has fetched, to be installed
 	settings      string                         // more of ssi.toml, before its tables
 	files         map[string]string              // in the root of the first machine: programs
+	more          string                         // packages that are installed, with commas
+	prepare       func(root string) error        // changes that root, if it is not nil
 }
 
 func newMachinesOf(t *testing.T, s site) *machines {
@@ -98,6 +100,7 @@ func newSite(t *testing.T, s site) (m *machines, disk vm.Disk) {
 	if s.python {
 		packages += ",python3"
 	}
+	packages = strings.Trim(packages+","+s.more, ",")
 	m = &machines{Net: vmtest.New(t, s.count), t: t, kernel: s.kernel(t), binary: vmtest.Binary(t)}
 	disk = vmtest.DebianDisk(t, m.kernel, packages, func(dir string) error {
 		if err := vmtest.PrepareRoot(dir, map[string]string{
@@ -112,6 +115,11 @@ func newSite(t *testing.T, s site) (m *machines, disk vm.Disk) {
 		}
 		for name, text := range s.files {
 			if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o755); err != nil {
+				return err
+			}
+		}
+		if s.prepare != nil {
+			if err := s.prepare(dir); err != nil {
 				return err
 			}
 		}
