@@ -22,6 +22,9 @@ const deviceDir = "/run/ssi/disks"
 // offerBootTools has packages that are installed here make initramfs and boot menu on the node that starts by them:
 // these programs look at the disks of the machine that they run on.
 func offerBootTools(root Place) error {
+	if root.stored() {
+		return writeTools(`echo "NAME is left out: no machine starts from this root, see takeover.md of ssi" >&2`)
+	}
 	there := "/usr/sbin"
 	if root.CFS {
 		there = toolDir

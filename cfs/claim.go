@@ -31,8 +31,15 @@ func claim(dir, id, name string) error {
 	if err = os.Link(f.Name(), path); err == nil || !errors.Is(err, fs.ErrExist) { // whole, and only if there is none
 		return err
 	}
-	b, err := os.ReadFile(path)
-	if err != nil {
+	return checkClaim(dir, id)
+}
+
+// checkClaim fails if another cluster has claimed it.
+func checkClaim(dir, id string) error {
+	b, err := os.ReadFile(filepath.Join(dir, claimFile))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
 		return err
 	}
 	owner, called, _ := strings.Cut(strings.TrimSpace(string(b)), " ")

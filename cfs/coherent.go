@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -20,6 +21,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/netconf"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/whole"
 )
@@ -165,10 +167,17 @@ func (r *Root) bareDirs() []string { return []string{filepath.Dir(config.Path), 
 
 // takeCFS mounts the root of another node at mountDir, with the disks that it has there.
 func (r *Root) takeCFS(ctx context.Context, p Place) error {
-	if err := r.mountCFS(ctx, cfsd.Mount{Node: p.Node, Dir: "/"}, mountDir, nil, 0); err != nil {
+	root := cfsd.Mount{Node: p.Node, Dir: "/"}
+	all, _, err := mountsIn(r.Cluster.Registry().Stale())
+	if i := slices.IndexFunc(all, isRoot); p.stored() && i >= 0 {
+		err = cmp.Or(err, r.forget(root)) // of an earlier daemon
+		root, all = mountOf(all[i]), nil
+	} else {
+		defer r.giveUpOnChange(ctx, root)()
+	}
+	if err := r.mountCFS(ctx, root, mountDir, nil, 0); err != nil {
 		return err
 	}
-	all, _, err := mountsIn(r.Cluster.Registry().Stale())
 	for _, m := range byDir(all) {
 		inside := func(o api.MountInfo) bool { return o.Node != p.Node && above(m.Dir)(o.Dir) } // that comes later
 		if err == nil && m.Kind == api.KindCFS && !slices.ContainsFunc(all, inside) {
@@ -179,6 +188,22 @@ func (r *Root) takeCFS(ctx context.Context, p Place) error {
 		_ = unix.Unmount(mountDir, unix.MNT_DETACH)
 	}
 	return err
+}
+
+// giveUpOnChange ends the client of a node's own root if that node names another root, until stop is called: it was UP
+// before it said so, and who waits for its server would do so for ever.
+func (r *Root) giveUpOnChange(ctx context.Context, root cfsd.Mount) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for range retry.Until(ctx, firstPause, firstPause) {
+			if now, err := placeIn(r.Cluster.Registry().Stale()); err == nil && (!now.CFS || now.stored()) {
+				_ = r.forget(root) // it is tried again
+				r.wakeWatch()
+			}
+		}
+	})
+	return func() { cancel(); wg.Wait() }
 }
 
 // mountCFS has the role run a client, and mounts that in the namespace of the calling thread, with flags of
@@ -300,8 +325,10 @@ func (t trees) close() {
 
 // changedOver says so if users of this machine have a root of another kind than its server gives now.
 func changedOver(mounted []proc.Mount, p Place) error {
-	kind := rootMount(mounted).Kind
-	if p.Node != 0 && (p.CFS && strings.HasPrefix(kind, "nfs") || !p.CFS && kind == api.KindCFS) {
+	root := rootMount(mounted)
+	stored := root.Source != cfsd.Mount{Dir: "/"}.Name()
+	if p.Node != 0 && (p.CFS && strings.HasPrefix(root.Kind, "nfs") ||
+		root.Kind == api.KindCFS && (!p.CFS || stored != p.stored())) {
 		return fmt.Errorf("the root comes from %s now, and users here still have the former: restart this machine",
 			p.source())
 	}

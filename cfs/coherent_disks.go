@@ -186,7 +186,7 @@ func (l *diskLook) own(ctx context.Context) {
 	before := l.lacked
 	l.lacked = slices.DeleteFunc(slices.Clone(l.all), func(m api.MountInfo) bool {
 		return m.Kind != api.KindCFS || m.Node != self || comes(m.Dir) || hasCFS(l.mounted, mountOf(m)) ||
-			m.Move.Step != "" || l.owed(m)
+			m.Move.Step != "" || l.owed(m) || isRoot(m)
 	})
 	// Not at the first look: a machine that ends unmounts everything, and others are to wait for it.
 	l.withdraw = slices.DeleteFunc(slices.Clone(l.lacked), func(m api.MountInfo) bool {

@@ -2,6 +2,7 @@ package cfs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -48,7 +49,20 @@ func (r *Root) lines(ctx context.Context) (lines []fstab.Mount, err error) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	return linesOf(string(text), r.Cluster.Self())
+	lines, err = linesOf(string(text), r.Cluster.Self())
+	root, _ := placeIn(r.Cluster.Registry().Stale()) // enforce says what is wrong with it
+	return withExternal(lines, root.Storage), err
+}
+
+// withExternal adds the tables of external file systems as lines without a number. One of fstab(5) goes before.
+func withExternal(lines []fstab.Mount, tables []api.Storage) []fstab.Mount {
+	for _, t := range tables {
+		if t.Kind == api.StorageExternal && !slices.ContainsFunc(lines, at(t.Dir)) {
+			lines = append(lines, fstab.Mount{Spec: t.Source, Dir: t.Dir, Type: t.Type,
+				Options: strings.Split(cmp.Or(t.Options, "defaults"), ",")})
+		}
+	}
+	return lines
 }
 
 // readLines notes what this node has to mount at its start.
@@ -58,8 +72,8 @@ func (e *enforcer) readLines(ctx context.Context) {
 		e.Log.Warn("mounts of this node", "op", "mounts", "err", err)
 	}
 	e.fstab = lines
-	if _, err := os.Stat(fstabMark); err == nil {
-		return
+	if _, err := os.Stat(fstabMark); err == nil { // a table may be new
+		lines = withExternal(nil, storageOf(e.Storage))
 	}
 	for _, m := range lines {
 		if m.Type == "swap" && !m.Has("noauto") && e.Memory { // a machine with a disk has its own from its start
@@ -121,6 +135,9 @@ func (r *Root) mountLine(ctx context.Context, m fstab.Mount) error {
 		return nil
 	}
 	said, _, _ := strings.Cut(string(out), "\n")
+	if m.Line == 0 {
+		return fmt.Errorf("[[storage]]: %.300s (%w)", said, err)
+	}
 	return fmt.Errorf("/etc/fstab:%d: %.300s (%w)", m.Line, said, err)
 }
 

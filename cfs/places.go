@@ -102,6 +102,35 @@ func showServer(dir string, server id.Node, more []string) error {
 	return nil
 }
 
+// keepOwn moves what a node has had in the usual places of the root at dir to where PlaceAll finds it, and leaves there
+// what a new node would get. Nobody else uses that root.
+func keepOwn(dir string, n id.Node, more []string) error {
+	keep := filepath.Join(dir, keptDir, n.String())
+	for how, path := range eachPlace(more) {
+		path = filepath.Clean(path)
+		parent, err := securejoin.SecureJoin(dir, filepath.Dir(path))
+		if err != nil {
+			return err
+		}
+		shared, own := filepath.Join(parent, filepath.Base(path)), keep+path
+		if info, err := os.Lstat(shared); err != nil || info.Mode().Type() == fs.ModeSymlink ||
+			how != kept && how != dirs && how != copied || path == machineID && info.Size() == 0 {
+			continue
+		}
+		// What showServer has made there was covered.
+		if err := os.Remove(own); errors.Is(err, unix.ENOTEMPTY) {
+			continue
+		}
+		if err = prepare(dir, keep, how, path, shared); err == nil {
+			err = unix.Renameat2(unix.AT_FDCWD, shared, unix.AT_FDCWD, own, unix.RENAME_EXCHANGE)
+		}
+		if err != nil {
+			return fmt.Errorf("this node's own %s: %w", path, err)
+		}
+	}
+	return nil
+}
+
 // PlaceAll lays what is a node's own over the root that is mounted at dir. The places that its roles have, too, are
 // those below own; more is local_files of ssi.toml.
 func PlaceAll(dir string, n id.Node, own string, more ...string) error {

@@ -53,6 +53,9 @@ func (p Place) source() string {
 	if p.Device != "" {
 		return p.Device
 	}
+	if p.stored() {
+		return fmt.Sprintf("one of the nodes %v, by CFS", rootTable(p.Storage).Servers)
+	}
 	if p.CFS {
 		return fmt.Sprintf("node %d, by CFS", p.Node)
 	}
@@ -90,12 +93,13 @@ func HasServices(view registry.View) bool {
 
 // publish tells all nodes where the root is, if they do not know.
 func (r *Root) publish(ctx context.Context, want Place) error {
-	want.LocalFiles, want.Storage = r.LocalFiles, storageOf(r.Storage)
+	want.LocalFiles, want.Storage = r.LocalFiles, storageOf(slices.DeleteFunc(slices.Clone(r.Storage),
+		func(s config.Storage) bool { return s.IsRoot() && !want.stored() })) // before the next start
 	now, err := placeIn(r.Cluster.Registry().Stale())
 	if err == nil && now.same(want) {
 		return nil
 	}
-	if now.Node != 0 && now.Node != want.Node && r.Cluster.Members().Load().Get(now.Node).State.Alive() {
+	if now.Node != 0 && now.Node != want.Node && (machine{r}.alive(now.Node) || now.stored() && !want.stored()) {
 		return fmt.Errorf("node %d says that the root is %s: only one node may have `root` in its ssi.toml",
 			now.Node, now.source())
 	}
@@ -113,13 +117,21 @@ func (r *Root) publish(ctx context.Context, want Place) error {
 			return err
 		}
 		ops = append(ops, registry.PutOp(api.KeyMounts, mounts, 0))
+	} else if now.stored() && !want.stored() {
+		all, revision, err := mountsIn(r.Cluster.Registry().Stale())
+		if err == nil {
+			err = r.shareMounts(ctx, slices.DeleteFunc(all, isRoot), revision)
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return r.write(ctx, ops...)
 }
 
-// withdraw takes back what an earlier daemon of this node published.
+// withdraw takes back what an earlier daemon of this node published, unless that goes on without this node.
 func (r *Root) withdraw(ctx context.Context) error {
-	if now, err := placeIn(r.Cluster.Registry().Stale()); err != nil || now.Node != r.Cluster.Self() {
+	if now, err := placeIn(r.Cluster.Registry().Stale()); err != nil || now.Node != r.Cluster.Self() || now.stored() {
 		return err
 	}
 	return r.write(ctx, registry.DeleteOp(api.KeyRoot), registry.DeleteOp(api.KeyRootSecret))
@@ -148,6 +160,8 @@ type Config struct {
 	Role       *cfsd.Control
 	// Load loads a module of the kernel with what it needs.
 	Load func(module string) error
+	// Disks has the drivers of disks loaded, which a machine with Memory leaves for later.
+	Disks func()
 	// Locks waits until the kernel's lock manager works; it is needed with Memory.
 	Locks func(context.Context) error
 	// View calls f on a thread in the mount namespace of users' processes, once there is one.
@@ -268,8 +282,10 @@ func (r *Root) work(ctx context.Context) error {
 		return r.serve(ctx)
 	case r.Kind == config.RootCFS:
 		return r.serveCFS(ctx)
+	case r.Kind == config.RootStored:
+		return r.storeRoot(ctx)
 	}
-	if err := r.withdraw(ctx); err != nil || !r.Memory {
+	if err := r.withdraw(ctx); err != nil || !r.Memory && r.Kind != config.RootTaken {
 		return err
 	}
 	return r.take(ctx)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -57,6 +58,9 @@ func (r *Root) take(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	if slices.Contains(rootTable(place.Storage).Servers, r.Cluster.Self()) {
+		r.Disks()
+	}
 	r.tell("takes its root from "+place.source(), nil, "")
 	mounted, err := r.mounted(ctx)
 	if err == nil {
@@ -99,7 +103,7 @@ func (r *Root) take(ctx context.Context) error {
 	if err == nil && news {
 		err = r.Renew()
 	}
-	if err == nil && !place.Outside {
+	if err == nil && (!place.Outside || place.CFS) {
 		err = offerBootTools(place)
 	}
 	if err == nil {
@@ -145,7 +149,10 @@ func (r *Root) await(ctx context.Context) (Place, error) {
 		_, written := r.Cluster.Revision().Get()
 		view, changed := r.Cluster.Members().Get()
 		p, err := placeIn(r.Cluster.Registry().Stale())
-		if err != nil || p.Node != 0 && (p.Outside || view.Get(p.Node).State == member.Up) {
+		all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // enforce says what is wrong with it
+		if p.stored() && !contains(all, "/") {
+			r.tell("waits until the first server of the root has made it", nil, "")
+		} else if err != nil || p.Node != 0 && (p.Outside || view.Get(p.Node).State == member.Up) {
 			return p, err
 		}
 		if p.Node == 0 && view.Get(r.Cluster.Self()).State == member.Up {
@@ -179,7 +186,7 @@ func (r *Root) enter(ctx context.Context, p Place) (news bool, err error) {
 			_ = unix.Unmount(mountDir, unix.MNT_DETACH)
 		}
 	}()
-	if p.Outside {
+	if p.Outside && !p.CFS {
 		if err := claim(mountDir, r.Cluster.Identity().ID, r.Cluster.Identity().Name); err != nil {
 			return false, err
 		}

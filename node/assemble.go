@@ -145,7 +145,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		var wg sync.WaitGroup
 		wg.Go(func() { boot.Mirror(ctx) })
 		wg.Go(func() { boot.Assist(ctx) })
-		if n.cfg.Root == config.RootNFS || n.cfg.Root == config.RootCFS {
+		if n.cfg.Root == config.RootNFS || n.cfg.Root == config.RootCFS || n.cfg.Root == config.RootStored {
 			wg.Go(func() { boot.Offer(ctx) })
 		}
 		wg.Wait()
@@ -177,11 +177,12 @@ func (n *role) assemble() (a *assembly, err error) {
 
 // addRoot adds the parts of the shared root.
 func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
-	container := a.cfg.Root == config.RootTaken
+	container := cfs.Takes(a.cfg.Root) && a.machine == nil
 	root := cfs.New(cfs.Config{Kind: a.cfg.Root, Refused: a.refused, Tunnel: a.cfg.Tunnel,
 		Services: a.cfg.Machine.Services, LocalFiles: a.cfg.LocalFiles, Storage: a.cfg.Storage, Container: container,
 		Memory: container || a.machine != nil && boot.InMemory(), Cluster: a.cluster, Role: a.files,
-		Load: a.machine.Load, View: space.InView, Renew: a.keep.RestartSpawn, StateDir: a.cfg.StateDir, Log: a.log})
+		Load: a.machine.Load, Disks: a.machine.Settled, View: space.InView, Renew: a.keep.RestartSpawn,
+		StateDir: a.cfg.StateDir, Log: a.log})
 	a.rooted = root.Settled()
 	root.Register(local)
 	a.cluster.Transport().HandleApart(ics.Apart, a.files.Accept)

@@ -7,6 +7,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -58,7 +59,15 @@ func RunBootFiles(args []string, describe func() initramfs.Config) int {
 	class := strings.Join(args, " ")
 	began := time.Now()
 	what := describe()
-	what.Modules = append(what.Modules, cfs.Modules(cfg.Root)...)
+	modules, programs := cfs.StorageNeeds(cfg.Storage)
+	what.Modules = slices.Concat(what.Modules, cfs.Modules(cfg.Root), modules)
+	for _, path := range programs {
+		if _, err := os.Stat(path); err != nil { // they boot all the same
+			log.Warn("machines without a disk lack a program for [[storage]]", "err", err)
+			continue
+		}
+		what.Programs = append(what.Programs, initramfs.Program{Source: path})
+	}
 	built, news, err := netboot.MakeFiles(ctx, filepath.Join(cfg.StateDir, bootFilesDir), "/",
 		cfg.Netboot, class, what)
 	if err != nil {

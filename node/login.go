@@ -47,7 +47,7 @@ const (
 // coming reports whether a login now would be beneath CFS only because the machine still starts. Its root may be
 // served some time before the node is UP.
 func coming(stateDir string) bool {
-	if _, err := os.Stat(enteredMark); err == nil || !cfs.Serves() {
+	if _, err := os.Stat(enteredMark); err == nil || !cfs.Replaced() {
 		return false
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), comingAsk)

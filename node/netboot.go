@@ -32,7 +32,7 @@ func (n *role) newNetboot(c *cluster.Cluster, table *machine.Table, rooted <-cha
 			calm(ctx, rooted, func() <-chan struct{} { _, changed := c.Members().Get(); return changed })
 		},
 		Services: func() bool {
-			if n.cfg.Root != config.RootLocal { // the registry may not know yet
+			if n.cfg.Root != config.RootLocal && n.cfg.Root != config.RootTaken { // the registry may not know yet
 				return n.cfg.Machine.Services
 			}
 			return cfs.HasServices(c.Registry().Stale())

@@ -50,7 +50,7 @@ func Run(version string) int {
 	log := host.Log("node", cfg.LogLevel, host.ConsoleNews()...)
 	n := &role{cfg: cfg, log: log, version: version}
 	if cfgErr == nil {
-		n.cfg.Root, n.refused = cfs.KindNow(cfg.Root)
+		n.cfg.Root, n.refused = cfs.KindNow(cfg)
 	}
 	keep, err := keeper.Open(log, n.exits.Exited)
 	if err != nil {

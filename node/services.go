@@ -49,16 +49,16 @@ func RunServices(log *slog.Logger, args []string) int {
 func servicesRoot(log *slog.Logger, exe string) world.Root {
 	enter := func(keep *keeper.Client) error { return procfs.Setup(log, keep) }
 	cfg, err := host.LoadConfig()
-	if boot.InMemory() || cfg.Root == config.RootTaken {
+	if err == nil {
+		cfg.Root, _ = cfs.KindNow(cfg)
+	}
+	if boot.InMemory() || cfs.Takes(cfg.Root) {
 		return world.Root{Kind: world.RootTaken, Exe: "/sbin/ssi", Enter: enter, There: func() bool {
 			services, _ := cfs.Rooted()
 			return services
 		}}
 	}
 	there := func() bool { return err == nil } // else the node says why
-	if err == nil {
-		cfg.Root, _ = cfs.KindNow(cfg.Root)
-	}
 	if err == nil && cfg.Root == config.RootCFS {
 		there = func() bool {
 			_, rooted := cfs.Rooted()

@@ -336,6 +336,9 @@ func (f found) unread(state *api.ServiceState, name string) bool {
 func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Time, next *api.ServiceState, own found,
 	root api.RootInfo) {
 	f := &s.files
+	if _, placed := next.Units[api.ServiceOthers]; root.Node != 0 && placed != root.Outside {
+		next.Stamp = "" // the same files are on another disk
+	}
 	fresh := next.Stamp == "" || f.read != "" && f.read != own.Stamp
 	f.read = own.Stamp
 	if next.Stamp == own.Stamp {

@@ -24,22 +24,29 @@ type reservedDisk struct {
 // startReserved plugs it in; nobody has mounted it.
 func startReserved(t *testing.T, size string, change ...func(*lab.Options)) reservedDisk {
 	t.Helper()
-	if _, err := os.Stat("/dev/loop-control"); err != nil {
-		t.Skipf("skipped: no loop devices: %v", err)
-	}
 	image := t.TempDir() + "/image"
 	testkit.Must(t, exec.Command("mkfs.ext4", "-q", image, size).Run())
-	array, err := reservetest.Open(image)
-	if err != nil {
-		t.Skipf("skipped: %v", err)
-	}
-	t.Cleanup(func() { testkit.Must(t, array.Close()) })
+	array := openArray(t, image)
 	c := reservedDisk{sharedDisk{cluster: startCFS(t, 3, change...), image: image}, array, map[id.Node]*reservetest.Port{}}
 	c.do(1, "sh", "-c", `printf '[[storage]]\ndir = "/srv/d/"\nkind = "shared"\nservers = [2, 3]\n' >>/etc/ssi/ssi.toml`)
 	c.killRole(1, "node")
 	c.connect(2)
 	c.connect(3)
 	return c
+}
+
+// openArray makes an image a disk with reservations.
+func openArray(t *testing.T, image string) *reservetest.Array {
+	t.Helper()
+	if _, err := os.Stat("/dev/loop-control"); err != nil {
+		t.Skipf("skipped: no loop devices: %v", err)
+	}
+	array, err := reservetest.Open(image)
+	if err != nil {
+		t.Skipf("skipped: %v", err)
+	}
+	t.Cleanup(func() { testkit.Must(t, array.Close()) })
+	return array
 }
 
 // connect gives a node the disk, as /dev/diskN.

@@ -167,7 +167,7 @@ func (c *Control) Edit(name string, edit func(*Mount)) error {
 // Want adds a file system to the plan, or gives it its disk, and waits until it is attached at its Path.
 func (c *Control) Want(ctx context.Context, m Mount) error {
 	_, err := c.Change(func(p *Plan) {
-		if _, ok := p.Mount(m.Name()); ok && m.Disk == "" && m.Dir != "/" { // it may have moved since
+		if _, ok := p.Mount(m.Name()); ok && m.Disk == "" && (m.Dir != "/" || m.Source != "") { // it may have moved
 			return
 		}
 		p.Mounts = append(slices.DeleteFunc(p.Mounts, func(o Mount) bool { return o.Name() == m.Name() }), m)

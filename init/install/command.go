@@ -47,9 +47,11 @@ func Command(env Env) *cobra.Command {
 	var o Options
 	var founding FoundOptions
 	var noCluster, hooks bool
-	var man, binary string
+	var man, binary, storage string
+	var servers []int
 	cmd := &cobra.Command{
-		Use:   "install [--dry-run] [--share | --cfs | --nfs] [--root DIR] [--name NAME] [--addr HOST:PORT]",
+		Use: "install [--dry-run] [--share | --cfs | --nfs | --storage WHERE] [--root DIR] [--name NAME] " +
+			"[--addr HOST:PORT]",
 		Short: "make this Debian machine the first node of a cluster",
 		Long: `install adds ssi to a Debian installation: this program as /sbin/ssi, a link for
 each command in /usr/local/bin, a configuration /etc/ssi/ssi.toml with the network
@@ -66,6 +68,11 @@ takes back exactly what was done.
 NFS if its root is not on ext4, XFS or Btrfs. A configuration that is there stays
 as it is, and with it the way in which the root is shared.
 
+--storage is --share with a root that outlives this machine: on a disk that all
+--servers reach (shared:DEVICE), on a disk in each of two (mirror:DEVICE,DEVICE),
+or on other servers (nfs:SERVER:/PATH, ceph:MONITOR:/PATH). Disks must be blank;
+this Debian is copied there at its first start with ssi.
+
 With --root DIR it works on a system that does not run: mounted, or an image in
 the making. Its boot menu is then left to be made with update-grub in it.
 
@@ -73,6 +80,7 @@ the making. Its boot menu is then left to be made with update-grub in it.
 which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.`,
 		Example: `  ssi install --dry-run
   ssi install --name web --share
+  ssi install --name web --storage mirror:/dev/sdb,/dev/sda
   ssi install --root /mnt --name web --addr 10.0.0.1`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if err := checkRoot(env, &o.Root); err != nil {
@@ -82,6 +90,9 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 				return installHooks(cmd.Context(), env, o.Root)
 			}
 			var err error
+			if o.Storage, err = ParseStorage(storage, servers); err != nil {
+				return applet.Usagef("%v", err)
+			}
 			if o.Binary, err = program(binary); err != nil {
 				return err
 			}
@@ -117,6 +128,8 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 	f.BoolVar(&o.Share, "share", false, "have machines without a disk live in this Debian, and its services run")
 	f.BoolVar(&o.CFS, "cfs", false, "--share, by the cluster file system in any case")
 	f.BoolVar(&o.NFS, "nfs", false, "--share, by the kernel's NFS")
+	f.StringVar(&storage, "storage", "", "--share, with the root `WHERE` it outlives this machine")
+	f.IntSliceVar(&servers, "servers", nil, "the `NODES` that serve it, in this order (default 1,2)")
 	f.BoolVar(&noCluster, "no-cluster", false, "found no cluster: cluster init or cluster join follows")
 	f.BoolVar(&hooks, "hooks", false, "only write the files for other programs")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
@@ -124,10 +137,10 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&man, "man", "", "also install the man pages in `DIR`, as made by make man")
 	f.StringVar(&binary, "program", "", "install `FILE` instead of the program that runs")
-	for _, other := range []string{"dry-run", "default", "share", "cfs", "nfs"} {
+	for _, other := range []string{"dry-run", "default", "share", "cfs", "nfs", "storage"} {
 		cmd.MarkFlagsMutuallyExclusive("hooks", other)
 	}
-	cmd.MarkFlagsMutuallyExclusive("cfs", "nfs")
+	cmd.MarkFlagsMutuallyExclusive("cfs", "nfs", "storage")
 	return applet.Manual(cmd, exitInstall, "ssi-uninstall(1)", "cluster-init(1)", "ssi-doctor(1)")
 }
 

@@ -28,8 +28,8 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	root, _, note := sharedRoot(o)
 	if text = o.Config; root != "" {
 		text = []byte(strings.NewReplacer(
-			"\nroot = \"local\"\n", "\nroot = \""+root+"\"\n", "\nservices = false\n",
-			"\nservices = true\n").Replace(string(text)))
+			"\nroot = \"local\"\n", fmt.Sprintf("\nroot = %q\n", root), "\nservices = false\n",
+			"\nservices = true\n").Replace(string(text)) + o.Storage.toml())
 	}
 	there, err := d.look(configFile)
 	if err != nil {

@@ -26,6 +26,7 @@ type Options struct {
 	Share   bool              // machines without a disk live in this root, with its services; by CFS if it can be
 	CFS     bool              // as Share, by CFS in any case
 	NFS     bool              // as Share, by NFS
+	Storage Storage           // as Share, with the root there
 	RootFS  string            // the kind of the file system of Root; "": not known
 	DryRun  bool              // print, change nothing
 	Missing []string          // required features that the running kernel lacks; only for this machine

@@ -18,6 +18,8 @@ func sharedRoot(o Options) (root, flag, note string) {
 		unfit = "CFS needs a root on ext4, XFS or Btrfs, and this one is on " + o.RootFS
 	}
 	switch {
+	case o.Storage.Root != "":
+		return o.Storage.Root, "--storage", o.Storage.note()
 	case o.NFS:
 		return config.RootNFS, "--nfs", ""
 	case o.CFS:
@@ -34,7 +36,7 @@ func sharedRoot(o Options) (root, flag, note string) {
 func checkShared(o Options, c config.Config) (note string, err error) {
 	wanted, flag, _ := sharedRoot(o)
 	root := wanted
-	if !o.NFS && !o.CFS && (c.Root == config.RootNFS || c.Root == config.RootCFS) {
+	if flag == "--share" && (c.Root == config.RootNFS || c.Root == config.RootCFS) {
 		root = c.Root
 	}
 	switch {
@@ -47,7 +49,7 @@ func checkShared(o Options, c config.Config) (note string, err error) {
 		return fmt.Sprintf("the root stays shared by NFS, as %s says; root = %q there changes that at the next start",
 			configFile, wanted), nil
 	}
-	return "", nil
+	return "", o.Storage.check(c)
 }
 
 // mountedAt is the kind of the file system that is mounted at a directory; "" if none is, or that cannot be told: an

@@ -26,7 +26,7 @@ const (
 // RootInfo is where the root is that machines without a disk have.
 type RootInfo struct {
 	Node     id.Node      `json:"node"`               // that says so, and serves it unless Outside
-	Outside  bool         `json:"outside,omitempty"`  // the server is no node of the cluster
+	Outside  bool         `json:"outside,omitempty"`  // it is no node's own; with CFS, KeyMounts has its server
 	Ceph     bool         `json:"ceph,omitempty"`     // it is a CephFS, of which Hosts are the monitors; otherwise NFS
 	Device   string       `json:"device,omitempty"`   // it is the GFS2 on this shared disk: Outside, without Hosts
 	CFS      bool         `json:"cfs,omitempty"`      // by CFS; it has no Hosts, so earlier versions refuse it

@@ -11,10 +11,12 @@ const (
 	RootLocal = "local" // nothing
 	RootNFS   = "nfs"   // its own root, over the kernel's NFS
 	RootCFS   = "cfs"   // its own root, over CFS, in which its own users live, too
-	// RootTaken is for containers: they take the root that another node serves by CFS, as machines without a disk do.
+	// RootTaken: its users take the root that another node names, as those of machines without a disk do.
 	RootTaken = "taken"
 	// RootShared is for containers: their own root is that of all nodes, and they get it from whoever starts them.
 	RootShared = "shared"
+	// RootStored is no word of ssi.toml, but RootCFS with a Storage of the root: its own users take that, too.
+	RootStored = "stored"
 	rootCeph   = "ceph" // with servers only
 )
 

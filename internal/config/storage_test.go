@@ -8,6 +8,9 @@ import (
 func TestStorage(t *testing.T) {
 	const good = "[[storage]]\ndir = \"/srv/a/\"\nkind = \"shared\"\nservers = [3, 2]\n"
 	with := func(old, now string) string { return strings.Replace(good, old, now, 1) }
+	mirror := with("shared", "mirror") + `devices = ["/dev/a", "/dev/b"]`
+	const external = "[[storage]]\ndir = \"/srv\"\nkind = \"external\"\n"
+	const nfs = external + "source = \"filer:/srv\"\ntype = \"nfs\"\n"
 	for text, want := range map[string]string{
 		good:                     "",
 		good + with("a/", "b"):   "",
@@ -20,6 +23,21 @@ func TestStorage(t *testing.T) {
 		with("3, 2", "3, 0"):     "f:5:1: storage.servers: 0 is no number of a node",
 		with("3, 2", `"a", "b"`): "f:5:",
 		strings.Repeat(good, 16): "16 of them; at most 15",
+
+		with("/srv/a/", "/") + `devices = ["/dev/a"]`: "",
+		with("/srv/a/", "/") + `devices = ["a"]`:      `f:6:1: storage.devices: "a" is no path of a device`,
+		good + `devices = ["/dev/a"]`:                 "only a mirror and the root have them",
+		good + `source = "filer:/srv"`:                `only kind = "external" has it`,
+		mirror:                                        "",
+		with("shared", "mirror"):                      "name the disk of each server",
+		strings.Replace(mirror, "3, 2", "3, 2, 1", 1): "name the two nodes",
+		nfs + `options = "ro,secretfile=/etc/key"`:    "",
+		nfs + `options = "ro,password=x"`:             "put the secret into a file",
+		nfs + `options = "ro\nrw"`:                    "has a control character",
+		nfs + "servers = [1, 2]":                      "no node serves",
+		external:                                      "storage.source: it is missing",
+		strings.Replace(nfs, "nfs", "ext4", 1):        `"ext4" is no type`,
+		strings.Replace(nfs, "/srv", "/", 1):          "an external root needs no table",
 	} {
 		_, err := Parse("f", "root = \"cfs\"\n"+text)
 		if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {

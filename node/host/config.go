@@ -84,7 +84,7 @@ func Log(role, level string, news ...string) *slog.Logger {
 // waits for.
 func ConsoleNews() []string {
 	return []string{"admission", "a machine is admitted", "joined", "serving", "transition", "init holder",
-		"booting machines"}
+		"booting machines", "copying the root"}
 }
 
 // worldMark is how the role boot tells process 1 that there is to be a world.
