@@ -10,7 +10,8 @@
 // others do (serveCFS); so it is with every disk that a node mounts for all (diskLook). The daemon tells the role what
 // to run and which nodes are alive (Watch, Fence, Gone), and makes the mounts. The server of a disk that two nodes
 // reach moves on command (move), in steps that the registry keeps (mover). One with persistent reservations is taken
-// over when its server dies (takeover.go).
+// over when its server dies (takeover.go), and so is a mirror. The root can be such a disk (root_storage.go), to which
+// the first machine copies its own once (root_copy.go).
 //
 // The root may also be a GFS2 on a disk that those machines share; package dlm does the locking and fencing for it.
 //

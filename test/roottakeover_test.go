@@ -118,6 +118,8 @@ python3 -c 'import os; os.setxattr("file", "user.a", b"b")'; printf '%032d\n' 1 
 		t.Errorf("the copy has the state of a node: %s", keys)
 	}
 
+	c.stock(nil, `localview sh -c 'nsenter -m -t $(pgrep -oxf "ssi node") findmnt -no FSTYPE /'`, "^overlay\n$") // its own
+
 	c.tally(2, 3)
 	c.powerOff(1)
 	c.rootFrom(2, 2, 3)
@@ -168,6 +170,22 @@ func TestCFSRootFaults(t *testing.T) {
 	c.switchOn(2)
 	c.rootFrom(3, 2)
 	c.says(1, "ssi status", "the own root of this machine is out of date")
+}
+
+// TestCFSRootOfLateNodes: a node that waits for the former root gets the new one; one that lives in it is told to start
+// anew.
+func TestCFSRootOfLateNodes(t *testing.T) {
+	askedForCFS(t)
+	c := startStored(t, 3, "")
+	c.configure(1, 2)
+	c.stop(1, "cfs")
+	testkit.Must(t, c.Crash(c.ctx(), 3))
+	c.switchOn(3)
+	c.tells(3, "cat /proc/self/mounts", "cfs-root ")
+	testkit.Must(t, c.Crash(c.ctx(), 1))
+	c.switchOn(1)
+	c.rootFrom(1, 1, 3)
+	c.says(1, "ssi status", "still have the former: restart this machine")
 }
 
 // TestCFSRootServices: what has no place runs once, and goes on with its data when the first node is gone.

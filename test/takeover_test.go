@@ -222,3 +222,21 @@ func digestOf(t *testing.T, path string) string {
 	testkit.Must(t, err)
 	return strings.Fields(string(out))[0]
 }
+
+// TestCFSExternalStorage: the distribution's mount gets such a table on each node, and what it says is told. A lab has
+// no NFS, so a helper of the test stands in for that.
+func TestCFSExternalStorage(t *testing.T) {
+	c := longCFS(t, 3)
+	c.do(1, "sed", "-i", `$a[[storage]]\ndir = "/srv/e"\nkind = "external"\nsource = "filer:/e"\ntype = "nfs"\noptions = "vers=4.2"`,
+		"/etc/ssi/ssi.toml")
+	helper := func(script string) {
+		c.login(1, "#!/bin/sh\n"+script, "install", "/dev/stdin", "/sbin/mount.nfs")
+		c.killRole(1, "node")
+	}
+	helper("echo no such export >&2; exit 32")
+	c.says(1, "ssi status", `/srv/e: \[\[storage]]: no such export`)
+	helper(`mount -t tmpfs "$*" "$2"`)
+	c.userSees(1, "findmnt -no SOURCE /srv/e", "filer:/e /srv/e -o rw,vers=4.2\n")
+	c.reboot(2)
+	c.userSees(2, "findmnt -no SOURCE /srv/e", "filer:/e /srv/e -o rw,vers=4.2\n")
+}

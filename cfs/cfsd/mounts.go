@@ -194,10 +194,15 @@ func (d *daemon) leave(m *mount) {
 	m.left.Do(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), leaveTime)
 		defer cancel()
-		if err := m.client.Leave(ctx); err != nil && m.client.Status().Journal > 0 {
+		err := m.client.Leave(ctx)
+		if err != nil && m.client.Status().Journal > 0 {
 			d.log.Error("what was written last may be lost", "op", "cfs", "dir", m.Dir, "err", err)
 		}
-		m.stop()
+		if m.stop(); err != nil { // who waits for its server, in this role too, would keep the connection open
+			for _, path := range []string{m.Path(), m.Path() + secondSuffix} {
+				_ = unix.Unmount(path, unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW) // it aborts, though the mount is busy
+			}
+		}
 		m.detach()
 		if err := dropAll(d.keep, m.Name()); err != nil {
 			d.log.Warn("the files of a client stay", "op", "cfs", "dir", m.Dir, "err", err)
