@@ -23,7 +23,8 @@ cluster                                              # runs the core
 cluster/control cluster/links cluster/tunnel cluster/dlm cluster/firewall cluster/iod   # the cluster's methods of the local socket; news of links; WireGuard; the kernel's lock manager; a way through firewalls; the role for IPC and devices
 netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/loader netboot/machine   # booting machines: its parts
 netboot                                              # the service that puts them together
-cfs/token cfs/lock cfs/journal cfs/reserve           # who may cache a file; locks of files; memory that outlives its process; fencing by the disk
+cfs/token cfs/lock cfs/journal cfs/reserve cfs/drbd  # who may cache a file; locks of files; memory that outlives its process; fencing by the disk; the kernel's mirror
+cfs/mirror                                           # which leg of that may write
 cfs/rpc                                              # what its clients and its server say to each other
 cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server

@@ -18,13 +18,14 @@ func cfsMove(env *Env) *cobra.Command {
 finds it by the UUID of its file system, and mounts it with the same options once
 its present server has unmounted it. Programs on all nodes see a pause, and keep
 their open files, mappings and locks. If NODE cannot serve it, the present server
-goes on. The root cannot move. Only root may do it.
+goes on. The root moves only if it has a [[storage]]. Only root may do it.
 
 From then on its server mounts the disk at each start, until umount there.
 
 --force takes a disk that has moved before from a server that is down. Switch
 that machine off first: two that mount a disk destroy its file system. A disk of
-[[storage]] in ssi.toml is fenced, and needs neither.`,
+[[storage]] in ssi.toml is fenced, and needs neither. Of a mirror whose good leg
+is lost, --force takes the stale one of NODE: the last writes are lost.`,
 		Example: `  ssi cfs move /srv/big 3`,
 		Args:    Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {

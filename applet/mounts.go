@@ -17,8 +17,9 @@ import (
 
 // mounts is what the command mounts prints.
 type mounts struct {
-	Root   *api.RootInfo   `json:"root"` // nil: each node has its own
-	Mounts []api.MountInfo `json:"mounts"`
+	Root    *api.RootInfo   `json:"root"` // nil: each node has its own
+	Mounts  []api.MountInfo `json:"mounts"`
+	Mirrors []api.Mirror    `json:"mirrors,omitempty"`
 }
 
 func newMounts(env *Env) *cobra.Command {
@@ -30,7 +31,9 @@ did. Whoever mounts a network file system (NFS, CephFS, CIFS …) or one of a sh
 disk (GFS2, OCFS2) by mount(8) or fstab(5) does it for all, also for nodes that
 join later; who unmounts it, too. The option x-ssi.local keeps a mount on its node.
 In fstab, x-ssi.node=N says that a line is for node N, which has the disk.
-What could not be mounted somewhere is in ssi status. ssi mount is the same.`,
+What could not be mounted somewhere is in ssi status. ssi mount is the same.
+
+Mirrors follow, each with its device, and how far a resync has come.`,
 		Example: `  ssi mounts
   mount -t nfs filer:/srv /srv
   mount -o x-ssi.local -t nfs filer:/scratch /scratch`,
@@ -40,6 +43,9 @@ What could not be mounted somewhere is in ssi status. ssi mount is the same.`,
 			var m mounts
 			if err := errors.Join(readKey(cmd.Context(), env, api.KeyRoot, &m.Root),
 				readKey(cmd.Context(), env, api.KeyMounts, &m.Mounts)); err != nil {
+				return err
+			}
+			if err := m.readMirrors(cmd.Context(), env); err != nil {
 				return err
 			}
 			return output(cmd, env, m, func(w io.Writer) { printMounts(w, m) })
@@ -60,6 +66,24 @@ func readKey(ctx context.Context, env *Env, key string, into any) error {
 	}
 	if err := json.Unmarshal(reply.KV.Value, into); err != nil {
 		return fmt.Errorf("registry key %s: %w", key, err)
+	}
+	return nil
+}
+
+func (m *mounts) readMirrors(ctx context.Context, env *Env) error {
+	if m.Root == nil || !m.Root.CFS {
+		return nil
+	}
+	reply, err := Call[api.RegistryListReply](ctx, env, api.MethodRegistryList,
+		api.RegistryListParams{Prefix: api.KeyMirrors})
+	if err != nil {
+		return err
+	}
+	m.Mirrors = make([]api.Mirror, len(reply.KVs))
+	for i, kv := range reply.KVs {
+		if err := json.Unmarshal(kv.Value, &m.Mirrors[i]); err != nil {
+			return fmt.Errorf("registry key %s: %w", kv.Key, err)
+		}
 	}
 	return nil
 }
@@ -86,19 +110,27 @@ func printMounts(w io.Writer, m mounts) {
 	if m.Root.CFS {
 		from += ", by CFS"
 	}
-	fmt.Fprintf(w, "/\t%s\troot\t-\n", from)
+	if !slices.ContainsFunc(m.Mounts, func(f api.MountInfo) bool { return f.Dir == "/" }) {
+		fmt.Fprintf(w, "/\t%s\troot\t-\n", from)
+	}
 	for _, d := range m.Root.Disks {
 		fmt.Fprintf(w, "%s\t%s\tdisk\t-\n", d, from)
 	}
 	for _, f := range m.Mounts {
 		fmt.Fprintf(w, "%s\t%s\t%s\tnode %d%s\n", f.Dir, f.Source, f.Kind, f.Node, heirs(m.Root.Storage, f))
 	}
+	if len(m.Mirrors) > 0 {
+		fmt.Fprintln(w, "\nMIRROR OF\tDEVICE\tPRIMARY\tLEGS")
+	}
+	for _, d := range m.Mirrors {
+		fmt.Fprintf(w, "%s\t/dev/drbd%d\tnode %d\t%s\n", d.Dir, d.Minor, d.Primary, d.Health())
+	}
 }
 
 // heirs says who takes a disk over.
 func heirs(all []api.Storage, f api.MountInfo) (text string) {
 	i := slices.IndexFunc(all, func(s api.Storage) bool { return s.Dir == f.Dir })
-	if i < 0 {
+	if i < 0 || all[i].Kind == api.StorageExternal {
 		return ""
 	} else if !f.Shared.Reserved() {
 		return "; no takeover, see ssi status"

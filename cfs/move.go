@@ -53,8 +53,8 @@ func (r *Root) askForMove(ctx context.Context, p api.CFSMoveParams) error {
 		return err
 	}
 	now := was
-	now.Move = api.DiskMove{From: was.Node, To: p.Node, Step: api.MoveAsked}
-	if members.Get(was.Node).State.Alive() {
+	now.Move = api.DiskMove{From: was.Node, To: p.Node, Step: api.MoveAsked, Force: p.Force && was.Shared.Mirrored()}
+	if members.Get(was.Node).State.Alive() && was.Node != p.Node {
 		if now, err = r.check(ctx, was.Node, now); err != nil {
 			return err
 		}
@@ -102,7 +102,7 @@ func checkNodes(disk api.MountInfo, p api.CFSMoveParams, server, target member.N
 		return refuse(errno.Invalid, "node %d is a witness, which has no files", p.Node)
 	case server.State.Alive() && disk.Move.Step != "":
 		return refuse(errno.Exists, "it is moving to node %d", disk.Move.To)
-	case disk.Node == p.Node:
+	case disk.Node == p.Node && (!p.Force || !disk.Shared.Mirrored()):
 		return refuse(errno.Exists, "node %d is its server already", p.Node)
 	case server.State.Alive():
 		return nil
@@ -217,6 +217,10 @@ func bootLine(text string, info api.MountInfo, first id.Node) int {
 
 // checkTarget says why this node cannot serve a disk.
 func (r *Root) checkTarget(ctx context.Context, info api.MountInfo) error {
+	if info.Move.Force { // a node that has started while there was no server cannot have the directory
+		_, err := machine{r}.find(ctx, info, false)
+		return err
+	}
 	mounted, err := r.mounted(ctx)
 	if err != nil {
 		return err
@@ -224,7 +228,7 @@ func (r *Root) checkTarget(ctx context.Context, info api.MountInfo) error {
 	if !hasCFS(mounted, mountOf(info)) { // its mover would not act, or enforce take it for unmounted
 		return errors.New("it does not have the directory by CFS yet; `ssi status` may say why")
 	}
-	_, err = machine{r}.find(info, false)
+	_, err = machine{r}.find(ctx, info, false)
 	return err
 }
 
@@ -240,7 +244,7 @@ func (r *Root) awaitMove(ctx context.Context, p api.CFSMoveParams) error {
 		case err != nil:
 			return err
 		case disk.Move.Step != "" && disk.Move.To == p.Node:
-		case disk.Node == p.Node:
+		case disk.Node == p.Node && disk.Move.Error == "":
 			return nil
 		default:
 			return fmt.Errorf("it stays with node %d: %s", disk.Node, disk.Move.Error)

@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -61,7 +62,8 @@ func findDevice(dir, uuid string) (string, error) {
 	}
 	var found, numbers []string
 	for _, e := range entries {
-		if e.Type() != fs.ModeDevice {
+		minor, _ := strconv.Atoi(strings.TrimPrefix(e.Name(), "drbd"))
+		if e.Type() != fs.ModeDevice || isMirror(minor) { // which may be suspended
 			continue
 		}
 		device := filepath.Join(dir, e.Name())

@@ -10,9 +10,10 @@ import (
 	"path/filepath"
 	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"ssi/cfs/cfsd"
 	"ssi/internal/api"
@@ -26,18 +27,32 @@ const freeTime = 2 * time.Second
 
 // tendMoves does this node's part in all moves, until ctx ends. Its clients follow one disk while it works on another.
 func (r *Root) tendMoves(ctx context.Context) {
-	for range retry.Until(ctx, firstPause/10, firstPause) {
-		if r.Cluster.Barrier(ctx) == nil { // the plan may be newer than what a new daemon has of the registry
-			break
-		}
-	}
+	r.awaitRegistry(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { r.tend(ctx, r.followMoves) })
+	wg.Go(func() { r.tend(ctx, lookTime, r.followMoves) })
+	wg.Go(func() { r.tendDisks(ctx, true) })
+	r.tendDisks(ctx, false)
+}
+
+// awaitRegistry returns when a new daemon has of the registry what the last one acted on, or ctx ends.
+func (r *Root) awaitRegistry(ctx context.Context) {
+	for range retry.Until(ctx, firstPause/10, firstPause) {
+		if r.Cluster.Barrier(ctx) == nil {
+			return
+		}
+	}
+}
+
+// tendDisks runs a mover for the root, or for all other disks: a step of these may wait for the root.
+func (r *Root) tendDisks(ctx context.Context, root bool) {
 	m := newMover(r.Cluster.Self(), machine{r}, time.Now)
-	r.tend(ctx, func(ctx context.Context) (err error) {
+	r.tend(ctx, lookTime, func(ctx context.Context) (err error) {
 		var all error
 		for _, info := range r.plannedDisks() {
+			if (info.Dir == "/") != root {
+				continue
+			}
 			wrong := m.step(ctx, info)
 			if wrong == nil || errno.Is(wrong, errno.Exists) { // there is news
 				continue
@@ -46,15 +61,15 @@ func (r *Root) tendMoves(ctx context.Context) {
 				err = all
 			}
 		}
-		r.tellMoves(all)
+		r.tellStorage(fmt.Sprint("mover ", root), all, "it is tried again; `ssi cfs move` has another node serve it")
 		return err
 	})
 }
 
-// tend calls f whenever the registry or the membership changes, and each lookTime. After an error it pauses: f may
+// tend calls f whenever the registry or the membership changes, and each period. After an error it pauses: f may
 // have changed the registry itself.
-func (r *Root) tend(ctx context.Context, f func(context.Context) error) {
-	tick := time.NewTicker(lookTime)
+func (r *Root) tend(ctx context.Context, period time.Duration, f func(context.Context) error) {
+	tick := time.NewTicker(period)
 	defer tick.Stop()
 	for ctx.Err() == nil && !machineEnds() {
 		_, written := r.Cluster.Revision().Get()
@@ -100,20 +115,6 @@ func (r *Root) followMoves(ctx context.Context) error {
 	return err
 }
 
-func (r *Root) tellMoves(err error) {
-	var s api.PartInfo
-	if err != nil {
-		s.Wrong = "a shared disk: " + strings.ReplaceAll(err.Error(), "\n", "; ")
-		s.Todo = "it is tried again; `ssi cfs move` has another node serve it"
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if err != nil && s != r.moveStatus {
-		r.Log.Warn("CFS", "op", "move", "err", s.Wrong)
-	}
-	r.moveStatus = s
-}
-
 // hasMoved reports whether a line of fstab(5) must be left alone, for another node or the mover has its disk.
 func (r *Root) hasMoved(ctx context.Context, dir string) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, writeTime)
@@ -130,6 +131,8 @@ func (r *Root) hasMoved(ctx context.Context, dir string) (bool, error) {
 type machine struct{ *Root }
 
 func (m machine) write(ctx context.Context, was, now api.MountInfo) error {
+	m.storing.writing.Lock()
+	defer m.storing.writing.Unlock()
 	all, revision, err := mountsIn(m.Cluster.Registry().Stale())
 	if err != nil {
 		return err
@@ -149,15 +152,8 @@ func (m machine) serves(info api.MountInfo) bool {
 	return planned.Disk != ""
 }
 
-func (m machine) find(info api.MountInfo, unused bool) (string, error) {
-	device, err := findDevice("/dev", info.Shared.UUID)
-	if err == nil && unused {
-		err = checkUnused(device)
-	}
-	if err == nil && info.Shared.Reserved() {
-		err = checkSerial(info.Shared, device)
-	}
-	return device, err
+func (m machine) find(ctx context.Context, info api.MountInfo, unused bool) (string, error) {
+	return m.storageUnder(info).find(ctx, info, unused)
 }
 
 func (m machine) serve(ctx context.Context, info api.MountInfo, device string) error {
@@ -192,6 +188,14 @@ func (m machine) serve(ctx context.Context, info api.MountInfo, device string) e
 }
 
 func (m machine) release(ctx context.Context, info api.MountInfo) error {
+	if err := m.unserve(ctx, info); err != nil {
+		return err
+	}
+	return m.storageUnder(info).yield(ctx, info)
+}
+
+// unserve ends the server of a disk, and unmounts that.
+func (m machine) unserve(ctx context.Context, info api.MountInfo) error {
 	ctx, cancel := context.WithTimeout(ctx, openTime)
 	defer cancel()
 	err := m.Role.Edit(info.Source, func(p *cfsd.Mount) { p.Disk, p.Dev = "", "" })
@@ -220,8 +224,9 @@ func unmountDisk(ctx context.Context, info api.MountInfo) error {
 	ctx, stop := context.WithTimeout(ctx, freeTime)
 	defer stop()
 	for range retry.Until(ctx, time.Millisecond, freeTime/20) {
-		if err = checkUnused(device); err == nil {
-			return os.Remove(link)
+		// The device of a mirror that cannot be opened is no primary.
+		if err = checkUnused(device); err == nil || info.Shared.Mirrored() && !errors.Is(err, unix.EBUSY) {
+			return os.RemoveAll(link)
 		}
 	}
 	return cmp.Or(err, context.Cause(ctx))

@@ -23,7 +23,7 @@ type site interface {
 	// serves reports whether this node has the disk, and has told its role so.
 	serves(info api.MountInfo) bool
 	// find is the device of the disk; with unused, only if this machine does not have it mounted.
-	find(info api.MountInfo, unused bool) (device string, err error)
+	find(ctx context.Context, info api.MountInfo, unused bool) (device string, err error)
 	// serve mounts it, and starts its server.
 	serve(ctx context.Context, info api.MountInfo, device string) error
 	// release undoes that. Without an error this machine is known not to have it mounted.
@@ -33,9 +33,10 @@ type site interface {
 	servers(info api.MountInfo) []id.Node
 	// describe says how another node mounts a disk that this one serves.
 	describe(ctx context.Context, info api.MountInfo) (api.SharedDisk, error)
-	// claim reserves such a disk for its first tenure, and fence a device for the present one: package reserve.
-	claim(info api.MountInfo) error
-	fence(info api.MountInfo, device string) error
+	// The others are those of its storage.
+	holds(info api.MountInfo, n id.Node) bool
+	claim(ctx context.Context, info api.MountInfo) error
+	fence(ctx context.Context, info api.MountInfo, device string) error
 }
 
 // mover is one node's part in the moves of disks. Three rules keep two machines from mounting one:
@@ -43,7 +44,7 @@ type site interface {
 //   - A node mounts only right after a write of its own that names it as the server. That write also defeats any
 //     earlier one of its that is still on its way.
 //   - The server gives the disk away, by MoveFree or to the former server, only right after release has succeeded.
-//   - Another node takes it only from MoveFree, or by a reservation of the disk (takeover.go).
+//   - Another node takes it only from MoveFree, or by the fence of its storage (takeover.go).
 //
 // All state is in the registry, so the next daemon goes on. One goroutine uses it.
 type mover struct {
@@ -88,7 +89,7 @@ func (m *mover) step(ctx context.Context, info api.MountInfo) error {
 	case info.Shared.UUID == "": // it is being mounted, or unmounted
 		return nil
 	}
-	device, err := m.site.find(info, false)
+	device, err := m.site.find(ctx, info, false)
 	if err == nil {
 		err = m.site.write(ctx, info, info)
 	}
@@ -124,7 +125,7 @@ func (m *mover) await(ctx context.Context, info api.MountInfo) error {
 // take has the target serve a disk, or give it back.
 func (m *mover) take(ctx context.Context, info api.MountInfo) error {
 	free := info.Move.Step == api.MoveFree
-	device, err := m.site.find(info, free)
+	device, err := m.site.find(ctx, info, free)
 	if err != nil && free {
 		return m.fail(ctx, info, err)
 	}

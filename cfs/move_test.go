@@ -130,7 +130,7 @@ func (n *moveNode) servers(api.MountInfo) []id.Node { return nil }
 func (n *moveNode) alive(id.Node) bool              { return !n.chance(4) }
 func (n *moveNode) serves(api.MountInfo) bool       { return n.planned }
 
-func (n *moveNode) find(_ api.MountInfo, unused bool) (string, error) {
+func (n *moveNode) find(_ context.Context, _ api.MountInfo, unused bool) (string, error) {
 	if unused && n.mounted {
 		return "", errors.New("in use")
 	}

@@ -188,6 +188,8 @@ type Root struct {
 
 	news chan struct{} // of capacity 1: Watch has something to tell the role
 
+	storing storageState
+
 	mu          sync.Mutex
 	cfsStatus   api.PartInfo
 	moveStatus  api.PartInfo
@@ -249,6 +251,7 @@ func (r *Root) Run(ctx context.Context) {
 	defer wg.Wait()
 	r.tunnel = r.open(ctx, &wg)
 	close(r.running)
+	wg.Go(func() { r.tendMirrors(ctx) })
 	r.lives = sync.OnceFunc(func() {
 		r.settle()
 		wg.Go(func() {

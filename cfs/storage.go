@@ -1,17 +1,21 @@
 package cfs
 
 import (
+	"cmp"
 	"context"
-	"errors"
 	"fmt"
+	"maps"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 
-	"ssi/cfs/reserve"
+	"ssi/cfs/drbd"
+	"ssi/cfs/mirror"
+	"ssi/cluster/registry"
 	"ssi/internal/api"
 	"ssi/internal/config"
+	"ssi/internal/id"
 )
 
 // Programs of the daemon's own file system: the root of users may be what they are needed for.
@@ -20,6 +24,83 @@ const (
 	wipefs = "/sbin/wipefs"
 )
 
+// storage is where the data of a file system are that another node can take over. Each action may be repeated.
+type storage interface {
+	// first is firstDevice.
+	first(ctx context.Context, table api.Storage) (device string, err error)
+	// serial is what tells a device from a copy, or why it cannot be that of a directory.
+	serial(dir, device string) (string, error)
+	// claim begins the first tenure.
+	claim(ctx context.Context, info api.MountInfo, device string) error
+
+	// holds reports whether a node has the data, as far as others can know.
+	holds(info api.MountInfo, n id.Node) bool
+	// find is the device by which this node can have them; with unused, only if it does not have that mounted.
+	find(ctx context.Context, info api.MountInfo, unused bool) (device string, err error)
+	// fence makes it writable for the present tenure. No write of an earlier one is acknowledged from then on.
+	fence(ctx context.Context, info api.MountInfo, device string) error
+	// yield is called when this node has unmounted it.
+	yield(ctx context.Context, info api.MountInfo) error
+}
+
+func (r *Root) storageFor(table api.Storage) storage {
+	if table.Kind == api.StorageMirror {
+		return mirrorStorage{r}
+	}
+	return sharedStorage{r}
+}
+
+// storageUnder goes by the entry, for the table may have changed. A disk without one is found as a shared one.
+func (r *Root) storageUnder(info api.MountInfo) storage {
+	if info.Shared.Mirrored() {
+		return mirrorStorage{r}
+	}
+	return sharedStorage{r}
+}
+
+// tableIn is the table of a directory; the zero value if there is none.
+func tableIn(view registry.View, dir string) api.Storage {
+	root, _ := placeIn(view) // enforce says what is wrong with it
+	if i := slices.IndexFunc(root.Storage, func(s api.Storage) bool { return s.Dir == dir }); i >= 0 {
+		return root.Storage[i]
+	}
+	return api.Storage{}
+}
+
+// storageState is what the movers and the legs of a node share. None of its locks is taken with another.
+type storageState struct {
+	writing sync.Mutex // one mover does not spoil the write of the other
+	legs    [maxMirrors]struct {
+		sync.Mutex
+		leg *mirror.Leg
+	}
+	wrong map[string]api.PartInfo // by who says so; guarded by Root.mu
+}
+
+// tellStorage notes what one of them has found wrong; nil: nothing any more.
+func (r *Root) tellStorage(who string, err error, todo string) {
+	var s api.PartInfo
+	if err != nil {
+		s = api.PartInfo{Wrong: strings.ReplaceAll(err.Error(), "\n", "; "), Todo: todo}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if s == r.storing.wrong[who] {
+		return
+	} else if err != nil && !strings.HasSuffix(s.Wrong, "%") { // progress is not for the log
+		r.Log.Warn("CFS", "op", "storage", "err", s.Wrong)
+	}
+	if r.storing.wrong == nil {
+		r.storing.wrong = map[string]api.PartInfo{}
+	}
+	r.storing.wrong[who], r.moveStatus = s, api.PartInfo{}
+	for _, who := range slices.Sorted(maps.Keys(r.storing.wrong)) {
+		s := r.storing.wrong[who]
+		r.moveStatus.Wrong = strings.Trim(r.moveStatus.Wrong+"; "+s.Wrong, "; ")
+		r.moveStatus.Todo = cmp.Or(r.moveStatus.Todo, s.Todo)
+	}
+}
+
 // StorageNeeds is what a machine needs in its initramfs to serve these tables.
 func StorageNeeds(tables []config.Storage) (modules, programs []string) {
 	if slices.ContainsFunc(tables, config.Storage.IsRoot) {
@@ -27,39 +108,37 @@ func StorageNeeds(tables []config.Storage) (modules, programs []string) {
 	}
 	if slices.ContainsFunc(tables, func(t config.Storage) bool { return t.Kind == config.StorageMirror }) {
 		modules = append(modules, "drbd")
-		programs = append(programs, wipefs, "/sbin/drbdsetup", "/lib/drbd/drbdsetup-84", "/sbin/drbdmeta")
+		programs = append(programs, wipefs, drbd.Setup, drbd.Meta)
 	}
 	return modules, programs
 }
 
 // firstDevice is the device on which the first server of a table makes or finds the file system, while that has no
 // entry in the registry. It may be repeated.
-func (r *Root) firstDevice(_ context.Context, table api.Storage) (device string, err error) {
-	if table.Kind != api.StorageShared {
-		return "", fmt.Errorf("storage of the kind %q: %w", table.Kind, errors.ErrUnsupported)
-	}
-	return filepath.EvalSymlinks(table.Devices[0])
+func (r *Root) firstDevice(ctx context.Context, table api.Storage) (device string, err error) {
+	return r.storageFor(table).first(ctx, table)
 }
 
 // firstTenure claims that device, and completes what the entry is to say of it. It may be repeated.
-func (r *Root) firstTenure(_ context.Context, _ api.Storage, disk api.SharedDisk,
+func (r *Root) firstTenure(ctx context.Context, table api.Storage, disk api.SharedDisk,
 	device string) (_ api.SharedDisk, err error) {
+	s := r.storageFor(table)
 	disk.Tenure, disk.Since = 1, 1
-	if _, disk.Serial, err = unitOf(device); err != nil {
+	if disk.Serial, err = s.serial(table.Dir, device); err != nil {
 		return disk, err
 	}
-	return disk, r.reserve(disk, device, reserve.Keys.Claim)
+	return disk, s.claim(ctx, api.MountInfo{Dir: table.Dir, Shared: disk}, device)
 }
 
 // checkBlank fails if a device has a signature that libblkid knows: of a file system, of partitions, of RAID …
-func checkBlank(device string) error {
+func checkBlank(device string, except ...string) error {
 	ctx, cancel := context.WithTimeout(context.Background(), openTime)
 	defer cancel()
 	out, err := exec.CommandContext(ctx, wipefs, "--no-act", "--noheadings", "--output=TYPE", device).CombinedOutput()
 	words := slices.Compact(strings.Fields(string(out)))
 	if err != nil {
 		return fmt.Errorf("look whether %s is blank: %w: %.200s", device, err, strings.Join(words, " "))
-	} else if len(words) > 0 {
+	} else if len(words) > 0 && !slices.Equal(words, except) {
 		return fmt.Errorf("%s is not blank (%s); if nobody needs what is on it, run `wipefs -a %[1]s` there", device,
 			strings.Join(words, ", "))
 	}

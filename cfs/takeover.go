@@ -11,7 +11,7 @@ import (
 	"ssi/internal/id"
 )
 
-// The part of a mover for disks with reservations. The registry hands out the tenures, and the disk decides who can
+// The part of a mover for disks with a storage. The registry hands out the tenures, and the storage decides who can
 // write. A node registers only right after a write of its own, and only while it has not mounted the disk; but for the
 // first tenure, which no other can follow before its next write.
 
@@ -59,7 +59,7 @@ func (m *mover) protect(ctx context.Context, info api.MountInfo) (err error) {
 	if err := m.site.write(ctx, info, info); err != nil {
 		return err
 	}
-	if err := m.site.claim(next); err != nil {
+	if err := m.site.claim(ctx, next); err != nil {
 		return m.setBack(info, refusal, err)
 	}
 	return m.site.write(ctx, info, next)
@@ -67,7 +67,8 @@ func (m *mover) protect(ctx context.Context, info api.MountInfo) (err error) {
 
 // isHeir reports whether it is this node's turn to begin a tenure.
 func (m *mover) isHeir(info api.MountInfo) bool {
-	dead := info.Node != m.self && !m.site.alive(info.Node)
+	unfit := func(n id.Node) bool { return n != m.self && (!m.site.alive(n) || !m.site.holds(info, n)) }
+	dead := unfit(info.Node)
 	if !dead && info.Move.Step != api.MoveTaken { // an attempt that fails does not set the others back
 		delete(m.lost, info.Source)
 	}
@@ -82,9 +83,7 @@ func (m *mover) isHeir(info api.MountInfo) bool {
 	if _, known := m.lost[info.Source]; !known {
 		m.lost[info.Source] = m.now()
 	}
-	rank := slices.Index(slices.DeleteFunc(slices.Clone(m.site.servers(info)), func(n id.Node) bool {
-		return n != m.self && !m.site.alive(n)
-	}), m.self)
+	rank := slices.Index(slices.DeleteFunc(slices.Clone(m.site.servers(info)), unfit), m.self)
 	return rank >= 0 && m.now().Sub(m.lost[info.Source]) >= time.Duration(rank)*heirTime
 }
 
@@ -108,7 +107,7 @@ func (m *mover) takeOver(ctx context.Context, info api.MountInfo) error {
 	var device string
 	err := m.site.release(ctx, info) // of an earlier tenure
 	if err == nil {
-		device, err = m.site.find(info, true)
+		device, err = m.site.find(ctx, next, true)
 	}
 	if err != nil && m.isTarget(info) {
 		return m.fail(ctx, info, err)
@@ -118,7 +117,7 @@ func (m *mover) takeOver(ctx context.Context, info api.MountInfo) error {
 	if err := m.site.write(ctx, info, next); err != nil {
 		return err
 	}
-	if err = m.site.fence(next, device); err == nil {
+	if err = m.site.fence(ctx, next, device); err == nil {
 		err = m.site.serve(ctx, next, device)
 	}
 	if err != nil {

@@ -4,18 +4,14 @@ import (
 	"cmp"
 	"context"
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/cfs/cfsd"
-	"ssi/cfs/reserve"
 	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/id"
@@ -35,14 +31,11 @@ func storageOf(tables []config.Storage) (all []api.Storage) {
 }
 
 func (m machine) servers(info api.MountInfo) []id.Node {
-	root, _ := placeIn(m.Cluster.Registry().Stale()) // enforce says what is wrong with it
-	i := slices.IndexFunc(root.Storage, func(s api.Storage) bool {
-		return s.Dir == info.Dir && s.Kind == api.StorageShared
-	})
-	if i < 0 {
-		return nil
-	}
-	return root.Storage[i].Servers
+	return tableIn(m.Cluster.Registry().Stale(), info.Dir).Servers
+}
+
+func (m machine) holds(info api.MountInfo, n id.Node) bool {
+	return m.storageUnder(info).holds(info, n)
 }
 
 func (m machine) describe(ctx context.Context, info api.MountInfo) (api.SharedDisk, error) {
@@ -59,97 +52,22 @@ func (m machine) describe(ctx context.Context, info api.MountInfo) (api.SharedDi
 	}
 	device, err := m.describeServed(ctx, &info)
 	if err == nil {
-		_, info.Shared.Serial, err = unitOf(device)
+		table := tableIn(m.Cluster.Registry().Stale(), info.Dir)
+		info.Shared.Serial, err = m.storageFor(table).serial(info.Dir, device)
 	}
 	return info.Shared, err
 }
 
-func (m machine) claim(info api.MountInfo) error {
+func (m machine) claim(ctx context.Context, info api.MountInfo) error {
 	device, err := os.Readlink(filepath.Join(deviceDir, info.Source))
 	if err != nil {
 		return err
 	}
-	return m.reserve(info.Shared, device, reserve.Keys.Claim)
+	return m.storageUnder(info).claim(ctx, info, device)
 }
 
-func (m machine) fence(info api.MountInfo, device string) error {
-	return m.reserve(info.Shared, device, func(k reserve.Keys, d reserve.Disk) error {
-		return k.Take(d, info.Shared.Since, info.Shared.Tenure)
-	})
-}
-
-// unreserve is for a disk that was unmounted for all.
-func (r *Root) unreserve(m cfsd.Mount) error {
-	if !m.Shared.Reserved() {
-		return nil
-	}
-	device, err := os.Readlink(filepath.Join(deviceDir, m.Name()))
-	if err != nil {
-		return err
-	}
-	return r.reserve(m.Shared, device, func(k reserve.Keys, d reserve.Disk) error {
-		return k.Leave(d, m.Shared.Tenure)
-	})
-}
-
-// reserve gives commands to the disk that has the device of a file system.
-func (r *Root) reserve(disk api.SharedDisk, device string, do func(reserve.Keys, reserve.Disk) error) error {
-	unit, _, err := unitOf(device)
-	if err != nil {
-		return err
-	}
-	switch err = do(reserve.KeysOf(r.Cluster.Identity().ID, disk.UUID), reserve.Device(unit)); {
-	case errors.Is(err, reserve.ErrHeld):
-		return fmt.Errorf("%s: %w; `sg_persist -r %[1]s` or `nvme resv-report %[1]s` shows the key", unit, err)
-	case errors.Is(err, reserve.ErrUnsupported):
-		return fmt.Errorf("%s: %w, so nothing would keep a dead server from writing", unit, reserve.ErrUnsupported)
-	case err != nil:
-		return fmt.Errorf("reserve %s: %w", unit, err)
-	}
-	return nil
-}
-
-// unitOf is the whole disk of a device, which is what can be reserved, and the WWID of that, if it has one.
-func unitOf(device string) (unit, serial string, err error) {
-	number, err := deviceNumber(device)
-	if err != nil {
-		return "", "", err
-	}
-	dir, err := filepath.EvalSymlinks("/sys/dev/block/" + number)
-	if err != nil {
-		return "", "", err
-	}
-	return unitAt(dir, device)
-}
-
-// unitAt is unitOf by the directory of the device in sysfs.
-func unitAt(dir, device string) (unit, serial string, err error) {
-	unit = device
-	if _, err := os.Stat(filepath.Join(dir, "partition")); err == nil {
-		dir = filepath.Dir(dir)
-		unit = filepath.Join("/dev", filepath.Base(dir))
-		if all, _ := filepath.Glob(filepath.Join(dir, "*", "partition")); len(all) > 1 { // the pattern is valid
-			return "", "", fmt.Errorf("%s has other partitions, and a reservation is for all of a disk", unit)
-		}
-	}
-	for _, pattern := range []string{"wwid", "device/wwid", "slaves/*/wwid", "slaves/*/device/wwid"} {
-		files, _ := filepath.Glob(filepath.Join(dir, pattern))
-		for _, file := range files {
-			if text, err := os.ReadFile(file); err == nil { // else it has none
-				return unit, strings.Join(strings.Fields(string(text)), " "), nil
-			}
-		}
-	}
-	return unit, "", nil
-}
-
-// checkSerial fails for a copy of a disk, which has the same UUID.
-func checkSerial(disk api.SharedDisk, device string) error {
-	_, serial, err := unitOf(device)
-	if err == nil && serial != disk.Serial {
-		err = fmt.Errorf("%s is a copy of the disk: its WWID is %q, not %q", device, serial, disk.Serial)
-	}
-	return err
+func (m machine) fence(ctx context.Context, info api.MountInfo, device string) error {
+	return m.storageUnder(info).fence(ctx, info, device)
 }
 
 // hasErrors reports whether a kernel has noted errors in an ext2, ext3 or ext4: s_state in
@@ -194,6 +112,7 @@ func (r *Root) repair(ctx context.Context, info api.MountInfo, device string) er
 
 // letGo unmounts the disks that others take over, for a machine that ends: their servers have ended.
 func (r *Root) letGo(ctx context.Context) {
+	defer r.dropLegs(ctx)
 	all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // then they are fenced
 	for _, info := range all {
 		if info.Node == r.Cluster.Self() && info.Shared.Reserved() {

@@ -50,15 +50,17 @@ func (n *heirNode) Do(c reserve.Command) error {
 	return errors.Join(err, n.pause())
 }
 
-func (n *heirNode) alive(o id.Node) bool            { return !(*n.all)[o-1].off && !n.chance(3) }
-func (n *heirNode) servers(api.MountInfo) []id.Node { return []id.Node{1, 2, 3} }
-func (n *heirNode) claim(api.MountInfo) error       { return simulatedKeys.Claim(n) }
+func (n *heirNode) alive(o id.Node) bool              { return !(*n.all)[o-1].off && !n.chance(3) }
+func (n *heirNode) servers(api.MountInfo) []id.Node   { return []id.Node{1, 2, 3} }
+func (n *heirNode) holds(api.MountInfo, id.Node) bool { return true }
+
+func (n *heirNode) claim(context.Context, api.MountInfo) error { return simulatedKeys.Claim(n) }
 
 func (n *heirNode) describe(context.Context, api.MountInfo) (api.SharedDisk, error) {
 	return api.SharedDisk{UUID: "u"}, n.pause()
 }
 
-func (n *heirNode) fence(info api.MountInfo, _ string) error {
+func (n *heirNode) fence(_ context.Context, info api.MountInfo, _ string) error {
 	return simulatedKeys.Take(n, info.Shared.Since, info.Shared.Tenure)
 }
 

@@ -13,21 +13,8 @@ import (
 	"ssi/internal/testkit"
 )
 
-// TestCFSTakeoverKills: SQLite, redis, PostgreSQL and git count on a disk whose server loses its power at random
-// moments, SSI_TEST_KILLS times. None sees an error, and the disk has each count once.
-func TestCFSTakeoverKills(t *testing.T) {
-	askedForCFS(t)
-	kills, err := strconv.Atoi(cmp.Or(os.Getenv("SSI_TEST_KILLS"), "6"))
-	testkit.Must(t, err)
-	testkit.Program(t, "redis-server")
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
-	if len(found) == 0 {
-		t.Skip("skipped: PostgreSQL is not installed")
-	}
-	c := startReserved(t, "2G")
-	c.mountShared("rw")
-	c.heldBy(2)
-	tools := `cd /srv/d; pg() { setpriv --reuid=postgres --regid=postgres --clear-groups env PATH=` + found[0] + `:$PATH "$@"; }
+// countingTools begins the scripts by which databases count in /srv/d.
+const countingTools = `cd /srv/d; pg() { setpriv --reuid=postgres --regid=postgres --clear-groups env PATH=$(ls -d /usr/lib/postgresql/*/bin | head -n 1):$PATH "$@"; }
 psql() { pg psql -h /tmp -qAt -v ON_ERROR_STOP=1 -c "$1"; }; redis() { redis-cli -s /run/redis.sock "$@"; }
 start() {
 	redis-server --dir /srv/d --port 0 --unixsocket /run/redis.sock --appendonly yes --appendfsync always --daemonize yes >/dev/null
@@ -36,16 +23,53 @@ start() {
 stop() { redis shutdown; pg pg_ctl -s -D pg -w stop; while pgrep -x redis-server >/dev/null; do sleep 0.1; done; }
 export GIT_AUTHOR_NAME=a GIT_AUTHOR_EMAIL=a@a GIT_COMMITTER_NAME=a GIT_COMMITTER_EMAIL=a@a
 `
-	c.user(1, tools+`install -d -o postgres pg; pg initdb -kN pg >/dev/null; start; psql 'create table t(i int primary key)'
-sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo config gc.auto 0`)
-	loads := map[string]string{
+
+const beginCounts = `install -d -o postgres pg; pg initdb -kN pg >/dev/null; start; psql 'create table t(i int primary key)'
+sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo config gc.auto 0`
+
+// readCounts checks them, and prints how far SQLite, redis, PostgreSQL and git have come.
+const readCounts = `start; test $(sqlite3 db 'pragma integrity_check') = ok; git -C repo fsck --no-progress
+sqlite3 db 'select count(*) from t'; redis get n; psql 'select count(*) from t'; git -C repo rev-list --count HEAD
+stop; pg pg_checksums -D pg >/dev/null`
+
+func countingSteps() map[string]string {
+	return map[string]string{
 		"sqlite":   `sqlite3 -bail db "insert into t values($i)"`,
 		"redis":    `test $(redis incr n) = $i`,
 		"postgres": `psql "insert into t values($i)"`,
 		"git":      `echo $i >repo/n; git -C repo add n; git -C repo -c core.fsync=all commit -qm $i`,
 	}
+}
+
+// countingLoop takes a step until there is /run/enough, and prints how often.
+func countingLoop(name, step string) string {
+	return countingTools + "i=0; until [ -e /run/enough ]; do i=$((i+1)); " + step + "; echo more >>/run/" + name + ".counts; done; echo $i"
+}
+
+func killsAskedFor(t *testing.T) int {
+	t.Helper()
+	kills, err := strconv.Atoi(cmp.Or(os.Getenv("SSI_TEST_KILLS"), "6"))
+	testkit.Must(t, err)
+	return kills
+}
+
+// TestCFSTakeoverKills: SQLite, redis, PostgreSQL and git count on a disk whose server loses its power at random
+// moments, SSI_TEST_KILLS times. None sees an error, and the disk has each count once.
+func TestCFSTakeoverKills(t *testing.T) {
+	askedForCFS(t)
+	kills := killsAskedFor(t)
+	testkit.Program(t, "redis-server")
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
+	if len(found) == 0 {
+		t.Skip("skipped: PostgreSQL is not installed")
+	}
+	c := startReserved(t, "2G")
+	c.mountShared("rw")
+	c.heldBy(2)
+	c.user(1, countingTools+beginCounts)
+	loads := countingSteps()
 	for name, step := range loads {
-		c.behind(1, name, tools+"i=0; until [ -e /run/enough ]; do i=$((i+1)); "+step+"; echo more >>/run/"+name+".counts; done; echo $i")
+		c.behind(1, name, countingLoop(name, step))
 	}
 	goOn := func() {
 		for name := range loads {
@@ -68,14 +92,12 @@ sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo co
 	c.do(1, "touch", "/run/enough")
 	want := c.ends(1, "sqlite") + "\n" + c.ends(1, "redis") + "\n" + c.ends(1, "postgres") + "\n" + c.ends(1, "git")
 	t.Logf("%d kills; SQLite, redis, PostgreSQL and git have counted to\n%s", kills, want)
-	c.user(1, tools+"stop")
+	c.user(1, countingTools+"stop")
 	c.released()
 
 	// What the disk has, and no cache.
 	c.mountShared("rw")
-	if got := c.user(3, tools+`start; test $(sqlite3 db 'pragma integrity_check') = ok; git -C repo fsck --no-progress
-sqlite3 db 'select count(*) from t'; redis get n; psql 'select count(*) from t'; git -C repo rev-list --count HEAD
-stop; pg pg_checksums -D pg >/dev/null`); got != want {
+	if got := c.user(3, countingTools+readCounts); got != want {
 		t.Errorf("the disk has\n%s", got)
 	}
 	c.heldBy(2)

@@ -26,6 +26,7 @@ type export struct {
 	server *server.Server
 	stop   context.CancelFunc
 	done   chan struct{}
+	conns  connections
 }
 
 // mount is a client that runs.
@@ -116,7 +117,7 @@ func (d *daemon) startServer(m Mount) error {
 		return fmt.Errorf("serve %s: %w", m.Dir, err)
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	e := &export{server: s, stop: stop, done: make(chan struct{})}
+	e := &export{server: s, stop: stop, done: make(chan struct{}), conns: connections{open: map[net.Conn]bool{}}}
 	d.wg.Go(func() {
 		defer close(e.done)
 		d.crash(ctx, m, s.Run(ctx))
@@ -233,6 +234,8 @@ func (d *daemon) serve(name string, peer id.Node, c net.Conn, agree func() error
 		return err
 	}
 	d.wg.Go(func() {
+		e.conns.add(c)
+		defer e.conns.remove(c)
 		err := e.server.Serve(peer, c)
 		d.log.Debug("a connection has ended", "op", "cfs", "peer", peer, "err", err)
 	})

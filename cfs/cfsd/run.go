@@ -202,6 +202,7 @@ func (d *daemon) server() *api.Server {
 	s := api.NewServer(d.log)
 	s.Handle(methodHeed, api.Limited(true, func(context.Context, *api.Call) error { return d.heed() }))
 	s.Handle(methodFollow, api.Limited(true, api.Answers(d.followNow)))
+	s.Handle(methodMute, api.Limited(true, api.Answers(d.mute)))
 	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
 	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
 	s.Handle(methodAccept, api.Limited(true, d.accept))

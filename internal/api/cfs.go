@@ -109,7 +109,7 @@ type CFSLock struct {
 type CFSMoveParams struct {
 	Dir   string  `json:"dir"`
 	Node  id.Node `json:"node"`
-	Force bool    `json:"force,omitempty"` // the caller knows that its server, which is down, is switched off
+	Force bool    `json:"force,omitempty"` // its server, which is down, is switched off; of a mirror: is lost
 }
 
 // SharedDisk is how any node that reaches a disk mounts it.
@@ -118,7 +118,7 @@ type SharedDisk struct {
 	Kind    string `json:"kind"`    // ext4, xfs …
 	Options string `json:"options"` // as mountinfo has them, with commas between
 
-	// Of one that is fenced by reservations: the number of the last tenure that a node has begun, and of the first
+	// Of one that a Storage fences: the number of the last tenure that a node has begun, and of the first
 	// that may hold the disk. They are the same while its server does. Serial is the disk's own name, if it has one.
 	Tenure uint32 `json:"tenure,omitempty"`
 	Since  uint32 `json:"since,omitempty"`
@@ -164,4 +164,8 @@ type DiskMove struct {
 	Step  string  `json:"step,omitempty"`  // none: it has ended
 	Stamp int32   `json:"stamp,omitempty"` // which the disk has, and no copy of it; 0: none
 	Error string  `json:"error,omitempty"` // why it has failed
+	Force bool    `json:"force,omitempty"` // the target may have a stale leg of a mirror
 }
+
+// Forces reports whether it is under way, with Force.
+func (m DiskMove) Forces() bool { return m.Force && m.Step != "" }
