@@ -64,9 +64,7 @@ func blankImage(t *testing.T, size int64) string {
 func startMirrored(t *testing.T, s site, size int64, profile string) mirrored {
 	t.Helper()
 	s.count, s.voters = 3, cmp.Or(s.voters, 3)
-	all, disk := newSite(t, withMirror(s, "2, 3", "/dev/vda"))
-	m, load := mirrored{all, map[int]*vmtest.Machine{}, map[int]string{}, size}, all.loaded(disk)
-	m.first = m.installed("first", 1, disk)
+	m := mirrored{newMachinesOf(t, withMirror(s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size}
 	m.run(m.first, "ssi cluster init --name vm --node 1 --profile "+profile)
 	m.until(m.first, "test -e "+api.RootMark+" && echo rooted", "rooted")
 	m.first.Type("exit") // this login is older than the cluster
@@ -74,7 +72,7 @@ func startMirrored(t *testing.T, s site, size int64, profile string) mirrored {
 	m.until(m.first, "cat /proc/net/udp", "0043") // port 67
 	for n := 2; n <= 3; n++ {
 		m.legs[n] = blankImage(t, size)
-		m.servers[n] = m.node(n, load, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}} })
+		m.servers[n] = m.node(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}} })
 		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:0%d --node %[1]d", n))
 		m.servers[n].Start()
 	}
@@ -234,13 +232,11 @@ func TestMachinesMirrorKills(t *testing.T) {
 func TestMachinesMirrorRefusals(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m, disk := newSite(t, withMirror(site{count: 2, voters: 1, open: true}, "1, 2", "/dev/leg"))
-	load := m.loaded(disk)
-	m.first = m.installed("first", 1, disk)
+	m := newMachinesOf(t, withMirror(site{count: 2, voters: 1, open: true}, "1, 2", "/dev/leg"))
 	m.foundInCFS()
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	m.until(m.first, "cat /proc/net/udp", "0043") // port 67
-	m.node(2, load).Start()
+	m.node(2).Start()
 	plug := func(n int, file, prepare string) {
 		t.Helper()
 		m.onNode(n, "modprobe loop; f=/dev/"+file+"; [ -e $f ] || truncate -s 16M $f; d=$(losetup -f --show $f); "+
