@@ -51,20 +51,27 @@ func (q *request) lock(n *node) unix.Errno {
 		}
 		return e
 	}
-	q.addOwner(o, l)
+	defer q.addOwner(o, l)()
 	if q.Op == fuse.Setlk && q.reserved(n, l) {
 		return q.inherit(n, l, l.PID)
 	}
 	return q.setLock(n, l)
 }
 
-// addOwner has a lock that is about to be asked for end with an open file, at the latest.
-func (c *Client) addOwner(o *open, l lock.Lock) {
-	if who := (owner{l.Owner, l.Flock}); !slices.Contains(o.owners, who) && l.Type != lock.Unlock {
+// addOwner has a lock that is about to be asked for end with an open file, at the latest. The request calls done
+// when it ends.
+func (c *Client) addOwner(o *open, l lock.Lock) (done func()) {
+	if l.Type == lock.Unlock {
+		return func() {}
+	}
+	who := owner{l.Owner, l.Flock}
+	if !slices.Contains(o.owners, who) {
 		o.owners = append(o.owners, who)
 		o.node.addLocker(o)
 		c.keepOpen(o)
 	}
+	o.asking, o.leaving = append(o.asking, who), without(o.leaving, who)
+	return func() { o.asking = without(o.asking, who) }
 }
 
 func (n *node) addLocker(o *open) {
@@ -118,11 +125,17 @@ func (c *Client) cancel(r *rpc.Request) {
 	c.flushSoon()
 }
 
-// unlock ends the locks that an owner has on a file.
+// unlock ends the locks that an owner has on a file. It stays one of the open files through which it asks for another
+// meanwhile, or waits for one.
 func (q *request) unlock(n *node, who owner) unix.Errno {
 	locked := false // or has asked to: if it was killed meanwhile, the lock may still come
 	for o := range n.lockers {
-		locked = locked || slices.Contains(o.owners, who)
+		if slices.Contains(o.owners, who) {
+			locked = true
+			if !slices.Contains(o.asking, who) {
+				o.leaving = append(without(o.leaving, who), who)
+			}
+		}
 	}
 	if locked {
 		all := lock.Lock{Node: 1, Owner: who.Number, End: math.MaxInt64, Flock: who.Flock}
@@ -131,10 +144,36 @@ func (q *request) unlock(n *node, who owner) unix.Errno {
 		}
 	}
 	for o := range n.lockers {
-		if i := slices.Index(o.owners, who); i >= 0 {
-			o.owners = slices.Delete(o.owners, i, i+1)
+		if slices.Contains(o.leaving, who) {
+			o.owners, o.leaving = without(o.owners, who), without(o.leaving, who)
 			q.keepOpen(o)
 		}
 	}
 	return 0
+}
+
+// unlockClosed ends the locks of an open file that is released: those of flock(2), and of open file descriptions. The
+// kernel names their owner by its address. If the next file at that address has asked for a lock before the Release has
+// come, they end with that.
+func (q *request) unlockClosed(o *open) unix.Errno {
+	for _, who := range slices.Clone(o.owners) {
+		taken := false
+		for next := range o.node.lockers {
+			taken = taken || next != o && slices.Contains(next.owners, who) && !slices.Contains(next.leaving, who)
+		}
+		if taken {
+			o.owners = without(o.owners, who)
+		} else if e := q.unlock(o.node, who); e != 0 {
+			return e
+		}
+	}
+	return 0
+}
+
+// without takes an owner out of a list, once.
+func without(all []owner, who owner) []owner {
+	if i := slices.Index(all, who); i >= 0 {
+		return slices.Delete(all, i, i+1)
+	}
+	return all
 }

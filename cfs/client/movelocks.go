@@ -31,8 +31,10 @@ func (q *request) moveLocks(o *open, command uint32) (e unix.Errno) {
 	case command == sys.CFSReserve:
 		e = q.reserveLock(o)
 	default:
-		for len(o.owners) > 0 && e == 0 {
-			e = q.unlock(n, o.owners[0])
+		for _, who := range slices.Clone(o.owners) {
+			if e == 0 {
+				e = q.unlock(n, who)
+			}
 		}
 	}
 	if e == 0 {
@@ -53,7 +55,7 @@ func (q *request) reserveLock(o *open) unix.Errno {
 	if r.Write {
 		l.Type = lock.Write
 	}
-	q.addOwner(o, l)
+	defer q.addOwner(o, l)()
 	return q.inherit(o.node, l, r.From)
 }
 

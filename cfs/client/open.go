@@ -28,6 +28,9 @@ type open struct {
 	broken bool    // its locks were lost
 	owners []owner // who have locked through it
 	heir   uint64  // the handle of its open file in the second mount, if it has one
+
+	// Those of owners that wait for a lock now, and that wait for the end of all theirs and have not asked since.
+	asking, leaving []owner
 }
 
 func writes(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_RDONLY }
@@ -185,10 +188,8 @@ func (q *request) release(n *node) unix.Errno {
 		return 0
 	}
 	q.bequeath(o)
-	for len(o.owners) > 0 { // of flock(2), and of open file descriptions
-		if e := q.unlock(n, o.owners[0]); e != 0 {
-			return e
-		}
+	if e := q.unlockClosed(o); e != 0 {
+		return e
 	}
 	o.count(-1)
 	delete(q.opens, o.handle)
