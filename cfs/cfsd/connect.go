@@ -234,7 +234,7 @@ func (d *daemon) greet(c net.Conn) error {
 	if plan := d.current(); peer == plan.Self || !plan.node(peer).Alive {
 		err = fmt.Errorf("node %d is no member of the cluster for node %d", peer, plan.Self)
 	} else {
-		err = d.serve(string(name), peer, abrupt{secure}, func() error {
+		err = d.serveOther(string(name), peer, abrupt{secure}, func() error {
 			return errors.Join(writeFrame(secure, ""), c.SetDeadline(time.Time{}))
 		})
 	}

@@ -205,6 +205,7 @@ func (d *daemon) server() *api.Server {
 	s.Handle(methodMute, api.Limited(true, api.Answers(d.mute)))
 	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
 	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
+	s.Handle(methodSnapshot, api.Limited(true, api.With(d.snapshot)))
 	s.Handle(methodAccept, api.Limited(true, d.accept))
 	return s
 }

@@ -113,7 +113,9 @@ func (d *daemon) openServer() (run func(context.Context) error, err error) {
 		for conn, err := l.Accept(); err == nil; conn, err = l.Accept() {
 			go func() {
 				node, conn, err := d.accept(conn)
-				if err == nil {
+				if err == nil && node == Backup {
+					err = d.server.ServeSnapshot(node, conn)
+				} else if err == nil {
 					err = d.server.Serve(node, conn)
 				}
 				d.log.Info("a connection has ended", "node", node, "err", err)

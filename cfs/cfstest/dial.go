@@ -16,6 +16,9 @@ import (
 	"ssi/internal/id"
 )
 
+// Backup is the node whose connections (Cluster.Dial) are those of snapshots.
+const Backup = 99
+
 const serverName = "server.test"
 
 // certificate makes that of a server, and its key.

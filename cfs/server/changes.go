@@ -70,6 +70,10 @@ func (s *Server) redo(l *link, r *rpc.Request) {
 
 // apply carries out a change; count is for Write.
 func (s *Server) apply(l *link, r *rpc.Request) (count uint64, err error) {
+	s.spend(len(r.Data) + int(min(r.Length, 1<<40)))
+	if s.preserve(r); s.sessions[l.node] != l.session { // it was evicted meanwhile
+		return 0, unix.ESTALE
+	}
 	for _, h := range r.Files() {
 		// What is replayed was made under tokens that may be given back since.
 		if l.serving && s.tokens.Held(l.node, h) != token.Write && (r.Op != rpc.Create || h != r.File) {
@@ -77,11 +81,11 @@ func (s *Server) apply(l *link, r *rpc.Request) (count uint64, err error) {
 		}
 		s.changed(h, l.node)
 	}
-	s.spend(len(r.Data) + int(min(r.Length, 1<<40)))
 	if r.Op.Names() {
 		return 0, asUser(s.space.owner(r), func() error { return s.changeNames(l, r) })
 	}
 	uid := s.space.owner(r)
+	s.writing++
 	s.mu.Unlock()
 	err = s.files.with(r.File, r.Op == rpc.Write || r.Op == rpc.Fallocate || r.Op == rpc.Setattr &&
 		r.Flags&rpc.SetSize != 0, func(f *file) error {
@@ -91,6 +95,7 @@ func (s *Server) apply(l *link, r *rpc.Request) (count uint64, err error) {
 		})
 	})
 	s.mu.Lock()
+	s.writing--
 	l.wrote += count
 	return count, err
 }

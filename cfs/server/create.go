@@ -26,7 +26,7 @@ func (s *Server) create(l *link, dir *file, r *rpc.Request) error {
 
 // takeSpare names an inode whose number the client has told its programs already.
 func (s *Server) takeSpare(l *link, dir *file, r *rpc.Request) error {
-	if err := s.checkName(r.Dir, r.ToName); err != nil {
+	if err := s.files.checkName(r.Dir, r.ToName); err != nil {
 		return err
 	}
 	var err error

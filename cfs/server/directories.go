@@ -13,7 +13,7 @@ import (
 )
 
 // checkName refuses what would lead out of a directory, or into the server's own.
-func (s *Server) checkName(dir rpc.Handle, name string) error {
+func (t *files) checkName(dir rpc.Handle, name string) error {
 	switch {
 	case rpc.Type(dir) != unix.S_IFDIR:
 		return unix.ENOTDIR
@@ -21,7 +21,7 @@ func (s *Server) checkName(dir rpc.Handle, name string) error {
 		return unix.ENAMETOOLONG
 	case name == "" || name == "." || name == ".." || strings.ContainsAny(name, "/\x00"):
 		return unix.EINVAL
-	case dir == s.files.rootHandle && name == rpc.StateDir:
+	case dir == t.rootHandle && name == rpc.StateDir:
 		return unix.EPERM
 	}
 	return nil
@@ -32,7 +32,7 @@ func (s *Server) warm(dir *file, names []string) {
 	s.mu.Unlock()
 	defer s.mu.Lock()
 	for _, name := range names {
-		if s.checkName(dir.handle, name) == nil {
+		if s.files.checkName(dir.handle, name) == nil {
 			_, _, _ = stat(dir.fd, name)
 		}
 	}
@@ -46,7 +46,7 @@ func (s *Server) lookup(l *link, dir rpc.Handle, names []string) (entries []rpc.
 	entries = make([]rpc.Entry, 0, len(names))
 	err = s.files.with(dir, false, func(d *file) error {
 		for _, name := range names {
-			e, err := rpc.Entry{}, s.checkName(dir, name)
+			e, err := rpc.Entry{}, s.files.checkName(dir, name)
 			if err == nil {
 				e, err = s.files.entry(d.fd, name)
 			}
@@ -86,7 +86,7 @@ func (s *Server) list(l *link, dir *file, r *rpc.Request, reply *rpc.Reply) erro
 	}
 	var names []string
 	for _, e := range found {
-		if s.checkName(dir.handle, e.Name) == nil {
+		if s.files.checkName(dir.handle, e.Name) == nil {
 			names = append(names, e.Name)
 		}
 	}

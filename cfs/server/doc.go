@@ -12,6 +12,9 @@
 // A client keeps a change until a checkpoint has put it on the disk. A new server grants nothing before all clients
 // have replayed theirs, in the order of their stamps, and have claimed what they hold (recovery.go).
 //
+// A snapshot is the tree at one point in time, as an archive. While it is sent, each change first has what it destroys
+// copied (snapshot_keep.go). If that cannot be done the snapshot fails, and the change goes on.
+//
 // # Goroutines and locks
 //
 // Run does checkpoints, evicts and removes orphans. Serve works on the requests of a client in order, and leaves what
@@ -19,11 +22,13 @@
 //
 // Server.mu guards all tables, and is held while names and attributes are read or changed, but never for data,
 // for syncing or for the network. Server.syncing lets one checkpoint run, and comes before it. files.mu is a leaf.
+// Those of a snapshot are taken without Server.mu: snapshot.working, inode.mu, snapshot.mu.
 //
 // # Limits
 //
 // For each client maxJobs requests beside the stream, maxWaiting requests for tokens, maxSpares spare inodes;
-// maxOpen descriptors; maxHistory changed names of a directory. A revoke may take Config.RevokeTime.
+// maxOpen descriptors; maxHistory changed names of a directory. A revoke may take Config.RevokeTime. One
+// snapshot, with holdTime, copyTime, maxHeld and maxMemory; beside that it remembers the files with several names.
 //
 // It must never let two nodes believe that they may change a file, open a handle that it has not signed, follow a
 // symbolic link, or tell a client that a change is stable which the disk lacks.

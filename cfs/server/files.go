@@ -111,6 +111,27 @@ func (t *files) get(h rpc.Handle, write bool) (*file, error) {
 		return f, nil
 	}
 	t.mu.Unlock()
+	f, err := t.openHandle(h, write)
+	if err != nil {
+		return nil, err
+	}
+	f.users, f.recent = 2, true
+	t.mu.Lock()
+	old := t.open[h]
+	if old == nil && len(t.open) >= maxOpen {
+		for _, old = range t.open { // any
+			break
+		}
+		delete(t.open, old.handle)
+	}
+	t.open[h] = f
+	t.mu.Unlock()
+	t.put(old)
+	return f, nil
+}
+
+// openHandle opens a file that is not in the table.
+func (t *files) openHandle(h rpc.Handle, write bool) (*file, error) {
 	if !t.signed(h) {
 		return nil, unix.ESTALE
 	}
@@ -136,19 +157,7 @@ func (t *files) get(h rpc.Handle, write bool) (*file, error) {
 			return nil, cmp.Or(err, error(unix.ESTALE))
 		}
 	}
-	f := &file{fd: fd, handle: h, writable: write, users: 2, recent: true}
-	t.mu.Lock()
-	old := t.open[h]
-	if old == nil && len(t.open) >= maxOpen {
-		for _, old = range t.open { // any
-			break
-		}
-		delete(t.open, old.handle)
-	}
-	t.open[h] = f
-	t.mu.Unlock()
-	t.put(old)
-	return f, nil
+	return &file{fd: fd, handle: h, writable: write}, nil
 }
 
 // opens reports whether a file can be opened without any effect.
@@ -213,6 +222,16 @@ func (f *file) listxattr() ([]byte, error) {
 		}
 		return unix.Listxattr(f.path(), b)
 	})
+}
+
+func (f *file) getxattr(name string) ([]byte, error) {
+	return sized(func(b []byte) (int, error) { return unix.Getxattr(f.path(), name, b) })
+}
+
+func (f *file) readlink() ([]byte, error) {
+	b := make([]byte, unix.PathMax)
+	n, err := unix.Readlinkat(f.fd, "", b)
+	return b[:max(n, 0)], err
 }
 
 // sized calls get for the size, and then for the bytes.

@@ -14,7 +14,7 @@ import (
 // seen to be done already, and one that rests on what a dead client has lost harms no other file.
 func (s *Server) changeNames(l *link, r *rpc.Request) error {
 	if r.Op != rpc.Create || r.Name != "" {
-		if err := s.checkName(r.Dir, r.Name); err != nil {
+		if err := s.files.checkName(r.Dir, r.Name); err != nil {
 			return err
 		}
 	}
@@ -46,8 +46,8 @@ func (s *Server) named(l *link, dir *file, name string, r *rpc.Request) {
 }
 
 // target is what a name leads to; without a file if there is none.
-func (s *Server) target(dir *file, name string) (rpc.Entry, error) {
-	e, err := s.files.entry(dir.fd, name)
+func (t *files) target(dir *file, name string) (rpc.Entry, error) {
+	e, err := t.entry(dir.fd, name)
 	if errors.Is(err, unix.ENOENT) {
 		return rpc.Entry{}, nil
 	}
@@ -59,7 +59,7 @@ func (s *Server) link(l *link, dir *file, r *rpc.Request) error {
 		return unix.Linkat(f.fd, "", dir.fd, r.Name, unix.AT_EMPTY_PATH)
 	})
 	if errors.Is(err, unix.EEXIST) && !l.serving {
-		if e, _ := s.target(dir, r.Name); e.File == r.File {
+		if e, _ := s.files.target(dir, r.Name); e.File == r.File {
 			err = nil
 		}
 	}
@@ -70,7 +70,7 @@ func (s *Server) link(l *link, dir *file, r *rpc.Request) error {
 }
 
 func (s *Server) unlink(l *link, dir *file, r *rpc.Request) error {
-	switch e, err := s.target(dir, r.Name); {
+	switch e, err := s.files.target(dir, r.Name); {
 	case err != nil, e.File == "" && !l.serving:
 		return err
 	case e.File == "" || e.File != r.File:
@@ -133,12 +133,12 @@ func (s *Server) endReplacement(from *file, r *rpc.Request) error {
 }
 
 func (s *Server) rename(l *link, from *file, r *rpc.Request) error {
-	if err := s.checkName(r.ToDir, r.ToName); err != nil {
+	if err := s.files.checkName(r.ToDir, r.ToName); err != nil {
 		return err
 	}
 	return s.files.with(r.ToDir, false, func(to *file) error {
-		old, err := s.target(from, r.Name)
-		other, err2 := s.target(to, r.ToName)
+		old, err := s.files.target(from, r.Name)
+		other, err2 := s.files.target(to, r.ToName)
 		rename := func() error { return unix.Renameat2(from.fd, r.Name, to.fd, r.ToName, uint(r.Flags)) }
 		switch err = cmp.Or(err, err2); {
 		case err != nil:

@@ -132,7 +132,11 @@ func (s *Server) reap(hurry bool) {
 			}
 		case !s.tokens.Busy(h):
 			o.going = true
+			p := s.snapshot
 			s.mu.Unlock()
+			if p != nil {
+				p.try(func() error { return p.rescue(h) })
+			}
 			s.drop(h, o) // a large one takes long
 			s.mu.Lock()
 			delete(s.orphans.files, h)

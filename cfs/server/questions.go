@@ -83,12 +83,9 @@ func (s *Server) look(l *link, r *rpc.Request, reply *rpc.Reply) error {
 			at, err = unix.Seek(f.fd, int64(r.Offset), int(r.Flags))
 			reply.Count = uint64(at)
 		case rpc.Readlink:
-			b := make([]byte, unix.PathMax)
-			var n int
-			n, err = unix.Readlinkat(f.fd, "", b)
-			reply.Data = b[:max(n, 0)]
+			reply.Data, err = f.readlink()
 		case rpc.Getxattr:
-			reply.Data, err = sized(func(b []byte) (int, error) { return unix.Getxattr(f.path(), r.Name, b) })
+			reply.Data, err = f.getxattr(r.Name)
 		case rpc.Listxattr:
 			reply.Data, err = f.listxattr()
 		}

@@ -48,6 +48,8 @@ type Server struct {
 	boot    uint64
 	serving sync.WaitGroup
 	pool    rpc.Pool
+	life    context.Context // of snapshots
+	end     context.CancelCauseFunc
 
 	syncing sync.Mutex
 
@@ -65,6 +67,10 @@ type Server struct {
 	unstable, stabilizing map[rpc.Handle]id.Node
 	recovering            bool
 	graceEnd              time.Time
+
+	writing     int       // changes that are carried out without mu
+	snapshot    *snapshot // from its point in time on
+	snapshotFor id.Node   // who takes one; 0: nobody
 }
 
 // Open makes a server. It needs CAP_SYS_ADMIN and CAP_DAC_READ_SEARCH, and a file system with file handles and
@@ -76,6 +82,7 @@ func Open(c Config) (_ *Server, err error) {
 		orphans: orphans{dir: -1, files: map[rpc.Handle]*orphan{}},
 		history: history{version: 1<<62 + rand.Uint64N(1<<62), dirs: map[rpc.Handle]*changedNames{}}}
 	s.moved = sync.NewCond(&s.mu)
+	s.life, s.end = context.WithCancelCause(context.Background())
 	defer func() {
 		if err != nil {
 			s.close()
@@ -106,6 +113,7 @@ func (s *Server) Run(ctx context.Context) error {
 	wg.Go(func() { every(ctx, tickTime, s.tick) })
 	wg.Go(func() { every(ctx, tickTime, s.collect) })
 	every(ctx, checkpointTime, func() { _ = s.checkpoint() }) // it has logged
+	s.end(errEnded)
 	wg.Wait()
 	s.mu.Lock()
 	s.ended = true

@@ -44,6 +44,9 @@ func (s *Server) measure() {
 			now = space{}
 		}
 	}
+	if s.snapshot != nil {
+		s.snapshot.take(0)
+	}
 	news := (now.credit == 0) != (s.space.credit == 0)
 	s.space = now
 	if news {

@@ -126,6 +126,24 @@ func (t *Table) Recall(file string, now time.Time) []Event {
 	return events
 }
 
+// Written is the files that have a writer, in no order.
+func (t *Table) Written() (files []string) {
+	for file, all := range t.holders {
+		if all[0].mode == Write {
+			files = append(files, file)
+		}
+	}
+	return files
+}
+
+// Demote asks the writer of a file, if it has one, to become a reader, for nobody.
+func (t *Table) Demote(file string, now time.Time) []Event {
+	if all := t.holders[file]; len(all) > 0 && all[0].mode == Write {
+		return t.ask(nil, all[0].node, file, Read, now)
+	}
+	return nil
+}
+
 // Remove forgets a file that is gone. Each waiter gets a grant of None.
 func (t *Table) Remove(file string) []Event {
 	for _, h := range slices.Clone(t.holders[file]) {
