@@ -15,6 +15,7 @@ import (
 	"ssi/cluster/core"
 	"ssi/cluster/pki"
 	"ssi/cluster/raftlog"
+	"ssi/cluster/registry"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/whole"
@@ -32,6 +33,8 @@ type NewCluster struct {
 	Addr    string // host:port where others reach this machine
 	Tokens  int    // one-time tokens to make with it, for the lowest other numbers in turn
 	Force   bool   // forget the cluster this machine belongs to: its files are put aside, in Dir
+
+	Registry *registry.Store // what it begins with; nil: nothing
 }
 
 // Found makes this machine the first node of a new cluster, by writing its state
@@ -87,7 +90,30 @@ func Found(n NewCluster) (Identity, []string, error) {
 	if err := writeJSON(filepath.Join(n.Dir, fileFounding), 0o600, f); err != nil {
 		return fail(err)
 	}
+	if n.Registry != nil {
+		if err := seedLog(n.Dir, ident, n.Registry); err != nil {
+			return fail(err)
+		}
+	}
 	return ident, tokens, settle(n.Dir, ident, m, nil)
+}
+
+// seedLog makes the log of a new cluster, so that its registry is whole before anybody looks.
+func seedLog(dir string, ident Identity, store *registry.Store) error {
+	snap, err := core.Founded(ident.Node, store)
+	if err != nil {
+		return err
+	}
+	path := filepath.Join(dir, dirRaft)
+	if err := os.Rename(path, aside(path)); err != nil && !errors.Is(err, fs.ErrNotExist) { // of a try that was cut off
+		return err
+	}
+	log, err := raftlog.Create(path, raftlog.Identity{Cluster: ident.ID, Node: ident.Node,
+		RaftID: core.FirstRaftID(ident.Node), Recovery: core.NextRecovery(0, ident.Node)}, snap, nil)
+	if err != nil {
+		return err
+	}
+	return log.Close()
 }
 
 // JoinRequest describes how this machine wants to join.

@@ -22,6 +22,13 @@ func NewStore() *Store {
 	return &Store{leases: map[uint64]*lease{}, seed: maphash.MakeSeed()}
 }
 
+// NewStoreAfter is an empty registry that goes on from a revision of another one.
+func NewStoreAfter(revision uint64) *Store {
+	s := NewStore()
+	s.now.rev, s.now.log.lost = revision, revision
+	return s
+}
+
 // View is the present state.
 func (s *Store) View() View { return s.now }
 
