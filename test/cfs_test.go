@@ -123,22 +123,26 @@ func TestCFSStall(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-cfs-move` runs it")
 	}
-	c := startCFS(t, 4)
-	var stalls []time.Duration
+	t.Log("from the first transition of the dead node until a program has its file and its lock:",
+		startCFS(t, 4).stalls("exec 3>/srv/f; flock 3; echo >&3; echo holds; exec sleep 1000",
+			`python3 -Sc 'import datetime as d, fcntl; fcntl.flock(open("/srv/f"), fcntl.LOCK_EX)
+print(d.datetime.now(d.timezone.utc).isoformat())'`))
+}
+
+// stalls is the times from the first transition of node 4, which dies under holder, to that which heir prints.
+func (c *cluster) stalls(holder, heir string) (stalls []time.Duration) {
 	for range 7 {
 		c.userSees(4, "findmnt -no FSTYPE /", api.KindCFS)
-		c.behind(4, "holder", "exec 3>/srv/f; flock 3; echo >&3; echo holds; exec sleep 1000")
+		c.behind(4, "holder", holder)
 		c.userSees(4, "cat /run/holder", "holds")
 		before := len(c.history(1))
-		testkit.Must(t, c.Crash(c.ctx(), 4))
-		went, err := time.Parse(time.RFC3339Nano,
-			c.user(2, `python3 -Sc 'import datetime as d, fcntl; fcntl.flock(open("/srv/f"), fcntl.LOCK_EX)
-print(d.datetime.now(d.timezone.utc).isoformat())'`))
-		testkit.Must(t, err)
+		testkit.Must(c.t, c.Crash(c.ctx(), 4))
+		went, err := time.Parse(time.RFC3339Nano, c.user(2, heir))
+		testkit.Must(c.t, err)
 		stalls = append(stalls, went.Sub(c.history(1)[before].Time))
-		testkit.Must(t, c.StartNode(c.ctx(), 4))
+		testkit.Must(c.t, c.StartNode(c.ctx(), 4))
 		c.settle(4)
 	}
 	slices.Sort(stalls)
-	t.Log("from the first transition of the dead node until a program has its file and its lock:", stalls)
+	return stalls
 }

@@ -1,8 +1,13 @@
 package test
 
 import (
+	"fmt"
 	"os"
 	"testing"
+
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/lab"
 )
 
 // namedLocks: `ssi lock` excludes programs of all nodes and users, as flock(1) does on one machine.
@@ -29,33 +34,64 @@ done; wait; cat count`, "^15\n$")
 	c.stockFails(nil, "ssi lock -n held true", 75, "^$", "has it")
 }
 
-// handOffs prints how long it takes from the end of a command with a lock to the begin of the next, on another node.
-const handOffs = `cat >/srv/turns.py <<'END'
-import fcntl, os, struct, sys, time
-f = os.open("/var/lib/ssi-nodes/locks", os.O_WRONLY)
-def lock(kind): fcntl.fcntl(f, fcntl.F_OFD_SETLKW, struct.pack("hhqqi4x", kind, 0, 1, 1, 0))
-for _ in range(500):
-    lock(fcntl.F_WRLCK)
+// turns takes a lock of ssi or of etcd again and again, and prints when it has got it and when it lets go. The messages
+// are those of etcd's rpc.proto and v3lock.proto; the lease is the number of the node.
+const turns = `import fcntl, os, struct, sys, time
+node = int(sys.argv[2])
+if sys.argv[1] == "etcd":
+    import grpc
+    method = grpc.insecure_channel("127.0.0.1:2379", [("grpc.enable_http_proxy", 0)]).unary_unary
+    method("/etcdserverpb.Lease/LeaseGrant")(bytes([8, 120, 16, node]))
+    take, give = method("/v3lockpb.Lock/Lock"), method("/v3lockpb.Lock/Unlock")
+    def lock(): take(b"\n\1k\x10%c" % node)
+    def unlock(): give(b"\n\3k/%d" % node)
+else:
+    f = os.open("/var/lib/ssi-nodes/locks", os.O_WRONLY)
+    take, give = (struct.pack("hhqqi4x", kind, 0, 1, 1, 0) for kind in (fcntl.F_WRLCK, fcntl.F_UNLCK))
+    def lock(): fcntl.fcntl(f, fcntl.F_OFD_SETLKW, take)
+    def unlock(): fcntl.fcntl(f, fcntl.F_OFD_SETLKW, give)
+times = []
+for _ in range(300):
+    lock()
     got = time.time_ns()
-    time.sleep(0.003) # for the other to wait
-    print(got, time.time_ns(), sys.argv[1])
-    lock(fcntl.F_UNLCK)
-    time.sleep(0.001)
-END
-median() { sort -n | awk -v what="$1" '$3 != who && NR > 1 { print ($1 - end) / 1000 } { end = $2; who = $3 }' | sort -n |
-	awk -v what="$1" '{ t[NR] = $1 } END { printf "%s: median %.0f µs of %d\n", what, t[int(NR / 2)], NR }'; }
-for n in 2 3; do onnode -n $n python3 /srv/turns.py $n >/tmp/turns$n & done; wait
-cat /tmp/turns? | median "the lock"
-for n in 2 3; do onnode -n $n bash -c 'for i in {1..100}; do
-	ssi lock a bash -c "a=\${EPOCHREALTIME/./}; sleep 0.05; echo \${a}000 \${EPOCHREALTIME/./}000 $0"; done' $n >/tmp/turns$n & done; wait
-cat /tmp/turns? | median "ssi lock, from one bash to the next"`
+    time.sleep(0.01) # for the other to wait
+    times.append((got, time.time_ns()))
+    unlock()
+    time.sleep(0.003)
+for got, end in times: print(got, end, node)
+`
 
-// TestLockTimes measures the hand-off between two clients of a third node.
+// handOffs prints how long it takes from the end of one turn with a lock to the begin of the next, on another node.
+const handOffs = "cat >/srv/turns.py <<'END'\n" + turns + `END
+measure() {
+	what=$1; shift
+	onnode -n 2 "$@" 2 >/tmp/turns2 & onnode -n 3 "$@" 3 >/tmp/turns3; wait $!
+	sort -n /tmp/turns? | awk '$3 != who && NR > 1 { print ($1 - end) / 1000 } { end = $2; who = $3 }' | sort -n |
+		awk -v what="$what" '{ t[NR] = $1 }
+			END { printf "%s: median %.0f µs, p90 %.0f µs, of %d\n", what, t[int(NR / 2)], t[int(NR * 0.9)], NR }'
+}
+for who in ssi etcd; do measure "the lock of $who" /usr/bin/python3 /srv/turns.py $who; done
+for who in ssi etcdctl; do measure "$who lock, from one bash to the next" bash -ec 'for i in {1..50}; do
+	$0 lock a -- bash -c "a=\${EPOCHREALTIME/./}; sleep 0.08; echo \${a}000 \${EPOCHREALTIME/./}000 $1"; done' $who; done`
+
+// TestLockTimes measures the hand-off between two clients of a third node, beside an etcd on the three with its log in
+// memory; and how long the lock of a dead node stays.
 func TestLockTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-takeover` runs it")
 	}
-	c := startCFS(t, 3)
-	c.userSees(2, "ssi lock -n a echo free", "free")
+	etcd := testkit.Program(t, "etcd")
+	c := startCFS(t, 4)
+	peer := func(n id.Node) string { return "http://" + lab.Addr(n) + ":2380" }
+	for n := id.Node(1); n <= 3; n++ {
+		c.behind(n, "etcd", fmt.Sprintf("mkdir /run/e; mount -t tmpfs e /run/e; exec %s --name %d --data-dir /run/e/data "+
+			"--listen-peer-urls %s --initial-advertise-peer-urls %[3]s --initial-cluster 1=%s,2=%s,3=%s",
+			etcd, n, peer(n), peer(1), peer(2), peer(3)))
+	}
+	for n := id.Node(2); n <= 3; n++ {
+		c.userSees(n, "ssi lock -n a etcdctl lock a echo free", "free")
+	}
 	t.Log("\n" + c.user(1, handOffs))
+	t.Log("from the first transition of a dead node until the next command runs with its lock:",
+		c.stalls("ssi lock a sh -c 'echo holds; exec sleep 1000'", "ssi lock a date -u +%FT%T.%NZ"))
 }
