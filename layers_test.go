@@ -25,11 +25,13 @@ netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/
 netboot                                              # the service that puts them together
 cfs/token cfs/lock cfs/journal cfs/reserve cfs/drbd  # who may cache a file; locks of files; memory that outlives its process; fencing by the disk; the kernel's mirror
 cfs/mirror                                           # which leg of that may write
+backup/pax backup/pull                               # archives; how a snapshot travels
 cfs/rpc                                              # what its clients and its server say to each other
 cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server
 cfs/cfsd                                             # the role that runs the clients and servers of a node
 cfs                                                  # the root that machines share
+backup                                               # snapshots of a cluster
 ipc/coherence                                        # which node may use a page
 ipc/names                                            # which node has a name
 ipc/relay                                            # joins sockets and pipes of two nodes

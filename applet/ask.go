@@ -4,17 +4,11 @@ import (
 	"bufio"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
-
-	"golang.org/x/term"
 )
 
 // onTerminal reports whether somebody can be asked.
-func (e *Env) onTerminal() bool {
-	f, ok := e.Stdin.(*os.File)
-	return ok && term.IsTerminal(int(f.Fd()))
-}
+func (e *Env) onTerminal() bool { return isTerminal(e.Stdin) }
 
 // ask has the operator confirm something that cannot be undone; any answer but yes is
 // an error.

@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"ssi/cluster/registry"
 	"ssi/internal/api"
 	"ssi/internal/feature"
 	"ssi/internal/id"
@@ -114,6 +115,11 @@ type InitOptions struct {
 	Profile string  // timing: fast, lan, wan; "" leaves it to the configuration
 	Tokens  int     // how many one-time tokens to issue
 	Force   bool    // forget the cluster this machine belonged to
+
+	// Of a cluster that is restored.
+	Registry *registry.Store // what it begins with
+	Root     string          // the system that is to be its node; "" is the one that runs
+	Former   string          // the address of such a system, if neither Addr nor its configuration has one
 }
 
 // InitResult is a new cluster.

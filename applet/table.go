@@ -85,6 +85,10 @@ func clusterEntries() []Entry {
 			New: newMkGlobalFile},
 		{Name: "clreg", Short: "read, write and watch the registry of the cluster", Group: GroupCluster,
 			New: newClreg},
+		{Name: "snapshot", Short: "back up the root and the registry, as of one moment", Group: GroupCluster,
+			New: newSnapshot, NoLink: true},
+		{Name: "restore", Short: "make a new cluster from a snapshot", Group: GroupCluster, New: newRestore,
+			NoLink: true},
 
 		{Name: "clusternode_num", Short: "print the number of this node", Group: GroupNode, New: newNodeNum},
 		{Name: "clusternode_getstate", Short: "print the state of a node", Group: GroupNode, New: newGetState},

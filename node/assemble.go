@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"sync"
 
+	"ssi/backup"
 	"ssi/cfs"
 	"ssi/cfs/cfsd"
 	"ssi/cluster"
@@ -112,6 +113,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		Gone: space.NodeDown, Status: space.Status, Close: space.Close})
 
 	root = a.addRoot(space, local)
+	(&backup.Source{Cluster: c, Files: n.files, StateDir: n.cfg.StateDir, Version: n.version}).Register(local)
 
 	a.add(Part{Name: "world", Status: n.worldStatus})
 	if os.Getenv(keeper.WorldEnv) != "" { // packages run here, and the network is ours

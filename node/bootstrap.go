@@ -1,7 +1,10 @@
 package node
 
 import (
+	"cmp"
 	"context"
+
+	securejoin "github.com/cyphar/filepath-securejoin"
 
 	"ssi/applet"
 	"ssi/cluster"
@@ -17,7 +20,7 @@ type Bootstrap struct{ Version string }
 
 // Init founds a cluster.
 func (Bootstrap) Init(ctx context.Context, o applet.InitOptions) (applet.InitResult, error) {
-	cfg, err := host.LoadConfig()
+	cfg, err := configOf(o)
 	if err != nil {
 		return applet.InitResult{}, err
 	}
@@ -32,14 +35,34 @@ func (Bootstrap) Init(ctx context.Context, o applet.InitOptions) (applet.InitRes
 	before, _ := cluster.ReadIdentity(cfg.StateDir) // none, or Found says what is wrong with it
 	ident, tokens, err := cluster.Found(cluster.NewCluster{
 		Dir: cfg.StateDir, Name: o.Name, Node: o.Node, Profile: profile, Addr: addr, Tokens: o.Tokens, Force: o.Force,
+		Registry: o.Registry,
 	})
 	if err != nil {
 		return applet.InitResult{}, err
 	}
-	return applet.InitResult{
-		ID: ident.ID, Name: ident.Name, Node: ident.Node, Addr: addr, Tokens: tokens,
-		Pending: awaitAdoption(ctx, api.Dial, before, ident),
-	}, nil
+	res := applet.InitResult{ID: ident.ID, Name: ident.Name, Node: ident.Node, Addr: addr, Tokens: tokens}
+	if o.Root == "" {
+		res.Pending = awaitAdoption(ctx, api.Dial, before, ident)
+	}
+	return res, nil
+}
+
+// configOf is the configuration of the system that founds a cluster, with its state directory as it is seen from here.
+func configOf(o applet.InitOptions) (config.Config, error) {
+	if o.Root == "" {
+		return host.LoadConfig()
+	}
+	path, err := securejoin.SecureJoin(o.Root, config.Path)
+	if err != nil {
+		return config.Config{}, err
+	}
+	cfg, err := config.Load(path)
+	if err != nil {
+		return cfg, err
+	}
+	cfg.Addr = cmp.Or(cfg.Addr, o.Former)
+	cfg.StateDir, err = securejoin.SecureJoin(o.Root, cfg.StateDir)
+	return cfg, err
 }
 
 // Join asks a cluster to be let in.

@@ -44,6 +44,7 @@ func methods() []method {
 		{MethodPortList, PortListParams{}, PortList{}},
 		{MethodCFSStatus, struct{}{}, CFSStatus{}}, {MethodCFSWho, CFSWhoParams{}, CFSUsers{}},
 		{MethodCFSMove, CFSMoveParams{}, struct{}{}},
+		{MethodSnapshot, SnapshotParams{}, Snapshot{}},
 		{ProcessShell, struct{}{}, struct{}{}},
 	}
 }

@@ -1,0 +1,202 @@
+package test
+
+import (
+	"fmt"
+	"os"
+	"os/exec"
+	"regexp"
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// besideLab runs a script in a directory of this computer, with the program under test as $ssi.
+func besideLab(t *testing.T, dir, script string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "bash", "-ec", script)
+	cmd.Dir, cmd.Env = dir, append(os.Environ(), "ssi="+binary)
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	return strings.TrimSpace(string(out))
+}
+
+// smallRoot makes a root with a few programs of this computer.
+func smallRoot(t *testing.T) string {
+	dir, programs := t.TempDir(), ""
+	for name := range strings.FieldsSeq("sh bash cat cp dd findmnt flock git grep head ls mkdir mknod mount mv rm " +
+		"script setpriv setsid sleep sqlite3 stat sync tar touch wc") {
+		programs += " " + testkit.Program(t, name)
+	}
+	besideLab(t, dir, `chmod 755 .; mkdir -p dev etc proc root run srv sys tmp usr/{bin,sbin,lib,lib64} var/{lib,log,tmp}
+ln -s usr/* .; cp /etc/{passwd,group,os-release} etc; cp`+programs+` usr/bin
+cp --parents $(ldd usr/bin/* $ssi 2>/dev/null | grep -o '/[^ ]*\.so[^ ]*' | sort -u) .`)
+	return dir
+}
+
+// writers are programs whose files are right only together. Each goes on until /enough is there; flock keeps them
+// from starving.
+func writers() map[string]string {
+	return map[string]string{
+		"bank": `flock /srv/teller sqlite3 /srv/bank "BEGIN IMMEDIATE;
+UPDATE accounts SET sum = sum - 7 WHERE id = $i % 999 + 1; UPDATE accounts SET sum = sum + 7 WHERE id = 1000; COMMIT"`,
+		"git":    `cd /srv/git; flock /srv/turn sh -ec "echo $$ $i >a; cp a z; git add a z; git commit -qm $i"`,
+		"rename": `flock /srv/ball sh -ec 'mv /etc/ball /var/ball || mv /var/ball /etc/ball' 2>/dev/null`,
+		// Across a disk, the root and the registry.
+		"chain": `for f in /srv/d/chain$n /etc/chain$n; do echo >>$f; sync $f; done; clreg put /chain$n $i >/dev/null`,
+	}
+}
+
+const (
+	beforeWriters = `cd /srv; mkdir /etc/ball /backup; touch /etc/ball/in /backup/older; git init -q git
+git -C git config user.name a; git -C git config user.email a@example.org; git -C git config maintenance.auto false
+sqlite3 bank 'CREATE TABLE accounts AS SELECT value id, 100 sum, randomblob(3000) FROM generate_series(1, 1000)'
+clreg put /app/key value; clreg put --lease $(clreg lease grant 1h) /app/alive yes
+addnode 52:54:00:77:00:09 --node 9 --name spare; ssi port add 8080; ssi socket share 6379; loadlevel -n 1 on`
+	afterWriters = `set -x; cd /srv
+test "$(sqlite3 bank 'SELECT *, (SELECT sum(sum) || (max(sum) > 100) FROM accounts) FROM pragma_integrity_check')" = 'ok|1000001'
+git -C git fsck --strict; test "$(git -C git show HEAD:a)" = "$(git -C git show HEAD:z)"
+test $(ls /*/ball/in | wc -l) = 1
+for n in 2 3; do
+	disk=$(wc -l <d/chain$n) root=$(wc -l </etc/chain$n) key=$(clreg get /chain$n)
+	test $((disk >= root && root >= key && key + 1 >= disk)) = 1
+done
+test ! -e /later -a ! -e /backup/older; test "$(clreg ls /app/)" = /app/key
+clustertab | grep spare; ssi port | grep 8080; ssi socket | grep 6379; loadlevel -n 1 | grep -w on`
+)
+
+// writersGoOn waits until each has had two more turns.
+func (c *cluster) writersGoOn() {
+	c.t.Helper()
+	for _, n := range []id.Node{2, 3} {
+		c.user(n, `for f in /run/writer-*; do more=$(($(wc -l <$f) + 2))
+until [ $(wc -l <$f) -ge $more ]; do if grep -B5 status $f; then exit 1; fi; sleep 0.05; done; done`)
+	}
+}
+
+// oneLine is a script that fails with a line.
+func (c *cluster) oneLine(script, says string) {
+	c.t.Helper()
+	c.stockFails(nil, script, 1, "^$", `^(snapshot|restore): [^\n]*`+regexp.QuoteMeta(says)+`[^\n]*\n$`)
+}
+
+// stalledSnapshot has node 3 take one into a pipe that is not read until /run/go is there. It ends up in /backup/slow.
+func (c *cluster) stalledSnapshot() {
+	c.t.Helper()
+	c.user(3, "rm -f /run/go /run/slow")
+	c.behind(3, "slow", `bash -o pipefail -c "ssi snapshot --all-disks --exclude '/backup/*' --progress - |
+{ dd count=1 status=none; echo begun >&2; until [ -e /run/go ]; do sleep 0.1; done; cat; } >/backup/slow"`)
+	c.userSees(3, "cat /run/slow", "begun")
+}
+
+// TestSnapshot: a cluster in full work is saved, lost, and made anew.
+func TestSnapshot(t *testing.T) {
+	t.Parallel()
+	dir := t.TempDir()
+	besideLab(t, dir, testkit.Program(t, "mkfs.ext4")+" -q disk 256M")
+	device := loopDevice(t, dir+"/disk")
+	c := startCFS(t, 3, func(o *lab.Options) { o.Root = smallRoot(t) })
+	c.plug(device, 2)
+	c.mountShared("rw")
+	c.user(1, beforeWriters)
+	for _, n := range []id.Node{2, 3} {
+		for name, turn := range writers() {
+			c.behind(n, "writer-"+name, fmt.Sprintf("n=%d i=0; until [ -e /enough ]; do i=$((i+1)); %s; echo; sleep 0.02; done", n, turn))
+		}
+	}
+	c.writersGoOn()
+	c.stalledSnapshot()
+	c.user(1, "touch /later; clreg put /app/later yes")
+	c.oneLine("ssi snapshot /backup/second", "node 3 is taking a snapshot")
+	c.writersGoOn()
+	c.user(3, "touch /run/go")
+	if said := c.ends(3, "slow"); !regexp.MustCompile(`(?s)/s\n.*: the registry, /, /srv/d\.$`).MatchString(said) {
+		t.Errorf("it says: %s", said)
+	}
+	c.user(1, "touch /enough")
+	testkit.WriteFile(t, dir+"/snapshot", c.login(1, "", "cat", "/backup/slow").stdout, 0o600)
+	t.Run("bad input", func(t *testing.T) { badSnapshots(c.in(t)) })
+	stranger := c.login(3, "", "tar", "-cC", "/var/lib/ssi", "--exclude=root", "--warning=none", ".").stdout
+
+	c.stalledSnapshot()
+	testkit.Must(t, c.Crash(c.ctx(), 2))
+	c.state(3, 2, api.Down)
+	c.user(3, "touch /run/go")
+	c.userSees(3, "cat /run/slow", "none was taken: /srv/d of node 2: its server is gone")
+	c.userSees(3, "cat /run/slow", "status 1")
+	c.oneLine("ssi snapshot --verify /backup/slow", "it is cut off")
+	for _, n := range []id.Node{3, 1} {
+		testkit.Must(t, c.Crash(c.ctx(), n))
+	}
+	restoredCluster(t, dir, stranger)
+}
+
+func badSnapshots(c *cluster) {
+	c.stock(nil, `cd /backup; rm *; ssi snapshot own; ssi snapshot --registry - >keys 2>/dev/null; stat -c %a *
+ssi snapshot --verify --json - <own; tar tf own | grep -E '^root/(backup|var/lib/ssi|.cfs)/'`,
+		`(?s)^Saved .* not have: /srv/d.\n600\n600\n.*"sha256".*}\nroot/backup/\nroot/var/lib/ssi/\n$`)
+	c.user(1, "mkdir /run/small; mount -t tmpfs -o size=2M small /run/small")
+	const nobody = "setpriv --reuid=65534 "
+	for script, says := range map[string]string{
+		"ssi snapshot own":                                 "own exists",
+		"ssi snapshot no/such":                             "no such file",
+		"ssi snapshot /run/small/a":                        "no space left",
+		"ssi snapshot --disk /usr a":                       `"/usr" is not the directory of a disk`,
+		nobody + "ssi snapshot -":                          "only root",
+		"script -qec 'ssi snapshot -' /dev/null >&2":       "not written to a terminal",
+		nobody + "ssi restore own a":                       "only root",
+		"ssi restore own /etc":                             "/etc is not empty",
+		"ssi restore own /run/small":                       "no space left",
+		"ssi restore keys a":                               "it has no files",
+		"ssi restore --registry keys":                      "--force",
+		"ssi restore /bin/sh a":                            "no snapshot of ssi",
+		"head -c 1000000 own | ssi restore - /run/small/a": "it is cut off after 1000000 bytes",
+	} {
+		c.oneLine("cd /backup; "+script, says)
+	}
+	c.stock(nil, "ssi snapshot - | head -c 8; echo; ls -A /backup /run/small", "^manifest\n/backup:\nkeys\nown\n\n/run/small:\n$")
+}
+
+// restoredCluster runs one from dir/snapshot. stranger is an archive of the state of a former node.
+func restoredCluster(t *testing.T, dir, stranger string) {
+	// A lab makes links and a cluster of its own, whose state is replaced.
+	besideLab(t, dir, "$ssi restore snapshot new; mv new/var/lib/ssi new/restored; rm -r new/usr/lib/ssi")
+	c := startCFS(t, 1, named("restored"), func(o *lab.Options) { o.Root = dir + "/new" })
+	become := func(n id.Node, state string) {
+		if got := c.enter(n, true, state, "sh", "-ec", "cd /var/lib/ssi; rm -rf raft; tar x"); got.status != 0 {
+			t.Fatalf("%+v", got)
+		}
+		testkit.Must(t, c.Crash(c.ctx(), n))
+		testkit.Must(t, c.StartNode(c.ctx(), n))
+	}
+	become(1, c.login(1, "", "tar", "-cC", "/restored", ".").stdout)
+	c.userSees(1, "clustername", labName(t))
+	for range 2 {
+		_, err := c.Add(c.ctx())
+		testkit.Must(t, err)
+	}
+	c.settle(3)
+	c.userSees(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.user(2, afterWriters)
+
+	become(3, stranger)
+	testkit.Eventually(t, "the former node is refused", func() bool { return strings.Contains(c.console(1), "bad certificate") })
+	c.state(1, 3, api.Down)
+}
+
+// TestSnapshotOfRegistry: where the root is not CFS, a snapshot says so, and makes a running machine a first node.
+func TestSnapshotOfRegistry(t *testing.T) {
+	t.Parallel()
+	c := start(t, 1, profile("lan"))
+	c.stockFails(nil, "clreg put /a old; ssi snapshot /srv/s; clreg put /a new", 0, ": the registry.\n", "has no files")
+	c.do(1, "ssi", "restore", "--registry", "--force", "/srv/s")
+	testkit.Eventually(t, "the key is back", func() bool {
+		out, _ := c.try(1, "clreg", "get", "/a")
+		return out == "old\n"
+	})
+}

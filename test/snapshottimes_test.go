@@ -1,0 +1,95 @@
+package test
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"testing"
+	"time"
+
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+	"ssi/lab"
+)
+
+// overwriting overwrites one of many files, and appends to one that another node appends to, too, so that each turn needs
+// the server. It prints its longest turn.
+const overwriting = `exec bash -ec 'exec 3<> <(:); most=0; echo >/run/turns
+until [ -e /run/enough ]; do
+	began=${EPOCHREALTIME/./}
+	echo 1<>/srv/$((RANDOM % 200))/$((1 + RANDOM % 99)); echo >>/var/log.all
+	took=$((${EPOCHREALTIME/./} - began)); most=$((took > most ? took : most))
+	read -t 0.01 -u 3 || true
+done; echo $((most / 1000)) ms'`
+
+// TestSnapshotTimes measures snapshot and restore beside GNU tar, with as many files as a small Debian has and with ten
+// times that.
+func TestSnapshotTimes(t *testing.T) {
+	if os.Getenv("SSI_BENCH") == "" {
+		t.Skip("skipped: it measures; `make bench-snapshot` runs it")
+	}
+	data := make([]byte, 2<<20)
+	rand.NewChaCha8([32]byte{}).Read(data)
+	for _, files := range []int{20_000, 200_000} {
+		t.Run(fmt.Sprint(files), func(t *testing.T) {
+			root := smallRoot(t)
+			for i := range files {
+				size := i % 100 * 100
+				if size == 0 {
+					size = len(data)
+					testkit.Must(t, os.Mkdir(fmt.Sprint(root, "/srv/", i/100), 0o755))
+				}
+				testkit.Must(t, os.WriteFile(fmt.Sprint(root, "/srv/", i/100, "/", i%100), data[:size], 0o644))
+			}
+			besideLab(t, root, "sync -f .")
+			c := startCFS(t, 3, profile("wan"), func(o *lab.Options) { o.Root = root })
+			snapshotTimes(c)
+			restoreTimes(c)
+		})
+	}
+}
+
+func snapshotTimes(c *cluster) {
+	const tar = "tar -cS --xattrs --numeric-owner --warning=none -C / srv usr | wc -c"
+	const snapshot = "ssi snapshot - 2>/dev/null | wc -c"
+	c.do(1, "sh", "-c", tar) // for the caches
+	for _, run := range []struct {
+		what, script string
+		node         id.Node
+		beneath      bool
+	}{
+		{"tar beneath CFS", tar, 1, true}, {"snapshot on the server", snapshot, 1, false},
+		{"snapshot on a client", snapshot, 2, false}, {"tar on a client", tar, 2, false},
+	} {
+		for _, n := range []id.Node{2, 3} {
+			c.do(n, "rm", "-f", "/run/enough", "/run/turns")
+			c.behind(n, "overwriting", overwriting)
+			c.userSees(n, "ls /run", "turns")
+		}
+		began := time.Now()
+		got := c.enter(run.node, run.beneath, "", "bash", "-c", run.script+"; exit $PIPESTATUS")
+		took := time.Since(began)
+		if got.status != 0 && (run.script != tar || got.status != 1) { // a file has changed under tar
+			c.t.Fatalf("%s: %+v", run.what, got)
+		}
+		c.user(1, "onall touch /run/enough")
+		c.t.Logf("%s: %.1f s; longest turns of writers %s, %s; bytes %s", run.what, took.Seconds(),
+			c.ends(2, "overwriting"), c.ends(3, "overwriting"), got.stdout)
+	}
+}
+
+func restoreTimes(c *cluster) {
+	dir := c.t.TempDir()
+	out, said := file(c.t, dir+"/snapshot", ""), file(c.t, dir+"/said", "")
+	defer func() { _, _ = out.Close(), said.Close() }()
+	status, err := c.Run(c.ctx(), 1, lab.Cmd{Args: []string{"ssi", "snapshot", "-"}, Stdin: said, Stdout: out,
+		Stderr: said, Dir: "/"})
+	if err != nil || status != 0 {
+		c.t.Fatal(err, content(c.t, said))
+	}
+	testkit.Must(c.t, out.Sync())
+	for _, script := range []string{"$ssi snapshot --verify snapshot", "$ssi restore snapshot ours",
+		"tar -xf snapshot --xattrs --numeric-owner; sync -f ."} {
+		c.t.Logf("%s: %s", script, besideLab(c.t, dir, "TIMEFORMAT='%1R s, %P%% of a processor'; time ("+script+") >/dev/null"))
+	}
+}
