@@ -84,7 +84,7 @@ func snapshot(cmd *cobra.Command, env *Env, p api.SnapshotParams, name string) e
 		return fmt.Errorf("none was taken: %s", message(err))
 	}
 	if len(s.Dirs) == 0 && !p.RegistryOnly {
-		fmt.Fprintln(env.Stderr, "The root is not shared by CFS, so this snapshot has no files: save them where they are.")
+		fmt.Fprintln(env.Stderr, "The root is not shared by CFS, so this snapshot has no files: save them apart.")
 	}
 	told := *env
 	if name == "-" {

@@ -105,7 +105,7 @@ func seedLog(dir string, ident Identity, store *registry.Store) error {
 		return err
 	}
 	path := filepath.Join(dir, dirRaft)
-	if err := os.Rename(path, aside(path)); err != nil && !errors.Is(err, fs.ErrNotExist) { // of a try that was cut off
+	if err := os.Rename(path, aside(path)); err != nil && !errors.Is(err, fs.ErrNotExist) { // of an earlier try
 		return err
 	}
 	log, err := raftlog.Create(path, raftlog.Identity{Cluster: ident.ID, Node: ident.Node,

@@ -30,7 +30,7 @@ func besideLab(t *testing.T, dir, script string) string {
 func smallRoot(t *testing.T) string {
 	dir, programs := t.TempDir(), ""
 	for name := range strings.FieldsSeq("sh bash cat cp dd findmnt flock git grep head ls mkdir mknod mount mv rm " +
-		"script setpriv setsid sleep sqlite3 stat sync tar touch wc") {
+		"kill pgrep script setpriv setsid sleep sqlite3 stat sync tar touch wc") {
 		programs += " " + testkit.Program(t, name)
 	}
 	besideLab(t, dir, `chmod 755 .; mkdir -p dev etc proc root run srv sys tmp usr/{bin,sbin,lib,lib64} var/{lib,log,tmp}
@@ -94,9 +94,9 @@ func (c *cluster) stalledSnapshot() {
 	c.userSees(3, "cat /run/slow", "begun")
 }
 
-// TestSnapshot: a cluster in full work is saved, lost, and made anew.
-func TestSnapshot(t *testing.T) {
-	t.Parallel()
+// TestCFSRestore: a cluster in full work is saved, lost, and made anew.
+func TestCFSRestore(t *testing.T) {
+	askedForCFS(t)
 	dir := t.TempDir()
 	besideLab(t, dir, testkit.Program(t, "mkfs.ext4")+" -q disk 256M")
 	device := loopDevice(t, dir+"/disk")
@@ -114,32 +114,42 @@ func TestSnapshot(t *testing.T) {
 	c.user(1, "touch /later; clreg put /app/later yes")
 	c.oneLine("ssi snapshot /backup/second", "node 3 is taking a snapshot")
 	c.writersGoOn()
+	c.userSees(3, `grep -E "in [2-5][0-9]s" /run/slow`, "/s") // longer than a connection of CFS may be silent
 	c.user(3, "touch /run/go")
 	if said := c.ends(3, "slow"); !regexp.MustCompile(`(?s)/s\n.*: the registry, /, /srv/d\.$`).MatchString(said) {
 		t.Errorf("it says: %s", said)
 	}
 	c.user(1, "touch /enough")
 	testkit.WriteFile(t, dir+"/snapshot", c.login(1, "", "cat", "/backup/slow").stdout, 0o600)
-	t.Run("bad input", func(t *testing.T) { badSnapshots(c.in(t)) })
+	c.stock(nil, "ssi snapshot --exclude /backup /dev/null", "does not have: /srv/d")
 	stranger := c.login(3, "", "tar", "-cC", "/var/lib/ssi", "--exclude=root", "--warning=none", ".").stdout
 
-	c.stalledSnapshot()
-	testkit.Must(t, c.Crash(c.ctx(), 2))
-	c.state(3, 2, api.Down)
-	c.user(3, "touch /run/go")
-	c.userSees(3, "cat /run/slow", "none was taken: /srv/d of node 2: its server is gone")
-	c.userSees(3, "cat /run/slow", "status 1")
-	c.oneLine("ssi snapshot --verify /backup/slow", "it is cut off")
+	fails := func(says string, fault func()) {
+		c.stalledSnapshot()
+		fault()
+		c.user(3, "touch /run/go")
+		c.userSees(3, "cat /run/slow", "status")
+		c.stock(nil, "onnode 3 cat /run/slow", "none was taken: "+says+".*\nstatus 1")
+		c.oneLine("ssi snapshot --verify /backup/slow", "it is cut off")
+	}
+	fails("/ of node 1: its server is gone", func() { c.killRole(1, "cfs") })
+	fails("/srv/d of node 2: its server is gone", func() {
+		testkit.Must(t, c.Crash(c.ctx(), 2))
+		c.state(3, 2, api.Down)
+	})
 	for _, n := range []id.Node{3, 1} {
 		testkit.Must(t, c.Crash(c.ctx(), n))
 	}
 	restoredCluster(t, dir, stranger)
 }
 
-func badSnapshots(c *cluster) {
-	c.stock(nil, `cd /backup; rm *; ssi snapshot own; ssi snapshot --registry - >keys 2>/dev/null; stat -c %a *
+// TestSnapshot: one into the root itself, and what can go wrong.
+func TestSnapshot(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 2, func(o *lab.Options) { o.Root = smallRoot(t) })
+	c.stock(nil, `mkdir /backup; cd /backup; onnode 2 ssi snapshot own; ssi snapshot --registry - >keys 2>/dev/null; stat -c %a *
 ssi snapshot --verify --json - <own; tar tf own | grep -E '^root/(backup|var/lib/ssi|.cfs)/'`,
-		`(?s)^Saved .* not have: /srv/d.\n600\n600\n.*"sha256".*}\nroot/backup/\nroot/var/lib/ssi/\n$`)
+		`(?s)^Saved .*: the registry, /.\n600\n600\n.*"sha256".*}\nroot/backup/\nroot/var/lib/ssi/\n$`)
 	c.user(1, "mkdir /run/small; mount -t tmpfs -o size=2M small /run/small")
 	const nobody = "setpriv --reuid=65534 "
 	for script, says := range map[string]string{
@@ -160,6 +170,7 @@ ssi snapshot --verify --json - <own; tar tf own | grep -E '^root/(backup|var/lib
 		c.oneLine("cd /backup; "+script, says)
 	}
 	c.stock(nil, "ssi snapshot - | head -c 8; echo; ls -A /backup /run/small", "^manifest\n/backup:\nkeys\nown\n\n/run/small:\n$")
+	c.stock(nil, "ssi restore /backup/own /run/new; cat /run/new/var/lib/ssi/cluster.json", `(?s)^Restored .*"10.85.0.1:`)
 }
 
 // restoredCluster runs one from dir/snapshot. stranger is an archive of the state of a former node.

@@ -36,8 +36,8 @@ type Target struct {
 	last     int
 }
 
-// OpenTarget opens a directory, which it makes if need be. There may be directories in it, as lost+found and the places
-// of other disks, but no file.
+// OpenTarget opens a directory, which it makes if need be. There may be directories in it, as lost+found and the
+// places of other disks, but no file.
 func OpenTarget(dir string) (_ *Target, err error) {
 	t := &Target{old: map[string]bool{}, last: -1, buf: make([]byte, bufSize)}
 	err = os.Mkdir(dir, 0o700)

@@ -153,8 +153,8 @@ func (q *request) unlock(n *node, who owner) unix.Errno {
 }
 
 // unlockClosed ends the locks of an open file that is released: those of flock(2), and of open file descriptions. The
-// kernel names their owner by its address. If the next file at that address has asked for a lock before the Release has
-// come, they end with that.
+// kernel names their owner by its address. If the next file at that address has asked for a lock before the Release
+// has come, they end with that.
 func (q *request) unlockClosed(o *open) unix.Errno {
 	for _, who := range slices.Clone(o.owners) {
 		taken := false

@@ -30,8 +30,8 @@ const (
 	firstPoll, lastPoll = 200 * time.Microsecond, 20 * time.Millisecond
 )
 
-// SnapshotRequest begins the connection of a snapshot, in JSON. Then its sender pulls (package pull) three empty frames
-// and the files (package pax). The empty frames say:
+// SnapshotRequest begins the connection of a snapshot, in JSON. Then its sender pulls (package pull) three empty
+// frames and the files (package pax). The empty frames say:
 //
 //  1. The server has all that programs had written before the request.
 //  2. Changes are held: this is the state that the files will have.

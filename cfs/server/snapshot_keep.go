@@ -65,7 +65,8 @@ type inode struct {
 }
 
 func newSnapshot(ctx context.Context, giveUp context.CancelCauseFunc, t *files, state int) *snapshot {
-	return &snapshot{ctx: ctx, giveUp: giveUp, files: t, released: make(chan struct{}), inodes: map[rpc.Handle]*inode{},
+	return &snapshot{ctx: ctx, giveUp: giveUp, files: t, released: make(chan struct{}),
+		inodes: map[rpc.Handle]*inode{},
 		store: sync.OnceValues(func() (*os.File, error) {
 			fd, err := unix.Openat(state, ".", unix.O_TMPFILE|unix.O_RDWR|unix.O_CLOEXEC, 0o600)
 			return os.NewFile(uintptr(fd), rpc.StateDir), err
@@ -97,7 +98,7 @@ func (p *snapshot) try(keep func() error) {
 	if err := keep(); err != nil {
 		p.giveUp(fmt.Errorf("what programs change meanwhile cannot be kept: %w", err))
 	} else if p.memory.Load() > maxMemory {
-		p.giveUp(errors.New("programs change too many files meanwhile; take it to a faster place, or at a calmer time"))
+		p.giveUp(errors.New("programs change too many files meanwhile; write it to a faster place, or try later"))
 	}
 }
 
@@ -138,7 +139,7 @@ func (p *snapshot) before(r *rpc.Request) error {
 	return nil
 }
 
-// destroys is the data that a change does.
+// destroys is the bytes that a change overwrites or cuts off.
 func destroys(r *rpc.Request) pax.Extent {
 	switch {
 	case r.Op == rpc.Write:
@@ -269,7 +270,8 @@ func (p *snapshot) keepName(in *inode, dir *file, name string) error {
 // keepData copies the blocks of a range that the file had. The caller has in.mu.
 func (p *snapshot) keepData(in *inode, f *file, r pax.Extent) error {
 	began, copied := time.Now(), 0
-	for _, e := range in.Extents[sort.Search(len(in.Extents), func(i int) bool { return in.Extents[i].To > r.From }):] {
+	first := sort.Search(len(in.Extents), func(i int) bool { return in.Extents[i].To > r.From })
+	for _, e := range in.Extents[first:] {
 		if e.From >= r.To || in.sent {
 			break
 		}
