@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
+	"math"
 )
 
 var (
@@ -11,6 +12,8 @@ var (
 	ErrConflict = errors.New("reservation conflict")
 	// ErrUnsupported says that a disk or its driver has no reservations.
 	ErrUnsupported = errors.New("it has no persistent reservations")
+	// ErrNoAbort says that they are too weak: PREEMPT alone lets writes land that a dead server has under way.
+	ErrNoAbort = errors.New("it lacks PREEMPT AND ABORT, so writes of a dead server could land after a takeover")
 	// ErrHeld says that the holder is no earlier tenure.
 	ErrHeld = errors.New("another machine has reserved it")
 )
@@ -58,6 +61,10 @@ func (k Keys) Claim(d Disk) error {
 		return fmt.Errorf("this machine is registered with another key: %w", ErrHeld)
 	} else if err != nil {
 		return fmt.Errorf("register: %w", err)
+	}
+	// Nobody has this key: a disk that cannot preempt shows that now, and not when its server has died.
+	if err := d.Do(Command{Op: Preempt, Key: key, Old: k.Of(math.MaxUint32)}); errors.Is(err, ErrUnsupported) {
+		return errors.Join(ErrNoAbort, k.Leave(d, 1))
 	}
 	return k.hold(d, 1, 1)
 }

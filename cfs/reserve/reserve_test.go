@@ -126,6 +126,22 @@ func TestDeviceWithoutReservations(t *testing.T) {
 	}
 }
 
+type withoutAbort struct{ reserve.Disk }
+
+func (d withoutAbort) Do(c reserve.Command) error {
+	if c.Op == reserve.Preempt {
+		return reserve.ErrUnsupported
+	}
+	return d.Disk.Do(c)
+}
+
+func TestDiskWithoutAbort(t *testing.T) {
+	u := &reservetest.Unit{}
+	if err := keys.Claim(withoutAbort{simulated{u, 1}}); !errors.Is(err, reserve.ErrNoAbort) || u.Registered() != 0 {
+		t.Errorf("%v, and %d machines are registered", err, u.Registered())
+	}
+}
+
 // TestSCSI has three initiators of the kernel's SCSI target fence each other, and compares that with the Unit of the
 // other tests.
 func TestSCSI(t *testing.T) {
