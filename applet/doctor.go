@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -19,7 +20,8 @@ func newDoctor(env *Env) *cobra.Command {
 the clock and the disk. Each line says ok, warn or missing, what was found, and
 what to do. It changes nothing, needs no cluster, and sees most as root.
 
-Lines of the area lab matter only for ssi lab.`,
+Lines of the area lab matter only for ssi lab, those of storage only for shared
+disks and mirrors.`,
 		Example: `  ssi doctor
   ssi doctor --json | jq '.[] | select(.level != "ok")'`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -54,6 +56,7 @@ func doctorOptions(ctx context.Context, env *Env, path string) (feature.Options,
 		return feature.Options{}, err
 	}
 	opts := feature.Options{Listen: conf.Listen, StateDir: conf.StateDir}
+	opts.Mirror = slices.ContainsFunc(conf.Storage, func(s config.Storage) bool { return s.Kind == config.StorageMirror })
 	s, err := MeasuredStatus(ctx, env)
 	if err != nil {
 		return opts, nil //nolint:nilerr // no daemon: that is no finding

@@ -33,7 +33,7 @@ const (
 
 // Result is what one probe found.
 type Result struct {
-	Area     string `json:"area"` // kernel, lab, network, clock, disk
+	Area     string `json:"area"` // kernel, lab, network, clock, disk, storage
 	Name     string `json:"name"`
 	Level    Level  `json:"level"`
 	Required bool   `json:"required"` // a node cannot do without it
@@ -50,6 +50,7 @@ type Options struct {
 	StateDir string  // where a node keeps its state
 	Running  bool    // a daemon serves this machine, so the port is in use
 	Clocks   []Clock // of the other nodes, as the daemon knows them
+	Mirror   bool    // ssi.toml has one
 }
 
 // Clock is how far the wall clock of another node is from that of this one.
@@ -62,7 +63,7 @@ type Clock struct {
 // has, when ctx ends.
 func Probe(ctx context.Context, opts Options) []Result {
 	var results []Result
-	for _, group := range []func(Options) []Result{kernel, lab, network, clock, disk} {
+	for _, group := range []func(Options) []Result{kernel, lab, network, clock, disk, storage} {
 		if ctx.Err() != nil {
 			break
 		}
