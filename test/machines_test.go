@@ -75,6 +75,7 @@ type site struct {
 	files         map[string]string              // in the root of the first machine: programs
 	more          string                         // packages that are installed, with commas
 	prepare       func(root string) error        // changes that root, if it is not nil
+	direct        bool                           // see directNode
 }
 
 func newMachinesOf(t *testing.T, s site) *machines {
@@ -138,9 +139,16 @@ func newSite(t *testing.T, s site) (m *machines, disk vm.Disk) {
 				return err
 			}
 		}
+		if s.direct {
+			return withoutNetboot(dir)
+		}
 		return makeBootFiles(t.Context(), dir, m.kernel)
 	})
-	m.bootWith(m.kernel)
+	if s.direct {
+		m.initrd = m.plainInitramfs()
+	} else {
+		m.bootWith(m.kernel)
+	}
 	return m, disk
 }
 
@@ -247,22 +255,6 @@ func (m *machines) node(n int, change ...func(*vm.Spec)) *vmtest.Machine {
 		f(&spec)
 	}
 	return m.Machine(spec)
-}
-
-// loaded has QEMU give a node the kernel and the initramfs, unpacked, that it would fetch from the machine with this disk:
-// that saves most of the processor time of its boot. The disk must not be in use yet.
-func (m *machines) loaded(disk vm.Disk) func(*vm.Spec) {
-	m.t.Helper()
-	initrd := filepath.Join(m.t.TempDir(), "initrd")
-	if out, err := exec.Command("sh", "-c", `debugfs -R "cat /var/lib/ssi/netboot/initrd.img" "$0" | zstd -do "$1"`,
-		disk.Path, initrd).CombinedOutput(); err != nil {
-		m.t.Fatalf("the initramfs of nodes: %v: %s", err, out)
-	}
-	return func(s *vm.Spec) {
-		s.Boot, s.Kernel, s.Initrd = vm.BootKernel, m.kernel.ELF, initrd
-		s.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 loglevel=4 ssi.console=shell ssi.cluster=http://10.55.0.1:8067 " +
-			"ssi.name=" + s.Name + " BOOTIF=01-" + strings.ReplaceAll(s.NICs[0].MAC.String(), ":", "-")
-	}
 }
 
 // uefi boots by the PXE of UEFI.
