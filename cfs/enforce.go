@@ -266,6 +266,7 @@ func (e *enforcer) ended(dir string, within time.Duration) bool {
 
 // mount mounts what another node has.
 func (e *enforcer) mount(ctx context.Context, m api.MountInfo) error {
+	e.prepareLocks(ctx, m)
 	// A line of fstab may have the password; readLines says what is wrong with them.
 	lines, _ := e.lines(ctx)
 	if i := slices.IndexFunc(lines, at(m.Dir)); i >= 0 && lines[i].Spec == m.Source {

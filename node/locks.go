@@ -4,8 +4,7 @@ import (
 	"context"
 	"errors"
 	"os"
-
-	"golang.org/x/sys/unix"
+	"sync"
 
 	"ssi/cfs"
 	"ssi/cluster/dlm"
@@ -18,13 +17,16 @@ func (n *role) lockManager(root *cfs.Root) Part {
 	if n.machine == nil {
 		return p
 	}
-	locks := dlm.New(dlm.Config{Cluster: root.Cluster, Keep: n.keep, RunDir: keeper.RunDir, Load: n.machine.Load,
-		Address: root.KernelAddress, Log: n.log, Foreign: func(ctx context.Context) bool {
-			return root.View(ctx, func() error { return unix.Access("/usr/sbin/dlm_controld", unix.X_OK) }) == nil
-		}})
+	locks := dlm.New(dlm.Config{Cluster: root.Cluster, Keep: n.keep, RunDir: keeper.RunDir, Load: root.LoadAny,
+		Address: root.KernelAddress, Foreign: root.ForeignLocks, Log: n.log})
 	root.Locks, p.Status = locks.Ready, locks.Status
 	p.Run = func(ctx context.Context) error {
-		locks.Run(ctx)
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		wg.Go(func() { locks.Run(ctx) })
+		if err := root.OfferLocks(ctx); err != nil {
+			n.log.Warn("libdlm is installed, but the lock manager is not loaded", "op", "dlm", "err", err)
+		}
 		return nil
 	}
 	p.Leave = func(ctx context.Context) error {
@@ -32,10 +34,10 @@ func (n *role) lockManager(root *cfs.Root) Part {
 			return nil
 		}
 		if _, err := os.Stat(keeper.EndMark); err != nil {
-			return errors.New("a shared disk is in use, and the next daemon goes on with it")
+			return errors.New("a lockspace is in use, and the next daemon goes on with it")
 		}
-		failed := root.ReleaseDisks(ctx)
-		if err := locks.Idle(ctx); err != nil {
+		failed := root.ReleaseDisks(ctx, locks.Volumes())
+		if err := locks.Leave(ctx); err != nil {
 			return errors.Join(err, failed)
 		}
 		return nil

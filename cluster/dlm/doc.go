@@ -1,4 +1,4 @@
-// Package dlm controls the kernel's distributed lock manager, which GFS2 needs, from the membership and the registry.
+// Package dlm controls the kernel's distributed lock manager from the membership and the registry.
 // The kernels grant locks among themselves; they have to be told who is in a lockspace, and they pass POSIX locks up.
 // Until the module dlm is loaded, Run only waits for the kernel to say so.
 //
@@ -7,6 +7,11 @@
 // Each has a record in the registry (space), which its members change by compare and swap; nobody leads. A change of
 // the members begins a round: each stops its kernel and says so, and when all have, each starts it with the new list.
 // space.next, which is pure, says what a node does next.
+//
+// # Programs
+//
+// libdlm, and lvmlockd through it, need nothing but links to their devices. Their lockspaces outlive them, so Leave ends
+// these, after the logical volumes that their locks protect.
 //
 // # Fencing
 //
@@ -29,12 +34,13 @@
 //
 // Run starts five and waits for them: for the watchdog, the kernel's events, the lockspaces, the POSIX locks, and one
 // that wakes the latter. Manager.mu guards the notes and the status, guard.mu the watchdog; both are leaves.
+// Leave has one for each lockspace, which it waits for until its context ends.
 //
 // # Limits
 //
 // maxRequests POSIX locks wait on a node, a file has maxLocks; more get ENOLCK. The registry has callTime to answer,
 // and what fails is tried again after at most lastPause.
 //
-// It must never start a lockspace without a member that may still write, feed the watchdog without a lease, or touch
-// a file system that needs a lockspace.
+// It must never start a lockspace without a member that may still write, feed the watchdog without a lease, give up
+// the lock of an active volume, or touch a file system that needs a lockspace.
 package dlm

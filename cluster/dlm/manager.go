@@ -43,7 +43,7 @@ type Config struct {
 	Keep    Keeper
 	RunDir  string // in memory
 	// Load loads a module of the kernel.
-	Load func(module string) error
+	Load func(ctx context.Context, module string) error
 	// Address is where other kernels reach this one, and whether that is in the tunnel, which is open then.
 	Address func(context.Context) (at netip.Addr, tunnel bool, err error)
 	// Foreign reports whether the operator has another program for this.
@@ -106,7 +106,7 @@ func (m *Manager) Run(ctx context.Context) {
 			m.insist(ctx, "events of the kernel", func() error { return m.hear(ctx, events) })
 		}
 	})
-	if !m.insist(ctx, "start", func() error { return m.introduce(ctx) }) {
+	if !m.insist(ctx, "start", func() error { return m.introduce(ctx) }) || !m.insist(ctx, "start", welcome) {
 		return
 	}
 	close(m.ready)
@@ -216,8 +216,8 @@ func (m *Manager) InUse() bool {
 	return len(n.Spaces) > 0
 }
 
-// Idle waits until it has none.
-func (m *Manager) Idle(ctx context.Context) error {
+// idle waits until it has none.
+func (m *Manager) idle(ctx context.Context) error {
 	for {
 		n, changed := m.look()
 		if len(n.Spaces) == 0 {
@@ -253,7 +253,7 @@ func (m *Manager) Status() (s api.PartInfo) {
 		s.Does = "has the lockspaces " + m.notes.names()
 	}
 	if s.Wrong = strings.Join(slices.Sorted(maps.Values(m.wrong)), "; "); s.Wrong != "" {
-		s.Todo = "see docs/gfs2.md"
+		s.Todo = "see docs/dlm.md"
 	}
 	return s
 }

@@ -63,7 +63,7 @@ type job struct {
 // pass does what there is to do now, up to one change of the registry, which brings the next pass.
 func (d *driver) pass(ctx context.Context) error {
 	n, _ := d.look()
-	if ok, err := d.protect(&n); !ok {
+	if ok, err := d.protect(ctx, &n); !ok {
 		return err
 	}
 	if d.view = d.Cluster.Registry().Stale(); !d.current {
@@ -128,7 +128,7 @@ func plan(all map[uint32]space, here map[string]phase, o outlook) (jobs []job) {
 }
 
 // protect has the watchdog run as long as there are lockspaces, and refuses them if it cannot.
-func (d *driver) protect(n *notes) (ok bool, err error) {
+func (d *driver) protect(ctx context.Context, n *notes) (ok bool, err error) {
 	if len(n.Spaces) == 0 {
 		err = d.guard.disarm()
 		return err == nil, err
@@ -137,7 +137,7 @@ func (d *driver) protect(n *notes) (ok bool, err error) {
 		if !d.guard.leased() {
 			return nil, errors.New("this node has no contact with the cluster")
 		}
-		return openWatchdog("/dev", d.Cluster.NodeLease()+spareTime, d.Load)
+		return openWatchdog("/dev", d.Cluster.NodeLease()+spareTime, func(m string) error { return d.Load(ctx, m) })
 	})
 	if err == nil {
 		return true, nil
@@ -222,6 +222,7 @@ func (d *driver) carryOut(j job) error {
 		return d.release(j.name)
 	case j.admit:
 		d.tell("refused", nil)
+		d.tell("devices", link(spacePrefix+j.name))
 		return d.note(func(n *notes) error { n.Spaces[j.name] = joined; return finish(j.name, 0) })
 	}
 	return nil
@@ -229,10 +230,10 @@ func (d *driver) carryOut(j job) error {
 
 func (d *driver) release(name string) error {
 	delete(d.turns, name)
-	if err := setMembers(name, nil); err != nil {
+	if err := errors.Join(setMembers(name, nil), remove(linkDir+spacePrefix+name)); err != nil {
 		return err
 	}
-	if n, _ := d.look(); len(n.Spaces) == 1 { // before Idle returns: then the node may leave
+	if n, _ := d.look(); len(n.Spaces) == 1 { // before Leave returns: then the node may leave
 		if err := d.guard.disarm(); err != nil {
 			return err
 		}

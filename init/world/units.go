@@ -51,6 +51,12 @@ RemainAfterExit=yes
 ExecStart=/bin/true
 `
 
+// awaitDLM has shared volume groups start when the node has set up the kernel's lock manager, unless they use another.
+const awaitDLM = `[Service]
+ExecStartPre=-/usr/bin/timeout 300 sh -ec 'test -x /usr/sbin/sanlock && exit; modprobe dlm; \
+	until test -e /dev/misc/dlm-control; do sleep 1; done'
+`
+
 // fstabGenerator takes the place of systemd's, which would wait for the disks of other nodes: ssi mounts such lines.
 const fstabGenerator = `#!/bin/sh
 ours='[[:space:],](x-ssi\.)?(node=[^[:space:],]*|local)([[:space:],]|$)'
@@ -93,6 +99,7 @@ func prepareRun(exe, root string) error {
 		write("/run/systemd/ssi-chrony", "DAEMON_OPTS=-F 1 -x\n", 0o644),
 		write(units+"/chrony.service.d/ssi.conf",
 			"[Service]\nEnvironmentFile=/run/systemd/ssi-chrony\nCapabilityBoundingSet=~CAP_SYS_TIME\n", 0o644),
+		write(units+"/lvmlocks.service.d/ssi.conf", awaitDLM, 0o644),
 		write(units+"/rescue.service", noShellUnit, 0o644),
 		writeGenerator(generators, exe, root), keepLinks())
 	names := masked()
