@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -78,16 +79,22 @@ func (s *snapshot) is(want []string) error {
 		return err
 	}
 	got, err := tree(dir, false)
-	var files []string
-	for _, line := range want {
-		if !strings.Contains(line, ": mode 14") { // a socket
-			files = append(files, line)
-		}
-	}
-	if diff := onlyIn("is ", got, files) + onlyIn("was ", files, got); diff != "" {
+	got, want = archived(got), archived(want)
+	if diff := onlyIn("is ", got, want) + onlyIn("was ", want, got); diff != "" {
 		return fmt.Errorf("the snapshot is not what the tree was:%s", diff)
 	}
 	return err
+}
+
+// archived is a tree without its sockets, and without the links of directories, which Btrfs does not count.
+func archived(tree []string) (lines []string) {
+	socket, dir := regexp.MustCompile(`: mode 14\d{4} `), regexp.MustCompile(`(: mode 4\d{4} .*) links \d+`)
+	for _, line := range tree {
+		if !socket.MatchString(line) {
+			lines = append(lines, dir.ReplaceAllString(line, "$1"))
+		}
+	}
+	return lines
 }
 
 func (s *snapshot) fails(text string) {
