@@ -43,13 +43,13 @@ func TestSnapshotTimes(t *testing.T) {
 			}
 			besideLab(t, root, "sync -f .")
 			c := startCFS(t, 3, profile("wan"), func(o *lab.Options) { o.Root = root })
-			snapshotTimes(c)
+			snapshotTimes(c, files < 100_000)
 			restoreTimes(c)
 		})
 	}
 }
 
-func snapshotTimes(c *cluster) {
+func snapshotTimes(c *cluster, small bool) {
 	const tar = "tar -cS --xattrs --numeric-owner --warning=none -C / srv usr | wc -c"
 	const snapshot = "ssi snapshot - 2>/dev/null | wc -c"
 	c.do(1, "sh", "-c", tar) // for the caches
@@ -61,6 +61,9 @@ func snapshotTimes(c *cluster) {
 		{"tar beneath CFS", tar, 1, true}, {"snapshot on the server", snapshot, 1, false},
 		{"snapshot on a client", snapshot, 2, false}, {"tar on a client", tar, 2, false},
 	} {
+		if !small && run.script == tar && !run.beneath { // it takes minutes
+			continue
+		}
 		for _, n := range []id.Node{2, 3} {
 			c.do(n, "rm", "-f", "/run/enough", "/run/turns")
 			c.behind(n, "overwriting", overwriting)

@@ -255,7 +255,8 @@ func readInode(f *file) (*inode, error) {
 
 // keepName notes what a name leads to. The caller has in.mu.
 func (p *snapshot) keepName(in *inode, dir *file, name string) error {
-	if _, ok := in.names[name]; ok || in.sent || p.files.checkName(dir.handle, name) != nil {
+	valid := p.files.checkName(dir.handle, name) == nil // else no name changes
+	if _, kept := in.names[name]; kept || in.sent || !valid {
 		return nil
 	}
 	e, err := p.files.target(dir, name)
