@@ -47,7 +47,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover bench-snapshot bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -136,7 +136,11 @@ bench-cfs-move: deps ## measure the pause of programs while the server of their 
 	SSI_BENCH=1 go test -count=1 -v -parallel 1 -run 'TestCFSServerPause|TestCFSStall' ./test
 
 bench-takeover: deps ## measure the pause of programs when the server of their disk dies, and the hand-off of `ssi lock`
+	@.ci/deps etcd-server etcd-client python3-grpcio
 	SSI_BENCH=1 go test -count=1 -v -parallel 1 -run 'TestTakeoverTimes|TestLockTimes' ./test
+
+bench-snapshot: deps ## measure snapshot and restore beside tar; it needs 25 GB
+	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestSnapshotTimes ./test
 
 bench-cfs-nfs: deps ## measure the cluster file system beside the kernel's NFS and ext4, in one emulated machine
 	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestBesideNFS ./cfs/cfstest

@@ -71,7 +71,8 @@ func startInside(t *testing.T, tests string, memory int, programs string) (*vmte
 	n, kernel, dir := vmtest.New(t, 1), vmtest.CloudKernel(t), t.TempDir()
 	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
 		Modules: allInside().Modules, Plain: true}
-	for _, name := range strings.Fields("mkfs.ext4 sh chmod find grep ln mkdir mkfifo mv rm rmdir sort touch truncate " + programs) {
+	for _, name := range strings.Fields("mkfs.ext4 sh chmod dd fallocate find grep head ln ls mkdir mkfifo mv rm rmdir " +
+		"sort sync touch truncate " + programs) {
 		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
 	}
 	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-ldflags=-s", "-o", config.Binary, ".")

@@ -56,11 +56,11 @@ func (s *snapshot) extract() (string, error) {
 	if s.pull(-1); s.err != io.EOF {
 		return "", s.err
 	}
-	dir, err := os.MkdirTemp("/dev/shm", "snapshot") // Finish would wait for all that other tests have written
-	if err != nil {
+	dir := s.t.TempDir() // on its disk, Finish would wait for all that other tests have written
+	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, ""); err != nil {
 		return "", err
 	}
-	s.t.Cleanup(func() { os.RemoveAll(dir) })
+	s.t.Cleanup(func() { unix.Unmount(dir, unix.MNT_DETACH) })
 	target, err := pax.OpenTarget(dir)
 	if err != nil {
 		return "", err
