@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"ssi/cluster/registry"
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/retry"
 )
 
 const (
@@ -78,8 +80,8 @@ func (r *Root) tendMirrors(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	var tended [maxMirrors]bool
-	barred := r.Container  // which has no tunnel
-	up, _ := drbd.States() // of an earlier daemon; the step of a leg says what is wrong
+	barred := r.Container // which has no tunnel
+	up := ownLegs()       // of an earlier daemon
 	r.tend(ctx, lookTime, func(ctx context.Context) error {
 		view := r.Cluster.Registry().Stale()
 		all, err := mirrorsIn(view)
@@ -92,7 +94,7 @@ func (r *Root) tendMirrors(ctx context.Context) {
 				barred = err == nil
 			}
 			own, _ := m.Of(r.Cluster.Self())
-			if !tended[i] && (own != nil || up[drbd.Device(firstMinor+i)].IsUp() && drbd.Prepared()) {
+			if !tended[i] && (own != nil || up[drbd.Device(firstMinor+i)].IsUp()) {
 				tended[i] = true
 				wg.Go(func() { r.tendLeg(ctx, firstMinor+i) })
 			}
@@ -113,8 +115,10 @@ func (r *Root) followTables(ctx context.Context, view registry.View, all []mirro
 	}
 	mounts, _, _ := mountsIn(view) // mirrorsIn has read them
 	for _, m := range all {
-		// That of the root is recorded before its table is told.
-		if root.Node == r.Cluster.Self() && m.Dir != m.Table.Dir && m.Dir != "/" && !contains(mounts, m.Dir) {
+		untold := slices.ContainsFunc(storageOf(r.Storage), func(t api.Storage) bool {
+			return t.Dir == m.Dir && t.Kind == api.StorageMirror
+		})
+		if root.Node == r.Cluster.Self() && m.Dir != m.Table.Dir && !untold && !contains(mounts, m.Dir) {
 			_, wrong := r.swap(ctx, mirrorKey(m.Minor), m.Revision, registry.DeleteOp(mirrorKey(m.Minor)))
 			err = errors.Join(err, wrong)
 		}
@@ -202,20 +206,36 @@ func (r *Root) withLeg(minor int, f func(*mirror.Leg) error) error {
 	return f(held.leg)
 }
 
-// dropLegs is for a machine that ends: its peers need not wait for it, and have less to copy when it is back.
-func (r *Root) dropLegs(ctx context.Context) {
-	up, _ := drbd.States() // then it is as after a power cut
-	for d := range up {
-		if !isMirror(int(d)) || !drbd.Prepared() {
-			continue
-		}
-		if err := r.withLeg(int(d), func(l *mirror.Leg) error {
-			if err := l.Yield(ctx); err != nil { // a primary that is in use would be suspended for good
-				return err
-			}
-			return d.Down(ctx)
-		}); err != nil {
+// ownLegs is how those are that are up.
+func ownLegs() map[drbd.Device]drbd.State {
+	up, _ := drbd.States() // the step of a leg says what is wrong
+	maps.DeleteFunc(up, func(d drbd.Device, _ drbd.State) bool { return !isMirror(int(d)) || !drbd.Prepared() })
+	return up
+}
+
+// dropLegs calls unmount and takes the legs down, for a machine that ends: their servers have ended. It needs no
+// quorum, which is gone when all machines end. A primary that is suspended meanwhile is aborted, or it would hang.
+func (r *Root) dropLegs(ctx context.Context, unmount func()) {
+	end := func(d drbd.Device, how func(context.Context) error) {
+		if err := r.withLeg(int(d), func(*mirror.Leg) error { return how(ctx) }); err != nil {
 			r.Log.Warn("a leg of a mirror stays up", "op", "mirror", "err", err)
 		}
+	}
+	unmounting, unmounted := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for range retry.Until(unmounting, legTime, legTime) {
+			for d, s := range ownLegs() {
+				if s.Primary && s.Suspended {
+					end(d, d.Abort)
+				}
+			}
+		}
+	})
+	unmount()
+	unmounted()
+	wg.Wait()
+	for d := range ownLegs() {
+		end(d, d.Leave)
 	}
 }

@@ -112,7 +112,10 @@ func (r *Root) repair(ctx context.Context, info api.MountInfo, device string) er
 
 // letGo unmounts the disks that others take over, for a machine that ends: their servers have ended.
 func (r *Root) letGo(ctx context.Context) {
-	defer r.dropLegs(ctx)
+	r.dropLegs(ctx, func() { r.unmountFenced(ctx) })
+}
+
+func (r *Root) unmountFenced(ctx context.Context) {
 	all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // then they are fenced
 	for _, info := range all {
 		if info.Node == r.Cluster.Self() && info.Shared.Reserved() {

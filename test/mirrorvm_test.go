@@ -60,7 +60,7 @@ func blankImage(t *testing.T, size int64) string {
 	return path
 }
 
-// startMirrored returns when node 2 serves the mirror, and that is in sync.
+// startMirrored returns when the mirror is in sync. Each server has a spare disk, too.
 func startMirrored(t *testing.T, s site, size int64, profile string) mirrored {
 	t.Helper()
 	s.count, s.voters = 3, cmp.Or(s.voters, 3)
@@ -72,13 +72,20 @@ func startMirrored(t *testing.T, s site, size int64, profile string) mirrored {
 	m.until(m.first, "cat /proc/net/udp", "0043") // port 67
 	for n := 2; n <= 3; n++ {
 		m.legs[n] = blankImage(t, size)
-		m.servers[n] = m.node(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}} })
+		m.servers[n] = m.node(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}, {Path: blankImage(t, size)}} })
 		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:0%d --node %[1]d", n))
 		m.servers[n].Start()
 	}
-	m.formatMirror(2)
-	m.whole(2)
+	m.until(m.first, "ssi onnode 2 "+rootKind, "fuse.cfs")
+	m.until(m.first, "ssi onnode 3 "+rootKind, "fuse.cfs")
+	m.until(m.first, "ssi mounts", "in sync")
 	return m
+}
+
+// inTunnel is the address of a node there.
+func (m *machines) inTunnel(n int) string {
+	m.t.Helper()
+	return regexp.MustCompile(`fd[0-9a-f:]+`).FindString(m.onNode(n, "ip -o addr show ssi-wg"))
 }
 
 // onNode runs a script without single quotes there.
@@ -89,7 +96,6 @@ func (m *machines) onNode(n int, script string) string {
 
 func (m *machines) formatMirror(n int) {
 	m.t.Helper()
-	m.until(m.first, fmt.Sprintf("ssi onnode %d %s", n, rootKind), "fuse.cfs")
 	m.until(m.first, fmt.Sprintf("ssi onnode %d cat /proc/drbd", n), "ro:Primary")
 	m.onNode(n, "mkfs.ext4 -q /dev/drbd100; mkdir /srv/d; mount /dev/drbd100 /srv/d")
 }
@@ -139,6 +145,8 @@ func TestMachinesMirror(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	m := startMirrored(t, site{files: map[string]string{"usr/local/bin/count": syncedCounting}}, 32<<20, "wan")
+	m.formatMirror(2)
+	m.whole(2)
 	m.behind(1, "counted", "count first")
 	goesOn := func(after string) {
 		t.Helper()
@@ -146,8 +154,7 @@ func TestMachinesMirror(t *testing.T) {
 		t.Log("it goes on after", after)
 	}
 
-	peer := m.word(m.first, `ssi onnode 2 ip -o addr show ssi-wg | grep -o 'fd[^/]*'`)
-	m.until(m.first, "ip route get "+peer+" ipproto tcp dport 288 uid 1000", "Permission denied")
+	m.until(m.first, "ip route get "+m.inTunnel(2)+" ipproto tcp dport 288 uid 1000", "Permission denied")
 	m.prints(m.first, "ssi cfs move /srv/d 3", "Node 3 serves /srv/d.")
 	goesOn("a move")
 	m.first.Run(killDaemon) // of all nodes
@@ -196,6 +203,8 @@ func TestMachinesMirrorKills(t *testing.T) {
 		files["usr/local/bin/count-"+name] = head + countingLoop(name, step)
 	}
 	m := startMirrored(t, site{more: "drbd-utils,git,postgresql,redis-server,sqlite3", files: files}, int64(160+4*kills)<<20, "wan")
+	m.formatMirror(2)
+	m.whole(2)
 	m.run(m.first, "begin")
 	for _, name := range names {
 		m.behind(1, name, "nice count-"+name)

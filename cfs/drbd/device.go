@@ -135,10 +135,14 @@ func (d Device) Down(ctx context.Context) error {
 	if err := d.Disconnect(ctx); err != nil {
 		return err
 	}
-	return setup(ctx, []string{"down", d.resource()})
+	return d.Leave(ctx)
 }
 
-// Disconnect leaves the peer as a cut cable would. After an orderly farewell a primary would go on alone, unasked.
+// Leave is Down with a farewell. If the peer is the primary, this disk is marked as Outdated, which Up does not undo,
+// and the peer goes on without being suspended.
+func (d Device) Leave(ctx context.Context) error { return setup(ctx, []string{"down", d.resource()}) }
+
+// Disconnect leaves the peer as a cut cable would.
 func (d Device) Disconnect(ctx context.Context) error {
 	if s, err := d.State(); err != nil || !s.IsUp() || s.Connection == StandAlone {
 		return err

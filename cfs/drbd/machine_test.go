@@ -110,4 +110,9 @@ func TestMachine(t *testing.T) {
 	if data, err := os.ReadFile(disk(b)); !bytes.HasPrefix(data, []byte("taken")) {
 		t.Errorf("after the resync it has %.5q, %v", data, err)
 	}
+
+	must(b.Leave(ctx))
+	must(write(a, "after a farewell"))
+	must(b.Up(ctx, disk(b), size, true))
+	await(b, "a leg that has left knows that it is outdated", func(s State) bool { return s.Disk == "Outdated" })
 }

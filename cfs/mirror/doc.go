@@ -8,6 +8,9 @@
 //   - A secondary begins to connect only right after a write of its own in which it is outdated. A suspended primary
 //     of DRBD 8.4 acknowledges what is pending when it meets a peer that has restarted.
 //
+// DRBD goes on unasked in two cases, which the next step records: a disk fails, or a secondary that shuts down marks
+// its own disk as outdated. Neither is UpToDate then, and so not promoted.
+//
 // Each write compares and swaps, so it also defeats all earlier ones that are still on their way. Who is alive only
 // decides when something is tried.
 //
