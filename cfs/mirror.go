@@ -172,6 +172,7 @@ func (r *Root) tendLeg(ctx context.Context, minor int) {
 	var last sight
 	r.tend(ctx, legTime, func(ctx context.Context) error {
 		state, _ := drbd.Device(minor).State() // the step says what is wrong
+		state.OutOfSync = 0                    // is no news
 		now := sight{state, r.Cluster.Revision().Load(), r.Cluster.Members().Load(), time.Now().Truncate(lookTime)}
 		if now == last {
 			return nil

@@ -122,7 +122,7 @@ func (d Device) Up(ctx context.Context, disk string, size int64, trusted bool) e
 		return err
 	}
 	attach := []string{"attach", d.minor(), disk, disk, "internal", fmt.Sprintf("--size=%ds", size/512),
-		"--on-io-error=detach", "--c-fill-target=2M", "--c-min-rate=8M", "--c-max-rate=1G", "--resync-rate=32M"}
+		"--on-io-error=detach", "--c-fill-target=512K", "--c-min-rate=1M", "--c-max-rate=1G"}
 	if !trusted {
 		attach = append(attach, fencing)
 	}

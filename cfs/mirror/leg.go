@@ -12,8 +12,12 @@ import (
 	"ssi/internal/id"
 )
 
-// againTime is the pause after a disk or a peer was refused.
-const againTime = 10 * time.Second
+const (
+	// againTime is the pause after a disk or a peer was refused.
+	againTime = 10 * time.Second
+	// progressTime is that between two writes of how far a resync has come.
+	progressTime = 2 * time.Second
+)
 
 // Record is what the registry has of a mirror at one moment; the zero value if there is none.
 type Record struct {
@@ -66,6 +70,7 @@ type Leg struct {
 	connects bool  // the kernel was told to
 	refusal  error // why it waits
 	until    time.Time
+	told     time.Time // of the progress
 }
 
 // New makes one.
@@ -209,10 +214,10 @@ func (l *Leg) writeProgress(ctx context.Context) error {
 	if l.state.Connection == drbd.SyncSource {
 		percent = min(max(100-int(l.state.OutOfSync/(l.record.Size/100)), 1), 99)
 	}
-	if percent == l.record.Resync {
+	if percent == l.record.Resync || l.m.Now().Sub(l.told) < progressTime {
 		return nil
 	}
-	l.record.Resync = percent
+	l.record.Resync, l.told = percent, l.m.Now()
 	return l.write(ctx)
 }
 
