@@ -102,8 +102,8 @@ func showServer(dir string, server id.Node, more []string) error {
 	return nil
 }
 
-// keepOwn moves what a node has had in the usual places of the root at dir to where PlaceAll finds it, and leaves there
-// what a new node would get. Nobody else uses that root.
+// keepOwn moves what a node has had in the usual places of the root at dir to where PlaceAll finds it, and leaves
+// there what a new node would get. Nobody else uses that root.
 func keepOwn(dir string, n id.Node, more []string) error {
 	keep := filepath.Join(dir, keptDir, n.String())
 	for how, path := range eachPlace(more) {

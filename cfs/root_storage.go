@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -46,14 +47,14 @@ func rootTable(all []api.Storage) api.Storage {
 
 // storeRoot is the work of a node whose ssi.toml has the table.
 func (r *Root) storeRoot(ctx context.Context) error {
-	table := rootTable(storageOf(r.Storage))
-	if table.Dir == "" { // it was removed since the start of the machine
+	if rootTable(storageOf(r.Storage)).Dir == "" { // it was removed since the start of the machine
 		return r.take(ctx)
 	}
 	if err := r.announceStorage(ctx); err != nil {
 		return err
 	}
-	if table.Servers[0] == r.Cluster.Self() {
+	place, _ := placeIn(r.Cluster.Registry().Stale()) // take says what is wrong with it
+	if table := rootTable(place.Storage); slices.Index(table.Servers, r.Cluster.Self()) == 0 {
 		if err := r.foundRoot(ctx, table); err != nil {
 			return fmt.Errorf("the cluster has no root: %w", err)
 		}
@@ -69,6 +70,12 @@ func (r *Root) announceStorage(ctx context.Context) error {
 	self := r.Cluster.Self()
 	now, _ := placeIn(r.Cluster.Registry().Stale()) // one that is wrong is replaced
 	if now.stored() && now.Node != self && (machine{r}).alive(now.Node) {
+		if !reflect.DeepEqual(now.Storage, storageOf(r.Storage)) {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.Refused = fmt.Errorf("its [[storage]] differs from that of node %d, which counts: make them the same, "+
+				"and restart both daemons", now.Node)
+		}
 		return nil
 	}
 	want := Place{Node: self, CFS: true, Outside: true, Tunnel: r.Tunnel, Services: r.Services, Path: "/"}

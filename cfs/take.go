@@ -151,7 +151,7 @@ func (r *Root) await(ctx context.Context) (Place, error) {
 		p, err := placeIn(r.Cluster.Registry().Stale())
 		all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // enforce says what is wrong with it
 		if p.stored() && !contains(all, "/") {
-			r.tell("waits until the first server of the root has made it", nil, "")
+			r.tell("waits until the first server of the root, whose ssi.toml needs the table, has made it", nil, "")
 		} else if err != nil || p.Node != 0 && (p.Outside || view.Get(p.Node).State == member.Up) {
 			return p, err
 		}

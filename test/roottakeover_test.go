@@ -170,6 +170,13 @@ func TestCFSRootFaults(t *testing.T) {
 	c.switchOn(2)
 	c.rootFrom(3, 2)
 	c.says(1, "ssi status", "the own root of this machine is out of date")
+
+	// Of two nodes with tables, one counts.
+	c.configure(1, 3)
+	c.powerOff(1)
+	c.switchOn(1)
+	c.rootFrom(3, 1)
+	c.says(1, "ssi status", "differs from that of node 2, which counts")
 }
 
 // TestCFSRootOfLateNodes: a node that waits for the former root gets the new one; one that lives in it is told to start

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"math/rand/v2"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"testing"
 
 	"ssi/internal/id"
@@ -25,7 +27,7 @@ export GIT_AUTHOR_NAME=a GIT_AUTHOR_EMAIL=a@a GIT_COMMITTER_NAME=a GIT_COMMITTER
 `
 
 const beginCounts = `install -d -o postgres pg; pg initdb -kN pg >/dev/null; start; psql 'create table t(i int primary key)'
-sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo config gc.auto 0`
+sqlite3 db 'create table t(i int primary key)'; git init -q repo; git -C repo config gc.auto 0; git -C repo config core.fsync all`
 
 // readCounts checks them, and prints how far SQLite, redis, PostgreSQL and git have come.
 const readCounts = `start; test $(sqlite3 db 'pragma integrity_check') = ok; git -C repo fsck --no-progress
@@ -35,9 +37,9 @@ stop; pg pg_checksums -D pg >/dev/null`
 func countingSteps() map[string]string {
 	return map[string]string{
 		"sqlite":   `sqlite3 -bail db "insert into t values($i)"`,
-		"redis":    `test $(redis incr n) = $i`,
+		"redis":    `n=$(redis incr n); [ "$n" = $i ] || echo "$n instead of $i"`,
 		"postgres": `psql "insert into t values($i)"`,
-		"git":      `echo $i >repo/n; git -C repo add n; git -C repo -c core.fsync=all commit -qm $i`,
+		"git":      `echo $i >repo/n; git -C repo add n; git -C repo commit -qm $i`,
 	}
 }
 
@@ -53,19 +55,9 @@ func killsAskedFor(t *testing.T) int {
 	return kills
 }
 
-// TestCFSTakeoverKills: SQLite, redis, PostgreSQL and git count on a disk whose server loses its power at random
-// moments, SSI_TEST_KILLS times. None sees an error, and the disk has each count once.
-func TestCFSTakeoverKills(t *testing.T) {
-	askedForCFS(t)
-	kills := killsAskedFor(t)
-	testkit.Program(t, "redis-server")
-	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
-	if len(found) == 0 {
-		t.Skip("skipped: PostgreSQL is not installed")
-	}
-	c := startReserved(t, "2G")
-	c.mountShared("rw")
-	c.heldBy(2)
+// countUnderKills has node 1 count while nodes 2 and 3 lose their power in turn, and returns what readCounts must print.
+func (c reservedDisk) countUnderKills(served func(server id.Node, clients ...id.Node)) string {
+	t, kills := c.t, killsAskedFor(c.t)
 	c.user(1, countingTools+beginCounts)
 	loads := countingSteps()
 	for name, step := range loads {
@@ -74,7 +66,13 @@ func TestCFSTakeoverKills(t *testing.T) {
 	goOn := func() {
 		for name := range loads {
 			c.user(1, "rm -f /run/"+name+".counts")
-			c.userSees(1, "cat /run/"+name+" /run/"+name+".counts", "more\nmore")
+			testkit.Eventually(t, name+" goes on", func() bool {
+				if said := c.do(1, "cat", "/run/"+name); said != "" {
+					t.Fatalf("%s says: %s", name, said)
+				}
+				counts, _ := c.try(1, "cat", "/run/"+name+".counts")
+				return strings.Contains(counts, "more\nmore")
+			})
 		}
 	}
 	server := id.Node(2)
@@ -85,7 +83,7 @@ func TestCFSTakeoverKills(t *testing.T) {
 		c.powerOff(server)
 		c.heldBy(5 - server)
 		c.powerOn(server)
-		c.servedBy(5-server, server)
+		served(5-server, server)
 		server = 5 - server
 	}
 	goOn()
@@ -93,6 +91,40 @@ func TestCFSTakeoverKills(t *testing.T) {
 	want := c.ends(1, "sqlite") + "\n" + c.ends(1, "redis") + "\n" + c.ends(1, "postgres") + "\n" + c.ends(1, "git")
 	t.Logf("%d kills; SQLite, redis, PostgreSQL and git have counted to\n%s", kills, want)
 	c.user(1, countingTools+"stop")
+	return want
+}
+
+// TestCFSRootKills is TestCFSTakeoverKills with the root, which has the programs, too.
+func TestCFSRootKills(t *testing.T) {
+	askedForCFS(t)
+	c := startStored(t, 3, "git,postgresql,redis-server,sqlite3")
+	c.convert(2, 3)
+	want := c.countUnderKills(c.rootFrom)
+	c.user(1, "sync /srv/d/repo/.git") // git does not sync its last rename
+	c.blackout()
+	if out, err := exec.Command("sh", "-ec", `e2fsck -p -E journal_only "$0"; e2fsck -fn "$0"`, c.image).CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	c.switchOn(1, 3)
+	c.rootFrom(3, 3)
+	if got := c.user(3, countingTools+readCounts); got != want {
+		t.Errorf("the disk has\n%s", got)
+	}
+}
+
+// TestCFSTakeoverKills: SQLite, redis, PostgreSQL and git count on a disk whose server loses its power at random
+// moments, SSI_TEST_KILLS times. None sees an error, and the disk has each count once.
+func TestCFSTakeoverKills(t *testing.T) {
+	askedForCFS(t)
+	testkit.Program(t, "redis-server")
+	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
+	if len(found) == 0 {
+		t.Skip("skipped: PostgreSQL is not installed")
+	}
+	c := startReserved(t, "2G")
+	c.mountShared("rw")
+	c.heldBy(2)
+	want := c.countUnderKills(c.servedBy)
 	c.released()
 
 	// What the disk has, and no cache.
