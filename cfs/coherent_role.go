@@ -132,6 +132,11 @@ func (r *Root) Watch(ctx context.Context) error {
 		if err == nil {
 			s, err = r.Role.Status(ask, false)
 		}
+		for _, m := range s.Mounts {
+			if m.DiskLost { // the mover mounts it again, or passes it on
+				err = errors.Join(err, r.Role.Mute(ask, m.Name))
+			}
+		}
 		if cancel(); ctx.Err() != nil || machineEnds() {
 			return nil
 		}

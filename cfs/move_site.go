@@ -224,8 +224,8 @@ func unmountDisk(ctx context.Context, info api.MountInfo) error {
 	ctx, stop := context.WithTimeout(ctx, freeTime)
 	defer stop()
 	for range retry.Until(ctx, time.Millisecond, freeTime/20) {
-		// The device of a mirror that cannot be opened is no primary.
-		if err = checkUnused(device); err == nil || info.Shared.Mirrored() && !errors.Is(err, unix.EBUSY) {
+		// A device that cannot be opened is gone, or is no primary of a mirror. The next server fences it.
+		if err = checkUnused(device); err == nil || info.Shared.Reserved() && !errors.Is(err, unix.EBUSY) {
 			return os.RemoveAll(link)
 		}
 	}

@@ -56,11 +56,12 @@ type mover struct {
 	lost map[string]time.Time // and to have a server that is dead
 
 	setbacks map[string]setback
+	offers   map[string]offer
 }
 
 func newMover(self id.Node, s site, now func() time.Time) *mover {
 	return &mover{self: self, site: s, now: now, free: map[string]time.Time{}, lost: map[string]time.Time{},
-		setbacks: map[string]setback{}}
+		setbacks: map[string]setback{}, offers: map[string]offer{}}
 }
 
 // step does what is this node's to do next about a shared disk.

@@ -87,6 +87,27 @@ func (m *mover) isHeir(info api.MountInfo) bool {
 	return rank >= 0 && m.now().Sub(m.lost[info.Source]) >= time.Duration(rank)*heirTime
 }
 
+// offer is how often a server has tried to pass a disk on, and when it may again.
+type offer struct {
+	count int
+	next  time.Time
+}
+
+// passOn has a server that cannot mount its disk offer it to the others in turn: they wait while it is alive.
+func (m *mover) passOn(ctx context.Context, info api.MountInfo) error {
+	last := m.offers[info.Source]
+	heirs := slices.DeleteFunc(slices.Clone(m.site.servers(info)), func(n id.Node) bool {
+		return n == m.self || !m.site.alive(n) || !m.site.holds(info, n)
+	})
+	if info.Node != m.self || len(heirs) == 0 || m.now().Before(last.next) {
+		return nil
+	}
+	m.offers[info.Source] = offer{last.count + 1, m.now().Add(heirTime)}
+	next := info
+	next.Move = api.DiskMove{From: m.self, To: heirs[last.count%len(heirs)], Step: api.MoveFree}
+	return m.site.write(ctx, info, next)
+}
+
 // isTarget reports whether a move waits for this node to mount.
 func (m *mover) isTarget(info api.MountInfo) bool {
 	return info.Move.To == m.self && (info.Move.Step == api.MoveFree || info.Move.Step == api.MoveTaken)
@@ -98,7 +119,7 @@ func (m *mover) takeOver(ctx context.Context, info api.MountInfo) error {
 	next := info
 	if !m.isTarget(info) {
 		if err := m.waits(info); err != nil {
-			return err
+			return errors.Join(err, m.passOn(ctx, info))
 		}
 		next.Move = api.DiskMove{From: info.Node, To: m.self}
 	}

@@ -26,6 +26,7 @@ type heirNode struct {
 	unit    *reservetest.Unit
 	all     *[]*heirNode
 	off     bool // for good
+	blind   bool // it lives, and has lost its way to the disk for good
 	mounts  *int // counts those of all nodes
 	mountOf int  // which of these it has
 }
@@ -44,6 +45,9 @@ func (n *heirNode) check() {
 func (n *heirNode) Do(c reserve.Command) error {
 	if err := n.pause(); err != nil {
 		return err
+	}
+	if n.blind {
+		return errors.New("no path")
 	}
 	err := n.unit.Do(int(n.mover.self), c)
 	n.check()
@@ -84,7 +88,7 @@ func (n *heirNode) serve(context.Context, api.MountInfo, string) error {
 }
 
 // Whoever is wrongly taken for dead at whatever step, only the last mount of a disk can write. When the faults are over
-// and its server is switched off, another one has it.
+// and its server is switched off or loses the disk, another one has it.
 func TestTakeoverSimulation(t *testing.T) {
 	tenures := uint32(0)
 	for seed := range uint64(2000) {
@@ -101,13 +105,17 @@ func TestTakeoverSimulation(t *testing.T) {
 		for i := range 600 {
 			if w.faulty = i < 250; i == 400 {
 				victim := all[w.last().Node-1]
-				victim.off, victim.acting = true, true
+				if seed%2 == 0 {
+					victim.off, victim.acting = true, true
+				} else {
+					victim.blind, victim.planned = true, false
+				}
 			}
 			w.happen()
 		}
 		end := w.last()
 		server := all[end.Node-1]
-		if server.off || !server.planned || !server.writes() || end.Move.Step != "" || unit.Holder() != int(end.Node) {
+		if server.off || server.blind || !server.planned || !server.writes() || end.Move.Step != "" || unit.Holder() != int(end.Node) {
 			t.Fatalf("seed %d: it ends with %+v, held by node %d: %+v", seed, end, unit.Holder(), server.moveNode)
 		}
 		tenures += end.Shared.Tenure

@@ -140,6 +140,30 @@ func TestTakeover(t *testing.T) {
 	c.released()
 }
 
+// TestCFSTakeoverOfLostDisk: a server that lives, but has lost its disk or has started without it, passes it on, and no
+// program hears of an error.
+func TestCFSTakeoverOfLostDisk(t *testing.T) {
+	askedForCFS(t)
+	c := startReserved(t, "64M")
+	c.mountShared("rw")
+	c.heldBy(2)
+	c.tally(1, 2)
+	c.ports[2].Cut()
+	c.heldBy(3)
+	c.tallyGoesOn(1, 2)
+
+	c.do(2, "sh", "-c", "rm /dev/disk2*")
+	c.powerOff(3)
+	testkit.Must(t, c.StartNode(c.ctx(), 3))
+	c.settle(3)
+	c.awaitLog(3, "it does not see the disk")
+	c.connect(2)
+	c.heldBy(2)
+	c.tallyGoesOn(1, 2)
+	c.tallied(1, 2)
+	c.released()
+}
+
 // TestCFSTakeoverOnCommand: a move, and an orderly end of the server, pass the reservation on.
 func TestCFSTakeoverOnCommand(t *testing.T) {
 	askedForCFS(t)

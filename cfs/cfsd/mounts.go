@@ -103,7 +103,10 @@ func (d *daemon) startServer(m Mount) error {
 	if m.Disk != "/" && !attached(m.Disk) { // a server of the empty directory would evict all clients
 		return fmt.Errorf("serve %s: its disk is not mounted", m.Dir)
 	}
-	config := server.Config{Dir: m.Disk, Log: d.log.With("dir", m.Dir)}
+	config := server.Config{Dir: m.Disk, Log: d.log.With("dir", m.Dir), Heirs: func() bool {
+		now, _ := d.current().Mount(m.Name())
+		return now.Shared.Reserved()
+	}}
 	if m.Shared.UUID != "" { // between two mounts here, another machine may have had it, and lost its power
 		var st unix.Statx_t
 		boot, err := sys.BootID()

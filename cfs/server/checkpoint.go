@@ -21,7 +21,7 @@ func (s *Server) checkpoint() error {
 			applied[c] = c.mark.Applied
 		}
 	}
-	if s.recovering || len(applied) == 0 {
+	if s.recovering || s.Lost() || len(applied) == 0 {
 		return nil
 	}
 	s.stabilizing, s.unstable = s.unstable, map[rpc.Handle]id.Node{}
@@ -39,6 +39,7 @@ func (s *Server) checkpoint() error {
 			s.unstable[h] = 0
 		}
 		s.config.Log.Warn("changes do not reach the disk", "op", "cfs", "export", s.config.Dir, "err", err)
+		s.doubt(errno(err))
 		return fmt.Errorf("sync %s: %w", s.config.Dir, err)
 	}
 	s.stabilizing = nil

@@ -10,7 +10,8 @@
 //	.cfs/NODE      a session: its spare inodes, and its mark, which says how far its changes have come
 //
 // A client keeps a change until a checkpoint has put it on the disk. A new server grants nothing before all clients
-// have replayed theirs, in the order of their stamps, and have claimed what they hold (recovery.go).
+// have replayed theirs, in the order of their stamps, and have claimed what they hold (recovery.go). One whose disk
+// fails may leave them to the next without a word (loss.go).
 //
 // A snapshot is the tree at one point in time, as an archive. While it is sent, each change first has what it destroys
 // copied (snapshot_keep.go). If that cannot be done the snapshot fails, and the change goes on.

@@ -107,7 +107,7 @@ func (s *Server) serve(l *link, node id.Node, hello *rpc.Request) (err error) {
 func (s *Server) work(l *link, r *rpc.Request) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !l.current() {
+	if !l.current() || s.Lost() {
 		return errReplaced
 	}
 	l.requests++
@@ -157,6 +157,9 @@ func (s *Server) answer(l *link, r *rpc.Request, reply *rpc.Reply, err error) {
 }
 
 func (s *Server) send(l *link, reply *rpc.Reply) {
+	if s.doubt(reply.Errno); s.Lost() {
+		return
+	}
 	reply.Clock, reply.Stable, reply.Credit = s.clock, l.stable, s.space.credit
 	l.scratch = reply.Append(l.scratch[:0])
 	l.Queue(l.scratch, reply.Data)

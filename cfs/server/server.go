@@ -10,6 +10,7 @@ import (
 	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -37,6 +38,8 @@ type Config struct {
 	RevokeTime time.Duration
 	// Grace is how long a new server waits for the clients of the last one; 0 is 60 s.
 	Grace time.Duration
+	// Heirs reports whether another node would take over a disk that has failed here; nil: none would.
+	Heirs func() bool
 	Log   *slog.Logger
 }
 
@@ -50,6 +53,8 @@ type Server struct {
 	pool    rpc.Pool
 	life    context.Context // of snapshots
 	end     context.CancelCauseFunc
+
+	lost atomic.Bool // see doubt
 
 	syncing sync.Mutex
 
@@ -143,6 +148,9 @@ func every(ctx context.Context, d time.Duration, f func()) {
 func (s *Server) tick() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.Lost() { // nobody is late who is not asked
+		return
+	}
 	now := time.Now()
 	for _, c := range s.sessions {
 		if l := c.link; l != nil && len(l.versions)+len(l.slots) > 0 {
@@ -222,8 +230,9 @@ func (s *Server) File(h rpc.Handle) (*os.File, error) {
 func (s *Server) enter() bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if !s.ended {
-		s.serving.Add(1)
+	if s.ended || s.Lost() {
+		return false
 	}
-	return !s.ended
+	s.serving.Add(1)
+	return true
 }

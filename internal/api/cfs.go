@@ -25,10 +25,11 @@ type CFSStatus struct {
 type CFSMount struct {
 	Name      string        `json:"name"` // the source in /proc/mounts
 	Dir       string        `json:"dir"`
-	Node      id.Node       `json:"node"`               // that serves it
-	MovesTo   id.Node       `json:"moves_to,omitempty"` // while its server moves
-	Ready     bool          `json:"ready"`              // it can be mounted
-	Error     string        `json:"error,omitempty"`    // why not, or why the server was not reached last
+	Node      id.Node       `json:"node"`                // that serves it
+	MovesTo   id.Node       `json:"moves_to,omitempty"`  // while its server moves
+	Ready     bool          `json:"ready"`               // it can be mounted
+	Error     string        `json:"error,omitempty"`     // why not, or why the server was not reached last
+	DiskLost  bool          `json:"disk_lost,omitempty"` // by the server on this node, which is about to end
 	Connected bool          `json:"connected"`
 	Waiting   time.Duration `json:"waiting"` // the longest wait for the server now
 
