@@ -99,6 +99,9 @@ func (r *Root) tendMirrors(ctx context.Context) {
 				wg.Go(func() { r.tendLeg(ctx, firstMinor+i) })
 			}
 		}
+		if err != nil {
+			err = fmt.Errorf("the tables of mirrors: %w", err)
+		}
 		r.tellStorage("tables", err, "it is tried again")
 		return err
 	})
@@ -128,6 +131,8 @@ func (r *Root) followTables(ctx context.Context, view registry.View, all []mirro
 
 // recordMirror writes the record of a table, if that has none.
 func (r *Root) recordMirror(ctx context.Context, table api.Storage) error {
+	r.storing.writing.Lock()
+	defer r.storing.writing.Unlock()
 	view := r.Cluster.Registry().Stale()
 	if _, err := mirrorAt(view, table.Dir); !errno.Is(err, errno.NotFound) {
 		return err

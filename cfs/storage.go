@@ -67,9 +67,9 @@ func tableIn(view registry.View, dir string) api.Storage {
 	return api.Storage{}
 }
 
-// storageState is what the movers and the legs of a node share. None of its locks is taken with another.
+// storageState is what the movers and the legs of a node share. Nobody holds two of its locks.
 type storageState struct {
-	writing sync.Mutex // one mover does not spoil the write of the other
+	writing sync.Mutex // so that they do not spoil each other's writes to the registry
 	legs    [maxMirrors]struct {
 		sync.Mutex
 		leg *mirror.Leg
