@@ -41,8 +41,15 @@ func (m *machines) plainInitramfs(files ...initramfs.File) string {
 	m.t.Helper()
 	const busybox = "/bin/busybox"
 	path := filepath.Join(m.t.TempDir(), "initrd")
+	modules, paths := cfs.StorageNeeds([]config.Storage{{Kind: config.StorageMirror}})
+	programs := []initramfs.Program{{Source: busybox}}
+	for _, p := range paths {
+		if _, err := os.Stat(p); err == nil { // else the tests of mirrors are skipped
+			programs = append(programs, initramfs.Program{Source: p})
+		}
+	}
 	_, err := initramfs.Build(m.t.Context(), initramfs.Config{Binary: m.binary, Tree: m.kernel.Modules, Plain: true,
-		Classes: []string{"vm"}, Modules: cfs.Modules(config.RootCFS), Programs: []initramfs.Program{{Source: busybox}},
+		Classes: []string{"vm"}, Modules: append(modules, cfs.Modules(config.RootCFS)...), Programs: programs,
 		Links: []initramfs.Link{{Path: "/bin/sh", Target: busybox}, {Path: "/sbin/modprobe", Target: busybox}},
 		Dirs:  []string{"/etc/ssi", "/root", "/tmp", "/var/lib/ssi"}, Files: files}, path)
 	testkit.Must(m.t, err)

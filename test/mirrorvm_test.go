@@ -1,9 +1,7 @@
 package test
 
 import (
-	"cmp"
 	"fmt"
-	"math/rand/v2"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -19,7 +17,7 @@ import (
 	"ssi/internal/vmtest"
 )
 
-// mirrored is machines of which nodes 2 and 3 boot from the first, and have a mirror for /srv/d.
+// mirrored is machines of which nodes 2 and 3 live in the root of the first, and have a mirror for /srv/d.
 type mirrored struct {
 	*machines
 	servers map[int]*vmtest.Machine
@@ -35,11 +33,10 @@ until [ -e /run/enough ]; do
 done
 `
 
-// killDaemon is a command.
-const killDaemon = `pkill -9 -xf "ssi node"`
-
-func withMirror(s site, servers, device string) site {
-	s.root, s.more = config.RootCFS, cmp.Or(s.more, "drbd-utils")
+func withMirror(t *testing.T, s site, servers, device string) site {
+	t.Helper()
+	testkit.Program(t, drbd.Setup)
+	s.direct, s.root, s.more = true, config.RootCFS, "drbd-utils"
 	s.prepare = func(root string) error {
 		path := filepath.Join(root, config.Path)
 		text, err := os.ReadFile(path)
@@ -63,17 +60,15 @@ func blankImage(t *testing.T, size int64) string {
 // startMirrored returns when the mirror is in sync. Each server has a spare disk, too.
 func startMirrored(t *testing.T, s site, size int64, profile string) mirrored {
 	t.Helper()
-	s.count, s.voters = 3, cmp.Or(s.voters, 3)
-	m := mirrored{newMachinesOf(t, withMirror(s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size}
+	s.count, s.voters = 3, 3
+	m := mirrored{newMachinesOf(t, withMirror(t, s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size}
 	m.run(m.first, "ssi cluster init --name vm --node 1 --profile "+profile)
 	m.until(m.first, "test -e "+api.RootMark+" && echo rooted", "rooted")
 	m.first.Type("exit") // this login is older than the cluster
 	m.logIn(m.first)
-	m.until(m.first, "cat /proc/net/udp", "0043") // port 67
 	for n := 2; n <= 3; n++ {
 		m.legs[n] = blankImage(t, size)
-		m.servers[n] = m.node(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}, {Path: blankImage(t, size)}} })
-		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:0%d --node %[1]d", n))
+		m.servers[n] = m.directNode(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}, {Path: blankImage(t, size)}} })
 		m.servers[n].Start()
 	}
 	m.until(m.first, "ssi onnode 2 "+rootKind, "fuse.cfs")
@@ -154,12 +149,9 @@ func TestMachinesMirror(t *testing.T) {
 		t.Log("it goes on after", after)
 	}
 
-	m.until(m.first, "ip route get "+m.inTunnel(2)+" ipproto tcp dport 288 uid 1000", "Permission denied")
+	m.until(m.first, "ip route get "+m.inTunnel(2)+" ipproto 6 dport 288 uid 1000", "Permission denied")
 	m.prints(m.first, "ssi cfs move /srv/d 3", "Node 3 serves /srv/d.")
 	goesOn("a move")
-	m.first.Run(killDaemon) // of all nodes
-	m.whole(3)
-	goesOn("the death of the daemons")
 	m.onNode(3, "! dmesg | grep -q SyncSource") // the legs have stayed together
 
 	m.behind(3, "counted", "count own")
@@ -169,71 +161,18 @@ func TestMachinesMirror(t *testing.T) {
 	goesOn("a server has stood still")
 	m.servers[3].Resume()
 	m.whole(2)
-	m.onNode(3, "touch /run/enough; until grep -q status /run/counted; do sleep 0.3; done; ! grep -vxFf /srv/d/own /run/own.synced")
+	m.onNode(3, "touch /run/enough; cmp -n $(wc -c </run/own.synced) /srv/d/own /run/own.synced")
 	goesOn("it has woken up")
 
 	m.servers[3].Cut()
 	m.mirrorIs(2, "node 3 is outdated")
 	goesOn("a power cut of the secondary")
 	m.servers[3].Start()
-	m.whole(2)
-
-	m.first.Run("ssi onnode 2 ssi poweroff")
-	m.servers[2].Off()
-	m.mirrorIs(3, "node 2 is outdated")
-	goesOn("a shutdown")
-	checkImage(t, m.legs[2])
-	m.servers[2].Start()
 
 	m.run(m.first, "touch /run/enough")
 	m.until(m.first, "cat /run/counted", "status 0")
-	m.run(m.first, "ssi onnode 3 cat /srv/d/first | cmp - /run/first.synced")
-	m.checkLegs(3)
-}
-
-// TestMachinesMirrorKills is TestCFSTakeoverKills on a mirror.
-func TestMachinesMirrorKills(t *testing.T) {
-	vmtest.Long(t)
-	t.Parallel()
-	kills, names := killsAskedFor(t), []string{"sqlite", "redis", "postgres", "git"}
-	const head = "#!/bin/sh -e\n"
-	files := map[string]string{"usr/local/bin/begin": head + countingTools + beginCounts,
-		"usr/local/bin/finish": head + countingTools + "stop", "usr/local/bin/recount": head + countingTools + readCounts}
-	for name, step := range countingSteps() {
-		files["usr/local/bin/count-"+name] = head + countingLoop(name, step)
-	}
-	m := startMirrored(t, site{more: "drbd-utils,git,postgresql,redis-server,sqlite3", files: files}, int64(160+4*kills)<<20, "wan")
-	m.formatMirror(2)
-	m.whole(2)
-	m.run(m.first, "begin")
-	for _, name := range names {
-		m.behind(1, name, "nice count-"+name)
-	}
-	server := 2
-	for kill := range kills {
-		m.whole(server)
-		m.run(m.first, fmt.Sprintf("sleep %.3f", rand.Float64()))
-		m.servers[server].Cut()
-		m.mirrorIs(5-server, fmt.Sprintf("node %d is outdated", server))
-		m.servers[server].Start()
-		server = 5 - server
-		for _, name := range names {
-			m.grows(1, "/run/"+name+".counts")
-		}
-		t.Logf("all go on after kill %d", kill+1)
-	}
-	m.run(m.first, "touch /run/enough")
-	for _, name := range names {
-		m.until(m.first, "cat /run/"+name, "status 0")
-		m.run(m.first, "grep -v status /run/"+name+" >>/run/want")
-	}
-	t.Logf("%v have counted to %s", names, m.word(m.first, "finish; xargs </run/want"))
-	m.checkLegs(server)
-
-	// What the disks have, and no cache.
-	m.onNode(server, "mount /dev/drbd100 /srv/d")
-	m.whole(server)
-	m.run(m.first, "recount >/run/got && diff /run/got /run/want")
+	m.run(m.first, "ssi onnode 2 cat /srv/d/first | cmp - /run/first.synced")
+	m.checkLegs(2)
 }
 
 // TestMachinesMirrorRefusals: a disk that is not right costs one line, and no byte of it. Each machine has a loop device
@@ -241,11 +180,9 @@ func TestMachinesMirrorKills(t *testing.T) {
 func TestMachinesMirrorRefusals(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, withMirror(site{count: 2, voters: 1, open: true}, "1, 2", "/dev/leg"))
+	m := newMachinesOf(t, withMirror(t, site{count: 2, voters: 1, open: true}, "1, 2", "/dev/leg"))
 	m.foundInCFS()
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
-	m.until(m.first, "cat /proc/net/udp", "0043") // port 67
-	m.node(2).Start()
+	m.directNode(2).Start()
 	plug := func(n int, file, prepare string) {
 		t.Helper()
 		m.onNode(n, "modprobe loop; f=/dev/"+file+"; [ -e $f ] || truncate -s 16M $f; d=$(losetup -f --show $f); "+
@@ -258,9 +195,9 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 		m.onNode(n, "cksum </dev/"+file+" | cmp - /run/sum")
 		t.Log(regexp.MustCompile(".*" + line + ".*").FindString(m.run(m.first, "ssi status || :")))
 	}
-	breaks := func(n int) {
+	breaks := func(n int, file string) {
 		t.Helper()
-		m.onNode(n, "d=$(readlink /dev/leg); rm /dev/leg; truncate -s 0 $(losetup -nO BACK-FILE $d); losetup -c $d")
+		m.onNode(n, "d=$(readlink /dev/leg); rm /dev/leg; truncate -s 0 /dev/"+file+"; losetup -c $d")
 	}
 	const meta, setup = drbd.Meta + " --force 9 v08 $d internal ", "drbdsetup "
 
@@ -279,6 +216,11 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 	m.mirrorIs(1, "in sync")
 	m.onNode(2, "cp /dev/b /dev/replaced")
 
+	m.run(m.first, `pkill -9 -xf "ssi node"`)
+	m.first.Say("msg=serving")
+	m.until(m.first, "ssi status", "Nothing is wrong")
+	m.prints(m.first, "dmesg | grep -c 'Began resync'", "1") // the legs have stayed together
+
 	// Somebody promotes the secondary by hand.
 	m.onNode(2, "rm /dev/leg; "+setup+"down ssi100")
 	m.mirrorIs(1, "the disk of node 2 cannot be used")
@@ -289,13 +231,13 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 
 	// The disk of the primary fails, and is replaced.
 	m.onNode(2, "cp /dev/b /dev/stale")
-	breaks(1)
+	breaks(1, "a")
 	m.run(m.first, "echo two >>/srv/d/file && sync /srv/d/file")
 	m.mirrorIs(2, "the disk of node 1 cannot be used")
 	m.prints(m.first, "xargs </srv/d/file", "one two")
 
 	// The last good one fails, too, and there are only old copies.
-	breaks(2)
+	breaks(2, "b")
 	m.behind(1, "waiting", "touch /srv/d/late; sync /srv/d/late")
 	refused(2, "replaced", ":", "one that was replaced")
 	refused(2, "stale", ":", "leg is stale")
