@@ -46,13 +46,15 @@ func (r *Root) copyRoot(ctx context.Context, device string, disk api.SharedDisk)
 	size := usedMiB(dirs...)
 	r.tell("formats "+device+" for the root", nil, "")
 	if err := runPipeline(ctx, nil, []string{"/sbin/mkfs.ext4", "-q", "-F", "-e", "remount-ro", "-E", "nodiscard",
-		"-L", labelCopying, "-U", disk.UUID, device}); err != nil {
+		"-b", "4096", "-L", labelCopying, "-U", disk.UUID, device}); err != nil {
 		return err
 	}
 	if err := withDisk(device, disk.Options, func(to string) error {
 		pack, unpack := tarCommands(dirs, append(r.bareDirs(), "/tmp"), to)
 		defer r.tellCopy(ctx, device, fmt.Sprintf("/proc/self/task/%d/root%s", unix.Gettid(), to), size)()
-		if err := runPipeline(ctx, nil, pack, unpack); err != nil {
+		// Status 1 says that a file has changed meanwhile, as the directories of this daemon do: tar(1).
+		var exit *exec.ExitError
+		if err := runPipeline(ctx, nil, pack, unpack); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != 1) {
 			return fmt.Errorf("copy some %d MiB there: %w", size, err)
 		}
 		me := r.Cluster.Identity()

@@ -25,7 +25,14 @@ const durableRedis = `cd "$0"; printf 'appendonly yes\nappendfsync always\nbind 
 mkdir etc/systemd/system/redis-server.service.d
 printf '[Service]\nTimeoutStartSec=600\n[X-SSI]\nPlace=any\nAddress=10.55.0.50/24\n' >etc/systemd/system/redis-server.service.d/ssi.conf
 rm -rf usr/share/doc usr/share/man usr/share/locale usr/share/zoneinfo usr/share/perl usr/lib/*/perl usr/lib/*/gconv \
-	etc/systemd/system/timers.target.wants`
+	etc/systemd/system/*.wants/[!r]* usr/bin/perl* usr/bin/ssh* usr/lib/openssh usr/lib/apt usr/lib/*/libapt* usr/share/bash-completion \
+	usr/lib/*/xtables var/lib/dpkg/info usr/lib/systemd/system-generators usr/lib/systemd/system/sysinit.target.wants \
+	usr/lib/systemd/system/multi-user.target.wants/systemd-*
+sed -i -E '/^(Private|Protect|Restrict|ReadWrite|ReadOnly|SystemCall|NoExec|ExecPaths)/d' usr/lib/systemd/system/redis-server.service
+sed -i /pam_systemd/d etc/pam.d/*`
+
+// seldom begins a command that is repeated while a machine needs its processor.
+const seldom = "sleep 5; "
 
 // TestMachinesLoseTheFirst: the machine that holds init, the root, DHCP and a database at work loses its power. All
 // goes on, on machines that it had booted; it comes back as a client and as the second leg of the root's mirror.
@@ -39,30 +46,32 @@ func TestMachinesLoseTheFirst(t *testing.T) {
 		settings: `storage = [{dir = "/", kind = "mirror", servers = [1, 2], devices = ["/dev/vdb", "/dev/vda"]}]`,
 		files:    map[string]string{"usr/local/bin/client": redisClient},
 		prepare:  func(root string) error { return exec.Command("sh", "-ec", durableRedis, root).Run() }})
-	withLeg := func(s *vm.Spec) { s.Memory, s.Disks = 1024, append(s.Disks, vm.Disk{Path: blankImage(t, 640<<20)}) }
+	withLeg := func(s *vm.Spec) { s.Memory, s.Disks = 1024, append(s.Disks, vm.Disk{Path: blankImage(t, 256<<20)}) }
 	m.first = m.installed("first", 1, disk, withLeg)
 	m.foundInCFS()
 	step("the root is on the mirror")
-	m.until(m.first, "redis-cli -h 10.55.0.50 ping", "PONG")
+	m.until(m.first, seldom+"redis-cli -h 10.55.0.50 ping", "PONG")
 
 	second, third := m.node(2, withLeg), m.node(3)
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2; ssi addnode 52:54:00:55:00:03 --node 3 --args ssi.services=false")
 	m.until(m.first, "cat /proc/net/udp", "0043") // port 67
 	second.Start()
+	m.until(m.first, seldom+"cat /proc/drbd", "ds:UpToDate/UpToDate") // one thing at a time, or leases are lost
+	step("the legs are in sync")
 	third.Start()
 	for _, n := range []string{"2", "3"} {
-		m.until(m.first, "ssi onnode "+n+" "+rootKind, api.KindCFS)
+		m.until(m.first, seldom+"ssi onnode "+n+" "+rootKind, api.KindCFS)
 		m.until(m.first, "ssi onnode "+n+" ls /var/lib/ssi/netboot", "undionly.kpxe")
 	}
 	m.shell(third)
-	m.until(m.first, "ssi onnode 2 systemctl is-active multi-user.target", "active")
+	m.until(m.first, seldom+"ssi onnode 2 systemctl is-active multi-user.target", "active")
 	m.until(m.first, "ssi mounts", "in sync")
 	m.until(m.first, "ssi cluster | grep -c voter", "3")
 	step("three nodes")
 	works := func() {
 		t.Helper()
 		before := m.word(third, "touch /srv/acknowledged; wc -l </srv/acknowledged")
-		m.until(third, "test $(wc -l </srv/acknowledged) -gt $(("+before+"+2)) && echo more", "more")
+		m.until(third, seldom+"test $(wc -l </srv/acknowledged) -gt $(("+before+"+2)) && echo more", "more")
 	}
 	m.run(third, "setsid -f sh -c 'client; echo status $?' >/run/client 2>&1")
 	works()
@@ -78,20 +87,20 @@ func TestMachinesLoseTheFirst(t *testing.T) {
 	fourth := m.node(4)
 	m.run(third, "ssi addnode 52:54:00:55:00:04 --node 4 --args 'ssi.services=false ssi.capable=false'")
 	fourth.Start()
-	m.until(third, "ssi onnode 4 cat /etc/motd", "meanwhile")
+	m.until(third, seldom+"ssi onnode 4 cat /etc/motd", "meanwhile")
 	fourth.Cut()
 	step("a new machine has booted")
 
 	m.first.Start()
 	m.logIn(m.first)
-	m.until(third, "ssi onnode 1 cat /etc/motd", "meanwhile")
-	m.until(third, "ssi mounts", "in sync")
+	m.until(third, seldom+"ssi onnode 1 cat /etc/motd", "meanwhile")
+	m.until(third, seldom+"ssi mounts", "in sync")
 	m.run(third, "ssi onnode 1 grep 'ro:Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd")
 	step("the first is back")
 	m.prints(third, "ssi cfs move / 1", "Node 1 serves /.")
 	works()
 	m.run(third, "touch /run/enough")
-	m.until(third, "cat /run/client", "status 0")
+	m.until(third, seldom+"cat /run/client", "status 0")
 	if lost := m.word(third, "redis-cli -h 10.55.0.50 smembers all >/run/stored && grep -vxFf /run/stored /srv/acknowledged | wc -l"); lost != "0" {
 		t.Errorf("%s acknowledged writes are lost", lost)
 	}

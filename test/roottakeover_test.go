@@ -302,5 +302,6 @@ func TestCFSRootRefusals(t *testing.T) {
 	c.tells(1, "ssi status | grep 'the cluster has no root'", "No space left on device")
 	c.do(1, "cp", "/root/mke2fs.conf", "/etc")
 	withImage(":")
+	c.do(1, "setsid", "-f", "sh", "-c", "exec </dev/null >/dev/null 2>&1; while touch /usr; do sleep 0.05; done") // a change during the copy
 	c.rootFrom(1, 1)
 }
