@@ -167,7 +167,7 @@ func (l *diskLook) own(ctx context.Context) {
 		}
 	}
 	comes := func(dir string) bool {
-		return slices.ContainsFunc(l.open, above(dir)) || slices.ContainsFunc(l.due, at(dir))
+		return !l.displaced(dir) && (slices.ContainsFunc(l.open, above(dir)) || slices.ContainsFunc(l.due, at(dir)))
 	}
 	for _, m := range l.Role.Plan().Mounts {
 		switch {
@@ -191,6 +191,14 @@ func (l *diskLook) own(ctx context.Context) {
 	// Not at the first look: a machine that ends unmounts everything, and others are to wait for it.
 	l.withdraw = slices.DeleteFunc(slices.Clone(l.lacked), func(m api.MountInfo) bool {
 		return !contains(before, m.Dir)
+	})
+}
+
+// displaced reports whether another disk is mounted where this node has served one. It waits for the end of that.
+func (l *diskLook) displaced(dir string) bool {
+	top := topMount(l.mounted, dir)
+	return top.Dir != "" && top.Kind != api.KindCFS && slices.ContainsFunc(l.planned, func(m cfsd.Mount) bool {
+		return m.Node == l.Cluster.Self() && m.Dir == dir && m.Dev != top.Dev
 	})
 }
 
