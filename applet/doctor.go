@@ -56,7 +56,8 @@ func doctorOptions(ctx context.Context, env *Env, path string) (feature.Options,
 		return feature.Options{}, err
 	}
 	opts := feature.Options{Listen: conf.Listen, StateDir: conf.StateDir}
-	opts.Mirror = slices.ContainsFunc(conf.Storage, func(s config.Storage) bool { return s.Kind == config.StorageMirror })
+	opts.Mirror = slices.ContainsFunc(conf.Storage,
+		func(s config.Storage) bool { return s.Kind == config.StorageMirror })
 	s, err := MeasuredStatus(ctx, env)
 	if err != nil {
 		return opts, nil //nolint:nilerr // no daemon: that is no finding

@@ -64,7 +64,7 @@ func (r *Root) loadOCFS2(ctx context.Context) error {
 	return os.WriteFile("/sys/fs/ocfs2/cluster_stack", []byte(userStack), 0)
 }
 
-// prepareLocks gets the lock manager ready for a mount of another node, if that needs it. The mount says what is wrong.
+// prepareLocks gets the lock manager ready for a mount of another node, if that needs it. The mount tells of faults.
 func (r *Root) prepareLocks(ctx context.Context, m api.MountInfo) {
 	if r.Locks != nil && (m.Kind == "gfs2" && r.LoadAny(ctx, "gfs2") == nil ||
 		slices.Contains(m.Options, "cluster_stack="+userStack) && r.loadOCFS2(ctx) == nil) && !r.ForeignLocks(ctx) {

@@ -10,8 +10,8 @@
 //
 // # Programs
 //
-// libdlm, and lvmlockd through it, need nothing but links to their devices. Their lockspaces outlive them, so Leave ends
-// these, after the logical volumes that their locks protect.
+// libdlm, and lvmlockd through it, need nothing but links to their devices. Their lockspaces outlive them, so Leave
+// ends these, after the logical volumes that their locks protect.
 //
 // # Fencing
 //

@@ -64,8 +64,8 @@ type removal struct {
 	_             [96]byte // the rest of the union
 }
 
-// abandon ends a lockspace if it is one of programs, which outlives them with their persistent locks. The kernel counts
-// how often it was made.
+// abandon ends a lockspace if it is one of programs, which outlives them with their persistent locks. The kernel
+// counts how often it was made.
 func abandon(name string) error {
 	const version, removeLockspace, force = 6, 5, 2
 	for {
