@@ -8,7 +8,8 @@
 // CloudKernel and GenericKernel are Debian's 6.12 kernels, fetched once; Binary is ssi, built
 // when it changed; Made keeps what else takes long to make; Net.Netns is a network
 // namespace for servers of the test, and Advertise spares firmware a long wait for
-// one of them; Net.Clock reads the clock of a machine from outside of it.
+// one of them; Net.Clock reads the clock of a machine from outside of it; Net.Target
+// is a disk with persistent reservations.
 //
 // Kernel, binaries, locks and artefacts are in the directory that SSI_TEST_CACHE
 // names, by default ssi-test in the user's cache directory. Nothing else outside
@@ -31,5 +32,5 @@
 // the time of the test.
 //
 // For tests only. It must never install a package, never touch the host's
-// network, and never fail a test for what the computer merely lacks.
+// network but for a port of the loopback, and never fail a test for what the computer merely lacks.
 package vmtest
