@@ -21,7 +21,7 @@ APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux gr
 	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3 parallel wrk
 # Machines, what boots them, and what they are compared with.
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
-	busybox-static dnsmasq-base curl zstd drbd-utils
+	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra
 
 # What Go's cache says of a package that has not changed is right, but where a test builds the program (SYSTEM): the cache
 # does not know of that. The linter does what vet does.
@@ -47,7 +47,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover test-mirror bench-mirror bench-snapshot bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-dlm test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover test-mirror bench-mirror bench-snapshot bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -86,6 +86,9 @@ test-ceph: deps ## machines live in the root of a CephFS; installs Ceph, 250 MB
 test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
 	@.ci/deps gfs2-utils
 	SSI_TEST_GFS2=1 go test -count=1 -timeout 40m -v -run TestMachinesGFS2 ./test
+
+test-dlm: deps ## libdlm, shared LVM and OCFS2 on machines; fetches 100 MB once
+	SSI_TEST_DLM=1 go test -count=1 -timeout 40m -v -run TestMachinesDLM ./test
 
 test-cfs: deps ## SQLite, git, gcc, redis and PostgreSQL in a root by CFS; its faults and its disks
 	@.ci/deps redis-server postgresql xfsprogs btrfs-progs
@@ -137,7 +140,7 @@ bench-cfs-move: deps ## measure the pause of programs while the server of their 
 
 bench-takeover: deps ## measure the pause of programs when the server of their disk dies, and the hand-off of `ssi lock`
 	@.ci/deps etcd-server etcd-client python3-grpcio
-	SSI_BENCH=1 go test -count=1 -v -parallel 1 -run 'TestTakeoverTimes|TestLockTimes' ./test
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run 'TestTakeoverTimes|TestMachinesTakeover$$|TestLockTimes' ./test
 
 test-mirror: deps ## mirrors by DRBD in machines: bad disks, a server that stands still, SSI_TEST_KILLS power cuts
 	go test -count=1 -v -p 1 -parallel 1 -timeout 0 -run 'TestMachine$$|TestMachinesMirror' ./cfs/drbd ./test
