@@ -36,7 +36,7 @@ func (r *Root) OfferLocks(ctx context.Context) error {
 	case ctx.Err() != nil,
 		!r.has(ctx, "/usr/lib/x86_64-linux-gnu/libdlm.so.3", "/usr/lib/aarch64-linux-gnu/libdlm.so.3"),
 		r.ForeignLocks(ctx), r.has(ctx, "/usr/sbin/sanlock", "/etc/ocfs2/cluster.conf"):
-		return nil
+		return nil //nolint:nilerr // a node that ends has no use for it
 	case r.has(ctx, "/sbin/mount.ocfs2"):
 		return r.loadOCFS2(ctx)
 	}
