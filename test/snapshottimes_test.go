@@ -49,10 +49,23 @@ func TestSnapshotTimes(t *testing.T) {
 	}
 }
 
+// runLong runs a script that may take longer than a step of a test, with its output to a file of this computer.
+func (c *cluster) runLong(n id.Node, beneath bool, script, output string) time.Duration {
+	out, said, began := file(c.t, output, ""), file(c.t, output+".said", ""), time.Now()
+	defer func() { _, _ = out.Close(), said.Close() }()
+	status, err := c.Run(c.t.Context(), n, lab.Cmd{Args: []string{"bash", "-o", "pipefail", "-c", script}, Stdin: said,
+		Stdout: out, Stderr: said, Dir: "/", Console: beneath})
+	if err != nil || status != 0 {
+		c.t.Fatal(script, err, content(c.t, said))
+	}
+	return time.Since(began)
+}
+
 func snapshotTimes(c *cluster, small bool) {
-	const tar = "tar -cS --xattrs --numeric-owner --warning=none -C / srv usr | wc -c"
-	const snapshot = "ssi snapshot - 2>/dev/null | wc -c"
-	c.do(1, "sh", "-c", tar) // for the caches
+	const tar = "(tar -cS --xattrs --numeric-owner -C / srv usr || test $? = 1) | wc -c" // 1: a file has changed
+	const snapshot = "ssi snapshot - | wc -c"
+	count := c.t.TempDir() + "/count"
+	c.runLong(1, true, tar, count) // for the caches
 	for _, run := range []struct {
 		what, script string
 		node         id.Node
@@ -69,28 +82,17 @@ func snapshotTimes(c *cluster, small bool) {
 			c.behind(n, "overwriting", overwriting)
 			c.userSees(n, "ls /run", "turns")
 		}
-		began := time.Now()
-		got := c.enter(run.node, run.beneath, "", "bash", "-c", run.script+"; exit $PIPESTATUS")
-		took := time.Since(began)
-		if got.status != 0 && (run.script != tar || got.status != 1) { // a file has changed under tar
-			c.t.Fatalf("%s: %+v", run.what, got)
-		}
+		took := c.runLong(run.node, run.beneath, run.script, count)
 		c.user(1, "onall touch /run/enough")
 		c.t.Logf("%s: %.1f s; longest turns of writers %s, %s; bytes %s", run.what, took.Seconds(),
-			c.ends(2, "overwriting"), c.ends(3, "overwriting"), got.stdout)
+			c.ends(2, "overwriting"), c.ends(3, "overwriting"), besideLab(c.t, "/", "cat "+count))
 	}
 }
 
 func restoreTimes(c *cluster) {
 	dir := c.t.TempDir()
-	out, said := file(c.t, dir+"/snapshot", ""), file(c.t, dir+"/said", "")
-	defer func() { _, _ = out.Close(), said.Close() }()
-	status, err := c.Run(c.ctx(), 1, lab.Cmd{Args: []string{"ssi", "snapshot", "-"}, Stdin: said, Stdout: out,
-		Stderr: said, Dir: "/"})
-	if err != nil || status != 0 {
-		c.t.Fatal(err, content(c.t, said))
-	}
-	testkit.Must(c.t, out.Sync())
+	c.runLong(1, false, "ssi snapshot -", dir+"/snapshot")
+	besideLab(c.t, dir, "sync snapshot")
 	for _, script := range []string{"$ssi snapshot --verify snapshot", "$ssi restore snapshot ours",
 		"tar -xf snapshot --xattrs --numeric-owner; sync -f ."} {
 		c.t.Logf("%s: %s", script, besideLab(c.t, dir, "TIMEFORMAT='%1R s, %P%% of a processor'; time ("+script+") >/dev/null"))
