@@ -75,7 +75,7 @@ func TestMachinesLoseTheFirst(t *testing.T) {
 	}
 	m.run(third, "setsid -f sh -c 'client; echo status $?' >/run/client 2>&1")
 	works()
-	m.run(m.first, `ssi cluster | grep '^1 .* init ' && ssi localview pgrep -x redis-server && grep ro:Primary /proc/drbd`)
+	m.prints(m.first, `ssi cluster | grep '^1 .* init ' && ssi localview pgrep -x redis-server && grep ro:Primary /proc/drbd; echo all=$?`, "all=0")
 
 	m.first.Cut()
 	step("power cut")
