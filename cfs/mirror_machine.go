@@ -110,8 +110,8 @@ func (m legMachine) Depose(ctx context.Context, dir string) error {
 	return machine{m.r}.unserve(ctx, diskInfo(planned[i]))
 }
 
-// barUsers keeps all but root from the ports of mirrors in the tunnel. DRBD checks its secret when it connects only, so
-// whoever reaches both legs could relay that, and then read and write.
+// barUsers keeps all but root from the ports of mirrors in the tunnel. DRBD checks its secret when it connects only,
+// so whoever reaches both legs could relay that, and then read and write.
 func (r *Root) barUsers() error {
 	rule := netlink.NewRule()
 	rule.Priority, rule.Type, rule.IPProto = firstPort, unix.FR_ACT_PROHIBIT, unix.IPPROTO_TCP

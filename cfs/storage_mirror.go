@@ -62,7 +62,9 @@ func (s mirrorStorage) find(ctx context.Context, info api.MountInfo, _ bool) (st
 }
 
 func (s mirrorStorage) fence(ctx context.Context, info api.MountInfo, _ string) error {
-	_, err := s.with(info.Dir, func(l *mirror.Leg) error { return l.Take(ctx, info.Shared.Tenure, info.Move.Forces()) })
+	_, err := s.with(info.Dir, func(l *mirror.Leg) error {
+		return l.Take(ctx, info.Shared.Tenure, info.Move.Forces())
+	})
 	return err
 }
 

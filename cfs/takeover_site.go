@@ -105,7 +105,8 @@ func (r *Root) repair(ctx context.Context, info api.MountInfo, device string) er
 	}
 	if out, err := cmd.CombinedOutput(); err != nil && cmd.ProcessState.ExitCode() != corrected {
 		said, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
-		return fmt.Errorf("%s has errors; run e2fsck on it here, which says: %.200s", device, cmp.Or(said, err.Error()))
+		return fmt.Errorf("%s has errors; run e2fsck on it here, which says: %.200s", device,
+			cmp.Or(said, err.Error()))
 	}
 	return nil
 }

@@ -49,7 +49,8 @@ func (d Device) resource() string { return "ssi" + d.minor() }
 // is up that relies on another.
 func Prepare() error {
 	if version, _ := os.ReadFile("/sys/module/drbd/version"); !strings.HasPrefix(string(version), "8.4.") {
-		return fmt.Errorf("the module drbd has version %q, not the kernel's own 8.4", strings.TrimSpace(string(version)))
+		return fmt.Errorf("the module drbd has version %q, not the kernel's own 8.4",
+			strings.TrimSpace(string(version)))
 	}
 	for _, dir := range []string{"/run/lock", "/var/lock", "/var/lib/drbd"} { // of the programs
 		if err := os.MkdirAll(dir, 0o755); err != nil {

@@ -1,5 +1,5 @@
-// Package drbd drives a device of the kernel's DRBD 8.4 without configuration files. It decides nothing: package mirror
-// does.
+// Package drbd drives a device of the kernel's DRBD 8.4 without configuration files. It decides nothing: package
+// mirror does.
 //
 // A Device has protocol C, its metadata at the end of its disk, and the fencing policy resource-and-stonith with a
 // helper that fences nobody. So a primary that loses its peer suspends all I/O until Resume or Abort, and a secondary

@@ -71,10 +71,11 @@ func (l *Leg) judge(disk drbd.Disk, force bool) error {
 		return fmt.Errorf("%s is a leg of another mirror or cluster, or one that was replaced; if nobody needs what "+
 			"is on it, run `wipefs -a %[1]s` there", device)
 	case disk.Room < need:
-		return fmt.Errorf("%s is too small: it has room for %d MiB, and %d are needed", device, disk.Room>>20, need>>20)
+		return fmt.Errorf("%s is too small: it has room for %d MiB, and %d are needed", device,
+			disk.Room>>20, need>>20)
 	case r.Outdated == l.self && !force && disk.Diverged():
-		return fmt.Errorf("split brain: %s has been a primary beside that of node %d, whose data count; save what you "+
-			"need by `mount -t TYPE -o ro`, then run `wipefs -a %[1]s` there", device, l.peer.Node)
+		return fmt.Errorf("split brain: %s has been a primary beside that of node %d, whose data count; save what "+
+			"you need by `mount -t TYPE -o ro`, then run `wipefs -a %[1]s` there", device, l.peer.Node)
 	case r.Outdated == l.self && !force, r.Generation == 0:
 		return nil
 	case !disk.Consistent:
