@@ -161,7 +161,7 @@ func TestCFSRootFaults(t *testing.T) {
 	c.blackout()
 	c.switchOn(1, 3)
 	c.rootFrom(3, 1, 3)
-	c.stock(nil, "cat /srv/last", "^synced\n$")
+	c.stock(nil, "cat /srv/last; ssi snapshot - 2>/dev/null | tar -xO root/srv/last", "^synced\nsynced\n$")
 
 	// Without its table, the machine that has made the root does not share its own.
 	c.switchOn(2)
