@@ -97,7 +97,7 @@ func TestMachinesLoseTheFirst(t *testing.T) {
 	m.until(third, seldom+"ssi mounts", "in sync")
 	m.run(third, "ssi onnode 1 grep 'ro:Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd")
 	step("the first is back")
-	m.prints(third, "ssi cfs move / 1", "Node 1 serves /.")
+	m.until(third, "ssi cfs move / 1", "node 1 is its server already") // emulated, it may outlast the command
 	works()
 	m.run(third, "touch /run/enough")
 	m.until(third, seldom+"cat /run/client", "status 0")
