@@ -92,6 +92,7 @@ func (r *Root) Gone(ctx context.Context, _ id.Node, _ string) error {
 // Leave keeps the node in the cluster if only its daemon ends: it would be evicted, with programs that use CFS.
 func (r *Root) Leave(ctx context.Context) error {
 	if machineEnds() {
+		_ = os.Remove(keeper.HandOverMark) // PID 1 of an earlier version has not asked
 		r.letGo(ctx)
 	} else if len(r.Role.Plan().Mounts) > 0 {
 		return errors.New("it is in use, and the next daemon goes on with it")
@@ -137,7 +138,7 @@ func (r *Root) Watch(ctx context.Context) error {
 				err = errors.Join(err, r.Role.Mute(ask, m.Name))
 			}
 		}
-		if cancel(); ctx.Err() != nil || machineEnds() {
+		if cancel(); ctx.Err() != nil || handedOver() {
 			return nil
 		}
 		r.tellCFS(judge(s, err))

@@ -217,6 +217,9 @@ func bootLine(text string, info api.MountInfo, first id.Node) int {
 
 // checkTarget says why this node cannot serve a disk.
 func (r *Root) checkTarget(ctx context.Context, info api.MountInfo) error {
+	if machineEnds() {
+		return errors.New("it is shutting down")
+	}
 	if info.Move.Force { // a node that has started while there was no server cannot have the directory
 		_, err := machine{r}.find(ctx, info, false)
 		return err

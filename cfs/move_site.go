@@ -31,6 +31,7 @@ func (r *Root) tendMoves(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { r.tend(ctx, lookTime, r.followMoves) })
+	wg.Go(func() { r.awaitHandOver(ctx) })
 	wg.Go(func() { r.tendDisks(ctx, true) })
 	r.tendDisks(ctx, false)
 }
@@ -71,7 +72,7 @@ func (r *Root) tendDisks(ctx context.Context, root bool) {
 func (r *Root) tend(ctx context.Context, period time.Duration, f func(context.Context) error) {
 	tick := time.NewTicker(period)
 	defer tick.Stop()
-	for ctx.Err() == nil && !machineEnds() {
+	for ctx.Err() == nil && !handedOver() {
 		_, written := r.Cluster.Revision().Get()
 		_, members := r.Cluster.Members().Get()
 		if r.Cluster.Serving().Load().OK && f(ctx) != nil {

@@ -1,6 +1,7 @@
 package pid1
 
 import (
+	"os"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -14,6 +15,7 @@ func (d *initd) endCFS() {
 	if r == nil {
 		return
 	}
+	d.handOver()
 	ended := func(bool) bool { return r.pid == 0 }
 	r.signal(unix.SIGTERM)
 	done := d.await(cfsTime, ended)
@@ -27,4 +29,17 @@ func (d *initd) endCFS() {
 		d.log.Warn("the role did not end", "op", r.name, "after", cfsTime)
 		r.signal(unix.SIGKILL)
 	}
+}
+
+// handOver returns when the node role has moved the disks that others can serve, or had the time to.
+func (d *initd) handOver() {
+	done := func(bool) bool { return d.node.pid == 0 || unix.Access(keeper.HandOverMark, unix.F_OK) != nil }
+	if done(false) || !d.hasAll() {
+		return
+	}
+	d.node.signal(keeper.SigHandOver)
+	if !d.await(keeper.HandOverTime, done) {
+		d.log.Warn("disks are not handed over", "op", "shutdown", "after", keeper.HandOverTime)
+	}
+	_ = os.Remove(keeper.HandOverMark)
 }

@@ -27,7 +27,7 @@
 // save the time and a random seed, and as the last process, to unmount.
 //
 // The end: the users' processes get SIGTERM, later SIGKILL, while all roles serve them;
-// the role cfs has what they wrote stored;
+// the node role hands its disks over; the role cfs has what they wrote stored;
 // the node role leaves the cluster; time and seed are saved; the other roles end; swap
 // and file systems are let go, what cannot be unmounted is named on the console; the
 // root is remounted read-only; the watchdog is disarmed; reboot(2), or the loaded kernel (kexec). Each has a time

@@ -16,7 +16,7 @@ const (
 	// stopAgain is how often systemd is told to: one that is just starting does not hear it.
 	stopAgain = 5 * time.Second
 	// worldTime is how long all of a world may take to end.
-	worldTime = stopTime + cfsTime + nodeTime + 2*termTime + 2*killTime
+	worldTime = stopTime + keeper.HandOverTime + cfsTime + nodeTime + 2*termTime + 2*killTime
 )
 
 // World is the role that has the services of the distribution (package init/world).

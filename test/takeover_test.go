@@ -177,6 +177,9 @@ func TestCFSTakeoverOnCommand(t *testing.T) {
 	port := c.ports[3]
 	c.reboot(3)
 	c.heldBy(2)
+	if !strings.Contains(c.console(3), "a disk is handed over") {
+		t.Error("the server has left before the next one had the disk")
+	}
 	if c.connect(3); port.Refused() > 0 {
 		t.Errorf("the server was fenced while it ended: %d writes were refused", port.Refused())
 	}

@@ -1,5 +1,19 @@
 package keeper
 
+import (
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// HandOverMark is a file that the node role has while disks may move between nodes. Before PID 1 ends the role cfs it
+// sends the node role SigHandOver, and waits for HandOverTime that this removes the file.
+const (
+	HandOverMark = RunDir + "/hand-over"
+	SigHandOver  = unix.SIGUSR1
+	HandOverTime = 20 * time.Second
+)
+
 // CFSSocket is where the role cfs listens. It is there on nodes that have that role, which lasts then.
 const CFSSocket = RunDir + "/cfs.sock"
 

@@ -1,0 +1,69 @@
+package cfs
+
+import (
+	"context"
+	"os"
+	"os/signal"
+	"slices"
+
+	"ssi/cluster/member"
+	"ssi/internal/api"
+	"ssi/internal/keeper"
+)
+
+// A machine that ends moves its disks to other servers after its users have ended, and before its role cfs does:
+// see keeper.HandOverMark.
+
+// awaitHandOver does that when PID 1 asks for it, unless ctx ends first.
+func (r *Root) awaitHandOver(ctx context.Context) {
+	asked := make(chan os.Signal, 1)
+	signal.Notify(asked, keeper.SigHandOver)
+	defer signal.Stop(asked)
+	if _, err := r.Cluster.Revision().Wait(ctx, func(uint64) bool {
+		all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // enforce says what is wrong with it
+		return slices.ContainsFunc(all, func(info api.MountInfo) bool { return info.Shared.Reserved() })
+	}); err != nil || machineEnds() {
+		return
+	}
+	if err := os.WriteFile(keeper.HandOverMark, nil, 0o644); err != nil {
+		r.Log.Warn("disks will not be handed over before a shutdown", "op", "takeover", "err", err)
+	}
+	defer func() { _ = os.Remove(keeper.HandOverMark) }() // else PID 1 does
+	for ends := false; !ends; ends = machineEnds() {
+		select {
+		case <-ctx.Done():
+			return
+		case <-asked:
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, keeper.HandOverTime)
+	defer cancel()
+	for _, info := range r.plannedDisks() {
+		if info.Node == r.Cluster.Self() && info.Shared.Reserved() {
+			r.handOver(ctx, info)
+		}
+	}
+}
+
+// handOver moves a disk to the first of its servers that takes it. Else it is taken over when this node has left.
+func (r *Root) handOver(ctx context.Context, info api.MountInfo) {
+	m := machine{r}
+	for _, n := range m.servers(info) {
+		if n == info.Node || !r.Cluster.Serving().Load().OK || r.Cluster.Members().Load().Get(n).State != member.Up ||
+			!m.holds(info, n) {
+			continue
+		}
+		_, err := r.move(ctx, api.CFSMoveParams{Dir: info.Dir, Node: n})
+		if err == nil {
+			r.Log.Info("a disk is handed over", "op", "takeover", "dir", info.Dir, "peer", n)
+			return
+		}
+		r.Log.Warn("a disk is not handed over", "op", "takeover", "peer", n, "err", err)
+	}
+}
+
+// handedOver reports whether the machine ends, and the time for that is over.
+func handedOver() bool {
+	_, err := os.Stat(keeper.HandOverMark)
+	return err != nil && machineEnds()
+}
