@@ -92,7 +92,7 @@ func (s *sockets) prepare(ctx context.Context, u special.Use) error {
 	}
 	call := relay.Call{Kind: kind, Address: []byte(u.File), Name: u.Name, Type: c.kind, Who: c.who}
 	var link *relay.Link
-	if !c.unknown {
+	if !c.unknown && !c.refused {
 		link, home, err = s.dial(ctx, home, call)
 	} else if home == 0 {
 		home, err = s.find(ctx, call)
@@ -188,6 +188,7 @@ type caller struct {
 	who      sys.Identity
 	kind     int
 	unknown  bool // is the socket; it is taken for a stream
+	refused  bool // by its kernel, for it is connected or listens: the server must not hear of it
 	blocks   bool
 	patience time.Duration // SO_SNDTIMEO
 }
@@ -204,6 +205,9 @@ func callerOf(u special.Use) (c caller, err error) {
 	if c.kind, err = unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE); err != nil {
 		return c, err
 	}
+	_, unconnected := unix.Getpeername(fd)
+	listens, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_ACCEPTCONN) // it is a socket
+	c.refused = c.kind != unix.SOCK_DGRAM && (unconnected == nil || listens != 0)
 	flags, _ := unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0) // it is open
 	if limit, err := unix.GetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_SNDTIMEO); err == nil {
 		c.blocks, c.patience = flags&unix.O_NONBLOCK == 0, time.Duration(limit.Nano())
