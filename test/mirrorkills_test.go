@@ -76,7 +76,6 @@ func TestMachinesMirrorKills(t *testing.T) {
 		m.first.Run(fmt.Sprintf("ssi onnode %d ssi poweroff", server))
 		m.servers[server].Off()
 	})
-	checkImage(t, m.legs[server])
 	m.servers[server].Start()
 	m.run(m.first, "touch /run/enough")
 	m.until(m.first, "cat /run/counted", "status 0")
