@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"ssi/cluster/core"
 	"ssi/cluster/registry"
@@ -23,6 +24,14 @@ func (c *Cluster) Leave(ctx context.Context, cause string) error {
 	}
 	return nil
 }
+
+// Yield has this node, if it leads, try once to pass init to another one without an election; see core.Core.Yield.
+func (c *Cluster) Yield(ctx context.Context, to id.Node) error {
+	return c.run(ctx, func() { c.core.Yield(to) })
+}
+
+// LeaseLeft is how long this node still serves unless its lease is renewed.
+func (c *Cluster) LeaseLeft() time.Duration { return max(c.ServingUntil()-boottime(), 0) }
 
 // Leaving reports whether Leave was called.
 func (c *Cluster) Leaving() bool { return c.leaving.Load() }

@@ -154,3 +154,6 @@ func (c *Cluster) ShutOut(n id.Node) bool {
 	given, err := view.Get(keyNumber(n))
 	return err != nil || given.Mod < revoked.Mod
 }
+
+// CertificateEnd is when the certificate of this node ends.
+func (c *Cluster) CertificateEnd() time.Time { return c.material.Cert.NotAfter }

@@ -18,7 +18,7 @@ func (c *Control) status(ctx context.Context, p api.StatusParams) (*api.ClusterS
 			return nil, err
 		}
 	}
-	s := c.snapshot()
+	s := c.Snapshot()
 	if p.Measure {
 		var loads map[id.Node]int
 		var offsets map[id.Node]time.Duration
@@ -44,8 +44,8 @@ func (c *Control) status(ctx context.Context, p api.StatusParams) (*api.ClusterS
 	return s, nil
 }
 
-// snapshot is the cluster as this node sees it now.
-func (c *Control) snapshot() *api.ClusterStatus {
+// Snapshot is the cluster as this node sees it now.
+func (c *Control) Snapshot() *api.ClusterStatus {
 	view, st, serving := c.Cluster.Members().Load(), c.Cluster.Status().Load(), c.Cluster.Serving().Load()
 	ident := c.Cluster.Identity()
 	s := &api.ClusterStatus{

@@ -212,6 +212,11 @@ func (w *chaos) fault() {
 		if n.core == nil || n.core.leaving {
 			return
 		}
+		if n.core.lead != nil && r.IntN(2) == 0 {
+			w.trace("n%d yields", n.num)
+			n.do(func() { n.core.Yield(id.Node(r.IntN(len(w.nodes) + 1))) })
+			return
+		}
 		w.trace("n%d leaves", n.num)
 		n.do(func() { n.core.Leave("test") })
 		life := n.life

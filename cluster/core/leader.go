@@ -28,6 +28,8 @@ type leader struct {
 
 	handover  time.Duration // when the offer was made
 	announced bool
+	yields    bool // see Yield
+	heir      id.Node
 
 	heard     map[id.Node]time.Duration // last hello
 	renewed   map[id.Node]time.Duration // last hello of the life that is a member
@@ -237,20 +239,30 @@ func (c *Core) takeInit() {
 	}
 }
 
+// Yield has a leader offer its leadership, and so init, to a voter that may hold init; with 0 to the best one. If that
+// is not up to date now nothing happens, and the caller may ask again.
+func (c *Core) Yield(to id.Node) {
+	if c.lead != nil {
+		c.lead.yields, c.lead.heir = true, to
+	}
+}
+
 // handOver offers the leadership to a better voter: for a node that may not be
-// init, for one that leaves, and for one whose disk is full.
+// init, for one that leaves, for one whose disk is full, and after Yield.
 func (c *Core) handOver() {
 	l := c.lead
-	if c.cfg.Info.Capable && !c.leaving && (!c.full || !c.heedFull()) {
-		return
-	}
 	if l.revoked {
 		if c.now > l.handover+c.t.Election+c.t.Election/2 {
 			c.stepDown()
 		}
 		return
 	}
-	target := c.successor()
+	asked, heir := l.yields, l.heir
+	l.yields, l.heir = false, 0
+	if !asked && c.cfg.Info.Capable && !c.leaving && (!c.full || !c.heedFull()) {
+		return
+	}
+	target := c.successor(heir)
 	if target == 0 {
 		return
 	}
@@ -261,8 +273,8 @@ func (c *Core) handOver() {
 // successor is the best voter that is up to date, or 0: the oldest that may be
 // init. A leader that leaves takes any other if there is none, because it must
 // not remove itself from the configuration: the voters that stay might never
-// learn that they decide without it.
-func (c *Core) successor() uint64 {
+// learn that they decide without it. If only is not 0, no other node will do.
+func (c *Core) successor(only id.Node) uint64 {
 	var best uint64
 	var bestNode member.Node
 	st := c.rn.Status()
@@ -271,7 +283,7 @@ func (c *Core) successor() uint64 {
 		fit := n.Info.Capable && n.State.Alive()
 		pr, ok := st.Progress[x]
 		if x == c.raftID || !ok || !pr.RecentActive || pr.Match < st.GetCommit() || c.lost[x] || !fit && !c.leaving ||
-			c.lead.full[nodeOf(x)] && !c.leaving {
+			c.lead.full[nodeOf(x)] && !c.leaving || only != 0 && nodeOf(x) != only {
 			continue
 		}
 		bestFit := bestNode.Info.Capable && bestNode.State.Alive()

@@ -293,7 +293,7 @@ func (c *Core) tickOwn() {
 
 // successorGone reports that a leaving leader has nobody to hand over to.
 func (c *Core) successorGone() bool {
-	return c.lead != nil && !c.lead.revoked && c.successor() == 0
+	return c.lead != nil && !c.lead.revoked && c.successor(0) == 0
 }
 
 // left reports whether the cluster has let this node go: it is no living member,

@@ -224,6 +224,29 @@ func TestVoterRejoinsEmpty(t *testing.T) {
 	}
 }
 
+func TestYield(t *testing.T) {
+	w := cluster(t, 10, 3)
+	waitVoters(t, w, 1, 2, 3)
+	for _, to := range []id.Node{3, 1, 0} {
+		n := w.initHolder()
+		for _, nobody := range []id.Node{9, n.num} {
+			n.do(func() { n.core.Yield(nobody) })
+			if runFor(t, w, time.Second); w.initHolder() != n {
+				t.Fatalf("node %d has yielded to node %d", n.num, nobody)
+			}
+		}
+		runUntil(t, w, 200*time.Millisecond, "init has moved, sooner than by an election", func() bool {
+			if n.core.lead != nil && !n.core.lead.yields {
+				n.do(func() { n.core.Yield(to) })
+			}
+			return w.initHolder() != nil && w.initHolder() != n
+		})
+		if got := w.initHolder().num; to != 0 && got != to || !n.serving() {
+			t.Errorf("node %d has init, want %d; the former one serves: %v", got, to, n.serving())
+		}
+	}
+}
+
 func TestOrderlyLeave(t *testing.T) {
 	for _, leaver := range []id.Node{1, 3} { // the leader, and another
 		w := cluster(t, 10, 3)

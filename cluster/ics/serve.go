@@ -85,6 +85,13 @@ func (t *Transport) handle(name string, m method) {
 	t.methods[name] = m
 }
 
+// Served is how many calls have come so far.
+func (t *Transport) Served() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.served
+}
+
 // serverConn is the server's side of a connection for calls.
 type serverConn struct {
 	callWire
@@ -199,6 +206,7 @@ func (s *serverConn) start(f frame) error {
 	t := s.t
 	t.mu.Lock()
 	m, known := t.methods[req.method]
+	t.served++
 	t.mu.Unlock()
 	if !known {
 		return s.refuse(f.call, unknownCall(t.cfg.Self, req.method))

@@ -44,6 +44,7 @@ type Transport struct {
 	conns     map[*conn]struct{}
 	bulk      map[string]BulkHandler
 	methods   map[string]method
+	served    uint64
 }
 
 // view is the membership as last told.
