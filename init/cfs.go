@@ -21,7 +21,7 @@ func (d *initd) endCFS() {
 	done := d.await(cfsTime, ended)
 	// One that has done its work has dropped its plan. Another one had crashed, or was only starting.
 	if done && d.store.with(keeper.CFSPlan, func(int) {}) == keeper.Done {
-		d.note(r.start(d.o.Exe, time.Now())) // it finds keeper.EndMark
+		d.note(r.start(d.o.Exe, d.roleEnv(), time.Now())) // it finds keeper.EndMark
 		d.tellForked()
 		done = d.await(cfsTime, ended)
 	}

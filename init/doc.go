@@ -19,6 +19,10 @@
 // role init, which has all the others, and ends them after the services; its exit status says how the machine is to
 // end.
 //
+// An upgrade has two steps. First the roles are started from the new program, and from this one again if they fail
+// (trial.go). Then this process executes it, and leaves it its children, files and links (reexec.go); so it does on
+// keeper.SigReexec.
+//
 // Everything that parses or may hang is in the role boot. It asks by the keeper's
 // connection for the little that only process 1 can do: executing the init of
 // a new root (switchRoot), feeding the hardware watchdog, ending the machine. If it crashes
@@ -56,6 +60,7 @@
 //	link.report    one for each life of the role node: sends it exits; link.close waits
 //	the pulse      one for each life of cfs and iod: waits for its end; the role's end waits
 //	acceptLinks    maxLogins, where services run: serve who lets a login in; they end with the process
+//	pauseLinks     one, before an execution; it waits
 //	the last sync  writes the file systems at the end, waited for up to syncTime
 //
 // They share with Run only store and ring, each under a lock of its own, which is held while nothing blocks and the

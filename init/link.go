@@ -28,13 +28,13 @@ type request struct {
 	arg string
 }
 
-// rights are what a role may ask besides keeping files.
+// rights are what a role may ask besides keeping files. Their numbers are part of a state.
 type rights int
 
 const (
 	keepsFiles    rights = iota // nothing
 	letsIn                      // nothing, and it leaves keeper.Reserved files to others
-	runsNode                    // OpEnd, OpRespawn, OpReady, OpCFS, OpIOD, OpAnew; it is told of exits and files
+	runsNode                    // all but OpSwitchRoot and OpWatchdog; it is told of exits and files
 	startsMachine               // OpEnd, OpSwitchRoot, OpWatchdog
 )
 
@@ -44,8 +44,10 @@ func (r rights) may(op keeper.Op, arg string) bool {
 	case keeper.OpEnd:
 		return (r == runsNode || r == startsMachine) && len(arg) == 1 && arg[0] >= byte(keeper.Halt) &&
 			arg[0] <= byte(keeper.Kexec)
-	case keeper.OpRespawn, keeper.OpReady, keeper.OpCFS, keeper.OpIOD, keeper.OpAnew:
+	case keeper.OpRespawn, keeper.OpReady, keeper.OpCFS, keeper.OpIOD, keeper.OpAnew, keeper.OpReexec:
 		return r == runsNode
+	case keeper.OpTry:
+		return r == runsNode && len(arg) == 4
 	case keeper.OpSwitchRoot:
 		return r == startsMachine && strings.HasPrefix(arg, "/") && !strings.ContainsRune(arg, 0)
 	case keeper.OpWatchdog:
@@ -64,6 +66,7 @@ type link struct {
 	requests chan<- request
 	rights   rights
 	stop     chan struct{}
+	paused   chan struct{}
 	wg       sync.WaitGroup
 	// recent is the last ends, which the next life is told again: this one may die before it has passed them on. Of
 	// Run alone.
@@ -76,14 +79,35 @@ func newLink(log *slog.Logger, s *store, r *ring, requests chan<- request, may r
 	if err != nil {
 		return nil, nil, err
 	}
+	return startLink(c, log, s, r, requests, may), theirs, nil
+}
+
+func startLink(c net.Conn, log *slog.Logger, s *store, r *ring, requests chan<- request, may rights) *link {
 	l := &link{conn: c.(*net.UnixConn), log: log, store: s, ring: r, requests: requests, rights: may,
 		stop: make(chan struct{})}
+	l.run()
+	return l
+}
+
+// run starts the goroutines.
+func (l *link) run() {
+	_ = l.conn.SetDeadline(time.Time{}) // if it is closed they end at once
+	l.paused = make(chan struct{})
 	l.wg.Go(func() { l.safely("read", l.read) })
-	if may == runsNode {
+	if l.rights == runsNode {
 		l.wg.Go(func() { l.safely("report", l.report) })
 	}
-	return l, theirs, nil
 }
+
+// pause returns when they have ended, each after its message. What comes later waits in the socket.
+func (l *link) pause() {
+	_ = l.conn.SetReadDeadline(time.Unix(1, 0))
+	_ = l.conn.SetWriteDeadline(time.Now().Add(answerTime))
+	close(l.paused)
+	l.wg.Wait()
+}
+
+func (l *link) open() bool { return sys.Control(l.conn, func(int) error { return nil }) == nil }
 
 // close ends the connection and waits for its goroutines.
 func (l *link) close() {
@@ -209,6 +233,8 @@ func (l *link) report() {
 		}
 		select {
 		case <-l.ring.more:
+		case <-l.paused:
+			return
 		case <-l.stop:
 			return
 		}

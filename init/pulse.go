@@ -12,24 +12,28 @@ func (d *initd) addPulsing(at **role, name string, args []string) {
 	if *at != nil || args == nil {
 		return
 	}
-	r := &role{name: name, args: args, oomScore: -1000}
-	r.prepare = func() ([]*os.File, []string, func(), error) { return d.withPulse(r) }
+	r := &role{name: name, args: args, oomScore: -1000, prepare: d.withPulse}
 	*at, d.roles = r, append(d.roles, r)
 }
 
 // withPulse gives a role a link, and the pipe of keeper.Pulse.
-func (d *initd) withPulse(r *role) ([]*os.File, []string, func(), error) {
+func (d *initd) withPulse(r *role) ([]*os.File, []string, error) {
 	ours, theirs, err := os.Pipe()
 	if err != nil {
-		return nil, nil, nil, fmt.Errorf("pulse: %w", err)
+		return nil, nil, fmt.Errorf("pulse: %w", err)
 	}
-	files, env, end, err := d.withLink(keepsFiles)()
+	files, env, err := d.withLink(keepsFiles)(r)
 	if err != nil {
 		_, _ = ours.Close(), theirs.Close()
-		return nil, nil, nil, err
+		return nil, nil, err
 	}
+	d.watchPulse(r, ours)
+	return append(files, theirs), env, nil
+}
+
+func (d *initd) watchPulse(r *role, ours *os.File) {
 	pulse := make(chan struct{})
-	r.pulse = pulse
+	r.pulsePipe, r.pulse = ours, pulse
 	go func() {
 		_, _ = ours.Read(make([]byte, 1)) // nothing is ever written
 		close(pulse)
@@ -38,11 +42,6 @@ func (d *initd) withPulse(r *role) ([]*os.File, []string, func(), error) {
 		default:
 		}
 	}()
-	return append(files, theirs), env, func() {
-		_ = ours.Close()
-		<-pulse
-		end()
-	}, nil
 }
 
 // lookAtPulse takes such a role for ended when its pulse has stopped. One of its threads may sleep in the kernel
@@ -61,7 +60,7 @@ func (d *initd) lookAtPulse(r *role) {
 	}
 	pid := r.pid
 	r.abandon(unix.WaitStatus(unix.SIGKILL))
-	if d.ending == 0 {
+	if d.ending == 0 && r.delay > 0 {
 		d.log.Warn("role ended", "op", r.name, "pid", pid, "again_in", r.delay)
 	}
 }

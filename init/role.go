@@ -3,6 +3,7 @@ package pid1
 import (
 	"fmt"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -36,27 +37,36 @@ type role struct {
 	delay   time.Duration
 	due     time.Time // when to start it, if pid is 0
 
-	// prepare gives the descriptors from 3 on and variables for the next life, and
-	// what to do when that has ended; the descriptors are closed by start.
-	prepare func() (files []*os.File, env []string, end func(), err error)
-	end     func()
+	status   unix.WaitStatus // of the last life
+	replaced bool            // this life was told to end, and the next one begins at once
 
-	pulse <-chan struct{} // closed when this life is over, though it may not be reaped yet; nil: only wait(2) tells
+	// prepare gives the descriptors from 3 on, which start closes, and variables for the next life.
+	prepare func(*role) (files []*os.File, env []string, err error)
+
+	// What it may give a life, until release.
+	link      *link
+	pulsePipe *os.File
+	pulse     <-chan struct{} // closed when this life is over, though it may not be reaped yet
 }
 
-// start runs the role. An error makes it due again later.
-func (r *role) start(exe string, now time.Time) error {
-	files, env, end, err := r.prepare()
+// start runs the role, with more variables. An error makes it due again later.
+func (r *role) start(exe string, more []string, now time.Time) (err error) {
+	defer func() {
+		if err != nil {
+			const notRun = 126 << 8 // as a shell says it
+			r.release()
+			r.retry(now)
+			r.status, err = notRun, fmt.Errorf("start role %s: %s: %w", r.name, exe, err)
+		}
+	}()
+	files, env, err := r.prepare(r)
 	if err != nil {
-		r.retry(now)
-		return fmt.Errorf("start role %s: %w", r.name, err)
+		return err
 	}
 	defer keeper.CloseAll(files)
 	null, err := os.Open(os.DevNull)
 	if err != nil {
-		end()
-		r.retry(now)
-		return fmt.Errorf("start role %s: %w", r.name, err)
+		return err
 	}
 	fds := []int{int(null.Fd()), 1, 2}
 	for _, f := range files {
@@ -67,15 +77,13 @@ func (r *role) start(exe string, now time.Time) error {
 	// to do without the role.
 	_ = sys.Ordinary(func() {
 		pid, err = launch(exe, append([]string{"ssi"}, r.args...),
-			append(append(os.Environ(), keeper.RoleEnv+"="+r.name), env...), fds, !r.ends)
+			slices.Concat(more, os.Environ(), []string{keeper.RoleEnv + "=" + r.name}, env), fds, !r.ends)
 	})
 	_ = null.Close()
 	if err != nil {
-		end()
-		r.retry(now)
-		return fmt.Errorf("start role %s: %s: %w", r.name, exe, err)
+		return err
 	}
-	r.pid, r.started, r.end = pid, now, end
+	r.pid, r.started = pid, now
 	// Protection from the out-of-memory killer is inherited from PID 1.
 	_ = os.WriteFile("/proc/"+strconv.Itoa(pid)+"/oom_score_adj", strconv.AppendInt(nil, int64(r.oomScore), 10), 0)
 	return nil
@@ -83,12 +91,36 @@ func (r *role) start(exe string, now time.Time) error {
 
 // exited notes how the role's process ended and when to start it again.
 func (r *role) exited(ws unix.WaitStatus, now time.Time) {
-	r.pid = 0
-	r.end()
+	r.pid, r.status = 0, ws
+	r.release()
+	if r.replaced {
+		r.replaced, r.delay, r.due = false, 0, time.Time{}
+		return
+	}
 	if now.Sub(r.started) >= healthy || ws.Exited() && ws.ExitStatus() == 0 {
 		r.delay = 0
 	}
 	r.retry(now)
+}
+
+// release closes what a life had.
+func (r *role) release() {
+	if r.pulsePipe != nil {
+		_ = r.pulsePipe.Close()
+		<-r.pulse
+	}
+	if l := r.link; l != nil {
+		if l.close(); l.rights == runsNode {
+			l.ring.put(l.recent)
+		}
+	}
+	r.link, r.pulsePipe, r.pulse = nil, nil, nil
+}
+
+// replace ends this life by a signal, and has the next one begin without a pause.
+func (r *role) replace(s unix.Signal) {
+	r.signal(s)
+	r.replaced, r.due = r.pid != 0, time.Time{}
 }
 
 // abandon kills the role, and takes it for ended with a status before wait(2) says so.

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -63,7 +64,6 @@ type initd struct {
 	children chan struct{} // something happened to a child; answered by seen
 	seen     chan struct{}
 	forked   chan struct{} // of capacity 1: there are children again
-	link     *link         // to the node role; nil: it does not run
 	mount    *role         // nil: none
 	rexecd   *role         // nil: none
 	cfs, iod *role         // nil: none
@@ -77,6 +77,11 @@ type initd struct {
 	starting *starting // nil: the machine has started
 	watchdog watchdog
 	ending   keeper.Ending // not 0: the machine is being ended
+
+	consoles  bool   // by addConsoles
+	installed string // the path of the program
+	trial     trial
+	reexecDue bool
 }
 
 // ByKernel reports whether the kernel started this program as process 1 of a
@@ -118,7 +123,7 @@ func newInitd(o Options) *initd {
 		if exe, err := os.Executable(); err == nil {
 			o.Exe = exe
 		} else {
-			o.Exe = "/proc/self/exe"
+			o.Exe = ownExe
 		}
 	}
 	if o.Node == nil {
@@ -135,7 +140,7 @@ func newInitd(o Options) *initd {
 	}
 	log := o.Log
 	if log == nil {
-		log = slog.New(slog.NewTextHandler(os.Stderr, nil))
+		log = slog.New(boot.NewLogHandler(os.Stderr, slog.HandlerOptions{}))
 	}
 	d := &initd{
 		o: o, log: log, isInit: os.Getpid() == 1,
@@ -201,11 +206,20 @@ func (d *initd) prepare() error {
 			note(d.useConsole())
 		}
 	}
+	if d.inWorld && keeper.OnMachine() {
+		note(d.useConsole())
+	}
+	if d.installed = d.o.Exe; d.installed == ownExe { // there was no /proc
+		d.installed = keeper.Exe()
+	}
+	if fd, err := strconv.Atoi(os.Getenv(stateEnv)); err == nil {
+		go d.watchChildren()
+		d.resume(fd)
+		return nil
+	}
 	var err error
 	if !d.inWorld { // else the one outside has the place
 		err = d.claim.take(d.o.RunDir)
-	} else if keeper.OnMachine() {
-		note(d.useConsole())
 	}
 	if err != nil && !d.machine {
 		unmount(d.mounts)
@@ -282,57 +296,12 @@ func (d *initd) listen() error {
 	return err
 }
 
-// prepareSpawn gives the spawn role its socket, and a link by which it leaves
-// files here: the gate's listener must outlive it and the node role.
-func (d *initd) prepareSpawn() ([]*os.File, []string, func(), error) {
-	if d.listener == nil {
-		if err := d.listen(); err != nil {
-			return nil, nil, nil, err
-		}
-	}
-	fd, err := unix.FcntlInt(d.listener.Fd(), unix.F_DUPFD_CLOEXEC, 3)
-	if err != nil {
-		return nil, nil, nil, fmt.Errorf("socket of the spawn role: %w", err)
-	}
-	socket := os.NewFile(uintptr(fd), "spawn")
-	l, theirs, err := newLink(d.log, d.store, d.ring, d.requests, keepsFiles)
-	if err != nil {
-		_ = socket.Close()
-		return nil, nil, nil, err
-	}
-	return []*os.File{socket, theirs}, []string{keeper.FDEnv + "=4", d.cgroupEnv()}, l.close, nil
-}
-
-// cgroupEnv tells a role where the users' processes are: rexecd ends the guests at a fence.
-func (d *initd) cgroupEnv() string { return keeper.CgroupEnv + "=" + string(d.cgroup) }
-
-// withLink is for a role that needs only a link by which it leaves files here, takes those
-// of others, and asks for what it may: the mount role leaves its file system, rexecd its socket and getty the
-// listener of whom it lets into the process space, for their next lives.
-func (d *initd) withLink(may rights) func() ([]*os.File, []string, func(), error) {
-	return func() ([]*os.File, []string, func(), error) {
-		l, theirs, err := newLink(d.log, d.store, d.ring, d.requests, may)
-		if err != nil {
-			return nil, nil, nil, err
-		}
-		env := []string{keeper.FDEnv + "=3"}
-		if may == keepsFiles || may == runsNode {
-			env = append(env, d.cgroupEnv())
-		}
-		if may != runsNode {
-			return []*os.File{theirs}, env, l.close, nil
-		}
-		d.link = l
-		return []*os.File{theirs}, env, func() { d.link = nil; l.close(); d.ring.put(l.recent) }, nil
-	}
-}
-
 // startRoles starts what is due.
 func (d *initd) startRoles() {
 	now := time.Now()
 	for _, r := range d.roles {
 		if r.pid == 0 && !r.off && !now.Before(r.due) {
-			if err := r.start(d.o.Exe, now); err != nil {
+			if err := r.start(d.o.Exe, d.roleEnv(), now); err != nil {
 				d.log.Error("role does not start", "op", r.name, "again_in", r.delay, "err", err)
 			}
 			d.tellForked()
@@ -356,11 +325,18 @@ func (d *initd) step() {
 	if !d.late.IsZero() && time.Until(d.late) <= 0 {
 		d.startLate(time.Now())
 	}
+	d.judge(time.Now())
+	if d.reexecDue && d.starting == nil {
+		d.reexec()
+		return
+	}
 	d.startRoles()
 	d.watchdog.ping(time.Now())
 	wait := d.watchdog.wait(time.Now())
-	if !d.late.IsZero() {
-		wait = min(wait, time.Until(d.late))
+	for _, at := range []time.Time{d.late, d.trial.until} {
+		if !at.IsZero() {
+			wait = min(wait, time.Until(at))
+		}
 	}
 	for _, r := range d.roles {
 		if r.pid == 0 && !r.off {
@@ -373,6 +349,9 @@ func (d *initd) step() {
 	case <-d.children:
 		d.lookAtChildren()
 	case s := <-d.signals:
+		if s.ending == 0 {
+			d.reexecDue = d.trial.verdict == ""
+		}
 		d.end(s.ending, s.by)
 	case r := <-d.requests:
 		d.requested(r)
@@ -388,6 +367,7 @@ func (d *initd) requested(r request) {
 	switch r.op {
 	case keeper.OpRespawn:
 		d.spawn.signal(unix.SIGKILL)
+		d.spawn.replaced = d.spawn.pid != 0 && d.trial.roles != nil // which is no failure of it
 	case keeper.OpAnew:
 		d.node.abandon(0)
 	case keeper.OpCFS:
@@ -400,6 +380,11 @@ func (d *initd) requested(r request) {
 			d.addWorld()
 		}
 		d.startLate(time.Now())
+		d.widenTrial()
+	case keeper.OpTry:
+		d.try(time.Duration(binary.BigEndian.Uint32([]byte(r.arg))) * time.Millisecond)
+	case keeper.OpReexec:
+		d.reexecDue = d.trial.verdict == keeper.TrialOn
 	case keeper.OpEnd:
 		d.end(keeper.Ending(r.arg[0]), "a role")
 	case keeper.OpSwitchRoot:
@@ -415,7 +400,7 @@ func (d *initd) requested(r request) {
 }
 
 func (d *initd) end(e keeper.Ending, by string) {
-	if d.ending == 0 {
+	if d.ending == 0 && e != 0 {
 		d.ending = e
 		d.log.Info("ending", "op", e.String(), "by", by)
 	}
@@ -444,7 +429,7 @@ func (d *initd) reap() (left bool) {
 			if d.starting != nil && r == d.starting.role {
 				d.starting.over, d.starting.status = true, ws
 				r.off = false
-			} else if d.ending == 0 && !r.ends {
+			} else if d.ending == 0 && !r.ends && r.delay > 0 {
 				d.log.Warn("role ended", "op", r.name, "pid", pid, "err", proc.Describe(ws), "again_in", r.delay)
 			}
 		}
@@ -453,7 +438,7 @@ func (d *initd) reap() (left bool) {
 
 // report has the node role told of a process.
 func (d *initd) report(e proc.Exit) {
-	l := d.link
+	l := d.node.link
 	if l == nil || !l.tell(e) {
 		d.ring.add(e)
 	}

@@ -15,7 +15,7 @@ import (
 // for an ending and the one that asks for it at once, which is in order here too.
 const sigAtOnce = 10
 
-// asked is an ending that a signal asks for.
+// asked is an ending that a signal asks for; 0: it is keeper.SigReexec.
 type asked struct {
 	ending keeper.Ending
 	by     string
@@ -27,6 +27,7 @@ func (d *initd) catchSignals() error {
 	list := []unix.Signal{
 		unix.SIGTERM, unix.SIGINT, unix.SIGPWR, unix.SIGUSR1, unix.SIGUSR2, unix.SIGHUP, unix.SIGQUIT, unix.SIGABRT,
 		unix.SIGSEGV, unix.SIGBUS, unix.SIGFPE, unix.SIGILL, unix.SIGTRAP, unix.SIGSYS, unix.SIGSTKFLT,
+		keeper.SigReexec,
 	}
 	for e := keeper.Halt; e <= keeper.Kexec; e++ {
 		list = append(list, e.Signal(), e.Signal()+sigAtOnce)
@@ -52,7 +53,7 @@ func (d *initd) readSignals(caught *sys.Signals) {
 		if d.inWorld && info.PID == 1 && info.Signal == unix.SIGTERM {
 			e = forcedEnding()
 		}
-		if e != 0 {
+		if e != 0 || info.Signal == keeper.SigReexec {
 			d.signals <- asked{e, "signal " + signalName(info.Signal)}
 		} else {
 			d.log.Info("a signal that asks for nothing here", "op", signalName(info.Signal), "pid", info.PID,

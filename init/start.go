@@ -102,9 +102,14 @@ func (d *initd) chooseRoles(machine bool) {
 		return
 	}
 	d.late = time.Now().Add(lateStart)
-	if !machine {
-		return
+	if machine {
+		d.addConsoles()
 	}
+}
+
+// addConsoles adds the roles that only a machine has.
+func (d *initd) addConsoles() {
+	d.consoles = true
 	for _, s := range d.o.Services {
 		d.roles = append(d.roles,
 			&role{name: s.Name, args: s.Args, oomScore: s.OOMScore, prepare: nothing, due: d.late})
@@ -135,14 +140,11 @@ func (d *initd) startLate(now time.Time) {
 	}
 }
 
-// nothing is for roles that need no descriptors.
-func nothing() ([]*os.File, []string, func(), error) { return nil, nil, func() {}, nil }
-
 // helper runs the role boot once more, at the end of the machine.
 func (d *initd) helper(limit time.Duration, arg string) {
 	r := &role{name: "boot " + arg, args: append(slices.Clone(d.o.Boot), arg), oomScore: -900, prepare: nothing}
 	d.roles = append(d.roles, r)
-	if err := r.start(d.o.Exe, time.Now()); err != nil {
+	if err := r.start(d.o.Exe, d.roleEnv(), time.Now()); err != nil {
 		d.log.Error("role does not start", "op", r.name, "err", err)
 		return
 	}

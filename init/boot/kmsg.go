@@ -81,7 +81,7 @@ func RoleLog(role string, level slog.Level, news ...string) *slog.Logger {
 			return slog.New(newKmsg(s, level))
 		}
 	}
-	return slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: level})).With("role", role)
+	return slog.New(NewLogHandler(os.Stderr, slog.HandlerOptions{Level: level})).With("role", role)
 }
 
 func openKmsg(name string) (*kmsgSink, error) {
@@ -94,8 +94,8 @@ func openKmsg(name string) (*kmsgSink, error) {
 
 func newKmsg(s *kmsgSink, level slog.Level) slog.Handler {
 	s.left, s.since = kmsgBurst, s.now()
-	text := slog.NewTextHandler(&s.buf,
-		&slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
+	text := NewLogHandler(&s.buf,
+		slog.HandlerOptions{Level: level, ReplaceAttr: func(groups []string, a slog.Attr) slog.Attr {
 			if len(groups) == 0 && (a.Key == slog.TimeKey || a.Key == slog.LevelKey) { // the kernel notes both
 				return slog.Attr{}
 			}
@@ -114,12 +114,18 @@ func (k kmsg) Handle(ctx context.Context, r slog.Record) error {
 		return nil
 	}
 	if s.dropped > 0 {
-		text := fmt.Sprintf("msg=\"messages dropped, there were too many\" count=%d", s.dropped)
-		if err := s.write(slog.LevelWarn, text, true); err != nil {
+		note := slog.NewRecord(r.Time, slog.LevelWarn, "messages dropped, there were too many", 0)
+		note.Add("count", s.dropped)
+		if err := k.put(ctx, note); err != nil {
 			return err
 		}
 		s.dropped = 0
 	}
+	return k.put(ctx, r)
+}
+
+func (k kmsg) put(ctx context.Context, r slog.Record) error {
+	s := k.sink
 	s.buf.Reset()
 	if err := k.Handler.Handle(ctx, r); err != nil {
 		return err
@@ -145,8 +151,8 @@ func (s *kmsgSink) allow() bool {
 // console.
 func (s *kmsgSink) write(l slog.Level, text string, operator bool) error {
 	p := severity(l)
-	_, err := io.WriteString(s.log,
-		shorten(fmt.Sprintf("<%d>ssi[%s]: %s", daemonFacility|p, s.name, text), maxKmsg)+"\n")
+	head := fmt.Sprintf("<%d>ssi[%s]: ", daemonFacility|p, s.name)
+	_, err := io.WriteString(s.log, shorten(head+shortenJSON(text, maxKmsg-len(head)), maxKmsg)+"\n")
 	if operator && s.console != nil && !s.shown(p) {
 		s.console(fmt.Sprintf("[%8.2f] %s: %s\r\n", sinceKernel().Seconds(), s.name, shorten(text, maxKmsg)))
 	}

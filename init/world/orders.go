@@ -8,6 +8,9 @@ import (
 	"path/filepath"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/keeper"
 	"ssi/service"
 )
 
@@ -34,7 +37,18 @@ func offerOrders(exe, args string) error {
 		write(filepath.Join(units, "sysinit.target.d/ssi.conf"), "[Unit]\nWants="+ordersUnit+".socket\n", 0o644))
 }
 
-// takeOrders has systemctl(1) find the unit's socket, until the services have ended.
+// reexecFile asks for what Reexec says: no signal leaves a PID namespace.
+const reexecFile = keeper.RunDir + "/world-reexec"
+
+// Reexec has process 1 of the machine execute the installed program within ordersPoll, if the caller is in a world.
+func Reexec() error {
+	if os.Getenv(keeper.WorldEnv) == "" {
+		return nil
+	}
+	return os.WriteFile(reexecFile, nil, 0o644)
+}
+
+// takeOrders has systemctl(1) find the unit's socket, and serves Reexec, until the services have ended.
 func (c Config) takeOrders(ended <-chan struct{}) {
 	told := false
 	for {
@@ -47,6 +61,9 @@ func (c Config) takeOrders(ended <-chan struct{}) {
 		case <-ended:
 			return
 		case <-time.After(pause):
+		}
+		if os.Remove(reexecFile) == nil && os.Getppid() == 1 {
+			_ = unix.Kill(1, keeper.SigReexec) // it is there
 		}
 		if err := swapSocket(privateSocket, service.SystemdSocket, service.RelaySocket); err != nil && !told {
 			told = true

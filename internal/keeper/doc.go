@@ -91,6 +91,9 @@ const (
 	OpIOD   Op = 'I' // the same for the role iod
 	OpAnew  Op = 'A' // kill the node role, and start it anew without waiting for its end; of that role
 
+	OpTry    Op = 'Y' // see Client.Try; followed by milliseconds, 4 bytes; of the node role
+	OpReexec Op = 'X' // see Client.Reexec; of that role
+
 	OpSwitchRoot Op = 'R' // followed by the path of the init in the new root; of the role boot
 	OpWatchdog   Op = 'W' // followed by seconds, 4 bytes; of the role boot
 )

@@ -1,9 +1,15 @@
 package keeper
 
 import (
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // HandOverMark is a file that the node role has while disks may move between nodes. Before PID 1 ends the role cfs it
@@ -27,5 +33,31 @@ func LastingRoles() []string { return []string{"init", "node", "mount", "spawn",
 // /proc, and what a program does to all processes does not reach them.
 func PassingRoles() []string {
 	return []string{"boot", "getty", "initctl", "world", "ssi-place", "bootfiles", "modprobe", "fstab", "relay", "pam",
-		"cfs", "hook", "iod"}
+		"cfs", "hook", "iod", "preflight"}
+}
+
+// RoleOf is which of LastingRoles, cfs and iod a process is, or "". It may be of another version than the caller.
+func RoleOf(pid int) string {
+	dir := "/proc/" + strconv.Itoa(pid)
+	var st unix.Stat_t
+	if unix.Stat(dir, &st) != nil || st.Uid != 0 {
+		return ""
+	}
+	var line [64]byte // each signal to a group comes here
+	if n, err := sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/comm\x00"), line[:]); err != nil ||
+		!isOurName(strings.TrimSpace(string(line[:n]))) {
+		return "" // the command line of others may be in memory that has to be waited for
+	}
+	n, _ := sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/cmdline\x00"), line[:]) // it has ended
+	rest, ours := strings.CutPrefix(string(line[:max(n, 0)]), "ssi\x00")
+	role, args, _ := strings.Cut(rest, "\x00")
+	if !ours || args != "" || role != "iod" && role != "cfs" && !slices.Contains(LastingRoles(), role) {
+		return ""
+	}
+	return role
+}
+
+// isOurName reports whether a role may have a name (proc_pid_comm(5)). It is "exe" by way of /proc/self/exe.
+func isOurName(comm string) bool {
+	return comm == "ssi" || comm == "exe" || strings.HasPrefix(filepath.Base(Exe()), comm)
 }

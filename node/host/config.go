@@ -66,7 +66,8 @@ func Owned() bool {
 	}
 	one, err1 := os.Stat("/proc/1/exe")
 	own, err2 := os.Stat("/proc/self/exe")
-	return err1 == nil && err2 == nil && os.SameFile(one, own)
+	return err1 == nil && err2 == nil && os.SameFile(one, own) ||
+		os.Getenv(boot.KmsgEnv) != "" // which only such a PID 1 sets: its file may have been replaced
 }
 
 // Log is the log of a role: where ssi is the init of the machine the kernel's,
