@@ -372,3 +372,11 @@ func (d *Devices) findNBD() (driver *nbd.Driver) {
 	}
 	return driver
 }
+
+// InUse reports whether a device is open between this node and another.
+func (d *Devices) InUse() bool {
+	d.mu.Lock()
+	open := len(d.files)
+	d.mu.Unlock()
+	return open > 0 || d.server.InUse()
+}

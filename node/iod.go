@@ -45,7 +45,7 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	add("the names of sockets", []iod.Part{sockets}, err)
 
 	devices, err := newDevices(h)
-	add("devices", []iod.Part{{Name: "devices", Run: devices.Run}}, err)
+	add("devices", []iod.Part{{Name: "devices", Run: devices.Run, InUse: devices.InUse}}, err)
 
 	h.API.Handle(special.MethodWake, special.Serve(func(_ context.Context, w futex.Word) error { return w.Wake() }))
 	ipc.Register(h)
@@ -62,10 +62,12 @@ func newObjects(h *iod.Host) ([]iod.Part, error) {
 	files := devshm.New(h, pages, func(ctx context.Context, f func() error) error {
 		return procfs.AwaitView(ctx, h.Keep, f)
 	})
-	parts := []iod.Part{{Name: "shared memory", Run: pages.Run}, {Name: "segments", Run: segments.Run}, files.Part()}
+	parts := []iod.Part{{Name: "shared memory", Run: pages.Run, InUse: pages.InUse},
+		{Name: "segments", Run: segments.Run}, files.Part()}
 	objects, err := sysv.New(h, segments)
 	if err != nil {
 		return append(parts, iod.Missing(h, "System V IPC", err)), nil
 	}
-	return append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status}), nil
+	return append(parts, iod.Part{Name: "System V IPC", Run: objects.Run, Status: objects.Status,
+		InUse: objects.InUse}), nil
 }

@@ -26,6 +26,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 		log.Error("start", "err", err)
 		return 1
 	}
+	retired := keeper.Retired()
 	keep, err := keeper.Open(log, nil)
 	if err != nil {
 		return fail(err)
@@ -54,7 +55,7 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	defer maker.Close()
 	d, err = rexec.NewDaemon(rexec.DaemonConfig{
 		Node: ident.Node, Spawn: spawner, Guests: guests, Places: maker, RunDir: keeper.RunDir, Log: log,
-		Context: contexts(log, keep),
+		Context: contexts(log, keep), Retired: retired,
 	})
 	if err != nil {
 		return fail(err)

@@ -4,13 +4,11 @@ import (
 	"os"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/keeper"
-	"ssi/internal/sys"
 )
 
 // roles finds the processes of the roles. Once each of them is there exactly once,
@@ -21,17 +19,13 @@ type roles struct {
 	known []int
 }
 
-// pids is the processes that run this program as one of the roles.
+// pids is the processes of the roles.
 func (r *roles) pids() []int {
-	own, err := os.Readlink("/proc/self/exe")
-	if err != nil {
-		return nil
-	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	seen := map[string]bool{}
 	for _, pid := range r.known {
-		seen[roleOf(pid, own)] = true
+		seen[keeper.RoleOf(pid)] = true
 	}
 	if !complete(r.known, seen) {
 		r.known, seen = nil, map[string]bool{}
@@ -44,7 +38,7 @@ func (r *roles) pids() []int {
 			if err != nil {
 				continue
 			}
-			if role := roleOf(pid, own); role != "" {
+			if role := keeper.RoleOf(pid); role != "" {
 				r.known = append(r.known, pid)
 				seen[role] = true
 			}
@@ -66,24 +60,4 @@ func complete(pids []int, seen map[string]bool) bool {
 		}
 	}
 	return len(pids) == len(all) && !slices.ContainsFunc(all, func(role string) bool { return !seen[role] })
-}
-
-// roleOf is the role of a process that runs the program own, or "".
-func roleOf(pid int, own string) string {
-	dir := "/proc/" + strconv.Itoa(pid)
-	exe, err := os.Readlink(dir + "/exe")
-	if err != nil || exe != own {
-		return ""
-	}
-	var line [64]byte // each signal to a group comes here
-	n, err := sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/cmdline\x00"), line[:])
-	if err != nil {
-		return ""
-	}
-	role, args, _ := strings.Cut(strings.TrimPrefix(string(line[:n]), "ssi\x00"), "\x00")
-	asked := role == "iod" || role == "cfs" && args == "" // else it is the command
-	if !asked && !slices.Contains(keeper.LastingRoles(), role) {
-		return ""
-	}
-	return role
 }

@@ -12,6 +12,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -36,6 +37,7 @@ const (
 	spareProcessors = 6
 	reportTime      = 2 * time.Second
 	startTime       = 2 * time.Second
+	quietTime       = time.Second / 2
 	endTime         = 3 * time.Second
 )
 
@@ -50,6 +52,8 @@ type Part struct {
 	Run func(ctx context.Context) error
 	// Status is what `cluster -v` shows of it, if anything. It must be quick.
 	Status func() api.PartInfo
+	// InUse reports whether a program would lose something if the role ended now. It must be quick.
+	InUse func() bool
 }
 
 // Missing stands for a part that could not be made.
@@ -75,6 +79,7 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	if err := keeper.Pulse(); err != nil {
 		return err
 	}
+	retired := keeper.Retired()
 	signalled, stop := signal.NotifyContext(context.Background(), unix.SIGTERM, unix.SIGINT)
 	defer stop()
 	ctx, fail := context.WithCancelCause(signalled)
@@ -93,7 +98,11 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	case <-ctx.Done():
 	}
 	if err == nil {
+		unused := make(chan struct{})
+		wg.Go(func() { h.awaitUnused(ctx, retired, parts, unused) })
 		select {
+		case <-unused:
+			return nil // as by a kill: the next life goes on with all
 		case <-ctx.Done():
 			if signalled.Err() == nil {
 				err = context.Cause(ctx)
@@ -115,6 +124,21 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 		return err
 	case <-time.After(endTime):
 		return errors.Join(err, errors.New("its parts do not end"))
+	}
+}
+
+// awaitUnused closes unused when the role is to retire, has nothing in use, and no node has called for quietTime.
+func (h *Host) awaitUnused(ctx context.Context, retired <-chan os.Signal, parts []Part, unused chan<- struct{}) {
+	select {
+	case <-retired:
+	case <-ctx.Done():
+	}
+	for calls := h.Transport.Served(); retry.Pause(ctx, quietTime) == nil; calls = h.Transport.Served() {
+		if !slices.ContainsFunc(parts, func(p Part) bool { return p.InUse != nil && p.InUse() }) &&
+			calls == h.Transport.Served() {
+			close(unused)
+			return
+		}
 	}
 }
 

@@ -233,3 +233,10 @@ func (s *Server) as(ctx context.Context, c *Caller, f func() error) error {
 		})
 	})
 }
+
+// InUse reports whether another node has a device open.
+func (s *Server) InUse() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.sessions) > 0
+}

@@ -316,3 +316,15 @@ func (s *Service) down(n id.Node, why error) {
 		}
 	}
 }
+
+// InUse reports whether an object is shared with another node.
+func (s *Service) InUse() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for o := range s.all {
+		if o.party != nil {
+			return true
+		}
+	}
+	return false
+}

@@ -92,7 +92,9 @@ func New(h *iod.Host, inView func(func() error) error) *Relay {
 func (r *Relay) Handle(kind string, d Dialer) { r.dialers[kind] = d }
 
 // Part is the relay as a part of the role.
-func (r *Relay) Part() iod.Part { return iod.Part{Name: "sockets", Run: r.run, Status: r.status} }
+func (r *Relay) Part() iod.Part {
+	return iod.Part{Name: "sockets", Run: r.run, Status: r.status, InUse: r.InUse}
+}
 
 func (r *Relay) run(ctx context.Context) error {
 	<-ctx.Done()
@@ -267,4 +269,11 @@ func (r *Relay) deaf(_ context.Context, number *wrapperspb.UInt64Value) (*emptyp
 		}
 	}
 	return &emptypb.Empty{}, nil
+}
+
+// InUse reports whether there is a link.
+func (r *Relay) InUse() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return len(r.links)+len(r.offers) > 0
 }

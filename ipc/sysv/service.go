@@ -105,3 +105,10 @@ func (s *Service) Status() (p api.PartInfo) {
 	}
 	return p
 }
+
+// InUse reports whether a process of another node waits here, or has something to undo.
+func (s *Service) InUse() bool {
+	s.deputies.mu.Lock()
+	defer s.deputies.mu.Unlock()
+	return s.deputies.taken > 0
+}

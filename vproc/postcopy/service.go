@@ -72,3 +72,10 @@ func (s *Service) Pulling() bool {
 	defer s.mu.Unlock()
 	return len(s.pulls) > 0
 }
+
+// InUse reports whether memory is on its way.
+func (s *Service) InUse() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.loans)+len(s.pulls) > 0
+}

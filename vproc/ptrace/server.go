@@ -7,7 +7,6 @@ import (
 	"log/slog"
 	"os"
 	"runtime"
-	"strings"
 	"sync"
 	"time"
 
@@ -17,6 +16,7 @@ import (
 	"ssi/cluster/member"
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/rate"
 	"ssi/internal/sys"
 )
@@ -69,15 +69,11 @@ func New(c Config) (*Server, error) {
 	if !ok {
 		return nil, errors.New("ptrace: there is no call rexecve")
 	}
-	exe, err := os.Readlink("/proc/self/exe")
-	if err != nil {
-		return nil, fmt.Errorf("ptrace: %w", err)
-	}
 	if c.Root == nil {
 		c.Root = OwnRoot
 	}
 	s := &Server{
-		cfg: c, nr: uint64(row.X64), exe: strings.TrimSuffix(exe, " (deleted)"), // replaced by a newer one
+		cfg: c, nr: uint64(row.X64), exe: keeper.Exe(),
 		checks: make(chan struct{}, maxChecks), callers: map[int32]bool{},
 	}
 	s.ctx, s.cancel = context.WithCancel(context.Background())

@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ssi/internal/errno"
@@ -36,12 +37,13 @@ type Guests interface {
 
 // DaemonConfig is what a Daemon works with.
 type DaemonConfig struct {
-	Node   id.Node
-	Spawn  Spawner // for users of this node
-	Guests Guests  // for those of others
-	Places Places  // nil: every command gets a PID of this node
-	RunDir string  // default /run/ssi; attached commands are noted in RunDir/rexec
-	Log    *slog.Logger
+	Node    id.Node
+	Spawn   Spawner // for users of this node
+	Guests  Guests  // for those of others
+	Places  Places  // nil: every command gets a PID of this node
+	RunDir  string  // default /run/ssi; attached commands are noted in RunDir/rexec
+	Log     *slog.Logger
+	Retired <-chan os.Signal // see keeper.Retired: Serve returns then, once it has nothing
 	// Context is ctxnode.Spaces.Open, or gives -1 if this node has no devices of others; nil: it has none.
 	Context func(context.Context, id.Node) (ns, root int, err error)
 }
@@ -58,6 +60,7 @@ type Daemon struct {
 	shelf    *keeper.Shelf // of their journals
 	pages    *pages
 	tasks    sync.WaitGroup // besides the handlers
+	conns    atomic.Int32   // that are being served
 
 	commands  int                          // of handlers; these are guarded by its mu
 	running   map[int32]*process           // attached commands, by PID
@@ -145,27 +148,39 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		d.log.Warn("commands of this node's users would not survive a crash of this daemon", "op", "rexec", "err", err)
 	}
 	d.tasks.Go(func() {
-		select {
-		case <-ctx.Done():
-		case <-keep.Done():
-		case <-d.ctx.Done():
+		for {
+			select {
+			case <-d.c.Retired:
+				lookSoon(l)
+				continue
+			case <-ctx.Done():
+			case <-keep.Done():
+			case <-d.ctx.Done():
+			}
+			_ = l.Close()
+			return
 		}
-		_ = l.Close()
 	})
 	for {
 		conn, err := l.Accept()
-		if errors.Is(err, net.ErrClosed) {
+		switch late := errors.Is(err, os.ErrDeadlineExceeded); {
+		case errors.Is(err, net.ErrClosed), late && d.unused(): // who connects now waits for the next life
 			return nil
-		}
-		if err != nil {
+		case late:
+			lookSoon(l)
+		case err != nil:
 			return err
+		default:
+			d.conns.Add(1)
+			d.tasks.Go(func() { d.serve(conn) })
 		}
-		d.tasks.Go(func() { d.serve(conn) })
 	}
 }
 
 // serve serves one connection.
 func (d *Daemon) serve(conn net.Conn) {
+	uncount := sync.OnceFunc(func() { d.conns.Add(-1) })
+	defer uncount()
 	stop := context.AfterFunc(d.ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })
 	var head [3]byte
 	_, err := io.ReadFull(conn, head[:])
@@ -175,6 +190,9 @@ func (d *Daemon) serve(conn net.Conn) {
 		return
 	}
 	node := id.Node(binary.BigEndian.Uint16(head[1:]))
+	if head[0] == forControl || head[0] == forGuests || head[0] == forOwner { // they stay, and are made anew
+		uncount()
+	}
 	switch head[0] {
 	case forControl:
 		d.serveControl(node, conn)

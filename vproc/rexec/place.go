@@ -40,6 +40,8 @@ type Places interface {
 	Foreground(session, group int32) error
 	// Gone is told that a process at home has ended which may be a parent or leader here.
 	Gone(pid int32)
+	// InUse reports whether a process needs a stand-in.
+	InUse() bool
 	// Release is told that a process has ended.
 	Release(pid int32)
 }

@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -25,6 +26,8 @@ const listenFD = 3
 
 // server is the state of the role's one thread.
 type server struct {
+	busy sync.Mutex // held from before a request is read until it is answered
+
 	log  *slog.Logger
 	exe  string
 	nice int
@@ -68,6 +71,7 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 		}
 	}
 	proc.DefaultSignals() // and a log that nobody reads (SIGPIPE) may not end the role
+	retired := keeper.Retired()
 	unix.CloseOnExec(listenFD)
 	if err := unix.SetNonblock(listenFD, false); err != nil {
 		log.Error("spawn role: no socket from PID 1 (only `ssi init` starts this role)", "op", "spawn", "err", err)
@@ -79,10 +83,6 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 		return 1
 	}
 	defer func() { _ = keep.Close() }()
-	exe, err := os.Executable()
-	if err != nil {
-		exe = "/proc/self/exe"
-	}
 	nice, err := unix.Getpriority(unix.PRIO_PROCESS, 0)
 	if err != nil {
 		nice = 20 // the system call returns 20-nice
@@ -95,7 +95,13 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 		}
 	}
 	sys.ReleaseText() // most of what the start of the program touched is never used again
-	s := &server{log: log, exe: exe, nice: 20 - nice, hard: sys.Can(unix.CAP_SYS_RESOURCE), home: home, views: views}
+	s := &server{log: log, exe: keeper.Exe(), nice: 20 - nice, hard: sys.Can(unix.CAP_SYS_RESOURCE), home: home,
+		views: views}
+	go func() { // it ends with the process. Who has asked and was not read asks the next life.
+		<-retired
+		s.busy.Lock()
+		os.Exit(0)
+	}()
 	if !s.hard {
 		log.Warn("without CAP_SYS_RESOURCE remote commands get the soft limits of their callers only, "+
 			"not the hard ones", "op", "spawn")
@@ -125,18 +131,27 @@ func (s *server) connection(fd int) error {
 	if cred.Uid != 0 {
 		return fmt.Errorf("process %d of user %d is refused: only root may ask", cred.Pid, cred.Uid)
 	}
-	for {
-		spec, files, err := s.receive(fd)
-		if err != nil || spec == nil {
-			closeFDs(files)
-			return err
+	for more := true; more && err == nil; {
+		if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, -1); err == unix.EINTR {
+			continue
 		}
-		pid, pidfd, failure := s.spawn(spec, files)
-		closeFDs(files)
-		if err := answer(fd, pid, pidfd, failure); err != nil {
-			return err
-		}
+		more, err = s.request(fd)
 	}
+	return err
+}
+
+// request serves one, if there is one more.
+func (s *server) request(fd int) (more bool, err error) {
+	s.busy.Lock()
+	defer s.busy.Unlock()
+	spec, files, err := s.receive(fd)
+	if err != nil || spec == nil {
+		closeFDs(files)
+		return false, err
+	}
+	pid, pidfd, failure := s.spawn(spec, files)
+	closeFDs(files)
+	return true, answer(fd, pid, pidfd, failure)
 }
 
 // receive reads one request; spec is nil if there is no more.

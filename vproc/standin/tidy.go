@@ -139,3 +139,10 @@ func valueOf(env []string, name string) string {
 	}
 	return ""
 }
+
+// InUse reports whether there is a stand-in beside the one that makes the others.
+func (m *Maker) InUse() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return len(m.all) > 1 || len(m.all) == 1 && m.root == 0
+}

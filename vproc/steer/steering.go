@@ -86,3 +86,11 @@ func (s *Steering) Close() {
 	s.mu.Unlock()
 	s.wg.Wait()
 }
+
+// InUse reports whether a process depends on it.
+func (s *Steering) InUse() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.routes)+len(s.relays)+len(s.forwarders)+len(s.draining)+len(s.files)+len(s.guestFiles)+
+		len(s.guests) > 0
+}

@@ -1,0 +1,23 @@
+package rexec
+
+import (
+	"net"
+	"time"
+)
+
+// retireTime is how often a daemon that is to retire looks whether it can.
+const retireTime = 200 * time.Millisecond
+
+// lookSoon has the loop that accepts do that: nothing begins meanwhile.
+func lookSoon(l net.Listener) {
+	_ = l.(*net.UnixListener).SetDeadline(time.Now().Add(retireTime)) // or it is closed
+}
+
+// unused reports whether no process would notice the end of the daemon.
+func (d *Daemon) unused() bool {
+	d.mu.Lock()
+	has := int(d.conns.Load()) + d.commands + len(d.running) + len(d.bonds) + len(d.held) + len(d.heirs) +
+		len(d.remnants) + len(d.expected)
+	d.mu.Unlock()
+	return has == 0 && !d.steering.InUse() && !d.pages.InUse() && (d.c.Places == nil || !d.c.Places.InUse())
+}
