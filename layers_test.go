@@ -32,6 +32,9 @@ cfs/nfsd                                             # the kernel's NFS server
 cfs/cfsd                                             # the role that runs the clients and servers of a node
 cfs                                                  # the root that machines share
 backup                                               # snapshots of a cluster
+upgrade/release monitor/support                      # packages of ssi, verified; a node's part of a support bundle
+upgrade monitor                                      # replaces ssi on a node; what there is to see of a cluster
+web                                                  # the web view
 ipc/coherence                                        # which node may use a page
 ipc/names                                            # which node has a name
 ipc/relay                                            # joins sockets and pipes of two nodes

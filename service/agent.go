@@ -280,7 +280,7 @@ func (s *Services) look(ctx context.Context, wg *sync.WaitGroup) error {
 	for _, name := range left {
 		hold(&next, name, self, false)
 	}
-	around := Around{Able: able(next.Nodes, members), Init: members.Init, Home: root.Node}
+	around := Around{Able: able(next.Nodes, members), Init: initFor(view, members), Home: root.Node}
 	if root.Outside {
 		around.Home = 0
 	}

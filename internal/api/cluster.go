@@ -79,6 +79,9 @@ type NodeInfo struct {
 	Machine *MachineReport `json:"machine,omitempty"`
 }
 
+// Works reports whether it is a member that has started, and is not leaving.
+func (n NodeInfo) Works() bool { return n.State == Up || n.State == Shutdown }
+
 // StatusParams asks for the cluster as this node sees it.
 type StatusParams struct {
 	// Barrier first waits until this node has seen everything that was decided

@@ -45,6 +45,12 @@ func methods() []method {
 		{MethodCFSStatus, struct{}{}, CFSStatus{}}, {MethodCFSWho, CFSWhoParams{}, CFSUsers{}},
 		{MethodCFSMove, CFSMoveParams{}, struct{}{}},
 		{MethodSnapshot, SnapshotParams{}, Snapshot{}},
+		{MethodUpgradeStatus, UpgradeParams{}, UpgradeStatus{}}, {MethodUpgradeStage, UpgradeParams{}, struct{}{}},
+		{MethodUpgradeSwitch, UpgradeParams{}, struct{}{}},
+		{MethodFacts, struct{}{}, Facts{}}, {MethodSupport, SupportParams{}, SupportFiles{}},
+		{MethodWebStatus, struct{}{}, WebStatus{}}, {MethodWebSwitch, WebSwitchParams{}, WebStatus{}},
+		{MethodWebLogin, WebLoginParams{}, WebLink{}}, {MethodWebLogout, struct{}{}, struct{}{}},
+		{MethodWebToken, WebTokenParams{}, WebToken{}},
 		{ProcessShell, struct{}{}, struct{}{}},
 	}
 }

@@ -45,6 +45,8 @@ const (
 	Path = "/etc/ssi/ssi.toml"
 	// Port is the TCP port of ssi.
 	Port = 1985
+	// LogJSON is the value of log_format for lines of JSON.
+	LogJSON = "json"
 
 	// MaxFile is the size limit of the file in bytes.
 	MaxFile = 1 << 20
@@ -68,6 +70,8 @@ type Config struct {
 	Classes   []string `toml:"classes"`    // for onclass
 	MaxVoters int      `toml:"max_voters"` // 1, 3, 5 or 7
 	LogLevel  string   `toml:"log_level"`  // debug, info, warn, error
+	LogFormat string   `toml:"log_format"` // text or LogJSON
+	Rack      string   `toml:"rack"`       // what it may fail together with; "" is not known
 	JoinFile  string   `toml:"join_file"`  // token and addresses, used while the node has no certificate
 	StateDir  string   `toml:"state_dir"`  // certificates and the log of the consensus
 	HooksDir  string   `toml:"hooks_dir"`  // holds nodeup.d and nodedown.d
@@ -83,6 +87,7 @@ type Config struct {
 	Time         Time        `toml:"time"`
 	CVIP         CVIP        `toml:"cvip"`
 	Devices      Devices     `toml:"devices"`
+	Web          Web         `toml:"web"`
 	Storage      []Storage   `toml:"storage"`
 }
 
@@ -94,6 +99,7 @@ func Default() Config {
 		Capable:   true,
 		MaxVoters: 7,
 		LogLevel:  "info",
+		LogFormat: "text",
 		JoinFile:  "/etc/ssi/join",
 		StateDir:  "/var/lib/ssi",
 		HooksDir:  "/etc/ssi",
@@ -202,6 +208,8 @@ func (c Config) check() (path string, err error) {
 		setting{"classes", checkClasses(c.Classes)},
 		setting{"max_voters", checkVoters(c.MaxVoters)},
 		setting{"log_level", oneOf("level", c.LogLevel, "debug", "info", "warn", "error")},
+		setting{"log_format", oneOf("format", c.LogFormat, "text", LogJSON)},
+		setting{"rack", optional(c.Rack, checkHostname)},
 		setting{"join_file", checkPath(c.JoinFile)},
 		setting{"state_dir", checkPath(c.StateDir)},
 		setting{"hooks_dir", checkPath(c.HooksDir)},
@@ -212,7 +220,7 @@ func (c Config) check() (path string, err error) {
 		name  string
 		check func() (key string, err error)
 	}{{"", c.checkNetwork}, {"machine", c.Machine.check}, {"netboot", c.Netboot.check}, {"time", c.Time.check},
-		{"cvip", c.CVIP.Check}, {"devices", c.Devices.check}, {"", c.checkStorage}} {
+		{"cvip", c.CVIP.Check}, {"devices", c.Devices.check}, {"web", c.Web.Check}, {"", c.checkStorage}} {
 		if err == nil {
 			path, err = table.check()
 			path = join(table.name, path)

@@ -37,6 +37,7 @@ func TestExample(t *testing.T) {
 	want.Netboot.DNS, want.Netboot.Classes, want.Netboot.Include = []string{}, []string{}, []string{}
 	want.Time.Servers, want.Machine.Swap = []string{}, []string{}
 	want.CVIP.Address, want.CVIP.Directors = []string{}, []string{}
+	want.Web.Names = []string{}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("the documented defaults are not those of the program:\n%s", diff)
 	}

@@ -35,7 +35,7 @@ func Words(cmdline string) []string {
 //	ssi.bootif=52:54:00:12:34:56 the same
 //	ssi.net=SETTING,SETTING,...  an interface, as an [[interface]] table; may be repeated
 //	ssi.name= ssi.addr= ssi.listen= ssi.log_level= ssi.classes=A,B ssi.capable=
-//	ssi.interconnect=A,B ssi.time=SERVER,SERVER ssi.services=
+//	ssi.interconnect=A,B ssi.time=SERVER,SERVER ssi.services= ssi.log_format= ssi.rack=
 //
 // The settings of ssi.net are name, mac, driver, address, gateway, dns, mtu,
 // role, vlan (its id), parent, bond (its mode), member, miimon, primary and
@@ -53,7 +53,7 @@ func FromParams(words []string) (Config, error) {
 	boot := ""
 	var nets []string
 	texts := map[string]*string{"ssi.name": &c.Name, "ssi.addr": &c.Addr, "ssi.listen": &c.Listen,
-		"ssi.log_level": &c.LogLevel}
+		"ssi.log_level": &c.LogLevel, "ssi.log_format": &c.LogFormat, "ssi.rack": &c.Rack}
 	lists := map[string]*[]string{"ssi.classes": &c.Classes, "ssi.interconnect": &c.Interconnect,
 		"ssi.time": &c.Time.Servers}
 	flags := map[string]*bool{"ssi.capable": &c.Capable, "ssi.services": &c.Machine.Services}

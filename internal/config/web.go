@@ -1,0 +1,43 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+)
+
+// WebListen is where the web view listens unless somebody says otherwise.
+const WebListen = ":1986"
+
+const maxWebNames = 32
+
+// Web is the table [web].
+type Web struct {
+	Listen string   `toml:"listen"` // [IP]:PORT; "": as `ssi web` says
+	Names  []string `toml:"names"`  // more host names and addresses for the certificate
+	Cert   string   `toml:"cert"`   // file with a chain of another authority, in PEM
+	Key    string   `toml:"key"`    // of that
+}
+
+// Check returns the first setting that is wrong.
+func (w Web) Check() (key string, err error) {
+	if w.Cert == "" && w.Key != "" {
+		return "key", errors.New("it needs `cert`")
+	} else if w.Cert != "" && w.Key == "" {
+		return "cert", errors.New("it needs `key`")
+	}
+	return firstWrong(setting{"listen", optional(w.Listen, checkListen)}, setting{"names", checkWebNames(w.Names)},
+		setting{"cert", optional(w.Cert, checkPath)}, setting{"key", optional(w.Key, checkPath)})
+}
+
+func checkWebNames(names []string) error {
+	if len(names) > maxWebNames {
+		return fmt.Errorf("%d names; at most %d are allowed", len(names), maxWebNames)
+	}
+	for _, name := range names {
+		if _, err := netip.ParseAddr(name); err != nil && checkHostname(name) != nil {
+			return fmt.Errorf("%q is no host name and no IP address", name)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,187 @@
+package upgrade
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"time"
+
+	"ssi/cluster"
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+	"ssi/internal/whole"
+)
+
+const (
+	stepTime = 20 * time.Second
+	// probation is how long new roles have to last before PID 1 follows them.
+	probation  = time.Second
+	recordFile = keeper.RunDir + "/upgrade.json"
+)
+
+// record is how far a switch is. Daemons of both versions read it.
+type record struct {
+	Step   string `json:"step,omitempty"` // none: it is over
+	SHA256 string `json:"sha256"`         // of the new program
+	Error  string `json:"error,omitempty"`
+}
+
+// The steps.
+const (
+	stepForth = "forth" // the new program is installed and tried
+	stepBack  = "back"  // the same for the former one
+)
+
+func readRecord() (r record) {
+	b, _ := os.ReadFile(recordFile) // there was no switch
+	_ = json.Unmarshal(b, &r)
+	return r
+}
+
+func (r record) write() error {
+	b, _ := json.Marshal(r) // plain data
+	return whole.Write(recordFile, 0o644, b)
+}
+
+// Happened reports whether this node has switched since its start, or is about to.
+func Happened() bool { return readRecord() != record{} }
+
+// begin serves api.MethodUpgradeSwitch.
+func (a *Agent) begin(_ context.Context, p api.UpgradeParams) (none struct{}, err error) {
+	if err := a.occupy(); err != nil {
+		return none, err
+	}
+	defer a.busy.Unlock()
+	if p.SHA256 == "" || a.sums.of(a.stagedPath()) != p.SHA256 {
+		return none, errno.New(errno.Stale, "", 0, "somebody has given it another program meanwhile")
+	}
+	r := record{Step: stepForth, SHA256: p.SHA256}
+	if err = r.write(); err == nil {
+		a.begun <- r
+	}
+	return none, err
+}
+
+// Run goes on with the switch of an earlier daemon, and makes those that are asked for, until ctx ends.
+func (a *Agent) Run(ctx context.Context) error {
+	if a.left.Step != "" {
+		if _, err := a.Cluster.Serving().Wait(ctx, func(s cluster.Serving) bool { return s.OK }); err == nil {
+			a.finish(ctx, a.resume(ctx, a.left))
+		}
+	}
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case r := <-a.begun:
+			a.Log.Info("switching to another program", "op", "upgrade", "sha256", r.SHA256)
+			if err := a.takeTurn(ctx); err != nil {
+				r.Error = err.Error()
+			} else {
+				r = a.goBack(ctx, r, a.try(ctx, a.stagedPath()).Error())
+			}
+			a.finish(ctx, r)
+		}
+	}
+}
+
+// try installs a program and has it tried. That ends this daemon, so it only returns with an error.
+func (a *Agent) try(ctx context.Context, program string) error {
+	if err := a.install(ctx, program); err != nil {
+		return err
+	}
+	_ = os.Remove(a.stagedPath()) // the way back needs its room
+	limit := keeper.TrialTime     // an election comes first
+	if a.lendInit(ctx) && program != ownExe {
+		limit = a.Cluster.NodeLease() / 2
+	}
+	return cmp.Or(a.Keep.Try(limit), retry.Pause(ctx, stepTime), errors.New("PID 1 does not try the program"))
+}
+
+// goBack installs the program of this daemon again, and returns only if that fails or is not needed.
+func (a *Agent) goBack(ctx context.Context, r record, why string) record {
+	r.Step, r.Error = stepBack, why
+	if ctx.Err() == nil && a.sums.of(keeper.Exe()) != a.sums.of(ownExe) {
+		err := r.write()
+		if err == nil {
+			err = a.try(ctx, ownExe)
+		}
+		r.Error += fmt.Sprintf("; put the former program at %s before the node starts anew: %v", keeper.Exe(), err)
+	}
+	return r
+}
+
+// resume is for a daemon that has started during a switch.
+func (a *Agent) resume(ctx context.Context, r record) record {
+	switch verdict := os.Getenv(keeper.TrialEnv); {
+	case verdict == keeper.TrialOn:
+		if err := a.confirm(ctx); err != nil {
+			r.Error = cmp.Or(r.Error, err.Error())
+		}
+	case r.Step == stepBack:
+	case verdict == "" && a.sums.of(ownExe) == r.SHA256: // the last daemon has crashed, before or after the trial
+		r.Error = a.try(ctx, ownExe).Error()
+	default:
+		return a.goBack(ctx, r, cmp.Or(verdict, "its daemon ended before the program was installed"))
+	}
+	return r
+}
+
+// confirm ends a trial if the roles work. Else it waits for PID 1 to go back.
+func (a *Agent) confirm(ctx context.Context) error {
+	err := errors.New("they have not started")
+	if !soon(ctx, func(ctx context.Context) bool {
+		if installed("mount", "spawn", "cfs") && retry.Pause(ctx, probation) == nil {
+			err = cmp.Or(a.Answer(ctx), a.Cluster.Barrier(ctx))
+		}
+		return err == nil
+	}) {
+		a.Log.Error("the new roles do not work", "op", "upgrade", "err", err)
+		return cmp.Or(retry.Pause(ctx, keeper.TrialTime), err)
+	}
+	if err := a.Keep.Reexec(); err != nil {
+		return err
+	} else if !soon(ctx, func(context.Context) bool { return installed("init") }) {
+		return errors.New("PID 1 has not executed the program; its log says why")
+	}
+	return a.Outside()
+}
+
+// installed reports whether none of these roles runs another file than this daemon.
+func installed(names ...string) bool {
+	own, _ := os.Stat(ownExe) // else nothing is the same
+	all := roles()
+	for _, name := range names {
+		if its, err := os.Stat(all[name]); err == nil && !os.SameFile(own, its) {
+			return false
+		}
+	}
+	return true
+}
+
+// finish lets the next node have its turn. If this daemon ends before, the next one does.
+func (a *Agent) finish(ctx context.Context, r record) {
+	for range retry.Until(ctx, 50*time.Millisecond, time.Second) {
+		if r.Step = ""; ctx.Err() == nil && a.endTurn(ctx) == nil && r.write() == nil {
+			a.Log.Info("the switch is over", "op", "upgrade", "version", a.Version, "err", r.Error)
+			return
+		}
+	}
+}
+
+// soon reports whether something is so within stepTime.
+func soon(ctx context.Context, is func(context.Context) bool) bool {
+	ctx, cancel := context.WithTimeout(ctx, stepTime)
+	defer cancel()
+	for range retry.Until(ctx, 5*time.Millisecond, 50*time.Millisecond) {
+		if is(ctx) {
+			return true
+		}
+	}
+	return false
+}

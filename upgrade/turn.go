@@ -1,0 +1,78 @@
+package upgrade
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+
+	"ssi/cluster/ics"
+	"ssi/cluster/registry"
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+)
+
+// methodYield asks the leader to pass init on: id.Node → nothing.
+const methodYield = "ssi.upgrade.Yield"
+
+// turn is whose it is, if anybody's, and the revision of the key.
+func (a *Agent) turn(ctx context.Context) (t api.UpgradeTurn, revision uint64, err error) {
+	view, err := a.Cluster.Registry().View(ctx)
+	if e, none := view.Get(api.KeyUpgrade); none == nil {
+		revision = e.Mod
+		_ = json.Unmarshal(e.Value, &t) // else it is nobody's
+	}
+	if n := a.Cluster.Members().Load().Get(t.Node); !n.State.Alive() || n.Incarnation != t.Life {
+		t = api.UpgradeTurn{}
+	}
+	return t, revision, err
+}
+
+func (a *Agent) takeTurn(ctx context.Context) error {
+	c := a.Cluster
+	t, revision, err := a.turn(ctx)
+	if err != nil {
+		return err
+	} else if t.Node != 0 && t.Node != c.Self() {
+		return errno.New(errno.Exists, "", 0, "node %d is being upgraded; wait for the end of that", t.Node)
+	}
+	t = api.UpgradeTurn{Node: c.Self(), Life: c.Incarnation(), Init: c.Members().Load().Init == c.Self()}
+	b, _ := json.Marshal(t) // plain data
+	_, err = c.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyUpgrade, revision)},
+		registry.PutOp(api.KeyUpgrade, b, 0))
+	return err
+}
+
+// endTurn undoes that and lendInit.
+func (a *Agent) endTurn(ctx context.Context) error {
+	c := a.Cluster
+	t, revision, err := a.turn(ctx)
+	if err != nil || t.Node != c.Self() {
+		return err
+	}
+	if t.Init && !soon(ctx, func(ctx context.Context) bool {
+		_, _ = ics.CallJSON[struct{}](ctx, c.Transport(), c.Status().Load().Leader, methodYield, t.Node) // once more
+		return c.Members().Load().Init == t.Node
+	}) {
+		a.Log.Warn("init stays with another node", "op", "upgrade")
+	}
+	_, err = c.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyUpgrade, revision)},
+		registry.DeleteOp(api.KeyUpgrade))
+	return err
+}
+
+func (a *Agent) yield(ctx context.Context, to id.Node) (struct{}, error) {
+	return struct{}{}, a.Cluster.Yield(ctx, to)
+}
+
+// lendInit spares the cluster an election, and reports whether another node leads now.
+func (a *Agent) lendInit(ctx context.Context) bool {
+	c := a.Cluster
+	return slices.ContainsFunc(c.Status().Load().Voters, func(n id.Node) bool {
+		other := c.Members().Load().Get(n)
+		return n != c.Self() && other.State.Alive() && other.Info.Capable
+	}) && soon(ctx, func(ctx context.Context) bool {
+		// With most of its lease left, there is time to go back.
+		return c.Yield(ctx, 0) == nil && c.Members().Load().Init != c.Self() && c.LeaseLeft() > c.NodeLease()*3/4
+	})
+}
