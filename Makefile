@@ -22,6 +22,8 @@ APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux gr
 # Machines, what boots them, and what they are compared with.
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
 	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra
+# The web view, metrics and signatures; npm, unless there is one.
+APT += chromium libnss3-tools openssl prometheus minisign $(if $(shell command -v npm),,npm)
 
 # What Go's cache says of a package that has not changed is right, but where a test builds the program (SYSTEM): the cache
 # does not know of that. The linter does what vet does.
@@ -47,7 +49,7 @@ MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-dlm test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover test-mirror bench-mirror bench-snapshot bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-dlm test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover test-mirror bench-mirror bench-snapshot bench-web bench-upgrade bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -61,8 +63,12 @@ cross: ## arm64 compiles
 lab: build ## three nodes on this machine and a shell on node 1
 	./ssi lab run -n 3
 
-deps: ## install by apt what the tests need, or say what is missing
+deps: ## install by apt and npm what the tests need, or say what is missing
 	@.ci/deps $(APT)
+	@$(MAKE) -s web/node_modules
+
+web/node_modules: web/package-lock.json
+	npm ci --silent --prefix web && touch $@
 
 # What only computes gets what all others leave of the processors: nodes of labs must hear from each other in time, and the
 # kernel of a machine that gets no processor for seconds panics.
@@ -145,11 +151,17 @@ bench-takeover: deps ## measure the pause of programs when the server of their d
 test-mirror: deps ## mirrors by DRBD in machines: bad disks, a server that stands still, SSI_TEST_KILLS power cuts
 	go test -count=1 -v -p 1 -parallel 1 -timeout 0 -run 'TestMachine$$|TestMachinesMirror' ./cfs/drbd ./test
 
-bench-mirror: deps ## measure writes to a mirror, and its pauses; SSI_TEST_PROFILE names the timing
-	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestMachinesMirrorKills ./test
+bench-mirror: deps ## measure writes to a mirror, and its pauses beside Pacemaker; SSI_TEST_PROFILE names the timing
+	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run 'TestMachinesMirrorKills|TestPacemakerTimes' ./test
 
 bench-snapshot: deps ## measure snapshot and restore beside tar; it needs 25 GB
 	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestSnapshotTimes ./test
+
+bench-web: deps ## measure the load of the web view, and what ten viewers of 127 simulated nodes cost
+	SSI_BENCH=1 go test -count=1 -v -p 1 -run 'TestWebView|TestViewerTimes' ./test ./web
+
+bench-upgrade: deps ## measure the pauses of writers during `ssi upgrade`
+	SSI_BENCH=1 go test -count=1 -v -run TestUpgradeTimes ./test
 
 bench-cfs-nfs: deps ## measure the cluster file system beside the kernel's NFS and ext4, in one emulated machine
 	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestBesideNFS ./cfs/cfstest
@@ -169,7 +181,8 @@ GOLANGCI ?= go run github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.12.
 lint: export GOLANGCI_LINT_CACHE ?= $(HOME)/.cache/ssi-test/lint$(CURDIR)
 # A third of its time went into collecting garbage.
 lint: export GOGC ?= 400
-lint: ## gofmt, golangci-lint with the rules of .golangci.yml; the tests of the benchmarks
+lint: web/node_modules ## gofmt, golangci-lint with the rules of .golangci.yml, tsc; the tests of the benchmarks
+	npm run --silent --prefix web check
 	@unformatted=$$(gofmt -l $$(git ls-files '*.go')); test -z "$$unformatted" || { echo "not gofmt-ed: $$unformatted"; exit 1; }
 	$(GOLANGCI) run ./...
 	cd internal/tools/bench && export GOFLAGS="$$GOFLAGS -mod=mod" && $(GOLANGCI) run ./... && go test -count=1 ./...
@@ -193,7 +206,7 @@ install: build man ## the program, its links, man pages, completions, a unit for
 	for name in $$(find $(DESTDIR)$(PREFIX)/bin -lname /sbin/ssi ! -name ssi -printf '%f '); do \
 		ln -sfn ssi $(DESTDIR)$(SHARE)/bash-completion/completions/$$name; \
 		ln -sfn ssi.fish $(DESTDIR)$(SHARE)/fish/vendor_completions.d/$$name.fish; done
-	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml $(DESTDIR)$(SHARE)/doc/ssi/
+	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml docs/grafana.json $(DESTDIR)$(SHARE)/doc/ssi/
 	for file in $$(cd packaging && find etc usr -type f); do install -D -m 0644 packaging/$$file $(DESTDIR)/$$file; done
 	install -D -m 0644 packaging/ssi.service $(DESTDIR)$(PREFIX)/lib/systemd/system/ssi.service
 	install -d $(DESTDIR)/etc/ssi/nodeup.d $(DESTDIR)/etc/ssi/nodedown.d

@@ -117,6 +117,14 @@ func (c claim) stands(members *member.View) bool {
 	return c.Node != 0 && (members.Epoch < c.Epoch || n.State.Alive() && n.Incarnation == c.Incarnation)
 }
 
+// Who is the node that directs, if any, and its virtual addresses.
+func (d *Director) Who() (id.Node, []netip.Addr) {
+	if c := claimOf(d.Cluster.Registry().Stale()); c.stands(d.Cluster.Members().Load()) {
+		return c.Node, c.Addresses
+	}
+	return 0, nil
+}
+
 // swap writes a claim in place of the one of its revision, and returns it with the new one.
 func (d *Director) swap(ctx context.Context, c claim) (claim, error) {
 	value, err := json.Marshal(c)

@@ -1,0 +1,119 @@
+// The nodes, with their processes as dots that can be dragged.
+import { h } from "./lib/preact.js";
+import { bytes, cardOf, hint, processesOf, section, takes, tone } from "./parts.js";
+
+/** @typedef {{feed: Feed, moves: boolean, pick: (p: Placed) => void, move: (p: Placed, to: number) => void}} Props */
+
+const maxDots = 60;
+
+/** @param {Props} props */
+export const nodeMap = (props) =>
+  section("Nodes",
+    hint("Each dot is a process; full ones are busy.", props.moves && " Drag one to another node to move it."),
+    h("div", { class: "map" }, props.feed.cluster.nodes.map((m) => node(props, m))));
+
+/** @param {Props} props @param {Member} m */
+function node(props, m) {
+  const card = cardOf(props.feed, m);
+  const target = takes(m) ? m.node : undefined;
+  return h("article", { key: m.node, class: `box node ${tone(m.state)}`, "aria-label": m.name, "data-target": target },
+    h("div", { class: "row" },
+      h("h3", null, m.name), h("span", { class: "hint" }, `#${m.node}`), h("b", { class: "state" }, m.state)),
+    h("p", { class: "row" },
+      duties(props.feed, m).map((duty) => h("span", { class: "duty" }, duty)),
+      h("span", { class: "hint" }, [m.role, m.addr, card?.version].filter(Boolean).join(" · "))),
+    !card || card.error ? hint(card?.error ?? m.cause) : [gauges(card), links(card), dots(props, m, card)]);
+}
+
+/** @param {Feed} feed @param {Member} m */
+function duties({ cluster, storage, ports }, m) {
+  const root = storage.mounts?.find((f) => f.dir === "/") ?? (storage.root?.outside ? undefined : storage.root);
+  return [
+    cluster.init_node === m.node && "init",
+    root?.node === m.node && "root",
+    ...(ports.director === m.node ? ports.addresses ?? [] : []),
+  ].filter(Boolean);
+}
+
+/** @param {Card} card */
+function gauges(card) {
+  const used = card.mem_total - card.mem_available;
+  /** @param {string} name @param {number} share @param {string} text */
+  const gauge = (name, share, text) => [
+    h("dt", null, name),
+    h("dd", { class: share > 0.9 ? "high" : "", style: { "--share": `${100 * share}%` } }, text),
+  ];
+  return h("dl", null,
+    gauge("Load", card.load / 100, `${card.load}% of ${card.cpus} CPU${card.cpus === 1 ? "" : "s"}`),
+    gauge("Memory", used / card.mem_total, `${bytes(used)} of ${bytes(card.mem_total)}`));
+}
+
+/** @param {Card} card */
+const links = (card) =>
+  h("p", { class: "row" }, card.links?.map((l) =>
+    h("span", { class: `link ${l.state === "up" && !l.why ? "good" : "bad"}` },
+      `${l.name} ${l.state}`, l.speed_mbit && `, ${l.speed_mbit / 1000} Gbit/s`)));
+
+/**
+ * Keyboards and screen readers have the table of processes instead.
+ * @param {Props} props @param {Member} m @param {Card} card
+ */
+function dots(props, m, card) {
+  const all = processesOf(card, m.node);
+  const shown = all.slice(0, maxDots).sort((a, b) => a.pid - b.pid);
+  const more = all.length - shown.length + (card.omitted ?? 0);
+  return h("div", { class: props.moves ? "dots movable" : "dots", "aria-hidden": true },
+    shown.map((p) => h("i", {
+      key: p.pid,
+      class: p.cpu >= 10 ? "busy" : "",
+      title: `${p.pid} ${p.command}`,
+      /** @param {PointerEvent} e */
+      onPointerDown: (e) => drag(e, props, p),
+    })),
+    more > 0 && h("span", { class: "hint" }, `+${more}`));
+}
+
+/**
+ * Follows a mouse, pen or finger until it lets go. Without a way in between that is a click.
+ * @param {PointerEvent} down @param {Props} props @param {Placed} p
+ */
+function drag(down, { moves, pick, move }, p) {
+  if (down.button !== 0) return;
+  const edge = 60, slack = 6; // pixels
+  const ghost = Object.assign(document.createElement("div"), { className: "ghost", textContent: p.command });
+  const over = new AbortController(), until = { signal: over.signal };
+  let at = down;
+  /** @type {Element | null | undefined} */
+  let target;
+  const aim = () => {
+    target?.removeAttribute("data-over");
+    target = document.elementFromPoint(at.x, at.y)?.closest(`[data-target]:not([data-target="${p.node}"])`);
+    target?.setAttribute("data-over", "");
+  };
+  const scroll = setInterval(() => {
+    if (!ghost.isConnected) return;
+    scrollBy(0, (Math.min(at.y - edge, 0) + Math.max(at.y + edge - innerHeight, 0)) / 3);
+    aim();
+  }, 16);
+  const end = () => {
+    over.abort();
+    clearInterval(scroll);
+    ghost.remove();
+    target?.removeAttribute("data-over");
+  };
+  addEventListener("pointermove", (e) => {
+    at = e;
+    if (!moves || !ghost.isConnected && Math.hypot(e.x - down.x, e.y - down.y) < slack) return;
+    document.body.append(ghost);
+    ghost.style.translate = `${e.x}px ${e.y}px`;
+    aim();
+  }, until);
+  addEventListener("pointerup", () => {
+    if (target) move(p, Number(target.getAttribute("data-target")));
+    // Not before the click, which would hit what is shown then.
+    else if (!ghost.isConnected) down.target?.addEventListener("click", () => pick(p), { once: true });
+    end();
+  }, until);
+  addEventListener("pointercancel", end, until);
+  addEventListener("keydown", (e) => e.key === "Escape" && end(), until);
+}
