@@ -17,6 +17,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/node"
 	"ssi/node/host"
+	"ssi/upgrade"
 	"ssi/vproc"
 	"ssi/vproc/procfs"
 	"ssi/vproc/ptrace"
@@ -63,6 +64,8 @@ func roleEntries() []applet.Entry {
 		role(cfs.HookRole, "runs a program of nodeup.d or nodedown.d in the cluster file system", some,
 			func(args []string) int { return ended(cfs.HookRole, cfs.RunHook(args, procfs.Local)) }),
 		lasting("node", "the node daemon", func() int { return node.Run(version) }),
+		role(upgrade.PreflightRole, "tells a node of another version whether this one can run there", nothing,
+			func([]string) int { return ended(upgrade.PreflightRole, node.RunPreflight(version)) }),
 		role("bootfiles", "makes what other machines boot", class,
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),
 		lasting("mount", "serves the clusterwide /proc", func() int { return procfs.Run(host.Log("mount", "info")) }),

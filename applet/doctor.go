@@ -14,17 +14,26 @@ import (
 
 func newDoctor(env *Env) *cobra.Command {
 	var path string
+	var all bool
 	cmd := &cobra.Command{
-		Use: "doctor",
+		Use: "doctor [--cluster]",
 		Long: `doctor tries every feature of the kernel that ssi uses, and looks at the network,
 the clock and the disk. Each line says ok, warn or missing, what was found, and
 what to do. It changes nothing, needs no cluster, and sees most as root.
 
 Lines of the area lab matter only for ssi lab, those of storage only for shared
-disks and mirrors.`,
+disks and mirrors.
+
+With --cluster it asks all nodes instead. To what ssi status says it adds versions
+and kernels that differ, certificates that end soon, full disks, and too many
+voters in one rack. Each is critical, a warning or a notice, in that order.`,
 		Example: `  ssi doctor
+  ssi doctor --cluster
   ssi doctor --json | jq '.[] | select(.level != "ok")'`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
+			if all {
+				return doctorCluster(cmd, env)
+			}
 			opts, err := doctorOptions(cmd.Context(), env, path)
 			if err != nil {
 				return err
@@ -42,9 +51,12 @@ disks and mirrors.`,
 		},
 	}
 	cmd.Flags().StringVar(&path, "config", config.Path, "`FILE` with the configuration of this node")
+	cmd.Flags().BoolVar(&all, "cluster", false, "examine and compare all nodes")
+	exclusive(cmd, "cluster", "config")
 	cmd.Flags().Bool("json", false, "print the results as JSON")
-	return Manual(cmd, "0 this machine can be a node\n"+
-		"1 something required is missing, or the configuration is wrong\n2 the command line makes no sense",
+	return Manual(cmd, "0 this machine can be a node; of the cluster: there are at most notices\n"+
+		"1 something required is missing, or the configuration is wrong; there is a warning\n"+
+		"2 the command line makes no sense",
 		"ssi-version(1)", "cluster(1)")
 }
 

@@ -58,6 +58,8 @@ func clusterEntries() []Entry {
 		{Name: "cluster", Short: "show and manage the cluster", Group: GroupCluster, New: newCluster},
 		{Name: "status", Short: "show on one screen what runs and what is wrong", Group: GroupCluster, New: newStatus,
 			NoLink: true},
+		{Name: "web", Short: "show the cluster in a browser, and to Prometheus", Group: GroupCluster, New: newWeb,
+			NoLink: true},
 		{Name: "clustername", Short: "print the name of the cluster", Group: GroupCluster, New: newClusterName},
 		{Name: "mounts", Short: "list the file systems that all nodes have", Group: GroupCluster, New: newMounts,
 			NoLink: true},
@@ -89,6 +91,8 @@ func clusterEntries() []Entry {
 			New: newSnapshot, NoLink: true},
 		{Name: "restore", Short: "make a new cluster from a snapshot", Group: GroupCluster, New: newRestore,
 			NoLink: true},
+		{Name: "upgrade", Short: "replace ssi on all nodes while their processes go on", Group: GroupCluster,
+			New: newUpgrade, NoLink: true},
 
 		{Name: "clusternode_num", Short: "print the number of this node", Group: GroupNode, New: newNodeNum},
 		{Name: "clusternode_getstate", Short: "print the state of a node", Group: GroupNode, New: newGetState},
@@ -138,8 +142,10 @@ func runEntries() []Entry {
 
 func toolEntries() []Entry {
 	return []Entry{
-		{Name: "doctor", Short: "examine what this machine has and lacks for ssi", Group: GroupTools, New: newDoctor,
-			NoLink: true},
+		{Name: "doctor", Short: "examine this machine, or all nodes, and say what to do", Group: GroupTools,
+			New: newDoctor, NoLink: true},
+		{Name: "support", Short: "collect what helps to find a fault, without secrets", Group: GroupTools,
+			New: newSupport, NoLink: true},
 		{Name: "completion", Short: "print the completion script of a shell", Group: GroupTools, New: newCompletion,
 			NoLink: true},
 		{Name: "version", Short: "print the version", Group: GroupTools, New: newVersion, NoLink: true},

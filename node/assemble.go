@@ -22,9 +22,11 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/ipc/shared"
+	"ssi/monitor"
 	"ssi/netboot/machine"
 	"ssi/node/host"
 	"ssi/service"
+	"ssi/upgrade"
 	"ssi/vproc"
 )
 
@@ -138,7 +140,7 @@ func (n *role) assemble() (a *assembly, err error) {
 			return nil
 		}})
 
-	a.addLVS(c, local, space.Loads, services)
+	director := a.addLVS(c, local, space.Loads, services)
 
 	machines = machine.NewTable(c.Registry(), machine.Of(c))
 	(&machine.Control{Table: machines}).Register(local)
@@ -147,7 +149,8 @@ func (n *role) assemble() (a *assembly, err error) {
 		var wg sync.WaitGroup
 		wg.Go(func() { boot.Mirror(ctx) })
 		wg.Go(func() { boot.Assist(ctx) })
-		if n.cfg.Root == config.RootNFS || n.cfg.Root == config.RootCFS || n.cfg.Root == config.RootStored {
+		if n.cfg.Root == config.RootNFS || n.cfg.Root == config.RootCFS || n.cfg.Root == config.RootStored ||
+			upgrade.Happened() {
 			wg.Go(func() { boot.Offer(ctx) })
 		}
 		wg.Wait()
@@ -162,15 +165,18 @@ func (n *role) assemble() (a *assembly, err error) {
 		return nil
 	}})
 
-	(&control.Control{
+	methods := &control.Control{
 		Cluster: c, Strays: space.Strays, Loads: space.Loads, Time: clock.Status,
 		Machines: a.listMachines(machines), Reports: a.reports,
-	}).Register(local)
+	}
+	methods.Register(local)
 	orders := control.Orders{Cluster: c, Log: n.log, End: n.end}
 	a.add(Part{Name: "orders", Run: func(ctx context.Context) error {
 		orders.Run(ctx)
 		return nil
 	}})
+	upgrades := a.addUpgrade(local)
+	a.addWeb(monitor.Config{Status: methods.Snapshot, Program: upgrades.Status, Director: director.Who}, self, local)
 	a.add(Part{Name: "identity", Run: a.watchIdentity})
 	a.add(Part{Name: "devices", Leave: a.flushDevices})
 	a.add(Part{Name: "local socket", Run: func(ctx context.Context) error { return serveLocal(ctx, local, n.local) }})

@@ -16,7 +16,7 @@ import (
 
 // addLVS adds the parts for the virtual addresses: who serves which port, and who directs.
 func (a *assembly) addLVS(c *cluster.Cluster, local *api.Server, loads func(context.Context) map[id.Node]int,
-	units port.Units) {
+	units port.Units) *lvs.Director {
 	var ports *port.Service
 	director := lvs.New(lvs.Config{Cluster: c, Settings: a.cfg.CVIP, Log: a.log,
 		Table: func() (table.Table, <-chan struct{}) { return ports.Table() },
@@ -40,4 +40,5 @@ func (a *assembly) addLVS(c *cluster.Cluster, local *api.Server, loads func(cont
 			director.Run(ctx)
 			return nil
 		}})
+	return director
 }

@@ -16,6 +16,7 @@ import (
 	"ssi/cfs"
 	"ssi/cfs/cfsd"
 	"ssi/cluster"
+	"ssi/init/boot"
 	"ssi/internal/config"
 	"ssi/internal/keeper"
 	"ssi/node/host"
@@ -48,6 +49,9 @@ func Run(version string) int {
 	collectLater()
 	cfg, cfgErr := host.LoadConfig()
 	log := host.Log("node", cfg.LogLevel, host.ConsoleNews()...)
+	if err := boot.SetLogJSON(cfg.LogFormat == config.LogJSON); err != nil {
+		log.Warn("log_format is not heeded", "err", err)
+	}
 	n := &role{cfg: cfg, log: log, version: version}
 	if cfgErr == nil {
 		n.cfg.Root, n.refused = cfs.KindNow(cfg)

@@ -21,6 +21,9 @@ import (
 // binary is the program under test.
 var binary string
 
+// version and a letter is that of the program; see otherVersion.
+const version = "under-test-"
+
 func TestMain(m *testing.M) {
 	if os.Args[0] == "ssi" && len(os.Args) > 1 && os.Args[1] == rexec.LingerRole { // of a command that this process ran in a lab
 		os.Exit(rexec.RunLinger(nil))
@@ -40,7 +43,7 @@ func run(m *testing.M) int {
 	}
 	defer os.RemoveAll(dir)
 	binary = filepath.Join(dir, "ssi")
-	args := []string{"build", "-trimpath", "-ldflags", "-s -w", "-o", binary}
+	args := []string{"build", "-trimpath", "-ldflags", "-s -w -X main.version=" + version + "A", "-o", binary}
 	cgo := "0"
 	if testkit.Race {
 		args, cgo = append(args, "-race"), "1"

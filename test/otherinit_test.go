@@ -29,7 +29,8 @@ func TestServicesOfAnotherInit(t *testing.T) {
 	c := startServices(t, 2, vmtest.Services, func(root string) {
 		testkit.WriteFile(t, root+"/etc/systemd/system/ssi.service", unit, 0o644)
 		testkit.Must(t, unpackage(root))
-	}, func(o *lab.Options) { o.Apart, o.Services = true, false })
+		otherVersion(t, root+"/srv", "B")
+	}, func(o *lab.Options) { o.Apart, o.Services, o.Disk = true, false, 1<<30 })
 	says := func(n id.Node, script, want string) (out string) {
 		t.Helper()
 		defer func() { t.Logf("node %d: %.60s: %.200s", n, script, out) }()
@@ -51,6 +52,8 @@ func TestServicesOfAnotherInit(t *testing.T) {
 	says(1, "ssi onnode 2 setsid -f sh -c 'exec sleep 98764 <&- >&- 2>&-' && echo started", "started")
 	says(1, "echo '@reboot root pgrep -cxf sleep.98764 >/tmp/far' >/etc/cron.d/far; rm /run/crond.reboot; systemctl restart cron", "^$")
 	says(1, "cat /tmp/far", "^1\n$")
+	says(1, "ssi upgrade /srv/B", `\(1\) runs `+version+"B")
+	says(2, "ssi version; systemctl show -P NRestarts ssi; pgrep -cxf sleep.98764", version+"B.*\n0\n1\n$")
 	runsOn := func(n id.Node) {
 		t.Helper()
 		const has = "pgrep -cx cron; ip -4 -o addr | grep -c 10.85.0.200/32"

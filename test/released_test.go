@@ -22,6 +22,7 @@ import (
 // understands (CONTRIBUTING.md); its cluster left the files in releasedDir.
 const (
 	released    = "c1cbc39"
+	previous    = "7bfe349f" // the last release
 	releasedDir = "../testdata/released"
 )
 
@@ -94,9 +95,9 @@ func unpackXZ(t *testing.T, from, to string) {
 	}
 }
 
-// releasedBinary builds the released version from the history of this repository;
+// releasedBinary builds a released version from the history of this repository;
 // what did not change since comes from Go's cache.
-func releasedBinary(t *testing.T) string {
+func releasedBinary(t *testing.T, released string) string {
 	t.Helper()
 	if out, err := exec.Command("git", "rev-parse", "--verify", "--quiet", released+"^{commit}").CombinedOutput(); err != nil {
 		t.Skipf("skipped: this checkout does not have the released commit %s (git fetch --unshallow gets it): %v %s", released, err, out)
@@ -112,13 +113,18 @@ func releasedBinary(t *testing.T) string {
 	return binary + ".released"
 }
 
-// TestUpgrade takes a cluster from the released version to this one, a node at a
+// TestUpgrade takes a cluster from the first and the last release to this version, a node at a
 // time: in between nodes of both run programs, signal processes, read and write for
 // each other, and init, which node 1 has at first, moves from one version to the other.
 func TestUpgrade(t *testing.T) {
 	t.Parallel()
-	old := releasedBinary(t)
-	c := start(t, 3, func(o *lab.Options) { o.Former = old })
+	for _, commit := range []string{released, previous} {
+		t.Run(commit, func(t *testing.T) { upgradeFrom(t, releasedBinary(t, commit)) })
+	}
+}
+
+func upgradeFrom(t *testing.T, old string) {
+	c := start(t, 3, profile("lan"), func(o *lab.Options) { o.Former = old })
 	c.do(1, "clreg", "put", "/upgrade/0", "written by the released version")
 	for i, n := range []id.Node{3, 2, 1} {
 		c.await(n, "init", func(s *api.ClusterStatus) bool { return s.InitNode != 0 })
@@ -130,6 +136,10 @@ func TestUpgrade(t *testing.T) {
 		c.settle(3)
 		for from := id.Node(1); from <= 3; from++ {
 			c.worksWith(from, from%3+1)
+		}
+		if n != 1 {
+			c.fails(n, 1, []string{"(1) runs a version without `ssi upgrade`"}, "ssi", "upgrade", "/sbin/ssi")
+			c.fails(n, 1, []string{"the versions of ssi differ: an earlier one on 1"}, "ssi", "doctor", "--cluster")
 		}
 		c.user(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new") // the others may take no part
 		if keys := c.do(n, "clreg", "ls", "/upgrade"); strings.Count(keys, "\n") != i+2 {

@@ -1,0 +1,207 @@
+package applet
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+)
+
+const (
+	// switchTime is how long a node may take to go over to a program, and back.
+	switchTime = 3 * time.Minute
+	// retireTime is how long roles take to follow that nobody depends on.
+	retireTime = 1500 * time.Millisecond
+)
+
+// rollout is one run of `ssi upgrade`.
+type rollout struct {
+	env                  *Env
+	says                 io.Writer
+	drain, dryRun, force bool
+	program              []byte
+	sum                  string
+	nodes                []*upgradee // in the order of their turns
+}
+
+type upgradee struct {
+	Node id.Node `json:"node"`
+	Name string  `json:"name"`
+	api.UpgradeStatus
+	info api.NodeInfo
+}
+
+func (n *upgradee) String() string { return fmt.Sprintf("%s (%d)", n.Name, n.Node) }
+
+// choose finds the nodes, of which the one with init comes last, and asks what they run.
+func (r *rollout) choose(ctx context.Context, named []string) error {
+	s, err := status(ctx, r.env, api.StatusParams{Barrier: true})
+	if err != nil {
+		return err
+	}
+	only := map[id.Node]bool{}
+	for _, arg := range named {
+		n, err := nodeArg(ctx, r.env, arg)
+		if err != nil {
+			return err
+		} else if info, _ := s.Find(n); !info.Works() {
+			return fmt.Errorf("node %d is not UP; see `cluster`", n)
+		}
+		only[n] = true
+	}
+	for _, info := range s.Nodes {
+		n := &upgradee{Node: info.Node, Name: info.Name, info: info}
+		if len(only) > 0 && !only[n.Node] {
+			continue
+		} else if !info.Works() {
+			fmt.Fprintf(r.says, "%v is %s, and is left out.\n", n, info.State)
+			continue
+		}
+		if err := r.ask(ctx, n); errno.Is(err, errno.NotFound) {
+			return fmt.Errorf("%v runs a version without `ssi upgrade`: install this one there and start it anew, "+
+				"or name the others by --node", n)
+		} else if err != nil {
+			return err
+		}
+		r.nodes = append(r.nodes, n)
+	}
+	if i := slices.IndexFunc(r.nodes, func(n *upgradee) bool { return n.info.Init }); i >= 0 {
+		r.nodes = slices.Concat(r.nodes[:i], r.nodes[i+1:], r.nodes[i:i+1])
+	}
+	return nil
+}
+
+func (r *rollout) params(n *upgradee) api.UpgradeParams {
+	return api.UpgradeParams{Node: n.Node, SHA256: r.sum, Size: int64(len(r.program))}
+}
+
+func (r *rollout) ask(ctx context.Context, n *upgradee) error {
+	s, err := Call[api.UpgradeStatus](ctx, r.env, api.MethodUpgradeStatus, r.params(n))
+	if err == nil {
+		n.UpgradeStatus = s
+	}
+	return err
+}
+
+func (r *rollout) run(ctx context.Context) error {
+	var todo []*upgradee
+	for _, n := range r.nodes {
+		if n.SHA256 == r.sum && n.Behind["init"] == "" {
+			fmt.Fprintf(r.says, "%v runs it already.\n", n)
+			continue
+		}
+		version, err := r.stage(ctx, n)
+		if err != nil {
+			return fmt.Errorf("%v: %s; no node was changed", n, message(err))
+		}
+		fmt.Fprintf(r.says, "%v can go from %s to %s.\n", n, n.Version, version)
+		todo = append(todo, n)
+	}
+	if r.dryRun {
+		return nil
+	}
+	for i, n := range todo {
+		began := time.Now()
+		if err := r.upgrade(ctx, n); err != nil {
+			return fmt.Errorf("%v: %s; %d of %d nodes were upgraded", n, message(err), i, len(todo))
+		}
+		fmt.Fprintf(r.says, "[%d/%d] %v runs %s, after %.1f s.\n", i+1, len(todo), n, n.Version,
+			time.Since(began).Seconds())
+	}
+	r.tellBehind(ctx)
+	return nil
+}
+
+// stage gives a node the program, and returns the version of that.
+func (r *rollout) stage(ctx context.Context, n *upgradee) (string, error) {
+	for _, role := range []string{"rexecd", "iod"} {
+		if sum := n.Behind[role]; sum != "" && sum != r.sum && n.SHA256 != r.sum && !r.force {
+			return "", fmt.Errorf("its role %s has not followed the last upgrade, and would be two versions behind: "+
+				"end what depends on it, or say --force", role)
+		}
+	}
+	defer meanwhile(r.env, fmt.Sprintf("%v gets the program", n))()
+	daemon, err := r.env.Dial(ctx)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = daemon.Close() }()
+	conn, err := daemon.Upgrade(ctx, api.MethodUpgradeStage, r.params(n), nil) // the daemon has a limit
+	if err != nil {
+		return "", err
+	}
+	var said api.UpgradeStaged
+	_, unsent := conn.Write(r.program)
+	if err := json.NewDecoder(conn).Decode(&said); err != nil {
+		return "", fmt.Errorf("the program has not reached it: %w", cmp.Or(unsent, err))
+	} else if said.Error != "" {
+		return "", errors.New(said.Error)
+	}
+	return said.Version, nil
+}
+
+// upgrade is switchOver, with --drain while the node has and takes no work.
+func (r *rollout) upgrade(ctx context.Context, n *upgradee) error {
+	if !r.drain || n.info.Role == api.RoleWitness || n.info.State != api.Up {
+		return r.switchOver(ctx, n)
+	}
+	set := func(s api.State) error {
+		_, err := Call[api.SetStateReply](ctx, r.env, api.MethodClusterSetState,
+			api.SetStateParams{Node: n.Node, State: s, Cause: "upgrade"})
+		return err
+	}
+	told := *r.env
+	told.Stdout = r.says
+	if err := drain(ctx, &told, n.Node); err != nil {
+		return err
+	} else if err := set(api.Shutdown); err != nil {
+		return err
+	}
+	return errors.Join(r.switchOver(ctx, n), set(api.Up))
+}
+
+// switchOver returns when a node runs the program, or has gone back. The daemon that is asked may be its own.
+func (r *rollout) switchOver(ctx context.Context, n *upgradee) error {
+	defer meanwhile(r.env, fmt.Sprintf("%v starts the program", n))()
+	if _, err := Call[struct{}](ctx, r.env, api.MethodUpgradeSwitch, r.params(n)); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, switchTime)
+	defer cancel()
+	for range retry.Until(ctx, 100*time.Millisecond, 100*time.Millisecond) {
+		switch err := r.ask(ctx, n); {
+		case err != nil || n.Switching:
+		case n.Error != "" || n.SHA256 != r.sum:
+			return fmt.Errorf("%s; it goes on with %s", cmp.Or(n.Error, "it has started anew meanwhile"), n.Version)
+		default:
+			return nil
+		}
+	}
+	return fmt.Errorf("it is not through after %v: see `ssi status` and its console", switchTime)
+}
+
+// tellBehind names the roles that have not followed.
+func (r *rollout) tellBehind(ctx context.Context) {
+	patience, cancel := context.WithTimeout(ctx, retireTime)
+	defer cancel()
+	for _, n := range r.nodes {
+		for r.ask(ctx, n) == nil && len(n.Behind) > 0 {
+			if retry.Pause(patience, retireTime/10) != nil {
+				fmt.Fprintf(r.says, "%v: processes depend on %s, which will follow when they have ended.\n", n,
+					strings.Join(slices.Sorted(maps.Keys(n.Behind)), " and "))
+				break
+			}
+		}
+	}
+}
