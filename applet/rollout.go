@@ -83,7 +83,7 @@ func (r *rollout) choose(ctx context.Context, named []string) error {
 }
 
 func (r *rollout) params(n *upgradee) api.UpgradeParams {
-	return api.UpgradeParams{Node: n.Node, SHA256: r.sum, Size: int64(len(r.program))}
+	return api.UpgradeParams{Node: n.Node, SHA256: r.sum, Size: int64(len(r.program)), DryRun: r.dryRun}
 }
 
 func (r *rollout) ask(ctx context.Context, n *upgradee) error {

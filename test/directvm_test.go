@@ -25,6 +25,8 @@ name = "ic0"
 address = ["10.55.0.%[1]d/24"]
 mtu = 9000
 role = "interconnect"
+[machine]
+services = %[2]t
 `
 
 // withoutNetboot changes the root of the first machine.
@@ -66,7 +68,7 @@ func (m *machines) directNode(n int, change ...func(*vm.Spec)) *vmtest.Machine {
 		s.Boot, s.Kernel, s.Disks = vm.BootKernel, m.kernel.ELF, append(s.Disks, vm.Disk{Path: state})
 		s.Append = "console=ttyS0 rdinit=/sbin/ssi panic=-1 loglevel=4 ssi.console=shell"
 		s.Initrd = m.plainInitramfs(
-			initramfs.File{Path: config.Path, Data: fmt.Appendf(nil, directConfig, n)},
+			initramfs.File{Path: config.Path, Data: fmt.Appendf(nil, directConfig, n, m.services)},
 			initramfs.File{Path: "/etc/ssi/join", Data: []byte(token), Mode: 0o600},
 			initramfs.File{Path: "/etc/fstab", Data: []byte("LABEL=state /var/lib/ssi ext4 defaults 0 0\n")})
 	})...)

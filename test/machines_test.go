@@ -52,6 +52,8 @@ type machines struct {
 	binary string
 	initrd string // of machines with a disk
 	first  *vmtest.Machine
+
+	services bool // as of their site
 }
 
 // newMachines starts the first node: Debian on a disk, and ssi as its init. voters
@@ -102,7 +104,7 @@ func newSite(t *testing.T, s site) (m *machines, disk vm.Disk) {
 		packages += ",python3"
 	}
 	packages = strings.Trim(packages+","+s.more, ",")
-	m = &machines{Net: vmtest.New(t, s.count), t: t, kernel: s.kernel(t), binary: vmtest.Binary(t)}
+	m = &machines{Net: vmtest.New(t, s.count), t: t, kernel: s.kernel(t), binary: vmtest.Binary(t), services: s.services}
 	disk = vmtest.DebianDisk(t, m.kernel, packages, func(dir string) error {
 		if err := vmtest.PrepareRoot(dir, map[string]string{
 			"etc/ssi/ssi.toml": s.settings + "\n" + fmt.Sprintf(firstConfig, s.voters, cmp.Or(s.root, config.RootLocal), !s.open, s.services),

@@ -3,6 +3,7 @@ package upgrade
 import (
 	"context"
 	"log/slog"
+	"os"
 	"sync"
 
 	"ssi/cluster"
@@ -41,6 +42,7 @@ type Agent struct {
 // New answers the local socket and other nodes. Run does the rest.
 func New(c Config, local *api.Server) *Agent {
 	a := &Agent{Config: c, left: readRecord(), begun: make(chan record, 1)}
+	_ = os.Remove(a.stagedPath()) // of an upgrade that has stopped
 	t := c.Cluster.Transport()
 	offer(t, local, api.MethodUpgradeStatus, func(context.Context, api.UpgradeParams) (api.UpgradeStatus, error) {
 		return a.Status(), nil

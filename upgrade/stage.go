@@ -2,6 +2,7 @@ package upgrade
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -32,7 +33,7 @@ const PreflightRole = "preflight"
 const (
 	stageTime = 10 * time.Minute
 	// spare is how many bytes stay free for the log of the consensus.
-	spare = 32 << 20
+	spare = 16 << 20
 )
 
 // Preflight tells the daemon of another version about this one. unfit is why that could not run on this node.
@@ -109,7 +110,7 @@ func (a *Agent) stage(ctx context.Context, file io.Reader, p api.UpgradeParams) 
 	path := a.stagedPath()
 	_ = os.Remove(path) // if there is one
 	// It is installed as a copy, and after a failure so is the former one.
-	if err := errors.Join(hasRoom(a.StateDir, 2*p.Size), hasRoom(a.installDir(), 2*p.Size)); err != nil {
+	if err := cmp.Or(hasRoom(a.StateDir, 2*p.Size), hasRoom(a.installDir(), 2*p.Size)); err != nil {
 		return said, err
 	}
 	err = copyTo(path, file)
@@ -119,7 +120,7 @@ func (a *Agent) stage(ctx context.Context, file io.Reader, p api.UpgradeParams) 
 	if err == nil {
 		said, err = preflight(ctx, path)
 	}
-	if err != nil {
+	if err != nil || p.DryRun {
 		_ = os.Remove(path)
 	}
 	return said, err

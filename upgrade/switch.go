@@ -137,7 +137,7 @@ func (a *Agent) confirm(ctx context.Context) error {
 	err := errors.New("they have not started")
 	if !soon(ctx, func(ctx context.Context) bool {
 		if installed("mount", "spawn", "cfs") && retry.Pause(ctx, probation) == nil {
-			err = cmp.Or(a.Answer(ctx), a.Cluster.Barrier(ctx))
+			err = cmp.Or(a.Answer(ctx), a.catchUp(ctx))
 		}
 		return err == nil
 	}) {

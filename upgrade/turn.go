@@ -15,10 +15,18 @@ import (
 // methodYield asks the leader to pass init on: id.Node → nothing.
 const methodYield = "ssi.upgrade.Yield"
 
+// catchUp returns when this node has seen all that was decided. A witness cannot ask for that, and only has its lease.
+func (a *Agent) catchUp(ctx context.Context) error {
+	if a.Cluster.Identity().Witness && a.Cluster.Serving().Load().OK {
+		return nil
+	}
+	return a.Cluster.Barrier(ctx)
+}
+
 // turn is whose it is, if anybody's, and the revision of the key.
 func (a *Agent) turn(ctx context.Context) (t api.UpgradeTurn, revision uint64, err error) {
-	view, err := a.Cluster.Registry().View(ctx)
-	if e, none := view.Get(api.KeyUpgrade); none == nil {
+	err = a.catchUp(ctx)
+	if e, none := a.Cluster.Registry().Stale().Get(api.KeyUpgrade); none == nil {
 		revision = e.Mod
 		_ = json.Unmarshal(e.Value, &t) // else it is nobody's
 	}

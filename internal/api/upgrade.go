@@ -20,6 +20,7 @@ type UpgradeParams struct {
 	Node   id.Node `json:"node"`
 	SHA256 string  `json:"sha256,omitempty"` // in hexadecimal
 	Size   int64   `json:"size,omitempty"`
+	DryRun bool `json:"dry_run,omitempty"` // the node tries the program, and does not keep it
 }
 
 // UpgradeStaged is what a program says of itself on a node.
