@@ -404,7 +404,7 @@ func TestRing(t *testing.T) {
 
 func TestBackOff(t *testing.T) {
 	now := time.Now()
-	r := &role{end: func() {}}
+	r := &role{}
 	const failed, meant = unix.WaitStatus(1 << 8), unix.WaitStatus(0)
 	var got []time.Duration
 	for range 9 {

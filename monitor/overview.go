@@ -63,10 +63,10 @@ func (m *Monitor) Overview(ctx context.Context) Overview {
 	return o
 }
 
-// Events is the last transitions.
+// Events is the last transitions; nil if the daemon does not answer.
 func (m *Monitor) Events(ctx context.Context) []api.Transition {
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()
-	h, _ := ask[api.HistoryReply](ctx, api.MethodClusterHistory, api.HistoryParams{Limit: maxEvents}) // it ends
+	h, _ := ask[api.HistoryReply](ctx, api.MethodClusterHistory, api.HistoryParams{Limit: maxEvents})
 	return h.Transitions
 }

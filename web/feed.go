@@ -89,8 +89,10 @@ func (f *feed) refresh(ctx context.Context, now time.Time) {
 		f.set(name, encode(v))
 	}
 	if o.Status.Transition != f.epoch {
-		f.epoch = o.Status.Transition
-		f.set("events", encode(f.source.Events(ctx)))
+		if events := f.source.Events(ctx); events != nil {
+			f.epoch = o.Status.Transition
+			f.set("events", encode(events))
+		}
 	}
 	f.nodes = monitor.Working(o.Status)
 	var recall []id.Node
