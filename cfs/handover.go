@@ -38,6 +38,10 @@ func (r *Root) awaitHandOver(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, keeper.HandOverTime)
 	defer cancel()
+	if err := r.Role.Sync(ctx); err != nil { // the next server may be about to end, too
+		r.Log.Warn("no disk is handed over", "op", "takeover", "err", err)
+		return
+	}
 	for _, info := range r.plannedDisks() {
 		if info.Node == r.Cluster.Self() && info.Shared.Reserved() {
 			r.handOver(ctx, info)

@@ -30,7 +30,7 @@ func (r *Root) tendMoves(ctx context.Context) {
 	r.awaitRegistry(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { r.tend(ctx, lookTime, r.followMoves) })
+	wg.Go(func() { r.atNews(ctx, lookTime, r.followMoves) }) // a client stores its last writes after the hand-over
 	wg.Go(func() { r.awaitHandOver(ctx) })
 	wg.Go(func() { r.tendDisks(ctx, true) })
 	r.tendDisks(ctx, false)
@@ -67,12 +67,22 @@ func (r *Root) tendDisks(ctx context.Context, root bool) {
 	})
 }
 
-// tend calls f whenever the registry or the membership changes, and each period. After an error it pauses: f may
-// have changed the registry itself.
+// tend is atNews, until a machine that ends has handed its disks over.
 func (r *Root) tend(ctx context.Context, period time.Duration, f func(context.Context) error) {
+	r.atNews(ctx, period, func(ctx context.Context) error {
+		if handedOver() {
+			return nil
+		}
+		return f(ctx)
+	})
+}
+
+// atNews calls f whenever the registry or the membership changes, and each period. After an error it pauses: f may
+// have changed the registry itself.
+func (r *Root) atNews(ctx context.Context, period time.Duration, f func(context.Context) error) {
 	tick := time.NewTicker(period)
 	defer tick.Stop()
-	for ctx.Err() == nil && !handedOver() {
+	for ctx.Err() == nil {
 		_, written := r.Cluster.Revision().Get()
 		_, members := r.Cluster.Members().Get()
 		if r.Cluster.Serving().Load().OK && f(ctx) != nil {

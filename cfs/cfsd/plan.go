@@ -32,6 +32,7 @@ const (
 	methodHeed   = "ssi.cfsd.Heed"   // nothing → nothing, once fence and evictions of the plan are carried out
 	methodFollow = "ssi.cfsd.Follow" // nothing → unserved, once its servers were started and ended, too
 	methodMute   = "ssi.cfsd.Mute"   // muteParams → nothing
+	methodSync   = "ssi.cfsd.Sync"   // nothing → nothing
 	methodStatus = "ssi.cfsd.Status" // statusParams → api.CFSStatus
 	methodWho    = "ssi.cfsd.Who"    // api.CFSWhoParams → api.CFSUsers
 	methodAccept = "ssi.cfsd.Accept" // upgrades; a byte with the connection → a frame with the reason of a refusal

@@ -203,6 +203,7 @@ func (d *daemon) server() *api.Server {
 	s.Handle(methodHeed, api.Limited(true, func(context.Context, *api.Call) error { return d.heed() }))
 	s.Handle(methodFollow, api.Limited(true, api.Answers(d.followNow)))
 	s.Handle(methodMute, api.Limited(true, api.Answers(d.mute)))
+	s.Handle(methodSync, api.Limited(true, d.sync))
 	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
 	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
 	s.Handle(methodSnapshot, api.Limited(true, api.With(d.snapshot)))
