@@ -190,7 +190,7 @@ func (e examination) compare(add noter) {
 func (e examination) racks(add noter) {
 	var voters []id.Node
 	for _, n := range e.Status.Nodes {
-		if n.Role == api.RoleVoter || n.Role == api.RoleWitness {
+		if n.Votes() {
 			voters = append(voters, n.Node)
 		}
 	}

@@ -50,6 +50,12 @@ func (r *rollout) choose(ctx context.Context, named []string) error {
 	if err != nil {
 		return err
 	}
+	all := slices.DeleteFunc(slices.Clone(s.Nodes), func(n api.NodeInfo) bool { return !n.Votes() })
+	voters, away := len(all), slices.DeleteFunc(all, api.NodeInfo.Works)
+	if len(away) > 0 && 2*(len(away)+1) >= voters && !r.force {
+		return fmt.Errorf("%s is %s, and the quorum cannot spare another voter: bring it back, or say --force",
+			away[0].Name, away[0].State)
+	}
 	only := map[id.Node]bool{}
 	for _, arg := range named {
 		n, err := nodeArg(ctx, r.env, arg)
@@ -83,7 +89,8 @@ func (r *rollout) choose(ctx context.Context, named []string) error {
 }
 
 func (r *rollout) params(n *upgradee) api.UpgradeParams {
-	return api.UpgradeParams{Node: n.Node, SHA256: r.sum, Size: int64(len(r.program)), DryRun: r.dryRun}
+	return api.UpgradeParams{Node: n.Node, SHA256: r.sum, Size: int64(len(r.program)), DryRun: r.dryRun,
+		Drain: r.drain && n.info.Role != api.RoleWitness && n.info.State == api.Up, Force: r.force}
 }
 
 func (r *rollout) ask(ctx context.Context, n *upgradee) error {
@@ -113,7 +120,7 @@ func (r *rollout) run(ctx context.Context) error {
 	}
 	for i, n := range todo {
 		began := time.Now()
-		if err := r.upgrade(ctx, n); err != nil {
+		if err := r.switchOver(ctx, n); err != nil {
 			return fmt.Errorf("%v: %s; %d of %d nodes were upgraded", n, message(err), i, len(todo))
 		}
 		fmt.Fprintf(r.says, "[%d/%d] %v runs %s, after %.1f s.\n", i+1, len(todo), n, n.Version,
@@ -151,28 +158,15 @@ func (r *rollout) stage(ctx context.Context, n *upgradee) (string, error) {
 	return said.Version, nil
 }
 
-// upgrade is switchOver, with --drain while the node has and takes no work.
-func (r *rollout) upgrade(ctx context.Context, n *upgradee) error {
-	if !r.drain || n.info.Role == api.RoleWitness || n.info.State != api.Up {
-		return r.switchOver(ctx, n)
-	}
-	set := func(s api.State) error {
-		_, err := Call[api.SetStateReply](ctx, r.env, api.MethodClusterSetState,
-			api.SetStateParams{Node: n.Node, State: s, Cause: "upgrade"})
-		return err
-	}
-	told := *r.env
-	told.Stdout = r.says
-	if err := drain(ctx, &told, n.Node); err != nil {
-		return err
-	} else if err := set(api.Shutdown); err != nil {
-		return err
-	}
-	return errors.Join(r.switchOver(ctx, n), set(api.Up))
-}
-
 // switchOver returns when a node runs the program, or has gone back. The daemon that is asked may be its own.
 func (r *rollout) switchOver(ctx context.Context, n *upgradee) error {
+	if r.params(n).Drain {
+		told := *r.env
+		told.Stdout = r.says
+		if err := drain(ctx, &told, n.Node); err != nil {
+			return err
+		}
+	}
 	defer meanwhile(r.env, fmt.Sprintf("%v starts the program", n))()
 	if _, err := Call[struct{}](ctx, r.env, api.MethodUpgradeSwitch, r.params(n)); err != nil {
 		return err

@@ -68,7 +68,7 @@ The roles rexecd and iod are replaced when no process depends on them any more.`
 	f.StringSliceVar(&nodes, "node", nil, "upgrade only this `NODE`; may be repeated")
 	f.BoolVar(&r.drain, "drain", false, "move the processes and services of each node to others first")
 	f.BoolVarP(&r.dryRun, "dry-run", "n", false, "have the nodes try the program, and replace nothing")
-	f.BoolVar(&r.force, "force", false, "also if roles have not yet followed the last upgrade")
+	f.BoolVar(&r.force, "force", false, "though a voter is away, roles are behind, or daemons start slowly")
 	f.Bool("json", false, "print what the nodes run in the end as JSON, and all else to stderr")
 	return Manual(cmd, ExitPlain, "ssi-doctor(1)", "ssi-version(1)")
 }

@@ -26,6 +26,16 @@ const (
 	maxState = 16 << 20
 )
 
+// The roles that a program inherits are children of its main thread, and get their PR_SET_PDEATHSIG when another
+// thread executes the next one. Go keeps main on that thread only if it is told so before main: runtime.LockOSThread.
+var _ = func() bool {
+	resumed := os.Getenv(stateEnv) != ""
+	if resumed {
+		runtime.LockOSThread()
+	}
+	return resumed
+}()
+
 // state is what this process leaves to the program that it executes; see keeper.StateFormat. Descriptors are 0 where
 // there is none.
 type state struct {
@@ -88,6 +98,8 @@ func (d *initd) pauseLinks() (links []*link) {
 		select {
 		case r := <-d.requests:
 			asked = append(asked, r)
+		case s := <-d.signals:
+			d.end(s.ending, s.by)
 		case <-paused:
 			waiting = false
 		}
@@ -220,7 +232,7 @@ func (d *initd) adopt(saved roleState) {
 	if pulse != nil {
 		d.watchPulse(r, pulse)
 	}
-	if r == d.rexecd || r == d.iod {
+	if (r == d.rexecd || r == d.iod) && !keeper.Runs(r.pid, ownExe) {
 		r.replace(keeper.SigRetire)
 	}
 }

@@ -41,17 +41,25 @@ func (d *initd) widenTrial() {
 	for _, r := range d.roles {
 		isService := slices.ContainsFunc(d.o.Services, func(s Service) bool { return s.Name == r.name })
 		switch {
-		case r == d.spawn:
-			r.replace(keeper.SigRetire)
+		case r.pid == 0: // it was failing before
+		case slices.Contains([]*role{d.mount, d.spawn, d.rexecd, d.cfs, d.iod}, r):
 			t.roles = append(t.roles, r)
-		case r == d.mount, r == d.cfs:
-			if r.pid != 0 { // else it was failing before
-				t.roles = append(t.roles, r)
-			}
-			r.replace(unix.SIGKILL)
+			d.replace(r, keeper.SigRetire)
 		case isService:
 			r.replace(unix.SIGKILL)
 		}
+	}
+}
+
+// replace ends a life of a role so that no process loses by it; that of spawn by a signal.
+func (d *initd) replace(r *role, ofSpawn unix.Signal) {
+	switch r {
+	case d.rexecd, d.iod:
+		r.replace(keeper.SigRetire)
+	case d.spawn:
+		r.replace(ofSpawn)
+	default:
+		r.replace(unix.SIGKILL)
 	}
 }
 
@@ -74,7 +82,7 @@ func (d *initd) judge(now time.Time) {
 func (d *initd) goBack(why string) {
 	d.log.Error("the new program has failed; the former one goes on", "op", "upgrade", "err", why)
 	for _, r := range d.trial.roles {
-		r.replace(unix.SIGKILL)
+		d.replace(r, unix.SIGKILL)
 	}
 	d.o.Exe, d.trial, d.reexecDue = ownExe, trial{verdict: why}, false
 }

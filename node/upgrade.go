@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs"
 	"ssi/cluster"
 	"ssi/init/world"
 	"ssi/internal/api"
@@ -25,7 +26,11 @@ func (a *assembly) addUpgrade(local *api.Server) *upgrade.Agent {
 		return f()
 	}
 	agent := upgrade.New(upgrade.Config{Cluster: a.cluster, Keep: a.keep, Log: a.log, Version: a.version,
-		StateDir: a.cfg.StateDir, InView: inView, ServesRoot: a.cfg.Root == config.RootCFS, Outside: world.Reexec,
+		StateDir: a.cfg.StateDir, InView: inView, Root: a.cfg.Root, Outside: world.Reexec,
+		Taken: func() bool {
+			_, rooted := cfs.Rooted()
+			return rooted && a.cfg.Root != config.RootCFS
+		},
 		Answer: func(context.Context) error { // no kernel caches this; if it hangs, PID 1 ends the wait
 			var st unix.Statfs_t
 			return inView(func() error { return errors.Join(unix.Statfs("/proc", &st), unix.Statfs("/", &st)) })

@@ -52,7 +52,7 @@ func TestServicesOfAnotherInit(t *testing.T) {
 	says(1, "ssi onnode 2 setsid -f sh -c 'exec sleep 98764 <&- >&- 2>&-' && echo started", "started")
 	says(1, "echo '@reboot root pgrep -cxf sleep.98764 >/tmp/far' >/etc/cron.d/far; rm /run/crond.reboot; systemctl restart cron", "^$")
 	says(1, "cat /tmp/far", "^1\n$")
-	says(1, "ssi upgrade /srv/B", `\(1\) runs `+version+"B")
+	says(1, "ssi upgrade --force /srv/B", `\(1\) runs `+version+"B")
 	says(2, "ssi version; systemctl show -P NRestarts ssi; pgrep -cxf sleep.98764", version+"B.*\n0\n1\n$")
 	runsOn := func(n id.Node) {
 		t.Helper()

@@ -31,6 +31,8 @@ func pacemakerFiles() map[string]string {
 		"etc/fstab":             "/dev/vda / ext4 defaults 0 0\n",
 		"etc/systemd/system/corosync.service.d/address.conf": "[Service]\nExecStartPre=sh -c 'ip link set eth0 mtu 9000 up; " +
 			"ip addr replace 10.55.0.$(hostname | tr -d n)/24 dev eth0'\n",
+		// Debian's agent does not stop it, and it keeps the disk busy.
+		"etc/systemd/system/nfsdcld.service.d/stop.conf": "[Unit]\nPartOf=nfs-server.service\n",
 		"etc/corosync/corosync.conf": "totem {\nversion: 2\ncluster_name: peer\n}\nquorum {\nprovider: corosync_votequorum\n}\n" +
 			"nodelist {\n" + nodes + "}\n",
 		"etc/drbd.conf": `global { usage-count no; }

@@ -151,7 +151,7 @@ func TestRollingUpgrade(t *testing.T) {
 	c := startCFS(t, 3, roomy)
 	dir := c.releases(badRelease(t)+`
 		bad crashes node 'abort()'; bad hangs node 'pause()'; bad nomount mount 'exit(3)'; bad mute preflight 'exit(0)'
-		bad foreign preflight 'exit(2)'; cp mute unlisted; bad other none ''`, 1, 2, 3)
+		bad foreign preflight 'exit(2)'; bad noiod iod 'exit(4)'; cp mute unlisted; bad other none ''`, 1, 2, 3)
 	fails := func(args, says string) {
 		t.Helper()
 		c.stockFails(nil, "cd "+dir+"; ssi upgrade "+args, 1, "", "^upgrade: [^\n]*"+says+"[^\n]*\n$")
@@ -168,6 +168,7 @@ func TestRollingUpgrade(t *testing.T) {
 	fails("B", `\(2\): /var/lib/ssi has \d+ MiB free`)
 	c.do(2, "rm", "/var/lib/ssi/full")
 	c.stock(nil, "ssi upgrade -n "+dir+"/B", `^(.* can go from \S+A to \S+B.\n){3}$`)
+	fails("noiod", `its role iod ended: .*; 0 of 3`)
 
 	t.Log(c.loaded(func() {
 		fails("--node 1 crashes", `its role node ended: .*; it goes on with \S+A; 0 of 1`)
@@ -239,18 +240,20 @@ func TestUpgradeInterrupted(t *testing.T) {
 	t.Parallel()
 	c := start(t, 3, roomy)
 	dir := c.releases(badRelease(t)+`bad slow node 'while (access("/run/go", F_OK)) usleep(1000)'; bad stuck mount 'pause()'`, 1, 2, 3)
-	c.behind(1, "upgrade", "ssi upgrade --node 2 "+dir+"/slow")
+	c.behind(1, "upgrade", "ssi upgrade --drain --node 2 "+dir+"/slow")
 	c.awaitLog(2, "switching to another program")
 	c.do(1, "pkill", "-9", "-f", "^ssi upgrade")
 	c.do(2, "touch", "/run/go")
 	c.awaitLog(2, "the switch is over", version+"B")
+	c.settle(3)
 
 	c.behind(1, "upgrade", "ssi upgrade --node 3 "+dir+"/stuck")
 	c.userSees(1, "clreg get "+api.KeyUpgrade, `"node":3`)
 	c.fails(1, 1, []string{"node 3 is being upgraded", "it goes on with " + version + "A"}, "ssi", "upgrade", "--node", "1", dir+"/B")
 	testkit.Must(t, c.Crash(c.ctx(), 3))
 	c.state(1, 3, api.Down)
-	c.stock(nil, "ssi upgrade "+dir+"/B", `(?s)\(3\) is DOWN, and is left out.*\(1\) runs \S+B`)
+	c.fails(1, 1, []string{"the quorum cannot spare"}, "ssi", "upgrade", dir+"/B")
+	c.stock(nil, "ssi upgrade --force "+dir+"/B", `(?s)\(3\) is DOWN, and is left out.*\(1\) runs \S+B`)
 }
 
 // TestUpgradeTimes measures the longest pauses of writers.

@@ -29,6 +29,7 @@ func TestMachinesUpgrade(t *testing.T) {
 			m.prints(on, mark, round.mark)
 			m.until(on, "echo $(dmesg | grep -c 'executed anew') inits", round.times+" inits")
 		}
+		m.run(second, "mountpoint /sbin/ssi")
 		m.until(m.first, "ssi doctor --cluster | grep -q version || echo all $?", "all 1")
 	}
 	m.prints(second, "pgrep -ox cron", cron)

@@ -21,9 +21,11 @@ type Config struct {
 	Version  string
 	StateDir string
 
-	// InView calls a function in the mount namespace of users, which ServesRoot says has this node's root by CFS.
-	InView     func(func() error) error
-	ServesRoot bool
+	// InView calls a function in the mount namespace of users.
+	InView func(func() error) error
+	// Root is that of ssi.toml, and Taken reports whether users have the one of another machine.
+	Root  string
+	Taken func() bool
 	// Answer returns when the roles that are tried have answered.
 	Answer func(context.Context) error
 	// Outside has a process 1 beyond the role init execute the installed program.
@@ -35,13 +37,13 @@ type Agent struct {
 	Config
 	sums  sums
 	busy  sync.Mutex
-	left  record      // by an earlier daemon
-	begun chan record // of capacity 1: for Run
+	left  record                 // by an earlier daemon
+	begun chan api.UpgradeParams // of capacity 1: for Run
 }
 
 // New answers the local socket and other nodes. Run does the rest.
 func New(c Config, local *api.Server) *Agent {
-	a := &Agent{Config: c, left: readRecord(), begun: make(chan record, 1)}
+	a := &Agent{Config: c, left: readRecord(), begun: make(chan api.UpgradeParams, 1)}
 	_ = os.Remove(a.stagedPath()) // of an upgrade that has stopped
 	t := c.Cluster.Transport()
 	offer(t, local, api.MethodUpgradeStatus, func(context.Context, api.UpgradeParams) (api.UpgradeStatus, error) {
@@ -49,6 +51,7 @@ func New(c Config, local *api.Server) *Agent {
 	})
 	offer(t, local, api.MethodUpgradeSwitch, a.begin)
 	t.Handle(methodYield, ics.JSON(a.yield))
+	t.Handle(methodCover, ics.JSON(a.coverAgain))
 	t.HandleBulk(api.MethodUpgradeStage, a.receive)
 	local.Handle(api.MethodUpgradeStage, api.With(a.send))
 	return a

@@ -5,9 +5,12 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster/ics"
+	"ssi/internal/config"
 	"ssi/internal/keeper"
 )
 
@@ -39,7 +42,7 @@ func (a *Agent) install(ctx context.Context, from string) error {
 		if err = copyTo(kept, program); err == nil {
 			err = a.cover(here, exe, kept)
 		}
-	case a.ServesRoot: // nobody may write beneath CFS
+	case a.Root == config.RootCFS: // nobody may write beneath CFS
 		err = a.InView(func() error { return copyTo(exe, program) })
 	default:
 		err = copyTo(exe, program)
@@ -66,10 +69,11 @@ func (a *Agent) cover(in func(func() error) error, path, file string) error {
 	mount := func(flags int) error {
 		return unix.MoveMount(tree, "", unix.AT_FDCWD, path, unix.MOVE_MOUNT_F_EMPTY_PATH|flags)
 	}
-	want := a.sums.of(file)
+	want, taken := a.sums.of(file), a.Taken()
 	return in(func() error {
 		const beneath = 0x200 // MOVE_MOUNT_BENEATH of linux/mount.h: there is no moment without a program
 		switch {
+		case taken && !isMount(path): // `ssi status` is needed most while the server of that root is away
 		case a.sums.of(path) == want:
 			return nil
 		case !isMount(path):
@@ -82,4 +86,39 @@ func (a *Agent) cover(in func(func() error) error, path, file string) error {
 		}
 		return mount(0)
 	})
+}
+
+// methodCover asks for coverAgain: nothing → nothing.
+const methodCover = "ssi.upgrade.Cover"
+
+// tellClients is for a node whose program is a file of the shared root. When that is replaced, the kernels of the
+// others drop what they have mounted over it.
+func (a *Agent) tellClients(ctx context.Context) {
+	if a.Root != config.RootCFS && a.Root != config.RootNFS {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, stepTime)
+	defer cancel()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, n := range a.Cluster.Members().Load().Nodes {
+		if n.State.Alive() {
+			wg.Go(func() {
+				if _, err := ics.CallJSON[struct{}](ctx, a.Cluster.Transport(), n.Node, methodCover, nil); err != nil {
+					a.Log.Warn("its users run the ssi of this node", "op", "upgrade", "peer", n.Node, "err", err)
+				}
+			})
+		}
+	}
+}
+
+func (a *Agent) coverAgain(context.Context, struct{}) (none struct{}, err error) {
+	if exe := keeper.Exe(); a.Taken() {
+		_ = a.InView(func() error { // NFS may not have noticed yet
+			return unix.Statx(unix.AT_FDCWD, filepath.Dir(exe), unix.AT_STATX_FORCE_SYNC, unix.STATX_CTIME,
+				new(unix.Statx_t))
+		})
+		err = a.cover(a.InView, exe, exe)
+	}
+	return none, err
 }

@@ -21,20 +21,20 @@ func (a *Agent) Status() api.UpgradeStatus {
 	r := readRecord()
 	s := api.UpgradeStatus{Version: a.Version, SHA256: a.sums.of(ownExe), Switching: r.Step != "", Error: r.Error,
 		Behind: map[string]string{}}
-	for role, exe := range roles() {
-		if sum := a.sums.of(exe); sum != s.SHA256 && sum != "" {
+	for role, pid := range roles() {
+		if sum := a.sums.of(fmt.Sprintf("/proc/%d/exe", pid)); sum != s.SHA256 && sum != "" {
 			s.Behind[role] = sum
 		}
 	}
 	return s
 }
 
-// roles is the programs of the roles that run.
-func roles() map[string]string {
-	all := map[string]string{"init": fmt.Sprintf("/proc/%d/exe", os.Getppid())}
+// roles is the PIDs of the roles that run.
+func roles() map[string]int {
+	all := map[string]int{"init": os.Getppid()}
 	for _, pid := range proc.Children(int32(os.Getppid())) {
 		if role := keeper.RoleOf(int(pid)); role != "" {
-			all[role] = fmt.Sprintf("/proc/%d/exe", pid)
+			all[role] = int(pid)
 		}
 	}
 	return all

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"slices"
 	"time"
 
 	"ssi/cluster"
@@ -20,7 +21,7 @@ import (
 const (
 	stepTime = 20 * time.Second
 	// probation is how long new roles have to last before PID 1 follows them.
-	probation  = time.Second
+	probation  = 2 * time.Second
 	recordFile = keeper.RunDir + "/upgrade.json"
 )
 
@@ -60,9 +61,8 @@ func (a *Agent) begin(_ context.Context, p api.UpgradeParams) (none struct{}, er
 	if p.SHA256 == "" || a.sums.of(a.stagedPath()) != p.SHA256 {
 		return none, errno.New(errno.Stale, "", 0, "somebody has given it another program meanwhile")
 	}
-	r := record{Step: stepForth, SHA256: p.SHA256}
-	if err = r.write(); err == nil {
-		a.begun <- r
+	if err = (record{Step: stepForth, SHA256: p.SHA256}).write(); err == nil {
+		a.begun <- p
 	}
 	return none, err
 }
@@ -70,20 +70,24 @@ func (a *Agent) begin(_ context.Context, p api.UpgradeParams) (none struct{}, er
 // Run goes on with the switch of an earlier daemon, and makes those that are asked for, until ctx ends.
 func (a *Agent) Run(ctx context.Context) error {
 	if a.left.Step != "" {
-		if _, err := a.Cluster.Serving().Wait(ctx, func(s cluster.Serving) bool { return s.OK }); err == nil {
-			a.finish(ctx, a.resume(ctx, a.left))
-		}
+		// The lease comes first. But a program that has failed must not stay installed for want of a quorum.
+		soon(ctx, func(context.Context) bool { return a.Cluster.Serving().Load().OK })
+		a.finish(ctx, a.resume(ctx, a.left))
 	}
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
-		case r := <-a.begun:
+		case p := <-a.begun:
+			r, limit := readRecord(), a.Cluster.NodeLease()/2
+			if p.Force || !a.canLend() { // an election comes first
+				limit = keeper.TrialTime
+			}
 			a.Log.Info("switching to another program", "op", "upgrade", "sha256", r.SHA256)
-			if err := a.takeTurn(ctx); err != nil {
+			if err := a.takeTurn(ctx, p.Drain); err != nil {
 				r.Error = err.Error()
 			} else {
-				r = a.goBack(ctx, r, a.try(ctx, a.stagedPath()).Error())
+				r = a.goBack(ctx, r, a.try(ctx, a.stagedPath(), limit).Error())
 			}
 			a.finish(ctx, r)
 		}
@@ -91,14 +95,18 @@ func (a *Agent) Run(ctx context.Context) error {
 }
 
 // try installs a program and has it tried. That ends this daemon, so it only returns with an error.
-func (a *Agent) try(ctx context.Context, program string) error {
+func (a *Agent) try(ctx context.Context, program string, limit time.Duration) error {
 	if err := a.install(ctx, program); err != nil {
 		return err
 	}
 	_ = os.Remove(a.stagedPath()) // the way back needs its room
-	limit := keeper.TrialTime     // an election comes first
-	if a.lendInit(ctx) && program != ownExe {
-		limit = a.Cluster.NodeLease() / 2
+	if program == ownExe {
+		if _, err := a.Cluster.Serving().Wait(ctx, func(s cluster.Serving) bool { return s.OK }); err != nil {
+			return err
+		}
+	}
+	if err := a.lendInit(ctx); err != nil && program != ownExe {
+		return err
 	}
 	return cmp.Or(a.Keep.Try(limit), retry.Pause(ctx, stepTime), errors.New("PID 1 does not try the program"))
 }
@@ -109,7 +117,7 @@ func (a *Agent) goBack(ctx context.Context, r record, why string) record {
 	if ctx.Err() == nil && a.sums.of(keeper.Exe()) != a.sums.of(ownExe) {
 		err := r.write()
 		if err == nil {
-			err = a.try(ctx, ownExe)
+			err = a.try(ctx, ownExe, keeper.TrialTime)
 		}
 		r.Error += fmt.Sprintf("; put the former program at %s before the node starts anew: %v", keeper.Exe(), err)
 	}
@@ -125,7 +133,7 @@ func (a *Agent) resume(ctx context.Context, r record) record {
 		}
 	case r.Step == stepBack:
 	case verdict == "" && a.sums.of(ownExe) == r.SHA256: // the last daemon has crashed, before or after the trial
-		r.Error = a.try(ctx, ownExe).Error()
+		r.Error = a.try(ctx, ownExe, keeper.TrialTime).Error()
 	default:
 		return a.goBack(ctx, r, cmp.Or(verdict, "its daemon ended before the program was installed"))
 	}
@@ -154,18 +162,15 @@ func (a *Agent) confirm(ctx context.Context) error {
 
 // installed reports whether none of these roles runs another file than this daemon.
 func installed(names ...string) bool {
-	own, _ := os.Stat(ownExe) // else nothing is the same
 	all := roles()
-	for _, name := range names {
-		if its, err := os.Stat(all[name]); err == nil && !os.SameFile(own, its) {
-			return false
-		}
-	}
-	return true
+	return !slices.ContainsFunc(names, func(name string) bool {
+		return all[name] != 0 && !keeper.Runs(all[name], ownExe)
+	})
 }
 
 // finish lets the next node have its turn. If this daemon ends before, the next one does.
 func (a *Agent) finish(ctx context.Context, r record) {
+	a.tellClients(ctx)
 	for range retry.Until(ctx, 50*time.Millisecond, time.Second) {
 		if r.Step = ""; ctx.Err() == nil && a.endTurn(ctx) == nil && r.write() == nil {
 			a.Log.Info("the switch is over", "op", "upgrade", "version", a.Version, "err", r.Error)

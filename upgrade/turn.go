@@ -3,9 +3,11 @@ package upgrade
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 
 	"ssi/cluster/ics"
+	"ssi/cluster/member"
 	"ssi/cluster/registry"
 	"ssi/internal/api"
 	"ssi/internal/errno"
@@ -14,6 +16,8 @@ import (
 
 // methodYield asks the leader to pass init on: id.Node → nothing.
 const methodYield = "ssi.upgrade.Yield"
+
+const causeDrain = "ssi upgrade --drain"
 
 // catchUp returns when this node has seen all that was decided. A witness cannot ask for that, and only has its lease.
 func (a *Agent) catchUp(ctx context.Context) error {
@@ -36,7 +40,7 @@ func (a *Agent) turn(ctx context.Context) (t api.UpgradeTurn, revision uint64, e
 	return t, revision, err
 }
 
-func (a *Agent) takeTurn(ctx context.Context) error {
+func (a *Agent) takeTurn(ctx context.Context, drain bool) error {
 	c := a.Cluster
 	t, revision, err := a.turn(ctx)
 	if err != nil {
@@ -48,15 +52,26 @@ func (a *Agent) takeTurn(ctx context.Context) error {
 	b, _ := json.Marshal(t) // plain data
 	_, err = c.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyUpgrade, revision)},
 		registry.PutOp(api.KeyUpgrade, b, 0))
-	return err
+	if err == nil && drain {
+		_, err = c.SetState(ctx, c.Self(), member.Shutdown, causeDrain)
+	}
+	if err != nil {
+		return err
+	}
+	return a.lendInit(ctx)
 }
 
-// endTurn undoes that and lendInit.
+// endTurn undoes that.
 func (a *Agent) endTurn(ctx context.Context) error {
 	c := a.Cluster
 	t, revision, err := a.turn(ctx)
 	if err != nil || t.Node != c.Self() {
 		return err
+	}
+	if n := c.Members().Load().Get(t.Node); n.State == member.Shutdown && n.Cause == causeDrain {
+		if _, err := c.SetState(ctx, t.Node, member.Up, causeDrain); err != nil {
+			return err
+		}
 	}
 	if t.Init && !soon(ctx, func(ctx context.Context) bool {
 		_, _ = ics.CallJSON[struct{}](ctx, c.Transport(), c.Status().Load().Leader, methodYield, t.Node) // once more
@@ -73,14 +88,22 @@ func (a *Agent) yield(ctx context.Context, to id.Node) (struct{}, error) {
 	return struct{}{}, a.Cluster.Yield(ctx, to)
 }
 
-// lendInit spares the cluster an election, and reports whether another node leads now.
-func (a *Agent) lendInit(ctx context.Context) bool {
+// canLend reports whether another voter may hold init.
+func (a *Agent) canLend() bool {
 	c := a.Cluster
 	return slices.ContainsFunc(c.Status().Load().Voters, func(n id.Node) bool {
 		other := c.Members().Load().Get(n)
 		return n != c.Self() && other.State.Alive() && other.Info.Capable
-	}) && soon(ctx, func(ctx context.Context) bool {
-		// With most of its lease left, there is time to go back.
-		return c.Yield(ctx, 0) == nil && c.Members().Load().Init != c.Self() && c.LeaseLeft() > c.NodeLease()*3/4
 	})
+}
+
+// lendInit spares the cluster an election, if it can. With most of the lease left then, there is time to go back.
+func (a *Agent) lendInit(ctx context.Context) error {
+	c := a.Cluster
+	if a.canLend() && !soon(ctx, func(ctx context.Context) bool {
+		return c.Yield(ctx, 0) == nil && c.Members().Load().Init != c.Self() && c.LeaseLeft() > c.NodeLease()*3/4
+	}) {
+		return errors.New("no other voter takes init from it, or its lease is renewed late")
+	}
+	return nil
 }

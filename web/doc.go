@@ -12,7 +12,8 @@
 // So a foreign page cannot act for a viewer, either. Viewing and logging in need no quorum.
 //
 // Goroutines: Run has that of the server, which has one for each connection; it waits for them up to closeTime. Locks:
-// Service.mu, links.mu and feed.mu are leaves. The last one and handler.asking are held while nodes are asked.
+// Service.mu, links.mu and feed.mu are leaves. The last one and queue.mu, which comes before it,
+// are held while nodes are asked.
 //
 // Limits: maxConns connections, of which maxConnsEach from one address; maxRequest bytes of a request; maxLinks links
 // of a user. However many look, perRound nodes are asked in a period.

@@ -46,9 +46,8 @@ type handler struct {
 	secrets func() secrets
 	now     func() time.Time
 
-	feed   *feed
-	asking sync.Mutex // one search or scrape at a time
-	packer packer     // under that
+	feed              *feed
+	searches, scrapes queue
 }
 
 func (h *handler) routes() http.Handler {
@@ -111,14 +110,20 @@ func (h *handler) state(w http.ResponseWriter, r *http.Request, _ session) {
 }
 
 func (h *handler) search(w http.ResponseWriter, r *http.Request, _ session) {
-	h.alone(func() []byte { return encode(h.feed.search(r.Context(), r.FormValue("text"))) }).send(w, r, typeJSON)
+	found := h.searches.next(func() []byte { return encode(h.feed.search(r.Context(), r.FormValue("text"))) })
+	found.send(w, r, typeJSON)
 }
 
-// alone makes a body for which all nodes are asked.
-func (h *handler) alone(text func() []byte) body {
-	h.asking.Lock()
-	defer h.asking.Unlock()
-	return h.packer.pack(text())
+// queue makes bodies for which all nodes are asked, one at a time.
+type queue struct {
+	mu     sync.Mutex
+	packer packer
+}
+
+func (q *queue) next(text func() []byte) body {
+	q.mu.Lock()
+	defer q.mu.Unlock()
+	return q.packer.pack(text())
 }
 
 func (h *handler) migrate(w http.ResponseWriter, r *http.Request, s session) {
@@ -150,7 +155,7 @@ func (h *handler) metrics(w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithTimeout(r.Context(), api.AnswerTime)
 	defer cancel()
 	var err error
-	all := h.alone(func() []byte {
+	all := h.scrapes.next(func() []byte {
 		var b bytes.Buffer
 		err = h.source.Metrics(ctx, &b)
 		return b.Bytes()

@@ -37,7 +37,7 @@ const (
 	spareProcessors = 6
 	reportTime      = 2 * time.Second
 	startTime       = 2 * time.Second
-	quietTime       = time.Second / 2
+	quietTime       = time.Second / 3
 	endTime         = 3 * time.Second
 )
 

@@ -82,6 +82,9 @@ type NodeInfo struct {
 // Works reports whether it is a member that has started, and is not leaving.
 func (n NodeInfo) Works() bool { return n.State == Up || n.State == Shutdown }
 
+// Votes reports whether it counts for the quorum.
+func (n NodeInfo) Votes() bool { return n.Role == RoleVoter || n.Role == RoleWitness }
+
 // StatusParams asks for the cluster as this node sees it.
 type StatusParams struct {
 	// Barrier first waits until this node has seen everything that was decided

@@ -40,7 +40,10 @@ type Certificate struct {
 }
 
 // The uses of certificates.
-const CertificateNode, CertificateWeb = "node", "web"
+const (
+	CertificateNode = "node"
+	CertificateWeb  = "web"
+)
 
 // DiskUse is how full a file system of a node is, as df(1) tells users.
 type DiskUse struct {

@@ -20,7 +20,9 @@ type UpgradeParams struct {
 	Node   id.Node `json:"node"`
 	SHA256 string  `json:"sha256,omitempty"` // in hexadecimal
 	Size   int64   `json:"size,omitempty"`
-	DryRun bool `json:"dry_run,omitempty"` // the node tries the program, and does not keep it
+	DryRun bool    `json:"dry_run,omitempty"` // the node tries the program, and does not keep it
+	Drain  bool    `json:"drain,omitempty"`   // it is SHUTDOWN during the switch
+	Force  bool    `json:"force,omitempty"`   // its new daemon may take longer than its lease allows
 }
 
 // UpgradeStaged is what a program says of itself on a node.

@@ -43,12 +43,14 @@ func RoleOf(pid int) string {
 	if unix.Stat(dir, &st) != nil || st.Uid != 0 {
 		return ""
 	}
-	var line [64]byte // each signal to a group comes here
-	if n, err := sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/comm\x00"), line[:]); err != nil ||
-		!isOurName(strings.TrimSpace(string(line[:n]))) {
-		return "" // the command line of others may be in memory that has to be waited for
+	var line [256]byte                                                        // each signal to a group comes here
+	n, _ := sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/status\x00"), line[:]) // it has ended
+	name, status, _ := strings.Cut(strings.TrimPrefix(string(line[:max(n, 0)]), "Name:\t"), "\n")
+	// Users can name a set-user-ID program as they like. And their command lines may have to be waited for.
+	if !strings.Contains(status, "\nUid:\t0\t") || !isOurName(name) {
+		return ""
 	}
-	n, _ := sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/cmdline\x00"), line[:]) // it has ended
+	n, _ = sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/cmdline\x00"), line[:])
 	rest, ours := strings.CutPrefix(string(line[:max(n, 0)]), "ssi\x00")
 	role, args, _ := strings.Cut(rest, "\x00")
 	if !ours || args != "" || role != "iod" && role != "cfs" && !slices.Contains(LastingRoles(), role) {

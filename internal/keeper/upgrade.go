@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"os"
 	"os/signal"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -38,6 +39,13 @@ func Exe() string {
 	return cmp.Or(own, "/sbin/ssi")
 }
 
+// Runs reports whether the program of a process is the file at a path.
+func Runs(pid int, path string) bool {
+	its, err1 := os.Stat("/proc/" + strconv.Itoa(pid) + "/exe")
+	file, err2 := os.Stat(path)
+	return err1 == nil && err2 == nil && os.SameFile(its, file)
+}
+
 // Retired gets a value when the role is sent SigRetire.
 func Retired() <-chan os.Signal {
 	asked := make(chan os.Signal, 1)
@@ -46,14 +54,14 @@ func Retired() <-chan os.Signal {
 }
 
 // Try has PID 1 kill this process, the node role, and start it from the file at Exe. When that calls Ready, which it
-// must within limit, the other roles follow that hold nothing. If it does not, or one of them ends before Reexec,
+// must within limit, the other roles follow once they hold nothing. If it does not, or one of them ends before Reexec,
 // PID 1 starts all of them from its own file again.
 func (c *Client) Try(limit time.Duration) error {
 	_, err := c.ask(OpTry, string(binary.BigEndian.AppendUint32(nil, uint32(limit.Milliseconds()))), nil)
 	return err
 }
 
-// Reexec ends such a trial: PID 1 executes that file itself, and sends the remaining roles SigRetire.
+// Reexec ends such a trial: PID 1 executes that file itself.
 func (c *Client) Reexec() error {
 	_, err := c.ask(OpReexec, "", nil)
 	return err

@@ -8,6 +8,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
@@ -39,7 +40,8 @@ type Server struct {
 	conn    *fuse.Conn
 	names   *names.Table
 	pages   *dsm.Service
-	device  uint64 // of the mount
+	device  uint64      // of the mount
+	asked   atomic.Bool // since the role last looked whether it can end
 	tmpfs   tmpfs
 	held    held
 	adopted bool   // an earlier role has served
@@ -163,7 +165,7 @@ func (s *Server) probe(conn *fuse.Conn) error {
 
 // Part is the server for the role.
 func (s *Server) Part() iod.Part {
-	return iod.Part{Name: Dir, Start: s.attach, Run: s.run}
+	return iod.Part{Name: Dir, Start: s.attach, Run: s.run, InUse: func() bool { return s.asked.Swap(false) }}
 }
 
 // attach mounts the file system for users, unless an earlier role has.
@@ -208,7 +210,10 @@ func (s *Server) run(ctx context.Context) error {
 			}
 		}
 	})
-	return s.conn.ServeInline(ctx, func(r *fuse.Request) { s.handle(ctx, r) }, func() { s.end(nil) })
+	return s.conn.ServeInline(ctx, func(r *fuse.Request) {
+		s.asked.Store(true)
+		s.handle(ctx, r)
+	}, func() { s.end(nil) })
 }
 
 // files serves api.MethodShmFiles.

@@ -64,9 +64,7 @@ func Owned() bool {
 	if !sys.FirstPIDNamespace() {
 		return keeper.OnMachine() // in its world
 	}
-	one, err1 := os.Stat("/proc/1/exe")
-	own, err2 := os.Stat("/proc/self/exe")
-	return err1 == nil && err2 == nil && os.SameFile(one, own) ||
+	return keeper.Runs(1, "/proc/self/exe") ||
 		os.Getenv(boot.KmsgEnv) != "" // which only such a PID 1 sets: its file may have been replaced
 }
 

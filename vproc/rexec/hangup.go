@@ -2,12 +2,12 @@ package rexec
 
 import (
 	"os"
-	"strconv"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/surrogate"
@@ -112,7 +112,6 @@ func hangUp(pid int) {
 // membersOf lists the processes of the sessions that are in other process
 // groups than their leader's, and in any group those that stand for others.
 func membersOf(sessions map[int32]bool) (members, surrogates []int) {
-	own, _ := os.Stat("/proc/self/exe") // none: nothing is the same
 	pids, _ := proc.Numbers("/proc")
 	for _, pid := range pids {
 		r, ok := proc.RelativesOf(int32(pid))
@@ -122,8 +121,7 @@ func membersOf(sessions map[int32]bool) (members, surrogates []int) {
 		if r.Group != r.Session {
 			members = append(members, pid)
 		}
-		if exe, err := os.Stat("/proc/" + strconv.Itoa(pid) + "/exe"); err == nil && os.SameFile(exe, own) ||
-			surrogate.Is(pid) {
+		if keeper.Runs(pid, "/proc/self/exe") || keeper.Runs(pid, keeper.Exe()) || surrogate.Is(pid) {
 			surrogates = append(surrogates, pid)
 		}
 	}
