@@ -164,7 +164,7 @@ func TestRollingUpgrade(t *testing.T) {
 	c.do(3, "sh", "-c", "sed -i.good '1i colour = 1' /etc/ssi/ssi.toml")
 	fails("B", `\(3\): ssi \S+ would not start: /etc/ssi/ssi.toml:1:1: .*no node was changed`)
 	c.do(3, "sh", "-c", "mv /etc/ssi/ssi.toml.good /etc/ssi/ssi.toml")
-	c.do(2, "sh", "-c", "cd /var/lib/ssi; rm program.new; fallocate -l $(($(df -m --output=avail . | tail -1) - 80))M full")
+	c.do(2, "sh", "-c", "cd /var/lib/ssi; rm program.new; fallocate -l $(($(df -m --output=avail . | tail -1) - 60))M full")
 	fails("B", `\(2\): /var/lib/ssi has \d+ MiB free`)
 	c.do(2, "rm", "/var/lib/ssi/full")
 	c.stock(nil, "ssi upgrade -n "+dir+"/B", `^(.* can go from \S+A to \S+B.\n){3}$`)
