@@ -26,7 +26,7 @@ type trial struct {
 func (d *initd) try(limit time.Duration) {
 	d.o.Exe = d.installed
 	d.trial = trial{until: time.Now().Add(limit), verdict: keeper.TrialOn, roles: []*role{d.node},
-		late: fmt.Sprintf("its daemon did not serve within %v", limit)}
+		late: fmt.Sprintf("its daemon did not serve within %v (--force gives a slow one %v)", limit, keeper.TrialTime)}
 	d.node.replace(unix.SIGKILL) // on SIGTERM it would leave the cluster
 }
 

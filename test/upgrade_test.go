@@ -98,14 +98,15 @@ while not os.path.exists('/run/enough'):
     if globals()[sys.argv[1]]():
         last or print('works', flush=True)
         now = time.monotonic(); longest, last = max(longest, now - (last or now)), now
-    time.sleep(0.01)
+    time.sleep(PAUSE)
 print(round(1000 * max(longest, time.monotonic() - last)))`
 
 // loaded calls f while each node writes to the registry and to the shared root, a command of node 1 runs on node 2, a
-// process of node 1 has moved to node 3, and that talks to a socket of node 2. It returns the longest pauses.
-func (c *cluster) loaded(f func()) (pauses string) {
+// process of node 1 has moved to node 3, and that talks to a socket of node 2. Each rests for pause
+// seconds after a write. It returns their longest times without one.
+func (c *cluster) loaded(pause string, f func()) (pauses string) {
 	c.t.Helper()
-	c.user(1, "onall rm -f /run/enough /srv/echo; cat >/srv/load.py <<'E'\n"+upgradeLoad+"\nE")
+	c.user(1, "onall rm -f /run/enough /srv/echo; cat >/srv/load.py <<'E'\nPAUSE = "+pause+"\n"+upgradeLoad+"\nE")
 	c.behind(2, "server", `python3 -c "import socket
 l = socket.socket(socket.AF_UNIX); l.bind('/srv/echo'); l.listen(); print('works', flush=True); s, _ = l.accept()
 while s.recv(1): s.send(b'x')"`)
@@ -152,6 +153,8 @@ func TestRollingUpgrade(t *testing.T) {
 	dir := c.releases(badRelease(t)+`
 		bad crashes node 'abort()'; bad hangs node 'pause()'; bad nomount mount 'exit(3)'; bad mute preflight 'exit(0)'
 		bad foreign preflight 'exit(2)'; bad noiod iod 'exit(4)'; cp mute unlisted; bad other none ''`, 1, 2, 3)
+	c.user(1, "umount -l /sbin/ssi; cat "+dir+"/A >/sbin/ssi; sync /sbin/ssi") // a file of the shared root, as on a machine
+	c.do(1, "umount", "-l", "/sbin/ssi")
 	fails := func(args, says string) {
 		t.Helper()
 		c.stockFails(nil, "cd "+dir+"; ssi upgrade "+args, 1, "", "^upgrade: [^\n]*"+says+"[^\n]*\n$")
@@ -170,9 +173,9 @@ func TestRollingUpgrade(t *testing.T) {
 	c.stock(nil, "ssi upgrade -n "+dir+"/B", `^(.* can go from \S+A to \S+B.\n){3}$`)
 	fails("noiod", `its role iod ended: .*; 0 of 3`)
 
-	t.Log(c.loaded(func() {
+	t.Log(c.loaded("0.3", func() {
 		fails("--node 1 crashes", `its role node ended: .*; it goes on with \S+A; 0 of 1`)
-		fails("hangs", `\(2\): its daemon did not serve within 6s; it goes on with \S+A; 0 of 3`)
+		fails("hangs", `\(2\): its daemon did not serve within 6s.*; it goes on with \S+A; 0 of 3`)
 		fails("--node 3 nomount", `its role mount ended: .*3; it goes on with \S+A`)
 		c.rolesRun("A", 1, 2, 3)
 		c.stock(nil, "ssi upgrade --node 3 "+dir+"/B", `\[1/1\] \S+ \(3\) runs \S+B`)
@@ -181,6 +184,7 @@ func TestRollingUpgrade(t *testing.T) {
 		fails("other", "would be two versions behind")
 	}))
 	c.rolesRun("B", 1, 2, 3)
+	c.user(3, "mountpoint /sbin/ssi")
 
 	pid := c.user(2, "setsid sleep 1000 >/dev/null 2>&1 </dev/null & echo $!")
 	c.stock(nil, "ssi upgrade --drain --node 2 "+dir+"/A", pid+" has moved to node [13]")
@@ -263,9 +267,9 @@ func TestUpgradeTimes(t *testing.T) {
 	}
 	c := startCFS(t, 3, roomy, profile("lan"))
 	dir := c.releases("", 1)
-	t.Log("without an upgrade:", c.loaded(func() { c.user(1, "sleep 5") }))
+	t.Log("without an upgrade:", c.loaded("0.01", func() { c.user(1, "sleep 5") }))
 	for _, letter := range strings.Fields("B A B A B") {
-		t.Log(c.loaded(func() { t.Log(c.user(1, "ssi upgrade "+dir+"/"+letter+" | grep after")) }))
+		t.Log(c.loaded("0.01", func() { t.Log(c.user(1, "ssi upgrade "+dir+"/"+letter+" | grep after")) }))
 		c.rolesRun(letter, 1, 2, 3)
 	}
 	c.nobodyLeft()

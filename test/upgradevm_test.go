@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"ssi/internal/config"
+	"ssi/internal/vm"
 	"ssi/internal/vmtest"
 )
 
@@ -12,7 +13,8 @@ import (
 func TestMachinesUpgrade(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, site{root: config.RootCFS, services: true, open: true, count: 2, voters: 1})
+	m, disk := newSite(t, site{root: config.RootCFS, services: true, open: true, count: 2, voters: 1})
+	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Memory = 1024 })
 	m.foundInCFS()
 	second := m.node(2)
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
@@ -31,9 +33,9 @@ func TestMachinesUpgrade(t *testing.T) {
 		}
 		m.run(second, "mountpoint /sbin/ssi")
 		m.until(m.first, "ssi doctor --cluster | grep -q version || echo all $?", "all 1")
+		m.until(m.first, "cat /proc/net/udp", "0043") // port 67: it has made a new initramfs
 	}
 	m.prints(second, "pgrep -ox cron", cron)
-	m.until(m.first, "echo $(dmesg | sed -n '/executed anew/h;/booting machines/H;${x;p}' | grep -c booting) offers", "1 offers")
 	second.Type("ssi reboot")
 	m.shell(second)
 	m.until(second, mark, "two")

@@ -47,7 +47,7 @@ func (a *Agent) install(ctx context.Context, from string) error {
 	default:
 		err = copyTo(exe, program)
 	}
-	if err == nil {
+	if err == nil && (isMount(exe) || a.Root != config.RootCFS) {
 		err = a.cover(a.InView, exe, exe)
 	}
 	if err == nil {
