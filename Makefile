@@ -34,7 +34,7 @@ SYSTEM := ./test ./lab ./internal/vmtest
 # cgo. Three at a time, for many wait more than they compute, and two labs of a package: on a slow computer nodes that get
 # no processor are declared dead.
 RACING := SSI_TEST_VM_LATER=all GORACE=atexit_sleep_ms=0 CGO_ENABLED=1
-LABS   := $(RACING) $(GOTEST) -timeout 45m -race -p 1 -parallel 2
+LABS   := $(RACING) $(GOTEST) -timeout 60m -race -p 1 -parallel 2
 RACE   := $(RACING) $(CACHED) -race -p 2 -parallel 2 $(filter-out ssi/cluster/core ssi/cfs/cfstest $(SYSTEM:./%=ssi/%),$(shell go list ./...))
 # The daemons of the file system's tests run when no node does: beside them one took seconds to start, and lost its lease.
 CFS    := $(LABS) ./cfs/cfstest

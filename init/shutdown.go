@@ -30,7 +30,7 @@ const (
 // the role cfs, the node role, which leaves the cluster, and the others.
 func (d *initd) shutdown() {
 	if d.isInit || d.inWorld { // else this is a service, and the machine goes on
-		if err := os.WriteFile(keeper.EndMark, nil, 0o644); err != nil {
+		if err := os.WriteFile(keeper.EndMark, []byte{byte(d.ending)}, 0o644); err != nil {
 			d.log.Warn("shared disks stay mounted", "op", "shutdown", "err", err)
 		}
 	}

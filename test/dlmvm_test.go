@@ -118,7 +118,8 @@ func usersOfDLM(t *testing.T, systemd bool) {
 	here("mount /dev/my-vg/lv /srv; dmesg -n 7")
 	m.until(m.first, "findmnt -no FSTYPE /srv", "fuse.cfs")
 	m.first.Type("ssi poweroff")
-	if said := m.first.Say("(?s)ocfs2: Unmounting device.*Power down")[0]; strings.Contains(said, "stays in the") {
+	if said := m.first.Say("(?s)ocfs2: Unmounting device.*Power down")[0]; strings.Contains(said, "stays in the") ||
+		strings.Contains(said, "services do not stop") {
 		t.Error(said)
 	}
 }

@@ -258,3 +258,20 @@ func TestDyingSystemd(t *testing.T) {
 	c.try(1, "systemctl", "halt", "--force")
 	testkit.Eventually(t, "the end", func() bool { return strings.Contains(c.console(1), "op=halt") })
 }
+
+// TestEndWithoutSystemd: a node that was told to power off does so, also if its systemd dies on the way.
+func TestEndWithoutSystemd(t *testing.T) {
+	t.Parallel()
+	c := startServices(t, 1, vmtest.Services, nil)
+	c.started(1)
+	c.user(1, "systemd-run -p ExecStop='/bin/sleep 98763' sleep 9999")
+	c.try(1, "ssi", "poweroff") // it may be ended itself
+	root, err := c.Root(c.ctx(), 1)
+	testkit.Must(t, err)
+	testkit.Eventually(t, "the services are told to stop", func() bool {
+		mark, _ := os.ReadFile(root + "/run/ssi/ending")
+		return len(mark) > 0
+	})
+	besideLab(t, "/", "ns="+filepath.Dir(root)+"/ns; nsenter --pid=$ns/pid --mount=$ns/mnt pkill -9 -ox systemd")
+	c.off(1)
+}

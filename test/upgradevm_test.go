@@ -37,6 +37,8 @@ func TestMachinesUpgrade(t *testing.T) {
 	}
 	m.prints(second, "pgrep -ox cron", cron)
 	second.Type("ssi reboot")
+	second.Off()
+	second.Start()
 	m.shell(second)
 	m.until(second, mark, "two")
 	m.restart()

@@ -1,6 +1,7 @@
 package world
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -58,7 +59,8 @@ func Run(c Config) int {
 		if told.Err() != nil {
 			return 0
 		}
-		if ending := endingOf(end.first, end.init); ending != 0 {
+		mark, _ := os.ReadFile(keeper.EndMark) // nobody has asked for the end
+		if ending := cmp.Or(endingOf(end.first, end.init), begun(mark)); ending != 0 {
 			if err := boot.EndMachine(ending, false); err != nil {
 				c.Log.Error("end the machine", "op", "world", "err", err)
 			}
@@ -86,6 +88,15 @@ func endingOf(first, init unix.WaitStatus) keeper.Ending {
 		return keeper.PowerOff
 	}
 	return 0
+}
+
+// begun is the ending that keeper.EndMark tells of, if any. A systemd that has not stopped in time loses its root, and
+// takes the role init along before that can say so by its status.
+func begun(mark []byte) keeper.Ending {
+	if len(mark) != 1 || keeper.Ending(mark[0]) > keeper.Kexec {
+		return 0
+	}
+	return keeper.Ending(mark[0])
 }
 
 // crashed says so, and keeps a systemd out of the next world that would end that one, too.

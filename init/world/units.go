@@ -100,6 +100,8 @@ func prepareRun(exe, root string) error {
 		write(units+"/chrony.service.d/ssi.conf",
 			"[Service]\nEnvironmentFile=/run/systemd/ssi-chrony\nCapabilityBoundingSet=~CAP_SYS_TIME\n", 0o644),
 		write(units+"/lvmlocks.service.d/ssi.conf", awaitDLM, 0o644),
+		// It does not end while CFS serves one of its volumes, and is left to the role init then.
+		write(units+"/lvmlockd.service.d/ssi.conf", "[Service]\nTimeoutStopSec=5\n", 0o644),
 		write(units+"/rescue.service", noShellUnit, 0o644),
 		writeGenerator(generators, exe, root), keepLinks())
 	names := masked()

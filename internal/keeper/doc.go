@@ -36,7 +36,8 @@ import (
 const (
 	// RunDir is where the roles of a node meet, and what a daemon leaves for the next one.
 	RunDir = "/run/ssi"
-	// EndMark is a file that tells the node role that its machine ends, and not only the role.
+	// EndMark is a file that tells the node role that its machine ends, and not only the role. The role init
+	// writes the Ending into it.
 	EndMark = RunDir + "/ending"
 	// RoleEnv is set in the environment of every role that process 1 has started.
 	RoleEnv = "SSI_ROLE"
