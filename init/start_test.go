@@ -48,8 +48,10 @@ func TestStartedWithNice(t *testing.T) {
 	x := startWith(t, false, func(x *box) { x.cmd.Path, x.cmd.Args = nice, []string{"nice", "-n", "15", exe, "init"} })
 	node, _ := strconv.Atoi(x.lines("starts")[0])
 	for pid, want := range map[int]int{x.cmd.Process.Pid: min(20-own+15, 19), node: 0} {
-		if got, err := unix.Getpriority(unix.PRIO_PROCESS, pid); err != nil || 20-got != want { // the system call returns 20-nice
-			t.Errorf("process %d has nice value %d, want %d (%v)", pid, 20-got, want, err)
-		}
+		// PID 1 has that of a role while it starts one.
+		testkit.Eventually(t, "the nice value "+strconv.Itoa(want), func() bool {
+			got, err := unix.Getpriority(unix.PRIO_PROCESS, pid)
+			return err == nil && 20-got == want // the system call returns 20-nice
+		})
 	}
 }

@@ -1,6 +1,7 @@
 package keeper
 
 import (
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -36,7 +37,7 @@ func PassingRoles() []string {
 		"cfs", "hook", "iod", "preflight"}
 }
 
-// RoleOf is which of LastingRoles, cfs and iod a process is, or "". It may be of another version than the caller.
+// RoleOf is which of LastingRoles, cfs and iod a process is, or "". The caller is a role, of any version.
 func RoleOf(pid int) string {
 	dir := "/proc/" + strconv.Itoa(pid)
 	var st unix.Stat_t
@@ -49,6 +50,10 @@ func RoleOf(pid int) string {
 	// Users can name a set-user-ID program as they like. And their command lines may have to be waited for.
 	if !strings.Contains(status, "\nUid:\t0\t") || !isOurName(name) {
 		return ""
+	}
+	childOf := func(parent int) bool { return strings.Contains(status, "\nPPid:\t"+strconv.Itoa(parent)+"\n") }
+	if init := os.Getppid(); pid != init && !childOf(init) && !childOf(os.Getpid()) {
+		return "" // it is of another node, as in a lab on this one
 	}
 	n, _ = sys.ReadFileAt(unix.AT_FDCWD, []byte(dir+"/cmdline\x00"), line[:])
 	rest, ours := strings.CutPrefix(string(line[:max(n, 0)]), "ssi\x00")
