@@ -272,7 +272,7 @@ func TestKeptSockets(t *testing.T) {
 		if err != nil {
 			return err
 		}
-		defer c.Close()
+		t.Cleanup(func() { c.Close() })
 		all := MAC{255, 255, 255, 255, 255, 255}
 		ask := appendFrame(nil, all, mac(0), netip.AddrPortFrom(broadcast().Addr(), portServer), netip.AddrPortFrom(netip.IPv4Unspecified(), portClient),
 			message{kind: discover, mac: mac(0), flags: 0x8000}.bytes())
