@@ -54,7 +54,8 @@ func TestMachinesGFS2(t *testing.T) {
 	prints := func(n int, command, line string) { t.Helper(); m.prints(m.first, on(n, command), line) }
 	hold := func(n int, file string) {
 		t.Helper()
-		run(n, "setsid -f lock hold "+file+" >/tmp/held 2>&1 </dev/null")
+		// Without a terminal, which would hang up before the child has its session.
+		m.run(m.first, on(n, "setsid -f lock hold "+file+" >/tmp/held 2>&1")+" </dev/null")
 	}
 	const signal = `p=$(pgrep -P 1 -xf "ssi node") && kill -%s $p && while kill -0 $p; do sleep 1; done`
 	const refused, frontend = "Resource temporarily unavailable", "/var/lib/dpkg/lock-frontend"

@@ -189,7 +189,7 @@ unshare --ipc $S $i attach; ipcrm -m $i`, "^0\nattach: EACCES\nattach: ENOMEM\na
 func sharedMoves(c *cluster) {
 	// Two count in a segment that was removed, and one of them goes round; a third only reads.
 	c.stock(asNobody(), withShared+`i=$($S make 65536); on 1 attach init 1
-$S $i attach add 0 1 race 8192 1000000 & Q=$!; $S $i attach add 0 1 race 8192 1000000 & R=$!
+$S $i attach add 0 1 race 8192 1000000000 & Q=$!; $S $i attach add 0 1 race 8192 1000000000 & R=$!
 run $S $i readonly await 0 2 say here $(yes line get 8192 | head -4) line get 0 await 16384 1 detach count; read x <&4
 migrate -n 2 $Q >/dev/null; for n in 2 3 1 2; do migrate $n $Q >/dev/null; migrate $n $P >/dev/null; ask >/dev/null; done
 $S $i attach wait 0 add 16384 1 3>&- 4<&- & W=$!; until grep -qs futex /proc/$W/wchan; do sleep 0.01; done; migrate 3 $W >/dev/null
