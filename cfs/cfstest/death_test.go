@@ -115,7 +115,9 @@ func TestDeadClient(t *testing.T) {
 			death.Go(func() error { return c.Try(append([]Step{Last(20 * time.Millisecond)}, known...)...) })
 			text, err := os.ReadFile(c.Dir(2) + "/d/file")
 			testkit.Must(t, errors.Join(err, death.Wait()))
-			if string(text) != "synced" && string(text) != "synced, or not" {
+			// ext4 commits the size of a file that grows within a block without waiting for the data.
+			zeros := name == "before a power cut" && string(text) == "synced"+strings.Repeat("\x00", len(", or not"))
+			if string(text) != "synced" && string(text) != "synced, or not" && !zeros {
 				t.Errorf("the file has %q", text)
 			}
 			testkit.WriteFile(t, c.Dir(2)+"/d/file", "goes on", 0o644)
