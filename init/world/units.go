@@ -57,6 +57,10 @@ ExecStartPre=-/usr/bin/timeout 300 sh -ec 'test -x /usr/sbin/sanlock && exit; mo
 	until test -e /dev/misc/dlm-control; do sleep 1; done'
 `
 
+// stopSoon is for both units of lvmlockd(8): they wait for their volumes, of which CFS serves some until all services
+// have ended.
+const stopSoon = "TimeoutStopSec=10\n"
+
 // fstabGenerator takes the place of systemd's, which would wait for the disks of other nodes: ssi mounts such lines.
 const fstabGenerator = `#!/bin/sh
 ours='[[:space:],](x-ssi\.)?(node=[^[:space:],]*|local)([[:space:],]|$)'
@@ -99,9 +103,8 @@ func prepareRun(exe, root string) error {
 		write("/run/systemd/ssi-chrony", "DAEMON_OPTS=-F 1 -x\n", 0o644),
 		write(units+"/chrony.service.d/ssi.conf",
 			"[Service]\nEnvironmentFile=/run/systemd/ssi-chrony\nCapabilityBoundingSet=~CAP_SYS_TIME\n", 0o644),
-		write(units+"/lvmlocks.service.d/ssi.conf", awaitDLM, 0o644),
-		// It does not end while CFS serves one of its volumes, and is left to the role init then.
-		write(units+"/lvmlockd.service.d/ssi.conf", "[Service]\nTimeoutStopSec=5\n", 0o644),
+		write(units+"/lvmlocks.service.d/ssi.conf", awaitDLM+stopSoon, 0o644),
+		write(units+"/lvmlockd.service.d/ssi.conf", "[Service]\n"+stopSoon, 0o644),
 		write(units+"/rescue.service", noShellUnit, 0o644),
 		writeGenerator(generators, exe, root), keepLinks())
 	names := masked()
