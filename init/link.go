@@ -19,9 +19,6 @@ import (
 // answerTime is how long the node role may leave its answers unread.
 const answerTime = 5 * time.Second
 
-// maxRecent is more reports than the socket holds.
-const maxRecent = 512
-
 // request is what the node role, or the role boot, asks of the main loop.
 type request struct {
 	op  keeper.Op
@@ -68,9 +65,6 @@ type link struct {
 	stop     chan struct{}
 	paused   chan struct{}
 	wg       sync.WaitGroup
-	// recent is the last ends, which the next life is told again: this one may die before it has passed them on. Of
-	// Run alone.
-	recent []proc.Exit
 }
 
 // newLink makes the connection and returns the role's end of it.
@@ -114,6 +108,9 @@ func (l *link) close() {
 	close(l.stop)
 	_ = l.conn.Close()
 	l.wg.Wait()
+	if l.rights == runsNode {
+		l.ring.repeat()
+	}
 }
 
 func (l *link) safely(op string, f func()) {
@@ -227,6 +224,7 @@ func (l *link) report() {
 				l.ring.put(exits[i:]) // for the next life
 				return
 			}
+			l.ring.sent(e)
 		}
 		if len(exits) > 0 || kept {
 			continue // take tells the ring that they were sent
@@ -256,5 +254,9 @@ func (l *link) tell(e proc.Exit) bool {
 		err = unix.Sendmsg(int(fd), packet, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 		return true // never wait
 	})
-	return werr == nil && err == nil
+	if werr != nil || err != nil {
+		return false
+	}
+	l.ring.sent(e)
+	return true
 }

@@ -109,3 +109,21 @@ func TestFilesOfOtherRoles(t *testing.T) {
 		t.Errorf("%v, %v", names, err)
 	}
 }
+
+// The end of a process reaches the first life of the node role that reads, after those that hang or crash.
+func TestEndsOutlastLives(t *testing.T) {
+	log, r := slog.New(slog.DiscardHandler), &ring{more: make(chan struct{}, 1)}
+	r.add(proc.Exit{PID: 7})
+	for life := range 4 {
+		l, theirs, err := newLink(log, nil, r, nil, runsNode)
+		testkit.Must(t, err)
+		told := make(chan proc.Exit, 1)
+		c, err := keeper.New(theirs, log, func(e proc.Exit) { told <- e })
+		testkit.Must(t, err)
+		if e := testkit.Receive(t, fmt.Sprint("life ", life, " is told"), told); e.PID != 7 {
+			t.Errorf("life %d hears of %+v", life, e)
+		}
+		_ = c.Close()
+		l.close()
+	}
+}

@@ -47,7 +47,7 @@ type state struct {
 	Ping     time.Duration  `json:"ping"`
 	Cgroup   cgroup         `json:"cgroup"`
 	Mounts   []string       `json:"mounts"`
-	Exits    []proc.Exit    `json:"exits"`    // that the node role was not sent
+	Exits    []proc.Exit    `json:"exits"`    // that the node role may not have passed on
 	Offered  bool           `json:"offered"`  // see offerLinks
 	Consoles bool           `json:"consoles"` // see addConsoles
 }
@@ -142,6 +142,12 @@ func (d *initd) execute() (err error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	_ = unix.PthreadSigmask(unix.SIG_SETMASK, &unix.Sigset_t{}, nil) // see sys.NotifyInfo; the mask is inherited
+	// Until catchSignals the runtime of Go would end the program by these. They are the only ones that it leaves ignored.
+	for _, s := range []unix.Signal{unix.SIGHUP, unix.SIGINT} {
+		if was, err := sys.SetAction(s, sys.Ignore()); err == nil {
+			defer func() { _, _ = sys.SetAction(s, was) }()
+		}
+	}
 	return unix.Exec(d.installed, os.Args, env)
 }
 
@@ -150,6 +156,7 @@ func (d *initd) save(leave func(syscall.Conn) int) state {
 	s := state{Kept: map[string]int{}, Spawn: leave(d.listener), Claim: leave(d.claim.f),
 		Watchdog: leave(d.watchdog.f), Ping: d.watchdog.every, Cgroup: d.cgroup, Mounts: d.mounts,
 		Offered: d.offered, Consoles: d.consoles}
+	d.ring.repeat()
 	s.Exits, _, _ = d.ring.take()
 	d.ring.put(s.Exits)
 	for name, f := range d.store.files {

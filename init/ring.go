@@ -1,11 +1,15 @@
 package pid1
 
 import (
+	"slices"
 	"sync"
 
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 )
+
+// maxRecent is more reports than the socket of a link holds.
+const maxRecent = 512
 
 // ring holds the exit reports that the node role has not been sent yet: the
 // last keeper.MaxExits; older ones are dropped and counted.
@@ -14,6 +18,7 @@ type ring struct {
 
 	mu      sync.Mutex
 	exits   []proc.Exit // grows to keeper.MaxExits only if the node role is away
+	recent  []proc.Exit // the last ends that were sent
 	taken   bool        // some are being sent
 	dropped uint64
 	kept    bool // another role left a file
@@ -72,4 +77,22 @@ func (r *ring) put(exits []proc.Exit) {
 	r.mu.Lock()
 	r.taken = false
 	r.mu.Unlock()
+}
+
+// sent notes a report for repeat.
+func (r *ring) sent(e proc.Exit) {
+	if e.Status.Exited() || e.Status.Signaled() {
+		r.mu.Lock()
+		r.recent = append(r.recent[max(len(r.recent)+1-maxRecent, 0):], e)
+		r.mu.Unlock()
+	}
+}
+
+// repeat has the last ends sent again: any number of lives of the node role may die before they have passed them on.
+func (r *ring) repeat() {
+	r.mu.Lock()
+	all := slices.Concat(r.recent, r.exits)
+	r.recent, r.exits = nil, nil
+	r.mu.Unlock()
+	r.put(all)
 }

@@ -109,10 +109,8 @@ func (r *role) release() {
 		_ = r.pulsePipe.Close()
 		<-r.pulse
 	}
-	if l := r.link; l != nil {
-		if l.close(); l.rights == runsNode {
-			l.ring.put(l.recent)
-		}
+	if r.link != nil {
+		r.link.close()
 	}
 	r.link, r.pulsePipe, r.pulse = nil, nil, nil
 }

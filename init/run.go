@@ -438,12 +438,8 @@ func (d *initd) reap() (left bool) {
 
 // report has the node role told of a process.
 func (d *initd) report(e proc.Exit) {
-	l := d.node.link
-	if l == nil || !l.tell(e) {
+	if l := d.node.link; l == nil || !l.tell(e) {
 		d.ring.add(e)
-	}
-	if l != nil && (e.Status.Exited() || e.Status.Signaled()) {
-		l.recent = append(l.recent[max(len(l.recent)+1-maxRecent, 0):], e)
 	}
 }
 
