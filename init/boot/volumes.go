@@ -16,7 +16,9 @@ func (b *boot) activateVolumes(ctx context.Context, _ func(string)) (string, err
 		return "none", err
 	}
 	program := find(b.path, "lvm")
-	if program == "" {
+	if program == "" && InMemory() {
+		return "none: the root in memory has no lvm(8)", nil
+	} else if program == "" {
 		return "", fmt.Errorf("there are disks of LVM, and lvm(8) is not installed: apt install lvm2")
 	}
 	if b.o.Load != nil {
