@@ -89,9 +89,9 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 		return err
 	}
 	parts := assemble(h)
-	var wg sync.WaitGroup
+	var wg group
 	_, known := h.Members()
-	wg.Go(func() { fail(h.followDaemon(ctx, stateDir)) })
+	wg.run("plans", func() { fail(h.followDaemon(ctx, stateDir)) })
 	select {
 	case <-known:
 		err = h.serve(ctx, fail, &wg, parts)
@@ -99,7 +99,7 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	}
 	if err == nil {
 		unused := make(chan struct{})
-		wg.Go(func() { h.awaitUnused(ctx, retired, parts, unused) })
+		wg.run("retirement", func() { h.awaitUnused(ctx, retired, parts, unused) })
 		select {
 		case <-unused:
 			return nil // as by a kill: the next life goes on with all
@@ -123,8 +123,30 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	case <-ended:
 		return err
 	case <-time.After(endTime):
-		return errors.Join(err, errors.New("its parts do not end"))
+		return errors.Join(err, fmt.Errorf("these parts do not end: %v", wg.names()))
 	}
+}
+
+// group is goroutines with names.
+type group struct {
+	sync.WaitGroup
+	running sync.Map // of *string
+}
+
+func (g *group) run(name string, f func()) {
+	g.running.Store(&name, nil)
+	g.Go(func() {
+		defer g.running.Delete(&name)
+		f()
+	})
+}
+
+// names is those that have not ended.
+func (g *group) names() (all []string) {
+	for name := range g.running.Range {
+		all = append(all, *name.(*string))
+	}
+	return all
 }
 
 // awaitUnused closes unused when the role is to retire, has nothing in use, and no node has called for quietTime.
@@ -194,7 +216,7 @@ func (h *Host) revoked(who pki.Identity) bool {
 }
 
 // serve starts the parts, and lets the others in.
-func (h *Host) serve(ctx context.Context, fail func(error), wg *sync.WaitGroup, parts []Part) error {
+func (h *Host) serve(ctx context.Context, fail func(error), wg *group, parts []Part) error {
 	local, err := h.Keep.Listen("iod", "unix", keeper.IODSocket)
 	if err != nil {
 		return err
@@ -204,7 +226,7 @@ func (h *Host) serve(ctx context.Context, fail func(error), wg *sync.WaitGroup, 
 		return err
 	}
 	start := func(name string, run func() error) {
-		wg.Go(func() {
+		wg.run(name, func() {
 			if err := run(); err != nil {
 				fail(fmt.Errorf("%s: %w", name, err))
 			}
@@ -231,8 +253,8 @@ func (h *Host) serve(ctx context.Context, fail func(error), wg *sync.WaitGroup, 
 		return h.API.Serve(local.(*net.UnixListener))
 	})
 	start("transport", func() error { return h.Transport.Serve(conns) })
-	wg.Go(func() { h.Calls.Serve(ctx) })
-	wg.Go(func() { report(ctx, parts) })
+	wg.run("calls", func() { h.Calls.Serve(ctx) })
+	wg.run("reports", func() { report(ctx, parts) })
 	return nil
 }
 
