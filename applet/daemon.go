@@ -4,8 +4,10 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -23,8 +25,18 @@ import (
 // reason arrives.
 const CallTimeout = 30 * time.Second
 
-// Call asks the node daemon of this machine one thing.
+// Call asks the node daemon of this machine one thing; and the next daemon, if that one ends and it changes nothing.
 func Call[R any](ctx context.Context, env *Env, method string, params any) (R, error) {
+	result, err := callOnce[R](ctx, env, method, params)
+	if errors.Is(err, api.ErrEnded) && slices.Contains([]string{api.MethodClusterStatus, api.MethodClusterHistory,
+		api.MethodRegistryGet, api.MethodRegistryList, api.ProcessLoads, api.ProcessWhere, api.MethodCFSStatus,
+		api.MethodPortList, api.MethodMachineList}, method) {
+		return callOnce[R](ctx, env, method, params)
+	}
+	return result, err
+}
+
+func callOnce[R any](ctx context.Context, env *Env, method string, params any) (R, error) {
 	var result R
 	ctx, cancel := context.WithTimeoutCause(ctx, CallTimeout,
 		fmt.Errorf("the ssi daemon of this machine gave no answer within %v", CallTimeout))

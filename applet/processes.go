@@ -3,6 +3,7 @@ package applet
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -45,7 +46,7 @@ func listProcesses(ctx context.Context, env *Env, req api.ListProcesses) (*listi
 		fmt.Errorf("the ssi daemon of this machine did not finish the list"))
 	defer cancel()
 	l := &listing{Processes: []api.Process{}}
-	err := Watch(ctx, env, api.ProcessList, req, func(b api.ProcessBatch) error {
+	take := func(b api.ProcessBatch) error {
 		l.Processes = append(l.Processes, b.Processes...)
 		if b.Load != nil {
 			l.Loads = append(l.Loads, *b.Load)
@@ -54,7 +55,12 @@ func listProcesses(ctx context.Context, env *Env, req api.ListProcesses) (*listi
 			l.Errors = append(l.Errors, b.Error)
 		}
 		return nil
-	})
+	}
+	err := Watch(ctx, env, api.ProcessList, req, take)
+	if errors.Is(err, api.ErrEnded) {
+		l = &listing{Processes: l.Processes[:0]}
+		err = Watch(ctx, env, api.ProcessList, req, take)
+	}
 	if err != nil {
 		return nil, err
 	}

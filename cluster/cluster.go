@@ -94,6 +94,9 @@ type Cluster struct {
 
 	leaving atomic.Bool
 
+	starting context.Context // see AwaitStart
+	started  context.CancelFunc
+
 	inbox      chan inbound
 	inboxBytes atomic.Int64
 	lost       chan lostPeer // peers that messages did not reach
@@ -202,8 +205,11 @@ func New(cfg Config) (*Cluster, error) {
 	}
 	c.fence = newFence(c.onServing, c.tenures...)
 	c.urgency = newUrgency(c.timing.NodeLease, c.log)
+	if c.starting, c.started = context.WithTimeout(context.Background(), timing.NodeLease); !resumed {
+		c.started()
+	}
 	c.transport, err = ics.New(ics.Config{
-		Self: c.self, Incarnation: inc, Log: cfg.Log,
+		Self: c.self, Incarnation: inc, Log: cfg.Log, Started: c.starting.Done(),
 		Credentials: pki.NewCredentials(m, c.isRevoked),
 		Control:     []string{probeService},
 		Unreachable: c.unreachable,
@@ -359,5 +365,7 @@ func (c *Cluster) onServing(s Serving) {
 	if c.cfg.OnServing != nil {
 		c.cfg.OnServing(s)
 	}
-	c.serving.set(s)
+	if c.serving.set(s); s.OK {
+		c.started()
+	}
 }

@@ -15,6 +15,18 @@ type Serving struct {
 	Cause string // why not
 }
 
+// startPatience is how long a user's question waits in AwaitStart.
+const startPatience = 2 * time.Second
+
+// AwaitStart waits for a daemon that was started anew to get the lease that its node still has: until then it only
+// seems to be fenced. Other nodes wait likewise, in the transport.
+func (c *Cluster) AwaitStart() {
+	select {
+	case <-c.starting.Done():
+	case <-time.After(startPatience):
+	}
+}
+
 // fence turns the permissions that the core grants until a time into calls at
 // that time. Whoever notices first carries them out: the loop, so that what the
 // core withdrew has ended before the others hear of it (core.Output), or the

@@ -2,6 +2,7 @@ package test
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -231,6 +232,8 @@ func TestUpgradeOfFew(t *testing.T) {
 	c.do(1, "chmod", "+x", "/var/lib/ssi/program")
 	c.do(1, "ssi", "upgrade", "/run/releases/A") // by the links that it had paused
 	c.rolesRun("A", 1)
+	c.do(1, "bash", "-ec", "kill -RTMIN+25 1; for i in {1..200}; do kill -HUP 1; sleep 0.001; done") // `telinit q`
+	testkit.Eventually(t, "PID 1 has gone on", func() bool { return strings.Count(c.console(1), "executed anew") == 3 })
 
 	c = start(t, 3, roomy, named("witness"))
 	c.becomeWitness(3)
@@ -258,6 +261,63 @@ func TestUpgradeInterrupted(t *testing.T) {
 	c.state(1, 3, api.Down)
 	c.fails(1, 1, []string{"the quorum cannot spare"}, "ssi", "upgrade", dir+"/B")
 	c.stock(nil, "ssi upgrade --force "+dir+"/B", `(?s)\(3\) is DOWN, and is left out.*\(1\) runs \S+B`)
+}
+
+// TestUpgradeFaults: a node loses its network or its daemon in the middle of a switch. It ends up with one version, and
+// takes the next upgrade.
+func TestUpgradeFaults(t *testing.T) {
+	t.Parallel()
+	c := start(t, 3, roomy)
+	dir := c.releases(badRelease(t)+`bad slow node 'for (symlink(".", "/run/tried"); access("/run/go", F_OK);) usleep(1000)'`, 1, 2)
+	upgrade := "ssi upgrade --node 2 " + dir
+	c.behind(1, "cut", upgrade+"/slow || :")
+	c.do(2, "sh", "-c", "until [ -e /run/tried ]; do sleep 0.01; done")
+	testkit.Must(t, errors.Join(c.Cut(c.ctx(), 2, 1, false), c.Cut(c.ctx(), 2, 3, false)))
+	c.do(2, "touch", "/run/go")
+	c.state(1, 2, api.Down)
+	testkit.Must(t, errors.Join(c.Heal(c.ctx(), 2, 1), c.Heal(c.ctx(), 2, 3)))
+	if said := c.ends(1, "cut"); !strings.Contains(said, "it goes on with "+version+"A") {
+		t.Errorf("the command says: %s", said)
+	}
+	c.settle(3)
+	c.rolesRun("A", 2)
+
+	for _, moment := range []struct{ letter, is string }{
+		{"B", "grep -q forth /run/ssi/upgrade.json"},
+		{"A", "! [ /sbin/ssi -ef /proc/$p/exe ]"},
+	} {
+		c.behind(2, "killer", `localview sh -c 'p=$(pgrep -xf "ssi node"); echo waits; until `+moment.is+`; do sleep 0.002; done; kill -9 $p || :'`)
+		c.userSees(2, "cat /run/killer", "waits")
+		t.Log(c.user(1, upgrade+"/"+moment.letter+" 2>&1 || :"))
+		c.ends(2, "killer")
+		c.says(1, upgrade+"/"+moment.letter+" && echo done", "done")
+		c.rolesRun(moment.letter, 2)
+	}
+}
+
+// TestUpgradeUnderCommands: what users type meanwhile works, and runs once; so it does when daemons are killed.
+func TestUpgradeUnderCommands(t *testing.T) {
+	if testing.Short() {
+		t.Skip("skipped: a daemon has to start before a connection times out; `make test-race` runs it")
+	}
+	c := start(t, 3, roomy)
+	dir := c.releases("", 3)
+	jobs := map[string]string{"onnode": "onnode 2 sh -c 'echo >>/run/each'", "onall": "onall true",
+		"questions": "cluster; clreg ls /; localview ssi ps"}
+	for name, script := range jobs {
+		c.behind(3, name, "n=0; until [ -e /run/enough ]; do n=$((n+1)); { "+script+"; } >/dev/null; done; echo $n")
+	}
+	c.do(3, "ssi", "upgrade", dir+"/B")
+	for i := range 10 {
+		n := id.Node(2 + i%2)
+		c.killRole(n, "node")
+		c.user(n, "onall true")
+	}
+	c.do(3, "touch", "/run/enough")
+	for name := range jobs {
+		c.ends(3, name)
+	}
+	c.hears("the count of commands", c.user(2, "wc -l </run/each"), c.ends(3, "onnode"))
 }
 
 // TestUpgradeTimes measures the longest pauses of writers.

@@ -83,7 +83,7 @@ type reachable struct{ peers }
 
 // Nodes is the nodes that are asked.
 func (r reachable) Nodes() []id.Node {
-	if !r.cluster.Serving().Load().OK {
+	if r.cluster.AwaitStart(); !r.cluster.Serving().Load().OK {
 		return []id.Node{r.cluster.Self()}
 	}
 	return r.peers.Nodes()

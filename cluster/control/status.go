@@ -13,6 +13,7 @@ import (
 )
 
 func (c *Control) status(ctx context.Context, p api.StatusParams) (*api.ClusterStatus, error) {
+	c.Cluster.AwaitStart()
 	if p.Barrier {
 		if err := c.Cluster.Barrier(ctx); err != nil {
 			return nil, err

@@ -95,6 +95,11 @@ func (p *peer) countStream(dir int) (release func(), ok bool) {
 // serveBulk answers a request for a stream and runs its handler.
 func (t *Transport) serveBulk(c *conn, from Remote, h hello) {
 	control := t.control(h.name)
+	if t.starting(control) {
+		ctx, cancel := context.WithTimeout(t.ctx, t.limits.DialTimeout*2/3) // the caller still hears why not
+		t.awaitStart(ctx)
+		cancel()
+	}
 	handler, release, refusal := t.admitBulk(from, h, control)
 	if refusal != nil {
 		t.answer(c, refusal)

@@ -196,6 +196,32 @@ func TestFence(t *testing.T) {
 	wantKind(t, testkit.Receive(t, "end of the call", failed), errno.Fenced, "again")
 }
 
+// What a node is asked while it starts is answered as things are afterwards, and holds up nothing that is exempt.
+func TestStarting(t *testing.T) {
+	for _, serves := range []bool{true, false} {
+		tn, started := newNet(t, 1), make(chan struct{})
+		two := tn.start(2, func(c *Config) { c.Started = started })
+		two.SetServing(false, "starting")
+		tn.view(2)
+		answered := make(chan error, 1)
+		go func() {
+			_, err := tn.nodes[1].call(t.Context(), 2, "x")
+			answered <- err
+		}()
+		testkit.Eventually(t, "the call has come", func() bool { return two.Served() > 0 })
+		_, err := tn.nodes[1].callOn(t.Context(), 2, "test.Control/Unary", "x")
+		testkit.Must(t, err)
+		two.SetServing(false, "no lease yet")
+		two.SetServing(serves, "no quorum")
+		close(started)
+		if err := testkit.Receive(t, "the answer", answered); serves {
+			testkit.Must(t, err)
+		} else {
+			wantKind(t, err, errno.Fenced, "no quorum")
+		}
+	}
+}
+
 // A restarted daemon is reached at once, and meanwhile calls fail at once.
 func TestRestart(t *testing.T) {
 	tn := newNet(t, 1, 2)

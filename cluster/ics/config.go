@@ -48,6 +48,9 @@ type Config struct {
 	// ("pkg.Service/") and names of bulk streams ("snapshot").
 	Control []string
 
+	// Started, if set, has all other calls and streams wait until it is closed.
+	Started <-chan struct{}
+
 	// Unreachable, if set, is told that messages to a peer were dropped, and whether
 	// that was because the peer refuses this node's certificate. It is called from the
 	// goroutine that sends to that peer and must not block.

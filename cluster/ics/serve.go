@@ -239,6 +239,10 @@ func (s *serverConn) start(f frame) error {
 		}
 		return err
 	}
+	if t.starting(call.control) {
+		s.wg.Go(func() { s.runLater(ctx, call, m, req, from) })
+		return nil
+	}
 	// A fence ends the calls it finds in the table, so admission comes after.
 	if err := t.admit(from, req.to, call.control); err != nil {
 		s.done(call)
@@ -255,6 +259,21 @@ func (s *serverConn) start(f frame) error {
 		return errRelieved
 	}
 	return nil
+}
+
+// runLater admits a call when the node has started, unless its caller has given up.
+func (s *serverConn) runLater(ctx context.Context, call *serving, m method, req request, from Remote) {
+	s.t.awaitStart(ctx)
+	err := context.Cause(ctx)
+	if refusal := s.t.admit(from, req.to, false); refusal != nil {
+		err = refusal
+	}
+	if err == nil {
+		s.run(ctx, call, m, req)
+		return
+	}
+	s.done(call)
+	_ = s.refuse(call.number, err) // a failure ends the connection
 }
 
 // refuse answers a call without a handler, from the goroutine that reads: who

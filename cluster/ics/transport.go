@@ -166,7 +166,7 @@ func (t *Transport) SetServing(ok bool, why string) {
 	t.mu.Unlock()
 	fenced := errno.New(errno.Fenced, "", t.cfg.Self, "fenced: %s", why)
 	old.end(fenced)
-	if ok {
+	if !old.ok { // nothing has begun
 		return
 	}
 	for _, c := range t.connsWhere(func(c *conn) bool { return c.calls != nil }) {
@@ -237,6 +237,23 @@ func (t *Transport) control(name string) bool {
 	return slices.ContainsFunc(t.cfg.Control, func(c string) bool {
 		return c == name || strings.HasSuffix(c, "/") && strings.HasPrefix(name, c)
 	})
+}
+
+// starting reports whether a request has to wait for Config.Started.
+func (t *Transport) starting(control bool) bool {
+	select {
+	case <-t.cfg.Started:
+		return false
+	default:
+		return !control && t.cfg.Started != nil
+	}
+}
+
+func (t *Transport) awaitStart(ctx context.Context) {
+	select {
+	case <-t.cfg.Started:
+	case <-ctx.Done():
+	}
 }
 
 // admit decides whether this node serves a caller now. to is the incarnation

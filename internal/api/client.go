@@ -177,15 +177,17 @@ func (u *upgraded) WriteTo(w io.Writer) (int64, error) {
 	return io.Copy(w, struct{ io.Reader }{u})
 }
 
+// ErrEnded is the cause of a call whose server has gone before its answer. It may have been carried out.
+var ErrEnded = errors.New(
+	"the ssi daemon of this machine ended the connection (it is restarting or shutting down); try again")
+
 // lost explains a connection that ended in the middle of a call.
 func lost(ctx context.Context, method string, err error) error {
 	if ctx.Err() != nil {
 		return errno.New(errno.Timeout, method, 0, "%w", context.Cause(ctx))
 	}
-	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, syscall.EPIPE) ||
-		errors.Is(err, syscall.ECONNRESET) {
-		return errno.New(errno.Unavailable, method, 0,
-			"the ssi daemon of this machine ended the connection (it is restarting or shutting down); try again")
+	if errno.HungUp(err) {
+		return errno.New(errno.Unavailable, method, 0, "%w", ErrEnded)
 	}
 	return errno.New(errno.Other, method, 0, "%w", err)
 }

@@ -30,6 +30,8 @@ type ExecRequest struct {
 	// Token is 16 random bytes, by which the caller can go on with the command when the
 	// connection ends; absent: the command ends with it. See vproc/rexec.
 	Token []byte `json:"token,omitempty"`
+	// Again says that a request with this Token has had no answer.
+	Again bool `json:"again,omitempty"`
 	// Securebits are the caller's, for which nobody else can ask the kernel (capabilities(7)); they
 	// only take away.
 	Securebits uint32 `json:"securebits,omitempty"`

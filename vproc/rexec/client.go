@@ -93,6 +93,9 @@ func (h *Here) Error() string { return "node " + h.Node.String() + " is this one
 // startTime bounds the way to the node and the start of the relay there.
 const startTime = 15 * time.Second
 
+// startTries is how many lives of the node role are asked for a command. Its token keeps it from beginning twice.
+const startTries = 3
+
 // Run runs a command on a node and relays its files, its terminal and the
 // signals that this process receives. If the command could not be run or its
 // end is not known, err is a *Failure, a *Here, or the cause of ctx, and the status is
@@ -127,6 +130,10 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 		return nil, err
 	}
 	conn, reply, err := s.ask(ctx, api.ExecRun, req)
+	for try := 1; try < startTries && errors.Is(err, api.ErrEnded); try++ {
+		req.Again = true
+		conn, reply, err = s.ask(ctx, api.ExecRun, req)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -29,6 +29,7 @@ type relay struct {
 	s      *Server
 	place  proc.Place // of the caller, which the command gets if it can; or none
 	bonded bool       // the command outlives this relay: a caller that is cut off comes back
+	again  bool       // the command may have begun
 
 	heir   bool        // the caller is one
 	answer *time.Timer // ends a kept stream; nil: it is a new one
@@ -43,7 +44,7 @@ type relay struct {
 
 // relay runs req on a node for the caller of call.
 func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *request, in *api.ExecRequest) error {
-	r := &relay{s: s, node: node, name: req.name(), place: req.spec.Place, reason: newReason()}
+	r := &relay{s: s, node: node, name: req.name(), place: req.spec.Place, again: in.Again, reason: newReason()}
 	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
 		return f.Err
 	}
@@ -116,6 +117,9 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 func (r *relay) open(ctx context.Context, req *request) error {
 	r.bonded = req.bond != (bond{})
 	if r.bonded && r.node != r.s.c.Node && r.s.idle.lacks(r.node) {
+		if r.again {
+			return errno.New(errno.Unavailable, "", r.node, "%w", api.ErrEnded)
+		}
 		r.bonded, req.bond, req.tty = false, bond{}, nil
 	}
 	b, err := req.append(nil)
@@ -125,6 +129,9 @@ func (r *relay) open(ctx context.Context, req *request) error {
 	if r.bonded || r.node == r.s.c.Node {
 		unknown := r.s.gone(r.node) // then it is the node that is not found, and not the kind of stream
 		err := r.openStream(ctx, b)
+		if r.bonded && errno.HungUp(err) { // by a daemon that was killed: its socket waits for the next one
+			err = r.openStream(ctx, b)
+		}
 		if r.node == r.s.c.Node || unknown || !errno.Is(err, errno.NotFound) {
 			return err
 		}
