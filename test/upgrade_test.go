@@ -200,12 +200,19 @@ func TestRollingUpgrade(t *testing.T) {
 	c.reboot(3)
 }
 
+// addNap gives a Debian the service nap.
+func addNap(t *testing.T) func(root string) {
+	return func(root string) {
+		testkit.WriteFile(t, root+"/etc/systemd/system/nap.service", "[Service]\nExecStart=/bin/sleep 9999\n[Install]\nWantedBy=multi-user.target\n", 0o644)
+	}
+}
+
 // TestUpgradeAmongServices: they go on, also those of init; and PID 1 outside of their namespace follows.
 func TestUpgradeAmongServices(t *testing.T) {
 	t.Parallel()
 	c := startServices(t, 2, vmtest.Services, func(root string) {
 		otherVersion(t, root+"/srv", "B")
-		testkit.WriteFile(t, root+"/etc/systemd/system/nap.service", "[Service]\nExecStart=/bin/sleep 9999\n[Install]\nWantedBy=multi-user.target\n", 0o644)
+		addNap(t)(root)
 	}, roomy)
 	c.started(2)
 	c.user(1, "systemctl enable nap; ssi service place nap init")

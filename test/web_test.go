@@ -13,6 +13,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/internal/vmtest"
 )
 
 // startWeb makes a lab with something of all that the web view shows, and turns that on.
@@ -30,22 +31,40 @@ func startWeb(t *testing.T) *cluster {
 // TestWebView has Debian's Chromium, which trusts the authority of the cluster, use the page from the network of node 1.
 // SSI_TEST_SHOTS names a directory for screenshots; with SSI_BENCH it measures the load of the page instead.
 func TestWebView(t *testing.T) {
+	if os.Getenv("SSI_BENCH") != "" {
+		startWeb(t).browse("measure")
+	} else {
+		startWeb(t).browse("test")
+	}
+}
+
+// TestWebServices: the page follows the services of a real systemd.
+func TestWebServices(t *testing.T) {
+	c := startServices(t, 2, vmtest.Services, addNap(t), profile("wan"))
+	c.started(2)
+	c.user(1, "ssi web on; systemctl enable nap; ssi service place nap any")
+	c.browse("services")
+}
+
+// browse runs a function of web/testdata/browser.js.
+func (c *cluster) browse(function string) {
+	t := c.t
 	for _, program := range []string{"chromium", "node", "certutil"} {
 		testkit.Program(t, program)
 	}
 	if _, err := os.Stat("../web/node_modules"); err != nil {
 		t.Skip("skipped: `make deps` installs what drives the browser")
 	}
-	c, home := startWeb(t), t.TempDir()
-	testkit.WriteFile(t, home+"/ca.pem", c.user(3, "ssi web ca"), 0o644)
+	home := t.TempDir()
+	testkit.WriteFile(t, home+"/ca.pem", c.user(2, "ssi web ca"), 0o644)
 	besideLab(t, home, "mkdir -p .pki/nssdb; certutil -d .pki/nssdb -N --empty-password; certutil -d .pki/nssdb -A -t C -n ssi -i ca.pem")
 	root, err := c.Root(c.ctx(), 1)
 	testkit.Must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*testkit.Patience)
 	defer cancel()
 	browser := exec.CommandContext(ctx, "nsenter", "--net="+filepath.Dir(root)+"/ns/net", "node", "../web/testdata/browser.js",
-		binary, c.Name, os.Getenv("SSI_TEST_SHOTS"))
-	browser.Env = []string{"HOME=" + home, "PATH=" + os.Getenv("PATH"), "SSI_BENCH=" + os.Getenv("SSI_BENCH"), "GORACE=" + os.Getenv("GORACE")}
+		binary, c.Name, function, os.Getenv("SSI_TEST_SHOTS"))
+	browser.Env = []string{"HOME=" + home, "PATH=" + os.Getenv("PATH"), "GORACE=" + os.Getenv("GORACE")}
 	out, err := browser.CombinedOutput()
 	t.Logf("%s", out)
 	testkit.Must(t, err)

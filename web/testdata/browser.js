@@ -1,5 +1,5 @@
-// Drives Chromium through the web view of a lab of three nodes: see TestWebView in package test.
-// Arguments: the program, the name of the lab, and a directory for screenshots.
+// Drives Chromium through the web view of a lab: see TestWebView in package test.
+// Arguments: the program, the name of the lab, the function to run, and a directory for screenshots.
 import assert from "node:assert/strict";
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
@@ -7,7 +7,7 @@ import { createServer } from "node:http";
 import axe from "axe-core";
 import { chromium } from "playwright-core";
 
-const [ssi, name, shots] = process.argv.slice(2);
+const [ssi, name, scenario, shots] = process.argv.slice(2);
 const lab = (...args) => execFileSync(ssi, ["lab", "--name", name, ...args], { encoding: "utf8", cwd: "/" }).trim();
 const sh = (script, node = 1) => lab("exec", node, "sh", "-ec", script);
 const begin = (command, node) => sh(`setsid ${command} </dev/null >/dev/null 2>&1 & echo $!`, node);
@@ -50,6 +50,15 @@ async function measure() {
     await page.context().close();
   }
   console.log("from the click to the map:", all.sort((a, b) => parseInt(a) - parseInt(b)));
+}
+
+async function services() {
+  const page = await open(sh("ssi web login"));
+  for (const n of [2, 1]) {
+    sh(`ssi service move nap ${n}`);
+    await page.getByRole("row", { name: new RegExp(`^nap .*node${n}`) }).waitFor();
+  }
+  if (shots) await page.screenshot({ path: `${shots}/services.png`, fullPage: true });
 }
 
 async function test() {
@@ -160,7 +169,7 @@ async function test() {
 }
 
 try {
-  await (process.env.SSI_BENCH ? measure : test)();
+  await ({ measure, services, test })[scenario]();
 } finally {
   await browser.close();
   assert.deepEqual(complaints, []);
