@@ -28,7 +28,8 @@ const table = (title, heads, rows, none) =>
 /** @param {Feed} feed */
 export function services(feed) {
   const { units, held, started } = feed.services;
-  const rows = Object.entries(units ?? {}).map(([name, unit]) => [name, unit.place, held?.[name]?.map((n) => {
+  const label = (/** @type {string} */ name) => name === "@others" ? "(all others)" : name;
+  const rows = Object.entries(units ?? {}).map(([name, unit]) => [label(name), unit.place, held?.[name]?.map((n) => {
     const failure = started?.[name]?.[n];
     return nameOf(feed, n) + (failure ? ` (failed: ${failure})` : "");
   }).join(", ") || "no node", unit.address]);

@@ -54,6 +54,7 @@ async function measure() {
 
 async function services() {
   const page = await open(sh("ssi web login"));
+  await page.getByRole("cell", { name: "(all others)" }).waitFor();
   for (const n of [2, 1]) {
     sh(`ssi service move nap ${n}`);
     await page.getByRole("row", { name: new RegExp(`^nap .*node${n}`) }).waitFor();
