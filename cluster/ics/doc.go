@@ -54,7 +54,7 @@
 // refused with errno.Stale; those of a caller whose view is newer than ours are
 // served. Methods and stream names listed in Config.Control are exempt, from
 // fencing too: they are what the membership itself is made of. ssi-raft is
-// exempt altogether: raft has terms of its own.
+// exempt altogether: raft has terms of its own. What is not exempt waits for Config.Started.
 //
 // # Limits
 //
