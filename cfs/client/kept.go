@@ -114,7 +114,6 @@ func (c *Client) adopt() error {
 	if c.kernel.Resend() != nil { // somebody has aborted the connection
 		return fs.ErrNotExist
 	}
-	_ = c.kernel.Retrieve(lastResent, fuse.Root, 0, 0)
 	if session.Terms.Flags&fuse.Passthrough != 0 {
 		if err := c.adoptSecond(); err != nil {
 			return err
@@ -122,6 +121,11 @@ func (c *Client) adopt() error {
 	}
 	c.session, c.boot, c.resume, c.adopted = session.Session, session.Boot, session.Resume, true
 	c.load(entries)
+	for id := range c.nodes {
+		if c.kernel.Retrieve(lastResent, id, 0, 0) == nil {
+			break
+		}
+	}
 	return c.loadLog()
 }
 

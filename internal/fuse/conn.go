@@ -18,6 +18,7 @@ type Conn struct {
 
 	f          *os.File
 	fd         int
+	readFD     int // the same, or a copy that untilWoken revokes
 	terms      Terms
 	ctx        context.Context // until the mount or device is gone
 	end        context.CancelFunc
@@ -37,7 +38,8 @@ func Adopt(f *os.File, agreed Terms) (*Conn, error) {
 		_ = f.Close()
 		return nil, fmt.Errorf("fuse: %w", err)
 	}
-	c := &Conn{f: f, fd: fd, terms: agreed, interrupts: interrupts{waiting: map[uint64]context.CancelFunc{}}}
+	c := &Conn{f: f, fd: fd, readFD: fd, terms: agreed,
+		interrupts: interrupts{waiting: map[uint64]context.CancelFunc{}}}
 	c.ctx, c.end = context.WithCancel(context.Background())
 	return c, nil
 }
@@ -187,7 +189,7 @@ func (c *Conn) receive(buf []byte) ([]byte, error) {
 		if c.await != nil && !c.await() {
 			return nil, unix.ENODEV
 		}
-		switch n, err := unix.Read(c.fd, buf); {
+		switch n, err := unix.Read(c.readFD, buf); {
 		case err == unix.EINTR, err == unix.EAGAIN, err == unix.ENOENT:
 			// ENOENT: it was interrupted before it was read
 		case err == nil && n < inHeaderLen: // this is no connection to the kernel

@@ -8,13 +8,12 @@ import (
 	"sync"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // Root is the node of the root directory.
 const Root = 1
-
-// lastRetrieve is the number of the Retrieve that ends ServeInline.
-const lastRetrieve = 1<<62 - 2
 
 // ServeInline reads one request after the other and calls handle in the goroutine that has read it, which is the
 // fastest way to answer. A handler that is about to wait calls Request.Detach. Input is valid until the handler
@@ -22,7 +21,7 @@ const lastRetrieve = 1<<62 - 2
 // called before it waits for these. The descriptor stays open.
 func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func()) error {
 	until := c.untilWoken
-	if c.terms.Flags == 0 { // a device, which has nothing to retrieve
+	if c.terms.Flags == 0 { // devices come and go too often for a signal to all threads
 		until = c.until
 	}
 	done, err := until(ctx)
@@ -39,12 +38,12 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 		for {
 			b, err := c.receive(buf)
 			if err != nil {
-				if !errors.Is(err, unix.ENODEV) {
+				if !errors.Is(err, unix.ENODEV) && ctx.Err() == nil {
 					failure = fmt.Errorf("fuse: read: %w", err)
 				}
 				break
 			}
-			if r := c.request(b); r != nil && (r.Op != Retrieved || r.Unique != lastRetrieve) {
+			if r := c.request(b); r != nil {
 				r.detach = next
 				handle(r)
 				if r.detach == nil {
@@ -60,19 +59,23 @@ func (c *Conn) ServeInline(ctx context.Context, handle func(*Request), gone func
 	return failure
 }
 
-// untilWoken is until for a reader that sleeps in read(2) itself, which saves it a poll(2) for each request. Only a
-// request wakes it there.
+// untilWoken is until for a reader that sleeps in read(2) itself, which saves it a poll(2) for each request.
 func (c *Conn) untilWoken(ctx context.Context) (done func(), err error) {
-	c.await = func() bool { return ctx.Err() == nil }
+	fd, err := unix.FcntlInt(uintptr(c.fd), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("fuse: dup: %w", err)
+	}
+	c.readFD, c.await = fd, func() bool { return ctx.Err() == nil }
 	woken := make(chan struct{})
 	stop := context.AfterFunc(ctx, func() {
-		_ = c.Retrieve(lastRetrieve, Root, 0, 0) // else the file system is gone, which wakes it, too
+		_ = sys.Revoke(fd) // else the next request wakes it
 		close(woken)
 	})
 	return func() {
 		if !stop() {
 			<-woken
 		}
+		c.readFD, _ = c.fd, unix.Close(fd)
 	}, nil
 }
 

@@ -70,7 +70,7 @@ func (c *Conn) Store(node, offset uint64, data []byte) error {
 }
 
 // Retrieve asks for what the page cache has of a file from an offset on, up to the first page that it has not. Unless
-// there is an error, that comes as a request Retrieved with this number.
+// there is an error, that comes as a request Retrieved with this number. Newer kernels refuse a directory.
 func (c *Conn) Retrieve(number, node, offset uint64, size uint32) error {
 	return c.notify(5, begin().u64(number, node, offset).u32(size, 0), nil)
 }

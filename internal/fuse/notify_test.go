@@ -2,11 +2,14 @@ package fuse
 
 import (
 	"bytes"
+	"context"
 	"errors"
 	"fmt"
 	"math/rand/v2"
 	"os"
 	"os/exec"
+	"path/filepath"
+	"slices"
 	"testing"
 
 	"ssi/internal/testkit"
@@ -44,6 +47,28 @@ func TestKilledInWrite(t *testing.T) {
 	}
 	if !bytes.Equal(mem[storePage:], want) {
 		t.Error("the file is not what was written")
+	}
+}
+
+// ServeInline returns with its context though it sleeps in the kernel, and leaves the connection to the next server.
+func TestServeInlineEnds(t *testing.T) {
+	conn, _ := mounted(t, Terms{})
+	for range 2 {
+		ctx, cancel := context.WithCancel(t.Context())
+		served := make(chan error, 1)
+		go func() { served <- conn.ServeInline(ctx, func(r *Request) { r.Error(unix.ENOSYS) }, func() {}) }()
+		testkit.Eventually(t, "it waits for a request", func() bool {
+			threads, _ := filepath.Glob("/proc/self/task/*/syscall")
+			return slices.ContainsFunc(threads, func(path string) bool {
+				var number, fd int
+				call, _ := os.ReadFile(path)
+				n, _ := fmt.Sscan(string(call), &number, &fd)
+				file, _ := os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
+				return n == 2 && number == unix.SYS_READ && file == "/dev/fuse"
+			})
+		})
+		cancel()
+		testkit.Must(t, testkit.Receive(t, "it returns", served))
 	}
 }
 

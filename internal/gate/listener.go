@@ -9,7 +9,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/proc"
 	"ssi/internal/relief"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -77,24 +76,13 @@ func (l *listener) next(n *sys.Notification) error {
 	}
 }
 
-// shut has receivers return, which wait in the kernel: their descriptors mean another file from now on, and after a
-// signal, which the Go runtime takes for one of its own, the kernel begins their calls anew.
+// shut has receivers return, which wait in the kernel.
 func shut(all map[uint64]*listener) error {
-	null, err := unix.Open(os.DevNull, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = unix.Close(null) }()
+	var doors []int
 	for _, l := range all {
-		if err := unix.Dup3(null, l.door, unix.O_CLOEXEC); err != nil {
-			return err
-		}
+		doors = append(doors, l.door)
 	}
-	threads, err := proc.Numbers("/proc/self/task")
-	for _, tid := range threads {
-		_ = unix.Tgkill(os.Getpid(), tid, unix.SIGURG) // it may have ended
-	}
-	return err
+	return sys.Revoke(doors...)
 }
 
 // receive handles the calls left, and then receives until the gate is closed or

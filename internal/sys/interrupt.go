@@ -1,6 +1,8 @@
 package sys
 
 import (
+	"os"
+	"strconv"
 	"sync"
 	"time"
 
@@ -43,4 +45,25 @@ func (t *Thread) Interrupt(heard func() bool) {
 		nap := unix.NsecToTimespec(int64(pause)) // the runtime would make it a millisecond
 		_ = unix.Nanosleep(&nap, nil)
 	}
+}
+
+// Revoke has all threads return that wait in a call on these descriptors, which mean /dev/null from now on: after a
+// signal, which the Go runtime takes for one of its own, the kernel begins their calls anew.
+func Revoke(fds ...int) error {
+	null, err := unix.Open(os.DevNull, unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(null) }()
+	for _, fd := range fds {
+		if err := unix.Dup3(null, fd, unix.O_CLOEXEC); err != nil {
+			return err
+		}
+	}
+	threads, err := os.ReadDir("/proc/self/task")
+	for _, thread := range threads {
+		tid, _ := strconv.Atoi(thread.Name())
+		_ = unix.Tgkill(os.Getpid(), tid, unix.SIGURG) // it may have ended
+	}
+	return err
 }
