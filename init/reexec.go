@@ -142,7 +142,7 @@ func (d *initd) execute() (err error) {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	_ = unix.PthreadSigmask(unix.SIG_SETMASK, &unix.Sigset_t{}, nil) // see sys.NotifyInfo; the mask is inherited
-	// Until catchSignals the runtime of Go would end the program by these. They are the only ones that it leaves ignored.
+	// Until catchSignals the runtime of Go would end the program by these, the only ones that it leaves ignored.
 	for _, s := range []unix.Signal{unix.SIGHUP, unix.SIGINT} {
 		if was, err := sys.SetAction(s, sys.Ignore()); err == nil {
 			defer func() { _, _ = sys.SetAction(s, was) }()
