@@ -40,12 +40,13 @@ type Options struct {
 	Direct bool // no relay, for measurements: Cut and Silence do nothing
 	Local  bool // no daemons: the nodes are bind mounts of the export, to test a test
 
-	Journal    int           // client.Config
-	TwinSize   uint64        // the same
-	Beside     bool          // node 1 is on the server's machine, and may read its disk
-	RevokeTime time.Duration // server.Config; 0 is Patience twice, so that no eviction hides a deadlock
-	Grace      time.Duration // the same
-	Patience   time.Duration // so long after Start or Alive the cluster hangs; 0 is two minutes
+	Journal     int           // client.Config
+	TwinSize    uint64        // the same
+	Beside      bool          // node 1 is on the server's machine, and may read its disk
+	RevokeTime  time.Duration // server.Config; 0 is Patience twice, so that no eviction hides a deadlock
+	Grace       time.Duration // the same
+	Checkpoints time.Duration // of server.Config
+	Patience    time.Duration // so long after Start or Alive the cluster hangs; 0 is two minutes
 }
 
 // Cluster is a server and its clients. Any goroutine may call the methods, but those that return no error may end

@@ -91,6 +91,16 @@ func TestSyncedIsOnDisk(t *testing.T) {
 	}
 }
 
+// What was replayed does not wait for the next checkpoint, which a server that dies soon never takes.
+func TestReplayedIsOnDisk(t *testing.T) {
+	c := Start(t, Options{Nodes: 1, FS: "ext4", Checkpoints: time.Hour})
+	testkit.WriteFile(t, c.Dir(1)+"/file", "not synced", 0o644)
+	c.Do(PowerCut(Server), Run(Server))
+	testkit.Eventually(t, "the client may forget it", func() bool { return c.Status(1).Journal == 0 })
+	c.Do(Pause(Server), PowerCut(1), PowerCut(Server), Run(Server), Run(1))
+	wantContent(t, c.Dir(1)+"/file", "not synced")
+}
+
 // A node dies with tokens, an unlinked file and changes that it has not sent. The others wait until its death is
 // known, find what it had synced, and go on.
 func TestDeadClient(t *testing.T) {

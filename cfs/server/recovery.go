@@ -90,6 +90,8 @@ func (s *Server) recovered() {
 			c.link.serving = c.link.claimed // all at once: the first to ask may need a token of the last
 		}
 	}
+	// Else what was replayed would never reach the disk of servers that each die before their first checkpoint.
+	s.serving.Go(func() { _ = s.checkpoint() }) // it has logged
 }
 
 // repeat is the answer to a change that was carried out before.

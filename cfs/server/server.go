@@ -22,10 +22,7 @@ import (
 	"ssi/internal/sys"
 )
 
-const (
-	tickTime       = 250 * time.Millisecond // of housekeeping
-	checkpointTime = 5 * time.Second        // as the journal of ext4 has it
-)
+const tickTime = 250 * time.Millisecond // of housekeeping
 
 // Config is what a Server serves.
 type Config struct {
@@ -38,6 +35,8 @@ type Config struct {
 	RevokeTime time.Duration
 	// Grace is how long a new server waits for the clients of the last one; 0 is 60 s.
 	Grace time.Duration
+	// Checkpoints is the time between two; 0 is 5 s, as the journal of ext4 has it.
+	Checkpoints time.Duration
 	// Heirs reports whether another node would take over a disk that has failed here; nil: none would.
 	Heirs func() bool
 	Log   *slog.Logger
@@ -117,7 +116,7 @@ func (s *Server) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { every(ctx, tickTime, s.tick) })
 	wg.Go(func() { every(ctx, tickTime, s.collect) })
-	every(ctx, checkpointTime, func() { _ = s.checkpoint() }) // it has logged
+	every(ctx, cmp.Or(s.config.Checkpoints, 5*time.Second), func() { _ = s.checkpoint() }) // it has logged
 	s.end(errEnded)
 	wg.Wait()
 	s.mu.Lock()
