@@ -35,6 +35,7 @@ type link struct {
 	dropping int       // files whose pages invalidateAll has yet to take
 	left     bool      // see Leave
 	lastTag  uint64
+	features rpc.Features // shared with the server that answered the last Hello
 	calls    map[uint64]*call
 	scratch  []byte
 	pool     rpc.Pool
@@ -77,6 +78,7 @@ func (c *Client) connect(ctx context.Context) {
 func (c *Client) converse(ctx context.Context) (served bool, err error) {
 	c.mu.Lock()
 	left, hello := c.left, &rpc.Request{Op: rpc.Hello, Offset: c.session, Length: rpc.Version}
+	hello.Mode = uint32(rpc.Supported)
 	if c.resume {
 		hello.Flags = rpc.Resume
 	}
@@ -145,6 +147,7 @@ func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
 	case len(reply.Entries) != 1 || rpc.Type(reply.Entries[0].File) != unix.S_IFDIR:
 		return rpc.ErrGarbled
 	}
+	c.features = rpc.Features(reply.Entries[0].Next) & rpc.Supported
 	if root, handle := c.nodes[fuse.Root], reply.Entries[0].File; root == nil {
 		root = c.node(handle)
 		root.id, root.lookups, c.nodes[fuse.Root] = fuse.Root, 1, root

@@ -23,6 +23,8 @@ const (
 type link struct {
 	*rpc.Conn
 	*session
+	features rpc.Features // shared with the client
+
 	claimed bool // Ready has come
 	serving bool // and no recovery goes on
 	claims  []rpc.Held

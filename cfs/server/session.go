@@ -71,6 +71,7 @@ func (s *Server) admit(l *link, node id.Node, r *rpc.Request) unix.Errno {
 		}
 	}
 	l.session, c.link = c, l
+	l.features = rpc.Features(r.Mode) & rpc.Supported
 	return 0
 }
 
@@ -85,7 +86,8 @@ func (s *Server) welcome(l *link, r *rpc.Request) {
 	if r.Flags&rpc.Resume == 0 {
 		s.unlocked(l, func(dir int) { _ = unix.Fsync(dir) }) // else it is evicted then
 	}
-	s.answer(l, r, &rpc.Reply{Entries: []rpc.Entry{{File: s.files.rootHandle}}, Count: s.boot}, nil)
+	root := rpc.Entry{File: s.files.rootHandle, Next: uint64(l.features)}
+	s.answer(l, r, &rpc.Reply{Entries: []rpc.Entry{root}, Count: s.boot}, nil)
 }
 
 // unlocked calls f without Server.mu, with the directory of a session that has one.
