@@ -18,25 +18,76 @@ import (
 	"ssi/lab"
 )
 
-// released is the commit whose interface, messages and files every later version
-// understands (CONTRIBUTING.md); its cluster left the files in releasedDir.
+// Every version understands the interface, messages and files of these commits (CONTRIBUTING.md).
+// releasedDir has a directory of fixtures for each.
 const (
-	released    = "c1cbc39"
-	previous    = "7bfe349f" // the last release
+	released    = "c1cbc39"  // the first release
+	previous    = "e6d5524d" // the last release
 	releasedDir = "../testdata/released"
 )
 
-// TestReleasedState opens what a cluster of the released version has on its disks:
-// every key with its revisions, the membership, the certificates and the CA.
+// TestReleasedState starts a cluster from the disks of each release, and checks every key with its revisions, the
+// membership, the certificates, the CA and the shared root.
 func TestReleasedState(t *testing.T) {
 	t.Parallel()
-	dir := t.TempDir()
-	for n := 1; n <= 3; n++ {
-		unpackXZ(t, fmt.Sprintf("%s/node%d.tar.xz", releasedDir, n), filepath.Join(dir, fmt.Sprintf("%d.tar", n)))
+	t.Run(released, func(t *testing.T) {
+		c := start(t, 3)
+		c.bootFixture(released)
+		up := map[id.Epoch]id.Node{}
+		for _, tr := range c.history(2) {
+			if tr.To == api.Up {
+				up[tr.Epoch] = tr.Node
+			}
+		}
+		if up[5] != 2 || up[7] != 3 {
+			t.Errorf("the history has lost when nodes 2 and 3 came up first: %v", up)
+		}
+		c.checkFixtureCA()
+	})
+	t.Run(previous, func(t *testing.T) {
+		c := startCFS(t, 3)
+		c.bootFixture(previous)
+		c.userSees(3, "findmnt -no FSTYPE /", "cfs")
+		checkSample(t, c.login(3, fixture(t, "describe"), "sh", "-c", "cd /srv/sample && bash").stdout)
+		c.user(3, "echo new >/srv/new; sync /srv/new")
+		c.checkFixtureCA()
+	})
+}
+
+// TestReleasedSnapshot restores the files and the registry from a snapshot of the last release.
+func TestReleasedSnapshot(t *testing.T) {
+	t.Parallel()
+	dir, snapshot := t.TempDir(), fixture(t, previous, "snapshot.tar.xz")
+	testkit.WriteFile(t, dir+"/snapshot", snapshot, 0o600)
+	besideLab(t, dir, "$ssi snapshot --verify snapshot; $ssi restore snapshot root")
+	checkSample(t, besideLab(t, dir+"/root/srv/sample", fixture(t, "describe")))
+
+	c := start(t, 1, profile("lan"))
+	if got := c.run(1, snapshot, "ssi", "restore", "--registry", "--force", "-"); got.status != 0 {
+		t.Fatalf("restore the registry: %+v", got)
 	}
-	c := start(t, 3, func(o *lab.Options) { o.Share = []string{dir} })
+	for i := 9; i <= 20; i++ {
+		c.tells(1, fmt.Sprint("clreg get /app/", i%12), fmt.Sprintln("value", i))
+	}
+}
+
+// checkSample compares the output of the script "describe" with its output under the last release.
+func checkSample(t *testing.T, got string) {
+	t.Helper()
+	if want := fixture(t, previous, "files.txt"); strings.TrimSpace(got) != strings.TrimSpace(want) {
+		t.Errorf("the files are\n%s\nwant\n%s", got, want)
+	}
+}
+
+// bootFixture restarts all three nodes with the stored state of a release, and checks the registry.
+func (c *cluster) bootFixture(commit string) {
 	for n := id.Node(1); n <= 3; n++ {
-		c.do(n, "sh", "-c", "pkill -STOP -xf 'ssi node'; rm -rf /var/lib/ssi/* /etc/ssi/* && tar xf "+filepath.Join(dir, n.String()+".tar")+" -C /")
+		got := c.enter(n, true, fixture(c.t, commit, "node"+n.String()+".tar.xz"), "bash", "-ec",
+			`pkill -STOP -xf 'ssi (node|cfs)'; GLOBIGNORE=/var/lib/ssi/root; rm -rf /var/lib/ssi/* /etc/ssi/* /.cfs
+			tar -xC / --xattrs --xattrs-include='*'`)
+		if got.status != 0 {
+			c.t.Fatalf("unpack the state of node %d: %+v", n, got)
+		}
 	}
 	for n := id.Node(1); n <= 3; n++ {
 		testkit.Must(c.t, c.Crash(c.ctx(), n))
@@ -49,10 +100,9 @@ func TestReleasedState(t *testing.T) {
 	}
 	c.settle(3)
 	if name := c.do(2, "clustername"); name != "fixt\n" {
-		t.Errorf("the cluster is %q", name)
+		c.t.Errorf("the cluster is %q", name)
 	}
-	want, err := os.ReadFile(filepath.Join(releasedDir, "keys.txt"))
-	testkit.Must(t, err)
+	want := fixture(c.t, commit, "keys.txt")
 	var got strings.Builder
 	for after, more := "", true; more; {
 		page, err := call[api.RegistryListReply](c.ctx(), c, 3, api.MethodRegistryList, api.RegistryListParams{Prefix: "/app", After: after})
@@ -63,36 +113,32 @@ func TestReleasedState(t *testing.T) {
 		}
 		more = page.More
 	}
-	if got.String() != string(want) {
-		t.Errorf("the keys are\n%s\nwant\n%s", got.String(), want)
-	}
-	up := map[id.Epoch]id.Node{}
-	for _, tr := range c.history(2) {
-		if tr.To == api.Up {
-			up[tr.Epoch] = tr.Node
-		}
-	}
-	if up[5] != 2 || up[7] != 3 {
-		t.Errorf("the history has lost when nodes 2 and 3 came up first: %v", up)
-	}
-	if out, status := c.joinAgain(2, c.token(api.TokenParams{})); status != 0 || !strings.Contains(out, "node 4 of cluster fixt") {
-		t.Errorf("the CA admits nobody: status %d, %q", status, out)
+	if got.String() != want {
+		c.t.Errorf("the keys are\n%s\nwant\n%s", got.String(), want)
 	}
 }
 
-func unpackXZ(t *testing.T, from, to string) {
-	t.Helper()
-	in, err := os.Open(from)
-	testkit.Must(t, err)
-	defer in.Close()
-	r, err := xz.NewReader(in)
-	testkit.Must(t, err)
-	out, err := os.Create(to)
-	testkit.Must(t, err)
-	defer out.Close()
-	if _, err := io.Copy(out, r); err != nil {
-		t.Fatalf("%s: %v", from, err)
+// checkFixtureCA checks that the stored CA can admit a node.
+func (c *cluster) checkFixtureCA() {
+	if out, status := c.joinAgain(2, c.token(api.TokenParams{})); status != 0 || !strings.Contains(out, "node 4 of cluster fixt") {
+		c.t.Errorf("the CA admits nobody: status %d, %q", status, out)
 	}
+}
+
+// fixture returns the decompressed contents of a file below releasedDir.
+func fixture(t *testing.T, path ...string) string {
+	t.Helper()
+	f, err := os.Open(filepath.Join(releasedDir, filepath.Join(path...)))
+	testkit.Must(t, err)
+	defer f.Close()
+	var r io.Reader = f
+	if strings.HasSuffix(f.Name(), ".xz") {
+		r, err = xz.NewReader(f)
+		testkit.Must(t, err)
+	}
+	b, err := io.ReadAll(r)
+	testkit.Must(t, err)
+	return string(b)
 }
 
 // releasedBinary builds a released version from the history of this repository;
@@ -106,7 +152,7 @@ func releasedBinary(t *testing.T, released string) string {
 	binary := filepath.Join(dir, "ssi")
 	// The root of the tree is named: git archive takes the present directory only.
 	build := exec.Command("sh", "-ec", `git -C "$(git rev-parse --show-toplevel)" archive `+released+` | tar x -C "$0"
-		cd "$0" && CGO_ENABLED=0 go build -trimpath -ldflags '-s -w' -o "$1" .`, dir, binary+".released")
+		cd "$0" && CGO_ENABLED=0 go build -trimpath -ldflags '-s -w -X main.version=`+released+`' -o "$1" .`, dir, binary+".released")
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build %s: %v\n%s", released, err, out)
 	}
@@ -119,11 +165,12 @@ func releasedBinary(t *testing.T, released string) string {
 func TestUpgrade(t *testing.T) {
 	t.Parallel()
 	for _, commit := range []string{released, previous} {
-		t.Run(commit, func(t *testing.T) { upgradeFrom(t, releasedBinary(t, commit)) })
+		t.Run(commit, func(t *testing.T) { upgradeFrom(t, commit) })
 	}
 }
 
-func upgradeFrom(t *testing.T, old string) {
+func upgradeFrom(t *testing.T, commit string) {
+	old := releasedBinary(t, commit)
 	c := start(t, 3, profile("lan"), func(o *lab.Options) { o.Former = old })
 	c.do(1, "clreg", "put", "/upgrade/0", "written by the released version")
 	for i, n := range []id.Node{3, 2, 1} {
@@ -137,7 +184,7 @@ func upgradeFrom(t *testing.T, old string) {
 		for from := id.Node(1); from <= 3; from++ {
 			c.worksWith(from, from%3+1)
 		}
-		if n != 1 {
+		if n != 1 && commit == released {
 			c.fails(n, 1, []string{"(1) runs a version without `ssi upgrade`"}, "ssi", "upgrade", "/sbin/ssi")
 			c.fails(n, 1, []string{"the versions of ssi differ: an earlier one on 1"}, "ssi", "doctor", "--cluster")
 		}
@@ -147,6 +194,32 @@ func upgradeFrom(t *testing.T, old string) {
 		}
 	}
 	checkHistories(c, 1, 2, 3)
+}
+
+// TestUpgradeInPlace runs `ssi upgrade` on a busy cluster of the last release, and then goes back to that release.
+// Programs keep their locks, mappings and removed files while the CFS server is older, and newer, than a client.
+func TestUpgradeInPlace(t *testing.T) {
+	t.Parallel()
+	old := releasedBinary(t, previous)
+	c := startCFS(t, 3, roomy, func(o *lab.Options) { o.Former = old })
+	dir := c.releases("rm B; cp "+old+" old; sha256sum old >>SHA256SUMS", 1)
+	c.user(2, "echo kept >/dev/shm/kept")
+	switchTo := func(program, reports string) {
+		c.user(1, "rm -rf /srv/d; mkdir /srv/d")
+		c.loaded("0.3", func() {
+			c.tally(1, 2, 3)
+			for _, n := range []id.Node{3, 1, 2} {
+				c.stock(nil, fmt.Sprintf("ssi upgrade --node %d %s/%s", n, dir, program), "runs "+reports)
+				c.tallyGoesOn(1, 2, 3)
+				c.stock(nil, "for n in 1 2 3; do onnode $n ssi lock name cat /dev/shm/kept; done", "^(kept\n){3}$")
+			}
+		})
+		c.tallied(1, 2, 3)
+	}
+	switchTo("A", version+"A")
+	c.rolesRun("A", 1, 2, 3)
+	switchTo("old", previous)
+	c.nobodyLeft()
 }
 
 // worksWith tries what users do from one node with another.
