@@ -18,7 +18,7 @@ FUZZTIME ?= 20s
 
 # What the tests use beside Go, all from Debian.
 APT := bash dash coreutils hostname procps psmisc iproute2 python3 util-linux groff-base git make gcc g++ libc6-dev bsdutils \
-	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3 parallel wrk xz-utils
+	strace gdb lsof htop sudo passwd stress-ng redis-tools sqlite3 parallel wrk xz-utils python3-lmdb
 # Machines, what boots them, and what they are compared with.
 APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-common systemd-boot-efi mmdebstrap e2fsprogs \
 	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra
@@ -45,11 +45,13 @@ PLAIN := $(CACHED) ./cluster/core ./cluster/raftlog ./cluster/registry && $(GOTE
 VM_PACKAGES := ./test ./lab ./init ./netboot/loader ./init/install ./cfs/... ./netboot/... ./internal/vmtest ./internal/fuse ./cluster/ntp ./internal/netconf ./lvs/ipvs
 VM_TESTS    := Machine|Namespace|Network|Boot|VM|Owner|QEMU
 MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
+# The whole-system fault test runs alone and without the race detector: its nodes need most of a processor even so.
+FAULTS := -run '^TestFaults$$' ./test
 # Before any node runs: compilers beside it would cost it its lease.
 COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
 CHECK := go run ./internal/tools/check
 
-.PHONY: help build lab test test-race test-vm test-generic test-ceph test-gfs2 test-dlm test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover test-mirror bench-mirror bench-snapshot bench-web bench-upgrade bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build lab test test-race test-faults test-vm test-generic test-ceph test-gfs2 test-dlm test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover test-mirror bench-mirror bench-snapshot bench-web bench-upgrade bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -73,10 +75,13 @@ web/node_modules: web/package-lock.json
 # What only computes gets what all others leave of the processors: nodes of labs must hear from each other in time, and the
 # kernel of a machine that gets no processor for seconds panics.
 test: deps build ## what every change goes through: the linter, and all tests but the long ones of machines
-	@$(CHECK) "compile=$(COMPILE)" -- "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "cfs=$(CFS)" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
+	@$(CHECK) "compile=$(COMPILE)" -- "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "cfs=$(CFS)" -- "faults=SSI_TEST_FAULTS=3m SSI_TEST_SEED=1 $(GOTEST) $(FAULTS)" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
 
 test-race: deps ## all packages under the race detector, labs with all their rounds
 	@$(CHECK) "labs=$(LABS) $(SYSTEM)" "race=$(RACE)" -- "cfs=$(CFS)"
+
+test-faults: deps ## databases, locks and migration under random faults, for an hour or SSI_TEST_FAULTS=10m
+	SSI_TEST_FAULTS=$${SSI_TEST_FAULTS:-1h} go test -count=1 -timeout 0 -v $(FAULTS)
 
 test-vm: GOTEST += -timeout 120m
 test-vm: deps ## all tests of machines under QEMU: power-on, PXE, power cuts; SSI_TEST_DEBIAN=trixie has them run Debian 13
