@@ -63,6 +63,7 @@
 //
 //	shrink.go, held.go, journal.go   how it becomes one; the caller; what outlives the daemon
 //	heir.go                          what goes on with a link when its command is over there
+//	locks.go                         locks that the caller has inherited
 //	errand.go                        calls that they make for the role iod
 //	programs.go                      the files that surrogates execute
 //	terminal.go                      the one terminal of the commands of a session

@@ -107,7 +107,11 @@ func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 	}
 	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
 	if h.p, err = surrogate.Hold(int(h.PID), h.d.withdrawCalls); err == nil {
-		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name))) // else it was killed
+		var keep []int
+		if !h.Moved { // a process that has migrated took its locks along
+			keep = surrogate.Lockable(int(h.PID))
+		}
+		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), keep...) // else it was killed
 		h.makeCaller(request, stream)
 	}
 	if close(h.holding); err != nil {

@@ -25,6 +25,9 @@ func (a *arrival) comeHome(in *image.Reader) error {
 		return fmt.Errorf("its surrogate: %w", cmp.Or(err, error(unix.ESRCH)))
 	}
 	a.p = newProcess(pid, os.NewFile(uintptr(pidfd), "pidfd"))
+	if err := d.checkCallerUnlocked(pid); err != nil {
+		return err
+	}
 	idle, remove, err := d.offerIdle(int(pid))
 	if err != nil {
 		return err

@@ -15,16 +15,16 @@ import (
 	"ssi/vproc/inject"
 )
 
-// Shed has it give up what execve(2) has left of the process, and take a name.
-func (p *Process) Shed(name string) error {
+// Shed has it give up what execve(2) has left of the process, and take a name. The descriptors in keep, a
+// result of Lockable, stay open.
+func (p *Process) Shed(name string, keep ...int) error {
 	return p.do(func(t *tracee) error {
 		for which := range 3 {
 			_, _ = t.call(unix.SYS_SETITIMER, which, inject.Bytes(unix.Itimerval{}), 0)
 		}
 		_, _ = t.call(unix.SYS_CHDIR, []byte("/\x00"))
 		_, _ = t.call(unix.SYS_PRCTL, unix.PR_SET_NAME, fmt.Appendf(nil, "%.15s\x00", name))
-		_, err := t.call(unix.SYS_CLOSE_RANGE, 0, 1<<32-1, 0)
-		return err
+		return t.closeExcept(keep)
 	})
 }
 

@@ -1,5 +1,6 @@
 // Package surrogate is what a node has of a process that lives elsewhere: the same task, which runs sys.Idle. It has
-// four pages at most and no descriptor, and keeps the process's place under its parent, in its group and its session.
+// four pages at most and no descriptors but those that may hold locks. It keeps the process's place under its parent,
+// in its group and its session.
 //
 // Its program does nothing. Hold traces it (ptrace(2)), takes the signals that it is sent, and has it make the few
 // calls that only it can make: to stop, to wait for its children, to end. Its parent sees all that as of any child.

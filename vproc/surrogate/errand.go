@@ -2,7 +2,6 @@ package surrogate
 
 import (
 	"cmp"
-	"math"
 	"strconv"
 
 	"golang.org/x/sys/unix"
@@ -27,10 +26,10 @@ func (p *Process) Listen(fd, backlog int) error {
 	return p.borrowing([]int{fd}, unix.SYS_LISTEN, lent, backlog)
 }
 
-// borrowing has it make a call with descriptors of this process. It has none of its own, so their numbers are known.
+// borrowing has it make a call with descriptors of this process. They get known numbers below firstKept.
 func (p *Process) borrowing(fds []int, nr int, args ...any) error {
 	return p.do(func(t *tracee) error {
-		defer func() { _, _ = t.call(unix.SYS_CLOSE_RANGE, 0, math.MaxInt32, 0) }()
+		defer func() { _, _ = t.call(unix.SYS_CLOSE_RANGE, 0, firstKept-1, 0) }()
 		if _, err := t.call(unix.SYS_SOCKETPAIR, unix.AF_UNIX, unix.SOCK_DGRAM, 0, make([]byte, 8)); err != nil {
 			return err
 		}

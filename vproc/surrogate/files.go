@@ -1,0 +1,46 @@
+package surrogate
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+)
+
+// firstKept is the lowest descriptor that a surrogate may keep. Those below are free for the calls that it makes.
+const firstKept = 3
+
+// Lockable returns the descriptors of a process, other than the standard streams, on which a lock may depend: regular
+// files, whose locks the kernel may not know, and all others that are locked. They are in ascending order.
+func Lockable(pid int) []int {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // the process has ended
+	slices.Sort(fds)
+	return slices.DeleteFunc(fds, func(fd int) bool {
+		if fd < firstKept {
+			return true
+		}
+		var x unix.Statx_t
+		link := fmt.Sprintf("/proc/%d/fd/%d", pid, fd)
+		_ = unix.Statx(unix.AT_FDCWD, link, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE, &x) // then fdinfo decides
+		info, _ := proc.File(pid, "fdinfo/"+strconv.Itoa(fd))
+		return x.Mode&unix.S_IFMT != unix.S_IFREG && proc.Field(info, "lock") == nil
+	})
+}
+
+// closeExcept closes all descriptors but those in keep, which is in ascending order.
+func (t *tracee) closeExcept(keep []int) error {
+	first := 0
+	for _, fd := range slices.Concat(keep, []int{math.MaxInt32}) {
+		if first < fd {
+			if _, err := t.call(unix.SYS_CLOSE_RANGE, first, fd-1, 0); err != nil {
+				return err
+			}
+		}
+		first = fd + 1
+	}
+	return nil
+}
