@@ -53,7 +53,7 @@ vproc/place vproc/inject vproc/socket vproc/served vproc/postcopy   # where proc
 vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel has not counted; the programs that are levelled; where they should run
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
-vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab   # the process space: its parts
+vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
 vproc/spawn vproc/rexec vproc/leveller vproc/launch  # creates processes here; and there; moves them where there is room; has them begin there
 vproc                                                # the process space: its front door
 init/boot                                            # from power-on to the roles

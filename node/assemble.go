@@ -106,13 +106,14 @@ func (n *role) assemble() (a *assembly, err error) {
 	shared.Register(local, c.Registry())
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
-		KeepsContext: keepsContext,
-		Desk:         io.Desk, SysV: io.SysVFile, CFS: func() []byte { return cfs.Counters(n.files) }})
+		KeepsContext: keepsContext, LockSources: n.lockSources(), SharedMounts: n.sharedMounts,
+		Desk: io.Desk, SysV: io.SysVFile, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}
 	a.add(Part{Name: "process space", Run: space.Serve, Serve: space.Unfence, Fence: space.Fence,
 		Gone: space.NodeDown, Status: space.Status, Close: space.Close})
+	a.add(Part{Name: "file locks", Run: space.Locks().Run, Status: space.Locks().Status})
 
 	root = a.addRoot(space, local)
 	(&backup.Source{Cluster: c, Files: n.files, StateDir: n.cfg.StateDir, Version: n.version}).Register(local)

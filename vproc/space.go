@@ -18,6 +18,7 @@ import (
 	"ssi/vproc/launch"
 	"ssi/vproc/leveller"
 	"ssi/vproc/loadlist"
+	"ssi/vproc/locktab"
 	"ssi/vproc/place"
 	"ssi/vproc/procfs"
 	"ssi/vproc/proctab"
@@ -48,6 +49,9 @@ type Config struct {
 	Desk    func() int               // see gate.Config
 
 	KeepsContext func() bool // see rexec.Config
+
+	LockSources  []locktab.Source // see locktab.Config
+	SharedMounts func() []string
 }
 
 // Space makes the processes of all nodes one system, for programs that know nothing of ssi too.
@@ -62,6 +66,7 @@ type Space struct {
 	remote  *remote.Remote
 	rexecve *ptrace.Server
 	files   *procfs.Node
+	locks   *locktab.Table
 	level   *leveller.Leveller
 	where   *place.Table
 	desk    func() int
@@ -156,8 +161,11 @@ func Open(c Config) (s *Space, err error) {
 	}
 	s.files.Goto = moves{s}.written
 	procfs.Register(t, s.files)
+	s.locks = locktab.New(locktab.Config{Peers: peers{c.Cluster}, Sources: c.LockSources, Shared: c.SharedMounts,
+		Mounts: s.usersMounts, Log: c.Log}, t)
 	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where, programs: s.programs, cfs: c.CFS,
 		sysv: c.SysV}, c.Log)
+	relay.Locks = s.locks.File
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })
 	c.API.Handle(procfs.Method, func(ctx context.Context, call *api.Call) error {
 		// Before it serves this node does not know who else there is, and the role mount

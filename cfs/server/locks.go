@@ -28,6 +28,9 @@ func (s *Server) lock(l *link, r *rpc.Request) {
 		err = unix.EINVAL
 	case !s.files.signed(r.File):
 		err = unix.ESTALE
+	case r.Op == rpc.TestLock && r.Lock.Type == lock.Unlock: // asks for the inode number, to list the file's locks
+		reply.Entries = make([]rpc.Entry, 1)
+		reply.Entries[0], err = s.describe(r.File, nil)
 	case r.Op == rpc.TestLock:
 		reply.Lock, _ = s.locks.Test(r.File, r.Lock)
 	case r.Flags&rpc.Inherit != 0:

@@ -21,12 +21,10 @@ func ProcessOf(f *os.File) (pid id.PID, ok bool) {
 		if st.Mode&unix.S_IFMT != unix.S_IFDIR {
 			return nil
 		}
-		i := split(st.Ino)
-		remote := i.kind == kindRemote && i.rest == fileDir
-		here := i.kind == kindLocal && !i.far && i.rest == hereDir
-		var fs unix.Statfs_t
-		if (remote || here) && unix.Fstatfs(fd, &fs) == nil && fs.Type == unix.FUSE_SUPER_MAGIC {
-			pid, ok = i.pid, true
+		owner, is := processOfInode(st.Ino)
+		var fs unix.Statfs_t // CFS, which may use the same inode numbers, has blocks
+		if is && unix.Fstatfs(fd, &fs) == nil && fs.Type == unix.FUSE_SUPER_MAGIC && fs.Blocks == 0 {
+			pid, ok = owner, true
 		}
 		return nil
 	})

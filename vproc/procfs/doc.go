@@ -15,8 +15,8 @@
 // kernel says, through a chroot with a recursive bind mount of /proc, too. Who does not follow links finds
 // a directory in the place of that of a process (here.go). The
 // directories of the node (sys, fs, bus …) are bind mounts. A view without its mounts becomes a plain proc(5)
-// (bare.go). /proc/cluster tells of the cluster, /proc/sysvipc has the objects of all nodes, and /cluster/nodeN/proc
-// is the procfs of any node.
+// (bare.go). /proc/cluster tells of the cluster, /proc/sysvipc has the objects of all nodes, /proc/locks their
+// locks on shared file systems, and /cluster/nodeN/proc is the procfs of any node.
 //
 // The directory of a remote PID is made of two kinds of files. stat, status,
 // statm, cmdline and comm lie in the table, as a stranger may see them, and the

@@ -120,7 +120,7 @@ func (t *tree) emit(r *fuse.Request, d *listing) {
 				looked = looked || o.remote
 			}
 		}
-		if !l.Add(&fuse.Dirent{Name: i.name, Node: max(i.node, 1), Off: i.key, Type: i.kind}, e) {
+		if !l.Add(&fuse.Dirent{Name: i.name, Node: inodeNumber(max(i.node, 1)), Off: i.key, Type: i.kind}, e) {
 			break
 		}
 	}
@@ -257,6 +257,11 @@ func (t *tree) listOf(ctx context.Context, r *fuse.Request, i ident) ([]item, un
 		}
 		all = append(all, one)
 	}
+	if f == fileFD && t.programOf(r) == "lslocks" {
+		if all, e = t.sharedDescriptors(ctx, r, i, all); e != 0 {
+			return nil, e
+		}
+	}
 	slices.SortFunc(all, byKey)
 	return slices.CompactFunc(all, func(a, b item) bool { return a.key == b.key }), 0
 }
@@ -291,6 +296,8 @@ func (t *tree) listRoot(ctx context.Context, localOnly bool) ([]item, unix.Errno
 		switch name {
 		case "self":
 			one.node = selfID
+		case locksName:
+			one.kind = unix.S_IFREG
 		case "thread-self":
 			one.node = threadSelfID
 		default:

@@ -187,6 +187,8 @@ func (t *tree) lookupRoot(r *fuse.Request) {
 		t.lookupSelf(r)
 	case r.Name == sysvName && !t.bound[r.Name] && t.sharesIPC(r.PID):
 		t.found(r, sysvID)
+	case r.Name == locksName && t.table.itself() != 0:
+		t.found(r, t.newLocksID())
 	case fixedName(r.Name) != 0:
 		t.found(r, fixedName(r.Name))
 	default:

@@ -64,7 +64,9 @@ func (t *tree) object(n uint64) (object, bool) {
 	case kindStatic:
 		return t.static(n)
 	case kindInfo:
-		if i.node != 0 {
+		if i.node == locksPlace {
+			return t.locksFile(n, i), true
+		} else if i.node != 0 {
 			return t.sysvFile(n, i)
 		}
 		return t.info(n)
@@ -293,6 +295,7 @@ func (o *object) give(content []byte) {
 
 // entry tells the kernel of o, whose node ID is n.
 func (o *object) entry(n uint64) *fuse.Entry {
+	o.attr.Ino = inodeNumber(n)
 	return &fuse.Entry{Node: n, Generation: 1, EntryTTL: o.name, AttrTTL: o.ttl, Attr: o.attr}
 }
 

@@ -44,7 +44,10 @@ func (t *tree) getattr(r *fuse.Request) {
 		r.Error(unix.ESTALE) // it is a directory for this caller, who looks it up again: see here.go
 		return
 	}
-	t.complete(r, unix.ENOENT, func(o *object) { r.Attr(&o.attr, o.ttl) })
+	t.complete(r, unix.ENOENT, func(o *object) {
+		o.attr.Ino = inodeNumber(r.Node)
+		r.Attr(&o.attr, o.ttl)
+	})
 }
 
 func (t *tree) read(r *fuse.Request) {

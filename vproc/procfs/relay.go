@@ -7,6 +7,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -96,6 +97,9 @@ type Nodes interface {
 
 // Relay carries the questions of the role mount to the nodes, and the news to it.
 type Relay struct {
+	// Locks returns the content of /proc/locks. By default that is the kernel's file.
+	Locks func(context.Context) ([]byte, error)
+
 	nodes Nodes
 	log   *slog.Logger
 
@@ -106,7 +110,8 @@ type Relay struct {
 
 // NewRelay makes a relay.
 func NewRelay(nodes Nodes, log *slog.Logger) *Relay {
-	return &Relay{nodes: nodes, log: log, places: &place.Snapshot{}, moved: make(chan struct{})}
+	return &Relay{nodes: nodes, log: log, places: &place.Snapshot{}, moved: make(chan struct{}),
+		Locks: func(context.Context) ([]byte, error) { return os.ReadFile("/proc/locks") }}
 }
 
 // SetPlaces tells the role mount where processes live now. It does not wait. p must not change any more.
@@ -226,6 +231,11 @@ func (y *Relay) carry(ctx context.Context, q *Ask) *Tell {
 	var err error
 	serves, _ := y.nodes.Serves()
 	switch now, _ := y.nodes.Watch(); {
+	case uint32(n) == now.GetSelf() && q.GetFetch().GetPath() == infoPath+locksName:
+		m.Fetch = &FetchReply{}
+		if m.Fetch.Data, err = y.Locks(ctx); proto.Size(m) > maxFrame {
+			err = errno.New(errno.Full, "list locks", n, "the list has more than %d bytes", maxFrame)
+		}
 	case uint32(n) == now.GetSelf() && strings.HasPrefix(q.GetFetch().GetPath(), infoPath):
 		m.Fetch = &FetchReply{Data: y.nodes.File(strings.TrimPrefix(q.GetFetch().GetPath(), infoPath))}
 	case !serves:

@@ -20,7 +20,13 @@ func ofServices(comm string) bool {
 }
 
 // localOnly reports whether the caller of r is to find the processes of this node only.
-func (t *tree) localOnly(r *fuse.Request) bool {
+func (t *tree) localOnly(r *fuse.Request) bool { return ofServices(t.programOf(r)) }
+
+// programOf returns /proc/PID/comm of the caller of r, or "" if that has ended.
+func (t *tree) programOf(r *fuse.Request) string {
 	comm, err := sys.ReadProcess(int(t.real.Fd()), int(r.PID), "comm", make([]byte, 32))
-	return err == nil && ofServices(strings.TrimSuffix(string(comm), "\n"))
+	if err != nil {
+		return ""
+	}
+	return strings.TrimSuffix(string(comm), "\n")
 }

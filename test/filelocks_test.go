@@ -1,0 +1,54 @@
+package test
+
+import "testing"
+
+// TestFileLocks checks that locks on shared file systems are visible on all nodes and survive onnode.
+func TestFileLocks(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 2)
+	c.each("inherited by onnode", inheritedLocks)
+	c.each("directory on two nodes", directoryLockedTwice)
+	c.each("32-bit inode numbers in proc", smallProcInodes)
+}
+
+func inheritedLocks(c *cluster) {
+	const script = talk + `lock='import fcntl, os, struct, sys
+how, name, number = sys.argv[1:4]
+f = os.open(name, os.O_RDONLY if os.path.isdir(name) else os.O_RDWR | os.O_CREAT)
+f, _ = os.dup2(f, int(number)), os.close(f)
+try:
+    if how == "ofd": fcntl.fcntl(f, fcntl.F_OFD_SETLK, struct.pack("qqqq", fcntl.F_WRLCK, 0, 0, 0))
+    else: getattr(fcntl, how)(f, fcntl.LOCK_EX | fcntl.LOCK_NB)
+except BlockingIOError: print("held")
+else: os.execvp(sys.argv[4], sys.argv[4:])'
+try() { /usr/bin/python3 -Sc "$lock" $1 $2 9 echo free; }
+run /usr/bin/python3 -Sc "$lock" "$@" onnode 2 cat; ask runs; try "$@"
+migrate 1 $P 2>&1 | grep -o 'holds a lock'; try "$@"; end
+until [ $(try "$@") = free ]; do sleep 0.01; done`
+	for _, args := range []string{"flock /srv/l 8", "lockf /srv/l 8", "ofd /srv/l 8", "lockf /srv/l 2", "flock /srv 8",
+		"lockf /tmp/l 2", "flock /tmp/l 200", "lockf /dev/shm/l 2", "flock /dev/shm/l 8"} {
+		c.stock(nil, "set -- "+args+"; "+script, "^runs\nheld\nholds a lock\nheld\nstatus 0\n$")
+	}
+	c.stock(nil, talk+"run onnode 2 cat 8>/srv/unlocked; ask a; migrate 1 $P >/dev/null; end", "^a\nstatus 0\n$")
+}
+
+func directoryLockedTwice(c *cluster) {
+	const hold = " /srv/spool sh -c 'until [ -e /srv/spool/done ]; do sleep 0.2; done'"
+	c.user(1, "mkdir /srv/spool")
+	c.behind(1, "first", "flock"+hold)
+	c.behind(2, "second", "flock -s"+hold)
+	c.userSees(1, "ssi status", `"/srv/spool" is locked by process`)
+	c.stock(nil, "lslocks -nro MODE,PATH | grep spool | sort -r", "^WRITE /srv/spool\nREAD /srv/spool\n$")
+	c.user(1, "touch /srv/spool/done")
+	c.userSees(1, "ssi status | grep -c 'is locked by'", "0")
+}
+
+// smallProcInodes checks what 32-bit programs without large-file support need of readdir(3) and stat(2).
+func smallProcInodes(c *cluster) {
+	c.stock(nil, talk+`run onnode 2 cat; ask runs; /usr/bin/python3 -Sc 'import os, sys
+for d in sys.argv[1:]:
+    for e in os.scandir(os.open(d, os.O_NOFOLLOW)):
+        try: assert max(e.inode(), os.lstat(d + "/" + e.name).st_ino) < 1 << 32, (d, e)
+        except FileNotFoundError: pass' /proc /proc/$$ /proc/$P /proc/$P/fd /proc/$P/task /proc/cluster /cluster/node2; end`,
+		"^runs\nstatus 0\n$")
+}
