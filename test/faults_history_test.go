@@ -141,7 +141,7 @@ func TestObjectHistory(t *testing.T) {
 	for events, want := range map[string]string{
 		one + "1 ack, 2 begin, 2 read 1 1":                                "",
 		one + "2 begin, 1 ack, 2 read 0 0":                                "",
-		one + "2 begin, 2 read 1 1, 2 write, 2 ack, 1 ack":                "",
+		one + "2 begin, 2 locked, 2 read 1 1, 2 write, 2 ack, 1 ack":      "",
 		one + two + "2 ack":                                               "",
 		one + "1 ack, 2 begin, 2 read 0 0":                                "stale",
 		one + two + "2 ack, 1 ack":                                        "lost",

@@ -352,7 +352,8 @@ class Migrate(Workload):
         block, split = random.randbytes(self.block), random.randrange(self.block)
         self.node = random.choice([n for n in NODES if n != self.node])
         self.send(block[:split])
-        command = ["migrate", "--memory", random.choice(["full", "pre", "post"]), str(self.node), str(self.child)]
+        modes = ["full", "post"] if self.node == NODE else ["full", "post", "pre"]  # no pre-copy towards home
+        command = ["migrate", "--memory", random.choice(modes), str(self.node), str(self.child)]
         with subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as migrate:
             time.sleep(random.uniform(0, 0.1))  # the rest arrives before, during or after the move
             self.send(block[split:])
