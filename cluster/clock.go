@@ -4,20 +4,13 @@ import (
 	"context"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"ssi/internal/retry"
+	"ssi/internal/sys"
 )
 
 // boottime is the clock that leases are measured with: it goes on while the
 // machine sleeps (clock_gettime(2), CLOCK_BOOTTIME).
-func boottime() time.Duration {
-	var ts unix.Timespec
-	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
-		panic(err) // the clock exists since Linux 2.6.39
-	}
-	return time.Duration(ts.Nano())
-}
+func boottime() time.Duration { return sys.Boottime() }
 
 // pause waits for d or until ctx ends.
 func pause(ctx context.Context, d time.Duration) { _ = retry.Pause(ctx, d) }

@@ -53,6 +53,8 @@ type Config struct {
 	// again of the ends in its log, also of nodes that are back: what all nodes share must not be cleaned up after
 	// those.
 	OnGone func(ctx context.Context, n id.Node, cause string) error
+	// Ready, if set, keeps the node in COMINGUP for as long as it returns false.
+	Ready func(context.Context) bool
 	// InitWork is what only the node that holds init does. Each runs while this
 	// node holds it; its context ends with the hold, and it must return then: before
 	// that, no other work of this node as init begins.
@@ -90,6 +92,7 @@ type Cluster struct {
 	gone      *departures
 	status    *Published[core.Status]
 	serving   *Published[Serving]
+	lease     *Published[time.Duration]
 	revision  *Published[uint64]
 
 	leaving atomic.Bool
@@ -184,6 +187,7 @@ func New(cfg Config) (*Cluster, error) {
 		gone:      newDepartures(),
 		status:    newPublished(core.Status{Node: ident.Node, Reason: "starting"}),
 		serving:   newPublished(Serving{Cause: "starting"}),
+		lease:     newPublished(time.Duration(0)),
 		revision:  newPublished(uint64(0)),
 		revoked:   newPublished(uint64(0)),
 		inbox:     make(chan inbound, maxInbox),
@@ -253,6 +257,9 @@ func (c *Cluster) Serving() *Published[Serving] { return c.serving }
 
 // ServingUntil is when this node stops serving unless its lease is renewed, by CLOCK_BOOTTIME; 0 if it does not serve.
 func (c *Cluster) ServingUntil() time.Duration { return time.Duration(c.urgency.until.Load()) }
+
+// Lease publishes ServingUntil each time it advances. It applies to Incarnation.
+func (c *Cluster) Lease() *Published[time.Duration] { return c.lease }
 
 // Revision is that of the registry as this node knows it.
 func (c *Cluster) Revision() *Published[uint64] { return c.revision }

@@ -145,6 +145,9 @@ func (c *Cluster) carryOut(ctx context.Context, out *core.Output) error {
 	}
 	c.fence.set(&out.Status)
 	c.urgency.until.Store(int64(out.Status.ServingUntil))
+	if out.Status.Incarnation == c.inc && out.Status.ServingUntil > c.lease.Load() {
+		c.lease.set(out.Status.ServingUntil)
+	}
 	for _, o := range out.Messages {
 		raw, err := core.Encode(o.Msg)
 		if err != nil {

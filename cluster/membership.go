@@ -22,12 +22,16 @@ func (c *Cluster) command(ctx context.Context, cmd member.Command) (id.Epoch, er
 	return member.DecodeResult(raw)
 }
 
-// goUp takes this node from COMINGUP to UP as soon as it serves.
+// goUp takes this node from COMINGUP to UP as soon as it serves and Config.Ready agrees.
 func (c *Cluster) goUp(ctx context.Context) {
 	for {
 		status, err := c.status.Wait(ctx, func(s core.Status) bool { return s.Serving && s.State == member.ComingUp })
 		if err != nil {
 			return
+		}
+		if c.cfg.Ready != nil && !c.cfg.Ready(ctx) {
+			pause(ctx, retryPause)
+			continue
 		}
 		_, err = c.command(ctx,
 			member.Command{Op: member.MarkUp, Node: c.self, Incarnation: status.Incarnation, Cause: "ready"})

@@ -41,6 +41,13 @@ func (c *Cluster) registerProbe() {
 	c.transport.Handle(cleanedMethod, ics.Unary(c.serveCleaned))
 }
 
+// Ping checks that another node answers within probeTimeout.
+func (c *Cluster) Ping(ctx context.Context, n id.Node) error {
+	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
+	defer cancel()
+	return c.transport.Call(ctx, n, clockMethod, &clusterpb.ClockRequest{}, &clusterpb.ClockReply{})
+}
+
 // ClockOffsets asks the living nodes for their wall clock and returns by how much
 // each is ahead of this node's. Nodes that do not answer are left out. The error
 // of a figure is at most half the time the call took.
