@@ -24,7 +24,11 @@ func newLock(env *Env) *cobra.Command {
 		Long: `lock waits until no process of any node has the lock NAME, and runs COMMAND with
 it. It is flock(1) without a file: any text is a name, any user may take it, and
 it is free when COMMAND and all that it has started have ended, or when their node
-is declared dead. It needs a root that the nodes share.`,
+is declared dead. It needs a root that the nodes share.
+
+On a CFS root, COMMAND is stopped when its node loses the cluster, before another
+node can get the lock. It continues if the node returns with the lock, and is
+killed otherwise.`,
 		Example: `  ssi lock backup ./backup.sh
   ssi lock -n nightly run-parts /etc/cron.daily
   ssi lock -s -w 30s index grep -r word /srv/index`,
@@ -55,7 +59,7 @@ is declared dead. It needs a root that the nodes share.`,
 	cmd.Flags().DurationVarP(&limit, "wait", "w", 0, "fail after this `time`")
 	exclusive(cmd, "nonblock", "wait")
 	return Manual(cmd, "N that of COMMAND\n75 another process has the lock\n126 COMMAND could not be run\n"+
-		"127 COMMAND was not found", "ssi-cfs(1)", "onall(1)")
+		"127 COMMAND was not found\n137 the lock was lost", "ssi-cfs(1)", "onall(1)")
 }
 
 // takeLock waits for a limit of time, or with 0 for ever.
@@ -93,6 +97,10 @@ func runLocked(env *Env, l *cfs.NamedLock, argv []string) error {
 	if child.ProcessState == nil {
 		status, err := notReplaced(argv[0], err)
 		return &failed{status: status, err: err}
+	}
+	if l.Lost() {
+		return &failed{status: 128 + int(unix.SIGKILL),
+			err: errors.New("this node was declared dead and has lost the lock; the command was killed")}
 	}
 	if ended, _ := child.ProcessState.Sys().(syscall.WaitStatus); ended.Signaled() {
 		return StatusError(128 + int(ended.Signal()))

@@ -10,6 +10,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // locksFile is an empty file of the shared root. A named lock is one of fcntl(2) on a byte of it, so a name leaves
@@ -34,7 +36,8 @@ type NamedLock struct {
 	lock unix.Flock_t
 }
 
-// OpenLock opens one, and does not take it.
+// OpenLock opens one, and does not take it. On CFS, the processes that the caller then starts run only while the lock
+// is certain: see sys.CFSSupervise.
 func OpenLock(name string, shared bool) (*NamedLock, error) {
 	sum := sha256.Sum256([]byte(name))
 	l := &NamedLock{lock: unix.Flock_t{Type: unix.F_WRLCK, Start: int64(binary.BigEndian.Uint64(sum[:]) >> 2), Len: 1}}
@@ -52,7 +55,20 @@ func OpenLock(name string, shared bool) (*NamedLock, error) {
 	if l.File, err = os.OpenFile(locksFile, mode, 0); err != nil {
 		return nil, err
 	}
+	if at.Type != unix.FUSE_SUPER_MAGIC {
+		return l, nil
+	}
+	// ENOTTY comes from the daemon of an earlier release, during an upgrade.
+	if err := unix.IoctlSetInt(int(l.Fd()), sys.CFSSupervise, 0); err != nil && !errors.Is(err, unix.ENOTTY) {
+		return nil, errors.Join(fmt.Errorf("supervise a lock of %s: %w", locksFile, err), l.Close())
+	}
 	return l, nil
+}
+
+// Lost reports whether CFS has taken the lock away.
+func (l *NamedLock) Lost() bool {
+	_, err := sys.CFSLocks(int(l.Fd()), sys.CFSOwnLocks)
+	return errors.Is(err, unix.EIO)
 }
 
 // Take takes it, with wait after those who have it.

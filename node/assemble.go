@@ -65,12 +65,14 @@ func (n *role) assemble() (a *assembly, err error) {
 	}
 	var machines *machine.Table
 	var root *cfs.Root
+	var leases *cfs.Leases
 	a.cluster, err = cluster.New(cluster.Config{
 		Dir: n.cfg.StateDir, RunDir: keeper.RunDir, HooksDir: n.cfg.HooksDir, MaxVoters: n.cfg.MaxVoters, Log: n.log,
 		Info: member.Info{Name: self.Name, Addr: self.Addrs[0], Others: self.Addrs[1:], Capable: n.cfg.Capable,
 			Classes: n.cfg.Classes},
 		Machine:   func() []byte { return self.Encoded(a.status()) },
 		Reserved:  func(name string) id.Node { return machines.Reserved(name) },
+		Ready:     func(ctx context.Context) bool { return leases.Ready(ctx) },
 		OnServing: a.onServing, OnGone: a.onGone, InitWork: []func(context.Context){a.init},
 		PrepareHook: func(ctx context.Context, cmd *exec.Cmd) error {
 			if n.cfg.Root != config.RootCFS { // without a disk they run in memory, also when the server is gone
@@ -99,6 +101,8 @@ func (n *role) assemble() (a *assembly, err error) {
 	if n.files, err = cfsd.NewControl(n.keep, c.Self()); err != nil {
 		return nil, err
 	}
+	leases = cfs.NewLeases(c, n.files, n.log)
+	a.add(Part{Name: "cfs-lease", Run: leases.Run, Status: leases.Status})
 	io, err := iod.NewControl(n.keep, c, local, n.log)
 	if err != nil {
 		return nil, err

@@ -27,8 +27,8 @@ const (
 	protocol      = "ssi-cfs" // of ALPN
 	connectTime   = 2 * time.Second
 	handshakeTime = 5 * time.Second
-	// silentTime is well below the time in which a server evicts a client that does not answer: that has stopped
-	// believing its caches by then.
+	// silentTime is after how long a silent connection ends. It is well below the 30 s after which a server without
+	// rpc.Leases evicts a client.
 	silentTime = 15 * time.Second
 	probeTime  = 3 * time.Second
 	// moveTime is how long a client waits for the end of a move before it tries who serves by then.
@@ -94,6 +94,7 @@ func (d *daemon) await(ctx context.Context, m Mount, wanted func(Mount) bool) Mo
 
 // reach connects a client to its server; if another one takes over meanwhile, to that. m is what it last knew.
 func (d *daemon) reach(ctx context.Context, m *Mount) (conn net.Conn, err error) {
+	d.enrol(*m)
 	for moved := true; moved; {
 		*m = d.settled(ctx, *m)
 		dialing, stop := context.WithCancel(ctx)
@@ -206,7 +207,11 @@ func (d *daemon) accept(_ context.Context, call *api.Call) error {
 		return errors.Join(errors.New("what came is no connection by TCP"), raw.Close())
 	}
 	c := d.track(tcp)
-	if err := d.greet(c); err != nil {
+	// A plan that is still unread may say that the peer was dead. It must not evict the peer's next incarnation.
+	if err = d.heed(); err == nil {
+		err = d.greet(c)
+	}
+	if err != nil {
 		_ = c.Close()
 		return writeFrame(up, "CFS: "+err.Error())
 	}

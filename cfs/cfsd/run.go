@@ -18,6 +18,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/keeper"
 	"ssi/internal/special"
+	"ssi/internal/sys"
 )
 
 const (
@@ -39,6 +40,8 @@ type daemon struct {
 	asks     chan chan unserved // of those who wait until the plan was followed
 	quit     func()             // ends this life
 	wg       sync.WaitGroup
+	clients  client.Group
+	wake     sys.SignalTimer // see readLease
 
 	heeding sync.Mutex // no older plan follows a newer one
 
@@ -71,6 +74,9 @@ func run(log *slog.Logger, stateDir string) error {
 		asks: make(chan chan unserved), renewed: make(chan struct{}),
 		exports: map[string]*export{}, mounts: map[string]*mount{}, failed: map[string]error{}}
 	var err error
+	if d.wake, err = sys.NewSignalTimer(unix.SIGCONT); err != nil {
+		return err
+	}
 	if d.keep, err = keeper.Open(log, nil); err != nil {
 		return err
 	}
@@ -205,6 +211,8 @@ func (d *daemon) server() *api.Server {
 	s.Handle(methodMute, api.Limited(true, api.Answers(d.mute)))
 	s.Handle(methodSync, api.Limited(true, d.sync))
 	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
+	s.Handle(methodTroubles, api.Limited(true, api.Answers(d.troubles)))
+	s.Handle(methodDismiss, api.Limited(true, api.Answers(d.dismiss)))
 	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
 	s.Handle(methodSnapshot, api.Limited(true, api.With(d.snapshot)))
 	s.Handle(methodAccept, api.Limited(true, d.accept))

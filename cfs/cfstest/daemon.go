@@ -100,7 +100,7 @@ func attachMount(mount *os.File, dir string) error {
 
 func (d *daemon) openServer() (run func(context.Context) error, err error) {
 	d.server, err = server.Open(server.Config{Dir: d.export(), Boot: fmt.Sprint("boot ", d.Boot),
-		RevokeTime: d.RevokeTime, Grace: d.Grace, Checkpoints: d.Checkpoints, Log: d.log})
+		AbsentTime: 2 * d.RevokeTime, RevokeTime: d.RevokeTime, Grace: d.Grace, Checkpoints: d.Checkpoints, Log: d.log})
 	if err != nil {
 		return nil, err
 	}
@@ -122,7 +122,7 @@ func (d *daemon) openServer() (run func(context.Context) error, err error) {
 			}()
 		}
 	}()
-	return d.server.Run, nil
+	return d.runServer, nil
 }
 
 func (d *daemon) openClient() (run func(context.Context) error, err error) {
@@ -135,6 +135,7 @@ func (d *daemon) openClient() (run func(context.Context) error, err error) {
 	if d.client, err = client.Open(config); err != nil {
 		return nil, err
 	}
+	d.client.Join(&client.Group{}, d.readLease)
 	return d.client.Run, nil
 }
 

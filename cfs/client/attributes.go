@@ -71,7 +71,7 @@ func (q *request) getattr(n *node) unix.Errno {
 		return q.attrs(n, 0)
 	}
 	n.kernelAttr = true
-	return q.attrs(n, forever)
+	return q.attrs(n, q.attrTTL(n))
 }
 
 func (q *request) setattr(n *node) unix.Errno {

@@ -83,6 +83,7 @@ type Client struct {
 	births   []*node         // see invalidateLater
 	drains   map[uint64]chan struct{}
 	link
+	leaseState
 	changes
 
 	nodes   map[uint64]*node
@@ -111,6 +112,7 @@ func Open(config Config) (*Client, error) {
 		locks: lock.New(), cached: map[*node]bool{}, waiting: map[*request]bool{}}
 	c.calls, c.resent, c.drains = map[uint64]*call{}, map[uint64]*change{}, map[uint64]chan struct{}{}
 	c.watcher, c.doubted = futex.NewWatcher(), map[*node]time.Time{}
+	c.leaseState = newLeaseState()
 	err := fs.ErrNotExist
 	if config.Keeper != nil {
 		err = c.adopt()

@@ -32,6 +32,7 @@ type link struct {
 	conn     *rpc.Conn // nil: there is none, or Hello is not answered
 	serving  bool      // Ready is answered
 	fenced   bool      // see Fence
+	aborts   uint64    // counts abortConnection
 	dropping int       // files whose pages invalidateAll has yet to take
 	left     bool      // see Leave
 	lastTag  uint64
@@ -77,6 +78,8 @@ func (c *Client) connect(ctx context.Context) {
 // converse makes a connection and receives until it ends.
 func (c *Client) converse(ctx context.Context) (served bool, err error) {
 	c.mu.Lock()
+	c.killCommands()
+	c.awaitLease(ctx)
 	left, hello := c.left, &rpc.Request{Op: rpc.Hello, Offset: c.session, Length: rpc.Version}
 	hello.Mode = uint32(rpc.Supported)
 	if c.resume {
@@ -96,12 +99,18 @@ func (c *Client) converse(ctx context.Context) (served bool, err error) {
 	defer context.AfterFunc(ctx, conn.Abort)()
 	late := time.AfterFunc(helloTime, conn.Abort)
 	defer late.Stop()
+	c.mu.Lock()
+	aborts := c.aborts
+	c.mu.Unlock()
 	conn.Queue(hello.Append(nil), nil)
 	conn.Flush()
 	for err == nil {
 		var reply *rpc.Reply
 		reply, err = c.nextReply(conn)
 		c.mu.Lock()
+		if c.checkLease(); c.aborts != aborts { // the reply may be older than an eviction
+			err = errFenced
+		}
 		if err == nil && c.conn == nil {
 			late.Stop()
 			err = c.welcome(conn, reply)
@@ -110,7 +119,7 @@ func (c *Client) converse(ctx context.Context) (served bool, err error) {
 		}
 		if err != nil {
 			served, left = c.serving, c.left
-			c.conn, c.serving, c.credit = nil, false, 0
+			c.disconnected()
 		}
 		c.mu.Unlock()
 	}
@@ -206,8 +215,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 	case reply.Kind == rpc.Revoke && len(reply.Entries) == 1:
 		c.revoke(c.handles[reply.Entries[0].File], reply.Entries[0].Token)
 	case reply.Kind == rpc.Answer && reply.Tag == 0: // to Ready
-		c.serving, c.fenced = true, false
-		c.changed.wake()
+		c.confirmed()
 	case reply.Kind == rpc.Answer && call != nil && fits(call.request, reply):
 		delete(c.calls, reply.Tag)
 		c.left = c.left || call.request.Op == rpc.Leave

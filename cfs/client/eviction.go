@@ -6,9 +6,9 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/fuse"
 )
 
 // Fence is for a node that others may take for dead, and whose tokens may be gone without its knowing. Nothing is
@@ -19,16 +19,53 @@ func (c *Client) Fence() {
 	if c.over() {
 		return
 	}
-	if c.conn != nil {
-		c.conn.Abort()
-	}
-	c.fenced = true
-	c.invalidateAll(false)
+	c.fence()
 	// read(2) asks nobody for a page that the kernel has. One that a read has locked may wait for the server.
 	late := time.NewTimer(endTime)
 	defer late.Stop()
 	for waits := true; waits && c.dropping+len(c.births) > 0; {
 		waits = c.sleep(c.changed.next(), late.C)
+	}
+}
+
+// fence is Fence without waiting for the kernel.
+func (c *Client) fence() {
+	c.abortConnection()
+	c.fenced = true
+	// The pages of open files go first and without Client.mu: programs use them without asking.
+	started := map[*node]bool{}
+	for _, o := range c.opens {
+		if !started[o.node] {
+			started[o.node] = true
+			c.dropPagesFrom(o.node, 0)
+		}
+	}
+	for q := range c.waiting {
+		q.dropPagesBehind()
+	}
+	c.invalidateAll(false)
+}
+
+// abortConnection ends the connection and discards the replies that have already arrived on it.
+func (c *Client) abortConnection() {
+	c.aborts++
+	if c.conn != nil {
+		c.conn.Abort()
+	}
+}
+
+// dropPagesFrom takes the pages of a file from the kernel, in the background.
+func (c *Client) dropPagesFrom(n *node, offset uint64) {
+	if kernel, id := c.cache(n); n.paged {
+		c.jobs.Go(func() { _ = kernel.InvalidateRange(id, int64(offset), 0) }) // fails only when the mount is gone
+	}
+}
+
+// dropPagesBehind drops the pages after those of a read that has to wait. The kernel drops pages in ascending order,
+// and does not get past a page that is locked for such a read.
+func (q *request) dropPagesBehind() {
+	if n := q.target(); n != nil && q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0 {
+		q.dropPagesFrom(n, q.IO().Offset+uint64(q.IO().Size)+pageSize-1)
 	}
 }
 
@@ -49,7 +86,7 @@ func (c *Client) invalidateAll(lost bool) {
 			n.lost--
 		}
 		c.dropping--
-		if c.dropping == 0 {
+		if c.dropping == 0 || lost {
 			c.changed.wake()
 		}
 		if t := n.twin; t != nil { // its end would be believed
@@ -101,7 +138,7 @@ func (c *Client) evicted() {
 			}
 		}
 	}
-	c.locks = lock.New()
+	c.loseLocks()
 	c.invalidateAll(true)
 	for _, n := range c.handles {
 		c.lower(n, token.None)

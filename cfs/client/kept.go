@@ -121,6 +121,7 @@ func (c *Client) adopt() error {
 	}
 	c.session, c.boot, c.resume, c.adopted = session.Session, session.Boot, session.Resume, true
 	c.load(entries)
+	c.loadLeaseState(entries)
 	for id := range c.nodes {
 		if c.kernel.Retrieve(lastResent, id, 0, 0) == nil {
 			break

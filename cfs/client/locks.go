@@ -92,6 +92,7 @@ func (q *request) setLock(n *node, l lock.Lock) unix.Errno {
 		func(held lock.Lock) bool { return held.Flock && held.Owner == l.Owner && held.Type == l.Type }) {
 		none.Type = lock.Unlock
 		note(none)
+		q.releaseLost(n, none)
 	}
 	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l}
 	if q.Op == fuse.Setlkw && l.Type != lock.Unlock {

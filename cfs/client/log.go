@@ -95,6 +95,9 @@ func (q *request) room(size int) unix.Errno {
 			return e
 		}
 	}
+	if len(q.recorded) == 0 && q.lockStateChanged() {
+		return again
+	}
 	return q.valid()
 }
 

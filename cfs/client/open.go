@@ -26,6 +26,7 @@ type open struct {
 	flags  uint32
 	errors uint32  // of lateErrors, that it was told
 	broken bool    // its locks were lost
+	leased bool    // see limitOpenFiles
 	owners []owner // who have locked through it
 	heir   uint64  // the handle of its open file in the second mount, if it has one
 

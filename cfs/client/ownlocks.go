@@ -17,11 +17,14 @@ func (q *request) listLocks(n *node) unix.Errno {
 	in := q.IoctlIn()
 	o := q.opens[in.Handle]
 	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
-		sys.CFSLetGo}, in.Command) {
+		sys.CFSLetGo, sys.CFSSupervise}, in.Command) {
 		return unix.ENOTTY
 	}
 	if o.broken {
 		return unix.EIO
+	}
+	if in.Command == sys.CFSSupervise {
+		return q.supervise(o)
 	}
 	if in.Command != sys.CFSOwnLocks && in.Command != sys.CFSNodeLocks {
 		return q.moveLocks(o, in.Command)

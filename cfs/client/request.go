@@ -23,6 +23,7 @@ type request struct {
 	*Client
 	*fuse.Request
 	began     uint64 // the session in which it did
+	lockEpoch uint64 // one more than the Group.epoch that checkLocks saw; 0: not checked
 	pinned    []*node
 	recorded  []*change
 	resumes   *change
@@ -81,6 +82,9 @@ func (q *request) answer() unix.Errno {
 		if e := q.wait(q.changed.next()); e != 0 {
 			return e
 		}
+	}
+	if e := q.admitRequest(); e != 0 {
+		return e
 	}
 	if q.onSecond() {
 		return q.answerSecond()

@@ -178,7 +178,7 @@ func (c *Client) twinTTL(n *node) time.Duration {
 	if t := n.twin; !t.open || !t.fitted || t.broken || c.fenced || n.writers > 0 && c.writesThrough(n) {
 		return 0
 	}
-	return forever
+	return c.leaseLeft()
 }
 
 // identify finds out who writes. The request itself has the user of the client: see back.

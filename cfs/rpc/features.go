@@ -6,8 +6,12 @@ package rpc
 // Releases without extensions send zero in both fields and ignore them.
 type Features uint32
 
+// Leases means that the client limits its caches and locks to its node's membership lease, and that the server evicts
+// it only after that lease has ended.
+const Leases Features = 1 << 0
+
 // Supported is the set that this build implements.
-const Supported Features = 0
+const Supported = Leases
 
 // Has reports whether f contains all of want.
 func (f Features) Has(want Features) bool { return f&want == want }

@@ -18,7 +18,7 @@
 //
 // # Goroutines and locks
 //
-// Run does checkpoints, evicts and removes orphans. Serve works on the requests of a client in order, and leaves what
+// Run does checkpoints and removes orphans. Serve works on the requests of a client in order, and leaves what
 // waits for the disk to other goroutines, which it waits for.
 //
 // Server.mu guards all tables, and is held while names and attributes are read or changed, but never for data,
@@ -28,7 +28,7 @@
 // # Limits
 //
 // For each client maxJobs requests beside the stream, maxWaiting requests for tokens, maxSpares spare inodes;
-// maxOpen descriptors; maxHistory changed names of a directory. A revoke may take Config.RevokeTime. One
+// maxOpen descriptors; maxHistory changed names of a directory. A revoke has no time limit (absence.go). One
 // snapshot, with holdTime, copyTime, maxHeld and maxMemory; beside that it remembers the files with several names.
 //
 // It must never let two nodes believe that they may change a file, open a handle that it has not signed, follow a

@@ -30,10 +30,11 @@ type Config struct {
 	Dir string
 	// Boot changes when what was not synced may be lost. "" is the boot ID of the kernel.
 	Boot string
-	// RevokeTime is after how long a client that does not give a token back is evicted; 0 is 30 s. One that
-	// waits for the server has four times as long.
+	// AbsentTime is after how long a client without a connection is Unresponsive; 0 is 5 s.
+	AbsentTime time.Duration
+	// RevokeTime is after how long a client without rpc.Leases is Unresponsive if it keeps a revoked token; 0 is 30 s.
 	RevokeTime time.Duration
-	// Grace is how long a new server waits for the clients of the last one; 0 is 60 s.
+	// Grace is how long a new server waits for the clients of the last one before they are Unresponsive; 0 is 60 s.
 	Grace time.Duration
 	// Checkpoints is the time between two; 0 is 5 s, as the journal of ext4 has it.
 	Checkpoints time.Duration
@@ -81,6 +82,7 @@ type Server struct {
 // extended attributes.
 func Open(c Config) (_ *Server, err error) {
 	c.RevokeTime, c.Grace = cmp.Or(c.RevokeTime, 30*time.Second), cmp.Or(c.Grace, time.Minute)
+	c.AbsentTime = cmp.Or(c.AbsentTime, 5*time.Second)
 	s := &Server{config: c, state: -1, sessions: map[id.Node]*session{}, tokens: token.New(), locks: lock.New(),
 		unstable: map[rpc.Handle]id.Node{}, graceEnd: time.Now().Add(c.Grace),
 		orphans: orphans{dir: -1, files: map[rpc.Handle]*orphan{}},
@@ -143,33 +145,17 @@ func every(ctx context.Context, d time.Duration, f func()) {
 	}
 }
 
-// tick evicts who is late, and looks at the room on the disk.
+// tick notes which clients wait for the server, and measures the free space.
 func (s *Server) tick() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.Lost() { // nobody is late who is not asked
+	if s.Lost() {
 		return
 	}
 	now := time.Now()
 	for _, c := range s.sessions {
 		if l := c.link; l != nil && len(l.versions)+len(l.slots) > 0 {
 			c.waited = now
-		}
-	}
-	// One that waits itself, for the disk or for the token of a dead node, cannot give back what it has pinned.
-	limit := s.config.RevokeTime
-	hopeless := s.tokens.Overdue(now.Add(-4 * limit))
-	for _, node := range s.tokens.Overdue(now.Add(-limit)) {
-		if c := s.sessions[node]; c != nil && (now.Sub(c.waited) > limit/2 || slices.Contains(hopeless, node)) {
-			s.evict(c, "it has not given a token back")
-		}
-	}
-	if s.recovering && now.After(s.graceEnd) {
-		for _, c := range s.sessions {
-			// One that replays may only have waited for those that never came.
-			if !c.ready && (c.link == nil || now.After(s.graceEnd.Add(s.config.Grace))) {
-				s.evict(c, "it has not come back")
-			}
 		}
 	}
 	s.measure()

@@ -21,6 +21,9 @@ type session struct {
 	uses    map[rpc.Handle]rpc.Use
 	waited  time.Time // when it was last seen to wait for the server
 
+	negotiated   rpc.Features // on its last connection
+	disconnected time.Time    // when that ended
+
 	dir           int // -1: none
 	mark, written mark
 	unmarked      bool   // that has failed
@@ -72,6 +75,7 @@ func (s *Server) admit(l *link, node id.Node, r *rpc.Request) unix.Errno {
 	}
 	l.session, c.link = c, l
 	l.features = rpc.Features(r.Mode) & rpc.Supported
+	c.negotiated = l.features
 	return 0
 }
 
@@ -108,7 +112,7 @@ func (s *Server) disconnect(c *session) {
 		return
 	}
 	c.link.Abort()
-	c.link, c.next = nil, 0
+	c.link, c.next, c.disconnected = nil, 0, time.Now()
 	s.locks.CancelAll(c.node)
 	s.dispatch(s.tokens.Cancel(c.node, time.Now()))
 	s.moved.Broadcast()

@@ -25,6 +25,10 @@ const (
 	cfsReservationSize = 26
 )
 
+// CFSSupervise ties the processes that the caller starts to the locks of this open file description. They are stopped
+// while the node's lease has lapsed, and killed if the locks are lost.
+const CFSSupervise = 'C'<<8 | 0xe0 // _IO
+
 // CFSHeld is a lock with whose it is.
 type CFSHeld struct {
 	CFSLock

@@ -1,0 +1,120 @@
+package cfsd
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"math"
+	"os"
+	"time"
+
+	"ssi/cfs/client"
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/internal/whole"
+	"ssi/internal/wire"
+)
+
+const (
+	// leaseFile has the node's Lease. It is written at the first renewal after the first mount.
+	leaseFile = Dir + "/.lease"
+	// minWakeTime is how long the daemon can stay stopped while its lease is about to end, or has ended.
+	minWakeTime = 50 * time.Millisecond
+
+	methodTroubles = "ssi.cfsd.Troubles" // nothing → Troubles
+	methodDismiss  = "ssi.cfsd.Dismiss"  // Session → nothing
+)
+
+// Lease is the node's membership lease. The cluster does not declare this incarnation dead before Until, and servers
+// evict only dead nodes.
+type Lease struct {
+	Incarnation id.Incarnation
+	Until       time.Duration // a sys.Boottime
+}
+
+// Renew publishes the lease to the clients, if the node has any.
+func (c *Control) Renew(l Lease) error {
+	if !c.runs() {
+		return nil
+	}
+	return whole.Write(leaseFile, 0o600, wire.Append(nil, l))
+}
+
+// enrol subjects the client of a file system to the node's lease.
+func (d *daemon) enrol(m Mount) {
+	_, mounts := d.running()
+	run := mounts[m.Name()]
+	if run == nil { // it has left
+		return
+	}
+	run.client.Join(&d.clients, func() client.Lease {
+		plan := d.current()
+		if now, ok := plan.Mount(m.Name()); ok {
+			m = now
+		}
+		if m.Node == plan.Self && m.To == 0 && !m.Shared.Reserved() { // no server evicts its own node
+			return client.Lease{}
+		}
+		return d.readLease()
+	})
+}
+
+// readLease returns the published lease. It also has the kernel continue this process at the end of the lease, should
+// it be stopped by then: nobody else can withdraw mapped pages.
+func (d *daemon) readLease() client.Lease {
+	var l Lease
+	text, err := os.ReadFile(leaseFile)
+	if errors.Is(err, fs.ErrNotExist) { // earlier releases of the node daemon publish none
+		return client.Lease{}
+	}
+	now := sys.Boottime()
+	if err != nil || !wire.Decode(text, &l) || d.wake.Set(max(l.Until, now+minWakeTime)) != nil {
+		return client.Lease{Incarnation: math.MaxUint64} // expired
+	}
+	return client.Lease{Incarnation: uint64(l.Incarnation), Left: l.Until - now}
+}
+
+// Session names the session of a node with a server of this node.
+type Session struct {
+	Name string  `json:"name"` // of the file system
+	Node id.Node `json:"node"`
+}
+
+// Troubles is what the node daemon has to resolve or report.
+type Troubles struct {
+	Unresponsive []Session `json:"unresponsive"` // see server.Server.Unresponsive
+	LostLocks    []int     `json:"lost_locks"`   // see client.Client.LostLocks
+}
+
+// Troubles asks the servers and clients of this node.
+func (c *Control) Troubles(ctx context.Context) (t Troubles, err error) {
+	if c.runs() {
+		err = call(ctx, methodTroubles, struct{}{}, &t)
+	}
+	return t, err
+}
+
+func (d *daemon) troubles(context.Context, struct{}) (t Troubles, _ error) {
+	exports, mounts := d.running()
+	for name, e := range exports {
+		for _, node := range e.server.Unresponsive() {
+			t.Unresponsive = append(t.Unresponsive, Session{name, node})
+		}
+	}
+	for _, m := range mounts {
+		t.LostLocks = append(t.LostLocks, m.client.LostLocks()...)
+	}
+	return t, nil
+}
+
+// Dismiss ends a session whose node has confirmed that it no longer has the file system.
+func (c *Control) Dismiss(ctx context.Context, s Session) error {
+	return call(ctx, methodDismiss, s, nil)
+}
+
+func (d *daemon) dismiss(_ context.Context, s Session) (struct{}, error) {
+	if exports, _ := d.running(); exports[s.Name] != nil {
+		exports[s.Name].server.Dismiss(s.Node)
+	}
+	return struct{}{}, nil
+}

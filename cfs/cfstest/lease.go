@@ -1,0 +1,44 @@
+package cfstest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"time"
+
+	"ssi/cfs/client"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/internal/whole"
+)
+
+func (s spec) leaseFile(node int) string { return s.dir(node) + ".lease" }
+
+// Lease gives a node a lease that ends after some time. Until the first call, a node has incarnation 1 and a lease of
+// a second that is always renewed.
+func (c *Cluster) Lease(node int, incarnation uint64, d time.Duration) {
+	c.t.Helper()
+	must(c.t, whole.Write(c.spec.leaseFile(node), 0o644, fmt.Append(nil, incarnation, int64(sys.Boottime()+d))))
+}
+
+func (d *daemon) readLease() (l client.Lease) {
+	text, _ := os.ReadFile(d.leaseFile(d.Node))
+	if _, err := fmt.Sscan(string(text), &l.Incarnation, &l.Left); err != nil {
+		return client.Lease{Incarnation: 1, Left: time.Second}
+	}
+	l.Left -= sys.Boottime()
+	return l
+}
+
+// runServer also does the cluster's part: it declares unresponsive nodes dead.
+func (d *daemon) runServer(ctx context.Context) error {
+	const poll = 100 * time.Millisecond
+	go func() {
+		for range retry.Until(ctx, poll, poll) {
+			for _, node := range d.server.Unresponsive() {
+				d.server.Evict(node)
+			}
+		}
+	}()
+	return d.server.Run(ctx)
+}

@@ -1,0 +1,142 @@
+package client
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/holder"
+	"ssi/internal/fuse"
+)
+
+// inspectTime limits a search of /proc, which can wait for a process that itself waits for this client.
+const inspectTime = 10 * time.Second
+
+// admitRequest checks the lease before a request is served, and keeps the holders of lost locks from changing files.
+func (q *request) admitRequest() unix.Errno {
+	q.lockEpoch = 0
+	q.checkLease()
+	n := q.target()
+	if n == nil || q.own[q.PID] || q.UID == 0 && q.GID == echoGID || q.resumes != nil {
+		return 0
+	}
+	if q.fenced && q.dropping > 0 {
+		q.dropPagesBehind()
+	}
+	for n.lost > 0 && (q.atGate() || !q.onSecond() && (q.Op == fuse.Open || q.Op == fuse.Getattr)) {
+		if e := q.wait(q.changed.next()); e != 0 { // the kernel still has pages of the lost session
+			return e
+		}
+	}
+	if _, lost := q.losses[n]; lost && q.Op == fuse.Open && !q.onSecond() && q.PID != 0 {
+		if e := q.noteNewcomer(n); e != 0 {
+			return e
+		}
+	}
+	if q.modifies() || q.exposesPages(n) {
+		return q.checkLocks(n)
+	}
+	return 0
+}
+
+// target returns the node that a request of either mount is about, or nil.
+func (q *request) target() *node {
+	if q.onSecond() {
+		return q.second.nodes[q.Node]
+	}
+	return q.nodes[q.Node]
+}
+
+// modifies reports whether a process of this node asks for a change, or for a descriptor that allows changes.
+func (q *request) modifies() bool {
+	if q.PID == 0 || q.onSecond() && q.Op != fuse.Write {
+		return false
+	}
+	switch q.Op {
+	case fuse.Write:
+		return q.IO().How&fuse.WriteCache == 0
+	case fuse.Open:
+		return writes(q.OpenIn().Flags)
+	case fuse.Setattr, fuse.Fallocate, fuse.Setxattr, fuse.Removexattr, fuse.Create, fuse.Tmpfile, fuse.Mknod,
+		fuse.Mkdir, fuse.Symlink, fuse.Link, fuse.Unlink, fuse.Rmdir, fuse.Rename, fuse.Rename2:
+		return true
+	}
+	return false
+}
+
+// exposesPages reports whether the answer lets every process that has the file open change it without a request.
+func (q *request) exposesPages(n *node) bool {
+	return n.exclusive() && (q.atGate() || q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0)
+}
+
+// checkLocks fails with EIO if the request would let the holder of a lost lock change a file. It waits while such a
+// lock is in doubt.
+func (q *request) checkLocks(n *node) (e unix.Errno) {
+	for e == 0 {
+		v, result := q.group.view(q.Client), allow
+		q.lockEpoch = v.epoch + 1
+		if v.overdue {
+			result = postpone
+		} else if len(v.lost)+len(v.doubtful) == 0 {
+			return 0
+		} else if result, e = q.judge(v, n); e != 0 || q.lockStateChanged() {
+			continue
+		}
+		switch result {
+		case allow:
+			return 0
+		case refuse:
+			return unix.EIO
+		case postpone:
+			e = q.wait(v.changed)
+		}
+	}
+	return e
+}
+
+// lockStateChanged reports whether the result of checkLocks is out of date.
+func (q *request) lockStateChanged() bool {
+	return q.lockEpoch != 0 && !q.since.IsZero() && q.lockEpoch != q.group.view(q.Client).epoch+1
+}
+
+// judge decides about the caller of a request that modifies, and about the file of one that exposes pages.
+func (q *request) judge(v groupView, n *node) (verdict, unix.Errno) {
+	var result verdict
+	g, tid := q.group, int(q.PID)
+	search := func() error {
+		caller, _, err := holder.ProcessOf(tid)
+		if err == nil {
+			result, err = g.judge(v, caller, func(s []holder.Set) (bool, error) { return holder.Includes(s, tid) })
+		}
+		return err
+	}
+	if !q.modifies() {
+		file := q.fileID(n)
+		search = func() (err error) {
+			result, err = g.judge(v, file, func(s []holder.Set) (bool, error) { return holder.CanWrite(s, file) })
+			return err
+		}
+	}
+	if e := q.inspect(search); e != 0 {
+		return refuse, e
+	}
+	return result, 0
+}
+
+// inspect runs a search of /proc without Client.mu. After an error the search may still be running.
+func (q *request) inspect(search func() error) unix.Errno {
+	timed, stop := context.WithTimeout(context.Background(), inspectTime)
+	defer stop()
+	ctx, finish := context.WithCancelCause(timed)
+	q.jobs.Go(func() { finish(search()) })
+	if e := q.wait(ctx.Done()); e != 0 {
+		return e
+	}
+	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
+		q.config.Log.Warn("cannot find the holders of locks", "op", "cfs", "mount", q.config.Name, "err", err)
+		return unix.EIO
+	}
+	return 0
+}

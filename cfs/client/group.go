@@ -1,0 +1,134 @@
+package client
+
+import (
+	"slices"
+	"sync"
+	"time"
+
+	"ssi/cfs/holder"
+)
+
+// maxCleared limits the cached results of searches for lock holders.
+const maxCleared = 4096
+
+// Group connects the clients of one node, because a lock on one file system may protect files on another. The zero
+// value is ready to use. Its mutex is taken after Client.mu.
+type Group struct {
+	mu      sync.Mutex
+	members []*membership
+	epoch   uint64 // counts the changes of the members' holders
+	changed signal
+	cleared map[any]bool // each holder.Process and holder.File that is unaffected in this epoch
+}
+
+// membership is what a client has published to its group.
+type membership struct {
+	client         *Client
+	leaseEnd       time.Time
+	suspended      bool
+	lost, doubtful []holder.Set
+}
+
+// groupView is the state of a group as it concerns one client.
+type groupView struct {
+	epoch    uint64
+	changed  <-chan struct{}
+	lost     []holder.Set // the holders of lost locks
+	doubtful []holder.Set // the holders of locks of other clients that are suspended
+	foreign  bool         // another client contributes to lost or doubtful
+	overdue  bool         // another client has yet to act on the end of its lease
+}
+
+func (g *Group) member(c *Client) *membership {
+	for _, m := range g.members {
+		if m.client == c {
+			return m
+		}
+	}
+	m := &membership{client: c}
+	g.members = append(g.members, m)
+	return m
+}
+
+func (m *membership) overdue() bool {
+	return !m.suspended && !m.leaseEnd.IsZero() && time.Until(m.leaseEnd) <= 0
+}
+
+func (g *Group) renew(c *Client, leaseEnd time.Time) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	m := g.member(c)
+	if m.overdue() {
+		g.changed.wake()
+	}
+	m.leaseEnd = leaseEnd
+}
+
+func (g *Group) publish(c *Client, suspended bool, lost, doubtful []holder.Set) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	m := g.member(c)
+	if len(lost)+len(doubtful)+len(m.lost)+len(m.doubtful) > 0 {
+		g.epoch, g.cleared = g.epoch+1, nil
+	}
+	m.suspended, m.lost, m.doubtful = suspended, lost, doubtful
+	g.changed.wake()
+}
+
+func (g *Group) remove(c *Client) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.members = slices.DeleteFunc(g.members, func(m *membership) bool { return m.client == c })
+	g.changed.wake()
+}
+
+func (g *Group) view(c *Client) groupView {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	v := groupView{epoch: g.epoch, changed: g.changed.next()}
+	for _, m := range g.members {
+		v.lost = append(v.lost, m.lost...)
+		if m.client != c {
+			v.doubtful = append(v.doubtful, m.doubtful...)
+			v.foreign = v.foreign || len(m.lost)+len(m.doubtful) > 0
+			v.overdue = v.overdue || m.overdue()
+		}
+	}
+	return v
+}
+
+// verdict is what the state of the locks means for a request.
+type verdict int
+
+const (
+	refuse verdict = iota
+	postpone
+	allow
+)
+
+// judge decides about a process or a file. affected reports whether some holders have to do with that subject.
+func (g *Group) judge(v groupView, subject any, affected func([]holder.Set) (bool, error)) (verdict, error) {
+	g.mu.Lock()
+	cleared := g.cleared[subject]
+	g.mu.Unlock()
+	if cleared {
+		return allow, nil
+	}
+	for result, sets := range [...][]holder.Set{refuse: v.lost, postpone: v.doubtful} {
+		if len(sets) == 0 {
+			continue
+		}
+		if is, err := affected(sets); err != nil {
+			return refuse, err
+		} else if is {
+			return verdict(result), nil
+		}
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.cleared == nil || len(g.cleared) >= maxCleared {
+		g.cleared = map[any]bool{}
+	}
+	g.cleared[subject] = g.epoch == v.epoch
+	return allow, nil
+}

@@ -1,0 +1,89 @@
+package test
+
+import (
+	"strings"
+	"testing"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/testkit"
+)
+
+// staleWriter holds a lock until /run/go appears, and then writes to another file.
+const staleWriter = `flock /srv/lock sh -c 'echo holds; until [ -e /run/go ]; do sleep 0.1; done; echo stale >/srv/data' || :`
+
+// refusesStaleWriter lets that script continue after another node has taken its lock and written "new".
+func (c *cluster) refusesStaleWriter(n id.Node) {
+	c.t.Helper()
+	c.userSees(n, "ssi status", "are lost, and their holders cannot write")
+	c.do(n, "touch", "/run/go")
+	if said := c.ends(n, "writer"); !strings.Contains(said, "Input/output error") {
+		c.t.Errorf("the holder of the lost lock says %q", said)
+	}
+	c.user(n, "flock /srv/lock sh -ec 'test $(cat /srv/data) = new; echo newer >/srv/data'")
+}
+
+// TestCFSUnreachableServer: a node that loses only the link to its server is expelled, and is not UP again until the
+// link works.
+func TestCFSUnreachableServer(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 3)
+	c.settle(3)
+	leader := c.state(2, 1, api.Up).InitNode
+	if leader == 1 { // the leader must reach both ends of the link
+		testkit.Must(t, c.Pause(c.ctx(), 1))
+		leader = c.state(2, 1, api.Down).InitNode
+		testkit.Must(t, c.Resume(c.ctx(), 1))
+		c.state(2, 1, api.Up)
+	}
+	far := 5 - leader
+	c.behind(far, "writer", staleWriter)
+	c.userSees(far, "cat /run/writer", "holds")
+	testkit.Must(t, c.Cut(c.ctx(), 1, far, false))
+	c.behind(leader, "next", "flock /srv/lock sh -c 'echo new >/srv/data'")
+	c.ends(leader, "next")
+	c.userSees(leader, "ssi status", "cannot reach node 1, the server of /, and stays COMINGUP")
+	c.state(leader, far, api.ComingUp)
+	testkit.Must(t, c.Heal(c.ctx(), 0, 0))
+	c.state(leader, far, api.Up)
+	c.refusesStaleWriter(far)
+}
+
+// TestCFSLeaseOfStoppedDaemons: the command of `ssi lock` stops with its node's lease, even if the node's daemons are
+// stopped. It continues if the lock is intact, and is killed if another node could get it.
+func TestCFSLeaseOfStoppedDaemons(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 3)
+	c.userSees(3, "ssi lock -n a echo free", "free")
+	c.behind(3, "writer", staleWriter)
+	c.behind(3, "command", `ssi lock a sh -c '(sleep 1001 &); sleep 1001' || echo ended with $?`)
+	c.userSees(3, "cat /run/writer", "holds")
+	await := func(want string) {
+		t.Helper()
+		testkit.Eventually(t, "the states of the command's processes are "+want, func() bool {
+			return c.do(3, "sh", "-c", `for p in $(pgrep -xf "sleep 1001"); do ps -o s= $p; done | tr -d '\n'`) == want
+		})
+	}
+	signal := func(n id.Node, sig string) { c.do(n, "pkill", sig, "-P", "1", "-xf", "ssi (node|cfs)") }
+	await("SS")
+
+	for n := id.Node(1); n <= 3; n++ { // nobody is left to declare a node dead
+		signal(n, "-STOP")
+	}
+	await("TT")
+	signal(3, "-CONT")
+	signal(1, "-CONT") // these two have a quorum only together
+	await("SS")
+	signal(2, "-CONT")
+	c.settle(3)
+
+	signal(3, "-STOP")
+	c.user(2, "ssi lock a flock /srv/lock sh -c 'echo new >/srv/data'")
+	await("TT")
+	signal(3, "-CONT")
+	if said := c.ends(3, "command"); !strings.Contains(said, "has lost the lock") || !strings.HasSuffix(said, "137") {
+		t.Errorf("ssi lock says %q", said)
+	}
+	await("")
+	c.refusesStaleWriter(3)
+}
