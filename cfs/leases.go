@@ -106,7 +106,8 @@ func (l *Leases) resolve(ctx context.Context, all []cfsd.Session, before map[sus
 		if !node.State.Alive() {
 			continue
 		}
-		if slices.ContainsFunc(l.role.Plan().Mounts, func(m cfsd.Mount) bool { return m.Node == node.Node && m.Dir == "/" }) {
+		itsRoot := func(m cfsd.Mount) bool { return m.Node == node.Node && m.Dir == "/" }
+		if slices.ContainsFunc(l.role.Plan().Mounts, itsRoot) {
 			limit *= 2 // of two servers that are cut off from each other, that of the root stays
 		}
 		s := suspect{session, node.Incarnation}
@@ -166,7 +167,7 @@ func (l *Leases) reportLostLocks(pids []int) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.lost = (api.PartInfo{}); len(pids) > 0 {
-		l.lost.Wrong = fmt.Sprintf("file locks taken by PIDs %v are lost, and their holders cannot write to shared files",
+		l.lost.Wrong = fmt.Sprintf("the locks of PIDs %v are lost, and their holders cannot write to shared files",
 			pids[:min(len(pids), maxShownPIDs)])
 		l.lost.Todo = "restart these programs"
 	}

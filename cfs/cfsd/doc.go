@@ -17,6 +17,11 @@
 // PID 1 keeps the connections, too, and the next life shuts them down: the descriptors of a role that was killed may
 // stay open until then, and its peers would wait.
 //
+// # Leases
+//
+// The node daemon writes each renewal of its membership lease to a file, and the clients compare it with the clock
+// (lease.go). It also polls the servers for unresponsive nodes, which it has the cluster expel.
+//
 // # The end
 //
 // SIGTERM ends the role as a crash does, unless the machine ends (keeper.EndMark). Then the clients have leaveTime to

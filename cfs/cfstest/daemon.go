@@ -100,7 +100,8 @@ func attachMount(mount *os.File, dir string) error {
 
 func (d *daemon) openServer() (run func(context.Context) error, err error) {
 	d.server, err = server.Open(server.Config{Dir: d.export(), Boot: fmt.Sprint("boot ", d.Boot),
-		AbsentTime: 2 * d.RevokeTime, RevokeTime: d.RevokeTime, Grace: d.Grace, Checkpoints: d.Checkpoints, Log: d.log})
+		AbsentTime: 2 * d.RevokeTime, RevokeTime: d.RevokeTime, Grace: d.Grace, Checkpoints: d.Checkpoints,
+		Log: d.log})
 	if err != nil {
 		return nil, err
 	}

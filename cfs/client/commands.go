@@ -12,8 +12,8 @@ import (
 	"ssi/cfs/holder"
 )
 
-// The command of `ssi lock` is stopped while the client is suspended, and killed if its lock is lost. `ssi lock` cannot
-// do that itself: its own code is in the file system that has stopped answering.
+// The command of `ssi lock` is stopped while the client is suspended, and killed if its lock is lost. `ssi lock`
+// cannot do that itself: its own code is in the file system that has stopped answering.
 
 // supervise answers the ioctl sys.CFSSupervise.
 func (q *request) supervise(o *open) unix.Errno {

@@ -37,6 +37,12 @@
 //
 // When a file that may be mapped has lost its token, its waiters are woken if their words have changed (futex.go).
 //
+// # Leases
+//
+// Tokens and locks are valid for as long as the node's membership lease (lease.go). When that ends, the client empties
+// the kernel's caches and stops the commands of `ssi lock` (commands.go). Processes that lose locks in an eviction
+// cannot change files on any mount of the Group until they release them (lostlocks.go, admission.go).
+//
 // # Death
 //
 // The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connections to the

@@ -26,10 +26,11 @@ func Signal(commands []Command, sig unix.Signal) error {
 	supervises := func(m *member) bool {
 		return slices.ContainsFunc(commands, func(c Command) bool { return c.Supervisor == m.Process })
 	}
+	suspended := func(m *member) bool { return m.stopped && supervises(m) }
 	signalled := map[Process]bool{}
 	for range maxRounds {
 		found, err := find(func(l lineage) bool {
-			if sig == unix.SIGCONT && slices.ContainsFunc(l, func(m *member) bool { return m.stopped && supervises(m) }) {
+			if sig == unix.SIGCONT && slices.ContainsFunc(l, suspended) {
 				return false // the user has suspended the whole job
 			}
 			return !signalled[l.last().Process] && !supervises(l.last()) && slices.ContainsFunc(commands, l.runs)

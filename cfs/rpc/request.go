@@ -39,7 +39,7 @@ type Op uint8
 
 // The operations, each with its fields, and after the colon with those of its answer.
 const (
-	Hello Op = iota + 1 // Offset (the session), Length (Version), Flags (Resume): the root; Count (its boot). See Features
+	Hello Op = iota + 1 // Offset (the session), Length (Version), Flags (Resume): the root; Count (its boot)
 	Claim               // Claims; no answer
 	Ready               // the changes so far were replayed, the claims are complete
 	Leave               // the session ends
