@@ -1,6 +1,7 @@
 package fifo
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -27,6 +28,7 @@ const (
 	kind = "fifo"
 	// The methods for other nodes; each takes a special.File and answers yes or no.
 	methodReader, methodReads = "ssi.ipc.Fifo/Reader", "ssi.ipc.Fifo/Reads"
+	methodFull                = "ssi.ipc.Fifo/Full"
 	// Seats without readers are given up whenever there are sweepFifos more than after the last time.
 	maxFifos, sweepFifos = 8192, 256
 	seatDir              = keeper.RunDir + "/fifos"
@@ -92,6 +94,7 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	r.Handle(kind, s.admit)
 	h.Transport.Handle(methodReader, ics.Unary(s.hearOfReader))
 	h.Transport.Handle(methodReads, ics.Unary(s.reads))
+	h.Transport.Handle(methodFull, ics.Unary(s.full))
 	h.API.Handle(special.MethodOpen, special.Serve(s.prepare))
 	return iod.Part{Name: "fifos", Run: s.run}
 }
@@ -156,6 +159,11 @@ func (s *fifos) prepare(ctx context.Context, u special.Use) error {
 	s.mu.Unlock()
 	if u.Arg&unix.O_ACCMODE == unix.O_WRONLY {
 		return s.prepareWriter(ctx, f, newOpener(u), who)
+	}
+	if u.Arg&unix.O_ACCMODE == unix.O_RDONLY {
+		if moved, err := u.File.Moved(); moved || err != nil {
+			return cmp.Or(err, error(unix.EBUSY))
+		}
 	}
 	return s.prepareReader(ctx, f, newOpener(u))
 }

@@ -18,18 +18,15 @@ import (
 	"ssi/ipc/relay"
 )
 
-const (
-	// settleTime is how long a link whose writers have gone is given to end before the next open, which on one machine
-	// would come after that end.
-	settleTime = 50 * time.Millisecond
-	// lookTime is how often a link without writers looks for those that are in their open.
-	lookTime = 200 * time.Microsecond
-)
+// lookTime is how often a link without writers looks for those that are in their open.
+const lookTime = 200 * time.Microsecond
 
 // prepareWriter returns when there is a reader here if any node has one.
 func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Identity) error {
 	s.leaveOwnSeat(f)
-	s.settle(ctx, f)
+	if err := s.settle(ctx, f); err != nil {
+		return err
+	}
 	for {
 		s.mu.Lock()
 		f.writers.add(o)
@@ -55,18 +52,6 @@ func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Id
 		if err := s.awaitOutlet(ctx, f, w); err != nil { // a second link would overtake it
 			return err
 		}
-	}
-}
-
-// settle waits a moment for the end of a link that has no writers.
-func (s *fifos) settle(ctx context.Context, f *fifo) {
-	s.mu.Lock()
-	w := f.outlet
-	idle := w != nil && !f.writers.busy()
-	if s.mu.Unlock(); idle && w.Writerless() {
-		ctx, cancel := context.WithTimeout(ctx, settleTime)
-		defer cancel()
-		_ = s.awaitOutlet(ctx, f, w)
 	}
 }
 
@@ -109,7 +94,9 @@ func (s *fifos) hearOfReader(ctx context.Context, file *wrapperspb.StringValue) 
 		return wrapperspb.Bool(true), nil
 	}
 	from := ics.Caller(ctx)
-	s.settle(ctx, f)
+	if err := s.settle(ctx, f); err != nil {
+		return nil, err
+	}
 	s.mu.Lock()
 	w := f.outlet
 	if s.mu.Unlock(); w != nil && (w.Ending() || w.to != from.Node) {

@@ -22,8 +22,6 @@ import (
 
 const (
 	maxSenders = 256
-	// replyTime is how long a reply waits for room, and holds up those for other senders.
-	replyTime = time.Second
 	// lookTime is how often it is looked whether the far socket is still open: the kernel does not tell.
 	lookTime = 500 * time.Millisecond
 )
@@ -77,8 +75,12 @@ func (l *Link) lose(err error) error {
 // proxy is the near end.
 type proxy struct {
 	*file
-	link  *Link
-	voice voice
+	link   *Link
+	queued chan struct{} // wakes retryReplies
+
+	replying sync.Mutex // comes before mu and the locks of file
+	replies  usock.Backlog
+	voice    voice
 
 	mu      sync.Mutex
 	senders recent[unix.Ucred] // that have a path
@@ -86,10 +88,16 @@ type proxy struct {
 
 func newProxy(l *Link, fd int) side {
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket
-	return &proxy{file: l.relay.newFile(fd), link: l}
+	return &proxy{file: l.relay.newFile(fd), link: l, queued: make(chan struct{}, 1)}
 }
 
 func (p *proxy) produce() error {
+	var retrier sync.WaitGroup
+	stop := make(chan struct{})
+	retrier.Go(func() { p.retryReplies(stop) })
+	defer retrier.Wait()
+	defer close(stop)
+	defer p.close()
 	return p.link.datagrams(p.file, func(m received) string {
 		if m.from != "" && !usock.Abstract(m.from) {
 			p.mu.Lock()
@@ -98,37 +106,6 @@ func (p *proxy) produce() error {
 		}
 		return m.from
 	})
-}
-
-// deliver sends a reply. One for a socket that is gone is lost, and nobody misses it.
-func (p *proxy) deliver(data []byte, with *relaypb.Control) error {
-	files, err := p.link.reopen(with.GetFiles())
-	if err != nil {
-		return p.link.lose(err)
-	}
-	defer usock.CloseAll(files)
-	to := string(with.GetName())
-	if !usock.Abstract(to) {
-		fd, err := p.find(to)
-		if err != nil {
-			return nil
-		}
-		defer func() { _ = unix.Close(fd) }()
-		to = PathOf(fd)
-	}
-	p.voice.become(with.GetSender())
-	send := func(fd int) { _, err = p.voice.send(fd, data, files, to) }
-	if p.use(send); !errors.Is(err, unix.EAGAIN) {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(p.link.ctx, replyTime)
-	defer cancel()
-	for range retry.Until(ctx, 100*time.Microsecond, 10*time.Millisecond) { // no event tells of room there
-		if p.use(send); !errors.Is(err, unix.EAGAIN) {
-			return nil
-		}
-	}
-	return p.link.lose(refusal{fmt.Errorf("%s does not read its replies", with.GetName())})
 }
 
 // find opens the path of a sender, as that sees it. The role may write to any socket, so it must be the sender's own.

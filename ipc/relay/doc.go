@@ -14,13 +14,15 @@
 //	frame.go      what is on the stream
 //	end.go        a descriptor that the role waits for
 //	socket.go, datagram.go, pipe.go   the kinds of ends
+//	replies.go, unusable.go           datagrams that wait for room; descriptors that cannot cross nodes
 //	identity.go, surrogate.go         acting as a program
 //
 // # Goroutines and locks
 //
 // A link has one for each direction, which reads and then writes, so a message passes no other; the far end of
-// datagrams has one more for each sender. Relay.Run waits for them. Relay.mu and the mu of a link or a side are
-// leaves; file.mu comes before file.used; Link.writing is held while the stream is written.
+// datagrams has one more for each sender, and the near end one for queued replies. Relay.Run waits for them.
+// Relay.mu and the mu of a link or a side are leaves; file.mu comes before file.used; Link.writing is held
+// while the stream is written.
 //
 // # Limits
 //

@@ -38,19 +38,20 @@ type Link struct {
 	Peer     sys.Identity
 	PeerName string
 
-	relay   *Relay
-	node    id.Node
-	call    Call
-	dialed  bool // by this node
-	number  uint64
-	stream  ics.Stream
-	frames  *frames
-	writing sync.Mutex
-	release func() bool
-	ctx     context.Context // ends when it is broken off
-	cancel  context.CancelCauseFunc
-	closed  atomic.Bool // the far end is
-	done    chan struct{}
+	relay    *Relay
+	node     id.Node
+	call     Call
+	dialed   bool // by this node
+	number   uint64
+	stream   ics.Stream
+	frames   *frames
+	writing  sync.Mutex
+	release  func() bool
+	ctx      context.Context // ends when it is broken off
+	cancel   context.CancelCauseFunc
+	closed   atomic.Bool // the far end is
+	replaced atomic.Bool // see logUnusable
+	done     chan struct{}
 
 	mu   sync.Mutex
 	side side // nil: not joined

@@ -57,7 +57,8 @@ func (l *Link) describe(fds []int) (files []*relaypb.File, err error) {
 			err = errors.New("it is of this machine")
 		}
 		if err != nil {
-			return nil, fmt.Errorf("%s: %w", name, err)
+			l.logUnusable(fmt.Errorf("it cannot go to another node: %s: %w", name, err))
+			f = describeUnusable()
 		}
 		files = append(files, f)
 	}
@@ -190,6 +191,10 @@ func (l *Link) reopen(files []*relaypb.File) (fds []int, err error) {
 		}
 		fd, err := reopen(f)
 		if err != nil {
+			l.logUnusable(fmt.Errorf("it cannot come to this node: %w", err))
+			fd, err = openUnusable()
+		}
+		if err != nil {
 			usock.CloseAll(fds)
 			return nil, refusal{fmt.Errorf("a descriptor that was sent cannot come to this node: %w", err)}
 		}
@@ -199,6 +204,9 @@ func (l *Link) reopen(files []*relaypb.File) (fds []int, err error) {
 }
 
 func (l *Link) reopenFile(f *relaypb.File) (int, error) {
+	if isUnusable(f) {
+		return openUnusable()
+	}
 	named, err := l.relay.look(string(f.Path))
 	if err != nil {
 		return -1, fmt.Errorf("%s: %w", f.Path, err)

@@ -115,3 +115,11 @@ func (l *Link) Writerless() bool {
 	}
 	return is
 }
+
+// Full reports whether the end of a link is the writing end of a pipe that has no room.
+func (l *Link) Full() (full bool) {
+	if p, is := l.joined().(*pipe); is && !p.reads {
+		p.use(func(fd int) { full = sys.Events(fd, unix.POLLOUT)&unix.POLLOUT == 0 })
+	}
+	return full
+}

@@ -243,8 +243,48 @@ def descriptors_that_stay():
     a.do("l = bound(name)")
     for what in "os.eventfd(0)", "os.memfd_create('m')", "socket().detach()", "os.openpty()[1]", "unix().detach()":
         b.do(f"s = connected(name); s.send(b'before'); send_fds(s, [b'with'], [{what}])")
-        b.says("until_error(lambda: s.send(b'after'))", "EPIPE")
-        a.says("s = l.accept()[0]\nb'with' in rest(s.fileno())", False)
+        b.do("s.send(b'after'); s.close()")
+        a.says("s = l.accept()[0]; s.recv(6); data, (f,), _, _ = recv_fds(s, 9, 9)\ndata + rest(s.fileno())", b"withafter")
+        a.says("os.read(f, 8)", "EBADF")
+        a.says("open(f'/dev/fd/{f}')", "ENXIO")
+    a.do("d = bound(name + '.d', SOCK_DGRAM)")
+    b.do("send_fds(connected(name + '.d', SOCK_DGRAM), [b'with'], [os.eventfd(0)])")
+    a.says("os.read(recv_fds(d, 9, 9)[1][0], 8)", "EBADF")
+
+
+@apart
+def replies_wait_for_room():
+    """A client that reads late gets all its replies, and does not delay those of another."""
+    for moved in False, True:
+        server, path = Agent(b.node if moved else a.node), f"'{directory}/replies{moved}'"
+        server.do(f"l = bound({path}, SOCK_DGRAM)")
+        if moved:
+            server.move(a.node)
+        count = b("int(open('/proc/sys/net/unix/max_dgram_qlen').read())") + 5
+        b.do(f"slow, fast = bound('', SOCK_DGRAM), bound('', SOCK_DGRAM); slow.sendto(b'', {path}); fast.sendto(b'', {path})")
+        server.do(f"slow, fast = l.recvfrom(9)[1], l.recvfrom(9)[1]\nfor n in range({count}): l.sendto(b'%d' % n, slow)\n"
+                  "l.sendto(b'x', fast)")
+        b.says("fast.recv(9)", b"x")
+        b.says(f"[int(slow.recv(9)) for _ in range({count})]", list(range(count)))
+
+
+@apart
+def descriptors_after_a_move():
+    server = Agent(a.node)
+    server.do(f"name = '{directory}/descriptors_after_a_move'; l = bound(name); d = bound(name + '.d', SOCK_DGRAM)")
+    a.do("s, d = connected(name), connected(name + '.d', SOCK_DGRAM)")
+    server.do("s = l.accept()[0]")
+    server.move(b.node)
+    a.do("s.send(b'1'); d.send(b'2')")
+    server.says("s.recv(9), d.recv(9)", (b"1", b"2"))
+    if a("unix().getsockopt(SOL_SOCKET, 83)") == "ENOPROTOOPT":  # SO_PASSRIGHTS, Linux 6.16
+        a.do("send_fds(d, [b'3'], [0])")
+        server.says("recv_fds(d, 9, 9)[:2]", (b"3", []))
+        return
+    for sender, through in (a, "s"), (a, "d"), (server, "s"):
+        sender.says(f"send_fds({through}, [b'x'], [0])", "EPERM")
+    a.do("s.send(b'3')")
+    server.says("s.recv(9)", b"3")
 
 
 PARTNER = "wait_for_partner|fifo_open"
@@ -303,6 +343,14 @@ def fifo_readers_come_and_go():
         b.do("os.write(w, b'3')")
         reader.says("os.read(r, 9), os.close(r)", (b"3", None))
     b.says("until_error(lambda: os.write(w, b'x'))", "EPIPE")
+
+
+@apart
+def fifo_opens_behind_a_full_pipe():
+    """The close of the writer cannot be acknowledged until the new reader drains the pipe."""
+    a.do("os.mkfifo(name); idle = os.open(name, os.O_RDWR); fcntl.fcntl(idle, fcntl.F_SETPIPE_SZ, 4096)")
+    b.do("with open(name, 'wb') as f: f.write(bytes(20000))\n")
+    a.says("len(open(name, 'rb').read(20000)), os.close(idle)", (20000, None))
 
 
 @case
@@ -366,10 +414,12 @@ def fifo_moves_with_both_ends():
         daemon.says("os.write(f, b'2'), os.read(f, 1), os.read(f, 1), fcntl.fcntl(f, fcntl.F_GETFL) & 0o4003",
                     (1, b"1", b"2", os.O_RDWR))
         for other in a, b, c:
+            other.says("os.open(name, os.O_RDONLY)", "EBUSY")  # it would miss what the daemon writes
             other.do("w = os.open(name, os.O_WRONLY); os.write(w, b'3'); os.close(w)")
             daemon.says("os.read(f, 9)", b"3")
     daemon.do("os.close(f)")
     b.says("until_error(lambda: os.close(os.open(name, os.O_WRONLY | os.O_NONBLOCK)))", "ENXIO")
+    a.do("os.close(os.open(name, os.O_RDONLY | os.O_NONBLOCK))")
 
 
 def kill(node, role):

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -17,12 +16,8 @@ import (
 // name: of its sender toward the process, and of its receiver back. For each sender the forwarder has a proxy, a
 // socket with an abstract name to which the process can answer: the sender's own, or its path after an "@".
 
-const (
-	// maxProxies is how many senders the process can answer: the last ones.
-	maxProxies = 256
-	// answerTime is how long a sender that does not read may hold up the answers to all. Then its own is lost.
-	answerTime = 2 * time.Second
-)
+// maxProxies is how many senders the process can answer: the last ones.
+const maxProxies = 256
 
 type proxy struct {
 	fd            int
@@ -40,12 +35,13 @@ func addressOf(message []byte) (name string, data []byte) {
 	return string(message[1 : 1+message[0]]), message[1+message[0]:]
 }
 
-// receiveDatagram reads one that a channel can carry, or nothing. Others are lost.
+// receiveDatagram reads one that a channel can carry, or nothing. Longer ones are lost. Where refuseRights has no
+// effect, a datagram arrives without its descriptors.
 func receiveDatagram(fd int, room []byte) (m usock.Message, ok bool) {
 	const longestName = 128
 	for {
 		m, size, err := usock.Receive(fd, room[:maxMessage-longestName], 0)
-		if usock.CloseAll(m.Files); err != nil || size == len(m.Data) && len(m.Files) == 0 {
+		if usock.CloseAll(m.Files); err != nil || size == len(m.Data) {
 			return m, err == nil
 		}
 	}
@@ -66,23 +62,27 @@ func sent(fd int, message []byte, to unix.Sockaddr) bool {
 
 // passDatagrams serves the real socket until the channel ends.
 func passDatagrams(kept, channel int) {
-	var question, answer []byte
-	var answered time.Time
+	defer refuseRights(kept)()
+	var question []byte
+	var answers usock.Backlog
 	for room := make([]byte, maxMessage); ; {
 		if question == nil {
 			if m, ok := receiveDatagram(kept, room); ok {
 				question = addressed(m.From, m.Data)
 			}
 		}
-		if answer == nil {
-			answer, answered = receiveMessage(channel, room), time.Now()
+		if answers.Flush(); !answers.Full() {
+			if to, data := addressOf(receiveMessage(channel, room)); to != "" {
+				answers.Add(usock.Outgoing{To: to, Size: len(data),
+					Send: func() bool { return sent(kept, data, &unix.SockaddrUnix{Name: to}) }})
+			}
 		}
 		events, limit := int16(unix.POLLIN), -1
-		if to, data := addressOf(answer); answer == nil || sent(kept, data, &unix.SockaddrUnix{Name: to}) ||
-			time.Since(answered) > answerTime {
-			answer = nil
-		} else { // nothing tells when there is room
-			events, limit = 0, int(backlogTime.Milliseconds())
+		if answers.Full() {
+			events = 0
+		}
+		if !answers.Empty() { // no event reports room at their receivers
+			limit = int(backlogTime.Milliseconds())
 		}
 		files := []unix.PollFd{{Fd: int32(channel), Events: events | unix.POLLRDHUP}, {Fd: -1, Events: unix.POLLIN}}
 		if question == nil || sent(channel, question, nil) {
@@ -91,7 +91,7 @@ func passDatagrams(kept, channel int) {
 			files[0].Events |= unix.POLLOUT
 		}
 		if _, _ = unix.Poll(files, limit); files[0].Revents&unix.POLLRDHUP != 0 &&
-			(answer != nil || sys.Unread(channel) == 0) {
+			(answers.Full() || sys.Unread(channel) == 0) {
 			return
 		}
 	}
@@ -108,6 +108,7 @@ func (f *forwarder) proxyOf(sender string) (int, error) {
 	if err != nil {
 		return -1, err
 	}
+	refuseRights(fd)
 	if alias := "@" + strings.TrimPrefix(sender, "@"); sender != "" &&
 		unix.Bind(fd, &unix.SockaddrUnix{Name: alias}) != nil {
 		_ = unix.Bind(fd, &unix.SockaddrUnix{}) // the kernel chooses one

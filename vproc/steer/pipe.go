@@ -3,6 +3,7 @@ package steer
 import (
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/special"
 	"ssi/internal/sys"
 )
 
@@ -42,5 +43,14 @@ func openPipe(fd int, sub *Substitute) (int, error) {
 // writePackets gives a writing end O_DIRECT: pipe(2).
 func writePackets(fd int) error {
 	_, err := unix.FcntlInt(uintptr(fd), unix.F_SETFL, unix.O_DIRECT|unix.O_NONBLOCK)
+	return err
+}
+
+// markFifo marks the near end if it is a fifo that is open for reading and writing.
+func (r *relay) markFifo() error {
+	flags, err := unix.FcntlInt(uintptr(r.near), unix.F_GETFL, 0)
+	if err == nil && r.kind == 0 && flags&unix.O_ACCMODE == unix.O_RDWR {
+		r.mark, err = special.MarkMoved(r.near)
+	}
 	return err
 }

@@ -32,6 +32,7 @@ type relay struct {
 	file      uint64     // of what a Departure has taken it for
 	shared    bool       // other processes have the near end, too
 	sluice    sys.Sluice // of a pipe: another one that holds one buffer
+	mark      int        // of special.MarkMoved, or -1
 	failure   error
 
 	alarm  int       // an eventfd that halts it
@@ -66,7 +67,7 @@ func (d *direction) add(n int, message bool) {
 // newRelay takes the descriptors, whatever the error is.
 func newRelay(near, far, kind int, in, out bool) (r *relay, err error) {
 	r = &relay{near: near, far: far, kind: kind, in: direction{ended: !in, over: !in},
-		out: direction{ended: !out, over: !out}, sluice: [2]int{-1, -1}}
+		out: direction{ended: !out, over: !out}, sluice: [2]int{-1, -1}, mark: -1}
 	if r.alarm, err = unix.Eventfd(0, unix.EFD_CLOEXEC|unix.EFD_NONBLOCK); err != nil || kind != 0 || !out {
 		return r, err
 	}
@@ -79,7 +80,9 @@ func newRelay(near, far, kind int, in, out bool) (r *relay, err error) {
 
 func (r *relay) messages() bool { return r.kind != unix.SOCK_STREAM }
 
-func (r *relay) close() { usock.CloseAll([]int{r.near, r.far, r.alarm, r.sluice[0], r.sluice[1]}) }
+func (r *relay) close() {
+	usock.CloseAll([]int{r.mark, r.near, r.far, r.alarm, r.sluice[0], r.sluice[1]})
+}
 
 func ring(alarm int) { _, _ = unix.Write(alarm, binary.NativeEndian.AppendUint64(nil, 1)) }
 
@@ -109,8 +112,13 @@ func (s *Steering) start(r *relay) {
 		ring(r.alarm)
 	}
 	s.mu.Unlock()
+	allowRights := func() {}
+	if !r.shared {
+		allowRights = refuseRights(r.near)
+	}
 	s.wg.Go(func() {
 		goesOn := r.run() && s.ctx.Err() == nil
+		allowRights()
 		if r.failure != nil {
 			s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", r.failure)
 		}

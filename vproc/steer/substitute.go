@@ -56,7 +56,7 @@ func (d *Departure) relay(fd int, alone, packets bool) (sub *Substitute, far int
 	ours, far, err := connectedPair()
 	r, failed := newRelay(near, ours, int(sub.Type), sub.Writes, sub.Reads)
 	r.file, r.shared, d.relays = inode, !alone, append(d.relays, r)
-	if err = cmp.Or(err, failed, d.s.admit(r)); err != nil {
+	if err = cmp.Or(err, failed, r.markFifo(), d.s.admit(r)); err != nil {
 		_ = unix.Close(far)
 		return nil, -1, err
 	}

@@ -1,0 +1,93 @@
+package relay
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
+	"ssi/internal/usock"
+	"ssi/ipc/relay/relaypb"
+)
+
+// How often a reply is retried, at first and at last. No event reports room at the receiver of an unconnected socket.
+const firstRetry, lastRetry = 100 * time.Microsecond, 20 * time.Millisecond
+
+// deliver sends a reply, or queues it until its receiver has room. It waits while the queue is full.
+func (p *proxy) deliver(data []byte, with *relaypb.Control) error {
+	files, err := p.link.reopen(with.GetFiles())
+	if err != nil {
+		return p.link.lose(err)
+	}
+	data = slices.Clone(data)
+	p.replying.Lock()
+	p.replies.Add(usock.Outgoing{To: string(with.GetName()), Size: len(data), Files: files,
+		Send: func() bool { return p.reply(data, files, with) }})
+	queued, full := !p.replies.Empty(), p.replies.Full()
+	p.replying.Unlock()
+	if full {
+		p.flushUntil(func() bool { return !p.replies.Full() })
+	}
+	if queued {
+		select {
+		case p.queued <- struct{}{}:
+		default:
+		}
+	}
+	return nil
+}
+
+// reply is the Send of a usock.Outgoing. A reply to a socket that no longer exists is dropped.
+func (p *proxy) reply(data []byte, files []int, with *relaypb.Control) bool {
+	to := string(with.GetName())
+	if !usock.Abstract(to) {
+		fd, err := p.find(to)
+		if err != nil {
+			return true
+		}
+		defer func() { _ = unix.Close(fd) }()
+		to = PathOf(fd)
+	}
+	var err error
+	p.voice.become(with.GetSender())
+	p.use(func(fd int) { _, err = p.voice.send(fd, data, files, to) })
+	return !errors.Is(err, unix.EAGAIN)
+}
+
+// flushUntil retries queued replies until done, which is called with p.replying held, or until the link ends.
+func (p *proxy) flushUntil(done func() bool) {
+	for range retry.Until(p.link.ctx, firstRetry, lastRetry) {
+		p.replying.Lock()
+		p.replies.Flush()
+		stop := done()
+		if p.replying.Unlock(); stop {
+			return
+		}
+	}
+}
+
+// close discards the queued replies: senders learn that the far socket is closed only when the proxy is.
+func (p *proxy) close() {
+	p.replying.Lock()
+	defer p.replying.Unlock()
+	p.replies.Flush()
+	p.file.close()
+	if n := p.replies.Discard(); n > 0 {
+		_ = p.link.lose(refusal{fmt.Errorf("the socket was closed before there was room for %d of its replies", n)})
+	}
+}
+
+// retryReplies sends queued replies until stop is closed.
+func (p *proxy) retryReplies(stop <-chan struct{}) {
+	for {
+		select {
+		case <-p.queued:
+			p.flushUntil(p.replies.Empty)
+		case <-stop:
+			return
+		}
+	}
+}
