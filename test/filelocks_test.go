@@ -8,6 +8,7 @@ func TestFileLocks(t *testing.T) {
 	c := startCFS(t, 2)
 	c.each("inherited by onnode", inheritedLocks)
 	c.each("directory on two nodes", directoryLockedTwice)
+	c.each("unlinked file on two nodes", unlinkedOnTwoNodes)
 	c.each("32-bit inode numbers in proc", smallProcInodes)
 }
 
@@ -51,4 +52,12 @@ for d in sys.argv[1:]:
         try: assert max(e.inode(), os.lstat(d + "/" + e.name).st_ino) < 1 << 32, (d, e)
         except FileNotFoundError: pass' /proc /proc/$$ /proc/$P /proc/$P/fd /proc/$P/task /proc/cluster /cluster/node2; end`,
 		"^runs\nstatus 0\n$")
+}
+
+// unlinkedOnTwoNodes checks that migration does not split an unlinked file into two copies.
+func unlinkedOnTwoNodes(c *cluster) {
+	c.stock(nil, talk+`run sh -c 'exec 5>/srv/gone; while read l; do echo $l >&5; echo $l; done'; ask a
+mkfifo $D/ready $D/go; onnode 2 sh -c 'exec 5</srv/gone; rm /srv/gone; echo; read _; cat <&5 >/srv/seen' <>$D/go >$D/ready &
+read _ <$D/ready; migrate 2 $P 2>&1 | grep -o 'open on another node'; ask b; echo >$D/go; wait $!; cat /srv/seen
+until migrate 2 $P >/dev/null 2>&1; do sleep 0.05; done; end`, "^a\nopen on another node\nb\na\nb\nstatus 0\n$")
 }

@@ -8,6 +8,7 @@ import (
 
 	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
+	"ssi/cfs/token"
 	"ssi/internal/sys"
 )
 
@@ -28,6 +29,8 @@ func (q *request) moveLocks(o *open, command uint32) (e unix.Errno) {
 				Own: slices.Contains(o.owners, owner{l.Owner, l.Flock})})
 		}
 		return q.tellLocks(len(all), all)
+	case command == sys.CFSSharedWrites:
+		return q.sharedWrites(n)
 	case command == sys.CFSReserve:
 		e = q.reserveLock(o)
 	default:
@@ -73,5 +76,21 @@ func (q *request) inherit(n *node, l lock.Lock, pid uint32) unix.Errno {
 		q.locks.Force(n.handle, l)
 		q.keepLocks(n)
 	})
+	return e
+}
+
+// sharedWrites answers sys.CFSSharedWrites. Other nodes report their open files when they give up their tokens.
+func (q *request) sharedWrites(n *node) unix.Errno {
+	e := q.hold(n, token.Write)
+	if e == 0 {
+		e = q.stat(n)
+	}
+	switch {
+	case e != 0:
+	case n.others&rpc.Writing != 0, n.others&rpc.Open != 0 && n.writers > 0:
+		q.Result(1, nil)
+	default:
+		q.Result(0, nil)
+	}
 	return e
 }

@@ -17,7 +17,7 @@ func (q *request) listLocks(n *node) unix.Errno {
 	in := q.IoctlIn()
 	o := q.opens[in.Handle]
 	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
-		sys.CFSLetGo, sys.CFSSupervise}, in.Command) {
+		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise}, in.Command) {
 		return unix.ENOTTY
 	}
 	if o.broken {

@@ -21,6 +21,8 @@ const (
 	CFSReserve = 1<<30 | cfsReservationSize<<16 | 'C'<<8 | 0xf3 // _IOW
 	// CFSLetGo ends the locks of CFSOwnLocks, and reservations, before it returns. close(2) does that later.
 	CFSLetGo = 'C'<<8 | 0xf4 // _IO
+	// CFSSharedWrites returns 1 if another node has the file open and any node has it open for writing, else 0.
+	CFSSharedWrites = 'C'<<8 | 0xfa // _IO
 
 	cfsReservationSize = 26
 )

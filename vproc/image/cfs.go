@@ -1,6 +1,7 @@
 package image
 
 import (
+	"errors"
 	"fmt"
 	"math"
 	"os"
@@ -105,6 +106,26 @@ func (s *Snapshot) checkWritten(n uint32) error {
 	stays := func(l sys.CFSHeld) bool { return l.Flock || !slices.Contains(s.posix, l.Owner) }
 	if slices.ContainsFunc(locks, stays) {
 		return fmt.Errorf("it has %s mapped to write, and this node has a lock on that; %w", in.Path, socket.ErrBusy)
+	}
+	return nil
+}
+
+// checkUnshared fails if another process would notice that an unlinked file is replaced by a copy.
+func (s *Snapshot) checkUnshared(n uint32) error {
+	in := s.Inodes[n-1]
+	if err := s.others.unused(in); err != nil || !s.cfs[in.Device] {
+		return err
+	}
+	f, err := os.Open(s.links[n-1])
+	if err != nil {
+		return err
+	}
+	defer func() { _ = f.Close() }()
+	shared, err := unix.IoctlRetInt(int(f.Fd()), sys.CFSSharedWrites)
+	if err != nil {
+		return fmt.Errorf("ask whether other nodes have it open: %w", err)
+	} else if shared != 0 {
+		return errors.New("it is unlinked and open on another node, too")
 	}
 	return nil
 }

@@ -146,7 +146,7 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 		return err
 	}
 	if in := s.Inodes[f.Inode-1]; in.Unlinked {
-		return s.others.unused(in)
+		return s.checkUnshared(f.Inode)
 	}
 	return nil
 }

@@ -146,7 +146,7 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 		}
 		in.Written = in.Written || a.has("ms") && s.cfs[in.Device] // by others, which it sees wherever it is
 		if in.Mapped = true; in.Unlinked && a.has("ms") {
-			return s.others.unused(in)
+			return s.checkUnshared(a.Inode)
 		}
 	}
 	if a.written == 0 && !a.has("gu") && !a.Staged || a.has("ms") || a.has("dp") {
