@@ -6,6 +6,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/cluster/member"
 	"ssi/internal/call"
 	"ssi/internal/id"
@@ -34,17 +36,24 @@ func (m *Remote) nowhere(pid id.PID) bool { return !m.up(m.place(pid)) && !m.may
 
 // Search is the node of a process that has outlived its home, or 0.
 func (m *Remote) Search(ctx context.Context, pid id.PID) id.Node {
+	n, _ := m.search(ctx, pid)
+	return n
+}
+
+// search is Search. It also reports whether the process may run on a node that has not answered.
+func (m *Remote) search(ctx context.Context, pid id.PID) (_ id.Node, unsure bool) {
 	if home := pid.Home(); home != 0 && m.native(pid) && m.hasGone(home) {
-		return m.self
+		return m.self, false
 	}
 	if !m.mayBeOrphan(pid) {
-		return 0
+		return 0, false
 	}
 	ctx, cancel := context.WithTimeout(ctx, searchTime)
 	defer cancel()
 	question := &call.Request{Nr: call.Getpgid, Args: [6]uint64{uint64(pid)},
 		Caller: call.Caller{Node: m.self, PID: 1, TID: 1}, Origin: call.Origin{Node: m.self}}
 	var found atomic.Uint32
+	var silent atomic.Bool
 	var g sync.WaitGroup
 	for _, n := range m.cfg.Peers.Nodes() {
 		if n == m.self {
@@ -54,9 +63,11 @@ func (m *Remote) Search(ctx context.Context, pid id.PID) id.Node {
 			if reply, to := m.ask(ctx, n, ask{r: question}); to == 0 && reply.Errno == 0 {
 				found.Store(uint32(n))
 				cancel()
+			} else if reply.Errno == unix.ETIMEDOUT {
+				silent.Store(true)
 			}
 		})
 	}
 	g.Wait()
-	return id.Node(found.Load())
+	return id.Node(found.Load()), found.Load() == 0 && silent.Load()
 }

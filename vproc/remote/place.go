@@ -50,7 +50,10 @@ func (m *Remote) elsewhere(r *call.Request) (n id.Node, ok bool) {
 func (m *Remote) askPlace(ctx context.Context, pid id.PID, n id.Node, a ask) (reply call.Reply, at id.Node) {
 	gone := call.Reply{Errno: unix.ESRCH}
 	if m.mayBeOrphan(pid) {
-		n = m.Search(ctx, pid)
+		var unsure bool
+		if n, unsure = m.search(ctx, pid); unsure { // ESRCH would tell the caller that the process has ended
+			return call.Reply{Errno: unix.ETIMEDOUT}, 0
+		}
 	}
 	for range maxMoves + 1 {
 		if n == m.self {

@@ -184,8 +184,8 @@ func (d *Daemon) fork(m *departure) (err error) {
 // that writes its own is tried: a shell has a child most of the time.
 const gotoTime = 2 * time.Second
 
-// Goto serves a write to /proc/PID/goto by a user. A move that takes long goes on afterwards, and so does that of a
-// process that writes itself, when it has closed the file.
+// Goto serves a write to /proc/PID/goto by a user. A move that takes long gives EINPROGRESS and continues. A
+// process that writes its own file moves when it has closed it.
 func (s *Server) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	order := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
 	if err := s.check(&departure{moveOrder: order}); err != nil {
@@ -214,7 +214,7 @@ func (s *Server) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	case e := <-answer:
 		return e
 	case <-time.After(gotoTime):
-		return 0
+		return unix.EINPROGRESS
 	}
 }
 
