@@ -111,7 +111,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	a.add(Part{Name: "ipc and devices", Run: io.Run, Status: io.Status, Close: io.Close})
 	space, err := vproc.Open(vproc.Config{Keep: n.keep, Exits: &n.exits, Cluster: c, API: local, Log: n.log,
 		KeepsContext: keepsContext, LockSources: n.lockSources(), SharedMounts: n.sharedMounts,
-		Desk: io.Desk, SysV: io.SysVFile, CFS: func() []byte { return cfs.Counters(n.files) }})
+		Desk: io.Desk, SysV: sysvFile, CFS: func() []byte { return cfs.Counters(n.files) }})
 	if err != nil {
 		return nil, err
 	}

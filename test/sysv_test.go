@@ -48,6 +48,9 @@ func TestSysV(t *testing.T) {
 	c.each("tools", sysvTools)
 	c.each("one key", sysvOneKey)
 	c.each("moves", sysvMoves)
+	c.each("undo after exec", sysvUndoAfterExec)
+	c.each("undo after setuid", sysvUndoAfterSetuid)
+	c.each("a frozen node", sysvFrozenNode)
 	c.each("daemons die", sysvDaemonsDie)
 	c.each("a node dies", sysvNodeDies)
 }

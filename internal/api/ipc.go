@@ -19,6 +19,8 @@ const (
 	// nothing → nothing; root. It is of use only while there is a file SysVWaits.
 	MethodWithdraw = "ssi.ipc.Withdraw"
 	SysVWaits      = "/run/ssi/sysv.waits"
+	// SysVUndo, followed by a PID, exists while MethodTakeUndo may return something for that process.
+	SysVUndo = "/run/ssi/sysv.undo."
 )
 
 // IPC is what all nodes have.

@@ -159,6 +159,9 @@ func (c *Call) Continue() {
 	c.answer(func() error { return sys.ContinueNotification(c.held.fd, c.id) })
 }
 
+// NoLimit makes ContinueUntil wait for a CPU-starved caller, however long that takes.
+const NoLimit = time.Duration(1<<63 - 1)
+
 // ContinueUntil is Continue, and returns when done reports true, or else when the caller's kernel is through with the
 // call, which must be one that never sleeps interruptibly: after limit at the latest. It reports what done did last.
 func (c *Call) ContinueUntil(ctx context.Context, limit time.Duration, done func() bool) bool {

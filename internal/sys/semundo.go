@@ -85,6 +85,23 @@ func (do Semop) Take() (taken []Adjustment, err error) {
 	return taken, nil
 }
 
+// Forfeited finds a set that the thread may not alter, although its process was the last to operate on a semaphore.
+func (do Semop) Forfeited(pid int) (set int, found bool) {
+	const getPID = 11
+	impossible := appendOperation(appendOperation(nil, 0, -semMost, 0), 0, -1, 0)
+	for set, count := range OperatedSets() {
+		if !errors.Is(do(set, impossible), unix.EACCES) {
+			continue
+		}
+		for number := range count {
+			if last, _, _ := unix.Syscall(unix.SYS_SEMCTL, uintptr(set), uintptr(number), getPID); int(last) == pid {
+				return set, true
+			}
+		}
+	}
+	return 0, false
+}
+
 // Give adds adjustments to those of the thread. With an error it returns those that it has not added.
 func (do Semop) Give(all []Adjustment) (rest []Adjustment, err error) {
 	for _, a := range all {

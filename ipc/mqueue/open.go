@@ -24,8 +24,6 @@ import (
 const (
 	// findTime is how long a name is looked for.
 	findTime = time.Minute
-	// makeTime is how long the kernel has at most to make a queue whose name is claimed.
-	makeTime = 5 * time.Second
 )
 
 // validName reports whether a name, without its slash, can be that of a queue.
@@ -83,7 +81,7 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 		return unix.EEXIST
 	case (found.Node == q.host.Self || found.Node == 0 && flags&unix.O_CREAT != 0) && q.openHere(c, name, who):
 	case found.Node == 0 && flags&unix.O_CREAT != 0:
-		c.ContinueUntil(ctx, makeTime, func() bool { // so the kernel charges and judges the caller itself
+		c.ContinueUntil(ctx, gate.NoLimit, func() bool { // so the kernel charges and judges the caller itself
 			_, made := q.home.inodeOf(name)
 			return made
 		})

@@ -131,5 +131,7 @@ func (s *Sockets) publish(ctx context.Context) {
 				p.silent = p.told < version
 			}
 		})
+		s.host.Log.Warn("slow nodes refuse connections to a new socket until they have its proxy", "op", "listen",
+			"nodes", len(late), "after", publishTime)
 	}
 }

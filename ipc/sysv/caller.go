@@ -60,7 +60,10 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		c.Fail(e)
 		return
 	}
-	s.watched.flush()
+	if err := s.watched.flushFor(ctx, home); err != nil {
+		s.fail(ctx, c, err)
+		return
+	}
 	reply, err := s.ask(ctx, home, r)
 	if err == nil && !reply.GetDone() {
 		waiting, end, e := c.Wait(ctx, who.UID)
@@ -71,7 +74,7 @@ func (s *Service) operate(ctx context.Context, c *gate.Call) {
 		defer end()
 		waiting, cancel := context.WithTimeoutCause(waiting, limit, errTimeUp)
 		defer cancel()
-		defer s.watched.caller(who.PID, cancel)()
+		defer s.watched.caller(who.PID, home, cancel)()
 		if !c.Waits() { // it has ended before a flush could know of this call
 			return
 		}
@@ -133,7 +136,9 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 	info := command == call.IPCInfo || command == k.info
 	if counts(c.Nr, command) && home != 0 {
 		if c.Aside(); here {
-			s.awaitWaiters(ctx, identifier)
+			if !s.awaitWaiters(ctx, identifier) && ctx.Err() == nil {
+				c.Fail(unix.EIO)
+			}
 			return
 		}
 	}
@@ -153,7 +158,10 @@ func (s *Service) control(ctx context.Context, c *gate.Call) {
 		c.Fail(unix.EINVAL)
 		return
 	}
-	s.watched.flush()
+	if err := s.watched.flushFor(ctx, home); err != nil {
+		s.fail(ctx, c, err)
+		return
+	}
 	r := newRequest(c, &who)
 	r.Args[0] = uint64(identifier)
 	switch {

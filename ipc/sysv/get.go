@@ -5,7 +5,6 @@ import (
 	"context"
 	"os"
 	"strconv"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -98,7 +97,7 @@ func (s *Service) create(ctx context.Context, c *gate.Call, k *kind) {
 		s.host.Log.Warn("an object of System V is this node's own", "op", k.name+"get", "err", err)
 		return
 	}
-	if !c.ContinueUntil(ctx, time.Second, taken) {
+	if !c.ContinueUntil(ctx, gate.NoLimit, taken) {
 		// Nobody can take the number back, and it is not for the next object of a service.
 		args := [6]uint64{unix.IPC_PRIVATE, 1}
 		if identifier := system(k.get, args, 0, nil); identifier >= 0 {

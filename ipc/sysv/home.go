@@ -48,8 +48,8 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 		var remove func()
 		j.waiter, remove = s.waiters.add(callKey{from, r.GetSeq()})
 		defer remove()
-	} else if counts(o.nr, int32(o.args[2])) {
-		s.awaitWaiters(ctx, int32(o.args[0]))
+	} else if counts(o.nr, int32(o.args[2])) && !s.awaitWaiters(ctx, int32(o.args[0])) {
+		return &Reply{Done: true, Value: -int64(unix.EIO)}, nil
 	}
 	run := func(ctx context.Context) (*Reply, error) {
 		switch {

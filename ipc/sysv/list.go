@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"maps"
 	"os"
@@ -22,7 +23,7 @@ import (
 	"ssi/internal/id"
 )
 
-// listTime is how long other nodes have to tell their objects; those of a slower one are missing.
+// listTime is how long other nodes have to tell their objects for /proc/sysvipc, before reading it fails.
 const listTime = 2 * time.Second
 
 // Columns of the files in /proc/sysvipc; see proc_sysvipc(5).
@@ -75,10 +76,8 @@ func (s *Service) listHere(ctx context.Context, r *Request) (*Reply, error) {
 }
 
 // elsewhere is the lines of the other nodes.
-func (s *Service) elsewhere(ctx context.Context, k *kind) (lines [][]byte) {
-	ctx, cancel := context.WithTimeout(ctx, listTime)
-	defer cancel()
-	texts, _ := iod.All(s.host, func(n id.Node) ([]byte, error) {
+func (s *Service) elsewhere(ctx context.Context, k *kind) (lines [][]byte, _ error) {
+	texts, err := iod.All(s.host, func(n id.Node) ([]byte, error) {
 		var reply Reply
 		err := s.host.Call(ctx, n, methodList, &Request{Nr: uint32(k.get)}, &reply)
 		return reply.GetOut(), err
@@ -86,16 +85,19 @@ func (s *Service) elsewhere(ctx context.Context, k *kind) (lines [][]byte) {
 	for _, n := range slices.Sorted(maps.Keys(texts)) {
 		lines = slices.AppendSeq(lines, bytes.Lines(texts[n]))
 	}
-	return lines
+	return lines, err
 }
 
 // file serves api.MethodSysVFile.
 func (s *Service) file(ctx context.Context, f api.SysVFile) (api.SysVFile, error) {
+	ctx, cancel := context.WithTimeout(ctx, listTime)
+	defer cancel()
 	for _, k := range s.kinds {
 		if k.name == f.Name {
 			lines, err := s.lines(ctx, k)
-			f.Text = string(bytes.Join(append(lines, s.elsewhere(ctx, k)...), nil))
-			return f, err
+			others, failed := s.elsewhere(ctx, k)
+			f.Text = string(bytes.Join(append(lines, others...), nil))
+			return f, errors.Join(err, failed)
 		}
 	}
 	return f, errno.New(errno.NotFound, "", s.host.Self, "/proc/sysvipc has no file %q", f.Name)
@@ -134,7 +136,11 @@ func (s *Service) info(ctx context.Context, c *gate.Call, k *kind, command int32
 		return
 	}
 	c.Aside()
-	lines := s.elsewhere(ctx, k)
+	lines, err := s.elsewhere(ctx, k)
+	if err != nil {
+		s.fail(ctx, c, err)
+		return
+	}
 	sizes := [...]int{semaphores: 40, queues: 32, segments: 48} // struct seminfo, msginfo, shm_info
 	place, _ := placeOf(k.ctl)
 	if command == call.IPCInfo {

@@ -3,6 +3,8 @@ package sysv
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -40,6 +42,8 @@ type processKey struct {
 	origin id.Node
 	pid    int32
 }
+
+func (k processKey) marker() string { return fmt.Sprint(api.SysVUndo, k.pid) }
 
 // process is one of these. Its threads take turns, for they share its list.
 type process struct {
@@ -178,6 +182,10 @@ func (u *undo) process(from id.Node, pid int32) (p *process, fresh bool, err err
 	if err != nil {
 		return nil, false, err
 	}
+	if err := os.WriteFile(key.marker(), nil, 0o600); err != nil {
+		u.deputies.give(d)
+		return nil, false, err
+	}
 	p = &process{deputy: d, turn: make(chan struct{}, 1), watched: make(chan struct{}), ended: make(chan struct{})}
 	p.turn <- struct{}{}
 	p.node.Store(uint32(from))
@@ -214,6 +222,7 @@ func (u *undo) follow(key processKey, p *process) {
 		watched()
 		u.mu.Lock()
 		delete(u.processes, key)
+		_ = os.Remove(key.marker()) // a stale one only costs a question
 		u.mu.Unlock()
 		_ = p.take(context.Background(), false) // for good; nothing ends this wait
 		close(p.ended)

@@ -12,14 +12,15 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 )
 
-// countTime is how long GETNCNT and GETZCNT wait for calls that are on their way.
-const countTime = time.Second
+// countTime is how long GETNCNT and GETZCNT wait for calls that are on their way, before they fail.
+const countTime = 5 * time.Second
 
 // waiters is the calls of other nodes that are to wait for a semaphore here.
 type waiters struct {
@@ -65,25 +66,30 @@ func counts(nr int, command int32) bool {
 }
 
 // awaitWaiters returns when this kernel has all who sleep in semop(2) for a set on other nodes by now, and none that
-// has ended. A caller sleeps from the moment when it is caught, and who sees that expects to find it counted.
-func (s *Service) awaitWaiters(ctx context.Context, set int32) {
+// has ended. A caller sleeps from the moment when it is caught, and who sees that expects to find it counted. It
+// reports false if a node has not confirmed that within countTime.
+func (s *Service) awaitWaiters(ctx context.Context, set int32) bool {
 	ctx, cancel := context.WithTimeout(ctx, countTime)
 	defer cancel()
-	_, _ = iod.All(s.host, func(n id.Node) (struct{}, error) { // those of a node that does not answer count later
+	_, err := iod.All(s.host, func(n id.Node) (struct{}, error) {
 		var missing []uint64
 		for range retry.Until(ctx, 100*time.Microsecond, 10*time.Millisecond) {
 			var now Calls
-			err := s.host.Transport.Call(ctx, n, methodOperating, &Request{Args: []uint64{uint64(set)}}, &now)
+			err := s.host.Call(ctx, n, methodOperating, &Request{Args: []uint64{uint64(set)}}, &now)
 			before := missing
 			missing = slices.DeleteFunc(now.GetSeqs(), func(seq uint64) bool {
 				return before != nil && !slices.Contains(before, seq) || s.waiters.sleeps(callKey{n, seq})
 			})
 			if err != nil || len(missing) == 0 {
-				break
+				return struct{}{}, err
 			}
 		}
-		return struct{}{}, nil
+		return struct{}{}, context.Cause(ctx)
 	})
+	if err != nil {
+		s.host.Log.Warn("the waiters of a semaphore cannot be counted", "op", "sysv", "set", set, "err", err)
+	}
+	return err == nil
 }
 
 // operating serves the method Operating.
@@ -91,7 +97,9 @@ func (s *Service) operating(ctx context.Context, r *Request) (*Calls, error) {
 	if len(r.GetArgs()) == 0 {
 		return nil, errRequest
 	}
-	s.watched.flush()
+	if err := s.watched.flushFor(ctx, ics.Caller(ctx).Node); err != nil {
+		return nil, err
+	}
 	return &Calls{Seqs: s.host.Calls.Unanswered(ctx, func(nr int, first uint64) bool {
 		return (nr == unix.SYS_SEMOP || nr == unix.SYS_SEMTIMEDOP) && int32(first) == int32(r.GetArgs()[0])
 	})}, nil

@@ -10,12 +10,19 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster/ics"
 	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
 	"ssi/internal/proc"
 )
 
-// flushTime is how long a call waits for other nodes to clear up what a process of this one has left.
-const flushTime = 200 * time.Millisecond
+const (
+	// flushTime is how long a call waits for any node to clean up after a process of this node that has ended.
+	flushTime = 200 * time.Millisecond
+	// cleanupTime is how long it then waits for the node of its own object, before it fails.
+	cleanupTime = time.Minute
+)
 
 // watched is the processes of this node that leave something on other nodes when they end: what is to be undone, or a
 // deputy that waits for them.
@@ -29,7 +36,9 @@ type watched struct {
 
 // remains is what one of them leaves.
 type remains struct {
-	hurry func() // may be nil
+	home  id.Node // where
+	late  bool    // the process has ended, and flushTime has passed; guarded by watched.mu
+	hurry func()  // may be nil
 	gone  chan struct{}
 }
 
@@ -52,7 +61,7 @@ func (w *watched) watch(ctx context.Context, p *Process, send func(*Process) err
 	if p.GetItself() && standsIn(p.GetPid()) {
 		return send(&Process{Ended: true})
 	}
-	defer w.add(fd, nil)()
+	defer w.add(fd, ics.Caller(ctx).Node, nil)()
 	raw, err := pidfd.SyscallConn()
 	if err != nil {
 		return err
@@ -80,22 +89,22 @@ func standsIn(pid int32) bool {
 }
 
 // caller watches a process whose call is about to wait on another node; withdraw ends that wait.
-func (w *watched) caller(pid int32, withdraw func()) (done func()) {
+func (w *watched) caller(pid int32, home id.Node, withdraw func()) (done func()) {
 	pidfd, err := unix.PidfdOpen(int(pid), 0)
 	if err != nil { // the alarms of the gate notice its end
 		return func() {}
 	}
-	remove := w.add(pidfd, withdraw)
+	remove := w.add(pidfd, home, withdraw)
 	return func() {
 		remove()
 		_ = unix.Close(pidfd)
 	}
 }
 
-func (w *watched) add(pidfd int, hurry func()) (remove func()) {
+func (w *watched) add(pidfd int, home id.Node, hurry func()) (remove func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r := &remains{hurry, make(chan struct{})}
+	r := &remains{home: home, hurry: hurry, gone: make(chan struct{})}
 	if w.left[int32(pidfd)] = r; !w.marked {
 		w.marked = os.WriteFile(api.SysVWaits, nil, 0o600) == nil
 	}
@@ -126,7 +135,7 @@ func (w *watched) withdraw(context.Context, struct{}) (struct{}, error) {
 }
 
 // flush returns when all is gone that processes have left which have ended by now: a parent that has waited for its
-// child sees that, as it does on one machine.
+// child sees that, as it does on one machine. What takes longer than flushTime is marked as late.
 func (w *watched) flush() {
 	for limit := (<-chan time.Time)(nil); ; {
 		var ended [1]unix.EpollEvent
@@ -148,13 +157,32 @@ func (w *watched) flush() {
 		}
 		select {
 		case <-r.gone:
-		case <-limit: // that node is slow: nobody else shall wait for it
+		case <-limit: // that node is slow: only its own objects wait for it, in flushFor
 			w.mu.Lock()
-			defer w.mu.Unlock()
-			if !closed(r.gone) {
+			if r.late = true; !closed(r.gone) {
 				_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_DEL, int(ended[0].Fd), nil)
 			}
-			return
+			w.mu.Unlock()
+			limit = time.After(0)
 		}
 	}
+}
+
+// flushFor is flush before a call on an object of home. That call must not overtake a late cleanup there.
+func (w *watched) flushFor(ctx context.Context, home id.Node) error {
+	w.flush()
+	var late []*remains
+	w.mu.Lock()
+	for _, r := range w.left {
+		if r.late && r.home == home {
+			late = append(late, r)
+		}
+	}
+	w.mu.Unlock()
+	for _, r := range late {
+		if sleep(ctx, cleanupTime, r.gone); !closed(r.gone) {
+			return errno.New(errno.Timeout, "", home, "it has not cleaned up after a process that has ended")
+		}
+	}
+	return nil
 }

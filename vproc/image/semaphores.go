@@ -60,12 +60,34 @@ func ResumeUndo(p *inject.Process) error {
 	if len(sys.OperatedSets()) == 0 {
 		return nil
 	}
+	return resumeUndo(p.PID, semopOf(p))
+}
+
+// InheritUndo returns the ResumeUndo of a command that is about to start under the PID of its caller, or nil if the
+// caller has not used SEM_UNDO on this node.
+func InheritUndo(pid int) func(sys.Semop) error {
+	if unix.Access(fmt.Sprint(api.SysVUndo, pid), unix.F_OK) != nil {
+		return nil
+	}
+	return func(do sys.Semop) error { return resumeUndo(pid, do) }
+}
+
+// CheckUndo fails if a process was the last to operate on a semaphore that it may no longer alter, as after setuid(2).
+// LeaveUndo cannot take such an adjustment, and the kernel would apply it when the process ends on this node.
+func CheckUndo(p *inject.Process) error {
+	if set, found := semopOf(p).Forfeited(p.PID); found {
+		return fmt.Errorf("it may hold a semaphore of set %d by SEM_UNDO, and has lost the right to alter that", set)
+	}
+	return nil
+}
+
+func resumeUndo(pid int, do sys.Semop) error {
 	var all []sys.Adjustment
-	err := askIOD(context.Background(), api.MethodTakeUndo, api.Undo{PID: int32(p.PID)}, &all)
+	err := askIOD(context.Background(), api.MethodTakeUndo, api.Undo{PID: int32(pid)}, &all)
 	if errors.Is(err, errNoRole) {
 		return nil
 	}
-	rest, _ := semopOf(p).Give(all) // it was killed, or has given up its right to a set
-	_, failed := keepUndo(p.PID, rest)
+	rest, _ := do.Give(all) // it was killed, or has given up its right to a set
+	_, failed := keepUndo(pid, rest)
 	return errors.Join(err, failed)
 }

@@ -91,7 +91,7 @@ type Nodes interface {
 	// changes. Without it nobody can tell what runs elsewhere: there are no other nodes then.
 	Serves() (ok bool, changed <-chan struct{})
 	// File is what a file of /proc/cluster has now, or with SysV before its name one of /proc/sysvipc; nil if there is
-	// none of that name.
+	// none of that name, or if it would be incomplete.
 	File(name string) []byte
 }
 
@@ -238,6 +238,9 @@ func (y *Relay) carry(ctx context.Context, q *Ask) *Tell {
 		}
 	case uint32(n) == now.GetSelf() && strings.HasPrefix(q.GetFetch().GetPath(), infoPath):
 		m.Fetch = &FetchReply{Data: y.nodes.File(strings.TrimPrefix(q.GetFetch().GetPath(), infoPath))}
+		if m.Fetch.Data == nil && strings.HasPrefix(q.GetFetch().GetPath(), infoPath+SysV) {
+			err = errno.New(errno.Unavailable, "list System V objects", n, "a node does not answer")
+		}
 	case !serves:
 		err = errno.New(errno.Fenced, "ask a node", n, "this node has no contact with the cluster")
 	case !slices.Contains(now.GetUp(), uint32(n)):

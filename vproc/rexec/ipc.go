@@ -32,3 +32,14 @@ func (d *Daemon) resumeIPC(p *inject.Process, files []*image.File) {
 			"op", "migrate", "pid", p.PID, "err", err)
 	}
 }
+
+// leaveUndo passes the SEM_UNDO adjustments of a departing process to iod. At home the surrogate keeps those that
+// cannot be passed; elsewhere nothing would.
+func (m *departure) leaveUndo() error {
+	if _, fromHome := m.way.(*leaving); !fromHome {
+		if err := image.CheckUndo(m.p); err != nil {
+			return err
+		}
+	}
+	return image.LeaveUndo(m.p)
+}

@@ -223,7 +223,7 @@ func (g party) commit(d *Daemon, share bool) (err error) {
 				d.resumeIPC(m.p, nil)
 			}
 		}()
-		if err := image.LeaveUndo(m.p); err != nil {
+		if err := m.leaveUndo(); err != nil {
 			g.callOff()
 			return g.blame(m, err)
 		}

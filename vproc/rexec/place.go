@@ -13,6 +13,7 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/sys"
+	"ssi/vproc/image"
 	"ssi/vproc/standin"
 )
 
@@ -53,6 +54,7 @@ const capKill = 5
 func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if spec.Place.PID != 0 && c.s.c.Places != nil {
 		c.s.tellPlaced(spec.Place.PID, true) // before it can ask for anything
+		c.family.Undo = image.InheritUndo(int(spec.Place.PID))
 		pid, pidfd, err = c.create(ctx, spec)
 		if err != nil {
 			c.s.tellPlaced(spec.Place.PID, false)

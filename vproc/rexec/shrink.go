@@ -99,6 +99,9 @@ func (d *Daemon) shrinkFrozen(o *shrinking, node net.Conn) (j *journal, err erro
 	})
 	var program string
 	if err = cmp.Or(waits, o.unchanged()); err == nil {
+		if err := image.LeaveUndo(p); err != nil {
+			d.log.Warn("a command does not inherit SEM_UNDO adjustments", "op", "rexec", "pid", pid, "err", err)
+		}
 		err = checkUnlocked(pid, 0, 1, 2) // a surrogate closes its standard streams
 	}
 	if err == nil {

@@ -26,7 +26,8 @@ const (
 const topRoot = "/.."
 
 // become has a stand-in become the process of s.
-func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, files []*os.File) (*os.File, error) {
+func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, family Family,
+	files []*os.File) (*os.File, error) {
 	if leader := m.all[s.Place.Session]; s.Session && !s.Background && leader != nil && leader != p {
 		if err := m.foreground(leader, s.Place.Group); err != nil {
 			return nil, err
@@ -39,6 +40,9 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, files []*o
 	defer func() { _ = r.Close() }()
 	err = m.prepare(p, s, files, w)
 	_ = w.Close()
+	if err == nil && family.Undo != nil {
+		err = family.Undo(m.semop(p))
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -86,6 +90,21 @@ func (m *Maker) become(ctx context.Context, p *standin, s *proc.Spec, files []*o
 	}
 	_ = pidfd.Close()
 	return nil, err
+}
+
+// semop has a stand-in call semop(2).
+func (m *Maker) semop(p *standin) sys.Semop {
+	return func(set int, operations []byte) error {
+		sh := m.sheet()
+		call := sh.order(0, unix.SYS_SEMOP, uint64(set), sh.put(operations), uint64(len(operations)/sys.OperationSize))
+		if err := m.carryOut(p, sh); err != nil {
+			return err
+		}
+		if _, e, _ := m.arena.Result(call); e != 0 {
+			return e
+		}
+		return nil
+	}
 }
 
 // prepare gives p all of s but the program; w is the status pipe's end.

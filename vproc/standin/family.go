@@ -18,6 +18,8 @@ type Family struct {
 	Ancestors []proc.Place
 	// Children get mirrors, unless they are here: stand-ins that end, stop and go on when Mirror says so.
 	Children []proc.Place
+	// Undo, if not nil, gives the process its SEM_UNDO adjustments just before it executes its program.
+	Undo func(sys.Semop) error
 }
 
 // settleAll is settle with a family.

@@ -155,7 +155,7 @@ func (m *Maker) Create(ctx context.Context, s *proc.Spec, family Family,
 	tty := m.terminals
 	p, err := m.settleAll(ctx, s, family, files[len(files)-1])
 	if err == nil {
-		pidfd, err = m.become(ctx, p, s, files)
+		pidfd, err = m.become(ctx, p, s, family, files)
 	}
 	if err == nil {
 		if err = family.Whole(p.pid); err != nil {

@@ -1,0 +1,32 @@
+package test
+
+// sysvUndoAfterExec takes a semaphore with SEM_UNDO, executes a program on another node and gives it back there. Nothing
+// is left to undo. If the two adjustments were applied separately, one would be clamped at each limit of the value.
+func sysvUndoAfterExec(c *cluster) {
+	c.stock(nil, withSysV(`for home in 1, 2, 3:
+    s = there(home, "call(\"semget\", 0, 3, 0o600)")
+    semop(s, (0, 1, 0), (1, 1, 0), (2, 1, 0))
+    if os.fork() == 0:
+        semop(s, (0, -1, UNDO), (1, -1, UNDO), (2, -1, UNDO)), os.chdir("/srv")
+        os.execvp("onnode", ["onnode", "2", sys.executable, "-BSc",
+            f"from sysv import *; semop({s}, (0, 1, UNDO), (1, 1, UNDO), (0, -1, 0), (1, 32766, 0))"])
+    os.wait(), until(lambda: values(s, 3)[2] == 1), print(values(s, 3))`)+"; ipcrm -a", `^(\(0, 32767, 1\)\n){3}$`)
+}
+
+// sysvUndoAfterSetuid checks that a process stays where leaving would release its semaphore.
+func sysvUndoAfterSetuid(c *cluster) {
+	c.stock(nil, talk+"run onnode 2 "+withSysV(`s = call("semget", 0, 1, 0o604)
+semop(s, (0, 1, UNDO)), os.setgroups([]), os.setgid(79), os.setuid(79)
+for _ in sys.stdin: print(values(s, 1))`)+"; ask; migrate 3 $P 2>&1 | grep -o SEM_UNDO; ask; end; ipcrm -a",
+		`^\(1,\)\nSEM_UNDO\n\(1,\)\nstatus 0\n$`)
+}
+
+// sysvFrozenNode checks that lists and counts fail instead of leaving out a node that does not answer.
+func sysvFrozenNode(c *cluster) {
+	s := c.user(1, "ipcmk -S 1 | tr -dc 0-9")
+	iod := c.user(3, "localview pgrep -P 1 -xf 'ssi iod'")
+	c.do(3, "kill", "-STOP", iod)
+	c.stock(nil, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`)+" & cat /proc/sysvipc/sem 2>/dev/null; wait", "^EIO\n$")
+	c.do(3, "kill", "-CONT", iod)
+	c.user(1, "ipcrm -a")
+}
