@@ -6,6 +6,7 @@ import (
 	"math"
 	"os"
 	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -18,15 +19,37 @@ import (
 
 func (s *Snapshot) findCFS() error {
 	mounts, err := s.file("mountinfo")
-	s.cfs = CFSDevices(mounts)
+	s.cfs, s.ownLocks = CFSDevices(mounts), LockingDevices(mounts)
 	return err
 }
 
 // CFSDevices is those of the mounts of CFS in a proc_pid_mountinfo(5). statfs(2) tells only that they are of FUSE.
 func CFSDevices(mountinfo string) map[uint64]bool {
+	return devicesOf(mountinfo, isCFS)
+}
+
+func isCFS(m proc.Mount) bool { return m.Kind == api.KindCFS }
+
+// LockingDevices returns the devices whose locks ssi manages instead of the kernel: those of CFS and /dev/shm.
+func LockingDevices(mountinfo string) map[uint64]bool {
+	return devicesOf(mountinfo, func(m proc.Mount) bool {
+		return isCFS(m) || m.Dir+"/" == shmDir && strings.HasPrefix(m.Kind, "fuse")
+	})
+}
+
+// ManagedLocks returns the locks taken through an open regular file on one of LockingDevices.
+func ManagedLocks(fd int) ([]sys.CFSLock, error) {
+	locks, err := sys.CFSLocks(fd, sys.CFSOwnLocks)
+	if errors.Is(err, unix.ENOTTY) { // an older /dev/shm leaves them to the kernel
+		return nil, nil
+	}
+	return locks, err
+}
+
+func devicesOf(mountinfo string, match func(proc.Mount) bool) map[uint64]bool {
 	devices := map[uint64]bool{}
 	for _, m := range proc.Mounts(mountinfo) {
-		if m.Kind != api.KindCFS {
+		if !match(m) {
 			continue
 		}
 		var major, minor uint32
@@ -52,10 +75,10 @@ func (s *Snapshot) boundOnCFS(f *openFile) bool {
 // takeCFSLocks describes those that /proc does not show. One of POSIX counts for all who have the open file
 // description through which it was taken.
 func (s *Snapshot) takeCFSLocks(f *openFile) error {
-	if !s.cfs[f.stat.Dev] || f.stat.Mode&unix.S_IFMT != unix.S_IFREG || f.Flags&unix.O_PATH != 0 {
+	if !s.ownLocks[f.stat.Dev] || f.stat.Mode&unix.S_IFMT != unix.S_IFREG || f.Flags&unix.O_PATH != 0 {
 		return nil
 	}
-	locks, err := sys.CFSLocks(f.own, sys.CFSOwnLocks)
+	locks, err := ManagedLocks(f.own)
 	if err != nil {
 		return fmt.Errorf("list its locks: %w", err)
 	}

@@ -20,12 +20,13 @@ import (
 type Snapshot struct {
 	*Process
 
-	p       *inject.Process
-	status  []byte               // proc_pid_status(5)
-	pages   []sys.PageRegion     // what it has written to
-	links   []string             // where /proc has each of Inodes
-	numbers map[[2]uint64]uint32 // of these, by device and inode
-	cfs     map[uint64]bool      // see CFSDevices
+	p        *inject.Process
+	status   []byte               // proc_pid_status(5)
+	pages    []sys.PageRegion     // what it has written to
+	links    []string             // where /proc has each of Inodes
+	numbers  map[[2]uint64]uint32 // of these, by device and inode
+	cfs      map[uint64]bool      // see CFSDevices
+	ownLocks map[uint64]bool      // see LockingDevices
 	openFiles
 	leavingLocks
 	leases  leases

@@ -9,7 +9,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
-	"ssi/internal/sys"
 	"ssi/vproc/image"
 	"ssi/vproc/surrogate"
 )
@@ -48,7 +47,7 @@ func holdsLock(pid, fd int) (bool, error) {
 		return locked, err
 	}
 	mounts, err := proc.File(pid, "mountinfo")
-	if !image.CFSDevices(string(mounts))[unix.Mkdev(x.Dev_major, x.Dev_minor)] {
+	if !image.LockingDevices(string(mounts))[unix.Mkdev(x.Dev_major, x.Dev_minor)] {
 		return false, err
 	}
 	pidfd, err := unix.PidfdOpen(pid, 0)
@@ -61,7 +60,7 @@ func holdsLock(pid, fd int) (bool, error) {
 		return false, err
 	}
 	defer func() { _ = unix.Close(own) }()
-	locks, err := sys.CFSLocks(own, sys.CFSOwnLocks)
+	locks, err := image.ManagedLocks(own)
 	if errors.Is(err, unix.EBADF) { // O_PATH
 		return false, nil
 	}
