@@ -190,11 +190,14 @@ func (c *faultRun) restoreWorkers() bool {
 	return !c.diskFull
 }
 
-// logStatus logs what helps to explain a stall.
+// logStatus logs what helps to explain a stall, and makes the daemons dump their goroutines to the logs of the nodes.
 func (c *faultRun) logStatus() {
 	for _, n := range first(faultNodes) {
 		out, _, err := c.Console(c.ctx(), n, "timeout", "-sKILL", "20", "sh", "-c",
-			"tail -5 /run/faults.log; ps -eo pid,stat,wchan:30,comm; ssi status; ssi cfs status")
+			"tail -5 /run/faults.log; ps -eLo pid,stat,wchan:30,comm | uniq | grep -Ev 'futex.*ssi|poll|sleep'; ssi status; ssi cfs status")
 		c.t.Logf("node %d (%v):\n%s", n, err, out)
+	}
+	for _, n := range first(faultNodes) {
+		c.try(n, "sh", "-c", `for daemon in node iod cfs; do pkill -ABRT -P 1 -xf "ssi $daemon"; sleep 0.5; done`)
 	}
 }

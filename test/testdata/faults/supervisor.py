@@ -47,7 +47,10 @@ if sys.argv[1] == "setup":
         workload.setup(name)
     sys.exit()
 
-fcntl.flock(os.open("/run/faults.lock", os.O_CREAT), fcntl.LOCK_EX | fcntl.LOCK_NB)
+try:
+    fcntl.flock(os.open("/run/faults.lock", os.O_CREAT), fcntl.LOCK_EX | fcntl.LOCK_NB)
+except BlockingIOError:
+    sys.exit()
 report, running, starts = Recorder("supervisor"), {}, {}
 while True:
     wanted = report("poll", workers=list(running))["workers"]
