@@ -148,6 +148,5 @@ func (n *role) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer a.close()
-	return a.serve(ctx)
+	return a.serveAndClose(ctx)
 }

@@ -12,6 +12,32 @@ import (
 	"ssi/internal/keeper"
 )
 
+// serveAndClose runs the node and closes it. A call from another node may wait for CFS, which answers only after the
+// next daemon has joined the cluster. If that blocks the shutdown, serveAndClose leaves the rest to process exit.
+func (a *assembly) serveAndClose(ctx context.Context) error {
+	done := make(chan error, 1)
+	go func() {
+		err := a.serve(ctx)
+		a.close()
+		done <- err
+	}()
+	select {
+	case err := <-done:
+		return err
+	case <-a.cluster.Ended():
+	}
+	if !a.hasCFS() {
+		return <-done
+	}
+	const limit = 2 * partsTimeout
+	select {
+	case err := <-done:
+		return err
+	case <-time.After(limit):
+		return fmt.Errorf("%w: its shutdown did not finish within %v", cluster.ErrRestart, limit)
+	}
+}
+
 // serve runs the parts until ctx ends; then the node leaves in order.
 func (a *assembly) serve(ctx context.Context) error {
 	l, err := a.keep.Listen("ics", "tcp", a.cfg.Listen)
