@@ -16,7 +16,7 @@ import (
 // A command inherits only the standard streams. The locks that its caller has inherited stay with the caller, which
 // keeps their descriptors open for as long as the command runs (surrogate.Lockable).
 
-// checkCallerUnlocked fails if a caller holds a lock, which would be released if its command came home and replaced it.
+// checkCallerUnlocked fails if a caller holds a lock, which it would lose if its command came home.
 func (d *Daemon) checkCallerUnlocked(pid int32) error {
 	if h := d.holder(pid); h == nil {
 		return checkUnlocked(int(pid), append(surrogate.Lockable(int(pid)), 0, 1, 2)...)
