@@ -25,7 +25,7 @@ netboot/dhcp netboot/ra netboot/tftp netboot/httpboot netboot/initramfs netboot/
 netboot                                              # the service that puts them together
 cfs/token cfs/lock cfs/journal cfs/reserve cfs/drbd  # who may cache a file; locks of files; memory that outlives its process; fencing by the disk; the kernel's mirror
 cfs/holder                                           # the processes that rely on a file lock
-cfs/mirror                                           # which leg of that may write
+cfs/mirror cfs/synchook                              # which leg of that may write; makes sync(2) wait for a FUSE server
 backup/pax backup/pull                               # archives; how a snapshot travels
 cfs/rpc                                              # what its clients and its server say to each other
 cfs/server cfs/client                                # an export; a mount

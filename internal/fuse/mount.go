@@ -14,11 +14,21 @@ import (
 // MOUNT_ATTR_ flags of fsmount(2). The file system ends, and the server with it, when its last mount is gone and
 // mount is closed. It needs CAP_SYS_ADMIN.
 func Make(source, kind string, attrs int, ask Terms) (c *Conn, mount *os.File, err error) {
+	return create("fuse", source, kind, attrs, ask)
+}
+
+// MakeBlock is Make for a fuseblk file system on a block device. Its last unmount waits for the server, unless the
+// connection is closed first.
+func MakeBlock(device, kind string) (c *Conn, mount *os.File, err error) {
+	return create("fuseblk", device, kind, 0, Terms{})
+}
+
+func create(driver, source, kind string, attrs int, ask Terms) (c *Conn, mount *os.File, err error) {
 	c, err = open("/dev/fuse", ask)
 	if err != nil {
 		return nil, nil, err
 	}
-	at, err := superblock(c.fd, source, kind, attrs)
+	at, err := superblock(c.fd, driver, source, kind, attrs)
 	if err == nil {
 		mount = os.NewFile(uintptr(at), "fuse mount")
 		err = c.agree(initFS, c.agreeFS)
@@ -38,8 +48,8 @@ func open(device string, ask Terms) (*Conn, error) {
 	return Adopt(os.NewFile(uintptr(fd), device), ask)
 }
 
-func superblock(fd int, source, kind string, attrs int) (mount int, err error) {
-	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
+func superblock(fd int, driver, source, kind string, attrs int) (mount int, err error) {
+	fs, err := unix.Fsopen(driver, unix.FSOPEN_CLOEXEC)
 	if err != nil {
 		return 0, err
 	}
