@@ -127,7 +127,7 @@ func (r *Root) forget(m cfsd.Mount) error {
 	_, err := r.Role.Change(func(p *cfsd.Plan) {
 		p.Mounts = slices.DeleteFunc(p.Mounts, func(o cfsd.Mount) bool { return o.Name() == m.Name() })
 	})
-	if err != nil || m.Disk == "" {
+	if r.wakeWatch(); err != nil || m.Disk == "" {
 		return err
 	}
 	cfsd.Detach(m.Disk) // its server has a copy until it has ended
@@ -237,11 +237,7 @@ func diskInfo(m cfsd.Mount) api.MountInfo {
 }
 
 // bound reports whether users have a file system of the role anywhere.
-func bound(mounted []proc.Mount, m cfsd.Mount) bool {
-	return slices.ContainsFunc(mounted, func(o proc.Mount) bool {
-		return o.Kind == api.KindCFS && o.Source == m.Name()
-	})
-}
+func bound(mounted []proc.Mount, m cfsd.Mount) bool { return len(mountsOf(mounted, m)) > 0 }
 
 // drain lets go of a disk when no node has it any more, and all that they wrote is on it.
 func (l *diskLook) drain(ctx context.Context, m cfsd.Mount) error {
@@ -250,6 +246,7 @@ func (l *diskLook) drain(ctx context.Context, m cfsd.Mount) error {
 			p.Mounts[i].Draining = p.Mounts[i].Draining || p.Mounts[i] == m
 		}
 	}); err != nil || !m.Draining {
+		l.wakeWatch()
 		return err
 	}
 	return l.forgetUnless(ctx, m, func(is api.CFSMount) bool { return is.Ready || len(is.Sessions) > 0 })
@@ -281,7 +278,12 @@ func (l *diskLook) others(ctx context.Context) {
 			})
 		case !trying && !bound(l.mounted, m):
 			l.wrong = errors.Join(l.wrong, l.forgetUnless(ctx, m, func(is api.CFSMount) bool {
-				return is.Journal > 0 // its node may be away, and come back
+				if is.Journal == 0 {
+					return false
+				}
+				ctx, cancel := context.WithTimeout(ctx, tryTime)
+				defer cancel()
+				return !is.Connected || l.Role.Flush(ctx, m.Name()) != nil // its node may be away, and come back
 			}))
 		}
 	}

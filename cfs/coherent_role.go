@@ -2,6 +2,7 @@ package cfs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,6 +29,9 @@ const (
 func (r *Root) want(ctx context.Context, m cfsd.Mount) error {
 	if err := checkKernel(release()); err != nil {
 		return err
+	}
+	if m.Dir == "/" && keeper.OnMachine() && !olderThan(release(), 6, 18) {
+		_ = r.Load("loop") // for the sync listener, which reports a missing driver
 	}
 	if _, err := r.Role.Change(r.noteNodes); err != nil {
 		return err
@@ -94,6 +98,7 @@ func (r *Root) Leave(ctx context.Context) error {
 	if machineEnds() {
 		_ = os.Remove(keeper.HandOverMark) // PID 1 of an earlier version has not asked
 		r.letGo(ctx)
+		r.publishUnsaved(ctx)
 	} else if len(r.Role.Plan().Mounts) > 0 {
 		return errors.New("it is in use, and the next daemon goes on with it")
 	}
@@ -141,7 +146,8 @@ func (r *Root) Watch(ctx context.Context) error {
 		if cancel(); ctx.Err() != nil || handedOver() {
 			return nil
 		}
-		r.tellCFS(judge(s, err))
+		r.publishUnsaved(ctx)
+		r.tellCFS(cmp.Or(judge(s, err), r.warning()))
 		select {
 		case <-ctx.Done():
 			return nil
@@ -203,6 +209,7 @@ func (r *Root) Register(s *api.Server) {
 	s.Handle(api.MethodCFSWho, api.Limited(true, api.Answers(r.Role.Who)))
 	s.Handle(api.MethodCFSMove, api.Limited(true, api.Answers(r.move)))
 	r.Cluster.Transport().Handle(methodCheck, ics.Unary(r.serveCheck))
+	r.Cluster.Transport().Handle(methodBusy, ics.Unary(r.serveBusy))
 }
 
 // Counters is /proc/cluster/cfs.

@@ -92,6 +92,7 @@ func (r *Root) enforce(ctx context.Context) {
 	}
 	tick := time.NewTicker(lookTime)
 	defer tick.Stop()
+	var calm <-chan time.Time
 	for {
 		var err error
 		if e.mounts.File == nil {
@@ -107,6 +108,11 @@ func (r *Root) enforce(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
+		case <-r.hurried:
+			tick.Reset(hurriedLook)
+			calm = time.After(hurryTime)
+		case <-calm:
+			tick.Reset(lookTime)
 		case <-tick.C:
 		}
 	}

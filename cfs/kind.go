@@ -85,10 +85,16 @@ func release() string {
 	return unix.ByteSliceToString(u.Release[:])
 }
 
+// olderThan reports whether a kernel release is known to precede major.minor.
+func olderThan(release string, major, minor int) bool {
+	var x, y int
+	_, err := fmt.Sscanf(release, "%d.%d", &x, &y)
+	return err == nil && (x < major || x == major && y < minor)
+}
+
 // checkKernel says why a kernel cannot be a client.
 func checkKernel(release string) error {
-	var major, minor int
-	if _, err := fmt.Sscanf(release, "%d.%d", &major, &minor); err == nil && (major < 6 || major == 6 && minor < 9) {
+	if olderThan(release, 6, 9) {
 		return fmt.Errorf(`CFS needs Linux 6.9 or later, and this is %s: install a newer kernel, or use root = "nfs"`,
 			release)
 	}

@@ -186,7 +186,8 @@ type Root struct {
 	released context.Context // ends with ReleaseDisks
 	release  func()
 
-	news chan struct{} // of capacity 1: Watch has something to tell the role
+	news    chan struct{} // of capacity 1: Watch has something to tell the role
+	hurried chan struct{} // of capacity 1: an unmount waits for enforce
 
 	storing storageState
 
@@ -200,6 +201,7 @@ type Root struct {
 // New makes the part of a node; Run does its work.
 func New(c Config) *Root {
 	r := &Root{Config: c, settled: make(chan struct{}), running: make(chan struct{}), news: make(chan struct{}, 1)}
+	r.hurried = make(chan struct{}, 1)
 	r.released, r.release = context.WithCancel(context.Background())
 	r.settle = sync.OnceFunc(func() { close(r.settled) })
 	return r

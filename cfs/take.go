@@ -35,7 +35,7 @@ func Modules(root string) []string {
 	case root == config.RootLocal || root == config.RootShared || root == config.RootTaken:
 		return nil
 	case root == config.RootCFS:
-		return []string{"fuse", "wireguard"}
+		return []string{"fuse", "loop", "wireguard"}
 	case s.Ceph:
 		return cephModules()
 	}

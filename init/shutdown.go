@@ -177,6 +177,9 @@ func (d *initd) exit() int {
 	if !d.isInit {
 		return 0
 	}
+	if unix.Access(keeper.UnsavedMark, unix.F_OK) == nil {
+		d.log.Error("the shutdown has failed: the last writes to CFS may be lost", "op", d.ending.String())
+	}
 	var synced atomic.Bool
 	go func() { // nobody waits for it beyond syncTime: a dead disk may not keep the machine from ending
 		unix.Sync()

@@ -39,7 +39,7 @@ func (d *initd) addWorld() {
 func (d *initd) stopServices() {
 	if d.world != nil {
 		d.world.signal(unix.SIGTERM)
-		if !d.await(worldTime, func(bool) bool { return d.world.pid == 0 }) {
+		if !d.awaitStoring(worldTime, func(bool) bool { return d.world.pid == 0 }) {
 			d.log.Warn("the role did not end", "op", d.world.name, "after", worldTime)
 		}
 	}

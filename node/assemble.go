@@ -197,6 +197,7 @@ func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 		Load: a.machine.Load, Disks: a.machine.Settled, View: space.InView, Renew: a.keep.RestartSpawn,
 		StateDir: a.cfg.StateDir, Log: a.log})
 	a.rooted = root.Settled()
+	space.Storage = root
 	root.Register(local)
 	a.cluster.Transport().HandleApart(ics.Apart, a.files.Accept)
 	a.add(Part{Name: "cfs", Run: root.Watch, Serve: root.Serve, Fence: root.Fence, Gone: root.Gone, Leave: root.Leave,

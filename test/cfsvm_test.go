@@ -35,6 +35,10 @@ func TestMachinesInCFS(t *testing.T) {
 	m.node(2).Start()
 	m.until(m.first, "ssi onnode 2 "+rootKind, "fuse.cfs")
 	m.prints(m.first, "echo one >/srv/file; ssi onnode 2 sed -i s/one/two/ /srv/file; cat /srv/file", "two")
+	m.prints(m.first, "echo $(stat -c %Hd:%Ld /; ssi onnode 2 stat -c %Hd:%Ld /)", "0:512 0:512")
+	for _, call := range []string{"sync", "sync -f /"} { // the last columns are the journal's size and the directory
+		m.run(m.first, `ssi onnode 2 sh -ec 'echo >/srv/file; `+call+`; grep " 0  */$" /proc/cluster/cfs'`)
+	}
 }
 
 // TestMachinesCFS: two machines and their systemd live in the root of the first by CFS. One writes while the other

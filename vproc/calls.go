@@ -84,7 +84,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	calls := caughtCalls{s.remote, s.rexecve, moves{s}}
 	g, err := gate.New(gate.Config{
 		Log: s.log, Node: s.cluster.Self(), Journal: filepath.Join(keeper.RunDir, "gate.journal"), Handler: calls,
-		Quick: calls.Quick, Kept: listeners, Desk: s.desk,
+		Quick: calls.Quick, Kept: listeners, Desk: s.desk, Storage: s.Storage,
 		Gone: func(n uint64) {
 			if err := s.keep.Drop(listenerName(n)); err != nil {
 				s.log.Warn("listener of the gate", "op", "keeper", "err", err)

@@ -13,6 +13,7 @@ import (
 	"ssi/cluster/member"
 	"ssi/internal/api"
 	"ssi/internal/errno"
+	"ssi/internal/gate"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/vproc/launch"
@@ -56,6 +57,9 @@ type Config struct {
 
 // Space makes the processes of all nodes one system, for programs that know nothing of ssi too.
 type Space struct {
+	// Storage is gate.Config.Storage. Set it before Serve.
+	Storage gate.Storage
+
 	keep    *keeper.Client
 	log     *slog.Logger
 	cluster *cluster.Cluster

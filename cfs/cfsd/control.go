@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
@@ -28,7 +29,8 @@ const firstPoll, lastPoll = 2 * time.Millisecond, 100 * time.Millisecond
 // Control is the node daemon's side of the role. Until there is a mount it neither keeps nor starts anything. Its
 // methods are safe for concurrent use.
 type Control struct {
-	keep *keeper.Client
+	keep    *keeper.Client
+	flushes *semaphore.Weighted
 
 	mu   sync.Mutex
 	plan Plan
@@ -43,7 +45,7 @@ func NewControl(keep *keeper.Client, self id.Node) (*Control, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Control{keep: keep, plan: plan, kept: plan.Self != 0, written: 1}
+	c := &Control{keep: keep, plan: plan, kept: plan.Self != 0, written: 1, flushes: semaphore.NewWeighted(maxFlushes)}
 	if c.plan.Self = self; c.kept {
 		err = keep.StartCFS() // that daemon may have ended before it asked
 	}
@@ -145,6 +147,11 @@ func (c *Control) Follow(ctx context.Context, name string) (err error) {
 		}
 	}
 	return cmp.Or(err, context.Cause(ctx))
+}
+
+// Released reports whether the disk of a file system that has left the plan is detached and its server has ended.
+func (c *Control) Released(ctx context.Context, m Mount) bool {
+	return unix.Access(m.DiskPath(), unix.F_OK) != nil && c.Follow(ctx, m.Name()+diskSuffix) == nil
 }
 
 // Edit changes a file system of the plan. It fails if there is none of the name.

@@ -59,6 +59,8 @@ func (d *daemon) follow() unserved {
 			d.mu.Lock()
 			delete(d.exports, name)
 			d.mu.Unlock()
+		} else if !ok {
+			wrong[name+diskSuffix] = "its server is still running"
 		}
 	}
 	d.mu.Lock()
@@ -134,7 +136,7 @@ func (d *daemon) startServer(m Mount) error {
 
 func (d *daemon) startClient(m Mount) error {
 	last := m // a client that leaves is not in the plan any more
-	c, err := client.Open(client.Config{Name: m.Name(), Keeper: d.keep, Log: d.log.With("dir", m.Dir),
+	c, err := openClient(m, client.Config{Name: m.Name(), Keeper: d.keep, Log: d.log.With("dir", m.Dir),
 		Root: m.Path(), Wake: d.hook.Wake,
 		Dial: func(ctx context.Context) (net.Conn, error) {
 			conn, err := d.reach(ctx, &last)
@@ -174,6 +176,9 @@ func (d *daemon) startClient(m Mount) error {
 	defer d.mu.Unlock()
 	d.mounts[m.Name()] = run
 	delete(d.failed, m.Name())
+	if m.Dir == "/" && c.NeedsSyncListener() {
+		d.wg.Go(func() { d.listenForSync(ctx, m) })
+	}
 	d.wg.Go(func() { d.crash(ctx, m, c.Run(ctx)) })
 	return nil
 }
@@ -191,30 +196,6 @@ func (m Mount) attach(c *client.Client) (err error) {
 func (m Mount) detach() {
 	Detach(m.Path())
 	Detach(m.Path() + secondSuffix)
-}
-
-// leave ends a client for good.
-func (d *daemon) leave(m *mount) {
-	m.left.Do(func() {
-		ctx, cancel := context.WithTimeout(context.Background(), leaveTime)
-		defer cancel()
-		err := m.client.Leave(ctx)
-		if err != nil && m.client.Status().Journal > 0 {
-			d.log.Error("what was written last may be lost", "op", "cfs", "dir", m.Dir, "err", err)
-		}
-		if m.stop(); err != nil { // who waits for its server, in this role too, would keep the connection open
-			for _, path := range []string{m.Path(), m.Path() + secondSuffix} {
-				_ = unix.Unmount(path, unix.MNT_FORCE|unix.UMOUNT_NOFOLLOW) // it aborts, though the mount is busy
-			}
-		}
-		m.detach()
-		if err := dropAll(d.keep, m.Name()); err != nil {
-			d.log.Warn("the files of a client stay", "op", "cfs", "dir", m.Dir, "err", err)
-		}
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		delete(d.mounts, m.Name())
-	})
 }
 
 // dropAll drops what a client has had kept: who still waits for its file system gets an error.

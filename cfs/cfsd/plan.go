@@ -23,16 +23,17 @@ import (
 const (
 	// Dir has the mounts of the role, outside of what users see: each file system under its name, and the disks.
 	Dir = keeper.RunDir + "/cfs"
-	// MaxMounts is how many file systems a node has. PID 1 keeps seven files of each.
+	// MaxMounts is how many file systems a node has. PID 1 keeps nine files of each.
 	MaxMounts = 16
 
-	maxPlan = 1 << 20
-	socket  = keeper.CFSSocket
+	diskSuffix = ".disk"
+	maxPlan    = 1 << 20
+	socket     = keeper.CFSSocket
 
 	methodHeed   = "ssi.cfsd.Heed"   // nothing → nothing, once fence and evictions of the plan are carried out
 	methodFollow = "ssi.cfsd.Follow" // nothing → unserved, once its servers were started and ended, too
 	methodMute   = "ssi.cfsd.Mute"   // muteParams → nothing
-	methodSync   = "ssi.cfsd.Sync"   // nothing → nothing
+	methodSync   = "ssi.cfsd.Sync"   // syncParams → syncResult
 	methodStatus = "ssi.cfsd.Status" // statusParams → api.CFSStatus
 	methodWho    = "ssi.cfsd.Who"    // api.CFSWhoParams → api.CFSUsers
 	methodAccept = "ssi.cfsd.Accept" // upgrades; a byte with the connection → a frame with the reason of a refusal
@@ -42,7 +43,8 @@ type statusParams struct {
 	Servers bool `json:"servers"` // ask them, too
 }
 
-// unserved is why servers could not be started, by the names of their file systems.
+// unserved is why servers could not be started, by the names of their file systems. A name with diskSuffix is
+// that of a server that has left the plan but still runs.
 type unserved map[string]string
 
 // Plan is what the role has to do.
@@ -94,7 +96,7 @@ func (m Mount) Name() string {
 func (m Mount) Path() string { return filepath.Join(Dir, m.Name()) }
 
 // DiskPath is where it has the disk, unless the machine runs from that.
-func (m Mount) DiskPath() string { return m.Path() + ".disk" }
+func (m Mount) DiskPath() string { return m.Path() + diskSuffix }
 
 func (p Plan) node(n id.Node) Node {
 	if i := slices.IndexFunc(p.Nodes, func(o Node) bool { return o.Node == n }); i >= 0 {

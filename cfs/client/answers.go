@@ -47,6 +47,7 @@ func (c *Client) done(reply *rpc.Reply) {
 		r := ch.request()
 		c.config.Log.Warn("a change has failed late", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
 		c.failed(r, e)
+		c.writeError = e
 	}
 }
 
@@ -62,6 +63,7 @@ func (c *Client) replayed(reply *rpc.Reply) {
 	binary.BigEndian.PutUint16(c.unstable[i].record[atErrno:], uint16(reply.Errno))
 	c.config.Log.Warn("a change is lost", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
 	c.failed(r, unix.EIO)
+	c.writeError = unix.EIO
 }
 
 func (c *Client) answer(ch *change, reply *rpc.Reply) {

@@ -40,7 +40,7 @@ type Keeper interface {
 
 // Config is what a Client needs.
 type Config struct {
-	// Name is the source in /proc/mounts, and how the names of the seven kept files begin.
+	// Name is the source in /proc/mounts, and how the names of the kept files begin.
 	Name string
 	// Dial connects to the server. It is called again whenever the connection ends.
 	Dial func(context.Context) (net.Conn, error)
@@ -55,6 +55,10 @@ type Config struct {
 	// Hook is special.Hook.Tell for a file, whose name is that in the file system. If it is nil, sockets and fifos are
 	// this node's own.
 	Hook func(ctx context.Context, file rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno
+	// HookSync makes sync(2) and syncfs(2) wait for the server. It needs a Keeper, and a kernel of the node's own.
+	HookSync bool
+	// Minor is the minor device number for a new mount; 0 is any.
+	Minor uint32
 	// Root is where the other roles find the mount.
 	Root string
 	// Wake has another process wake the waiters of a word. If it is nil, futexes are this node's own.
@@ -96,6 +100,7 @@ type Client struct {
 	cached  map[*node]bool
 	blocks  int // that these have
 
+	durability
 	echoes
 	futexes
 	waiting  map[*request]bool // false: its program was killed
@@ -129,6 +134,9 @@ func Open(config Config) (*Client, error) {
 		return nil, fmt.Errorf("mount %s by CFS: %w", config.Name, err)
 	}
 	c.kernel.Forgotten = c.forgotten
+	if config.HookSync {
+		c.syncHook = c.newSyncHook()
+	}
 	return c, nil
 }
 
@@ -142,7 +150,7 @@ func (c *Client) make() (err error) {
 	if c.table, err = journal.CreateTable(); err != nil {
 		return err
 	}
-	c.kernel, c.mount, err = fuse.Make(c.config.Name, "cfs", 0, fuse.Terms{MaxWrite: rpc.MaxData, Background: 1024,
+	c.kernel, c.mount, err = c.makeMount(fuse.Terms{MaxWrite: rpc.MaxData, Background: 1024,
 		Flags: fuse.PosixLocks | fuse.FlockLocks | fuse.DontMask | fuse.ParallelDirops | fuse.PosixACL |
 			fuse.CacheSymlinks | fuse.ExplicitInvalData | fuse.HandleKillpriv | fuse.SetxattrExt | fuse.MapDirect |
 			fuse.Passthrough})
@@ -207,6 +215,9 @@ func (c *Client) Run(ctx context.Context) error {
 	served := make(chan error, 1)
 	go func() { served <- c.serve(serving, cancel) }()
 	c.jobs.Go(c.openRoot)
+	if c.syncHook != nil {
+		c.jobs.Go(func() { c.syncHook.Run(ctx, c.mount) })
+	}
 	c.jobs.Go(func() { c.watcher.Run(ctx, func() bool { return c.lookForWaiters(ctx) }) })
 	c.connect(ctx)
 	c.mu.Lock()
@@ -236,7 +247,7 @@ func (c *Client) Run(ctx context.Context) error {
 // serve answers the kernel until ctx ends, and calls gone if a mount ends.
 func (c *Client) serve(ctx context.Context, gone func()) error {
 	var both errgroup.Group
-	both.Go(func() error { return c.kernel.ServeInline(ctx, c.handle, gone) })
+	both.Go(func() error { return c.kernel.ServeInline(ctx, c.handleFirst, gone) })
 	if c.second != nil {
 		both.Go(func() error { return c.second.conn.ServeInline(ctx, c.handleSecond, gone) })
 	}

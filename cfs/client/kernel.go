@@ -2,13 +2,27 @@ package client
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"runtime"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/fuse"
 )
+
+// makeMount creates the first mount, with the device number Config.Minor unless that is in use.
+func (c *Client) makeMount(ask fuse.Terms) (*fuse.Conn, *os.File, error) {
+	if c.config.Minor != 0 {
+		conn, mount, err := fuse.MakeNumbered(c.config.Minor, c.config.Name, "cfs", 0, ask)
+		if !errors.Is(err, unix.EBUSY) {
+			return conn, mount, err
+		}
+	}
+	return fuse.Make(c.config.Name, "cfs", 0, ask)
+}
 
 // invalidateAttr takes the attributes of a node from the kernel, with its ACLs. That needs no lock there.
 func (c *Client) invalidateAttr(n *node) {

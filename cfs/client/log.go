@@ -111,6 +111,7 @@ func (c *Client) checkpoint() {
 		c.syncing = false
 		if reply.Errno != 0 && reply.Errno != again && c.answered > 0 {
 			// The disk is broken, and will never have them. Whoever syncs is told.
+			c.writeError = reply.Errno
 			c.stable = max(c.stable, c.unstable[c.answered-1].stamp)
 		}
 		c.changed.wake()
@@ -225,6 +226,7 @@ func (c *Client) loseChanges() {
 			continue
 		}
 		r := ch.request()
+		c.writeError = unix.EIO
 		if i >= c.answered {
 			c.answer(ch, &rpc.Reply{Errno: unix.EIO})
 		}

@@ -149,6 +149,9 @@ func (c Config) once(ctx context.Context) (end outcome, err error) {
 	defer func() {
 		_ = unix.Kill(first, unix.SIGKILL)
 		end.first = await(first)
+		if os.Remove(keeper.SyncHookMark) == nil && unix.Access(keeper.EndMark, unix.F_OK) != nil {
+			unix.Sync() // a crash leaves the sync hook's inodes dirty, and the kernel would warn when it unmounts them
+		}
 	}()
 	_, _ = io.Copy(io.Discard, r) // until it has mounted /proc
 	init, err := c.start(sys.Program{Argv: []string{"ssi", "init"}, Env: env, Files: []int{0, 1, 2},

@@ -45,13 +45,14 @@ const negative = 0x80000000
 // quiet is where in a page the paths begin that a call of class Path is not notified for.
 func Filter(node id.Node, quiet ...uint32) ([]unix.SockFilter, error) { return filter(node, quiet, 0) }
 
-// filter is Filter, and no mapping to read of quietLength bytes is notified.
-func filter(node id.Node, quiet []uint32, quietLength uint32) ([]unix.SockFilter, error) {
+// filter is Filter, and no mapping to read of quietLength bytes is notified. It also catches the extra calls.
+func filter(node id.Node, quiet []uint32, quietLength uint32, extra ...call.Call) ([]unix.SockFilter, error) {
 	if !node.Valid() {
 		return nil, fmt.Errorf("filter: no window for node %d", node)
 	}
 	first, end := node.Window()
 	b := builder{node: node, first: uint32(first), end: uint32(end), quiet: quiet, quietLength: quietLength}
+	b.extra = extra
 	x64 := b.lookup(func(c *call.Call) int { return c.X64 })
 	i386 := b.lookup(func(c *call.Call) int { return c.I386 })
 	var prog []unix.SockFilter
@@ -99,6 +100,7 @@ type builder struct {
 	first, end  uint32
 	quiet       []uint32
 	quietLength uint32
+	extra       []call.Call
 }
 
 type rule struct {
@@ -110,7 +112,7 @@ type rule struct {
 // return. The accumulator holds the number.
 func (b *builder) lookup(number func(*call.Call) int) []unix.SockFilter {
 	var rules []rule
-	for _, c := range slices.Concat(call.Table(), call.IPC()) {
+	for _, c := range slices.Concat(call.Table(), call.IPC(), b.extra) {
 		if n := number(&c); n >= 0 {
 			rules = append(rules, rule{uint32(n), c})
 		}

@@ -61,6 +61,8 @@ type Config struct {
 	// Desk, if set, is the descriptor to write of the pipe to a Desk (NewPipe), or -1 if there is none: then the
 	// calls of IPC stay in the kernel.
 	Desk func() int
+	// Storage, if set, handles sync(2), syncfs(2) and umount(2).
+	Storage Storage
 }
 
 // Gate receives and answers caught calls.
@@ -76,6 +78,7 @@ type Gate struct {
 	limits  limits
 	looks   chan struct{} // one for each call that is looked at; see maxLooks
 	desk    func() int
+	storage Storage
 
 	ctx    context.Context // ends with Close
 	cancel context.CancelFunc
@@ -117,6 +120,7 @@ func newGate(c Config, l limits) (*Gate, error) {
 	g := &Gate{
 		log: c.Log, handler: c.Handler, quick: c.Quick, gone: c.Gone, node: c.Node, journal: j, ids: ids, desk: c.Desk,
 		rows: newRows(), limits: l, listeners: map[uint64]*listener{}, looks: make(chan struct{}, maxLooks),
+		storage: c.Storage,
 	}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
 	kept := make([]*listener, 0, len(c.Kept))

@@ -47,7 +47,7 @@ func (g *Gate) begin(l *listener, i int, again bool) (ok bool) {
 		c.goOn()
 	case row.Nr == call.LandlockRestrictSelf:
 		c.enterDomain()
-	case aboutPath(row):
+	case aboutPath(row), aboutStorage(row):
 		ended = false
 	default:
 		nested, err := l.known.nested(c.n.TID)
@@ -130,6 +130,9 @@ func (c *caught) slow(row *call.Call, again bool) (done bool) {
 	if aboutPath(row) {
 		c.look(row, again)
 		return true
+	}
+	if aboutStorage(row) {
+		return c.store(row, again)
 	}
 	who := &c.who
 	switch {

@@ -21,7 +21,7 @@ type Installer func(prog []unix.SockFilter) (fd int, err error)
 
 // InstallBy is Install for any process.
 func InstallBy(node id.Node, install Installer) (listener *os.File, err error) {
-	prog, err := filter(node, selinuxPaths(), gconvSize())
+	prog, err := filter(node, selinuxPaths(), gconvSize(), storageCalls()...)
 	if err != nil {
 		return nil, err
 	}

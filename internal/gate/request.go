@@ -2,6 +2,7 @@ package gate
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -20,7 +21,7 @@ func newRows() rows {
 	for _, c := range call.IPC() {
 		r.ipc[int32(c.X64)] = true
 	}
-	for _, c := range call.Table() {
+	for _, c := range slices.Concat(call.Table(), call.Syncs(), call.Unmounts()) {
 		if c.X64 >= 0 {
 			r.x64[int32(c.X64)] = &c
 		}

@@ -21,6 +21,16 @@ const (
 	HandOverTime = 20 * time.Second
 )
 
+// Files through which the cfs daemon informs other processes.
+const (
+	// SyncHookMark exists if the kernel reports sync(2) and syncfs(2) to the daemon.
+	SyncHookMark = RunDir + "/cfs-sync-hook"
+	// StoringMark is rewritten every second while a shutdown has to wait for data to reach a server.
+	StoringMark = RunDir + "/cfs-storing"
+	// UnsavedMark exists if a shutdown has failed to store all data.
+	UnsavedMark = RunDir + "/cfs-unsaved"
+)
+
 // CFSSocket is where the role cfs listens. It is there on nodes that have that role, which lasts then.
 const CFSSocket = RunDir + "/cfs.sock"
 

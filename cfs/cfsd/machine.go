@@ -1,0 +1,58 @@
+package cfsd
+
+import (
+	"errors"
+	"hash/crc32"
+	"os"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/client"
+	"ssi/internal/fuse"
+	"ssi/internal/keeper"
+)
+
+// The minor device numbers of CFS. They lie above those that a machine normally uses at the time of the mount. All
+// versions must agree on them.
+const rootMinor, firstDiskMinor, diskMinors = 512, 2048, 4096
+
+// Minor returns the minor number of the file system's st_dev on every machine. It follows from the name, because the
+// first node mounts its disks before it can ask the cluster.
+func (m Mount) Minor() uint32 {
+	if m.Dir == "/" {
+		return rootMinor
+	}
+	return firstDiskMinor + crc32.ChecksumIEEE([]byte(m.Name()))%diskMinors
+}
+
+// openClient opens the client of m. If the node has its own kernel, the client gets the cluster-wide device number and
+// makes sync(2) wait.
+func openClient(m Mount, config client.Config) (*client.Client, error) {
+	if !keeper.OnMachine() {
+		return client.Open(config)
+	}
+	config.HookSync, config.Minor = true, m.Minor()
+	if err := errors.Join(raiseFileLimit(), os.WriteFile(keeper.SyncHookMark, nil, 0o644)); err != nil {
+		return nil, err
+	}
+	c, err := client.Open(config)
+	if err != nil {
+		return nil, err
+	}
+	if got, err := fuse.Minor(c.Mount()); err == nil && got != config.Minor {
+		config.Log.Warn("the device number differs between nodes, which migrated programs notice; restart this machine",
+			"op", "cfs", "minor", got, "want", config.Minor)
+	}
+	return c, nil
+}
+
+// raiseFileLimit makes room for the descriptors of fuse.MakeNumbered.
+func raiseFileLimit() error {
+	const need = 4 * (firstDiskMinor + diskMinors)
+	var limit unix.Rlimit
+	err := unix.Getrlimit(unix.RLIMIT_NOFILE, &limit)
+	if err == nil && limit.Cur < need {
+		err = unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: need, Max: max(need, limit.Max)})
+	}
+	return os.NewSyscallError("raise the limit of open files", err)
+}
