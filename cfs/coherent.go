@@ -136,7 +136,7 @@ func (r *Root) replaceRoot(ctx context.Context, dir string, mounted []proc.Mount
 	dirs := slices.DeleteFunc(children(mounted, rootMount(mounted)), func(dir string) bool {
 		return slices.Contains(machineDirs(), dir)
 	})
-	for _, own := range r.bareDirs() {
+	for _, own := range BareDirs(r.StateDir) {
 		if _, err := os.Stat(own); err == nil && !slices.Contains(dirs, own) {
 			dirs = append(dirs, own)
 		}
@@ -162,8 +162,8 @@ func (r *Root) replaceRoot(ctx context.Context, dir string, mounted []proc.Mount
 	return err
 }
 
-// bareDirs is what ssi and users of this node both have without CFS.
-func (r *Root) bareDirs() []string { return []string{filepath.Dir(config.Path), r.StateDir} }
+// BareDirs returns the directories that ssi and the users of a node both use without CFS.
+func BareDirs(stateDir string) []string { return []string{filepath.Dir(config.Path), stateDir} }
 
 // takeCFS mounts the root of another node at mountDir, with the disks that it has there.
 func (r *Root) takeCFS(ctx context.Context, p Place) error {

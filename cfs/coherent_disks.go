@@ -26,7 +26,7 @@ func (r *Root) servable(mounted []proc.Mount, local []string) (all []proc.Mount)
 	for _, dir := range slices.Sorted(slices.Values(disks(mounted))) {
 		m := topMount(mounted, dir)
 		if slices.Contains([]string{"ext2", "ext3", "ext4", "xfs", "btrfs"}, m.Kind) && m.Writable() &&
-			!slices.Contains(local, dir) && !slices.ContainsFunc(r.bareDirs(), above(dir)) {
+			!slices.Contains(local, dir) && !slices.ContainsFunc(BareDirs(r.StateDir), above(dir)) {
 			all = append(all, m)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/retry"
 )
 
 const (
@@ -98,7 +99,6 @@ func (r *Root) Leave(ctx context.Context) error {
 	if machineEnds() {
 		_ = os.Remove(keeper.HandOverMark) // PID 1 of an earlier version has not asked
 		r.letGo(ctx)
-		r.publishUnsaved(ctx)
 	} else if len(r.Role.Plan().Mounts) > 0 {
 		return errors.New("it is in use, and the next daemon goes on with it")
 	}
@@ -144,6 +144,9 @@ func (r *Root) Watch(ctx context.Context) error {
 			}
 		}
 		if cancel(); ctx.Err() != nil || handedOver() {
+			for range retry.Until(ctx, quickTime, quickTime) { // the cfs daemon is storing the last writes
+				r.publishUnsaved(ctx)
+			}
 			return nil
 		}
 		r.publishUnsaved(ctx)

@@ -78,6 +78,15 @@ func Coming() bool {
 	return Replaced() && !rooted
 }
 
+// ExportsOwnRoot reports whether this machine was started to export its own root by CFS.
+func ExportsOwnRoot(c config.Config) bool {
+	if kind, err := os.ReadFile(kindMark); err == nil {
+		return string(kind) == config.RootCFS
+	}
+	kind, _ := kindOf(c) // the node daemon has not run yet
+	return kind == config.RootCFS
+}
+
 // release is that of the kernel.
 func release() string {
 	var u unix.Utsname

@@ -50,7 +50,7 @@ func (r *Root) copyRoot(ctx context.Context, device string, disk api.SharedDisk)
 		return err
 	}
 	if err := withDisk(device, disk.Options, func(to string) error {
-		pack, unpack := tarCommands(dirs, append(r.bareDirs(), "/tmp"), to)
+		pack, unpack := tarCommands(dirs, append(BareDirs(r.StateDir), "/tmp"), to)
 		defer r.tellCopy(ctx, device, fmt.Sprintf("/proc/self/task/%d/root%s", unix.Gettid(), to), size)()
 		// Status 1 says that a file has changed meanwhile, as the directories of this daemon do: tar(1).
 		var exit *exec.ExitError
@@ -99,7 +99,7 @@ func (r *Root) partsOf(text string, mounted []proc.Mount) []string {
 	dirs := []string{"/"}
 	for _, dir := range slices.Sorted(slices.Values(disks(mounted))) {
 		if i := slices.IndexFunc(lines, at(dir)); i >= 0 && lines[i].Node() == 0 && !lines[i].Has(fstab.OptionLocal) &&
-			topMount(mounted, dir).Kind != "vfat" && !slices.ContainsFunc(r.bareDirs(), above(dir)) {
+			topMount(mounted, dir).Kind != "vfat" && !slices.ContainsFunc(BareDirs(r.StateDir), above(dir)) {
 			dirs = append(dirs, dir)
 		}
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // unsavedKey is the registry key that describes this node's last failure to store its writes.
-func (r *Root) unsavedKey() string { return fmt.Sprintf("/sys/cfs-unsaved/%d", r.Cluster.Self()) }
+func (r *Root) unsavedKey() string { return fmt.Sprintf("/cfs-unsaved/%d", r.Cluster.Self()) }
 
 // publishUnsaved moves the records of such failures to the registry, where they survive the reboot of a diskless node.
 // After an error the records stay for the next call.

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"ssi/cfs"
+	"ssi/cfs/cfsd"
 	"ssi/cluster"
 	"ssi/init/boot"
 	"ssi/init/world"
@@ -34,8 +35,20 @@ func LoginSpace() boot.Space {
 			_, rooted := cfs.Rooted()
 			return rooted
 		},
-		Coming: func() bool { return coming(cfg.StateDir) },
+		Coming:  func() bool { return coming(cfg.StateDir) },
+		Beneath: beneath(cfg),
 	}
+}
+
+// beneath returns boot.Space.Beneath for this machine.
+func beneath(cfg config.Config) *boot.Beneath {
+	if !cfs.ExportsOwnRoot(cfg) {
+		return nil
+	}
+	return &boot.Beneath{Writable: cfs.BareDirs(cfg.StateDir), DaemonMounts: cfsd.Dir, Served: func() bool {
+		_, err := cluster.ReadIdentity(cfg.StateDir)
+		return err == nil
+	}}
 }
 
 const (

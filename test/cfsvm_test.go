@@ -20,6 +20,8 @@ func (m *machines) foundInCFS() {
 	m.t.Helper()
 	m.found()
 	m.until(m.first, "test -e "+api.RootMark+" && echo rooted", "rooted")
+	m.until(m.first, "touch /srv/early", "Read-only file system")
+	m.run(m.first, "touch /etc/ssi/ssi.toml && ssi onnode 1 touch /srv/early")
 	m.first.Type("exit") // this login is older than the cluster
 	m.logIn(m.first)
 	m.prints(m.first, rootKind, "fuse.cfs")

@@ -99,6 +99,6 @@ func TestCFSUnsavedAtShutdown(t *testing.T) {
 		t.Error("the console does not report the failure")
 	}
 	c.userSees(1, "ssi status", "node 3 unmounted /srv/d at ")
-	c.user(1, "clreg del /sys/cfs-unsaved/3")
+	c.user(1, "clreg del /cfs-unsaved/3")
 	c.userSees(1, "ssi status | grep -q unmounted || echo cleared", "cleared")
 }

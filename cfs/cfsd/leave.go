@@ -12,6 +12,7 @@ import (
 
 	"ssi/cfs/client"
 	"ssi/internal/keeper"
+	"ssi/internal/retry"
 	"ssi/internal/whole"
 )
 
@@ -20,6 +21,8 @@ const (
 	stalledTime = 5 * time.Minute
 	// goodbyeTime is how long a client with nothing left to store may take to end its session.
 	goodbyeTime = 10 * time.Second
+	// publishTime is how long the node daemon gets to report a loss to the cluster.
+	publishTime = 3 * time.Second
 	// UnsavedPrefix starts the name of a file in the state directory that records the possible loss of data.
 	UnsavedPrefix = "unsaved-"
 )
@@ -109,11 +112,20 @@ func (d *daemon) recordLoss(m Mount, cause error) {
 	d.log.Error("what was written last may be lost", "op", "cfs", "dir", m.Dir, "err", cause)
 	text := fmt.Appendf(nil, "node %d unmounted %s at %s before its last writes were on the disk (%v)",
 		d.current().Self, m.Dir, time.Now().UTC().Format(time.RFC3339), cause)
-	err := whole.Write(filepath.Join(d.stateDir, UnsavedPrefix+m.Name()), 0o644, text)
+	record := filepath.Join(d.stateDir, UnsavedPrefix+m.Name())
+	err := whole.Write(record, 0o644, text)
 	if machineEnds() {
 		err = errors.Join(err, os.WriteFile(keeper.UnsavedMark, nil, 0o644))
 	}
 	if err != nil {
 		d.log.Error("cannot record the loss", "op", "cfs", "dir", m.Dir, "err", err)
+	}
+	// The node daemon removes the record when it is in the registry. A diskless node has no later chance for that.
+	ctx, cancel := context.WithTimeout(context.Background(), publishTime)
+	defer cancel()
+	for range retry.Until(ctx, lastPoll, lastPoll) {
+		if unix.Access(record, unix.F_OK) != nil {
+			break
+		}
 	}
 }

@@ -180,7 +180,7 @@ func ownLogin(ctx context.Context, log *slog.Logger, space Space, path string, d
 		return nil
 	}
 	hereOnly(tty, log, err)
-	return onTerminal(ctx, tty, argv, shellEnv("vt220"))
+	return space.outside(ctx, tty, argv, shellEnv("vt220"))
 }
 
 // Terminals are those to log in on: of the active consoles, as

@@ -67,13 +67,19 @@ func shell(dirs []string) ([]string, error) {
 	return nil, errors.New("there is no bash, sh or busybox")
 }
 
-// onTerminal runs a program with a terminal of its own and waits for its end.
-func onTerminal(ctx context.Context, tty *os.File, argv []string, env []string) error {
+// terminalCommand returns a command that runs as the leader of a new session on a terminal.
+func terminalCommand(ctx context.Context, tty *os.File, argv, env []string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = tty, tty, tty
 	cmd.Env, cmd.Dir = env, "/"
 	cmd.WaitDelay = graceTime
 	cmd.SysProcAttr = &unix.SysProcAttr{Setsid: true, Setctty: true, Ctty: 0}
+	return cmd
+}
+
+// onTerminal runs a program with a terminal of its own and waits for its end.
+func onTerminal(ctx context.Context, tty *os.File, argv []string, env []string) error {
+	cmd := terminalCommand(ctx, tty, argv, env)
 	err := cmd.Run()
 	if cmd.ProcessState != nil {
 		return nil // how a shell ends is its user's business

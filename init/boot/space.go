@@ -43,6 +43,8 @@ type Space struct {
 	Rooted func() bool
 	// Coming reports whether the root of this machine is about to be served by CFS: nobody is to log in beneath that.
 	Coming func() bool
+	// Beneath is set if this machine exports its own root by CFS.
+	Beneath *Beneath
 
 	limit time.Duration // instead of enterTime
 }
@@ -164,7 +166,11 @@ func RunLogin(log *slog.Logger, space Space, args []string) int {
 		return 0
 	}
 	hereOnly(os.Stdout, log, err)
-	err = unix.Exec(program, argv, userEnv())
+	if space.Beneath == nil {
+		err = unix.Exec(program, argv, userEnv())
+	} else if err = space.outside(context.Background(), os.Stdin, argv, userEnv()); err == nil {
+		return 0
+	}
 	log.Error("start login", "op", "login", "err", err)
 	return 1
 }

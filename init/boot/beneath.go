@@ -1,0 +1,124 @@
+package boot
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+)
+
+// servedPoll is how often a session beneath CFS checks whether its disks must become read-only.
+const servedPoll = 50 * time.Millisecond
+
+// Beneath describes the node that exports its own root by CFS. A session there that cannot enter the process space
+// sees the disks directly. CFS would miss or overwrite its writes, so it gets the disks read-only.
+type Beneath struct {
+	// Served reports whether CFS serves the disks or may start to at any moment.
+	Served func() bool
+	// Writable lists the directories that nobody uses through CFS.
+	Writable []string
+	// DaemonMounts is the directory with the mounts of the cfs daemon, which a session must not keep busy.
+	DaemonMounts string
+}
+
+// run runs the session cmd in a mount namespace of its own, and waits for it. The console is the last resort for
+// repairs, so the session also runs, with a warning, if the disks cannot be protected.
+func (b *Beneath) run(cmd *exec.Cmd) error {
+	return sys.OnThread(func() error {
+		last := ""
+		say := func(text string) {
+			if text != last {
+				last = text
+				_, _ = fmt.Fprintf(cmd.Stderr, "%s\r\n", text)
+			}
+		}
+		warn := func(err error) {
+			say("Write no files in this login: CFS may miss or overwrite them (" + cut(err.Error()) + ").")
+		}
+		disks, err := b.isolate()
+		if err != nil {
+			warn(err)
+			return cmd.Run()
+		}
+		protect := func() bool {
+			if !b.Served() {
+				return false
+			}
+			err := makeReadOnly(disks)
+			if err != nil {
+				warn(err)
+			}
+			return err == nil
+		}
+		protected := protect()
+		say("This login bypasses CFS, so its disks are read-only once this machine is a node. " +
+			"To write, log in again or use `onnode`; for repairs, `mount -o remount,bind,rw /`.")
+		if err := cmd.Start(); err != nil {
+			return err
+		}
+		ended := make(chan error, 1)
+		go func() { ended <- cmd.Wait() }()
+		for ; !protected; protected = protect() {
+			select {
+			case err := <-ended:
+				return err
+			case <-time.After(servedPoll):
+			}
+		}
+		return <-ended
+	})
+}
+
+// isolate gives the calling thread a mount namespace, and returns the mount points of the disks that CFS may serve.
+func (b *Beneath) isolate() (disks []string, err error) {
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return nil, os.NewSyscallError("unshare", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return nil, os.NewSyscallError("mount", err)
+	}
+	_ = unix.Unmount(b.DaemonMounts, unix.MNT_DETACH) // it is missing until the daemon starts
+	table, err := os.ReadFile("/proc/thread-self/mountinfo")
+	for _, m := range proc.Mounts(string(table)) {
+		if slices.Contains([]string{"ext2", "ext3", "ext4", "xfs", "btrfs"}, m.Kind) &&
+			!slices.ContainsFunc(b.Writable, func(dir string) bool { return strings.HasPrefix(m.Dir+"/", dir+"/") }) {
+			disks = append(disks, m.Dir)
+		}
+	}
+	for _, dir := range b.Writable {
+		err = errors.Join(err, os.MkdirAll(dir, 0o700), unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, ""))
+	}
+	return disks, err
+}
+
+// makeReadOnly makes mounts read-only, but not their file systems. It fails while a file is open for writing.
+func makeReadOnly(dirs []string) (failed error) {
+	for _, dir := range dirs {
+		err := unix.MountSetattr(unix.AT_FDCWD, dir, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+		if err != nil {
+			failed = errors.Join(failed, fmt.Errorf("make %s read-only: %w", dir, err))
+		}
+	}
+	return failed
+}
+
+// outside runs a session outside the process space on a terminal, and waits for it.
+func (s Space) outside(ctx context.Context, tty *os.File, argv, env []string) error {
+	if s.Beneath == nil {
+		return onTerminal(ctx, tty, argv, env)
+	}
+	cmd := terminalCommand(ctx, tty, argv, env)
+	if err := s.Beneath.run(cmd); cmd.ProcessState == nil {
+		return err
+	}
+	return nil
+}
