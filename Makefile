@@ -213,6 +213,7 @@ install: build man ## the program, its links, man pages, completions, a unit for
 		ln -sfn ssi.fish $(DESTDIR)$(SHARE)/fish/vendor_completions.d/$$name.fish; done
 	install -m 0644 README.md CHANGELOG.md LICENSE docs/*.md docs/ssi.toml docs/grafana.json docs/web.png $(DESTDIR)$(SHARE)/doc/ssi/
 	for file in $$(cd packaging && find etc usr -type f); do install -D -m 0644 packaging/$$file $(DESTDIR)/$$file; done
+	chmod 0755 $(DESTDIR)/usr/sbin/umount.fuse.cfs
 	install -D -m 0644 packaging/ssi.service $(DESTDIR)$(PREFIX)/lib/systemd/system/ssi.service
 	install -d $(DESTDIR)/etc/ssi/nodeup.d $(DESTDIR)/etc/ssi/nodedown.d
 	test -e $(DESTDIR)/etc/ssi/ssi.toml || install -m 0644 docs/ssi.toml $(DESTDIR)/etc/ssi/ssi.toml

@@ -35,18 +35,25 @@ func TestMachinesDurable(t *testing.T) {
 		count: 2, voters: 1, files: map[string]string{"srv/tar": migratedTar, "srv/fakeroot": remoteFakeroot, "srv/store.py": storeAndSync}})
 	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Disks = append(s.Disks, data) })
 	m.foundInCFS()
+	m.until(m.first, seldom+"systemctl is-system-running", "running")
+	m.run(m.first, "mkdir /srv/d && mount /dev/vdb /srv/d")
+	m.until(m.first, seldom+"findmnt -no FSTYPE /srv/d", "fuse.cfs")
 	second := m.directNode(2)
 	second.Start()
-	m.run(m.first, "mkdir /srv/d && mount /dev/vdb /srv/d")
-	m.until(m.first, "sleep 2; ssi onnode 2 findmnt -no FSTYPE /srv/d", "fuse.cfs")
-	m.shell(second)
+	second.Say("msg=serving")
+	m.until(m.first, seldom+"ssi onnode 2 findmnt -no FSTYPE /srv/d", "fuse.cfs")
+	second.Type("") // for a shell
+	second.Say(`# $`)
+	m.until(second, seldom+"systemctl is-system-running", "running")
 
 	const service = "systemd-run --quiet --wait -p DefaultDependencies=no "
-	m.until(second, service+"grep -q 'Seccomp:.0' /proc/self/status && echo unfiltered", "unfiltered")
-	for _, call := range []string{"sync", "sync -f /srv/d", "pkill -9 -xf ssi.cfs; sync", "pkill -9 -xf ssi.cfs; sync -f /srv/d"} {
+	m.run(second, service+"grep -q Seccomp:.0 /proc/self/status") // no call of a service is caught
+	for _, call := range []string{"sync", "sync -f /srv/d", "pkill -9 -xf ssi.cfs; sync", "pkill -9 -xf ssi.cfs; sync -f /srv/d",
+		"umount /srv/d"} {
 		m.run(second, service+`sh -ec 'echo "`+call+`" >/srv/d/file; `+call+"'")
 		onDisk(t, data.Path, "file", call)
 	}
+	m.until(second, "findmnt -no FSTYPE /srv/d", "fuse.cfs") // only its server unmounts it for good
 	m.run(second, "python3 /srv/store.py >/run/mapper & true")
 	m.until(second, "cat /run/mapper", "syncfs 0")
 	onDisk(t, data.Path, "small", "saved")

@@ -14,7 +14,7 @@ import (
 
 // The minor device numbers of CFS. They lie above those that a machine normally uses at the time of the mount. All
 // versions must agree on them.
-const rootMinor, firstDiskMinor, diskMinors = 512, 2048, 4096
+const rootMinor, firstDiskMinor, diskMinors = 512, 1024, 4096
 
 // Minor returns the minor number of the file system's st_dev on every machine. It follows from the name, because the
 // first node mounts its disks before it can ask the cluster.

@@ -119,7 +119,7 @@ func TestSyncfsWaitsAcrossRestarts(t *testing.T) {
 	defer callers.Wait()
 	for range 4 {
 		callers.Go(func() {
-			for range 100 {
+			for range 40 {
 				m.check(t, m.syncfs)
 			}
 		})

@@ -28,12 +28,20 @@ func installHooks(ctx context.Context, env Env, root string) error {
 		if err := to.MkdirAll(path.Dir(name), 0o755); err != nil {
 			return err
 		}
-		return to.WriteFile(name, content, 0o644)
+		return to.WriteFile(name, content, hookMode(name))
 	}); err != nil {
 		return fmt.Errorf("install into %s: %w", root, err)
 	}
 	updatePAM(ctx, env, root)
 	return nil
+}
+
+// hookMode returns the permissions of a file of Env.Files, which does not record them.
+func hookMode(name string) fs.FileMode {
+	if path.Dir(name) == "usr/sbin" {
+		return 0o755
+	}
+	return 0o644
 }
 
 // updatePAM has the system in root use the profile of ssi for PAM if that is there, and forget it otherwise. People

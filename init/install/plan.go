@@ -146,7 +146,8 @@ func programItems(d *disk, o Options) ([]item, error) {
 				return err
 			}
 			content, err := fs.ReadFile(o.Files, name)
-			items = append(items, item{kind: kindFile, path: path.Join("/", name), content: content, mode: 0o644})
+			items = append(items, item{kind: kindFile, path: path.Join("/", name), content: content,
+				mode: hookMode(name)})
 			return err
 		}); err != nil {
 			return nil, err
