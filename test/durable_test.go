@@ -59,7 +59,7 @@ func TestCFSDurable(t *testing.T) {
 		t.Errorf("%s bytes are in the journal after sync", got)
 	}
 
-	c.behind(3, "mapper", "python3 -c '"+storeAndSync+"' || true")
+	c.behind(3, "mapper", "/usr/bin/python3 -c '"+storeAndSync+"' || true")
 	c.userSees(3, "cat /run/mapper", "syncfs 0")
 	onDisk(t, image, "small", "saved")
 	onDisk(t, image, "large", "saved")
@@ -68,7 +68,7 @@ func TestCFSDurable(t *testing.T) {
 	c.user(3, "read pid _ </run/mapper; kill $pid")
 	c.ends(3, "mapper")
 	c.user(2, `for who in "setpriv --reuid=65534" "unshare -Ur"; do
-	$who python3 -c 'import ctypes; assert ctypes.CDLL(None).umount(b"/srv/d") == -1'
+	$who /usr/bin/python3 -c 'import ctypes; assert ctypes.CDLL(None).umount(b"/srv/d") == -1'
 done
 unshare -m umount /srv/d; test -e /srv/d/file`)
 

@@ -24,8 +24,8 @@
 //
 // # The end
 //
-// SIGTERM ends the role as a crash does, unless the machine ends (keeper.EndMark). Then the clients have leaveTime to
-// get all stored, the servers close, and the kept files are dropped.
+// SIGTERM ends the role as a crash does, unless the machine ends (keeper.EndMark). Then the clients store their
+// data, the servers close, and the kept files are dropped. A client that gives up records the loss (leave.go).
 //
 // # Goroutines and locks
 //
