@@ -2,8 +2,10 @@ package client
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -19,6 +21,9 @@ const (
 	keptSyncHook = ".sync"
 	// flushPoll is the longest time for which Flush misses a change of the state that it waits for.
 	flushPoll = 20 * time.Millisecond
+	// The flags and the handle of the files that writeMapped opens. Other handles are request numbers, which are even.
+	flushFlags  = unix.O_RDONLY | unix.O_NONBLOCK | unix.O_NOATIME
+	flushHandle = 1
 )
 
 // durability is the state behind sync(2) and syncfs(2).
@@ -69,29 +74,46 @@ func (c *Client) collectPages(ctx context.Context) error {
 		for n := range writable {
 			if n.twin != nil {
 				c.writeBack(n.twin)
-			} else if n.paged {
-				c.invalidatePages(n, 0, 0)
-				c.drain(n)
+			} else if n.paged || n.revoking {
+				c.writeMapped(n)
 			}
 		}
 		done = true
 		c.changed.wake()
 	})
-	if err := c.until(ctx, func() bool { return done }); err != nil {
-		return err
+	return c.until(ctx, func() bool { return done })
+}
+
+// writeMapped has the kernel write the dirty pages of a file in the first mount. It uses fsync(2), which unlike an
+// invalidation keeps the pages cached. It releases Client.mu.
+func (c *Client) writeMapped(n *node) {
+	synced := false
+	c.look(n, func(path int) {
+		if fd, err := unix.Open("/proc/self/fd/"+strconv.Itoa(path), flushFlags|unix.O_CLOEXEC, 0); err == nil {
+			synced = errors.Join(unix.Fsync(fd), unix.Close(fd)) == nil
+		}
+	})
+	if !synced { // for example, a program holds a lease on the file
+		c.invalidatePages(n, 0, 0)
+		c.drain(n)
 	}
-	var blocked []*request // write-backs that wait for room in the log
-	for q := range c.waiting {
-		if q.Op == fuse.Write && q.IO().How&fuse.WriteCache != 0 {
-			blocked = append(blocked, q)
+}
+
+// answerWriteMapped answers r and returns true if writeMapped has caused it.
+func (c *Client) answerWriteMapped(r *fuse.Request) bool {
+	switch {
+	case (r.Op == fuse.Fsync || r.Op == fuse.Release) && r.CloseIn().Handle == flushHandle:
+		r.Error(0)
+		return true
+	case r.Op == fuse.Open && r.OpenIn().Flags&flushFlags == flushFlags:
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		if c.own[r.PID] {
+			r.Opened(fuse.Opened{Handle: flushHandle, How: fuse.OpenDirect | fuse.OpenKeepCache | fuse.OpenNoFlush})
+			return true
 		}
 	}
-	for _, q := range blocked {
-		if err := c.until(ctx, func() bool { _, waits := c.waiting[q]; return !waits }); err != nil {
-			return err
-		}
-	}
-	return nil
+	return false
 }
 
 // awaitStable requests checkpoints until the server's disk has all changes that are in the log now. One reply is not
@@ -144,7 +166,7 @@ func (c *Client) newSyncHook() *synchook.Hook {
 
 // handleFirst answers a request of the first mount.
 func (c *Client) handleFirst(r *fuse.Request) {
-	if c.syncHook == nil || !c.syncHook.Handle(r) {
+	if (c.syncHook == nil || !c.syncHook.Handle(r)) && !c.answerWriteMapped(r) {
 		c.handle(r)
 	}
 }
