@@ -42,7 +42,7 @@ func (r *Root) Syncfs(ctx context.Context, device string) error {
 	return err
 }
 
-// Unmount handles umount2(2) by the privileged thread tid. It flushes a disk that is shared by CFS. If the call removes
+// Unmount handles umount2(2) by the privileged thread tid. It flushes a disk shared by CFS. If the call removes
 // the last mount of a disk that this node serves, Unmount also executes it, and waits until the disk is released.
 func (r *Root) Unmount(ctx context.Context, tid int, path string, flags int) (done bool, err error) {
 	const impatient = unix.MNT_DETACH | unix.MNT_FORCE

@@ -30,7 +30,8 @@ func (r *Root) publishUnsaved(ctx context.Context) {
 		}
 		all = append(all, text...)
 	}
-	if len(records) > 0 && r.Cluster.Serving().Load().OK && r.write(ctx, registry.PutOp(r.unsavedKey(), all, 0)) == nil {
+	if len(records) > 0 && r.Cluster.Serving().Load().OK &&
+		r.write(ctx, registry.PutOp(r.unsavedKey(), all, 0)) == nil {
 		for _, path := range records {
 			_ = os.Remove(path) // or it is published again
 		}
@@ -55,7 +56,7 @@ func deviceClash(mounts []cfsd.Mount) api.PartInfo {
 	for _, m := range mounts {
 		if other, taken := dirs[m.Minor()]; taken && other != m.Dir {
 			return api.PartInfo{Todo: "unmount both, and mount one of them on another directory",
-				Wrong: fmt.Sprintf("%s and %s need the same device number, so st_dev differs between nodes", other, m.Dir)}
+				Wrong: fmt.Sprintf("%s and %s need the same device number: st_dev differs by node", other, m.Dir)}
 		}
 		dirs[m.Minor()] = m.Dir
 	}

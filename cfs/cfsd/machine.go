@@ -40,7 +40,7 @@ func openClient(m Mount, config client.Config) (*client.Client, error) {
 		return nil, err
 	}
 	if got, err := fuse.Minor(c.Mount()); err == nil && got != config.Minor {
-		config.Log.Warn("the device number differs between nodes, which migrated programs notice; restart this machine",
+		config.Log.Warn("st_dev differs between nodes, which migrated programs notice; restart this machine",
 			"op", "cfs", "minor", got, "want", config.Minor)
 	}
 	return c, nil

@@ -1,7 +1,7 @@
 // Package synchook makes sync(2) and syncfs(2) wait for the server of a FUSE file system. The kernel sends FUSE_SYNCFS
 // only to virtiofs and, since Linux 6.18, to fuseblk mounts.
 //
-// Hook keeps a hidden inode of the mount dirty. The kernel writes dirty inodes with a SETATTR request, and syncfs waits
+// Hook keeps a hidden inode of the mount dirty. The kernel writes dirty inodes with SETATTR, and syncfs waits
 // for the reply. So does sync on Linux 6.12. Newer kernels do not wait in sync, so Listener adds an empty fuseblk
 // mount that receives FUSE_SYNCFS. See docs/decisions/0054-sync.md.
 //
