@@ -17,7 +17,7 @@
 // getrusage(2) and times(2) are caught for the few processes whose CPU time the kernel does not know; Quick lets all
 // others go on.
 //
-// statfs(2) and fstatfs(2) are caught for one answer: what stands at /proc is told to be a procfs (statfs.go). What
+// statfs(2) and fstatfs(2) are caught to report /proc as a procfs and /dev/shm as a tmpfs (statfs.go). What
 // stands for a process elsewhere has a high descriptor, so that signals by other ones stay in the kernel
 // (directory.go).
 //

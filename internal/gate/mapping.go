@@ -6,8 +6,6 @@ import (
 	"strconv"
 
 	"golang.org/x/sys/unix"
-
-	"ssi/internal/call"
 )
 
 // Of the mappings that are caught the Desk is told only those of one file system: that whose device number the link
@@ -24,12 +22,7 @@ func Device(dir int, path string) (string, error) {
 
 // mapsShared reports whether a call of mmap(2) is for the Desk.
 func (c *caught) mapsShared() bool {
-	theirs, err := os.Readlink(call.MappedLink)
-	if err != nil {
-		return false
-	}
-	device, _ := Device(c.g.ids.dir, strconv.Itoa(int(c.n.TID))+"/fd/"+strconv.Itoa(int(int32(c.n.Args[4]))))
-	return device == theirs
+	return onShm(c.g.ids.dir, strconv.Itoa(int(c.n.TID))+"/fd/"+strconv.Itoa(int(int32(c.n.Args[4]))))
 }
 
 // gconvSize is the length of the one file that most programs map as shared: the C library's list of character sets,

@@ -24,7 +24,7 @@ func aboutPath(row *call.Call) bool {
 	return row.Class == call.Path || row.Class == call.Open || row.Class == call.Directory
 }
 
-// look ends a call about a path. All but those about the clusterwide /proc are the kernel's.
+// look ends a call about a path. All but those about the clusterwide /proc and /dev/shm are the kernel's.
 func (c *caught) look(row *call.Call, again bool) {
 	select {
 	case c.g.looks <- struct{}{}:
@@ -49,25 +49,33 @@ func (c *caught) look(row *call.Call, again bool) {
 
 // fileSystem ends a statfs(2) or fstatfs(2).
 func (c *caught) fileSystem(f *frame, m *taskMemory) {
-	proc := m.proc + "/root/proc"
-	if f.row.Class == call.Open && !sameDevice(m.proc+"/fd/"+strconv.Itoa(int(int32(f.args[0]))), proc) ||
-		f.row.Class == call.Path && !namesProc(m, f.args[0]) {
-		c.goOn()
-		return
-	}
 	var fs unix.Statfs_t
-	if err := unix.Statfs(proc, &fs); err != nil || fs.Type != unix.FUSE_SUPER_MAGIC || c.valid() != nil {
+	switch {
+	case statProc(f, m, &fs):
+		fs.Type = unix.PROC_SUPER_MAGIC
+	case c.statShm(f, m, &fs):
+		fs.Type = unix.TMPFS_MAGIC
+	default:
 		c.goOn()
 		return
 	}
-	fs.Type = unix.PROC_SUPER_MAGIC
 	out, err := binary.Append(nil, binary.LittleEndian, &fs)
-	if err != nil {
+	if err != nil || c.valid() != nil {
 		c.goOn()
 		return
 	}
 	f.outSize = len(out)
 	c.conclude(f, m, &call.Outcome{Reply: call.Reply{Out: out}})
+}
+
+// statProc executes a statfs(2) or fstatfs(2) if it is about the cluster-wide /proc, and reports whether it has.
+func statProc(f *frame, m *taskMemory, fs *unix.Statfs_t) bool {
+	proc := m.proc + "/root/proc"
+	if f.row.Class == call.Open && !sameDevice(m.proc+"/fd/"+strconv.Itoa(int(int32(f.args[0]))), proc) ||
+		f.row.Class == call.Path && !namesProc(m, f.args[0]) {
+		return false
+	}
+	return unix.Statfs(proc, fs) == nil && fs.Type == unix.FUSE_SUPER_MAGIC
 }
 
 // sameDevice reports whether two paths lead to one file system. No server is asked.
