@@ -1,0 +1,21 @@
+package iod
+
+import "ssi/internal/id"
+
+// Session identifies the Life of a peer by a value that can be stored across restarts of the daemon. It changes when
+// either node is declared dead.
+type Session struct{ Own, Peer id.Incarnation }
+
+// Session returns the current session with node n. The session of this node with itself never changes. known is false
+// until the daemon has learned the membership.
+func (h *Host) Session(n id.Node) (s Session, known bool) {
+	if n == h.Self {
+		return Session{}, true
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if peer := h.plan.Peers[n]; peer.Member {
+		s = Session{Own: h.plan.Life, Peer: peer.Incarnation}
+	}
+	return s, h.plan.Peers != nil
+}
