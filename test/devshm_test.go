@@ -10,8 +10,14 @@ import (
 // TestDevShm: what users make in /dev/shm is the same file on all nodes.
 func TestDevShm(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3, "sysv.py", "devshm.py")
+	c := startMoving(t, 3, "sysv.py", "devshm.py", "shmlocks.py", "shmtmpfs.py")
 	c.each("as on Linux", func(c *cluster) { c.asOnLinux("devshm.py") })
+	c.each("locks", func(c *cluster) { c.asOnLinux("shmlocks.py") })
+	c.each("locks of services", shmServiceLocks)
+	c.each("a lock holder stays", shmLockHolderStays)
+	c.each("like tmpfs", func(c *cluster) { c.asOnLinux("shmtmpfs.py") })
+	c.each("differential", shmDifferential)
+	c.each("pjdfstest", shmPjdfstest)
 	c.each("one name", func(c *cluster) {
 		c.stock(nil, `for n in 1 2 3 1; do onnode $n sh -c 'set -C; for i in $(seq 50); do (: >/dev/shm/$i) 2>/dev/null && echo; done' & done |
 wc -l; ls /dev/shm | wc -l; rm /dev/shm/*`, "^50\n50\n$")
@@ -21,6 +27,8 @@ wc -l; ls /dev/shm | wc -l; rm /dev/shm/*`, "^50\n50\n$")
 rm -r own dir all`, "^all\nall\ndir\nown\n$")
 	})
 	c.each("roles die", shmRolesDie)
+	c.each("locks outlive daemons", shmLocksOutliveDaemons)
+	c.each("a lock holder is cut off", shmLockHolderCutOff)
 	c.each("a node dies", func(c *cluster) {
 		c.user(3, "echo text >/dev/shm/lost")
 		c.behind(1, "reader", "exec 3</dev/shm/lost; touch /run/open; while test -e /dev/shm/lost; do sleep 0.05; done; ! cat <&3; echo new >/dev/shm/lost")

@@ -24,19 +24,25 @@ const (
 )
 
 type Request struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Op            uint32                 `protobuf:"varint,1,opt,name=op,proto3" json:"op,omitempty"`     // enum fuse_opcode
-	Node          uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"` // the file, or the directory of name
-	Name          []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
-	Node2         uint64                 `protobuf:"varint,4,opt,name=node2,proto3" json:"node2,omitempty"` // the directory of name2
-	Name2         []byte                 `protobuf:"bytes,5,opt,name=name2,proto3" json:"name2,omitempty"`
-	Flags         uint32                 `protobuf:"varint,6,opt,name=flags,proto3" json:"flags,omitempty"` // of the operation; FATTR_ flags of Setattr
-	Offset        uint64                 `protobuf:"varint,7,opt,name=offset,proto3" json:"offset,omitempty"`
-	Size          uint64                 `protobuf:"varint,8,opt,name=size,proto3" json:"size,omitempty"`
-	Data          []byte                 `protobuf:"bytes,9,opt,name=data,proto3" json:"data,omitempty"`
-	Attr          *Attr                  `protobuf:"bytes,10,opt,name=attr,proto3" json:"attr,omitempty"` // of Setattr
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Op     uint32                 `protobuf:"varint,1,opt,name=op,proto3" json:"op,omitempty"`     // enum fuse_opcode
+	Node   uint64                 `protobuf:"varint,2,opt,name=node,proto3" json:"node,omitempty"` // the file, or the directory of name
+	Name   []byte                 `protobuf:"bytes,3,opt,name=name,proto3" json:"name,omitempty"`
+	Node2  uint64                 `protobuf:"varint,4,opt,name=node2,proto3" json:"node2,omitempty"` // the directory of name2
+	Name2  []byte                 `protobuf:"bytes,5,opt,name=name2,proto3" json:"name2,omitempty"`
+	Flags  uint32                 `protobuf:"varint,6,opt,name=flags,proto3" json:"flags,omitempty"` // of the operation; FATTR_ flags of Setattr
+	Offset uint64                 `protobuf:"varint,7,opt,name=offset,proto3" json:"offset,omitempty"`
+	Size   uint64                 `protobuf:"varint,8,opt,name=size,proto3" json:"size,omitempty"`
+	Data   []byte                 `protobuf:"bytes,9,opt,name=data,proto3" json:"data,omitempty"`
+	Attr   *Attr                  `protobuf:"bytes,10,opt,name=attr,proto3" json:"attr,omitempty"` // of Setattr
+	Lock   *Lock                  `protobuf:"bytes,11,opt,name=lock,proto3" json:"lock,omitempty"`
+	Tag    uint64                 `protobuf:"varint,12,opt,name=tag,proto3" json:"tag,omitempty"` // identifies a lock request among those of its node
+	// The sender of a lock request raises the epoch when it starts and after each failed call. The home rejects lower
+	// epochs than it has seen, so that an abandoned request cannot undo a later one.
+	Epoch          uint64 `protobuf:"varint,13,opt,name=epoch,proto3" json:"epoch,omitempty"`
+	KillPrivileges bool   `protobuf:"varint,14,opt,name=kill_privileges,json=killPrivileges,proto3" json:"kill_privileges,omitempty"` // a Write clears the set-user-ID and set-group-ID bits
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
 }
 
 func (x *Request) Reset() {
@@ -139,6 +145,118 @@ func (x *Request) GetAttr() *Attr {
 	return nil
 }
 
+func (x *Request) GetLock() *Lock {
+	if x != nil {
+		return x.Lock
+	}
+	return nil
+}
+
+func (x *Request) GetTag() uint64 {
+	if x != nil {
+		return x.Tag
+	}
+	return 0
+}
+
+func (x *Request) GetEpoch() uint64 {
+	if x != nil {
+		return x.Epoch
+	}
+	return 0
+}
+
+func (x *Request) GetKillPrivileges() bool {
+	if x != nil {
+		return x.KillPrivileges
+	}
+	return false
+}
+
+type Lock struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Owner         uint64                 `protobuf:"varint,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Start         uint64                 `protobuf:"varint,2,opt,name=start,proto3" json:"start,omitempty"`
+	End           uint64                 `protobuf:"varint,3,opt,name=end,proto3" json:"end,omitempty"` // inclusive
+	Pid           uint32                 `protobuf:"varint,4,opt,name=pid,proto3" json:"pid,omitempty"`
+	Type          uint32                 `protobuf:"varint,5,opt,name=type,proto3" json:"type,omitempty"` // lock.Type
+	Flock         bool                   `protobuf:"varint,6,opt,name=flock,proto3" json:"flock,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Lock) Reset() {
+	*x = Lock{}
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Lock) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Lock) ProtoMessage() {}
+
+func (x *Lock) ProtoReflect() protoreflect.Message {
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Lock.ProtoReflect.Descriptor instead.
+func (*Lock) Descriptor() ([]byte, []int) {
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *Lock) GetOwner() uint64 {
+	if x != nil {
+		return x.Owner
+	}
+	return 0
+}
+
+func (x *Lock) GetStart() uint64 {
+	if x != nil {
+		return x.Start
+	}
+	return 0
+}
+
+func (x *Lock) GetEnd() uint64 {
+	if x != nil {
+		return x.End
+	}
+	return 0
+}
+
+func (x *Lock) GetPid() uint32 {
+	if x != nil {
+		return x.Pid
+	}
+	return 0
+}
+
+func (x *Lock) GetType() uint32 {
+	if x != nil {
+		return x.Type
+	}
+	return 0
+}
+
+func (x *Lock) GetFlock() bool {
+	if x != nil {
+		return x.Flock
+	}
+	return false
+}
+
 type Reply struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Errno         uint32                 `protobuf:"varint,1,opt,name=errno,proto3" json:"errno,omitempty"`
@@ -146,13 +264,14 @@ type Reply struct {
 	Data          []byte                 `protobuf:"bytes,3,opt,name=data,proto3" json:"data,omitempty"`
 	Count         uint64                 `protobuf:"varint,4,opt,name=count,proto3" json:"count,omitempty"`
 	Names         []*Name                `protobuf:"bytes,5,rep,name=names,proto3" json:"names,omitempty"`
+	Locks         []*Lock                `protobuf:"bytes,6,rep,name=locks,proto3" json:"locks,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Reply) Reset() {
 	*x = Reply{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -164,7 +283,7 @@ func (x *Reply) String() string {
 func (*Reply) ProtoMessage() {}
 
 func (x *Reply) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[1]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -177,7 +296,7 @@ func (x *Reply) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Reply.ProtoReflect.Descriptor instead.
 func (*Reply) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{1}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{2}
 }
 
 func (x *Reply) GetErrno() uint32 {
@@ -215,6 +334,13 @@ func (x *Reply) GetNames() []*Name {
 	return nil
 }
 
+func (x *Reply) GetLocks() []*Lock {
+	if x != nil {
+		return x.Locks
+	}
+	return nil
+}
+
 type Attr struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Node          uint64                 `protobuf:"varint,1,opt,name=node,proto3" json:"node,omitempty"`
@@ -228,13 +354,14 @@ type Attr struct {
 	Atime         *Time                  `protobuf:"bytes,9,opt,name=atime,proto3" json:"atime,omitempty"`
 	Mtime         *Time                  `protobuf:"bytes,10,opt,name=mtime,proto3" json:"mtime,omitempty"`
 	Ctime         *Time                  `protobuf:"bytes,11,opt,name=ctime,proto3" json:"ctime,omitempty"`
+	Btime         *Time                  `protobuf:"bytes,12,opt,name=btime,proto3" json:"btime,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Attr) Reset() {
 	*x = Attr{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -246,7 +373,7 @@ func (x *Attr) String() string {
 func (*Attr) ProtoMessage() {}
 
 func (x *Attr) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[2]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -259,7 +386,7 @@ func (x *Attr) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Attr.ProtoReflect.Descriptor instead.
 func (*Attr) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{2}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{3}
 }
 
 func (x *Attr) GetNode() uint64 {
@@ -339,6 +466,13 @@ func (x *Attr) GetCtime() *Time {
 	return nil
 }
 
+func (x *Attr) GetBtime() *Time {
+	if x != nil {
+		return x.Btime
+	}
+	return nil
+}
+
 type Time struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Seconds       int64                  `protobuf:"varint,1,opt,name=seconds,proto3" json:"seconds,omitempty"` // since 1970
@@ -349,7 +483,7 @@ type Time struct {
 
 func (x *Time) Reset() {
 	*x = Time{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -361,7 +495,7 @@ func (x *Time) String() string {
 func (*Time) ProtoMessage() {}
 
 func (x *Time) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[3]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -374,7 +508,7 @@ func (x *Time) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Time.ProtoReflect.Descriptor instead.
 func (*Time) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{3}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{4}
 }
 
 func (x *Time) GetSeconds() int64 {
@@ -401,7 +535,7 @@ type Name struct {
 
 func (x *Name) Reset() {
 	*x = Name{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -413,7 +547,7 @@ func (x *Name) String() string {
 func (*Name) ProtoMessage() {}
 
 func (x *Name) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[4]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -426,7 +560,7 @@ func (x *Name) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Name.ProtoReflect.Descriptor instead.
 func (*Name) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{4}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{5}
 }
 
 func (x *Name) GetName() []byte {
@@ -452,7 +586,7 @@ type Files struct {
 
 func (x *Files) Reset() {
 	*x = Files{}
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -464,7 +598,7 @@ func (x *Files) String() string {
 func (*Files) ProtoMessage() {}
 
 func (x *Files) ProtoReflect() protoreflect.Message {
-	mi := &file_ipc_devshm_devshm_proto_msgTypes[5]
+	mi := &file_ipc_devshm_devshm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -477,7 +611,7 @@ func (x *Files) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Files.ProtoReflect.Descriptor instead.
 func (*Files) Descriptor() ([]byte, []int) {
-	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{5}
+	return file_ipc_devshm_devshm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Files) GetNodes() []uint64 {
@@ -491,7 +625,7 @@ var File_ipc_devshm_devshm_proto protoreflect.FileDescriptor
 
 const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\n" +
-	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xed\x01\n" +
+	"\x17ipc/devshm/devshm.proto\x12\x0essi.ipc.devshm\"\xe8\x02\n" +
 	"\aRequest\x12\x0e\n" +
 	"\x02op\x18\x01 \x01(\rR\x02op\x12\x12\n" +
 	"\x04node\x18\x02 \x01(\x04R\x04node\x12\x12\n" +
@@ -503,13 +637,25 @@ const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\x04size\x18\b \x01(\x04R\x04size\x12\x12\n" +
 	"\x04data\x18\t \x01(\fR\x04data\x12(\n" +
 	"\x04attr\x18\n" +
-	" \x01(\v2\x14.ssi.ipc.devshm.AttrR\x04attr\"\x9d\x01\n" +
+	" \x01(\v2\x14.ssi.ipc.devshm.AttrR\x04attr\x12(\n" +
+	"\x04lock\x18\v \x01(\v2\x14.ssi.ipc.devshm.LockR\x04lock\x12\x10\n" +
+	"\x03tag\x18\f \x01(\x04R\x03tag\x12\x14\n" +
+	"\x05epoch\x18\r \x01(\x04R\x05epoch\x12'\n" +
+	"\x0fkill_privileges\x18\x0e \x01(\bR\x0ekillPrivileges\"\x80\x01\n" +
+	"\x04Lock\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\x04R\x05owner\x12\x14\n" +
+	"\x05start\x18\x02 \x01(\x04R\x05start\x12\x10\n" +
+	"\x03end\x18\x03 \x01(\x04R\x03end\x12\x10\n" +
+	"\x03pid\x18\x04 \x01(\rR\x03pid\x12\x12\n" +
+	"\x04type\x18\x05 \x01(\rR\x04type\x12\x14\n" +
+	"\x05flock\x18\x06 \x01(\bR\x05flock\"\xc9\x01\n" +
 	"\x05Reply\x12\x14\n" +
 	"\x05errno\x18\x01 \x01(\rR\x05errno\x12(\n" +
 	"\x04attr\x18\x02 \x01(\v2\x14.ssi.ipc.devshm.AttrR\x04attr\x12\x12\n" +
 	"\x04data\x18\x03 \x01(\fR\x04data\x12\x14\n" +
 	"\x05count\x18\x04 \x01(\x04R\x05count\x12*\n" +
-	"\x05names\x18\x05 \x03(\v2\x14.ssi.ipc.devshm.NameR\x05names\"\xac\x02\n" +
+	"\x05names\x18\x05 \x03(\v2\x14.ssi.ipc.devshm.NameR\x05names\x12*\n" +
+	"\x05locks\x18\x06 \x03(\v2\x14.ssi.ipc.devshm.LockR\x05locks\"\xd8\x02\n" +
 	"\x04Attr\x12\x12\n" +
 	"\x04node\x18\x01 \x01(\x04R\x04node\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x04R\x04size\x12\x16\n" +
@@ -522,7 +668,8 @@ const file_ipc_devshm_devshm_proto_rawDesc = "" +
 	"\x05atime\x18\t \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05atime\x12*\n" +
 	"\x05mtime\x18\n" +
 	" \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05mtime\x12*\n" +
-	"\x05ctime\x18\v \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05ctime\"6\n" +
+	"\x05ctime\x18\v \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05ctime\x12*\n" +
+	"\x05btime\x18\f \x01(\v2\x14.ssi.ipc.devshm.TimeR\x05btime\"6\n" +
 	"\x04Time\x12\x18\n" +
 	"\aseconds\x18\x01 \x01(\x03R\aseconds\x12\x14\n" +
 	"\x05nanos\x18\x02 \x01(\x03R\x05nanos\"D\n" +
@@ -547,32 +694,36 @@ func file_ipc_devshm_devshm_proto_rawDescGZIP() []byte {
 	return file_ipc_devshm_devshm_proto_rawDescData
 }
 
-var file_ipc_devshm_devshm_proto_msgTypes = make([]protoimpl.MessageInfo, 6)
+var file_ipc_devshm_devshm_proto_msgTypes = make([]protoimpl.MessageInfo, 7)
 var file_ipc_devshm_devshm_proto_goTypes = []any{
 	(*Request)(nil), // 0: ssi.ipc.devshm.Request
-	(*Reply)(nil),   // 1: ssi.ipc.devshm.Reply
-	(*Attr)(nil),    // 2: ssi.ipc.devshm.Attr
-	(*Time)(nil),    // 3: ssi.ipc.devshm.Time
-	(*Name)(nil),    // 4: ssi.ipc.devshm.Name
-	(*Files)(nil),   // 5: ssi.ipc.devshm.Files
+	(*Lock)(nil),    // 1: ssi.ipc.devshm.Lock
+	(*Reply)(nil),   // 2: ssi.ipc.devshm.Reply
+	(*Attr)(nil),    // 3: ssi.ipc.devshm.Attr
+	(*Time)(nil),    // 4: ssi.ipc.devshm.Time
+	(*Name)(nil),    // 5: ssi.ipc.devshm.Name
+	(*Files)(nil),   // 6: ssi.ipc.devshm.Files
 }
 var file_ipc_devshm_devshm_proto_depIdxs = []int32{
-	2, // 0: ssi.ipc.devshm.Request.attr:type_name -> ssi.ipc.devshm.Attr
-	2, // 1: ssi.ipc.devshm.Reply.attr:type_name -> ssi.ipc.devshm.Attr
-	4, // 2: ssi.ipc.devshm.Reply.names:type_name -> ssi.ipc.devshm.Name
-	3, // 3: ssi.ipc.devshm.Attr.atime:type_name -> ssi.ipc.devshm.Time
-	3, // 4: ssi.ipc.devshm.Attr.mtime:type_name -> ssi.ipc.devshm.Time
-	3, // 5: ssi.ipc.devshm.Attr.ctime:type_name -> ssi.ipc.devshm.Time
-	2, // 6: ssi.ipc.devshm.Name.attr:type_name -> ssi.ipc.devshm.Attr
-	0, // 7: ssi.ipc.devshm.DevShm.Do:input_type -> ssi.ipc.devshm.Request
-	5, // 8: ssi.ipc.devshm.DevShm.Open:input_type -> ssi.ipc.devshm.Files
-	1, // 9: ssi.ipc.devshm.DevShm.Do:output_type -> ssi.ipc.devshm.Reply
-	5, // 10: ssi.ipc.devshm.DevShm.Open:output_type -> ssi.ipc.devshm.Files
-	9, // [9:11] is the sub-list for method output_type
-	7, // [7:9] is the sub-list for method input_type
-	7, // [7:7] is the sub-list for extension type_name
-	7, // [7:7] is the sub-list for extension extendee
-	0, // [0:7] is the sub-list for field type_name
+	3,  // 0: ssi.ipc.devshm.Request.attr:type_name -> ssi.ipc.devshm.Attr
+	1,  // 1: ssi.ipc.devshm.Request.lock:type_name -> ssi.ipc.devshm.Lock
+	3,  // 2: ssi.ipc.devshm.Reply.attr:type_name -> ssi.ipc.devshm.Attr
+	5,  // 3: ssi.ipc.devshm.Reply.names:type_name -> ssi.ipc.devshm.Name
+	1,  // 4: ssi.ipc.devshm.Reply.locks:type_name -> ssi.ipc.devshm.Lock
+	4,  // 5: ssi.ipc.devshm.Attr.atime:type_name -> ssi.ipc.devshm.Time
+	4,  // 6: ssi.ipc.devshm.Attr.mtime:type_name -> ssi.ipc.devshm.Time
+	4,  // 7: ssi.ipc.devshm.Attr.ctime:type_name -> ssi.ipc.devshm.Time
+	4,  // 8: ssi.ipc.devshm.Attr.btime:type_name -> ssi.ipc.devshm.Time
+	3,  // 9: ssi.ipc.devshm.Name.attr:type_name -> ssi.ipc.devshm.Attr
+	0,  // 10: ssi.ipc.devshm.DevShm.Do:input_type -> ssi.ipc.devshm.Request
+	6,  // 11: ssi.ipc.devshm.DevShm.Open:input_type -> ssi.ipc.devshm.Files
+	2,  // 12: ssi.ipc.devshm.DevShm.Do:output_type -> ssi.ipc.devshm.Reply
+	6,  // 13: ssi.ipc.devshm.DevShm.Open:output_type -> ssi.ipc.devshm.Files
+	12, // [12:14] is the sub-list for method output_type
+	10, // [10:12] is the sub-list for method input_type
+	10, // [10:10] is the sub-list for extension type_name
+	10, // [10:10] is the sub-list for extension extendee
+	0,  // [0:10] is the sub-list for field type_name
 }
 
 func init() { file_ipc_devshm_devshm_proto_init() }
@@ -586,7 +737,7 @@ func file_ipc_devshm_devshm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_ipc_devshm_devshm_proto_rawDesc), len(file_ipc_devshm_devshm_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   6,
+			NumMessages:   7,
 			NumExtensions: 0,
 			NumServices:   1,
 		},

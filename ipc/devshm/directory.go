@@ -2,11 +2,10 @@ package devshm
 
 import (
 	"bytes"
-	"context"
+	"cmp"
 	"errors"
 	"os"
 	"slices"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -16,9 +15,6 @@ import (
 	"ssi/internal/id"
 	"ssi/ipc/names"
 )
-
-// listTime is how long other nodes have to tell their files; those of a slower one are missing.
-const listTime = 2 * time.Second
 
 // elsewhere is the file that another node was found to have, or nil.
 func (s *Server) elsewhere(found names.Found) *Attr {
@@ -76,7 +72,7 @@ func (q request) lookup() error {
 func (q request) make() (err error) {
 	o := owner{q.UID, q.GID, unix.S_IFLNK}
 	if q.Op != fuse.Symlink {
-		o.mode = q.OpenIn().Mode
+		o.mode = q.inherit()
 	}
 	if q.Op == fuse.Mkdir {
 		o.mode |= unix.S_IFDIR
@@ -178,9 +174,12 @@ func (q request) rename() error {
 	}
 	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
 		Name2: []byte(q.Name2), Flags: to.Flags})
-	if err == nil && apart { // if that fails it is gone already, or its node is
-		_, _ = q.do(homeOf(replaced.GetNode()),
+	if err == nil && apart {
+		_, err = q.do(homeOf(replaced.GetNode()),
 			&Request{Op: uint32(fuse.Unlink), Node: to.Node, Name: []byte(q.Name2)})
+		if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESTALE) { // the file or its node is gone already
+			return nil
+		}
 	}
 	return err
 }
@@ -212,8 +211,7 @@ func (q request) list() error {
 	switch q.Op {
 	case fuse.Opendir:
 		defer s.mu.Unlock()
-		s.handles++
-		q.Opened(fuse.Opened{Handle: s.life | uint64(s.handles)})
+		q.Opened(fuse.Opened{Handle: s.newHandle()})
 		return nil
 	case fuse.Releasedir:
 		defer s.mu.Unlock()
@@ -235,7 +233,7 @@ func (q request) list() error {
 	l := q.Listing()
 	for i := in.Offset; i < uint64(len(all)); i++ {
 		a := all[i].GetAttr()
-		if !l.Add(&fuse.Dirent{Name: string(all[i].GetName()), Node: a.GetNode(), Off: i + 1,
+		if !l.Add(&fuse.Dirent{Name: string(all[i].GetName()), Node: s.inode(a.GetNode()), Off: i + 1,
 			Type: a.GetMode() & unix.S_IFMT}, nil) {
 			break
 		}
@@ -254,18 +252,21 @@ func (q request) listing() (all []*Name, err error) {
 		}
 	}
 	if q.Node == fuse.Root {
-		ctx, cancel := context.WithTimeout(q.ctx, listTime)
-		defer cancel()
-		theirs, _ := iod.All(q.s.host, func(n id.Node) (*Reply, error) {
+		theirs, err := iod.All(q.s.host, func(n id.Node) (*Reply, error) {
 			reply := &Reply{}
-			return reply, q.s.host.Call(ctx, n, methodDo, &Request{Op: uint32(fuse.Readdir)}, reply)
+			return reply, q.s.host.Call(q.ctx, n, methodDo, &Request{Op: uint32(fuse.Readdir)}, reply)
 		})
+		if err != nil {
+			return nil, unix.EIO
+		}
 		for _, reply := range theirs {
 			all = append(all, reply.GetNames()...)
 		}
 	}
 	slices.SortStableFunc(all, func(a, b *Name) int { return bytes.Compare(a.GetName(), b.GetName()) })
 	all = slices.CompactFunc(all, func(a, b *Name) bool { return bytes.Equal(a.GetName(), b.GetName()) })
-	self := &Attr{Node: q.Node, Mode: unix.S_IFDIR}
-	return append([]*Name{{Name: []byte("."), Attr: self}, {Name: []byte(".."), Attr: self}}, all...), err
+	parent, unknown := q.s.tmpfs.parent(q.Node)
+	dots := []*Name{{Name: []byte("."), Attr: &Attr{Node: q.Node, Mode: unix.S_IFDIR}},
+		{Name: []byte(".."), Attr: &Attr{Node: parent, Mode: unix.S_IFDIR}}}
+	return append(dots, all...), cmp.Or(err, unknown)
 }

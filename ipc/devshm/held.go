@@ -32,10 +32,11 @@ type held struct {
 type file struct {
 	*os.File
 	box     *keeper.Box
-	backing int32 // all opens of a file must pass through to the same
+	backing int32 // all opens of a file must pass through to the same; 0 unless it is a regular file
 	opens   int
 	others  map[context.Context]func() bool // the lives of the nodes that have it open, and who waits for their ends
 	pinned  bool                            // until the kernel forgets it
+	locked  bool                            // it holds the locks of lockTable
 	adopted bool                            // until the other nodes were asked
 }
 
@@ -112,7 +113,11 @@ func (h *held) keep(node uint64, open func() (*os.File, error)) (*file, error) {
 		return nil, err
 	}
 	f := &file{File: opened}
-	if f.backing, err = h.conn.Back(opened); err != nil {
+	a, err := describe(int(opened.Fd()), node)
+	if a.regular() {
+		f.backing, err = h.conn.Back(opened)
+	}
+	if err != nil {
 		return nil, errors.Join(err, opened.Close())
 	}
 	text, err := sys.MemoryFile("note", 0, wire.Append(nil, note{node, f.backing}))
@@ -121,20 +126,28 @@ func (h *held) keep(node uint64, open func() (*os.File, error)) (*file, error) {
 		_ = text.Close()
 	}
 	if err != nil {
-		return nil, errors.Join(err, h.conn.Unback(f.backing), opened.Close())
+		return nil, errors.Join(err, h.close(f))
 	}
 	return f, nil
 }
 
 func (h *held) drop(f *file) {
 	f.box.Drop()
-	_, _ = h.conn.Unback(f.backing), f.Close() // the connection may be gone
+	_ = h.close(f) // the connection may be gone
+}
+
+func (h *held) close(f *file) (err error) {
+	if f.backing != 0 {
+		err = h.conn.Unback(f.backing)
+	}
+	return errors.Join(err, f.Close())
 }
 
 // review lets a file go that need not stay. h.mu is held.
 func (h *held) review(node uint64) {
 	f := h.files[node]
-	if f != nil && f.opens == 0 && len(f.others) == 0 && !f.adopted && (!f.pinned || h.lookups[node] == 0) {
+	if f != nil && f.opens == 0 && len(f.others) == 0 && !f.adopted && !f.locked &&
+		(!f.pinned || h.lookups[node] == 0) {
 		delete(h.files, node)
 		h.drop(f)
 	}
@@ -184,19 +197,20 @@ func (h *held) known(node uint64) bool {
 	return told || h.conn.Knows(node)
 }
 
-// forget counts that the kernel has forgotten a node.
-func (h *held) forget(node, lookups uint64) {
+// forget counts that the kernel has forgotten a node, and reports whether no lookups remain.
+func (h *held) forget(node, lookups uint64) bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.lookups[node] > lookups {
 		h.lookups[node] -= lookups
-		return
+		return false
 	}
 	delete(h.lookups, node)
 	if f := h.files[node]; f != nil {
 		f.opens = 0 // one that was sent again may count twice
 		h.review(node)
 	}
+	return true
 }
 
 // pin has a file stay for as long as the kernel has it.

@@ -112,6 +112,10 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	switch node := r.GetNode(); op {
 	case opShare:
 		return fail(s.share(node))
+	case fuse.Getlk, fuse.Setlk, fuse.Setlkw, opListLocks, opInterrupt:
+		limited, cancel := context.WithTimeout(ctx, lockWaitTime)
+		defer cancel()
+		return s.serveLock(limited, ics.Caller(ctx).Node, r, func() {}), nil
 	case fuse.Release:
 		s.held.removeOther(life, node)
 		return &Reply{}, nil
@@ -181,7 +185,14 @@ func (s *Server) execute(ctx context.Context, r *Request) *Reply {
 			reply.Attr, err = s.tmpfs.stat(node)
 		}
 	case fuse.Read, fuse.Write, fuse.Fallocate, fuse.Lseek:
-		err = s.content(ctx, r, reply)
+		if r.GetKillPrivileges() {
+			err = s.tmpfs.with(node, killPrivileges)
+		}
+		if err == nil {
+			err = s.content(ctx, r, reply)
+		}
+	case fuse.Getxattr, fuse.Listxattr, fuse.Setxattr, fuse.Removexattr:
+		reply.Data, err = s.serveXattr(r)
 	case fuse.Unlink:
 		s.pin(node, name)
 		err = s.tmpfs.with(node, func(dir int) error { return unix.Unlinkat(dir, name, int(r.GetFlags())) })
@@ -208,8 +219,13 @@ func (s *Server) execute(ctx context.Context, r *Request) *Reply {
 // pin keeps a file that is about to lose its last name: without one it has no handle.
 func (s *Server) pin(dir uint64, name string) {
 	_ = s.tmpfs.named(dir, name, func(fd int, a *Attr) error {
-		if a.regular() && a.GetLinks() == 1 {
-			s.held.pin(a.GetNode(), func() (*os.File, error) { return reopen(fd) })
+		if a.GetLinks() == 1 || a.GetMode()&unix.S_IFMT == unix.S_IFDIR {
+			s.held.pin(a.GetNode(), func() (*os.File, error) {
+				if a.regular() {
+					return reopen(fd)
+				}
+				return os.OpenFile(pathOf(fd), unix.O_PATH, 0)
+			})
 		}
 		return nil
 	})

@@ -1,6 +1,7 @@
 package devshm
 
 import (
+	"cmp"
 	"encoding/binary"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 	"ssi/internal/id"
 )
 
-// A node ID, which is also the inode number that users see, is one of
+// A node ID is one of
 //
 //	0 | generation 32 bits | inode 31      a file of this node's tmpfs: all of its handle (open_by_handle_at(2))
 //	1 | home 7 | generation 25 | inode 31  a file of another node, and how nodes name files to each other
@@ -62,23 +63,62 @@ func handleOf(node uint64) unix.FileHandle {
 
 // describe is the attributes of an open file.
 func describe(fd int, node uint64) (*Attr, error) {
-	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil {
+	var st unix.Statx_t
+	if err := unix.Statx(fd, "", unix.AT_EMPTY_PATH, unix.STATX_BASIC_STATS|unix.STATX_BTIME, &st); err != nil {
 		return nil, err
 	}
-	at := func(t unix.Timespec) *Time { return &Time{Seconds: t.Sec, Nanos: t.Nsec} }
-	return &Attr{Node: node, Size: uint64(st.Size), Blocks: uint64(st.Blocks), Mode: st.Mode, Links: uint32(st.Nlink),
-		Uid: st.Uid, Gid: st.Gid, Rdev: uint32(st.Rdev),
-		Atime: at(st.Atim), Mtime: at(st.Mtim), Ctime: at(st.Ctim)}, nil
+	at := func(t unix.StatxTimestamp) *Time { return &Time{Seconds: t.Sec, Nanos: int64(t.Nsec)} }
+	return &Attr{Node: node, Size: st.Size, Blocks: st.Blocks, Mode: uint32(st.Mode), Links: st.Nlink,
+		Uid: st.Uid, Gid: st.Gid, Rdev: uint32(unix.Mkdev(st.Rdev_major, st.Rdev_minor)),
+		Atime: at(st.Atime), Mtime: at(st.Mtime), Ctime: at(st.Ctime), Btime: at(st.Btime)}, nil
 }
 
 func (a *Attr) regular() bool { return a.GetMode()&unix.S_IFMT == unix.S_IFREG }
 
-func (a *Attr) fuse() fuse.Attr {
+// inode returns the inode number that users see, which is the same on all nodes. The home has bits 25 to 31, so that
+// the first 2^25 files created in a tmpfs have numbers that 32-bit programs accept.
+func (s *Server) inode(node uint64) uint64 {
+	if s.legacy || node == fuse.Root {
+		return node
+	}
+	const low = 25
+	number := node & (1<<inodeBits - 1)
+	return number>>low<<32 | uint64(cmp.Or(homeOf(node), s.host.Self))<<low | number&(1<<low-1)
+}
+
+// forget is called when the kernel forgets a node.
+func (s *Server) forget(node, lookups uint64) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.held.forget(node, lookups) && s.nodes[s.inode(node)] == node {
+		delete(s.nodes, s.inode(node))
+	}
+}
+
+// attr converts attributes for the kernel, and remembers which file has the inode number.
+func (s *Server) attr(a *Attr) fuse.Attr {
+	inode := s.inode(a.GetNode())
+	s.mu.Lock()
+	s.nodes[inode] = a.GetNode()
+	s.mu.Unlock()
 	at := func(t *Time) time.Time { return time.Unix(t.GetSeconds(), t.GetNanos()) }
-	return fuse.Attr{Ino: a.GetNode(), Size: a.GetSize(), Blocks: a.GetBlocks(), Mode: a.GetMode(),
+	return fuse.Attr{Ino: inode, Size: a.GetSize(), Blocks: a.GetBlocks(), Mode: a.GetMode(),
 		Nlink: a.GetLinks(), UID: a.GetUid(), GID: a.GetGid(), Rdev: a.GetRdev(),
 		Atime: at(a.GetAtime()), Mtime: at(a.GetMtime()), Ctime: at(a.GetCtime())}
+}
+
+func (a *Attr) statx(inode uint64) *unix.Statx_t {
+	at := func(t *Time) unix.StatxTimestamp {
+		return unix.StatxTimestamp{Sec: t.GetSeconds(), Nsec: uint32(t.GetNanos())}
+	}
+	x := &unix.Statx_t{Mask: unix.STATX_BASIC_STATS, Blksize: 4096, Ino: inode, Size: a.GetSize(),
+		Blocks: a.GetBlocks(), Mode: uint16(a.GetMode()), Nlink: a.GetLinks(), Uid: a.GetUid(), Gid: a.GetGid(),
+		Rdev_major: unix.Major(uint64(a.GetRdev())), Rdev_minor: unix.Minor(uint64(a.GetRdev())),
+		Atime: at(a.GetAtime()), Mtime: at(a.GetMtime()), Ctime: at(a.GetCtime()), Btime: at(a.GetBtime())}
+	if a.GetBtime() != nil { // an earlier release sends none
+		x.Mask |= unix.STATX_BTIME
+	}
+	return x
 }
 
 func timeOf(t time.Time) *Time { return &Time{Seconds: t.Unix(), Nanos: int64(t.Nanosecond())} }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -21,14 +20,17 @@ const rootTime = time.Second
 // handle answers a request of the kernel.
 func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	q := request{s, ctx, r}
-	if homeOf(r.Node) != 0 {
+	if r.Op == fuse.Release {
+		q.releaseLocks()
+	}
+	if homeOf(r.Node) != 0 && r.Op != fuse.Flush {
 		r.Detach()
 	}
 	var err error
 	switch r.Op {
 	case fuse.Lookup:
 		err = q.lookup()
-	case fuse.Getattr, fuse.Setattr:
+	case fuse.Getattr, fuse.Statx, fuse.Setattr:
 		err = q.attributes()
 	case fuse.Create, fuse.Tmpfile, fuse.Mknod, fuse.Mkdir, fuse.Symlink:
 		err = q.make()
@@ -43,7 +45,19 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	case fuse.Release:
 		q.release()
 	case fuse.Read, fuse.Write, fuse.Fallocate, fuse.Lseek:
-		err = q.transfer()
+		if r.Op == fuse.Read && r.IO().How&fuse.ReadOwner == 0 {
+			err = q.fillCache()
+		} else {
+			err = q.transfer()
+		}
+	case fuse.CopyFileRange:
+		err = q.copyRange()
+	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
+		err = q.lock()
+	case fuse.Flush:
+		err = q.unlockOwner(lockOwner{Number: r.CloseIn().Owner})
+	case fuse.Ioctl:
+		err = q.listLocks()
 	case fuse.Opendir, fuse.Readdir, fuse.Releasedir:
 		err = q.list()
 	case fuse.Readlink:
@@ -92,7 +106,11 @@ func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, err
 	reply := &Reply{}
 	var err error
 	switch op := fuse.Op(r.GetOp()); {
-	case op == fuse.Write && r.GetFlags()&unix.O_APPEND != 0, op == fuse.Unlink, op == fuse.Rename, op == fuse.Link:
+	case (op == fuse.Read || op == fuse.Write || op == fuse.Fallocate || op == fuse.Setattr || op == opShare) &&
+		s.lostLocks(r.GetNode()):
+		return nil, unix.EIO
+	case op == fuse.Write && r.GetFlags()&unix.O_APPEND != 0, op == fuse.Unlink, op == fuse.Rename, op == fuse.Link,
+		op == fuse.Setxattr, op == fuse.Removexattr:
 		err = s.host.Once(ctx, home, methodDo, r, reply)
 	default:
 		err = s.host.Call(ctx, home, methodDo, r, reply)
@@ -109,14 +127,14 @@ func (s *Server) ask(ctx context.Context, home id.Node, r *Request) (*Reply, err
 // entry tells the kernel of a file.
 func (s *Server) entry(a *Attr) *fuse.Entry {
 	s.held.told(a.GetNode())
-	return &fuse.Entry{Node: a.GetNode(), Generation: 1, Attr: a.fuse()}
+	return &fuse.Entry{Node: a.GetNode(), Generation: 1, Attr: s.attr(a)}
 }
 
 func (q request) attributes() error {
-	r := &Request{Op: uint32(q.Op), Node: q.Node}
+	r := &Request{Op: uint32(fuse.Getattr), Node: q.Node}
 	if q.Op == fuse.Setattr {
 		in := q.SetattrIn()
-		r.Flags, r.Size = in.Set, in.Size
+		r.Op, r.Flags, r.Size = uint32(fuse.Setattr), in.Set, in.Size
 		r.Attr = &Attr{Mode: in.Mode, Uid: in.UID, Gid: in.GID, Atime: timeOf(in.Atime), Mtime: timeOf(in.Mtime)}
 		q.aside()
 	}
@@ -124,11 +142,15 @@ func (q request) attributes() error {
 	if err != nil {
 		return err
 	}
-	a, ttl := reply.GetAttr().fuse(), time.Duration(0)
+	a, ttl := q.s.attr(reply.GetAttr()), time.Duration(0)
 	if q.Node == fuse.Root {
 		ttl = rootTime
 	}
-	q.Attr(&a, ttl)
+	if q.Op == fuse.Statx {
+		q.Statx(reply.GetAttr().statx(a.Ino), ttl)
+	} else {
+		q.Attr(&a, ttl)
+	}
 	return nil
 }
 
@@ -154,13 +176,15 @@ func (q request) open() error {
 		q.s.count(q.Node, -1)
 		return err
 	}
-	q.Opened(fuse.Opened{Handle: q.s.life, How: fuse.OpenDirect | fuse.OpenNoFlush})
+	q.Opened(fuse.Opened{Handle: q.s.newHandle(), How: fuse.OpenDirect})
 	return nil
 }
 
+func (s *Server) newHandle() uint64 { return s.life | uint64(s.handles.Add(1)) }
+
 // opened counts an open of a file of this node. Reads and writes come here all the same: another node may map it.
 func (s *Server) opened(node uint64, open func() (*os.File, error)) (o fuse.Opened, err error) {
-	o = fuse.Opened{Handle: s.life, How: fuse.OpenDirect | fuse.OpenPassthrough | fuse.OpenNoFlush}
+	o = fuse.Opened{Handle: s.newHandle(), How: fuse.OpenDirect | fuse.OpenPassthrough}
 	err = s.held.hold(node, open, func(f *file) {
 		f.opens++
 		o.Backing = f.backing
@@ -181,7 +205,7 @@ func (s *Server) count(node uint64, more int) int {
 
 func (q request) release() {
 	counted := 0 // not what an earlier role has opened
-	if q.CloseIn().Handle == q.s.life {
+	if q.CloseIn().Handle>>32 == q.s.life>>32 {
 		counted = 1
 	}
 	if home := homeOf(q.Node); home == 0 {
@@ -203,6 +227,7 @@ func (q request) transfer() error {
 	if q.Op == fuse.Read || q.Op == fuse.Write {
 		in := q.IO()
 		r.Offset, r.Size, r.Flags = in.Offset, uint64(in.Size), in.Flags&unix.O_APPEND
+		r.KillPrivileges = q.Op == fuse.Write && in.How&fuse.WriteKillSUIDGID != 0
 		if q.Op == fuse.Write && q.Resent && r.GetFlags() != 0 {
 			return unix.EIO
 		}
@@ -229,38 +254,6 @@ func (q request) readlink() error {
 		n, err := unix.Readlinkat(fd, "", b)
 		if err == nil {
 			q.Data(b[:n])
-		}
-		return err
-	})
-}
-
-// xattr serves the extended attributes of users, on the node that has the file.
-func (q request) xattr() error {
-	const users = "user."
-	if homeOf(q.Node) != 0 || q.Op != fuse.Listxattr && !strings.HasPrefix(q.Name, users) {
-		return unix.EOPNOTSUPP
-	}
-	return q.s.tmpfs.with(q.Node, func(fd int) (err error) {
-		b, n := make([]byte, 64<<10), 0 // XATTR_SIZE_MAX
-		switch q.Op {
-		case fuse.Setxattr:
-			return unix.Setxattr(pathOf(fd), q.Name, q.Input, int(q.XattrIn().Flags))
-		case fuse.Removexattr:
-			return unix.Removexattr(pathOf(fd), q.Name)
-		case fuse.Getxattr:
-			n, err = unix.Getxattr(pathOf(fd), q.Name, b)
-		default:
-			n, err = unix.Listxattr(pathOf(fd), b)
-			all := strings.SplitAfter(string(b[:max(n, 0)]), "\x00")
-			n = 0
-			for _, name := range all {
-				if strings.HasPrefix(name, users) {
-					n += copy(b[n:], name)
-				}
-			}
-		}
-		if err == nil {
-			q.Xattr(b[:n])
 		}
 		return err
 	})

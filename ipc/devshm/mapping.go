@@ -62,6 +62,9 @@ func announced() (uint64, error) {
 
 // mmap handles mmap(2) with MAP_SHARED. If the kernel goes on with it for a file of another node, that is ENODEV.
 func (s *Server) mmap(ctx context.Context, c *gate.Call) {
+	if node, ok := s.nodeAt(descriptorLink(c.TID, c.Int(4))); !ok || s.pages.Pass(c, s.keyOf(node)) {
+		return // without a copy of the descriptor, whose close would cost a Flush
+	}
 	node, flags, ok := s.mapped(c)
 	if !ok {
 		return
@@ -89,6 +92,8 @@ func (s *Server) mmap(ctx context.Context, c *gate.Call) {
 	}
 }
 
+func descriptorLink(tid int, fd int32) string { return fmt.Sprintf("/proc/%d/fd/%d", tid, fd) }
+
 // mapped is the file of a call, if that is one of this file system, and the flags that it is open with.
 func (s *Server) mapped(c *gate.Call) (node uint64, flags int, ok bool) {
 	f, err := c.File(c.Int(4))
@@ -96,15 +101,12 @@ func (s *Server) mapped(c *gate.Call) (node uint64, flags int, ok bool) {
 		return 0, 0, false
 	}
 	defer func() { _ = f.Close() }()
-	var st unix.Statx_t
 	err = sys.Control(f, func(fd int) (err error) {
-		if flags, err = unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0); err != nil {
-			return err
-		}
-		return unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO|unix.STATX_TYPE, &st)
+		node, ok = s.nodeAt(pathOf(fd))
+		flags, err = unix.FcntlInt(uintptr(fd), unix.F_GETFL, 0)
+		return err
 	})
-	return st.Ino, flags, err == nil && unix.Mkdev(st.Dev_major, st.Dev_minor) == s.device &&
-		st.Mode&unix.S_IFMT == unix.S_IFREG && flags&unix.O_PATH == 0 && flags&unix.O_ACCMODE != unix.O_ACCMODE
+	return node, flags, ok && err == nil && flags&unix.O_PATH == 0 && flags&unix.O_ACCMODE != unix.O_ACCMODE
 }
 
 // join takes part in a file of another node. The caller closes the result.
@@ -135,7 +137,8 @@ func (s *Server) shareFile(node uint64, file *os.File) error {
 	defer s.sharing.Unlock()
 	name := s.keyOf(node).Name
 	if s.shared[name] == nil {
-		o, err := s.pages.Share(name, dsm.File{File: file, Seen: sys.FileID{Device: s.device, Inode: node}})
+		seen := sys.FileID{Device: s.device, Inode: s.inode(node)}
+		o, err := s.pages.Share(name, dsm.File{File: file, Seen: seen})
 		if err != nil {
 			return err
 		}

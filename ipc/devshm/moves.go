@@ -2,6 +2,7 @@ package devshm
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"strconv"
 	"strings"
@@ -23,10 +24,23 @@ func marked(fd int) bool {
 	return err == nil
 }
 
-// alias serves api.MethodShmAlias.
-func (s *Server) alias(_ context.Context, file sys.FileID) (string, error) {
-	node, seen := file.Inode, s.serves.Err() == nil && file.Device == s.device
-	if seen && homeOf(node) == 0 {
+// alias serves api.MethodShmAlias. The caller has just called stat(2) for the file.
+func (s *Server) alias(ctx context.Context, file sys.FileID) (string, error) {
+	if s.serves.Err() != nil || file.Device != s.device {
+		return "", nil
+	}
+	s.mu.Lock()
+	node, seen := s.nodes[file.Inode]
+	s.mu.Unlock()
+	if !seen {
+		return "", fmt.Errorf("inode %d of %s: %w", file.Inode, Dir, unix.ESTALE)
+	}
+	if locks, err := s.heldLocks(ctx, node, func(claim) bool { return true }); err != nil {
+		return "", fmt.Errorf("list its locks: %w", err)
+	} else if len(locks) > 0 {
+		return "", fmt.Errorf("a process of this node has a lock on it: %w", unix.EBUSY)
+	}
+	if homeOf(node) == 0 {
 		err := s.tmpfs.with(node, func(fd int) error { seen = marked(fd); return nil })
 		node, seen = foreign(s.host.Self, node), seen && err == nil
 	}
@@ -57,8 +71,10 @@ func (s *Server) recognize(pid int, m sys.Mapping) (*dsm.Object, error) {
 	var file *os.File
 	switch {
 	case s.serves.Err() != nil:
-	case m.File.Device == s.device && homeOf(m.File.Inode) == 0:
-		file, _ = s.tmpfs.open(m.File.Inode) // the process has ended
+	case m.File.Device == s.device:
+		if node, ok := s.nodeAt(dsm.FileOf(pid, m)); ok && homeOf(node) == 0 {
+			file, _ = s.tmpfs.open(node) // the process has ended
+		}
 	case unix.Fstat(s.tmpfs.root, &root) == nil && m.File.Device == root.Dev:
 		file, _ = os.OpenFile(dsm.FileOf(pid, m), os.O_RDWR, 0)
 	}

@@ -45,11 +45,17 @@ type Server struct {
 	tmpfs   tmpfs
 	held    held
 	adopted bool   // an earlier role has served
+	legacy  bool   // the mount was made by a release without cluster-wide locks, ACLs and short inode numbers
 	life    uint64 // in the upper half of the handles that this role gives out
 	// serves ends with the file system; its cause is why there is none.
 	serves  context.Context
 	end     context.CancelCauseFunc
 	changed chan string // names that other nodes have changed
+
+	locks   *lockTable // nil if there are no cluster-wide locks
+	owners  lockOwners
+	epoch   atomic.Uint64 // see Request.Epoch
+	handles atomic.Uint32
 
 	// sharing guards shared, and is held to read while a file is used that is no object: none becomes one meanwhile.
 	sharing   sync.RWMutex
@@ -61,7 +67,7 @@ type Server struct {
 	told     map[uint64]uint64  // node IDs, by what other nodes were told
 	opens    map[uint64]int     // of files of other nodes
 	listings map[uint64][]*Name // of open directories, by handle
-	handles  uint32
+	nodes    map[uint64]uint64  // node IDs that the kernel knows, by inode number
 }
 
 // New takes over the file system of an earlier role, or makes one. inView calls a function in the mount namespace of
@@ -69,7 +75,8 @@ type Server struct {
 func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() error) error) *Server {
 	s := &Server{host: h, pages: pages, inView: inView, life: rand.Uint64() << 32,
 		changed: make(chan string, maxChanged), sweeps: make(chan struct{}, 1), shared: map[string]*shared{},
-		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{}}
+		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{},
+		nodes: map[uint64]uint64{}}
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
 	if err := s.open(); err != nil {
@@ -87,9 +94,11 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	return s
 }
 
-// terms must not change: a role of another version goes by the same.
+// terms must not change the format or meaning of a request, as fuse.SetxattrExt and fuse.DontMask would: a daemon of
+// another release may take over the connection.
 func terms() fuse.Terms {
-	return fuse.Terms{MaxWrite: maxData, Background: 64, Flags: fuse.ParallelDirops | fuse.Passthrough}
+	return fuse.Terms{MaxWrite: maxData, Background: 64,
+		Flags: fuse.ParallelDirops | fuse.Passthrough | fuse.PosixLocks | fuse.FlockLocks | fuse.PosixACL}
 }
 
 func (s *Server) open() (err error) {
@@ -111,8 +120,11 @@ func (s *Server) open() (err error) {
 	if err != nil {
 		return err
 	}
-	s.held.conn, s.conn.Forgotten = s.conn, s.held.forget
-	return s.held.adopt(s.host.Keep, s.host.Log)
+	s.held.conn, s.conn.Forgotten = s.conn, s.forget
+	if err = s.held.adopt(s.host.Keep, s.host.Log); err == nil {
+		s.restoreLocks()
+	}
+	return err
 }
 
 // make makes the file system, if all that it needs works.
@@ -130,7 +142,8 @@ func (s *Server) make() error {
 		return err
 	}
 	defer func() { _ = mount.Close() }()
-	if err = cmp.Or(s.probe(conn), announce(mount)); err == nil {
+	if err = cmp.Or(s.probe(conn), announce(mount), createJournal(s.host.Keep, keptLocks),
+		createJournal(s.host.Keep, keptOwners)); err == nil {
 		if err = s.host.Keep.Put(keptMount, mount); err == nil { // first: who finds the connection needs it
 			err = s.host.Keep.Put(keptConn, conn.File())
 		}
@@ -165,7 +178,15 @@ func (s *Server) probe(conn *fuse.Conn) error {
 
 // Part is the server for the role.
 func (s *Server) Part() iod.Part {
-	return iod.Part{Name: Dir, Start: s.attach, Run: s.run, InUse: func() bool { return s.asked.Swap(false) }}
+	return iod.Part{Name: Dir, Start: s.attach, Run: s.run, Status: s.status,
+		InUse: func() bool { return s.asked.Swap(false) }}
+}
+
+func (s *Server) status() (info api.PartInfo) {
+	if s.serves.Err() == nil && s.locks == nil {
+		info.Does = "no cluster-wide locks in /dev/shm until the next boot"
+	}
+	return info
 }
 
 // attach mounts the file system for users, unless an earlier role has.
@@ -200,6 +221,7 @@ func (s *Server) run(ctx context.Context) error {
 	defer wg.Wait()
 	wg.Go(func() { s.findOpeners(ctx) })
 	wg.Go(func() { s.sweep(ctx) })
+	wg.Go(func() { s.expireLocks(ctx) })
 	wg.Go(func() {
 		for {
 			select {

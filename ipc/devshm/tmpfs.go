@@ -21,7 +21,8 @@ type tmpfs struct {
 	held *held
 }
 
-// with calls f with a descriptor of a file: one to read and write if it is held, else one of O_PATH.
+// with calls f with a descriptor of a file: one to read and write if it is a regular file that is held, else
+// one of O_PATH.
 func (t *tmpfs) with(node uint64, f func(fd int) error) error {
 	if node == fuse.Root {
 		return f(t.root)
@@ -134,6 +135,26 @@ func (t *tmpfs) names(node uint64) (names []string, err error) {
 	return names, err
 }
 
+// parent returns the node ID of the directory above a directory.
+func (t *tmpfs) parent(node uint64) (parent uint64, err error) {
+	if node == fuse.Root {
+		return node, nil
+	}
+	err = t.with(node, func(dir int) error {
+		fd, err := unix.Openat(dir, "..", unix.O_PATH|unix.O_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = unix.Close(fd) }()
+		parent, err = nodeOf(fd)
+		return err
+	})
+	if root, _ := nodeOf(t.root); parent == root { // probe has checked that it has an ID
+		parent = fuse.Root
+	}
+	return parent, err
+}
+
 // owner is who makes a file.
 type owner struct{ uid, gid, mode uint32 }
 
@@ -198,6 +219,22 @@ func (t *tmpfs) make(dir uint64, name string, o owner, f func(dir int) error) (m
 		})
 	})
 	return made, err
+}
+
+// killPrivileges clears the bits that a write by an unprivileged process clears: chmod(2).
+func killPrivileges(fd int) error {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return err
+	}
+	mode := st.Mode &^ unix.S_ISUID
+	if mode&unix.S_IXGRP != 0 {
+		mode &^= unix.S_ISGID
+	}
+	if mode == st.Mode {
+		return nil
+	}
+	return unix.Chmod(pathOf(fd), mode&^unix.S_IFMT)
 }
 
 // change sets the attributes that flags name, but for the size.

@@ -1,0 +1,134 @@
+package devshm
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/fuse"
+	"ssi/internal/proc"
+)
+
+const (
+	accessACL, defaultACL = "system.posix_acl_access", "system.posix_acl_default"
+	maxXattr              = 64 << 10 // XATTR_SIZE_MAX
+)
+
+// xattr answers the requests for extended attributes.
+func (q request) xattr() error {
+	if q.s.legacy && isACL(q.Name) { // this mount does not enforce them
+		return unix.EOPNOTSUPP
+	}
+	r := &Request{Op: uint32(q.Op), Node: q.Node, Name: []byte(q.Name), Data: q.Input, Flags: q.XattrIn().Flags}
+	reply, err := q.do(homeOf(q.Node), r)
+	switch unsupported := errors.Is(err, unix.ENOSYS) || errors.Is(err, unix.EOPNOTSUPP); {
+	case unsupported && q.Op == fuse.Getxattr && isACL(q.Name):
+		return unix.ENODATA // any other error would fail the kernel's permission check
+	case unsupported:
+		return unix.EOPNOTSUPP // ENOSYS, from an earlier release, would disable the operation for all files
+	case err != nil:
+		return err
+	case q.Op == fuse.Getxattr:
+		q.Xattr(reply.GetData())
+	case q.Op == fuse.Listxattr:
+		names := slices.DeleteFunc(strings.SplitAfter(string(reply.GetData()), "\x00"), func(name string) bool {
+			return name == mark+"\x00" || q.UID != 0 && strings.HasPrefix(name, "trusted.")
+		})
+		q.Xattr([]byte(strings.Join(names, "")))
+	case q.Op == fuse.Setxattr && q.Name == accessACL:
+		return q.dropSetGID()
+	}
+	return nil
+}
+
+func isACL(name string) bool { return name == accessACL || name == defaultACL }
+
+// dropSetGID clears the set-group-ID bit unless the caller may keep it: posix_acl_update_mode in fs/posix_acl.c.
+func (q request) dropSetGID() error {
+	reply, err := q.do(homeOf(q.Node), &Request{Op: uint32(fuse.Getattr), Node: q.Node})
+	a := reply.GetAttr()
+	if err != nil || a.GetMode()&unix.S_ISGID == 0 || a.GetGid() == q.GID {
+		return err
+	}
+	if who, err := proc.IdentityOf(int(q.PID)); err == nil &&
+		(who.Caps&(1<<unix.CAP_FSETID) != 0 || slices.Contains(who.Groups, a.GetGid())) {
+		return nil
+	}
+	_, err = q.do(homeOf(q.Node), &Request{Op: uint32(fuse.Setattr), Node: q.Node, Flags: fuse.SetMode,
+		Attr: &Attr{Mode: a.GetMode() &^ unix.S_ISGID}})
+	return err
+}
+
+// serveXattr executes a request for extended attributes on a file of this node.
+func (s *Server) serveXattr(r *Request) (value []byte, err error) {
+	name := string(r.GetName())
+	if name == mark {
+		return nil, unix.EPERM
+	} else if s.legacy && isACL(name) {
+		return nil, unix.EOPNOTSUPP
+	}
+	err = s.tmpfs.with(r.GetNode(), func(fd int) (err error) {
+		switch fuse.Op(r.GetOp()) {
+		case fuse.Setxattr:
+			return unix.Setxattr(pathOf(fd), name, r.GetData(), int(r.GetFlags()))
+		case fuse.Removexattr:
+			return unix.Removexattr(pathOf(fd), name)
+		case fuse.Getxattr:
+			value, err = getXattr(fd, name)
+		default:
+			value, err = readSized(func(b []byte) (int, error) { return unix.Listxattr(pathOf(fd), b) })
+		}
+		return err
+	})
+	return value, err
+}
+
+func getXattr(fd int, name string) ([]byte, error) {
+	return readSized(func(b []byte) (int, error) { return unix.Getxattr(pathOf(fd), name, b) })
+}
+
+// readSized calls read with a small buffer and, if that is too small, with the largest.
+func readSized(read func([]byte) (int, error)) ([]byte, error) {
+	b := make([]byte, 256)
+	n, err := read(b)
+	if errors.Is(err, unix.ERANGE) {
+		b = make([]byte, maxXattr)
+		n, err = read(b)
+	}
+	return b[:max(n, 0)], err
+}
+
+// inherit returns the mode of a new file in the request's directory. A default ACL replaces the umask: acl(5).
+func (q request) inherit() (mode uint32) {
+	in := q.OpenIn()
+	var acl []byte
+	if q.s.legacy || q.s.tmpfs.with(q.Node, func(dir int) (err error) {
+		acl, err = getXattr(dir, defaultACL)
+		return err
+	}) != nil {
+		return in.Mode
+	}
+	// The kernel has applied the umask already (see terms). The system call still has the bits that it removed.
+	modeArgument := map[int]int{unix.SYS_OPEN: 2, unix.SYS_OPENAT: 3, unix.SYS_CREAT: 1, unix.SYS_MKDIR: 1,
+		unix.SYS_MKDIRAT: 2, unix.SYS_MKNOD: 1, unix.SYS_MKNODAT: 2}
+	if asked, ok := q.argument(modeArgument); ok && uint32(asked)&0o777&^in.Umask == in.Mode&0o777 {
+		in.Mode |= uint32(asked) & 0o777
+	}
+	return in.Mode &^ (0o777 &^ aclMode(acl))
+}
+
+// aclMode returns the permission bits that correspond to an ACL in the format of linux/posix_acl_xattr.h.
+func aclMode(acl []byte) (mode uint32) {
+	const header, entry = 4, 8
+	// ACL_USER_OBJ, ACL_GROUP_OBJ, ACL_MASK, ACL_OTHER. The mask follows the group and replaces it.
+	shifts := map[uint16]int{0x01: 6, 0x04: 3, 0x10: 3, 0x20: 0}
+	for at := header; at+entry <= len(acl); at += entry {
+		if shift, is := shifts[binary.LittleEndian.Uint16(acl[at:])]; is {
+			mode = mode&^(7<<shift) | uint32(acl[at+2]&7)<<shift
+		}
+	}
+	return mode
+}

@@ -1,0 +1,70 @@
+package test
+
+import (
+	"errors"
+
+	"ssi/internal/testkit"
+)
+
+// lockShm is a command that opens /dev/shm/lock as f and evaluates each line of its input.
+const lockShm = `/usr/bin/python3 -Suc 'import errno, os, sys
+from fcntl import *
+f = os.open("/dev/shm/lock", os.O_RDWR | os.O_CREAT); NOW = LOCK_EX | LOCK_NB
+for line in sys.stdin:
+    try: eval(line); print("ok")
+    except OSError as e: print(errno.errorcode[e.errno])'`
+
+// tryShmLocks tries both kinds of lock without waiting.
+const tryShmLocks = `printf 'flock(f, NOW)\nlockf(f, NOW)\n' | ` + lockShm
+
+// Locks conflict with those taken on the tmpfs itself.
+func shmServiceLocks(c *cluster) {
+	c.stock(nil, talk+`: >/dev/shm/lock; run onnode 2 `+lockShm+`; ask 'flock(f, NOW), lockf(f, NOW, 9), lockf(f, LOCK_UN, 1, 4)'
+printf 'flock(f, NOW)\nlockf(f, NOW, 1, 3)\nlockf(f, NOW, 1, 4)\nlockf(f, NOW, 1, 5)\n' | localview `+lockShm+`; end`,
+		"^ok\nEAGAIN\nEAGAIN\nok\nEAGAIN\nstatus 0\n$")
+	c.stock(nil, talk+`run localview `+lockShm+`; ask 'flock(f, LOCK_EX), lockf(f, LOCK_EX)'
+flock /dev/shm/lock true 3>&- 4<&- & `+tryShmLocks+`; end; wait; rm /dev/shm/lock`, "^ok\nEAGAIN\nEAGAIN\nstatus 0\n$")
+}
+
+// A migration does not drop a lock.
+func shmLockHolderStays(c *cluster) {
+	c.stock(nil, talk+`run `+lockShm+`; ask 'lockf(f, NOW)'; migrate 2 $P 2>&1; ask 'lockf(f, LOCK_UN)'
+migrate 2 $P; end; rm /dev/shm/lock`, `^ok\n.*has a lock.*\nok\n\d+ has moved.*\nstatus 0\n$`)
+}
+
+// holdShmLocks creates the file on node 1 and locks it on node 3. finish has the holder evaluate a line and exit.
+func (c *cluster) holdShmLocks(name, last string) (finish func() string) {
+	c.user(1, ": >/dev/shm/lock")
+	c.behind(3, name, `mkfifo /run/go; { echo 'flock(f, NOW), lockf(f, NOW)'; cat /run/go; } | `+lockShm)
+	c.userSees(3, "cat /run/"+name, "ok\n")
+	return func() string {
+		c.do(3, "sh", "-c", `echo "$0" >/run/go; rm /run/go`, last)
+		return c.ends(3, name)
+	}
+}
+
+func shmLocksOutliveDaemons(c *cluster) {
+	finish := c.holdShmLocks("holder", "os.write(f, b'first')")
+	c.behind(2, "waiter", "flock /dev/shm/lock cat /dev/shm/lock; echo")
+	for _, n := range first(3) {
+		c.killRole(n, "iod")
+		c.stock(nil, tryShmLocks, "^EAGAIN\nEAGAIN\n$")
+	}
+	c.hears("the holder", finish(), "ok\nok")
+	c.hears("the waiter", c.ends(2, "waiter"), "first")
+	c.says(1, tryShmLocks, "^ok\nok\n$")
+	c.user(1, "rm /dev/shm/lock")
+}
+
+// The locks of a node end when it is declared dead. When it returns, their holder cannot write to the file.
+func shmLockHolderCutOff(c *cluster) {
+	finish := c.holdShmLocks("loser", "os.write(f, b'late')")
+	testkit.Must(c.t, errors.Join(c.Cut(c.ctx(), 3, 1, false), c.Cut(c.ctx(), 3, 2, false)))
+	c.says(1, tryShmLocks, "^ok\nok\n$")
+	testkit.Must(c.t, c.Heal(c.ctx(), 0, 0))
+	c.whole(first(3))
+	c.says(3, "ls /dev/shm", "lock")
+	c.hears("the holder", finish(), "ok\nEIO")
+	c.says(3, tryShmLocks, "^ok\nok\n$")
+	c.stock(nil, "cat /dev/shm/lock; rm /dev/shm/lock", "^$")
+}

@@ -1,0 +1,66 @@
+# shmtmpfs.py NODE prints properties by which a program could tell /dev/shm from a tmpfs, for files created on a node. The output is the
+# same for every node and on plain Linux, for which NODE is "-".
+import ctypes, errno, mmap, os, shutil, stat, struct, subprocess, sys
+from sysv import stranger
+
+libc = ctypes.CDLL(None, use_errno=True)
+os.chdir("/dev/shm")
+
+
+def there(script):
+    return subprocess.check_output(([] if sys.argv[1] == "-" else ["onnode", sys.argv[1]]) + ["sh", "-c", script], text=True).strip()
+
+
+def tried(f, *args):
+    try:
+        return f(*args)
+    except OSError as e:
+        return errno.errorcode[e.errno]
+
+
+def kind(file):
+    """The type of a file system. The path is page-aligned, because the filter lets two offsets in a page pass for libselinux."""
+    result, page = (ctypes.c_long * 15)(), mmap.mmap(-1, 4096)
+    if isinstance(file, str):
+        page.write(file.encode())
+    failed = libc.statfs((ctypes.c_char * 1).from_buffer(page), result) if isinstance(file, str) else libc.fstatfs(file, result)
+    return errno.errorcode[ctypes.get_errno()] if failed else hex(result[0])
+
+
+there("head -c 8192 /dev/zero >file; chmod 600 file")
+fd = os.open("file", os.O_RDWR)
+os.mkdir("dir", 0o700), os.mkdir("dir/below"), os.symlink("/sys", "out")
+print("type", [kind(f) for f in (fd, "/dev/shm", "/dev/shm/", "/dev/shm/file", ".", "dir/below", "out", "/dev/shm/out", "none")],
+      stranger(lambda: (kind("/dev/shm/dir"), kind("/dev/shm/dir/below"))))
+print("inodes", {e.inode() == os.lstat(e).st_ino < 1 << 32 for e in os.scandir()}, there("stat -c %i file") == str(os.fstat(fd).st_ino),
+      subprocess.check_output(["stat", "-c%W", "file"]) != b"0\n")
+
+(r, w), memory, copy = os.pipe(), mmap.mmap(fd, 0), os.open("copy", os.O_RDWR | os.O_CREAT)
+readers = {"copy_file_range": lambda f: os.pread(copy, os.copy_file_range(f, copy, 4, 0, 0), 0),
+           "sendfile": lambda f: os.read(r, os.sendfile(w, f, 0, 4)), "splice": lambda f: os.read(r, os.splice(f, w, 4, offset_src=0))}
+for name, read in readers.items():
+    source, stale = os.open("file", os.O_RDONLY), 0
+    for i in range(50):
+        memory[:4] = b"%4d" % i
+        stale += read(source) != memory[:4]
+    print(name, stale, there("printf text 1<>file"), read(source))
+
+entries = (1, 6, -1), (4, 0, -1), (16, 6, -1), (32, 0, -1), (2, 6, int(stranger(os.geteuid)))
+write = lambda: tried(lambda: os.write(os.open("file", os.O_WRONLY), b"x"))
+print("acl", stranger(write), os.setxattr(fd, "system.posix_acl_access", b"\2\0\0\0" + b"".join(struct.pack("HHi", *e) for e in sorted(entries))),
+      os.chmod(fd, 0o6770), stranger(write), there("stat -c %a file"), os.setxattr(fd, "user.k", b"v" * 999), sorted(os.listxattr(fd)),
+      len(os.getxattr(fd, "user.k")))
+
+makers = [os.mkdir, lambda name: os.symlink("target", name)] + \
+    [lambda name, t=t: os.mknod(name, t | 0o600, os.makedev(1, 3)) for t in (stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK, stat.S_IFCHR, stat.S_IFBLK)]
+for make in makers:
+    for replaced in False, True:
+        make("old"), make("new")
+        held = os.open("old", os.O_PATH | os.O_NOFOLLOW)
+        if replaced:
+            os.rename("new", "old")
+        subprocess.check_call(["rm", "-df", "old", "new"])
+        print("removed", tried(os.chown, f"/proc/self/fd/{held}", 7, 8), tried(lambda: os.fstat(held)[3:6]), tried(lambda: os.readlink("", dir_fd=held)))
+
+shutil.rmtree("dir"), [os.unlink(name) for name in os.listdir()]
+print("end")
