@@ -48,6 +48,7 @@ func TestSharedMemory(t *testing.T) {
 	}{
 		{"as on Linux", sharedAsOnLinux}, {"coherent", sharedCoherent}, {"futexes", sharedFutexes},
 		{"native again", sharedNativeAgain}, {"bad input", sharedBadInput}, {"moves", sharedMoves},
+		{"exclusive", sharedExclusive}, {"unusual calls", sharedUnusualCalls},
 		{"roles die", sharedRolesDie}, {"a node dies", sharedNodeDies},
 	} {
 		t.Run(part.name, func(t *testing.T) { part.run(c.in(t)) })

@@ -18,6 +18,17 @@ const (
 	Address
 	// Queue: argument 0 is a descriptor from FirstQueue to EndFile, and no OwnQueue.
 	Queue
+	// Command: the argument PID is one of the row's Commands.
+	Command
+)
+
+// Base32 is added to the number of an i386 call that is passed to the role iod. These calls map shared memory.
+const (
+	Base32    = 1 << 16
+	OldMmap32 = Base32 + 90 // its arguments are in memory
+	IPC32     = Base32 + 117
+	Mmap32    = Base32 + 192
+	Shmat32   = Base32 + 397
 )
 
 // MmapX64 is the number of mmap(2). MappedLink names the file system whose mappings concern the cluster.
@@ -63,7 +74,7 @@ const (
 )
 
 // IPC returns the calls of interprocess communication. The gate passes them on, unread, to the role iod. They have no
-// Nr, and are known by X64, which is unix.SYS_* there; those of programs of 32 bits stay in the kernel.
+// Nr, and are known by X64, which is unix.SYS_* there; for programs of 32 bits see Base32.
 func IPC() []Call {
 	always := func(name string, nr int) Call { return Call{Name: name, X64: nr, I386: -1, Class: Always} }
 	of := func(class Class, name string, nr int) Call { return Call{Name: name, X64: nr, I386: -1, Class: class} }
@@ -81,5 +92,11 @@ func IPC() []Call {
 		of(Queue, "mq_timedsend", 242), of(Queue, "mq_timedreceive", 243),
 		of(Queue, "mq_notify", 244), of(Queue, "mq_getsetattr", 245),
 		of(Address, "bind", 49), always("listen", 50), of(Mapping, "mmap", MmapX64),
+		always("remap_file_pages", 216),
+		{Name: "madvise", X64: 28, I386: -1, Class: Command, PID: 2, Commands: []uint32{unix.MADV_REMOVE}},
+		{Name: "mmap2", X64: -1, I386: Mmap32 - Base32, Class: Mapping},
+		{Name: "old_mmap", X64: -1, I386: OldMmap32 - Base32, Class: Always},
+		{Name: "shmat32", X64: -1, I386: Shmat32 - Base32, Class: Always},
+		{Name: "ipc", X64: -1, I386: IPC32 - Base32, Class: Command, Commands: []uint32{21}}, // SHMAT
 	}
 }

@@ -11,7 +11,7 @@
 // There are no goroutines but the caller's, and no locks.
 //
 // Looking takes no more than one part in lookShare of a processor, and so does the census of who has the files mapped.
-// Waiters with priority inheritance, those of futex_waitv(2) and programs of 32 bits are not found.
+// Waiters with priority inheritance are not found, nor those of futex_waitv(2) whose array is in a watched file.
 //
 // A Watcher must never touch the memory: that may wait for its caller.
 package futex

@@ -28,9 +28,11 @@ const (
 
 // Waiter is a thread in FUTEX_WAIT, for the word at an offset of a file to have another value.
 type Waiter struct {
-	File   sys.FileID
-	Offset uint64
-	Value  uint32
+	File    sys.FileID
+	Offset  uint64
+	Value   uint32
+	TID     int
+	Address uint64 // of the word in the thread
 }
 
 // Watcher says when to look for waiters, and finds them.
@@ -96,12 +98,11 @@ func (w *Watcher) Waiters(files map[sys.FileID]bool, changed time.Time) (found [
 		tids, _ := proc.Numbers(fmt.Sprintf("/proc/%d/task", pid)) // it has ended
 		for _, tid := range tids {
 			text, _ := proc.File(tid, "syscall")
-			at, value, waits := parseWait(string(text))
-			if !waits {
-				continue
-			}
-			if m, is := sys.MappingAt(tid, at); is && files[m.File] {
-				found = append(found, Waiter{m.File, m.Offset + at - m.Start, value})
+			for _, f := range waitsOf(tid, string(text), files) {
+				if m, is := sys.MappingAt(tid, f.Address); is && files[m.File] && f.Flags&futexPrivate == 0 {
+					offset := m.Offset + f.Address - m.Start
+					found = append(found, Waiter{m.File, offset, uint32(f.Value), tid, f.Address})
+				}
 			}
 		}
 	}
@@ -135,6 +136,7 @@ func (w *Watcher) census(files map[sys.FileID]bool, changed time.Time) {
 // limit that was interrupted goes on as restart_syscall(2), with the same registers.
 func parseWait(text string) (at uint64, value uint32, is bool) {
 	const wait, waitBitset, realTime = 0, 9, 256 // FUTEX_WAIT, FUTEX_WAIT_BITSET, FUTEX_CLOCK_REALTIME
+	const futex32, futexTime64 = 240, 422        // on i386
 	var words [4]uint64
 	fields := strings.Fields(text)
 	if len(fields) < len(words) {
@@ -145,5 +147,6 @@ func parseWait(text string) (at uint64, value uint32, is bool) {
 	}
 	op := uint32(words[2]) &^ realTime
 	return words[1], uint32(words[3]), words[1]%4 == 0 && (op == wait || op == waitBitset) &&
-		(words[0] == unix.SYS_FUTEX || words[0] == unix.SYS_RESTART_SYSCALL)
+		(words[0] == unix.SYS_FUTEX || words[0] == unix.SYS_RESTART_SYSCALL || words[0] == futex32 ||
+			words[0] == futexTime64)
 }

@@ -145,7 +145,7 @@ func (d *Desk) Unanswered(ctx context.Context, match func(nr int, first uint64) 
 		}
 	}
 	for i := range deskSlots {
-		if n := sys.NotificationAt(d.slot(i)); n.ID != 0 && match(int(n.Nr), n.Args[0]) {
+		if n := sys.NotificationAt(d.slot(i)); n.ID != 0 && match(int(deskNumber(n)), n.Args[0]) {
 			all = append(all, binary.LittleEndian.Uint64(d.slot(i)[offSeq:]))
 		}
 	}
@@ -188,7 +188,7 @@ func (d *Desk) read(ctx context.Context, pipe int) {
 func (d *Desk) take(ctx context.Context, i int, doubtful bool) *Call {
 	slot := d.slot(i)
 	n := sys.NotificationAt(slot)
-	c := &Call{Nr: int(n.Nr), Args: n.Args, TID: int(n.TID), desk: d, slot: i, id: n.ID,
+	c := &Call{Nr: int(deskNumber(n)), Args: n.Args, TID: int(n.TID), desk: d, slot: i, id: n.ID,
 		Seq: binary.LittleEndian.Uint64(slot[offSeq:]), listener: binary.LittleEndian.Uint64(slot[offListener:])}
 	d.mu.Lock()
 	defer d.mu.Unlock()

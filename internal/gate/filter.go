@@ -204,6 +204,11 @@ func (b *builder) check(c *call.Call) []unix.SockFilter {
 		p.test(jeq, uint32(b.node)<<call.HomeShift, allow)
 		p.test(jge, negative, allow)
 		p.test(jge, 1, notify)
+	case call.Command:
+		p.begin(c.PID)
+		for _, command := range c.Commands {
+			p.test(jeq, command, notify)
+		}
 	case call.Queue:
 		p.begin(0)
 		p.testNot(jge, call.FirstQueue, allow)

@@ -379,6 +379,7 @@ func TestFilterOfIPC(t *testing.T) {
 		{"mq_notify", [6]uint64{queue - 1}, true}, {"mq_notify", [6]uint64{queue + call.QueueNumbers}, true},
 		{"mq_getsetattr", [6]uint64{call.FirstQueue - 1}, false}, {"mq_getsetattr", [6]uint64{call.FirstQueue}, true},
 		{"mq_timedreceive", [6]uint64{call.EndFile}, false}, {"semctl", [6]uint64{own, 0, call.GetZCnt}, true},
+		{"madvise", [6]uint64{2: unix.MADV_DONTNEED}, false}, {"madvise", [6]uint64{2: unix.MADV_REMOVE}, true},
 		{"mmap", [6]uint64{0, 4096, both, unix.MAP_PRIVATE}, false},
 		{"mmap", [6]uint64{0, 4096, both, unix.MAP_SHARED | unix.MAP_ANONYMOUS}, false},
 		{"mmap", [6]uint64{0, 4096, read, unix.MAP_SHARED}, true},

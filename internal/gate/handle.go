@@ -41,7 +41,7 @@ func (g *Gate) begin(l *listener, i int, again bool) (ok bool) {
 	row := g.rows.of(&c.n)
 	ended := true
 	switch {
-	case c.n.Arch == unix.AUDIT_ARCH_X86_64 && g.rows.ipc[c.n.Nr] && c.n.TID != 0:
+	case g.rows.ipc[deskNumber(&c.n)] && c.n.TID != 0:
 		g.pass(c, again)
 	case row == nil || c.n.TID == 0: // a filter of another version; a stranger
 		c.goOn()

@@ -15,7 +15,7 @@ const offAgain = offListener + 8
 // pass leaves the call in slot i to the Desk. A write to a pipe is whole, and that keeps it while the role is away.
 func (g *Gate) pass(c *caught, again bool) {
 	pipe := -1
-	if g.desk != nil && (c.n.Nr != call.MmapX64 || c.mapsShared()) {
+	if nr := deskNumber(&c.n); g.desk != nil && (nr != call.MmapX64 && nr != call.Mmap32 || c.mapsShared()) {
 		pipe = g.desk()
 	}
 	if pipe < 0 {

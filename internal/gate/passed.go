@@ -26,7 +26,7 @@ const (
 
 // Call is a system call that waits at a Desk. It is for one goroutine at a time, and ends with its first answer.
 type Call struct {
-	Nr   int // on x86-64
+	Nr   int // on x86-64, or see call.Base32
 	Args [6]uint64
 	TID  int
 	// Seq tells it from all other calls of this node since its boot.

@@ -13,13 +13,17 @@ import (
 // rows finds the rows of the table by architecture and number.
 type rows struct {
 	x64, i386 map[int32]*call.Call
-	ipc       map[int32]bool // on x86-64
+	ipc       map[int32]bool // by deskNumber
 }
 
 func newRows() rows {
 	r := rows{map[int32]*call.Call{}, map[int32]*call.Call{}, map[int32]bool{}}
 	for _, c := range call.IPC() {
-		r.ipc[int32(c.X64)] = true
+		if c.X64 >= 0 {
+			r.ipc[int32(c.X64)] = true
+		} else {
+			r.ipc[int32(call.Base32+c.I386)] = true
+		}
 	}
 	for _, c := range slices.Concat(call.Table(), call.Syncs(), call.Unmounts()) {
 		if c.X64 >= 0 {
@@ -30,6 +34,14 @@ func newRows() rows {
 		}
 	}
 	return r
+}
+
+// deskNumber returns the number by which a Desk knows a call.
+func deskNumber(n *sys.Notification) int32 {
+	if n.Arch == unix.AUDIT_ARCH_I386 {
+		return call.Base32 + n.Nr
+	}
+	return n.Nr
 }
 
 // of is the row of n, or nil.

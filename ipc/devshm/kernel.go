@@ -165,6 +165,12 @@ func (q request) aside() {
 func (q request) open() error {
 	home := homeOf(q.Node)
 	if home == 0 {
+		if q.s.isShared(q.Node) {
+			q.Detach()
+			if !q.s.supervised(int(q.PID)) && !q.s.awaitUnshared(q.ctx, q.Node, int(q.PID)) {
+				return unix.EPERM
+			}
+		}
 		o, err := q.s.opened(q.Node, func() (*os.File, error) { return q.s.tmpfs.open(q.Node) })
 		if err == nil {
 			q.Opened(o)

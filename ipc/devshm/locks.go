@@ -71,7 +71,8 @@ func (q request) testLock(asked lock.Lock) error {
 			break
 		}
 	}
-	q.Lock(fuse.Lock{Start: found.Start, End: found.End, Type: fcntlTypes[min(found.Type, lock.Write)], PID: found.PID})
+	q.Lock(fuse.Lock{Start: found.Start, End: found.End, Type: fcntlTypes[min(found.Type, lock.Write)],
+		PID: found.PID})
 	return nil
 }
 
@@ -81,7 +82,7 @@ func (q request) listLocks() error {
 	if in.Command != sys.CFSOwnLocks {
 		return unix.ENOTTY
 	}
-	own, err := q.s.heldLocks(q.ctx, q.Node, func(c claim) bool { return c.Handle == in.Handle })
+	own, err := q.s.heldLocks(q.ctx, q.Node, in.Handle)
 	if err != nil {
 		return err
 	}
@@ -93,8 +94,9 @@ func (q request) listLocks() error {
 	return nil
 }
 
-// heldLocks returns the locks on a file that belong to the owners of the matching claims.
-func (s *Server) heldLocks(ctx context.Context, node uint64, match func(claim) bool) (held []sys.CFSLock, _ error) {
+// heldLocks returns the locks on a file whose owners have requested one through an open file.
+func (s *Server) heldLocks(ctx context.Context, node, handle uint64) (held []sys.CFSLock, _ error) {
+	match := func(c claim) bool { return c.Handle == handle }
 	if !s.owners.has(node, match) {
 		return nil, nil
 	} else if s.lostLocks(node) {

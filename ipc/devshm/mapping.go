@@ -2,6 +2,7 @@ package devshm
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"os"
@@ -92,6 +93,21 @@ func (s *Server) mmap(ctx context.Context, c *gate.Call) {
 	}
 }
 
+// mmap32 handles mmap(2) of a 32-bit program. The kernel itself refuses MAP_SHARED for a file of another node.
+func (s *Server) mmap32(ctx context.Context, c *gate.Call) {
+	flags, fd := c.Int(3), c.Int(4)
+	if c.Nr == call.OldMmap32 {
+		var args [24]byte
+		if c.Read(uint64(uint32(c.Args[0])), args[:]) != 0 {
+			return
+		}
+		flags, fd = int32(binary.NativeEndian.Uint32(args[12:])), int32(binary.NativeEndian.Uint32(args[16:]))
+	}
+	if node, ok := s.nodeAt(descriptorLink(c.TID, fd)); ok && homeOf(node) == 0 && flags&unix.MAP_ANONYMOUS == 0 {
+		s.pages.PassExclusive(ctx, c, s.keyOf(node), unix.ENODEV)
+	}
+}
+
 func descriptorLink(tid int, fd int32) string { return fmt.Sprintf("/proc/%d/fd/%d", tid, fd) }
 
 // mapped is the file of a call, if that is one of this file system, and the flags that it is open with.
@@ -138,8 +154,14 @@ func (s *Server) shareFile(node uint64, file *os.File) error {
 	name := s.keyOf(node).Name
 	if s.shared[name] == nil {
 		seen := sys.FileID{Device: s.device, Inode: s.inode(node)}
-		o, err := s.pages.Share(name, dsm.File{File: file, Seen: seen})
+		s.markGuarded(file, unix.FAN_MARK_ADD)
+		var o *dsm.Object
+		err := s.checkOpeners(file, seen)
+		if err == nil {
+			o, err = s.pages.Share(name, dsm.File{File: file, Seen: seen})
+		}
 		if err != nil {
+			s.markGuarded(file, unix.FAN_MARK_REMOVE)
 			return err
 		}
 		s.shared[name] = &shared{Object: o}
@@ -157,6 +179,7 @@ func (s *Server) adoptShared() {
 	for _, o := range s.pages.Objects(keyPrefix) {
 		if o.Key.Home == s.host.Self {
 			s.shared[o.Key.Name] = &shared{o, time.Now()}
+			s.markGuarded(o.File(), unix.FAN_MARK_ADD)
 		} else {
 			o.Close()
 		}
@@ -170,6 +193,7 @@ func (s *Server) sweep(ctx context.Context) {
 		s.sharing.Lock()
 		for name, o := range s.shared {
 			if st := o.State(); time.Since(o.asked) > sweepTime && (st.Native && !st.Used || s.removed(o.Object)) {
+				s.markGuarded(o.File(), unix.FAN_MARK_REMOVE)
 				o.Close()
 				delete(s.shared, name)
 			}

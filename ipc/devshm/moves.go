@@ -25,7 +25,7 @@ func marked(fd int) bool {
 }
 
 // alias serves api.MethodShmAlias. The caller has just called stat(2) for the file.
-func (s *Server) alias(ctx context.Context, file sys.FileID) (string, error) {
+func (s *Server) alias(_ context.Context, file sys.FileID) (string, error) {
 	if s.serves.Err() != nil || file.Device != s.device {
 		return "", nil
 	}
@@ -34,11 +34,6 @@ func (s *Server) alias(ctx context.Context, file sys.FileID) (string, error) {
 	s.mu.Unlock()
 	if !seen {
 		return "", fmt.Errorf("inode %d of %s: %w", file.Inode, Dir, unix.ESTALE)
-	}
-	if locks, err := s.heldLocks(ctx, node, func(claim) bool { return true }); err != nil {
-		return "", fmt.Errorf("list its locks: %w", err)
-	} else if len(locks) > 0 {
-		return "", fmt.Errorf("a process of this node has a lock on it: %w", unix.EBUSY)
 	}
 	if homeOf(node) == 0 {
 		err := s.tmpfs.with(node, func(fd int) error { seen = marked(fd); return nil })

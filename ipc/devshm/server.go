@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"math/rand/v2"
+	"os"
 	"sync"
 	"sync/atomic"
 
@@ -61,6 +62,8 @@ type Server struct {
 	sharing   sync.RWMutex
 	shared    map[string]*shared // by the name of their keys
 	sweeps    chan struct{}      // of capacity 1: there is one more
+	guard     *os.File           // intercepts the opens of shared files
+	noGuard   error              // why there is none
 	appending sync.Mutex         // is held while one of them is appended to
 
 	mu       sync.Mutex
@@ -81,12 +84,15 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	s.tmpfs.held = &s.held
 	if err := s.open(); err != nil {
 		h.Log.Info("/dev/shm is this node's own", "op", "devshm", "err", err)
+		s.noGuard = err
 		s.end(err)
 	}
 	s.names = names.New(h, "devshm", s.has)
 	h.Transport.Handle(methodDo, ics.Unary(s.serve))
 	h.Transport.Handle(methodOpen, ics.Unary(s.openHere))
 	h.Calls.Handle(call.MmapX64, s.mmap)
+	h.Calls.Handle(call.Mmap32, s.mmap32)
+	h.Calls.Handle(call.OldMmap32, s.mmap32)
 	s.adoptShared()
 	pages.Recognize(s.recognize)
 	h.API.Handle(api.MethodShmAlias, api.Limited(true, api.Answers(s.alias)))
@@ -123,6 +129,7 @@ func (s *Server) open() (err error) {
 	s.held.conn, s.conn.Forgotten = s.conn, s.forget
 	if err = s.held.adopt(s.host.Keep, s.host.Log); err == nil {
 		s.restoreLocks()
+		s.openGuard()
 	}
 	return err
 }
@@ -220,6 +227,7 @@ func (s *Server) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	wg.Go(func() { s.findOpeners(ctx) })
+	wg.Go(func() { s.serveGuard(ctx) })
 	wg.Go(func() { s.sweep(ctx) })
 	wg.Go(func() { s.expireLocks(ctx) })
 	wg.Go(func() {

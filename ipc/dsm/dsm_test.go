@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"ssi/cluster/iod"
+	"ssi/internal/errno"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
@@ -132,4 +133,23 @@ func FuzzFrame(f *testing.F) {
 			t.Errorf("%x is taken for %+v", b, got)
 		}
 	})
+}
+
+// A node that has copies of pages is not given up because it does not answer.
+func TestSilentMemberIsAwaited(t *testing.T) {
+	s := serviceOf(t)
+	close(s.settled)
+	o, err := s.Share("test/silent", File{File: memoryFile(t, "object", "text")})
+	testkit.Must(t, err)
+	l := &link{s: s, node: 2, ctx: t.Context()}
+	s.links[l.node] = l
+	timeout := errno.New(errno.Timeout, "open", l.node, "no answer")
+	if l.mustWait(timeout) {
+		t.Error("a node without pages is awaited")
+	}
+	o.direct(nil)
+	o.home.Receive(l.node, coherence.Message{Kind: coherence.Join})
+	if !l.mustWait(timeout) {
+		t.Error("a silent member is given up")
+	}
 }

@@ -2,9 +2,11 @@ package dsm
 
 import (
 	"encoding/binary"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/futex"
 	"ssi/internal/sys"
 	"ssi/ipc/coherence"
 )
@@ -36,14 +38,20 @@ func (s *Service) lookForWaiters() bool {
 	waiters := s.futexes.Waiters(files, forked)
 	s.mu.Lock()
 	defer s.unlock()
+	mutexes := map[contended]futex.Waiter{}
 	for o, looked := range drops {
 		for _, w := range waiters {
 			if w.File == o.own.FileID || w.File == o.seen {
 				o.compare(w.Offset, w.Value)
+				if looksRobust(w.Value) {
+					// The object must not become native while the owner may be dead.
+					mutexes[contended{o, w.Offset, w.Value}], o.contended = w, time.Now()
+				}
 			}
 		}
 		o.looked = looked
 	}
+	s.checkOwners(mutexes)
 	return true
 }
 

@@ -6,11 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cluster/ics"
+	"ssi/cluster/iod"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/wire"
@@ -75,7 +78,11 @@ func (l *link) run() {
 	defer context.AfterFunc(s.ctx, func() { l.end(nil) })()
 	for range retry.Until(l.ctx, time.Millisecond, 100*time.Millisecond) {
 		c, err := s.h.Open(l.ctx, l.node, streamName, wire.Append(nil, greeting{Session: l.ours}))
-		if err != nil {
+		if err != nil && l.mustWait(err) {
+			s.h.Log.Warn("a node that has pages of shared memory does not answer", "op", "dsm", "peer", l.node,
+				"err", err)
+			continue
+		} else if err != nil {
 			l.end(err)
 			break
 		}
@@ -87,6 +94,28 @@ func (l *link) run() {
 		l.reset(context.Cause(l.ctx))
 		delete(s.links, l.node)
 	}
+}
+
+// mustWait reports whether the link has to outlast a failure to connect. A member that is only silent may still read
+// its copies of this node's pages, so they cannot be given to a writer.
+func (l *link) mustWait(err error) bool {
+	if l.ctx.Err() != nil || errors.Is(err, iod.ErrAbsent) ||
+		!slices.Contains([]errno.Kind{errno.Unavailable, errno.Timeout, errno.Unknown}, errno.KindOf(err)) {
+		return false
+	}
+	select {
+	case <-l.s.settled:
+	default: // the node may have copies from the previous daemon
+		return true
+	}
+	l.s.mu.Lock()
+	defer l.s.unlock()
+	for _, o := range l.s.objects {
+		if o.home != nil && slices.Contains(o.home.Members(), l.node) {
+			return true
+		}
+	}
+	return false
 }
 
 // use writes to a connection until it breaks.

@@ -102,6 +102,7 @@ func (o *Object) add(uffd *os.File, l layout) (*mapping, error) {
 	m := &mapping{layout: l, o: o, file: uffd, last: ^coherence.Page(0)}
 	_ = sys.Control(uffd, func(fd int) error { m.uffd = sys.Userfault(fd); return nil }) // it is open
 	o.mappings, s.mappings[m.uffd], s.forked = append(o.mappings, m), m, time.Now()
+	s.futexes.Doubt() // a thread can come to wait for a dead owner although no page leaves
 	return m, errors.Join(m.keep(), s.listen(int(m.uffd)))
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/futex"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
@@ -55,6 +56,7 @@ type Object struct {
 	joins                   []id.Node // that wait for it
 	holds                   int       // keep it from becoming native
 	used                    time.Time
+	contended               time.Time // when a thread was last seen waiting for a robust mutex in it
 }
 
 // waiter is called, under the lock, when the request for its page is answered.
@@ -362,7 +364,8 @@ func (o *Object) tidy() {
 	if o.registering || o.holds > 0 || !o.s.all[o] {
 		return
 	}
-	if o.home != nil && o.home.Alone() && o.looked == o.drops && time.Since(o.used) > lingerTime {
+	if o.home != nil && o.home.Alone() && o.looked == o.drops && time.Since(o.used) > lingerTime &&
+		time.Since(o.contended) > futex.WatchTime {
 		for len(o.mappings) > 0 {
 			o.mappings[0].close()
 		}

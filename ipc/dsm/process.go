@@ -2,6 +2,7 @@ package dsm
 
 import (
 	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"slices"
@@ -109,6 +110,21 @@ func statusOf(tid int, names ...string) (numbers []int) {
 func processOf(tid int) int { return statusOf(tid, "Tgid")[0] }
 
 func tracerOf(tid int) int { return statusOf(tid, "TracerPid")[0] }
+
+// stateOf returns the state letter of a thread, or 0 if there is no such thread.
+func stateOf(tid int) byte {
+	status, err := proc.File(tid, "status")
+	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.ESRCH) {
+		return 0
+	}
+	return append(bytes.TrimSpace(proc.Field(status, "State")), '?')[0]
+}
+
+// ActsForDaemon reports whether a thread belongs to a daemon of ssi, or is being controlled by one.
+func ActsForDaemon(tid int) bool {
+	ids := statusOf(tid, "Tgid", "TracerPid")
+	return ids[0] == os.Getpid() || isOurs(tid) || ids[1] != 0 && isOurs(ids[1])
+}
 
 // isOurs reports whether a thread is of a role of ssi.
 func isOurs(tid int) bool {

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"time"
 
@@ -165,20 +166,8 @@ func (o *Object) registerAll() error {
 	if err := sys.ServesFaults(); err != nil {
 		return fmt.Errorf("userfaultfd: %w", err)
 	}
-	var late []int
-	s.mu.Lock()
-	for tid, p := range s.passed {
-		if p.name == o.Key.Name {
-			late = append(late, tid)
-			delete(s.passed, tid)
-		}
-	}
-	s.unlock()
-	for _, tid := range late { // it stops only after its call
-		if pid := processOf(tid); pid != 0 {
-			free := func() bool { return tracerOf(pid) == 0 }
-			_ = s.stop(s.ctx, pid, free, nil, o.registerIn) // a mapping is met again below
-		}
+	if err := o.awaitPassed(); err != nil {
+		return err
 	}
 	for range maxRounds {
 		clean := true
@@ -203,7 +192,33 @@ func (o *Object) registerAll() error {
 	return errors.New("new processes map it all the time")
 }
 
-// registerIn does so in one process. Two kinds of mappings take no userfaultfd, and are replaced by one of the same
+// awaitPassed waits for the calls that were continued while the object was native. A thread stops only after its call.
+func (o *Object) awaitPassed() error {
+	s := o.s
+	s.mu.Lock()
+	late := maps.Clone(s.passed)
+	s.unlock()
+	for tid, p := range late {
+		if p.name != o.Key.Name && p.name != anyObject {
+			continue
+		}
+		if pid := processOf(tid); pid != 0 {
+			// After any other error, registerAll meets the mapping again.
+			err := s.stop(s.ctx, pid, func() bool { return tracerOf(pid) == 0 }, nil, o.registerIn)
+			if errors.Is(err, context.DeadlineExceeded) {
+				return fmt.Errorf("process %d: %w", pid, err)
+			}
+		}
+		s.mu.Lock()
+		if s.passed[tid] == p {
+			delete(s.passed, tid)
+		}
+		s.unlock()
+	}
+	return nil
+}
+
+// registerIn registers the mappings of a process. Two kinds take no userfaultfd, and are replaced by one of the same
 // file: see mapIn for the first; the other are those of shmat(2), which the kernel does not take for shared memory.
 func (o *Object) registerIn(p *inject.Process) error {
 	t := p.Main()

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/api"
 	"ssi/internal/futex"
@@ -76,6 +77,7 @@ type Service struct {
 	due      time.Time      // of the timer
 	waits    map[int]*fault // by thread
 	forked   time.Time      // when there last was a new mapping
+	robust   robust
 	stops
 	scratch [pageSize]byte
 }
@@ -103,6 +105,9 @@ func New(h *iod.Host) (s *Service, err error) {
 	}
 	h.Transport.HandleBulk(streamName, s.accept)
 	h.API.Handle(api.MethodPages, api.Limited(false, api.Answers(s.pages)))
+	h.Transport.Handle(methodOwnerLives, ics.Unary(s.serveOwnerLives))
+	h.Calls.Handle(unix.SYS_MADVISE, s.nativeOnly)
+	h.Calls.Handle(unix.SYS_REMAP_FILE_PAGES, s.nativeOnly)
 	s.handleMoves()
 	return s, nil
 }
@@ -279,7 +284,9 @@ func (s *Service) receive(from id.Node, name string, m coherence.Message) {
 			o.admit(from)
 		case o.home != nil:
 			o.home.Receive(from, m)
-			o.used = time.Now()
+			if o.used = time.Now(); m.Kind == coherence.Leave {
+				o.doubt() // the owner of a robust mutex may have exited there
+			}
 		}
 		return
 	}

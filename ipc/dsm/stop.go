@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -20,7 +21,7 @@ import (
 const (
 	// stopTime is how long a process may take to stop, and tracerTime how long another program may hold it.
 	stopTime, tracerTime = 5 * time.Second, 500 * time.Millisecond
-	// passTime is how long a call that was let go on may take to be made.
+	// passTime is the minimum time for which a call that was continued is remembered.
 	passTime = 10 * time.Second
 )
 
@@ -49,7 +50,10 @@ func (s *stops) note(in map[int]passed, tid int, name string) {
 	if in[tid] = (passed{name, now}); now.Sub(s.weeded) > passTime {
 		s.weeded = now
 		for _, m := range []map[int]passed{s.passed, s.spoilt} {
-			maps.DeleteFunc(m, func(_ int, p passed) bool { return now.Sub(p.at) > passTime })
+			maps.DeleteFunc(m, func(tid int, p passed) bool {
+				// A thread that is runnable or in uninterruptible sleep may still be in the call.
+				return now.Sub(p.at) > passTime && strings.IndexByte("RD", stateOf(tid)) < 0
+			})
 		}
 	}
 }
@@ -100,7 +104,9 @@ func (s *Service) stop(ctx context.Context, pid int, wanted func() bool, told fu
 		limited, cancel := context.WithTimeout(s.ctx, stopTime) // for a caller, the stop itself ends ctx
 		defer cancel()
 		p, err := inject.Seize(limited, pid, told)
-		if err != nil {
+		if err != nil && limited.Err() != nil {
+			return fmt.Errorf("%w: %w", err, limited.Err())
+		} else if err != nil {
 			return err
 		}
 		return cmp.Or(f(p), p.Release())

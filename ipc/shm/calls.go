@@ -65,6 +65,17 @@ func (s *Service) attach(ctx context.Context, c *gate.Call) {
 	}
 }
 
+// attach32 handles shmat(2) of a 32-bit program, also by way of ipc(2).
+func (s *Service) attach32(ctx context.Context, c *gate.Call) {
+	key := keyOf(c.Int(0))
+	if c.Nr == call.IPC32 {
+		key = keyOf(c.Int(1))
+	}
+	if key.Home == s.host.Self {
+		s.pages.PassExclusive(ctx, c, key, unix.ENOMEM)
+	}
+}
+
 // attachAlone is for a caller whom only its kernel can judge. It gets no segment of another node, but may get one that
 // other nodes use.
 func (s *Service) attachAlone(ctx context.Context, c *gate.Call, key dsm.Key) {

@@ -90,6 +90,8 @@ func New(h *iod.Host, pages *dsm.Service) *Service {
 	}
 	pages.Recognize(s.recognize)
 	h.Calls.Handle(unix.SYS_SHMAT, s.attach)
+	h.Calls.Handle(call.Shmat32, s.attach32)
+	h.Calls.Handle(call.IPC32, s.attach32)
 	h.Calls.Handle(unix.SYS_SHMDT, s.detach)
 	h.Transport.Handle(methodAttach, ics.Unary(s.attached))
 	h.Transport.Handle(methodDetach, ics.Unary(s.detached))
@@ -265,8 +267,10 @@ func (s *Service) count(ctx context.Context, identifier int32) (n uint64, has bo
 	n = here.GetValue()
 	for _, node := range members {
 		there := &Answer{}
-		if s.host.Call(ctx, node, methodCount, u, there) != nil && s.host.Life(node).Err() == nil {
-			there.Value = 1 // it takes part for somebody
+		if err := s.host.Call(ctx, node, methodCount, u, there); err != nil && s.host.Life(node).Err() == nil {
+			s.host.Log.Warn("shm_nattch counts one attachment for a node that does not answer", "op", "shm",
+				"id", identifier, "peer", node, "err", err)
+			there.Value = 1 // keeps the segment alive
 		}
 		n += there.GetValue()
 	}

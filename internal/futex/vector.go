@@ -1,0 +1,47 @@
+package futex
+
+import (
+	"encoding/binary"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// futexPrivate is FUTEX2_PRIVATE.
+const futexPrivate = 128
+
+// wait is struct futex_waitv.
+type wait struct {
+	Value, Address uint64
+	Flags, _       uint32
+}
+
+// waitsOf returns the futexes that a thread waits for, given its proc_pid_syscall(5).
+func waitsOf(tid int, text string, files map[sys.FileID]bool) []wait {
+	if at, value, is := parseWait(text); is {
+		return []wait{{Value: uint64(value), Address: at}}
+	}
+	const maxWaits = 128 // FUTEX_WAITV_MAX
+	var nr int
+	var args [4]uint64
+	if _, err := fmt.Sscan(text, &nr, &args[0], &args[1], &args[2], &args[3]); err != nil {
+		return nil
+	} else if nr == unix.SYS_FUTEX_WAIT {
+		return []wait{{Value: args[1], Address: args[0], Flags: uint32(args[3])}}
+	} else if nr != unix.SYS_FUTEX_WAITV {
+		return nil
+	}
+	waits := make([]wait, min(uint32(args[1]), maxWaits))
+	b := make([]byte, binary.Size(waits))
+	for _, at := range []uint64{args[0], args[0] + uint64(len(b)) - 1} {
+		if m, is := sys.MappingAt(tid, at); is && files[m.File] { // reading the array could wait for the caller
+			return nil
+		}
+	}
+	if _, err := binary.Decode(b[:max(sys.ReadMemory(tid, args[0], b), 0)], binary.NativeEndian, waits); err != nil {
+		return nil
+	}
+	return waits
+}

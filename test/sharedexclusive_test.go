@@ -1,0 +1,45 @@
+package test
+
+import (
+	"os"
+
+	"ssi/internal/testkit"
+)
+
+// A process whose mappings cannot be kept coherent and other nodes exclude each other, whichever comes first.
+func sharedExclusive(c *cluster) {
+	source, err := os.ReadFile("testdata/map32.c")
+	testkit.Must(c.t, err)
+	got := c.login(1, string(source), "sh", "-c", "gcc -m32 -static -nostdlib -fno-pie -fno-stack-protector -xc - -o /srv/map32")
+	if got.status != 0 {
+		c.t.Fatalf("%+v", got)
+	}
+	const prepare = withShared + "i=/dev/shm/$$; truncate -s 4096 $i; segment=$($S make 4096); trap 'rm /dev/shm/$$; ipcrm -m $segment' EXIT\n"
+	for _, holder := range []string{
+		`run localview sh -c "exec 5<$i; echo ok; cat"`,
+		`run sh -c "exec /srv/map32 mmap2 5<>$i"`,
+		`i=$segment; run /srv/map32 shmat $i`,
+	} {
+		c.stock(nil, prepare+holder+"; head -1 <&4; on 2 attach; end; on 2 attach get 0", "^ok\nattach: ENO(DEV|MEM)\nstatus 0\n0\n$")
+	}
+	// unshare stands for a service that sees the cluster's /dev/shm.
+	c.stock(nil, prepare+`try() {
+for how in mmap2 old_mmap shmat ipc; do /srv/map32 $how $segment 5<>$i & done
+for how in localview 'unshare --mount-proc'; do { $how head -1 $i 2>/dev/null || echo refused; } & done; wait; }
+run onnode 2 sh -c "$S $i attach put 0 0x0a6b6f say here line | { read x; $S $segment attach say here line; }"; read x <&4
+try | uniq -c; end; try | uniq -c`, `^ *6 refused\nstatus 0\n *6 ok\n$`)
+}
+
+// Calls that userfaultfd does not report work between nodes, or fail.
+func sharedUnusualCalls(c *cluster) {
+	c.bring("unusual.c")
+	const prepare = talk + `truncate -s 8192 /dev/shm/$$; U="/srv/unusual /dev/shm/$$"; trap 'rm /dev/shm/$$' EXIT
+sleeps() { until grep -qs futex /proc/$1/wchan || ! kill -0 $1; do sleep 0.01; done; }
+`
+	c.stock(nil, prepare+`$U remove remap; run onnode 2 $U inherit line remove remap; read x <&4; onnode 3 $U inherit; $U remove remap; end`,
+		"^ok\nok\nESRCH\nEINVAL\nEINVAL\nok\nEINVAL\nEINVAL\nstatus 0\n$")
+	c.stock(nil, prepare+`run onnode 2 $U init line wake; read x <&4; $U waitv 3>&- 4<&- & sleeps $!; end >/dev/null; wait`, "^ok\n$")
+	// A robust mutex stays with an owner that lives, and passes on when the owner exits without the page.
+	c.stock(nil, prepare+`run onnode 2 $U init lock line; read x <&4; read x <&4; onnode 3 $U try
+$U lock 3>&- 4<&- & sleeps $!; end >/dev/null; wait`, "^ETIMEDOUT\nEOWNERDEAD\n$")
+}
