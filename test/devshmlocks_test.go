@@ -46,6 +46,7 @@ func (c *cluster) holdShmLocks(name, last string) (finish func() string) {
 func shmLocksOutliveDaemons(c *cluster) {
 	finish := c.holdShmLocks("holder", "os.write(f, b'first')")
 	c.behind(2, "waiter", "flock /dev/shm/lock cat /dev/shm/lock; echo")
+	c.says(2, `grep ":$(stat -c %i /dev/shm/lock) " /proc/locks | grep -oE '(-> )?(FLOCK|POSIX)' | LC_ALL=C sort`, "^-> FLOCK\nFLOCK\nPOSIX\n$")
 	for _, n := range first(3) {
 		c.killRole(n, "iod")
 		c.stock(nil, tryShmLocks, "^EAGAIN\nEAGAIN\n$")

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/lock"
+	"ssi/internal/api"
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 	"ssi/internal/sys"
@@ -70,6 +71,18 @@ func (s *Server) expireLocks(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
+}
+
+// fileLocks serves api.MethodFileLocks.
+func (s *Server) fileLocks(context.Context, struct{}) (all api.FileLocks, _ error) {
+	if s.locks != nil {
+		s.locks.each(func(node uint64, l lock.Lock, waiting bool) {
+			held := api.CFSLock{Start: l.Start, End: l.End, PID: l.PID, Write: l.Type == lock.Write, Flock: l.Flock}
+			all.Locks = append(all.Locks,
+				api.FileLock{CFSLock: held, Mount: Dir, Inode: s.inode(node), Waiting: waiting})
+		})
+	}
+	return all, nil
 }
 
 // serveLock executes a lock request of node from for a file of this node. It calls blocking before it waits.

@@ -87,6 +87,22 @@ func (t *lockTable) list(node uint64) []lock.Lock {
 	return t.table.Locks(tableKey(node))
 }
 
+// each calls f for every lock and every waiting request.
+func (t *lockTable) each(f func(node uint64, l lock.Lock, waiting bool)) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for node := range t.locked {
+		for _, l := range t.table.Locks(tableKey(node)) {
+			f(node, l, false)
+		}
+	}
+	for node, requests := range t.waiters {
+		for _, r := range requests {
+			f(node, r.Lock, true)
+		}
+	}
+}
+
 // test returns a lock that conflicts with l, or one of type lock.Unlock.
 func (t *lockTable) test(node uint64, l lock.Lock) (found lock.Lock, err error) {
 	t.mu.Lock()

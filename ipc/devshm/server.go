@@ -97,6 +97,7 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	pages.Recognize(s.recognize)
 	h.API.Handle(api.MethodShmAlias, api.Limited(true, api.Answers(s.alias)))
 	h.API.Handle(api.MethodShmFiles, api.Answers(s.files))
+	h.API.Handle(api.MethodFileLocks, api.Answers(s.fileLocks))
 	return s
 }
 

@@ -19,7 +19,8 @@
 // # Goroutines and locks
 //
 // Run has one for faults, one for futexes and one that sweeps; three for each link; one for each object that is being
-// registered. A process is stopped by a thread that ends afterwards. Service.mu guards everything, and is held from
+// registered. A process is stopped by a thread that ends afterwards. One checks the owners of robust mutexes.
+// Service.mu guards everything, and is held from
 // the reading of an event until it is noted; never while a process is stopped or a connection is written to.
 //
 // # Limits
@@ -27,9 +28,10 @@
 // A page is kept for who has waited for it until that has run, for maxPin at most. maxAhead pages are asked for in
 // advance. maxQueued bytes of returned pages are under way to a node. A mapping costs four descriptors.
 //
-// The kernel does not wait for a page on behalf of a process that ends (robust mutexes, core dumps) or for who uses
+// The kernel does not wait for a page on behalf of a process that ends (core dumps; see robust.go) or for who uses
 // proc_pid_mem(5), and cannot take one back that is pinned for a device. A process that is being traced cannot be
-// registered. What reaches the file by another way than this package, while it is not native, is not coherent.
+// registered. What reaches the file by another way than this package, while it is not native, is not coherent;
+// exclusive.go refuses the calls that would.
 //
 // It must never close the userfaultfd of a mapping whose object is not native, or touch registered memory while it
 // holds Service.mu.
