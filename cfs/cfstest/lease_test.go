@@ -219,18 +219,26 @@ func TestLostLockStopsChanges(t *testing.T) {
 	}
 }
 
-// A mapping is no way around a lost lock, even if another process asks for the page.
+// A mapping is no way around a lost lock, and does not keep other processes from the file.
 func TestLostLockStopsStores(t *testing.T) {
+	const mapping = "f := open('f', O_RDWR), m := mmap.mmap(f, 3), m[0], closerange(f, 100)"
 	for _, count := range []int{1, 1 << 15} { // without and with a write-back inode
 		c, text := Start(t, Options{}), strings.Repeat("old", count)
 		testkit.WriteFile(t, c.Export+"/f", text, 0o644)
-		p := interpret(t, c, c.Dir(1), "ulimit -c 0; "+itself)
-		p.must("fcntl.flock(open('lock', O_CREAT), fcntl.LOCK_EX), f := open('f', O_RDWR), m := mmap.mmap(f, 3), m[0], " +
-			"closerange(f, 100)")
+		holder := func(setup string) *interpreter {
+			p := interpret(t, c, c.Dir(1), "ulimit -c 0; "+itself)
+			p.must("fcntl.flock(open('lock', O_CREAT), fcntl.LOCK_SH), " + setup)
+			return p
+		}
+		active, idle := holder(mapping), holder(mapping)
+		reader := holder("m := mmap.mmap(open('f', O_RDONLY), 3, prot=1)")
 		c.Do(Evict(1))
 		awaitEviction(t, c)
-		interpret(t, c, c.Dir(1), itself).eval("read(open('f', O_RDONLY), 3)")
-		p.want("m.write(b'bad')", "")
+		active.want("m.write(b'bad')", "")
+		idle.must("0")
+		interpret(t, c, c.Dir(1), itself).must(mapping)
+		idle.want("m.write(b'bad')", "")
+		reader.want("m[:3]", "b'old'")
 		wantContent(t, c.Dir(2)+"/f", text)
 	}
 }

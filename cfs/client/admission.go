@@ -115,7 +115,7 @@ func (q *request) judge(v groupView, n *node) (verdict, unix.Errno) {
 	if !q.modifies() {
 		file := q.fileID(n)
 		search = func() (err error) {
-			result, err = g.judge(v, file, func(s []holder.Set) (bool, error) { return holder.CanWrite(s, file) })
+			result, err = q.judgeFile(v, file, tid)
 			return err
 		}
 	}
@@ -123,6 +123,30 @@ func (q *request) judge(v groupView, n *node) (verdict, unix.Errno) {
 		return refuse, e
 	}
 	return result, 0
+}
+
+// judgeFile decides whether a thread may have writable pages of a file. It runs without Client.mu.
+//
+// The kernel shares a page with every process that maps it. A holder of a lost lock that maps the file gets SIGBUS
+// when it next touches the mapping, and until then so would all other processes. It is therefore killed as soon as
+// another process needs the file.
+func (c *Client) judgeFile(v groupView, file holder.File, tid int) (verdict, error) {
+	canWrite := func(sets []holder.Set) (bool, error) { return holder.CanWrite(sets, file) }
+	if result, err := c.group.judge(v, file, canWrite); err != nil || result != refuse {
+		return result, err
+	}
+	if holds, err := holder.Includes(v.lost, tid); holds || err != nil {
+		return refuse, err
+	}
+	pids, err := holder.KillMappers(v.lost, file)
+	if err != nil {
+		return refuse, err
+	}
+	if len(pids) > 0 {
+		c.config.Log.Warn("killed holders of lost locks that map a file which another process needs", "op", "cfs",
+			"mount", c.config.Name, "inode", file.Ino, "pids", pids)
+	}
+	return c.group.judge(v, file, canWrite)
 }
 
 // inspect runs a search of /proc without Client.mu. After an error the search may still be running.

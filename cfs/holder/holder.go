@@ -12,6 +12,8 @@ import (
 	"os"
 	"slices"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/internal/proc"
 )
 
@@ -105,9 +107,14 @@ func Includes(sets []Set, tid int) (bool, error) {
 	return slices.ContainsFunc(sets, l.in), err
 }
 
+// living returns the processes of the sets that can still run.
+func living(sets []Set) ([]*member, error) {
+	return find(func(l lineage) bool { return !l.last().killed && slices.ContainsFunc(sets, l.in) })
+}
+
 // CanWrite reports whether a process of the sets has a writable descriptor or a shared mapping of a file.
 func CanWrite(sets []Set, file File) (bool, error) {
-	holders, err := find(func(l lineage) bool { return slices.ContainsFunc(sets, l.in) })
+	holders, err := living(sets)
 	for _, m := range holders {
 		if m.files[file] {
 			return true, nil
@@ -117,4 +124,19 @@ func CanWrite(sets []Set, file File) (bool, error) {
 		}
 	}
 	return false, err
+}
+
+// KillMappers kills the processes of the sets that have a shared mapping of a file, and returns their PIDs.
+func KillMappers(sets []Set, file File) (pids []int, err error) {
+	holders, err := living(sets)
+	for _, m := range holders {
+		mapped, err := m.mapsShared(file)
+		if mapped {
+			pids, err = append(pids, m.PID), m.signal(unix.SIGKILL)
+		}
+		if err != nil {
+			return pids, err
+		}
+	}
+	return pids, err
 }

@@ -42,6 +42,7 @@ type task struct {
 	tid, parent int
 	uid         uint32 // real
 	stopped     bool
+	killed      bool // it has been sent SIGKILL
 }
 
 // ProcessOf returns the process of a thread, and its real user ID.
@@ -78,6 +79,8 @@ func readTask(tid int) (task, error) {
 			return t, fmt.Errorf("%s of thread %d: %w", name, tid, err)
 		}
 	}
+	pending, _ := strconv.ParseUint(string(proc.Field(status, "ShdPnd")), 16, 64) // else none
+	t.killed = pending&(1<<(unix.SIGKILL-1)) != 0
 	stat, err := proc.File(t.PID, "stat")
 	if err != nil {
 		return t, err
@@ -107,12 +110,18 @@ func (t task) openFiles() (map[File]bool, error) {
 	return files, unlessGone(err)
 }
 
-// mapsShared reports whether the task has a shared mapping of a file. mprotect(2) may make any such mapping writable.
+// mapsShared reports whether the task has a shared mapping of a file that is writable, or that mprotect(2) can make
+// writable.
 func (t task) mapsShared(file File) (bool, error) {
 	maps, err := proc.File(t.tid, "maps")
 	id := fmt.Sprintf("%02x:%02x %d", unix.Major(file.Dev), unix.Minor(file.Dev), file.Ino)
 	for line := range strings.Lines(string(maps)) {
-		if f := strings.Fields(line); len(f) > 4 && strings.HasSuffix(f[1], "s") && f[3]+" "+f[4] == id {
+		f := strings.Fields(line)
+		if len(f) <= 4 || !strings.HasSuffix(f[1], "s") || f[3]+" "+f[4] != id {
+			continue
+		}
+		var link unix.Stat_t // its mode is that in which the file was opened
+		if unix.Lstat(fmt.Sprintf("/proc/%d/map_files/%s", t.tid, f[0]), &link) != nil || link.Mode&unix.S_IWUSR != 0 {
 			return true, nil
 		}
 	}
