@@ -105,3 +105,18 @@ func (c *Conn) Unback(backing int32) error {
 	_, err := sys.Ioctl(c.fd, 0x4004e502, message{}.u32(uint32(backing))) // FUSE_DEV_IOC_BACKING_CLOSE
 	return err
 }
+
+// Extend raises the kernel's size of a file and leaves its cached data alone. Unlike attributes, this cannot be
+// discarded. It sets the size first, and then waits for the lock of the last page.
+//
+// It is a Store of one unreadable byte: the kernel sets the size before it copies (fuse_notify_store in fs/fuse/dev.c).
+func (c *Conn) Extend(node, size uint64) error {
+	unreadable, err := unix.Mmap(-1, 0, 1, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
+	if err != nil {
+		return fmt.Errorf("fuse: extend: %w", err)
+	}
+	if err = c.Store(node, size-1, unreadable); errors.Is(err, unix.EFAULT) {
+		err = nil
+	}
+	return errors.Join(err, unix.Munmap(unreadable))
+}
