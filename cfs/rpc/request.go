@@ -86,10 +86,10 @@ const (
 )
 
 // Changes reports whether the operation is a change.
-func (o Op) Changes() bool { return o >= Write }
+func (o Op) Changes() bool { return o >= Write && o <= Rename }
 
 // Names reports whether it changes names.
-func (o Op) Names() bool { return o >= Create }
+func (o Op) Names() bool { return o >= Create && o <= Rename }
 
 // Flags of Hello and SetLock.
 const (

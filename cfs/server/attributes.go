@@ -8,6 +8,10 @@ import (
 	"ssi/cfs/rpc"
 )
 
+// maxSkew is how far a client's clock, which gives the mtime, may be ahead of the coarse clock that gives the ctime.
+// Within that, the ctime is reported as no earlier than the mtime.
+const maxSkew = 500 * time.Millisecond
+
 // stat tells of a name in a directory, or without one of dir itself.
 func stat(dir int, name string) (a rpc.Attr, traits rpc.Traits, err error) {
 	const unusual = unix.STATX_ATTR_IMMUTABLE | unix.STATX_ATTR_APPEND | unix.STATX_ATTR_ENCRYPTED |
@@ -18,6 +22,9 @@ func stat(dir int, name string) (a rpc.Attr, traits rpc.Traits, err error) {
 		traits = rpc.Unusual
 	}
 	stamp := func(t unix.StatxTimestamp) time.Time { return time.Unix(t.Sec, int64(t.Nsec)) }
+	if ahead := stamp(x.Mtime).Sub(stamp(x.Ctime)); ahead > 0 && ahead < maxSkew {
+		x.Ctime = x.Mtime
+	}
 	return rpc.Attr{Ino: x.Ino, Size: x.Size, Blocks: x.Blocks, Atime: stamp(x.Atime), Mtime: stamp(x.Mtime),
 		Ctime: stamp(x.Ctime), Mode: uint32(x.Mode), Nlink: x.Nlink, UID: x.Uid, GID: x.Gid,
 		Rdev: uint32(unix.Mkdev(x.Rdev_major, x.Rdev_minor))}, traits, err
@@ -49,6 +56,8 @@ func (s *Server) describe(h rpc.Handle, c *session) (e rpc.Entry, err error) {
 	}
 	if rpc.Type(h) == unix.S_IFDIR {
 		e.Attr.Version = s.history.version
+	} else if s.mappings.damaged(h) {
+		e.Traits |= rpc.Damaged
 	}
 	return e, err
 }

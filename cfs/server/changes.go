@@ -11,7 +11,7 @@ import (
 
 // change carries out a change, unless that was done before, and answers it.
 func (s *Server) change(l *link, r *rpc.Request) error {
-	if r.Op > rpc.Rename || r.Tag > 1<<62 {
+	if r.Tag > 1<<62 {
 		return rpc.ErrGarbled
 	}
 	if s.recovering && r.Tag > l.done {

@@ -68,7 +68,7 @@ func (s *Server) lookup(l *link, dir rpc.Handle, names []string) (entries []rpc.
 // changed names; who may write by mmap(2) takes none.
 func (s *Server) offer(l *link, dir *file, e *rpc.Entry) {
 	if e.File == "" || rpc.Type(e.File) == unix.S_IFDIR || l.uses[e.File]&rpc.Writing != 0 ||
-		!s.tokens.TryAcquire(l.node, e.File, token.Read) {
+		s.mappings.damaged(e.File) || !s.tokens.TryAcquire(l.node, e.File, token.Read) {
 		return
 	}
 	// By its name: to open it would cost more than all the rest. After an error it has none.

@@ -7,6 +7,7 @@
 //
 //	.cfs           has the key that handles are signed with
 //	.cfs/orphans   files without a name that may be open, and removed directories that a kernel may have
+//	.cfs/mapped    which sessions may store into a mapping of a file that other nodes have open
 //	.cfs/NODE      a session: its spare inodes, and its mark, which says how far its changes have come
 //
 // A client keeps a change until a checkpoint has put it on the disk. A new server grants nothing before all clients

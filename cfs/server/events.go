@@ -4,6 +4,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 )
@@ -37,6 +39,9 @@ func (s *Server) announce(by *link, r *rpc.Request, after []rpc.Entry) {
 			continue
 		}
 		s.addEvent(l, &e)
+		if r.Op == rpc.Rename && (rpc.Type(r.File) == unix.S_IFDIR || rpc.Type(r.Other) == unix.S_IFDIR) {
+			s.sendEvents(l) // ahead of the next grant for the directory
+		}
 	}
 }
 

@@ -14,6 +14,9 @@ func (s *Server) question(l *link, r *rpc.Request) error {
 	if r.Op != rpc.Closed || !l.More() {
 		s.writeMark(l.session)
 	}
+	if s.serveSharing(l, r) {
+		return nil
+	}
 	var reply rpc.Reply
 	var err error
 	switch r.Op {

@@ -66,6 +66,8 @@ type Server struct {
 	locks    *lock.Table
 	history  history
 	orphans  orphans
+	mappings mappings
+	growths  growths
 	space    space
 	clock    uint64
 	// unstable is who has changed a file since the last checkpoint began, and before that; 0 is several.
@@ -87,6 +89,8 @@ func Open(c Config) (_ *Server, err error) {
 		unstable: map[rpc.Handle]id.Node{}, graceEnd: time.Now().Add(c.Grace),
 		orphans: orphans{dir: -1, files: map[rpc.Handle]*orphan{}},
 		history: history{version: 1<<62 + rand.Uint64N(1<<62), dirs: map[rpc.Handle]*changedNames{}}}
+	s.mappings = mappings{dir: -1, files: map[rpc.Handle]map[uint64]*mapping{}}
+	s.growths.pending = map[uint64]*growth{}
 	s.moved = sync.NewCond(&s.mu)
 	s.life, s.end = context.WithCancelCause(context.Background())
 	defer func() {
@@ -118,7 +122,11 @@ func (s *Server) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { every(ctx, tickTime, s.tick) })
 	wg.Go(func() { every(ctx, tickTime, s.collect) })
-	every(ctx, cmp.Or(s.config.Checkpoints, 5*time.Second), func() { _ = s.checkpoint() }) // it has logged
+	every(ctx, cmp.Or(s.config.Checkpoints, 5*time.Second), func() {
+		if s.checkpoint() == nil { // else it has logged
+			s.sweepMappings()
+		}
+	})
 	s.end(errEnded)
 	wg.Wait()
 	s.mu.Lock()
@@ -169,6 +177,7 @@ func (s *Server) close() {
 		closeFD(o.fd)
 	}
 	closeFD(s.orphans.dir)
+	closeFD(s.mappings.dir)
 	closeFD(s.state)
 	if s.files != nil {
 		s.files.close()

@@ -151,6 +151,7 @@ func (s *Server) evict(c *session, why string) {
 			closeFD(dir)
 		})
 	}
+	s.loseMappings(c)
 	s.wake(s.locks.Reclaim(c.node, nil))
 	s.dispatch(s.tokens.Drop(c.node, time.Now()))
 	s.history.prune(s.tokens.Busy)

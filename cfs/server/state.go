@@ -57,7 +57,10 @@ func (s *Server) loadState() (err error) {
 	if err := s.loadOrphans(); err != nil {
 		return err
 	}
-	return s.loadSessions()
+	if err := s.loadSessions(); err != nil {
+		return err
+	}
+	return s.loadMappings()
 }
 
 func (s *Server) loadKey() error {

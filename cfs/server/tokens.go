@@ -77,6 +77,7 @@ func (s *Server) grant(l *link, e token.Event) *rpc.Reply {
 		return reply
 	}
 	entry.Token = e.Mode
+	s.markWithGrant(l, &entry)
 	reply.Entries = []rpc.Entry{entry}
 	if rpc.Type(e.File) == unix.S_IFDIR {
 		if names, all := s.history.since(e.File, version, l.node); all {

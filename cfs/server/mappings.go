@@ -1,0 +1,206 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/rpc"
+	"ssi/cfs/token"
+)
+
+// mappings records which sessions may store into a mapping of a file that other nodes have open. If such a session
+// ends with stores that the server lacks, the file is rpc.Damaged until no node has it open.
+//
+// Each record is also an empty file, because the server may die together with the node.
+type mappings struct {
+	dir   int // holds the files; -1 if the disk had no room for it
+	files map[rpc.Handle]map[uint64]*mapping
+}
+
+// mapping is the record for one file and one session.
+type mapping struct {
+	durable bool // the record is on the disk
+	dirty   bool // the client may have unsent stores, if it holds the write token
+	lost    bool // the session has ended while it was dirty
+	idle    bool // the client has not had the file open for writing since the last sweep
+}
+
+const mappingName = "%x-%x" // session, handle
+
+func (m *mappings) add(h rpc.Handle, session uint64, record *mapping) {
+	if m.files[h] == nil {
+		m.files[h] = map[uint64]*mapping{}
+	}
+	m.files[h][session] = record
+}
+
+func (m *mappings) remove(h rpc.Handle, session uint64) {
+	_ = unix.Unlinkat(m.dir, fmt.Sprintf(mappingName, session, h), 0) // else the next server removes it
+	if delete(m.files[h], session); len(m.files[h]) == 0 {
+		delete(m.files, h)
+	}
+}
+
+func (m *mappings) damaged(h rpc.Handle) bool {
+	for _, record := range m.files[h] {
+		if record.lost {
+			return true
+		}
+	}
+	return false
+}
+
+// loadMappings reads the records of the previous server, after its sessions.
+func (s *Server) loadMappings() (err error) {
+	if s.mappings.dir, err = makeDir(s.state, "mapped"); errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EROFS) {
+		return nil
+	}
+	var names []string
+	if err == nil {
+		names, err = readNames(s.mappings.dir)
+	}
+	if err != nil {
+		return fmt.Errorf("read the list of mapped files: %w", err)
+	}
+	for _, name := range names {
+		var session uint64
+		var h rpc.Handle
+		if _, err := fmt.Sscanf(name, mappingName, &session, &h); err == nil {
+			s.mappings.add(h, session, &mapping{dirty: true, lost: s.sessionByID(session) == nil})
+		}
+	}
+	return nil
+}
+
+func (s *Server) sessionByID(id uint64) *session {
+	for _, c := range s.sessions {
+		if c.mark.Session == id {
+			return c
+		}
+	}
+	return nil
+}
+
+// markDirty answers MarkDirty, once the record is on the disk.
+func (s *Server) markDirty(l *link, r *rpc.Request) {
+	record, err := s.recordMapping(l, r)
+	if err != nil || record.durable || s.state < 0 {
+		s.answer(l, r, &rpc.Reply{}, err)
+		return
+	}
+	s.background(l, r, func(*rpc.Reply) error {
+		err := unix.Fsync(s.mappings.dir)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		record.durable = err == nil
+		return err
+	})
+}
+
+func (s *Server) recordMapping(l *link, r *rpc.Request) (_ *mapping, err error) {
+	if s.tokens.Held(l.node, r.File) != token.Write {
+		return nil, unix.ESTALE
+	}
+	m, session := &s.mappings, l.mark.Session
+	if m.files[r.File][session] == nil {
+		if s.state >= 0 && m.dir < 0 {
+			m.dir, err = makeDir(s.state, "mapped")
+		}
+		if s.state >= 0 && err == nil {
+			err = unix.Mknodat(m.dir, fmt.Sprintf(mappingName, session, r.File), unix.S_IFREG, 0)
+		}
+		if err != nil && !errors.Is(err, unix.EEXIST) {
+			return nil, err
+		}
+		m.add(r.File, session, &mapping{})
+	}
+	record := m.files[r.File][session]
+	record.dirty, record.idle, l.uses[r.File] = true, false, l.uses[r.File]|r.Use
+	return record, nil
+}
+
+// markClean handles MarkClean.
+func (s *Server) markClean(l *link, h rpc.Handle) {
+	if record := s.mappings.files[h][l.mark.Session]; record != nil {
+		record.dirty = false
+	}
+}
+
+// markWithGrant saves a client that has mapped a file before the round trip of MarkDirty.
+func (s *Server) markWithGrant(l *link, granted *rpc.Entry) {
+	if record := s.mappings.files[granted.File][l.mark.Session]; record != nil {
+		record.dirty = record.durable && granted.Token == token.Write && l.uses[granted.File]&rpc.Writing != 0
+		if record.dirty {
+			record.idle, granted.Traits = false, granted.Traits|rpc.MarkedDirty
+		}
+	}
+}
+
+// loseMappings is called for an evicted session before its tokens are dropped.
+func (s *Server) loseMappings(c *session) {
+	for h, records := range s.mappings.files {
+		record := records[c.mark.Session]
+		if record == nil || c.ready && (!record.dirty || s.tokens.Held(c.node, h) != token.Write) {
+			continue
+		}
+		record.lost = true
+		path, _ := s.files.path(h) // only for the message
+		s.config.Log.Warn("stores to a mapped file may be lost; it returns EIO until all nodes have closed it",
+			"op", "cfs", "export", s.config.Dir, "node", c.node, "file", path)
+	}
+}
+
+// clearDamage ends the damage of a file unless a node has it open, and reports whether it is usable.
+func (s *Server) clearDamage(h rpc.Handle) bool {
+	for session, record := range s.mappings.files[h] {
+		if record.lost && s.uses(h, nil)&rpc.Open == 0 {
+			s.mappings.remove(h, session)
+		}
+	}
+	return !s.mappings.damaged(h)
+}
+
+// reopen answers Reopen.
+func (s *Server) reopen(l *link, r *rpc.Request) {
+	if !s.clearDamage(r.File) {
+		s.answer(l, r, &rpc.Reply{}, unix.EIO)
+		return
+	}
+	dir := s.mappings.dir
+	s.background(l, r, func(*rpc.Reply) error {
+		_ = unix.Fsync(dir) // else a power cut brings the damage back, which is safe
+		return nil
+	})
+}
+
+// sweepMappings removes the records that are no longer needed. It runs after each periodic checkpoint.
+func (s *Server) sweepMappings() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.recovering || s.Lost() {
+		return
+	}
+	for h, records := range s.mappings.files {
+		s.clearDamage(h)
+		for session, record := range records {
+			switch c := s.sessionByID(session); {
+			case record.lost, c != nil && c.uses[h]&rpc.Writing != 0:
+				record.idle = false
+			case !record.idle:
+				record.idle = true
+			case s.syncFile(h) && record.idle && !record.lost:
+				s.mappings.remove(h, session)
+			}
+		}
+	}
+}
+
+// syncFile reports whether a file is on the disk or gone. It releases Server.mu.
+func (s *Server) syncFile(h rpc.Handle) bool {
+	s.mu.Unlock()
+	defer s.mu.Lock()
+	err := s.files.with(h, false, func(f *file) error { return unix.Fdatasync(f.fd) })
+	return err == nil || errors.Is(err, unix.ESTALE)
+}
