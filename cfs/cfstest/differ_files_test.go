@@ -309,7 +309,6 @@ func (d *differ) copyRange(from int) {
 	target, _ := d.extent()
 	d.do(fmt.Sprintf("copy #%d %d+%d to #%d %d", from, source, size, to, target), func(s *side) outcome {
 		in, out := source, target
-		unix.Fstat(s.fds[from], &unix.Stat_t{}) // see mix.catchUp
 		for {
 			n, err := unix.CopyFileRange(s.fds[from], &in, s.fds[to], &out, size-int(in-source), 0)
 			if err != nil || n == 0 || int(in-source) == size || s.inos[from] == s.inos[to] {

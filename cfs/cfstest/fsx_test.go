@@ -30,7 +30,6 @@ type mix struct {
 	views   []*view
 	v       *view // of this step
 	content []byte
-	behind  map[int]bool // nodes that have not asked for the size since another one made the file longer
 	history history
 	err     error
 }
@@ -53,7 +52,7 @@ func faulting(f func()) (err error) {
 // oneFile is a test in the manner of fsx. between is called before each step.
 func oneFile(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, between func(step int) error) {
 	t.Helper()
-	m := &mix{Rand: rand.New(rand.NewPCG(seed, 1)), c: c, behind: map[int]bool{}}
+	m := &mix{Rand: rand.New(rand.NewPCG(seed, 1)), c: c}
 	testkit.WriteFile(t, c.Dir(1)+"/file", "", 0o644)
 	for i := range 2 * c.Nodes() {
 		m.views = append(m.views, &view{node: 1 + i/2, fd: -1})
@@ -125,16 +124,7 @@ func (m *mix) closeAll() {
 	}
 }
 
-// catchUp comes before mappings and splices: for them the file ends where the kernel last saw it end, and it does not
-// ask.
-func (m *mix) catchUp() {
-	if m.behind[m.v.node] {
-		m.size()
-	}
-}
-
 func (m *mix) mapped() bool {
-	m.catchUp()
 	if m.v.mapping == nil {
 		prot, err := unix.PROT_READ, error(nil)
 		if m.v.writable {
@@ -154,9 +144,6 @@ func (m *mix) extent(limit int) (from, to int) {
 }
 
 func (m *mix) grow(to int) {
-	for _, v := range m.views {
-		m.behind[v.node] = m.behind[v.node] || to > len(m.content) && v.node != m.v.node
-	}
 	m.content = append(m.content, make([]byte, max(0, to-len(m.content)))...)
 }
 
@@ -251,7 +238,6 @@ func (m *mix) size() {
 	if err == nil && int(st.Size) != len(m.content) {
 		err = fmt.Errorf("the size is %d", st.Size)
 	}
-	m.behind[m.v.node] = false
 	m.did(err, "fstat")
 }
 
@@ -261,7 +247,6 @@ func (m *mix) copyRange() {
 	if !m.v.writable || from == to || target < to && from < target+to-from {
 		return
 	}
-	m.catchUp()
 	in, out := int64(from), int64(target)
 	n, err := unix.CopyFileRange(m.v.fd, &in, m.v.fd, &out, to-from, 0)
 	if n > 0 {
@@ -283,7 +268,6 @@ func (m *mix) seek() {
 
 // sendfile reads by splice, which is another way through the kernel than read.
 func (m *mix) sendfile() {
-	m.catchUp()
 	from, to := m.extent(mixSize)
 	got, at := make([]byte, to-from), int64(from)
 	out, err := unix.MemfdCreate("copy", unix.MFD_CLOEXEC)

@@ -53,9 +53,6 @@ func registerModel() porcupine.Model {
 type registers struct {
 	worker
 	fd int // of the file
-	// sizing is that of the node. While it truncates a file, its kernel tells stat(2) the size that it had before,
-	// whatever it is answered.
-	sizing *sync.RWMutex
 }
 
 func (r registers) get(register string) (int, error) {
@@ -78,8 +75,6 @@ func (r registers) get(register string) (int, error) {
 		err := unix.Fstat(r.fd, &st)
 		return int(st.Uid), err
 	case "size":
-		r.sizing.RLock()
-		defer r.sizing.RUnlock()
 		err := unix.Stat(r.dir+"/d/sized", &st)
 		return int(st.Size), err
 	case "xattr":
@@ -103,8 +98,6 @@ func (r registers) change(op registerOp) (err error) {
 	case "owner put":
 		err = unix.Chown(r.dir+"/d/file", op.value, -1)
 	case "size put":
-		r.sizing.Lock()
-		defer r.sizing.Unlock()
 		err = unix.Truncate(r.dir+"/d/sized", int64(op.value))
 	case "xattr put":
 		err = unix.Fsetxattr(r.fd, "user.r", value, 0)
@@ -138,7 +131,6 @@ func linearizable(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, betw
 	all := slices.DeleteFunc([]string{"content", "owner", "size", "xattr", "name", "name"}, without)
 	var clock, values atomic.Int64
 	var mu sync.Mutex
-	sizing := make([]sync.RWMutex, c.Nodes()+1)
 	histories := map[string][]porcupine.Operation{}
 	together(t, c, 2, seed, steps, between, func(w worker) error {
 		fd, err := unix.Open(w.dir+"/d/file", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -151,7 +143,7 @@ func linearizable(t *testing.T, c *cfstest.Cluster, seed uint64, steps int, betw
 				op.verb = oneOf(w.Rand, "put", "create", "delete")
 			}
 			o := porcupine.Operation{ClientId: w.id, Input: op, Call: clock.Add(1)}
-			if o.Output, err = (registers{w, fd, &sizing[w.node]}).do(op); err != nil {
+			if o.Output, err = (registers{w, fd}).do(op); err != nil {
 				err = fmt.Errorf("node %d: %v: %w", w.node, op, err)
 			}
 			o.Return = clock.Add(1)

@@ -157,6 +157,8 @@ func TestTwinOfAnEvictedNode(t *testing.T) {
 	if err := f.Sync(); !errors.Is(err, unix.EIO) {
 		t.Errorf("fsync: %v, want EIO", err)
 	}
+	f.Close()
+	testkit.Eventually(t, "the file is released", func() bool { return errorOf(os.ReadFile(f.Name())) == nil })
 	wantContent(t, c.Dir(1)+"/f", "new")
 	wantContent(t, c.Dir(2)+"/f", "new")
 }

@@ -148,7 +148,7 @@ func TestReplacementKeepsTime(t *testing.T) {
 	}
 }
 
-// The event alone deletes a removed directory that the kernel has by no name. It gets one for that.
+// The event alone deletes a removed directory that was moved to a parent which the kernel did not have.
 func TestRemovedWithoutName(t *testing.T) {
 	c := Start(t, Options{})
 	one, two := c.Dir(1), c.Dir(2)
@@ -158,6 +158,6 @@ func TestRemovedWithoutName(t *testing.T) {
 		unix.Rmdir(two+"/unseen/b")))
 	testkit.Eventually(t, "it is deleted", func() bool {
 		path, _ := os.Readlink(held)
-		return strings.Contains(path, "/a/.removed-") && strings.HasSuffix(path, " (deleted)")
+		return strings.HasSuffix(path, "/unseen/b (deleted)")
 	})
 }

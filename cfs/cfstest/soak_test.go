@@ -26,7 +26,8 @@ func TestSoak(t *testing.T) {
 		steps int
 	}{{"differential", differential, 4000}, {"one-file", oneFile, 3000}, {"storm", storm, 1000},
 		{"one-directory", oneDirectory, 400}, {"replacement", replacement, 400}, {"counter", sharedCounter, 400},
-		{"appenders", appenders, 500}, {"linearizable", linearizable, 1000}, {"in-place", inPlace, 400}}
+		{"appenders", appenders, 500}, {"linearizable", linearizable, 1000}, {"in-place", inPlace, 400},
+		{"no-zeros", noZeros, 1000}, {"split-appends", splitAppends, 100}, {"beside-mapping", writeBesideMapping, 5000}}
 	end, failures := time.Now().Add(duration), 0
 	for round := 0; *seedFlag == 0 || round < 2*len(loads); round++ {
 		if time.Now().After(end) || failures == maxFailures {

@@ -25,7 +25,7 @@ func fuseAttr(a *rpc.Attr) fuse.Attr {
 
 // attrs answers with those of a node.
 func (q *request) attrs(n *node, ttl time.Duration) unix.Errno {
-	a := fuseAttr(&n.attr)
+	a := n.shownAttr()
 	q.Attr(&a, ttl)
 	return 0
 }
@@ -56,22 +56,66 @@ func (q *request) getattr(n *node) unix.Errno {
 			return e
 		}
 	}
-	q.unpin()
-	if n.unconfirmed {
+	if q.PID == q.prober && q.PID != 0 {
+		return q.answerProbe(n)
+	}
+	if e := q.showAttr(n); e != 0 {
+		return e
+	}
+	if q.noteReader(n); n.extending && n.twin == nil {
 		q.detach()
-		q.confirm(n)
+		if size := q.kernelSize(n); size < n.attr.Size && n.extending { // the write(2) has not returned
+			a := n.shownAttr()
+			a.Size = size
+			q.Attr(&a, 0)
+			return 0
+		}
 	}
 	if n.dir != nil {
-		q.pass(n)
+		q.unpin()
+		if e := q.pass(n); e != 0 {
+			return e
+		}
 	}
 	switch {
 	case q.over():
 		return ended
-	case !n.fresh, q.fenced, n.revoking, q.hooked(n), n.dir != nil && n.dir.closed():
+	case !n.fresh, q.fenced, n.revoking, q.hooked(n), n.dir != nil && n.dir.closed(),
+		n.sizeStale, n.sizeHidden, n.tracksReaders(), n.id == fuse.Root && !q.probed:
 		return q.attrs(n, 0)
 	}
 	n.kernelAttr = true
 	return q.attrs(n, q.attrTTL(n))
+}
+
+// showAttr makes sure that the kernel has the attributes of a held node, even if it discards the answer to Getattr.
+func (q *request) showAttr(n *node) unix.Errno {
+	if n.gone {
+		n.sizeStale = false
+	} else if e := q.showSize(n); e != 0 {
+		return e
+	}
+	if n.unconfirmed {
+		q.detach()
+		done := n.tolerate()
+		q.confirm(n)
+		if done(); n.unconfirmed && !n.gone {
+			return q.retrySoon()
+		}
+	}
+	return 0
+}
+
+// answerSetattr answers with the attributes of a held node. The kernel takes their size whenever the caller runs again.
+func (q *request) answerSetattr(n *node) unix.Errno {
+	if e := q.awaitResize(n); e != 0 {
+		return e
+	}
+	if n.extending = false; n.sizeStale || q.SetattrIn().Set&fuse.SetSize != 0 {
+		n.sizeStale, n.overshot, n.truncated, n.shownSize = true, true, true, n.attr.Size
+	}
+	n.inCall, n.lastCaller = n.opens > 0 || n.sizeStale, q.PID
+	return q.attrs(n, 0)
 }
 
 func (q *request) setattr(n *node) unix.Errno {
@@ -83,7 +127,10 @@ func (q *request) setattr(n *node) unix.Errno {
 			return e
 		}
 		q.refit(n)
-		return q.attrs(n, 0)
+		if e := q.publishSize(n); e != 0 {
+			return e
+		}
+		return q.answerSetattr(n)
 	}
 	in := q.SetattrIn()
 	if in.Set&^(fuse.SetHandle|fuse.SetOwner|fuse.SetCtime|fuse.SetKillSUIDGID) == 0 {
@@ -91,12 +138,13 @@ func (q *request) setattr(n *node) unix.Errno {
 		if e := q.hold(n, token.Read); e != 0 {
 			return e
 		}
-		return q.attrs(n, 0)
+		return q.answerSetattr(n)
 	}
+	defer func() { n.truncating = false }()
 	if e := q.set(n, &in); e != 0 {
 		return e
 	}
-	return q.attrs(n, 0)
+	return q.answerSetattr(n)
 }
 
 // set makes the change of a Setattr.
@@ -106,7 +154,7 @@ func (q *request) set(n *node, in *fuse.SetattrIn) unix.Errno {
 		e = unix.EPERM
 	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
-		e = q.notBusy(n, token.Write, rpc.Executing)
+		e = cmp.Or(q.notBusy(n, token.Write, rpc.Executing), q.intact(n), q.awaitResize(n))
 	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
 		e = q.cut(n, in.Size)
@@ -118,8 +166,11 @@ func (q *request) set(n *node, in *fuse.SetattrIn) unix.Errno {
 	if e != 0 {
 		return e
 	}
-	now := time.Now()
+	now, before := time.Now(), n.attr.Size
 	r := q.setting(n, in, now)
+	if in.Set&fuse.SetSize != 0 {
+		n.truncating, n.truncations = true, n.truncations+1
+	}
 	// What chown(2) does to set-user-ID is for the server's kernel to know.
 	ch, e := q.change(r, n.attr.Mode&setID == 0 && r.Length < sureSize)
 	q.dropCaches(n)
@@ -131,6 +182,10 @@ func (q *request) set(n *node, in *fuse.SetattrIn) unix.Errno {
 	}
 	q.keepNode(n)
 	q.recheck(n) // it may be set-user-ID now
+	n.padded = n.padded || n.paged && n.attr.Size < before
+	if n.attr.Size > before {
+		return q.publishSize(n)
+	}
 	return 0
 }
 

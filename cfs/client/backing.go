@@ -29,7 +29,7 @@ func (q *request) back(n *node, flags uint32) {
 	case q.second == nil || q.unbacked || n.opens > 0 || n.backing != 0:
 	case writes(flags):
 		if flags&(unix.O_APPEND|unix.O_DIRECT|unix.O_DSYNC) == 0 && n.attr.Size >= q.config.TwinSize &&
-			n.others&rpc.Open == 0 && !q.writesThrough(n) && len(q.second.nodes) < maxTwins {
+			!q.writesThrough(n) && len(q.second.nodes) < maxTwins {
 			err = q.backByTwin(n)
 		}
 	case q.config.Disk != nil && flags&executes == 0 && n.attr.Mode&0o222 == 0 && n.attr.Size >= diskSize &&

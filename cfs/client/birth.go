@@ -10,9 +10,6 @@ import (
 	"ssi/internal/fuse"
 )
 
-// birthTime is how long the kernel is given to make an inode that it was told of.
-const birthTime = 5 * time.Second
-
 // vouch lets the kernel believe the attributes in the first entry of a file, which saves it a Getattr. It makes the
 // inode when the caller runs again, and an invalidation before that finds nothing: so the node is unborn, until a
 // request about it shows that it is not.
@@ -23,15 +20,16 @@ func (c *Client) vouch(n *node, e *fuse.Entry) {
 	}
 }
 
-// awaitBirth waits until the kernel has taken the attributes of an unborn node. It lets go of Client.mu.
+// awaitBirth waits until the kernel has taken the attributes of an unborn node, or has forgotten it, as it does
+// when it cannot make the inode. It lets go of Client.mu.
 func (c *Client) awaitBirth(n *node) {
-	for pause := 20 * time.Microsecond; n.unborn && !c.over(); pause += pause / 2 {
+	for pause := 20 * time.Microsecond; n.unborn && !c.over(); pause = min(pause+pause/2, maxPollTime) {
 		var has unix.Statx_t
 		id := n.id
 		c.look(n, func(fd int) {
 			_ = unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, unix.STATX_INO, &has) // else none
 		})
-		if n.id == id && (has.Ino != 0 || pause > birthTime/2) {
+		if n.id == id && has.Ino != 0 {
 			n.unborn = false
 		} else {
 			c.outside(func() { nap(pause) })

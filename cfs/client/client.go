@@ -77,6 +77,8 @@ type Client struct {
 	ended   chan struct{}
 	jobs    sync.WaitGroup
 
+	relocation sync.Mutex // see lockRelocation; comes before mu
+
 	mu       sync.Mutex
 	changed  signal // of the link, the room in the log, or the spare inodes
 	table    *journal.Table
@@ -101,6 +103,9 @@ type Client struct {
 	blocks  int // that these have
 
 	durability
+	slowRevokes int // revokes that wait for requests or for the kernel
+
+	stackProbe
 	echoes
 	futexes
 	waiting  map[*request]bool // false: its program was killed
@@ -218,6 +223,7 @@ func (c *Client) Run(ctx context.Context) error {
 	if c.syncHook != nil {
 		c.jobs.Go(func() { c.syncHook.Run(ctx, c.mount) })
 	}
+	c.start(c.probeSymbols)
 	c.jobs.Go(func() { c.watcher.Run(ctx, func() bool { return c.lookForWaiters(ctx) }) })
 	c.connect(ctx)
 	c.mu.Lock()

@@ -173,6 +173,7 @@ func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
 	}
 	c.conn, c.resume, c.welcomed, c.clock = conn, true, true, max(c.clock, reply.Clock)
 	c.keepSession()
+	c.resumeSharing()
 	c.replay()
 	for claims := range slices.Chunk(c.claims(), rpc.MaxList) {
 		c.send(&rpc.Request{Op: rpc.Claim, Claims: claims})

@@ -87,7 +87,7 @@ func (q *request) openExisting(n *node, flags uint32) unix.Errno {
 	if rpc.Type(n.handle) != unix.S_IFREG {
 		return unix.ESTALE
 	}
-	if e := cmp.Or(q.hold(n, token.Write), q.room(0)); e != 0 {
+	if e := cmp.Or(q.holdData(n, token.Write), q.room(0)); e != 0 {
 		return e
 	}
 	if a := &n.attr; n.backing != 0 || n.busy(rpc.Executing) || a.Mode&setID != 0 ||

@@ -29,19 +29,14 @@ func (q *request) read(n *node) unix.Errno {
 		e = unix.EIO
 	}
 	if e == 0 {
-		e = q.pin(n, token.Read, pages)
-	}
-	if e == 0 {
-		e = q.refresh(n)
-	}
-	if e == 0 {
-		e = q.fit(n)
+		e = q.holdForRead(n, pages)
 	}
 	if e != 0 {
 		return e
 	}
-	n.paged = n.paged || pages.to > 0
-	reply := &rpc.Reply{}
+	n.paged, n.padded = n.paged || pages.to > 0, n.padded || pages.to > n.attr.Size
+	n.overlay.noteRead(pages)
+	reply, truncations := &rpc.Reply{}, n.truncations
 	byBlocks := in.Flags&unix.O_DIRECT == 0 && (pages.to == 0 || n.blocks[in.Offset&^(blockSize-1)] != nil)
 	switch size := min(uint64(in.Size), n.attr.Size-min(in.Offset, n.attr.Size)); {
 	case size == 0:
@@ -53,12 +48,39 @@ func (q *request) read(n *node) unix.Errno {
 	if e != 0 {
 		return e
 	}
+	if pages.to > 0 && !q.onSecond() && (n.truncating || n.truncations != truncations) {
+		return q.retrySoon() // the kernel still has the old size, and would pad the answer up to it
+	}
 	q.Data(reply.Data)
 	q.pool.Put(reply.Frame)
 	if pages.to > 0 {
 		n.pagedAt = time.Now()
 	}
 	return 0
+}
+
+// holdForRead holds a file for a read, and prepares the kernel for the pages that it has locked for it, if any.
+func (q *request) holdForRead(n *node, pages span) unix.Errno {
+	e := q.pin(n, token.Read, pages)
+	if e == 0 {
+		e = q.refresh(n)
+	}
+	if e == 0 {
+		e = q.intact(n)
+	}
+	if e == 0 {
+		e = q.fit(n)
+	}
+	if e != 0 || pages.to == 0 {
+		return e
+	}
+	if q.noteReader(n); !q.onSecond() { // else the kernel would take the padding of a short answer for data
+		e = q.showSize(n)
+	}
+	if e == 0 && n.mappers > 0 {
+		e = q.beforeWritablePages(n, pages.to-pages.from)
+	}
+	return e
 }
 
 // fetch reads from the server, which has all changes of this node by then.
@@ -71,86 +93,6 @@ func (q *request) fetch(n *node, offset, size uint64) (*rpc.Reply, unix.Errno) {
 	return reply, e
 }
 
-func (q *request) write(n *node) unix.Errno {
-	in := q.IO()
-	mapped := in.How&fuse.WriteCache != 0
-	ch, written, e := q.resumed(), span{}, unix.Errno(0)
-	if ch != nil {
-		e, written.from = q.await(ch), ch.request().Offset
-		written.to = written.from + ch.count()
-	} else if e = q.mayWrite(n, &in, mapped); e == 0 {
-		written, e = q.writeHeld(n, &in, mapped)
-	}
-	if e != 0 {
-		if mapped && e != again && e != ended {
-			n.fail(e)
-		}
-		return e
-	}
-	q.unpin()
-	direct := !mapped && !q.onSecond() // else the kernel looks after its pages, and after O_SYNC
-	if direct && n.paged && written.to > written.from {
-		// The kernel drops these pages before it writes, but a reader may have brought them back.
-		q.detach()
-		q.invalidatePages(n, written.from, written.to-written.from)
-	}
-	if direct && in.Flags&unix.O_DSYNC != 0 {
-		q.began = q.session // it is not written twice
-		if e := q.fsync(n, in.Handle, 0); e == again {
-			return unix.EIO
-		} else if e != 0 {
-			return e
-		}
-	}
-	q.Count(written.to - written.from)
-	return 0
-}
-
-// mayWrite holds a file for a write.
-func (q *request) mayWrite(n *node, in *fuse.IO, mapped bool) (e unix.Errno) {
-	switch {
-	case mapped && n.lost > 0:
-		return unix.EIO
-	case mapped && n.token == token.Write: // a revoke may be waiting for this very page
-		n.pins, q.pinned = n.pins+1, append(q.pinned, n)
-	default:
-		if e = q.usable(in.Handle); e == 0 {
-			e = q.hold(n, token.Write)
-		}
-	}
-	if e != 0 {
-		return e
-	}
-	return q.room(len(q.Input))
-}
-
-func (q *request) writeHeld(n *node, in *fuse.IO, mapped bool) (span, unix.Errno) {
-	r := &rpc.Request{Op: rpc.Write, File: n.handle, Offset: in.Offset, Data: q.Input, UID: q.UID, Time: time.Now()}
-	if mapped {
-		r.UID = n.attr.UID
-	} else if in.Flags&unix.O_APPEND != 0 && !q.onSecond() {
-		r.Offset = n.attr.Size // the kernel's may be old
-	}
-	if in.How&fuse.WriteKillSUIDGID != 0 && (q.UID != 0 || !q.onSecond()) {
-		q.chmod(n, q.disarmed(n))
-	}
-	count := uint64(len(r.Data))
-	n.edits, n.xattrs = n.edits+1, nil // its capabilities go
-	ch, e := q.change(r, r.Offset < sureSize)
-	if e != 0 {
-		return span{}, e
-	}
-	if ch.answered() {
-		count = min(count, ch.count())
-	} else {
-		n.attr.Mtime, n.attr.Ctime = r.Time, r.Time
-	}
-	n.attr.Size = max(n.attr.Size, r.Offset+count)
-	n.patch(r.Offset, q.Input[:count])
-	q.status.BytesWritten += count
-	return span{r.Offset, r.Offset + count}, 0
-}
-
 func (q *request) fallocate(n *node) unix.Errno {
 	in, ch := q.RangeIn(), q.resumed()
 	e := q.writeBack(n)
@@ -160,11 +102,20 @@ func (q *request) fallocate(n *node) unix.Errno {
 	if e == 0 {
 		e = q.hold(n, token.Write)
 	}
+	if e == 0 { // the kernel accepts no size during fallocate(2)
+		e = cmp.Or(q.intact(n), q.awaitResize(n))
+	}
 	if e != 0 {
 		return e
 	}
+	before := n.attr.Size
 	if ch == nil {
 		e = q.fallocateHeld(n, &in)
+	}
+	if e == 0 && (ch != nil || n.attr.Size > before) {
+		n.inCall, n.extending, n.lastCaller = true, true, q.PID
+		n.shownSize = max(n.shownSize, n.attr.Size)
+		e = q.publishSize(n)
 	}
 	q.refit(n)
 	q.unpin()

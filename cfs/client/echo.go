@@ -1,6 +1,7 @@
 package client
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -33,6 +34,11 @@ type echoes struct {
 func (c *Client) heard(events []rpc.Request) {
 	var reowned []*node
 	for _, e := range events {
+		if e.Op == rpc.Grown {
+			c.heardGrowth(e)
+			continue
+		}
+		c.heardMove(&e)
 		if n := c.handles[e.File]; n != nil && n.id != 0 && n.misleads(&e) {
 			reowned = append(reowned, n)
 		}
@@ -63,7 +69,8 @@ func (c *Client) heard(events []rpc.Request) {
 // misleads reports whether an event may change what the kernel checks without asking: see renew.
 func (n *node) misleads(e *rpc.Request) bool {
 	special := !n.known() || (n.attr.Mode|e.Mode)&(setID|unix.S_ISVTX) != 0
-	return e.Op == rpc.Setattr && (e.Flags&rpc.SetUID != 0 || e.Flags&(rpc.SetMode|rpc.SetGID) != 0 && special)
+	return e.Op == rpc.Setattr && (e.Flags&rpc.SetUID != 0 || e.Flags&(rpc.SetMode|rpc.SetGID) != 0 && special ||
+		e.Flags&rpc.SetSize != 0 && n.appenders > 0)
 }
 
 // concerns reports whether the kernel has an inode of an event that is one of some.
@@ -194,7 +201,8 @@ func (c *Client) echoInode(e *rpc.Request) {
 // act calls do, without Client.mu, with the directories of some names. The kernel asks for these names anew, before
 // and afterwards.
 func (c *Client) act(names []cast, do func(dirs []int)) {
-	root, kernel := int(c.root.Fd()), c.kernel
+	defer c.shelter(names)()
+	root, kernel, players := int(c.root.Fd()), c.kernel, maps.Clone(c.cast)
 	c.mu.Unlock()
 	defer c.mu.Lock()
 	var dirs []int
@@ -211,6 +219,9 @@ func (c *Client) act(names []cast, do func(dirs []int)) {
 		}
 		_ = kernel.Expire(at.dir, at.name)
 		defer func() { _, _ = kernel.Expire(at.dir, at.name), unix.Close(dir) }()
+		if p := players[at]; p.node != nil && p.isDir { // rename(2) itself could not move it there
+			c.lookUp(dir, at.name)
+		}
 		dirs = append(dirs, dir)
 	}
 	do(dirs)

@@ -1,20 +1,20 @@
 package client
 
 import (
-	"bytes"
 	"errors"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/sys"
+	"ssi/cfs/rpc"
 )
 
 const (
-	// gateTime is how long a walk through a directory waits at most, and blindTime a request of which that is not
-	// known: the kernel has no /proc/TID/stack, or the thread is in no PID namespace of this process.
-	gateTime  = time.Minute
-	blindTime = 50 * time.Millisecond
+	// blindTime is how long a request waits at a gate if its caller may or may not hold the directory's lock: the
+	// kernel's stacks are unusable, or the thread is in no PID namespace of this process. Then it fails.
+	blindTime = 250 * time.Millisecond
+	// moveTime is how long a lookup is repeated while renames keep the kernel from moving a directory.
+	moveTime = 5 * time.Second
 )
 
 // gate is what the kernel has wrong of a directory. Mending it takes the kernel's lock of the directory, and the
@@ -24,12 +24,14 @@ type gate struct {
 	faults        map[string]fault // by name; "." is the listing
 	noted, mended uint64           // count the faults
 	changed       signal
+	unlocated     bool // see relocateMissed
 	buried        bool // the kernel knows that it is removed, or cannot be told
 }
 
 type fault struct {
-	number uint64
-	kinds  faultKinds
+	number    uint64
+	kinds     faultKinds
+	displaced rpc.Handle // the directory that the kernel has under the name
 }
 
 type faultKinds uint8
@@ -40,6 +42,7 @@ const (
 	// moved is a directory that the kernel has in another parent. It moves it at the next lookup, but cannot while
 	// anybody renames; a rename of it fails for that very reason, and is tried once more.
 	moved
+	departed // of ".": another node may have moved the directory
 	unburied // of ".": another node has removed the directory
 )
 
@@ -59,8 +62,17 @@ func (c *Client) wrong(d *node, name string, kind faultKinds) {
 		c.start(func() { c.mend(d) })
 	}
 	g.noted++
-	g.faults[name] = fault{g.noted, g.faults[name].kinds | kind}
+	g.faults[name] = fault{g.noted, g.faults[name].kinds | kind, g.faults[name].displaced}
 	c.invalidateAttr(d)
+}
+
+// displace notes that the kernel has a file under a name that no longer leads to it.
+func (c *Client) displace(d *node, name string, file rpc.Handle) {
+	c.wrong(d, name, wronglyThere)
+	if f, noted := d.dir.faults[name]; noted && c.cachedDir(file) != nil {
+		f.displaced = file
+		d.dir.faults[name] = f
+	}
 }
 
 // mend mends the faults of a directory until it has none.
@@ -69,11 +81,11 @@ func (c *Client) mend(d *node) {
 	for g.closed() && !c.over() {
 		noted, bury := g.noted, false
 		for name, f := range g.faults {
-			c.mendName(d, name, f.kinds)
+			c.mendName(d, name)
 			if c.over() {
 				return
 			}
-			if g.faults[name] != f {
+			if g.faults[name].number != f.number {
 				continue
 			}
 			bury = bury || f.kinds&unburied != 0
@@ -90,8 +102,18 @@ func (c *Client) mend(d *node) {
 	}
 }
 
-func (c *Client) mendName(d *node, name string, kinds faultKinds) {
-	id, kernel := d.id, c.kernel
+func (c *Client) mendName(d *node, name string) {
+	if f := d.dir.faults[name]; f.kinds&departed != 0 {
+		defer c.lockRelocation()()
+		c.relocate(d)
+	} else if f.displaced != "" || c.cachedDir(d.dir.names[name].file) != nil {
+		defer c.lockRelocation()()
+		c.relocate(c.cachedDir(f.displaced))
+	}
+	if c.over() {
+		return
+	}
+	id, kernel, kinds := d.id, c.kernel, d.dir.faults[name].kinds
 	c.mu.Unlock()
 	// These fail only when the mount is gone.
 	switch {
@@ -104,58 +126,51 @@ func (c *Client) mendName(d *node, name string, kinds faultKinds) {
 	}
 	c.mu.Lock()
 	if kinds&moved != 0 {
-		c.look(d, func(fd int) { lookUp(fd, name) })
+		c.look(d, func(fd int) { c.lookUp(fd, name) })
 	}
 }
 
-// lookUp has the kernel look up the name of a directory, and move that there.
-func lookUp(dir int, name string) {
-	var x unix.Statx_t
-	for pause := 50 * time.Microsecond; pause < time.Second; pause += pause / 2 {
-		err := unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &x)
-		if !errors.Is(err, unix.ESTALE) {
-			return
-		}
-		nap(pause)
-	}
+// lookUp has the kernel look up the name of a directory, and move the directory there. It reports whether the name was
+// found. It is called without Client.mu.
+func (c *Client) lookUp(dir int, name string) bool {
+	var err error
+	began := time.Now()
+	c.poll(func() bool {
+		err = unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &unix.Statx_t{})
+		return !errors.Is(err, unix.ESTALE) || time.Since(began) > moveTime
+	})
+	return err == nil
 }
 
 // pass is called before the attributes of a directory are told. It waits until the faults are mended that are known
-// now, unless the caller may hold the lock that this takes.
-func (q *request) pass(d *node) {
+// now, unless the caller may hold the lock that this takes. Only its stack tells that.
+func (q *request) pass(d *node) (e unix.Errno) {
 	g := &d.dir.gate
 	if d.dead() && !g.buried {
 		g.buried = true
 		q.wrong(d, ".", unburied)
 	}
+	q.checkLocation(d)
 	noted := g.noted
-	if !g.closed() {
-		return
+	if !g.closed() || q.own[q.PID] {
+		return 0
 	}
-	q.detach()
-	q.mu.Unlock()
-	late := time.NewTimer(patience(q.proc, int(q.PID)))
-	defer late.Stop()
-	q.mu.Lock()
-	for waits := true; waits && g.mended < noted && !q.over(); {
-		waits = q.sleep(g.changed.next(), late.C)
+	for !q.probed && e == 0 {
+		e = q.wait(q.changed.next())
 	}
-}
-
-// patience is how long a thread that has sent Getattr can wait at a gate. Nothing in the request tells why it has.
-func patience(proc, tid int) time.Duration {
-	buf := make([]byte, 4096)
-	for range 1000 {
-		stack, err := sys.ReadProcess(proc, tid, "stack", buf)
+	var stack kernelStack
+	if q.detach(); q.stacksUsable.Load() {
+		q.outside(func() { stack = q.callerStack(q.PID) })
+	}
+	for late := time.After(blindTime); g.mended < noted && e == 0 && !q.over(); {
 		switch {
-		case err != nil:
-			return blindTime
-		case bytes.Contains(stack, []byte("link_path_walk")), bytes.Contains(stack, []byte("may_open")):
-			return gateTime
-		case bytes.Contains(stack, []byte("fuse_")):
+		case stack.has(walkSymbol, openSymbol):
+			e = q.wait(g.changed.next())
+		case stack.has(fuseSymbols):
 			return 0
+		case !q.sleep(g.changed.next(), late):
+			e = unix.ESTALE // the kernel releases its locks and tries once more
 		}
-		nap(10 * time.Microsecond) // it still runs
 	}
-	return blindTime
+	return e
 }

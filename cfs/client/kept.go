@@ -37,9 +37,10 @@ const (
 	keyLocks   = 'l' // the ID of a node: its locks
 	keyBacking = 'b' // the ID of a node: a keptBacking
 	keyHeir    = 'h' // a file handle: open.heir
+	keyProbed  = 'P' // 0: the kernel's stacks have passed the probe
 )
 
-const keptLinkable, keptReowned, keptFitted, keptBound = 1, 2, 4, 8
+const keptLinkable, keptReowned, keptFitted, keptBound, keptDamaged = 1, 2, 4, 8, 16
 
 type keptSession struct {
 	Session, Boot uint64
@@ -150,6 +151,8 @@ func (c *Client) adoptSecond() error {
 // load makes the nodes of a table. All that the kernel may have of them, it is taken to have.
 func (c *Client) load(entries map[byte][][2][]byte) {
 	number := binary.BigEndian.Uint64
+	c.probed = len(entries[keyProbed]) > 0
+	c.stacksUsable.Store(c.probed)
 	backings := map[uint64]keptBacking{}
 	for _, e := range entries[keyBacking] {
 		var kept keptBacking
@@ -163,6 +166,7 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 		n.id, n.token, n.lookups, n.attr.UID = number(e[0]), token.Mode(mode), lookups, uint32(uid)
 		n.linkable, n.reowned, n.bound = bits&keptLinkable != 0, bits&keptReowned != 0, bits&keptBound != 0
 		n.kernelAttr, n.paged = n.token != token.None, n.token != token.None
+		n.padded, n.damaged = n.paged, bits&keptDamaged != 0
 		if n.dir != nil {
 			n.dir.listed = true
 		}
@@ -193,6 +197,7 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 			if t := o.node.twin; t != nil && o.broken {
 				t.broken = true
 			}
+			o.node.inCall = o.node.writers > 0 && o.node.token == token.Write && o.node.twin == nil
 			o.node.mapped = true // the last process may have been about to wake somebody
 			c.doubt(o.node)
 		}
@@ -241,6 +246,9 @@ func (c *Client) keepNode(n *node) {
 	}
 	if n.reowned {
 		value[1] |= keptReowned
+	}
+	if n.damaged {
+		value[1] |= keptDamaged
 	}
 	if n.bound {
 		value[1] |= keptBound

@@ -113,9 +113,9 @@ func openNode(root int, id uint64, flags int) (int, error) {
 	return unix.OpenByHandleAt(root, unix.NewFileHandle(fileIDIno64Gen, handle), flags|unix.O_CLOEXEC)
 }
 
-// confirm makes sure that the kernel has the size, links, mode and owner of a node. It throws an answer to Getattr
-// away if the inode was invalidated or told anything since it asked, and goes on with what it had: a read would end at
-// the old size, a mapping give SIGBUS there, a permission be checked against the old mode.
+// confirm makes sure that the kernel has the links, mode and owner of a node. It throws an answer to Getattr
+// away if the inode was invalidated or told anything since it asked, and would check permissions against the old mode.
+// If that keeps happening, the node stays unconfirmed.
 func (c *Client) confirm(n *node) {
 	const tries, mask = 8, unix.STATX_BASIC_STATS
 	for i := 0; n.unconfirmed && i < tries; i++ {
@@ -127,7 +127,7 @@ func (c *Client) confirm(n *node) {
 			}
 		})
 		if a := &n.attr; err != nil || uint32(has.Mode) == a.Mode && has.Uid == a.UID && has.Gid == a.GID &&
-			(has.Size == a.Size && has.Nlink == a.Nlink || n.dir != nil) {
+			(has.Nlink == a.Nlink || n.dir != nil) {
 			n.unconfirmed = false
 		}
 	}

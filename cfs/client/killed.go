@@ -33,6 +33,7 @@ func (c *Client) watchWaiting() {
 				close(q.abandoned)
 			}
 		}
+		c.breakDeadlocks()
 	}
 	c.watching = false
 }
@@ -67,7 +68,9 @@ func (c *Client) abandon(ch *change) {
 
 // distrust has a node asked for again, though its token stays.
 func (c *Client) distrust(n *node) {
-	n.fresh = false
+	if n.fresh = false; n.known() {
+		n.doubtSize()
+	}
 	c.dropCaches(n)
 	c.invalidateAttr(n)
 }

@@ -82,6 +82,9 @@ func (n *node) addLocker(o *open) {
 }
 
 func (q *request) setLock(n *node, l lock.Lock) unix.Errno {
+	if q.flushBeforeUnlock(n, l); q.over() {
+		return ended
+	}
 	note := func(l lock.Lock) {
 		q.locks.Force(n.handle, l)
 		q.keepLocks(n)

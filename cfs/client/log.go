@@ -233,7 +233,9 @@ func (c *Client) loseChanges() {
 		ch.record[atErrno+1] = byte(unix.EIO) // so no later process sends it
 		for _, h := range r.Files() {
 			if n := c.handles[h]; n != nil {
-				n.fail(unix.EIO)
+				if n.fail(unix.EIO); n.stored {
+					c.loseStores(n)
+				}
 			}
 		}
 	}

@@ -59,7 +59,7 @@ func (c *Client) renamed(d *node, name string, file rpc.Handle) {
 		if old.kernel && old.file == "" {
 			c.wrong(d, name, wronglyAbsent)
 		} else if old.kernel {
-			c.wrong(d, name, wronglyThere)
+			c.displace(d, name, old.file)
 		}
 		c.staleListing(d)
 	}
@@ -209,6 +209,17 @@ func (q *request) lookup(d *node) unix.Errno {
 		return e
 	}
 	n, e := q.find(d, q.Name)
+	var measured *node
+	var size uint64
+	for e == 0 && n != nil && n != measured && n.inFlux() {
+		q.detach()
+		if measured, size = n, q.kernelSize(n); q.over() {
+			return ended
+		}
+		if e = q.valid(); e == 0 {
+			n, e = q.find(d, q.Name)
+		}
+	}
 	switch {
 	case e != 0:
 		return e
@@ -218,6 +229,9 @@ func (q *request) lookup(d *node) unix.Errno {
 	default:
 		q.follow(d, q.Name, n)
 		e := q.named(d, q.Name, n)
+		if n == measured && n.lookups > 1 {
+			e.Attr.Size = size
+		}
 		q.vouch(n, e)
 		q.Entry(e)
 	}

@@ -31,6 +31,7 @@ type node struct {
 	revoking bool
 	keep     token.Mode // what the revoke leaves
 	pins     int
+	lenient  int // see tolerate
 	waiters  []*waiter
 	changed  signal // of pins and checking
 
@@ -60,7 +61,14 @@ type node struct {
 	told                             rpc.Use // the server
 	lockers                          map[*open]bool
 
+	appenders int // open files with O_APPEND
+	overlay   *overlay
+
 	caches
+	sizeState
+	readerState
+	callState
+	mappingState
 }
 
 func (n *node) known() bool { return n.attr.Mode != 0 }
@@ -134,7 +142,7 @@ func (c *Client) drop(n *node) bool {
 func (c *Client) entry(n *node) *fuse.Entry {
 	if n.id == 0 {
 		c.lastID++
-		n.id, c.nodes[c.lastID], n.unconfirmed = c.lastID, n, false
+		n.id, c.nodes[c.lastID], n.unconfirmed, n.sizeStale = c.lastID, n, false, false
 		if n.dir != nil && n.token == token.None { // no revoke will tell the server to keep it, should it be removed
 			n.told |= rpc.Known
 			c.post(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.told})
@@ -143,7 +151,7 @@ func (c *Client) entry(n *node) *fuse.Entry {
 	n.lookups++
 	c.keepNode(n)
 	c.tidy(n)
-	return &fuse.Entry{Node: n.id, EntryTTL: forever, Attr: fuseAttr(&n.attr)}
+	return &fuse.Entry{Node: n.id, EntryTTL: forever, Attr: n.shownAttr()}
 }
 
 // forgotten is called when the kernel forgets lookups of a node.
@@ -167,6 +175,7 @@ func (c *Client) forget(n *node, lookups uint64) {
 	c.unkeep(keyNode, n.id, "")
 	delete(c.nodes, n.id)
 	n.id, n.parent, n.kernelAttr, n.unborn, n.paged, n.reowned = 0, nil, false, false, false, false
+	n.padded, n.inCall, n.extending = false, false, false
 	n.bound = false // a socket holds its inode
 	c.tidy(n)
 	c.retell(n)
@@ -175,9 +184,15 @@ func (c *Client) forget(n *node, lookups uint64) {
 // learn takes attributes from the server.
 func (n *node) learn(a *rpc.Attr) {
 	old := &n.attr
-	if old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID ||
-		n.dir == nil && (old.Size != a.Size || old.Nlink != a.Nlink) {
+	if old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID || n.dir == nil && old.Nlink != a.Nlink {
 		n.unconfirmed = true
+	}
+	if n.id != 0 && (old.Size != a.Size || !n.known()) {
+		if !n.known() {
+			old.Size = a.Size
+		}
+		n.doubtSize()
+		n.endMoved = true
 	}
 	n.attr, n.reowned = *a, n.reowned || n.id != 0 && (old.UID != a.UID || a.Mode&^old.Mode&unix.S_ISVTX != 0)
 }

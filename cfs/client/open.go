@@ -63,6 +63,9 @@ func (o *open) count(by int) {
 		n.mappers += by
 		n.mapped = n.mapped && n.mappers > 0
 	}
+	if o.flags&unix.O_APPEND != 0 {
+		n.appenders += by
+	}
 	if o.flags&executes != 0 {
 		n.runners += by
 	}
@@ -84,6 +87,10 @@ func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
 // opened notes that the request opens a held file. Its number is the handle, so that it counts once if it comes again.
 func (q *request) opened(n *node, flags uint32) fuse.Opened {
 	q.keepOpen(q.addOpen(n, q.Unique, flags))
+	if !writes(flags) && n.tracksReaders() {
+		q.noteReader(n)
+		q.invalidateAttr(n)
+	}
 	if n.twin != nil {
 		n.paged, n.twin.opening[q.PID] = true, q.Unique
 		q.recheck(n)
@@ -105,7 +112,7 @@ func (q *request) open(n *node) unix.Errno {
 	} else if flags&executes != 0 {
 		conflict = rpc.Writing
 	}
-	e := q.hold(n, mode)
+	e := q.holdData(n, mode)
 	if e == 0 {
 		e = q.notBusy(n, mode, conflict)
 	}
@@ -113,10 +120,14 @@ func (q *request) open(n *node) unix.Errno {
 		q.back(n, flags)
 		e = cmp.Or(q.valid(), q.fit(n))
 	}
+	if e == 0 && n.twin != nil && flags&unix.O_ACCMODE == unix.O_RDWR { // mmap(2) keeps the pages of a twin
+		e = q.beforeWritablePages(n, 0)
+	}
 	if q.over() {
 		return ended
 	}
 	if e != 0 {
+		q.retell(n)
 		q.unback(n)
 		return e
 	}
@@ -193,6 +204,10 @@ func (q *request) release(n *node) unix.Errno {
 		return e
 	}
 	o.count(-1)
+	q.endMapping(n)
+	if n.opens == 0 {
+		n.readers, n.extending = nil, false
+	}
 	delete(q.opens, o.handle)
 	delete(n.lockers, o)
 	q.unkeep(keyOpen, o.handle, "")

@@ -69,7 +69,7 @@ func (q *request) pretend(n *node) unix.Errno {
 			return unix.ENOENT
 		case p.node != nil && p.node.id != 0:
 			e := q.entry(p.node)
-			e.EntryTTL = 0
+			e.EntryTTL, e.Attr.Size = 0, q.unchangedSize(p.node)
 			if p.links != 0 {
 				e.Attr.Nlink = p.links
 			}
@@ -87,7 +87,11 @@ func (q *request) pretend(n *node) unix.Errno {
 			}
 		}
 		if n != nil {
-			a = fuseAttr(&n.attr)
+			if q.Op == fuse.Setattr {
+				return q.answerSetattr(n)
+			}
+			a = n.shownAttr()
+			a.Size = q.unchangedSize(n)
 		}
 		q.Attr(&a, 0)
 	case fuse.Open:
@@ -110,6 +114,15 @@ func (q *request) pretend(n *node) unix.Errno {
 		return unix.ESTALE
 	}
 	return 0
+}
+
+// unchangedSize returns the size for an answer that must not change the kernel's. It may release Client.mu.
+func (q *request) unchangedSize(n *node) uint64 {
+	if !n.inFlux() {
+		return n.shownAttr().Size
+	}
+	q.detach()
+	return q.kernelSize(n)
 }
 
 func (q *request) phantom(isDir bool) *fuse.Entry {

@@ -57,19 +57,23 @@ func (c *Client) bury(n *node) {
 	}
 	// Only a name can be deleted, and it has none that the kernel believes, or an earlier process has told it. So it
 	// gets one, in the parent that it has there. That fails if this is removed, too.
+	if c.park(n); n.parent != nil {
+		c.deleteName(n)
+	}
+}
+
+// park moves a directory to a name that no file has, in the parent that it has in the kernel. It releases Client.mu.
+func (c *Client) park(n *node) {
 	n.parent = nil
 	tomb := c.tombs() + strconv.FormatUint(n.id, 10)
 	c.look(n, func(fd int) {
 		parent, err := unix.Openat2(fd, "..", &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC,
 			Resolve: unix.RESOLVE_NO_XDEV})
 		if err == nil {
-			lookUp(parent, tomb)
+			c.lookUp(parent, tomb)
 			_ = unix.Close(parent)
 		}
 	})
-	if n.parent != nil {
-		c.deleteName(n)
-	}
 }
 
 // deleteName reports whether the kernel had a directory where it was last told of it. It lets go of Client.mu.

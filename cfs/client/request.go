@@ -22,14 +22,16 @@ const forever = 100 * 365 * 24 * time.Hour
 type request struct {
 	*Client
 	*fuse.Request
-	began     uint64 // the session in which it did
-	lockEpoch uint64 // one more than the Group.epoch that checkLocks saw; 0: not checked
-	pinned    []*node
-	recorded  []*change
-	resumes   *change
-	since     time.Time // when it first waited
-	abandoned chan struct{}
-	told      bool // Config.Hook
+	began      uint64 // the session in which it did
+	lockEpoch  uint64 // one more than the Group.epoch that checkLocks saw; 0: not checked
+	pinned     []*node
+	recorded   []*change
+	resumes    *change
+	since      time.Time // when it first waited
+	abandoned  chan struct{}
+	firstRetry time.Time // see retrySoon
+	awaited    *node     // whose token it waits for
+	told       bool      // Config.Hook
 }
 
 // handle answers a request.
@@ -47,6 +49,7 @@ func (c *Client) handle(r *fuse.Request) {
 		q.resumes = c.resent[r.Unique]
 		if q.resumes != nil {
 			q.resumes.awaited = true
+			q.restoreOverlay()
 		} else if !r.Resent && !q.onSecond() {
 			c.endResent()
 		}
@@ -93,6 +96,9 @@ func (q *request) answer() unix.Errno {
 		return q.answerSecret()
 	}
 	n := q.nodes[q.Node]
+	if n != nil {
+		q.noteCaller(n)
+	}
 	if q.Op == fuse.Lookup && n != nil && q.atTomb(n) { // also of the thread that echoes
 		return 0
 	}
@@ -194,6 +200,18 @@ func (q *request) wait(done <-chan struct{}) (e unix.Errno) {
 		return ended
 	}
 	return e
+}
+
+// callServer is call for a goroutine of the client. It releases Client.mu.
+func (c *Client) callServer(r *rpc.Request) *rpc.Reply {
+	reply, done := &rpc.Reply{Errno: ended}, make(chan struct{})
+	c.begin(r, func(answer *rpc.Reply) {
+		reply = answer
+		close(done)
+	})
+	c.flushSoon()
+	c.sleep(done, nil)
+	return reply
 }
 
 // call asks the server. then, if there is one, is that of a call that succeeds, even after EINTR.

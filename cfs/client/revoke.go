@@ -35,11 +35,13 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 		return
 	}
 	n.revoking, n.keep = true, keep
-	if n.pins == 0 && !n.unborn && !n.mustDrop() {
+	if n.pins == 0 && !n.unborn && !n.inCall && !n.mustDrop() && !c.mustRecord(n) {
 		c.giveBack(n)
 		return
 	}
 	c.start(func() {
+		c.slowRevokes++
+		defer func() { c.slowRevokes-- }()
 		for !c.over() {
 			if n.pins > 0 {
 				c.sleep(n.changed.next(), nil)
@@ -50,8 +52,12 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 				return
 			} else if n.unborn {
 				c.awaitBirth(n)
+			} else if n.inCall {
+				c.finishCall(n)
 			} else if n.mustDrop() {
 				c.dropPages(n)
+			} else if c.mustRecord(n) {
+				c.recordMapping(n)
 			} else {
 				c.giveBack(n)
 				return
@@ -103,7 +109,8 @@ func (c *Client) dropPages(n *node) {
 		}
 	}
 	slices.SortFunc(reads, func(a, b *waiter) int { return cmp.Compare(a.pages.from, b.pages.from) })
-	n.paged, n.mapped = false, n.mappers > 0
+	padded := n.padded || n.twin != nil && n.attr.Size%pageSize != 0
+	n.paged, n.padded, n.mapped = false, false, n.mappers > 0
 	var stuck *time.Timer
 	stuck = time.AfterFunc(stuckTime, func() {
 		c.mu.Lock()
@@ -126,6 +133,9 @@ func (c *Client) dropPages(n *node) {
 	}
 	stuck.Stop()
 	stuck = nil
+	if padded {
+		c.awaitReaders(n)
+	}
 }
 
 // drain waits until all requests are read that the kernel has queued. Before Linux 6.16 a page is clean as soon as its

@@ -126,7 +126,7 @@ func (q *request) answerSecond() unix.Errno {
 func (q *request) enter(n *node) unix.Errno {
 	e := q.usable(q.GetattrIn().Handle)
 	if e == 0 {
-		e = q.hold(n, token.Read)
+		e = q.holdData(n, token.Read)
 	}
 	if e == 0 {
 		e = q.fit(n)
@@ -134,7 +134,10 @@ func (q *request) enter(n *node) unix.Errno {
 	if e != 0 {
 		return e
 	}
-	n.paged, n.twin.open = true, !n.revoking
+	n.paged, n.twin.open, n.twin.entries = true, !n.revoking, n.twin.entries+1
+	if q.noteReader(n); q.twinTTL(n) > 0 {
+		n.trackedFrom = time.Time{}
+	}
 	if n.writers > 0 {
 		q.writeBackLater(n)
 	}
@@ -157,10 +160,11 @@ func (q *request) writeTwin(n *node) unix.Errno {
 	return q.write(n)
 }
 
-// writesThrough reports whether each write(2) of a twin must come as a request: for an error that it may get, or for
-// bits that it may have to clear.
+// writesThrough reports whether each write(2) of a twin must come as a request: for an error that it may get, for
+// bits that it may have to clear, or because other nodes use the file.
 func (c *Client) writesThrough(n *node) bool {
-	return c.credit == 0 || n.traits&rpc.Unusual != 0 || n.attr.Mode&setID != 0
+	return c.credit == 0 || n.traits&rpc.Unusual != 0 || n.attr.Mode&setID != 0 ||
+		n.others&rpc.Open != 0 || n.revoking || n.token != token.Write
 }
 
 // twinAttr is the attributes of a twin. The kernel takes the size only when it is new, or truncated; and it does not
@@ -169,6 +173,8 @@ func (c *Client) twinAttr(n *node) fuse.Attr {
 	a := fuse.Attr{Size: n.attr.Size, Mode: unix.S_IFREG | 0o600, Nlink: 1}
 	if c.writesThrough(n) {
 		a.Mode |= unix.S_ISUID
+	} else if n.twin != nil {
+		n.twin.buffered = true
 	}
 	return a
 }

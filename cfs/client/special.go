@@ -1,11 +1,9 @@
 package client
 
 import (
-	"bytes"
 	"context"
 	"path"
 	"strings"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -13,7 +11,6 @@ import (
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
 	"ssi/internal/special"
-	"ssi/internal/sys"
 )
 
 // Sockets and fifos, as package special says.
@@ -42,7 +39,7 @@ func (q *request) hook(n *node) unix.Errno {
 	signalled := q.Context(context.Background()).Done()
 	q.detach()
 	q.mu.Unlock()
-	u.Call = asleep(q.proc, u.TID)
+	u.Call = q.systemCall(q.PID)
 	uses := u.Parse()
 	if q.mu.Lock(); q.over() {
 		return ended
@@ -61,18 +58,6 @@ func (q *request) hook(n *node) unix.Errno {
 		return e
 	}
 	return verdict
-}
-
-// asleep is the system call of a thread that has sent a request, once it has gone to sleep.
-func asleep(proc, tid int) string {
-	buf := make([]byte, 256)
-	for pause := 5 * time.Microsecond; ; pause += pause / 2 {
-		line, _ := sys.ReadProcess(proc, tid, "syscall", buf) // then it is none
-		if call := string(bytes.TrimSpace(line)); call != special.Running || pause > birthTime {
-			return call
-		}
-		nap(pause)
-	}
 }
 
 // path is where the kernel has last been told of a node, as far as that is known.

@@ -12,12 +12,13 @@ import (
 
 // waiter is a request that waits for a token.
 type waiter struct {
-	mode   token.Mode
-	pages  span // that the kernel keeps locked meanwhile
-	atGate bool // of a twin
-	done   chan struct{}
-	pinned bool
-	errno  unix.Errno
+	request *request
+	mode    token.Mode
+	pages   span // that the kernel keeps locked meanwhile
+	atGate  bool // of a twin
+	done    chan struct{}
+	pinned  bool
+	errno   unix.Errno
 }
 
 // hold pins a token until the end of the request, and makes the node fresh. ESTALE says that the file is gone.
@@ -53,10 +54,10 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 		case !n.asking:
 			q.acquire(n, mode, q.wantedBlock())
 		}
-		w := &waiter{mode: mode, pages: pages, atGate: q.atGate(), done: make(chan struct{})}
-		n.waiters = append(n.waiters, w)
+		w := &waiter{request: q, mode: mode, pages: pages, atGate: q.atGate(), done: make(chan struct{})}
+		n.waiters, q.awaited = append(n.waiters, w), n
 		e := cmp.Or(q.wait(w.done), w.errno)
-		if w.pinned {
+		if q.awaited = nil; w.pinned {
 			q.pinned = append(q.pinned, n)
 			return cmp.Or(e, q.valid())
 		}
@@ -86,13 +87,35 @@ func (n *node) admit(e unix.Errno, stay func(*waiter) bool) {
 // unpin lets go of all tokens of the request.
 func (q *request) unpin() {
 	for _, n := range q.pinned {
-		n.pins--
-		if n.pins == 0 && !q.over() {
-			n.changed.wake()
-			q.tidy(n)
-		}
+		q.unpinNode(n)
 	}
 	q.pinned = q.pinned[:0]
+}
+
+func (c *Client) unpinNode(n *node) {
+	if n.pins--; n.pins == 0 && !c.over() {
+		n.changed.wake()
+		c.tidy(n)
+	}
+}
+
+// lets reports whether a request may use a token that is being revoked.
+func (n *node) lets(atGate bool) bool {
+	return n.finishing || n.lenient > 0 && (!atGate || n.twin != nil && n.twin.passes)
+}
+
+// tolerate lets requests use the token during a revoke, until done is called. It is for code that holds up the revoke
+// while it waits for a lock of the kernel, whose holder may need the token.
+func (n *node) tolerate() (done func()) {
+	n.lenient++
+	n.admitTolerated()
+	return func() { n.lenient-- }
+}
+
+func (n *node) admitTolerated() {
+	if n.revoking {
+		n.admit(0, func(w *waiter) bool { return w.mode > n.token || !n.lets(w.atGate) })
+	}
 }
 
 // lockOrder is that in which tokens are pinned.
@@ -160,6 +183,9 @@ func (c *Client) granted(n *node, reply *rpc.Reply) {
 func (c *Client) take(n *node, e *rpc.Entry) {
 	n.learn(&e.Attr)
 	n.token, n.traits, n.others, n.fresh = max(n.token, e.Token), e.Traits, e.Others, n.fresh || n.dir == nil
+	if e.Traits&rpc.MarkedDirty != 0 {
+		c.noteMarked(n)
+	}
 	c.keepNode(n)
 }
 
@@ -178,6 +204,10 @@ func (c *Client) met(e *rpc.Entry) {
 // lower keeps no more than so much of a token.
 func (c *Client) lower(n *node, keep token.Mode) {
 	n.token = min(n.token, keep)
+	if n.extending { // other nodes may see the new size from now on
+		n.doubtSize()
+	}
+	n.marked, n.markedBytes, n.overlay, n.extending = false, 0, nil, false
 	if n.token == token.None {
 		n.fresh = false
 		c.dropCaches(n)

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
 )
@@ -15,10 +16,10 @@ import (
 const (
 	// writeBackTime is how long the kernel keeps what is written to a twin.
 	writeBackTime = time.Second
-	// For the lock of a file that is revoked, passTime is waited while others may use it, and lockTime after that.
-	passTime, lockTime = 100 * time.Millisecond, time.Second
-	// noXattr is the name of none. A chown(2) that changes nothing would take the capabilities of the file.
-	noXattr = "trusted.cfs.none"
+	// passTime is how long a revoke waits for the inode lock while the gate lets its holders pass.
+	passTime = 100 * time.Millisecond
+	// overtakeTime is how long a revoke waits for a write(2) that it may overtake.
+	overtakeTime = time.Second
 )
 
 // twin is a file in the second mount.
@@ -36,27 +37,14 @@ type twin struct {
 	due     int               // so many times it is still to be written back
 	opening map[uint32]uint64 // by their threads, the open files of the first mount that are about to open it
 
-	// While the client waits for locks of the kernel, their holders go on under a token that is revoked.
-	lenient int
-	passes  bool          // so do those at the gate
-	locked  chan struct{} // is closed when the lock of the first mount's inode was had; nil if nobody waits for it
+	buffered  bool   // a write(2) may end in the page cache, without a request
+	passes    bool   // the gate lets requests pass during a revoke
+	entries   uint64 // counts the requests that have passed the gate
+	overtaken int    // revokes that have overtaken a write(2) which still runs
 }
 
-func newTwin(id, size uint64) *twin { return &twin{id: id, size: size, opening: map[uint32]uint64{}} }
-
-// lets reports whether a request of a node goes on during a revoke.
-func (n *node) lets(atGate bool) bool {
-	return n.twin != nil && n.twin.lenient > 0 && (!atGate || n.twin.passes)
-}
-
-// tolerate lets requests go on until done is called.
-func (n *node) tolerate() (done func()) {
-	t := n.twin
-	t.lenient++
-	if n.revoking {
-		n.admit(0, func(w *waiter) bool { return w.mode > n.token || !n.lets(w.atGate) })
-	}
-	return func() { t.lenient-- }
+func newTwin(id, size uint64) *twin {
+	return &twin{id: id, size: size, buffered: true, opening: map[uint32]uint64{}}
 }
 
 // dropTwin has the kernel forget one, with its pages.
@@ -136,6 +124,10 @@ func (c *Client) writeBackLater(n *node) {
 			if t.due--; n.twin != t {
 				return
 			}
+			if n.others&rpc.Open != 0 && n.token != token.None { // it is buffered again once they have closed it
+				c.begin(&rpc.Request{Op: rpc.Stat, File: n.handle}, n.noteOthers)
+				c.flushSoon()
+			}
 			t.open = false
 			c.writeBack(t)
 		}
@@ -149,48 +141,47 @@ func (c *Client) recheck(n *node) {
 	}
 }
 
-// stopWrites closes the gate of a twin, and waits for the write(2) that may have passed it. That has the lock of the
-// inode in the first mount, which a removexattr(2) of the client therefore waits for (see isLocking).
+// stopWrites closes the gate of a twin, and waits for the write(2) that may have passed it. That holds the inode lock
+// of the first mount.
 //
 // Others may keep that lock for ever: a splice(2) from an empty pipe, an unlink(2) that waits for the node which wants
-// this file. After lockTime with the gate closed, the holder is taken for one of these.
+// this file. Then a grace period brings each write from the gate to the twin's own lock, which writeBack takes.
 func (c *Client) stopWrites(n *node) {
 	t := n.twin
 	defer n.tolerate()()
 	t.open = false
-	c.writeBack(t)
-	if n.writers == 0 || n.token != token.Write || n.twin != t {
+	if !c.writeBackOrOvertake(n, t) {
 		return
 	}
-	if t.locked == nil {
-		t.locked = make(chan struct{})
-		locked := t.locked
-		c.start(func() {
-			c.look(n, func(fd int) { _ = unix.Removexattr("/proc/self/fd/"+strconv.Itoa(fd), noXattr) })
-			if t.locked == locked { // the kernel has no such inode any more
-				t.hasLock()
-			}
-		})
+	if n.writers > 0 && n.token == token.Write && n.twin == t {
+		t.passes = true
+		n.admitTolerated()
+		for stopped := c.sleep(c.lockInode(n), time.After(passTime)); !stopped && !c.over(); {
+			entries := t.entries
+			t.passes = false
+			c.outside(func() { c.awaitProgress(c.allThreads()) })
+			stopped = !c.writeBackOrOvertake(n, t) || t.entries == entries
+		}
 	}
-	locked := t.locked
-	t.passes = true
-	defer n.tolerate()()
-	if !c.sleep(locked, time.After(passTime)) {
-		t.passes = false
-		c.sleep(locked, time.After(lockTime))
+	t.buffered = false
+}
+
+// writeBackOrOvertake is writeBack for a revoke, and reports whether it has finished. The write(2) that holds it up may
+// wait for a page of a file on the node that wants this one. If it writes through, the rest of it takes the token
+// again, and the revoke need not wait.
+func (c *Client) writeBackOrOvertake(n *node, t *twin) bool {
+	done, finished, overtaken := make(chan struct{}), false, 0
+	c.start(func() {
 		c.writeBack(t)
+		finished, t.overtaken = true, t.overtaken-overtaken
+		close(done)
+	})
+	for began := time.Now(); !c.sleep(done, time.After(maxPollTime)) && !finished && !c.over(); {
+		if !t.buffered && n.appenders == 0 && (len(c.waitingFaults(maxPollTime)) > 0 || time.Since(began) > overtakeTime) {
+			overtaken, t.overtaken = 1, t.overtaken+1
+			c.recheck(n)
+			return false
+		}
 	}
-}
-
-// isLocking reports whether a Removexattr is that of stopWrites, and notes that it has the lock.
-func (q *request) isLocking(n *node) bool {
-	if t := n.twin; q.own[q.PID] && t != nil && t.locked != nil {
-		t.hasLock()
-	}
-	return q.own[q.PID]
-}
-
-func (t *twin) hasLock() {
-	close(t.locked)
-	t.locked, t.passes = nil, false
+	return true
 }

@@ -26,14 +26,15 @@ func (c *Client) truncateTwin(n *node, size uint64) {
 func (q *request) fit(n *node) (e unix.Errno) {
 	for t := n.twin; t != nil && n.twin == t && !t.fitted && e == 0; e = cmp.Or(e, q.valid()) {
 		switch {
+		case n.resizing && !t.fitting: // see heardGrowth
+			e = q.awaitResize(n)
 		case !t.fitting && t.size == n.attr.Size:
 			t.fitted = true
 			q.keepNode(n)
 		case !t.fitting:
 			q.beginFit(n)
 		case q.Op == fuse.Read: // whose pages truncating waits for, once it has set the size
-			q.awaitSize(t)
-			return q.valid()
+			return cmp.Or(q.awaitSize(t), q.valid())
 		default:
 			e = q.wait(n.changed.next())
 		}
@@ -55,20 +56,26 @@ func (c *Client) beginFit(n *node) {
 	})
 }
 
-// awaitSize waits, without Client.mu, until the kernel has the new size of a twin. Nothing tells of that.
-func (q *request) awaitSize(t *twin) {
-	size := t.size
+// awaitSize waits, without Client.mu, until the kernel has the new size of a twin. It fails with EIO after settleTime:
+// the caller may hold the lock that truncating needs.
+func (q *request) awaitSize(t *twin) unix.Errno {
+	began, e := time.Now(), unix.EIO
 	q.detach()
 	q.outside(func() {
-		var x unix.Statx_t
-		for pause := 20 * time.Microsecond; pause < lockTime; pause += pause / 2 {
-			nap(pause)
-			err := unix.Statx(unix.AT_FDCWD, q.second.path(t), unix.AT_STATX_DONT_SYNC, unix.STATX_SIZE, &x)
-			if err != nil || x.Size == size {
-				return
+		q.poll(func() bool {
+			has, err := cachedSize(unix.AT_FDCWD, q.second.path(t))
+			q.mu.Lock()
+			defer q.mu.Unlock()
+			if err == nil && has == t.size || !t.fitting {
+				e = 0
 			}
-		}
+			return e == 0 || time.Since(began) > settleTime
+		})
 	})
+	if q.over() {
+		return ended
+	}
+	return e
 }
 
 // cut is called before a held file is truncated: no page of its twin may come afterwards, and make it longer again.

@@ -1,0 +1,172 @@
+package cfstest_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"sync/atomic"
+	"testing"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
+
+	. "ssi/cfs/cfstest"
+	"ssi/internal/testkit"
+)
+
+const readWrite = unix.PROT_READ | unix.PROT_WRITE
+
+func TestWriteBesideMapping(t *testing.T) { onEach(t, writeBesideMapping, 2000, "ext4") }
+
+// writeBesideMapping checks that write(2) and stores into other bytes of the same page do not undo each other.
+func writeBesideMapping(t *testing.T, c *Cluster, _ uint64, steps int, between func(int) error) {
+	f := keptOpen(t, c.Dir(1)+"/f", string(make([]byte, page)), 0)
+	counter := (*atomic.Uint64)(unsafe.Pointer(&mapFile(t, f, page, readWrite)[0]))
+	var done atomic.Bool
+	var storer errgroup.Group
+	storer.Go(func() error {
+		for want := uint64(1); !done.Load(); want++ {
+			var got uint64
+			if err := faulting(func() { got = counter.Add(1) }); got != want {
+				return fmt.Errorf("the counter is %d, want %d: %v", got, want, err)
+			}
+		}
+		return nil
+	})
+	var err error
+	for step, got := 0, make([]byte, 8); step < steps && err == nil; step++ {
+		c.Alive()
+		record := fmt.Sprintf("%08d", step)
+		err = errors.Join(between(step), writeAt(f, page/2, record), errorOf(f.ReadAt(got, page/2)),
+			sameBytes(got, []byte(record), page/2))
+	}
+	done.Store(true)
+	testkit.Must(t, errors.Join(err, storer.Wait(), between(steps)))
+}
+
+// sharedMapping is a file of two pages that nodes 1 and 2 have mapped. Node 1 has stored "new" into both pages and
+// still holds a write lock.
+type sharedMapping struct {
+	*Cluster
+	files    [2]*os.File
+	mappings [2][]byte
+}
+
+func newSharedMapping(t *testing.T, twinSize uint64) *sharedMapping {
+	s := &sharedMapping{Cluster: Start(t, Options{Nodes: 3, FS: "ext4", TwinSize: twinSize, Checkpoints: time.Hour})}
+	testkit.WriteFile(t, s.Dir(1)+"/f", make([]byte, 2*page), 0o644)
+	s.Do(Sync(1))
+	for i := range s.files {
+		s.files[i] = openFile(t, s.Dir(1+i)+"/f", os.O_RDWR)
+		s.mappings[i] = mapFile(t, s.files[i], 2*page, readWrite)
+	}
+	testkit.Must(t, unix.Flock(int(s.files[0].Fd()), unix.LOCK_EX))
+	copy(s.mappings[0], "new")
+	copy(s.mappings[0][page:], "new")
+	return s
+}
+
+// Stores under a write lock survive their node once the lock is released.
+func TestUnlockFlushesMapping(t *testing.T) {
+	for _, twinSize := range []uint64{0, 1} {
+		s := newSharedMapping(t, twinSize)
+		testkit.Must(t, unix.Flock(int(s.files[0].Fd()), unix.LOCK_UN))
+		s.Do(PowerCut(1), Evict(1))
+		if got, err := loadMapped(s.mappings[1][page:], 3); got != "new" {
+			t.Errorf("twin size %d: the survivor has %q: %v", twinSize, got, err)
+		}
+	}
+}
+
+// Survivors get errors instead of memory that has gone back in time, until all have closed the file.
+func TestLostStores(t *testing.T) {
+	for name, death := range map[string][]Step{
+		"of the node":          {PowerCut(1), Evict(1)},
+		"then of the server":   {PowerCut(1), Evict(1), PowerCut(Server), Run(Server), Evict(1)},
+		"then of the survivor": {PowerCut(1), Evict(1), Kill(2), Run(2)},
+		"with the server":      {PowerCut(1), PowerCut(Server), Run(Server), Evict(1)},
+		"after a new server":   {Kill(Server), Run(Server), Sync(1), PowerCut(1), Evict(1)},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := newSharedMapping(t, 0)
+			testkit.Must(t, unix.Msync(s.mappings[0][:page], unix.MS_SYNC)) // half of a flush
+			copy(s.mappings[0][page:], "end")
+			s.Do(death...)
+			f := s.files[1]
+			got, err := loadMapped(s.mappings[1][page:], 3)
+			if got == "end" {
+				t.Log("the node wrote the page back before it died")
+				return
+			}
+			if !errors.Is(err, unix.EFAULT) {
+				t.Fatalf("the survivor reads %q (%v), want SIGBUS", got, err)
+			}
+			for call, err := range map[string]error{
+				"read": errorOf(f.ReadAt([]byte{0}, 0)), "write": writeAt(f, 0, "x"), "truncate": f.Truncate(0),
+				"flock": unix.Flock(int(f.Fd()), unix.LOCK_EX), "open": errorOf(os.ReadFile(s.Dir(3) + "/f")),
+			} {
+				if !errors.Is(err, unix.EIO) {
+					t.Errorf("%s: %v, want EIO", call, err)
+				}
+			}
+			testkit.Must(t, errors.Join(isAs(s.Dir(3)+"/f", 2*page, true), unix.Munmap(s.mappings[1]), f.Close()))
+			wantAt(t, s.Dir(2)+"/f", 0, "new")
+			openFile(t, s.Dir(3)+"/f", os.O_RDONLY)
+			s.Do(PowerCut(Server), Run(Server), Evict(1))
+			wantAt(t, s.Dir(2)+"/f", 0, "new")
+		})
+	}
+}
+
+// A node that dies without writable pages does no harm to the others, even together with the server.
+func TestHarmlessDeaths(t *testing.T) {
+	s := newSharedMapping(t, 0)
+	for _, death := range [][]Step{{PowerCut(3), PowerCut(Server), Run(Server), Evict(3)}, {PowerCut(1), Evict(1)}} {
+		s.Do(death...)
+		if got, err := loadMapped(s.mappings[1], 3); got != "new" {
+			t.Errorf("after %v the survivor has %q: %v", death, got, err)
+		}
+	}
+}
+
+// A node that was evicted with unwritten stores does not continue with the older contents.
+func TestStoresOfAnEvictedNode(t *testing.T) {
+	c := Start(t, Options{})
+	f := keptOpen(t, c.Dir(1)+"/f", "old", 0)
+	testkit.Must(t, f.Sync())
+	mapping := mapFile(t, f, page, readWrite)
+	copy(mapping, "new")
+	c.Do(Evict(1))
+	awaitEviction(t, c)
+	if got, err := loadMapped(mapping, 3); got != "new" && !errors.Is(err, unix.EFAULT) {
+		t.Errorf("the mapping has %q: %v", got, err)
+	}
+}
+
+// Every way to change a file advances its mtime, and its ctime is never earlier.
+func TestTimesOfChanges(t *testing.T) {
+	c := Start(t, Options{FS: "ext4"})
+	for _, f := range []*os.File{keptOpen(t, c.Dir(1)+"/f", "x", 0), twin(t, c, "/twin")} {
+		var last int64
+		for i := range 90 {
+			switch mapping := mapFile(t, f, page, readWrite); i % 3 {
+			case 0:
+				testkit.Must(t, writeAt(f, 0, "y"))
+			case 1:
+				mapping[0]++
+				testkit.Must(t, unix.Msync(mapping, unix.MS_SYNC))
+			default:
+				mapping[0]++
+				testkit.Must(t, unix.Munmap(mapping))
+			}
+			var st unix.Stat_t
+			if err := unix.Fstat(int(f.Fd()), &st); st.Mtim.Nano() <= last || st.Ctim.Nano() < st.Mtim.Nano() {
+				t.Fatalf("%s, change %d: mtime %d after %d, ctime %d: %v", f.Name(), i, st.Mtim.Nano(), last,
+					st.Ctim.Nano(), err)
+			}
+			last = st.Mtim.Nano()
+		}
+	}
+}

@@ -1,0 +1,63 @@
+package client
+
+import (
+	"runtime"
+	"sync/atomic"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/fuse"
+)
+
+// The kernel symbols whose absence from a stack the client draws conclusions from.
+const (
+	fuseSymbols = "fuse_" // a prefix
+	walkSymbol  = "link_path_walk"
+	openSymbol  = "may_open"
+)
+
+// stackProbe verifies these symbols once per mount: a thread opens the root, and the client reads its stack in each
+// Getattr.
+type stackProbe struct {
+	stacksUsable atomic.Bool
+	probed       bool
+	prober       uint32 // the thread
+	probeStacks  kernelStack
+}
+
+// probeSymbols runs the probe, unless an earlier process has. It releases Client.mu.
+func (c *Client) probeSymbols() {
+	if c.probed {
+		return
+	}
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	c.prober = uint32(unix.Gettid())
+	c.outside(func() {
+		_ = c.kernel.Invalidate(fuse.Root, false) // fails only when the mount is gone
+		if fd, err := unix.Openat(int(c.mount.Fd()), ".", unix.O_RDONLY|unix.O_CLOEXEC, 0); err == nil {
+			_ = unix.Close(fd)
+		}
+	})
+	if c.over() {
+		return
+	}
+	if s := c.probeStacks; s.has(fuseSymbols) && s.has(walkSymbol) && s.has(openSymbol) {
+		c.stacksUsable.Store(true)
+		c.put(key(keyProbed, 0, ""), nil)
+	} else {
+		c.config.Log.Warn("/proc/TID/stack does not show "+walkSymbol+" and "+openSymbol+
+			"; lookups may fail with ESTALE while other nodes change a directory", "op", "cfs", "mount", c.config.Name)
+	}
+	c.probed, c.prober, c.probeStacks = true, 0, nil
+	c.changed.wake()
+}
+
+// answerProbe answers a Getattr of the probe.
+func (q *request) answerProbe(root *node) unix.Errno {
+	var stack kernelStack
+	q.detach()
+	q.outside(func() { stack = q.callerStack(q.PID) })
+	q.probeStacks = append(q.probeStacks, stack...)
+	return q.attrs(root, 0)
+}

@@ -1,0 +1,60 @@
+package client
+
+import (
+	"slices"
+	"time"
+
+	"ssi/internal/fuse"
+)
+
+const (
+	// maxReaders is the maximum number of reading threads that are tracked for one file.
+	maxReaders = 32
+	// trackTime is how long after the last grace period the readers of a file are still tracked.
+	trackTime = time.Minute
+)
+
+// readerState protects read(2) from the zeros that pad the last page of a file. A reader takes the page first and the
+// size afterwards (filemap_read in mm/filemap.c). If the page is invalidated and the file grows in between, it returns
+// the padding as data. So growth waits for a grace period.
+//
+// The first grace period of a file covers all threads. From then on its attributes are not cached while it is open for
+// reading, so that each thread that reads up to its end sends a Getattr, and only those threads are covered.
+type readerState struct {
+	padded      bool      // a reader may have a page that extends beyond the end of the file
+	trackedFrom time.Time // the last grace period; zero if readers is incomplete
+	readers     []uint32
+}
+
+// readsPages reports whether an open file reads through the page cache.
+func (n *node) readsPages() bool { return n.opens > n.writers || n.twin != nil }
+
+// tracksReaders reports whether the kernel must not cache the attributes.
+func (n *node) tracksReaders() bool { return !n.trackedFrom.IsZero() && n.readsPages() }
+
+// noteReader notes the thread of a request that may be about to read.
+func (q *request) noteReader(n *node) {
+	switch {
+	case n.trackedFrom.IsZero(), q.Op == fuse.Getattr && !n.readsPages():
+	case len(n.readers) == maxReaders || time.Since(n.trackedFrom) > trackTime:
+		n.trackedFrom, n.readers = time.Time{}, nil
+	case !slices.Contains(n.readers, q.PID):
+		n.readers = append(n.readers, q.PID)
+	}
+}
+
+// awaitReaders waits until no thread is about to use a padded page that was invalidated. It releases Client.mu.
+func (c *Client) awaitReaders(n *node) {
+	if !n.readsPages() {
+		return
+	}
+	tracked, readers := !n.trackedFrom.IsZero(), slices.Clone(n.readers)
+	n.trackedFrom = time.Now()
+	c.invalidateAttr(n)
+	c.outside(func() {
+		if !tracked {
+			readers = c.allThreads()
+		}
+		c.awaitProgress(readers)
+	})
+}
