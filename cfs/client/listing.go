@@ -8,8 +8,9 @@ import (
 	"ssi/internal/fuse"
 )
 
-// listSize is how many names are asked for at once.
-const listSize = 512
+// listSize is how many names are asked for at once. After seekdir(3), which is often followed by a single readdir(3),
+// that starts at seekSize and doubles.
+const listSize, seekSize = 512, 16
 
 // listing is how far a directory has been read.
 type listing struct {
@@ -20,6 +21,7 @@ type listing struct {
 	rest    []rpc.Entry
 	restAt  uint64
 	restEnd bool
+	batch   uint64 // how many names were asked for
 	edits   uint64 // count what outdates it
 }
 
@@ -48,8 +50,8 @@ func (n *node) worthListing() bool {
 }
 
 // list asks for the names of a held directory from an offset on.
-func (q *request) list(d *node, offset uint64) (entries []rpc.Entry, end bool, e unix.Errno) {
-	reply, e := q.askNames(d, &rpc.Request{Op: rpc.List, File: d.handle, Offset: offset, Length: listSize})
+func (q *request) list(d *node, offset, count uint64) (entries []rpc.Entry, end bool, e unix.Errno) {
+	reply, e := q.askNames(d, &rpc.Request{Op: rpc.List, File: d.handle, Offset: offset, Length: count})
 	if e != 0 {
 		return nil, false, e
 	}
@@ -64,7 +66,7 @@ func (q *request) list(d *node, offset uint64) (entries []rpc.Entry, end bool, e
 
 func (q *request) listAll(d *node) (e unix.Errno) {
 	for !d.dir.complete && e == 0 {
-		_, _, e = q.list(d, d.dir.reached)
+		_, _, e = q.list(d, d.dir.reached, listSize)
 	}
 	return e
 }
@@ -76,8 +78,16 @@ func (q *request) readdir(d *node) unix.Errno {
 	l, at := &d.dir.listing, q.IO().Offset
 	entries, end, edits := l.rest, l.restEnd, l.edits
 	if at != l.restAt || len(entries) == 0 && !end {
+		switch at {
+		case 0:
+			l.batch = listSize
+		case l.restAt:
+			l.batch = min(2*l.batch, listSize)
+		default:
+			l.batch = seekSize
+		}
 		var e unix.Errno
-		if entries, end, e = q.list(d, at); e != 0 {
+		if entries, end, e = q.list(d, at, l.batch); e != 0 {
 			return e
 		}
 	}
