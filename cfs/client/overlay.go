@@ -5,16 +5,19 @@ package client
 type overlay struct {
 	offset uint64
 	data   []byte
-	reread map[uint64]bool // by their offsets, the pages that the kernel has read since, and that are up to date
+	reread map[uint64]bool // by their offsets, the pages that the kernel has read since visible
 }
 
-func newOverlay(offset uint64, data []byte) *overlay {
-	return &overlay{offset, data, map[uint64]bool{}}
+// visible notes that reads return the data from now on. The overlay may be nil.
+func (o *overlay) visible() {
+	if o != nil {
+		o.reread = map[uint64]bool{}
+	}
 }
 
 // noteRead notes that the kernel reads pages. The overlay may be nil.
 func (o *overlay) noteRead(pages span) {
-	for at := pages.from; o != nil && at < pages.to; at += pageSize {
+	for at := pages.from; o != nil && o.reread != nil && at < pages.to; at += pageSize {
 		o.reread[at] = true
 	}
 }

@@ -69,7 +69,7 @@ func (q *request) holdForPages(n *node, in *fuse.IO) (e unix.Errno) {
 // restoreOverlay gives a write(2) that an earlier process has recorded its overlay back.
 func (q *request) restoreOverlay() {
 	if n := q.nodes[q.Node]; q.Op == fuse.Write && !q.onSecond() && q.IO().How&fuse.WriteCache == 0 && n != nil {
-		n.overlay = newOverlay(q.resumes.request().Offset, slices.Clone(q.Input))
+		n.overlay = &overlay{offset: q.resumes.request().Offset, data: slices.Clone(q.Input)}
 		n.lastCaller = q.PID
 	}
 }
@@ -95,12 +95,13 @@ func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 		if n.paged && !q.onSecond() {
 			n.sizeHidden, n.shownSize = grows, n.attr.Size
 			if n.mappers > 0 {
-				n.overlay = newOverlay(offset, slices.Clone(q.Input))
+				n.overlay = &overlay{offset: offset, data: slices.Clone(q.Input)}
 			}
 		}
 		written, e = q.writeHeld(n, in, offset, q.UID)
 	}
 	if e == 0 && !q.onSecond() { // in the second mount the kernel looks after its pages, its size and O_SYNC
+		n.overlay.visible()
 		q.dropOverwritten(n, written, grows)
 		n.inCall, n.lastCaller = grows && len(q.Input) >= maxSegments, q.PID
 		n.overlay, n.sizeHidden, n.extending = nil, false, grows
