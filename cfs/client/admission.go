@@ -75,7 +75,8 @@ func (q *request) exposesPages(n *node) bool {
 // lock is in doubt.
 func (q *request) checkLocks(n *node) (e unix.Errno) {
 	for e == 0 {
-		v, result := q.group.view(q.Client), allow
+		var result verdict
+		v := q.group.view(q.Client)
 		q.lockEpoch = v.epoch + 1
 		if v.overdue {
 			result = postpone
