@@ -214,6 +214,7 @@ func (d *daemon) server() *api.Server {
 	s.Handle(methodTroubles, api.Limited(true, api.Answers(d.troubles)))
 	s.Handle(methodDismiss, api.Limited(true, api.Answers(d.dismiss)))
 	s.Handle(methodWho, api.Limited(true, api.Answers(d.who)))
+	s.Handle(api.MethodFileLocks, api.Limited(true, api.Answers(d.fileLocks)))
 	s.Handle(methodSnapshot, api.Limited(true, api.With(d.snapshot)))
 	s.Handle(methodAccept, api.Limited(true, d.accept))
 	return s
