@@ -100,26 +100,37 @@ func TestTwinOutlastsItsDescriptor(t *testing.T) {
 
 // A lock of an open file ends with its last mapping, or else at once with its close.
 func TestTwinKeepsItsLock(t *testing.T) {
+	t.Run("flock", func(t *testing.T) { twinKeepsLock(t, unix.Flock) })
+	t.Run("F_OFD_SETLK", func(t *testing.T) {
+		twinKeepsLock(t, func(fd, how int) error {
+			kind := map[int]int16{unix.LOCK_EX: unix.F_WRLCK, unix.LOCK_EX | unix.LOCK_NB: unix.F_RDLCK,
+				unix.LOCK_UN: unix.F_UNLCK}[how]
+			return unix.FcntlFlock(uintptr(fd), unix.F_OFD_SETLK, &unix.Flock_t{Type: kind})
+		})
+	})
+}
+
+func twinKeepsLock(t *testing.T, lock func(fd, how int) error) {
 	c := Start(t, Options{})
 	locked := func(node int) bool {
 		f, err := os.Open(c.Dir(node) + "/f")
 		testkit.Must(t, err)
 		defer f.Close()
-		if err = unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
-			testkit.Must(t, unix.Flock(int(f.Fd()), unix.LOCK_UN))
+		if err = lock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB); err == nil {
+			testkit.Must(t, lock(int(f.Fd()), unix.LOCK_UN))
 		}
 		return errors.Is(err, unix.EWOULDBLOCK)
 	}
 	twin(t, c, "/f")
 	for range 100 {
 		f := keptOpen(t, c.Dir(1)+"/f", "", 0)
-		if testkit.Must(t, errors.Join(unix.Flock(int(f.Fd()), unix.LOCK_EX), f.Close())); locked(1) {
+		if testkit.Must(t, errors.Join(lock(int(f.Fd()), unix.LOCK_EX), f.Close())); locked(1) {
 			t.Fatal("the lock outlasts the close")
 		}
 	}
 	f := passed(t, c, "/f", os.O_RDWR)
 	mapping, err := unix.Mmap(int(f.Fd()), 0, page, unix.PROT_READ, unix.MAP_SHARED)
-	testkit.Must(t, errors.Join(err, unix.Flock(int(f.Fd()), unix.LOCK_EX)))
+	testkit.Must(t, errors.Join(err, lock(int(f.Fd()), unix.LOCK_EX)))
 	c.Do(Kill(1), Run(1))
 	if testkit.Must(t, f.Close()); !locked(1) || !locked(2) {
 		t.Error("the lock has ended while the file is mapped")
