@@ -164,6 +164,8 @@ func (c *Control) Desk() (pipe int) {
 }
 
 // SysVFile is the file of /proc/sysvipc of a name, for all nodes; for this one if the role does not answer.
+//
+// Deprecated: the fallback hides the objects of other nodes. Call Ask with api.MethodSysVFile.
 func (c *Control) SysVFile(name string) []byte {
 	ctx, cancel := context.WithTimeout(context.Background(), fileTime)
 	defer cancel()
