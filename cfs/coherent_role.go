@@ -183,6 +183,11 @@ func judge(s api.CFSStatus, err error) api.PartInfo {
 		return api.PartInfo{Wrong: fmt.Sprintf("%s hangs: the server, node %d, %s", what, m.Node, why),
 			Todo: "programs wait, and go on by themselves; `ssi cfs status` there says more"}
 	}
+	for _, m := range s.Mounts {
+		if w := m.Warning; w != nil {
+			return api.PartInfo{Wrong: "in " + m.Dir + ": " + w.Problem, Todo: w.Advice}
+		}
+	}
 	return api.PartInfo{}
 }
 

@@ -36,6 +36,7 @@ func (d *daemon) status(ctx context.Context, p statusParams) (api.CFSStatus, err
 		if is.Ready = run != nil && !leaves; !is.Ready {
 			continue
 		}
+		is.Warning = run.client.Warning()
 		if count(is, run.client.Status()); p.Servers && is.Connected {
 			wg.Go(func() { is.Server = askServer(ctx, run.client) })
 		}

@@ -7,8 +7,11 @@ import (
 	"io"
 	"os"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	. "ssi/cfs/cfstest"
@@ -106,4 +109,30 @@ func TestCrossedWrites(t *testing.T) {
 		}
 		return err
 	})
+}
+
+// An append that stalls halfway keeps other nodes waiting, however long that takes.
+func TestStalledAppend(t *testing.T) {
+	const stall = 1500 * time.Millisecond
+	c, slow := Start(t, Options{}), Start(t, Options{Nodes: 1})
+	keptOpen(t, c.Dir(1)+"/plain", string(make([]byte, largeSize)), 0)
+	twin(t, c, "/twin")
+	for _, name := range []string{"/plain", "/twin"} {
+		testkit.WriteFile(t, slow.Dir(1)+name, "b", 0o644)
+		source := mapFile(t, openFile(t, slow.Dir(1)+name, os.O_RDONLY), 1, unix.PROT_READ)
+		first := openFile(t, c.Dir(1)+name, os.O_WRONLY|os.O_APPEND)
+		second := openFile(t, c.Dir(2)+name, os.O_WRONLY|os.O_APPEND)
+		slow.Do(Silence(1))
+		var writers errgroup.Group
+		writers.Go(func() error { return errorOf(unix.Writev(int(first.Fd()), [][]byte{make([]byte, 2<<20), source})) })
+		testkit.Eventually(t, "the append stalls", func() bool { return slow.Status(1).Waiting > 0 })
+		writers.Go(func() error { return errorOf(second.WriteString("c")) })
+		testkit.Eventually(t, "node 2 waits", func() bool { return c.Status(2).Waiting > stall })
+		slow.Do(Mend(1))
+		testkit.Must(t, writers.Wait())
+		wantAt(t, c.Dir(2)+name, largeSize+2<<20, "bc")
+	}
+	if log := c.Log(1); strings.Contains(log, "/proc/TID/stack") {
+		t.Errorf("this kernel fails the probe:\n%s", log)
+	}
 }

@@ -18,6 +18,13 @@
 //   - Only the answer to Getattr is valid for any time: no other is checked against an invalidation that overtakes it.
 //     The first entry of a file is, too, and a revoke waits until the kernel has taken it (birth.go).
 //
+// # Where the kernel does not ask
+//
+// The size is pushed to nodes that have a file open (size.go), after a grace period for readers of its last page
+// (readers.go). A revoke waits for the end of an append (append.go). Pages of a mapping cannot undo a write
+// (overlay.go), and their loss is detected (mapping.go). Moved directories are followed (relocate.go). Where FUSE does
+// not report a thread's progress, /proc does (threads.go, probe.go).
+//
 // # Passthrough
 //
 // The first open of a file may give it a backing file, on which the kernel reads and writes by itself (backing.go):

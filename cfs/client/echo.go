@@ -26,6 +26,7 @@ type echoes struct {
 	news       signal
 	echoing    bool // its goroutine runs
 	watches    watches
+	droppedAt  time.Time       // when an event for a watched inode was last dropped
 	nextSearch time.Time       // when they may be searched for again
 	cast       map[cast]player // of the change that is echoed now
 }
@@ -44,6 +45,9 @@ func (c *Client) heard(events []rpc.Request) {
 		}
 		if len(c.events) == maxEvents {
 			c.status.EventsLost++
+			if c.concerns(&e, c.watched) {
+				c.droppedAt = time.Now()
+			}
 		} else if c.concerns(&e, func(n *node) bool { return true }) {
 			c.events = append(c.events, e)
 		}

@@ -16,6 +16,9 @@ const (
 	openSymbol  = "may_open"
 )
 
+const unusableStacks = "/proc/TID/stack does not show " + walkSymbol + " and " + openSymbol +
+	", so lookups may fail with ESTALE while other nodes change a directory"
+
 // stackProbe verifies these symbols once per mount: a thread opens the root, and the client reads its stack in each
 // Getattr.
 type stackProbe struct {
@@ -46,8 +49,7 @@ func (c *Client) probeSymbols() {
 		c.stacksUsable.Store(true)
 		c.put(key(keyProbed, 0, ""), nil)
 	} else {
-		c.config.Log.Warn("/proc/TID/stack does not show "+walkSymbol+" and "+openSymbol+
-			"; lookups may fail with ESTALE while other nodes change a directory", "op", "cfs", "mount", c.config.Name)
+		c.config.Log.Warn(unusableStacks, "op", "cfs", "mount", c.config.Name)
 	}
 	c.probed, c.prober, c.probeStacks = true, 0, nil
 	c.changed.wake()

@@ -21,6 +21,12 @@ type CFSStatus struct {
 	Mounts []CFSMount `json:"mounts"`
 }
 
+// CFSWarning describes how a mount currently differs from a local disk.
+type CFSWarning struct {
+	Problem string `json:"problem"`
+	Advice  string `json:"advice"`
+}
+
 // CFSMount is one file system, as the client of a node sees it. It counts since the role cfs was started.
 type CFSMount struct {
 	Name      string        `json:"name"` // the source in /proc/mounts
@@ -46,6 +52,8 @@ type CFSMount struct {
 	Tokens       int       `json:"tokens"`
 	Journal      int       `json:"journal"` // bytes that the disk of the server does not have yet
 	Slowest      []CFSSlow `json:"slowest,omitempty"`
+
+	Warning *CFSWarning `json:"warning,omitempty"`
 
 	Sessions []id.Node  `json:"sessions,omitempty"` // on the node that serves it: who has one
 	Server   *CFSServer `json:"server,omitempty"`   // nil: it was not asked, or does not answer
