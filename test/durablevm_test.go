@@ -49,11 +49,11 @@ func TestMachinesDurable(t *testing.T) {
 	const service = "systemd-run --quiet --wait -p DefaultDependencies=no "
 	m.run(second, service+"grep -q Seccomp:.0 /proc/self/status") // no call of a service is caught
 	for _, call := range []string{"sync", "sync -f /srv/d", "pkill -9 -xf ssi.cfs; sync", "pkill -9 -xf ssi.cfs; sync -f /srv/d",
-		"umount /srv/d"} {
+		"umount /srv/d", "systemctl stop srv-d.mount"} {
 		m.run(second, service+`sh -ec 'echo "`+call+`" >/srv/d/file; `+call+"'")
 		onDisk(t, data.Path, "file", call)
+		m.until(second, "findmnt -no FSTYPE /srv/d", "fuse.cfs") // only its server unmounts it for good
 	}
-	m.until(second, "findmnt -no FSTYPE /srv/d", "fuse.cfs") // only its server unmounts it for good
 	m.run(second, "python3 /srv/store.py >/run/mapper & true")
 	m.until(second, "cat /run/mapper", "syncfs 0")
 	onDisk(t, data.Path, "small", "saved")
@@ -65,12 +65,15 @@ func TestMachinesDurable(t *testing.T) {
 		m.prints(m.first, "/srv/fakeroot "+dir, "7/7")
 	}
 
-	const noWarning = "! dmesg | grep -A20 'WARNING: CPU'"
+	const noWarning = "! dmesg | grep -A20 'cut here'"
 	m.run(second, noWarning)
 	second.Type("echo last >/srv/d/file; ssi poweroff")
 	second.Off()
 	onDisk(t, data.Path, "file", "last")
 	m.run(m.first, "umount /srv/d")
 	unmountedNow(t, data.Path)
-	m.run(m.first, noWarning)
+	m.first.Type("kill -ABRT 1") // a crash of systemd ends the clients without notice
+	m.logIn(m.first)
+	m.run(m.first, "sync && "+noWarning)
+	m.prints(m.first, "stat -c %Hd:%Ld /", "0:512")
 }

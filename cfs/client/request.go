@@ -155,6 +155,9 @@ func (q *request) answer() unix.Errno {
 	case fuse.Ioctl:
 		return q.listLocks(n)
 	case fuse.Statfs:
+		if e := q.flushForUmount(); e != 0 {
+			return e
+		}
 		return q.statfs()
 	}
 	// Without Opendir the kernel keeps listings by itself; without CopyFileRange it reads and writes.

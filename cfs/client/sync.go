@@ -14,6 +14,7 @@ import (
 	"ssi/cfs/synchook"
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
+	"ssi/internal/sys"
 )
 
 const (
@@ -183,4 +184,21 @@ func (c *Client) RemoveSyncHook(failed bool) error {
 		return nil
 	}
 	return c.syncHook.Remove(failed)
+}
+
+// flushForUmount flushes if the caller of a statfs(2) is umount(8), whose unmount cannot be caught in a service. That
+// program either looks the mount up and runs the helper umount.fuse.cfs, or takes a shortcut by statfs and does not.
+func (q *request) flushForUmount() unix.Errno {
+	if comm, _ := sys.ReadProcess(q.proc, int(q.PID), "comm", make([]byte, 32)); string(comm) != "umount\n" {
+		return 0
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	defer cancel()
+	q.start(func() {
+		defer cancel()
+		if q.collectPages(ctx) == nil {
+			_ = q.awaitStable(ctx) // as on Linux, a failing disk can be unmounted
+		}
+	})
+	return q.wait(ctx.Done())
 }
