@@ -1,6 +1,7 @@
 package test
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 	"testing"
@@ -14,7 +15,7 @@ import (
 //	read      it saw write Last, the Count-th of the object
 //	write     it is about to write, with the lock still held
 //	appended  its record is synced
-//	records   it saw Records from position Count to the end of the file
+//	records   it saw Records from position Count to the end of the file; 0 is a record of zeros
 //	ack       the operation succeeded, and its write is durable
 //
 // A write that is not acknowledged may or may not take effect.
@@ -27,7 +28,7 @@ type faultEvent struct {
 
 // A faultOp is one operation. Its times are indexes into the sequence of events of its object.
 type faultOp struct {
-	id            int
+	id, began     int
 	floor         *faultOp // the latest acknowledged write when the operation began
 	parent        *faultOp // the write that it read
 	count         int      // the length of the chain of parents
@@ -50,11 +51,12 @@ type objectHistory struct {
 	head      *faultOp         // the latest acknowledged write
 	appended  []int            // the IDs of acknowledged appends
 	positions map[int]int      // where each record was last seen
+	holes     map[int]int      // when zeros were first seen at a position
 }
 
 func newObjectHistory() *objectHistory {
 	initial := &faultOp{}
-	return &objectHistory{writes: map[int]*faultOp{0: initial}, head: initial, positions: map[int]int{}}
+	return &objectHistory{writes: map[int]*faultOp{0: initial}, head: initial, positions: map[int]int{}, holes: map[int]int{}}
 }
 
 // apply records an event of op. It returns an error if one Linux machine could not have produced the event.
@@ -62,7 +64,7 @@ func (h *objectHistory) apply(op *faultOp, e faultEvent) error {
 	h.now++
 	switch e.Kind {
 	case "begin":
-		op.floor, op.appends = h.head, len(h.appended)
+		op.began, op.floor, op.appends = h.now, h.head, len(h.appended)
 	case "locked":
 		op.locked = h.now
 	case "read":
@@ -116,9 +118,22 @@ func (h *objectHistory) commit(op *faultOp) error {
 		other.id, other.count, op.id, op.count)
 }
 
+// records checks a read of the append file. After a power cut ext4 can have the size of an unsynced append without its
+// data. So zeros are permitted in place of an unacknowledged record, but only if they stay.
 func (h *objectHistory) records(op *faultOp, first int, ids []int) error {
 	seen := map[int]bool{}
 	for i, id := range ids {
+		since := h.holes[first+i]
+		if id == 0 {
+			h.holes[first+i] = cmp.Or(since, h.now)
+			if unacknowledged := len(h.writes) - 1 - len(h.appended); len(h.holes) > unacknowledged {
+				return fmt.Errorf("corrupt: zeros at position %d", first+i)
+			}
+			continue
+		}
+		if since > 0 && since < op.began {
+			return fmt.Errorf("corrupt: an earlier read returned zeros for append %d at position %d", id, first+i)
+		}
 		if seen[id] || h.writes[id] == nil {
 			return fmt.Errorf("corrupt: append %d at position %d is a duplicate or was never written", id, first+i)
 		}
@@ -152,6 +167,9 @@ func TestObjectHistory(t *testing.T) {
 		"1 begin, 1 write, 2 begin, 1 appended, 2 records":                "",
 		"1 begin, 1 write, 1 appended, 1 records 1, 2 begin, 2 records":   "lost or stale",
 		"1 begin, 1 write, 1 records 1 1":                                 "corrupt",
+		"1 begin, 1 records 0":                                            "corrupt",
+		"1 begin, 1 write, 2 begin, 2 records 0":                          "",
+		"1 begin, 1 write, 2 begin, 2 records 0, 3 begin, 3 records 1":    "corrupt",
 	} {
 		h, ops, got := newObjectHistory(), [4]faultOp{{}, {id: 1}, {id: 2}, {id: 3}}, ""
 		for text := range strings.SplitSeq(events, ", ") {

@@ -305,7 +305,8 @@ class Append(Workload):
     def observe(self):
         self.reader.seek(self.first * self.size)
         data = self.reader.read()
-        ops = [decode(data[i : i + self.size], self.size)[0] for i in range(0, len(data), self.size)]
+        records = [data[i : i + self.size] for i in range(0, len(data), self.size)]
+        ops = [0 if record == bytes(self.size) else decode(record, self.size)[0] for record in records]
         self.report("records", count=self.first, records=ops)
         self.report("ack")
         self.first += max(0, len(ops) - self.overlap)
