@@ -72,7 +72,7 @@ func startInside(t *testing.T, tests string, memory int, programs string) (*vmte
 	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
 		Modules: allInside().Modules, Plain: true}
 	for _, name := range strings.Fields("mkfs.ext4 sh chmod dd fallocate find grep head ln ls mkdir mkfifo mv rm rmdir " +
-		"sort sync touch truncate " + programs) {
+		"sort sync touch truncate cat flock " + programs) {
 		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
 	}
 	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-ldflags=-s", "-o", config.Binary, ".")
