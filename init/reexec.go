@@ -67,6 +67,7 @@ func (d *initd) reexec() {
 	links := d.pauseLinks()
 	err := errors.New("the machine ends")
 	if d.ending == 0 {
+		d.checkSyncListener()
 		err = d.execute()
 	}
 	for _, l := range links {

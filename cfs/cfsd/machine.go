@@ -32,7 +32,7 @@ func openClient(m Mount, config client.Config) (*client.Client, error) {
 		return client.Open(config)
 	}
 	config.HookSync, config.Minor = true, m.Minor()
-	if err := errors.Join(raiseFileLimit(), os.WriteFile(keeper.SyncHookMark, nil, 0o644)); err != nil {
+	if err := errors.Join(raiseFileLimit(), os.WriteFile(keeper.SyncHookMark, []byte("on\n"), 0o644)); err != nil {
 		return nil, err
 	}
 	c, err := client.Open(config)

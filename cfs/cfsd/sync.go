@@ -3,7 +3,6 @@ package cfsd
 import (
 	"context"
 	"errors"
-	"fmt"
 	"os"
 	"time"
 
@@ -19,7 +18,7 @@ import (
 const (
 	// maxFlushes is how many calls of Control.Flush use the daemon's socket at a time.
 	maxFlushes = 16
-	// listenerSuffix ends the names of the sync listener's mount point and kept connection.
+	// listenerSuffix ends the name of the sync listener's mount point.
 	listenerSuffix = ".sync"
 )
 
@@ -116,11 +115,11 @@ func (d *daemon) listenForSync(ctx context.Context, root Mount) {
 	}
 }
 
-// serveListener has PID 1 keep the listener across a crash of this daemon, but not across a change of version: a
+// serveListener has PID 1 keep the listener across a crash of this daemon, but only after a trial: a return to a
 // version without a listener would leave sync(2) waiting for ever.
 func (d *daemon) serveListener(ctx context.Context, root Mount) error {
-	name := root.Name() + listenerSuffix
-	l, err := d.openListener(name, root.Path()+listenerSuffix)
+	const name = keeper.CFSSyncListener
+	l, err := d.openListener(root.Path()+listenerSuffix)
 	if err != nil {
 		return errors.Join(err, d.keep.Drop(name))
 	}
@@ -145,8 +144,8 @@ func (d *daemon) serveListener(ctx context.Context, root Mount) error {
 	return errors.Join(err, keeping.Wait(), d.keep.Drop(name), l.Close())
 }
 
-func (d *daemon) openListener(name, dir string) (*synchook.Listener, error) {
-	if kept, err := d.keep.Take(name); err == nil {
+func (d *daemon) openListener(dir string) (*synchook.Listener, error) {
+	if kept, err := d.keep.Take(keeper.CFSSyncListener); err == nil {
 		return synchook.AdoptListener(kept)
 	}
 	Detach(dir) // an earlier listener, whose connection is closed
@@ -158,10 +157,5 @@ func (d *daemon) openListener(name, dir string) (*synchook.Listener, error) {
 
 // onTrial reports whether an upgrade has started this daemon and can still return to the previous version.
 func onTrial() bool {
-	if os.Getenv(keeper.TrialEnv) != keeper.TrialOn {
-		return false
-	}
-	own, ownErr := os.Stat("/proc/self/exe")
-	parent, parentErr := os.Stat(fmt.Sprintf("/proc/%d/exe", os.Getppid()))
-	return ownErr != nil || parentErr != nil || !os.SameFile(own, parent)
+	return os.Getenv(keeper.TrialEnv) == keeper.TrialOn && !keeper.Runs(os.Getppid(), "/proc/self/exe")
 }

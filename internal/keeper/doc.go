@@ -56,6 +56,8 @@ const (
 
 	// CFSPlan is the name of the kept file that says what the role cfs is to do.
 	CFSPlan = "plan of cfs"
+	// CFSSyncListener is the name of the kept connection of a synchook.Listener.
+	CFSSyncListener = "sync listener of cfs"
 	// GatePrefix begins the names of the listeners of the gate; their numbers follow.
 	GatePrefix = "gate."
 	// PulseFD is the descriptor by which the roles cfs and iod show that they live: see Pulse.
