@@ -24,7 +24,7 @@ import (
 const (
 	// followTime is how often what has failed is tried again.
 	followTime = time.Second
-	// leaveTime is how long a client may take to get all stored; PID 1 waits a little longer than that and endTime.
+	// leaveTime is how long a client that shuts down waits without a connection to its server.
 	leaveTime = 20 * time.Second
 	endTime   = 8 * time.Second
 )

@@ -119,7 +119,7 @@ func (d *daemon) listenForSync(ctx context.Context, root Mount) {
 // version without a listener would leave sync(2) waiting for ever.
 func (d *daemon) serveListener(ctx context.Context, root Mount) error {
 	const name = keeper.CFSSyncListener
-	l, err := d.openListener(root.Path()+listenerSuffix)
+	l, err := d.openListener(root.Path() + listenerSuffix)
 	if err != nil {
 		return errors.Join(err, d.keep.Drop(name))
 	}

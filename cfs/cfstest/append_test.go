@@ -30,6 +30,9 @@ func splitAppends(t *testing.T, c *Cluster, seed uint64, steps int, between func
 			openFlags, callFlags = 0, unix.RWF_APPEND
 		}
 		f, err := os.OpenFile(w.dir+"/log", os.O_WRONLY|openFlags, 0)
+		if err != nil {
+			return err
+		}
 		defer f.Close()
 		for step := 0; step < steps && err == nil; step++ {
 			piece := []byte{'a' + byte(w.id)}

@@ -123,6 +123,9 @@ func noZeros(t *testing.T, c *Cluster, seed uint64, steps int, between func(int)
 			return w.resize(steps)
 		}
 		f, err := os.Open(w.dir + "/f")
+		if err != nil {
+			return err
+		}
 		defer f.Close()
 		for buf := make([]byte, 1<<17); !done.Load() && err == nil; {
 			var n int

@@ -54,7 +54,7 @@ func (q *request) noteCaller(n *node) {
 }
 
 // appends reports whether a Write belongs at the end of a held file. The request lacks the flags of pwritev2(2)
-// (fuse_write_flags in fs/fuse/file.c), so they are read from the thread when they could matter. It releases Client.mu.
+// (fuse_write_flags in fs/fuse/file.c), so they are read from the thread if they could matter. It releases Client.mu.
 func (q *request) appends(n *node, in *fuse.IO) bool {
 	const pwritev2On32Bits = "379"
 	byOpen := in.Flags&unix.O_APPEND != 0
@@ -120,7 +120,8 @@ func (c *Client) finishCall(n *node) {
 func (c *Client) callEnded(n *node) bool {
 	tid, left := n.lastCaller, true
 	for q := range c.waiting {
-		if q.PID == tid && q.Node != n.id && q.Op != fuse.Read && q.Op != fuse.Release && tid != 0 || q.locksByName(n) {
+		elsewhere := q.Node != n.id && q.Op != fuse.Read && q.Op != fuse.Release
+		if q.PID == tid && tid != 0 && elsewhere || q.locksByName(n) {
 			return true
 		}
 	}

@@ -106,7 +106,7 @@ func (q *request) showAttr(n *node) unix.Errno {
 	return 0
 }
 
-// answerSetattr answers with the attributes of a held node. The kernel takes their size whenever the caller runs again.
+// answerSetattr answers with the attributes of a held node. The kernel takes their size when the caller runs again.
 func (q *request) answerSetattr(n *node) unix.Errno {
 	if e := q.awaitResize(n); e != 0 {
 		return e

@@ -69,7 +69,7 @@ func (c *Client) kernelSize(n *node) uint64 {
 	return size
 }
 
-// inFlux reports whether the kernel's size of an open file may differ from that of shownAttr. An answer must then carry
+// inFlux reports whether the kernel's size of an open file may differ from that of shownAttr. Answers must then carry
 // kernelSize. The kernel discards it if the size changes again.
 func (n *node) inFlux() bool { return n.opens > 0 && (n.resizing || n.extending || n.sizeStale) }
 
@@ -162,7 +162,8 @@ func (c *Client) resize(n *node) {
 	has := c.extendKernel(n, size)
 	if n.shownSize = size; has != size {
 		c.look(n, func(fd int) {
-			if unix.Statx(fd, "", unix.AT_EMPTY_PATH|unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &unix.Statx_t{}) == nil {
+			const flags = unix.AT_EMPTY_PATH | unix.AT_STATX_FORCE_SYNC
+			if unix.Statx(fd, "", flags, unix.STATX_SIZE, &unix.Statx_t{}) == nil {
 				has, _ = cachedSize(fd, "")
 			}
 		})

@@ -13,8 +13,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// FUSE does not report when a thread has consumed an answer, or why it sent a request. This file reads both from /proc.
-// Everything in it is called without Client.mu.
+// FUSE does not report when a thread has consumed an answer, or why it sent a request. /proc shows both.
+// Everything in this file is called without Client.mu.
 
 // maxPollTime is the longest pause between two polls of the kernel.
 const maxPollTime = 5 * time.Millisecond

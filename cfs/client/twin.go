@@ -166,7 +166,7 @@ func (c *Client) stopWrites(n *node) {
 	t.buffered = false
 }
 
-// writeBackOrOvertake is writeBack for a revoke, and reports whether it has finished. The write(2) that holds it up may
+// writeBackOrOvertake is writeBack for a revoke, and reports whether it has finished. A write(2) that holds it up may
 // wait for a page of a file on the node that wants this one. If it writes through, the rest of it takes the token
 // again, and the revoke need not wait.
 func (c *Client) writeBackOrOvertake(n *node, t *twin) bool {
@@ -177,7 +177,8 @@ func (c *Client) writeBackOrOvertake(n *node, t *twin) bool {
 		close(done)
 	})
 	for began := time.Now(); !c.sleep(done, time.After(maxPollTime)) && !finished && !c.over(); {
-		if !t.buffered && n.appenders == 0 && (len(c.waitingFaults(maxPollTime)) > 0 || time.Since(began) > overtakeTime) {
+		stalled := len(c.waitingFaults(maxPollTime)) > 0 || time.Since(began) > overtakeTime
+		if stalled && !t.buffered && n.appenders == 0 {
 			overtaken, t.overtaken = 1, t.overtaken+1
 			c.recheck(n)
 			return false

@@ -109,7 +109,7 @@ func (c *Conn) Unback(backing int32) error {
 // Extend raises the kernel's size of a file and leaves its cached data alone. Unlike attributes, this cannot be
 // discarded. It sets the size first, and then waits for the lock of the last page.
 //
-// It is a Store of one unreadable byte: the kernel sets the size before it copies (fuse_notify_store in fs/fuse/dev.c).
+// It stores one unreadable byte: the kernel sets the size before it copies (fuse_notify_store in fs/fuse/dev.c).
 func (c *Conn) Extend(node, size uint64) error {
 	unreadable, err := unix.Mmap(-1, 0, 1, unix.PROT_NONE, unix.MAP_PRIVATE|unix.MAP_ANONYMOUS)
 	if err != nil {
