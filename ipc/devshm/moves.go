@@ -27,7 +27,7 @@ func marked(fd int) bool {
 // alias serves api.MethodShmAlias. The caller has just called stat(2) for the file.
 func (s *Server) alias(_ context.Context, file sys.FileID) (string, error) {
 	if s.serves.Err() != nil || file.Device != s.device {
-		return "", nil
+		return "", nil //nolint:nilerr // a file that this server does not serve has no alias
 	}
 	s.mu.Lock()
 	node, seen := s.nodes[file.Inode]
