@@ -1,26 +1,40 @@
 package test
 
 import (
+	"regexp"
 	"testing"
 
 	"ssi/internal/testkit"
 )
 
-// `ssi status` names a file that has lost stores with a node, until the survivors have closed it.
+// `ssi status` names a file that has lost stores with a node, until the survivors have closed it. A program that
+// waits for a futex in it gets SIGBUS.
 func TestDamagedFileIsReported(t *testing.T) {
 	t.Parallel()
 	c := startCFS(t, 3)
-	c.user(1, "truncate -s 32M /srv/table") // too large to be written back while it is idle
+	c.bring("shared.c")
+	c.user(1, "truncate -s 4096 /srv/table; /srv/shared /srv/table attach init 1")
+	c.behind(1, "waiter", "/srv/shared /srv/table attach wait 0")
+	c.userSees(1, "cat /proc/$(localview pgrep -f ^/srv/shared)/wchan", "futex")
 	c.behind(2, "reader", "exec 3</srv/table; touch /run/opened; until [ -e /run/close ]; do sleep 0.1; done")
 	c.userSees(2, "ls /run", "opened")
-	c.behind(3, "writer", `python3 -c 'import mmap, os, signal
+	c.behind(3, "writer", `python3 -c 'import mmap, os
 m = mmap.mmap(os.open("/srv/table", os.O_RDWR), 0)
 while True:
-    m[::4096] = b"x" * 8192; open("/run/stored", "w").close(); signal.sigtimedwait([], 0.2)'`)
+    m[4095] = 1; open("/run/stored", "w").close()'`)
 	c.userSees(3, "ls /run", "stored")
+	testkit.Eventually(t, "node 3 is paused with the page", func() bool {
+		testkit.Must(t, c.Pause(c.ctx(), 3))
+		if regexp.MustCompile(`(?m)^3\s+write\s`).MatchString(c.user(1, "ssi cfs who /srv/table")) {
+			return true
+		}
+		testkit.Must(t, c.Resume(c.ctx(), 3))
+		return false
+	})
 	testkit.Must(t, c.Crash(c.ctx(), 3))
+	c.userSees(1, "cat /run/waiter", "status 135")
 	c.userSees(2, "head -c1 /srv/table 2>&1 || true", "Input/output error")
 	c.userSees(1, "ssi status || true", `"srv/table" (inode`)
 	c.user(2, "touch /run/close")
-	c.userSees(2, "cat /srv/table | wc -c", "33554432")
+	c.userSees(2, "cat /srv/table | wc -c", "4096")
 }

@@ -133,7 +133,7 @@ func (c *faultRun) repair() {
 		if !ready {
 			readySince = time.Now()
 		}
-		// A process that waits for LMDB's mutex is not woken if a node is lost with the mutex or its page. It keeps
+		// A process that waits for LMDB's mutex is not woken if a node is lost with the mutex. It keeps
 		// the lock file open, so that LMDB cannot reset the file.
 		if stalled["lmdb"] != nil && time.Since(readySince) > 10*time.Second {
 			c.logf("restarting all LMDB processes together: %v", stalled["lmdb"])

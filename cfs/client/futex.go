@@ -9,6 +9,8 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 	"ssi/internal/futex"
@@ -62,7 +64,15 @@ func (c *Client) lookForWaiters(ctx context.Context) bool {
 			continue
 		}
 		var err error
-		for _, offset := range c.changedWords(ctx, n, its) { // no token is pinned then: the kernel reads their pages
+		offsets := c.changedWords(ctx, n, its)
+		if n.damaged || n.traits&rpc.Damaged != 0 {
+			// FUTEX_WAKE needs the page. The waiters would sleep for ever, and keep the file damaged for all nodes.
+			for _, w := range its {
+				_ = unix.Kill(w.TID, unix.SIGBUS) // fails only if it has ended
+			}
+			continue
+		}
+		for _, offset := range offsets { // no token is pinned then: the kernel reads their pages
 			c.look(n, func(fd int) {
 				err = cmp.Or(err, c.config.Wake(ctx, futex.Word{PID: os.Getpid(), FD: fd, File: file, Offset: offset}))
 			})
