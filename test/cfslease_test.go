@@ -54,6 +54,7 @@ func TestCFSUnreachableServer(t *testing.T) {
 func TestCFSLeaseOfStoppedDaemons(t *testing.T) {
 	t.Parallel()
 	c := startCFS(t, 3)
+	c.settle(3)
 	c.userSees(3, "ssi lock -n a echo free", "free")
 	c.behind(3, "writer", staleWriter)
 	c.behind(3, "command", `ssi lock a sh -c '(sleep 1001 &); sleep 1001' || echo ended with $?`)
@@ -72,6 +73,8 @@ func TestCFSLeaseOfStoppedDaemons(t *testing.T) {
 	}
 	await("TT")
 	signal(3, "-CONT")
+	// A leader that continued could declare node 3 dead at once. A new one counts from its election.
+	c.do(1, "pkill", "-KILL", "-P", "1", "-xf", "ssi node")
 	signal(1, "-CONT") // these two have a quorum only together
 	await("SS")
 	signal(2, "-CONT")
