@@ -3,6 +3,7 @@ package devshm
 import (
 	"encoding/binary"
 	"errors"
+	"runtime"
 	"slices"
 	"strings"
 
@@ -112,8 +113,11 @@ func (q request) inherit() (mode uint32) {
 		return in.Mode
 	}
 	// The kernel has applied the umask already (see terms). The system call still has the bits that it removed.
-	modeArgument := map[int]int{unix.SYS_OPEN: 2, unix.SYS_OPENAT: 3, unix.SYS_CREAT: 1, unix.SYS_MKDIR: 1,
-		unix.SYS_MKDIRAT: 2, unix.SYS_MKNOD: 1, unix.SYS_MKNODAT: 2}
+	modeArgument := map[int]int{unix.SYS_OPENAT: 3, unix.SYS_MKDIRAT: 2, unix.SYS_MKNODAT: 2}
+	if runtime.GOARCH == "amd64" { // arm64 lacks these calls
+		const sysOpen, sysMkdir, sysCreat, sysMknod = 2, 83, 85, 133
+		modeArgument[sysOpen], modeArgument[sysMkdir], modeArgument[sysCreat], modeArgument[sysMknod] = 2, 1, 1, 1
+	}
 	if asked, ok := q.argument(modeArgument); ok && uint32(asked)&0o777&^in.Umask == in.Mode&0o777 {
 		in.Mode |= uint32(asked) & 0o777
 	}
