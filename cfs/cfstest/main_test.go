@@ -2,6 +2,7 @@ package cfstest_test
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -32,9 +33,11 @@ func TestMain(m *testing.M) {
 		cfstest.Enter()
 	}
 	if os.Getenv(allInside().Env) != "" {
-		os.Setenv("PATH", "/bin")
-		if err := netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}); err != nil {
-			fmt.Println("loopback:", err)
+		os.Setenv("PATH", "/bin:/usr/bin")
+		os.Setenv(cfstest.PatienceEnv, "5m") // the processor is emulated
+		if err := errors.Join(netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}),
+			os.WriteFile("/proc/sys/fs/protected_hardlinks", []byte("1"), 0)); err != nil {
+			fmt.Println("set up the machine:", err)
 			os.Exit(1)
 		}
 	}
@@ -49,20 +52,29 @@ func TestMachineKernel(t *testing.T) {
 	}
 	vmtest.Long(t)
 	m, kernel := startInside(t, allInside().Test, 2048, "")
-	for passed := false; ; { // each test has the patience of a machine
-		said := m.Say(`(?sm)(.*?)^(--- \w+: Test.*?|INIT: the tests ended with .*?)\r?\n`)
+	for passed, output := false, ""; ; { // each test and subtest has the patience of a machine
+		said := m.Say(`(?sm)(.*?)^(=== RUN .*?|--- \w+: (?:Test|Fuzz).*?|INIT: the tests ended with .*?)\r?\n`)
+		if output += said[0]; strings.HasPrefix(said[2], "=== RUN") {
+			continue
+		}
+		for line := range strings.Lines(output) {
+			if strings.Contains(line, "skipped: ") {
+				t.Log(strings.TrimSpace(line))
+			}
+		}
 		switch t.Log(said[2]); {
 		case strings.HasPrefix(said[2], "--- PASS"):
 			passed = true
 		case strings.HasPrefix(said[2], "--- FAIL"):
-			t.Error(said[1])
+			t.Error(output)
 		case strings.HasPrefix(said[2], "INIT"):
 			if !strings.HasSuffix(said[2], "status 0, <nil>") || !passed {
-				t.Errorf("on %s not all has passed:\n%s", kernel.Version, said[1])
+				t.Errorf("on %s not all has passed:\n%s", kernel.Version, output)
 			}
 			m.Off()
 			return
 		}
+		output = ""
 	}
 }
 
@@ -72,9 +84,10 @@ func startInside(t *testing.T, tests string, memory int, programs string) (*vmte
 	config := initramfs.Config{Binary: filepath.Join(dir, "inside.test"), Tree: kernel.Modules,
 		Modules: allInside().Modules, Plain: true}
 	for _, name := range strings.Fields("mkfs.ext4 sh chmod dd fallocate find grep head ln ls mkdir mkfifo mv rm rmdir " +
-		"sort sync touch truncate cat flock " + programs) {
+		"sort sync touch truncate cat flock true sleep " + programs) {
 		config.Programs = append(config.Programs, initramfs.Program{Source: testkit.Program(t, name), Path: "/bin/" + name})
 	}
+	addPython(t, &config)
 	build := exec.CommandContext(t.Context(), "go", "test", "-c", "-trimpath", "-ldflags=-s", "-o", config.Binary, ".")
 	build.Env = append(os.Environ(), "CGO_ENABLED=0", "GOARCH=amd64", "GOFLAGS=")
 	if out, err := build.CombinedOutput(); err != nil {
@@ -86,4 +99,16 @@ func startInside(t *testing.T, tests string, memory int, programs string) (*vmte
 		Append: "console=ttyS0 panic=-1 quiet loglevel=4 " + insideEnv + "=" + tests})
 	m.Start()
 	return m, kernel
+}
+
+// addPython adds the interpreter that the lock and lease tests use, and the modules that they import.
+func addPython(t *testing.T, config *initramfs.Config) {
+	python := testkit.Program(t, "/usr/bin/python3")
+	out, err := exec.Command(python, "-ISc", `import errno, fcntl, mmap, os, signal, struct, subprocess, sys, threading
+print(*{getattr(m, "__file__", "") for m in sys.modules.values()})`).Output()
+	testkit.Must(t, err)
+	config.Programs = append(config.Programs, initramfs.Program{Source: python})
+	for _, path := range strings.Fields(string(out)) {
+		config.Files = append(config.Files, initramfs.File{Source: path, Path: path})
+	}
 }
