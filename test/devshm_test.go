@@ -22,6 +22,12 @@ func TestDevShm(t *testing.T) {
 		c.stock(nil, `for n in 1 2 3 1; do onnode $n sh -c 'set -C; for i in $(seq 50); do (: >/dev/shm/$i) 2>/dev/null && echo; done' & done |
 wc -l; ls /dev/shm | wc -l; rm /dev/shm/*`, "^50\n50\n$")
 	})
+	c.each("racing appends", func(c *cluster) {
+		c.stock(nil, `: >/dev/shm/log; for n in 1 2 3; do onnode $n /usr/bin/python3 -Sc 'import os
+f = os.open("/dev/shm/log", os.O_RDWR); os.pwrite(f, b"x", '$n' - 1)
+while os.pread(f, 3, 0) != b"xxx": pass
+for i in range(200): os.pwritev(f, [b"\n"], 0, os.RWF_APPEND)' & done; wait; wc -l </dev/shm/log; rm /dev/shm/log`, "^600\n$")
+	})
 	c.each("each node's own", func(c *cluster) {
 		c.stock(nil, `cd /dev/shm; localview touch /dev/shm/own; mkdir dir; touch dir/file all; onnode 2 ls; onnode 2 localview ls /dev/shm; ls
 rm -r own dir all`, "^all\nall\ndir\nown\n$")

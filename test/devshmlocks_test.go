@@ -57,15 +57,23 @@ func shmLocksOutliveDaemons(c *cluster) {
 	c.user(1, "rm /dev/shm/lock")
 }
 
-// The locks of a node end when it is declared dead. When it returns, their holder cannot write to the file.
+// The locks of a node end when it is declared dead. When it returns, their holder cannot change any file.
 func shmLockHolderCutOff(c *cluster) {
-	finish := c.holdShmLocks("loser", "os.write(f, b'late')")
+	finish := c.holdShmLocks("loser", `os.write(f, b'late')
+open('/dev/shm/data', 'ab', 0).write(b'late')
+os.unlink('/dev/shm/data')
+os.close(f), os.unlink('/dev/shm/data')`)
+	c.behind(3, "fenced", `mkfifo /run/cut; exec 5</dev/shm/lock 6>/dev/shm/data; echo ready; cat /run/cut; /bin/echo late >&6 2>&- || echo refused`)
+	c.userSees(3, "cat /run/fenced", "ready\n")
 	testkit.Must(c.t, errors.Join(c.Cut(c.ctx(), 3, 1, false), c.Cut(c.ctx(), 3, 2, false)))
 	c.says(1, tryShmLocks, "^ok\nok\n$")
+	c.do(3, "sh", "-c", ": >/run/cut")
+	c.hears("a writer on the fenced node", c.ends(3, "fenced"), "ready\nrefused")
 	testkit.Must(c.t, c.Heal(c.ctx(), 0, 0))
 	c.whole(first(3))
 	c.says(3, "ls /dev/shm", "lock")
-	c.hears("the holder", finish(), "ok\nEIO")
+	c.user(3, "echo bystander >/dev/shm/data")
+	c.hears("the holder", finish(), "ok\nEIO\nEIO\nEIO\nok")
 	c.says(3, tryShmLocks, "^ok\nok\n$")
 	c.stock(nil, "cat /dev/shm/lock; rm /dev/shm/lock", "^$")
 }

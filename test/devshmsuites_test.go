@@ -1,6 +1,7 @@
 package test
 
 import (
+	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -28,8 +29,10 @@ func shmDifferential(c *cluster) {
 		c.t.Fatalf("build the tester: %v\n%s", err, out)
 	}
 	c.bringTree(dir, "differ")
-	c.user(1, `mkdir /dev/shm/top; trap 'rm -r /dev/shm/top' EXIT
-/tmp/differ/tester -test.run '^TestLikeTmpfs$' -like-tmpfs /dev/shm/top -seed 1 -steps 1500`)
+	for seed := range strings.FieldsSeq(cmp.Or(os.Getenv("SSI_TEST_SHM_SEEDS"), "2 6 15")) {
+		c.stock(nil, `mkdir /dev/shm/top; trap 'rm -r /dev/shm/top' EXIT
+/tmp/differ/tester -test.run '^TestLikeTmpfs$' -like-tmpfs /dev/shm/top -steps 1500 -seed `+seed, "PASS")
+	}
 }
 
 func shmPjdfstest(c *cluster) {

@@ -189,6 +189,13 @@ func (h *Host) Try(ctx context.Context, n id.Node, try func(context.Context) err
 	return context.Cause(ctx)
 }
 
+// Serves reports whether this node is known to be in the cluster, and not fenced.
+func (h *Host) Serves() bool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.plan.Serving.OK
+}
+
 // cutOff reports whether this node has been without the cluster for long.
 func (h *Host) cutOff() bool {
 	h.mu.Lock()

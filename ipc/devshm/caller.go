@@ -1,6 +1,7 @@
 package devshm
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"strconv"
@@ -22,11 +23,22 @@ func (q request) argument(positions map[int]int) (value uint64, ok bool) {
 	q.Detach()
 	ctx, cancel := context.WithTimeout(q.ctx, sleepTime)
 	defer cancel()
+	value, ok, _ = argumentOf(ctx, int(q.PID), positions) // a thread that keeps running is in no such call
+	return value, ok
+}
+
+// argumentOf is argument for any thread. It fails if ctx ends before the thread blocks.
+func argumentOf(ctx context.Context, tid int, positions map[int]int) (value uint64, ok bool, _ error) {
 	for range retry.Until(ctx, 20*time.Microsecond, 10*time.Millisecond) {
-		text, err := proc.File(int(q.PID), "syscall")
+		text, err := proc.File(tid, "syscall")
+		if bytes.HasPrefix(text, []byte("running")) {
+			// The request has often preempted its sender. A timer of the runtime would take a millisecond.
+			_ = unix.Nanosleep(&unix.Timespec{Nsec: 1}, nil)
+			text, err = proc.File(tid, "syscall")
+		}
 		fields := strings.Fields(string(text))
 		if err != nil || len(fields) == 0 {
-			break
+			return 0, false, nil //nolint:nilerr // the thread has ended
 		}
 		nr, err := strconv.Atoi(fields[0])
 		if err != nil { // "running"
@@ -34,11 +46,11 @@ func (q request) argument(positions map[int]int) (value uint64, ok bool) {
 		}
 		if i, is := positions[nr]; is && i+1 < len(fields) {
 			value, err = strconv.ParseUint(fields[i+1], 0, 64)
-			return value, err == nil
+			return value, err == nil, err
 		}
-		break
+		return 0, false, nil
 	}
-	return 0, false
+	return 0, false, context.Cause(ctx)
 }
 
 // nodeAt returns the node ID of the regular file of this mount that a link of /proc leads to. It causes no request.

@@ -174,6 +174,9 @@ func (q request) rename() error {
 	}
 	_, err = q.do(home, &Request{Op: uint32(fuse.Rename), Node: q.Node, Name: []byte(q.Name), Node2: to.Node,
 		Name2: []byte(q.Name2), Flags: to.Flags})
+	if err == nil && home == 0 && to.Flags&unix.RENAME_WHITEOUT != 0 { // the whiteout belongs to the caller
+		_, err = q.s.tmpfs.make(q.Node, q.Name, owner{q.UID, q.GID, unix.S_IFCHR}, func(int) error { return nil })
+	}
 	if err == nil && apart {
 		_, err = q.do(homeOf(replaced.GetNode()),
 			&Request{Op: uint32(fuse.Unlink), Node: to.Node, Name: []byte(q.Name2)})

@@ -4,7 +4,8 @@
 // they have made directly in /dev/shm is seen by all nodes (package names); the node whose tmpfs has it is its home.
 // Everything else is each node's own: directories, what is in them, sockets, and what services have made.
 //
-// Nothing is cached. What is asked of a file is done by its home (Request), also if that is this node. Only mappings
+// Only sizes are cached (size.go).
+// What is asked of a file is done by its home (Request), also if that is this node. Only mappings
 // do not pass this package: at home the kernel maps the file of the tmpfs itself (FUSE passthrough), and when another
 // node maps it, package dsm keeps the pages coherent (mapping.go).
 //
@@ -17,7 +18,8 @@
 // # Goroutines and locks
 //
 // Run has one that reads from the kernel and answers; one that must wait for another node leaves that to a new one.
-// One takes names from the kernel, one gives up objects of package dsm. Server.sharing and Server.appending come
+// One takes names from the kernel, one gives up objects of package dsm. file.solo comes first.
+// Server.sharing and Server.appending come
 // before the lock of that package, and the former before held.mu; lockTable.mu and Server.mu come before held.mu;
 // the others are leaves. One more goroutine expires locks, and one answers fanotify(7), with maxGuarded helpers.
 //

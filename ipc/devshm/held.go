@@ -38,6 +38,12 @@ type file struct {
 	pinned  bool                            // until the kernel forgets it
 	locked  bool                            // it holds the locks of lockTable
 	adopted bool                            // until the other nodes were asked
+
+	size      uint64 // after the last change
+	confirmed bool   // all of others know size
+
+	visited bool         // another node has changed its data
+	solo    sync.RWMutex // guards visited
 }
 
 // note is what PID 1 keeps beside a file.
@@ -69,6 +75,7 @@ func (h *held) adopt(keep *keeper.Client, log *slog.Logger) (err error) {
 			return
 		}
 		f := &file{File: set[0], box: box, backing: n.Backing, pinned: h.conn.Knows(n.Node), adopted: true}
+		f.visited = true // possibly
 		if h.files[n.Node] = f; f.pinned {
 			h.lookups[n.Node] = 1
 		}
@@ -78,9 +85,7 @@ func (h *held) adopt(keep *keeper.Client, log *slog.Logger) (err error) {
 
 // file is that of a node, which may be closed at any time, or nil.
 func (h *held) file(node uint64) *os.File {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if f := h.files[node]; f != nil {
+	if f := h.entry(node); f != nil {
 		return f.File
 	}
 	return nil
@@ -180,6 +185,48 @@ func (h *held) removeOther(life context.Context, node uint64) {
 			delete(f.others, life)
 		}
 	})
+}
+
+// uninformed records the size of a file, and returns the lives of the nodes that have it open and may not know that
+// size. The node that has set the size knows it. changed is false if all nodes have confirmed it.
+func (h *held) uninformed(setter context.Context, node, size uint64) (lives []context.Context, changed bool) {
+	changed = true
+	h.change(node, func(f *file) {
+		if changed = !f.confirmed || f.size != size; !changed {
+			return
+		}
+		for life := range f.others {
+			if life != setter {
+				lives = append(lives, life)
+			}
+		}
+		f.size, f.confirmed = size, false
+	})
+	return lives, changed
+}
+
+func (h *held) entry(node uint64) *file {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.files[node]
+}
+
+// visit is called before another node changes a file. It waits for the callers of alone.
+func (h *held) visit(node uint64) {
+	if f := h.entry(node); f != nil {
+		f.solo.Lock()
+		defer f.solo.Unlock()
+		f.visited = true
+	}
+}
+
+// alone reports whether a file is held and no other node has changed it since. That remains so until done is called.
+func (h *held) alone(node uint64) (done func(), is bool) {
+	f := h.entry(node)
+	if f == nil || !f.solo.TryRLock() {
+		return func() {}, false
+	}
+	return f.solo.RUnlock, !f.visited
 }
 
 // told counts that the kernel is told of a node.

@@ -87,6 +87,8 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 	switch {
 	case s.serves.Err() != nil:
 		return fail(unix.ESTALE)
+	case op == opGrown && homeOf(r.GetNode()) == ics.Caller(ctx).Node:
+		return fail(s.raiseSize(ctx, r.GetNode(), r.GetSize()))
 	case op == fuse.Readdir:
 		return &Reply{Names: s.listShared()}, nil
 	case (op == fuse.Rename || op == fuse.Link) && !plain(string(r.GetName2())):
@@ -120,10 +122,13 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 		s.held.removeOther(life, node)
 		return &Reply{}, nil
 	case fuse.Open:
-		return fail(s.held.hold(node, func() (*os.File, error) { return s.tmpfs.open(node) },
-			func(f *file) { s.held.addOther(life, node, f) }))
+		if err := s.held.hold(node, func() (*os.File, error) { return s.tmpfs.open(node) },
+			func(f *file) { s.held.addOther(life, node, f) }); err != nil {
+			return fail(err)
+		}
+		r.Op = uint32(fuse.Getattr) // the file may have grown since the lookup
 	}
-	reply := s.execute(ctx, r)
+	reply := s.execute(ctx, ics.Caller(ctx).Node, r, func() {})
 	s.tell(reply.GetAttr())
 	return reply, nil
 }
@@ -166,8 +171,8 @@ func (s *Server) openHere(_ context.Context, all *Files) (*Files, error) {
 	return all, nil
 }
 
-// execute does a request about a file of this node.
-func (s *Server) execute(ctx context.Context, r *Request) *Reply {
+// execute does a request of node from about a file of this node. See modify for blocking.
+func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking func()) *Reply {
 	reply, node := &Reply{}, r.GetNode()
 	name, name2 := string(r.GetName()), string(r.GetName2())
 	var err error
@@ -176,7 +181,7 @@ func (s *Server) execute(ctx context.Context, r *Request) *Reply {
 		reply.Attr, err = s.tmpfs.stat(node)
 	case fuse.Setattr:
 		if r.GetFlags()&fuse.SetSize != 0 {
-			err = s.content(ctx, r, reply)
+			err = s.modify(ctx, from, r, reply, blocking)
 		}
 		if err == nil {
 			err = s.tmpfs.with(node, func(fd int) error { return change(fd, r.GetFlags(), r.GetAttr()) })
@@ -184,13 +189,10 @@ func (s *Server) execute(ctx context.Context, r *Request) *Reply {
 		if err == nil {
 			reply.Attr, err = s.tmpfs.stat(node)
 		}
-	case fuse.Read, fuse.Write, fuse.Fallocate, fuse.Lseek:
-		if r.GetKillPrivileges() {
-			err = s.tmpfs.with(node, killPrivileges)
-		}
-		if err == nil {
-			err = s.content(ctx, r, reply)
-		}
+	case fuse.Write, fuse.Fallocate:
+		err = s.modify(ctx, from, r, reply, blocking)
+	case fuse.Read, fuse.Lseek:
+		err = s.content(ctx, r, reply)
 	case fuse.Getxattr, fuse.Listxattr, fuse.Setxattr, fuse.Removexattr:
 		reply.Data, err = s.serveXattr(r)
 	case fuse.Unlink:

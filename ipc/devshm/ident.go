@@ -90,6 +90,7 @@ func (s *Server) inode(node uint64) uint64 {
 func (s *Server) forget(node, lookups uint64) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	delete(s.sizes, node)
 	if s.held.forget(node, lookups) && s.nodes[s.inode(node)] == node {
 		delete(s.nodes, s.inode(node))
 	}
@@ -99,7 +100,7 @@ func (s *Server) forget(node, lookups uint64) {
 func (s *Server) attr(a *Attr) fuse.Attr {
 	inode := s.inode(a.GetNode())
 	s.mu.Lock()
-	s.nodes[inode] = a.GetNode()
+	s.nodes[inode], s.sizes[a.GetNode()] = a.GetNode(), a.GetSize()
 	s.mu.Unlock()
 	at := func(t *Time) time.Time { return time.Unix(t.GetSeconds(), t.GetNanos()) }
 	return fuse.Attr{Ino: inode, Size: a.GetSize(), Blocks: a.GetBlocks(), Mode: a.GetMode(),

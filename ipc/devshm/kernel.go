@@ -26,8 +26,17 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	if homeOf(r.Node) != 0 && r.Op != fuse.Flush {
 		r.Detach()
 	}
-	var err error
-	switch r.Op {
+	err := q.checkHolder()
+	if err == nil {
+		err = q.dispatch()
+	}
+	if ctx.Err() == nil { // else it is for the next role, if it has no answer
+		r.Error(sys.Errno(err))
+	}
+}
+
+func (q request) dispatch() (err error) {
+	switch q.Op {
 	case fuse.Lookup:
 		err = q.lookup()
 	case fuse.Getattr, fuse.Statx, fuse.Setattr:
@@ -45,7 +54,7 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	case fuse.Release:
 		q.release()
 	case fuse.Read, fuse.Write, fuse.Fallocate, fuse.Lseek:
-		if r.Op == fuse.Read && r.IO().How&fuse.ReadOwner == 0 {
+		if q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0 {
 			err = q.fillCache()
 		} else {
 			err = q.transfer()
@@ -55,7 +64,7 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
 		err = q.lock()
 	case fuse.Flush:
-		err = q.unlockOwner(lockOwner{Number: r.CloseIn().Owner})
+		err = q.unlockOwner(lockOwner{Number: q.CloseIn().Owner})
 	case fuse.Ioctl:
 		err = q.listLocks()
 	case fuse.Opendir, fuse.Readdir, fuse.Releasedir:
@@ -66,15 +75,13 @@ func (s *Server) handle(ctx context.Context, r *fuse.Request) {
 		err = q.xattr()
 	case fuse.Statfs:
 		var st unix.Statfs_t
-		if err = unix.Fstatfs(s.tmpfs.root, &st); err == nil {
-			r.Statfs(&st)
+		if err = unix.Fstatfs(q.s.tmpfs.root, &st); err == nil {
+			q.Statfs(&st)
 		}
 	default:
 		err = unix.ENOSYS
 	}
-	if ctx.Err() == nil { // else it is for the next role, if it has no answer
-		r.Error(sys.Errno(err))
-	}
+	return err
 }
 
 // request is one of the kernel. Its methods leave it without an answer if that is only an error number.
@@ -87,7 +94,7 @@ type request struct {
 // do has a request done at a home; 0 is this node.
 func (q request) do(home id.Node, r *Request) (*Reply, error) {
 	if home == 0 {
-		reply := q.s.execute(q.ctx, r)
+		reply := q.s.execute(q.ctx, q.s.host.Self, r, q.Detach)
 		return reply, reply.err()
 	}
 	q.Detach()
@@ -137,6 +144,9 @@ func (q request) attributes() error {
 		r.Op, r.Flags, r.Size = uint32(fuse.Setattr), in.Set, in.Size
 		r.Attr = &Attr{Mode: in.Mode, Uid: in.UID, Gid: in.GID, Atime: timeOf(in.Atime), Mtime: timeOf(in.Mtime)}
 		q.aside()
+		if err := q.adjustSetGID(r); err != nil {
+			return err
+		}
 	}
 	reply, err := q.do(homeOf(q.Node), r)
 	if err != nil {
@@ -178,8 +188,13 @@ func (q request) open() error {
 		return err
 	}
 	q.s.count(q.Node, 1)
-	if _, err := q.do(home, &Request{Op: uint32(fuse.Open), Node: q.Node}); err != nil {
+	reply, err := q.do(home, &Request{Op: uint32(fuse.Open), Node: q.Node})
+	if err != nil {
 		q.s.count(q.Node, -1)
+		return err
+	}
+	if err := q.s.catchUp(q.ctx, q.Node, reply.GetAttr().GetSize()); err != nil {
+		q.releaseForeign(1)
 		return err
 	}
 	q.Opened(fuse.Opened{Handle: q.s.newHandle(), How: fuse.OpenDirect})
@@ -214,12 +229,19 @@ func (q request) release() {
 	if q.CloseIn().Handle>>32 == q.s.life>>32 {
 		counted = 1
 	}
-	if home := homeOf(q.Node); home == 0 {
+	if homeOf(q.Node) == 0 {
 		a, _ := q.s.tmpfs.stat(q.Node)
 		q.s.held.change(q.Node, func(f *file) {
 			f.opens, f.pinned = max(f.opens-counted, 0), f.pinned || a.GetLinks() == 0
 		})
-	} else if q.s.count(q.Node, -counted) == 0 {
+	} else {
+		q.releaseForeign(counted)
+	}
+}
+
+// releaseForeign ends some opens of a file of another node.
+func (q request) releaseForeign(opens int) {
+	if home := homeOf(q.Node); q.s.count(q.Node, -opens) == 0 {
 		_, _ = q.do(home, &Request{Op: uint32(fuse.Release), Node: q.Node}) // else it stays while this node lives
 		if q.s.count(q.Node, 0) > 0 {                                       // it has overtaken an Open
 			_, _ = q.do(home, &Request{Op: uint32(fuse.Open), Node: q.Node})
@@ -234,14 +256,20 @@ func (q request) transfer() error {
 		in := q.IO()
 		r.Offset, r.Size, r.Flags = in.Offset, uint64(in.Size), in.Flags&unix.O_APPEND
 		r.KillPrivileges = q.Op == fuse.Write && in.How&fuse.WriteKillSUIDGID != 0
-		if q.Op == fuse.Write && q.Resent && r.GetFlags() != 0 {
-			return unix.EIO
-		}
 	} else {
 		in := q.RangeIn()
 		r.Offset, r.Size, r.Flags = in.Offset, in.Length, in.Mode
 	}
-	reply, err := q.do(homeOf(q.Node), r)
+	var reply *Reply
+	var err error
+	if q.Op == fuse.Write {
+		reply, err = q.write(r)
+	} else {
+		reply, err = q.do(homeOf(q.Node), r)
+	}
+	if err == nil {
+		err = q.dropSetGID(reply.GetAttr())
+	}
 	switch {
 	case errors.Is(err, unix.ESTALE):
 		return unix.EIO

@@ -83,6 +83,18 @@ func (o *lockOwners) has(node uint64, match func(claim) bool) bool {
 	return slices.ContainsFunc(o.claims[node], func(c *claimState) bool { return match(c.claim) })
 }
 
+// foreignFiles returns the files of other nodes that have claims.
+func (o *lockOwners) foreignFiles() (nodes []uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for node := range o.claims {
+		if homeOf(node) != 0 {
+			nodes = append(nodes, node)
+		}
+	}
+	return nodes
+}
+
 // withdraw calls unlock if an owner has claims on a file, and removes them if that succeeds. A claim remains if
 // another thread had a lock request in progress meanwhile.
 func (o *lockOwners) withdraw(node uint64, who lockOwner, unlock func() error) error {

@@ -112,16 +112,6 @@ func (s *Server) heldLocks(ctx context.Context, node, handle uint64) (held []sys
 	return held, err
 }
 
-// lostLocks reports whether the home of a file may have given away locks of this node, because one of the two was
-// declared dead. The file is then unusable here until the descriptors that held locks are closed.
-func (s *Server) lostLocks(node uint64) bool {
-	if homeOf(node) == 0 {
-		return false
-	}
-	now, _ := s.host.Session(homeOf(node)) // an unknown session equals no claim's
-	return s.owners.has(node, func(c claim) bool { return c.Session != now })
-}
-
 // unlockOwner ends all locks and claims of an owner on the file.
 func (q request) unlockOwner(who lockOwner) error {
 	return q.s.owners.withdraw(q.Node, who, func() error { return q.unlock(who) })

@@ -71,6 +71,7 @@ type Server struct {
 	opens    map[uint64]int     // of files of other nodes
 	listings map[uint64][]*Name // of open directories, by handle
 	nodes    map[uint64]uint64  // node IDs that the kernel knows, by inode number
+	sizes    map[uint64]uint64  // in the attributes that the kernel got last, by node ID
 }
 
 // New takes over the file system of an earlier role, or makes one. inView calls a function in the mount namespace of
@@ -79,7 +80,7 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	s := &Server{host: h, pages: pages, inView: inView, life: rand.Uint64() << 32,
 		changed: make(chan string, maxChanged), sweeps: make(chan struct{}, 1), shared: map[string]*shared{},
 		told: map[uint64]uint64{}, opens: map[uint64]int{}, listings: map[uint64][]*Name{},
-		nodes: map[uint64]uint64{}}
+		nodes: map[uint64]uint64{}, sizes: map[uint64]uint64{}}
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
 	if err := s.open(); err != nil {

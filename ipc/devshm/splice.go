@@ -73,6 +73,9 @@ func (q request) copyRange() error {
 		reply, err = q.do(homeOf(in.To.Node), &Request{Op: uint32(fuse.Write), Node: in.To.Node, Offset: in.To.Offset,
 			Data: reply.GetData()})
 	}
+	if err == nil {
+		err = q.dropSetGID(reply.GetAttr())
+	}
 	if errors.Is(err, unix.ESTALE) {
 		return unix.EIO
 	} else if err == nil {

@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/fuse"
-	"ssi/internal/proc"
 )
 
 const (
@@ -40,28 +39,16 @@ func (q request) xattr() error {
 		})
 		q.Xattr([]byte(strings.Join(names, "")))
 	case q.Op == fuse.Setxattr && q.Name == accessACL:
-		return q.dropSetGID()
+		a, err := q.stat(q.Node)
+		if err != nil {
+			return err
+		}
+		return q.dropSetGID(a) // as posix_acl_update_mode in fs/posix_acl.c does
 	}
 	return nil
 }
 
 func isACL(name string) bool { return name == accessACL || name == defaultACL }
-
-// dropSetGID clears the set-group-ID bit unless the caller may keep it: posix_acl_update_mode in fs/posix_acl.c.
-func (q request) dropSetGID() error {
-	reply, err := q.do(homeOf(q.Node), &Request{Op: uint32(fuse.Getattr), Node: q.Node})
-	a := reply.GetAttr()
-	if err != nil || a.GetMode()&unix.S_ISGID == 0 || a.GetGid() == q.GID {
-		return err
-	}
-	if who, err := proc.IdentityOf(int(q.PID)); err == nil &&
-		(who.Caps&(1<<unix.CAP_FSETID) != 0 || slices.Contains(who.Groups, a.GetGid())) {
-		return nil
-	}
-	_, err = q.do(homeOf(q.Node), &Request{Op: uint32(fuse.Setattr), Node: q.Node, Flags: fuse.SetMode,
-		Attr: &Attr{Mode: a.GetMode() &^ unix.S_ISGID}})
-	return err
-}
 
 // serveXattr executes a request for extended attributes on a file of this node.
 func (s *Server) serveXattr(r *Request) (value []byte, err error) {

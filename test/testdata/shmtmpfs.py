@@ -1,8 +1,9 @@
 # shmtmpfs.py NODE prints properties by which a program could tell /dev/shm from a tmpfs, for files created on a node. The output is the
 # same for every node and on plain Linux, for which NODE is "-".
-import ctypes, errno, mmap, os, shutil, stat, struct, subprocess, sys
-from sysv import stranger
+import ctypes, errno, itertools, mmap, os, shutil, stat, struct, subprocess, sys
+from sysv import Child, stranger
 
+RWF_NOAPPEND = 0x20
 libc = ctypes.CDLL(None, use_errno=True)
 os.chdir("/dev/shm")
 
@@ -50,6 +51,24 @@ write = lambda: tried(lambda: os.write(os.open("file", os.O_WRONLY), b"x"))
 print("acl", stranger(write), os.setxattr(fd, "system.posix_acl_access", b"\2\0\0\0" + b"".join(struct.pack("HHi", *e) for e in sorted(entries))),
       os.chmod(fd, 0o6770), stranger(write), there("stat -c %a file"), os.setxattr(fd, "user.k", b"v" * 999), sorted(os.listxattr(fd)),
       len(os.getxattr(fd, "user.k")))
+
+changes = [lambda f: os.write(f, b"x"), lambda f: os.ftruncate(f, 1), lambda f: os.posix_fallocate(f, 0, 9),
+           lambda f: os.copy_file_range(copy, f, 1, 0), lambda f: os.fchown(f, -1, -1), lambda f: os.fchown(f, -1, 4711), os.utime]
+for owner, groups, mode in itertools.product((4711, 7), ([], [8]), (0o2666, 0o6666, 0o2676)):
+    def changed(change):
+        os.chown(fd, owner, 8), os.chmod(fd, mode)
+        result = Child(lambda: os.setgroups(groups) or os.setgid(4711) or os.setuid(4711) or tried(change, fd)).result()
+        return result, oct(os.fstat(fd).st_mode)
+    print("set-group-ID", owner, groups, oct(mode), *map(changed, changes))
+
+# The size changes elsewhere, and nothing here asks for it.
+for home in lambda script: subprocess.check_call(script, shell=True), there:
+    home("rm -f log; : >log")
+    log, appender = os.open("log", os.O_RDWR), os.open("log", os.O_WRONLY | os.O_APPEND)
+    for change in "printf abc >>log", "truncate -s 9 log", "fallocate -l 20 log", "truncate -s 2 log":
+        there(change)
+        print(change, os.copy_file_range(log, copy, 99, 0, 0), os.pwritev(log, [b"+"], 0, os.RWF_APPEND),
+              tried(os.pwritev, appender, [b"-"], 1, RWF_NOAPPEND), os.pread(log, 99, 0))
 
 makers = [os.mkdir, lambda name: os.symlink("target", name)] + \
     [lambda name, t=t: os.mknod(name, t | 0o600, os.makedev(1, 3)) for t in (stat.S_IFREG, stat.S_IFIFO, stat.S_IFSOCK, stat.S_IFCHR, stat.S_IFBLK)]
