@@ -48,8 +48,8 @@ func TestSharedMemory(t *testing.T) {
 	}{
 		{"as on Linux", sharedAsOnLinux}, {"coherent", sharedCoherent}, {"futexes", sharedFutexes},
 		{"native again", sharedNativeAgain}, {"bad input", sharedBadInput}, {"moves", sharedMoves},
-		{"exclusive", sharedExclusive}, {"unusual calls", sharedUnusualCalls},
-		{"roles die", sharedRolesDie}, {"a node dies", sharedNodeDies},
+		{"exclusive", sharedExclusive}, {"unusual calls", sharedUnusualCalls}, {"a silent node", sharedSilentNode},
+		{"a late service", sharedLateService}, {"roles die", sharedRolesDie}, {"a node dies", sharedNodeDies},
 	} {
 		t.Run(part.name, func(t *testing.T) { part.run(c.in(t)) })
 	}
@@ -211,6 +211,19 @@ for line in sys.stdin:
     print(os.readlink(f"/proc/self/fd/{named}"), os.pread(named, 1, 0)[0], other[:].decode())'
 ask; for n in 2 3 1; do migrate $n $P >/dev/null; said=$(ask); done; wait $Q; echo $said; end; rm $i`,
 		"^/dev/shm/moves 2 baaaaaaab\n5\n/dev/shm/moves 5 bbbbaaaae\nstatus 0\n$")
+}
+
+// IPC_STAT waits for the attachments of a node that does not answer.
+func sharedSilentNode(c *cluster) {
+	i := c.segment(1, 4096)
+	one, two := c.holds(2, "silent1", i, "attach", ""), c.holds(2, "silent2", i, "attach", "")
+	daemon := strings.TrimSpace(c.do(2, "pgrep", "-P", "1", "-xf", "ssi iod"))
+	c.do(2, "kill", "-STOP", daemon)
+	c.behind(1, "counter", "/srv/shared "+i+" count")
+	c.awaitLog(1, "shm_nattch")
+	c.do(2, "kill", "-CONT", daemon)
+	c.hears("the count", c.ends(1, "counter")+one()+two(), "now: 2 attached, mode 600")
+	c.user(1, "ipcrm -m "+i)
 }
 
 func sharedRolesDie(c *cluster) {

@@ -30,6 +30,16 @@ run onnode 2 sh -c "$S $i attach put 0 0x0a6b6f say here line | { read x; $S $se
 try | uniq -c; end; try | uniq -c`, `^ *6 refused\nstatus 0\n *6 ok\n$`)
 }
 
+// A service that attaches a segment which other nodes use is reported, and is coherent afterwards.
+func sharedLateService(c *cluster) {
+	i := c.segment(1, 4096)
+	guest := c.holds(2, "early", i, "attach put 0 7", "get 0")
+	c.do(1, "/srv/shared", i, "attach", "await", "0", "7", "add", "0", "1")
+	c.awaitLog(1, "a service has attached a segment")
+	c.hears("the other node", guest(), "8")
+	c.user(1, "ipcrm -m "+i)
+}
+
 // Calls that userfaultfd does not report work between nodes, or fail.
 func sharedUnusualCalls(c *cluster) {
 	c.bring("unusual.c")

@@ -159,6 +159,19 @@ func (o *Object) register(uffd *os.File, w window, private bool) error {
 	return nil
 }
 
+// RegisterLate starts to register the mappings that were made at home without a caught call since another node joined.
+// It reports false if the object is not registered, or a mapping is being made.
+func (o *Object) RegisterLate() bool {
+	o.s.mu.Lock()
+	defer o.s.unlock()
+	if !o.registered || o.holds > 0 || o.home == nil || o.home.Alone() {
+		return false
+	}
+	o.registered = false
+	o.begin()
+	return true
+}
+
 // registerAll registers the mappings that processes at home have made while the object was native. A child that is
 // forked before its parent is registered is found in the next round.
 func (o *Object) registerAll() error {

@@ -18,6 +18,7 @@ import (
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
 	"ssi/internal/call"
+	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/ipc/dsm"
@@ -38,7 +39,7 @@ const (
 	removed = 0o1000
 	// sweepTime is how often it is looked whether a segment is still used. One that was asked for stays for graceTime.
 	sweepTime, graceTime = 250 * time.Millisecond, time.Second
-	// tellTime is how long a call waits for what only keeps the counts right.
+	// tellTime is how long shmdt(2) waits for the home to record it.
 	tellTime = 2 * time.Second
 )
 
@@ -59,7 +60,8 @@ type segment struct {
 	object     *dsm.Object
 	anchor     sys.Mapping // zero: it has none
 	used       time.Time
-	user       int // a process here that had it attached
+	user       int              // a process here that had it attached
+	adopted    unix.SysvShmDesc // when adoptServices last acted
 
 	lastPID            int32
 	attached, detached int64 // seconds
@@ -155,7 +157,9 @@ func (s *Service) attached(ctx context.Context, u *Use) (*Answer, error) {
 	case !permits(&d.Perm, u):
 		err = unix.EACCES
 	}
-	if err != nil {
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	} else if err != nil {
 		return &Answer{Errno: uint32(sys.Errno(err))}, nil
 	}
 	s.mu.Lock()
@@ -235,7 +239,7 @@ func (s *Service) detached(ctx context.Context, u *Use) (*Answer, error) {
 		g.lastPID, g.detached = u.GetPid(), time.Now().Unix()
 	}
 	s.mu.Unlock()
-	s.count(ctx, u.GetIdentifier())
+	_, _, _ = s.count(ctx, u.GetIdentifier()) // after an error the anchor stays until a sweep
 	return &Answer{}, nil
 }
 
@@ -251,35 +255,45 @@ func (s *Service) countHere(_ context.Context, u *Use) (*Answer, error) {
 	return a, nil
 }
 
-// count is shm_nattch of a segment that has an object. If that is 0, it has no anchor any more.
-func (s *Service) count(ctx context.Context, identifier int32) (n uint64, has bool) {
-	ctx, cancel := context.WithTimeout(ctx, tellTime)
-	defer cancel()
+// count is shm_nattch of a segment that has an object. If that is 0, it has no anchor any more. It fails only if ctx
+// ends before all nodes that use the segment have answered or died.
+func (s *Service) count(ctx context.Context, identifier int32) (n uint64, has bool, _ error) {
 	s.mu.Lock()
 	g := s.segments[identifier]
 	if g == nil {
 		s.mu.Unlock()
-		return 0, false
+		return 0, false, nil
 	}
 	members, used, u := g.object.State().Members, g.used, &Use{Identifier: identifier}
 	s.mu.Unlock()
 	here, _ := s.countHere(ctx, u)
 	n = here.GetValue()
 	for _, node := range members {
-		there := &Answer{}
-		if err := s.host.Call(ctx, node, methodCount, u, there); err != nil && s.host.Life(node).Err() == nil {
-			s.host.Log.Warn("shm_nattch counts one attachment for a node that does not answer", "op", "shm",
-				"id", identifier, "peer", node, "err", err)
-			there.Value = 1 // keeps the segment alive
+		there, err := s.countOn(ctx, node, u)
+		if err != nil {
+			return 0, true, err
 		}
-		n += there.GetValue()
+		n += there
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.segments[identifier] == g && n == 0 && g.used.Equal(used) && !g.object.State().Used {
 		g.letGo()
 	}
-	return n, true
+	return n, true, nil
+}
+
+// countOn returns the number of attachments on another node.
+func (s *Service) countOn(ctx context.Context, node id.Node, u *Use) (uint64, error) {
+	life := s.host.Life(node)
+	for range retry.Until(ctx, sweepTime, time.Second) {
+		there := &Answer{}
+		err := s.host.Call(ctx, node, methodCount, u, there)
+		if err == nil || life.Err() != nil || errors.Is(err, iod.ErrAbsent) {
+			return there.GetValue(), nil
+		}
+	}
+	return 0, fmt.Errorf("count the attachments on node %d: %w", node, context.Cause(ctx))
 }
 
 // Knows reports whether this node's kernel may be wrong about one of its segments. It is quick.
@@ -290,9 +304,16 @@ func (s *Service) Knows(identifier int32) bool {
 }
 
 // Correct puts right what this node's kernel has said of one of its segments, and may ask other nodes for that. It
-// reports whether the segment exists: one that was removed may turn out to have no users.
+// reports whether the segment exists: one that was removed may turn out to have no users. It also returns
+// false if ctx ends before the attachments are counted.
 func (s *Service) Correct(ctx context.Context, identifier int32, d *unix.SysvShmDesc) bool {
-	n, has := s.count(ctx, identifier)
+	n, has, err := s.count(ctx, identifier)
+	if err != nil {
+		s.host.Log.Warn("shm_nattch is not known", "op", "shm", "id", identifier, "err", err)
+		// The caller's deadline is within a millisecond of ctx's. It should time out and ask again, not get EINVAL.
+		_ = retry.Pause(context.WithoutCancel(ctx), tellTime)
+		return false
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if g := s.segments[identifier]; g != nil && has {
@@ -310,6 +331,7 @@ func (s *Service) Run(ctx context.Context) error {
 		all := slices.Collect(maps.Values(s.segments))
 		s.mu.Unlock()
 		for _, g := range all {
+			s.adoptServices(g)
 			s.sweep(g)
 		}
 		if len(all) == 0 {
@@ -320,6 +342,16 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// adoptServices makes the attachments of services coherent. Their shmat(2) is not caught, but once a segment is shared
+// the kernel counts only these and the anchor.
+func (s *Service) adoptServices(g *segment) {
+	if d, err := describe(g.identifier); err == nil && d.Nattch > 1 && d != g.adopted && g.object.RegisterLate() {
+		g.adopted = d
+		s.host.Log.Warn("a service has attached a segment that other nodes use, and may have seen wrong data",
+			"op", "shm", "id", g.identifier, "pid", d.Lpid)
+	}
 }
 
 func (s *Service) sweep(g *segment) {
