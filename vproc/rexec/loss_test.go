@@ -25,7 +25,7 @@ type running struct {
 func start(t *testing.T, m *machine, node int, script string) *running {
 	t.Helper()
 	r := &running{t: t, cmd: m.onnode(node, "sh", "-c", script), errs: &bytes.Buffer{}}
-	r.cmd.Stderr = r.errs
+	r.cmd.Stderr, r.cmd.WaitDelay = r.errs, testkit.Patience // a child of nsenter may keep the pipe
 	var err error
 	if r.out, err = r.cmd.StdoutPipe(); err != nil {
 		t.Fatal(err)

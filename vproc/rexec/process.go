@@ -25,8 +25,8 @@ type process struct {
 	events chan unix.WaitStatus // stops and the end; of capacity eventRoom
 }
 
-// eventRoom is how many stops and continuations may be unread; the end always
-// finds room.
+// eventRoom is how many stops and continuations may be unread. Beyond that the oldest is dropped, so that the reader
+// always learns the current state.
 const eventRoom = 8
 
 func newProcess(pid int32, pidfd *os.File) *process {
@@ -36,9 +36,13 @@ func newProcess(pid int32, pidfd *os.File) *process {
 // happened passes on what PID 1 reported; the server calls it for one report at
 // a time, and not again after the end.
 func (p *process) happened(ws unix.WaitStatus) {
-	if ended := ws.Exited() || ws.Signaled(); ended || len(p.events) < eventRoom-1 {
-		p.events <- ws
+	if len(p.events) == eventRoom {
+		select {
+		case <-p.events:
+		default: // the reader has made room
+		}
 	}
+	p.events <- ws
 }
 
 func (p *process) send(sig unix.Signal, flags int) error {

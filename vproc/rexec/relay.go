@@ -222,7 +222,7 @@ func (r *relay) reopen(ctx context.Context, opening []byte) error {
 
 // serve agrees to the call and relays until one side ends.
 func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
-	r.waker = newWaker(call)
+	r.waker = newWaker(call, r.failed)
 	defer r.waker.close()
 	defer r.answered()
 	local, err := agree()
@@ -267,6 +267,7 @@ func (r *relay) run(local net.Conn) {
 
 // forth moves frames to the command, and tells it when the caller has gone.
 func (r *relay) forth(local net.Conn) {
+	defer close(r.waker.unreadable)
 	in := frameReader{r: local}
 	for {
 		k, _, err := in.next()
@@ -354,6 +355,7 @@ func (r *relay) back(local net.Conn, g *sync.WaitGroup, done <-chan struct{}) {
 		if !listening {
 			continue
 		}
+		r.waker.beforeSend(k)
 		if _, err := local.Write(in.whole()); err != nil {
 			if !r.bonded {
 				_ = r.remote.Close()
@@ -362,7 +364,6 @@ func (r *relay) back(local net.Conn, g *sync.WaitGroup, done <-chan struct{}) {
 			}
 			listening = false // its end is told by forth, and answered
 		}
-		r.waker.passed(k)
 		if k == kindExit || k == kindError {
 			r.over.Store(true)
 		}
@@ -378,8 +379,8 @@ func (r *relay) lose(local net.Conn, err error) {
 	}
 	if !r.bonded || closed(r.failed) && !r.s.ending() {
 		_ = local.SetWriteDeadline(time.Now().Add(closeTime))
+		r.waker.beforeSend(kindError)
 		_, _ = local.Write(r.why(err).frame())
-		r.waker.passed(kindError)
 		_ = local.SetReadDeadline(time.Now().Add(closeTime))
 		return
 	}

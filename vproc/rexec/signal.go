@@ -186,7 +186,11 @@ func (s own) stop(group bool, sig unix.Signal) bool {
 	}
 	_, _ = sys.SetAction(sig, sys.Action{})
 	_ = unix.Kill(unix.Getpid(), sig)
-	for range 2 { // the stop may hit another thread a moment later, and the first time pass during it
+	periods := 2 // the stop may hit another thread a moment later, and the first period pass during it
+	if sig == unix.SIGSTOP && unix.Getpid() != 1 {
+		periods = 100 // the stop is certain, and a late SIGCONT would be taken for a new one
+	}
+	for range periods {
 		select {
 		case <-s.cont:
 			return true

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"ssi/internal/testkit"
 )
@@ -45,8 +46,8 @@ func TestStoppedFromElsewhere(t *testing.T) {
 	for node := 1; node <= 2; node++ {
 		sleep, _ := mark(50 + node)
 		r := start(t, m, node, "trap 'echo went on' CONT; echo ready; while ! "+sleep+"; do :; done")
+		sleeper := pidOf(t, strings.Fields(sleep)...) // first: until exec it has the arguments of the shell
 		command := pidOf(t, "sh", "-c", "trap 'echo went on' CONT; echo ready; while ! "+sleep+"; do :; done")
-		sleeper := pidOf(t, strings.Fields(sleep)...)
 		caller := 0
 		testkit.Eventually(t, "onnode", func() bool {
 			kids := childrenOf(r.cmd.Process.Pid)
@@ -59,11 +60,19 @@ func TestStoppedFromElsewhere(t *testing.T) {
 			t.Helper()
 			testkit.Must(t, syscall.Kill(pid, sig))
 		}
-		for range 5 {
+		for range 200 {
 			send(command, syscall.SIGSTOP)
 			testkit.Eventually(t, "the caller stops", func() bool { return stateOf(caller) == "T" })
+			if state := stateOf(command); state != "T" {
+				t.Fatalf("node %d: the command has state %s although nobody continued it", node, state)
+			}
 			send(command, syscall.SIGCONT)
-			testkit.Eventually(t, "the caller goes on", func() bool { return stateOf(caller) != "T" && stateOf(command) != "T" })
+			// Without a pause, so that the next stop races with the caller's acknowledgement.
+			for start := time.Now(); stateOf(caller) == "T"; {
+				if time.Since(start) > testkit.Patience {
+					t.Fatalf("node %d: the caller stays stopped", node)
+				}
+			}
 		}
 		for range 20 { // faster than the caller can follow
 			send(command, syscall.SIGSTOP)

@@ -23,17 +23,21 @@ type waker struct {
 	pidfd *os.File // nil: the caller is not known by a PID here
 
 	mu      sync.Mutex
-	running bool          // the goroutine is
+	idle    chan struct{} // closed when run returns; nil while it does not run
 	owed    int           // kindContinued that the caller has not answered
 	over    bool          // it was told of the end
 	changed chan struct{} // of capacity 1: owed is less
 	closed  chan struct{}
 	wg      sync.WaitGroup
+
+	unreadable chan struct{}   // closed when no more frames come from the caller
+	failed     <-chan struct{} // closed when the relay must end
 }
 
 // newWaker makes a waker for the caller of call.
-func newWaker(call *api.Call) *waker {
-	w := &waker{pid: int(call.Peer.PID), changed: make(chan struct{}, 1), closed: make(chan struct{})}
+func newWaker(call *api.Call, failed <-chan struct{}) *waker {
+	w := &waker{pid: int(call.Peer.PID), changed: make(chan struct{}, 1), closed: make(chan struct{}),
+		unreadable: make(chan struct{}), failed: failed}
 	if w.pid == 0 {
 		return w
 	}
@@ -43,8 +47,11 @@ func newWaker(call *api.Call) *waker {
 	return w
 }
 
-// passed is told the kind of each frame to the caller.
-func (w *waker) passed(k kind) {
+// beforeSend is called for each frame to the caller, before the caller can answer it.
+func (w *waker) beforeSend(k kind) {
+	if k == kindStopped {
+		w.awaitIdle()
+	}
 	if w.pidfd == nil || k != kindContinued && k != kindExit && k != kindError {
 		return
 	}
@@ -55,9 +62,24 @@ func (w *waker) passed(k kind) {
 	} else {
 		w.over = true
 	}
-	if !w.running {
-		w.running = true
+	if w.idle == nil {
+		w.idle = make(chan struct{})
 		w.wg.Go(w.run)
+	}
+}
+
+// awaitIdle delays the report of a stop until the caller has acknowledged the end of the previous one. Otherwise run
+// could end the new stop, and the caller would continue the command.
+func (w *waker) awaitIdle() {
+	w.mu.Lock()
+	idle := w.idle
+	w.mu.Unlock()
+	if idle != nil {
+		select {
+		case <-idle:
+		case <-w.unreadable:
+		case <-w.failed:
+		}
 	}
 }
 
@@ -80,7 +102,8 @@ func (w *waker) done() bool {
 	if w.owed > 0 || w.over {
 		return false
 	}
-	w.running = false
+	close(w.idle)
+	w.idle = nil
 	return true
 }
 
