@@ -2,7 +2,6 @@ package futex
 
 import (
 	"context"
-	"fmt"
 	"slices"
 	"strconv"
 	"strings"
@@ -95,8 +94,7 @@ func (w *Watcher) Waiters(files map[sys.FileID]bool, changed time.Time) (found [
 	w.census(files, changed)
 	w.began = time.Now()
 	for _, pid := range w.pids {
-		tids, _ := proc.Numbers(fmt.Sprintf("/proc/%d/task", pid)) // it has ended
-		for _, tid := range tids {
+		for _, tid := range threads(pid) {
 			text, _ := proc.File(tid, "syscall")
 			for _, f := range waitsOf(tid, string(text), files) {
 				if m, is := sys.MappingAt(tid, f.Address); is && files[m.File] && f.Flags&futexPrivate == 0 {
@@ -121,7 +119,13 @@ func (w *Watcher) census(files map[sys.FileID]bool, changed time.Time) {
 		return
 	}
 	w.taken = time.Now()
-	w.pids = slices.DeleteFunc(proc.Others(), func(pid int) bool {
+	w.pids = mappers(files)
+	w.cost = time.Since(w.taken)
+}
+
+// mappers returns the other processes that map any of some files.
+func mappers(files map[sys.FileID]bool) []int {
+	return slices.DeleteFunc(proc.Others(), func(pid int) bool {
 		for m := range sys.Mappings(pid, 0) {
 			if files[m.File] {
 				return false
@@ -129,7 +133,6 @@ func (w *Watcher) census(files map[sys.FileID]bool, changed time.Time) {
 		}
 		return true
 	})
-	w.cost = time.Since(w.taken)
 }
 
 // parseWait reads proc_pid_syscall(5) of a thread that may wait for a futex that is not private. A wait with a time
