@@ -20,8 +20,9 @@ import (
 )
 
 const (
-	// expelTime is how long a server must report a member as unresponsive before that is expelled.
-	expelTime = 10 * time.Second
+	// expelTime is how long a server must report a member as unresponsive before that is expelled. That ends its
+	// locks and remote commands, so a link may be down for the 30 s that a spanning tree needs, with a margin.
+	expelTime = 20 * time.Second
 	// troublePoll is how often the cfs daemon is asked for its troubles, and how long other nodes may take to answer.
 	troublePoll = time.Second
 	// maxShownPIDs limits the status line about lost locks.

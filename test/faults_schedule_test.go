@@ -99,10 +99,10 @@ func (s *faultSchedule) injectNext(c *faultRun) {
 		c.logf("%s: node %d, peer %d", s.kinds[i].name, n, peer)
 		testkit.Must(c.t, s.kinds[i].inject(n, peer))
 	}
-	// Most faults end shortly before or after a node's lease of 3 s. Some outlast the 30 s limit for returning a token.
+	// Most faults end shortly before or after a node's lease of 3 s. Some outlast the 45 s until an expulsion.
 	duration := s.between(time.Second, 9*time.Second)
 	if s.random.IntN(10) == 0 {
-		duration += 32 * time.Second
+		duration += 44 * time.Second
 	}
 	<-time.After(duration)
 }
