@@ -23,7 +23,6 @@ type faultEvent struct {
 	Kind, Worker, Object, Text string
 	Last, Count                int
 	Records                    []int
-	Workers                    []string
 }
 
 // A faultOp is one operation. Its times are indexes into the sequence of events of its object.

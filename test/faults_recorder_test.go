@@ -27,16 +27,15 @@ type faultRecorder struct {
 	workers []string // "WORKLOAD/METHOD"; each node runs all
 	wg      sync.WaitGroup
 
-	mu        sync.Mutex
-	lastID    int
-	objects   map[string]*objectHistory
-	failed    map[string]bool // workloads with a violation; they are stopped, to report only the first
-	states    map[nodeWorker]*workerState
-	polls     map[id.Node]supervisorPoll
-	suspended string // a workload that must not run
-	shm       string // the current object in /dev/shm; "" after an operation on it has failed
-	lastShm   string // the object that workers use
-	audit     bool   // the last fault is over
+	mu      sync.Mutex
+	lastID  int
+	objects map[string]*objectHistory
+	failed  map[string]bool // workloads with a violation; they are stopped, to report only the first
+	states  map[nodeWorker]*workerState
+	polls   map[id.Node]time.Time // when each supervisor last reported
+	shm     string                // the current object in /dev/shm; "" after an operation on it has failed
+	lastShm string                // the object that workers use
+	audit   bool                  // the last fault is over
 }
 
 type nodeWorker struct {
@@ -49,11 +48,6 @@ type workerState struct {
 	lastAck      int // the ID of the last operation that succeeded
 	lastEvent    string
 	lastError    string
-}
-
-type supervisorPoll struct {
-	at      time.Time
-	running []string
 }
 
 // A workerSession is the connection of one process.
@@ -72,7 +66,7 @@ type faultReply struct {
 
 func newFaultRecorder(t *testing.T, workloads []string, trace io.Writer) *faultRecorder {
 	r := &faultRecorder{t: t, trace: trace, objects: map[string]*objectHistory{}, failed: map[string]bool{},
-		states: map[nodeWorker]*workerState{}, polls: map[id.Node]supervisorPoll{}}
+		states: map[nodeWorker]*workerState{}, polls: map[id.Node]time.Time{}}
 	for _, name := range workloads {
 		if name == "migrate" {
 			r.workers = append(r.workers, name+"/move")
@@ -139,9 +133,9 @@ func (r *faultRecorder) handle(s *workerSession, e faultEvent) faultReply {
 	defer r.mu.Unlock()
 	switch e.Kind {
 	case "poll":
-		r.polls[s.node] = supervisorPoll{time.Now(), e.Workers}
+		r.polls[s.node] = time.Now()
 		return faultReply{Workers: slices.DeleteFunc(slices.Clone(r.workers), func(name string) bool {
-			return r.failed[workloadOf(name)] || r.suspended == workloadOf(name)
+			return r.failed[workloadOf(name)]
 		})}
 	case "settings":
 		return faultReply{Shm: r.lastShm, Audit: r.audit}

@@ -122,7 +122,6 @@ func (c *faultRun) repair() {
 	}
 	var since int
 	c.recorder.with(func() { since = c.recorder.lastID })
-	readySince := time.Now()
 	for start := time.Now(); ; time.Sleep(250 * time.Millisecond) {
 		ready := c.restoreWorkers()
 		stalled := c.recorder.stalled(since)
@@ -130,36 +129,10 @@ func (c *faultRun) repair() {
 			c.logf("all workers made progress within %.1f s", time.Since(start).Seconds())
 			return
 		}
-		if !ready {
-			readySince = time.Now()
-		}
-		// A process that waits for LMDB's mutex is not woken if a node is lost with the mutex. It keeps
-		// the lock file open, so that LMDB cannot reset the file.
-		if stalled["lmdb"] != nil && time.Since(readySince) > 10*time.Second {
-			c.logf("restarting all LMDB processes together: %v", stalled["lmdb"])
-			c.restartTogether("lmdb")
-			readySince = time.Now().Add(20 * time.Second)
-		}
 		if time.Since(start) > testkit.Patience {
 			c.logStatus()
 			c.t.Fatalf("%s no progress (all nodes ready: %v): %v", faultClock(), ready, stalled)
 		}
-	}
-}
-
-// restartTogether ends the processes of a workload on all nodes before any of them starts again.
-func (c *faultRun) restartTogether(workload string) {
-	r := c.recorder
-	r.with(func() { r.suspended = workload })
-	defer r.with(func() { r.suspended = "" })
-	since := time.Now()
-	for _, n := range first(faultNodes) {
-		testkit.Eventually(c.t, fmt.Sprintf("node %d has ended %s", n, workload), func() bool {
-			c.restoreWorkers()
-			var poll supervisorPoll
-			r.with(func() { poll = r.polls[n] })
-			return poll.at.After(since) && !slices.ContainsFunc(poll.running, func(w string) bool { return workloadOf(w) == workload })
-		})
 	}
 }
 
@@ -202,7 +175,7 @@ func (c *faultRun) restoreWorkers() bool {
 	var silent []id.Node
 	r.with(func() {
 		shm = r.shm
-		silent = slices.DeleteFunc(first(faultNodes), func(n id.Node) bool { return time.Since(r.polls[n].at) < 2*time.Second })
+		silent = slices.DeleteFunc(first(faultNodes), func(n id.Node) bool { return time.Since(r.polls[n]) < 2*time.Second })
 	})
 	if shm == "" {
 		c.shmObjects++

@@ -139,3 +139,56 @@ func TestStalledAppend(t *testing.T) {
 		t.Errorf("this kernel fails the probe:\n%s", log)
 	}
 }
+
+// Overwrites of two nodes do not interleave although the kernel splits them.
+func TestSplitOverwrites(t *testing.T) {
+	const pieces = 1000
+	c := Start(t, Options{})
+	files := []*os.File{keptOpen(t, c.Dir(1)+"/f", strings.Repeat("0", pieces), 0), openFile(t, c.Dir(2)+"/f", os.O_WRONLY)}
+	for range 200 {
+		var writers errgroup.Group
+		for i, f := range files {
+			writers.Go(func() error {
+				return errorOf(unix.Pwritev(int(f.Fd()), slices.Repeat([][]byte{{'a' + byte(i)}}, pieces), 0))
+			})
+		}
+		testkit.Must(t, writers.Wait())
+		if got, err := os.ReadFile(c.Dir(1) + "/f"); err != nil || bytes.Count(got, got[:1]) != pieces {
+			t.Fatalf("the file has %q: %v", slices.Compact(got), err)
+		}
+	}
+}
+
+// Two appends that each need a page of the other's file would wait for each other. One of them ends short instead.
+func TestCrossedAppends(t *testing.T) {
+	c, slow := Start(t, Options{}), Start(t, Options{})
+	testkit.WriteFile(t, slow.Export+"/f", "s", 0o644)
+	var files [2]*os.File
+	var buffers [2][][]byte
+	for i := range files {
+		testkit.WriteFile(t, fmt.Sprint(c.Dir(1), "/", i), "x", 0o644)
+	}
+	for i := range files {
+		mapped := func(path string) []byte { return mapFile(t, openFile(t, path, os.O_RDONLY), 1, unix.PROT_READ) }
+		files[i] = openFile(t, fmt.Sprint(c.Dir(1+i), "/", i), os.O_WRONLY|os.O_APPEND)
+		buffers[i] = [][]byte{make([]byte, 2<<20), mapped(slow.Dir(1+i) + "/f"), mapped(fmt.Sprint(c.Dir(1+i), "/", 1-i))}
+	}
+	var writers errgroup.Group
+	var counts [2]int
+	for i, f := range files {
+		slow.Do(Silence(1 + i))
+		writers.Go(func() (err error) {
+			counts[i], err = unix.Writev(int(f.Fd()), buffers[i])
+			return err
+		})
+		testkit.Eventually(t, "the append stalls", func() bool { return slow.Status(1+i).Waiting > 0 })
+	}
+	slow.Do(Mend(1), Mend(2))
+	testkit.Must(t, writers.Wait())
+	if min(counts[0], counts[1]) != 2<<20+1 {
+		t.Errorf("the appends wrote %v bytes; want one to lack its last byte", counts)
+	}
+	for i, count := range counts {
+		wantContent(t, fmt.Sprint(c.Dir(2-i), "/", i), ("x" + string(buffers[i][0]) + "sx")[:1+count])
+	}
+}

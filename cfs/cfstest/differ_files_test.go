@@ -148,7 +148,6 @@ func (d *differ) reopen(i int) {
 
 func (d *differ) linkHeld(i int) {
 	to := d.pick(anyName)
-	d.showMode(place{i, ""}, unix.S_ISUID|unix.S_ISGID)
 	d.try(fmt.Sprintf("link #%d to %v", i, to), func(s *side) error {
 		return unix.Linkat(unix.AT_FDCWD, s.magicLink(i), s.dir(to), to.path, unix.AT_SYMLINK_FOLLOW)
 	})
@@ -170,10 +169,8 @@ func (d *differ) changeHeld(i int) {
 	case 1:
 		uid, gid := d.owner()
 		d.try(fmt.Sprintf("fchown #%d %d:%d", i, uid, gid), func(s *side) error { return unix.Fchown(s.fds[i], uid, gid) })
-		d.showOwner(place{i, ""})
 	default:
 		value := stamp(make([]byte, 5), len(d.history))
-		d.showMode(place{i, ""}, unix.S_ISVTX)
 		d.try(fmt.Sprintf("fsetxattr #%d", i), func(s *side) error { return unix.Fsetxattr(s.fds[i], "user.b", value, 0) })
 	}
 }

@@ -108,32 +108,10 @@ func (d *differ) renameFrom(from place) {
 
 func (d *differ) link() {
 	from, to := d.pick(anyEntry), d.pick(anyName)
-	d.showMode(from, unix.S_ISUID|unix.S_ISGID)
 	d.try(fmt.Sprintf("link %v to %v", from, to), func(s *side) error {
 		return unix.Linkat(s.dir(from), from.path, s.dir(to), to.path, 0)
 	})
 	d.changed(from)
-}
-
-// showMode has this node stat a file of which its kernel has wrong a bit that it checks without asking.
-func (d *differ) showMode(p place, bits uint16) {
-	const flags = unix.AT_SYMLINK_NOFOLLOW | unix.AT_EMPTY_PATH
-	if d.user.UID == 0 {
-		return
-	}
-	var wrong uint16
-	for _, s := range d.sides {
-		var x unix.Statx_t
-		s.root = s.roots[d.node]
-		unix.Statx(s.dir(p), p.path, flags|unix.AT_STATX_DONT_SYNC, unix.STATX_MODE, &x)
-		if x.Mode&unix.S_IXGRP == 0 {
-			x.Mode &^= unix.S_ISGID
-		}
-		wrong ^= x.Mode
-	}
-	if wrong&bits != 0 {
-		unix.Fstatat(d.sides[len(d.sides)-1].dir(p), p.path, &unix.Stat_t{}, flags)
-	}
 }
 
 func (d *differ) symlink() {
@@ -230,36 +208,6 @@ func (d *differ) chown() {
 	d.change("chown", p, fmt.Sprint(uid, ":", gid), func(dir int) error {
 		return unix.Fchownat(dir, p.path, uid, gid, unix.AT_SYMLINK_NOFOLLOW)
 	})
-	d.showOwner(p)
-}
-
-// showOwner has all nodes stat a file. Without that a kernel refuses by the owner that it last saw, and does not ask.
-func (d *differ) showOwner(p place) {
-	oracle, tested := d.sides[0], d.sides[len(d.sides)-1]
-	var st unix.Stat_t
-	if oracle == tested || unix.Fstatat(oracle.dir(p), p.path, &st, unix.AT_SYMLINK_NOFOLLOW|unix.AT_EMPTY_PATH) != nil {
-		return
-	}
-	for i, f := range d.slots {
-		if f.node != 0 && oracle.inos[i] == st.Ino {
-			unix.Fstat(tested.fds[i], &unix.Stat_t{})
-		}
-	}
-	var walk func(dir string)
-	walk = func(dir string) {
-		all, _ := entriesAt(oracle.root, dir)
-		for _, e := range all {
-			for _, node := range d.nodes {
-				if e.ino == st.Ino {
-					unix.Fstatat(tested.roots[node], dir+"/"+e.name, &unix.Stat_t{}, unix.AT_SYMLINK_NOFOLLOW)
-				}
-			}
-			if e.kind == unix.DT_DIR {
-				walk(dir + "/" + e.name)
-			}
-		}
-	}
-	walk(".")
 }
 
 func (d *differ) utimes() {
@@ -284,7 +232,6 @@ func (d *differ) xattrName() string {
 }
 
 func (d *differ) putXattr(p place, name string, value []byte, flags int) {
-	d.showMode(p, unix.S_ISVTX)
 	d.change("setxattr", p, fmt.Sprintf("%s=%x flags %d", name, value, flags),
 		inDirectory(func() error { return unix.Lsetxattr(p.path, name, value, flags) }))
 }
@@ -341,6 +288,5 @@ func (d *differ) listxattr() {
 
 func (d *differ) removexattr() {
 	p, name := d.pick(anyEntry), d.xattrName()
-	d.showMode(p, unix.S_ISVTX)
 	d.change("removexattr", p, name, inDirectory(func() error { return unix.Lremovexattr(p.path, name) }))
 }

@@ -196,7 +196,12 @@ func TestLostLockStopsChanges(t *testing.T) {
 			p.must(holds.lock + ", f := open('f', O_WRONLY), twin := open('twin', O_RDWR), pread(twin, 1, 0)")
 			c.Do(Evict(1))
 			awaitEviction(t, c)
-			other.must(open + "fcntl.flock(l, fcntl.LOCK_EX)")
+			relock := "fcntl.flock(l, fcntl.LOCK_EX"
+			if name == "POSIX" || name == "OFD" {
+				relock = "fcntl.lockf(l, fcntl.LOCK_EX"
+			}
+			other.want("["+open+relock+" | fcntl.LOCK_NB)]", "EAGAIN") // it still protects the node's own files
+			interpret(t, c, c.Dir(2), itself).must(open + relock + "), close(l)")
 			for range 2 {
 				other.want("system('echo new >other')", "0")
 				p.must("open('lock', O_RDONLY)")
@@ -212,7 +217,11 @@ func TestLostLockStopsChanges(t *testing.T) {
 				wantContent(t, c.Dir(2)+name, text)
 			}
 			if holds.unlock != "" {
+				other.blocks(relock + ")")
 				p.must(holds.unlock)
+				if got := other.answer(); got != "None" {
+					t.Errorf("the next holder gets %q", got)
+				}
 				p.must("write(f, b'new'), write(twin, b'new')")
 			}
 		})

@@ -156,3 +156,48 @@ func (w worker) resize(steps int) error {
 	}
 	return nil
 }
+
+// Rotation by copytruncate: a node appends to a log and reads it while another node truncates it.
+func TestNoZerosAfterTruncation(t *testing.T) {
+	t.Run("within a page", func(t *testing.T) { truncateLog(t, 100) })
+	t.Run("across pages", func(t *testing.T) { truncateLog(t, 2*page+1) })
+}
+
+func truncateLog(t *testing.T, record int) {
+	c := Start(t, Options{})
+	log := openFile(t, c.Dir(1)+"/log", os.O_CREATE|os.O_WRONLY|os.O_APPEND)
+	far := openFile(t, c.Dir(2)+"/log", os.O_WRONLY)
+	var done atomic.Bool
+	var refused atomic.Int32
+	var readers errgroup.Group
+	for _, size := range []int{2 * record, 40 * record} { // a read below the kernel's size does not ask for attributes
+		f := openFile(t, c.Dir(1)+"/log", os.O_RDONLY)
+		readers.Go(func() error {
+			defer done.Store(true)
+			for buf := make([]byte, size); !done.Load(); {
+				n, err := unix.Pread(int(f.Fd()), buf, 0)
+				if errors.Is(err, unix.EIO) && record < page { // see docs/cfs.md
+					refused.Add(1)
+				} else if err != nil || bytes.IndexByte(buf[:n], 0) >= 0 {
+					return fmt.Errorf("a zero at %d of %d: %v", bytes.IndexByte(buf, 0), n, err)
+				}
+			}
+			return nil
+		})
+	}
+	readers.Go(func() (err error) {
+		for !done.Load() && err == nil {
+			_, err = log.WriteString(strings.Repeat("x", record))
+		}
+		return err
+	})
+	var err error
+	for step := 0; step < 120 && err == nil && !done.Load(); step++ {
+		c.Alive()
+		err = far.Truncate(0)
+		time.Sleep(time.Duration(step%8) * time.Millisecond) // varies the length of the log
+	}
+	done.Store(true)
+	testkit.Must(t, errors.Join(err, readers.Wait()))
+	t.Logf("%d reads failed", refused.Load())
+}

@@ -17,6 +17,12 @@ const inspectTime = 10 * time.Second
 // admitRequest checks the lease before a request is served, and keeps the holders of lost locks from changing files.
 func (q *request) admitRequest() unix.Errno {
 	q.lockEpoch = 0
+	// Until the client has opened its root, it cannot correct what the kernel caches of other inodes.
+	if q.root == nil && !q.adopted && (q.Op == fuse.Lookup || q.Op == fuse.Readdir) {
+		if e := q.wait(q.rootOpened); e != 0 {
+			return e
+		}
+	}
 	q.checkLease()
 	n := q.target()
 	if n == nil || q.own[q.PID] || q.UID == 0 && q.GID == echoGID || q.resumes != nil {
@@ -35,10 +41,13 @@ func (q *request) admitRequest() unix.Errno {
 			return e
 		}
 	}
-	if q.modifies() || q.exposesPages(n) {
-		return q.checkLocks(n)
+	if !q.modifies() && !q.exposesPages(n) {
+		return 0
 	}
-	return 0
+	if q.mutexesInDoubt() {
+		return q.awaitMutexOwners()
+	}
+	return q.checkLocks(n)
 }
 
 // target returns the node that a request of either mount is about, or nil.

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"maps"
 	"strconv"
 	"strings"
 	"time"
@@ -21,7 +22,7 @@ const (
 	deadlockTime = 10 * time.Second
 )
 
-// callState keeps the token of a file until a system call has ended: an append that the kernel has split, or a change
+// callState keeps the token of a file until a system call has ended: a write that the kernel has split, or a change
 // of attributes whose answer will overwrite the kernel's size. The call holds the inode lock throughout.
 type callState struct {
 	inCall     bool   // such a call may still be running
@@ -35,6 +36,9 @@ type callState struct {
 // thread, or from the next holder of the inode lock.
 func (q *request) noteCaller(n *node) {
 	sameThread, ended := q.PID == n.lastCaller, false
+	if q.Op == fuse.Write && q.IO().How&fuse.WriteCache == 0 {
+		n.wrongSize = 0 // the next piece or the next call
+	}
 	switch {
 	case q.PID == 0:
 		return
@@ -46,6 +50,7 @@ func (q *request) noteCaller(n *node) {
 		ended = q.Op == fuse.Setattr || q.Op == fuse.Fallocate || q.Op == fuse.Setxattr || q.Op == fuse.Removexattr
 	}
 	if ended {
+		n.wrongSize = 0
 		n.inCall, n.extending = false, false
 	}
 	if ended && n.truncated && !n.resizing {
@@ -97,6 +102,7 @@ func (q *request) isLocking(n *node) bool {
 
 func (n *node) gotLock() {
 	close(n.locked)
+	n.wrongSize = 0
 	n.locked, n.inCall, n.extending, n.finishing = nil, false, false, false
 	if n.twin != nil {
 		n.twin.passes = false
@@ -120,7 +126,8 @@ func (c *Client) finishCall(n *node) {
 func (c *Client) callEnded(n *node) bool {
 	tid, left := n.lastCaller, true
 	for q := range c.waiting {
-		elsewhere := q.Node != n.id && q.Op != fuse.Read && q.Op != fuse.Release
+		// An overwrite whose source is on another node is overtaken, because that node may be waiting for this file.
+		elsewhere := q.Node != n.id && q.Op != fuse.Release && (q.Op != fuse.Read || !n.extending && q.awaited != nil)
 		if q.PID == tid && tid != 0 && elsewhere || q.locksByName(n) {
 			return true
 		}
@@ -184,14 +191,17 @@ func (c *Client) waitingFaults(atLeast time.Duration) map[*request]*node {
 // breakDeadlocks fails the page faults of writes that hold up a revoke while they wait for another token. The holder
 // of that token may be waiting for this node in the same way. The write then returns a short count or EFAULT.
 func (c *Client) breakDeadlocks() {
-	for q, n := range c.waitingFaults(deadlockTime) {
+	maps.DeleteFunc(c.deadlocked, func(_ uint32, at time.Time) bool { return time.Since(at) > deadlockTime })
+	for q, n := range c.waitingFaults(0) {
 		var stack kernelStack
-		if c.serving && c.slowRevokes > 0 {
+		_, repeated := c.deadlocked[q.PID] // the kernel tries several times
+		if c.serving && c.slowRevokes > 0 && (repeated || time.Since(q.since) >= deadlockTime) {
 			c.outside(func() { stack = c.stack(q.PID) })
 		}
 		if stack.has("write_iter", "fuse_direct_io") && q.awaited == n && n.asking {
 			c.config.Log.Warn("a write from a mapping fails to avoid a deadlock between nodes", "op", "cfs",
 				"mount", c.config.Name, "source", n.path(), "thread", q.PID)
+			c.deadlocked[q.PID] = time.Now()
 			n.admit(unix.EIO, func(w *waiter) bool { return w.request != q })
 		}
 	}

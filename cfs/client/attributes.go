@@ -91,7 +91,7 @@ func (q *request) getattr(n *node) unix.Errno {
 // showAttr makes sure that the kernel has the attributes of a held node, even if it discards the answer to Getattr.
 func (q *request) showAttr(n *node) unix.Errno {
 	if n.gone {
-		n.sizeStale = false
+		n.sizeStale, n.wrongSize = false, 0
 	} else if e := q.showSize(n); e != 0 {
 		return e
 	}
@@ -123,11 +123,14 @@ func (q *request) setattr(n *node) unix.Errno {
 		return e
 	}
 	if ch := q.resumed(); ch != nil {
-		if e := cmp.Or(q.await(ch), q.hold(n, token.Read)); e != 0 {
+		if e := cmp.Or(q.await(ch), q.hold(n, token.Write)); e != 0 {
 			return e
 		}
 		q.refit(n)
 		if e := q.publishSize(n); e != 0 {
+			return e
+		}
+		if e := q.publishOwnership(n, nil); e != 0 {
 			return e
 		}
 		return q.answerSetattr(n)
@@ -166,7 +169,7 @@ func (q *request) set(n *node, in *fuse.SetattrIn) unix.Errno {
 	if e != 0 {
 		return e
 	}
-	now, before := time.Now(), n.attr.Size
+	now, before, owned := time.Now(), n.attr.Size, n.ownership()
 	r := q.setting(n, in, now)
 	if in.Set&fuse.SetSize != 0 {
 		n.truncating, n.truncations = true, n.truncations+1
@@ -183,10 +186,10 @@ func (q *request) set(n *node, in *fuse.SetattrIn) unix.Errno {
 	q.keepNode(n)
 	q.recheck(n) // it may be set-user-ID now
 	n.padded = n.padded || n.paged && n.attr.Size < before
-	if n.attr.Size > before {
+	if e = q.publishOwnership(n, &owned); e == 0 && n.attr.Size > before {
 		return q.publishSize(n)
 	}
-	return 0
+	return e
 }
 
 // forOwner reports whether only the owner of a file may set that (setattr_prepare in fs/attr.c).

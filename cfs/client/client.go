@@ -90,6 +90,9 @@ type Client struct {
 	drains   map[uint64]chan struct{}
 	link
 	leaseState
+
+	rootOpened chan struct{}        // closed when openRoot has returned
+	deadlocked map[uint32]time.Time // when breakDeadlocks last failed a page fault of a thread
 	changes
 
 	nodes   map[uint64]*node
@@ -122,7 +125,8 @@ func Open(config Config) (*Client, error) {
 		locks: lock.New(), cached: map[*node]bool{}, waiting: map[*request]bool{}}
 	c.calls, c.resent, c.drains = map[uint64]*call{}, map[uint64]*change{}, map[uint64]chan struct{}{}
 	c.watcher, c.doubted = futex.NewWatcher(), map[*node]time.Time{}
-	c.leaseState = newLeaseState()
+	c.deadlocked = map[uint32]time.Time{}
+	c.leaseState, c.rootOpened = newLeaseState(), make(chan struct{})
 	err := fs.ErrNotExist
 	if config.Keeper != nil {
 		err = c.adopt()
@@ -219,11 +223,15 @@ func (c *Client) Run(ctx context.Context) error {
 	serving, stop := context.WithCancel(context.WithoutCancel(ctx))
 	served := make(chan error, 1)
 	go func() { served <- c.serve(serving, cancel) }()
-	c.jobs.Go(c.openRoot)
+	c.jobs.Go(func() {
+		defer close(c.rootOpened)
+		c.openRoot()
+	})
 	if c.syncHook != nil {
 		c.jobs.Go(func() { c.syncHook.Run(ctx, c.mount) })
 	}
 	c.start(c.probeSymbols)
+	c.start(c.watchMutexes)
 	c.jobs.Go(func() { c.watcher.Run(ctx, func() bool { return c.lookForWaiters(ctx) }) })
 	c.connect(ctx)
 	c.mu.Lock()

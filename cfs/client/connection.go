@@ -221,6 +221,8 @@ func (c *Client) receive(reply *rpc.Reply) error {
 		delete(c.calls, reply.Tag)
 		c.left = c.left || call.request.Op == rpc.Leave
 		call.then(reply)
+	case reply.Kind == rpc.News && len(reply.Events) == 1 && len(reply.Entries) == 1:
+		c.heardBroadcast(reply.Events[0], reply.Entries[0].Attr)
 	case reply.Kind == rpc.News:
 		c.heard(reply.Events)
 	default:

@@ -80,6 +80,9 @@ func (q *request) holdForRead(n *node, pages span) unix.Errno {
 	if e == 0 && n.mappers > 0 {
 		e = q.beforeWritablePages(n, pages.to-pages.from)
 	}
+	if e == 0 && !q.onSecond() {
+		e = q.awaitUnsealed(n)
+	}
 	return e
 }
 
@@ -108,9 +111,12 @@ func (q *request) fallocate(n *node) unix.Errno {
 	if e != 0 {
 		return e
 	}
-	before := n.attr.Size
+	before, owned := n.attr.Size, n.ownership()
 	if ch == nil {
 		e = q.fallocateHeld(n, &in)
+	}
+	if e == 0 {
+		e = q.publishOwnership(n, &owned)
 	}
 	if e == 0 && (ch != nil || n.attr.Size > before) {
 		n.inCall, n.extending, n.lastCaller = true, true, q.PID

@@ -35,10 +35,6 @@ type echoes struct {
 func (c *Client) heard(events []rpc.Request) {
 	var reowned []*node
 	for _, e := range events {
-		if e.Op == rpc.Grown {
-			c.heardGrowth(e)
-			continue
-		}
 		c.heardMove(&e)
 		if n := c.handles[e.File]; n != nil && n.id != 0 && n.misleads(&e) {
 			reowned = append(reowned, n)

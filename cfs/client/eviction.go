@@ -139,6 +139,7 @@ func (c *Client) evicted() {
 		}
 	}
 	c.loseLocks()
+	c.loseMutexes()
 	c.invalidateAll(true)
 	for _, n := range c.handles {
 		c.lower(n, token.None)

@@ -26,6 +26,9 @@ type futexes struct {
 	doubted   map[*node]time.Time // since when
 	lastDoubt time.Time
 	unwoken   bool // the log has said so
+
+	mutexSearches  int  // the running searches of loseMutexes
+	mutexSearchDue bool // an earlier process did not finish one
 }
 
 // doubt is called for a node that has no token any more: others may write to it.
@@ -95,7 +98,7 @@ func (c *Client) lookForWaiters(ctx context.Context) bool {
 // changedWords is the offsets of those that the server does not have as their waiters believe, or cannot tell of.
 // What the kernel has not written back, a program of this node has changed, and that wakes them itself.
 func (c *Client) changedWords(ctx context.Context, n *node, waiters []futex.Waiter) (offsets []uint64) {
-	held, unpin := c.awaitToken(n)
+	held, unpin := c.awaitToken(n, token.Read)
 	defer unpin()
 	words := map[uint64][]byte{}
 	for _, w := range waiters {
@@ -115,17 +118,17 @@ func (c *Client) changedWords(ctx context.Context, n *node, waiters []futex.Wait
 	return slices.Compact(offsets)
 }
 
-// awaitToken reports whether a node has one, and asks for that to read if need be. If it goes, doubt is called.
-func (c *Client) awaitToken(n *node) (held bool, unpin func()) {
+// awaitToken reports whether a node has a token, and asks for it if need be. If it goes, doubt is called.
+func (c *Client) awaitToken(n *node, mode token.Mode) (held bool, unpin func()) {
 	q := &request{Client: c}
-	if n.token != token.None {
+	if n.token >= mode {
 		return true, q.unpin
 	}
-	if !n.asking {
-		c.acquire(n, token.Read, 0)
+	if !n.asking && !n.revoking {
+		c.acquire(n, mode, 0)
 		c.flushSoon()
 	}
-	w := &waiter{mode: token.Read, done: make(chan struct{})}
+	w := &waiter{mode: mode, done: make(chan struct{})}
 	n.waiters = append(n.waiters, w)
 	if c.sleep(w.done, nil) && w.pinned {
 		q.pinned = []*node{n}

@@ -21,6 +21,7 @@ const (
 	keyIncarnation = 'I' // 0: Lease.Incarnation
 	keyLostLocks   = 'L' // the ID of a node: a keptLoss in JSON
 	keyCommand     = 'C' // a file handle: a holder.Command in JSON
+	keyLostMutexes = 'M' // 0: loseMutexes has not finished
 )
 
 var errFenced = errors.New("this node was fenced")
@@ -60,6 +61,7 @@ func (c *Client) loadLeaseState(entries map[byte][][2][]byte) {
 	for _, e := range entries[keyIncarnation] {
 		c.incarnation = binary.BigEndian.Uint64(e[1])
 	}
+	c.mutexSearchDue = len(entries[keyLostMutexes]) > 0
 	c.loadLosses(entries[keyLostLocks])
 	c.loadCommands(entries[keyCommand])
 }

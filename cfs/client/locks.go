@@ -42,12 +42,13 @@ func (q *request) lock(n *node) unix.Errno {
 	if q.Op == fuse.Getlk && l.Type == lock.Unlock {
 		return q.ownLock(n, l)
 	}
+	if lost, conflicts := q.lostLocks.Test(n.handle, l); conflicts && l.Type != lock.Unlock {
+		return q.yieldToLost(n, lost)
+	}
 	if q.Op == fuse.Getlk {
 		reply, e := q.call(&rpc.Request{Op: rpc.TestLock, File: n.handle, Lock: l}, nil)
 		if e == 0 {
-			found := reply.Lock
-			q.Lock(fuse.Lock{Start: found.Start, End: found.End, Type: lockTypes[min(found.Type, lock.Write)],
-				PID: found.PID})
+			q.answerGetlk(reply.Lock)
 		}
 		return e
 	}
@@ -56,6 +57,10 @@ func (q *request) lock(n *node) unix.Errno {
 		return q.inherit(n, l, l.PID)
 	}
 	return q.setLock(n, l)
+}
+
+func (q *request) answerGetlk(found lock.Lock) {
+	q.Lock(fuse.Lock{Start: found.Start, End: found.End, Type: lockTypes[min(found.Type, lock.Write)], PID: found.PID})
 }
 
 // addOwner has a lock that is about to be asked for end with an open file, at the latest. The request calls done

@@ -1,16 +1,19 @@
 package client
 
 import (
+	"context"
 	"encoding/binary"
 	"encoding/json"
 	"maps"
 	"slices"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/holder"
 	"ssi/cfs/lock"
 	"ssi/cfs/token"
+	"ssi/internal/fuse"
 )
 
 // A lock that is lost in an eviction is remembered until its owner unlocks or closes the file. Until then its holders
@@ -100,6 +103,26 @@ func (c *Client) releaseLost(n *node, unlock lock.Lock) {
 		c.setLoss(n, set)
 		c.publishHolders()
 	}
+}
+
+// yieldToLost answers a request that conflicts with a lost lock. On its own node that lock still excludes others, and
+// so still protects local files, which its holders can change.
+func (q *request) yieldToLost(n *node, lost lock.Lock) unix.Errno {
+	switch q.Op {
+	case fuse.Getlk:
+		q.answerGetlk(lost)
+		return 0
+	case fuse.Setlk:
+		return unix.EAGAIN
+	}
+	interrupted := q.Context(context.Background())
+	q.detach()
+	for !q.over() && slices.Contains(q.lostLocks.Locks(n.handle), lost) {
+		if q.sleep(interrupted.Done(), time.After(validPoll)) && !q.over() {
+			return unix.EINTR
+		}
+	}
+	return again
 }
 
 func (c *Client) loadLosses(entries [][2][]byte) {

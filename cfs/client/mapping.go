@@ -9,6 +9,7 @@ import (
 	"ssi/cfs/lock"
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/futex"
 )
 
 const (
@@ -29,6 +30,8 @@ type mappingState struct {
 	cleanDue    bool   // cleanLater runs
 	stored      bool   // the kernel has written pages back since the file was opened
 	damaged     bool   // stores of this node were lost; ends with the last close
+
+	abandoned *futex.Waiter // waits for a mutex that the current revoke is to recover
 }
 
 // beforeWritablePages is called before the kernel gets pages of a held file that is open for reading and writing.
@@ -148,4 +151,20 @@ func (q *request) holdData(n *node, mode token.Mode) unix.Errno {
 		return e
 	}
 	return q.showSize(n)
+}
+
+// holdForOpen is holdData for Open. close(2) returns before the file is released, so a damaged file gets some time
+// for its last close to arrive.
+func (q *request) holdForOpen(n *node, mode token.Mode) unix.Errno {
+	for pause := time.Millisecond; ; pause *= 2 {
+		e := q.holdData(n, mode)
+		if e != unix.EIO || !n.damaged && n.traits&rpc.Damaged == 0 || pause > busyTime/2 {
+			return e
+		}
+		q.unpin()
+		q.detach()
+		if q.sleep(nil, time.After(pause)); q.over() {
+			return ended
+		}
+	}
 }

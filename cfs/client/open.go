@@ -112,7 +112,7 @@ func (q *request) open(n *node) unix.Errno {
 	} else if flags&executes != 0 {
 		conflict = rpc.Writing
 	}
-	e := q.holdData(n, mode)
+	e := q.holdForOpen(n, mode)
 	if e == 0 {
 		e = q.notBusy(n, mode, conflict)
 	}

@@ -35,7 +35,7 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 		return
 	}
 	n.revoking, n.keep = true, keep
-	if n.pins == 0 && !n.unborn && !n.inCall && !n.mustDrop() && !c.mustRecord(n) {
+	if n.pins == 0 && !n.unborn && !n.inCall && !n.mustDrop() && !c.mustRecord(n) && n.abandoned == nil {
 		c.giveBack(n)
 		return
 	}
@@ -58,6 +58,8 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 				c.dropPages(n)
 			} else if c.mustRecord(n) {
 				c.recordMapping(n)
+			} else if n.abandoned != nil {
+				c.recoverMutex(n)
 			} else {
 				c.giveBack(n)
 				return

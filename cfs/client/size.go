@@ -113,7 +113,7 @@ func (q *request) awaitResize(n *node) (e unix.Errno) {
 // showSize gives the kernel the size of a held file. It returns again if the kernel discards the size, as it does
 // during a truncate(2) that may be waiting for the token.
 func (q *request) showSize(n *node) unix.Errno {
-	for started := false; n.sizeStale || n.resizing; {
+	for started, refusals := false, n.refusals; n.sizeStale || n.resizing; {
 		q.detach()
 		switch {
 		case q.over():
@@ -128,6 +128,8 @@ func (q *request) showSize(n *node) unix.Errno {
 			if e := q.awaitResize(n); e != 0 {
 				return e
 			}
+		case n.refusals != refusals:
+			return unix.EIO
 		case !n.overshot && q.kernelSize(n) == n.attr.Size: // resize may now wait for the pages of this read
 			return q.valid()
 		default:
@@ -154,10 +156,12 @@ func (q *request) retrySoon() unix.Errno {
 func (c *Client) resize(n *node) {
 	defer c.unpinNode(n)
 	defer n.tolerate()()
-	if caller := n.lastCaller; n.overshot {
+	if caller := n.lastCaller; n.wrongSize != 0 {
+		c.awaitOvershoot(n)
+	} else if n.overshot {
 		c.outside(func() { c.awaitProgress([]uint32{caller}) })
-		n.overshot = false
 	}
+	n.overshot = false
 	size := n.attr.Size
 	has := c.extendKernel(n, size)
 	if n.shownSize = size; has != size {
@@ -198,24 +202,19 @@ func afterChange(errors ...unix.Errno) unix.Errno {
 	return unix.EIO
 }
 
-// heardGrowth handles the event Grown, and acknowledges it once the kernel has the size.
-func (c *Client) heardGrowth(event rpc.Request) {
-	conn := c.conn
-	c.start(func() {
-		if n := c.handles[event.File]; n != nil {
-			for n.resizing && !c.over() {
-				c.sleep(n.changed.next(), nil)
-			}
-			if n.token == token.None && n.opens > 0 {
-				n.doubtSize()
-				n.resizing, n.endMoved = true, true
-				n.shownSize, n.resizing = c.extendKernel(n, event.Length), false
-				n.changed.wake()
-			}
-		}
-		if c.conn == conn && !c.over() {
-			c.send(&rpc.Request{Op: rpc.SizeSet, Offset: event.Tag})
-			c.flushSoon()
-		}
-	})
+// sleepWhileResizing is awaitResize outside of a request.
+func (c *Client) sleepWhileResizing(n *node) {
+	for n.resizing && !c.over() {
+		c.sleep(n.changed.next(), nil)
+	}
+}
+
+// heardGrowth gives the kernel the size to which another node has extended a file. It releases Client.mu.
+func (c *Client) heardGrowth(n *node, size uint64) {
+	if c.sleepWhileResizing(n); n.token == token.None && n.opens > 0 {
+		n.doubtSize()
+		n.resizing, n.endMoved = true, true
+		n.shownSize, n.resizing = c.extendKernel(n, size), false
+		n.changed.wake()
+	}
 }

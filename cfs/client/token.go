@@ -8,6 +8,7 @@ import (
 
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/fuse"
 )
 
 // waiter is a request that waits for a token.
@@ -47,7 +48,7 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 				return n.err
 			}
 			return unix.ESTALE
-		case n.revoking && (n.token < mode || !n.lets(q.atGate())):
+		case n.revoking && (n.token < mode || !n.lets(q)):
 		case n.token >= mode:
 			n.pins, q.pinned = n.pins+1, append(q.pinned, n)
 			return 0
@@ -99,9 +100,17 @@ func (c *Client) unpinNode(n *node) {
 	}
 }
 
-// lets reports whether a request may use a token that is being revoked.
-func (n *node) lets(atGate bool) bool {
-	return n.finishing || n.lenient > 0 && (!atGate || n.twin != nil && n.twin.passes)
+// lets reports whether a request may use a token that is being revoked. q is nil for the client's own work.
+func (n *node) lets(q *request) bool {
+	switch {
+	case n.finishing:
+		return true
+	case n.lenient == 0, q == nil:
+		return n.lenient > 0
+	case q.Op == fuse.Write && !q.onSecond(): // a write(2) locks no page, and a series of them would starve the revoke
+		return q.IO().How&fuse.WriteCache != 0
+	}
+	return !q.atGate() || n.twin != nil && n.twin.passes
 }
 
 // tolerate lets requests use the token during a revoke, until done is called. It is for code that holds up the revoke
@@ -114,7 +123,7 @@ func (n *node) tolerate() (done func()) {
 
 func (n *node) admitTolerated() {
 	if n.revoking {
-		n.admit(0, func(w *waiter) bool { return w.mode > n.token || !n.lets(w.atGate) })
+		n.admit(0, func(w *waiter) bool { return w.mode > n.token || !n.lets(w.request) })
 	}
 }
 

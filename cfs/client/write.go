@@ -82,6 +82,7 @@ func (q *request) awaitWrite(ch *change) (span, unix.Errno) {
 // writeCall takes the data of a write(2), or a part of it. The caller holds the inode lock.
 func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 	defer func() { n.overlay, n.sizeHidden = nil, false }()
+	var owned *ownership
 	grows := true
 	if ch := q.resumed(); ch != nil {
 		written, e = q.awaitWrite(ch)
@@ -91,7 +92,7 @@ func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 		if offset, e = q.placeWrite(n, in); e != 0 {
 			return span{}, e
 		}
-		grows = offset+uint64(len(q.Input)) > n.attr.Size
+		grows, owned = offset+uint64(len(q.Input)) > n.attr.Size, new(n.ownership())
 		if n.paged && !q.onSecond() {
 			n.sizeHidden, n.shownSize = grows, n.attr.Size
 			if n.mappers > 0 {
@@ -103,11 +104,15 @@ func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 	if e == 0 && !q.onSecond() { // in the second mount the kernel looks after its pages, its size and O_SYNC
 		n.overlay.visible()
 		q.dropOverwritten(n, written, grows)
-		n.inCall, n.lastCaller = grows && len(q.Input) >= maxSegments, q.PID
+		_, cutShort := q.deadlocked[q.PID] // by a failed page fault, which the kernel repeats
+		n.inCall, n.lastCaller = cutShort || len(q.Input) >= maxSegments, q.PID
 		n.overlay, n.sizeHidden, n.extending = nil, false, grows
 	}
 	if e == 0 && grows {
 		e = q.publishSize(n)
+	}
+	if e == 0 {
+		e = q.publishOwnership(n, owned)
 	}
 	if e != 0 || q.onSecond() {
 		return written, e
@@ -115,8 +120,12 @@ func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 	if in.Flags&unix.O_DSYNC != 0 {
 		e = afterChange(q.fsync(n, in.Handle, 0))
 	}
-	if n.endMoved = written.from != in.Offset; n.endMoved {
-		q.correctEnd(n, in.Offset > written.from)
+	// The kernel will compute the new size from its own offset, which may be outdated.
+	if n.endMoved = written.from != in.Offset; in.Offset > written.from {
+		q.overshoot(n, written.from, in.Offset+written.to-written.from)
+	} else if n.endMoved {
+		q.detach()
+		q.extendKernel(n, n.attr.Size)
 	}
 	if q.over() {
 		return written, ended
@@ -167,19 +176,6 @@ func (q *request) dropOverwritten(n *node, written span, grows bool) {
 	if padded {
 		q.awaitReaders(n)
 	}
-}
-
-// correctEnd is called after an append for which the kernel had an outdated offset. From that offset it will compute
-// the new size, which is then too small or, if it overshoots, too large.
-func (q *request) correctEnd(n *node, overshoots bool) {
-	if overshoots {
-		n.doubtSize()
-		n.overshot, n.inCall = true, true
-		q.start(func() { q.renew(n) })
-		return
-	}
-	q.detach()
-	q.extendKernel(n, n.attr.Size)
 }
 
 func (q *request) writeHeld(n *node, in *fuse.IO, offset uint64, uid uint32) (span, unix.Errno) {

@@ -85,6 +85,7 @@ func (q *request) setxattr(n *node) unix.Errno {
 	if (strings.HasPrefix(q.Name, "system.") || sticky && strings.HasPrefix(q.Name, "user.")) && !q.owns(n) {
 		return unix.EPERM
 	}
+	owned := n.ownership()
 	r := &rpc.Request{Op: rpc.Removexattr, File: n.handle, Name: q.Name, UID: q.UID}
 	if q.Op == fuse.Setxattr {
 		in := q.XattrIn()
@@ -98,8 +99,10 @@ func (q *request) setxattr(n *node) unix.Errno {
 		}
 	}
 	q.dropCaches(n)
-	_, e := q.change(r, false)
-	return e
+	if _, e := q.change(r, false); e != 0 {
+		return e
+	}
+	return q.publishOwnership(n, &owned)
 }
 
 // chmod takes bits from the mode of a file, before the change that a request is about.

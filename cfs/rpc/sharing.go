@@ -5,12 +5,19 @@ package rpc
 const Sharing Features = 1 << 4
 
 // The operations of Sharing, each with its fields, and after the colon with those of its answer.
+//
+// Grown, Reowned and FindOwner are broadcasts. The server forwards each as the only event of a News, with a new Tag
+// and an entry for File, and answers when all recipients have acknowledged it.
 const (
-	// Grown (File: an entry) is answered once all other nodes that have the file open know its size. The server sends
-	// each of them an event Grown with File, Length and Tag.
+	// Grown (File: an entry) gives the size of a file to the other nodes that have it open.
 	Grown Op = iota + 64
-	// SizeSet (Offset) acknowledges the event Grown with that Tag. It has no answer.
-	SizeSet
+	// Reowned (File: an entry) gives the owner and mode of a file to the other nodes that have its inode.
+	Reowned
+	// FindOwner (File, Offset: an entry, Count) counts the other nodes on which the thread with the ID Offset may hold
+	// a robust mutex.
+	FindOwner
+	// Acknowledge (Offset, Length) acknowledges the event with the Tag Offset. Length is 1 for yes. It has no answer.
+	Acknowledge
 	// MarkDirty (File, Use) announces that the client's kernel may store into pages of the file.
 	MarkDirty
 	// MarkClean (File) ends MarkDirty: all stores have been sent. It has no answer.

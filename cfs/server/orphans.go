@@ -113,7 +113,7 @@ func (s *Server) collect() {
 	s.files.closeIdle()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.advanceGrowths()
+	s.advanceBroadcasts()
 	s.reap(false)
 }
 

@@ -58,18 +58,18 @@ type Server struct {
 
 	syncing sync.Mutex
 
-	mu       sync.Mutex
-	moved    *sync.Cond // a recovery has come further, or a connection has ended
-	ended    bool
-	sessions map[id.Node]*session
-	tokens   *token.Table
-	locks    *lock.Table
-	history  history
-	orphans  orphans
-	mappings mappings
-	growths  growths
-	space    space
-	clock    uint64
+	mu         sync.Mutex
+	moved      *sync.Cond // a recovery has come further, or a connection has ended
+	ended      bool
+	sessions   map[id.Node]*session
+	tokens     *token.Table
+	locks      *lock.Table
+	history    history
+	orphans    orphans
+	mappings   mappings
+	broadcasts broadcasts
+	space      space
+	clock      uint64
 	// unstable is who has changed a file since the last checkpoint began, and before that; 0 is several.
 	unstable, stabilizing map[rpc.Handle]id.Node
 	recovering            bool
@@ -90,7 +90,7 @@ func Open(c Config) (_ *Server, err error) {
 		orphans: orphans{dir: -1, files: map[rpc.Handle]*orphan{}},
 		history: history{version: 1<<62 + rand.Uint64N(1<<62), dirs: map[rpc.Handle]*changedNames{}}}
 	s.mappings = mappings{dir: -1, files: map[rpc.Handle]map[uint64]*mapping{}}
-	s.growths.pending = map[uint64]*growth{}
+	s.broadcasts.pending = map[uint64]*broadcast{}
 	s.moved = sync.NewCond(&s.mu)
 	s.life, s.end = context.WithCancelCause(context.Background())
 	defer func() {

@@ -12,9 +12,13 @@ import (
 func (s *Server) serveSharing(l *link, r *rpc.Request) bool {
 	switch r.Op {
 	case rpc.Grown:
-		s.grown(l, r)
-	case rpc.SizeSet:
-		s.sizeSet(l, r.Offset)
+		s.broadcast(l, r, rpc.Open)
+	case rpc.Reowned:
+		s.broadcast(l, r, rpc.Known)
+	case rpc.FindOwner:
+		s.broadcast(l, r, 0)
+	case rpc.Acknowledge:
+		s.acknowledge(l, r)
 	case rpc.MarkDirty:
 		s.markDirty(l, r)
 	case rpc.MarkClean:

@@ -53,7 +53,7 @@ except BlockingIOError:
     sys.exit()
 report, running, starts = Recorder("supervisor"), {}, {}
 while True:
-    wanted = report("poll", workers=list(running))["workers"]
+    wanted = report("poll")["workers"]
     for worker in wanted:
         if worker not in running:
             starts[worker] = starts.get(worker, 0) + 1
