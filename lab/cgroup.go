@@ -91,11 +91,29 @@ func (c *cgroups) freeze(name string, on bool) error {
 	if err := c.set(name, "cgroup.freeze", value); err != nil {
 		return err
 	}
-	return c.await(name, "frozen "+value)
+	// A thread that waits for a frozen FUSE daemon never counts as frozen, but it cannot return to its program either.
+	return c.await(name, "frozen "+value, func() bool { return on && c.asleep(name) })
 }
 
-// await waits until cgroup.events of name has the line.
-func (c *cgroups) await(name, line string) error {
+// asleep reports whether no thread in name or below it is runnable.
+func (c *cgroups) asleep(name string) bool {
+	running := false
+	err := fs.WalkDir(c.root.FS(), name, func(dir string, e fs.DirEntry, err error) error {
+		if err != nil || !e.IsDir() {
+			return err
+		}
+		tids, err := c.root.ReadFile(path.Join(dir, "cgroup.threads"))
+		for tid := range bytes.FieldsSeq(tids) {
+			status, _ := os.ReadFile("/proc/" + string(tid) + "/status") // empty if the thread has ended
+			running = running || bytes.Contains(status, []byte("\nState:\tR"))
+		}
+		return err
+	})
+	return err == nil && !running
+}
+
+// await waits until cgroup.events of name has the line, or enough reports true.
+func (c *cgroups) await(name, line string, enough func() bool) error {
 	f, err := c.root.Open(path.Join(name, "cgroup.events"))
 	if err != nil {
 		return err
@@ -112,6 +130,9 @@ func (c *cgroups) await(name, line string) error {
 			if string(bytes.TrimSpace(l)) == line {
 				return nil
 			}
+		}
+		if enough != nil && enough() {
+			return nil
 		}
 		left := time.Until(deadline)
 		if left <= 0 {
@@ -134,7 +155,7 @@ func (c *cgroups) remove(name string) error {
 		return nil
 	}
 	if err == nil {
-		err = c.await(name, "populated 0")
+		err = c.await(name, "populated 0", nil)
 	}
 	if err == nil {
 		err = c.removeDirs(name)
