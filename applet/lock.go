@@ -1,9 +1,11 @@
 package applet
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"os/exec"
+	"sync"
 	"syscall"
 	"time"
 
@@ -26,9 +28,8 @@ it. It is flock(1) without a file: any text is a name, any user may take it, and
 it is free when COMMAND and all that it has started have ended, or when their node
 is declared dead. It needs a root that the nodes share.
 
-On a CFS root, COMMAND is stopped when its node loses the cluster, before another
-node can get the lock. It continues if the node returns with the lock, and is
-killed otherwise.`,
+COMMAND is stopped when its node is cut off, before another node can get the lock.
+It continues if the node returns with the lock, and is killed otherwise.`,
 		Example: `  ssi lock backup ./backup.sh
   ssi lock -n nightly run-parts /etc/cron.daily
   ssi lock -s -w 30s index grep -r word /srv/index`,
@@ -93,14 +94,22 @@ func runLocked(env *Env, l *cfs.NamedLock, argv []string) error {
 	}
 	child := exec.Command(argv[0], argv[1:]...)
 	child.Stdin, child.Stdout, child.Stderr = env.Stdin, env.Stdout, env.Stderr
-	err := child.Run()
+	err := child.Start()
+	if err == nil {
+		running, ended := context.WithCancel(context.Background())
+		var watch sync.WaitGroup
+		watch.Go(func() { l.Watch(running) })
+		err = child.Wait()
+		ended()
+		watch.Wait()
+	}
 	if child.ProcessState == nil {
 		status, err := notReplaced(argv[0], err)
 		return &failed{status: status, err: err}
 	}
 	if l.Lost() {
 		return &failed{status: 128 + int(unix.SIGKILL),
-			err: errors.New("this node was declared dead and has lost the lock; the command was killed")}
+			err: errors.New("this node was cut off and has lost the lock; the command was killed")}
 	}
 	if ended, _ := child.ProcessState.Sys().(syscall.WaitStatus); ended.Signaled() {
 		return StatusError(128 + int(ended.Signal()))

@@ -34,6 +34,8 @@ func makeLocksFile() error {
 type NamedLock struct {
 	*os.File
 	lock unix.Flock_t
+	proc *os.Root // /proc, if the lock needs Watch
+	lost bool     // as Watch has found
 }
 
 // OpenLock opens one, and does not take it. On CFS, the processes that the caller then starts run only while the lock
@@ -52,6 +54,12 @@ func OpenLock(name string, shared bool) (*NamedLock, error) {
 		return nil, errors.New(`locks need a root that all nodes share, and this process has none: see root = "cfs" ` +
 			"in ssi.toml(5)")
 	}
+	if at.Type == unix.NFS_SUPER_MAGIC || at.Type == unix.CEPH_SUPER_MAGIC {
+		mode = os.O_RDWR | unix.O_DIRECT // for confirm
+		if l.proc, err = os.OpenRoot("/proc"); err != nil {
+			return nil, err
+		}
+	}
 	if l.File, err = os.OpenFile(locksFile, mode, 0); err != nil {
 		return nil, err
 	}
@@ -65,8 +73,11 @@ func OpenLock(name string, shared bool) (*NamedLock, error) {
 	return l, nil
 }
 
-// Lost reports whether CFS has taken the lock away.
+// Lost reports whether the server has taken the lock away. Watch must have returned.
 func (l *NamedLock) Lost() bool {
+	if l.proc != nil {
+		return l.lost
+	}
 	_, err := sys.CFSLocks(int(l.Fd()), sys.CFSOwnLocks)
 	return errors.Is(err, unix.EIO)
 }
