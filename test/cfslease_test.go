@@ -9,15 +9,17 @@ import (
 	"ssi/internal/testkit"
 )
 
-// staleWriter holds a lock until /run/go appears, and then writes to another file.
-const staleWriter = `flock /srv/lock sh -c 'echo holds; until [ -e /run/go ]; do sleep 0.1; done; echo stale >/srv/data' || :`
+// staleWriter holds a lock until /run/go appears, and then writes to other files, also by way of node 1.
+const staleWriter = `flock -o /srv/lock sh -c 'echo holds; until [ -e /run/go ]; do sleep 0.1; done
+	onnode 1 sh -c "echo stale >/srv/data"; migrate 1 $$; echo stale >/dev/shm/data; echo stale >/srv/data' || :`
 
 // refusesStaleWriter lets that script continue after another node has taken its lock and written "new".
 func (c *cluster) refusesStaleWriter(n id.Node) {
 	c.t.Helper()
 	c.userSees(n, "ssi status", "are lost, and their holders cannot write")
 	c.do(n, "touch", "/run/go")
-	if said := c.ends(n, "writer"); !strings.Contains(said, "Input/output error") {
+	if said := c.ends(n, "writer"); strings.Count(said, "Input/output error") != 2 ||
+		strings.Count(said, "relies on a file lock that was lost") != 2 {
 		c.t.Errorf("the holder of the lost lock says %q", said)
 	}
 	c.user(n, "flock /srv/lock sh -ec 'test $(cat /srv/data) = new; echo newer >/srv/data'")
@@ -89,4 +91,18 @@ func TestCFSLeaseOfStoppedDaemons(t *testing.T) {
 	}
 	await("")
 	c.refusesStaleWriter(3)
+}
+
+// A lab pauses a node although one of its programs waits for CFS.
+func TestPauseWithWaitingProgram(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 3)
+	c.settle(3)
+	c.behind(1, "holder", "flock /srv/lock sh -c 'echo holds; sleep 1000'")
+	c.userSees(1, "cat /run/holder", "holds")
+	c.behind(2, "waiter", "flock /srv/lock true")
+	c.userSees(2, "cat /proc/$(localview pgrep -xf 'flock /srv/lock true')/wchan", "request_wait_answer")
+	testkit.Must(t, c.Pause(c.ctx(), 2))
+	c.state(1, 2, api.Down)
+	testkit.Must(t, c.Resume(c.ctx(), 2))
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"ssi/cfs/client"
+	"ssi/cfs/holder"
 	"ssi/internal/id"
 	"ssi/internal/sys"
 	"ssi/internal/whole"
@@ -72,6 +73,12 @@ func (d *daemon) readLease() client.Lease {
 		return client.Lease{Incarnation: math.MaxUint64} // expired
 	}
 	return client.Lease{Incarnation: uint64(l.Incarnation), Left: l.Until - now}
+}
+
+func (d *daemon) publishHolders(list holder.List) {
+	if err := list.Publish(); err != nil {
+		d.log.Warn("cannot publish the holders of lost locks", "op", "cfs", "err", err)
+	}
 }
 
 // Session names the session of a node with a server of this node.

@@ -14,6 +14,9 @@ const maxCleared = 4096
 // Group connects the clients of one node, because a lock on one file system may protect files on another. The zero
 // value is ready to use. Its mutex is taken after Client.mu.
 type Group struct {
+	// Changed, if not nil, gets the holders of all clients after each change. It must not call the Group.
+	Changed func(holder.List)
+
 	mu      sync.Mutex
 	members []*membership
 	epoch   uint64 // counts the changes of the members' holders
@@ -72,6 +75,17 @@ func (g *Group) publish(c *Client, suspended bool, lost, doubtful []holder.Set) 
 		g.epoch, g.cleared = g.epoch+1, nil
 	}
 	m.suspended, m.lost, m.doubtful = suspended, lost, doubtful
+	g.notify()
+}
+
+func (g *Group) notify() {
+	var all holder.List
+	for _, m := range g.members {
+		all.Lost, all.Doubtful = append(all.Lost, m.lost...), append(all.Doubtful, m.doubtful...)
+	}
+	if g.Changed != nil {
+		g.Changed(all)
+	}
 	g.changed.wake()
 }
 
@@ -79,7 +93,9 @@ func (g *Group) remove(c *Client) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.members = slices.DeleteFunc(g.members, func(m *membership) bool { return m.client == c })
-	g.changed.wake()
+	if g.changed.wake(); c.left { // else the next process continues with these holders
+		g.notify()
+	}
 }
 
 func (g *Group) view(c *Client) groupView {

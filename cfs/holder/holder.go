@@ -59,6 +59,8 @@ func (l lineage) in(s Set) bool {
 	return false
 }
 
+func (l lineage) inAny(sets []Set) bool { return slices.ContainsFunc(sets, l.in) }
+
 // search caches the lineages that one query has read, by thread ID.
 type search map[int]lineage
 
@@ -104,12 +106,12 @@ func find(match func(lineage) bool) (found []*member, err error) {
 // Includes reports whether a thread belongs to any of the sets.
 func Includes(sets []Set, tid int) (bool, error) {
 	l, err := search{}.lineage(tid)
-	return slices.ContainsFunc(sets, l.in), err
+	return l.inAny(sets), err
 }
 
 // living returns the processes of the sets that can still run.
 func living(sets []Set) ([]*member, error) {
-	return find(func(l lineage) bool { return !l.last().killed && slices.ContainsFunc(sets, l.in) })
+	return find(func(l lineage) bool { return !l.last().killed && l.inAny(sets) })
 }
 
 // CanWrite reports whether a process of the sets has a writable descriptor or a shared mapping of a file.

@@ -52,6 +52,11 @@ func (q request) checkHolder() error {
 	if q.holds(func(uint64) bool { return !q.s.host.Serves() }) && !q.awaitCluster() || q.holds(q.s.lostLocks) {
 		return unix.EIO
 	}
+	if holder.Listed() { // locks of CFS
+		if q.Detach(); holder.Check(q.ctx, int(q.PID)) != nil {
+			return unix.EIO
+		}
+	}
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	lockholder "ssi/cfs/holder"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
@@ -78,7 +79,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 	}
 	for _, step := range []func() error{
 		func() error { return s.alone(filters) }, s.takeChildren, s.takeMachine, s.takeCredentials,
-		s.findCFS, s.takeFiles, s.takeAreas, s.countHugePages,
+		func() error { return lockholder.CheckNow(p.PID) }, s.findCFS, s.takeFiles, s.takeAreas, s.countHugePages,
 		// These have it make calls, for which it gets one more area.
 		s.takeLayout, s.takeThreads, s.takeSettings, s.takeActions, s.takeUsage, s.takeTimersAndSignals,
 		p.Tidy,

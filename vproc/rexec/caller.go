@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/holder"
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/proc"
@@ -39,6 +40,9 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 			return err
 		}
 		req.spec.Place = proc.Place{}
+	}
+	if err := holder.Check(ctx, int(call.Peer.PID)); err != nil {
+		return errno.New(errno.Other, "", 0, "process %d cannot start a command: %w", call.Peer.PID, err)
 	}
 	return s.relay(ctx, call, node, req, &in)
 }

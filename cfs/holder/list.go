@@ -1,0 +1,92 @@
+package holder
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+
+	"ssi/internal/keeper"
+	"ssi/internal/retry"
+	"ssi/internal/whole"
+)
+
+const (
+	// listFile has the List of this node. It does not exist while the list is empty.
+	listFile = keeper.RunDir + "/lost-locks"
+	// doubtTime is how long Check waits to learn whether a lock is lost.
+	doubtTime = 10 * time.Second
+)
+
+// The errors of Check.
+var (
+	ErrLost = errors.New("it relies on a file lock that was lost when its node was declared dead; " +
+		"close the locked file and lock it again")
+	ErrDoubtful = errors.New("it relies on a file lock that its node cannot confirm; see `ssi status`")
+)
+
+// List tells the other daemons of a node which processes CFS keeps from changing files.
+type List struct {
+	Lost     []Set // the holders of lost locks
+	Doubtful []Set // the holders of locks that may turn out to be lost
+}
+
+// Publish replaces the list of this node.
+func (l List) Publish() error {
+	if len(l.Lost)+len(l.Doubtful) == 0 {
+		return os.RemoveAll(listFile)
+	}
+	text, err := json.Marshal(l)
+	if err != nil {
+		return err
+	}
+	return whole.Write(listFile, 0o644, text)
+}
+
+// Listed reports whether the list has any entry, in which case Check may wait.
+func Listed() bool {
+	_, err := os.Lstat(listFile)
+	return err == nil
+}
+
+// Check returns an error if a thread holds a lost lock, and waits while that is in doubt.
+func Check(ctx context.Context, tid int) (err error) {
+	if !Listed() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, doubtTime)
+	defer cancel()
+	for range retry.Until(ctx, 10*time.Millisecond, 250*time.Millisecond) {
+		if err = CheckNow(tid); !errors.Is(err, ErrDoubtful) {
+			return err
+		}
+	}
+	return ErrDoubtful
+}
+
+// CheckNow is Check without waiting.
+func CheckNow(tid int) error {
+	var list List
+	text, err := os.ReadFile(listFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err == nil {
+		err = json.Unmarshal(text, &list)
+	}
+	var l lineage
+	if err == nil {
+		l, err = search{}.lineage(tid)
+	}
+	switch {
+	case err != nil:
+		return fmt.Errorf("check for lost locks: %w", err)
+	case l.inAny(list.Lost):
+		return ErrLost
+	case l.inAny(list.Doubtful):
+		return ErrDoubtful
+	}
+	return nil
+}
