@@ -45,7 +45,7 @@ const severalNodes = "several nodes have that name"
 func (c *cluster) abstractSockets() {
 	server, client, other := c.puppet(1), c.puppet(2, nobody...), c.puppet(3)
 	server.does(`s = serve("@bus")`)
-	client.comesTo(`call("@bus")`, "None") // at once, unless this machine is slow
+	client.says(`call("@bus")`, "None")
 	server.says(`answer(s), peer()`, "('hello', ("+client.pid+", 65534, 65534))")
 	client.says(`peer()`, "("+server.pid+", 0, 0)")
 
@@ -172,7 +172,7 @@ func (c *cluster) sharedSocketFaults() {
 	client.does(`call(%q)`, path)
 	server.says(`answer(p)`, "hello")
 	testkit.Must(c.t, c.Crash(c.ctx(), 3))
-	client.does(`s = serve("@after")`) // it does not wait for that node
+	client.does(`s = serve("@after")`) // this waits until that node is declared dead
 	client.says(`c.recv(1)`, "b''")
 	client.comesTo(`os.path.exists("`+path+`")`, "False")
 	c.has(1, "@faults")

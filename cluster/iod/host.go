@@ -182,7 +182,7 @@ func (h *Host) Try(ctx context.Context, n id.Node, try func(context.Context) err
 		default:
 			return err
 		}
-		if life.Err() == nil && (h.cutOff() || time.Since(began) > againTime) {
+		if life.Err() == nil && (h.CutOff() || time.Since(began) > againTime) {
 			return err
 		}
 	}
@@ -196,8 +196,8 @@ func (h *Host) Serves() bool {
 	return h.plan.Serving.OK
 }
 
-// cutOff reports whether this node has been without the cluster for long.
-func (h *Host) cutOff() bool {
+// CutOff reports whether this node has been without the cluster for long.
+func (h *Host) CutOff() bool {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return !h.fenced.IsZero() && time.Since(h.fenced) > fencedTime
@@ -227,7 +227,7 @@ func (h *Host) runs(ctx context.Context, n id.Node) bool {
 // All calls ask for each of the other nodes at once, and returns the answers by node. A node that dies meanwhile, or
 // has no role, has none and is no error; nor has any when this one has been without the cluster for fencedTime.
 func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
-	if h.cutOff() {
+	if h.CutOff() {
 		return nil, nil
 	}
 	others := h.Others()
@@ -245,7 +245,7 @@ func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
 	for i, n := range others {
 		if errs[i] == nil {
 			answers[n] = values[i]
-		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) || h.cutOff() {
+		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) || h.CutOff() {
 			errs[i] = nil
 		}
 	}

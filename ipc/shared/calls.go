@@ -21,8 +21,8 @@ import (
 const (
 	// The numbers of the calls on x86-64.
 	nrBind, nrListen = 49, 50
-	// publishTime is how long listen(2) waits for the other nodes.
-	publishTime = 250 * time.Millisecond
+	// publishTime is how long listen(2) waits for the other nodes before it fails.
+	publishTime = time.Minute
 	// familySize is what a struct sockaddr_un has before its name.
 	familySize = 2
 )
@@ -130,7 +130,15 @@ func (s *Sockets) listen(ctx context.Context, c *gate.Call) {
 		}
 	})
 	if abstract && !l.Private {
-		s.publish(ctx)
+		if err := s.publish(ctx); err != nil && ctx.Err() == nil {
+			s.host.Log.Warn("listen fails with EIO", "op", "listen", "name", name, "err", err)
+			s.update(func() {
+				if s.kept.Listeners[uint32(inode)] == l {
+					delete(s.kept.Listeners, uint32(inode))
+				}
+			})
+			c.Fail(unix.EIO)
+		}
 		return
 	}
 	c.ContinueUntil(ctx, listenTime, func() bool { return false })

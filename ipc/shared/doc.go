@@ -20,7 +20,7 @@
 // # Limits
 //
 // maxRules rules; maxOffers offers of a node, of which a user other than root has maxUserOffers; maxDialing
-// connections of a proxy that wait for the other node. listen(2) waits for other nodes for publishTime at most.
+// connections of a proxy that wait for the other node. listen(2) fails if a node does not answer in publishTime.
 //
 // It must never offer a proxy, follow a symbolic link, remove a socket that is in use, or connect as anybody but the
 // client.

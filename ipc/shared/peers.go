@@ -7,6 +7,7 @@ import (
 
 	"ssi/cluster/ics"
 	"ssi/cluster/iod"
+	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
 )
@@ -22,7 +23,7 @@ type peer struct {
 	life   context.Context
 	offers *Offers
 	told   int64 // the version of this node's offers that it has
-	silent bool  // nobody waits for it
+	absent bool  // it has no iod, or this node is without a cluster; listen(2) does not wait for it
 }
 
 // followMembers has a peer for each of the other nodes, until ctx ends.
@@ -64,8 +65,9 @@ func (s *Sockets) keepTelling(ctx context.Context, n id.Node, p *peer) {
 		s.mu.Unlock()
 		theirs := new(Offers)
 		err := s.host.Call(ctx, n, methodExchange, own, theirs)
+		absent := errors.Is(err, iod.ErrAbsent) || err != nil && s.host.CutOff()
 		s.update(func() {
-			if p.silent = err != nil; err == nil {
+			if p.absent = absent; err == nil {
 				p.told = own.Version
 				s.hear(p, theirs)
 			}
@@ -105,33 +107,25 @@ func (s *Sockets) exchange(ctx context.Context, theirs *Offers) (own *Offers, er
 	return s.published, nil
 }
 
-// publish returns when the other nodes have proxies for what is here now, or after publishTime. It does not wait for
-// one that was too slow the last time, until that has answered.
-func (s *Sockets) publish(ctx context.Context) {
+// publish waits until all other members have proxies for the sockets of this node. It fails after publishTime.
+func (s *Sockets) publish(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, publishTime)
 	defer cancel()
-	if !s.afterRound(ctx) {
-		return
-	}
 	var version int64
-	var late []*peer
-	if !s.await(ctx, func() bool {
-		if late = nil; version == 0 {
+	var late id.Node
+	if s.afterRound(ctx) && s.await(ctx, func() bool {
+		if version == 0 {
 			version = s.published.Version
 		}
-		for _, p := range s.peers {
-			if p.told < version && !p.silent {
-				late = append(late, p)
+		for n, p := range s.peers {
+			if p.told < version && !p.absent {
+				late = n
+				return false
 			}
 		}
-		return len(late) == 0
+		return true
 	}) {
-		s.update(func() {
-			for _, p := range late {
-				p.silent = p.told < version
-			}
-		})
-		s.host.Log.Warn("slow nodes refuse connections to a new socket until they have its proxy", "op", "listen",
-			"nodes", len(late), "after", publishTime)
+		return nil
 	}
+	return errno.New(errno.Timeout, "publish a socket", late, "%w", context.Cause(ctx))
 }
