@@ -7,6 +7,7 @@ func TestFileLocks(t *testing.T) {
 	t.Parallel()
 	c := startCFS(t, 2)
 	c.each("inherited by onnode", inheritedLocks)
+	c.each("onnode is killed", lockOutlivesCommand)
 	c.each("directory on two nodes", directoryLockedTwice)
 	c.each("unlinked file on two nodes", unlinkedOnTwoNodes)
 	c.each("32-bit inode numbers in proc", smallProcInodes)
@@ -31,6 +32,18 @@ until [ $(try "$@") = free ]; do sleep 0.01; done`
 		c.stock(nil, "set -- "+args+"; "+script, "^runs\nheld\nholds a lock\nheld\nstatus 0\n$")
 	}
 	c.stock(nil, talk+"run onnode 2 cat 8>/srv/unlocked; ask a; migrate 1 $P >/dev/null; end", "^a\nstatus 0\n$")
+}
+
+// lockOutlivesCommand kills a caller while the daemon of its command is stopped, and then while its output is blocked.
+func lockOutlivesCommand(c *cluster) {
+	for _, file := range []string{"/srv/killed", "/tmp/killed", "/dev/shm/killed"} {
+		c.stock(nil, talk+"F="+file+`; R=$(onnode -n 2 localview pgrep -P 1 -xf 'ssi rexecd')
+hold() { run sh -c 'exec 8>$0; flock 8; exec onnode 2 "$@"' $F "$@"; }
+hold cat; ask runs; ssi kill -s STOP --node 2 $R; kill -9 $P
+flock $F ssi kill -0 --node 2 $P 2>/dev/null && echo still runs
+ssi kill -s CONT --node 2 $R; wait $P 2>/dev/null; echo $?
+hold yes; ask; kill -9 $P; flock $F true; wait $P 2>/dev/null; echo $?`, "^runs\n137\ny\n137\n$")
+	}
 }
 
 func directoryLockedTwice(c *cluster) {

@@ -50,6 +50,8 @@ func TestSysV(t *testing.T) {
 	c.each("moves", sysvMoves)
 	c.each("undo after exec", sysvUndoAfterExec)
 	c.each("undo after setuid", sysvUndoAfterSetuid)
+	c.each("undo before wait", sysvUndoBeforeWait)
+	c.each("SETVAL during a move", sysvSetDuringMove)
 	c.each("a frozen node", sysvFrozenNode)
 	c.each("daemons die", sysvDaemonsDie)
 	c.each("a node dies", sysvNodeDies)

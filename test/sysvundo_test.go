@@ -30,3 +30,28 @@ func sysvFrozenNode(c *cluster) {
 	c.do(3, "kill", "-CONT", iod)
 	c.user(1, "ipcrm -a")
 }
+
+// sysvUndoBeforeWait checks that a parent on the home of a set sees the adjustment applied as soon as wait(2) returns,
+// also if the child's node is slow or the child is killed.
+func sysvUndoBeforeWait(c *cluster) {
+	c.stock(nil, withSysV(`s = call("semget", 0, 1, 0o600)
+def iod(how): subprocess.run(["onnode", "-n", "2", "sh", "-c", f"kill -{how} $(localview pgrep -P 1 -xf ssi.iod)"])
+for end in signal.SIGTERM, signal.SIGKILL:
+    child = Child(lambda: (migrate(2), semop(s, (0, 1, UNDO)), time.sleep(999)))
+    until(lambda: values(s, 1) == (1,)), iod("STOP")
+    slow = Child(lambda: (time.sleep(1.5), iod("CONT")))
+    os.kill(child.pid, end), child.result(), print(values(s, 1)), slow.result()`)+"; ipcrm -a", `^(\(0,\)\n){2}$`)
+}
+
+// sysvSetDuringMove calls SETVAL when a process has given up its adjustments and iod has not taken them yet.
+func sysvSetDuringMove(c *cluster) {
+	c.stock(nil, withSysV(`s, (r, w) = call("semget", 0, 2, 0o600), os.pipe()
+iod = int(subprocess.check_output(["localview", "pgrep", "-P", "1", "-xf", "ssi iod"]))
+def connections(): return open("/proc/net/unix").read().count("iod")
+child = Child(lambda: (semop(s, (0, 1, UNDO), (1, 1, UNDO)), os.read(r, 1), os.close(r), os.close(w), migrate(2)))
+until(lambda: values(s, 2) == (1, 1)), os.kill(iod, signal.SIGSTOP)
+before = connections()
+os.write(w, b"x"), until(lambda: connections() > before)
+call("semctl", s, 0, SETVAL, 5), os.kill(iod, signal.SIGCONT)
+child.result(), until(lambda: values(s, 2)[1] == 0), print(values(s, 2))`)+"; ipcrm -a", `^\(5, 0\)\n$`)
+}

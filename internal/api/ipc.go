@@ -15,10 +15,18 @@ const (
 	MethodKeepUndo = "ssi.ipc.KeepUndo"
 	// MethodTakeUndo is for one that has come: Undo, of a PID → the adjustments that the role has given up; root.
 	MethodTakeUndo = "ssi.ipc.TakeUndo"
+	// MethodListUndo is MethodTakeUndo without the change. MethodClearUndo discards the adjustments of a process on
+	// some semaphores: Undo → nothing; root.
+	MethodListUndo  = "ssi.ipc.ListUndo"
+	MethodClearUndo = "ssi.ipc.ClearUndo"
 	// MethodWithdraw returns when other nodes have cleared up after this one's processes that have ended:
 	// nothing → nothing; root. It is of use only while there is a file SysVWaits.
 	MethodWithdraw = "ssi.ipc.Withdraw"
 	SysVWaits      = "/run/ssi/sysv.waits"
+	// MethodAwaitCleanup waits, without a time limit, until all nodes have cleaned up after a process that has ended:
+	// Undo, of a PID → nothing. It is needed only if the file SysVWatched, followed by the PID, exists.
+	MethodAwaitCleanup = "ssi.ipc.AwaitCleanup"
+	SysVWatched        = "/run/ssi/sysv.watched."
 	// SysVUndo, followed by a PID, exists while MethodTakeUndo may return something for that process.
 	SysVUndo = "/run/ssi/sysv.undo."
 )

@@ -55,8 +55,31 @@ func numberAt(line []byte, column int) (n int) {
 
 // Take takes all adjustments from the thread, but those on sets that it may not alter. With an error it returns those
 // that it has taken.
-func (do Semop) Take() (taken []Adjustment, err error) {
-	const perSemaphore, perEnd, rounds = 6, 2, 8 // operations of a probe
+func (do Semop) Take() ([]Adjustment, error) { return scanSets(do.take) }
+
+// List returns what Take would take, and changes nothing.
+func (do Semop) List() ([]Adjustment, error) { return scanSets(do.list) }
+
+// Clear discards the thread's adjustments on the semaphores of all.
+func (do Semop) Clear(all []Adjustment) (err error) {
+	for _, a := range all {
+		_, failed := do.take(a.Set, a.Number, a.Number+1)
+		err = errors.Join(err, failed)
+	}
+	return err
+}
+
+// Touch makes the thread's process the last user (GETPID) of the semaphores of all, where it may alter them.
+func (do Semop) Touch(all []Adjustment) {
+	for _, a := range all {
+		value := valueOf(a.Set, a.Number)
+		_ = do(a.Set, shift(shift(nil, a.Number, value, 1), a.Number, value, -1))
+	}
+}
+
+// scanSets calls scan for all semaphores that may have adjustments, in ranges that fit into one call of semop(2).
+func scanSets(scan func(set, first, end int) ([]Adjustment, error)) (all []Adjustment, err error) {
+	const perSemaphore, perEnd = 6, 2 // operations of a probe
 	most := 0
 	for set, count := range OperatedSets() {
 		if most == 0 {
@@ -64,22 +87,34 @@ func (do Semop) Take() (taken []Adjustment, err error) {
 			most = max(1, (numberAt(limits, 2)-perEnd)/perSemaphore) // SEMOPM
 		}
 		for first := 0; first < count; first += most {
-			// Until none is left: SETVAL may have cleared one meanwhile, and then the next round makes up for it.
-			for range rounds {
-				p := prober{do: do, set: set}
-				found := p.find(first, min(first+most, count))
-				if p.err != nil {
-					return taken, p.err
-				} else if len(found) == 0 {
-					break
-				}
-				for _, a := range found {
-					if err := do.add(Adjustment{a.Set, a.Number, -a.By}); err != nil {
-						return taken, err
-					}
-					taken = append(taken, a)
-				}
+			found, err := scan(set, first, min(first+most, count))
+			if all = append(all, found...); err != nil {
+				return all, err
 			}
+		}
+	}
+	return all, nil
+}
+
+func (do Semop) list(set, first, end int) ([]Adjustment, error) {
+	p := prober{do: do, set: set}
+	found := p.find(first, end)
+	return found, p.err
+}
+
+// take repeats until nothing is left: if SETVAL clears an adjustment meanwhile, the next round makes up for it.
+func (do Semop) take(set, first, end int) (taken []Adjustment, _ error) {
+	const rounds = 8
+	for range rounds {
+		found, err := do.list(set, first, end)
+		if err != nil || len(found) == 0 {
+			return taken, err
+		}
+		for _, a := range found {
+			if err := do.add(Adjustment{a.Set, a.Number, -a.By}); err != nil {
+				return taken, err
+			}
+			taken = append(taken, a)
 		}
 	}
 	return taken, nil

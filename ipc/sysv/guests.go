@@ -60,7 +60,11 @@ func (s *Service) guest(pid int32) *guest {
 
 // wait calls run with a context that ends when the guest is killed, too.
 func (g *guest) wait(ctx context.Context, w *waiter, run func(context.Context) (*Reply, error)) (*Reply, error) {
-	sleep(ctx, flushTime, g.watched)
+	select {
+	case <-g.watched:
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
 	living, cancel := context.WithCancel(ctx)
 	defer cancel()
 	g.calls.RLock()

@@ -76,10 +76,13 @@ func New(h *iod.Host, segments Segments) (s *Service, err error) {
 	h.Transport.Handle(methodList, ics.Unary(s.listHere))
 	h.Transport.Handle(methodOperating, ics.Unary(s.operating))
 	h.API.Handle(api.MethodWithdraw, api.Limited(true, api.Answers(s.watched.withdraw)))
+	h.API.Handle(api.MethodAwaitCleanup, api.Answers(s.watched.awaitCleanup))
 	h.API.Handle(api.MethodSysVFile, api.Answers(s.file))
 	h.API.Handle(api.MethodSysV, api.Answers(s.objects))
 	h.API.Handle(api.MethodKeepUndo, api.Limited(true, api.Answers(s.undo.keep)))
 	h.API.Handle(api.MethodTakeUndo, api.Limited(true, api.Answers(s.undo.giveUp)))
+	h.API.Handle(api.MethodListUndo, api.Limited(true, api.Answers(s.undo.list)))
+	h.API.Handle(api.MethodClearUndo, api.Limited(true, api.Answers(s.undo.clear)))
 	return s, nil
 }
 

@@ -108,17 +108,34 @@ func (u *undo) keep(ctx context.Context, of api.Undo) (rest []sys.Adjustment, er
 
 // giveUp serves api.MethodTakeUndo.
 func (u *undo) giveUp(ctx context.Context, of api.Undo) (all []sys.Adjustment, err error) {
+	err = u.asDeputy(ctx, of.PID, u.host.Self, func(do sys.Semop) { all, _ = do.Take() }) // the deputy keeps the rest
+	return all, err
+}
+
+// list serves api.MethodListUndo, for a process that has arrived on this node.
+func (u *undo) list(ctx context.Context, of api.Undo) (all []sys.Adjustment, err error) {
+	err = u.asDeputy(ctx, of.PID, u.host.Self, func(do sys.Semop) { all, _ = do.List() })
+	return all, err
+}
+
+// clear serves api.MethodClearUndo.
+func (u *undo) clear(ctx context.Context, of api.Undo) (none struct{}, failed error) {
+	err := u.asDeputy(ctx, of.PID, 0, func(do sys.Semop) { failed = do.Clear(of.All) })
+	return none, errors.Join(err, failed)
+}
+
+// asDeputy calls f as the deputy of a process, if it has one. node is where the process runs, or 0 if that is unknown.
+func (u *undo) asDeputy(ctx context.Context, pid int32, node id.Node, f func(sys.Semop)) error {
 	u.mu.Lock()
-	p := u.processes[processKey{id.PID(of.PID).Home(), of.PID}]
+	p := u.processes[processKey{id.PID(pid).Home(), pid}]
 	if u.mu.Unlock(); p == nil {
-		return nil, nil
+		return nil
 	}
 	if err := p.take(ctx, false); err != nil {
-		return nil, err
+		return err
 	}
-	p.node.Store(uint32(u.host.Self))
-	err = p.adjust(func(do sys.Semop) { all, _ = do.Take() }) // the deputy keeps the rest
-	return all, err
+	p.node.Store(uint32(node))
+	return p.adjust(f)
 }
 
 // adjust lets f operate as the deputy, with the right to all sets, and ends the turn that the caller has.
@@ -126,18 +143,10 @@ func (p *process) adjust(f func(sys.Semop)) (err error) {
 	defer func() { <-p.turn }()
 	p.deputy.do(func() {
 		if err = p.deputy.become(sys.Identity{Caps: 1 << unix.CAP_IPC_OWNER}); err == nil {
-			f(semop)
+			f(sys.OwnSemop)
 		}
 	})
 	return err
-}
-
-func semop(set int, operations []byte) error {
-	if v := system(unix.SYS_SEMOP, [6]uint64{uint64(set), 0, uint64(len(operations) / operationSize)}, 1,
-		operations); v < 0 {
-		return unix.Errno(-v)
-	}
-	return nil
 }
 
 // take waits for the turn; patient is for who is going to wait with it.

@@ -3,6 +3,7 @@ package sysv
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"strings"
 	"sync"
@@ -32,10 +33,12 @@ type watched struct {
 	mu     sync.Mutex
 	left   map[int32]*remains // by pidfd
 	marked bool               // there is api.SysVWaits
+	pids   map[int32]bool     // that have a file api.SysVWatched
 }
 
 // remains is what one of them leaves.
 type remains struct {
+	pid   int32
 	home  id.Node // where
 	late  bool    // the process has ended, and flushTime has passed; guarded by watched.mu
 	hurry func()  // may be nil
@@ -43,7 +46,7 @@ type remains struct {
 }
 
 func (w *watched) open() (err error) {
-	w.left = map[int32]*remains{}
+	w.left, w.pids = map[int32]*remains{}, map[int32]bool{}
 	w.epoll, err = unix.EpollCreate1(unix.EPOLL_CLOEXEC)
 	return os.NewSyscallError("epoll_create1", err)
 }
@@ -61,7 +64,7 @@ func (w *watched) watch(ctx context.Context, p *Process, send func(*Process) err
 	if p.GetItself() && standsIn(p.GetPid()) {
 		return send(&Process{Ended: true})
 	}
-	defer w.add(fd, ics.Caller(ctx).Node, nil)()
+	defer w.add(p.GetPid(), fd, ics.Caller(ctx).Node, nil)()
 	raw, err := pidfd.SyscallConn()
 	if err != nil {
 		return err
@@ -94,19 +97,22 @@ func (w *watched) caller(pid int32, home id.Node, withdraw func()) (done func())
 	if err != nil { // the alarms of the gate notice its end
 		return func() {}
 	}
-	remove := w.add(pidfd, home, withdraw)
+	remove := w.add(pid, pidfd, home, withdraw)
 	return func() {
 		remove()
 		_ = unix.Close(pidfd)
 	}
 }
 
-func (w *watched) add(pidfd int, home id.Node, hurry func()) (remove func()) {
+func (w *watched) add(pid int32, pidfd int, home id.Node, hurry func()) (remove func()) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	r := &remains{home: home, hurry: hurry, gone: make(chan struct{})}
+	r := &remains{pid: pid, home: home, hurry: hurry, gone: make(chan struct{})}
 	if w.left[int32(pidfd)] = r; !w.marked {
 		w.marked = os.WriteFile(api.SysVWaits, nil, 0o600) == nil
+	}
+	if !w.pids[pid] {
+		w.pids[pid] = os.WriteFile(fmt.Sprint(api.SysVWatched, pid), nil, 0o600) == nil
 	}
 	// Without it they go a moment later.
 	_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_ADD, pidfd, &unix.EpollEvent{Events: unix.EPOLLIN, Fd: int32(pidfd)})
@@ -126,6 +132,28 @@ func (w *watched) sweep() {
 	if len(w.left) == 0 {
 		_, w.marked = os.Remove(api.SysVWaits), false // if it is there
 	}
+	current := map[int32]bool{}
+	for _, r := range w.left {
+		current[r.pid] = true
+	}
+	for pid := range w.pids {
+		if !current[pid] {
+			_ = os.Remove(fmt.Sprint(api.SysVWatched, pid)) // a stale file only costs a request
+			delete(w.pids, pid)
+		}
+	}
+}
+
+// awaitCleanup serves api.MethodAwaitCleanup.
+func (w *watched) awaitCleanup(ctx context.Context, of api.Undo) (none struct{}, _ error) {
+	for _, r := range w.flushLate(func(r *remains) bool { return r.pid == of.PID }) {
+		select {
+		case <-r.gone:
+		case <-ctx.Done():
+			return none, context.Cause(ctx)
+		}
+	}
+	return none, nil
 }
 
 // withdraw serves api.MethodWithdraw.
@@ -157,7 +185,7 @@ func (w *watched) flush() {
 		}
 		select {
 		case <-r.gone:
-		case <-limit: // that node is slow: only its own objects wait for it, in flushFor
+		case <-limit: // that node is slow: only flushFor and awaitCleanup wait for it
 			w.mu.Lock()
 			if r.late = true; !closed(r.gone) {
 				_ = unix.EpollCtl(w.epoll, unix.EPOLL_CTL_DEL, int(ended[0].Fd), nil)
@@ -168,18 +196,22 @@ func (w *watched) flush() {
 	}
 }
 
-// flushFor is flush before a call on an object of home. That call must not overtake a late cleanup there.
-func (w *watched) flushFor(ctx context.Context, home id.Node) error {
+// flushLate is flush, and returns the late cleanups that match.
+func (w *watched) flushLate(match func(*remains) bool) (late []*remains) {
 	w.flush()
-	var late []*remains
 	w.mu.Lock()
+	defer w.mu.Unlock()
 	for _, r := range w.left {
-		if r.late && r.home == home {
+		if r.late && match(r) {
 			late = append(late, r)
 		}
 	}
-	w.mu.Unlock()
-	for _, r := range late {
+	return late
+}
+
+// flushFor is flush before a call on an object of home. That call must not overtake a late cleanup there.
+func (w *watched) flushFor(ctx context.Context, home id.Node) error {
+	for _, r := range w.flushLate(func(r *remains) bool { return r.home == home }) {
 		if sleep(ctx, cleanupTime, r.gone); !closed(r.gone) {
 			return errno.New(errno.Timeout, "", home, "it has not cleaned up after a process that has ended")
 		}

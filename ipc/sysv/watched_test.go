@@ -19,7 +19,8 @@ func TestFlushForSlowNode(t *testing.T) {
 		ended, err := unix.Eventfd(1, unix.EFD_CLOEXEC) // readable, like the pidfd of a process that has ended
 		testkit.Must(t, err)
 		defer func() { _, _ = unix.Close(ended), unix.Close(w.epoll) }()
-		cleanedUp := w.add(ended, 2, nil)
+		w.pids[1] = true
+		cleanedUp := w.add(1, ended, 2, nil)
 		testkit.Must(t, w.flushFor(t.Context(), 3))
 		if err := w.flushFor(t.Context(), 2); !errno.Is(err, errno.Timeout) {
 			t.Errorf("before the cleanup: %v", err)

@@ -30,15 +30,35 @@ func semopOf(p *inject.Process) sys.Semop {
 
 // LeaveUndo is the last before a process leaves this node; if it stays after all, ResumeUndo follows.
 func LeaveUndo(p *inject.Process) error {
-	taken, err := semopOf(p).Take()
-	if rest, failed := keepUndo(p.PID, taken); failed != nil {
-		_, _ = semopOf(p).Give(rest) // else it was killed
-		err = failed
+	do := semopOf(p)
+	all, err := do.List()
+	if err == nil {
+		err = passUndo(p.PID, do, all, func() error {
+			taken, err := do.Take()
+			rest, failed := keepUndo(p.PID, taken)
+			_, _ = do.Give(rest) // else it was killed
+			return errors.Join(err, failed)
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("what it has to undo on semaphores: %w", err)
 	}
 	return nil
+}
+
+// passUndo calls pass, which moves the adjustments in all between a stopped process and iod. SETVAL cannot clear an
+// adjustment while neither has it, so passUndo does that afterwards.
+func passUndo(pid int, do sys.Semop, all []sys.Adjustment, pass func() error) error {
+	if len(all) == 0 {
+		return nil
+	}
+	defer do.Touch(all) // for CheckUndo
+	reset, err := sys.ResetDuring(all, pass)
+	if len(reset) == 0 {
+		return err
+	}
+	return errors.Join(err, do.Clear(reset),
+		askIOD(context.Background(), api.MethodClearUndo, api.Undo{PID: int32(pid), All: reset}, nil))
 }
 
 // keepUndo gives adjustments to the role. With an error it returns those that this has not taken.
@@ -82,6 +102,15 @@ func CheckUndo(p *inject.Process) error {
 }
 
 func resumeUndo(pid int, do sys.Semop) error {
+	var all []sys.Adjustment
+	err := askIOD(context.Background(), api.MethodListUndo, api.Undo{PID: int32(pid)}, &all)
+	if err != nil { // an older iod lacks the method; takeUndo reports other errors
+		return takeUndo(pid, do)
+	}
+	return passUndo(pid, do, all, func() error { return takeUndo(pid, do) })
+}
+
+func takeUndo(pid int, do sys.Semop) error {
 	var all []sys.Adjustment
 	err := askIOD(context.Background(), api.MethodTakeUndo, api.Undo{PID: int32(pid)}, &all)
 	if errors.Is(err, errNoRole) {

@@ -65,7 +65,7 @@ func (d *Daemon) reap(p *surrogate.Process, tell func(childEnd)) bool {
 				System: after.Children.System - before.Children.System - usage.Tick})
 		}
 		if d.isHome(news.PID) {
-			d.withdrawCalls()
+			d.withdrawCalls(news.PID)
 			tell(news)
 		} else {
 			d.Exited(proc.Exit{PID: news.PID, Status: ws, UserTime: used.Utime.Nano() / 1e3,

@@ -316,7 +316,7 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 		select {
 		case ws := <-c.p.events:
 			if ws.Exited() || ws.Signaled() {
-				c.s.withdrawCalls()
+				c.s.withdrawCalls(c.p.pid)
 				return ws, true
 			}
 			switch {

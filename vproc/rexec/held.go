@@ -57,11 +57,13 @@ type held struct {
 	holding   chan struct{}
 	returning atomic.Bool   // that is coming home
 	ended     chan struct{} // closed when the caller has
+	dead      chan struct{} // closed when the surrogate has ended, before its parent can know
 }
 
 // hold runs the caller of a process that has just become a surrogate, or was one. conn may be nil.
 func (d *Daemon) hold(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
-	h := &held{journal: j, d: d, known: known, holding: make(chan struct{}), ended: make(chan struct{})}
+	h := &held{journal: j, d: d, known: known, holding: make(chan struct{}), ended: make(chan struct{}),
+		dead: make(chan struct{})}
 	d.mu.Lock()
 	d.held[j.PID] = h
 	d.mu.Unlock()
@@ -106,18 +108,24 @@ func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 		_ = stream.Attach(conn, 0) // nothing was sent
 	}
 	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
-	if h.p, err = surrogate.Hold(int(h.PID), h.d.withdrawCalls); err == nil {
+	if h.p, err = surrogate.Hold(int(h.PID), h.surrogateEnded); err == nil {
 		var keep []int
 		if !h.Moved { // a process that has migrated took its locks along
 			keep = surrogate.Lockable(int(h.PID))
 		}
 		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), keep...) // else it was killed
+		if len(keep) > 0 {
+			h.p.BeforeDeath(func() { h.outliveCommand(keep) })
+		}
 		h.makeCaller(request, stream)
 	}
 	if close(h.holding); err != nil {
 		return err
 	}
 	status, err := h.attend()
+	if closed(h.dead) {
+		<-h.p.Done()
+	}
 	switch {
 	case h.returning.Load():
 		return nil
@@ -133,6 +141,13 @@ func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 	h.drop()
 	h.d.deliver(h.PID, status.wait(), h.progress.Used, func() { h.p.Exit(status.wait()) })
 	return nil
+}
+
+// surrogateEnded delays the parent until System V IPC has cleaned up. That needs the end of the command, which attend
+// brings about if the surrogate was killed.
+func (h *held) surrogateEnded() {
+	close(h.dead)
+	h.d.withdrawCalls(h.PID)
 }
 
 // deliver calls end, by which something ends that stands for a process, and has its parent hear what that has used.
@@ -192,6 +207,7 @@ func (h *held) attend() (ExitStatus, error) {
 			case <-ctx.Done():
 				return
 			case <-h.d.ctx.Done():
+			case <-h.dead:
 			case <-done:
 				if h.returning.Load() { // it ends when it has passed on the last signal
 					continue

@@ -3,6 +3,7 @@ package rexec
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 
 	"ssi/internal/api"
@@ -13,15 +14,28 @@ import (
 
 // withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System
 // V IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
-func (d *Daemon) withdrawCalls() {
+// Its SEM_UNDO adjustments must be applied, too: calls at the home of a set are not caught, and so cannot wait for that.
+func (d *Daemon) withdrawCalls(pid int32) {
+	if _, err := os.Lstat(fmt.Sprint(api.SysVWatched, pid)); err == nil {
+		_ = callSocket(d.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil) // or iod has ended
+		return
+	}
 	if _, err := os.Lstat(api.SysVWaits); err != nil {
 		return
 	}
 	ctx, cancel := context.WithTimeout(d.ctx, failTime)
 	defer cancel()
-	if c, err := api.DialPath(ctx, keeper.IODSocket); err == nil { // else the role withdraws them when it is back
-		_, _ = c.Call(ctx, api.MethodWithdraw, struct{}{}, nil), c.Close()
+	_ = callSocket(ctx, keeper.IODSocket, api.MethodWithdraw, struct{}{}, nil) // an older iod marks no PIDs
+}
+
+// callSocket makes one request to a daemon of this node.
+func callSocket(ctx context.Context, path, method string, params, reply any) error {
+	c, err := api.DialPath(ctx, path)
+	if err != nil {
+		return err
 	}
+	defer func() { _ = c.Close() }()
+	return c.Call(ctx, method, params, reply)
 }
 
 // resumeIPC gives a process that is about to run here what the role iod has kept for it. files is those that it has

@@ -4,11 +4,16 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"slices"
 	"strconv"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
+	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/vproc/image"
 	"ssi/vproc/surrogate"
 )
@@ -65,4 +70,36 @@ func holdsLock(pid, fd int) (bool, error) {
 		return false, nil
 	}
 	return len(locks) > 0, err
+}
+
+// outliveCommand is called when the surrogate was killed and still has its descriptors. If they hold a lock, it kills
+// the command and waits until that has ended or its node is declared dead. The caller's link cannot be used for that:
+// it may be blocked by unread output, and only a living surrogate can reconnect it.
+func (h *held) outliveCommand(fds []int) {
+	if checkUnlocked(int(h.PID), fds...) == nil {
+		return
+	}
+	for range retry.Until(h.d.ctx, time.Millisecond, 200*time.Millisecond) {
+		h.journal.mu.Lock()
+		node, placed := h.progress.Node, h.progress.Placed
+		if h.journal.mu.Unlock(); !placed || h.d.killOn(node, id.PID(h.PID)) {
+			return
+		}
+	}
+}
+
+// killOn sends SIGKILL to a process of another node, and reports whether that process is known to have ended.
+func (d *Daemon) killOn(node id.Node, pid id.PID) (ended bool) {
+	kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(unix.SIGKILL)}
+	var reply api.ProcessResults
+	if callSocket(d.ctx, api.Socket, api.ProcessSignal, kill, &reply) != nil || len(reply.Results) != 1 {
+		return false
+	} else if r := reply.Results[0]; r.Error == "" {
+		return r.Errno == unix.ESRCH
+	}
+	var status api.ClusterStatus
+	return callSocket(d.ctx, api.Socket, api.MethodClusterStatus, api.StatusParams{}, &status) == nil &&
+		!slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool {
+			return n.Node == node && n.State != api.KCleanup && n.State != api.UCleanup && n.State != api.Down
+		})
 }

@@ -127,7 +127,7 @@ func (d *Daemon) keepRemnant(r *remnant, signals *passer) {
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
 		_, _ = d.notes.Put(r.pid, pidfd, ""), unix.Close(pidfd)
 	}
-	p, err := surrogate.Hold(int(r.pid), d.withdrawCalls)
+	p, err := surrogate.Hold(int(r.pid), func() { d.withdrawCalls(r.pid) })
 	if err != nil {
 		d.log.Warn("a process that has left seems killed to its relatives here", "op", "migrate", "err", err)
 		_ = unix.Kill(int(r.pid), unix.SIGKILL)

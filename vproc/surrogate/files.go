@@ -44,3 +44,12 @@ func (t *tracee) closeExcept(keep []int) error {
 	}
 	return nil
 }
+
+// BeforeDeath arranges for f to be called if the surrogate is killed. Its descriptors stay open until f returns
+// (PTRACE_O_TRACEEXIT in ptrace(2)). f must not call methods of p.
+func (p *Process) BeforeDeath(f func()) {
+	_ = p.do(func(t *tracee) error { // it fails only if the surrogate has ended
+		t.dying = f
+		return t.filtered(false)
+	})
+}

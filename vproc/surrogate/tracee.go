@@ -35,6 +35,7 @@ type tracee struct {
 	stops     int         // how often it has
 	passes    unix.Signal // it is to get this one, once
 	deliver   unix.Signal // when it goes on
+	dying     func()      // see BeforeDeath
 }
 
 // attach begins to trace one, which stands still then.
@@ -69,10 +70,14 @@ func seize(pid int) (err error) {
 // filtered says whether its seccomp filters see its calls. They are those of the program that it was, and may forbid
 // anything; but who has a filter itself may not suspend them.
 func (t *tracee) filtered(is bool) error {
-	if !is && unix.PtraceSetOptions(t.PID, unix.PTRACE_O_TRACESYSGOOD|unix.PTRACE_O_SUSPEND_SECCOMP) == nil {
+	options := unix.PTRACE_O_TRACESYSGOOD
+	if t.dying != nil {
+		options |= unix.PTRACE_O_TRACEEXIT
+	}
+	if !is && unix.PtraceSetOptions(t.PID, options|unix.PTRACE_O_SUSPEND_SECCOMP) == nil {
 		return nil
 	}
-	return unix.PtraceSetOptions(t.PID, unix.PTRACE_O_TRACESYSGOOD)
+	return unix.PtraceSetOptions(t.PID, options)
 }
 
 // run lets it sleep and carries out orders until it is over.
@@ -105,6 +110,13 @@ func (t *tracee) sleep() {
 // wait waits for its next stop, and takes the signal that is the reason for that. The error may be EINTR.
 func (t *tracee) wait() (ws unix.WaitStatus, err error) {
 	ws, stopped, err := sys.AwaitStop(t.PID)
+	if err == nil && stopped && ws>>16 == unix.PTRACE_EVENT_EXIT {
+		if !t.exits {
+			t.dying()
+		}
+		_ = unix.PtraceCont(t.PID, 0) // it is stopped
+		return t.await()
+	}
 	if err == nil && !stopped {
 		t.ended()
 		_, err = unix.Wait4(t.PID, &ws, unix.WALL, nil)
