@@ -4,6 +4,8 @@ import (
 	"context"
 	"log/slog"
 
+	"golang.org/x/sys/unix"
+
 	"ssi/cluster/iod"
 	"ssi/internal/futex"
 	"ssi/internal/special"
@@ -17,6 +19,7 @@ import (
 	"ssi/ipc/shared"
 	"ssi/ipc/shm"
 	"ssi/ipc/sysv"
+	"ssi/vproc/postcopy"
 	"ssi/vproc/procfs"
 )
 
@@ -48,6 +51,7 @@ func assembleIOD(h *iod.Host) []iod.Part {
 	add("devices", []iod.Part{{Name: "devices", Run: devices.Run, InUse: devices.InUse}}, err)
 
 	h.API.Handle(special.MethodWake, special.Serve(func(_ context.Context, w futex.Word) error { return w.Wake() }))
+	h.Calls.HandleCommand(unix.SYS_MADVISE, 2, unix.MADV_WIPEONFORK, postcopy.WipeOnFork)
 	ipc.Register(h)
 	return parts
 }

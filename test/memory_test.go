@@ -60,6 +60,14 @@ for line in sys.stdin:
     with lock: print(len(set(b[::4096])), b.count(0) >= len(b) - 4096)'; ask; how 3; ask; end`,
 		`^1 True\nahead later pre\+post\n1 True\nstatus 0\n$`)
 
+	// MADV_WIPEONFORK also covers pages that have not arrived.
+	c.stock(nil, `onnode -n 2 /usr/bin/python3 -Suc 'import ctypes, mmap, os
+m = mmap.mmap(-1, 24 << 20, mmap.MAP_PRIVATE); m[::4096] = b"x" * 6144
+assert ctypes.CDLL(None).syscall(0x5506, 3) == 0
+m.madvise(18)
+if os.fork(): os.wait()
+print(m[::4096].count(b"x"))'`, "^0\n6144\n$")
+
 	// It forks and moves its areas while it lacks pages, and asks to move on, which waits for these.
 	c.stock(nobody, talk+`run onnode 2 /srv/churn 16; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
 ask migrate 2 touch >/dev/null; ask migrate 1 fork; ask migrate 2 fork; end`, `^(ok \d+\n){4}status 0\n$`)

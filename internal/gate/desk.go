@@ -104,6 +104,18 @@ func NewDesk(c DeskConfig) (*Desk, error) {
 // Call.Aside.
 func (d *Desk) Handle(nr int, h func(ctx context.Context, c *Call)) { d.handlers[nr] = h }
 
+// HandleCommand is Handle for the calls whose argument arg is command. The others keep the handler that was set before.
+func (d *Desk) HandleCommand(nr, arg int, command int32, h func(ctx context.Context, c *Call)) {
+	other := d.handlers[nr]
+	d.handlers[nr] = func(ctx context.Context, c *Call) {
+		if c.Int(arg) == command {
+			h(ctx, c)
+		} else if other != nil {
+			other(ctx, c)
+		}
+	}
+}
+
 // Serve handles calls until ctx ends, and returns when their handlers have. The goroutine that waits for the pipe
 // stays until the next call, or the end of the process.
 func (d *Desk) Serve(ctx context.Context) {

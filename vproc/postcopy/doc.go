@@ -15,7 +15,7 @@
 // from the reading of an event until it is noted. Service.mu is a leaf.
 //
 // Limits: Patience without a page; maxSpaces; maxAsked requests under way. The kernel does not order the events of
-// threads (see window), and does not tell of a new MADV_WIPEONFORK or guard. A core dump, and who reads
+// threads (see window), and does not tell of a new guard; see also WipeOnFork. A core dump, and who reads
 // proc_pid_mem(5), do not wait for a page. The file of a child is in nobody's keeping for a few system calls.
 //
 // It must never close a userfaultfd of a process that lacks pages and can run, or lend to any node but the target.
