@@ -1,6 +1,14 @@
 package usock
 
-import "slices"
+import (
+	"context"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
+)
 
 // The limits of a Backlog: datagrams and descriptors together, and bytes.
 const maxBacklogItems, maxBacklogBytes = 1024, 4 << 20
@@ -52,4 +60,34 @@ func (b *Backlog) Discard() int {
 		CloseAll(d.Files)
 	}
 	return len(held)
+}
+
+// Drain retries until all datagrams are sent or ctx ends. It returns the number that it had to discard.
+func (b *Backlog) Drain(ctx context.Context) int {
+	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
+		if b.Flush(); b.Empty() {
+			break
+		}
+	}
+	return b.Discard()
+}
+
+// Widen gives a socket a send buffer for a whole Backlog, or for the largest datagram. Only that buffer limits what
+// a receiver that is connected to the socket can be sent. It needs CAP_NET_ADMIN.
+func Widen(fd int) error {
+	return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, 4*maxBacklogBytes)
+}
+
+// Successor returns a socket that can send the Backlog of the datagram socket fd after that is closed. Receivers see
+// the same path as the sender, but the path does not lead to the successor. An abstract name is not kept.
+func Successor(fd int) (int, error) {
+	next, err := unix.Socket(unix.AF_UNIX, unix.SOCK_DGRAM|unix.SOCK_CLOEXEC, 0)
+	if name, _ := Names(fd); err == nil && name != "" && !Abstract(name) {
+		file, _ := Name(next, name) // the datagrams matter more than the name
+		_ = unix.Close(file)
+	}
+	if err == nil {
+		_ = Widen(next) // a smaller buffer only delays them
+	}
+	return next, err
 }

@@ -12,17 +12,19 @@
 // A service that runs on each node may have its fifo on the shared root. So a reader that sees its own node only gets
 // a seat for the writers of that node, instead of EBUSY.
 //
+// Data that is in flight when the last reader closes is kept for the next one (leftover.go).
+//
 // A seat is a file under /run, so it outlives the role. Links do not.
 //
 // # Goroutines and locks
 //
-// A fifo has one while it waits for readers to get through their open, and one for each link that waits for its end;
+// A fifo has one while it waits for readers to get through their open, and one for each link and each leftover;
 // run waits for them. fifo.dialing is held while a link is dialed. fifos.mu guards all else, comes after it, and is
 // held over no wait for a node, a link or CFS.
 //
 // # Limits
 //
-// maxFifos that are in use or have their seat here.
+// maxFifos that are in use or have their seat here; maxLeftover bytes.
 //
 // It must never open an end of a fifo for which there is no program: that would wake a partner, or end its file.
 package fifo

@@ -28,7 +28,7 @@ const (
 	kind = "fifo"
 	// The methods for other nodes; each takes a special.File and answers yes or no.
 	methodReader, methodReads = "ssi.ipc.Fifo/Reader", "ssi.ipc.Fifo/Reads"
-	methodFull                = "ssi.ipc.Fifo/Full"
+	methodFull, methodWrites  = "ssi.ipc.Fifo/Full", "ssi.ipc.Fifo/Writes"
 	// Seats without readers are given up whenever there are sweepFifos more than after the last time.
 	maxFifos, sweepFifos = 8192, 256
 	seatDir              = keeper.RunDir + "/fifos"
@@ -47,6 +47,7 @@ type fifos struct {
 	mu    sync.Mutex
 	table map[special.File]*fifo
 	swept int // how many were left
+	kept  int // bytes of all leftovers
 }
 
 // fifo is what this node knows of one.
@@ -55,11 +56,12 @@ type fifo struct {
 	name  string
 	users int // of this structure
 
-	seat     seat
-	readers  door
-	arrivals int                   // counts the readers
-	dialers  map[id.Node]bool      // that may have writers; nil: all
-	inlets   map[*relay.Link]*flow // from other nodes
+	seat      seat
+	readers   door
+	arrivals  int                   // counts the readers
+	dialers   map[id.Node]bool      // that may have writers; nil: all
+	inlets    map[*relay.Link]*flow // from other nodes
+	leftovers map[id.Node]*leftover
 
 	dialing chan struct{} // a lock
 	writers door
@@ -78,9 +80,9 @@ const (
 // flow is a link of a fifo.
 type flow struct {
 	*relay.Link
-	to   id.Node
-	over bool // it has been told to end
-	anew bool // a writer has come since it has last asked
+	to   id.Node // the other node
+	over bool    // it has been told to end
+	anew bool    // a writer has come since it has last asked
 }
 
 func (w *flow) ending() bool { return w.over || w.Ending() }
@@ -95,6 +97,7 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	h.Transport.Handle(methodReader, ics.Unary(s.hearOfReader))
 	h.Transport.Handle(methodReads, ics.Unary(s.reads))
 	h.Transport.Handle(methodFull, ics.Unary(s.full))
+	h.Transport.Handle(methodWrites, ics.Unary(writes))
 	h.API.Handle(special.MethodOpen, special.Serve(s.prepare))
 	return iod.Part{Name: "fifos", Run: s.run}
 }
@@ -122,7 +125,8 @@ func (s *fifos) get(file special.File) *fifo {
 	defer s.mu.Unlock()
 	f := s.table[file]
 	if f == nil {
-		f = &fifo{file: file, name: kind, inlets: map[*relay.Link]*flow{}, dialing: make(chan struct{}, 1)}
+		f = &fifo{file: file, name: kind, inlets: map[*relay.Link]*flow{}, dialing: make(chan struct{}, 1),
+			leftovers: map[id.Node]*leftover{}}
 		s.table[file] = f
 	}
 	f.users++
@@ -157,6 +161,9 @@ func (s *fifos) prepare(ctx context.Context, u special.Use) error {
 	s.mu.Lock()
 	f.name = u.Name
 	s.mu.Unlock()
+	if err := s.pruneLeftovers(ctx, f); err != nil {
+		return err
+	}
 	if u.Arg&unix.O_ACCMODE == unix.O_WRONLY {
 		return s.prepareWriter(ctx, f, newOpener(u), who)
 	}

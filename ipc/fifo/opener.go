@@ -133,9 +133,9 @@ func inodeAt(dir int, name string) (in inode, isFifo bool) {
 	return inode{x.Dev_major, x.Dev_minor, x.Ino}, err == nil && x.Mode&unix.S_IFMT == unix.S_IFIFO
 }
 
-// beingRead is the fifos that other processes have open to read.
-func beingRead() map[inode]bool {
-	read := map[inode]bool{}
+// openFifos returns the fifos that other processes have open for an access, S_IRUSR or S_IWUSR.
+func openFifos(access uint32) map[inode]bool {
+	open := map[inode]bool{}
 	pids, _ := proc.Numbers("/proc") // then vacate finds out by trying
 	for _, pid := range slices.DeleteFunc(pids, func(pid int) bool { return pid == os.Getpid() }) {
 		dir, err := os.Open("/proc/" + strconv.Itoa(pid) + "/fd")
@@ -148,10 +148,10 @@ func beingRead() map[inode]bool {
 			var link unix.Stat_t
 			in, is := inodeAt(int(dir.Fd()), fd)
 			if is && unix.Fstatat(int(dir.Fd()), fd, &link, unix.AT_SYMLINK_NOFOLLOW) == nil {
-				read[in] = read[in] || link.Mode&unix.S_IRUSR != 0
+				open[in] = open[in] || link.Mode&access != 0
 			}
 		}
 		_ = dir.Close()
 	}
-	return read
+	return open
 }

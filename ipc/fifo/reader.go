@@ -25,7 +25,7 @@ func (s *fifos) prepareReader(ctx context.Context, f *fifo, o opener) error {
 	s.leaveOwnSeat(f)
 	err := s.takeSeat(ctx, f, o)
 	if err == nil && s.seatOf(f) == theSeat {
-		err = s.callWriters(ctx, f)
+		err = errors.Join(s.callWriters(ctx, f), s.pruneLeftovers(ctx, f))
 	}
 	s.mu.Lock()
 	linked := len(f.inlets) > 0
@@ -170,13 +170,22 @@ func (s *fifos) openSink(f *fifo, from id.Node) (int, error) {
 }
 
 // admit is the relay.Dialer of the seat.
-func (s *fifos) admit(_ context.Context, c relay.Call) (relay.End, error) {
+func (s *fifos) admit(ctx context.Context, c relay.Call) (relay.End, error) {
 	f := s.get(special.File(c.Address))
 	defer s.put(f)
+	if err := s.pruneLeftovers(ctx, f); err != nil {
+		return relay.End{}, err
+	}
 	fd, err := s.openSink(f, c.From)
-	w := &flow{}
-	return relay.End{FD: fd,
-		// What the readers have left is for the next one, as long as the writer writes no more.
+	if err != nil {
+		return relay.End{}, err
+	}
+	w := &flow{to: c.From}
+	s.mu.Lock()
+	pending := s.takeLeftover(f, c.From)
+	s.mu.Unlock()
+	return relay.End{FD: fd, Pending: pending, Keep: func(l relay.Leftover) { s.keepLeftover(f, c.From, l) },
+		// What the readers have left is for the next one.
 		More: func(fd int) bool {
 			s.mu.Lock()
 			defer s.mu.Unlock()
@@ -193,7 +202,7 @@ func (s *fifos) admit(_ context.Context, c relay.Call) (relay.End, error) {
 				defer s.mu.Unlock()
 				delete(f.inlets, l)
 			})
-		}}, err
+		}}, nil
 }
 
 // reads tells a node that has a link whether there is a reader for one more writer.
@@ -232,10 +241,12 @@ func (s *fifos) vacate(all ...*fifo) {
 		}
 	}
 	s.mu.Unlock()
-	read := sync.OnceValue(beingRead)
+	read := sync.OnceValue(func() map[inode]bool { return openFifos(unix.S_IRUSR) })
 	for f, arrivals := range idle {
 		// The list misses a descriptor that is on its way to another process.
 		if in, known := inodeAt(unix.AT_FDCWD, string(f.file)); known && (read()[in] || f.touch() == nil) {
+			continue
+		} else if s.holdsData(f) {
 			continue
 		}
 		var inlets []*relay.Link

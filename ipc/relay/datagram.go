@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -13,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/retry"
+	"ssi/internal/sys"
 	"ssi/internal/usock"
 	"ssi/ipc/relay/relaypb"
 )
@@ -78,9 +80,10 @@ type proxy struct {
 	link   *Link
 	queued chan struct{} // wakes retryReplies
 
-	replying sync.Mutex // comes before mu and the locks of file
-	replies  usock.Backlog
-	voice    voice
+	replying  sync.Mutex // comes before mu and the locks of file
+	replies   usock.Backlog
+	voice     voice
+	successor int // sends the replies once the socket is closed; else -1
 
 	mu      sync.Mutex
 	senders recent[unix.Ucred] // that have a path
@@ -88,7 +91,7 @@ type proxy struct {
 
 func newProxy(l *Link, fd int) side {
 	_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED, 1) // it is a socket
-	return &proxy{file: l.relay.newFile(fd), link: l, queued: make(chan struct{}, 1)}
+	return &proxy{file: l.relay.newFile(fd), link: l, queued: make(chan struct{}, 1), successor: -1}
 }
 
 func (p *proxy) produce() error {
@@ -142,12 +145,14 @@ func (p *proxy) refuse() { p.close() }
 
 // senders is the far end.
 type senders struct {
-	link    *Link
-	unnamed *file
-	voice   voice
-	closed  context.Context
-	stop    context.CancelFunc
-	wg      sync.WaitGroup
+	link      *Link
+	unnamed   *file
+	voice     voice
+	closed    context.Context
+	stop      context.CancelFunc
+	accepting context.Context // ends when the program takes no more datagrams
+	refused   context.CancelFunc
+	wg        sync.WaitGroup
 
 	mu    sync.Mutex
 	named recent[*file]
@@ -156,20 +161,39 @@ type senders struct {
 func newSenders(l *Link, fd int) side {
 	s := &senders{link: l, unnamed: l.relay.newFile(fd)}
 	s.closed, s.stop = context.WithCancel(l.ctx)
+	s.accepting, s.refused = context.WithCancel(s.closed)
 	return s
 }
 
 // produce only waits for the end: the sockets of the senders have goroutines of their own.
 func (s *senders) produce() error {
-	for open := true; open && retry.Pause(s.closed, lookTime) == nil; {
-		s.unnamed.use(func(fd int) {
-			d, err := usock.Diagnose(fd)
-			open = err != nil || d.Peer != 0
-		})
+	for open := true; open && retry.Pause(s.accepting, lookTime) == nil; {
+		open = s.peerOpen()
+	}
+	for range retry.Until(s.closed, firstRetry, lastRetry) { // the program may have sent replies before it closed
+		s.mu.Lock()
+		named := slices.Collect(maps.Values(s.named.byName))
+		if s.mu.Unlock(); !slices.ContainsFunc(named, (*file).readable) {
+			break
+		}
 	}
 	s.close()
 	s.wg.Wait()
 	return nil
+}
+
+// peerOpen reports whether the program's socket is still open.
+func (s *senders) peerOpen() (open bool) {
+	s.unnamed.use(func(fd int) {
+		d, err := usock.Diagnose(fd)
+		open = err != nil || d.Peer != 0
+	})
+	return open
+}
+
+func (f *file) readable() (is bool) {
+	f.use(func(fd int) { is = sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0 })
+	return is
 }
 
 func (s *senders) deliver(data []byte, with *relaypb.Control) error {
@@ -182,13 +206,16 @@ func (s *senders) deliver(data []byte, with *relaypb.Control) error {
 	if err == nil {
 		s.voice.become(with.GetSender())
 		err = f.write(func(fd int) error {
+			// Sending to a closed peer would discard its unread replies (unix_dgram_disconnected).
+			if f != s.unnamed && sys.Events(fd, unix.POLLIN) != 0 && !s.peerOpen() {
+				return unix.ECONNREFUSED
+			}
 			_, err := s.voice.send(fd, data, files, "")
 			return err
 		})
 	}
 	if err != nil { // the next sender dials again, and learns why
-		s.close()
-		return unix.EPIPE
+		s.refused() // produce ends the link when the replies have left
 	}
 	return nil
 }

@@ -135,8 +135,16 @@ func (l *Link) abort(cause error) {
 }
 
 func (l *Link) finish() {
+	if p, is := l.joined().(*pipe); is {
+		p.handOver()
+	}
+	if p, is := l.joined().(*proxy); is { // its name is free, but it counts as a link while it has replies
+		close(l.done)
+		p.linger()
+	} else {
+		defer close(l.done)
+	}
 	l.relay.forget(l)
-	close(l.done)
 }
 
 // run serves a link that has its side, to the end. Each node ends its half of the stream, and reads to the end of the
@@ -173,7 +181,14 @@ func (l *Link) fail(err error) {
 // consume passes on what the other node sends, to the end of the stream.
 func (l *Link) consume() error {
 	var with *relaypb.Control
-	for deaf := false; ; {
+	p, isPipe := l.side.(*pipe)
+	deaf := isPipe && p.replay() != nil
+	if deaf {
+		if err := l.tellDeaf(); err != nil {
+			return err
+		}
+	}
+	for {
 		kind, body, err := l.frames.next()
 		switch {
 		case l.closed.Load() && errors.Is(err, io.EOF):
@@ -188,6 +203,8 @@ func (l *Link) consume() error {
 			if with, deaf = nil, errors.Is(err, unix.EPIPE); deaf {
 				err = l.tellDeaf()
 			}
+		case kind == frameData && isPipe:
+			p.spill(body)
 		case kind == frameEnd:
 			l.side.end()
 		case kind == frameClosed:

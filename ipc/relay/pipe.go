@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"os"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -19,6 +20,11 @@ type pipe struct {
 	link  *Link
 	reads bool
 	more  func(fd int) bool
+
+	pending [][]byte // see End
+	keep    func(Leftover)
+	closing sync.Once
+	left    Leftover
 }
 
 func newPipe(l *Link, e End) side {
@@ -27,7 +33,8 @@ func newPipe(l *Link, e End) side {
 		e.More = func(int) bool { return false }
 	}
 	_ = unix.SetNonblock(e.FD, true)
-	return &pipe{file: l.relay.newFile(e.FD), link: l, reads: flags&unix.O_ACCMODE == unix.O_RDONLY, more: e.More}
+	return &pipe{file: l.relay.newFile(e.FD), link: l, reads: flags&unix.O_ACCMODE == unix.O_RDONLY, more: e.More,
+		pending: e.Pending, keep: e.Keep, left: Leftover{FD: -1}}
 }
 
 func (p *pipe) produce() error {
@@ -99,6 +106,7 @@ func (p *pipe) deliver(data []byte, _ *relaypb.Control) error {
 	})
 	if errors.Is(err, unix.EPIPE) || errors.Is(err, os.ErrClosed) {
 		p.close()
+		p.spill(data)
 		return unix.EPIPE
 	}
 	return err

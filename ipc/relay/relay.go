@@ -55,6 +55,10 @@ type End struct {
 	// More, if set, is asked when a pipe has no reader, or is empty and has no writer; it says whether to go on. In
 	// the second case it is asked again at once, so it should wait a moment.
 	More func(fd int) bool
+	// Pending is written to a pipe before anything that the link carries.
+	Pending [][]byte
+	// Keep, if set, is given the Leftover of a link whose pipe has lost its readers, before Done is closed.
+	Keep func(Leftover)
 	// Joined, if set, is told of the link before that runs. It is not if there is none.
 	Joined func(*Link)
 }

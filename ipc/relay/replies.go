@@ -53,7 +53,10 @@ func (p *proxy) reply(data []byte, files []int, with *relaypb.Control) bool {
 	}
 	var err error
 	p.voice.become(with.GetSender())
-	p.use(func(fd int) { _, err = p.voice.send(fd, data, files, to) })
+	send := func(fd int) { _, err = p.voice.send(fd, data, files, to) }
+	if !p.use(send) && p.successor >= 0 {
+		send(p.successor)
+	}
 	return !errors.Is(err, unix.EAGAIN)
 }
 
@@ -69,15 +72,34 @@ func (p *proxy) flushUntil(done func() bool) {
 	}
 }
 
-// close discards the queued replies: senders learn that the far socket is closed only when the proxy is.
+// close closes the socket, by which senders learn that the far one is closed. Queued replies are left for linger.
 func (p *proxy) close() {
 	p.replying.Lock()
 	defer p.replying.Unlock()
-	p.replies.Flush()
-	p.file.close()
-	if n := p.replies.Discard(); n > 0 {
-		_ = p.link.lose(refusal{fmt.Errorf("the socket was closed before there was room for %d of its replies", n)})
+	if !p.replies.Empty() {
+		p.use(func(fd int) {
+			_ = usock.Widen(fd) // receivers that are connected to it accept no other sender
+			var err error
+			if p.successor, err = usock.Successor(fd); err != nil {
+				_ = p.link.lose(refusal{fmt.Errorf("keep the replies of a closed socket: %w", err)})
+			}
+		})
+		p.replies.Flush()
 	}
+	p.file.close()
+}
+
+// linger sends the replies that are still queued when the link has ended.
+func (p *proxy) linger() {
+	p.close()
+	p.replying.Lock()
+	left := p.replies
+	p.replies = usock.Backlog{}
+	p.replying.Unlock()
+	if n := left.Drain(p.link.relay.ctx); n > 0 {
+		_ = p.link.lose(refusal{fmt.Errorf("iod ends before there is room for %d replies", n)})
+	}
+	_ = unix.Close(p.successor)
 }
 
 // retryReplies sends queued replies until stop is closed.
@@ -85,7 +107,7 @@ func (p *proxy) retryReplies(stop <-chan struct{}) {
 	for {
 		select {
 		case <-p.queued:
-			p.flushUntil(p.replies.Empty)
+			p.flushUntil(func() bool { return p.replies.Empty() || p.closed.Load() })
 		case <-stop:
 			return
 		}

@@ -269,6 +269,37 @@ def replies_wait_for_room():
 
 
 @apart
+def replies_outlive_their_sender():
+    for moved in False, True:
+        server, path = Agent(b.node if moved else a.node), f"'{directory}/outlive{moved}'"
+        server.do(f"l = bound({path}, SOCK_DGRAM)")
+        if moved:
+            server.move(a.node)
+        count = b("int(open('/proc/sys/net/unix/max_dgram_qlen').read())") + 5
+        b.do(f"s, tied = bound('', SOCK_DGRAM), bound('', SOCK_DGRAM); s.sendto(b'', {path}); tied.connect({path}); tied.send(b'')")
+        server.do(f"s, tied = l.recvfrom(9)[1], l.recvfrom(9)[1]\nfor n in range({count}): l.sendto(b'%d' % n, s)\n"
+                  "for n in range(20): l.sendto(bytes(60000), tied)\nl.close()")
+        b.says(f"until_error(lambda: connected({path}, SOCK_DGRAM))", "ECONNREFUSED")
+        b.says(f"[s.recvfrom(9) for _ in range({count})]", [(b"%d" % n, path[1:-1]) for n in range(count)])
+        b.says("[len(tied.recv(1 << 16)) for _ in range(20)]", [60000] * 20)
+
+
+@apart
+def long_messages_after_a_move():
+    server = Agent(a.node)
+    server.do(f"name = '{directory}/long_messages_after_a_move'; l = bound(name, SOCK_SEQPACKET); d = bound(name + '.d', SOCK_DGRAM)")
+    a.do("s, d = connected(name, SOCK_SEQPACKET), bound('', SOCK_DGRAM); d.connect(name + '.d')")
+    server.do("s = l.accept()[0]")
+    server.move(b.node)
+    for agent in a, server:
+        agent.do("for x in s, d: x.setsockopt(SOL_SOCKET, 32, 2 << 20)")  # SO_SNDBUFFORCE
+    for size in (256 << 10) - 8, 256 << 10, 512 << 10, 1100000, 0:
+        a.do(f"data = os.urandom({size}); s.send(data); d.send(data)")
+        server.do("s.send(s.recv(2 << 20)); d.sendto(*d.recvfrom(2 << 20))")
+        a.says("s.recv(2 << 20) == data, d.recv(2 << 20) == data", (True, True))
+
+
+@apart
 def descriptors_after_a_move():
     server = Agent(a.node)
     server.do(f"name = '{directory}/descriptors_after_a_move'; l = bound(name); d = bound(name + '.d', SOCK_DGRAM)")
@@ -343,6 +374,31 @@ def fifo_readers_come_and_go():
         b.do("os.write(w, b'3')")
         reader.says("os.read(r, 9), os.close(r)", (b"3", None))
     b.says("until_error(lambda: os.write(w, b'x'))", "EPIPE")
+
+
+@case
+def fifo_keeps_what_was_written():
+    """Every successful write reaches a reader while the writer stays, and none after it has closed."""
+    a.do("os.mkfifo(name); r = os.open(name, os.O_RDONLY | os.O_NONBLOCK); os.set_blocking(r, True); got = b''")
+    b.do("w = os.open(name, os.O_WRONLY); n = 0\ndef write():\n global n; os.write(w, b'%3999d\\n' % n); n += 1")
+
+    def read_once():
+        b.start("while True: write()")
+        a.do("got += os.read(r, 10); os.close(r)")
+        b.ends("EPIPE")
+
+    for _ in range(3):
+        read_once()
+        if c.node != a.node:
+            c.says("os.open(name, os.O_RDONLY)", "EBUSY")
+        a.do("r = os.open(name, os.O_RDONLY)")
+    count = b("os.close(w)\nn")
+    a.says(f"list(map(int, (got + rest(r)).split())) == list(range({count}))", True)
+    b.do("w = os.open(name, os.O_WRONLY)")
+    read_once()
+    b.blocks("os.close(w); w = os.open(name, os.O_WRONLY); os.write(w, b'new'); os.close(w)", PARTNER)
+    a.says("r = os.open(name, os.O_RDONLY)\nrest(r), os.close(r)", (b"new", None))
+    b.ends(None)
 
 
 @apart

@@ -2,6 +2,7 @@ package steer
 
 import (
 	"cmp"
+	"encoding/binary"
 	"errors"
 	"slices"
 	"strings"
@@ -24,54 +25,108 @@ type proxy struct {
 	sender, alias string
 }
 
+// The long form of a message is padded to at least longSize bytes, and ends with its real length. Older nodes would
+// silently truncate a message between maxMessage and longSize; a longer one makes them close the channel.
+const longSize = 2 * maxMessage
+
 func addressed(name string, data []byte) []byte {
-	return slices.Concat([]byte{byte(len(name))}, []byte(name), data)
+	message := slices.Concat([]byte{byte(len(name))}, []byte(name), data)
+	if size := len(message); size > maxMessage {
+		message = append(message, make([]byte, max(0, longSize-size))...)
+		return binary.BigEndian.AppendUint32(message, uint32(size))
+	}
+	return message
 }
 
 func addressOf(message []byte) (name string, data []byte) {
+	if end := len(message) - lengthSize; end >= longSize {
+		message = message[:min(end, int(binary.BigEndian.Uint32(message[end:])))]
+	}
 	if len(message) == 0 || int(message[0]) >= len(message) {
 		return "", nil
 	}
 	return string(message[1 : 1+message[0]]), message[1+message[0]:]
 }
 
-// receiveDatagram reads one that a channel can carry, or nothing. Longer ones are lost. Where refuseRights has no
-// effect, a datagram arrives without its descriptors.
+// nextSize returns the size of the next message of a socket, or EAGAIN.
+func nextSize(fd int) (int, error) {
+	size, _, err := unix.Recvfrom(fd, nil, unix.MSG_DONTWAIT|unix.MSG_PEEK|unix.MSG_TRUNC)
+	return size, err
+}
+
+// receiveDatagram reads one, into room if it fits. Where refuseRights has no effect, it arrives without its descriptors.
 func receiveDatagram(fd int, room []byte) (m usock.Message, ok bool) {
-	const longestName = 128
-	for {
-		m, size, err := usock.Receive(fd, room[:maxMessage-longestName], 0)
-		if usock.CloseAll(m.Files); err != nil || size == len(m.Data) {
-			return m, err == nil
-		}
+	size, err := nextSize(fd)
+	if err != nil {
+		return m, false
+	} else if size > len(room) {
+		room = make([]byte, size)
 	}
+	m, size, err = usock.Receive(fd, room, 0)
+	usock.CloseAll(m.Files)
+	return m, err == nil && size == len(m.Data)
 }
 
 // receiveMessage reads one from a channel; nil: there is none.
 func receiveMessage(channel int, room []byte) []byte {
-	if n, _, _ := unix.Recvfrom(channel, room, unix.MSG_DONTWAIT); n > 0 {
-		return slices.Clone(room[:n])
+	if m, ok := receiveDatagram(channel, room); ok && len(m.Data) > 0 {
+		return slices.Clone(m.Data)
 	}
 	return nil
 }
 
+// send is sendmsg(2) without waiting. It enlarges the send buffer for a long message.
+func send(fd int, message []byte, to unix.Sockaddr) (int, error) {
+	const flags = unix.MSG_DONTWAIT | unix.MSG_NOSIGNAL
+	n, err := unix.SendmsgN(fd, message, nil, to, flags)
+	if errors.Is(err, unix.EMSGSIZE) && sys.OnThread(func() error { // this thread may have the rights of a user
+		return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, len(message))
+	}) == nil {
+		return unix.SendmsgN(fd, message, nil, to, flags)
+	}
+	return n, err
+}
+
 // sent reports whether a message has gone, or is never going to.
 func sent(fd int, message []byte, to unix.Sockaddr) bool {
-	return !errors.Is(unix.Sendto(fd, message, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, to), unix.EAGAIN)
+	_, err := send(fd, message, to)
+	return !errors.Is(err, unix.EAGAIN)
+}
+
+// serveDatagrams serves the real socket, and then sends the answers that its process has left. It sends as the user,
+// who may not write to all sockets.
+func (s *Steering) serveDatagrams(kept, channel int, user sys.Credentials) error {
+	var answers usock.Backlog
+	err := sys.As(user, func() error { passDatagrams(kept, channel, &answers); return nil })
+	if err != nil || answers.Empty() {
+		return err
+	}
+	_ = usock.Widen(kept) // receivers that are connected to it accept no other sender
+	next, err := usock.Successor(kept)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(next) }()
+	return sys.As(user, func() error {
+		answers.Flush()
+		err := unix.Dup3(next, kept, unix.O_CLOEXEC) // this closes the real socket
+		answers.Drain(s.ctx)
+		return err
+	})
 }
 
 // passDatagrams serves the real socket until the channel ends.
-func passDatagrams(kept, channel int) {
+func passDatagrams(kept, channel int, answers *usock.Backlog) {
 	defer refuseRights(kept)()
 	var question []byte
-	var answers usock.Backlog
+	ending := false // what the channel still holds is bounded by its buffer
 	for room := make([]byte, maxMessage); ; {
 		if question == nil {
 			if m, ok := receiveDatagram(kept, room); ok {
 				question = addressed(m.From, m.Data)
 			}
 		}
-		if answers.Flush(); !answers.Full() {
+		if answers.Flush(); !answers.Full() || ending {
 			if to, data := addressOf(receiveMessage(channel, room)); to != "" {
 				answers.Add(usock.Outgoing{To: to, Size: len(data),
 					Send: func() bool { return sent(kept, data, &unix.SockaddrUnix{Name: to}) }})
@@ -90,8 +145,8 @@ func passDatagrams(kept, channel int) {
 		} else {
 			files[0].Events |= unix.POLLOUT
 		}
-		if _, _ = unix.Poll(files, limit); files[0].Revents&unix.POLLRDHUP != 0 &&
-			(answers.Full() || sys.Unread(channel) == 0) {
+		_, _ = unix.Poll(files, limit)
+		if ending = files[0].Revents&unix.POLLRDHUP != 0; ending && sys.Unread(channel) == 0 {
 			return
 		}
 	}
@@ -150,6 +205,17 @@ func (f *forwarder) sendAnswers() {
 	}
 }
 
+// flushAnswers sends all that a process has answered before it closed the socket, unless the channel ends first.
+func (f *forwarder) flushAnswers(room []byte) {
+	f.takeAnswers(room)
+	for f.sendAnswers(); len(f.Answers) > 0; f.sendAnswers() {
+		files := []unix.PollFd{{Fd: int32(f.alarm), Events: unix.POLLIN}, {Fd: int32(f.channel), Events: unix.POLLOUT}}
+		if _, _ = unix.Poll(files, -1); files[0].Revents != 0 {
+			return
+		}
+	}
+}
+
 // forwardDatagrams passes on what it can, and waits.
 func (f *forwarder) forwardDatagrams(room []byte) verdict {
 	if len(f.Unread) == 0 {
@@ -162,14 +228,12 @@ func (f *forwarder) forwardDatagrams(room []byte) verdict {
 		sender, data := addressOf(f.Unread[0])
 		fd, err := f.proxyOf(sender)
 		if err == nil {
-			err = unix.Sendto(fd, data, unix.MSG_DONTWAIT, nil)
+			_, err = send(fd, data, nil)
 		}
 		if errors.Is(err, unix.EAGAIN) {
 			channel, full = 0, fd
 			break
 		} else if errors.Is(err, unix.ECONNREFUSED) {
-			f.takeAnswers(room)
-			f.sendAnswers()
 			return end
 		}
 	}

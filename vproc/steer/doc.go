@@ -28,8 +28,8 @@
 // Close waits for all. Locks: Steering.mu, which guards all tables, then tunnel.mu. Neither is held while anything
 // waits for another node.
 //
-// Limits: maxRoutes flows of an owner, maxRelays relays, maxQueued bytes in each queue, maxMessage bytes a
-// message, maxProxies senders of datagrams that can be answered. ICMP is not passed on.
+// Limits: maxRoutes flows of an owner, maxRelays relays, maxQueued bytes in each queue,
+// maxProxies senders of datagrams that can be answered. ICMP is not passed on.
 //
 // It must never let two sockets answer for one connection, or send a packet for a socket that is not its guest's.
 package steer

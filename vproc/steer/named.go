@@ -110,11 +110,11 @@ func (d *Departure) keepNamed(fd int, onCFS bool) ([]byte, error) {
 	return d.take(channel[1], true, false, &File{Named: named})
 }
 
-// serveNamed serves the real socket until the channel ends. Datagrams go as the user's, who may not write to all.
+// serveNamed serves the real socket until the channel ends.
 func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credentials) {
 	if named.Type != unix.SOCK_DGRAM {
 		s.passConnections(&left{listener: kept, channel: channel, file: named.Follows.GetFile()})
-	} else if err := sys.As(user, func() error { passDatagrams(kept, channel); return nil }); err != nil {
+	} else if err := s.serveDatagrams(kept, channel, user); err != nil {
 		s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", err)
 	}
 }
@@ -228,6 +228,7 @@ func (s *Steering) startForwarder(f *forwarder) {
 			}
 		}
 		if v == end {
+			f.flushAnswers(room)
 			s.mu.Lock()
 			delete(s.forwarders, f.inode)
 			f.close()

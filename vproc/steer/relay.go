@@ -15,7 +15,7 @@ import (
 const (
 	// maxRelays is how many a node has; each takes a thread.
 	maxRelays = 1024
-	// maxMessage is the bytes of the longest one that a relay carries.
+	// maxMessage is the usual size of a buffer. A longer message gets a larger one.
 	maxMessage = 256 << 10
 	// lengthSize is the bytes of the length that is before each message.
 	lengthSize = 4
@@ -253,7 +253,7 @@ func (r *relay) writeNear() bool {
 	if r.kind == 0 {
 		n, err = unix.Write(r.near, piece)
 	} else {
-		n, err = unix.SendmsgN(r.near, piece, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
+		n, err = send(r.near, piece, nil)
 	}
 	switch {
 	case errors.Is(err, unix.EAGAIN):
@@ -282,14 +282,16 @@ func (r *relay) readNear() bool {
 	case unix.SOCK_STREAM:
 		n, _, flags, _, err = unix.Recvmsg(r.near, r.out.room(chunk), nil, unix.MSG_DONTWAIT)
 	default:
-		room := r.out.room(lengthSize + maxMessage)[lengthSize:]
-		n, _, flags, _, err = unix.Recvmsg(r.near, room, nil, unix.MSG_DONTWAIT)
+		if n, err = nextSize(r.near); err == nil {
+			room := r.out.room(lengthSize + max(n, maxMessage))[lengthSize:]
+			n, _, flags, _, err = unix.Recvmsg(r.near, room, nil, unix.MSG_DONTWAIT)
+		}
 	}
 	switch {
 	case errors.Is(err, unix.EAGAIN):
 		return false
 	case flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0:
-		r.failure = fmt.Errorf("a descriptor was sent through it, or a message of more than %d bytes", maxMessage)
+		r.failure = errors.New("a descriptor was sent through it, or a long message while two processes read it")
 		fallthrough
 	case err != nil, n == 0 && (r.kind == 0 || !r.messages() || sys.Events(r.near, unix.POLLRDHUP) != 0):
 		r.out.ended = true

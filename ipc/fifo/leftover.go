@@ -1,0 +1,150 @@
+package fifo
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+	"google.golang.org/protobuf/types/known/wrapperspb"
+
+	"ssi/cluster/iod"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/ipc/relay"
+)
+
+// A fifo keeps its data for the next reader as long as a writer has it open. When the last reader closes, the links have
+// to end, so that remote writers get EPIPE. The readers' node keeps what these links have not delivered, and the next
+// link from the same node delivers it first. It is discarded when that node has no writer left.
+
+const (
+	// maxLeftover is how many bytes a node keeps for all fifos; each write counts writeCost more.
+	maxLeftover, writeCost = 128 << 20, 32
+	// askTime limits a question to a writers' node that no open waits for, and the pause between two.
+	askTime = 5 * time.Second
+)
+
+// leftover is the undelivered data of one node's writers.
+type leftover struct {
+	relay.Leftover
+	size int
+	lost bool // it exceeded maxLeftover; readers get ENOBUFS until the writers have closed
+}
+
+// keepLeftover is End.Keep for a link from a node.
+func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
+	l := &leftover{Leftover: left}
+	for _, data := range l.Data {
+		l.size += len(data) + writeCost
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f.seat != theSeat || f.leftovers[from] != nil {
+		_ = unix.Close(l.FD)
+		return
+	}
+	if s.kept+l.size > maxLeftover {
+		l.Data, l.size, l.lost = nil, 0, true
+	}
+	f.leftovers[from], s.kept = l, s.kept+l.size
+	s.start(f, func() { s.watchLeftover(f, from, l) })
+}
+
+// watchLeftover discards a leftover when its writers have closed. It also calls them for a reader whose open has
+// overlapped the end of their link. Failed requests are repeated.
+func (s *fifos) watchLeftover(f *fifo, from id.Node, l *leftover) {
+	for range retry.Until(s.ctx, 10*time.Millisecond, askTime) {
+		s.mu.Lock()
+		current := f.leftovers[from] == l
+		hasReader := current && sys.Events(l.FD, 0)&unix.POLLERR == 0
+		if s.mu.Unlock(); !current {
+			return
+		}
+		if hasReader && s.dialed(f, from) {
+			_ = s.callWriters(s.ctx, f)
+		}
+		_ = s.pruneLeftovers(s.ctx, f)
+	}
+}
+
+// takeLeftover removes the leftover of a node and returns its writes. It is called with mu.
+func (s *fifos) takeLeftover(f *fifo, from id.Node) (data [][]byte) {
+	if l := f.leftovers[from]; l != nil {
+		delete(f.leftovers, from)
+		_ = unix.Close(l.FD)
+		data, l.Data, s.kept = l.Data, nil, s.kept-l.size
+	}
+	return data
+}
+
+// pruneLeftovers precedes each open. It discards the leftovers whose writers have closed: they are not for later users.
+func (s *fifos) pruneLeftovers(ctx context.Context, f *fifo) error {
+	for _, w := range s.inletsOf(f) {
+		if _, open := w.Unread(); !open {
+			if err := await(ctx, w); err != nil {
+				return err
+			}
+		}
+	}
+	s.mu.Lock()
+	all := maps.Clone(f.leftovers)
+	s.mu.Unlock()
+	for n, l := range all {
+		writes, err := s.writesOn(ctx, f, n)
+		if err != nil {
+			return err
+		} else if writes && l.lost {
+			return unix.ENOBUFS
+		}
+		s.mu.Lock()
+		if !writes && f.leftovers[n] == l {
+			s.takeLeftover(f, n)
+		}
+		s.mu.Unlock()
+	}
+	return nil
+}
+
+func (s *fifos) inletsOf(f *fifo) []*flow {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(f.inlets))
+}
+
+// holdsData reports whether a fifo without readers may have data here that a reader on another node would miss.
+func (s *fifos) holdsData(f *fifo) bool {
+	ctx, cancel := context.WithTimeout(s.ctx, askTime)
+	defer cancel()
+	for _, w := range s.inletsOf(f) {
+		if n, _ := w.Unread(); n > 0 {
+			if writes, err := s.writesOn(ctx, f, w.to); writes || err != nil {
+				return true
+			}
+		}
+	}
+	err := s.pruneLeftovers(ctx, f)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return err != nil || len(f.leftovers) > 0
+}
+
+// writesOn reports whether a process of a node has a fifo open for writing.
+func (s *fifos) writesOn(ctx context.Context, f *fifo, n id.Node) (bool, error) {
+	var is wrapperspb.BoolValue
+	err := s.host.Call(ctx, n, methodWrites, wrapperspb.String(string(f.file)), &is)
+	if errors.Is(err, iod.ErrGone) || errno.Is(err, errno.NotFound) { // the node is dead, or older
+		return false, nil
+	}
+	return is.Value, err
+}
+
+// writes serves writesOn.
+func writes(_ context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
+	in, known := inodeAt(unix.AT_FDCWD, file.GetValue())
+	return wrapperspb.Bool(known && openFifos(unix.S_IWUSR)[in]), nil
+}

@@ -1,0 +1,68 @@
+package relay
+
+import (
+	"errors"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+)
+
+// Leftover is what a link has not delivered because its pipe had no reader. The other node stops sending when it learns
+// of that, so the size is bounded by the buffers of the connection and End.Pending.
+type Leftover struct {
+	FD   int      // a writing end, which preserves the unread bytes in the pipe
+	Data [][]byte // the writes that follow these bytes
+}
+
+// close closes the pipe, but preserves unread bytes if it has no reader and the remote writers have not closed.
+func (p *pipe) close() {
+	p.closing.Do(func() {
+		if p.keep != nil && !p.link.closed.Load() {
+			p.use(func(fd int) {
+				if sys.Events(fd, 0)&unix.POLLERR != 0 {
+					p.left.FD, _ = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) // -1 on failure
+				}
+			})
+		}
+		p.file.close()
+	})
+}
+
+// spill adds a write to the Leftover.
+func (p *pipe) spill(data []byte) {
+	if p.keep != nil {
+		p.left.Data = append(p.left.Data, slices.Clone(data))
+	}
+}
+
+// replay writes End.Pending. Like deliver, it fails with EPIPE if the readers have closed.
+func (p *pipe) replay() (err error) {
+	for _, data := range p.pending {
+		if err = p.deliver(data, nil); err != nil && !errors.Is(err, unix.EPIPE) {
+			break
+		}
+	}
+	p.pending = nil
+	return err
+}
+
+// handOver passes the Leftover of a link that has ended to End.Keep, unless it is empty.
+func (p *pipe) handOver() {
+	if p.close(); p.left.FD < 0 {
+		return
+	} else if len(p.left.Data) > 0 || sys.Unread(p.left.FD) > 0 {
+		p.keep(p.left)
+	} else {
+		_ = unix.Close(p.left.FD)
+	}
+}
+
+// Unread returns the number of bytes in the pipe at the end of a link, and whether the link still has that pipe open.
+func (l *Link) Unread() (n int, open bool) {
+	if p, is := l.joined().(*pipe); is {
+		open = p.use(func(fd int) { n = sys.Unread(fd) })
+	}
+	return n, open
+}
