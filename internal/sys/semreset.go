@@ -17,7 +17,7 @@ func OwnSemop(set int, operations []byte) error {
 }
 
 // ResetDuring calls f on the calling thread, and returns those of watch whose semaphores SETVAL or SETALL has set
-// meanwhile. These commands clear the adjustments of all threads (semctl(2)), so another thread holds one as a sentinel.
+// meanwhile. These commands clear the adjustments of all threads (semctl(2)), so a new thread holds one as a sentinel.
 // The sentinel is negative: if this process is killed, it does not release a semaphore that is held.
 func ResetDuring(watch []Adjustment, f func() error) (reset []Adjustment, _ error) {
 	ready, finished, result := make(chan struct{}), make(chan struct{}), make(chan error, 1)

@@ -130,3 +130,9 @@ func CloseAll(fds []int) {
 		_ = unix.Close(fd)
 	}
 }
+
+// NextSize returns the size of the next message of a socket, or EAGAIN.
+func NextSize(fd int) (int, error) {
+	size, _, err := unix.Recvfrom(fd, nil, unix.MSG_DONTWAIT|unix.MSG_PEEK|unix.MSG_TRUNC)
+	return size, err
+}

@@ -18,7 +18,7 @@ import (
 	"ssi/ipc/relay"
 )
 
-// A fifo keeps its data for the next reader as long as a writer has it open. When the last reader closes, the links have
+// A fifo keeps its data for the next reader while a writer has it open. When the last reader closes, the links have
 // to end, so that remote writers get EPIPE. The readers' node keeps what these links have not delivered, and the next
 // link from the same node delivers it first. It is discarded when that node has no writer left.
 
@@ -82,7 +82,7 @@ func (s *fifos) takeLeftover(f *fifo, from id.Node) (data [][]byte) {
 	return data
 }
 
-// pruneLeftovers precedes each open. It discards the leftovers whose writers have closed: they are not for later users.
+// pruneLeftovers precedes each open. It discards the leftovers whose writers have closed: later users get none.
 func (s *fifos) pruneLeftovers(ctx context.Context, f *fifo) error {
 	for _, w := range s.inletsOf(f) {
 		if _, open := w.Unread(); !open {

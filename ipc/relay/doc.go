@@ -26,7 +26,7 @@
 //
 // # Limits
 //
-// maxLinks links and descriptors on their way, maxMessage bytes a message, maxSenders senders of datagrams that can be
+// maxLinks links and descriptors on their way, maxDatagram bytes a message, maxSenders senders of datagrams that can be
 // answered, dialTime for an answer.
 //
 // It must never drop a descriptor or a part of a stream and go on, nor let a program take the role for its peer.

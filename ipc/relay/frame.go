@@ -20,6 +20,8 @@ const (
 
 	headerSize = 4
 	maxMessage = 1 << 20
+	// maxDatagram is more than the kernel can allocate for one. Older nodes end the link beyond maxMessage.
+	maxDatagram = 5 << 20
 	// chunk is how much of a stream or a pipe is read at once, and smallSize what takes no buffer of the pool.
 	chunk, smallSize = 256 << 10, 4 << 10
 )
@@ -83,8 +85,12 @@ func (f *frames) next() (kind byte, body []byte, err error) {
 
 func (f *frames) take(size int) (b []byte, err error) {
 	switch {
-	case size > maxMessage:
+	case size > maxDatagram:
 		return nil, fmt.Errorf("a frame of %d bytes", size)
+	case size > maxMessage:
+		b = make([]byte, size)
+		_, err = io.ReadFull(f.in, b)
+		return b, err
 	case size > smallSize:
 		f.taken = f.pool.get()
 		_, err = io.ReadFull(f.in, f.taken[:size])

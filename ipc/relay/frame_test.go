@@ -12,7 +12,7 @@ func FuzzFrames(f *testing.F) {
 	f.Add(append(appendHeader(nil, frameData, 2), "ab"...))
 	f.Add(append(appendHeader(nil, frameData, smallSize+1), make([]byte, smallSize+1)...))
 	f.Add(appendHeader(nil, frameData, 1))
-	f.Add(appendHeader(nil, frameData, maxMessage+1))
+	f.Add(appendHeader(nil, frameData, maxDatagram+1))
 	f.Add([]byte{frameEnd, 0})
 	var pool buffers
 	f.Fuzz(func(t *testing.T, sent []byte) {

@@ -230,7 +230,7 @@ func (l *Link) send(frames []byte) error {
 }
 
 // sendData sends the size bytes of b that follow the room for a header.
-func (l *Link) sendData(b *buffer, size int, with *relaypb.Control) error {
+func (l *Link) sendData(b []byte, size int, with *relaypb.Control) error {
 	appendHeader(b[:0], frameData, size)
 	if with == nil {
 		return l.send(b[:headerSize+size])

@@ -45,6 +45,7 @@ func newSocket(l *Link, e End, kind int) side {
 type received struct {
 	heard
 	buffer *buffer
+	frame  []byte // the buffer, or a larger one for a long message
 	size   int
 	from   string
 }
@@ -68,21 +69,27 @@ func (l *Link) receive(f *file, stream bool, oob []byte) (m received, err error)
 
 func (m *received) read(fd int, stream bool, oob []byte) (err error) {
 	limit := maxMessage
+	m.frame = m.buffer[:]
 	if stream && oob != nil {
 		if limit, err = usock.Plain(fd, m.buffer[:chunk]); err != nil {
 			return err
 		}
 	} else if stream {
 		limit = chunk
+	} else if size, err := usock.NextSize(fd); err != nil {
+		return err
+	} else if size > limit {
+		limit = min(size, maxDatagram)
+		m.frame = make([]byte, headerSize+limit)
 	}
-	size, oobn, flags, from, err := unix.Recvmsg(fd, m.buffer[headerSize:][:limit], oob,
+	size, oobn, flags, from, err := unix.Recvmsg(fd, m.frame[headerSize:][:limit], oob,
 		unix.MSG_DONTWAIT|unix.MSG_CMSG_CLOEXEC)
 	if err != nil {
 		return err
 	}
 	m.heard, m.size, m.from = hear(oob[:oobn]), size, usock.NameOf(from)
 	if flags&unix.MSG_TRUNC != 0 {
-		return refusal{fmt.Errorf("a message has more than %d bytes", maxMessage)}
+		return refusal{fmt.Errorf("a message has more than %d bytes", limit)}
 	} else if flags&unix.MSG_CTRUNC != 0 {
 		return refusal{errors.New("there is no room for the descriptors that are sent")}
 	}
@@ -101,7 +108,7 @@ func (l *Link) forward(m received, with *relaypb.Control) (err error) {
 				m.sender.Pid, err)}
 		}
 	}
-	return l.sendData(m.buffer, m.size, with)
+	return l.sendData(m.frame, m.size, with)
 }
 
 func (s *socket) produce() error {

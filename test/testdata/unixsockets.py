@@ -219,6 +219,8 @@ def datagrams():
     c.start("s = connected(name, SOCK_DGRAM)\nfor n in range(2000): s.send(b'%d' % n)\nNone")
     a.says("all(l.recv(9) == b'%d' % n for n in range(2000))", True)
     c.ends(None)
+    c.do("s.setsockopt(SOL_SOCKET, 32, 2 << 20); s.send(b'x' * 1100000)")  # SO_SNDBUFFORCE
+    a.says("l.recv(2 << 20).count(b'x')", 1100000)
     a.do("l.close()")
     b.says("until_error(lambda: unix(SOCK_DGRAM).sendto(b'x', name))", "ECONNREFUSED")
 

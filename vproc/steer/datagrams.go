@@ -48,15 +48,9 @@ func addressOf(message []byte) (name string, data []byte) {
 	return string(message[1 : 1+message[0]]), message[1+message[0]:]
 }
 
-// nextSize returns the size of the next message of a socket, or EAGAIN.
-func nextSize(fd int) (int, error) {
-	size, _, err := unix.Recvfrom(fd, nil, unix.MSG_DONTWAIT|unix.MSG_PEEK|unix.MSG_TRUNC)
-	return size, err
-}
-
-// receiveDatagram reads one, into room if it fits. Where refuseRights has no effect, it arrives without its descriptors.
+// receiveDatagram reads one, into room if it fits. Where refuseRights has no effect, it loses its descriptors.
 func receiveDatagram(fd int, room []byte) (m usock.Message, ok bool) {
-	size, err := nextSize(fd)
+	size, err := usock.NextSize(fd)
 	if err != nil {
 		return m, false
 	} else if size > len(room) {

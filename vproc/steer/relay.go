@@ -282,7 +282,7 @@ func (r *relay) readNear() bool {
 	case unix.SOCK_STREAM:
 		n, _, flags, _, err = unix.Recvmsg(r.near, r.out.room(chunk), nil, unix.MSG_DONTWAIT)
 	default:
-		if n, err = nextSize(r.near); err == nil {
+		if n, err = usock.NextSize(r.near); err == nil {
 			room := r.out.room(lengthSize + max(n, maxMessage))[lengthSize:]
 			n, _, flags, _, err = unix.Recvmsg(r.near, room, nil, unix.MSG_DONTWAIT)
 		}
