@@ -1,16 +1,22 @@
 package test
 
-import "testing"
+import (
+	"testing"
+
+	"ssi/internal/testkit"
+)
 
 // TestFileLocks checks that locks on shared file systems are visible on all nodes and survive onnode.
 func TestFileLocks(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 2)
+	c := startCFS(t, 3)
 	c.each("inherited by onnode", inheritedLocks)
 	c.each("onnode is killed", lockOutlivesCommand)
 	c.each("directory on two nodes", directoryLockedTwice)
 	c.each("unlinked file on two nodes", unlinkedOnTwoNodes)
 	c.each("32-bit inode numbers in proc", smallProcInodes)
+	c.each("released beside onnode", lockReleasedBySharer)
+	c.each("the node of onnode dies", lockOutlivesNode)
 }
 
 func inheritedLocks(c *cluster) {
@@ -40,10 +46,32 @@ func lockOutlivesCommand(c *cluster) {
 		c.stock(nil, talk+"F="+file+`; R=$(onnode -n 2 localview pgrep -P 1 -xf 'ssi rexecd')
 hold() { run sh -c 'exec 8>$0; flock 8; exec onnode 2 "$@"' $F "$@"; }
 hold cat; ask runs; ssi kill -s STOP --node 2 $R; kill -9 $P
-flock $F ssi kill -0 --node 2 $P 2>/dev/null && echo still runs
+flock -w 1 $F ssi kill -0 --node 2 $P 2>/dev/null && echo still runs
 ssi kill -s CONT --node 2 $R; wait $P 2>/dev/null; echo $?
 hold yes; ask; kill -9 $P; flock $F true; wait $P 2>/dev/null; echo $?`, "^runs\n137\ny\n137\n$")
 	}
+}
+
+// awaitReserved is a shell function that waits until rexecd of a node has opened a file to hold its lock.
+const awaitReserved = `reserved() { onnode -n $1 localview sh -c '
+until ls -l /proc/$(pgrep -P 1 -xf "ssi rexecd")/fd 2>&1 | grep -q $0; do sleep 0.02; done' $2 8>&-; }
+`
+
+// lockReleasedBySharer checks that the command's node does not keep a lock that the caller's parent has released.
+func lockReleasedBySharer(c *cluster) {
+	c.user(1, "install -m 666 /dev/null /srv/released")
+	c.stock(nil, talk+awaitReserved+`F=/srv/released; exec 8>$F; flock 8
+run onnode 2 cat; reserved 2 $F; migrate 3 $P >/dev/null; ask moved; reserved 3 $F; end; flock -u 8; flock -n 8 && echo free
+run setpriv --reuid=65534 onnode 2 cat; reserved 2 $F; flock -u 8; flock $F echo free; end`, "^moved\nstatus 0\nfree\nfree\nstatus 0\n$")
+}
+
+// lockOutlivesNode crashes the node of a caller whose command ignores SIGHUP.
+func lockOutlivesNode(c *cluster) {
+	c.behind(3, "caller", `flock /srv/crash onnode 2 sh -c 'trap "" HUP; echo $$ >/tmp/job; exec sleep 999'`)
+	c.user(2, awaitReserved+"until [ -s /tmp/job ]; do sleep 0.02; done; reserved 2 /srv/crash")
+	c.behind(2, "next", `flock /srv/crash localview sh -c '! grep -s "^State:.[RS]" /proc/$(cat /tmp/job)/status'`)
+	testkit.Must(c.t, c.Crash(c.ctx(), 3))
+	c.ends(2, "next")
 }
 
 func directoryLockedTwice(c *cluster) {

@@ -36,6 +36,8 @@ type command struct {
 	p    *process
 	in   *queue
 
+	locks reservations
+
 	place  proc.Place     // of its surrogate, which it has; or none
 	left   chan bool      // of a process that moves here: whether it has left its node; of capacity 1
 	family standin.Family // of such a process
@@ -172,6 +174,8 @@ func (c *command) read() {
 			c.in.end()
 		case k == kindTTYKeys && len(data) == 1 && c.f.tty != nil:
 			c.f.tty.pending(data[0] != 0)
+		case k == kindLocks && len(data) > 1:
+			c.reserveLocks(data)
 		case k == kindTTYInput && c.f.tty != nil:
 			_, _ = c.f.tty.master.Write(data)
 		case k == kindTTYPlace && len(data) == 1 && c.f.tty != nil && c.place.PID != 0:
@@ -316,6 +320,7 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 		select {
 		case ws := <-c.p.events:
 			if ws.Exited() || ws.Signaled() {
+				c.locks.release()
 				c.s.withdrawCalls(c.p.pid)
 				return ws, true
 			}

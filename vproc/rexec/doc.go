@@ -63,7 +63,7 @@
 //
 //	shrink.go, held.go, journal.go   how it becomes one; the caller; what outlives the daemon
 //	heir.go                          what goes on with a link when its command is over there
-//	locks.go                         locks that the caller has inherited
+//	locks.go, reserve.go             locks that the caller has inherited
 //	errand.go                        calls that they make for the role iod
 //	programs.go                      the files that surrogates execute
 //	terminal.go                      the one terminal of the commands of a session
@@ -117,6 +117,7 @@
 //	caller    one for signals, one that connects anew, one while it may be stopped and is to go on; one more
 //	          for a controlling terminal
 //	held      those of a caller, and one that watches its surrogate; an heir has three, and a remnant one
+//	inherited CFS locks   one beside the caller, and two until the command has ended
 //	control, news   one each, for what the two roles tell each other; two for each tunnel
 //	awaitBack one for each surrogate without a relay, until its end
 //

@@ -79,10 +79,11 @@ const (
 // over. Before the last moveNews, kindCredit, kindStdin and kindStdinEOF tell the caller what the command has not
 // read.
 const (
-	kindMoveNews   = kindCredit // to the caller: a moveNews
-	kindUnread     = kindSignal // to the command: nobody reads the output of this kind (1 byte); 0
-	kindUsed       = kindCredit // to the caller, before kindExit: a usage.Usage
-	kindMoveAnswer = kindWindow // to the command: its Try, and what becomes of the input at home (1 byte each);
+	kindMoveNews   = kindCredit  // to the caller: a moveNews
+	kindUnread     = kindSignal  // to the command: nobody reads the output of this kind (1 byte); 0
+	kindUsed       = kindCredit  // to the caller, before kindExit: a usage.Usage
+	kindLocks      = kindTTYKeys // to the command: the CFS locks of its caller, as a JSON array of callerLock
+	kindMoveAnswer = kindWindow  // to the command: its Try, and what becomes of the input at home (1 byte each);
 	// before that with one byte, if the caller knows moveBranch
 )
 

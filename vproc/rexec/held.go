@@ -50,6 +50,7 @@ type held struct {
 	d     *Daemon
 	p     *surrogate.Process // once holding is closed; nil: it is none
 	known [][]byte           // the siginfo_t of signals that wait for it, and for the process that has moved, too
+	kept  []int              // the descriptors that the surrogate keeps
 
 	unread [3]time.Time // when the command was told that nobody reads a stream; of the goroutine of receive
 
@@ -96,9 +97,15 @@ func (h *held) surrogate() *surrogate.Process {
 
 // placedOn reports whether its command has its place, on a node.
 func (h *held) placedOn(node id.Node) bool {
+	at, placed := h.whereabouts()
+	return placed && at == node
+}
+
+// whereabouts returns the node of the command, and whether it has the surrogate's PID there.
+func (h *held) whereabouts() (_ id.Node, placed bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.progress.Placed && h.progress.Node == node
+	return h.progress.Node, h.progress.Placed
 }
 
 // serve returns when the surrogate has ended or is released.
@@ -109,13 +116,12 @@ func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 	}
 	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
 	if h.p, err = surrogate.Hold(int(h.PID), h.surrogateEnded); err == nil {
-		var keep []int
 		if !h.Moved { // a process that has migrated took its locks along
-			keep = surrogate.Lockable(int(h.PID))
+			h.kept = surrogate.Lockable(int(h.PID))
 		}
-		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), keep...) // else it was killed
-		if len(keep) > 0 {
-			h.p.BeforeDeath(func() { h.outliveCommand(keep) })
+		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), h.kept...) // else it was killed
+		if len(h.kept) > 0 {
+			h.p.BeforeDeath(h.outliveCommand)
 		}
 		h.makeCaller(request, stream)
 	}
@@ -219,6 +225,9 @@ func (h *held) attend() (ExitStatus, error) {
 			return
 		}
 	})
+	if len(h.kept) > 0 {
+		g.Go(func() { h.shareLocks(ctx) })
+	}
 	return h.run(ctx)
 }
 

@@ -14,7 +14,7 @@ import (
 
 // withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System
 // V IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
-// Its SEM_UNDO adjustments must be applied, too: calls at the home of a set are not caught, and so cannot wait for that.
+// Its SEM_UNDO adjustments must be applied, too: calls at the home of a set are not caught, so they cannot wait.
 func (d *Daemon) withdrawCalls(pid int32) {
 	if _, err := os.Lstat(fmt.Sprint(api.SysVWatched, pid)); err == nil {
 		_ = callSocket(d.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil) // or iod has ended

@@ -75,14 +75,12 @@ func holdsLock(pid, fd int) (bool, error) {
 // outliveCommand is called when the surrogate was killed and still has its descriptors. If they hold a lock, it kills
 // the command and waits until that has ended or its node is declared dead. The caller's link cannot be used for that:
 // it may be blocked by unread output, and only a living surrogate can reconnect it.
-func (h *held) outliveCommand(fds []int) {
-	if checkUnlocked(int(h.PID), fds...) == nil {
+func (h *held) outliveCommand() {
+	if checkUnlocked(int(h.PID), h.kept...) == nil {
 		return
 	}
 	for range retry.Until(h.d.ctx, time.Millisecond, 200*time.Millisecond) {
-		h.journal.mu.Lock()
-		node, placed := h.progress.Node, h.progress.Placed
-		if h.journal.mu.Unlock(); !placed || h.d.killOn(node, id.PID(h.PID)) {
+		if node, placed := h.whereabouts(); !placed || h.d.killOn(node, id.PID(h.PID)) {
 			return
 		}
 	}
