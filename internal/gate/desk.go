@@ -104,7 +104,7 @@ func NewDesk(c DeskConfig) (*Desk, error) {
 // Call.Aside.
 func (d *Desk) Handle(nr int, h func(ctx context.Context, c *Call)) { d.handlers[nr] = h }
 
-// HandleCommand is Handle for the calls whose argument arg is command. The others keep the handler that was set before.
+// HandleCommand is Handle for the calls whose argument arg is command. The others keep their earlier handler.
 func (d *Desk) HandleCommand(nr, arg int, command int32, h func(ctx context.Context, c *Call)) {
 	other := d.handlers[nr]
 	d.handlers[nr] = func(ctx context.Context, c *Call) {

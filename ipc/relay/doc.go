@@ -26,8 +26,8 @@
 //
 // # Limits
 //
-// maxLinks links and descriptors on their way, maxDatagram bytes a message, maxSenders senders of datagrams that can be
-// answered, dialTime for an answer.
+// maxLinks links and descriptors on their way, maxDatagram bytes a message, maxSenders senders of datagrams that can
+// be answered, dialTime for an answer.
 //
 // It must never drop a descriptor or a part of a stream and go on, nor let a program take the role for its peer.
 package relay

@@ -9,8 +9,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// Leftover is what a link has not delivered because its pipe had no reader. The other node stops sending when it learns
-// of that, so the size is bounded by the buffers of the connection and End.Pending.
+// Leftover is what a link has not delivered because its pipe had no reader. The other node stops sending when it
+// learns of that, so the size is bounded by the buffers of the connection and End.Pending.
 type Leftover struct {
 	FD   int      // a writing end, which preserves the unread bytes in the pipe
 	Data [][]byte // the writes that follow these bytes

@@ -20,8 +20,8 @@ import (
 	"ssi/vproc/image"
 )
 
-// The CFS locks of a caller end when its node is declared dead, which is before its command has ended. So the command's
-// node holds each of them a second time (sys.CFSReserve) for as long as the command runs.
+// The CFS locks of a caller end when its node is declared dead, which is before its command has ended. So the
+// command's node holds each of them a second time (sys.CFSReserve) for as long as the command runs.
 
 const (
 	// lockPoll is how often a caller checks its locks: a process that shares the open file may release them.
