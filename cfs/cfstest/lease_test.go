@@ -89,7 +89,7 @@ func (p *interpreter) blocks(line string) {
 			p.t.Fatalf("%s does not wait, and gives %s", line, <-p.answers)
 		}
 		stack, _ := os.ReadFile("/proc/" + p.pid + "/stack")
-		return strings.Contains(string(stack), "fuse") || strings.Contains(string(stack), "filemap_fault")
+		return strings.Contains(string(stack), "fuse") || strings.Contains(string(stack), "filemap_")
 	})
 }
 

@@ -2,6 +2,7 @@ package cfstest_test
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"os"
@@ -9,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/vishvananda/netlink"
 
@@ -22,6 +24,9 @@ import (
 // insideEnv names a variable that keeps the machine to some tests, such as Test(Storm|Faults). It reaches its init by
 // the kernel's command line.
 const insideEnv = "SSI_TEST_CFS_INSIDE"
+
+// insidePatience limits one test or subtest in the machine. A cluster there detects its own hangs earlier.
+const insidePatience = 20 * time.Minute
 
 func allInside() vmtest.Inside {
 	return vmtest.Inside{Test: cmp.Or(os.Getenv(insideEnv), "Test.*"), Modules: []string{"fuse", "loop", "ext4", "quota_v2",
@@ -52,8 +57,11 @@ func TestMachineKernel(t *testing.T) {
 	}
 	vmtest.Long(t)
 	m, kernel := startInside(t, allInside().Test, 2048, "")
-	for passed, output := false, ""; ; { // each test and subtest has the patience of a machine
-		said := m.Say(`(?sm)(.*?)^(=== RUN .*?|--- \w+: (?:Test|Fuzz).*?|INIT: the tests ended with .*?)\r?\n`)
+	for passed, output := false, ""; ; {
+		ctx, cancel := context.WithTimeout(t.Context(), insidePatience)
+		said, err := m.Expect(ctx, `(?sm)(.*?)^(=== RUN .*?|--- \w+: (?:Test|Fuzz).*?|INIT: the tests ended with .*?)\r?\n`)
+		cancel()
+		testkit.Must(t, err)
 		if output += said[0]; strings.HasPrefix(said[2], "=== RUN") {
 			continue
 		}
