@@ -8,6 +8,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"ssi/cfs/client"
 	"ssi/internal/config"
 	"ssi/internal/feature"
 )
@@ -68,6 +69,7 @@ func doctorOptions(ctx context.Context, env *Env, path string) (feature.Options,
 		return feature.Options{}, err
 	}
 	opts := feature.Options{Listen: conf.Listen, StateDir: conf.StateDir}
+	opts.Stacks = func() error { return client.ProbeStacks(ctx) }
 	opts.Mirror = slices.ContainsFunc(conf.Storage,
 		func(s config.Storage) bool { return s.Kind == config.StorageMirror })
 	s, err := MeasuredStatus(ctx, env)

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"os"
 	"runtime"
 	"sync/atomic"
 
@@ -38,14 +39,12 @@ func (c *Client) probeSymbols() {
 	c.prober = uint32(unix.Gettid())
 	c.outside(func() {
 		_ = c.kernel.Invalidate(fuse.Root, false) // fails only when the mount is gone
-		if fd, err := unix.Openat(int(c.mount.Fd()), ".", unix.O_RDONLY|unix.O_CLOEXEC, 0); err == nil {
-			_ = unix.Close(fd)
-		}
+		_ = openForProbe(c.mount)                 // then the stacks lack the symbols
 	})
 	if c.over() {
 		return
 	}
-	if s := c.probeStacks; s.has(fuseSymbols) && s.has(walkSymbol) && s.has(openSymbol) {
+	if c.probeStacks.passesProbe() {
 		c.stacksUsable.Store(true)
 		c.put(key(keyProbed, 0, ""), nil)
 	} else {
@@ -53,6 +52,20 @@ func (c *Client) probeSymbols() {
 	}
 	c.probed, c.prober, c.probeStacks = true, 0, nil
 	c.changed.wake()
+}
+
+// openForProbe opens and closes the root of a mount.
+func openForProbe(mount *os.File) error {
+	fd, err := unix.Openat(int(mount.Fd()), ".", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return os.NewSyscallError("openat", err)
+	}
+	return unix.Close(fd)
+}
+
+// passesProbe reports whether the stacks of openForProbe show all symbols.
+func (s kernelStack) passesProbe() bool {
+	return s.has(fuseSymbols) && s.has(walkSymbol) && s.has(openSymbol)
 }
 
 // answerProbe answers a Getattr of the probe.

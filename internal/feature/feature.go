@@ -51,6 +51,9 @@ type Options struct {
 	Running  bool    // a daemon serves this machine, so the port is in use
 	Clocks   []Clock // of the other nodes, as the daemon knows them
 	Mirror   bool    // ssi.toml has one
+
+	// Stacks checks the kernel symbols that CFS reads from the stacks of threads; nil leaves the check out.
+	Stacks func() error
 }
 
 // Clock is how far the wall clock of another node is from that of this one.
@@ -63,7 +66,7 @@ type Clock struct {
 // has, when ctx ends.
 func Probe(ctx context.Context, opts Options) []Result {
 	var results []Result
-	for _, group := range []func(Options) []Result{kernel, lab, network, clock, disk, storage} {
+	for _, group := range []func(Options) []Result{kernel, stacks, lab, network, clock, disk, storage} {
 		if ctx.Err() != nil {
 			break
 		}

@@ -169,3 +169,12 @@ func entropy() error {
 	}
 	return nil
 }
+
+// stacks reports the result of Options.Stacks.
+func stacks(opts Options) []Result {
+	if opts.Stacks == nil {
+		return nil
+	}
+	return []Result{outcome(Result{Area: "kernel", Name: "stacks"}, "show the symbols that CFS needs", opts.Stacks(),
+		"for CFS use a kernel with FUSE, CONFIG_STACKTRACE and CONFIG_KALLSYMS, such as Debian's")}
+}
