@@ -61,6 +61,9 @@ func (r *Root) replaceDisk(ctx context.Context, disk proc.Mount) error {
 	if disk = topMount(mounted, m.Dir); disk.Dev != m.Dev {
 		return errors.New("the disk is not there any more")
 	}
+	if m.Number, err = r.deviceNumber(m); err != nil {
+		return fmt.Errorf("choose a device number: %w", err)
+	}
 	inner := children(mounted, disk)
 	byGuests := len(inner) == 0 && guestsUse(m.Dir)
 	return r.View(ctx, func() error {
@@ -210,7 +213,7 @@ func (l *diskLook) owed(info api.MountInfo) bool {
 
 // mountOf is a disk that all have, as a client needs it.
 func mountOf(info api.MountInfo) cfsd.Mount {
-	m := cfsd.Mount{Node: info.Node, Dir: info.Dir, Shared: info.Shared}
+	m := cfsd.Mount{Node: info.Node, Dir: info.Dir, Shared: info.Shared, Number: info.Minor}
 	if m.Name() != info.Source {
 		m.Source = info.Source
 	}
@@ -233,7 +236,7 @@ func sameDisk(m cfsd.Mount) func(api.MountInfo) bool {
 func diskInfo(m cfsd.Mount) api.MountInfo {
 	options := slices.DeleteFunc(strings.Split(m.Options, ","), func(o string) bool { return restrictions()[o] == 0 })
 	return api.MountInfo{Dir: m.Dir, Kind: api.KindCFS, Source: m.Name(), Options: options, Node: m.Node,
-		Shared: m.Shared}
+		Shared: m.Shared, Minor: m.Number}
 }
 
 // bound reports whether users have a file system of the role anywhere.

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"hash/crc32"
 	"os"
+	"slices"
 
 	"golang.org/x/sys/unix"
 
@@ -16,13 +17,29 @@ import (
 // versions must agree on them.
 const rootMinor, firstDiskMinor, diskMinors = 512, 1024, 4096
 
-// Minor returns the minor number of the file system's st_dev on every machine. It follows from the name, because the
-// first node mounts its disks before it can ask the cluster.
+// Minor returns the minor number of the file system's st_dev on every machine. It normally follows from the name,
+// because the first node mounts its disks before it can ask the cluster.
 func (m Mount) Minor() uint32 {
 	if m.Dir == "/" {
 		return rootMinor
 	}
+	if m.Number >= firstDiskMinor && m.Number < firstDiskMinor+diskMinors {
+		return m.Number
+	}
 	return firstDiskMinor + crc32.ChecksumIEEE([]byte(m.Name()))%diskMinors
+}
+
+// FreeNumber returns a Number with which m differs from all known file systems. If m is known, it keeps its Number.
+func (m Mount) FreeNumber(known []Mount) uint32 {
+	if same, ok := (Plan{Mounts: known}).Mount(m.Name()); ok {
+		return same.Number
+	}
+	for range known {
+		if slices.ContainsFunc(known, func(o Mount) bool { return o.Minor() == m.Minor() }) {
+			m.Number = firstDiskMinor + (m.Minor()-firstDiskMinor+1)%diskMinors
+		}
+	}
+	return m.Number
 }
 
 // openClient opens the client of m. If the node has its own kernel, the client gets the cluster-wide device number and

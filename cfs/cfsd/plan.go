@@ -79,6 +79,9 @@ type Mount struct {
 	Shared api.SharedDisk `json:"shared,omitzero"`
 	To     id.Node        `json:"to,omitempty"`  // where its server moves now
 	Due    bool           `json:"due,omitempty"` // users here have not had it yet, so none has unmounted it
+
+	// Number replaces the minor device number that follows from the name, if another disk has that one.
+	Number uint32 `json:"number,omitempty"`
 }
 
 // Name is the same on all nodes, and the source in /proc/mounts.

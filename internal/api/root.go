@@ -51,4 +51,7 @@ type MountInfo struct {
 	// Of KindCFS, once somebody has asked for a move: the disk, and the last move.
 	Shared SharedDisk `json:"shared,omitzero"`
 	Move   DiskMove   `json:"move,omitzero"`
+
+	// Minor is the minor device number of KindCFS, unless it follows from Source.
+	Minor uint32 `json:"minor,omitempty"`
 }
