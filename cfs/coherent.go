@@ -106,6 +106,7 @@ func (r *Root) enterOwn(ctx context.Context) error {
 		return err
 	}
 	if rootMount(mounted).Kind != api.KindCFS {
+		_ = r.protect() // Watch repeats it and reports a failure
 		dir := filepath.Join(r.StateDir, "root")
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err

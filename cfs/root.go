@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"ssi/cfs/cfsd"
@@ -168,6 +169,8 @@ type Config struct {
 	View func(ctx context.Context, f func() error) error
 	// Renew has processes of users created anew in that namespace: they get its new root.
 	Renew func() error
+	// Protect makes the disks read-only for the processes that bypass CFS. It is nil if there can be none.
+	Protect func() error
 	// StateDir is where the server notes its clients.
 	StateDir string
 	Log      *slog.Logger
@@ -189,7 +192,8 @@ type Root struct {
 	news    chan struct{} // of capacity 1: Watch has something to tell the role
 	hurried chan struct{} // of capacity 1: an unmount waits for enforce
 
-	storing storageState
+	storing   storageState
+	protected atomic.Bool // see protect
 
 	mu          sync.Mutex
 	cfsStatus   api.PartInfo

@@ -44,18 +44,31 @@ func (r *Root) warning() api.PartInfo {
 		return api.PartInfo{Wrong: string(e.Value),
 			Todo: "check the files that it wrote last, then run `clreg del " + r.unsavedKey() + "`"}
 	}
+	if err := r.protect(); err != nil {
+		return api.PartInfo{Wrong: err.Error(), Todo: "end it, or start it again from a new login"}
+	}
 	if keeper.OnMachine() {
 		return deviceClash(r.Role.Plan().Mounts)
 	}
 	return api.PartInfo{}
 }
 
-// deviceClash reports two file systems whose names give the same device number.
+// protect calls Config.Protect until it has succeeded once. Later logins protect the disks themselves.
+func (r *Root) protect() error {
+	if r.Protect == nil || r.protected.Load() {
+		return nil
+	}
+	err := r.Protect()
+	r.protected.Store(err == nil)
+	return err
+}
+
+// deviceClash reports two file systems that got the same device number before their servers knew of each other.
 func deviceClash(mounts []cfsd.Mount) api.PartInfo {
 	dirs := map[uint32]string{}
 	for _, m := range mounts {
 		if other, taken := dirs[m.Minor()]; taken && other != m.Dir {
-			return api.PartInfo{Todo: "unmount both, and mount one of them on another directory",
+			return api.PartInfo{Todo: "unmount both, and mount them again one after the other",
 				Wrong: fmt.Sprintf("%s and %s need the same device number: st_dev differs by node", other, m.Dir)}
 		}
 		dirs[m.Minor()] = m.Dir

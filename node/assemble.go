@@ -196,6 +196,9 @@ func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 		Memory: container || a.machine != nil && boot.InMemory(), Cluster: a.cluster, Role: a.files,
 		Load: a.machine.Load, Disks: a.machine.Settled, View: space.InView, Renew: a.keep.RestartSpawn,
 		StateDir: a.cfg.StateDir, Log: a.log})
+	if b := beneath(a.cfg); b != nil {
+		root.Protect = b.ProtectAll
+	}
 	a.rooted = root.Settled()
 	space.Storage = root
 	root.Register(local)

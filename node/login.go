@@ -45,10 +45,12 @@ func beneath(cfg config.Config) *boot.Beneath {
 	if !cfs.ExportsOwnRoot(cfg) {
 		return nil
 	}
-	return &boot.Beneath{Writable: cfs.BareDirs(cfg.StateDir), DaemonMounts: cfsd.Dir, Served: func() bool {
+	served := func() bool {
 		_, err := cluster.ReadIdentity(cfg.StateDir)
 		return err == nil
-	}}
+	}
+	return &boot.Beneath{Served: served, Writable: cfs.BareDirs(cfg.StateDir), DaemonMounts: cfsd.Dir,
+		Mark: keeper.RunDir + "/unprotected"}
 }
 
 const (

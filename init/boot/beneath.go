@@ -1,12 +1,14 @@
 package boot
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -28,6 +30,8 @@ type Beneath struct {
 	Writable []string
 	// DaemonMounts is the directory with the mounts of the cfs daemon, which a session must not keep busy.
 	DaemonMounts string
+	// Mark is a directory that is a mount point in a session's namespace until its disks are read-only.
+	Mark string
 }
 
 // run runs the session cmd in a mount namespace of its own, and waits for it. The console is the last resort for
@@ -53,7 +57,7 @@ func (b *Beneath) run(cmd *exec.Cmd) error {
 			if !b.Served() {
 				return false
 			}
-			err := makeReadOnly(disks)
+			err := b.makeReadOnly(disks)
 			if err != nil {
 				warn(err)
 			}
@@ -88,25 +92,74 @@ func (b *Beneath) isolate() (disks []string, err error) {
 	}
 	_ = unix.Unmount(b.DaemonMounts, unix.MNT_DETACH) // it is missing until the daemon starts
 	table, err := os.ReadFile("/proc/thread-self/mountinfo")
-	for _, m := range proc.Mounts(string(table)) {
-		if slices.Contains([]string{"ext2", "ext3", "ext4", "xfs", "btrfs"}, m.Kind) &&
-			!slices.ContainsFunc(b.Writable, func(dir string) bool { return strings.HasPrefix(m.Dir+"/", dir+"/") }) {
-			disks = append(disks, m.Dir)
-		}
-	}
-	for _, dir := range b.Writable {
+	for _, dir := range append([]string{b.Mark}, b.Writable...) {
 		err = errors.Join(err, os.MkdirAll(dir, 0o700), unix.Mount(dir, dir, "", unix.MS_BIND|unix.MS_REC, ""))
 	}
-	return disks, err
+	return b.disks(proc.Mounts(string(table))), err
+}
+
+// disks returns the mount points of the disks that CFS may serve.
+func (b *Beneath) disks(mounts []proc.Mount) (dirs []string) {
+	for _, m := range mounts {
+		if slices.Contains([]string{"ext2", "ext3", "ext4", "xfs", "btrfs"}, m.Kind) &&
+			!slices.ContainsFunc(b.Writable, func(dir string) bool { return strings.HasPrefix(m.Dir+"/", dir+"/") }) {
+			dirs = append(dirs, m.Dir)
+		}
+	}
+	return dirs
+}
+
+// ProtectAll makes the disks read-only for all sessions, including processes that outlive their sessions.
+// Its error names a process that prevents this.
+func (b *Beneath) ProtectAll() error {
+	var failed, writer error
+	for _, pid := range proc.Others() {
+		table, _ := proc.File(pid, "mountinfo") // empty if the process has ended
+		mounts := proc.Mounts(string(table))
+		if !slices.ContainsFunc(mounts, func(m proc.Mount) bool { return m.Dir == b.Mark }) {
+			continue
+		}
+		disks := b.disks(mounts)
+		err := sys.InMounts(pid, func() error { return b.makeReadOnly(disks) })
+		if err == nil {
+			continue
+		}
+		who := fmt.Sprintf("process %d (%s) bypasses CFS", pid, proc.Program(pid))
+		failed = fmt.Errorf("%s: %w", who, err)
+		mounts = slices.DeleteFunc(mounts, func(m proc.Mount) bool { return !slices.Contains(disks, m.Dir) })
+		if path := writtenFile(pid, mounts); path != "" {
+			writer = fmt.Errorf("%s and has %q open for writing", who, path)
+		}
+	}
+	return cmp.Or(writer, failed)
+}
+
+// writtenFile returns the path of a file in one of the mounts that a process has open for writing, or "".
+func writtenFile(pid int, mounts []proc.Mount) string {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // none if the process has ended
+	for _, fd := range fds {
+		info, _ := proc.File(pid, fmt.Sprint("fdinfo/", fd))
+		flags, _ := strconv.ParseUint(string(proc.Field(info, "flags")), 8, 32)
+		mountID := string(proc.Field(info, "mnt_id"))
+		if flags&unix.O_ACCMODE != unix.O_RDONLY &&
+			slices.ContainsFunc(mounts, func(m proc.Mount) bool { return m.ID == mountID }) {
+			path, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+			return path
+		}
+	}
+	return ""
 }
 
 // makeReadOnly makes mounts read-only, but not their file systems. It fails while a file is open for writing.
-func makeReadOnly(dirs []string) (failed error) {
+func (b *Beneath) makeReadOnly(dirs []string) (failed error) {
 	for _, dir := range dirs {
 		err := unix.MountSetattr(unix.AT_FDCWD, dir, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
 		if err != nil {
 			failed = errors.Join(failed, fmt.Errorf("make %s read-only: %w", dir, err))
 		}
+	}
+	if failed == nil {
+		_ = unix.Unmount(b.Mark, unix.MNT_DETACH) // the session and ProtectAll may both get here
 	}
 	return failed
 }
