@@ -28,15 +28,15 @@ const (
 	hurryTime, hurriedLook = 3 * time.Second, 50 * time.Millisecond
 )
 
-// Sync returns when the servers' disks have everything that was written on this node.
-func (r *Root) Sync(ctx context.Context) error { return r.Role.Flush(ctx, "") }
+// Sync returns when the servers' disks have everything that was written on any node.
+func (r *Root) Sync(ctx context.Context) error { return r.flushCluster(ctx, "") }
 
 // Syncfs is Sync for the file system with a device number, MAJOR:MINOR. It ignores file systems other than CFS.
 func (r *Root) Syncfs(ctx context.Context, device string) error {
 	table, err := os.ReadFile("/proc/self/mountinfo")
 	for _, m := range proc.Mounts(string(table)) {
 		if m.Kind == api.KindCFS && m.Dev == device {
-			return r.Role.Flush(ctx, m.Source)
+			return r.flushCluster(ctx, m.Source)
 		}
 	}
 	return err
@@ -56,10 +56,8 @@ func (r *Root) Unmount(ctx context.Context, tid int, path string, flags int) (do
 	if target.Kind != api.KindCFS || !known || m.Dir == "/" || flags&impatient != 0 && !r.connected(ctx, m) {
 		return false, nil
 	}
-	if err := r.Role.Flush(ctx, m.Name()); ctx.Err() != nil {
+	if r.flushForUnmount(ctx, m); ctx.Err() != nil {
 		return false, context.Cause(ctx)
-	} else if err != nil { // as on Linux, a failing disk can be unmounted
-		r.Log.Error("data did not reach a disk that is unmounted", "op", "umount", "dir", m.Dir, "err", err)
 	}
 	if m.Node != r.Cluster.Self() || flags&impatient != 0 {
 		return false, nil
@@ -76,6 +74,13 @@ func (r *Root) Unmount(ctx context.Context, tid int, path string, flags int) (do
 		return false, err
 	}
 	return true, r.awaitRelease(ctx, m)
+}
+
+// flushForUnmount flushes a disk on all nodes. It only logs an error: as on Linux, a failing disk can be unmounted.
+func (r *Root) flushForUnmount(ctx context.Context, m cfsd.Mount) {
+	if err := r.flushCluster(ctx, m.Name()); err != nil && ctx.Err() == nil {
+		r.Log.Error("data did not reach a disk that is unmounted", "op", "umount", "dir", m.Dir, "err", err)
+	}
 }
 
 // mountsOf returns the mounts of a file system.

@@ -218,6 +218,8 @@ func (r *Root) Register(s *api.Server) {
 	s.Handle(api.MethodCFSMove, api.Limited(true, api.Answers(r.move)))
 	r.Cluster.Transport().Handle(methodCheck, ics.Unary(r.serveCheck))
 	r.Cluster.Transport().Handle(methodBusy, ics.Unary(r.serveBusy))
+	r.Cluster.Transport().HandleStream(methodFlush, ics.Streaming(r.serveFlush))
+	cfsd.HandleFlushPeers(s, r.flushPeers)
 }
 
 // Counters is /proc/cluster/cfs.

@@ -1,6 +1,7 @@
 package test
 
 import (
+	"fmt"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -28,16 +29,16 @@ func unmountedNow(t *testing.T, image string) {
 	}
 }
 
-// storeAndSync stores "saved" through mappings of a small and a large file, which use different caches. Then it calls
-// syncfs and keeps the files mapped.
-const storeAndSync = `import ctypes, mmap, os, signal
+// storeMapped stores its argument through mappings of a small and a large file, which use different caches. It keeps
+// the files mapped.
+const storeMapped = `import mmap, os, signal, sys
 maps = []
 for name, size in ("small", 4096), ("large", 1 << 20):
     with open("/srv/d/" + name, "wb") as f: f.truncate(size)
     fd = os.open("/srv/d/" + name, os.O_RDWR)
     maps.append(mmap.mmap(fd, 0))
-    maps[-1][:5] = b"saved"
-print(os.getpid(), "syncfs", ctypes.CDLL(None).syncfs(fd), flush=True)
+    maps[-1].write(sys.argv[1].encode())
+print(os.getpid(), "stored", sys.argv[1], flush=True)
 signal.pause()
 `
 
@@ -59,14 +60,17 @@ func TestCFSDurable(t *testing.T) {
 		t.Errorf("%s bytes are in the journal after sync", got)
 	}
 
-	c.behind(3, "mapper", "/usr/bin/python3 -c '"+storeAndSync+"' || true")
-	c.userSees(3, "cat /run/mapper", "syncfs 0")
-	onDisk(t, image, "small", "saved")
-	onDisk(t, image, "large", "saved")
-
-	c.stockFails(nil, "onnode 2 umount /srv/d", 32, "^$", "busy")
-	c.user(3, "read pid _ </run/mapper; kill $pid")
-	c.ends(3, "mapper")
+	for i, call := range []string{"onnode 3 sync -f /srv/d", "onnode 1 sync -f /srv/d", "onnode 2 sync"} {
+		mapper := fmt.Sprint("mapper", i)
+		c.behind(3, mapper, "/usr/bin/python3 -c '"+storeMapped+"' "+mapper+" || true")
+		c.userSees(3, "cat /run/"+mapper, "stored")
+		c.user(1, call)
+		onDisk(t, image, "small", mapper)
+		onDisk(t, image, "large", mapper)
+		c.stockFails(nil, "onnode 2 umount /srv/d", 32, "^$", "busy")
+		c.user(3, "read pid _ </run/"+mapper+"; kill $pid")
+		c.ends(3, mapper)
+	}
 	c.user(2, `for who in "setpriv --reuid=65534" "unshare -Ur"; do
 	$who /usr/bin/python3 -c 'import ctypes; assert ctypes.CDLL(None).umount(b"/srv/d") == -1'
 done
@@ -88,13 +92,15 @@ func TestCFSUnsavedAtShutdown(t *testing.T) {
 	c.userSees(3, "cat /run/writer", "open")
 	testkit.Must(t, c.Crash(c.ctx(), 2))
 	c.behind(3, "sync", "sync")
+	c.behind(1, "sync", "sync") // waits for the data of node 3
 	c.state(1, 2, api.Down)
-	if out := c.do(3, "cat", "/run/sync"); out != "" {
+	if out := c.do(3, "cat", "/run/sync") + c.do(1, "cat", "/run/sync"); out != "" {
 		t.Errorf("sync has returned without a server: %s", out)
 	}
 	testkit.Must(t, c.StartNode(c.ctx(), 2)) // for the quorum; it does not have the disk any more
 	c.state(1, 2, api.Up)
 	c.reboot(3)
+	c.ends(1, "sync")
 	if !strings.Contains(c.console(3), "the shutdown has failed") {
 		t.Error("the console does not report the failure")
 	}

@@ -29,12 +29,12 @@ const firstPoll, lastPoll = 2 * time.Millisecond, 100 * time.Millisecond
 // Control is the node daemon's side of the role. Until there is a mount it neither keeps nor starts anything. Its
 // methods are safe for concurrent use.
 type Control struct {
-	keep    *keeper.Client
-	flushes *semaphore.Weighted
+	keep *keeper.Client
 
-	mu   sync.Mutex
-	plan Plan
-	kept bool // PID 1 has the plan, and runs the role
+	mu      sync.Mutex
+	flushes map[string]*semaphore.Weighted // see flushSlots
+	plan    Plan
+	kept    bool // PID 1 has the plan, and runs the role
 	// How many plans it was given, and how many of them the role is known to have read.
 	written, heeded int
 }
@@ -45,7 +45,7 @@ func NewControl(keep *keeper.Client, self id.Node) (*Control, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Control{keep: keep, plan: plan, kept: plan.Self != 0, written: 1, flushes: semaphore.NewWeighted(maxFlushes)}
+	c := &Control{keep: keep, plan: plan, kept: plan.Self != 0, written: 1, flushes: map[string]*semaphore.Weighted{}}
 	if c.plan.Self = self; c.kept {
 		err = keep.StartCFS() // that daemon may have ended before it asked
 	}

@@ -138,6 +138,7 @@ func (d *daemon) startClient(m Mount) error {
 	last := m // a client that leaves is not in the plan any more
 	c, err := openClient(m, client.Config{Name: m.Name(), Keeper: d.keep, Log: d.log.With("dir", m.Dir),
 		Root: m.Path(), Wake: d.hook.Wake,
+		FlushPeers: func(ctx context.Context) error { return d.flushPeers(ctx, m.Name()) },
 		Dial: func(ctx context.Context) (net.Conn, error) {
 			conn, err := d.reach(ctx, &last)
 			d.fail(last, err)

@@ -210,7 +210,7 @@ func (d *daemon) server() *api.Server {
 	s.Handle(methodHeed, api.Limited(true, func(context.Context, *api.Call) error { return d.heed() }))
 	s.Handle(methodFollow, api.Limited(true, api.Answers(d.followNow)))
 	s.Handle(methodMute, api.Limited(true, api.Answers(d.mute)))
-	s.Handle(methodSync, api.Limited(true, d.sync))
+	s.Handle(methodSync, syncHandler(d.sync))
 	s.Handle(methodStatus, api.Limited(true, api.Answers(d.status)))
 	s.Handle(methodTroubles, api.Limited(true, api.Answers(d.troubles)))
 	s.Handle(methodDismiss, api.Limited(true, api.Answers(d.dismiss)))
@@ -230,7 +230,7 @@ func (d *daemon) end(calls *api.Server) (err error) {
 			leaving.Go(func() { d.leave(m) })
 		}
 		leaving.Wait()
-		err = d.keep.Drop(keeper.CFSPlan)
+		err = errors.Join(d.keep.Drop(keeper.CFSSyncListener), d.keep.Drop(keeper.CFSPlan))
 	}
 	for _, m := range mounts {
 		m.stop()

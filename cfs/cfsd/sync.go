@@ -3,10 +3,12 @@ package cfsd
 import (
 	"context"
 	"errors"
+	"maps"
 	"os"
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/synchook"
@@ -16,8 +18,8 @@ import (
 )
 
 const (
-	// maxFlushes is how many calls of Control.Flush use the daemon's socket at a time.
-	maxFlushes = 16
+	// maxFlushes is how many calls of Control.Flush for one name use the daemon's socket at a time.
+	maxFlushes = 4
 	// listenerSuffix ends the name of the sync listener's mount point.
 	listenerSuffix = ".sync"
 )
@@ -26,6 +28,7 @@ const (
 type syncParams struct {
 	Flush bool   `json:"flush,omitempty"`
 	Name  string `json:"name,omitempty"`
+	Peer  bool   `json:"peer,omitempty"` // see Control.FlushForPeer
 }
 
 type syncResult struct {
@@ -36,37 +39,58 @@ type syncResult struct {
 // Sync returns when the disks that this node serves have all that its own client was given.
 func (c *Control) Sync(ctx context.Context) error { return call(ctx, methodSync, nil, nil) }
 
-// Flush does the work of syncfs(2) for the file system with this name, or of sync(2) if the name is empty. It waits
-// for the servers, and for a daemon that restarts, until ctx ends.
+// Flush does this node's part of syncfs(2) for the file system with this name, or of sync(2) if the name is empty. It
+// waits for the servers, and for a daemon that restarts, until ctx ends.
 func (c *Control) Flush(ctx context.Context, name string) error {
+	return c.flush(ctx, syncParams{Flush: true, Name: name})
+}
+
+// FlushForPeer is Flush for a caller on another node. It succeeds if this node does not have the file system, and
+// leaves the errors of earlier writes for a local caller.
+func (c *Control) FlushForPeer(ctx context.Context, name string) error {
+	if _, known := c.Plan().Mount(name); !known && name != "" {
+		return nil
+	}
+	return c.flush(ctx, syncParams{Flush: true, Name: name, Peer: true})
+}
+
+func (c *Control) flush(ctx context.Context, p syncParams) error {
 	if !c.runs() {
 		return nil
 	}
+	slots := c.flushSlots(p.Name)
+	if err := slots.Acquire(ctx, 1); err != nil {
+		return err
+	}
+	defer slots.Release(1)
 	for range retry.Until(ctx, firstPoll, lastPoll) {
-		if err := c.flushes.Acquire(ctx, 1); err != nil {
+		if done, err := askSync(ctx, socket, methodSync, p); done {
 			return err
-		}
-		var result syncResult
-		err := call(ctx, methodSync, syncParams{Flush: true, Name: name}, &result)
-		c.flushes.Release(1)
-		if err == nil && result.Errno != 0 {
-			return result.Errno
-		} else if err == nil && result.Done {
-			return nil
 		}
 	}
 	return context.Cause(ctx)
 }
 
-func (d *daemon) sync(ctx context.Context, c *api.Call) error {
-	var p syncParams
-	err := c.Params(&p)
-	if err != nil {
-		return err
+// flushSlots returns the limit for one name, so that an absent server does not delay other file systems.
+func (c *Control) flushSlots(name string) *semaphore.Weighted {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	maps.DeleteFunc(c.flushes, func(name string, _ *semaphore.Weighted) bool {
+		_, known := c.plan.Mount(name)
+		return !known && name != ""
+	})
+	if c.flushes[name] == nil {
+		c.flushes[name] = semaphore.NewWeighted(maxFlushes)
 	}
+	return c.flushes[name]
+}
+
+func (d *daemon) sync(ctx context.Context, p syncParams) (err error) {
 	_, mounts := d.running()
 	switch m := mounts[p.Name]; {
 	case !p.Flush:
+		ctx, cancel := context.WithTimeout(ctx, api.AnswerTime)
+		defer cancel()
 		for _, m := range mounts {
 			if planned, _ := d.current().Mount(m.Name()); planned.Disk != "" {
 				err = errors.Join(err, m.client.Sync(ctx))
@@ -74,17 +98,16 @@ func (d *daemon) sync(ctx context.Context, c *api.Call) error {
 		}
 		return err
 	case p.Name == "":
-		err = d.flushAll(ctx)
+		return d.flushAll(ctx)
+	case m == nil && p.Peer:
+		return nil
 	case m == nil:
-		err = unix.ENOTCONN
+		return unix.ENOTCONN
+	case p.Peer:
+		return m.client.Flush(ctx)
 	default:
-		err = m.client.Syncfs(ctx)
+		return m.client.Syncfs(ctx)
 	}
-	result := syncResult{Done: true}
-	if err != nil && !errors.As(err, &result.Errno) {
-		return err
-	}
-	return c.Reply(result)
 }
 
 // flushAll does the work of sync(2). That call cannot report a failing disk, so flushAll fails only if it was
@@ -115,7 +138,7 @@ func (d *daemon) listenForSync(ctx context.Context, root Mount) {
 	}
 }
 
-// serveListener has PID 1 keep the listener across a crash of this daemon, but only after a trial: a return to a
+// serveListener has PID 1 keep the listener across a restart of this daemon, but only after a trial: a return to a
 // version without a listener would leave sync(2) waiting for ever.
 func (d *daemon) serveListener(ctx context.Context, root Mount) error {
 	const name = keeper.CFSSyncListener
@@ -135,13 +158,19 @@ func (d *daemon) serveListener(ctx context.Context, root Mount) error {
 	})
 	err = l.Serve(ctx, func(ctx context.Context) {
 		for range retry.Until(ctx, firstPoll, lastPoll) {
-			if d.flushAll(ctx) == nil {
+			if d.flushPeers(ctx, "") == nil && d.flushAll(ctx) == nil {
 				return
 			}
 		}
 	})
+	// The next daemon is known to adopt the listener if it is this program and has the same root.
+	_, planned := d.current().Mount(root.Name())
+	restarts := ctx.Err() != nil && planned && !machineEnds() && keeper.Runs(os.Getpid(), keeper.Exe())
 	cancel()
-	return errors.Join(err, keeping.Wait(), d.keep.Drop(name), l.Close())
+	if err = errors.Join(err, keeping.Wait()); err != nil || !restarts {
+		err = errors.Join(err, d.keep.Drop(name))
+	}
+	return errors.Join(err, l.Close())
 }
 
 func (d *daemon) openListener(dir string) (*synchook.Listener, error) {

@@ -57,6 +57,8 @@ type Config struct {
 	Hook func(ctx context.Context, file rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno
 	// HookSync makes sync(2) and syncfs(2) wait for the server. It needs a Keeper, and a kernel of the node's own.
 	HookSync bool
+	// FlushPeers returns when the other nodes have flushed this file system. HookSync needs it.
+	FlushPeers func(context.Context) error
 	// Minor is the minor device number for a new mount; 0 is any.
 	Minor uint32
 	// Root is where the other roles find the mount.

@@ -158,9 +158,10 @@ func (c *Client) until(ctx context.Context, met func() bool) error {
 	return nil
 }
 
-// newSyncHook creates the hook through which the kernel calls Syncfs.
+// newSyncHook creates the hook through which the kernel has all nodes flush.
 func (c *Client) newSyncHook() *synchook.Hook {
-	return synchook.New(synchook.Config{Log: c.config.Log, Flush: c.Syncfs, Pin: func(name string, f *os.File) error {
+	flush := func(ctx context.Context) error { return errors.Join(c.config.FlushPeers(ctx), c.Syncfs(ctx)) }
+	return synchook.New(synchook.Config{Log: c.config.Log, Flush: flush, Pin: func(name string, f *os.File) error {
 		return c.config.Keeper.Put(c.config.Name+keptSyncHook+name, f)
 	}})
 }
