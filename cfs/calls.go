@@ -70,6 +70,8 @@ func (r *Root) Unmount(ctx context.Context, tid int, path string, flags int) (do
 	if err := r.checkIdle(ctx, m); err != nil {
 		return false, err
 	}
+	r.guards.remove(m.Name())
+	defer r.hurry() // restores the guard if the unmount fails
 	if err := asThread(tid, func() error { return unix.Unmount(path, flags) }); err != nil {
 		return false, err
 	}

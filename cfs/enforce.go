@@ -168,7 +168,12 @@ func (e *enforcer) look(ctx context.Context) error {
 		served, disks.wrong = e.serveDisks(ctx, mounted, root)
 	} else if !leaving {
 		disks.own(ctx)
+		disks.wrong = errors.Join(disks.wrong, e.guardUnmounts(ctx))
 		disks.others(ctx)
+	} else {
+		for _, m := range planned { // the cfs daemon flushes at a shutdown, and then ends
+			e.guards.remove(m.Name())
+		}
 	}
 	here := append(candidates(mounted, root, e.Cluster.Self(), disks.local), served...)
 	for _, m := range all {

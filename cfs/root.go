@@ -193,6 +193,7 @@ type Root struct {
 	hurried chan struct{} // of capacity 1: an unmount waits for enforce
 
 	storing   storageState
+	guards    unmountGuards
 	protected atomic.Bool // see protect
 
 	mu          sync.Mutex
@@ -205,6 +206,7 @@ type Root struct {
 // New makes the part of a node; Run does its work.
 func New(c Config) *Root {
 	r := &Root{Config: c, settled: make(chan struct{}), running: make(chan struct{}), news: make(chan struct{}, 1)}
+	r.guards.byName = map[string]*unmountGuard{}
 	r.hurried = make(chan struct{}, 1)
 	r.released, r.release = context.WithCancel(context.Background())
 	r.settle = sync.OnceFunc(func() { close(r.settled) })

@@ -3,9 +3,10 @@
 //
 // Hook keeps a hidden inode of the mount dirty. The kernel writes dirty inodes with SETATTR, and syncfs waits
 // for the reply. So does sync on Linux 6.12. Newer kernels do not wait in sync, so Listener adds an empty fuseblk
-// mount that receives FUSE_SYNCFS. See docs/decisions/0054-sync.md.
+// mount that receives FUSE_SYNCFS. ListenForUnmount uses such a mount to delay umount(2).
+// See docs/decisions/0054-sync.md.
 //
-// Both can block every sync(2) of the kernel. Do not use them in a container.
+// All of them can block every sync(2) of the kernel. Do not use them in a container.
 //
 // # Goroutines and locks
 //

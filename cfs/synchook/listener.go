@@ -22,7 +22,10 @@ const (
 func NeedsListener(t fuse.Terms) bool { return t.Minor >= syncfsMinor }
 
 // Listener is an empty fuseblk mount through which the kernel reports sync(2).
-type Listener struct{ conn *fuse.Conn }
+type Listener struct {
+	conn  *fuse.Conn
+	event fuse.Op // the request that Serve reports
+}
 
 // Listen mounts a Listener on the directory dir. Close the Listener and all duplicates of File before unmounting dir:
 // the unmount waits for a connection that is still open.
@@ -40,7 +43,7 @@ func Listen(dir string) (*Listener, error) {
 	if err := unix.MoveMount(int(mount.Fd()), "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return nil, errors.Join(fmt.Errorf("mount %s: %w", dir, err), conn.Close())
 	}
-	return &Listener{conn}, nil
+	return &Listener{conn, fuse.Syncfs}, nil
 }
 
 // AdoptListener takes over the File of an earlier process, including the calls that wait for it. It takes f.
@@ -52,7 +55,7 @@ func AdoptListener(f *os.File) (*Listener, error) {
 	if err := conn.Resend(); err != nil {
 		return nil, errors.Join(err, conn.Close())
 	}
-	return &Listener{conn}, nil
+	return &Listener{conn, fuse.Syncfs}, nil
 }
 
 // File returns the connection. While a duplicate of it is open, sync waits for some process to serve it.
@@ -61,11 +64,11 @@ func (l *Listener) File() *os.File { return l.conn.File() }
 // Close closes the connection.
 func (l *Listener) Close() error { return l.conn.Close() }
 
-// Serve calls flush for each sync(2) until ctx ends or the mount is gone. Calls may be concurrent.
+// Serve calls flush for each reported call until ctx ends or the mount is gone. Calls may be concurrent.
 func (l *Listener) Serve(ctx context.Context, flush func(context.Context)) error {
 	return l.conn.ServeInline(ctx, func(r *fuse.Request) {
 		switch r.Op {
-		case fuse.Syncfs:
+		case l.event:
 			r.Detach()
 			if flush(ctx); ctx.Err() == nil {
 				r.Error(0)

@@ -8,7 +8,7 @@ import (
 )
 
 func inside() vmtest.Inside {
-	return vmtest.Inside{Test: "TestSync.*", Modules: []string{"fuse"}, Env: "SSI_TEST_INSIDE"}
+	return vmtest.Inside{Test: "TestSync.*", Modules: []string{"fuse", "loop"}, Env: "SSI_TEST_INSIDE"}
 }
 
 func TestMain(m *testing.M) { inside().Main(m) }

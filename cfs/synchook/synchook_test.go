@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/fuse"
+	"ssi/internal/sys"
 	"ssi/internal/testkit"
 )
 
@@ -164,4 +165,35 @@ func TestSyncWaits(t *testing.T) {
 	c.check(t, syncAll)
 	cancel()
 	testkit.Must(t, <-served)
+}
+
+func TestSyncBeforeUnmount(t *testing.T) {
+	testkit.NeedRoot(t, "it mounts")
+	parent, dir := t.TempDir(), t.TempDir()
+	var c counters
+	testkit.Must(t, sys.OnThread(func() error {
+		if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+			return err
+		}
+		if err := errors.Join(unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""),
+			unix.Mount("parent", parent, "tmpfs", 0, ""), unix.Mount("", parent, "", unix.MS_SHARED, ""),
+			os.Mkdir(parent+"/disk", 0o700), unix.Mount("disk", parent+"/disk", "tmpfs", 0, "")); err != nil {
+			return err
+		}
+		tree, err := unix.OpenTree(unix.AT_FDCWD, parent, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+		if err != nil {
+			return err
+		}
+		defer Detach(dir)
+		l, err := ListenForUnmount(tree, "disk", dir)
+		if err = errors.Join(err, unix.Close(tree)); err != nil {
+			return err
+		}
+		ctx, cancel := context.WithCancel(t.Context())
+		served := make(chan error, 1)
+		go func() { served <- l.Serve(ctx, func(ctx context.Context) { _ = c.flush(ctx) }) }()
+		c.check(t, func() error { return unix.Unmount(parent+"/disk", 0) })
+		cancel()
+		return errors.Join(<-served, l.Close())
+	}))
 }

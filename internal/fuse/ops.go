@@ -39,6 +39,7 @@ const (
 	Setlkw          Op = 33 // may wait
 	Create          Op = 35
 	interrupt       Op = 36
+	Destroy         Op = 38
 	Ioctl           Op = 39
 	Poll            Op = 40
 	Retrieved       Op = 41 // the answer to Retrieve: an answer to it goes nowhere

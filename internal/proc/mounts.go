@@ -13,6 +13,7 @@ type Mount struct {
 	Root              string // what of the file system is mounted
 	Dir, Kind, Source string
 	Options           []string // of the mount, then of the file system
+	Shared            bool     // mounts and unmounts in it propagate
 }
 
 // Mounts reads a mountinfo, in the order of mounting; lines it does not understand are left out.
@@ -25,7 +26,8 @@ func Mounts(mountinfo string) []Mount {
 			continue
 		}
 		m := Mount{ID: l[0], Parent: l[1], Dev: l[2], Root: Unescape(l[3]), Dir: Unescape(l[4]),
-			Kind: r[0], Source: Unescape(r[1]), Options: strings.Split(l[5], ",")}
+			Kind: r[0], Source: Unescape(r[1]), Options: strings.Split(l[5], ","),
+			Shared: strings.Contains(left, " shared:")}
 		if len(r) > 2 {
 			m.Options = append(m.Options, strings.Split(r[2], ",")...)
 		}
