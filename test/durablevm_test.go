@@ -19,21 +19,30 @@ ssi migrate 2 $tar; touch go; wait $tar $reader
 echo $(tar tf all.tar | grep -c /data) files
 `
 
-// remoteFakeroot prints the owner that tar on node 2 sees under fakeroot, which identifies files by device and inode.
-const remoteFakeroot = `#!/bin/sh -e
+// levelledFakeroot prints the owners that tar sees under fakeroot, which identifies files by device and inode. It keeps
+// its node busy until load levelling has started tar on another node four times.
+const levelledFakeroot = `#!/bin/bash -e
 cd $1
-fakeroot sh -ec 'touch f; chown 7:7 f; ssi onnode 2 tar cf f.tar f'
-tar --numeric-owner -tvf f.tar | cut -d' ' -f2
+echo tar >/cluster/etc/loadlevellist
+for i in $(seq $(($(nproc) + 1))); do nice -n 19 sh -c 'while :; do :; done' >/dev/null 2>&1 & busy="$busy $!"; done
+trap "kill $busy; : >/cluster/etc/loadlevellist" EXIT
+for ((away = 0; away < 4;)); do
+	fakeroot sh -ec 'touch f; chown 7:7 f; tar --checkpoint=1 --checkpoint-action=exec="uname -n >node" -cf f.tar f'
+	tar --numeric-owner -tvf f.tar | cut -d' ' -f2 >>owners
+	read node <node
+	[ $node = $HOSTNAME ] || away=$((away + 1))
+done
+sort -u owners
 `
 
 // TestMachinesDurable checks what needs separate kernels: one st_dev, and sync for services.
 func TestMachinesDurable(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	data := emptyDisk(t)
+	data, other := emptyDisk(t), emptyDisk(t)
 	m, disk := newSite(t, site{root: config.RootCFS, services: true, python: true, more: "fakeroot", direct: true, open: true,
-		count: 2, voters: 1, files: map[string]string{"srv/tar": migratedTar, "srv/fakeroot": remoteFakeroot, "srv/store.py": storeMapped}})
-	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Disks = append(s.Disks, data) })
+		count: 2, voters: 1, files: map[string]string{"srv/tar": migratedTar, "srv/fakeroot": levelledFakeroot, "srv/store.py": storeMapped}})
+	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Disks = append(s.Disks, data, other) })
 	m.foundInCFS()
 	m.until(m.first, seldom+"systemctl is-system-running", "running")
 	m.run(m.first, "mkdir /srv/d && mount /dev/vdb /srv/d")
@@ -42,9 +51,10 @@ func TestMachinesDurable(t *testing.T) {
 	second.Start()
 	second.Say("msg=serving")
 	m.until(m.first, seldom+"ssi onnode 2 findmnt -no FSTYPE /srv/d", "fuse.cfs")
+	// A console that opens while the machine is busy starting may get a shell without the shared root.
+	m.until(m.first, seldom+"ssi onnode 2 systemctl is-system-running", "running")
 	second.Type("") // for a shell
 	second.Say(`# $`)
-	m.until(second, seldom+"systemctl is-system-running", "running")
 
 	const service = "systemd-run --quiet --wait -p DefaultDependencies=no "
 	m.run(second, service+"grep -q Seccomp:.0 /proc/self/status") // no call of a service is caught
@@ -54,12 +64,33 @@ func TestMachinesDurable(t *testing.T) {
 		onDisk(t, data.Path, "file", call)
 		m.until(second, "findmnt -no FSTYPE /srv/d", "fuse.cfs") // only its server unmounts it for good
 	}
-	m.run(second, "python3 /srv/store.py saved >/run/mapper & true")
-	m.until(second, "cat /run/mapper", "stored")
-	m.run(second, "sync -f /srv/d")
-	onDisk(t, data.Path, "small", "saved")
-	onDisk(t, data.Path, "large", "saved")
-	m.run(second, "kill $!; wait")
+	flushes := func(text string, on *vmtest.Machine, call string) {
+		t.Helper()
+		m.run(second, "python3 /srv/store.py "+text+" >/run/mapper & true")
+		m.until(second, "cat /run/mapper", "stored "+text)
+		m.run(on, service+call)
+		onDisk(t, data.Path, "small", text)
+		onDisk(t, data.Path, "large", text)
+		m.run(second, "kill $!; wait")
+	}
+	flushes("one", second, "sync -f /srv/d")
+	flushes("two", m.first, "sync -f /srv/d")
+	flushes("three", m.first, "sync")
+	flushes("four", m.first, "sh -c 'pkill -xf ssi.cfs; sync'")
+
+	m.run(m.first, "mkdir "+sameHash+" && mount /dev/vdc "+sameHash)
+	m.until(second, seldom+"findmnt -no FSTYPE "+sameHash, "fuse.cfs")
+	for _, on := range []*vmtest.Machine{m.first, second} {
+		m.prints(on, "echo $(stat -c %Ld /srv/d "+sameHash+")", "3101 3102")
+	}
+	m.run(m.first, "umount "+sameHash)
+	unmountedNow(t, other.Path)
+
+	flushes("five", m.first, `python3 -c 'import ctypes; assert ctypes.CDLL(None).umount(b"/srv/d") == 0'`)
+	m.until(m.first, seldom+"ssi cfs status | grep -q /srv/d || echo released", "released")
+	m.run(m.first, "mount /dev/vdb /srv/d")
+	m.until(second, seldom+"findmnt -no FSTYPE /srv/d", "fuse.cfs")
+	m.run(m.first, "ssi doctor | grep '^ok *kernel *stacks'")
 
 	for _, dir := range []string{"/srv", "/srv/d"} {
 		m.prints(m.first, "/srv/tar "+dir, "20 files")
