@@ -62,6 +62,8 @@ func (s *Service) lines(ctx context.Context, k *kind) (lines [][]byte, err error
 	for line := range bytes.Lines(text) {
 		if line = s.correctLine(ctx, k, line); line != nil {
 			lines = append(lines, line)
+		} else if ctx.Err() != nil { // its attachments could not be counted
+			return nil, context.Cause(ctx)
 		}
 	}
 	return lines, err
