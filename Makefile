@@ -42,7 +42,7 @@ CFS    := $(LABS) ./cfs/cfstest
 PLAIN := $(CACHED) ./cluster/core ./cluster/raftlog ./cluster/registry && $(GOTEST) -run TestMemory ./init
 # Machines under QEMU boot the program as it is released: the packages that have such tests, the longest first, and the
 # tests that are it. Two packages at a time, for a machine takes a processor while it boots.
-VM_PACKAGES := ./test ./lab ./init ./netboot/loader ./init/install ./cfs/... ./netboot/... ./internal/vmtest ./internal/fuse ./cluster/ntp ./internal/netconf ./lvs/ipvs
+VM_PACKAGES := ./test ./lab ./init ./netboot/loader ./init/install ./cfs/... ./netboot/... ./internal/vmtest ./internal/fuse ./internal/mapguard ./cluster/ntp ./internal/netconf ./lvs/ipvs
 VM_TESTS    := Machine|Namespace|Network|Boot|VM|Owner|QEMU
 MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
 # The whole-system fault test runs alone and without the race detector: its nodes need most of a processor even so.

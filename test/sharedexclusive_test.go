@@ -2,6 +2,7 @@ package test
 
 import (
 	"os"
+	"strings"
 
 	"ssi/internal/testkit"
 )
@@ -30,10 +31,18 @@ run onnode 2 sh -c "$S $i attach put 0 0x0a6b6f say here line | { read x; $S $se
 try | uniq -c; end; try | uniq -c`, `^ *6 refused\nstatus 0\n *6 ok\n$`)
 }
 
-// A service that attaches a segment which other nodes use is reported, and is coherent afterwards.
+// Mappings that ssi does not catch are refused while other nodes use the memory. On a kernel that cannot do that, a
+// service that attaches a segment is reported, and is coherent afterwards.
 func sharedLateService(c *cluster) {
 	i := c.segment(1, 4096)
 	guest := c.holds(2, "early", i, "attach put 0 7", "get 0")
+	if said, _ := c.try(1, "/srv/shared", i, "attach"); strings.Contains(said, "attach: EPERM") {
+		c.hears("the other node", guest(), "7")
+		c.user(1, "ipcrm -m "+i)
+		return
+	}
+	c.awaitLog(1, "load a BPF security program")
+	c.t.Log("this kernel takes no BPF security program; TestMachinesIPC tests the refusal")
 	c.do(1, "/srv/shared", i, "attach", "await", "0", "7", "add", "0", "1")
 	c.awaitLog(1, "a service has attached a segment")
 	c.hears("the other node", guest(), "8")

@@ -53,7 +53,8 @@ func (q *request) awaitUnsealed(n *node) unix.Errno {
 	return again
 }
 
-// awaitOvershoot waits until the kernel has computed the wrong size, so that a correction lasts. It releases Client.mu.
+// awaitOvershoot waits until the kernel has computed the wrong size, so that a correction lasts. It releases
+// Client.mu.
 //
 // The kernel first drops the pages at the outdated offset. If that offset lies in the last page and a read has locked
 // it, the read has to fail. The kernel repeats a failed readahead, so programs see only a second failure.

@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/gate"
+	"ssi/internal/mapguard"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
@@ -42,6 +43,43 @@ func (s *Service) PassExclusive(ctx context.Context, c *gate.Call, key Key, refu
 		c.Fail(refusal)
 	}
 }
+
+// guard has the kernel refuse the mappings that this daemon does not catch: private ones, and those of services. The
+// caller keeps the object from becoming native, and does not hold s.mu.
+func (o *Object) guard() {
+	if err := o.s.guard.Add(mapguard.File{FD: o.fd, FUSE: o.seen}); err != nil {
+		o.s.unguarded.Do(func() {
+			o.s.h.Log.Warn("MAP_PRIVATE and shmat by services can see wrong data in memory that other nodes use",
+				"op", "dsm", "err", err)
+		})
+		return
+	}
+	o.s.mu.Lock()
+	defer o.s.unlock()
+	o.guarded = true
+}
+
+func (o *Object) unguard() {
+	if o.guarded {
+		o.guarded = false
+		o.s.guard.Remove(mapguard.File{FD: o.fd, FUSE: o.seen})
+	}
+}
+
+// guardRecovered guards the objects that have lost pages with an earlier daemon.
+func (s *Service) guardRecovered() {
+	for _, o := range s.Objects("") {
+		if o.atHome() && o.State().Lost {
+			release := o.hold()
+			o.guard()
+			release()
+		}
+		o.Close()
+	}
+}
+
+// AllowMapping lets a thread map objects that other nodes use, until end is called.
+func (s *Service) AllowMapping(tid int) (end func()) { return s.guard.Allow(tid) }
 
 // nativeOnly handles a call that bypasses userfaultfd(2) for the range in its first two arguments: MADV_REMOVE and
 // remap_file_pages(2). It fails with EINVAL if the range has memory that nodes share.

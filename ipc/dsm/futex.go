@@ -43,7 +43,7 @@ func (s *Service) lookForWaiters() bool {
 		for _, w := range waiters {
 			if w.File == o.own.FileID || w.File == o.seen {
 				o.compare(w.Offset, w.Value)
-				if looksRobust(w.Value) {
+				if futex.Owner(w.Value) != 0 {
 					// The object must not become native while the owner may be dead.
 					mutexes[contended{o, w.Offset, w.Value}], o.contended = w, time.Now()
 				}

@@ -53,6 +53,7 @@ type Object struct {
 	// At home.
 	registering, registered bool      // its processes
 	unregistered            error     // why that has failed
+	guarded                 bool      // see guard
 	joins                   []id.Node // that wait for it
 	holds                   int       // keep it from becoming native
 	used                    time.Time
@@ -371,6 +372,7 @@ func (o *Object) tidy() {
 		}
 		o.party, o.home, o.registered = nil, nil, false
 		clear(o.pins)
+		o.unguard()
 	}
 	if o.refs > 0 || len(o.mappings) > 0 {
 		o.evicting = nil
@@ -401,6 +403,7 @@ func (o *Object) evict() bool {
 }
 
 func (o *Object) forget() {
+	o.unguard()
 	if o.s.objects[o.Key] == o {
 		delete(o.s.objects, o.Key)
 	}

@@ -55,6 +55,7 @@ func (o *Object) Mmap(ctx context.Context, c *gate.Call, openFlags int) {
 func (o *Object) Map(ctx context.Context, c *gate.Call, r Request) bool {
 	defer o.hold()()
 	return o.s.Instead(ctx, c, func(p *inject.Process, t *inject.Thread) (uint64, error) {
+		defer o.s.AllowMapping(t.TID)()
 		return o.mapIn(p, t, r)
 	})
 }
@@ -64,6 +65,7 @@ func (o *Object) Map(ctx context.Context, c *gate.Call, r Request) bool {
 func (o *Object) Adopt(ctx context.Context, c *gate.Call) {
 	defer o.hold()()
 	o.s.Instead(ctx, c, func(p *inject.Process, t *inject.Thread) (uint64, error) {
+		defer o.s.AllowMapping(t.TID)()
 		at, err := call(t, c.Nr, c.Args[0], c.Args[1], c.Args[2], c.Args[3], c.Args[4], c.Args[5])
 		if err != nil {
 			return 0, err
@@ -182,6 +184,7 @@ func (o *Object) registerAll() error {
 	if err := o.awaitPassed(); err != nil {
 		return err
 	}
+	o.guard()
 	for range maxRounds {
 		clean := true
 		for _, pid := range proc.Others() {

@@ -26,8 +26,6 @@ const (
 	methodOwnerLives = "ssi.ipc.dsm.Pages/OwnerLives" // BytesValue with an ownerQuery in JSON → BoolValue
 	// ownerTime is the minimum interval between two checks of the owners.
 	ownerTime = time.Second
-
-	futexWaiters, futexOwnerDied = 1 << 31, 1 << 30 // the other bits of the word are the owner's thread ID
 )
 
 type ownerQuery struct {
@@ -49,10 +47,6 @@ type robust struct {
 	checking bool
 }
 
-func looksRobust(value uint32) bool {
-	return value&(futexWaiters|futexOwnerDied) == futexWaiters && value != futexWaiters
-}
-
 // checkOwners recovers the mutexes that have had the same owner since the last check, if that is dead. s.mu is held.
 func (s *Service) checkOwners(now map[contended]futex.Waiter) {
 	if len(now) == 0 || s.robust.checking || time.Since(s.robust.checked) < ownerTime {
@@ -62,7 +56,7 @@ func (s *Service) checkOwners(now map[contended]futex.Waiter) {
 	s.robust = robust{suspects: now, checked: time.Now(), checking: true}
 	s.start(func() {
 		for c, w := range now {
-			q := ownerQuery{c.o.Key, int(c.value &^ futexWaiters)}
+			q := ownerQuery{c.o.Key, futex.Owner(c.value)}
 			// One round could miss an owner that migrates from a node not yet asked to one already asked.
 			if _, stuck := before[c]; stuck && sys.AcquiresRobust(w.TID, w.Address) && s.isDead(q) && s.isDead(q) {
 				c.markOwnerDead()
@@ -136,7 +130,7 @@ func (c contended) markOwnerDead() {
 		word := make([]byte, 4)
 		if _, err := unix.Pread(o.fd, word, int64(c.offset)); err == nil && !o.native() &&
 			binary.NativeEndian.Uint32(word) == c.value {
-			binary.NativeEndian.PutUint32(word, futexWaiters|futexOwnerDied)
+			binary.NativeEndian.PutUint32(word, futex.Abandoned)
 			_, _ = unix.Pwrite(o.fd, word, int64(c.offset))
 			o.doubt()
 		}

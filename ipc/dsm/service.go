@@ -18,6 +18,7 @@ import (
 	"ssi/internal/futex"
 	"ssi/internal/id"
 	"ssi/internal/keeper"
+	"ssi/internal/mapguard"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/ipc/coherence"
@@ -63,6 +64,8 @@ type Service struct {
 	kinds       []func(int, sys.Mapping) (*Object, error) // see Recognize
 	settled     chan struct{}                             // closed when no other node has pages of an earlier life
 	futexes     *futex.Watcher
+	guard       mapguard.Guard
+	unguarded   sync.Once     // reports that the guard does not work
 	made        chan struct{} // for sweep
 
 	mu       sync.Mutex
@@ -117,6 +120,7 @@ func (s *Service) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, s.cancel)
 	defer stop()
 	s.settle()
+	s.tasks.Go(s.guardRecovered)
 	s.tasks.Go(s.serveFaults)
 	s.tasks.Go(func() { s.futexes.Run(s.ctx, s.lookForWaiters) })
 	s.sweep()

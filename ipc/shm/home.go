@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -88,7 +89,7 @@ func New(h *iod.Host, pages *dsm.Service) *Service {
 		d, _ := describe(identifierOf(o.Key)) // it may have gone with the anchor
 		g := newSegment(identifierOf(o.Key), &d)
 		g.object, s.segments[g.identifier] = o, g
-		_ = g.hold()
+		_ = g.hold(s.pages)
 	}
 	pages.Recognize(s.recognize)
 	h.Calls.Handle(unix.SYS_SHMAT, s.attach)
@@ -111,12 +112,15 @@ func describe(identifier int32) (d unix.SysvShmDesc, err error) {
 }
 
 // hold gives it an anchor, unless it has one.
-func (g *segment) hold() error {
+func (g *segment) hold(pages *dsm.Service) error {
 	if g.anchor.End != 0 {
 		return nil
 	}
 	d, err := describe(g.identifier)
 	if err == nil {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		defer pages.AllowMapping(unix.Gettid())()
 		g.anchor, err = sys.Anchor(g.identifier, d.Segsz)
 	}
 	return err
@@ -175,7 +179,7 @@ func (s *Service) attached(ctx context.Context, u *Use) (*Answer, error) {
 // keep gives a segment an anchor and an object. s.mu is held.
 func (s *Service) keep(identifier int32, d *unix.SysvShmDesc) (*segment, error) {
 	g := cmp.Or(s.segments[identifier], newSegment(identifier, d))
-	err := g.hold()
+	err := g.hold(s.pages)
 	if err == nil && g.object == nil {
 		if g.object, err = s.share(g, d.Segsz); err != nil {
 			g.letGo()
@@ -344,8 +348,8 @@ func (s *Service) Run(ctx context.Context) error {
 	return nil
 }
 
-// adoptServices makes the attachments of services coherent. Their shmat(2) is not caught, but once a segment is shared
-// the kernel counts only these and the anchor.
+// adoptServices makes the attachments of services coherent where the kernel cannot refuse them. Once a segment is
+// shared, the kernel counts only these and the anchor.
 func (s *Service) adoptServices(g *segment) {
 	if d, err := describe(g.identifier); err == nil && d.Nattch > 1 && d != g.adopted && g.object.RegisterLate() {
 		g.adopted = d
@@ -368,7 +372,7 @@ func (s *Service) sweep(g *segment) {
 		return
 	}
 	if used {
-		_ = g.hold() // count may have missed one that was being attached; or it is gone
+		_ = g.hold(s.pages) // count may have missed one that was being attached; or it is gone
 		return
 	}
 	g.letGo()
