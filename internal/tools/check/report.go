@@ -77,6 +77,7 @@ func (r *report) event(line string) bool {
 	case "run", "pass", "fail", "skip", "build-fail":
 		if e.Action == "fail" && e.Test != "" {
 			r.show("FAIL	" + e.Package + " " + e.Test)
+			r.messages(t)
 		}
 		t.took = max(t.took, time.Duration(e.Elapsed*float64(time.Second)))
 		if rank := []string{"", "skip", "pass", "run", "build-fail", "fail"}; t.action == "run" ||
@@ -144,17 +145,22 @@ func (r *report) end() bool {
 
 // errors tells what failed once more, in short: all that a test said may be long.
 func (r *report) errors(all []test) {
-	begins := regexp.MustCompile(`^ *[a-z0-9_]+_test\.go:[0-9]+: `) // what t.Error and t.Fatal say, and t.Log
 	for _, of := range all {
 		t := r.tests[of]
 		if t.action != "fail" || of.name == "" {
 			continue
 		}
 		fmt.Fprintf(r.out, "\n%s %s\n", of.pkg, of.name)
-		for line := range strings.Lines(t.said.String()) {
-			if begins.MatchString(line) {
-				fmt.Fprintf(r.out, "  %.300s\n", strings.TrimSpace(line))
-			}
+		r.messages(t)
+	}
+}
+
+// messages writes the first line of each message of a test.
+func (r *report) messages(t *result) {
+	begins := regexp.MustCompile(`^ *[a-z0-9_]+_test\.go:[0-9]+: `) // what t.Error and t.Fatal say, and t.Log
+	for line := range strings.Lines(t.said.String()) {
+		if begins.MatchString(line) {
+			fmt.Fprintf(r.out, "  %.300s\n", strings.TrimSpace(line))
 		}
 	}
 }
