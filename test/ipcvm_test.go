@@ -17,7 +17,7 @@ ssi onnode 2 ipcs | grep -c ^0x
 echo one >/dev/shm/file; ssi onnode 2 sh -c 'echo two >>/dev/shm/file'; cat /dev/shm/file
 mkfifo /srv/fifo; ssi onnode 2 sh -c 'echo fifo >/srv/fifo' & cat /srv/fifo; wait
 i=$(/srv/shared make 4096); run ssi onnode 2 /srv/shared $i attach put 0 7 say here line; read x <&4
-/srv/shared $i attach get 0; systemd-run -qP /srv/shared $i attach </dev/null 2>&1 | cat
+/srv/shared $i attach get 0; echo $i >/run/ask; cat /run/answer
 ssi migrate 1 $P >/dev/null; end
 i=/dev/shm/mapped; truncate -s 4096 $i; run ssi onnode 2 /srv/shared $i attach put 0 8 say here line get 0; read x <&4
 private() { perl -le '$at = syscall(9, 0, 4096, 1, 2, 0, 0); print $at < 0 ? $! : ord unpack "P1", pack "Q", $at' <$i; }
@@ -43,6 +43,8 @@ func TestMachinesIPC(t *testing.T) {
 	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
 	m.node(2).Start()
 	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "fuseblk")
+	// Like a service, this process has no seccomp filter.
+	m.run(m.first, "mkfifo /run/ask /run/answer; setsid -f sh -c '/srv/shared $(cat /run/ask) attach >/run/answer 2>&1'")
 	m.first.Type("exit") // this login began before there was a process space
 	m.logIn(m.first)
 	var said []string

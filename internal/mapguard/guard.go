@@ -1,8 +1,8 @@
 // Package mapguard makes mmap(2) and shmat(2) of chosen files fail with EPERM.
 //
 // Linux asks only security modules before a process attaches a System V segment or maps a FUSE file that passes
-// through. A Guard is therefore a BPF program on the hook mmap_file. It applies to the processes in the caller's cgroup
-// namespace, is loaded when the first file is added, and ends with the calling process.
+// through. A Guard is therefore a BPF program on the hook mmap_file. It applies to the processes in the caller's
+// cgroup namespace, is loaded when the first file is added, and ends with the calling process.
 //
 // The package has no goroutines.
 package mapguard
