@@ -170,3 +170,18 @@ func TestTimesOfChanges(t *testing.T) {
 		}
 	}
 }
+
+// A time that is set after a store outlasts the write-back of that store.
+func TestTimeAfterStore(t *testing.T) {
+	c := Start(t, Options{})
+	for _, f := range []*os.File{keptOpen(t, c.Dir(1)+"/f", "x", 0), twin(t, c, "/twin")} {
+		mapping, want := mapFile(t, f, page, readWrite), time.Unix(1000, 0)
+		mapping[0]++
+		testkit.Must(t, errors.Join(os.Chtimes(f.Name(), want, want), unix.Munmap(mapping), f.Sync()))
+		info, err := f.Stat()
+		testkit.Must(t, err)
+		if !info.ModTime().Equal(want) {
+			t.Errorf("%s has the mtime %v", f.Name(), info.ModTime())
+		}
+	}
+}

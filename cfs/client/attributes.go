@@ -143,6 +143,13 @@ func (q *request) setattr(n *node) unix.Errno {
 		}
 		return q.answerSetattr(n)
 	}
+	if in.Set&(fuse.SetMtime|fuse.SetSize) == fuse.SetMtime && n.twin == nil && n.mappers > 0 && n.paged &&
+		n.token == token.Write { // a later write-back of earlier stores would replace this time
+		q.detach()
+		if q.cleanMapping(n); q.over() {
+			return ended
+		}
+	}
 	defer func() { n.truncating = false }()
 	if e := q.set(n, &in); e != 0 {
 		return e

@@ -23,7 +23,8 @@
 // The size is pushed to nodes that have a file open (size.go), after a grace period for readers of its last page
 // (readers.go). A revoke waits for the end of an append (append.go). Pages of a mapping cannot undo a write
 // (overlay.go), and their loss is detected (mapping.go). Moved directories are followed (relocate.go). Where FUSE does
-// not report a thread's progress, /proc does (threads.go, probe.go).
+// not report a thread's progress, /proc does (threads.go, probe.go). Owners and modes are pushed like sizes
+// (ownership.go). An append that races with a truncation needs its size corrected (overshoot.go).
 //
 // # Passthrough
 //
@@ -43,6 +44,7 @@
 // # Futexes
 //
 // When a file that may be mapped has lost its token, its waiters are woken if their words have changed (futex.go).
+// A robust mutex whose owner has died with its node is recovered (robust.go).
 //
 // # Leases
 //
@@ -61,7 +63,7 @@
 // Run has one that receives from the server, and for each mount one that reads from the kernel and answers; when that
 // must wait, another one takes its place. Others notify the kernel, one for a file that is revoked, one for a twin
 // that is written to and one for a directory with stale names; one echoes events, one looks for killed programs and
-// one for the waiters of futexes. Client.mu guards everything, and is let go only to wait. Nothing that may block is
+// two for the waiters of futexes. Client.mu guards everything, and is let go only to wait. Nothing that may block is
 // done under it.
 //
 // # Limits
