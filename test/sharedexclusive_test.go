@@ -58,6 +58,9 @@ sleeps() { until grep -qs futex /proc/$1/wchan || ! kill -0 $1; do sleep 0.01; d
 	c.stock(nil, prepare+`$U remove remap; run onnode 2 $U inherit line remove remap; read x <&4; onnode 3 $U inherit; $U remove remap; end`,
 		"^ok\nok\nESRCH\nEINVAL\nEINVAL\nok\nEINVAL\nEINVAL\nstatus 0\n$")
 	c.stock(nil, prepare+`run onnode 2 $U init line wake; read x <&4; $U waitv 3>&- 4<&- & sleeps $!; end >/dev/null; wait`, "^ok\n$")
+	// Pages on other nodes count as blocks; tar -S takes a file without any for a hole.
+	c.stock(nil, withShared+`i=/dev/shm/$$; truncate -s 1M $i; run onnode 2 $S $i attach put 0 0x0a6b6f say here line; read x <&4
+stat -c %b $i; end; rm $i`, "^2048\nstatus 0\n$")
 	// A robust mutex stays with an owner that lives, and passes on when the owner exits without the page.
 	c.stock(nil, prepare+`run onnode 2 $U init lock line; read x <&4; read x <&4; onnode 3 $U try
 $U lock 3>&- 4<&- & sleeps $!; end >/dev/null; wait`, "^ETIMEDOUT\nEOWNERDEAD\n$")

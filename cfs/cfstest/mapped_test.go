@@ -185,3 +185,20 @@ func TestTimeAfterStore(t *testing.T) {
 		}
 	}
 }
+
+// A sparse file has blocks as soon as a mapping has stored into it.
+func TestBlocksAfterStore(t *testing.T) {
+	c := Start(t, Options{FS: "ext4"})
+	for _, size := range []int64{page, largeSize} {
+		path := fmt.Sprint(c.Dir(1), "/", size)
+		testkit.WriteFile(t, path, "", 0o644)
+		testkit.Must(t, os.Truncate(path, size))
+		f := openFile(t, path, os.O_RDWR)
+		testkit.Must(t, errorOf(f.Stat()))
+		mapFile(t, f, page, readWrite)[0] = 1
+		var st unix.Stat_t
+		if err := unix.Stat(path, &st); st.Blocks == 0 {
+			t.Errorf("a file of %d bytes has no blocks: %v", size, err)
+		}
+	}
+}

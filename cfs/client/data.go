@@ -35,7 +35,9 @@ func (q *request) read(n *node) unix.Errno {
 		return e
 	}
 	n.paged, n.padded = n.paged || pages.to > 0, n.padded || pages.to > n.attr.Size
-	n.overlay.noteRead(pages)
+	if n.overlay.noteRead(pages); n.hidesBlocks() {
+		q.invalidateAttr(n)
+	}
 	reply, truncations := &rpc.Reply{}, n.truncations
 	byBlocks := in.Flags&unix.O_DIRECT == 0 && (pages.to == 0 || n.blocks[in.Offset&^(blockSize-1)] != nil)
 	switch size := min(uint64(in.Size), n.attr.Size-min(in.Offset, n.attr.Size)); {

@@ -168,3 +168,8 @@ func (q *request) holdForOpen(n *node, mode token.Mode) unix.Errno {
 		}
 	}
 }
+
+// hidesBlocks reports whether a file without blocks may have data in a mapping. tar(1) would not read it.
+func (n *node) hidesBlocks() bool {
+	return n.attr.Blocks == 0 && n.attr.Size > 0 && n.mappers > 0 && n.paged
+}

@@ -95,6 +95,9 @@ func (q *request) opened(n *node, flags uint32) fuse.Opened {
 		n.paged, n.twin.opening[q.PID] = true, q.Unique
 		q.recheck(n)
 	}
+	if n.hidesBlocks() {
+		q.invalidateAttr(n)
+	}
 	if n.backing != 0 {
 		q.status.Passed++
 		return fuse.Opened{Handle: q.Unique, How: fuse.OpenPassthrough, Backing: n.backing}

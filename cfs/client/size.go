@@ -50,6 +50,9 @@ func (n *node) shownAttr() fuse.Attr {
 	if n.sizeStale || n.sizeHidden {
 		a.Size = n.shownSize
 	}
+	if n.hidesBlocks() {
+		a.Blocks = 1
+	}
 	return a
 }
 

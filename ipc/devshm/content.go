@@ -100,3 +100,12 @@ func (s *Server) coherently(ctx context.Context, o *dsm.Object, r *Request, repl
 	}
 	return err
 }
+
+// hasObject reports whether other nodes may have pages of a file of this node.
+func (s *Server) hasObject(node uint64) bool {
+	o := s.pages.Find(s.keyOf(node))
+	if o != nil {
+		o.Close()
+	}
+	return o != nil
+}

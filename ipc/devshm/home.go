@@ -178,7 +178,11 @@ func (s *Server) execute(ctx context.Context, from id.Node, r *Request, blocking
 	var err error
 	switch op := fuse.Op(r.GetOp()); op {
 	case fuse.Getattr:
-		reply.Attr, err = s.tmpfs.stat(node)
+		// The pages of a shared file may be elsewhere, and tar(1) does not read a file without blocks.
+		shared := s.hasObject(node)
+		if reply.Attr, err = s.tmpfs.stat(node); err == nil && (shared || s.hasObject(node)) {
+			reply.Attr.Blocks = max(reply.GetAttr().GetBlocks(), (reply.GetAttr().GetSize()+511)/512)
+		}
 	case fuse.Setattr:
 		if r.GetFlags()&fuse.SetSize != 0 {
 			err = s.modify(ctx, from, r, reply, blocking)
