@@ -25,8 +25,8 @@ func newLock(env *Env) *cobra.Command {
 		Use: "lock NAME COMMAND [ARGUMENT…]",
 		Long: `lock waits until no process of any node has the lock NAME, and runs COMMAND with
 it. It is flock(1) without a file: any text is a name, any user may take it, and
-it is free when COMMAND and all that it has started have ended, or when their node
-is declared dead. It needs a root that the nodes share.
+it is free when COMMAND and the processes that inherit its descriptor have ended,
+or when their node is declared dead. It needs a root that the nodes share.
 
 COMMAND is stopped when its node is cut off, before another node can get the lock.
 It continues if the node returns with the lock, and is killed otherwise.`,

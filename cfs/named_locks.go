@@ -11,19 +11,16 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/api"
 	"ssi/internal/sys"
 )
-
-// locksFile is an empty file of the shared root. A named lock is one of fcntl(2) on a byte of it, so a name leaves
-// nothing behind.
-const locksFile = keptDir + "/locks"
 
 // ErrLocked is the error of a lock that is not waited for.
 var ErrLocked = errors.New("another process has it")
 
 // makeLocksFile is called where users live.
 func makeLocksFile() error {
-	f, err := os.OpenFile(locksFile, os.O_RDONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+	f, err := os.OpenFile(api.LocksFile, os.O_RDONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
 	if err != nil {
 		return err
 	}
@@ -48,7 +45,7 @@ func OpenLock(name string, shared bool) (*NamedLock, error) {
 		l.lock.Type, mode = unix.F_RDLCK, os.O_RDONLY
 	}
 	var at unix.Statfs_t
-	err := unix.Statfs(locksFile, &at)
+	err := unix.Statfs(api.LocksFile, &at)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains([]int64{unix.FUSE_SUPER_MAGIC,
 		unix.NFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, gfs2Magic}, at.Type) {
 		return nil, errors.New(`locks need a root that all nodes share, and this process has none: see root = "cfs" ` +
@@ -60,7 +57,7 @@ func OpenLock(name string, shared bool) (*NamedLock, error) {
 			return nil, err
 		}
 	}
-	if l.File, err = os.OpenFile(locksFile, mode, 0); err != nil {
+	if l.File, err = os.OpenFile(api.LocksFile, mode, 0); err != nil {
 		return nil, err
 	}
 	if at.Type != unix.FUSE_SUPER_MAGIC {
@@ -68,7 +65,7 @@ func OpenLock(name string, shared bool) (*NamedLock, error) {
 	}
 	// ENOTTY comes from the daemon of an earlier release, during an upgrade.
 	if err := unix.IoctlSetInt(int(l.Fd()), sys.CFSSupervise, 0); err != nil && !errors.Is(err, unix.ENOTTY) {
-		return nil, errors.Join(fmt.Errorf("supervise a lock of %s: %w", locksFile, err), l.Close())
+		return nil, errors.Join(fmt.Errorf("supervise a lock of %s: %w", api.LocksFile, err), l.Close())
 	}
 	return l, nil
 }
@@ -95,7 +92,7 @@ func (l *NamedLock) Take(wait bool) error {
 		case errors.Is(err, unix.EAGAIN), errors.Is(err, unix.EACCES):
 			return ErrLocked
 		case !errors.Is(err, unix.EINTR):
-			return fmt.Errorf("lock %s: %w", locksFile, err)
+			return fmt.Errorf("lock %s: %w", api.LocksFile, err)
 		}
 	}
 }

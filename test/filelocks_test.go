@@ -16,7 +16,14 @@ func TestFileLocks(t *testing.T) {
 	c.each("unlinked file on two nodes", unlinkedOnTwoNodes)
 	c.each("32-bit inode numbers in proc", smallProcInodes)
 	c.each("released beside onnode", lockReleasedBySharer)
+	c.each("migration under ssi lock", migrationUnderNamedLock)
 	c.each("the node of onnode dies", lockOutlivesNode)
+}
+
+func migrationUnderNamedLock(c *cluster) {
+	c.stock(nil, `for close in False True; do ssi lock a /usr/bin/python3 -Sc 'import subprocess, sys
+subprocess.run(sys.argv[1], shell=True, close_fds='$close')' 'migrate 2 $$ 2>&1 >/dev/null; where_pid $$'; done`,
+		"^.*has a lock.*\n1\n.*lacks the descriptor of the lock.*\n1\n$")
 }
 
 func inheritedLocks(c *cluster) {

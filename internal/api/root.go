@@ -55,3 +55,7 @@ type MountInfo struct {
 	// Minor is the minor device number of KindCFS, unless it follows from Source.
 	Minor uint32 `json:"minor,omitempty"`
 }
+
+// LocksFile is an empty file of the shared root. A lock of `ssi lock` is one of fcntl(2) on a byte of it, so a name
+// leaves nothing behind.
+const LocksFile = NodesDir + "/locks"

@@ -147,7 +147,8 @@ func (m *departure) stay(why error) error {
 
 // take describes the process as it is to go on elsewhere; streams is as in image.Leaving.
 func (m *departure) take(set *image.Set, streams *image.Streams) error {
-	if err := cmp.Or(m.allowed(), m.inSpace()); err != nil { // it may have become another one meanwhile
+	// It may have become another one meanwhile.
+	if err := cmp.Or(m.allowed(), m.inSpace(), checkNamedLock(int(m.PID))); err != nil {
 		return err
 	}
 	s, err := image.Take(m.p, m.Filters,
