@@ -7,11 +7,13 @@ import (
 	"io"
 	"net"
 	"os"
+	"runtime"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
 	. "ssi/cfs/cfstest"
@@ -315,5 +317,32 @@ func TestSlowRevokeIsNoEviction(t *testing.T) {
 	waiter.acquire(first, token.Read)
 	if e := dialStray(t, c).call(helloOf(1, rpc.Resume)).Errno; e != unix.ESTALE {
 		t.Errorf("the absent client resumes its session: %v", e)
+	}
+}
+
+// An eviction ends a revoke that waits for the page of a read, which in turn needs a new token.
+func TestEvictionDuringRevoke(t *testing.T) {
+	const size = 48 << 20
+	c := Start(t, Options{})
+	testkit.WriteFile(t, c.Export+"/f", make([]byte, size), 0o644)
+	writer := openFile(t, c.Dir(2)+"/f", os.O_WRONLY|os.O_APPEND)
+	f := openFile(t, c.Dir(1)+"/f", os.O_RDONLY)
+	testkit.Must(t, unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM))
+	buf := make([]byte, size-page)
+	for range 5 {
+		testkit.Must(t, errorOf(f.ReadAt(buf, 0))) // dropping these pages takes a while
+		var calls errgroup.Group
+		revokes := c.Status(1).Revokes
+		calls.Go(func() error { return errorOf(writer.WriteString("x")) })
+		for c.Status(1).Revokes == revokes { // no pause: the revoke must still be running
+			runtime.Gosched()
+		}
+		c.Do(Silence(1))
+		calls.Go(func() error { return errorOf(f.ReadAt(buf[:1], size-page)) })
+		testkit.Eventually(t, "the read waits", func() bool { return c.Status(1).Waiting > 20*time.Millisecond })
+		c.Do(Evict(1), Cut(1), Mend(1))
+		testkit.Must(t, calls.Wait())
+		testkit.Eventually(t, "the old pages are gone", func() bool { return c.Status(1).Connected })
+		testkit.Must(t, errorOf(writer.WriteString("x")))
 	}
 }

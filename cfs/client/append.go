@@ -112,9 +112,9 @@ func (n *node) gotLock() {
 // finishCall delays a revoke until the system call has ended. The inode lock alone cannot show that: its next holder
 // may be an unlink(2) that waits for the node which wants the token.
 func (c *Client) finishCall(n *node) {
-	n.finishing = true
-	n.admitTolerated()
 	for pause := time.Millisecond; n.inCall && !c.over(); pause = min(2*pause, killTime) {
+		n.finishing = true
+		n.admitTolerated()
 		if edits := n.edits; !c.sleep(c.lockInode(n), time.After(pause)) && c.callEnded(n) && n.edits == edits {
 			n.inCall = false
 		}

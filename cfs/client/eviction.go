@@ -97,7 +97,7 @@ func (c *Client) invalidateAll(lost bool) {
 	var closed []*node
 	for _, n := range c.nodes {
 		c.invalidateAttr(n)
-		if !n.paged {
+		if !n.paged && !n.revoking { // a revoke clears paged before the pages are gone
 			continue
 		}
 		c.dropping++
@@ -143,6 +143,7 @@ func (c *Client) evicted() {
 	c.invalidateAll(true)
 	for _, n := range c.handles {
 		c.lower(n, token.None)
+		n.abortRevoke()
 		c.unkeep(keyLocks, n.id, "")
 		if n.twin != nil {
 			n.twin.size = unknownSize

@@ -39,10 +39,11 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 		c.giveBack(n)
 		return
 	}
+	session := c.session
 	c.start(func() {
 		c.slowRevokes++
 		defer func() { c.slowRevokes-- }()
-		for !c.over() {
+		for !c.over() && c.session == session { // see abortRevoke
 			if n.pins > 0 {
 				c.sleep(n.changed.next(), nil)
 			} else if n.keep == token.Write { // see claims
@@ -66,6 +67,15 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 			}
 		}
 	})
+}
+
+// abortRevoke ends the revoke of a token that was lost in an eviction. Its goroutine may be waiting for a page whose
+// read needs a new token.
+func (n *node) abortRevoke() {
+	if n.revoking {
+		n.revoking, n.paged, n.padded = false, n.id != 0, n.id != 0
+		n.admit(0, nil)
+	}
 }
 
 // mustDrop reports whether the kernel has pages that a revoke must take.
