@@ -110,11 +110,15 @@ func TestOnceInAStorm(t *testing.T) {
 	const senders, each = 8, 400
 	ctx, cancel := context.WithCancel(t.Context())
 	var killer sync.WaitGroup
-	kills := 0
+	kills, completed := 0, make(chan struct{})
 	killer.Go(func() {
 		for ctx.Err() == nil {
 			if w.peers.do(ctx, "Kill", true, new(bool)) != nil { // it cannot answer any more
 				kills++
+			}
+			select { // on a busy computer each daemon could otherwise be killed before its first call
+			case <-ctx.Done():
+			case <-completed:
 			}
 			select {
 			case <-ctx.Done():
@@ -133,6 +137,10 @@ func TestOnceInAStorm(t *testing.T) {
 				mu.Lock()
 				outcomes[v] = got
 				mu.Unlock()
+				select {
+				case completed <- struct{}{}:
+				default:
+				}
 			}
 		})
 	}
