@@ -103,29 +103,39 @@ func TestOnce(t *testing.T) {
 	}
 }
 
+// storm kills daemons at random times until stop, which returns how often. After each kill it waits for a completed
+// call: on a busy computer each daemon could otherwise be killed before its first.
+func storm(t *testing.T, kill func(context.Context) error) (completed func(), stop func() int) {
+	ctx, cancel := context.WithCancel(t.Context())
+	var killer sync.WaitGroup
+	kills, progress := 0, make(chan struct{})
+	killer.Go(func() {
+		for ctx.Err() == nil {
+			if kill(ctx) != nil { // it cannot answer any more
+				kills++
+			}
+			select {
+			case <-ctx.Done():
+			case <-progress:
+				<-time.After(time.Duration(5+rand.IntN(40)) * time.Millisecond)
+			}
+		}
+	})
+	completed = func() {
+		select {
+		case progress <- struct{}{}:
+		default:
+		}
+	}
+	return completed, func() int { cancel(); killer.Wait(); return kills }
+}
+
 // The daemon is killed at any moment, and every call is done once or fails.
 func TestOnceInAStorm(t *testing.T) {
 	w := newWorld(t)
 	pid, out := w.taking(Start{})
 	const senders, each = 8, 400
-	ctx, cancel := context.WithCancel(t.Context())
-	var killer sync.WaitGroup
-	kills, completed := 0, make(chan struct{})
-	killer.Go(func() {
-		for ctx.Err() == nil {
-			if w.peers.do(ctx, "Kill", true, new(bool)) != nil { // it cannot answer any more
-				kills++
-			}
-			select { // on a busy computer each daemon could otherwise be killed before its first call
-			case <-ctx.Done():
-			case <-completed:
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(time.Duration(5+rand.IntN(40)) * time.Millisecond):
-			}
-		}
-	})
+	completed, stop := storm(t, func(ctx context.Context) error { return w.peers.do(ctx, "Kill", true, new(bool)) })
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	outcomes := map[int]string{}
@@ -137,16 +147,12 @@ func TestOnceInAStorm(t *testing.T) {
 				mu.Lock()
 				outcomes[v] = got
 				mu.Unlock()
-				select {
-				case completed <- struct{}{}:
-				default:
-				}
+				completed()
 			}
 		})
 	}
 	wg.Wait()
-	cancel()
-	killer.Wait()
+	kills := stop()
 	if got := said(w.handle(w.queue(pid, 999999))); got != "0" {
 		t.Fatalf("the last: %s", got)
 	}

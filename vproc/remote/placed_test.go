@@ -9,7 +9,6 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/proto"
@@ -276,19 +275,8 @@ func TestPlacedPidfd(t *testing.T) {
 func TestPlacedOnceInAStorm(t *testing.T) {
 	w := newMachines(t)
 	const senders, each = 4, 100
-	ctx, cancel := context.WithCancel(t.Context())
-	var killer sync.WaitGroup
-	kills := 0
-	killer.Go(func() {
-		for ctx.Err() == nil {
-			if w.links[homeNode+id.Node(rand.IntN(2))].do(ctx, "Kill", true, new(bool)) != nil {
-				kills++
-			}
-			select {
-			case <-ctx.Done():
-			case <-time.After(time.Duration(5+rand.IntN(40)) * time.Millisecond):
-			}
-		}
+	completed, stop := storm(t, func(ctx context.Context) error {
+		return w.links[homeNode+id.Node(rand.IntN(2))].do(ctx, "Kill", true, new(bool))
 	})
 	queue := func(value int) string {
 		r := w.request(w.caller(farNode, 0), call.RtSigqueueinfo, w.pid, 40, 1)
@@ -310,12 +298,12 @@ func TestPlacedOnceInAStorm(t *testing.T) {
 			for j := range each {
 				v := 1 + i*each + j
 				outcomes[v] = queue(v)
+				completed()
 			}
 		})
 	}
 	wg.Wait()
-	cancel()
-	killer.Wait()
+	kills := stop()
 	const end = 999999
 	if got := queue(end); got != "0" {
 		t.Fatalf("the last: %s", got)
