@@ -194,7 +194,7 @@ func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 	root := cfs.New(cfs.Config{Kind: a.cfg.Root, Refused: a.refused, Tunnel: a.cfg.Tunnel,
 		Services: a.cfg.Machine.Services, LocalFiles: a.cfg.LocalFiles, Storage: a.cfg.Storage, Container: container,
 		Memory: container || a.machine != nil && boot.InMemory(), Cluster: a.cluster, Role: a.files,
-		Load: a.machine.Load, Disks: a.machine.Settled, View: space.InView, Renew: a.keep.RestartSpawn,
+		Load: a.machine.Load, Disks: a.machine.Settled, View: space.InView, Renew: a.restartSpawn,
 		StateDir: a.cfg.StateDir, Log: a.log})
 	if b := beneath(a.cfg); b != nil {
 		root.Protect = b.ProtectAll

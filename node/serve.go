@@ -4,12 +4,14 @@ import (
 	"context"
 	"fmt"
 	"net"
+	"path/filepath"
 	"sync"
 	"time"
 
 	"ssi/cluster"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
+	"ssi/vproc/spawn"
 )
 
 // serveAndClose runs the node and closes it. A call from another node may wait for CFS, which answers only after the
@@ -129,10 +131,15 @@ func (a *assembly) watchIdentity(ctx context.Context) error {
 		case <-tick.C:
 		}
 	}
-	if err := a.keep.RestartSpawn(); err != nil { // its filter is of the old number
+	if err := a.restartSpawn(); err != nil { // its filter is of the old number
 		a.log.Error("restart of the spawn role", "op", "spawn", "err", err)
 	}
 	return fmt.Errorf("%w: this machine was made a node anew", cluster.ErrRestart)
+}
+
+// restartSpawn restarts the spawn daemon without failing a command that is being started.
+func (a *assembly) restartSpawn() error {
+	return spawn.BetweenRequests(filepath.Join(keeper.RunDir, keeper.SpawnSocket), a.keep.RestartSpawn)
 }
 
 // end has PID 1 end this machine; PID 1 asks this process to leave once the users'

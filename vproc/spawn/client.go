@@ -55,6 +55,13 @@ func (c *Client) Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	locking, cancel := context.WithDeadline(ctx, deadline)
+	defer cancel()
+	unlock, err := lockRequests(locking, c.path)
+	if err != nil {
+		return 0, nil, fmt.Errorf("spawn role: %w", err)
+	}
+	defer unlock()
 	for try := 0; ; try++ {
 		pid, pidfd, err = c.request(ctx, deadline, req, files)
 		// The role was started anew and had not read the request: unix(7) tells so by
