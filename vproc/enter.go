@@ -62,13 +62,14 @@ const IdentityPoll = 100 * time.Millisecond
 // waits until this machine is a node, for the filter depends on its number.
 func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn.Views, error) {
 	return func(keep *keeper.Client) (views spawn.Views, err error) {
+		views.MakeLocal = procfs.Local
 		ident, ok := awaitIdentity(stateDir, keep.Done())
 		if !ok {
 			return views, keeper.ErrLost
 		}
 		if err := procfs.Setup(log, keep); err != nil {
 			log.Error("programs see the processes of this node only", "op", "view", "err", err)
-		} else if views.Users, views.Local, err = procfs.Views(); err != nil {
+		} else if views.Users, err = procfs.View(keep); err != nil {
 			return views, err
 		}
 		behind, err := installGate(keep, ident.Node, sys.InstallFilter)

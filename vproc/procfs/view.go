@@ -284,6 +284,8 @@ func Local() error {
 // Views are the mount namespaces that processes may be created in: that of the
 // calling thread, which Setup put into the view, and one as Local makes. The caller
 // closes both.
+//
+// Deprecated: local does not follow later mounts. Use View, and call Local for each process.
 func Views() (users, local *os.File, err error) {
 	const own = "/proc/thread-self/ns/mnt"
 	if users, err = os.Open(own); err != nil {

@@ -44,6 +44,10 @@ type server struct {
 type Views struct {
 	Users *os.File // that of the role's thread; nil: there is no other
 	Local *os.File // of those that are to see this node only: those with LocalViewEnv
+
+	// MakeLocal, if not nil, is used instead of Local: it moves the calling thread into a new such namespace. A
+	// namespace that is kept would miss later mounts, and pin the file systems that users unmount.
+	MakeLocal func() error
 }
 
 // LocalViewEnv is the variable that asks for Views.Local, if it is not empty.
@@ -299,15 +303,21 @@ func (s *server) enterView(spec *proc.Spec) (back func(), f *proc.Failure) {
 	if !local || s.views.Users == nil {
 		return func() {}, nil
 	}
-	if err := unix.Setns(int(s.views.Local.Fd()), unix.CLONE_NEWNS); err != nil {
-		return nil, failure("setns", spec, err)
-	}
-	return func() {
+	back = func() {
 		if err := unix.Setns(int(s.views.Users.Fd()), unix.CLONE_NEWNS); err != nil {
 			s.log.Error("the spawn role cannot return to its view", "op", "setns", "err", err)
 			os.Exit(1) // it is started anew
 		}
-	}, nil
+	}
+	enter := s.views.MakeLocal
+	if enter == nil {
+		enter = func() error { return unix.Setns(int(s.views.Local.Fd()), unix.CLONE_NEWNS) }
+	}
+	if err := enter(); err != nil {
+		back()
+		return nil, failure("setns", spec, err)
+	}
+	return back, nil
 }
 
 // impose sets on this thread and process what a new process inherits and
