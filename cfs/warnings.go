@@ -47,8 +47,11 @@ func (r *Root) warning() api.PartInfo {
 	if err := r.protect(); err != nil {
 		return api.PartInfo{Wrong: err.Error(), Todo: "end it, or start it again from a new login"}
 	}
-	if keeper.OnMachine() {
-		return deviceClash(r.Role.Plan().Mounts)
+	if clash := deviceClash(r.Role.Plan().Mounts); clash.Wrong != "" && keeper.OnMachine() {
+		return clash
+	}
+	if err := keeper.CheckDeviceNumbers(); err != nil {
+		return api.PartInfo{Wrong: err.Error(), Todo: "restart this machine; until then its processes cannot migrate"}
 	}
 	return api.PartInfo{}
 }

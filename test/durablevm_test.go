@@ -19,20 +19,13 @@ ssi migrate 2 $tar; touch go; wait $tar $reader
 echo $(tar tf all.tar | grep -c /data) files
 `
 
-// levelledFakeroot prints the owners that tar sees under fakeroot, which identifies files by device and inode. It keeps
-// its node busy until load levelling has started tar on another node four times.
-const levelledFakeroot = `#!/bin/bash -e
+// migratedFakeroot prints the owner that tar sees on node 2 under fakeroot, which identifies files by device and inode.
+// It migrates explicitly: load levelling gives up on a migration after 2 s, which is too short for emulated machines.
+const migratedFakeroot = `#!/bin/bash -e
 cd $1
-echo tar >/cluster/etc/loadlevellist
-for i in $(seq $(($(nproc) + 1))); do nice -n 19 sh -c 'while :; do :; done' >/dev/null 2>&1 & busy="$busy $!"; done
-trap "kill $busy; : >/cluster/etc/loadlevellist" EXIT
-for ((away = 0; away < 4;)); do
-	fakeroot sh -ec 'touch f; chown 7:7 f; tar --checkpoint=1 --checkpoint-action=exec="uname -n >node" -cf f.tar f'
-	tar --numeric-owner -tvf f.tar | cut -d' ' -f2 >>owners
-	read node <node
-	[ $node = $HOSTNAME ] || away=$((away + 1))
-done
-sort -u owners
+fakeroot sh -ec 'touch f; chown 7:7 f; ssi migrate 2 $$; uname -n >node; tar -cf f.tar f' </dev/null >/dev/null 2>&1
+[ $(<node) != $HOSTNAME ]
+tar --numeric-owner -tvf f.tar | cut -d' ' -f2
 `
 
 // TestMachinesDurable checks what needs separate kernels: one st_dev, and sync for services.
@@ -41,7 +34,7 @@ func TestMachinesDurable(t *testing.T) {
 	t.Parallel()
 	data, other := emptyDisk(t), emptyDisk(t)
 	m, disk := newSite(t, site{root: config.RootCFS, services: true, python: true, more: "fakeroot", direct: true, open: true,
-		count: 2, voters: 1, files: map[string]string{"srv/tar": migratedTar, "srv/fakeroot": levelledFakeroot, "srv/store.py": storeMapped}})
+		count: 2, voters: 1, files: map[string]string{"srv/tar": migratedTar, "srv/fakeroot": migratedFakeroot, "srv/store.py": storeMapped}})
 	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Disks = append(s.Disks, data, other) })
 	m.foundInCFS()
 	m.until(m.first, seldom+"systemctl is-system-running", "running")
@@ -90,11 +83,23 @@ func TestMachinesDurable(t *testing.T) {
 	m.until(m.first, seldom+"ssi cfs status | grep -q /srv/d || echo released", "released")
 	m.run(m.first, "mount /dev/vdb /srv/d")
 	m.until(second, seldom+"findmnt -no FSTYPE /srv/d", "fuse.cfs")
+	m.prints(second, "stat -c %Ld /srv/d", "3101")
 	m.run(m.first, "ssi doctor | grep '^ok *kernel *stacks'")
 
 	for _, dir := range []string{"/srv", "/srv/d"} {
 		m.prints(m.first, "/srv/tar "+dir, "20 files")
 		m.prints(m.first, "/srv/fakeroot "+dir, "7/7")
+	}
+
+	// A private mount namespace keeps the old device number in use after an unmount.
+	const pin = "mkfifo /run/pinned; unshare -m sh -c ': >/run/pinned; exec sleep 9999' & cat /run/pinned"
+	for _, command := range []string{pin, "kill $!; wait"} {
+		m.run(m.first, "mount /dev/vdc "+sameHash)
+		m.until(second, seldom+"findmnt -no FSTYPE "+sameHash, "fuse.cfs")
+		if m.run(second, command); command != pin {
+			m.run(m.first, "sleep 999 & ssi migrate 2 $! 2>&1 | grep 'different st_dev' && kill $!")
+		}
+		m.run(m.first, "umount "+sameHash)
 	}
 
 	const noWarning = "! dmesg | grep -A20 'cut here'"

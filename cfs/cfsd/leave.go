@@ -48,6 +48,7 @@ func (d *daemon) leave(m *mount) {
 			}
 		}
 		m.detach()
+		_ = os.Remove(keeper.WrongDeviceDir + m.Name()) // there is normally none
 		if err := dropAll(d.keep, m.Name()); err != nil {
 			d.log.Warn("the files of a client stay", "op", "cfs", "dir", m.Dir, "err", err)
 		}

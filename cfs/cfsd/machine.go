@@ -3,6 +3,7 @@ package cfsd
 import (
 	"errors"
 	"hash/crc32"
+	"log/slog"
 	"os"
 	"slices"
 
@@ -59,8 +60,20 @@ func openClient(m Mount, config client.Config) (*client.Client, error) {
 	if got, err := fuse.Minor(c.Mount()); err == nil && got != config.Minor {
 		config.Log.Warn("st_dev differs between nodes, which migrated programs notice; restart this machine",
 			"op", "cfs", "minor", got, "want", config.Minor)
+		// A mount of the previous release allowed migration, and must go on doing so after an upgrade.
+		if !c.Adopted() {
+			markWrongDevice(m, config.Log)
+		}
 	}
 	return c, nil
+}
+
+// markWrongDevice makes keeper.CheckDeviceNumbers fail until the client of m leaves.
+func markWrongDevice(m Mount, log *slog.Logger) {
+	if err := errors.Join(os.MkdirAll(keeper.WrongDeviceDir, 0o755),
+		os.WriteFile(keeper.WrongDeviceDir+m.Name(), []byte(m.Dir), 0o644)); err != nil {
+		log.Error("cannot prevent migration", "op", "cfs", "err", err)
+	}
 }
 
 // raiseFileLimit makes room for the descriptors of fuse.MakeNumbered.

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
@@ -124,7 +125,7 @@ func (s *Server) check(m *departure) error {
 	if !s.isMoving(m.PID) {
 		defer usage.Spare(s.ctx, int(m.PID))()
 	}
-	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace())
+	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace(), keeper.CheckDeviceNumbers())
 }
 
 // Fixed says why not even root may move a process: it is pinned, or outside of the process space. It only reads.

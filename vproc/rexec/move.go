@@ -13,6 +13,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
@@ -84,6 +85,10 @@ func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
 		return
 	}
 	defer s.leave(f, &s.streams)
+	if err := keeper.CheckDeviceNumbers(); err != nil {
+		refuse(conn, lost(errno.Unavailable, s.c.Node, "%w; see `ssi status`", err))
+		return
+	}
 	if s.c.Drained != nil && s.c.Drained() != "" {
 		refuse(conn, lost(errno.Unavailable, s.c.Node, "%s", s.c.Drained()))
 		return
