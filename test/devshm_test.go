@@ -28,6 +28,11 @@ f = os.open("/dev/shm/log", os.O_RDWR); os.pwrite(f, b"x", '$n' - 1)
 while os.pread(f, 3, 0) != b"xxx": pass
 for i in range(200): os.pwritev(f, [b"\n"], 0, os.RWF_APPEND)' & done; wait; wc -l </dev/shm/log; rm /dev/shm/log`, "^600\n$")
 	})
+	c.each("appends of a service", func(c *cluster) {
+		c.stock(nil, `/usr/bin/python3 -Sc 'import os
+f = os.open("/dev/shm/log", os.O_RDWR | os.O_CREAT); os.write(f, b"1\n"); os.system("echo 2 | localview tee -a /dev/shm/log >/dev/null")
+os.pwritev(f, [b"3\n"], 0, os.RWF_APPEND)'; cat /dev/shm/log; rm /dev/shm/log`, "^1\n2\n3\n$")
+	})
 	c.each("each node's own", func(c *cluster) {
 		c.stock(nil, `cd /dev/shm; localview touch /dev/shm/own; mkdir dir; touch dir/file all; onnode 2 ls; onnode 2 localview ls /dev/shm; ls
 rm -r own dir all`, "^all\nall\ndir\nown\n$")

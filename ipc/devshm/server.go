@@ -71,7 +71,7 @@ type Server struct {
 	opens    map[uint64]int     // of files of other nodes
 	listings map[uint64][]*Name // of open directories, by handle
 	nodes    map[uint64]uint64  // node IDs that the kernel knows, by inode number
-	sizes    map[uint64]uint64  // in the attributes that the kernel got last, by node ID
+	sizes    map[uint64]uint64  // that the kernel has at least, by node ID
 }
 
 // New takes over the file system of an earlier role, or makes one. inView calls a function in the mount namespace of

@@ -144,6 +144,10 @@ func (q request) writeAlone(r *Request) (*Reply, error) {
 	s, appends := q.s, r.GetFlags() != 0
 	done, alone := s.held.alone(q.Node)
 	defer done()
+	s.mu.Lock()
+	// A write at the kernel's end of the file may be an RWF_APPEND, and a service may have moved the real end.
+	appends = appends || r.GetOffset() >= s.sizes[q.Node]
+	s.mu.Unlock()
 	if alone && (appends || r.GetKillPrivileges()) {
 		var st unix.Stat_t
 		alone = s.tmpfs.with(q.Node, func(fd int) error { return unix.Fstat(fd, &st) }) == nil &&
@@ -154,6 +158,11 @@ func (q request) writeAlone(r *Request) (*Reply, error) {
 	}
 	reply, openElsewhere := &Reply{}, false
 	err := s.content(q.ctx, r, reply)
+	if err == nil {
+		s.mu.Lock()
+		s.sizes[q.Node] = max(s.sizes[q.Node], r.GetOffset()+reply.GetCount())
+		s.mu.Unlock()
+	}
 	s.held.change(q.Node, func(f *file) {
 		openElsewhere = len(f.others) > 0
 		f.confirmed = f.confirmed && openElsewhere
