@@ -93,6 +93,43 @@ func TestCFSLeaseOfStoppedDaemons(t *testing.T) {
 	c.refusesStaleWriter(3)
 }
 
+// A lost lock protects the files of the other file system too: one in /dev/shm those on CFS, and the reverse.
+func TestLostLocksAcrossFileSystems(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 3)
+	c.settle(3)
+	c.user(1, ": >/dev/shm/lock; echo old >/dev/shm/remote")
+	const wait = "echo holds; until [ -e /run/go ]; do sleep 0.1; done; "
+	const mapFile = `/usr/bin/python3 -Sc "import mmap, os, sys
+m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); os.system(sys.argv[2]); m[:3] = bytes(3)" `
+	c.behind(3, "writer", `flock /dev/shm/lock sh -c '`+wait+`onnode 1 rm /srv/data; echo stale >/srv/data' || :`)
+	c.behind(3, "mapper", `echo old >/dev/shm/own; flock /srv/a `+mapFile+`/dev/shm/own '`+wait+`' || echo ended with $?`)
+	c.behind(3, "late", `flock /srv/b sh -c '`+wait+mapFile+`/dev/shm/remote true' || :`)
+	c.userSees(3, "cat /run/writer /run/mapper /run/late", "holds\nholds\nholds")
+	testkit.Must(t, c.Pause(c.ctx(), 3))
+	c.state(1, 3, api.Down)
+	c.user(1, "flock /dev/shm/lock flock /srv/a flock /srv/b sh -c 'echo new >/srv/data'")
+	testkit.Must(t, c.Resume(c.ctx(), 3))
+	c.state(1, 3, api.Up)
+	c.userSees(1, "flock /srv/a cat /dev/shm/own", "old")
+	c.do(3, "touch", "/run/go")
+	for name, want := range map[string]string{"writer": "Input/output error", "mapper": "137", "late": "Input/output error"} {
+		if said := c.ends(3, name); !strings.Contains(said, want) {
+			t.Errorf("%s says %q, want %q", name, said, want)
+		}
+	}
+	c.hears("the files", c.user(1, "cat /srv/data /dev/shm/own /dev/shm/remote"), "new\nold\nold")
+	c.user(3, "flock /dev/shm/lock sh -c 'echo newer >/srv/data'")
+}
+
+// `onnode -l` has the mounts of the moment, so that it neither misses a disk nor keeps one that was unmounted.
+func TestLocalViewFollowsMounts(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 2)
+	c.user(2, `mkdir /srv/m; mount -t tmpfs none /srv/m; touch /srv/m/file; onnode -l 2 test -e /srv/m/file
+		umount /srv/m; onnode -l 2 test ! -e /srv/m/file`)
+}
+
 // A lab pauses a node although one of its programs waits for CFS.
 func TestPauseWithWaitingProgram(t *testing.T) {
 	t.Parallel()

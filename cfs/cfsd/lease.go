@@ -81,6 +81,19 @@ func (d *daemon) publishHolders(list holder.List) {
 	}
 }
 
+// lostClaims returns the holders of lost locks in /dev/shm.
+func (d *daemon) lostClaims() []holder.Set {
+	var l Lease
+	if text, err := os.ReadFile(leaseFile); err != nil || !wire.Decode(text, &l) {
+		l = Lease{} // see readLease
+	}
+	lost, err := holder.LostClaims(uint64(l.Incarnation))
+	if err != nil {
+		d.log.Warn("cannot read the locks of /dev/shm", "op", "cfs", "err", err)
+	}
+	return lost
+}
+
 // Session names the session of a node with a server of this node.
 type Session struct {
 	Name string  `json:"name"` // of the file system

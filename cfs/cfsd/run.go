@@ -73,7 +73,7 @@ func run(log *slog.Logger, stateDir string) error {
 	d := &daemon{log: log, stateDir: stateDir, news: make(chan struct{}, 1), quit: stop, hook: special.NewHook(log),
 		asks: make(chan chan unserved), renewed: make(chan struct{}),
 		exports: map[string]*export{}, mounts: map[string]*mount{}, failed: map[string]error{}}
-	d.clients.Changed = d.publishHolders
+	d.clients.Changed, d.clients.LostElsewhere = d.publishHolders, d.lostClaims
 	var err error
 	if d.wake, err = sys.NewSignalTimer(unix.SIGCONT); err != nil {
 		return err

@@ -16,12 +16,17 @@ const maxCleared = 4096
 type Group struct {
 	// Changed, if not nil, gets the holders of all clients after each change. It must not call the Group.
 	Changed func(holder.List)
+	// LostElsewhere, if not nil, returns the holders of lost locks on other kinds of file systems. It is called at each
+	// renewal of a lease, and before each use of a result that is not empty. It must not block or call the Group.
+	LostElsewhere func() []holder.Set
 
 	mu      sync.Mutex
 	members []*membership
 	epoch   uint64 // counts the changes of the members' holders
 	changed signal
 	cleared map[any]bool // each holder.Process and holder.File that is unaffected in this epoch
+
+	elsewhere []holder.Set // the last result of LostElsewhere
 }
 
 // membership is what a client has published to its group.
@@ -38,7 +43,7 @@ type groupView struct {
 	changed  <-chan struct{}
 	lost     []holder.Set // the holders of lost locks
 	doubtful []holder.Set // the holders of locks of other clients that are suspended
-	foreign  bool         // another client contributes to lost or doubtful
+	foreign  bool         // another file system contributes to lost or doubtful
 	overdue  bool         // another client has yet to act on the end of its lease
 }
 
@@ -65,6 +70,18 @@ func (g *Group) renew(c *Client, leaseEnd time.Time) {
 		g.changed.wake()
 	}
 	m.leaseEnd = leaseEnd
+	g.readElsewhere()
+}
+
+func (g *Group) readElsewhere() {
+	if g.LostElsewhere == nil {
+		return
+	}
+	lost := g.LostElsewhere()
+	if !slices.EqualFunc(lost, g.elsewhere, func(a, b holder.Set) bool { return a.File == b.File }) {
+		g.elsewhere, g.epoch, g.cleared = lost, g.epoch+1, nil
+		g.changed.wake()
+	}
 }
 
 func (g *Group) publish(c *Client, suspended bool, lost, doubtful []holder.Set) {
@@ -101,7 +118,11 @@ func (g *Group) remove(c *Client) {
 func (g *Group) view(c *Client) groupView {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	v := groupView{epoch: g.epoch, changed: g.changed.next()}
+	if len(g.elsewhere) > 0 {
+		g.readElsewhere()
+	}
+	v := groupView{epoch: g.epoch, changed: g.changed.next(), lost: slices.Clone(g.elsewhere),
+		foreign: len(g.elsewhere) > 0}
 	for _, m := range g.members {
 		v.lost = append(v.lost, m.lost...)
 		if m.client != c {

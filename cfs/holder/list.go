@@ -23,7 +23,7 @@ const (
 
 // The errors of Check.
 var (
-	ErrLost = errors.New("it relies on a file lock that was lost when its node was declared dead; " +
+	ErrLost = errors.New("it relies on a file lock that was lost when a node was declared dead; " +
 		"close the locked file and lock it again")
 	ErrDoubtful = errors.New("it relies on a file lock that its node cannot confirm; see `ssi status`")
 )
@@ -54,8 +54,8 @@ func Listed() bool {
 
 // Check returns an error if a thread holds a lost lock, and waits while that is in doubt.
 func Check(ctx context.Context, tid int) (err error) {
-	if !Listed() {
-		return nil
+	if err = CheckNow(tid); !errors.Is(err, ErrDoubtful) {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, doubtTime)
 	defer cancel()
@@ -67,17 +67,24 @@ func Check(ctx context.Context, tid int) (err error) {
 	return ErrDoubtful
 }
 
-// CheckNow is Check without waiting.
-func CheckNow(tid int) error {
-	var list List
+// Current returns the published list, including the claims that are known to be lost.
+func Current() (list List, _ error) {
 	text, err := os.ReadFile(listFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil
+		err = nil
 	} else if err == nil {
 		err = json.Unmarshal(text, &list)
 	}
+	claims, failed := LostClaims(0)
+	list.Lost = append(list.Lost, claims...)
+	return list, errors.Join(err, failed)
+}
+
+// CheckNow is Check without waiting.
+func CheckNow(tid int) error {
 	var l lineage
-	if err == nil {
+	list, err := Current()
+	if err == nil && len(list.Lost)+len(list.Doubtful) > 0 {
 		l, err = search{}.lineage(tid)
 	}
 	switch {
@@ -89,4 +96,24 @@ func CheckNow(tid int) error {
 		return ErrDoubtful
 	}
 	return nil
+}
+
+// ExcludeMappers makes sure that no holder of a lost lock can change a file through a mapping, before another node
+// uses the file. It kills such holders and returns their PIDs, and waits while their locks are in doubt.
+func ExcludeMappers(ctx context.Context, file File) (killed []int, _ error) {
+	ctx, cancel := context.WithTimeout(ctx, doubtTime)
+	defer cancel()
+	for range retry.Until(ctx, 10*time.Millisecond, 250*time.Millisecond) {
+		list, err := Current()
+		doubtful := false
+		if err == nil && len(list.Doubtful) > 0 {
+			doubtful, err = CanWrite(list.Doubtful, file)
+		}
+		if err != nil || !doubtful && len(list.Lost) == 0 {
+			return nil, err
+		} else if !doubtful {
+			return KillMappers(list.Lost, file)
+		}
+	}
+	return nil, ErrDoubtful
 }

@@ -111,6 +111,9 @@ func (s *Server) serve(ctx context.Context, r *Request) (*Reply, error) {
 		}
 		defer s.forgetName(string(r.GetName2()))
 	}
+	if s.excludeMappers(ctx, op, r.GetNode()) != nil {
+		return fail(unix.EIO)
+	}
 	switch node := r.GetNode(); op {
 	case opShare:
 		return fail(s.share(node))

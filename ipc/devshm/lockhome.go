@@ -44,6 +44,7 @@ func (s *Server) restoreLocks() {
 	_ = unix.ClockGettime(unix.CLOCK_BOOTTIME, &now) // the clock exists
 	s.epoch.Store(uint64(now.Nano()))
 	table := &lockTable{session: s.host.Session, withFile: s.withLockedFile}
+	s.owners.summarize = s.summarizeClaims
 	err := errors.Join(openJournal(s.host.Keep, keptLocks, table.restore),
 		openJournal(s.host.Keep, keptOwners, s.owners.restore))
 	if s.legacy = errors.Is(err, fs.ErrNotExist); s.legacy {
@@ -66,6 +67,9 @@ func (s *Server) expireLocks(ctx context.Context) {
 	for s.locks != nil && ctx.Err() == nil {
 		_, changed := s.host.Members()
 		s.locks.expire()
+		if err := s.owners.publishAll(); err != nil {
+			s.host.Log.Warn("cannot publish the holders of lost locks", "op", "devshm", "err", err)
+		}
 		select {
 		case <-changed:
 		case <-ctx.Done():

@@ -1,9 +1,11 @@
 package devshm
 
 import (
+	"errors"
 	"slices"
 	"sync"
 
+	"ssi/cfs/holder"
 	"ssi/cfs/journal"
 	"ssi/cluster/iod"
 )
@@ -32,6 +34,10 @@ type lockOwners struct {
 	mu     sync.Mutex
 	saved  *journal.Table
 	claims map[uint64][]*claimState // by file
+
+	// summarize returns what other daemons must know about the claims on a file of another node.
+	summarize func(node uint64, claims []*claimState) holder.Claim
+	published map[uint64]holder.Claim // by file
 }
 
 // restore loads the claims that the previous daemon saved.
@@ -43,7 +49,52 @@ func (o *lockOwners) restore(saved *journal.Table) error {
 			o.claims[node] = append(o.claims[node], &claimState{claim: c})
 		}
 	}
+	return errors.Join(err, o.restorePublished())
+}
+
+// restorePublished replaces the claims that the previous daemon has published.
+func (o *lockOwners) restorePublished() error {
+	o.published = map[uint64]holder.Claim{}
+	old, err := holder.Claims()
+	err = errors.Join(err, o.publishAll())
+	current := map[holder.Claim]bool{}
+	for _, c := range o.published {
+		current[c] = true
+	}
+	for _, c := range old {
+		if !current[c] {
+			err = errors.Join(err, c.Withdraw())
+		}
+	}
 	return err
+}
+
+// publishAll updates the published claims of all files.
+func (o *lockOwners) publishAll() (err error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for node := range o.claims {
+		err = errors.Join(err, o.publish(node))
+	}
+	return err
+}
+
+// publish updates the published claim of a file. o.mu is held.
+func (o *lockOwners) publish(node uint64) error {
+	old, had := o.published[node]
+	if homeOf(node) == 0 || len(o.claims[node]) == 0 {
+		delete(o.published, node)
+	} else if now := o.summarize(node, o.claims[node]); now == old {
+		return nil
+	} else if err := now.Publish(); err != nil {
+		return err
+	} else {
+		o.published[node] = now
+	}
+	if had {
+		return old.Withdraw()
+	}
+	return nil
 }
 
 // store replaces the claims on a file. o.mu is held.
@@ -55,7 +106,7 @@ func (o *lockOwners) store(node uint64, states []*claimState) error {
 	for i, c := range states {
 		claims[i] = c.claim
 	}
-	return saveRecords(o.saved, node, claims)
+	return errors.Join(saveRecords(o.saved, node, claims), o.publish(node))
 }
 
 // begin records a claim before its request is sent. The caller calls end afterwards, also after an error.

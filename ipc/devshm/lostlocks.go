@@ -2,6 +2,7 @@ package devshm
 
 import (
 	"context"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -24,13 +25,46 @@ func (s *Server) lostLocks(node uint64) bool {
 	return s.owners.has(node, func(c claim) bool { return c.Session != now })
 }
 
+// summarizeClaims implements lockOwners.summarize.
+func (s *Server) summarizeClaims(node uint64, claims []*claimState) holder.Claim {
+	summary := holder.Claim{File: s.identity(node), Incarnation: uint64(claims[0].Session.Own)}
+	now, known := s.host.Session(homeOf(node))
+	if known && slices.ContainsFunc(claims, func(c *claimState) bool { return c.Session != now }) {
+		summary.Incarnation = 0
+	}
+	return summary
+}
+
+func (s *Server) identity(node uint64) holder.File {
+	return holder.File{Dev: s.device, Ino: s.inode(node)}
+}
+
+// mayHaveLostLocks reports whether any lock of this node, in /dev/shm or on CFS, is lost or in doubt.
+func (s *Server) mayHaveLostLocks() bool {
+	return holder.Listed() || slices.ContainsFunc(s.owners.foreignFiles(), s.lostLocks)
+}
+
+// excludeMappers precedes each request of another node for a file of this one. Mappings at the home are the kernel's
+// own, so only killing stops the stores of a process that has lost a lock.
+func (s *Server) excludeMappers(ctx context.Context, op fuse.Op, node uint64) error {
+	if op != fuse.Read && op != fuse.Write && op != opShare || !s.mayHaveLostLocks() {
+		return nil
+	}
+	pids, err := holder.ExcludeMappers(ctx, s.identity(node))
+	if len(pids) > 0 {
+		s.host.Log.Warn("killed holders of lost locks that map a file which another node needs", "op", "devshm",
+			"inode", s.inode(node), "pids", pids)
+	}
+	return err
+}
+
 // holds reports whether the caller or an ancestor has a file open that matches, among the files of other nodes on
 // which this node has requested locks. It also returns true if that cannot be determined.
 func (q request) holds(match func(node uint64) bool) bool {
 	var sets []holder.Set
 	for _, node := range q.s.owners.foreignFiles() {
 		if match(node) {
-			sets = append(sets, holder.Set{File: holder.File{Dev: q.s.device, Ino: q.s.inode(node)}})
+			sets = append(sets, holder.Set{File: q.s.identity(node)})
 		}
 	}
 	if len(sets) == 0 {

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/holder"
 	"ssi/internal/call"
 	"ssi/internal/fuse"
 	"ssi/internal/gate"
@@ -69,6 +70,12 @@ func (s *Server) mmap(ctx context.Context, c *gate.Call) {
 	node, flags, ok := s.mapped(c)
 	if !ok {
 		return
+	}
+	if flags&unix.O_ACCMODE == unix.O_RDWR && s.mayHaveLostLocks() {
+		if c.Aside(); holder.Check(ctx, c.TID) != nil {
+			c.Fail(unix.EIO)
+			return
+		}
 	}
 	key := s.keyOf(node)
 	if key.Home == s.host.Self {
