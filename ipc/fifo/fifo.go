@@ -29,6 +29,7 @@ const (
 	// The methods for other nodes; each takes a special.File and answers yes or no.
 	methodReader, methodReads = "ssi.ipc.Fifo/Reader", "ssi.ipc.Fifo/Reads"
 	methodFull, methodWrites  = "ssi.ipc.Fifo/Full", "ssi.ipc.Fifo/Writes"
+	methodResume              = "ssi.ipc.Fifo/Resume" // methodReader for a node whose leftover waits for a link
 	// Seats without readers are given up whenever there are sweepFifos more than after the last time.
 	maxFifos, sweepFifos = 8192, 256
 	seatDir              = keeper.RunDir + "/fifos"
@@ -80,9 +81,9 @@ const (
 // flow is a link of a fifo.
 type flow struct {
 	*relay.Link
-	to   id.Node // the other node
-	over bool    // it has been told to end
-	anew bool    // a writer has come since it has last asked
+	to        id.Node // the other node
+	over      bool    // it has been told to end
+	newWriter bool    // a writer has come since it has last asked
 }
 
 func (w *flow) ending() bool { return w.over || w.Ending() }
@@ -95,9 +96,10 @@ func New(h *iod.Host, r *relay.Relay) iod.Part {
 	s.recall()
 	r.Handle(kind, s.admit)
 	h.Transport.Handle(methodReader, ics.Unary(s.hearOfReader))
+	h.Transport.Handle(methodResume, ics.Unary(s.resume))
 	h.Transport.Handle(methodReads, ics.Unary(s.reads))
 	h.Transport.Handle(methodFull, ics.Unary(s.full))
-	h.Transport.Handle(methodWrites, ics.Unary(writes))
+	h.Transport.Handle(methodWrites, ics.Unary(s.writes))
 	h.API.Handle(special.MethodOpen, special.Serve(s.prepare))
 	return iod.Part{Name: "fifos", Run: s.run}
 }

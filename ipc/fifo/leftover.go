@@ -14,13 +14,15 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/retry"
+	"ssi/internal/special"
 	"ssi/internal/sys"
 	"ssi/ipc/relay"
 )
 
 // A fifo keeps its data for the next reader while a writer has it open. When the last reader closes, the links have
 // to end, so that remote writers get EPIPE. The readers' node keeps what these links have not delivered, and the next
-// link from the same node delivers it first. It is discarded when that node has no writer left.
+// link from the same node delivers it first. A writers' node keeps the bytes that it has not sent in its own pipe.
+// Both are discarded when no node has a writer left.
 
 const (
 	// maxLeftover is how many bytes a node keeps for all fifos; each write counts writeCost more.
@@ -36,7 +38,7 @@ type leftover struct {
 	lost bool // it exceeded maxLeftover; readers get ENOBUFS until the writers have closed
 }
 
-// keepLeftover is End.Keep for a link from a node.
+// keepLeftover is End.Keep for a link from a node, which may be this one.
 func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 	l := &leftover{Leftover: left}
 	for _, data := range l.Data {
@@ -44,7 +46,7 @@ func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f.seat != theSeat || f.leftovers[from] != nil {
+	if f.seat != theSeat && from != s.host.Self || f.leftovers[from] != nil {
 		_ = unix.Close(l.FD)
 		return
 	}
@@ -65,11 +67,17 @@ func (s *fifos) watchLeftover(f *fifo, from id.Node, l *leftover) {
 		if s.mu.Unlock(); !current {
 			return
 		}
-		if hasReader && s.dialed(f, from) {
+		if hasReader && from != s.host.Self && s.dialed(f, from) {
 			_ = s.callWriters(s.ctx, f)
 		}
 		_ = s.pruneLeftovers(s.ctx, f)
 	}
+}
+
+func (s *fifos) hasLeftover(f *fifo, from id.Node) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return f.leftovers[from] != nil
 }
 
 // takeLeftover removes the leftover of a node and returns its writes. It is called with mu.
@@ -95,7 +103,7 @@ func (s *fifos) pruneLeftovers(ctx context.Context, f *fifo) error {
 	all := maps.Clone(f.leftovers)
 	s.mu.Unlock()
 	for n, l := range all {
-		writes, err := s.writesOn(ctx, f, n)
+		writes, err := s.preserves(ctx, f, n)
 		if err != nil {
 			return err
 		} else if writes && l.lost {
@@ -122,7 +130,7 @@ func (s *fifos) holdsData(f *fifo) bool {
 	defer cancel()
 	for _, w := range s.inletsOf(f) {
 		if n, _ := w.Unread(); n > 0 {
-			if writes, err := s.writesOn(ctx, f, w.to); writes || err != nil {
+			if writes, err := s.preserves(ctx, f, w.to); writes || err != nil {
 				return true
 			}
 		}
@@ -133,18 +141,40 @@ func (s *fifos) holdsData(f *fifo) bool {
 	return err != nil || len(f.leftovers) > 0
 }
 
+// preserves reports whether a fifo keeps the data from a node: some node has a writer, and that node can resume.
+func (s *fifos) preserves(ctx context.Context, f *fifo, from id.Node) (bool, error) {
+	others := slices.DeleteFunc(append(s.host.Others(), s.host.Self), func(n id.Node) bool { return n == from })
+	for _, n := range slices.Insert(others, 0, from) {
+		writes, err := s.writesOn(ctx, f, n)
+		// The node is dead, or runs an earlier release.
+		absent := errors.Is(err, iod.ErrGone) || errors.Is(err, iod.ErrAbsent) || errno.Is(err, errno.NotFound)
+		if absent && n == from {
+			break
+		} else if !absent && (writes || err != nil) {
+			return writes, err
+		}
+	}
+	return false, nil
+}
+
 // writesOn reports whether a process of a node has a fifo open for writing.
 func (s *fifos) writesOn(ctx context.Context, f *fifo, n id.Node) (bool, error) {
+	if n == s.host.Self {
+		return s.hasWriter(f), nil
+	}
 	var is wrapperspb.BoolValue
 	err := s.host.Call(ctx, n, methodWrites, wrapperspb.String(string(f.file)), &is)
-	if errors.Is(err, iod.ErrGone) || errno.Is(err, errno.NotFound) { // the node is dead, or older
-		return false, nil
-	}
 	return is.Value, err
 }
 
 // writes serves writesOn.
-func writes(_ context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
-	in, known := inodeAt(unix.AT_FDCWD, file.GetValue())
-	return wrapperspb.Bool(known && openFifos(unix.S_IWUSR)[in]), nil
+func (s *fifos) writes(_ context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
+	f := s.get(special.File(file.GetValue()))
+	defer s.put(f)
+	return wrapperspb.Bool(s.hasWriter(f)), nil
+}
+
+func (s *fifos) hasWriter(f *fifo) bool {
+	in, known := inodeAt(unix.AT_FDCWD, string(f.file))
+	return known && s.seatOf(f) != ownSeat && openFifos(unix.S_IWUSR)[in]
 }

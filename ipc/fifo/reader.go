@@ -116,7 +116,11 @@ func (s *fifos) callWriters(ctx context.Context, f *fifo) error {
 	for i, n := range nodes {
 		all.Go(func() {
 			var linked wrapperspb.BoolValue
-			err := s.host.Call(ctx, n, methodReader, wrapperspb.String(string(f.file)), &linked)
+			method := methodReader
+			if s.hasLeftover(f, n) {
+				method = methodResume
+			}
+			err := s.host.Call(ctx, n, method, wrapperspb.String(string(f.file)), &linked)
 			if !errors.Is(err, iod.ErrGone) && !errors.Is(err, iod.ErrAbsent) {
 				errs[i] = err
 			}

@@ -32,7 +32,7 @@ func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Id
 		f.writers.add(o)
 		w, seated := f.outlet, f.seat != noSeat
 		if w != nil {
-			w.anew = true
+			w.newWriter = true
 		}
 		ending := w != nil && w.ending()
 		s.mu.Unlock()
@@ -50,6 +50,9 @@ func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Id
 			w.Close()
 		}
 		if err := s.awaitOutlet(ctx, f, w); err != nil { // a second link would overtake it
+			return err
+		}
+		if err := s.pruneLeftovers(ctx, f); err != nil {
 			return err
 		}
 	}
@@ -88,7 +91,16 @@ func (s *fifos) seek(ctx context.Context, f *fifo, who sys.Identity) error {
 // hearOfReader dials the node that calls if there are writers here. It answers whether the next reader has to call
 // again.
 func (s *fifos) hearOfReader(ctx context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
-	f := s.get(special.File(file.GetValue()))
+	return s.dialCaller(ctx, special.File(file.GetValue()), true)
+}
+
+// resume is hearOfReader, but dials even without writers.
+func (s *fifos) resume(ctx context.Context, file *wrapperspb.StringValue) (*wrapperspb.BoolValue, error) {
+	return s.dialCaller(ctx, special.File(file.GetValue()), false)
+}
+
+func (s *fifos) dialCaller(ctx context.Context, file special.File, needsWriter bool) (*wrapperspb.BoolValue, error) {
+	f := s.get(file)
 	defer s.put(f)
 	if s.leaveOwnSeat(f); s.seatOf(f) == ownSeat {
 		return wrapperspb.Bool(true), nil
@@ -105,7 +117,10 @@ func (s *fifos) hearOfReader(ctx context.Context, file *wrapperspb.StringValue) 
 			return nil, err
 		}
 	}
-	err := s.dial(ctx, f, from.Node, relay.Nobody(), true)
+	if err := s.pruneLeftovers(ctx, f); err != nil {
+		return nil, err
+	}
+	err := s.dial(ctx, f, from.Node, relay.Nobody(), needsWriter)
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return wrapperspb.Bool(f.outlet != nil), err
@@ -177,11 +192,13 @@ func written(fd int) bool {
 // join takes the descriptor, whatever the error is.
 func (s *fifos) join(f *fifo, w *flow, fd int) error {
 	return w.Join(relay.End{FD: fd,
+		OpenWriter: func() (int, error) { return f.file.Open(unix.O_WRONLY) },
+		Keep:       func(l relay.Leftover) { s.keepLeftover(f, s.host.Self, l) },
 		More: func(int) bool {
 			s.mu.Lock()
 			opening := f.writers.busy()
 			// One that is through may have written since the link has looked.
-			w.over, w.anew = !opening && !w.anew, opening
+			w.over, w.newWriter = !opening && !w.newWriter, opening
 			more := !w.over
 			if s.mu.Unlock(); opening {
 				_ = retry.Pause(s.ctx, lookTime)
@@ -191,7 +208,8 @@ func (s *fifos) join(f *fifo, w *flow, fd int) error {
 		Joined: func(*relay.Link) {
 			s.mu.Lock()
 			defer s.mu.Unlock()
-			f.outlet, w.anew = w, true
+			f.outlet, w.newWriter = w, true
+			s.takeLeftover(f, s.host.Self)
 			s.start(f, func() { _ = s.awaitOutlet(s.ctx, f, w) })
 		}})
 }

@@ -23,6 +23,10 @@ func (p *pipe) close() {
 			p.use(func(fd int) {
 				if sys.Events(fd, 0)&unix.POLLERR != 0 {
 					p.left.FD, _ = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) // -1 on failure
+				} else if p.writer != nil && sys.Events(fd, unix.POLLIN) != unix.POLLHUP { // not at end-of-file
+					if fd, err := p.writer(); err == nil {
+						p.left.FD = fd
+					}
 				}
 			})
 		}

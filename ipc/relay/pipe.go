@@ -23,6 +23,7 @@ type pipe struct {
 
 	pending [][]byte // see End
 	keep    func(Leftover)
+	writer  func() (int, error)
 	closing sync.Once
 	left    Leftover
 }
@@ -34,7 +35,7 @@ func newPipe(l *Link, e End) side {
 	}
 	_ = unix.SetNonblock(e.FD, true)
 	return &pipe{file: l.relay.newFile(e.FD), link: l, reads: flags&unix.O_ACCMODE == unix.O_RDONLY, more: e.More,
-		pending: e.Pending, keep: e.Keep, left: Leftover{FD: -1}}
+		pending: e.Pending, keep: e.Keep, writer: e.OpenWriter, left: Leftover{FD: -1}}
 }
 
 func (p *pipe) produce() error {

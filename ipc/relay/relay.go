@@ -59,6 +59,9 @@ type End struct {
 	Pending [][]byte
 	// Keep, if set, is given the Leftover of a link whose pipe has lost its readers, before Done is closed.
 	Keep func(Leftover)
+	// OpenWriter, if set, opens a writing end of the fifo that the link reads. If the other node stops the link, that
+	// end preserves the unsent bytes and is given to Keep.
+	OpenWriter func() (fd int, err error)
 	// Joined, if set, is told of the link before that runs. It is not if there is none.
 	Joined func(*Link)
 }

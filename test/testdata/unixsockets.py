@@ -403,6 +403,20 @@ def fifo_keeps_what_was_written():
     b.ends(None)
 
 
+@case
+def fifo_is_kept_by_another_writer():
+    a.do("os.mkfifo(name); r = os.open(name, os.O_RDONLY | os.O_NONBLOCK); os.set_blocking(r, True)")
+    c.do("w = os.open(name, os.O_WRONLY)")
+    b.do("w = os.open(name, os.O_WRONLY); n = 0")
+    b.start("while True: os.write(w, b'%3999d\\n' % n); n += 1")
+    a.do("got = os.read(r, 10); os.close(r)")
+    b.ends("EPIPE")
+    count = b("os.close(w)\nn")
+    a.do("r = os.open(name, os.O_RDONLY)")
+    c.do("os.close(w)")
+    a.says(f"list(map(int, (got + rest(r)).split())) == list(range({count})), os.close(r)", (True, None))
+
+
 @apart
 def fifo_opens_behind_a_full_pipe():
     """The close of the writer cannot be acknowledged until the new reader drains the pipe."""
