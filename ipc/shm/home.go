@@ -314,8 +314,6 @@ func (s *Service) Correct(ctx context.Context, identifier int32, d *unix.SysvShm
 	n, has, err := s.count(ctx, identifier)
 	if err != nil {
 		s.host.Log.Warn("shm_nattch is not known", "op", "shm", "id", identifier, "err", err)
-		// The caller's deadline is within a millisecond of ctx's. It should time out and ask again, not get EINVAL.
-		_ = retry.Pause(context.WithoutCancel(ctx), tellTime)
 		return false
 	}
 	s.mu.Lock()

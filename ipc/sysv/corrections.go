@@ -15,15 +15,15 @@ func (s *Service) corrects(k *kind, identifier int32, byIndex bool) bool {
 	return s.last.has(k.name, identifier) || k == s.kinds[segments] && s.segments.Knows(identifier)
 }
 
-// correct puts right what the kernel has said of a segment.
-func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) {
+// correct puts right what the kernel has said of a segment. It fails if ctx ends first.
+func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) error {
 	if o.nr != unix.SYS_SHMCTL || !o.writes || !s.segments.Knows(o.identifier(reply)) {
-		return
+		return nil
 	}
 	d, ok := s.segment(ctx, o.identifier(reply))
 	if !ok {
 		reply.Value, reply.Out = -int64(unix.EINVAL), nil
-		return
+		return context.Cause(ctx)
 	}
 	const offAttached, offDetached, offLastUser, offUsers = 56, 64, 84, 88 // in struct shmid64_ds
 	out := reply.GetOut()
@@ -31,6 +31,7 @@ func (s *Service) correct(ctx context.Context, o *operation, reply *Reply) {
 	binary.NativeEndian.PutUint64(out[offDetached:], uint64(d.Dtime))
 	binary.NativeEndian.PutUint32(out[offLastUser:], uint32(d.Lpid))
 	binary.NativeEndian.PutUint64(out[offUsers:], d.Nattch)
+	return nil
 }
 
 // segment describes one of this node, if it exists.

@@ -71,7 +71,9 @@ func (s *Service) execute(ctx context.Context, r *Request, wait bool) (reply *Re
 	}
 	if reply.GetDone() && reply.GetValue() >= 0 {
 		s.last.note(o, r.GetPid(), reply)
-		s.correct(ctx, o, reply)
+		if err := s.correct(ctx, o, reply); err != nil {
+			return nil, err
+		}
 	}
 	return reply, err
 }
