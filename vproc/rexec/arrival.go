@@ -25,6 +25,7 @@ import (
 	"ssi/vproc/image"
 	"ssi/vproc/inject"
 	"ssi/vproc/postcopy"
+	"ssi/vproc/standin"
 	"ssi/vproc/steer"
 )
 
@@ -87,7 +88,11 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	if err != nil {
 		a.discard()
 		a.End(false)
-		refuse(conn, lost(errno.Other, d.c.Node, "%w", err))
+		kind := errno.Other
+		if errors.Is(err, standin.ErrEnded) {
+			kind = errno.Stale // the source takes a new snapshot
+		}
+		refuse(conn, lost(kind, d.c.Node, "%w", err))
 		return
 	}
 	_, _ = a.stream.Write(frame(moveRuns))
@@ -217,7 +222,7 @@ func (a *arrival) takeRemnant(of *image.Process) (seize func() (*inject.Process,
 	}
 	if a.remnant == nil {
 		remove()
-		return nil, errors.Join(cmp.Or(err, errors.New("a child has just ended; try again")), unix.Close(pidfd))
+		return nil, errors.Join(cmp.Or(err, fmt.Errorf("a child %w", standin.ErrEnded)), unix.Close(pidfd))
 	}
 	d.c.Places.Placed(place)
 	a.attach(r.pid, os.NewFile(uintptr(pidfd), "pidfd"))

@@ -2,6 +2,7 @@ package standin
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"time"
@@ -83,11 +84,14 @@ func isChild(pid, of int32) bool {
 	return ok && r.Parent == of
 }
 
+// ErrEnded is wrapped by the error of Family.Whole.
+var ErrEnded = errors.New("has just ended; try again")
+
 // Whole fails if what stood for a process has waited for a child that is here.
 func (f Family) Whole(pid int32) error {
 	for _, c := range f.Children {
 		if !isChild(c.PID, pid) {
-			return unplaceable("its child %d has just ended; try again", c.PID)
+			return unplaceable("its child %d %w", c.PID, ErrEnded)
 		}
 	}
 	return nil
