@@ -16,7 +16,7 @@ func sysvUndoAfterExec(c *cluster) {
 // sysvUndoAfterSetuid checks that a process stays where leaving would release its semaphore.
 func sysvUndoAfterSetuid(c *cluster) {
 	c.stock(nil, talk+"run onnode 2 "+withSysV(`s = call("semget", 0, 1, 0o604)
-semop(s, (0, 1, UNDO)), os.setgroups([]), os.setgid(79), os.setuid(79)
+semop(s, (0, 1, UNDO)), Child(lambda: semop(s, (0, 1, 0), (0, -1, 0))).result(), os.setgroups([]), os.setgid(79), os.setuid(79)
 for _ in sys.stdin: print(values(s, 1))`)+"; ask; migrate 3 $P 2>&1 | grep -o SEM_UNDO; ask; end; ipcrm -a",
 		`^\(1,\)\nSEM_UNDO\n\(1,\)\nstatus 0\n$`)
 }

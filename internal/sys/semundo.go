@@ -120,13 +120,16 @@ func (do Semop) take(set, first, end int) (taken []Adjustment, _ error) {
 	return taken, nil
 }
 
-// Forfeited finds a set that the thread may not alter, although its process was the last to operate on a semaphore.
-func (do Semop) Forfeited(pid int) (set int, found bool) {
+// Forfeited finds a set that the thread may not alter, although it may have done so earlier: its process has
+// changed its credentials, or was the last to operate on a semaphore.
+func (do Semop) Forfeited(pid int, changedCredentials bool) (set int, found bool) {
 	const getPID = 11
 	impossible := appendOperation(appendOperation(nil, 0, -semMost, 0), 0, -1, 0)
 	for set, count := range OperatedSets() {
 		if !errors.Is(do(set, impossible), unix.EACCES) {
 			continue
+		} else if changedCredentials {
+			return set, true
 		}
 		for number := range count {
 			if last, _, _ := unix.Syscall(unix.SYS_SEMCTL, uintptr(set), uintptr(number), getPID); int(last) == pid {

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
@@ -92,10 +93,18 @@ func InheritUndo(pid int) func(sys.Semop) error {
 	return func(do sys.Semop) error { return resumeUndo(pid, do) }
 }
 
-// CheckUndo fails if a process was the last to operate on a semaphore that it may no longer alter, as after setuid(2).
-// LeaveUndo cannot take such an adjustment, and the kernel would apply it when the process ends on this node.
-func CheckUndo(p *inject.Process) error {
-	if set, found := semopOf(p).Forfeited(p.PID); found {
+// CheckUndo fails if a process may have operated on a semaphore that it may no longer alter, as after setuid(2).
+// LeaveUndo cannot take such an adjustment, and the kernel would apply it when the process ends on this node. uid and
+// gid are those with which the process left its home.
+func CheckUndo(p *inject.Process, uid, gid uint32) error {
+	status, err := proc.File(p.PID, "status")
+	if err != nil {
+		return err
+	}
+	differs := func(field string, was uint32) bool {
+		return string(proc.Field(status, field)) != fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", was)
+	}
+	if set, found := semopOf(p).Forfeited(p.PID, differs("Uid", uid) || differs("Gid", gid)); found {
 		return fmt.Errorf("it may hold a semaphore of set %d by SEM_UNDO, and has lost the right to alter that", set)
 	}
 	return nil

@@ -50,8 +50,8 @@ func (d *Daemon) resumeIPC(p *inject.Process, files []*image.File) {
 // leaveUndo passes the SEM_UNDO adjustments of a departing process to iod. At home the surrogate keeps those that
 // cannot be passed; elsewhere nothing would.
 func (m *departure) leaveUndo() error {
-	if _, fromHome := m.way.(*leaving); !fromHome {
-		if err := image.CheckUndo(m.p); err != nil {
+	if way, guest := m.way.(*onward); guest {
+		if err := image.CheckUndo(m.p, way.c.req.spec.UID, way.c.req.spec.GID); err != nil {
 			return err
 		}
 	}
