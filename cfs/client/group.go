@@ -16,7 +16,7 @@ const maxCleared = 4096
 type Group struct {
 	// Changed, if not nil, gets the holders of all clients after each change. It must not call the Group.
 	Changed func(holder.List)
-	// LostElsewhere, if not nil, returns the holders of lost locks on other kinds of file systems. It is called at each
+	// LostElsewhere, if not nil, returns the holders of lost locks outside CFS. It is called at each
 	// renewal of a lease, and before each use of a result that is not empty. It must not block or call the Group.
 	LostElsewhere func() []holder.Set
 

@@ -15,8 +15,8 @@ import (
 const lockSuffix = ".lock"
 
 // BetweenRequests calls restart while no client waits for the daemon with the socket at path. A client cannot repeat
-// an interrupted request, because its process may exist. If a request hangs, restart is called anyway, and that request
-// fails.
+// an interrupted request, because its process may exist. If a request hangs, restart is called anyway, and that
+// request fails.
 func BetweenRequests(path string, restart func() error) error {
 	ctx, cancel := context.WithTimeout(context.Background(), maxWait)
 	defer cancel()
