@@ -115,5 +115,6 @@ func (r *Root) runGuard(ctx context.Context, g *unmountGuard, m cfsd.Mount) erro
 	}
 	g.serving.Lock()
 	defer g.serving.Unlock()
+	defer synchook.Detach(dir) // before remove returns: it would make a concurrent unmount of the disk fail with EBUSY
 	return errors.Join(l.Serve(ctx, func(ctx context.Context) { r.flushForUnmount(ctx, m) }), l.Close())
 }
