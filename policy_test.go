@@ -316,7 +316,7 @@ func TestLinks(t *testing.T) {
 		testkit.Must(t, err)
 		docs = append(docs, more...)
 	}
-	link := regexp.MustCompile(`\]\(([^)#\s]+)(#[^)]*)?\)`)
+	link := regexp.MustCompile(`\]\(([^)#\s]*)(#[^)]*)?\)`)
 	for _, doc := range docs {
 		text, err := os.ReadFile(doc)
 		testkit.Must(t, err)
@@ -324,9 +324,26 @@ func TestLinks(t *testing.T) {
 			if strings.Contains(m[1], "://") {
 				continue
 			}
-			if _, err := os.Stat(filepath.Join(filepath.Dir(doc), m[1])); err != nil {
+			target := doc
+			if m[1] != "" {
+				target = filepath.Join(filepath.Dir(doc), m[1])
+			}
+			if _, err := os.Stat(target); err != nil {
 				t.Errorf("%s refers to %s: %v", doc, m[1], err)
+			} else if m[2] != "" && !anchors(t, target)[m[2]] {
+				t.Errorf("%s refers to %s%s: no such heading", doc, m[1], m[2])
 			}
 		}
 	}
+}
+
+// anchors returns the link fragments of the headings in a Markdown file.
+func anchors(t *testing.T, path string) map[string]bool {
+	text, err := os.ReadFile(path)
+	testkit.Must(t, err)
+	all, punctuation := map[string]bool{}, regexp.MustCompile(`[^\w -]`)
+	for _, m := range regexp.MustCompile(`(?m)^#+ (.*)`).FindAllStringSubmatch(string(text), -1) {
+		all["#"+strings.ReplaceAll(strings.ToLower(punctuation.ReplaceAllString(m[1], "")), " ", "-")] = true
+	}
+	return all
 }
