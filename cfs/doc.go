@@ -1,39 +1,43 @@
-// Package cfs is the root file system that the machines of a cluster share.
+// Package cfs manages the root file system that the machines of a cluster share.
 //
-// The node whose ssi.toml says root = "nfs" gives its own root to the others, by the kernel's NFS server
-// (package nfsd), or names one on other servers (NFS, CephFS), and writes to the registry where it is. A machine whose
-// root is in memory, as one that booted from the network, makes that the root of what users run there: logins, and
-// programs that other nodes start. ssi itself stays in memory, so the machine is reached and can be mended when the
-// root fails.
+// A node with root = "nfs" in ssi.toml either exports its own root through the kernel's NFS server (package nfsd) or
+// names a root on external servers (NFS, CephFS). It records the location in the registry. A machine whose own root is
+// in memory, such as a network-booted machine, uses the shared root for user processes: logins and programs started by
+// other nodes. ssi itself stays in memory, so the machine can be reached and repaired if the shared root fails.
 //
-// With root = "cfs" the role cfs (package cfsd) serves it instead, and users of that node live in it by CFS as all
-// others do (serveCFS); so it is with every disk that a node mounts for all (diskLook). The daemon tells the role what
-// to run and which nodes are alive (Watch, Fence, Gone), and makes the mounts. The server of a disk that two nodes
-// reach moves on command (move), in steps that the registry keeps (mover). One with persistent reservations is taken
-// over when its server dies (takeover.go), and so is a mirror. The root can be such a disk (root_storage.go), to which
-// the first machine copies its own once (root_copy.go).
+// With root = "cfs", the cfs daemon (package cfsd) serves the root instead, and users on the exporting node access it
+// through CFS like all others (serveCFS). The same applies to every disk that a node mounts clusterwide (diskLook).
+// The node daemon tells the cfs daemon what to run and which nodes are alive (Watch, Fence, Gone), and creates the
+// mounts. If two nodes can reach a disk, its server can be moved on request (move), in steps recorded in the registry
+// (mover). Another node takes over a mirror, or a disk with persistent reservations, when its server dies
+// (takeover.go). The root can be on such a disk (root_storage.go); the first machine copies its own root there once
+// (root_copy.go).
 //
-// The root may also be a GFS2 on a disk that those machines share; package dlm does the locking and fencing for it.
+// The root can also be a GFS2 file system on a shared disk, for which package dlm provides locking and fencing.
 //
-// What must not be shared lies over the shared root, on each machine its own: by a table (places), and by mklocalfile
-// (MakeLocal). What users of one node mount, all mount (enforce), and
-// each its lines of /etc/fstab (mountLines); its disks they reach by an NFS server of its own
-// (diskServer). The kernel gets modules from the shared root, too (offerModules).
+// Each machine overlays the shared root with its node-local paths, which come from a table (places) and from
+// mklocalfile (MakeLocal). Mounts made by users on one node are repeated on all nodes (enforce). Each node mounts its
+// own lines of /etc/fstab (mountLines) and exports its disks through its own NFS server (diskServer). The kernel also
+// loads modules from the shared root (offerModules).
 //
 // # Goroutines and locks
 //
-// Run serves the root or takes it. It begins another one that looks after the mounts, once users live in the shared
-// root, and one for the tunnel between the nodes if that is needed; both end before it returns. Watch has
-// one for the mover, and one that tells the role where servers have moved. Root.mu guards what Status, MountStatus and
-// CFSStatus tell, opening.mu an error; both are leaves.
+// Run exports or mounts the root. It starts one goroutine that maintains the mounts once users are in the shared root,
+// and one for the tunnel between nodes if needed. Both exit before Run returns. Watch has one goroutine for the mover
+// and one that reports moved servers to the cfs daemon. Root.mu guards the state reported by Status, MountStatus and
+// CFSStatus, and opening.mu guards an error. Both are leaf locks.
 //
 // # Limits
 //
-// maxHosts addresses of a server, maxMounts mounts for all nodes. What fails is tried again, with pauses of 30 s at
-// most; a mount or the tunnel may take openTime. A move waits freeTime for the kernel to let go of a disk, and
-// takeTime for its target.
+// There are at most maxHosts addresses per server and maxMounts clusterwide mounts. Failed operations are retried at
+// intervals of at most 30 s. Setting up a mount or the tunnel may take openTime. A server move waits freeTime for the
+// kernel to release the disk and takeTime for the target node.
 //
-// It must never touch a file of the shared root from outside of the users' mount namespace, where a server that is
-// gone would hold up the node daemon, nor let anybody mount the root who is no node, nor write
-// beneath a server of CFS, nor mount a disk that another machine may have mounted and can write to.
+// The package must never:
+//
+//   - access the shared root from outside the users' mount namespace, where an unavailable server would block the node
+//     daemon;
+//   - let a machine that is not a node mount the root;
+//   - write directly to the file system underneath a CFS server;
+//   - mount a disk that another machine may have mounted and can write to.
 package cfs

@@ -1,42 +1,45 @@
-// Package cfsd is the role cfs, which runs the clients of a node (package client) and the servers of its disks
-// (package server), and the node daemon's side of it (Control).
+// Package cfsd implements the cfs daemon, which runs a node's CFS clients (package client) and the servers for its
+// disks (package server). Control is the node daemon's interface to the cfs daemon.
 //
-// The daemon decides and the role acts. All that the role has to know is a Plan, which PID 1 keeps beside the files of
-// the clients; so either may be killed, or both, and the next one goes on. The daemon writes it and calls Heed on the
-// role's socket. The role attaches each file system below Dir, from where the daemon binds it for users.
-// When a server moves, its file system keeps its name and its clients: the plan names another node, and gives that
-// the disk.
+// The node daemon makes the decisions and the cfs daemon carries them out. The entire configuration is a Plan, which
+// PID 1 stores with the clients' files, so either daemon or both can be killed and restarted. The node daemon writes
+// the plan and calls Heed on the cfs daemon's socket. The cfs daemon attaches each file system under Dir, and the node
+// daemon bind-mounts it from there for users. When a server moves, its file system keeps its name and its clients; the
+// plan assigns the server and the disk to another node.
 //
 // # Connections
 //
-// They go to the cluster's one port, and begin with ics.Apart; the daemon there passes the descriptor to its role.
-// Then come TLS 1.3 with the certificates of the nodes, a frame with the name of the file system, and one with the
-// reason of a refusal, which is empty if there is none. Only nodes that are alive are served, and the sessions of all
-// others are evicted. A node that is fenced connects to nobody. The client on the server's node has a socketpair.
+// A connection goes to the cluster's single port and starts with ics.Apart. The receiving node daemon passes the
+// descriptor to its cfs daemon. A TLS 1.3 handshake with the node certificates follows, then a frame with the file
+// system name, and a frame with the reason for refusal, which is empty on success. The daemon serves only live nodes
+// and evicts the sessions of all others. A fenced node opens no connections. The client on the server's own node uses
+// a socketpair.
 //
-// PID 1 keeps the connections, too, and the next life shuts them down: the descriptors of a role that was killed may
-// stay open until then, and its peers would wait.
+// PID 1 also stores the connections, so that a restarted cfs daemon can shut them down. The descriptors of a killed
+// daemon may stay open until then, which would leave its peers waiting.
 //
 // # Leases
 //
-// The node daemon writes each renewal of its membership lease to a file, and the clients compare it with the clock
-// (lease.go). It also polls the servers for unresponsive nodes, which it has the cluster expel.
+// The node daemon writes each renewal of its membership lease to a file, which the clients compare with the clock
+// (lease.go). The node daemon also polls the servers for unresponsive nodes and asks the cluster to expel them.
 //
-// # The end
+// # Shutdown
 //
-// SIGTERM ends the role as a crash does, unless the machine ends (keeper.EndMark). Then the clients store their
-// data, the servers close, and the kept files are dropped. A client that gives up records the loss (leave.go).
+// SIGTERM has the same effect as a crash, unless the machine is shutting down (keeper.EndMark). In that case the
+// clients flush their data, the servers close, and the stored files are released. A client that gives up on flushing
+// records the data loss (leave.go).
 //
 // # Goroutines and locks
 //
-// Run has one that follows the plan, one for each call, client and server, one for each client that leaves, and one
-// for each connection that it serves; it waits for all, up to endTime. Control has none. daemon.mu, daemon.heeding and
-// the mu of Control are held over no call to another node; heeding comes before daemon.mu.
+// Run starts one goroutine that applies the plan, and one for each call, client, server, departing client and served
+// connection. It waits up to endTime for all of them. Control starts no goroutines. daemon.mu, daemon.heeding and
+// Control.mu are never held across a call to another node. daemon.heeding is acquired before daemon.mu.
 //
 // # Limits
 //
-// MaxMounts file systems, maxPlan bytes of a plan, handshakeTime for a connection to begin, silentTime of silence on
-// one. How many handshakes there are the daemon bounds.
+// A plan has at most MaxMounts file systems and maxPlan bytes. A connection must be established within handshakeTime
+// and may be silent for silentTime. The node daemon limits the number of handshakes.
 //
-// The role must never fork, never look at a file of a CFS, and never wait for the node daemon, which does.
+// The cfs daemon must never fork or access a file on CFS. It must never wait for the node daemon, which does access
+// such files.
 package cfsd

@@ -1,6 +1,6 @@
-// Package cfstest runs the cluster file system for tests: a server and its clients on this computer, each in a process
-// of its own, and the faults that they must survive. Its own tests are the proof of the file system; their oracle is
-// a local file system of the same kind.
+// Package cfstest runs the cluster file system for tests. It starts a server and its clients as separate local
+// processes and injects the faults that they must survive. The package's own tests verify CFS, using a local file
+// system of the same type as the oracle.
 //
 //	func TestMain(m *testing.M) { cfstest.Main(m) }
 //
@@ -11,35 +11,38 @@
 //
 // # Processes
 //
-// Main moves the test binary into a private mount namespace. Start executes it again as the parent of one cluster,
-// which is to the daemons what PID 1 is on a node: it makes the export, starts them, keeps their descriptors, relays
-// their connections over loopback TCP, and carries out the steps of Do. The test cannot do that itself: its child
-// would close the inherited files of the mount when it executes, and wait there for the client that it is to become;
-// and a goroutine that waits in a page fault stops all others at the next garbage collection. For the second reason a
-// test that has files mapped puts a fault and its repair into one Do.
+// Main moves the test binary into a private mount namespace. Start re-executes the binary as the parent process of one
+// cluster. The parent does the job of a node's PID 1: it creates the export, starts the daemons, stores their
+// descriptors, relays their connections over loopback TCP, and executes the steps passed to Do. The test process
+// cannot do this itself, for two reasons:
 //
-// When a daemon ends unasked, or the test has not called Alive for Options.Patience, the parent prints the kernel
-// stacks, logs and goroutines to standard error, and aborts the mounts: what waits in them fails, and so does the
-// test. When the test ends, however it does, the parent leaves no process, mount or loop device.
+//   - On exec, its child would close the inherited files on the mount, and block on the very client that the child is
+//     about to become.
+//   - A goroutine blocked in a page fault stops all other goroutines at the next garbage collection. A test with
+//     mapped files must therefore pass a fault and its repair to a single Do.
 //
-// A test must not execute a program of a mount directly, nor give one as exec.Cmd.Dir, while that can wait: Go stops
-// a thread, and then its garbage collector, until the child has executed. Command leaves both to a shell.
+// If a daemon exits unexpectedly, or the test has not called Alive for Options.Patience, the parent prints kernel
+// stacks, logs and goroutines to standard error and aborts the mounts. Blocked operations then fail, and so does the
+// test. However the test ends, the parent leaves no process, mount or loop device behind.
 //
-// # Replaying
+// While a mount can block, a test must not execute a program on it directly or use it as exec.Cmd.Dir: Go blocks a
+// thread, and then the garbage collector, until the child has called exec. Command delegates both to a shell.
 //
-// A random test that fails prints its seed and its last steps. The same steps come again with -seed and the same
-// -steps, though faults and concurrent workers have their own timing; -last prints more of them, -without leaves out
-// kinds of operations, and -local runs a test on bind mounts, to see whether it is wrong itself.
+// # Replaying a failure
+//
+// A failing randomized test prints its seed and its last steps. To repeat the steps, pass -seed and the same -steps;
+// the timing of faults and concurrent workers still varies. The flag -last prints more steps, -without omits kinds of
+// operations, and -local runs on bind mounts to check the test itself.
 //
 //	go test ./cfs/cfstest -run Differential/ext4 -seed 7 -steps 5000
 //	SSI_TEST_SOAK=1m go test ./cfs/cfstest -run Soak/storm-faults -seed 7
 //
-// # Locks, goroutines, limits
+// # Goroutines, locks and limits
 //
-// parent.mu and relay.mu are never held together, nor while anything waits. The goroutine that waits for the parent
-// ends with the test; those of the parent and of the daemons end with their processes. A report has the last
-// maxLog bytes of each log.
+// parent.mu and relay.mu are never held together or across a blocking operation. The goroutine that waits for the
+// parent exits with the test; the goroutines of the parent and the daemons exit with their processes. A report
+// includes the last maxLog bytes of each log.
 //
-// For tests only. It must never mount outside of its namespace, listen elsewhere than on loopback, or abort a mount
-// that is not its own.
+// The package is for tests only. It must never mount outside its namespace, listen on a non-loopback address, or abort
+// a mount that it did not create.
 package cfstest

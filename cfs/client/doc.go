@@ -1,78 +1,83 @@
-// Package client is the client of CFS: it serves one export to the kernel of its node, by FUSE.
+// Package client implements the CFS client, which serves one export to the local kernel over FUSE.
 //
 // # Tokens
 //
-// Under a read token of an inode the client answers for it without a message, and lets the kernel keep attributes and
-// pages for ever. Under a write token it changes it: the change goes into a log, the program goes on, and the server
-// hears of it within a millisecond. Only what may fail is waited for. A request pins the tokens that it needs
-// (token.go), directories first and then by handle, so no two nodes wait for each other; a revoke waits for the pins
-// and takes from the kernel what it has (revoke.go).
+// With a read token for an inode, the client answers requests without contacting the server and lets the kernel cache
+// attributes and pages indefinitely. With a write token, the client modifies the inode: it logs the change, lets the
+// program continue, and sends the change to the server within a millisecond. The client waits only for operations that
+// can fail. A request pins the tokens that it needs (token.go), directories first and then in handle order, so two
+// nodes cannot deadlock. A revocation waits for the pins and invalidates the kernel's caches (revoke.go).
 //
-// # The kernel's caches
+// # Kernel caches
 //
-// Three rules keep a revoke from waiting for a lock of the kernel whose holder waits for a token:
+// Three rules prevent a revocation from waiting for a kernel lock whose holder is waiting for a token:
 //
-//   - Files that are open to write bypass the page cache, but for mmap(2). So only reads hold pages locked.
-//   - Names stay in the kernel when the token of their directory goes. Its attributes go, and the kernel asks for
-//     these before it uses any name in it. That request waits until the names that have changed are gone (gate.go).
-//   - Only the answer to Getattr is valid for any time: no other is checked against an invalidation that overtakes it.
-//     The first entry of a file is, too, and a revoke waits until the kernel has taken it (birth.go).
+//   - Files open for writing bypass the page cache, except for mmap(2). Only reads therefore hold page locks.
+//   - Revoking a directory's token invalidates its attributes but leaves its dentries in the kernel. The kernel
+//     requests the attributes before using any of these dentries, and an invalidation barrier (gate.go) blocks that
+//     request until the stale dentries are gone.
+//   - Only Getattr replies have a nonzero cache timeout, because no other reply is checked against an invalidation
+//     that overtakes it. The exception is a file's first entry reply; a revocation waits until the kernel has
+//     processed that reply (birth.go).
 //
-// # Where the kernel does not ask
+// # State that the kernel does not revalidate
 //
-// The size is pushed to nodes that have a file open (size.go), after a grace period for readers of its last page
-// (readers.go). A revoke waits for the end of an append (append.go). Pages of a mapping cannot undo a write
-// (overlay.go), and their loss is detected (mapping.go). Moved directories are followed (relocate.go). Where FUSE does
-// not report a thread's progress, /proc does (threads.go, probe.go). Owners and modes are pushed like sizes
-// (ownership.go). An append that races with a truncation needs its size corrected (overshoot.go).
+// The file size is pushed to nodes that have the file open (size.go), after a grace period for readers of its last
+// page (readers.go). Owners and modes are pushed in the same way (ownership.go). A revocation waits for an append to
+// finish (append.go). When an append races with a truncation, the client corrects the size (overshoot.go). Mapped
+// pages cannot undo a write (overlay.go), and the client detects their loss (mapping.go). The client tracks moved
+// directories (relocate.go). Where FUSE does not report a thread's progress, the client reads /proc (threads.go,
+// probe.go).
 //
 // # Passthrough
 //
-// The first open of a file may give it a backing file, on which the kernel reads and writes by itself (backing.go):
-// its twin in a second mount with a write-back cache (second.go, twin.go), or the file on the server's disk.
+// The first open of a file may attach a backing file, which the kernel reads and writes directly (backing.go). The
+// backing file is either a write-back inode (twin) in a second mount with a write-back cache (second.go, twin.go), or
+// the file on the server's disk.
 //
-// # Events
+// # Inotify replay
 //
-// FUSE cannot tell inotify(7) of the changes of other nodes. A thread makes each once more, on the own mount, if
-// anybody watches it, and the client pretends to carry it out (echo.go).
+// FUSE cannot report other nodes' changes to inotify(7). If a change affects a watch, a thread replays it on the local
+// mount, and the client acknowledges the operation without executing it (echo.go).
 //
-// # Sockets and fifos
+// # Sockets and FIFOs
 //
-// The kernel must ask for the attributes of a fifo, and of a socket of another node, before each use; the role iod
-// hears of that first (special.go).
+// The kernel must request the attributes of a FIFO or a remote socket before each use. The client notifies the iod
+// daemon before it replies (special.go).
 //
 // # Futexes
 //
-// When a file that may be mapped has lost its token, its waiters are woken if their words have changed (futex.go).
-// A robust mutex whose owner has died with its node is recovered (robust.go).
+// When a file that may be mapped loses its token, the client wakes waiters whose futex words have changed (futex.go).
+// It also recovers robust mutexes whose owner died with its node (robust.go).
 //
 // # Leases
 //
-// Tokens and locks are valid for as long as the node's membership lease (lease.go). When that ends, the client empties
-// the kernel's caches and stops the commands of `ssi lock` (commands.go). Processes that lose locks in an eviction
-// cannot change files on any mount of the Group until they release them (lostlocks.go, admission.go).
+// Tokens and locks are valid for as long as the node's membership lease (lease.go). When the lease expires, the client
+// invalidates the kernel's caches and stops the commands run by `ssi lock` (commands.go). Processes that lose locks in
+// an eviction cannot change files on any mount of the Group until they release those locks (lostlocks.go,
+// admission.go).
 //
-// # Death
+// # Crash recovery
 //
-// The log and a table of what the kernel has (kept.go) are in memory that a Keeper holds, with the connections to the
-// kernel. A new process reads them, has the kernel send again what was not answered, and tells the server what it
-// holds, as after any lost connection (connection.go).
+// A file descriptor store (Keeper) holds the FUSE connections and the memory containing the log and a table of the
+// kernel's state (kept.go). A restarted client reads both and asks the kernel to resend unanswered requests. It then
+// reports what it holds to the server, as after any lost connection (connection.go).
 //
 // # Goroutines and locks
 //
-// Run has one that receives from the server, and for each mount one that reads from the kernel and answers; when that
-// must wait, another one takes its place. Others notify the kernel, one for a file that is revoked, one for a twin
-// that is written to and one for a directory with stale names; one echoes events, one looks for killed programs and
-// two for the waiters of futexes. Client.mu guards everything, and is let go only to wait. Nothing that may block is
-// done under it.
+// Run has one goroutine that receives from the server, and one per mount that reads and answers kernel requests. When
+// a mount's goroutine must block, a new goroutine replaces it. Further goroutines notify the kernel: one per file
+// being revoked, per write-back inode being written, and per directory with stale dentries. One goroutine replays
+// inotify events, one polls for killed programs, and two look for futex waiters. Client.mu guards all state and is
+// released only to wait. No blocking operation runs under it.
 //
 // # Limits
 //
-// Config.Journal bytes of changes; maxIdle inodes that the kernel does not know; maxAbsent absent names in a
-// directory; maxCached bytes of data; maxTwins twins; maxEvents events. Requests wait for a server that is away
-// without a limit, as on a hard mount of NFS, or until their programs are killed.
+// The client keeps at most Config.Journal bytes of changes, maxIdle inodes unknown to the kernel, maxAbsent negative
+// entries per directory, maxCached bytes of data, maxTwins write-back inodes and maxEvents events. As on a hard NFS
+// mount, a request waits indefinitely for an unavailable server, unless its program is killed.
 //
-// It must never answer from a cache without a token, wait for a token or the kernel in the goroutine that receives,
-// hold a pin while it waits for a lock of the kernel whose holder it does not let go on (node.tolerate), nor open a
-// twin.
+// The client must never answer from a cache without a token, wait for a token or the kernel in the receiving
+// goroutine, or open a write-back inode. It must never hold a pin while waiting for a kernel lock, unless it lets the
+// lock's holder proceed (node.tolerate).
 package client

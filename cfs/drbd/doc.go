@@ -1,12 +1,13 @@
-// Package drbd drives a device of the kernel's DRBD 8.4 without configuration files. It decides nothing: package
-// mirror does.
+// Package drbd controls a device of the kernel's DRBD 8.4 driver without configuration files. Package mirror makes all
+// policy decisions.
 //
-// A Device has protocol C, its metadata at the end of its disk, and the fencing policy resource-and-stonith with a
-// helper that fences nobody. So a primary that loses its peer suspends all I/O until Resume or Abort, and a secondary
-// without its peer is promoted by PromoteAlone only.
+// A Device uses protocol C, metadata at the end of its disk, and the fencing policy resource-and-stonith with a helper
+// that does no fencing. A primary that loses its peer therefore suspends all I/O until Resume or Abort, and only
+// PromoteAlone promotes a secondary without its peer.
 //
-// Commands go by drbdsetup(8) and drbdmeta(8), but for Connect: drbdsetup takes the secret as an argument, which every
-// user could read. All state is in the kernel and on the disk, and outlives the caller.
+// Commands use drbdsetup(8) and drbdmeta(8). Connect is the exception, because drbdsetup takes the secret as an
+// argument, which every user could read. All state is in the kernel and on the disk, and outlives the caller.
 //
-// No goroutines and no locks; one caller at a time for a Device. Limits: each command has commandTime.
+// The package has no goroutines or locks. A Device is not safe for concurrent use. Each command times out after
+// commandTime.
 package drbd

@@ -1,12 +1,13 @@
-// Package journal is memory that outlives its process: a file of memfd_create(2), mapped shared, that a keeper holds
-// for the next process. A Log is a ring of records; a Table is a map that is written often and read once.
+// Package journal provides memory that outlives its process: a shared mapping of a memfd_create(2) file, which a file
+// descriptor store holds for the next process. A Log is a ring buffer of records. A Table is a map that is written
+// often and read once.
 //
-// The process may be killed between any two instructions. So a change is first written where no reader looks, and
-// then published by one atomic store of the state in the header; nothing that the state names may be overwritten.
-// What is opened is checked whole, and refused if it is damaged or of another version.
+// The process may be killed between any two instructions. A change is therefore written to unused space first, and
+// then published by one atomic store to the state in the header. Data that the state refers to must never be
+// overwritten. Opening a file validates all of it, and fails if the file is corrupt or has a different version.
 //
-// There is no lock and no goroutine: the caller serialises the calls, and one process at a time uses a file. A log
-// has at most 16 GiB, a table 1 GiB of live entries. Both take memory only for what was written.
+// The package has no goroutines or locks. The caller serialises calls, and only one process uses a file at a time. A
+// Log holds at most 16 GiB, and a Table 1 GiB of live entries. Both consume memory only for the data written.
 package journal
 
 import (

@@ -1,11 +1,12 @@
-// Package lock keeps the record locks of fcntl(2) and the locks of flock(2) for the processes of all nodes. The two
-// kinds do not see each other. The rules are those of Linux (fs/locks.c): the ranges of an owner split and merge, a
-// new lock does not wait behind waiters, and a conversion by flock drops the old lock first.
+// Package lock manages fcntl(2) record locks and flock(2) locks for the processes of all nodes. The two kinds are
+// independent. The semantics follow Linux (fs/locks.c): an owner's ranges split and merge, a new lock does not queue
+// behind waiters, and a flock conversion drops the old lock first.
 //
-// It is pure: no clock, lock or goroutine. The caller serialises the calls; the same calls give the same results.
+// The package is deterministic and has no clock, mutex or goroutine. The caller serialises calls.
 //
-// A node may have 65,536 locks and 16,384 waiters. A call costs by the locks and waiters of its file. A search for a
-// deadlock looks at 1,024 owners at most. Only Force, Reclaim and Inherit may leave two locks that conflict.
+// A node may have 65,536 locks and 16,384 waiters. The cost of a call grows with the number of locks and waiters on
+// its file. Deadlock detection examines at most 1,024 owners. Only Force, Reclaim and Inherit may leave two
+// conflicting locks.
 package lock
 
 import (

@@ -1,19 +1,20 @@
-// Package mirror decides what a node does with its leg of a mirror of two disks. DRBD copies the data; a record in the
-// registry, api.Mirror, says who is the primary and whose leg is outdated. These rules exclude a split brain:
+// Package mirror decides what a node does with its leg of a two-disk mirror. DRBD replicates the data. A registry
+// record, api.Mirror, names the primary and any outdated leg. These rules prevent split brain:
 //
-//   - A primary that loses its peer is suspended by the kernel. It resumes, and a secondary is promoted without its
-//     peer, only right after a write of its own that calls the peer outdated.
-//   - An outdated leg is not promoted. The primary lifts the mark when it has seen both legs in sync, later than the
-//     record that it replaces.
-//   - A secondary begins to connect only right after a write of its own in which it is outdated. A suspended primary
-//     of DRBD 8.4 acknowledges what is pending when it meets a peer that has restarted.
+//   - The kernel suspends a primary that loses its peer. A node resumes as primary, or is promoted without its peer,
+//     only immediately after it has written a record that marks the peer outdated.
+//   - An outdated leg is never promoted. The primary clears the mark only if it has seen both legs in sync more
+//     recently than the record that it replaces.
+//   - A secondary starts to connect only immediately after it has written a record that marks its own leg outdated.
+//     This is necessary because a suspended DRBD 8.4 primary acknowledges pending writes when it connects to a
+//     restarted peer.
 //
-// DRBD goes on unasked in two cases, which the next step records: a disk fails, or a secondary that shuts down marks
-// its own disk as outdated. Neither is UpToDate then, and so not promoted.
+// DRBD continues on its own in two cases, which the next step records: a disk fails, or a secondary marks its own disk
+// outdated while shutting down. In both cases the disk is not UpToDate and so is not promoted.
 //
-// Each write compares and swaps, so it also defeats all earlier ones that are still on their way. Who is alive only
-// decides when something is tried.
+// Every registry write is a compare-and-swap, so it also invalidates earlier writes still in flight. Node liveness
+// affects only when an action is attempted.
 //
-// It is a pure core: Machine has the clock, the registry and the kernel. A Leg remembers nothing that the next daemon
-// needs. No goroutines and no locks; one caller at a time.
+// The package contains only decision logic; Machine provides the clock, the registry and the kernel. A Leg has no
+// state that a restarted daemon needs. There are no goroutines or locks, and the caller serialises calls.
 package mirror

@@ -1,17 +1,19 @@
-// Package nfsd runs the NFS server of the kernel for the nodes of a cluster, without nfs-utils.
+// Package nfsd runs the kernel's NFS server for the nodes of a cluster, without nfs-utils.
 //
-// Start gives the kernel a root to serve, sockets to listen on and threads; Admit says who may mount it. What
-// mountd and exportfs do elsewhere is done by the files of the file system nfsd and of /proc/net/rpc
-// (linux/Documentation/filesystems/nfs/rpc-cache.rst, linux/fs/nfsd/nfsctl.c): the kernel gets all answers in
-// advance. What it asks later is who has locks: a tracker keeps a record of that, as nfsdcld(8) does elsewhere. So
-// clients get their locks back after a restart, and wait for no longer than that takes.
+// Start configures the exported root, the listening sockets and the server threads. Admit sets which clients may mount
+// the root. Instead of running mountd and exportfs, the package fills the kernel's caches in advance through the nfsd
+// file system and /proc/net/rpc (linux/Documentation/filesystems/nfs/rpc-cache.rst, linux/fs/nfsd/nfsctl.c). The
+// remaining upcalls ask which clients hold locks; a tracker records this in place of nfsdcld(8). After a restart,
+// clients therefore reclaim their locks and wait only as long as reclaiming takes.
 //
-// Clients speak NFS 4.2 and see the root as "/". Root is root there: they are nodes of the same cluster.
-// Delegations are off (Config.Root would wait for clients that are gone), which is a setting of the whole kernel.
+// Clients use NFS 4.2 and see the export as "/". The root user is not squashed, because clients are nodes of the same
+// cluster. Delegations are disabled, since access to Config.Root would otherwise wait for dead clients. That setting
+// affects the whole kernel.
 //
-// The server is the kernel's and goes on while no daemon runs. Start takes over what an earlier daemon left: it
-// compares nothing, for each setting is written anew.
+// The kernel keeps serving while no daemon is running. Start takes over from a previous daemon by rewriting every
+// setting unconditionally.
 //
-// The tracker has a goroutine, which Stop waits for; no locks; calls must not overlap. Limits: MaxClients. It must
-// never listen where no node is reached, and never serve to anybody whom Admit did not name.
+// The tracker has one goroutine, which Stop waits for. There are no locks, and calls must not overlap. At most
+// MaxClients clients are admitted. The server must never listen on a network that reaches no node, or serve a client
+// that was not passed to Admit.
 package nfsd

@@ -1,16 +1,17 @@
-// Package reserve fences a disk that several machines reach, by the persistent reservations of SCSI-3 (SPC-4, 5.13)
-// and NVMe, as Linux offers them (Documentation/block/pr.rst).
+// Package reserve fences a shared disk with SCSI-3 (SPC-4, 5.13) or NVMe persistent reservations, through the Linux
+// interface described in Documentation/block/pr.rst.
 //
-// The type is "write exclusive, registrants only", which works on all paths of a multipath device, and one machine is
-// registered: the server. Each tenure of a server has a key of its own, and a machine takes the disk from earlier
-// tenures only. So one that has stood still, and goes on, cannot take it back. From its first tenure to its last the
-// disk is never without a holder.
+// The reservation type is "write exclusive, registrants only", which works on all paths of a multipath device. Only
+// the server's machine is registered. Each fencing epoch (tenure) has its own key, and a machine preempts only earlier
+// epochs. A machine that was frozen and then continues therefore cannot take the disk back. The disk has a reservation
+// holder at all times from its first epoch to its last.
 //
-//	reserve.go   keys, and the sequences of commands
-//	device.go    the commands as system calls
+//	reserve.go   keys and command sequences
+//	device.go    the system calls that issue the commands
 //
-// There are no goroutines and no locks. A command takes as long as the driver lets it, and is tried maxTries times.
+// The package has no goroutines or locks. A command is subject only to the driver's timeout and is attempted up to
+// maxTries times.
 //
-// It must never remove a key that is not of the same cluster and file system. Its callers must never register a
-// machine that has the disk mounted from an earlier tenure: that could write again.
+// The package must never remove a key that belongs to another cluster or file system. Callers must never register a
+// machine that still has the disk mounted from an earlier epoch, because the stale mount could then write again.
 package reserve

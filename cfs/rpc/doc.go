@@ -1,17 +1,17 @@
-// Package rpc is what the clients and the server of CFS say to each other, on one ordered stream for each client and
-// export. A client sends Requests; the server works on them in order, and sends Replies.
+// Package rpc defines the protocol between CFS clients and the server. It uses one ordered stream per client and
+// export. A client sends Requests; the server processes them in order and sends Replies.
 //
-// A connection begins with Hello, goes on with the changes that the server's disk may lack, and with Claims of all
-// that the client holds, and serves from the answer to Ready on. It is the same after a cut connection, a new client
-// daemon or a new server.
+// A client first sends Hello, then replays the changes that may be missing from the server's disk, and then sends
+// Claims for everything that it holds. Normal operation starts with the reply to Ready. The sequence is the same after
+// a lost connection, a client restart or a change of server.
 //
-// A message is its length in four bytes, its fields as varints, and its Data. Clients keep changes in this encoding
-// over their own restart: a new field needs a new Version, and the old one must still be read.
+// A message consists of a four-byte length, its fields as varints, and its Data. Clients store changes in this
+// encoding across restarts, so a new field requires a new Version, and the old version must remain readable.
 //
-// Goroutines: each Conn has one that writes what nobody waits for; Close waits for it. Locks: Conn.writing is held
-// while the network takes what was queued, and comes before Conn.mu, which guards the queue.
+// Each Conn has one goroutine for asynchronous writes; Close waits for it. Conn.writing is held while queued messages
+// are written to the network. It is acquired before Conn.mu, which guards the queue.
 //
-// Limits: MaxData bytes of data in a message, MaxList items in a list, writeTime for the network to take them.
+// A message has at most MaxData bytes of data and MaxList items per list. Network writes time out after writeTime.
 //
-// It must never trust a length, nor judge what a message means: that is for its receiver.
+// The package must never trust a length field. It must leave the interpretation of a message to the receiver.
 package rpc

@@ -1,37 +1,41 @@
-// Package server is the server of CFS: it gives a directory tree of one local file system to clients (package rpc).
+// Package server implements the CFS server, which exports a directory tree of one local file system to clients
+// (package rpc).
 //
-// It hands out tokens, and carries out the changes of who holds them. It checks no permissions: the kernel of each
-// client does, and clients are nodes of the cluster.
+// The server grants tokens and applies the changes made by token holders. It does not check permissions, because
+// clients are cluster nodes and their kernels do so.
 //
-// All that another server needs to go on is on that file system, in the directory rpc.StateDir, or with the clients:
+// All state that a replacement server needs is either held by the clients or stored in the directory rpc.StateDir on
+// the exported file system:
 //
-//	.cfs           has the key that handles are signed with
-//	.cfs/orphans   files without a name that may be open, and removed directories that a kernel may have
-//	.cfs/mapped    which sessions may store into a mapping of a file that other nodes have open
-//	.cfs/NODE      a session: its spare inodes, and its mark, which says how far its changes have come
+//	.cfs           contains the key that signs file handles
+//	.cfs/orphans   unlinked files that may be open, and removed directories that a kernel may still reference
+//	.cfs/mapped    the sessions that may write through a mapping of a file that other nodes have open
+//	.cfs/NODE      a session: its spare inodes, and a mark that records how far its changes have been applied
 //
-// A client keeps a change until a checkpoint has put it on the disk. A new server grants nothing before all clients
-// have replayed theirs, in the order of their stamps, and have claimed what they hold (recovery.go). One whose disk
-// fails may leave them to the next without a word (loss.go).
+// A client retains each change until a checkpoint has written it to disk. A new server grants nothing until all
+// clients have replayed their changes in stamp order and reclaimed what they hold (recovery.go). A server whose disk
+// fails may stop responding, so that clients retain their changes for the next server (loss.go).
 //
-// A snapshot is the tree at one point in time, as an archive. While it is sent, each change first has what it destroys
-// copied (snapshot_keep.go). If that cannot be done the snapshot fails, and the change goes on.
+// A snapshot is an archive of the tree at one point in time. While sending a snapshot, the server copies any data that
+// a change is about to destroy (snapshot_keep.go). If the copy is not possible, the snapshot fails and the change
+// proceeds.
 //
 // # Goroutines and locks
 //
-// Run does checkpoints and removes orphans. Serve works on the requests of a client in order, and leaves what
-// waits for the disk to other goroutines, which it waits for.
+// Run performs checkpoints and removes orphans. Serve processes a client's requests in order. It hands work that
+// blocks on the disk to other goroutines and waits for them before returning.
 //
-// Server.mu guards all tables, and is held while names and attributes are read or changed, but never for data,
-// for syncing or for the network. Server.syncing lets one checkpoint run, and comes before it. files.mu is a leaf.
-// Those of a snapshot are taken without Server.mu: snapshot.working, inode.mu, snapshot.mu.
+// Server.mu guards all tables. It is held while reading or changing names and attributes, but never during data I/O,
+// syncing or network I/O. Server.syncing serialises checkpoints and is acquired before Server.mu. files.mu is a leaf
+// lock. The snapshot locks are acquired without Server.mu: snapshot.working, inode.mu, snapshot.mu.
 //
 // # Limits
 //
-// For each client maxJobs requests beside the stream, maxWaiting requests for tokens, maxSpares spare inodes;
-// maxOpen descriptors; maxHistory changed names of a directory. A revoke has no time limit (absence.go). One
-// snapshot, with holdTime, copyTime, maxHeld and maxMemory; beside that it remembers the files with several names.
+// Each client has at most maxJobs background requests, maxWaiting token requests and maxSpares spare inodes. The
+// server keeps at most maxOpen descriptors, and maxHistory changed names per directory. A revocation has no timeout
+// (absence.go). One snapshot runs at a time, bounded by holdTime, copyTime, maxHeld and maxMemory; it additionally
+// tracks files with multiple hard links.
 //
-// It must never let two nodes believe that they may change a file, open a handle that it has not signed, follow a
-// symbolic link, or tell a client that a change is stable which the disk lacks.
+// The server must never let two nodes believe that they may modify the same file, open a handle that it has not
+// signed, follow a symbolic link, or report a change as stable before it is on disk.
 package server

@@ -1,13 +1,16 @@
-// Package token decides which node may cache a file: any number of readers, or one writer. Requests for a file are
-// served in the order of their arrival, so nobody starves; holders in the way of the first one get a revoke.
+// Package token decides which nodes may cache a file: any number of readers, or one writer. Requests for a file are
+// served in arrival order, so no node starves. Tokens that conflict with the first request are revoked.
 //
-// It is pure: no clock, lock or goroutine. The caller serialises the calls, bounds the requests of a node, and sends
-// the events to each node in their order. The same calls give the same events.
+// The package is deterministic and has no clock, lock or goroutine. The caller serialises calls, limits the requests
+// per node, and delivers each node's events in order.
 //
-// A table never grants to a node that has a revoke outstanding on that file: its release may be under way, and would
-// take the new token with it. For the same reason a node must keep two rules: it sends a release only when it lowers
-// what it holds (a revoke that asks for no less gets no answer), and it releases nothing unasked while a request of
-// its own for that file is under way. It answers revokes also while it waits.
+// A table never grants a token to a node with an outstanding revocation on the same file: the node's release may be in
+// flight and would also release the new token. For the same reason, a node must follow two rules:
+//
+//   - It sends a release only when it downgrades its token. A revocation that requires no downgrade gets no reply.
+//   - It does not release a token voluntarily while its own request for that file is pending.
+//
+// A node must also answer revocations while it waits for a token.
 package token
 
 import (

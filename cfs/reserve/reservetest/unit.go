@@ -1,13 +1,13 @@
-// Package reservetest has disks with persistent reservations, for tests.
+// Package reservetest simulates disks with persistent reservations for tests.
 //
-// A Unit is the rules, which the tests of package reserve compare with those of the kernel's SCSI target. An Array
-// enforces them on an image, of which each machine gets a loop device of its own: so each has its own cache and
-// superblock, as real machines have.
+// A Unit models the reservation rules; the tests of package reserve compare it with the kernel's SCSI target. An Array
+// enforces the rules on a disk image. Each machine gets a separate loop device for the image, and so has its own cache
+// and superblock, like a real machine.
 //
-// An Array has a goroutine for its file system and one for each socket; Close waits for them. Array.mu is a leaf, and
-// is held while the image is written.
+// An Array has one goroutine for its file system and one per socket; Close waits for them. Array.mu is a leaf lock,
+// held while writing to the image.
 //
-// It must never carry out a write after the command that has fenced its machine.
+// An Array must never execute a machine's write after the command that fenced that machine.
 package reservetest
 
 import (
