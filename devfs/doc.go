@@ -1,41 +1,43 @@
-// Package devfs is /cluster/nodeN/dev, the devices of the other nodes; it is a part of the role iod. Package remote
-// has a device open on its node, package class says what can be done with it; this one makes it look like a device
-// here.
+// Package devfs implements /cluster/nodeN/dev, which gives access to the devices of other nodes. It is a subsystem of
+// the iod daemon. Package remote opens a device on the node that owns it, package class defines the permitted
+// operations, and this package presents it as a local device.
 //
-// # The tree
+// # The device tree
 //
-// A file system of FUSE at api.DevicesDir shows the /dev of each other node, as that was listTime ago at most
-// (tree.go). Its devices are nodes of devices of this kernel: of CUSE (chars.go) and of nbd (disks.go). Their numbers
-// follow from their names (names.go), so they can be shown before they exist. A device is made when somebody is about
-// to use it, and removed when nobody does.
+// A FUSE file system at api.DevicesDir shows the /dev of every other node, cached for at most listTime (tree.go). Its
+// device files refer to local CUSE devices (chars.go) and nbd devices (disks.go). Device numbers are derived from
+// names (names.go), so a device can be listed before it exists. A device is created just before use and removed when
+// unused.
 //
-// The kernel tells a file system nothing of the opening of a device, but it asks for the attributes before, and
-// mount(2) looks the name up. What the caller is about stands in /proc/PID/syscall meanwhile (caller.go): stat(2)
-// makes nothing, and the error of open(2) or mount(2) is that of the other node.
+// The kernel does not notify a file system when a device is opened, but it requests the attributes first, and mount(2)
+// looks up the name. During these requests, /proc/PID/syscall shows the caller's system call (caller.go). As a result,
+// stat(2) creates no device, and open(2) and mount(2) return the remote node's error.
 //
-// Where the kernel lacks a driver, or is that of several nodes as in a lab, devices are regular files of the tree.
-// files.go serves both these and those of CUSE. A terminal that is to control a session is a pseudoterminal of this
-// node, joined to the real one (relay.go).
+// If the kernel lacks a driver, or is shared by several nodes as in a lab, devices appear as regular files. files.go
+// serves both these files and CUSE devices. A controlling terminal is a local pseudoterminal relayed to the real
+// terminal (relay.go).
 //
-// The tree also has, under hidden names, the /dev of processes that have come from other nodes (context.go): links
-// into the directory of their node, and places for what is this node's own. Package ctxnode mounts it.
+// Under hidden names, the tree also provides /dev for processes that came from other nodes (context.go). Such a /dev
+// contains links into the original node's directory and mount points for node-local entries. Package ctxnode mounts
+// it.
 //
-// # When the role is killed
+// # Crash recovery
 //
-// PID 1 keeps each connection to the kernel, and a record of each open device. The kernel sends again what had no
-// answer, and package remote sees to it that nothing is done twice. So once the role is ending nothing is answered.
+// PID 1 stores every kernel connection and a record of every open device. The kernel resends unanswered requests, and
+// package remote ensures that none is executed twice. The daemon therefore stops replying as soon as it begins to
+// exit.
 //
 // # Goroutines and locks
 //
-// One for the tree and each device of CUSE, and one for each request that waits; some for each open file, disk and
-// relay. Run waits for all. inode.turn is held while a device is made or removed, comes first, and is given up by a
-// caller with a signal; all other locks are leaves.
+// There is one goroutine for the tree, one per CUSE device, one per blocked request, and several per open file, disk
+// and relay. Run waits for all of them. inode.turn is held while a device is created or removed. It is acquired first,
+// and a caller stops waiting for it on a signal. All other locks are leaf locks.
 //
 // # Limits
 //
-// maxNames names since the start of the node, maxListings directories in memory, maxRequests requests at a time and
-// maxOfUser of a user but root; see package remote for open devices.
+// The package allows maxNames names since the node started, maxListings cached directories, and maxRequests concurrent
+// requests, of which a non-root user may have maxOfUser. See package remote for the limits on open devices.
 //
-// The role must never look at the tree, or open a device of CUSE. It opens a disk only in goroutines that no request
-// of that disk waits for.
+// The iod daemon must never access the tree or open a CUSE device. It opens a disk only in goroutines that no request
+// for that disk waits for.
 package devfs

@@ -1,10 +1,10 @@
-// Package class says what can be done with a device from another node: of which Class it is, why it is refused if it
-// is, and which of its ioctls travel.
+// Package class defines how a device can be used from another node: its Class, the reason if remote access is refused,
+// and which ioctls are forwarded.
 //
-// An ioctl travels only if the table has it for the class. Its number does not tell enough: old ones carry no size,
-// some lie about it, drivers use the same number for different things, and a structure may hold pointers or
-// descriptors, which would be taken for those of the role that makes the call. Nothing of that kind may ever get into
-// the table.
+// An ioctl is forwarded only if the table lists it for the class. The ioctl number alone is insufficient: old numbers
+// encode no size, some encode the wrong size, and drivers use the same number for different operations. An argument
+// structure may also contain pointers or descriptors, which the kernel would resolve in the daemon that makes the
+// call. Such ioctls must never be added to the table.
 //
 // The package has no state and no goroutines, and makes no system calls.
 package class

@@ -1,11 +1,12 @@
-// Package nbd makes block devices by the kernel's driver nbd: Driver configures them over generic netlink
-// (include/uapi/linux/nbd-netlink.h), and Serve answers what they ask on a socket (the transmission phase of the
-// protocol, include/uapi/linux/nbd.h; there is no handshake).
+// Package nbd creates block devices with the kernel's nbd driver. Driver configures them over generic netlink
+// (include/uapi/linux/nbd-netlink.h). Serve answers their requests on a socket; it implements the protocol's
+// transmission phase (include/uapi/linux/nbd.h) without a handshake.
 //
-// A device never takes its server for dead because that is slow. When its socket has ended it waits up to deadTime for
-// another (Driver.Replace), and asks again for what had no answer within againTime.
+// A device never treats a slow server as dead. When its socket closes, the device waits up to deadTime for a new
+// socket (Driver.Replace), and resends unanswered requests within againTime.
 //
-// Goroutines: Serve has one for each request, maxRequests at most, and waits for them. Lock: one for its answers.
+// Serve starts one goroutine per request, up to maxRequests, and waits for them. One lock serialises its replies.
 //
-// Who serves a device must never wait for it in a goroutine that Serve waits for, and should say sys.FlushesIO.
+// A process that serves a device must never block on that device in a goroutine that Serve waits for. It should call
+// sys.FlushesIO.
 package nbd

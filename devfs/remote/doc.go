@@ -1,34 +1,38 @@
-// Package remote is a device that is open on another node: Server, where it is, and File, where it is used. Server
-// also tells what its /dev has.
+// Package remote provides access to a device that is open on another node. Server runs on the node that owns the
+// device, and File on the node that uses it. Server also lists its node's /dev.
 //
 // # Sessions
 //
-// An open device is a session, whose number the opener chooses, and one stream at a time carries it: Open, Opened,
-// then requests and their answers in any order (frame.go). When the stream breaks, because either role was killed,
-// File makes another and sends again what had no answer; Server lets all of the stream before end first. PID 1 keeps
-// the device open meanwhile.
+// Each open device is a session, with a number chosen by the opener. A session uses one stream at a time, which
+// carries Open, Opened, and then requests and replies in any order (frame.go). If the stream breaks because either
+// daemon was killed, File reconnects and resends unanswered requests. Server first waits for all requests from the
+// previous stream to finish. PID 1 keeps the device open in the meantime.
 //
-// To read or write a disk twice does no harm. For other devices Server has a journal that PID 1 keeps, too
-// (journal.go): a request that comes again gets the answer that it had. Reads and writes never sleep in the driver, so
-// only a role that is killed within that one system call, or an ioctl, cannot know what was done: that is EIO.
+// Disk reads and writes are idempotent. For other devices, Server keeps a journal, also stored by PID 1 (journal.go),
+// so that a duplicate request gets the original reply. Reads and writes never sleep in the driver. The outcome is
+// therefore unknown only if the daemon is killed during that one system call or during an ioctl; the request then
+// fails with EIO.
 //
-// When the node dies, all fails with EIO; or, with a time to wait, the device is opened again when it is back. Writes
-// to a disk are synchronous then: a file system would not know that some were lost in the cache of that machine.
+// If the device's node dies, all operations fail with EIO. If a wait time is configured, the device is instead
+// reopened when the node returns. Disk writes are synchronous in that mode, because a file system could not detect
+// writes lost in that machine's cache.
 //
-// # Rights
+// # Permissions
 //
-// Server opens and commands a device as the Caller. As on Linux, who has it open may read and write.
+// Server opens and controls a device with the Caller's credentials. As on Linux, any process that has the device open
+// may read and write.
 //
 // # Goroutines and locks
 //
-// File.Run is one, and reads the answers. Server has one for each stream and each request, which the handler of the
-// stream waits for, and one for each session, which Run waits for. session.turn is held while a stream is served and
-// comes first, session.change next; all other locks are leaves.
+// File.Run reads replies in one goroutine. Server has one goroutine per stream and per request, which the stream
+// handler waits for, and one per session, which Run waits for. session.turn is held while a stream is served, and is
+// acquired before session.change. All other locks are leaf locks.
 //
 // # Limits
 //
-// maxSessions on a node, maxOfUser of a user but root; maxCalls under way in a session, of MaxStream or MaxDisk bytes;
-// maxThreads in drivers; maxEntries in a listing. A session without a stream ends after orphanTime.
+// A node allows maxSessions sessions, of which a non-root user may have maxOfUser. A session allows maxCalls
+// concurrent requests of MaxStream or MaxDisk bytes. At most maxThreads threads run in drivers, and a listing has at
+// most maxEntries entries. A session without a stream expires after orphanTime.
 //
-// Server must never open what is not below /dev, nor hand a driver an address that a caller has chosen.
+// Server must never open a file outside /dev or pass a caller-chosen address to a driver.
 package remote
