@@ -1,17 +1,19 @@
-// Package ipc tells what all nodes have of interprocess communication. That itself is in the packages below, which are
-// parts of the role iod:
+// Package ipc lists the interprocess communication objects of all nodes. Its subpackages implement IPC itself, as
+// subsystems of the iod daemon:
 //
-//	sysv     keys, semaphores and message queues of System V
+//	sysv     System V keys, semaphores and message queues
 //	mqueue   POSIX message queues
-//	shm      segments of System V; devshm: the files of /dev/shm
-//	dsm      the pages of both, by the protocol of coherence
-//	relay    joins sockets and pipes of two nodes
-//	names    which node has a name
+//	shm      System V shared memory segments
+//	devshm   files in /dev/shm
+//	dsm      the pages of shm and devshm, using the protocol of package coherence
+//	relay    socket and pipe relays between two nodes
+//	names    lookup of the node that owns a name
 //
-// All of them leave to the kernel what stays on one node, and have the kernel of an object's home judge what does not.
+// All of them leave node-local operations to the kernel. The kernel of an object's home node validates remote
+// operations.
 //
-// This package has no state and no goroutines of its own. A node has askTime to answer. It must never tell more than
-// the parts tell everybody.
+// This package has no state or goroutines of its own. A node must answer within askTime. The package must never reveal
+// more than the subsystems show to every user.
 package ipc
 
 import (

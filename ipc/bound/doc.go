@@ -1,23 +1,26 @@
-// Package bound lets the programs of all nodes reach a unix socket with a path on CFS.
+// Package bound makes a Unix socket that is bound to a path on CFS reachable from all nodes.
 //
-// The socket's home is the node that has bound it, where all is the kernel's. On another node the role cfs tells of a
-// connect(2) or sendto(2) before the kernel looks for the socket (package special). The home connects as the caller,
-// and its errno is the caller's. If that works, a proxy is bound to the same inode here, by the name and as the
-// process that listens there; the kernel finds that one, and what it accepts is joined with the connection that is
-// waiting (package relay). A proxy for datagrams is the end of one link, for all senders.
+// A socket's home node is the node that bound it; there the kernel handles everything. On other nodes, the cfs daemon
+// reports a connect(2) or sendto(2) before the kernel looks up the socket (package special). The home node connects
+// with the caller's credentials, and the caller receives any resulting errno. On success, a local proxy is bound to
+// the same inode, with the name and process identity of the real listener. The kernel finds the proxy, and the
+// connection that the proxy accepts is joined to the waiting remote connection (package relay). A datagram proxy uses
+// a single link for all senders.
 //
-// A listener that follows its process is bound to the same inode, too, and its node is the home then (adopt.go).
+// A listener that migrates with its process is also bound to the same inode, and its new node becomes the home node
+// (adopt.go).
 //
-// Nothing is stored: the nodes are asked which is the home, and a proxy remembers it.
+// There is no persistent state. The package queries the nodes to find the home node, and the proxy caches the result.
 //
 // # Goroutines and locks
 //
-// Each proxy has one, and one for each connection that it was not told of; Run waits for them. sockets.mu guards the
-// table, and comes after proxy.mu, which is not held while another node is waited for.
+// Each proxy has one goroutine, plus one per unannounced connection; Run waits for them. sockets.mu guards the table
+// and is acquired after proxy.mu. proxy.mu is not held while waiting for another node.
 //
 // # Limits
 //
-// maxProxies proxies. One for connections is closed after idleTime, and a connection that nobody has taken by then.
+// There are at most maxProxies proxies. Idle connection-oriented proxies and unclaimed connections are closed after
+// idleTime.
 //
-// It must never give a process the connection that was made for another one.
+// The package must never give a process a connection that was made for a different process.
 package bound

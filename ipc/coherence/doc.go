@@ -1,18 +1,20 @@
-// Package coherence decides which node may read or write a page of a shared object: one writer or many readers, by a
-// directory at the object's home (Li and Hudak, "Memory coherence in shared virtual memory systems", 1989).
+// Package coherence decides which nodes may read or write a page of a shared object: one writer or many readers. It
+// uses a directory on the object's home node (Li and Hudak, "Memory coherence in shared virtual memory systems",
+// 1989).
 //
-// Home is the directory, and a Member is each other node that takes part. They exchange Messages, which must arrive
-// once and in order between two nodes; members never talk to each other. All data passes the home, which keeps a copy
-// of each page that nobody else may write. So a member can forget what it only reads at any time, and its death loses
-// only the pages that it could write. Those are refused from then on, until the object is cut before them. So is
-// one that its writer cannot read, or the home cannot store. One that the home cannot hand out is refused to who asks.
+// Home implements the directory, and Member implements every other participating node. They exchange Messages, which
+// must be delivered exactly once and in order between each pair of nodes. Members never communicate directly. All data
+// passes through the home node, which keeps a copy of every page that no member may write. A member can therefore
+// discard read-only pages at any time, and its death loses only its writable pages. Access to a lost page fails until
+// the object is truncated below that page. A page is also lost if its writer cannot read it or the home node cannot
+// store it. If the home node cannot supply a page, the request for it fails.
 //
-// A page that only the home has, as all have at first, has no state: the size of an object costs nothing. The requests
-// for a page are served in the order of their arrival, and a node may put off giving it up (Memory.Stop) until its
-// program has used it. So none starves.
+// A page held only by the home node, as all pages are initially, needs no state, so an object's size has no cost.
+// Requests for a page are served in arrival order, and a node may delay releasing a page (Memory.Stop) until its
+// program has used it. No node therefore starves.
 //
-// The package is pure: it has no clock, goroutine or lock, and acts only through a Memory. A Memory must not call
-// back, but for Access.
+// The package has no clock, goroutine or lock, and acts only through a Memory. A Memory must not call back into the
+// package, except for Access.
 //
-// It must never grant a page before all who must give it up have said so, or are dead.
+// The package must never grant a page until every conflicting holder has confirmed its release or died.
 package coherence

@@ -1,33 +1,35 @@
-// Package devshm makes the files in /dev/shm those of all nodes: what shm_open(3) and sem_open(3) make.
+// Package devshm shares the files in /dev/shm, such as those created by shm_open(3) and sem_open(3), between all
+// nodes.
 //
-// Users have a file system of FUSE there, over the node's own tmpfs, which has all that is in it. A regular file that
-// they have made directly in /dev/shm is seen by all nodes (package names); the node whose tmpfs has it is its home.
-// Everything else is each node's own: directories, what is in them, sockets, and what services have made.
+// User processes see a FUSE file system mounted over the node's own tmpfs, which stores the contents. A regular file
+// that they create directly in /dev/shm is visible on all nodes (package names). Its home node is the node whose tmpfs
+// stores it. Everything else is node-local: directories and their contents, sockets, and files created by services.
 //
-// Only sizes are cached (size.go).
-// What is asked of a file is done by its home (Request), also if that is this node. Only mappings
-// do not pass this package: at home the kernel maps the file of the tmpfs itself (FUSE passthrough), and when another
-// node maps it, package dsm keeps the pages coherent (mapping.go).
+// Only sizes are cached (size.go). The home node executes every file operation (Request), including local operations.
+// Only mappings bypass this package. On the home node, the kernel maps the tmpfs file directly (FUSE passthrough).
+// When another node maps the file, package dsm keeps the pages coherent (mapping.go).
 //
-// The home also keeps the locks of a file (locktable.go). Each node records which of its open files may hold some
-// (lockowners.go). Processes whose mappings cannot be kept coherent exclude those of other nodes (guard.go).
+// The home node also manages a file's locks (locktable.go). Each node records which of its open files may hold locks
+// (lockowners.go). Other nodes cannot map a file while it is open in a process whose mappings cannot be kept coherent,
+// and vice versa (guard.go).
 //
-// A node ID says what it stands for (ident.go), and PID 1 keeps the connection and the files that are open or have no
-// name any more (held.go). So the next role goes on.
+// A FUSE node ID encodes the file that it refers to (ident.go), and PID 1 stores the FUSE connection and all open or
+// unlinked files (held.go). A restarted daemon can therefore continue serving.
 //
 // # Goroutines and locks
 //
-// Run has one that reads from the kernel and answers; one that must wait for another node leaves that to a new one.
-// One takes names from the kernel, one gives up objects of package dsm. file.solo comes first.
-// Server.sharing and Server.appending come
-// before the lock of that package, and the former before held.mu; lockTable.mu and Server.mu come before held.mu;
-// the others are leaves. One more goroutine expires locks, and one answers fanotify(7), with maxGuarded helpers.
+// Run has one goroutine that reads and answers kernel requests; a new goroutine replaces it when it must wait for
+// another node. One goroutine invalidates dentries, one releases dsm objects, one expires locks, and one answers
+// fanotify(7) events with up to maxGuarded helpers.
+//
+// file.solo is acquired first. Server.sharing and Server.appending are acquired before the lock of package dsm.
+// Server.sharing, lockTable.mu and Server.mu are acquired before held.mu. All others are leaf locks.
 //
 // # Limits
 //
-// 2^31 files made in a tmpfs since it was mounted: beyond, EOVERFLOW. maxData bytes of a request.
-// maxWaiters blocked lock requests for a file, and the limits of package lock: beyond, ENOLCK.
+// Creating more than 2^31 files since the tmpfs was mounted causes EOVERFLOW. A request carries at most maxData bytes.
+// Exceeding maxWaiters blocked lock requests per file, or the limits of package lock, causes ENOLCK.
 //
-// It must never use its own mount before Detach, follow a link in the tmpfs, or serve another node anything but
-// a file that all nodes see. The kernel of the caller has checked the permissions.
+// The package must never access its own mount before Detach, follow a symbolic link in the tmpfs, or serve a
+// node-local file to another node. The caller's kernel checks permissions.
 package devshm

@@ -1,38 +1,38 @@
-// Package dsm is memory that processes of several nodes share, with strictly coherent pages. It drives package
-// coherence in the role iod.
+// Package dsm implements distributed shared memory with strictly coherent pages. It runs the protocol of package
+// coherence in the iod daemon.
 //
-// An Object is a file of tmpfs on each node that takes part. While only its home does, it is native: nothing here
-// touches it. When another node joins, the processes that have it mapped are found and stopped, and each mapping is
-// registered with a userfaultfd(2) of its own (register.go), as every later one is before its program sees it. From
-// then on no page enters a page table but by fault.go. To give a page up, it is write-protected in every mapping,
-// read, and punched out of the file (memory.go). A node leaves when it has no use for the object any more, and returns
-// its pages; lingerTime after the last one the object is native again.
+// An Object is backed by a tmpfs file on each participating node. While only its home node uses it, the object is
+// native, and this package does not touch it. When another node joins, the package finds and freezes the processes
+// that map the object, and registers each mapping with its own userfaultfd(2) (register.go). Later mappings are
+// registered before the program sees them. From then on, only fault.go adds pages to page tables. To release a page,
+// the package write-protects it in every mapping, reads it, and punches a hole in the file (memory.go). A node that no
+// longer uses the object leaves and returns its pages. The object becomes native again lingerTime after the last node
+// leaves.
 //
-// A futex is its kernel's. So futex.go has package futex find who waits for a word of a page that has been away, and
-// wakes them if that has changed.
+// Futexes are local to one kernel. futex.go therefore uses package futex to find the waiters on a page that has been
+// on another node, and wakes those whose futex word has changed.
 //
-// Messages go by one link to each node, which loses none when a connection breaks (link.go). A node counts as dead
-// when the cluster says so, or when its role has started anew. PID 1 keeps all files, so that nobody reads zeros
-// meanwhile; the next life goes on with the pages that were at home, and refuses the rest (recovery.go). An object
-// whose files are damaged is cut to nothing; the others go on.
+// Messages use one link per node, which loses no messages when a connection breaks (link.go). A node is considered
+// dead when the cluster declares it dead or its iod daemon restarts. PID 1 stores all files, so that no process reads
+// zeros during a restart. The restarted daemon recovers the pages that were on the home node and refuses access to the
+// rest (recovery.go). An object with corrupt files is truncated to zero; other objects are unaffected.
 //
 // # Goroutines and locks
 //
-// Run has one for faults, one for futexes and one that sweeps; three for each link; one for each object that is being
-// registered. A process is stopped by a thread that ends afterwards. One checks the owners of robust mutexes.
-// Service.mu guards everything, and is held from
-// the reading of an event until it is noted; never while a process is stopped or a connection is written to.
+// Run has one goroutine each for faults, futexes, cleanup and checking the owners of robust mutexes, three per link,
+// and one per object being registered. A temporary thread freezes each process. Service.mu guards all state and is
+// held from reading an event until the event is recorded. It is never held while freezing a process or writing to a
+// connection.
 //
 // # Limits
 //
-// A page is kept for who has waited for it until that has run, for maxPin at most. maxAhead pages are asked for in
-// advance. maxQueued bytes of returned pages are under way to a node. A mapping costs four descriptors.
+// A page stays pinned until the thread that waited for it has run, for at most maxPin. Up to maxAhead pages are
+// prefetched. At most maxQueued bytes of returned pages are in flight to a node. Each mapping uses four descriptors.
 //
-// The kernel does not wait for a page on behalf of a process that ends (core dumps; see robust.go) or for who uses
-// proc_pid_mem(5), and cannot take one back that is pinned for a device. A process that is being traced cannot be
-// registered. What reaches the file by another way than this package, while it is not native, is not coherent;
-// exclusive.go refuses the calls that would.
+// The kernel does not wait for a page on behalf of an exiting process (core dumps; see robust.go) or a user of
+// proc_pid_mem(5), and cannot reclaim a page that is pinned for a device. A traced process cannot be registered. While
+// an object is not native, file access that bypasses this package is not coherent; exclusive.go refuses such calls.
 //
-// It must never close the userfaultfd of a mapping whose object is not native, or touch registered memory while it
-// holds Service.mu.
+// The package must never close the userfaultfd of a mapping whose object is not native, or access registered memory
+// while holding Service.mu.
 package dsm

@@ -1,30 +1,33 @@
-// Package fifo joins the writers of a fifo on CFS, on any nodes, with its readers on one.
+// Package fifo connects the writers of a FIFO on CFS, on any nodes, to its readers on one node.
 //
-// Each kernel has a pipe of its own for the fifo. The node of the readers has the seat; it keeps that until another
-// one asks for it and it has no reader. From each other node with writers goes a link (package relay), whose ends
-// are a reader there and a writer here. So the kernels do the rest: they block opens, end files and send SIGPIPE.
+// Each kernel has its own pipe for the FIFO. The readers' node has read ownership (seat), which it keeps until it has
+// no reader and another node requests ownership. Every other node with writers has a link to the owner (package
+// relay). The link acts as a reader on the writers' node and as a writer on the owner. The kernels do the rest: they
+// block opens, report end of file and send SIGPIPE.
 //
-// The role cfs tells of each open before the kernel makes it (package special). A writer has its node dial the seat,
-// which fails if no reader is there (writer.go). A reader takes the seat, or gets EBUSY, and calls the nodes that have
-// dialed, or all if the seat is new: those with writers dial again (reader.go). Nobody tells when an open is made, so
-// the end that it needs stays open until its thread is seen to have left the call (opener.go).
+// The cfs daemon reports each open before the kernel performs it (package special). A writer's node dials the owner,
+// which fails if there is no reader (writer.go). A reader acquires ownership or gets EBUSY. Its node then notifies the
+// nodes that have dialed, or all nodes if ownership is new, and nodes with writers dial again (reader.go). Nothing
+// reports the completion of an open, so the opposite end stays open until the opening thread has left the system call
+// (opener.go).
 //
-// A service that runs on each node may have its fifo on the shared root. So a reader that sees its own node only gets
-// a seat for the writers of that node, instead of EBUSY.
+// A service that runs on every node may have its FIFO on the shared root. A reader that sees only its own node
+// therefore gets ownership for that node's writers instead of EBUSY.
 //
-// Data that is in flight when the last reader closes is kept for the next one (leftover.go).
+// Data in flight when the last reader closes is kept for the next reader (leftover.go).
 //
-// A seat is a file under /run, so it outlives the role. Links do not.
+// Ownership is recorded in a file under /run, so it survives a daemon restart. Links do not.
 //
 // # Goroutines and locks
 //
-// A fifo has one while it waits for readers to get through their open, and one for each link and each leftover;
-// run waits for them. fifo.dialing is held while a link is dialed. fifos.mu guards all else, comes after it, and is
-// held over no wait for a node, a link or CFS.
+// A FIFO has one goroutine while it waits for readers to finish opening, and one per link and per buffer of leftover
+// data; run waits for them. fifo.dialing is held while dialing a link, and is acquired before fifos.mu. fifos.mu
+// guards all other state and is never held while waiting for a node, a link or CFS.
 //
 // # Limits
 //
-// maxFifos that are in use or have their seat here; maxLeftover bytes.
+// A node uses or owns at most maxFifos FIFOs. Leftover data is limited to maxLeftover bytes.
 //
-// It must never open an end of a fifo for which there is no program: that would wake a partner, or end its file.
+// The package must never open an end of a FIFO except on behalf of a program. Doing so would unblock the other end or
+// make it see end of file.
 package fifo

@@ -1,31 +1,33 @@
-// Package mqueue gives all nodes one name space of POSIX message queues (mq_overview(7)).
+// Package mqueue provides a clusterwide namespace of POSIX message queues (mq_overview(7)).
 //
-// A queue is in the kernel of the node where it was made, its home, and the calls of programs there stay in the
-// kernel. On another node mq_open(3) makes a handle at the home (home.go), and gives the caller a mirror (mirror.go):
-// a FIFO that is empty, partly filled or full when the queue is, so that poll(2), O_NONBLOCK, fork(2) and close(2) are
-// the kernel's own. Its descriptor has a number for which the gate catches the other calls (calls.go, notify.go).
-// Under any other number the kernel refuses them, as it is no queue.
+// A queue resides in the kernel of the node that created it, its home node, where the kernel handles calls directly.
+// On another node, mq_open(3) creates a handle on the home node (home.go) and returns a mirror (mirror.go). A mirror
+// is a FIFO that is empty, partly filled or full whenever the queue is, so poll(2), O_NONBLOCK, fork(2) and close(2)
+// work natively. Its descriptor number is in a range for which the seccomp supervisor (package gate) intercepts the
+// other queue calls (calls.go, notify.go). Under any other number, the kernel rejects those calls because the FIFO is
+// not a queue.
 //
-// At the home a deputy opens the queue, so that it can have a number which all other nodes catch (call.OwnQueue). Its
-// process can then move, and has a mirror under that number elsewhere (moves.go).
+// On the home node, a helper (deputy) opens the queue so that the descriptor gets a number that all other nodes
+// intercept (call.OwnQueue). The process can then migrate and receive a mirror under the same number (moves.go).
 //
-// Nothing waits at the home: a caller waits on its own node until the mirror says that it may succeed, and tries
-// again. So a signal, a time limit or the caller's death never has to be raced against a message. The home remembers
-// what a call has done until its caller has the answer, and a call that comes again gets the same one. Only a call
-// that is under way when the home's role is killed cannot know, and fails with EIO.
+// Remote calls never block on the home node. A caller waits locally until the mirror shows that the call may succeed,
+// and then retries. A signal, a timeout or the caller's death therefore never races with a message. The home node
+// caches each result until the caller has received it, so a duplicate call gets the same result. The outcome is
+// unknown only if the home node's daemon is killed during the call, which then fails with EIO.
 //
-// Both ends outlive the role: PID 1 keeps the handles, and the mirrors are files of call.QueueFiles.
+// Both ends survive a daemon restart: PID 1 stores the handles, and mirrors are files in call.QueueFiles.
 //
 // # Goroutines and locks
 //
-// One for each mirror, for each home of these, for each node that has handles here, and one that hears of closes; Run
-// waits for them. mirror.notifying comes before mirror.asking, and that before mirror.mu. Queues.mu and home.mu are
-// leaves.
+// There is one goroutine per mirror, per home node of those mirrors, and per node with handles on this node, plus one
+// that receives close events. Run waits for them. The lock order is mirror.notifying, mirror.asking, mirror.mu.
+// Queues.mu and home.mu are leaf locks.
 //
 // # Limits
 //
-// maxOpen mirrors and as many handles, maxUserOpen of each for a user other than root; messages of maxMessage bytes.
+// There are at most maxOpen mirrors and maxOpen handles; a non-root user may have maxUserOpen of each. A message has
+// at most maxMessage bytes.
 //
-// It must never close a descriptor of a queue but by home.close: that ends this process's registration for
-// notification (mqueue_flush_file in ipc/mqueue.c).
+// The package must close queue descriptors only through home.close, because closing one cancels this process's
+// notification registration (mqueue_flush_file in ipc/mqueue.c).
 package mqueue

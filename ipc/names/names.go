@@ -1,11 +1,12 @@
-// Package names finds the node that has a name of IPC, and lets one node at a time make a name that none has.
+// Package names finds the node that owns an IPC name, and ensures that only one node at a time creates a new name.
 //
-// There is no table beside the kernels': each node is asked whether it has the name. So nothing has to outlive a role,
-// and the names of a dead node are gone with it. Who wants to make one says so to all that ask, and then asks; of two
-// that hear of each other the node with the higher number steps back (Dekker's algorithm).
+// The kernels' tables are the only record: a lookup asks every node whether it has the name. No state needs to survive
+// a daemon restart, and a dead node's names disappear with it. To create a name, a node first starts reporting its
+// intent in replies, and then queries the other nodes. If two nodes see each other's intent, the higher-numbered node
+// backs off (Dekker's algorithm).
 //
-// A name that is not on the caller's node costs a call to each other node, at once. There are no goroutines but for
-// these calls; Table.mu is a leaf. It must never take a node that does not answer for one that has not the name.
+// Looking up a non-local name costs one call to every other node, in parallel. These calls are the only goroutines.
+// Table.mu is a leaf lock. The package must never assume that an unresponsive node does not have the name.
 package names
 
 import (

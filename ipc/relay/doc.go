@@ -1,33 +1,35 @@
-// Package relay joins a socket or a pipe of this node with one of another node, in the role iod.
+// Package relay connects a local socket or pipe to one on another node. It runs in the iod daemon.
 //
-// Who wants a connection calls Relay.Dial. The other node calls the Dialer of that kind, which connects there, and
-// Link.Join gives the link its end here: a socket that was accepted, a socket of datagrams that stands for the far
-// one, or a pipe. How the far end is named and found is the caller's business. Connect and Listen act as the two
-// programs, so that each learns of the other by SO_PEERCRED.
+// Relay.Dial opens a link. The remote node calls the Dialer for the requested kind, which connects the remote end.
+// Link.Join attaches the local end: an accepted socket, a datagram socket that represents the remote socket, or a
+// pipe. The caller is responsible for naming and locating the remote end. Connect and Listen act with the identities
+// of the two programs, so that SO_PEERCRED shows each program its real peer.
 //
-// A link is a bulk stream of its own, so TCP holds a writer back. It carries bytes, messages, the credentials of who
-// has sent them, descriptors (passed.go), the end of one direction and that of both. A link that breaks, with a node
-// or with the role, closes its ends: the programs see a peer that has died.
+// Each link has its own bulk stream, so TCP provides back-pressure. A link carries bytes, messages, sender
+// credentials, descriptors (passed.go), half-close and close. If a node or daemon failure breaks a link, the link
+// closes its ends, and each program sees a dead peer.
 //
-//	relay.go      dialing, answering, the list
-//	link.go       the two directions of a link
-//	frame.go      what is on the stream
-//	end.go        a descriptor that the role waits for
-//	socket.go, datagram.go, pipe.go   the kinds of ends
-//	replies.go, unusable.go           datagrams that wait for room; descriptors that cannot cross nodes
-//	identity.go, surrogate.go         acting as a program
+//	relay.go                          dialing, accepting and listing links
+//	link.go                           the two directions of a link
+//	frame.go                          the wire format
+//	end.go                            a descriptor that the daemon polls
+//	socket.go, datagram.go, pipe.go   the endpoint types
+//	replies.go                        datagrams waiting for buffer space
+//	unusable.go                       descriptors that cannot cross nodes
+//	identity.go, surrogate.go         acting with a program's identity
 //
 // # Goroutines and locks
 //
-// A link has one for each direction, which reads and then writes, so a message passes no other; the far end of
-// datagrams has one more for each sender, and the near end one for queued replies. Relay.Run waits for them.
-// Relay.mu and the mu of a link or a side are leaves; file.mu comes before file.used; Link.writing is held
-// while the stream is written.
+// A link has one goroutine per direction, which reads and then writes, so messages stay in order. A datagram link adds
+// one goroutine per sender at the remote end, and one for queued replies at the local end. Relay.Run waits for them.
+// Relay.mu and the mu of a link or a side are leaf locks. file.mu is acquired before file.used. Link.writing is held
+// while writing to the stream.
 //
 // # Limits
 //
-// maxLinks links and descriptors on their way, maxDatagram bytes a message, maxSenders senders of datagrams that can
-// be answered, dialTime for an answer.
+// The package allows maxLinks links and in-flight descriptors, maxDatagram bytes per message, and maxSenders datagram
+// senders that can receive replies. Dialing times out after dialTime.
 //
-// It must never drop a descriptor or a part of a stream and go on, nor let a program take the role for its peer.
+// A link must never continue after dropping a descriptor or part of a stream, or let a program see the daemon as its
+// peer.
 package relay

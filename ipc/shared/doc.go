@@ -1,27 +1,32 @@
-// Package shared makes sockets reachable from all nodes whose names are each node's own: abstract names of unix(7),
-// paths in /run and /tmp, and ports of TCP on the loopback addresses.
+// Package shared makes sockets with node-local names reachable from all nodes. It handles abstract unix(7) names,
+// paths in /run and /tmp, and TCP ports on loopback addresses.
 //
-// Each node looks which of its sockets the rules want shared, and tells the others of these offers. A node that has no
-// socket of a name that another one offers binds a proxy to it, whose connections package relay carries. A name that
-// several nodes serve is each node's own, and has no proxy.
+// Each node scans its sockets and offers those that match the sharing rules to the other nodes. A node that has no
+// socket with an offered name binds a proxy to that name, and package relay forwards the proxy's connections. A name
+// served by several nodes stays node-local and has no proxy.
 //
-//	rules.go     what is to be shared; control.go: the node daemon keeps that in the registry
-//	scan.go      the sockets of this kernel; offers.go: those to offer, and connections to them
+//	rules.go     the sharing rules
+//	control.go   storage of the rules in the registry, by the node daemon
+//	scan.go      listing local sockets
+//	offers.go    offered sockets and connections to them
 //	peers.go     the exchange of offers
-//	proxies.go   which proxies there are; proxy.go: one at work; files.go: those that have a path
-//	calls.go     bind(2), to which a proxy gives way, and listen(2), which makes an offer
+//	proxies.go   the set of proxies
+//	proxy.go     a running proxy
+//	files.go     proxies bound to a path
+//	calls.go     bind(2), which displaces a proxy, and listen(2), which creates an offer
 //
 // # Goroutines and locks
 //
-// One makes the rounds (look, offer, place proxies), one follows the rules, one the members; there is one for each
-// other node, each proxy and each connection until that is relayed. Run waits for them. Sockets.placing comes before
-// Sockets.mu, which is a leaf.
+// One goroutine runs the main loop (scan, offer, bind proxies), one watches the rules, and one watches membership.
+// There is also one per remote node, per proxy, and per connection not yet relayed. Run waits for them.
+// Sockets.placing is acquired before Sockets.mu, which is a leaf lock.
 //
 // # Limits
 //
-// maxRules rules; maxOffers offers of a node, of which a user other than root has maxUserOffers; maxDialing
-// connections of a proxy that wait for the other node. listen(2) fails if a node does not answer in publishTime.
+// The package allows maxRules rules and maxOffers offers per node, of which a non-root user may have maxUserOffers. At
+// most maxDialing connections per proxy wait for the remote node. listen(2) fails if a node does not answer within
+// publishTime.
 //
-// It must never offer a proxy, follow a symbolic link, remove a socket that is in use, or connect as anybody but the
-// client.
+// The package must never offer a proxy, follow a symbolic link, remove a socket that is in use, or connect with any
+// identity but the client's.
 package shared

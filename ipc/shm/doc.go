@@ -1,24 +1,26 @@
-// Package shm is shmat(2) and shmdt(2) for the segments of all nodes; package sysv has the other calls.
+// Package shm implements shmat(2) and shmdt(2) for System V segments across nodes. Package sysv implements the other
+// calls.
 //
-// A segment that only its home uses is its kernel's: the calls go on. For other nodes the file behind it becomes an
-// object of package dsm. A mapping of shmat(2) takes no userfaultfd, so attachments are then plain mappings of that
-// file, at home too; fork, exec and exit treat them alike, and shmdt(2) is done for them here (calls.go).
+// While only its home node uses a segment, these calls pass through to the kernel. When another node uses the segment,
+// its backing file becomes an object of package dsm. A shmat(2) mapping does not support userfaultfd, so attachments
+// then become ordinary mappings of that file, even on the home node. fork, exec and exit treat both kinds alike, and
+// this package emulates shmdt(2) (calls.go).
 //
-// The kernel does not count those. So that it does not destroy a segment that was removed and is still attached, this
-// process attaches it once for them all: the anchor. What IPC_STAT says is put right by Correct, which counts the
-// mappings on all nodes (home.go).
+// The kernel does not count ordinary mappings as attachments. To keep it from destroying a removed segment that is
+// still in use, the daemon holds one real attachment, called the anchor. Correct adjusts the result of IPC_STAT by
+// counting the mappings on all nodes (home.go).
 //
 // # Goroutines and locks
 //
-// Run has none but its own. Service.mu comes before the lock of package dsm, and is not held while another node is
-// asked.
+// Run starts no goroutines. Service.mu is acquired before the lock of package dsm and is not held across calls to
+// other nodes.
 //
 // # Limits
 //
-// No segments of huge pages. A segment that was removed goes up to sweepTime late if its last user ends without
-// shmdt(2), unless somebody asks for it, and early if the role is killed. fork and exit do not change shm_lpid and the
-// times of a segment that has an object.
+// Huge-page segments are not supported. If the last user of a removed segment exits without shmdt(2), destruction is
+// delayed by up to sweepTime, unless a process queries the segment. A removed segment is destroyed early if the daemon
+// is killed. fork and exit do not update shm_lpid or the timestamps of a segment backed by a dsm object.
 //
-// It must never let a process map what the home's kernel would refuse it, or hold up a call about a segment that no
-// other node has used.
+// The package must never allow a mapping that the home node's kernel would refuse, or delay a call on a segment that
+// no other node has used.
 package shm

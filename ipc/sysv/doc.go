@@ -1,35 +1,38 @@
-// Package sysv makes the System V objects of all nodes one set: their keys, semaphores and message queues, and all of
-// shared memory but its pages.
+// Package sysv makes System V IPC clusterwide. It covers keys, semaphores, message queues, and all aspects of shared
+// memory except its pages.
 //
-// An object lives in the kernel of the node where it was made, its home, and its identifier says which that is
-// (call.Home). Calls about it never leave the kernel there. On other nodes they are caught, and a thread of the
-// home makes them in the caller's name (deputy.go); so that kernel judges, queues who waits, and keeps what SEM_UNDO
-// is to undo (undo.go). A process that leaves the home gives that to its deputy, and takes it when it enters.
+// An object resides in the kernel of the node that created it, its home node, which is encoded in its identifier
+// (call.Home). On the home node, the kernel handles calls directly. On other nodes, calls are intercepted, and a proxy
+// thread (deputy) on the home node executes them with the caller's credentials (deputy.go). The home node's kernel
+// therefore checks permissions, queues waiters and keeps SEM_UNDO adjustments (undo.go). A process hands its
+// adjustments to its proxy when it migrates from the home node, and takes them over when it migrates there.
 //
-// A deputy must not wait for longer than its caller lives, nor a count miss it: watched.go, guests.go, waiters.go.
+// A proxy must stop waiting when its caller dies, and waiter counts must include it (watched.go, guests.go,
+// waiters.go).
 //
-// The calls that make an object or find a key are always caught, and the caller's own kernel makes it: it is only told
-// the identifier before (get.go). What no node has given out, the objects of containers, services, localview and
-// programs of 32 bits, is each node's own.
+// Calls that create an object or look up a key are always intercepted. The caller's own kernel creates the object; the
+// package only sets the identifier beforehand (get.go). Objects whose identifiers were not assigned this way are
+// node-local: those of containers, services, localview and 32-bit programs.
 //
-// # Once
+// # At-most-once execution
 //
-// A call is sent as one or more attempts. When one has no answer, because the connection or a role has ended or the
-// caller has a signal, the home is asked to settle it: it tells the result, or that nothing was done and never will
-// be. Only then comes the next attempt. What a killed home had begun and not answered fails with EIO (ledger.go).
+// A call is sent as one or more attempts. An attempt may get no reply because the connection closed, a daemon exited
+// or the caller received a signal. The caller's node then asks the home node to resolve the attempt. The home node
+// returns the result, or guarantees that the attempt was not and never will be executed. Only then is the next attempt
+// sent. A call that a killed home daemon had started but not answered fails with EIO (ledger.go).
 //
 // # Goroutines and locks
 //
-// A deputy is a goroutine with a thread; each process with SEM_UNDO has one, and one more that waits for its end, as
-// has each guest. Run waits for them. guests.mu comes before undo.mu, and that before deputies.mu; all other mutexes
-// are leaves. kind.turn is held while the caller's kernel makes an object, and process.turn and guest.calls while a
-// deputy works.
+// A proxy is a goroutine with its own thread. Each process that uses SEM_UNDO has a proxy. Another goroutine waits for
+// the exit of each such process, and of each waiter running away from its original node (guest). Run waits for them.
+// The lock order is guests.mu, undo.mu, deputies.mu; all other mutexes are leaf locks. kind.turn is held while the
+// caller's kernel creates an object. process.turn and guest.calls are held while a proxy executes a call.
 //
 // # Limits
 //
-// maxDeputies calls that wait and processes with SEM_UNDO, of all other nodes together, and ledgerSlots answers that
-// may be asked for again: beyond, ENOMEM. maxMessage bytes of a message.
+// All remote nodes together may have maxDeputies blocked calls and SEM_UNDO processes, and ledgerSlots replies are
+// kept for retries. Beyond either limit, calls fail with ENOMEM. A message has at most maxMessage bytes.
 //
-// It must never give the kernel a pointer that another node has sent, make a call with rights that its caller has
-// not, or make one twice.
+// The package must never pass the kernel a pointer received from another node, execute a call with privileges that the
+// caller lacks, or execute a call twice.
 package sysv
