@@ -1,25 +1,28 @@
-// Package lvs gives the cluster virtual addresses: one node, the director, has them on the wire and passes clients on
-// to the servers of a table.Table.
+// Package lvs provides the cluster's virtual addresses. One node, the director, answers for them on the network and
+// forwards clients to the servers in a table.Table.
 //
-// The registry has the table [cvip] of each node that has one; that of the lowest number counts. It also has the
-// claim: which life of which node directs. A node writes its own by compare-and-swap when the life in it is over. So
-// the claim is a lease: a node has stopped serving before it is declared dead (cluster/core).
+// The registry stores the [cvip] table of every node that configures one; the table of the lowest-numbered node
+// applies. The registry also stores the claim, which names the director's node and its incarnation. When that
+// incarnation ends, a node writes its own claim by compare-and-swap. The claim thus acts as a lease, because a node
+// stops serving before it is declared dead (cluster/core).
 //
-// No kernel answers ARP for a virtual address. The director's daemon does, and looks at its lease before each answer:
-// one that is cut off, killed or stopped is silent before the next one begins. Its kernel takes packets that are still
-// sent to it until the lifetime of the addresses is over, which is renewed with the lease.
+// The director's daemon, rather than any kernel, answers ARP requests for a virtual address, and it checks its lease
+// before each reply. A director that is partitioned, killed or stopped therefore stops replying before its successor
+// starts. Its kernel accepts packets still sent to it until the address lifetime, which is renewed with the lease,
+// expires.
 //
-//	director.go   the loop, and who directs
-//	settings.go   what the registry has
-//	duty.go       what a node does in its kernel and on the wire
-//	links.go      the interfaces for that
+//	director.go   the main loop and director election
+//	settings.go   the state in the registry
+//	duty.go       a node's kernel configuration and network activity
+//	links.go      the network interfaces involved
 //
-// Goroutines: Run is the loop, which owns everything but what Director.mu guards, a leaf. It has one goroutine that
-// watches the registry, one for each address that is being probed, and those of the responders and the relay; it waits
-// for all.
+// Run is the main loop and owns all state except that guarded by Director.mu, a leaf lock. Run starts one goroutine
+// that watches the registry, one per address being probed, and the goroutines of the responders and the relay. It
+// waits for all of them.
 //
-// Limits: config.MaxVirtual addresses of IPv4, on Ethernet. What failed is tried again every lookTime.
+// The package supports up to config.MaxVirtual IPv4 addresses, on Ethernet only. Failed operations are retried every
+// lookTime.
 //
-// It must never answer for an address without the lease, accept one before it was found to be unused, or touch the
-// network of a cluster that has never had one.
+// The package must never answer for an address without the lease, accept an address before verifying that it is
+// unused, or change the network of a cluster that has never had a virtual address.
 package lvs

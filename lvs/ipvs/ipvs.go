@@ -1,15 +1,16 @@
-// Package ipvs is the table.Forwarder that has the kernel do the work: IP Virtual Server, by generic netlink.
+// Package ipvs implements table.Forwarder with the kernel's IP Virtual Server, configured over generic netlink.
 //
-// The director and all nodes that could follow it have the same services. The director's sync daemon tells the others
-// of its connections; they forward nothing (backup_only) until one of them takes over.
+// The director and all its potential successors have the same services. The director's sync daemon replicates its
+// connections to these backups, which forward nothing (backup_only) until one of them takes over.
 //
-// A server of TCP that has left the table keeps its connections, with weight 0, as long as its node lives: a program
-// may close its listener and go on. A later Apply removes it.
+// A TCP server that is removed from the table keeps its connections, with weight 0, as long as its node is alive,
+// because a program may close its listener and continue serving. A later Apply removes the server.
 //
-// It has no goroutines; Kernel.mu guards all and is a leaf. Limits: IPv4; the kernel has one pair of sync daemons in
-// a network namespace, so no other program can use IPVS beside it.
+// The package has no goroutines. Kernel.mu is a leaf lock that guards all state. Only IPv4 is supported. The kernel
+// has one pair of sync daemons per network namespace, so no other program can use IPVS alongside this package.
 //
-// It must never remove a service that it has not made, or have services while it is neither director nor backup.
+// The package must never remove a service that it did not create, or keep services on a node that is neither director
+// nor backup.
 package ipvs
 
 import (

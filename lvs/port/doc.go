@@ -1,28 +1,29 @@
-// Package port makes a real server of every node on which something listens on a registered port, and gives each
-// node the table of all of them (package table).
+// Package port turns every node with a listener on a registered port into a real server, and gives each node the table
+// of all real servers (package table).
 //
-// The registry has the rules, which say what is registered, and an offer of each node: its listeners on such ports.
-// An offer names the life that made it, and counts only while the membership has that life: nobody needs to clean up
-// after a death.
+// The registry stores the rules that register ports, and one offer per node, which lists the node's listeners on those
+// ports. An offer names the node incarnation that wrote it and is valid only while that incarnation is a member, so a
+// node's death requires no cleanup.
 //
-// Who listens is what sock_diag(7) says in the daemon's network namespace. So it does not matter who made a socket or
-// when, and the listener of a process that has moved counts at its owner, where package steer keeps it. The kernel's
-// events only say when to ask again. They come by perf_event_open(2), which unlike an instance of tracefs leaves
-// nothing behind when the daemon is killed. Where there are none, it asks every pollTime.
+// The package finds listeners with sock_diag(7) in the daemon's network namespace, regardless of which process created
+// a socket or when. A migrated process's listener counts on the node that owns its address, where package steer keeps
+// it. Kernel events only trigger a rescan. They are read with perf_event_open(2), which, unlike a tracefs instance,
+// leaves nothing behind if the daemon is killed. If events are unavailable, the package polls every pollTime.
 //
-//	rules.go, units.go        what is registered: by people, and by services
-//	sockets.go, events.go     who listens here; when that may have changed
-//	offer.go, check.go        what this node says of itself; the check by a connection
+//	rules.go, units.go        ports registered by users and by services
+//	sockets.go, events.go     local listeners; change notifications
+//	offer.go, check.go        this node's offer; health checks by connecting
 //	service.go, weights.go    the table
 //	control.go                the methods of the local socket
 //
-// Goroutines, all ended when Run returns: one makes the table and one the offer. Only while ports are registered: one
-// watches each protocol, one asks for the loads if this node directs, and one with maxChecks helpers makes the checks.
-// Service.mu is a leaf.
+// One goroutine builds the table and one builds the offer. While ports are registered, one goroutine watches each
+// protocol, one queries loads if this node is the director, and one runs health checks with maxChecks helpers. All
+// exit before Run returns. Service.mu is a leaf lock.
 //
-// Limits: maxRules rules; maxListeners listeners in an offer, the lowest ports; offerBurst offers at once and then one
-// every offerEvery; a tenth of the time for asking the kernel; maxListed servers in an answer.
+// The package allows maxRules rules, maxListeners listeners per offer (the lowest ports), and maxListed servers per
+// reply. Offers are rate-limited to a burst of offerBurst, then one every offerEvery. Kernel queries take at most a
+// tenth of the time.
 //
-// It must never touch a program or its sockets, offer a listener that only loopback reaches, or run anything
-// periodically while no port is registered.
+// The package must never modify a program or its sockets, offer a loopback-only listener, or do periodic work while no
+// port is registered.
 package port

@@ -1,18 +1,18 @@
-// Package relay forwards the ports of a virtual address in user space, where the kernel has no IPVS. Servers see the
-// director's address instead of the client's, and connections end with the director.
+// Package relay forwards the ports of a virtual address in user space, for kernels without IPVS. Servers see the
+// director's address instead of the client's, and connections do not survive the director.
 //
-// The director may be a server itself, and its programs must be able to bind any port. So the relay listens on ports
-// that the kernel chooses, a front for each service, and a table of nftables turns packets to them (redirect.go).
-// A new connection, or a new sender of datagrams, goes to the server with the fewest for its weight (front.go).
+// The director may also be a server, so its programs must be able to bind any port. The relay therefore opens one
+// listener (front) per service on a kernel-assigned port, and an nftables table redirects packets to it (redirect.go).
+// Each new connection or datagram sender goes to a server chosen by weighted least connections (front.go).
 //
-// Goroutines: one for each front, two for each connection (tcp.go), one for each sender of datagrams (udp.go), and one
-// that makes rates and mends the tables. Close waits for all. Locks: Relay.applying, then Relay.mu, under which
-// nothing waits.
+// There is one goroutine per listener, two per connection (tcp.go), one per datagram sender (udp.go), and one that
+// computes rates and repairs the tables. Close waits for all of them. Relay.applying is acquired before Relay.mu,
+// which is never held while blocking.
 //
-// Limits: maxFronts services, maxConns connections, maxFlows senders of datagrams; maxTries servers are tried for a
-// connection, for dialTime each.
+// The relay allows maxFronts services, maxConns connections and maxFlows datagram senders. For each connection it
+// tries up to maxTries servers, each for dialTime.
 //
-// It must never bind the port of a service, or connect to a virtual address, which would lead back to it.
+// The relay must never bind a service's port, or connect to a virtual address, which would loop back to the relay.
 package relay
 
 import (

@@ -1,8 +1,8 @@
-// Package table is what the two halves of HA-LVS agree on: which real servers serve which port, and what is asked of
-// whatever forwards clients to them. It has no goroutines, no locks and no system calls.
+// Package table defines the types shared by the two halves of HA-LVS: the mapping from ports to real servers, and the
+// interface for forwarding clients to them. It has no goroutines or locks and makes no system calls.
 //
-// Package lvs/port makes the Table, on every node. Package lvs has the director, which applies each Table to a
-// Forwarder: the kernel's IPVS, or package lvs/relay where there is none.
+// Package lvs/port builds the Table on every node. The director, in package lvs, applies each Table to a Forwarder:
+// the kernel's IPVS, or package lvs/relay if IPVS is unavailable.
 package table
 
 import (

@@ -1,3 +1,2 @@
-// Package portpb is the schema of what package port keeps in the registry and says over ICS calls.
-// It holds generated code only.
+// Package portpb defines the schema of package port's registry records and ICS calls. It contains only generated code.
 package portpb
