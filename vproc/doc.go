@@ -1,13 +1,12 @@
-// Package vproc is the process space of a cluster: one list of processes and one range of PIDs over all
-// nodes.
+// Package vproc implements the cluster's process space: a single process list and PID space across all nodes.
 //
-// Open puts together what the node daemon has of it: the window of this node's PIDs, programs on other nodes
-// (package rexec), the process list (proctab), the calls that name processes elsewhere (gate, remote, ptrace)
-// and what the clusterwide /proc asks (procfs). PrepareUsers and Enter bring a thread into the space, with
-// all that it starts; RunRexecd is the role rexecd.
+// Open assembles the subsystems that run in the node daemon: this node's PID range (package window), remote execution
+// (rexec), the process list (proctab), system calls on remote processes (gate, remote, ptrace), and the back end of
+// the clusterwide /proc (procfs). PrepareUsers and Enter move a thread, and everything that it starts, into the
+// process space. RunRexecd runs the rexecd daemon.
 //
-// Where a process lives is known in one place (package place). It must not be asked of anything else, and
-// nothing in here may act on a process of the roles of ssi itself (roles.go).
+// Package place must be the only source of a process's location. Code in this package must never act on ssi's own
+// daemons and subprocesses (roles.go).
 //
-// Goroutines are those of the parts; Serve and Close wait for them. Locks are leaves.
+// All goroutines belong to the subsystems; Serve and Close wait for them. All locks are leaf locks.
 package vproc

@@ -1,15 +1,15 @@
-// Package balance decides where programs should run. It is the pure core of load levelling: it has no clock, no
-// goroutine, no lock and no I/O, and its caller keeps the calls apart. Package leveller drives it.
+// Package balance decides where programs should run. It contains the decision logic of load levelling and has no
+// clock, goroutine, lock or I/O. Its callers, packages leveller and launch, serialise calls.
 //
-// A Table is what the nodes have told of their loads. All decisions compare one number, the pace that a task has on
-// a node: the speed of its CPUs, times the share of a CPU that each runnable task gets there.
+// A Table holds the loads that the nodes have reported. All decisions compare one number, a task's effective speed
+// (pace) on a node: the node's CPU speed times the share of a CPU that each runnable task gets there.
 //
-// A Chooser places programs that begin. A Balancer moves those that run. Each node has its own and decides alone; a
-// Balancer plays through the moves of all nodes, in an order that all agree on, and makes only its own. So many busy
-// nodes do not fill the same room.
+// A Chooser places new programs, and a Balancer migrates running programs. Each node has its own instances and decides
+// independently. A Balancer simulates the migrations of all nodes in an agreed order and performs only its own, so
+// that several busy nodes do not claim the same spare capacity.
 //
-// Limits: MaxMoves at once, then one every moveEvery; maxPlacements are counted. What is remembered of processes ends
-// with them, or a while after they were last seen to run.
+// Migrations are rate-limited to a burst of MaxMoves, then one every moveEvery. A Chooser tracks at most maxPlacements
+// placements. Per-process state is dropped when the process exits, or some time after it was last seen running.
 //
-// It must never compare the clocks of two nodes, nor send anything to a node whose report makes no sense.
+// The package must never compare the clocks of two nodes or send work to a node whose report is invalid.
 package balance

@@ -1,23 +1,30 @@
-// Package image turns a process that stands still into a stream of bytes, and the stream into that process again.
+// Package image dumps a frozen process to a byte stream and restores the process from that stream.
 //
-// Take describes a process that package inject has seized, and changes nothing of it; what cannot be described is
-// refused there, by its name. Snapshot.Write writes the description and the memory. ReadHead reads the former, Prepare
-// looks whether this machine can have it, and Restorer.Restore makes the process of one that runs sys.Idle as root and
-// has its PID. Checkpoint and Restart do all that with a file.
+// Take describes a process seized by package inject, without modifying it. If a resource cannot be described, Take
+// fails with an error that names the resource. Snapshot.Write writes the description and the memory. ReadHead reads
+// the description, and Prepare checks that this machine can restore it. Restorer.Restore rebuilds the process inside a
+// process that has the required PID and runs sys.Idle as root. Checkpoint and Restart perform these steps with a file.
 //
-// Each file of the package has both directions of one subject: memory, inodes, open files (kinds.go has an entry for
-// each kind), signals, timers, threads, credentials, settings, CPU time, seccomp filters, cgroup limits. stream.go has
-// the format, precopy.go the way to send memory before the process stops, postcopy.go what may come after it has gone
-// on, and set.go what several processes have in common.
+// Each source file implements both dump and restore for one resource: memory, inodes, open files (kinds.go has an
+// entry per kind), signals, timers, threads, credentials, settings, CPU time, seccomp filters and cgroup limits. In
+// addition:
 //
-// Memory of hugetlbfs goes as unlinked files do; huge.go has what differs. cfs.go has that for the files of CFS,
-// locks.go for their locks, and shared.go for memory that nodes share.
+//	stream.go     the stream format
+//	precopy.go    memory sent before the process is frozen
+//	postcopy.go   memory that may arrive after the process continues
+//	set.go        resources shared by several processes
+//	huge.go       special cases for hugetlbfs memory, which is otherwise handled like unlinked files
+//	cfs.go        special cases for CFS files
+//	locks.go      locks on CFS files
+//	shared.go     memory shared between nodes
 //
-// Everything is for the thread that has seized the process. There are no goroutines; Commons has a lock.
+// All calls must come from the thread that seized the process. The package has no goroutines; Commons has a lock.
 //
-// Limits: x86-64; maxChildren; maxHead bytes of description; maxTimer is the highest id of a
-// timer. It needs the same vDSO, which means the same kernel, and a processor that has all features of the first.
+// Only x86-64 is supported. A process may have maxChildren children, a description of maxHead bytes, and timer IDs up
+// to maxTimer. Restoring requires the same vDSO, and hence the same kernel, and a CPU with all features of the
+// original CPU.
 //
-// It must never restore what anybody but root has written: an image says which user the process is. It must never do
-// as root what only the process has told, give it a file by its path alone, or leave out what it cannot describe.
+// The package must never restore an image written by a non-root user, because the image determines the process's
+// credentials. It must never act as root on information that only the process supplied, give the process a file
+// identified only by its path, or omit a resource that it cannot describe.
 package image

@@ -1,18 +1,19 @@
-// Package inject stops another process, and has its threads make system calls that their program knows nothing of.
+// Package inject freezes another process and makes its threads execute system calls without the program noticing.
 //
-// Seize stops all threads (ptrace(2)). Thread.Run has one make a Batch of calls, by a few instructions that stand at
-// the end of its vDSO meanwhile. These go on, after the call, to where the thread was, with the registers and the
-// signal mask that it had: so the tracer may die at any moment, and all that the process keeps of it is one mapping.
-// After Release, calls that were interrupted go on, with the rest of their time (sleep.go).
+// Seize stops all threads with ptrace(2). Thread.Run makes one thread execute a Batch of calls, using a few
+// instructions temporarily placed at the end of its vDSO. After the call, these instructions restore the thread's
+// registers and signal mask and return to the interrupted code. The tracer can therefore die at any time, leaving only
+// one extra mapping in the process. After Release, interrupted calls continue with their remaining timeout (sleep.go).
 //
-// A process that is to become another one is occupied instead (Occupy): it makes many calls at once, may lose all its
-// memory, and ends with its tracer.
+// Occupy is the alternative for a process that is about to be replaced by another. An occupied process executes many
+// calls at once, may lose all its memory, and dies with its tracer.
 //
-// All of a Process is for the one locked thread that has seized it: by that the kernel knows a tracer. There are no
-// goroutines and no locks. A call that blocks holds up Run until the process is killed.
+// A Process may be used only from the locked OS thread that seized it, because the kernel identifies a tracer by
+// thread. The package has no goroutines or locks. An injected call that blocks also blocks Run until the process is
+// killed.
 //
-// Limits: programs of x86-64; maxThreads threads.
+// Only x86-64 programs with at most maxThreads threads are supported.
 //
-// It must never write to memory that the program uses, but where the kernel would, or leave a thread where it cannot
-// go on alone.
+// The package must never write to memory that the program uses, except where the kernel would, or leave a thread
+// unable to continue without the tracer.
 package inject

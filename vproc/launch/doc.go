@@ -1,22 +1,25 @@
-// Package launch levels load at exec time: a registered program (package loadlist) begins where there is room.
+// Package launch implements load levelling at exec time: a registered program (package loadlist) starts on a node with
+// spare capacity.
 //
-// fanotify(7) holds a process within its execve(2), when it has opened a marked file. If this node has a free CPU, it
-// goes on at once. If another is better, it is told to stop by ptrace(2) and let go: so it stops before the first
-// instruction of the program, when a parent that has called vfork(2) is free again, and is moved as any process
-// (Config.Move). Whatever fails on that way, the program runs here. Why so: docs/decisions/0038-levelling-at-exec.md.
+// fanotify(7) blocks a process inside execve(2) when it opens a marked file. If this node has an idle CPU, the process
+// continues immediately. If another node is better, the package requests a ptrace(2) stop and unblocks the process.
+// The process then stops before the program's first instruction, when a parent blocked in vfork(2) has already
+// resumed, and migrates like any other process (Config.Move). If any step fails, the program runs locally. See
+// docs/decisions/0038-levelling-at-exec.md for the rationale.
 //
-//	marks.go      which files are held
-//	launcher.go   the way of one execve
-//	command.go    what it is going to run, and whether that may leave
-//	jobs.go       the choice of a node, and the programs that count for it
+//	marks.go      the marked files
+//	launcher.go   the handling of one execve
+//	command.go    the command being executed, and whether it may migrate
+//	jobs.go       node selection, and the programs counted in it
 //
-// Goroutines: one reads the events and answers those that stay; one for each process that is leaving; one for each
-// job, until that ends. Close waits for all. Locks: marks.mu, held while paths are looked up, and never by who
-// answers; jobs.mu and logMu, leaves.
+// One goroutine reads events and answers those for processes that stay local. There is also one goroutine per
+// migrating process and per running job. Close waits for all of them. marks.mu is held during path lookups and never
+// by a goroutine that answers events. jobs.mu and logMu are leaf locks.
 //
-// Limits: maxLeaving processes at a time, each held for holdTime and standing still for moveTime; maxJobs are
-// counted, and the times of maxPrograms known; maxWords bytes of arguments and environment.
+// At most maxLeaving processes migrate concurrently, each blocked for up to holdTime and frozen for up to moveTime.
+// The package tracks maxJobs jobs and the run times of maxPrograms programs. Arguments and environment are limited to
+// maxWords bytes.
 //
-// It must never deny an execve, hold one of this process (which waits for it in vfork), or move a program that has
-// begun to run.
+// The package must never deny an execve, block an execve started by the daemon itself (which waits for it in vfork),
+// or migrate a program that has started running.
 package launch

@@ -1,16 +1,20 @@
-// Package leveller moves running processes to where there is room. Package balance decides; this one looks at the
-// node, asks the others for their loads, makes the moves, and serves loadlevel and `ssi balance`.
+// Package leveller migrates running processes to nodes with spare capacity. Package balance makes the decisions. This
+// package samples the local node, queries the other nodes' loads, performs the migrations, and serves loadlevel and
+// `ssi balance`.
 //
-// Nothing is sent while nobody needs it. A node looks at its run queue every tick. Only if that is longer than it has
-// CPUs does it look at its processes, and only if a registered one is ready to move does it ask for the table. While
-// nothing moves and the load does not rise, these rounds become rarer.
+// Messages are sent only on demand. A node checks its run queue on every tick. It scans its processes only if the
+// queue is longer than its CPU count, and requests the load table only if a registered process is ready to migrate.
+// These rounds become less frequent while nothing migrates and the load does not rise.
 //
-// The switches are keys of the registry: one for all nodes and one for each. The one that was written last counts.
+// Registry keys enable and disable levelling: one key for the cluster and one per node. The most recently written key
+// applies.
 //
-// Goroutines: Run, and one for each move of a round, which waits for them; one for each question to a node, for
-// which Close waits. Lock order: Leveller.explaining, Leveller.mu; table.mu is a leaf.
+// Besides Run, there is one goroutine per migration, which its round waits for, and one per query to a node, which
+// Close waits for. Leveller.explaining is acquired before Leveller.mu. table.mu is a leaf lock.
 //
-// Limits: those of package balance; one question to each node at a time; one explanation at a time, of maxLines.
+// The limits of package balance apply. Only one query per node and one explanation, of at most maxLines lines, run at
+// a time.
 //
-// It must never move a process that is not registered, nor one from or to a node where levelling is off.
+// The package must never migrate an unregistered process, or migrate a process from or to a node where levelling is
+// off.
 package leveller

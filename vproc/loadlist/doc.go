@@ -1,19 +1,20 @@
-// Package loadlist knows which processes load levelling may place and move: those of the programs in
-// /cluster/etc/loadlevellist or /etc/ssi/loadlevellist, and the descendants of bash-ll.
+// Package loadlist determines which processes load levelling may place and migrate: processes running a program listed
+// in /cluster/etc/loadlevellist or /etc/ssi/loadlevellist, and descendants of bash-ll.
 //
-//	parse.go     the file
-//	list.go      its programs; List.Registered
+//	parse.go     the file format
+//	list.go      the listed programs; List.Registered
 //	watcher.go   keeps the list up to date
 //	shell.go     the mark that descendants of bash-ll inherit
-//	names.go     what the words of a command tie it to: Names, Tied
+//	names.go     arguments that tie a command to its node: Names, Tied
 //
-// A program is a file, under whatever name it is executed. Paths are those of users, whose root need not be that of
-// this process.
+// A program is identified by its file, regardless of the name used to execute it. Paths are resolved in the users'
+// root, which may differ from this process's root.
 //
-// A List does not change, and there are no locks. Watcher.Run has one goroutine, which it does not wait for while
-// the root file system hangs.
+// A List is immutable, and there are no locks. Watcher.Run starts one goroutine, and does not wait for it if the root
+// file system hangs.
 //
-// Limits: MaxSize bytes and maxPrograms programs in the file, maxProblems lines about it; maxNames of a command.
+// The file may contain MaxSize bytes and maxPrograms programs. At most maxProblems problems are reported. A command
+// may name maxNames paths.
 //
-// It must never keep a caller of Watcher.List waiting, or lose the good lines of a file for a bad one.
+// The package must never block a caller of Watcher.List, or discard a file's valid lines because of an invalid line.
 package loadlist

@@ -1,17 +1,19 @@
-// Package place knows where processes live whose PIDs do not tell it.
+// Package place tracks the location of processes that do not run on the node that their PID indicates.
 //
-// A PID tells the node that gave it out, its home, and nearly every process lives there. Three kinds do not.
-// A surrogate of this node stands for a process that lives elsewhere. A process that lives here for its
-// surrogate has the PID of another node. And a stand-in holds a number here, of a parent or a group, that
-// belongs to a process elsewhere.
+// A PID identifies the node that allocated it, its home node, where nearly every process runs. There are three
+// exceptions:
 //
-// There is one Table on a node. Who moves a process writes into it (package rexec); /proc, the process list
-// and the calls that name processes ask it. It outlives the daemon: surrogates are kept in a directory, and the
-// role rexecd tells what lives here for other nodes.
+//   - A local surrogate represents a process that runs on another node.
+//   - A process that runs locally for a remote surrogate has another node's PID.
+//   - A placeholder process (package standin) reserves the PID of a remote parent or process group.
 //
-// No goroutines. Lock: Table.mu, held while the watcher is told of a change, which must not ask the table.
-// The table has no more entries than this node has processes. It must never be asked by the role rexecd,
-// which is another process.
+// Each node has one Table. Package rexec updates it when it migrates a process. /proc, the process list and system
+// calls that take PIDs query it. The table survives a node daemon restart: surrogates are recorded in a directory, and
+// the rexecd daemon reports the processes that it runs for other nodes.
+//
+// The package has no goroutines. Table.mu is held while notifying the watcher of a change, so the watcher must not
+// query the table. The table has at most as many entries as the node has processes. The rexecd daemon is a separate
+// process and must never query the table.
 package place
 
 import (

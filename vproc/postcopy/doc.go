@@ -1,22 +1,25 @@
-// Package postcopy gives a process its memory after it has begun to run on another node.
+// Package postcopy transfers a migrated process's memory after the process has started running on the target node.
 //
-// The node that it has left keeps the old memory as a Loan, under a token. The other one has a userfaultfd(2) of the
-// process, and a Pull: who touches a missing page waits until that has come, with its neighbours; while nobody does,
-// the rest is fetched. A lost connection is made again. wire.go has the protocol. A child that the process forks
-// meanwhile lacks the same pages, and has a space of its own; a space follows mremap(2), munmap(2) and madvise(2), and
-// ends with execve(2) or the process.
+// The source node keeps the old memory in a page server (Loan), identified by a token. The target node has a
+// userfaultfd(2) for the process and a Pull that fetches pages. A thread that touches a missing page blocks until that
+// page and its neighbours arrive. While no thread is waiting, the Pull fetches the remaining pages. Lost connections
+// are re-established. wire.go defines the protocol. A child forked during the transfer lacks the same pages and is
+// tracked as a separate address space (space). The tracking follows mremap(2), munmap(2) and madvise(2), and ends on
+// execve(2) or exit.
 //
-// When a userfaultfd is closed, missing pages read as zeros. So a pull that cannot go on kills the processes that lack
-// pages; one that it misses gets SIGBUS for each of them. Process 1 keeps the files (recovery.go), so that the next
-// daemon does the same after the death of this one.
+// Once a userfaultfd is closed, missing pages read as zeros. A Pull that cannot continue therefore kills the processes
+// that lack pages; any process that it misses gets SIGBUS on each missing page. PID 1 stores the files (recovery.go),
+// so that a daemon restarted after a crash can do the same.
 //
-// Goroutines: for a Pull one that has the connection, one that paces it, and one for each space; for a Loan a thread
-// that holds the memory. Serve runs on that of its caller. Locks: Pull.mu guards a pull and its spaces, and is held
-// from the reading of an event until it is noted. Service.mu is a leaf.
+// A Pull has one goroutine for the connection, one for pacing and one per address space. A Loan has a thread that
+// holds the memory. Serve runs in the caller's goroutine. Pull.mu guards a Pull and its address spaces, and is held
+// from reading an event until the event is recorded. Service.mu is a leaf lock.
 //
-// Limits: Patience without a page; maxSpaces; maxAsked requests under way. The kernel does not order the events of
-// threads (see window), and does not tell of a new guard; see also WipeOnFork. A core dump, and who reads
-// proc_pid_mem(5), do not wait for a page. The file of a child is in nobody's keeping for a few system calls.
+// A Pull fails after Patience without a page. It allows maxSpaces address spaces and maxAsked requests in flight. The
+// kernel does not order events from different threads (see window) or report new guard regions; see also WipeOnFork.
+// Core dumps and readers of proc_pid_mem(5) do not wait for missing pages. A child's userfaultfd is not stored until a
+// few system calls after the fork.
 //
-// It must never close a userfaultfd of a process that lacks pages and can run, or lend to any node but the target.
+// The package must never close the userfaultfd of a process that lacks pages and can still run, or serve pages to any
+// node but the target.
 package postcopy

@@ -1,97 +1,104 @@
-// Package procfs is the clusterwide /proc: the processes of all nodes in the
-// place where programs look for them.
+// Package procfs implements the clusterwide /proc, which shows the processes of all nodes.
 //
-// Three sides. The role mount (Run) serves a file system over FUSE and holds a
-// table of the processes elsewhere. The role node answers for the processes of its
-// own node (Publisher) and carries the questions of its role mount to the other
-// nodes (Relay). The user's processes live in the view, a mount namespace with
-// that file system on /proc (see Setup); everybody else keeps the plain procfs.
+// The mount daemon (Run) serves the file system over FUSE and keeps a table of remote processes. The node daemon
+// answers queries about local processes (Publisher) and forwards the mount daemon's queries to other nodes (Relay).
+// User processes run in the view, a mount namespace with this file system on /proc (see Setup). All other processes
+// keep the kernel's procfs.
 //
-// # The tree
+// # Layout
 //
-// A real procfs stands at /proc/.local. A local PID is a relative symbolic link to
-// its directory there (1234 → .local/1234), and so is every other file of the
-// node (meminfo → .local/meminfo): what is local costs one link, and is what the
-// kernel says, through a chroot with a recursive bind mount of /proc, too. Who does not follow links finds
-// a directory in the place of that of a process (here.go). The
-// directories of the node (sys, fs, bus …) are bind mounts. A view without its mounts becomes a plain proc(5)
-// (bare.go). /proc/cluster tells of the cluster, /proc/sysvipc has the objects of all nodes, /proc/locks their
-// locks on shared file systems, and /cluster/nodeN/proc is the procfs of any node.
+// The kernel's procfs is mounted at /proc/.local. A local PID is a relative symbolic link into it (1234 →
+// .local/1234), as is every other node-local file (meminfo → .local/meminfo). Local access therefore costs one link
+// resolution and returns the kernel's own data, even in a chroot with a recursive bind mount of /proc. A caller that
+// does not follow links sees a directory instead of a PID's link (here.go). Node-local directories (sys, fs, bus and
+// so on) are bind mounts. A view that lacks these submounts is replaced by a plain proc(5) (bare.go). /proc/cluster
+// describes the cluster, /proc/sysvipc lists the objects of all nodes, /proc/locks lists all nodes' locks on shared
+// file systems, and /cluster/nodeN/proc is the procfs of any node.
 //
-// The directory of a remote PID is made of two kinds of files. stat, status,
-// statm, cmdline and comm lie in the table, as a stranger may see them, and the
-// kernel caches them until they change. All others are read at home when they are
-// looked up, in the caller's name, so that the kernel which owns the process
-// decides; each lookup gets a file of its own, which nobody else can open.
+// A remote PID's directory has two kinds of files. The table holds stat, status, statm, cmdline and comm as an
+// unrelated user would see them, and the kernel caches them until they change. All other files are read on the
+// process's node at lookup time, with the caller's credentials, so the kernel that owns the process checks access.
+// Each lookup gets a private file that no other caller can open.
 //
-// The files of the node that follow its processes, not the cluster (stat, loadavg, meminfo, uptime …), stay those of
-// the node that reads them. where, in the directory of a process, is the number of the node it runs on, and goto takes
-// that of one to which it is to move; of a local process they are there for who gives their whole path. Programs that
-// look for services find local processes only (service.go). The number of a thread, which names a hidden directory in
-// proc(5), does so for local threads only. A file that tunes a process (oom_score_adj, timerslack_ns, clear_refs …) is
-// written at home, in the name of who writes, with one write(2) of 4 KiB at most; if the answer is lost, that is EIO,
-// and it is not tried again. The maps of IDs of user namespaces cannot be written.
+// System-wide files (stat, loadavg, meminfo, uptime and so on) describe the reader's node rather than the cluster. In
+// a process directory, the file "where" contains the number of the node that runs the process, and writing a node
+// number to "goto" migrates the process. For a local process, both files are accessible only by their full path.
+// Programs that search for services see only local processes (service.go). The hidden per-thread directories of
+// proc(5) exist only for local threads.
 //
-// # Where a process lives
+// Tunables (oom_score_adj, timerslack_ns, clear_refs and so on) are written on the process's node with the writer's
+// credentials, in a single write(2) of at most 4 KiB. If the reply is lost, the write fails with EIO and is not
+// retried. User namespace ID maps are not writable.
 //
-// A process may live on another node than the home of its PID. It is shown as what it is where it lives, and the
-// questions about it go there; its home publishes nothing of it, and shows, as long as no other node does,
-// its surrogate. On the node where it lives it is a local process like any other. Stand-ins are nobody: their PIDs
-// lead to the processes that they stand for. place.go says how that stays true from the first moment.
+// # Process location
 //
-// # How the view comes about
+// A process may run on a node other than its home node. The node that runs it treats it as an ordinary local process,
+// publishes it and answers queries about it. The home node publishes nothing about the process, and shows the
+// surrogate only while no other node publishes the process. Placeholder processes (package standin) are hidden: their
+// PIDs resolve to the processes that they represent. place.go explains how this holds from the moment a process is
+// created.
 //
-// The role mount makes the file system with fsopen(2), serves it, and leaves it with PID 1,
-// not mounted anywhere. The role spawn takes it from there and mounts it in the new namespace, which
-// PID 1 then keeps for later lives of that role. So nobody ever waits for a server that is not there yet. When a
-// spawn role dies between the two, the last reference to the file system goes, the role mount notices and makes
-// another.
+// # Creating the view
 //
-// # What is as old as what
+// The mount daemon creates the file system with fsopen(2), starts serving it, and stores it unattached with PID 1. The
+// spawn daemon retrieves it and mounts it in the new namespace, which PID 1 then keeps across restarts of the spawn
+// daemon. No process therefore waits for a server that has not started. If the spawn daemon dies between the two
+// steps, the last reference to the file system is dropped; the mount daemon detects this and creates a new file
+// system.
 //
-// A listing of /proc asks all nodes which processes there are, and waits for that 1 s at most; a node
-// that was late is not waited for again until it has answered. What else changed of those that are
-// older than 2 s is not asked for then. While remote processes
-// were looked at within the last 10 s, what is cached is brought up to date twice a second; the kernel
-// believes attributes for that long, so what it holds is never older when nobody asks any more. A node that is
-// not UP any more takes its entries away at once, and so do all others while this node is fenced: then nobody is
-// asked. A PID that is not known is asked for at its home, up to 1 s. A file that is read at home may take 3 s; the
-// same thread gets the same answer again for 100 ms, and environ, which ps(1) reads of all processes, is asked for
-// again when the process changed, or after a minute, then for up to 256 processes with one question.
+// # Caching and timeouts
 //
-// Who goes through the local processes, as ps(1), is told with their names where these lead, and the kernel believes
-// it for a tick or two of its clock. What they lead to is always as the kernel has it: a process that has ended is not
-// there.
+//   - Listing /proc asks all nodes for their processes and waits at most 1 s. A node that timed out is not waited for
+//     again until it has replied. A listing does not refresh the details of processes older than 2 s.
+//   - The cache is refreshed twice a second until 10 s after the last access to a remote process. The kernel's
+//     attribute timeout is also 10 s, so its cached attributes expire by the time refreshing stops.
+//   - A node's entries are removed as soon as it is no longer UP. While this node is fenced, all remote entries are
+//     removed and no queries are sent.
+//   - Looking up an unknown PID queries its home node for up to 1 s.
+//   - A remote file read may take 3 s. The same thread gets the cached result for 100 ms. environ, which ps(1) reads
+//     for every process, is fetched again when the process changes or after a minute, for up to 256 processes per
+//     query.
+//   - When a program such as ps(1) iterates over local processes, the listing includes their lookup results, which the
+//     kernel caches for one or two clock ticks. The link targets are never stale: a process that has exited is absent.
 //
-// PIDs below the first window belong to their nodes and are not shown elsewhere:
-// as a parent such a process is shown as 1, as a group or session as 0. The time
-// of the start is put into ticks since the boot of the reading node; what is older
-// than that boot started with it.
+// PIDs below the first node's PID range are node-local and hidden from other nodes. Such a PID appears as 1 when it is
+// a parent, and as 0 when it is a process group or session. Start times are converted to ticks since the reading node
+// booted; an older process appears to have started at that boot.
 //
-// # Rules
+// # Invariants
 //
-// Node IDs (ident.go) say what they stand for, so that a new process can serve
-// what another one handed out: killed at any moment, the role mount is started anew, learns of the other nodes
-// (3 s at most) and answers what waits.
+// A FUSE node ID encodes the object that it refers to (ident.go), so IDs stay valid across restarts. The mount daemon
+// may be killed at any time. Its successor spends at most 3 s learning about the other nodes and then answers the
+// pending requests.
 //
-// The name of a directory with a mount on it never expires and its lookup never fails: the kernel
-// would unmount what is there.
+// The dentry of a mount point never expires and its lookup never fails, because the kernel would otherwise detach the
+// mount.
 //
-// Goroutines: of Run two that read requests, which end with the process, one for each request that asks other nodes
-// (maxSlow at most, maxSlowUser of one user; above it EAGAIN), one per node that is being polled, one that polls while
-// somebody looks, one that removes names, one that reads from the role node. Relay: one per connection and per
-// question (maxQuestions). Fetcher: one per file that is being read (maxFetches). Publisher: none.
+// # Goroutines and locks
 //
-// Locks: Table.mu, tree.mu, that of tree.slow, answers.mu, callers.mu, listings.mu, refresher.mu, walkers.mu, those of
-// threads, Link.mu, Link.write, Publisher.turn; all leaves, none is held during a notification to the kernel or a
-// question to a node, except Publisher.turn during a scan of /proc.
+// Run has two goroutines that read requests until the process exits, one per request that queries other nodes, and one
+// per node being polled. One more polls while the table is in use, one invalidates dentries, and one reads from the
+// node daemon. Relay has one goroutine per connection and per query (up to maxQuestions). Fetcher has one per file
+// being read (up to maxFetches). Publisher has none.
 //
-// Limits: maxCmdline bytes of a command line in the table, maxProcesses of a node, maxFile bytes of a file that is
-// fetched, maxAnswers and maxAnswerBytes of those kept, maxListings open directories, maxReply bytes of an answer to
-// Poll, maxAlso processes and maxAlsoBytes bytes of one question, maxGone ends remembered.
+// All locks are leaf locks: Table.mu, tree.mu, the lock of tree.slow, answers.mu, callers.mu, listings.mu,
+// refresher.mu, walkers.mu, the locks of threads, Link.mu, Link.write and Publisher.turn. None is held while notifying
+// the kernel or querying a node, but Publisher.turn is held during a scan of /proc.
 //
-// The role mount must never exec or fork, never open anything below its own mount (its root it may, with O_PATH), and
-// never tell the kernel to forget a name while a request waits for that. The role node must never read the FUSE /proc.
-// Nobody may be told what the kernel of the home would not tell them: memory addresses in stat are what a stranger
-// sees, also for root.
+// # Limits
+//
+//	maxSlow, maxSlowUser         requests that query other nodes, in total and per user; further ones get EAGAIN
+//	maxCmdline                   bytes of a command line in the table
+//	maxProcesses                 processes per node
+//	maxFile                      bytes of a fetched file
+//	maxAnswers, maxAnswerBytes   number and size of cached files
+//	maxListings                  open directories
+//	maxReply                     bytes of a reply to Poll
+//	maxAlso, maxAlsoBytes        processes and bytes per query
+//	maxGone                      remembered process exits
+//
+// The mount daemon must never exec or fork, open anything under its own mount (except the root, with O_PATH), or
+// invalidate a dentry while a request waits for that invalidation. The node daemon must never read the FUSE /proc. The
+// package must never reveal anything that the process's own kernel would hide from the caller. Even root sees the
+// memory addresses in stat as an unrelated user would.
 package procfs

@@ -1,35 +1,37 @@
-// Package proctab is the process list of the cluster: it lists the processes of
-// all nodes, signals and renices them in the caller's name, and tells the loads.
+// Package proctab implements the cluster's process list. It lists the processes of all nodes, signals and renices them
+// with the caller's credentials, and reports node loads.
 //
-// Two sides in the node role. Node answers other nodes (the service
-// ssi.vproc.Processes, processes.proto) from the proc(5) of this node's PID
-// namespace. Local answers the commands of this machine (the ssi.process.*
-// methods of internal/api): it asks all nodes at once, each with a deadline of
-// its own; a node that does not answer costs its lines, never those of others.
+// Both of its servers run in the node daemon. Node answers other nodes (the service ssi.vproc.Processes in
+// processes.proto) from the proc(5) of this node's PID namespace. Local answers local commands (the ssi.process.*
+// methods of internal/api). Local queries all nodes in parallel with separate deadlines, so only the entries of an
+// unresponsive node are missing.
 //
-// Who may: everybody may list, as on one Linux; the environment of a process is
-// never read. Signal and renice are made by a deputy with the caller's user and groups, and
-// if that is root with its capabilities, so that the kernel which owns the process
-// decides (sys.Deputize), about the roles of ssi as about all others. The caller is told by the kernel at the local
-// socket (api.Peer); nodes believe each other.
+// # Permissions
 //
-// Where a process is: its PID lies in the window of its home node (id.PID.Home).
-// A process that lives elsewhere than at home is asked for at home, which says where
-// it lives (Places), and then there; what is in its place at home, a surrogate, and stand-ins are
-// never listed and never acted on. A process group may have members anywhere: it is acted on on all nodes.
-// PIDs of window 0 (PID 1, the roles of ssi, what ran before the node joined) are
-// local to their node and are addressed there.
+// As on Linux, any user may list processes. A process's environment is never read. A helper process (sys.Deputize)
+// signals and renices with the caller's user and groups, and with the caller's capabilities if the caller is root. The
+// kernel that owns the target therefore checks permissions, including for ssi's own daemons. The kernel identifies the
+// caller on the local socket (api.Peer), and nodes trust each other.
 //
-// Lock order: Reader.mu and loadMeter.mu are leaves; neither is held across a
-// call to anything outside the package. Goroutines: one of Node that measures the
-// load every samplePeriod, ended by Close; and one for each asked node within a
-// call of Local, which waits for them.
+// # Process location
 //
-// Limits: api.MaxPIDs targets a call, api.MaxArgs bytes of a command line,
-// maxScans listings of a node at a time, batchSize processes a message,
-// maxProcesses a node.
+// A PID lies in the PID range of its home node (id.PID.Home). A request for a process that runs elsewhere goes first
+// to the home node, which returns the location (Places), and then to that node. Surrogates and placeholder processes
+// are never listed or acted on. A process group may span nodes, so operations on a group go to all nodes. PIDs in
+// range 0 (PID 1, ssi's daemons, and processes started before the node joined) are node-local and are addressed on
+// their node.
 //
-// It must never follow what a process says about itself (exe, cwd, environ, fd),
-// never signal PID 0 or -1, and never act on a process for which the caller's
-// start time does not match.
+// # Goroutines and locks
+//
+// Node has one goroutine that samples the load every samplePeriod until Close. Each call to Local starts one goroutine
+// per queried node and waits for them. Reader.mu and loadMeter.mu are leaf locks and are never held across a call out
+// of the package.
+//
+// # Limits
+//
+// The package allows api.MaxPIDs targets per call, api.MaxArgs bytes per command line, maxScans concurrent listings
+// per node, batchSize processes per message, and maxProcesses processes per node.
+//
+// The package must never follow the entries that a process controls (exe, cwd, environ, fd), signal PID 0 or -1, or
+// act on a process whose start time differs from the one that the caller supplied.
 package proctab

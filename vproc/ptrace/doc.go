@@ -1,50 +1,43 @@
-// Package ptrace answers rexecve, the system call of the cluster by which a process
-// becomes a program that runs on another node.
+// Package ptrace implements rexecve, the cluster system call that replaces the calling process with a program running
+// on another node.
 //
-// The caller becomes this binary in the role SurrogateRole, which has the program
-// started on the other node and stands for it: PID, parent, process group, session,
-// terminal and descriptors stay what they are. If the node is the caller's own, it
-// just executes the program.
+// The caller executes the ssi binary as SurrogateRole, which starts the program on the other node and represents it
+// locally. The PID, parent, process group, session, terminal and descriptors are unchanged. If the target is the
+// caller's own node, the caller simply executes the program.
 //
-// Nobody but the kernel can replace the program of a process, and only from within
-// it. So the thread that waits for the answer is seized (ptrace(2)), and after the
-// answer, before it is back in its program, its registers are set to an execveat(2)
-// of an Order, by the instruction with which it called. An Order is a script in
-// memory (memfd_create(2)) whose interpreter is this binary and whose other lines say
-// what to run where; the answer of the gate gives it to the caller as a file, and
-// the arguments and environment are read by the kernel where the caller has them.
-// So nothing is ever written to the memory of a caller, which need not be its own
-// (vfork(2)) or be writable, and one system call changes all. If it fails, the
-// registers and the descriptor are put back, and rexecve returns the error.
+// A program can be replaced only by a system call from within its process. The package therefore seizes the calling
+// thread with ptrace(2) while the thread waits for the reply. Before the thread returns to its program, the package
+// sets its registers to repeat the system call instruction as an execveat(2) of an Order. An Order is an in-memory
+// script (memfd_create(2)) whose interpreter is the ssi binary and whose remaining lines specify what to run and
+// where. The seccomp supervisor (package gate) passes the Order to the caller as a descriptor in its reply, and the
+// kernel reads the arguments and environment directly from the caller's memory. The package thus never writes to that
+// memory, which may be borrowed (vfork(2)) or read-only, and a single system call makes the entire change. If execveat
+// fails, the registers and the descriptor are restored, and rexecve returns the error.
 //
-// What can fail is asked before: whether the program can be executed, at the node
-// that is to run it, in the caller's name (ServeCheck).
+// To catch failures early, the target node first checks with the caller's credentials that the program is executable
+// (ServeCheck).
 //
-// # When daemons are killed
+// # Crash recovery
 //
-// Until the answer the call is in the journal of the gate, and the next daemon does
-// all anew. After the registers are set the kernel goes on alone. In between, some
-// ten microseconds, the caller is let go with what it has: for another node the
-// number of the descriptor as result of rexecve, to be closed before a new try, which
-// the functions of libcluster do; for its own node EAGAIN. If in the same moment the
-// execveat fails, the registers in which arguments are passed are not put back. A daemon
-// that is killed just before the answer may leave the caller one descriptor more.
+// Until the reply is sent, the call is in the supervisor's journal, and a restarted daemon handles it from the
+// beginning. Once the registers are set, the kernel completes the call alone. If the daemon dies in the roughly ten
+// microseconds between these points, the caller continues with the reply. For a remote target, rexecve then returns
+// the descriptor number, which the caller must close before retrying, as libcluster does. For a local target, rexecve
+// returns EAGAIN. If execveat fails just as the daemon dies, the argument registers are not restored. A daemon killed
+// just before the reply may leak one descriptor in the caller.
 //
-// # Goroutines, locks, limits
+// # Goroutines, locks and limits
 //
-// A call has one goroutine, on a thread of its own that ends with it, as it is by its
-// thread that the kernel knows a tracer: whatever happens, that end lets the caller
-// go on. Close waits for all of them, up to closeTime: one that reads the memory of a
-// program which serves its own page faults (userfaultfd(2), FUSE), or seizes a thread
-// of a process that is stuck in an execve(2), can hang as long as that program lives.
-// So can a check whose file system hangs. Server.mu guards what is under way and is a
-// leaf.
+// Each call has one goroutine, on a dedicated thread that exits with it. The kernel identifies a tracer by thread, so
+// this exit always releases the caller. Close waits for these goroutines for at most closeTime. A goroutine can hang
+// for a program's lifetime if it reads memory whose page faults the program serves itself (userfaultfd(2), FUSE), or
+// seizes a thread of a process stuck in execve(2). A check can also block on a hung file system. Server.mu is a leaf
+// lock that guards the calls in progress.
 //
-// Limits: maxCalls calls at a time, userCalls of one real user other than root, one
-// of a process; maxChecks checks for others; maxStrings bytes of arguments and
-// environment. A call is answered when its context ends; after that the caller has
-// stopTime to be seen and execTime to execute, then it is let go.
+// The package allows maxCalls concurrent calls, userCalls per non-root real user, and one per process. It allows
+// maxChecks checks for other nodes and maxStrings bytes of arguments and environment. A call is answered when its
+// context ends. The caller then has stopTime to stop and execTime to execute before it is released.
 //
-// It must never leave a thread stopped or traced, set PTRACE_O_EXITKILL, write to the
-// memory of a caller, or take credentials from anybody but the kernel.
+// The package must never leave a thread stopped or traced, set PTRACE_O_EXITKILL, write to a caller's memory, or
+// accept credentials from any source but the kernel.
 package ptrace

@@ -1,87 +1,77 @@
-// Package remote decides and carries out the system calls that the gate caught.
+// Package remote routes and executes the system calls that the seccomp supervisor (package gate) intercepts.
 //
-// Remote.Handle is the caller's side. A call that means one process goes to the
-// node where that lives; one that means a group, a user or everyone
-// goes to all nodes that are UP at once, and the answers are put together as one
-// kernel would have (combine.go). What this node's kernel can do alone it is told
-// to do (Outcome.Continue), so that nothing of a call is imitated. Remote.Quick is
-// the part of this that has to ask nobody.
+// Remote.Handle runs on the caller's node. A call that targets one process goes to the node that runs the process. A
+// call that targets a group, a user or all processes goes to all UP nodes in parallel, and the results are combined as
+// a single kernel would combine them (combine.go). Calls that the local kernel can handle alone pass through to it
+// (Outcome.Continue) rather than being emulated. Remote.Quick handles the cases that need no query.
 //
-// The home side (Register) executes calls of other nodes by a deputy in the
-// caller's name (sys.Deputize): this kernel judges, and the signal comes from the
-// caller's PID and user. A call that changes nothing needs no deputy if everybody
-// may make it, or if the caller may by a capability. Capabilities count in the whole
-// cluster. Two things are done here because the kernel cannot know them: a process
-// may continue (SIGCONT) those of its own session, and calls to many never reach the
-// processes that stand for others or serve the cluster (Config.Protected).
+// The receiving node (Register) executes remote calls in a helper process (deputy) with the caller's credentials
+// (sys.Deputize). Its kernel therefore checks permissions, and a signal carries the caller's PID and user. A read-only
+// call needs no helper if it is permitted to everyone or by one of the caller's capabilities. Capabilities apply
+// clusterwide. The package enforces two rules for which the kernel lacks the information: a process may send SIGCONT
+// to processes in its own session, and multi-process calls never reach processes that represent other processes or
+// serve the cluster (Config.Protected).
 //
-// A group or session of window 0 is this node's alone; all others have one number
-// in the cluster.
+// A process group or session in PID range 0 is node-local. All others have a clusterwide ID.
 //
-// # Where a process lives
+// # Process location
 //
-// That is the node in whose window its PID lies, its home, unless it was placed on
-// another one (Config.Lives). That one knows it by itself. At home a surrogate has the
-// PID, and the home knows where the process is. All others ask the home, which does
-// nothing but name the other node, and then that one under the same Origin; maxMoves
-// such answers are followed. A node that does not have the process says ESRCH.
+// A process runs on its home node, whose PID range contains its PID, unless it was placed on another node
+// (Config.Lives). Both that node and the home node, where a surrogate holds the PID, know the location. Other nodes
+// send the call to the home node, receive a redirect, and resend the call with the same Origin. They follow at most
+// maxMoves redirects. A node that does not have the process returns ESRCH.
 //
-// A surrogate gets what is sent to its PID at home natively and passes it on, which is
-// its own matter; what it does to itself it means. SIGSTOP, SIGCONT and what reads or
-// changes attributes is caught at home too, and goes to where the process lives.
+// On the home node, the kernel delivers signals directly to the surrogate, which is responsible for forwarding them. A
+// surrogate's calls on itself apply to the surrogate. SIGSTOP, SIGCONT and calls that read or change attributes are
+// intercepted even on the home node, and go to the node that runs the process.
 //
-// A process whose home is down is looked for on all nodes, at each call (orphan.go).
+// If a process's home node is down, every call searches all nodes for the process (orphan.go).
 //
-// SIGMIGRATE is caught wherever it goes. If it would end a process, the node where that lives has it moved instead
+// SIGMIGRATE is always intercepted. If the signal would terminate a process, the process's node migrates it instead
 // (migrate.go).
 //
-// # Exactly once
+// # Exactly-once execution
 //
-// A call that changes something has an Origin, and is executed once for it: what
-// was begun, and what the kernel said, is in a mapped file for each node that
-// calls (answers.go). A deputy writes there itself, so a daemon may be killed at
-// any moment. The next daemon waits until the last deputy of the earlier one has
-// ended, by a lock that deputies hold with it; after that, what was not begun was
-// not done. A call of which it is not known whether it was done fails with EIO and
-// is never done again; that takes a deputy that was killed, or a daemon that was
-// killed within a call to many processes. Of each node the last keptAnswers calls
-// are known; what is older than one that was forgotten fails with EIO too.
+// A call that changes state has an Origin and is executed once per Origin. A mapped file for each calling node records
+// started calls and their results (answers.go). The helper writes to this file itself, so the daemon may be killed at
+// any time. A restarted daemon waits for its predecessor's helpers to exit, using a lock that they shared with the
+// predecessor. After that, any call not recorded as started was not executed. A call with an unknown outcome fails
+// with EIO and is never repeated. This happens only if a helper is killed, or if the daemon is killed during a
+// multi-process call. The file keeps the last keptAnswers calls of each node; a call older than an evicted record also
+// fails with EIO.
 //
 // # Pidfds
 //
-// The file that pidfd_open gives for a process of another node is the reading end
-// of a FIFO below Config.Dir; when the process ends, a byte is written and the
-// writing end closed, so that it polls as a pidfd does. Everything about it is in
-// its name, which only root can forge, and a lock on its open file description
-// tells whether somebody has it still: the daemon itself keeps nothing, and a new
-// one goes on. It is no pidfd for the kernel: waitid, setns, pidfd_getfd and
-// process_madvise refuse it, as they would a process that they must not touch.
+// For a remote process, pidfd_open returns the read end of a FIFO under Config.Dir. When the process exits, the daemon
+// writes a byte and closes the write end, so the FIFO polls like a pidfd. All its state is encoded in its name, which
+// only root can forge, and a lock on its open file description shows whether it is still in use. The daemon keeps no
+// state itself and can therefore restart. The kernel does not recognise the FIFO as a pidfd: waitid, setns,
+// pidfd_getfd and process_madvise reject it, as they would reject an inaccessible process.
 //
 // # Limits
 //
-// Calls in progress are bounded by the gate and by the transport; each ends with
-// its context and after callTime at the latest. A call whose node does not answer
-// is repeated under its Origin while the node is UP, then it fails with ESRCH.
-// maxFiles pidfds in all, userFiles of one user other than root. A call to many
-// takes maxMembers processes or threads of a node. Each node that calls costs about
-// 1 MiB of memory for what is known of its calls.
+// The supervisor and the transport limit the number of concurrent calls. Each call ends with its context, or after
+// callTime at the latest. An unanswered call is retried with the same Origin while the target node is UP, and then
+// fails with ESRCH. There are at most maxFiles pidfds, and userFiles per non-root user. A multi-process call covers at
+// most maxMembers processes or threads per node. The call records take about 1 MiB of memory per calling node.
 //
-// Where a signal goes one by one to processes of the caller's own node, comes from a process of window 0, or goes to
-// a node where something stands for the caller, its si_pid is that of the deputy: the kernel lets nobody say another
-// one with the codes of kill(2) and tgkill(2) (do_rt_sigqueueinfo in kernel/signal.c). A call to a process that was
-// placed, handled again by the next daemon of the caller after that process has ended, fails with ESRCH though it may
-// have been done. SIGSTOP by a pidfd that was opened at home stops the surrogate. An outcome that is not known counts
-// in a call to many as an error of one process would: kill(-1) succeeds all the same.
+// The behaviour differs from a single kernel in these cases:
+//
+//   - si_pid is the helper's PID if a signal is sent individually to processes on the caller's own node, comes from a
+//     process in PID range 0, or goes to a node where another process represents the caller. The kernel does not allow
+//     overriding si_pid with the codes of kill(2) and tgkill(2) (do_rt_sigqueueinfo in kernel/signal.c).
+//   - If the caller's daemon restarts and retries a call to a placed process that has since exited, the call fails
+//     with ESRCH although it may have been executed.
+//   - SIGSTOP sent through a pidfd opened on the home node stops the surrogate.
+//   - In a multi-process call, an unknown outcome counts as an error for one process, so kill(-1) still succeeds.
 //
 // # Goroutines and locks
 //
-// Remote starts one goroutine for each node of which a pidfd is open, waited for
-// by Close; the parallel calls of Handle are waited for by it. Close waits for all
-// calls under way. Locks: Remote.mu, turns.mu, answers.mu, which are leaves, as is
-// files.mu, which is held for system calls on files in memory; a turn is held while
-// a deputy works.
+// Remote starts one goroutine per node for which a pidfd is open. Close waits for these goroutines and for all calls
+// in progress. Handle waits for its own parallel calls. Remote.mu, turns.mu, answers.mu and files.mu are leaf locks;
+// files.mu is held across system calls on in-memory files. A turn is held while a helper runs.
 //
-// It must never run in a process that has the gate's filter, believe an identity
-// that a node claims for another node's process, execute a call that reaches the
-// memory of a process, or do anything twice because it does not know.
+// The package must never run in a process that has the supervisor's seccomp filter, trust an identity that one node
+// claims for another node's process, execute a call that accesses process memory, or repeat a call whose outcome is
+// unknown.
 package remote

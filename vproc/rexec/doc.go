@@ -1,147 +1,153 @@
-// Package rexec runs commands on other nodes so that they feel local: Run, the library of
-// the user commands; Server, in the role node; and Daemon, the role rexecd, which has the
-// commands.
+// Package rexec runs commands on other nodes as if they were local, and migrates processes. Run is the client library
+// for user commands. Server runs in the node daemon. Daemon is the rexecd daemon, which owns the running commands.
 //
-// Path: Run → local socket (method ssi.exec.Run, upgraded to frames) → the node
-// role here, which fills in who the caller is from what the kernel tells and
-// relays whole frames → bulk stream → the node role there → rexecd → the role spawn.
-// The end of the process comes back from PID 1 through the node role there.
+// Run connects to the local socket (method ssi.exec.Run, upgraded to frames). The local node daemon adds the caller's
+// identity, as reported by the kernel, and relays whole frames over a bulk stream to the remote node daemon. The
+// request then passes to rexecd and to the spawn daemon. The remote PID 1 reports the process's exit through its node
+// daemon.
 //
-// # What is local-like
+// # Execution environment
 //
-// The command has the caller's user, groups, directory, environment (and
-// SSI_NODE, the node it runs on), umask, resource limits, nice value and privileges; a caller that is confined
-// by what cannot be passed on is refused (internal/proc, confinement.go). If
-// stdin and stdout of the caller are terminals, it has a terminal of the same
-// modes and size, whose leader stands between it and PID 1 so that ^Z works;
-// the caller's terminal is raw meanwhile, and stops and continues with the
-// command. A stderr that is not that terminal stays separate. If stdin or stdout is
-// something else, the command has a controlling terminal if the caller has one, and those of
-// its files that are the terminal here are one there. The caller's takes over the modes of
-// that one (commandTTY), and is read only when somebody there waits for input (demand): so
-// passwords are not shown, and `onnode 2 cat f | less` leaves the keys to less. Nodes of the
-// first version give none; they get lines while the caller is in the foreground and its
-// terminal in line mode. Signals that reach the caller go to the command's process
-// group; SIGTSTP arrives as SIGSTOP if it has no terminal. While the caller is in
-// the background of its terminal, so is the command: the kernel there stops it
-// when it reads (SIGTTIN), and the caller stops with it. Whoever stops, continues or
-// kills the command itself has the caller do the same (waker.go).
+// The command inherits the caller's user, groups, working directory, environment, umask, resource limits, nice value
+// and privileges. SSI_NODE is set to the node that runs it. A caller whose confinement cannot be reproduced is refused
+// (internal/proc, confinement.go).
 //
-// Exit status and death by signal are the command's; 127 not found, 126 not
-// executable or no such directory, 255 no result. The end of the command ends
-// the caller. If descendants of the command still hold its outputs, another process
-// (RunLinger) holds those of the caller from then on and passes on what they write: who
-// waits for the end of a pipe waits as long as after a local command.
+// If the caller's stdin and stdout are terminals, the command gets a terminal with the same modes and size. A session
+// leader runs between the command and PID 1 so that ^Z works. The caller puts its terminal in raw mode, and stops and
+// continues with the command. If stderr is not that terminal, it remains a separate stream.
+//
+// If stdin or stdout is not a terminal, the command still gets a controlling terminal if the caller has one, and
+// descriptors that refer to the local terminal refer to the remote terminal. The caller's terminal copies the remote
+// terminal's modes (commandTTY) and is read only when a remote process waits for input (demand). Passwords are
+// therefore not echoed, and `onnode 2 cat f | less` leaves keyboard input to less. Nodes that run the first version of
+// ssi provide no such terminal; they receive lines while the caller is in the foreground and its terminal is in
+// canonical mode.
+//
+// Signals sent to the caller are forwarded to the command's process group. SIGTSTP becomes SIGSTOP if the command has
+// no terminal. While the caller is in the background, so is the command: the remote kernel stops it when it reads
+// (SIGTTIN), and the caller stops too. Stopping, continuing or killing the command directly has the same effect on the
+// caller (waker.go).
+//
+// The caller exits when the command does, with the same status or signal. Status 127 means not found, 126 means not
+// executable or no such directory, and 255 means no result. If the command's descendants still hold its outputs,
+// another process (RunLinger) takes over the caller's outputs and forwards what the descendants write. A pipe's reader
+// therefore sees end of file at the same point as with a local command.
 //
 // # Standard input
 //
-// What the command does not take of its input is left to the next program, as here. So
-// little is sent ahead at first, and more each time that all was taken (credit). Of a pipe the
-// caller takes only what the command took, as long as that is less than a pipe holds
-// (peeker); then it reads ahead, and what was sent is gone. In a file it goes back in the end.
-// A pipe of one page tells the other side when the command has taken all of it (feed). Of a
-// terminal and a socket, and of a pipe of another user, the caller takes what it sends.
+// As with a local command, unread input remains available to the next program. The caller initially sends little data
+// ahead, and sends more each time the command has consumed everything (credit). A one-page pipe lets the remote node
+// detect that moment (feed). The handling of unread data depends on the input:
 //
-// # Places
+//   - From a pipe, the caller consumes only what the command has read, as long as that is less than the pipe's
+//     capacity (peeker). Beyond that, the caller reads ahead and consumes everything that it sends.
+//   - In a regular file, the caller seeks back when the command exits.
+//   - From a terminal, a socket or another user's pipe, the caller consumes everything that it sends.
 //
-// A caller that does nothing but run one command (Options.Surrogate) stands for it: the
-// command has its PID, parent, process group and session, if the other node can give it
-// them (Config.Places), and the caller is its surrogate. It catches all signals with
-// their senders and passes them on: what the terminal here sent goes to the members of
-// the process group there, by one surrogate of the group and node (represents); all else
-// to the command alone, in the sender's name. The caller's node tells the other one when
-// a parent or leader has ended here, and that the surrogate was killed, which kills the
-// command. It tells where its surrogates' processes live (Config.Places).
+// # Process identity
 //
-// What is said below and above of a command's process group holds without a place. The
-// caller's own node has it become the command itself (Here).
+// A caller that only runs one command (Options.Surrogate) becomes the command's surrogate. The command takes the
+// caller's process identity (place): its PID, parent, process group and session, if the remote node can provide them
+// (Config.Places). The surrogate catches all signals and forwards them with their senders. Signals from the local
+// terminal go to the remote members of the process group, through one surrogate per group and node (represents). All
+// other signals go to the command alone, with the sender's identity. The caller's node notifies the remote node when a
+// parent or a group or session leader exits, and when the surrogate is killed, which kills the command. It also
+// records where its surrogates' processes run (Config.Places).
 //
-// # Small callers
+// Statements about the command's process group in other sections apply to commands that do not take the caller's
+// identity. If the target is the caller's own node, the caller executes the command directly (Here).
 //
-// Such a caller is mostly not run by its own process. That becomes a surrogate (package surrogate), and the role
-// rexecd runs the same code for it (self.go), with a journal that the next one goes on with.
+// # Callers hosted by rexecd
 //
-//	shrink.go, held.go, journal.go   how it becomes one; the caller; what outlives the daemon
-//	heir.go                          what goes on with a link when its command is over there
-//	locks.go, reserve.go             locks that the caller has inherited
-//	errand.go                        calls that they make for the role iod
-//	programs.go                      the files that surrogates execute
-//	terminal.go                      the one terminal of the commands of a session
+// Such a caller usually does not keep running in its own process. The process shrinks to a minimal surrogate (package
+// surrogate), and rexecd runs the same caller code on its behalf (self.go). A journal lets a restarted rexecd
+// continue.
 //
-// # Moves
+//	shrink.go              conversion to a surrogate
+//	held.go, journal.go    the hosted caller (held); state that survives a restart
+//	heir.go                the output forwarder (heir), which takes over a link after its command exits or migrates
+//	locks.go, reserve.go   locks that the caller inherited
+//	errand.go              socket calls that surrogates make for the iod daemon
+//	programs.go            the files that surrogates execute
+//	terminal.go            the terminal shared by the commands of a session
 //
-// A running process becomes such a command, and what stays of it the surrogate. Unlike other commands it outlives its
-// caller's node. Each side has a thread for ptrace(2) meanwhile, and the target one more goroutine, which reads.
-// maxMoves leave a node at a time, each of up to maxParty processes.
+// # Migration
 //
-//	migrate.go, calls.go      who asks, in the role node
-//	launch.go                 a program that is to begin elsewhere
-//	order.go                  its word to the role rexecd, which does all the rest
-//	party.go, company.go      the steps of those that move together, mostly one; the same on the target
-//	departure.go, move.go     what all ways share, and the stream between two nodes
-//	leaving.go, moved.go      from its home; its caller
-//	onward.go, follow.go      from another node; the caller's part in that
-//	arrival.go, homecoming.go the target
-//	memory.go, precopy.go     when its memory is sent; before it stops
-//	pages.go                  the way to package postcopy, for memory that comes later
-//	tunnel.go                 the streams of package steer between nodes, for files that stay
-//	children.go, remnant.go   children that stay; its surrogate on another node than its home
-//	signalled.go              signals by the pidfd of a child that is elsewhere
+// Migration turns a running process into a remote command and leaves a surrogate behind. Unlike other commands, a
+// migrated process survives the loss of its caller's node. During a migration, each side has a thread for ptrace(2),
+// and the target also has a reader goroutine. A node runs at most maxMoves outgoing migrations at a time, each of up
+// to maxParty processes.
 //
-// # Loss
+//	migrate.go, calls.go        migration requests, in the node daemon
+//	launch.go                   migration at exec time
+//	order.go                    the node daemon's request to rexecd, which does all the rest
+//	party.go, company.go        the steps for a migration group (usually one process) on the source; on the target
+//	departure.go, move.go       code common to all migrations; the stream between two nodes
+//	leaving.go, moved.go        migration from the home node; the migrated process's caller
+//	onward.go, follow.go        migration from another node; the caller's side of it
+//	arrival.go, homecoming.go   the target side
+//	memory.go, precopy.go       when to send memory; sending it before the freeze
+//	pages.go                    the interface to package postcopy, for memory sent later
+//	tunnel.go                   streams between nodes for package steer, for files that stay behind
+//	children.go                 children that stay behind
+//	remnant.go                  the intermediate surrogate (remnant), on a node other than the home node
+//	signalled.go                signals sent through the pidfd of a remote child
 //
-// Only the caller's process and rexecd hold anything of a command. What is between them may
-// break at any time, be it a connection or a role node: the caller connects again
-// (caller.keep), names the command by a token that nobody else has (bond), and both go on
-// where they were (package resume). A command without a caller waits, as long as its node is
-// a member and does not say that the caller has ended; a caller that is stopped, and so cannot connect, is
-// continued when its command is not stopped (ask). Callers and nodes of the first
-// version know no tokens: for these a command ends with its connection.
+// # Failures
 //
-// When the caller dies, the command's session gets SIGHUP and SIGCONT, and its process
-// group SIGKILL after hangupTime; processes that left the session stay. So it does when
-// the caller's node leaves the membership. Each attached command is noted under
-// RunDir/rexec by PID and pidfd inode, so that a new rexecd hangs up what an earlier one
-// left. Fence kills what runs for other nodes, with all that it started, and so does rexecd
-// when there is no node role for the time of a lease; users of this node keep theirs, and
-// may start more.
+// Only the caller's process and rexecd hold a command's state, so any connection or node daemon between them may fail
+// at any time. The caller reconnects (caller.keep) and identifies the command by a secret session token (bond), and
+// both sides resume (package resume). A disconnected command waits as long as the caller's node is a member and has
+// not reported the caller's exit. A stopped caller cannot reconnect, so it is continued if its command is not stopped
+// (ask). Callers and nodes of the first version have no session tokens; for them, a command ends with its connection.
+//
+// When the caller dies or its node leaves the cluster, the command's session gets SIGHUP and SIGCONT, and its process
+// group gets SIGKILL after hangupTime. Processes that left the session keep running. Each attached command is recorded
+// under RunDir/rexec by PID and pidfd inode, so that a restarted rexecd can hang up its predecessor's commands. Fence
+// kills all commands run for other nodes, including their descendants. rexecd does the same if the node daemon is
+// absent for the duration of a lease. Local users keep their processes and may start more.
 //
 // # Goroutines
 //
-// Closing the connection or the files ends each of them, and its owner waits.
+// Each goroutine exits when its connection or files are closed, and its owner waits for it.
 //
-//	command   the handler's own for the connection, one for each output, one for stdin, one for the end;
-//	          two more for a controlling terminal beside its files; one until a process with children waits for
-//	          input, and one for each child that has come before it
-//	relay     two, and one for each process that a stand-in stands for
-//	caller    one for signals, one that connects anew, one while it may be stopped and is to go on; one more
-//	          for a controlling terminal
-//	held      those of a caller, and one that watches its surrogate; an heir has three, and a remnant one
-//	inherited CFS locks   one beside the caller, and two until the command has ended
-//	control, news   one each, for what the two roles tell each other; two for each tunnel
-//	awaitBack one for each surrogate without a relay, until its end
+//	command               the connection handler, one per output, one for stdin and one for the exit; two more for
+//	                      a separate controlling terminal; one until a process with children waits for input, and
+//	                      one per child that arrived before that process
+//	relay                 two, plus one per process represented by a placeholder process
+//	caller                one for signals, one for reconnecting, one while it may be stopped and needs to continue,
+//	                      and one for a controlling terminal
+//	held                  those of a caller, plus one that watches the surrogate
+//	heir, remnant         three per output forwarder, and one per intermediate surrogate
+//	inherited CFS locks   one alongside the caller, and two until the command exits
+//	control, news         one each, for requests and events between the two daemons; two per tunnel
+//	awaitBack             one per surrogate without a relay, until the surrogate exits
 //
 // # Locks
 //
-//	handlers.mu   the tables of a server; before news.mu and whereabouts, which guard who lives where
-//	hangups.mu, control.mu, idle.mu   leaves
-//	command.joining, command.wmu, caller.wmu   held while frames are written; the last also while its command moves
-//	command.telling   from the news of a move to that of its end; before command.wmu
-//	remnant.mu   before the lock of Places, which is before handlers.mu
-//	terminal.mu, journal.mu   after handlers.mu
-//	queue.mu, credit.mu   counters
+//   - handlers.mu guards a server's tables. It is acquired before news.mu, which guards process locations.
+//   - hangups.mu, control.mu and idle.mu are leaf locks.
+//   - command.joining, command.wmu and caller.wmu are held while writing frames. caller.wmu is also held while the
+//     command migrates.
+//   - command.telling is held from announcing a migration until announcing its end. It is acquired before command.wmu.
+//   - remnant.mu is acquired before the lock of Places, which is acquired before handlers.mu.
+//   - terminal.mu and journal.mu are acquired after handlers.mu.
+//   - queue.mu and credit.mu guard counters.
 //
-// None of the first two lines is held while anything blocks but a note to the other role, for noteTime.
+// The locks in the first two items are never held while blocking, except for up to noteTime to notify the other
+// daemon.
 //
 // # Limits
 //
-// MaxRunning commands and relays each, maxIdle streams to a node that wait for a command (one that does not answer
-// within staleTime is given up, and the caller tries another), proc.MaxSpec bytes of arguments and environment,
-// maxData bytes a frame, stdinWindow bytes of stdin under way: the only flow that needs credit, so that a signal is
-// never stuck behind input that nobody reads. Outputs rely on the connection's back-pressure; a caller that does not
-// read its stderr holds up its stdout too. Writes have no deadline (the caller may be a pager): the end of the peer,
-// Fence and Close end them.
+// The package allows MaxRunning commands and as many relays, proc.MaxSpec bytes of arguments and environment, and
+// maxData bytes per frame. It keeps up to maxIdle idle streams to each node. If an idle stream does not respond within
+// staleTime, the caller discards it and tries another.
 //
-// The package must never run anything for a caller that the kernel did not
-// name, or take credentials from the caller's word.
+// At most stdinWindow bytes of stdin are in flight. Only stdin needs credit-based flow control, so that a signal is
+// never stuck behind unread input. Outputs rely on the connection's back-pressure, so a caller that does not read
+// stderr also blocks stdout. Writes have no deadline, because the caller may be a pager. The peer's exit, Fence and
+// Close interrupt them.
+//
+// The package must never run a command for a caller that the kernel has not identified, or trust credentials supplied
+// by the caller.
 package rexec

@@ -1,12 +1,13 @@
-// Package served lets a process use a regular file that is open on another node. There Serve carries out what a File
-// here is asked as a file system of FUSE with one entry. Between them is a stream socket, with one question at a time,
-// so nothing is under way while the process stands still.
+// Package served lets a process use a regular file that is open on another node. Locally, a File presents it as a FUSE
+// file system with one entry. On the remote node, Serve executes the requests. A stream socket between them carries
+// one request at a time, so nothing is in flight while the process is frozen.
 //
-// It can be read, written, truncated, synchronised and looked at, and nothing is cached. It cannot be locked, mapped
-// to write or given another mode. When the socket ends, or is silent for answerTime, all fails with EIO.
-// File.Cached says what differs for the files of perf(1).
+// The file supports read, write, truncate, sync and stat, without caching. It does not support locks, writable
+// mappings or mode changes. If the socket closes or is silent for answerTime, all operations fail with EIO.
+// File.Cached describes the differences for perf(1) files.
 //
-// Goroutines: those of File.Run. Lock: File.mu, from a question to its answer.
+// The only goroutines are those of File.Run. File.mu is held from a request until its reply.
 //
-// Who runs a File must never open it or look at it: killed meanwhile, it would wait for itself for ever.
+// The process that serves a File must never open or stat it. If killed during that call, the process would wait for
+// itself forever.
 package served

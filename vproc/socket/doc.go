@@ -1,9 +1,11 @@
-// Package socket describes a socket of TCP or UDP, and makes it again: its names and options, and by TCP_REPAIR
-// (tcp(7)) the state of its connection. That packets find the new one is for package steer to see to. Of unix(7) it
-// has the options.
+// Package socket dumps and restores TCP and UDP sockets: their addresses, their options and, using TCP_REPAIR
+// (tcp(7)), their connection state. Package steer routes packets to the restored socket. For unix(7) sockets, this
+// package handles only the options.
 //
-// Describe changes nothing that the program or the peer could notice, but wants a connection that hears nothing
-// (Deafen), and leaves it without a window to send into. State.Make makes a socket that is mute until State.Start.
+// Describe makes no change visible to the program or its peer. However, it requires a connection that drops incoming
+// packets (Deafen), and leaves the connection with a zero send window. State.Make creates a socket that sends nothing
+// until State.Start.
 //
-// There are no goroutines and no locks. It must never let an old socket acknowledge what the new one has not got.
+// The package has no goroutines or locks. It must never let the old socket acknowledge data that the new socket does
+// not have.
 package socket

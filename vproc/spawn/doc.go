@@ -1,30 +1,26 @@
-// Package spawn is the role spawn: it creates the processes of remote commands.
+// Package spawn implements the spawn daemon, which creates the processes of remote commands.
 //
-// The role serves one connection at a time on the socket that PID 1 passed to
-// it, and on it one request at a time: Go's runtime creates processes one by
-// one anyway. A process is made with CLONE_PARENT, so PID 1 is its parent and
-// reports its end; what is not inherited from the request is PID 1's default.
-// The role keeps no state: killed at any moment it is started anew, and the
-// client's pending request ends with an error. When the connection ends before
-// the answer is sent, the new process is killed.
+// The daemon serves one connection and one request at a time on the socket that it receives from PID 1; the Go runtime
+// serialises process creation anyway. Processes are created with CLONE_PARENT, so PID 1 is their parent and reports
+// their exit. Attributes that the request does not set have PID 1's defaults. The daemon is stateless. If killed, it
+// is restarted, and the client's pending request fails. If the connection closes before the reply is sent, the new
+// process is killed.
 //
-// A new process takes the user and the privileges of its caller by steps (proc.Spec.Steps), of which one that
-// fails ends it. Until it executes its program it shares the memory of this role (sys.Start).
+// A new process assumes its caller's user and privileges in a series of steps (proc.Spec.Steps), and exits if any step
+// fails. It shares the daemon's memory until it executes its program (sys.Start).
 //
-// Run works on one thread of its own, because umask and nice value belong to a
-// thread here and the resource limits, which belong to the process, may be
-// changed around a fork only while nothing else forks.
+// Run uses one dedicated thread. The umask and nice value are per-thread here, and the process-wide resource limits
+// can be changed around a fork only while no other thread forks.
 //
-// A process with a terminal gets a session leader in between (RunSession, the
-// same binary as the caller's user): a process whose parent is in another
-// session cannot be stopped from the terminal, since the kernel holds its group
-// for orphaned (POSIX, "orphaned process group"). The leader passes on stops,
-// continues, signals and the end.
+// A process with a terminal gets an intermediate session leader (RunSession, the ssi binary running as the caller's
+// user). If its parent were in another session, the kernel would treat its group as orphaned (POSIX, "orphaned process
+// group"), and the terminal could not stop it. The session leader forwards stops, continues, signals and the exit
+// status.
 //
-// Client is the node role's side; Client.mu is held during one request, at most
-// until the deadline. Guests is the same for users of other nodes; Guests.mu is never held while
-// Client.mu is taken. Limits: proc.MaxSpec bytes a request, five files.
+// Client is the rexecd daemon's interface to the spawn daemon. Client.mu is held for one request, at most until the
+// deadline. Guests is the equivalent for users of other nodes. Guests.mu is never held while acquiring Client.mu. A
+// request has at most proc.MaxSpec bytes and five files.
 //
-// It must never read a file of the user as root, keep a descriptor of a
-// request, or take a request from anyone but root.
+// The daemon must never read a user's file as root, retain a request's descriptor, or accept a request from a non-root
+// user.
 package spawn

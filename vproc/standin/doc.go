@@ -1,39 +1,37 @@
-// Package standin creates processes that have the PID, parent, process group and
-// session which their surrogate has on another node (proc.Place).
+// Package standin creates a process with the same identity (proc.Place) as its surrogate on another node: the same
+// PID, parent, process group and session.
 //
-// On this node the parent and the leaders are missing. Stand-ins hold their PIDs:
-// hollow processes (sys.Hollow), a few KiB each, which have the right parent, group
-// and session among themselves, so that for this kernel everything is as it is for
-// the kernel at home: getppid, orphaned process groups, the controlling terminal.
-// They do nothing but hold numbers and carry out orders.
+// The parent and the group and session leaders do not exist on this node, so placeholder processes (stand-ins) hold
+// their PIDs. A placeholder is a minimal process of a few KiB (sys.Hollow) that only holds a PID and executes
+// requests. Placeholders reproduce the original parent, group and session relationships, so getppid, orphaned process
+// groups and the controlling terminal behave as on the home node.
 //
-// One of them, the root, is made by the role spawn, so that all others have the users'
-// view and filter. Maker.Create first makes all that is missing, and the process itself,
-// as stand-ins; then the process is ordered to take the descriptors, the limits and the
-// identity of the command and to execute it. A stand-in whose owner arrives becomes it in
-// the same way. A leader of a session, and a process whose parent is init at home, is a
-// child of PID 1 here, which reports its end; others are reported by the stand-in that is
-// their parent, and by Config.Exited.
+// The spawn daemon creates the root placeholder, from which all others inherit the users' mount namespace and seccomp
+// filter. Maker.Create first creates the missing relatives and the process itself as placeholders. It then instructs
+// the process to assume the command's descriptors, limits and credentials and to execute the command. When a
+// represented process arrives on this node, its placeholder is converted in the same way. A session leader, or a
+// process whose parent on the home node is init, is a child of the local PID 1, which reports its exit. Other exits
+// are reported by the parent placeholder and by Config.Exited.
 //
-// A stand-in stays while a process that is none has its number as parent, group or
-// session, and ends at once when its owner has (Maker.Gone); its children are init's
-// then, as at home. The leader of a session leaves a successor, by which more processes can join that.
-// Those of a daemon that was killed are ended by the next one.
+// A placeholder exists as long as a real process uses its PID as parent, group or session. It exits as soon as the
+// represented process does (Maker.Gone), and init adopts its children, as on the home node. A session leader leaves a
+// successor through which more processes can join the session. A restarted daemon terminates its predecessor's
+// placeholders.
 //
-// The children that a process has left behind are stand-ins, too, so that it can wait for them (Family). One that is
-// to pass on signals is given away (Maker.Yield).
+// Placeholders also represent the children that a migrated process left behind, so that it can wait for them (Family).
+// A placeholder that must forward signals is handed over to the caller (Maker.Yield).
 //
-// In a session that is here already, with its surrogates or its real processes, one of the former makes the first
-// stand-in (graft.go).
+// If the session already has surrogates or real processes on this node, one of its surrogates creates the first
+// placeholder (graft.go).
 //
-// Goroutines: one reads the reports, one ends what nobody needs; Close waits for both.
-// Locks: Maker.mu is held while orders are carried out, for orderTime and a few of them;
-// ended.mu is a leaf, so who tells of an end never waits.
+// One goroutine reads reports and one terminates unused placeholders; Close waits for both. Maker.mu is held while
+// placeholders execute a few batches of requests, each limited to orderTime. ended.mu is a leaf lock, so reporting an
+// exit never blocks.
 //
-// Limits: what does not fit into the arena (sys.ArenaSize), and more than maxStandIns,
-// cannot be placed.
+// Creation fails if the command does not fit in the arena (sys.ArenaSize) or the number of placeholders would exceed
+// maxStandIns.
 //
-// It must never use a PID that somebody else holds, leave a stand-in to a program (exec
-// closes its files), or let a user's process be traced before its program runs: until
-// then it has a permitted capability that its user has not (sys.Guard).
+// The package must never use a PID held by another process, or give a program control of a placeholder (exec closes
+// its files). It must never let a user's process be traced before its program runs; until then, the process has a
+// permitted capability that its user lacks (sys.Guard).
 package standin

@@ -1,35 +1,37 @@
-// Package steer keeps the sockets, pipes and own files of a process alive when it moves to another node.
+// Package steer keeps a process's sockets, pipes and node-local files working when the process migrates.
 //
-// A socket of TCP or UDP has an owner: the node whose address it has. While it lives on another node, as a guest, a
-// placeholder has its port at the owner, so that the kernel there gives it to nobody else and resets nothing. The
-// owner copies what comes for it from raw sockets into a tunnel, and sends what comes back. The guest is in a network
-// namespace in which every address is local, so it has the names that it had. No node changes its routes or firewall.
+// The owner of a TCP or UDP socket is the node whose address the socket uses. A socket on any other node is called a
+// guest. A placeholder socket reserves the guest's port on the owner, so that the owner's kernel neither reassigns the
+// port nor sends resets. The owner captures the guest's packets with raw sockets, forwards them through a tunnel, and
+// transmits the replies. The guest is in a network namespace where every address is local, so it keeps its original
+// addresses. No node changes its routes or firewall.
 //
-// What a node says about its guests is all that the owner knows: claims, said at a move and again in a report every
-// reportTime. Tunnels and daemons may come and go, and packets be lost; TCP sends them again. Between the last packet
-// that the old socket hears and the commit, packets wait in a queue; so they do while there is no tunnel.
+// The owner knows about guests only through claims, which the hosting node sends during a migration and repeats every
+// reportTime. Tunnels and daemons may restart and packets may be lost; TCP retransmits them. Packets are queued from
+// the time the old socket stops receiving until the migration commits, and whenever there is no tunnel.
 //
-// A pipe or a socket of unix(7) whose other end stays becomes a relay: the real one stays, too, the process gets
-// another one, and between them is a connection of TCP that moves like any other. A regular file is served through
-// such a relay, and through one goes what comes for a socket of unix(7) that others find by its name.
+// A pipe or unix(7) socket whose other end stays behind is relayed. The original also stays, the process gets a
+// substitute, and a TCP connection, which migrates like any other, joins the two. Such relays also serve regular files
+// and carry the traffic of named unix(7) sockets.
 //
-//	departure.go, arrival.go   the two ends of a move
-//	owner.go, capture.go       routes and placeholders; raw sockets
-//	guest.go, netns.go         claims and held packets; the namespace
-//	relay.go, substitute.go    the copying; what a process has in place of a file that stays
-//	pipe.go                    the messages of a pipe
-//	files.go                   regular files
-//	named.go                   sockets with names; listener.go and datagrams.go have the two kinds
-//	follow.go                  a listener on CFS, which does not stay
-//	flow.go, packet.go, tunnel.go
+//	departure.go, arrival.go        the source and target of a migration
+//	owner.go, capture.go            routes and placeholder sockets; raw sockets
+//	guest.go, netns.go              claims and queued packets; the network namespace
+//	relay.go, substitute.go         copying data; substitutes for files that stay behind
+//	pipe.go                         the messages of a pipe relay
+//	files.go                        regular files
+//	named.go                        named sockets; listener.go and datagrams.go implement the two kinds
+//	follow.go                       listeners on CFS, which migrate with the process
+//	flow.go, packet.go, tunnel.go   flows, packets and tunnels
 //
-// Goroutines: one for each raw socket, each placeholder of UDP, each relay, and each end of a file or of the channel
-// of a named socket; three for the guests of an owner; one that writes to each tunnel; one that ends forgotten routes.
-// Close waits for all. Locks: Steering.mu, which guards all tables, then tunnel.mu. Neither is held while anything
-// waits for another node.
+// There is one goroutine per raw socket, UDP placeholder, relay, and end of a file or of a named socket's channel.
+// Three goroutines serve the guests of each owner, one writes to each tunnel, and one expires stale routes. Close
+// waits for all of them. Steering.mu guards all tables and is acquired before tunnel.mu. Neither is held while waiting
+// for another node.
 //
-// Limits: maxRoutes flows of an owner, maxRelays relays, maxQueued bytes in each queue,
-// maxProxies senders of datagrams that can be answered. ICMP is not passed on.
+// The package allows maxRoutes flows per owner, maxRelays relays, maxQueued bytes per queue, and maxProxies datagram
+// senders that can receive replies. ICMP is not forwarded.
 //
-// It must never let two sockets answer for one connection, or send a packet for a socket that is not its guest's.
+// The package must never let two sockets answer for one connection, or send a packet for a socket that is not one of
+// its guests.
 package steer

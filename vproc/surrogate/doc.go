@@ -1,19 +1,18 @@
-// Package surrogate is what a node has of a process that lives elsewhere: the same task, which runs sys.Idle. It has
-// four pages at most and no descriptors but those that may hold locks. It keeps the process's place under its parent,
-// in its group and its session.
+// Package surrogate manages the local representative of a process that runs on another node. A surrogate is the
+// original task, now running sys.Idle. It has at most four pages, and only those descriptors that may hold locks. It
+// preserves the process's parent, process group and session.
 //
-// Its program does nothing. Hold traces it (ptrace(2)), takes the signals that it is sent, and has it make the few
-// calls that only it can make: to stop, to wait for its children, to end. Its parent sees all that as of any child.
-// It has the rights of its user, and so has every call but those of Fork.
+// The surrogate's program does nothing. Hold traces it with ptrace(2), intercepts its signals, and makes it execute
+// the few calls that only it can make: stopping, waiting for its children and exiting. Its parent sees an ordinary
+// child. The surrogate and all injected calls, except those of Fork, run with the user's privileges.
 //
-// When its tracer dies it goes on sleeping, or stays stopped, until the next one holds it; a signal meanwhile does
-// what it does by default.
+// If its tracer dies, the surrogate stays asleep or stopped until the next tracer attaches. In the meantime, signals
+// have their default action.
 //
-// Goroutines: one for each Process, on a thread of its own, until that has ended or is released. Locks: Process.turn,
-// held while an order is carried out; Process.mu, a leaf.
+// Each Process has one goroutine on a dedicated thread until the surrogate exits or is released. Process.turn is held
+// while executing a request. Process.mu is a leaf lock.
 //
-// Limits: x86-64; maxSignals that nobody has taken.
+// Only x86-64 is supported. At most maxSignals unread signals are queued.
 //
-// It must never believe what is in the memory of a surrogate beyond what its user could say, or do anything as root
-// because of it.
+// The package must treat a surrogate's memory as input from its user, and must never act as root based on it.
 package surrogate

@@ -1,20 +1,22 @@
-// Package usage keeps the CPU time that the kernel of this node has not counted: what a process has used on other
-// nodes, and its children. No kernel can be told of it (docs/decisions/0034-cpu-time.md).
+// Package usage tracks CPU time that the local kernel has not counted: the time that a process and its children used
+// on other nodes. The kernel's counters cannot be set (docs/decisions/0034-cpu-time.md).
 //
-// A ledger in /run has an entry for each process whose counters are too low, with what is to be added to them. Set
-// writes that of a process that has moved here, and Deliver that of a surrogate which is about to end. The entry of
-// each ancestor notes the sum for its child, and that counts once the child is gone: so nobody has to watch for ends.
-// Read and Of tell the whole, Answer tells it to a process that asks the gate, and Limit holds it against RLIMIT_CPU.
+// A ledger in /run has an entry with the missing time for each process whose counters are too low. Set writes the
+// entry for a process that migrated to this node, and Deliver for a surrogate that is about to exit. Each ancestor's
+// entry records a total for its child, which takes effect once the child is gone, so nothing needs to watch for exits.
+// Read and Of return the corrected time. Answer returns it to a process through the seccomp supervisor (package gate),
+// and Limit checks it against RLIMIT_CPU.
 //
-// Deliver also corrects what the parent's wait tells, by tracing it for waitTime at most (parent.go).
+// Deliver also corrects the result of the parent's wait call by tracing the parent for at most waitTime (parent.go).
 //
-// Any process of root may use the package. Locks are bytes of a file in the ledger: one for all who write, held for
-// system calls on files in memory, and one for each parent, held while that is traced. Readers take none. Deliver has
-// one goroutine with a thread, and waits for it. Limit looks each limitTime, and only while it has a process to watch.
+// Any root process may use the package. Locks are byte-range locks on a file in the ledger. One lock serialises
+// writers and is held across system calls on in-memory files. One lock per parent is held while tracing that parent.
+// Readers take no locks. Deliver starts one goroutine on a dedicated thread and waits for it. Limit polls every
+// limitTime, but only while it has a process to watch.
 //
-// Limits: the kernel tells others of a process in ticks of 10 ms. An entry has a note for each child that has one, and
-// is removed by a writer, at least sweepTime after the end of its process.
+// The kernel reports another process's CPU time in ticks of 10 ms. An entry has one record per child that has an
+// entry. A writer removes an entry no earlier than sweepTime after its process exits.
 //
-// It must never count time twice, believe an entry that is of an earlier owner of a PID, or let a parent notice that
-// it is traced by more than a delay.
+// The package must never count time twice, trust an entry from a previous owner of a PID, or let tracing affect a
+// parent other than by a delay.
 package usage

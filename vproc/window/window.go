@@ -1,24 +1,21 @@
-// Package window keeps the PIDs of this node in its window: the processes of
-// node n get PIDs from [n<<15, (n+1)<<15), so that a PID tells its home.
+// Package window keeps a node's PIDs within its PID range (window). Node n allocates PIDs from [n<<15, (n+1)<<15), so
+// a PID identifies its home node.
 //
-// The kernel gives out PIDs in rising order and is told where to go on by
-// /proc/sys/kernel/ns_last_pid. A watcher rewinds it to the window's start
-// before the window's end is reached, margin PIDs early: after the kernel's own
-// wrap it would give out low PIDs until the next look. The watcher looks again
-// before half of what is left of the window can be used up by all processors: an
-// idle node is not woken often. PIDs in use are skipped by the kernel. next and
-// pause are the whole decision, and pure.
+// The kernel allocates PIDs in ascending order, continuing from /proc/sys/kernel/ns_last_pid and skipping PIDs in use.
+// A Watcher resets that value to the start of the range when it is within margin PIDs of the end. If the kernel
+// wrapped around by itself, it would allocate low PIDs until the next poll. The Watcher polls again before all CPUs
+// together could use half of the remaining range, so an idle node rarely wakes up. The pure functions next and pause
+// contain all of the decision logic.
 //
-// Watcher has one goroutine, on a thread of its own with real-time priority if
-// the kernel allows it; Stop waits for it. There are no locks.
+// Watcher has one goroutine on a dedicated thread, with real-time priority if the kernel allows it. Stop waits for the
+// goroutine. There are no locks.
 //
-// pid_max becomes 4194304, for this PID namespace from Linux 6.14 on and for the
-// machine before. Below the window's end it would take new processes out of the
-// window, so whoever sets it anew (`sysctl --system` does) finds it set back: the
-// watcher is woken by inotify(7), which tells of writes through the /proc that it
-// sees itself, and looks each time that it looks at the last PID.
+// The package sets pid_max to 4194304. The setting applies to the PID namespace since Linux 6.14, and to the whole
+// machine on older kernels. A value below the end of the range would put new processes outside the range, so the
+// Watcher reverts changes such as those made by `sysctl --system`. It checks pid_max on every poll, and whenever
+// inotify(7) reports a write through the Watcher's own /proc mount.
 //
-// The package must never look at another PID namespace; strays are counted, not
+// The package must never inspect another PID namespace. PIDs allocated outside the range are counted but not
 // corrected.
 package window
 
