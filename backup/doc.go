@@ -1,20 +1,21 @@
-// Package backup takes snapshots of a cluster and reads them: its registry and its file systems by CFS, all as of one
-// point in time. A snapshot is an archive (package pax) with these members, in this order:
+// Package backup creates and reads cluster snapshots: the registry and the CFS file systems at a single point in
+// time. A snapshot is an archive (package pax) with these members, in order:
 //
 //	manifest.json   api.Snapshot
-//	registry.json   the keys but the secret ones, one a line
-//	root/...        the files as users see them, one file system after the other
-//	sha256          the checksum of all bytes before its header
+//	registry.json   all non-secret keys, one per line
+//	root/...        the files as users see them, one file system after another
+//	sha256          the checksum of all bytes before this member's header
 //
-// The node daemon (Source) has the servers of CFS hold their changes, reads the registry meanwhile, and then passes
-// their files on. The command (Save) adds the checksum; it may itself live in CFS, so no server ever waits for it with
-// changes held.
+// The node daemon (Source) asks the CFS servers to block changes, reads the registry while they do, and then
+// forwards their files. The command (Save) appends the checksum. The command may itself run from CFS, so a server
+// never waits for it while changes are blocked.
 //
-// What is restored is a new cluster with a new CA, to which no machine of the old one belongs. Of the keys of ssi it
-// gets only what operators have decided (lasts).
+// A restore creates a new cluster with a new CA and none of the old cluster's members. Of ssi's own keys, only
+// operator settings are restored (key.lasts).
 //
-// Each call of Source has a goroutine that watches the servers and one of pull.Sender, and waits for both. There is no
-// lock. Limits: beginTime, stallTime, maxManifest, maxRegistry.
+// Each call to Source starts a goroutine that monitors the servers and another for pull.Sender, and waits for both.
+// There are no locks. Limits: beginTime, stallTime, maxManifest, maxRegistry.
 //
-// It must never put a secret of the cluster into a snapshot, nor call one good before its checksum is.
+// The package must never put a cluster secret in a snapshot, or report a snapshot as valid before verifying its
+// checksum.
 package backup

@@ -1,11 +1,11 @@
-// Package pax writes, reads and extracts archives in the pax format of POSIX, as GNU tar has extended it: with
-// extended attributes (SCHILY.xattr, which covers ACLs and capabilities) and holes (GNU.sparse, version 0.1).
+// Package pax writes, reads and extracts POSIX pax archives with the GNU tar extensions for extended attributes
+// (SCHILY.xattr, which covers ACLs and capabilities) and sparse files (GNU.sparse, version 0.1).
 //
-// Package archive/tar parses the headers. It cannot write holes and reads them as zeros, so headers are written, and
-// data are read, here. Owners are numbers. There is no atime, no flag of chattr(1) and no socket.
+// Package archive/tar parses the headers. It cannot write holes and reads them as zeros, so this package writes
+// headers and reads file data itself. Owners are numeric. Access times, chattr(1) flags and sockets are not stored.
 //
-// It has no goroutine and no lock. Limits: MaxPath, MaxExtents, and maxRecords bytes of a header. A Target remembers
-// each directory until Finish.
+// There are no goroutines and no locks. Limits: MaxPath, MaxExtents, and maxRecords bytes per header. A Target keeps
+// a record of every directory until Finish.
 //
-// It must never follow a symbolic link, write outside of a Target, or replace a file there.
+// The package must never follow a symbolic link, write outside a Target, or replace a file in a Target.
 package pax

@@ -1,13 +1,13 @@
-// Package pull is how a snapshot travels: in frames, each of which its receiver has asked for by a byte. So nothing
-// waits in the network while the receiver is slow, and a connection that is silent for long is known to be dead.
+// Package pull transfers a snapshot in frames. The receiver requests each frame by sending one byte, so no data
+// queues in the network behind a slow receiver, and a long silence means that the connection is dead.
 //
-// A frame is four bytes of length and a byte of its kind, then data, nothing at the end, or why the sender has given
-// up. These two may come unasked.
+// A frame has a four-byte length, a one-byte kind and a payload: data, nothing (end of stream), or the sender's
+// error. End and error frames may arrive without a request.
 //
-// A Sender has one goroutine, for which End waits; there is no lock. Limits: MaxData, writeTime, frameTime. A Sender
-// waits to be asked until its context ends.
+// A Sender has one goroutine, which End waits for. There are no locks. Limits: MaxData, writeTime, frameTime. A
+// Sender waits for a request until its context is canceled.
 //
-// It must never take the end of a connection for the end of the data.
+// The package must never treat a closed connection as the end of the data.
 package pull
 
 import (
