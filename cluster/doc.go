@@ -1,42 +1,39 @@
-// Package cluster runs this node's part in the cluster: it drives cluster/core
-// with clock, disk (cluster/raftlog) and transport (cluster/ics), publishes what
-// the core decides, and offers the registry to the rest of the daemon.
+// Package cluster runs the cluster protocol on this node. It drives cluster/core with a clock, a disk
+// (cluster/raftlog) and a transport (cluster/ics), publishes the core's decisions, and provides the registry to the
+// rest of the daemon.
 //
 // # Goroutines
 //
-// All are started by Run and have ended when it returns.
+// Run starts these goroutines and waits for them.
 //
-//	loop      owns the Core, the registry's Store and the durable log. Everything
-//	          that wants something of them sends it a closure.
-//	snapshot  one at a time, for the loop: shortens the log.
-//	fence     ends serving and the init work at the times the core gave, also
-//	          while the loop is stuck on a disk.
-//	urgency   has this process go before others while its lease is renewed late.
-//	tenure    one each for what only the leader and only init may do: runs the work
-//	          under a context that the fence ends with the hold, and waits for it.
-//	goUp, found, savePeers   bring this node UP, write a new cluster's secrets into
-//	          the registry, remember the addresses of the others.
-//	inquire   asks the others how this node stands while nobody answers it.
-//	watchRoom tells the core whether the disk has room for the log.
-//	serve     accepts connections (in cluster/ics).
+//	loop       owns the Core, the registry's Store and the durable log; other goroutines send it closures
+//	snapshot   compacts the log for the loop; one at a time
+//	fence      stops serving and leader work at the core's deadlines, even if the loop is blocked on disk I/O
+//	urgency    raises the scheduling priority of this process while its lease renewal is late
+//	tenure     one for the raft leader's work and one for the cluster leader's (Config.InitWork); runs the work
+//	           and waits for it, under a context that the fence cancels when leadership ends
+//	goUp       brings this node UP
+//	found      writes a new cluster's secrets to the registry
+//	savePeers  saves the addresses of the other nodes
+//	inquire    asks the other nodes for this node's state while it cannot obtain a lease
+//	watchRoom  reports to the core whether the disk has space for the log
+//	serve      accepts connections (in cluster/ics)
 //
 // # Lock order
 //
-// fence.mu, tenure.mu, Published.mu. fence.mu is held over Config.OnServing, which
-// therefore may call nothing of the Cluster, and over Transport.SetServing. The
-// loop takes fence.mu too: what the core withdrew must have ended before a message
-// leaves that lets another node take over.
+// The order is fence.mu, tenure.mu, Published.mu. fence.mu is held during Transport.SetServing and Config.OnServing,
+// so OnServing must not call the Cluster. The loop also takes fence.mu: work that the core has revoked must stop
+// before a message is sent that lets another node take over.
 //
 // # Limits
 //
-// maxInbox messages of maxInboxBytes wait for the loop; more are dropped, as the
-// network might. Calls wait for the loop until their context ends. The core bounds
-// open proposals. A hook has hookTimeout, one runs at a time; one that outlives
-// its kill by hookEnd is left to a goroutine that nobody waits for.
+// The loop's queue holds maxInbox messages and maxInboxBytes bytes; further messages are dropped, as if lost by the
+// network. Calls wait for the loop until their context is canceled. The core limits outstanding proposals. Hooks run
+// one at a time, for at most hookTimeout. A hook that still runs hookEnd after being killed is left to a detached
+// goroutine.
 //
-// # Never
+// # Invariants
 //
-// It must never send a message before what it promises is on disk, serve after
-// ServingUntil, go on after a failed write, or start with an empty log where
-// there was one.
+// The package must never send a message before the state that it promises is on disk, serve after ServingUntil,
+// continue after a failed write, or start with an empty log if a log existed before.
 package cluster

@@ -1,3 +1,2 @@
-// Package clusterpb is the schema of what package cluster says over ICS calls.
-// It holds generated code only.
+// Package clusterpb is the protobuf schema for the ICS calls of package cluster. It contains only generated code.
 package clusterpb

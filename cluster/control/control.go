@@ -1,12 +1,11 @@
-// Package control serves the methods of the local socket that concern the
-// cluster and its registry (the types are in internal/api): what `cluster`,
-// `clusternode_*` and `clreg` ask.
+// Package control serves the cluster and registry methods on the local socket, which `cluster`, `clusternode_*` and
+// `clreg` call. Their types are in internal/api.
 //
-// Reading is for everyone, except the keys that hold secrets; changing is for
-// root. Every call ends by api.AnswerTime; streams end with their reader.
+// Any user may read, except for keys that hold secrets; only root may make changes. Every call returns within
+// api.AnswerTime. A stream ends when its reader disconnects.
 //
-// The package has one goroutine of its own, Orders.Run, which carries out
-// shutdowns of this node. It keeps no state: shutdown orders are in the registry.
+// The only goroutine, Orders.Run, executes shutdown requests for this node. The package keeps no state: the requests
+// are stored in the registry.
 package control
 
 import (

@@ -1,46 +1,47 @@
-// Package dlm controls the kernel's distributed lock manager from the membership and the registry.
-// The kernels grant locks among themselves; they have to be told who is in a lockspace, and they pass POSIX locks up.
-// Until the module dlm is loaded, Run only waits for the kernel to say so.
+// Package dlm controls the kernel's distributed lock manager, using the membership and the registry. The kernels
+// grant locks among themselves, but rely on user space for lockspace membership and for POSIX locks. Run is idle
+// until the kernel reports that the dlm module is loaded.
 //
 // # Lockspaces
 //
-// Each has a record in the registry (space), which its members change by compare and swap; nobody leads. A change of
-// the members begins a round: each stops its kernel and says so, and when all have, each starts it with the new list.
-// space.next, which is pure, says what a node does next.
+// Each lockspace has a registry record (space) that its members update by compare-and-swap; there is no coordinator.
+// A membership change starts a round: each member stops the lockspace in its kernel and records that. When all have
+// stopped, each restarts the lockspace with the new member list. The pure function space.next returns a node's next
+// step.
 //
-// # Programs
+// # User programs
 //
-// libdlm, and lvmlockd through it, need nothing but links to their devices. Their lockspaces outlive them, so Leave
-// ends these, after the logical volumes that their locks protect.
+// libdlm, and lvmlockd through it, need only links to their devices. Their lockspaces outlive the programs, so Leave
+// releases the lockspaces, after deactivating the logical volumes that the locks protect.
 //
 // # Fencing
 //
-// A node with a lockspace has a watchdog, which it feeds only within its lease, and resets itself when the lease ends
-// (guard). A member that was declared dead stays in the record, and keeps its locks, for twice the time of its
-// watchdog: a daemon may stand still between its look at the lease and the feeding, but for less than that time.
+// A node with a lockspace feeds a watchdog only while its lease is valid, and resets itself when the lease expires
+// (guard). A member that is declared dead stays in the record and keeps its locks for twice its watchdog timeout,
+// because a daemon may stall, for less than one timeout, between checking the lease and feeding the watchdog.
 //
 // # POSIX locks
 //
-// The locks of a file are one key of the registry; those of who is no member count for nothing. A request that has to
-// wait stays on its node, and is tried again when the registry changes. locks.apply and queue are pure.
+// One registry key holds all locks on a file; locks of non-members are ignored. A blocked request stays on its node
+// and is retried when the registry changes. locks.apply and queue are pure.
 //
-// # A daemon that is started anew
+// # Daemon restart
 //
-// PID 1 keeps the watchdog and the socket of the kernel's events. What the kernel does not tell again is in files in
-// memory: where each lockspace stands (notes), and the requests for locks, which the kernel copies straight into a
-// mapped file. Every step may be done twice but the start of a lockspace: who is in doubt begins another round.
+// PID 1 keeps the watchdog and the kernel event socket open. In-memory files hold what the kernel reports only once:
+// the state of each lockspace (notes), and the lock requests, which the kernel copies directly into a mapped file.
+// Every step is idempotent except starting a lockspace; a node that is unsure whether it did so begins a new round.
 //
 // # Goroutines and locks
 //
-// Run starts five and waits for them: for the watchdog, the kernel's events, the lockspaces, the POSIX locks, and one
-// that wakes the latter. Manager.mu guards the notes and the status, guard.mu the watchdog; both are leaves.
-// Leave has one for each lockspace, which it waits for until its context ends.
+// Run starts five goroutines and waits for them: one each for the watchdog, kernel events, lockspaces and POSIX
+// locks, and one that wakes the POSIX lock goroutine. Leave starts one per lockspace and waits for them until its
+// context is canceled. Manager.mu guards the notes and the status, and guard.mu the watchdog; both are leaf locks.
 //
 // # Limits
 //
-// maxRequests POSIX locks wait on a node, a file has maxLocks; more get ENOLCK. The registry has callTime to answer,
-// and what fails is tried again after at most lastPause.
+// At most maxRequests POSIX lock requests wait on a node, and a file has at most maxLocks locks; further requests
+// fail with ENOLCK. Registry calls time out after callTime. Failed operations are retried within lastPause.
 //
-// It must never start a lockspace without a member that may still write, feed the watchdog without a lease, give up
-// the lock of an active volume, or touch a file system that needs a lockspace.
+// The package must never start a lockspace that excludes a member that may still write, feed the watchdog without a
+// lease, release the lock of an active volume, or access a file system that needs a lockspace.
 package dlm

@@ -1,16 +1,16 @@
-// Package firewall keeps the firewall of the distribution from cutting a node off.
+// Package firewall prevents the distribution's firewall from blocking traffic between nodes.
 //
-// In netfilter a packet must pass every base chain, so a table of its own cannot let one in. The table "ssi" marks
-// what nodes say to each other, and the first rule of each chain of others that filters input or output accepts that
-// mark: a rule that iptables(8) can read, too. Where nothing filters, nothing is added.
+// In netfilter a packet must pass every base chain, so a separate table cannot admit it. Instead, the table "ssi"
+// marks inter-node packets, and a rule that accepts the mark is inserted first in every other chain that filters
+// input or output. iptables(8) can parse that rule. If no chain filters, nothing is added.
 //
-// Run has one more goroutine, which hears of changes, and waits for it. Guard.mu guards what Status tells, and is a
-// leaf.
+// Run starts one goroutine, which receives change notifications, and waits for it. The leaf lock Guard.mu guards the
+// data that Status returns.
 //
-// Limits: nf_tables, which is also behind iptables(8) of Debian; not iptables-legacy, nor a table that its program has
-// locked.
+// Only nf_tables is supported, which includes Debian's iptables(8). iptables-legacy and tables locked by their
+// owning program are not.
 //
-// It must never remove a rule of others, or let anybody reach a service who has not the address of a node.
+// The package must never remove another program's rule, or open a service to an address that is not a node's.
 package firewall
 
 import (

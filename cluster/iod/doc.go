@@ -1,25 +1,27 @@
-// Package iod is the role iod, which does the input and output of programs with other nodes, and the node daemon's
-// side of it (Control). What the role does is in its parts: the packages below ipc and devfs, which node puts
-// together. This one gives them a Host.
+// Package iod implements the iod daemon, which performs inter-node I/O for user programs, and the node daemon's
+// interface to it (Control). The work is done by subsystems (Part): the packages under ipc and devfs, which package
+// node assembles. This package provides them with a Host.
 //
-// The role is a process of its own so that nothing of that passes the node daemon or ends with it. It has a transport
-// of its own (package ics), whose connections go to the cluster's one port and begin with the byte Apart; the daemon
-// there passes the descriptor on. The daemon also passes on the system calls of IPC that the gate has caught
-// (gate.Desk), and tells who the members are. PID 1 keeps all three ways, so either side may be killed.
+// iod is a separate process so that its I/O bypasses the node daemon and survives that daemon's exit. It has its own
+// transport (package ics), whose connections go to the cluster port and begin with the byte Apart; the receiving
+// node daemon hands the descriptor to its iod. The node daemon also forwards the IPC system calls that the seccomp
+// supervisor intercepts to iod's syscall dispatcher (gate.Desk), and reports the membership. PID 1 keeps all three
+// channels open, so either daemon may be killed.
 //
-// A node of an earlier version, or whose PID 1 is, has no such role: its programs' calls stay in its kernel, and
-// Host.Call tells the others so.
+// A node has no iod if it or its PID 1 runs a version without one. Its kernel then handles the calls locally, and
+// Host.Call reports this to other nodes.
 //
 // # Goroutines and locks
 //
-// Run has one for each part, one that follows the daemon, and those of the transport, the desk and the local socket;
-// it waits for them up to endTime. Control has none. Host.mu is a leaf.
+// Run starts a goroutine per subsystem, one that receives updates from the node daemon, and those of the transport,
+// the dispatcher and the local socket. It waits up to endTime for them. Control has no goroutines. Host.mu is a leaf
+// lock.
 //
 // # Limits
 //
-// streamsPerPeer bulk streams and callsPerConn calls with each node; Host.Call gives up when this node has had no
-// cluster for fencedTime.
+// Each peer is limited to streamsPerPeer bulk streams and callsPerConn calls. Host.Call fails once this node has
+// been out of the cluster for fencedTime.
 //
-// The role must never install the gate's filter or execute a program, whose child would have its descriptors
-// meanwhile; nor touch, in a goroutine that they wait for, a file or a page that it serves itself.
+// iod must never install the seccomp filter, or execute a program (the child would briefly hold iod's descriptors).
+// It must never access a file or page that it serves from a goroutine that is needed to serve it.
 package iod

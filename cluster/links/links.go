@@ -1,10 +1,11 @@
-// Package links tells the nodes of a cluster, by its registry, when links of one of them go down or come up.
+// Package links publishes network link up and down events to all nodes through the registry.
 //
-// News writes those of this node, the last maxEvents of them; Log reads those of all. Events wait in a file
-// while the registry takes nothing: the link may be the one over which the nodes talk.
+// The publisher (News) writes this node's last maxEvents events; Log reads the events of all nodes. Events are
+// queued in a file while the registry is unavailable, because the failed link may be the interconnect.
 //
-// No goroutines: Run of News is its owner's. Lock: News.mu, a leaf. What other nodes wrote is bounded and has
-// no control characters; what is not understood is left out. It must never hold up who sees a link change.
+// The package starts no goroutines; the caller runs News.Run. News.mu is a leaf lock. Events read from other nodes
+// are limited in size and contain no control characters; malformed events are skipped. The package must never block
+// the caller that reports a link change.
 package links
 
 import (

@@ -1,16 +1,13 @@
-// Package member is the membership of the cluster as every node knows it: who
-// the nodes are, in which of the eight states each one is, which node holds
-// init, and the numbered history of how it came to be so.
+// Package member holds the cluster membership: the nodes, which of the eight states each is in, the leader (Init in
+// identifiers), and a numbered history of changes.
 //
-// It is a pure, deterministic state machine that package core replicates: the
-// same commands in the same order give the same State, byte for byte, on every
-// node. It has no clock (the leader's wall time comes with the command), no
-// goroutine, no lock and no I/O, and it must never depend on the order of a
-// map.
+// The membership is a pure, deterministic state machine that package core replicates: the same commands in the same
+// order give a byte-identical State on every node. It has no clock (commands carry the leader's wall time),
+// goroutines, locks or I/O, and must never depend on map order.
 //
-// Every change of a node's state and of the init holder is a Transition with a
-// number of its own (id.Epoch), one larger than the one before.
+// Every change of a node's state or of the leader is a Transition. Transitions are numbered consecutively
+// (id.Epoch).
 //
-// Limits: the newest MaxHistory transitions are kept; texts are cut at the
-// lengths in limits.go; node numbers are 1 to id.MaxNode.
+// Limits: the latest MaxHistory transitions are kept; strings are truncated to the lengths in limits.go; node
+// numbers range from 1 to id.MaxNode.
 package member

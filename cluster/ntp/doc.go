@@ -1,55 +1,46 @@
-// Package ntp makes the clock of every node follow the cluster's.
+// Package ntp synchronises the clocks of all nodes.
 //
-// The node that holds init asks the configured servers (none: its own clock is
-// the reference, at stratum 10, as the directive local of chrony) and answers
-// NTP requests; the other nodes ask it. After a failover they ask the new one:
-// nothing is stepped for that, a difference is slewed away.
+// The leader queries the configured servers and answers NTP requests from the other nodes. If no server is
+// configured, its own clock is the reference, at stratum 10, as with chrony's "local" directive. After a failover
+// the nodes query the new leader and slew away any difference; a failover does not step the clock.
 //
-// The core is pure (RFC 5905, reduced to what is needed; now is a monotonic
-// time, chance is not used):
+// The core is a pure subset of RFC 5905. Its now argument is monotonic time, and it uses no randomness.
 //
-//   - burst: the node that holds init is asked 4 times in a round; the answer with
-//     the least delay is the sample. Others are asked once.
-//   - filter: of the last 8 samples of a server the one with the least delay
-//     counts, because queues only ever add to a delay (section 10). Stored samples
-//     are corrected by what the clock was moved since.
-//   - selection: each server says "the true time is within my offset ± my root
-//     distance". The largest group whose intervals share a point is believed if it
-//     is more than half; the others are falsetickers (section 11.2.1). One server is
-//     believed alone; two that contradict each other are both refused. The offset is
-//     the mean of the believed, weighted by 1/distance.
-//   - servo: a Kalman filter of offset and frequency that becomes an alpha-beta
-//     filter. It gives a frequency, and a rest to slew.
+//   - burst: the leader is queried 4 times per round, and the reply with the lowest delay is the sample. Other
+//     servers are queried once.
+//   - filter: of a server's last 8 samples, the one with the lowest delay is used, because queueing only adds delay
+//     (section 10). Stored samples are corrected for later clock adjustments.
+//   - selection: each server defines an interval, its offset ± its root distance. The largest group whose intervals
+//     share a point is accepted if it is a majority; the other servers are falsetickers (section 11.2.1). A single
+//     server is accepted; two that disagree are both rejected. The offset is the mean over the accepted servers,
+//     weighted by 1/distance.
+//   - servo: a Kalman filter over offset and frequency that becomes an alpha-beta filter. It yields a frequency and
+//     a residual offset to slew.
 //
-// The clock is moved by adjtimex(2): the frequency with ADJ_FREQUENCY, the rest
-// with ADJ_OFFSET_SINGLESHOT, 0.5 ms a second. Both stay right when the daemon
-// dies: the kernel ends the slew by itself. It is stepped only
+// The service adjusts the clock with adjtimex(2): the frequency with ADJ_FREQUENCY, and the residual with
+// ADJ_OFFSET_SINGLESHOT at 0.5 ms per second. Both remain correct if the daemon dies, because the kernel ends the
+// slew itself. The clock is stepped in only two cases:
 //
-//   - by the first update after the machine was switched on (Config.Boot), before
-//     the node is UP and anything that minds runs on it, if it is more than 1 ms off;
-//   - later if it is more than stepFrom off in three updates one after the
-//     other. That is logged as a warning, one that a clock went backwards under
-//     programs that run says so: make and databases mind, yet a clock that is
-//     wrong for hours (0.5 s take 17 minutes) is worse for a cluster.
+//   - The offset exceeds 1 ms at the first update after boot (Config.Boot), before the node is UP and runs
+//     time-sensitive programs.
+//   - The offset later exceeds stepFrom in three consecutive updates. A warning is logged, which says so if the
+//     clock went backwards under running programs. That disturbs make and databases, but a clock that stays wrong
+//     for hours is worse for a cluster (slewing 0.5 s takes 17 minutes).
 //
-// A clock that is more than 1000 s off later is left alone and reported, as ntpd
-// does. A leap second is not announced to the kernel: the clock is a second off
-// after it, which is then stepped.
+// After boot, an offset above 1000 s is reported but not corrected, as in ntpd. Leap seconds are not announced to
+// the kernel; the resulting one-second offset is stepped.
 //
-// Where the clock is not ours (another daemon disciplines it, or it belongs to
-// the host: MayDiscipline), the service observes: it measures, reports and serves,
-// and never changes it.
+// If another daemon disciplines the clock, or the clock belongs to the host (MayDiscipline), the service measures,
+// reports and serves the time but never adjusts it.
 //
-// Goroutines: Service.run, which owns the core and the clock; one per question
-// of a round, which run waits for; one per listening socket, which run starts and
-// waits for. Close waits for run. One lock, Service.mu, guards the role and the
-// status that others see; nothing blocks under it.
+// Goroutines: Service.run owns the core and the clock. It starts one goroutine per query in a round and one per
+// listening socket, and waits for them. Close waits for run. The only lock, Service.mu, guards the NTP role and the
+// published status; nothing blocks while it is held.
 //
-// Limits: 8 samples of each server, a second for an answer, 1,024
-// rate-limited clients. The server answers only what is a plain client request
-// of 48 bytes from an allowed address, with 48 bytes: no amplification, no
-// control or private mode, no symmetric mode, no authentication.
+// Limits: 8 samples per server, a one-second reply timeout, 1,024 rate-limited clients. The server answers only
+// plain 48-byte client requests from allowed addresses, with 48 bytes, so it cannot amplify traffic. It supports no
+// control, private or symmetric mode, and no authentication.
 //
-// It must never change a clock without Config.Discipline, block a caller of
-// Status, or believe a server that the majority contradicts.
+// The package must never adjust a clock without Config.Discipline, block a caller of Status, or trust a server that
+// the majority contradicts.
 package ntp

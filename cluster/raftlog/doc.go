@@ -1,65 +1,54 @@
-// Package raftlog keeps the log, the hard state and the snapshots of a voter on
-// disk, for go.etcd.io/raft.
+// Package raftlog stores a voter's log, hard state and snapshots on disk, for go.etcd.io/raft.
 //
 // # Files
 //
-//	DIR/lock          flock of the process that uses the log, with its PID
-//	DIR/new.tmp/      a log that is being made; means nothing
-//	DIR/r-RECOVERY/   the log; if there are two, the higher number counts
-//	  identity        whose log it is; text with a checksum
+//	DIR/lock          locked (flock) by the process that uses the log; contains its PID
+//	DIR/new.tmp/      a log being created; ignored
+//	DIR/r-RECOVERY/   the log; if there are two, the higher number is used
+//	  identity        the log's owner, as text with a checksum
 //	  log-SEQ         segments
-//	  snap-INDEX      snapshots, the last two
-//	  reserve         1 MiB to give away when the disk is full
-//	  *.tmp*          files that are being made; mean nothing
+//	  snap-INDEX      the last two snapshots
+//	  reserve         1 MiB to release when the disk is full
+//	  *.tmp*          files being created; ignored
 //
-// A directory or file gets its name when it is complete and durable: it is made
-// under another name, synced, renamed, and its directory is synced.
+// A file or directory gets its final name only when it is complete and durable: it is created under a temporary
+// name, synced and renamed, and then its parent is synced.
 //
 // # Segments
 //
-// A segment has a fixed size on disk from its first moment. It consists of
-// blocks of 512 bytes, the unit that disks write as a whole. Block 0 is the
-// header; after it come groups, each the records of one Save in one or more
-// blocks. Each block carries a CRC-32C, the number of its group and its place
-// in it, and the CRC-32C over all groups before (the chain). A group is
-// written by one write and one fdatasync, and the next one only after that
-// succeeded; so only the last group can be unfinished, and no block is ever
-// written twice. A segment begins with a group that repeats the hard state and
-// names the snapshots; it ends with a group that says that another segment
-// follows.
+// A segment is preallocated at a fixed size. It consists of 512-byte blocks, the unit that disks write atomically.
+// Block 0 is the header. It is followed by groups, each holding the records of one Save in one or more blocks. Each
+// block carries a CRC-32C, its group number, its position in the group, and a chained CRC-32C over all earlier
+// groups. A group takes one write and one fdatasync, which must succeed before the next group is written. Only the
+// last group can therefore be incomplete, and no block is written twice. A segment's first group repeats the hard
+// state and lists the snapshots; its final group records that another segment follows.
 //
-// So damage and a crash can be told apart. After a crash, a block of the last
-// group is either as it was written or still zero: such a group was never
-// acknowledged and is removed. Everything else (a block that is neither, a
-// group that is not the last, a file that is missing or shorter) is damage, and
-// Open returns a *DamagedError. One thing cannot be told apart: a disk that
-// turns whole blocks at the very end of the log into zeros after it said that
-// they are durable.
+// This layout distinguishes a crash from corruption. After a crash, each block of the last group is either intact or
+// still zero; an incomplete group was never acknowledged and is removed. Anything else (a block that is neither, an
+// incomplete earlier group, a missing or truncated file) is corruption, and Open returns a *DamagedError. One fault
+// is indistinguishable from a crash: a disk that zeroes whole blocks at the very end of the log after reporting them
+// durable.
 //
-// A snapshot counts only if the log names it with its checksum. If the newest
-// one cannot be read and the one before it and the log after that are there,
-// they are used: nothing is lost. Segments are deleted when the older of the
-// two snapshots covers them.
+// A snapshot is valid only if the log lists it with its checksum. If the newest snapshot is unreadable, the previous
+// snapshot and the log after it are used, if present, and nothing is lost. Segments are deleted once the older of
+// the two snapshots covers them.
 //
-// # What Save promises
+// # Durability
 //
-// After Save returned nil, its entries, term and vote survive a power cut. The
-// commit index alone is not worth a write: it is kept in memory and written
-// with the next group. When the disk is full nothing is changed and a later
-// Save may succeed. After any other failure, and always after a failed sync,
-// the log refuses everything until it is opened again: what the disk holds then
-// is not known, and a second sync would say success without truth.
+// Once Save returns nil, its entries, term and vote survive a power failure. A change to the commit index alone is
+// kept in memory and written with the next group. If the disk is full, Save changes nothing and a later call may
+// succeed. After any other failure, and always after a failed sync, all operations fail until the log is reopened:
+// the disk contents are unknown, and a second sync would falsely report success.
 //
 // # Goroutines and locks
 //
-// The package starts no goroutine. Save and TakeSnapshot may be called by
-// different goroutines; lock order is Log.snapMu, Log.mu, storage.mu. TakeSnapshot
-// writes the snapshot without Log.mu, Save does not wait for it.
+// The package starts no goroutines. Save and TakeSnapshot may run concurrently. The lock order is Log.snapMu,
+// Log.mu, storage.mu. TakeSnapshot writes the snapshot without holding Log.mu, so it does not block Save.
 //
 // # Limits
 //
-// MaxSave bytes in one Save, MaxSnapshot bytes in a snapshot. Entries since the
-// last Compact are held in memory too.
+// One Save has at most MaxSave bytes, and a snapshot MaxSnapshot bytes. Entries since the last Compact are also held
+// in memory.
 //
-// The package must never make an empty log where there was one.
+// The package must never create an empty log if a log existed before.
 package raftlog

@@ -1,12 +1,12 @@
-// Package tunnel encrypts what the kernels of the nodes send to each other (NFS, say) by WireGuard. The traffic of ssi
-// itself has TLS.
+// Package tunnel uses WireGuard to encrypt kernel traffic between nodes, such as NFS. ssi's own traffic uses TLS.
 //
-// Run makes the interface Name, tells the other nodes its key by the registry, and has as peers the members that are
-// alive: one that is declared dead or revoked is cut off at once. Each node has an address that follows from its
-// number and the cluster (Addr); whoever sends from it has that node's key. Reach waits for one.
+// Run creates the interface Name, publishes its public key in the registry, and configures the live members as
+// peers. A node that is declared dead or revoked is removed immediately. Each node's address is derived from its
+// number and the cluster (Addr), and only the holder of that node's key can send from it. Reach waits until a node
+// is reachable.
 //
-// Run is the one goroutine; it ends with its context, and leaves the interface to the next daemon, so that connections
-// outlive this one. No locks. Limits: a peer for each node.
+// Run is the only goroutine. It returns when its context is canceled and leaves the interface in place, so
+// connections survive a daemon restart. There are no locks. Limits: one peer per node.
 package tunnel
 
 import (

@@ -1,4 +1,3 @@
-// Package icspb is the protobuf schema of the transport: how a failed call's
-// error crosses between nodes. It is generated from error.proto and must never
-// contain anything else but this comment.
+// Package icspb is the transport's protobuf schema, which encodes the error of a failed call. It must contain only
+// this comment and the code generated from error.proto.
 package icspb
