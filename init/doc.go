@@ -1,78 +1,86 @@
-// Package pid1 is the role init: process 1 of a node (a package named init
-// cannot be imported).
+// Package pid1 implements init, PID 1 of a node. (A Go package named init cannot be imported.) Identifiers call a
+// daemon or subprocess a role.
 //
-// It mounts what every program expects, runs the role boot, which makes the machine ready (package boot), then starts
-// the roles mount, spawn and node, a getty for each console and the Services, and restarts each with back-off, under
-// PIDs that are of no node's window, reaps every process, keeps file descriptors for them across their restarts, and
-// ends the machine in order. On a machine that has another init, or in a PID namespace, it does so without what
-// concerns the machine: there is no role boot and no getty; where it is not process 1 it is a subreaper that touches
-// no mounts, ends by exiting, and takes the roles with it however it ends. Users' programs, which it knows by their
-// cgroup, end before the roles when it is told to end. When it is killed they stay. As a service of systemd it has
-// the files that it keeps kept there, too (outlive): they come back to the next one, and its roles serve the programs
-// again. Without them the next one ends the programs first. A place has one init: who comes second finds the file of
-// the first locked (claim), says so and changes nothing.
+// Init mounts the basic file systems and runs the boot subprocess to prepare the machine (package boot). It then
+// starts the mount, spawn, rexecd and node daemons, a getty per console and the Services, and restarts each with
+// backoff. Their PIDs lie outside every node's PID range. Init also reaps all processes, stores the daemons' file
+// descriptors across restarts, and shuts the machine down.
 //
-// The roles cfs and iod run only where the node role asks for them. Each is started anew when its pulse stops, which
-// may be long before it can be reaped (pulse.go).
+// The cfs and iod daemons run only if the node daemon requests them. Each is restarted when its liveness pipe closes
+// (pulse.go), which may be long before it can be reaped.
 //
-// Where the services of the distribution run, process 1 has one role, world. In its PID namespace there is another
-// role init, which has all the others, and ends them after the services; its exit status says how the machine is to
-// end.
+// Anything that parses input or may hang runs in the boot subprocess. It uses the connection of the file descriptor
+// store (package keeper) to request what only PID 1 can do: execute the init of a new root (switchRoot), feed the
+// hardware watchdog, and shut down. If boot crashes, init retries it, then has it open an emergency shell, and
+// finally continues without it. Boot runs twice more at shutdown: after the user processes exit, to save the time
+// and a random seed, and as the last process, to unmount.
 //
-// An upgrade has two steps. First the roles are started from the new program, and from this one again if they fail
-// (trial.go). Then this process executes it, and leaves it its children, files and links (reexec.go); so it does on
-// keeper.SigReexec.
+// When ssi is the machine's init, it logs to the kernel log and its standard streams are the console. The daemons
+// log there too (boot.RoleLog), and print messages for the operator on the console.
 //
-// Everything that parses or may hang is in the role boot. It asks by the keeper's
-// connection for the little that only process 1 can do: executing the init of
-// a new root (switchRoot), feeding the hardware watchdog, ending the machine. If it crashes
-// it is tried again, then it gives an emergency shell, then the machine goes on
-// without it. At the end it is run twice more: when the users' processes have ended, to
-// save the time and a random seed, and as the last process, to unmount.
+// # Running with another init
 //
-// The end: the users' processes get SIGTERM, later SIGKILL, while all roles serve them;
-// the node role hands its disks over; the role cfs has what they wrote stored;
-// the node role leaves the cluster; time and seed are saved; the other roles end; swap
-// and file systems are let go, what cannot be unmounted is named on the console; the
-// root is remounted read-only; the watchdog is disarmed; reboot(2), or the loaded kernel (kexec). Each has a time
-// limit (shutdown.go).
+// Under another init or in a PID namespace, init does not manage the machine and runs neither boot nor getty. If it
+// is not PID 1, it acts as a subreaper, changes no mounts and shuts down by exiting; the daemons always terminate
+// with it. An orderly shutdown terminates the user processes, identified by their cgroup, before the daemons. If
+// init is killed, the user processes survive. As a systemd service, init copies its stored descriptors to systemd's
+// store (outlive), so the next instance recovers them and its daemons serve those processes again. Without the
+// descriptors, the next instance first terminates the processes. Only one init may use a run directory: a second
+// finds the lock file held (claim), reports that and changes nothing.
 //
-// Signals that ask for it have the meanings of systemd(1): SIGRTMIN+3 halt, +4 power off,
-// +5 reboot, +6 kexec; SIGINT, which is Ctrl-Alt-Del, reboot; SIGPWR power off. Only where
-// halt(8) is that of BusyBox SIGTERM, SIGUSR1 and SIGUSR2 are its reboot, halt and poweroff.
-// A supervisor, from outside of the PID namespace or where this is not process 1, ends it
-// by SIGTERM. No other signal that is sent ends it; faults, which the kernel tells from
-// those (si_code, see sigaction(2)), are panics. The requests of sysvinit's FIFO and the
-// presses of the power button come by the role initctl (boot.RunInitctl), which is one
-// of the Services.
+// If the node runs the distribution's services, PID 1 supervises only the world daemon, which creates the systemd
+// namespace. A second init in that PID namespace runs the other daemons and stops them after the services. Its exit
+// status selects the kind of shutdown.
 //
-// On a machine of its own it logs to the kernel's log, and so do the roles
-// (boot.RoleLog), which show on the console what the operator must see; the standard
-// streams are the console.
+// # Upgrade
+//
+// An upgrade has two steps. First init starts the daemons from the new binary, and reverts to the old binary if they
+// fail (trial.go). Then init executes the new binary, which inherits its children, files and daemon connections
+// (reexec.go). keeper.SigReexec also triggers the second step.
+//
+// # Shutdown
+//
+// Each step has a timeout (shutdown.go):
+//
+//   - User processes receive SIGTERM and later SIGKILL, while all daemons still serve them.
+//   - The node daemon hands over its disks.
+//   - The cfs daemon flushes the data that the processes wrote.
+//   - The node daemon leaves the cluster.
+//   - The time and the random seed are saved, and the other daemons exit.
+//   - Swap is disabled and file systems are unmounted; busy ones are listed on the console.
+//   - The root is remounted read-only and the watchdog is disarmed.
+//   - Init calls reboot(2) or starts the loaded kernel (kexec).
+//
+// Signals follow systemd(1): SIGRTMIN+3 halts, +4 powers off, +5 reboots and +6 runs kexec; SIGINT (Ctrl-Alt-Del)
+// reboots; SIGPWR powers off. SIGTERM, SIGUSR1 and SIGUSR2 mean reboot, halt and poweroff only if halt(8) is
+// BusyBox's. A supervisor stops init with SIGTERM, either from outside the PID namespace or when init is not PID 1.
+// No other signal sent by a process terminates init. Faults, distinguished by si_code (see sigaction(2)), become
+// panics. Requests on the sysvinit FIFO and power button presses arrive through initctl (boot.RunInitctl), one of
+// the Services.
 //
 // # Goroutines and locks
 //
-// It is small so that it cannot fail.
+// Init is kept small because it must not fail.
 //
-//	Run            owns the state (roles, start, watchdog, shutdown), and is the only one that forks and reaps
-//	watchChildren, readSignals   tell it what there is to reap, and what signals ask for; they end with the process
-//	link.read      one for each life of a role: takes its messages; link.close waits
-//	link.report    one for each life of the role node: sends it exits; link.close waits
-//	the pulse      one for each life of cfs and iod: waits for its end; the role's end waits
-//	acceptLinks    maxLogins, where services run: serve who lets a login in; they end with the process
-//	pauseLinks     one, before an execution; it waits
-//	the last sync  writes the file systems at the end, waited for up to syncTime
+//	Run            owns the state (daemons, startup, watchdog, shutdown); the only goroutine that forks and reaps
+//	watchChildren  notifies Run of children to reap; exits with the process
+//	readSignals    passes signal requests to Run; exits with the process
+//	link.read      one per daemon instance; receives its messages; link.close waits for it
+//	link.report    one per node daemon instance; sends it exit reports; link.close waits for it
+//	liveness pipe  one per cfs or iod instance; detects its death; awaited when the daemon exits
+//	acceptLinks    maxLogins goroutines, if services run; serve login helpers; exit with the process
+//	pauseLinks     starts one before a re-exec and waits for it
+//	final sync     syncs the file systems at shutdown; awaited for up to syncTime
 //
-// They share with Run only store and ring, each under a lock of its own, which is held while nothing blocks and the
-// other one is not taken.
+// These goroutines share only store and ring with Run. Each of the two has its own lock, which is never held while
+// blocking or together with the other.
 //
 // # Limits
 //
-// keeper.MaxFiles kept files, of which logins leave keeper.Reserved to the roles, keeper.MaxExits exit reports (older
-// ones are dropped and counted), one pending request of a role, 8 consoles, maxFailures lives of a role boot that
-// crashes.
+// Init stores keeper.MaxFiles files, of which keeper.Reserved are reserved for daemons and unavailable to logins,
+// and keeper.MaxExits exit reports (older reports are dropped and counted). It allows one pending request per
+// daemon, 8 consoles, and maxFailures runs of a crashing boot subprocess.
 //
-// It must never touch a mount of the cluster, read anything from the network,
-// wait for the node role, wait for a terminal, panic (every step recovers, logs and goes
-// on), return from Run on a machine (a kernel panic), or grow.
+// Init must never access a cluster mount, read from the network, wait for the node daemon or a terminal, panic
+// (every step recovers, logs and continues), return from Run as a machine's PID 1 (the kernel would panic), or grow.
 package pid1

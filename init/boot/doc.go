@@ -1,53 +1,47 @@
-// Package boot is what a machine of ssi does between the kernel and the roles, and
-// at its end: the roles boot, getty, login and initctl. PID 1 runs them as processes of their own,
-// since everything here may fail or hang: it reads files, waits for devices, runs
-// fsck(8).
+// Package boot prepares a machine before the daemons start and cleans up at shutdown. It implements the subprocesses
+// boot, getty, login and initctl. PID 1 runs them separately because their work may fail or hang: reading files,
+// waiting for devices, running fsck(8).
 //
-// The role boot (Run) carries out a table of steps, one after the other: initramfs
-// when the machine goes on in another root, system in its root. Each has a
-// time limit, or shows its progress. A step that fails is reported and left, or, if it
-// is fatal, leads to a shell on the console that says why, and is tried again when that
-// ends. Every step may be repeated: what is done already is left alone, so PID 1 starts
-// the role again when it crashed. The console and the file ReportFile in the run
-// directory tell the phases with their times (Report). With ArgSave and ArgEnd it is the
-// end of the machine: the time and a random seed are saved, swap areas and file
-// systems let go; what holds one is named.
+// The boot subprocess (Run) executes a table of steps in order: the table initramfs before a switch to another root,
+// and the table system in the final root. Each step has a timeout or shows its progress. A failed step is reported
+// and skipped. A fatal failure opens a console shell that shows the reason, and the step is retried when the shell
+// exits. All steps are idempotent, so PID 1 restarts boot after a crash. The phases and their times (Report) appear
+// on the console and in ReportFile in the run directory. With ArgSave and ArgEnd, boot performs the shutdown steps:
+// it saves the time and a random seed, disables swap, unmounts file systems and reports what keeps any of them busy.
 //
-// The role getty (RunGetty) becomes agetty(8), which executes the role login (RunLogin)
-// in place of login(1), or asks for Enter and starts a shell of root where nobody has a
-// password. Both start the session in the process space of the cluster (Space), as
-// the leader of a new session that takes the terminal, if the node daemon says at that
-// moment that the node serves; else, or when that takes too long, without.
+// getty (RunGetty) executes agetty(8), which runs ssi's login (RunLogin) in place of login(1). If agetty, login(1)
+// or the root account is missing, getty may instead wait for Enter and start a root shell. If the node daemon
+// reports that the node is serving, both start a new session, which acquires the terminal, in the cluster's process
+// space (Space). Otherwise, or after a timeout, the session starts outside the process space.
 //
-// The role initctl (RunInitctl) reads the FIFO of sysvinit(8), by which the
-// distribution's shutdown(8) and reboot(8) end the machine. It also watches the input
-// devices that have a power key, as logind does: a press ends the machine in order. It
-// reads from them nothing but power keys, and takes them from nobody: a graphical session
-// gets them as well.
+// initctl (RunInitctl) reads the sysvinit(8) FIFO, which the distribution's shutdown(8) and reboot(8) write to. Like
+// logind, it also watches input devices that have a power key, and starts an orderly shutdown when the key is
+// pressed. It reads only power key events and does not grab the devices, so a graphical session receives the events
+// too.
 //
-// Parameters of the kernel command line: ssi.hostname=, ssi.swap=DEVICE,…, ssi.watchdog=SECONDS|off,
-// ssi.power_button=poweroff|reboot|ignore, ssi.console=shell, ssi.emergency; root=, rootfstype=, rootflags=,
-// rootdelay=, ro, rw, init=, quiet, emergency, fsck.mode=auto|force|skip as elsewhere. ParseCommandLine gives the
-// others to their users.
+// The kernel parameters are ssi.hostname=, ssi.swap=DEVICE,…, ssi.watchdog=SECONDS|off,
+// ssi.power_button=poweroff|reboot|ignore, ssi.console=shell and ssi.emergency. root=, rootfstype=, rootflags=,
+// rootdelay=, ro, rw, init=, quiet, emergency and fsck.mode=auto|force|skip have their usual meanings.
+// ParseCommandLine makes the remaining parameters available to other packages.
 //
 // # Goroutines and locks
 //
-//	Space.start     one enters the process space, with a thread that does nothing else; it is waited for up to
-//	                enterTime, and ends with the process
-//	runner.attempt, within   one for the step, waited for unless the kernel does not let the step end
-//	RunInitctl      one for the power buttons, which has one for each of them that is open, and waits for it
+//	Space.start                   one enters the process space on a dedicated thread; awaited for up to enterTime,
+//	                              and exits with the process
+//	runner.attempt, within        one runs the step; awaited unless the step is stuck in the kernel
+//	RunInitctl                    one watches the power buttons, with one more per open button; awaited
 //	serveInitctl, buttons.watch   context.AfterFunc, which only closes a file
 //
-//	runner.mu       held while the report is changed or written; before no other
-//	buttons.mu      held while process 1 is asked to end the machine; before kmsgSink.mu
-//	kmsgSink.mu     held while a line of the log is written
+//	runner.mu     held while the report is updated or written; a leaf lock
+//	buttons.mu    held while PID 1 is asked to shut down; taken before kmsgSink.mu
+//	kmsgSink.mu   held while a log line is written
 //
 // # Limits
 //
-// The constants max…, and those of the steps in the tables.
+// See the max… constants and the timeouts in the step tables.
 //
-// The role boot must never serve anything, or outlive the start. No role may let a login
-// depend on the cluster, credit a random seed twice,
-// mount for writing what fsck(8) refused, or give a shell without a password to
-// others than those at the console of a machine where root has none.
+// The boot subprocess must never serve requests or keep running after startup. No subprocess may make a login depend
+// on the cluster, credit a random seed twice, or mount read-write a file system that fsck(8) rejected. A shell
+// without a password may be offered only on a console, and only with ssi.console=shell or in an in-memory root file
+// system that has no root account.
 package boot

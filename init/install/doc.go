@@ -1,31 +1,25 @@
-// Package install makes the installation of a Debian machine the first node of a
-// cluster, and takes that back: `ssi install` and `ssi uninstall`.
+// Package install implements `ssi install`, which turns a Debian machine into the first node of a cluster, and
+// `ssi uninstall`, which reverts that.
 //
-// It adds and never replaces what boots the machine: /sbin/ssi, links for the
-// commands, man pages, a configuration, the directory of the netboot service, the
-// files of a new cluster, and a boot entry with init=/sbin/ssi beside the others,
-// which stay as they are; so does /sbin/init.
+// Installation adds /sbin/ssi, command links, man pages, a configuration file, the netboot directory, the files of a
+// new cluster, and a boot entry with init=/sbin/ssi. Existing boot entries and /sbin/init are left unchanged.
 //
-// Everything that changes is written into a record (/var/lib/ssi/install.json)
-// before it is done, with a copy of what was there (/var/lib/ssi/install.d). So a
-// run that ends anywhere can be repeated or taken back, and uninstall undoes
-// exactly what was done: what somebody else has changed since (its hash is not
-// ours) is kept and named. Each file is replaced in one step, by rename(2) of a
-// synced neighbour that ends in .ssi-new~.
+// Every change is first recorded in /var/lib/ssi/install.json, with a copy of the original in
+// /var/lib/ssi/install.d. An interrupted run can therefore be repeated or reverted, and uninstall undoes exactly the
+// recorded changes. A file modified since installation (its hash differs) is kept and reported. Each file is
+// replaced atomically, by rename(2) of a synced file in the same directory with the suffix .ssi-new~.
 //
-// Only ssi configures the network of a machine whose init it is. So the
-// configuration that is written has the [[interface]] tables of the network as it
-// is then (Network.tables, pure; ReadNetwork asks the kernel): addresses, DHCP where
-// an address has an end, routes, bonds, VLANs. One that is there is never edited:
-// the lines that it lacks are printed.
+// When ssi is a machine's init, nothing else configures the network. The generated configuration therefore has
+// [[interface]] tables that describe the current network: addresses, DHCP for addresses with a finite lifetime,
+// routes, bonds and VLANs. ReadNetwork queries the kernel, and the pure function Network.tables builds the tables.
+// An existing configuration is never edited; the missing lines are printed instead.
 //
-// A root directory other than / is changed without being run; paths are resolved
-// inside of it (os.Root), so no link in it leads out.
+// A root directory other than / is modified offline. Paths are resolved inside it (os.Root), so symbolic links
+// cannot escape.
 //
-// There are no goroutines and no locks in the program; flock(2) on /var/lib keeps
-// a second run out. Limits: files it reads are at most 64 MiB, the record 4 MiB.
+// There are no goroutines and no mutexes; flock(2) on /var/lib prevents concurrent runs. Limits: 64 MiB per file
+// read, and 4 MiB for the record.
 //
-// It must never touch /sbin/init, another boot entry or the default one (unless
-// asked to), a file of a package, or a link that is not its own; and it removes no
-// state of a cluster unless asked to.
+// The package must never modify /sbin/init, another boot entry, a file owned by a Debian package, or a link that it
+// did not create. It changes the default boot entry or removes cluster state only on request.
 package install

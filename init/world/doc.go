@@ -1,26 +1,27 @@
-// Package world runs the services of the distribution: its own, unmodified systemd as process 1 of a PID namespace,
-// with the machine's devices, network, cgroups and mounts. People live there, too, and the roles that serve them: a
-// process has one number, in ps(1), systemctl(1) and its PID file. ssi stays process 1 of the machine.
+// Package world runs the distribution's services in the systemd namespace ("world" in identifiers and commands).
+// This is a PID namespace whose PID 1 is the distribution's unmodified systemd, and which shares the machine's
+// devices, network, cgroups and mounts. User sessions and the daemons that serve them also run there, so a process
+// has the same PID in ps(1), systemctl(1) and its PID file. ssi remains PID 1 of the machine.
 //
-//	ssi init              process 1 of the machine
-//	└ ssi world           Run: makes the namespace, anew after a crash; service.Guard
-//	  ├ ssi world inside  process 1 there: Inside; then systemd; when that has stopped its services, Ended
-//	  └ ssi init          keeper.WorldPID: has the roles node, mount, spawn, rexecd, getty and initctl
+//	ssi init              PID 1 of the machine
+//	└ ssi world           Run: creates the namespace, and recreates it after a crash; service.Guard
+//	  ├ ssi world inside  PID 1 of the namespace: Inside, then systemd, then Ended once the services have stopped
+//	  └ ssi init          keeper.WorldPID: supervises node, mount, spawn, rexecd, getty and initctl
 //
-// Inside waits until the node serves or has had the time to, and until the root is there. In a root without systemd it
-// stays, and runs the entries of inittab(5). systemd is told that it is in a container: drivers, clock, network and
-// consoles belong to ssi. Package service says which units start here, by a generator, and a unit passes on what
-// systemctl(1) says to where they run (offerOrders). On a machine whose init is systemd, that one is the world
-// (Adopt).
+// Inside waits, with a timeout, for the node to serve. It also waits for the root file system. If the root has no
+// systemd, Inside keeps running and starts the inittab(5) entries. systemd is told that it runs in a container,
+// because ssi manages drivers, clock, network and consoles. A generator in package service selects the units that
+// start on this node, and a relay unit forwards systemctl(1) requests to the node that runs a unit (offerOrders). If
+// systemd is already the machine's init, that instance is used (Adopt).
 //
-// Whoever asks for the end of the machine, systemd stops its services first; then the role init in there ends users
-// and roles, Run the namespace, and process 1 the machine.
+// Every shutdown follows the same order: systemd stops its services, the inner init stops user processes and
+// daemons, Run ends the namespace, and PID 1 shuts down the machine.
 //
-// # Goroutines, limits
+// # Goroutines and limits
 //
-// Run has one whose thread is the parent of both processes, service.Guard and takeOrders; it
-// waits for all. Inside has one that becomes systemd. There are no locks. After maxCrashes short lives in a row, or
-// one in which it took no order, systemd is not started until somebody says so (Resume).
+// Run starts service.Guard, takeOrders and a goroutine whose thread is the parent of both processes, and waits for
+// all three. Inside has one goroutine, which executes systemd. There are no locks. After maxCrashes consecutive
+// short runs, or one run in which it never accepted requests, systemd is not restarted until Resume is called.
 //
-// Process 1 of the world must never end by itself: all would end with it.
+// PID 1 of the namespace must never exit on its own, because that kills every process in the namespace.
 package world
