@@ -1,21 +1,18 @@
-// Package api is the protocol between the commands and the node daemon of
-// their own machine.
+// Package api implements the protocol between commands and the local node daemon.
 //
-// It is the varlink protocol (https://varlink.org): JSON objects that end in a
-// NUL byte over a unix stream socket, one call at a time, with streams ("more")
-// and protocol upgrades. `varlinkctl call /run/ssi/ssi.sock ssi.cluster.Status`
-// works, and `varlinkctl introspect` tells all methods. A call names its method as
-// INTERFACE.METHOD; errors carry the fields of errno.Error.
+// The protocol is varlink (https://varlink.org): NUL-terminated JSON objects over a Unix stream socket, one call at
+// a time, with streams ("more") and protocol upgrades. For example,
+// `varlinkctl call /run/ssi/ssi.sock ssi.cluster.Status` makes a call, and `varlinkctl introspect` lists the
+// methods. Methods are named INTERFACE.METHOD; errors carry the fields of errno.Error.
 //
-// The server answers each connection in a goroutine of its own and Close waits
-// for all of them. Who calls is told by the kernel (SO_PEERCRED), never by the
-// caller; each handler decides who may.
+// The server runs one goroutine per connection, and Close waits for them. The caller's identity comes from the
+// kernel (SO_PEERCRED), never from the caller; each handler checks permissions itself.
 //
-// Limits: MaxMessage bytes a message, MaxConns connections; a call over either
-// is refused, a caller that does not read is dropped after WriteTimeout.
+// Limits: MaxMessage bytes per message and MaxConns connections; a call that exceeds either is refused. A client
+// that stops reading is disconnected after WriteTimeout.
 //
-// The package holds the parameter types of all methods, a file per subsystem,
-// and must never import a subsystem.
+// The package defines the parameter types of all methods, in one file per subsystem. It must never import a
+// subsystem.
 package api
 
 import (

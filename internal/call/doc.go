@@ -1,16 +1,15 @@
-// Package call is the table of the system calls that name processes, and the form
-// in which such a call travels from its caller to the node that executes it.
+// Package call describes the system calls that refer to processes, and encodes such a call for the node that
+// executes it.
 //
-// Table has one row for each: its numbers, which arguments name whom, and what
-// memory goes in and out. From it the gate makes its filter and reads the
-// caller's memory, and the executing node knows what it has got. The rows below
-// ClusterBase are calls that the kernel does not know.
+// Table has one row per system call: its numbers, the arguments that identify its target, and the memory that it
+// reads and writes. The seccomp supervisor (package gate) uses the table to build its filter and read the caller's
+// memory; the executing node uses it to interpret requests. The rows numbered from ClusterBase are cluster calls
+// that the kernel does not implement.
 //
-// A Request is the same for all architectures: structures have the layout of
-// x86-64 (siginfo_t, struct timespec with 64-bit time), numbers are names (Nr).
-// Its encoding is the package's own, bounded, and refuses what no gate sends.
+// A Request is architecture-independent: structures use the x86-64 layout (siginfo_t, struct timespec with 64-bit
+// time), and call numbers are symbolic (Nr). The encoding is custom and bounded, and the decoder rejects anything
+// that a supervisor would not send.
 //
-// The package is pure: no goroutines, no locks, no state. Limits: MaxMemory bytes
-// in and out, MaxGroups groups, MaxRequest and MaxReply bytes encoded. It must
-// never make a system call.
+// The package is pure: it has no goroutines, locks or state, and must never make a system call. Limits: MaxMemory
+// bytes in and out, MaxGroups groups, and MaxRequest and MaxReply encoded bytes.
 package call

@@ -1,26 +1,20 @@
-// Package config reads what the operator of a node decides: /etc/ssi/ssi.toml,
-// the parameters on the kernel command line of a machine that has no such file
-// because it was booted over the network (FromParams), and the file with which a
-// new machine joins.
+// Package config parses a node's configuration: /etc/ssi/ssi.toml, the kernel parameters that replace that file on a
+// network-booted machine (FromParams), and the join file of a new machine.
 //
-// A missing file means the defaults. Anything that is not understood (an
-// unknown key, a value of the wrong kind or out of range) is an error that
-// names file, line, column and what is allowed: a node never starts with a
-// setting that was meant otherwise. docs/ssi.toml describes every key, and a
-// test compares it with the type.
+// A missing file selects the defaults. An unknown key, or a value of the wrong type or out of range, is an error
+// that gives the file, line, column and allowed values, so a node never starts with a misread setting. docs/ssi.toml
+// describes every key, and a test checks it against the Go type.
 //
-// A text is decoded three times, each time by what knows most: into nothing in
-// particular, which finds what is no TOML; that is compared with the type
-// (kinds), which finds unknown keys and wrong values in the right element of an
-// array; then into the type, whose checks know the meanings. A scanner (places)
-// says where the setting of a path stands.
+// Decoding has three passes. The first decodes into generic values to find TOML syntax errors. The second (kinds)
+// compares those values with the Go type to find unknown keys and wrong values, down to the array element. The third
+// decodes into the Go type and runs its semantic checks. A scanner (places) maps a key path to its position in the
+// file.
 //
-// Limits: MaxFile bytes, MaxInterfaces tables, and those beside the settings.
+// Limits: MaxFile bytes, MaxInterfaces tables, and the limits documented with each setting.
 //
-// The package is pure apart from reading the file it is given, has no state and
-// no goroutines. It must never hold a secret beyond the one-time token of a
-// Join, which is not printed by any of its messages, and never ask the machine
-// it runs on: whether an interface exists is found out by internal/netconf.
+// Apart from reading the given file, the package is pure, with no state or goroutines. It must never hold a secret
+// other than the one-time token of a Join, which no message prints. It must never inspect the machine;
+// internal/netconf checks whether an interface exists.
 package config
 
 import (

@@ -1,14 +1,19 @@
-// Package ctxnode is the context node of a process: the node whose devices it has in /dev, wherever it runs.
+// Package ctxnode implements a process's context node: the node whose devices the process sees in /dev, wherever it
+// runs.
 //
-// A process whose context is another node lives in a mount namespace for that node. This is a copy of the view
-// (vproc/procfs) and a peer of it, so each has the later mounts of the other (mount_namespaces(7)); only /dev differs.
-// There, from below: an empty tmpfs whose source is the name of the namespace, which tells it from copies that
-// programs make; a directory of package devfs, whose links lead to the devices of that node; and on its entries this
-// node's own null, pts and so on, and all of its /dev as LocalDir. So nothing but the kernel knows who has which
-// context, and /dev/null waits for nobody.
+// A process with a remote context node runs in a mount namespace for that node. The namespace is a copy and a
+// propagation peer of the users' mount namespace (the view; see vproc/procfs), so later mounts appear in both
+// (mount_namespaces(7)). Only /dev differs. Its layers are, from the bottom:
 //
-// Spaces makes the namespaces, and holds its lock meanwhile. Guests of one node that come within keepTime share one,
-// and it ends with its last process. Goroutines: one during a call, and a timer for each namespace that is kept.
+//   - an empty tmpfs whose source names the namespace, to distinguish it from copies made by programs;
+//   - a devfs directory with links to the context node's devices;
+//   - the local null, pts and similar devices, and the whole local /dev as LocalDir.
 //
-// It must never mount anything in the view.
+// Only the kernel therefore tracks each process's context, and /dev/null never waits for a daemon.
+//
+// Spaces creates the namespaces under its lock. Processes that arrive from one node within keepTime share a
+// namespace, which disappears with its last process. There is one goroutine during a call, and a timer per cached
+// namespace.
+//
+// The package must never mount anything in the users' mount namespace.
 package ctxnode

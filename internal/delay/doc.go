@@ -1,11 +1,8 @@
-// Package delay holds frames back until they are due, for the networks of
-// machines and of the lab.
+// Package delay queues frames until they are due, to simulate latency in VM and lab networks.
 //
-// A Line has no goroutine: Run is called by its user, who waits for it. It has
-// one lock, a leaf, under which nothing blocks; its methods may be called from
-// any goroutine, Run from one.
+// A Line starts no goroutine: its user calls Run and waits for it. A Line has one leaf lock, which is never held
+// while blocking. Its methods are safe for concurrent use, but only one goroutine may call Run.
 //
-// Limits: as many frames and bytes as New is told; what comes over is refused.
-// It must never change a frame or read it, and never send two of the same time in
-// another order than they came.
+// New sets the frame and byte limits; excess frames are refused. A Line must never read or modify a frame, or
+// reorder frames that are due at the same time.
 package delay

@@ -1,8 +1,7 @@
-// Package errno holds the one error that crosses the wire between nodes.
+// Package errno defines the only error type that is sent between nodes.
 //
-// An Error says what was attempted (Op), where (Node), what class of failure
-// it was (Kind) and why (Text). Callers compare kinds with Is or KindOf, never
-// texts. Toward the kernel only Kind.Errno is used.
+// An Error records the operation (Op), the node (Node), the class of failure (Kind) and the cause (Text). Callers
+// compare kinds with Is or KindOf, and never compare text. Only Kind.Errno is passed to the kernel.
 package errno
 
 import (

@@ -1,15 +1,13 @@
-// Package feature examines whether this machine can be a node: for `ssi doctor`.
+// Package feature checks whether this machine can be a node, for `ssi doctor`.
 //
-// Everything is tried, nothing is concluded from a version: a feature that a
-// distribution compiled out or back-ported is seen as it is. What cannot be
-// tried without root is reported as such, not as missing. Probes that need a
-// namespace make it on a thread of their own that ends with the probe; nothing
-// of the machine changes, except for one small file in the state directory that
-// is written, synced and removed.
+// Each feature is probed rather than inferred from a version, so features that a distribution disabled or backported
+// are detected correctly. A probe that lacks root privileges reports that, not a missing feature. A probe that needs
+// a namespace creates it on a dedicated thread that exits afterwards. The only change to the machine is one small
+// file in the state directory, which is written, synced and removed.
 //
-// Probe starts one goroutine for each probe that needs such a thread and waits
-// for it. The package keeps no state and asks nothing of other machines; what
-// the daemon knows of them is passed in. It must never repair what it finds.
+// Probe starts a goroutine for each dedicated thread and waits for it. The package keeps no state and contacts no
+// other machine; the caller passes in the daemon's information about them. The package must never repair the
+// problems that it finds.
 package feature
 
 import (

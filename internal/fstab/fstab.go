@@ -1,7 +1,7 @@
-// Package fstab reads fstab(5), and tells which of its lines are for a node and in which order they are mounted.
+// Package fstab parses fstab(5) and determines which entries apply to a node and in which order to mount them.
 //
-// It is pure: no files, goroutines or locks. Limits: MaxSize and maxMount. It must never refuse a whole file for one
-// line.
+// The package is pure: it uses no files, goroutines or locks. Limits: MaxSize and maxMount. It must never reject a
+// whole file because of one line.
 package fstab
 
 import (

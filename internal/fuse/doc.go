@@ -1,31 +1,32 @@
-// Package fuse is the server's end of a connection to the kernel that makes a file system (FUSE,
-// include/uapi/linux/fuse.h, fuse(4)) or a character device (CUSE). Its servers survive their own death: a new
-// process takes the connection over from a kept descriptor and asks the kernel to send again what was never answered.
-// docs/decisions/0009-fuse-connection.md says why it is no library from outside.
+// Package fuse implements the server side of the kernel protocols for user-space file systems (FUSE; see
+// include/uapi/linux/fuse.h and fuse(4)) and character devices (CUSE). A connection survives a server crash: a new
+// process takes it over from a stored descriptor and asks the kernel to resend unanswered requests.
+// docs/decisions/0009-fuse-connection.md explains why no external library is used.
 //
-// Make and MakeDevice make a connection, and agree on its Terms before anybody can ask for anything. Adopt goes on
-// with one that another process made: it needs the same Terms. So who keeps the descriptor keeps them, too, or never
-// changes what he asks for.
+// Make and MakeDevice create a connection and negotiate its parameters (Terms) before any request can arrive. Adopt
+// takes over a connection from another process and needs the same Terms, so a server must either store them with the
+// descriptor or never change what it requests.
 //
-// Serve calls a handler for each Request. What came with it is in the structure of its operation (Request.IO and so
-// on), in Name and in Input; ops.go lists which operation has what. Requests that no kernel sends are answered with
-// EIO. What a handler does not know it answers with ENOSYS: for most operations the kernel does not ask again, and
-// does without. Of the answers to a request the first counts.
+// Serve calls a handler for each Request. The arguments are in the operation's structure (such as Request.IO), in
+// Name and in Input; ops.go lists them per operation. Malformed requests fail with EIO. A handler answers
+// unsupported operations with ENOSYS, after which the kernel stops sending most of them. Only the first reply to a
+// request takes effect.
 //
-// Input lies in the buffer that it was read into, until the answer; what Data answers is not copied either, if it is
-// long.
+// Input points into the read buffer and is valid until the reply. Data does not copy large replies.
 //
-// Goroutines: Serve reads in as many as it is told and calls the handler in them; it returns when the file system or
-// device is gone, and waits for all of them. A handler that would wait must go on in a goroutine of its own, which it
-// waits for itself. ServeInline does that for its handlers, which only say that they will wait.
+// Goroutines: Serve reads requests and calls the handler in the given number of goroutines. When the file system or
+// device is gone, it waits for them and returns. A handler that would block must continue in its own goroutine,
+// which the server must wait for. ServeInline does this for its handlers, which only call Request.Detach before
+// blocking.
 //
-// Locks: Conn.mu guards the free buffers, interrupts.mu who can be interrupted; both are leaves.
+// Locks: Conn.mu guards the free buffers, and interrupts.mu the interruptible requests; both are leaf locks.
 //
-// Limits: Terms.MaxWrite bytes of a Write; readers + held buffers (see Serve) of that and headRoom; Terms.Background
-// requests that nobody waits for.
+// Limits: Terms.MaxWrite bytes per Write; readers + held buffers (see Serve), each of that size plus headRoom;
+// Terms.Background background requests.
 //
-// A server that is killed while one of its threads waits for its own mount does not end before another one serves.
-// A server must never fork while it serves, and never notify the kernel of a name (InvalidateEntry, Expire, Deleted)
-// in a goroutine that a request about the same directory waits for: the kernel holds the lock of the directory
-// meanwhile. ExpireAll needs no lock. A Write with WriteCache must never wait for Invalidate of its file.
+// A server that is killed while one of its threads waits on its own mount cannot exit until another server takes
+// over. A server must never fork while serving. It must never send an entry notification (InvalidateEntry, Expire,
+// Deleted) from a goroutine that a request on the same directory waits for, because the kernel holds the directory
+// lock during the request. ExpireAll needs no lock. A Write with WriteCache must never wait for an Invalidate of its
+// file.
 package fuse

@@ -1,17 +1,18 @@
-// Package futex finds and wakes those who wait for a word of memory that another node has changed.
+// Package futex finds and wakes threads that wait on a futex word that another node has changed.
 //
-// FUTEX_WAKE reaches the waiters of its own kernel only. But a program wakes those of a word because it has changed
-// that, and before another node can, this one has dropped the page. So after a drop the waiters are looked up
-// (watcher.go), and the owner of the memory gets the right to read their words. If a word is not what they wait on,
-// they are woken. If it is, they sleep on, and that right makes sure that this node hears of the next write.
+// FUTEX_WAKE reaches only waiters on the same kernel. However, a program changes the word before it wakes the
+// waiters, and this node must drop the page before another node can write to it. After each drop, a Watcher
+// therefore finds the waiters (watcher.go), and the owner of the memory obtains read access to their words. A waiter
+// is woken if its word no longer has the expected value. Otherwise it keeps sleeping, and the read access ensures
+// that this node is notified of the next write.
 //
-// To wake them at each drop would not do: FUTEX_WAIT takes its page to write, so the waiters of two nodes would wake
-// each other for ever.
+// Waking all waiters at every drop would livelock: FUTEX_WAIT faults its page in for writing, so waiters on two
+// nodes would wake each other forever.
 //
-// There are no goroutines but the caller's, and no locks.
+// The package starts no goroutines and has no locks.
 //
-// Looking takes no more than one part in lookShare of a processor, and so does the census of who has the files mapped.
-// Waiters with priority inheritance are not found, nor those of futex_waitv(2) whose array is in a watched file.
+// Scanning for waiters uses at most 1/lookShare of a CPU, as does scanning for processes that map the files. The
+// scan misses priority-inheritance waiters, and futex_waitv(2) waiters whose array is in a watched file.
 //
-// A Watcher must never touch the memory: that may wait for its caller.
+// A Watcher must never access the memory itself, because the access may wait for the Watcher's caller.
 package futex

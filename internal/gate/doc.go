@@ -1,60 +1,57 @@
-// Package gate catches the system calls that concern processes of other nodes.
+// Package gate implements the seccomp supervisor (Gate), which intercepts system calls that refer to processes on
+// other nodes.
 //
-// Filter makes a seccomp program from the table of internal/call; the role spawn
-// installs it (Install), so that every process of a user has it. Calls that stay
-// local never leave the kernel. The others arrive at a listener, which PID 1 keeps,
-// so that they wait while no daemon runs; Gate receives and answers them.
+// Filter builds a seccomp program from the table in internal/call. The spawn daemon installs it (Install), so every
+// user process inherits it. Local calls never leave the kernel. The other calls arrive at a seccomp listener, where
+// Gate receives and answers them. PID 1 keeps the listener open, so calls block while no daemon is running.
 //
-// A caught call takes this way. Quick may decide at once, without a look at the caller's memory: so it is with the
-// calls that are caught only because a PID of this node may be held by something that stands for a process elsewhere.
-// Otherwise the gate finds out who calls, from proc(5), reads the memory that the call reads, asks the Handler,
-// writes what the call writes, and answers. A caller in a PID namespace below ours means other processes by its
-// numbers: its kernel goes on with the call, as with pidfd_send_signal(2) for a pidfd; and so with a caller that is
-// confined by what only its own kernel knows (confined.go). The errors of the gate itself are EFAULT for memory that
-// is not the caller's to read or write, EAGAIN above the limit of a user, ETIMEDOUT after callTime (it may have been
-// done).
+// Quick may decide an intercepted call immediately, without reading the caller's memory. This fast path serves calls
+// that are intercepted only because a local PID might represent a remote process. Otherwise the supervisor
+// identifies the caller from proc(5), reads the call's input memory, invokes the Handler, writes the output memory
+// and replies. The call is left to the kernel if the caller is in a nested PID namespace, where PIDs mean other
+// processes, if the call is pidfd_send_signal(2) on a real pidfd, or if the caller is under restrictions that only
+// its own kernel knows (confined.go). The supervisor's own errors are EFAULT for memory that the caller cannot
+// access, EAGAIN above the per-user limit, and ETIMEDOUT after callTime (the call may have taken effect).
 //
-// getrusage(2) and times(2) are caught for the few processes whose CPU time the kernel does not know; Quick lets all
-// others go on.
+// getrusage(2) and times(2) are intercepted for the few processes whose CPU time the kernel does not know; Quick
+// lets all other callers continue.
 //
-// statfs(2) and fstatfs(2) are caught to report /proc as a procfs and /dev/shm as a tmpfs (statfs.go). What
-// stands for a process elsewhere has a high descriptor, so that signals by other ones stay in the kernel
-// (directory.go).
+// statfs(2) and fstatfs(2) are intercepted to report /proc as a procfs and /dev/shm as a tmpfs (statfs.go).
+// Descriptors that represent remote processes get high numbers, so that signals sent through other descriptors stay
+// in the kernel (directory.go).
 //
-// The calls of IPC are passed on, unread, to the Desk of another process (pass.go), which answers them itself. They
-// may wait there as long as they would in the kernel, and end by a signal as they would there (alarms.go).
+// IPC calls are forwarded unread to a syscall dispatcher (Desk) in another process, which answers them (pass.go).
+// They block there, and are interrupted by signals, as they would be in the kernel (alarms.go).
 //
-// Calls are received straight into the journal, a mapped file: the kernel either
-// writes a call there or still has it (sys.ReceiveNotification), so a daemon that is
-// killed loses none. The next one finds what was received and not answered, asks
-// the kernel which of it still waits, and handles it again under the same Origin,
-// by which the executing node knows what it did already. Close leaves its calls in
-// the same way. Callers whose calls were in a journal that is damaged, or of another
-// version of its format, wait until they are killed.
+// Calls are received directly into the journal, a mapped file. The kernel either writes a call there or keeps it
+// queued (sys.ReceiveNotification), so killing the daemon loses no call. The next daemon finds the unanswered calls,
+// asks the kernel which are still pending, and repeats them with the same Origin, by which the executing node
+// detects duplicates. Close leaves its calls in the journal too. If the journal is corrupt or has another format
+// version, its callers block until they are killed.
 //
-// To wake a goroutine takes longer than most calls, so the receiver does the work itself. When it takes long, another
-// one goes on receiving (internal/relief); and when several threads call in turn, workers do the work.
+// Waking a goroutine takes longer than most calls, so the receiver handles calls itself. During a slow call another
+// goroutine takes over receiving (internal/relief). When calls from several threads alternate, workers handle them.
 //
 // # Goroutines and locks
 //
-//	listener   one waits for its end, one receives and has a thread while it waits
-//	call       one worker, if the receiver gives it away; up to keptWorkers of a listener stay for further calls
+//	per listener   one waits for it to close; one receives, and occupies a thread while it waits
+//	per call       one worker, if the receiver hands the call off; up to keptWorkers per listener are reused
 //
-// Close waits for all, up to closeTime: one that reads the memory of a program which serves its own page faults
-// (userfaultfd(2), FUSE) can hang, with a thread, as long as that program lives.
+// Close waits up to closeTime for these goroutines. One that reads the memory of a program that handles its own page
+// faults (userfaultfd(2), FUSE) can hang, occupying a thread, until that program exits.
 //
 //	caught.mu             held while the call is answered
-//	Gate.mu, journal.mu   leaves
+//	Gate.mu, journal.mu   leaf locks
 //
 // # Limits
 //
-// slots calls are handled at a time, of which a receiver that waits has one, and userCalls of one real user other
-// than root; more wait in the kernel. maxLooks calls about a path are in no user's count. A call of whose caller
-// nothing is left keeps its place until the Handler returns. Each call has up to three descriptors for a moment, and
-// a listener keeps up to three for each of keptCallers, so the daemon needs room for 4*slots.
+// The constant slots limits concurrent calls, and a waiting receiver occupies one slot; further calls wait in the
+// kernel. Each real user other than root is limited to userCalls. Up to maxLooks calls on a path are not charged to
+// any user. A call whose caller has exited keeps its slot until the Handler returns. Each call briefly uses up to
+// three descriptors, and a listener caches up to three for each of keptCallers callers, so the daemon needs room for
+// 4*slots descriptors.
 //
-// It must never run in a process that has the filter (the Go runtime signals itself,
-// and would wait for itself), or in another PID namespace than its /proc; believe a
-// pointer or a descriptor of a caller before asking whether the call still waits; or
-// take a PID from a process of another PID namespace for one of the cluster.
+// The supervisor must never run in a process that has the filter (the Go runtime signals itself and would deadlock),
+// or in a different PID namespace from its /proc. It must never trust a caller's pointer or descriptor before
+// checking that the call is still pending, or treat a PID from another PID namespace as a cluster PID.
 package gate

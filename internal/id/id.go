@@ -1,8 +1,7 @@
-// Package id holds the identifiers that every layer of ssi shares.
+// Package id defines the identifiers shared by all layers of ssi.
 //
-// They are distinct types so that a node number can never be passed where a
-// process ID or an epoch is meant. The package imports nothing of ssi and
-// keeps no state.
+// They are distinct types so that a node number cannot be passed where a process ID or an epoch is expected. The
+// package imports no other ssi package and keeps no state.
 package id
 
 import (

@@ -1,6 +1,6 @@
-// Package interrupt lets a context end what waits at a file or connection, which knows
-// deadlines only. It has one goroutine while a context ends, for which release waits, and
-// no lock. It must never leave a deadline behind that strikes a later wait.
+// Package interrupt lets a context cancel blocked I/O on a file or connection that supports only deadlines. One
+// goroutine runs during cancellation, and release waits for it. There are no locks. The package must never leave a
+// deadline set that would affect later I/O.
 package interrupt
 
 import (

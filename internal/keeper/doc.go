@@ -1,23 +1,21 @@
-// Package keeper is the connection between PID 1 and the other roles: the
-// messages, and the roles' side of it.
+// Package keeper defines the protocol between PID 1 and the daemons ("roles" in identifiers), including the file
+// descriptor store, and implements the daemons' side.
 //
-// PID 1 keeps file descriptors under names, so that listening sockets outlive
-// a crash of the node role, and the gate's listeners that of spawn, too. Where systemd started ssi as a service
-// they outlive PID 1 itself: their names may have no colon. To the
-// node role alone it reports every process it reaped, and that another role left
-// a file; and it ends the machine in order when the node role or the role boot
-// asks. The connection is one end of a socketpair
-// (SOCK_SEQPACKET) that PID 1 makes anew for each start of a role and
-// passes as the descriptor that FDEnv names, so a message can never come from a
-// stranger, and the end of either side is seen by the other. Where services run, root has one by Dial, too: what
-// lets logins in is started by these. In a world, "PID 1" is its role init (WorldPID).
+// PID 1 stores file descriptors by name, so that listening sockets survive a crash of the node daemon, and seccomp
+// listeners also survive a crash of spawn. If ssi runs as a systemd service, the descriptors survive PID 1 itself;
+// names must therefore not contain a colon. PID 1 notifies only the node daemon of each reaped process and of files
+// stored by other daemons. It shuts the machine down when the node daemon or the boot subprocess asks.
 //
-// Client has one goroutine, which reads; Close waits for it. Lock: Client.mu,
-// held during one request and its answer (at most requestTime).
+// Each time it starts a daemon, PID 1 creates a SOCK_SEQPACKET socket pair and passes one end as the descriptor
+// named by FDEnv. No other process can inject messages, and each side detects the other's exit. If the
+// distribution's services run, root can also connect with Dial, because those services start the login helpers. In
+// the systemd namespace, "PID 1" means ssi's inner init (WorldPID).
 //
-// Limits: MaxFiles kept files, names of MaxName bytes, one request at a time.
-// PID 1 holds reports of the last MaxExits ended processes for a node role that
-// is away; it must never wait for this side.
+// Client has one reader goroutine, which Close waits for. Client.mu is held for one request and its reply (at most
+// requestTime).
+//
+// Limits: MaxFiles stored files, MaxName bytes per name, one request at a time. While the node daemon is down, PID 1
+// buffers the last MaxExits exit reports. PID 1 must never wait for a client.
 package keeper
 
 import (

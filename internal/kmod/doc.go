@@ -1,28 +1,21 @@
-// Package kmod finds and loads kernel modules, and finds disks, on a machine
-// without udev and modprobe.
+// Package kmod finds and loads kernel modules, and finds disks, on a machine without udev and modprobe.
 //
-// An Index knows the modules of one kernel (a directory /lib/modules/VERSION):
-// from the text files that depmod writes, or, where they are missing, from the
-// section .modinfo of every module. It resolves a name or an alias to modules
-// in load order, and writes the same text files for a subset. Rules are what
-// modprobe.d and the kernel's command line say about modules. A Loader gives
-// modules to the kernel; Coldplug loads those of the devices that are there, all or
-// the Urgent ones, Hotplug those of devices that appear, and of all once there is
-// time. Disks probes block devices for the labels and UUIDs of their file systems,
-// waits for one of them, and keeps the links in /dev/disk.
+// An Index describes the modules of one kernel (/lib/modules/VERSION). It is read from depmod's text files or, if
+// they are missing, from each module's .modinfo section. It resolves a name or alias to modules in load order, and
+// can write the same text files for a subset. Rules holds the module settings from modprobe.d and the kernel command
+// line. A Loader loads modules into the kernel. Coldplug loads the modules for devices already present, either all
+// or only the Urgent ones. Hotplug loads the modules for new devices, and later for all devices. Disks probes block
+// devices for file system labels and UUIDs, waits for a given device, and maintains the links in /dev/disk.
 //
-// Index, Rules, ParseEvent, ProbeFS and Links' plan are pure: bytes in,
-// decisions out. Lock: Loader.mu, held during one load. Goroutines: Scan has
-// one for each processor and waits for them; Hotplug.Run has two, for the
-// socket and for inotify. Index and Rules do not change and may be shared.
+// Index, Rules, ParseEvent, ProbeFS and the planning step of Links are pure. Index and Rules are immutable and may
+// be shared. Loader.mu is held during one load. Scan starts one goroutine per CPU and waits for them; Hotplug.Run
+// starts two, for the socket and for inotify.
 //
-// Limits: MaxFile bytes for an index file, MaxModule for a module, MaxModules
-// modules, maxEvent bytes for an event, maxQueue waiting events (one more and
-// everything is looked at again). Reading a disk that does not answer takes as
-// long as the kernel tries.
+// Limits: MaxFile bytes per index file, MaxModule bytes per module, MaxModules modules, maxEvent bytes per event,
+// and maxQueue queued events (overflow triggers a full rescan). Reading an unresponsive disk blocks until the kernel
+// gives up.
 //
-// Formats: depmod(8), modules.dep(5), modprobe.d(5), kernel files
-// scripts/mod/modpost.c, lib/kobject_uevent.c and the super blocks' headers. A
-// broken file or device is reported and nothing else: the package must never
-// panic, end a boot, run a command that modprobe.d asks for, or write to a disk.
+// The formats are defined by depmod(8), modules.dep(5), modprobe.d(5), and the kernel's scripts/mod/modpost.c,
+// lib/kobject_uevent.c and superblock headers. A broken file or device is only reported. The package must never
+// panic, abort a boot, run a command from modprobe.d, or write to a disk.
 package kmod

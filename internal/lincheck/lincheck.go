@@ -1,20 +1,15 @@
-// Package lincheck records what concurrent clients did to a few registers with
-// revisions and decides whether it was linearizable: whether every operation can
-// have happened at one moment between its call and its return. It is used by
-// tests only.
+// Package lincheck records concurrent operations on a few registers and checks that the history is linearizable:
+// that each operation could have taken effect at one instant between its call and its return. Only tests use it.
 //
-// A register is what the registry has under one key: absent, or a value with
-// the revision that wrote it. Revisions of a register only grow. The outcome of
-// a write may stay unknown: then it may have happened at any moment after its
-// call, or not at all. Operations that certainly did not happen are forgotten.
+// A register models one registry key: it is absent, or holds a value and the revision that wrote it. A register's
+// revision only increases. A write with an unknown outcome may have taken effect at any time after its call, or
+// never. Operations known to have had no effect are discarded.
 //
 // Use a different value for each write: equal values hide errors.
 //
-// A Recorder may be used by any number of goroutines; Recorder.mu is the only
-// lock. No goroutine is started, except by the checker for the time of Check.
-// A history of more than MaxOps operations is refused by Begin with a panic: the
-// time to check grows exponentially with the operations that are open at once,
-// unknown ones included.
+// A Recorder is safe for concurrent use; Recorder.mu is the only lock. Goroutines run only during Check. Begin
+// panics if the history exceeds MaxOps operations, because checking time grows exponentially with the number of
+// concurrent operations, including those with unknown outcomes.
 package lincheck
 
 import (

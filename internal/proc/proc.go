@@ -1,10 +1,10 @@
-// Package proc describes a process that is to be created, and how one ended, and reads what
-// proc(5) tells of those that run.
+// Package proc describes a process to be created and how a process exited, and reads information about running
+// processes from proc(5).
 //
-// A Spec travels from the node where a command was typed to the spawn role of
-// the node where it runs; each of them reads it with Decode, which trusts no
-// byte. The package has no state and no goroutines. It must never decide what a
-// process may: who fills a Spec in says where each value comes from.
+// A Spec is sent from the node where a command was entered to the spawn daemon of the node that runs it. Each
+// recipient parses it with Decode, which treats its input as untrusted. The package has no state and no goroutines.
+// It must never decide a process's permissions: the code that fills in a Spec is responsible for the source of each
+// value.
 //
 // Limits: an encoded Spec has at most MaxSpec bytes.
 package proc

@@ -1,9 +1,7 @@
-// Package pty opens pseudoterminals and changes the modes of terminals; see
-// pty(7) and termios(3).
+// Package pty opens pseudoterminals and changes terminal modes; see pty(7) and termios(3).
 //
-// It has no state and no goroutines. Who puts a terminal into raw mode restores
-// it. The package must never make a terminal the controlling one of this
-// process.
+// It has no state and no goroutines. A caller that puts a terminal into raw mode must restore it. The package must
+// never make a terminal the controlling terminal of this process.
 package pty
 
 import (

@@ -1,7 +1,8 @@
-// Package rate bounds how often something is done: so many at once, and one more after each period, in all or
-// for each of many; and of how much there is at a time. Who asks may be an attacker, so nothing here grows without
-// a limit, or waits. It has no clock and no goroutine. Buckets have no lock: the caller gives the time, and keeps
-// its calls apart. The lock of Places is a leaf.
+// Package rate provides rate and concurrency limits. A token bucket allows a burst and then one operation per
+// period, either overall (Bucket) or per key (Each). Places limits concurrent use, overall and per key.
+//
+// Requests may come from an attacker, so nothing blocks or grows without bound. The package has no clock and no
+// goroutines. Buckets have no lock: the caller supplies the time and serialises its calls. Places has a leaf lock.
 package rate
 
 import "time"

@@ -1,8 +1,8 @@
-// Package relief is for a goroutine that takes pieces of work in turn and does each itself, since to wake another one
-// takes longer than most pieces do. When one takes long, another goroutine goes on taking.
+// Package relief supports a goroutine that receives tasks and runs them inline, because waking another goroutine
+// takes longer than most tasks. If a task is slow, another goroutine takes over receiving.
 //
-// It is looked by a timer, which rests when there is no work; there is no goroutine. Limits: the pieces after a long
-// one wait for twice lookTime at most. It must never have two goroutines take at a time.
+// A timer polls for slow tasks and stops when there is no work; there is no monitoring goroutine. A slow task delays
+// later tasks by at most twice lookTime. The package must never let two goroutines receive at once.
 package relief
 
 import (

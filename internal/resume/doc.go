@@ -1,30 +1,24 @@
-// Package resume carries frames between two programs in a way that outlives the
-// connections they travel on: after a cut both sides go on over another one, and no
-// frame is lost, doubled or out of order.
+// Package resume carries a stream of frames between two programs across connection failures. Both sides continue on
+// a new connection, and no frame is lost, duplicated or reordered.
 //
 // # Frames
 //
-// A frame is a kind (1 byte), the length of its data (3 bytes, big endian) and the data,
-// at most MaxData bytes. One whose kind has the bit Loose belongs to the connection and
-// not to the stream: whoever passes frames on may add some, and they are not sent again.
-// All others are numbered, by the bytes before them in the stream; no number travels
-// with them.
+// A frame consists of a kind (1 byte), a length (3 bytes, big-endian) and at most MaxData bytes of data. A frame
+// whose kind has the Loose bit belongs to the connection rather than the stream: a relay may insert such frames, and
+// they are not retransmitted. All other frames are numbered implicitly by their byte offset in the stream.
 //
-// # After a cut
+// # Reconnection
 //
-// Each side keeps what it sent until the other one has confirmed it, at most Window
-// bytes; then Write waits. A new connection begins with a conversation that is the users'
-// own: who the two are, and how much each has received (Stream.Received). With that,
-// Stream.Attach sends what is missing and goes on.
+// Each side buffers sent data until the peer acknowledges it. Write blocks when Window bytes are unacknowledged. A
+// new connection begins with a handshake, defined by the caller, in which both sides identify themselves and report
+// how much they have received (Stream.Received). Stream.Attach then retransmits the missing data and resumes.
 //
 // # Goroutines and locks
 //
-// A Stream is written by any number of goroutines and read by one. It starts one of its
-// own now and then, for a confirmation, since a reader must never wait for a writer;
-// Close waits for it. Stream.wmu is held while a frame is written and comes before
-// Stream.mu, which is never held over I/O.
+// Any number of goroutines may write to a Stream, and one may read. A Stream occasionally starts a goroutine to send
+// an acknowledgement, because a reader must never wait for a writer; Close waits for that goroutine. Stream.wmu is
+// held while a frame is written. It is taken before Stream.mu, which is never held during I/O.
 //
-// It must never confirm a frame that its reader has not got, nor decide that the other
-// side is dead: a stream without a connection waits until somebody attaches one, or
-// closes it.
+// A Stream must never acknowledge a frame that its reader has not received, or declare the peer dead: without a
+// connection it waits until the caller attaches one or closes the Stream.
 package resume

@@ -1,6 +1,6 @@
-// Package retry waits between attempts at what may fail for a while. The pauses double up to a limit, so
-// that nobody is asked too often, and chance makes each up to a half shorter, so that many nodes that lost
-// the same thing do not come back together. Every wait ends with its context. The package has no goroutines.
+// Package retry implements exponential backoff with jitter. The delay doubles up to a limit, to avoid overloading
+// the peer. Each delay is randomly shortened by up to half, so that nodes affected by the same failure do not retry
+// together. Every wait ends when its context is canceled. The package has no goroutines.
 package retry
 
 import (

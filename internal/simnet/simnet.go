@@ -1,15 +1,12 @@
-// Package simnet is a seeded discrete-event simulation of a network and of
-// clocks, for tests of protocol cores.
+// Package simnet is a seeded discrete-event simulation of a network and clocks, for testing protocol state machines.
 //
-// One Sim is one run: its time advances only from event to event, all chance
-// comes from its seed, and events due at the same time happen in the order they
-// were made; so a run with the same seed and the same code is the same run. It
-// is used by one goroutine and must never be used outside of tests.
+// A Sim represents one run. Time advances only from event to event, all randomness comes from the seed, and
+// simultaneous events run in creation order, so the same seed and code reproduce the same run. A Sim is used by one
+// goroutine and must never be used outside tests.
 //
-// Messages are functions that are called when they arrive. A link may lose,
-// delay, duplicate and (by differing delays) reorder them, and may be cut in one
-// direction; a message is lost if its link is cut when it is sent or when it
-// would arrive.
+// A message is a function that is called on arrival. A link can drop, delay, duplicate and (through varying delays)
+// reorder messages, and can be cut in one direction. A message is lost if its link is cut at the time of sending or
+// arrival.
 package simnet
 
 import (

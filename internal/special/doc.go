@@ -1,16 +1,17 @@
-// Package special is what the roles cfs and iod say to each other about the sockets and fifos of CFS.
+// Package special defines the protocol between the cfs and iod daemons for sockets and FIFOs on CFS.
 //
-// The kernel serves both by itself, and tells FUSE neither of connect(2) nor of open(2). But it checks the permission
-// first, and for that asks for attributes that it was not let keep. Before the role cfs answers, it looks at what the
-// thread is doing (Use, call.go) and tells the role iod (Hook), which makes ready what the kernel will look for, or
-// says with which errno the call fails.
+// The kernel implements both file types itself and reports neither connect(2) nor open(2) to FUSE. However, it first
+// checks permissions, and for that requests attributes that it was not allowed to cache. Before replying, cfs
+// inspects the thread's system call (Use, call.go) and notifies iod (Hook). iod either prepares the object that the
+// kernel will look up, or returns the errno with which the call fails.
 //
-// The role iod reaches such a file through the file system, by a name in its root that only root can look up
-// (name.go). The role rexecd has a listener change its home (home.go).
+// iod reaches such a file through a name in the file system's root directory that only root can look up (name.go).
+// rexecd changes a listening socket's home node when its process migrates (home.go).
 //
-// By the same Hook the role iod wakes the waiters of a futex in a file, which the role cfs may not open.
+// The same Hook asks iod to wake the waiters on a futex in a file, because cfs must not open the file.
 //
-// There are no goroutines and no locks. A Hook has maxIdle connections, and waits patience for an answer.
+// There are no goroutines and no locks. A Hook keeps up to maxIdle idle connections; the constant patience is its
+// reply timeout.
 //
-// It must never have stat(2) wait for the role iod.
+// The package must never make stat(2) wait for iod.
 package special

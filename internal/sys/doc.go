@@ -1,11 +1,10 @@
-// Package sys is the only place of ssi that makes raw system calls and uses
-// package unsafe: for what golang.org/x/sys/unix does for all threads at once, or
-// not without garbage.
+// Package sys is the only ssi package that makes raw system calls or imports unsafe. It covers the cases in which
+// golang.org/x/sys/unix would affect all threads or allocate.
 //
-// A deputy (Deputize), and a new process before it executes its program (Start), runs no Go: what a process without a
-// stack can do is in assembly, deputy_*.s, and has no branches but the end of the list and errors.
+// A proxy process that makes system calls with a caller's credentials (Deputize), and a new process before exec
+// (Start), have no stack and run no Go code. Their code is in assembly (deputy_*.s) and branches only on errors and
+// at the end of the call list.
 //
-// It starts no goroutine that outlives a call and keeps no state. Each function
-// names the manual page it follows. It must never decide policy and never
-// import anything of ssi.
+// The package keeps no state, and no goroutine outlives a call. Each function names the man page that it follows.
+// The package must never decide policy or import another ssi package.
 package sys

@@ -1,16 +1,13 @@
-// Package testkit is what the tests of many packages need: Eventually waits for a
-// condition and Receive for a channel, Must ends a test that has an error, a Log is
-// read while others write it, and there are sockets, files for other users, and
-// reasons to leave out a test.
+// Package testkit provides shared test helpers. Eventually waits for a condition, Receive waits on a channel, Must
+// fails a test on an error, and a Log can be read while it is written. Other helpers create sockets, create files
+// for other users, and skip tests.
 //
-// Every wait ends after Patience: the test fails and says what it waited for. What
-// a helper makes ends with the test. Serve alone starts a goroutine; the end of the
-// test waits for it. A Log has a lock of its own, and nothing is called under it.
-// What can end a test is for the goroutine of the test.
+// Every wait times out after Patience and fails the test, stating what it waited for. Resources are released when
+// the test ends. Only Serve starts a goroutine, which the test's cleanup waits for. A Log has its own lock and calls
+// nothing while holding it. Helpers that can end a test must be called from the test's goroutine.
 //
-// The package imports nothing of ssi, so that the tests of every package can use
-// it. It must never be imported by the product, and it takes only what at least
-// three packages share; the rest stays with its tests.
+// The package imports no other ssi package, so every test can use it. Production code must never import it. A helper
+// belongs here only if at least three packages use it; other helpers stay with their tests.
 package testkit
 
 import (

@@ -1,5 +1,5 @@
-// Package usock is what several subsystems need of the sockets of unix(7): their names and peers, pairs, and what
-// waits in one with the descriptors that come with it.
+// Package usock provides unix(7) socket helpers shared by several subsystems. They cover socket names and peers,
+// socket pairs, and queued data with its attached file descriptors.
 //
-// There are no goroutines and no locks.
+// The package has no goroutines and no locks.
 package usock

@@ -1,43 +1,36 @@
-// Package vm runs machines: QEMU without KVM, and the Ethernet segments between
-// them, for `ssi lab --vm` and for tests.
+// Package vm runs virtual machines under QEMU without KVM, and the Ethernet segments between them, for
+// `ssi lab --vm` and for tests.
 //
-// A Network owns a directory, segments and machines. A Segment is a learning
-// bridge in this process; the NICs of machines are ports of it (QEMU's `-netdev
-// stream`), and so are Host (frames in Go) and Tap (an interface of a network
-// namespace, so that a server of the host takes part). Faults concern a pair of
-// ports in one direction: loss, delay, cut. A Machine is described by a Spec; it
-// can be powered on, cut off and powered on again, and keeps its disks, its
-// firmware's variables and its console over that. Serial line, QMP monitor and
-// NICs are socket pairs of which QEMU gets one end: no byte of the console is
-// lost, nobody else can connect, and the death of either side is the end of file
-// at the other. QEMU dies with this process (PR_SET_PDEATHSIG).
+// A Network owns a directory, segments and machines. A Segment is a learning bridge in this process. Its ports are
+// machine NICs (QEMU's `-netdev stream`), Host (frames handled in Go) and Tap (an interface in a network namespace,
+// which connects a server on the host). A fault (loss, delay or cut) applies to one direction between two ports.
+//
+// A Spec describes a Machine, which keeps its disks, firmware variables and console across power cycles. The serial
+// line, QMP monitor and NICs are socket pairs with one end passed to QEMU. As a result no console output is lost, no
+// other process can connect, and each side reads end-of-file when the other dies. QEMU dies with this process
+// (PR_SET_PDEATHSIG).
 //
 // # Locks and goroutines
 //
-// Lock order: Machine.op (serialises PowerOn and Kill), then Network.mu, then
-// Machine.mu, then Segment.mu, then that of a queue or Console.mu; life.mu, plug.mu and
-// tail.mu are held alone. monitor.op is held during a request, for qmpTime at most.
-// No other but Machine.op is held while waiting.
+// The lock order is Machine.op (serialises PowerOn and Kill), Network.mu, Machine.mu, Segment.mu, then a queue's
+// lock or Console.mu. life.mu, plug.mu and tail.mu are never held with another lock. monitor.op is held during a
+// request, for at most qmpTime. Machine.op is the only other lock held while blocking.
 //
-// What is plugged into a port has two goroutines, one per direction; unplug waits
-// for them. A machine that is on has four: its process (locked to the thread that
-// is the parent of QEMU), its console, its monitor and the copier of QEMU's
-// messages; the first of them ends last and closes life.done. Network.Close waits
-// for all.
+// A connected port has one goroutine per direction, and unplug waits for both. A running machine has four, for the
+// QEMU process (locked to QEMU's parent thread), the console, the monitor and QEMU's messages. The process goroutine
+// exits last and closes life.done. Network.Close waits for all goroutines.
 //
 // # Limits
 //
-// MaxMachines machines, MaxSegments segments, MaxPorts ports of a segment,
-// maxTable learned addresses (those beyond are flooded, not learned), maxFaults
-// faults; a port holds back at most queueFrames frames and queueBytes bytes and
-// drops what comes over. A console keeps its last consoleSize bytes in memory
-// and consoleFile bytes in its file; a capture has at most captureSize bytes. A
-// message of the monitor has at most qmpLine bytes and qmpTime to be answered.
+// The limits are MaxMachines machines, MaxSegments segments, MaxPorts ports per segment, maxTable learned addresses
+// (frames to further addresses are flooded) and maxFaults faults. A port queues at most queueFrames frames and
+// queueBytes bytes, and drops the excess. A console keeps its last consoleSize bytes in memory and consoleFile bytes
+// in its file. A capture has at most captureSize bytes. A monitor message has at most qmpLine bytes and must be
+// answered within qmpTime.
 //
-// What comes out of a machine (frames, console, monitor messages) is hostile: it
-// is bounded and never trusted for its length. The package must never touch the
-// network of the host outside a namespace that its caller made, never use KVM,
-// and never connect machines to anything but their segments.
+// All output from a machine (frames, console, monitor messages) is untrusted, and its length is checked and limited.
+// The package must never touch the host's network outside a namespace created by the caller, use KVM, or connect
+// machines to anything but their segments.
 package vm
 
 import "errors"

@@ -1,7 +1,6 @@
-// Package whole reads files up to a limit, and writes files that are whole: whoever opens one finds the
-// old file or the new one, also after a power cut, and a new one that was written without an error stays.
-// What an error or a crash interrupts leaves the old file; a crash may leave a file .tmp-* beside it, which
-// means nothing.
+// Package whole reads files with a size limit and replaces files atomically. A reader sees either the old or the new
+// file, even after a power failure, and a successful write is durable. A write interrupted by an error or a crash
+// leaves the old file in place. A crash may also leave a .tmp-* file beside it, which can be ignored.
 package whole
 
 import (

@@ -1,7 +1,7 @@
-// Package wire takes apart the messages of ssi that have a layout of their own: those that released
-// versions speak, or that travel so often that protobuf is too slow (docs/decisions/0025-wire-formats.md).
-// Numbers are big-endian. What a message may say is for its package to check, what fits into its bytes for
-// this one: whatever is read, nothing beyond them is touched and no more memory is taken than they have.
+// Package wire decodes the ssi messages that have a custom binary layout, either because released versions use it or
+// because protobuf is too slow for them (docs/decisions/0025-wire-formats.md). Numbers are big-endian. The calling
+// package validates the content of a message. This package checks bounds: it never reads past the input or allocates
+// more than the input's size.
 package wire
 
 import "encoding/binary"

@@ -1,38 +1,32 @@
-// Command bench measures what ssi promises about its speed and size, each figure
-// beside a program of the distribution that does the same work (ssh, etcd, pdsh, strace, CRIU)
-// or beside the bare means it is built of (fork and exec, TLS, TCP), and prints one
-// table: make bench, or go run . -ssi PATH here. It is a module of its own.
+// Command bench measures ssi against its speed and size targets and prints one table. Each figure is compared with a
+// distribution program that does the same work (ssh, etcd, pdsh, strace, CRIU) or with the underlying primitives
+// (fork and exec, TLS, TCP). Run make bench, or go run . -ssi PATH in this directory. The command is a separate Go
+// module.
 //
-// # Where it runs
+// # Isolation
 //
-// It starts itself again in a mount and a network namespace of its own, so that
-// the sshd and the etcd it starts, their keys, their data in a tmpfs and their
-// addresses are nobody else's, and nothing of them is left when it ends, however
-// it ends. The nodes of ssi are a lab (package lab), which has its own. What must
-// be measured inside a node is done by this program again, started there with a
-// job as its argument (job.go); it prints its samples as JSON. What needs a program
-// without a runtime is in C (programs), compiled at the start of its group.
+// The command re-executes itself in new mount and network namespaces. Its sshd and etcd, with their keys, tmpfs data
+// and addresses, are therefore private and disappear however the command exits. The ssi nodes form a lab (package
+// lab), which has its own namespaces. For measurements inside a node, the command runs itself there with a job as
+// its argument (job.go) and prints the samples as JSON. Benchmarks that must avoid a language runtime are written in
+// C (programs) and compiled when their group starts.
 //
 // # Method
 //
-// A latency is a sample per call; a rate is a sample per window of 250 ms. Every
-// figure is the median of its samples, beside the worst 1% and the best. A figure
-// and its peers are measured in the same run, one after the other, with the same
-// code where the code is ours. Where a promise is a ratio to the native figure, both
-// are measured in turn by two workers (worker.go): one that a login started, with
-// the gate's filter and the clusterwide /proc, and one at the console of the same
-// node, or in a PID namespace of its own, without. A budget is met or not by the number named in it.
-// A figure that is over its budget is no failure of the program: only what could
-// not be measured is.
+// Latency is sampled per call, and rates per 250 ms window. Each figure is the median of its samples, shown with the
+// worst 1% and the best. A figure and its baselines are measured consecutively in the same run, with the same code
+// where possible. If a target is a ratio to native performance, two workers alternate (worker.go). One is started by
+// a login and has the seccomp filter and the cluster-wide /proc. The other has neither, and runs on the same node's
+// console or in its own PID namespace. Each budget names the number that it is checked against. The command fails
+// only if it cannot take a measurement, not if a figure exceeds its budget.
 //
 // # Goroutines and limits
 //
-// Every goroutine is waited for by the function that starts it, every process is
-// killed with its parent. The whole run is bounded by -timeout, each wait by a
-// deadline of its own. There are no locks; samples are collected per goroutine.
+// Each function waits for the goroutines that it starts, and every process is killed with its parent. -timeout
+// limits the whole run, and each wait has its own deadline. There are no locks; samples are collected per goroutine.
 //
-// It must never be linked into the program, change anything of the host's network,
-// mounts or configuration, or compare figures of different machines.
+// The command must never be linked into ssi, change the host's network, mounts or configuration, or compare figures
+// from different machines.
 package main
 
 import (

@@ -1,16 +1,15 @@
-// Command check runs the steps of `make test` at the same time and tells in one
-// place what came of them: go run ./internal/tools/check NAME=COMMAND…
+// Command check runs the steps of `make test` concurrently and prints a combined report:
 //
-// A step is a command of bash(1). One after -- begins when those before have ended, but
-// for those whose name begins with a plus: they run beside all others. The output of
-// `go test -json` in it is read: each package is shown when it ends, and at the end there
-// are the tests that were left out, the slowest, the time of each step, what failed with
-// all it said, and the closing lines of go test. Other output is shown if its step fails.
-// Steps that fail end no others.
+//	go run ./internal/tools/check NAME=COMMAND…
 //
-// Each step has a goroutine, and main waits for all; a lock guards the report. An
-// interrupt from the keyboard reaches the steps too, which end by it. The program
-// must never be linked into ssi.
+// A step is a bash(1) command. Steps after -- start when the earlier steps have finished, except that steps whose
+// name begins with a plus sign run alongside all others. Output from `go test -json` is parsed, and each package is
+// shown when it finishes. The final report lists the skipped and slowest tests, the duration of each step, each
+// failure with its full output, and the summary lines of go test. Other output is shown only if its step fails. A
+// failed step does not stop the others.
+//
+// Each step has a goroutine, and main waits for them; a lock guards the report. A keyboard interrupt also terminates
+// the steps. The command must never be linked into ssi.
 package main
 
 import (

@@ -1,9 +1,10 @@
-// Command man writes the man pages and shell completions of ssi into a
-// directory: go run ./internal/tools/man DIR ssi.toml.
+// Command man writes ssi's man pages and shell completions to a directory:
 //
-// It reads the same command table as the program, so the pages say what --help
-// says, and the example of the configuration for ssi.toml(5). The result depends on nothing but the sources: no date,
-// no machine. It has no goroutines and no state, and must never be linked into the program.
+//	go run ./internal/tools/man DIR ssi.toml
+//
+// It reads the same command table as ssi, so the pages match --help, and generates ssi.toml(5) from the example
+// configuration. The output depends only on the sources, not on the date or the machine. The command has no
+// goroutines and no state, and must never be linked into ssi.
 package main
 
 import (

@@ -1,6 +1,6 @@
-// Command init is PID 1 of the machines of this package's tests: it loads the
-// modules of /modules in order, gives eth0 the address of the kernel parameter
-// test.ip, answers UDP echoes and does what it is told on the console.
+// Command init is PID 1 of the virtual machines in the vmtest tests. It loads the modules in /modules in order,
+// assigns eth0 the address in the kernel parameter test.ip, answers UDP echo requests and executes commands from the
+// console.
 package main
 
 import (
