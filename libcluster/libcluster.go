@@ -1,11 +1,10 @@
-// Package libcluster is the cluster's own system calls for programs in Go. Programs
-// in C have them from cluster.h, under the names that libcluster gave them, and
-// others by their numbers: Python by syscall(2) of its C library. What each call
-// reads, writes and returns stands in vproc/remote (cluster.go).
+// Package libcluster provides the cluster system calls to Go programs. C programs use cluster.h, which keeps the
+// original libcluster names. Other languages use the call numbers; Python, for example, calls syscall(2) in its C
+// library. vproc/remote/cluster.go documents what each call reads, writes and returns.
 //
-// On a machine that is no node of a cluster all calls fail with ENOSYS; other
-// errors are unix.Errno too. It has no state, no goroutines and no locks, and asks
-// anew at each call. It must never look anywhere but at the system calls.
+// On a machine that is not a cluster node, all calls fail with ENOSYS. Other errors are also of type unix.Errno. The
+// package has no state, goroutines or locks, and caches nothing. It must never use any interface but the system
+// calls.
 package libcluster
 
 import (
