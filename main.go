@@ -1,9 +1,9 @@
-// Command ssi makes several Linux machines one system: one list of processes, one
-// registry, one init that survives the machine it runs on. It is one program; the
-// name it is started under, or its first argument, chooses a role or a command.
+// Command ssi makes several Linux machines one system: one process list, one registry, and one init that survives
+// the failure of its machine. It is a single binary; the program name or the first argument selects a daemon,
+// subprocess or command.
 //
-// This package is the wiring: the only one that imports everything, and that
-// knows which implementation stands behind which interface.
+// This package wires the others together. It is the only package that imports everything and knows which
+// implementation backs each interface.
 package main
 
 import (
