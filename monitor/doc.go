@@ -1,19 +1,22 @@
-// Package monitor gathers what there is to see of a cluster: for the web view, Prometheus, `ssi doctor --cluster` and
-// `ssi support`. Each node answers for itself, and any node asks the others.
+// Package monitor collects cluster status for the web view, Prometheus, `ssi doctor --cluster` and `ssi support`.
+// Each node reports its own data, and any node can query the others.
 //
-//	overview.go   what all nodes know alike
-//	card.go       what the web view shows of one node
-//	history.go    the last hour of this node
+//	overview.go   state that is the same on all nodes
+//	card.go       the web view's summary (card) of one node
+//	history.go    this node's samples for the last hour
 //	facts.go      versions, certificates and disks
-//	metrics.go    all of it as numbers
-//	peers.go      the side that asks
+//	metrics.go    the same data as metrics
+//	peers.go      the client that queries other nodes
 //
-// It asks its own daemon as a command does, by the local socket. While nobody looks, nothing crosses the network.
+// Like a command, the package queries its own daemon through the local socket. It causes network traffic only on
+// request.
 //
-// Goroutines: Run takes the samples of the history; a question to all nodes has one for each, and waits for them.
-// Locks: history.mu and census.mu, both leaves.
+// Goroutines: Run samples the history. A query to all nodes starts one goroutine per node and waits for them.
+// history.mu and census.mu are leaf locks.
 //
-// Limits: a node has askTime to answer; a card has at most MaxProcesses processes, with maxCommand bytes of each.
+// Limits: a node must answer within askTime. A card lists at most MaxProcesses processes, with maxCommand bytes of
+// each command.
 //
-// It must never change anything but by Peers.Migrate, or touch a file system that another node serves.
+// The package must never change anything except through Peers.Migrate, or access a file system served by another
+// node.
 package monitor

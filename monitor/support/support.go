@@ -1,10 +1,11 @@
-// Package support collects what helps to find a fault of a node, for `ssi support`.
+// Package support collects a node's diagnostic data for `ssi support`.
 //
-// Only what is named here is read: no file of the state directory, no environment, no command line of a process, no
-// value of the registry. What may quote a secret all the same, as the options of a mount or a log do, passes Redact.
+// It reads only a fixed list of sources, which excludes files in the state directory, environments, process command
+// lines and registry values. Text that might still contain a secret, such as mount options and logs, is filtered by
+// Redact.
 //
-// It has no goroutines and no state. Each text is the last maxText bytes of its source, and each program has runTime.
-// It must never fail: what cannot be read says why.
+// The package has no goroutines and no state. It keeps the last maxText bytes of each source and runs each program
+// for at most runTime. Collection must never fail: an unreadable source is replaced by its error message.
 package support
 
 import (
