@@ -1,34 +1,27 @@
-// Package netboot boots the other machines of a cluster: the node that holds init
-// answers their firmware, gives them kernel and initramfs, and admits them. It
-// puts the packages below it together and decides nothing that they decide.
+// Package netboot boots the cluster's other machines over the network. The leader answers their firmware, serves
+// them a kernel and initramfs, and admits them. This package connects its subpackages and leaves their decisions to
+// them.
 //
-// Service.Work runs as long as this node holds init (cluster.Config.InitWork);
-// then DHCP, router advertisements, TFTP and HTTP serve, and stop with the hold.
-// What the next init needs is replicated: leases and the list of boot files with
-// their SHA-256 are in the registry, the files themselves on every node that may
-// hold init (Service.Mirror fetches them by HTTP and checks them against the
-// list). The first init makes them from its own kernel, modules and binary. A new
-// init serves at once: what it mirrored is neither unpacked nor read again, and the
-// unified kernel image, which names this server, is made beside that. The node whose root all share
-// gives it newer files (Service.Offer).
+// Service.Work serves DHCP, router advertisements, TFTP and HTTP while this node is the leader
+// (cluster.Config.InitWork). Everything that the next leader needs is replicated. The registry holds the leases and
+// the list of boot files with their SHA-256. Every node that can become leader holds the files, which Service.Mirror
+// fetches over HTTP and verifies against the list. The first leader builds the files from its own kernel, modules
+// and binary. A new leader serves immediately, without unpacking or rereading its copies, and builds the unified
+// kernel image, which names the server, in the background. The node that exports the shared root sends the leader
+// newer files (Service.Offer).
 //
-// Beside the initramfs for all machines there is one for each hardware class that
-// the table of machines names, made while the node serves (followClasses); until
-// then, and where it cannot be made, the machines of the class get the one for all.
+// Besides the generic initramfs, one is built in the background for each hardware class in the machine table
+// (followClasses). Machines get the generic initramfs until theirs is ready, or if it cannot be built.
 //
-// Boot files are made by Service.Build, whose life is the node's: what a hold of init
-// began goes on when that ends. A file that is replaced while it is served ends the
-// service, which begins again with a look at all of them.
+// Service.Build creates the boot files and runs as long as the node does, so a build continues after leadership
+// ends. If a file is replaced while being served, the service restarts and rechecks all files.
 //
-// Goroutines: those of the servers, which serve waits for; Work, Mirror and Build run
-// in their callers'. No locks but those of addresses, known and builds, leaves, and offering, for which Work waits
-// once.
+// Goroutines: serve waits for those of the servers; Work, Mirror and Build run in their callers' goroutines. The
+// locks of addresses, known and builds are leaf locks. The only other lock is offering, which Work waits for once.
 //
-// Limits: those of the packages below; a boot file has at most
-// loader.MaxImage bytes, the list of them maxFiles entries; maxBuilds classes wait to
-// be made.
+// Limits, besides those of the subpackages: loader.MaxImage bytes per boot file, maxFiles entries in the list, and
+// maxBuilds classes queued for building.
 //
-// It must never serve on an interface that is not configured for it, offer a
-// file that was not checked, or keep the node from running: what fails is logged
-// and tried again.
+// The package must never serve on an interface that is not configured for it, offer an unverified file, or prevent
+// the node from running: failures are logged and retried.
 package netboot

@@ -1,51 +1,44 @@
-// Package dhcp is the cluster's DHCPv4 server: it gives the machines of the
-// cluster their addresses and tells their firmware what to boot. It serves either
-// a pool of its own, or as a proxy beside a server that others run, which keeps
-// giving the addresses while this one says only what to boot.
+// Package dhcp is the cluster's DHCPv4 server. It assigns addresses to the cluster's machines and tells their
+// firmware what to boot. It either manages its own pool, or acts as a proxy that supplies only boot information
+// while an existing server assigns the addresses.
 //
-// # Who is served
+// # Clients
 //
-// Machines.Lookup decides. A machine that may boot gets its fixed address or one
-// of Pool.Range. All others get an address of Pool.Guests, with which they can
-// show on their console that they wait for approval, or, without such a part, no
-// answer. They can take nothing from the others: a part, short leases and a rate
-// of their own. The identity of a machine is its MAC address alone: firmware,
-// boot loader and system use different client identifiers and are one machine.
+// Machines.Lookup decides which machines may boot. Such a machine gets its fixed address or one from Pool.Range. Any
+// other machine gets an address from Pool.Guests, so that it can show on its console that it awaits approval;
+// without a guest range it gets no answer. Guests cannot starve approved machines, because they have a separate
+// range, short leases and their own rate limit. A machine is identified only by its MAC address, because its
+// firmware, boot loader and operating system use different client identifiers.
 //
-// # Parts
+// # Structure
 //
-// Core decides: time, request and leases in; reply, lease changes and events
-// out. It has no clock, socket, goroutine or lock. Server drives it: two UDP
-// sockets bound to an interface (ports 67 and 4011), and a packet socket for
-// answers to machines that cannot answer ARP yet, which also shows other servers.
-// The format of the packets is the library's, github.com/insomniacslk/dhcp/dhcpv4.
+// Core takes the time, a request and the leases, and returns a reply, lease changes and events. It has no clock,
+// socket, goroutine or lock. Server drives Core with two UDP sockets bound to an interface (ports 67 and 4011) and a
+// packet socket. The packet socket reaches machines that cannot answer ARP yet, and detects other servers.
+// github.com/insomniacslk/dhcp/dhcpv4 encodes and parses the packets.
 //
 // # Leases
 //
-// An address is acknowledged only after Store has taken the lease, so another
-// instance with the same store continues. The store must refuse a server whose
-// time is over; then no address is given to two. A lease is kept Grace longer than
-// the machine was told, for clocks that differ. Offers are in memory only:
-// whoever serves when the machine accepts one grants it if the address is free.
-// A declined address rests for Quarantine.
+// An address is acknowledged only after Store has committed the lease, so another instance with the same store can
+// take over. The store must reject writes from a superseded server, so that no address is assigned twice. To allow
+// for clock differences, a lease is kept for Grace beyond its advertised duration. Offers exist only in memory: the
+// server that is active when a machine accepts an offer grants it if the address is free. A declined address is
+// withheld for Quarantine.
 //
 // # Goroutines and locks
 //
-// Serve runs one goroutine for each of the three sockets, one that commits to the
-// store, and one that searches for other servers; it returns when all have ended. Lock:
-// Server.mu, around Core; Server.limitMu, around the limiter of events. Neither is
-// held while the other is taken or while something waits. Machines is called under
-// Server.mu: it must answer from memory and must not call the server. Report is
-// called without a lock and must not block.
+// Serve runs one goroutine for each of the three sockets, one that commits to the store, and one that searches for
+// other servers, and waits for them. Server.mu guards Core, and Server.limitMu guards the event rate limiter. They
+// are never held together or while blocking. Machines is called under Server.mu, so it must answer from memory and
+// must not call the server. Report is called without a lock and must not block.
 //
 // # Limits
 //
-// Pool addresses: MaxPool in each part, MaxPools pools. The memory of Core is
-// bounded by the addresses, however many machines ask. Requests that wait for
-// the store: maxQueue; then the kernel's socket buffer fills and drops. One commit
-// takes maxBatch requests and at most commitTime. Events: one of a kind and address
-// a minute.
+// There are at most MaxPools pools, with MaxPool addresses per range. Core's memory is bounded by the number of
+// addresses, not of clients. At most maxQueue requests wait for the store; after that the kernel's socket buffer
+// fills and drops packets. A commit covers up to maxBatch requests and times out after commitTime. Events are
+// limited to one per minute for each kind and address.
 //
-// The package must never route, configure an interface, resolve a name, or
-// answer for an address that another server manages.
+// The package must never route, configure an interface, resolve a name, or answer for an address that another server
+// manages.
 package dhcp

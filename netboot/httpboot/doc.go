@@ -1,27 +1,23 @@
-// Package httpboot serves kernels, initramfs, scripts and EFI programs to
-// machines that boot, by HTTP/1.1: whole files and ranges (RFC 9110 14),
-// resumable (ETag is the SHA-256 of the content, If-Range), GET and HEAD, kept
-// connections, files of the host by sendfile(2). Content-Length and
-// Content-Type are always there, as UEFI HTTP boot wants (UEFI 2.10, 24.7.3).
+// Package httpboot serves kernels, initramfs images, scripts and EFI programs to booting machines over HTTP/1.1. It
+// supports GET and HEAD, ranges (RFC 9110 14), resumption (If-Range; the ETag is the content's SHA-256) and
+// persistent connections, and sends host files with sendfile(2). Content-Length and Content-Type are always set, as
+// UEFI HTTP boot requires (UEFI 2.10, 24.7.3).
 //
-// Paths are names of a Files (the boot tree), compared as they are; no path
-// becomes one of a file system. What is not there is asked of the hook Dynamic:
-// scripts and messages for one machine.
+// A request path is matched literally against the names in a Files (the boot tree) and is never used as a file
+// system path. Unknown names go to the Dynamic hook, which generates per-machine scripts and messages.
 //
 // # Goroutines and locks
 //
-// One goroutine accepts, each connection has one. Close ends the connections
-// and waits for all of them. listener.mu guards the counts of connections and
-// is never held while waiting.
+// One goroutine accepts connections, and each connection has its own. Close closes the connections and waits for the
+// goroutines. listener.mu guards the connection counts and is never held while blocking.
 //
 // # Limits
 //
-// Limits.Connections at once, Limits.PerClient of one address: more are closed
-// at once. MaxHeader bytes of request header, which must be there within
-// Limits.Header; MaxPath bytes of path; MaxBody bytes of body; MaxRanges ranges
-// in a request; Limits.Idle between two requests. A reader must take each piece
-// of writeChunk bytes within Limits.Chunk or is cut off.
+// Connections beyond Limits.Connections in total or Limits.PerClient per address are closed immediately. A request
+// header has at most MaxHeader bytes and must arrive within Limits.Header. A request has at most MaxPath bytes of
+// path, MaxBody bytes of body and MaxRanges ranges. The idle timeout is Limits.Idle. A client that does not read
+// each writeChunk bytes within Limits.Chunk is disconnected.
 //
-// Everything that comes in is hostile: nobody has shown who they are. The
-// package must never serve a secret, and never wait for a client with a lock held.
+// Clients are unauthenticated, so all input is untrusted. The package must never serve a secret, or wait for a
+// client while holding a lock.
 package httpboot

@@ -1,19 +1,14 @@
-// Package initramfs builds the initial root file system of a machine: the ssi
-// program as /init, the kernel modules that the machine's hardware class needs
-// with their index, programs with their shared libraries, and files.
+// Package initramfs builds a machine's initial root file system. It contains the ssi binary as /init, the kernel
+// modules for the machine's hardware class with their index, programs with their shared libraries, and other files.
 //
-// Build writes an archive (cpio, format newc, of the kernel's
-// Documentation/driver-api/early-userspace/buffer-format.rst), compressed, to a
-// file that appears complete or not at all. The same input gives the same bytes:
-// entries are sorted, times are 0, everything belongs to root.
-// KernelImage tells whether a kernel is whole, and its version.
+// Build atomically writes a compressed cpio archive in newc format (see the kernel's
+// Documentation/driver-api/early-userspace/buffer-format.rst). The output is reproducible: entries are sorted,
+// timestamps are 0, and root owns everything. KernelImage checks that a kernel is complete and returns its version.
 //
-// Which modules a class has is the table in classes.go. Beside its class each
-// machine gets what ssi needs, and the drivers of the commonest network cards,
-// so that one whose class is wrong can still say so.
+// The table in classes.go lists the modules of each class. Every machine also gets the modules that ssi needs and
+// the most common network drivers, so a machine with the wrong class can still report the problem.
 //
-// It has no state, and no goroutine of its own. Memory: one module uncompressed
-// (kmod.MaxModule at most), the names of all entries, and the compressor's
-// window of 8 MiB. Limits: MaxEntries entries, MaxFileSize bytes a file. It must never
-// run a program that it packs, and never write beside its output.
+// The package has no state and no goroutines. It holds in memory one uncompressed module (at most kmod.MaxModule
+// bytes), all entry names, and the compressor's 8 MiB window. Limits: MaxEntries entries and MaxFileSize bytes per
+// file. It must never run a program that it packs, or write anything but its output.
 package initramfs

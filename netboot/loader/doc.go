@@ -1,24 +1,19 @@
-// Package loader has what a machine is booted with: it finds the boot loaders
-// of installed packages, checks kernels and initramfs before they are offered,
-// writes the scripts and kernel command lines, makes unified kernel images, and
-// holds all of it as a Tree of names.
+// Package loader provides the files that a machine boots from. It finds installed boot loaders, verifies kernels and
+// initramfs images before they are offered, generates scripts, kernel command lines and unified kernel images, and
+// collects them by name in a Tree.
 //
-// Nothing foreign is part of ssi: iPXE, PXELINUX and the systemd stub are read
-// at run time from the Debian packages that have them (Find).
+// ssi bundles no third-party boot code: iPXE, PXELINUX and the systemd stub are read at run time from their Debian
+// packages (Find).
 //
-// A Tree is immutable. Its names are those it was made with, compared byte by
-// byte; a name that a client asks for is looked up in a map and never becomes a
-// path of a file system. An entry is a file of the host, which was read as a whole when the entry was made (check,
-// SHA-256) and is refused with ErrChanged once it is not that file any more: a kernel that an upgrade replaced or cut
-// off is never served. What another node checked is known by its SHA-256 (Known). Shelf is the Tree of the moment; it
-// is swapped as a whole.
+// A Tree is immutable. A requested name is looked up byte for byte in a map and is never used as a file system path.
+// An entry refers to a host file, which is read in full, verified and hashed (SHA-256) when the entry is created. If
+// the file changes later, the entry fails with ErrChanged, so a kernel that an upgrade replaced or truncated is
+// never served. A file that another node has verified is recognised by its SHA-256 (Known). An atomic pointer
+// (Shelf) holds the current Tree.
 //
-// The package starts no goroutine and has no lock (Shelf is one atomic
-// pointer); everything is safe for concurrent use. Limits: MaxEntries names of
-// MaxName bytes, MaxImage bytes in a file, MaxUnpacked bytes of an unpacked
-// initramfs, MaxCmdline bytes of command line, MaxSections of a unified kernel
-// image.
+// The package has no goroutines and no locks, and is safe for concurrent use. Limits: MaxEntries names of MaxName
+// bytes, MaxImage bytes per file, MaxUnpacked bytes per unpacked initramfs, MaxCmdline bytes per command line, and
+// MaxSections sections per unified kernel image.
 //
-// It must never put a secret into a Tree (everyone on the wire can read all of
-// it), and never offer a file that was not checked.
+// The package must never put a secret in a Tree, which anyone on the network can read, or offer an unverified file.
 package loader

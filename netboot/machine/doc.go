@@ -1,56 +1,47 @@
-// Package machine knows the machines that the cluster boots (OpenSSI's
-// clustertab) and admits them: it decides who may boot, as which node, and who is
-// given the credential to join.
+// Package machine maintains the table of machines that the cluster boots (OpenSSI's clustertab). It decides which
+// machines may boot, with which node numbers, and which receive a join credential.
 //
 // # The table
 //
-// The table lives in the registry, below /sys/netboot: a Machine for each machine,
-// named by its first MAC, and a Boot for the last time it was started. A Book is
-// the whole table in memory; what an operator does is an edit of a copy, and the
-// difference is one transaction. Each edit changes the key /sys/netboot/table and
-// checks that nobody else did meanwhile, so that no number, name, address or MAC
-// is given twice. Boot records change on their own, each compared with what was
-// read. Book, decide and the edits are pure: state in, decision out.
+// The table is stored in the registry under /sys/netboot. Each machine has a Machine record, keyed by its first MAC
+// address, and a Boot record for its latest boot. A Book is the whole table in memory. An operator action edits a
+// copy, and the difference is committed in one transaction. Each edit updates the key /sys/netboot/table by
+// compare-and-swap, so no number, name, address or MAC is assigned twice. Boot records are updated individually,
+// also by compare-and-swap. Book, decide and the edits are pure.
 //
 // # Admission
 //
-// Nothing secret is on the command line, in DHCP or in the initramfs. A machine
-// makes a key pair (HPKE, RFC 9180) when it is started and asks for admission with
-// its public key. It gets a join file, with a one-time token for its number that
-// lives CredentialTTL, sealed for that key. The rules:
+// The kernel command line, DHCP and the initramfs carry no secrets. At boot, a machine generates a key pair (HPKE,
+// RFC 9180) and requests admission with its public key. It receives a join file encrypted to that key, with a
+// one-time token for its node number that is valid for CredentialTTL. These rules apply:
 //
-//   - the first key that asks within Window of the boot that our servers saw
-//     (Booted) is the key of this boot; a request with another one is refused and
-//     reported;
-//   - the request comes from the address that was leased to this MAC, and on our
-//     own segment the neighbour table says the same MAC;
-//   - the same key again gets the same bytes, and new ones when those expired
-//     unused, for RenewWindow;
-//   - a machine that nobody knows waits until it is approved.
+//   - The first key presented within Window of a boot seen by the cluster's servers (Booted) is bound to that boot.
+//     Requests with another key are refused and reported.
+//   - The request must come from the address leased to the MAC. On the local segment, the neighbour table must show
+//     the same MAC.
+//   - During RenewWindow, a repeated request with the same key gets the same reply, or a new one if the token
+//     expired unused.
+//   - An unknown machine waits until it is approved.
 //
-// So who overheard everything has bytes sealed for another. What this cannot tell
-// apart is a machine on the same segment that takes both the MAC and the address
-// of another and is quicker; the other is then refused, and reported. Nor can a
-// machine that boots from the network tell whether the network is the right one.
+// An eavesdropper therefore obtains only ciphertext. The protocol cannot detect an attacker on the same segment that
+// spoofs both the MAC and the address of a machine and asks first; the real machine is then refused and reported.
+// Nor can a booting machine authenticate the network.
 //
-// A machine whose init node is gone asks its segment who boots machines now (find),
-// as firmware does; the boot record and its key are in the registry, so it goes on
-// there.
+// If the leader fails, a machine discovers the new boot server on its segment (find), as firmware does. Admission
+// continues there, because the boot record and its key are in the registry.
 //
 // # Goroutines and locks
 //
-// Admission.Run is the only goroutine; it writes down what DHCP and HTTP saw and
-// ends with its context. Table.mu guards the cached Book, Admission.mu the queue
-// and the rates; neither is held over a call. Everything may be called from any
-// goroutine.
+// Admission.Run is the only goroutine. It records DHCP and HTTP events until its context is canceled. Table.mu
+// guards the cached Book, and Admission.mu the queue and the rate limiters; neither is held during a call. The
+// package is safe for concurrent use.
 //
 // # Limits
 //
-// See the constants in limits.go. A write is tried maxTries times.
+// See the constants in limits.go. A write is attempted up to maxTries times.
 //
-// # Never
+// # Invariants
 //
-// It must never log or keep a token, answer a request with anything that is not
-// sealed for its key, or wait for the cluster in Ask, Booted and Leased, which the
-// packet loops call.
+// The package must never log or store a token, or answer a request with data that is not encrypted to its key. Ask,
+// Booted and Leased must never wait for the cluster, because the packet loops call them.
 package machine

@@ -1,18 +1,16 @@
-// Package ra answers IPv6 router solicitations with an advertisement that offers
-// nothing: no router, no prefix, no DHCPv6. Firmware that configures IPv6 beside
-// IPv4 (iPXE, UEFI) waits for one; without an answer iPXE loses 16 s of every
-// boot.
+// Package ra answers IPv6 router solicitations with an empty advertisement: no router, prefix or DHCPv6. Firmware
+// that configures IPv6 as well as IPv4 (iPXE, UEFI) waits for an advertisement; without one, iPXE delays every boot
+// by 16 s.
 //
-// ParseSolicitation and Advertisement are the format (RFC 4861 sections 4.1, 4.2
-// and 6.1); Responder decides whether to answer; Server drives it on a raw ICMPv6
-// socket that is bound to one interface. Where a real router advertises, the
-// responder is silent: the machines have their answer, and nobody's flags and
-// times are mixed with ours.
+// ParseSolicitation and Advertisement implement the packet format (RFC 4861 sections 4.1, 4.2 and 6.1). Responder
+// decides whether to answer, and Server drives it on a raw ICMPv6 socket bound to one interface. If a real router
+// advertises, the responder stays silent: machines already get an answer, and a second could conflict with the
+// router's flags and timers.
 //
-// Serve runs in the goroutine of its caller and starts none that outlives it.
-// There is no lock. Limits: Rate answers a second; packets of maxPacket bytes.
-// The socket is opened in the network namespace of the thread that calls Listen.
+// Serve runs in the caller's goroutine and leaves no goroutine behind. There are no locks. Limits: Rate answers per
+// second and maxPacket bytes per packet. The socket is opened in the network namespace of the thread that calls
+// Listen.
 //
-// The package must never advertise a route, a prefix or a lifetime, and must never
-// change a setting of the kernel: it makes no router of this machine.
+// The package must never advertise a route, prefix or lifetime, or change a kernel setting: it does not make this
+// machine a router.
 package ra
