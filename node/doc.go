@@ -1,15 +1,15 @@
-// Package node is the node daemon. It makes this machine a node of a cluster and puts that node together.
+// Package node implements the node daemon, which makes this machine a cluster member and assembles its subsystems.
 //
-// Run is the role. It waits for the network of the machine (package host), joins if there is no certificate
-// yet (join.go), assembles the parts and serves until it is told to leave. What a node is stands in
-// assemble.go; a new subsystem is one Part in there, and its own directory.
+// Run is the entry point. It waits for the network (package host), joins the cluster if the node has no certificate
+// yet (join.go), assembles the subsystems and serves until it is asked to leave. assemble.go lists the subsystems; a
+// new subsystem needs one Part there and its own directory.
 //
 // # Goroutines and locks
 //
-//	serve          one for each part that has a Run, and three of its own; it waits for all
-//	assembly.mu    held while the parts are told that the node serves or is fenced, so these answer quickly and call
-//	               nothing of the assembly
+//	serve          starts one goroutine per subsystem that has a Run, plus three of its own, and waits for them
+//	assembly.mu    held while subsystems are notified that the node is serving or fenced; their callbacks must
+//	               return quickly and must not call the assembly
 //
-// The daemon may be killed at any moment and is started anew: what must survive it is kept by PID 1 (package
-// keeper) or lies in keeper.RunDir, and a part cleans up what its dead predecessor left.
+// The daemon may be killed and restarted at any time. State that must survive is in PID 1's file descriptor store
+// (package keeper) or in keeper.RunDir. Each subsystem cleans up after its previous instance.
 package node

@@ -1,9 +1,9 @@
-// Package host is what a node does for the machine that it runs on, and what it knows of it.
+// Package host manages and describes the machine that a node runs on.
 //
-// Open cares for network and drivers, OpenClock for the clock; RunBoot and RunInitctl are the roles that
-// start and end the machine. Look finds out under which name and addresses others know this node, and what it
-// tells them of its machine. Where another init runs the machine (Owned), all that is left to that one.
+// Open manages the network and drivers, and OpenClock the clock. RunBoot and RunInitctl implement the subprocesses
+// that start and shut down the machine. Look determines the name, addresses and machine details that this node
+// advertises. If ssi is not the machine's init (see Owned), managing the machine is left to that init.
 //
-// Goroutines belong to Machine and Clock, whose Close waits for them. Locks are leaves. It must never take
-// addresses from an interface over which the nodes talk.
+// Machine and Clock own the goroutines, and their Close methods wait for them. All locks are leaf locks. The package
+// must never remove addresses from an interface that carries cluster traffic.
 package host
