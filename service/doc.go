@@ -1,24 +1,25 @@
-// Package service has the cluster decide where services of the distribution run.
+// Package service decides which nodes run the distribution's services.
 //
-// A generator of systemd (Generate) reads on each node which services have a place ([X-SSI] of their unit files), and
-// has their units start only if a file for them is in flagDir. The node daemon (Services) keeps those files: the
-// registry says which nodes hold a service (api.ServiceState), each node takes what belongs to it and is free
-// (Decide), and gives up what does not after it has stopped there. A node that dies loses what it held when the others
-// have cleaned up after it; by then its lease has ended, and with that its services: the fence ends them, or Guard, in
-// the process that runs systemd (where that is the init of the machine: in the relay), if the node daemon is gone or
-// stands still.
+// On each node, a systemd generator (Generate) finds the services that have a placement ([X-SSI] in their unit
+// files) and makes each unit conditional on a flag file in flagDir. The node daemon (Services) maintains the flag
+// files. The registry records which nodes hold a service (api.ServiceState). Each node claims the unclaimed services
+// that are placed on it (Decide), and releases any other service after stopping it.
+//
+// A dead node's claims are released once the other nodes have cleaned up after it. By then its lease has expired and
+// fencing has stopped its services. If the node daemon is dead or frozen, Guard stops them instead. Guard runs in
+// the process that supervises systemd, or in the relay daemon if systemd is the machine's init.
 //
 // # Goroutines and locks
 //
-//	Run         looks at registry, members and unit files, and waits for the others
-//	extend      extends the lease of the services
-//	review      forgets failures that are over
-//	begin       one for each service that starts or stops
-//	Services.mu a leaf, but for files of /run and /sys
+//	Run          watches the registry, membership and unit files, and waits for the other goroutines
+//	extend       extends the services' lease
+//	review       clears failures that have been resolved
+//	begin        one per service that is starting or stopping
+//	Services.mu  a leaf lock, but held while accessing files in /run and /sys
 //
 // # Limits
 //
-// maxUnits services have a place of their own. systemd has jobTime to start or stop one.
+// At most maxUnits services have their own placement. systemd must start or stop a service within jobTime.
 //
-// It must never start what another node may still run.
+// The package must never start a service that another node may still be running.
 package service
