@@ -1,8 +1,7 @@
-// Package test holds the tests of the whole system: real nodes of a lab, real
-// kernels' processes, the real binary. Each file is one aspect of what users
-// rely on. They need root.
+// Package test contains the system tests, which run the real binary and real processes on lab nodes. Each file
+// covers one aspect of user-visible behaviour. The tests need root.
 //
-// Each test has a lab of its own, and several run at once: most of the time they wait
-// for leases to end. With -race, the program in the nodes has the race detector too; a
-// race that it sees on a console fails the test, and one in a command ends it with 66.
+// Each test has its own lab. Several tests run in parallel, because they mostly wait for leases to expire. With
+// -race, the binary on the nodes also uses the race detector: a race reported on a console fails the test, and a
+// race in a command makes it exit with status 66.
 package test
