@@ -1,18 +1,22 @@
-// Package upgrade replaces ssi on a node that runs, without ending a process. `ssi upgrade` has one node after the
-// other do so; package release checks and unpacks what it is given.
+// Package upgrade replaces ssi on a running node without terminating user processes. `ssi upgrade` upgrades the
+// nodes one at a time; package release verifies and unpacks its input.
 //
-//	stage.go     the node gets the program, which has to start there and to understand the node's configuration
-//	turn.go      one node at a time, and one that holds init lends it to another
-//	install.go   the program gets the name of the one that runs
-//	switch.go    PID 1 tries it (keeper.Client.Try). The next daemon has PID 1 follow, or puts the former one back
-//	status.go    what the roles run
+//	stage.go     receives the binary and checks that it starts and accepts the node's configuration
+//	turn.go      lets one node upgrade at a time; the leader temporarily transfers leadership
+//	install.go   installs the new binary at the path of the running one
+//	switch.go    asks PID 1 to try the binary (keeper.Client.Try); the next node daemon then asks PID 1 to
+//	             execute it, or rolls back
+//	status.go    reports which binary each daemon runs
 //
-// A switch outlives who asked for it, and several daemons: all that they need is in a file of keeper.RunDir.
+// A switch outlives the requesting command and several daemon restarts, so all its state is in a file in
+// keeper.RunDir.
 //
-// Goroutines: Run makes the switch; handlers run in those of their servers. Locks: Agent.busy is held while a program
-// is staged or a switch begins, and nobody waits for it; sums.mu is a leaf.
+// Goroutines: Run performs the switch; handlers run in their servers' goroutines. Agent.busy is held while a binary
+// is staged or a switch begins, and no caller blocks on it. sums.mu is a leaf lock.
 //
-// Limits: api.MaxProgram bytes, which arrive within stageTime. Each step of a switch has stepTime.
+// Limits: the binary has at most api.MaxProgram bytes and must arrive within stageTime. Each step of a switch times
+// out after stepTime.
 //
-// It must never install what has not passed Preflight on this node, or need the new program to go back.
+// The package must never install a binary that has not passed Preflight on this node, or depend on the new binary to
+// roll back.
 package upgrade

@@ -1,10 +1,12 @@
-// Package release gets the program out of what is published of ssi, if a signature or a checksum vouches for that: the
-// program itself, a .tar.gz or a .deb, from a file or by HTTP.
+// Package release verifies a published ssi release by signature or checksum and extracts the binary. A release is a
+// bare binary, a .tar.gz or a .deb, read from a file or over HTTP.
 //
-// A signature is one of minisign(1), a checksum a line of sha256sum(1). With a key, only a signature will do.
+// Signatures use the minisign(1) format, and checksums the sha256sum(1) format. If a key is given, a signature is
+// required.
 //
-// It has no goroutines and no state. A package and its program have at most api.MaxProgram bytes each, and come within
-// fetchTime. It must never unpack what is not verified, or take a checksum that has come by plain HTTP.
+// The package has no goroutines and no state. A release and its binary each have at most api.MaxProgram bytes and
+// must arrive within fetchTime. The package must never unpack unverified data, or accept a checksum fetched over
+// plain HTTP.
 package release
 
 import (
