@@ -1,22 +1,23 @@
-// Package web serves the web view and /metrics by HTTPS, in the node daemon. What they show comes from package
-// monitor.
+// Package web serves the web view and /metrics over HTTPS from the node daemon. The data comes from package monitor.
 //
-//	service.go     when and where this node listens; methods.go has the methods of the local socket
-//	secrets.go     what all nodes share by the registry: the authority, the key of sessions, the token of /metrics
-//	login.go       links and sessions
-//	handler.go     the paths, and who may use them
-//	feed.go        one picture of the cluster for all viewers, who get what has changed
-//	page/          the page, as it is served
+//	service.go     when and where this node listens
+//	methods.go     the methods on the local socket
+//	secrets.go     secrets shared through the registry: the certificate authority, session key and /metrics token
+//	login.go       login links and sessions
+//	handler.go     URL paths and access control
+//	feed.go        one cluster snapshot for all viewers, which receive incremental updates
+//	page/          the static page files
 //
-// A session is a bearer token and no cookie: browsers give those to every port of a host, where any user may listen.
-// So a foreign page cannot act for a viewer, either. Viewing and logging in need no quorum.
+// A session uses a bearer token rather than a cookie, because browsers send cookies to every port of a host, and any
+// user may listen on one. This also prevents cross-site request forgery. Viewing and logging in need no quorum.
 //
-// Goroutines: Run has that of the server, which has one for each connection; it waits for them up to closeTime. Locks:
-// Service.mu, links.mu and feed.mu are leaves. The last one and queue.mu, which comes before it,
-// are held while nodes are asked.
+// Goroutines: Run starts the server's goroutine, which starts one per connection, and waits up to closeTime for
+// them. Service.mu, links.mu and feed.mu are leaf locks. queue.mu is taken before feed.mu, and both are held while
+// nodes are queried.
 //
-// Limits: maxConns connections, of which maxConnsEach from one address; maxRequest bytes of a request; maxLinks links
-// of a user. However many look, perRound nodes are asked in a period.
+// Limits: maxConns connections, maxConnsEach per address, maxRequest bytes per request, and maxLinks login links per
+// user. Regardless of the number of viewers, each period polls perRound nodes, plus any whose data is older than
+// maxAge.
 //
-// It must never tell anything about the cluster without a token, log one, or have the page take text for markup.
+// The package must never reveal cluster data without a token, log a token, or let the page interpret text as markup.
 package web
