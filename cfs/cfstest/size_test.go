@@ -201,3 +201,37 @@ func truncateLog(t *testing.T, record int) {
 	testkit.Must(t, errors.Join(err, readers.Wait()))
 	t.Logf("%d reads failed", refused.Load())
 }
+
+// A write waits for the server if it could fail: on a nearly full disk, or at a large offset as here. Reads of the
+// same node that begin during that wait must not return zeros in its place.
+func TestNoZerosDuringSynchronousAppend(t *testing.T) {
+	const start, record, rounds = 1 << 34, 8, 250
+	c := Start(t, Options{})
+	near := openFile(t, c.Dir(1)+"/log", os.O_CREATE|os.O_WRONLY|os.O_APPEND)
+	testkit.Must(t, near.Truncate(start))
+	far := openFile(t, c.Dir(2)+"/log", os.O_WRONLY|os.O_APPEND)
+	readers := []*os.File{openFile(t, near.Name(), os.O_RDONLY), openFile(t, near.Name(), os.O_RDONLY),
+		openFile(t, near.Name(), os.O_RDONLY|unix.O_DIRECT)}
+	for round := range rounds {
+		c.Alive()
+		testkit.Must(t, errorOf(far.WriteString(strings.Repeat("f", record)))) // takes the pages from node 1
+		var all errgroup.Group
+		var done atomic.Bool
+		all.Go(func() error {
+			defer done.Store(true)
+			return errorOf(near.WriteString(strings.Repeat("n", record)))
+		})
+		for _, f := range readers {
+			all.Go(func() error {
+				time.Sleep(time.Duration(round%10) * 50 * time.Microsecond) // varies the interleaving
+				for buf := make([]byte, page); !done.Load(); {
+					if n, err := unix.Pread(int(f.Fd()), buf, start); err != nil || bytes.IndexByte(buf[:n], 0) >= 0 {
+						return fmt.Errorf("round %d: a zero at %d of %d: %v", round, bytes.IndexByte(buf, 0), n, err)
+					}
+				}
+				return nil
+			})
+		}
+		testkit.Must(t, all.Wait())
+	}
+}

@@ -201,6 +201,9 @@ func (n *node) learn(a *rpc.Attr) {
 
 // settle takes the attributes that the changes of this node have led to.
 func (c *Client) settle(n *node, a *rpc.Attr) {
+	if n.blocks != nil && a.Size != n.attr.Size { // the write that waits for this answer has yet to update them
+		c.dropCaches(n)
+	}
 	n.attr = *a
 	c.invalidateAttr(n) // it may have the foreseen ones
 	if n.dir != nil && n.fresh {

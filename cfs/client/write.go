@@ -93,7 +93,7 @@ func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 			return span{}, e
 		}
 		grows, owned = offset+uint64(len(q.Input)) > n.attr.Size, new(n.ownership())
-		if n.paged && !q.onSecond() {
+		if !q.onSecond() { // even without cached pages: a read can add some while the write waits for the server
 			n.sizeHidden, n.shownSize = grows, n.attr.Size
 			if n.mappers > 0 {
 				n.overlay = &overlay{offset: offset, data: slices.Clone(q.Input)}
