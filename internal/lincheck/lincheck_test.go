@@ -163,7 +163,10 @@ func TestRecorder(t *testing.T) {
 			s := &store{now: map[string]Result{}, old: map[string]Result{}, fault: fault}
 			r := NewRecorder()
 			var wg sync.WaitGroup
-			for client := range 5 {
+			for client := range 6 {
+				if client == 5 { // it runs alone: overlapping operations can explain any single fault
+					wg.Wait()
+				}
 				wg.Go(func() {
 					rnd := rand.New(rand.NewPCG(uint64(client), 3))
 					seen := map[string]uint64{}
