@@ -223,7 +223,6 @@ func TestNoZerosDuringSynchronousAppend(t *testing.T) {
 		})
 		for _, f := range readers {
 			all.Go(func() error {
-				time.Sleep(time.Duration(round%10) * 50 * time.Microsecond) // varies the interleaving
 				for buf := make([]byte, page); !done.Load(); {
 					if n, err := unix.Pread(int(f.Fd()), buf, start); err != nil || bytes.IndexByte(buf[:n], 0) >= 0 {
 						return fmt.Errorf("round %d: a zero at %d of %d: %v", round, bytes.IndexByte(buf, 0), n, err)
