@@ -39,6 +39,9 @@ func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Id
 		if seated {
 			return nil
 		} else if w == nil {
+			if err := s.pruneLeftovers(ctx, f); err != nil { // the last link may have just left one
+				return err
+			}
 			return s.seek(ctx, f, who)
 		}
 		if !ending {
@@ -50,9 +53,6 @@ func (s *fifos) prepareWriter(ctx context.Context, f *fifo, o opener, who sys.Id
 			w.Close()
 		}
 		if err := s.awaitOutlet(ctx, f, w); err != nil { // a second link would overtake it
-			return err
-		}
-		if err := s.pruneLeftovers(ctx, f); err != nil {
 			return err
 		}
 	}
@@ -111,8 +111,11 @@ func (s *fifos) dialCaller(ctx context.Context, file special.File, needsWriter b
 	}
 	s.mu.Lock()
 	w := f.outlet
-	if s.mu.Unlock(); w != nil && (w.Ending() || w.to != from.Node) {
+	s.mu.Unlock()
+	if w != nil && w.to != from.Node {
 		w.Close()
+	}
+	if w != nil && (w.Ending() || s.stopped(w)) { // closing it would drop what it is still sending
 		if err := s.awaitOutlet(ctx, f, w); err != nil {
 			return nil, err
 		}
@@ -124,6 +127,14 @@ func (s *fifos) dialCaller(ctx context.Context, file special.File, needsWriter b
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return wrapperspb.Bool(f.outlet != nil), err
+}
+
+// stopped reports whether an outlet has closed its end before end-of-file, because the readers had closed.
+func (s *fifos) stopped(w *flow) bool {
+	_, open := w.Unread()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return !open && !w.over
 }
 
 // dial makes the link unless there is one, or no reader, or no writer. Of the last two it has to be sure before it

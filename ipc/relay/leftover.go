@@ -16,22 +16,27 @@ type Leftover struct {
 	Data [][]byte // the writes that follow these bytes
 }
 
-// close closes the pipe, but preserves unread bytes if it has no reader and the remote writers have not closed.
+// close closes the pipe, but preserves the bytes that a later link may deliver.
 func (p *pipe) close() {
 	p.closing.Do(func() {
-		if p.keep != nil && !p.link.closed.Load() {
-			p.use(func(fd int) {
-				if sys.Events(fd, 0)&unix.POLLERR != 0 {
-					p.left.FD, _ = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) // -1 on failure
-				} else if p.writer != nil && sys.Events(fd, unix.POLLIN) != unix.POLLHUP { // not at end-of-file
-					if fd, err := p.writer(); err == nil {
-						p.left.FD = fd
-					}
-				}
-			})
+		if p.keep != nil {
+			p.use(p.preserve)
 		}
 		p.file.close()
 	})
+}
+
+// preserve keeps a writing end of a source that is not at end-of-file, or of a sink that has no reader although the
+// remote writers have not closed.
+func (p *pipe) preserve(fd int) {
+	switch {
+	case p.writer != nil && sys.Events(fd, unix.POLLIN) != unix.POLLHUP:
+		if fd, err := p.writer(); err == nil {
+			p.left.FD = fd
+		}
+	case !p.link.closed.Load() && sys.Events(fd, 0)&unix.POLLERR != 0:
+		p.left.FD, _ = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) // -1 on failure
+	}
 }
 
 // spill adds a write to the Leftover.
