@@ -46,7 +46,11 @@ func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if f.seat != theSeat && from != s.host.Self || f.leftovers[from] != nil {
+	useful := f.seat == theSeat
+	if from == s.host.Self { // an empty one would only delay end-of-file for readers on this node
+		useful = f.seat == noSeat || sys.Unread(l.FD) > 0
+	}
+	if !useful || f.leftovers[from] != nil {
 		_ = unix.Close(l.FD)
 		return
 	}

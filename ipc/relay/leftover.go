@@ -57,11 +57,14 @@ func (p *pipe) replay() (err error) {
 	return err
 }
 
-// handOver passes the Leftover of a link that has ended to End.Keep, unless it is empty.
+// handOver passes the Leftover of a link that has ended to End.Keep, unless it is empty for good.
 func (p *pipe) handOver() {
 	if p.close(); p.left.FD < 0 {
 		return
-	} else if len(p.left.Data) > 0 || sys.Unread(p.left.FD) > 0 {
+	}
+	// Writes to a source succeed for as long as it has any reading end.
+	mayFill := p.reads && sys.Events(p.left.FD, 0)&unix.POLLERR == 0
+	if mayFill || len(p.left.Data) > 0 || sys.Unread(p.left.FD) > 0 {
 		p.keep(p.left)
 	} else {
 		_ = unix.Close(p.left.FD)
