@@ -83,7 +83,7 @@ func (q *request) holdForRead(n *node, pages span) unix.Errno {
 		e = q.beforeWritablePages(n, pages.to-pages.from)
 	}
 	if e == 0 && !q.onSecond() {
-		e = q.awaitUnsealed(n)
+		e = q.awaitUnsealed(n, pages)
 	}
 	return e
 }

@@ -1,6 +1,7 @@
 package client
 
 import (
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -10,9 +11,10 @@ import (
 // the size from that offset when the call returns (fuse_write_update_attr in fs/fuse/file.c). Until the size is
 // corrected, the kernel must not have the last page, whose padding readers would take for data.
 type overshootState struct {
-	sealed    bool   // reads into the page cache wait
-	wrongSize uint64 // what the kernel is about to compute; 0 once it has
-	refusals  uint32 // counts how often the waiting reads had to fail
+	sealed     bool   // reads into the page cache wait
+	emptyPages []span // the pages that these reads have locked, which contain nothing yet
+	wrongSize  uint64 // what the kernel is about to compute; 0 once it has
+	refusals   uint32 // counts how often the waiting reads had to fail
 }
 
 // overshoot prepares for the answer to such an append, which has written from an offset. It releases Client.mu.
@@ -22,11 +24,12 @@ func (q *request) overshoot(n *node, from, wrongSize uint64) {
 	for limit := stuckTime; n.padded && !q.over(); limit *= 2 {
 		dropped := make(chan struct{})
 		n.padded, n.sealed = false, true
+		q.drain(n) // completes n.emptyPages
 		q.start(func() {
-			q.invalidatePages(n, from, 0)
+			q.invalidateExcept(n, from, slices.Clone(n.emptyPages))
 			close(dropped)
 		})
-		if !q.sleep(dropped, time.After(limit)) { // a waiting read may have the page locked
+		if !q.sleep(dropped, time.After(limit)) { // a later read may have the page locked
 			n.sealed = false
 			n.changed.wake()
 			q.sleep(dropped, nil)
@@ -41,10 +44,15 @@ func (q *request) overshoot(n *node, from, wrongSize uint64) {
 }
 
 // awaitUnsealed has a read into the page cache start again if it has raced with overshoot.
-func (q *request) awaitUnsealed(n *node) unix.Errno {
+func (q *request) awaitUnsealed(n *node, pages span) unix.Errno {
 	if !n.sealed && n.wrongSize == 0 {
 		return 0
 	}
+	n.emptyPages = append(n.emptyPages, pages)
+	defer func() {
+		i := slices.Index(n.emptyPages, pages)
+		n.emptyPages = slices.Delete(n.emptyPages, i, i+1)
+	}()
 	for n.sealed {
 		if e := q.wait(n.changed.next()); e != 0 {
 			return e

@@ -115,12 +115,12 @@ func (c *Client) dropPages(n *node) {
 		c.stopWrites(n)
 	}
 	var reads []*waiter
+	var locked []span
 	for _, w := range n.waiters {
 		if w.pages.to > 0 {
-			reads = append(reads, w)
+			reads, locked = append(reads, w), append(locked, w.pages)
 		}
 	}
-	slices.SortFunc(reads, func(a, b *waiter) int { return cmp.Compare(a.pages.from, b.pages.from) })
 	padded := n.padded || n.twin != nil && n.attr.Size%pageSize != 0
 	n.paged, n.padded, n.mapped = false, false, n.mappers > 0
 	var stuck *time.Timer
@@ -132,14 +132,7 @@ func (c *Client) dropPages(n *node) {
 			stuck.Reset(stuckTime)
 		}
 	})
-	from := uint64(0)
-	for _, w := range reads {
-		if w.pages.from > from {
-			c.invalidatePages(n, from, w.pages.from-from)
-		}
-		from = max(from, w.pages.to)
-	}
-	c.invalidatePages(n, from, 0)
+	c.invalidateExcept(n, 0, locked)
 	if n.exclusive() {
 		c.drain(n)
 	}
@@ -148,6 +141,19 @@ func (c *Client) dropPages(n *node) {
 	if padded {
 		c.awaitReaders(n)
 	}
+}
+
+// invalidateExcept drops the pages from an offset on, except those that waiting reads have locked. It sorts locked and
+// releases Client.mu.
+func (c *Client) invalidateExcept(n *node, from uint64, locked []span) {
+	slices.SortFunc(locked, func(a, b span) int { return cmp.Compare(a.from, b.from) })
+	for _, pages := range locked {
+		if pages.from > from {
+			c.invalidatePages(n, from, pages.from-from)
+		}
+		from = max(from, pages.to)
+	}
+	c.invalidatePages(n, from, 0)
 }
 
 // drain waits until all requests are read that the kernel has queued. Before Linux 6.16 a page is clean as soon as its
