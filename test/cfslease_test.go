@@ -122,6 +122,34 @@ m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); os.system(sys.argv[2]); m[:3]
 	c.user(3, "flock /dev/shm/lock sh -c 'echo newer >/srv/data'")
 }
 
+// CFS learns of a lost lock in /dev/shm without iod, and changes wait while it cannot read the list of such locks.
+func TestLostLockWithoutIOD(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 3)
+	c.settle(3)
+	c.user(1, ": >/dev/shm/lock")
+	// The writer uses only builtins: a child would wait for iod when it closes the lock file.
+	c.behind(3, "writer", `mkfifo /run/go; flock /dev/shm/lock sh -c 'echo holds; read x </run/go
+		read x </srv/data; echo $$ >/run/pid; echo stale >/srv/data' || :`)
+	c.userSees(3, "cat /run/writer", "holds")
+	c.do(3, "sh", "-ec", "pkill -STOP -P 1 -xf 'ssi iod'; cd /run/ssi; mv lock-claims aside; touch lock-claims")
+	testkit.Must(t, c.Pause(c.ctx(), 3))
+	c.state(1, 3, api.Down)
+	c.user(1, "flock /dev/shm/lock sh -c 'echo new >/srv/data'")
+	testkit.Must(t, c.Resume(c.ctx(), 3))
+	c.do(3, "sh", "-c", "echo >/run/go")
+	testkit.Eventually(t, "the writer waits", func() bool {
+		wchan, _ := c.try(3, "sh", "-c", "cat /proc/$(cat /run/pid)/wchan")
+		return wchan == "request_wait_answer"
+	})
+	c.do(3, "sh", "-ec", "cd /run/ssi; ln -s aside link; mv -T link lock-claims")
+	testkit.Eventually(t, "the write fails", func() bool {
+		return strings.Contains(c.do(3, "cat", "/run/writer"), "Input/output error")
+	})
+	c.do(3, "pkill", "-CONT", "-P", "1", "-xf", "ssi iod")
+	c.hears("the file", c.user(1, "cat /srv/data"), "new")
+}
+
 // `onnode -l` has the mounts of the moment, so that it neither misses a disk nor keeps one that was unmounted.
 func TestLocalViewFollowsMounts(t *testing.T) {
 	t.Parallel()

@@ -41,6 +41,15 @@ func (c *Control) Renew(l Lease) error {
 	return whole.Write(leaseFile, 0o600, wire.Append(nil, l))
 }
 
+// loadLease reads what Renew has published.
+func loadLease() (l Lease, _ error) {
+	text, err := os.ReadFile(leaseFile)
+	if err == nil && !wire.Decode(text, &l) {
+		err = errors.New(leaseFile + " is malformed")
+	}
+	return l, err
+}
+
 // enrol subjects the client of a file system to the node's lease.
 func (d *daemon) enrol(m Mount) {
 	_, mounts := d.running()
@@ -63,13 +72,12 @@ func (d *daemon) enrol(m Mount) {
 // readLease returns the published lease. It also has the kernel continue this process at the end of the lease, should
 // it be stopped by then: nobody else can withdraw mapped pages.
 func (d *daemon) readLease() client.Lease {
-	var l Lease
-	text, err := os.ReadFile(leaseFile)
+	l, err := loadLease()
 	if errors.Is(err, fs.ErrNotExist) { // earlier releases of the node daemon publish none
 		return client.Lease{}
 	}
 	now := sys.Boottime()
-	if err != nil || !wire.Decode(text, &l) || d.wake.Set(max(l.Until, now+minWakeTime)) != nil {
+	if err != nil || d.wake.Set(max(l.Until, now+minWakeTime)) != nil {
 		return client.Lease{Incarnation: math.MaxUint64} // expired
 	}
 	return client.Lease{Incarnation: uint64(l.Incarnation), Left: l.Until - now}
@@ -82,16 +90,15 @@ func (d *daemon) publishHolders(list holder.List) {
 }
 
 // lostClaims returns the holders of lost locks in /dev/shm.
-func (d *daemon) lostClaims() []holder.Set {
-	var l Lease
-	if text, err := os.ReadFile(leaseFile); err != nil || !wire.Decode(text, &l) {
-		l = Lease{} // see readLease
+func (d *daemon) lostClaims() (lost []holder.Set, _ error) {
+	l, err := loadLease()
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		lost, err = holder.LostClaims(uint64(l.Incarnation))
 	}
-	lost, err := holder.LostClaims(uint64(l.Incarnation))
-	if err != nil {
-		d.log.Warn("cannot read the locks of /dev/shm", "op", "cfs", "err", err)
+	if logged := d.claimsFailed.Swap(err != nil); err != nil && !logged {
+		d.log.Warn("cannot read the locks of /dev/shm; changes to files wait", "op", "cfs", "err", err)
 	}
-	return lost
+	return lost, err
 }
 
 // Session names the session of a node with a server of this node.

@@ -10,6 +10,7 @@ import (
 	"os/signal"
 	"runtime"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -41,7 +42,9 @@ type daemon struct {
 	quit     func()             // ends this life
 	wg       sync.WaitGroup
 	clients  client.Group
-	wake     sys.SignalTimer // see readLease
+	// claimsFailed is set while lostClaims fails.
+	claimsFailed atomic.Bool
+	wake         sys.SignalTimer // see readLease
 
 	heeding sync.Mutex // no older plan follows a newer one
 

@@ -18,7 +18,8 @@ type Group struct {
 	Changed func(holder.List)
 	// LostElsewhere, if not nil, returns the holders of lost locks outside CFS. It is called at each
 	// renewal of a lease, and before each use of a result that is not empty. It must not block or call the Group.
-	LostElsewhere func() []holder.Set
+	// While it fails, all changes wait.
+	LostElsewhere func() ([]holder.Set, error)
 
 	mu      sync.Mutex
 	members []*membership
@@ -27,6 +28,7 @@ type Group struct {
 	cleared map[any]bool // each holder.Process and holder.File that is unaffected in this epoch
 
 	elsewhere []holder.Set // the last result of LostElsewhere
+	unknown   bool         // LostElsewhere has failed
 }
 
 // membership is what a client has published to its group.
@@ -44,7 +46,7 @@ type groupView struct {
 	lost     []holder.Set // the holders of lost locks
 	doubtful []holder.Set // the holders of locks of other clients that are suspended
 	foreign  bool         // another file system contributes to lost or doubtful
-	overdue  bool         // another client has yet to act on the end of its lease
+	overdue  bool         // another client has yet to act on the end of its lease, or lost is incomplete
 }
 
 func (g *Group) member(c *Client) *membership {
@@ -77,9 +79,10 @@ func (g *Group) readElsewhere() {
 	if g.LostElsewhere == nil {
 		return
 	}
-	lost := g.LostElsewhere()
-	if !slices.EqualFunc(lost, g.elsewhere, func(a, b holder.Set) bool { return a.File == b.File }) {
-		g.elsewhere, g.epoch, g.cleared = lost, g.epoch+1, nil
+	lost, err := g.LostElsewhere()
+	same := slices.EqualFunc(lost, g.elsewhere, func(a, b holder.Set) bool { return a.File == b.File })
+	if unknown := err != nil; !same || unknown != g.unknown {
+		g.elsewhere, g.unknown, g.epoch, g.cleared = lost, unknown, g.epoch+1, nil
 		g.changed.wake()
 	}
 }
@@ -122,7 +125,7 @@ func (g *Group) view(c *Client) groupView {
 		g.readElsewhere()
 	}
 	v := groupView{epoch: g.epoch, changed: g.changed.next(), lost: slices.Clone(g.elsewhere),
-		foreign: len(g.elsewhere) > 0}
+		foreign: len(g.elsewhere) > 0, overdue: g.unknown}
 	for _, m := range g.members {
 		v.lost = append(v.lost, m.lost...)
 		if m.client != c {
