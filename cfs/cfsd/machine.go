@@ -3,7 +3,6 @@ package cfsd
 import (
 	"errors"
 	"hash/crc32"
-	"log/slog"
 	"os"
 	"slices"
 
@@ -53,27 +52,27 @@ func openClient(m Mount, config client.Config) (*client.Client, error) {
 	if err := errors.Join(raiseFileLimit(), os.WriteFile(keeper.SyncHookMark, []byte("on\n"), 0o644)); err != nil {
 		return nil, err
 	}
+	// Preparing the mark first ensures that neither a full /run nor a crash leaves a wrong number unmarked.
+	prepared := keeper.RunDir + "/cfs-unchecked-" + m.Name()
+	_, err := os.Stat(prepared)
+	interrupted := err == nil
+	err = errors.Join(os.MkdirAll(keeper.WrongDeviceDir, 0o755), os.WriteFile(prepared, []byte(m.Dir), 0o644))
+	if err != nil {
+		return nil, err
+	}
 	c, err := client.Open(config)
 	if err != nil {
 		return nil, err
 	}
-	if got, err := fuse.Minor(c.Mount()); err == nil && got != config.Minor {
+	if got, err := fuse.Minor(c.Mount()); err != nil || got != config.Minor {
 		config.Log.Warn("st_dev differs between nodes, which migrated programs notice; restart this machine",
-			"op", "cfs", "minor", got, "want", config.Minor)
+			"op", "cfs", "minor", got, "want", config.Minor, "err", err)
 		// A mount of the previous release allowed migration, and must go on doing so after an upgrade.
-		if !c.Adopted() {
-			markWrongDevice(m, config.Log)
+		if !c.Adopted() || interrupted {
+			return c, os.Rename(prepared, keeper.WrongDeviceDir+m.Name())
 		}
 	}
-	return c, nil
-}
-
-// markWrongDevice makes keeper.CheckDeviceNumbers fail until the client of m leaves.
-func markWrongDevice(m Mount, log *slog.Logger) {
-	if err := errors.Join(os.MkdirAll(keeper.WrongDeviceDir, 0o755),
-		os.WriteFile(keeper.WrongDeviceDir+m.Name(), []byte(m.Dir), 0o644)); err != nil {
-		log.Error("cannot prevent migration", "op", "cfs", "err", err)
-	}
+	return c, os.Remove(prepared)
 }
 
 // raiseFileLimit makes room for the descriptors of fuse.MakeNumbered.

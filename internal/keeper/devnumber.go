@@ -1,7 +1,9 @@
 package keeper
 
 import (
+	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 )
 
@@ -10,10 +12,15 @@ const WrongDeviceDir = RunDir + "/cfs-wrong-device/"
 
 // CheckDeviceNumbers fails if a program would see st_dev change by migrating to or from this node.
 func CheckDeviceNumbers() error {
-	marks, _ := os.ReadDir(WrongDeviceDir) // it exists only after the first such mount
+	marks, err := os.ReadDir(WrongDeviceDir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
 	for _, mark := range marks {
 		if dir, err := os.ReadFile(WrongDeviceDir + mark.Name()); err == nil {
 			return fmt.Errorf("%s has a different st_dev on this node, because its device number was in use", dir)
+		} else if !errors.Is(err, fs.ErrNotExist) {
+			return err
 		}
 	}
 	return nil
