@@ -31,11 +31,11 @@ const (
 	askTime = 5 * time.Second
 )
 
-// leftover is the undelivered data of one node's writers.
+// leftover is the undelivered data of one node's writers. If it is Lost, opens fail with ENOBUFS until the writers
+// have closed.
 type leftover struct {
 	relay.Leftover
 	size int
-	lost bool // it exceeded maxLeftover; readers get ENOBUFS until the writers have closed
 }
 
 // keepLeftover is End.Keep for a link from a node, which may be this one.
@@ -48,14 +48,14 @@ func (s *fifos) keepLeftover(f *fifo, from id.Node, left relay.Leftover) {
 	defer s.mu.Unlock()
 	useful := f.seat == theSeat
 	if from == s.host.Self { // an empty one would only delay end-of-file for readers on this node
-		useful = f.seat == noSeat || sys.Unread(l.FD) > 0
+		useful = f.seat == noSeat || l.Lost || sys.Unread(l.FD) > 0
 	}
 	if !useful || f.leftovers[from] != nil {
 		_ = unix.Close(l.FD)
 		return
 	}
 	if s.kept+l.size > maxLeftover {
-		l.Data, l.size, l.lost = nil, 0, true
+		l.Data, l.size, l.Lost = nil, 0, true
 	}
 	f.leftovers[from], s.kept = l, s.kept+l.size
 	s.start(f, func() { s.watchLeftover(f, from, l) })
@@ -67,7 +67,7 @@ func (s *fifos) watchLeftover(f *fifo, from id.Node, l *leftover) {
 	for range retry.Until(s.ctx, 10*time.Millisecond, askTime) {
 		s.mu.Lock()
 		current := f.leftovers[from] == l
-		hasReader := current && sys.Events(l.FD, 0)&unix.POLLERR == 0
+		hasReader := current && l.FD >= 0 && sys.Events(l.FD, 0)&unix.POLLERR == 0
 		if s.mu.Unlock(); !current {
 			return
 		}
@@ -110,7 +110,7 @@ func (s *fifos) pruneLeftovers(ctx context.Context, f *fifo) error {
 		writes, err := s.preserves(ctx, f, n)
 		if err != nil {
 			return err
-		} else if writes && l.lost {
+		} else if writes && l.Lost {
 			return unix.ENOBUFS
 		}
 		s.mu.Lock()

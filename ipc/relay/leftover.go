@@ -14,6 +14,7 @@ import (
 type Leftover struct {
 	FD   int      // a writing end, which preserves the unread bytes in the pipe
 	Data [][]byte // the writes that follow these bytes
+	Lost bool     // undelivered bytes could not be preserved; FD may be -1
 }
 
 // close closes the pipe, but preserves the bytes that a later link may deliver.
@@ -36,7 +37,10 @@ func (p *pipe) preserve(fd int) {
 		}
 	case !p.link.closed.Load() && sys.Events(fd, 0)&unix.POLLERR != 0:
 		p.left.FD, _ = unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0) // -1 on failure
+	default:
+		return
 	}
+	p.left.Lost = p.left.FD < 0 && (!p.reads || sys.Unread(fd) > 0)
 }
 
 // spill adds a write to the Leftover.
@@ -60,6 +64,9 @@ func (p *pipe) replay() (err error) {
 // handOver passes the Leftover of a link that has ended to End.Keep, unless it is empty for good.
 func (p *pipe) handOver() {
 	if p.close(); p.left.FD < 0 {
+		if p.left.Lost {
+			p.keep(p.left)
+		}
 		return
 	}
 	// Writes to a source succeed for as long as it has any reading end.
