@@ -18,7 +18,6 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/call"
 	"ssi/internal/fuse"
-	"ssi/internal/sys"
 	"ssi/ipc/dsm"
 	"ssi/ipc/names"
 )
@@ -196,29 +195,6 @@ func (s *Server) status() (info api.PartInfo) {
 		info.Does = "no cluster-wide locks in /dev/shm until the next boot"
 	}
 	return info
-}
-
-// attach mounts the file system for users, unless an earlier role has.
-func (s *Server) attach(ctx context.Context) error {
-	mount, err := s.host.Keep.Take(keptMount)
-	if s.serves.Err() != nil || errors.Is(err, fs.ErrNotExist) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	defer func() { _ = mount.Close() }()
-	err = s.inView(ctx, func() error {
-		return sys.Control(mount, func(fd int) error {
-			return unix.MoveMount(fd, "", unix.AT_FDCWD, Dir, unix.MOVE_MOUNT_F_EMPTY_PATH)
-		})
-	})
-	if ctx.Err() != nil {
-		return nil //nolint:nilerr // the role ends
-	}
-	if err != nil { // also if a role was killed just after it had done so
-		s.host.Log.Info("/dev/shm may be this node's own", "op", "mount", "err", err)
-	}
-	return s.host.Keep.Drop(keptMount)
 }
 
 // run serves until ctx ends, or the file system: root may unmount it.
