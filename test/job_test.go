@@ -135,9 +135,9 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 	c.killNodeRole(1)
 	c.do(2, "pkill", "-9", "-xf", "ssi rexecd")
 	c.running(2, "sleep 4744", 0)
-	// In one line, or its message may follow the prompt. Without -f the shell answers at once for a job that it still
-	// takes for stopped.
-	if got := s.line("kill -CONT $P; wait -f $P; echo $?"); !strings.HasSuffix(got, "255\n") {
+	// The status comes from the shell's notice. Bash's wait is unreliable for a job that it last saw stopped.
+	got := s.line("kill -CONT $P; while kill -0 $P 2>/dev/null; do sleep 0.05; done; jobs")
+	if !strings.Contains(got, "Exit 255") {
 		t.Errorf("the caller ends with %q", got)
 	}
 }
