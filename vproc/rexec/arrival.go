@@ -31,12 +31,14 @@ import (
 
 // arrival is a process that moves here. Once it runs it is a command like others, unless this is its home.
 type arrival struct {
-	*command
 	*steer.Arrival
+	s         *Engine
+	cmd       Incoming
+	pid       int32
+	atHome    bool // this node is the process's home
 	doubt     doubt
 	stream    lively
 	listening sync.WaitGroup
-	remnant   *remnant       // in which it is made; or nil
 	company   *company       // nil: it comes alone
 	before    []*arrival     // of that
 	made      chan struct{}  // closed when it runs, or is never going to
@@ -45,7 +47,7 @@ type arrival struct {
 }
 
 // arrive serves a stream of kind Moves, and then its process.
-func (d *Daemon) arrive(from id.Node, conn net.Conn) {
+func (d *Engine) arrive(from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	var j journey
 	var req *request
@@ -54,30 +56,25 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	if err == nil {
 		req, _, err = readOpening(lively{conn})
 	}
-	if err != nil || req == nil || req.spec.Place.PID == 0 || d.c.Places == nil {
+	if err != nil || req == nil || req.spec.Place.PID == 0 {
 		refuse(conn, lost(errno.Invalid, d.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
 		return
 	}
-	a := &arrival{command: d.newCommand(j.Home, req), Arrival: d.steering.Arrive(), stream: lively{conn},
-		doubt: doubt{from, req.bond, from != j.Home}}
-	a.doubt.Bond.Inode, a.left, req.exact = j.Inode, make(chan bool, 1), j.Exact
-	a.in.limit += pipeSize // what the node before has given back
+	a := &arrival{Arrival: d.steering.Arrive(), s: d, pid: req.spec.Place.PID, atHome: j.Home == d.c.Node,
+		stream: lively{conn}, doubt: doubt{from, req.bond, from != j.Home}}
+	a.doubt.Bond.Inode, req.exact = j.Inode, j.Exact
 	build := a.build
-	if j.Home == d.c.Node {
-		a.from, build = 0, a.comeHome
-	} else {
-		a.place = req.spec.Place
+	if a.atHome {
+		build = a.comeHome
 	}
-	if f := d.enter(d.ctx, a.command, a.from, &d.commands); f != nil {
+	var f *Failure
+	if a.cmd, f = d.c.Host.Admit(j.Home, req); f != nil {
 		refuse(conn, f)
+	}
+	if a.cmd == nil {
 		return
 	}
-	defer d.leave(a.command, &d.commands)
-	if d.register(a.command) == nil {
-		return
-	}
-	defer d.unbind(a.command)
-	defer func() { _ = a.conn.Close() }()
+	defer a.cmd.Close()
 	defer a.listening.Wait()
 	in, err := image.ReadHead(a.stream)
 	if err == nil {
@@ -86,7 +83,7 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 		leave()
 	}
 	if err != nil {
-		a.discard()
+		a.cmd.Discard()
 		a.End(false)
 		kind := errno.Other
 		if errors.Is(err, standin.ErrEnded) {
@@ -97,46 +94,78 @@ func (d *Daemon) arrive(from id.Node, conn net.Conn) {
 	}
 	_, _ = a.stream.Write(frame(moveRuns))
 	a.pull.Runs()
-	if a.from != 0 {
-		a.serve()
-	} else {
-		a.passSignals()
-	}
+	a.cmd.Serve(a.listening.Wait)
 }
 
-// build returns when the process runs, or is never going to.
-func (a *arrival) build(in *image.Reader) error {
+// incoming implements migrate.Incoming.
+type incoming struct {
+	*command
+	remnant *remnant // the intermediate surrogate that the process is restored into, or nil
+	idle    string   // on the home node, the path of the setuid idle program
+}
+
+func (a *incoming) Decide(committed bool) { a.decide(committed) }
+
+func (a *incoming) Decision() <-chan bool { return a.left }
+
+func (a *incoming) Failed() <-chan struct{} { return a.failed }
+
+func (a *incoming) Err() error { return a.failure }
+
+func (a *incoming) CallerConnected() bool { return a.resumed.Load() }
+
+func (a *incoming) Create(dump *image.Process, restore func(*inject.Process) error) error {
 	d, pid := a.s, a.place.PID
-	a.family = familyOf(in.Process)
-	if err := a.openFiles(); err != nil {
+	a.family = familyOf(dump)
+	if err := a.f.openFiles(); err != nil {
 		return err
 	}
 	defer a.f.closeChild()
 	a.f.closeControl()
-	defer d.expect(pid)()
-	seize, err := a.takeRemnant(in.Process)
+	defer d.intermediates.expect(pid)()
+	seize, err := a.takeRemnant(dump)
 	if err == nil && a.remnant == nil {
 		seize, err = a.makeIdle()
 	}
 	if err != nil {
 		return err
 	}
-	d.TellStandIn(pid, true) // until it has left, the process is the one over there
+	d.nodeLink.TellStandIn(pid, true) // until it has left, the process is the one over there
 	return sys.OnThread(func() error {
 		p, err := seize()
 		if a.f.closeChild(); err != nil {
-			d.TellStandIn(pid, false)
+			d.nodeLink.TellStandIn(pid, false)
 			return err
 		}
+		return restore(p)
+	})
+}
+
+func (a *incoming) Publish() {
+	if a.remnant != nil {
+		a.s.intermediates.forgetRemnant(a.remnant, false)
+	}
+	a.s.nodeLink.tellPlaced(a.place.PID, true)
+	a.s.nodeLink.TellStandIn(a.place.PID, false)
+}
+
+func (a *incoming) ForwardChildSignals(dump *image.Process) error {
+	for _, child := range dump.Signalled() {
+		if err := a.s.mirrors.retireMirror(a.p.pid, child); err != nil {
+			return fmt.Errorf("what stands for its child %d: %w", child.PID, err)
+		}
+	}
+	return nil
+}
+
+// build is step 4 on a target other than the home node. It returns when the process runs, or never will.
+func (a *arrival) build(in *image.Reader) error {
+	return a.cmd.Create(in.Process, func(p *inject.Process) error {
 		if err := a.restore(p, in); err != nil {
-			a.abandon(p, in.Process.Members)
+			a.cmd.Abandon(p, in.Process.Members)
 			return err
 		}
-		if a.remnant != nil {
-			d.forgetRemnant(a.remnant, false)
-		}
-		d.tellPlaced(pid, true)
-		d.TellStandIn(pid, false)
+		a.cmd.Publish()
 		a.End(true)
 		return p.Release()
 	})
@@ -144,8 +173,7 @@ func (a *arrival) build(in *image.Reader) error {
 
 // restore makes a process of root that stands still the copy, and waits for the commit.
 func (a *arrival) restore(p *inject.Process, in *image.Reader) error {
-	a.s.adoptChildren(in.Process.Children)
-	a.mirrorEnded(in.Process.Children)
+	a.cmd.AdoptChildren(in.Process.Children)
 	r, err := a.prepare(p.PID, in)
 	if err != nil {
 		return err
@@ -172,48 +200,48 @@ func (a *arrival) restore(p *inject.Process, in *image.Reader) error {
 
 var errStayed = errors.New("it has stayed")
 
-// mirrorEnded ends the mirrors of children that have ended.
-func (a *arrival) mirrorEnded(children []*image.Child) {
+func (a *incoming) AdoptChildren(children []*image.Child) {
+	a.s.procs.adoptChildren(children)
 	for _, c := range children {
 		if c.Status != nil {
-			a.s.mirror(a.req.spec.Place.PID, childEnd{childNews: childNews{c.Pid, unix.WaitStatus(*c.Status)}})
+			a.s.mirrors.mirror(a.req.spec.Place.PID, childEnd{childNews: childNews{c.Pid, unix.WaitStatus(*c.Status)}})
 		}
 	}
 }
 
 // abandon ends a copy that is never going to run. Relatives that it has here keep a remnant.
-func (a *arrival) abandon(p *inject.Process, company []int32) {
+func (a *incoming) Abandon(p *inject.Process, group []int32) {
 	d, pid := a.s, a.place.PID
-	needed := a.remnant != nil || d.needsRemnant(pid, func(pid int32) bool { return slices.Contains(company, pid) })
-	if needed && d.retire(p, nil, [tokenSize]byte{}, func(*remnant) {}) == nil {
+	needed := a.remnant != nil || d.intermediates.needsRemnant(pid, func(pid int32) bool { return slices.Contains(group, pid) })
+	if needed && d.intermediates.retire(p, nil, [tokenSize]byte{}, func(*remnant) {}) == nil {
 		_ = a.p.pidfd.Close()
 		a.p = nil
 		return
 	}
 	if p.Kill(); a.remnant != nil {
-		d.forgetRemnant(a.remnant, false)
+		d.intermediates.forgetRemnant(a.remnant, false)
 	}
-	d.TellStandIn(pid, false)
+	d.nodeLink.TellStandIn(pid, false)
 }
 
 // takeRemnant begins to make the process in its remnant, if it has one here. seize makes that a process of root with
 // the standard streams.
-func (a *arrival) takeRemnant(of *image.Process) (seize func() (*inject.Process, error), err error) {
+func (a *incoming) takeRemnant(of *image.Process) (seize func() (*inject.Process, error), err error) {
 	d, place := a.s, a.place
-	r := d.remnant(place.PID)
+	r := d.intermediates.remnant(place.PID)
 	if r == nil {
 		return nil, nil
 	}
 	if own, _ := proc.RelativesOf(r.pid); own.Group != place.Group || own.Session != place.Session {
 		return nil, errors.New("it has relatives here, and has changed its process group since it left them")
 	}
-	idle, remove, err := d.offerIdle(int(r.pid))
+	idle, remove, err := d.programs.offerIdle(int(r.pid))
 	if err != nil {
 		return nil, err
 	}
 	pidfd, err := unix.PidfdOpen(int(r.pid), 0)
 	if err = cmp.Or(err, of.FitsOldTask(), d.c.Places.Claim(place, a.family)); err == nil {
-		d.withRemnant(r.pid, func(r *remnant) {
+		d.intermediates.withRemnant(r.pid, func(r *remnant) {
 			if a.family.Whole(r.pid) == nil {
 				a.remnant = r
 				r.p.Swap(nil).Release()
@@ -234,13 +262,13 @@ func (a *arrival) takeRemnant(of *image.Process) (seize func() (*inject.Process,
 			}
 			p.Kill()
 		}
-		d.forgetRemnant(r, false)
+		d.intermediates.forgetRemnant(r, false)
 		return nil, err
 	}, nil
 }
 
 // makeIdle makes a process of root that has the place and the standard streams.
-func (a *arrival) makeIdle() (seize func() (*inject.Process, error), err error) {
+func (a *incoming) makeIdle() (seize func() (*inject.Process, error), err error) {
 	program, path, err := image.IdleProgram(proc.StandIn) // the next daemon ends it by that, if it is not noted yet
 	if err != nil {
 		return nil, err
@@ -260,18 +288,16 @@ func (a *arrival) makeIdle() (seize func() (*inject.Process, error), err error) 
 	return func() (*inject.Process, error) { return image.Seize(a.s.ctx, int(pid), nil) }, nil
 }
 
-func (a *arrival) attach(pid int32, pidfd *os.File) {
+func (a *incoming) attach(pid int32, pidfd *os.File) {
 	a.p = newProcess(pid, pidfd)
 	a.p.guest, a.p.group = true, a.place.Group
-	a.s.attach(a.p)
+	a.s.procs.attach(a.p)
 }
 
 // prepare is image.Prepare. Files that are not here the other node is asked to serve.
 func (a *arrival) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
-	for _, child := range in.Process.Signalled() {
-		if err := a.s.retireMirror(int32(pid), child); err != nil {
-			return nil, fmt.Errorf("what stands for its child %d: %w", child.PID, err)
-		}
+	if err := a.cmd.ForwardChildSignals(in.Process); err != nil {
+		return nil, err
 	}
 	r, err := image.Prepare(a.s.ctx, pid, in, a)
 	missing, is := errors.AsType[*image.Missing](err)
@@ -298,19 +324,19 @@ func (a *arrival) awaitCommit() error {
 	a.listening.Go(a.listen)
 	for {
 		select {
-		case left := <-a.left:
-			if !left {
+		case committed := <-a.cmd.Decision():
+			if !committed {
 				return errStayed
 			}
 			a.leadOn()
 			return nil
-		case <-a.failed: // a node that has left the cluster may still run the process for its own user
+		case <-a.cmd.Failed(): // a node that has left the cluster may still run the process for its own user
 			if a.led.Load() {
 				return nil
 			}
-			return a.failure
+			return a.cmd.Err()
 		case <-time.After(askAfter):
-			a.s.tell(doubt)
+			a.s.c.Notify(doubt)
 		}
 	}
 }
@@ -323,24 +349,24 @@ func (a *arrival) listen() {
 		switch {
 		case err != nil:
 			if runs && a.doubt.Guest { // who has asked for the move may ask its home next where it is
-				soon(a.s.ctx, failTime, a.resumed.Load)
+				soon(a.s.ctx, failTime, a.cmd.CallerConnected)
 			}
 			_ = a.stream.Close()
 			return
 		case k == moveBack:
-			a.decide(false)
+			a.cmd.Decide(false)
 			return
-		case k == moveGo && a.from != 0: // at home the surrogate says when
+		case k == moveGo && !a.atHome: // at home the surrogate says when
 			runs = true
-			a.decide(true)
+			a.cmd.Decide(true)
 		case k == kindInfo:
-			a.pass(data)
+			a.cmd.Signal(data)
 		}
 	}
 }
 
 // pass gives the process the signal of a kindInfo.
-func (a *arrival) pass(data []byte) {
+func (a *incoming) Signal(data []byte) {
 	if info, ok := decodeInfo(data); ok && info.Code < 0 && info.Code != siTKill {
 		_ = a.p.sendInfo(info)
 	} else if ok {
@@ -349,7 +375,7 @@ func (a *arrival) pass(data []byte) {
 }
 
 // discard ends what build has made, and waits until its PID is free.
-func (a *arrival) discard() {
+func (a *incoming) Discard() {
 	a.f.close()
 	if a.p == nil {
 		return
@@ -363,6 +389,22 @@ func (a *arrival) discard() {
 	case <-a.p.events:
 	case <-time.After(closeTime):
 	}
+}
+
+func (a *incoming) Serve(awaitSignals func()) {
+	if a.from != 0 {
+		a.serve()
+		return
+	}
+	a.passSignals()
+	awaitSignals()
+	_ = a.p.pidfd.Close()
+}
+
+func (a *incoming) Close() {
+	_ = a.conn.Close()
+	a.s.sessions.unbind(a.command)
+	a.s.leave(a.command, &a.s.commands)
 }
 
 // decide tells a process that waits here whether it has left its node. The first word counts.
@@ -383,11 +425,11 @@ func (c *command) orphaned() bool {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}
 	for _, child := range c.family.Children { // nobody could tell of them any more
-		c.s.mirror(c.place.PID, childEnd{childNews: childNews{child.PID, unix.WaitStatus(unix.SIGKILL)}})
+		c.s.mirrors.mirror(c.place.PID, childEnd{childNews: childNews{child.PID, unix.WaitStatus(unix.SIGKILL)}})
 	}
 	for _, pid := range c.place.Kin() {
 		if id.PID(pid).Home() == c.from {
-			c.s.gone(pid)
+			c.s.intermediates.gone(pid)
 		}
 	}
 	return true

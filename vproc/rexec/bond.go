@@ -82,7 +82,7 @@ func decodeKin(b []byte) (kin []int32) {
 }
 
 // resume goes on with a command over conn, which belongs to it then.
-func (d *Daemon) resume(from id.Node, r resumption, conn net.Conn) *Failure {
+func (d *sessionTable) resume(from id.Node, r resumption, conn net.Conn) *Failure {
 	d.mu.Lock()
 	c := d.bonds[r.Bond.Token]
 	mine := c != nil && c.from == from && c.req.spec.UID == r.UID
@@ -112,17 +112,15 @@ func (d *Daemon) resume(from id.Node, r resumption, conn net.Conn) *Failure {
 	return nil
 }
 
-// A command whose caller has been away for askAfter may have none any more: its node is
-// asked, now and then. A caller that is not known there by a PID counts as dead after
-// strangerTime.
-const (
-	askAfter     = 2 * time.Second
-	strangerTime = 30 * time.Second
-)
+// askAfter is how long rexecd waits for a caller or a commit before it queries the other node, and between queries.
+const askAfter = 2 * time.Second
+
+// strangerTime is how long a caller whose node does not know its PID may stay disconnected.
+const strangerTime = 30 * time.Second
 
 // askForCallers asks for the callers that are away until the daemon ends. While there are
 // no commands it sleeps.
-func (d *Daemon) askForCallers() {
+func (d *sessionTable) askForCallers() {
 	tick := time.NewTicker(askAfter)
 	defer tick.Stop()
 	for {
@@ -140,7 +138,7 @@ func (d *Daemon) askForCallers() {
 }
 
 // askAll asks once, and reports whether there are commands.
-func (d *Daemon) askAll() bool {
+func (d *sessionTable) askAll() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, c := range d.bonds {
@@ -149,7 +147,7 @@ func (d *Daemon) askAll() bool {
 			after = strangerTime
 		}
 		if since, lost := c.conn.(lasting).Lost(); lost && time.Since(since) > after {
-			d.tell(c.askNote())
+			d.nodeLink.tell(c.askNote())
 		}
 	}
 	d.asking = len(d.bonds) > 0

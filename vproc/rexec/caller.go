@@ -15,8 +15,10 @@ import (
 	"ssi/internal/proc"
 )
 
+// openTime bounds opening a stream to another node, and receiving a request on it.
+const openTime = 10 * time.Second
+
 const (
-	openTime  = 10 * time.Second // to open a stream to another node, or to receive a request on it
 	spawnTime = 10 * time.Second // to create a process
 
 	// maxHeader is the longest request that travels in the header of a stream;
@@ -135,14 +137,14 @@ func lowerFiles(by int32, limits []proc.Rlimit) {
 }
 
 // notStarted explains an error of the spawn role like a shell.
-func (d *Daemon) notStarted(ctx context.Context, name string, err error) *Failure {
+func (d *commandRunner) notStarted(ctx context.Context, name string, err error) *Failure {
 	var f *proc.Failure
 	if !errors.As(err, &f) {
 		late := errors.Is(ctx.Err(), context.DeadlineExceeded) ||
 			ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
 		if late {
 			d.log.Error("the spawn role hangs and is started anew", "op", "spawn", "err", err)
-			d.tell(note(noteRespawn))
+			d.nodeLink.tell(note(noteRespawn))
 			return lost(errno.Timeout, d.c.Node, "%s: was not started within %s; is its file system dead?",
 				name, spawnTime)
 		}

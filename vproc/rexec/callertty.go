@@ -16,18 +16,21 @@ import (
 // is something else. It stays as it is for the others of this job, a pager for example: it
 // is read only when the command waits for input (commandTTY).
 type callerTTY struct {
-	f         *os.File // opened anew: nobody else's reads are disturbed
-	of        self
-	found     unix.Termios
-	wanted    chan struct{} // of capacity 1
-	inherited bool          // what was found are the modes of the command, which has moved: they are not put back
+	f          *os.File // opened anew: nobody else's reads are disturbed
+	foreground func(*os.File) bool
+	send       func(frame []byte)
+	found      unix.Termios
+	wanted     chan struct{} // of capacity 1
+	inherited  bool          // what was found are the modes of the command, which has moved: they are not put back
 
 	mu      sync.Mutex
 	changed bool // the command has changed its modes
 }
 
-func newCallerTTY(s *caller, f *os.File, modes unix.Termios) *callerTTY {
-	return &callerTTY{f: f, of: s.self, found: modes, wanted: make(chan struct{}, 1)}
+// newCallerTTY wraps terminal f, which has the given modes. foreground reports whether the caller is in its
+// foreground, and send sends a frame to the command.
+func newCallerTTY(f *os.File, modes unix.Termios, foreground func(*os.File) bool, send func([]byte)) *callerTTY {
+	return &callerTTY{f: f, foreground: foreground, send: send, found: modes, wanted: make(chan struct{}, 1)}
 }
 
 // openControllingTTY asks for a terminal like that of this process, if it has one.
@@ -41,7 +44,7 @@ func (s *caller) openControllingTTY(req *api.ExecRequest) {
 		_ = f.Close()
 		return
 	}
-	s.tty = newCallerTTY(s, f, *modes)
+	s.tty = newCallerTTY(f, *modes, s.self.foreground, s.send)
 	req.TTY = &api.TTY{Term: *termOf(modes), Background: !pty.Foreground(f)}
 	req.TTY.Rows, req.TTY.Cols, _ = pty.Size(f)
 	own, err := pty.Device(f)
@@ -57,10 +60,10 @@ func (s *caller) openControllingTTY(req *api.ExecRequest) {
 
 // given tells whether the command has got the terminal, as a node of the first version does
 // not give it. If that is its stdin, this process reads nothing else.
-func (t *callerTTY) given(s *caller, files uint8, is bool) {
+func (s *caller) confirmTTY(files uint8, is bool) {
 	switch {
 	case !is:
-		_ = t.f.Close()
+		_ = s.tty.f.Close()
 		s.tty = nil
 	case files&1 != 0:
 		s.stdin, s.o.Stdin = nil, nil
@@ -74,33 +77,33 @@ func termOf(m *unix.Termios) *api.Term {
 }
 
 // watch sends input when the command wants it, until leaving is closed.
-func (t *callerTTY) watch(s *caller) {
+func (t *callerTTY) watch(leaving <-chan struct{}) {
 	raw, err := t.f.SyscallConn()
 	if err != nil {
 		return
 	}
 	for raw.Read(func(fd uintptr) bool { return readable(fd) }) == nil { // close ends it
 		var wanted <-chan struct{}
-		if t.of.foreground(t.f) {
+		if t.foreground(t.f) {
 			wanted = t.wanted
-			s.send(frame(kindTTYKeys, 1))
+			t.send(frame(kindTTYKeys, 1))
 		}
 		select {
 		case <-wanted:
-			t.pass(s)
+			t.pass()
 		case <-time.After(lookTime):
 			if wanted != nil { // perhaps somebody else has read it, or it went to the background
-				s.send(frame(kindTTYKeys, 0))
+				t.send(frame(kindTTYKeys, 0))
 			}
-		case <-s.leaving:
+		case <-leaving:
 			return
 		}
 	}
 }
 
 // pass reads once and sends it: a line, if the terminal is in line mode.
-func (t *callerTTY) pass(s *caller) {
-	if !t.of.foreground(t.f) {
+func (t *callerTTY) pass() {
+	if !t.foreground(t.f) {
 		return
 	}
 	b := make([]byte, 4<<10)
@@ -109,9 +112,9 @@ func (t *callerTTY) pass(s *caller) {
 	switch {
 	case err != nil: // somebody else was faster
 	case n == 0:
-		s.send(frame(kindTTYInput, t.found.Cc[unix.VEOF]))
+		t.send(frame(kindTTYInput, t.found.Cc[unix.VEOF]))
 	default:
-		s.send(frame(kindTTYInput, b[:n]...))
+		t.send(frame(kindTTYInput, b[:n]...))
 	}
 }
 
@@ -122,7 +125,7 @@ func (t *callerTTY) become(m *api.Term) {
 	now := *termios(t.found, m)
 	now.Lflag &^= unix.EXTPROC
 	now.Oflag = t.found.Oflag
-	if t.of.foreground(t.f) { // else it would stop this process
+	if t.foreground(t.f) { // else it would stop this process
 		t.changed = now != t.found
 		_ = pty.SetModes(t.f, &now)
 	}
@@ -132,7 +135,7 @@ func (t *callerTTY) become(m *api.Term) {
 func (t *callerTTY) close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.changed && !t.inherited && t.of.foreground(t.f) {
+	if t.changed && !t.inherited && t.foreground(t.f) {
 		_ = pty.SetModes(t.f, &t.found)
 	}
 	_ = t.f.Close()

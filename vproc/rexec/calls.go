@@ -64,14 +64,14 @@ func ErrnoOf(why error) unix.Errno {
 }
 
 // Migrate serves the system call migrate of a thread. The result is for the gate to answer, soon.
-func (s *Server) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
+func (s *Coordinator) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
 	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.migrate)
 }
 
 // Follow moves a caller to a node, where its thread makes the call again in which it waits for the gate. If it stays,
 // that fails with refusal. Children that have its files go along, if it may move them: perf(1) has made its command by
 // then, which waits with the file that perf is going to seek in.
-func (s *Server) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.Errno) unix.Errno {
+func (s *Coordinator) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.Errno) unix.Errno {
 	own := &ownCall{Thread: int(r.Caller.TID), Result: inject.Again, Refusal: refusal,
 		Perf: r.Nr == call.PerfEventOpen}
 	return s.serveCall(id.PID(r.Caller.PID), to, own, func(ctx context.Context, m *departure) error {
@@ -90,23 +90,23 @@ func (s *Server) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.E
 }
 
 // Fork serves the system call rfork, as Migrate does.
-func (s *Server) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
+func (s *Coordinator) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
 	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.fork)
 }
 
 // serveCall calls move, and returns when that has ended or waits for the caller to stop.
-func (s *Server) serveCall(pid id.PID, to id.Node, c *ownCall,
+func (s *Coordinator) serveCall(pid id.PID, to id.Node, c *ownCall,
 	move func(context.Context, *departure) error) unix.Errno {
 	answer := make(chan unix.Errno, 2)
 	m := &departure{moveOrder: moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Call: c},
 		told: sync.OnceFunc(func() { answer <- unix.EAGAIN })}
-	if !s.beside(func() {
-		err := move(s.ctx, m)
+	if !s.c.Go(func() {
+		err := move(s.lifetime, m)
 		if err == nil {
 			answer <- 0
 			return
 		}
-		s.log.Info("a process that asks for it does not move", "op", "migrate", "pid", pid, "peer", to, "err", err)
+		s.c.Log.Info("a process that asks for it does not move", "op", "migrate", "pid", pid, "peer", to, "err", err)
 		answer <- c.errno(err)
 	}) {
 		return unix.EAGAIN
@@ -125,7 +125,7 @@ func (s *Server) beside(f func()) bool {
 }
 
 // fork gives a process a child, and moves that. If it cannot move, it never was.
-func (s *Server) fork(ctx context.Context, m *departure) error {
+func (s *Coordinator) fork(ctx context.Context, m *departure) error {
 	if err := s.check(m); err != nil {
 		return err
 	}
@@ -136,7 +136,7 @@ func (s *Server) fork(ctx context.Context, m *departure) error {
 }
 
 // fork is that order in the role rexecd, on a thread of its own.
-func (d *Daemon) fork(m *departure) (err error) {
+func (d *Engine) fork(m *departure) (err error) {
 	ctx := d.ctx
 	m.began = time.Now()
 	parent, err := image.Seize(ctx, int(m.PID), m.told)
@@ -186,23 +186,23 @@ const gotoTime = 2 * time.Second
 
 // Goto serves a write to /proc/PID/goto by a user. A move that takes long gives EINPROGRESS and continues. A
 // process that writes its own file moves when it has closed it.
-func (s *Server) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
+func (s *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	order := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
 	if err := s.check(&departure{moveOrder: order}); err != nil {
 		return ErrnoOf(err)
 	}
 	answer := make(chan unix.Errno, 2)
-	if !s.beside(func() {
+	if !s.c.Go(func() {
 		err := errors.New("it keeps /proc/PID/goto open")
-		move := func() bool { err = s.migrate(s.ctx, &departure{moveOrder: order}); return err == nil }
+		move := func() bool { err = s.migrate(s.lifetime, &departure{moveOrder: order}); return err == nil }
 		if hasGoto(pid) {
 			answer <- 0
-			soon(s.ctx, gotoTime, func() bool { return !hasGoto(pid) && move() })
+			soon(s.lifetime, gotoTime, func() bool { return !hasGoto(pid) && move() })
 		} else {
 			move()
 		}
 		if err != nil {
-			s.log.Info("a process does not move by goto", "op", "migrate", "pid", pid, "peer", to, "err", err)
+			s.c.Log.Info("a process does not move by goto", "op", "migrate", "pid", pid, "peer", to, "err", err)
 			answer <- ErrnoOf(err)
 			return
 		}
@@ -231,7 +231,7 @@ func MayMove(pid id.PID, by api.Peer) error {
 }
 
 // Move moves a process of this node for a user.
-func (s *Server) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
+func (s *Coordinator) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
 	order := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: by}
 	return s.migrate(ctx, &departure{moveOrder: order})
 }

@@ -1,6 +1,7 @@
 package rexec
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"slices"
@@ -10,6 +11,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
@@ -51,7 +53,7 @@ func decodeChild(data []byte) (e childEnd, ok bool) {
 }
 
 // reap has a surrogate wait for its children, and reports whether it has any. The daemon hears of commands among them.
-func (d *Daemon) reap(p *surrogate.Process, tell func(childEnd)) bool {
+func (d *processTable) reap(p *surrogate.Process, tell func(childEnd)) bool {
 	for {
 		before, _ := usage.Read(p.PID)
 		n, ws, used, err := p.Reap()
@@ -89,13 +91,13 @@ func (h *held) tellChildren(gone []int32) {
 			childEnd{childNews: childNews{PID: pid}}.tell(h.write)
 		}
 	}
-	if !h.d.reap(h.p, func(news childEnd) { news.tell(h.write) }) {
+	if !h.d.procs.reap(h.p, func(news childEnd) { news.tell(h.write) }) {
 		wake(h.wanted)
 	}
 }
 
 // tellParent passes news from a remnant on to where a process of this node lives.
-func (d *Daemon) tellParent(parent int32, news childEnd) {
+func (d *callerHost) tellParent(parent int32, news childEnd) {
 	if h := d.holder(parent); h != nil && h.surrogate() != nil {
 		h.wmu.Lock() // as in tellChildren
 		if !h.moves.home {
@@ -103,33 +105,47 @@ func (d *Daemon) tellParent(parent int32, news childEnd) {
 		}
 		h.wmu.Unlock()
 	}
-	d.mirror(parent, news)
+	d.mirrors.mirror(parent, news)
 }
 
-// awaitDemand tells the surrogate when a process with children waits for its input. Until then that is left to them:
-// what is offered to one reader no other gets.
-func (c *command) awaitDemand() {
-	for pause := time.Millisecond; ; pause = min(2*pause, 100*time.Millisecond) {
-		if look := (demand{file: fmt.Sprintf("pipe:[%d]", c.f.pipes[0])}); look.process(fmt.Sprint(c.p.pid)) {
+// awaitDemand sends KindWanted once a process with children waits for input, unless ctx ends first. Until then the
+// caller leaves the input to the children, because data offered to one reader is unavailable to the others.
+func (c *commandIO) awaitDemand(ctx context.Context, pid int32) {
+	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
+		if waitsForInput(pid, c.stdinName()) {
 			c.write(frame(kindWanted))
-			return
-		}
-		select {
-		case <-time.After(pause):
-		case <-c.done:
 			return
 		}
 	}
 }
 
+// stdinName returns the name of the stdin pipe in /proc.
+func (c *commandIO) stdinName() string { return fmt.Sprintf("pipe:[%d]", c.pipes[0]) }
+
+// isReader reports whether a process or one of its descendants waits for input from the command's stdin or terminal.
+func (c *commandIO) isReader(pid int32) bool {
+	return waitsForInput(pid, c.stdinName()) || c.user != nil && waitsForInput(pid, c.user.name)
+}
+
+func waitsForInput(pid int32, file string) bool {
+	return (&demand{file: file}).process(fmt.Sprint(pid))
+}
+
 // ofChild reports whether a signal is the kernel's news of a child.
 func ofChild(info *sys.Siginfo) bool { return info.Signal == unix.SIGCHLD && info.Code > 0 }
 
+// childMirrors applies the state changes of remote children to the processes that represent them here.
+type childMirrors struct {
+	*daemonEnv
+	nodeLink      *news
+	intermediates *intermediateTable
+}
+
 // mirror has the mirrors of the children of a process do the same.
-func (d *Daemon) mirror(parent int32, news childEnd) {
+func (d *childMirrors) mirror(parent int32, news childEnd) {
 	mirrors := d.c.Places.MirrorsOf(parent)
 	for _, pid := range proc.Children(parent) {
-		if !slices.Contains(mirrors, pid) && d.remnant(pid) != nil {
+		if !slices.Contains(mirrors, pid) && d.intermediates.remnant(pid) != nil {
 			mirrors = append(mirrors, pid)
 		}
 	}
@@ -145,15 +161,15 @@ func (d *Daemon) mirror(parent int32, news childEnd) {
 	}
 }
 
-func (d *Daemon) mirrorOne(parent, pid int32, ws unix.WaitStatus) {
-	d.withRemnant(pid, func(r *remnant) {
+func (d *childMirrors) mirrorOne(parent, pid int32, ws unix.WaitStatus) {
+	d.intermediates.withRemnant(pid, func(r *remnant) {
 		switch p := r.p.Load(); {
 		case ws.Stopped():
 			p.Stop(unix.SIGSTOP, false)
 		case ws.Continued():
 			p.Signal(unix.SIGCONT)
 		default:
-			d.endRemnant(r, ws)
+			d.intermediates.endRemnant(r, ws)
 		}
 	})
 	if err := d.c.Places.Mirror(parent, pid, ws); err != nil {
@@ -206,7 +222,7 @@ func familyOf(p *image.Process) (f standin.Family) {
 }
 
 // adopt watches a command whose parent is here, too, and no stand-in that would tell of its end.
-func (d *Daemon) adopt(p *process) {
+func (d *processTable) adopt(p *process) {
 	const reportTime = 200 * time.Millisecond
 	d.tasks.Go(func() {
 		if !awaitEnd(p.pid, d.ctx.Done()) {
@@ -233,7 +249,7 @@ func (d *Daemon) adopt(p *process) {
 }
 
 // adoptChildren is that for those which have come before their parent.
-func (d *Daemon) adoptChildren(children []*image.Child) {
+func (d *processTable) adoptChildren(children []*image.Child) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, c := range children {

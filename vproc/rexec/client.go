@@ -138,7 +138,7 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 		return nil, err
 	}
 	if s.tty != nil {
-		s.tty.given(s, req.TTY.Files, reply.Lasting)
+		s.confirmTTY(req.TTY.Files, reply.Lasting)
 	}
 	switch {
 	case reply.Here:
@@ -223,7 +223,7 @@ func (s *caller) useTerminal(req *api.ExecRequest) error {
 	if err != nil {
 		return err
 	}
-	s.term = newScreen(s, *modes)
+	s.term = newScreen(s.stdin, *modes, s.self.foreground)
 	req.Term = termOf(modes)
 	if req.Term.Rows, req.Term.Cols, err = pty.Size(s.stdin); err != nil {
 		return err

@@ -28,13 +28,12 @@ const (
 // command is one command that runs here, for a caller at the other end of conn.
 type command struct {
 	reason
-	s    *Daemon
+	s    *commandRunner
 	from id.Node // the caller's node; 0: this one
 	conn link
 	req  *request
-	f    files
+	f    *commandIO
 	p    *process
-	in   *queue
 
 	locks reservations
 
@@ -67,19 +66,14 @@ type command struct {
 	wmu    sync.Mutex
 	broken bool // a write failed: the stream is of no more use
 
-	done     chan struct{} // closed when the connection has ended
-	ended    chan struct{} // closed by end, when its terminal need not be read any more
-	end      func()
-	over     atomic.Bool    // the end is being told
-	exited   chan struct{}  // closed when the end or a move has been told
-	fed      input          // of the goroutine of feed until that is done
-	held     atomic.Uint32  // outputs that others hold beyond the end of the command; known once draining is open
-	draining *latch         // outputs that may still hold what was written before the end
-	outputs  *latch         // outputs that are open
-	pumps    sync.WaitGroup // goroutines of the outputs
-	others   sync.WaitGroup // the goroutines besides the handler's and outputs
-	leader   chan struct{}  // closed when the session leader is gone; at once without one
-	refused  *proc.Failure  // of the session leader; read after leader is closed
+	linked  context.Context // canceled by unlink when the link has ended
+	unlink  context.CancelFunc
+	done    <-chan struct{} // linked.Done()
+	over    atomic.Bool     // the end is being told
+	exited  chan struct{}   // closed when the end or a move has been told
+	others  sync.WaitGroup  // the goroutines besides the handler's and outputs
+	leader  chan struct{}   // closed when the session leader is gone; at once without one
+	refused *proc.Failure   // of the session leader; read after leader is closed
 }
 
 // start creates the process.
@@ -90,7 +84,7 @@ func (c *command) start(ctx context.Context) *Failure {
 		// process 1 has another root, which systemctl(1) takes for a chroot
 		spec.Env = setEnv(spec.Env, "SYSTEMD_IGNORE_CHROOT", "1")
 	}
-	if err := c.openFiles(); err != nil {
+	if err := c.f.openFiles(); err != nil {
 		return lost(errno.Other, c.s.c.Node, "%s: %w", c.req.name(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, spawnTime)
@@ -107,34 +101,15 @@ func (c *command) start(ctx context.Context) *Failure {
 		c.p.group = c.place.Group
 		c.write(frame(kindPlaced))
 	}
-	c.s.attach(c.p)
+	c.s.procs.attach(c.p)
 	return nil
 }
 
 // serve moves data until the command and its outputs, or the caller, ended.
 func (c *command) serve() {
-	n := 0
-	for _, f := range []*os.File{c.f.out, c.f.err} {
-		if f != nil {
-			n++
-		}
-	}
-	c.draining, c.outputs = newLatch(n), newLatch(n)
-	if c.f.err != nil {
-		c.pumps.Go(func() { c.pump(kindStderr, c.f.err) })
-	}
-	if c.f.out != nil { // else it is the tty
-		c.pumps.Go(func() { c.pump(kindStdout, c.f.out) })
-	}
-	if c.f.in != nil {
-		c.others.Go(c.feed)
-	}
+	c.f.start(&c.others, c.p.pid)
 	if c.f.pipes[0] != 0 && len(c.family.Children) > 0 {
-		c.others.Go(c.awaitDemand)
-	}
-	if c.f.tty != nil {
-		c.others.Go(c.pumpTTY)
-		c.others.Go(c.watchTTY)
+		c.others.Go(func() { c.f.awaitDemand(c.linked, c.p.pid) })
 	}
 	if c.f.control != nil {
 		c.others.Go(c.listenLeader)
@@ -144,16 +119,16 @@ func (c *command) serve() {
 	c.others.Go(c.watch)
 	c.serving.Store(true)
 	c.read()
-	close(c.done)
+	c.unlink()
 	_ = c.conn.Close()
-	c.in.close()
+	c.f.stdin.close()
 	if c.gone || c.over.Load() || c.moved.Load() != nil || c.orphaned() {
 		defer func() { _ = c.p.pidfd.Close() }() // the others may use it
 	} else {
-		c.s.hang.add(c.p)
+		c.s.procs.hang.add(c.p)
 	}
 	c.f.close() // after the hang-up is on its way; the terminal's own follows
-	c.pumps.Wait()
+	c.f.wait()
 	c.others.Wait()
 }
 
@@ -166,12 +141,12 @@ func (c *command) read() {
 		}
 		switch {
 		case k == kindStdin:
-			if !c.in.put(data) {
+			if !c.f.stdin.put(data) {
 				c.s.log.Warn("caller sends more input than it may", "op", "rexec", "peer", c.from)
 				return
 			}
 		case k == kindStdinEOF:
-			c.in.end()
+			c.f.stdin.end()
 		case k == kindTTYKeys && len(data) == 1 && c.f.tty != nil:
 			c.f.tty.pending(data[0] != 0)
 		case k == kindLocks && len(data) > 1:
@@ -205,10 +180,10 @@ func (c *command) read() {
 			c.told.Store(uint32(data[1]))
 			c.proceed(data[0], data[1])
 		case k == kindGone && len(data) == 4 && c.place.PID != 0:
-			c.s.gone(int32(binary.BigEndian.Uint32(data)))
+			c.s.intermediates.gone(int32(binary.BigEndian.Uint32(data)))
 		case k == kindChild && c.place.PID != 0:
 			if news, ok := decodeChild(data); ok {
-				c.s.mirror(c.place.PID, news)
+				c.s.mirrors.mirror(c.place.PID, news)
 			}
 		case k == kindParted && c.left != nil:
 			c.parted = true
@@ -279,21 +254,17 @@ func (c *command) watch() {
 	if !ok {
 		return
 	}
-	if c.moved.Load() == nil || c.f.tty == nil {
-		c.end()
-	}
-	c.f.expire() // what is still to come belongs to others that hold the files
-	if !c.await(c.draining.open) || !c.await(c.leader) {
+	if !c.await(c.f.drainOutputs(c.moved.Load() != nil)) || !c.await(c.leader) {
 		return
 	}
 	if h := c.moved.Load(); h != nil {
 		c.handOver(h)
 		return
 	}
-	c.endTTY()
-	c.settleInput()
-	if held := c.held.Load(); held != 0 { // before the outputs go on
-		c.write(frame(kindClosed, byte(held)))
+	c.f.endTTY()
+	c.f.settleInput()
+	if held := c.f.heldOutputs(); held != 0 { // before the outputs go on
+		c.write(frame(kindClosed, held))
 	}
 	c.over.Store(true) // before the caller can know and close: that is no loss then
 	if c.refused != nil {
@@ -308,7 +279,7 @@ func (c *command) watch() {
 
 // awaitOutputs tells the caller when all are closed.
 func (c *command) awaitOutputs() {
-	if c.await(c.outputs.open) { // what keeps a terminal open has it until the caller closes
+	if c.await(c.f.outputsClosed()) { // what keeps a terminal open has it until the caller closes
 		c.write(frame(kindClosed))
 		_ = c.conn.SetReadDeadline(time.Now().Add(closeTime))
 	}

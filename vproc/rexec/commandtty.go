@@ -20,14 +20,14 @@ type commandTTY struct {
 	drained       chan struct{} // closed when all is sent that was written before the end
 }
 
-func (c *command) openTTY() error {
+func (c *commandIO) openTTY() error {
 	modes := c.req.tty.Term
 	modes.Lflag |= unix.EXTPROC
 	modes.Oflag &^= unix.OPOST // as the caller's does it
-	u, slave, err := c.s.openTerminal(c, &modes, true)
+	u, slave, err := c.terminals.open(c, &modes, true)
 	if err == nil {
-		c.f.user = u
-		c.f.tty = &commandTTY{master: u.master, slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
+		c.user = u
+		c.tty = &commandTTY{master: u.master, slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
 	}
 	return err
 }
@@ -51,12 +51,12 @@ func (t *commandTTY) pending(keys bool) {
 }
 
 // pumpTTY sends what is written to the terminal, and how its modes change.
-func (c *command) pumpTTY() {
-	t := c.f.tty
+func (c *commandIO) pumpTTY() {
+	t := c.tty
 	defer close(t.drained)
 	buf := make([]byte, headSize+firstBuffer)
 	for {
-		n, err := c.f.user.read(buf[headSize-1:], c.ended, c.done) // a packet: what it is, and bytes
+		n, err := c.user.read(buf[headSize-1:], c.ended, c.done) // a packet: what it is, and bytes
 		if err != nil || n == 0 {
 			return
 		}
@@ -70,10 +70,10 @@ func (c *command) pumpTTY() {
 	}
 }
 
-func (c *command) tellModes() {
-	t := c.f.tty
+func (c *commandIO) tellModes() {
+	t := c.tty
 	m, err := pty.Modes(t.master)
-	if err != nil || c.f.user.displaced() {
+	if err != nil || c.user.displaced() {
 		return
 	}
 	if m.Lflag&unix.EXTPROC == 0 {
@@ -84,8 +84,8 @@ func (c *command) tellModes() {
 }
 
 // endTTY sends the rest of what the command wrote to its terminal.
-func (c *command) endTTY() {
-	t := c.f.tty
+func (c *commandIO) endTTY() {
+	t := c.tty
 	if t == nil {
 		return
 	}
@@ -107,7 +107,7 @@ func (c *command) endTTY() {
 	}
 	_ = t.master.SetReadDeadline(time.Unix(1, 0))
 	_ = c.await(t.drained)
-	c.f.user.leave(true)
+	c.user.leave(true)
 }
 
 const (
@@ -116,8 +116,8 @@ const (
 )
 
 // watchTTY tells the caller when it has input and somebody here waits for it.
-func (c *command) watchTTY() {
-	t := c.f.tty
+func (c *commandIO) watchTTY(pid int32) {
+	t := c.tty
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	pending, pause := false, askFirst
@@ -133,7 +133,7 @@ func (c *command) watchTTY() {
 			timer.Stop()
 			continue
 		}
-		if t.waitedFor(c.p.pid, c.f.control != nil) {
+		if t.waitedFor(pid, c.control != nil) {
 			pending = false
 			c.write(frame(kindTTYWanted))
 			continue

@@ -20,15 +20,15 @@ func (a *arrival) join(p *image.Process) (leave func()) {
 	if a.made = make(chan struct{}); key == "" {
 		return func() {}
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
+	d.c.Lock.Lock()
+	defer d.c.Lock.Unlock()
 	c := cmp.Or(d.companies[key], &company{commons: &image.Commons{}})
 	a.company, a.before = c, slices.Clone(c.members)
 	d.companies[key], c.members, c.building = c, append(c.members, a), c.building+1
 	return func() {
 		close(a.made)
-		d.mu.Lock()
-		defer d.mu.Unlock()
+		d.c.Lock.Lock()
+		defer d.c.Lock.Unlock()
 		if c.building--; c.building == 0 {
 			delete(d.companies, key)
 			c.commons.Close()
@@ -59,10 +59,10 @@ func (a *arrival) leadOn() {
 	if a.company == nil {
 		return
 	}
-	a.s.mu.Lock()
-	defer a.s.mu.Unlock()
+	a.s.c.Lock.Lock()
+	defer a.s.c.Lock.Unlock()
 	for _, other := range a.company.members {
-		if other.from != 0 { // at home the surrogate says when
+		if !other.atHome { // at home the surrogate says when
 			other.led.Store(true)
 		}
 	}

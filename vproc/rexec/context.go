@@ -12,7 +12,7 @@ import (
 )
 
 // findMounts completes an order by the mount namespace that its process must have, and by its context node.
-func (s *Server) findMounts(o *moveOrder) error {
+func (s *Coordinator) findMounts(o *moveOrder) error {
 	view, err := s.c.View()
 	if err != nil {
 		return err

@@ -223,7 +223,11 @@ func (c *control) take(k byte, data []byte) {
 	case k == noteAsk && wire.Decode(data, &a):
 		c.inquire(func() { c.ask(a) })
 	case k == noteDoubt && wire.Decode(data, &d):
-		c.inquire(func() { c.doubt(d) })
+		c.inquire(func() {
+			if wasAborted(c.s.ctx, c.s.c.Peers, d) {
+				c.tell(note(noteGone, d.Bond.Token[:]...))
+			}
+		})
 	case k == noteTunnel && len(data) == 2:
 		owner := id.Node(binary.BigEndian.Uint16(data))
 		c.wg.Go(func() { c.tunnel(owner) })

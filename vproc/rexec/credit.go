@@ -27,6 +27,14 @@ func newCredit() *credit {
 	return c
 }
 
+// restore loads the counters from a journal. It must be called before the Credit is in use.
+func (c *credit) restore(p progress) {
+	c.window, c.sent, c.taken, c.base = max(int(p.Window), firstWindow), p.Input, p.Taken, p.Base
+}
+
+// keepExact limits the window so that a pipe is never read ahead. It must be called before the Credit is in use.
+func (c *credit) keepExact() { c.most = exactWindow }
+
 // add notes that the command took n bytes.
 func (c *credit) add(n int) {
 	c.mu.Lock()

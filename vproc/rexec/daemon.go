@@ -20,7 +20,6 @@ import (
 	"ssi/internal/resume"
 	"ssi/internal/sys"
 	"ssi/internal/wire"
-	"ssi/vproc/steer"
 	"ssi/vproc/usage"
 )
 
@@ -48,36 +47,22 @@ type DaemonConfig struct {
 	Context func(context.Context, id.Node) (ns, root int, err error)
 }
 
-// Daemon is the role rexecd: it runs the commands that the node role passes on, and
-// keeps them over the death of that.
+// Daemon is the rexecd daemon. It accepts connections from the node daemon and dispatches them to its components.
+// Its commands survive a restart of the node daemon.
 type Daemon struct {
-	*handlers
-	c        DaemonConfig
-	log      *slog.Logger
-	notes    proc.Notes // of attached commands
-	hang     *hangups
-	steering *steer.Steering
-	shelf    *keeper.Shelf // of their journals
-	pages    *pages
-	tasks    sync.WaitGroup // besides the handlers
-	conns    atomic.Int32   // that are being served
+	*daemonEnv
+	conns atomic.Int32 // number of connections being served
 
-	commands  int                          // of handlers; these are guarded by its mu
-	running   map[int32]*process           // attached commands, by PID
-	bonds     map[[tokenSize]byte]*command // those that outlive connections
-	held      map[int32]*held              // the callers that it runs, by PID
-	terminals map[terminalOwner]*terminal  // of sessions of other nodes
-	heirs     map[*heir]bool
-	remnants  map[int32]*remnant
-	expected  map[int32]int       // arrivals under way, by PID
-	companies map[string]*company // by image.Process.Set
-	asking    bool                // askForCallers does not sleep
-	bound     chan struct{}       // of capacity 1: it shall not
-
-	idleMu sync.Mutex // of offer
-
-	early earlyExits
-	news  news
+	nodeLink      *news
+	runner        *commandRunner
+	procs         *processTable
+	sessions      *sessionTable
+	callers       *callerHost
+	forwarders    *forwarderSet
+	journals      *journalStore
+	intermediates *intermediateTable
+	surrogates    *surrogateCalls
+	migrations    *Engine
 }
 
 // NewDaemon makes a Daemon and hangs up the commands that an earlier one of this
@@ -86,44 +71,55 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	if c.RunDir == "" {
 		c.RunDir = "/run/ssi"
 	}
-	d := &Daemon{
-		handlers: newHandlers(c.Node, ""), c: c, log: c.Log, notes: proc.Notes{Dir: filepath.Join(c.RunDir, "rexec")},
-		running: map[int32]*process{}, bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1),
-		news: newNews(), held: map[int32]*held{}, terminals: map[terminalOwner]*terminal{},
-		heirs: map[*heir]bool{}, remnants: map[int32]*remnant{}, companies: map[string]*company{},
-		expected: map[int32]int{},
-	}
-	if err := os.MkdirAll(d.notes.Dir, 0o755); err != nil {
+	notes := proc.Notes{Dir: filepath.Join(c.RunDir, "rexec")}
+	if err := os.MkdirAll(notes.Dir, 0o755); err != nil {
 		return nil, err
 	}
-	d.hang, d.pages = newHangups(), newPages(d)
-	d.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
-		d.tell(note(noteTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
-	}, Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}})
-	if err := d.steering.Revive(); err != nil {
-		d.log.Error("sockets that an earlier daemon was moving", "op", "migrate", "err", err)
-	}
-	err := d.notes.Each(func(pid int32, pidfd *os.File, _ string) {
-		d.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
-		d.hang.add(newProcess(pid, pidfd))
-		d.notes.Drop(pid)
-	})
-	if err != nil {
-		d.log.Error("commands of an earlier daemon", "op", "rexec", "err", err)
-	}
-	d.tasks.Go(d.askForCallers)
+	d := assemble(c, notes)
+	d.procs.hangUpInherited()
+	d.tasks.Go(d.sessions.askForCallers)
 	return d, nil
+}
+
+// assemble creates the components of a Daemon. Each uses only earlier ones, except through the callbacks at the end.
+func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
+	env := &daemonEnv{handlers: newHandlers(c.Node, ""), c: c, log: c.Log}
+	d := &Daemon{daemonEnv: env, nodeLink: newNews(), journals: &journalStore{}}
+	programs := &programStore{dir: filepath.Join(c.RunDir, "idle")}
+	d.procs = &processTable{daemonEnv: env, nodeLink: d.nodeLink, notes: notes, hang: newHangups(),
+		running: map[int32]*process{}}
+	d.sessions = &sessionTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs,
+		bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1)}
+	d.intermediates = &intermediateTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, programs: programs,
+		remnants: map[int32]*remnant{}, expected: map[int32]int{}}
+	mirrors := &childMirrors{daemonEnv: env, nodeLink: d.nodeLink, intermediates: d.intermediates}
+	d.forwarders = &forwarderSet{daemonEnv: env, journals: d.journals, heirs: map[*heir]bool{}}
+	d.callers = &callerHost{daemonEnv: env, procs: d.procs, mirrors: mirrors, forwarders: d.forwarders,
+		journals: d.journals, programs: programs, held: map[int32]*held{}}
+	d.surrogates = &surrogateCalls{daemonEnv: env, callers: d.callers, intermediates: d.intermediates,
+		programs: programs}
+	d.runner = &commandRunner{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, sessions: d.sessions,
+		callers: d.callers, intermediates: d.intermediates, mirrors: mirrors, programs: programs,
+		terminals: newTerminalTable(&env.mu)}
+	d.migrations = NewEngine(env.ctx, EngineConfig{
+		Node: c.Node, RunDir: c.RunDir, Host: migrationHost{d.runner}, Log: c.Log, Context: c.Context,
+		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.tell,
+	})
+
+	d.procs.parentWaits = d.intermediates.watches
+	d.procs.placedExited = d.migrations.ProcessExited
+	d.forwarders.childEvent = d.callers.tellParent
+	return d
 }
 
 // Close ends everything, hangs up the commands and waits.
 func (d *Daemon) Close() {
 	d.close()
-	d.news.close()
-	d.steering.HangUp()
-	d.pages.Close()
+	d.nodeLink.close()
+	d.migrations.Disconnect()
 	d.tasks.Wait()
-	d.steering.Close()
-	d.hang.close()
+	d.migrations.Close()
+	d.procs.hang.close()
 }
 
 // Serve serves the connections of the node role until ctx or process 1 ends. Process 1
@@ -138,13 +134,13 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		_ = l.Close()
 		return err
 	}
-	if err := d.pages.Recover(keep); err != nil {
+	if err := d.migrations.Recover(keep); err != nil {
 		d.log.Warn("no memory is pulled, or not safely", "op", "migrate", "err", err)
 	}
-	if d.shelf, err = keeper.NewShelf(); err != nil {
+	if d.journals.shelf, err = keeper.NewShelf(); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	if err := keep.Replace("callers", d.shelf, d.inherit); err != nil {
+	if err := keep.Replace("callers", d.journals.shelf, d.callers.inherit); err != nil {
 		d.log.Warn("commands of this node's users would not survive a crash of this daemon", "op", "rexec", "err", err)
 	}
 	d.tasks.Go(func() {
@@ -196,33 +192,49 @@ func (d *Daemon) serve(conn net.Conn) {
 	switch head[0] {
 	case forControl:
 		d.serveControl(node, conn)
-	case forArrival:
-		d.arrive(node, conn)
-	case forOrder:
-		d.carryOut(conn)
 	case forShrinking:
-		d.shrink(conn)
+		d.callers.shrink(conn)
 	case forErrand:
-		d.runErrand(conn)
-	case forGuests:
-		widen(conn)
-		d.steering.ServeGuests(node, conn)
-	case forOwner:
-		widen(conn)
-		d.steering.ServeOwner(node, conn)
-	case forLoan:
-		widen(conn)
-		d.pages.Serve(node, conn)
-	case forPull:
-		d.pages.dialed(node, conn)
+		d.surrogates.runErrand(conn)
 	default:
-		d.open(node, conn)
+		if !d.migrations.Serve(head[0], node, conn) {
+			d.runner.open(node, conn)
+		}
 	}
+}
+
+// Exited reports that a process has exited, stopped or continued. It does not block.
+func (d *Daemon) Exited(e proc.Exit) { d.procs.Exited(e) }
+
+// TellStandIn tells the node daemon whether a process is a placeholder. It does not block.
+func (d *Daemon) TellStandIn(pid int32, is bool) { d.nodeLink.TellStandIn(pid, is) }
+
+// InSession implements standin.Surrogates.
+func (d *Daemon) InSession(session int32) int32 { return d.surrogates.InSession(session) }
+
+// Fork implements standin.Surrogates.
+func (d *Daemon) Fork(parent, pid int32, orphan bool) error {
+	return d.surrogates.Fork(parent, pid, orphan)
+}
+
+// commandRunner starts commands, and gives them access to the components that they use.
+type commandRunner struct {
+	*daemonEnv
+	nodeLink      *news
+	procs         *processTable
+	sessions      *sessionTable
+	callers       *callerHost
+	intermediates *intermediateTable
+	mirrors       *childMirrors
+	programs      *programStore
+
+	terminals *terminalTable
+	commands  int // number of running commands
 }
 
 // open begins a command, or goes on with one, as the caller at conn wants; it returns
 // when conn is not its any more.
-func (d *Daemon) open(from id.Node, conn net.Conn) {
+func (d *commandRunner) open(from id.Node, conn net.Conn) {
 	_ = conn.SetReadDeadline(time.Now().Add(openTime))
 	req, again, err := readOpening(conn)
 	_ = conn.SetReadDeadline(time.Time{})
@@ -232,7 +244,7 @@ func (d *Daemon) open(from id.Node, conn net.Conn) {
 		d.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
 		f = lost(errno.Invalid, d.c.Node, "%w", err)
 	case again != nil:
-		f = d.resume(from, *again, conn)
+		f = d.sessions.resume(from, *again, conn)
 	default:
 		d.run(from, req, conn)
 	}
@@ -269,28 +281,30 @@ func readOpening(r io.Reader) (*request, *resumption, error) {
 	return nil, &again, nil
 }
 
-func (d *Daemon) newCommand(from id.Node, req *request) *command {
-	ended := make(chan struct{})
-	return &command{
-		reason: newReason(), s: d, from: from, req: req, in: newQueue(stdinWindow),
-		answers: make(chan []byte, 1),
-		done:    make(chan struct{}), ended: ended, end: sync.OnceFunc(func() { close(ended) }),
-		exited: make(chan struct{}),
-		leader: make(chan struct{}),
-		fed:    input{done: make(chan struct{})},
+func (d *commandRunner) newCommand(from id.Node, req *request) *command {
+	c := &command{
+		reason: newReason(), s: d, from: from, req: req,
+		answers: make(chan []byte, 1), exited: make(chan struct{}), leader: make(chan struct{}),
 	}
+	c.linked, c.unlink = context.WithCancel(context.Background())
+	c.done = c.linked.Done()
+	c.f = newCommandIO(commandConfig{
+		req: req, from: from, terminals: d.terminals, write: c.write, await: c.await, leaving: c.leaving.Load,
+		done: c.done, failed: c.failed, exited: c.exited,
+	})
+	return c
 }
 
 // run runs one command for the caller at the other end of conn, and closes that.
-func (d *Daemon) run(from id.Node, req *request, conn net.Conn) {
+func (d *commandRunner) run(from id.Node, req *request, conn net.Conn) {
 	c := d.newCommand(from, req)
 	if req.bond == (bond{}) {
 		c.conn = newPlain(conn)
-	} else if !d.bind(c, conn) {
+	} else if !d.sessions.bind(c, conn) {
 		return
 	}
 	defer func() { _ = c.conn.Close() }()
-	defer d.unbind(c)
+	defer d.sessions.unbind(c)
 	f := d.enter(d.ctx, c, from, &d.commands)
 	if f == nil {
 		defer d.leave(c, &d.commands)
@@ -304,9 +318,20 @@ func (d *Daemon) run(from id.Node, req *request, conn net.Conn) {
 	c.serve()
 }
 
+// sessionTable finds commands by session token, so that their callers can reconnect.
+type sessionTable struct {
+	*daemonEnv
+	nodeLink *news
+	procs    *processTable
+
+	bonds  map[[tokenSize]byte]*command
+	asking bool          // the ticker of probeCallers is running
+	bound  chan struct{} // restarts that ticker; capacity 1
+}
+
 // bind gives c a link that outlives conn. It reports false if the command runs already:
 // the caller did not hear of that, and goes on with it.
-func (d *Daemon) bind(c *command, conn net.Conn) bool {
+func (d *sessionTable) bind(c *command, conn net.Conn) bool {
 	b := c.req.bond
 	if s := d.register(c); s != nil {
 		c.joining.Lock()
@@ -322,7 +347,7 @@ func (d *Daemon) bind(c *command, conn net.Conn) bool {
 }
 
 // register gives c a stream, under its token; nil: that is taken.
-func (d *Daemon) register(c *command) *resume.Stream {
+func (d *sessionTable) register(c *command) *resume.Stream {
 	s := &resume.Stream{}
 	c.conn = lasting{s}
 	d.mu.Lock()
@@ -338,7 +363,7 @@ func (d *Daemon) register(c *command) *resume.Stream {
 	return s
 }
 
-func (d *Daemon) unbind(c *command) {
+func (d *sessionTable) unbind(c *command) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if t := c.req.bond.Token; d.bonds[t] == c {
@@ -347,7 +372,7 @@ func (d *Daemon) unbind(c *command) {
 }
 
 // callerGone ends the wait for a caller that has ended.
-func (d *Daemon) callerGone(token [tokenSize]byte) {
+func (d *sessionTable) callerGone(token [tokenSize]byte) {
 	d.mu.Lock()
 	c := d.bonds[token]
 	d.mu.Unlock()
@@ -362,7 +387,7 @@ func (d *Daemon) callerGone(token [tokenSize]byte) {
 
 // represents reports whether c is the one of its process group by which signals of
 // the terminal at home reach the members here: each of them gets these once.
-func (d *Daemon) represents(c *command) bool {
+func (d *processTable) represents(c *command) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for pid, p := range d.running {
@@ -373,8 +398,33 @@ func (d *Daemon) represents(c *command) bool {
 	return true
 }
 
+// processTable tracks the processes of running commands, and delivers their state changes.
+type processTable struct {
+	*daemonEnv
+	nodeLink *news
+
+	parentWaits  func(parent int32) bool // see intermediateTable.parentWaits
+	placedExited func()                  // called when a process with its caller's PID has exited
+	notes        proc.Notes              // the processes that a restarted rexecd must hang up
+	hang         *hangups
+	running      map[int32]*process // by PID
+	early        earlyExits
+}
+
+// hangUpInherited hangs up the commands that a previous rexecd left behind.
+func (d *processTable) hangUpInherited() {
+	err := d.notes.Each(func(pid int32, pidfd *os.File, _ string) {
+		d.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
+		d.hang.add(newProcess(pid, pidfd))
+		d.notes.Drop(pid)
+	})
+	if err != nil {
+		d.log.Error("commands of an earlier daemon", "op", "rexec", "err", err)
+	}
+}
+
 // attach makes the daemon know p: it is noted, and its end reported to it.
-func (d *Daemon) attach(p *process) {
+func (d *processTable) attach(p *process) {
 	err := sys.Control(p.pidfd, func(fd int) error { return d.notes.Put(p.pid, fd, "") })
 	if err != nil {
 		d.log.Warn("a command is not noted: it would survive a crash of this daemon", "op", "rexec",
@@ -390,7 +440,7 @@ func (d *Daemon) attach(p *process) {
 	if early {
 		d.ended(p, exit)
 	}
-	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && d.watches(own.Parent) {
+	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && d.parentWaits(own.Parent) {
 		d.adopt(p)
 	}
 	if fenced && p.guest { // between enter and now
@@ -399,12 +449,12 @@ func (d *Daemon) attach(p *process) {
 }
 
 // ended tells of the end of a process.
-func (d *Daemon) ended(p *process, e proc.Exit) {
+func (d *processTable) ended(p *process, e proc.Exit) {
 	p.used = usage.Of(e, p.pidfd)
 	if p.group != 0 {
 		d.c.Places.Release(p.pid)
-		d.tellPlaced(p.pid, false)
-		d.steering.Ended()
+		d.nodeLink.tellPlaced(p.pid, false)
+		d.placedExited()
 	}
 	p.happened(e.Status)
 	d.notes.Drop(p.pid)
@@ -412,7 +462,7 @@ func (d *Daemon) ended(p *process, e proc.Exit) {
 
 // Exited takes the end, stop or continuation of a process: from PID 1, through the node
 // role, or from Places. It does not block.
-func (d *Daemon) Exited(e proc.Exit) {
+func (d *processTable) Exited(e proc.Exit) {
 	ended := e.Status.Exited() || e.Status.Signaled()
 	d.mu.Lock()
 	p := d.running[e.PID]

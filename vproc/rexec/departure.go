@@ -37,7 +37,7 @@ type moveOrder struct {
 	Call    *ownCall // nil: another process asks
 	Fork    bool     // a new child of it moves
 	Guest   bool     // it is a command here, and not at its home
-	Whole   bool     // without pre-copy
+	Whole   bool     `json:"Whole"` // without pre-copy
 	Names   [][]byte // see Launch; nil for other moves
 	Token   [tokenSize]byte
 	Inode   uint64  // of its pidfd
@@ -106,7 +106,7 @@ func (o *moveOrder) inSpace() error {
 func (m *departure) goesHome() bool { return m.To == m.PID.Home() }
 
 // prepare is what is done while it still runs.
-func (m *departure) prepare(d *Daemon) (err error) {
+func (m *departure) prepare(d *Engine) (err error) {
 	if m.files, err = d.steering.Depart(int(m.PID)); err != nil {
 		return err
 	}
@@ -117,13 +117,13 @@ func (m *departure) prepare(d *Daemon) (err error) {
 	return nil
 }
 
-func (m *departure) seize(d *Daemon) (err error) {
+func (m *departure) seize(d *Engine) (err error) {
 	m.began = time.Now()
 	m.p, err = image.Seize(d.ctx, int(m.PID), m.told)
 	return err
 }
 
-func (d *Daemon) wayOf(m *departure) (way, error) {
+func (d *Engine) wayOf(m *departure) (way, error) {
 	if m.Guest {
 		return d.onward(m)
 	}

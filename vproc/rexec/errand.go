@@ -13,7 +13,7 @@ import (
 )
 
 // runErrand serves a usock.Errand of the role iod.
-func (d *Daemon) runErrand(conn net.Conn) {
+func (d *surrogateCalls) runErrand(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	_ = conn.SetDeadline(time.Now().Add(openTime))
 	var e usock.Errand

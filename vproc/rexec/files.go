@@ -31,8 +31,8 @@ type files struct {
 
 // openFiles makes those of a command. The user owns them, so that a program may
 // open /dev/stdout again.
-func (c *command) openFiles() (err error) {
-	f, req := &c.f, c.req
+func (c *commandIO) openFiles() (err error) {
+	f, req := &c.files, c.req
 	defer func() {
 		if err != nil {
 			f.closeChild()
@@ -89,12 +89,12 @@ func (c *command) openFiles() (err error) {
 	return err
 }
 
-func (c *command) openTerminal() error {
-	u, slave, err := c.s.openTerminal(c, c.req.term, false)
+func (c *commandIO) openTerminal() error {
+	u, slave, err := c.terminals.open(c, c.req.term, false)
 	if err != nil {
 		return err
 	}
-	f := &c.f
+	f := &c.files
 	f.user, f.term, f.in, f.out = u, u.master, u.master, u.master
 	f.child = []*os.File{slave, slave, slave, nil}
 	f.control, f.child[3], err = openControl()

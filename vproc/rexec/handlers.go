@@ -30,17 +30,22 @@ type ender interface {
 // ending is why something is ended.
 type reason struct {
 	once    sync.Once
-	failure *Failure      // once failed is closed
-	failed  chan struct{} // closed by fail
+	failure *Failure        // once failed is closed
+	healthy context.Context // canceled by fail
+	cancel  context.CancelFunc
+	failed  <-chan struct{} // healthy.Done()
 }
 
-func newReason() reason { return reason{failed: make(chan struct{})} }
+func newReason() reason {
+	ctx, cancel := context.WithCancel(context.Background())
+	return reason{healthy: ctx, cancel: cancel, failed: ctx.Done()}
+}
 
 // fail gives the reason, if there is none yet; it does not block.
 func (e *reason) fail(f *Failure) {
 	e.once.Do(func() {
 		e.failure = f
-		close(e.failed)
+		e.cancel()
 	})
 }
 

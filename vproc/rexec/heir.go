@@ -17,7 +17,7 @@ import (
 type heir struct {
 	own
 	*journal
-	d *Daemon
+	d *forwarderSet
 }
 
 // linger leaves the outputs to an heir.
@@ -40,12 +40,12 @@ func (h *held) bequeathTo(outputs byte, moved bool, e estate) bool {
 		terminal = h.tty.f
 	}
 	files := [3]*os.File{terminal, h.files[1], h.files[2]}
-	j, err := h.d.openJournal(charge{PID: h.PID, Name: h.Name, User: h.User, Heir: true, Moved: moved,
+	j, err := h.d.journals.openJournal(charge{PID: h.PID, Name: h.Name, User: h.User, Heir: true, Moved: moved,
 		Streams: [3]bool{moved && h.tty != nil, outputs&heldStdout != 0, outputs&heldStderr != 0}},
 		progress{Node: e.Node, Token: [tokenSize]byte(e.Token), Received: e.Received},
 		func(stream int) (*os.File, error) { return sys.Dup(files[stream]) })
 	if err == nil {
-		err = h.d.inheritLink(j, func(pass func()) { h.d.tasks.Go(pass) })
+		err = h.d.forwarders.inheritLink(j, func(pass func()) { h.d.tasks.Go(pass) })
 	}
 	if err != nil {
 		h.d.log.Warn("the descendants of a command lose their output", "op", "rexec", "pid", h.PID, "err", err)
@@ -53,8 +53,17 @@ func (h *held) bequeathTo(outputs byte, moved bool, e estate) bool {
 	return err == nil
 }
 
+// forwarderSet runs the output forwarders.
+type forwarderSet struct {
+	*daemonEnv
+	journals *journalStore
+
+	childEvent func(parent int32, e childEnd) // see callerHost.notifyParent
+	heirs      map[*heir]bool
+}
+
 // inheritLink connects an heir, and has the rest of its work begun. It takes the journal.
-func (d *Daemon) inheritLink(j *journal, begin func(work func())) error {
+func (d *forwarderSet) inheritLink(j *journal, begin func(work func())) error {
 	s := newCaller(&Options{Node: j.progress.Node, Argv: []string{j.Name}})
 	h := &heir{own{s}, j, d}
 	s.self = h
@@ -73,7 +82,7 @@ func (d *Daemon) inheritLink(j *journal, begin func(work func())) error {
 		delete(d.heirs, h)
 		d.mu.Unlock()
 		if h.end(); !whole && j.Moved && !d.ending() {
-			d.tellParent(j.PID, lostWith(j.progress.Node))
+			d.childEvent(j.PID, lostWith(j.progress.Node))
 		}
 	})
 	return nil
@@ -98,14 +107,14 @@ func (h *heir) take(k kind, data []byte) bool {
 	defer h.note(func(p *progress) { p.Received = h.conn.(lasting).Received() })
 	if news, is := decodeChild(data); is && k == kindChild && h.Moved {
 		var g sync.WaitGroup // this thread is the user's
-		g.Go(func() { h.d.tellParent(h.PID, news) })
+		g.Go(func() { h.d.childEvent(h.PID, news) })
 		g.Wait()
 	}
 	stream, is := map[kind]int{kindTTYOutput: 0, kindStdout: 1, kindStderr: 2}[k]
 	if !is {
 		return true
 	} else if len(data) == 0 { // closed there: who reads here is told
-		h.closeStream(h.d.shelf, stream)
+		h.closeStream(h.d.journals.shelf, stream)
 		return true
 	}
 	_, err := interruptible{h.files[stream], h.d.ending}.Write(data)
@@ -113,7 +122,7 @@ func (h *heir) take(k kind, data []byte) bool {
 }
 
 // tellHeirs passes a signal of the terminal of a process on to the children that it has left on its way.
-func (d *Daemon) tellHeirs(pid int32, info *sys.Siginfo) {
+func (d *forwarderSet) tellHeirs(pid int32, info *sys.Siginfo) {
 	d.mu.Lock()
 	heirs := slices.Collect(maps.Keys(d.heirs))
 	d.mu.Unlock()

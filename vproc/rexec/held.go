@@ -38,16 +38,16 @@ type charge struct {
 	Term      *api.Term // as in api.ExecRequest
 	TTY       *api.TTY
 	Ignored   uint64  // signals; bit 0 is signal 1
-	Moved     bool    // the command is the process that the surrogate was
+	Moved     bool    `json:"Moved"` // the command is the process that the surrogate was
 	Children  []int32 // that this had
-	Heir      bool    // the caller is one; it writes what is for the terminal to the first stream
+	Heir      bool    `json:"Heir"` // the caller is one; it writes what is for the terminal to the first stream
 }
 
 // held is a caller that the role rexecd runs for a surrogate, with its standard streams.
 type held struct {
 	*caller
 	*journal
-	d     *Daemon
+	d     *callerHost
 	p     *surrogate.Process // once holding is closed; nil: it is none
 	known [][]byte           // the siginfo_t of signals that wait for it, and for the process that has moved, too
 	kept  []int              // the descriptors that the surrogate keeps
@@ -61,8 +61,20 @@ type held struct {
 	dead      chan struct{} // closed when the surrogate has ended, before its parent can know
 }
 
+// callerHost runs callers on behalf of this node's surrogates.
+type callerHost struct {
+	*daemonEnv
+	procs      *processTable
+	mirrors    *childMirrors
+	forwarders *forwarderSet
+	journals   *journalStore
+	programs   *programStore
+
+	held map[int32]*held
+}
+
 // hold runs the caller of a process that has just become a surrogate, or was one. conn may be nil.
-func (d *Daemon) hold(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
+func (d *callerHost) hold(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
 	h := &held{journal: j, d: d, known: known, holding: make(chan struct{}), ended: make(chan struct{}),
 		dead: make(chan struct{})}
 	d.mu.Lock()
@@ -84,7 +96,7 @@ func (d *Daemon) hold(j *journal, known [][]byte, request *api.ExecRequest, conn
 }
 
 // holder is the caller that is run for a surrogate, or nil.
-func (d *Daemon) holder(pid int32) *held {
+func (d *callerHost) holder(pid int32) *held {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.held[pid]
@@ -157,7 +169,7 @@ func (h *held) surrogateEnded() {
 }
 
 // deliver calls end, by which something ends that stands for a process, and has its parent hear what that has used.
-func (d *Daemon) deliver(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
+func (d *daemonEnv) deliver(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
 	if err := usage.Deliver(d.ctx, int(pid), ws, used, end); err != nil {
 		d.log.Debug("the time of a process does not count for its parent", "op", "rexec", "pid", pid, "err", err)
 	}
@@ -177,13 +189,13 @@ func (h *held) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
 		s.ignored[sig] = h.Ignored>>(sig-1)&1 != 0
 	}
 	if s.goOnFrom(at); h.Moved {
-		s.credit.most = exactWindow // see request.exact
+		s.credit.keepExact() // see request.exact
 		if !at.Wanted {
 			s.wanted = make(chan struct{}, 1)
 		}
 	}
 	if modes, err := pty.Modes(h.files[0]); err == nil && h.Term != nil {
-		s.term = newScreen(s, *termios(*modes, h.Term))
+		s.term = newScreen(s.stdin, *termios(*modes, h.Term), s.self.foreground)
 		s.front = s.self.foreground(s.stdin)
 	}
 	if h.TTY == nil {
@@ -191,9 +203,9 @@ func (h *held) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
 	}
 	f, _ := h.p.Terminal() // else it was hung up
 	if modes, err := pty.Modes(f); err == nil {
-		s.tty = newCallerTTY(s, f, *termios(*modes, &h.TTY.Term))
+		s.tty = newCallerTTY(f, *termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
 		s.tty.inherited, s.tty.changed = h.Moved, *modes != s.tty.found
-		s.tty.given(s, h.TTY.Files, true)
+		s.confirmTTY(h.TTY.Files, true)
 	}
 }
 
@@ -307,7 +319,7 @@ func (h *held) stop(group bool, sig unix.Signal) bool {
 func (h *held) asUser(f func()) { h.d.asUser(h.leaving, h.User, f) }
 
 // asUser calls f with the rights of a user. When stop is closed its system calls are interrupted.
-func (d *Daemon) asUser(stop <-chan struct{}, user sys.Credentials, f func()) {
+func (d *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func()) {
 	var thread sys.Thread
 	var g sync.WaitGroup
 	entered, done := make(chan struct{}), make(chan struct{})

@@ -2,12 +2,15 @@ package rexec
 
 import (
 	"encoding/binary"
+	"io"
+	"os"
+	"slices"
 	"sync"
 	"time"
 
-	"ssi/internal/sys"
-
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // inputPage is how much of stdin a command gets at first, each time that it has taken all:
@@ -26,31 +29,31 @@ type input struct {
 
 // feed writes what the caller sends to the command's stdin, and tells how much the command
 // has taken.
-func (c *command) feed() {
+func (c *commandIO) feed() {
 	defer close(c.fed.done)
-	slow := c.f.term == nil && setPipe(c.f.in, inputPage) == nil
+	slow := c.term == nil && setPipe(c.in, inputPage) == nil
 	for {
-		data, end, ok := c.in.take()
+		data, end, ok := c.stdin.take()
 		if !ok {
 			return
 		}
 		for len(data) > 0 {
 			if slow && c.fed.given >= exactWindow && !c.req.exact {
 				slow = false
-				growPipe(c.f.in)
+				growPipe(c.in)
 			}
 			part := data
 			if slow {
 				part = data[:min(len(data), inputPage)]
 			}
-			n, err := c.f.in.Write(part)
+			n, err := c.in.Write(part)
 			c.fed.given += uint64(n)
 			if err != nil || slow && !c.emptied() { // the command has closed it, or ended
 				c.fed.rest = data[n:]
 				return
 			}
 			data = data[n:]
-			c.in.done(n) // before the caller can know
+			c.stdin.done(n) // before the caller can know
 			c.fed.told += uint64(n)
 			c.write(frame(kindCredit, binary.BigEndian.AppendUint32(nil, uint32(n))...))
 		}
@@ -63,8 +66,8 @@ func (c *command) feed() {
 
 // emptied waits until the command has taken all that is in its stdin, and reports false if
 // nobody can any more.
-func (c *command) emptied() bool {
-	raw, err := c.f.in.SyscallConn()
+func (c *commandIO) emptied() bool {
+	raw, err := c.in.SyscallConn()
 	if err != nil {
 		return false
 	}
@@ -80,37 +83,54 @@ func (c *command) emptied() bool {
 
 // settleInput ends the input of a command that has ended, and tells how much of it was
 // taken, if the caller thinks otherwise.
-func (c *command) settleInput() {
-	if c.f.in == nil || c.f.term != nil {
+func (c *commandIO) settleInput() {
+	if c.in == nil || c.term != nil {
 		return
 	}
 	if !c.stopFeed() || c.fed.closed {
 		return
 	}
 	left := 0
-	_ = sys.Control(c.f.in, func(fd int) (err error) { left, err = unix.IoctlGetInt(fd, unix.TIOCINQ); return err })
+	_ = sys.Control(c.in, func(fd int) (err error) { left, err = unix.IoctlGetInt(fd, unix.TIOCINQ); return err })
 	if taken := c.fed.given - uint64(left); taken != c.fed.told {
 		c.write(frame(kindCredit, binary.BigEndian.AppendUint64(nil, taken)...))
 	}
-	_ = c.f.in.Close() // for others that still read
+	_ = c.in.Close() // for others that still read
+}
+
+// returnInput sends the unread input of a migrated command back to the caller. pipe is the read end of its stdin.
+func (c *commandIO) returnInput(pipe *os.File) {
+	if !c.stopFeed() {
+		return
+	}
+	_ = c.in.Close()
+	unread, _ := io.ReadAll(pipe) // it has no writer any more
+	c.write(frame(kindCredit, binary.BigEndian.AppendUint64(nil, c.fed.given-uint64(len(unread)))...))
+	queued, ended := c.stdin.left()
+	for part := range slices.Chunk(slices.Concat(unread, c.fed.rest, queued), maxData) {
+		c.write(frame(kindStdin, part...))
+	}
+	if ended {
+		c.write(frame(kindStdinEOF))
+	}
 }
 
 // stopFeed ends feed, and reports whether that has ended.
-func (c *command) stopFeed() bool {
-	c.in.close()
-	_ = c.f.in.SetWriteDeadline(time.Unix(1, 0))
+func (c *commandIO) stopFeed() bool {
+	c.stdin.close()
+	_ = c.in.SetWriteDeadline(time.Unix(1, 0))
 	return c.await(c.fed.done)
 }
 
 // endInput makes the command read the end of its stdin.
-func (c *command) endInput() {
-	if c.f.term == nil {
+func (c *commandIO) endInput() {
+	if c.term == nil {
 		c.fed.closed = true
-		_ = c.f.in.Close()
+		_ = c.in.Close()
 		return
 	}
 	if cc := c.req.term.Cc; len(cc) > unix.VEOF {
-		_, _ = c.f.term.Write(cc[unix.VEOF : unix.VEOF+1])
+		_, _ = c.term.Write(cc[unix.VEOF : unix.VEOF+1])
 	}
 }
 

@@ -15,7 +15,7 @@ import (
 // withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System
 // V IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
 // Its SEM_UNDO adjustments must be applied, too: calls at the home of a set are not caught, so they cannot wait.
-func (d *Daemon) withdrawCalls(pid int32) {
+func (d *daemonEnv) withdrawCalls(pid int32) {
 	if _, err := os.Lstat(fmt.Sprint(api.SysVWatched, pid)); err == nil {
 		_ = callSocket(d.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil) // or iod has ended
 		return
@@ -40,7 +40,7 @@ func callSocket(ctx context.Context, path, method string, params, reply any) err
 
 // resumeIPC gives a process that is about to run here what the role iod has kept for it. files is those that it has
 // come with.
-func (d *Daemon) resumeIPC(p *inject.Process, files []*image.File) {
+func (d *Engine) resumeIPC(p *inject.Process, files []*image.File) {
 	if err := errors.Join(image.ResumeUndo(p), image.ResumeNotifications(p, files)); err != nil {
 		d.log.Warn("a process lacks what it has to undo on a semaphore, or the notification by a message queue",
 			"op", "migrate", "pid", p.PID, "err", err)
@@ -51,7 +51,8 @@ func (d *Daemon) resumeIPC(p *inject.Process, files []*image.File) {
 // cannot be passed; elsewhere nothing would.
 func (m *departure) leaveUndo() error {
 	if way, guest := m.way.(*onward); guest {
-		if err := image.CheckUndo(m.p, way.c.req.spec.UID, way.c.req.spec.GID); err != nil {
+		uid, gid := way.c.User()
+		if err := image.CheckUndo(m.p, uid, gid); err != nil {
 			return err
 		}
 	}

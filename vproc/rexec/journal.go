@@ -45,8 +45,7 @@ func (p *progress) torn() bool { return p.Busy > 0 || p.Moving }
 func (s *caller) goOnFrom(p progress) {
 	s.opened.Store(p.Opened)
 	s.placed, s.number, s.before = p.Placed, p.Number, p
-	s.credit.window, s.credit.sent = max(int(p.Window), firstWindow), p.Input
-	s.credit.taken, s.credit.base = p.Taken, p.Base
+	s.credit.restore(p)
 }
 
 // noteFrame notes that the goroutine of receive has acted on one. Of the last one nothing may be said to have.
@@ -75,8 +74,13 @@ type journal struct {
 	progress progress
 }
 
+// journalStore creates journals, and keeps their descriptors where a restarted rexecd finds them.
+type journalStore struct {
+	shelf *keeper.Shelf // set by Daemon.Serve
+}
+
 // newJournal is that of a process that stands still, and is about to become a surrogate.
-func (d *Daemon) newJournal(p *inject.Process, c charge, first progress) (*journal, error) {
+func (d *journalStore) newJournal(p *inject.Process, c charge, first progress) (*journal, error) {
 	j, err := d.openJournal(c, first, func(stream int) (*os.File, error) {
 		fd, err := p.File(stream)
 		return os.NewFile(uintptr(fd), "of a surrogate"), err
@@ -88,7 +92,7 @@ func (d *Daemon) newJournal(p *inject.Process, c charge, first progress) (*journ
 }
 
 // openJournal makes one with the streams that open gives.
-func (d *Daemon) openJournal(c charge, first progress, open func(stream int) (*os.File, error)) (*journal, error) {
+func (d *journalStore) openJournal(c charge, first progress, open func(stream int) (*os.File, error)) (*journal, error) {
 	j := &journal{charge: c, progress: first}
 	text, err := json.Marshal(c)
 	if err == nil {
@@ -152,7 +156,7 @@ func (j *journal) drop() {
 }
 
 // inherit goes on with the surrogate of a journal that an earlier role has left, if there is one.
-func (d *Daemon) inherit(files []*os.File) {
+func (d *callerHost) inherit(files []*os.File) {
 	j, size := &journal{}, binary.Size(progress{})
 	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, maxRequest))
 	if err != nil || len(files) != len(j.all()) || len(text) < size || !wire.Decode(text[:size], &j.progress) ||
@@ -163,8 +167,8 @@ func (d *Daemon) inherit(files []*os.File) {
 	}
 	j.record, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
 	if j.Heir {
-		if j.box, err = d.shelf.Put(files...); err == nil {
-			d.tasks.Go(func() { _ = d.inheritLink(j, func(work func()) { work() }) }) // else its command is gone
+		if j.box, err = d.journals.shelf.Put(files...); err == nil {
+			d.tasks.Go(func() { _ = d.forwarders.inheritLink(j, func(work func()) { work() }) }) // else its command is gone
 			return
 		}
 	}
@@ -172,7 +176,7 @@ func (d *Daemon) inherit(files []*os.File) {
 	err = sys.Control(j.pidfd, func(fd int) (err error) { b.Inode, err = sys.Inode(fd); return err })
 	soon(d.ctx, failTime, func() bool { return surrogate.Is(int(j.PID)) || stayed(b) || callerIs(b) == callerGone })
 	if err == nil && callerIs(b) != callerGone && surrogate.Is(int(j.PID)) {
-		if j.box, err = d.shelf.Put(files...); err != nil {
+		if j.box, err = d.journals.shelf.Put(files...); err != nil {
 			d.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
 		}

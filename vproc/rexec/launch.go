@@ -19,7 +19,7 @@ import (
 // Launch has a program begin on another node: it moves a process before the first instruction. That must be held
 // within its execve(2) until told is called, or else ctx be ended first. The target must have the same files and
 // directories at names, which are absolute; for what does not exist, the directory in which it would.
-func (s *Server) Launch(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error {
+func (s *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error {
 	if s.c.Places.Here(pid) {
 		return errno.New(errno.Permission, "", 0, "it was sent to this node")
 	}

@@ -5,15 +5,14 @@ import (
 	"slices"
 
 	"ssi/vproc/image"
-	"ssi/vproc/surrogate"
 )
 
 // leaving is the way from its home, where its surrogate stays.
 type leaving struct {
 	*departure
-	s       *Daemon
-	charge  charge
-	journal *journal
+	s      *Engine
+	charge charge
+	serve  func(pending [][]byte) // starts the surrogate's caller; set by commit
 }
 
 func (m *leaving) describe(set *image.Set) (*request, error) {
@@ -24,21 +23,10 @@ func (m *leaving) describe(set *image.Set) (*request, error) {
 }
 
 // commit turns the process into its surrogate. From then on the copy is the only one.
-func (m *leaving) commit(party) error {
-	program, err := m.s.offerSurrogate(m.p.PID)
-	if err != nil {
-		return err
-	}
-	m.journal, err = m.s.newJournal(m.p, m.charge, progress{Node: m.To, Token: m.Token, Opened: true, Placed: true})
-	if err != nil {
-		return err
-	}
-	if err := m.p.Exec(program, []string{surrogate.Name}, []string{tokenVariable(m.Token)}); err != nil {
-		m.journal.drop()
-		return err
-	}
-	_ = m.p.Detach() // else it was killed
-	return nil
+func (m *leaving) commit(party) (err error) {
+	m.serve, err = m.s.c.Host.ExecSurrogate(m.p, m.charge,
+		progress{Node: m.To, Token: m.Token, Opened: true, Placed: true})
+	return err
 }
 
 func (m *leaving) goOn() error {
@@ -48,7 +36,7 @@ func (m *leaving) goOn() error {
 
 func (m *leaving) end(left bool) {
 	if left {
-		m.s.hold(m.journal, slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending), nil, nil)
+		m.serve(slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending))
 	}
 }
 

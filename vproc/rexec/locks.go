@@ -22,7 +22,7 @@ import (
 // keeps their descriptors open for as long as the command runs (surrogate.Lockable).
 
 // checkCallerUnlocked fails if a caller holds a lock, which it would lose if its command came home.
-func (d *Daemon) checkCallerUnlocked(pid int32) error {
+func (d *callerHost) checkCallerUnlocked(pid int32) error {
 	if h := d.holder(pid); h == nil {
 		return checkUnlocked(int(pid), append(surrogate.Lockable(int(pid)), 0, 1, 2)...)
 	} else if h.Moved {
@@ -87,7 +87,7 @@ func (h *held) outliveCommand() {
 }
 
 // killOn sends SIGKILL to a process of another node, and reports whether that process is known to have ended.
-func (d *Daemon) killOn(node id.Node, pid id.PID) (ended bool) {
+func (d *daemonEnv) killOn(node id.Node, pid id.PID) (ended bool) {
 	kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(unix.SIGKILL)}
 	var reply api.ProcessResults
 	if callSocket(d.ctx, api.Socket, api.ProcessSignal, kill, &reply) != nil || len(reply.Results) != 1 {

@@ -182,7 +182,7 @@ func (a *arrival) CanPull() bool { return a.s.pages.CanPull() }
 
 // Pull is that of image.Puller.
 func (a *arrival) Pull(uffd int, areas, pages []uint64) (err error) {
-	a.pull, err = a.s.pages.Pull(a.req.bond.Token, a.doubt.Node,
-		postcopy.Memory{PID: int(a.req.spec.Place.PID), Uffd: uffd, Areas: areas, Pages: pages})
+	a.pull, err = a.s.pages.Pull(a.doubt.Bond.Token, a.doubt.Node,
+		postcopy.Memory{PID: int(a.pid), Uffd: uffd, Areas: areas, Pages: pages})
 	return err
 }

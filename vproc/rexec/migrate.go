@@ -4,7 +4,11 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"log/slog"
+	"net"
+	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -17,11 +21,46 @@ import (
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/image"
+	"ssi/vproc/place"
 	"ssi/vproc/usage"
 )
 
+// CoordinatorConfig configures a Coordinator.
+type CoordinatorConfig struct {
+	Node   id.Node
+	Peers  Opener
+	Places *place.Table
+	Own    *proc.Own // the node daemon's own privileges
+	Log    *slog.Logger
+	Lock   sync.Locker // guards the table of migrations in progress
+
+	// View opens the mount namespace of the process space.
+	View func() (*os.File, error)
+	// KeepsContext, if set, reports whether a process that migrates away keeps this node's /dev.
+	KeepsContext func() bool
+	// DialRexecd opens a connection of the given type to the local rexecd.
+	DialRexecd func(connType byte, node id.Node) (net.Conn, error)
+	// WatchSurrogate keeps the location of a migrated process in Places until its surrogate exits.
+	WatchSurrogate func(id.PID)
+	// Go runs a function on a goroutine that the daemon waits for. It returns false during shutdown.
+	Go func(func()) bool
+}
+
+// Coordinator checks migration requests in the node daemon, connects to the target, and passes the work to rexecd.
+type Coordinator struct {
+	lifetime context.Context
+	c        CoordinatorConfig
+	moves    int             // number of groups that are migrating away
+	moving   map[id.PID]bool // the processes in those groups
+}
+
+// NewCoordinator returns a Coordinator that works until ctx ends.
+func NewCoordinator(ctx context.Context, c CoordinatorConfig) *Coordinator {
+	return &Coordinator{lifetime: ctx, c: c, moving: map[id.PID]bool{}}
+}
+
 // HandleMigrate serves the method api.ProcessMigrate.
-func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+func (s *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
 	if !in.To.Valid() || in.PID <= 0 {
 		return errno.New(errno.Invalid, "", 0, "a process and a node are needed")
 	}
@@ -39,7 +78,7 @@ func (s *Server) HandleMigrate(ctx context.Context, call *api.Call, in api.Migra
 }
 
 // migrateParty is that for several. Those that have ended are passed over.
-func (s *Server) migrateParty(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+func (s *Coordinator) migrateParty(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
 	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
 	if len(pids) > maxParty {
 		return errno.New(errno.Full, "", 0, "%d processes cannot move together, at most %d", len(pids), maxParty)
@@ -67,7 +106,7 @@ func (s *Server) migrateParty(ctx context.Context, call *api.Call, in api.Migrat
 }
 
 // migrate moves a process that runs on this node, or leaves it as it was.
-func (s *Server) migrate(ctx context.Context, m *departure) error {
+func (s *Coordinator) migrate(ctx context.Context, m *departure) error {
 	order := m.moveOrder
 	err := s.attempt(ctx, m)
 	if errno.Is(err, errno.Stale) && m.Call == nil && m.Memory != api.MemoryPre { // see sendAhead
@@ -78,14 +117,14 @@ func (s *Server) migrate(ctx context.Context, m *departure) error {
 	return err
 }
 
-func (s *Server) attempt(ctx context.Context, m *departure) error {
+func (s *Coordinator) attempt(ctx context.Context, m *departure) error {
 	if err := s.check(m); err != nil {
 		return err
 	}
 	return s.attemptAll(ctx, party{m})
 }
 
-func (s *Server) attemptAll(ctx context.Context, g party) error {
+func (s *Coordinator) attemptAll(ctx context.Context, g party) error {
 	if len(g) == 0 || g[0].To == s.c.Node {
 		return nil
 	}
@@ -101,17 +140,17 @@ func (s *Server) attemptAll(ctx context.Context, g party) error {
 }
 
 // check completes an order, and refuses what it can while the process runs.
-func (s *Server) check(m *departure) error {
+func (s *Coordinator) check(m *departure) error {
 	m.result = api.Migration{PID: m.PID, From: s.c.Node, To: m.To}
 	_, _ = rand.Read(m.Token[:]) // never fails
 	// One that has just arrived runs a moment before this daemon knows, and before its last move from here has ended.
-	if !soon(s.ctx, failTime, func() bool { return m.PID.Home() == 0 || !s.c.Places.Hidden(m.PID) }) {
+	if !soon(s.lifetime, failTime, func() bool { return m.PID.Home() == 0 || !s.c.Places.Hidden(m.PID) }) {
 		return errno.New(errno.NotFound, "", s.c.Node, "it does not run on this node")
 	}
 	if m.Call != nil {
-		soon(s.ctx, failTime, func() bool { return !s.isMoving(m.PID) })
+		soon(s.lifetime, failTime, func() bool { return !s.isMoving(m.PID) })
 	}
-	own, err := s.own.Privileges()
+	own, err := s.c.Own.Privileges()
 	if err != nil {
 		return err
 	}
@@ -123,13 +162,13 @@ func (s *Server) check(m *departure) error {
 		m.Context = s.c.Node
 	}
 	if !s.isMoving(m.PID) {
-		defer usage.Spare(s.ctx, int(m.PID))()
+		defer usage.Spare(s.lifetime, int(m.PID))()
 	}
 	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace(), keeper.CheckDeviceNumbers())
 }
 
 // Fixed says why not even root may move a process: it is pinned, or outside of the process space. It only reads.
-func (s *Server) Fixed(pid id.PID) error {
+func (s *Coordinator) Fixed(pid id.PID) error {
 	o := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid}}
 	if err := s.findMounts(&o); err != nil {
 		return err
@@ -138,7 +177,7 @@ func (s *Server) Fixed(pid id.PID) error {
 }
 
 // withTarget gives the order while each has a stream to the target.
-func (s *Server) withTarget(ctx context.Context, g party) error {
+func (s *Coordinator) withTarget(ctx context.Context, g party) error {
 	opening, cancel := context.WithTimeout(ctx, openTime)
 	defer cancel()
 	for _, m := range g {
@@ -155,9 +194,9 @@ func (s *Server) withTarget(ctx context.Context, g party) error {
 }
 
 // beginMove notes that processes are leaving; endMove follows.
-func (s *Server) beginMove(g party) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (s *Coordinator) beginMove(g party) error {
+	s.c.Lock.Lock()
+	defer s.c.Lock.Unlock()
 	if i := slices.IndexFunc(g, func(m *departure) bool { return s.moving[m.PID] }); i >= 0 {
 		return g.blame(g[i], errno.New(errno.Exists, "", 0, "it is being moved"))
 	}
@@ -181,9 +220,9 @@ func inodeOf(pid id.PID) (uint64, error) {
 	return sys.Inode(pidfd)
 }
 
-func (s *Server) isMoving(pid id.PID) bool {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (s *Coordinator) isMoving(pid id.PID) bool {
+	s.c.Lock.Lock()
+	defer s.c.Lock.Unlock()
 	return s.moving[pid]
 }
 
@@ -199,9 +238,9 @@ func soon(ctx context.Context, limit time.Duration, is func() bool) bool {
 	return false
 }
 
-func (s *Server) endMove(g party) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
+func (s *Coordinator) endMove(g party) {
+	s.c.Lock.Lock()
+	defer s.c.Lock.Unlock()
 	for _, m := range g {
 		delete(s.moving, m.PID)
 	}

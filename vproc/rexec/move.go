@@ -42,12 +42,11 @@ const (
 	moveRuns   = kindContinued
 )
 
-const (
-	// maxMoves is how many processes, or parties of them, leave a node at a time.
-	maxMoves = 16
-	// silentTime is how long either side of a move waits for the next bytes.
-	silentTime = 15 * time.Second
-)
+// maxMoves is the maximum number of concurrent migrations from a node. A group counts as one.
+const maxMoves = 16
+
+// silentTime is how long either side of a migration waits for more data.
+const silentTime = 15 * time.Second
 
 // journey is what the target must know of a move beside the command that the process is going to be.
 type journey struct {
@@ -151,7 +150,7 @@ func closeWrite(conn net.Conn) {
 }
 
 // HandleDoubts serves a stream of kind Doubts. The answer is callerGone if no surrogate is ever going to come.
-func (s *Server) HandleDoubts(header []byte, conn net.Conn) {
+func (s *Coordinator) HandleDoubts(header []byte, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	var d doubt
 	if !wire.Decode(header, &d) {
@@ -187,17 +186,16 @@ func released(b bond) bool {
 	return err == nil && string(proc.Field(status, "TracerPid")) == "0" && callerIs(b) != callerGone
 }
 
-// doubt asks the node of a process that waits here, and tells rexecd if it has stayed there. No answer says nothing.
-func (c *control) doubt(a doubt) {
-	ctx, cancel := context.WithTimeout(c.s.ctx, openTime)
+// wasAborted asks the source of a migration whether it was aborted. It returns false if there is no answer.
+func wasAborted(ctx context.Context, peers Opener, a doubt) bool {
+	ctx, cancel := context.WithTimeout(ctx, openTime)
 	defer cancel()
-	conn, err := c.s.c.Peers.OpenBulk(ctx, a.Node, Doubts, wire.Append(nil, a))
+	conn, err := peers.OpenBulk(ctx, a.Node, Doubts, wire.Append(nil, a))
 	if err != nil {
-		return
+		return false
 	}
 	defer func() { _ = conn.Close() }()
 	var answer [1]byte
-	if _, err := io.ReadFull(lively{conn}, answer[:]); err == nil && answer[0] == callerGone {
-		c.tell(note(noteGone, a.Bond.Token[:]...))
-	}
+	_, err = io.ReadFull(lively{conn}, answer[:])
+	return err == nil && answer[0] == callerGone
 }

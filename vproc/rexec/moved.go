@@ -38,7 +38,7 @@ func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error)
 			m.charge.Streams[f.Stream-1] = true
 		}
 		if f.Kind == image.KindTerminal {
-			if err := req.useTerminal(p, f); err != nil {
+			if err := addTerminal(req, p, f); err != nil {
 				return nil, err
 			}
 		}
@@ -62,7 +62,7 @@ func userOf(c *image.Credentials) sys.Credentials {
 }
 
 // useTerminal gives the command a terminal like one that a process has open.
-func (r *request) useTerminal(p *inject.Process, f *image.File) error {
+func addTerminal(r *request, p *inject.Process, f *image.File) error {
 	first := int(slices.Min(slices.Collect(maps.Keys(f.Descriptors))))
 	own, _ := proc.RelativesOf(int32(p.PID))
 	if uint64(own.Terminal) != f.Values[0] {
@@ -114,7 +114,7 @@ func (h *held) output(k kind, data []byte) (event, bool) {
 	stream := map[kind]int{kindStdout: 1, kindStderr: 2}[k]
 	if len(data) == 0 {
 		if waitsForReaders(h.files[stream]) {
-			h.closeStream(h.d.shelf, stream)
+			h.closeStream(h.d.journals.shelf, stream)
 		}
 		return event{}, false
 	}

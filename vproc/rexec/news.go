@@ -29,8 +29,8 @@ type news struct {
 	lease    time.Duration
 }
 
-func newNews() news {
-	return news{more: make(chan struct{}, 1), standIns: map[int32]bool{}, placed: map[int32]bool{}}
+func newNews() *news {
+	return &news{more: make(chan struct{}, 1), standIns: map[int32]bool{}, placed: map[int32]bool{}}
 }
 
 func (n *news) close() {
@@ -58,20 +58,20 @@ func (n *news) put(b []byte) {
 }
 
 // tell tells the node role something. It does not block.
-func (d *Daemon) tell(b []byte) {
-	d.news.mu.Lock()
-	defer d.news.mu.Unlock()
-	d.news.put(b)
+func (d *news) tell(b []byte) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.put(b)
 }
 
 // TellStandIn tells that a process is a stand-in, or is none any more. It does not block.
-func (d *Daemon) TellStandIn(pid int32, is bool) { d.tellOf(noteStandIn, d.news.standIns, pid, is) }
+func (d *news) TellStandIn(pid int32, is bool) { d.tellOf(noteStandIn, d.standIns, pid, is) }
 
-func (d *Daemon) tellPlaced(pid int32, is bool) { d.tellOf(notePlaced, d.news.placed, pid, is) }
+func (d *news) tellPlaced(pid int32, is bool) { d.tellOf(notePlaced, d.placed, pid, is) }
 
-func (d *Daemon) tellOf(k byte, known map[int32]bool, pid int32, is bool) {
-	d.news.mu.Lock()
-	defer d.news.mu.Unlock()
+func (d *news) tellOf(k byte, known map[int32]bool, pid int32, is bool) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if known[pid] == is {
 		return
 	}
@@ -80,7 +80,7 @@ func (d *Daemon) tellOf(k byte, known map[int32]bool, pid int32, is bool) {
 	} else {
 		delete(known, pid)
 	}
-	d.news.put(pidNote(k, pid, is))
+	d.put(pidNote(k, pid, is))
 }
 
 func pidNote(k byte, pid int32, is bool) []byte {
@@ -95,7 +95,12 @@ func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 		d.cancel()
 		return
 	}
-	n := &d.news
+	d.nodeLink.serve(d.daemonEnv, conn, d.take, func() { d.Fence("the node daemon is away") })
+}
+
+// serve passes the messages from conn to handle until conn ends. It calls expired if the node daemon then stays
+// disconnected for the duration of a lease.
+func (n *news) serve(env *daemonEnv, conn net.Conn, handle func(kind byte, data []byte), expired func()) {
 	n.mu.Lock()
 	if n.conn != nil {
 		_ = n.conn.Close() // of a daemon that was killed
@@ -113,14 +118,14 @@ func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 	}
 	n.mu.Unlock()
 	over := make(chan struct{})
-	d.tasks.Go(func() { n.write(conn, over) })
+	env.tasks.Go(func() { n.write(conn, over) })
 	in := resume.Reader{R: conn}
 	for {
 		f, err := in.Next()
 		if err != nil {
 			break
 		}
-		d.take(f[0], f[headSize:])
+		handle(f[0], f[headSize:])
 	}
 	close(over)
 	n.mu.Lock()
@@ -129,9 +134,15 @@ func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 		return // there is another one already
 	}
 	n.conn = nil
-	if n.lease > 0 && !d.ending() {
-		n.away = time.AfterFunc(n.lease, func() { d.Fence("the node daemon is away") })
+	if n.lease > 0 && !env.ending() {
+		n.away = time.AfterFunc(n.lease, expired)
 	}
+}
+
+func (n *news) setLease(lease time.Duration) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.lease = lease
 }
 
 // write writes the queue to conn until over is closed.
@@ -163,11 +174,10 @@ func (d *Daemon) take(k byte, data []byte) {
 	var ended proc.Exit
 	switch {
 	case k == noteExit && wire.Decode(data, &ended):
-		d.Exited(ended)
+		d.procs.Exited(ended)
 	case k == noteDown && len(data) >= 2:
 		node := id.Node(binary.BigEndian.Uint16(data))
-		d.steering.NodeDown(node)
-		d.pages.NodeDown(node)
+		d.migrations.NodeDown(node)
 		d.failAll(lost(errno.Unavailable, node, "left the cluster: %s", data[2:]),
 			func(peer id.Node) bool { return peer == node })
 	case k == noteFence:
@@ -175,11 +185,9 @@ func (d *Daemon) take(k byte, data []byte) {
 	case k == noteServe:
 		d.unfence()
 	case k == noteLease && len(data) == 4:
-		d.news.mu.Lock()
-		d.news.lease = time.Duration(binary.BigEndian.Uint32(data)) * time.Millisecond
-		d.news.mu.Unlock()
+		d.nodeLink.setLease(time.Duration(binary.BigEndian.Uint32(data)) * time.Millisecond)
 	case k == noteGone && len(data) == tokenSize:
-		d.callerGone([tokenSize]byte(data))
+		d.sessions.callerGone([tokenSize]byte(data))
 	}
 }
 
@@ -187,13 +195,13 @@ func (d *Daemon) take(k byte, data []byte) {
 // with cause, until the node role says otherwise.
 func (d *Daemon) Fence(cause string) {
 	d.fence(cause)
-	d.killGuests()
+	d.procs.killGuests()
 	d.failAll(lost(errno.Fenced, d.c.Node, "lost contact with the cluster: %s", cause),
 		func(peer id.Node) bool { return peer != 0 })
 }
 
 // killGuests kills what runs for other nodes.
-func (d *Daemon) killGuests() {
+func (d *processTable) killGuests() {
 	err := d.c.Guests.Kill()
 	if err == nil {
 		return

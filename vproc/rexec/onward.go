@@ -1,10 +1,8 @@
 package rexec
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"math/bits"
 	"os"
 	"slices"
@@ -19,6 +17,7 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/wire"
 	"ssi/vproc/image"
+	"ssi/vproc/inject"
 	"ssi/vproc/socket"
 )
 
@@ -28,8 +27,7 @@ const quietTime = 2 * time.Second
 // onward is the way from a node where a process is a command. Its commit is its end there, or its remnant.
 type onward struct {
 	*departure
-	c     *command
-	stays chan<- bool // see quiet; nil: its caller has not been told
+	c Outgoing
 }
 
 // handing is where a command has gone.
@@ -39,45 +37,39 @@ type handing struct {
 	remnant <-chan struct{} // closed when that is over; nil: no children have stayed
 }
 
-func (d *Daemon) onward(m *departure) (way, error) {
-	var c *command // it is served a moment after it has begun to run
-	if !soon(d.ctx, failTime, func() bool { c = d.placed(int32(m.PID)); return c != nil }) {
+func (d *Engine) onward(m *departure) (way, error) {
+	var c Outgoing // it is served a moment after it has begun to run
+	if !soon(d.ctx, failTime, func() bool { c = d.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
 		return nil, errors.New("nobody stands for it any more on the node where it was made")
 	}
 	return &onward{departure: m, c: c}, nil
 }
 
-func (m *onward) describe(set *image.Set) (req *request, err error) {
-	m.c.leaving.Store(true)
-	if m.stays, err = m.c.quiet(m.goesHome()); err != nil {
+func (m *onward) describe(set *image.Set) (*request, error) {
+	streams, err := m.c.Pause(m.goesHome())
+	if err != nil {
 		return nil, err
 	}
-	if err := m.take(set, m.c.streams()); err != nil {
+	if err := m.take(set, streams); err != nil {
 		return nil, err
 	}
-	if err := m.checkChildren(set); err != nil {
+	if err := m.c.CheckChildren(m.snapshot.Process, set, m.To); err != nil {
 		return nil, err
 	}
-	return m.c.next(m.Token)
+	return m.c.Request(m.Token)
 }
 
-// checkChildren fails if those that are not in a set cannot do without it.
-func (m *onward) checkChildren(set *image.Set) error {
-	c := m.c
-	input := []string{fmt.Sprintf("pipe:[%d]", c.f.pipes[0])}
-	if c.f.user != nil {
-		input = append(input, c.f.user.name)
-	}
-	for _, child := range m.snapshot.Children {
-		reads := func(file string) bool { return (&demand{file: file}).process(fmt.Sprint(child.Pid)) }
-		switch here := slices.Contains(c.s.dependants(c.place.PID), child.Pid); {
+func (m *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node) error {
+	c, goesHome := m.c, to == id.PID(m.c.place.PID).Home()
+	for _, child := range dump.Children {
+		switch here := slices.Contains(c.s.intermediates.dependants(c.place.PID), child.Pid); {
 		case here && !c.branches.Load():
 			return fmt.Errorf("its child %d runs on the same node, and its caller on node %d could not tell of it; %w",
 				child.Pid, c.from, socket.ErrBusy)
 		case child.Status != nil || set.Has(int(child.Pid)):
-		case here && slices.ContainsFunc(input, reads):
+		case here && c.f.isReader(child.Pid):
 			return fmt.Errorf("its child %d reads its input; migrate -t takes both, or %w", child.Pid, socket.ErrBusy)
-		case m.goesHome() && hasTerminal(m.snapshot.Process) && id.PID(child.Pid).Home() != m.To:
+		case goesHome && hasTerminal(dump) && id.PID(child.Pid).Home() != to:
 			return fmt.Errorf("at home its terminal could not signal its child %d; migrate -t takes both, or %w",
 				child.Pid, socket.ErrBusy)
 		}
@@ -85,30 +77,31 @@ func (m *onward) checkChildren(set *image.Set) error {
 	return nil
 }
 
-func (m *onward) commit(with party) error {
+func (m *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, token [tokenSize]byte,
+	inGroup func(int32) bool) error {
 	c, d, pid := m.c, m.c.s, m.c.place.PID
-	if !c.p.alive() || closed(c.done) || unix.PtraceInterrupt(m.p.PID) != nil {
+	if !c.p.alive() || closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
 		return errors.New("it was ended meanwhile")
 	}
-	h := &handing{news: moveNews{What: moveDone, Node: m.To, Token: m.Token}, stdin: stdinOf(m.snapshot.Process)}
-	if m.goesHome() {
+	h := &handing{news: moveNews{What: moveDone, Node: to, Token: token}, stdin: stdinOf(dump)}
+	if to == id.PID(pid).Home() {
 		h.news.What = moveHome
 	}
 	// The copy takes these for alive. If they have ended since, only a remnant can tell it.
-	tells := c.branches.Load() && (len(d.dependants(pid)) > 0 ||
-		slices.ContainsFunc(m.snapshot.Children, func(child *image.Child) bool {
-			return child.Status == nil && d.isHome(child.Pid) && !with.has(child.Pid)
+	tells := c.branches.Load() && (len(d.intermediates.dependants(pid)) > 0 ||
+		slices.ContainsFunc(dump.Children, func(child *image.Child) bool {
+			return child.Status == nil && d.isHome(child.Pid) && !inGroup(child.Pid)
 		}))
-	if !tells && !d.needsRemnant(pid, with.has) {
+	if !tells && !d.intermediates.needsRemnant(pid, inGroup) {
 		c.moved.Store(h) // from now on its end is no end
-		m.p.End()
+		p.End()
 		return nil
 	}
 	var teller *command
 	if tells {
 		teller = c
 	}
-	err := d.retire(m.p, teller, m.Token, func(r *remnant) {
+	err := d.intermediates.retire(p, teller, token, func(r *remnant) {
 		if teller != nil {
 			h.remnant = r.over
 		}
@@ -118,6 +111,10 @@ func (m *onward) commit(with party) error {
 		_ = h.stdin.Close()
 	}
 	return err
+}
+
+func (m *onward) commit(with party) error {
+	return m.c.Commit(m.p, m.snapshot.Process, m.To, m.Token, with.has)
 }
 
 func (m *onward) goOn() error {
@@ -130,18 +127,20 @@ func (m *onward) goOn() error {
 	return err
 }
 
-func (m *onward) end(left bool) {
-	if m.c.leaving.Store(left); m.stays != nil {
-		m.stays <- !left
+func (m *onward) end(committed bool) { m.c.End(committed) }
+
+func (m *outgoing) End(committed bool) {
+	if m.c.leaving.Store(committed); m.stays != nil {
+		m.stays <- !committed
 	}
 }
 
 // placed is the command that runs in the place of a caller, or nil.
-func (d *Daemon) placed(pid int32) *command {
+func (d *sessionTable) placed(pid int32) *command {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, c := range d.bonds {
-		if c.serving.Load() && c.place.PID == pid && d.running[pid] == c.p && !closed(c.done) {
+		if c.serving.Load() && c.place.PID == pid && d.procs.running[pid] == c.p && !closed(c.done) {
 			return c
 		}
 	}
@@ -155,7 +154,7 @@ func (c *command) quiet(home bool) (stay chan<- bool, err error) {
 	late := time.NewTimer(quietTime)
 	defer late.Stop()
 	const unheard = "what it has written is not being read, or its caller on node %d is of an older ssi"
-	if !soon(c.s.ctx, quietTime, func() bool { return !waits(c.f.out) && !waits(c.f.err) && !waits(c.f.terminal()) }) {
+	if !soon(c.s.ctx, quietTime, c.f.flushed) {
 		return stays, fmt.Errorf(unheard, c.from)
 	}
 	c.s.tasks.Go(func() { // who writes may have to wait
@@ -170,7 +169,7 @@ func (c *command) quiet(home bool) (stay chan<- bool, err error) {
 		select {
 		case answer := <-c.answers:
 			if answer[0] == try {
-				return stays, c.checkInput(home, answer[1])
+				return stays, c.f.checkInput(home, answer[1])
 			}
 		case <-late.C:
 			return stays, fmt.Errorf(unheard, c.from)
@@ -179,14 +178,12 @@ func (c *command) quiet(home bool) (stay chan<- bool, err error) {
 }
 
 // flush waits until the caller of a process, if it is a command, has passed on all that it has written.
-func (d *Daemon) flush(pid int32) error {
-	c := d.placed(pid)
+func (d *Engine) flush(pid int32) error {
+	c := d.c.Host.Outgoing(pid)
 	if c == nil {
 		return nil
 	}
-	stays, err := c.quiet(false)
-	stays <- true
-	return err
+	return c.Flush()
 }
 
 // waits reports whether there are bytes in a file, which may be nil.
@@ -199,10 +196,10 @@ func waits(f *os.File) bool {
 }
 
 // checkInput fails if a move would lose some; input is what the caller has said.
-func (c *command) checkInput(home bool, input byte) error {
-	_, ended := c.in.left()
+func (c *commandIO) checkInput(home bool, input byte) error {
+	_, ended := c.stdin.left()
 	if home &&
-		(input == inputLost || input == inputIdle && c.f.term == nil && !c.req.exact && (ended || waits(c.f.in))) {
+		(input == inputLost || input == inputIdle && c.term == nil && !c.req.exact && (ended || waits(c.in))) {
 		return errors.New("input that it has not read is under way, and cannot be put back at home")
 	}
 	return nil
@@ -225,8 +222,8 @@ func (c *command) streams() *image.Streams {
 	return s
 }
 
-// next is the command that this one is going to be on another node.
-func (c *command) next(token [tokenSize]byte) (*request, error) {
+func (m *outgoing) Request(token [tokenSize]byte) (*request, error) {
+	c := m.c
 	own, _ := proc.RelativesOf(c.place.PID)
 	c.s.mu.Lock()
 	req := *c.req
@@ -274,21 +271,12 @@ func stdinOf(p *image.Process) *os.File {
 // handOver is the end of a command that has moved on, after its output: the caller gets the input back that it has not
 // read, and hears where it is.
 func (c *command) handOver(h *handing) {
-	branch := h.remnant != nil || c.held.Load() != 0 && c.f.term == nil && c.branches.Load()
+	branch := h.remnant != nil || c.f.heldOutputs() != 0 && c.f.term == nil && c.branches.Load()
 	if !branch {
-		c.endTTY()
+		c.f.endTTY()
 	}
-	if h.stdin != nil && c.stopFeed() {
-		_ = c.f.in.Close()
-		unread, _ := io.ReadAll(h.stdin) // it has no writer any more
-		c.write(frame(kindCredit, binary.BigEndian.AppendUint64(nil, c.fed.given-uint64(len(unread)))...))
-		queued, ended := c.in.left()
-		for part := range slices.Chunk(slices.Concat(unread, c.fed.rest, queued), maxData) {
-			c.write(frame(kindStdin, part...))
-		}
-		if ended {
-			c.write(frame(kindStdinEOF))
-		}
+	if h.stdin != nil {
+		c.f.returnInput(h.stdin)
 	}
 	if _ = h.stdin.Close(); !branch {
 		c.f.close() // it may come back at once, and needs the terminal of its session then
@@ -300,9 +288,9 @@ func (c *command) handOver(h *handing) {
 	h.news.What |= moveBranch
 	c.write(frame(kindMoveNews, wire.Append(nil, h.news)...))
 	if close(c.exited); h.remnant != nil && !c.await(h.remnant) {
-		c.s.gone(c.place.PID)
+		c.s.intermediates.gone(c.place.PID)
 		return
 	}
-	c.endTTY()
+	c.f.endTTY()
 	c.awaitOutputs()
 }

@@ -29,9 +29,9 @@ const (
 )
 
 // order has the role rexecd make a move.
-func (s *Server) order(g party) error {
+func (s *Coordinator) order(g party) error {
 	m := g[0]
-	daemon, err := s.daemon.dial(forOrder, m.To)
+	daemon, err := s.c.DialRexecd(forOrder, m.To)
 	if err != nil {
 		return errno.New(errno.Unavailable, "", s.c.Node, "the role rexecd does not answer: %w", err)
 	}
@@ -75,7 +75,7 @@ func (s *Server) order(g party) error {
 		case k == orderLeft && len(data) == 4:
 			pid := id.PID(binary.BigEndian.Uint32(data))
 			s.c.Places.Away(pid, m.To)
-			s.awaitBack(pid)
+			s.c.WatchSurrogate(pid)
 		case k == kindError:
 			f, err := decodeFailure(data)
 			if err != nil {
@@ -87,7 +87,7 @@ func (s *Server) order(g party) error {
 }
 
 // carryOut serves such an order.
-func (d *Daemon) carryOut(conn net.Conn) {
+func (d *Engine) carryOut(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	g, err := takeOrder(conn)
 	var results []*api.Migration

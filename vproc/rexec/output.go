@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
-	"ssi/internal/sys"
-
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 const (
@@ -20,17 +20,17 @@ const (
 
 // pump sends what the command writes to f, as frames of kind k, until all
 // holders have closed it.
-func (c *command) pump(k kind, f *os.File) {
+func (c *commandIO) pump(k kind, f *os.File) {
 	var once sync.Once
 	drained := func() { once.Do(c.draining.done) }
 	defer c.outputs.done()
 	defer drained()
-	if f == c.f.term {
-		defer c.f.user.leave(true)
+	if f == c.term {
+		defer c.user.leave(true)
 	}
 	buf := make([]byte, headSize+firstBuffer)
-	o := output{command: c, file: f}
-	if c.req.exact && f != c.f.term { // at its home others may write to the same pipe
+	o := output{commandIO: c, file: f}
+	if c.req.exact && f != c.term { // at its home others may write to the same pipe
 		if sluice, err := sys.Pipe(sys.PipeBuffer); err == nil {
 			defer func() { _, _ = unix.Close(sluice[0]), unix.Close(sluice[1]) }()
 			o.sluice, buf = new(sys.Sluice(sluice)), make([]byte, headSize+maxData)
@@ -44,7 +44,7 @@ func (c *command) pump(k kind, f *os.File) {
 		switch {
 		case err == nil:
 		case errors.Is(err, os.ErrDeadlineExceeded): // the command ended
-			open := o.drain(k, &buf) && (f != c.f.term || !c.f.user.leave(false))
+			open := o.drain(k, &buf) && (f != c.term || !c.user.leave(false))
 			if late = open; open && k == kindStdout {
 				c.held.Or(heldStdout)
 			} else if open {
@@ -55,7 +55,7 @@ func (c *command) pump(k kind, f *os.File) {
 				return
 			}
 		default: // the end; for a terminal EIO
-			if late || c.req.exact && errors.Is(err, io.EOF) && !c.leaving.Load() {
+			if late || c.req.exact && errors.Is(err, io.EOF) && !c.leaving() {
 				c.write(frame(k))
 			}
 			return
@@ -65,7 +65,7 @@ func (c *command) pump(k kind, f *os.File) {
 
 // output is one of a command.
 type output struct {
-	*command
+	*commandIO
 	file   *os.File
 	sluice *sys.Sluice // nil: small writes may be divided
 }
@@ -73,10 +73,10 @@ type output struct {
 // read waits for bytes; late says that the command has ended, and its caller was told.
 func (o output) read(b []byte, late bool) (n int, err error) {
 	switch {
-	case o.file == o.f.term && late:
-		return o.f.user.read(b, nil, o.done)
-	case o.file == o.f.term:
-		return o.f.user.read(b, o.ended, o.done)
+	case o.file == o.term && late:
+		return o.user.read(b, nil, o.done)
+	case o.file == o.term:
+		return o.user.read(b, o.ended, o.done)
 	}
 	raw, failed := o.file.SyscallConn()
 	if failed == nil {
@@ -93,8 +93,8 @@ func (o output) read(b []byte, late bool) (n int, err error) {
 
 func (o output) readNow(fd int, b []byte) (n int, err error) {
 	switch {
-	case o.file == o.f.term:
-		n, _, err = o.f.user.readNow(fd, b)
+	case o.file == o.term:
+		n, _, err = o.user.readNow(fd, b)
 		return n, err
 	case o.sluice != nil:
 		return o.sluice.Read(fd, b)
@@ -103,7 +103,7 @@ func (o output) readNow(fd int, b []byte) (n int, err error) {
 }
 
 // awaitExited waits until the end was told, so that what comes later follows it.
-func (c *command) awaitExited() bool {
+func (c *commandIO) awaitExited() bool {
 	select {
 	case <-c.exited:
 		return true
@@ -114,7 +114,7 @@ func (c *command) awaitExited() bool {
 
 // forward sends the n bytes of buf and returns a buffer for the next: a bigger
 // one if this one was filled.
-func (c *command) forward(k kind, f *os.File, buf []byte, n int) []byte {
+func (c *commandIO) forward(k kind, f *os.File, buf []byte, n int) []byte {
 	putHead(buf, k, n)
 	c.write(buf[:headSize+n])
 	if n < len(buf)-headSize || n >= maxData {

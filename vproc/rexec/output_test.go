@@ -34,9 +34,8 @@ func TestEndOfAnOutputFollowsThatOfTheCommand(t *testing.T) {
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
 	defer r.Close()
-	c := new(Daemon).newCommand(0, &request{})
+	c := new(commandRunner).newCommand(0, &request{})
 	c.f.err, c.p = r, newProcess(0, nil)
-	c.draining, c.outputs = newLatch(1), newLatch(1)
 	close(c.leader)
 	l := &listener{heard: func(k kind, data []byte) {
 		switch {
@@ -51,10 +50,10 @@ func TestEndOfAnOutputFollowsThatOfTheCommand(t *testing.T) {
 		}
 	}}
 	c.conn = l
-	c.pumps.Go(func() { c.pump(kindStderr, r) })
+	c.f.start(&c.others, 0)
 	c.p.happened(unix.WaitStatus(0))
 	c.watch()
-	c.pumps.Wait()
+	c.f.wait()
 	if want := []kind{kindClosed, kindUsed, kindExit, kindStderr, kindClosed}; !slices.Equal(l.kinds, want) {
 		t.Errorf("frames %v, want %v", l.kinds, want)
 	}

@@ -27,9 +27,9 @@ type pages struct {
 	streams map[id.Node]chan net.Conn // from the role node to who has asked for one; nil: there is none
 }
 
-func newPages(d *Daemon) *pages {
+func newPages(d *Engine) *pages {
 	p := &pages{rates: rates{to: map[id.Node]float64{}}, log: d.log,
-		tasks: &d.tasks, tell: d.tell, streams: map[id.Node]chan net.Conn{}}
+		tasks: d.c.Tasks, tell: d.c.Notify, streams: map[id.Node]chan net.Conn{}}
 	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: d.log})
 	return p
 }

@@ -59,7 +59,7 @@ func (g party) sort() {
 }
 
 // leave moves them, or leaves them as they were.
-func (g party) leave(d *Daemon) error {
+func (g party) leave(d *Engine) error {
 	first := g[0]
 	defer func() { first.pre.Close() }()
 	err := g.patiently(d)
@@ -72,11 +72,11 @@ func (g party) leave(d *Daemon) error {
 	return g.patiently(d)
 }
 
-func (g party) patiently(d *Daemon) (err error) {
+func (g party) patiently(d *Engine) (err error) {
 	busy, cancel := context.WithTimeout(d.ctx, busyTime)
 	defer cancel()
 	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
-		err = sys.OnThread(func() error { return g.freeze(d) })
+		err = sys.OnThread(func() error { return g.attempt(d) })
 		if g[0].Call != nil || !errors.Is(err, socket.ErrBusy) {
 			break
 		}
@@ -84,31 +84,85 @@ func (g party) patiently(d *Daemon) (err error) {
 	return err
 }
 
-// freeze stops them and moves them. Of several those are passed over that have ended.
-func (g party) freeze(d *Daemon) (err error) {
-	defer func() {
-		for _, m := range g {
-			err = cmp.Or(err, m.stay(err))
-		}
-	}()
-	for _, m := range g {
-		if err := g.unlessEnded(m, m.prepare(d)); err != nil {
-			return err
-		}
-	}
-	if err := g.seize(d); err != nil {
+// attempt makes one attempt to migrate the group. It must run on a dedicated thread, for ptrace(2).
+func (g party) attempt(d *Engine) (err error) {
+	defer func() { err = g.abort(err) }()
+	if err := g.prepare(d); err != nil {
 		return err
 	}
-	frozen := slices.DeleteFunc(slices.Clone(g), func(m *departure) bool { return m.p == nil })
-	if err := frozen.awaitNewcomers(d); err != nil {
+	frozen, err := g.freeze(d)
+	if err != nil {
 		return err
 	}
 	return frozen.move(d)
 }
 
+// prepare is step 1. It readies the sockets and other files while the processes still run.
+func (g party) prepare(d *Engine) error {
+	for _, m := range g {
+		if err := g.unlessEnded(m, m.prepare(d)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// freeze is step 2. It stops the processes and returns them, omitting those that have exited.
+func (g party) freeze(d *Engine) (party, error) {
+	if err := g.seize(d); err != nil {
+		return nil, err
+	}
+	frozen := slices.DeleteFunc(slices.Clone(g), func(m *departure) bool { return m.p == nil })
+	return frozen, frozen.awaitNewcomers(d)
+}
+
+// dump is step 3. It takes a snapshot of each process, and returns the commands that they will be on the target.
+func (g party) dump(d *Engine, set *image.Set) (requests []*request, err error) {
+	requests = make([]*request, len(g))
+	for i, m := range g {
+		if m.way, err = d.wayOf(m); err == nil {
+			requests[i], err = m.way.describe(set)
+		}
+		if err != nil {
+			return nil, g.blame(m, err)
+		}
+	}
+	return requests, nil
+}
+
+// restore is step 4. It sends the snapshots and waits until the target has a frozen copy of each process.
+func (g party) restore(requests []*request) error {
+	for i, m := range g {
+		if err := m.send(requests[i]); err != nil {
+			g[:i].callOff()
+			return g.blame(m, err)
+		}
+	}
+	return nil
+}
+
+// endRoutes finishes the routes that dump has chosen, after a commit or before an abort.
+func (g party) endRoutes() {
+	for _, m := range slices.Backward(g) {
+		if m.way != nil {
+			m.way.end(m.p == nil)
+			m.way = nil
+		}
+	}
+}
+
+// abort ends every attempt by resuming the processes that were not committed. It returns cause or, if that is nil,
+// its own first error.
+func (g party) abort(cause error) error {
+	for _, m := range g {
+		cause = cmp.Or(cause, m.stay(cause))
+	}
+	return cause
+}
+
 // seize stops them in the order in which a shell makes a pipeline. A pipe between two of them may lead through their
 // home: what the writer and its descendants have sent there is passed on while the reader still runs.
-func (g party) seize(d *Daemon) error {
+func (g party) seize(d *Engine) error {
 	var writers party // stopped, and each an ancestor of the next
 	byLineage := func(a, b *departure) int { return slices.Compare(a.lineage, b.lineage) }
 	for _, m := range slices.SortedFunc(slices.Values(g), byLineage) {
@@ -142,13 +196,13 @@ func (g party) unlessEnded(m *departure, err error) error {
 const newcomerTime = 100 * time.Millisecond
 
 // awaitNewcomers fails unless those of a process group end soon. They would stay, and with them their pipes.
-func (g party) awaitNewcomers(d *Daemon) error {
+func (g party) awaitNewcomers(d *Engine) error {
 	newcomer := func() int32 {
 		for _, m := range g {
 			own, _ := proc.RelativesOf(int32(m.PID))
 			for _, pid := range proc.Children(int32(m.PID)) {
 				if r, _ := proc.RelativesOf(pid); m.Group && !g.has(pid) && r.Group == own.Group && r.State != 'Z' &&
-					pid != m.By.PID && !surrogate.Is(int(pid)) && !d.c.Places.Stands(pid) {
+					pid != m.By.PID && !surrogate.Is(int(pid)) && !d.c.Host.IsPlaceholder(pid) {
 					return pid
 				}
 			}
@@ -170,26 +224,18 @@ func (g party) blame(m *departure, err error) error {
 }
 
 // move is for those that stand still.
-func (g party) move(d *Daemon) (err error) {
+func (g party) move(d *Engine) error {
 	var set *image.Set
 	if len(g) > 1 {
 		set = image.NewSet(g[0].Token[:], g.processes())
 	}
-	requests := make([]*request, len(g))
-	for i, m := range g {
-		if m.way, err = d.wayOf(m); err == nil {
-			defer func() { m.way.end(m.p == nil) }()
-			requests[i], err = m.way.describe(set)
-		}
-		if err != nil {
-			return g.blame(m, err)
-		}
+	defer g.endRoutes()
+	requests, err := g.dump(d, set)
+	if err != nil {
+		return err
 	}
-	for i, m := range g {
-		if err = g.blame(m, m.send(requests[i])); err != nil {
-			g[:i].callOff()
-			return err
-		}
+	if err := g.restore(requests); err != nil {
+		return err
 	}
 	if len(g) == 0 || g[0].DryRun {
 		return nil
@@ -216,7 +262,7 @@ func (g party) callOff() {
 
 // commit ends them here, children first, and has their copies run. With the first all have left: one that cannot go
 // after that must not go on here with half of what it shares.
-func (g party) commit(d *Daemon, share bool) (err error) {
+func (g party) commit(d *Engine, share bool) (err error) {
 	for _, m := range g {
 		defer func() {
 			if m.p != nil {

@@ -5,9 +5,9 @@ import (
 	"os"
 	"strconv"
 
-	"ssi/internal/sys"
-
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // peeker looks at what a pipe holds without taking it: tee(2) copies it into a pipe of its

@@ -53,11 +53,11 @@ const capKill = 5
 // spawn creates the process, under the caller's PID if that can be.
 func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if spec.Place.PID != 0 && c.s.c.Places != nil {
-		c.s.tellPlaced(spec.Place.PID, true) // before it can ask for anything
+		c.s.nodeLink.tellPlaced(spec.Place.PID, true) // before it can ask for anything
 		c.family.Undo = image.InheritUndo(int(spec.Place.PID))
 		pid, pidfd, err = c.create(ctx, spec)
 		if err != nil {
-			c.s.tellPlaced(spec.Place.PID, false)
+			c.s.nodeLink.tellPlaced(spec.Place.PID, false)
 		}
 		if !isUnplaceable(err) {
 			c.place = spec.Place
@@ -67,13 +67,8 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 		c.s.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from,
 			"pid", spec.Place.PID, "cause", err)
 	}
-	if c.f.user != nil && c.f.user.owner != (terminalOwner{}) { // it gets a session of its own
-		c.f.closeChild()
-		c.f.close()
-		c.f = files{apart: true}
-		if err := c.openFiles(); err != nil {
-			return 0, nil, err
-		}
+	if err := c.f.unshareTerminal(); err != nil { // the command gets a session of its own
+		return 0, nil, err
 	}
 	plain := *spec
 	plain.Place = proc.Place{}
@@ -119,8 +114,8 @@ func (c *command) inform(info *sys.Siginfo) {
 	case c.place.PID == 0:
 		c.signal(info.Signal)
 	case job && info.Signal == unix.SIGWINCH && c.inFront(): // its terminal, which has the new size, told it
-	case job && c.s.represents(c):
-		c.s.signalJob(c, info.Signal)
+	case job && c.s.procs.represents(c):
+		c.s.callers.signalJob(c, info.Signal)
 	case job, c.moved.Load() != nil: // all members here got it by another one
 	case info.Code < 0 && info.Code != siTKill:
 		c.queue(info)
@@ -131,7 +126,7 @@ func (c *command) inform(info *sys.Siginfo) {
 
 // signalJob sends a signal of the terminal of a command's caller to its process group. Surrogates in that do not send
 // it back to the node of that caller.
-func (d *Daemon) signalJob(c *command, sig unix.Signal) {
+func (d *callerHost) signalJob(c *command, sig unix.Signal) {
 	d.mu.Lock()
 	for _, h := range d.held {
 		if own, _ := proc.RelativesOf(h.PID); own.Group == c.place.Group && h.placedOn(c.from) {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"sync"
 
 	"golang.org/x/sys/unix"
 
@@ -16,11 +17,15 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// Processes of users execute sys.Idle from a directory of the run directory, in their own view.
+// programStore installs sys.Idle in the mount namespaces of user processes, so that they can execute it.
+type programStore struct {
+	dir string
+	mu  sync.Mutex // serializes install
+}
 
 // offerSurrogate is the path of the program of surrogates. Its user cannot read it, and so neither their memory.
-func (d *Daemon) offerSurrogate(pid int) (string, error) {
-	path := filepath.Join(d.c.RunDir, "idle", surrogate.Name)
+func (d *programStore) offerSurrogate(pid int) (string, error) {
+	path := filepath.Join(d.dir, surrogate.Name)
 	if unix.Access(fmt.Sprintf("/proc/%d/root%s", pid, path), unix.F_OK) == nil {
 		return path, nil
 	}
@@ -29,7 +34,7 @@ func (d *Daemon) offerSurrogate(pid int) (string, error) {
 
 // offerIdle makes sys.Idle a program by which a surrogate gets the rights of root: only with these it can have threads
 // of given numbers. Nothing runs with them but that program, which waits for ever, and the calls of package inject.
-func (d *Daemon) offerIdle(pid int) (path string, remove func(), err error) {
+func (d *programStore) offerIdle(pid int) (path string, remove func(), err error) {
 	its, err := proc.PrivilegesOf(pid)
 	if err != nil {
 		return "", nil, err
@@ -37,7 +42,7 @@ func (d *Daemon) offerIdle(pid int) (path string, remove func(), err error) {
 	if ours := sys.PermittedCaps(); its.Bounding&ours != ours || its.NoNewPrivs && its.Permitted&ours != ours {
 		return "", nil, errors.New("it had given up for good, when it left, the rights that it needs to come back")
 	}
-	path = filepath.Join(d.c.RunDir, "idle", rand.Text())
+	path = filepath.Join(d.dir, rand.Text())
 	if err := d.offer(pid, path, unix.S_ISUID|0o711); err != nil {
 		return "", nil, err
 	}
@@ -47,9 +52,9 @@ func (d *Daemon) offerIdle(pid int) (path string, remove func(), err error) {
 
 // offer makes such a file, unless it is there. /run is mounted with nosuid and noexec, so the directory is a file
 // system of its own. That stays; nobody but root can list it.
-func (d *Daemon) offer(pid int, path string, mode uint32) error {
-	d.idleMu.Lock()
-	defer d.idleMu.Unlock()
+func (d *programStore) offer(pid int, path string, mode uint32) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	dir := filepath.Dir(path)
 	err := sys.InMounts(pid, func() error {
 		if unix.Access(path, unix.F_OK) == nil {

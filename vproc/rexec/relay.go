@@ -15,6 +15,7 @@ import (
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/vproc/surrogate"
 )
 
@@ -198,11 +199,13 @@ func (r *relay) send(b []byte) error {
 }
 
 // reopen tries openStream until the node answers, or is none of the cluster any more.
-func (r *relay) reopen(ctx context.Context, opening []byte) error {
-	const first, last = 20 * time.Millisecond, time.Second
-	for pause := first; ; pause = min(2*pause, last) {
+func (r *relay) reopen(ctx context.Context, opening []byte) (err error) {
+	retrying, stop := context.WithCancel(ctx)
+	defer stop()
+	defer context.AfterFunc(r.healthy, stop)()
+	for range retry.Until(retrying, 20*time.Millisecond, time.Second) {
 		octx, cancel := context.WithTimeout(ctx, openTime)
-		err := r.openStream(octx, opening)
+		err = r.openStream(octx, opening)
 		cancel()
 		if err == nil || errno.Is(err, errno.NotFound) {
 			return err
@@ -210,14 +213,11 @@ func (r *relay) reopen(ctx context.Context, opening []byte) error {
 		if r.s.gone(r.node) {
 			return errno.New(errno.NotFound, "", r.node, "left the cluster while the command ran there")
 		}
-		select {
-		case <-time.After(pause):
-		case <-r.failed:
-			return r.failure.Err
-		case <-ctx.Done():
-			return errno.New(errno.Unavailable, "", r.node, "%w", err)
-		}
 	}
+	if closed(r.failed) {
+		return r.failure.Err
+	}
+	return errno.New(errno.Unavailable, "", r.node, "%w", err)
 }
 
 // serve agrees to the call and relays until one side ends.

@@ -3,6 +3,7 @@ package rexec
 import (
 	"cmp"
 	"fmt"
+	"log/slog"
 	"maps"
 	"slices"
 	"sync"
@@ -35,18 +36,37 @@ type remnant struct {
 	p  atomic.Pointer[surrogate.Process] // changes while mu is held; nil: its process is being made in it
 }
 
+// intermediateTable keeps the intermediate surrogates of this node for as long as relatives need them.
+type intermediateTable struct {
+	*daemonEnv
+	nodeLink *news
+	procs    *processTable
+	programs *programStore
+
+	remnants map[int32]*remnant
+	expected map[int32]int // number of incoming migrations, by PID
+}
+
 // needsRemnant reports whether a process of another node has relatives here that would miss it. Those that leave with
 // it do not count as its parent.
-func (d *Daemon) needsRemnant(pid int32, leaves func(pid int32) bool) bool {
+func (d *intermediateTable) needsRemnant(pid int32, leaves func(pid int32) bool) bool {
 	own, _ := proc.RelativesOf(pid)
 	return len(d.dependants(pid)) > 0 || d.watches(own.Parent) && (!leaves(own.Parent) || d.isHome(own.Parent))
 }
 
-func (d *Daemon) isHome(pid int32) bool { return id.PID(pid).Home() == d.c.Node }
+// daemonEnv is what all components of a Daemon share. Its mutex, handlers.mu, guards their tables.
+type daemonEnv struct {
+	*handlers
+	c     DaemonConfig
+	log   *slog.Logger
+	tasks sync.WaitGroup // goroutines other than handlers
+}
+
+func (d *daemonEnv) isHome(pid int32) bool { return id.PID(pid).Home() == d.c.Node }
 
 // watches reports whether a parent is one that waits for its children here, or is going to: when it is home again, or
 // has arrived.
-func (d *Daemon) watches(parent int32) bool {
+func (d *intermediateTable) watches(parent int32) bool {
 	d.mu.Lock()
 	expected, retired := d.expected[parent] > 0, d.remnants[parent] != nil
 	d.mu.Unlock()
@@ -56,7 +76,7 @@ func (d *Daemon) watches(parent int32) bool {
 
 // expect prepares for a process that arrives, until done is called. Remnants that nobody needs end; from then on those
 // of its children stay, for it would take their end for that of the child.
-func (d *Daemon) expect(pid int32) (done func()) {
+func (d *intermediateTable) expect(pid int32) (done func()) {
 	count := func(n int) {
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -76,14 +96,14 @@ func (d *Daemon) expect(pid int32) (done func()) {
 }
 
 // dependants is the children of a process that live, and are more than mirrors.
-func (d *Daemon) dependants(pid int32) []int32 {
+func (d *intermediateTable) dependants(pid int32) []int32 {
 	return slices.DeleteFunc(proc.Children(pid), func(child int32) bool {
 		_, ended := proc.Zombie(child)
 		return ended || d.c.Places.Mirrors(child) || d.remnant(child) != nil && len(d.dependants(child)) == 0
 	})
 }
 
-func (d *Daemon) remnant(pid int32) *remnant {
+func (d *intermediateTable) remnant(pid int32) *remnant {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.remnants[pid]
@@ -92,8 +112,8 @@ func (d *Daemon) remnant(pid int32) *remnant {
 // retire makes a process that stands still a remnant; it is as it was if that fails. was is its command, if that has a
 // caller to tell.
 // done is called before that command hears of its end.
-func (d *Daemon) retire(p *inject.Process, was *command, token [tokenSize]byte, done func(*remnant)) error {
-	program, err := d.offerSurrogate(p.PID)
+func (d *intermediateTable) retire(p *inject.Process, was *command, token [tokenSize]byte, done func(*remnant)) error {
+	program, err := d.programs.offerSurrogate(p.PID)
 	if err == nil {
 		err = p.Exec(program, []string{surrogate.Name}, []string{tokenVariable(token)})
 	}
@@ -106,13 +126,13 @@ func (d *Daemon) retire(p *inject.Process, was *command, token [tokenSize]byte, 
 	d.mu.Lock()
 	r := cmp.Or(d.remnants[pid], &remnant{pid: pid, was: was, over: make(chan struct{})})
 	d.remnants[pid] = r
-	command := d.running[pid]
-	delete(d.running, pid)
+	command := d.procs.running[pid]
+	delete(d.procs.running, pid)
 	d.mu.Unlock()
 	if done(r); command != nil {
-		d.ended(command, proc.Exit{PID: pid})
+		d.procs.ended(command, proc.Exit{PID: pid})
 	}
-	d.TellStandIn(pid, true)
+	d.nodeLink.TellStandIn(pid, true)
 	for _, child := range d.c.Places.MirrorsOf(pid) { // nobody is going to tell them anything
 		_ = d.c.Places.Mirror(pid, child, unix.WaitStatus(unix.SIGKILL))
 	}
@@ -121,11 +141,11 @@ func (d *Daemon) retire(p *inject.Process, was *command, token [tokenSize]byte, 
 }
 
 // keepRemnant holds one until nobody needs it, or its process comes. The next daemon hangs it up.
-func (d *Daemon) keepRemnant(r *remnant, signals *passer) {
+func (d *intermediateTable) keepRemnant(r *remnant, signals *passer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if pidfd, err := unix.PidfdOpen(int(r.pid), 0); err == nil {
-		_, _ = d.notes.Put(r.pid, pidfd, ""), unix.Close(pidfd)
+		_, _ = d.procs.notes.Put(r.pid, pidfd, ""), unix.Close(pidfd)
 	}
 	p, err := surrogate.Hold(int(r.pid), func() { d.withdrawCalls(r.pid) })
 	if err != nil {
@@ -145,13 +165,13 @@ func (d *Daemon) keepRemnant(r *remnant, signals *passer) {
 }
 
 // review tells of the children of a remnant, and ends it if nobody needs it. It reports whether p is still to be held.
-func (d *Daemon) review(r *remnant, p *surrogate.Process) bool {
+func (d *intermediateTable) review(r *remnant, p *surrogate.Process) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.p.Load() != p || p == nil {
 		return false
 	}
-	d.reap(p, func(news childEnd) {
+	d.procs.reap(p, func(news childEnd) {
 		if r.was != nil && r.was.await(r.was.exited) { // an heir has the link then
 			news.tell(r.was.write)
 		}
@@ -165,7 +185,7 @@ func (d *Daemon) review(r *remnant, p *surrogate.Process) bool {
 }
 
 // reviewAll ends the remnants that nobody needs, at once: their numbers may be wanted.
-func (d *Daemon) reviewAll() {
+func (d *intermediateTable) reviewAll() {
 	for again := true; again; {
 		d.mu.Lock()
 		all := slices.Collect(maps.Values(d.remnants))
@@ -179,24 +199,24 @@ func (d *Daemon) reviewAll() {
 }
 
 // endRemnant ends one that is held, as wait(2) is to tell; its lock is held.
-func (d *Daemon) endRemnant(r *remnant, ws unix.WaitStatus) {
+func (d *intermediateTable) endRemnant(r *remnant, ws unix.WaitStatus) {
 	r.p.Swap(nil).Exit(ws)
 	d.forgetRemnant(r, true)
 }
 
-func (d *Daemon) forgetRemnant(r *remnant, ended bool) {
+func (d *intermediateTable) forgetRemnant(r *remnant, ended bool) {
 	d.mu.Lock()
 	delete(d.remnants, r.pid)
 	d.mu.Unlock()
 	if close(r.over); ended {
-		d.TellStandIn(r.pid, false)
-		d.notes.Drop(r.pid)
+		d.nodeLink.TellStandIn(r.pid, false)
+		d.procs.notes.Drop(r.pid)
 		d.c.Places.Release(r.pid)
 	}
 }
 
 // withRemnant calls f with that of a process, if it has one that is held.
-func (d *Daemon) withRemnant(pid int32, f func(*remnant)) {
+func (d *intermediateTable) withRemnant(pid int32, f func(*remnant)) {
 	if r := d.remnant(pid); r != nil {
 		r.mu.Lock()
 		defer r.mu.Unlock()
@@ -207,7 +227,7 @@ func (d *Daemon) withRemnant(pid int32, f func(*remnant)) {
 }
 
 // gone is told that a process has ended at its home. A mirror waits to hear how.
-func (d *Daemon) gone(pid int32) {
+func (d *intermediateTable) gone(pid int32) {
 	d.c.Places.Gone(pid)
 	d.withRemnant(pid, func(r *remnant) {
 		if own, _ := proc.RelativesOf(pid); !d.watches(own.Parent) {
@@ -216,21 +236,29 @@ func (d *Daemon) gone(pid int32) {
 	})
 }
 
+// surrogateCalls makes system calls in surrogates of either kind, for iod and for package standin.
+type surrogateCalls struct {
+	*daemonEnv
+	callers       *callerHost
+	intermediates *intermediateTable
+	programs      *programStore
+}
+
 // surrogateOf is the one that this role holds of a process, or nil.
-func (d *Daemon) surrogateOf(pid int32) (p *surrogate.Process) {
-	if h := d.holder(pid); h != nil {
+func (d *surrogateCalls) surrogateOf(pid int32) (p *surrogate.Process) {
+	if h := d.callers.holder(pid); h != nil {
 		return h.surrogate()
 	}
-	if r := d.remnant(pid); r != nil {
+	if r := d.intermediates.remnant(pid); r != nil {
 		return r.p.Load()
 	}
 	return nil
 }
 
 // InSession is that of standin.Surrogates.
-func (d *Daemon) InSession(session int32) int32 {
+func (d *surrogateCalls) InSession(session int32) int32 {
 	d.mu.Lock()
-	all := slices.AppendSeq(slices.Collect(maps.Keys(d.held)), maps.Keys(d.remnants))
+	all := slices.AppendSeq(slices.Collect(maps.Keys(d.callers.held)), maps.Keys(d.intermediates.remnants))
 	d.mu.Unlock()
 	for _, pid := range all {
 		if own, _ := proc.RelativesOf(pid); own.Session == session {
@@ -241,17 +269,17 @@ func (d *Daemon) InSession(session int32) int32 {
 }
 
 // Fork is that of standin.Surrogates.
-func (d *Daemon) Fork(parent, pid int32, orphan bool) error {
+func (d *surrogateCalls) Fork(parent, pid int32, orphan bool) error {
 	p := d.surrogateOf(parent)
 	if p == nil {
 		return fmt.Errorf("process %d: %w", parent, unix.EEXIST)
 	}
-	idle, remove, err := d.offerIdle(p.PID)
+	idle, remove, err := d.programs.offerIdle(p.PID)
 	if err != nil {
 		return err
 	}
 	defer remove()
-	program, err := d.offerSurrogate(p.PID)
+	program, err := d.programs.offerSurrogate(p.PID)
 	if err != nil {
 		return err
 	}

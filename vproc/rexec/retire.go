@@ -16,8 +16,8 @@ func lookSoon(l net.Listener) {
 // unused reports whether no process would notice the end of the daemon.
 func (d *Daemon) unused() bool {
 	d.mu.Lock()
-	has := int(d.conns.Load()) + d.commands + len(d.running) + len(d.bonds) + len(d.held) + len(d.heirs) +
-		len(d.remnants) + len(d.expected)
+	has := int(d.conns.Load()) + d.runner.commands + len(d.procs.running) + len(d.sessions.bonds) + len(d.callers.held) + len(d.forwarders.heirs) +
+		len(d.intermediates.remnants) + len(d.intermediates.expected)
 	d.mu.Unlock()
-	return has == 0 && !d.steering.InUse() && !d.pages.InUse() && (d.c.Places == nil || !d.c.Places.InUse())
+	return has == 0 && !d.migrations.InUse() && (d.c.Places == nil || !d.c.Places.InUse())
 }

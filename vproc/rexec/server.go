@@ -63,6 +63,8 @@ type Config struct {
 // nodes, and what other nodes ask for to the role rexecd.
 type Server struct {
 	*handlers
+	*Coordinator // serves migration requests
+
 	c      Config
 	log    *slog.Logger
 	daemon *control
@@ -71,9 +73,7 @@ type Server struct {
 
 	relays  int             // of handlers, all guarded by its mu
 	streams int             // from other nodes
-	moves   int             // parties that are leaving
 	awaited map[id.PID]bool // surrogates, by awaitBack
-	moving  map[id.PID]bool // processes that are leaving
 }
 
 // NewServer makes a server. The caller must close it.
@@ -85,11 +85,16 @@ func NewServer(c Config) (*Server, error) {
 		c.Places = place.New(c.Node)
 	}
 	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, idle: newIdle(),
-		awaited: map[id.PID]bool{}, moving: map[id.PID]bool{}}
+		awaited: map[id.PID]bool{}}
 	for _, pid := range c.Places.Surrogates() { // of an earlier daemon
 		s.awaitBack(pid)
 	}
 	s.daemon = newControl(s)
+	s.Coordinator = NewCoordinator(s.ctx, CoordinatorConfig{
+		Node: c.Node, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
+		View: c.View, KeepsContext: c.KeepsContext,
+		DialRexecd: s.daemon.dial, WatchSurrogate: s.awaitBack, Go: s.beside,
+	})
 	return s, nil
 }
 

@@ -99,7 +99,11 @@ func isNull(f *os.File) bool {
 
 // run relays until the command has ended.
 func (s *caller) run(ctx context.Context) (ExitStatus, error) {
-	in, err := newStdin(s)
+	in, err := newStdin(stdinConfig{
+		reader: s.o.Stdin, file: s.stdin, term: s.term, credit: s.credit, before: s.before,
+		wanted: s.wanted, leaving: s.leaving, write: s.send, abandoned: s.abandoned.Load,
+		foreground: s.self.foreground, asUser: s.self.asUser, note: s.self.note,
+	})
 	if err != nil {
 		_ = s.conn.Close()
 		return ExitStatus{Code: 255}, err
@@ -117,7 +121,7 @@ func (s *caller) run(ctx context.Context) (ExitStatus, error) {
 	}
 	var g sync.WaitGroup
 	if s.tty != nil {
-		g.Go(func() { s.tty.watch(s) })
+		g.Go(func() { s.tty.watch(s.leaving) })
 	}
 	g.Go(in.send)
 	ctx, cancel := context.WithCancelCause(ctx)

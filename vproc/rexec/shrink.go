@@ -25,7 +25,7 @@ import (
 
 // shrinking is that message.
 type shrinking struct {
-	Charge  charge
+	Charge  charge `json:"Charge"`
 	Inode   uint64 // of the pidfd of the process
 	UserNS  uint64 // that it had when it asked
 	Request *api.ExecRequest
@@ -64,7 +64,7 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *request) net.C
 }
 
 // shrink serves a shrinking.
-func (d *Daemon) shrink(conn net.Conn) {
+func (d *callerHost) shrink(conn net.Conn) {
 	var size uint32
 	var o shrinking
 	err := binary.Read(lively{conn}, binary.BigEndian, &size)
@@ -85,7 +85,7 @@ func (d *Daemon) shrink(conn net.Conn) {
 	d.hold(j, nil, o.Request, conn)
 }
 
-func (d *Daemon) shrinkFrozen(o *shrinking, node net.Conn) (j *journal, err error) {
+func (d *callerHost) shrinkFrozen(o *shrinking, node net.Conn) (j *journal, err error) {
 	pid := int(o.Charge.PID)
 	p, err := image.Seize(d.ctx, pid, nil)
 	if err != nil {
@@ -105,10 +105,10 @@ func (d *Daemon) shrinkFrozen(o *shrinking, node net.Conn) (j *journal, err erro
 		err = checkUnlocked(pid, 0, 1, 2) // a surrogate closes its standard streams
 	}
 	if err == nil {
-		program, err = d.offerSurrogate(pid)
+		program, err = d.programs.offerSurrogate(pid)
 	}
 	if err == nil {
-		j, err = d.newJournal(p, o.Charge, progress{Node: o.Request.Node, Token: [tokenSize]byte(o.Request.Token)})
+		j, err = d.journals.newJournal(p, o.Charge, progress{Node: o.Request.Node, Token: [tokenSize]byte(o.Request.Token)})
 	}
 	if err != nil {
 		return nil, errors.Join(err, p.Release())

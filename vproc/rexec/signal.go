@@ -113,7 +113,7 @@ func (s *caller) signalled(info *sys.Siginfo) {
 		}
 		s.jobStop = s.jobStop || sig == unix.SIGTSTP && info.Code == sys.CodeKernel
 		if s.send(infoFrame(info)); s.held != nil && ofJob(info) {
-			s.held.d.tellHeirs(s.held.PID, info)
+			s.held.d.forwarders.tellHeirs(s.held.PID, info)
 		}
 	case sig == unix.SIGTSTP && s.term == nil:
 		// Without a terminal its process group is orphaned there, and the

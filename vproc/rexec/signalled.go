@@ -34,7 +34,7 @@ const (
 )
 
 // retireMirror makes the mirror of a child a remnant, if there is one.
-func (d *Daemon) retireMirror(parent int32, child image.Signalled) error {
+func (d *childMirrors) retireMirror(parent int32, child image.Signalled) error {
 	if !d.c.Places.Yield(parent, child.PID) {
 		return nil
 	}
@@ -50,7 +50,7 @@ func (d *Daemon) retireMirror(parent int32, child image.Signalled) error {
 		b.Call("setresgid", unix.SYS_SETRESGID, noRights, noRights, noRights)
 		b.Call("setresuid", unix.SYS_SETRESUID, child.User, child.Saved, child.Saved)
 		if err = p.Main().Run(&b); err == nil {
-			err = d.retire(p, nil, [tokenSize]byte{}, func(*remnant) {})
+			err = d.intermediates.retire(p, nil, [tokenSize]byte{}, func(*remnant) {})
 		}
 		if err != nil {
 			p.Kill()
@@ -59,23 +59,23 @@ func (d *Daemon) retireMirror(parent int32, child image.Signalled) error {
 	})
 	if err != nil {
 		_ = unix.Kill(int(child.PID), unix.SIGKILL) // its parent stands still, and has not waited for it
-		d.TellStandIn(child.PID, false)
+		d.nodeLink.TellStandIn(child.PID, false)
 	}
 	return err
 }
 
 // passer sends the signals of a remnant on to its process, as its real user. It is for one goroutine.
 type passer struct {
-	d           *Daemon
+	d           *daemonEnv
 	pid, parent int32
 	user        sys.Credentials
 	known       [][]byte // the siginfo_t of those that waited when the process left, and have gone with it
 }
 
 // newPasser is for one that this thread traces.
-func (d *Daemon) newPasser(pid int32) *passer {
+func (d *intermediateTable) newPasser(pid int32) *passer {
 	own, _ := proc.RelativesOf(pid) // all these fail only if it was killed
-	s := &passer{d: d, pid: pid, parent: own.Parent, user: sys.Credentials{UID: noRights, GID: noRights}}
+	s := &passer{d: d.daemonEnv, pid: pid, parent: own.Parent, user: sys.Credentials{UID: noRights, GID: noRights}}
 	status, _ := proc.File(int(pid), "status")
 	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &s.user.UID)
 	s.known, _ = sys.PendingSignals(int(pid), true)
@@ -151,7 +151,7 @@ func (s *passer) send(ctx context.Context, sig unix.Signal) (again bool, err err
 }
 
 // endsGuests reports whether this node ends what it has of others. That does not mean the processes that have left.
-func (d *Daemon) endsGuests() bool {
+func (d *daemonEnv) endsGuests() bool {
 	_, err := os.Stat(keeper.EndMark)
 	d.mu.Lock()
 	defer d.mu.Unlock()

@@ -15,22 +15,23 @@ import (
 
 // screen is this process's terminal while the command has one.
 type screen struct {
-	f       *os.File
-	of      self
-	modes   unix.Termios  // as found
-	raw     atomic.Bool   // it is raw, and may be read
-	entered chan struct{} // of capacity 1: it was made raw
-	moved   chan struct{} // of capacity 1: somebody took it from this process, which was not stopped for that
+	f          *os.File
+	foreground func(*os.File) bool
+	modes      unix.Termios  // as found
+	raw        atomic.Bool   // it is raw, and may be read
+	entered    chan struct{} // of capacity 1: it was made raw
+	moved      chan struct{} // of capacity 1: somebody took it from this process, which was not stopped for that
 }
 
-func newScreen(s *caller, modes unix.Termios) *screen {
-	return &screen{f: s.stdin, of: s.self, modes: modes,
+// newScreen wraps terminal f, which has the given modes. foreground reports whether the caller is in its foreground.
+func newScreen(f *os.File, modes unix.Termios, foreground func(*os.File) bool) *screen {
+	return &screen{f: f, foreground: foreground, modes: modes,
 		entered: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
 }
 
 // enter makes the terminal raw, if this process is in the foreground.
 func (t *screen) enter() bool {
-	if !t.of.foreground(t.f) { // changing it, or reading, would stop this process
+	if !t.foreground(t.f) { // changing it, or reading, would stop this process
 		t.raw.Store(false)
 		return false
 	}
@@ -48,7 +49,7 @@ func (t *screen) readable() bool {
 	if !t.raw.Load() {
 		return false
 	}
-	if !t.of.foreground(t.f) {
+	if !t.foreground(t.f) {
 		wake(t.moved)
 		return false
 	}
@@ -57,14 +58,32 @@ func (t *screen) readable() bool {
 
 // restore gives the terminal back as it was found.
 func (t *screen) restore() {
-	if t.raw.Swap(false) && t.of.foreground(t.f) {
+	if t.raw.Swap(false) && t.foreground(t.f) {
 		_ = pty.SetModes(t.f, &t.modes)
 	}
 }
 
+// stdinConfig connects a Sender to its caller.
+type stdinConfig struct {
+	reader io.Reader // the input, or nil if there is none
+	file   *os.File  // Reader, if it is a file
+	term   *screen   // nil unless the command's stdin and stdout are a terminal
+	credit *credit
+	before progress // the state from which a restarted rexecd resumes
+
+	wanted  chan struct{}   // if not nil, no input is sent until this channel receives a value
+	leaving <-chan struct{} // closed when the caller ends
+
+	write      func(frame []byte)    // sends a frame to the command
+	foreground func(*os.File) bool   // reports whether the caller is in a terminal's foreground
+	asUser     func(func())          // runs a function with the caller's credentials
+	note       func(func(*progress)) // updates the caller's journal
+	abandoned  func() bool           // reports whether other processes may be using the input by now
+}
+
 // stdin sends this process's input to the command.
 type stdin struct {
-	s     *caller
+	stdinConfig
 	wake  *os.File // read end: becomes readable when sending shall stop
 	end   *os.File // write end
 	tty   bool
@@ -79,12 +98,13 @@ const (
 	stuckTime   = 100 * time.Millisecond // for a read that another reader of the terminal forestalled
 )
 
-func newStdin(s *caller) (*stdin, error) {
-	in := &stdin{s: s, done: make(chan struct{})}
-	if s.stdin == nil {
+// newStdin returns a Sender. Call Run to start it.
+func newStdin(c stdinConfig) (*stdin, error) {
+	in := &stdin{stdinConfig: c, done: make(chan struct{})}
+	if c.file == nil {
 		return in, nil
 	}
-	in.tty = pty.IsTerminal(s.stdin)
+	in.tty = pty.IsTerminal(c.file)
 	in.peeks.Store(!in.tty)
 	var err error
 	in.wake, in.end, err = os.Pipe()
@@ -95,7 +115,7 @@ func newStdin(s *caller) (*stdin, error) {
 // that took the input between poll and read makes it block, or an Options.Stdin
 // that is not a file.
 func (in *stdin) stop() {
-	wake(in.s.wanted)
+	wake(in.wanted)
 	if in.end != nil {
 		_ = in.end.Close()
 	}
@@ -105,13 +125,13 @@ func (in *stdin) stop() {
 func (in *stdin) send() {
 	go func() {
 		defer close(in.done)
-		if in.s.o.Stdin != nil {
-			in.s.self.asUser(in.copy)
+		if in.reader != nil {
+			in.asUser(in.copy)
 		}
 	}()
 	select {
 	case <-in.done:
-	case <-in.s.leaving:
+	case <-in.leaving:
 		select {
 		case <-in.done:
 		case <-time.After(stuckTime):
@@ -126,24 +146,24 @@ func (in *stdin) send() {
 // copy sends the input until its end, and leaves to the next program what the command did
 // not take, where that can be: in a file, and at the beginning of a pipe.
 func (in *stdin) copy() {
-	if in.s.stdin != nil && !in.tty {
-		in.pipe = newPeeker(in.s.stdin)
+	if in.file != nil && !in.tty {
+		in.pipe = newPeeker(in.file)
 		in.peeks.Store(in.pipe != nil)
 	}
 	defer in.giveBack()
-	if in.s.wanted != nil && !in.tty {
-		<-in.s.wanted
-		in.s.self.note(func(p *progress) { p.Wanted = !closed(in.s.leaving) })
+	if in.wanted != nil && !in.tty {
+		<-in.wanted
+		in.note(func(p *progress) { p.Wanted = !closed(in.leaving) })
 	}
-	if before := in.s.before; before.Ended || before.Looked > 0 && in.pipe != nil && !in.skip(int(before.Looked)) {
+	if before := in.before; before.Ended || before.Looked > 0 && in.pipe != nil && !in.skip(int(before.Looked)) {
 		return
 	}
 	buf := make([]byte, headSize+firstBuffer)
 	for {
-		if in.s.stdin != nil && !in.await() {
+		if in.file != nil && !in.await() {
 			return
 		}
-		n := in.s.credit.take(inputBuffer)
+		n := in.credit.take(inputBuffer)
 		if n == 0 {
 			return
 		}
@@ -152,18 +172,18 @@ func (in *stdin) copy() {
 		}
 		room := min(n, len(buf)-headSize)
 		look := in.pipe != nil && in.pipe.locked
-		in.s.self.note(func(p *progress) { p.Busy++ })
+		in.note(func(p *progress) { p.Busy++ })
 		got, err := in.get(buf[headSize:headSize+room], look)
 		got = max(got, 0)
-		in.s.credit.undo(n - got)
+		in.credit.undo(n - got)
 		if got > 0 {
 			putHead(buf, kindStdin, got)
-			in.s.send(buf[:headSize+got])
+			in.write(buf[:headSize+got])
 		}
 		if err != nil {
-			in.s.send(frame(kindStdinEOF))
+			in.write(frame(kindStdinEOF))
 		}
-		in.s.self.note(func(p *progress) {
+		in.note(func(p *progress) {
 			if p.Busy, p.Input, p.Ended = p.Busy-1, p.Input+uint64(got), err != nil; look {
 				p.Looked = int32(got)
 			}
@@ -177,14 +197,14 @@ func (in *stdin) copy() {
 // skip takes from the pipe as much of so many bytes that were sent as the command takes, and reports whether that goes
 // on.
 func (in *stdin) skip(sent int) bool {
-	left, over := in.s.credit.settle()
-	if in.s.abandoned.Load() {
+	left, over := in.credit.settle()
+	if in.abandoned() {
 		return false
 	}
-	in.s.self.note(func(p *progress) { p.Busy++ })
+	in.note(func(p *progress) { p.Busy++ })
 	in.pipe.skip(sent - left)
 	in.pipe.unlock()
-	in.s.self.note(func(p *progress) { p.Busy, p.Looked = p.Busy-1, 0 })
+	in.note(func(p *progress) { p.Busy, p.Looked = p.Busy-1, 0 })
 	return !over
 }
 
@@ -202,11 +222,11 @@ func (in *stdin) get(b []byte, look bool) (int, error) {
 
 // exact reports whether all that the command does not take is left to the next program.
 func (in *stdin) exact() bool {
-	if in.s.stdin == nil {
-		return in.s.o.Stdin == nil
+	if in.file == nil {
+		return in.reader == nil
 	}
-	info, err := in.s.stdin.Stat()
-	return err == nil && info.Mode().IsRegular() || in.peeks.Load() && in.s.credit.exact()
+	info, err := in.file.Stat()
+	return err == nil && info.Mode().IsRegular() || in.peeks.Load() && in.credit.exact()
 }
 
 // giveBack has the next program read a file from where the command stopped.
@@ -214,25 +234,25 @@ func (in *stdin) giveBack() {
 	if in.pipe != nil {
 		in.pipe.close()
 	}
-	if in.s.stdin == nil {
+	if in.file == nil {
 		return
 	}
-	if info, err := in.s.stdin.Stat(); err != nil || !info.Mode().IsRegular() {
+	if info, err := in.file.Stat(); err != nil || !info.Mode().IsRegular() {
 		return
 	}
-	if left, _ := in.s.credit.settle(); left > 0 && !in.s.abandoned.Load() {
-		_, _ = in.s.stdin.Seek(-int64(left), io.SeekCurrent)
+	if left, _ := in.credit.settle(); left > 0 && !in.abandoned() {
+		_, _ = in.file.Seek(-int64(left), io.SeekCurrent)
 	}
 }
 
 // read reads once; any error is the end of the input.
 func (in *stdin) read(b []byte) (int, error) {
-	if in.s.stdin == nil {
-		return in.s.o.Stdin.Read(b)
+	if in.file == nil {
+		return in.reader.Read(b)
 	}
 	n := 0
 	// Its flags are shared with other processes: they stay as they are.
-	err := sys.Control(in.s.stdin, func(fd int) (err error) { n, err = sys.Read(fd, b); return err })
+	err := sys.Control(in.file, func(fd int) (err error) { n, err = sys.Read(fd, b); return err })
 	switch {
 	case errors.Is(err, unix.EAGAIN): // somebody else was faster
 		return 0, nil
@@ -246,23 +266,23 @@ func (in *stdin) read(b []byte) (int, error) {
 func (in *stdin) await() bool {
 	for {
 		mine := in.mayRead()
-		if !mine && in.s.term != nil {
+		if !mine && in.term != nil {
 			select {
-			case <-in.s.term.entered:
+			case <-in.term.entered:
 				continue
-			case <-in.s.leaving:
+			case <-in.leaving:
 				return false
 			}
 		}
 		events, timeout := int16(unix.POLLIN), -1
-		if in.tty && in.s.term == nil {
+		if in.tty && in.term == nil {
 			timeout = int(heldTime / time.Millisecond) // to look again who has the terminal
 		}
 		if !mine {
 			events = 0
 		}
 		var stop, ready bool
-		err := sys.Control(in.s.stdin, func(fd int) error {
+		err := sys.Control(in.file, func(fd int) error {
 			wake := int(in.wake.Fd())
 			fds := []unix.PollFd{{Fd: int32(wake), Events: unix.POLLIN}, {Fd: int32(fd), Events: events}}
 			if !mine {
@@ -284,12 +304,12 @@ func (in *stdin) await() bool {
 
 // free reports whether a pipe may be looked at, or waits a little.
 func (in *stdin) free() bool {
-	if in.pipe == nil || !in.s.credit.exact() || in.pipe.lock() {
+	if in.pipe == nil || !in.credit.exact() || in.pipe.lock() {
 		return true
 	}
 	select {
 	case <-time.After(heldTime):
-	case <-in.s.leaving:
+	case <-in.leaving:
 	}
 	return false
 }
@@ -302,12 +322,12 @@ func (in *stdin) mayRead() bool {
 	switch {
 	case !in.tty:
 		return true
-	case in.s.term != nil:
-		return in.s.term.readable()
+	case in.term != nil:
+		return in.term.readable()
 	}
-	if !in.s.self.foreground(in.s.stdin) {
+	if !in.foreground(in.file) {
 		return false
 	}
-	modes, err := pty.Modes(in.s.stdin)
+	modes, err := pty.Modes(in.file)
 	return err == nil && modes.Lflag&unix.ICANON != 0
 }

@@ -48,23 +48,34 @@ type terminalUser struct {
 	front int32 // the foreground process group; 0: it has not lost that to another command
 }
 
+// terminalTable holds the terminals that commands share, one for each remote session and user.
+type terminalTable struct {
+	mu      sync.Locker
+	byOwner map[terminalOwner]*terminal
+}
+
+// newTerminalTable returns an empty table guarded by mu.
+func newTerminalTable(mu sync.Locker) *terminalTable {
+	return &terminalTable{mu: mu, byOwner: map[terminalOwner]*terminal{}}
+}
+
 // openTerminal gives a command the terminal of its session, or a new one, with these modes.
-func (d *Daemon) openTerminal(c *command, modes *api.Term, packets bool) (u *terminalUser, slave *os.File, err error) {
+func (d *terminalTable) open(c *commandIO, modes *api.Term, packets bool) (u *terminalUser, slave *os.File, err error) {
 	var owner terminalOwner
-	if place := c.req.spec.Place; place.PID != 0 && !c.f.apart && (packets || modes.Controls) {
+	if place := c.req.spec.Place; place.PID != 0 && !c.apart && (packets || modes.Controls) {
 		owner = terminalOwner{c.from, place.Session, c.req.spec.UID}
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	maps.DeleteFunc(d.terminals, func(_ terminalOwner, t *terminal) bool { return t.unused() })
-	u = &terminalUser{terminal: d.terminals[owner], group: c.req.spec.Place.Group, packets: packets}
+	maps.DeleteFunc(d.byOwner, func(_ terminalOwner, t *terminal) bool { return t.unused() })
+	u = &terminalUser{terminal: d.byOwner[owner], group: c.req.spec.Place.Group, packets: packets}
 	if slave, err = u.join(); u.master == nil {
 		u.terminal = &terminal{owner: owner, changed: make(chan struct{})}
 		if u.master, slave, err = newTerminal(c.req.spec.UID); err == nil {
 			u.name = slave.Name()
 		}
 		if owner != (terminalOwner{}) {
-			d.terminals[owner] = u.terminal
+			d.byOwner[owner] = u.terminal
 		}
 	}
 	var now *unix.Termios

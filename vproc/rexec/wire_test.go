@@ -134,7 +134,7 @@ func TestEndLeavesNothing(t *testing.T) {
 	call := func() (near net.Conn, done chan struct{}) {
 		near, far := net.Pipe()
 		done = make(chan struct{})
-		go func() { defer close(done); d.open(2, far) }()
+		go func() { defer close(done); d.runner.open(2, far) }()
 		_ = near.SetDeadline(time.Now().Add(testkit.Patience))
 		if _, err := near.Write(opening); err != nil {
 			t.Fatal(err)
