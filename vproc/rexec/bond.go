@@ -20,19 +20,19 @@ import (
 )
 
 // tokenSize is the length of a token in bytes.
-const tokenSize = 16
+const TokenSize = 16
 
 // bond names a command that outlives its connections to its caller, who alone may go on
 // with it. The caller's node tells by PID and pidfd whether that one still lives.
-type bond struct {
-	Token  [tokenSize]byte // random, made by the caller; never logged
+type Session struct {
+	Token  [TokenSize]byte // random, made by the caller; never logged
 	Caller int32           // PID; 0: it is of a PID namespace that the node does not see
 	Inode  uint64          // of its pidfd, which no other process has had
 }
 
 // bondOf is the bond of a command with the process that calls.
-func bondOf(call *api.Call, token []byte) (b bond, err error) {
-	b = bond{Token: [tokenSize]byte(token), Caller: call.Peer.PID}
+func NewSession(call *api.Call, token []byte) (b Session, err error) {
+	b = Session{Token: [TokenSize]byte(token), Caller: call.Peer.PID}
 	if b.Caller == 0 {
 		return b, nil
 	}
@@ -45,92 +45,92 @@ func bondOf(call *api.Call, token []byte) (b bond, err error) {
 	return b, err
 }
 
-const bondSize = tokenSize + 4 + 8
+const sessionSize = TokenSize + 4 + 8
 
 // resumption is what kindResume carries: who wants to go on with which command, and how
 // much of its stream has arrived there.
-type resumption struct {
-	Bond     bond // the caller may be another process than before
+type ResumeRequest struct {
+	Session  Session // the caller may be another process than before
 	UID      uint32
 	Received uint64
 }
 
-func (r resumption) frame() []byte { return frame(kindResume|loose, wire.Append(nil, r)...) }
+func (r ResumeRequest) Frame() []byte { return Frame(KindResume|Loose, wire.Append(nil, r)...) }
 
 // openedFrame begins a connection to a command: how much has arrived there (8 bytes),
 // and, if the command has its caller's place, the processes whose end matters to it.
 func (c *command) openedFrame(received uint64) []byte {
 	b := binary.BigEndian.AppendUint64(nil, received)
-	if c.place.PID != 0 {
-		kin := c.place.Kin()
-		if c.moved.Load() != nil { // it may have a remnant
-			kin = append(kin, c.place.PID)
+	if c.identity.PID != 0 {
+		relatives := c.identity.Kin()
+		if c.migrated.Load() != nil { // it may have a remnant
+			relatives = append(relatives, c.identity.PID)
 		}
-		for _, pid := range kin {
+		for _, pid := range relatives {
 			b = binary.BigEndian.AppendUint32(b, uint32(pid))
 		}
 	}
-	return frame(kindOpened|loose, b...)
+	return Frame(KindOpened|Loose, b...)
 }
 
 // decodeKin reads the processes of kindOpened.
-func decodeKin(b []byte) (kin []int32) {
+func DecodeRelatives(b []byte) (relatives []int32) {
 	for i := 8; i+4 <= len(b); i += 4 {
-		kin = append(kin, int32(binary.BigEndian.Uint32(b[i:])))
+		relatives = append(relatives, int32(binary.BigEndian.Uint32(b[i:])))
 	}
-	return kin
+	return relatives
 }
 
 // resume goes on with a command over conn, which belongs to it then.
-func (d *sessionTable) resume(from id.Node, r resumption, conn net.Conn) *Failure {
-	d.mu.Lock()
-	c := d.bonds[r.Bond.Token]
-	mine := c != nil && c.from == from && c.req.spec.UID == r.UID
+func (st *sessionTable) resume(from id.Node, r ResumeRequest, conn net.Conn) *Failure {
+	st.mu.Lock()
+	c := st.byToken[r.Session.Token]
+	mine := c != nil && c.from == from && c.req.Spec.UID == r.UID
 	if mine {
-		c.req.bond = r.Bond
+		c.req.Session = r.Session
 	}
-	d.mu.Unlock()
+	st.mu.Unlock()
 	if !mine {
-		return lost(errno.NotFound, d.c.Node, "the command is not there any more, nor its result")
+		return Failf(errno.NotFound, st.c.Node, "the command is not there any more, nor its result")
 	}
 	c.decide(true)
 	c.resumed.Store(true)
-	c.joining.Lock()
-	defer c.joining.Unlock()
-	s := c.conn.(lasting).Stream
+	c.attachMu.Lock()
+	defer c.attachMu.Unlock()
+	s := c.conn.(resumableLink).Stream
 	s.Detach()
-	_ = conn.SetWriteDeadline(time.Now().Add(openTime))
+	_ = conn.SetWriteDeadline(time.Now().Add(OpenTimeout))
 	if _, err := conn.Write(c.openedFrame(s.Received())); err != nil {
 		_ = conn.Close()
 		return nil // the caller tries again
 	}
 	_ = conn.SetWriteDeadline(time.Time{})
 	if err := s.Attach(conn, r.Received); errors.Is(err, resume.ErrLost) {
-		d.log.Error("a caller does not fit to its command", "op", "resume", "peer", from, "err", err)
+		st.log.Error("a caller does not fit to its command", "op", "resume", "peer", from, "err", err)
 		s.Fail(err)
 	}
 	return nil
 }
 
 // askAfter is how long rexecd waits for a caller or a commit before it queries the other node, and between queries.
-const askAfter = 2 * time.Second
+const QueryInterval = 2 * time.Second
 
 // strangerTime is how long a caller whose node does not know its PID may stay disconnected.
-const strangerTime = 30 * time.Second
+const unknownCallerTimeout = 30 * time.Second
 
 // askForCallers asks for the callers that are away until the daemon ends. While there are
 // no commands it sleeps.
-func (d *sessionTable) askForCallers() {
-	tick := time.NewTicker(askAfter)
+func (st *sessionTable) probeCallers() {
+	tick := time.NewTicker(QueryInterval)
 	defer tick.Stop()
 	for {
 		select {
-		case <-d.ctx.Done():
+		case <-st.ctx.Done():
 			return
-		case <-d.bound:
-			tick.Reset(askAfter)
+		case <-st.bound:
+			tick.Reset(QueryInterval)
 		case <-tick.C:
-			if !d.askAll() {
+			if !st.probeOnce() {
 				tick.Stop()
 			}
 		}
@@ -138,85 +138,85 @@ func (d *sessionTable) askForCallers() {
 }
 
 // askAll asks once, and reports whether there are commands.
-func (d *sessionTable) askAll() bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, c := range d.bonds {
-		after := askAfter
-		if c.req.bond.Caller == 0 {
-			after = strangerTime
+func (st *sessionTable) probeOnce() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, c := range st.byToken {
+		after := QueryInterval
+		if c.req.Session.Caller == 0 {
+			after = unknownCallerTimeout
 		}
-		if since, lost := c.conn.(lasting).Lost(); lost && time.Since(since) > after {
-			d.nodeLink.tell(c.askNote())
+		if since, lost := c.conn.(resumableLink).Lost(); lost && time.Since(since) > after {
+			st.nodeLink.send(c.queryMessage())
 		}
 	}
-	d.asking = len(d.bonds) > 0
-	return d.asking
+	st.probing = len(st.byToken) > 0
+	return st.probing
 }
 
 // ask is the question whether a caller still lives.
-type ask struct {
-	Node id.Node
-	Bond bond
+type CallerQuery struct {
+	Node    id.Node
+	Session Session
 }
 
-func (c *command) askNote() []byte {
-	return note(noteAsk, wire.Append(nil, ask{c.from, c.req.bond})...)
+func (c *command) queryMessage() []byte {
+	return Message(MsgCallerQuery, wire.Append(nil, CallerQuery{c.from, c.req.Session})...)
 }
 
 // ask asks the caller's node, and tells rexecd if the caller has ended. No answer says
 // nothing.
-func (c *control) ask(a ask) {
-	is := callerIs(a.Bond)
+func (c *control) queryCaller(a CallerQuery) {
+	is := CallerState(a.Session)
 	if a.Node != 0 {
-		ctx, cancel := context.WithTimeout(c.s.ctx, openTime)
+		ctx, cancel := context.WithTimeout(c.s.ctx, OpenTimeout)
 		defer cancel()
-		conn, err := c.s.c.Peers.OpenBulk(ctx, a.Node, Callers, wire.Append(nil, a.Bond)[tokenSize:])
+		conn, err := c.s.c.Peers.OpenBulk(ctx, a.Node, Callers, wire.Append(nil, a.Session)[TokenSize:])
 		if err != nil {
 			return
 		}
 		defer func() { _ = conn.Close() }()
-		_ = conn.SetReadDeadline(time.Now().Add(openTime))
+		_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
 		var answer [1]byte
 		if _, err := io.ReadFull(conn, answer[:]); err != nil {
 			return
 		}
 		is = answer[0]
-		if is == callerStopped && !stopped(a.Bond.Caller) { // the command has the same PID here, or has ended
-			_, _ = conn.Write([]byte{callerLives})
+		if is == CallerStopped && !IsStopped(a.Session.Caller) { // the command has the same PID here, or has ended
+			_, _ = conn.Write([]byte{CallerAlive})
 		}
 	}
-	if is == callerGone {
-		c.tell(note(noteGone, a.Bond.Token[:]...))
+	if is == CallerGone {
+		c.notify(Message(MsgCallerGone, a.Session.Token[:]...))
 	}
 }
 
 // What a node answers about a caller. One that is stopped cannot connect again: the asker sends a byte if it
 // should, because its command is not stopped. Nodes of the first versions know the first two.
 const (
-	callerGone = iota
-	callerLives
-	callerStopped
+	CallerGone = iota
+	CallerAlive
+	CallerStopped
 )
 
 // HandleCallers serves a stream of kind Callers: another node asks whether a caller of
 // this one still lives.
 func (s *Server) HandleCallers(header []byte, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
-	var b bond
-	if !wire.Decode(append(make([]byte, tokenSize), header...), &b) {
+	var b Session
+	if !wire.Decode(append(make([]byte, TokenSize), header...), &b) {
 		return
 	}
-	_ = conn.SetDeadline(time.Now().Add(openTime))
-	is := callerIs(b)
-	if is == callerStopped && s.c.Places.Elsewhere(id.PID(b.Caller)) == 0 {
-		is = callerLives // it is no surrogate: the asker cannot tell by its PID whether the command is stopped
+	_ = conn.SetDeadline(time.Now().Add(OpenTimeout))
+	is := CallerState(b)
+	if is == CallerStopped && s.c.Places.Elsewhere(id.PID(b.Caller)) == 0 {
+		is = CallerAlive // it is no surrogate: the asker cannot tell by its PID whether the command is stopped
 	}
-	if _, err := conn.Write([]byte{is}); err != nil || is != callerStopped {
+	if _, err := conn.Write([]byte{is}); err != nil || is != CallerStopped {
 		return
 	}
 	if _, err := io.ReadFull(conn, make([]byte, 1)); err == nil {
-		if fd, err := b.open(); err == nil {
+		if fd, err := b.Open(); err == nil {
 			_ = unix.PidfdSendSignal(fd, unix.SIGCONT, nil, 0)
 			_ = unix.Close(fd)
 		}
@@ -224,15 +224,15 @@ func (s *Server) HandleCallers(header []byte, conn net.Conn) {
 }
 
 // open opens a pidfd of the caller. The error is ESRCH if it has ended, a zombie included.
-func (o *bond) open() (pidfd int, err error) {
-	if o.Caller == 0 {
+func (s *Session) Open() (pidfd int, err error) {
+	if s.Caller == 0 {
 		return -1, unix.ESRCH
 	}
-	fd, err := unix.PidfdOpen(int(o.Caller), 0)
+	fd, err := unix.PidfdOpen(int(s.Caller), 0)
 	if err != nil {
 		return -1, err
 	}
-	if ino, err := sys.Inode(fd); err != nil || ino != o.Inode || readable(uintptr(fd)) {
+	if ino, err := sys.Inode(fd); err != nil || ino != s.Inode || Readable(uintptr(fd)) {
 		_ = unix.Close(fd)
 		return -1, unix.ESRCH
 	}
@@ -240,22 +240,22 @@ func (o *bond) open() (pidfd int, err error) {
 }
 
 // callerIs is what a node answers about the caller of a bond.
-func callerIs(b bond) byte {
-	fd, err := b.open()
+func CallerState(b Session) byte {
+	fd, err := b.Open()
 	switch {
 	case errors.Is(err, unix.ESRCH), errors.Is(err, unix.EINVAL):
-		return callerGone
+		return CallerGone
 	case err == nil:
 		_ = unix.Close(fd)
 	}
-	if stopped(b.Caller) {
-		return callerStopped
+	if IsStopped(b.Caller) {
+		return CallerStopped
 	}
-	return callerLives
+	return CallerAlive
 }
 
 // stopped reports whether a process of this node is stopped by a signal.
-func stopped(pid int32) bool {
+func IsStopped(pid int32) bool {
 	r, ok := proc.RelativesOf(pid)
 	return ok && r.State == 'T'
 }

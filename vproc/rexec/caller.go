@@ -16,10 +16,10 @@ import (
 )
 
 // openTime bounds opening a stream to another node, and receiving a request on it.
-const openTime = 10 * time.Second
+const OpenTimeout = 10 * time.Second
 
 const (
-	spawnTime = 10 * time.Second // to create a process
+	spawnTimeout = 10 * time.Second // to create a process
 
 	// maxHeader is the longest request that travels in the header of a stream;
 	// longer ones follow it.
@@ -37,11 +37,11 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 		node = s.c.Node
 	}
 	if node == s.c.Node {
-		if mayBecome(call, &in) {
+		if canExecLocally(call, &in) {
 			_, err := call.Upgrade(api.ExecReply{Here: true, Node: s.c.Node})
 			return err
 		}
-		req.spec.Place = proc.Place{}
+		req.Spec.Place = proc.Place{}
 	}
 	if err := holder.Check(ctx, int(call.Peer.PID)); err != nil {
 		return errno.New(errno.Other, "", 0, "process %d cannot start a command: %w", call.Peer.PID, err)
@@ -51,38 +51,38 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 
 // requestOf makes a request of what the caller asks and what the kernel tells
 // of the caller.
-func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*request, error) {
+func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*Request, error) {
 	if in.Node != 0 && !in.Node.Valid() {
 		return nil, errno.New(errno.Invalid, "", 0, "%d is not a node number", in.Node)
 	}
-	req := &request{files: in.Files & (noStdin | splitStderr | background), term: in.Term}
+	req := &Request{Files: in.Files & (NoStdin | SplitStderr | Background), Term: in.Term}
 	if in.Term == nil {
-		req.files &^= background
+		req.Files &^= Background
 	}
-	req.spec = proc.Spec{
-		Argv: splitNUL(in.Argv), Path: string(in.Path), Env: splitNUL(in.Env), Dir: string(in.Dir),
+	req.Spec = proc.Spec{
+		Argv: SplitNUL(in.Argv), Path: string(in.Path), Env: SplitNUL(in.Env), Dir: string(in.Dir),
 		UID: call.Peer.UID, GID: call.Peer.GID, Groups: call.Peer.Groups,
-		Umask: in.Umask & 0o777, Session: in.Term != nil, Background: req.files&background != 0,
+		Umask: in.Umask & 0o777, Session: in.Term != nil, Background: req.Files&Background != 0,
 	}
-	if len(req.spec.Argv) == 0 || req.spec.Argv[0] == "" && req.spec.Path == "" || bytes.IndexByte(in.Path, 0) >= 0 {
+	if len(req.Spec.Argv) == 0 || req.Spec.Argv[0] == "" && req.Spec.Path == "" || bytes.IndexByte(in.Path, 0) >= 0 {
 		return nil, errno.New(errno.Invalid, "", 0, "no command")
 	}
-	if len(req.spec.Dir) == 0 || req.spec.Dir[0] != '/' {
-		return nil, errno.New(errno.Invalid, "", 0, "the working directory %q is not an absolute path", req.spec.Dir)
+	if len(req.Spec.Dir) == 0 || req.Spec.Dir[0] != '/' {
+		return nil, errno.New(errno.Invalid, "", 0, "the working directory %q is not an absolute path", req.Spec.Dir)
 	}
-	if len(in.Token) == tokenSize {
+	if len(in.Token) == TokenSize {
 		var err error
-		if req.bond, err = bondOf(call, in.Token); err != nil {
+		if req.Session, err = NewSession(call, in.Token); err != nil {
 			return nil, errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
 		}
 	}
-	if req.bond != (bond{}) && in.Term == nil {
-		req.tty = in.TTY
+	if req.Session != (Session{}) && in.Term == nil {
+		req.TTY = in.TTY
 	}
-	if err := fromProcess(call, req, in.Files&asSurrogate != 0); err != nil {
+	if err := readCallerAttributes(call, req, in.Files&AsSurrogate != 0); err != nil {
 		return nil, errno.New(errno.Other, "", 0, "limits of process %d: %w", call.Peer.PID, err)
 	}
-	if err := s.confine(call, in, &req.spec); err != nil {
+	if err := s.confine(call, in, &req.Spec); err != nil {
 		return nil, err
 	}
 	return req, nil
@@ -91,8 +91,8 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*request, error
 // fromProcess fills in nice value and resource limits of the caller, and its place if
 // it is to stand for the command. The pidfd
 // proves afterwards that the PID was the caller's all the time.
-func fromProcess(call *api.Call, req *request, stands bool) error {
-	spec := &req.spec
+func readCallerAttributes(call *api.Call, req *Request, isSurrogate bool) error {
+	spec := &req.Spec
 	if call.Peer.PID == 0 {
 		// of a PID namespace that is not below this one: nothing is known, and 0 means "self" below
 		return nil
@@ -108,15 +108,15 @@ func fromProcess(call *api.Call, req *request, stands bool) error {
 		return err
 	}
 	own, ok := proc.RelativesOf(call.Peer.PID)
-	if stands && ok && inProcessSpace(&call.Peer) {
-		spec.Place, spec.Ignored = placeOf(call.Peer.PID, &own), ignoredBy(call)
+	if isSurrogate && ok && inProcessSpace(&call.Peer) {
+		spec.Place, spec.Ignored = IdentityOf(call.Peer.PID, &own), ignoredBy(call)
 	}
 	spec.Nice = int8(20 - prio) // the system call returns 20-nice
 	if spec.Limits, err = proc.LimitsOf(pid); err != nil {
 		return err
 	}
 	if ok {
-		lowerFiles(own.Parent, spec.Limits)
+		restoreFileLimit(own.Parent, spec.Limits)
 	}
 	return unix.PidfdSendSignal(pidfd, 0, nil, 0)
 }
@@ -125,7 +125,7 @@ func fromProcess(call *api.Call, req *request, stands bool) error {
 // client: it raises the soft limit of open files to one below the hard one, and
 // does not tell what it was. The process that started the client still has it,
 // unless it changed the limit for the client alone.
-func lowerFiles(by int32, limits []proc.Rlimit) {
+func restoreFileLimit(by int32, limits []proc.Rlimit) {
 	parent, err := proc.LimitsOf(int(by))
 	if err != nil || len(parent) != len(limits) {
 		return
@@ -137,20 +137,20 @@ func lowerFiles(by int32, limits []proc.Rlimit) {
 }
 
 // notStarted explains an error of the spawn role like a shell.
-func (d *commandRunner) notStarted(ctx context.Context, name string, err error) *Failure {
+func (r *commandRunner) spawnFailure(ctx context.Context, name string, err error) *Failure {
 	var f *proc.Failure
 	if !errors.As(err, &f) {
 		late := errors.Is(ctx.Err(), context.DeadlineExceeded) ||
 			ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
 		if late {
-			d.log.Error("the spawn role hangs and is started anew", "op", "spawn", "err", err)
-			d.nodeLink.tell(note(noteRespawn))
-			return lost(errno.Timeout, d.c.Node, "%s: was not started within %s; is its file system dead?",
-				name, spawnTime)
+			r.log.Error("the spawn role hangs and is started anew", "op", "spawn", "err", err)
+			r.nodeLink.send(Message(MsgRestartSpawn))
+			return Failf(errno.Timeout, r.c.Node, "%s: was not started within %s; is its file system dead?",
+				name, spawnTimeout)
 		}
-		return lost(errno.Unavailable, d.c.Node, "%s: %w", name, err)
+		return Failf(errno.Unavailable, r.c.Node, "%s: %w", name, err)
 	}
-	node := d.c.Node
+	node := r.c.Node
 	switch {
 	case f.Op == "chdir":
 		return &Failure{126,
@@ -162,5 +162,5 @@ func (d *commandRunner) notStarted(ctx context.Context, name string, err error) 
 	case f.Op == "exec":
 		return &Failure{126, errno.New(errno.Other, "", node, "%s: %w", name, f.Errno)}
 	}
-	return lost(errno.Other, node, "%s: %s: %w", name, f.Op, f.Errno)
+	return Failf(errno.Other, node, "%s: %s: %w", name, f.Op, f.Errno)
 }

@@ -25,41 +25,41 @@ func TestHandleCallers(t *testing.T) {
 	defer func() { _ = unix.Close(fd) }()
 	var st unix.Stat_t
 	testkit.Must(t, unix.Fstat(fd, &st))
-	b := bond{Caller: caller, Inode: st.Ino}
+	b := Session{Caller: caller, Inode: st.Ino}
 	s := &Server{c: Config{Places: place.New(1)}}
 	ask := func(wake bool) byte {
 		here, there := net.Pipe()
 		done := make(chan struct{})
-		go func() { defer close(done); s.HandleCallers(wire.Append(nil, b)[tokenSize:], there) }()
+		go func() { defer close(done); s.HandleCallers(wire.Append(nil, b)[TokenSize:], there) }()
 		var answer [1]byte
 		_, err := io.ReadFull(here, answer[:])
 		testkit.Must(t, err)
 		if wake {
-			_, err = here.Write([]byte{callerLives})
+			_, err = here.Write([]byte{CallerAlive})
 			testkit.Must(t, err)
 		}
 		_ = here.Close()
 		<-done
 		return answer[0]
 	}
-	if got := ask(false); got != callerLives {
+	if got := ask(false); got != CallerAlive {
 		t.Errorf("one that runs: %d", got)
 	}
 	testkit.Must(t, cmd.Process.Signal(unix.SIGSTOP))
-	testkit.Eventually(t, "it is stopped", func() bool { return stopped(caller) })
-	if got := ask(false); got != callerLives {
+	testkit.Eventually(t, "it is stopped", func() bool { return IsStopped(caller) })
+	if got := ask(false); got != CallerAlive {
 		t.Errorf("a stopped one that is no surrogate: %d", got)
 	}
 	s.c.Places.Away(id.PID(caller), 2)
-	if got := ask(false); got != callerStopped || !stopped(caller) {
+	if got := ask(false); got != CallerStopped || !IsStopped(caller) {
 		t.Errorf("a stopped surrogate whose command is stopped: %d", got)
 	}
-	if got := ask(true); got != callerStopped {
+	if got := ask(true); got != CallerStopped {
 		t.Errorf("a stopped surrogate: %d", got)
 	}
-	testkit.Eventually(t, "it goes on", func() bool { return !stopped(caller) })
+	testkit.Eventually(t, "it goes on", func() bool { return !IsStopped(caller) })
 	b.Inode++
-	if got := ask(false); got != callerGone {
+	if got := ask(false); got != CallerGone {
 		t.Errorf("another life of its PID: %d", got)
 	}
 }

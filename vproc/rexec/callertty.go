@@ -15,26 +15,26 @@ import (
 // callerTTY is the controlling terminal of this process while stdin or stdout of the command
 // is something else. It stays as it is for the others of this job, a pager for example: it
 // is read only when the command waits for input (commandTTY).
-type callerTTY struct {
-	f          *os.File // opened anew: nobody else's reads are disturbed
+type CallerTTY struct {
+	File       *os.File // opened anew: nobody else's reads are disturbed
 	foreground func(*os.File) bool
 	send       func(frame []byte)
-	found      unix.Termios
-	wanted     chan struct{} // of capacity 1
-	inherited  bool          // what was found are the modes of the command, which has moved: they are not put back
+	Original   unix.Termios
+	Wanted     chan struct{} // of capacity 1
+	Inherited  bool          // what was found are the modes of the command, which has moved: they are not put back
 
 	mu      sync.Mutex
-	changed bool // the command has changed its modes
+	Changed bool // the command has changed its modes
 }
 
 // newCallerTTY wraps terminal f, which has the given modes. foreground reports whether the caller is in its
 // foreground, and send sends a frame to the command.
-func newCallerTTY(f *os.File, modes unix.Termios, foreground func(*os.File) bool, send func([]byte)) *callerTTY {
-	return &callerTTY{f: f, foreground: foreground, send: send, found: modes, wanted: make(chan struct{}, 1)}
+func NewCallerTTY(f *os.File, modes unix.Termios, foreground func(*os.File) bool, send func([]byte)) *CallerTTY {
+	return &CallerTTY{File: f, foreground: foreground, send: send, Original: modes, Wanted: make(chan struct{}, 1)}
 }
 
 // openControllingTTY asks for a terminal like that of this process, if it has one.
-func (s *caller) openControllingTTY(req *api.ExecRequest) {
+func (c *caller) openControllingTTY(req *api.ExecRequest) {
 	f, err := os.OpenFile("/dev/tty", os.O_RDWR|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
 		return
@@ -44,11 +44,11 @@ func (s *caller) openControllingTTY(req *api.ExecRequest) {
 		_ = f.Close()
 		return
 	}
-	s.tty = newCallerTTY(f, *modes, s.self.foreground, s.send)
-	req.TTY = &api.TTY{Term: *termOf(modes), Background: !pty.Foreground(f)}
+	c.tty = NewCallerTTY(f, *modes, c.self.foreground, c.send)
+	req.TTY = &api.TTY{Term: *TermOf(modes), Background: !pty.Foreground(f)}
 	req.TTY.Rows, req.TTY.Cols, _ = pty.Size(f)
 	own, err := pty.Device(f)
-	for i, file := range []*os.File{s.stdin, s.stdout, s.stderr} {
+	for i, file := range []*os.File{c.stdin, c.stdout, c.stderr} {
 		if file == nil || err != nil {
 			continue
 		}
@@ -60,40 +60,40 @@ func (s *caller) openControllingTTY(req *api.ExecRequest) {
 
 // given tells whether the command has got the terminal, as a node of the first version does
 // not give it. If that is its stdin, this process reads nothing else.
-func (s *caller) confirmTTY(files uint8, is bool) {
+func (c *caller) confirmTTY(files uint8, is bool) {
 	switch {
 	case !is:
-		_ = s.tty.f.Close()
-		s.tty = nil
+		_ = c.tty.File.Close()
+		c.tty = nil
 	case files&1 != 0:
-		s.stdin, s.o.Stdin = nil, nil
+		c.stdin, c.opts.Stdin = nil, nil
 	}
 }
 
 // termOf is the modes of a terminal as they travel.
-func termOf(m *unix.Termios) *api.Term {
+func TermOf(m *unix.Termios) *api.Term {
 	return &api.Term{Iflag: m.Iflag, Oflag: m.Oflag, Cflag: m.Cflag, Lflag: m.Lflag,
 		Cc: append([]byte(nil), m.Cc[:]...)}
 }
 
 // watch sends input when the command wants it, until leaving is closed.
-func (t *callerTTY) watch(leaving <-chan struct{}) {
-	raw, err := t.f.SyscallConn()
+func (t *CallerTTY) Watch(leaving <-chan struct{}) {
+	raw, err := t.File.SyscallConn()
 	if err != nil {
 		return
 	}
-	for raw.Read(func(fd uintptr) bool { return readable(fd) }) == nil { // close ends it
+	for raw.Read(func(fd uintptr) bool { return Readable(fd) }) == nil { // close ends it
 		var wanted <-chan struct{}
-		if t.foreground(t.f) {
-			wanted = t.wanted
-			t.send(frame(kindTTYKeys, 1))
+		if t.foreground(t.File) {
+			wanted = t.Wanted
+			t.send(Frame(KindTTYKeys, 1))
 		}
 		select {
 		case <-wanted:
-			t.pass()
-		case <-time.After(lookTime):
+			t.forwardInput()
+		case <-time.After(ForegroundPoll):
 			if wanted != nil { // perhaps somebody else has read it, or it went to the background
-				t.send(frame(kindTTYKeys, 0))
+				t.send(Frame(KindTTYKeys, 0))
 			}
 		case <-leaving:
 			return
@@ -102,41 +102,41 @@ func (t *callerTTY) watch(leaving <-chan struct{}) {
 }
 
 // pass reads once and sends it: a line, if the terminal is in line mode.
-func (t *callerTTY) pass() {
-	if !t.foreground(t.f) {
+func (t *CallerTTY) forwardInput() {
+	if !t.foreground(t.File) {
 		return
 	}
 	b := make([]byte, 4<<10)
 	n := 0
-	err := sys.Control(t.f, func(fd int) (err error) { n, err = unix.Read(fd, b); return err })
+	err := sys.Control(t.File, func(fd int) (err error) { n, err = unix.Read(fd, b); return err })
 	switch {
 	case err != nil: // somebody else was faster
 	case n == 0:
-		t.send(frame(kindTTYInput, t.found.Cc[unix.VEOF]))
+		t.send(Frame(KindTTYInput, t.Original.Cc[unix.VEOF]))
 	default:
-		t.send(frame(kindTTYInput, b[:n]...))
+		t.send(Frame(KindTTYInput, b[:n]...))
 	}
 }
 
 // become gives the terminal the modes that the command has set, but for those of output.
-func (t *callerTTY) become(m *api.Term) {
+func (t *CallerTTY) SetModes(m *api.Term) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	now := *termios(t.found, m)
+	now := *Termios(t.Original, m)
 	now.Lflag &^= unix.EXTPROC
-	now.Oflag = t.found.Oflag
-	if t.foreground(t.f) { // else it would stop this process
-		t.changed = now != t.found
-		_ = pty.SetModes(t.f, &now)
+	now.Oflag = t.Original.Oflag
+	if t.foreground(t.File) { // else it would stop this process
+		t.Changed = now != t.Original
+		_ = pty.SetModes(t.File, &now)
 	}
 }
 
 // close gives the terminal back as it was found.
-func (t *callerTTY) close() {
+func (t *CallerTTY) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if t.changed && !t.inherited && t.foreground(t.f) {
-		_ = pty.SetModes(t.f, &t.found)
+	if t.Changed && !t.Inherited && t.foreground(t.File) {
+		_ = pty.SetModes(t.File, &t.Original)
 	}
-	_ = t.f.Close()
+	_ = t.File.Close()
 }

@@ -24,7 +24,7 @@ import (
 
 // ownCall is the system call by which a process has asked to move. Its thread waits for the gate, and cannot be
 // stopped before that has answered; the answer is EAGAIN, which the program sees only if this daemon is killed.
-type ownCall struct {
+type pendingCall struct {
 	Thread  int
 	Result  int64      // on the target
 	Refusal unix.Errno // if it stays; 0: by ErrnoOf
@@ -32,25 +32,25 @@ type ownCall struct {
 }
 
 // refuse has the call fail. c may be nil.
-func (c *ownCall) refuse(p *inject.Process, why error) {
-	if c == nil || why == nil {
+func (c *pendingCall) refuse(p *inject.Process, cause error) {
+	if c == nil || cause == nil {
 		return
 	}
 	if t := p.Thread(c.Thread); t != nil {
-		t.Registers.AX = uint64(-int64(c.errno(why)))
+		t.Registers.AX = uint64(-int64(c.errno(cause)))
 	}
 }
 
-func (c *ownCall) errno(why error) unix.Errno {
+func (c *pendingCall) errno(cause error) unix.Errno {
 	if c.Refusal != 0 {
 		return c.Refusal
 	}
-	return ErrnoOf(why)
+	return ErrnoOf(cause)
 }
 
 // ErrnoOf is what a system call says of a move that was refused.
-func ErrnoOf(why error) unix.Errno {
-	switch errno.KindOf(why) {
+func ErrnoOf(cause error) unix.Errno {
+	switch errno.KindOf(cause) {
 	case errno.NotFound, errno.Invalid:
 		return unix.EINVAL
 	case errno.Permission:
@@ -64,49 +64,49 @@ func ErrnoOf(why error) unix.Errno {
 }
 
 // Migrate serves the system call migrate of a thread. The result is for the gate to answer, soon.
-func (s *Coordinator) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
-	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.migrate)
+func (co *Coordinator) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
+	return co.serveCall(pid, to, &pendingCall{Thread: tid}, co.migrate)
 }
 
 // Follow moves a caller to a node, where its thread makes the call again in which it waits for the gate. If it stays,
 // that fails with refusal. Children that have its files go along, if it may move them: perf(1) has made its command by
 // then, which waits with the file that perf is going to seek in.
-func (s *Coordinator) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.Errno) unix.Errno {
-	own := &ownCall{Thread: int(r.Caller.TID), Result: inject.Again, Refusal: refusal,
+func (co *Coordinator) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.Errno) unix.Errno {
+	own := &pendingCall{Thread: int(r.Caller.TID), Result: inject.Again, Refusal: refusal,
 		Perf: r.Nr == call.PerfEventOpen}
-	return s.serveCall(id.PID(r.Caller.PID), to, own, func(ctx context.Context, m *departure) error {
-		if err := s.check(m); err != nil {
+	return co.serveCall(id.PID(r.Caller.PID), to, own, func(ctx context.Context, m *source) error {
+		if err := co.check(m); err != nil {
 			return err
 		}
-		g := party{m}
+		g := group{m}
 		for _, child := range image.Inheritors(int(m.PID)) {
-			order := moveOrder{MigrateProcess: api.MigrateProcess{PID: id.PID(child), To: to}, By: by, Whole: true}
-			if c := (&departure{moveOrder: order}); len(g) < maxParty && s.check(c) == nil {
+			order := order{MigrateProcess: api.MigrateProcess{PID: id.PID(child), To: to}, By: by, NoPrecopy: true}
+			if c := (&source{order: order}); len(g) < maxGroupSize && co.check(c) == nil {
 				g = append(g, c)
 			}
 		}
-		return s.attemptAll(ctx, g)
+		return co.attemptAll(ctx, g)
 	})
 }
 
 // Fork serves the system call rfork, as Migrate does.
-func (s *Coordinator) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
-	return s.serveCall(pid, to, &ownCall{Thread: tid}, s.fork)
+func (co *Coordinator) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
+	return co.serveCall(pid, to, &pendingCall{Thread: tid}, co.fork)
 }
 
 // serveCall calls move, and returns when that has ended or waits for the caller to stop.
-func (s *Coordinator) serveCall(pid id.PID, to id.Node, c *ownCall,
-	move func(context.Context, *departure) error) unix.Errno {
+func (co *Coordinator) serveCall(pid id.PID, to id.Node, c *pendingCall,
+	move func(context.Context, *source) error) unix.Errno {
 	answer := make(chan unix.Errno, 2)
-	m := &departure{moveOrder: moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Call: c},
-		told: sync.OnceFunc(func() { answer <- unix.EAGAIN })}
-	if !s.c.Go(func() {
-		err := move(s.lifetime, m)
+	m := &source{order: order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Call: c},
+		interrupted: sync.OnceFunc(func() { answer <- unix.EAGAIN })}
+	if !co.c.Go(func() {
+		err := move(co.lifetime, m)
 		if err == nil {
 			answer <- 0
 			return
 		}
-		s.c.Log.Info("a process that asks for it does not move", "op", "migrate", "pid", pid, "peer", to, "err", err)
+		co.c.Log.Info("a process that asks for it does not move", "op", "migrate", "pid", pid, "peer", to, "err", err)
 		answer <- c.errno(err)
 	}) {
 		return unix.EAGAIN
@@ -115,7 +115,7 @@ func (s *Coordinator) serveCall(pid id.PID, to id.Node, c *ownCall,
 }
 
 // beside calls f on a goroutine that Close waits for, unless that was called.
-func (s *Server) beside(f func()) bool {
+func (s *Server) goUnlessClosed(f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if !s.closed {
@@ -125,21 +125,21 @@ func (s *Server) beside(f func()) bool {
 }
 
 // fork gives a process a child, and moves that. If it cannot move, it never was.
-func (s *Coordinator) fork(ctx context.Context, m *departure) error {
-	if err := s.check(m); err != nil {
+func (co *Coordinator) fork(ctx context.Context, m *source) error {
+	if err := co.check(m); err != nil {
 		return err
 	}
-	if m.Fork = true; m.To == s.c.Node {
-		return s.order(party{m})
+	if m.Fork = true; m.To == co.c.Node {
+		return co.submit(group{m})
 	}
-	return s.withTarget(ctx, party{m})
+	return co.connectAndSubmit(ctx, group{m})
 }
 
 // fork is that order in the role rexecd, on a thread of its own.
-func (d *Engine) fork(m *departure) (err error) {
-	ctx := d.ctx
+func (eng *Engine) fork(m *source) (err error) {
+	ctx := eng.ctx
 	m.began = time.Now()
-	parent, err := image.Seize(ctx, int(m.PID), m.told)
+	parent, err := image.Seize(ctx, int(m.PID), m.interrupted)
 	if err != nil {
 		return err
 	}
@@ -159,17 +159,17 @@ func (d *Engine) fork(m *departure) (err error) {
 	if err != nil {
 		return err
 	}
-	if m.To == d.c.Node {
+	if m.To == eng.c.Node {
 		return child.Release()
 	}
-	m.PID, m.Call = id.PID(child.PID), &ownCall{Thread: child.PID}
+	m.PID, m.Call = id.PID(child.PID), &pendingCall{Thread: child.PID}
 	if m.Inode, err = inodeOf(m.PID); err == nil {
-		m.files, err = d.steering.Depart(child.PID)
+		m.files, err = eng.steering.Depart(child.PID)
 	}
 	if err == nil {
 		m.p, m.Guest = child, false
 		defer func() { m.snapshot.Close() }()
-		if err = (party{m}).move(d); err != nil {
+		if err = (group{m}).migrateFrozen(eng); err != nil {
 			m.files.End(false)
 		}
 	}
@@ -182,27 +182,27 @@ func (d *Engine) fork(m *departure) (err error) {
 
 // gotoTime is for how long who writes to /proc/PID/goto waits for the result, and for how long the move of a process
 // that writes its own is tried: a shell has a child most of the time.
-const gotoTime = 2 * time.Second
+const gotoTimeout = 2 * time.Second
 
 // Goto serves a write to /proc/PID/goto by a user. A move that takes long gives EINPROGRESS and continues. A
 // process that writes its own file moves when it has closed it.
-func (s *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
-	order := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
-	if err := s.check(&departure{moveOrder: order}); err != nil {
+func (co *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
+	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
+	if err := co.check(&source{order: order}); err != nil {
 		return ErrnoOf(err)
 	}
 	answer := make(chan unix.Errno, 2)
-	if !s.c.Go(func() {
+	if !co.c.Go(func() {
 		err := errors.New("it keeps /proc/PID/goto open")
-		move := func() bool { err = s.migrate(s.lifetime, &departure{moveOrder: order}); return err == nil }
+		move := func() bool { err = co.migrate(co.lifetime, &source{order: order}); return err == nil }
 		if hasGoto(pid) {
 			answer <- 0
-			soon(s.lifetime, gotoTime, func() bool { return !hasGoto(pid) && move() })
+			Until(co.lifetime, gotoTimeout, func() bool { return !hasGoto(pid) && move() })
 		} else {
 			move()
 		}
 		if err != nil {
-			s.c.Log.Info("a process does not move by goto", "op", "migrate", "pid", pid, "peer", to, "err", err)
+			co.c.Log.Info("a process does not move by goto", "op", "migrate", "pid", pid, "peer", to, "err", err)
 			answer <- ErrnoOf(err)
 			return
 		}
@@ -213,7 +213,7 @@ func (s *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	select {
 	case e := <-answer:
 		return e
-	case <-time.After(gotoTime):
+	case <-time.After(gotoTimeout):
 		return unix.EINPROGRESS
 	}
 }
@@ -221,19 +221,19 @@ func (s *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 // MayMove says why a user may not move a process of this node. Of one that may just be made anew in its surrogate only
 // the real user is known; the move itself looks again.
 func MayMove(pid id.PID, by api.Peer) error {
-	unmade := surrogate.Is(int(pid)) // first: from that it goes on to be traced
+	isSurrogate := surrogate.Is(int(pid)) // first: from that it goes on to be traced
 	status, _ := proc.File(int(pid), "status")
-	if (unmade || string(proc.Field(status, "TracerPid")) != "0") &&
+	if (isSurrogate || string(proc.Field(status, "TracerPid")) != "0") &&
 		strings.HasPrefix(string(proc.Field(status, "Uid")), fmt.Sprint(by.UID, "\t")) {
 		return nil
 	}
-	return (&moveOrder{MigrateProcess: api.MigrateProcess{PID: pid}, By: by}).allowed()
+	return (&order{MigrateProcess: api.MigrateProcess{PID: pid}, By: by}).checkPermission()
 }
 
 // Move moves a process of this node for a user.
-func (s *Coordinator) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
-	order := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: by}
-	return s.migrate(ctx, &departure{moveOrder: order})
+func (co *Coordinator) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
+	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: by}
+	return co.migrate(ctx, &source{order: order})
 }
 
 // hasGoto reports whether a process has such a file open.

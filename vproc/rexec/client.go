@@ -70,7 +70,7 @@ func (s ExitStatus) Number() int {
 // wait is the status as wait(2) tells it.
 func (s ExitStatus) wait() unix.WaitStatus {
 	if s.Signal != 0 {
-		return unix.WaitStatus(s.Signal) | unix.WaitStatus(flag(s.Core))<<7
+		return unix.WaitStatus(s.Signal) | unix.WaitStatus(Flag(s.Core))<<7
 	}
 	return unix.WaitStatus(s.Code) << 8
 }
@@ -91,7 +91,7 @@ type Here struct{ Node id.Node }
 func (h *Here) Error() string { return "node " + h.Node.String() + " is this one" }
 
 // startTime bounds the way to the node and the start of the relay there.
-const startTime = 15 * time.Second
+const startTimeout = 15 * time.Second
 
 // startTries is how many lives of the node role are asked for a command. Its token keeps it from beginning twice.
 const startTries = 3
@@ -129,10 +129,10 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 	if err != nil {
 		return nil, err
 	}
-	conn, reply, err := s.ask(ctx, api.ExecRun, req)
+	conn, reply, err := s.upgrade(ctx, api.ExecRun, req)
 	for try := 1; try < startTries && errors.Is(err, api.ErrEnded); try++ {
 		req.Again = true
-		conn, reply, err = s.ask(ctx, api.ExecRun, req)
+		conn, reply, err = s.upgrade(ctx, api.ExecRun, req)
 	}
 	if err != nil {
 		return nil, err
@@ -145,19 +145,19 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 		_ = conn.Close()
 		return nil, &Here{reply.Node}
 	case reply.Lasting:
-		l := lasting{&resume.Stream{}}
+		l := resumableLink{&resume.Stream{}}
 		s.conn, s.request = l, req
 		return s, l.Attach(conn, 0)
 	}
-	s.conn = newPlain(conn)
+	s.conn = newPlainLink(conn)
 	return s, nil
 }
 
 // ask calls a method of the node role that hands over the connection.
-func (s *caller) ask(ctx context.Context, method string, params any) (net.Conn, *api.ExecReply, error) {
-	ctx, cancel := context.WithTimeout(ctx, startTime)
+func (c *caller) upgrade(ctx context.Context, method string, params any) (net.Conn, *api.ExecReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	client, err := s.self.dial(ctx)
+	client, err := c.self.dial(ctx)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -185,7 +185,7 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if env == nil {
 		env = os.Environ()
 	}
-	req := &api.ExecRequest{Node: o.Node, Argv: joinNUL(o.Argv), Path: []byte(o.Path), Env: joinNUL(env),
+	req := &api.ExecRequest{Node: o.Node, Argv: JoinNUL(o.Argv), Path: []byte(o.Path), Env: JoinNUL(env),
 		Dir: []byte(dir), Umask: umask(o.Surrogate)}
 	if bits, err := unix.PrctlRetInt(unix.PR_GET_SECUREBITS, 0, 0, 0, 0); err == nil {
 		req.Securebits = uint32(bits)
@@ -194,16 +194,16 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 		return nil, nil, &Failure{126, errno.New(errno.Full, "", o.Node,
 			"%s: argument list too long: %d bytes with the environment, at most %d", o.Argv[0], n, proc.MaxSpec)}
 	}
-	req.Token = make([]byte, tokenSize)
+	req.Token = make([]byte, TokenSize)
 	if _, err := unix.Getrandom(req.Token, 0); err != nil {
 		return nil, nil, fmt.Errorf("random bytes: %w", err)
 	}
 	s := newCaller(o)
 	if s.stdin == nil && o.Stdin == nil {
-		req.Files |= noStdin
+		req.Files |= NoStdin
 	}
 	if o.Surrogate {
-		req.Files, req.Small = req.Files|asSurrogate, o.Small
+		req.Files, req.Small = req.Files|AsSurrogate, o.Small
 	}
 	if o.TTY == TTYAuto && isTerminal(s.stdin) && isTerminal(s.stdout) {
 		if err := s.useTerminal(req); err != nil {
@@ -218,25 +218,25 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 func isTerminal(f *os.File) bool { return f != nil && pty.IsTerminal(f) }
 
 // useTerminal asks for a terminal like this one.
-func (s *caller) useTerminal(req *api.ExecRequest) error {
-	modes, err := pty.Modes(s.stdin)
+func (c *caller) useTerminal(req *api.ExecRequest) error {
+	modes, err := pty.Modes(c.stdin)
 	if err != nil {
 		return err
 	}
-	s.term = newScreen(s.stdin, *modes, s.self.foreground)
-	req.Term = termOf(modes)
-	if req.Term.Rows, req.Term.Cols, err = pty.Size(s.stdin); err != nil {
+	c.term = NewRawTerminal(c.stdin, *modes, c.self.foreground)
+	req.Term = TermOf(modes)
+	if req.Term.Rows, req.Term.Cols, err = pty.Size(c.stdin); err != nil {
 		return err
 	}
-	_, foreign := pty.ForegroundGroup(s.stdin) // only that one tells
-	_, other := pty.ForegroundGroup(s.stdout)
+	_, foreign := pty.ForegroundGroup(c.stdin) // only that one tells
+	_, other := pty.ForegroundGroup(c.stdout)
 	req.Term.Controls = foreign == nil && other == nil
-	if s.stderr == nil || !isTerminal(s.stderr) {
-		req.Files |= splitStderr
+	if c.stderr == nil || !isTerminal(c.stderr) {
+		req.Files |= SplitStderr
 	}
-	s.front = pty.Foreground(s.stdin)
-	if !s.front {
-		req.Files |= background
+	c.inForeground = pty.Foreground(c.stdin)
+	if !c.inForeground {
+		req.Files |= Background
 	}
 	return nil
 }

@@ -14,35 +14,35 @@ import (
 // else. Editing of lines, echo and signals are made by the caller's terminal, which has the
 // modes of this one: this one passes all on as it is (EXTPROC). The caller sends input only when
 // somebody here waits for it.
-type commandTTY struct {
-	master, slave *os.File // the slave is kept open, so that the master lasts
+type CommandTTY struct {
+	Master, Slave *os.File // the slave is kept open, so that the master lasts
 	keys          chan bool
 	drained       chan struct{} // closed when all is sent that was written before the end
 }
 
-func (c *commandIO) openTTY() error {
-	modes := c.req.tty.Term
+func (c *CommandIO) openTTY() error {
+	modes := c.Request.TTY.Term
 	modes.Lflag |= unix.EXTPROC
 	modes.Oflag &^= unix.OPOST // as the caller's does it
-	u, slave, err := c.terminals.open(c, &modes, true)
+	u, slave, err := c.Terminals.open(c, &modes, true)
 	if err == nil {
-		c.user = u
-		c.tty = &commandTTY{master: u.master, slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
+		c.User = u
+		c.TTY = &CommandTTY{Master: u.master, Slave: slave, keys: make(chan bool, 1), drained: make(chan struct{})}
 	}
 	return err
 }
 
 // dup is the slave once more, for the command.
-func (t *commandTTY) dup() (*os.File, error) {
-	fd, err := unix.FcntlInt(t.slave.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+func (t *CommandTTY) dup() (*os.File, error) {
+	fd, err := unix.FcntlInt(t.Slave.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
 		return nil, err
 	}
-	return os.NewFile(uintptr(fd), t.slave.Name()), nil
+	return os.NewFile(uintptr(fd), t.Slave.Name()), nil
 }
 
 // pending notes whether the caller has input. Only the last word counts.
-func (t *commandTTY) pending(keys bool) {
+func (t *CommandTTY) SetPending(keys bool) {
 	select {
 	case <-t.keys:
 	default:
@@ -51,94 +51,94 @@ func (t *commandTTY) pending(keys bool) {
 }
 
 // pumpTTY sends what is written to the terminal, and how its modes change.
-func (c *commandIO) pumpTTY() {
-	t := c.tty
+func (c *CommandIO) pumpTTY() {
+	t := c.TTY
 	defer close(t.drained)
-	buf := make([]byte, headSize+firstBuffer)
+	buf := make([]byte, HeadSize+firstBuffer)
 	for {
-		n, err := c.user.read(buf[headSize-1:], c.ended, c.done) // a packet: what it is, and bytes
+		n, err := c.User.read(buf[HeadSize-1:], c.ended, c.Done) // a packet: what it is, and bytes
 		if err != nil || n == 0 {
 			return
 		}
-		switch what := buf[headSize-1]; {
+		switch what := buf[HeadSize-1]; {
 		case what == unix.TIOCPKT_DATA && n > 1:
-			putHead(buf, kindTTYOutput, n-1)
-			c.write(buf[:headSize+n-1])
+			PutHead(buf, KindTTYOutput, n-1)
+			c.Write(buf[:HeadSize+n-1])
 		case what&pty.PacketModes != 0:
-			c.tellModes()
+			c.sendModes()
 		}
 	}
 }
 
-func (c *commandIO) tellModes() {
-	t := c.tty
-	m, err := pty.Modes(t.master)
-	if err != nil || c.user.displaced() {
+func (c *CommandIO) sendModes() {
+	t := c.TTY
+	m, err := pty.Modes(t.Master)
+	if err != nil || c.User.Displaced() {
 		return
 	}
 	if m.Lflag&unix.EXTPROC == 0 {
 		m.Lflag |= unix.EXTPROC
-		_ = pty.SetModes(t.master, m)
+		_ = pty.SetModes(t.Master, m)
 	}
-	c.write(frame(kindTTYModes, appendTerm(nil, termOf(m))...))
+	c.Write(Frame(KindTTYModes, AppendTerm(nil, TermOf(m))...))
 }
 
 // endTTY sends the rest of what the command wrote to its terminal.
-func (c *commandIO) endTTY() {
-	t := c.tty
+func (c *CommandIO) EndTTY() {
+	t := c.TTY
 	if t == nil {
 		return
 	}
 	c.end()
 	for { // the pump stops at once, and not before it has read all
 		more := false
-		if sys.Control(t.master, func(fd int) error { more = readable(uintptr(fd)); return nil }) != nil || !more {
+		if sys.Control(t.Master, func(fd int) error { more = Readable(uintptr(fd)); return nil }) != nil || !more {
 			break
 		}
 		select {
 		case <-t.drained:
 			return
-		case <-c.done:
+		case <-c.Done:
 			return
-		case <-c.failed:
+		case <-c.Failed:
 			return
 		case <-time.After(time.Millisecond):
 		}
 	}
-	_ = t.master.SetReadDeadline(time.Unix(1, 0))
-	_ = c.await(t.drained)
-	c.user.leave(true)
+	_ = t.Master.SetReadDeadline(time.Unix(1, 0))
+	_ = c.Await(t.drained)
+	c.User.leave(true)
 }
 
 const (
-	askFirst = time.Millisecond // between looks whether somebody waits for input
-	askLast  = 16 * time.Millisecond
+	demandPollMin = time.Millisecond // between looks whether somebody waits for input
+	demandPollMax = 16 * time.Millisecond
 )
 
 // watchTTY tells the caller when it has input and somebody here waits for it.
-func (c *commandIO) watchTTY(pid int32) {
-	t := c.tty
+func (c *CommandIO) watchTTY(pid int32) {
+	t := c.TTY
 	timer := time.NewTimer(0)
 	defer timer.Stop()
-	pending, pause := false, askFirst
+	pending, pause := false, demandPollMin
 	for {
 		select {
 		case pending = <-t.keys:
-			pause = askFirst
+			pause = demandPollMin
 		case <-timer.C:
-		case <-c.done:
+		case <-c.Done:
 			return
 		}
 		if !pending {
 			timer.Stop()
 			continue
 		}
-		if t.waitedFor(pid, c.control != nil) {
+		if t.hasReader(pid, c.Control != nil) {
 			pending = false
-			c.write(frame(kindTTYWanted))
+			c.Write(Frame(KindTTYWanted))
 			continue
 		}
 		timer.Reset(pause)
-		pause = min(2*pause, askLast)
+		pause = min(2*pause, demandPollMax)
 	}
 }

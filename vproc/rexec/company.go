@@ -8,62 +8,62 @@ import (
 )
 
 // company is the processes of a party while they arrive. They are made in their order.
-type company struct {
-	commons  *image.Commons
-	members  []*arrival // guarded by Daemon.mu, as building
-	building int
+type targetGroup struct {
+	commons   *image.Commons
+	members   []*target // guarded by Daemon.mu, as building
+	restoring int
 }
 
 // join makes an arrival a member of the company of its image, if that has one. leave must be called.
-func (a *arrival) join(p *image.Process) (leave func()) {
-	d, key := a.s, string(p.Set)
-	if a.made = make(chan struct{}); key == "" {
+func (t *target) join(p *image.Process) (leave func()) {
+	runner, key := t.engine, string(p.Set)
+	if t.finished = make(chan struct{}); key == "" {
 		return func() {}
 	}
-	d.c.Lock.Lock()
-	defer d.c.Lock.Unlock()
-	c := cmp.Or(d.companies[key], &company{commons: &image.Commons{}})
-	a.company, a.before = c, slices.Clone(c.members)
-	d.companies[key], c.members, c.building = c, append(c.members, a), c.building+1
+	runner.c.Lock.Lock()
+	defer runner.c.Lock.Unlock()
+	c := cmp.Or(runner.groups[key], &targetGroup{commons: &image.Commons{}})
+	t.group, t.predecessors = c, slices.Clone(c.members)
+	runner.groups[key], c.members, c.restoring = c, append(c.members, t), c.restoring+1
 	return func() {
-		close(a.made)
-		d.c.Lock.Lock()
-		defer d.c.Lock.Unlock()
-		if c.building--; c.building == 0 {
-			delete(d.companies, key)
+		close(t.finished)
+		runner.c.Lock.Lock()
+		defer runner.c.Lock.Unlock()
+		if c.restoring--; c.restoring == 0 {
+			delete(runner.groups, key)
 			c.commons.Close()
 		}
 	}
 }
 
 // Commons is that of image.Member.
-func (a *arrival) Commons() *image.Commons {
-	if a.company == nil {
+func (t *target) Commons() *image.Commons {
+	if t.group == nil {
 		return nil
 	}
-	return a.company.commons
+	return t.group.commons
 }
 
 // awaitTurn is for one that is made after the commit: it waits for those before it.
-func (a *arrival) awaitTurn() {
-	for _, other := range a.before {
+func (t *target) awaitTurn() {
+	for _, other := range t.predecessors {
 		select {
-		case <-other.made:
-		case <-a.s.ctx.Done():
+		case <-other.finished:
+		case <-t.engine.ctx.Done():
 		}
 	}
 }
 
 // leadOn is for one that has left its node. Then all have, though their node may have died before it could say so.
-func (a *arrival) leadOn() {
-	if a.company == nil {
+func (t *target) commitGroup() {
+	if t.group == nil {
 		return
 	}
-	a.s.c.Lock.Lock()
-	defer a.s.c.Lock.Unlock()
-	for _, other := range a.company.members {
+	t.engine.c.Lock.Lock()
+	defer t.engine.c.Lock.Unlock()
+	for _, other := range t.group.members {
 		if !other.atHome { // at home the surrogate says when
-			other.led.Store(true)
+			other.groupCommitted.Store(true)
 		}
 	}
 }

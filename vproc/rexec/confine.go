@@ -17,7 +17,7 @@ import (
 // (api.ExecReply.Here) keeps all of it by that.
 func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) error {
 	here := in.Node == 0 || in.Node == s.c.Node
-	if here && mayBecome(call, in) {
+	if here && canExecLocally(call, in) {
 		return nil
 	}
 	own, err := s.own.Privileges()
@@ -25,7 +25,7 @@ func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) e
 		return errno.New(errno.Other, "", s.c.Node, "%w", err)
 	}
 	p := call.Peer.Privileges
-	if p.Filters > own.Filters && seesCluster(call.Peer.PID) {
+	if p.Filters > own.Filters && hasClusterView(call.Peer.PID) {
 		p.Filters-- // that of the gate
 	}
 	if spec.Confined, err = p.Confine(&own, spec.UID, in.Securebits); err != nil {
@@ -36,10 +36,10 @@ func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) e
 
 // seesCluster reports whether a process is in a view that the role spawn made (vproc/procfs.Setup): so it has the
 // filter of the gate. Others may have one filter and a mount namespace, too, as services of systemd do.
-func seesCluster(pid int32) bool {
+func hasClusterView(pid int32) bool {
 	b, err := proc.File(int(pid), "mountinfo")
 	if err == nil && !hasView(b) { // perhaps in a chroot, which shows what is below its root only
-		b, err = mountsAround(pid)
+		b, err = namespaceMounts(pid)
 	}
 	return err == nil && hasView(b)
 }
@@ -56,7 +56,7 @@ func hasView(mountinfo []byte) (has bool) {
 }
 
 // mountsAround is all mounts of the mount namespace of a process.
-func mountsAround(pid int32) (mountinfo []byte, err error) {
+func namespaceMounts(pid int32) (mountinfo []byte, err error) {
 	proc, err := os.Open("/proc") // of this process's view: the other one may have none
 	if err != nil {
 		return nil, err
@@ -77,7 +77,7 @@ func mountsAround(pid int32) (mountinfo []byte, err error) {
 
 // explained is the text of another node's failure, as its user needs it. A node that does not know how to confine what
 // it starts sees a description of an unknown version, and starts nothing.
-func explained(text string) string {
+func explainRemoteError(text string) string {
 	if strings.HasSuffix(text, proc.NotConfined) {
 		return "its ssi is older and would not confine the command as its caller is; " +
 			"update it, or call without no_new_privs and with all capabilities"

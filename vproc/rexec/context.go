@@ -12,8 +12,8 @@ import (
 )
 
 // findMounts completes an order by the mount namespace that its process must have, and by its context node.
-func (s *Coordinator) findMounts(o *moveOrder) error {
-	view, err := s.c.View()
+func (co *Coordinator) findMounts(o *order) error {
+	view, err := co.c.View()
 	if err != nil {
 		return err
 	}
@@ -21,24 +21,24 @@ func (s *Coordinator) findMounts(o *moveOrder) error {
 	if o.View, err = sys.Inode(int(view.Fd())); err != nil {
 		return err
 	}
-	if its := mountsOf(o.PID); its != o.View {
+	if theirs := mountNamespace(o.PID); theirs != o.View {
 		if n, plain := ctxnode.Of(int(o.PID)); plain {
-			o.View, o.Context = its, n
+			o.View, o.Context = theirs, n
 		}
 	}
 	return nil
 }
 
 // mountsOf is the inode of the mount namespace of a process, or 0.
-func mountsOf(pid id.PID) uint64 {
+func mountNamespace(pid id.PID) uint64 {
 	var st unix.Stat_t
 	_ = unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid), &st) // else it has ended
 	return st.Ino
 }
 
 // mayBecome reports whether a caller can run a command for this node itself. That is to have the /dev of this node.
-func mayBecome(call *api.Call, in *api.ExecRequest) bool {
-	if in.Files&asSurrogate == 0 || !inProcessSpace(&call.Peer) {
+func canExecLocally(call *api.Call, in *api.ExecRequest) bool {
+	if in.Files&AsSurrogate == 0 || !inProcessSpace(&call.Peer) {
 		return false
 	}
 	n, _ := ctxnode.Of(int(call.Peer.PID))
@@ -46,13 +46,13 @@ func mayBecome(call *api.Call, in *api.ExecRequest) bool {
 }
 
 // Mounts is that of image.Move.
-func (a *arrival) Mounts(pid int, context id.Node) (ns, root int, err error) {
-	c := a.s.c
+func (t *target) Mounts(pid int, context id.Node) (ns, root int, err error) {
+	c := t.engine.c
 	if context == c.Node {
 		context = 0
 	}
 	if has, _ := ctxnode.Of(pid); has == context || c.Context == nil {
 		return -1, -1, nil
 	}
-	return c.Context(a.s.ctx, context)
+	return c.Context(t.engine.ctx, context)
 }

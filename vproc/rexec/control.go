@@ -21,40 +21,40 @@ const socketName = keeper.RexecSocket
 
 // The first byte of a connection to the role rexecd says what it is.
 const (
-	forControl   = 'C' // the node role's number follows (2 bytes), then notes both ways
-	forCommand   = 'R' // the number of the caller's node (2 bytes), then what opens a command
-	forArrival   = 'M' // the same, then a stream of kind Moves
-	forOrder     = 'O' // the number of a target, then an order to move a process there: see order.go
-	forShrinking = 'S' // two bytes, then a shrinking
-	forGuests    = 'G' // the number of a node, then its stream of kind Packets
-	forOwner     = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
-	forLoan      = 'L' // the number of a node, then its stream of kind Pages
-	forPull      = 'P' // the number of a node, then the stream of kind Pages that notePages has asked for
+	ConnControl     = 'C' // the node role's number follows (2 bytes), then notes both ways
+	ConnCommand     = 'R' // the number of the caller's node (2 bytes), then what opens a command
+	ConnMigration   = 'M' // the same, then a stream of kind Moves
+	ConnOrder       = 'O' // the number of a target, then an order to move a process there: see order.go
+	ConnShrink      = 'S' // two bytes, then a shrinking
+	ConnGuestTunnel = 'G' // the number of a node, then its stream of kind Packets
+	ConnOwnerTunnel = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
+	ConnPageServer  = 'L' // the number of a node, then its stream of kind Pages
+	ConnPageClient  = 'P' // the number of a node, then the stream of kind Pages that notePages has asked for
 
-	forErrand = usock.ForErrand // from the role iod
+	ConnSocketCall = usock.ForErrand // from the role iod
 )
 
 // A note is what the roles node and rexecd tell each other: frames of package resume.
 const (
-	noteExit    = iota + 1 // to rexecd: a process ended, stopped or went on: a proc.Exit
-	noteDown               // to rexecd: a node (2 bytes) left the membership, why
-	noteFence              // to rexecd: the commands of other nodes end, why
-	noteServe              // to rexecd: commands may run
-	noteLease              // to rexecd: milliseconds (4 bytes) for which they may without a node role
-	noteGone               // to rexecd: the caller who is asked for (16 bytes) has ended
-	noteAll                // to node: all stand-ins and placed processes follow
-	noteStandIn            // to node: a process (4 bytes) is a stand-in or not (1 byte)
-	notePlaced             // to node: a process (4 bytes) lives here for its surrogate or not (1 byte)
-	noteRespawn            // to node: the role spawn hangs
-	noteAsk                // to node: has a caller ended? See bond
-	noteDoubt              // to node: has a process that waits here stayed where it was? A doubt
-	noteTunnel             // to node: a stream of kind Packets is wanted, to a node (2 bytes)
-	notePages              // to node: the same of kind Pages
+	MsgExit         = iota + 1 // to rexecd: a process ended, stopped or went on: a proc.Exit
+	MsgNodeDown                // to rexecd: a node (2 bytes) left the membership, why
+	MsgFence                   // to rexecd: the commands of other nodes end, why
+	MsgServe                   // to rexecd: commands may run
+	MsgLease                   // to rexecd: milliseconds (4 bytes) for which they may without a node role
+	MsgCallerGone              // to rexecd: the caller who is asked for (16 bytes) has ended
+	MsgReset                   // to node: all stand-ins and placed processes follow
+	MsgPlaceholder             // to node: a process (4 bytes) is a stand-in or not (1 byte)
+	MsgPlaced                  // to node: a process (4 bytes) lives here for its surrogate or not (1 byte)
+	MsgRestartSpawn            // to node: the role spawn hangs
+	MsgCallerQuery             // to node: has a caller ended? See bond
+	MsgCommitQuery             // to node: has a process that waits here stayed where it was? A doubt
+	MsgOpenTunnel              // to node: a stream of kind Packets is wanted, to a node (2 bytes)
+	MsgOpenPages               // to node: the same of kind Pages
 )
 
 // note makes a frame.
-func note(k byte, data ...byte) []byte {
-	b := make([]byte, headSize, headSize+len(data))
+func Message(k byte, data ...byte) []byte {
+	b := make([]byte, HeadSize, HeadSize+len(data))
 	resume.PutHead(b, k, len(data))
 	return append(b, data...)
 }
@@ -63,30 +63,30 @@ const (
 	// controlPause is how long the node role waits before it connects to rexecd again.
 	controlPause = 50 * time.Millisecond
 	// maxHeld is how many exits are held for a rexecd that is not connected.
-	maxHeld = 4096
+	maxQueuedExits = 4096
 	// noteTime is how long rexecd may take to read a note.
-	noteTime = 5 * time.Second
+	controlTimeout = 5 * time.Second
 	// maxAsks is how many callers are asked for at once; the others are asked for later.
-	maxAsks = 8
+	maxQueries = 8
 )
 
 // control is the node role's connection to rexecd. It is made anew when it ends.
 type control struct {
-	s    *Server
-	path string
-	asks chan struct{} // holds one for each question that is under way
-	wg   sync.WaitGroup
+	s       *Server
+	path    string
+	queries chan struct{} // holds one for each question that is under way
+	wg      sync.WaitGroup
 
 	mu    sync.Mutex
 	conn  net.Conn // nil: not connected
-	held  [][]byte // exits
+	exits [][]byte // exits
 	state []byte   // the last noteFence or noteServe
 
 	tunnels map[id.Node]bool // that are being made, or there
 }
 
 func newControl(s *Server) *control {
-	c := &control{s: s, path: filepath.Join(s.c.RunDir, socketName), asks: make(chan struct{}, maxAsks),
+	c := &control{s: s, path: filepath.Join(s.c.RunDir, socketName), queries: make(chan struct{}, maxQueries),
 		tunnels: map[id.Node]bool{}}
 	c.wg.Go(c.run)
 	return c
@@ -103,8 +103,8 @@ func (c *control) close() {
 
 // run keeps the connection until the server ends.
 func (c *control) run() {
-	for !c.s.ending() {
-		conn, err := c.dial(forControl, c.s.c.Node)
+	for !c.s.closing() {
+		conn, err := c.dial(ConnControl, c.s.c.Node)
 		if err == nil {
 			c.serve(conn)
 		}
@@ -130,22 +130,22 @@ func (c *control) serve(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	c.mu.Lock()
 	c.conn = conn
-	c.send(note(noteLease, binary.BigEndian.AppendUint32(nil, uint32(c.s.c.Lease.Milliseconds()))...))
+	c.send(Message(MsgLease, binary.BigEndian.AppendUint32(nil, uint32(c.s.c.Lease.Milliseconds()))...))
 	if c.state != nil {
 		c.send(c.state)
 	}
-	for _, b := range c.held {
+	for _, b := range c.exits {
 		c.send(b)
 	}
-	c.held = nil
+	c.exits = nil
 	c.mu.Unlock()
 	in := resume.Reader{R: conn}
-	for !c.s.ending() {
+	for !c.s.closing() {
 		f, err := in.Next()
 		if err != nil {
 			break
 		}
-		c.take(f[0], f[headSize:])
+		c.handleMessage(f[0], f[HeadSize:])
 	}
 	c.mu.Lock()
 	c.conn = nil
@@ -154,7 +154,7 @@ func (c *control) serve(conn net.Conn) {
 
 // send writes a note; mu is held. One that is not read ends the connection.
 func (c *control) send(b []byte) {
-	_ = c.conn.SetWriteDeadline(time.Now().Add(noteTime))
+	_ = c.conn.SetWriteDeadline(time.Now().Add(controlTimeout))
 	if _, err := c.conn.Write(b); err != nil {
 		_ = c.conn.Close()
 	}
@@ -166,7 +166,7 @@ func (c *control) connected() bool {
 	return c.conn != nil
 }
 
-func (c *control) tell(b []byte) {
+func (c *control) notify(b []byte) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.conn != nil {
@@ -181,75 +181,75 @@ func (c *control) exited(e proc.Exit) {
 	defer c.mu.Unlock()
 	switch {
 	case c.conn != nil:
-		c.send(note(noteExit, wire.Append(nil, e)...))
-	case len(c.held) < maxHeld:
-		c.held = append(c.held, note(noteExit, wire.Append(nil, e)...))
+		c.send(Message(MsgExit, wire.Append(nil, e)...))
+	case len(c.exits) < maxQueuedExits:
+		c.exits = append(c.exits, Message(MsgExit, wire.Append(nil, e)...))
 	}
 }
 
 // fence tells whether commands may run: an empty cause says that they may.
 func (c *control) fence(cause string) {
-	b := note(noteServe)
+	b := Message(MsgServe)
 	if cause != "" {
-		b = note(noteFence, []byte(cause)...)
+		b = Message(MsgFence, []byte(cause)...)
 	}
 	c.mu.Lock()
 	c.state = b
 	c.mu.Unlock()
-	c.tell(b)
+	c.notify(b)
 }
 
 func (c *control) peerDown(node id.Node, cause string) {
-	c.tell(note(noteDown, append(binary.BigEndian.AppendUint16(nil, uint16(node)), cause...)...))
+	c.notify(Message(MsgNodeDown, append(binary.BigEndian.AppendUint16(nil, uint16(node)), cause...)...))
 }
 
 // take acts on a note of rexecd.
-func (c *control) take(k byte, data []byte) {
+func (c *control) handleMessage(k byte, data []byte) {
 	places := c.s.c.Places
 	pid := func() (id.PID, bool) { return id.PID(binary.BigEndian.Uint32(data)), data[4] == 1 }
-	var a ask
-	var d doubt
+	var a CallerQuery
+	var d CommitQuery
 	switch {
-	case k == noteAll:
+	case k == MsgReset:
 		places.ForgetGuests()
-	case k == noteStandIn && len(data) == 5:
+	case k == MsgPlaceholder && len(data) == 5:
 		places.SetStandIn(pid())
-	case k == notePlaced && len(data) == 5:
+	case k == MsgPlaced && len(data) == 5:
 		places.SetHere(pid())
-	case k == noteRespawn && c.s.c.RestartSpawn != nil:
+	case k == MsgRestartSpawn && c.s.c.RestartSpawn != nil:
 		if err := c.s.c.RestartSpawn(); err != nil {
 			c.s.log.Warn("spawn role", "op", "restart", "err", err)
 		}
-	case k == noteAsk && wire.Decode(data, &a):
-		c.inquire(func() { c.ask(a) })
-	case k == noteDoubt && wire.Decode(data, &d):
-		c.inquire(func() {
-			if wasAborted(c.s.ctx, c.s.c.Peers, d) {
-				c.tell(note(noteGone, d.Bond.Token[:]...))
+	case k == MsgCallerQuery && wire.Decode(data, &a):
+		c.startQuery(func() { c.queryCaller(a) })
+	case k == MsgCommitQuery && wire.Decode(data, &d):
+		c.startQuery(func() {
+			if WasAborted(c.s.ctx, c.s.c.Peers, d) {
+				c.notify(Message(MsgCallerGone, d.Session.Token[:]...))
 			}
 		})
-	case k == noteTunnel && len(data) == 2:
+	case k == MsgOpenTunnel && len(data) == 2:
 		owner := id.Node(binary.BigEndian.Uint16(data))
 		c.wg.Go(func() { c.tunnel(owner) })
-	case k == notePages && len(data) == 2:
+	case k == MsgOpenPages && len(data) == 2:
 		origin := id.Node(binary.BigEndian.Uint16(data))
-		c.wg.Go(func() { c.pull(origin) })
+		c.wg.Go(func() { c.openPages(origin) })
 	}
 }
 
 // inquire asks a question of rexecd beside all else, if there is room for it.
-func (c *control) inquire(ask func()) {
+func (c *control) startQuery(ask func()) {
 	select {
-	case c.asks <- struct{}{}:
+	case c.queries <- struct{}{}:
 		c.wg.Go(func() {
 			ask()
-			<-c.asks
+			<-c.queries
 		})
 	default:
 	}
 }
 
-func flag(is bool) byte {
+func Flag(is bool) byte {
 	if is {
 		return 1
 	}
@@ -259,10 +259,10 @@ func flag(is bool) byte {
 // openDaemon connects to rexecd for a command of a node. It waits for a role that is
 // being started.
 func (c *control) openDaemon(from id.Node) (net.Conn, error) {
-	end := time.Now().Add(openTime)
+	end := time.Now().Add(OpenTimeout)
 	for {
-		conn, err := c.dial(forCommand, from)
-		if err == nil || time.Now().After(end) || c.s.ending() {
+		conn, err := c.dial(ConnCommand, from)
+		if err == nil || time.Now().After(end) || c.s.closing() {
 			return conn, err
 		}
 		_ = retry.Pause(c.s.ctx, controlPause)

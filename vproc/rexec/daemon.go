@@ -53,7 +53,7 @@ type Daemon struct {
 	*daemonEnv
 	conns atomic.Int32 // number of connections being served
 
-	nodeLink      *news
+	nodeLink      *nodeLink
 	runner        *commandRunner
 	procs         *processTable
 	sessions      *sessionTable
@@ -77,38 +77,38 @@ func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	}
 	d := assemble(c, notes)
 	d.procs.hangUpInherited()
-	d.tasks.Go(d.sessions.askForCallers)
+	d.tasks.Go(d.sessions.probeCallers)
 	return d, nil
 }
 
 // assemble creates the components of a Daemon. Each uses only earlier ones, except through the callbacks at the end.
 func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 	env := &daemonEnv{handlers: newHandlers(c.Node, ""), c: c, log: c.Log}
-	d := &Daemon{daemonEnv: env, nodeLink: newNews(), journals: &journalStore{}}
+	d := &Daemon{daemonEnv: env, nodeLink: newNodeLink(), journals: &journalStore{}}
 	programs := &programStore{dir: filepath.Join(c.RunDir, "idle")}
-	d.procs = &processTable{daemonEnv: env, nodeLink: d.nodeLink, notes: notes, hang: newHangups(),
+	d.procs = &processTable{daemonEnv: env, nodeLink: d.nodeLink, records: notes, hangups: newHangups(),
 		running: map[int32]*process{}}
 	d.sessions = &sessionTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs,
-		bonds: map[[tokenSize]byte]*command{}, bound: make(chan struct{}, 1)}
+		byToken: map[[TokenSize]byte]*command{}, bound: make(chan struct{}, 1)}
 	d.intermediates = &intermediateTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, programs: programs,
-		remnants: map[int32]*remnant{}, expected: map[int32]int{}}
+		byPID: map[int32]*intermediate{}, expected: map[int32]int{}}
 	mirrors := &childMirrors{daemonEnv: env, nodeLink: d.nodeLink, intermediates: d.intermediates}
-	d.forwarders = &forwarderSet{daemonEnv: env, journals: d.journals, heirs: map[*heir]bool{}}
+	d.forwarders = &forwarderSet{daemonEnv: env, journals: d.journals, active: map[*outputForwarder]bool{}}
 	d.callers = &callerHost{daemonEnv: env, procs: d.procs, mirrors: mirrors, forwarders: d.forwarders,
-		journals: d.journals, programs: programs, held: map[int32]*held{}}
+		journals: d.journals, programs: programs, byPID: map[int32]*hostedCaller{}}
 	d.surrogates = &surrogateCalls{daemonEnv: env, callers: d.callers, intermediates: d.intermediates,
 		programs: programs}
 	d.runner = &commandRunner{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, sessions: d.sessions,
 		callers: d.callers, intermediates: d.intermediates, mirrors: mirrors, programs: programs,
-		terminals: newTerminalTable(&env.mu)}
+		terminals: NewTerminalTable(&env.mu)}
 	d.migrations = NewEngine(env.ctx, EngineConfig{
 		Node: c.Node, RunDir: c.RunDir, Host: migrationHost{d.runner}, Log: c.Log, Context: c.Context,
-		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.tell,
+		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.send,
 	})
 
-	d.procs.parentWaits = d.intermediates.watches
+	d.procs.parentWaits = d.intermediates.parentWaits
 	d.procs.placedExited = d.migrations.ProcessExited
-	d.forwarders.childEvent = d.callers.tellParent
+	d.forwarders.childEvent = d.callers.notifyParent
 	return d
 }
 
@@ -119,7 +119,7 @@ func (d *Daemon) Close() {
 	d.migrations.Disconnect()
 	d.tasks.Wait()
 	d.migrations.Close()
-	d.procs.hang.close()
+	d.procs.hangups.close()
 }
 
 // Serve serves the connections of the node role until ctx or process 1 ends. Process 1
@@ -137,17 +137,17 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	if err := d.migrations.Recover(keep); err != nil {
 		d.log.Warn("no memory is pulled, or not safely", "op", "migrate", "err", err)
 	}
-	if d.journals.shelf, err = keeper.NewShelf(); err != nil {
+	if d.journals.store, err = keeper.NewShelf(); err != nil {
 		return errors.Join(err, l.Close())
 	}
-	if err := keep.Replace("callers", d.journals.shelf, d.callers.inherit); err != nil {
+	if err := keep.Replace("callers", d.journals.store, d.callers.recoverJournal); err != nil {
 		d.log.Warn("commands of this node's users would not survive a crash of this daemon", "op", "rexec", "err", err)
 	}
 	d.tasks.Go(func() {
 		for {
 			select {
 			case <-d.c.Retired:
-				lookSoon(l)
+				scheduleRetireCheck(l)
 				continue
 			case <-ctx.Done():
 			case <-keep.Done():
@@ -163,7 +163,7 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		case errors.Is(err, net.ErrClosed), late && d.unused(): // who connects now waits for the next life
 			return nil
 		case late:
-			lookSoon(l)
+			scheduleRetireCheck(l)
 		case err != nil:
 			return err
 		default:
@@ -186,16 +186,16 @@ func (d *Daemon) serve(conn net.Conn) {
 		return
 	}
 	node := id.Node(binary.BigEndian.Uint16(head[1:]))
-	if head[0] == forControl || head[0] == forGuests || head[0] == forOwner { // they stay, and are made anew
+	if head[0] == ConnControl || head[0] == ConnGuestTunnel || head[0] == ConnOwnerTunnel { // they stay, and are made anew
 		uncount()
 	}
 	switch head[0] {
-	case forControl:
+	case ConnControl:
 		d.serveControl(node, conn)
-	case forShrinking:
+	case ConnShrink:
 		d.callers.shrink(conn)
-	case forErrand:
-		d.surrogates.runErrand(conn)
+	case ConnSocketCall:
+		d.surrogates.serveSocketCall(conn)
 	default:
 		if !d.migrations.Serve(head[0], node, conn) {
 			d.runner.open(node, conn)
@@ -204,23 +204,23 @@ func (d *Daemon) serve(conn net.Conn) {
 }
 
 // Exited reports that a process has exited, stopped or continued. It does not block.
-func (d *Daemon) Exited(e proc.Exit) { d.procs.Exited(e) }
+func (d *Daemon) Exited(e proc.Exit) { d.procs.report(e) }
 
 // TellStandIn tells the node daemon whether a process is a placeholder. It does not block.
-func (d *Daemon) TellStandIn(pid int32, is bool) { d.nodeLink.TellStandIn(pid, is) }
+func (d *Daemon) TellStandIn(pid int32, is bool) { d.nodeLink.setPlaceholder(pid, is) }
 
 // InSession implements standin.Surrogates.
-func (d *Daemon) InSession(session int32) int32 { return d.surrogates.InSession(session) }
+func (d *Daemon) InSession(session int32) int32 { return d.surrogates.inSession(session) }
 
 // Fork implements standin.Surrogates.
 func (d *Daemon) Fork(parent, pid int32, orphan bool) error {
-	return d.surrogates.Fork(parent, pid, orphan)
+	return d.surrogates.fork(parent, pid, orphan)
 }
 
 // commandRunner starts commands, and gives them access to the components that they use.
 type commandRunner struct {
 	*daemonEnv
-	nodeLink      *news
+	nodeLink      *nodeLink
 	procs         *processTable
 	sessions      *sessionTable
 	callers       *callerHost
@@ -228,42 +228,42 @@ type commandRunner struct {
 	mirrors       *childMirrors
 	programs      *programStore
 
-	terminals *terminalTable
+	terminals *TerminalTable
 	commands  int // number of running commands
 }
 
 // open begins a command, or goes on with one, as the caller at conn wants; it returns
 // when conn is not its any more.
-func (d *commandRunner) open(from id.Node, conn net.Conn) {
-	_ = conn.SetReadDeadline(time.Now().Add(openTime))
-	req, again, err := readOpening(conn)
+func (r *commandRunner) open(from id.Node, conn net.Conn) {
+	_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
+	req, again, err := ReadOpening(conn)
 	_ = conn.SetReadDeadline(time.Time{})
 	var f *Failure
 	switch {
 	case err != nil:
-		d.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
-		f = lost(errno.Invalid, d.c.Node, "%w", err)
+		r.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
+		f = Failf(errno.Invalid, r.c.Node, "%w", err)
 	case again != nil:
-		f = d.sessions.resume(from, *again, conn)
+		f = r.sessions.resume(from, *again, conn)
 	default:
-		d.run(from, req, conn)
+		r.run(from, req, conn)
 	}
 	if f != nil {
-		_ = conn.SetWriteDeadline(time.Now().Add(failTime))
-		_, _ = conn.Write(f.frame())
+		_ = conn.SetWriteDeadline(time.Now().Add(GraceTimeout))
+		_, _ = conn.Write(f.Frame())
 		_ = conn.Close()
 	}
 }
 
 // readOpening reads what opens a command: a request, or a frame of kindResume. The first
 // byte of a request's length is 0.
-func readOpening(r io.Reader) (*request, *resumption, error) {
-	var head [headSize]byte
+func ReadOpening(r io.Reader) (*Request, *ResumeRequest, error) {
+	var head [HeadSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
 		return nil, nil, err
 	}
 	size := binary.BigEndian.Uint32(head[:]) & 0xFFFFFF
-	if size > maxRequest {
+	if size > MaxRequest {
 		return nil, nil, proc.ErrTooLong
 	}
 	b := make([]byte, size)
@@ -274,45 +274,45 @@ func readOpening(r io.Reader) (*request, *resumption, error) {
 		req, err := decodeRequest(b)
 		return req, nil, err
 	}
-	var again resumption
-	if kind(head[0]) != kindResume|loose || !wire.Decode(b, &again) {
+	var again ResumeRequest
+	if Kind(head[0]) != KindResume|Loose || !wire.Decode(b, &again) {
 		return nil, nil, resume.ErrFrame
 	}
 	return nil, &again, nil
 }
 
-func (d *commandRunner) newCommand(from id.Node, req *request) *command {
+func (r *commandRunner) newCommand(from id.Node, req *Request) *command {
 	c := &command{
-		reason: newReason(), s: d, from: from, req: req,
-		answers: make(chan []byte, 1), exited: make(chan struct{}), leader: make(chan struct{}),
+		failState: newFailState(), runner: r, from: from, req: req,
+		acks: make(chan []byte, 1), exited: make(chan struct{}), leader: make(chan struct{}),
 	}
 	c.linked, c.unlink = context.WithCancel(context.Background())
 	c.done = c.linked.Done()
-	c.f = newCommandIO(commandConfig{
-		req: req, from: from, terminals: d.terminals, write: c.write, await: c.await, leaving: c.leaving.Load,
-		done: c.done, failed: c.failed, exited: c.exited,
+	c.io = NewCommandIO(CommandConfig{
+		Request: req, From: from, Terminals: r.terminals, Write: c.write, Await: c.await, Migrating: c.migrating.Load,
+		Done: c.done, Failed: c.failed, Exited: c.exited,
 	})
 	return c
 }
 
 // run runs one command for the caller at the other end of conn, and closes that.
-func (d *commandRunner) run(from id.Node, req *request, conn net.Conn) {
-	c := d.newCommand(from, req)
-	if req.bond == (bond{}) {
-		c.conn = newPlain(conn)
-	} else if !d.sessions.bind(c, conn) {
+func (r *commandRunner) run(from id.Node, req *Request, conn net.Conn) {
+	c := r.newCommand(from, req)
+	if req.Session == (Session{}) {
+		c.conn = newPlainLink(conn)
+	} else if !r.sessions.bind(c, conn) {
 		return
 	}
 	defer func() { _ = c.conn.Close() }()
-	defer d.sessions.unbind(c)
-	f := d.enter(d.ctx, c, from, &d.commands)
+	defer r.sessions.unbind(c)
+	f := r.enter(r.ctx, c, from, &r.commands)
 	if f == nil {
-		defer d.leave(c, &d.commands)
-		f = c.start(d.ctx)
+		defer r.leave(c, &r.commands)
+		f = c.start(r.ctx)
 	}
 	if f != nil {
-		c.write(f.frame())
-		c.lastWords()
+		c.write(f.Frame())
+		c.awaitClose()
 		return
 	}
 	c.serve()
@@ -321,77 +321,77 @@ func (d *commandRunner) run(from id.Node, req *request, conn net.Conn) {
 // sessionTable finds commands by session token, so that their callers can reconnect.
 type sessionTable struct {
 	*daemonEnv
-	nodeLink *news
+	nodeLink *nodeLink
 	procs    *processTable
 
-	bonds  map[[tokenSize]byte]*command
-	asking bool          // the ticker of probeCallers is running
-	bound  chan struct{} // restarts that ticker; capacity 1
+	byToken map[[TokenSize]byte]*command
+	probing bool          // the ticker of probeCallers is running
+	bound   chan struct{} // restarts that ticker; capacity 1
 }
 
 // bind gives c a link that outlives conn. It reports false if the command runs already:
 // the caller did not hear of that, and goes on with it.
-func (d *sessionTable) bind(c *command, conn net.Conn) bool {
-	b := c.req.bond
-	if s := d.register(c); s != nil {
-		c.joining.Lock()
-		defer c.joining.Unlock()
+func (st *sessionTable) bind(c *command, conn net.Conn) bool {
+	b := c.req.Session
+	if s := st.register(c); s != nil {
+		c.attachMu.Lock()
+		defer c.attachMu.Unlock()
 		_, _ = conn.Write(c.openedFrame(0))
 		_ = s.Attach(conn, 0)
 		return true
 	}
-	if f := d.resume(c.from, resumption{Bond: b, UID: c.req.spec.UID}, conn); f != nil {
+	if f := st.resume(c.from, ResumeRequest{Session: b, UID: c.req.Spec.UID}, conn); f != nil {
 		_ = conn.Close()
 	}
 	return false
 }
 
 // register gives c a stream, under its token; nil: that is taken.
-func (d *sessionTable) register(c *command) *resume.Stream {
+func (st *sessionTable) register(c *command) *resume.Stream {
 	s := &resume.Stream{}
-	c.conn = lasting{s}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if !d.asking {
-		d.asking = true
-		wake(d.bound)
+	c.conn = resumableLink{s}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if !st.probing {
+		st.probing = true
+		Wake(st.bound)
 	}
-	if d.bonds[c.req.bond.Token] != nil {
+	if st.byToken[c.req.Session.Token] != nil {
 		return nil
 	}
-	d.bonds[c.req.bond.Token] = c
+	st.byToken[c.req.Session.Token] = c
 	return s
 }
 
-func (d *sessionTable) unbind(c *command) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if t := c.req.bond.Token; d.bonds[t] == c {
-		delete(d.bonds, t)
+func (st *sessionTable) unbind(c *command) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if t := c.req.Session.Token; st.byToken[t] == c {
+		delete(st.byToken, t)
 	}
 }
 
 // callerGone ends the wait for a caller that has ended.
-func (d *sessionTable) callerGone(token [tokenSize]byte) {
-	d.mu.Lock()
-	c := d.bonds[token]
-	d.mu.Unlock()
+func (st *sessionTable) callerGone(token [TokenSize]byte) {
+	st.mu.Lock()
+	c := st.byToken[token]
+	st.mu.Unlock()
 	if c == nil {
 		return
 	}
 	c.decide(false)
-	if _, lost := c.conn.(lasting).Lost(); lost {
-		c.conn.(lasting).Fail(io.EOF)
+	if _, lost := c.conn.(resumableLink).Lost(); lost {
+		c.conn.(resumableLink).Fail(io.EOF)
 	}
 }
 
 // represents reports whether c is the one of its process group by which signals of
 // the terminal at home reach the members here: each of them gets these once.
-func (d *processTable) represents(c *command) bool {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for pid, p := range d.running {
-		if p.group == c.place.Group && (pid < c.p.pid || c.moved.Load() != nil) {
+func (pt *processTable) represents(c *command) bool {
+	pt.mu.Lock()
+	defer pt.mu.Unlock()
+	for pid, p := range pt.running {
+		if p.group == c.identity.Group && (pid < c.p.pid || c.migrated.Load() != nil) {
 			return false
 		}
 	}
@@ -401,87 +401,87 @@ func (d *processTable) represents(c *command) bool {
 // processTable tracks the processes of running commands, and delivers their state changes.
 type processTable struct {
 	*daemonEnv
-	nodeLink *news
+	nodeLink *nodeLink
 
 	parentWaits  func(parent int32) bool // see intermediateTable.parentWaits
 	placedExited func()                  // called when a process with its caller's PID has exited
-	notes        proc.Notes              // the processes that a restarted rexecd must hang up
-	hang         *hangups
+	records      proc.Notes              // the processes that a restarted rexecd must hang up
+	hangups      *hangups
 	running      map[int32]*process // by PID
 	early        earlyExits
 }
 
 // hangUpInherited hangs up the commands that a previous rexecd left behind.
-func (d *processTable) hangUpInherited() {
-	err := d.notes.Each(func(pid int32, pidfd *os.File, _ string) {
-		d.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
-		d.hang.add(newProcess(pid, pidfd))
-		d.notes.Drop(pid)
+func (pt *processTable) hangUpInherited() {
+	err := pt.records.Each(func(pid int32, pidfd *os.File, _ string) {
+		pt.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
+		pt.hangups.add(newProcess(pid, pidfd))
+		pt.records.Drop(pid)
 	})
 	if err != nil {
-		d.log.Error("commands of an earlier daemon", "op", "rexec", "err", err)
+		pt.log.Error("commands of an earlier daemon", "op", "rexec", "err", err)
 	}
 }
 
 // attach makes the daemon know p: it is noted, and its end reported to it.
-func (d *processTable) attach(p *process) {
-	err := sys.Control(p.pidfd, func(fd int) error { return d.notes.Put(p.pid, fd, "") })
+func (pt *processTable) attach(p *process) {
+	err := sys.Control(p.pidfd, func(fd int) error { return pt.records.Put(p.pid, fd, "") })
 	if err != nil {
-		d.log.Warn("a command is not noted: it would survive a crash of this daemon", "op", "rexec",
+		pt.log.Warn("a command is not noted: it would survive a crash of this daemon", "op", "rexec",
 			"pid", p.pid, "err", err)
 	}
-	d.mu.Lock()
-	fenced := d.fenced != ""
-	exit, early := d.early.take(p.pid)
+	pt.mu.Lock()
+	fenced := pt.fenced != ""
+	exit, early := pt.early.take(p.pid)
 	if early = early && !p.alive(); !early {
-		d.running[p.pid] = p
+		pt.running[p.pid] = p
 	}
-	d.mu.Unlock()
+	pt.mu.Unlock()
 	if early {
-		d.ended(p, exit)
+		pt.ended(p, exit)
 	}
-	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && d.parentWaits(own.Parent) {
-		d.adopt(p)
+	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && pt.parentWaits(own.Parent) {
+		pt.adopt(p)
 	}
 	if fenced && p.guest { // between enter and now
-		d.killGuests()
+		pt.killGuests()
 	}
 }
 
 // ended tells of the end of a process.
-func (d *processTable) ended(p *process, e proc.Exit) {
+func (pt *processTable) ended(p *process, e proc.Exit) {
 	p.used = usage.Of(e, p.pidfd)
 	if p.group != 0 {
-		d.c.Places.Release(p.pid)
-		d.nodeLink.tellPlaced(p.pid, false)
-		d.placedExited()
+		pt.c.Places.Release(p.pid)
+		pt.nodeLink.setPlaced(p.pid, false)
+		pt.placedExited()
 	}
-	p.happened(e.Status)
-	d.notes.Drop(p.pid)
+	p.post(e.Status)
+	pt.records.Drop(p.pid)
 }
 
 // Exited takes the end, stop or continuation of a process: from PID 1, through the node
 // role, or from Places. It does not block.
-func (d *processTable) Exited(e proc.Exit) {
+func (pt *processTable) report(e proc.Exit) {
 	ended := e.Status.Exited() || e.Status.Signaled()
-	d.mu.Lock()
-	p := d.running[e.PID]
+	pt.mu.Lock()
+	p := pt.running[e.PID]
 	if p == nil {
-		d.early.add(e)
+		pt.early.add(e)
 	}
 	if p != nil && ended {
 		if p.alive() { // a late report of an earlier process with this PID
 			p = nil
 		} else {
-			delete(d.running, e.PID)
+			delete(pt.running, e.PID)
 		}
 	}
-	d.mu.Unlock()
+	pt.mu.Unlock()
 	switch {
 	case p == nil:
 	case ended:
-		d.ended(p, e)
+		pt.ended(p, e)
 	default:
-		p.happened(e.Status)
+		p.post(e.Status)
 	}
 }

@@ -31,54 +31,54 @@ import (
 const SIGMIGRATE = unix.SIGSTKFLT
 
 // moveOrder says which process is to move, and for whom.
-type moveOrder struct {
+type order struct {
 	api.MigrateProcess
-	By      api.Peer
-	Call    *ownCall // nil: another process asks
-	Fork    bool     // a new child of it moves
-	Guest   bool     // it is a command here, and not at its home
-	Whole   bool     `json:"Whole"` // without pre-copy
-	Names   [][]byte // see Launch; nil for other moves
-	Token   [tokenSize]byte
-	Inode   uint64  // of its pidfd
-	Filters int     // of seccomp that a process of the process space has
-	View    uint64  // the inode of the mount namespace that it has
-	Context id.Node // whose /dev it is to have; 0: that of its target
+	By        api.Peer
+	Call      *pendingCall // nil: another process asks
+	Fork      bool         // a new child of it moves
+	Guest     bool         // it is a command here, and not at its home
+	NoPrecopy bool         `json:"Whole"` // without pre-copy
+	Names     [][]byte     // see Launch; nil for other moves
+	Token     [TokenSize]byte
+	Inode     uint64  // of its pidfd
+	Filters   int     // of seccomp that a process of the process space has
+	View      uint64  // the inode of the mount namespace that it has
+	Context   id.Node // whose /dev it is to have; 0: that of its target
 }
 
 // departure is a process that leaves this node.
-type departure struct {
-	moveOrder
+type source struct {
+	order
 	memory
-	told     func()       // for inject.Seize
-	left     func(id.PID) // is told that a process has left its home
-	files    *steer.Departure
-	stream   lively
-	lineage  []int32         // its ancestors, the eldest first, and itself
-	p        *inject.Process // while it stands still here
-	way      way
-	snapshot *image.Snapshot
-	later    [][]byte // see Snapshot.Later
-	answers  frameReader
-	began    time.Time
-	result   api.Migration
+	interrupted func()       // for inject.Seize
+	leftHome    func(id.PID) // is told that a process has left its home
+	files       *steer.Departure
+	stream      TimeoutConn
+	lineage     []int32         // its ancestors, the eldest first, and itself
+	p           *inject.Process // while it stands still here
+	route       route
+	snapshot    *image.Snapshot
+	lateSignals [][]byte // see Snapshot.Later
+	replies     FrameReader
+	began       time.Time
+	result      api.Migration
 }
 
-func (m *departure) over(conn net.Conn) {
-	widen(conn)
-	m.stream = lively{conn}
-	m.answers.r = m.stream
+func (m *source) setStream(conn net.Conn) {
+	GrowSendBuffer(conn)
+	m.stream = TimeoutConn{conn}
+	m.replies.R = m.stream
 }
 
 // hangUp waits until the other node is done with the process: it may be asked again at once.
-func (m *departure) hangUp() {
-	closeWrite(m.stream.Conn)
-	_ = m.stream.SetReadDeadline(time.Now().Add(failTime))
+func (m *source) hangUp() {
+	CloseWrite(m.stream.Conn)
+	_ = m.stream.SetReadDeadline(time.Now().Add(GraceTimeout))
 	_, _ = io.Copy(io.Discard, m.stream.Conn)
 }
 
 // allowed is for root, and for who has all rights that the process has: as for ptrace(2).
-func (o *moveOrder) allowed() error {
+func (o *order) checkPermission() error {
 	status, err := proc.File(int(o.PID), "status")
 	if err != nil {
 		return errno.New(errno.NotFound, "", 0, "there is no such process")
@@ -96,42 +96,42 @@ func (o *moveOrder) allowed() error {
 	return nil
 }
 
-func (o *moveOrder) inSpace() error {
-	if mountsOf(o.PID) != o.View || !inCluster(int32(o.PID)) {
+func (o *order) checkProcessSpace() error {
+	if mountNamespace(o.PID) != o.View || !IsClusterPID(int32(o.PID)) {
 		return errors.New("it is not in the process space, as services and the roles of ssi, or has mounts of its own")
 	}
 	return nil
 }
 
-func (m *departure) goesHome() bool { return m.To == m.PID.Home() }
+func (m *source) goesHome() bool { return m.To == m.PID.Home() }
 
 // prepare is what is done while it still runs.
-func (m *departure) prepare(d *Engine) (err error) {
-	if m.files, err = d.steering.Depart(int(m.PID)); err != nil {
+func (m *source) prepare(eng *Engine) (err error) {
+	if m.files, err = eng.steering.Depart(int(m.PID)); err != nil {
 		return err
 	}
 	m.files.Cache = m.Call != nil && m.Call.Perf
 	if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
-		m.files.Quiet(d.ctx, fds)
+		m.files.Quiet(eng.ctx, fds)
 	}
 	return nil
 }
 
-func (m *departure) seize(d *Engine) (err error) {
+func (m *source) seize(eng *Engine) (err error) {
 	m.began = time.Now()
-	m.p, err = image.Seize(d.ctx, int(m.PID), m.told)
+	m.p, err = image.Seize(eng.ctx, int(m.PID), m.interrupted)
 	return err
 }
 
-func (d *Engine) wayOf(m *departure) (way, error) {
+func (eng *Engine) chooseRoute(m *source) (route, error) {
 	if m.Guest {
-		return d.onward(m)
+		return eng.newGuestRoute(m)
 	}
-	return &leaving{departure: m, s: d}, nil
+	return &homeRoute{source: m, engine: eng}, nil
 }
 
 // stay lets it go on here, for a reason, unless it has left.
-func (m *departure) stay(why error) error {
+func (m *source) abort(cause error) error {
 	p, files := m.p, m.files
 	m.snapshot.Close()
 	if m.p, m.files = nil, nil; files != nil {
@@ -140,15 +140,15 @@ func (m *departure) stay(why error) error {
 	if p == nil {
 		return nil
 	}
-	m.Call.refuse(p, why)
+	m.Call.refuse(p, cause)
 	m.result.Frozen = time.Since(m.began).Microseconds()
 	return p.Release()
 }
 
 // take describes the process as it is to go on elsewhere; streams is as in image.Leaving.
-func (m *departure) take(set *image.Set, streams *image.Streams) error {
+func (m *source) dump(set *image.Set, streams *image.Streams) error {
 	// It may have become another one meanwhile.
-	if err := cmp.Or(m.allowed(), m.inSpace(), checkNamedLock(int(m.PID))); err != nil {
+	if err := cmp.Or(m.checkPermission(), m.checkProcessSpace(), checkNamedLock(int(m.PID))); err != nil {
 		return err
 	}
 	s, err := image.Take(m.p, m.Filters,
@@ -165,14 +165,14 @@ func (m *departure) take(set *image.Set, streams *image.Streams) error {
 }
 
 // send has the other node make a copy that stands still; in a dry run, look whether it could.
-func (m *departure) send(req *request) error {
+func (m *source) send(req *Request) error {
 	s, home := m.snapshot, m.PID.Home()
-	opening, err := req.append(wire.Append(nil, journey{Home: home, Inode: m.Inode, Exact: req.exact}))
+	opening, err := req.Append(wire.Append(nil, streamHeader{Home: home, Inode: m.Inode, Exact: req.Exact}))
 	if err != nil {
 		return err
 	}
 	if m.pre.Precopy != nil {
-		err = m.pre.fits(s.Process, opening)
+		err = m.pre.checkUnchanged(s.Process, opening)
 	} else if err = m.chooseMemory(s, opening, home == m.To); err == nil {
 		_, _ = m.stream.Write(opening) // what follows fails then, too
 	}
@@ -196,15 +196,15 @@ func (m *departure) send(req *request) error {
 }
 
 // sendHead returns the inodes that the other node lacks.
-func (m *departure) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
+func (m *source) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
 	for again := false; ; again = true {
 		w, err := image.WriteHead(m.stream, s.Process)
 		k, data, err := m.next(err)
 		inodes := make([]uint32, len(data)/4)
 		switch wire.Decode(data, inodes); {
-		case err != nil || k == moveLacks:
+		case err != nil || k == frameNeedInodes:
 			return w, inodes, err
-		case k != moveMisses || again:
+		case k != frameMissingFiles || again:
 			return nil, nil, resume.ErrFrame
 		}
 		if err := s.Serve(inodes); err != nil {
@@ -214,13 +214,13 @@ func (m *departure) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error)
 }
 
 // write sends a frame without data.
-func (m *departure) write(k kind) error {
-	_, err := m.stream.Write(frame(k))
+func (m *source) write(k Kind) error {
+	_, err := m.stream.Write(Frame(k))
 	return err
 }
 
 // answer is next for one kind.
-func (m *departure) answer(want kind, sent error) ([]byte, error) {
+func (m *source) expect(want Kind, sent error) ([]byte, error) {
 	k, data, err := m.next(sent)
 	if err == nil && k != want {
 		return nil, resume.ErrFrame
@@ -229,12 +229,12 @@ func (m *departure) answer(want kind, sent error) ([]byte, error) {
 }
 
 // next waits for a frame after something was sent. If that has failed, the other node may have said why.
-func (m *departure) next(sent error) (kind, []byte, error) {
+func (m *source) next(sent error) (Kind, []byte, error) {
 	if sent != nil {
-		defer time.AfterFunc(failTime, func() { _ = m.stream.Close() }).Stop()
+		defer time.AfterFunc(GraceTimeout, func() { _ = m.stream.Close() }).Stop()
 	}
-	k, data, err := m.answers.next()
-	if f, bad := decodeFailure(data); k == kindError && bad == nil {
+	k, data, err := m.replies.Next()
+	if f, bad := DecodeFailure(data); k == KindError && bad == nil {
 		return 0, nil, f.Err
 	}
 	if err = cmp.Or(sent, err); err != nil {
@@ -244,15 +244,15 @@ func (m *departure) next(sent error) (kind, []byte, error) {
 }
 
 // awaitRun waits until the copy runs, after moveGo was sent.
-func (m *departure) awaitRun(sent error) error {
-	m.owed = true
-	_, err := m.answer(moveRuns, sent)
+func (m *source) awaitRun(sent error) error {
+	m.committed = true
+	_, err := m.expect(frameRunning, sent)
 	m.result.Frozen = time.Since(m.began).Microseconds()
 	return err
 }
 
 // ofTimer reports whether a signal is of a timer, which the copy has, too.
-func ofTimer(info *sys.Siginfo) bool {
+func IsTimerSignal(info *sys.Siginfo) bool {
 	const siTimer = -2
 	return info.Code == siTimer ||
 		info.Code == sys.CodeKernel &&

@@ -13,9 +13,9 @@ import (
 )
 
 // runErrand serves a usock.Errand of the role iod.
-func (d *surrogateCalls) runErrand(conn net.Conn) {
+func (sc *surrogateCalls) serveSocketCall(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
-	_ = conn.SetDeadline(time.Now().Add(openTime))
+	_ = conn.SetDeadline(time.Now().Add(OpenTimeout))
 	var e usock.Errand
 	text, oob := make([]byte, binary.Size(e)), make([]byte, unix.CmsgSpace(2*4))
 	n, oobn, _, _, err := conn.(*net.UnixConn).ReadMsgUnix(text, oob)
@@ -24,7 +24,7 @@ func (d *surrogateCalls) runErrand(conn net.Conn) {
 	if err != nil || !wire.Decode(text[:n], &e) || len(fds) == 0 || int(e.Size) > len(e.Address) {
 		return
 	}
-	switch p := d.surrogateOf(e.PID); {
+	switch p := sc.lookup(e.PID); {
 	case p == nil:
 		return
 	case e.Backlog != 0:

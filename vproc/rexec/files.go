@@ -13,91 +13,91 @@ import (
 )
 
 // files are the two sides of a command's files.
-type files struct {
+type Files struct {
 	// for the spawn role: 0, 1, 2 and, with a terminal, the session leader's control socket, and a terminal that is
 	// none of the first three
-	child []*os.File
+	Child []*os.File
 
-	term    *os.File // the terminal's master; also in, out
+	Term    *os.File // the terminal's master; also in, out
 	in      *os.File // nil: the command's stdin is /dev/null
-	out     *os.File
-	err     *os.File // nil: stderr goes to the terminal
-	control net.Conn // to the session leader; nil without a terminal
-	tty     *commandTTY
-	user    *terminalUser // of term or tty; nil: it has neither
-	apart   bool          // that is not to be the one of its session
-	pipes   [3]uint64     // the inodes of the standard streams that are pipes
+	Out     *os.File
+	Err     *os.File // nil: stderr goes to the terminal
+	Control net.Conn // to the session leader; nil without a terminal
+	TTY     *CommandTTY
+	User    *TerminalUser // of term or tty; nil: it has neither
+	private bool          // that is not to be the one of its session
+	Pipes   [3]uint64     // the inodes of the standard streams that are pipes
 }
 
 // openFiles makes those of a command. The user owns them, so that a program may
 // open /dev/stdout again.
-func (c *commandIO) openFiles() (err error) {
-	f, req := &c.files, c.req
+func (c *CommandIO) Open() (err error) {
+	f, req := &c.Files, c.Request
 	defer func() {
 		if err != nil {
-			f.closeChild()
-			f.close()
+			f.CloseChild()
+			f.Close()
 		}
-		for i, ours := range []*os.File{f.in, f.out, f.err} {
-			if info, failed := ours.Stat(); failed == nil && ours != f.term {
-				f.pipes[i] = info.Sys().(*syscall.Stat_t).Ino
+		for i, ours := range []*os.File{f.in, f.Out, f.Err} {
+			if info, failed := ours.Stat(); failed == nil && ours != f.Term {
+				f.Pipes[i] = info.Sys().(*syscall.Stat_t).Ino
 			}
 		}
 	}()
-	if req.term != nil {
+	if req.Term != nil {
 		if err := c.openTerminal(); err != nil {
 			return err
 		}
-		if req.files&splitStderr == 0 {
+		if req.Files&SplitStderr == 0 {
 			return nil
 		}
-		f.child[2], f.err, err = pipe(req, false)
+		f.Child[2], f.Err, err = pipe(req, false)
 		return err
 	}
-	f.child = make([]*os.File, 3)
+	f.Child = make([]*os.File, 3)
 	terminals := uint8(0)
-	if req.tty != nil {
+	if req.TTY != nil {
 		if err = c.openTTY(); err != nil {
 			return err
 		}
-		terminals = req.tty.Files
+		terminals = req.TTY.Files
 	}
 	switch {
 	case terminals&1 != 0:
-		f.child[0], err = f.tty.dup()
-	case req.files&noStdin != 0:
-		f.child[0], err = os.Open(os.DevNull)
+		f.Child[0], err = f.TTY.dup()
+	case req.Files&NoStdin != 0:
+		f.Child[0], err = os.Open(os.DevNull)
 	default:
-		f.child[0], f.in, err = pipe(req, true)
+		f.Child[0], f.in, err = pipe(req, true)
 	}
-	for i, ours := range []**os.File{1: &f.out, 2: &f.err} {
+	for i, ours := range []**os.File{1: &f.Out, 2: &f.Err} {
 		switch {
 		case i == 0 || err != nil:
 		case terminals>>i&1 != 0:
-			f.child[i], err = f.tty.dup()
+			f.Child[i], err = f.TTY.dup()
 		default:
-			f.child[i], *ours, err = pipe(req, false)
+			f.Child[i], *ours, err = pipe(req, false)
 		}
 	}
-	if f.tty == nil || err != nil {
+	if f.TTY == nil || err != nil {
 		return err
 	}
-	f.child = append(f.child, nil, nil)
-	if f.control, f.child[3], err = openControl(); err == nil {
-		f.child[4], err = f.tty.dup()
+	f.Child = append(f.Child, nil, nil)
+	if f.Control, f.Child[3], err = openControl(); err == nil {
+		f.Child[4], err = f.TTY.dup()
 	}
 	return err
 }
 
-func (c *commandIO) openTerminal() error {
-	u, slave, err := c.terminals.open(c, c.req.term, false)
+func (c *CommandIO) openTerminal() error {
+	u, slave, err := c.Terminals.open(c, c.Request.Term, false)
 	if err != nil {
 		return err
 	}
-	f := &c.files
-	f.user, f.term, f.in, f.out = u, u.master, u.master, u.master
-	f.child = []*os.File{slave, slave, slave, nil}
-	f.control, f.child[3], err = openControl()
+	f := &c.Files
+	f.User, f.Term, f.in, f.Out = u, u.master, u.master, u.master
+	f.Child = []*os.File{slave, slave, slave, nil}
+	f.Control, f.Child[3], err = openControl()
 	return err
 }
 
@@ -107,16 +107,16 @@ func openControl() (ours net.Conn, leader *os.File, err error) {
 }
 
 // terminal is the master of the command's controlling terminal, or nil.
-func (f *files) terminal() *os.File {
-	if f.tty != nil {
-		return f.tty.master
+func (f *Files) Terminal() *os.File {
+	if f.TTY != nil {
+		return f.TTY.Master
 	}
-	return f.term
+	return f.Term
 }
 
 // pipe makes a pipe whose near end the runtime's poller serves. read tells
 // that the child reads.
-func pipe(req *request, read bool) (theirs, ours *os.File, err error) {
+func pipe(req *Request, read bool) (theirs, ours *os.File, err error) {
 	var fds [2]int
 	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
 		return nil, nil, fmt.Errorf("pipe: %w", err)
@@ -125,8 +125,8 @@ func pipe(req *request, read bool) (theirs, ours *os.File, err error) {
 	if read {
 		child, mine = fds[0], fds[1]
 	}
-	if err = unix.SetNonblock(mine, true); err == nil && req.spec.UID != 0 {
-		err = unix.Fchown(child, int(req.spec.UID), int(req.spec.GID))
+	if err = unix.SetNonblock(mine, true); err == nil && req.Spec.UID != 0 {
+		err = unix.Fchown(child, int(req.Spec.UID), int(req.Spec.GID))
 	}
 	if err != nil {
 		_ = unix.Close(child)
@@ -137,41 +137,41 @@ func pipe(req *request, read bool) (theirs, ours *os.File, err error) {
 }
 
 // closeChild closes what the process has got. The terminal is there three times.
-func (f *files) closeChild() {
-	closeAll(f.child...)
-	f.child = nil
+func (f *Files) CloseChild() {
+	CloseAll(f.Child...)
+	f.Child = nil
 }
 
 // close closes our side, which ends every goroutine that uses it.
-func (f *files) close() {
-	f.user.close()
-	closeAll(f.in, f.out, f.err)
-	if f.control != nil {
-		_ = f.control.Close()
+func (f *Files) Close() {
+	f.User.close()
+	CloseAll(f.in, f.Out, f.Err)
+	if f.Control != nil {
+		_ = f.Control.Close()
 	}
-	if f.tty != nil {
-		_ = f.tty.slave.Close()
+	if f.TTY != nil {
+		_ = f.TTY.Slave.Close()
 	}
 }
 
 // closeAll closes files, some of which may be nil or closed.
-func closeAll(files ...*os.File) {
+func CloseAll(files ...*os.File) {
 	for _, f := range files {
 		_ = f.Close()
 	}
 }
 
 // closeControl closes the socket of the session leader.
-func (f *files) closeControl() {
-	if f.control != nil {
-		_ = f.control.Close()
-		f.control = nil
+func (f *Files) CloseControl() {
+	if f.Control != nil {
+		_ = f.Control.Close()
+		f.Control = nil
 	}
 }
 
 // expire makes the reads of outputs return.
-func (f *files) expire() {
-	for _, c := range []*os.File{f.out, f.err} {
+func (f *Files) expire() {
+	for _, c := range []*os.File{f.Out, f.Err} {
 		_ = c.SetReadDeadline(time.Unix(1, 0)) // nil refuses it
 	}
 }

@@ -12,38 +12,38 @@ import (
 )
 
 // moveNews is what a caller hears of a move of its command to the next node; onward.go has the other side.
-type moveNews struct {
-	What  uint8
-	Try   uint8   // of moveBegins
-	Node  id.Node // of moveDone and moveHome, as Token
-	Token [tokenSize]byte
+type migrationEvent struct {
+	Type    uint8
+	Attempt uint8   // of moveBegins
+	Node    id.Node // of moveDone and moveHome, as Token
+	Token   [TokenSize]byte
 }
 
 // What a caller hears.
 const (
-	moveBegins = iota   // it is to answer, and to send nothing then
-	moveStays           // it may go on
-	moveDone            // it is to go on with the command on another node
-	moveHome            // it is to become the process again
-	moveBranch = 1 << 7 // with these two: an heir is to keep the link
+	eventBegin    = iota   // it is to answer, and to send nothing then
+	eventAborted           // it may go on
+	eventMigrated          // it is to go on with the command on another node
+	eventReturned          // it is to become the process again
+	eventKeepLink = 1 << 7 // with these two: an heir is to keep the link
 )
 
 // What becomes of the input when a process comes home.
 const (
-	inputLost  = iota // some is under way, and cannot be put back
-	inputIdle         // none is, unless it waits there
-	inputExact        // what the process has not read is still here
+	InputLost  = iota // some is under way, and cannot be put back
+	InputIdle         // none is, unless it waits there
+	InputExact        // what the process has not read is still here
 )
 
 // following is what a caller has for the moves of its command. The goroutine of receive owns it.
-type following struct {
-	ctx     context.Context
-	g       *sync.WaitGroup // of run
-	in      *stdin
-	keeping sync.WaitGroup // the goroutine of keep
-	unread  [][]byte       // frames of input that have come back
-	homing  bool           // as home
-	end     chan func()    // tells the goroutine of hold what to do before others may send again; nil: there is none
+type migrationState struct {
+	ctx         context.Context
+	g           *sync.WaitGroup // of run
+	in          *Sender
+	reconnector sync.WaitGroup // the goroutine of keep
+	unread      [][]byte       // frames of input that have come back
+	returning   bool           // as home
+	end         chan func()    // tells the goroutine of hold what to do before others may send again; nil: there is none
 
 	home bool // the process is about to take the place of this one; guarded by caller.wmu
 
@@ -51,126 +51,126 @@ type following struct {
 }
 
 // link is what connects this caller with its command now.
-func (s *caller) link() link {
-	s.moves.mu.Lock()
-	defer s.moves.mu.Unlock()
-	return s.conn
+func (c *caller) link() link {
+	c.migration.mu.Lock()
+	defer c.migration.mu.Unlock()
+	return c.conn
 }
 
 // hear acts on a moveNews, and reports whether the command is on another node now.
-func (s *caller) hear(data []byte) bool {
-	var news moveNews
-	f := &s.moves
-	switch wire.Decode(data, &news); {
-	case news.What == moveBegins && f.end == nil && s.o.Surrogate:
+func (c *caller) handleMigration(data []byte) bool {
+	var ev migrationEvent
+	f := &c.migration
+	switch wire.Decode(data, &ev); {
+	case ev.Type == eventBegin && f.end == nil && c.opts.Surrogate:
 		f.end = make(chan func(), 1)
 		end := f.end
-		f.g.Go(func() { s.hold(news.Try, end) }) // who sends may wait for what this goroutine receives
+		f.g.Go(func() { c.pause(ev.Attempt, end) }) // who sends may wait for what this goroutine receives
 	case f.end == nil:
-	case news.What == moveStays:
+	case ev.Type == eventAborted:
 		close(f.end)
 		f.end = nil
 	default:
-		if news.What&moveBranch != 0 && s.held != nil {
-			s.held.branch()
+		if ev.Type&eventKeepLink != 0 && c.hosted != nil {
+			c.hosted.forwardOldLink()
 		}
-		if news.What &^= moveBranch; s.held != nil {
-			clear(s.held.unread[:])
+		if ev.Type &^= eventKeepLink; c.hosted != nil {
+			clear(c.hosted.brokenPipe[:])
 		}
-		s.relink(news)
-		return news.What == moveDone
+		c.relink(ev)
+		return ev.Type == eventMigrated
 	}
 	return false
 }
 
 // hold tells the command's side that all has been sent, and keeps it so until the move has ended.
-func (s *caller) hold(try uint8, end <-chan func()) {
-	s.wmu.Lock()
-	defer s.wmu.Unlock()
-	input := byte(inputLost)
-	if s.credit.pause(true) {
-		input = inputIdle
+func (c *caller) pause(try uint8, end <-chan func()) {
+	c.wmu.Lock()
+	defer c.wmu.Unlock()
+	input := byte(InputLost)
+	if c.credit.Pause(true) {
+		input = InputIdle
 	}
-	defer s.credit.pause(false)
-	if s.moves.in.exact() {
-		input = inputExact
+	defer c.credit.Pause(false)
+	if c.migration.in.Exact() {
+		input = InputExact
 	}
-	if s.held != nil {
-		s.write(frame(kindMoveAnswer, 1))
+	if c.hosted != nil {
+		c.write(Frame(KindMigrationAck, 1))
 	}
-	s.write(frame(kindMoveAnswer, try, input))
+	c.write(Frame(KindMigrationAck, try, input))
 	select {
 	case first, moved := <-end:
 		if moved {
 			first()
 		}
-	case <-s.leaving:
+	case <-c.done:
 	}
 }
 
 // relink changes the link for one to the node where the command is now.
-func (s *caller) relink(news moveNews) {
-	f, next := &s.moves, lasting{&resume.Stream{}}
-	_ = s.link().Close()
-	f.keeping.Wait()
+func (c *caller) relink(ev migrationEvent) {
+	f, next := &c.migration, resumableLink{&resume.Stream{}}
+	_ = c.link().Close()
+	f.reconnector.Wait()
 	f.mu.Lock()
-	s.conn = next
+	c.conn = next
 	f.mu.Unlock()
-	if closed(s.leaving) { // it has closed the one before
+	if Closed(c.done) { // it has closed the one before
 		_ = next.Close()
 	}
-	s.o.Node, s.request = news.Node, &api.ExecRequest{Token: news.Token[:]}
-	s.opened.Store(true)
-	s.credit.moved()
+	c.opts.Node, c.request = ev.Node, &api.ExecRequest{Token: ev.Token[:]}
+	c.opened.Store(true)
+	c.credit.Rebase()
 	unread := f.unread
-	f.homing = news.What == moveHome
-	s.self.note(func(p *progress) { p.Sent, p.Busy = 0, p.Busy+1 })
-	if news.What == moveHome {
+	f.returning = ev.Type == eventReturned
+	c.self.record(func(p *Progress) { p.Sent, p.Busy = 0, p.Busy+1 })
+	if ev.Type == eventReturned {
 		unread = nil
-		s.credit.close()
-		f.in.stop()
+		c.credit.Close()
+		f.in.Stop()
 	}
 	f.end <- func() {
-		f.home = news.What == moveHome
+		f.home = ev.Type == eventReturned
 		for _, b := range unread {
-			s.write(b)
+			c.write(b)
 		}
-		s.self.note(func(p *progress) { p.Busy-- })
+		c.self.record(func(p *Progress) { p.Busy-- })
 	}
 	f.end, f.unread = nil, nil
-	f.keeping.Go(func() {
-		if news.What == moveHome { // to connect is to be replaced: the input must have been put back
+	f.reconnector.Go(func() {
+		if ev.Type == eventReturned { // to connect is to be replaced: the input must have been put back
 			select {
-			case <-f.in.done:
-			case <-s.leaving:
+			case <-f.in.Done:
+			case <-c.done:
 			}
 		}
-		s.keep(f.ctx, next.Stream)
+		c.keepConnected(f.ctx, next.Stream)
 	})
 }
 
 // tellPlace tells the node where the command has arrived whether it has its terminal, and the size of that.
-func (s *caller) tellPlace() {
+func (c *caller) sendTerminalState() {
 	switch {
-	case s.tty != nil:
-		s.send(frame(kindTTYPlace, flag(!s.self.foreground(s.tty.f))))
-	case s.term != nil && s.front:
-		s.goOn(proc.NoSignal)
-	case s.term != nil:
-		s.goOn(proc.NoSignal | proc.InBackground)
+	case c.tty != nil:
+		c.send(Frame(KindTTYBackground, Flag(!c.self.foreground(c.tty.File))))
+	case c.term != nil && c.inForeground:
+		c.sendContinue(proc.NoSignal)
+	case c.term != nil:
+		c.sendContinue(proc.NoSignal | proc.InBackground)
 	}
-	s.sendSize()
+	c.sendSize()
 }
 
 // part ends the caller of a surrogate that is about to be its process again.
-func (s *caller) part() {
-	s.wmu.Lock()
-	defer s.wmu.Unlock()
-	if !s.moves.home {
-		s.abandoned.Store(true)
+func (c *caller) detach() {
+	c.wmu.Lock()
+	defer c.wmu.Unlock()
+	if !c.migration.home {
+		c.abandoned.Store(true)
 		return
 	}
-	if s.write(frame(kindLeft)); s.tty != nil {
-		s.tty.inherited = true
+	if c.write(Frame(KindCallerClosed)); c.tty != nil {
+		c.tty.Inherited = true
 	}
 }

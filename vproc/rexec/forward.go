@@ -28,18 +28,18 @@ const (
 type forward struct{ conn net.Conn } // from the other node
 
 // fail ends it. Who runs the command tells the caller why, if it still can.
-func (f *forward) fail(*Failure) { _ = f.conn.SetDeadline(time.Now().Add(failTime)) }
+func (f *forward) fail(*Failure) { _ = f.conn.SetDeadline(time.Now().Add(GraceTimeout)) }
 
 // HandleStreams serves a stream of kind Streams until its node closes it.
 func (s *Server) HandleStreams(ctx context.Context, from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	for {
-		var head [headSize]byte
+		var head [HeadSize]byte
 		if _, err := io.ReadFull(conn, head[:]); err != nil {
 			return
 		}
 		rest := int64(binary.BigEndian.Uint32(head[:]) & 0xFFFFFF)
-		if kind(head[0]) == kindGone|loose { // it came too late for the command before
+		if Kind(head[0]) == KindGone|Loose { // it came too late for the command before
 			if _, err := io.CopyN(io.Discard, conn, rest); err != nil {
 				return
 			}
@@ -57,7 +57,7 @@ func (s *Server) HandleBulk(ctx context.Context, from id.Node, header []byte, co
 	head := binary.BigEndian.AppendUint32(nil, uint32(len(header)))
 	rest := int64(0)
 	if len(header) == 0 {
-		_ = conn.SetReadDeadline(time.Now().Add(openTime))
+		_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
 		if _, err := io.ReadFull(conn, head); err != nil {
 			return
 		}
@@ -71,12 +71,12 @@ func (s *Server) HandleBulk(ctx context.Context, from id.Node, header []byte, co
 func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head []byte, rest int64, again bool) bool {
 	f := &forward{conn}
 	if r := s.enter(ctx, f, from, &s.streams); r != nil {
-		return refuse(conn, r)
+		return Refuse(conn, r)
 	}
 	if begins := head[0] == 0; begins && s.c.Drained != nil {
-		if why := s.c.Drained(); why != "" {
+		if cause := s.c.Drained(); cause != "" {
 			s.leave(f, &s.streams)
-			return refuse(conn, lost(errno.Unavailable, s.c.Node, "%s", why))
+			return Refuse(conn, Failf(errno.Unavailable, s.c.Node, "%s", cause))
 		}
 	}
 	defer s.leave(f, &s.streams)
@@ -85,14 +85,14 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 		_, err = command.Write(head)
 	}
 	if err == nil {
-		_ = conn.SetReadDeadline(time.Now().Add(openTime))
+		_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
 		_, err = io.CopyN(command, conn, rest)
 	}
 	if err != nil {
 		if command != nil {
 			_ = command.Close()
 		}
-		return refuse(conn, lost(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+		return Refuse(conn, Failf(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
 	}
 	defer func() { _ = command.Close() }()
 	_ = conn.SetReadDeadline(time.Time{})
@@ -101,7 +101,7 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 	g.Go(func() {
 		_ = copyFrames(conn, command)
 		if again {
-			_, err := conn.Write(frame(kindEnded | loose))
+			_, err := conn.Write(Frame(KindStreamFree | Loose))
 			free = err == nil
 		} else {
 			_ = conn.Close()
@@ -116,24 +116,24 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 }
 
 // refuse tells the other side why; it returns false, for conn serves nothing more.
-func refuse(conn net.Conn, f *Failure) bool {
-	_ = conn.SetWriteDeadline(time.Now().Add(failTime))
-	_, _ = conn.Write(f.frame())
-	_ = conn.SetReadDeadline(time.Now().Add(failTime))
+func Refuse(conn net.Conn, f *Failure) bool {
+	_ = conn.SetWriteDeadline(time.Now().Add(GraceTimeout))
+	_, _ = conn.Write(f.Frame())
+	_ = conn.SetReadDeadline(time.Now().Add(GraceTimeout))
 	_, _ = io.Copy(io.Discard, conn) // closing now could destroy what was not read yet
 	return false
 }
 
 // toCommand moves frames to a command until its caller has left.
 func toCommand(command, conn net.Conn) error {
-	in := frameReader{r: conn}
+	in := FrameReader{R: conn}
 	for {
-		k, _, err := in.next()
+		k, _, err := in.Next()
 		if err != nil {
 			return err
 		}
-		_, _ = command.Write(in.whole()) // one that has ended is told by kindEnded
-		if k == kindLeft {
+		_, _ = command.Write(in.Whole()) // one that has ended is told by kindEnded
+		if k == KindCallerClosed {
 			return nil
 		}
 	}

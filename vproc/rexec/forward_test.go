@@ -14,12 +14,12 @@ import (
 
 // TestLateWordOfTheCommandBefore: what a node says of a command that has ended already is not
 // taken for the beginning of the next one on the same stream.
-func TestLateWordOfTheCommandBefore(t *testing.T) {
+func TestLateFrameOfPreviousCommand(t *testing.T) {
 	dir := t.TempDir()
 	l, err := net.Listen("unix", filepath.Join(dir, socketName))
 	testkit.Must(t, err)
 	defer l.Close()
-	opening, err := sample(false).append(nil)
+	opening, err := sample(false).Append(nil)
 	testkit.Must(t, err)
 	got := make(chan []byte, 1)
 	go func() { // the role rexecd; ends with l
@@ -29,8 +29,8 @@ func TestLateWordOfTheCommandBefore(t *testing.T) {
 				return
 			}
 			b := make([]byte, 3+len(opening))
-			_ = conn.SetReadDeadline(time.Now().Add(openTime))
-			if _, err := io.ReadFull(conn, b[:3]); err == nil && b[0] == forCommand {
+			_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
+			if _, err := io.ReadFull(conn, b[:3]); err == nil && b[0] == ConnCommand {
 				_, _ = io.ReadFull(conn, b[3:])
 				got <- b[3:]
 			}
@@ -43,8 +43,8 @@ func TestLateWordOfTheCommandBefore(t *testing.T) {
 	near, far := net.Pipe()
 	done := make(chan struct{})
 	go func() { defer close(done); s.HandleStreams(t.Context(), 2, far) }()
-	_ = near.SetDeadline(time.Now().Add(openTime))
-	if _, err := near.Write(append(frame(kindGone|loose, 0, 0, 0, 9), opening...)); err != nil {
+	_ = near.SetDeadline(time.Now().Add(OpenTimeout))
+	if _, err := near.Write(append(Frame(KindGone|Loose, 0, 0, 0, 9), opening...)); err != nil {
 		t.Fatal(err)
 	}
 	if b := <-got; !bytes.Equal(b, opening) {

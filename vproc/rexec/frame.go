@@ -17,129 +17,129 @@ import (
 
 // A frame is one of package resume.
 const (
-	headSize    = resume.HeadSize
-	maxData     = resume.MaxData
-	stdinWindow = 1 << 20
+	HeadSize    = resume.HeadSize
+	MaxData     = resume.MaxData
+	StdinWindow = 1 << 20
 )
 
 // kind says what a frame is. The numbers travel: append, never renumber.
-type kind byte
+type Kind byte
 
 const (
-	kindStdin    kind = iota + 1 // to the command: bytes
-	kindStdinEOF                 // to the command
-	kindWindow                   // to the command: rows, columns (2 bytes each)
-	kindSignal                   // to the command: signal (1 byte)
+	KindStdin    Kind = iota + 1 // to the command: bytes
+	KindStdinEOF                 // to the command
+	KindWindow                   // to the command: rows, columns (2 bytes each)
+	KindSignal                   // to the command: signal (1 byte)
 	// to the command: go on; flags of proc.MsgContinue, and number (1 byte each): without a terminal that of the stop
 	// it answers, or 0
-	kindContinue
-	kindStdout // to the caller: bytes; none: closed, see heldStdout
-	kindStderr // to the caller: bytes; none: closed
+	KindContinue
+	KindStdout // to the caller: bytes; none: closed, see heldStdout
+	KindStderr // to the caller: bytes; none: closed
 	// to the caller: so many bytes of stdin were taken (4 bytes), or, before kindExit, how many in all (8 bytes)
-	kindCredit
+	KindCredit
 	// to the caller: by signal (1 byte); number (1 byte): with a terminal that of the last kindContinue, else of the
 	// stop
-	kindStopped
-	kindExit  // to the caller: code, signal, core (1 byte each)
-	kindError // to the caller, and the last: see failure
+	KindStopped
+	KindExit  // to the caller: code, signal, core (1 byte each)
+	KindError // to the caller, and the last: see failure
 	// to the caller, after kindExit: all outputs are closed; with a byte, before kindExit: others hold some,
 	// heldStdout and heldStderr
-	kindClosed
-	kindContinued // to the caller: it goes on after a stop
-	kindAwake     // from the caller, for its own node: it has read kindContinued
-	kindPlaced    // to the caller, before the output: the command has its PID
-	kindInfo      // to the command: a signal and who sent it, see infoFrame
-	kindGone      // from the caller's node: the process with this PID (4 bytes) has ended there
-	kindKilled    // from the caller's node: the caller was killed
+	KindClosed
+	KindContinued // to the caller: it goes on after a stop
+	KindAwake     // from the caller, for its own node: it has read kindContinued
+	KindPlaced    // to the caller, before the output: the command has its PID
+	KindInfo      // to the command: a signal and who sent it, see infoFrame
+	KindGone      // from the caller's node: the process with this PID (4 bytes) has ended there
+	KindKilled    // from the caller's node: the caller was killed
 
 	// These are of commands that outlive connections, and always loose; see bond.
-	kindResume // from the caller's node, and the first: go on with a command
-	kindOpened // to the caller, and the first of a connection
-	kindLeft   // from the caller's node, and the last: the caller has closed
-	kindEnded  // to the caller's node, and the last: the stream is free for another command
+	KindResume       // from the caller's node, and the first: go on with a command
+	KindOpened       // to the caller, and the first of a connection
+	KindCallerClosed // from the caller's node, and the last: the caller has closed
+	KindStreamFree   // to the caller's node, and the last: the stream is free for another command
 
 	// These are of the controlling terminal of a command whose stdin or stdout is something
 	// else; see commandTTY.
-	kindTTYOutput // to the caller: bytes
-	kindTTYModes  // to the caller: as they shall be, see appendTerm
-	kindTTYWanted // to the caller: somebody waits for input
-	kindTTYKeys   // to the command: there is input (1 byte: 1), or no more (0)
-	kindTTYInput  // to the command: bytes
-	kindTTYPlace  // to the command: the caller is in the background (1 byte: 1), or not (0)
+	KindTTYOutput     // to the caller: bytes
+	KindTTYModes      // to the caller: as they shall be, see appendTerm
+	KindTTYWanted     // to the caller: somebody waits for input
+	KindTTYKeys       // to the command: there is input (1 byte: 1), or no more (0)
+	KindTTYInput      // to the command: bytes
+	KindTTYBackground // to the command: the caller is in the background (1 byte: 1), or not (0)
 
 	// These are of processes that have moved.
-	kindChild  // to the command: a childNews
-	kindWanted // to the caller: it waits for its standard input
-	kindParted // to the command, and the last: its home ends
+	KindChild        // to the command: a childNews
+	KindWanted       // to the caller: it waits for its standard input
+	KindHomeShutdown // to the command, and the last: its home ends
 
-	lastKind = kindParted
+	lastKind = KindHomeShutdown
 )
 
 // What was added since are frames that older nodes and callers take for others of a wrong length, and pass
 // over. Before the last moveNews, kindCredit, kindStdin and kindStdinEOF tell the caller what the command has not
 // read.
 const (
-	kindMoveNews   = kindCredit  // to the caller: a moveNews
-	kindUnread     = kindSignal  // to the command: nobody reads the output of this kind (1 byte); 0
-	kindUsed       = kindCredit  // to the caller, before kindExit: a usage.Usage
-	kindLocks      = kindTTYKeys // to the command: the CFS locks of its caller, as a JSON array of callerLock
-	kindMoveAnswer = kindWindow  // to the command: its Try, and what becomes of the input at home (1 byte each);
+	KindMigration    = KindCredit  // to the caller: a moveNews
+	KindBrokenPipe   = KindSignal  // to the command: nobody reads the output of this kind (1 byte); 0
+	KindUsage        = KindCredit  // to the caller, before kindExit: a usage.Usage
+	KindLocks        = KindTTYKeys // to the command: the CFS locks of its caller, as a JSON array of callerLock
+	KindMigrationAck = KindWindow  // to the command: its Try, and what becomes of the input at home (1 byte each);
 	// before that with one byte, if the caller knows moveBranch
 )
 
 // Bits of kindClosed before kindExit. After kindExit an output that others held and the
 // last of them has closed, while the other one is open, is told by a frame without data.
 const (
-	heldStdout = 1 << 0
-	heldStderr = 1 << 1
+	HeldStdout = 1 << 0
+	HeldStderr = 1 << 1
 )
 
 // loose is the bit in the kind of frames that a relay adds to those of a lasting link.
-const loose = kind(resume.Loose)
+const Loose = Kind(resume.Loose)
 
 // putHead writes the header of a frame with n bytes of data to b.
-func putHead(b []byte, k kind, n int) { resume.PutHead(b, byte(k), n) }
+func PutHead(b []byte, k Kind, n int) { resume.PutHead(b, byte(k), n) }
 
 // frame makes a whole frame of data.
-func frame(k kind, data ...byte) []byte {
-	b := make([]byte, headSize, headSize+len(data))
-	putHead(b, k, len(data))
+func Frame(k Kind, data ...byte) []byte {
+	b := make([]byte, HeadSize, HeadSize+len(data))
+	PutHead(b, k, len(data))
 	return append(b, data...)
 }
 
 // kindOf is the kind of a whole frame.
-func kindOf(frame []byte) kind { return kind(frame[0]) }
+func kindOf(frame []byte) Kind { return Kind(frame[0]) }
 
 // frameReader reads frames; the data of one is valid until the next.
-type frameReader struct {
-	r    io.Reader
+type FrameReader struct {
+	R    io.Reader
 	in   resume.Reader
 	last []byte
 }
 
 // next reads one frame; its kind is told without loose. io.EOF means that the stream
 // ended between frames.
-func (f *frameReader) next() (kind, []byte, error) {
-	f.in.R = f.r
+func (f *FrameReader) Next() (Kind, []byte, error) {
+	f.in.R = f.R
 	b, err := f.in.Next()
 	if err != nil {
 		return 0, nil, err
 	}
 	f.last = b
-	k, err := validKind(b)
-	return k, b[headSize:], err
+	k, err := ValidKind(b)
+	return k, b[HeadSize:], err
 }
 
 // whole is the last frame with its header.
-func (f *frameReader) whole() []byte { return f.last }
+func (f *FrameReader) Whole() []byte { return f.last }
 
 // validKind is the kind of a whole frame without loose; 0 is what package resume adds.
-func validKind(frame []byte) (kind, error) {
+func ValidKind(frame []byte) (Kind, error) {
 	k := kindOf(frame)
-	if k == 0 || k&^loose > lastKind {
-		return 0, fmt.Errorf("%w: kind %d, %d bytes", resume.ErrFrame, k, len(frame)-headSize)
+	if k == 0 || k&^Loose > lastKind {
+		return 0, fmt.Errorf("%w: kind %d, %d bytes", resume.ErrFrame, k, len(frame)-HeadSize)
 	}
-	return k &^ loose, nil
+	return k &^ Loose, nil
 }
 
 // Failure is why a command could not be run, or why its end is not known.
@@ -153,7 +153,7 @@ func (f *Failure) Error() string { return f.Err.Error() }
 func (f *Failure) Unwrap() error { return f.Err }
 
 // lost is a failure with status 255.
-func lost(k errno.Kind, node id.Node, format string, args ...any) *Failure {
+func Failf(k errno.Kind, node id.Node, format string, args ...any) *Failure {
 	return &Failure{Status: 255, Err: errno.New(k, "", node, format, args...)}
 }
 
@@ -161,17 +161,17 @@ func lost(k errno.Kind, node id.Node, format string, args ...any) *Failure {
 const maxText = 4096
 
 // A failure on the wire is status, kind (1 byte each), node (2 bytes) and text.
-func (f *Failure) frame() []byte {
+func (f *Failure) Frame() []byte {
 	text := f.Err.Text
 	if text == "" {
 		text = f.Err.Kind.String()
 	}
 	b := []byte{byte(f.Status), byte(f.Err.Kind)}
 	b = binary.BigEndian.AppendUint16(b, uint16(f.Err.Node))
-	return frame(kindError, append(b, text[:min(len(text), maxText)]...)...)
+	return Frame(KindError, append(b, text[:min(len(text), maxText)]...)...)
 }
 
-func decodeFailure(b []byte) (*Failure, error) {
+func DecodeFailure(b []byte) (*Failure, error) {
 	if len(b) < 4 || len(b) > 4+maxText {
 		return nil, resume.ErrFrame
 	}
@@ -181,32 +181,32 @@ func decodeFailure(b []byte) (*Failure, error) {
 		}
 		return r
 	}, string(b[4:]))
-	e := &errno.Error{Kind: errno.Kind(b[1]), Node: id.Node(binary.BigEndian.Uint16(b[2:])), Text: explained(text)}
+	e := &errno.Error{Kind: errno.Kind(b[1]), Node: id.Node(binary.BigEndian.Uint16(b[2:])), Text: explainRemoteError(text)}
 	return &Failure{Status: int(b[0]), Err: e}, nil
 }
 
 // info is what kindInfo tells of a signal.
-type info struct {
+type signalInfo struct {
 	Signal    uint8
 	Code, PID int32
 	UID       uint32
 	Value     uint64
 }
 
-func infoFrame(s *sys.Siginfo) []byte {
-	return frame(kindInfo, wire.Append(nil, info{uint8(s.Signal), s.Code, s.PID, s.UID, s.Value})...)
+func InfoFrame(s *sys.Siginfo) []byte {
+	return Frame(KindInfo, wire.Append(nil, signalInfo{uint8(s.Signal), s.Code, s.PID, s.UID, s.Value})...)
 }
 
-func decodeInfo(b []byte) (*sys.Siginfo, bool) {
-	var i info
+func DecodeInfo(b []byte) (*sys.Siginfo, bool) {
+	var i signalInfo
 	ok := wire.Decode(b, &i) && i.Signal > 0 && i.Signal <= 64
 	return &sys.Siginfo{Signal: unix.Signal(i.Signal), Code: i.Code, PID: i.PID, UID: i.UID, Value: i.Value}, ok
 }
 
 // exitFrame tells how a command ended.
-func exitFrame(ws unix.WaitStatus) []byte {
+func ExitFrame(ws unix.WaitStatus) []byte {
 	if ws.Signaled() {
-		return frame(kindExit, 0, byte(ws.Signal()), flag(ws.CoreDump()))
+		return Frame(KindExit, 0, byte(ws.Signal()), Flag(ws.CoreDump()))
 	}
-	return frame(kindExit, byte(ws.ExitStatus()), 0, 0)
+	return Frame(KindExit, byte(ws.ExitStatus()), 0, 0)
 }

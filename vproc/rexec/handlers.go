@@ -19,16 +19,16 @@ type handlers struct {
 	mu     sync.Mutex
 	fenced string // why nothing is run; empty: it is
 	closed bool
-	ends   map[ender]id.Node // running handlers, and the other node of each; 0: it is for a user of this one
+	active map[handler]id.Node // running handlers, and the other node of each; 0: it is for a user of this one
 }
 
 // ender is a command or a relay: something that can be ended with a reason.
-type ender interface {
+type handler interface {
 	fail(f *Failure) // does not block
 }
 
 // ending is why something is ended.
-type reason struct {
+type failState struct {
 	once    sync.Once
 	failure *Failure        // once failed is closed
 	healthy context.Context // canceled by fail
@@ -36,13 +36,13 @@ type reason struct {
 	failed  <-chan struct{} // healthy.Done()
 }
 
-func newReason() reason {
+func newFailState() failState {
 	ctx, cancel := context.WithCancel(context.Background())
-	return reason{healthy: ctx, cancel: cancel, failed: ctx.Done()}
+	return failState{healthy: ctx, cancel: cancel, failed: ctx.Done()}
 }
 
 // fail gives the reason, if there is none yet; it does not block.
-func (e *reason) fail(f *Failure) {
+func (e *failState) fail(f *Failure) {
 	e.once.Do(func() {
 		e.failure = f
 		e.cancel()
@@ -52,7 +52,7 @@ func (e *reason) fail(f *Failure) {
 // newHandlers makes them; with fenced, what is asked for waits for the first fence or
 // unfence.
 func newHandlers(node id.Node, fenced string) *handlers {
-	s := &handlers{node: node, fenced: fenced, ends: map[ender]id.Node{}, start: make(chan struct{})}
+	s := &handlers{node: node, fenced: fenced, active: map[handler]id.Node{}, start: make(chan struct{})}
 	if fenced == "" {
 		close(s.start)
 	}
@@ -62,8 +62,8 @@ func newHandlers(node id.Node, fenced string) *handlers {
 
 // enter notes a handler; the failure says why it may not start. It waits for a
 // daemon that has just started: its users see one node, before and after.
-func (s *handlers) enter(ctx context.Context, e ender, peer id.Node, count *int) *Failure {
-	ctx, cancel := context.WithTimeout(ctx, openTime)
+func (s *handlers) enter(ctx context.Context, e handler, peer id.Node, count *int) *Failure {
+	ctx, cancel := context.WithTimeout(ctx, OpenTimeout)
 	defer cancel()
 	select {
 	case <-s.start:
@@ -74,22 +74,22 @@ func (s *handlers) enter(ctx context.Context, e ender, peer id.Node, count *int)
 	defer s.mu.Unlock()
 	switch {
 	case s.closed:
-		return lost(errno.Unavailable, s.node, "the ssi daemon is shutting down")
+		return Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down")
 	case s.fenced != "" && peer != 0:
-		return lost(errno.Fenced, s.node, "lost contact with the cluster and runs nothing: %s", s.fenced)
+		return Failf(errno.Fenced, s.node, "lost contact with the cluster and runs nothing: %s", s.fenced)
 	case *count >= MaxRunning:
-		return lost(errno.Full, s.node, "%d remote commands run already, which is the limit", MaxRunning)
+		return Failf(errno.Full, s.node, "%d remote commands run already, which is the limit", MaxRunning)
 	}
 	*count++
-	s.ends[e] = peer
+	s.active[e] = peer
 	s.wg.Add(1)
 	return nil
 }
 
-func (s *handlers) leave(e ender, count *int) {
+func (s *handlers) leave(e handler, count *int) {
 	s.mu.Lock()
 	*count--
-	delete(s.ends, e)
+	delete(s.active, e)
 	s.mu.Unlock()
 	s.wg.Done()
 }
@@ -98,7 +98,7 @@ func (s *handlers) leave(e ender, count *int) {
 func (s *handlers) failAll(f *Failure, match func(peer id.Node) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	for e, peer := range s.ends {
+	for e, peer := range s.active {
 		if match(peer) {
 			e.fail(f)
 		}
@@ -121,7 +121,7 @@ func (s *handlers) fence(cause string) {
 func (s *handlers) unfence() { s.fence("") }
 
 // ending reports whether close was called.
-func (s *handlers) ending() bool { return s.ctx.Err() != nil }
+func (s *handlers) closing() bool { return s.ctx.Err() != nil }
 
 // close ends everything and waits.
 func (s *handlers) close() {
@@ -129,19 +129,19 @@ func (s *handlers) close() {
 	s.closed = true
 	s.mu.Unlock()
 	s.cancel()
-	s.failAll(lost(errno.Unavailable, s.node, "the ssi daemon is shutting down"), func(id.Node) bool { return true })
+	s.failAll(Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down"), func(id.Node) bool { return true })
 	s.wg.Wait()
 }
 
 // wake tells who waits for c, of capacity 1, that there is something to look at.
-func wake(c chan<- struct{}) {
+func Wake(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
 	default:
 	}
 }
 
-func closed(c <-chan struct{}) bool {
+func Closed(c <-chan struct{}) bool {
 	select {
 	case <-c:
 		return true

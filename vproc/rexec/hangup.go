@@ -38,7 +38,7 @@ func (h *hangups) add(p *process) {
 	h.mu.Lock()
 	h.next = append(h.next, p)
 	h.mu.Unlock()
-	wake(h.wake)
+	Wake(h.wake)
 }
 
 // close sends what is due and waits; what still lives then is killed.

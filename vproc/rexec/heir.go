@@ -14,41 +14,41 @@ import (
 // heir goes on for a held caller with a link whose command is over there, by its end or by a move. It writes what
 // descendants of that write. Those of a process that has moved on get the signals of its terminal, and their parent
 // hears of them wherever it is.
-type heir struct {
-	own
+type outputForwarder struct {
+	currentProcess
 	*journal
-	d *forwarderSet
+	set *forwarderSet
 }
 
 // linger leaves the outputs to an heir.
-func (h *held) linger(outputs byte) bool {
-	return h.bequeathTo(outputs, false, h.bequeath(h.link().(lasting)))
+func (h *hostedCaller) linger(outputs byte) bool {
+	return h.startForwarder(outputs, false, h.exportLink(h.link().(resumableLink)))
 }
 
 // branch leaves the link to an heir; the command is on another node now.
-func (h *held) branch() {
-	e := estate{Node: h.o.Node, Token: h.request.Token, Received: h.link().(lasting).Received()}
-	if !h.bequeathTo(heldStdout|heldStderr, true, e) {
-		h.d.tasks.Go(func() { h.d.tellParent(h.PID, lostWith(e.Node)) })
+func (h *hostedCaller) forwardOldLink() {
+	e := linkState{Node: h.opts.Node, Token: h.request.Token, Received: h.link().(resumableLink).Received()}
+	if !h.startForwarder(HeldStdout|HeldStderr, true, e) {
+		h.host.tasks.Go(func() { h.host.notifyParent(h.PID, childrenLost(e.Node)) })
 	}
 }
 
 // bequeathTo reports whether there is an heir, which has the link.
-func (h *held) bequeathTo(outputs byte, moved bool, e estate) bool {
+func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) bool {
 	terminal := h.files[1]
 	if h.tty != nil {
-		terminal = h.tty.f
+		terminal = h.tty.File
 	}
 	files := [3]*os.File{terminal, h.files[1], h.files[2]}
-	j, err := h.d.journals.openJournal(charge{PID: h.PID, Name: h.Name, User: h.User, Heir: true, Moved: moved,
-		Streams: [3]bool{moved && h.tty != nil, outputs&heldStdout != 0, outputs&heldStderr != 0}},
-		progress{Node: e.Node, Token: [tokenSize]byte(e.Token), Received: e.Received},
+	j, err := h.host.journals.create(CallerInfo{PID: h.PID, Name: h.Name, User: h.User, Forwarder: true, Migrated: moved,
+		Streams: [3]bool{moved && h.tty != nil, outputs&HeldStdout != 0, outputs&HeldStderr != 0}},
+		Progress{Node: e.Node, Token: [TokenSize]byte(e.Token), Received: e.Received},
 		func(stream int) (*os.File, error) { return sys.Dup(files[stream]) })
 	if err == nil {
-		err = h.d.forwarders.inheritLink(j, func(pass func()) { h.d.tasks.Go(pass) })
+		err = h.host.forwarders.start(j, func(pass func()) { h.host.tasks.Go(pass) })
 	}
 	if err != nil {
-		h.d.log.Warn("the descendants of a command lose their output", "op", "rexec", "pid", h.PID, "err", err)
+		h.host.log.Warn("the descendants of a command lose their output", "op", "rexec", "pid", h.PID, "err", err)
 	}
 	return err == nil
 }
@@ -58,77 +58,77 @@ type forwarderSet struct {
 	*daemonEnv
 	journals *journalStore
 
-	childEvent func(parent int32, e childEnd) // see callerHost.notifyParent
-	heirs      map[*heir]bool
+	childEvent func(parent int32, e childEvent) // see callerHost.notifyParent
+	active     map[*outputForwarder]bool
 }
 
 // inheritLink connects an heir, and has the rest of its work begun. It takes the journal.
-func (d *forwarderSet) inheritLink(j *journal, begin func(work func())) error {
+func (set *forwarderSet) start(j *journal, begin func(work func())) error {
 	s := newCaller(&Options{Node: j.progress.Node, Argv: []string{j.Name}})
-	h := &heir{own{s}, j, d}
+	h := &outputForwarder{currentProcess{s}, j, set}
 	s.self = h
-	each, err := s.inherit(d.ctx, estate{Token: j.progress.Token[:], Received: j.progress.Received})
+	each, err := s.importLink(set.ctx, linkState{Token: j.progress.Token[:], Received: j.progress.Received})
 	if err != nil {
 		h.end()
 		return err
 	}
 	begin(func() {
-		d.mu.Lock()
-		d.heirs[h] = true
-		d.mu.Unlock()
+		set.mu.Lock()
+		set.active[h] = true
+		set.mu.Unlock()
 		whole := false
-		d.asUser(d.ctx.Done(), j.User, func() { whole = each(h.take) })
-		d.mu.Lock()
-		delete(d.heirs, h)
-		d.mu.Unlock()
-		if h.end(); !whole && j.Moved && !d.ending() {
-			d.childEvent(j.PID, lostWith(j.progress.Node))
+		set.asUser(set.ctx.Done(), j.User, func() { whole = each(h.handleFrame) })
+		set.mu.Lock()
+		delete(set.active, h)
+		set.mu.Unlock()
+		if h.end(); !whole && j.Migrated && !set.closing() {
+			set.childEvent(j.PID, childrenLost(j.progress.Node))
 		}
 	})
 	return nil
 }
 
 // end drops its journal, unless that is for the next daemon.
-func (h *heir) end() {
-	if !h.d.ending() {
-		h.drop()
+func (f *outputForwarder) end() {
+	if !f.set.closing() {
+		f.drop()
 	}
 }
 
-func (h *heir) dial(ctx context.Context) (c *api.Client, err error) {
-	err = sys.As(h.User, func() error { c, err = api.Dial(ctx); return err })
+func (f *outputForwarder) dial(ctx context.Context) (c *api.Client, err error) {
+	err = sys.As(f.User, func() error { c, err = api.Dial(ctx); return err })
 	return c, err
 }
 
-func (h *heir) note(change func(*progress)) { h.journal.note(change) }
+func (f *outputForwarder) record(change func(*Progress)) { f.journal.record(change) }
 
 // take acts on a frame, and reports whether more are wanted. The next daemon may do that once more.
-func (h *heir) take(k kind, data []byte) bool {
-	defer h.note(func(p *progress) { p.Received = h.conn.(lasting).Received() })
-	if news, is := decodeChild(data); is && k == kindChild && h.Moved {
+func (f *outputForwarder) handleFrame(k Kind, data []byte) bool {
+	defer f.record(func(p *Progress) { p.Received = f.conn.(resumableLink).Received() })
+	if ev, is := decodeChild(data); is && k == KindChild && f.Migrated {
 		var g sync.WaitGroup // this thread is the user's
-		g.Go(func() { h.d.childEvent(h.PID, news) })
+		g.Go(func() { f.set.childEvent(f.PID, ev) })
 		g.Wait()
 	}
-	stream, is := map[kind]int{kindTTYOutput: 0, kindStdout: 1, kindStderr: 2}[k]
+	stream, is := map[Kind]int{KindTTYOutput: 0, KindStdout: 1, KindStderr: 2}[k]
 	if !is {
 		return true
 	} else if len(data) == 0 { // closed there: who reads here is told
-		h.closeStream(h.d.journals.shelf, stream)
+		f.closeStream(f.set.journals.store, stream)
 		return true
 	}
-	_, err := interruptible{h.files[stream], h.d.ending}.Write(data)
-	return err == nil || h.Moved // else nobody reads any more; the end of the link tells the writers
+	_, err := interruptible{f.files[stream], f.set.closing}.Write(data)
+	return err == nil || f.Migrated // else nobody reads any more; the end of the link tells the writers
 }
 
 // tellHeirs passes a signal of the terminal of a process on to the children that it has left on its way.
-func (d *forwarderSet) tellHeirs(pid int32, info *sys.Siginfo) {
-	d.mu.Lock()
-	heirs := slices.Collect(maps.Keys(d.heirs))
-	d.mu.Unlock()
+func (set *forwarderSet) signal(pid int32, info *sys.Siginfo) {
+	set.mu.Lock()
+	heirs := slices.Collect(maps.Keys(set.active))
+	set.mu.Unlock()
 	for _, h := range heirs {
-		if h.PID == pid && h.Moved {
-			h.send(infoFrame(info))
+		if h.PID == pid && h.Migrated {
+			h.send(InfoFrame(info))
 		}
 	}
 }

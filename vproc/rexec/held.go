@@ -29,7 +29,7 @@ import (
 )
 
 // charge is what the role rexecd must know to be the caller for a surrogate, beside its progress.
-type charge struct {
+type CallerInfo struct {
 	PID       int32
 	Name      string // of the command
 	Complaint api.Complaint
@@ -38,27 +38,27 @@ type charge struct {
 	Term      *api.Term // as in api.ExecRequest
 	TTY       *api.TTY
 	Ignored   uint64  // signals; bit 0 is signal 1
-	Moved     bool    `json:"Moved"` // the command is the process that the surrogate was
+	Migrated  bool    `json:"Moved"` // the command is the process that the surrogate was
 	Children  []int32 // that this had
-	Heir      bool    `json:"Heir"` // the caller is one; it writes what is for the terminal to the first stream
+	Forwarder bool    `json:"Heir"` // the caller is one; it writes what is for the terminal to the first stream
 }
 
 // held is a caller that the role rexecd runs for a surrogate, with its standard streams.
-type held struct {
+type hostedCaller struct {
 	*caller
 	*journal
-	d     *callerHost
+	host  *callerHost
 	p     *surrogate.Process // once holding is closed; nil: it is none
 	known [][]byte           // the siginfo_t of signals that wait for it, and for the process that has moved, too
 	kept  []int              // the descriptors that the surrogate keeps
 
-	unread [3]time.Time // when the command was told that nobody reads a stream; of the goroutine of receive
+	brokenPipe [3]time.Time // when the command was told that nobody reads a stream; of the goroutine of receive
 
-	echoes    atomic.Uint64 // signals that this role has sent, and that are not to be passed on: see signalJob
-	holding   chan struct{}
-	returning atomic.Bool   // that is coming home
-	ended     chan struct{} // closed when the caller has
-	dead      chan struct{} // closed when the surrogate has ended, before its parent can know
+	ownSignals atomic.Uint64 // signals that this role has sent, and that are not to be passed on: see signalJob
+	ready      chan struct{}
+	returning  atomic.Bool   // that is coming home
+	ended      chan struct{} // closed when the caller has
+	dead       chan struct{} // closed when the surrogate has ended, before its parent can know
 }
 
 // callerHost runs callers on behalf of this node's surrogates.
@@ -70,149 +70,149 @@ type callerHost struct {
 	journals   *journalStore
 	programs   *programStore
 
-	held map[int32]*held
+	byPID map[int32]*hostedCaller
 }
 
 // hold runs the caller of a process that has just become a surrogate, or was one. conn may be nil.
-func (d *callerHost) hold(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
-	h := &held{journal: j, d: d, known: known, holding: make(chan struct{}), ended: make(chan struct{}),
+func (ch *callerHost) start(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
+	h := &hostedCaller{journal: j, host: ch, known: known, ready: make(chan struct{}), ended: make(chan struct{}),
 		dead: make(chan struct{})}
-	d.mu.Lock()
-	d.held[j.PID] = h
-	d.mu.Unlock()
-	d.tasks.Go(func() {
+	ch.mu.Lock()
+	ch.byPID[j.PID] = h
+	ch.mu.Unlock()
+	ch.tasks.Go(func() {
 		if err := h.serve(request, conn); err != nil {
-			d.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+			ch.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
 			j.drop()
 		}
-		d.mu.Lock()
-		defer d.mu.Unlock()
-		if close(h.ended); d.held[j.PID] == h {
-			delete(d.held, j.PID)
+		ch.mu.Lock()
+		defer ch.mu.Unlock()
+		if close(h.ended); ch.byPID[j.PID] == h {
+			delete(ch.byPID, j.PID)
 		}
 	})
-	<-h.holding
+	<-h.ready
 }
 
 // holder is the caller that is run for a surrogate, or nil.
-func (d *callerHost) holder(pid int32) *held {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return d.held[pid]
+func (ch *callerHost) lookup(pid int32) *hostedCaller {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return ch.byPID[pid]
 }
 
-func (h *held) surrogate() *surrogate.Process {
-	<-h.holding
+func (h *hostedCaller) surrogate() *surrogate.Process {
+	<-h.ready
 	return h.p
 }
 
 // placedOn reports whether its command has its place, on a node.
-func (h *held) placedOn(node id.Node) bool {
-	at, placed := h.whereabouts()
+func (h *hostedCaller) placedOn(node id.Node) bool {
+	at, placed := h.location()
 	return placed && at == node
 }
 
 // whereabouts returns the node of the command, and whether it has the surrogate's PID there.
-func (h *held) whereabouts() (_ id.Node, placed bool) {
+func (h *hostedCaller) location() (_ id.Node, placed bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.progress.Node, h.progress.Placed
 }
 
 // serve returns when the surrogate has ended or is released.
-func (h *held) serve(request *api.ExecRequest, conn net.Conn) (err error) {
+func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 	stream := resume.Continue(h.progress.Received, h.progress.Sent)
 	if conn != nil {
 		_ = stream.Attach(conn, 0) // nothing was sent
 	}
 	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
 	if h.p, err = surrogate.Hold(int(h.PID), h.surrogateEnded); err == nil {
-		if !h.Moved { // a process that has migrated took its locks along
+		if !h.Migrated { // a process that has migrated took its locks along
 			h.kept = surrogate.Lockable(int(h.PID))
 		}
 		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), h.kept...) // else it was killed
 		if len(h.kept) > 0 {
-			h.p.BeforeDeath(h.outliveCommand)
+			h.p.BeforeDeath(h.killCommandFirst)
 		}
 		h.makeCaller(request, stream)
 	}
-	if close(h.holding); err != nil {
+	if close(h.ready); err != nil {
 		return err
 	}
-	status, err := h.attend()
-	if closed(h.dead) {
+	status, err := h.runCaller()
+	if Closed(h.dead) {
 		<-h.p.Done()
 	}
 	switch {
 	case h.returning.Load():
 		return nil
-	case h.d.ending(): // the next daemon goes on
+	case h.host.closing(): // the next daemon goes on
 		h.p.Release()
 		return nil
-	case err != nil && !closed(h.p.Done()):
-		h.asUser(func() { _, _ = io.WriteString(h.writer(2), h.complaint(status, err)) })
-		if h.Moved {
+	case err != nil && !Closed(h.p.Done()):
+		h.asUser(func() { _, _ = io.WriteString(h.writer(2), h.errorLine(status, err)) })
+		if h.Migrated {
 			status.Signal = unix.SIGKILL
 		}
 	}
 	h.drop()
-	h.d.deliver(h.PID, status.wait(), h.progress.Used, func() { h.p.Exit(status.wait()) })
+	h.host.deliverUsage(h.PID, status.wait(), h.progress.Used, func() { h.p.Exit(status.wait()) })
 	return nil
 }
 
 // surrogateEnded delays the parent until System V IPC has cleaned up. That needs the end of the command, which attend
 // brings about if the surrogate was killed.
-func (h *held) surrogateEnded() {
+func (h *hostedCaller) surrogateEnded() {
 	close(h.dead)
-	h.d.withdrawCalls(h.PID)
+	h.host.cleanUpIPC(h.PID)
 }
 
 // deliver calls end, by which something ends that stands for a process, and has its parent hear what that has used.
-func (d *daemonEnv) deliver(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
-	if err := usage.Deliver(d.ctx, int(pid), ws, used, end); err != nil {
-		d.log.Debug("the time of a process does not count for its parent", "op", "rexec", "pid", pid, "err", err)
+func (env *daemonEnv) deliverUsage(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
+	if err := usage.Deliver(env.ctx, int(pid), ws, used, end); err != nil {
+		env.log.Debug("the time of a process does not count for its parent", "op", "rexec", "pid", pid, "err", err)
 	}
 }
 
-func (h *held) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
+func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
 	at := h.progress
 	o := &Options{Node: at.Node, Argv: []string{h.Name}, Surrogate: true, Stdout: h.writer(1), Stderr: h.writer(2)}
 	if h.Streams[0] {
 		o.Stdin = h.files[0]
 	}
 	s := newCaller(o)
-	h.caller, s.self, s.held, s.stdout, s.stderr = s, h, h, h.files[1], h.files[2]
-	s.request, s.conn = cmp.Or(request, &api.ExecRequest{Token: at.Token[:]}), lasting{stream}
+	h.caller, s.self, s.hosted, s.stdout, s.stderr = s, h, h, h.files[1], h.files[2]
+	s.request, s.conn = cmp.Or(request, &api.ExecRequest{Token: at.Token[:]}), resumableLink{stream}
 	s.ignored = map[unix.Signal]bool{}
 	for _, sig := range []unix.Signal{unix.SIGHUP, unix.SIGINT} {
 		s.ignored[sig] = h.Ignored>>(sig-1)&1 != 0
 	}
-	if s.goOnFrom(at); h.Moved {
-		s.credit.keepExact() // see request.exact
+	if s.restoreProgress(at); h.Migrated {
+		s.credit.KeepExact() // see request.exact
 		if !at.Wanted {
 			s.wanted = make(chan struct{}, 1)
 		}
 	}
 	if modes, err := pty.Modes(h.files[0]); err == nil && h.Term != nil {
-		s.term = newScreen(s.stdin, *termios(*modes, h.Term), s.self.foreground)
-		s.front = s.self.foreground(s.stdin)
+		s.term = NewRawTerminal(s.stdin, *Termios(*modes, h.Term), s.self.foreground)
+		s.inForeground = s.self.foreground(s.stdin)
 	}
 	if h.TTY == nil {
 		return
 	}
 	f, _ := h.p.Terminal() // else it was hung up
 	if modes, err := pty.Modes(f); err == nil {
-		s.tty = newCallerTTY(f, *termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
-		s.tty.inherited, s.tty.changed = h.Moved, *modes != s.tty.found
+		s.tty = NewCallerTTY(f, *Termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
+		s.tty.Inherited, s.tty.Changed = h.Migrated, *modes != s.tty.Original
 		s.confirmTTY(h.TTY.Files, true)
 	}
 }
 
 // attend runs the caller until the command or the surrogate has ended, or the daemon.
-func (h *held) attend() (ExitStatus, error) {
-	if h.progress.torn() {
-		return ExitStatus{Code: 255}, lost(errno.Unavailable, h.d.c.Node,
+func (h *hostedCaller) runCaller() (ExitStatus, error) {
+	if h.progress.Torn() {
+		return ExitStatus{Code: 255}, Failf(errno.Unavailable, h.host.c.Node,
 			"its daemon ended while it passed on input or output of %s, and some may be lost", h.Name)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -224,7 +224,7 @@ func (h *held) attend() (ExitStatus, error) {
 			select {
 			case <-ctx.Done():
 				return
-			case <-h.d.ctx.Done():
+			case <-h.host.ctx.Done():
 			case <-h.dead:
 			case <-done:
 				if h.returning.Load() { // it ends when it has passed on the last signal
@@ -244,7 +244,7 @@ func (h *held) attend() (ExitStatus, error) {
 }
 
 // complaint is the line about a command that has failed to run, or was lost.
-func (h *held) complaint(status ExitStatus, err error) string {
+func (h *hostedCaller) errorLine(status ExitStatus, err error) string {
 	c, text := h.Complaint, err.Error()
 	if e, ours := errors.AsType[*errno.Error](err); ours {
 		short := *e
@@ -254,7 +254,7 @@ func (h *held) complaint(status ExitStatus, err error) string {
 	return cmp.Or(c.Name, h.Name) + ": " + text + c.Hint(status.Code, err) + "\n"
 }
 
-func (h *held) dial(context.Context) (*api.Client, error) {
+func (h *hostedCaller) dial(context.Context) (*api.Client, error) {
 	f, err := h.p.Dial(api.Socket)
 	if err != nil {
 		return nil, errno.New(errno.Unavailable, api.OpConnect, 0, "%w", err)
@@ -267,7 +267,7 @@ func (h *held) dial(context.Context) (*api.Client, error) {
 	return api.NewClient(conn.(*net.UnixConn)), nil
 }
 
-func (h *held) catch() (next func() (sys.Siginfo, error), end func(), err error) {
+func (h *hostedCaller) catch() (next func() (sys.Siginfo, error), end func(), err error) {
 	stop := make(chan struct{})
 	next = func() (sys.Siginfo, error) {
 		for {
@@ -279,8 +279,8 @@ func (h *held) catch() (next func() (sys.Siginfo, error), end func(), err error)
 			switch i := slices.IndexFunc(h.known, func(k []byte) bool { return bytes.Equal(k, raw) }); {
 			case i >= 0:
 				h.known = slices.Delete(h.known, i, i+1)
-			case ofTimer(&info), info.Signal == unix.SIGURG && info.PID == h.PID: // or of the runtime of Go
-			case int(info.PID) == os.Getpid() && h.echoes.And(^(1<<(info.Signal-1)))>>(info.Signal-1)&1 != 0:
+			case IsTimerSignal(&info), info.Signal == unix.SIGURG && info.PID == h.PID: // or of the runtime of Go
+			case int(info.PID) == os.Getpid() && h.ownSignals.And(^(1<<(info.Signal-1)))>>(info.Signal-1)&1 != 0:
 			default:
 				return info, nil
 			}
@@ -289,13 +289,13 @@ func (h *held) catch() (next func() (sys.Siginfo, error), end func(), err error)
 	return next, func() { close(stop) }, nil
 }
 
-func (h *held) foreground(terminal *os.File) bool {
+func (h *hostedCaller) foreground(terminal *os.File) bool {
 	device, err := pty.Device(terminal)
 	own, _ := proc.RelativesOf(h.PID)
-	return err == nil && int(own.Terminal) == device && own.InForeground() && !closed(h.p.Done())
+	return err == nil && int(own.Terminal) == device && own.InForeground() && !Closed(h.p.Done())
 }
 
-func (h *held) stop(group bool, sig unix.Signal) bool {
+func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
 	if !h.p.Stop(sig, group) {
 		return false
 	}
@@ -304,22 +304,22 @@ func (h *held) stop(group bool, sig unix.Signal) bool {
 		case <-h.cont:
 			return true
 		case e := <-events:
-			if e.kind != kindStopped { // somebody else has continued the command, or ended it
-				h.unheard, events = &e, nil
+			if e.kind != KindStopped { // somebody else has continued the command, or ended it
+				h.deferred, events = &e, nil
 				h.p.Signal(unix.SIGCONT)
 			}
 		case <-h.p.Done():
 			return true
-		case <-h.d.ctx.Done():
+		case <-h.host.ctx.Done():
 			return true
 		}
 	}
 }
 
-func (h *held) asUser(f func()) { h.d.asUser(h.leaving, h.User, f) }
+func (h *hostedCaller) asUser(f func()) { h.host.asUser(h.done, h.User, f) }
 
 // asUser calls f with the rights of a user. When stop is closed its system calls are interrupted.
-func (d *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func()) {
+func (env *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func()) {
 	var thread sys.Thread
 	var g sync.WaitGroup
 	entered, done := make(chan struct{}), make(chan struct{})
@@ -330,7 +330,7 @@ func (d *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func())
 		}
 		select {
 		case <-stop:
-			thread.Interrupt(func() bool { return closed(done) })
+			thread.Interrupt(func() bool { return Closed(done) })
 		case <-done:
 		}
 	})
@@ -342,15 +342,15 @@ func (d *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func())
 		f()
 		return nil
 	}); err != nil {
-		d.log.Error("the streams of a surrogate", "op", "rexec", "user", user.UID, "err", err)
+		env.log.Error("the streams of a surrogate", "op", "rexec", "user", user.UID, "err", err)
 	}
 	close(done)
 	g.Wait()
 }
 
 // writer writes to a standard stream.
-func (h *held) writer(stream int) io.Writer {
-	return interruptible{h.files[stream], func() bool { return closed(h.leaving) }}
+func (h *hostedCaller) writer(stream int) io.Writer {
+	return interruptible{h.files[stream], func() bool { return Closed(h.done) }}
 }
 
 // interruptible is a file whose flags others rely on. A write that is interrupted is given up if that is wanted.
@@ -378,7 +378,7 @@ func (w interruptible) Write(b []byte) (written int, err error) {
 
 // handBack ends the caller of a surrogate whose process is coming home, and releases that. The journal, which has its
 // standard streams, is to be dropped.
-func (h *held) handBack() {
+func (h *hostedCaller) release() {
 	h.returning.Store(true)
 	h.p.Release()
 	<-h.ended

@@ -18,13 +18,13 @@ import (
 
 // comeHome makes the surrogate its process again. That cannot be undone, so it begins when all of the image is here,
 // the process has ended over there, and the surrogate has put its input back and connected.
-func (a *arrival) comeHome(in *image.Reader) error {
-	cleanup, err := a.cmd.PrepareSurrogate(in.Process)
+func (t *target) restoreHome(in *image.Reader) error {
+	cleanup, err := t.cmd.PrepareSurrogate(in.Process)
 	if err != nil {
 		return err
 	}
 	defer cleanup()
-	r, err := a.prepare(int(a.pid), in)
+	r, err := t.prepare(int(t.pid), in)
 	if err != nil {
 		return err
 	}
@@ -32,90 +32,90 @@ func (a *arrival) comeHome(in *image.Reader) error {
 	if err := r.Spool(); err != nil {
 		return err
 	}
-	if err := a.awaitCommit(); err != nil {
+	if err := t.awaitCommit(); err != nil {
 		return err
 	}
-	a.awaitTurn()
-	return a.cmd.ReplaceSurrogate(r.Children, func(p *inject.Process) error {
+	t.awaitTurn()
+	return t.cmd.ReplaceSurrogate(r.Children, func(p *inject.Process) error {
 		if err := r.Restore(p); err != nil {
 			p.Kill()
 			return err
 		}
 		r.Close()
-		a.s.resumeIPC(p, r.Files)
-		a.End(true)
+		t.engine.resumeIPC(p, r.Files)
+		t.End(true)
 		return p.Release()
 	})
 }
 
-func (a *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err error) {
-	d, pid := a.s, a.req.spec.Place.PID
-	pidfd, err := a.req.bond.open()
-	if err != nil || a.req.bond.Caller != pid {
+func (in *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err error) {
+	runner, pid := in.runner, in.req.Spec.Place.PID
+	pidfd, err := in.req.Session.Open()
+	if err != nil || in.req.Session.Caller != pid {
 		return nil, fmt.Errorf("its surrogate: %w", cmp.Or(err, error(unix.ESRCH)))
 	}
-	a.p = newProcess(pid, os.NewFile(uintptr(pidfd), "pidfd"))
-	if err := d.callers.checkCallerUnlocked(pid); err != nil {
+	in.p = newProcess(pid, os.NewFile(uintptr(pidfd), "pidfd"))
+	if err := runner.callers.checkCallerUnlocked(pid); err != nil {
 		return nil, err
 	}
-	idle, remove, err := d.programs.offerIdle(int(pid))
+	idle, remove, err := runner.programs.installIdle(int(pid))
 	if err != nil {
 		return nil, err
 	}
-	if err := a.mirrorStrangers(dump); err != nil {
+	if err := in.mirrorRemoteChildren(dump); err != nil {
 		remove()
 		return nil, err
 	}
-	a.idle = idle
+	in.idle = idle
 	return remove, nil
 }
 
-func (a *incoming) ReplaceSurrogate(children []*image.Child, restore func(*inject.Process) error) error {
-	d, pid := a.s, a.p.pid
+func (in *incoming) ReplaceSurrogate(children []*image.Child, restore func(*inject.Process) error) error {
+	runner, pid := in.runner, in.p.pid
 	var streams []*os.File
-	if h := d.callers.holder(pid); h != nil && h.surrogate() != nil {
-		h.handBack()
+	if h := runner.callers.lookup(pid); h != nil && h.surrogate() != nil {
+		h.release()
 		defer h.drop()
 		streams = h.files[:]
 	}
 	err := sys.OnThread(func() error {
-		p, err := image.Seize(d.ctx, int(pid), nil)
+		p, err := image.Seize(runner.ctx, int(pid), nil)
 		if err != nil {
 			return err
 		}
-		if err := a.replace(p, streams, children); err != nil {
+		if err := in.resetSurrogate(p, streams, children); err != nil {
 			p.Kill()
 			return err
 		}
 		return restore(p)
 	})
 	if err != nil {
-		d.log.Error("a process is lost on its way home", "op", "migrate", "pid", pid, "err", err)
-		_ = a.p.send(unix.SIGKILL, 0)
+		runner.log.Error("a process is lost on its way home", "op", "migrate", "pid", pid, "err", err)
+		_ = in.p.send(unix.SIGKILL, 0)
 	}
 	return err
 }
 
 // mirrorStrangers gives the surrogate mirrors of the children that were born on other nodes, and live.
-func (a *incoming) mirrorStrangers(p *image.Process) error {
-	var strangers standin.Family
+func (in *incoming) mirrorRemoteChildren(p *image.Process) error {
+	var remote standin.Family
 	for _, c := range p.Children {
-		if c.Status == nil && !a.s.isHome(c.Pid) && !p.DryRun {
-			strangers.Children = append(strangers.Children, proc.Place{PID: c.Pid})
+		if c.Status == nil && !in.runner.isHome(c.Pid) && !p.DryRun {
+			remote.Children = append(remote.Children, proc.Place{PID: c.Pid})
 		}
 	}
-	return a.s.c.Places.Claim(a.req.spec.Place, strangers)
+	return in.runner.c.Places.Claim(in.req.Spec.Place, remote)
 }
 
 // dropReaped takes from a surrogate that stands still the remnants of those children for which its process has waited
 // elsewhere. Nobody has told them of that.
-func (a *incoming) dropReaped(p *inject.Process, children []*image.Child) error {
+func (in *incoming) dropReaped(p *inject.Process, children []*image.Child) error {
 	var b inject.Batch
 	some := false
 	for _, pid := range proc.Children(int32(p.PID)) {
 		if !slices.ContainsFunc(children, func(c *image.Child) bool { return c.Pid == pid }) {
-			a.s.intermediates.withRemnant(pid, func(r *remnant) {
-				a.s.intermediates.endRemnant(r, unix.WaitStatus(unix.SIGKILL))
+			in.runner.intermediates.with(pid, func(r *intermediate) {
+				in.runner.intermediates.end(r, unix.WaitStatus(unix.SIGKILL))
 				b.Try(unix.SYS_WAIT4, pid, 0, unix.WNOHANG, 0)
 				some = true
 			})
@@ -128,20 +128,20 @@ func (a *incoming) dropReaped(p *inject.Process, children []*image.Child) error 
 }
 
 // replace turns a surrogate that stands still into its process, with the standard streams that it has given away.
-func (a *incoming) replace(p *inject.Process, streams []*os.File, children []*image.Child) error {
-	if err := becomeRoot(p, a.idle, a.req.name(), streams); err != nil {
+func (in *incoming) resetSurrogate(p *inject.Process, streams []*os.File, children []*image.Child) error {
+	if err := becomeRoot(p, in.idle, in.req.Name(), streams); err != nil {
 		return err
 	}
-	if err := a.dropReaped(p, children); err != nil {
+	if err := in.dropReaped(p, children); err != nil {
 		return err
 	}
-	if a.req.term != nil { // the surrogate has made it raw
+	if in.req.Term != nil { // the surrogate has made it raw
 		fd, err := p.File(0)
 		if err != nil {
 			return err
 		}
-		if modes, err := unix.IoctlGetTermios(fd, unix.TCGETS); err == nil && a.req.files&background == 0 {
-			_ = unix.IoctlSetTermios(fd, unix.TCSETS, termios(*modes, a.req.term))
+		if modes, err := unix.IoctlGetTermios(fd, unix.TCGETS); err == nil && in.req.Files&Background == 0 {
+			_ = unix.IoctlSetTermios(fd, unix.TCSETS, Termios(*modes, in.req.Term))
 		}
 		_ = unix.Close(fd)
 	}
@@ -149,15 +149,15 @@ func (a *incoming) replace(p *inject.Process, streams []*os.File, children []*im
 }
 
 // passSignals gives a process that has come home what its surrogate had caught for it.
-func (a *incoming) passSignals() {
-	_ = a.conn.SetReadDeadline(time.Now().Add(closeTime))
+func (in *incoming) forwardSignals() {
+	_ = in.conn.SetReadDeadline(time.Now().Add(CloseTimeout))
 	for {
-		k, data, err := a.conn.next()
+		k, data, err := in.conn.next()
 		if err != nil {
 			return
 		}
-		if k == kindInfo {
-			a.Signal(data)
+		if k == KindInfo {
+			in.Signal(data)
 		}
 	}
 }

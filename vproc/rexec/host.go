@@ -12,10 +12,10 @@ type Host interface {
 	Outgoing(pid int32) Outgoing
 	// Admit registers the command that an arriving process will become. The caller must close it. Admit returns
 	// neither a command nor a failure if the session token is already in use.
-	Admit(home id.Node, req *request) (Incoming, *Failure)
+	Admit(home id.Node, req *Request) (Incoming, *Failure)
 	// ExecSurrogate turns a frozen process on its home node into a surrogate. On error the process is unchanged.
 	// Otherwise serve must be called, with the siginfo_t of the pending signals that migrated with the process.
-	ExecSurrogate(p *inject.Process, c charge, first progress) (serve func(pending [][]byte), err error)
+	ExecSurrogate(p *inject.Process, c CallerInfo, first Progress) (serve func(pending [][]byte), err error)
 	// IsPlaceholder reports whether a process only holds the PID of a remote process.
 	IsPlaceholder(pid int32) bool
 }
@@ -30,12 +30,12 @@ type Outgoing interface {
 	// CheckChildren fails if children outside set cannot stay behind when the process migrates to the given node.
 	CheckChildren(p *image.Process, set *image.Set, to id.Node) error
 	// Request returns the request for the command on the target.
-	Request(token [tokenSize]byte) (*request, error)
+	Request(token [TokenSize]byte) (*Request, error)
 	// User returns the user and group that started the command.
 	User() (uid, gid uint32)
 	// Commit ends the frozen process or makes it an intermediate surrogate. On error the process is unchanged.
 	// inGroup reports whether another process migrates with it.
-	Commit(p *inject.Process, dump *image.Process, to id.Node, token [tokenSize]byte, inGroup func(int32) bool) error
+	Commit(p *inject.Process, dump *image.Process, to id.Node, token [TokenSize]byte, inGroup func(int32) bool) error
 	// End finishes the attempt. If it was not committed, the caller resumes sending.
 	End(committed bool)
 }

@@ -19,26 +19,26 @@ import (
 const inputPage = 4 << 10
 
 // input is what a command got of its stdin.
-type input struct {
-	given  uint64 // written to the pipe
-	told   uint64 // of these, what the caller was told of as taken
-	done   chan struct{}
-	closed bool   // the end of the input is told to the command
-	rest   []byte // what was taken from the queue and not given
+type inputState struct {
+	written uint64 // written to the pipe
+	acked   uint64 // of these, what the caller was told of as taken
+	done    chan struct{}
+	closed  bool   // the end of the input is told to the command
+	rest    []byte // what was taken from the queue and not given
 }
 
 // feed writes what the caller sends to the command's stdin, and tells how much the command
 // has taken.
-func (c *commandIO) feed() {
+func (c *CommandIO) feed() {
 	defer close(c.fed.done)
-	slow := c.term == nil && setPipe(c.in, inputPage) == nil
+	slow := c.Term == nil && setPipe(c.in, inputPage) == nil
 	for {
-		data, end, ok := c.stdin.take()
+		data, end, ok := c.Stdin.take()
 		if !ok {
 			return
 		}
 		for len(data) > 0 {
-			if slow && c.fed.given >= exactWindow && !c.req.exact {
+			if slow && c.fed.written >= exactWindow && !c.Request.Exact {
 				slow = false
 				growPipe(c.in)
 			}
@@ -47,15 +47,15 @@ func (c *commandIO) feed() {
 				part = data[:min(len(data), inputPage)]
 			}
 			n, err := c.in.Write(part)
-			c.fed.given += uint64(n)
-			if err != nil || slow && !c.emptied() { // the command has closed it, or ended
+			c.fed.written += uint64(n)
+			if err != nil || slow && !c.awaitEmpty() { // the command has closed it, or ended
 				c.fed.rest = data[n:]
 				return
 			}
 			data = data[n:]
-			c.stdin.done(n) // before the caller can know
-			c.fed.told += uint64(n)
-			c.write(frame(kindCredit, binary.BigEndian.AppendUint32(nil, uint32(n))...))
+			c.Stdin.done(n) // before the caller can know
+			c.fed.acked += uint64(n)
+			c.Write(Frame(KindCredit, binary.BigEndian.AppendUint32(nil, uint32(n))...))
 		}
 		if end {
 			c.endInput()
@@ -66,7 +66,7 @@ func (c *commandIO) feed() {
 
 // emptied waits until the command has taken all that is in its stdin, and reports false if
 // nobody can any more.
-func (c *commandIO) emptied() bool {
+func (c *CommandIO) awaitEmpty() bool {
 	raw, err := c.in.SyscallConn()
 	if err != nil {
 		return false
@@ -83,8 +83,8 @@ func (c *commandIO) emptied() bool {
 
 // settleInput ends the input of a command that has ended, and tells how much of it was
 // taken, if the caller thinks otherwise.
-func (c *commandIO) settleInput() {
-	if c.in == nil || c.term != nil {
+func (c *CommandIO) FinishInput() {
+	if c.in == nil || c.Term != nil {
 		return
 	}
 	if !c.stopFeed() || c.fed.closed {
@@ -92,51 +92,51 @@ func (c *commandIO) settleInput() {
 	}
 	left := 0
 	_ = sys.Control(c.in, func(fd int) (err error) { left, err = unix.IoctlGetInt(fd, unix.TIOCINQ); return err })
-	if taken := c.fed.given - uint64(left); taken != c.fed.told {
-		c.write(frame(kindCredit, binary.BigEndian.AppendUint64(nil, taken)...))
+	if taken := c.fed.written - uint64(left); taken != c.fed.acked {
+		c.Write(Frame(KindCredit, binary.BigEndian.AppendUint64(nil, taken)...))
 	}
 	_ = c.in.Close() // for others that still read
 }
 
 // returnInput sends the unread input of a migrated command back to the caller. pipe is the read end of its stdin.
-func (c *commandIO) returnInput(pipe *os.File) {
+func (c *CommandIO) ReturnInput(pipe *os.File) {
 	if !c.stopFeed() {
 		return
 	}
 	_ = c.in.Close()
 	unread, _ := io.ReadAll(pipe) // it has no writer any more
-	c.write(frame(kindCredit, binary.BigEndian.AppendUint64(nil, c.fed.given-uint64(len(unread)))...))
-	queued, ended := c.stdin.left()
-	for part := range slices.Chunk(slices.Concat(unread, c.fed.rest, queued), maxData) {
-		c.write(frame(kindStdin, part...))
+	c.Write(Frame(KindCredit, binary.BigEndian.AppendUint64(nil, c.fed.written-uint64(len(unread)))...))
+	queued, ended := c.Stdin.remaining()
+	for part := range slices.Chunk(slices.Concat(unread, c.fed.rest, queued), MaxData) {
+		c.Write(Frame(KindStdin, part...))
 	}
 	if ended {
-		c.write(frame(kindStdinEOF))
+		c.Write(Frame(KindStdinEOF))
 	}
 }
 
 // stopFeed ends feed, and reports whether that has ended.
-func (c *commandIO) stopFeed() bool {
-	c.stdin.close()
+func (c *CommandIO) stopFeed() bool {
+	c.Stdin.Close()
 	_ = c.in.SetWriteDeadline(time.Unix(1, 0))
-	return c.await(c.fed.done)
+	return c.Await(c.fed.done)
 }
 
 // endInput makes the command read the end of its stdin.
-func (c *commandIO) endInput() {
-	if c.term == nil {
+func (c *CommandIO) endInput() {
+	if c.Term == nil {
 		c.fed.closed = true
 		_ = c.in.Close()
 		return
 	}
-	if cc := c.req.term.Cc; len(cc) > unix.VEOF {
-		_, _ = c.term.Write(cc[unix.VEOF : unix.VEOF+1])
+	if cc := c.Request.Term.Cc; len(cc) > unix.VEOF {
+		_, _ = c.Term.Write(cc[unix.VEOF : unix.VEOF+1])
 	}
 }
 
 // queue holds input that was received and not yet written: at most limit
 // bytes with what is being written.
-type queue struct {
+type Queue struct {
 	mu     sync.Mutex
 	change sync.Cond
 	data   []byte
@@ -147,14 +147,14 @@ type queue struct {
 	closed bool
 }
 
-func newQueue(limit int) *queue {
-	q := &queue{limit: limit}
+func newQueue(limit int) *Queue {
+	q := &Queue{limit: limit}
 	q.change.L = &q.mu
 	return q
 }
 
 // put adds a copy of b; false means that the caller exceeds its credit.
-func (q *queue) put(b []byte) bool {
+func (q *Queue) Put(b []byte) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	if q.used+len(b) > q.limit {
@@ -170,7 +170,7 @@ func (q *queue) put(b []byte) bool {
 
 // take waits for data and removes it; end means that nothing follows. The data
 // is valid until the next take. ok is false after close.
-func (q *queue) take() (data []byte, end, ok bool) {
+func (q *Queue) take() (data []byte, end, ok bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.data) == 0 && !q.ended && !q.closed {
@@ -185,20 +185,20 @@ func (q *queue) take() (data []byte, end, ok bool) {
 }
 
 // left is what nobody has taken, and whether the end follows it.
-func (q *queue) left() (data []byte, end bool) {
+func (q *Queue) remaining() (data []byte, end bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	return q.data, q.ended
 }
 
-func (q *queue) done(n int) {
+func (q *Queue) done(n int) {
 	q.mu.Lock()
 	q.used -= n
 	q.mu.Unlock()
 }
 
 // end notes the end of the input.
-func (q *queue) end() {
+func (q *Queue) End() {
 	q.mu.Lock()
 	q.ended = true
 	q.change.Signal()
@@ -206,7 +206,7 @@ func (q *queue) end() {
 }
 
 // close makes take return at once.
-func (q *queue) close() {
+func (q *Queue) Close() {
 	q.mu.Lock()
 	q.closed = true
 	q.change.Signal()

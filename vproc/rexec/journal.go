@@ -21,67 +21,67 @@ import (
 )
 
 // progress is how far a held caller has got: with that and its charge the next role rexecd goes on.
-type progress struct {
+type Progress struct {
 	Node           id.Node
-	Token          [tokenSize]byte
+	Token          [TokenSize]byte
 	Received, Sent uint64 // bytes of the stream
 	Opened, Placed bool
 	Used           usage.Usage // by the command, when it has ended
 	Number         uint8       // see caller.number
 
-	Busy   uint8 // how many have taken bytes that they have not passed on yet
-	Moving bool  // so has the command
+	Busy      uint8 // how many have taken bytes that they have not passed on yet
+	Migrating bool  // so has the command
 
-	Window             int32 // these are of credit
-	Input, Taken, Base uint64
-	Looked             int32 // bytes that were sent, and are still in their pipe
-	Wanted, Ended      bool  // the input is
+	Window                int32 // these are of credit
+	Input, Consumed, Base uint64
+	Peeked                int32 // bytes that were sent, and are still in their pipe
+	Wanted, Ended         bool  // the input is
 }
 
 // torn reports whether something may have been lost with the daemon that has noted it.
-func (p *progress) torn() bool { return p.Busy > 0 || p.Moving }
+func (p *Progress) Torn() bool { return p.Busy > 0 || p.Migrating }
 
 // goOnFrom makes a new caller one that has got so far.
-func (s *caller) goOnFrom(p progress) {
-	s.opened.Store(p.Opened)
-	s.placed, s.number, s.before = p.Placed, p.Number, p
-	s.credit.restore(p)
+func (c *caller) restoreProgress(p Progress) {
+	c.opened.Store(p.Opened)
+	c.placed, c.number, c.before = p.Placed, p.Number, p
+	c.credit.Restore(p)
 }
 
 // noteFrame notes that the goroutine of receive has acted on one. Of the last one nothing may be said to have.
-func (s *caller) noteFrame(k kind) {
-	s.self.note(func(p *progress) {
-		if k != kindExit && k != kindError {
+func (c *caller) recordFrame(k Kind) {
+	c.self.record(func(p *Progress) {
+		if k != KindExit && k != KindError {
 			p.Busy--
 		}
-		p.Node, p.Token, p.Moving = s.o.Node, [tokenSize]byte(s.request.Token), s.moves.end != nil || s.moves.homing
-		p.Received, p.Opened, p.Placed = s.link().(lasting).Received(), s.opened.Load(), p.Placed || k == kindPlaced
-		p.Window, p.Taken, p.Base = s.credit.counts()
+		p.Node, p.Token, p.Migrating = c.opts.Node, [TokenSize]byte(c.request.Token), c.migration.end != nil || c.migration.returning
+		p.Received, p.Opened, p.Placed = c.link().(resumableLink).Received(), c.opened.Load(), p.Placed || k == KindPlaced
+		p.Window, p.Consumed, p.Base = c.credit.Counts()
 	})
 }
 
 // journal is all that outlives this role of a held caller, on its shelf.
 type journal struct {
-	charge
-	record *os.File // in memory: the progress, then the charge as JSON
-	pidfd  *os.File
-	files  [3]*os.File // the standard streams; /dev/null for those that the command has not
-	box    *keeper.Box
+	CallerInfo
+	memfd *os.File // in memory: the progress, then the charge as JSON
+	pidfd *os.File
+	files [3]*os.File // the standard streams; /dev/null for those that the command has not
+	box   *keeper.Box
 
 	dropped sync.Once
 
 	mu       sync.Mutex // a leaf
-	progress progress
+	progress Progress
 }
 
 // journalStore creates journals, and keeps their descriptors where a restarted rexecd finds them.
 type journalStore struct {
-	shelf *keeper.Shelf // set by Daemon.Serve
+	store *keeper.Shelf // set by Daemon.Serve
 }
 
 // newJournal is that of a process that stands still, and is about to become a surrogate.
-func (d *journalStore) newJournal(p *inject.Process, c charge, first progress) (*journal, error) {
-	j, err := d.openJournal(c, first, func(stream int) (*os.File, error) {
+func (js *journalStore) createFor(p *inject.Process, c CallerInfo, first Progress) (*journal, error) {
+	j, err := js.create(c, first, func(stream int) (*os.File, error) {
 		fd, err := p.File(stream)
 		return os.NewFile(uintptr(fd), "of a surrogate"), err
 	})
@@ -92,11 +92,11 @@ func (d *journalStore) newJournal(p *inject.Process, c charge, first progress) (
 }
 
 // openJournal makes one with the streams that open gives.
-func (d *journalStore) openJournal(c charge, first progress, open func(stream int) (*os.File, error)) (*journal, error) {
-	j := &journal{charge: c, progress: first}
+func (js *journalStore) create(c CallerInfo, first Progress, open func(stream int) (*os.File, error)) (*journal, error) {
+	j := &journal{CallerInfo: c, progress: first}
 	text, err := json.Marshal(c)
 	if err == nil {
-		j.record, err = sys.MemoryFile("ssi-caller", 0, append(wire.Append(nil, first), text...))
+		j.memfd, err = sys.MemoryFile("ssi-caller", 0, append(wire.Append(nil, first), text...))
 	}
 	pidfd, failed := unix.PidfdOpen(int(c.PID), 0)
 	j.pidfd, err = os.NewFile(uintptr(pidfd), "pidfd"), cmp.Or(err, failed)
@@ -109,10 +109,10 @@ func (d *journalStore) openJournal(c charge, first progress, open func(stream in
 		err = cmp.Or(err, failed)
 	}
 	if err == nil {
-		j.box, err = d.shelf.Put(j.all()...)
+		j.box, err = js.store.Put(j.all()...)
 	}
 	if err != nil {
-		closeAll(j.all()...)
+		CloseAll(j.all()...)
 		return nil, err
 	}
 	return j, nil
@@ -132,13 +132,13 @@ func (j *journal) closeStream(shelf *keeper.Shelf, stream int) {
 	}
 }
 
-func (j *journal) all() []*os.File { return append([]*os.File{j.record, j.pidfd}, j.files[:]...) }
+func (j *journal) all() []*os.File { return append([]*os.File{j.memfd, j.pidfd}, j.files[:]...) }
 
-func (j *journal) note(change func(*progress)) {
+func (j *journal) record(change func(*Progress)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	change(&j.progress)
-	_, _ = j.record.WriteAt(wire.Append(nil, j.progress), 0) // it has that page
+	_, _ = j.memfd.WriteAt(wire.Append(nil, j.progress), 0) // it has that page
 }
 
 // kill kills its surrogate.
@@ -151,39 +151,39 @@ func (j *journal) kill() {
 func (j *journal) drop() {
 	j.dropped.Do(func() {
 		j.box.Drop()
-		closeAll(j.all()...)
+		CloseAll(j.all()...)
 	})
 }
 
 // inherit goes on with the surrogate of a journal that an earlier role has left, if there is one.
-func (d *callerHost) inherit(files []*os.File) {
-	j, size := &journal{}, binary.Size(progress{})
-	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, maxRequest))
+func (ch *callerHost) recoverJournal(files []*os.File) {
+	j, size := &journal{}, binary.Size(Progress{})
+	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, MaxRequest))
 	if err != nil || len(files) != len(j.all()) || len(text) < size || !wire.Decode(text[:size], &j.progress) ||
-		json.Unmarshal(text[size:], &j.charge) != nil {
-		d.log.Error("the journal of a surrogate is of another version", "op", "rexec", "err", err)
-		closeAll(files...)
+		json.Unmarshal(text[size:], &j.CallerInfo) != nil {
+		ch.log.Error("the journal of a surrogate is of another version", "op", "rexec", "err", err)
+		CloseAll(files...)
 		return
 	}
-	j.record, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
-	if j.Heir {
-		if j.box, err = d.journals.shelf.Put(files...); err == nil {
-			d.tasks.Go(func() { _ = d.forwarders.inheritLink(j, func(work func()) { work() }) }) // else its command is gone
+	j.memfd, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
+	if j.Forwarder {
+		if j.box, err = ch.journals.store.Put(files...); err == nil {
+			ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { work() }) }) // else its command is gone
 			return
 		}
 	}
-	b := bond{Caller: j.PID}
+	b := Session{Caller: j.PID}
 	err = sys.Control(j.pidfd, func(fd int) (err error) { b.Inode, err = sys.Inode(fd); return err })
-	soon(d.ctx, failTime, func() bool { return surrogate.Is(int(j.PID)) || stayed(b) || callerIs(b) == callerGone })
-	if err == nil && callerIs(b) != callerGone && surrogate.Is(int(j.PID)) {
-		if j.box, err = d.journals.shelf.Put(files...); err != nil {
-			d.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+	Until(ch.ctx, GraceTimeout, func() bool { return surrogate.Is(int(j.PID)) || NotSurrogate(b) || CallerState(b) == CallerGone })
+	if err == nil && CallerState(b) != CallerGone && surrogate.Is(int(j.PID)) {
+		if j.box, err = ch.journals.store.Put(files...); err != nil {
+			ch.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
 		}
 	}
 	if j.box == nil {
-		closeAll(files...)
+		CloseAll(files...)
 		return
 	}
-	d.hold(j, nil, nil, nil)
+	ch.start(j, nil, nil, nil)
 }

@@ -19,20 +19,20 @@ import (
 // Launch has a program begin on another node: it moves a process before the first instruction. That must be held
 // within its execve(2) until told is called, or else ctx be ended first. The target must have the same files and
 // directories at names, which are absolute; for what does not exist, the directory in which it would.
-func (s *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error {
-	if s.c.Places.Here(pid) {
+func (co *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error {
+	if co.c.Places.Here(pid) {
 		return errno.New(errno.Permission, "", 0, "it was sent to this node")
 	}
-	m := &departure{told: told}
+	m := &source{interrupted: told}
 	m.MigrateProcess = api.MigrateProcess{PID: pid, To: to, Memory: api.MemoryFull}
 	for _, name := range names {
 		m.Names = append(m.Names, []byte(name))
 	}
-	return s.attempt(ctx, m)
+	return co.attempt(ctx, m)
 }
 
 // checkLaunch fails unless the program of Launch will find all as it would here. Nobody has asked for this move.
-func (m *departure) checkLaunch(s *image.Snapshot) error {
+func (m *source) checkLaunch(s *image.Snapshot) error {
 	if m.Names == nil {
 		return nil
 	}

@@ -24,7 +24,7 @@ const LingerRole = "linger"
 const lingerFD = 3
 
 // estate is what the role linger reads from descriptor 0.
-type estate struct {
+type linkState struct {
 	Socket   string
 	Node     id.Node
 	Token    []byte
@@ -32,20 +32,20 @@ type estate struct {
 }
 
 // bequeath is the last that a caller does.
-func (s *caller) bequeath(link lasting) estate {
-	if s.term != nil && s.front { // whoever wants to read there is in the background now
-		s.goOn(proc.InBackground | proc.NoSignal)
+func (c *caller) exportLink(link resumableLink) linkState {
+	if c.term != nil && c.inForeground { // whoever wants to read there is in the background now
+		c.sendContinue(proc.InBackground | proc.NoSignal)
 	}
-	return estate{s.o.Socket, s.o.Node, s.request.Token, link.Received()}
+	return linkState{c.opts.Socket, c.opts.Node, c.request.Token, link.Received()}
 }
 
 // linger starts the role of that name.
-func (s own) linger(held byte) bool {
-	link, ok := s.link().(lasting)
-	if !ok || s.stdout == nil && s.o.Stdout != nil || s.stderr == nil && s.o.Stderr != nil {
+func (c currentProcess) linger(held byte) bool {
+	link, ok := c.link().(resumableLink)
+	if !ok || c.stdout == nil && c.opts.Stdout != nil || c.stderr == nil && c.opts.Stderr != nil {
 		return false // only this process can go on, or write to them
 	}
-	what, err := json.Marshal(s.bequeath(link))
+	what, err := json.Marshal(c.exportLink(link))
 	if err != nil {
 		return false
 	}
@@ -56,17 +56,17 @@ func (s own) linger(held byte) bool {
 		return false // of too many files; this process ends soon
 	}
 	files := []*os.File{in, null, null, ready}
-	if held&heldStdout != 0 && s.stdout != nil {
-		files[1] = s.stdout
+	if held&HeldStdout != 0 && c.stdout != nil {
+		files[1] = c.stdout
 	}
-	if held&heldStderr != 0 && s.stderr != nil {
-		files[2] = s.stderr
+	if held&HeldStderr != 0 && c.stderr != nil {
+		files[2] = c.stderr
 	}
 	attr := &os.ProcAttr{Dir: "/", Env: []string{api.SocketEnv + "=" + os.Getenv(api.SocketEnv)}, Files: files}
 	var p *os.Process
-	for _, dir := range ownProc() {
+	for _, dir := range OwnProc() {
 		if p, err = os.StartProcess(dir+"/exe",
-			[]string{"ssi", LingerRole, s.where(), s.o.Argv[0]}, attr); err == nil {
+			[]string{"ssi", LingerRole, c.nodeName(), c.opts.Argv[0]}, attr); err == nil {
 			break
 		}
 	}
@@ -87,20 +87,20 @@ func (s own) linger(held byte) bool {
 func RunLinger([]string) int {
 	unix.CloseOnExec(lingerFD)
 	signal.Ignore(syscall.SIGINT, syscall.SIGQUIT) // as what a shell runs in the background
-	var e estate
+	var e linkState
 	if err := json.NewDecoder(os.Stdin).Decode(&e); err != nil {
 		return 1
 	}
 	s := newCaller(&Options{Socket: e.Socket, Node: e.Node, Argv: os.Args[len(os.Args)-1:]})
-	each, err := s.inherit(context.Background(), e)
+	each, err := s.importLink(context.Background(), e)
 	if err != nil {
 		return 1
 	}
 	ready := os.NewFile(lingerFD, "ready")
 	_, _ = ready.Write([]byte{1})
 	_ = ready.Close()
-	each(func(k kind, data []byte) bool {
-		switch to := map[kind]*os.File{kindStdout: os.Stdout, kindStderr: os.Stderr}[k]; {
+	each(func(k Kind, data []byte) bool {
+		switch to := map[Kind]*os.File{KindStdout: os.Stdout, KindStderr: os.Stderr}[k]; {
 		case to == nil:
 		case len(data) == 0: // closed there: who reads here is told
 			_ = to.Close()
@@ -114,26 +114,26 @@ func RunLinger([]string) int {
 
 // inherit connects a new caller in the place of one that ends. each must be called: it gives take the frames of the
 // command's side while that wants more, and reports whether that side has ended in order.
-func (s *caller) inherit(ctx context.Context, e estate) (each func(take func(kind, []byte) bool) bool, err error) {
+func (c *caller) importLink(ctx context.Context, e linkState) (each func(take func(Kind, []byte) bool) bool, err error) {
 	stream := resume.Inherit(e.Received)
-	s.request, s.heir, s.conn = &api.ExecRequest{Token: e.Token}, true, lasting{stream}
-	s.opened.Store(true)
-	opening, stop := context.WithTimeout(ctx, startTime)
+	c.request, c.forwarder, c.conn = &api.ExecRequest{Token: e.Token}, true, resumableLink{stream}
+	c.opened.Store(true)
+	opening, stop := context.WithTimeout(ctx, startTimeout)
 	defer stop()
-	if err := s.again(opening, stream); err != nil {
+	if err := c.reconnect(opening, stream); err != nil {
 		return nil, err
 	}
-	return func(take func(kind, []byte) bool) bool {
+	return func(take func(Kind, []byte) bool) bool {
 		var keeping sync.WaitGroup
 		defer keeping.Wait()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
 		context.AfterFunc(ctx, func() { _ = stream.Close() })
-		keeping.Go(func() { s.keep(ctx, stream) })
+		keeping.Go(func() { c.keepConnected(ctx, stream) })
 		for {
-			k, data, err := s.conn.next()
-			if err != nil || k == kindClosed || k == kindError || !take(k, data) {
-				return k == kindClosed
+			k, data, err := c.conn.next()
+			if err != nil || k == KindClosed || k == KindError || !take(k, data) {
+				return k == KindClosed
 			}
 		}
 	}, nil

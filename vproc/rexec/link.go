@@ -11,7 +11,7 @@ import (
 
 // link is what connects a command with its caller: frames both ways.
 type link interface {
-	next() (kind, []byte, error) // the data is valid until the next call
+	next() (Kind, []byte, error) // the data is valid until the next call
 	Write(frame []byte) (int, error)
 	Close() error
 	SetReadDeadline(time.Time) error
@@ -19,19 +19,19 @@ type link interface {
 }
 
 // plain is a link that ends with its connection.
-type plain struct {
+type plainLink struct {
 	net.Conn
-	in frameReader
+	in FrameReader
 }
 
-func newPlain(c net.Conn) *plain { return &plain{Conn: c, in: frameReader{r: c}} }
+func newPlainLink(c net.Conn) *plainLink { return &plainLink{Conn: c, in: FrameReader{R: c}} }
 
-func (p *plain) next() (kind, []byte, error) { return p.in.next() }
+func (p *plainLink) next() (Kind, []byte, error) { return p.in.Next() }
 
 // lasting is a link that outlives its connections.
-type lasting struct{ *resume.Stream }
+type resumableLink struct{ *resume.Stream }
 
-func (l lasting) next() (kind, []byte, error) {
+func (l resumableLink) next() (Kind, []byte, error) {
 	f, err := l.Next()
 	if errors.Is(err, net.ErrClosed) {
 		err = io.EOF
@@ -39,9 +39,9 @@ func (l lasting) next() (kind, []byte, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	k, err := validKind(f)
-	if k == kindLeft {
+	k, err := ValidKind(f)
+	if k == KindCallerClosed {
 		err = io.EOF
 	}
-	return k, f[headSize:], err
+	return k, f[HeadSize:], err
 }

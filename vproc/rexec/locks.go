@@ -22,10 +22,10 @@ import (
 // keeps their descriptors open for as long as the command runs (surrogate.Lockable).
 
 // checkCallerUnlocked fails if a caller holds a lock, which it would lose if its command came home.
-func (d *callerHost) checkCallerUnlocked(pid int32) error {
-	if h := d.holder(pid); h == nil {
+func (ch *callerHost) checkCallerUnlocked(pid int32) error {
+	if h := ch.lookup(pid); h == nil {
 		return checkUnlocked(int(pid), append(surrogate.Lockable(int(pid)), 0, 1, 2)...)
-	} else if h.Moved {
+	} else if h.Migrated {
 		return nil
 	}
 	return checkUnlocked(int(pid), surrogate.Lockable(int(pid))...)
@@ -75,28 +75,28 @@ func holdsLock(pid, fd int) (bool, error) {
 // outliveCommand is called when the surrogate was killed and still has its descriptors. If they hold a lock, it kills
 // the command and waits until that has ended or its node is declared dead. The caller's link cannot be used for that:
 // it may be blocked by unread output, and only a living surrogate can reconnect it.
-func (h *held) outliveCommand() {
+func (h *hostedCaller) killCommandFirst() {
 	if checkUnlocked(int(h.PID), h.kept...) == nil {
 		return
 	}
-	for range retry.Until(h.d.ctx, time.Millisecond, 200*time.Millisecond) {
-		if node, placed := h.whereabouts(); !placed || h.d.killOn(node, id.PID(h.PID)) {
+	for range retry.Until(h.host.ctx, time.Millisecond, 200*time.Millisecond) {
+		if node, placed := h.location(); !placed || h.host.killOn(node, id.PID(h.PID)) {
 			return
 		}
 	}
 }
 
 // killOn sends SIGKILL to a process of another node, and reports whether that process is known to have ended.
-func (d *daemonEnv) killOn(node id.Node, pid id.PID) (ended bool) {
+func (env *daemonEnv) killOn(node id.Node, pid id.PID) (ended bool) {
 	kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(unix.SIGKILL)}
 	var reply api.ProcessResults
-	if callSocket(d.ctx, api.Socket, api.ProcessSignal, kill, &reply) != nil || len(reply.Results) != 1 {
+	if callSocket(env.ctx, api.Socket, api.ProcessSignal, kill, &reply) != nil || len(reply.Results) != 1 {
 		return false
 	} else if r := reply.Results[0]; r.Error == "" {
 		return r.Errno == unix.ESRCH
 	}
 	var status api.ClusterStatus
-	return callSocket(d.ctx, api.Socket, api.MethodClusterStatus, api.StatusParams{}, &status) == nil &&
+	return callSocket(env.ctx, api.Socket, api.MethodClusterStatus, api.StatusParams{}, &status) == nil &&
 		!slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool {
 			return n.Node == node && n.State != api.KCleanup && n.State != api.UCleanup && n.State != api.Down
 		})

@@ -19,11 +19,11 @@ import (
 
 const (
 	// briefTime is for how long a process may stand still while its large areas are sent. To stop twice takes as long.
-	briefTime = 10 * time.Millisecond
+	maxFreezeTime = 10 * time.Millisecond
 	// usualRate is the bytes in a second of a link that was not measured, and leastMeasured those that measure one.
-	usualRate, leastMeasured = 400e6, 8 << 20
+	defaultRate, minRateSample = 400e6, 8 << 20
 	// leastHeld is the bytes of the smallest process that does not wait while its old memory is freed.
-	leastHeld = 16 << 20
+	minDeferredFree = 16 << 20
 )
 
 // rates is the bytes in a second at which memory has gone to other nodes.
@@ -32,8 +32,8 @@ type rates struct {
 	to map[id.Node]float64
 }
 
-func (r *rates) note(to id.Node, size int64, began time.Time) {
-	if size < leastMeasured {
+func (r *rates) record(to id.Node, size int64, began time.Time) {
+	if size < minRateSample {
 		return
 	}
 	r.mu.Lock()
@@ -46,36 +46,36 @@ func (r *rates) note(to id.Node, size int64, began time.Time) {
 }
 
 // brief reports whether so many bytes take no more than briefTime.
-func (r *rates) brief(to id.Node, size int64) bool {
+func (r *rates) fitsFreeze(to id.Node, size int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	rate, known := r.to[to]
 	if !known {
-		rate = usualRate
+		rate = defaultRate
 	}
-	return float64(size) <= rate*briefTime.Seconds()
+	return float64(size) <= rate*maxFreezeTime.Seconds()
 }
 
 // memory is that part of a departure.
 type memory struct {
-	*pages
-	pre  precopy
-	loan *postcopy.Loan // nil: no pages come later
-	owed bool           // the process has left
+	*pageService
+	pre        precopy
+	pageServer *postcopy.Loan // nil: no pages come later
+	committed  bool           // the process has left
 }
 
 // chooseMemory decides how the memory of a process goes that has stopped for the first time. For pre-copy it must go
 // on: the error is errPrecopy.
-func (m *departure) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) error {
+func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) error {
 	m.result.Memory = api.MemoryFull
-	if m.Memory != api.MemoryPre && (m.Memory != "" || m.rates.brief(m.To, s.Postponable())) {
+	if m.Memory != api.MemoryPre && (m.Memory != "" || m.rates.fitsFreeze(m.To, s.Postponable())) {
 		return nil
 	}
 	err := s.CanPrecopy()
 	switch {
 	case goesHome:
 		err = errors.New("its home has nowhere to put it")
-	case m.Call != nil || m.Whole:
+	case m.Call != nil || m.NoPrecopy:
 		err = errors.ErrUnsupported
 	case err == nil && !m.DryRun:
 		m.pre.opening = opening
@@ -92,15 +92,15 @@ func (m *departure) chooseMemory(s *image.Snapshot, opening []byte, goesHome boo
 }
 
 // postpone offers the target to pull what would take long to send now.
-func (m *departure) postpone(s *image.Snapshot) (err error) {
-	m.loan.Close() // of an earlier try
-	m.loan, m.result.Later = nil, 0
+func (m *source) postpone(s *image.Snapshot) (err error) {
+	m.pageServer.Close() // of an earlier try
+	m.pageServer, m.result.Later = nil, 0
 	size := s.Postponable()
 	if size == 0 || m.DryRun && m.result.Memory == api.MemoryPre ||
-		m.Memory != api.MemoryPost && (m.Memory != "" || m.rates.brief(m.To, size)) {
+		m.Memory != api.MemoryPost && (m.Memory != "" || m.rates.fitsFreeze(m.To, size)) {
 		return nil
 	}
-	if m.loan, err = m.Lend(m.Token, m.To, s.PID(), s.Stack()); err == nil {
+	if m.pageServer, err = m.Lend(m.Token, m.To, s.PID(), s.Stack()); err == nil {
 		m.result.Later = s.Postpone()
 	} else if m.Memory == api.MemoryPost {
 		return fmt.Errorf("its memory cannot be sent later: %w", err)
@@ -109,12 +109,12 @@ func (m *departure) postpone(s *image.Snapshot) (err error) {
 }
 
 // sendMemory writes the rest of an image, for a target that has said what it lacks.
-func (m *departure) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint32) error {
+func (m *source) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint32) error {
 	switch {
-	case m.loan == nil:
+	case m.pageServer == nil:
 	case !slices.Contains(lacks, image.Pulls):
-		m.loan.Close()
-		if m.loan, m.result.Later = nil, 0; m.Memory == api.MemoryPost {
+		m.pageServer.Close()
+		if m.pageServer, m.result.Later = nil, 0; m.Memory == api.MemoryPost {
 			return fmt.Errorf("its memory cannot be sent later: node %d cannot pull it", m.To)
 		}
 	case m.result.Memory == api.MemoryPre:
@@ -126,16 +126,16 @@ func (m *departure) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint3
 		return nil
 	}
 	began := time.Now()
-	_, err := m.answer(moveReady, s.Write(w, lacks))
+	_, err := m.expect(frameReady, s.Write(w, lacks))
 	if err == nil && m.result.Memory == api.MemoryFull {
-		m.rates.note(m.To, s.Size, began)
+		m.rates.record(m.To, s.Size, began)
 	}
 	return err
 }
 
 // holdMemory is sys.HoldMemory for a process whose memory is worth it.
-func (m *departure) holdMemory(p *inject.Process) (release func()) {
-	if m.loan == nil && m.result.Bytes >= leastHeld {
+func (m *source) holdMemory(p *inject.Process) (release func()) {
+	if m.pageServer == nil && m.result.Bytes >= minDeferredFree {
 		if release, err := sys.HoldMemory(p.Memory, p.Main().Registers.SP); err == nil {
 			return func() { m.tasks.Go(release) }
 		}
@@ -145,44 +145,44 @@ func (m *departure) holdMemory(p *inject.Process) (release func()) {
 
 // awaitPages ends a departure. Who has asked for the move waits until the process has all its memory, unless that is
 // the process.
-func (m *departure) awaitPages() error {
-	if m.loan == nil {
+func (m *source) awaitPages() error {
+	if m.pageServer == nil {
 		return nil
 	}
-	loan, pid, to, size, began := m.loan, m.PID, m.To, m.result.Later, m.began
-	lent := make(chan error, 1)
+	server, pid, to, size, began := m.pageServer, m.PID, m.To, m.result.Later, m.began
+	served := make(chan error, 1)
 	m.tasks.Go(func() {
-		defer loan.Close()
-		if !m.owed {
-			lent <- nil
-		} else if err := loan.Wait(); err != nil {
+		defer server.Close()
+		if !m.committed {
+			served <- nil
+		} else if err := server.Wait(); err != nil {
 			m.log.Error("a process has not got all its memory", "op", "migrate", "pid", pid, "peer", to, "err", err)
-			lent <- errno.New(errno.Unknown, "", to, "it has left, and is lost with its memory: %w", err)
+			served <- errno.New(errno.Unknown, "", to, "it has left, and is lost with its memory: %w", err)
 		} else {
-			m.rates.note(to, min(size, loan.Sent()), began)
-			lent <- nil
+			m.rates.record(to, min(size, server.Sent()), began)
+			served <- nil
 		}
 	})
 	if m.Call != nil {
 		return nil
 	}
 	m.hangUp()
-	return <-lent
+	return <-served
 }
 
 // awaitPull waits until a process that has come here has all its memory.
-func (p *pages) awaitPull(ctx context.Context, pid id.PID) {
+func (p *pageService) awaitPull(ctx context.Context, pid id.PID) {
 	if p.Pulling() {
 		postcopy.Await(ctx, int(pid))
 	}
 }
 
 // CanPull is that of image.Puller.
-func (a *arrival) CanPull() bool { return a.s.pages.CanPull() }
+func (t *target) CanPull() bool { return t.engine.pages.CanPull() }
 
 // Pull is that of image.Puller.
-func (a *arrival) Pull(uffd int, areas, pages []uint64) (err error) {
-	a.pull, err = a.s.pages.Pull(a.doubt.Bond.Token, a.doubt.Node,
-		postcopy.Memory{PID: int(a.pid), Uffd: uffd, Areas: areas, Pages: pages})
+func (t *target) Pull(uffd int, areas, pages []uint64) (err error) {
+	t.pull, err = t.engine.pages.Pull(t.query.Session.Token, t.query.Node,
+		postcopy.Memory{PID: int(t.pid), Uffd: uffd, Areas: areas, Pages: pages})
 	return err
 }

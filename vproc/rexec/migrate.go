@@ -48,19 +48,19 @@ type CoordinatorConfig struct {
 
 // Coordinator checks migration requests in the node daemon, connects to the target, and passes the work to rexecd.
 type Coordinator struct {
-	lifetime context.Context
-	c        CoordinatorConfig
-	moves    int             // number of groups that are migrating away
-	moving   map[id.PID]bool // the processes in those groups
+	lifetime  context.Context
+	c         CoordinatorConfig
+	active    int             // number of groups that are migrating away
+	migrating map[id.PID]bool // the processes in those groups
 }
 
 // NewCoordinator returns a Coordinator that works until ctx ends.
 func NewCoordinator(ctx context.Context, c CoordinatorConfig) *Coordinator {
-	return &Coordinator{lifetime: ctx, c: c, moving: map[id.PID]bool{}}
+	return &Coordinator{lifetime: ctx, c: c, migrating: map[id.PID]bool{}}
 }
 
 // HandleMigrate serves the method api.ProcessMigrate.
-func (s *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
 	if !in.To.Valid() || in.PID <= 0 {
 		return errno.New(errno.Invalid, "", 0, "a process and a node are needed")
 	}
@@ -68,32 +68,32 @@ func (s *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api.
 		return errno.New(errno.Invalid, "", 0, "memory is sent as full, pre or post, not as %q", in.Memory)
 	}
 	if len(in.With) > 0 {
-		return s.migrateParty(ctx, call, in)
+		return co.migrateGroup(ctx, call, in)
 	}
-	m := &departure{moveOrder: moveOrder{MigrateProcess: in, By: call.Peer}}
-	if err := s.migrate(ctx, m); err != nil {
+	m := &source{order: order{MigrateProcess: in, By: call.Peer}}
+	if err := co.migrate(ctx, m); err != nil {
 		return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", in.PID, err)
 	}
 	return call.Reply(m.result)
 }
 
 // migrateParty is that for several. Those that have ended are passed over.
-func (s *Coordinator) migrateParty(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+func (co *Coordinator) migrateGroup(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
 	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
-	if len(pids) > maxParty {
-		return errno.New(errno.Full, "", 0, "%d processes cannot move together, at most %d", len(pids), maxParty)
+	if len(pids) > maxGroupSize {
+		return errno.New(errno.Full, "", 0, "%d processes cannot move together, at most %d", len(pids), maxGroupSize)
 	}
-	var g party
+	var g group
 	for _, pid := range pids {
-		m := &departure{moveOrder: moveOrder{MigrateProcess: in, By: call.Peer, Whole: true}}
+		m := &source{order: order{MigrateProcess: in, By: call.Peer, NoPrecopy: true}}
 		m.PID, m.With = pid, nil
-		if err := s.check(m); err == nil {
+		if err := co.check(m); err == nil {
 			g = append(g, m)
 		} else if own, there := proc.RelativesOf(int32(pid)); there && own.State != 'Z' {
 			return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", pid, err)
 		}
 	}
-	if err := s.attemptAll(ctx, g); err != nil {
+	if err := co.attemptAll(ctx, g); err != nil {
 		return errno.New(errno.KindOf(err), "", 0, "the processes do not move: %w", err)
 	}
 	var all api.Migrated
@@ -106,107 +106,107 @@ func (s *Coordinator) migrateParty(ctx context.Context, call *api.Call, in api.M
 }
 
 // migrate moves a process that runs on this node, or leaves it as it was.
-func (s *Coordinator) migrate(ctx context.Context, m *departure) error {
-	order := m.moveOrder
-	err := s.attempt(ctx, m)
+func (co *Coordinator) migrate(ctx context.Context, m *source) error {
+	order := m.order
+	err := co.attempt(ctx, m)
 	if errno.Is(err, errno.Stale) && m.Call == nil && m.Memory != api.MemoryPre { // see sendAhead
-		*m = departure{moveOrder: order}
-		m.Whole = true
-		err = s.attempt(ctx, m)
+		*m = source{order: order}
+		m.NoPrecopy = true
+		err = co.attempt(ctx, m)
 	}
 	return err
 }
 
-func (s *Coordinator) attempt(ctx context.Context, m *departure) error {
-	if err := s.check(m); err != nil {
+func (co *Coordinator) attempt(ctx context.Context, m *source) error {
+	if err := co.check(m); err != nil {
 		return err
 	}
-	return s.attemptAll(ctx, party{m})
+	return co.attemptAll(ctx, group{m})
 }
 
-func (s *Coordinator) attemptAll(ctx context.Context, g party) error {
-	if len(g) == 0 || g[0].To == s.c.Node {
+func (co *Coordinator) attemptAll(ctx context.Context, g group) error {
+	if len(g) == 0 || g[0].To == co.c.Node {
 		return nil
 	}
-	if err := s.beginMove(g); err != nil {
+	if err := co.begin(g); err != nil {
 		return err
 	}
-	defer s.endMove(g)
+	defer co.end(g)
 	for _, m := range g {
 		m.Inode, _ = inodeOf(m.PID) // else it has ended
-		m.Guest = s.c.Places.Here(m.PID)
+		m.Guest = co.c.Places.Here(m.PID)
 	}
-	return s.withTarget(ctx, g)
+	return co.connectAndSubmit(ctx, g)
 }
 
 // check completes an order, and refuses what it can while the process runs.
-func (s *Coordinator) check(m *departure) error {
-	m.result = api.Migration{PID: m.PID, From: s.c.Node, To: m.To}
+func (co *Coordinator) check(m *source) error {
+	m.result = api.Migration{PID: m.PID, From: co.c.Node, To: m.To}
 	_, _ = rand.Read(m.Token[:]) // never fails
 	// One that has just arrived runs a moment before this daemon knows, and before its last move from here has ended.
-	if !soon(s.lifetime, failTime, func() bool { return m.PID.Home() == 0 || !s.c.Places.Hidden(m.PID) }) {
-		return errno.New(errno.NotFound, "", s.c.Node, "it does not run on this node")
+	if !Until(co.lifetime, GraceTimeout, func() bool { return m.PID.Home() == 0 || !co.c.Places.Hidden(m.PID) }) {
+		return errno.New(errno.NotFound, "", co.c.Node, "it does not run on this node")
 	}
 	if m.Call != nil {
-		soon(s.lifetime, failTime, func() bool { return !s.isMoving(m.PID) })
+		Until(co.lifetime, GraceTimeout, func() bool { return !co.isMigrating(m.PID) })
 	}
-	own, err := s.c.Own.Privileges()
+	own, err := co.c.Own.Privileges()
 	if err != nil {
 		return err
 	}
 	m.Filters = own.Filters + 1
-	if err := s.findMounts(&m.moveOrder); err != nil {
+	if err := co.findMounts(&m.order); err != nil {
 		return err
 	}
-	if m.Context == 0 && s.c.KeepsContext != nil && s.c.KeepsContext() {
-		m.Context = s.c.Node
+	if m.Context == 0 && co.c.KeepsContext != nil && co.c.KeepsContext() {
+		m.Context = co.c.Node
 	}
-	if !s.isMoving(m.PID) {
-		defer usage.Spare(s.lifetime, int(m.PID))()
+	if !co.isMigrating(m.PID) {
+		defer usage.Spare(co.lifetime, int(m.PID))()
 	}
-	return cmp.Or(m.allowed(), image.Unfit(int(m.PID), m.Filters), m.inSpace(), keeper.CheckDeviceNumbers())
+	return cmp.Or(m.checkPermission(), image.Unfit(int(m.PID), m.Filters), m.checkProcessSpace(), keeper.CheckDeviceNumbers())
 }
 
 // Fixed says why not even root may move a process: it is pinned, or outside of the process space. It only reads.
-func (s *Coordinator) Fixed(pid id.PID) error {
-	o := moveOrder{MigrateProcess: api.MigrateProcess{PID: pid}}
-	if err := s.findMounts(&o); err != nil {
+func (co *Coordinator) Fixed(pid id.PID) error {
+	o := order{MigrateProcess: api.MigrateProcess{PID: pid}}
+	if err := co.findMounts(&o); err != nil {
 		return err
 	}
-	return cmp.Or(o.inSpace(), o.allowed())
+	return cmp.Or(o.checkProcessSpace(), o.checkPermission())
 }
 
 // withTarget gives the order while each has a stream to the target.
-func (s *Coordinator) withTarget(ctx context.Context, g party) error {
-	opening, cancel := context.WithTimeout(ctx, openTime)
+func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
+	opening, cancel := context.WithTimeout(ctx, OpenTimeout)
 	defer cancel()
 	for _, m := range g {
-		conn, err := s.c.Peers.OpenBulk(opening, m.To, Moves, nil)
+		conn, err := co.c.Peers.OpenBulk(opening, m.To, BulkMigration, nil)
 		if err != nil {
 			return err
 		}
 		defer func() { _ = conn.Close() }()
 		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
-		m.over(conn)
+		m.setStream(conn)
 		defer m.hangUp()
 	}
-	return s.order(g)
+	return co.submit(g)
 }
 
 // beginMove notes that processes are leaving; endMove follows.
-func (s *Coordinator) beginMove(g party) error {
-	s.c.Lock.Lock()
-	defer s.c.Lock.Unlock()
-	if i := slices.IndexFunc(g, func(m *departure) bool { return s.moving[m.PID] }); i >= 0 {
-		return g.blame(g[i], errno.New(errno.Exists, "", 0, "it is being moved"))
+func (co *Coordinator) begin(g group) error {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	if i := slices.IndexFunc(g, func(m *source) bool { return co.migrating[m.PID] }); i >= 0 {
+		return g.wrapError(g[i], errno.New(errno.Exists, "", 0, "it is being moved"))
 	}
-	if s.moves >= maxMoves {
-		return errno.New(errno.Full, "", s.c.Node, "%d processes are leaving, which is the limit; try again", maxMoves)
+	if co.active >= maxMigrations {
+		return errno.New(errno.Full, "", co.c.Node, "%d processes are leaving, which is the limit; try again", maxMigrations)
 	}
 	for _, m := range g {
-		s.moving[m.PID] = true
+		co.migrating[m.PID] = true
 	}
-	s.moves++
+	co.active++
 	return nil
 }
 
@@ -220,14 +220,14 @@ func inodeOf(pid id.PID) (uint64, error) {
 	return sys.Inode(pidfd)
 }
 
-func (s *Coordinator) isMoving(pid id.PID) bool {
-	s.c.Lock.Lock()
-	defer s.c.Lock.Unlock()
-	return s.moving[pid]
+func (co *Coordinator) isMigrating(pid id.PID) bool {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	return co.migrating[pid]
 }
 
 // soon waits for a state of another process that announces it to nobody, and reports whether it has come in time.
-func soon(ctx context.Context, limit time.Duration, is func() bool) bool {
+func Until(ctx context.Context, limit time.Duration, is func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	for range retry.Until(ctx, 200*time.Microsecond, 10*time.Millisecond) {
@@ -238,11 +238,11 @@ func soon(ctx context.Context, limit time.Duration, is func() bool) bool {
 	return false
 }
 
-func (s *Coordinator) endMove(g party) {
-	s.c.Lock.Lock()
-	defer s.c.Lock.Unlock()
+func (co *Coordinator) end(g group) {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
 	for _, m := range g {
-		delete(s.moving, m.PID)
+		delete(co.migrating, m.PID)
 	}
-	s.moves--
+	co.active--
 }

@@ -20,14 +20,14 @@ import (
 )
 
 // request is what opens the move: the command that the process is going to be. It completes the charge.
-func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error) {
+func (m *homeRoute) request(p *inject.Process, s *image.Process) (*Request, error) {
 	own, _ := proc.RelativesOf(int32(m.PID))
-	m.charge = charge{PID: int32(m.PID), Name: cmp.Or(string(s.Threads[0].Name), "a process"), Moved: true,
+	m.caller = CallerInfo{PID: int32(m.PID), Name: cmp.Or(string(s.Threads[0].Name), "a process"), Migrated: true,
 		User: userOf(s.Credentials)}
-	req := &request{files: noStdin, exact: true, bond: bond{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode},
-		spec: proc.Spec{Argv: []string{m.charge.Name}, Dir: "/", Place: placeOf(int32(m.PID), &own),
-			UID: m.charge.User.UID, GID: m.charge.User.GID}}
-	if req.spec.Place.PID == 0 {
+	req := &Request{Files: NoStdin, Exact: true, Session: Session{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode},
+		Spec: proc.Spec{Argv: []string{m.caller.Name}, Dir: "/", Place: IdentityOf(int32(m.PID), &own),
+			UID: m.caller.User.UID, GID: m.caller.User.GID}}
+	if req.Spec.Place.PID == 0 {
 		return nil, errors.New("its session is older than the cluster; start it by setsid(1)")
 	}
 	if s.Limits[2*unix.RLIMIT_NOFILE] == 0 {
@@ -35,7 +35,7 @@ func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error)
 	}
 	for _, f := range s.Files {
 		if f.Stream != 0 {
-			m.charge.Streams[f.Stream-1] = true
+			m.caller.Streams[f.Stream-1] = true
 		}
 		if f.Kind == image.KindTerminal {
 			if err := addTerminal(req, p, f); err != nil {
@@ -44,10 +44,10 @@ func (m *leaving) request(p *inject.Process, s *image.Process) (*request, error)
 		}
 	}
 	for _, c := range s.Children {
-		m.charge.Children = append(m.charge.Children, c.Pid)
+		m.caller.Children = append(m.caller.Children, c.Pid)
 	}
-	if m.charge.TTY = req.tty; m.charge.Streams[0] {
-		req.files = 0
+	if m.caller.TTY = req.TTY; m.caller.Streams[0] {
+		req.Files = 0
 	}
 	return req, nil
 }
@@ -62,13 +62,13 @@ func userOf(c *image.Credentials) sys.Credentials {
 }
 
 // useTerminal gives the command a terminal like one that a process has open.
-func addTerminal(r *request, p *inject.Process, f *image.File) error {
+func addTerminal(r *Request, p *inject.Process, f *image.File) error {
 	first := int(slices.Min(slices.Collect(maps.Keys(f.Descriptors))))
 	own, _ := proc.RelativesOf(int32(p.PID))
 	if uint64(own.Terminal) != f.Values[0] {
 		return fmt.Errorf("descriptor %d: a terminal that is not that of its session cannot be taken along", first)
 	}
-	if r.tty == nil {
+	if r.TTY == nil {
 		fd, err := p.File(first)
 		if err != nil {
 			return err
@@ -79,27 +79,27 @@ func addTerminal(r *request, p *inject.Process, f *image.File) error {
 		if err := cmp.Or(err1, err2); err != nil {
 			return err
 		}
-		r.tty = &api.TTY{Term: *termOf(modes), Background: !own.InForeground()}
-		r.tty.Rows, r.tty.Cols = size.Row, size.Col
+		r.TTY = &api.TTY{Term: *TermOf(modes), Background: !own.InForeground()}
+		r.TTY.Rows, r.TTY.Cols = size.Row, size.Col
 	}
-	r.tty.Files |= 1 << f.Stream >> 1
+	r.TTY.Files |= 1 << f.Stream >> 1
 	return nil
 }
 
 // parts reports whether a signal is that by which this node ends its processes, and if so tells a process that has
 // moved that it is on its own. It returns when that was heard.
-func (s *caller) parts(info *sys.Siginfo) bool {
-	if s.held == nil || !s.held.Moved || info.Signal != unix.SIGTERM && info.Signal != unix.SIGHUP {
+func (c *caller) handleShutdown(info *sys.Siginfo) bool {
+	if c.hosted == nil || !c.hosted.Migrated || info.Signal != unix.SIGTERM && info.Signal != unix.SIGHUP {
 		return false
 	}
 	if _, err := os.Stat(keeper.EndMark); err != nil {
 		return false
 	}
-	s.send(frame(kindParted))
-	for late := time.After(failTime); ; {
+	c.send(Frame(KindHomeShutdown))
+	for late := time.After(GraceTimeout); ; {
 		select {
-		case e := <-s.events:
-			if e.kind == kindError {
+		case e := <-c.events:
+			if e.kind == KindError {
 				return true
 			}
 		case <-late:
@@ -110,24 +110,24 @@ func (s *caller) parts(info *sys.Siginfo) bool {
 
 // output is that of a caller for a process that has moved. As before its move, its reader hears when it closes a
 // stream, and it hears when its reader has gone.
-func (h *held) output(k kind, data []byte) (event, bool) {
-	stream := map[kind]int{kindStdout: 1, kindStderr: 2}[k]
+func (h *hostedCaller) output(k Kind, data []byte) (event, bool) {
+	stream := map[Kind]int{KindStdout: 1, KindStderr: 2}[k]
 	if len(data) == 0 {
-		if waitsForReaders(h.files[stream]) {
-			h.closeStream(h.d.journals.shelf, stream)
+		if isPipeOrSocket(h.files[stream]) {
+			h.closeStream(h.host.journals.store, stream)
 		}
 		return event{}, false
 	}
 	_, err := h.writer(stream).Write(data)
-	switch told := &h.unread[stream]; {
+	switch told := &h.brokenPipe[stream]; {
 	case err == nil:
 	case !errors.Is(err, unix.EPIPE):
-		return unwritten(err), true
+		return writeFailure(err), true
 	case told.IsZero():
 		*told = time.Now()
-		h.moves.g.Go(func() { h.send(frame(kindUnread, byte(k), 0)) }) // who sends may wait for what is received
-	case time.Since(*told) > closeTime: // that node is of an older ssi
-		return unwritten(err), true
+		h.migration.g.Go(func() { h.send(Frame(KindBrokenPipe, byte(k), 0)) }) // who sends may wait for what is received
+	case time.Since(*told) > CloseTimeout: // that node is of an older ssi
+		return writeFailure(err), true
 	}
 	return event{}, false
 }

@@ -22,54 +22,54 @@ import (
 )
 
 // quietTime is how long a caller may take to pass on all that its command has written.
-const quietTime = 2 * time.Second
+const pauseTimeout = 2 * time.Second
 
 // onward is the way from a node where a process is a command. Its commit is its end there, or its remnant.
-type onward struct {
-	*departure
-	c Outgoing
+type guestRoute struct {
+	*source
+	cmd Outgoing
 }
 
 // handing is where a command has gone.
-type handing struct {
-	news    moveNews
-	stdin   *os.File        // the end of that pipe that the process had; may be nil
-	remnant <-chan struct{} // closed when that is over; nil: no children have stayed
+type handover struct {
+	event            migrationEvent
+	stdin            *os.File        // the end of that pipe that the process had; may be nil
+	intermediateDone <-chan struct{} // closed when that is over; nil: no children have stayed
 }
 
-func (d *Engine) onward(m *departure) (way, error) {
+func (eng *Engine) newGuestRoute(m *source) (route, error) {
 	var c Outgoing // it is served a moment after it has begun to run
-	if !soon(d.ctx, failTime, func() bool { c = d.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
+	if !Until(eng.ctx, GraceTimeout, func() bool { c = eng.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
 		return nil, errors.New("nobody stands for it any more on the node where it was made")
 	}
-	return &onward{departure: m, c: c}, nil
+	return &guestRoute{source: m, cmd: c}, nil
 }
 
-func (m *onward) describe(set *image.Set) (*request, error) {
-	streams, err := m.c.Pause(m.goesHome())
+func (m *guestRoute) dumpCommand(set *image.Set) (*Request, error) {
+	streams, err := m.cmd.Pause(m.goesHome())
 	if err != nil {
 		return nil, err
 	}
-	if err := m.take(set, streams); err != nil {
+	if err := m.dump(set, streams); err != nil {
 		return nil, err
 	}
-	if err := m.c.CheckChildren(m.snapshot.Process, set, m.To); err != nil {
+	if err := m.cmd.CheckChildren(m.snapshot.Process, set, m.To); err != nil {
 		return nil, err
 	}
-	return m.c.Request(m.Token)
+	return m.cmd.Request(m.Token)
 }
 
-func (m *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node) error {
-	c, goesHome := m.c, to == id.PID(m.c.place.PID).Home()
+func (o *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node) error {
+	c, goesHome := o.c, to == id.PID(o.c.identity.PID).Home()
 	for _, child := range dump.Children {
-		switch here := slices.Contains(c.s.intermediates.dependants(c.place.PID), child.Pid); {
-		case here && !c.branches.Load():
+		switch here := slices.Contains(c.runner.intermediates.dependants(c.identity.PID), child.Pid); {
+		case here && !c.canKeepLink.Load():
 			return fmt.Errorf("its child %d runs on the same node, and its caller on node %d could not tell of it; %w",
 				child.Pid, c.from, socket.ErrBusy)
 		case child.Status != nil || set.Has(int(child.Pid)):
-		case here && c.f.isReader(child.Pid):
+		case here && c.io.IsReader(child.Pid):
 			return fmt.Errorf("its child %d reads its input; migrate -t takes both, or %w", child.Pid, socket.ErrBusy)
-		case goesHome && hasTerminal(dump) && id.PID(child.Pid).Home() != to:
+		case goesHome && HasTerminal(dump) && id.PID(child.Pid).Home() != to:
 			return fmt.Errorf("at home its terminal could not signal its child %d; migrate -t takes both, or %w",
 				child.Pid, socket.ErrBusy)
 		}
@@ -77,35 +77,35 @@ func (m *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node
 	return nil
 }
 
-func (m *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, token [tokenSize]byte,
+func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, token [TokenSize]byte,
 	inGroup func(int32) bool) error {
-	c, d, pid := m.c, m.c.s, m.c.place.PID
-	if !c.p.alive() || closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
+	c, runner, pid := o.c, o.c.runner, o.c.identity.PID
+	if !c.p.alive() || Closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
 		return errors.New("it was ended meanwhile")
 	}
-	h := &handing{news: moveNews{What: moveDone, Node: to, Token: token}, stdin: stdinOf(dump)}
+	h := &handover{event: migrationEvent{Type: eventMigrated, Node: to, Token: token}, stdin: stdinOf(dump)}
 	if to == id.PID(pid).Home() {
-		h.news.What = moveHome
+		h.event.Type = eventReturned
 	}
 	// The copy takes these for alive. If they have ended since, only a remnant can tell it.
-	tells := c.branches.Load() && (len(d.intermediates.dependants(pid)) > 0 ||
+	reports := c.canKeepLink.Load() && (len(runner.intermediates.dependants(pid)) > 0 ||
 		slices.ContainsFunc(dump.Children, func(child *image.Child) bool {
-			return child.Status == nil && d.isHome(child.Pid) && !inGroup(child.Pid)
+			return child.Status == nil && runner.isHome(child.Pid) && !inGroup(child.Pid)
 		}))
-	if !tells && !d.intermediates.needsRemnant(pid, inGroup) {
-		c.moved.Store(h) // from now on its end is no end
+	if !reports && !runner.intermediates.needed(pid, inGroup) {
+		c.migrated.Store(h) // from now on its end is no end
 		p.End()
 		return nil
 	}
-	var teller *command
-	if tells {
-		teller = c
+	var reporter *command
+	if reports {
+		reporter = c
 	}
-	err := d.intermediates.retire(p, teller, token, func(r *remnant) {
-		if teller != nil {
-			h.remnant = r.over
+	err := runner.intermediates.convert(p, reporter, token, func(r *intermediate) {
+		if reporter != nil {
+			h.intermediateDone = r.done
 		}
-		c.moved.Store(h)
+		c.migrated.Store(h)
 	})
 	if err != nil {
 		_ = h.stdin.Close()
@@ -113,34 +113,34 @@ func (m *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, to
 	return err
 }
 
-func (m *onward) commit(with party) error {
-	return m.c.Commit(m.p, m.snapshot.Process, m.To, m.Token, with.has)
+func (m *guestRoute) commit(with group) error {
+	return m.cmd.Commit(m.p, m.snapshot.Process, m.To, m.Token, with.has)
 }
 
-func (m *onward) goOn() error {
-	err := m.write(moveGo)
-	for _, raw := range m.later {
-		if info := sys.DecodeSiginfo(raw); !ofTimer(&info) {
-			_, _ = m.stream.Write(infoFrame(&info))
+func (m *guestRoute) resumeCopy() error {
+	err := m.write(frameCommit)
+	for _, raw := range m.lateSignals {
+		if info := sys.DecodeSiginfo(raw); !IsTimerSignal(&info) {
+			_, _ = m.stream.Write(InfoFrame(&info))
 		}
 	}
 	return err
 }
 
-func (m *onward) end(committed bool) { m.c.End(committed) }
+func (m *guestRoute) end(committed bool) { m.cmd.End(committed) }
 
-func (m *outgoing) End(committed bool) {
-	if m.c.leaving.Store(committed); m.stays != nil {
-		m.stays <- !committed
+func (o *outgoing) End(committed bool) {
+	if o.c.migrating.Store(committed); o.aborted != nil {
+		o.aborted <- !committed
 	}
 }
 
 // placed is the command that runs in the place of a caller, or nil.
-func (d *sessionTable) placed(pid int32) *command {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	for _, c := range d.bonds {
-		if c.serving.Load() && c.place.PID == pid && d.procs.running[pid] == c.p && !closed(c.done) {
+func (st *sessionTable) placed(pid int32) *command {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, c := range st.byToken {
+		if c.serving.Load() && c.identity.PID == pid && st.procs.running[pid] == c.p && !Closed(c.done) {
 			return c
 		}
 	}
@@ -149,37 +149,37 @@ func (d *sessionTable) placed(pid int32) *command {
 
 // quiet waits until the caller has all that the command has written, and sends nothing more. In the end it must be
 // told by stay whether the command does.
-func (c *command) quiet(home bool) (stay chan<- bool, err error) {
-	stays, try := make(chan bool, 1), uint8(c.tries.Add(1))
-	late := time.NewTimer(quietTime)
+func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
+	aborted, try := make(chan bool, 1), uint8(c.attempts.Add(1))
+	late := time.NewTimer(pauseTimeout)
 	defer late.Stop()
-	const unheard = "what it has written is not being read, or its caller on node %d is of an older ssi"
-	if !soon(c.s.ctx, quietTime, c.f.flushed) {
-		return stays, fmt.Errorf(unheard, c.from)
+	const notFlushed = "what it has written is not being read, or its caller on node %d is of an older ssi"
+	if !Until(c.runner.ctx, pauseTimeout, c.io.Flushed) {
+		return aborted, fmt.Errorf(notFlushed, c.from)
 	}
-	c.s.tasks.Go(func() { // who writes may have to wait
-		c.telling.Lock()
-		defer c.telling.Unlock()
-		c.write(frame(kindMoveNews, wire.Append(nil, moveNews{What: moveBegins, Try: try})...))
-		if <-stays {
-			c.write(frame(kindMoveNews, wire.Append(nil, moveNews{What: moveStays})...))
+	c.runner.tasks.Go(func() { // who writes may have to wait
+		c.announceMu.Lock()
+		defer c.announceMu.Unlock()
+		c.write(Frame(KindMigration, wire.Append(nil, migrationEvent{Type: eventBegin, Attempt: try})...))
+		if <-aborted {
+			c.write(Frame(KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
 		}
 	})
 	for {
 		select {
-		case answer := <-c.answers:
+		case answer := <-c.acks:
 			if answer[0] == try {
-				return stays, c.f.checkInput(home, answer[1])
+				return aborted, c.io.CheckInput(home, answer[1])
 			}
 		case <-late.C:
-			return stays, fmt.Errorf(unheard, c.from)
+			return aborted, fmt.Errorf(notFlushed, c.from)
 		}
 	}
 }
 
 // flush waits until the caller of a process, if it is a command, has passed on all that it has written.
-func (d *Engine) flush(pid int32) error {
-	c := d.c.Host.Outgoing(pid)
+func (eng *Engine) flush(pid int32) error {
+	c := eng.c.Host.Outgoing(pid)
 	if c == nil {
 		return nil
 	}
@@ -187,7 +187,7 @@ func (d *Engine) flush(pid int32) error {
 }
 
 // waits reports whether there are bytes in a file, which may be nil.
-func waits(f *os.File) bool {
+func hasData(f *os.File) bool {
 	n := 0
 	if f != nil {
 		_ = sys.Control(f, func(fd int) (err error) { n, err = unix.IoctlGetInt(fd, unix.TIOCINQ); return err })
@@ -196,10 +196,10 @@ func waits(f *os.File) bool {
 }
 
 // checkInput fails if a move would lose some; input is what the caller has said.
-func (c *commandIO) checkInput(home bool, input byte) error {
-	_, ended := c.stdin.left()
+func (c *CommandIO) CheckInput(home bool, input byte) error {
+	_, ended := c.Stdin.remaining()
 	if home &&
-		(input == inputLost || input == inputIdle && c.term == nil && !c.req.exact && (ended || waits(c.in))) {
+		(input == InputLost || input == InputIdle && c.Term == nil && !c.Request.Exact && (ended || hasData(c.in))) {
 		return errors.New("input that it has not read is under way, and cannot be put back at home")
 	}
 	return nil
@@ -207,13 +207,13 @@ func (c *commandIO) checkInput(home bool, input byte) error {
 
 // streams is what the process has of the standard streams of its caller.
 func (c *command) streams() *image.Streams {
-	s := &image.Streams{Pipes: c.f.pipes, Shared: c.branches.Load()}
-	if t := c.req.tty; t != nil {
+	s := &image.Streams{Pipes: c.io.Pipes, Shared: c.canKeepLink.Load()}
+	if t := c.req.TTY; t != nil {
 		if s.TerminalAt = bits.TrailingZeros8(t.Files); t.Files == 0 {
 			s.TerminalAt = -1
 		}
 	}
-	if t := c.f.terminal(); t != nil {
+	if t := c.io.Terminal(); t != nil {
 		_ = sys.Control(t, func(fd int) (err error) {
 			s.Terminal, err = unix.IoctlGetUint32(fd, unix.TIOCGDEV)
 			return err
@@ -222,35 +222,35 @@ func (c *command) streams() *image.Streams {
 	return s
 }
 
-func (m *outgoing) Request(token [tokenSize]byte) (*request, error) {
-	c := m.c
-	own, _ := proc.RelativesOf(c.place.PID)
-	c.s.mu.Lock()
+func (o *outgoing) Request(token [TokenSize]byte) (*Request, error) {
+	c := o.c
+	own, _ := proc.RelativesOf(c.identity.PID)
+	c.runner.mu.Lock()
 	req := *c.req
-	c.s.mu.Unlock()
-	req.bond.Token = token
-	req.spec = proc.Spec{Argv: req.spec.Argv[:1], Dir: "/", UID: req.spec.UID, GID: req.spec.GID,
-		Place: placeOf(c.place.PID, &own), Session: req.term != nil}
-	t := c.f.terminal()
+	c.runner.mu.Unlock()
+	req.Session.Token = token
+	req.Spec = proc.Spec{Argv: req.Spec.Argv[:1], Dir: "/", UID: req.Spec.UID, GID: req.Spec.GID,
+		Place: IdentityOf(c.identity.PID, &own), Session: req.Term != nil}
+	t := c.io.Terminal()
 	if t == nil {
 		return &req, nil
 	}
-	modes, err := c.f.user.ownModes()
+	modes, err := c.io.User.OwnModes()
 	if err != nil {
 		return nil, err
 	}
-	now, group := termOf(modes), 0
+	now, group := TermOf(modes), 0
 	now.Rows, now.Cols, _ = pty.Size(t)
 	group, _ = pty.ForegroundGroup(t)
-	behind := group > 0 && group != int(own.Group)
-	if req.tty != nil {
-		req.tty = &api.TTY{Term: *now, Files: req.tty.Files, Background: behind}
+	inBackground := group > 0 && group != int(own.Group)
+	if req.TTY != nil {
+		req.TTY = &api.TTY{Term: *now, Files: req.TTY.Files, Background: inBackground}
 		return &req, nil
 	}
-	now.Controls = req.term.Controls
-	req.term, req.files, req.spec.Background = now, req.files&^background, behind
-	if behind {
-		req.files |= background
+	now.Controls = req.Term.Controls
+	req.Term, req.Files, req.Spec.Background = now, req.Files&^Background, inBackground
+	if inBackground {
+		req.Files |= Background
 	}
 	return &req, nil
 }
@@ -270,27 +270,27 @@ func stdinOf(p *image.Process) *os.File {
 
 // handOver is the end of a command that has moved on, after its output: the caller gets the input back that it has not
 // read, and hears where it is.
-func (c *command) handOver(h *handing) {
-	branch := h.remnant != nil || c.f.heldOutputs() != 0 && c.f.term == nil && c.branches.Load()
-	if !branch {
-		c.f.endTTY()
+func (c *command) handOver(h *handover) {
+	keepLink := h.intermediateDone != nil || c.io.HeldOutputs() != 0 && c.io.Term == nil && c.canKeepLink.Load()
+	if !keepLink {
+		c.io.EndTTY()
 	}
 	if h.stdin != nil {
-		c.f.returnInput(h.stdin)
+		c.io.ReturnInput(h.stdin)
 	}
-	if _ = h.stdin.Close(); !branch {
-		c.f.close() // it may come back at once, and needs the terminal of its session then
-		c.write(frame(kindMoveNews, wire.Append(nil, h.news)...))
+	if _ = h.stdin.Close(); !keepLink {
+		c.io.Close() // it may come back at once, and needs the terminal of its session then
+		c.write(Frame(KindMigration, wire.Append(nil, h.event)...))
 		close(c.exited)
-		_ = c.conn.SetReadDeadline(time.Now().Add(closeTime))
+		_ = c.conn.SetReadDeadline(time.Now().Add(CloseTimeout))
 		return
 	}
-	h.news.What |= moveBranch
-	c.write(frame(kindMoveNews, wire.Append(nil, h.news)...))
-	if close(c.exited); h.remnant != nil && !c.await(h.remnant) {
-		c.s.intermediates.gone(c.place.PID)
+	h.event.Type |= eventKeepLink
+	c.write(Frame(KindMigration, wire.Append(nil, h.event)...))
+	if close(c.exited); h.intermediateDone != nil && !c.await(h.intermediateDone) {
+		c.runner.intermediates.exitedAtHome(c.identity.PID)
 		return
 	}
-	c.f.endTTY()
+	c.io.EndTTY()
 	c.awaitOutputs()
 }

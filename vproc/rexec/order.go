@@ -23,61 +23,61 @@ import (
 // Processes are moved by the role rexecd. The role node gives that a socket for each, which it connects with the
 // target, and a list of moveOrder as JSON. The answers are frames.
 const (
-	orderTold = kindAwake  // see inject.Seize
-	orderLeft = kindPlaced // a process (4 bytes) has left its home
-	orderDone = kindExit   // a list of api.Migration as JSON; or kindError
+	replyInterrupted = KindAwake  // see inject.Seize
+	replyLeftHome    = KindPlaced // a process (4 bytes) has left its home
+	replyDone        = KindExit   // a list of api.Migration as JSON; or kindError
 )
 
 // order has the role rexecd make a move.
-func (s *Coordinator) order(g party) error {
+func (co *Coordinator) submit(g group) error {
 	m := g[0]
-	daemon, err := s.c.DialRexecd(forOrder, m.To)
+	daemon, err := co.c.DialRexecd(ConnOrder, m.To)
 	if err != nil {
-		return errno.New(errno.Unavailable, "", s.c.Node, "the role rexecd does not answer: %w", err)
+		return errno.New(errno.Unavailable, "", co.c.Node, "the role rexecd does not answer: %w", err)
 	}
 	var splices sync.WaitGroup
 	defer splices.Wait()
 	defer func() { _ = daemon.Close() }()
-	var orders []moveOrder
+	var orders []order
 	var ends []*os.File
 	var fds []int
-	defer func() { closeAll(ends...) }()
+	defer func() { CloseAll(ends...) }()
 	for _, m := range g {
 		ours, theirs, err := sys.SocketPair(unix.SOCK_STREAM, "a move")
 		if err != nil {
 			return err
 		}
-		orders, ends, fds = append(orders, m.moveOrder), append(ends, theirs), append(fds, int(theirs.Fd()))
+		orders, ends, fds = append(orders, m.order), append(ends, theirs), append(fds, int(theirs.Fd()))
 		splices.Go(func() {
 			if m.stream.Conn != nil { // else it is a child that stays here
-				splice(ours, m.stream.Conn)
+				Splice(ours, m.stream.Conn)
 			}
 			_ = ours.Close()
 		})
 	}
 	_, _, err = daemon.(*net.UnixConn).WriteMsgUnix([]byte{0}, unix.UnixRights(fds...), nil)
-	closeAll(ends...)
+	CloseAll(ends...)
 	if err = cmp.Or(err, json.NewEncoder(daemon).Encode(orders)); err != nil {
 		return err
 	}
-	for in := (frameReader{r: daemon}); ; {
-		switch k, data, err := in.next(); {
+	for in := (FrameReader{R: daemon}); ; {
+		switch k, data, err := in.Next(); {
 		case err != nil:
-			return errno.New(errno.Unknown, "", s.c.Node, "the role rexecd has ended: %w", err)
-		case k == orderDone:
+			return errno.New(errno.Unknown, "", co.c.Node, "the role rexecd has ended: %w", err)
+		case k == replyDone:
 			results := make([]*api.Migration, len(g))
 			for i, m := range g {
 				results[i] = &m.result
 			}
 			return json.Unmarshal(data, &results)
-		case k == orderTold && m.told != nil:
-			m.told()
-		case k == orderLeft && len(data) == 4:
+		case k == replyInterrupted && m.interrupted != nil:
+			m.interrupted()
+		case k == replyLeftHome && len(data) == 4:
 			pid := id.PID(binary.BigEndian.Uint32(data))
-			s.c.Places.Away(pid, m.To)
-			s.c.WatchSurrogate(pid)
-		case k == kindError:
-			f, err := decodeFailure(data)
+			co.c.Places.Away(pid, m.To)
+			co.c.WatchSurrogate(pid)
+		case k == KindError:
+			f, err := DecodeFailure(data)
 			if err != nil {
 				return err
 			}
@@ -87,44 +87,44 @@ func (s *Coordinator) order(g party) error {
 }
 
 // carryOut serves such an order.
-func (d *Engine) carryOut(conn net.Conn) {
+func (eng *Engine) serveOrder(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
-	g, err := takeOrder(conn)
+	g, err := readOrders(conn)
 	var results []*api.Migration
 	for _, m := range g {
 		defer func() { _ = m.stream.Close() }()
 		defer m.hangUp()
-		m.result.PID, m.result.From, m.result.To = m.PID, d.c.Node, m.To
-		m.pages, results = d.pages, append(results, &m.result)
-		m.awaitPull(d.ctx, m.PID)
+		m.result.PID, m.result.From, m.result.To = m.PID, eng.c.Node, m.To
+		m.pageService, results = eng.pages, append(results, &m.result)
+		m.awaitPull(eng.ctx, m.PID)
 	}
 	switch g.sort(); {
 	case err != nil:
 	case g[0].Fork:
-		err = sys.OnThread(func() error { return d.fork(g[0]) })
+		err = sys.OnThread(func() error { return eng.fork(g[0]) })
 	default:
-		err = g.leave(d)
+		err = g.migrate(eng)
 	}
 	for _, m := range g {
 		err = cmp.Or(err, m.awaitPages())
 	}
 	text, _ := json.Marshal(results) // it has nothing that could not be
-	answer := frame(orderDone, text...)
+	answer := Frame(replyDone, text...)
 	if e, ours := errors.AsType[*errno.Error](err); ours {
-		answer = (&Failure{Err: e}).frame()
+		answer = (&Failure{Err: e}).Frame()
 	} else if err != nil {
-		answer = lost(errno.Other, 0, "%w", err).frame()
+		answer = Failf(errno.Other, 0, "%w", err).Frame()
 	}
-	_, _ = lively{conn}.Write(answer)
+	_, _ = TimeoutConn{conn}.Write(answer)
 }
 
 // takeOrder reads one. Those that it returns have streams, whatever the error is.
-func takeOrder(conn net.Conn) (g party, err error) {
-	_ = conn.SetReadDeadline(time.Now().Add(openTime))
-	oob := make([]byte, unix.CmsgSpace(4*maxParty))
+func readOrders(conn net.Conn) (g group, err error) {
+	_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
+	oob := make([]byte, unix.CmsgSpace(4*maxGroupSize))
 	_, n, _, _, err := conn.(*net.UnixConn).ReadMsgUnix(make([]byte, 1), oob)
 	fds, _ := sys.Rights(oob[:max(n, 0)])
-	var orders []moveOrder
+	var orders []order
 	if err = cmp.Or(err, json.NewDecoder(conn).Decode(&orders)); len(orders) != len(fds) || len(fds) == 0 {
 		err = cmp.Or(err, resume.ErrFrame)
 	}
@@ -135,9 +135,9 @@ func takeOrder(conn net.Conn) (g party, err error) {
 			stream, err = net.FileConn(file)
 		}
 		if _ = file.Close(); err == nil {
-			m := &departure{moveOrder: orders[i], told: func() { _, _ = conn.Write(frame(orderTold)) },
-				left: func(pid id.PID) { _, _ = conn.Write(frame(orderLeft, wire.Append(nil, pid)...)) }}
-			m.over(stream)
+			m := &source{order: orders[i], interrupted: func() { _, _ = conn.Write(Frame(replyInterrupted)) },
+				leftHome: func(pid id.PID) { _, _ = conn.Write(Frame(replyLeftHome, wire.Append(nil, pid)...)) }}
+			m.setStream(stream)
 			g = append(g, m)
 		}
 	}

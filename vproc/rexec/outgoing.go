@@ -13,49 +13,49 @@ import (
 // migrationHost implements migrate.Host.
 type migrationHost struct{ *commandRunner }
 
-func (d migrationHost) IsPlaceholder(pid int32) bool { return d.c.Places.Stands(pid) }
+func (h migrationHost) IsPlaceholder(pid int32) bool { return h.c.Places.Stands(pid) }
 
-func (d migrationHost) Outgoing(pid int32) Outgoing {
-	if c := d.sessions.placed(pid); c != nil {
+func (h migrationHost) Outgoing(pid int32) Outgoing {
+	if c := h.sessions.placed(pid); c != nil {
 		return &outgoing{c: c}
 	}
 	return nil
 }
 
-func (d migrationHost) ExecSurrogate(p *inject.Process, c charge,
-	first progress) (serve func(pending [][]byte), err error) {
-	program, err := d.programs.offerSurrogate(p.PID)
+func (h migrationHost) ExecSurrogate(p *inject.Process, c CallerInfo,
+	first Progress) (serve func(pending [][]byte), err error) {
+	program, err := h.programs.installSurrogate(p.PID)
 	if err != nil {
 		return nil, err
 	}
-	j, err := d.callers.journals.newJournal(p, c, first)
+	j, err := h.callers.journals.createFor(p, c, first)
 	if err != nil {
 		return nil, err
 	}
-	if err := p.Exec(program, []string{surrogate.Name}, []string{tokenVariable(first.Token)}); err != nil {
+	if err := p.Exec(program, []string{surrogate.Name}, []string{TokenVariable(first.Token)}); err != nil {
 		j.drop()
 		return nil, err
 	}
 	_ = p.Detach() // else it was killed
-	return func(pending [][]byte) { d.callers.hold(j, pending, nil, nil) }, nil
+	return func(pending [][]byte) { h.callers.start(j, pending, nil, nil) }, nil
 }
 
-func (d migrationHost) Admit(home id.Node, req *request) (Incoming, *Failure) {
-	if d.c.Places == nil {
-		return nil, lost(errno.Invalid, d.c.Node, "%w", resume.ErrFrame)
+func (h migrationHost) Admit(home id.Node, req *Request) (Incoming, *Failure) {
+	if h.c.Places == nil {
+		return nil, Failf(errno.Invalid, h.c.Node, "%w", resume.ErrFrame)
 	}
-	from, place := home, req.spec.Place
-	if home == d.c.Node {
+	from, place := home, req.Spec.Place
+	if home == h.c.Node {
 		from, place = 0, proc.Place{}
 	}
-	c := d.newCommand(from, req)
-	c.place, c.left = place, make(chan bool, 1)
-	c.f.expectReturnedInput()
-	if f := d.enter(d.ctx, c, from, &d.commands); f != nil {
+	c := h.newCommand(from, req)
+	c.identity, c.committed = place, make(chan bool, 1)
+	c.io.ExpectReturnedInput()
+	if f := h.enter(h.ctx, c, from, &h.commands); f != nil {
 		return nil, f
 	}
-	if d.sessions.register(c) == nil {
-		d.leave(c, &d.commands)
+	if h.sessions.register(c) == nil {
+		h.leave(c, &h.commands)
 		return nil, nil
 	}
 	return &incoming{command: c}, nil
@@ -63,22 +63,22 @@ func (d migrationHost) Admit(home id.Node, req *request) (Incoming, *Failure) {
 
 // outgoing implements migrate.Outgoing.
 type outgoing struct {
-	c     *command
-	stays chan<- bool // see pauseCaller; nil before Pause
+	c       *command
+	aborted chan<- bool // see pauseCaller; nil before Pause
 }
 
-func (m *outgoing) User() (uid, gid uint32) { return m.c.req.spec.UID, m.c.req.spec.GID }
+func (o *outgoing) User() (uid, gid uint32) { return o.c.req.Spec.UID, o.c.req.Spec.GID }
 
-func (m *outgoing) Flush() error {
-	stays, err := m.c.quiet(false)
-	stays <- true
+func (o *outgoing) Flush() error {
+	aborted, err := o.c.pauseCaller(false)
+	aborted <- true
 	return err
 }
 
-func (m *outgoing) Pause(goesHome bool) (_ *image.Streams, err error) {
-	m.c.leaving.Store(true)
-	if m.stays, err = m.c.quiet(goesHome); err != nil {
+func (o *outgoing) Pause(goesHome bool) (_ *image.Streams, err error) {
+	o.c.migrating.Store(true)
+	if o.aborted, err = o.c.pauseCaller(goesHome); err != nil {
 		return nil, err
 	}
-	return m.c.streams(), nil
+	return o.c.streams(), nil
 }

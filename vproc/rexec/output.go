@@ -20,43 +20,43 @@ const (
 
 // pump sends what the command writes to f, as frames of kind k, until all
 // holders have closed it.
-func (c *commandIO) pump(k kind, f *os.File) {
+func (c *CommandIO) pump(k Kind, f *os.File) {
 	var once sync.Once
 	drained := func() { once.Do(c.draining.done) }
 	defer c.outputs.done()
 	defer drained()
-	if f == c.term {
-		defer c.user.leave(true)
+	if f == c.Term {
+		defer c.User.leave(true)
 	}
-	buf := make([]byte, headSize+firstBuffer)
-	o := output{commandIO: c, file: f}
-	if c.req.exact && f != c.term { // at its home others may write to the same pipe
+	buf := make([]byte, HeadSize+firstBuffer)
+	o := output{CommandIO: c, file: f}
+	if c.Request.Exact && f != c.Term { // at its home others may write to the same pipe
 		if sluice, err := sys.Pipe(sys.PipeBuffer); err == nil {
 			defer func() { _, _ = unix.Close(sluice[0]), unix.Close(sluice[1]) }()
-			o.sluice, buf = new(sys.Sluice(sluice)), make([]byte, headSize+maxData)
+			o.sluice, buf = new(sys.Sluice(sluice)), make([]byte, HeadSize+MaxData)
 		}
 	}
 	for late := false; ; {
-		n, err := o.read(buf[headSize:], late)
+		n, err := o.read(buf[HeadSize:], late)
 		if n > 0 {
 			buf = c.forward(k, f, buf, n)
 		}
 		switch {
 		case err == nil:
 		case errors.Is(err, os.ErrDeadlineExceeded): // the command ended
-			open := o.drain(k, &buf) && (f != c.term || !c.user.leave(false))
-			if late = open; open && k == kindStdout {
-				c.held.Or(heldStdout)
+			open := o.drain(k, &buf) && (f != c.Term || !c.User.leave(false))
+			if late = open; open && k == KindStdout {
+				c.held.Or(HeldStdout)
 			} else if open {
-				c.held.Or(heldStderr)
+				c.held.Or(HeldStderr)
 			}
 			drained()
 			if !open || !c.awaitExited() || f.SetReadDeadline(time.Time{}) != nil {
 				return
 			}
 		default: // the end; for a terminal EIO
-			if late || c.req.exact && errors.Is(err, io.EOF) && !c.leaving() {
-				c.write(frame(k))
+			if late || c.Request.Exact && errors.Is(err, io.EOF) && !c.Migrating() {
+				c.Write(Frame(k))
 			}
 			return
 		}
@@ -65,7 +65,7 @@ func (c *commandIO) pump(k kind, f *os.File) {
 
 // output is one of a command.
 type output struct {
-	*commandIO
+	*CommandIO
 	file   *os.File
 	sluice *sys.Sluice // nil: small writes may be divided
 }
@@ -73,10 +73,10 @@ type output struct {
 // read waits for bytes; late says that the command has ended, and its caller was told.
 func (o output) read(b []byte, late bool) (n int, err error) {
 	switch {
-	case o.file == o.term && late:
-		return o.user.read(b, nil, o.done)
-	case o.file == o.term:
-		return o.user.read(b, o.ended, o.done)
+	case o.file == o.Term && late:
+		return o.User.read(b, nil, o.Done)
+	case o.file == o.Term:
+		return o.User.read(b, o.ended, o.Done)
 	}
 	raw, failed := o.file.SyscallConn()
 	if failed == nil {
@@ -93,8 +93,8 @@ func (o output) read(b []byte, late bool) (n int, err error) {
 
 func (o output) readNow(fd int, b []byte) (n int, err error) {
 	switch {
-	case o.file == o.term:
-		n, _, err = o.user.readNow(fd, b)
+	case o.file == o.Term:
+		n, _, err = o.User.readNow(fd, b)
 		return n, err
 	case o.sluice != nil:
 		return o.sluice.Read(fd, b)
@@ -103,27 +103,27 @@ func (o output) readNow(fd int, b []byte) (n int, err error) {
 }
 
 // awaitExited waits until the end was told, so that what comes later follows it.
-func (c *commandIO) awaitExited() bool {
+func (c *CommandIO) awaitExited() bool {
 	select {
-	case <-c.exited:
+	case <-c.Exited:
 		return true
-	case <-c.done:
+	case <-c.Done:
 		return false
 	}
 }
 
 // forward sends the n bytes of buf and returns a buffer for the next: a bigger
 // one if this one was filled.
-func (c *commandIO) forward(k kind, f *os.File, buf []byte, n int) []byte {
-	putHead(buf, k, n)
-	c.write(buf[:headSize+n])
-	if n < len(buf)-headSize || n >= maxData {
+func (c *CommandIO) forward(k Kind, f *os.File, buf []byte, n int) []byte {
+	PutHead(buf, k, n)
+	c.Write(buf[:HeadSize+n])
+	if n < len(buf)-HeadSize || n >= MaxData {
 		return buf
 	}
-	if len(buf) == headSize+firstBuffer {
+	if len(buf) == HeadSize+firstBuffer {
 		growPipe(f)
 	}
-	return make([]byte, headSize+min(4*n, maxData))
+	return make([]byte, HeadSize+min(4*n, MaxData))
 }
 
 // growPipe gives a pipe room for much data; a terminal has no such size.
@@ -139,10 +139,10 @@ func setPipe(f *os.File, size int) error {
 
 // drain sends what is in the pipe already, at most what fits in it, and reports
 // whether others hold it open.
-func (o output) drain(k kind, buf *[]byte) (open bool) {
+func (o output) drain(k Kind, buf *[]byte) (open bool) {
 	for total := 0; total < pipeSize; {
 		n := 0
-		err := sys.Control(o.file, func(fd int) (err error) { n, err = o.readNow(fd, (*buf)[headSize:]); return err })
+		err := sys.Control(o.file, func(fd int) (err error) { n, err = o.readNow(fd, (*buf)[HeadSize:]); return err })
 		if err != nil || n == 0 {
 			return errors.Is(err, unix.EAGAIN)
 		}

@@ -13,28 +13,28 @@ import (
 )
 
 // Pages is the kind of the bulk streams of package postcopy, between two roles rexecd.
-const Pages = "rexec.pages"
+const BulkPages = "rexec.pages"
 
 // pages is what the role rexecd has for the memory of all moves.
-type pages struct {
+type pageService struct {
 	*postcopy.Service
-	rates rates
-	log   *slog.Logger
-	tasks *sync.WaitGroup
-	tell  func(note []byte)
+	rates  rates
+	log    *slog.Logger
+	tasks  *sync.WaitGroup
+	notify func(note []byte)
 
 	mu      sync.Mutex
 	streams map[id.Node]chan net.Conn // from the role node to who has asked for one; nil: there is none
 }
 
-func newPages(d *Engine) *pages {
-	p := &pages{rates: rates{to: map[id.Node]float64{}}, log: d.log,
-		tasks: d.c.Tasks, tell: d.c.Notify, streams: map[id.Node]chan net.Conn{}}
-	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: d.log})
+func newPageService(eng *Engine) *pageService {
+	p := &pageService{rates: rates{to: map[id.Node]float64{}}, log: eng.log,
+		tasks: eng.c.Tasks, notify: eng.c.Notify, streams: map[id.Node]chan net.Conn{}}
+	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: eng.log})
 	return p
 }
 
-func (p *pages) streamsTo(origin id.Node) chan net.Conn {
+func (p *pageService) streamsTo(origin id.Node) chan net.Conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.streams[origin] == nil {
@@ -44,13 +44,13 @@ func (p *pages) streamsTo(origin id.Node) chan net.Conn {
 }
 
 // dialTime is after how long the role node is asked again for a stream: it may have been killed.
-const dialTime = 500 * time.Millisecond
+const dialTimeout = 500 * time.Millisecond
 
 // dial has the role node open a stream.
-func (p *pages) dial(ctx context.Context, origin id.Node) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTime)
+func (p *pageService) dial(ctx context.Context, origin id.Node) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	p.tell(note(notePages, wire.Append(nil, origin)...))
+	p.notify(Message(MsgOpenPages, wire.Append(nil, origin)...))
 	select {
 	case conn := <-p.streamsTo(origin):
 		return conn, nil
@@ -60,22 +60,22 @@ func (p *pages) dial(ctx context.Context, origin id.Node) (net.Conn, error) {
 }
 
 // dialed takes such a stream.
-func (p *pages) dialed(origin id.Node, conn net.Conn) {
+func (p *pageService) dialed(origin id.Node, conn net.Conn) {
 	select {
 	case p.streamsTo(origin) <- conn:
-	case <-time.After(2 * dialTime):
+	case <-time.After(2 * dialTimeout):
 		_ = conn.Close()
 	}
 }
 
 // HandlePages serves a stream of kind Pages.
-func (s *Server) HandlePages(from id.Node, conn net.Conn) { s.daemon.join(forLoan, from, conn) }
+func (s *Server) HandlePages(from id.Node, conn net.Conn) { s.daemon.join(ConnPageServer, from, conn) }
 
 // pull makes the one that rexecd has asked for, and returns when it has ended.
-func (c *control) pull(origin id.Node) {
-	ctx, cancel := context.WithTimeout(c.s.ctx, openTime)
+func (c *control) openPages(origin id.Node) {
+	ctx, cancel := context.WithTimeout(c.s.ctx, OpenTimeout)
 	defer cancel()
-	if conn, err := c.s.c.Peers.OpenBulk(ctx, origin, Pages, nil); err == nil { // else it asks again
-		c.join(forPull, origin, conn)
+	if conn, err := c.s.c.Peers.OpenBulk(ctx, origin, BulkPages, nil); err == nil { // else it asks again
+		c.join(ConnPageClient, origin, conn)
 	}
 }

@@ -14,10 +14,10 @@ import (
 // own. Other callers that read the same pipe wait meanwhile, so that no two commands get the
 // same.
 type peeker struct {
-	from   int // the pipe, opened anew: who shares the old description is not disturbed
-	copy   [2]int
-	locked bool
-	rest   []byte // what is skipped
+	from    int // the pipe, opened anew: who shares the old description is not disturbed
+	copy    [2]int
+	locked  bool
+	discard []byte // what is skipped
 }
 
 // newPeeker opens the pipe f anew; nil: it is none, or belongs to another user.
@@ -29,7 +29,7 @@ func newPeeker(f *os.File) *peeker {
 	p := &peeker{from: -1}
 	number := -1
 	_ = sys.Control(f, func(fd int) error { number = fd; return nil })
-	for _, dir := range ownProc() {
+	for _, dir := range OwnProc() {
 		if p.from, err = unix.Open(dir+"/fd/"+strconv.Itoa(number),
 			unix.O_RDONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0); err == nil {
 			break
@@ -47,7 +47,7 @@ func newPeeker(f *os.File) *peeker {
 
 // ownProc is where this process finds itself in /proc: in the process space /proc/self is
 // what its command is on the other node, see docs/processes.md.
-func ownProc() []string { return []string{"/proc/.local/self", "/proc/self"} }
+func OwnProc() []string { return []string{"/proc/.local/self", "/proc/self"} }
 
 // lock reports whether no other caller looks at the pipe now; unlock ends that.
 func (p *peeker) lock() bool {
@@ -61,7 +61,7 @@ func (p *peeker) unlock() {
 }
 
 // look copies the first bytes of the pipe; with unix.EAGAIN it is empty.
-func (p *peeker) look(b []byte) (int, error) {
+func (p *peeker) peek(b []byte) (int, error) {
 	n, err := unix.Tee(p.from, p.copy[1], len(b), unix.SPLICE_F_NONBLOCK)
 	switch {
 	case err != nil:
@@ -74,11 +74,11 @@ func (p *peeker) look(b []byte) (int, error) {
 
 // skip takes the first n bytes from the pipe.
 func (p *peeker) skip(n int) {
-	if p.rest == nil {
-		p.rest = make([]byte, exactWindow)
+	if p.discard == nil {
+		p.discard = make([]byte, exactWindow)
 	}
 	for n > 0 {
-		got, err := sys.Read(p.from, p.rest[:min(n, len(p.rest))])
+		got, err := sys.Read(p.from, p.discard[:min(n, len(p.discard))])
 		if err != nil || got == 0 { // somebody else took it
 			return
 		}

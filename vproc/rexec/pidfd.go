@@ -8,7 +8,7 @@ import (
 
 // awaitEnd waits until the process pid has ended, and reports whether it has before
 // done was closed.
-func awaitEnd(pid int32, done <-chan struct{}) bool {
+func WaitExit(pid int32, done <-chan struct{}) bool {
 	fd, err := unix.PidfdOpen(int(pid), unix.PIDFD_NONBLOCK)
 	if err != nil {
 		return err == unix.ESRCH
@@ -19,7 +19,7 @@ func awaitEnd(pid int32, done <-chan struct{}) bool {
 		raw, err := f.SyscallConn()
 		if err == nil {
 			err = raw.Read(func(fd uintptr) bool {
-				return unix.PidfdSendSignal(int(fd), 0, nil, 0) == unix.ESRCH || readable(fd)
+				return unix.PidfdSendSignal(int(fd), 0, nil, 0) == unix.ESRCH || Readable(fd)
 			})
 		}
 		ended <- err == nil
@@ -36,7 +36,7 @@ func awaitEnd(pid int32, done <-chan struct{}) bool {
 }
 
 // readable reports whether there is input, or a process has ended: the pidfd of a zombie polls as ended.
-func readable(fd uintptr) bool {
+func Readable(fd uintptr) bool {
 	p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 	n, err := unix.Poll(p, 0)
 	return err == nil && n == 1

@@ -52,51 +52,51 @@ const capKill = 5
 
 // spawn creates the process, under the caller's PID if that can be.
 func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
-	if spec.Place.PID != 0 && c.s.c.Places != nil {
-		c.s.nodeLink.tellPlaced(spec.Place.PID, true) // before it can ask for anything
+	if spec.Place.PID != 0 && c.runner.c.Places != nil {
+		c.runner.nodeLink.setPlaced(spec.Place.PID, true) // before it can ask for anything
 		c.family.Undo = image.InheritUndo(int(spec.Place.PID))
 		pid, pidfd, err = c.create(ctx, spec)
 		if err != nil {
-			c.s.nodeLink.tellPlaced(spec.Place.PID, false)
+			c.runner.nodeLink.setPlaced(spec.Place.PID, false)
 		}
 		if !isUnplaceable(err) {
-			c.place = spec.Place
-			c.f.closeControl() // it has no leader: a stand-in tells of it
+			c.identity = spec.Place
+			c.io.CloseControl() // it has no leader: a stand-in tells of it
 			return pid, pidfd, err
 		}
-		c.s.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from,
+		c.runner.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from,
 			"pid", spec.Place.PID, "cause", err)
 	}
-	if err := c.f.unshareTerminal(); err != nil { // the command gets a session of its own
+	if err := c.io.UnshareTerminal(); err != nil { // the command gets a session of its own
 		return 0, nil, err
 	}
 	plain := *spec
 	plain.Place = proc.Place{}
-	if c.f.tty != nil {
-		plain.Session, plain.Background = true, c.req.tty.Background
+	if c.io.TTY != nil {
+		plain.Session, plain.Background = true, c.req.TTY.Background
 	}
 	if c.from != 0 {
-		return c.s.c.Guests.Spawn(ctx, &plain, c.f.child)
+		return c.runner.c.Guests.Spawn(ctx, &plain, c.io.Child)
 	}
-	return c.s.c.Spawn.Spawn(ctx, &plain, c.f.child)
+	return c.runner.c.Spawn.Spawn(ctx, &plain, c.io.Child)
 }
 
 // create has the process made in its place. A tty that it cannot have, as its session has one
 // of another user here, it does without.
 func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
-	if t := c.f.tty; t != nil {
+	if t := c.io.TTY; t != nil {
 		with := *spec
-		with.Session, with.Background = true, c.req.tty.Background
-		pid, pidfd, err = c.s.c.Places.Create(ctx, &with, c.family, append(c.f.child[:3:3], t.slave))
+		with.Session, with.Background = true, c.req.TTY.Background
+		pid, pidfd, err = c.runner.c.Places.Create(ctx, &with, c.family, append(c.io.Child[:3:3], t.Slave))
 		if !isUnplaceable(err) {
 			return pid, pidfd, err
 		}
 	}
-	files := c.f.child[:3:3]
-	if c.f.term != nil && spec.Place.Session != spec.Place.PID { // standard error may be something else
+	files := c.io.Child[:3:3]
+	if c.io.Term != nil && spec.Place.Session != spec.Place.PID { // standard error may be something else
 		files = append(files, files[0])
 	}
-	return c.s.c.Places.Create(ctx, spec, c.family, files)
+	return c.runner.c.Places.Create(ctx, spec, c.family, files)
 }
 
 // isUnplaceable reports whether nothing was made because the place cannot be had.
@@ -106,19 +106,19 @@ func isUnplaceable(err error) bool {
 }
 
 // ofJob reports whether a signal is for a whole process group.
-func ofJob(info *sys.Siginfo) bool { return info.Code == sys.CodeKernel || info.Code == siHangUp }
+func isJobSignal(info *sys.Siginfo) bool { return info.Code == sys.CodeKernel || info.Code == siHangUp }
 
 // inform passes on a signal that the caller got.
-func (c *command) inform(info *sys.Siginfo) {
-	switch job := ofJob(info); {
-	case c.place.PID == 0:
+func (c *command) deliverSignal(info *sys.Siginfo) {
+	switch job := isJobSignal(info); {
+	case c.identity.PID == 0:
 		c.signal(info.Signal)
-	case job && info.Signal == unix.SIGWINCH && c.inFront(): // its terminal, which has the new size, told it
-	case job && c.s.procs.represents(c):
-		c.s.callers.signalJob(c, info.Signal)
-	case job, c.moved.Load() != nil: // all members here got it by another one
+	case job && info.Signal == unix.SIGWINCH && c.inForeground(): // its terminal, which has the new size, told it
+	case job && c.runner.procs.represents(c):
+		c.runner.callers.signalJob(c, info.Signal)
+	case job, c.migrated.Load() != nil: // all members here got it by another one
 	case info.Code < 0 && info.Code != siTKill:
-		c.queue(info)
+		c.queueSignal(info)
 	default:
 		c.p.sendAs(info)
 	}
@@ -126,25 +126,25 @@ func (c *command) inform(info *sys.Siginfo) {
 
 // signalJob sends a signal of the terminal of a command's caller to its process group. Surrogates in that do not send
 // it back to the node of that caller.
-func (d *callerHost) signalJob(c *command, sig unix.Signal) {
-	d.mu.Lock()
-	for _, h := range d.held {
-		if own, _ := proc.RelativesOf(h.PID); own.Group == c.place.Group && h.placedOn(c.from) {
-			h.echoes.Or(1 << (sig - 1))
+func (ch *callerHost) signalJob(c *command, sig unix.Signal) {
+	ch.mu.Lock()
+	for _, h := range ch.byPID {
+		if own, _ := proc.RelativesOf(h.PID); own.Group == c.identity.Group && h.placedOn(c.from) {
+			h.ownSignals.Or(1 << (sig - 1))
 		}
 	}
-	d.mu.Unlock()
-	_ = unix.Kill(-int(c.place.Group), sig)
+	ch.mu.Unlock()
+	_ = unix.Kill(-int(c.identity.Group), sig)
 }
 
 // inFront reports whether the terminal of a placed command is its process group's.
-func (c *command) inFront() bool {
-	f := c.f.terminal()
+func (c *command) inForeground() bool {
+	f := c.io.Terminal()
 	if f == nil {
 		return false
 	}
 	group, err := pty.ForegroundGroup(f)
-	return err == nil && group == int(c.place.Group)
+	return err == nil && group == int(c.identity.Group)
 }
 
 // siTKill is SI_TKILL of sigaction(2).
@@ -172,34 +172,34 @@ func (p *process) sendAs(info *sys.Siginfo) {
 
 // front gives the terminal of a placed command to its process group or takes it.
 // What the command itself made the foreground, as a shell does with its jobs, stays that.
-func (c *command) front(background bool) {
-	group := c.place.Session
-	if background && c.f.user.displaced() {
+func (c *command) setBackground(background bool) {
+	group := c.identity.Session
+	if background && c.io.User.Displaced() {
 		return
 	} else if !background {
-		group = c.f.user.comeForth()
-		if has, err := pty.ForegroundGroup(c.f.terminal()); group == 0 && err == nil && has != int(c.place.Session) {
+		group = c.io.User.Activate()
+		if has, err := pty.ForegroundGroup(c.io.Terminal()); group == 0 && err == nil && has != int(c.identity.Session) {
 			return
 		}
-		if group == 0 || group == c.place.Session {
-			group = c.place.Group
+		if group == 0 || group == c.identity.Session {
+			group = c.identity.Group
 		}
 	}
-	if err := c.s.c.Places.Foreground(c.place.Session, group); err != nil {
-		c.s.log.Debug("foreground of a terminal", "op", "rexec", "pid", c.p.pid, "err", err)
+	if err := c.runner.c.Places.Foreground(c.identity.Session, group); err != nil {
+		c.runner.log.Debug("foreground of a terminal", "op", "rexec", "pid", c.p.pid, "err", err)
 	}
 }
 
 // killed kills a placed command as its surrogate was. What has its terminal is hung up,
 // as the leader of the session would do by its end: the leader here is a stand-in, and
 // stays.
-func (c *command) killed() {
+func (c *command) killWithCaller() {
 	group := 0
-	if f := c.f.terminal(); f != nil && !c.f.user.displaced() {
+	if f := c.io.Terminal(); f != nil && !c.io.User.Displaced() {
 		group, _ = pty.ForegroundGroup(f) // before the end of the command closes it
 	}
 	_ = c.p.send(unix.SIGKILL, 0)
-	if group > 1 && group != int(c.place.Session) {
+	if group > 1 && group != int(c.identity.Session) {
 		_ = unix.Kill(-group, unix.SIGHUP)
 		_ = unix.Kill(-group, unix.SIGCONT)
 	}
@@ -208,13 +208,13 @@ func (c *command) killed() {
 // placeOf is where the caller pid stands, if a command on another node can take its
 // place: it is in the process space, and all that must be known there has a number
 // of the cluster. Otherwise it is none.
-func placeOf(pid int32, own *proc.Relatives) (p proc.Place) {
-	if !inCluster(pid) || !inCluster(own.Group) || !inCluster(own.Session) {
+func IdentityOf(pid int32, own *proc.Relatives) (p proc.Place) {
+	if !IsClusterPID(pid) || !IsClusterPID(own.Group) || !IsClusterPID(own.Session) {
 		return proc.Place{}
 	}
 	p = proc.Place{PID: pid, Parent: own.Parent, Group: own.Group, Session: own.Session}
 	parent, ok := proc.RelativesOf(own.Parent)
-	if !ok || !inCluster(own.Parent) {
+	if !ok || !IsClusterPID(own.Parent) {
 		p.Parent = 1
 	} else {
 		p.ParentGroup, p.ParentSession = parent.Group, parent.Session
@@ -231,7 +231,7 @@ func placeOf(pid int32, own *proc.Relatives) (p proc.Place) {
 	return p
 }
 
-func inCluster(pid int32) bool { return pid > 0 && id.PID(pid).Home() != 0 }
+func IsClusterPID(pid int32) bool { return pid > 0 && id.PID(pid).Home() != 0 }
 
 // inProcessSpace reports whether a caller descends from the role spawn: it has the
 // filter of the gate, and a view of its own.

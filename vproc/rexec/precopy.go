@@ -25,13 +25,13 @@ type precopy struct {
 }
 
 // sendAhead sends memory while the process runs. An error is errno.Stale: the move may be made without.
-func (m *departure) sendAhead() error {
+func (m *source) sendAhead() error {
 	_, _ = m.stream.Write(m.pre.opening) // what follows fails then, too
 	w, err := image.WriteHead(m.stream, m.pre.Process)
-	if _, err = m.answer(moveLacks, err); err == nil {
+	if _, err = m.expect(frameNeedInodes, err); err == nil {
 		began := time.Now()
-		if _, err = m.answer(moveStaged, m.pre.Write(w)); err == nil {
-			m.rates.note(m.To, m.pre.Sent, began)
+		if _, err = m.expect(frameStaged, m.pre.Write(w)); err == nil {
+			m.rates.record(m.To, m.pre.Sent, began)
 		}
 	}
 	if m.result.Ahead = m.pre.Sent; err != nil {
@@ -41,7 +41,7 @@ func (m *departure) sendAhead() error {
 }
 
 // fits fails unless the target has made the process as it would now.
-func (c precopy) fits(p *image.Process, opening []byte) error {
+func (c precopy) checkUnchanged(p *image.Process, opening []byte) error {
 	if !bytes.Equal(opening, c.opening) ||
 		!slices.EqualFunc(p.Children, c.Children, func(a, b *image.Child) bool { return proto.Equal(a, b) }) {
 		return errno.New(errno.Stale, "", 0, "its children or its terminal have changed")
@@ -50,18 +50,18 @@ func (c precopy) fits(p *image.Process, opening []byte) error {
 }
 
 // stage takes memory that is sent ahead, and prepares for the rest; r is closed.
-func (a *arrival) stage(r *image.Restorer, p *inject.Process) (*image.Restorer, error) {
+func (t *target) stage(r *image.Restorer, p *inject.Process) (*image.Restorer, error) {
 	defer r.Close()
 	staging, err := r.Stage(p)
 	if err != nil {
 		return nil, err
 	}
-	_, err = a.stream.Write(frame(moveStaged))
-	in, failed := image.ReadHead(a.stream)
+	_, err = t.stream.Write(Frame(frameStaged))
+	in, failed := image.ReadHead(t.stream)
 	if err = cmp.Or(err, failed); err != nil {
 		return nil, fmt.Errorf("after its memory: %w", err)
 	}
-	next, err := a.prepare(p.PID, in)
+	next, err := t.prepare(p.PID, in)
 	if err == nil {
 		next.Staging = staging
 	}

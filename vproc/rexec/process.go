@@ -27,16 +27,16 @@ type process struct {
 
 // eventRoom is how many stops and continuations may be unread. Beyond that the oldest is dropped, so that the reader
 // always learns the current state.
-const eventRoom = 8
+const maxEvents = 8
 
 func newProcess(pid int32, pidfd *os.File) *process {
-	return &process{pid: pid, pidfd: pidfd, events: make(chan unix.WaitStatus, eventRoom)}
+	return &process{pid: pid, pidfd: pidfd, events: make(chan unix.WaitStatus, maxEvents)}
 }
 
 // happened passes on what PID 1 reported; the server calls it for one report at
 // a time, and not again after the end.
-func (p *process) happened(ws unix.WaitStatus) {
-	if len(p.events) == eventRoom {
+func (p *process) post(ws unix.WaitStatus) {
+	if len(p.events) == maxEvents {
 		select {
 		case <-p.events:
 		default: // the reader has made room

@@ -24,26 +24,26 @@ type programStore struct {
 }
 
 // offerSurrogate is the path of the program of surrogates. Its user cannot read it, and so neither their memory.
-func (d *programStore) offerSurrogate(pid int) (string, error) {
-	path := filepath.Join(d.dir, surrogate.Name)
+func (ps *programStore) installSurrogate(pid int) (string, error) {
+	path := filepath.Join(ps.dir, surrogate.Name)
 	if unix.Access(fmt.Sprintf("/proc/%d/root%s", pid, path), unix.F_OK) == nil {
 		return path, nil
 	}
-	return path, d.offer(pid, path, 0o711)
+	return path, ps.install(pid, path, 0o711)
 }
 
 // offerIdle makes sys.Idle a program by which a surrogate gets the rights of root: only with these it can have threads
 // of given numbers. Nothing runs with them but that program, which waits for ever, and the calls of package inject.
-func (d *programStore) offerIdle(pid int) (path string, remove func(), err error) {
-	its, err := proc.PrivilegesOf(pid)
+func (ps *programStore) installIdle(pid int) (path string, remove func(), err error) {
+	theirs, err := proc.PrivilegesOf(pid)
 	if err != nil {
 		return "", nil, err
 	}
-	if ours := sys.PermittedCaps(); its.Bounding&ours != ours || its.NoNewPrivs && its.Permitted&ours != ours {
+	if ours := sys.PermittedCaps(); theirs.Bounding&ours != ours || theirs.NoNewPrivs && theirs.Permitted&ours != ours {
 		return "", nil, errors.New("it had given up for good, when it left, the rights that it needs to come back")
 	}
-	path = filepath.Join(d.dir, rand.Text())
-	if err := d.offer(pid, path, unix.S_ISUID|0o711); err != nil {
+	path = filepath.Join(ps.dir, rand.Text())
+	if err := ps.install(pid, path, unix.S_ISUID|0o711); err != nil {
 		return "", nil, err
 	}
 	dir, err := os.Open(fmt.Sprintf("/proc/%d/root%s", pid, filepath.Dir(path)))
@@ -52,9 +52,9 @@ func (d *programStore) offerIdle(pid int) (path string, remove func(), err error
 
 // offer makes such a file, unless it is there. /run is mounted with nosuid and noexec, so the directory is a file
 // system of its own. That stays; nobody but root can list it.
-func (d *programStore) offer(pid int, path string, mode uint32) error {
-	d.mu.Lock()
-	defer d.mu.Unlock()
+func (ps *programStore) install(pid int, path string, mode uint32) error {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
 	dir := filepath.Dir(path)
 	err := sys.InMounts(pid, func() error {
 		if unix.Access(path, unix.F_OK) == nil {

@@ -22,54 +22,54 @@ import (
 // relay carries the frames of a local caller to and from a command. It passes whole
 // frames only, so that it can always add some of its own.
 type relay struct {
-	reason
-	node   id.Node
-	name   string // of the command
-	remote net.Conn
-	waker  *waker // of the caller
-	s      *Server
-	place  proc.Place // of the caller, which the command gets if it can; or none
-	bonded bool       // the command outlives this relay: a caller that is cut off comes back
-	again  bool       // the command may have begun
+	failState
+	node      id.Node
+	name      string // of the command
+	remote    net.Conn
+	waker     *waker // of the caller
+	s         *Server
+	identity  proc.Place // of the caller, which the command gets if it can; or none
+	resumable bool       // the command outlives this relay: a caller that is cut off comes back
+	retried   bool       // the command may have begun
 
-	heir   bool        // the caller is one
-	answer *time.Timer // ends a kept stream; nil: it is a new one
+	forwarder bool        // the caller is one
+	answer    *time.Timer // ends a kept stream; nil: it is a new one
 
-	closed  atomic.Bool // all outputs are
-	moved   atomic.Bool // it has left that node
-	over    atomic.Bool // the result of the command was passed on
-	leaving sync.Mutex  // held while left changes, and by who writes beside forth
-	left    atomic.Bool // the caller has closed, and the command's side was told
-	ended   bool        // the stream serves another command; of the goroutine of back
+	closed       atomic.Bool // all outputs are
+	migrated     atomic.Bool // it has left that node
+	resultSent   atomic.Bool // the result of the command was passed on
+	closeMu      sync.Mutex  // held while left changes, and by who writes beside forth
+	callerClosed atomic.Bool // the caller has closed, and the command's side was told
+	reusable     bool        // the stream serves another command; of the goroutine of back
 }
 
 // relay runs req on a node for the caller of call.
-func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *request, in *api.ExecRequest) error {
-	r := &relay{s: s, node: node, name: req.name(), place: req.spec.Place, again: in.Again, reason: newReason()}
+func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *Request, in *api.ExecRequest) error {
+	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again, failState: newFailState()}
 	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
 		return f.Err
 	}
 	defer s.leave(r, &s.relays)
-	ctx, cancel := context.WithTimeout(ctx, openTime)
+	ctx, cancel := context.WithTimeout(ctx, OpenTimeout)
 	defer cancel()
 	if err := r.open(ctx, req); err != nil {
-		if s.gone(node) { // the caller need not try again
+		if s.hasLeft(node) { // the caller need not try again
 			return errno.New(errno.NotFound, "", node, "left the cluster")
 		}
 		return err
 	}
 	return r.serve(call, func() (net.Conn, error) {
-		if r.bonded {
+		if r.resumable {
 			if conn := s.shrink(&call.Peer, in, req); conn != nil {
 				return conn, nil
 			}
 		}
-		return call.Upgrade(api.ExecReply{Lasting: r.bonded})
+		return call.Upgrade(api.ExecReply{Lasting: r.resumable})
 	})
 }
 
 // gone reports whether a node has left the cluster.
-func (s *Server) gone(n id.Node) bool { return s.c.Alive != nil && !s.c.Alive(n) }
+func (s *Server) hasLeft(n id.Node) bool { return s.c.Alive != nil && !s.c.Alive(n) }
 
 // peer is a node, or 0 for this one.
 func (s *Server) peer(n id.Node) id.Node {
@@ -81,13 +81,13 @@ func (s *Server) peer(n id.Node) id.Node {
 
 // HandleResume serves the method api.ExecResume.
 func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecResumption) error {
-	if len(in.Token) != tokenSize || in.Node != 0 && !in.Node.Valid() {
+	if len(in.Token) != TokenSize || in.Node != 0 && !in.Node.Valid() {
 		return errno.New(errno.Invalid, "", 0, "no command is named")
 	}
 	if in.Node == 0 {
 		in.Node = s.c.Node
 	}
-	r := &relay{s: s, node: in.Node, name: "the command", bonded: true, heir: in.Heir, reason: newReason()}
+	r := &relay{s: s, node: in.Node, name: "the command", resumable: true, forwarder: in.Heir, failState: newFailState()}
 	switch pid := id.PID(call.Peer.PID); { // it may be a surrogate whose process has moved
 	case in.Node == s.c.Node:
 		s.c.Places.Back(pid)
@@ -96,52 +96,52 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	}
 	if !in.Heir { // the command has the place of the one before
 		if own, ok := proc.RelativesOf(call.Peer.PID); ok {
-			r.place = placeOf(call.Peer.PID, &own)
+			r.identity = IdentityOf(call.Peer.PID, &own)
 		}
 	}
 	if f := s.enter(ctx, r, s.peer(in.Node), &s.relays); f != nil {
 		return f.Err
 	}
 	defer s.leave(r, &s.relays)
-	b, err := bondOf(call, in.Token)
+	b, err := NewSession(call, in.Token)
 	if err != nil {
 		return errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
 	}
-	again := resumption{Bond: b, UID: call.Peer.UID, Received: in.Received}
-	if err := r.reopen(ctx, again.frame()); err != nil {
+	again := ResumeRequest{Session: b, UID: call.Peer.UID, Received: in.Received}
+	if err := r.reopen(ctx, again.Frame()); err != nil {
 		return err
 	}
 	return r.serve(call, func() (net.Conn, error) { return call.Upgrade(api.ExecReply{Lasting: true}) })
 }
 
 // open begins the command.
-func (r *relay) open(ctx context.Context, req *request) error {
-	r.bonded = req.bond != (bond{})
-	if r.bonded && r.node != r.s.c.Node && r.s.idle.lacks(r.node) {
-		if r.again {
+func (r *relay) open(ctx context.Context, req *Request) error {
+	r.resumable = req.Session != (Session{})
+	if r.resumable && r.node != r.s.c.Node && r.s.pool.isLegacy(r.node) {
+		if r.retried {
 			return errno.New(errno.Unavailable, "", r.node, "%w", api.ErrEnded)
 		}
-		r.bonded, req.bond, req.tty = false, bond{}, nil
+		r.resumable, req.Session, req.TTY = false, Session{}, nil
 	}
-	b, err := req.append(nil)
+	b, err := req.Append(nil)
 	if err != nil {
 		return errno.New(errno.Full, "", r.node, "%s: %w", r.name, err)
 	}
-	if r.bonded || r.node == r.s.c.Node {
-		unknown := r.s.gone(r.node) // then it is the node that is not found, and not the kind of stream
+	if r.resumable || r.node == r.s.c.Node {
+		unknown := r.s.hasLeft(r.node) // then it is the node that is not found, and not the kind of stream
 		err := r.openStream(ctx, b)
-		if r.bonded && errno.HungUp(err) { // by a daemon that was killed: its socket waits for the next one
+		if r.resumable && errno.HungUp(err) { // by a daemon that was killed: its socket waits for the next one
 			err = r.openStream(ctx, b)
 		}
 		if r.node == r.s.c.Node || unknown || !errno.Is(err, errno.NotFound) {
 			return err
 		}
-		r.s.idle.noteLack(r.node) // a node of an earlier version
+		r.s.pool.markLegacy(r.node) // a node of an earlier version
 		return r.open(ctx, req)
 	}
 	var header []byte
-	if len(b)-headSize <= maxHeader {
-		header, b = b[headSize:], nil
+	if len(b)-HeadSize <= maxHeader {
+		header, b = b[HeadSize:], nil
 	}
 	if r.remote, err = r.s.c.Peers.OpenBulk(ctx, r.node, Bulk, header); err != nil {
 		return err
@@ -157,7 +157,7 @@ func (r *relay) openStream(ctx context.Context, opening []byte) (err error) {
 		}
 		return r.send(opening)
 	}
-	for r.remote = r.s.idle.take(r.node); r.remote != nil; r.remote = r.s.idle.take(r.node) {
+	for r.remote = r.s.pool.take(r.node); r.remote != nil; r.remote = r.s.pool.take(r.node) {
 		if r.send(opening) == nil {
 			r.expectAnswer()
 			return nil
@@ -173,8 +173,8 @@ func (r *relay) openStream(ctx context.Context, opening []byte) (err error) {
 // caller tries again then, and the command is not begun twice.
 func (r *relay) expectAnswer() {
 	stream := r.remote
-	r.answer = time.AfterFunc(staleTime, func() {
-		r.s.idle.forget(r.node)
+	r.answer = time.AfterFunc(staleTimeout, func() {
+		r.s.pool.forget(r.node)
 		_ = stream.Close()
 	})
 }
@@ -190,7 +190,7 @@ func (r *relay) send(b []byte) error {
 	if len(b) == 0 {
 		return nil
 	}
-	_ = r.remote.SetWriteDeadline(time.Now().Add(openTime))
+	_ = r.remote.SetWriteDeadline(time.Now().Add(OpenTimeout))
 	if _, err := r.remote.Write(b); err != nil {
 		_ = r.remote.Close()
 		return errno.New(errno.Unavailable, "", r.node, "%s: %w", r.name, err)
@@ -204,17 +204,17 @@ func (r *relay) reopen(ctx context.Context, opening []byte) (err error) {
 	defer stop()
 	defer context.AfterFunc(r.healthy, stop)()
 	for range retry.Until(retrying, 20*time.Millisecond, time.Second) {
-		octx, cancel := context.WithTimeout(ctx, openTime)
+		octx, cancel := context.WithTimeout(ctx, OpenTimeout)
 		err = r.openStream(octx, opening)
 		cancel()
 		if err == nil || errno.Is(err, errno.NotFound) {
 			return err
 		}
-		if r.s.gone(r.node) {
+		if r.s.hasLeft(r.node) {
 			return errno.New(errno.NotFound, "", r.node, "left the cluster while the command ran there")
 		}
 	}
-	if closed(r.failed) {
+	if Closed(r.failed) {
 		return r.failure.Err
 	}
 	return errno.New(errno.Unavailable, "", r.node, "%w", err)
@@ -227,13 +227,13 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	defer r.answered()
 	local, err := agree()
 	if err != nil {
-		r.leave()
+		r.sendClosed()
 		_ = r.remote.Close()
 		return err
 	}
 	r.run(local)
-	if r.ended && r.left.Load() {
-		r.s.idle.put(r.node, r.remote)
+	if r.reusable && r.callerClosed.Load() {
+		r.s.pool.put(r.node, r.remote)
 	} else {
 		_ = r.remote.Close()
 	}
@@ -244,33 +244,33 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 func (r *relay) run(local net.Conn) {
 	var g sync.WaitGroup
 	done := make(chan struct{})
-	g.Go(func() { r.forth(local) })
+	g.Go(func() { r.copyToCommand(local) })
 	g.Go(func() {
 		select {
 		case <-r.failed:
 			_ = r.remote.Close()
-			_ = local.SetWriteDeadline(time.Now().Add(failTime))
+			_ = local.SetWriteDeadline(time.Now().Add(GraceTimeout))
 		case <-done:
 		}
 	})
-	r.back(local, &g, done)
+	r.copyToCaller(local, &g, done)
 	close(done)
-	switch pid := id.PID(r.place.PID); {
+	switch pid := id.PID(r.identity.PID); {
 	case pid == 0:
-	case r.over.Load():
+	case r.resultSent.Load():
 		r.s.c.Places.Back(pid)
 	default: // the caller was lost or cut off: it may come back
-		r.s.awaitBack(pid)
+		r.s.watchSurrogate(pid)
 	}
 	g.Wait()
 }
 
 // forth moves frames to the command, and tells it when the caller has gone.
-func (r *relay) forth(local net.Conn) {
+func (r *relay) copyToCommand(local net.Conn) {
 	defer close(r.waker.unreadable)
-	in := frameReader{r: local}
+	in := FrameReader{R: local}
 	for {
-		k, _, err := in.next()
+		k, _, err := in.Next()
 		if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 			_ = r.remote.Close()
 			return // this relay ends, and not the caller
@@ -278,150 +278,150 @@ func (r *relay) forth(local net.Conn) {
 		if err != nil {
 			break
 		}
-		r.waker.came(k)
-		if _, err := r.remote.Write(in.whole()); err != nil && !r.over.Load() {
+		r.waker.received(k)
+		if _, err := r.remote.Write(in.Whole()); err != nil && !r.resultSent.Load() {
 			_ = r.remote.Close()
 			return
 		}
 	}
-	_ = r.remote.SetWriteDeadline(time.Now().Add(failTime))
+	_ = r.remote.SetWriteDeadline(time.Now().Add(GraceTimeout))
 	switch {
-	case r.over.Load() || r.moved.Load():
-	case r.heir && !r.closed.Load() && r.waker.ends(failTime): // the next role rexecd goes on
+	case r.resultSent.Load() || r.migrated.Load():
+	case r.forwarder && !r.closed.Load() && r.waker.exitsWithin(GraceTimeout): // the next role rexecd goes on
 		_ = r.remote.Close()
 		return
-	case r.place.PID == 0:
-	case r.waker.ends(failTime):
-		_, _ = r.remote.Write(r.own(kindKilled))
-	case surrogate.Is(int(r.place.PID)): // the role rexecd has ended, and the next one goes on
+	case r.identity.PID == 0:
+	case r.waker.exitsWithin(GraceTimeout):
+		_, _ = r.remote.Write(r.ownFrame(KindKilled))
+	case surrogate.Is(int(r.identity.PID)): // the role rexecd has ended, and the next one goes on
 		_ = r.remote.Close()
 		return
 	}
-	r.leave()
+	r.sendClosed()
 }
 
 // own is a frame that is not the caller's.
-func (r *relay) own(k kind, data ...byte) []byte {
-	if r.bonded {
-		k |= loose
+func (r *relay) ownFrame(k Kind, data ...byte) []byte {
+	if r.resumable {
+		k |= Loose
 	}
-	return frame(k, data...)
+	return Frame(k, data...)
 }
 
 // leave tells the command's side that the caller has closed.
-func (r *relay) leave() {
-	if !r.bonded {
+func (r *relay) sendClosed() {
+	if !r.resumable {
 		_ = r.remote.Close()
 		return
 	}
-	_ = r.remote.SetReadDeadline(time.Now().Add(closeTime))
-	r.leaving.Lock() // after kindLeft the stream is the next command's
-	defer r.leaving.Unlock()
-	if _, err := r.remote.Write(r.own(kindLeft)); err == nil {
-		r.left.Store(true)
+	_ = r.remote.SetReadDeadline(time.Now().Add(CloseTimeout))
+	r.closeMu.Lock() // after kindLeft the stream is the next command's
+	defer r.closeMu.Unlock()
+	if _, err := r.remote.Write(r.ownFrame(KindCallerClosed)); err == nil {
+		r.callerClosed.Store(true)
 	}
 }
 
 // back moves frames to the caller and tells it when the other node is lost.
-func (r *relay) back(local net.Conn, g *sync.WaitGroup, done <-chan struct{}) {
-	in := frameReader{r: r.remote}
+func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan struct{}) {
+	in := FrameReader{R: r.remote}
 	listening := true
 	for {
-		k, data, err := in.next()
+		k, data, err := in.Next()
 		r.answered()
-		if err != nil || k == kindEnded {
-			r.ended = err == nil
-			r.lose(local, err)
+		if err != nil || k == KindStreamFree {
+			r.reusable = err == nil
+			r.disconnectCaller(local, err)
 			return
 		}
-		kin := r.place.Kin()
-		if k == kindOpened {
-			kin = decodeKin(data)
+		relatives := r.identity.Kin()
+		if k == KindOpened {
+			relatives = DecodeRelatives(data)
 		}
-		if k == kindPlaced && r.place.PID != 0 || k == kindOpened && len(kin) > 0 {
-			if r.place.PID != 0 {
-				r.s.c.Places.Away(id.PID(r.place.PID), r.node)
+		if k == KindPlaced && r.identity.PID != 0 || k == KindOpened && len(relatives) > 0 {
+			if r.identity.PID != 0 {
+				r.s.c.Places.Away(id.PID(r.identity.PID), r.node)
 			}
-			for _, pid := range kin {
-				g.Go(func() { r.follow(pid, done) })
+			for _, pid := range relatives {
+				g.Go(func() { r.watchRelative(pid, done) })
 			}
 		}
-		if k == kindMoveNews && len(data) == binary.Size(moveNews{}) && data[0] >= moveDone {
-			r.moved.Store(true)
+		if k == KindMigration && len(data) == binary.Size(migrationEvent{}) && data[0] >= eventMigrated {
+			r.migrated.Store(true)
 		}
-		if k == kindClosed && len(data) == 0 {
+		if k == KindClosed && len(data) == 0 {
 			r.closed.Store(true)
 		}
 		if !listening {
 			continue
 		}
 		r.waker.beforeSend(k)
-		if _, err := local.Write(in.whole()); err != nil {
-			if !r.bonded {
+		if _, err := local.Write(in.Whole()); err != nil {
+			if !r.resumable {
 				_ = r.remote.Close()
 				_ = local.SetReadDeadline(time.Unix(1, 0))
 				return
 			}
 			listening = false // its end is told by forth, and answered
 		}
-		if k == kindExit || k == kindError {
-			r.over.Store(true)
+		if k == KindExit || k == KindError {
+			r.resultSent.Store(true)
 		}
 	}
 }
 
 // lose ends the caller's side when that of the command has ended. A caller whose command
 // goes on comes back.
-func (r *relay) lose(local net.Conn, err error) {
-	if r.over.Load() || r.ended {
-		_ = local.SetReadDeadline(time.Now().Add(closeTime)) // the caller closes when it has read the last frame
+func (r *relay) disconnectCaller(local net.Conn, err error) {
+	if r.resultSent.Load() || r.reusable {
+		_ = local.SetReadDeadline(time.Now().Add(CloseTimeout)) // the caller closes when it has read the last frame
 		return
 	}
-	if !r.bonded || closed(r.failed) && !r.s.ending() {
-		_ = local.SetWriteDeadline(time.Now().Add(closeTime))
-		r.waker.beforeSend(kindError)
-		_, _ = local.Write(r.why(err).frame())
-		_ = local.SetReadDeadline(time.Now().Add(closeTime))
+	if !r.resumable || Closed(r.failed) && !r.s.closing() {
+		_ = local.SetWriteDeadline(time.Now().Add(CloseTimeout))
+		r.waker.beforeSend(KindError)
+		_, _ = local.Write(r.connectionError(err).Frame())
+		_ = local.SetReadDeadline(time.Now().Add(CloseTimeout))
 		return
 	}
 	_ = local.SetReadDeadline(time.Unix(1, 0))
 }
 
 // why explains the end of the connection to the other node.
-func (r *relay) why(err error) *Failure {
-	if closed(r.failed) {
+func (r *relay) connectionError(err error) *Failure {
+	if Closed(r.failed) {
 		e := *r.failure.Err
 		e.Text += " (while " + r.name + " ran on node " + r.node.String() + ")"
 		return &Failure{r.failure.Status, &e}
 	}
 	var e *errno.Error
 	if errors.As(err, &e) {
-		return lost(e.Kind, r.node, "lost while %s ran there: %s", r.name, e.Text)
+		return Failf(e.Kind, r.node, "lost while %s ran there: %s", r.name, e.Text)
 	}
-	return lost(errno.Unavailable, r.node, "the connection was lost while %s ran there", r.name)
+	return Failf(errno.Unavailable, r.node, "the connection was lost while %s ran there", r.name)
 }
 
 // follow tells the other node when the process pid has ended, which has a stand-in
 // there.
-func (r *relay) follow(pid int32, done <-chan struct{}) {
-	if !awaitEnd(pid, done) {
+func (r *relay) watchRelative(pid int32, done <-chan struct{}) {
+	if !WaitExit(pid, done) {
 		return
 	}
-	r.leaving.Lock()
-	defer r.leaving.Unlock()
-	if !r.left.Load() {
-		_, _ = r.remote.Write(r.own(kindGone, binary.BigEndian.AppendUint32(nil, uint32(pid))...))
+	r.closeMu.Lock()
+	defer r.closeMu.Unlock()
+	if !r.callerClosed.Load() {
+		_, _ = r.remote.Write(r.ownFrame(KindGone, binary.BigEndian.AppendUint32(nil, uint32(pid))...))
 	}
 }
 
 // copyFrames moves whole frames from one connection to another.
 func copyFrames(to io.Writer, from io.Reader) error {
-	in := frameReader{r: from}
+	in := FrameReader{R: from}
 	for {
-		if _, _, err := in.next(); err != nil {
+		if _, _, err := in.Next(); err != nil {
 			return err
 		}
-		if _, err := to.Write(in.whole()); err != nil {
+		if _, err := to.Write(in.Whole()); err != nil {
 			return err
 		}
 	}

@@ -16,29 +16,29 @@ import (
 
 // Bits of request.files and api.ExecRequest.Files.
 const (
-	noStdin     = 1 << 0
-	splitStderr = 1 << 1
-	background  = 1 << 2 // only with a terminal: the caller does not have its own
-	asSurrogate = 1 << 3 // only to the caller's node: the command shall have the caller's place
-	bonded      = 1 << 6 // only between nodes: a bond follows
+	NoStdin     = 1 << 0
+	SplitStderr = 1 << 1
+	Background  = 1 << 2 // only with a terminal: the caller does not have its own
+	AsSurrogate = 1 << 3 // only to the caller's node: the command shall have the caller's place
+	hasSession  = 1 << 6 // only between nodes: a bond follows
 	hasTerm     = 1 << 7 // only between nodes: a terminal follows
 )
 
 // request is one command to run, as it travels between nodes.
-type request struct {
-	spec  proc.Spec
-	files uint8
-	term  *api.Term // nil: no terminal
-	bond  bond      // none: the command ends with its connection
-	tty   *api.TTY  // only with a bond and without term: of a caller that has one
+type Request struct {
+	Spec    proc.Spec
+	Files   uint8
+	Term    *api.Term // nil: no terminal
+	Session Session   // none: the command ends with its connection
+	TTY     *api.TTY  // only with a bond and without term: of a caller that has one
 	// exact is for a process that has left its home, and travels in its journey: of a pipe there it takes what it has
 	// read and no more, so that it can come back.
-	exact bool
+	Exact bool
 }
 
 const (
 	requestVersion = 1
-	maxRequest     = proc.MaxSpec + 2 + termSize + bondSize + 1
+	MaxRequest     = proc.MaxSpec + 2 + termSize + sessionSize + 1
 )
 
 // The byte after a bond tells of the tty: 0, or ttyThere, perhaps ttyBackground, and its
@@ -51,27 +51,27 @@ const (
 
 // append appends the encoding: length (4 bytes), version, files, a terminal or
 // nothing, a bond and a tty or nothing, the Spec.
-func (r *request) append(b []byte) ([]byte, error) {
+func (r *Request) Append(b []byte) ([]byte, error) {
 	start := len(b)
-	b = append(b, 0, 0, 0, 0, requestVersion, r.files)
-	if r.term != nil {
+	b = append(b, 0, 0, 0, 0, requestVersion, r.Files)
+	if r.Term != nil {
 		b[len(b)-1] |= hasTerm
-		b = appendTerm(b, r.term)
+		b = AppendTerm(b, r.Term)
 	}
-	if r.bond != (bond{}) {
-		b[start+headSize+1] |= bonded
-		b = wire.Append(b, r.bond)
-		if t := r.tty; t == nil {
+	if r.Session != (Session{}) {
+		b[start+HeadSize+1] |= hasSession
+		b = wire.Append(b, r.Session)
+		if t := r.TTY; t == nil {
 			b = append(b, 0)
 		} else {
 			b = append(b, ttyThere|t.Files&ttyFiles)
 			if t.Background {
 				b[len(b)-1] |= ttyBackground
 			}
-			b = appendTerm(b, &t.Term)
+			b = AppendTerm(b, &t.Term)
 		}
 	}
-	b, err := r.spec.Append(b)
+	b, err := r.Spec.Append(b)
 	if err != nil {
 		return nil, err
 	}
@@ -89,7 +89,7 @@ type term struct {
 
 const termSize = 4*4 + 19 + 2*2
 
-func appendTerm(b []byte, t *api.Term) []byte {
+func AppendTerm(b []byte, t *api.Term) []byte {
 	w := term{Iflag: t.Iflag, Oflag: t.Oflag, Cflag: t.Cflag, Lflag: t.Lflag, Rows: t.Rows, Cols: t.Cols,
 		Controls: t.Controls}
 	copy(w.Cc[:], t.Cc)
@@ -97,7 +97,7 @@ func appendTerm(b []byte, t *api.Term) []byte {
 }
 
 // decodeTerm reads termSize bytes, or returns nil.
-func decodeTerm(b []byte) *api.Term {
+func DecodeTerm(b []byte) *api.Term {
 	var w term
 	if !wire.Decode(b, &w) {
 		return nil
@@ -107,24 +107,24 @@ func decodeTerm(b []byte) *api.Term {
 }
 
 // decodeRequest reads what append made, without the length.
-func decodeRequest(b []byte) (*request, error) {
+func decodeRequest(b []byte) (*Request, error) {
 	r := wire.Reader{B: b}
 	if r.Uint(1) != requestVersion {
 		return nil, fmt.Errorf("%w: request of another version", resume.ErrFrame)
 	}
 	files := uint8(r.Uint(1))
-	req := &request{files: files &^ (hasTerm | bonded)}
+	req := &Request{Files: files &^ (hasTerm | hasSession)}
 	if files&hasTerm != 0 {
-		req.term = decodeTerm(r.Take(termSize))
+		req.Term = DecodeTerm(r.Take(termSize))
 	}
-	if files&bonded != 0 {
-		r.Bad = !wire.Decode(r.Take(bondSize), &req.bond)
+	if files&hasSession != 0 {
+		r.Bad = !wire.Decode(r.Take(sessionSize), &req.Session)
 		if tty := uint8(r.Uint(1)); tty != 0 {
-			t := decodeTerm(r.Take(termSize))
-			if t == nil || req.term != nil || tty&ttyThere == 0 {
+			t := DecodeTerm(r.Take(termSize))
+			if t == nil || req.Term != nil || tty&ttyThere == 0 {
 				return nil, resume.ErrFrame
 			}
-			req.tty = &api.TTY{Term: *t, Files: tty & ttyFiles, Background: tty&ttyBackground != 0}
+			req.TTY = &api.TTY{Term: *t, Files: tty & ttyFiles, Background: tty&ttyBackground != 0}
 		}
 	}
 	if r.Bad {
@@ -134,20 +134,20 @@ func decodeRequest(b []byte) (*request, error) {
 	if err != nil {
 		return nil, err
 	}
-	inBackground := req.files&background != 0
-	if spec.Session != (req.term != nil) || spec.Background != inBackground ||
-		req.files&^(noStdin|splitStderr|background) != 0 {
+	inBackground := req.Files&Background != 0
+	if spec.Session != (req.Term != nil) || spec.Background != inBackground ||
+		req.Files&^(NoStdin|SplitStderr|Background) != 0 {
 		return nil, resume.ErrFrame
 	}
-	req.spec = *spec
+	req.Spec = *spec
 	return req, nil
 }
 
 // name is the command's name for messages.
-func (r *request) name() string { return r.spec.Argv[0] }
+func (r *Request) Name() string { return r.Spec.Argv[0] }
 
 // termios is t over the modes that a new terminal has.
-func termios(base unix.Termios, t *api.Term) *unix.Termios {
+func Termios(base unix.Termios, t *api.Term) *unix.Termios {
 	base.Iflag, base.Oflag, base.Lflag = t.Iflag, t.Oflag, t.Lflag
 	base.Cflag = base.Cflag&unix.CBAUD | t.Cflag&^unix.CBAUD
 	copy(base.Cc[:], t.Cc)
@@ -161,7 +161,7 @@ func setEnv(env []string, name, value string) []string {
 }
 
 // joinNUL and splitNUL carry strings in api.ExecRequest.
-func joinNUL(list []string) []byte {
+func JoinNUL(list []string) []byte {
 	var b []byte
 	for _, s := range list {
 		b = append(append(b, s...), 0)
@@ -169,7 +169,7 @@ func joinNUL(list []string) []byte {
 	return b
 }
 
-func splitNUL(b []byte) []string {
+func SplitNUL(b []byte) []string {
 	if len(b) == 0 {
 		return nil
 	}

@@ -54,7 +54,7 @@ func cfsInode(pid int32, path string) (inode uint64, ok bool) {
 }
 
 // shareLocks tells the command's node of the surrogate's CFS locks, until ctx ends or there are none.
-func (h *held) shareLocks(ctx context.Context) {
+func (h *hostedCaller) shareLocks(ctx context.Context) {
 	var fds []int
 	var files []callerLock
 	for _, fd := range h.kept {
@@ -72,7 +72,7 @@ func (h *held) shareLocks(ctx context.Context) {
 	var toldNode id.Node
 	for range retry.Until(ctx, lockPoll, lockPoll) {
 		locks := locksOf(fds, files)
-		node, _ := h.whereabouts()
+		node, _ := h.location()
 		if !slices.EqualFunc(locks, told, callerLock.equal) || node != toldNode && len(locks) > 0 {
 			h.send(locksFrame(locks))
 		}
@@ -98,10 +98,10 @@ func locksOf(fds []int, files []callerLock) (locks []callerLock) {
 // locksFrame encodes as many locks as fit into a frame.
 func locksFrame(locks []callerLock) []byte {
 	text, _ := json.Marshal(locks) // it has only numbers and bytes
-	if len(text) > maxData {
+	if len(text) > MaxData {
 		return locksFrame(locks[:len(locks)-1])
 	}
-	return frame(kindLocks, text...)
+	return Frame(KindLocks, text...)
 }
 
 // reservations connects a command with the goroutine that holds its locks, which starts with the first kindLocks.
@@ -127,10 +127,10 @@ func (c *command) reserveLocks(data []byte) {
 	}
 	r := &c.locks
 	r.start.Do(func() {
-		ctx, stop := context.WithCancel(c.s.ctx)
+		ctx, stop := context.WithCancel(c.runner.ctx)
 		r.wanted, r.stop = make(chan []callerLock, 1), stop
 		r.holder.Add(1)
-		c.s.tasks.Go(func() {
+		c.runner.tasks.Go(func() {
 			defer r.holder.Done()
 			defer stop()
 			c.holdLocks(ctx)
@@ -148,7 +148,7 @@ func (c *command) reserveLocks(data []byte) {
 // holdLocks holds the wanted locks until the process has ended, which may be after the loss of its caller.
 func (c *command) holdLocks(ctx context.Context) {
 	ended := make(chan struct{})
-	c.s.tasks.Go(func() { defer close(ended); awaitEnd(c.p.pid, ctx.Done()) })
+	c.runner.tasks.Go(func() { defer close(ended); WaitExit(c.p.pid, ctx.Done()) })
 	var fds []int
 	for {
 		select {
@@ -162,7 +162,7 @@ func (c *command) holdLocks(ctx context.Context) {
 				if fd, err := c.reserve(l); err == nil {
 					fds = append(fds, fd)
 				} else if c.p.alive() {
-					c.s.log.Warn("an inherited lock would end with the caller's node", "op", "rexec", "pid", c.p.pid,
+					c.runner.log.Warn("an inherited lock would end with the caller's node", "op", "rexec", "pid", c.p.pid,
 						"path", string(l.Path), "err", err)
 				}
 			}
@@ -185,7 +185,7 @@ func (c *command) reserve(l callerLock) (fd int, err error) {
 		return -1, err
 	}
 	defer func() { _ = unix.Close(root) }()
-	fd, spec := -1, &c.req.spec
+	fd, spec := -1, &c.req.Spec
 	err = sys.As(sys.Credentials{UID: spec.UID, GID: spec.GID, Groups: spec.Groups}, func() error {
 		file, err := unix.Openat2(root, string(l.Path), &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC,
 			Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_MAGICLINKS})

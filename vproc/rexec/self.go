@@ -13,7 +13,7 @@ import (
 
 // self is the process that a caller is to all others: the one that runs it (own), or a surrogate that the role rexecd
 // runs it for (held).
-type self interface {
+type callerProcess interface {
 	// dial connects to the role node.
 	dial(ctx context.Context) (*api.Client, error)
 	// catch has the signals that go to the command told by next, until end is called.
@@ -28,21 +28,21 @@ type self interface {
 	// asUser calls f, which uses the standard streams.
 	asUser(f func())
 	// note keeps a change of what a successor would have to know.
-	note(change func(*progress))
+	record(change func(*Progress))
 }
 
 // own is the process that runs a caller.
-type own struct{ *caller }
+type currentProcess struct{ *caller }
 
-func (s own) dial(ctx context.Context) (*api.Client, error) {
-	if s.o.Socket != "" {
-		return api.DialPath(ctx, s.o.Socket)
+func (c currentProcess) dial(ctx context.Context) (*api.Client, error) {
+	if c.opts.Socket != "" {
+		return api.DialPath(ctx, c.opts.Socket)
 	}
 	return api.Dial(ctx)
 }
 
-func (own) foreground(terminal *os.File) bool { return pty.Foreground(terminal) }
+func (currentProcess) foreground(terminal *os.File) bool { return pty.Foreground(terminal) }
 
-func (own) asUser(f func()) { f() }
+func (currentProcess) asUser(f func()) { f() }
 
-func (own) note(func(*progress)) {}
+func (currentProcess) record(func(*Progress)) {}

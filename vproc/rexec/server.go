@@ -68,12 +68,12 @@ type Server struct {
 	c      Config
 	log    *slog.Logger
 	daemon *control
-	idle   idle
+	pool   streamPool
 	own    proc.Own
 
 	relays  int             // of handlers, all guarded by its mu
 	streams int             // from other nodes
-	awaited map[id.PID]bool // surrogates, by awaitBack
+	watched map[id.PID]bool // surrogates, by awaitBack
 }
 
 // NewServer makes a server. The caller must close it.
@@ -84,35 +84,35 @@ func NewServer(c Config) (*Server, error) {
 	if c.Places == nil {
 		c.Places = place.New(c.Node)
 	}
-	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, idle: newIdle(),
-		awaited: map[id.PID]bool{}}
+	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, pool: newStreamPool(),
+		watched: map[id.PID]bool{}}
 	for _, pid := range c.Places.Surrogates() { // of an earlier daemon
-		s.awaitBack(pid)
+		s.watchSurrogate(pid)
 	}
 	s.daemon = newControl(s)
 	s.Coordinator = NewCoordinator(s.ctx, CoordinatorConfig{
 		Node: c.Node, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
 		View: c.View, KeepsContext: c.KeepsContext,
-		DialRexecd: s.daemon.dial, WatchSurrogate: s.awaitBack, Go: s.beside,
+		DialRexecd: s.daemon.dial, WatchSurrogate: s.watchSurrogate, Go: s.goUnlessClosed,
 	})
 	return s, nil
 }
 
 // awaitBack keeps the place of a surrogate that has no relay until its end.
-func (s *Server) awaitBack(pid id.PID) {
+func (s *Server) watchSurrogate(pid id.PID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.awaited[pid] || s.closed {
+	if s.watched[pid] || s.closed {
 		return
 	}
-	s.awaited[pid] = true
+	s.watched[pid] = true
 	s.wg.Go(func() {
-		if awaitEnd(int32(pid), s.ctx.Done()) {
+		if WaitExit(int32(pid), s.ctx.Done()) {
 			s.c.Places.Back(pid)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()
-		delete(s.awaited, pid)
+		delete(s.watched, pid)
 	})
 }
 
@@ -120,7 +120,7 @@ func (s *Server) awaitBack(pid id.PID) {
 // pid is one. It may be stopped, and must be reached then.
 func (s *Server) Forsaken(pid id.PID) bool {
 	s.mu.Lock()
-	is := s.awaited[pid]
+	is := s.watched[pid]
 	s.mu.Unlock()
 	if is {
 		s.c.Places.Back(pid)
@@ -137,7 +137,7 @@ func (s *Server) Fence(cause string) {
 		s.log.Error("fence", "op", "cgroup.kill", "err", err)
 	}
 	s.daemon.fence(cause)
-	s.failAll(lost(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause),
+	s.failAll(Failf(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause),
 		func(peer id.Node) bool { return peer != 0 })
 }
 
@@ -152,7 +152,7 @@ func (s *Server) Unfence() {
 func (s *Server) PeerDown(node id.Node, cause string) {
 	s.daemon.peerDown(node, cause)
 	s.c.Places.NodeDown(node)
-	s.failAll(lost(errno.Unavailable, node, "left the cluster: %s", cause),
+	s.failAll(Failf(errno.Unavailable, node, "left the cluster: %s", cause),
 		func(peer id.Node) bool { return peer == node })
 }
 
@@ -163,6 +163,6 @@ func (s *Server) Exited(e proc.Exit) { s.daemon.exited(e) }
 // Close ends everything and waits. Commands that outlive connections go on.
 func (s *Server) Close() {
 	s.close()
-	s.idle.close()
+	s.pool.close()
 	s.daemon.close()
 }

@@ -26,42 +26,42 @@ import (
 // caller is this process's side of a command that runs. The goroutine of run
 // owns it, and waits for the others: receive, stdin.send, keep and those of follow.go.
 type caller struct {
-	o       *Options
-	self    self
-	conn    link             // see link
-	request *api.ExecRequest // of a lasting link, as its opened
-	opened  atomic.Bool      // the command's side has answered
-	heir    bool             // this process goes on for one that has ended, see linger
-	held    *held            // self, if it is that
-	wanted  chan struct{}    // if set, input is sent only when this says so; of capacity 1
-	before  progress         // of the caller that this one goes on for
-	stdin   *os.File         // nil: Options.Stdin is none
-	stdout  *os.File
-	stderr  *os.File
-	term    *screen    // nil: the command has no terminal
-	tty     *callerTTY // nil: it has none, or term
-	number  byte       // with a terminal: of the last kindContinue that made a stopped command go on
-	front   bool       // where the command was told to be: in the foreground of its terminal
+	opts         *Options
+	self         callerProcess
+	conn         link             // see link
+	request      *api.ExecRequest // of a lasting link, as its opened
+	opened       atomic.Bool      // the command's side has answered
+	forwarder    bool             // this process goes on for one that has ended, see linger
+	hosted       *hostedCaller    // self, if it is that
+	wanted       chan struct{}    // if set, input is sent only when this says so; of capacity 1
+	before       Progress         // of the caller that this one goes on for
+	stdin        *os.File         // nil: Options.Stdin is none
+	stdout       *os.File
+	stderr       *os.File
+	term         *RawTerminal // nil: the command has no terminal
+	tty          *CallerTTY   // nil: it has none, or term
+	number       byte         // with a terminal: of the last kindContinue that made a stopped command go on
+	inForeground bool         // where the command was told to be: in the foreground of its terminal
 
-	moves     following
+	migration migrationState
 	wmu       sync.Mutex           // writes to conn
 	placed    bool                 // the command has this process's PID, parent, process group and session
 	ignored   map[unix.Signal]bool // what this process ignored at first; of a surrogate
 	woken     bool                 // it was continued since the last stop of the command
 	jobStop   bool                 // the terminal has stopped this process's group; the command may follow
-	credit    *credit
+	credit    *Credit
 	events    chan event
-	leaving   chan struct{} // closed when run ends
+	done      chan struct{} // closed when run ends
 	cont      chan struct{} // SIGCONT came; of capacity 1
 	reading   chan struct{} // tells receive to go on after the end of a command whose outputs are held
-	unheard   *event        // was taken from events, and is the next one
+	deferred  *event        // was taken from events, and is the next one
 	abandoned atomic.Bool   // others may have its streams by now: it is killed, or the next daemon goes on
 	stopped   int           // stops of the command that this process caused: not to be followed again
 }
 
 // event is what the command's side tells the goroutine of run.
 type event struct {
-	kind   kind
+	kind   Kind
 	sig    unix.Signal // kindStopped: by this
 	number byte        // kindStopped: with a terminal the last kindContinue before it, else the stop's own
 	status ExitStatus
@@ -70,9 +70,9 @@ type event struct {
 }
 
 func newCaller(o *Options) *caller {
-	s := &caller{o: o, credit: newCredit(), events: make(chan event, 1), leaving: make(chan struct{}),
+	s := &caller{opts: o, credit: NewCredit(), events: make(chan event, 1), done: make(chan struct{}),
 		reading: make(chan struct{}), cont: make(chan struct{}, 1)}
-	s.self = own{s}
+	s.self = currentProcess{s}
 	s.stdin, _ = o.Stdin.(*os.File)
 	s.stdout, _ = o.Stdout.(*os.File)
 	s.stderr, _ = o.Stderr.(*os.File)
@@ -98,123 +98,123 @@ func isNull(f *os.File) bool {
 }
 
 // run relays until the command has ended.
-func (s *caller) run(ctx context.Context) (ExitStatus, error) {
-	in, err := newStdin(stdinConfig{
-		reader: s.o.Stdin, file: s.stdin, term: s.term, credit: s.credit, before: s.before,
-		wanted: s.wanted, leaving: s.leaving, write: s.send, abandoned: s.abandoned.Load,
-		foreground: s.self.foreground, asUser: s.self.asUser, note: s.self.note,
+func (c *caller) run(ctx context.Context) (ExitStatus, error) {
+	in, err := NewSender(SenderConfig{
+		Reader: c.opts.Stdin, File: c.stdin, Term: c.term, Credit: c.credit, Saved: c.before,
+		Wanted: c.wanted, Closing: c.done, Write: c.send, Abandoned: c.abandoned.Load,
+		Foreground: c.self.foreground, AsUser: c.self.asUser, Record: c.self.record,
 	})
 	if err != nil {
-		_ = s.conn.Close()
+		_ = c.conn.Close()
 		return ExitStatus{Code: 255}, err
 	}
-	signals, stopSignals, err := s.catchSignals()
+	signals, stopSignals, err := c.catchSignals()
 	if err != nil {
-		_ = s.conn.Close()
-		in.stop()
+		_ = c.conn.Close()
+		in.Stop()
 		return ExitStatus{Code: 255}, err
 	}
 	defer stopSignals()
-	if s.term != nil {
-		s.place(false)
-		defer s.term.restore()
+	if c.term != nil {
+		c.syncForeground(false)
+		defer c.term.Restore()
 	}
 	var g sync.WaitGroup
-	if s.tty != nil {
-		g.Go(func() { s.tty.watch(s.leaving) })
+	if c.tty != nil {
+		g.Go(func() { c.tty.Watch(c.done) })
 	}
-	g.Go(in.send)
+	g.Go(in.Run)
 	ctx, cancel := context.WithCancelCause(ctx)
-	s.moves.ctx, s.moves.g, s.moves.in = ctx, &g, in
-	if l, ok := s.conn.(lasting); ok {
-		s.moves.keeping.Go(func() { s.keep(ctx, l.Stream) })
+	c.migration.ctx, c.migration.g, c.migration.in = ctx, &g, in
+	if l, ok := c.conn.(resumableLink); ok {
+		c.migration.reconnector.Go(func() { c.keepConnected(ctx, l.Stream) })
 	}
-	g.Go(func() { s.self.asUser(s.receive) })
-	defer s.moves.keeping.Wait()
+	g.Go(func() { c.self.asUser(c.receive) })
+	defer c.migration.reconnector.Wait()
 	defer func() {
 		cancel(nil)
-		close(s.leaving)
-		_ = s.link().Close()
-		s.credit.close()
-		in.stop()
-		if s.tty != nil {
-			s.tty.close()
+		close(c.done)
+		_ = c.link().Close()
+		c.credit.Close()
+		in.Stop()
+		if c.tty != nil {
+			c.tty.Close()
 		}
 		g.Wait()
 	}()
-	if s.held != nil && s.held.Moved {
-		s.held.tellChildren(s.held.Children)
+	if c.hosted != nil && c.hosted.Migrated {
+		c.hosted.reportChildren(c.hosted.Children)
 	}
-	return s.loop(ctx, signals)
+	return c.loop(ctx, signals)
 }
 
 // lookTime is how often a caller in the background looks whether it came to the
 // foreground.
-const lookTime = 200 * time.Millisecond
+const ForegroundPoll = 200 * time.Millisecond
 
-func (s *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStatus, error) {
-	look := time.NewTimer(lookTime)
+func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStatus, error) {
+	look := time.NewTimer(ForegroundPoll)
 	defer look.Stop()
 	var moved chan struct{}
-	if s.term != nil {
-		moved = s.term.moved
+	if c.term != nil {
+		moved = c.term.Backgrounded
 	}
 	result := (*event)(nil)
 	for {
-		if s.term == nil || s.front { // who has the terminal loses it by a stop only
+		if c.term == nil || c.inForeground { // who has the terminal loses it by a stop only
 			look.Stop()
 		} else {
-			look.Reset(lookTime)
+			look.Reset(ForegroundPoll)
 		}
-		events := s.events
-		if s.unheard != nil {
+		events := c.events
+		if c.deferred != nil {
 			events = make(chan event, 1)
-			events <- *s.unheard
+			events <- *c.deferred
 		}
 		select {
 		case e := <-events:
-			s.unheard = nil
+			c.deferred = nil
 			switch {
-			case e.kind == kindPlaced:
-				s.placed = true
-			case e.kind == kindMoveNews:
-				s.tellPlace()
-			case e.kind == kindStopped && s.stopped > 0:
-				s.stopped--
-			case e.kind == kindStopped && s.term != nil && e.number != s.number: // it was told to go on since
-			case e.kind == kindStopped:
-				s.follow(e)
-			case e.kind == kindContinued:
-				s.send(frame(kindAwake))
-			case e.kind == kindExit:
-				if e.held != 0 && s.self.linger(e.held) || !waitsForReaders(s.stdout) {
+			case e.kind == KindPlaced:
+				c.placed = true
+			case e.kind == KindMigration:
+				c.sendTerminalState()
+			case e.kind == KindStopped && c.stopped > 0:
+				c.stopped--
+			case e.kind == KindStopped && c.term != nil && e.number != c.number: // it was told to go on since
+			case e.kind == KindStopped:
+				c.mirrorStop(e)
+			case e.kind == KindContinued:
+				c.send(Frame(KindAwake))
+			case e.kind == KindExit:
+				if e.held != 0 && c.self.linger(e.held) || !isPipeOrSocket(c.stdout) {
 					return e.status, nil
 				}
 				if result = &e; e.held != 0 {
-					close(s.reading)
+					close(c.reading)
 				}
-			case e.kind == kindClosed || result != nil:
+			case e.kind == KindClosed || result != nil:
 				if result != nil {
 					return result.status, nil
 				}
-			case e.kind == kindError:
+			case e.kind == KindError:
 				return e.status, e.err
 			}
 		case info, more := <-signals:
 			if !more { // the surrogate has ended, or is released
-				s.part()
+				c.detach()
 				return ExitStatus{Code: 255}, nil
 			}
-			if s.parts(&info) {
+			if c.handleShutdown(&info) {
 				return ExitStatus{Signal: info.Signal}, nil
 			}
-			s.signalled(&info)
-		case <-s.cont:
-			s.proceed(0)
+			c.forwardSignal(&info)
+		case <-c.cont:
+			c.continueCommand(0)
 		case <-moved:
-			s.place(false)
+			c.syncForeground(false)
 		case <-look.C:
-			s.place(false)
+			c.syncForeground(false)
 		case <-ctx.Done():
 			return ExitStatus{Code: 255}, context.Cause(ctx)
 		}
@@ -222,7 +222,7 @@ func (s *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 }
 
 // waitsForReaders reports whether somebody may wait for the end of stdout.
-func waitsForReaders(f *os.File) bool {
+func isPipeOrSocket(f *os.File) bool {
 	if f == nil {
 		return false
 	}
@@ -232,153 +232,153 @@ func waitsForReaders(f *os.File) bool {
 
 // proceed lets the command go on, in the foreground if this process is there. stop
 // is the number of the stop after which it shall, 0 for whatever it does.
-func (s *caller) proceed(stop byte) {
-	if s.tty != nil {
-		s.send(frame(kindTTYPlace, flag(!s.self.foreground(s.tty.f))))
+func (c *caller) continueCommand(stop byte) {
+	if c.tty != nil {
+		c.send(Frame(KindTTYBackground, Flag(!c.self.foreground(c.tty.File))))
 	}
-	if s.term == nil {
-		s.send(frame(kindContinue, 0, stop))
+	if c.term == nil {
+		c.send(Frame(KindContinue, 0, stop))
 		return
 	}
-	s.place(true)
+	c.syncForeground(true)
 }
 
 // place makes the terminal raw if this process is in its foreground, and the
 // command have its own terminal or not, accordingly. With proceed a command that
 // is stopped goes on.
-func (s *caller) place(proceed bool) {
-	was := s.front
-	if s.front = s.term.enter(); proceed || s.front != was {
+func (c *caller) syncForeground(proceed bool) {
+	was := c.inForeground
+	if c.inForeground = c.term.Enter(); proceed || c.inForeground != was {
 		var flags byte
-		if !s.front {
+		if !c.inForeground {
 			flags |= proc.InBackground
 		}
 		if !proceed {
 			flags |= proc.NoSignal
 		}
-		s.goOn(flags)
+		c.sendContinue(flags)
 	}
-	if s.front {
-		s.sendSize() // to who has the terminal now
+	if c.inForeground {
+		c.sendSize() // to who has the terminal now
 	}
 }
 
 // goOn sends kindContinue.
-func (s *caller) goOn(flags byte) {
+func (c *caller) sendContinue(flags byte) {
 	if flags&proc.NoSignal == 0 {
-		s.number++
-		s.self.note(func(p *progress) { p.Number = s.number })
+		c.number++
+		c.self.record(func(p *Progress) { p.Number = c.number })
 	}
-	s.send(frame(kindContinue, flags, s.number))
+	c.send(Frame(KindContinue, flags, c.number))
 }
 
-func (s *caller) sendSize() {
+func (c *caller) sendSize() {
 	var f *os.File
 	switch {
-	case s.term != nil:
-		f = s.term.f
-	case s.tty != nil:
-		f = s.tty.f
+	case c.term != nil:
+		f = c.term.File
+	case c.tty != nil:
+		f = c.tty.File
 	default:
 		return
 	}
 	if rows, cols, err := pty.Size(f); err == nil {
 		b := binary.BigEndian.AppendUint16(nil, rows)
-		s.send(frame(kindWindow, binary.BigEndian.AppendUint16(b, cols)...))
+		c.send(Frame(KindWindow, binary.BigEndian.AppendUint16(b, cols)...))
 	}
 }
 
 // send sends one frame; the reader notices a lost connection.
-func (s *caller) send(b []byte) {
-	s.wmu.Lock()
-	defer s.wmu.Unlock()
-	s.write(b)
+func (c *caller) send(b []byte) {
+	c.wmu.Lock()
+	defer c.wmu.Unlock()
+	c.write(b)
 }
 
 // write is send for who holds wmu.
-func (s *caller) write(b []byte) {
-	s.self.note(func(p *progress) { p.Sent += uint64(len(b)) })
-	_, _ = s.link().Write(b)
+func (c *caller) write(b []byte) {
+	c.self.record(func(p *Progress) { p.Sent += uint64(len(b)) })
+	_, _ = c.link().Write(b)
 }
 
 // receive takes frames until the connection ends.
-func (s *caller) receive() {
+func (c *caller) receive() {
 	held := byte(0)
 	for {
-		k, data, err := s.link().next()
+		k, data, err := c.link().next()
 		if err != nil {
-			s.tell(event{kind: kindError, status: ExitStatus{Code: 255}, err: s.lost(err)})
+			c.post(event{kind: KindError, status: ExitStatus{Code: 255}, err: c.connectionError(err)})
 			return
 		}
-		s.self.note(func(p *progress) { p.Busy++ })
-		e, ok := s.take(k, data)
-		s.noteFrame(k)
+		c.self.record(func(p *Progress) { p.Busy++ })
+		e, ok := c.handleFrame(k, data)
+		c.recordFrame(k)
 		switch {
-		case k == kindClosed && len(data) == 1:
+		case k == KindClosed && len(data) == 1:
 			held = data[0]
-		case k == kindExit && held != 0:
+		case k == KindExit && held != 0:
 			e.held = held
-			s.tell(e)
+			c.post(e)
 			select { // what follows may be for another process
-			case <-s.reading:
-			case <-s.leaving:
+			case <-c.reading:
+			case <-c.done:
 				return
 			}
 		case ok:
-			s.tell(e)
+			c.post(e)
 		}
 	}
 }
 
-func (s *caller) tell(e event) {
+func (c *caller) post(e event) {
 	select {
-	case s.events <- e:
-	case <-s.leaving:
+	case c.events <- e:
+	case <-c.done:
 	}
 }
 
 // take acts on a frame, or makes an event of it.
-func (s *caller) take(k kind, data []byte) (event, bool) {
+func (c *caller) handleFrame(k Kind, data []byte) (event, bool) {
 	switch {
-	case (k == kindStdout || k == kindStderr) && s.held != nil && s.held.Moved:
-		return s.held.output(k, data)
-	case k == kindStdout:
-		return s.output(s.o.Stdout, data)
-	case k == kindStderr:
-		return s.output(s.o.Stderr, data)
-	case k == kindTTYOutput && s.tty != nil:
-		return s.output(s.tty.f, data)
-	case k == kindTTYModes && s.tty != nil:
-		if t := decodeTerm(data); t != nil {
-			s.tty.become(t)
+	case (k == KindStdout || k == KindStderr) && c.hosted != nil && c.hosted.Migrated:
+		return c.hosted.output(k, data)
+	case k == KindStdout:
+		return c.output(c.opts.Stdout, data)
+	case k == KindStderr:
+		return c.output(c.opts.Stderr, data)
+	case k == KindTTYOutput && c.tty != nil:
+		return c.output(c.tty.File, data)
+	case k == KindTTYModes && c.tty != nil:
+		if t := DecodeTerm(data); t != nil {
+			c.tty.SetModes(t)
 		}
-	case k == kindTTYWanted && s.tty != nil:
-		wake(s.tty.wanted)
-	case k == kindWanted:
-		wake(s.wanted)
-	case k == kindStdin || k == kindStdinEOF:
-		s.moves.unread = append(s.moves.unread, frame(k, data...))
-	case k == kindMoveNews && len(data) == binary.Size(moveNews{}):
-		return event{kind: k}, s.hear(data)
-	case k == kindUsed && len(data) == binary.Size(usage.Usage{}):
-		s.self.note(func(p *progress) { wire.Decode(data, &p.Used) })
-	case k == kindCredit && len(data) == 4:
-		s.credit.add(int(binary.BigEndian.Uint32(data)))
-	case k == kindCredit && len(data) == 8:
-		s.credit.set(binary.BigEndian.Uint64(data))
-	case k == kindStopped && len(data) >= 1:
+	case k == KindTTYWanted && c.tty != nil:
+		Wake(c.tty.Wanted)
+	case k == KindWanted:
+		Wake(c.wanted)
+	case k == KindStdin || k == KindStdinEOF:
+		c.migration.unread = append(c.migration.unread, Frame(k, data...))
+	case k == KindMigration && len(data) == binary.Size(migrationEvent{}):
+		return event{kind: k}, c.handleMigration(data)
+	case k == KindUsage && len(data) == binary.Size(usage.Usage{}):
+		c.self.record(func(p *Progress) { wire.Decode(data, &p.Used) })
+	case k == KindCredit && len(data) == 4:
+		c.credit.Add(int(binary.BigEndian.Uint32(data)))
+	case k == KindCredit && len(data) == 8:
+		c.credit.Set(binary.BigEndian.Uint64(data))
+	case k == KindStopped && len(data) >= 1:
 		return event{kind: k, sig: unix.Signal(data[0]), number: data[len(data)-1]}, true
-	case k == kindExit && len(data) == 3:
+	case k == KindExit && len(data) == 3:
 		return event{kind: k,
 			status: ExitStatus{Code: int(data[0]), Signal: unix.Signal(data[1]), Core: data[2] == 1}}, true
-	case k == kindOpened:
-		s.opened.Store(true)
-	case k == kindClosed && len(data) == 0 || k == kindContinued || k == kindPlaced:
+	case k == KindOpened:
+		c.opened.Store(true)
+	case k == KindClosed && len(data) == 0 || k == KindContinued || k == KindPlaced:
 		return event{kind: k}, true
-	case k == kindError:
-		f, err := decodeFailure(data)
+	case k == KindError:
+		f, err := DecodeFailure(data)
 		if err != nil {
-			f = lost(errno.Other, s.o.Node, "%w", err)
+			f = Failf(errno.Other, c.opts.Node, "%w", err)
 		}
 		return event{kind: k, status: ExitStatus{Code: f.Status}, err: f}, true
 	}
@@ -387,7 +387,7 @@ func (s *caller) take(k kind, data []byte) (event, bool) {
 
 // output writes what the command wrote. If nobody reads it any more, this
 // process ends like one that gets SIGPIPE.
-func (s *caller) output(w io.Writer, data []byte) (event, bool) {
+func (c *caller) output(w io.Writer, data []byte) (event, bool) {
 	if w == nil {
 		return event{}, false
 	}
@@ -395,12 +395,12 @@ func (s *caller) output(w io.Writer, data []byte) (event, bool) {
 	if err == nil {
 		return event{}, false
 	}
-	return unwritten(err), true
+	return writeFailure(err), true
 }
 
 // unwritten is the end of a caller that cannot write.
-func unwritten(err error) event {
-	e := event{kind: kindError, status: ExitStatus{Code: 255}, err: lost(errno.Other, 0, "write: %w", err)}
+func writeFailure(err error) event {
+	e := event{kind: KindError, status: ExitStatus{Code: 255}, err: Failf(errno.Other, 0, "write: %w", err)}
 	if errors.Is(err, unix.EPIPE) {
 		e.status, e.err = ExitStatus{Signal: unix.SIGPIPE}, nil
 	}
@@ -408,22 +408,22 @@ func unwritten(err error) event {
 }
 
 // lost explains a connection that ended before the command.
-func (s *caller) lost(err error) error {
+func (c *caller) connectionError(err error) error {
 	var f *Failure
 	switch {
 	case errors.As(err, &f):
 		return f
 	case errors.Is(err, resume.ErrFrame):
-		return lost(errno.Other, s.o.Node, "%w", err)
+		return Failf(errno.Other, c.opts.Node, "%w", err)
 	}
-	return lost(errno.Unavailable, 0,
+	return Failf(errno.Unavailable, 0,
 		"the ssi daemon of this machine ended while %s ran on node %s: its result is not known",
-		s.o.Argv[0], s.where())
+		c.opts.Argv[0], c.nodeName())
 }
 
-func (s *caller) where() string {
-	if s.o.Node == 0 {
+func (c *caller) nodeName() string {
+	if c.opts.Node == 0 {
 		return "here"
 	}
-	return s.o.Node.String()
+	return c.opts.Node.String()
 }

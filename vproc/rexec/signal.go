@@ -15,18 +15,18 @@ import (
 
 // catchSignals has the signals that go to the command told, and SIGCONT by s.cont; those
 // that are ignored stay ignored. stop ends that.
-func (s *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
-	next, end, err := s.self.catch()
+func (c *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
+	next, end, err := c.self.catch()
 	if err != nil {
 		return nil, nil, fmt.Errorf("signals: %w", err)
 	}
-	out, done := make(chan sys.Siginfo, heldSignals), make(chan struct{})
+	out, done := make(chan sys.Siginfo, signalBuffer), make(chan struct{})
 	var g sync.WaitGroup
 	g.Go(func() {
 		defer close(out)
 		for info, err := next(); err == nil; info, err = next() {
 			if info.Signal == unix.SIGCONT {
-				wake(s.cont)
+				Wake(c.cont)
 				continue
 			}
 			select {
@@ -39,18 +39,18 @@ func (s *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err er
 	return out, func() { close(done); end(); g.Wait() }, nil
 }
 
-func (s own) catch() (next func() (sys.Siginfo, error), end func(), err error) {
-	if !s.o.Surrogate {
+func (c currentProcess) catch() (next func() (sys.Siginfo, error), end func(), err error) {
+	if !c.opts.Surrogate {
 		return notify()
 	}
-	s.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP),
+	c.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP),
 		unix.SIGINT: signal.Ignored(unix.SIGINT)}
 	return notifyInfo()
 }
 
 // notify catches signals for a process that does more than to run one command.
 func notify() (next func() (sys.Siginfo, error), end func(), err error) {
-	in := make(chan os.Signal, heldSignals)
+	in := make(chan os.Signal, signalBuffer)
 	signal.Notify(in, unix.SIGCONT)
 	for _, sig := range forwarded() {
 		if !signal.Ignored(sig) {
@@ -83,7 +83,7 @@ func notifyInfo() (next func() (sys.Siginfo, error), end func(), err error) {
 }
 
 // heldSignals is how many signals may come before the SIGCONT that suspend waits for.
-const heldSignals = 64
+const signalBuffer = 64
 
 // firstRealTime is SIGRTMIN of the C library, which keeps two to itself.
 const firstRealTime = 34
@@ -99,84 +99,84 @@ func forwarded() []unix.Signal {
 }
 
 // signalled passes a signal on.
-func (s *caller) signalled(info *sys.Siginfo) {
+func (c *caller) forwardSignal(info *sys.Siginfo) {
 	switch sig := info.Signal; {
 	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // of a write that failed: see output
-	case s.held != nil && ofChild(info):
-		s.held.tellChildren(nil)
-	case !s.placed && s.ignored[sig]: // the command does not; a placed one knows what to ignore
-	case sig == unix.SIGWINCH && (s.term != nil || !s.placed):
-		s.sendSize()
-	case s.placed || s.o.Surrogate && sig != unix.SIGTSTP:
+	case c.hosted != nil && isChildSignal(info):
+		c.hosted.reportChildren(nil)
+	case !c.placed && c.ignored[sig]: // the command does not; a placed one knows what to ignore
+	case sig == unix.SIGWINCH && (c.term != nil || !c.placed):
+		c.sendSize()
+	case c.placed || c.opts.Surrogate && sig != unix.SIGTSTP:
 		if sig == unix.SIGWINCH { // before the signal that tells of it
-			s.sendSize()
+			c.sendSize()
 		}
-		s.jobStop = s.jobStop || sig == unix.SIGTSTP && info.Code == sys.CodeKernel
-		if s.send(infoFrame(info)); s.held != nil && ofJob(info) {
-			s.held.d.forwarders.tellHeirs(s.held.PID, info)
+		c.jobStop = c.jobStop || sig == unix.SIGTSTP && info.Code == sys.CodeKernel
+		if c.send(InfoFrame(info)); c.hosted != nil && isJobSignal(info) {
+			c.hosted.host.forwarders.signal(c.hosted.PID, info)
 		}
-	case sig == unix.SIGTSTP && s.term == nil:
+	case sig == unix.SIGTSTP && c.term == nil:
 		// Without a terminal its process group is orphaned there, and the
 		// kernel would ignore SIGTSTP.
-		s.stopped++
-		s.send(frame(kindSignal, byte(unix.SIGSTOP)))
-		s.suspend(false, unix.SIGTSTP)
-		s.proceed(0)
+		c.stopped++
+		c.send(Frame(KindSignal, byte(unix.SIGSTOP)))
+		c.suspend(false, unix.SIGTSTP)
+		c.continueCommand(0)
 	default: // a stop of the command comes back
-		s.send(frame(kindSignal, byte(sig)))
+		c.send(Frame(KindSignal, byte(sig)))
 	}
 }
 
 // contTime is how long a stop may take to happen; it does not happen when the
 // process group is orphaned.
-const contTime = 300 * time.Millisecond
+const stopTimeout = 300 * time.Millisecond
 
 // byTerminal reports whether a signal stops who uses a terminal in the background.
-func byTerminal(sig unix.Signal) bool { return sig == unix.SIGTTIN || sig == unix.SIGTTOU }
+func isTTYStop(sig unix.Signal) bool { return sig == unix.SIGTTIN || sig == unix.SIGTTOU }
 
 // follow stops like the command did: with the whole process group, as a terminal
 // does it, or alone.
-func (s *caller) follow(e event) {
+func (c *caller) mirrorStop(e event) {
 	var group bool
-	sig, woken := e.sig, s.woken
-	if s.woken = false; woken && byTerminal(sig) && s.tty != nil && s.self.foreground(s.tty.f) {
-		s.proceed(e.number) // it went on before it was told that it has its terminal again
+	sig, woken := e.sig, c.woken
+	if c.woken = false; woken && isTTYStop(sig) && c.tty != nil && c.self.foreground(c.tty.File) {
+		c.continueCommand(e.number) // it went on before it was told that it has its terminal again
 		return
 	}
 	switch sig {
 	case unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU:
 		// who stopped a placed one without a terminal stopped the others too, or not
-		group = s.term != nil || !s.placed
+		group = c.term != nil || !c.placed
 	default:
 		group, sig = false, unix.SIGSTOP
 	}
-	if s.suspend(group && !s.jobStop, sig) || s.term == nil || s.front {
-		s.proceed(e.number)
-		s.woken = true
+	if c.suspend(group && !c.jobStop, sig) || c.term == nil || c.inForeground {
+		c.continueCommand(e.number)
+		c.woken = true
 		return
 	}
 	// The kernel does not stop an orphaned process group: nobody could continue
 	// it. The command gets its terminal, so that it does not ask for it again and
 	// again, and waits for input that never comes.
-	s.front = true
-	s.goOn(0)
+	c.inForeground = true
+	c.sendContinue(0)
 }
 
 // suspend stops this process, with its process group or alone, and returns when
 // it is continued. It returns false if the stop did not happen.
-func (s *caller) suspend(group bool, sig unix.Signal) bool {
-	s.jobStop = false
-	if s.term != nil {
-		s.term.restore()
+func (c *caller) suspend(group bool, sig unix.Signal) bool {
+	c.jobStop = false
+	if c.term != nil {
+		c.term.Restore()
 	}
 	select {
-	case <-s.cont: // of an earlier time
+	case <-c.cont: // of an earlier time
 	default:
 	}
-	return s.self.stop(group, sig)
+	return c.self.stop(group, sig)
 }
 
-func (s own) stop(group bool, sig unix.Signal) bool {
+func (c currentProcess) stop(group bool, sig unix.Signal) bool {
 	if handler, err := sys.SetAction(sig, sys.Ignore()); err == nil {
 		// first the others: a group does not mean a surrogate
 		defer func() { _, _ = sys.SetAction(sig, handler) }()
@@ -192,9 +192,9 @@ func (s own) stop(group bool, sig unix.Signal) bool {
 	}
 	for range periods {
 		select {
-		case <-s.cont:
+		case <-c.cont:
 			return true
-		case <-time.After(contTime):
+		case <-time.After(stopTimeout):
 		}
 	}
 	return false

@@ -28,18 +28,18 @@ import (
 
 const (
 	// passTime is for how long that is tried.
-	passTime = 30 * time.Second
+	signalTimeout = 30 * time.Second
 	// noRights is the kernel's overflow ID, for a user or a group that is to own nothing.
-	noRights = 65534
+	overflowID = 65534
 )
 
 // retireMirror makes the mirror of a child a remnant, if there is one.
-func (d *childMirrors) retireMirror(parent int32, child image.Signalled) error {
-	if !d.c.Places.Yield(parent, child.PID) {
+func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
+	if !cm.c.Places.Yield(parent, child.PID) {
 		return nil
 	}
 	err := sys.OnThread(func() error {
-		p, err := image.Seize(d.ctx, int(child.PID), nil)
+		p, err := image.Seize(cm.ctx, int(child.PID), nil)
 		if err != nil {
 			return err
 		}
@@ -47,10 +47,10 @@ func (d *childMirrors) retireMirror(parent int32, child image.Signalled) error {
 		b.Call("close", unix.SYS_CLOSE_RANGE, 0, ^uint32(0), 0)
 		b.Call("munmap", unix.SYS_MUNMAP, sys.ArenaAddr, sys.ArenaSize)
 		b.Call("setgroups", unix.SYS_SETGROUPS, 0, 0)
-		b.Call("setresgid", unix.SYS_SETRESGID, noRights, noRights, noRights)
+		b.Call("setresgid", unix.SYS_SETRESGID, overflowID, overflowID, overflowID)
 		b.Call("setresuid", unix.SYS_SETRESUID, child.User, child.Saved, child.Saved)
 		if err = p.Main().Run(&b); err == nil {
-			err = d.intermediates.retire(p, nil, [tokenSize]byte{}, func(*remnant) {})
+			err = cm.intermediates.convert(p, nil, [TokenSize]byte{}, func(*intermediate) {})
 		}
 		if err != nil {
 			p.Kill()
@@ -59,23 +59,23 @@ func (d *childMirrors) retireMirror(parent int32, child image.Signalled) error {
 	})
 	if err != nil {
 		_ = unix.Kill(int(child.PID), unix.SIGKILL) // its parent stands still, and has not waited for it
-		d.nodeLink.TellStandIn(child.PID, false)
+		cm.nodeLink.setPlaceholder(child.PID, false)
 	}
 	return err
 }
 
 // passer sends the signals of a remnant on to its process, as its real user. It is for one goroutine.
-type passer struct {
-	d           *daemonEnv
+type signalForwarder struct {
+	env         *daemonEnv
 	pid, parent int32
 	user        sys.Credentials
 	known       [][]byte // the siginfo_t of those that waited when the process left, and have gone with it
 }
 
 // newPasser is for one that this thread traces.
-func (d *intermediateTable) newPasser(pid int32) *passer {
+func (it *intermediateTable) newSignalForwarder(pid int32) *signalForwarder {
 	own, _ := proc.RelativesOf(pid) // all these fail only if it was killed
-	s := &passer{d: d.daemonEnv, pid: pid, parent: own.Parent, user: sys.Credentials{UID: noRights, GID: noRights}}
+	s := &signalForwarder{env: it.daemonEnv, pid: pid, parent: own.Parent, user: sys.Credentials{UID: overflowID, GID: overflowID}}
 	status, _ := proc.File(int(pid), "status")
 	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &s.user.UID)
 	s.known, _ = sys.PendingSignals(int(pid), true)
@@ -84,9 +84,9 @@ func (d *intermediateTable) newPasser(pid int32) *passer {
 
 // passNext waits for one, at most for reviewTime, and reports whether it has come. Only those by a pidfd are passed
 // on: one to its process group or from its terminal has reached the process by itself.
-func (s *passer) passNext(p *surrogate.Process) bool {
+func (s *signalForwarder) forwardNext(p *surrogate.Process) bool {
 	const siUser, siQueue = 0, -1
-	ctx, cancel := context.WithTimeout(s.d.ctx, reviewTime)
+	ctx, cancel := context.WithTimeout(s.env.ctx, collectInterval)
 	defer cancel()
 	raw, err := p.Next(ctx.Done())
 	if err != nil {
@@ -95,41 +95,41 @@ func (s *passer) passNext(p *surrogate.Process) bool {
 	if i := slices.IndexFunc(s.known, func(k []byte) bool { return bytes.Equal(k, raw) }); i >= 0 {
 		s.known = slices.Delete(s.known, i, i+1)
 	} else if info := sys.DecodeSiginfo(raw); info.Code == siUser && info.PID == s.parent || info.Code == siQueue {
-		s.pass(p, info.Signal)
+		s.forward(p, info.Signal)
 	}
 	return true
 }
 
 // passRest is for one that is done.
-func (s *passer) passRest(p *surrogate.Process) {
-	for s.passNext(p) {
+func (s *signalForwarder) forwardRest(p *surrogate.Process) {
+	for s.forwardNext(p) {
 	}
 	if p.Killed() { // its parent takes the process for killed
-		s.pass(p, unix.SIGKILL)
+		s.forward(p, unix.SIGKILL)
 	}
 }
 
 // pass sends one, and again for as long as it has certainly not arrived, or two do no more than one.
-func (s *passer) pass(p *surrogate.Process, sig unix.Signal) {
-	ctx, cancel := context.WithTimeout(s.d.ctx, passTime)
+func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
+	ctx, cancel := context.WithTimeout(s.env.ctx, signalTimeout)
 	defer cancel()
 	var err error
 	for range retry.Until(ctx, time.Millisecond, 200*time.Millisecond) {
-		if s.d.endsGuests() {
+		if s.env.killingGuests() {
 			return
 		}
 		var again bool
-		if again, err = s.send(ctx, sig); err == nil || errors.Is(err, unix.ESRCH) && closed(p.Done()) {
+		if again, err = s.send(ctx, sig); err == nil || errors.Is(err, unix.ESRCH) && Closed(p.Done()) {
 			return
 		} else if !again {
 			break
 		}
 	}
-	s.d.log.Warn("a signal by a pidfd may not have arrived", "op", "rexec", "pid", s.pid, "signal", sig, "err", err)
+	s.env.log.Warn("a signal by a pidfd may not have arrived", "op", "rexec", "pid", s.pid, "signal", sig, "err", err)
 }
 
 // send asks the role node once.
-func (s *passer) send(ctx context.Context, sig unix.Signal) (again bool, err error) {
+func (s *signalForwarder) send(ctx context.Context, sig unix.Signal) (again bool, err error) {
 	var c *api.Client
 	if err := sys.As(s.user, func() (err error) { c, err = api.Dial(ctx); return err }); err != nil {
 		return true, err
@@ -137,7 +137,7 @@ func (s *passer) send(ctx context.Context, sig unix.Signal) (again bool, err err
 	defer func() { _ = c.Close() }()
 	var got api.ProcessResults
 	if err := c.Call(ctx, api.ProcessSignal, api.SignalProcesses{Targets: []api.ProcessTarget{{PID: id.PID(s.pid)}},
-		Signal: int(sig), Timeout: int(passTime.Milliseconds())}, &got); err != nil {
+		Signal: int(sig), Timeout: int(signalTimeout.Milliseconds())}, &got); err != nil {
 		return sig == unix.SIGKILL, err
 	}
 	for _, r := range got.Results {
@@ -151,9 +151,9 @@ func (s *passer) send(ctx context.Context, sig unix.Signal) (again bool, err err
 }
 
 // endsGuests reports whether this node ends what it has of others. That does not mean the processes that have left.
-func (d *daemonEnv) endsGuests() bool {
+func (env *daemonEnv) killingGuests() bool {
 	_, err := os.Stat(keeper.EndMark)
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	return err == nil || d.fenced != "" || d.ending()
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return err == nil || env.fenced != "" || env.closing()
 }

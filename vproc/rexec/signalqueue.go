@@ -18,33 +18,33 @@ type signalQueue struct {
 }
 
 const (
-	maxLate  = 1 << 16 // more are lost
-	lateTime = 5 * time.Millisecond
+	maxQueuedSignals    = 1 << 16 // more are lost
+	signalRetryInterval = 5 * time.Millisecond
 )
 
 // queue sends a signal that has a value, now or later.
-func (c *command) queue(info *sys.Siginfo) {
-	q := &c.late
+func (c *command) queueSignal(info *sys.Siginfo) {
+	q := &c.signals
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	switch n := len(q.list); {
 	case n == 0 && !errors.Is(c.p.sendInfo(info), unix.EAGAIN):
-	case n == maxLate:
-		c.s.log.Warn("a command does not take its signals: one is lost", "op", "rexec", "pid", c.p.pid,
+	case n == maxQueuedSignals:
+		c.runner.log.Warn("a command does not take its signals: one is lost", "op", "rexec", "pid", c.p.pid,
 			"signal", int(info.Signal))
 	default:
 		q.list = append(q.list, info)
 		if n == 0 {
-			c.others.Go(c.sendLate)
+			c.others.Go(c.retrySignals)
 		}
 	}
 }
 
 // sendLate sends what is in the queue until it is empty, or the caller is gone.
-func (c *command) sendLate() {
-	t := time.NewTicker(lateTime)
+func (c *command) retrySignals() {
+	t := time.NewTicker(signalRetryInterval)
 	defer t.Stop()
-	for c.sendSome() {
+	for c.flushSignals() {
 		select {
 		case <-t.C:
 		case <-c.done:
@@ -54,8 +54,8 @@ func (c *command) sendLate() {
 }
 
 // sendSome sends as many as there is room for; more tells that there are others.
-func (c *command) sendSome() (more bool) {
-	q := &c.late
+func (c *command) flushSignals() (more bool) {
+	q := &c.signals
 	q.mu.Lock()
 	defer q.mu.Unlock()
 	for len(q.list) > 0 && !errors.Is(c.p.sendInfo(q.list[0]), unix.EAGAIN) {

@@ -14,97 +14,97 @@ import (
 )
 
 // screen is this process's terminal while the command has one.
-type screen struct {
-	f          *os.File
-	foreground func(*os.File) bool
-	modes      unix.Termios  // as found
-	raw        atomic.Bool   // it is raw, and may be read
-	entered    chan struct{} // of capacity 1: it was made raw
-	moved      chan struct{} // of capacity 1: somebody took it from this process, which was not stopped for that
+type RawTerminal struct {
+	File         *os.File
+	foreground   func(*os.File) bool
+	modes        unix.Termios  // as found
+	raw          atomic.Bool   // it is raw, and may be read
+	entered      chan struct{} // of capacity 1: it was made raw
+	Backgrounded chan struct{} // of capacity 1: somebody took it from this process, which was not stopped for that
 }
 
 // newScreen wraps terminal f, which has the given modes. foreground reports whether the caller is in its foreground.
-func newScreen(f *os.File, modes unix.Termios, foreground func(*os.File) bool) *screen {
-	return &screen{f: f, foreground: foreground, modes: modes,
-		entered: make(chan struct{}, 1), moved: make(chan struct{}, 1)}
+func NewRawTerminal(f *os.File, modes unix.Termios, foreground func(*os.File) bool) *RawTerminal {
+	return &RawTerminal{File: f, foreground: foreground, modes: modes,
+		entered: make(chan struct{}, 1), Backgrounded: make(chan struct{}, 1)}
 }
 
 // enter makes the terminal raw, if this process is in the foreground.
-func (t *screen) enter() bool {
-	if !t.foreground(t.f) { // changing it, or reading, would stop this process
+func (t *RawTerminal) Enter() bool {
+	if !t.foreground(t.File) { // changing it, or reading, would stop this process
 		t.raw.Store(false)
 		return false
 	}
-	if pty.SetModes(t.f, pty.Raw(t.modes)) != nil {
+	if pty.SetModes(t.File, pty.Raw(t.modes)) != nil {
 		return false
 	}
 	t.raw.Store(true)
-	wake(t.entered)
+	Wake(t.entered)
 	return true
 }
 
 // readable reports whether reading the terminal would neither stop this process
 // nor take the input of another.
-func (t *screen) readable() bool {
+func (t *RawTerminal) readable() bool {
 	if !t.raw.Load() {
 		return false
 	}
-	if !t.foreground(t.f) {
-		wake(t.moved)
+	if !t.foreground(t.File) {
+		Wake(t.Backgrounded)
 		return false
 	}
 	return true
 }
 
 // restore gives the terminal back as it was found.
-func (t *screen) restore() {
-	if t.raw.Swap(false) && t.foreground(t.f) {
-		_ = pty.SetModes(t.f, &t.modes)
+func (t *RawTerminal) Restore() {
+	if t.raw.Swap(false) && t.foreground(t.File) {
+		_ = pty.SetModes(t.File, &t.modes)
 	}
 }
 
 // stdinConfig connects a Sender to its caller.
-type stdinConfig struct {
-	reader io.Reader // the input, or nil if there is none
-	file   *os.File  // Reader, if it is a file
-	term   *screen   // nil unless the command's stdin and stdout are a terminal
-	credit *credit
-	before progress // the state from which a restarted rexecd resumes
+type SenderConfig struct {
+	Reader io.Reader    // the input, or nil if there is none
+	File   *os.File     // Reader, if it is a file
+	Term   *RawTerminal // nil unless the command's stdin and stdout are a terminal
+	Credit *Credit
+	Saved  Progress // the state from which a restarted rexecd resumes
 
-	wanted  chan struct{}   // if not nil, no input is sent until this channel receives a value
-	leaving <-chan struct{} // closed when the caller ends
+	Wanted  chan struct{}   // if not nil, no input is sent until this channel receives a value
+	Closing <-chan struct{} // closed when the caller ends
 
-	write      func(frame []byte)    // sends a frame to the command
-	foreground func(*os.File) bool   // reports whether the caller is in a terminal's foreground
-	asUser     func(func())          // runs a function with the caller's credentials
-	note       func(func(*progress)) // updates the caller's journal
-	abandoned  func() bool           // reports whether other processes may be using the input by now
+	Write      func(frame []byte)    // sends a frame to the command
+	Foreground func(*os.File) bool   // reports whether the caller is in a terminal's foreground
+	AsUser     func(func())          // runs a function with the caller's credentials
+	Record     func(func(*Progress)) // updates the caller's journal
+	Abandoned  func() bool           // reports whether other processes may be using the input by now
 }
 
 // stdin sends this process's input to the command.
-type stdin struct {
-	stdinConfig
+type Sender struct {
+	SenderConfig
 	wake  *os.File // read end: becomes readable when sending shall stop
 	end   *os.File // write end
 	tty   bool
 	pipe  *peeker     // of a pipe whose bytes are left where they are until the command took them; or nil
 	peeks atomic.Bool // for other goroutines: it has that, or is yet to see
-	done  chan struct{}
+	Done  chan struct{}
 }
 
 const (
-	inputBuffer = maxData
-	heldTime    = 50 * time.Millisecond  // how often to look whether the terminal may be read
-	stuckTime   = 100 * time.Millisecond // for a read that another reader of the terminal forestalled
+	inputBuffer      = MaxData
+	inputPoll        = 50 * time.Millisecond  // how often to look whether the terminal may be read
+	stuckReadTimeout = 100 * time.Millisecond // for a read that another reader of the terminal forestalled
 )
 
 // newStdin returns a Sender. Call Run to start it.
-func newStdin(c stdinConfig) (*stdin, error) {
-	in := &stdin{stdinConfig: c, done: make(chan struct{})}
-	if c.file == nil {
+func NewSender(c SenderConfig) (*Sender, error) {
+	in := &Sender{SenderConfig: c, Done: make(chan struct{})}
+	if c.File == nil {
 		return in, nil
 	}
-	in.tty = pty.IsTerminal(c.file)
+	in.tty = pty.IsTerminal(c.File)
 	in.peeks.Store(!in.tty)
 	var err error
 	in.wake, in.end, err = os.Pipe()
@@ -114,27 +114,27 @@ func newStdin(c stdinConfig) (*stdin, error) {
 // stop ends send. A read that blocks all the same is left behind; only a reader
 // that took the input between poll and read makes it block, or an Options.Stdin
 // that is not a file.
-func (in *stdin) stop() {
-	wake(in.wanted)
+func (in *Sender) Stop() {
+	Wake(in.Wanted)
 	if in.end != nil {
 		_ = in.end.Close()
 	}
 }
 
 // send runs until the end of the input or stop.
-func (in *stdin) send() {
+func (in *Sender) Run() {
 	go func() {
-		defer close(in.done)
-		if in.reader != nil {
-			in.asUser(in.copy)
+		defer close(in.Done)
+		if in.Reader != nil {
+			in.AsUser(in.copy)
 		}
 	}()
 	select {
-	case <-in.done:
-	case <-in.leaving:
+	case <-in.Done:
+	case <-in.Closing:
 		select {
-		case <-in.done:
-		case <-time.After(stuckTime):
+		case <-in.Done:
+		case <-time.After(stuckReadTimeout):
 			return // wake stays open for the one left behind
 		}
 	}
@@ -145,47 +145,47 @@ func (in *stdin) send() {
 
 // copy sends the input until its end, and leaves to the next program what the command did
 // not take, where that can be: in a file, and at the beginning of a pipe.
-func (in *stdin) copy() {
-	if in.file != nil && !in.tty {
-		in.pipe = newPeeker(in.file)
+func (in *Sender) copy() {
+	if in.File != nil && !in.tty {
+		in.pipe = newPeeker(in.File)
 		in.peeks.Store(in.pipe != nil)
 	}
-	defer in.giveBack()
-	if in.wanted != nil && !in.tty {
-		<-in.wanted
-		in.note(func(p *progress) { p.Wanted = !closed(in.leaving) })
+	defer in.rewind()
+	if in.Wanted != nil && !in.tty {
+		<-in.Wanted
+		in.Record(func(p *Progress) { p.Wanted = !Closed(in.Closing) })
 	}
-	if before := in.before; before.Ended || before.Looked > 0 && in.pipe != nil && !in.skip(int(before.Looked)) {
+	if before := in.Saved; before.Ended || before.Peeked > 0 && in.pipe != nil && !in.skip(int(before.Peeked)) {
 		return
 	}
-	buf := make([]byte, headSize+firstBuffer)
+	buf := make([]byte, HeadSize+firstBuffer)
 	for {
-		if in.file != nil && !in.await() {
+		if in.File != nil && !in.await() {
 			return
 		}
-		n := in.credit.take(inputBuffer)
+		n := in.Credit.acquire(inputBuffer)
 		if n == 0 {
 			return
 		}
-		if room := min(n, inputBuffer); room > len(buf)-headSize {
-			buf = make([]byte, headSize+room)
+		if room := min(n, inputBuffer); room > len(buf)-HeadSize {
+			buf = make([]byte, HeadSize+room)
 		}
-		room := min(n, len(buf)-headSize)
+		room := min(n, len(buf)-HeadSize)
 		look := in.pipe != nil && in.pipe.locked
-		in.note(func(p *progress) { p.Busy++ })
-		got, err := in.get(buf[headSize:headSize+room], look)
+		in.Record(func(p *Progress) { p.Busy++ })
+		got, err := in.get(buf[HeadSize:HeadSize+room], look)
 		got = max(got, 0)
-		in.credit.undo(n - got)
+		in.Credit.release(n - got)
 		if got > 0 {
-			putHead(buf, kindStdin, got)
-			in.write(buf[:headSize+got])
+			PutHead(buf, KindStdin, got)
+			in.Write(buf[:HeadSize+got])
 		}
 		if err != nil {
-			in.write(frame(kindStdinEOF))
+			in.Write(Frame(KindStdinEOF))
 		}
-		in.note(func(p *progress) {
+		in.Record(func(p *Progress) {
 			if p.Busy, p.Input, p.Ended = p.Busy-1, p.Input+uint64(got), err != nil; look {
-				p.Looked = int32(got)
+				p.Peeked = int32(got)
 			}
 		})
 		if look && !in.skip(got) || err != nil {
@@ -196,24 +196,24 @@ func (in *stdin) copy() {
 
 // skip takes from the pipe as much of so many bytes that were sent as the command takes, and reports whether that goes
 // on.
-func (in *stdin) skip(sent int) bool {
-	left, over := in.credit.settle()
-	if in.abandoned() {
+func (in *Sender) skip(sent int) bool {
+	left, over := in.Credit.drain()
+	if in.Abandoned() {
 		return false
 	}
-	in.note(func(p *progress) { p.Busy++ })
+	in.Record(func(p *Progress) { p.Busy++ })
 	in.pipe.skip(sent - left)
 	in.pipe.unlock()
-	in.note(func(p *progress) { p.Busy, p.Looked = p.Busy-1, 0 })
+	in.Record(func(p *Progress) { p.Busy, p.Peeked = p.Busy-1, 0 })
 	return !over
 }
 
 // get reads, or looks at what a pipe holds; any error is the end of the input.
-func (in *stdin) get(b []byte, look bool) (int, error) {
+func (in *Sender) get(b []byte, look bool) (int, error) {
 	if !look {
 		return in.read(b)
 	}
-	n, err := in.pipe.look(b)
+	n, err := in.pipe.peek(b)
 	if errors.Is(err, unix.EAGAIN) {
 		return 0, nil
 	}
@@ -221,38 +221,38 @@ func (in *stdin) get(b []byte, look bool) (int, error) {
 }
 
 // exact reports whether all that the command does not take is left to the next program.
-func (in *stdin) exact() bool {
-	if in.file == nil {
-		return in.reader == nil
+func (in *Sender) Exact() bool {
+	if in.File == nil {
+		return in.Reader == nil
 	}
-	info, err := in.file.Stat()
-	return err == nil && info.Mode().IsRegular() || in.peeks.Load() && in.credit.exact()
+	info, err := in.File.Stat()
+	return err == nil && info.Mode().IsRegular() || in.peeks.Load() && in.Credit.exact()
 }
 
 // giveBack has the next program read a file from where the command stopped.
-func (in *stdin) giveBack() {
+func (in *Sender) rewind() {
 	if in.pipe != nil {
 		in.pipe.close()
 	}
-	if in.file == nil {
+	if in.File == nil {
 		return
 	}
-	if info, err := in.file.Stat(); err != nil || !info.Mode().IsRegular() {
+	if info, err := in.File.Stat(); err != nil || !info.Mode().IsRegular() {
 		return
 	}
-	if left, _ := in.credit.settle(); left > 0 && !in.abandoned() {
-		_, _ = in.file.Seek(-int64(left), io.SeekCurrent)
+	if left, _ := in.Credit.drain(); left > 0 && !in.Abandoned() {
+		_, _ = in.File.Seek(-int64(left), io.SeekCurrent)
 	}
 }
 
 // read reads once; any error is the end of the input.
-func (in *stdin) read(b []byte) (int, error) {
-	if in.file == nil {
-		return in.reader.Read(b)
+func (in *Sender) read(b []byte) (int, error) {
+	if in.File == nil {
+		return in.Reader.Read(b)
 	}
 	n := 0
 	// Its flags are shared with other processes: they stay as they are.
-	err := sys.Control(in.file, func(fd int) (err error) { n, err = sys.Read(fd, b); return err })
+	err := sys.Control(in.File, func(fd int) (err error) { n, err = sys.Read(fd, b); return err })
 	switch {
 	case errors.Is(err, unix.EAGAIN): // somebody else was faster
 		return 0, nil
@@ -263,26 +263,26 @@ func (in *stdin) read(b []byte) (int, error) {
 }
 
 // await waits until there is input that may be read; false means stop.
-func (in *stdin) await() bool {
+func (in *Sender) await() bool {
 	for {
 		mine := in.mayRead()
-		if !mine && in.term != nil {
+		if !mine && in.Term != nil {
 			select {
-			case <-in.term.entered:
+			case <-in.Term.entered:
 				continue
-			case <-in.leaving:
+			case <-in.Closing:
 				return false
 			}
 		}
 		events, timeout := int16(unix.POLLIN), -1
-		if in.tty && in.term == nil {
-			timeout = int(heldTime / time.Millisecond) // to look again who has the terminal
+		if in.tty && in.Term == nil {
+			timeout = int(inputPoll / time.Millisecond) // to look again who has the terminal
 		}
 		if !mine {
 			events = 0
 		}
 		var stop, ready bool
-		err := sys.Control(in.file, func(fd int) error {
+		err := sys.Control(in.File, func(fd int) error {
 			wake := int(in.wake.Fd())
 			fds := []unix.PollFd{{Fd: int32(wake), Events: unix.POLLIN}, {Fd: int32(fd), Events: events}}
 			if !mine {
@@ -296,20 +296,20 @@ func (in *stdin) await() bool {
 		if err != nil || stop {
 			return false
 		}
-		if ready && in.mayRead() && in.free() {
+		if ready && in.mayRead() && in.lockPipe() {
 			return true
 		}
 	}
 }
 
 // free reports whether a pipe may be looked at, or waits a little.
-func (in *stdin) free() bool {
-	if in.pipe == nil || !in.credit.exact() || in.pipe.lock() {
+func (in *Sender) lockPipe() bool {
+	if in.pipe == nil || !in.Credit.exact() || in.pipe.lock() {
 		return true
 	}
 	select {
-	case <-time.After(heldTime):
-	case <-in.leaving:
+	case <-time.After(inputPoll):
+	case <-in.Closing:
 	}
 	return false
 }
@@ -318,16 +318,16 @@ func (in *stdin) free() bool {
 // this process is in its foreground and, if the command has no terminal itself,
 // nobody has taken it out of line mode: that is a pager or an editor at the other
 // end of a pipe.
-func (in *stdin) mayRead() bool {
+func (in *Sender) mayRead() bool {
 	switch {
 	case !in.tty:
 		return true
-	case in.term != nil:
-		return in.term.readable()
+	case in.Term != nil:
+		return in.Term.readable()
 	}
-	if !in.foreground(in.file) {
+	if !in.Foreground(in.File) {
 		return false
 	}
-	modes, err := pty.Modes(in.file)
+	modes, err := pty.Modes(in.File)
 	return err == nil && modes.Lflag&unix.ICANON != 0
 }

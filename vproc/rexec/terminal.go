@@ -24,8 +24,8 @@ type terminal struct {
 	owner terminalOwner // zero: nobody else is to have it
 
 	mu      sync.Mutex // after Daemon.mu; held for system calls that do not block
-	users   []*terminalUser
-	reader  *terminalUser
+	users   []*TerminalUser
+	reader  *TerminalUser
 	changed chan struct{} // closed when that does
 }
 
@@ -37,45 +37,45 @@ type terminalOwner struct {
 }
 
 // terminalUser is the part that a command has in one.
-type terminalUser struct {
+type TerminalUser struct {
 	*terminal
 	master  *os.File // a descriptor of its own
 	group   int32    // its process group at home
 	packets bool     // it reads those: see commandTTY
 
 	// What it had while it is not the reader:
-	modes unix.Termios
-	front int32 // the foreground process group; 0: it has not lost that to another command
+	modes      unix.Termios
+	foreground int32 // the foreground process group; 0: it has not lost that to another command
 }
 
 // terminalTable holds the terminals that commands share, one for each remote session and user.
-type terminalTable struct {
+type TerminalTable struct {
 	mu      sync.Locker
 	byOwner map[terminalOwner]*terminal
 }
 
 // newTerminalTable returns an empty table guarded by mu.
-func newTerminalTable(mu sync.Locker) *terminalTable {
-	return &terminalTable{mu: mu, byOwner: map[terminalOwner]*terminal{}}
+func NewTerminalTable(mu sync.Locker) *TerminalTable {
+	return &TerminalTable{mu: mu, byOwner: map[terminalOwner]*terminal{}}
 }
 
 // openTerminal gives a command the terminal of its session, or a new one, with these modes.
-func (d *terminalTable) open(c *commandIO, modes *api.Term, packets bool) (u *terminalUser, slave *os.File, err error) {
+func (tt *TerminalTable) open(c *CommandIO, modes *api.Term, packets bool) (u *TerminalUser, slave *os.File, err error) {
 	var owner terminalOwner
-	if place := c.req.spec.Place; place.PID != 0 && !c.apart && (packets || modes.Controls) {
-		owner = terminalOwner{c.from, place.Session, c.req.spec.UID}
+	if place := c.Request.Spec.Place; place.PID != 0 && !c.private && (packets || modes.Controls) {
+		owner = terminalOwner{c.From, place.Session, c.Request.Spec.UID}
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	maps.DeleteFunc(d.byOwner, func(_ terminalOwner, t *terminal) bool { return t.unused() })
-	u = &terminalUser{terminal: d.byOwner[owner], group: c.req.spec.Place.Group, packets: packets}
+	tt.mu.Lock()
+	defer tt.mu.Unlock()
+	maps.DeleteFunc(tt.byOwner, func(_ terminalOwner, t *terminal) bool { return t.unused() })
+	u = &TerminalUser{terminal: tt.byOwner[owner], group: c.Request.Spec.Place.Group, packets: packets}
 	if slave, err = u.join(); u.master == nil {
 		u.terminal = &terminal{owner: owner, changed: make(chan struct{})}
-		if u.master, slave, err = newTerminal(c.req.spec.UID); err == nil {
+		if u.master, slave, err = newTerminal(c.Request.Spec.UID); err == nil {
 			u.name = slave.Name()
 		}
 		if owner != (terminalOwner{}) {
-			d.byOwner[owner] = u.terminal
+			tt.byOwner[owner] = u.terminal
 		}
 	}
 	var now *unix.Termios
@@ -83,18 +83,18 @@ func (d *terminalTable) open(c *commandIO, modes *api.Term, packets bool) (u *te
 		now, err = pty.Modes(slave)
 	}
 	if err != nil {
-		closeAll(u.master, slave)
+		CloseAll(u.master, slave)
 		return nil, nil, fmt.Errorf("terminal: %w", err)
 	}
-	u.modes = *termios(*now, modes)
+	u.modes = *Termios(*now, modes)
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	behind := c.req.spec.Background || packets && c.req.tty.Background
-	if u.users = append(u.users, u); u.reader == nil || !behind && u.reader.group != u.group {
-		u.takeTurn()
+	inBackground := c.Request.Spec.Background || packets && c.Request.TTY.Background
+	if u.users = append(u.users, u); u.reader == nil || !inBackground && u.reader.group != u.group {
+		u.becomeReader()
 		_ = pty.SetSize(u.master, modes.Rows, modes.Cols) // its caller tells it again
 	} else if u.reader.group != u.group {
-		u.front = u.group
+		u.foreground = u.group
 	}
 	return u, slave, nil
 }
@@ -114,7 +114,7 @@ func (t *terminal) unused() bool {
 }
 
 // join opens the terminal, if there is one that somebody has.
-func (u *terminalUser) join() (slave *os.File, err error) {
+func (u *TerminalUser) join() (slave *os.File, err error) {
 	if u.terminal == nil {
 		return nil, nil
 	}
@@ -130,7 +130,7 @@ func (u *terminalUser) join() (slave *os.File, err error) {
 }
 
 // takeTurn makes it the reader; mu is held.
-func (u *terminalUser) takeTurn() {
+func (u *TerminalUser) becomeReader() {
 	was := u.reader
 	if was == u {
 		return
@@ -143,32 +143,32 @@ func (u *terminalUser) takeTurn() {
 	}
 	if now, err := pty.Modes(u.master); err == nil && was != nil {
 		group, _ := pty.ForegroundGroup(u.master)
-		was.modes, was.front = *now, cmp.Or(was.front, int32(group), was.group)
+		was.modes, was.foreground = *now, cmp.Or(was.foreground, int32(group), was.group)
 	}
 	_, _ = pty.SetPackets(u.master, u.packets), pty.SetModesNow(u.master, &u.modes) // else it is hung up
 }
 
 // comeForth is for a command whose caller is in the foreground. It returns the process group that had the terminal
 // when another command took it, or 0.
-func (u *terminalUser) comeForth() (group int32) {
+func (u *TerminalUser) Activate() (group int32) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if slices.Contains(u.users, u) {
-		u.takeTurn()
+		u.becomeReader()
 	}
-	group, u.front = u.front, 0
+	group, u.foreground = u.foreground, 0
 	return group
 }
 
 // displaced reports whether it is that of another job now.
-func (u *terminalUser) displaced() bool {
+func (u *TerminalUser) Displaced() bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	return u.front != 0 || u.reader != nil && u.reader.group != u.group
+	return u.foreground != 0 || u.reader != nil && u.reader.group != u.group
 }
 
 // ownModes is those that the terminal has for this command.
-func (u *terminalUser) ownModes() (*unix.Termios, error) {
+func (u *TerminalUser) OwnModes() (*unix.Termios, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.reader != nil && u.reader.group != u.group {
@@ -178,7 +178,7 @@ func (u *terminalUser) ownModes() (*unix.Termios, error) {
 }
 
 // readNow reads what is there. If that is not for this command, turn is closed when it may be.
-func (u *terminalUser) readNow(fd int, b []byte) (n int, turn <-chan struct{}, err error) {
+func (u *TerminalUser) readNow(fd int, b []byte) (n int, turn <-chan struct{}, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	if u.reader != u {
@@ -189,7 +189,7 @@ func (u *terminalUser) readNow(fd int, b []byte) (n int, turn <-chan struct{}, e
 }
 
 // read is Read of the master. Who waits for its turn is told that the deadline has passed when ended is closed.
-func (u *terminalUser) read(b []byte, ended, done <-chan struct{}) (n int, err error) {
+func (u *TerminalUser) read(b []byte, ended, done <-chan struct{}) (n int, err error) {
 	raw, err := u.master.SyscallConn()
 	for err == nil {
 		var turn <-chan struct{}
@@ -211,13 +211,13 @@ func (u *terminalUser) read(b []byte, ended, done <-chan struct{}) (n int, err e
 }
 
 // leave has it read for others from now on, and reports whether there are any. The last one stays unless it must not.
-func (u *terminalUser) leave(must bool) (others bool) {
+func (u *TerminalUser) leave(must bool) (others bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
-	rest := slices.DeleteFunc(slices.Clone(u.users), func(o *terminalUser) bool { return o == u })
+	rest := slices.DeleteFunc(slices.Clone(u.users), func(o *TerminalUser) bool { return o == u })
 	switch {
 	case len(rest) > 0 && u.reader == u:
-		rest[len(rest)-1].takeTurn()
+		rest[len(rest)-1].becomeReader()
 	case len(rest) == 0 && !must:
 		return false
 	case len(rest) == 0:
@@ -228,7 +228,7 @@ func (u *terminalUser) leave(must bool) (others bool) {
 }
 
 // close may be called again, and on nil.
-func (u *terminalUser) close() {
+func (u *TerminalUser) close() {
 	if u != nil {
 		u.leave(true)
 		_ = u.master.Close()

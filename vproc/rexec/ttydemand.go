@@ -14,22 +14,22 @@ import (
 
 // maxLooked is how many threads are looked at to learn whether one waits for input. Of more
 // it is taken for granted.
-const maxLooked = 256
+const maxScannedThreads = 256
 
 // waitedFor reports whether the process pid or a descendant waits for input of the
 // terminal; a leader of the session, who never does, is not looked at. The order counts: a reader that was woken and
 // has not run yet would seem to wait for more.
-func (t *commandTTY) waitedFor(pid int32, leader bool) bool {
+func (t *CommandTTY) hasReader(pid int32, leader bool) bool {
 	unread := 0
-	if err := sys.Control(t.slave, func(fd int) (err error) { // the command may end meanwhile, and close it
+	if err := sys.Control(t.Slave, func(fd int) (err error) { // the command may end meanwhile, and close it
 		// has the kernel deliver what was written to the master: n_tty_poll in drivers/tty/n_tty.c
-		_ = readable(uintptr(fd))
+		_ = Readable(uintptr(fd))
 		unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
 		return err
 	}); err != nil || unread > 0 {
 		return false
 	}
-	look := demand{file: t.slave.Name()}
+	look := readerScan{file: t.Slave.Name()}
 	if leader {
 		look.leader = strconv.Itoa(int(pid))
 	}
@@ -37,20 +37,20 @@ func (t *commandTTY) waitedFor(pid int32, leader bool) bool {
 }
 
 // demand looks for a thread that waits for input of a terminal or a pipe.
-type demand struct {
-	file   string // as /proc calls it
-	leader string // is not meant; "": none
-	looked int
+type readerScan struct {
+	file    string // as /proc calls it
+	leader  string // is not meant; "": none
+	scanned int
 }
 
-func (d *demand) process(pid string) bool {
+func (d *readerScan) process(pid string) bool {
 	dir := "/proc/" + pid
 	threads, err := os.ReadDir(dir + "/task")
 	if err != nil {
 		return false
 	}
 	for _, t := range threads {
-		if d.looked++; d.looked > maxLooked || pid != d.leader && d.thread(dir, t.Name()) {
+		if d.scanned++; d.scanned > maxScannedThreads || pid != d.leader && d.thread(dir, t.Name()) {
 			return true
 		}
 		kids, err := os.ReadFile(dir + "/task/" + t.Name() + "/children")
@@ -68,7 +68,7 @@ func (d *demand) process(pid string) bool {
 
 // thread looks at the system call that a thread is in: proc_pid_syscall(5). Who polls is
 // taken to wait for each terminal that it has open.
-func (d *demand) thread(dir, tid string) bool {
+func (d *readerScan) thread(dir, tid string) bool {
 	b, err := os.ReadFile(dir + "/task/" + tid + "/syscall")
 	if errors.Is(err, fs.ErrPermission) { // kernel.yama.ptrace_scope is 3
 		return true
@@ -98,7 +98,7 @@ func (d *demand) thread(dir, tid string) bool {
 	return false
 }
 
-func (d *demand) isFile(fd string) bool {
+func (d *readerScan) isFile(fd string) bool {
 	to, err := os.Readlink(fd)
 	return err == nil && (to == d.file || to == "/dev/tty" && strings.HasPrefix(d.file, "/dev/"))
 }

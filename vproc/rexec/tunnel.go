@@ -11,7 +11,9 @@ import (
 const Packets = "rexec.packets"
 
 // HandlePackets serves a stream of kind Packets.
-func (s *Server) HandlePackets(from id.Node, conn net.Conn) { s.daemon.join(forGuests, from, conn) }
+func (s *Server) HandlePackets(from id.Node, conn net.Conn) {
+	s.daemon.join(ConnGuestTunnel, from, conn)
+}
 
 // tunnel makes the one that rexecd has asked for, unless it is under way, and returns when it has ended.
 func (c *control) tunnel(owner id.Node) {
@@ -22,10 +24,10 @@ func (c *control) tunnel(owner id.Node) {
 	if there {
 		return
 	}
-	ctx, cancel := context.WithTimeout(c.s.ctx, openTime)
+	ctx, cancel := context.WithTimeout(c.s.ctx, OpenTimeout)
 	defer cancel()
 	if conn, err := c.s.c.Peers.OpenBulk(ctx, owner, Packets, nil); err == nil { // else it asks again
-		c.join(forOwner, owner, conn)
+		c.join(ConnOwnerTunnel, owner, conn)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -41,5 +43,5 @@ func (c *control) join(what byte, node id.Node, conn net.Conn) {
 	}
 	defer func() { _ = daemon.Close() }()
 	defer context.AfterFunc(c.s.ctx, func() { _ = daemon.Close() })()
-	splice(daemon, conn)
+	Splice(daemon, conn)
 }

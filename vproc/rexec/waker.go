@@ -12,8 +12,8 @@ import (
 
 // A waker looks after wakeFirst, and less and less often up to wakeLast.
 const (
-	wakeFirst = 2 * time.Millisecond
-	wakeLast  = time.Second
+	wakeMinDelay = 2 * time.Millisecond
+	wakeMaxDelay = time.Second
 )
 
 // waker lets a caller go on that stopped because its command did, when somebody
@@ -22,13 +22,13 @@ type waker struct {
 	pid   int
 	pidfd *os.File // nil: the caller is not known by a PID here
 
-	mu      sync.Mutex
-	idle    chan struct{} // closed when run returns; nil while it does not run
-	owed    int           // kindContinued that the caller has not answered
-	over    bool          // it was told of the end
-	changed chan struct{} // of capacity 1: owed is less
-	closed  chan struct{}
-	wg      sync.WaitGroup
+	mu       sync.Mutex
+	idle     chan struct{} // closed when run returns; nil while it does not run
+	unacked  int           // kindContinued that the caller has not answered
+	exitSent bool          // it was told of the end
+	changed  chan struct{} // of capacity 1: owed is less
+	closed   chan struct{}
+	wg       sync.WaitGroup
 
 	unreadable chan struct{}   // closed when no more frames come from the caller
 	failed     <-chan struct{} // closed when the relay must end
@@ -48,19 +48,19 @@ func newWaker(call *api.Call, failed <-chan struct{}) *waker {
 }
 
 // beforeSend is called for each frame to the caller, before the caller can answer it.
-func (w *waker) beforeSend(k kind) {
-	if k == kindStopped {
+func (w *waker) beforeSend(k Kind) {
+	if k == KindStopped {
 		w.awaitIdle()
 	}
-	if w.pidfd == nil || k != kindContinued && k != kindExit && k != kindError {
+	if w.pidfd == nil || k != KindContinued && k != KindExit && k != KindError {
 		return
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if k == kindContinued {
-		w.owed++
+	if k == KindContinued {
+		w.unacked++
 	} else {
-		w.over = true
+		w.exitSent = true
 	}
 	if w.idle == nil {
 		w.idle = make(chan struct{})
@@ -84,14 +84,14 @@ func (w *waker) awaitIdle() {
 }
 
 // came is told the kind of each frame from the caller.
-func (w *waker) came(k kind) {
-	if k != kindAwake {
+func (w *waker) received(k Kind) {
+	if k != KindAwake {
 		return
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.owed = max(0, w.owed-1)
-	wake(w.changed)
+	w.unacked = max(0, w.unacked-1)
+	Wake(w.changed)
 }
 
 // done reports whether the caller knows all that it was told, and then run is over.
@@ -99,7 +99,7 @@ func (w *waker) came(k kind) {
 func (w *waker) done() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.owed > 0 || w.over {
+	if w.unacked > 0 || w.exitSent {
 		return false
 	}
 	close(w.idle)
@@ -109,9 +109,9 @@ func (w *waker) done() bool {
 
 // run continues the caller until it answers.
 func (w *waker) run() {
-	t := time.NewTimer(wakeFirst)
+	t := time.NewTimer(wakeMinDelay)
 	defer t.Stop()
-	for pause := wakeFirst; !w.done(); pause = min(2*pause, wakeLast) {
+	for pause := wakeMinDelay; !w.done(); pause = min(2*pause, wakeMaxDelay) {
 		select {
 		case <-w.changed:
 			continue
@@ -120,7 +120,7 @@ func (w *waker) run() {
 		case <-t.C:
 			t.Reset(pause)
 		}
-		if stopped(int32(w.pid)) {
+		if IsStopped(int32(w.pid)) {
 			_ = unix.PidfdSendSignal(int(w.pidfd.Fd()), unix.SIGCONT, nil, 0)
 		}
 	}
@@ -128,7 +128,7 @@ func (w *waker) run() {
 
 // ends reports whether the caller is known and ends within limit: its files are closed
 // a moment before.
-func (w *waker) ends(limit time.Duration) bool {
+func (w *waker) exitsWithin(limit time.Duration) bool {
 	if w.pidfd == nil {
 		return false
 	}

@@ -17,13 +17,13 @@ func TestStopWaitsForAcknowledgement(t *testing.T) {
 		w := newWaker(&api.Call{}, nil)
 		w.pidfd, _ = os.Open(os.DevNull)
 		defer w.close()
-		w.beforeSend(kindContinued)
+		w.beforeSend(KindContinued)
 		var sent atomic.Bool
-		go func() { w.beforeSend(kindStopped); sent.Store(true) }()
+		go func() { w.beforeSend(KindStopped); sent.Store(true) }()
 		if synctest.Wait(); sent.Load() {
 			t.Error("the stop overtakes the acknowledgement")
 		}
-		w.came(kindAwake)
+		w.received(KindAwake)
 		if synctest.Wait(); !sent.Load() {
 			t.Error("the stop waits after the acknowledgement")
 		}
@@ -33,9 +33,9 @@ func TestStopWaitsForAcknowledgement(t *testing.T) {
 func TestFullQueueKeepsLatestState(t *testing.T) {
 	const stop, cont = unix.WaitStatus(unix.SIGSTOP<<8 | 0x7f), unix.WaitStatus(0xffff)
 	p := newProcess(0, nil)
-	for range eventRoom {
-		p.happened(stop)
-		p.happened(cont)
+	for range maxEvents {
+		p.post(stop)
+		p.post(cont)
 	}
 	var last unix.WaitStatus
 	for len(p.events) > 0 {
