@@ -1,166 +1,428 @@
 package rexec
 
 import (
-	"bytes"
 	"context"
+	"encoding/binary"
 	"errors"
+	"io"
 	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/cfs/holder"
 	"ssi/internal/api"
 	"ssi/internal/errno"
 	"ssi/internal/proc"
+	"ssi/internal/pty"
+	"ssi/internal/resume"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
+	"ssi/vproc/usage"
 )
 
-// openTime bounds opening a stream to another node, and receiving a request on it.
-const OpenTimeout = 10 * time.Second
+// caller is this process's side of a command that runs. The goroutine of run
+// owns it, and waits for the others: receive, stdin.send, keep and those of follow.go.
+type caller struct {
+	opts         *Options
+	self         callerProcess
+	conn         link              // see link
+	request      *api.ExecRequest  // of a lasting link, as its opened
+	opened       atomic.Bool       // the command's side has answered
+	forwarder    bool              // this process goes on for one that has ended, see linger
+	hosted       *hostedCaller     // self, if it is that
+	wanted       chan struct{}     // if set, input is sent only when this says so; of capacity 1
+	before       protocol.Progress // of the caller that this one goes on for
+	stdin        *os.File          // nil: Options.Stdin is none
+	stdout       *os.File
+	stderr       *os.File
+	term         *stdio.RawTerminal // nil: the command has no terminal
+	tty          *stdio.CallerTTY   // nil: it has none, or term
+	number       byte               // with a terminal: of the last kindContinue that made a stopped command go on
+	inForeground bool               // where the command was told to be: in the foreground of its terminal
 
-const (
-	spawnTimeout = 10 * time.Second // to create a process
+	migration migrationState
+	wmu       sync.Mutex           // writes to conn
+	placed    bool                 // the command has this process's PID, parent, process group and session
+	ignored   map[unix.Signal]bool // what this process ignored at first; of a surrogate
+	woken     bool                 // it was continued since the last stop of the command
+	jobStop   bool                 // the terminal has stopped this process's group; the command may follow
+	credit    *stdio.Credit
+	events    chan event
+	done      chan struct{} // closed when run ends
+	cont      chan struct{} // SIGCONT came; of capacity 1
+	reading   chan struct{} // tells receive to go on after the end of a command whose outputs are held
+	deferred  *event        // was taken from events, and is the next one
+	abandoned atomic.Bool   // others may have its streams by now: it is killed, or the next daemon goes on
+	stopped   int           // stops of the command that this process caused: not to be followed again
+}
 
-	// maxHeader is the longest request that travels in the header of a stream;
-	// longer ones follow it.
-	maxHeader = 60 << 10
-)
+// event is what the command's side tells the goroutine of run.
+type event struct {
+	kind   protocol.Kind
+	sig    unix.Signal // kindStopped: by this
+	number byte        // kindStopped: with a terminal the last kindContinue before it, else the stop's own
+	status ExitStatus
+	held   byte  // kindExit: outputs that descendants of the command hold: heldStdout, heldStderr
+	err    error // kindError: why it ended
+}
 
-// HandleAPI serves the method api.ExecRun.
-func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecRequest) error {
-	req, err := s.requestOf(call, &in)
-	if err != nil {
-		return err
+func newCaller(o *Options) *caller {
+	s := &caller{opts: o, credit: stdio.NewCredit(), events: make(chan event, 1), done: make(chan struct{}),
+		reading: make(chan struct{}), cont: make(chan struct{}, 1)}
+	s.self = currentProcess{s}
+	s.stdin, _ = o.Stdin.(*os.File)
+	s.stdout, _ = o.Stdout.(*os.File)
+	s.stderr, _ = o.Stderr.(*os.File)
+	if s.stdin != nil && isNull(s.stdin) {
+		s.stdin = nil
 	}
-	node := in.Node
-	if node == 0 {
-		node = s.c.Node
-	}
-	if node == s.c.Node {
-		if canExecLocally(call, &in) {
-			_, err := call.Upgrade(api.ExecReply{Here: true, Node: s.c.Node})
-			return err
+	if s.stdin == nil { // also a nil *os.File
+		if _, is := o.Stdin.(*os.File); is {
+			o.Stdin = nil
 		}
-		req.Spec.Place = proc.Place{}
 	}
-	if err := holder.Check(ctx, int(call.Peer.PID)); err != nil {
-		return errno.New(errno.Other, "", 0, "process %d cannot start a command: %w", call.Peer.PID, err)
-	}
-	return s.relay(ctx, call, node, req, &in)
+	return s
 }
 
-// requestOf makes a request of what the caller asks and what the kernel tells
-// of the caller.
-func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*Request, error) {
-	if in.Node != 0 && !in.Node.Valid() {
-		return nil, errno.New(errno.Invalid, "", 0, "%d is not a node number", in.Node)
+// isNull reports whether f is /dev/null.
+func isNull(f *os.File) bool {
+	info, err := f.Stat()
+	if err != nil || info.Mode()&os.ModeCharDevice == 0 {
+		return false
 	}
-	req := &Request{Files: in.Files & (NoStdin | SplitStderr | Background), Term: in.Term}
-	if in.Term == nil {
-		req.Files &^= Background
+	st, ok := info.Sys().(*syscall.Stat_t)
+	return ok && st.Rdev == unix.Mkdev(1, 3)
+}
+
+// run relays until the command has ended.
+func (c *caller) run(ctx context.Context) (ExitStatus, error) {
+	in, err := stdio.NewSender(stdio.SenderConfig{
+		Reader: c.opts.Stdin, File: c.stdin, Term: c.term, Credit: c.credit, Saved: c.before,
+		Wanted: c.wanted, Closing: c.done, Write: c.send, Abandoned: c.abandoned.Load,
+		Foreground: c.self.foreground, AsUser: c.self.asUser, Record: c.self.record,
+	})
+	if err != nil {
+		_ = c.conn.Close()
+		return ExitStatus{Code: 255}, err
 	}
-	req.Spec = proc.Spec{
-		Argv: SplitNUL(in.Argv), Path: string(in.Path), Env: SplitNUL(in.Env), Dir: string(in.Dir),
-		UID: call.Peer.UID, GID: call.Peer.GID, Groups: call.Peer.Groups,
-		Umask: in.Umask & 0o777, Session: in.Term != nil, Background: req.Files&Background != 0,
+	signals, stopSignals, err := c.catchSignals()
+	if err != nil {
+		_ = c.conn.Close()
+		in.Stop()
+		return ExitStatus{Code: 255}, err
 	}
-	if len(req.Spec.Argv) == 0 || req.Spec.Argv[0] == "" && req.Spec.Path == "" || bytes.IndexByte(in.Path, 0) >= 0 {
-		return nil, errno.New(errno.Invalid, "", 0, "no command")
+	defer stopSignals()
+	if c.term != nil {
+		c.syncForeground(false)
+		defer c.term.Restore()
 	}
-	if len(req.Spec.Dir) == 0 || req.Spec.Dir[0] != '/' {
-		return nil, errno.New(errno.Invalid, "", 0, "the working directory %q is not an absolute path", req.Spec.Dir)
+	var g sync.WaitGroup
+	if c.tty != nil {
+		g.Go(func() { c.tty.Watch(c.done) })
 	}
-	if len(in.Token) == TokenSize {
-		var err error
-		if req.Session, err = NewSession(call, in.Token); err != nil {
-			return nil, errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
+	g.Go(in.Run)
+	ctx, cancel := context.WithCancelCause(ctx)
+	c.migration.ctx, c.migration.g, c.migration.in = ctx, &g, in
+	if l, ok := c.conn.(resumableLink); ok {
+		c.migration.reconnector.Go(func() { c.keepConnected(ctx, l.Stream) })
+	}
+	g.Go(func() { c.self.asUser(c.receive) })
+	defer c.migration.reconnector.Wait()
+	defer func() {
+		cancel(nil)
+		close(c.done)
+		_ = c.link().Close()
+		c.credit.Close()
+		in.Stop()
+		if c.tty != nil {
+			c.tty.Close()
+		}
+		g.Wait()
+	}()
+	if c.hosted != nil && c.hosted.Migrated {
+		c.hosted.reportChildren(c.hosted.Children)
+	}
+	return c.loop(ctx, signals)
+}
+
+func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStatus, error) {
+	look := time.NewTimer(stdio.ForegroundPoll)
+	defer look.Stop()
+	var moved chan struct{}
+	if c.term != nil {
+		moved = c.term.Backgrounded
+	}
+	result := (*event)(nil)
+	for {
+		if c.term == nil || c.inForeground { // who has the terminal loses it by a stop only
+			look.Stop()
+		} else {
+			look.Reset(stdio.ForegroundPoll)
+		}
+		events := c.events
+		if c.deferred != nil {
+			events = make(chan event, 1)
+			events <- *c.deferred
+		}
+		select {
+		case e := <-events:
+			c.deferred = nil
+			switch {
+			case e.kind == protocol.KindPlaced:
+				c.placed = true
+			case e.kind == protocol.KindMigration:
+				c.sendTerminalState()
+			case e.kind == protocol.KindStopped && c.stopped > 0:
+				c.stopped--
+			case e.kind == protocol.KindStopped && c.term != nil && e.number != c.number: // it was told to go on since
+			case e.kind == protocol.KindStopped:
+				c.mirrorStop(e)
+			case e.kind == protocol.KindContinued:
+				c.send(protocol.Frame(protocol.KindAwake))
+			case e.kind == protocol.KindExit:
+				if e.held != 0 && c.self.linger(e.held) || !isPipeOrSocket(c.stdout) {
+					return e.status, nil
+				}
+				if result = &e; e.held != 0 {
+					close(c.reading)
+				}
+			case e.kind == protocol.KindClosed || result != nil:
+				if result != nil {
+					return result.status, nil
+				}
+			case e.kind == protocol.KindError:
+				return e.status, e.err
+			}
+		case info, more := <-signals:
+			if !more { // the surrogate has ended, or is released
+				c.detach()
+				return ExitStatus{Code: 255}, nil
+			}
+			if c.handleShutdown(&info) {
+				return ExitStatus{Signal: info.Signal}, nil
+			}
+			c.forwardSignal(&info)
+		case <-c.cont:
+			c.continueCommand(0)
+		case <-moved:
+			c.syncForeground(false)
+		case <-look.C:
+			c.syncForeground(false)
+		case <-ctx.Done():
+			return ExitStatus{Code: 255}, context.Cause(ctx)
 		}
 	}
-	if req.Session != (Session{}) && in.Term == nil {
-		req.TTY = in.TTY
-	}
-	if err := readCallerAttributes(call, req, in.Files&AsSurrogate != 0); err != nil {
-		return nil, errno.New(errno.Other, "", 0, "limits of process %d: %w", call.Peer.PID, err)
-	}
-	if err := s.confine(call, in, &req.Spec); err != nil {
-		return nil, err
-	}
-	return req, nil
 }
 
-// fromProcess fills in nice value and resource limits of the caller, and its place if
-// it is to stand for the command. The pidfd
-// proves afterwards that the PID was the caller's all the time.
-func readCallerAttributes(call *api.Call, req *Request, isSurrogate bool) error {
-	spec := &req.Spec
-	if call.Peer.PID == 0 {
-		// of a PID namespace that is not below this one: nothing is known, and 0 means "self" below
-		return nil
+// waitsForReaders reports whether somebody may wait for the end of stdout.
+func isPipeOrSocket(f *os.File) bool {
+	if f == nil {
+		return false
 	}
-	pidfd, err := call.PeerPidfd()
-	if err != nil {
-		return err
-	}
-	defer func() { _ = unix.Close(pidfd) }()
-	pid := int(call.Peer.PID)
-	prio, err := unix.Getpriority(unix.PRIO_PROCESS, pid)
-	if err != nil {
-		return err
-	}
-	own, ok := proc.RelativesOf(call.Peer.PID)
-	if isSurrogate && ok && inProcessSpace(&call.Peer) {
-		spec.Place, spec.Ignored = IdentityOf(call.Peer.PID, &own), ignoredBy(call)
-	}
-	spec.Nice = int8(20 - prio) // the system call returns 20-nice
-	if spec.Limits, err = proc.LimitsOf(pid); err != nil {
-		return err
-	}
-	if ok {
-		restoreFileLimit(own.Parent, spec.Limits)
-	}
-	return unix.PidfdSendSignal(pidfd, 0, nil, 0)
+	info, err := f.Stat()
+	return err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0
 }
 
-// lowerFiles undoes what package syscall of Go (rlimit.go) does before main of a
-// client: it raises the soft limit of open files to one below the hard one, and
-// does not tell what it was. The process that started the client still has it,
-// unless it changed the limit for the client alone.
-func restoreFileLimit(by int32, limits []proc.Rlimit) {
-	parent, err := proc.LimitsOf(int(by))
-	if err != nil || len(parent) != len(limits) {
+// proceed lets the command go on, in the foreground if this process is there. stop
+// is the number of the stop after which it shall, 0 for whatever it does.
+func (c *caller) continueCommand(stop byte) {
+	if c.tty != nil {
+		c.send(protocol.Frame(protocol.KindTTYBackground, protocol.Flag(!c.self.foreground(c.tty.File))))
+	}
+	if c.term == nil {
+		c.send(protocol.Frame(protocol.KindContinue, 0, stop))
 		return
 	}
-	own, was := &limits[unix.RLIMIT_NOFILE], parent[unix.RLIMIT_NOFILE]
-	if own.Cur+1 == own.Max && was.Max == own.Max && was.Cur < own.Cur {
-		own.Cur = was.Cur
+	c.syncForeground(true)
+}
+
+// place makes the terminal raw if this process is in its foreground, and the
+// command have its own terminal or not, accordingly. With proceed a command that
+// is stopped goes on.
+func (c *caller) syncForeground(proceed bool) {
+	was := c.inForeground
+	if c.inForeground = c.term.Enter(); proceed || c.inForeground != was {
+		var flags byte
+		if !c.inForeground {
+			flags |= proc.InBackground
+		}
+		if !proceed {
+			flags |= proc.NoSignal
+		}
+		c.sendContinue(flags)
+	}
+	if c.inForeground {
+		c.sendSize() // to who has the terminal now
 	}
 }
 
-// notStarted explains an error of the spawn role like a shell.
-func (r *commandRunner) spawnFailure(ctx context.Context, name string, err error) *Failure {
-	var f *proc.Failure
-	if !errors.As(err, &f) {
-		late := errors.Is(ctx.Err(), context.DeadlineExceeded) ||
-			ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
-		if late {
-			r.log.Error("the spawn role hangs and is started anew", "op", "spawn", "err", err)
-			r.nodeLink.send(Message(MsgRestartSpawn))
-			return Failf(errno.Timeout, r.c.Node, "%s: was not started within %s; is its file system dead?",
-				name, spawnTimeout)
-		}
-		return Failf(errno.Unavailable, r.c.Node, "%s: %w", name, err)
+// goOn sends kindContinue.
+func (c *caller) sendContinue(flags byte) {
+	if flags&proc.NoSignal == 0 {
+		c.number++
+		c.self.record(func(p *protocol.Progress) { p.Number = c.number })
 	}
-	node := r.c.Node
+	c.send(protocol.Frame(protocol.KindContinue, flags, c.number))
+}
+
+func (c *caller) sendSize() {
+	var f *os.File
 	switch {
-	case f.Op == "chdir":
-		return &Failure{126,
-			errno.New(errno.NotFound, "", node, "cannot enter the working directory %s: %w", f.Path, f.Errno)}
-	case f.Op == "exec" && f.Errno == unix.ENOENT:
-		return &Failure{127, errno.New(errno.NotFound, "", node, "%s: not found", name)}
-	case f.Op == "exec" && f.Errno == unix.EACCES:
-		return &Failure{126, errno.New(errno.Permission, "", node, "%s: permission denied", name)}
-	case f.Op == "exec":
-		return &Failure{126, errno.New(errno.Other, "", node, "%s: %w", name, f.Errno)}
+	case c.term != nil:
+		f = c.term.File
+	case c.tty != nil:
+		f = c.tty.File
+	default:
+		return
 	}
-	return Failf(errno.Other, node, "%s: %s: %w", name, f.Op, f.Errno)
+	if rows, cols, err := pty.Size(f); err == nil {
+		b := binary.BigEndian.AppendUint16(nil, rows)
+		c.send(protocol.Frame(protocol.KindWindow, binary.BigEndian.AppendUint16(b, cols)...))
+	}
+}
+
+// send sends one frame; the reader notices a lost connection.
+func (c *caller) send(b []byte) {
+	c.wmu.Lock()
+	defer c.wmu.Unlock()
+	c.write(b)
+}
+
+// write is send for who holds wmu.
+func (c *caller) write(b []byte) {
+	c.self.record(func(p *protocol.Progress) { p.Sent += uint64(len(b)) })
+	_, _ = c.link().Write(b)
+}
+
+// receive takes frames until the connection ends.
+func (c *caller) receive() {
+	held := byte(0)
+	for {
+		k, data, err := c.link().next()
+		if err != nil {
+			c.post(event{kind: protocol.KindError, status: ExitStatus{Code: 255}, err: c.connectionError(err)})
+			return
+		}
+		c.self.record(func(p *protocol.Progress) { p.Busy++ })
+		e, ok := c.handleFrame(k, data)
+		c.recordFrame(k)
+		switch {
+		case k == protocol.KindClosed && len(data) == 1:
+			held = data[0]
+		case k == protocol.KindExit && held != 0:
+			e.held = held
+			c.post(e)
+			select { // what follows may be for another process
+			case <-c.reading:
+			case <-c.done:
+				return
+			}
+		case ok:
+			c.post(e)
+		}
+	}
+}
+
+func (c *caller) post(e event) {
+	select {
+	case c.events <- e:
+	case <-c.done:
+	}
+}
+
+// take acts on a frame, or makes an event of it.
+func (c *caller) handleFrame(k protocol.Kind, data []byte) (event, bool) {
+	switch {
+	case (k == protocol.KindStdout || k == protocol.KindStderr) && c.hosted != nil && c.hosted.Migrated:
+		return c.hosted.output(k, data)
+	case k == protocol.KindStdout:
+		return c.output(c.opts.Stdout, data)
+	case k == protocol.KindStderr:
+		return c.output(c.opts.Stderr, data)
+	case k == protocol.KindTTYOutput && c.tty != nil:
+		return c.output(c.tty.File, data)
+	case k == protocol.KindTTYModes && c.tty != nil:
+		if t := protocol.DecodeTerm(data); t != nil {
+			c.tty.SetModes(t)
+		}
+	case k == protocol.KindTTYWanted && c.tty != nil:
+		poll.Wake(c.tty.Wanted)
+	case k == protocol.KindWanted:
+		poll.Wake(c.wanted)
+	case k == protocol.KindStdin || k == protocol.KindStdinEOF:
+		c.migration.unread = append(c.migration.unread, protocol.Frame(k, data...))
+	case k == protocol.KindMigration && len(data) == binary.Size(migrationEvent{}):
+		return event{kind: k}, c.handleMigration(data)
+	case k == protocol.KindUsage && len(data) == binary.Size(usage.Usage{}):
+		c.self.record(func(p *protocol.Progress) { wire.Decode(data, &p.Used) })
+	case k == protocol.KindCredit && len(data) == 4:
+		c.credit.Add(int(binary.BigEndian.Uint32(data)))
+	case k == protocol.KindCredit && len(data) == 8:
+		c.credit.Set(binary.BigEndian.Uint64(data))
+	case k == protocol.KindStopped && len(data) >= 1:
+		return event{kind: k, sig: unix.Signal(data[0]), number: data[len(data)-1]}, true
+	case k == protocol.KindExit && len(data) == 3:
+		return event{kind: k,
+			status: ExitStatus{Code: int(data[0]), Signal: unix.Signal(data[1]), Core: data[2] == 1}}, true
+	case k == protocol.KindOpened:
+		c.opened.Store(true)
+	case k == protocol.KindClosed && len(data) == 0 || k == protocol.KindContinued || k == protocol.KindPlaced:
+		return event{kind: k}, true
+	case k == protocol.KindError:
+		f, err := protocol.DecodeFailure(data)
+		if err != nil {
+			f = protocol.Failf(errno.Other, c.opts.Node, "%w", err)
+		}
+		return event{kind: k, status: ExitStatus{Code: f.Status}, err: f}, true
+	}
+	return event{}, false
+}
+
+// output writes what the command wrote. If nobody reads it any more, this
+// process ends like one that gets SIGPIPE.
+func (c *caller) output(w io.Writer, data []byte) (event, bool) {
+	if w == nil {
+		return event{}, false
+	}
+	_, err := w.Write(data)
+	if err == nil {
+		return event{}, false
+	}
+	return writeFailure(err), true
+}
+
+// unwritten is the end of a caller that cannot write.
+func writeFailure(err error) event {
+	e := event{kind: protocol.KindError, status: ExitStatus{Code: 255}, err: protocol.Failf(errno.Other, 0, "write: %w", err)}
+	if errors.Is(err, unix.EPIPE) {
+		e.status, e.err = ExitStatus{Signal: unix.SIGPIPE}, nil
+	}
+	return e
+}
+
+// lost explains a connection that ended before the command.
+func (c *caller) connectionError(err error) error {
+	var f *Failure
+	switch {
+	case errors.As(err, &f):
+		return f
+	case errors.Is(err, resume.ErrFrame):
+		return protocol.Failf(errno.Other, c.opts.Node, "%w", err)
+	}
+	return protocol.Failf(errno.Unavailable, 0,
+		"the ssi daemon of this machine ended while %s ran on node %s: its result is not known",
+		c.opts.Argv[0], c.nodeName())
+}
+
+func (c *caller) nodeName() string {
+	if c.opts.Node == 0 {
+		return "here"
+	}
+	return c.opts.Node.String()
 }

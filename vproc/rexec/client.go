@@ -20,6 +20,8 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/resume"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
 )
 
 // TTY says whether the command gets a terminal.
@@ -70,7 +72,7 @@ func (s ExitStatus) Number() int {
 // wait is the status as wait(2) tells it.
 func (s ExitStatus) wait() unix.WaitStatus {
 	if s.Signal != 0 {
-		return unix.WaitStatus(s.Signal) | unix.WaitStatus(Flag(s.Core))<<7
+		return unix.WaitStatus(s.Signal) | unix.WaitStatus(protocol.Flag(s.Core))<<7
 	}
 	return unix.WaitStatus(s.Code) << 8
 }
@@ -116,7 +118,7 @@ func Run(ctx context.Context, o Options) (ExitStatus, error) {
 			if !ok {
 				e = errno.New(errno.Other, "", o.Node, "%w", err)
 			}
-			f = &Failure{255, e}
+			f = &Failure{Status: 255, Err: e}
 		}
 		return ExitStatus{Code: f.Status}, f
 	}
@@ -185,25 +187,25 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if env == nil {
 		env = os.Environ()
 	}
-	req := &api.ExecRequest{Node: o.Node, Argv: JoinNUL(o.Argv), Path: []byte(o.Path), Env: JoinNUL(env),
+	req := &api.ExecRequest{Node: o.Node, Argv: protocol.JoinNUL(o.Argv), Path: []byte(o.Path), Env: protocol.JoinNUL(env),
 		Dir: []byte(dir), Umask: umask(o.Surrogate)}
 	if bits, err := unix.PrctlRetInt(unix.PR_GET_SECUREBITS, 0, 0, 0, 0); err == nil {
 		req.Securebits = uint32(bits)
 	}
 	if n := len(req.Argv) + len(req.Env); n > proc.MaxSpec {
-		return nil, nil, &Failure{126, errno.New(errno.Full, "", o.Node,
+		return nil, nil, &Failure{Status: 126, Err: errno.New(errno.Full, "", o.Node,
 			"%s: argument list too long: %d bytes with the environment, at most %d", o.Argv[0], n, proc.MaxSpec)}
 	}
-	req.Token = make([]byte, TokenSize)
+	req.Token = make([]byte, protocol.TokenSize)
 	if _, err := unix.Getrandom(req.Token, 0); err != nil {
 		return nil, nil, fmt.Errorf("random bytes: %w", err)
 	}
 	s := newCaller(o)
 	if s.stdin == nil && o.Stdin == nil {
-		req.Files |= NoStdin
+		req.Files |= protocol.NoStdin
 	}
 	if o.Surrogate {
-		req.Files, req.Small = req.Files|AsSurrogate, o.Small
+		req.Files, req.Small = req.Files|protocol.AsSurrogate, o.Small
 	}
 	if o.TTY == TTYAuto && isTerminal(s.stdin) && isTerminal(s.stdout) {
 		if err := s.useTerminal(req); err != nil {
@@ -223,8 +225,8 @@ func (c *caller) useTerminal(req *api.ExecRequest) error {
 	if err != nil {
 		return err
 	}
-	c.term = NewRawTerminal(c.stdin, *modes, c.self.foreground)
-	req.Term = TermOf(modes)
+	c.term = stdio.NewRawTerminal(c.stdin, *modes, c.self.foreground)
+	req.Term = protocol.TermOf(modes)
 	if req.Term.Rows, req.Term.Cols, err = pty.Size(c.stdin); err != nil {
 		return err
 	}
@@ -232,11 +234,11 @@ func (c *caller) useTerminal(req *api.ExecRequest) error {
 	_, other := pty.ForegroundGroup(c.stdout)
 	req.Term.Controls = foreign == nil && other == nil
 	if c.stderr == nil || !isTerminal(c.stderr) {
-		req.Files |= SplitStderr
+		req.Files |= protocol.SplitStderr
 	}
 	c.inForeground = pty.Foreground(c.stdin)
 	if !c.inForeground {
-		req.Files |= Background
+		req.Files |= protocol.Background
 	}
 	return nil
 }
@@ -264,4 +266,41 @@ func umask(alone bool) uint16 {
 		}
 	}
 	return 0o022
+}
+
+// openControllingTTY asks for a terminal like that of this process, if it has one.
+func (c *caller) openControllingTTY(req *api.ExecRequest) {
+	f, err := os.OpenFile("/dev/tty", os.O_RDWR|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
+	if err != nil {
+		return
+	}
+	modes, err := pty.Modes(f)
+	if err != nil {
+		_ = f.Close()
+		return
+	}
+	c.tty = stdio.NewCallerTTY(f, *modes, c.self.foreground, c.send)
+	req.TTY = &api.TTY{Term: *protocol.TermOf(modes), Background: !pty.Foreground(f)}
+	req.TTY.Rows, req.TTY.Cols, _ = pty.Size(f)
+	own, err := pty.Device(f)
+	for i, file := range []*os.File{c.stdin, c.stdout, c.stderr} {
+		if file == nil || err != nil {
+			continue
+		}
+		if dev, err := pty.Device(file); err == nil && dev == own {
+			req.TTY.Files |= 1 << i
+		}
+	}
+}
+
+// given tells whether the command has got the terminal, as a node of the first version does
+// not give it. If that is its stdin, this process reads nothing else.
+func (c *caller) confirmTTY(files uint8, is bool) {
+	switch {
+	case !is:
+		_ = c.tty.File.Close()
+		c.tty = nil
+	case files&1 != 0:
+		c.stdin, c.opts.Stdin = nil, nil
+	}
 }

@@ -5,6 +5,8 @@ import (
 	"context"
 	"encoding/binary"
 	"os"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -17,12 +19,9 @@ import (
 	"ssi/internal/proc"
 	"ssi/internal/pty"
 	"ssi/internal/wire"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
 	"ssi/vproc/standin"
-)
-
-const (
-	GraceTimeout = time.Second      // for a last message to a caller who may not read
-	CloseTimeout = 10 * time.Second // for the caller to close after the last frame
 )
 
 // command is one command that runs here, for a caller at the other end of conn.
@@ -31,8 +30,8 @@ type command struct {
 	runner *commandRunner
 	from   id.Node // the caller's node; 0: this one
 	conn   link
-	req    *Request
-	io     *CommandIO
+	req    *protocol.Request
+	io     *stdio.CommandIO
 	p      *process
 
 	locks reservations
@@ -85,7 +84,7 @@ func (c *command) start(ctx context.Context) *Failure {
 		spec.Env = setEnv(spec.Env, "SYSTEMD_IGNORE_CHROOT", "1")
 	}
 	if err := c.io.Open(); err != nil {
-		return Failf(errno.Other, c.runner.c.Node, "%s: %w", c.req.Name(), err)
+		return protocol.Failf(errno.Other, c.runner.c.Node, "%s: %w", c.req.Name(), err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, spawnTimeout)
 	defer cancel()
@@ -99,7 +98,7 @@ func (c *command) start(ctx context.Context) *Failure {
 	c.p.guest = c.from != 0
 	if c.identity.PID != 0 {
 		c.p.group = c.identity.Group
-		c.write(Frame(KindPlaced))
+		c.write(protocol.Frame(protocol.KindPlaced))
 	}
 	c.runner.procs.attach(c.p)
 	return nil
@@ -140,55 +139,55 @@ func (c *command) read() {
 			return
 		}
 		switch {
-		case k == KindStdin:
+		case k == protocol.KindStdin:
 			if !c.io.Stdin.Put(data) {
 				c.runner.log.Warn("caller sends more input than it may", "op", "rexec", "peer", c.from)
 				return
 			}
-		case k == KindStdinEOF:
+		case k == protocol.KindStdinEOF:
 			c.io.Stdin.End()
-		case k == KindTTYKeys && len(data) == 1 && c.io.TTY != nil:
+		case k == protocol.KindTTYKeys && len(data) == 1 && c.io.TTY != nil:
 			c.io.TTY.SetPending(data[0] != 0)
-		case k == KindLocks && len(data) > 1:
+		case k == protocol.KindLocks && len(data) > 1:
 			c.reserveLocks(data)
-		case k == KindTTYInput && c.io.TTY != nil:
+		case k == protocol.KindTTYInput && c.io.TTY != nil:
 			_, _ = c.io.TTY.Master.Write(data)
-		case k == KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.identity.PID != 0:
+		case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.identity.PID != 0:
 			c.setBackground(data[0] != 0)
-		case k == KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.io.Control != nil:
+		case k == protocol.KindTTYBackground && len(data) == 1 && c.io.TTY != nil && c.io.Control != nil:
 			c.background = data[0] != 0
 			c.continueProcess(proc.NoSignal, 0)
-		case k == KindWindow && len(data) == 4 && c.io.Terminal() != nil:
+		case k == protocol.KindWindow && len(data) == 4 && c.io.Terminal() != nil:
 			_ = pty.SetSize(c.io.Terminal(), binary.BigEndian.Uint16(data), binary.BigEndian.Uint16(data[2:]))
-		case k == KindMigrationAck && len(data) == 1:
+		case k == protocol.KindMigrationAck && len(data) == 1:
 			c.canKeepLink.Store(true)
-		case k == KindMigrationAck && len(data) == 2:
+		case k == protocol.KindMigrationAck && len(data) == 2:
 			select {
 			case <-c.acks:
 			default:
 			}
 			c.acks <- bytes.Clone(data)
-		case k == KindBrokenPipe && len(data) == 2 && c.io.Term == nil:
-			_ = map[Kind]*os.File{KindStdout: c.io.Out, KindStderr: c.io.Err}[Kind(data[0])].Close()
-		case k == KindSignal && len(data) == 1 && data[0] > 0 && data[0] <= 64:
+		case k == protocol.KindBrokenPipe && len(data) == 2 && c.io.Term == nil:
+			_ = map[protocol.Kind]*os.File{protocol.KindStdout: c.io.Out, protocol.KindStderr: c.io.Err}[protocol.Kind(data[0])].Close()
+		case k == protocol.KindSignal && len(data) == 1 && data[0] > 0 && data[0] <= 64:
 			c.signal(unix.Signal(data[0]))
-		case k == KindInfo:
-			if info, ok := DecodeInfo(data); ok {
+		case k == protocol.KindInfo:
+			if info, ok := protocol.DecodeInfo(data); ok {
 				c.deliverSignal(info)
 			}
-		case k == KindContinue && len(data) == 2:
+		case k == protocol.KindContinue && len(data) == 2:
 			c.lastContinue.Store(uint32(data[1]))
 			c.continueProcess(data[0], data[1])
-		case k == KindGone && len(data) == 4 && c.identity.PID != 0:
+		case k == protocol.KindGone && len(data) == 4 && c.identity.PID != 0:
 			c.runner.intermediates.exitedAtHome(int32(binary.BigEndian.Uint32(data)))
-		case k == KindChild && c.identity.PID != 0:
+		case k == protocol.KindChild && c.identity.PID != 0:
 			if ev, ok := decodeChild(data); ok {
 				c.runner.mirrors.apply(c.identity.PID, ev)
 			}
-		case k == KindHomeShutdown && c.committed != nil:
+		case k == protocol.KindHomeShutdown && c.committed != nil:
 			c.homeShutdown = true
 			return
-		case k == KindKilled && c.identity.PID != 0:
+		case k == protocol.KindKilled && c.identity.PID != 0:
 			c.callerKilled = true
 			c.killWithCaller()
 		}
@@ -264,14 +263,14 @@ func (c *command) watch() {
 	c.io.EndTTY()
 	c.io.FinishInput()
 	if held := c.io.HeldOutputs(); held != 0 { // before the outputs go on
-		c.write(Frame(KindClosed, held))
+		c.write(protocol.Frame(protocol.KindClosed, held))
 	}
 	c.exitSent.Store(true) // before the caller can know and close: that is no loss then
 	if c.execFailure != nil {
 		c.write(c.runner.spawnFailure(context.Background(), c.req.Name(), c.execFailure).Frame())
 	} else {
-		c.write(Frame(KindUsage, wire.Append(nil, c.p.used)...))
-		c.write(ExitFrame(ws))
+		c.write(protocol.Frame(protocol.KindUsage, wire.Append(nil, c.p.used)...))
+		c.write(protocol.ExitFrame(ws))
 	}
 	close(c.exited)
 	c.awaitOutputs()
@@ -280,8 +279,8 @@ func (c *command) watch() {
 // awaitOutputs tells the caller when all are closed.
 func (c *command) awaitOutputs() {
 	if c.await(c.io.OutputsClosed()) { // what keeps a terminal open has it until the caller closes
-		c.write(Frame(KindClosed))
-		_ = c.conn.SetReadDeadline(time.Now().Add(CloseTimeout))
+		c.write(protocol.Frame(protocol.KindClosed))
+		_ = c.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
 	}
 }
 
@@ -323,12 +322,12 @@ func (c *command) reportStop(signal, last byte) {
 		c.running.Store(false)
 		last = byte(number)
 	}
-	c.write(Frame(KindStopped, signal, last))
+	c.write(protocol.Frame(protocol.KindStopped, signal, last))
 }
 
 func (c *command) reportContinue() {
 	c.running.Store(true)
-	c.write(Frame(KindContinued))
+	c.write(protocol.Frame(protocol.KindContinued))
 }
 
 // await waits until reached is closed, unless the command is to be ended or the
@@ -346,7 +345,7 @@ func (c *command) await(reached <-chan struct{}) bool {
 
 // giveUp tells the caller why its command is ended and closes the connection.
 func (c *command) sendFailure() {
-	_ = c.conn.SetWriteDeadline(time.Now().Add(GraceTimeout)) // also for a write that is blocked now
+	_ = c.conn.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout)) // also for a write that is blocked now
 	c.write(c.failure.Frame())
 	_ = c.conn.Close()
 }
@@ -367,7 +366,7 @@ func (c *command) write(b []byte) {
 // lastWords waits until the caller has closed, so that closing here does not
 // destroy what it has not read yet.
 func (c *command) awaitClose() {
-	_ = c.conn.SetReadDeadline(time.Now().Add(GraceTimeout))
+	_ = c.conn.SetReadDeadline(time.Now().Add(protocol.GraceTimeout))
 	for {
 		if _, _, err := c.conn.next(); err != nil {
 			return
@@ -375,23 +374,8 @@ func (c *command) awaitClose() {
 	}
 }
 
-// latch opens after n times done.
-type latch struct {
-	n    atomic.Int32
-	open chan struct{}
-}
-
-func newLatch(n int) *latch {
-	l := &latch{open: make(chan struct{})}
-	l.n.Store(int32(n))
-	if n == 0 {
-		close(l.open)
-	}
-	return l
-}
-
-func (l *latch) done() {
-	if l.n.Add(-1) == 0 {
-		close(l.open)
-	}
+// setEnv returns env with the one variable changed or added.
+func setEnv(env []string, name, value string) []string {
+	others := slices.DeleteFunc(slices.Clone(env), func(v string) bool { return strings.HasPrefix(v, name+"=") })
+	return append(others, name+"="+value)
 }

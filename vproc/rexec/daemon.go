@@ -17,10 +17,10 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
-	"ssi/internal/resume"
-	"ssi/internal/sys"
 	"ssi/internal/wire"
-	"ssi/vproc/usage"
+	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
 )
 
 // Spawner creates processes (vproc/spawn.Client).
@@ -62,7 +62,7 @@ type Daemon struct {
 	journals      *journalStore
 	intermediates *intermediateTable
 	surrogates    *surrogateCalls
-	migrations    *Engine
+	migrations    *migrate.Engine
 }
 
 // NewDaemon makes a Daemon and hangs up the commands that an earlier one of this
@@ -89,7 +89,7 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 	d.procs = &processTable{daemonEnv: env, nodeLink: d.nodeLink, records: notes, hangups: newHangups(),
 		running: map[int32]*process{}}
 	d.sessions = &sessionTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs,
-		byToken: map[[TokenSize]byte]*command{}, bound: make(chan struct{}, 1)}
+		byToken: map[[protocol.TokenSize]byte]*command{}, bound: make(chan struct{}, 1)}
 	d.intermediates = &intermediateTable{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, programs: programs,
 		byPID: map[int32]*intermediate{}, expected: map[int32]int{}}
 	mirrors := &childMirrors{daemonEnv: env, nodeLink: d.nodeLink, intermediates: d.intermediates}
@@ -100,8 +100,8 @@ func assemble(c DaemonConfig, notes proc.Notes) *Daemon {
 		programs: programs}
 	d.runner = &commandRunner{daemonEnv: env, nodeLink: d.nodeLink, procs: d.procs, sessions: d.sessions,
 		callers: d.callers, intermediates: d.intermediates, mirrors: mirrors, programs: programs,
-		terminals: NewTerminalTable(&env.mu)}
-	d.migrations = NewEngine(env.ctx, EngineConfig{
+		terminals: stdio.NewTerminalTable(&env.mu)}
+	d.migrations = migrate.NewEngine(env.ctx, migrate.EngineConfig{
 		Node: c.Node, RunDir: c.RunDir, Host: migrationHost{d.runner}, Log: c.Log, Context: c.Context,
 		Lock: &env.mu, Tasks: &env.tasks, Notify: d.nodeLink.send,
 	})
@@ -186,15 +186,15 @@ func (d *Daemon) serve(conn net.Conn) {
 		return
 	}
 	node := id.Node(binary.BigEndian.Uint16(head[1:]))
-	if head[0] == ConnControl || head[0] == ConnGuestTunnel || head[0] == ConnOwnerTunnel { // they stay, and are made anew
+	if head[0] == protocol.ConnControl || head[0] == protocol.ConnGuestTunnel || head[0] == protocol.ConnOwnerTunnel { // they stay, and are made anew
 		uncount()
 	}
 	switch head[0] {
-	case ConnControl:
+	case protocol.ConnControl:
 		d.serveControl(node, conn)
-	case ConnShrink:
+	case protocol.ConnShrink:
 		d.callers.shrink(conn)
-	case ConnSocketCall:
+	case protocol.ConnSocketCall:
 		d.surrogates.serveSocketCall(conn)
 	default:
 		if !d.migrations.Serve(head[0], node, conn) {
@@ -217,271 +217,61 @@ func (d *Daemon) Fork(parent, pid int32, orphan bool) error {
 	return d.surrogates.fork(parent, pid, orphan)
 }
 
-// commandRunner starts commands, and gives them access to the components that they use.
-type commandRunner struct {
-	*daemonEnv
-	nodeLink      *nodeLink
-	procs         *processTable
-	sessions      *sessionTable
-	callers       *callerHost
-	intermediates *intermediateTable
-	mirrors       *childMirrors
-	programs      *programStore
-
-	terminals *TerminalTable
-	commands  int // number of running commands
+// serveControl is the conversation with the node role, until one of the two ends.
+func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	if node != d.c.Node {
+		d.log.Info("this machine has become another node; starting anew", "op", "rexecd", "node", node)
+		d.cancel()
+		return
+	}
+	d.nodeLink.serve(d.daemonEnv, conn, d.handleMessage, func() { d.Fence("the node daemon is away") })
 }
 
-// open begins a command, or goes on with one, as the caller at conn wants; it returns
-// when conn is not its any more.
-func (r *commandRunner) open(from id.Node, conn net.Conn) {
-	_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
-	req, again, err := ReadOpening(conn)
-	_ = conn.SetReadDeadline(time.Time{})
-	var f *Failure
+// take acts on a note of the node role.
+func (d *Daemon) handleMessage(k byte, data []byte) {
+	var ended proc.Exit
 	switch {
-	case err != nil:
-		r.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
-		f = Failf(errno.Invalid, r.c.Node, "%w", err)
-	case again != nil:
-		f = r.sessions.resume(from, *again, conn)
-	default:
-		r.run(from, req, conn)
-	}
-	if f != nil {
-		_ = conn.SetWriteDeadline(time.Now().Add(GraceTimeout))
-		_, _ = conn.Write(f.Frame())
-		_ = conn.Close()
-	}
-}
-
-// readOpening reads what opens a command: a request, or a frame of kindResume. The first
-// byte of a request's length is 0.
-func ReadOpening(r io.Reader) (*Request, *ResumeRequest, error) {
-	var head [HeadSize]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return nil, nil, err
-	}
-	size := binary.BigEndian.Uint32(head[:]) & 0xFFFFFF
-	if size > MaxRequest {
-		return nil, nil, proc.ErrTooLong
-	}
-	b := make([]byte, size)
-	if _, err := io.ReadFull(r, b); err != nil {
-		return nil, nil, err
-	}
-	if head[0] == 0 {
-		req, err := decodeRequest(b)
-		return req, nil, err
-	}
-	var again ResumeRequest
-	if Kind(head[0]) != KindResume|Loose || !wire.Decode(b, &again) {
-		return nil, nil, resume.ErrFrame
-	}
-	return nil, &again, nil
-}
-
-func (r *commandRunner) newCommand(from id.Node, req *Request) *command {
-	c := &command{
-		failState: newFailState(), runner: r, from: from, req: req,
-		acks: make(chan []byte, 1), exited: make(chan struct{}), leader: make(chan struct{}),
-	}
-	c.linked, c.unlink = context.WithCancel(context.Background())
-	c.done = c.linked.Done()
-	c.io = NewCommandIO(CommandConfig{
-		Request: req, From: from, Terminals: r.terminals, Write: c.write, Await: c.await, Migrating: c.migrating.Load,
-		Done: c.done, Failed: c.failed, Exited: c.exited,
-	})
-	return c
-}
-
-// run runs one command for the caller at the other end of conn, and closes that.
-func (r *commandRunner) run(from id.Node, req *Request, conn net.Conn) {
-	c := r.newCommand(from, req)
-	if req.Session == (Session{}) {
-		c.conn = newPlainLink(conn)
-	} else if !r.sessions.bind(c, conn) {
-		return
-	}
-	defer func() { _ = c.conn.Close() }()
-	defer r.sessions.unbind(c)
-	f := r.enter(r.ctx, c, from, &r.commands)
-	if f == nil {
-		defer r.leave(c, &r.commands)
-		f = c.start(r.ctx)
-	}
-	if f != nil {
-		c.write(f.Frame())
-		c.awaitClose()
-		return
-	}
-	c.serve()
-}
-
-// sessionTable finds commands by session token, so that their callers can reconnect.
-type sessionTable struct {
-	*daemonEnv
-	nodeLink *nodeLink
-	procs    *processTable
-
-	byToken map[[TokenSize]byte]*command
-	probing bool          // the ticker of probeCallers is running
-	bound   chan struct{} // restarts that ticker; capacity 1
-}
-
-// bind gives c a link that outlives conn. It reports false if the command runs already:
-// the caller did not hear of that, and goes on with it.
-func (st *sessionTable) bind(c *command, conn net.Conn) bool {
-	b := c.req.Session
-	if s := st.register(c); s != nil {
-		c.attachMu.Lock()
-		defer c.attachMu.Unlock()
-		_, _ = conn.Write(c.openedFrame(0))
-		_ = s.Attach(conn, 0)
-		return true
-	}
-	if f := st.resume(c.from, ResumeRequest{Session: b, UID: c.req.Spec.UID}, conn); f != nil {
-		_ = conn.Close()
-	}
-	return false
-}
-
-// register gives c a stream, under its token; nil: that is taken.
-func (st *sessionTable) register(c *command) *resume.Stream {
-	s := &resume.Stream{}
-	c.conn = resumableLink{s}
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if !st.probing {
-		st.probing = true
-		Wake(st.bound)
-	}
-	if st.byToken[c.req.Session.Token] != nil {
-		return nil
-	}
-	st.byToken[c.req.Session.Token] = c
-	return s
-}
-
-func (st *sessionTable) unbind(c *command) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if t := c.req.Session.Token; st.byToken[t] == c {
-		delete(st.byToken, t)
+	case k == protocol.MsgExit && wire.Decode(data, &ended):
+		d.procs.report(ended)
+	case k == protocol.MsgNodeDown && len(data) >= 2:
+		node := id.Node(binary.BigEndian.Uint16(data))
+		d.migrations.NodeDown(node)
+		d.failAll(protocol.Failf(errno.Unavailable, node, "left the cluster: %s", data[2:]),
+			func(peer id.Node) bool { return peer == node })
+	case k == protocol.MsgFence:
+		d.Fence(string(data))
+	case k == protocol.MsgServe:
+		d.unfence()
+	case k == protocol.MsgLease && len(data) == 4:
+		d.nodeLink.setLease(time.Duration(binary.BigEndian.Uint32(data)) * time.Millisecond)
+	case k == protocol.MsgCallerGone && len(data) == protocol.TokenSize:
+		d.sessions.callerGone([protocol.TokenSize]byte(data))
 	}
 }
 
-// callerGone ends the wait for a caller that has ended.
-func (st *sessionTable) callerGone(token [TokenSize]byte) {
-	st.mu.Lock()
-	c := st.byToken[token]
-	st.mu.Unlock()
-	if c == nil {
-		return
-	}
-	c.decide(false)
-	if _, lost := c.conn.(resumableLink).Lost(); lost {
-		c.conn.(resumableLink).Fail(io.EOF)
-	}
+// Fence ends every command that runs for another node; what is asked for later is refused,
+// with cause, until the node role says otherwise.
+func (d *Daemon) Fence(cause string) {
+	d.fence(cause)
+	d.procs.killGuests()
+	d.failAll(protocol.Failf(errno.Fenced, d.c.Node, "lost contact with the cluster: %s", cause),
+		func(peer id.Node) bool { return peer != 0 })
 }
 
-// represents reports whether c is the one of its process group by which signals of
-// the terminal at home reach the members here: each of them gets these once.
-func (pt *processTable) represents(c *command) bool {
-	pt.mu.Lock()
-	defer pt.mu.Unlock()
-	for pid, p := range pt.running {
-		if p.group == c.identity.Group && (pid < c.p.pid || c.migrated.Load() != nil) {
-			return false
-		}
-	}
-	return true
+// retireTime is how often a daemon that is to retire looks whether it can.
+const retirePoll = 200 * time.Millisecond
+
+// lookSoon has the loop that accepts do that: nothing begins meanwhile.
+func scheduleRetireCheck(l net.Listener) {
+	_ = l.(*net.UnixListener).SetDeadline(time.Now().Add(retirePoll)) // or it is closed
 }
 
-// processTable tracks the processes of running commands, and delivers their state changes.
-type processTable struct {
-	*daemonEnv
-	nodeLink *nodeLink
-
-	parentWaits  func(parent int32) bool // see intermediateTable.parentWaits
-	placedExited func()                  // called when a process with its caller's PID has exited
-	records      proc.Notes              // the processes that a restarted rexecd must hang up
-	hangups      *hangups
-	running      map[int32]*process // by PID
-	early        earlyExits
-}
-
-// hangUpInherited hangs up the commands that a previous rexecd left behind.
-func (pt *processTable) hangUpInherited() {
-	err := pt.records.Each(func(pid int32, pidfd *os.File, _ string) {
-		pt.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
-		pt.hangups.add(newProcess(pid, pidfd))
-		pt.records.Drop(pid)
-	})
-	if err != nil {
-		pt.log.Error("commands of an earlier daemon", "op", "rexec", "err", err)
-	}
-}
-
-// attach makes the daemon know p: it is noted, and its end reported to it.
-func (pt *processTable) attach(p *process) {
-	err := sys.Control(p.pidfd, func(fd int) error { return pt.records.Put(p.pid, fd, "") })
-	if err != nil {
-		pt.log.Warn("a command is not noted: it would survive a crash of this daemon", "op", "rexec",
-			"pid", p.pid, "err", err)
-	}
-	pt.mu.Lock()
-	fenced := pt.fenced != ""
-	exit, early := pt.early.take(p.pid)
-	if early = early && !p.alive(); !early {
-		pt.running[p.pid] = p
-	}
-	pt.mu.Unlock()
-	if early {
-		pt.ended(p, exit)
-	}
-	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && pt.parentWaits(own.Parent) {
-		pt.adopt(p)
-	}
-	if fenced && p.guest { // between enter and now
-		pt.killGuests()
-	}
-}
-
-// ended tells of the end of a process.
-func (pt *processTable) ended(p *process, e proc.Exit) {
-	p.used = usage.Of(e, p.pidfd)
-	if p.group != 0 {
-		pt.c.Places.Release(p.pid)
-		pt.nodeLink.setPlaced(p.pid, false)
-		pt.placedExited()
-	}
-	p.post(e.Status)
-	pt.records.Drop(p.pid)
-}
-
-// Exited takes the end, stop or continuation of a process: from PID 1, through the node
-// role, or from Places. It does not block.
-func (pt *processTable) report(e proc.Exit) {
-	ended := e.Status.Exited() || e.Status.Signaled()
-	pt.mu.Lock()
-	p := pt.running[e.PID]
-	if p == nil {
-		pt.early.add(e)
-	}
-	if p != nil && ended {
-		if p.alive() { // a late report of an earlier process with this PID
-			p = nil
-		} else {
-			delete(pt.running, e.PID)
-		}
-	}
-	pt.mu.Unlock()
-	switch {
-	case p == nil:
-	case ended:
-		pt.ended(p, e)
-	default:
-		p.post(e.Status)
-	}
+// unused reports whether no process would notice the end of the daemon.
+func (d *Daemon) unused() bool {
+	d.mu.Lock()
+	has := int(d.conns.Load()) + d.runner.commands + len(d.procs.running) + len(d.sessions.byToken) + len(d.callers.byPID) + len(d.forwarders.active) +
+		len(d.intermediates.byPID) + len(d.intermediates.expected)
+	d.mu.Unlock()
+	return has == 0 && !d.migrations.InUse() && (d.c.Places == nil || !d.c.Places.InUse())
 }

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"ssi/internal/testkit"
+	"ssi/vproc/rexec/protocol"
 )
 
 // TestLateWordOfTheCommandBefore: what a node says of a command that has ended already is not
@@ -29,8 +30,8 @@ func TestLateFrameOfPreviousCommand(t *testing.T) {
 				return
 			}
 			b := make([]byte, 3+len(opening))
-			_ = conn.SetReadDeadline(time.Now().Add(OpenTimeout))
-			if _, err := io.ReadFull(conn, b[:3]); err == nil && b[0] == ConnCommand {
+			_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
+			if _, err := io.ReadFull(conn, b[:3]); err == nil && b[0] == protocol.ConnCommand {
 				_, _ = io.ReadFull(conn, b[3:])
 				got <- b[3:]
 			}
@@ -43,8 +44,8 @@ func TestLateFrameOfPreviousCommand(t *testing.T) {
 	near, far := net.Pipe()
 	done := make(chan struct{})
 	go func() { defer close(done); s.HandleStreams(t.Context(), 2, far) }()
-	_ = near.SetDeadline(time.Now().Add(OpenTimeout))
-	if _, err := near.Write(append(Frame(KindGone|Loose, 0, 0, 0, 9), opening...)); err != nil {
+	_ = near.SetDeadline(time.Now().Add(protocol.OpenTimeout))
+	if _, err := near.Write(append(protocol.Frame(protocol.KindGone|protocol.Loose, 0, 0, 0, 9), opening...)); err != nil {
 		t.Fatal(err)
 	}
 	if b := <-got; !bytes.Equal(b, opening) {

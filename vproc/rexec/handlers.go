@@ -6,6 +6,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/vproc/rexec/protocol"
 )
 
 // handlers are what is under way at a server; each can be ended with a reason.
@@ -63,7 +64,7 @@ func newHandlers(node id.Node, fenced string) *handlers {
 // enter notes a handler; the failure says why it may not start. It waits for a
 // daemon that has just started: its users see one node, before and after.
 func (s *handlers) enter(ctx context.Context, e handler, peer id.Node, count *int) *Failure {
-	ctx, cancel := context.WithTimeout(ctx, OpenTimeout)
+	ctx, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
 	select {
 	case <-s.start:
@@ -74,11 +75,11 @@ func (s *handlers) enter(ctx context.Context, e handler, peer id.Node, count *in
 	defer s.mu.Unlock()
 	switch {
 	case s.closed:
-		return Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down")
+		return protocol.Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down")
 	case s.fenced != "" && peer != 0:
-		return Failf(errno.Fenced, s.node, "lost contact with the cluster and runs nothing: %s", s.fenced)
+		return protocol.Failf(errno.Fenced, s.node, "lost contact with the cluster and runs nothing: %s", s.fenced)
 	case *count >= MaxRunning:
-		return Failf(errno.Full, s.node, "%d remote commands run already, which is the limit", MaxRunning)
+		return protocol.Failf(errno.Full, s.node, "%d remote commands run already, which is the limit", MaxRunning)
 	}
 	*count++
 	s.active[e] = peer
@@ -129,23 +130,6 @@ func (s *handlers) close() {
 	s.closed = true
 	s.mu.Unlock()
 	s.cancel()
-	s.failAll(Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down"), func(id.Node) bool { return true })
+	s.failAll(protocol.Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down"), func(id.Node) bool { return true })
 	s.wg.Wait()
-}
-
-// wake tells who waits for c, of capacity 1, that there is something to look at.
-func Wake(c chan<- struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
-func Closed(c <-chan struct{}) bool {
-	select {
-	case <-c:
-		return true
-	default:
-		return false
-	}
 }

@@ -10,6 +10,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
 	"ssi/vproc/surrogate"
 )
 
@@ -38,7 +39,7 @@ func (h *hangups) add(p *process) {
 	h.mu.Lock()
 	h.next = append(h.next, p)
 	h.mu.Unlock()
-	Wake(h.wake)
+	poll.Wake(h.wake)
 }
 
 // close sends what is due and waits; what still lives then is killed.

@@ -7,11 +7,12 @@ import (
 	"time"
 
 	"ssi/internal/resume"
+	"ssi/vproc/rexec/protocol"
 )
 
 // link is what connects a command with its caller: frames both ways.
 type link interface {
-	next() (Kind, []byte, error) // the data is valid until the next call
+	next() (protocol.Kind, []byte, error) // the data is valid until the next call
 	Write(frame []byte) (int, error)
 	Close() error
 	SetReadDeadline(time.Time) error
@@ -21,17 +22,17 @@ type link interface {
 // plain is a link that ends with its connection.
 type plainLink struct {
 	net.Conn
-	in FrameReader
+	in protocol.FrameReader
 }
 
-func newPlainLink(c net.Conn) *plainLink { return &plainLink{Conn: c, in: FrameReader{R: c}} }
+func newPlainLink(c net.Conn) *plainLink { return &plainLink{Conn: c, in: protocol.FrameReader{R: c}} }
 
-func (p *plainLink) next() (Kind, []byte, error) { return p.in.Next() }
+func (p *plainLink) next() (protocol.Kind, []byte, error) { return p.in.Next() }
 
 // lasting is a link that outlives its connections.
 type resumableLink struct{ *resume.Stream }
 
-func (l resumableLink) next() (Kind, []byte, error) {
+func (l resumableLink) next() (protocol.Kind, []byte, error) {
 	f, err := l.Next()
 	if errors.Is(err, net.ErrClosed) {
 		err = io.EOF
@@ -39,9 +40,9 @@ func (l resumableLink) next() (Kind, []byte, error) {
 	if err != nil {
 		return 0, nil, err
 	}
-	k, err := ValidKind(f)
-	if k == KindCallerClosed {
+	k, err := protocol.ValidKind(f)
+	if k == protocol.KindCallerClosed {
 		err = io.EOF
 	}
-	return k, f[HeadSize:], err
+	return k, f[protocol.HeadSize:], err
 }

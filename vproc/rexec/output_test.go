@@ -10,18 +10,19 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/testkit"
+	"ssi/vproc/rexec/protocol"
 )
 
 // listener is a link that notes the kinds of the frames, and has heard act on each.
 type listener struct {
 	link
-	kinds []Kind
-	heard func(k Kind, data []byte)
+	kinds []protocol.Kind
+	heard func(k protocol.Kind, data []byte)
 }
 
 func (l *listener) Write(frame []byte) (int, error) {
-	l.kinds = append(l.kinds, Kind(frame[0]))
-	l.heard(Kind(frame[0]), frame[HeadSize:])
+	l.kinds = append(l.kinds, protocol.Kind(frame[0]))
+	l.heard(protocol.Kind(frame[0]), frame[protocol.HeadSize:])
 	return len(frame), nil
 }
 
@@ -34,14 +35,14 @@ func TestOutputEOFFollowsExit(t *testing.T) {
 	r, w, err := os.Pipe()
 	testkit.Must(t, err)
 	defer r.Close()
-	c := new(commandRunner).newCommand(0, &Request{})
+	c := new(commandRunner).newCommand(0, &protocol.Request{})
 	c.io.Err, c.p = r, newProcess(0, nil)
 	close(c.leader)
-	l := &listener{heard: func(k Kind, data []byte) {
+	l := &listener{heard: func(k protocol.Kind, data []byte) {
 		switch {
-		case k == KindClosed && len(data) == 1:
+		case k == protocol.KindClosed && len(data) == 1:
 			_ = w.Close()
-		case k == KindUsage: // a slow network, for which the pump need not wait
+		case k == protocol.KindUsage: // a slow network, for which the pump need not wait
 			c.wmu.Unlock()
 			for range 100 {
 				runtime.Gosched()
@@ -54,7 +55,7 @@ func TestOutputEOFFollowsExit(t *testing.T) {
 	c.p.post(unix.WaitStatus(0))
 	c.watch()
 	c.io.Wait()
-	if want := []Kind{KindClosed, KindUsage, KindExit, KindStderr, KindClosed}; !slices.Equal(l.kinds, want) {
+	if want := []protocol.Kind{protocol.KindClosed, protocol.KindUsage, protocol.KindExit, protocol.KindStderr, protocol.KindClosed}; !slices.Equal(l.kinds, want) {
 		t.Errorf("frames %v, want %v", l.kinds, want)
 	}
 }

@@ -103,3 +103,29 @@ func (e *earlyExits) take(pid int32) (proc.Exit, bool) {
 	}
 	return proc.Exit{}, false
 }
+
+// capKill is CAP_KILL of capabilities(7).
+const capKill = 5
+
+// siTKill is SI_TKILL of sigaction(2).
+const siTKill = -6
+
+func (p *process) sendInfo(info *sys.Siginfo) error {
+	return sys.Control(p.pidfd, func(fd int) error { return sys.SendInfo(fd, info) })
+}
+
+// sendAs sends a signal by kill(2), or tgkill(2), of the process that info names; if
+// its PID is in use here, of one with another.
+func (p *process) sendAs(info *sys.Siginfo) {
+	_ = sys.Control(p.pidfd, func(fd int) error {
+		who := sys.Identity{PID: int(info.PID), UID: info.UID, EUID: info.UID, Caps: 1 << capKill}
+		kill := []sys.Call{{Nr: unix.SYS_PIDFD_SEND_SIGNAL, Args: [6]uint64{uint64(fd), uint64(info.Signal)}}}
+		if info.Code == siTKill && p.alive() { // and not reaped before its end is reported
+			kill[0] = sys.Call{Nr: unix.SYS_TGKILL, Args: [6]uint64{uint64(p.pid), uint64(p.pid), uint64(info.Signal)}}
+		}
+		if err := sys.Deputize(who, kill); err != nil || kill[0].Errno() != 0 {
+			return unix.PidfdSendSignal(fd, info.Signal, nil, 0)
+		}
+		return nil
+	})
+}

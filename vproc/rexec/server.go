@@ -1,28 +1,22 @@
 package rexec
 
 import (
-	"context"
 	"log/slog"
-	"net"
 	"os"
 	"time"
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/migrate"
 	"ssi/vproc/place"
+	"ssi/vproc/rexec/protocol"
 )
 
 // MaxRunning is how many commands a node runs for others, and how many commands
 // on others it relays, at a time.
 const MaxRunning = 1024
-
-// Opener opens bulk streams to other nodes.
-type Opener interface {
-	// OpenBulk opens a stream; ctx bounds the opening only. Read and Write of
-	// the stream fail at once when the node leaves the membership.
-	OpenBulk(ctx context.Context, node id.Node, kind string, header []byte) (net.Conn, error)
-}
 
 // Killer ends processes (vproc/spawn.Guests).
 type Killer interface {
@@ -63,7 +57,7 @@ type Config struct {
 // nodes, and what other nodes ask for to the role rexecd.
 type Server struct {
 	*handlers
-	*Coordinator // serves migration requests
+	*migrate.Coordinator // serves migration requests
 
 	c      Config
 	log    *slog.Logger
@@ -90,7 +84,7 @@ func NewServer(c Config) (*Server, error) {
 		s.watchSurrogate(pid)
 	}
 	s.daemon = newControl(s)
-	s.Coordinator = NewCoordinator(s.ctx, CoordinatorConfig{
+	s.Coordinator = migrate.NewCoordinator(s.ctx, migrate.CoordinatorConfig{
 		Node: c.Node, Peers: c.Peers, Places: c.Places, Own: &s.own, Log: c.Log, Lock: &s.mu,
 		View: c.View, KeepsContext: c.KeepsContext,
 		DialRexecd: s.daemon.dial, WatchSurrogate: s.watchSurrogate, Go: s.goUnlessClosed,
@@ -107,7 +101,7 @@ func (s *Server) watchSurrogate(pid id.PID) {
 	}
 	s.watched[pid] = true
 	s.wg.Go(func() {
-		if WaitExit(int32(pid), s.ctx.Done()) {
+		if poll.WaitExit(int32(pid), s.ctx.Done()) {
 			s.c.Places.Back(pid)
 		}
 		s.mu.Lock()
@@ -137,7 +131,7 @@ func (s *Server) Fence(cause string) {
 		s.log.Error("fence", "op", "cgroup.kill", "err", err)
 	}
 	s.daemon.fence(cause)
-	s.failAll(Failf(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause),
+	s.failAll(protocol.Failf(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause),
 		func(peer id.Node) bool { return peer != 0 })
 }
 
@@ -152,7 +146,7 @@ func (s *Server) Unfence() {
 func (s *Server) PeerDown(node id.Node, cause string) {
 	s.daemon.peerDown(node, cause)
 	s.c.Places.NodeDown(node)
-	s.failAll(Failf(errno.Unavailable, node, "left the cluster: %s", cause),
+	s.failAll(protocol.Failf(errno.Unavailable, node, "left the cluster: %s", cause),
 		func(peer id.Node) bool { return peer == node })
 }
 
@@ -165,4 +159,14 @@ func (s *Server) Close() {
 	s.close()
 	s.pool.close()
 	s.daemon.close()
+}
+
+// beside calls f on a goroutine that Close waits for, unless that was called.
+func (s *Server) goUnlessClosed(f func()) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.closed {
+		s.wg.Go(f)
+	}
+	return !s.closed
 }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/vproc/rexec/protocol"
 )
 
 // The caller is not told of a stop while the waker could still continue it.
@@ -17,13 +18,13 @@ func TestStopWaitsForAcknowledgement(t *testing.T) {
 		w := newWaker(&api.Call{}, nil)
 		w.pidfd, _ = os.Open(os.DevNull)
 		defer w.close()
-		w.beforeSend(KindContinued)
+		w.beforeSend(protocol.KindContinued)
 		var sent atomic.Bool
-		go func() { w.beforeSend(KindStopped); sent.Store(true) }()
+		go func() { w.beforeSend(protocol.KindStopped); sent.Store(true) }()
 		if synctest.Wait(); sent.Load() {
 			t.Error("the stop overtakes the acknowledgement")
 		}
-		w.received(KindAwake)
+		w.received(protocol.KindAwake)
 		if synctest.Wait(); !sent.Load() {
 			t.Error("the stop waits after the acknowledgement")
 		}

@@ -1,0 +1,94 @@
+package migrate
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/proc"
+	"ssi/vproc/image"
+	"ssi/vproc/rexec/protocol"
+)
+
+// SIGMIGRATE pins a process that ignores it to its node. It is one that Linux never sends.
+const SIGMIGRATE = unix.SIGSTKFLT
+
+// allowed is for root, and for who has all rights that the process has: as for ptrace(2).
+func (o *order) checkPermission() error {
+	status, err := proc.File(int(o.PID), "status")
+	if err != nil {
+		return errno.New(errno.NotFound, "", 0, "there is no such process")
+	}
+	var st unix.Stat_t // it is root's if the process is not dumpable
+	own := unix.Stat(fmt.Sprintf("/proc/%d/status", o.PID), &st) == nil && st.Uid == o.By.UID && o.By.UID != 0 &&
+		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
+		len(bytes.Trim(proc.Field(status, "CapPrm"), "0")) == 0
+	if o.Call == nil && (o.By.Scoped || !own && !o.By.Root()) {
+		return errno.New(errno.Permission, "", 0, "only its owner and root may move it")
+	}
+	if ignored, _ := strconv.ParseUint(string(proc.Field(status, "SigIgn")), 16, 64); ignored>>(SIGMIGRATE-1)&1 != 0 {
+		return errno.New(errno.Permission, "", 0, "it is pinned: it ignores SIGMIGRATE, which is SIGSTKFLT")
+	}
+	return nil
+}
+
+func (o *order) checkProcessSpace() error {
+	if mountNamespace(o.PID) != o.View || !protocol.IsClusterPID(int32(o.PID)) {
+		return errors.New("it is not in the process space, as services and the roles of ssi, or has mounts of its own")
+	}
+	return nil
+}
+
+// checkChildren fails unless those of a process can stay without it.
+func checkChildren(p *image.Process) error {
+	own, _ := proc.RelativesOf(int32(p.PID()))
+	for _, c := range p.Children {
+		if c.Status == nil && HasTerminal(p) && c.Session == own.Session && c.Group != own.Group {
+			return fmt.Errorf("it has jobs on its terminal, such as %d", c.Pid)
+		}
+	}
+	return nil
+}
+
+func HasTerminal(p *image.Process) bool {
+	return slices.ContainsFunc(p.Files, func(f *image.File) bool { return f.Kind == image.KindTerminal })
+}
+
+// checkNamedLock fails for a process that runs under `ssi lock` without the descriptor of the lock. On another node,
+// nothing would stop it if this node lost the lock.
+func checkNamedLock(pid int) error {
+	const maxAncestors = 64
+	own, _ := proc.RelativesOf(int32(pid))
+	for i := 0; own.Parent > 1 && i < maxAncestors; i++ {
+		ancestor := int(own.Parent)
+		if isLockCommand(ancestor) && hasNamedLock(ancestor) && !hasNamedLock(pid) {
+			return fmt.Errorf("it runs under `ssi lock` (process %d), but lacks the descriptor of the lock",
+				ancestor)
+		}
+		own, _ = proc.RelativesOf(own.Parent) // no parent if it has ended
+	}
+	return nil
+}
+
+func isLockCommand(pid int) bool {
+	text, _ := proc.File(pid, "cmdline") // empty if it has ended
+	args := strings.Split(string(text), "\x00")
+	return len(args) > 1 && (args[1] == "lock" || path.Base(args[0]) == "lock")
+}
+
+func hasNamedLock(pid int) bool {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // none if it has ended
+	return slices.ContainsFunc(fds, func(fd int) bool {
+		name, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd)) // empty if it was closed
+		return name == api.LocksFile
+	})
+}

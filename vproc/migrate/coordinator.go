@@ -1,0 +1,239 @@
+package migrate
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"log/slog"
+	"net"
+	"os"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/place"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/usage"
+)
+
+// maxMoves is the maximum number of concurrent migrations from a node. A group counts as one.
+const maxMigrations = 16
+
+// CoordinatorConfig configures a Coordinator.
+type CoordinatorConfig struct {
+	Node   id.Node
+	Peers  protocol.Opener
+	Places *place.Table
+	Own    *proc.Own // the node daemon's own privileges
+	Log    *slog.Logger
+	Lock   sync.Locker // guards the table of migrations in progress
+
+	// View opens the mount namespace of the process space.
+	View func() (*os.File, error)
+	// KeepsContext, if set, reports whether a process that migrates away keeps this node's /dev.
+	KeepsContext func() bool
+	// DialRexecd opens a connection of the given type to the local rexecd.
+	DialRexecd func(connType byte, node id.Node) (net.Conn, error)
+	// WatchSurrogate keeps the location of a migrated process in Places until its surrogate exits.
+	WatchSurrogate func(id.PID)
+	// Go runs a function on a goroutine that the daemon waits for. It returns false during shutdown.
+	Go func(func()) bool
+}
+
+// Coordinator checks migration requests in the node daemon, connects to the target, and passes the work to rexecd.
+type Coordinator struct {
+	lifetime  context.Context
+	c         CoordinatorConfig
+	active    int             // number of groups that are migrating away
+	migrating map[id.PID]bool // the processes in those groups
+}
+
+// NewCoordinator returns a Coordinator that works until ctx ends.
+func NewCoordinator(ctx context.Context, c CoordinatorConfig) *Coordinator {
+	return &Coordinator{lifetime: ctx, c: c, migrating: map[id.PID]bool{}}
+}
+
+// HandleMigrate serves the method api.ProcessMigrate.
+func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+	if !in.To.Valid() || in.PID <= 0 {
+		return errno.New(errno.Invalid, "", 0, "a process and a node are needed")
+	}
+	if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, in.Memory) {
+		return errno.New(errno.Invalid, "", 0, "memory is sent as full, pre or post, not as %q", in.Memory)
+	}
+	if len(in.With) > 0 {
+		return co.migrateGroup(ctx, call, in)
+	}
+	m := &source{order: order{MigrateProcess: in, By: call.Peer}}
+	if err := co.migrate(ctx, m); err != nil {
+		return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", in.PID, err)
+	}
+	return call.Reply(m.result)
+}
+
+// migrateParty is that for several. Those that have ended are passed over.
+func (co *Coordinator) migrateGroup(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
+	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
+	if len(pids) > maxGroupSize {
+		return errno.New(errno.Full, "", 0, "%d processes cannot move together, at most %d", len(pids), maxGroupSize)
+	}
+	var g group
+	for _, pid := range pids {
+		m := &source{order: order{MigrateProcess: in, By: call.Peer, NoPrecopy: true}}
+		m.PID, m.With = pid, nil
+		if err := co.check(m); err == nil {
+			g = append(g, m)
+		} else if own, there := proc.RelativesOf(int32(pid)); there && own.State != 'Z' {
+			return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", pid, err)
+		}
+	}
+	if err := co.attemptAll(ctx, g); err != nil {
+		return errno.New(errno.KindOf(err), "", 0, "the processes do not move: %w", err)
+	}
+	var all api.Migrated
+	for _, m := range g {
+		if m.result.PID != 0 {
+			all.With = append(all.With, m.result)
+		}
+	}
+	return call.Reply(all)
+}
+
+// migrate moves a process that runs on this node, or leaves it as it was.
+func (co *Coordinator) migrate(ctx context.Context, m *source) error {
+	order := m.order
+	err := co.attempt(ctx, m)
+	if errno.Is(err, errno.Stale) && m.Call == nil && m.Memory != api.MemoryPre { // see sendAhead
+		*m = source{order: order}
+		m.NoPrecopy = true
+		err = co.attempt(ctx, m)
+	}
+	return err
+}
+
+func (co *Coordinator) attempt(ctx context.Context, m *source) error {
+	if err := co.check(m); err != nil {
+		return err
+	}
+	return co.attemptAll(ctx, group{m})
+}
+
+func (co *Coordinator) attemptAll(ctx context.Context, g group) error {
+	if len(g) == 0 || g[0].To == co.c.Node {
+		return nil
+	}
+	if err := co.begin(g); err != nil {
+		return err
+	}
+	defer co.end(g)
+	for _, m := range g {
+		m.Inode, _ = inodeOf(m.PID) // else it has ended
+		m.Guest = co.c.Places.Here(m.PID)
+	}
+	return co.connectAndSubmit(ctx, g)
+}
+
+// check completes an order, and refuses what it can while the process runs.
+func (co *Coordinator) check(m *source) error {
+	m.result = api.Migration{PID: m.PID, From: co.c.Node, To: m.To}
+	_, _ = rand.Read(m.Token[:]) // never fails
+	// One that has just arrived runs a moment before this daemon knows, and before its last move from here has ended.
+	if !poll.Until(co.lifetime, protocol.GraceTimeout, func() bool { return m.PID.Home() == 0 || !co.c.Places.Hidden(m.PID) }) {
+		return errno.New(errno.NotFound, "", co.c.Node, "it does not run on this node")
+	}
+	if m.Call != nil {
+		poll.Until(co.lifetime, protocol.GraceTimeout, func() bool { return !co.isMigrating(m.PID) })
+	}
+	own, err := co.c.Own.Privileges()
+	if err != nil {
+		return err
+	}
+	m.Filters = own.Filters + 1
+	if err := co.findMounts(&m.order); err != nil {
+		return err
+	}
+	if m.Context == 0 && co.c.KeepsContext != nil && co.c.KeepsContext() {
+		m.Context = co.c.Node
+	}
+	if !co.isMigrating(m.PID) {
+		defer usage.Spare(co.lifetime, int(m.PID))()
+	}
+	return cmp.Or(m.checkPermission(), image.Unfit(int(m.PID), m.Filters), m.checkProcessSpace(), keeper.CheckDeviceNumbers())
+}
+
+// Fixed says why not even root may move a process: it is pinned, or outside of the process space. It only reads.
+func (co *Coordinator) Fixed(pid id.PID) error {
+	o := order{MigrateProcess: api.MigrateProcess{PID: pid}}
+	if err := co.findMounts(&o); err != nil {
+		return err
+	}
+	return cmp.Or(o.checkProcessSpace(), o.checkPermission())
+}
+
+// withTarget gives the order while each has a stream to the target.
+func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
+	opening, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
+	defer cancel()
+	for _, m := range g {
+		conn, err := co.c.Peers.OpenBulk(opening, m.To, BulkMigration, nil)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = conn.Close() }()
+		defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
+		m.setStream(conn)
+		defer m.hangUp()
+	}
+	return co.submit(g)
+}
+
+// beginMove notes that processes are leaving; endMove follows.
+func (co *Coordinator) begin(g group) error {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	if i := slices.IndexFunc(g, func(m *source) bool { return co.migrating[m.PID] }); i >= 0 {
+		return g.wrapError(g[i], errno.New(errno.Exists, "", 0, "it is being moved"))
+	}
+	if co.active >= maxMigrations {
+		return errno.New(errno.Full, "", co.c.Node, "%d processes are leaving, which is the limit; try again", maxMigrations)
+	}
+	for _, m := range g {
+		co.migrating[m.PID] = true
+	}
+	co.active++
+	return nil
+}
+
+// inodeOf is that of the pidfd of a process.
+func inodeOf(pid id.PID) (uint64, error) {
+	pidfd, err := unix.PidfdOpen(int(pid), 0)
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	return sys.Inode(pidfd)
+}
+
+func (co *Coordinator) isMigrating(pid id.PID) bool {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	return co.migrating[pid]
+}
+
+func (co *Coordinator) end(g group) {
+	co.c.Lock.Lock()
+	defer co.c.Lock.Unlock()
+	for _, m := range g {
+		delete(co.migrating, m.PID)
+	}
+	co.active--
+}

@@ -1,0 +1,103 @@
+package migrate
+
+import (
+	"context"
+	"encoding/binary"
+	"log/slog"
+	"net"
+	"path/filepath"
+	"sync"
+
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/proc"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/steer"
+)
+
+// EngineConfig configures an Engine.
+type EngineConfig struct {
+	Node   id.Node
+	RunDir string
+	Host   Host
+	Log    *slog.Logger
+	Lock   sync.Locker      // guards the table of arriving groups
+	Tasks  *sync.WaitGroup  // owns the goroutines that outlive a connection
+	Notify func(msg []byte) // sends a control message to the node daemon, without blocking
+
+	// Context opens the mount namespace and root with a node's /dev; see rexec.DaemonConfig. It may be nil.
+	Context func(context.Context, id.Node) (ns, root int, err error)
+}
+
+// Engine performs migrations in rexecd, as both source and target.
+type Engine struct {
+	ctx      context.Context
+	c        EngineConfig
+	log      *slog.Logger
+	steering *steer.Steering
+	pages    *pageService
+	groups   map[string]*targetGroup // by image.Process.Set
+}
+
+// NewEngine returns an Engine that works until ctx ends. It reactivates the sockets that a previous rexecd was
+// migrating. To shut it down, call Disconnect, wait for c.Tasks, and call Close.
+func NewEngine(ctx context.Context, c EngineConfig) *Engine {
+	e := &Engine{ctx: ctx, c: c, log: c.Log, groups: map[string]*targetGroup{}}
+	e.pages = newPageService(e)
+	e.steering = steer.New(steer.Config{Node: c.Node, Log: c.Log, Connect: func(owner id.Node) {
+		c.Notify(protocol.Message(protocol.MsgOpenTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
+	}, Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}})
+	if err := e.steering.Revive(); err != nil {
+		e.log.Error("sockets that an earlier daemon was moving", "op", "migrate", "err", err)
+	}
+	return e
+}
+
+// Recover takes over the post-copy state that a previous rexecd left in the file descriptor store.
+func (eng *Engine) Recover(keep *keeper.Client) error { return eng.pages.Recover(keep) }
+
+// Serve serves a connection from the node daemon. If its type is unrelated to migration, Serve returns false and
+// leaves the connection untouched.
+func (eng *Engine) Serve(connType byte, node id.Node, conn net.Conn) bool {
+	switch connType {
+	case protocol.ConnOrder:
+		eng.serveOrder(conn)
+	case protocol.ConnMigration:
+		eng.serveTarget(node, conn)
+	case protocol.ConnGuestTunnel:
+		protocol.GrowSendBuffer(conn)
+		eng.steering.ServeGuests(node, conn)
+	case protocol.ConnOwnerTunnel:
+		protocol.GrowSendBuffer(conn)
+		eng.steering.ServeOwner(node, conn)
+	case protocol.ConnPageServer:
+		protocol.GrowSendBuffer(conn)
+		eng.pages.Serve(node, conn)
+	case protocol.ConnPageClient:
+		eng.pages.dialed(node, conn)
+	default:
+		return false
+	}
+	return true
+}
+
+// ProcessExited must be called when a process with another node's PID has exited here or migrated away.
+func (eng *Engine) ProcessExited() { eng.steering.Ended() }
+
+// NodeDown stops socket forwarding and post-copy for a node that has left the cluster.
+func (eng *Engine) NodeDown(node id.Node) {
+	eng.steering.NodeDown(node)
+	eng.pages.NodeDown(node)
+}
+
+// InUse reports whether any process depends on socket forwarding or post-copy.
+func (eng *Engine) InUse() bool { return eng.steering.InUse() || eng.pages.InUse() }
+
+// Disconnect closes the tunnels and page streams, so that the Serve calls for them return.
+func (eng *Engine) Disconnect() {
+	eng.steering.HangUp()
+	eng.pages.Close()
+}
+
+// Close releases the remaining resources.
+func (eng *Engine) Close() { eng.steering.Close() }

@@ -1,0 +1,98 @@
+package migrate
+
+import (
+	"ssi/internal/id"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/rexec/protocol"
+)
+
+// Host is the part of rexecd that runs commands and keeps surrogates. Package rexec implements it.
+type Host interface {
+	// Outgoing returns the command that runs here under its caller's PID, or nil.
+	Outgoing(pid int32) Outgoing
+	// Admit registers the command that an arriving process will become. The caller must close it. Admit returns
+	// neither a command nor a failure if the session token is already in use.
+	Admit(home id.Node, req *protocol.Request) (Incoming, *protocol.Failure)
+	// ExecSurrogate turns a frozen process on its home node into a surrogate. On error the process is unchanged.
+	// Otherwise serve must be called, with the siginfo_t of the pending signals that migrated with the process.
+	ExecSurrogate(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (serve func(pending [][]byte), err error)
+	// IsPlaceholder reports whether a process only holds the PID of a remote process.
+	IsPlaceholder(pid int32) bool
+}
+
+// Outgoing is a command that migrates away from a node other than its home. A value serves one attempt.
+type Outgoing interface {
+	// Flush waits until the caller has delivered all of the command's output.
+	Flush() error
+	// Pause flushes the output, stops the caller from sending, and describes the standard streams. End must follow,
+	// even after an error.
+	Pause(goesHome bool) (*image.Streams, error)
+	// CheckChildren fails if children outside set cannot stay behind when the process migrates to the given node.
+	CheckChildren(p *image.Process, set *image.Set, to id.Node) error
+	// Request returns the request for the command on the target.
+	Request(token [protocol.TokenSize]byte) (*protocol.Request, error)
+	// User returns the user and group that started the command.
+	User() (uid, gid uint32)
+	// Commit ends the frozen process or makes it an intermediate surrogate. On error the process is unchanged.
+	// inGroup reports whether another process migrates with it.
+	Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte, inGroup func(int32) bool) error
+	// End finishes the attempt. If it was not committed, the caller resumes sending.
+	End(committed bool)
+}
+
+// Incoming is the command that an arriving process becomes.
+type Incoming interface {
+	GuestProcess
+	HomeProcess
+	Outcome
+
+	// ForwardChildSignals makes signals sent through the process's pidfds reach its remote children.
+	ForwardChildSignals(dump *image.Process) error
+	// Signal delivers the signal in the payload of a KindInfo frame.
+	Signal(data []byte)
+	// Serve serves the link to the caller after the commit, until the link ends. awaitSignals must block until there
+	// can be no more calls of Signal.
+	Serve(awaitSignals func())
+	// Discard cleans up after a failed migration, and waits until the PID is free.
+	Discard()
+	// Close unregisters the command.
+	Close()
+}
+
+// GuestProcess provides the process to restore into, on a node other than the home node.
+type GuestProcess interface {
+	// Create makes an idle root process with the right identity and standard streams. It calls restore with that
+	// process frozen, on the thread that traces it.
+	Create(dump *image.Process, restore func(*inject.Process) error) error
+	// AdoptChildren watches the children that are already here, and ends the mirrors of those that have exited.
+	AdoptChildren(children []*image.Child)
+	// Publish announces, after the commit, that the process runs on this node.
+	Publish()
+	// Abandon ends a copy that will never run. group lists the PIDs of its migration group.
+	Abandon(p *inject.Process, group []int32)
+}
+
+// HomeProcess provides the process to restore into on the home node, which is the surrogate.
+type HomeProcess interface {
+	// PrepareSurrogate checks that the surrogate can become the process again. After success, cleanup must be called.
+	PrepareSurrogate(dump *image.Process) (cleanup func(), err error)
+	// ReplaceSurrogate irreversibly turns the surrogate into an idle root process, and calls restore as Create does.
+	// On error the process is killed.
+	ReplaceSurrogate(children []*image.Child, restore func(*inject.Process) error) error
+}
+
+// Outcome tells the target whether the source has committed. The answer can come from the migration stream, from a
+// CommitQuery, or from the caller, which connects only after a commit.
+type Outcome interface {
+	// Decide records the answer. The first answer counts.
+	Decide(committed bool)
+	// Decision returns the channel that delivers the answer.
+	Decision() <-chan bool
+	// Failed is closed when the home node leaves the cluster, this node is fenced, or rexecd shuts down.
+	Failed() <-chan struct{}
+	// Err returns the reason, once Failed is closed.
+	Err() error
+	// CallerConnected reports whether the caller has connected to this node.
+	CallerConnected() bool
+}

@@ -1,0 +1,29 @@
+package migrate
+
+import (
+	"errors"
+
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+)
+
+// resumeIPC gives a process that is about to run here what the role iod has kept for it. files is those that it has
+// come with.
+func (eng *Engine) resumeIPC(p *inject.Process, files []*image.File) {
+	if err := errors.Join(image.ResumeUndo(p), image.ResumeNotifications(p, files)); err != nil {
+		eng.log.Warn("a process lacks what it has to undo on a semaphore, or the notification by a message queue",
+			"op", "migrate", "pid", p.PID, "err", err)
+	}
+}
+
+// leaveUndo passes the SEM_UNDO adjustments of a departing process to iod. At home the surrogate keeps those that
+// cannot be passed; elsewhere nothing would.
+func (m *source) saveUndo() error {
+	if way, guest := m.route.(*guestRoute); guest {
+		uid, gid := way.cmd.User()
+		if err := image.CheckUndo(m.p, uid, gid); err != nil {
+			return err
+		}
+	}
+	return image.LeaveUndo(m.p)
+}

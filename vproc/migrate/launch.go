@@ -1,0 +1,76 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/vproc/image"
+	"ssi/vproc/loadlist"
+)
+
+// Launch has a program begin on another node: it moves a process before the first instruction. That must be held
+// within its execve(2) until told is called, or else ctx be ended first. The target must have the same files and
+// directories at names, which are absolute; for what does not exist, the directory in which it would.
+func (co *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error {
+	if co.c.Places.Here(pid) {
+		return errno.New(errno.Permission, "", 0, "it was sent to this node")
+	}
+	m := &source{interrupted: told}
+	m.MigrateProcess = api.MigrateProcess{PID: pid, To: to, Memory: api.MemoryFull}
+	for _, name := range names {
+		m.Names = append(m.Names, []byte(name))
+	}
+	return co.attempt(ctx, m)
+}
+
+// checkLaunch fails unless the program of Launch will find all as it would here. Nobody has asked for this move.
+func (m *source) checkLaunch(s *image.Snapshot) error {
+	if m.Names == nil {
+		return nil
+	}
+	if r := m.p.Main().Registers; r.Call != unix.SYS_EXECVE || r.AX != 0 {
+		return errors.New("it has not just executed a program")
+	}
+	if err := s.NeedFiles(); err != nil {
+		return err
+	}
+	root, err := os.Open(fmt.Sprintf("/proc/%d/root", m.PID))
+	if err != nil {
+		return err
+	}
+	defer func() { _ = root.Close() }()
+	for _, name := range m.Names {
+		fd, err := nearest(root, string(name))
+		if err == nil {
+			err = s.Need(fd)
+			_ = unix.Close(fd)
+		}
+		if err != nil {
+			return fmt.Errorf("%.80q: %w", name, err)
+		}
+	}
+	return nil
+}
+
+// nearest opens what exists of an absolute path. A link that leads nowhere is opened itself.
+func nearest(root *os.File, name string) (int, error) {
+	for {
+		fd, err := loadlist.Look(root, name, 0)
+		if errors.Is(err, unix.ENOENT) {
+			fd, err = loadlist.Look(root, name, unix.O_NOFOLLOW)
+		}
+		if name == "/" || !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.ENOTDIR) &&
+			!errors.Is(err, unix.ENAMETOOLONG) {
+			return fd, err
+		}
+		name = name[:max(1, strings.LastIndexByte(name, '/'))]
+	}
+}

@@ -1,0 +1,188 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/postcopy"
+)
+
+const (
+	// briefTime is for how long a process may stand still while its large areas are sent. To stop twice takes as long.
+	maxFreezeTime = 10 * time.Millisecond
+	// usualRate is the bytes in a second of a link that was not measured, and leastMeasured those that measure one.
+	defaultRate, minRateSample = 400e6, 8 << 20
+	// leastHeld is the bytes of the smallest process that does not wait while its old memory is freed.
+	minDeferredFree = 16 << 20
+)
+
+// rates is the bytes in a second at which memory has gone to other nodes.
+type rates struct {
+	mu sync.Mutex
+	to map[id.Node]float64
+}
+
+func (r *rates) record(to id.Node, size int64, began time.Time) {
+	if size < minRateSample {
+		return
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	rate := float64(size) / time.Since(began).Seconds()
+	if before, known := r.to[to]; known {
+		rate = (rate + before) / 2
+	}
+	r.to[to] = rate
+}
+
+// brief reports whether so many bytes take no more than briefTime.
+func (r *rates) fitsFreeze(to id.Node, size int64) bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	rate, known := r.to[to]
+	if !known {
+		rate = defaultRate
+	}
+	return float64(size) <= rate*maxFreezeTime.Seconds()
+}
+
+// memory is that part of a departure.
+type memory struct {
+	*pageService
+	pre        precopy
+	pageServer *postcopy.Loan // nil: no pages come later
+	committed  bool           // the process has left
+}
+
+// chooseMemory decides how the memory of a process goes that has stopped for the first time. For pre-copy it must go
+// on: the error is errPrecopy.
+func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) error {
+	m.result.Memory = api.MemoryFull
+	if m.Memory != api.MemoryPre && (m.Memory != "" || m.rates.fitsFreeze(m.To, s.Postponable())) {
+		return nil
+	}
+	err := s.CanPrecopy()
+	switch {
+	case goesHome:
+		err = errors.New("its home has nowhere to put it")
+	case m.Call != nil || m.NoPrecopy:
+		err = errors.ErrUnsupported
+	case err == nil && !m.DryRun:
+		m.pre.opening = opening
+		m.pre.Precopy, err = s.Precopy()
+	}
+	if err == nil {
+		if m.result.Memory = api.MemoryPre; !m.DryRun {
+			return errPrecopy
+		}
+	} else if m.Memory == api.MemoryPre {
+		return fmt.Errorf("its memory cannot be sent ahead: %w", err)
+	}
+	return nil
+}
+
+// postpone offers the target to pull what would take long to send now.
+func (m *source) postpone(s *image.Snapshot) (err error) {
+	m.pageServer.Close() // of an earlier try
+	m.pageServer, m.result.Later = nil, 0
+	size := s.Postponable()
+	if size == 0 || m.DryRun && m.result.Memory == api.MemoryPre ||
+		m.Memory != api.MemoryPost && (m.Memory != "" || m.rates.fitsFreeze(m.To, size)) {
+		return nil
+	}
+	if m.pageServer, err = m.Lend(m.Token, m.To, s.PID(), s.Stack()); err == nil {
+		m.result.Later = s.Postpone()
+	} else if m.Memory == api.MemoryPost {
+		return fmt.Errorf("its memory cannot be sent later: %w", err)
+	}
+	return nil
+}
+
+// sendMemory writes the rest of an image, for a target that has said what it lacks.
+func (m *source) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint32) error {
+	switch {
+	case m.pageServer == nil:
+	case !slices.Contains(lacks, image.Pulls):
+		m.pageServer.Close()
+		if m.pageServer, m.result.Later = nil, 0; m.Memory == api.MemoryPost {
+			return fmt.Errorf("its memory cannot be sent later: node %d cannot pull it", m.To)
+		}
+	case m.result.Memory == api.MemoryPre:
+		m.result.Memory = api.MemoryBoth
+	default:
+		m.result.Memory = api.MemoryPost
+	}
+	if m.DryRun {
+		return nil
+	}
+	began := time.Now()
+	_, err := m.expect(frameReady, s.Write(w, lacks))
+	if err == nil && m.result.Memory == api.MemoryFull {
+		m.rates.record(m.To, s.Size, began)
+	}
+	return err
+}
+
+// holdMemory is sys.HoldMemory for a process whose memory is worth it.
+func (m *source) holdMemory(p *inject.Process) (release func()) {
+	if m.pageServer == nil && m.result.Bytes >= minDeferredFree {
+		if release, err := sys.HoldMemory(p.Memory, p.Main().Registers.SP); err == nil {
+			return func() { m.tasks.Go(release) }
+		}
+	}
+	return func() {}
+}
+
+// awaitPages ends a departure. Who has asked for the move waits until the process has all its memory, unless that is
+// the process.
+func (m *source) awaitPages() error {
+	if m.pageServer == nil {
+		return nil
+	}
+	server, pid, to, size, began := m.pageServer, m.PID, m.To, m.result.Later, m.began
+	served := make(chan error, 1)
+	m.tasks.Go(func() {
+		defer server.Close()
+		if !m.committed {
+			served <- nil
+		} else if err := server.Wait(); err != nil {
+			m.log.Error("a process has not got all its memory", "op", "migrate", "pid", pid, "peer", to, "err", err)
+			served <- errno.New(errno.Unknown, "", to, "it has left, and is lost with its memory: %w", err)
+		} else {
+			m.rates.record(to, min(size, server.Sent()), began)
+			served <- nil
+		}
+	})
+	if m.Call != nil {
+		return nil
+	}
+	m.hangUp()
+	return <-served
+}
+
+// awaitPull waits until a process that has come here has all its memory.
+func (p *pageService) awaitPull(ctx context.Context, pid id.PID) {
+	if p.Pulling() {
+		postcopy.Await(ctx, int(pid))
+	}
+}
+
+// CanPull is that of image.Puller.
+func (t *target) CanPull() bool { return t.engine.pages.CanPull() }
+
+// Pull is that of image.Puller.
+func (t *target) Pull(uffd int, areas, pages []uint64) (err error) {
+	t.pull, err = t.engine.pages.Pull(t.query.Session.Token, t.query.Node,
+		postcopy.Memory{PID: int(t.pid), Uffd: uffd, Areas: areas, Pages: pages})
+	return err
+}

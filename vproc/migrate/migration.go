@@ -1,0 +1,351 @@
+package migrate
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"slices"
+	"time"
+
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/socket"
+)
+
+// busyTime is for how long a process is tried again whose files are in a state that passes.
+const busyTimeout = time.Second
+
+// leave moves them, or leaves them as they were.
+func (g group) migrate(eng *Engine) error {
+	first := g[0]
+	defer func() { first.pre.Close() }()
+	err := g.retryWhileBusy(eng)
+	if !errors.Is(err, errPrecopy) {
+		return err
+	}
+	if err := first.sendAhead(); err != nil {
+		return err
+	}
+	return g.retryWhileBusy(eng)
+}
+
+func (g group) retryWhileBusy(eng *Engine) (err error) {
+	busy, cancel := context.WithTimeout(eng.ctx, busyTimeout)
+	defer cancel()
+	for range retry.Until(busy, 2*time.Millisecond, 200*time.Millisecond) {
+		err = sys.OnThread(func() error { return g.attempt(eng) })
+		if g[0].Call != nil || !errors.Is(err, socket.ErrBusy) {
+			break
+		}
+	}
+	return err
+}
+
+// attempt makes one attempt to migrate the group. It must run on a dedicated thread, for ptrace(2).
+func (g group) attempt(eng *Engine) (err error) {
+	defer func() { err = g.abort(err) }()
+	if err := g.prepare(eng); err != nil {
+		return err
+	}
+	frozen, err := g.freeze(eng)
+	if err != nil {
+		return err
+	}
+	return frozen.migrateFrozen(eng)
+}
+
+// move is for those that stand still.
+func (g group) migrateFrozen(eng *Engine) error {
+	var set *image.Set
+	if len(g) > 1 {
+		set = image.NewSet(g[0].Token[:], g.processes())
+	}
+	defer g.endRoutes()
+	requests, err := g.dump(eng, set)
+	if err != nil {
+		return err
+	}
+	if err := g.restore(requests); err != nil {
+		return err
+	}
+	if len(g) == 0 || g[0].DryRun {
+		return nil
+	}
+	for _, m := range g {
+		defer m.holdMemory(m.p)()
+	}
+	return g.commit(eng, set.Shares())
+}
+
+// prepare is step 1. It readies the sockets and other files while the processes still run.
+func (g group) prepare(eng *Engine) error {
+	for _, m := range g {
+		if err := g.ignoreExited(m, m.prepare(eng)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepare is what is done while it still runs.
+func (m *source) prepare(eng *Engine) (err error) {
+	if m.files, err = eng.steering.Depart(int(m.PID)); err != nil {
+		return err
+	}
+	m.files.Cache = m.Call != nil && m.Call.Perf
+	if fds := socketsOf(m.PID); len(fds) > 0 && m.Call == nil {
+		m.files.Quiet(eng.ctx, fds)
+	}
+	return nil
+}
+
+// freeze is step 2. It stops the processes and returns them, omitting those that have exited.
+func (g group) freeze(eng *Engine) (group, error) {
+	if err := g.seize(eng); err != nil {
+		return nil, err
+	}
+	frozen := slices.DeleteFunc(slices.Clone(g), func(m *source) bool { return m.p == nil })
+	return frozen, frozen.awaitNewMembers(eng)
+}
+
+// dump is step 3. It takes a snapshot of each process, and returns the commands that they will be on the target.
+func (g group) dump(eng *Engine, set *image.Set) (requests []*protocol.Request, err error) {
+	requests = make([]*protocol.Request, len(g))
+	for i, m := range g {
+		if m.route, err = eng.chooseRoute(m); err == nil {
+			requests[i], err = m.route.dumpCommand(set)
+		}
+		if err != nil {
+			return nil, g.wrapError(m, err)
+		}
+	}
+	return requests, nil
+}
+
+// take describes the process as it is to go on elsewhere; streams is as in image.Leaving.
+func (m *source) dump(set *image.Set, streams *image.Streams) error {
+	// It may have become another one meanwhile.
+	if err := cmp.Or(m.checkPermission(), m.checkProcessSpace(), checkNamedLock(int(m.PID))); err != nil {
+		return err
+	}
+	s, err := image.Take(m.p, m.Filters,
+		image.Leaving{Streams: streams, Keeper: m.files, Precopy: m.pre.Precopy, Set: set})
+	if err != nil {
+		return err
+	}
+	if m.Call != nil {
+		s.Return(m.Call.Thread, m.Call.Result)
+	}
+	m.snapshot, s.Ancestors, s.DryRun = s, ancestorsOf(int32(m.PID)), m.DryRun
+	s.Context = uint32(m.Context)
+	return cmp.Or(s.Bound(), checkChildren(s.Process), m.checkLaunch(s))
+}
+
+// restore is step 4. It sends the snapshots and waits until the target has a frozen copy of each process.
+func (g group) restore(requests []*protocol.Request) error {
+	for i, m := range g {
+		if err := m.send(requests[i]); err != nil {
+			g[:i].discardCopies()
+			return g.wrapError(m, err)
+		}
+	}
+	return nil
+}
+
+// build is step 4 on a target other than the home node. It returns when the process runs, or never will.
+func (t *target) restoreGuest(in *image.Reader) error {
+	return t.cmd.Create(in.Process, func(p *inject.Process) error {
+		if err := t.restoreImage(p, in); err != nil {
+			t.cmd.Abandon(p, in.Process.Members)
+			return err
+		}
+		t.cmd.Publish()
+		t.End(true)
+		return p.Release()
+	})
+}
+
+// restore makes a process of root that stands still the copy, and waits for the commit.
+func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
+	t.cmd.AdoptChildren(in.Process.Children)
+	r, err := t.prepare(p.PID, in)
+	if err != nil {
+		return err
+	}
+	if r.DryRun {
+		r.Close()
+		_, _ = io.Copy(io.Discard, t.stream) // others of its company may need it meanwhile
+		return errAborted
+	}
+	if r.Provisional {
+		if r, err = t.stage(r, p); err != nil {
+			return err
+		}
+	}
+	err = r.Restore(p)
+	if r.Close(); err != nil {
+		return err
+	}
+	if err = t.awaitCommit(); err == nil {
+		t.engine.resumeIPC(p, r.Files)
+	}
+	return err
+}
+
+// comeHome makes the surrogate its process again. That cannot be undone, so it begins when all of the image is here,
+// the process has ended over there, and the surrogate has put its input back and connected.
+func (t *target) restoreHome(in *image.Reader) error {
+	cleanup, err := t.cmd.PrepareSurrogate(in.Process)
+	if err != nil {
+		return err
+	}
+	defer cleanup()
+	r, err := t.prepare(int(t.pid), in)
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if err := r.Spool(); err != nil {
+		return err
+	}
+	if err := t.awaitCommit(); err != nil {
+		return err
+	}
+	t.awaitTurn()
+	return t.cmd.ReplaceSurrogate(r.Children, func(p *inject.Process) error {
+		if err := r.Restore(p); err != nil {
+			p.Kill()
+			return err
+		}
+		r.Close()
+		t.engine.resumeIPC(p, r.Files)
+		t.End(true)
+		return p.Release()
+	})
+}
+
+var errAborted = errors.New("it has stayed")
+
+// awaitCommit says that the process could run, and waits until it is known whether it has left. No time decides that.
+func (t *target) awaitCommit() error {
+	query := protocol.Message(protocol.MsgCommitQuery, wire.Append(nil, t.query)...)
+	_, _ = t.stream.Write(protocol.Frame(frameReady)) // it may have arrived, whatever the error is
+	t.listening.Go(t.listen)
+	for {
+		select {
+		case committed := <-t.cmd.Decision():
+			if !committed {
+				return errAborted
+			}
+			t.commitGroup()
+			return nil
+		case <-t.cmd.Failed(): // a node that has left the cluster may still run the process for its own user
+			if t.groupCommitted.Load() {
+				return nil
+			}
+			return t.cmd.Err()
+		case <-time.After(protocol.QueryInterval):
+			t.engine.c.Notify(query)
+		}
+	}
+}
+
+// commit ends them here, children first, and has their copies run. With the first all have left: one that cannot go
+// after that must not go on here with half of what it shares.
+func (g group) commit(eng *Engine, share bool) (err error) {
+	for _, m := range g {
+		defer func() {
+			if m.p != nil {
+				eng.resumeIPC(m.p, nil)
+			}
+		}()
+		if err := m.saveUndo(); err != nil {
+			g.discardCopies()
+			return g.wrapError(m, err)
+		}
+	}
+	for _, m := range g {
+		if m.lateSignals = m.snapshot.Later(); share {
+			defer m.p.Bind()()
+		}
+	}
+	var left group
+	deepest := func(a, b *source) int { return len(b.lineage) - len(a.lineage) }
+	for i, m := range slices.SortedStableFunc(slices.Values(g), deepest) {
+		failed := g.wrapError(m, m.route.commit(g))
+		switch {
+		case failed == nil:
+			left, m.p = append(left, m), nil
+		case i == 0:
+			g.discardCopies()
+			return failed
+		case share:
+			m.p.End()
+			fallthrough
+		default:
+			err = cmp.Or(err, failed)
+			_ = m.write(frameAbort) // else it asks
+		}
+	}
+	for _, m := range left {
+		m.snapshot.LetGo()
+	}
+	sent := make([]error, len(left))
+	for i, m := range left {
+		m.files.End(true)
+		m.files, sent[i] = nil, m.route.resumeCopy()
+	}
+	for i, m := range left {
+		if err := m.awaitRun(sent[i]); err != nil { // its caller has it run
+			eng.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
+				"peer", m.To, "err", err)
+		}
+	}
+	return err
+}
+
+// callOff tells the target that those which it has made have stayed.
+func (g group) discardCopies() {
+	for _, m := range slices.Backward(g) {
+		_ = m.write(frameAbort) // else it asks
+	}
+}
+
+// endRoutes finishes the routes that dump has chosen, after a commit or before an abort.
+func (g group) endRoutes() {
+	for _, m := range slices.Backward(g) {
+		if m.route != nil {
+			m.route.end(m.p == nil)
+			m.route = nil
+		}
+	}
+}
+
+// abort ends every attempt by resuming the processes that were not committed. It returns cause or, if that is nil,
+// its own first error.
+func (g group) abort(cause error) error {
+	for _, m := range g {
+		cause = cmp.Or(cause, m.abort(cause))
+	}
+	return cause
+}
+
+// stay lets it go on here, for a reason, unless it has left.
+func (m *source) abort(cause error) error {
+	p, files := m.p, m.files
+	m.snapshot.Close()
+	if m.p, m.files = nil, nil; files != nil {
+		files.End(false)
+	}
+	if p == nil {
+		return nil
+	}
+	m.Call.refuse(p, cause)
+	m.result.Frozen = time.Since(m.began).Microseconds()
+	return p.Release()
+}

@@ -1,0 +1,70 @@
+package migrate
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"ssi/internal/id"
+	"ssi/internal/wire"
+	"ssi/vproc/postcopy"
+	"ssi/vproc/rexec/protocol"
+)
+
+// Pages is the kind of the bulk streams of package postcopy, between two roles rexecd.
+const BulkPages = "rexec.pages"
+
+// pages is what the role rexecd has for the memory of all moves.
+type pageService struct {
+	*postcopy.Service
+	rates  rates
+	log    *slog.Logger
+	tasks  *sync.WaitGroup
+	notify func(note []byte)
+
+	mu      sync.Mutex
+	streams map[id.Node]chan net.Conn // from the role node to who has asked for one; nil: there is none
+}
+
+func newPageService(eng *Engine) *pageService {
+	p := &pageService{rates: rates{to: map[id.Node]float64{}}, log: eng.log,
+		tasks: eng.c.Tasks, notify: eng.c.Notify, streams: map[id.Node]chan net.Conn{}}
+	p.Service = postcopy.New(postcopy.Config{Dial: p.dial, Log: eng.log})
+	return p
+}
+
+func (p *pageService) streamsTo(origin id.Node) chan net.Conn {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.streams[origin] == nil {
+		p.streams[origin] = make(chan net.Conn)
+	}
+	return p.streams[origin]
+}
+
+// dialTime is after how long the role node is asked again for a stream: it may have been killed.
+const dialTimeout = 500 * time.Millisecond
+
+// dial has the role node open a stream.
+func (p *pageService) dial(ctx context.Context, origin id.Node) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	p.notify(protocol.Message(protocol.MsgOpenPages, wire.Append(nil, origin)...))
+	select {
+	case conn := <-p.streamsTo(origin):
+		return conn, nil
+	case <-ctx.Done():
+		return nil, context.Cause(ctx)
+	}
+}
+
+// dialed takes such a stream.
+func (p *pageService) dialed(origin id.Node, conn net.Conn) {
+	select {
+	case p.streamsTo(origin) <- conn:
+	case <-time.After(2 * dialTimeout):
+		_ = conn.Close()
+	}
+}

@@ -1,0 +1,191 @@
+package migrate
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+)
+
+// way is how a process leaves: its home (leaving), or a node where it is a command (onward).
+type route interface {
+	// describe returns the command that it is going to be.
+	dumpCommand(set *image.Set) (*protocol.Request, error)
+	// commit ends it here. If that fails it is as it was.
+	commit(with group) error
+	// goOn has the target let it run.
+	resumeCopy() error
+	// end is the last, whatever has become of it.
+	end(left bool)
+}
+
+func (eng *Engine) chooseRoute(m *source) (route, error) {
+	if m.Guest {
+		return eng.newGuestRoute(m)
+	}
+	return &homeRoute{source: m, engine: eng}, nil
+}
+
+// leaving is the way from its home, where its surrogate stays.
+type homeRoute struct {
+	*source
+	engine *Engine
+	caller protocol.CallerInfo
+	serve  func(pending [][]byte) // starts the surrogate's caller; set by commit
+}
+
+func (m *homeRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
+	if err := m.dump(set, nil); err != nil {
+		return nil, err
+	}
+	return m.request(m.p, m.snapshot.Process)
+}
+
+// commit turns the process into its surrogate. From then on the copy is the only one.
+func (m *homeRoute) commit(group) (err error) {
+	m.serve, err = m.engine.c.Host.ExecSurrogate(m.p, m.caller,
+		protocol.Progress{Node: m.To, Token: m.Token, Opened: true, Placed: true})
+	return err
+}
+
+func (m *homeRoute) resumeCopy() error {
+	m.leftHome(m.PID)
+	return m.write(frameCommit)
+}
+
+func (m *homeRoute) end(left bool) {
+	if left {
+		m.serve(slices.Concat(m.snapshot.Pending, m.snapshot.Threads[0].Pending))
+	}
+}
+
+// request is what opens the move: the command that the process is going to be. It completes the charge.
+func (m *homeRoute) request(p *inject.Process, s *image.Process) (*protocol.Request, error) {
+	own, _ := proc.RelativesOf(int32(m.PID))
+	m.caller = protocol.CallerInfo{PID: int32(m.PID), Name: cmp.Or(string(s.Threads[0].Name), "a process"), Migrated: true,
+		User: userOf(s.Credentials)}
+	req := &protocol.Request{Files: protocol.NoStdin, Exact: true, Session: protocol.Session{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode},
+		Spec: proc.Spec{Argv: []string{m.caller.Name}, Dir: "/", Place: protocol.IdentityOf(int32(m.PID), &own),
+			UID: m.caller.User.UID, GID: m.caller.User.GID}}
+	if req.Spec.Place.PID == 0 {
+		return nil, errors.New("its session is older than the cluster; start it by setsid(1)")
+	}
+	if s.Limits[2*unix.RLIMIT_NOFILE] == 0 {
+		return nil, errors.New("it may open no file, and its surrogate needs one now and then")
+	}
+	for _, f := range s.Files {
+		if f.Stream != 0 {
+			m.caller.Streams[f.Stream-1] = true
+		}
+		if f.Kind == image.KindTerminal {
+			if err := addTerminal(req, p, f); err != nil {
+				return nil, err
+			}
+		}
+	}
+	for _, c := range s.Children {
+		m.caller.Children = append(m.caller.Children, c.Pid)
+	}
+	if m.caller.TTY = req.TTY; m.caller.Streams[0] {
+		req.Files = 0
+	}
+	return req, nil
+}
+
+// userOf is who a process is to files.
+func userOf(c *image.Credentials) sys.Credentials {
+	user := sys.Credentials{UID: uint32(c.Users[1]), GID: uint32(c.Groups[1])}
+	for _, g := range c.Groups[4:] {
+		user.Groups = append(user.Groups, uint32(g))
+	}
+	return user
+}
+
+// useTerminal gives the command a terminal like one that a process has open.
+func addTerminal(r *protocol.Request, p *inject.Process, f *image.File) error {
+	first := int(slices.Min(slices.Collect(maps.Keys(f.Descriptors))))
+	own, _ := proc.RelativesOf(int32(p.PID))
+	if uint64(own.Terminal) != f.Values[0] {
+		return fmt.Errorf("descriptor %d: a terminal that is not that of its session cannot be taken along", first)
+	}
+	if r.TTY == nil {
+		fd, err := p.File(first)
+		if err != nil {
+			return err
+		}
+		defer func() { _ = unix.Close(fd) }()
+		modes, err1 := unix.IoctlGetTermios(fd, unix.TCGETS)
+		size, err2 := unix.IoctlGetWinsize(fd, unix.TIOCGWINSZ)
+		if err := cmp.Or(err1, err2); err != nil {
+			return err
+		}
+		r.TTY = &api.TTY{Term: *protocol.TermOf(modes), Background: !own.InForeground()}
+		r.TTY.Rows, r.TTY.Cols = size.Row, size.Col
+	}
+	r.TTY.Files |= 1 << f.Stream >> 1
+	return nil
+}
+
+// onward is the way from a node where a process is a command. Its commit is its end there, or its remnant.
+type guestRoute struct {
+	*source
+	cmd Outgoing
+}
+
+func (eng *Engine) newGuestRoute(m *source) (route, error) {
+	var c Outgoing // it is served a moment after it has begun to run
+	if !poll.Until(eng.ctx, protocol.GraceTimeout, func() bool { c = eng.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
+		return nil, errors.New("nobody stands for it any more on the node where it was made")
+	}
+	return &guestRoute{source: m, cmd: c}, nil
+}
+
+func (m *guestRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
+	streams, err := m.cmd.Pause(m.goesHome())
+	if err != nil {
+		return nil, err
+	}
+	if err := m.dump(set, streams); err != nil {
+		return nil, err
+	}
+	if err := m.cmd.CheckChildren(m.snapshot.Process, set, m.To); err != nil {
+		return nil, err
+	}
+	return m.cmd.Request(m.Token)
+}
+
+func (m *guestRoute) commit(with group) error {
+	return m.cmd.Commit(m.p, m.snapshot.Process, m.To, m.Token, with.has)
+}
+
+func (m *guestRoute) resumeCopy() error {
+	err := m.write(frameCommit)
+	for _, raw := range m.lateSignals {
+		if info := sys.DecodeSiginfo(raw); !protocol.IsTimerSignal(&info) {
+			_, _ = m.stream.Write(protocol.InfoFrame(&info))
+		}
+	}
+	return err
+}
+
+func (m *guestRoute) end(committed bool) { m.cmd.End(committed) }
+
+// flush waits until the caller of a process, if it is a command, has passed on all that it has written.
+func (eng *Engine) flush(pid int32) error {
+	c := eng.c.Host.Outgoing(pid)
+	if c == nil {
+		return nil
+	}
+	return c.Flush()
+}

@@ -1,0 +1,174 @@
+package migrate
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"net"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/resume"
+	"ssi/internal/wire"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/steer"
+)
+
+// departure is a process that leaves this node.
+type source struct {
+	order
+	memory
+	interrupted func()       // for inject.Seize
+	leftHome    func(id.PID) // is told that a process has left its home
+	files       *steer.Departure
+	stream      protocol.TimeoutConn
+	lineage     []int32         // its ancestors, the eldest first, and itself
+	p           *inject.Process // while it stands still here
+	route       route
+	snapshot    *image.Snapshot
+	lateSignals [][]byte // see Snapshot.Later
+	replies     protocol.FrameReader
+	began       time.Time
+	result      api.Migration
+}
+
+func (m *source) setStream(conn net.Conn) {
+	protocol.GrowSendBuffer(conn)
+	m.stream = protocol.TimeoutConn{Conn: conn}
+	m.replies.R = m.stream
+}
+
+// hangUp waits until the other node is done with the process: it may be asked again at once.
+func (m *source) hangUp() {
+	protocol.CloseWrite(m.stream.Conn)
+	_ = m.stream.SetReadDeadline(time.Now().Add(protocol.GraceTimeout))
+	_, _ = io.Copy(io.Discard, m.stream.Conn)
+}
+
+func (m *source) goesHome() bool { return m.To == m.PID.Home() }
+
+func (m *source) seize(eng *Engine) (err error) {
+	m.began = time.Now()
+	m.p, err = image.Seize(eng.ctx, int(m.PID), m.interrupted)
+	return err
+}
+
+// send has the other node make a copy that stands still; in a dry run, look whether it could.
+func (m *source) send(req *protocol.Request) error {
+	s, home := m.snapshot, m.PID.Home()
+	opening, err := req.Append(wire.Append(nil, streamHeader{Home: home, Inode: m.Inode, Exact: req.Exact}))
+	if err != nil {
+		return err
+	}
+	if m.pre.Precopy != nil {
+		err = m.pre.checkUnchanged(s.Process, opening)
+	} else if err = m.chooseMemory(s, opening, home == m.To); err == nil {
+		_, _ = m.stream.Write(opening) // what follows fails then, too
+	}
+	if err == nil {
+		err = m.postpone(s)
+	}
+	if err != nil {
+		return err
+	}
+	w, lacks, err := m.sendHead(s)
+	if err != nil {
+		return err
+	}
+	m.result.Threads, m.result.Bytes = len(s.Threads), s.Size+m.result.Ahead
+	for _, n := range lacks {
+		if n-1 < uint32(len(s.Inodes)) && !s.Inodes[n-1].Unlinked {
+			m.result.Bytes += s.Inodes[n-1].Size
+		}
+	}
+	return m.sendMemory(s, w, lacks)
+}
+
+// sendHead returns the inodes that the other node lacks.
+func (m *source) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
+	for again := false; ; again = true {
+		w, err := image.WriteHead(m.stream, s.Process)
+		k, data, err := m.next(err)
+		inodes := make([]uint32, len(data)/4)
+		switch wire.Decode(data, inodes); {
+		case err != nil || k == frameNeedInodes:
+			return w, inodes, err
+		case k != frameMissingFiles || again:
+			return nil, nil, resume.ErrFrame
+		}
+		if err := s.Serve(inodes); err != nil {
+			return nil, nil, err
+		}
+	}
+}
+
+// write sends a frame without data.
+func (m *source) write(k protocol.Kind) error {
+	_, err := m.stream.Write(protocol.Frame(k))
+	return err
+}
+
+// answer is next for one kind.
+func (m *source) expect(want protocol.Kind, sent error) ([]byte, error) {
+	k, data, err := m.next(sent)
+	if err == nil && k != want {
+		return nil, resume.ErrFrame
+	}
+	return data, err
+}
+
+// next waits for a frame after something was sent. If that has failed, the other node may have said why.
+func (m *source) next(sent error) (protocol.Kind, []byte, error) {
+	if sent != nil {
+		defer time.AfterFunc(protocol.GraceTimeout, func() { _ = m.stream.Close() }).Stop()
+	}
+	k, data, err := m.replies.Next()
+	if f, bad := protocol.DecodeFailure(data); k == protocol.KindError && bad == nil {
+		return 0, nil, f.Err
+	}
+	if err = cmp.Or(sent, err); err != nil {
+		return 0, nil, errno.New(errno.Unavailable, "", m.To, "it did not get there: %w", err)
+	}
+	return k, data, nil
+}
+
+// awaitRun waits until the copy runs, after moveGo was sent.
+func (m *source) awaitRun(sent error) error {
+	m.committed = true
+	_, err := m.expect(frameRunning, sent)
+	m.result.Frozen = time.Since(m.began).Microseconds()
+	return err
+}
+
+// socketsOf is the descriptors of a process that are sockets.
+func socketsOf(pid id.PID) []int {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+	return slices.DeleteFunc(fds, func(fd int) bool {
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+		return !strings.HasPrefix(file, "socket:")
+	})
+}
+
+// ancestorsOf is those that are in the process group of a process, the eldest first.
+func ancestorsOf(pid int32) (places [][]byte) {
+	const most = 64
+	own, _ := proc.RelativesOf(pid)
+	for pid = own.Parent; len(places) < most; {
+		r, there := proc.RelativesOf(pid)
+		p := protocol.IdentityOf(pid, &r)
+		if !there || r.Group != own.Group || p.PID == 0 {
+			break
+		}
+		places, pid = append(places, wire.Append(nil, p)), r.Parent
+	}
+	slices.Reverse(places)
+	return places
+}

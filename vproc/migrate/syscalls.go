@@ -1,0 +1,237 @@
+package migrate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/call"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/surrogate"
+)
+
+// ownCall is the system call by which a process has asked to move. Its thread waits for the gate, and cannot be
+// stopped before that has answered; the answer is EAGAIN, which the program sees only if this daemon is killed.
+type pendingCall struct {
+	Thread  int
+	Result  int64      // on the target
+	Refusal unix.Errno // if it stays; 0: by ErrnoOf
+	Perf    bool       // it is perf_event_open(2)
+}
+
+// refuse has the call fail. c may be nil.
+func (c *pendingCall) refuse(p *inject.Process, cause error) {
+	if c == nil || cause == nil {
+		return
+	}
+	if t := p.Thread(c.Thread); t != nil {
+		t.Registers.AX = uint64(-int64(c.errno(cause)))
+	}
+}
+
+func (c *pendingCall) errno(cause error) unix.Errno {
+	if c.Refusal != 0 {
+		return c.Refusal
+	}
+	return ErrnoOf(cause)
+}
+
+// ErrnoOf is what a system call says of a move that was refused.
+func ErrnoOf(cause error) unix.Errno {
+	switch errno.KindOf(cause) {
+	case errno.NotFound, errno.Invalid:
+		return unix.EINVAL
+	case errno.Permission:
+		return unix.EPERM
+	case errno.Unavailable, errno.Fenced, errno.Timeout:
+		return unix.EHOSTDOWN
+	case errno.Exists, errno.Full:
+		return unix.EAGAIN
+	}
+	return unix.EOPNOTSUPP
+}
+
+// Migrate serves the system call migrate of a thread. The result is for the gate to answer, soon.
+func (co *Coordinator) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
+	return co.serveCall(pid, to, &pendingCall{Thread: tid}, co.migrate)
+}
+
+// Follow moves a caller to a node, where its thread makes the call again in which it waits for the gate. If it stays,
+// that fails with refusal. Children that have its files go along, if it may move them: perf(1) has made its command by
+// then, which waits with the file that perf is going to seek in.
+func (co *Coordinator) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.Errno) unix.Errno {
+	own := &pendingCall{Thread: int(r.Caller.TID), Result: inject.Again, Refusal: refusal,
+		Perf: r.Nr == call.PerfEventOpen}
+	return co.serveCall(id.PID(r.Caller.PID), to, own, func(ctx context.Context, m *source) error {
+		if err := co.check(m); err != nil {
+			return err
+		}
+		g := group{m}
+		for _, child := range image.Inheritors(int(m.PID)) {
+			order := order{MigrateProcess: api.MigrateProcess{PID: id.PID(child), To: to}, By: by, NoPrecopy: true}
+			if c := (&source{order: order}); len(g) < maxGroupSize && co.check(c) == nil {
+				g = append(g, c)
+			}
+		}
+		return co.attemptAll(ctx, g)
+	})
+}
+
+// Fork serves the system call rfork, as Migrate does.
+func (co *Coordinator) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
+	return co.serveCall(pid, to, &pendingCall{Thread: tid}, co.fork)
+}
+
+// serveCall calls move, and returns when that has ended or waits for the caller to stop.
+func (co *Coordinator) serveCall(pid id.PID, to id.Node, c *pendingCall,
+	move func(context.Context, *source) error) unix.Errno {
+	answer := make(chan unix.Errno, 2)
+	m := &source{order: order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, Call: c},
+		interrupted: sync.OnceFunc(func() { answer <- unix.EAGAIN })}
+	if !co.c.Go(func() {
+		err := move(co.lifetime, m)
+		if err == nil {
+			answer <- 0
+			return
+		}
+		co.c.Log.Info("a process that asks for it does not move", "op", "migrate", "pid", pid, "peer", to, "err", err)
+		answer <- c.errno(err)
+	}) {
+		return unix.EAGAIN
+	}
+	return <-answer
+}
+
+// fork gives a process a child, and moves that. If it cannot move, it never was.
+func (co *Coordinator) fork(ctx context.Context, m *source) error {
+	if err := co.check(m); err != nil {
+		return err
+	}
+	if m.Fork = true; m.To == co.c.Node {
+		return co.submit(group{m})
+	}
+	return co.connectAndSubmit(ctx, group{m})
+}
+
+// fork is that order in the role rexecd, on a thread of its own.
+func (eng *Engine) fork(m *source) (err error) {
+	ctx := eng.ctx
+	m.began = time.Now()
+	parent, err := image.Seize(ctx, int(m.PID), m.interrupted)
+	if err != nil {
+		return err
+	}
+	call := m.Call
+	defer func() {
+		call.refuse(parent, err)
+		err = errors.Join(err, parent.Release())
+	}()
+	thread := parent.Thread(call.Thread)
+	if thread == nil {
+		return inject.ErrEnded
+	}
+	child, err := thread.Fork(ctx)
+	if e := unix.Errno(0); errors.As(err, &e) {
+		call.Refusal = e // as of fork(2)
+	}
+	if err != nil {
+		return err
+	}
+	if m.To == eng.c.Node {
+		return child.Release()
+	}
+	m.PID, m.Call = id.PID(child.PID), &pendingCall{Thread: child.PID}
+	if m.Inode, err = inodeOf(m.PID); err == nil {
+		m.files, err = eng.steering.Depart(child.PID)
+	}
+	if err == nil {
+		m.p, m.Guest = child, false
+		defer func() { m.snapshot.Close() }()
+		if err = (group{m}).migrateFrozen(eng); err != nil {
+			m.files.End(false)
+		}
+	}
+	if err != nil {
+		child.End()
+		_, _ = thread.Call("", unix.SYS_WAIT4, child.PID, 0, 0, 0)
+	}
+	return err
+}
+
+// gotoTime is for how long who writes to /proc/PID/goto waits for the result, and for how long the move of a process
+// that writes its own is tried: a shell has a child most of the time.
+const gotoTimeout = 2 * time.Second
+
+// Goto serves a write to /proc/PID/goto by a user. A move that takes long gives EINPROGRESS and continues. A
+// process that writes its own file moves when it has closed it.
+func (co *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
+	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
+	if err := co.check(&source{order: order}); err != nil {
+		return ErrnoOf(err)
+	}
+	answer := make(chan unix.Errno, 2)
+	if !co.c.Go(func() {
+		err := errors.New("it keeps /proc/PID/goto open")
+		move := func() bool { err = co.migrate(co.lifetime, &source{order: order}); return err == nil }
+		if hasGoto(pid) {
+			answer <- 0
+			poll.Until(co.lifetime, gotoTimeout, func() bool { return !hasGoto(pid) && move() })
+		} else {
+			move()
+		}
+		if err != nil {
+			co.c.Log.Info("a process does not move by goto", "op", "migrate", "pid", pid, "peer", to, "err", err)
+			answer <- ErrnoOf(err)
+			return
+		}
+		answer <- 0
+	}) {
+		return unix.EAGAIN
+	}
+	select {
+	case e := <-answer:
+		return e
+	case <-time.After(gotoTimeout):
+		return unix.EINPROGRESS
+	}
+}
+
+// MayMove says why a user may not move a process of this node. Of one that may just be made anew in its surrogate only
+// the real user is known; the move itself looks again.
+func MayMove(pid id.PID, by api.Peer) error {
+	isSurrogate := surrogate.Is(int(pid)) // first: from that it goes on to be traced
+	status, _ := proc.File(int(pid), "status")
+	if (isSurrogate || string(proc.Field(status, "TracerPid")) != "0") &&
+		strings.HasPrefix(string(proc.Field(status, "Uid")), fmt.Sprint(by.UID, "\t")) {
+		return nil
+	}
+	return (&order{MigrateProcess: api.MigrateProcess{PID: pid}, By: by}).checkPermission()
+}
+
+// Move moves a process of this node for a user.
+func (co *Coordinator) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
+	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: by}
+	return co.migrate(ctx, &source{order: order})
+}
+
+// hasGoto reports whether a process has such a file open.
+func hasGoto(pid id.PID) bool {
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+	return slices.ContainsFunc(fds, func(fd int) bool {
+		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
+		return strings.HasPrefix(file, "/proc/") && strings.HasSuffix(strings.TrimSuffix(file, " (deleted)"), "/goto")
+	})
+}

@@ -1,0 +1,137 @@
+package migrate
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"net"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/resume"
+	"ssi/internal/wire"
+	"ssi/vproc/image"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/postcopy"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/standin"
+	"ssi/vproc/steer"
+)
+
+// arrival is a process that moves here. Once it runs it is a command like others, unless this is its home.
+type target struct {
+	*steer.Arrival
+	engine         *Engine
+	cmd            Incoming
+	pid            int32
+	atHome         bool // this node is the process's home
+	query          CommitQuery
+	stream         protocol.TimeoutConn
+	listening      sync.WaitGroup
+	group          *targetGroup   // nil: it comes alone
+	predecessors   []*target      // of that
+	finished       chan struct{}  // closed when it runs, or is never going to
+	groupCommitted atomic.Bool    // another one of these has left its node
+	pull           *postcopy.Pull // nil: it has all its memory
+}
+
+// arrive serves a stream of kind Moves, and then its process.
+func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	var j streamHeader
+	var req *protocol.Request
+	_ = conn.SetReadDeadline(time.Now().Add(postcopy.Patience + protocol.IdleTimeout)) // see awaitPull
+	err := binary.Read(conn, binary.BigEndian, &j)
+	if err == nil {
+		req, _, err = protocol.ReadOpening(protocol.TimeoutConn{Conn: conn})
+	}
+	if err != nil || req == nil || req.Spec.Place.PID == 0 {
+		protocol.Refuse(conn, protocol.Failf(errno.Invalid, eng.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
+		return
+	}
+	t := &target{Arrival: eng.steering.Arrive(), engine: eng, pid: req.Spec.Place.PID, atHome: j.Home == eng.c.Node,
+		stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != j.Home}}
+	t.query.Session.Inode, req.Exact = j.Inode, j.Exact
+	build := t.restoreGuest
+	if t.atHome {
+		build = t.restoreHome
+	}
+	var f *protocol.Failure
+	if t.cmd, f = eng.c.Host.Admit(j.Home, req); f != nil {
+		protocol.Refuse(conn, f)
+	}
+	if t.cmd == nil {
+		return
+	}
+	defer t.cmd.Close()
+	defer t.listening.Wait()
+	in, err := image.ReadHead(t.stream)
+	if err == nil {
+		leave := t.join(in.Process)
+		err = build(in)
+		leave()
+	}
+	if err != nil {
+		t.cmd.Discard()
+		t.End(false)
+		kind := errno.Other
+		if errors.Is(err, standin.ErrEnded) {
+			kind = errno.Stale // the source takes a new snapshot
+		}
+		protocol.Refuse(conn, protocol.Failf(kind, eng.c.Node, "%w", err))
+		return
+	}
+	_, _ = t.stream.Write(protocol.Frame(frameRunning))
+	t.pull.Runs()
+	t.cmd.Serve(t.listening.Wait)
+}
+
+// prepare is image.Prepare. Files that are not here the other node is asked to serve.
+func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
+	if err := t.cmd.ForwardChildSignals(in.Process); err != nil {
+		return nil, err
+	}
+	r, err := image.Prepare(t.engine.ctx, pid, in, t)
+	missing, is := errors.AsType[*image.Missing](err)
+	if !is {
+		return r, err
+	}
+	_, _ = t.stream.Write(protocol.Frame(frameMissingFiles, wire.Append(nil, missing.Inodes)...)) // what follows fails then, too
+	if in, err = image.ReadHead(t.stream); err != nil {
+		return nil, missing
+	}
+	return image.Prepare(t.engine.ctx, pid, in, t)
+}
+
+// Lacks is that of image.Move.
+func (t *target) Lacks(inodes []uint32) error {
+	_, err := t.stream.Write(protocol.Frame(frameNeedInodes, wire.Append(nil, inodes)...))
+	return err
+}
+
+// listen takes the rest of the stream.
+func (t *target) listen() {
+	in, runs := protocol.FrameReader{R: t.stream}, false
+	for {
+		k, data, err := in.Next()
+		switch {
+		case err != nil:
+			if runs && t.query.Guest { // who has asked for the move may ask its home next where it is
+				poll.Until(t.engine.ctx, protocol.GraceTimeout, t.cmd.CallerConnected)
+			}
+			_ = t.stream.Close()
+			return
+		case k == frameAbort:
+			t.cmd.Decide(false)
+			return
+		case k == frameCommit && !t.atHome: // at home the surrogate says when
+			runs = true
+			t.cmd.Decide(true)
+		case k == protocol.KindInfo:
+			t.cmd.Signal(data)
+		}
+	}
+}

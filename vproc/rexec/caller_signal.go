@@ -1,0 +1,203 @@
+package rexec
+
+import (
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+)
+
+// catchSignals has the signals that go to the command told, and SIGCONT by s.cont; those
+// that are ignored stay ignored. stop ends that.
+func (c *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
+	next, end, err := c.self.catch()
+	if err != nil {
+		return nil, nil, fmt.Errorf("signals: %w", err)
+	}
+	out, done := make(chan sys.Siginfo, signalBuffer), make(chan struct{})
+	var g sync.WaitGroup
+	g.Go(func() {
+		defer close(out)
+		for info, err := next(); err == nil; info, err = next() {
+			if info.Signal == unix.SIGCONT {
+				poll.Wake(c.cont)
+				continue
+			}
+			select {
+			case out <- info:
+			case <-done:
+				return
+			}
+		}
+	})
+	return out, func() { close(done); end(); g.Wait() }, nil
+}
+
+func (c currentProcess) catch() (next func() (sys.Siginfo, error), end func(), err error) {
+	if !c.opts.Surrogate {
+		return notify()
+	}
+	c.ignored = map[unix.Signal]bool{unix.SIGHUP: signal.Ignored(unix.SIGHUP),
+		unix.SIGINT: signal.Ignored(unix.SIGINT)}
+	return notifyInfo()
+}
+
+// notify catches signals for a process that does more than to run one command.
+func notify() (next func() (sys.Siginfo, error), end func(), err error) {
+	in := make(chan os.Signal, signalBuffer)
+	signal.Notify(in, unix.SIGCONT)
+	for _, sig := range forwarded() {
+		if !signal.Ignored(sig) {
+			signal.Notify(in, sig)
+		}
+	}
+	next = func() (sys.Siginfo, error) {
+		if sig, ok := <-in; ok {
+			return sys.Siginfo{Signal: sig.(unix.Signal)}, nil
+		}
+		return sys.Siginfo{}, io.EOF
+	}
+	return next, func() { signal.Stop(in); close(in) }, nil
+}
+
+// notifyInfo is notify for a process that stands for its command: it takes more
+// signals, with their senders. It does without package os/signal, which would start two more
+// threads in each process that runs a command.
+func notifyInfo() (next func() (sys.Siginfo, error), end func(), err error) {
+	list := append(forwarded(), unix.SIGCONT, unix.SIGPIPE, unix.SIGABRT, unix.SIGCHLD, unix.SIGSTKFLT, unix.SIGPWR,
+		unix.SIGSEGV, unix.SIGBUS, unix.SIGFPE, unix.SIGILL, unix.SIGTRAP, unix.SIGSYS)
+	for sig := unix.Signal(firstRealTime); sig <= 64; sig++ {
+		list = append(list, sig)
+	}
+	caught, err := sys.NotifyInfo(list)
+	if err != nil {
+		return nil, nil, err
+	}
+	return caught.Next, func() { _ = caught.Close() }, nil
+}
+
+// heldSignals is how many signals may come before the SIGCONT that suspend waits for.
+const signalBuffer = 64
+
+// firstRealTime is SIGRTMIN of the C library, which keeps two to itself.
+const firstRealTime = 34
+
+// forwarded are the signals that go to the command when this process receives
+// them, beside SIGCONT.
+func forwarded() []unix.Signal {
+	return []unix.Signal{
+		unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2,
+		unix.SIGALRM, unix.SIGVTALRM, unix.SIGPROF, unix.SIGIO, unix.SIGXCPU, unix.SIGXFSZ,
+		unix.SIGTSTP, unix.SIGWINCH,
+	}
+}
+
+// signalled passes a signal on.
+func (c *caller) forwardSignal(info *sys.Siginfo) {
+	switch sig := info.Signal; {
+	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // of a write that failed: see output
+	case c.hosted != nil && isChildSignal(info):
+		c.hosted.reportChildren(nil)
+	case !c.placed && c.ignored[sig]: // the command does not; a placed one knows what to ignore
+	case sig == unix.SIGWINCH && (c.term != nil || !c.placed):
+		c.sendSize()
+	case c.placed || c.opts.Surrogate && sig != unix.SIGTSTP:
+		if sig == unix.SIGWINCH { // before the signal that tells of it
+			c.sendSize()
+		}
+		c.jobStop = c.jobStop || sig == unix.SIGTSTP && info.Code == sys.CodeKernel
+		if c.send(protocol.InfoFrame(info)); c.hosted != nil && isJobSignal(info) {
+			c.hosted.host.forwarders.signal(c.hosted.PID, info)
+		}
+	case sig == unix.SIGTSTP && c.term == nil:
+		// Without a terminal its process group is orphaned there, and the
+		// kernel would ignore SIGTSTP.
+		c.stopped++
+		c.send(protocol.Frame(protocol.KindSignal, byte(unix.SIGSTOP)))
+		c.suspend(false, unix.SIGTSTP)
+		c.continueCommand(0)
+	default: // a stop of the command comes back
+		c.send(protocol.Frame(protocol.KindSignal, byte(sig)))
+	}
+}
+
+// contTime is how long a stop may take to happen; it does not happen when the
+// process group is orphaned.
+const stopTimeout = 300 * time.Millisecond
+
+// byTerminal reports whether a signal stops who uses a terminal in the background.
+func isTTYStop(sig unix.Signal) bool { return sig == unix.SIGTTIN || sig == unix.SIGTTOU }
+
+// follow stops like the command did: with the whole process group, as a terminal
+// does it, or alone.
+func (c *caller) mirrorStop(e event) {
+	var group bool
+	sig, woken := e.sig, c.woken
+	if c.woken = false; woken && isTTYStop(sig) && c.tty != nil && c.self.foreground(c.tty.File) {
+		c.continueCommand(e.number) // it went on before it was told that it has its terminal again
+		return
+	}
+	switch sig {
+	case unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU:
+		// who stopped a placed one without a terminal stopped the others too, or not
+		group = c.term != nil || !c.placed
+	default:
+		group, sig = false, unix.SIGSTOP
+	}
+	if c.suspend(group && !c.jobStop, sig) || c.term == nil || c.inForeground {
+		c.continueCommand(e.number)
+		c.woken = true
+		return
+	}
+	// The kernel does not stop an orphaned process group: nobody could continue
+	// it. The command gets its terminal, so that it does not ask for it again and
+	// again, and waits for input that never comes.
+	c.inForeground = true
+	c.sendContinue(0)
+}
+
+// suspend stops this process, with its process group or alone, and returns when
+// it is continued. It returns false if the stop did not happen.
+func (c *caller) suspend(group bool, sig unix.Signal) bool {
+	c.jobStop = false
+	if c.term != nil {
+		c.term.Restore()
+	}
+	select {
+	case <-c.cont: // of an earlier time
+	default:
+	}
+	return c.self.stop(group, sig)
+}
+
+func (c currentProcess) stop(group bool, sig unix.Signal) bool {
+	if handler, err := sys.SetAction(sig, sys.Ignore()); err == nil {
+		// first the others: a group does not mean a surrogate
+		defer func() { _, _ = sys.SetAction(sig, handler) }()
+	}
+	if group {
+		_ = unix.Kill(0, sig)
+	}
+	_, _ = sys.SetAction(sig, sys.Action{})
+	_ = unix.Kill(unix.Getpid(), sig)
+	periods := 2 // the stop may hit another thread a moment later, and the first period pass during it
+	if sig == unix.SIGSTOP && unix.Getpid() != 1 {
+		periods = 100 // the stop is certain, and a late SIGCONT would be taken for a new one
+	}
+	for range periods {
+		select {
+		case <-c.cont:
+			return true
+		case <-time.After(stopTimeout):
+		}
+	}
+	return false
+}

@@ -1,0 +1,121 @@
+package rexec
+
+import (
+	"context"
+	"errors"
+	"net"
+	"os"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
+)
+
+// commandRunner starts commands, and gives them access to the components that they use.
+type commandRunner struct {
+	*daemonEnv
+	nodeLink      *nodeLink
+	procs         *processTable
+	sessions      *sessionTable
+	callers       *callerHost
+	intermediates *intermediateTable
+	mirrors       *childMirrors
+	programs      *programStore
+
+	terminals *stdio.TerminalTable
+	commands  int // number of running commands
+}
+
+// open begins a command, or goes on with one, as the caller at conn wants; it returns
+// when conn is not its any more.
+func (r *commandRunner) open(from id.Node, conn net.Conn) {
+	_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
+	req, again, err := protocol.ReadOpening(conn)
+	_ = conn.SetReadDeadline(time.Time{})
+	var f *Failure
+	switch {
+	case err != nil:
+		r.log.Warn("remote execution refused", "op", "rexec", "peer", from, "err", err)
+		f = protocol.Failf(errno.Invalid, r.c.Node, "%w", err)
+	case again != nil:
+		f = r.sessions.resume(from, *again, conn)
+	default:
+		r.run(from, req, conn)
+	}
+	if f != nil {
+		_ = conn.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout))
+		_, _ = conn.Write(f.Frame())
+		_ = conn.Close()
+	}
+}
+
+// run runs one command for the caller at the other end of conn, and closes that.
+func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) {
+	c := r.newCommand(from, req)
+	if req.Session == (protocol.Session{}) {
+		c.conn = newPlainLink(conn)
+	} else if !r.sessions.bind(c, conn) {
+		return
+	}
+	defer func() { _ = c.conn.Close() }()
+	defer r.sessions.unbind(c)
+	f := r.enter(r.ctx, c, from, &r.commands)
+	if f == nil {
+		defer r.leave(c, &r.commands)
+		f = c.start(r.ctx)
+	}
+	if f != nil {
+		c.write(f.Frame())
+		c.awaitClose()
+		return
+	}
+	c.serve()
+}
+
+// notStarted explains an error of the spawn role like a shell.
+func (r *commandRunner) spawnFailure(ctx context.Context, name string, err error) *Failure {
+	var f *proc.Failure
+	if !errors.As(err, &f) {
+		late := errors.Is(ctx.Err(), context.DeadlineExceeded) ||
+			ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
+		if late {
+			r.log.Error("the spawn role hangs and is started anew", "op", "spawn", "err", err)
+			r.nodeLink.send(protocol.Message(protocol.MsgRestartSpawn))
+			return protocol.Failf(errno.Timeout, r.c.Node, "%s: was not started within %s; is its file system dead?",
+				name, spawnTimeout)
+		}
+		return protocol.Failf(errno.Unavailable, r.c.Node, "%s: %w", name, err)
+	}
+	node := r.c.Node
+	switch {
+	case f.Op == "chdir":
+		return &Failure{Status: 126,
+			Err: errno.New(errno.NotFound, "", node, "cannot enter the working directory %s: %w", f.Path, f.Errno)}
+	case f.Op == "exec" && f.Errno == unix.ENOENT:
+		return &Failure{Status: 127, Err: errno.New(errno.NotFound, "", node, "%s: not found", name)}
+	case f.Op == "exec" && f.Errno == unix.EACCES:
+		return &Failure{Status: 126, Err: errno.New(errno.Permission, "", node, "%s: permission denied", name)}
+	case f.Op == "exec":
+		return &Failure{Status: 126, Err: errno.New(errno.Other, "", node, "%s: %w", name, f.Errno)}
+	}
+	return protocol.Failf(errno.Other, node, "%s: %s: %w", name, f.Op, f.Errno)
+}
+
+func (r *commandRunner) newCommand(from id.Node, req *protocol.Request) *command {
+	c := &command{
+		failState: newFailState(), runner: r, from: from, req: req,
+		acks: make(chan []byte, 1), exited: make(chan struct{}), leader: make(chan struct{}),
+	}
+	c.linked, c.unlink = context.WithCancel(context.Background())
+	c.done = c.linked.Done()
+	c.io = stdio.NewCommandIO(stdio.CommandConfig{
+		Request: req, From: from, Terminals: r.terminals, Write: c.write, Await: c.await, Migrating: c.migrating.Load,
+		Done: c.done, Failed: c.failed, Exited: c.exited,
+	})
+	return c
+}

@@ -1,0 +1,118 @@
+package rexec
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"runtime"
+	"slices"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/usage"
+)
+
+// daemonEnv is what all components of a Daemon share. Its mutex, handlers.mu, guards their tables.
+type daemonEnv struct {
+	*handlers
+	c     DaemonConfig
+	log   *slog.Logger
+	tasks sync.WaitGroup // goroutines other than handlers
+}
+
+// deliver calls end, by which something ends that stands for a process, and has its parent hear what that has used.
+func (env *daemonEnv) deliverUsage(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
+	if err := usage.Deliver(env.ctx, int(pid), ws, used, end); err != nil {
+		env.log.Debug("the time of a process does not count for its parent", "op", "rexec", "pid", pid, "err", err)
+	}
+}
+
+// asUser calls f with the rights of a user. When stop is closed its system calls are interrupted.
+func (env *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func()) {
+	var thread sys.Thread
+	var g sync.WaitGroup
+	entered, done := make(chan struct{}), make(chan struct{})
+	g.Go(func() {
+		select {
+		case <-entered:
+		case <-done:
+		}
+		select {
+		case <-stop:
+			thread.Interrupt(func() bool { return poll.Closed(done) })
+		case <-done:
+		}
+	})
+	if err := sys.As(user, func() error {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		defer thread.Enter()()
+		close(entered)
+		f()
+		return nil
+	}); err != nil {
+		env.log.Error("the streams of a surrogate", "op", "rexec", "user", user.UID, "err", err)
+	}
+	close(done)
+	g.Wait()
+}
+
+// withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System
+// V IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
+// Its SEM_UNDO adjustments must be applied, too: calls at the home of a set are not caught, so they cannot wait.
+func (env *daemonEnv) cleanUpIPC(pid int32) {
+	if _, err := os.Lstat(fmt.Sprint(api.SysVWatched, pid)); err == nil {
+		_ = callSocket(env.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil) // or iod has ended
+		return
+	}
+	if _, err := os.Lstat(api.SysVWaits); err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(env.ctx, protocol.GraceTimeout)
+	defer cancel()
+	_ = callSocket(ctx, keeper.IODSocket, api.MethodWithdraw, struct{}{}, nil) // an older iod marks no PIDs
+}
+
+// killOn sends SIGKILL to a process of another node, and reports whether that process is known to have ended.
+func (env *daemonEnv) killOn(node id.Node, pid id.PID) (ended bool) {
+	kill := api.SignalProcesses{Targets: []api.ProcessTarget{{Node: node, PID: pid}}, Signal: int(unix.SIGKILL)}
+	var reply api.ProcessResults
+	if callSocket(env.ctx, api.Socket, api.ProcessSignal, kill, &reply) != nil || len(reply.Results) != 1 {
+		return false
+	} else if r := reply.Results[0]; r.Error == "" {
+		return r.Errno == unix.ESRCH
+	}
+	var status api.ClusterStatus
+	return callSocket(env.ctx, api.Socket, api.MethodClusterStatus, api.StatusParams{}, &status) == nil &&
+		!slices.ContainsFunc(status.Nodes, func(n api.NodeInfo) bool {
+			return n.Node == node && n.State != api.KCleanup && n.State != api.UCleanup && n.State != api.Down
+		})
+}
+
+func (env *daemonEnv) isHome(pid int32) bool { return id.PID(pid).Home() == env.c.Node }
+
+// endsGuests reports whether this node ends what it has of others. That does not mean the processes that have left.
+func (env *daemonEnv) killingGuests() bool {
+	_, err := os.Stat(keeper.EndMark)
+	env.mu.Lock()
+	defer env.mu.Unlock()
+	return err == nil || env.fenced != "" || env.closing()
+}
+
+// callSocket makes one request to a daemon of this node.
+func callSocket(ctx context.Context, path, method string, params, reply any) error {
+	c, err := api.DialPath(ctx, path)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = c.Close() }()
+	return c.Call(ctx, method, params, reply)
+}

@@ -1,0 +1,135 @@
+package rexec
+
+import (
+	"context"
+	"maps"
+	"os"
+	"slices"
+	"sync"
+
+	"ssi/internal/api"
+	"ssi/internal/sys"
+	"ssi/vproc/rexec/protocol"
+)
+
+// heir goes on for a held caller with a link whose command is over there, by its end or by a move. It writes what
+// descendants of that write. Those of a process that has moved on get the signals of its terminal, and their parent
+// hears of them wherever it is.
+type outputForwarder struct {
+	currentProcess
+	*journal
+	set *forwarderSet
+}
+
+// linger leaves the outputs to an heir.
+func (h *hostedCaller) linger(outputs byte) bool {
+	return h.startForwarder(outputs, false, h.exportLink(h.link().(resumableLink)))
+}
+
+// branch leaves the link to an heir; the command is on another node now.
+func (h *hostedCaller) forwardOldLink() {
+	e := linkState{Node: h.opts.Node, Token: h.request.Token, Received: h.link().(resumableLink).Received()}
+	if !h.startForwarder(protocol.HeldStdout|protocol.HeldStderr, true, e) {
+		h.host.tasks.Go(func() { h.host.notifyParent(h.PID, childrenLost(e.Node)) })
+	}
+}
+
+// bequeathTo reports whether there is an heir, which has the link.
+func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) bool {
+	terminal := h.files[1]
+	if h.tty != nil {
+		terminal = h.tty.File
+	}
+	files := [3]*os.File{terminal, h.files[1], h.files[2]}
+	j, err := h.host.journals.create(protocol.CallerInfo{PID: h.PID, Name: h.Name, User: h.User, Forwarder: true, Migrated: moved,
+		Streams: [3]bool{moved && h.tty != nil, outputs&protocol.HeldStdout != 0, outputs&protocol.HeldStderr != 0}},
+		protocol.Progress{Node: e.Node, Token: [protocol.TokenSize]byte(e.Token), Received: e.Received},
+		func(stream int) (*os.File, error) { return sys.Dup(files[stream]) })
+	if err == nil {
+		err = h.host.forwarders.start(j, func(pass func()) { h.host.tasks.Go(pass) })
+	}
+	if err != nil {
+		h.host.log.Warn("the descendants of a command lose their output", "op", "rexec", "pid", h.PID, "err", err)
+	}
+	return err == nil
+}
+
+// forwarderSet runs the output forwarders.
+type forwarderSet struct {
+	*daemonEnv
+	journals *journalStore
+
+	childEvent func(parent int32, e childEvent) // see callerHost.notifyParent
+	active     map[*outputForwarder]bool
+}
+
+// inheritLink connects an heir, and has the rest of its work begun. It takes the journal.
+func (set *forwarderSet) start(j *journal, begin func(work func())) error {
+	s := newCaller(&Options{Node: j.progress.Node, Argv: []string{j.Name}})
+	h := &outputForwarder{currentProcess{s}, j, set}
+	s.self = h
+	each, err := s.importLink(set.ctx, linkState{Token: j.progress.Token[:], Received: j.progress.Received})
+	if err != nil {
+		h.end()
+		return err
+	}
+	begin(func() {
+		set.mu.Lock()
+		set.active[h] = true
+		set.mu.Unlock()
+		whole := false
+		set.asUser(set.ctx.Done(), j.User, func() { whole = each(h.handleFrame) })
+		set.mu.Lock()
+		delete(set.active, h)
+		set.mu.Unlock()
+		if h.end(); !whole && j.Migrated && !set.closing() {
+			set.childEvent(j.PID, childrenLost(j.progress.Node))
+		}
+	})
+	return nil
+}
+
+// end drops its journal, unless that is for the next daemon.
+func (f *outputForwarder) end() {
+	if !f.set.closing() {
+		f.drop()
+	}
+}
+
+func (f *outputForwarder) dial(ctx context.Context) (c *api.Client, err error) {
+	err = sys.As(f.User, func() error { c, err = api.Dial(ctx); return err })
+	return c, err
+}
+
+func (f *outputForwarder) record(change func(*protocol.Progress)) { f.journal.record(change) }
+
+// take acts on a frame, and reports whether more are wanted. The next daemon may do that once more.
+func (f *outputForwarder) handleFrame(k protocol.Kind, data []byte) bool {
+	defer f.record(func(p *protocol.Progress) { p.Received = f.conn.(resumableLink).Received() })
+	if ev, is := decodeChild(data); is && k == protocol.KindChild && f.Migrated {
+		var g sync.WaitGroup // this thread is the user's
+		g.Go(func() { f.set.childEvent(f.PID, ev) })
+		g.Wait()
+	}
+	stream, is := map[protocol.Kind]int{protocol.KindTTYOutput: 0, protocol.KindStdout: 1, protocol.KindStderr: 2}[k]
+	if !is {
+		return true
+	} else if len(data) == 0 { // closed there: who reads here is told
+		f.closeStream(f.set.journals.store, stream)
+		return true
+	}
+	_, err := interruptible{f.files[stream], f.set.closing}.Write(data)
+	return err == nil || f.Migrated // else nobody reads any more; the end of the link tells the writers
+}
+
+// tellHeirs passes a signal of the terminal of a process on to the children that it has left on its way.
+func (set *forwarderSet) signal(pid int32, info *sys.Siginfo) {
+	set.mu.Lock()
+	heirs := slices.Collect(maps.Keys(set.active))
+	set.mu.Unlock()
+	for _, h := range heirs {
+		if h.PID == pid && h.Migrated {
+			h.send(protocol.InfoFrame(info))
+		}
+	}
+}

@@ -1,0 +1,347 @@
+package rexec
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/pty"
+	"ssi/internal/resume"
+	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
+	"ssi/vproc/surrogate"
+)
+
+// held is a caller that the role rexecd runs for a surrogate, with its standard streams.
+type hostedCaller struct {
+	*caller
+	*journal
+	host  *callerHost
+	p     *surrogate.Process // once holding is closed; nil: it is none
+	known [][]byte           // the siginfo_t of signals that wait for it, and for the process that has moved, too
+	kept  []int              // the descriptors that the surrogate keeps
+
+	brokenPipe [3]time.Time // when the command was told that nobody reads a stream; of the goroutine of receive
+
+	ownSignals atomic.Uint64 // signals that this role has sent, and that are not to be passed on: see signalJob
+	ready      chan struct{}
+	returning  atomic.Bool   // that is coming home
+	ended      chan struct{} // closed when the caller has
+	dead       chan struct{} // closed when the surrogate has ended, before its parent can know
+}
+
+// callerHost runs callers on behalf of this node's surrogates.
+type callerHost struct {
+	*daemonEnv
+	procs      *processTable
+	mirrors    *childMirrors
+	forwarders *forwarderSet
+	journals   *journalStore
+	programs   *programStore
+
+	byPID map[int32]*hostedCaller
+}
+
+// hold runs the caller of a process that has just become a surrogate, or was one. conn may be nil.
+func (ch *callerHost) start(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
+	h := &hostedCaller{journal: j, host: ch, known: known, ready: make(chan struct{}), ended: make(chan struct{}),
+		dead: make(chan struct{})}
+	ch.mu.Lock()
+	ch.byPID[j.PID] = h
+	ch.mu.Unlock()
+	ch.tasks.Go(func() {
+		if err := h.serve(request, conn); err != nil {
+			ch.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+			j.kill()
+			j.drop()
+		}
+		ch.mu.Lock()
+		defer ch.mu.Unlock()
+		if close(h.ended); ch.byPID[j.PID] == h {
+			delete(ch.byPID, j.PID)
+		}
+	})
+	<-h.ready
+}
+
+// holder is the caller that is run for a surrogate, or nil.
+func (ch *callerHost) lookup(pid int32) *hostedCaller {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	return ch.byPID[pid]
+}
+
+func (h *hostedCaller) surrogate() *surrogate.Process {
+	<-h.ready
+	return h.p
+}
+
+// placedOn reports whether its command has its place, on a node.
+func (h *hostedCaller) placedOn(node id.Node) bool {
+	at, placed := h.location()
+	return placed && at == node
+}
+
+// whereabouts returns the node of the command, and whether it has the surrogate's PID there.
+func (h *hostedCaller) location() (_ id.Node, placed bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.progress.Node, h.progress.Placed
+}
+
+// serve returns when the surrogate has ended or is released.
+func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error) {
+	stream := resume.Continue(h.progress.Received, h.progress.Sent)
+	if conn != nil {
+		_ = stream.Attach(conn, 0) // nothing was sent
+	}
+	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
+	if h.p, err = surrogate.Hold(int(h.PID), h.surrogateEnded); err == nil {
+		if !h.Migrated { // a process that has migrated took its locks along
+			h.kept = surrogate.Lockable(int(h.PID))
+		}
+		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), h.kept...) // else it was killed
+		if len(h.kept) > 0 {
+			h.p.BeforeDeath(h.killCommandFirst)
+		}
+		h.makeCaller(request, stream)
+	}
+	if close(h.ready); err != nil {
+		return err
+	}
+	status, err := h.runCaller()
+	if poll.Closed(h.dead) {
+		<-h.p.Done()
+	}
+	switch {
+	case h.returning.Load():
+		return nil
+	case h.host.closing(): // the next daemon goes on
+		h.p.Release()
+		return nil
+	case err != nil && !poll.Closed(h.p.Done()):
+		h.asUser(func() { _, _ = io.WriteString(h.writer(2), h.errorLine(status, err)) })
+		if h.Migrated {
+			status.Signal = unix.SIGKILL
+		}
+	}
+	h.drop()
+	h.host.deliverUsage(h.PID, status.wait(), h.progress.Used, func() { h.p.Exit(status.wait()) })
+	return nil
+}
+
+// surrogateEnded delays the parent until System V IPC has cleaned up. That needs the end of the command, which attend
+// brings about if the surrogate was killed.
+func (h *hostedCaller) surrogateEnded() {
+	close(h.dead)
+	h.host.cleanUpIPC(h.PID)
+}
+
+func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Stream) {
+	at := h.progress
+	o := &Options{Node: at.Node, Argv: []string{h.Name}, Surrogate: true, Stdout: h.writer(1), Stderr: h.writer(2)}
+	if h.Streams[0] {
+		o.Stdin = h.files[0]
+	}
+	s := newCaller(o)
+	h.caller, s.self, s.hosted, s.stdout, s.stderr = s, h, h, h.files[1], h.files[2]
+	s.request, s.conn = cmp.Or(request, &api.ExecRequest{Token: at.Token[:]}), resumableLink{stream}
+	s.ignored = map[unix.Signal]bool{}
+	for _, sig := range []unix.Signal{unix.SIGHUP, unix.SIGINT} {
+		s.ignored[sig] = h.Ignored>>(sig-1)&1 != 0
+	}
+	if s.restoreProgress(at); h.Migrated {
+		s.credit.KeepExact() // see request.exact
+		if !at.Wanted {
+			s.wanted = make(chan struct{}, 1)
+		}
+	}
+	if modes, err := pty.Modes(h.files[0]); err == nil && h.Term != nil {
+		s.term = stdio.NewRawTerminal(s.stdin, *protocol.Termios(*modes, h.Term), s.self.foreground)
+		s.inForeground = s.self.foreground(s.stdin)
+	}
+	if h.TTY == nil {
+		return
+	}
+	f, _ := h.p.Terminal() // else it was hung up
+	if modes, err := pty.Modes(f); err == nil {
+		s.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
+		s.tty.Inherited, s.tty.Changed = h.Migrated, *modes != s.tty.Original
+		s.confirmTTY(h.TTY.Files, true)
+	}
+}
+
+// attend runs the caller until the command or the surrogate has ended, or the daemon.
+func (h *hostedCaller) runCaller() (ExitStatus, error) {
+	if h.progress.Torn() {
+		return ExitStatus{Code: 255}, protocol.Failf(errno.Unavailable, h.host.c.Node,
+			"its daemon ended while it passed on input or output of %s, and some may be lost", h.Name)
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var g sync.WaitGroup
+	defer g.Wait()
+	defer cancel()
+	g.Go(func() {
+		for done := h.p.Done(); ; done = nil {
+			select {
+			case <-ctx.Done():
+				return
+			case <-h.host.ctx.Done():
+			case <-h.dead:
+			case <-done:
+				if h.returning.Load() { // it ends when it has passed on the last signal
+					continue
+				}
+			}
+			h.abandoned.Store(true)
+			cancel()
+			_ = h.link().Close()
+			return
+		}
+	})
+	if len(h.kept) > 0 {
+		g.Go(func() { h.shareLocks(ctx) })
+	}
+	return h.run(ctx)
+}
+
+// complaint is the line about a command that has failed to run, or was lost.
+func (h *hostedCaller) errorLine(status ExitStatus, err error) string {
+	c, text := h.Complaint, err.Error()
+	if e, ours := errors.AsType[*errno.Error](err); ours {
+		short := *e
+		short.Op = ""
+		text = short.Error()
+	}
+	return cmp.Or(c.Name, h.Name) + ": " + text + c.Hint(status.Code, err) + "\n"
+}
+
+func (h *hostedCaller) dial(context.Context) (*api.Client, error) {
+	f, err := h.p.Dial(api.Socket)
+	if err != nil {
+		return nil, errno.New(errno.Unavailable, api.OpConnect, 0, "%w", err)
+	}
+	defer func() { _ = f.Close() }()
+	conn, err := net.FileConn(f)
+	if err != nil {
+		return nil, err
+	}
+	return api.NewClient(conn.(*net.UnixConn)), nil
+}
+
+func (h *hostedCaller) catch() (next func() (sys.Siginfo, error), end func(), err error) {
+	stop := make(chan struct{})
+	next = func() (sys.Siginfo, error) {
+		for {
+			raw, err := h.p.Next(stop)
+			if err != nil {
+				return sys.Siginfo{}, err
+			}
+			info := sys.DecodeSiginfo(raw)
+			switch i := slices.IndexFunc(h.known, func(k []byte) bool { return bytes.Equal(k, raw) }); {
+			case i >= 0:
+				h.known = slices.Delete(h.known, i, i+1)
+			case protocol.IsTimerSignal(&info), info.Signal == unix.SIGURG && info.PID == h.PID: // or of the runtime of Go
+			case int(info.PID) == os.Getpid() && h.ownSignals.And(^(1<<(info.Signal-1)))>>(info.Signal-1)&1 != 0:
+			default:
+				return info, nil
+			}
+		}
+	}
+	return next, func() { close(stop) }, nil
+}
+
+func (h *hostedCaller) foreground(terminal *os.File) bool {
+	device, err := pty.Device(terminal)
+	own, _ := proc.RelativesOf(h.PID)
+	return err == nil && int(own.Terminal) == device && own.InForeground() && !poll.Closed(h.p.Done())
+}
+
+func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
+	if !h.p.Stop(sig, group) {
+		return false
+	}
+	for events := h.events; ; {
+		select {
+		case <-h.cont:
+			return true
+		case e := <-events:
+			if e.kind != protocol.KindStopped { // somebody else has continued the command, or ended it
+				h.deferred, events = &e, nil
+				h.p.Signal(unix.SIGCONT)
+			}
+		case <-h.p.Done():
+			return true
+		case <-h.host.ctx.Done():
+			return true
+		}
+	}
+}
+
+func (h *hostedCaller) asUser(f func()) { h.host.asUser(h.done, h.User, f) }
+
+// writer writes to a standard stream.
+func (h *hostedCaller) writer(stream int) io.Writer {
+	return interruptible{h.files[stream], func() bool { return poll.Closed(h.done) }}
+}
+
+// interruptible is a file whose flags others rely on. A write that is interrupted is given up if that is wanted.
+type interruptible struct {
+	*os.File
+	giveUp func() bool
+}
+
+func (w interruptible) Write(b []byte) (written int, err error) {
+	err = sys.Control(w.File, func(fd int) error {
+		for {
+			n, err := unix.Write(fd, b[written:])
+			if errors.Is(err, unix.EAGAIN) {
+				_, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, -1)
+			}
+			if written += max(n, 0); written == len(b) || err != nil && !errors.Is(err, unix.EINTR) {
+				return err
+			} else if w.giveUp() {
+				return unix.EINTR
+			}
+		}
+	})
+	return written, err
+}
+
+// handBack ends the caller of a surrogate whose process is coming home, and releases that. The journal, which has its
+// standard streams, is to be dropped.
+func (h *hostedCaller) release() {
+	h.returning.Store(true)
+	h.p.Release()
+	<-h.ended
+}
+
+// signalJob sends a signal of the terminal of a command's caller to its process group. Surrogates in that do not send
+// it back to the node of that caller.
+func (ch *callerHost) signalJob(c *command, sig unix.Signal) {
+	ch.mu.Lock()
+	for _, h := range ch.byPID {
+		if own, _ := proc.RelativesOf(h.PID); own.Group == c.identity.Group && h.placedOn(c.from) {
+			h.ownSignals.Or(1 << (sig - 1))
+		}
+	}
+	ch.mu.Unlock()
+	_ = unix.Kill(-int(c.identity.Group), sig)
+}

@@ -1,0 +1,172 @@
+package rexec
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"fmt"
+	"io"
+	"os"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/keeper"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/rexec/stdio"
+	"ssi/vproc/surrogate"
+)
+
+// goOnFrom makes a new caller one that has got so far.
+func (c *caller) restoreProgress(p protocol.Progress) {
+	c.opened.Store(p.Opened)
+	c.placed, c.number, c.before = p.Placed, p.Number, p
+	c.credit.Restore(p)
+}
+
+// noteFrame notes that the goroutine of receive has acted on one. Of the last one nothing may be said to have.
+func (c *caller) recordFrame(k protocol.Kind) {
+	c.self.record(func(p *protocol.Progress) {
+		if k != protocol.KindExit && k != protocol.KindError {
+			p.Busy--
+		}
+		p.Node, p.Token, p.Migrating = c.opts.Node, [protocol.TokenSize]byte(c.request.Token), c.migration.end != nil || c.migration.returning
+		p.Received, p.Opened, p.Placed = c.link().(resumableLink).Received(), c.opened.Load(), p.Placed || k == protocol.KindPlaced
+		p.Window, p.Consumed, p.Base = c.credit.Counts()
+	})
+}
+
+// journal is all that outlives this role of a held caller, on its shelf.
+type journal struct {
+	protocol.CallerInfo
+	memfd *os.File // in memory: the progress, then the charge as JSON
+	pidfd *os.File
+	files [3]*os.File // the standard streams; /dev/null for those that the command has not
+	box   *keeper.Box
+
+	dropped sync.Once
+
+	mu       sync.Mutex // a leaf
+	progress protocol.Progress
+}
+
+// journalStore creates journals, and keeps their descriptors where a restarted rexecd finds them.
+type journalStore struct {
+	store *keeper.Shelf // set by Daemon.Serve
+}
+
+// newJournal is that of a process that stands still, and is about to become a surrogate.
+func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (*journal, error) {
+	j, err := js.create(c, first, func(stream int) (*os.File, error) {
+		fd, err := p.File(stream)
+		return os.NewFile(uintptr(fd), "of a surrogate"), err
+	})
+	if err != nil {
+		return nil, fmt.Errorf("its surrogate: %w", err)
+	}
+	return j, nil
+}
+
+// openJournal makes one with the streams that open gives.
+func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress, open func(stream int) (*os.File, error)) (*journal, error) {
+	j := &journal{CallerInfo: c, progress: first}
+	text, err := json.Marshal(c)
+	if err == nil {
+		j.memfd, err = sys.MemoryFile("ssi-caller", 0, append(wire.Append(nil, first), text...))
+	}
+	pidfd, failed := unix.PidfdOpen(int(c.PID), 0)
+	j.pidfd, err = os.NewFile(uintptr(pidfd), "pidfd"), cmp.Or(err, failed)
+	for stream, has := range c.Streams {
+		if has {
+			j.files[stream], failed = open(stream)
+		} else {
+			j.files[stream], failed = os.OpenFile(os.DevNull, os.O_RDWR, 0)
+		}
+		err = cmp.Or(err, failed)
+	}
+	if err == nil {
+		j.box, err = js.store.Put(j.all()...)
+	}
+	if err != nil {
+		stdio.CloseAll(j.all()...)
+		return nil, err
+	}
+	return j, nil
+}
+
+// closeStream puts /dev/null in the place of one.
+func (j *journal) closeStream(shelf *keeper.Shelf, stream int) {
+	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
+	if err != nil {
+		return
+	}
+	_ = j.files[stream].Close()
+	j.files[stream] = null
+	if box, err := shelf.Put(j.all()...); err == nil {
+		j.box.Drop()
+		j.box = box
+	}
+}
+
+func (j *journal) all() []*os.File { return append([]*os.File{j.memfd, j.pidfd}, j.files[:]...) }
+
+func (j *journal) record(change func(*protocol.Progress)) {
+	j.mu.Lock()
+	defer j.mu.Unlock()
+	change(&j.progress)
+	_, _ = j.memfd.WriteAt(wire.Append(nil, j.progress), 0) // it has that page
+}
+
+// kill kills its surrogate.
+func (j *journal) kill() {
+	_ = sys.Control(j.pidfd, func(fd int) error { return unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) })
+}
+
+// drop closes its files. If a surrogate is killed while its process comes home, two call it; its box may be that of
+// another journal by then.
+func (j *journal) drop() {
+	j.dropped.Do(func() {
+		j.box.Drop()
+		stdio.CloseAll(j.all()...)
+	})
+}
+
+// inherit goes on with the surrogate of a journal that an earlier role has left, if there is one.
+func (ch *callerHost) recoverJournal(files []*os.File) {
+	j, size := &journal{}, binary.Size(protocol.Progress{})
+	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, protocol.MaxRequest))
+	if err != nil || len(files) != len(j.all()) || len(text) < size || !wire.Decode(text[:size], &j.progress) ||
+		json.Unmarshal(text[size:], &j.CallerInfo) != nil {
+		ch.log.Error("the journal of a surrogate is of another version", "op", "rexec", "err", err)
+		stdio.CloseAll(files...)
+		return
+	}
+	j.memfd, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
+	if j.Forwarder {
+		if j.box, err = ch.journals.store.Put(files...); err == nil {
+			ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { work() }) }) // else its command is gone
+			return
+		}
+	}
+	b := protocol.Session{Caller: j.PID}
+	err = sys.Control(j.pidfd, func(fd int) (err error) { b.Inode, err = sys.Inode(fd); return err })
+	poll.Until(ch.ctx, protocol.GraceTimeout, func() bool {
+		return surrogate.Is(int(j.PID)) || migrate.NotSurrogate(b) || protocol.CallerState(b) == protocol.CallerGone
+	})
+	if err == nil && protocol.CallerState(b) != protocol.CallerGone && surrogate.Is(int(j.PID)) {
+		if j.box, err = ch.journals.store.Put(files...); err != nil {
+			ch.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+			j.kill()
+		}
+	}
+	if j.box == nil {
+		stdio.CloseAll(files...)
+		return
+	}
+	ch.start(j, nil, nil, nil)
+}

@@ -1,0 +1,136 @@
+package rexec
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/rexec/protocol"
+)
+
+// A process that does nothing but stand for a command becomes a surrogate (package surrogate) while it waits for the
+// answer to its request. The role node sends the role rexecd a shrinking as JSON, after its length in 4 bytes. If that
+// answers with a byte, the connection is the caller's from then on; if it closes, the process goes on as it is.
+
+// shrinking is that message.
+type shrinkRequest struct {
+	Caller  protocol.CallerInfo `json:"Charge"`
+	Inode   uint64              // of the pidfd of the process
+	UserNS  uint64              // that it had when it asked
+	Request *api.ExecRequest
+}
+
+// maxWords is how many bytes of its command line a surrogate keeps: they share a page.
+const maxCmdline = 1024
+
+// shrink returns the connection to the caller of a request if that is the role rexecd now; else nil.
+func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Request) net.Conn {
+	if in.Small == nil || req.Spec.Place.PID == 0 || !s.daemon.connected() {
+		return nil
+	}
+	o := shrinkRequest{Inode: req.Session.Inode, UserNS: peer.Privileges.UserNS, Request: in, Caller: protocol.CallerInfo{
+		PID: peer.PID, Name: req.Name(), Complaint: *in.Small, Term: in.Term, TTY: req.TTY, Ignored: req.Spec.Ignored,
+		User:    sys.Credentials{UID: peer.UID, GID: peer.GID, Groups: peer.Groups},
+		Streams: [3]bool{in.Files&protocol.NoStdin == 0, true, true}}}
+	text, err := json.Marshal(o)
+	if err != nil {
+		return nil
+	}
+	conn, err := s.daemon.dial(protocol.ConnShrink, 0)
+	if err != nil {
+		return nil
+	}
+	// If it is made a surrogate later than that, it has stood still since, and its caller connects anew.
+	_ = conn.SetDeadline(time.Now().Add(controlTimeout))
+	if _, err = conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...)); err == nil {
+		_, err = conn.Read(make([]byte, 1))
+	}
+	if err != nil || conn.SetDeadline(time.Time{}) != nil {
+		_ = conn.Close()
+		return nil
+	}
+	return conn
+}
+
+// shrink serves a shrinking.
+func (ch *callerHost) shrink(conn net.Conn) {
+	var size uint32
+	var o shrinkRequest
+	err := binary.Read(protocol.TimeoutConn{Conn: conn}, binary.BigEndian, &size)
+	if err == nil {
+		err = json.NewDecoder(io.LimitReader(protocol.TimeoutConn{Conn: conn}, int64(size))).Decode(&o)
+	}
+	var j *journal
+	if err == nil {
+		err = sys.OnThread(func() (err error) { j, err = ch.shrinkFrozen(&o, conn); return err })
+	}
+	if err != nil {
+		ch.log.Debug("a caller stays as large as it is", "op", "rexec", "pid", o.Caller.PID, "err", err)
+		_ = conn.Close()
+		return
+	}
+	_ = conn.SetDeadline(time.Time{})
+	_, _ = conn.Write([]byte{1}) // else it connects anew
+	ch.start(j, nil, o.Request, conn)
+}
+
+func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal, err error) {
+	pid := int(o.Caller.PID)
+	p, err := image.Seize(ch.ctx, pid, nil)
+	if err != nil {
+		return nil, err
+	}
+	waits := sys.Control(node.(*net.UnixConn), func(fd int) error {
+		if sys.Events(fd, unix.POLLRDHUP) != 0 || protocol.CallerState(protocol.Session{Caller: o.Caller.PID, Inode: o.Inode}) == protocol.CallerGone {
+			return errors.New("it has been answered")
+		}
+		return nil
+	})
+	var program string
+	if err = cmp.Or(waits, o.unchanged()); err == nil {
+		if err := image.LeaveUndo(p); err != nil {
+			ch.log.Warn("a command does not inherit SEM_UNDO adjustments", "op", "rexec", "pid", pid, "err", err)
+		}
+		err = checkUnlocked(pid, 0, 1, 2) // a surrogate closes its standard streams
+	}
+	if err == nil {
+		program, err = ch.programs.installSurrogate(pid)
+	}
+	if err == nil {
+		j, err = ch.journals.createFor(p, o.Caller, protocol.Progress{Node: o.Request.Node, Token: [protocol.TokenSize]byte(o.Request.Token)})
+	}
+	if err != nil {
+		return nil, errors.Join(err, p.Release())
+	}
+	words, _ := proc.File(pid, "cmdline") // else it was killed
+	if err := p.Exec(program, protocol.SplitNUL(words[:min(len(words), maxCmdline)]), nil); err != nil {
+		j.drop()
+		return nil, errors.Join(err, p.Release())
+	}
+	_ = p.Detach() // else it was killed
+	return j, nil
+}
+
+// unchanged fails if the process has become another user's since its request, or has made a user namespace: root is
+// going to write in its mounts, and in that one its user arranges them.
+func (o *shrinkRequest) unchanged() error {
+	status, _ := proc.File(int(o.Caller.PID), "status") // else it was killed
+	theirs, err := proc.PrivilegesOf(int(o.Caller.PID))
+	users := strings.Fields(string(proc.Field(status, "Uid")))
+	if err != nil || theirs.UserNS != o.UserNS || len(users) < 2 || users[1] != fmt.Sprint(o.Caller.User.UID) {
+		return cmp.Or(err, errors.New("it has other rights than when it asked"))
+	}
+	return nil
+}

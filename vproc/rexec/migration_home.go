@@ -1,0 +1,132 @@
+package rexec
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/standin"
+)
+
+func (in *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err error) {
+	runner, pid := in.runner, in.req.Spec.Place.PID
+	pidfd, err := in.req.Session.Open()
+	if err != nil || in.req.Session.Caller != pid {
+		return nil, fmt.Errorf("its surrogate: %w", cmp.Or(err, error(unix.ESRCH)))
+	}
+	in.p = newProcess(pid, os.NewFile(uintptr(pidfd), "pidfd"))
+	if err := runner.callers.checkCallerUnlocked(pid); err != nil {
+		return nil, err
+	}
+	idle, remove, err := runner.programs.installIdle(int(pid))
+	if err != nil {
+		return nil, err
+	}
+	if err := in.mirrorRemoteChildren(dump); err != nil {
+		remove()
+		return nil, err
+	}
+	in.idle = idle
+	return remove, nil
+}
+
+func (in *incoming) ReplaceSurrogate(children []*image.Child, restore func(*inject.Process) error) error {
+	runner, pid := in.runner, in.p.pid
+	var streams []*os.File
+	if h := runner.callers.lookup(pid); h != nil && h.surrogate() != nil {
+		h.release()
+		defer h.drop()
+		streams = h.files[:]
+	}
+	err := sys.OnThread(func() error {
+		p, err := image.Seize(runner.ctx, int(pid), nil)
+		if err != nil {
+			return err
+		}
+		if err := in.resetSurrogate(p, streams, children); err != nil {
+			p.Kill()
+			return err
+		}
+		return restore(p)
+	})
+	if err != nil {
+		runner.log.Error("a process is lost on its way home", "op", "migrate", "pid", pid, "err", err)
+		_ = in.p.send(unix.SIGKILL, 0)
+	}
+	return err
+}
+
+// mirrorStrangers gives the surrogate mirrors of the children that were born on other nodes, and live.
+func (in *incoming) mirrorRemoteChildren(p *image.Process) error {
+	var remote standin.Family
+	for _, c := range p.Children {
+		if c.Status == nil && !in.runner.isHome(c.Pid) && !p.DryRun {
+			remote.Children = append(remote.Children, proc.Place{PID: c.Pid})
+		}
+	}
+	return in.runner.c.Places.Claim(in.req.Spec.Place, remote)
+}
+
+// dropReaped takes from a surrogate that stands still the remnants of those children for which its process has waited
+// elsewhere. Nobody has told them of that.
+func (in *incoming) dropReaped(p *inject.Process, children []*image.Child) error {
+	var b inject.Batch
+	some := false
+	for _, pid := range proc.Children(int32(p.PID)) {
+		if !slices.ContainsFunc(children, func(c *image.Child) bool { return c.Pid == pid }) {
+			in.runner.intermediates.with(pid, func(r *intermediate) {
+				in.runner.intermediates.end(r, unix.WaitStatus(unix.SIGKILL))
+				b.Try(unix.SYS_WAIT4, pid, 0, unix.WNOHANG, 0)
+				some = true
+			})
+		}
+	}
+	if !some {
+		return nil
+	}
+	return p.Main().Run(&b)
+}
+
+// replace turns a surrogate that stands still into its process, with the standard streams that it has given away.
+func (in *incoming) resetSurrogate(p *inject.Process, streams []*os.File, children []*image.Child) error {
+	if err := becomeRoot(p, in.idle, in.req.Name(), streams); err != nil {
+		return err
+	}
+	if err := in.dropReaped(p, children); err != nil {
+		return err
+	}
+	if in.req.Term != nil { // the surrogate has made it raw
+		fd, err := p.File(0)
+		if err != nil {
+			return err
+		}
+		if modes, err := unix.IoctlGetTermios(fd, unix.TCGETS); err == nil && in.req.Files&protocol.Background == 0 {
+			_ = unix.IoctlSetTermios(fd, unix.TCSETS, protocol.Termios(*modes, in.req.Term))
+		}
+		_ = unix.Close(fd)
+	}
+	return nil
+}
+
+// passSignals gives a process that has come home what its surrogate had caught for it.
+func (in *incoming) forwardSignals() {
+	_ = in.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
+	for {
+		k, data, err := in.conn.next()
+		if err != nil {
+			return
+		}
+		if k == protocol.KindInfo {
+			in.Signal(data)
+		}
+	}
+}

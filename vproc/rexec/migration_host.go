@@ -1,0 +1,63 @@
+package rexec
+
+import (
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/resume"
+	"ssi/vproc/inject"
+	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/surrogate"
+)
+
+// migrationHost implements migrate.Host.
+type migrationHost struct{ *commandRunner }
+
+func (h migrationHost) IsPlaceholder(pid int32) bool { return h.c.Places.Stands(pid) }
+
+func (h migrationHost) Outgoing(pid int32) migrate.Outgoing {
+	if c := h.sessions.placed(pid); c != nil {
+		return &outgoing{c: c}
+	}
+	return nil
+}
+
+func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
+	first protocol.Progress) (serve func(pending [][]byte), err error) {
+	program, err := h.programs.installSurrogate(p.PID)
+	if err != nil {
+		return nil, err
+	}
+	j, err := h.callers.journals.createFor(p, c, first)
+	if err != nil {
+		return nil, err
+	}
+	if err := p.Exec(program, []string{surrogate.Name}, []string{protocol.TokenVariable(first.Token)}); err != nil {
+		j.drop()
+		return nil, err
+	}
+	_ = p.Detach() // else it was killed
+	return func(pending [][]byte) { h.callers.start(j, pending, nil, nil) }, nil
+}
+
+func (h migrationHost) Admit(home id.Node, req *protocol.Request) (migrate.Incoming, *Failure) {
+	if h.c.Places == nil {
+		return nil, protocol.Failf(errno.Invalid, h.c.Node, "%w", resume.ErrFrame)
+	}
+	from, place := home, req.Spec.Place
+	if home == h.c.Node {
+		from, place = 0, proc.Place{}
+	}
+	c := h.newCommand(from, req)
+	c.identity, c.committed = place, make(chan bool, 1)
+	c.io.ExpectReturnedInput()
+	if f := h.enter(h.ctx, c, from, &h.commands); f != nil {
+		return nil, f
+	}
+	if h.sessions.register(c) == nil {
+		h.leave(c, &h.commands)
+		return nil, nil
+	}
+	return &incoming{command: c}, nil
+}

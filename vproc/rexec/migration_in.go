@@ -1,0 +1,261 @@
+package rexec
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/standin"
+)
+
+// incoming implements migrate.Incoming.
+type incoming struct {
+	*command
+	intermediate *intermediate // the intermediate surrogate that the process is restored into, or nil
+	idle         string        // on the home node, the path of the setuid idle program
+}
+
+func (in *incoming) Decide(committed bool) { in.decide(committed) }
+
+func (in *incoming) Decision() <-chan bool { return in.committed }
+
+func (in *incoming) Failed() <-chan struct{} { return in.failed }
+
+func (in *incoming) Err() error { return in.failure }
+
+func (in *incoming) CallerConnected() bool { return in.resumed.Load() }
+
+func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) error) error {
+	runner, pid := in.runner, in.identity.PID
+	in.family = familyOf(dump)
+	if err := in.io.Open(); err != nil {
+		return err
+	}
+	defer in.io.CloseChild()
+	in.io.CloseControl()
+	defer runner.intermediates.expect(pid)()
+	seize, err := in.reuseIntermediate(dump)
+	if err == nil && in.intermediate == nil {
+		seize, err = in.createIdle()
+	}
+	if err != nil {
+		return err
+	}
+	runner.nodeLink.setPlaceholder(pid, true) // until it has left, the process is the one over there
+	return sys.OnThread(func() error {
+		p, err := seize()
+		if in.io.CloseChild(); err != nil {
+			runner.nodeLink.setPlaceholder(pid, false)
+			return err
+		}
+		return restore(p)
+	})
+}
+
+func (in *incoming) Publish() {
+	if in.intermediate != nil {
+		in.runner.intermediates.forget(in.intermediate, false)
+	}
+	in.runner.nodeLink.setPlaced(in.identity.PID, true)
+	in.runner.nodeLink.setPlaceholder(in.identity.PID, false)
+}
+
+func (in *incoming) ForwardChildSignals(dump *image.Process) error {
+	for _, child := range dump.Signalled() {
+		if err := in.runner.mirrors.convert(in.p.pid, child); err != nil {
+			return fmt.Errorf("what stands for its child %d: %w", child.PID, err)
+		}
+	}
+	return nil
+}
+
+func (in *incoming) AdoptChildren(children []*image.Child) {
+	in.runner.procs.adoptChildren(children)
+	for _, c := range children {
+		if c.Status != nil {
+			in.runner.mirrors.apply(in.req.Spec.Place.PID, childEvent{childStatus: childStatus{c.Pid, unix.WaitStatus(*c.Status)}})
+		}
+	}
+}
+
+// abandon ends a copy that is never going to run. Relatives that it has here keep a remnant.
+func (in *incoming) Abandon(p *inject.Process, group []int32) {
+	runner, pid := in.runner, in.identity.PID
+	needed := in.intermediate != nil || runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
+	if needed && runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
+		_ = in.p.pidfd.Close()
+		in.p = nil
+		return
+	}
+	if p.Kill(); in.intermediate != nil {
+		runner.intermediates.forget(in.intermediate, false)
+	}
+	runner.nodeLink.setPlaceholder(pid, false)
+}
+
+// takeRemnant begins to make the process in its remnant, if it has one here. seize makes that a process of root with
+// the standard streams.
+func (in *incoming) reuseIntermediate(of *image.Process) (seize func() (*inject.Process, error), err error) {
+	runner, place := in.runner, in.identity
+	r := runner.intermediates.lookup(place.PID)
+	if r == nil {
+		return nil, nil
+	}
+	if own, _ := proc.RelativesOf(r.pid); own.Group != place.Group || own.Session != place.Session {
+		return nil, errors.New("it has relatives here, and has changed its process group since it left them")
+	}
+	idle, remove, err := runner.programs.installIdle(int(r.pid))
+	if err != nil {
+		return nil, err
+	}
+	pidfd, err := unix.PidfdOpen(int(r.pid), 0)
+	if err = cmp.Or(err, of.FitsOldTask(), runner.c.Places.Claim(place, in.family)); err == nil {
+		runner.intermediates.with(r.pid, func(r *intermediate) {
+			if in.family.Whole(r.pid) == nil {
+				in.intermediate = r
+				r.p.Swap(nil).Release()
+			}
+		})
+	}
+	if in.intermediate == nil {
+		remove()
+		return nil, errors.Join(cmp.Or(err, fmt.Errorf("a child %w", standin.ErrEnded)), unix.Close(pidfd))
+	}
+	runner.c.Places.Placed(place)
+	in.attach(r.pid, os.NewFile(uintptr(pidfd), "pidfd"))
+	return func() (p *inject.Process, err error) {
+		defer remove()
+		if p, err = image.Seize(runner.ctx, int(r.pid), nil); err == nil {
+			if err = becomeRoot(p, idle, in.req.Name(), in.io.Child[:3]); err == nil {
+				return p, nil
+			}
+			p.Kill()
+		}
+		runner.intermediates.forget(r, false)
+		return nil, err
+	}, nil
+}
+
+// makeIdle makes a process of root that has the place and the standard streams.
+func (in *incoming) createIdle() (seize func() (*inject.Process, error), err error) {
+	program, path, err := image.IdleProgram(proc.StandIn) // the next daemon ends it by that, if it is not noted yet
+	if err != nil {
+		return nil, err
+	}
+	defer func() { _ = program.Close() }()
+	ctx, cancel := context.WithTimeout(in.runner.ctx, spawnTimeout)
+	defer cancel()
+	pid, pidfd, err := in.create(ctx, &proc.Spec{Argv: in.req.Spec.Argv, Path: path, Dir: "/", Place: in.identity,
+		Session: in.req.Term != nil, Background: in.req.Spec.Background})
+	if errors.Is(err, unix.EEXIST) {
+		return nil, fmt.Errorf("its PID is in use here, or that of a relative: %w", errors.Unwrap(err))
+	}
+	if err != nil {
+		return nil, err
+	}
+	in.attach(pid, pidfd)
+	return func() (*inject.Process, error) { return image.Seize(in.runner.ctx, int(pid), nil) }, nil
+}
+
+func (in *incoming) attach(pid int32, pidfd *os.File) {
+	in.p = newProcess(pid, pidfd)
+	in.p.guest, in.p.group = true, in.identity.Group
+	in.runner.procs.attach(in.p)
+}
+
+// pass gives the process the signal of a kindInfo.
+func (in *incoming) Signal(data []byte) {
+	if info, ok := protocol.DecodeInfo(data); ok && info.Code < 0 && info.Code != siTKill {
+		_ = in.p.sendInfo(info)
+	} else if ok {
+		in.p.sendAs(info)
+	}
+}
+
+// discard ends what build has made, and waits until its PID is free.
+func (in *incoming) Discard() {
+	in.io.Close()
+	if in.p == nil {
+		return
+	}
+	defer func() { _ = in.p.pidfd.Close() }()
+	if in.from == 0 { // it is the surrogate
+		return
+	}
+	_ = in.p.send(unix.SIGKILL, 0)
+	select {
+	case <-in.p.events:
+	case <-time.After(protocol.CloseTimeout):
+	}
+}
+
+func (in *incoming) Serve(awaitSignals func()) {
+	if in.from != 0 {
+		in.serve()
+		return
+	}
+	in.forwardSignals()
+	awaitSignals()
+	_ = in.p.pidfd.Close()
+}
+
+func (in *incoming) Close() {
+	_ = in.conn.Close()
+	in.runner.sessions.unbind(in.command)
+	in.runner.leave(in.command, &in.runner.commands)
+}
+
+// decide tells a process that waits here whether it has left its node. The first word counts.
+func (c *command) decide(left bool) {
+	select {
+	case c.committed <- left:
+	default:
+	}
+}
+
+// orphaned reports whether the command is a process that has moved here from a node that is gone, or goes. It lives on
+// then, as after the death of its parent and its terminal.
+func (c *command) orphaned() bool {
+	if c.committed == nil || !c.homeShutdown && (!poll.Closed(c.failed) || c.failure.Err.Node != c.from) {
+		return false
+	}
+	if c.io.Terminal() != nil {
+		_ = c.p.send(unix.SIGHUP, 0)
+	}
+	for _, child := range c.family.Children { // nobody could tell of them any more
+		c.runner.mirrors.apply(c.identity.PID, childEvent{childStatus: childStatus{child.PID, unix.WaitStatus(unix.SIGKILL)}})
+	}
+	for _, pid := range c.identity.Kin() {
+		if id.PID(pid).Home() == c.from {
+			c.runner.intermediates.exitedAtHome(pid)
+		}
+	}
+	return true
+}
+
+func familyOf(p *image.Process) (f standin.Family) {
+	for _, a := range p.Ancestors {
+		var place proc.Place
+		if wire.Decode(a, &place) {
+			f.Ancestors = append(f.Ancestors, place)
+		}
+	}
+	for _, c := range p.Children {
+		f.Children = append(f.Children, proc.Place{PID: c.Pid, Group: c.Group, Session: c.Session})
+	}
+	return f
+}

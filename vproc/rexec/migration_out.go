@@ -1,0 +1,237 @@
+package rexec
+
+import (
+	"errors"
+	"fmt"
+	"math/bits"
+	"os"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/proc"
+	"ssi/internal/pty"
+	"ssi/internal/sys"
+	"ssi/internal/wire"
+	"ssi/vproc/image"
+	"ssi/vproc/inject"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/socket"
+)
+
+// outgoing implements migrate.Outgoing.
+type outgoing struct {
+	c       *command
+	aborted chan<- bool // see pauseCaller; nil before Pause
+}
+
+func (o *outgoing) User() (uid, gid uint32) { return o.c.req.Spec.UID, o.c.req.Spec.GID }
+
+func (o *outgoing) Flush() error {
+	aborted, err := o.c.pauseCaller(false)
+	aborted <- true
+	return err
+}
+
+func (o *outgoing) Pause(goesHome bool) (_ *image.Streams, err error) {
+	o.c.migrating.Store(true)
+	if o.aborted, err = o.c.pauseCaller(goesHome); err != nil {
+		return nil, err
+	}
+	return o.c.streams(), nil
+}
+
+// quietTime is how long a caller may take to pass on all that its command has written.
+const pauseTimeout = 2 * time.Second
+
+// handing is where a command has gone.
+type handover struct {
+	event            migrationEvent
+	stdin            *os.File        // the end of that pipe that the process had; may be nil
+	intermediateDone <-chan struct{} // closed when that is over; nil: no children have stayed
+}
+
+func (o *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node) error {
+	c, goesHome := o.c, to == id.PID(o.c.identity.PID).Home()
+	for _, child := range dump.Children {
+		switch here := slices.Contains(c.runner.intermediates.dependants(c.identity.PID), child.Pid); {
+		case here && !c.canKeepLink.Load():
+			return fmt.Errorf("its child %d runs on the same node, and its caller on node %d could not tell of it; %w",
+				child.Pid, c.from, socket.ErrBusy)
+		case child.Status != nil || set.Has(int(child.Pid)):
+		case here && c.io.IsReader(child.Pid):
+			return fmt.Errorf("its child %d reads its input; migrate -t takes both, or %w", child.Pid, socket.ErrBusy)
+		case goesHome && migrate.HasTerminal(dump) && id.PID(child.Pid).Home() != to:
+			return fmt.Errorf("at home its terminal could not signal its child %d; migrate -t takes both, or %w",
+				child.Pid, socket.ErrBusy)
+		}
+	}
+	return nil
+}
+
+func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte,
+	inGroup func(int32) bool) error {
+	c, runner, pid := o.c, o.c.runner, o.c.identity.PID
+	if !c.p.alive() || poll.Closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
+		return errors.New("it was ended meanwhile")
+	}
+	h := &handover{event: migrationEvent{Type: eventMigrated, Node: to, Token: token}, stdin: stdinOf(dump)}
+	if to == id.PID(pid).Home() {
+		h.event.Type = eventReturned
+	}
+	// The copy takes these for alive. If they have ended since, only a remnant can tell it.
+	reports := c.canKeepLink.Load() && (len(runner.intermediates.dependants(pid)) > 0 ||
+		slices.ContainsFunc(dump.Children, func(child *image.Child) bool {
+			return child.Status == nil && runner.isHome(child.Pid) && !inGroup(child.Pid)
+		}))
+	if !reports && !runner.intermediates.needed(pid, inGroup) {
+		c.migrated.Store(h) // from now on its end is no end
+		p.End()
+		return nil
+	}
+	var reporter *command
+	if reports {
+		reporter = c
+	}
+	err := runner.intermediates.convert(p, reporter, token, func(r *intermediate) {
+		if reporter != nil {
+			h.intermediateDone = r.done
+		}
+		c.migrated.Store(h)
+	})
+	if err != nil {
+		_ = h.stdin.Close()
+	}
+	return err
+}
+
+func (o *outgoing) End(committed bool) {
+	if o.c.migrating.Store(committed); o.aborted != nil {
+		o.aborted <- !committed
+	}
+}
+
+// quiet waits until the caller has all that the command has written, and sends nothing more. In the end it must be
+// told by stay whether the command does.
+func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
+	aborted, try := make(chan bool, 1), uint8(c.attempts.Add(1))
+	late := time.NewTimer(pauseTimeout)
+	defer late.Stop()
+	const notFlushed = "what it has written is not being read, or its caller on node %d is of an older ssi"
+	if !poll.Until(c.runner.ctx, pauseTimeout, c.io.Flushed) {
+		return aborted, fmt.Errorf(notFlushed, c.from)
+	}
+	c.runner.tasks.Go(func() { // who writes may have to wait
+		c.announceMu.Lock()
+		defer c.announceMu.Unlock()
+		c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventBegin, Attempt: try})...))
+		if <-aborted {
+			c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
+		}
+	})
+	for {
+		select {
+		case answer := <-c.acks:
+			if answer[0] == try {
+				return aborted, c.io.CheckInput(home, answer[1])
+			}
+		case <-late.C:
+			return aborted, fmt.Errorf(notFlushed, c.from)
+		}
+	}
+}
+
+// streams is what the process has of the standard streams of its caller.
+func (c *command) streams() *image.Streams {
+	s := &image.Streams{Pipes: c.io.Pipes, Shared: c.canKeepLink.Load()}
+	if t := c.req.TTY; t != nil {
+		if s.TerminalAt = bits.TrailingZeros8(t.Files); t.Files == 0 {
+			s.TerminalAt = -1
+		}
+	}
+	if t := c.io.Terminal(); t != nil {
+		_ = sys.Control(t, func(fd int) (err error) {
+			s.Terminal, err = unix.IoctlGetUint32(fd, unix.TIOCGDEV)
+			return err
+		})
+	}
+	return s
+}
+
+func (o *outgoing) Request(token [protocol.TokenSize]byte) (*protocol.Request, error) {
+	c := o.c
+	own, _ := proc.RelativesOf(c.identity.PID)
+	c.runner.mu.Lock()
+	req := *c.req
+	c.runner.mu.Unlock()
+	req.Session.Token = token
+	req.Spec = proc.Spec{Argv: req.Spec.Argv[:1], Dir: "/", UID: req.Spec.UID, GID: req.Spec.GID,
+		Place: protocol.IdentityOf(c.identity.PID, &own), Session: req.Term != nil}
+	t := c.io.Terminal()
+	if t == nil {
+		return &req, nil
+	}
+	modes, err := c.io.User.OwnModes()
+	if err != nil {
+		return nil, err
+	}
+	now, group := protocol.TermOf(modes), 0
+	now.Rows, now.Cols, _ = pty.Size(t)
+	group, _ = pty.ForegroundGroup(t)
+	inBackground := group > 0 && group != int(own.Group)
+	if req.TTY != nil {
+		req.TTY = &api.TTY{Term: *now, Files: req.TTY.Files, Background: inBackground}
+		return &req, nil
+	}
+	now.Controls = req.Term.Controls
+	req.Term, req.Files, req.Spec.Background = now, req.Files&^protocol.Background, inBackground
+	if inBackground {
+		req.Files |= protocol.Background
+	}
+	return &req, nil
+}
+
+// stdinOf opens the pipe from which a process reads what its caller sends; nil: it has closed that.
+func stdinOf(p *image.Process) *os.File {
+	for _, f := range p.Files {
+		for fd := range f.Descriptors {
+			if f.Kind == image.KindStream && f.Stream == 1 {
+				pipe, _ := os.OpenFile(fmt.Sprintf("/proc/%d/fd/%d", p.PID(), fd), os.O_RDONLY|unix.O_NONBLOCK, 0)
+				return pipe
+			}
+		}
+	}
+	return nil
+}
+
+// handOver is the end of a command that has moved on, after its output: the caller gets the input back that it has not
+// read, and hears where it is.
+func (c *command) handOver(h *handover) {
+	keepLink := h.intermediateDone != nil || c.io.HeldOutputs() != 0 && c.io.Term == nil && c.canKeepLink.Load()
+	if !keepLink {
+		c.io.EndTTY()
+	}
+	if h.stdin != nil {
+		c.io.ReturnInput(h.stdin)
+	}
+	if _ = h.stdin.Close(); !keepLink {
+		c.io.Close() // it may come back at once, and needs the terminal of its session then
+		c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))
+		close(c.exited)
+		_ = c.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
+		return
+	}
+	h.event.Type |= eventKeepLink
+	c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))
+	if close(c.exited); h.intermediateDone != nil && !c.await(h.intermediateDone) {
+		c.runner.intermediates.exitedAtHome(c.identity.PID)
+		return
+	}
+	c.io.EndTTY()
+	c.awaitOutputs()
+}

@@ -1,0 +1,34 @@
+package protocol
+
+import (
+	"ssi/internal/id"
+	"ssi/internal/proc"
+)
+
+// placeOf is where the caller pid stands, if a command on another node can take its
+// place: it is in the process space, and all that must be known there has a number
+// of the cluster. Otherwise it is none.
+func IdentityOf(pid int32, own *proc.Relatives) (p proc.Place) {
+	if !IsClusterPID(pid) || !IsClusterPID(own.Group) || !IsClusterPID(own.Session) {
+		return proc.Place{}
+	}
+	p = proc.Place{PID: pid, Parent: own.Parent, Group: own.Group, Session: own.Session}
+	parent, ok := proc.RelativesOf(own.Parent)
+	if !ok || !IsClusterPID(own.Parent) {
+		p.Parent = 1
+	} else {
+		p.ParentGroup, p.ParentSession = parent.Group, parent.Session
+	}
+	switch own.Group {
+	case pid:
+		p.GroupParent = own.Parent
+	case own.Parent:
+		p.GroupParent = parent.Parent
+	default:
+		leader, _ := proc.RelativesOf(own.Group)
+		p.GroupParent = leader.Parent
+	}
+	return p
+}
+
+func IsClusterPID(pid int32) bool { return pid > 0 && id.PID(pid).Home() != 0 }

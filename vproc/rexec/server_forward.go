@@ -1,0 +1,132 @@
+package rexec
+
+import (
+	"context"
+	"encoding/binary"
+	"io"
+	"net"
+	"sync"
+	"time"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/vproc/rexec/protocol"
+)
+
+// The kinds of bulk streams.
+const (
+	// Streams is that of streams that each carry one command after another. A command
+	// outlives its stream: the caller goes on with it over another one.
+	Streams = "rexec.streams"
+	// Bulk is that of nodes of the first version, and for their commands: each has a
+	// stream of its own, and ends with it.
+	Bulk = "rexec"
+	// Callers is that of questions whether a caller still lives.
+	Callers = "rexec.callers"
+)
+
+// forward passes a command of another node on to the role rexecd.
+type forward struct{ conn net.Conn } // from the other node
+
+// fail ends it. Who runs the command tells the caller why, if it still can.
+func (f *forward) fail(*Failure) { _ = f.conn.SetDeadline(time.Now().Add(protocol.GraceTimeout)) }
+
+// HandleStreams serves a stream of kind Streams until its node closes it.
+func (s *Server) HandleStreams(ctx context.Context, from id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	for {
+		var head [protocol.HeadSize]byte
+		if _, err := io.ReadFull(conn, head[:]); err != nil {
+			return
+		}
+		rest := int64(binary.BigEndian.Uint32(head[:]) & 0xFFFFFF)
+		if protocol.Kind(head[0]) == protocol.KindGone|protocol.Loose { // it came too late for the command before
+			if _, err := io.CopyN(io.Discard, conn, rest); err != nil {
+				return
+			}
+			continue
+		}
+		if !s.forward(ctx, from, conn, head[:], rest, true) {
+			return
+		}
+	}
+}
+
+// HandleBulk serves a stream of kind Bulk.
+func (s *Server) HandleBulk(ctx context.Context, from id.Node, header []byte, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	head := binary.BigEndian.AppendUint32(nil, uint32(len(header)))
+	rest := int64(0)
+	if len(header) == 0 {
+		_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
+		if _, err := io.ReadFull(conn, head); err != nil {
+			return
+		}
+		rest = int64(binary.BigEndian.Uint32(head))
+	}
+	s.forward(ctx, from, conn, append(head, header...), rest, false)
+}
+
+// forward serves one command, whose opening begins with head and has rest more bytes. It
+// reports whether conn may serve another one.
+func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head []byte, rest int64, again bool) bool {
+	f := &forward{conn}
+	if r := s.enter(ctx, f, from, &s.streams); r != nil {
+		return protocol.Refuse(conn, r)
+	}
+	if begins := head[0] == 0; begins && s.c.Drained != nil {
+		if cause := s.c.Drained(); cause != "" {
+			s.leave(f, &s.streams)
+			return protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "%s", cause))
+		}
+	}
+	defer s.leave(f, &s.streams)
+	command, err := s.daemon.openDaemon(from)
+	if err == nil {
+		_, err = command.Write(head)
+	}
+	if err == nil {
+		_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
+		_, err = io.CopyN(command, conn, rest)
+	}
+	if err != nil {
+		if command != nil {
+			_ = command.Close()
+		}
+		return protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+	}
+	defer func() { _ = command.Close() }()
+	_ = conn.SetReadDeadline(time.Time{})
+	var g sync.WaitGroup
+	free := false
+	g.Go(func() {
+		_ = copyFrames(conn, command)
+		if again {
+			_, err := conn.Write(protocol.Frame(protocol.KindStreamFree | protocol.Loose))
+			free = err == nil
+		} else {
+			_ = conn.Close()
+		}
+	})
+	err = toCommand(command, conn)
+	if err != nil { // without a word of the caller; with it the command ends by itself
+		_ = command.Close()
+	}
+	g.Wait()
+	return err == nil && free
+}
+
+// toCommand moves frames to a command until its caller has left.
+func toCommand(command, conn net.Conn) error {
+	in := protocol.FrameReader{R: conn}
+	for {
+		k, _, err := in.Next()
+		if err != nil {
+			return err
+		}
+		_, _ = command.Write(in.Whole()) // one that has ended is told by kindEnded
+		if k == protocol.KindCallerClosed {
+			return nil
+		}
+	}
+}

@@ -1,0 +1,180 @@
+package rexec
+
+import (
+	"bytes"
+	"context"
+	"os"
+	"strconv"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/holder"
+	"ssi/internal/api"
+	"ssi/internal/ctxnode"
+	"ssi/internal/errno"
+	"ssi/internal/proc"
+	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/protocol"
+)
+
+const (
+	spawnTimeout = 10 * time.Second // to create a process
+
+	// maxHeader is the longest request that travels in the header of a stream;
+	// longer ones follow it.
+	maxHeader = 60 << 10
+)
+
+// HandleAPI serves the method api.ExecRun.
+func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecRequest) error {
+	req, err := s.requestOf(call, &in)
+	if err != nil {
+		return err
+	}
+	node := in.Node
+	if node == 0 {
+		node = s.c.Node
+	}
+	if node == s.c.Node {
+		if canExecLocally(call, &in) {
+			_, err := call.Upgrade(api.ExecReply{Here: true, Node: s.c.Node})
+			return err
+		}
+		req.Spec.Place = proc.Place{}
+	}
+	if err := holder.Check(ctx, int(call.Peer.PID)); err != nil {
+		return errno.New(errno.Other, "", 0, "process %d cannot start a command: %w", call.Peer.PID, err)
+	}
+	return s.relay(ctx, call, node, req, &in)
+}
+
+// requestOf makes a request of what the caller asks and what the kernel tells
+// of the caller.
+func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*protocol.Request, error) {
+	if in.Node != 0 && !in.Node.Valid() {
+		return nil, errno.New(errno.Invalid, "", 0, "%d is not a node number", in.Node)
+	}
+	req := &protocol.Request{Files: in.Files & (protocol.NoStdin | protocol.SplitStderr | protocol.Background), Term: in.Term}
+	if in.Term == nil {
+		req.Files &^= protocol.Background
+	}
+	req.Spec = proc.Spec{
+		Argv: protocol.SplitNUL(in.Argv), Path: string(in.Path), Env: protocol.SplitNUL(in.Env), Dir: string(in.Dir),
+		UID: call.Peer.UID, GID: call.Peer.GID, Groups: call.Peer.Groups,
+		Umask: in.Umask & 0o777, Session: in.Term != nil, Background: req.Files&protocol.Background != 0,
+	}
+	if len(req.Spec.Argv) == 0 || req.Spec.Argv[0] == "" && req.Spec.Path == "" || bytes.IndexByte(in.Path, 0) >= 0 {
+		return nil, errno.New(errno.Invalid, "", 0, "no command")
+	}
+	if len(req.Spec.Dir) == 0 || req.Spec.Dir[0] != '/' {
+		return nil, errno.New(errno.Invalid, "", 0, "the working directory %q is not an absolute path", req.Spec.Dir)
+	}
+	if len(in.Token) == protocol.TokenSize {
+		var err error
+		if req.Session, err = protocol.NewSession(call, in.Token); err != nil {
+			return nil, errno.New(errno.Other, "", 0, "process %d: %w", call.Peer.PID, err)
+		}
+	}
+	if req.Session != (protocol.Session{}) && in.Term == nil {
+		req.TTY = in.TTY
+	}
+	if err := readCallerAttributes(call, req, in.Files&protocol.AsSurrogate != 0); err != nil {
+		return nil, errno.New(errno.Other, "", 0, "limits of process %d: %w", call.Peer.PID, err)
+	}
+	if err := s.confine(call, in, &req.Spec); err != nil {
+		return nil, err
+	}
+	return req, nil
+}
+
+// fromProcess fills in nice value and resource limits of the caller, and its place if
+// it is to stand for the command. The pidfd
+// proves afterwards that the PID was the caller's all the time.
+func readCallerAttributes(call *api.Call, req *protocol.Request, isSurrogate bool) error {
+	spec := &req.Spec
+	if call.Peer.PID == 0 {
+		// of a PID namespace that is not below this one: nothing is known, and 0 means "self" below
+		return nil
+	}
+	pidfd, err := call.PeerPidfd()
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(pidfd) }()
+	pid := int(call.Peer.PID)
+	prio, err := unix.Getpriority(unix.PRIO_PROCESS, pid)
+	if err != nil {
+		return err
+	}
+	own, ok := proc.RelativesOf(call.Peer.PID)
+	if isSurrogate && ok && inProcessSpace(&call.Peer) {
+		spec.Place, spec.Ignored = protocol.IdentityOf(call.Peer.PID, &own), ignoredBy(call)
+	}
+	spec.Nice = int8(20 - prio) // the system call returns 20-nice
+	if spec.Limits, err = proc.LimitsOf(pid); err != nil {
+		return err
+	}
+	if ok {
+		restoreFileLimit(own.Parent, spec.Limits)
+	}
+	return unix.PidfdSendSignal(pidfd, 0, nil, 0)
+}
+
+// lowerFiles undoes what package syscall of Go (rlimit.go) does before main of a
+// client: it raises the soft limit of open files to one below the hard one, and
+// does not tell what it was. The process that started the client still has it,
+// unless it changed the limit for the client alone.
+func restoreFileLimit(by int32, limits []proc.Rlimit) {
+	parent, err := proc.LimitsOf(int(by))
+	if err != nil || len(parent) != len(limits) {
+		return
+	}
+	own, was := &limits[unix.RLIMIT_NOFILE], parent[unix.RLIMIT_NOFILE]
+	if own.Cur+1 == own.Max && was.Max == own.Max && was.Cur < own.Cur {
+		own.Cur = was.Cur
+	}
+}
+
+// mayBecome reports whether a caller can run a command for this node itself. That is to have the /dev of this node.
+func canExecLocally(call *api.Call, in *api.ExecRequest) bool {
+	if in.Files&protocol.AsSurrogate == 0 || !inProcessSpace(&call.Peer) {
+		return false
+	}
+	n, _ := ctxnode.Of(int(call.Peer.PID))
+	return n == 0
+}
+
+// inProcessSpace reports whether a caller descends from the role spawn: it has the
+// filter of the gate, and a view of its own.
+func inProcessSpace(p *api.Peer) bool {
+	if p.Privileges.Filters == 0 {
+		return false
+	}
+	view, err := os.Readlink("/proc/" + strconv.Itoa(int(p.PID)) + "/ns/mnt")
+	if err != nil {
+		return false
+	}
+	own, err := os.Readlink("/proc/self/ns/mnt")
+	return err == nil && view != own
+}
+
+// ignoredBy is which signals the caller ignores, as it was started with them. Go
+// programs do not keep that of SIGQUIT, which shells ignore with SIGINT for what
+// they run in the background.
+func ignoredBy(call *api.Call) uint64 {
+	b, err := proc.File(int(call.Peer.PID), "status")
+	if err != nil {
+		return 0
+	}
+	v, err := strconv.ParseUint(string(proc.Field(b, "SigIgn")), 16, 64)
+	if err != nil {
+		return 0
+	}
+	const hup, interrupt, quit = 1 << (unix.SIGHUP - 1), 1 << (unix.SIGINT - 1), 1 << (unix.SIGQUIT - 1)
+	v &= hup | interrupt | 1<<(migrate.SIGMIGRATE-1)
+	if v&interrupt != 0 {
+		v |= quit
+	}
+	return v
+}

@@ -1,0 +1,91 @@
+package rexec
+
+import (
+	"context"
+	"net"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/keeper"
+	"ssi/vproc/migrate"
+	"ssi/vproc/rexec/protocol"
+)
+
+// Packets is the kind of the bulk streams that are the tunnels of package steer, between two roles rexecd.
+const Packets = "rexec.packets"
+
+// HandlePackets serves a stream of kind Packets.
+func (s *Server) HandlePackets(from id.Node, conn net.Conn) {
+	s.daemon.join(protocol.ConnGuestTunnel, from, conn)
+}
+
+// tunnel makes the one that rexecd has asked for, unless it is under way, and returns when it has ended.
+func (c *control) tunnel(owner id.Node) {
+	c.mu.Lock()
+	there := c.tunnels[owner]
+	c.tunnels[owner] = true
+	c.mu.Unlock()
+	if there {
+		return
+	}
+	ctx, cancel := context.WithTimeout(c.s.ctx, protocol.OpenTimeout)
+	defer cancel()
+	if conn, err := c.s.c.Peers.OpenBulk(ctx, owner, Packets, nil); err == nil { // else it asks again
+		c.join(protocol.ConnOwnerTunnel, owner, conn)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.tunnels, owner)
+}
+
+// join connects a tunnel with rexecd until it ends, and closes it.
+func (c *control) join(what byte, node id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	daemon, err := c.dial(what, node)
+	if err != nil {
+		return
+	}
+	defer func() { _ = daemon.Close() }()
+	defer context.AfterFunc(c.s.ctx, func() { _ = daemon.Close() })()
+	protocol.Splice(daemon, conn)
+}
+
+// HandleMoves serves a stream of kind Moves: it belongs to the role rexecd.
+func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	f := &forward{conn}
+	if failure := s.enter(ctx, f, from, &s.streams); failure != nil {
+		protocol.Refuse(conn, failure)
+		return
+	}
+	defer s.leave(f, &s.streams)
+	if err := keeper.CheckDeviceNumbers(); err != nil {
+		protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "%w; see `ssi status`", err))
+		return
+	}
+	if s.c.Drained != nil && s.c.Drained() != "" {
+		protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "%s", s.c.Drained()))
+		return
+	}
+	daemon, err := s.daemon.dial(protocol.ConnMigration, from)
+	if err != nil {
+		protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+		return
+	}
+	defer func() { _ = daemon.Close() }()
+	protocol.Splice(daemon, conn)
+}
+
+// HandlePages serves a stream of kind Pages.
+func (s *Server) HandlePages(from id.Node, conn net.Conn) {
+	s.daemon.join(protocol.ConnPageServer, from, conn)
+}
+
+// pull makes the one that rexecd has asked for, and returns when it has ended.
+func (c *control) openPages(origin id.Node) {
+	ctx, cancel := context.WithTimeout(c.s.ctx, protocol.OpenTimeout)
+	defer cancel()
+	if conn, err := c.s.c.Peers.OpenBulk(ctx, origin, migrate.BulkPages, nil); err == nil { // else it asks again
+		c.join(protocol.ConnPageClient, origin, conn)
+	}
+}

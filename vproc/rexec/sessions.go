@@ -1,0 +1,185 @@
+package rexec
+
+import (
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+	"time"
+
+	"ssi/internal/errno"
+	"ssi/internal/id"
+	"ssi/internal/resume"
+	"ssi/internal/wire"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+)
+
+// sessionTable finds commands by session token, so that their callers can reconnect.
+type sessionTable struct {
+	*daemonEnv
+	nodeLink *nodeLink
+	procs    *processTable
+
+	byToken map[[protocol.TokenSize]byte]*command
+	probing bool          // the ticker of probeCallers is running
+	bound   chan struct{} // restarts that ticker; capacity 1
+}
+
+// bind gives c a link that outlives conn. It reports false if the command runs already:
+// the caller did not hear of that, and goes on with it.
+func (st *sessionTable) bind(c *command, conn net.Conn) bool {
+	b := c.req.Session
+	if s := st.register(c); s != nil {
+		c.attachMu.Lock()
+		defer c.attachMu.Unlock()
+		_, _ = conn.Write(c.openedFrame(0))
+		_ = s.Attach(conn, 0)
+		return true
+	}
+	if f := st.resume(c.from, protocol.ResumeRequest{Session: b, UID: c.req.Spec.UID}, conn); f != nil {
+		_ = conn.Close()
+	}
+	return false
+}
+
+// register gives c a stream, under its token; nil: that is taken.
+func (st *sessionTable) register(c *command) *resume.Stream {
+	s := &resume.Stream{}
+	c.conn = resumableLink{s}
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if !st.probing {
+		st.probing = true
+		poll.Wake(st.bound)
+	}
+	if st.byToken[c.req.Session.Token] != nil {
+		return nil
+	}
+	st.byToken[c.req.Session.Token] = c
+	return s
+}
+
+func (st *sessionTable) unbind(c *command) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if t := c.req.Session.Token; st.byToken[t] == c {
+		delete(st.byToken, t)
+	}
+}
+
+// openedFrame begins a connection to a command: how much has arrived there (8 bytes),
+// and, if the command has its caller's place, the processes whose end matters to it.
+func (c *command) openedFrame(received uint64) []byte {
+	b := binary.BigEndian.AppendUint64(nil, received)
+	if c.identity.PID != 0 {
+		relatives := c.identity.Kin()
+		if c.migrated.Load() != nil { // it may have a remnant
+			relatives = append(relatives, c.identity.PID)
+		}
+		for _, pid := range relatives {
+			b = binary.BigEndian.AppendUint32(b, uint32(pid))
+		}
+	}
+	return protocol.Frame(protocol.KindOpened|protocol.Loose, b...)
+}
+
+// resume goes on with a command over conn, which belongs to it then.
+func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.Conn) *Failure {
+	st.mu.Lock()
+	c := st.byToken[r.Session.Token]
+	mine := c != nil && c.from == from && c.req.Spec.UID == r.UID
+	if mine {
+		c.req.Session = r.Session
+	}
+	st.mu.Unlock()
+	if !mine {
+		return protocol.Failf(errno.NotFound, st.c.Node, "the command is not there any more, nor its result")
+	}
+	c.decide(true)
+	c.resumed.Store(true)
+	c.attachMu.Lock()
+	defer c.attachMu.Unlock()
+	s := c.conn.(resumableLink).Stream
+	s.Detach()
+	_ = conn.SetWriteDeadline(time.Now().Add(protocol.OpenTimeout))
+	if _, err := conn.Write(c.openedFrame(s.Received())); err != nil {
+		_ = conn.Close()
+		return nil // the caller tries again
+	}
+	_ = conn.SetWriteDeadline(time.Time{})
+	if err := s.Attach(conn, r.Received); errors.Is(err, resume.ErrLost) {
+		st.log.Error("a caller does not fit to its command", "op", "resume", "peer", from, "err", err)
+		s.Fail(err)
+	}
+	return nil
+}
+
+// strangerTime is how long a caller whose node does not know its PID may stay disconnected.
+const unknownCallerTimeout = 30 * time.Second
+
+// askForCallers asks for the callers that are away until the daemon ends. While there are
+// no commands it sleeps.
+func (st *sessionTable) probeCallers() {
+	tick := time.NewTicker(protocol.QueryInterval)
+	defer tick.Stop()
+	for {
+		select {
+		case <-st.ctx.Done():
+			return
+		case <-st.bound:
+			tick.Reset(protocol.QueryInterval)
+		case <-tick.C:
+			if !st.probeOnce() {
+				tick.Stop()
+			}
+		}
+	}
+}
+
+// askAll asks once, and reports whether there are commands.
+func (st *sessionTable) probeOnce() bool {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, c := range st.byToken {
+		after := protocol.QueryInterval
+		if c.req.Session.Caller == 0 {
+			after = unknownCallerTimeout
+		}
+		if since, lost := c.conn.(resumableLink).Lost(); lost && time.Since(since) > after {
+			st.nodeLink.send(c.queryMessage())
+		}
+	}
+	st.probing = len(st.byToken) > 0
+	return st.probing
+}
+
+func (c *command) queryMessage() []byte {
+	return protocol.Message(protocol.MsgCallerQuery, wire.Append(nil, protocol.CallerQuery{Node: c.from, Session: c.req.Session})...)
+}
+
+// callerGone ends the wait for a caller that has ended.
+func (st *sessionTable) callerGone(token [protocol.TokenSize]byte) {
+	st.mu.Lock()
+	c := st.byToken[token]
+	st.mu.Unlock()
+	if c == nil {
+		return
+	}
+	c.decide(false)
+	if _, lost := c.conn.(resumableLink).Lost(); lost {
+		c.conn.(resumableLink).Fail(io.EOF)
+	}
+}
+
+// placed is the command that runs in the place of a caller, or nil.
+func (st *sessionTable) placed(pid int32) *command {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	for _, c := range st.byToken {
+		if c.serving.Load() && c.identity.PID == pid && st.procs.running[pid] == c.p && !poll.Closed(c.done) {
+			return c
+		}
+	}
+	return nil
+}

@@ -1,0 +1,285 @@
+package stdio
+
+import (
+	"errors"
+	"io"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/pty"
+	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+)
+
+// stdinConfig connects a Sender to its caller.
+type SenderConfig struct {
+	Reader io.Reader    // the input, or nil if there is none
+	File   *os.File     // Reader, if it is a file
+	Term   *RawTerminal // nil unless the command's stdin and stdout are a terminal
+	Credit *Credit
+	Saved  protocol.Progress // the state from which a restarted rexecd resumes
+
+	Wanted  chan struct{}   // if not nil, no input is sent until this channel receives a value
+	Closing <-chan struct{} // closed when the caller ends
+
+	Write      func(frame []byte)             // sends a frame to the command
+	Foreground func(*os.File) bool            // reports whether the caller is in a terminal's foreground
+	AsUser     func(func())                   // runs a function with the caller's credentials
+	Record     func(func(*protocol.Progress)) // updates the caller's journal
+	Abandoned  func() bool                    // reports whether other processes may be using the input by now
+}
+
+// stdin sends this process's input to the command.
+type Sender struct {
+	SenderConfig
+	wake  *os.File // read end: becomes readable when sending shall stop
+	end   *os.File // write end
+	tty   bool
+	pipe  *peeker     // of a pipe whose bytes are left where they are until the command took them; or nil
+	peeks atomic.Bool // for other goroutines: it has that, or is yet to see
+	Done  chan struct{}
+}
+
+const (
+	inputBuffer      = protocol.MaxData
+	inputPoll        = 50 * time.Millisecond  // how often to look whether the terminal may be read
+	stuckReadTimeout = 100 * time.Millisecond // for a read that another reader of the terminal forestalled
+)
+
+// newStdin returns a Sender. Call Run to start it.
+func NewSender(c SenderConfig) (*Sender, error) {
+	in := &Sender{SenderConfig: c, Done: make(chan struct{})}
+	if c.File == nil {
+		return in, nil
+	}
+	in.tty = pty.IsTerminal(c.File)
+	in.peeks.Store(!in.tty)
+	var err error
+	in.wake, in.end, err = os.Pipe()
+	return in, err
+}
+
+// stop ends send. A read that blocks all the same is left behind; only a reader
+// that took the input between poll and read makes it block, or an Options.Stdin
+// that is not a file.
+func (in *Sender) Stop() {
+	poll.Wake(in.Wanted)
+	if in.end != nil {
+		_ = in.end.Close()
+	}
+}
+
+// send runs until the end of the input or stop.
+func (in *Sender) Run() {
+	go func() {
+		defer close(in.Done)
+		if in.Reader != nil {
+			in.AsUser(in.copy)
+		}
+	}()
+	select {
+	case <-in.Done:
+	case <-in.Closing:
+		select {
+		case <-in.Done:
+		case <-time.After(stuckReadTimeout):
+			return // wake stays open for the one left behind
+		}
+	}
+	if in.wake != nil {
+		_ = in.wake.Close()
+	}
+}
+
+// copy sends the input until its end, and leaves to the next program what the command did
+// not take, where that can be: in a file, and at the beginning of a pipe.
+func (in *Sender) copy() {
+	if in.File != nil && !in.tty {
+		in.pipe = newPeeker(in.File)
+		in.peeks.Store(in.pipe != nil)
+	}
+	defer in.rewind()
+	if in.Wanted != nil && !in.tty {
+		<-in.Wanted
+		in.Record(func(p *protocol.Progress) { p.Wanted = !poll.Closed(in.Closing) })
+	}
+	if before := in.Saved; before.Ended || before.Peeked > 0 && in.pipe != nil && !in.skip(int(before.Peeked)) {
+		return
+	}
+	buf := make([]byte, protocol.HeadSize+firstBuffer)
+	for {
+		if in.File != nil && !in.await() {
+			return
+		}
+		n := in.Credit.acquire(inputBuffer)
+		if n == 0 {
+			return
+		}
+		if room := min(n, inputBuffer); room > len(buf)-protocol.HeadSize {
+			buf = make([]byte, protocol.HeadSize+room)
+		}
+		room := min(n, len(buf)-protocol.HeadSize)
+		look := in.pipe != nil && in.pipe.locked
+		in.Record(func(p *protocol.Progress) { p.Busy++ })
+		got, err := in.get(buf[protocol.HeadSize:protocol.HeadSize+room], look)
+		got = max(got, 0)
+		in.Credit.release(n - got)
+		if got > 0 {
+			protocol.PutHead(buf, protocol.KindStdin, got)
+			in.Write(buf[:protocol.HeadSize+got])
+		}
+		if err != nil {
+			in.Write(protocol.Frame(protocol.KindStdinEOF))
+		}
+		in.Record(func(p *protocol.Progress) {
+			if p.Busy, p.Input, p.Ended = p.Busy-1, p.Input+uint64(got), err != nil; look {
+				p.Peeked = int32(got)
+			}
+		})
+		if look && !in.skip(got) || err != nil {
+			return
+		}
+	}
+}
+
+// skip takes from the pipe as much of so many bytes that were sent as the command takes, and reports whether that goes
+// on.
+func (in *Sender) skip(sent int) bool {
+	left, over := in.Credit.drain()
+	if in.Abandoned() {
+		return false
+	}
+	in.Record(func(p *protocol.Progress) { p.Busy++ })
+	in.pipe.skip(sent - left)
+	in.pipe.unlock()
+	in.Record(func(p *protocol.Progress) { p.Busy, p.Peeked = p.Busy-1, 0 })
+	return !over
+}
+
+// get reads, or looks at what a pipe holds; any error is the end of the input.
+func (in *Sender) get(b []byte, look bool) (int, error) {
+	if !look {
+		return in.read(b)
+	}
+	n, err := in.pipe.peek(b)
+	if errors.Is(err, unix.EAGAIN) {
+		return 0, nil
+	}
+	return n, err
+}
+
+// exact reports whether all that the command does not take is left to the next program.
+func (in *Sender) Exact() bool {
+	if in.File == nil {
+		return in.Reader == nil
+	}
+	info, err := in.File.Stat()
+	return err == nil && info.Mode().IsRegular() || in.peeks.Load() && in.Credit.exact()
+}
+
+// giveBack has the next program read a file from where the command stopped.
+func (in *Sender) rewind() {
+	if in.pipe != nil {
+		in.pipe.close()
+	}
+	if in.File == nil {
+		return
+	}
+	if info, err := in.File.Stat(); err != nil || !info.Mode().IsRegular() {
+		return
+	}
+	if left, _ := in.Credit.drain(); left > 0 && !in.Abandoned() {
+		_, _ = in.File.Seek(-int64(left), io.SeekCurrent)
+	}
+}
+
+// read reads once; any error is the end of the input.
+func (in *Sender) read(b []byte) (int, error) {
+	if in.File == nil {
+		return in.Reader.Read(b)
+	}
+	n := 0
+	// Its flags are shared with other processes: they stay as they are.
+	err := sys.Control(in.File, func(fd int) (err error) { n, err = sys.Read(fd, b); return err })
+	switch {
+	case errors.Is(err, unix.EAGAIN): // somebody else was faster
+		return 0, nil
+	case err == nil && n == 0:
+		return 0, io.EOF
+	}
+	return n, err
+}
+
+// await waits until there is input that may be read; false means stop.
+func (in *Sender) await() bool {
+	for {
+		mine := in.mayRead()
+		if !mine && in.Term != nil {
+			select {
+			case <-in.Term.entered:
+				continue
+			case <-in.Closing:
+				return false
+			}
+		}
+		events, timeout := int16(unix.POLLIN), -1
+		if in.tty && in.Term == nil {
+			timeout = int(inputPoll / time.Millisecond) // to look again who has the terminal
+		}
+		if !mine {
+			events = 0
+		}
+		var stop, ready bool
+		err := sys.Control(in.File, func(fd int) error {
+			wake := int(in.wake.Fd())
+			fds := []unix.PollFd{{Fd: int32(wake), Events: unix.POLLIN}, {Fd: int32(fd), Events: events}}
+			if !mine {
+				fds = fds[:1] // a hang-up would be reported again and again
+			}
+			_, err := unix.Poll(fds, timeout)
+			stop = fds[0].Revents != 0
+			ready = err == nil && mine && fds[1].Revents != 0
+			return nil
+		})
+		if err != nil || stop {
+			return false
+		}
+		if ready && in.mayRead() && in.lockPipe() {
+			return true
+		}
+	}
+}
+
+// free reports whether a pipe may be looked at, or waits a little.
+func (in *Sender) lockPipe() bool {
+	if in.pipe == nil || !in.Credit.exact() || in.pipe.lock() {
+		return true
+	}
+	select {
+	case <-time.After(inputPoll):
+	case <-in.Closing:
+	}
+	return false
+}
+
+// mayRead reports whether the input is for the command. A terminal is while
+// this process is in its foreground and, if the command has no terminal itself,
+// nobody has taken it out of line mode: that is a pager or an editor at the other
+// end of a pipe.
+func (in *Sender) mayRead() bool {
+	switch {
+	case !in.tty:
+		return true
+	case in.Term != nil:
+		return in.Term.readable()
+	}
+	if !in.Foreground(in.File) {
+		return false
+	}
+	modes, err := pty.Modes(in.File)
+	return err == nil && modes.Lflag&unix.ICANON != 0
+}

@@ -1,0 +1,178 @@
+package stdio
+
+import (
+	"fmt"
+	"net"
+	"os"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/rexec/protocol"
+)
+
+// files are the two sides of a command's files.
+type Files struct {
+	// for the spawn role: 0, 1, 2 and, with a terminal, the session leader's control socket, and a terminal that is
+	// none of the first three
+	Child []*os.File
+
+	Term    *os.File // the terminal's master; also in, out
+	in      *os.File // nil: the command's stdin is /dev/null
+	Out     *os.File
+	Err     *os.File // nil: stderr goes to the terminal
+	Control net.Conn // to the session leader; nil without a terminal
+	TTY     *CommandTTY
+	User    *TerminalUser // of term or tty; nil: it has neither
+	private bool          // that is not to be the one of its session
+	Pipes   [3]uint64     // the inodes of the standard streams that are pipes
+}
+
+// openFiles makes those of a command. The user owns them, so that a program may
+// open /dev/stdout again.
+func (c *CommandIO) Open() (err error) {
+	f, req := &c.Files, c.Request
+	defer func() {
+		if err != nil {
+			f.CloseChild()
+			f.Close()
+		}
+		for i, ours := range []*os.File{f.in, f.Out, f.Err} {
+			if info, failed := ours.Stat(); failed == nil && ours != f.Term {
+				f.Pipes[i] = info.Sys().(*syscall.Stat_t).Ino
+			}
+		}
+	}()
+	if req.Term != nil {
+		if err := c.openTerminal(); err != nil {
+			return err
+		}
+		if req.Files&protocol.SplitStderr == 0 {
+			return nil
+		}
+		f.Child[2], f.Err, err = pipe(req, false)
+		return err
+	}
+	f.Child = make([]*os.File, 3)
+	terminals := uint8(0)
+	if req.TTY != nil {
+		if err = c.openTTY(); err != nil {
+			return err
+		}
+		terminals = req.TTY.Files
+	}
+	switch {
+	case terminals&1 != 0:
+		f.Child[0], err = f.TTY.dup()
+	case req.Files&protocol.NoStdin != 0:
+		f.Child[0], err = os.Open(os.DevNull)
+	default:
+		f.Child[0], f.in, err = pipe(req, true)
+	}
+	for i, ours := range []**os.File{1: &f.Out, 2: &f.Err} {
+		switch {
+		case i == 0 || err != nil:
+		case terminals>>i&1 != 0:
+			f.Child[i], err = f.TTY.dup()
+		default:
+			f.Child[i], *ours, err = pipe(req, false)
+		}
+	}
+	if f.TTY == nil || err != nil {
+		return err
+	}
+	f.Child = append(f.Child, nil, nil)
+	if f.Control, f.Child[3], err = openControl(); err == nil {
+		f.Child[4], err = f.TTY.dup()
+	}
+	return err
+}
+
+func (c *CommandIO) openTerminal() error {
+	u, slave, err := c.Terminals.open(c, c.Request.Term, false)
+	if err != nil {
+		return err
+	}
+	f := &c.Files
+	f.User, f.Term, f.in, f.Out = u, u.master, u.master, u.master
+	f.Child = []*os.File{slave, slave, slave, nil}
+	f.Control, f.Child[3], err = openControl()
+	return err
+}
+
+// openControl makes the socket to the session leader.
+func openControl() (ours net.Conn, leader *os.File, err error) {
+	return sys.SocketPair(unix.SOCK_SEQPACKET, "the session leader")
+}
+
+// terminal is the master of the command's controlling terminal, or nil.
+func (f *Files) Terminal() *os.File {
+	if f.TTY != nil {
+		return f.TTY.Master
+	}
+	return f.Term
+}
+
+// pipe makes a pipe whose near end the runtime's poller serves. read tells
+// that the child reads.
+func pipe(req *protocol.Request, read bool) (theirs, ours *os.File, err error) {
+	var fds [2]int
+	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
+		return nil, nil, fmt.Errorf("pipe: %w", err)
+	}
+	child, mine := fds[1], fds[0]
+	if read {
+		child, mine = fds[0], fds[1]
+	}
+	if err = unix.SetNonblock(mine, true); err == nil && req.Spec.UID != 0 {
+		err = unix.Fchown(child, int(req.Spec.UID), int(req.Spec.GID))
+	}
+	if err != nil {
+		_ = unix.Close(child)
+		_ = unix.Close(mine)
+		return nil, nil, fmt.Errorf("pipe: %w", err)
+	}
+	return os.NewFile(uintptr(child), "|"), os.NewFile(uintptr(mine), "|"), nil
+}
+
+// closeChild closes what the process has got. The terminal is there three times.
+func (f *Files) CloseChild() {
+	CloseAll(f.Child...)
+	f.Child = nil
+}
+
+// close closes our side, which ends every goroutine that uses it.
+func (f *Files) Close() {
+	f.User.close()
+	CloseAll(f.in, f.Out, f.Err)
+	if f.Control != nil {
+		_ = f.Control.Close()
+	}
+	if f.TTY != nil {
+		_ = f.TTY.Slave.Close()
+	}
+}
+
+// closeAll closes files, some of which may be nil or closed.
+func CloseAll(files ...*os.File) {
+	for _, f := range files {
+		_ = f.Close()
+	}
+}
+
+// closeControl closes the socket of the session leader.
+func (f *Files) CloseControl() {
+	if f.Control != nil {
+		_ = f.Control.Close()
+		f.Control = nil
+	}
+}
+
+// expire makes the reads of outputs return.
+func (f *Files) expire() {
+	for _, c := range []*os.File{f.Out, f.Err} {
+		_ = c.SetReadDeadline(time.Unix(1, 0)) // nil refuses it
+	}
+}

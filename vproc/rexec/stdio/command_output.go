@@ -1,0 +1,154 @@
+package stdio
+
+import (
+	"cmp"
+	"errors"
+	"io"
+	"os"
+	"sync"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
+	"ssi/vproc/rexec/protocol"
+)
+
+const (
+	firstBuffer = 2 << 10 // most commands write little
+	pipeSize    = 1 << 20 // for those that write much; fs.pipe-max-size is 1 MiB
+)
+
+// pump sends what the command writes to f, as frames of kind k, until all
+// holders have closed it.
+func (c *CommandIO) pump(k protocol.Kind, f *os.File) {
+	var once sync.Once
+	drained := func() { once.Do(c.draining.done) }
+	defer c.outputs.done()
+	defer drained()
+	if f == c.Term {
+		defer c.User.leave(true)
+	}
+	buf := make([]byte, protocol.HeadSize+firstBuffer)
+	o := output{CommandIO: c, file: f}
+	if c.Request.Exact && f != c.Term { // at its home others may write to the same pipe
+		if sluice, err := sys.Pipe(sys.PipeBuffer); err == nil {
+			defer func() { _, _ = unix.Close(sluice[0]), unix.Close(sluice[1]) }()
+			o.sluice, buf = new(sys.Sluice(sluice)), make([]byte, protocol.HeadSize+protocol.MaxData)
+		}
+	}
+	for late := false; ; {
+		n, err := o.read(buf[protocol.HeadSize:], late)
+		if n > 0 {
+			buf = c.forward(k, f, buf, n)
+		}
+		switch {
+		case err == nil:
+		case errors.Is(err, os.ErrDeadlineExceeded): // the command ended
+			open := o.drain(k, &buf) && (f != c.Term || !c.User.leave(false))
+			if late = open; open && k == protocol.KindStdout {
+				c.held.Or(protocol.HeldStdout)
+			} else if open {
+				c.held.Or(protocol.HeldStderr)
+			}
+			drained()
+			if !open || !c.awaitExited() || f.SetReadDeadline(time.Time{}) != nil {
+				return
+			}
+		default: // the end; for a terminal EIO
+			if late || c.Request.Exact && errors.Is(err, io.EOF) && !c.Migrating() {
+				c.Write(protocol.Frame(k))
+			}
+			return
+		}
+	}
+}
+
+// output is one of a command.
+type output struct {
+	*CommandIO
+	file   *os.File
+	sluice *sys.Sluice // nil: small writes may be divided
+}
+
+// read waits for bytes; late says that the command has ended, and its caller was told.
+func (o output) read(b []byte, late bool) (n int, err error) {
+	switch {
+	case o.file == o.Term && late:
+		return o.User.read(b, nil, o.Done)
+	case o.file == o.Term:
+		return o.User.read(b, o.ended, o.Done)
+	}
+	raw, failed := o.file.SyscallConn()
+	if failed == nil {
+		failed = raw.Read(func(fd uintptr) bool {
+			n, err = o.readNow(int(fd), b)
+			return !errors.Is(err, unix.EAGAIN)
+		})
+	}
+	if err = cmp.Or(failed, err); n == 0 && err == nil {
+		err = io.EOF
+	}
+	return max(n, 0), err
+}
+
+func (o output) readNow(fd int, b []byte) (n int, err error) {
+	switch {
+	case o.file == o.Term:
+		n, _, err = o.User.readNow(fd, b)
+		return n, err
+	case o.sluice != nil:
+		return o.sluice.Read(fd, b)
+	}
+	return sys.Read(fd, b)
+}
+
+// awaitExited waits until the end was told, so that what comes later follows it.
+func (c *CommandIO) awaitExited() bool {
+	select {
+	case <-c.Exited:
+		return true
+	case <-c.Done:
+		return false
+	}
+}
+
+// forward sends the n bytes of buf and returns a buffer for the next: a bigger
+// one if this one was filled.
+func (c *CommandIO) forward(k protocol.Kind, f *os.File, buf []byte, n int) []byte {
+	protocol.PutHead(buf, k, n)
+	c.Write(buf[:protocol.HeadSize+n])
+	if n < len(buf)-protocol.HeadSize || n >= protocol.MaxData {
+		return buf
+	}
+	if len(buf) == protocol.HeadSize+firstBuffer {
+		growPipe(f)
+	}
+	return make([]byte, protocol.HeadSize+min(4*n, protocol.MaxData))
+}
+
+// growPipe gives a pipe room for much data; a terminal has no such size.
+func growPipe(f *os.File) { _ = setPipe(f, pipeSize) }
+
+// setPipe gives a pipe room for size bytes.
+func setPipe(f *os.File, size int) error {
+	return sys.Control(f, func(fd int) error {
+		_, err := unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, size)
+		return err
+	})
+}
+
+// drain sends what is in the pipe already, at most what fits in it, and reports
+// whether others hold it open.
+func (o output) drain(k protocol.Kind, buf *[]byte) (open bool) {
+	for total := 0; total < pipeSize; {
+		n := 0
+		err := sys.Control(o.file, func(fd int) (err error) { n, err = o.readNow(fd, (*buf)[protocol.HeadSize:]); return err })
+		if err != nil || n == 0 {
+			return errors.Is(err, unix.EAGAIN)
+		}
+		total += n
+		*buf = o.forward(k, o.file, *buf, n)
+	}
+	return true
+}

@@ -1,0 +1,133 @@
+package stdio
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
+	"ssi/internal/sys"
+	"ssi/vproc/internal/poll"
+	"ssi/vproc/rexec/protocol"
+)
+
+// maxLooked is how many threads are looked at to learn whether one waits for input. Of more
+// it is taken for granted.
+const maxScannedThreads = 256
+
+// waitedFor reports whether the process pid or a descendant waits for input of the
+// terminal; a leader of the session, who never does, is not looked at. The order counts: a reader that was woken and
+// has not run yet would seem to wait for more.
+func (t *CommandTTY) hasReader(pid int32, leader bool) bool {
+	unread := 0
+	if err := sys.Control(t.Slave, func(fd int) (err error) { // the command may end meanwhile, and close it
+		// has the kernel deliver what was written to the master: n_tty_poll in drivers/tty/n_tty.c
+		_ = poll.Readable(uintptr(fd))
+		unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
+		return err
+	}); err != nil || unread > 0 {
+		return false
+	}
+	look := readerScan{file: t.Slave.Name()}
+	if leader {
+		look.leader = strconv.Itoa(int(pid))
+	}
+	return look.process(strconv.Itoa(int(pid)))
+}
+
+// demand looks for a thread that waits for input of a terminal or a pipe.
+type readerScan struct {
+	file    string // as /proc calls it
+	leader  string // is not meant; "": none
+	scanned int
+}
+
+func (d *readerScan) process(pid string) bool {
+	dir := "/proc/" + pid
+	threads, err := os.ReadDir(dir + "/task")
+	if err != nil {
+		return false
+	}
+	for _, t := range threads {
+		if d.scanned++; d.scanned > maxScannedThreads || pid != d.leader && d.thread(dir, t.Name()) {
+			return true
+		}
+		kids, err := os.ReadFile(dir + "/task/" + t.Name() + "/children")
+		if err != nil {
+			continue
+		}
+		for _, kid := range strings.Fields(string(kids)) {
+			if d.process(kid) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// thread looks at the system call that a thread is in: proc_pid_syscall(5). Who polls is
+// taken to wait for each terminal that it has open.
+func (d *readerScan) thread(dir, tid string) bool {
+	b, err := os.ReadFile(dir + "/task/" + tid + "/syscall")
+	if errors.Is(err, fs.ErrPermission) { // kernel.yama.ptrace_scope is 3
+		return true
+	}
+	args := strings.Fields(string(b))
+	if err != nil || len(args) < 2 {
+		return false // it runs, or has ended
+	}
+	switch nr, _ := strconv.Atoi(args[0]); nr {
+	case unix.SYS_READ, unix.SYS_READV:
+		fd, err := strconv.ParseUint(strings.TrimPrefix(args[1], "0x"), 16, 31)
+		return err == nil && d.isFile(dir+"/fd/"+strconv.FormatUint(fd, 10))
+	}
+	where, err := os.ReadFile(dir + "/task/" + tid + "/wchan")
+	if err != nil || !strings.Contains(string(where), "poll") && !strings.Contains(string(where), "select") {
+		return false
+	}
+	files, err := os.ReadDir(dir + "/fd")
+	if err != nil {
+		return false
+	}
+	for _, f := range files {
+		if d.isFile(dir + "/fd/" + f.Name()) {
+			return true
+		}
+	}
+	return false
+}
+
+func (d *readerScan) isFile(fd string) bool {
+	to, err := os.Readlink(fd)
+	return err == nil && (to == d.file || to == "/dev/tty" && strings.HasPrefix(d.file, "/dev/"))
+}
+
+// awaitDemand sends KindWanted once a process with children waits for input, unless ctx ends first. Until then the
+// caller leaves the input to the children, because data offered to one reader is unavailable to the others.
+func (c *CommandIO) AwaitDemand(ctx context.Context, pid int32) {
+	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
+		if waitsForInput(pid, c.stdinName()) {
+			c.Write(protocol.Frame(protocol.KindWanted))
+			return
+		}
+	}
+}
+
+// stdinName returns the name of the stdin pipe in /proc.
+func (c *CommandIO) stdinName() string { return fmt.Sprintf("pipe:[%d]", c.Pipes[0]) }
+
+// isReader reports whether a process or one of its descendants waits for input from the command's stdin or terminal.
+func (c *CommandIO) IsReader(pid int32) bool {
+	return waitsForInput(pid, c.stdinName()) || c.User != nil && waitsForInput(pid, c.User.name)
+}
+
+func waitsForInput(pid int32, file string) bool {
+	return (&readerScan{file: file}).process(fmt.Sprint(pid))
+}

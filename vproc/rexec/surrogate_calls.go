@@ -1,0 +1,94 @@
+package rexec
+
+import (
+	"encoding/binary"
+	"fmt"
+	"maps"
+	"net"
+	"slices"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/proc"
+	"ssi/internal/sys"
+	"ssi/internal/usock"
+	"ssi/internal/wire"
+	"ssi/vproc/rexec/protocol"
+	"ssi/vproc/surrogate"
+)
+
+// surrogateCalls makes system calls in surrogates of either kind, for iod and for package standin.
+type surrogateCalls struct {
+	*daemonEnv
+	callers       *callerHost
+	intermediates *intermediateTable
+	programs      *programStore
+}
+
+// surrogateOf is the one that this role holds of a process, or nil.
+func (sc *surrogateCalls) lookup(pid int32) (p *surrogate.Process) {
+	if h := sc.callers.lookup(pid); h != nil {
+		return h.surrogate()
+	}
+	if r := sc.intermediates.lookup(pid); r != nil {
+		return r.p.Load()
+	}
+	return nil
+}
+
+// runErrand serves a usock.Errand of the role iod.
+func (sc *surrogateCalls) serveSocketCall(conn net.Conn) {
+	defer func() { _ = conn.Close() }()
+	_ = conn.SetDeadline(time.Now().Add(protocol.OpenTimeout))
+	var e usock.Errand
+	text, oob := make([]byte, binary.Size(e)), make([]byte, unix.CmsgSpace(2*4))
+	n, oobn, _, _, err := conn.(*net.UnixConn).ReadMsgUnix(text, oob)
+	fds, _ := sys.Rights(oob[:max(oobn, 0)])
+	defer usock.CloseAll(fds)
+	if err != nil || !wire.Decode(text[:n], &e) || len(fds) == 0 || int(e.Size) > len(e.Address) {
+		return
+	}
+	switch p := sc.lookup(e.PID); {
+	case p == nil:
+		return
+	case e.Backlog != 0:
+		err = p.Listen(fds[0], int(e.Backlog))
+	default:
+		err = p.Connect(fds, e.Address[:e.Size])
+	}
+	if err == nil {
+		_, _ = conn.Write([]byte{0})
+	}
+}
+
+// InSession is that of standin.Surrogates.
+func (sc *surrogateCalls) inSession(session int32) int32 {
+	sc.mu.Lock()
+	all := slices.AppendSeq(slices.Collect(maps.Keys(sc.callers.byPID)), maps.Keys(sc.intermediates.byPID))
+	sc.mu.Unlock()
+	for _, pid := range all {
+		if own, _ := proc.RelativesOf(pid); own.Session == session {
+			return pid
+		}
+	}
+	return 0
+}
+
+// Fork is that of standin.Surrogates.
+func (sc *surrogateCalls) fork(parent, pid int32, orphan bool) error {
+	p := sc.lookup(parent)
+	if p == nil {
+		return fmt.Errorf("process %d: %w", parent, unix.EEXIST)
+	}
+	idle, remove, err := sc.programs.installIdle(p.PID)
+	if err != nil {
+		return err
+	}
+	defer remove()
+	program, err := sc.programs.installSurrogate(p.PID)
+	if err != nil {
+		return err
+	}
+	return p.Fork(int(pid), orphan, idle, program)
+}
