@@ -31,7 +31,7 @@ func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) erro
 		return err
 	}
 	defer func() { _ = keep.Close() }()
-	if err := viewAnswers(ctx, keep); err != nil {
+	if err := checkView(ctx, keep); err != nil {
 		return err
 	}
 	view, err := procfs.View(keep)
@@ -49,7 +49,7 @@ func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) erro
 			return err
 		}
 		defer func() { err = errors.Join(err, p.Release()) }()
-		if _, err := installGate(keep, ident.Node, p.InstallFilter); err != nil {
+		if _, err := installFilter(keep, ident.Node, p.InstallFilter); err != nil {
 			return err
 		}
 		ns, err := p.Main().Call("open the view", unix.SYS_OPENAT, unix.AT_FDCWD,
@@ -66,7 +66,7 @@ func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) erro
 }
 
 // viewAnswers fails if /proc would hang for who enters the view.
-func viewAnswers(ctx context.Context, keep *keeper.Client) error {
+func checkView(ctx context.Context, keep *keeper.Client) error {
 	answer := make(chan error, 1)
 	go func() { // nobody can wait for it if it does
 		answer <- procfs.InView(keep, func() error { _, err := os.Readlink("/proc/self"); return err })

@@ -20,32 +20,32 @@ import (
 )
 
 // caughtCalls decides about the calls that the gate catches: a gate.Handler.
-type caughtCalls struct {
+type syscallHandler struct {
 	remote  *remote.Remote
 	rexecve *ptrace.Server
-	moves   moves
+	migrations   migrations
 }
 
 // Handle decides about a call.
-func (c caughtCalls) Handle(ctx context.Context, r *call.Request) call.Outcome {
+func (c syscallHandler) Handle(ctx context.Context, r *call.Request) call.Outcome {
 	switch r.Nr {
 	case call.Rexecve:
 		return c.rexecve.Handle(ctx, r)
 	case call.Migrate, call.Rfork:
-		return c.moves.ownCall(ctx, r)
+		return c.migrations.handleSyscall(ctx, r)
 	case call.Getrusage, call.Times:
 		return usage.Answer(r)
 	}
 	o := c.remote.Handle(ctx, r)
 	// It wants to attach to a process of another node.
 	if e := o.Reply.Errno; r.Nr == call.Ptrace && e == unix.EPERM || r.Nr == call.PerfEventOpen && e == unix.EACCES {
-		return c.moves.tracer(ctx, r, e)
+		return c.migrations.followTracee(ctx, r, e)
 	}
 	return o
 }
 
 // Quick decides about those that need nothing for it; see gate.Config.
-func (c caughtCalls) Quick(r *call.Request) (o call.Outcome, ok bool) {
+func (c syscallHandler) Quick(r *call.Request) (o call.Outcome, ok bool) {
 	switch r.Nr {
 	case call.Rexecve, call.Migrate, call.Rfork:
 		return o, false
@@ -69,22 +69,22 @@ func (s *Space) Serve(ctx context.Context) error {
 	for n := range listeners {
 		known[n] = true
 	}
-	var beside sync.WaitGroup
-	defer beside.Wait()
+	var background sync.WaitGroup
+	defer background.Wait()
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	beside.Go(func() { moves{s}.serveAsked(ctx) })
-	beside.Go(func() { s.programs.Run(ctx, s.listSeen) })
-	beside.Go(func() { s.level.Run(ctx) })
-	beside.Go(func() {
+	background.Go(func() { migrations{s}.serveSignalRequests(ctx) })
+	background.Go(func() { s.programs.Run(ctx, s.updateLauncher) })
+	background.Go(func() { s.level.Run(ctx) })
+	background.Go(func() {
 		if err := usage.Limit(ctx); err != nil {
 			s.log.Warn("limits of CPU time count that of this node only", "op", "usage", "err", err)
 		}
 	})
-	calls := caughtCalls{s.remote, s.rexecve, moves{s}}
+	calls := syscallHandler{s.remote, s.rexecve, migrations{s}}
 	g, err := gate.New(gate.Config{
 		Log: s.log, Node: s.cluster.Self(), Journal: filepath.Join(keeper.RunDir, "gate.journal"), Handler: calls,
-		Quick: calls.Quick, Kept: listeners, Desk: s.desk, Storage: s.Storage,
+		Quick: calls.Quick, Kept: listeners, Desk: s.dispatcher, Storage: s.Storage,
 		Gone: func(n uint64) {
 			if err := s.keep.Drop(listenerName(n)); err != nil {
 				s.log.Warn("listener of the gate", "op", "keeper", "err", err)

@@ -32,7 +32,7 @@ func Enter(log *slog.Logger, stateDir string, keep *keeper.Client) error {
 	if err := procfs.Setup(log, keep); err != nil {
 		return err
 	}
-	_, err = installGate(keep, ident.Node, sys.InstallFilter)
+	_, err = installFilter(keep, ident.Node, sys.InstallFilter)
 	return err
 }
 
@@ -72,8 +72,8 @@ func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn
 		} else if views.Users, err = procfs.View(keep); err != nil {
 			return views, err
 		}
-		behind, err := installGate(keep, ident.Node, sys.InstallFilter)
-		if !behind {
+		installed, err := installFilter(keep, ident.Node, sys.InstallFilter)
+		if !installed {
 			log.Error("programs cannot act on processes of other nodes", "op", "gate", "err", err)
 			return views, nil
 		}
@@ -85,7 +85,7 @@ func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn
 // a number that no earlier one had: the time since the boot. It reports whether the thread is
 // behind it: with an error it must not be used then, since the kernel refuses what nobody
 // listens to.
-func installGate(keep *keeper.Client, node id.Node, by gate.Installer) (behind bool, err error) {
+func installFilter(keep *keeper.Client, node id.Node, by gate.Installer) (installed bool, err error) {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
 		return false, fmt.Errorf("clock_gettime: %w", err)
@@ -96,12 +96,12 @@ func installGate(keep *keeper.Client, node id.Node, by gate.Installer) (behind b
 		return false, err
 	}
 	defer func() { _ = null.Close() }()
-	place := "place of " + name // so that there is one when it is too late to do without
-	if err := keep.Put(place, null); err != nil {
+	slot := "place of " + name // so that there is one when it is too late to do without
+	if err := keep.Put(slot, null); err != nil {
 		return false, err
 	}
 	listener, err := gate.InstallBy(node, by)
-	if derr := keep.Drop(place); err != nil {
+	if derr := keep.Drop(slot); err != nil {
 		return false, errors.Join(err, derr)
 	}
 	defer func() { _ = listener.Close() }()

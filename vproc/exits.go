@@ -29,7 +29,7 @@ func (e *Exits) Exited(exit proc.Exit) {
 }
 
 // pass gives all of them to s from now on.
-func (e *Exits) pass(s *rexec.Server) {
+func (e *Exits) forwardTo(s *rexec.Server) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.to = s

@@ -23,9 +23,9 @@ import (
 )
 
 // viewed is the other nodes as /proc wants them.
-type viewed struct {
+type procSource struct {
 	peers
-	where    *place.Table
+	locations    *place.Table
 	programs *loadlist.Watcher
 	cfs      func() []byte
 	sysv     func(kind string) []byte
@@ -39,12 +39,12 @@ type viewed struct {
 }
 
 // Watch is the cluster for /proc, and a channel that is closed when the nodes change.
-func (p *viewed) Watch() (*procfs.Cluster, <-chan struct{}) {
+func (p *procSource) Watch() (*procfs.Cluster, <-chan struct{}) {
 	view, changed := p.cluster.Members().Get()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	var hidden []int32
-	for _, pid := range p.where.OwnStandIns() {
+	for _, pid := range p.locations.OwnStandIns() {
 		hidden = append(hidden, int32(pid))
 	}
 	if p.view == view && slices.Equal(p.now.GetHidden(), hidden) { // it is asked far more often than anything changes
@@ -65,7 +65,7 @@ func (p *viewed) Watch() (*procfs.Cluster, <-chan struct{}) {
 }
 
 // Serves is whether this node is no fenced one, and a channel that is closed when that changes.
-func (p *viewed) Serves() (ok bool, changed <-chan struct{}) {
+func (p *procSource) Serves() (ok bool, changed <-chan struct{}) {
 	s, changed := p.cluster.Serving().Get()
 	return s.OK, changed
 }
@@ -75,7 +75,7 @@ func clusterFiles() []string { return []string{"self", "nodes", "events", "loadl
 
 // File makes a file of /proc/cluster: tables with a head, as /proc/swaps is one, columns divided by
 // blanks, and what may contain blanks last.
-func (p *viewed) File(name string) []byte {
+func (p *procSource) File(name string) []byte {
 	view := p.cluster.Members().Load()
 	switch name {
 	case "self":

@@ -22,7 +22,7 @@ func (s *Space) openLauncher(local *api.Server) {
 			return err == nil && running >= cpus
 		},
 	})
-	local.Handle(api.ProcessShell, api.With(s.shellBegins))
+	local.Handle(api.ProcessShell, api.With(s.handleShell))
 }
 
 // usersCFS is launch.Config.CFS. It is empty if that cannot be told: programs begin where they are then.
@@ -39,7 +39,7 @@ func (s *Space) usersCFS() map[uint64]bool {
 }
 
 // listSeen has the programs of a list held when they are executed, if they could go anywhere.
-func (s *Space) listSeen(root *os.File, l *loadlist.List) {
+func (s *Space) updateLauncher(root *os.File, l *loadlist.List) {
 	if len(upNodes(s.cluster.Members().Load())) < 2 || !s.level.On() {
 		l = nil
 	}
@@ -47,7 +47,7 @@ func (s *Space) listSeen(root *os.File, l *loadlist.List) {
 }
 
 // shellBegins serves api.ProcessShell.
-func (s *Space) shellBegins(_ context.Context, call *api.Call, _ struct{}) error {
+func (s *Space) handleShell(_ context.Context, call *api.Call, _ struct{}) error {
 	if call.Peer.PID == 0 || !loadlist.OfShell(int(call.Peer.PID)) {
 		return errno.New(errno.Invalid, "", 0, "the caller is not bash-ll in the process space")
 	}
@@ -57,6 +57,6 @@ func (s *Space) shellBegins(_ context.Context, call *api.Call, _ struct{}) error
 	}
 	defer func() { _ = root.Close() }()
 	s.launcher.Shell()
-	s.listSeen(root, s.programs.List())
+	s.updateLauncher(root, s.programs.List())
 	return call.Reply(struct{}{})
 }

@@ -19,20 +19,20 @@ const (
 )
 
 // maxAsked is how many processes may wait for the move that SIGMIGRATE has asked for.
-const maxAsked = 1024
+const maxSignalRequests = 1024
 
 // asked is such a move.
-type asked struct {
+type signalRequest struct {
 	pid  id.PID
 	node int // as for migrate
 	by   api.Peer
 }
 
 // moves is the ways in which programs ask for the move of a process; the command migrate has a method of its own.
-type moves struct{ *Space }
+type migrations struct{ *Space }
 
 // ownCall serves migrate(int node) and rfork(int node).
-func (m moves) ownCall(ctx context.Context, r *call.Request) call.Outcome {
+func (m migrations) handleSyscall(ctx context.Context, r *call.Request) call.Outcome {
 	pid, tid := id.PID(r.Caller.PID), int(r.Caller.TID)
 	to, ok := m.target(ctx, pid, int(r.Int(0)))
 	switch {
@@ -45,7 +45,7 @@ func (m moves) ownCall(ctx context.Context, r *call.Request) call.Outcome {
 }
 
 // target is the node that a program means.
-func (m moves) target(ctx context.Context, pid id.PID, node int) (id.Node, bool) {
+func (m migrations) target(ctx context.Context, pid id.PID, node int) (id.Node, bool) {
 	switch node {
 	case homeNode:
 		return pid.Home(), pid.Home() != 0
@@ -61,8 +61,8 @@ func peerOf(c *call.Caller) api.Peer {
 }
 
 // signalled is remote.Config.Move. A signal does not wait for its effect, and its sender may be who is to move.
-func (m moves) signalled(c *call.Caller, pid id.PID, value *int32) unix.Errno {
-	a := asked{pid, bestNode, peerOf(c)}
+func (m migrations) handleSignal(c *call.Caller, pid id.PID, value *int32) unix.Errno {
+	a := signalRequest{pid, bestNode, peerOf(c)}
 	if value != nil {
 		a.node = int(*value)
 	}
@@ -73,7 +73,7 @@ func (m moves) signalled(c *call.Caller, pid id.PID, value *int32) unix.Errno {
 		return unix.EPERM
 	}
 	select {
-	case m.asked <- a:
+	case m.signalRequests <- a:
 		return 0
 	default:
 		return unix.EAGAIN
@@ -81,12 +81,12 @@ func (m moves) signalled(c *call.Caller, pid id.PID, value *int32) unix.Errno {
 }
 
 // serveAsked makes those moves, in turn, until ctx ends.
-func (m moves) serveAsked(ctx context.Context) {
+func (m migrations) serveSignalRequests(ctx context.Context) {
 	for {
 		select {
 		case <-ctx.Done():
 			return
-		case a := <-m.asked:
+		case a := <-m.signalRequests:
 			err := errors.New("there is no such node")
 			if to, ok := m.target(ctx, a.pid, a.node); ok {
 				err = m.rexec.Move(ctx, a.pid, to, a.by)
@@ -99,7 +99,7 @@ func (m moves) serveAsked(ctx context.Context) {
 }
 
 // tracer moves who wants to attach to a process of another node there: no kernel lets it be traced from elsewhere.
-func (m moves) tracer(ctx context.Context, r *call.Request, refusal unix.Errno) call.Outcome {
+func (m migrations) followTracee(ctx context.Context, r *call.Request, refusal unix.Errno) call.Outcome {
 	to, err := m.list.Where(ctx, api.WhereProcess{PID: id.PID(r.Int(1))})
 	if err != nil || to == m.cluster.Self() {
 		return call.Fail(refusal)
@@ -108,7 +108,7 @@ func (m moves) tracer(ctx context.Context, r *call.Request, refusal unix.Errno) 
 }
 
 // written serves what a user writes to /proc/PID/goto; there, as in OpenSSI, all numbers below 1 mean home.
-func (m moves) written(ctx context.Context, pid id.PID, node int, uid uint32) unix.Errno {
+func (m migrations) handleGoto(ctx context.Context, pid id.PID, node int, uid uint32) unix.Errno {
 	to, ok := m.target(ctx, pid, max(node, homeNode))
 	if !ok {
 		return unix.EINVAL

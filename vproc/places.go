@@ -8,7 +8,7 @@ import (
 )
 
 // protected is the processes that calls to many must not reach.
-func protected(p *place.Table, r *roles) []int {
+func protected(p *place.Table, r *daemons) []int {
 	all := r.pids()
 	for _, pid := range p.Substitutes() {
 		all = append(all, int(pid))
@@ -17,10 +17,10 @@ func protected(p *place.Table, r *roles) []int {
 }
 
 // listed is the places as package proctab asks for them.
-type listed struct{ *place.Table }
+type locations struct{ *place.Table }
 
 // Hidden is that of the table for PIDs that are any node's.
-func (l listed) Hidden(pid id.PID) bool { return pid.Home() != 0 && l.Table.Hidden(pid) }
+func (l locations) Hidden(pid id.PID) bool { return pid.Home() != 0 && l.Table.Hidden(pid) }
 
 // Lives is where the process of a surrogate lives.
-func (l listed) Lives(pid id.PID) id.Node { return l.Elsewhere(pid) }
+func (l locations) Lives(pid id.PID) id.Node { return l.Elsewhere(pid) }

@@ -14,13 +14,13 @@ import (
 // roles finds the processes of the roles. Once each of them is there exactly once,
 // their PIDs are remembered, and looked for again in all of /proc when one of them is
 // not what it was.
-type roles struct {
+type daemons struct {
 	mu    sync.Mutex
 	known []int
 }
 
 // pids is the processes of the roles.
-func (r *roles) pids() []int {
+func (r *daemons) pids() []int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	seen := map[string]bool{}
@@ -54,9 +54,9 @@ func (r *roles) pids() []int {
 // complete tells whether pids has each role once; seen are their roles.
 func complete(pids []int, seen map[string]bool) bool {
 	all := keeper.LastingRoles()
-	for _, asked := range [...][2]string{{"cfs", keeper.CFSSocket}, {"iod", keeper.IODSocket}} {
-		if unix.Access(asked[1], unix.F_OK) == nil {
-			all = append(all, asked[0])
+	for _, optional := range [...][2]string{{"cfs", keeper.CFSSocket}, {"iod", keeper.IODSocket}} {
+		if unix.Access(optional[1], unix.F_OK) == nil {
+			all = append(all, optional[0])
 		}
 	}
 	return len(pids) == len(all) && !slices.ContainsFunc(all, func(role string) bool { return !seen[role] })

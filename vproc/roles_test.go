@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 }
 
 // The roles are found whatever comes and goes, remembered or not.
-func TestRoles(t *testing.T) {
+func TestDaemons(t *testing.T) {
 	own, err := os.Readlink("/proc/self/exe")
 	if err != nil {
 		t.Skip("needs /proc:", err)
@@ -45,7 +45,7 @@ func TestRoles(t *testing.T) {
 		})
 		return cmd.Process.Pid
 	}
-	r := &roles{}
+	r := &daemons{}
 	check := func(what string, remembered bool) {
 		t.Helper()
 		var want []int

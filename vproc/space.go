@@ -33,7 +33,7 @@ import (
 const (
 	// newsTime is how long the role mount is let wait for this node to serve; then it asks
 	// again.
-	newsTime = time.Second
+	servingTimeout = time.Second
 	// loadTimeout bounds the question for the loads of the nodes.
 	loadTimeout = time.Second
 )
@@ -63,7 +63,7 @@ type Space struct {
 	keep    *keeper.Client
 	log     *slog.Logger
 	cluster *cluster.Cluster
-	window  *window.Watcher
+	pidRange  *window.Watcher
 	rexec   *rexec.Server
 	procs   *proctab.Node
 	list    *proctab.Local
@@ -72,9 +72,9 @@ type Space struct {
 	files   *procfs.Node
 	locks   *locktab.Table
 	level   *leveller.Leveller
-	where   *place.Table
-	desk    func() int
-	asked   chan asked // by SIGMIGRATE
+	locations   *place.Table
+	dispatcher    func() int
+	signalRequests   chan signalRequest // by SIGMIGRATE
 
 	programs *loadlist.Watcher // those that are levelled
 	launcher *launch.Launcher
@@ -84,21 +84,21 @@ type Space struct {
 // must close the space.
 func Open(c Config) (s *Space, err error) {
 	self, t := c.Cluster.Self(), c.Cluster.Transport()
-	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, desk: c.Desk, asked: make(chan asked, maxAsked)}
+	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, dispatcher: c.Desk, signalRequests: make(chan signalRequest, maxSignalRequests)}
 	defer func() {
 		if err != nil {
 			s.Close()
 		}
 	}()
-	if s.window, err = window.Start(c.Log, self); err != nil {
+	if s.pidRange, err = window.Start(c.Log, self); err != nil {
 		return nil, err
 	}
 	where, err := place.Open(self, filepath.Join(keeper.RunDir, "surrogates"))
 	if err != nil {
 		return nil, fmt.Errorf("surrogates of this node: %w", err)
 	}
-	s.where, s.programs = where, &loadlist.Watcher{Root: s.usersRoot, Log: c.Log}
-	own := new(roles)
+	s.locations, s.programs = where, &loadlist.Watcher{Root: s.usersRoot, Log: c.Log}
+	own := new(daemons)
 	if s.rexec, err = rexec.NewServer(rexec.Config{
 		Node: self, Peers: opener{c.Cluster}, Drained: s.drained, Places: where, RunDir: keeper.RunDir,
 		Guests:       spawn.NewGuests(nil, os.Getenv(keeper.CgroupEnv)),
@@ -109,7 +109,7 @@ func Open(c Config) (s *Space, err error) {
 	}); err != nil {
 		return nil, err
 	}
-	c.Exits.pass(s.rexec)
+	c.Exits.forwardTo(s.rexec)
 	t.HandleBulk(rexec.Bulk, func(ctx context.Context, from ics.Remote, header []byte, stream ics.Stream) {
 		s.rexec.HandleBulk(ctx, from.Node, header, stream)
 	})
@@ -135,7 +135,7 @@ func Open(c Config) (s *Space, err error) {
 	c.API.Handle(api.ExecRun, api.With(s.rexec.HandleAPI))
 	c.API.Handle(api.ExecResume, api.With(s.rexec.HandleResume))
 
-	if s.procs, err = proctab.NewNode("/proc", self, listed{where}); err != nil {
+	if s.procs, err = proctab.NewNode("/proc", self, locations{where}); err != nil {
 		return nil, err
 	}
 	proctab.Register(t, s.procs)
@@ -147,7 +147,7 @@ func Open(c Config) (s *Space, err error) {
 	if s.remote, err = remote.New(remote.Config{
 		Self: self, Peers: peers{c.Cluster}, Log: c.Log, Dir: filepath.Join(keeper.RunDir, "remote"),
 		Protected: func() []int { return protected(where, own) }, Lives: where.Lives, Forsaken: s.rexec.Forsaken,
-		Directory: procfs.ProcessOf, Move: moves{s}.signalled,
+		Directory: procfs.ProcessOf, Move: migrations{s}.handleSignal,
 		Name: c.Cluster.Identity().Name, Members: c.Cluster.Members().Load,
 	}); err != nil {
 		return nil, err
@@ -163,18 +163,18 @@ func Open(c Config) (s *Space, err error) {
 	if s.files, err = procfs.NewNode("/proc", self, where.Here, where.Hidden); err != nil {
 		return nil, err
 	}
-	s.files.Goto = moves{s}.written
+	s.files.Goto = migrations{s}.handleGoto
 	procfs.Register(t, s.files)
 	s.locks = locktab.New(locktab.Config{Peers: peers{c.Cluster}, Sources: c.LockSources, Shared: c.SharedMounts,
 		Mounts: s.usersMounts, Log: c.Log}, t)
-	relay := procfs.NewRelay(&viewed{peers: peers{c.Cluster}, where: where, programs: s.programs, cfs: c.CFS,
+	relay := procfs.NewRelay(&procSource{peers: peers{c.Cluster}, locations: where, programs: s.programs, cfs: c.CFS,
 		sysv: c.SysV}, c.Log)
 	relay.Locks = s.locks.File
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })
 	c.API.Handle(procfs.Method, func(ctx context.Context, call *api.Call) error {
 		// Before it serves this node does not know who else there is, and the role mount
 		// would believe that all others are gone.
-		wait, cancel := context.WithTimeout(ctx, newsTime)
+		wait, cancel := context.WithTimeout(ctx, servingTimeout)
 		defer cancel()
 		if err := s.awaitServing(wait); err != nil {
 			return errno.New(errno.Unavailable, call.Method, self, "the node does not serve yet: %w", err)
@@ -213,11 +213,11 @@ func (s *Space) NodeDown(_ context.Context, n id.Node, cause string) error {
 }
 
 // Strays is how often PIDs outside of the window were given out.
-func (s *Space) Strays() uint64 { return s.window.Strays() }
+func (s *Space) Strays() uint64 { return s.pidRange.Strays() }
 
 // Status is what others see of it.
 func (s *Space) Status() (p api.PartInfo) {
-	now := s.where.Snapshot()
+	now := s.locations.Snapshot()
 	if here, away := len(now.Here), len(now.Away); here+away > 0 {
 		p.Does = fmt.Sprintf("%d processes run here for other nodes, %d on others for this one", here, away)
 	}
@@ -265,7 +265,7 @@ func (s *Space) Close() {
 	if s.rexec != nil {
 		s.rexec.Close()
 	}
-	if s.window != nil {
-		s.window.Stop()
+	if s.pidRange != nil {
+		s.pidRange.Stop()
 	}
 }
