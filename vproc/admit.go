@@ -19,8 +19,8 @@ import (
 	"ssi/vproc/procfs"
 )
 
-// Admit is Enter for another process, of root and with one thread, which knows nothing of it: what a module of PAM
-// would do from within, if a static program could be one. It is for a caller that ends soon after ctx does.
+// Admit is like Enter for another process, which must be single-threaded and owned by root, and need not cooperate. It
+// does the work of a PAM module, which a static program cannot be. The calling process must exit soon after ctx ends.
 func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) error {
 	ident, err := cluster.ReadIdentity(stateDir)
 	if err != nil {
@@ -65,10 +65,10 @@ func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) erro
 	})
 }
 
-// viewAnswers fails if /proc would hang for who enters the view.
+// checkView fails if the clusterwide /proc is unresponsive.
 func checkView(ctx context.Context, keep *keeper.Client) error {
 	answer := make(chan error, 1)
-	go func() { // nobody can wait for it if it does
+	go func() { // abandoned if /proc hangs
 		answer <- procfs.InView(keep, func() error { _, err := os.Readlink("/proc/self"); return err })
 	}()
 	select {
@@ -79,8 +79,8 @@ func checkView(ctx context.Context, keep *keeper.Client) error {
 	}
 }
 
-// HangUp ends the sessions that Admit has let in, where the process space ends before its machine does: they would be
-// left without a /proc. The role init ends those of its own cgroup.
+// HangUp ends the sessions that Admit let in, which would have no /proc if the process space stops before the machine.
+// The init daemon ends the sessions in its own cgroup.
 func HangUp(keep *keeper.Client) error {
 	view, err := procfs.View(keep)
 	if errors.Is(err, procfs.ErrNoView) {

@@ -19,14 +19,14 @@ import (
 	"ssi/vproc/usage"
 )
 
-// caughtCalls decides about the calls that the gate catches: a gate.Handler.
+// syscallHandler is the gate.Handler for the system calls that the seccomp supervisor intercepts.
 type syscallHandler struct {
-	remote  *remote.Remote
-	rexecve *ptrace.Server
-	migrations   migrations
+	remote     *remote.Remote
+	rexecve    *ptrace.Server
+	migrations migrations
 }
 
-// Handle decides about a call.
+// Handle handles an intercepted call.
 func (c syscallHandler) Handle(ctx context.Context, r *call.Request) call.Outcome {
 	switch r.Nr {
 	case call.Rexecve:
@@ -37,14 +37,14 @@ func (c syscallHandler) Handle(ctx context.Context, r *call.Request) call.Outcom
 		return usage.Answer(r)
 	}
 	o := c.remote.Handle(ctx, r)
-	// It wants to attach to a process of another node.
+	// The caller may be trying to attach to a process on another node.
 	if e := o.Reply.Errno; r.Nr == call.Ptrace && e == unix.EPERM || r.Nr == call.PerfEventOpen && e == unix.EACCES {
 		return c.migrations.followTracee(ctx, r, e)
 	}
 	return o
 }
 
-// Quick decides about those that need nothing for it; see gate.Config.
+// Quick handles the calls that can be answered at once; see gate.Config.
 func (c syscallHandler) Quick(r *call.Request) (o call.Outcome, ok bool) {
 	switch r.Nr {
 	case call.Rexecve, call.Migrate, call.Rfork:
@@ -55,11 +55,11 @@ func (c syscallHandler) Quick(r *call.Request) (o call.Outcome, ok bool) {
 	return c.remote.Quick(r)
 }
 
-// Serve receives caught calls until ctx ends. It begins when this node serves:
-// before that it does not know who the other nodes are, and callers wait.
+// Serve handles intercepted system calls until ctx ends. Calls wait until this node serves, because it does not know
+// the other nodes before that.
 func (s *Space) Serve(ctx context.Context) error {
 	if err := s.awaitServing(ctx); err != nil {
-		return nil // the node ends
+		return nil // the node is shutting down
 	}
 	listeners, err := s.listeners(nil)
 	if err != nil {
@@ -125,7 +125,7 @@ func (s *Space) Serve(ctx context.Context) error {
 
 func listenerName(n uint64) string { return keeper.GatePrefix + strconv.FormatUint(n, 10) }
 
-// listeners takes those that PID 1 keeps and that are not known yet.
+// listeners fetches the seccomp listeners that are not in known from the file descriptor store.
 func (s *Space) listeners(known map[uint64]bool) (map[uint64]*os.File, error) {
 	names, err := s.keep.Names(keeper.GatePrefix)
 	if err != nil {

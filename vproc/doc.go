@@ -6,7 +6,7 @@
 // process space. RunRexecd runs the rexecd daemon.
 //
 // Package place must be the only source of a process's location. Code in this package must never act on ssi's own
-// daemons and subprocesses (roles.go).
+// daemons and subprocesses (daemons.go).
 //
 // All goroutines belong to the subsystems; Serve and Close wait for them. All locks are leaf locks.
 package vproc

@@ -20,10 +20,8 @@ import (
 	"ssi/vproc/spawn"
 )
 
-// Enter makes of the calling thread what the role spawn is, whose processes are
-// in the process space: it sees the clusterwide /proc, and its calls go through the
-// gate. It is not in the cgroup of those that end when the node loses the cluster: who
-// is at the console is needed then.
+// Enter moves the calling thread into the process space: it gets the clusterwide /proc and the seccomp filter. It
+// stays outside the cgroup that fencing kills, because a console login is needed most at that time.
 func Enter(log *slog.Logger, stateDir string, keep *keeper.Client) error {
 	ident, err := cluster.ReadIdentity(stateDir)
 	if err != nil {
@@ -54,12 +52,11 @@ func (s *Space) usersRoot() (root *os.File, err error) {
 	return root, err
 }
 
-// IdentityPoll is how often a machine without a cluster looks whether it has one now.
+// IdentityPoll is how often a machine checks whether it has joined a cluster.
 const IdentityPoll = 100 * time.Millisecond
 
-// PrepareUsers makes the thread of the role spawn what users' processes are to
-// inherit: the view with the clusterwide /proc, and the filter of the gate. It
-// waits until this machine is a node, for the filter depends on its number.
+// PrepareUsers returns a function that gives the spawn daemon's thread what user processes inherit: the clusterwide
+// /proc and the seccomp filter. It waits until the machine is a node, because the filter depends on the node number.
 func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn.Views, error) {
 	return func(keep *keeper.Client) (views spawn.Views, err error) {
 		views.MakeLocal = procfs.Local
@@ -81,10 +78,9 @@ func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn
 	}
 }
 
-// installGate puts a thread behind the gate, and hands the listener to PID 1, under
-// a number that no earlier one had: the time since the boot. It reports whether the thread is
-// behind it: with an error it must not be used then, since the kernel refuses what nobody
-// listens to.
+// installFilter installs the seccomp filter and stores its listener with PID 1, using the time since boot as a unique
+// number. It reports whether the filter was installed. If so, the thread is unusable after an error, because the
+// kernel fails intercepted calls that have no listener.
 func installFilter(keep *keeper.Client, node id.Node, by gate.Installer) (installed bool, err error) {
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &now); err != nil {
@@ -96,7 +92,7 @@ func installFilter(keep *keeper.Client, node id.Node, by gate.Installer) (instal
 		return false, err
 	}
 	defer func() { _ = null.Close() }()
-	slot := "place of " + name // so that there is one when it is too late to do without
+	slot := "place of " + name // reserve a slot first, since the filter cannot be removed
 	if err := keep.Put(slot, null); err != nil {
 		return false, err
 	}

@@ -7,17 +7,17 @@ import (
 	"ssi/vproc/rexec"
 )
 
-// maxEarly is how many exits are kept until there is a space.
+// maxEarly limits the exits queued before the Space is open.
 const maxEarly = 4096
 
-// Exits takes the reports of PID 1 that processes have ended, also before there is a space.
+// Exits receives exit reports from PID 1, and queues them until the Space is open.
 type Exits struct {
 	mu    sync.Mutex
 	to    *rexec.Server
 	early []proc.Exit
 }
 
-// Exited takes the report of PID 1 that a process ended.
+// Exited handles an exit report from PID 1.
 func (e *Exits) Exited(exit proc.Exit) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -28,7 +28,7 @@ func (e *Exits) Exited(exit proc.Exit) {
 	}
 }
 
-// pass gives all of them to s from now on.
+// forwardTo sends the queued reports and all later ones to s.
 func (e *Exits) forwardTo(s *rexec.Server) {
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -22,23 +22,23 @@ import (
 	"ssi/vproc/procfs"
 )
 
-// viewed is the other nodes as /proc wants them.
+// procSource provides the cluster state that the clusterwide /proc shows.
 type procSource struct {
 	peers
-	locations    *place.Table
-	programs *loadlist.Watcher
-	cfs      func() []byte
-	sysv     func(kind string) []byte
+	locations *place.Table
+	programs  *loadlist.Watcher
+	cfs       func() []byte
+	sysv      func(kind string) []byte
 
 	mu   sync.Mutex
-	view *member.View // of now
+	view *member.View // the view from which now was built
 	now  *procfs.Cluster
 
 	linksMu sync.Mutex
 	links   links.Log
 }
 
-// Watch is the cluster for /proc, and a channel that is closed when the nodes change.
+// Watch returns the cluster state, and a channel that is closed when the membership changes.
 func (p *procSource) Watch() (*procfs.Cluster, <-chan struct{}) {
 	view, changed := p.cluster.Members().Get()
 	p.mu.Lock()
@@ -47,7 +47,7 @@ func (p *procSource) Watch() (*procfs.Cluster, <-chan struct{}) {
 	for _, pid := range p.locations.OwnStandIns() {
 		hidden = append(hidden, int32(pid))
 	}
-	if p.view == view && slices.Equal(p.now.GetHidden(), hidden) { // it is asked far more often than anything changes
+	if p.view == view && slices.Equal(p.now.GetHidden(), hidden) { // the common case
 		return p.now, changed
 	}
 	p.view = view
@@ -64,17 +64,17 @@ func (p *procSource) Watch() (*procfs.Cluster, <-chan struct{}) {
 	return p.now, changed
 }
 
-// Serves is whether this node is no fenced one, and a channel that is closed when that changes.
+// Serves reports whether this node is unfenced, and returns a channel that is closed when that changes.
 func (p *procSource) Serves() (ok bool, changed <-chan struct{}) {
 	s, changed := p.cluster.Serving().Get()
 	return s.OK, changed
 }
 
-// clusterFiles is the names in /proc/cluster.
+// clusterFiles returns the file names in /proc/cluster.
 func clusterFiles() []string { return []string{"self", "nodes", "events", "loadlevellist", "cfs"} }
 
-// File makes a file of /proc/cluster: tables with a head, as /proc/swaps is one, columns divided by
-// blanks, and what may contain blanks last.
+// File generates a file of /proc/cluster. Tables look like /proc/swaps: a header line and columns separated by spaces.
+// Only the last column may contain spaces.
 func (p *procSource) File(name string) []byte {
 	view := p.cluster.Members().Load()
 	switch name {
@@ -98,8 +98,8 @@ func (p *procSource) File(name string) []byte {
 	return nil
 }
 
-// programsFile is this node's own list as it is written; then the programs of the common one, and as comments what is
-// wrong with that.
+// programsFile returns this node's load levelling list verbatim, then the programs in the common list, then any
+// problems as comments.
 func programsFile(l *loadlist.List) []byte {
 	b := regularFile(loadlist.OwnPath, loadlist.MaxSize)
 	if len(b) > 0 && b[len(b)-1] != '\n' && len(l.Common)+len(l.Problems) > 0 {
@@ -114,7 +114,7 @@ func programsFile(l *loadlist.List) []byte {
 	return b
 }
 
-// regularFile is what a regular file has, up to a limit in bytes; nothing if there is none.
+// regularFile returns up to limit bytes of a regular file, or nil if there is no such file.
 func regularFile(path string, limit int64) []byte {
 	f, err := os.OpenFile(path, os.O_RDONLY|unix.O_NONBLOCK, 0) // a pipe would block
 	if err != nil {
@@ -134,7 +134,7 @@ func regularFile(path string, limit int64) []byte {
 // maxEvents is how many transitions and how many changes of links /proc/cluster/events has.
 const maxEvents = 100
 
-// nodesFile is the nodes that there are or were.
+// nodesFile lists the current and former nodes.
 func nodesFile(v *member.View) []byte {
 	return columns("NODE\tSTATE\tINIT\tNAME\tADDRESS\tSINCE\tCAUSE", func(row func(cells ...any)) {
 		for _, n := range v.Nodes {
@@ -147,7 +147,7 @@ func nodesFile(v *member.View) []byte {
 	})
 }
 
-// eventsFile is the last transitions and changes of links.
+// eventsFile lists the latest membership transitions and link changes.
 func eventsFile(v *member.View, links []links.NodeEvent) []byte {
 	return columns("EPOCH\tTIME\tNODE\tFROM\tTO\tCAUSE", func(row func(cells ...any)) {
 		links := links[max(0, len(links)-maxEvents):]
@@ -168,7 +168,7 @@ func eventsFile(v *member.View, links []links.NodeEvent) []byte {
 	})
 }
 
-// linkRow tells of a link; its time is that of its node.
+// linkRow formats a link event, with the time of its node's clock.
 func linkRow(row func(cells ...any), l links.NodeEvent) {
 	from, to, what := "up", "down", "link "+l.Link
 	if l.State == netconf.StateUp {
@@ -183,7 +183,7 @@ func linkRow(row func(cells ...any), l links.NodeEvent) {
 	row("-", stamp(l.Wall), l.Node, from, to, what)
 }
 
-// stamp is a wall clock in nanoseconds since 1970 as RFC 3339 has it, in UTC.
+// stamp formats Unix time in nanoseconds as RFC 3339, in UTC.
 func stamp(wall int64) string { return time.Unix(0, wall).UTC().Format(time.RFC3339) }
 
 func orDash(s string) string {
@@ -206,6 +206,6 @@ func columns(head string, fill func(row func(cells ...any))) []byte {
 		}
 		_, _ = fmt.Fprintln(w)
 	})
-	_ = w.Flush() // into memory
+	_ = w.Flush() // writing to memory cannot fail
 	return b.Bytes()
 }

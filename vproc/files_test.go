@@ -13,8 +13,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-// TestRegularFile: an administrator's file is shown as far as the limit, and what is none
-// harms nobody.
+// A file is read up to the limit. A missing file or a FIFO reads as empty.
 func TestRegularFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "list")
 	shows := func(what, want string) {
@@ -33,7 +32,7 @@ func TestRegularFile(t *testing.T) {
 	shows("a pipe", "")
 }
 
-// TestEventsFile: what happened to links stands among the transitions, by its time.
+// Link events are merged with the transitions in time order.
 func TestEventsFile(t *testing.T) {
 	got := eventsFile(&member.View{History: []member.Transition{{Epoch: 1, Wall: 95e9, Node: 2, From: member.ComingUp, To: member.Up, Cause: "ready"}}}, []links.NodeEvent{
 		{Node: 2, Event: links.Event{Wall: 90e9, Link: "ic0", State: "up"}},

@@ -12,7 +12,7 @@ import (
 	"ssi/vproc/procfs"
 )
 
-// openLauncher makes what has programs begin where there is room.
+// openLauncher sets up load levelling at exec time.
 func (s *Space) openLauncher(local *api.Server) {
 	s.launcher = launch.New(launch.Config{
 		Self: s.cluster.Self(), List: s.programs.List, Table: s.level.Table, Move: s.rexec.Launch, Log: s.log,
@@ -25,10 +25,10 @@ func (s *Space) openLauncher(local *api.Server) {
 	local.Handle(api.ProcessShell, api.With(s.handleShell))
 }
 
-// usersCFS is launch.Config.CFS. It is empty if that cannot be told: programs begin where they are then.
+// usersCFS implements launch.Config.CFS. On error the result is empty, so programs start locally.
 func (s *Space) usersCFS() map[uint64]bool {
 	var mounts []byte
-	if own, err := os.OpenRoot("/proc"); err == nil { // not that of the view
+	if own, err := os.OpenRoot("/proc"); err == nil { // not the clusterwide /proc
 		defer func() { _ = own.Close() }()
 		_ = procfs.InView(s.keep, func() (err error) {
 			mounts, err = own.ReadFile("thread-self/mountinfo")
@@ -38,7 +38,7 @@ func (s *Space) usersCFS() map[uint64]bool {
 	return image.CFSDevices(string(mounts))
 }
 
-// listSeen has the programs of a list held when they are executed, if they could go anywhere.
+// updateLauncher makes the launcher intercept the listed programs, if levelling is on and there is another node.
 func (s *Space) updateLauncher(root *os.File, l *loadlist.List) {
 	if len(upNodes(s.cluster.Members().Load())) < 2 || !s.level.On() {
 		l = nil
@@ -46,7 +46,7 @@ func (s *Space) updateLauncher(root *os.File, l *loadlist.List) {
 	s.launcher.Update(root, l)
 }
 
-// shellBegins serves api.ProcessShell.
+// handleShell serves api.ProcessShell.
 func (s *Space) handleShell(_ context.Context, call *api.Call, _ struct{}) error {
 	if call.Peer.PID == 0 || !loadlist.OfShell(int(call.Peer.PID)) {
 		return errno.New(errno.Invalid, "", 0, "the caller is not bash-ll in the process space")

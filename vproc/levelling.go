@@ -12,7 +12,7 @@ import (
 	"ssi/vproc/loadlist"
 )
 
-// openLeveller makes what moves running processes to where there is room.
+// openLeveller sets up load levelling of running processes.
 func (s *Space) openLeveller(local *api.Server) {
 	s.level = leveller.New(leveller.Config{
 		Self: s.cluster.Self(), Peers: reachable{peers{s.cluster}}, Registry: s.cluster.Registry(), Processes: s.procs,
@@ -23,7 +23,7 @@ func (s *Space) openLeveller(local *api.Server) {
 		Registered: func(pid id.PID) bool { return s.programs.List().Registered(int(pid)) },
 		Fixed:      s.rexec.Fixed,
 		Move: func(ctx context.Context, pid id.PID, to id.Node) error {
-			if err := loadlist.Tied(int(pid)); err != nil { // it may open there what it has named
+			if err := loadlist.Tied(int(pid)); err != nil { // the process may later open the files that it names
 				return err
 			}
 			if image.SharesMemory(int(pid)) {

@@ -12,26 +12,27 @@ import (
 	"ssi/vproc/rexec"
 )
 
-// What the system calls migrate and rfork take beside the number of a node.
+// Special node arguments of the migrate and rfork system calls.
 const (
 	homeNode = 0
 	bestNode = -1
 )
 
-// maxAsked is how many processes may wait for the move that SIGMIGRATE has asked for.
+// maxSignalRequests limits the queue of migrations requested by SIGMIGRATE.
 const maxSignalRequests = 1024
 
-// asked is such a move.
+// signalRequest is a migration requested by SIGMIGRATE.
 type signalRequest struct {
 	pid  id.PID
-	node int // as for migrate
+	node int // as for the migrate system call
 	by   api.Peer
 }
 
-// moves is the ways in which programs ask for the move of a process; the command migrate has a method of its own.
+// migrations serves migration requests made by system call, signal or /proc. The migrate command uses
+// api.ProcessMigrate.
 type migrations struct{ *Space }
 
-// ownCall serves migrate(int node) and rfork(int node).
+// handleSyscall serves migrate(int node) and rfork(int node).
 func (m migrations) handleSyscall(ctx context.Context, r *call.Request) call.Outcome {
 	pid, tid := id.PID(r.Caller.PID), int(r.Caller.TID)
 	to, ok := m.target(ctx, pid, int(r.Int(0)))
@@ -44,7 +45,7 @@ func (m migrations) handleSyscall(ctx context.Context, r *call.Request) call.Out
 	return call.Fail(m.rexec.Migrate(pid, tid, to))
 }
 
-// target is the node that a program means.
+// target resolves a node argument.
 func (m migrations) target(ctx context.Context, pid id.PID, node int) (id.Node, bool) {
 	switch node {
 	case homeNode:
@@ -55,12 +56,13 @@ func (m migrations) target(ctx context.Context, pid id.PID, node int) (id.Node, 
 	return id.Node(node), node > 0 && node <= int(id.MaxNode)
 }
 
-// peerOf is a caller as who asks for a move.
+// peerOf returns the credentials with which a caller requests a migration.
 func peerOf(c *call.Caller) api.Peer {
 	return api.Peer{UID: c.EUID, Limited: c.Caps&(1<<unix.CAP_SYS_ADMIN) == 0}
 }
 
-// signalled is remote.Config.Move. A signal does not wait for its effect, and its sender may be who is to move.
+// handleSignal implements remote.Config.Move. It only queues the request, because signals are asynchronous and the
+// sender may be the process to migrate.
 func (m migrations) handleSignal(c *call.Caller, pid id.PID, value *int32) unix.Errno {
 	a := signalRequest{pid, bestNode, peerOf(c)}
 	if value != nil {
@@ -80,7 +82,7 @@ func (m migrations) handleSignal(c *call.Caller, pid id.PID, value *int32) unix.
 	}
 }
 
-// serveAsked makes those moves, in turn, until ctx ends.
+// serveSignalRequests performs the queued migrations one at a time until ctx ends.
 func (m migrations) serveSignalRequests(ctx context.Context) {
 	for {
 		select {
@@ -98,7 +100,8 @@ func (m migrations) serveSignalRequests(ctx context.Context) {
 	}
 }
 
-// tracer moves who wants to attach to a process of another node there: no kernel lets it be traced from elsewhere.
+// followTracee migrates a tracer to the node of the process that it wants to attach to, because tracing works only
+// within one kernel.
 func (m migrations) followTracee(ctx context.Context, r *call.Request, refusal unix.Errno) call.Outcome {
 	to, err := m.list.Where(ctx, api.WhereProcess{PID: id.PID(r.Int(1))})
 	if err != nil || to == m.cluster.Self() {
@@ -107,7 +110,7 @@ func (m migrations) followTracee(ctx context.Context, r *call.Request, refusal u
 	return call.Fail(m.rexec.Follow(r, peerOf(&r.Caller), to, refusal))
 }
 
-// written serves what a user writes to /proc/PID/goto; there, as in OpenSSI, all numbers below 1 mean home.
+// handleGoto serves a write to /proc/PID/goto. As in OpenSSI, any number below 1 means the home node.
 func (m migrations) handleGoto(ctx context.Context, pid id.PID, node int, uid uint32) unix.Errno {
 	to, ok := m.target(ctx, pid, max(node, homeNode))
 	if !ok {

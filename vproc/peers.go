@@ -13,7 +13,7 @@ import (
 	"ssi/internal/id"
 )
 
-// opener is the other nodes as rexec wants them.
+// opener implements rexec.Opener.
 type opener struct{ cluster *cluster.Cluster }
 
 // OpenBulk opens a stream to another node. Its errors are for users.
@@ -42,21 +42,21 @@ func (o opener) OpenBulk(ctx context.Context, n id.Node, kind string, header []b
 			"it is %s; start it, or choose one that `ssi cluster` shows UP", text)
 	}
 	return nil, &errno.Error{Node: e.Node, Kind: e.Kind, Text: e.Text,
-		Err: err} // what is opened says nothing to a user
+		Err: err} // omit the operation, which means nothing to a user
 }
 
-// peers is the cluster as the process list wants it.
+// peers gives the process list and other subsystems access to the cluster.
 type peers struct{ cluster *cluster.Cluster }
 
-// Self is this node.
+// Self returns this node's number.
 func (p peers) Self() id.Node { return p.cluster.Self() }
 
-// Nodes is the nodes that are UP.
+// Nodes returns the nodes that are UP.
 func (p peers) Nodes() []id.Node {
 	return upNodes(p.cluster.Members().Load())
 }
 
-// upNodes is the nodes of a view that are UP and run programs.
+// upNodes returns the nodes that are UP, except witnesses.
 func upNodes(v *member.View) []id.Node {
 	var up []id.Node
 	for _, n := range v.Nodes {
@@ -67,21 +67,21 @@ func upNodes(v *member.View) []id.Node {
 	return up
 }
 
-// Call asks a node.
+// Call calls a method on a node.
 func (p peers) Call(ctx context.Context, n id.Node, method string, req, reply proto.Message) error {
 	return p.cluster.Transport().Call(ctx, n, method, req, reply)
 }
 
-// Stream asks a node for a list.
+// Stream calls a method with a streamed reply.
 func (p peers) Stream(ctx context.Context, n id.Node, method string, req proto.Message,
 	take func([]byte) error) error {
 	return p.cluster.Transport().Stream(ctx, n, method, req, take)
 }
 
-// reachable is the cluster as the process list shows it: a fenced node has no others, as in /proc.
+// reachable is like peers, but a fenced node sees only itself, as in /proc.
 type reachable struct{ peers }
 
-// Nodes is the nodes that are asked.
+// Nodes returns the nodes to query.
 func (r reachable) Nodes() []id.Node {
 	if r.cluster.AwaitStart(); !r.cluster.Serving().Load().OK {
 		return []id.Node{r.cluster.Self()}

@@ -7,7 +7,7 @@ import (
 	"ssi/vproc/place"
 )
 
-// protected is the processes that calls to many must not reach.
+// protected returns the processes that calls aimed at many processes must skip.
 func protected(p *place.Table, r *daemons) []int {
 	all := r.pids()
 	for _, pid := range p.Substitutes() {
@@ -16,11 +16,11 @@ func protected(p *place.Table, r *daemons) []int {
 	return slices.Clip(all)
 }
 
-// listed is the places as package proctab asks for them.
+// locations adapts the location table for package proctab.
 type locations struct{ *place.Table }
 
-// Hidden is that of the table for PIDs that are any node's.
+// Hidden is like Table.Hidden, but false for PIDs outside every node's range.
 func (l locations) Hidden(pid id.PID) bool { return pid.Home() != 0 && l.Table.Hidden(pid) }
 
-// Lives is where the process of a surrogate lives.
+// Lives returns the node on which a surrogate's process runs.
 func (l locations) Lives(pid id.PID) id.Node { return l.Elsewhere(pid) }

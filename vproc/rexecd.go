@@ -20,7 +20,7 @@ import (
 	"ssi/vproc/standin"
 )
 
-// RunRexecd is the role rexecd.
+// RunRexecd runs the rexecd daemon and returns its exit status.
 func RunRexecd(log *slog.Logger, stateDir string) int {
 	fail := func(err error) int {
 		log.Error("start", "err", err)
@@ -38,12 +38,12 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 	if !ok {
 		return fail(keeper.ErrLost)
 	}
-	const files = 1 << 20                                                        // it has a dozen for each command
-	_ = unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: files, Max: files}) // else it has fewer commands
+	const files = 1 << 20                                                        // each command needs about a dozen
+	_ = unix.Setrlimit(unix.RLIMIT_NOFILE, &unix.Rlimit{Cur: files, Max: files}) // on failure fewer commands fit
 	spawner := spawn.NewClient(filepath.Join(keeper.RunDir, keeper.SpawnSocket))
 	guests := spawn.NewGuests(spawner, os.Getenv(keeper.CgroupEnv))
 	defer func() { _ = spawner.Close() }()
-	var d *rexec.Daemon // what follows makes nothing before it is there
+	var d *rexec.Daemon // the callbacks below do not run before d is set
 	maker, err := standin.New(standin.Config{
 		Spawn: guests, Surrogates: surrogates{&d}, LocalView: spawn.LocalViewEnv, Log: log,
 		Exited:  func(e proc.Exit) { d.Exited(e) },
@@ -61,14 +61,14 @@ func RunRexecd(log *slog.Logger, stateDir string) int {
 		return fail(err)
 	}
 	defer d.Close()
-	sys.ReleaseText() // most of what the start of the program touched is never used again
+	sys.ReleaseText() // most pages touched during startup are never used again
 	if err := d.Serve(ctx, keep); err != nil {
 		return fail(err)
 	}
 	return 0
 }
 
-// contexts is rexec.DaemonConfig.Context.
+// contexts returns the function for rexec.DaemonConfig.Context.
 func contexts(log *slog.Logger, keep *keeper.Client) func(context.Context, id.Node) (ns, root int, err error) {
 	spaces := &ctxnode.Spaces{View: func() (*os.File, error) { return procfs.View(keep) }}
 	return func(ctx context.Context, n id.Node) (ns, root int, err error) {
@@ -82,7 +82,7 @@ func contexts(log *slog.Logger, keep *keeper.Client) func(context.Context, id.No
 	}
 }
 
-// surrogates are those of a daemon that is made later.
+// surrogates implements standin.Surrogates for a Daemon that is created later.
 type surrogates struct{ d **rexec.Daemon }
 
 func (s surrogates) InSession(session int32) int32 { return (*s.d).InSession(session) }

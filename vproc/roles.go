@@ -11,15 +11,14 @@ import (
 	"ssi/internal/keeper"
 )
 
-// roles finds the processes of the roles. Once each of them is there exactly once,
-// their PIDs are remembered, and looked for again in all of /proc when one of them is
-// not what it was.
+// daemons finds the processes of ssi's daemons. It caches their PIDs once each daemon appears exactly once, and
+// rescans /proc when a cached PID is stale.
 type daemons struct {
 	mu    sync.Mutex
 	known []int
 }
 
-// pids is the processes of the roles.
+// pids returns the PIDs of the daemons.
 func (r *daemons) pids() []int {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -45,13 +44,13 @@ func (r *daemons) pids() []int {
 		}
 	}
 	found := slices.Clone(r.known)
-	if !complete(found, seen) { // one is being started, or has a copy that becomes another program
+	if !complete(found, seen) { // a daemon is starting, or has forked and not yet executed
 		r.known = nil
 	}
 	return found
 }
 
-// complete tells whether pids has each role once; seen are their roles.
+// complete reports whether pids contains each daemon exactly once. seen holds their names.
 func complete(pids []int, seen map[string]bool) bool {
 	all := keeper.LastingRoles()
 	for _, optional := range [...][2]string{{"cfs", keeper.CFSSocket}, {"iod", keeper.IODSocket}} {

@@ -11,7 +11,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-const roleEnv = "SSI_TEST_ROLE" // the process stands for a role, until its input ends
+const roleEnv = "SSI_TEST_ROLE" // makes the process pose as a daemon until EOF on stdin
 
 func TestMain(m *testing.M) {
 	if os.Getenv(roleEnv) != "" {
@@ -21,7 +21,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// The roles are found whatever comes and goes, remembered or not.
+// Daemons are found as they start and exit, with and without the cache.
 func TestDaemons(t *testing.T) {
 	own, err := os.Readlink("/proc/self/exe")
 	if err != nil {
@@ -37,8 +37,7 @@ func TestDaemons(t *testing.T) {
 		testkit.Must(t, err)
 		t.Cleanup(func() { _, _ = in.Close(), cmd.Wait() })
 		running[key] = cmd
-		// The kernel closes what tells us of the execution before the arguments are
-		// in place (fs/exec.c, begin_new_exec).
+		// Start returns before the kernel has set up the arguments (fs/exec.c, begin_new_exec).
 		testkit.Eventually(t, "role "+role+" has arguments", func() bool {
 			b, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", cmd.Process.Pid))
 			return err == nil && len(b) > 0

@@ -31,19 +31,19 @@ import (
 )
 
 const (
-	// newsTime is how long the role mount is let wait for this node to serve; then it asks
-	// again.
+	// servingTimeout is how long a request from the mount daemon waits for this node to serve. The daemon then
+	// retries.
 	servingTimeout = time.Second
-	// loadTimeout bounds the question for the loads of the nodes.
+	// loadTimeout bounds a query for the nodes' loads.
 	loadTimeout = time.Second
 )
 
-// Config is what a process space needs.
+// Config configures a Space.
 type Config struct {
 	Keep    *keeper.Client
 	Exits   *Exits
-	Cluster *cluster.Cluster // it does not run yet
-	API     *api.Server      // gets the methods
+	Cluster *cluster.Cluster // not yet running
+	API     *api.Server      // Open registers its methods here
 	Log     *slog.Logger
 	CFS     func() []byte            // makes /proc/cluster/cfs
 	SysV    func(kind string) []byte // makes a file of /proc/sysvipc
@@ -55,36 +55,37 @@ type Config struct {
 	SharedMounts func() []string
 }
 
-// Space makes the processes of all nodes one system, for programs that know nothing of ssi too.
+// Space presents the processes of all nodes as one system, even to programs that are unaware of ssi.
 type Space struct {
 	// Storage is gate.Config.Storage. Set it before Serve.
 	Storage gate.Storage
 
-	keep    *keeper.Client
-	log     *slog.Logger
-	cluster *cluster.Cluster
-	pidRange  *window.Watcher
-	rexec   *rexec.Server
-	procs   *proctab.Node
-	list    *proctab.Local
-	remote  *remote.Remote
-	rexecve *ptrace.Server
-	files   *procfs.Node
-	locks   *locktab.Table
-	level   *leveller.Leveller
-	locations   *place.Table
-	dispatcher    func() int
-	signalRequests   chan signalRequest // by SIGMIGRATE
+	keep           *keeper.Client
+	log            *slog.Logger
+	cluster        *cluster.Cluster
+	pidRange       *window.Watcher
+	rexec          *rexec.Server
+	procs          *proctab.Node
+	list           *proctab.Local
+	remote         *remote.Remote
+	rexecve        *ptrace.Server
+	files          *procfs.Node
+	locks          *locktab.Table
+	level          *leveller.Leveller
+	locations      *place.Table
+	dispatcher     func() int
+	signalRequests chan signalRequest // migrations requested by SIGMIGRATE
 
-	programs *loadlist.Watcher // those that are levelled
+	programs *loadlist.Watcher // the programs registered for load levelling
 	launcher *launch.Launcher
 }
 
-// Open lets the other nodes, the role mount and the commands ask this node. Serve does the rest. The caller
-// must close the space.
+// Open registers the handlers for other nodes, the mount daemon and commands. The caller must call Serve, and close
+// the Space.
 func Open(c Config) (s *Space, err error) {
 	self, t := c.Cluster.Self(), c.Cluster.Transport()
-	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, dispatcher: c.Desk, signalRequests: make(chan signalRequest, maxSignalRequests)}
+	s = &Space{keep: c.Keep, log: c.Log, cluster: c.Cluster, dispatcher: c.Desk,
+		signalRequests: make(chan signalRequest, maxSignalRequests)}
 	defer func() {
 		if err != nil {
 			s.Close()
@@ -172,8 +173,8 @@ func Open(c Config) (s *Space, err error) {
 	relay.Locks = s.locks.File
 	where.Watch(func(now place.Snapshot) { relay.SetPlaces(&now) })
 	c.API.Handle(procfs.Method, func(ctx context.Context, call *api.Call) error {
-		// Before it serves this node does not know who else there is, and the role mount
-		// would believe that all others are gone.
+		// Until it serves, this node does not know the other nodes, and the mount daemon would conclude that they are
+		// gone.
 		wait, cancel := context.WithTimeout(ctx, servingTimeout)
 		defer cancel()
 		if err := s.awaitServing(wait); err != nil {
@@ -184,7 +185,7 @@ func Open(c Config) (s *Space, err error) {
 	return s, nil
 }
 
-// drained is why this node takes no new work: it is on its way out.
+// drained returns why this node accepts no new work, or "" if it is not leaving the cluster.
 func (s *Space) drained() string {
 	switch n := s.cluster.Members().Load().Get(s.cluster.Self()); n.State {
 	case member.Shutdown, member.GoingDown:
@@ -199,23 +200,23 @@ func (s *Space) awaitServing(ctx context.Context) error {
 	return err
 }
 
-// Fence ends what runs here for other nodes, and takes nothing more.
+// Fence kills the processes that run here for other nodes, and refuses new ones.
 func (s *Space) Fence(cause string) { s.rexec.Fence(cause) }
 
-// Unfence ends that.
+// Unfence accepts processes from other nodes again.
 func (s *Space) Unfence() { s.rexec.Unfence() }
 
-// NodeDown tells that the processes of a node have ended.
+// NodeDown cleans up after a node whose processes have ended.
 func (s *Space) NodeDown(_ context.Context, n id.Node, cause string) error {
 	s.rexec.PeerDown(n, cause)
 	s.remote.NodeDown(n)
 	return nil
 }
 
-// Strays is how often PIDs outside of the window were given out.
+// Strays returns how often PIDs outside this node's range were allocated.
 func (s *Space) Strays() uint64 { return s.pidRange.Strays() }
 
-// Status is what others see of it.
+// Status returns the subsystem's status.
 func (s *Space) Status() (p api.PartInfo) {
 	now := s.locations.Snapshot()
 	if here, away := len(now.Here), len(now.Away); here+away > 0 {
@@ -229,7 +230,7 @@ func (s *Space) Status() (p api.PartInfo) {
 	return p
 }
 
-// Loads is the load of each node that tells it.
+// Loads returns the load of each node that answers.
 func (s *Space) Loads(ctx context.Context) map[id.Node]int {
 	loads := map[id.Node]int{}
 	for _, l := range s.list.Loads(ctx, reachable{peers{s.cluster}}.Nodes(), loadTimeout).Loads {
@@ -240,13 +241,13 @@ func (s *Space) Loads(ctx context.Context) map[id.Node]int {
 	return loads
 }
 
-// Close ends what Open began, after Serve has returned.
+// Close releases the Space's resources. Serve must have returned.
 func (s *Space) Close() {
 	if s.launcher != nil {
 		s.launcher.Close()
 	}
 	if s.files != nil {
-		_ = s.files.Close() // only reads
+		_ = s.files.Close() // read-only
 	}
 	if s.rexecve != nil {
 		if err := s.rexecve.Close(); err != nil {
@@ -260,7 +261,7 @@ func (s *Space) Close() {
 		s.level.Close()
 	}
 	if s.procs != nil {
-		_ = s.procs.Close() // only reads
+		_ = s.procs.Close() // read-only
 	}
 	if s.rexec != nil {
 		s.rexec.Close()

@@ -19,16 +19,17 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// SIGMIGRATE pins a process that ignores it to its node. It is one that Linux never sends.
+// SIGMIGRATE pins a process to its node if the process ignores it. Linux never sends this signal.
 const SIGMIGRATE = unix.SIGSTKFLT
 
-// allowed is for root, and for who has all rights that the process has: as for ptrace(2).
+// checkPermission fails if the process is pinned, or if the requester is neither root nor has all of the process's
+// privileges, as for ptrace(2).
 func (o *order) checkPermission() error {
 	status, err := proc.File(int(o.PID), "status")
 	if err != nil {
 		return errno.New(errno.NotFound, "", 0, "there is no such process")
 	}
-	var st unix.Stat_t // it is root's if the process is not dumpable
+	var st unix.Stat_t // root owns the file if the process is not dumpable
 	own := unix.Stat(fmt.Sprintf("/proc/%d/status", o.PID), &st) == nil && st.Uid == o.By.UID && o.By.UID != 0 &&
 		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
 		len(bytes.Trim(proc.Field(status, "CapPrm"), "0")) == 0
@@ -48,7 +49,7 @@ func (o *order) checkProcessSpace() error {
 	return nil
 }
 
-// checkChildren fails unless those of a process can stay without it.
+// checkChildren fails if the children of a process cannot stay behind.
 func checkChildren(p *image.Process) error {
 	own, _ := proc.RelativesOf(int32(p.PID()))
 	for _, c := range p.Children {
@@ -59,6 +60,7 @@ func checkChildren(p *image.Process) error {
 	return nil
 }
 
+// HasTerminal reports whether a dumped process has a terminal open.
 func HasTerminal(p *image.Process) bool {
 	return slices.ContainsFunc(p.Files, func(f *image.File) bool { return f.Kind == image.KindTerminal })
 }
@@ -86,7 +88,7 @@ func isLockCommand(pid int) bool {
 }
 
 func hasNamedLock(pid int) bool {
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // none if it has ended
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if the process has exited
 	return slices.ContainsFunc(fds, func(fd int) bool {
 		name, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd)) // empty if it was closed
 		return name == api.LocksFile

@@ -25,7 +25,7 @@ import (
 	"ssi/vproc/usage"
 )
 
-// maxMoves is the maximum number of concurrent migrations from a node. A group counts as one.
+// maxMigrations is the maximum number of concurrent migrations from a node. A group counts as one.
 const maxMigrations = 16
 
 // CoordinatorConfig configures a Coordinator.
@@ -80,7 +80,7 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 	return call.Reply(m.result)
 }
 
-// migrateParty is that for several. Those that have ended are passed over.
+// migrateGroup serves a request for several processes. It skips those that have exited.
 func (co *Coordinator) migrateGroup(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
 	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
 	if len(pids) > maxGroupSize {
@@ -108,7 +108,7 @@ func (co *Coordinator) migrateGroup(ctx context.Context, call *api.Call, in api.
 	return call.Reply(all)
 }
 
-// migrate moves a process that runs on this node, or leaves it as it was.
+// migrate migrates a local process. On error the process is unchanged.
 func (co *Coordinator) migrate(ctx context.Context, m *source) error {
 	order := m.order
 	err := co.attempt(ctx, m)
@@ -136,18 +136,20 @@ func (co *Coordinator) attemptAll(ctx context.Context, g group) error {
 	}
 	defer co.end(g)
 	for _, m := range g {
-		m.Inode, _ = inodeOf(m.PID) // else it has ended
+		m.Inode, _ = inodeOf(m.PID) // fails only if the process has exited
 		m.Guest = co.c.Places.Here(m.PID)
 	}
 	return co.connectAndSubmit(ctx, g)
 }
 
-// check completes an order, and refuses what it can while the process runs.
+// check completes an order, and makes the checks that are possible while the process runs.
 func (co *Coordinator) check(m *source) error {
 	m.result = api.Migration{PID: m.PID, From: co.c.Node, To: m.To}
 	_, _ = rand.Read(m.Token[:]) // never fails
-	// One that has just arrived runs a moment before this daemon knows, and before its last move from here has ended.
-	if !poll.Until(co.lifetime, protocol.GraceTimeout, func() bool { return m.PID.Home() == 0 || !co.c.Places.Hidden(m.PID) }) {
+	// A process that has just arrived runs briefly before this daemon learns of it, and before its previous migration
+	// from this node has finished.
+	if !poll.Until(co.lifetime, protocol.GraceTimeout,
+		func() bool { return m.PID.Home() == 0 || !co.c.Places.Hidden(m.PID) }) {
 		return errno.New(errno.NotFound, "", co.c.Node, "it does not run on this node")
 	}
 	if m.Call != nil {
@@ -167,10 +169,12 @@ func (co *Coordinator) check(m *source) error {
 	if !co.isMigrating(m.PID) {
 		defer usage.Spare(co.lifetime, int(m.PID))()
 	}
-	return cmp.Or(m.checkPermission(), image.Unfit(int(m.PID), m.Filters), m.checkProcessSpace(), keeper.CheckDeviceNumbers())
+	return cmp.Or(m.checkPermission(), image.Unfit(int(m.PID), m.Filters), m.checkProcessSpace(),
+		keeper.CheckDeviceNumbers())
 }
 
-// Fixed says why not even root may move a process: it is pinned, or outside of the process space. It only reads.
+// Fixed returns an error if even root cannot migrate a process, because it is pinned or outside the process space. It
+// has no side effects.
 func (co *Coordinator) Fixed(pid id.PID) error {
 	o := order{MigrateProcess: api.MigrateProcess{PID: pid}}
 	if err := co.findMounts(&o); err != nil {
@@ -179,7 +183,7 @@ func (co *Coordinator) Fixed(pid id.PID) error {
 	return cmp.Or(o.checkProcessSpace(), o.checkPermission())
 }
 
-// withTarget gives the order while each has a stream to the target.
+// connectAndSubmit opens a stream to the target for each process, and submits the orders.
 func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
 	opening, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
@@ -196,7 +200,7 @@ func (co *Coordinator) connectAndSubmit(ctx context.Context, g group) error {
 	return co.submit(g)
 }
 
-// beginMove notes that processes are leaving; endMove follows.
+// begin marks the processes as migrating. After success, end must be called.
 func (co *Coordinator) begin(g group) error {
 	co.c.Lock.Lock()
 	defer co.c.Lock.Unlock()
@@ -204,7 +208,8 @@ func (co *Coordinator) begin(g group) error {
 		return g.wrapError(g[i], errno.New(errno.Exists, "", 0, "it is being moved"))
 	}
 	if co.active >= maxMigrations {
-		return errno.New(errno.Full, "", co.c.Node, "%d processes are leaving, which is the limit; try again", maxMigrations)
+		return errno.New(errno.Full, "", co.c.Node, "%d processes are leaving, which is the limit; try again",
+			maxMigrations)
 	}
 	for _, m := range g {
 		co.migrating[m.PID] = true
@@ -213,7 +218,7 @@ func (co *Coordinator) begin(g group) error {
 	return nil
 }
 
-// inodeOf is that of the pidfd of a process.
+// inodeOf returns the inode number of a process's pidfd.
 func inodeOf(pid id.PID) (uint64, error) {
 	pidfd, err := unix.PidfdOpen(int(pid), 0)
 	if err != nil {

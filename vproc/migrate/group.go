@@ -14,18 +14,18 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// party is processes that leave this node together; mostly one. All stand still before any is described, and none
-// leaves unless the target has made all. What they have in common they have there, too (image.Set).
+// group is a set of processes that migrate together; usually there is only one. All are frozen before any is dumped,
+// and none is committed until the target has restored all. Shared resources remain shared (image.Set).
 type group []*source
 
-// maxParty is how many they are.
+// maxGroupSize is the maximum number of processes in one migration.
 const maxGroupSize = 128
 
 func (g group) has(pid int32) bool {
 	return slices.ContainsFunc(g, func(m *source) bool { return int32(m.PID) == pid })
 }
 
-// sort puts those first that the target makes first: parents before children, and who comes home after all others.
+// sort puts the group in restore order: parents before children, and processes that return home last.
 func (g group) sort() {
 	for _, m := range g {
 		for pid := int32(m.PID); pid > 0 && len(m.lineage) < maxGroupSize; {
@@ -39,8 +39,8 @@ func (g group) sort() {
 	})
 }
 
-// seize stops them in the order in which a shell makes a pipeline. A pipe between two of them may lead through their
-// home: what the writer and its descendants have sent there is passed on while the reader still runs.
+// seize stops the processes in the order in which a shell creates a pipeline. A pipe between two of them may pass
+// through their home node, so the output of a writer and its descendants is flushed while the reader still runs.
 func (g group) seize(eng *Engine) error {
 	var writers group // stopped, and each an ancestor of the next
 	byLineage := func(a, b *source) int { return slices.Compare(a.lineage, b.lineage) }
@@ -62,19 +62,20 @@ func (g group) seize(eng *Engine) error {
 	return nil
 }
 
-// unlessEnded is blame, but passes one of several over that has ended.
+// ignoreExited is like wrapError, but ignores the error if m is one of several processes and has exited.
 func (g group) ignoreExited(m *source, err error) error {
-	if err == nil || len(g) == 1 || protocol.CallerState(protocol.Session{Caller: int32(m.PID), Inode: m.Inode}) != protocol.CallerGone {
+	if err == nil || len(g) == 1 ||
+		protocol.CallerState(protocol.Session{Caller: int32(m.PID), Inode: m.Inode}) != protocol.CallerGone {
 		return g.wrapError(m, err)
 	}
 	m.result.PID = 0
 	return nil
 }
 
-// newcomerTime is how long a group stands still for a member that was made since it was listed.
+// newMemberTimeout is how long a frozen process group waits for a member created after the group was listed.
 const newMemberTimeout = 100 * time.Millisecond
 
-// awaitNewcomers fails unless those of a process group end soon. They would stay, and with them their pipes.
+// awaitNewMembers fails unless new members of the process group exit soon. They and their pipes would stay behind.
 func (g group) awaitNewMembers(eng *Engine) error {
 	newMember := func() int32 {
 		for _, m := range g {
@@ -94,7 +95,7 @@ func (g group) awaitNewMembers(eng *Engine) error {
 	return fmt.Errorf("process %d is new in the group; try again", newMember())
 }
 
-// blame tells which one of several an error is about.
+// wrapError adds the PID to an error if the group has several processes.
 func (g group) wrapError(m *source, err error) error {
 	if len(g) == 1 || err == nil {
 		return err

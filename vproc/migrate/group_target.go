@@ -7,14 +7,14 @@ import (
 	"ssi/vproc/image"
 )
 
-// company is the processes of a party while they arrive. They are made in their order.
+// targetGroup is a migration group on the target. Its members are restored in order.
 type targetGroup struct {
 	commons   *image.Commons
-	members   []*target // guarded by Daemon.mu, as building
+	members   []*target // members and restoring are guarded by EngineConfig.Lock
 	restoring int
 }
 
-// join makes an arrival a member of the company of its image, if that has one. leave must be called.
+// join adds t to the group named in its image, if any. leave must be called.
 func (t *target) join(p *image.Process) (leave func()) {
 	runner, key := t.engine, string(p.Set)
 	if t.finished = make(chan struct{}); key == "" {
@@ -36,7 +36,7 @@ func (t *target) join(p *image.Process) (leave func()) {
 	}
 }
 
-// Commons is that of image.Member.
+// Commons implements image.Member.
 func (t *target) Commons() *image.Commons {
 	if t.group == nil {
 		return nil
@@ -44,7 +44,7 @@ func (t *target) Commons() *image.Commons {
 	return t.group.commons
 }
 
-// awaitTurn is for one that is made after the commit: it waits for those before it.
+// awaitTurn waits for the earlier members of the group. It is for a process that is restored after the commit.
 func (t *target) awaitTurn() {
 	for _, other := range t.predecessors {
 		select {
@@ -54,7 +54,8 @@ func (t *target) awaitTurn() {
 	}
 }
 
-// leadOn is for one that has left its node. Then all have, though their node may have died before it could say so.
+// commitGroup records that one member was committed. That commits all members, even if the source dies before
+// reporting it.
 func (t *target) commitGroup() {
 	if t.group == nil {
 		return
@@ -62,7 +63,7 @@ func (t *target) commitGroup() {
 	t.engine.c.Lock.Lock()
 	defer t.engine.c.Lock.Unlock()
 	for _, other := range t.group.members {
-		if !other.atHome { // at home the surrogate says when
+		if !other.atHome { // at home, the surrogate signals the commit
 			other.groupCommitted.Store(true)
 		}
 	}

@@ -16,7 +16,8 @@ type Host interface {
 	Admit(home id.Node, req *protocol.Request) (Incoming, *protocol.Failure)
 	// ExecSurrogate turns a frozen process on its home node into a surrogate. On error the process is unchanged.
 	// Otherwise serve must be called, with the siginfo_t of the pending signals that migrated with the process.
-	ExecSurrogate(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (serve func(pending [][]byte), err error)
+	ExecSurrogate(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (serve func(pending [][]byte),
+		err error)
 	// IsPlaceholder reports whether a process only holds the PID of a remote process.
 	IsPlaceholder(pid int32) bool
 }
@@ -36,7 +37,8 @@ type Outgoing interface {
 	User() (uid, gid uint32)
 	// Commit ends the frozen process or makes it an intermediate surrogate. On error the process is unchanged.
 	// inGroup reports whether another process migrates with it.
-	Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte, inGroup func(int32) bool) error
+	Commit(p *inject.Process, dump *image.Process, to id.Node, token [protocol.TokenSize]byte,
+		inGroup func(int32) bool) error
 	// End finishes the attempt. If it was not committed, the caller resumes sending.
 	End(committed bool)
 }

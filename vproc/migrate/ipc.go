@@ -7,8 +7,8 @@ import (
 	"ssi/vproc/inject"
 )
 
-// resumeIPC gives a process that is about to run here what the role iod has kept for it. files is those that it has
-// come with.
+// resumeIPC restores the SEM_UNDO adjustments and message queue notifications that iod kept for a process. files are
+// the files that migrated with it.
 func (eng *Engine) resumeIPC(p *inject.Process, files []*image.File) {
 	if err := errors.Join(image.ResumeUndo(p), image.ResumeNotifications(p, files)); err != nil {
 		eng.log.Warn("a process lacks what it has to undo on a semaphore, or the notification by a message queue",
@@ -16,7 +16,7 @@ func (eng *Engine) resumeIPC(p *inject.Process, files []*image.File) {
 	}
 }
 
-// leaveUndo passes the SEM_UNDO adjustments of a departing process to iod. At home the surrogate keeps those that
+// saveUndo passes the SEM_UNDO adjustments of a departing process to iod. At home the surrogate keeps those that
 // cannot be passed; elsewhere nothing would.
 func (m *source) saveUndo() error {
 	if way, guest := m.route.(*guestRoute); guest {

@@ -16,9 +16,9 @@ import (
 	"ssi/vproc/loadlist"
 )
 
-// Launch has a program begin on another node: it moves a process before the first instruction. That must be held
-// within its execve(2) until told is called, or else ctx be ended first. The target must have the same files and
-// directories at names, which are absolute; for what does not exist, the directory in which it would.
+// Launch starts a program on another node by migrating its process before the first instruction. The process must be
+// held in execve(2) until told is called or ctx ends. names are absolute paths that must refer to the same files on
+// the target; for a missing file, its directory must be the same.
 func (co *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error {
 	if co.c.Places.Here(pid) {
 		return errno.New(errno.Permission, "", 0, "it was sent to this node")
@@ -31,7 +31,8 @@ func (co *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names
 	return co.attempt(ctx, m)
 }
 
-// checkLaunch fails unless the program of Launch will find all as it would here. Nobody has asked for this move.
+// checkLaunch fails unless a program migrated by Launch will see the same files on the target. The check is strict
+// because the user did not request the migration.
 func (m *source) checkLaunch(s *image.Snapshot) error {
 	if m.Names == nil {
 		return nil
@@ -60,7 +61,7 @@ func (m *source) checkLaunch(s *image.Snapshot) error {
 	return nil
 }
 
-// nearest opens what exists of an absolute path. A link that leads nowhere is opened itself.
+// nearest opens the longest existing prefix of an absolute path. For a dangling symbolic link, it opens the link.
 func nearest(root *os.File, name string) (int, error) {
 	for {
 		fd, err := loadlist.Look(root, name, 0)

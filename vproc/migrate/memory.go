@@ -18,15 +18,17 @@ import (
 )
 
 const (
-	// briefTime is for how long a process may stand still while its large areas are sent. To stop twice takes as long.
+	// maxFreezeTime is how long a process may be frozen while its large mappings are sent. Freezing twice costs as
+	// much.
 	maxFreezeTime = 10 * time.Millisecond
-	// usualRate is the bytes in a second of a link that was not measured, and leastMeasured those that measure one.
+	// defaultRate is the assumed speed of a link in bytes per second, and minRateSample the smallest transfer that
+	// updates it.
 	defaultRate, minRateSample = 400e6, 8 << 20
-	// leastHeld is the bytes of the smallest process that does not wait while its old memory is freed.
+	// minDeferredFree is the size in bytes from which a process's old memory is freed in the background.
 	minDeferredFree = 16 << 20
 )
 
-// rates is the bytes in a second at which memory has gone to other nodes.
+// rates records the speed of memory transfers to each node, in bytes per second.
 type rates struct {
 	mu sync.Mutex
 	to map[id.Node]float64
@@ -45,7 +47,7 @@ func (r *rates) record(to id.Node, size int64, began time.Time) {
 	r.to[to] = rate
 }
 
-// brief reports whether so many bytes take no more than briefTime.
+// fitsFreeze reports whether size bytes can be sent within maxFreezeTime.
 func (r *rates) fitsFreeze(to id.Node, size int64) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -56,16 +58,16 @@ func (r *rates) fitsFreeze(to id.Node, size int64) bool {
 	return float64(size) <= rate*maxFreezeTime.Seconds()
 }
 
-// memory is that part of a departure.
+// memory is the state of a source's memory transfer.
 type memory struct {
 	*pageService
 	pre        precopy
-	pageServer *postcopy.Loan // nil: no pages come later
-	committed  bool           // the process has left
+	pageServer *postcopy.Loan // nil without post-copy
+	committed  bool           // the target now depends on pageServer
 }
 
-// chooseMemory decides how the memory of a process goes that has stopped for the first time. For pre-copy it must go
-// on: the error is errPrecopy.
+// chooseMemory selects the transfer mode at the first freeze. It returns errPrecopy if the process must resume for
+// pre-copy.
 func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) error {
 	m.result.Memory = api.MemoryFull
 	if m.Memory != api.MemoryPre && (m.Memory != "" || m.rates.fitsFreeze(m.To, s.Postponable())) {
@@ -91,9 +93,9 @@ func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) 
 	return nil
 }
 
-// postpone offers the target to pull what would take long to send now.
+// postpone offers post-copy for memory that would take too long to send now.
 func (m *source) postpone(s *image.Snapshot) (err error) {
-	m.pageServer.Close() // of an earlier try
+	m.pageServer.Close() // from an earlier attempt
 	m.pageServer, m.result.Later = nil, 0
 	size := s.Postponable()
 	if size == 0 || m.DryRun && m.result.Memory == api.MemoryPre ||
@@ -108,7 +110,7 @@ func (m *source) postpone(s *image.Snapshot) (err error) {
 	return nil
 }
 
-// sendMemory writes the rest of an image, for a target that has said what it lacks.
+// sendMemory sends the rest of the image, including the inodes that the target lacks.
 func (m *source) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint32) error {
 	switch {
 	case m.pageServer == nil:
@@ -133,7 +135,7 @@ func (m *source) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint32) 
 	return err
 }
 
-// holdMemory is sys.HoldMemory for a process whose memory is worth it.
+// holdMemory defers freeing the memory of a large process until release is called; see sys.HoldMemory.
 func (m *source) holdMemory(p *inject.Process) (release func()) {
 	if m.pageServer == nil && m.result.Bytes >= minDeferredFree {
 		if release, err := sys.HoldMemory(p.Memory, p.Main().Registers.SP); err == nil {
@@ -143,8 +145,8 @@ func (m *source) holdMemory(p *inject.Process) (release func()) {
 	return func() {}
 }
 
-// awaitPages ends a departure. Who has asked for the move waits until the process has all its memory, unless that is
-// the process.
+// awaitPages finishes post-copy. It waits until the target has all pages, unless the process itself requested the
+// migration.
 func (m *source) awaitPages() error {
 	if m.pageServer == nil {
 		return nil
@@ -170,17 +172,17 @@ func (m *source) awaitPages() error {
 	return <-served
 }
 
-// awaitPull waits until a process that has come here has all its memory.
+// awaitPull waits until a process that migrated here has all of its memory.
 func (p *pageService) awaitPull(ctx context.Context, pid id.PID) {
 	if p.Pulling() {
 		postcopy.Await(ctx, int(pid))
 	}
 }
 
-// CanPull is that of image.Puller.
+// CanPull implements image.Puller.
 func (t *target) CanPull() bool { return t.engine.pages.CanPull() }
 
-// Pull is that of image.Puller.
+// Pull implements image.Puller.
 func (t *target) Pull(uffd int, areas, pages []uint64) (err error) {
 	t.pull, err = t.engine.pages.Pull(t.query.Session.Token, t.query.Node,
 		postcopy.Memory{PID: int(t.pid), Uffd: uffd, Areas: areas, Pages: pages})

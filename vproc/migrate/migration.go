@@ -17,10 +17,11 @@ import (
 	"ssi/vproc/socket"
 )
 
-// busyTime is for how long a process is tried again whose files are in a state that passes.
+// busyTimeout is how long a migration is retried while the process's files are in a transient state.
 const busyTimeout = time.Second
 
-// leave moves them, or leaves them as they were.
+// migrate migrates the group, or leaves it running here. With pre-copy, the first attempt stops after the dump, the
+// memory is sent while the process runs, and a second attempt sends the rest.
 func (g group) migrate(eng *Engine) error {
 	first := g[0]
 	defer func() { first.pre.Close() }()
@@ -59,7 +60,7 @@ func (g group) attempt(eng *Engine) (err error) {
 	return frozen.migrateFrozen(eng)
 }
 
-// move is for those that stand still.
+// migrateFrozen performs steps 3 to 5. The child of rfork starts here, because it is created frozen.
 func (g group) migrateFrozen(eng *Engine) error {
 	var set *image.Set
 	if len(g) > 1 {
@@ -92,7 +93,7 @@ func (g group) prepare(eng *Engine) error {
 	return nil
 }
 
-// prepare is what is done while it still runs.
+// prepare is step 1 for one process.
 func (m *source) prepare(eng *Engine) (err error) {
 	if m.files, err = eng.steering.Depart(int(m.PID)); err != nil {
 		return err
@@ -127,9 +128,9 @@ func (g group) dump(eng *Engine, set *image.Set) (requests []*protocol.Request, 
 	return requests, nil
 }
 
-// take describes the process as it is to go on elsewhere; streams is as in image.Leaving.
+// dump is step 3 for one process. See image.Leaving for streams.
 func (m *source) dump(set *image.Set, streams *image.Streams) error {
-	// It may have become another one meanwhile.
+	// Check again: the process may have changed before it was frozen.
 	if err := cmp.Or(m.checkPermission(), m.checkProcessSpace(), checkNamedLock(int(m.PID))); err != nil {
 		return err
 	}
@@ -157,7 +158,7 @@ func (g group) restore(requests []*protocol.Request) error {
 	return nil
 }
 
-// build is step 4 on a target other than the home node. It returns when the process runs, or never will.
+// restoreGuest is step 4 on a target other than the home node. It returns when the process runs, or never will.
 func (t *target) restoreGuest(in *image.Reader) error {
 	return t.cmd.Create(in.Process, func(p *inject.Process) error {
 		if err := t.restoreImage(p, in); err != nil {
@@ -170,7 +171,7 @@ func (t *target) restoreGuest(in *image.Reader) error {
 	})
 }
 
-// restore makes a process of root that stands still the copy, and waits for the commit.
+// restoreImage restores the image into a frozen root process and waits for the commit.
 func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 	t.cmd.AdoptChildren(in.Process.Children)
 	r, err := t.prepare(p.PID, in)
@@ -179,7 +180,7 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 	}
 	if r.DryRun {
 		r.Close()
-		_, _ = io.Copy(io.Discard, t.stream) // others of its company may need it meanwhile
+		_, _ = io.Copy(io.Discard, t.stream) // other members of the group may still need this process
 		return errAborted
 	}
 	if r.Provisional {
@@ -197,8 +198,8 @@ func (t *target) restoreImage(p *inject.Process, in *image.Reader) error {
 	return err
 }
 
-// comeHome makes the surrogate its process again. That cannot be undone, so it begins when all of the image is here,
-// the process has ended over there, and the surrogate has put its input back and connected.
+// restoreHome is step 4 on the home node, where the surrogate becomes the process again. That is irreversible, so it
+// waits until the whole image is here, the source has committed, and the caller has put back its input and connected.
 func (t *target) restoreHome(in *image.Reader) error {
 	cleanup, err := t.cmd.PrepareSurrogate(in.Process)
 	if err != nil {
@@ -231,10 +232,11 @@ func (t *target) restoreHome(in *image.Reader) error {
 
 var errAborted = errors.New("it has stayed")
 
-// awaitCommit says that the process could run, and waits until it is known whether it has left. No time decides that.
+// awaitCommit reports that the copy is ready, and waits until the source commits or aborts. A timeout never decides
+// this.
 func (t *target) awaitCommit() error {
 	query := protocol.Message(protocol.MsgCommitQuery, wire.Append(nil, t.query)...)
-	_, _ = t.stream.Write(protocol.Frame(frameReady)) // it may have arrived, whatever the error is
+	_, _ = t.stream.Write(protocol.Frame(frameReady)) // the frame may arrive despite an error
 	t.listening.Go(t.listen)
 	for {
 		select {
@@ -244,7 +246,7 @@ func (t *target) awaitCommit() error {
 			}
 			t.commitGroup()
 			return nil
-		case <-t.cmd.Failed(): // a node that has left the cluster may still run the process for its own user
+		case <-t.cmd.Failed(): // a node that has left the cluster may still run the process for a local user
 			if t.groupCommitted.Load() {
 				return nil
 			}
@@ -255,8 +257,9 @@ func (t *target) awaitCommit() error {
 	}
 }
 
-// commit ends them here, children first, and has their copies run. With the first all have left: one that cannot go
-// after that must not go on here with half of what it shares.
+// commit is step 5. It ends the processes here, children first, and resumes their copies. The first success commits
+// the whole group: if the members share resources, one that fails later is killed, because it would keep only half of
+// them.
 func (g group) commit(eng *Engine, share bool) (err error) {
 	for _, m := range g {
 		defer func() {
@@ -289,7 +292,7 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 			fallthrough
 		default:
 			err = cmp.Or(err, failed)
-			_ = m.write(frameAbort) // else it asks
+			_ = m.write(frameAbort) // if this fails, the target sends a CommitQuery
 		}
 	}
 	for _, m := range left {
@@ -301,7 +304,7 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 		m.files, sent[i] = nil, m.route.resumeCopy()
 	}
 	for i, m := range left {
-		if err := m.awaitRun(sent[i]); err != nil { // its caller has it run
+		if err := m.awaitRun(sent[i]); err != nil { // the copy resumes when its caller connects
 			eng.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
 				"peer", m.To, "err", err)
 		}
@@ -309,10 +312,10 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 	return err
 }
 
-// callOff tells the target that those which it has made have stayed.
+// discardCopies tells the target to discard the copies that it has restored.
 func (g group) discardCopies() {
 	for _, m := range slices.Backward(g) {
-		_ = m.write(frameAbort) // else it asks
+		_ = m.write(frameAbort) // if this fails, the target sends a CommitQuery
 	}
 }
 
@@ -335,7 +338,7 @@ func (g group) abort(cause error) error {
 	return cause
 }
 
-// stay lets it go on here, for a reason, unless it has left.
+// abort resumes the process on this node, unless it was committed. A pending system call fails with cause.
 func (m *source) abort(cause error) error {
 	p, files := m.p, m.files
 	m.snapshot.Close()

@@ -10,7 +10,7 @@ import (
 	"ssi/internal/sys"
 )
 
-// findMounts completes an order by the mount namespace that its process must have, and by its context node.
+// findMounts sets the order's expected mount namespace and its context node.
 func (co *Coordinator) findMounts(o *order) error {
 	view, err := co.c.View()
 	if err != nil {
@@ -28,14 +28,14 @@ func (co *Coordinator) findMounts(o *order) error {
 	return nil
 }
 
-// mountsOf is the inode of the mount namespace of a process, or 0.
+// mountNamespace returns the inode number of a process's mount namespace, or 0.
 func mountNamespace(pid id.PID) uint64 {
 	var st unix.Stat_t
-	_ = unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid), &st) // else it has ended
+	_ = unix.Stat(fmt.Sprintf("/proc/%d/ns/mnt", pid), &st) // fails only if the process has exited
 	return st.Ino
 }
 
-// Mounts is that of image.Move.
+// Mounts implements image.Move.
 func (t *target) Mounts(pid int, context id.Node) (ns, root int, err error) {
 	c := t.engine.c
 	if context == c.Node {

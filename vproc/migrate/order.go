@@ -22,31 +22,31 @@ import (
 	"ssi/vproc/rexec/stdio"
 )
 
-// moveOrder says which process is to move, and for whom.
+// order asks rexecd to migrate one process. It is sent as JSON, possibly between daemons of different versions.
 type order struct {
 	api.MigrateProcess
 	By        api.Peer
-	Call      *pendingCall // nil: another process asks
-	Fork      bool         // a new child of it moves
-	Guest     bool         // it is a command here, and not at its home
-	NoPrecopy bool         `json:"Whole"` // without pre-copy
-	Names     [][]byte     // see Launch; nil for other moves
+	Call      *pendingCall // nil unless the process itself requested the migration
+	Fork      bool         // fork the process and migrate the child
+	Guest     bool         // this node is not the process's home
+	NoPrecopy bool         `json:"Whole"`
+	Names     [][]byte     // see Launch; otherwise nil
 	Token     [protocol.TokenSize]byte
-	Inode     uint64  // of its pidfd
-	Filters   int     // of seccomp that a process of the process space has
-	View      uint64  // the inode of the mount namespace that it has
-	Context   id.Node // whose /dev it is to have; 0: that of its target
+	Inode     uint64  // inode of the process's pidfd
+	Filters   int     // number of seccomp filters that is normal in the process space
+	View      uint64  // inode of the process's mount namespace
+	Context   id.Node // the node whose /dev the process gets, or 0 for the target
 }
 
-// Processes are moved by the role rexecd. The role node gives that a socket for each, which it connects with the
-// target, and a list of moveOrder as JSON. The answers are frames.
+// Replies of rexecd. The node daemon sends it a JSON array of orders, and for each order a socket that leads to the
+// target.
 const (
 	replyInterrupted = protocol.KindAwake  // see inject.Seize
 	replyLeftHome    = protocol.KindPlaced // a process (4 bytes) has left its home
-	replyDone        = protocol.KindExit   // a list of api.Migration as JSON; or kindError
+	replyDone        = protocol.KindExit   // a list of api.Migration as JSON; or KindError
 )
 
-// order has the role rexecd make a move.
+// submit passes the orders to rexecd and waits for the result.
 func (co *Coordinator) submit(g group) error {
 	m := g[0]
 	daemon, err := co.c.DialRexecd(protocol.ConnOrder, m.To)
@@ -67,7 +67,7 @@ func (co *Coordinator) submit(g group) error {
 		}
 		orders, ends, fds = append(orders, m.order), append(ends, theirs), append(fds, int(theirs.Fd()))
 		splices.Go(func() {
-			if m.stream.Conn != nil { // else it is a child that stays here
+			if m.stream.Conn != nil { // an rfork to this node has no stream
 				protocol.Splice(ours, m.stream.Conn)
 			}
 			_ = ours.Close()
@@ -104,7 +104,7 @@ func (co *Coordinator) submit(g group) error {
 	}
 }
 
-// carryOut serves such an order.
+// serveOrder performs the migration that submit requests.
 func (eng *Engine) serveOrder(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	g, err := readOrders(conn)
@@ -126,7 +126,7 @@ func (eng *Engine) serveOrder(conn net.Conn) {
 	for _, m := range g {
 		err = cmp.Or(err, m.awaitPages())
 	}
-	text, _ := json.Marshal(results) // it has nothing that could not be
+	text, _ := json.Marshal(results) // these types always marshal
 	answer := protocol.Frame(replyDone, text...)
 	if e, ours := errors.AsType[*errno.Error](err); ours {
 		answer = (&protocol.Failure{Err: e}).Frame()
@@ -136,7 +136,7 @@ func (eng *Engine) serveOrder(conn net.Conn) {
 	_, _ = protocol.TimeoutConn{Conn: conn}.Write(answer)
 }
 
-// takeOrder reads one. Those that it returns have streams, whatever the error is.
+// readOrders reads the request of submit. Even on error, the sources returned have open streams.
 func readOrders(conn net.Conn) (g group, err error) {
 	_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
 	oob := make([]byte, unix.CmsgSpace(4*maxGroupSize))
@@ -154,7 +154,10 @@ func readOrders(conn net.Conn) (g group, err error) {
 		}
 		if _ = file.Close(); err == nil {
 			m := &source{order: orders[i], interrupted: func() { _, _ = conn.Write(protocol.Frame(replyInterrupted)) },
-				leftHome: func(pid id.PID) { _, _ = conn.Write(protocol.Frame(replyLeftHome, wire.Append(nil, pid)...)) }}
+				leftHome: func(pid id.PID) {
+					_,
+						_ = conn.Write(protocol.Frame(replyLeftHome, wire.Append(nil, pid)...))
+				}}
 			m.setStream(stream)
 			g = append(g, m)
 		}

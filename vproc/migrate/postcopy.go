@@ -13,10 +13,10 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// Pages is the kind of the bulk streams of package postcopy, between two roles rexecd.
+// BulkPages is the kind of bulk stream that package postcopy uses between two rexecd daemons.
 const BulkPages = "rexec.pages"
 
-// pages is what the role rexecd has for the memory of all moves.
+// pageService is the memory transfer state that all migrations share.
 type pageService struct {
 	*postcopy.Service
 	rates  rates
@@ -25,7 +25,7 @@ type pageService struct {
 	notify func(note []byte)
 
 	mu      sync.Mutex
-	streams map[id.Node]chan net.Conn // from the role node to who has asked for one; nil: there is none
+	streams map[id.Node]chan net.Conn // passes streams from dialed to dial
 }
 
 func newPageService(eng *Engine) *pageService {
@@ -44,10 +44,10 @@ func (p *pageService) streamsTo(origin id.Node) chan net.Conn {
 	return p.streams[origin]
 }
 
-// dialTime is after how long the role node is asked again for a stream: it may have been killed.
+// dialTimeout is how long to wait before requesting a stream again, in case the node daemon was killed.
 const dialTimeout = 500 * time.Millisecond
 
-// dial has the role node open a stream.
+// dial asks the node daemon for a page stream to origin.
 func (p *pageService) dial(ctx context.Context, origin id.Node) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
@@ -60,7 +60,7 @@ func (p *pageService) dial(ctx context.Context, origin id.Node) (net.Conn, error
 	}
 }
 
-// dialed takes such a stream.
+// dialed delivers a stream that dial requested.
 func (p *pageService) dialed(origin id.Node, conn net.Conn) {
 	select {
 	case p.streamsTo(origin) <- conn:

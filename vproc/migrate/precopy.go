@@ -16,18 +16,18 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// errPrecopy says that a process is to go on for that.
+// errPrecopy ends an attempt so that the process runs during pre-copy.
 var errPrecopy = errors.New("its memory is sent first")
 
-// precopy is that part of a departure.
+// precopy is the pre-copy state of a source.
 type precopy struct {
 	*image.Precopy
 	opening []byte
 }
 
-// sendAhead sends memory while the process runs. An error is errno.Stale: the move may be made without.
+// sendAhead sends memory while the process runs. Its errors are errno.Stale, which allows a retry without pre-copy.
 func (m *source) sendAhead() error {
-	_, _ = m.stream.Write(m.pre.opening) // what follows fails then, too
+	_, _ = m.stream.Write(m.pre.opening) // the next operation reports any error
 	w, err := image.WriteHead(m.stream, m.pre.Process)
 	if _, err = m.expect(frameNeedInodes, err); err == nil {
 		began := time.Now()
@@ -41,7 +41,7 @@ func (m *source) sendAhead() error {
 	return nil
 }
 
-// fits fails unless the target has made the process as it would now.
+// checkUnchanged fails if the request or the children have changed since the target created the process.
 func (c precopy) checkUnchanged(p *image.Process, opening []byte) error {
 	if !bytes.Equal(opening, c.opening) ||
 		!slices.EqualFunc(p.Children, c.Children, func(a, b *image.Child) bool { return proto.Equal(a, b) }) {
@@ -50,7 +50,7 @@ func (c precopy) checkUnchanged(p *image.Process, opening []byte) error {
 	return nil
 }
 
-// stage takes memory that is sent ahead, and prepares for the rest; r is closed.
+// stage receives pre-copied memory, closes r, and returns the Restorer for the final image.
 func (t *target) stage(r *image.Restorer, p *inject.Process) (*image.Restorer, error) {
 	defer r.Close()
 	staging, err := r.Stage(p)

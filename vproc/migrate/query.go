@@ -13,14 +13,14 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// doubt is the question of a target whether the process has stayed at the node that it was to leave.
+// CommitQuery is the target's question to the source whether a migration was aborted.
 type CommitQuery struct {
 	Node    id.Node
-	Session protocol.Session // with the Inode of the journey
-	Guest   bool             // that node is not its home
+	Session protocol.Session // Inode is streamHeader.Inode
+	Guest   bool             // the source is not the home node
 }
 
-// wasAborted asks the source of a migration whether it was aborted. It returns false if there is no answer.
+// WasAborted asks the source of a migration whether it was aborted. It returns false if there is no answer.
 func WasAborted(ctx context.Context, peers protocol.Opener, a CommitQuery) bool {
 	ctx, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
@@ -34,7 +34,8 @@ func WasAborted(ctx context.Context, peers protocol.Opener, a CommitQuery) bool 
 	return err == nil && answer[0] == protocol.CallerGone
 }
 
-// HandleDoubts serves a stream of kind Doubts. The answer is callerGone if no surrogate is ever going to come.
+// HandleDoubts answers a CommitQuery. The answer is protocol.CallerGone if no surrogate will ever connect to the
+// target.
 func (co *Coordinator) HandleDoubts(header []byte, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	var d CommitQuery
@@ -42,21 +43,22 @@ func (co *Coordinator) HandleDoubts(header []byte, conn net.Conn) {
 		return
 	}
 	answer, gone := byte(protocol.CallerAlive), protocol.CallerState(d.Session) == protocol.CallerGone
-	if gone && !d.Guest || isDetached(d.Session) && NotSurrogate(d.Session) || !d.Guest && isOtherSurrogate(d.Session) {
+	if gone && !d.Guest || isDetached(d.Session) && NotSurrogate(d.Session) ||
+		!d.Guest && isOtherSurrogate(d.Session) {
 		answer = protocol.CallerGone
 	}
 	_, _ = protocol.TimeoutConn{Conn: conn}.Write([]byte{answer})
 }
 
-// stayed reports whether a process that nobody moves is certainly no surrogate. A daemon
-// that was killed may have left it on its way to that, with all signals blocked: see package inject.
+// NotSurrogate reports whether a process that is not being migrated is certainly not a surrogate. A killed rexecd may
+// have left it about to become one, with all signals blocked; see package inject.
 func NotSurrogate(b protocol.Session) bool {
 	const allBlocked = "fffffffffffbfeff"
 	status, err := proc.File(int(b.Caller), "status")
 	return err == nil && string(proc.Field(status, "SigBlk")) != allBlocked && !surrogate.Is(int(b.Caller))
 }
 
-// leftLater reports whether a process is the surrogate of another move than that of a bond.
+// isOtherSurrogate reports whether the session's process is the surrogate of a different migration.
 func isOtherSurrogate(b protocol.Session) bool {
 	if !surrogate.Is(int(b.Caller)) {
 		return false
@@ -65,8 +67,10 @@ func isOtherSurrogate(b protocol.Session) bool {
 	return err == nil && len(env) > 0 && !bytes.HasPrefix(env, []byte(protocol.TokenVariable(b.Token)))
 }
 
-// released reports whether the role rexecd has let a process go that it was to move. One that has moved it ends first.
+// isDetached reports whether the process is alive and no longer traced. After a commit, rexecd ends it before
+// detaching.
 func isDetached(b protocol.Session) bool {
 	status, err := proc.File(int(b.Caller), "status")
-	return err == nil && string(proc.Field(status, "TracerPid")) == "0" && protocol.CallerState(b) != protocol.CallerGone
+	return err == nil && string(proc.Field(status, "TracerPid")) == "0" &&
+		protocol.CallerState(b) != protocol.CallerGone
 }

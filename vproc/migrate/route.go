@@ -18,15 +18,15 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// way is how a process leaves: its home (leaving), or a node where it is a command (onward).
+// route holds the steps that depend on whether the source is the home node (homeRoute) or not (guestRoute).
 type route interface {
-	// describe returns the command that it is going to be.
+	// dumpCommand dumps the process and returns the command that it will be on the target.
 	dumpCommand(set *image.Set) (*protocol.Request, error)
-	// commit ends it here. If that fails it is as it was.
+	// commit ends the process on this node. On error the process is unchanged.
 	commit(with group) error
-	// goOn has the target let it run.
+	// resumeCopy tells the target to run the copy.
 	resumeCopy() error
-	// end is the last, whatever has become of it.
+	// end finishes the attempt, whatever its outcome.
 	end(left bool)
 }
 
@@ -37,7 +37,7 @@ func (eng *Engine) chooseRoute(m *source) (route, error) {
 	return &homeRoute{source: m, engine: eng}, nil
 }
 
-// leaving is the way from its home, where its surrogate stays.
+// homeRoute migrates a process from its home node, where a surrogate stays behind.
 type homeRoute struct {
 	*source
 	engine *Engine
@@ -52,7 +52,7 @@ func (m *homeRoute) dumpCommand(set *image.Set) (*protocol.Request, error) {
 	return m.request(m.p, m.snapshot.Process)
 }
 
-// commit turns the process into its surrogate. From then on the copy is the only one.
+// commit turns the process into its surrogate. From then on, only the copy can run.
 func (m *homeRoute) commit(group) (err error) {
 	m.serve, err = m.engine.c.Host.ExecSurrogate(m.p, m.caller,
 		protocol.Progress{Node: m.To, Token: m.Token, Opened: true, Placed: true})
@@ -70,12 +70,14 @@ func (m *homeRoute) end(left bool) {
 	}
 }
 
-// request is what opens the move: the command that the process is going to be. It completes the charge.
+// request returns the command that the process will be on the target, and fills in m.caller.
 func (m *homeRoute) request(p *inject.Process, s *image.Process) (*protocol.Request, error) {
 	own, _ := proc.RelativesOf(int32(m.PID))
-	m.caller = protocol.CallerInfo{PID: int32(m.PID), Name: cmp.Or(string(s.Threads[0].Name), "a process"), Migrated: true,
-		User: userOf(s.Credentials)}
-	req := &protocol.Request{Files: protocol.NoStdin, Exact: true, Session: protocol.Session{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode},
+	m.caller = protocol.CallerInfo{PID: int32(m.PID), Name: cmp.Or(string(s.Threads[0].Name), "a process"),
+		Migrated: true,
+		User:     userOf(s.Credentials)}
+	req := &protocol.Request{Files: protocol.NoStdin, Exact: true,
+		Session: protocol.Session{Token: m.Token, Caller: int32(m.PID), Inode: m.Inode},
 		Spec: proc.Spec{Argv: []string{m.caller.Name}, Dir: "/", Place: protocol.IdentityOf(int32(m.PID), &own),
 			UID: m.caller.User.UID, GID: m.caller.User.GID}}
 	if req.Spec.Place.PID == 0 {
@@ -103,7 +105,7 @@ func (m *homeRoute) request(p *inject.Process, s *image.Process) (*protocol.Requ
 	return req, nil
 }
 
-// userOf is who a process is to files.
+// userOf returns the credentials with which a process accesses files.
 func userOf(c *image.Credentials) sys.Credentials {
 	user := sys.Credentials{UID: uint32(c.Users[1]), GID: uint32(c.Groups[1])}
 	for _, g := range c.Groups[4:] {
@@ -112,7 +114,7 @@ func userOf(c *image.Credentials) sys.Credentials {
 	return user
 }
 
-// useTerminal gives the command a terminal like one that a process has open.
+// addTerminal requests a terminal with the modes and size of f, which the process has open.
 func addTerminal(r *protocol.Request, p *inject.Process, f *image.File) error {
 	first := int(slices.Min(slices.Collect(maps.Keys(f.Descriptors))))
 	own, _ := proc.RelativesOf(int32(p.PID))
@@ -137,15 +139,17 @@ func addTerminal(r *protocol.Request, p *inject.Process, f *image.File) error {
 	return nil
 }
 
-// onward is the way from a node where a process is a command. Its commit is its end there, or its remnant.
+// guestRoute migrates a process that is already a remote command. The commit ends it or makes it an intermediate
+// surrogate.
 type guestRoute struct {
 	*source
 	cmd Outgoing
 }
 
 func (eng *Engine) newGuestRoute(m *source) (route, error) {
-	var c Outgoing // it is served a moment after it has begun to run
-	if !poll.Until(eng.ctx, protocol.GraceTimeout, func() bool { c = eng.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
+	var c Outgoing // a command is served shortly after it starts to run
+	if !poll.Until(eng.ctx, protocol.GraceTimeout,
+		func() bool { c = eng.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
 		return nil, errors.New("nobody stands for it any more on the node where it was made")
 	}
 	return &guestRoute{source: m, cmd: c}, nil
@@ -181,7 +185,7 @@ func (m *guestRoute) resumeCopy() error {
 
 func (m *guestRoute) end(committed bool) { m.cmd.End(committed) }
 
-// flush waits until the caller of a process, if it is a command, has passed on all that it has written.
+// flush waits until the caller has delivered all output of a process, if the process is a remote command.
 func (eng *Engine) flush(pid int32) error {
 	c := eng.c.Host.Outgoing(pid)
 	if c == nil {

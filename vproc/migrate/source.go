@@ -22,16 +22,16 @@ import (
 	"ssi/vproc/steer"
 )
 
-// departure is a process that leaves this node.
+// source is the state of one process that migrates away from this node.
 type source struct {
 	order
 	memory
 	interrupted func()       // for inject.Seize
-	leftHome    func(id.PID) // is told that a process has left its home
+	leftHome    func(id.PID) // reports that the process has left its home node
 	files       *steer.Departure
 	stream      protocol.TimeoutConn
-	lineage     []int32         // its ancestors, the eldest first, and itself
-	p           *inject.Process // while it stands still here
+	lineage     []int32         // the ancestors, oldest first, then the process itself
+	p           *inject.Process // set while the process is frozen here
 	route       route
 	snapshot    *image.Snapshot
 	lateSignals [][]byte // see Snapshot.Later
@@ -46,7 +46,7 @@ func (m *source) setStream(conn net.Conn) {
 	m.replies.R = m.stream
 }
 
-// hangUp waits until the other node is done with the process: it may be asked again at once.
+// hangUp waits until the target has finished with the process, so that a new migration can follow at once.
 func (m *source) hangUp() {
 	protocol.CloseWrite(m.stream.Conn)
 	_ = m.stream.SetReadDeadline(time.Now().Add(protocol.GraceTimeout))
@@ -61,7 +61,7 @@ func (m *source) seize(eng *Engine) (err error) {
 	return err
 }
 
-// send has the other node make a copy that stands still; in a dry run, look whether it could.
+// send has the target restore a frozen copy. In a dry run, the target only checks that it could.
 func (m *source) send(req *protocol.Request) error {
 	s, home := m.snapshot, m.PID.Home()
 	opening, err := req.Append(wire.Append(nil, streamHeader{Home: home, Inode: m.Inode, Exact: req.Exact}))
@@ -71,7 +71,7 @@ func (m *source) send(req *protocol.Request) error {
 	if m.pre.Precopy != nil {
 		err = m.pre.checkUnchanged(s.Process, opening)
 	} else if err = m.chooseMemory(s, opening, home == m.To); err == nil {
-		_, _ = m.stream.Write(opening) // what follows fails then, too
+		_, _ = m.stream.Write(opening) // the next operation reports any error
 	}
 	if err == nil {
 		err = m.postpone(s)
@@ -92,7 +92,7 @@ func (m *source) send(req *protocol.Request) error {
 	return m.sendMemory(s, w, lacks)
 }
 
-// sendHead returns the inodes that the other node lacks.
+// sendHead sends the head of the image, and returns the inodes that the target lacks.
 func (m *source) sendHead(s *image.Snapshot) (*image.Writer, []uint32, error) {
 	for again := false; ; again = true {
 		w, err := image.WriteHead(m.stream, s.Process)
@@ -116,7 +116,7 @@ func (m *source) write(k protocol.Kind) error {
 	return err
 }
 
-// answer is next for one kind.
+// expect is like next, but accepts only one kind of frame.
 func (m *source) expect(want protocol.Kind, sent error) ([]byte, error) {
 	k, data, err := m.next(sent)
 	if err == nil && k != want {
@@ -125,7 +125,8 @@ func (m *source) expect(want protocol.Kind, sent error) ([]byte, error) {
 	return data, err
 }
 
-// next waits for a frame after something was sent. If that has failed, the other node may have said why.
+// next reads the target's reply. sent is the result of the preceding write; if that failed, the reply may give the
+// reason.
 func (m *source) next(sent error) (protocol.Kind, []byte, error) {
 	if sent != nil {
 		defer time.AfterFunc(protocol.GraceTimeout, func() { _ = m.stream.Close() }).Stop()
@@ -140,7 +141,7 @@ func (m *source) next(sent error) (protocol.Kind, []byte, error) {
 	return k, data, nil
 }
 
-// awaitRun waits until the copy runs, after moveGo was sent.
+// awaitRun waits until the copy runs, after frameCommit was sent.
 func (m *source) awaitRun(sent error) error {
 	m.committed = true
 	_, err := m.expect(frameRunning, sent)
@@ -148,16 +149,16 @@ func (m *source) awaitRun(sent error) error {
 	return err
 }
 
-// socketsOf is the descriptors of a process that are sockets.
+// socketsOf returns the socket descriptors of a process.
 func socketsOf(pid id.PID) []int {
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if the process has exited
 	return slices.DeleteFunc(fds, func(fd int) bool {
 		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
 		return !strings.HasPrefix(file, "socket:")
 	})
 }
 
-// ancestorsOf is those that are in the process group of a process, the eldest first.
+// ancestorsOf returns the encoded identities of a process's ancestors within its process group, oldest first.
 func ancestorsOf(pid int32) (places [][]byte) {
 	const most = 64
 	own, _ := proc.RelativesOf(pid)

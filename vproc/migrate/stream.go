@@ -5,21 +5,21 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// More kinds of bulk streams.
+// Kinds of bulk streams.
 const (
-	// Moves is that of streams that each carry a process: a journey, a request, the head of its image, [moveLacks],
-	// the rest of its image, [moveReady], moveGo or moveBack, [moveRuns], kindInfo for each signal that came
-	// meanwhile. What is in brackets the target answers, or kindError. With pre-copy a provisional image comes before
-	// that, with its [moveLacks], and [moveStaged].
+	// BulkMigration carries one process. The sequence is: streamHeader, protocol.Request, the head of the image,
+	// [frameNeedInodes], the rest of the image, [frameReady], frameCommit or frameAbort, [frameRunning], and a
+	// KindInfo for each signal that arrived meanwhile. Brackets mark the target's replies; KindError can replace any
+	// of them. With pre-copy, a provisional image comes first, answered by [frameNeedInodes] and [frameStaged].
 	BulkMigration = "rexec.moves"
-	// Doubts is that of questions whether a process has left, when its stream has ended after moveReady.
+	// BulkCommitQuery carries a CommitQuery, for a migration stream that broke after frameReady.
 	BulkCommitQuery = "rexec.doubts"
 )
 
-// The frames of Moves.
+// Frames of a BulkMigration stream.
 const (
 	frameNeedInodes   = protocol.KindCredit // the numbers of inodes, 4 bytes each
-	frameMissingFiles = protocol.KindWanted // instead of moveLacks, and as that: the head is to come again, with these served
+	frameMissingFiles = protocol.KindWanted // replaces frameNeedInodes: serve these inodes and resend the head
 	frameStaged       = protocol.KindAwake
 	frameReady        = protocol.KindPlaced
 	frameCommit       = protocol.KindContinue
@@ -27,9 +27,9 @@ const (
 	frameRunning      = protocol.KindContinued
 )
 
-// journey is what the target must know of a move beside the command that the process is going to be.
+// streamHeader starts a BulkMigration stream.
 type streamHeader struct {
-	Home  id.Node // that has its surrogate
-	Inode uint64  // of its pidfd on the node that it leaves
-	Exact bool    // see request.exact
+	Home  id.Node // the node with the surrogate
+	Inode uint64  // inode of the process's pidfd on the source
+	Exact bool    // see protocol.Request.Exact
 }

@@ -23,16 +23,16 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// ownCall is the system call by which a process has asked to move. Its thread waits for the gate, and cannot be
-// stopped before that has answered; the answer is EAGAIN, which the program sees only if this daemon is killed.
+// pendingCall is the system call by which a process requested its own migration. The thread cannot be stopped until
+// the seccomp supervisor answers. That answer is EAGAIN, which the program sees only if this daemon is killed.
 type pendingCall struct {
 	Thread  int
-	Result  int64      // on the target
-	Refusal unix.Errno // if it stays; 0: by ErrnoOf
-	Perf    bool       // it is perf_event_open(2)
+	Result  int64      // the return value on the target
+	Refusal unix.Errno // the error if the migration fails; 0 means ErrnoOf
+	Perf    bool       // the call is perf_event_open(2)
 }
 
-// refuse has the call fail. c may be nil.
+// refuse makes the system call fail. c may be nil.
 func (c *pendingCall) refuse(p *inject.Process, cause error) {
 	if c == nil || cause == nil {
 		return
@@ -49,7 +49,7 @@ func (c *pendingCall) errno(cause error) unix.Errno {
 	return ErrnoOf(cause)
 }
 
-// ErrnoOf is what a system call says of a move that was refused.
+// ErrnoOf maps a migration error to the result of a system call.
 func ErrnoOf(cause error) unix.Errno {
 	switch errno.KindOf(cause) {
 	case errno.NotFound, errno.Invalid:
@@ -64,14 +64,14 @@ func ErrnoOf(cause error) unix.Errno {
 	return unix.EOPNOTSUPP
 }
 
-// Migrate serves the system call migrate of a thread. The result is for the gate to answer, soon.
+// Migrate serves the migrate system call. The seccomp supervisor must answer promptly with the result.
 func (co *Coordinator) Migrate(pid id.PID, tid int, to id.Node) unix.Errno {
 	return co.serveCall(pid, to, &pendingCall{Thread: tid}, co.migrate)
 }
 
-// Follow moves a caller to a node, where its thread makes the call again in which it waits for the gate. If it stays,
-// that fails with refusal. Children that have its files go along, if it may move them: perf(1) has made its command by
-// then, which waits with the file that perf is going to seek in.
+// Follow migrates a process to a node, where it repeats its intercepted system call. If the migration fails, the call
+// fails with refusal. Children that inherited its files migrate too, if permitted: perf(1) has already forked its
+// command, which shares a file that perf will seek in.
 func (co *Coordinator) Follow(r *call.Request, by api.Peer, to id.Node, refusal unix.Errno) unix.Errno {
 	own := &pendingCall{Thread: int(r.Caller.TID), Result: inject.Again, Refusal: refusal,
 		Perf: r.Nr == call.PerfEventOpen}
@@ -95,7 +95,7 @@ func (co *Coordinator) Fork(pid id.PID, tid int, to id.Node) unix.Errno {
 	return co.serveCall(pid, to, &pendingCall{Thread: tid}, co.fork)
 }
 
-// serveCall calls move, and returns when that has ended or waits for the caller to stop.
+// serveCall starts move, and returns when move has finished or is waiting for the process to stop.
 func (co *Coordinator) serveCall(pid id.PID, to id.Node, c *pendingCall,
 	move func(context.Context, *source) error) unix.Errno {
 	answer := make(chan unix.Errno, 2)
@@ -115,7 +115,7 @@ func (co *Coordinator) serveCall(pid id.PID, to id.Node, c *pendingCall,
 	return <-answer
 }
 
-// fork gives a process a child, and moves that. If it cannot move, it never was.
+// fork forks a process and migrates the child. If that fails, the parent never sees the child.
 func (co *Coordinator) fork(ctx context.Context, m *source) error {
 	if err := co.check(m); err != nil {
 		return err
@@ -126,7 +126,7 @@ func (co *Coordinator) fork(ctx context.Context, m *source) error {
 	return co.connectAndSubmit(ctx, group{m})
 }
 
-// fork is that order in the role rexecd, on a thread of its own.
+// fork performs an order with Fork set. It must run on a dedicated thread.
 func (eng *Engine) fork(m *source) (err error) {
 	ctx := eng.ctx
 	m.began = time.Now()
@@ -145,7 +145,7 @@ func (eng *Engine) fork(m *source) (err error) {
 	}
 	child, err := thread.Fork(ctx)
 	if e := unix.Errno(0); errors.As(err, &e) {
-		call.Refusal = e // as of fork(2)
+		call.Refusal = e // the error of fork(2)
 	}
 	if err != nil {
 		return err
@@ -171,12 +171,12 @@ func (eng *Engine) fork(m *source) (err error) {
 	return err
 }
 
-// gotoTime is for how long who writes to /proc/PID/goto waits for the result, and for how long the move of a process
-// that writes its own is tried: a shell has a child most of the time.
+// gotoTimeout is how long a write to /proc/PID/goto waits for the result. It is also how long a process that writes
+// its own file is retried, because a shell has a child most of the time.
 const gotoTimeout = 2 * time.Second
 
-// Goto serves a write to /proc/PID/goto by a user. A move that takes long gives EINPROGRESS and continues. A
-// process that writes its own file moves when it has closed it.
+// Goto serves a write to /proc/PID/goto. A slow migration returns EINPROGRESS and continues. A process that writes its
+// own file migrates after closing it.
 func (co *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: api.Peer{UID: uid}}
 	if err := co.check(&source{order: order}); err != nil {
@@ -209,10 +209,10 @@ func (co *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 	}
 }
 
-// MayMove says why a user may not move a process of this node. Of one that may just be made anew in its surrogate only
-// the real user is known; the move itself looks again.
+// MayMove returns an error if a user may not migrate a local process. For a process that may be being restored into
+// its surrogate, only the real UID is known; the migration checks again.
 func MayMove(pid id.PID, by api.Peer) error {
-	isSurrogate := surrogate.Is(int(pid)) // first: from that it goes on to be traced
+	isSurrogate := surrogate.Is(int(pid)) // check first: a surrogate goes on to be traced
 	status, _ := proc.File(int(pid), "status")
 	if (isSurrogate || string(proc.Field(status, "TracerPid")) != "0") &&
 		strings.HasPrefix(string(proc.Field(status, "Uid")), fmt.Sprint(by.UID, "\t")) {
@@ -221,15 +221,15 @@ func MayMove(pid id.PID, by api.Peer) error {
 	return (&order{MigrateProcess: api.MigrateProcess{PID: pid}, By: by}).checkPermission()
 }
 
-// Move moves a process of this node for a user.
+// Move migrates a local process on behalf of a user.
 func (co *Coordinator) Move(ctx context.Context, pid id.PID, to id.Node, by api.Peer) error {
 	order := order{MigrateProcess: api.MigrateProcess{PID: pid, To: to}, By: by}
 	return co.migrate(ctx, &source{order: order})
 }
 
-// hasGoto reports whether a process has such a file open.
+// hasGoto reports whether a process has any /proc/PID/goto open.
 func hasGoto(pid id.PID) bool {
-	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // it has ended
+	fds, _ := proc.Numbers(fmt.Sprintf("/proc/%d/fd", pid)) // empty if the process has exited
 	return slices.ContainsFunc(fds, func(fd int) bool {
 		file, _ := os.Readlink(fmt.Sprintf("/proc/%d/fd/%d", pid, fd))
 		return strings.HasPrefix(file, "/proc/") && strings.HasSuffix(strings.TrimSuffix(file, " (deleted)"), "/goto")

@@ -21,7 +21,8 @@ import (
 	"ssi/vproc/steer"
 )
 
-// arrival is a process that moves here. Once it runs it is a command like others, unless this is its home.
+// target is the state of one process that migrates to this node. Unless this is its home, it then runs as a remote
+// command.
 type target struct {
 	*steer.Arrival
 	engine         *Engine
@@ -31,14 +32,14 @@ type target struct {
 	query          CommitQuery
 	stream         protocol.TimeoutConn
 	listening      sync.WaitGroup
-	group          *targetGroup   // nil: it comes alone
-	predecessors   []*target      // of that
-	finished       chan struct{}  // closed when it runs, or is never going to
-	groupCommitted atomic.Bool    // another one of these has left its node
-	pull           *postcopy.Pull // nil: it has all its memory
+	group          *targetGroup   // nil for a single process
+	predecessors   []*target      // the earlier members of group
+	finished       chan struct{}  // closed when the process runs or never will
+	groupCommitted atomic.Bool    // a member of group has been committed
+	pull           *postcopy.Pull // nil without post-copy
 }
 
-// arrive serves a stream of kind Moves, and then its process.
+// serveTarget serves a BulkMigration stream, and then the migrated process.
 func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	var j streamHeader
@@ -89,7 +90,7 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	t.cmd.Serve(t.listening.Wait)
 }
 
-// prepare is image.Prepare. Files that are not here the other node is asked to serve.
+// prepare calls image.Prepare. If files are missing here, it asks the source to serve them and tries again.
 func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 	if err := t.cmd.ForwardChildSignals(in.Process); err != nil {
 		return nil, err
@@ -99,27 +100,28 @@ func (t *target) prepare(pid int, in *image.Reader) (*image.Restorer, error) {
 	if !is {
 		return r, err
 	}
-	_, _ = t.stream.Write(protocol.Frame(frameMissingFiles, wire.Append(nil, missing.Inodes)...)) // what follows fails then, too
+	// the next operation reports any error
+	_, _ = t.stream.Write(protocol.Frame(frameMissingFiles, wire.Append(nil, missing.Inodes)...))
 	if in, err = image.ReadHead(t.stream); err != nil {
 		return nil, missing
 	}
 	return image.Prepare(t.engine.ctx, pid, in, t)
 }
 
-// Lacks is that of image.Move.
+// Lacks implements image.Move.
 func (t *target) Lacks(inodes []uint32) error {
 	_, err := t.stream.Write(protocol.Frame(frameNeedInodes, wire.Append(nil, inodes)...))
 	return err
 }
 
-// listen takes the rest of the stream.
+// listen reads the frames that follow frameReady.
 func (t *target) listen() {
 	in, runs := protocol.FrameReader{R: t.stream}, false
 	for {
 		k, data, err := in.Next()
 		switch {
 		case err != nil:
-			if runs && t.query.Guest { // who has asked for the move may ask its home next where it is
+			if runs && t.query.Guest { // the requester may next ask the home node where the process is
 				poll.Until(t.engine.ctx, protocol.GraceTimeout, t.cmd.CallerConnected)
 			}
 			_ = t.stream.Close()
@@ -127,7 +129,7 @@ func (t *target) listen() {
 		case k == frameAbort:
 			t.cmd.Decide(false)
 			return
-		case k == frameCommit && !t.atHome: // at home the surrogate says when
+		case k == frameCommit && !t.atHome: // at home, the surrogate signals the commit
 			runs = true
 			t.cmd.Decide(true)
 		case k == protocol.KindInfo:

@@ -26,50 +26,50 @@ import (
 	"ssi/vproc/usage"
 )
 
-// caller is this process's side of a command that runs. The goroutine of run
-// owns it, and waits for the others: receive, stdin.send, keep and those of follow.go.
+// caller is the local side of a running remote command. The goroutine of run owns it and waits for the others:
+// receive, stdio.Sender.Run, keepConnected and pause.
 type caller struct {
 	opts         *Options
 	self         callerProcess
-	conn         link              // see link
-	request      *api.ExecRequest  // of a lasting link, as its opened
+	conn         link              // read it with the link method
+	request      *api.ExecRequest  // the request that opened a resumable link
 	opened       atomic.Bool       // the command's side has answered
-	forwarder    bool              // this process goes on for one that has ended, see linger
-	hosted       *hostedCaller     // self, if it is that
-	wanted       chan struct{}     // if set, input is sent only when this says so; of capacity 1
-	before       protocol.Progress // of the caller that this one goes on for
-	stdin        *os.File          // nil: Options.Stdin is none
+	forwarder    bool              // this caller took over from one that ended; see linger
+	hosted       *hostedCaller     // the same as self, if rexecd hosts the caller
+	wanted       chan struct{}     // if not nil, input is sent only after a signal on it; capacity 1
+	before       protocol.Progress // the state from before rexecd restarted
+	stdin        *os.File          // nil unless Options.Stdin is a file
 	stdout       *os.File
 	stderr       *os.File
 	term         *stdio.RawTerminal // nil: the command has no terminal
-	tty          *stdio.CallerTTY   // nil: it has none, or term
-	number       byte               // with a terminal: of the last kindContinue that made a stopped command go on
-	inForeground bool               // where the command was told to be: in the foreground of its terminal
+	tty          *stdio.CallerTTY   // nil if there is no controlling terminal, or term is set
+	number       byte               // with a terminal: sequence number of the last KindContinue that ended a stop
+	inForeground bool               // the state last sent to the command
 
 	migration migrationState
-	wmu       sync.Mutex           // writes to conn
+	wmu       sync.Mutex           // serializes writes to conn
 	placed    bool                 // the command has this process's PID, parent, process group and session
-	ignored   map[unix.Signal]bool // what this process ignored at first; of a surrogate
-	woken     bool                 // it was continued since the last stop of the command
+	ignored   map[unix.Signal]bool // the signals that a surrogate ignored at startup
+	woken     bool                 // the caller has been continued since the command last stopped
 	jobStop   bool                 // the terminal has stopped this process's group; the command may follow
 	credit    *stdio.Credit
 	events    chan event
 	done      chan struct{} // closed when run ends
-	cont      chan struct{} // SIGCONT came; of capacity 1
-	reading   chan struct{} // tells receive to go on after the end of a command whose outputs are held
-	deferred  *event        // was taken from events, and is the next one
-	abandoned atomic.Bool   // others may have its streams by now: it is killed, or the next daemon goes on
-	stopped   int           // stops of the command that this process caused: not to be followed again
+	cont      chan struct{} // signaled by SIGCONT; capacity 1
+	reading   chan struct{} // closed to let receive continue after an exit with held outputs
+	deferred  *event        // an event already taken from events, to be handled next
+	abandoned atomic.Bool   // the caller was killed or rexecd is exiting, so others may use the streams
+	stopped   int           // number of stops that the caller caused itself and must not mirror
 }
 
-// event is what the command's side tells the goroutine of run.
+// event is a notification from receive to the goroutine of run.
 type event struct {
 	kind   protocol.Kind
-	sig    unix.Signal // kindStopped: by this
-	number byte        // kindStopped: with a terminal the last kindContinue before it, else the stop's own
+	sig    unix.Signal // KindStopped: the stop signal
+	number byte        // KindStopped: the sequence number
 	status ExitStatus
-	held   byte  // kindExit: outputs that descendants of the command hold: heldStdout, heldStderr
-	err    error // kindError: why it ended
+	held   byte  // KindExit: outputs that descendants of the command hold: HeldStdout, HeldStderr
+	err    error // KindError: the cause
 }
 
 func newCaller(o *Options) *caller {
@@ -160,7 +160,7 @@ func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 	}
 	result := (*event)(nil)
 	for {
-		if c.term == nil || c.inForeground { // who has the terminal loses it by a stop only
+		if c.term == nil || c.inForeground { // a foreground job loses the terminal only by stopping
 			look.Stop()
 		} else {
 			look.Reset(stdio.ForegroundPoll)
@@ -180,7 +180,7 @@ func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 				c.sendTerminalState()
 			case e.kind == protocol.KindStopped && c.stopped > 0:
 				c.stopped--
-			case e.kind == protocol.KindStopped && c.term != nil && e.number != c.number: // it was told to go on since
+			case e.kind == protocol.KindStopped && c.term != nil && e.number != c.number: // already continued
 			case e.kind == protocol.KindStopped:
 				c.mirrorStop(e)
 			case e.kind == protocol.KindContinued:
@@ -220,7 +220,7 @@ func (c *caller) loop(ctx context.Context, signals <-chan sys.Siginfo) (ExitStat
 	}
 }
 
-// waitsForReaders reports whether somebody may wait for the end of stdout.
+// isPipeOrSocket reports whether a reader of f may be waiting for EOF.
 func isPipeOrSocket(f *os.File) bool {
 	if f == nil {
 		return false
@@ -229,8 +229,8 @@ func isPipeOrSocket(f *os.File) bool {
 	return err == nil && info.Mode()&(os.ModeNamedPipe|os.ModeSocket) != 0
 }
 
-// proceed lets the command go on, in the foreground if this process is there. stop
-// is the number of the stop after which it shall, 0 for whatever it does.
+// continueCommand continues the command, in the foreground if the caller is. stop is the sequence number of the stop
+// to end, or 0 for any.
 func (c *caller) continueCommand(stop byte) {
 	if c.tty != nil {
 		c.send(protocol.Frame(protocol.KindTTYBackground, protocol.Flag(!c.self.foreground(c.tty.File))))
@@ -242,9 +242,8 @@ func (c *caller) continueCommand(stop byte) {
 	c.syncForeground(true)
 }
 
-// place makes the terminal raw if this process is in its foreground, and the
-// command have its own terminal or not, accordingly. With proceed a command that
-// is stopped goes on.
+// syncForeground enters raw mode if the caller is in the foreground, and moves the command to the foreground or
+// background to match. If proceed is set, it also continues a stopped command.
 func (c *caller) syncForeground(proceed bool) {
 	was := c.inForeground
 	if c.inForeground = c.term.Enter(); proceed || c.inForeground != was {
@@ -258,11 +257,11 @@ func (c *caller) syncForeground(proceed bool) {
 		c.sendContinue(flags)
 	}
 	if c.inForeground {
-		c.sendSize() // to who has the terminal now
+		c.sendSize() // for the new foreground job
 	}
 }
 
-// goOn sends kindContinue.
+// sendContinue sends KindContinue.
 func (c *caller) sendContinue(flags byte) {
 	if flags&proc.NoSignal == 0 {
 		c.number++
@@ -294,13 +293,13 @@ func (c *caller) send(b []byte) {
 	c.write(b)
 }
 
-// write is send for who holds wmu.
+// write is like send, but c.wmu must be held.
 func (c *caller) write(b []byte) {
 	c.self.record(func(p *protocol.Progress) { p.Sent += uint64(len(b)) })
 	_, _ = c.link().Write(b)
 }
 
-// receive takes frames until the connection ends.
+// receive handles incoming frames until the link ends.
 func (c *caller) receive() {
 	held := byte(0)
 	for {
@@ -318,7 +317,7 @@ func (c *caller) receive() {
 		case k == protocol.KindExit && held != 0:
 			e.held = held
 			c.post(e)
-			select { // what follows may be for another process
+			select { // later frames may belong to an output forwarder
 			case <-c.reading:
 			case <-c.done:
 				return
@@ -336,7 +335,7 @@ func (c *caller) post(e event) {
 	}
 }
 
-// take acts on a frame, or makes an event of it.
+// handleFrame handles a frame or converts it to an event.
 func (c *caller) handleFrame(k protocol.Kind, data []byte) (event, bool) {
 	switch {
 	case (k == protocol.KindStdout || k == protocol.KindStderr) && c.hosted != nil && c.hosted.Migrated:
@@ -384,8 +383,7 @@ func (c *caller) handleFrame(k protocol.Kind, data []byte) (event, bool) {
 	return event{}, false
 }
 
-// output writes what the command wrote. If nobody reads it any more, this
-// process ends like one that gets SIGPIPE.
+// output writes the command's output. If there is no reader, the caller ends as if by SIGPIPE.
 func (c *caller) output(w io.Writer, data []byte) (event, bool) {
 	if w == nil {
 		return event{}, false
@@ -397,16 +395,17 @@ func (c *caller) output(w io.Writer, data []byte) (event, bool) {
 	return writeFailure(err), true
 }
 
-// unwritten is the end of a caller that cannot write.
+// writeFailure returns the event that ends a caller after a failed write.
 func writeFailure(err error) event {
-	e := event{kind: protocol.KindError, status: ExitStatus{Code: 255}, err: protocol.Failf(errno.Other, 0, "write: %w", err)}
+	e := event{kind: protocol.KindError, status: ExitStatus{Code: 255},
+		err: protocol.Failf(errno.Other, 0, "write: %w", err)}
 	if errors.Is(err, unix.EPIPE) {
 		e.status, e.err = ExitStatus{Signal: unix.SIGPIPE}, nil
 	}
 	return e
 }
 
-// lost explains a connection that ended before the command.
+// connectionError explains a connection that ended before the command.
 func (c *caller) connectionError(err error) error {
 	var f *Failure
 	switch {

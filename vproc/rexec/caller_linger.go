@@ -19,13 +19,13 @@ import (
 	"ssi/vproc/rexec/stdio"
 )
 
-// LingerRole is the name of the hidden role that RunLinger is.
+// LingerRole is the name of the subprocess that runs RunLinger.
 const LingerRole = "linger"
 
-// lingerFD is where the role linger tells that it has taken over.
+// lingerFD is the descriptor on which the linger subprocess reports that it has taken over.
 const lingerFD = 3
 
-// estate is what the role linger reads from descriptor 0.
+// linkState lets an output forwarder take over a link. The linger subprocess reads it from stdin as JSON.
 type linkState struct {
 	Socket   string
 	Node     id.Node
@@ -33,19 +33,19 @@ type linkState struct {
 	Received uint64
 }
 
-// bequeath is the last that a caller does.
+// exportLink returns the state for an output forwarder. The caller must not use the link afterwards.
 func (c *caller) exportLink(link resumableLink) linkState {
-	if c.term != nil && c.inForeground { // whoever wants to read there is in the background now
+	if c.term != nil && c.inForeground { // remaining readers are now in the background
 		c.sendContinue(proc.InBackground | proc.NoSignal)
 	}
 	return linkState{c.opts.Socket, c.opts.Node, c.request.Token, link.Received()}
 }
 
-// linger starts the role of that name.
+// linger starts the linger subprocess.
 func (c currentProcess) linger(held byte) bool {
 	link, ok := c.link().(resumableLink)
 	if !ok || c.stdout == nil && c.opts.Stdout != nil || c.stderr == nil && c.opts.Stderr != nil {
-		return false // only this process can go on, or write to them
+		return false // no other process could resume the link or write the outputs
 	}
 	what, err := json.Marshal(c.exportLink(link))
 	if err != nil {
@@ -55,7 +55,7 @@ func (c currentProcess) linger(held byte) bool {
 	r, ready, err2 := os.Pipe()
 	null, err3 := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if errors.Join(err1, err2, err3) != nil {
-		return false // of too many files; this process ends soon
+		return false // out of descriptors; this process exits soon
 	}
 	files := []*os.File{in, null, null, ready}
 	if held&protocol.HeldStdout != 0 && c.stdout != nil {
@@ -79,16 +79,15 @@ func (c currentProcess) linger(held byte) bool {
 	defer func() { _ = p.Release() }()
 	_, _ = w.Write(what)
 	_ = w.Close()
-	n, _ := r.Read(make([]byte, 1)) // the end without a byte: it has failed
+	n, _ := r.Read(make([]byte, 1)) // EOF means failure
 	return n == 1
 }
 
-// RunLinger is the role linger: it goes on for a caller that has ended, and passes on what
-// descendants of its command write, until they have closed the outputs. It returns the exit
-// status for the process.
+// RunLinger runs the linger subprocess and returns its exit status. It takes over from a caller that has exited, and
+// forwards the output of the command's descendants until they close it.
 func RunLinger([]string) int {
 	unix.CloseOnExec(lingerFD)
-	signal.Ignore(syscall.SIGINT, syscall.SIGQUIT) // as what a shell runs in the background
+	signal.Ignore(syscall.SIGINT, syscall.SIGQUIT) // like a shell's background job
 	var e linkState
 	if err := json.NewDecoder(os.Stdin).Decode(&e); err != nil {
 		return 1
@@ -104,19 +103,20 @@ func RunLinger([]string) int {
 	each(func(k protocol.Kind, data []byte) bool {
 		switch to := map[protocol.Kind]*os.File{protocol.KindStdout: os.Stdout, protocol.KindStderr: os.Stderr}[k]; {
 		case to == nil:
-		case len(data) == 0: // closed there: who reads here is told
+		case len(data) == 0: // pass EOF on to the local reader
 			_ = to.Close()
 		default:
 			_, err = to.Write(data)
 		}
-		return err == nil // else nobody reads any more; the end of this process tells the writers
+		return err == nil // if the reader is gone, closing the link notifies the writers
 	})
 	return 0
 }
 
-// inherit connects a new caller in the place of one that ends. each must be called: it gives take the frames of the
-// command's side while that wants more, and reports whether that side has ended in order.
-func (c *caller) importLink(ctx context.Context, e linkState) (each func(take func(protocol.Kind, []byte) bool) bool, err error) {
+// importLink takes over the link of a caller that is ending. each must be called. It passes frames to take until take
+// returns false, and reports whether the command's side closed normally.
+func (c *caller) importLink(ctx context.Context, e linkState) (each func(take func(protocol.Kind, []byte) bool) bool,
+	err error) {
 	stream := resume.Inherit(e.Received)
 	c.request, c.forwarder, c.conn = &api.ExecRequest{Token: e.Token}, true, resumableLink{stream}
 	c.opened.Store(true)

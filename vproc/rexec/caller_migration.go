@@ -21,46 +21,46 @@ import (
 	"ssi/vproc/rexec/stdio"
 )
 
-// moveNews is what a caller hears of a move of its command to the next node; onward.go has the other side.
+// migrationEvent tells a caller that its command is migrating. migration_out.go has the sending side.
 type migrationEvent struct {
 	Type    uint8
-	Attempt uint8   // of moveBegins
-	Node    id.Node // of moveDone and moveHome, as Token
+	Attempt uint8   // for eventBegin
+	Node    id.Node // Node and Token are for eventMigrated and eventReturned
 	Token   [protocol.TokenSize]byte
 }
 
-// What a caller hears.
+// Types of migrationEvent.
 const (
-	eventBegin    = iota   // it is to answer, and to send nothing then
-	eventAborted           // it may go on
-	eventMigrated          // it is to go on with the command on another node
-	eventReturned          // it is to become the process again
-	eventKeepLink = 1 << 7 // with these two: an heir is to keep the link
+	eventBegin    = iota   // acknowledge, then stop sending
+	eventAborted           // resume sending
+	eventMigrated          // reconnect to the command on another node
+	eventReturned          // the surrogate will become the process again
+	eventKeepLink = 1 << 7 // flag for the previous two: pass the old link to an output forwarder
 )
 
-// following is what a caller has for the moves of its command. The goroutine of receive owns it.
+// migrationState is a caller's state for migrations of its command. The goroutine of receive owns it.
 type migrationState struct {
 	ctx         context.Context
-	g           *sync.WaitGroup // of run
+	g           *sync.WaitGroup // the goroutines that run waits for
 	in          *stdio.Sender
-	reconnector sync.WaitGroup // the goroutine of keep
-	unread      [][]byte       // frames of input that have come back
-	returning   bool           // as home
-	end         chan func()    // tells the goroutine of hold what to do before others may send again; nil: there is none
+	reconnector sync.WaitGroup // the goroutine of keepConnected
+	unread      [][]byte       // input frames that the command returned
+	returning   bool           // receive's copy of home
+	end         chan func()    // ends pause, with a function to run before sending resumes; nil if not paused
 
-	home bool // the process is about to take the place of this one; guarded by caller.wmu
+	home bool // the process is about to replace its surrogate; guarded by caller.wmu
 
-	mu sync.Mutex // guards caller.conn, which changes while caller.wmu is held, too; a leaf
+	mu sync.Mutex // leaf lock for caller.conn, which changes only while caller.wmu is also held
 }
 
-// link is what connects this caller with its command now.
+// link returns the current link to the command.
 func (c *caller) link() link {
 	c.migration.mu.Lock()
 	defer c.migration.mu.Unlock()
 	return c.conn
 }
 
-// hear acts on a moveNews, and reports whether the command is on another node now.
+// handleMigration acts on a migrationEvent, and reports whether the command is on another node now.
 func (c *caller) handleMigration(data []byte) bool {
 	var ev migrationEvent
 	f := &c.migration
@@ -68,7 +68,7 @@ func (c *caller) handleMigration(data []byte) bool {
 	case ev.Type == eventBegin && f.end == nil && c.opts.Surrogate:
 		f.end = make(chan func(), 1)
 		end := f.end
-		f.g.Go(func() { c.pause(ev.Attempt, end) }) // who sends may wait for what this goroutine receives
+		f.g.Go(func() { c.pause(ev.Attempt, end) }) // a sender may be blocked until this goroutine reads
 	case f.end == nil:
 	case ev.Type == eventAborted:
 		close(f.end)
@@ -86,7 +86,7 @@ func (c *caller) handleMigration(data []byte) bool {
 	return false
 }
 
-// hold tells the command's side that all has been sent, and keeps it so until the move has ended.
+// pause acknowledges eventBegin, and blocks all sending until the migration ends.
 func (c *caller) pause(try uint8, end <-chan func()) {
 	c.wmu.Lock()
 	defer c.wmu.Unlock()
@@ -111,7 +111,7 @@ func (c *caller) pause(try uint8, end <-chan func()) {
 	}
 }
 
-// relink changes the link for one to the node where the command is now.
+// relink replaces the link with one to the command's new node.
 func (c *caller) relink(ev migrationEvent) {
 	f, next := &c.migration, resumableLink{&resume.Stream{}}
 	_ = c.link().Close()
@@ -119,7 +119,7 @@ func (c *caller) relink(ev migrationEvent) {
 	f.mu.Lock()
 	c.conn = next
 	f.mu.Unlock()
-	if poll.Closed(c.done) { // it has closed the one before
+	if poll.Closed(c.done) { // run closed only the old link
 		_ = next.Close()
 	}
 	c.opts.Node, c.request = ev.Node, &api.ExecRequest{Token: ev.Token[:]}
@@ -142,7 +142,7 @@ func (c *caller) relink(ev migrationEvent) {
 	}
 	f.end, f.unread = nil, nil
 	f.reconnector.Go(func() {
-		if ev.Type == eventReturned { // to connect is to be replaced: the input must have been put back
+		if ev.Type == eventReturned { // connecting replaces the surrogate, so put back the input first
 			select {
 			case <-f.in.Done:
 			case <-c.done:
@@ -152,7 +152,7 @@ func (c *caller) relink(ev migrationEvent) {
 	})
 }
 
-// tellPlace tells the node where the command has arrived whether it has its terminal, and the size of that.
+// sendTerminalState sends the foreground state and window size to the command's new node.
 func (c *caller) sendTerminalState() {
 	switch {
 	case c.tty != nil:
@@ -165,7 +165,7 @@ func (c *caller) sendTerminalState() {
 	c.sendSize()
 }
 
-// part ends the caller of a surrogate that is about to be its process again.
+// detach ends a caller whose surrogate has exited or is about to become the process again.
 func (c *caller) detach() {
 	c.wmu.Lock()
 	defer c.wmu.Unlock()
@@ -178,8 +178,8 @@ func (c *caller) detach() {
 	}
 }
 
-// parts reports whether a signal is that by which this node ends its processes, and if so tells a process that has
-// moved that it is on its own. It returns when that was heard.
+// handleShutdown reports whether a signal comes from this node's shutdown. If so, it tells a migrated process to run
+// on without its home node, and waits for the link to close.
 func (c *caller) handleShutdown(info *sys.Siginfo) bool {
 	if c.hosted == nil || !c.hosted.Migrated || info.Signal != unix.SIGTERM && info.Signal != unix.SIGHUP {
 		return false
@@ -200,8 +200,8 @@ func (c *caller) handleShutdown(info *sys.Siginfo) bool {
 	}
 }
 
-// output is that of a caller for a process that has moved. As before its move, its reader hears when it closes a
-// stream, and it hears when its reader has gone.
+// output writes the output of a migrated process. As before the migration, the reader gets EOF when the process closes
+// the stream, and the process gets EPIPE when the reader is gone.
 func (h *hostedCaller) output(k protocol.Kind, data []byte) (event, bool) {
 	stream := map[protocol.Kind]int{protocol.KindStdout: 1, protocol.KindStderr: 2}[k]
 	if len(data) == 0 {
@@ -217,8 +217,9 @@ func (h *hostedCaller) output(k protocol.Kind, data []byte) (event, bool) {
 		return writeFailure(err), true
 	case told.IsZero():
 		*told = time.Now()
-		h.migration.g.Go(func() { h.send(protocol.Frame(protocol.KindBrokenPipe, byte(k), 0)) }) // who sends may wait for what is received
-	case time.Since(*told) > protocol.CloseTimeout: // that node is of an older ssi
+		// a sender may be blocked until this goroutine reads
+		h.migration.g.Go(func() { h.send(protocol.Frame(protocol.KindBrokenPipe, byte(k), 0)) })
+	case time.Since(*told) > protocol.CloseTimeout: // an older node ignores KindBrokenPipe
 		return writeFailure(err), true
 	}
 	return event{}, false

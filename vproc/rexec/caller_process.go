@@ -12,27 +12,26 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// self is the process that a caller is to all others: the one that runs it (own), or a surrogate that the role rexecd
-// runs it for (held).
+// callerProcess is the process that a caller acts as: either currentProcess, or a surrogate (hostedCaller).
 type callerProcess interface {
-	// dial connects to the role node.
+	// dial connects to the node daemon.
 	dial(ctx context.Context) (*api.Client, error)
-	// catch has the signals that go to the command told by next, until end is called.
+	// catch catches the signals to forward. next returns them until end is called.
 	catch() (next func() (sys.Siginfo, error), end func(), err error)
-	// foreground reports whether it is in that of a terminal.
+	// foreground reports whether the process is in a terminal's foreground.
 	foreground(terminal *os.File) bool
-	// stop stops it, with its process group or alone, and returns when it is continued; false: it was not stopped.
+	// stop stops the process or its whole group, and waits for SIGCONT. It returns false if the stop did not happen.
 	stop(group bool, sig unix.Signal) bool
-	// linger has somebody else pass on the outputs that descendants of the command hold (heldStdout, heldStderr), so
-	// that it can end as the command did. It reports whether there is somebody.
+	// linger passes the outputs that the command's descendants hold (HeldStdout, HeldStderr) to an output forwarder,
+	// so that the process can exit. It reports whether that succeeded.
 	linger(outputs byte) bool
-	// asUser calls f, which uses the standard streams.
+	// asUser calls f with the credentials for using the standard streams.
 	asUser(f func())
-	// note keeps a change of what a successor would have to know.
+	// record updates the state that a restarted rexecd needs.
 	record(change func(*protocol.Progress))
 }
 
-// own is the process that runs a caller.
+// currentProcess is the callerProcess of a caller that runs in its own process.
 type currentProcess struct{ *caller }
 
 func (c currentProcess) dial(ctx context.Context) (*api.Client, error) {

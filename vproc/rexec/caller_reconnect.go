@@ -16,16 +16,14 @@ import (
 )
 
 const (
-	reconnectMinDelay = 10 * time.Millisecond // between tries to go on with a command, doubled each time
+	reconnectMinDelay = 10 * time.Millisecond // doubles after each attempt
 	reconnectMaxDelay = time.Second
-	// noDaemonTime is how long the node role of this machine may be away: process 1 starts
-	// it anew, so that its socket takes connections meanwhile.
+	// noDaemonTimeout is how long the local node daemon may be unreachable. Normally PID 1 keeps its socket open
+	// during a restart.
 	noDaemonTimeout = 10 * time.Second
 )
 
-// keep connects this caller with its command anew each time the connection is lost, be
-// it that a daemon was started anew or that the network failed, until the command cannot
-// be there any more.
+// keepConnected reconnects after each daemon restart or network failure, until the command can no longer exist.
 func (c *caller) keepConnected(ctx context.Context, stream *resume.Stream) {
 	for stream.AwaitLoss() {
 		if err := c.reconnect(ctx, stream); err != nil {
@@ -35,7 +33,7 @@ func (c *caller) keepConnected(ctx context.Context, stream *resume.Stream) {
 	}
 }
 
-// again tries until the two are connected; an error is for good.
+// reconnect retries until the caller is connected. Any error is permanent.
 func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
 	began := time.Now()
 	for range retry.Until(ctx, reconnectMinDelay, reconnectMaxDelay) {
@@ -47,24 +45,27 @@ func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
 		case ctx.Err() != nil:
 			return net.ErrClosed
 		case errors.Is(err, resume.ErrLost):
-			return protocol.Failf(errno.Unavailable, 0, "some input of %s was lost with the daemon of this node", c.opts.Argv[0])
-		case !errors.As(err, &e): // a connection that ended again
+			return protocol.Failf(errno.Unavailable, 0, "some input of %s was lost with the daemon of this node",
+				c.opts.Argv[0])
+		case !errors.As(err, &e): // the connection broke again
 		case e.Op == api.OpConnect && time.Since(began) > noDaemonTimeout:
 			return c.connectionError(err)
 		case slices.Contains([]errno.Kind{errno.NotFound, errno.Fenced, errno.Invalid, errno.Permission}, e.Kind):
-			return protocol.Failf(e.Kind, e.Node, "lost while %s ran on node %s: %s", c.opts.Argv[0], c.nodeName(), e.Text)
+			return protocol.Failf(e.Kind, e.Node, "lost while %s ran on node %s: %s", c.opts.Argv[0], c.nodeName(),
+				e.Text)
 		}
 	}
 	return net.ErrClosed
 }
 
-// resume tries once.
+// resume makes one attempt to reconnect.
 func (c *caller) resume(ctx context.Context, stream *resume.Stream) error {
-	// nobody may have heard of the command; who has does not begin it twice
+	// The request may never have arrived. If it did, its token prevents a second start.
 	method, params := api.ExecRun, any(c.request)
 	if c.opened.Load() {
 		method, params = api.ExecResume,
-			&api.ExecResumption{Node: c.opts.Node, Token: c.request.Token, Received: stream.Received(), Heir: c.forwarder}
+			&api.ExecResumption{Node: c.opts.Node, Token: c.request.Token, Received: stream.Received(),
+				Heir: c.forwarder}
 	}
 	conn, _, err := c.upgrade(ctx, method, params)
 	if err != nil {

@@ -15,8 +15,8 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// catchSignals has the signals that go to the command told, and SIGCONT by s.cont; those
-// that are ignored stay ignored. stop ends that.
+// catchSignals delivers the signals to forward on a channel, and SIGCONT on c.cont, until stop is called. Ignored
+// signals stay ignored.
 func (c *caller) catchSignals() (signals <-chan sys.Siginfo, stop func(), err error) {
 	next, end, err := c.self.catch()
 	if err != nil {
@@ -50,7 +50,7 @@ func (c currentProcess) catch() (next func() (sys.Siginfo, error), end func(), e
 	return notifyInfo()
 }
 
-// notify catches signals for a process that does more than to run one command.
+// notify catches signals in a process that is not a surrogate.
 func notify() (next func() (sys.Siginfo, error), end func(), err error) {
 	in := make(chan os.Signal, signalBuffer)
 	signal.Notify(in, unix.SIGCONT)
@@ -68,9 +68,8 @@ func notify() (next func() (sys.Siginfo, error), end func(), err error) {
 	return next, func() { signal.Stop(in); close(in) }, nil
 }
 
-// notifyInfo is notify for a process that stands for its command: it takes more
-// signals, with their senders. It does without package os/signal, which would start two more
-// threads in each process that runs a command.
+// notifyInfo is like notify for a surrogate: it catches more signals, and reports their senders. It avoids package
+// os/signal, which would start two more threads in every caller.
 func notifyInfo() (next func() (sys.Siginfo, error), end func(), err error) {
 	list := append(forwarded(), unix.SIGCONT, unix.SIGPIPE, unix.SIGABRT, unix.SIGCHLD, unix.SIGSTKFLT, unix.SIGPWR,
 		unix.SIGSEGV, unix.SIGBUS, unix.SIGFPE, unix.SIGILL, unix.SIGTRAP, unix.SIGSYS)
@@ -84,14 +83,13 @@ func notifyInfo() (next func() (sys.Siginfo, error), end func(), err error) {
 	return caught.Next, func() { _ = caught.Close() }, nil
 }
 
-// heldSignals is how many signals may come before the SIGCONT that suspend waits for.
+// signalBuffer is how many signals may come before the SIGCONT that suspend waits for.
 const signalBuffer = 64
 
-// firstRealTime is SIGRTMIN of the C library, which keeps two to itself.
+// firstRealTime is SIGRTMIN in the C library, which reserves two signals.
 const firstRealTime = 34
 
-// forwarded are the signals that go to the command when this process receives
-// them, beside SIGCONT.
+// forwarded returns the signals that every caller forwards, apart from SIGCONT.
 func forwarded() []unix.Signal {
 	return []unix.Signal{
 		unix.SIGHUP, unix.SIGINT, unix.SIGQUIT, unix.SIGTERM, unix.SIGUSR1, unix.SIGUSR2,
@@ -100,17 +98,17 @@ func forwarded() []unix.Signal {
 	}
 }
 
-// signalled passes a signal on.
+// forwardSignal handles a signal that the caller received.
 func (c *caller) forwardSignal(info *sys.Siginfo) {
 	switch sig := info.Signal; {
-	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // of a write that failed: see output
+	case sig == unix.SIGPIPE && info.PID == int32(os.Getpid()): // from a failed write; see output
 	case c.hosted != nil && isChildSignal(info):
 		c.hosted.reportChildren(nil)
-	case !c.placed && c.ignored[sig]: // the command does not; a placed one knows what to ignore
+	case !c.placed && c.ignored[sig]: // only a placed command inherits ignored signals
 	case sig == unix.SIGWINCH && (c.term != nil || !c.placed):
 		c.sendSize()
 	case c.placed || c.opts.Surrogate && sig != unix.SIGTSTP:
-		if sig == unix.SIGWINCH { // before the signal that tells of it
+		if sig == unix.SIGWINCH { // the size must arrive before the signal
 			c.sendSize()
 		}
 		c.jobStop = c.jobStop || sig == unix.SIGTSTP && info.Code == sys.CodeKernel
@@ -124,30 +122,28 @@ func (c *caller) forwardSignal(info *sys.Siginfo) {
 		c.send(protocol.Frame(protocol.KindSignal, byte(unix.SIGSTOP)))
 		c.suspend(false, unix.SIGTSTP)
 		c.continueCommand(0)
-	default: // a stop of the command comes back
+	default: // if the command stops, KindStopped reports it
 		c.send(protocol.Frame(protocol.KindSignal, byte(sig)))
 	}
 }
 
-// contTime is how long a stop may take to happen; it does not happen when the
-// process group is orphaned.
+// stopTimeout is how long to wait for a stop, which never happens in an orphaned process group.
 const stopTimeout = 300 * time.Millisecond
 
-// byTerminal reports whether a signal stops who uses a terminal in the background.
+// isTTYStop reports whether sig results from using a terminal in the background.
 func isTTYStop(sig unix.Signal) bool { return sig == unix.SIGTTIN || sig == unix.SIGTTOU }
 
-// follow stops like the command did: with the whole process group, as a terminal
-// does it, or alone.
+// mirrorStop stops the caller as the command was stopped: with its process group, as a terminal does, or alone.
 func (c *caller) mirrorStop(e event) {
 	var group bool
 	sig, woken := e.sig, c.woken
 	if c.woken = false; woken && isTTYStop(sig) && c.tty != nil && c.self.foreground(c.tty.File) {
-		c.continueCommand(e.number) // it went on before it was told that it has its terminal again
+		c.continueCommand(e.number) // the command continued before it regained the foreground
 		return
 	}
 	switch sig {
 	case unix.SIGTSTP, unix.SIGTTIN, unix.SIGTTOU:
-		// who stopped a placed one without a terminal stopped the others too, or not
+		// For a placed command without a terminal, the sender has already chosen which processes to stop.
 		group = c.term != nil || !c.placed
 	default:
 		group, sig = false, unix.SIGSTOP
@@ -172,7 +168,7 @@ func (c *caller) suspend(group bool, sig unix.Signal) bool {
 		c.term.Restore()
 	}
 	select {
-	case <-c.cont: // of an earlier time
+	case <-c.cont: // discard an earlier SIGCONT
 	default:
 	}
 	return c.self.stop(group, sig)
@@ -180,7 +176,7 @@ func (c *caller) suspend(group bool, sig unix.Signal) bool {
 
 func (c currentProcess) stop(group bool, sig unix.Signal) bool {
 	if handler, err := sys.SetAction(sig, sys.Ignore()); err == nil {
-		// first the others: a group does not mean a surrogate
+		// Stop the others first, ignoring the signal here: a signal to a group skips surrogates.
 		defer func() { _, _ = sys.SetAction(sig, handler) }()
 	}
 	if group {

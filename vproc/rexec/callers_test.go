@@ -15,7 +15,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// TestHandleCallers: a stopped caller is continued for its command, if it is the surrogate of that.
+// A stopped caller is continued on request, but only if it is the command's surrogate.
 func TestHandleCallers(t *testing.T) {
 	cmd := exec.Command("sleep", "1000")
 	testkit.Must(t, cmd.Start())

@@ -14,22 +14,23 @@ import (
 	"ssi/vproc/usage"
 )
 
-// The children of a process that leaves a node are those of its surrogate there: at home, or its remnant. Wherever it
-// lives it has mirrors of them (standin.Family). Of each child the surrogate on that one's home tells, by kindChild.
+// When a process migrates, its children become children of its surrogate or intermediate surrogate. On its new node,
+// placeholder processes called mirrors represent them (standin.Family). The surrogate on each child's home node
+// reports the child's state changes with KindChild.
 
-// childNews is what kindChild carries. A PID below 0 means all children whose home is that node.
+// childStatus is the payload of KindChild. A negative PID means all children whose home is node -PID.
 type childStatus struct {
 	PID    int32
 	Status unix.WaitStatus
 }
 
-// childEnd is that with what the child has used. Older nodes pass it over, so the short one follows.
+// childEvent is a childStatus with resource usage. Older nodes ignore it, so a plain childStatus always follows.
 type childEvent struct {
 	childStatus
 	Used usage.Usage
 }
 
-// lostWith is the news of the children whose home has died, or has lost their parent.
+// childrenLost returns the event for all children of a home node that has died or lost contact with their parent.
 func childrenLost(home id.Node) childEvent {
 	return childEvent{childStatus: childStatus{-int32(home), unix.WaitStatus(unix.SIGKILL)}}
 }
@@ -46,10 +47,10 @@ func decodeChild(data []byte) (e childEvent, ok bool) {
 	return e, ok
 }
 
-// tellChildren passes on what has become of the children of its surrogate. Those of gone that it has not, the kernel
-// has reaped because the process wanted that.
+// reportChildren sends the state changes of the surrogate's children. PIDs in gone that are no longer its children
+// were reaped automatically, as the process had requested.
 func (h *hostedCaller) reportChildren(gone []int32) {
-	h.wmu.Lock() // a move sees a child either told of and reaped, or neither
+	h.wmu.Lock() // reaping and reporting must be atomic with respect to a migration
 	defer h.wmu.Unlock()
 	if h.migration.home {
 		return
@@ -66,10 +67,10 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 	}
 }
 
-// tellParent passes news from a remnant on to where a process of this node lives.
+// notifyParent forwards an event from an intermediate surrogate to the parent, whose home is this node.
 func (ch *callerHost) notifyParent(parent int32, ev childEvent) {
 	if h := ch.lookup(parent); h != nil && h.surrogate() != nil {
-		h.wmu.Lock() // as in tellChildren
+		h.wmu.Lock() // as in reportChildren
 		if !h.migration.home {
 			ev.send(h.write)
 		}
@@ -78,7 +79,7 @@ func (ch *callerHost) notifyParent(parent int32, ev childEvent) {
 	ch.mirrors.apply(parent, ev)
 }
 
-// ofChild reports whether a signal is the kernel's news of a child.
+// isChildSignal reports whether the signal is a SIGCHLD from the kernel.
 func isChildSignal(info *sys.Siginfo) bool { return info.Signal == unix.SIGCHLD && info.Code > 0 }
 
 // childMirrors applies the state changes of remote children to the processes that represent them here.
@@ -88,7 +89,7 @@ type childMirrors struct {
 	intermediates *intermediateTable
 }
 
-// mirror has the mirrors of the children of a process do the same.
+// apply repeats an event in the matching mirrors among a process's children.
 func (cm *childMirrors) apply(parent int32, ev childEvent) {
 	mirrors := cm.c.Places.MirrorsOf(parent)
 	for _, pid := range proc.Children(parent) {

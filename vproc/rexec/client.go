@@ -27,29 +27,28 @@ import (
 // TTY says whether the command gets a terminal.
 type TTY uint8
 
-// The choices.
+// Values of TTY.
 const (
-	TTYAuto  TTY = iota // if stdin and stdout are terminals
-	TTYNever            // never
+	TTYAuto TTY = iota // if stdin and stdout are terminals
+	TTYNever
 )
 
-// Options say what to run where.
+// Options describes a command and where to run it.
 type Options struct {
-	Socket string   // of the node daemon that is asked; empty: this machine's, see api.Dial
-	Node   id.Node  // where; 0 is the node of that daemon
+	Socket string   // the node daemon's socket; empty for the default of api.Dial
+	Node   id.Node  // where to run; 0 for the node of that daemon
 	Argv   []string // the command and its arguments
-	Path   string   // the file to execute, with a slash, as for execve(2); empty: what Argv[0] says
-	Env    []string // nil: this process's
-	Dir    string   // empty: this process's
+	Path   string   // the file to execute, which must contain a slash; empty to look up Argv[0]
+	Env    []string // nil for this process's environment
+	Dir    string   // empty for this process's working directory
 	TTY    TTY      // whether the command gets a terminal
-	// Surrogate has this process stand for the command, if that can be: the command has
-	// its PID, parent, process group and session, and runs in its place if Node is
-	// this node (see Here). It is for a process that does nothing else.
+	// Surrogate makes this process the command's surrogate if possible. The command then has its PID, parent, process
+	// group and session, or replaces it if Node is this node (see Here). The process must do nothing else.
 	Surrogate bool
-	// Small, with Surrogate and this process's own standard streams, lets the node make it a surrogate of a few pages
-	// and do the rest. Run does not return then.
+	// Small lets rexecd shrink this process to a few pages and take over its work, in which case Run does not return.
+	// It requires Surrogate and the process's own standard streams.
 	Small  *api.Complaint
-	Stdin  io.Reader // nil: /dev/null. Terminals are seen only in an *os.File
+	Stdin  io.Reader // nil for /dev/null; only an *os.File can be a terminal
 	Stdout io.Writer // nil: discarded
 	Stderr io.Writer // nil: discarded
 }
@@ -69,7 +68,7 @@ func (s ExitStatus) Number() int {
 	return s.Code
 }
 
-// wait is the status as wait(2) tells it.
+// wait returns the status in the format of wait(2).
 func (s ExitStatus) wait() unix.WaitStatus {
 	if s.Signal != 0 {
 		return unix.WaitStatus(s.Signal) | unix.WaitStatus(protocol.Flag(s.Core))<<7
@@ -86,16 +85,16 @@ func (s ExitStatus) Exit() {
 	os.Exit(s.Number())
 }
 
-// Here is the error of Run if this process, of which a command shall have the PID,
-// had better become the command itself: Node is the one it is on.
+// Here is the error that Run returns if a surrogate is already on the requested node. The process should execute the
+// command itself.
 type Here struct{ Node id.Node }
 
 func (h *Here) Error() string { return "node " + h.Node.String() + " is this one" }
 
-// startTime bounds the way to the node and the start of the relay there.
+// startTimeout bounds connecting to the node daemon and starting the relay.
 const startTimeout = 15 * time.Second
 
-// startTries is how many lives of the node role are asked for a command. Its token keeps it from beginning twice.
+// startTries is how often a request is sent if the node daemon keeps restarting. The token prevents a second start.
 const startTries = 3
 
 // Run runs a command on a node and relays its files, its terminal and the
@@ -125,7 +124,7 @@ func Run(ctx context.Context, o Options) (ExitStatus, error) {
 	return s.run(ctx)
 }
 
-// open asks the node role of this machine to run the command.
+// open asks the node daemon of this machine to run the command.
 func open(ctx context.Context, o *Options) (*caller, error) {
 	req, s, err := prepare(o)
 	if err != nil {
@@ -155,7 +154,7 @@ func open(ctx context.Context, o *Options) (*caller, error) {
 	return s, nil
 }
 
-// ask calls a method of the node role that hands over the connection.
+// upgrade calls a method of the node daemon that hands over the connection.
 func (c *caller) upgrade(ctx context.Context, method string, params any) (net.Conn, *api.ExecReply, error) {
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
@@ -172,7 +171,7 @@ func (c *caller) upgrade(ctx context.Context, method string, params any) (net.Co
 	return conn, reply, nil
 }
 
-// prepare makes the request and this side's state of it.
+// prepare creates the request and the caller.
 func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if len(o.Argv) == 0 || o.Path != "" && !strings.Contains(o.Path, "/") {
 		return nil, nil, errno.New(errno.Invalid, "", 0, "no command")
@@ -187,7 +186,8 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if env == nil {
 		env = os.Environ()
 	}
-	req := &api.ExecRequest{Node: o.Node, Argv: protocol.JoinNUL(o.Argv), Path: []byte(o.Path), Env: protocol.JoinNUL(env),
+	req := &api.ExecRequest{Node: o.Node, Argv: protocol.JoinNUL(o.Argv), Path: []byte(o.Path),
+		Env: protocol.JoinNUL(env),
 		Dir: []byte(dir), Umask: umask(o.Surrogate)}
 	if bits, err := unix.PrctlRetInt(unix.PR_GET_SECUREBITS, 0, 0, 0, 0); err == nil {
 		req.Securebits = uint32(bits)
@@ -219,7 +219,7 @@ func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 
 func isTerminal(f *os.File) bool { return f != nil && pty.IsTerminal(f) }
 
-// useTerminal asks for a terminal like this one.
+// useTerminal requests a terminal with the modes and size of stdin.
 func (c *caller) useTerminal(req *api.ExecRequest) error {
 	modes, err := pty.Modes(c.stdin)
 	if err != nil {
@@ -230,7 +230,7 @@ func (c *caller) useTerminal(req *api.ExecRequest) error {
 	if req.Term.Rows, req.Term.Cols, err = pty.Size(c.stdin); err != nil {
 		return err
 	}
-	_, foreign := pty.ForegroundGroup(c.stdin) // only that one tells
+	_, foreign := pty.ForegroundGroup(c.stdin) // succeeds only for the controlling terminal
 	_, other := pty.ForegroundGroup(c.stdout)
 	req.Term.Controls = foreign == nil && other == nil
 	if c.stderr == nil || !isTerminal(c.stderr) {
@@ -251,8 +251,8 @@ func workingDir() (string, error) {
 	return syscall.Getwd()
 }
 
-// umask is this process's umask. It is changed for a moment if the process does nothing
-// else, which is quicker than proc_pid_status(5).
+// umask returns this process's umask. If alone is set, it briefly changes the umask, which is faster than reading
+// proc_pid_status(5).
 func umask(alone bool) uint16 {
 	if alone {
 		old := unix.Umask(0)
@@ -268,7 +268,7 @@ func umask(alone bool) uint16 {
 	return 0o022
 }
 
-// openControllingTTY asks for a terminal like that of this process, if it has one.
+// openControllingTTY requests a copy of this process's controlling terminal, if it has one.
 func (c *caller) openControllingTTY(req *api.ExecRequest) {
 	f, err := os.OpenFile("/dev/tty", os.O_RDWR|unix.O_NONBLOCK|unix.O_NOCTTY, 0)
 	if err != nil {
@@ -293,8 +293,8 @@ func (c *caller) openControllingTTY(req *api.ExecRequest) {
 	}
 }
 
-// given tells whether the command has got the terminal, as a node of the first version does
-// not give it. If that is its stdin, this process reads nothing else.
+// confirmTTY records whether the command got a controlling terminal; the first version of ssi provides none. If the
+// terminal is the command's stdin, the caller reads no other input.
 func (c *caller) confirmTTY(files uint8, is bool) {
 	switch {
 	case !is:

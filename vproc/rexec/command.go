@@ -36,43 +36,42 @@ type command struct {
 
 	locks reservations
 
-	identity     proc.Place     // of its surrogate, which it has; or none
-	committed    chan bool      // of a process that moves here: whether it has left its node; of capacity 1
-	family       standin.Family // of such a process
-	homeShutdown bool           // its home ends, and it is to live on; of the goroutine of read
+	identity     proc.Place     // the identity taken over from the surrogate, or zero
+	committed    chan bool      // if it migrated here: whether the source committed; capacity 1
+	family       standin.Family // if it migrated here: its relatives
+	homeShutdown bool           // the process must outlive its home node; owned by read
 
-	// For its move to the next node: see onward.go.
-	serving     atomic.Bool              // all that serve sets up is there
-	canKeepLink atomic.Bool              // its caller can keep the link after one
-	migrating   atomic.Bool              // one is being tried
-	resumed     atomic.Bool              // its caller has connected since it began
-	attempts    atomic.Uint32            // how often the caller was told of one
-	announceMu  sync.Mutex               // held from then until its end is told
-	acks        chan []byte              // what that said last; of capacity 1
-	migrated    atomic.Pointer[handover] // nil: it has not
+	// State for migrating away; see migration_out.go.
+	serving     atomic.Bool              // serve has finished its setup
+	canKeepLink atomic.Bool              // the caller supports eventKeepLink
+	migrating   atomic.Bool              // an attempt is in progress
+	resumed     atomic.Bool              // the caller has resumed the session at least once
+	attempts    atomic.Uint32            // number of attempts announced to the caller
+	announceMu  sync.Mutex               // held from announcing an attempt until announcing its end
+	acks        chan []byte              // the latest KindMigrationAck; capacity 1
+	migrated    atomic.Pointer[handover] // set by the commit
 
 	signals      signalQueue   // signals that the kernel had no room for
 	stops        atomic.Uint32 // number of the last stop, if there is no terminal; 0: none yet
-	running      atomic.Bool   // it was continued since then
-	lastContinue atomic.Uint32 // number of the last kindContinue
-	callerKilled bool          // the caller was killed, and the command is; of the goroutine of read
-	// the caller is in the background of its terminal, which the command has beside its files; of the goroutine of
-	// read
+	running      atomic.Bool   // the command has continued since that stop
+	lastContinue atomic.Uint32 // number of the last KindContinue
+	callerKilled bool          // the command was killed with its caller; owned by read
+	// the caller is in the background of the separate controlling terminal; owned by read
 	background bool
 
-	attachMu sync.Mutex // held while conn gets another connection
+	attachMu sync.Mutex // held while attaching a new connection to conn
 
 	wmu    sync.Mutex
-	broken bool // a write failed: the stream is of no more use
+	broken bool // a write failed, so the stream is unusable
 
 	linked      context.Context // canceled by unlink when the link has ended
 	unlink      context.CancelFunc
 	done        <-chan struct{} // linked.Done()
-	exitSent    atomic.Bool     // the end is being told
-	exited      chan struct{}   // closed when the end or a move has been told
-	others      sync.WaitGroup  // the goroutines besides the handler's and outputs
+	exitSent    atomic.Bool     // set just before the exit is reported
+	exited      chan struct{}   // closed when the exit or migration has been reported
+	others      sync.WaitGroup  // all goroutines except the handler and the outputs
 	leader      chan struct{}   // closed when the session leader is gone; at once without one
-	execFailure *proc.Failure   // of the session leader; read after leader is closed
+	execFailure *proc.Failure   // reported by the session leader; valid once leader is closed
 }
 
 // start creates the process.
@@ -80,7 +79,7 @@ func (c *command) start(ctx context.Context) *Failure {
 	spec := c.req.Spec
 	spec.Env = setEnv(spec.Env, "SSI_NODE", c.runner.c.Node.String())
 	if _, err := os.Stat(api.RootMark); err == nil {
-		// process 1 has another root, which systemctl(1) takes for a chroot
+		// PID 1 has a different root, which systemctl(1) mistakes for a chroot.
 		spec.Env = setEnv(spec.Env, "SYSTEMD_IGNORE_CHROOT", "1")
 	}
 	if err := c.io.Open(); err != nil {
@@ -104,7 +103,7 @@ func (c *command) start(ctx context.Context) *Failure {
 	return nil
 }
 
-// serve moves data until the command and its outputs, or the caller, ended.
+// serve copies data until the command has exited and its outputs are closed, or the caller is gone.
 func (c *command) serve() {
 	c.io.Start(&c.others, c.p.pid)
 	if c.io.Pipes[0] != 0 && len(c.family.Children) > 0 {
@@ -122,16 +121,16 @@ func (c *command) serve() {
 	_ = c.conn.Close()
 	c.io.Stdin.Close()
 	if c.callerKilled || c.exitSent.Load() || c.migrated.Load() != nil || c.orphaned() {
-		defer func() { _ = c.p.pidfd.Close() }() // the others may use it
+		defer func() { _ = c.p.pidfd.Close() }() // other goroutines may still use it
 	} else {
 		c.runner.procs.hangups.add(c.p)
 	}
-	c.io.Close() // after the hang-up is on its way; the terminal's own follows
+	c.io.Close() // after queuing the hangup, because closing the terminal causes another
 	c.io.Wait()
 	c.others.Wait()
 }
 
-// read takes frames from the caller until the connection ends.
+// read handles incoming frames until the link ends.
 func (c *command) read() {
 	for {
 		k, data, err := c.conn.next()
@@ -168,7 +167,8 @@ func (c *command) read() {
 			}
 			c.acks <- bytes.Clone(data)
 		case k == protocol.KindBrokenPipe && len(data) == 2 && c.io.Term == nil:
-			_ = map[protocol.Kind]*os.File{protocol.KindStdout: c.io.Out, protocol.KindStderr: c.io.Err}[protocol.Kind(data[0])].Close()
+			_ = map[protocol.Kind]*os.File{protocol.KindStdout: c.io.Out,
+				protocol.KindStderr: c.io.Err}[protocol.Kind(data[0])].Close()
 		case k == protocol.KindSignal && len(data) == 1 && data[0] > 0 && data[0] <= 64:
 			c.signal(unix.Signal(data[0]))
 		case k == protocol.KindInfo:
@@ -203,9 +203,9 @@ func (c *command) signal(sig unix.Signal) {
 	c.p.signal(sig)
 }
 
-// proceed lets the command go on; see proc.MsgContinue.
+// continueProcess continues the command; see proc.MsgContinue.
 func (c *command) continueProcess(flags, number byte) {
-	late := number != 0 && (uint32(number) != c.stops.Load() || c.running.Load()) // somebody else was faster
+	late := number != 0 && (uint32(number) != c.stops.Load() || c.running.Load()) // already continued
 	switch {
 	case c.io.Control != nil && c.io.TTY != nil:
 		if c.background {
@@ -216,7 +216,7 @@ func (c *command) continueProcess(flags, number byte) {
 		}
 	case c.io.Control != nil:
 		_, _ = c.io.Control.Write([]byte{proc.MsgContinue, flags, number})
-	case c.io.Term != nil: // it is placed
+	case c.io.Term != nil: // a placed command has no session leader
 		c.setBackground(flags&proc.InBackground != 0)
 		if flags&proc.NoSignal == 0 {
 			c.p.signal(unix.SIGCONT)
@@ -227,7 +227,7 @@ func (c *command) continueProcess(flags, number byte) {
 	}
 }
 
-// listenLeader takes the messages of the session leader.
+// listenLeader handles the session leader's messages.
 func (c *command) listenLeader() {
 	defer close(c.leader)
 	buf := make([]byte, 1+proc.MaxMessage)
@@ -247,7 +247,7 @@ func (c *command) listenLeader() {
 	}
 }
 
-// watch waits for the end of the command and tells it, or for a reason to end it.
+// watch waits for the command to exit, migrate or fail, and reports that to the caller.
 func (c *command) watch() {
 	ws, ok := c.awaitExit()
 	if !ok {
@@ -262,10 +262,10 @@ func (c *command) watch() {
 	}
 	c.io.EndTTY()
 	c.io.FinishInput()
-	if held := c.io.HeldOutputs(); held != 0 { // before the outputs go on
+	if held := c.io.HeldOutputs(); held != 0 { // before the held outputs resume
 		c.write(protocol.Frame(protocol.KindClosed, held))
 	}
-	c.exitSent.Store(true) // before the caller can know and close: that is no loss then
+	c.exitSent.Store(true) // first, so that a caller that then closes does not count as lost
 	if c.execFailure != nil {
 		c.write(c.runner.spawnFailure(context.Background(), c.req.Name(), c.execFailure).Frame())
 	} else {
@@ -276,15 +276,15 @@ func (c *command) watch() {
 	c.awaitOutputs()
 }
 
-// awaitOutputs tells the caller when all are closed.
+// awaitOutputs sends KindClosed when all outputs are closed.
 func (c *command) awaitOutputs() {
-	if c.await(c.io.OutputsClosed()) { // what keeps a terminal open has it until the caller closes
+	if c.await(c.io.OutputsClosed()) { // processes may hold a terminal until the caller closes
 		c.write(protocol.Frame(protocol.KindClosed))
 		_ = c.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
 	}
 }
 
-// awaitExit waits for the end of the process, and tells stops on the way.
+// awaitExit waits for the process to exit, and reports stops and continuations meanwhile.
 func (c *command) awaitExit() (unix.WaitStatus, bool) {
 	for was := false; ; {
 		select {
@@ -295,9 +295,9 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 				return ws, true
 			}
 			switch {
-			case c.io.Control != nil: // the leader tells
+			case c.io.Control != nil: // the session leader reports these
 			case ws.Stopped():
-				if was && isTTYStop(ws.StopSignal()) { // it went on for so short a time that wait(2) does not tell
+				if was && isTTYStop(ws.StopSignal()) { // it ran too briefly for wait(2) to report it
 					c.reportContinue()
 				}
 				c.reportStop(byte(ws.StopSignal()), byte(c.lastContinue.Load()))
@@ -314,7 +314,7 @@ func (c *command) awaitExit() (unix.WaitStatus, bool) {
 	}
 }
 
-// stopped tells the caller of a stop; last is the number of the last kindContinue before it.
+// reportStop tells the caller of a stop; last is the number of the last KindContinue before it.
 func (c *command) reportStop(signal, last byte) {
 	if c.io.Term == nil {
 		number := c.stops.Load()%255 + 1
@@ -330,8 +330,7 @@ func (c *command) reportContinue() {
 	c.write(protocol.Frame(protocol.KindContinued))
 }
 
-// await waits until reached is closed, unless the command is to be ended or the
-// caller is gone.
+// await waits until reached is closed. It returns false if the command fails or the caller is gone first.
 func (c *command) await(reached <-chan struct{}) bool {
 	select {
 	case <-reached:
@@ -343,9 +342,9 @@ func (c *command) await(reached <-chan struct{}) bool {
 	return false
 }
 
-// giveUp tells the caller why its command is ended and closes the connection.
+// sendFailure sends the command's failure to the caller and closes the link.
 func (c *command) sendFailure() {
-	_ = c.conn.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout)) // also for a write that is blocked now
+	_ = c.conn.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout)) // also applies to a blocked write
 	c.write(c.failure.Frame())
 	_ = c.conn.Close()
 }
@@ -358,13 +357,12 @@ func (c *command) write(b []byte) {
 		return
 	}
 	if _, err := c.conn.Write(b); err != nil {
-		c.broken = true // the rest of the frame is missing; the reader ends it
+		c.broken = true // the frame is incomplete; make read end the link
 		_ = c.conn.SetReadDeadline(time.Unix(1, 0))
 	}
 }
 
-// lastWords waits until the caller has closed, so that closing here does not
-// destroy what it has not read yet.
+// awaitClose waits for the caller to close first, so that no unread data is discarded.
 func (c *command) awaitClose() {
 	_ = c.conn.SetReadDeadline(time.Now().Add(protocol.GraceTimeout))
 	for {

@@ -14,40 +14,41 @@ import (
 	"ssi/vproc/standin"
 )
 
-// Places creates processes under the PID that their surrogate has at home, with the
-// parent, process group and session that it has there (vproc/standin.Maker).
+// Places creates processes with the PID, parent, process group and session of their surrogates. standin.Maker
+// implements it.
 type Places interface {
-	// Create creates a process in its Spec.Place. If that cannot be had, nothing was
-	// made and the error is a *standin.Unplaceable.
+	// Create creates a process with the identity s.Place. If that is unavailable, it creates nothing and returns a
+	// *standin.Unplaceable.
 	Create(ctx context.Context, s *proc.Spec, f standin.Family,
 		files []*os.File) (pid int32, pidfd *os.File, err error)
-	// Mirror has what stands for a child that a process has left behind do what that has.
+	// Mirror makes the mirror of a remote child stop, continue or exit as the child did.
 	Mirror(parent, pid int32, ws unix.WaitStatus) error
-	// Mirrors reports whether a process is such.
+	// Mirrors reports whether a process is a mirror.
 	Mirrors(pid int32) bool
-	// MirrorsOf is those of the children of a process.
+	// MirrorsOf returns the mirrors among a process's children.
 	MirrorsOf(parent int32) []int32
-	// Yield leaves one to the caller, and reports whether it was there.
+	// Yield transfers ownership of a mirror to the caller, and reports whether the mirror existed.
 	Yield(parent, pid int32) bool
-	// Stands reports whether a process is a stand-in, or a mirror.
+	// Stands reports whether a process is a placeholder or a mirror.
 	Stands(pid int32) bool
-	// Claim and Placed are Create for a process that is made in its surrogate: before that, and when it is done.
+	// Claim and Placed replace Create for a process that is restored into its surrogate. They are called before and
+	// after, respectively.
 	Claim(p proc.Place, f standin.Family) error
 	Placed(p proc.Place)
 	// Foreground makes group the foreground of the terminal of a session.
 	Foreground(session, group int32) error
-	// Gone is told that a process at home has ended which may be a parent or leader here.
+	// Gone reports that a process, which may be a parent or leader here, has exited on its home node.
 	Gone(pid int32)
-	// InUse reports whether a process needs a stand-in.
+	// InUse reports whether any process needs a placeholder.
 	InUse() bool
-	// Release is told that a process has ended.
+	// Release reports that a process has exited here.
 	Release(pid int32)
 }
 
-// spawn creates the process, under the caller's PID if that can be.
+// spawn creates the process, with the caller's identity if possible.
 func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if spec.Place.PID != 0 && c.runner.c.Places != nil {
-		c.runner.nodeLink.setPlaced(spec.Place.PID, true) // before it can ask for anything
+		c.runner.nodeLink.setPlaced(spec.Place.PID, true) // before the process can make a request
 		c.family.Undo = image.InheritUndo(int(spec.Place.PID))
 		pid, pidfd, err = c.create(ctx, spec)
 		if err != nil {
@@ -55,7 +56,7 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 		}
 		if !isUnplaceable(err) {
 			c.identity = spec.Place
-			c.io.CloseControl() // it has no leader: a stand-in tells of it
+			c.io.CloseControl() // a placeholder reports its state, instead of a session leader
 			return pid, pidfd, err
 		}
 		c.runner.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from,
@@ -75,8 +76,8 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 	return c.runner.c.Spawn.Spawn(ctx, &plain, c.io.Child)
 }
 
-// create has the process made in its place. A tty that it cannot have, as its session has one
-// of another user here, it does without.
+// create creates the process with the caller's identity. It omits the controlling terminal if the session already has
+// one here that belongs to another user.
 func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd *os.File, err error) {
 	if t := c.io.TTY; t != nil {
 		with := *spec
@@ -87,30 +88,30 @@ func (c *command) create(ctx context.Context, spec *proc.Spec) (pid int32, pidfd
 		}
 	}
 	files := c.io.Child[:3:3]
-	if c.io.Term != nil && spec.Place.Session != spec.Place.PID { // standard error may be something else
+	if c.io.Term != nil && spec.Place.Session != spec.Place.PID { // stderr may be redirected
 		files = append(files, files[0])
 	}
 	return c.runner.c.Places.Create(ctx, spec, c.family, files)
 }
 
-// isUnplaceable reports whether nothing was made because the place cannot be had.
+// isUnplaceable reports whether err means that the identity is unavailable and nothing was created.
 func isUnplaceable(err error) bool {
 	var u *standin.Unplaceable
 	return errors.As(err, &u)
 }
 
-// ofJob reports whether a signal is for a whole process group.
+// isJobSignal reports whether a signal is for a whole process group.
 func isJobSignal(info *sys.Siginfo) bool { return info.Code == sys.CodeKernel || info.Code == siHangUp }
 
-// inform passes on a signal that the caller got.
+// deliverSignal delivers a signal that the caller received.
 func (c *command) deliverSignal(info *sys.Siginfo) {
 	switch job := isJobSignal(info); {
 	case c.identity.PID == 0:
 		c.signal(info.Signal)
-	case job && info.Signal == unix.SIGWINCH && c.inForeground(): // its terminal, which has the new size, told it
+	case job && info.Signal == unix.SIGWINCH && c.inForeground(): // resizing the terminal sent it
 	case job && c.runner.procs.represents(c):
 		c.runner.callers.signalJob(c, info.Signal)
-	case job, c.migrated.Load() != nil: // all members here got it by another one
+	case job, c.migrated.Load() != nil: // another command delivers it to the group
 	case info.Code < 0 && info.Code != siTKill:
 		c.queueSignal(info)
 	default:
@@ -118,7 +119,7 @@ func (c *command) deliverSignal(info *sys.Siginfo) {
 	}
 }
 
-// inFront reports whether the terminal of a placed command is its process group's.
+// inForeground reports whether a placed command's process group is in the foreground of its terminal.
 func (c *command) inForeground() bool {
 	f := c.io.Terminal()
 	if f == nil {
@@ -128,15 +129,16 @@ func (c *command) inForeground() bool {
 	return err == nil && group == int(c.identity.Group)
 }
 
-// front gives the terminal of a placed command to its process group or takes it.
-// What the command itself made the foreground, as a shell does with its jobs, stays that.
+// setBackground moves a placed command to the background or foreground. It preserves a foreground group that the
+// command chose itself, as a shell does.
 func (c *command) setBackground(background bool) {
 	group := c.identity.Session
 	if background && c.io.User.Displaced() {
 		return
 	} else if !background {
 		group = c.io.User.Activate()
-		if has, err := pty.ForegroundGroup(c.io.Terminal()); group == 0 && err == nil && has != int(c.identity.Session) {
+		if has, err := pty.ForegroundGroup(c.io.Terminal()); group == 0 && err == nil &&
+			has != int(c.identity.Session) {
 			return
 		}
 		if group == 0 || group == c.identity.Session {
@@ -148,13 +150,12 @@ func (c *command) setBackground(background bool) {
 	}
 }
 
-// killed kills a placed command as its surrogate was. What has its terminal is hung up,
-// as the leader of the session would do by its end: the leader here is a stand-in, and
-// stays.
+// killWithCaller kills a placed command whose surrogate was killed. It also hangs up the terminal's foreground group,
+// as the exit of a session leader would; the leader here is a placeholder and does not exit.
 func (c *command) killWithCaller() {
 	group := 0
 	if f := c.io.Terminal(); f != nil && !c.io.User.Displaced() {
-		group, _ = pty.ForegroundGroup(f) // before the end of the command closes it
+		group, _ = pty.ForegroundGroup(f) // before the command's exit closes the terminal
 	}
 	_ = c.p.send(unix.SIGKILL, 0)
 	if group > 1 && group != int(c.identity.Session) {

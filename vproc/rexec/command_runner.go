@@ -31,8 +31,7 @@ type commandRunner struct {
 	commands  int // number of running commands
 }
 
-// open begins a command, or goes on with one, as the caller at conn wants; it returns
-// when conn is not its any more.
+// open starts or resumes a command, as the caller requests. It returns when conn is closed or handed over.
 func (r *commandRunner) open(from id.Node, conn net.Conn) {
 	_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
 	req, again, err := protocol.ReadOpening(conn)
@@ -54,7 +53,7 @@ func (r *commandRunner) open(from id.Node, conn net.Conn) {
 	}
 }
 
-// run runs one command for the caller at the other end of conn, and closes that.
+// run runs a command for the caller on conn, and closes conn.
 func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) {
 	c := r.newCommand(from, req)
 	if req.Session == (protocol.Session{}) {
@@ -77,7 +76,7 @@ func (r *commandRunner) run(from id.Node, req *protocol.Request, conn net.Conn) 
 	c.serve()
 }
 
-// notStarted explains an error of the spawn role like a shell.
+// spawnFailure converts an error from the spawn daemon to the message and status that a shell would give.
 func (r *commandRunner) spawnFailure(ctx context.Context, name string, err error) *Failure {
 	var f *proc.Failure
 	if !errors.As(err, &f) {

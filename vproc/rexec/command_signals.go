@@ -10,19 +10,19 @@ import (
 	"ssi/internal/sys"
 )
 
-// signalQueue is signals that a command has no room for (RLIMIT_SIGPENDING): their sender was
-// told that they were queued, so they follow when there is, in their order.
+// signalQueue holds signals that exceed a command's RLIMIT_SIGPENDING. Their senders saw success, so they are
+// delivered later, in order.
 type signalQueue struct {
 	mu   sync.Mutex
-	list []*sys.Siginfo // not empty: a goroutine sends them
+	list []*sys.Siginfo // retrySignals runs while this is not empty
 }
 
 const (
-	maxQueuedSignals    = 1 << 16 // more are lost
+	maxQueuedSignals    = 1 << 16 // further signals are dropped
 	signalRetryInterval = 5 * time.Millisecond
 )
 
-// queue sends a signal that has a value, now or later.
+// queueSignal sends a signal that has a value, now or later.
 func (c *command) queueSignal(info *sys.Siginfo) {
 	q := &c.signals
 	q.mu.Lock()
@@ -40,7 +40,7 @@ func (c *command) queueSignal(info *sys.Siginfo) {
 	}
 }
 
-// sendLate sends what is in the queue until it is empty, or the caller is gone.
+// retrySignals sends queued signals until none remain or the caller is gone.
 func (c *command) retrySignals() {
 	t := time.NewTicker(signalRetryInterval)
 	defer t.Stop()
@@ -53,7 +53,7 @@ func (c *command) retrySignals() {
 	}
 }
 
-// sendSome sends as many as there is room for; more tells that there are others.
+// flushSignals sends as many queued signals as fit, and reports whether any remain.
 func (c *command) flushSignals() (more bool) {
 	q := &c.signals
 	q.mu.Lock()

@@ -34,16 +34,16 @@ type Guests interface {
 	Killer
 }
 
-// DaemonConfig is what a Daemon works with.
+// DaemonConfig configures a Daemon.
 type DaemonConfig struct {
 	Node    id.Node
 	Spawn   Spawner // for users of this node
-	Guests  Guests  // for those of others
+	Guests  Guests  // for users of other nodes
 	Places  Places  // nil: every command gets a PID of this node
-	RunDir  string  // default /run/ssi; attached commands are noted in RunDir/rexec
+	RunDir  string  // default /run/ssi; running commands are recorded in RunDir/rexec
 	Log     *slog.Logger
-	Retired <-chan os.Signal // see keeper.Retired: Serve returns then, once it has nothing
-	// Context is ctxnode.Spaces.Open, or gives -1 if this node has no devices of others; nil: it has none.
+	Retired <-chan os.Signal // makes Serve return once the daemon is unused; see keeper.Retired
+	// Context is ctxnode.Spaces.Open. If this node has no access to remote devices, it returns -1 or is nil.
 	Context func(context.Context, id.Node) (ns, root int, err error)
 }
 
@@ -65,8 +65,7 @@ type Daemon struct {
 	migrations    *migrate.Engine
 }
 
-// NewDaemon makes a Daemon and hangs up the commands that an earlier one of this
-// machine left behind. The caller must close it.
+// NewDaemon creates a Daemon and hangs up the commands that a previous rexecd left behind. The caller must close it.
 func NewDaemon(c DaemonConfig) (*Daemon, error) {
 	if c.RunDir == "" {
 		c.RunDir = "/run/ssi"
@@ -122,8 +121,8 @@ func (d *Daemon) Close() {
 	d.procs.hangups.close()
 }
 
-// Serve serves the connections of the node role until ctx or process 1 ends. Process 1
-// keeps the socket, so that they wait while this role starts anew.
+// Serve accepts connections until ctx ends or PID 1 exits. PID 1 keeps the socket open, so clients wait while rexecd
+// restarts.
 func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	path := filepath.Join(d.c.RunDir, socketName)
 	l, err := keep.Listen("rexecd", "unix", path)
@@ -160,7 +159,7 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 	for {
 		conn, err := l.Accept()
 		switch late := errors.Is(err, os.ErrDeadlineExceeded); {
-		case errors.Is(err, net.ErrClosed), late && d.unused(): // who connects now waits for the next life
+		case errors.Is(err, net.ErrClosed), late && d.unused(): // new clients wait for the next rexecd
 			return nil
 		case late:
 			scheduleRetireCheck(l)
@@ -186,7 +185,8 @@ func (d *Daemon) serve(conn net.Conn) {
 		return
 	}
 	node := id.Node(binary.BigEndian.Uint16(head[1:]))
-	if head[0] == protocol.ConnControl || head[0] == protocol.ConnGuestTunnel || head[0] == protocol.ConnOwnerTunnel { // they stay, and are made anew
+	if head[0] == protocol.ConnControl || head[0] == protocol.ConnGuestTunnel || head[0] == protocol.ConnOwnerTunnel {
+		// these are permanent and reconnect, so they do not delay retirement
 		uncount()
 	}
 	switch head[0] {
@@ -217,7 +217,7 @@ func (d *Daemon) Fork(parent, pid int32, orphan bool) error {
 	return d.surrogates.fork(parent, pid, orphan)
 }
 
-// serveControl is the conversation with the node role, until one of the two ends.
+// serveControl serves the control connection until either daemon exits.
 func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	if node != d.c.Node {
@@ -228,7 +228,7 @@ func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 	d.nodeLink.serve(d.daemonEnv, conn, d.handleMessage, func() { d.Fence("the node daemon is away") })
 }
 
-// take acts on a note of the node role.
+// handleMessage handles a control message from the node daemon.
 func (d *Daemon) handleMessage(k byte, data []byte) {
 	var ended proc.Exit
 	switch {
@@ -250,8 +250,8 @@ func (d *Daemon) handleMessage(k byte, data []byte) {
 	}
 }
 
-// Fence ends every command that runs for another node; what is asked for later is refused,
-// with cause, until the node role says otherwise.
+// Fence kills all commands that run for other nodes. New ones are refused with cause until the node daemon sends
+// MsgServe.
 func (d *Daemon) Fence(cause string) {
 	d.fence(cause)
 	d.procs.killGuests()
@@ -259,19 +259,19 @@ func (d *Daemon) Fence(cause string) {
 		func(peer id.Node) bool { return peer != 0 })
 }
 
-// retireTime is how often a daemon that is to retire looks whether it can.
+// retirePoll is how often a retiring daemon checks whether it is unused.
 const retirePoll = 200 * time.Millisecond
 
-// lookSoon has the loop that accepts do that: nothing begins meanwhile.
+// scheduleRetireCheck makes the accept loop do that check after retirePoll, so that no connection can start during it.
 func scheduleRetireCheck(l net.Listener) {
-	_ = l.(*net.UnixListener).SetDeadline(time.Now().Add(retirePoll)) // or it is closed
+	_ = l.(*net.UnixListener).SetDeadline(time.Now().Add(retirePoll)) // fails only if l is closed
 }
 
 // unused reports whether no process would notice the end of the daemon.
 func (d *Daemon) unused() bool {
 	d.mu.Lock()
-	has := int(d.conns.Load()) + d.runner.commands + len(d.procs.running) + len(d.sessions.byToken) + len(d.callers.byPID) + len(d.forwarders.active) +
-		len(d.intermediates.byPID) + len(d.intermediates.expected)
+	has := int(d.conns.Load()) + d.runner.commands + len(d.procs.running) + len(d.sessions.byToken) +
+		len(d.callers.byPID) + len(d.forwarders.active) + len(d.intermediates.byPID) + len(d.intermediates.expected)
 	d.mu.Unlock()
 	return has == 0 && !d.migrations.InUse() && (d.c.Places == nil || !d.c.Places.InUse())
 }

@@ -28,14 +28,15 @@ type daemonEnv struct {
 	tasks sync.WaitGroup // goroutines other than handlers
 }
 
-// deliver calls end, by which something ends that stands for a process, and has its parent hear what that has used.
+// deliverUsage calls end, which ends a surrogate or mirror, and credits the real process's resource usage to the
+// parent.
 func (env *daemonEnv) deliverUsage(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
 	if err := usage.Deliver(env.ctx, int(pid), ws, used, end); err != nil {
 		env.log.Debug("the time of a process does not count for its parent", "op", "rexec", "pid", pid, "err", err)
 	}
 }
 
-// asUser calls f with the rights of a user. When stop is closed its system calls are interrupted.
+// AsUser calls f with the rights of a user. When stop is closed its system calls are interrupted.
 func (env *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func()) {
 	var thread sys.Thread
 	var g sync.WaitGroup
@@ -65,12 +66,14 @@ func (env *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func(
 	g.Wait()
 }
 
-// withdrawCalls comes before a parent can know that a process has ended elsewhere. What that has waited for in System
-// V IPC, a thread of the object's home waits for still: the parent must not give it a semaphore or a message.
-// Its SEM_UNDO adjustments must be applied, too: calls at the home of a set are not caught, so they cannot wait.
+// cleanUpIPC must run before a parent can see that a process has exited on another node. It cancels the process's
+// blocked System V IPC calls, which still wait on the object's home node and could take a semaphore or message from
+// the parent. It also waits for SEM_UNDO adjustments, because calls on a set's home node are not intercepted and
+// cannot wait for them.
 func (env *daemonEnv) cleanUpIPC(pid int32) {
 	if _, err := os.Lstat(fmt.Sprint(api.SysVWatched, pid)); err == nil {
-		_ = callSocket(env.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil) // or iod has ended
+		// fails only if iod has exited
+		_ = callSocket(env.ctx, keeper.IODSocket, api.MethodAwaitCleanup, api.Undo{PID: pid}, nil)
 		return
 	}
 	if _, err := os.Lstat(api.SysVWaits); err != nil {
@@ -99,7 +102,8 @@ func (env *daemonEnv) killOn(node id.Node, pid id.PID) (ended bool) {
 
 func (env *daemonEnv) isHome(pid int32) bool { return id.PID(pid).Home() == env.c.Node }
 
-// endsGuests reports whether this node ends what it has of others. That does not mean the processes that have left.
+// killingGuests reports whether this node is killing the processes of other nodes. Those signals must not reach
+// processes that have migrated away.
 func (env *daemonEnv) killingGuests() bool {
 	_, err := os.Stat(keeper.EndMark)
 	env.mu.Lock()

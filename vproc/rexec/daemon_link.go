@@ -10,19 +10,19 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// maxNews is how many bytes of notes wait for a node role that does not read; then it is
-// told all anew.
+// maxQueuedBytes limits the messages queued for the node daemon. Beyond it, the connection is reset and the full state
+// is resent.
 const maxQueuedBytes = 1 << 20
 
-// news is what the daemon tells the node role, and who that is.
+// nodeLink is rexecd's end of the control connection. It keeps the state to resend after a reconnection.
 type nodeLink struct {
 	mu           sync.Mutex
-	conn         net.Conn      // of the node role; nil: there is none
-	queue        []byte        // what is not written yet
-	more         chan struct{} // of capacity 1: there is something in it
+	conn         net.Conn      // nil while disconnected
+	queue        []byte        // unsent messages
+	more         chan struct{} // signaled when queue grows; capacity 1
 	placeholders map[int32]bool
 	placed       map[int32]bool
-	leaseTimer   *time.Timer // ends the commands, if no node role comes; nil: none has come yet
+	leaseTimer   *time.Timer // fences unless the node daemon reconnects; nil before the first disconnection
 	lease        time.Duration
 }
 
@@ -41,27 +41,27 @@ func (n *nodeLink) close() {
 	}
 }
 
-// put queues a note; mu is held.
+// put queues a message. n.mu must be held.
 func (n *nodeLink) put(b []byte) {
 	if n.conn == nil {
 		return
 	}
 	if len(n.queue)+len(b) > maxQueuedBytes {
-		_ = n.conn.Close() // it connects again
+		_ = n.conn.Close() // the node daemon reconnects
 		return
 	}
 	n.queue = append(n.queue, b...)
 	poll.Wake(n.more)
 }
 
-// tell tells the node role something. It does not block.
+// send sends a message to the node daemon. It does not block.
 func (n *nodeLink) send(b []byte) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.put(b)
 }
 
-// TellStandIn tells that a process is a stand-in, or is none any more. It does not block.
+// setPlaceholder tells the node daemon whether a process is a placeholder. It does not block.
 func (n *nodeLink) setPlaceholder(pid int32, is bool) {
 	n.update(protocol.MsgPlaceholder, n.placeholders, pid, is)
 }
@@ -87,7 +87,7 @@ func (n *nodeLink) update(k byte, known map[int32]bool, pid int32, is bool) {
 func (n *nodeLink) serve(env *daemonEnv, conn net.Conn, handle func(kind byte, data []byte), expired func()) {
 	n.mu.Lock()
 	if n.conn != nil {
-		_ = n.conn.Close() // of a daemon that was killed
+		_ = n.conn.Close() // left by a killed node daemon
 	}
 	n.conn, n.queue = conn, nil
 	if n.leaseTimer != nil {
@@ -115,7 +115,7 @@ func (n *nodeLink) serve(env *daemonEnv, conn net.Conn, handle func(kind byte, d
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.conn != conn {
-		return // there is another one already
+		return // a newer connection has replaced conn
 	}
 	n.conn = nil
 	if n.lease > 0 && !env.closing() {

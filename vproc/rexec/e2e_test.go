@@ -17,7 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// result is how a shell would see the end of cmd.
+// result runs cmd and returns its outputs and its status as a shell would show it.
 func result(t *testing.T, cmd *exec.Cmd) (out, errs string, status int) {
 	t.Helper()
 	var o, e bytes.Buffer
@@ -46,7 +46,7 @@ func TestCommands(t *testing.T) {
 	base := testkit.Dir(t)
 	m := boot(t, base, 1)
 	boot(t, base, 2)
-	script := base + "/script" // no first line: execvp gives it to the shell
+	script := base + "/script" // no #! line, so execvp runs it with the shell
 	noexec := base + "/noexec"
 	for path, mode := range map[string]os.FileMode{script: 0o755, noexec: 0o644} {
 		testkit.Must(t, os.WriteFile(path, []byte("echo script $1\n"), mode))
@@ -193,7 +193,7 @@ func TestNobodyReadsStdinYetSignalsPass(t *testing.T) {
 	cmd.Stdin = r
 	testkit.Must(t, cmd.Start())
 	defer r.Close()
-	_ = w.SetWriteDeadline(time.Now().Add(time.Second)) // far more than fits on the way
+	_ = w.SetWriteDeadline(time.Now().Add(time.Second)) // far more than the buffers hold
 	_, _ = w.Write(make([]byte, 4<<20))
 	testkit.Eventually(t, "command runs", func() bool { return alive("sleep", "987") })
 	signalOnnode(t, cmd, syscall.SIGTERM)

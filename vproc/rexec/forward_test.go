@@ -13,8 +13,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// TestLateWordOfTheCommandBefore: what a node says of a command that has ended already is not
-// taken for the beginning of the next one on the same stream.
+// A late frame for a finished command is not mistaken for the start of the next command on the stream.
 func TestLateFrameOfPreviousCommand(t *testing.T) {
 	dir := t.TempDir()
 	l, err := net.Listen("unix", filepath.Join(dir, socketName))
@@ -23,7 +22,7 @@ func TestLateFrameOfPreviousCommand(t *testing.T) {
 	opening, err := sample(false).Append(nil)
 	testkit.Must(t, err)
 	got := make(chan []byte, 1)
-	go func() { // the role rexecd; ends with l
+	go func() { // a fake rexecd, which exits when l is closed
 		for {
 			conn, err := l.Accept()
 			if err != nil {

@@ -12,21 +12,21 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// heir goes on for a held caller with a link whose command is over there, by its end or by a move. It writes what
-// descendants of that write. Those of a process that has moved on get the signals of its terminal, and their parent
-// hears of them wherever it is.
+// outputForwarder takes over a hosted caller's link after the command exits or migrates, and forwards the output of
+// its remaining descendants. After a migration it also sends them terminal signals, and reports their state changes to
+// the parent.
 type outputForwarder struct {
 	currentProcess
 	*journal
 	set *forwarderSet
 }
 
-// linger leaves the outputs to an heir.
+// linger passes the outputs to an output forwarder.
 func (h *hostedCaller) linger(outputs byte) bool {
 	return h.startForwarder(outputs, false, h.exportLink(h.link().(resumableLink)))
 }
 
-// branch leaves the link to an heir; the command is on another node now.
+// forwardOldLink passes the link to an output forwarder after the command has migrated.
 func (h *hostedCaller) forwardOldLink() {
 	e := linkState{Node: h.opts.Node, Token: h.request.Token, Received: h.link().(resumableLink).Received()}
 	if !h.startForwarder(protocol.HeldStdout|protocol.HeldStderr, true, e) {
@@ -34,15 +34,16 @@ func (h *hostedCaller) forwardOldLink() {
 	}
 }
 
-// bequeathTo reports whether there is an heir, which has the link.
+// startForwarder starts an output forwarder, and reports whether it has taken over the link.
 func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) bool {
 	terminal := h.files[1]
 	if h.tty != nil {
 		terminal = h.tty.File
 	}
 	files := [3]*os.File{terminal, h.files[1], h.files[2]}
-	j, err := h.host.journals.create(protocol.CallerInfo{PID: h.PID, Name: h.Name, User: h.User, Forwarder: true, Migrated: moved,
-		Streams: [3]bool{moved && h.tty != nil, outputs&protocol.HeldStdout != 0, outputs&protocol.HeldStderr != 0}},
+	j, err := h.host.journals.create(protocol.CallerInfo{PID: h.PID, Name: h.Name, User: h.User, Forwarder: true,
+		Migrated: moved,
+		Streams:  [3]bool{moved && h.tty != nil, outputs&protocol.HeldStdout != 0, outputs&protocol.HeldStderr != 0}},
 		protocol.Progress{Node: e.Node, Token: [protocol.TokenSize]byte(e.Token), Received: e.Received},
 		func(stream int) (*os.File, error) { return sys.Dup(files[stream]) })
 	if err == nil {
@@ -63,7 +64,7 @@ type forwarderSet struct {
 	active     map[*outputForwarder]bool
 }
 
-// inheritLink connects an heir, and has the rest of its work begun. It takes the journal.
+// start connects an output forwarder and passes its main loop to begin. It takes ownership of the journal.
 func (set *forwarderSet) start(j *journal, begin func(work func())) error {
 	s := newCaller(&Options{Node: j.progress.Node, Argv: []string{j.Name}})
 	h := &outputForwarder{currentProcess{s}, j, set}
@@ -89,7 +90,7 @@ func (set *forwarderSet) start(j *journal, begin func(work func())) error {
 	return nil
 }
 
-// end drops its journal, unless that is for the next daemon.
+// end drops the journal, unless the next rexecd needs it.
 func (f *outputForwarder) end() {
 	if !f.set.closing() {
 		f.drop()
@@ -103,26 +104,26 @@ func (f *outputForwarder) dial(ctx context.Context) (c *api.Client, err error) {
 
 func (f *outputForwarder) record(change func(*protocol.Progress)) { f.journal.record(change) }
 
-// take acts on a frame, and reports whether more are wanted. The next daemon may do that once more.
+// handleFrame handles a frame and reports whether to continue. A restarted rexecd may handle the same frame again.
 func (f *outputForwarder) handleFrame(k protocol.Kind, data []byte) bool {
 	defer f.record(func(p *protocol.Progress) { p.Received = f.conn.(resumableLink).Received() })
 	if ev, is := decodeChild(data); is && k == protocol.KindChild && f.Migrated {
-		var g sync.WaitGroup // this thread is the user's
+		var g sync.WaitGroup // this thread has the user's credentials
 		g.Go(func() { f.set.childEvent(f.PID, ev) })
 		g.Wait()
 	}
 	stream, is := map[protocol.Kind]int{protocol.KindTTYOutput: 0, protocol.KindStdout: 1, protocol.KindStderr: 2}[k]
 	if !is {
 		return true
-	} else if len(data) == 0 { // closed there: who reads here is told
+	} else if len(data) == 0 { // pass EOF on to the local reader
 		f.closeStream(f.set.journals.store, stream)
 		return true
 	}
 	_, err := interruptible{f.files[stream], f.set.closing}.Write(data)
-	return err == nil || f.Migrated // else nobody reads any more; the end of the link tells the writers
+	return err == nil || f.Migrated // if the reader is gone, closing the link notifies the writers
 }
 
-// tellHeirs passes a signal of the terminal of a process on to the children that it has left on its way.
+// signal forwards a terminal signal to the children that a process left on its previous nodes.
 func (set *forwarderSet) signal(pid int32, info *sys.Siginfo) {
 	set.mu.Lock()
 	heirs := slices.Collect(maps.Keys(set.active))

@@ -9,29 +9,29 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// handlers are what is under way at a server; each can be ended with a reason.
+// handlers tracks the requests that a Server or Daemon is serving, so that they can be limited and canceled.
 type handlers struct {
 	node   id.Node
-	ctx    context.Context // ends with close
+	ctx    context.Context // canceled by close
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
 	start  chan struct{} // closed by the first unfence or fence
 
 	mu     sync.Mutex
-	fenced string // why nothing is run; empty: it is
+	fenced string // why remote requests are refused; empty if they are not
 	closed bool
-	active map[handler]id.Node // running handlers, and the other node of each; 0: it is for a user of this one
+	active map[handler]id.Node // the peer node of each handler, or 0 for a local user
 }
 
-// ender is a command or a relay: something that can be ended with a reason.
+// handler is a command or relay that can be canceled.
 type handler interface {
 	fail(f *Failure) // does not block
 }
 
-// ending is why something is ended.
+// failState records why a handler was canceled.
 type failState struct {
 	once    sync.Once
-	failure *Failure        // once failed is closed
+	failure *Failure        // valid once failed is closed
 	healthy context.Context // canceled by fail
 	cancel  context.CancelFunc
 	failed  <-chan struct{} // healthy.Done()
@@ -42,7 +42,7 @@ func newFailState() failState {
 	return failState{healthy: ctx, cancel: cancel, failed: ctx.Done()}
 }
 
-// fail gives the reason, if there is none yet; it does not block.
+// fail cancels the handler. The first failure counts. It does not block.
 func (e *failState) fail(f *Failure) {
 	e.once.Do(func() {
 		e.failure = f
@@ -50,8 +50,7 @@ func (e *failState) fail(f *Failure) {
 	})
 }
 
-// newHandlers makes them; with fenced, what is asked for waits for the first fence or
-// unfence.
+// newHandlers returns an empty set. If fenced is not empty, requests wait for the first call of fence or unfence.
 func newHandlers(node id.Node, fenced string) *handlers {
 	s := &handlers{node: node, fenced: fenced, active: map[handler]id.Node{}, start: make(chan struct{})}
 	if fenced == "" {
@@ -61,8 +60,8 @@ func newHandlers(node id.Node, fenced string) *handlers {
 	return s
 }
 
-// enter notes a handler; the failure says why it may not start. It waits for a
-// daemon that has just started: its users see one node, before and after.
+// enter registers a handler, or returns why it may not start. It waits while the daemon starts up, so that users do
+// not notice a restart.
 func (s *handlers) enter(ctx context.Context, e handler, peer id.Node, count *int) *Failure {
 	ctx, cancel := context.WithTimeout(ctx, protocol.OpenTimeout)
 	defer cancel()
@@ -95,7 +94,7 @@ func (s *handlers) leave(e handler, count *int) {
 	s.wg.Done()
 }
 
-// failAll ends the handlers that match.
+// failAll cancels the handlers whose peer matches.
 func (s *handlers) failAll(f *Failure, match func(peer id.Node) bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -106,7 +105,7 @@ func (s *handlers) failAll(f *Failure, match func(peer id.Node) bool) {
 	}
 }
 
-// fence refuses what is asked for later, with cause, until unfence.
+// fence refuses new remote requests with cause, until unfence.
 func (s *handlers) fence(cause string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -121,15 +120,16 @@ func (s *handlers) fence(cause string) {
 // unfence lets handlers run again.
 func (s *handlers) unfence() { s.fence("") }
 
-// ending reports whether close was called.
+// closing reports whether close was called.
 func (s *handlers) closing() bool { return s.ctx.Err() != nil }
 
-// close ends everything and waits.
+// close cancels all handlers and waits for them.
 func (s *handlers) close() {
 	s.mu.Lock()
 	s.closed = true
 	s.mu.Unlock()
 	s.cancel()
-	s.failAll(protocol.Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down"), func(id.Node) bool { return true })
+	s.failAll(protocol.Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down"),
+		func(id.Node) bool { return true })
 	s.wg.Wait()
 }

@@ -17,10 +17,10 @@ import (
 // hangupTime is how long a command has between SIGHUP and SIGKILL.
 const hangupTime = 2 * time.Second
 
-// hangups ends commands whose caller is lost. One goroutine serves all, so that
-// the loss of a node with hundreds of commands costs one look at /proc.
+// hangups terminates commands whose caller is lost. It works in batches, so that losing a node with hundreds of
+// commands costs one scan of /proc.
 type hangups struct {
-	wake chan struct{} // of capacity 1
+	wake chan struct{} // capacity 1
 	stop chan struct{}
 	wg   sync.WaitGroup
 
@@ -34,7 +34,7 @@ func newHangups() *hangups {
 	return h
 }
 
-// add takes p; its pidfd is closed in the end.
+// add queues p for a hangup, and takes ownership of its pidfd.
 func (h *hangups) add(p *process) {
 	h.mu.Lock()
 	h.next = append(h.next, p)
@@ -42,7 +42,7 @@ func (h *hangups) add(p *process) {
 	poll.Wake(h.wake)
 }
 
-// close sends what is due and waits; what still lives then is killed.
+// close sends the pending hangups, kills the remaining processes, and waits.
 func (h *hangups) close() {
 	close(h.stop)
 	h.wg.Wait()
@@ -82,7 +82,7 @@ func hangUpAll(batch []*process) {
 		sessions[p.pid] = true
 	}
 	members, surrogates := membersOf(sessions)
-	for _, pid := range surrogates { // first: what they stand for must not be gone when they are to pass it on
+	for _, pid := range surrogates { // first, while their commands still exist to receive it
 		hangUp(pid)
 	}
 	for _, p := range batch {
@@ -95,23 +95,23 @@ func hangUpAll(batch []*process) {
 	}
 }
 
-// siHangUp is the si_code of a SIGHUP that means the whole process group, as that of a terminal does. It is none of
-// the kernel's (sigaction(2)), which lets nobody send its own.
+// siHangUp is the si_code of a SIGHUP meant for the whole process group, like a terminal's. It is a private value,
+// because processes cannot send the kernel's codes (sigaction(2)).
 const siHangUp = -85
 
-// hangUp tells a surrogate that it is hung up. The processes that its command has started elsewhere are in its process
-// group, but not on this node: a SIGHUP to the surrogate alone would end the command and leave them.
+// hangUp sends a surrogate a SIGHUP for its whole process group. A plain SIGHUP would end only the command, and miss
+// the processes that it started on other nodes.
 func hangUp(pid int) {
 	fd, err := unix.PidfdOpen(pid, 0)
 	if err != nil {
-		return // it has ended
+		return // the process has exited
 	}
 	defer func() { _ = unix.Close(fd) }()
 	_ = sys.SendInfo(fd, &sys.Siginfo{Signal: unix.SIGHUP, Code: siHangUp, PID: int32(os.Getpid())})
 }
 
-// membersOf lists the processes of the sessions that are in other process
-// groups than their leader's, and in any group those that stand for others.
+// membersOf returns the processes in the sessions that are outside the leader's process group, and all surrogates in
+// the sessions.
 func membersOf(sessions map[int32]bool) (members, surrogates []int) {
 	pids, _ := proc.Numbers("/proc")
 	for _, pid := range pids {

@@ -29,21 +29,21 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// held is a caller that the role rexecd runs for a surrogate, with its standard streams.
+// hostedCaller is a caller that rexecd runs for a surrogate, using the surrogate's standard streams.
 type hostedCaller struct {
 	*caller
 	*journal
 	host  *callerHost
-	p     *surrogate.Process // once holding is closed; nil: it is none
-	known [][]byte           // the siginfo_t of signals that wait for it, and for the process that has moved, too
+	p     *surrogate.Process // valid once ready is closed; nil if the surrogate could not be held
+	known [][]byte           // siginfo_t of pending signals that the migrated process already has
 	kept  []int              // the descriptors that the surrogate keeps
 
-	brokenPipe [3]time.Time // when the command was told that nobody reads a stream; of the goroutine of receive
+	brokenPipe [3]time.Time // when KindBrokenPipe was sent for each stream; owned by receive
 
-	ownSignals atomic.Uint64 // signals that this role has sent, and that are not to be passed on: see signalJob
+	ownSignals atomic.Uint64 // mask of signals that rexecd sent and must not forward; see signalJob
 	ready      chan struct{}
-	returning  atomic.Bool   // that is coming home
-	ended      chan struct{} // closed when the caller has
+	returning  atomic.Bool   // the process is returning home
+	ended      chan struct{} // closed when the caller has ended
 	dead       chan struct{} // closed when the surrogate has ended, before its parent can know
 }
 
@@ -59,7 +59,7 @@ type callerHost struct {
 	byPID map[int32]*hostedCaller
 }
 
-// hold runs the caller of a process that has just become a surrogate, or was one. conn may be nil.
+// start runs the caller for a new or recovered surrogate. conn may be nil.
 func (ch *callerHost) start(j *journal, known [][]byte, request *api.ExecRequest, conn net.Conn) {
 	h := &hostedCaller{journal: j, host: ch, known: known, ready: make(chan struct{}), ended: make(chan struct{}),
 		dead: make(chan struct{})}
@@ -81,7 +81,7 @@ func (ch *callerHost) start(j *journal, known [][]byte, request *api.ExecRequest
 	<-h.ready
 }
 
-// holder is the caller that is run for a surrogate, or nil.
+// lookup returns the caller of a surrogate, or nil.
 func (ch *callerHost) lookup(pid int32) *hostedCaller {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
@@ -93,13 +93,13 @@ func (h *hostedCaller) surrogate() *surrogate.Process {
 	return h.p
 }
 
-// placedOn reports whether its command has its place, on a node.
+// placedOn reports whether the command runs on node with the surrogate's identity.
 func (h *hostedCaller) placedOn(node id.Node) bool {
 	at, placed := h.location()
 	return placed && at == node
 }
 
-// whereabouts returns the node of the command, and whether it has the surrogate's PID there.
+// location returns the node of the command, and whether it has the surrogate's PID there.
 func (h *hostedCaller) location() (_ id.Node, placed bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -110,14 +110,15 @@ func (h *hostedCaller) location() (_ id.Node, placed bool) {
 func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error) {
 	stream := resume.Continue(h.progress.Received, h.progress.Sent)
 	if conn != nil {
-		_ = stream.Attach(conn, 0) // nothing was sent
+		_ = stream.Attach(conn, 0) // cannot fail, since nothing was sent
 	}
-	defer func() { _ = stream.Close() }() // when the surrogate has ended: by that its node knows why
+	defer func() { _ = stream.Close() }() // after the surrogate exits, so that the relay sees the reason
 	if h.p, err = surrogate.Hold(int(h.PID), h.surrogateEnded); err == nil {
 		if !h.Migrated { // a process that has migrated took its locks along
 			h.kept = surrogate.Lockable(int(h.PID))
 		}
-		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), h.kept...) // else it was killed
+		// fails only if the process was killed
+		_ = h.p.Shed(filepath.Base(cmp.Or(h.Complaint.Name, surrogate.Name)), h.kept...)
 		if len(h.kept) > 0 {
 			h.p.BeforeDeath(h.killCommandFirst)
 		}
@@ -133,7 +134,7 @@ func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error
 	switch {
 	case h.returning.Load():
 		return nil
-	case h.host.closing(): // the next daemon goes on
+	case h.host.closing(): // the next rexecd takes over
 		h.p.Release()
 		return nil
 	case err != nil && !poll.Closed(h.p.Done()):
@@ -147,8 +148,8 @@ func (h *hostedCaller) serve(request *api.ExecRequest, conn net.Conn) (err error
 	return nil
 }
 
-// surrogateEnded delays the parent until System V IPC has cleaned up. That needs the end of the command, which attend
-// brings about if the surrogate was killed.
+// surrogateEnded delays the parent until System V IPC has cleaned up. That requires the command to exit, which
+// runCaller causes if the surrogate was killed.
 func (h *hostedCaller) surrogateEnded() {
 	close(h.dead)
 	h.host.cleanUpIPC(h.PID)
@@ -168,7 +169,7 @@ func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Strea
 		s.ignored[sig] = h.Ignored>>(sig-1)&1 != 0
 	}
 	if s.restoreProgress(at); h.Migrated {
-		s.credit.KeepExact() // see request.exact
+		s.credit.KeepExact() // see protocol.Request.Exact
 		if !at.Wanted {
 			s.wanted = make(chan struct{}, 1)
 		}
@@ -180,7 +181,7 @@ func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Strea
 	if h.TTY == nil {
 		return
 	}
-	f, _ := h.p.Terminal() // else it was hung up
+	f, _ := h.p.Terminal() // fails only after a hangup
 	if modes, err := pty.Modes(f); err == nil {
 		s.tty = stdio.NewCallerTTY(f, *protocol.Termios(*modes, &h.TTY.Term), s.self.foreground, s.send)
 		s.tty.Inherited, s.tty.Changed = h.Migrated, *modes != s.tty.Original
@@ -188,7 +189,7 @@ func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Strea
 	}
 }
 
-// attend runs the caller until the command or the surrogate has ended, or the daemon.
+// runCaller runs the caller until the command, the surrogate or the daemon ends.
 func (h *hostedCaller) runCaller() (ExitStatus, error) {
 	if h.progress.Torn() {
 		return ExitStatus{Code: 255}, protocol.Failf(errno.Unavailable, h.host.c.Node,
@@ -206,7 +207,7 @@ func (h *hostedCaller) runCaller() (ExitStatus, error) {
 			case <-h.host.ctx.Done():
 			case <-h.dead:
 			case <-done:
-				if h.returning.Load() { // it ends when it has passed on the last signal
+				if h.returning.Load() { // the caller ends after forwarding the last signal
 					continue
 				}
 			}
@@ -222,7 +223,7 @@ func (h *hostedCaller) runCaller() (ExitStatus, error) {
 	return h.run(ctx)
 }
 
-// complaint is the line about a command that has failed to run, or was lost.
+// errorLine formats the message for a command that could not be run or was lost.
 func (h *hostedCaller) errorLine(status ExitStatus, err error) string {
 	c, text := h.Complaint, err.Error()
 	if e, ours := errors.AsType[*errno.Error](err); ours {
@@ -258,7 +259,8 @@ func (h *hostedCaller) catch() (next func() (sys.Siginfo, error), end func(), er
 			switch i := slices.IndexFunc(h.known, func(k []byte) bool { return bytes.Equal(k, raw) }); {
 			case i >= 0:
 				h.known = slices.Delete(h.known, i, i+1)
-			case protocol.IsTimerSignal(&info), info.Signal == unix.SIGURG && info.PID == h.PID: // or of the runtime of Go
+			case protocol.IsTimerSignal(&info), info.Signal == unix.SIGURG && info.PID == h.PID:
+			// SIGURG comes from the Go runtime
 			case int(info.PID) == os.Getpid() && h.ownSignals.And(^(1<<(info.Signal-1)))>>(info.Signal-1)&1 != 0:
 			default:
 				return info, nil
@@ -283,7 +285,7 @@ func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
 		case <-h.cont:
 			return true
 		case e := <-events:
-			if e.kind != protocol.KindStopped { // somebody else has continued the command, or ended it
+			if e.kind != protocol.KindStopped { // another process has continued or killed the command
 				h.deferred, events = &e, nil
 				h.p.Signal(unix.SIGCONT)
 			}
@@ -297,12 +299,13 @@ func (h *hostedCaller) stop(group bool, sig unix.Signal) bool {
 
 func (h *hostedCaller) asUser(f func()) { h.host.asUser(h.done, h.User, f) }
 
-// writer writes to a standard stream.
+// writer returns a writer for a standard stream.
 func (h *hostedCaller) writer(stream int) io.Writer {
 	return interruptible{h.files[stream], func() bool { return poll.Closed(h.done) }}
 }
 
-// interruptible is a file whose flags others rely on. A write that is interrupted is given up if that is wanted.
+// interruptible writes to a shared file without changing its flags. It abandons an interrupted write if giveUp returns
+// true.
 type interruptible struct {
 	*os.File
 	giveUp func() bool
@@ -325,16 +328,16 @@ func (w interruptible) Write(b []byte) (written int, err error) {
 	return written, err
 }
 
-// handBack ends the caller of a surrogate whose process is coming home, and releases that. The journal, which has its
-// standard streams, is to be dropped.
+// release ends the caller and releases the surrogate, for a process that is returning home. The journal still holds
+// the standard streams, and must be dropped afterwards.
 func (h *hostedCaller) release() {
 	h.returning.Store(true)
 	h.p.Release()
 	<-h.ended
 }
 
-// signalJob sends a signal of the terminal of a command's caller to its process group. Surrogates in that do not send
-// it back to the node of that caller.
+// signalJob sends a signal from the caller's terminal to the command's process group. Surrogates in that group do not
+// forward it back to the caller's node.
 func (ch *callerHost) signalJob(c *command, sig unix.Signal) {
 	ch.mu.Lock()
 	for _, h := range ch.byPID {

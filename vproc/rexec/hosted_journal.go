@@ -22,36 +22,38 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// goOnFrom makes a new caller one that has got so far.
+// restoreProgress initializes a new caller from a journal.
 func (c *caller) restoreProgress(p protocol.Progress) {
 	c.opened.Store(p.Opened)
 	c.placed, c.number, c.before = p.Placed, p.Number, p
 	c.credit.Restore(p)
 }
 
-// noteFrame notes that the goroutine of receive has acted on one. Of the last one nothing may be said to have.
+// recordFrame records that receive has handled a frame. The final frame stays marked as in progress.
 func (c *caller) recordFrame(k protocol.Kind) {
 	c.self.record(func(p *protocol.Progress) {
 		if k != protocol.KindExit && k != protocol.KindError {
 			p.Busy--
 		}
-		p.Node, p.Token, p.Migrating = c.opts.Node, [protocol.TokenSize]byte(c.request.Token), c.migration.end != nil || c.migration.returning
-		p.Received, p.Opened, p.Placed = c.link().(resumableLink).Received(), c.opened.Load(), p.Placed || k == protocol.KindPlaced
+		p.Node, p.Token, p.Migrating = c.opts.Node, [protocol.TokenSize]byte(c.request.Token),
+			c.migration.end != nil || c.migration.returning
+		p.Received, p.Opened, p.Placed = c.link().(resumableLink).Received(), c.opened.Load(), p.Placed ||
+			k == protocol.KindPlaced
 		p.Window, p.Consumed, p.Base = c.credit.Counts()
 	})
 }
 
-// journal is all that outlives this role of a held caller, on its shelf.
+// journal is the state of a hosted caller that survives a restart of rexecd.
 type journal struct {
 	protocol.CallerInfo
-	memfd *os.File // in memory: the progress, then the charge as JSON
+	memfd *os.File // the Progress, then the CallerInfo as JSON
 	pidfd *os.File
-	files [3]*os.File // the standard streams; /dev/null for those that the command has not
+	files [3]*os.File // the standard streams; /dev/null for those that the command lacks
 	box   *keeper.Box
 
 	dropped sync.Once
 
-	mu       sync.Mutex // a leaf
+	mu       sync.Mutex // leaf lock
 	progress protocol.Progress
 }
 
@@ -60,8 +62,9 @@ type journalStore struct {
 	store *keeper.Shelf // set by Daemon.Serve
 }
 
-// newJournal is that of a process that stands still, and is about to become a surrogate.
-func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (*journal, error) {
+// createFor creates the journal for a frozen process that is about to become a surrogate.
+func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, first protocol.Progress) (*journal,
+	error) {
 	j, err := js.create(c, first, func(stream int) (*os.File, error) {
 		fd, err := p.File(stream)
 		return os.NewFile(uintptr(fd), "of a surrogate"), err
@@ -72,8 +75,9 @@ func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, firs
 	return j, nil
 }
 
-// openJournal makes one with the streams that open gives.
-func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress, open func(stream int) (*os.File, error)) (*journal, error) {
+// create creates a journal with the streams that open returns.
+func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress,
+	open func(stream int) (*os.File, error)) (*journal, error) {
 	j := &journal{CallerInfo: c, progress: first}
 	text, err := json.Marshal(c)
 	if err == nil {
@@ -99,7 +103,7 @@ func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress, o
 	return j, nil
 }
 
-// closeStream puts /dev/null in the place of one.
+// closeStream replaces a stream with /dev/null.
 func (j *journal) closeStream(shelf *keeper.Shelf, stream int) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
@@ -119,16 +123,16 @@ func (j *journal) record(change func(*protocol.Progress)) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	change(&j.progress)
-	_, _ = j.memfd.WriteAt(wire.Append(nil, j.progress), 0) // it has that page
+	_, _ = j.memfd.WriteAt(wire.Append(nil, j.progress), 0) // cannot fail: the page is allocated
 }
 
-// kill kills its surrogate.
+// kill kills the surrogate.
 func (j *journal) kill() {
 	_ = sys.Control(j.pidfd, func(fd int) error { return unix.PidfdSendSignal(fd, unix.SIGKILL, nil, 0) })
 }
 
-// drop closes its files. If a surrogate is killed while its process comes home, two call it; its box may be that of
-// another journal by then.
+// drop closes the journal's files, only once. It is called twice if a surrogate is killed while its process returns
+// home, and by then the box may belong to another journal.
 func (j *journal) drop() {
 	j.dropped.Do(func() {
 		j.box.Drop()
@@ -136,7 +140,7 @@ func (j *journal) drop() {
 	})
 }
 
-// inherit goes on with the surrogate of a journal that an earlier role has left, if there is one.
+// recoverJournal resumes the caller or output forwarder in a previous rexecd's journal, if it is still needed.
 func (ch *callerHost) recoverJournal(files []*os.File) {
 	j, size := &journal{}, binary.Size(protocol.Progress{})
 	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, protocol.MaxRequest))
@@ -149,7 +153,8 @@ func (ch *callerHost) recoverJournal(files []*os.File) {
 	j.memfd, j.pidfd, j.files = files[0], files[1], [3]*os.File(files[2:])
 	if j.Forwarder {
 		if j.box, err = ch.journals.store.Put(files...); err == nil {
-			ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { work() }) }) // else its command is gone
+			// fails only if the command is gone
+			ch.tasks.Go(func() { _ = ch.forwarders.start(j, func(work func()) { work() }) })
 			return
 		}
 	}

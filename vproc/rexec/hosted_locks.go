@@ -32,7 +32,7 @@ func (ch *callerHost) checkCallerUnlocked(pid int32) error {
 // checkUnlocked fails if closing one of these descriptors of a process could release a lock.
 func checkUnlocked(pid int, fds ...int) error {
 	for _, fd := range fds {
-		if locked, err := holdsLock(pid, fd); err != nil && !errors.Is(err, unix.ENOENT) { // or it is closed
+		if locked, err := holdsLock(pid, fd); err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: fd is closed
 			return fmt.Errorf("list the locks of descriptor %d: %w", fd, err)
 		} else if locked {
 			return fmt.Errorf("its caller holds a lock for it by descriptor %d", fd)
@@ -70,9 +70,9 @@ func holdsLock(pid, fd int) (bool, error) {
 	return len(locks) > 0, err
 }
 
-// outliveCommand is called when the surrogate was killed and still has its descriptors. If they hold a lock, it kills
-// the command and waits until that has ended or its node is declared dead. The caller's link cannot be used for that:
-// it may be blocked by unread output, and only a living surrogate can reconnect it.
+// killCommandFirst is called when the surrogate was killed and still has its descriptors. If they hold a lock, it
+// kills the command and waits until that has ended or its node is declared dead. The caller's link cannot be used for
+// that: it may be blocked by unread output, and only a living surrogate can reconnect it.
 func (h *hostedCaller) killCommandFirst() {
 	if checkUnlocked(int(h.PID), h.kept...) == nil {
 		return

@@ -20,30 +20,32 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// A process that does nothing but stand for a command becomes a surrogate (package surrogate) while it waits for the
-// answer to its request. The role node sends the role rexecd a shrinking as JSON, after its length in 4 bytes. If that
-// answers with a byte, the connection is the caller's from then on; if it closes, the process goes on as it is.
+// A process that only represents a command becomes a minimal surrogate (package surrogate) while it waits for the
+// reply to its request. The node daemon sends rexecd a length (4 bytes) and a shrinkRequest as JSON. If rexecd replies
+// with a byte, the connection then belongs to the hosted caller. If rexecd closes it, the process continues unchanged.
 
-// shrinking is that message.
+// shrinkRequest asks rexecd to turn a caller into a surrogate.
 type shrinkRequest struct {
 	Caller  protocol.CallerInfo `json:"Charge"`
-	Inode   uint64              // of the pidfd of the process
-	UserNS  uint64              // that it had when it asked
+	Inode   uint64              // inode of the process's pidfd
+	UserNS  uint64              // the process's user namespace at the time of its request
 	Request *api.ExecRequest
 }
 
-// maxWords is how many bytes of its command line a surrogate keeps: they share a page.
+// maxCmdline is how many bytes of its command line a surrogate keeps. They must fit in a page with other data.
 const maxCmdline = 1024
 
-// shrink returns the connection to the caller of a request if that is the role rexecd now; else nil.
+// shrink asks rexecd to host a caller. It returns the connection to the hosted caller, or nil.
 func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Request) net.Conn {
 	if in.Small == nil || req.Spec.Place.PID == 0 || !s.daemon.connected() {
 		return nil
 	}
-	o := shrinkRequest{Inode: req.Session.Inode, UserNS: peer.Privileges.UserNS, Request: in, Caller: protocol.CallerInfo{
-		PID: peer.PID, Name: req.Name(), Complaint: *in.Small, Term: in.Term, TTY: req.TTY, Ignored: req.Spec.Ignored,
-		User:    sys.Credentials{UID: peer.UID, GID: peer.GID, Groups: peer.Groups},
-		Streams: [3]bool{in.Files&protocol.NoStdin == 0, true, true}}}
+	o := shrinkRequest{Inode: req.Session.Inode, UserNS: peer.Privileges.UserNS, Request: in,
+		Caller: protocol.CallerInfo{
+			PID: peer.PID, Name: req.Name(), Complaint: *in.Small, Term: in.Term, TTY: req.TTY,
+			Ignored: req.Spec.Ignored,
+			User:    sys.Credentials{UID: peer.UID, GID: peer.GID, Groups: peer.Groups},
+			Streams: [3]bool{in.Files&protocol.NoStdin == 0, true, true}}}
 	text, err := json.Marshal(o)
 	if err != nil {
 		return nil
@@ -52,7 +54,7 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Reque
 	if err != nil {
 		return nil
 	}
-	// If it is made a surrogate later than that, it has stood still since, and its caller connects anew.
+	// If the process becomes a surrogate after the deadline, it was frozen meanwhile, and its caller reconnects.
 	_ = conn.SetDeadline(time.Now().Add(controlTimeout))
 	if _, err = conn.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...)); err == nil {
 		_, err = conn.Read(make([]byte, 1))
@@ -64,7 +66,7 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Reque
 	return conn
 }
 
-// shrink serves a shrinking.
+// shrink serves a shrinkRequest.
 func (ch *callerHost) shrink(conn net.Conn) {
 	var size uint32
 	var o shrinkRequest
@@ -82,7 +84,7 @@ func (ch *callerHost) shrink(conn net.Conn) {
 		return
 	}
 	_ = conn.SetDeadline(time.Time{})
-	_, _ = conn.Write([]byte{1}) // else it connects anew
+	_, _ = conn.Write([]byte{1}) // on failure the caller reconnects
 	ch.start(j, nil, o.Request, conn)
 }
 
@@ -93,7 +95,8 @@ func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal,
 		return nil, err
 	}
 	waits := sys.Control(node.(*net.UnixConn), func(fd int) error {
-		if sys.Events(fd, unix.POLLRDHUP) != 0 || protocol.CallerState(protocol.Session{Caller: o.Caller.PID, Inode: o.Inode}) == protocol.CallerGone {
+		if sys.Events(fd, unix.POLLRDHUP) != 0 ||
+			protocol.CallerState(protocol.Session{Caller: o.Caller.PID, Inode: o.Inode}) == protocol.CallerGone {
 			return errors.New("it has been answered")
 		}
 		return nil
@@ -109,24 +112,25 @@ func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal,
 		program, err = ch.programs.installSurrogate(pid)
 	}
 	if err == nil {
-		j, err = ch.journals.createFor(p, o.Caller, protocol.Progress{Node: o.Request.Node, Token: [protocol.TokenSize]byte(o.Request.Token)})
+		j, err = ch.journals.createFor(p, o.Caller,
+			protocol.Progress{Node: o.Request.Node, Token: [protocol.TokenSize]byte(o.Request.Token)})
 	}
 	if err != nil {
 		return nil, errors.Join(err, p.Release())
 	}
-	words, _ := proc.File(pid, "cmdline") // else it was killed
+	words, _ := proc.File(pid, "cmdline") // fails only if the process was killed
 	if err := p.Exec(program, protocol.SplitNUL(words[:min(len(words), maxCmdline)]), nil); err != nil {
 		j.drop()
 		return nil, errors.Join(err, p.Release())
 	}
-	_ = p.Detach() // else it was killed
+	_ = p.Detach() // fails only if the process was killed
 	return j, nil
 }
 
-// unchanged fails if the process has become another user's since its request, or has made a user namespace: root is
-// going to write in its mounts, and in that one its user arranges them.
+// unchanged fails if the process has changed its user or user namespace since its request. Root is about to write in
+// its mount namespace, which the owner of a new user namespace could rearrange.
 func (o *shrinkRequest) unchanged() error {
-	status, _ := proc.File(int(o.Caller.PID), "status") // else it was killed
+	status, _ := proc.File(int(o.Caller.PID), "status") // fails only if the process was killed
 	theirs, err := proc.PrivilegesOf(int(o.Caller.PID))
 	users := strings.Fields(string(proc.Field(status, "Uid")))
 	if err != nil || theirs.UserNS != o.UserNS || len(users) < 2 || users[1] != fmt.Sprint(o.Caller.User.UID) {

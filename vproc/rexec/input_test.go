@@ -10,8 +10,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-// What a command does not read of its standard input is there for the next program, as
-// when it runs here.
+// Input that a command does not read remains available to the next program, as with a local command.
 func TestInputIsLeftToTheNext(t *testing.T) {
 	base := t.TempDir()
 	m := boot(t, base, 1)

@@ -17,22 +17,22 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// A process that leaves another node than its home may have its parent there, or children. Then it leaves a surrogate
-// there, too: a remnant. To its parent that is a mirror (standin.Family). Of its children it tells its home, by the
-// link of the command that it was (heir.go). When the process comes back it takes the place of its remnant. Its
-// signals are passed on (signalled.go).
+// A process that migrates from a node other than its home may have a parent or children there. It then leaves an
+// intermediate surrogate behind. To the parent, this acts as a mirror (standin.Family). It reports the children's
+// state to the home node over the old command's link (forwarder.go), and forwards signals (intermediate_signals.go).
+// If the process returns, it replaces the intermediate surrogate.
 
-// reviewTime is how often it is looked whether anybody needs one.
+// collectInterval is how often to check whether an intermediate surrogate is still needed.
 const collectInterval = 2 * time.Second
 
-// remnant is such a surrogate.
+// intermediate is an intermediate surrogate.
 type intermediate struct {
 	pid     int32
-	command *command      // that tells of its children; may be nil
-	done    chan struct{} // closed when it has ended, or is its process again
+	command *command      // the old command, whose link carries child events; may be nil
+	done    chan struct{} // closed when the surrogate has exited or become the process again
 
-	mu sync.Mutex                        // before the locks of Places and of the command
-	p  atomic.Pointer[surrogate.Process] // changes while mu is held; nil: its process is being made in it
+	mu sync.Mutex                        // acquired before the locks of Places and of the command
+	p  atomic.Pointer[surrogate.Process] // written under mu; nil while the process is being restored into it
 }
 
 // intermediateTable keeps the intermediate surrogates of this node for as long as relatives need them.
@@ -46,15 +46,15 @@ type intermediateTable struct {
 	expected map[int32]int // number of incoming migrations, by PID
 }
 
-// needsRemnant reports whether a process of another node has relatives here that would miss it. Those that leave with
-// it do not count as its parent.
+// needed reports whether a process has relatives here that need an intermediate surrogate. A parent that leaves with
+// it does not count, unless this is the parent's home.
 func (it *intermediateTable) needed(pid int32, leaves func(pid int32) bool) bool {
 	own, _ := proc.RelativesOf(pid)
 	return len(it.dependants(pid)) > 0 || it.parentWaits(own.Parent) && (!leaves(own.Parent) || it.isHome(own.Parent))
 }
 
-// watches reports whether a parent is one that waits for its children here, or is going to: when it is home again, or
-// has arrived.
+// parentWaits reports whether a parent waits for its children on this node, or will once it has arrived or returned
+// home.
 func (it *intermediateTable) parentWaits(parent int32) bool {
 	it.mu.Lock()
 	expected, isIntermediate := it.expected[parent] > 0, it.byPID[parent] != nil
@@ -63,8 +63,8 @@ func (it *intermediateTable) parentWaits(parent int32) bool {
 		(!surrogate.Is(int(parent)) || it.isHome(parent))
 }
 
-// expect prepares for a process that arrives, until done is called. Remnants that nobody needs end; from then on those
-// of its children stay, for it would take their end for that of the child.
+// expect prepares for an arriving process by ending unneeded intermediate surrogates. Until done is called, those of
+// its children are kept, because the process would mistake their exit for the child's.
 func (it *intermediateTable) expect(pid int32) (done func()) {
 	count := func(n int) {
 		it.mu.Lock()
@@ -76,15 +76,15 @@ func (it *intermediateTable) expect(pid int32) (done func()) {
 	it.collectAll()
 	count(1)
 	for _, child := range proc.Children(pid) {
-		it.with(child, func(*intermediate) {}) // one that was ending has ended
+		it.with(child, func(*intermediate) {}) // wait for one that is ending
 	}
 	if r := it.lookup(pid); r != nil {
-		it.collect(r, r.p.Load()) // and is reaped
+		it.collect(r, r.p.Load()) // reap those that have ended
 	}
 	return func() { count(-1) }
 }
 
-// dependants is the children of a process that live, and are more than mirrors.
+// dependants returns the live children of a process, except those that only represent remote processes.
 func (it *intermediateTable) dependants(pid int32) []int32 {
 	return slices.DeleteFunc(proc.Children(pid), func(child int32) bool {
 		_, ended := proc.Zombie(child)
@@ -98,10 +98,10 @@ func (it *intermediateTable) lookup(pid int32) *intermediate {
 	return it.byPID[pid]
 }
 
-// retire makes a process that stands still a remnant; it is as it was if that fails. was is its command, if that has a
-// caller to tell.
-// done is called before that command hears of its end.
-func (it *intermediateTable) convert(p *inject.Process, was *command, token [protocol.TokenSize]byte, done func(*intermediate)) error {
+// convert turns a frozen process into an intermediate surrogate. On error the process is unchanged. was is its
+// command, if child events must reach its caller. done is called before the command sees the exit.
+func (it *intermediateTable) convert(p *inject.Process, was *command, token [protocol.TokenSize]byte,
+	done func(*intermediate)) error {
 	program, err := it.programs.installSurrogate(p.PID)
 	if err == nil {
 		err = p.Exec(program, []string{surrogate.Name}, []string{protocol.TokenVariable(token)})
@@ -111,7 +111,7 @@ func (it *intermediateTable) convert(p *inject.Process, was *command, token [pro
 	}
 	pid := int32(p.PID)
 	signals := it.newSignalForwarder(pid)
-	_ = p.Detach() // else it was killed
+	_ = p.Detach() // fails only if the process was killed
 	it.mu.Lock()
 	r := cmp.Or(it.byPID[pid], &intermediate{pid: pid, command: was, done: make(chan struct{})})
 	it.byPID[pid] = r
@@ -122,14 +122,14 @@ func (it *intermediateTable) convert(p *inject.Process, was *command, token [pro
 		it.procs.ended(command, proc.Exit{PID: pid})
 	}
 	it.nodeLink.setPlaceholder(pid, true)
-	for _, child := range it.c.Places.MirrorsOf(pid) { // nobody is going to tell them anything
+	for _, child := range it.c.Places.MirrorsOf(pid) { // they would get no more events
 		_ = it.c.Places.Mirror(pid, child, unix.WaitStatus(unix.SIGKILL))
 	}
 	it.hold(r, signals)
 	return nil
 }
 
-// keepRemnant holds one until nobody needs it, or its process comes. The next daemon hangs it up.
+// hold keeps an intermediate surrogate until it is unneeded or its process returns. A restarted rexecd hangs it up.
 func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -143,7 +143,7 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 		it.forget(r, true)
 		return
 	}
-	_ = p.Shed(surrogate.Name) // else it was killed
+	_ = p.Shed(surrogate.Name) // fails only if the process was killed
 	r.p.Store(p)
 	it.tasks.Go(func() {
 		for it.collect(r, p) {
@@ -153,7 +153,8 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 	})
 }
 
-// review tells of the children of a remnant, and ends it if nobody needs it. It reports whether p is still to be held.
+// collect reports the child events of an intermediate surrogate, and ends it if it is unneeded. It returns whether p
+// must still be held.
 func (it *intermediateTable) collect(r *intermediate, p *surrogate.Process) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -161,7 +162,7 @@ func (it *intermediateTable) collect(r *intermediate, p *surrogate.Process) bool
 		return false
 	}
 	it.procs.reap(p, func(ev childEvent) {
-		if r.command != nil && r.command.await(r.command.exited) { // an heir has the link then
+		if r.command != nil && r.command.await(r.command.exited) { // an output forwarder has the link by then
 			ev.send(r.command.write)
 		}
 	})
@@ -173,7 +174,7 @@ func (it *intermediateTable) collect(r *intermediate, p *surrogate.Process) bool
 	return false
 }
 
-// reviewAll ends the remnants that nobody needs, at once: their numbers may be wanted.
+// collectAll ends all unneeded intermediate surrogates now, to free their PIDs.
 func (it *intermediateTable) collectAll() {
 	for again := true; again; {
 		it.mu.Lock()
@@ -182,12 +183,12 @@ func (it *intermediateTable) collectAll() {
 		again = false
 		for _, r := range all {
 			p := r.p.Load()
-			again = p != nil && !it.collect(r, p) || again // its parent may have been there for it alone
+			again = p != nil && !it.collect(r, p) || again // its parent may now be unneeded too
 		}
 	}
 }
 
-// endRemnant ends one that is held, as wait(2) is to tell; its lock is held.
+// end makes a held intermediate surrogate exit with status ws. r.mu must be held.
 func (it *intermediateTable) end(r *intermediate, ws unix.WaitStatus) {
 	r.p.Swap(nil).Exit(ws)
 	it.forget(r, true)
@@ -204,7 +205,7 @@ func (it *intermediateTable) forget(r *intermediate, ended bool) {
 	}
 }
 
-// withRemnant calls f with that of a process, if it has one that is held.
+// with calls f with the locked intermediate surrogate of a process, if one is held.
 func (it *intermediateTable) with(pid int32, f func(*intermediate)) {
 	if r := it.lookup(pid); r != nil {
 		r.mu.Lock()
@@ -215,7 +216,7 @@ func (it *intermediateTable) with(pid int32, f func(*intermediate)) {
 	}
 }
 
-// gone is told that a process has ended at its home. A mirror waits to hear how.
+// exitedAtHome handles the exit of a process on its home node. A mirror stays until its exit status arrives.
 func (it *intermediateTable) exitedAtHome(pid int32) {
 	it.c.Places.Gone(pid)
 	it.with(pid, func(r *intermediate) {

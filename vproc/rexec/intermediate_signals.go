@@ -22,18 +22,19 @@ import (
 	"ssi/vproc/surrogate"
 )
 
-// A parent's pidfd of a child that is elsewhere is one of what stands for that here, so poll(2) and waitid(2) are the
-// kernel's. So is a signal by it: the gate does not hear of that. A mirror is root's and deaf, so it becomes a
-// remnant, and each remnant has its signals sent on to its process.
+// A parent's pidfd for a remote child refers to the local process that represents the child, so the kernel handles
+// poll(2) and waitid(2). It also delivers signals sent through the pidfd, which the seccomp supervisor does not see. A
+// mirror belongs to root and does not handle signals, so it is converted to an intermediate surrogate, which forwards
+// them to the real process.
 
 const (
-	// passTime is for how long that is tried.
+	// signalTimeout is how long forwarding a signal is retried.
 	signalTimeout = 30 * time.Second
-	// noRights is the kernel's overflow ID, for a user or a group that is to own nothing.
+	// overflowID is the kernel's overflow ID, for a user or a group that is to own nothing.
 	overflowID = 65534
 )
 
-// retireMirror makes the mirror of a child a remnant, if there is one.
+// convert turns a child's mirror, if there is one, into an intermediate surrogate.
 func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 	if !cm.c.Places.Yield(parent, child.PID) {
 		return nil
@@ -43,7 +44,7 @@ func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 		if err != nil {
 			return err
 		}
-		var b inject.Batch // no user may get at what gives orders to stand-ins
+		var b inject.Batch // users must not gain access to the placeholders' control channel
 		b.Call("close", unix.SYS_CLOSE_RANGE, 0, ^uint32(0), 0)
 		b.Call("munmap", unix.SYS_MUNMAP, sys.ArenaAddr, sys.ArenaSize)
 		b.Call("setgroups", unix.SYS_SETGROUPS, 0, 0)
@@ -58,32 +59,34 @@ func (cm *childMirrors) convert(parent int32, child image.Signalled) error {
 		return err
 	})
 	if err != nil {
-		_ = unix.Kill(int(child.PID), unix.SIGKILL) // its parent stands still, and has not waited for it
+		_ = unix.Kill(int(child.PID), unix.SIGKILL) // the PID is still valid: the frozen parent has not reaped it
 		cm.nodeLink.setPlaceholder(child.PID, false)
 	}
 	return err
 }
 
-// passer sends the signals of a remnant on to its process, as its real user. It is for one goroutine.
+// signalForwarder forwards the signals of an intermediate surrogate to its process, as the real user. It is not safe
+// for concurrent use.
 type signalForwarder struct {
 	env         *daemonEnv
 	pid, parent int32
 	user        sys.Credentials
-	known       [][]byte // the siginfo_t of those that waited when the process left, and have gone with it
+	known       [][]byte // siginfo_t of the pending signals that migrated with the process
 }
 
-// newPasser is for one that this thread traces.
+// newSignalForwarder returns the forwarder for a process that the calling thread traces.
 func (it *intermediateTable) newSignalForwarder(pid int32) *signalForwarder {
-	own, _ := proc.RelativesOf(pid) // all these fail only if it was killed
-	s := &signalForwarder{env: it.daemonEnv, pid: pid, parent: own.Parent, user: sys.Credentials{UID: overflowID, GID: overflowID}}
+	own, _ := proc.RelativesOf(pid) // these calls fail only if the process was killed
+	s := &signalForwarder{env: it.daemonEnv, pid: pid, parent: own.Parent,
+		user: sys.Credentials{UID: overflowID, GID: overflowID}}
 	status, _ := proc.File(int(pid), "status")
 	_, _ = fmt.Sscan(string(proc.Field(status, "Uid")), &s.user.UID)
 	s.known, _ = sys.PendingSignals(int(pid), true)
 	return s
 }
 
-// passNext waits for one, at most for reviewTime, and reports whether it has come. Only those by a pidfd are passed
-// on: one to its process group or from its terminal has reached the process by itself.
+// forwardNext waits up to collectInterval for a signal, and reports whether one arrived. It forwards only signals sent
+// through a pidfd; group and terminal signals reach the process directly.
 func (s *signalForwarder) forwardNext(p *surrogate.Process) bool {
 	const siUser, siQueue = 0, -1
 	ctx, cancel := context.WithTimeout(s.env.ctx, collectInterval)
@@ -100,16 +103,16 @@ func (s *signalForwarder) forwardNext(p *surrogate.Process) bool {
 	return true
 }
 
-// passRest is for one that is done.
+// forwardRest forwards the remaining signals of a surrogate that has exited or been released.
 func (s *signalForwarder) forwardRest(p *surrogate.Process) {
 	for s.forwardNext(p) {
 	}
-	if p.Killed() { // its parent takes the process for killed
+	if p.Killed() { // the parent believes that the process was killed
 		s.forward(p, unix.SIGKILL)
 	}
 }
 
-// pass sends one, and again for as long as it has certainly not arrived, or two do no more than one.
+// forward sends a signal. It retries if the signal certainly did not arrive, or if a duplicate is harmless.
 func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 	ctx, cancel := context.WithTimeout(s.env.ctx, signalTimeout)
 	defer cancel()
@@ -128,7 +131,7 @@ func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 	s.env.log.Warn("a signal by a pidfd may not have arrived", "op", "rexec", "pid", s.pid, "signal", sig, "err", err)
 }
 
-// send asks the role node once.
+// send makes one request to the node daemon, and reports whether a retry is safe.
 func (s *signalForwarder) send(ctx context.Context, sig unix.Signal) (again bool, err error) {
 	var c *api.Client
 	if err := sys.As(s.user, func() (err error) { c, err = api.Dial(ctx); return err }); err != nil {
@@ -144,7 +147,7 @@ func (s *signalForwarder) send(ctx context.Context, sig unix.Signal) (again bool
 		if r.Error != "" {
 			return sig == unix.SIGKILL, errors.New(r.Error)
 		} else if r.Errno != 0 {
-			return r.Errno == unix.ESRCH, r.Errno // it may be between two nodes
+			return r.Errno == unix.ESRCH, r.Errno // the process may be migrating
 		}
 	}
 	return false, nil

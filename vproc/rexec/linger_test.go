@@ -10,8 +10,8 @@ import (
 	"ssi/internal/testkit"
 )
 
-// The end of the command is the end of its caller, whoever else holds the outputs; what
-// these write arrives all the same, and when nobody reads it any more they are told.
+// The caller exits with the command even if other processes hold the outputs. Their output still arrives, and their
+// writes fail once there is no reader.
 func TestOutputsOutliveTheCommand(t *testing.T) {
 	base := t.TempDir()
 	m := boot(t, base, 1)

@@ -10,7 +10,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// link is what connects a command with its caller: frames both ways.
+// link carries frames in both directions between a command and its caller.
 type link interface {
 	next() (protocol.Kind, []byte, error) // the data is valid until the next call
 	Write(frame []byte) (int, error)
@@ -19,7 +19,7 @@ type link interface {
 	SetWriteDeadline(time.Time) error
 }
 
-// plain is a link that ends with its connection.
+// plainLink is a link that ends with its connection.
 type plainLink struct {
 	net.Conn
 	in protocol.FrameReader
@@ -29,7 +29,7 @@ func newPlainLink(c net.Conn) *plainLink { return &plainLink{Conn: c, in: protoc
 
 func (p *plainLink) next() (protocol.Kind, []byte, error) { return p.in.Next() }
 
-// lasting is a link that outlives its connections.
+// resumableLink is a link that outlives its connections.
 type resumableLink struct{ *resume.Stream }
 
 func (l resumableLink) next() (protocol.Kind, []byte, error) {

@@ -39,7 +39,7 @@ type callerLock struct {
 	sys.CFSLock
 	Path  []byte
 	Inode uint64
-	PID   uint32 // of the process that took it
+	PID   uint32 // the process that took the lock
 }
 
 func (l callerLock) equal(o callerLock) bool {
@@ -50,7 +50,7 @@ func (l callerLock) equal(o callerLock) bool {
 func cfsInode(pid int32, path string) (inode uint64, ok bool) {
 	var x unix.Statx_t
 	err := unix.Statx(unix.AT_FDCWD, path, unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_INO, &x)
-	mounts, _ := proc.File(int(pid), "mountinfo") // the process has ended
+	mounts, _ := proc.File(int(pid), "mountinfo") // empty if the process has exited
 	return x.Ino, err == nil && x.Mode&unix.S_IFMT == unix.S_IFREG &&
 		image.CFSDevices(string(mounts))[unix.Mkdev(x.Dev_major, x.Dev_minor)]
 }
@@ -66,7 +66,7 @@ func (h *hostedCaller) shareLocks(ctx context.Context) {
 			return err
 		}) == nil {
 			defer func() { _ = unix.Close(fd) }()
-			path, _ := os.Readlink(link) // the surrogate has ended
+			path, _ := os.Readlink(link) // empty if the process has exited
 			fds, files = append(fds, fd), append(files, callerLock{Path: []byte(path), Inode: inode})
 		}
 	}
@@ -106,22 +106,22 @@ func locksFrame(locks []callerLock) []byte {
 	return protocol.Frame(protocol.KindLocks, text...)
 }
 
-// reservations connects a command with the goroutine that holds its locks, which starts with the first kindLocks.
+// reservations connects a command with the goroutine that holds its locks, which starts with the first KindLocks.
 type reservations struct {
 	start  sync.Once
-	wanted chan []callerLock // of capacity 1
+	wanted chan []callerLock // capacity 1
 	stop   context.CancelFunc
 	holder sync.WaitGroup
 }
 
-// release is for a command that has ended or migrated. It returns when the locks are released.
+// release releases the locks of a command that has exited or migrated, and waits until that is done.
 func (r *reservations) release() {
 	r.start.Do(func() { r.stop = func() {} })
 	r.stop()
 	r.holder.Wait()
 }
 
-// reserveLocks handles kindLocks without blocking.
+// reserveLocks handles KindLocks without blocking.
 func (c *command) reserveLocks(data []byte) {
 	var locks []callerLock
 	if json.Unmarshal(data, &locks) != nil || len(locks) > maxCallerLocks {
@@ -164,7 +164,8 @@ func (c *command) holdLocks(ctx context.Context) {
 				if fd, err := c.reserve(l); err == nil {
 					fds = append(fds, fd)
 				} else if c.p.alive() {
-					c.runner.log.Warn("an inherited lock would end with the caller's node", "op", "rexec", "pid", c.p.pid,
+					c.runner.log.Warn("an inherited lock would end with the caller's node", "op", "rexec", "pid",
+						c.p.pid,
 						"path", string(l.Path), "err", err)
 				}
 			}

@@ -14,7 +14,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-// running starts a command on a node and waits until it says so.
+// running is a remote command that has printed "ready".
 type running struct {
 	t    *testing.T
 	cmd  *exec.Cmd
@@ -49,7 +49,7 @@ func (r *running) wait() (errs string, status int) {
 	return errs, status
 }
 
-// mark makes scripts of one test that can be found: a sleep of its own length.
+// mark returns a sleep command with a unique duration, and a function that reports whether it is running.
 func mark(n int) (sleep string, found func() bool) {
 	s := fmt.Sprintf("%d.%d", 9000+n, os.Getpid())
 	return "sleep " + s, func() bool { return alive("sleep", s) }
@@ -105,7 +105,7 @@ func TestLossOfARole(t *testing.T) {
 			_, _, status := result(t, m1.onnode(2, "true"))
 			return status == 0
 		})
-		if _, status := r.wait(); status != 5 && status != 1 { // stdin is at its end
+		if _, status := r.wait(); status != 5 && status != 1 { // stdin is at EOF
 			t.Errorf("a running command was harmed: %d", status)
 		}
 	})
@@ -125,8 +125,8 @@ func kill(t *testing.T, pid int) {
 	testkit.Eventually(t, "role is gone", func() bool { return syscall.Kill(pid, 0) != nil })
 }
 
-// A fence ends what runs for other nodes, wherever it went, and nothing that users of this
-// node started; afterwards the first command runs.
+// Fencing kills everything that runs for other nodes, even in new sessions, and nothing that local users started. The
+// first command after unfencing succeeds.
 func TestFence(t *testing.T) {
 	base := t.TempDir()
 	m1, m2 := boot(t, base, 1), boot(t, base, 2)
@@ -140,7 +140,7 @@ func TestFence(t *testing.T) {
 	testkit.Must(t, m2.call("test.fence"))
 	errs, status := r.wait()
 	if want := "node 2: lost contact with the cluster: a test"; !strings.Contains(errs, want) || status != 255 {
-		// The command's death by SIGKILL may be told first.
+		// The command's death by SIGKILL may be reported first.
 		if status != 137 {
 			t.Errorf("%q %d", errs, status)
 		}
@@ -170,7 +170,7 @@ func TestFence(t *testing.T) {
 	}
 }
 
-// The role spawn was killed and started anew: the next command does not notice.
+// A restart of the spawn daemon does not affect the next command.
 func TestSpawnKilled(t *testing.T) {
 	m := boot(t, t.TempDir(), 1)
 	for range 3 {
@@ -206,7 +206,7 @@ func TestNothingLeaks(t *testing.T) {
 	testkit.Eventually(t, "descriptors are closed", func() bool { return count() <= before })
 }
 
-// A command is asked to end before its node does, and its caller hears how it ended.
+// At shutdown a command gets SIGTERM, and its caller receives the exit status.
 func TestOrderlyEnd(t *testing.T) {
 	base := t.TempDir()
 	m := boot(t, base, 1)

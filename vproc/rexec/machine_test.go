@@ -33,9 +33,8 @@ import (
 	"ssi/vproc/spawn"
 )
 
-// The test binary is every role of a machine, too: PID 1 in a PID namespace of
-// its own, node, spawn, session, and the command onnode. Two machines talk over
-// unix sockets in a directory instead of ICS.
+// The test binary also acts as PID 1 of a PID namespace, as its daemons, and as onnode. Machines communicate over Unix
+// sockets instead of ICS.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 {
 		log := slog.New(slog.NewTextHandler(os.Stderr, nil))
@@ -98,12 +97,12 @@ type fakePeers struct {
 	self id.Node
 
 	mu    sync.Mutex
-	down  bool // the network is
+	down  bool // the network is down
 	conns []*route
 	lost  atomic.Bool // something that was sent has not arrived
 }
 
-// route is a connection over a network that may be dead without anybody being told.
+// route is a connection that can drop data silently.
 type route struct {
 	net.Conn
 	by   *fakePeers
@@ -118,7 +117,7 @@ func (r *route) Write(b []byte) (int, error) {
 	return r.Conn.Write(b)
 }
 
-// silence has nothing arrive any more of what is sent over the connections that there are.
+// silence makes all existing connections drop their data.
 func (p *fakePeers) silence() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -289,7 +288,7 @@ func boot(t testing.TB, base string, node int) *machine {
 	testkit.NeedRoot(t, "it makes PID namespaces")
 	dir := filepath.Join(base, "node"+strconv.Itoa(node))
 	testkit.Must(t, os.MkdirAll(dir, 0o755))
-	group := "ssi-test-" + rand.Text() // PIDs are of a namespace, and cgroups are not
+	group := "ssi-test-" + rand.Text() // cgroups are global, so a PID would not be unique
 	m := &machine{t: t, dir: dir, log: &bytes.Buffer{}}
 	m.cmd = exec.Command(self(t), "machine")
 	m.cmd.Env = append(os.Environ(), "TEST_DIR="+dir, "TEST_NODE="+strconv.Itoa(node), "TEST_CGROUP="+group)
@@ -349,7 +348,7 @@ func (m *machine) call(method string) error {
 	return err
 }
 
-// role returns the PID, in the test's namespace, of the machine's role.
+// role returns the PID of one of the machine's daemons, in the test's namespace.
 func (m *machine) role(name string) int {
 	m.t.Helper()
 	pid := 0
@@ -366,8 +365,7 @@ func (m *machine) role(name string) int {
 	return pid
 }
 
-// childrenOf is the children of all threads of a process: a file of
-// /proc/PID/task/TID/children has those of one.
+// childrenOf returns the children of all threads of a process. /proc/PID/task/TID/children covers only one thread.
 func childrenOf(parent int) (kids []string) {
 	entries, _ := os.ReadDir("/proc")
 	for _, e := range entries {

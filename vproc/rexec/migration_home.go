@@ -65,7 +65,7 @@ func (in *incoming) ReplaceSurrogate(children []*image.Child, restore func(*inje
 	return err
 }
 
-// mirrorStrangers gives the surrogate mirrors of the children that were born on other nodes, and live.
+// mirrorRemoteChildren gives the surrogate mirrors of the live children that were created on other nodes.
 func (in *incoming) mirrorRemoteChildren(p *image.Process) error {
 	var remote standin.Family
 	for _, c := range p.Children {
@@ -76,8 +76,8 @@ func (in *incoming) mirrorRemoteChildren(p *image.Process) error {
 	return in.runner.c.Places.Claim(in.req.Spec.Place, remote)
 }
 
-// dropReaped takes from a surrogate that stands still the remnants of those children for which its process has waited
-// elsewhere. Nobody has told them of that.
+// dropReaped ends and reaps the intermediate surrogates of children that the process has already reaped on another
+// node. They were never notified. p is the frozen surrogate.
 func (in *incoming) dropReaped(p *inject.Process, children []*image.Child) error {
 	var b inject.Batch
 	some := false
@@ -96,7 +96,8 @@ func (in *incoming) dropReaped(p *inject.Process, children []*image.Child) error
 	return p.Main().Run(&b)
 }
 
-// replace turns a surrogate that stands still into its process, with the standard streams that it has given away.
+// resetSurrogate turns a frozen surrogate into an idle root process, and gives back its standard streams and terminal
+// modes.
 func (in *incoming) resetSurrogate(p *inject.Process, streams []*os.File, children []*image.Child) error {
 	if err := becomeRoot(p, in.idle, in.req.Name(), streams); err != nil {
 		return err
@@ -104,7 +105,7 @@ func (in *incoming) resetSurrogate(p *inject.Process, streams []*os.File, childr
 	if err := in.dropReaped(p, children); err != nil {
 		return err
 	}
-	if in.req.Term != nil { // the surrogate has made it raw
+	if in.req.Term != nil { // the caller has put the terminal in raw mode
 		fd, err := p.File(0)
 		if err != nil {
 			return err
@@ -117,7 +118,7 @@ func (in *incoming) resetSurrogate(p *inject.Process, streams []*os.File, childr
 	return nil
 }
 
-// passSignals gives a process that has come home what its surrogate had caught for it.
+// forwardSignals delivers the signals that the surrogate caught to a process that has returned home.
 func (in *incoming) forwardSignals() {
 	_ = in.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
 	for {

@@ -37,7 +37,7 @@ func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
 		j.drop()
 		return nil, err
 	}
-	_ = p.Detach() // else it was killed
+	_ = p.Detach() // fails only if the process was killed
 	return func(pending [][]byte) { h.callers.start(j, pending, nil, nil) }, nil
 }
 

@@ -55,7 +55,7 @@ func (in *incoming) Create(dump *image.Process, restore func(*inject.Process) er
 	if err != nil {
 		return err
 	}
-	runner.nodeLink.setPlaceholder(pid, true) // until it has left, the process is the one over there
+	runner.nodeLink.setPlaceholder(pid, true) // until the commit, the real process is on the source
 	return sys.OnThread(func() error {
 		p, err := seize()
 		if in.io.CloseChild(); err != nil {
@@ -87,15 +87,17 @@ func (in *incoming) AdoptChildren(children []*image.Child) {
 	in.runner.procs.adoptChildren(children)
 	for _, c := range children {
 		if c.Status != nil {
-			in.runner.mirrors.apply(in.req.Spec.Place.PID, childEvent{childStatus: childStatus{c.Pid, unix.WaitStatus(*c.Status)}})
+			in.runner.mirrors.apply(in.req.Spec.Place.PID,
+				childEvent{childStatus: childStatus{c.Pid, unix.WaitStatus(*c.Status)}})
 		}
 	}
 }
 
-// abandon ends a copy that is never going to run. Relatives that it has here keep a remnant.
+// Abandon ends a copy that will never run. If it has relatives here, it becomes an intermediate surrogate.
 func (in *incoming) Abandon(p *inject.Process, group []int32) {
 	runner, pid := in.runner, in.identity.PID
-	needed := in.intermediate != nil || runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
+	needed := in.intermediate != nil ||
+		runner.intermediates.needed(pid, func(pid int32) bool { return slices.Contains(group, pid) })
 	if needed && runner.intermediates.convert(p, nil, [protocol.TokenSize]byte{}, func(*intermediate) {}) == nil {
 		_ = in.p.pidfd.Close()
 		in.p = nil
@@ -107,8 +109,8 @@ func (in *incoming) Abandon(p *inject.Process, group []int32) {
 	runner.nodeLink.setPlaceholder(pid, false)
 }
 
-// takeRemnant begins to make the process in its remnant, if it has one here. seize makes that a process of root with
-// the standard streams.
+// reuseIntermediate claims the process's intermediate surrogate, if it has one here. seize turns that into a frozen
+// root process with the standard streams.
 func (in *incoming) reuseIntermediate(of *image.Process) (seize func() (*inject.Process, error), err error) {
 	runner, place := in.runner, in.identity
 	r := runner.intermediates.lookup(place.PID)
@@ -150,9 +152,10 @@ func (in *incoming) reuseIntermediate(of *image.Process) (seize func() (*inject.
 	}, nil
 }
 
-// makeIdle makes a process of root that has the place and the standard streams.
+// createIdle creates an idle root process with the command's identity and standard streams.
 func (in *incoming) createIdle() (seize func() (*inject.Process, error), err error) {
-	program, path, err := image.IdleProgram(proc.StandIn) // the next daemon ends it by that, if it is not noted yet
+	// the name lets a restarted rexecd kill it before it is recorded
+	program, path, err := image.IdleProgram(proc.StandIn)
 	if err != nil {
 		return nil, err
 	}
@@ -177,7 +180,6 @@ func (in *incoming) attach(pid int32, pidfd *os.File) {
 	in.runner.procs.attach(in.p)
 }
 
-// pass gives the process the signal of a kindInfo.
 func (in *incoming) Signal(data []byte) {
 	if info, ok := protocol.DecodeInfo(data); ok && info.Code < 0 && info.Code != siTKill {
 		_ = in.p.sendInfo(info)
@@ -186,14 +188,13 @@ func (in *incoming) Signal(data []byte) {
 	}
 }
 
-// discard ends what build has made, and waits until its PID is free.
 func (in *incoming) Discard() {
 	in.io.Close()
 	if in.p == nil {
 		return
 	}
 	defer func() { _ = in.p.pidfd.Close() }()
-	if in.from == 0 { // it is the surrogate
+	if in.from == 0 { // the process is the surrogate
 		return
 	}
 	_ = in.p.send(unix.SIGKILL, 0)
@@ -219,7 +220,7 @@ func (in *incoming) Close() {
 	in.runner.leave(in.command, &in.runner.commands)
 }
 
-// decide tells a process that waits here whether it has left its node. The first word counts.
+// decide tells an arriving process whether the source has committed. The first answer counts.
 func (c *command) decide(left bool) {
 	select {
 	case c.committed <- left:
@@ -227,8 +228,8 @@ func (c *command) decide(left bool) {
 	}
 }
 
-// orphaned reports whether the command is a process that has moved here from a node that is gone, or goes. It lives on
-// then, as after the death of its parent and its terminal.
+// orphaned reports whether the command is a migrated process whose home node has left or is shutting down. If so, the
+// process runs on, as if it had lost its parent and terminal.
 func (c *command) orphaned() bool {
 	if c.committed == nil || !c.homeShutdown && (!poll.Closed(c.failed) || c.failure.Err.Node != c.from) {
 		return false
@@ -236,8 +237,9 @@ func (c *command) orphaned() bool {
 	if c.io.Terminal() != nil {
 		_ = c.p.send(unix.SIGHUP, 0)
 	}
-	for _, child := range c.family.Children { // nobody could tell of them any more
-		c.runner.mirrors.apply(c.identity.PID, childEvent{childStatus: childStatus{child.PID, unix.WaitStatus(unix.SIGKILL)}})
+	for _, child := range c.family.Children { // their state can no longer be reported
+		c.runner.mirrors.apply(c.identity.PID,
+			childEvent{childStatus: childStatus{child.PID, unix.WaitStatus(unix.SIGKILL)}})
 	}
 	for _, pid := range c.identity.Kin() {
 		if id.PID(pid).Home() == c.from {

@@ -46,14 +46,14 @@ func (o *outgoing) Pause(goesHome bool) (_ *image.Streams, err error) {
 	return o.c.streams(), nil
 }
 
-// quietTime is how long a caller may take to pass on all that its command has written.
+// pauseTimeout is how long a caller may take to deliver all of its command's output.
 const pauseTimeout = 2 * time.Second
 
-// handing is where a command has gone.
+// handover describes a committed migration to another node.
 type handover struct {
 	event            migrationEvent
-	stdin            *os.File        // the end of that pipe that the process had; may be nil
-	intermediateDone <-chan struct{} // closed when that is over; nil: no children have stayed
+	stdin            *os.File        // the process's end of the stdin pipe; may be nil
+	intermediateDone <-chan struct{} // closed when the intermediate surrogate ends; nil if no children stayed
 }
 
 func (o *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node) error {
@@ -84,13 +84,13 @@ func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, to
 	if to == id.PID(pid).Home() {
 		h.event.Type = eventReturned
 	}
-	// The copy takes these for alive. If they have ended since, only a remnant can tell it.
+	// The copy believes that these children are alive. Only an intermediate surrogate can report a later exit.
 	reports := c.canKeepLink.Load() && (len(runner.intermediates.dependants(pid)) > 0 ||
 		slices.ContainsFunc(dump.Children, func(child *image.Child) bool {
 			return child.Status == nil && runner.isHome(child.Pid) && !inGroup(child.Pid)
 		}))
 	if !reports && !runner.intermediates.needed(pid, inGroup) {
-		c.migrated.Store(h) // from now on its end is no end
+		c.migrated.Store(h) // from now on, the exit is reported as a migration
 		p.End()
 		return nil
 	}
@@ -116,8 +116,8 @@ func (o *outgoing) End(committed bool) {
 	}
 }
 
-// quiet waits until the caller has all that the command has written, and sends nothing more. In the end it must be
-// told by stay whether the command does.
+// pauseCaller waits until the caller has received all output and stopped sending. Afterwards, even on error, send on
+// result whether the migration was aborted.
 func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 	aborted, try := make(chan bool, 1), uint8(c.attempts.Add(1))
 	late := time.NewTimer(pauseTimeout)
@@ -126,10 +126,11 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 	if !poll.Until(c.runner.ctx, pauseTimeout, c.io.Flushed) {
 		return aborted, fmt.Errorf(notFlushed, c.from)
 	}
-	c.runner.tasks.Go(func() { // who writes may have to wait
+	c.runner.tasks.Go(func() { // the writes may block
 		c.announceMu.Lock()
 		defer c.announceMu.Unlock()
-		c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventBegin, Attempt: try})...))
+		c.write(protocol.Frame(protocol.KindMigration,
+			wire.Append(nil, migrationEvent{Type: eventBegin, Attempt: try})...))
 		if <-aborted {
 			c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, migrationEvent{Type: eventAborted})...))
 		}
@@ -146,7 +147,7 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 	}
 }
 
-// streams is what the process has of the standard streams of its caller.
+// streams identifies the pipes and terminal that connect the process to its caller.
 func (c *command) streams() *image.Streams {
 	s := &image.Streams{Pipes: c.io.Pipes, Shared: c.canKeepLink.Load()}
 	if t := c.req.TTY; t != nil {
@@ -196,7 +197,7 @@ func (o *outgoing) Request(token [protocol.TokenSize]byte) (*protocol.Request, e
 	return &req, nil
 }
 
-// stdinOf opens the pipe from which a process reads what its caller sends; nil: it has closed that.
+// stdinOf opens the read end of a process's stdin pipe. It returns nil if the process has closed it.
 func stdinOf(p *image.Process) *os.File {
 	for _, f := range p.Files {
 		for fd := range f.Descriptors {
@@ -209,8 +210,8 @@ func stdinOf(p *image.Process) *os.File {
 	return nil
 }
 
-// handOver is the end of a command that has moved on, after its output: the caller gets the input back that it has not
-// read, and hears where it is.
+// handOver finishes a command that has migrated, after its output is drained. It returns unread input to the caller
+// and reports the new node.
 func (c *command) handOver(h *handover) {
 	keepLink := h.intermediateDone != nil || c.io.HeldOutputs() != 0 && c.io.Term == nil && c.canKeepLink.Load()
 	if !keepLink {
@@ -220,7 +221,7 @@ func (c *command) handOver(h *handover) {
 		c.io.ReturnInput(h.stdin)
 	}
 	if _ = h.stdin.Close(); !keepLink {
-		c.io.Close() // it may come back at once, and needs the terminal of its session then
+		c.io.Close() // the process may return at once and need its session's terminal
 		c.write(protocol.Frame(protocol.KindMigration, wire.Append(nil, h.event)...))
 		close(c.exited)
 		_ = c.conn.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))

@@ -13,7 +13,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// listener is a link that notes the kinds of the frames, and has heard act on each.
+// listener is a link that records the kind of each frame and passes the frame to heard.
 type listener struct {
 	link
 	kinds []protocol.Kind
@@ -28,8 +28,8 @@ func (l *listener) Write(frame []byte) (int, error) {
 
 func (*listener) SetReadDeadline(time.Time) error { return nil }
 
-// A caller leaves the outputs that are held to another process, with all that follows the end of the command. If the
-// end of an output came before that, its reader would wait for ever.
+// An output forwarder receives only the frames after the exit. If the EOF of a held output came earlier, its reader
+// would wait forever.
 func TestOutputEOFFollowsExit(t *testing.T) {
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
 	r, w, err := os.Pipe()

@@ -14,18 +14,18 @@ import (
 // pidfdGroup is PIDFD_SIGNAL_PROCESS_GROUP of pidfd_send_signal(2), Linux 6.9.
 const pidfdGroup = 1 << 2
 
-// process is a command that was created here. Its pidfd names it, and its
-// process group, beyond its end: signals cannot hit another.
+// process is the process of a command. Its pidfd identifies it and its process group even after it exits, so signals
+// cannot reach a reused PID.
 type process struct {
 	pid    int32
 	group  int32 // its process group at home, if it has its surrogate's PID; else 0
 	guest  bool  // it runs for a user of another node
 	pidfd  *os.File
-	used   usage.Usage          // once its end is in events
-	events chan unix.WaitStatus // stops and the end; of capacity eventRoom
+	used   usage.Usage          // valid once the exit is in events
+	events chan unix.WaitStatus // state changes; capacity maxEvents
 }
 
-// eventRoom is how many stops and continuations may be unread. Beyond that the oldest is dropped, so that the reader
+// maxEvents is how many stops and continuations may be unread. Beyond that the oldest is dropped, so that the reader
 // always learns the current state.
 const maxEvents = 8
 
@@ -33,8 +33,7 @@ func newProcess(pid int32, pidfd *os.File) *process {
 	return &process{pid: pid, pidfd: pidfd, events: make(chan unix.WaitStatus, maxEvents)}
 }
 
-// happened passes on what PID 1 reported; the server calls it for one report at
-// a time, and not again after the end.
+// post queues a state change. Calls must not overlap, and none may follow the exit.
 func (p *process) post(ws unix.WaitStatus) {
 	if len(p.events) == maxEvents {
 		select {
@@ -58,7 +57,7 @@ func (p *process) signal(sig unix.Signal) {
 	switch {
 	case p.group == 0 || p.group == p.pid:
 		_ = p.send(sig, pidfdGroup)
-	case p.alive(): // so there is the group, unless it went to another one
+	case p.alive(): // the group still exists, unless the process has left it
 		_ = unix.Kill(-int(p.group), sig)
 	}
 }
@@ -69,8 +68,8 @@ func (p *process) kill() {
 	_ = p.send(unix.SIGKILL, 0)
 }
 
-// earlyExits holds reports of processes that are not known, since PID 1 may
-// report the end of a short command before the spawn role's answer was read.
+// earlyExits holds the exits of unknown processes. PID 1 may report the exit of a short command before the spawn
+// daemon's reply has been read.
 type earlyExits struct {
 	list [64]earlyExit
 	next int
@@ -81,7 +80,7 @@ type earlyExit struct {
 	at   time.Time
 }
 
-// earlyTime is how long such a report is of use.
+// earlyTime is how long an early exit stays valid.
 const earlyTime = 10 * time.Second
 
 func (e *earlyExits) add(x proc.Exit) {
@@ -114,13 +113,13 @@ func (p *process) sendInfo(info *sys.Siginfo) error {
 	return sys.Control(p.pidfd, func(fd int) error { return sys.SendInfo(fd, info) })
 }
 
-// sendAs sends a signal by kill(2), or tgkill(2), of the process that info names; if
-// its PID is in use here, of one with another.
+// sendAs sends a signal as if by kill(2) or tgkill(2) from the sender in info. If the sender's PID is in use here, a
+// different PID appears.
 func (p *process) sendAs(info *sys.Siginfo) {
 	_ = sys.Control(p.pidfd, func(fd int) error {
 		who := sys.Identity{PID: int(info.PID), UID: info.UID, EUID: info.UID, Caps: 1 << capKill}
 		kill := []sys.Call{{Nr: unix.SYS_PIDFD_SEND_SIGNAL, Args: [6]uint64{uint64(fd), uint64(info.Signal)}}}
-		if info.Code == siTKill && p.alive() { // and not reaped before its end is reported
+		if info.Code == siTKill && p.alive() { // it is not reaped before its exit is reported
 			kill[0] = sys.Call{Nr: unix.SYS_TGKILL, Args: [6]uint64{uint64(p.pid), uint64(p.pid), uint64(info.Signal)}}
 		}
 		if err := sys.Deputize(who, kill); err != nil || kill[0].Errno() != 0 {

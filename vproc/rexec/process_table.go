@@ -28,7 +28,7 @@ type processTable struct {
 	early        earlyExits
 }
 
-// attach makes the daemon know p: it is noted, and its end reported to it.
+// attach adds p to the table and records it for a restarted rexecd.
 func (pt *processTable) attach(p *process) {
 	err := sys.Control(p.pidfd, func(fd int) error { return pt.records.Put(p.pid, fd, "") })
 	if err != nil {
@@ -48,12 +48,12 @@ func (pt *processTable) attach(p *process) {
 	if own, _ := proc.RelativesOf(p.pid); p.group != 0 && !early && pt.parentWaits(own.Parent) {
 		pt.adopt(p)
 	}
-	if fenced && p.guest { // between enter and now
+	if fenced && p.guest { // the node was fenced after enter
 		pt.killGuests()
 	}
 }
 
-// ended tells of the end of a process.
+// ended handles the exit of a process that has been removed from the table.
 func (pt *processTable) ended(p *process, e proc.Exit) {
 	p.used = usage.Of(e, p.pidfd)
 	if p.group != 0 {
@@ -65,8 +65,7 @@ func (pt *processTable) ended(p *process, e proc.Exit) {
 	pt.records.Drop(p.pid)
 }
 
-// Exited takes the end, stop or continuation of a process: from PID 1, through the node
-// role, or from Places. It does not block.
+// report handles an exit, stop or continuation reported by PID 1 or by Places. It does not block.
 func (pt *processTable) report(e proc.Exit) {
 	ended := e.Status.Exited() || e.Status.Signaled()
 	pt.mu.Lock()
@@ -91,7 +90,8 @@ func (pt *processTable) report(e proc.Exit) {
 	}
 }
 
-// reap has a surrogate wait for its children, and reports whether it has any. The daemon hears of commands among them.
+// reap collects the state changes of a surrogate's children, and reports whether any children remain. It calls tell
+// for children whose home is this node; the others are commands in the table.
 func (pt *processTable) reap(p *surrogate.Process, tell func(childEvent)) bool {
 	for {
 		before, _ := usage.Read(p.PID)
@@ -100,7 +100,8 @@ func (pt *processTable) reap(p *surrogate.Process, tell func(childEvent)) bool {
 			return !errors.Is(err, unix.ECHILD)
 		}
 		ev := childEvent{childStatus: childStatus{int32(n), ws}}
-		if after, _ := usage.Read(p.PID); ws.Exited() || ws.Signaled() { // the kernel lacks what it has used elsewhere
+		if after, _ := usage.Read(p.PID); ws.Exited() || ws.Signaled() {
+			// the kernel does not count usage on other nodes
 			ev.Used = usage.From(&used).Max(usage.Usage{
 				User:   after.Children.User - before.Children.User - usage.Tick,
 				System: after.Children.System - before.Children.System - usage.Tick})
@@ -115,14 +116,15 @@ func (pt *processTable) reap(p *surrogate.Process, tell func(childEvent)) bool {
 	}
 }
 
-// adopt watches a command whose parent is here, too, and no stand-in that would tell of its end.
+// adopt watches a command whose real parent is here, so that no placeholder reports its exit.
 func (pt *processTable) adopt(p *process) {
 	const reportTime = 200 * time.Millisecond
 	pt.tasks.Go(func() {
 		if !poll.WaitExit(p.pid, pt.ctx.Done()) {
 			return
 		}
-		// A surrogate that waits for it tells, and so does process 1. Any other parent knows, and that is enough.
+		// A surrogate or PID 1 reports the status when it reaps the process. Any other parent has the status already,
+		// which is enough.
 		ws, _ := proc.Zombie(p.pid)
 		runs := func() bool {
 			pt.mu.Lock()
@@ -142,7 +144,7 @@ func (pt *processTable) adopt(p *process) {
 	})
 }
 
-// adoptChildren is that for those which have come before their parent.
+// adoptChildren adopts the children that arrived before their parent.
 func (pt *processTable) adoptChildren(children []*image.Child) {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
@@ -153,8 +155,8 @@ func (pt *processTable) adoptChildren(children []*image.Child) {
 	}
 }
 
-// represents reports whether c is the one of its process group by which signals of
-// the terminal at home reach the members here: each of them gets these once.
+// represents reports whether c is the command that delivers terminal signals to its process group on this node. Only
+// one does, so that each member gets a signal once.
 func (pt *processTable) represents(c *command) bool {
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
@@ -178,7 +180,7 @@ func (pt *processTable) hangUpInherited() {
 	}
 }
 
-// killGuests kills what runs for other nodes.
+// killGuests kills all processes that run for other nodes.
 func (pt *processTable) killGuests() {
 	err := pt.c.Guests.Kill()
 	if err == nil {

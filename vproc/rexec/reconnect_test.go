@@ -13,9 +13,8 @@ import (
 	"ssi/internal/testkit"
 )
 
-// TestNothingIsLost has a command echo numbered lines while the role node of both machines
-// is killed, and the network between them is down: each comes back once and in order, and
-// the end is the command's.
+// A command echoes numbered lines while both node daemons are killed and the network fails. Every line must come back
+// once and in order, followed by the exit status.
 func TestNothingIsLost(t *testing.T) {
 	const lines = 5000
 	base := t.TempDir()
@@ -65,7 +64,7 @@ func TestNothingIsLost(t *testing.T) {
 		time.AfterFunc(time.Second, func() { _ = m1.call("test.heal") })
 	}} {
 		steps <- (i + 1) * lines / 5
-		read(i*lines/5, i*lines/5+lines/10) // so that the rest is under way
+		read(i*lines/5, i*lines/5+lines/10) // leave the rest in flight
 		harm()
 		read(i*lines/5+lines/10, (i+1)*lines/5)
 	}
@@ -75,8 +74,7 @@ func TestNothingIsLost(t *testing.T) {
 	}
 }
 
-// TestCallerDiesWithItsDaemon: a command whose caller ended while nobody could tell is
-// hung up once the node role is back.
+// A command whose caller exited while the node daemon was down is hung up when the daemon returns.
 func TestCallerDiesWithItsDaemon(t *testing.T) {
 	base := t.TempDir()
 	m1, _ := boot(t, base, 1), boot(t, base, 2)
@@ -88,8 +86,7 @@ func TestCallerDiesWithItsDaemon(t *testing.T) {
 	testkit.Eventually(t, "the command is ended", func() bool { return !lives() })
 }
 
-// A stream that was kept for the next command went over a network that is dead by now, while
-// another one works: the command runs all the same, and once.
+// If a pooled stream uses a dead network while another network works, the command still runs exactly once.
 func TestKeptStreamIsDead(t *testing.T) {
 	base := t.TempDir()
 	m := boot(t, base, 1)
@@ -108,7 +105,7 @@ func TestKeptStreamIsDead(t *testing.T) {
 	}
 }
 
-// A node leaves before it has heard of the command: the caller is told so, and does not try for ever.
+// If a node leaves before it receives the request, the caller gets an error instead of retrying forever.
 func TestNodeLeavesUnasked(t *testing.T) {
 	base := t.TempDir()
 	m := boot(t, base, 1)
@@ -116,7 +113,7 @@ func TestNodeLeavesUnasked(t *testing.T) {
 	if out, err := m.onnode(2, "true").CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
-	testkit.Must(t, m.call("test.silence")) // of the stream that was kept
+	testkit.Must(t, m.call("test.silence")) // affects the pooled stream
 	cmd := m.onnode(2, "true")
 	var said strings.Builder
 	cmd.Stderr = &said

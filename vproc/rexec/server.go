@@ -14,47 +14,43 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// MaxRunning is how many commands a node runs for others, and how many commands
-// on others it relays, at a time.
+// MaxRunning limits the concurrent commands on a node and, separately, its relays.
 const MaxRunning = 1024
 
 // Killer ends processes (vproc/spawn.Guests).
 type Killer interface {
-	// Kill ends them all, with what they started. It returns once the kernel was told.
+	// Kill kills the processes and their descendants. It does not wait for them to exit.
 	Kill() error
 }
 
-// Config is what a Server works with.
+// Config configures a Server.
 type Config struct {
 	Node   id.Node
 	Peers  Opener
-	RunDir string // default /run/ssi; where the role rexecd listens
-	Guests Killer // what runs here for users of other nodes
-	// Fenced is why nothing is run at first, until Unfence; empty: it is. What is
-	// asked for before waits for the first Unfence or Fence, at most openTime.
+	RunDir string // default /run/ssi; where rexecd listens
+	Guests Killer // kills the processes of other nodes' users
+	// Fenced, if not empty, is why commands are refused until Unfence. Early requests wait up to protocol.OpenTimeout
+	// for the first Unfence or Fence.
 	Fenced string
-	// Drained, if set, is why this node runs no new commands for others; empty: it does.
-	// Those that run go on, and so does what this node's users start here.
+	// Drained, if set, returns why this node accepts no new commands from other nodes, or "" if it does. Running
+	// commands and local users are unaffected.
 	Drained func() string
-	// Alive reports whether a node is in the membership, and may come back if it cannot be
-	// reached now; nil: always.
+	// Alive reports whether a node is a member, even if it is unreachable now. If nil, all nodes are.
 	Alive func(id.Node) bool
-	// Lease is for how long commands may run for others while there is no node role; 0:
-	// for ever.
+	// Lease is how long commands of other nodes may run without a node daemon. 0 means forever.
 	Lease time.Duration
-	// Places is told where commands live; nil: nobody asks.
+	// Places records where commands run. It may be nil.
 	Places *place.Table
-	// RestartSpawn is called when the spawn role hangs (keeper.Client.RestartSpawn); may be nil.
+	// RestartSpawn is called when the spawn daemon hangs (keeper.Client.RestartSpawn); may be nil.
 	RestartSpawn func() error
-	// View opens the mount namespace of the process space; nil: no process moves.
+	// View opens the mount namespace of the process space. Migration requires it.
 	View func() (*os.File, error)
-	// KeepsContext reports whether a process that moves away keeps the /dev of this node; nil: no.
+	// KeepsContext, if set, reports whether a process that migrates away keeps this node's /dev.
 	KeepsContext func() bool
 	Log          *slog.Logger
 }
 
-// Server is the part of the role node: it relays commands of this node's users to other
-// nodes, and what other nodes ask for to the role rexecd.
+// Server runs in the node daemon. It relays local users' commands to other nodes, and other nodes' requests to rexecd.
 type Server struct {
 	*handlers
 	*migrate.Coordinator // serves migration requests
@@ -65,9 +61,9 @@ type Server struct {
 	pool   streamPool
 	own    proc.Own
 
-	relays  int             // of handlers, all guarded by its mu
-	streams int             // from other nodes
-	watched map[id.PID]bool // surrogates, by awaitBack
+	relays  int             // number of relays; handlers.mu guards these three fields
+	streams int             // number of streams from other nodes
+	watched map[id.PID]bool // see watchSurrogate
 }
 
 // NewServer makes a server. The caller must close it.
@@ -80,7 +76,7 @@ func NewServer(c Config) (*Server, error) {
 	}
 	s := &Server{handlers: newHandlers(c.Node, c.Fenced), c: c, log: c.Log, pool: newStreamPool(),
 		watched: map[id.PID]bool{}}
-	for _, pid := range c.Places.Surrogates() { // of an earlier daemon
+	for _, pid := range c.Places.Surrogates() { // left by a previous node daemon
 		s.watchSurrogate(pid)
 	}
 	s.daemon = newControl(s)
@@ -92,7 +88,7 @@ func NewServer(c Config) (*Server, error) {
 	return s, nil
 }
 
-// awaitBack keeps the place of a surrogate that has no relay until its end.
+// watchSurrogate keeps the location of a process whose surrogate has no relay, until the surrogate exits.
 func (s *Server) watchSurrogate(pid id.PID) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -110,8 +106,8 @@ func (s *Server) watchSurrogate(pid id.PID) {
 	})
 }
 
-// Forsaken forgets the place of a surrogate that nobody can tell of the end of its process, and reports whether
-// pid is one. It may be stopped, and must be reached then.
+// Forsaken reports whether pid is a surrogate without a relay, which cannot learn of its process's exit. If so, it
+// forgets the location, so that signals reach the surrogate, which may be stopped.
 func (s *Server) Forsaken(pid id.PID) bool {
 	s.mu.Lock()
 	is := s.watched[pid]
@@ -122,12 +118,11 @@ func (s *Server) Forsaken(pid id.PID) bool {
 	return is
 }
 
-// Fence ends every command that runs here for another node, and every relay; what is
-// asked for later is refused, with cause, until Unfence. It returns once the kernel was
-// told to kill the commands. What users of this node run here goes on.
+// Fence kills the commands that run here for other nodes, ends the relays to other nodes, and refuses new ones with
+// cause until Unfence. It does not wait for the commands to exit. Local users' commands continue.
 func (s *Server) Fence(cause string) {
 	s.fence(cause)
-	if err := s.c.Guests.Kill(); err != nil { // also if rexecd hangs
+	if err := s.c.Guests.Kill(); err != nil { // works even if rexecd is hung
 		s.log.Error("fence", "op", "cgroup.kill", "err", err)
 	}
 	s.daemon.fence(cause)
@@ -150,18 +145,17 @@ func (s *Server) PeerDown(node id.Node, cause string) {
 		func(peer id.Node) bool { return peer == node })
 }
 
-// Exited takes the end, stop or continuation of a process from PID 1
-// (keeper.Open). It does not block.
+// Exited forwards an exit, stop or continuation from PID 1 (keeper.Open) to rexecd. It does not block.
 func (s *Server) Exited(e proc.Exit) { s.daemon.exited(e) }
 
-// Close ends everything and waits. Commands that outlive connections go on.
+// Close ends all relays and waits for them. Resumable commands keep running.
 func (s *Server) Close() {
 	s.close()
 	s.pool.close()
 	s.daemon.close()
 }
 
-// beside calls f on a goroutine that Close waits for, unless that was called.
+// goUnlessClosed runs f on a goroutine that Close waits for. After Close it returns false instead.
 func (s *Server) goUnlessClosed(f func()) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

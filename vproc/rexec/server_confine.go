@@ -12,8 +12,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// confine gives the new process what confines its caller, or refuses the caller. One that becomes the command itself
-// (api.ExecReply.Here) keeps all of it by that.
+// confine copies the caller's confinement to spec, or refuses the caller. A caller that executes the command itself
+// (api.ExecReply.Here) keeps its confinement anyway.
 func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) error {
 	here := in.Node == 0 || in.Node == s.c.Node
 	if here && canExecLocally(call, in) {
@@ -25,7 +25,7 @@ func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) e
 	}
 	p := call.Peer.Privileges
 	if p.Filters > own.Filters && hasClusterView(call.Peer.PID) {
-		p.Filters-- // that of the gate
+		p.Filters-- // the seccomp supervisor's filter
 	}
 	if spec.Confined, err = p.Confine(&own, spec.UID, in.Securebits); err != nil {
 		return errno.New(errno.Permission, "", 0, "%w: nothing is started for it, on any node", err)
@@ -33,17 +33,17 @@ func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) e
 	return nil
 }
 
-// seesCluster reports whether a process is in a view that the role spawn made (vproc/procfs.Setup): so it has the
-// filter of the gate. Others may have one filter and a mount namespace, too, as services of systemd do.
+// hasClusterView reports whether a process is in a mount namespace made by procfs.Setup, and thus has the seccomp
+// supervisor's filter. Having one filter and a mount namespace is not enough: systemd services do too.
 func hasClusterView(pid int32) bool {
 	b, err := proc.File(int(pid), "mountinfo")
-	if err == nil && !hasView(b) { // perhaps in a chroot, which shows what is below its root only
+	if err == nil && !hasView(b) { // a chroot shows only the mounts below its root
 		b, err = namespaceMounts(pid)
 	}
 	return err == nil && hasView(b)
 }
 
-// hasView reports whether the clusterwide /proc is there, and is not what lies below that of services.
+// hasView reports whether the clusterwide /proc is mounted, and not covered by the /proc for services.
 func hasView(mountinfo []byte) (has bool) {
 	for _, m := range proc.Mounts(string(mountinfo)) {
 		if m.Dir == "/proc" && m.Source == proc.OfServices {
@@ -54,9 +54,9 @@ func hasView(mountinfo []byte) (has bool) {
 	return has
 }
 
-// mountsAround is all mounts of the mount namespace of a process.
+// namespaceMounts returns the mountinfo of a process's whole mount namespace.
 func namespaceMounts(pid int32) (mountinfo []byte, err error) {
-	proc, err := os.Open("/proc") // of this process's view: the other one may have none
+	proc, err := os.Open("/proc") // the other namespace may have no /proc
 	if err != nil {
 		return nil, err
 	}

@@ -21,33 +21,33 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// socketName is that of the role rexecd, in the run directory.
+// socketName is the name of rexecd's socket in the run directory.
 const socketName = keeper.RexecSocket
 
 const (
-	// controlPause is how long the node role waits before it connects to rexecd again.
+	// controlPause is how long the node daemon waits before it connects to rexecd again.
 	controlPause = 50 * time.Millisecond
-	// maxHeld is how many exits are held for a rexecd that is not connected.
+	// maxQueuedExits limits the exits queued while rexecd is disconnected.
 	maxQueuedExits = 4096
-	// noteTime is how long rexecd may take to read a note.
+	// controlTimeout is how long a daemon may take to read a control message.
 	controlTimeout = 5 * time.Second
-	// maxAsks is how many callers are asked for at once; the others are asked for later.
+	// maxQueries limits concurrent queries to other nodes. rexecd repeats those that are dropped.
 	maxQueries = 8
 )
 
-// control is the node role's connection to rexecd. It is made anew when it ends.
+// control is the node daemon's end of the control connection to rexecd. It reconnects automatically.
 type control struct {
 	s       *Server
 	path    string
-	queries chan struct{} // holds one for each question that is under way
+	queries chan struct{} // semaphore for queries in progress
 	wg      sync.WaitGroup
 
 	mu    sync.Mutex
 	conn  net.Conn // nil: not connected
-	exits [][]byte // exits
-	state []byte   // the last noteFence or noteServe
+	exits [][]byte // queued while disconnected
+	state []byte   // the last MsgFence or MsgServe
 
-	tunnels map[id.Node]bool // that are being made, or there
+	tunnels map[id.Node]bool // tunnels that are open or opening
 }
 
 func newControl(s *Server) *control {
@@ -77,7 +77,7 @@ func (c *control) run() {
 	}
 }
 
-// dial connects to rexecd and says for what.
+// dial opens a connection of the given type to rexecd.
 func (c *control) dial(what byte, node id.Node) (net.Conn, error) {
 	conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: c.path, Net: "unix"})
 	if err != nil {
@@ -95,7 +95,8 @@ func (c *control) serve(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	c.mu.Lock()
 	c.conn = conn
-	c.send(protocol.Message(protocol.MsgLease, binary.BigEndian.AppendUint32(nil, uint32(c.s.c.Lease.Milliseconds()))...))
+	c.send(protocol.Message(protocol.MsgLease,
+		binary.BigEndian.AppendUint32(nil, uint32(c.s.c.Lease.Milliseconds()))...))
 	if c.state != nil {
 		c.send(c.state)
 	}
@@ -117,7 +118,7 @@ func (c *control) serve(conn net.Conn) {
 	c.mu.Unlock()
 }
 
-// send writes a note; mu is held. One that is not read ends the connection.
+// send writes a message, and closes the connection on failure. c.mu must be held.
 func (c *control) send(b []byte) {
 	_ = c.conn.SetWriteDeadline(time.Now().Add(controlTimeout))
 	if _, err := c.conn.Write(b); err != nil {
@@ -139,8 +140,7 @@ func (c *control) notify(b []byte) {
 	}
 }
 
-// exited passes on what PID 1 reports. What was reported while there is no connection
-// is held: the commands may have gone on without this role.
+// exited forwards a report from PID 1. It queues reports while disconnected, because commands outlive the connection.
 func (c *control) exited(e proc.Exit) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -152,7 +152,7 @@ func (c *control) exited(e proc.Exit) {
 	}
 }
 
-// fence tells whether commands may run: an empty cause says that they may.
+// fence sends MsgFence, or MsgServe if cause is empty.
 func (c *control) fence(cause string) {
 	b := protocol.Message(protocol.MsgServe)
 	if cause != "" {
@@ -165,10 +165,11 @@ func (c *control) fence(cause string) {
 }
 
 func (c *control) peerDown(node id.Node, cause string) {
-	c.notify(protocol.Message(protocol.MsgNodeDown, append(binary.BigEndian.AppendUint16(nil, uint16(node)), cause...)...))
+	c.notify(protocol.Message(protocol.MsgNodeDown,
+		append(binary.BigEndian.AppendUint16(nil, uint16(node)), cause...)...))
 }
 
-// take acts on a note of rexecd.
+// handleMessage handles a control message from rexecd.
 func (c *control) handleMessage(k byte, data []byte) {
 	places := c.s.c.Places
 	pid := func() (id.PID, bool) { return id.PID(binary.BigEndian.Uint32(data)), data[4] == 1 }
@@ -202,7 +203,7 @@ func (c *control) handleMessage(k byte, data []byte) {
 	}
 }
 
-// inquire asks a question of rexecd beside all else, if there is room for it.
+// startQuery runs a query in the background, unless maxQueries are already running.
 func (c *control) startQuery(ask func()) {
 	select {
 	case c.queries <- struct{}{}:
@@ -214,8 +215,7 @@ func (c *control) startQuery(ask func()) {
 	}
 }
 
-// openDaemon connects to rexecd for a command of a node. It waits for a role that is
-// being started.
+// openDaemon connects to rexecd for a command from the given node. It waits if rexecd is starting.
 func (c *control) openDaemon(from id.Node) (net.Conn, error) {
 	end := time.Now().Add(protocol.OpenTimeout)
 	for {
@@ -227,7 +227,7 @@ func (c *control) openDaemon(from id.Node) (net.Conn, error) {
 	}
 }
 
-// ask asks the caller's node, and tells rexecd if the caller has ended. No answer says
+// queryCaller queries the caller's node, and notifies rexecd if the caller has exited. Without an answer it does
 // nothing.
 func (c *control) queryCaller(a protocol.CallerQuery) {
 	is := protocol.CallerState(a.Session)
@@ -245,7 +245,8 @@ func (c *control) queryCaller(a protocol.CallerQuery) {
 			return
 		}
 		is = answer[0]
-		if is == protocol.CallerStopped && !protocol.IsStopped(a.Session.Caller) { // the command has the same PID here, or has ended
+		if is == protocol.CallerStopped && !protocol.IsStopped(a.Session.Caller) {
+			// the command has the same PID here, or has ended
 			_, _ = conn.Write([]byte{protocol.CallerAlive})
 		}
 	}
@@ -254,8 +255,7 @@ func (c *control) queryCaller(a protocol.CallerQuery) {
 	}
 }
 
-// HandleCallers serves a stream of kind Callers: another node asks whether a caller of
-// this one still lives.
+// HandleCallers serves a Callers stream, on which another node asks whether a local caller is alive.
 func (s *Server) HandleCallers(header []byte, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	var b protocol.Session
@@ -265,7 +265,7 @@ func (s *Server) HandleCallers(header []byte, conn net.Conn) {
 	_ = conn.SetDeadline(time.Now().Add(protocol.OpenTimeout))
 	is := protocol.CallerState(b)
 	if is == protocol.CallerStopped && s.c.Places.Elsewhere(id.PID(b.Caller)) == 0 {
-		is = protocol.CallerAlive // it is no surrogate: the asker cannot tell by its PID whether the command is stopped
+		is = protocol.CallerAlive // the command has a different PID, so the other node cannot check its state
 	}
 	if _, err := conn.Write([]byte{is}); err != nil || is != protocol.CallerStopped {
 		return

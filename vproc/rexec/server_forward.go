@@ -13,22 +13,20 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// The kinds of bulk streams.
+// Kinds of bulk streams.
 const (
-	// Streams is that of streams that each carry one command after another. A command
-	// outlives its stream: the caller goes on with it over another one.
+	// Streams carries one command after another. A command outlives its stream, and can be resumed on another.
 	Streams = "rexec.streams"
-	// Bulk is that of nodes of the first version, and for their commands: each has a
-	// stream of its own, and ends with it.
+	// Bulk carries a single command, which ends with the stream. The first version of ssi uses it.
 	Bulk = "rexec"
-	// Callers is that of questions whether a caller still lives.
+	// Callers carries a protocol.CallerQuery.
 	Callers = "rexec.callers"
 )
 
-// forward passes a command of another node on to the role rexecd.
-type forward struct{ conn net.Conn } // from the other node
+// forward is the handler that passes another node's stream to rexecd.
+type forward struct{ conn net.Conn }
 
-// fail ends it. Who runs the command tells the caller why, if it still can.
+// fail ends the stream after a grace period, in which rexecd can send the reason to the caller.
 func (f *forward) fail(*Failure) { _ = f.conn.SetDeadline(time.Now().Add(protocol.GraceTimeout)) }
 
 // HandleStreams serves a stream of kind Streams until its node closes it.
@@ -40,7 +38,7 @@ func (s *Server) HandleStreams(ctx context.Context, from id.Node, conn net.Conn)
 			return
 		}
 		rest := int64(binary.BigEndian.Uint32(head[:]) & 0xFFFFFF)
-		if protocol.Kind(head[0]) == protocol.KindGone|protocol.Loose { // it came too late for the command before
+		if protocol.Kind(head[0]) == protocol.KindGone|protocol.Loose { // a late frame for the previous command
 			if _, err := io.CopyN(io.Discard, conn, rest); err != nil {
 				return
 			}
@@ -93,7 +91,8 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 		if command != nil {
 			_ = command.Close()
 		}
-		return protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+		return protocol.Refuse(conn,
+			protocol.Failf(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
 	}
 	defer func() { _ = command.Close() }()
 	_ = conn.SetReadDeadline(time.Time{})
@@ -109,14 +108,14 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 		}
 	})
 	err = toCommand(command, conn)
-	if err != nil { // without a word of the caller; with it the command ends by itself
+	if err != nil { // after KindCallerClosed, the command would close by itself
 		_ = command.Close()
 	}
 	g.Wait()
 	return err == nil && free
 }
 
-// toCommand moves frames to a command until its caller has left.
+// toCommand copies frames to a command until its caller has closed.
 func toCommand(command, conn net.Conn) error {
 	in := protocol.FrameReader{R: conn}
 	for {
@@ -124,7 +123,7 @@ func toCommand(command, conn net.Conn) error {
 		if err != nil {
 			return err
 		}
-		_, _ = command.Write(in.Whole()) // one that has ended is told by kindEnded
+		_, _ = command.Write(in.Whole()) // KindStreamFree reports a command that has ended
 		if k == protocol.KindCallerClosed {
 			return nil
 		}

@@ -15,19 +15,19 @@ const (
 	// how long.
 	maxIdle  = 8
 	idleTime = 30 * time.Second
-	// staleTime is how long the first answer on a kept stream may take. The network that it
-	// went over may be dead while another one works, and TCP takes minutes to notice.
+	// staleTimeout bounds the first reply on a pooled stream. Its network may be dead while another works, and TCP
+	// takes minutes to notice.
 	staleTimeout = 2 * time.Second
-	// lackTime is for how long a node is taken for one of the first version.
+	// legacyTime is how long to remember that a node runs the first version of ssi.
 	legacyTime = time.Minute
 )
 
-// idle is the streams to other nodes that wait for a command.
+// streamPool keeps idle streams to other nodes for later commands.
 type streamPool struct {
 	mu     sync.Mutex
 	closed bool
 	conns  map[id.Node][]*idleStream
-	legacy map[id.Node]time.Time // nodes that know no Streams, and when that was seen
+	legacy map[id.Node]time.Time // when each node was found not to support Streams
 }
 
 func newStreamPool() streamPool {
@@ -39,7 +39,7 @@ type idleStream struct {
 	end *time.Timer
 }
 
-// take is a stream to a node, or nil.
+// take removes and returns a stream to a node, or nil.
 func (p *streamPool) take(n id.Node) net.Conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -55,7 +55,7 @@ func (p *streamPool) take(n id.Node) net.Conn {
 	return nil
 }
 
-// put keeps a stream, or closes it.
+// put adds a stream to the pool, or closes it if the pool is full or closed.
 func (p *streamPool) put(n id.Node, c net.Conn) {
 	_ = c.SetDeadline(time.Time{})
 	p.mu.Lock()
@@ -99,7 +99,7 @@ func (p *streamPool) close() {
 	}
 }
 
-// lacks reports whether a node is known to be of the first version.
+// isLegacy reports whether a node is known to run the first version of ssi.
 func (p *streamPool) isLegacy(n id.Node) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -26,28 +26,30 @@ import (
 type relay struct {
 	failState
 	node      id.Node
-	name      string // of the command
+	name      string // the command's name
 	remote    net.Conn
-	waker     *waker // of the caller
+	waker     *waker // continues a stopped caller
 	s         *Server
-	identity  proc.Place // of the caller, which the command gets if it can; or none
-	resumable bool       // the command outlives this relay: a caller that is cut off comes back
-	retried   bool       // the command may have begun
+	identity  proc.Place // the caller's identity, if the command should take it
+	resumable bool       // the command outlives this relay, and the caller can reconnect
+	retried   bool       // the command may have started already
 
-	forwarder bool        // the caller is one
-	answer    *time.Timer // ends a kept stream; nil: it is a new one
+	forwarder bool        // the caller is an output forwarder
+	answer    *time.Timer // closes a pooled stream that does not reply; nil for a new stream
 
-	closed       atomic.Bool // all outputs are
-	migrated     atomic.Bool // it has left that node
-	resultSent   atomic.Bool // the result of the command was passed on
-	closeMu      sync.Mutex  // held while left changes, and by who writes beside forth
-	callerClosed atomic.Bool // the caller has closed, and the command's side was told
-	reusable     bool        // the stream serves another command; of the goroutine of back
+	closed       atomic.Bool // all outputs are closed
+	migrated     atomic.Bool // the command has left node
+	resultSent   atomic.Bool // the command's result was sent to the caller
+	closeMu      sync.Mutex  // held to set callerClosed, and by writers other than copyToCommand
+	callerClosed atomic.Bool // KindCallerClosed was sent
+	reusable     bool        // the stream can carry another command; owned by copyToCaller
 }
 
 // relay runs req on a node for the caller of call.
-func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *protocol.Request, in *api.ExecRequest) error {
-	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again, failState: newFailState()}
+func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *protocol.Request,
+	in *api.ExecRequest) error {
+	r := &relay{s: s, node: node, name: req.Name(), identity: req.Spec.Place, retried: in.Again,
+		failState: newFailState()}
 	if f := s.enter(ctx, r, s.peer(node), &s.relays); f != nil {
 		return f.Err
 	}
@@ -70,10 +72,10 @@ func (s *Server) relay(ctx context.Context, call *api.Call, node id.Node, req *p
 	})
 }
 
-// gone reports whether a node has left the cluster.
+// hasLeft reports whether a node has left the cluster.
 func (s *Server) hasLeft(n id.Node) bool { return s.c.Alive != nil && !s.c.Alive(n) }
 
-// peer is a node, or 0 for this one.
+// peer returns n, or 0 if n is this node.
 func (s *Server) peer(n id.Node) id.Node {
 	if n == s.c.Node {
 		return 0
@@ -89,14 +91,15 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	if in.Node == 0 {
 		in.Node = s.c.Node
 	}
-	r := &relay{s: s, node: in.Node, name: "the command", resumable: true, forwarder: in.Heir, failState: newFailState()}
-	switch pid := id.PID(call.Peer.PID); { // it may be a surrogate whose process has moved
+	r := &relay{s: s, node: in.Node, name: "the command", resumable: true, forwarder: in.Heir,
+		failState: newFailState()}
+	switch pid := id.PID(call.Peer.PID); { // the caller may be the surrogate of a migrated process
 	case in.Node == s.c.Node:
 		s.c.Places.Back(pid)
 	case !in.Heir && s.c.Places.Elsewhere(pid) != 0:
 		s.c.Places.Away(pid, in.Node)
 	}
-	if !in.Heir { // the command has the place of the one before
+	if !in.Heir { // a forwarder's command has the original caller's identity
 		if own, ok := proc.RelativesOf(call.Peer.PID); ok {
 			r.identity = protocol.IdentityOf(call.Peer.PID, &own)
 		}
@@ -116,7 +119,7 @@ func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecRe
 	return r.serve(call, func() (net.Conn, error) { return call.Upgrade(api.ExecReply{Lasting: true}) })
 }
 
-// open begins the command.
+// open starts the command.
 func (r *relay) open(ctx context.Context, req *protocol.Request) error {
 	r.resumable = req.Session != (protocol.Session{})
 	if r.resumable && r.node != r.s.c.Node && r.s.pool.isLegacy(r.node) {
@@ -130,9 +133,9 @@ func (r *relay) open(ctx context.Context, req *protocol.Request) error {
 		return errno.New(errno.Full, "", r.node, "%s: %w", r.name, err)
 	}
 	if r.resumable || r.node == r.s.c.Node {
-		unknown := r.s.hasLeft(r.node) // then it is the node that is not found, and not the kind of stream
+		unknown := r.s.hasLeft(r.node) // if so, NotFound refers to the node, not the stream kind
 		err := r.openStream(ctx, b)
-		if r.resumable && errno.HungUp(err) { // by a daemon that was killed: its socket waits for the next one
+		if r.resumable && errno.HungUp(err) { // the daemon was killed; its successor will accept
 			err = r.openStream(ctx, b)
 		}
 		if r.node == r.s.c.Node || unknown || !errno.Is(err, errno.NotFound) {
@@ -151,7 +154,7 @@ func (r *relay) open(ctx context.Context, req *protocol.Request) error {
 	return r.send(b)
 }
 
-// openStream connects to the role rexecd of the node, and sends what opens a command.
+// openStream connects to the node's rexecd and sends the first message.
 func (r *relay) openStream(ctx context.Context, opening []byte) (err error) {
 	if r.node == r.s.c.Node {
 		if r.remote, err = r.s.daemon.openDaemon(0); err != nil {
@@ -163,7 +166,7 @@ func (r *relay) openStream(ctx context.Context, opening []byte) (err error) {
 		if r.send(opening) == nil {
 			r.expectAnswer()
 			return nil
-		} // it ended while nobody used it
+		} // otherwise the stream broke while idle
 	}
 	if r.remote, err = r.s.c.Peers.OpenBulk(ctx, r.node, Streams, nil); err != nil {
 		return err
@@ -171,8 +174,8 @@ func (r *relay) openStream(ctx context.Context, opening []byte) (err error) {
 	return r.send(opening)
 }
 
-// expectAnswer ends a kept stream that does not answer soon, and the others to that node. The
-// caller tries again then, and the command is not begun twice.
+// expectAnswer closes all pooled streams to the node unless this one replies soon. The caller then retries, and its
+// token prevents a second start.
 func (r *relay) expectAnswer() {
 	stream := r.remote
 	r.answer = time.AfterFunc(staleTimeout, func() {
@@ -200,7 +203,7 @@ func (r *relay) send(b []byte) error {
 	return r.remote.SetWriteDeadline(time.Time{})
 }
 
-// reopen tries openStream until the node answers, or is none of the cluster any more.
+// reopen retries openStream until the node answers or leaves the cluster.
 func (r *relay) reopen(ctx context.Context, opening []byte) (err error) {
 	retrying, stop := context.WithCancel(ctx)
 	defer stop()
@@ -222,7 +225,7 @@ func (r *relay) reopen(ctx context.Context, opening []byte) (err error) {
 	return errno.New(errno.Unavailable, "", r.node, "%w", err)
 }
 
-// serve agrees to the call and relays until one side ends.
+// serve accepts the call and relays until one side ends.
 func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	r.waker = newWaker(call, r.failed)
 	defer r.waker.close()
@@ -242,7 +245,7 @@ func (r *relay) serve(call *api.Call, agree func() (net.Conn, error)) error {
 	return nil
 }
 
-// run moves frames until one side ends.
+// run copies frames until one side ends.
 func (r *relay) run(local net.Conn) {
 	var g sync.WaitGroup
 	done := make(chan struct{})
@@ -261,13 +264,13 @@ func (r *relay) run(local net.Conn) {
 	case pid == 0:
 	case r.resultSent.Load():
 		r.s.c.Places.Back(pid)
-	default: // the caller was lost or cut off: it may come back
+	default: // the caller may reconnect
 		r.s.watchSurrogate(pid)
 	}
 	g.Wait()
 }
 
-// forth moves frames to the command, and tells it when the caller has gone.
+// copyToCommand copies frames to the command, and notifies it when the caller is gone.
 func (r *relay) copyToCommand(local net.Conn) {
 	defer close(r.waker.unreadable)
 	in := protocol.FrameReader{R: local}
@@ -275,7 +278,7 @@ func (r *relay) copyToCommand(local net.Conn) {
 		k, _, err := in.Next()
 		if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, net.ErrClosed) {
 			_ = r.remote.Close()
-			return // this relay ends, and not the caller
+			return // the relay is ending, not the caller
 		}
 		if err != nil {
 			break
@@ -289,20 +292,20 @@ func (r *relay) copyToCommand(local net.Conn) {
 	_ = r.remote.SetWriteDeadline(time.Now().Add(protocol.GraceTimeout))
 	switch {
 	case r.resultSent.Load() || r.migrated.Load():
-	case r.forwarder && !r.closed.Load() && r.waker.exitsWithin(protocol.GraceTimeout): // the next role rexecd goes on
+	case r.forwarder && !r.closed.Load() && r.waker.exitsWithin(protocol.GraceTimeout): // the next rexecd takes over
 		_ = r.remote.Close()
 		return
 	case r.identity.PID == 0:
 	case r.waker.exitsWithin(protocol.GraceTimeout):
 		_, _ = r.remote.Write(r.ownFrame(protocol.KindKilled))
-	case surrogate.Is(int(r.identity.PID)): // the role rexecd has ended, and the next one goes on
+	case surrogate.Is(int(r.identity.PID)): // rexecd has exited, and the next one takes over
 		_ = r.remote.Close()
 		return
 	}
 	r.sendClosed()
 }
 
-// own is a frame that is not the caller's.
+// ownFrame encodes a frame that originates in the relay.
 func (r *relay) ownFrame(k protocol.Kind, data ...byte) []byte {
 	if r.resumable {
 		k |= protocol.Loose
@@ -310,21 +313,21 @@ func (r *relay) ownFrame(k protocol.Kind, data ...byte) []byte {
 	return protocol.Frame(k, data...)
 }
 
-// leave tells the command's side that the caller has closed.
+// sendClosed tells the command's side that the caller has closed.
 func (r *relay) sendClosed() {
 	if !r.resumable {
 		_ = r.remote.Close()
 		return
 	}
 	_ = r.remote.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
-	r.closeMu.Lock() // after kindLeft the stream is the next command's
+	r.closeMu.Lock() // after KindCallerClosed, the stream belongs to the next command
 	defer r.closeMu.Unlock()
 	if _, err := r.remote.Write(r.ownFrame(protocol.KindCallerClosed)); err == nil {
 		r.callerClosed.Store(true)
 	}
 }
 
-// back moves frames to the caller and tells it when the other node is lost.
+// copyToCaller copies frames to the caller, and notifies it if the other node is lost.
 func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan struct{}) {
 	in := protocol.FrameReader{R: r.remote}
 	listening := true
@@ -364,7 +367,7 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 				_ = local.SetReadDeadline(time.Unix(1, 0))
 				return
 			}
-			listening = false // its end is told by forth, and answered
+			listening = false // copyToCommand reports the close; wait for the reply
 		}
 		if k == protocol.KindExit || k == protocol.KindError {
 			r.resultSent.Store(true)
@@ -372,11 +375,12 @@ func (r *relay) copyToCaller(local net.Conn, g *sync.WaitGroup, done <-chan stru
 	}
 }
 
-// lose ends the caller's side when that of the command has ended. A caller whose command
-// goes on comes back.
+// disconnectCaller ends the caller's connection after the command's has ended. The caller reconnects if its command is
+// still running.
 func (r *relay) disconnectCaller(local net.Conn, err error) {
 	if r.resultSent.Load() || r.reusable {
-		_ = local.SetReadDeadline(time.Now().Add(protocol.CloseTimeout)) // the caller closes when it has read the last frame
+		// the caller closes when it has read the last frame
+		_ = local.SetReadDeadline(time.Now().Add(protocol.CloseTimeout))
 		return
 	}
 	if !r.resumable || poll.Closed(r.failed) && !r.s.closing() {
@@ -389,7 +393,7 @@ func (r *relay) disconnectCaller(local net.Conn, err error) {
 	_ = local.SetReadDeadline(time.Unix(1, 0))
 }
 
-// why explains the end of the connection to the other node.
+// connectionError explains the end of the connection to the other node.
 func (r *relay) connectionError(err error) *Failure {
 	if poll.Closed(r.failed) {
 		e := *r.failure.Err
@@ -403,8 +407,7 @@ func (r *relay) connectionError(err error) *Failure {
 	return protocol.Failf(errno.Unavailable, r.node, "the connection was lost while %s ran there", r.name)
 }
 
-// follow tells the other node when the process pid has ended, which has a stand-in
-// there.
+// watchRelative sends KindGone when a process that has a placeholder on the other node exits.
 func (r *relay) watchRelative(pid int32, done <-chan struct{}) {
 	if !poll.WaitExit(pid, done) {
 		return
@@ -416,7 +419,7 @@ func (r *relay) watchRelative(pid int32, done <-chan struct{}) {
 	}
 }
 
-// copyFrames moves whole frames from one connection to another.
+// copyFrames copies whole frames from one connection to another.
 func copyFrames(to io.Writer, from io.Reader) error {
 	in := protocol.FrameReader{R: from}
 	for {

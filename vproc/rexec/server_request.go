@@ -49,13 +49,13 @@ func (s *Server) HandleAPI(ctx context.Context, call *api.Call, in api.ExecReque
 	return s.relay(ctx, call, node, req, &in)
 }
 
-// requestOf makes a request of what the caller asks and what the kernel tells
-// of the caller.
+// requestOf builds a request from the caller's parameters and its credentials as reported by the kernel.
 func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*protocol.Request, error) {
 	if in.Node != 0 && !in.Node.Valid() {
 		return nil, errno.New(errno.Invalid, "", 0, "%d is not a node number", in.Node)
 	}
-	req := &protocol.Request{Files: in.Files & (protocol.NoStdin | protocol.SplitStderr | protocol.Background), Term: in.Term}
+	req := &protocol.Request{Files: in.Files & (protocol.NoStdin | protocol.SplitStderr | protocol.Background),
+		Term: in.Term}
 	if in.Term == nil {
 		req.Files &^= protocol.Background
 	}
@@ -88,13 +88,12 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*protocol.Reque
 	return req, nil
 }
 
-// fromProcess fills in nice value and resource limits of the caller, and its place if
-// it is to stand for the command. The pidfd
-// proves afterwards that the PID was the caller's all the time.
+// readCallerAttributes fills in the caller's nice value, resource limits and, for a surrogate, identity. A final check
+// of the pidfd proves that the PID was not reused meanwhile.
 func readCallerAttributes(call *api.Call, req *protocol.Request, isSurrogate bool) error {
 	spec := &req.Spec
 	if call.Peer.PID == 0 {
-		// of a PID namespace that is not below this one: nothing is known, and 0 means "self" below
+		// The caller's PID namespace is not visible here, and the calls below would take PID 0 as this process.
 		return nil
 	}
 	pidfd, err := call.PeerPidfd()
@@ -121,10 +120,9 @@ func readCallerAttributes(call *api.Call, req *protocol.Request, isSurrogate boo
 	return unix.PidfdSendSignal(pidfd, 0, nil, 0)
 }
 
-// lowerFiles undoes what package syscall of Go (rlimit.go) does before main of a
-// client: it raises the soft limit of open files to one below the hard one, and
-// does not tell what it was. The process that started the client still has it,
-// unless it changed the limit for the client alone.
+// restoreFileLimit undoes a change that Go's package syscall (rlimit.go) makes in a client: it raises the soft
+// RLIMIT_NOFILE to one below the hard limit, and hides the old value. The parent still has that value, unless it set a
+// limit only for the client.
 func restoreFileLimit(by int32, limits []proc.Rlimit) {
 	parent, err := proc.LimitsOf(int(by))
 	if err != nil || len(parent) != len(limits) {
@@ -136,7 +134,7 @@ func restoreFileLimit(by int32, limits []proc.Rlimit) {
 	}
 }
 
-// mayBecome reports whether a caller can run a command for this node itself. That is to have the /dev of this node.
+// canExecLocally reports whether a caller can execute a local command itself. The command must get this node's /dev.
 func canExecLocally(call *api.Call, in *api.ExecRequest) bool {
 	if in.Files&protocol.AsSurrogate == 0 || !inProcessSpace(&call.Peer) {
 		return false
@@ -145,8 +143,8 @@ func canExecLocally(call *api.Call, in *api.ExecRequest) bool {
 	return n == 0
 }
 
-// inProcessSpace reports whether a caller descends from the role spawn: it has the
-// filter of the gate, and a view of its own.
+// inProcessSpace reports whether a caller descends from the spawn daemon: it has a seccomp filter and a different
+// mount namespace.
 func inProcessSpace(p *api.Peer) bool {
 	if p.Privileges.Filters == 0 {
 		return false
@@ -159,9 +157,8 @@ func inProcessSpace(p *api.Peer) bool {
 	return err == nil && view != own
 }
 
-// ignoredBy is which signals the caller ignores, as it was started with them. Go
-// programs do not keep that of SIGQUIT, which shells ignore with SIGINT for what
-// they run in the background.
+// ignoredBy returns the mask of signals that the caller ignored at startup. Go programs lose that state for SIGQUIT,
+// so it is inferred from SIGINT; shells ignore both in background jobs.
 func ignoredBy(call *api.Call) uint64 {
 	b, err := proc.File(int(call.Peer.PID), "status")
 	if err != nil {

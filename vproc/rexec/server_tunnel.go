@@ -11,7 +11,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// Packets is the kind of the bulk streams that are the tunnels of package steer, between two roles rexecd.
+// Packets is the kind of bulk stream that carries a tunnel of package steer between two rexecd daemons.
 const Packets = "rexec.packets"
 
 // HandlePackets serves a stream of kind Packets.
@@ -19,7 +19,7 @@ func (s *Server) HandlePackets(from id.Node, conn net.Conn) {
 	s.daemon.join(protocol.ConnGuestTunnel, from, conn)
 }
 
-// tunnel makes the one that rexecd has asked for, unless it is under way, and returns when it has ended.
+// tunnel opens a packet tunnel for rexecd, unless one exists, and serves it until it ends.
 func (c *control) tunnel(owner id.Node) {
 	c.mu.Lock()
 	there := c.tunnels[owner]
@@ -30,7 +30,7 @@ func (c *control) tunnel(owner id.Node) {
 	}
 	ctx, cancel := context.WithTimeout(c.s.ctx, protocol.OpenTimeout)
 	defer cancel()
-	if conn, err := c.s.c.Peers.OpenBulk(ctx, owner, Packets, nil); err == nil { // else it asks again
+	if conn, err := c.s.c.Peers.OpenBulk(ctx, owner, Packets, nil); err == nil { // on failure rexecd asks again
 		c.join(protocol.ConnOwnerTunnel, owner, conn)
 	}
 	c.mu.Lock()
@@ -38,7 +38,7 @@ func (c *control) tunnel(owner id.Node) {
 	delete(c.tunnels, owner)
 }
 
-// join connects a tunnel with rexecd until it ends, and closes it.
+// join splices a stream to rexecd until it ends, and then closes it.
 func (c *control) join(what byte, node id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	daemon, err := c.dial(what, node)
@@ -50,7 +50,7 @@ func (c *control) join(what byte, node id.Node, conn net.Conn) {
 	protocol.Splice(daemon, conn)
 }
 
-// HandleMoves serves a stream of kind Moves: it belongs to the role rexecd.
+// HandleMoves passes an incoming migration stream to rexecd.
 func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	f := &forward{conn}
@@ -81,11 +81,12 @@ func (s *Server) HandlePages(from id.Node, conn net.Conn) {
 	s.daemon.join(protocol.ConnPageServer, from, conn)
 }
 
-// pull makes the one that rexecd has asked for, and returns when it has ended.
+// openPages opens a page stream for rexecd and serves it until it ends.
 func (c *control) openPages(origin id.Node) {
 	ctx, cancel := context.WithTimeout(c.s.ctx, protocol.OpenTimeout)
 	defer cancel()
-	if conn, err := c.s.c.Peers.OpenBulk(ctx, origin, migrate.BulkPages, nil); err == nil { // else it asks again
+	if conn, err := c.s.c.Peers.OpenBulk(ctx, origin, migrate.BulkPages, nil); err == nil {
+		// on failure rexecd asks again
 		c.join(protocol.ConnPageClient, origin, conn)
 	}
 }

@@ -12,23 +12,23 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// A waker looks after wakeFirst, and less and less often up to wakeLast.
+// Bounds of a waker's polling interval, which doubles each time.
 const (
 	wakeMinDelay = 2 * time.Millisecond
 	wakeMaxDelay = time.Second
 )
 
-// waker lets a caller go on that stopped because its command did, when somebody
-// else has the command go on, or ends it: a caller that is stopped cannot notice.
+// waker continues a caller that stopped with its command, when another process continues or kills the command. A
+// stopped caller cannot notice that itself.
 type waker struct {
 	pid   int
 	pidfd *os.File // nil: the caller is not known by a PID here
 
 	mu       sync.Mutex
 	idle     chan struct{} // closed when run returns; nil while it does not run
-	unacked  int           // kindContinued that the caller has not answered
-	exitSent bool          // it was told of the end
-	changed  chan struct{} // of capacity 1: owed is less
+	unacked  int           // number of unacknowledged KindContinued frames
+	exitSent bool          // the command's result was sent
+	changed  chan struct{} // signaled when unacked decreases; capacity 1
 	closed   chan struct{}
 	wg       sync.WaitGroup
 
@@ -43,7 +43,7 @@ func newWaker(call *api.Call, failed <-chan struct{}) *waker {
 	if w.pid == 0 {
 		return w
 	}
-	if fd, err := call.PeerPidfd(); err == nil { // else it is gone
+	if fd, err := call.PeerPidfd(); err == nil { // fails only if the caller is gone
 		w.pidfd = os.NewFile(uintptr(fd), "caller")
 	}
 	return w
@@ -85,7 +85,7 @@ func (w *waker) awaitIdle() {
 	}
 }
 
-// came is told the kind of each frame from the caller.
+// received is called for each frame from the caller.
 func (w *waker) received(k protocol.Kind) {
 	if k != protocol.KindAwake {
 		return
@@ -96,8 +96,8 @@ func (w *waker) received(k protocol.Kind) {
 	poll.Wake(w.changed)
 }
 
-// done reports whether the caller knows all that it was told, and then run is over.
-// Who was told of the end closes the connection.
+// done reports whether the caller has acknowledged everything, and if so marks run as finished. A caller acknowledges
+// an exit by closing the connection.
 func (w *waker) done() bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
@@ -128,8 +128,8 @@ func (w *waker) run() {
 	}
 }
 
-// ends reports whether the caller is known and ends within limit: its files are closed
-// a moment before.
+// exitsWithin reports whether the caller is known and exits within limit. Its files are closed shortly before it
+// exits.
 func (w *waker) exitsWithin(limit time.Duration) bool {
 	if w.pidfd == nil {
 		return false

@@ -26,8 +26,8 @@ type sessionTable struct {
 	bound   chan struct{} // restarts that ticker; capacity 1
 }
 
-// bind gives c a link that outlives conn. It reports false if the command runs already:
-// the caller did not hear of that, and goes on with it.
+// bind gives c a resumable link over conn. If the command is already running, the caller missed the reply; bind then
+// resumes that command and returns false.
 func (st *sessionTable) bind(c *command, conn net.Conn) bool {
 	b := c.req.Session
 	if s := st.register(c); s != nil {
@@ -43,7 +43,7 @@ func (st *sessionTable) bind(c *command, conn net.Conn) bool {
 	return false
 }
 
-// register gives c a stream, under its token; nil: that is taken.
+// register adds c under its token and gives it a stream. It returns nil if the token is in use.
 func (st *sessionTable) register(c *command) *resume.Stream {
 	s := &resume.Stream{}
 	c.conn = resumableLink{s}
@@ -68,13 +68,13 @@ func (st *sessionTable) unbind(c *command) {
 	}
 }
 
-// openedFrame begins a connection to a command: how much has arrived there (8 bytes),
-// and, if the command has its caller's place, the processes whose end matters to it.
+// openedFrame encodes KindOpened: the number of bytes received (8 bytes) and, for a placed command, the PIDs whose
+// exit must be reported.
 func (c *command) openedFrame(received uint64) []byte {
 	b := binary.BigEndian.AppendUint64(nil, received)
 	if c.identity.PID != 0 {
 		relatives := c.identity.Kin()
-		if c.migrated.Load() != nil { // it may have a remnant
+		if c.migrated.Load() != nil { // it may have an intermediate surrogate
 			relatives = append(relatives, c.identity.PID)
 		}
 		for _, pid := range relatives {
@@ -84,7 +84,7 @@ func (c *command) openedFrame(received uint64) []byte {
 	return protocol.Frame(protocol.KindOpened|protocol.Loose, b...)
 }
 
-// resume goes on with a command over conn, which belongs to it then.
+// resume attaches conn to an existing command. Unless it returns a failure, it takes ownership of conn.
 func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.Conn) *Failure {
 	st.mu.Lock()
 	c := st.byToken[r.Session.Token]
@@ -115,11 +115,11 @@ func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.
 	return nil
 }
 
-// strangerTime is how long a caller whose node does not know its PID may stay disconnected.
+// unknownCallerTimeout is how long a caller whose node does not know its PID may stay disconnected.
 const unknownCallerTimeout = 30 * time.Second
 
-// askForCallers asks for the callers that are away until the daemon ends. While there are
-// no commands it sleeps.
+// probeCallers periodically checks whether disconnected callers are alive, until the daemon ends. It sleeps while
+// there are no sessions.
 func (st *sessionTable) probeCallers() {
 	tick := time.NewTicker(protocol.QueryInterval)
 	defer tick.Stop()
@@ -137,7 +137,7 @@ func (st *sessionTable) probeCallers() {
 	}
 }
 
-// askAll asks once, and reports whether there are commands.
+// probeOnce sends a query for each disconnected caller, and reports whether any sessions exist.
 func (st *sessionTable) probeOnce() bool {
 	st.mu.Lock()
 	defer st.mu.Unlock()
@@ -155,10 +155,11 @@ func (st *sessionTable) probeOnce() bool {
 }
 
 func (c *command) queryMessage() []byte {
-	return protocol.Message(protocol.MsgCallerQuery, wire.Append(nil, protocol.CallerQuery{Node: c.from, Session: c.req.Session})...)
+	return protocol.Message(protocol.MsgCallerQuery,
+		wire.Append(nil, protocol.CallerQuery{Node: c.from, Session: c.req.Session})...)
 }
 
-// callerGone ends the wait for a caller that has ended.
+// callerGone stops waiting for a caller that has exited.
 func (st *sessionTable) callerGone(token [protocol.TokenSize]byte) {
 	st.mu.Lock()
 	c := st.byToken[token]
@@ -172,7 +173,7 @@ func (st *sessionTable) callerGone(token [protocol.TokenSize]byte) {
 	}
 }
 
-// placed is the command that runs in the place of a caller, or nil.
+// placed returns the command that runs with a caller's PID, or nil.
 func (st *sessionTable) placed(pid int32) *command {
 	st.mu.Lock()
 	defer st.mu.Unlock()

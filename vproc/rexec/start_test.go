@@ -11,8 +11,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-// TestCommandsWaitForTheStart: what is asked of a daemon that has just started is
-// done once the node serves, and refused once it is known that it does not.
+// A request to a starting daemon runs once the node serves, and is refused once it is clear that the node will not.
 func TestCommandsWaitForTheStart(t *testing.T) {
 	const cause = "the node is starting"
 	for name, c := range map[string]struct {

@@ -37,8 +37,7 @@ func stateOf(pid int) string {
 	return strings.Fields(string(b[strings.LastIndexByte(string(b), ')')+1:]))[0]
 }
 
-// TestStoppedFromElsewhere: who stops, continues or kills the command itself, and
-// not its caller, has the caller stop, go on and end with it.
+// Stopping, continuing or killing the command directly has the same effect on its caller.
 func TestStoppedFromElsewhere(t *testing.T) {
 	base := t.TempDir()
 	m := boot(t, base, 1)

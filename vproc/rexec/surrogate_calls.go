@@ -26,7 +26,7 @@ type surrogateCalls struct {
 	programs      *programStore
 }
 
-// surrogateOf is the one that this role holds of a process, or nil.
+// lookup returns the surrogate or intermediate surrogate with this PID, or nil.
 func (sc *surrogateCalls) lookup(pid int32) (p *surrogate.Process) {
 	if h := sc.callers.lookup(pid); h != nil {
 		return h.surrogate()
@@ -37,7 +37,7 @@ func (sc *surrogateCalls) lookup(pid int32) (p *surrogate.Process) {
 	return nil
 }
 
-// runErrand serves a usock.Errand of the role iod.
+// serveSocketCall makes a surrogate call listen(2) or connect(2) for iod; see usock.Errand.
 func (sc *surrogateCalls) serveSocketCall(conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	_ = conn.SetDeadline(time.Now().Add(protocol.OpenTimeout))
@@ -62,7 +62,7 @@ func (sc *surrogateCalls) serveSocketCall(conn net.Conn) {
 	}
 }
 
-// InSession is that of standin.Surrogates.
+// inSession returns the PID of a surrogate in the session, or 0.
 func (sc *surrogateCalls) inSession(session int32) int32 {
 	sc.mu.Lock()
 	all := slices.AppendSeq(slices.Collect(maps.Keys(sc.callers.byPID)), maps.Keys(sc.intermediates.byPID))
@@ -75,7 +75,7 @@ func (sc *surrogateCalls) inSession(session int32) int32 {
 	return 0
 }
 
-// Fork is that of standin.Surrogates.
+// fork makes a surrogate fork a process with the given PID; see standin.Surrogates.
 func (sc *surrogateCalls) fork(parent, pid int32, orphan bool) error {
 	p := sc.lookup(parent)
 	if p == nil {

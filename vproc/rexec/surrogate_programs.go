@@ -23,7 +23,8 @@ type programStore struct {
 	mu  sync.Mutex // serializes install
 }
 
-// offerSurrogate is the path of the program of surrogates. Its user cannot read it, and so neither their memory.
+// installSurrogate installs the surrogate program and returns its path. Users cannot read the file, and therefore
+// cannot read a surrogate's memory.
 func (ps *programStore) installSurrogate(pid int) (string, error) {
 	path := filepath.Join(ps.dir, surrogate.Name)
 	if unix.Access(fmt.Sprintf("/proc/%d/root%s", pid, path), unix.F_OK) == nil {
@@ -32,14 +33,15 @@ func (ps *programStore) installSurrogate(pid int) (string, error) {
 	return path, ps.install(pid, path, 0o711)
 }
 
-// offerIdle makes sys.Idle a program by which a surrogate gets the rights of root: only with these it can have threads
-// of given numbers. Nothing runs with them but that program, which waits for ever, and the calls of package inject.
+// installIdle installs a setuid root copy of sys.Idle, because a surrogate needs root to create threads with given
+// IDs. Only that program, which waits forever, and the calls of package inject run with these privileges.
 func (ps *programStore) installIdle(pid int) (path string, remove func(), err error) {
 	theirs, err := proc.PrivilegesOf(pid)
 	if err != nil {
 		return "", nil, err
 	}
-	if ours := sys.PermittedCaps(); theirs.Bounding&ours != ours || theirs.NoNewPrivs && theirs.Permitted&ours != ours {
+	if ours := sys.PermittedCaps(); theirs.Bounding&ours != ours ||
+		theirs.NoNewPrivs && theirs.Permitted&ours != ours {
 		return "", nil, errors.New("it had given up for good, when it left, the rights that it needs to come back")
 	}
 	path = filepath.Join(ps.dir, rand.Text())
@@ -50,8 +52,8 @@ func (ps *programStore) installIdle(pid int) (path string, remove func(), err er
 	return path, func() { _, _ = unix.Unlinkat(int(dir.Fd()), filepath.Base(path), 0), dir.Close() }, err
 }
 
-// offer makes such a file, unless it is there. /run is mounted with nosuid and noexec, so the directory is a file
-// system of its own. That stays; nobody but root can list it.
+// install creates the program file unless it exists. /run is mounted nosuid and noexec, so the directory is a separate
+// file system. It stays mounted, and only root can list it.
 func (ps *programStore) install(pid int, path string, mode uint32) error {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -80,8 +82,8 @@ func (ps *programStore) install(pid int, path string, mode uint32) error {
 	return nil
 }
 
-// becomeRoot has a surrogate that stands still execute the program of offerIdle, and gives it standard streams
-// unless it has them. It is to be killed after an error.
+// becomeRoot makes a frozen surrogate execute the program from installIdle, and gives it any missing standard streams.
+// After an error the process must be killed.
 func becomeRoot(p *inject.Process, idle, name string, streams []*os.File) error {
 	if err := p.Exec(idle, []string{name}, nil); err != nil {
 		return err
@@ -91,7 +93,7 @@ func becomeRoot(p *inject.Process, idle, name string, streams []*os.File) error 
 	}
 	want, err1 := os.Stat(fmt.Sprintf("/proc/%d/root%s", p.PID, idle))
 	is, err2 := os.Stat(fmt.Sprintf("/proc/%d/exe", p.PID))
-	if errors.Join(err1, err2) != nil || !os.SameFile(want, is) { // its user could write to its memory
+	if errors.Join(err1, err2) != nil || !os.SameFile(want, is) { // the user could have changed the path in its memory
 		return errors.New("its surrogate has executed another program")
 	}
 	return p.Give(streams)

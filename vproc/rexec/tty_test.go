@@ -24,7 +24,7 @@ type terminal struct {
 
 	mu    sync.Mutex
 	shown bytes.Buffer
-	seen  int // what expect has passed
+	seen  int // offset up to which expect has matched
 }
 
 func openTerminal(t *testing.T, m *machine, argv ...string) *terminal {

@@ -28,8 +28,7 @@ func sample(term bool) *protocol.Request {
 	return r
 }
 
-// TestEndLeavesNothing: a daemon that ends while the spawn role does not answer tells its
-// caller, and refuses what comes later.
+// A daemon that closes while the spawn daemon is unresponsive notifies the caller and refuses later requests.
 func TestCloseLeaksNothing(t *testing.T) {
 	defer goleak.VerifyNone(t)
 	d, err := NewDaemon(DaemonConfig{Node: 1, Guests: deadSpawner{}, RunDir: t.TempDir(), Log: slog.New(slog.DiscardHandler)})

@@ -10,7 +10,7 @@ import (
 	"ssi/internal/retry"
 )
 
-// wake tells who waits for c, of capacity 1, that there is something to look at.
+// Wake notifies the receiver of c, which must have capacity 1. It does not block.
 func Wake(c chan<- struct{}) {
 	select {
 	case c <- struct{}{}:
@@ -18,6 +18,7 @@ func Wake(c chan<- struct{}) {
 	}
 }
 
+// Closed reports whether c is closed.
 func Closed(c <-chan struct{}) bool {
 	select {
 	case <-c:
@@ -27,7 +28,7 @@ func Closed(c <-chan struct{}) bool {
 	}
 }
 
-// soon waits for a state of another process that announces it to nobody, and reports whether it has come in time.
+// Until polls a condition for which there is no notification, and reports whether it became true within limit.
 func Until(ctx context.Context, limit time.Duration, is func() bool) bool {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -39,21 +40,20 @@ func Until(ctx context.Context, limit time.Duration, is func() bool) bool {
 	return false
 }
 
-// readable reports whether there is input, or a process has ended: the pidfd of a zombie polls as ended.
+// Readable reports whether fd has input. A pidfd is readable once its process has exited, even as a zombie.
 func Readable(fd uintptr) bool {
 	p := []unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}
 	n, err := unix.Poll(p, 0)
 	return err == nil && n == 1
 }
 
-// awaitEnd waits until the process pid has ended, and reports whether it has before
-// done was closed.
+// WaitExit waits for a process to exit. It returns false if done is closed first.
 func WaitExit(pid int32, done <-chan struct{}) bool {
 	fd, err := unix.PidfdOpen(int(pid), unix.PIDFD_NONBLOCK)
 	if err != nil {
 		return err == unix.ESRCH
 	}
-	f := os.NewFile(uintptr(fd), "pidfd") // non-blocking: the poller waits for it
+	f := os.NewFile(uintptr(fd), "pidfd") // non-blocking, so the runtime's poller handles it
 	ended := make(chan bool, 1)
 	go func() {
 		raw, err := f.SyscallConn()
@@ -66,7 +66,7 @@ func WaitExit(pid int32, done <-chan struct{}) bool {
 	}()
 	select {
 	case <-done:
-		_ = f.Close() // which ends the read
+		_ = f.Close() // interrupts the read
 		<-ended
 		return false
 	case is := <-ended:

@@ -7,38 +7,39 @@ import (
 	"ssi/vproc/usage"
 )
 
-// charge is what the role rexecd must know to be the caller for a surrogate, beside its progress.
+// CallerInfo is the constant state of a caller that rexecd runs for a surrogate. It is stored as JSON.
 type CallerInfo struct {
 	PID       int32
-	Name      string // of the command
+	Name      string // the command's name
 	Complaint api.Complaint
 	User      sys.Credentials
-	Streams   [3]bool   // those that the command has
+	Streams   [3]bool   // which standard streams the command has
 	Term      *api.Term // as in api.ExecRequest
 	TTY       *api.TTY
-	Ignored   uint64  // signals; bit 0 is signal 1
-	Migrated  bool    `json:"Moved"` // the command is the process that the surrogate was
-	Children  []int32 // that this had
-	Forwarder bool    `json:"Heir"` // the caller is one; it writes what is for the terminal to the first stream
+	Ignored   uint64  // ignored signals; bit 0 is signal 1
+	Migrated  bool    `json:"Moved"` // a migration left the surrogate behind
+	Children  []int32 // the process's children when it migrated
+	Forwarder bool    `json:"Heir"` // an output forwarder; stream 0 receives terminal output
 }
 
-// progress is how far a held caller has got: with that and its charge the next role rexecd goes on.
+// Progress is the changing state of a hosted caller. A restarted rexecd resumes from it and the CallerInfo. It is
+// stored in binary, so the order and sizes of the fields are fixed.
 type Progress struct {
 	Node           id.Node
 	Token          [TokenSize]byte
-	Received, Sent uint64 // bytes of the stream
+	Received, Sent uint64 // byte offsets in the stream
 	Opened, Placed bool
-	Used           usage.Usage // by the command, when it has ended
-	Number         uint8       // see caller.number
+	Used           usage.Usage // the command's resource usage, once it has exited
+	Number         uint8       // sequence number of the last KindContinue
 
-	Busy      uint8 // how many have taken bytes that they have not passed on yet
-	Migrating bool  // so has the command
+	Busy      uint8 // number of goroutines that hold data which they have not yet forwarded
+	Migrating bool  // the command is migrating, and may hold such data too
 
-	Window                int32 // these are of credit
+	Window                int32 // this and the next line are the counters of stdio.Credit
 	Input, Consumed, Base uint64
-	Peeked                int32 // bytes that were sent, and are still in their pipe
-	Wanted, Ended         bool  // the input is
+	Peeked                int32 // bytes that were sent but are still in the stdin pipe
+	Wanted, Ended         bool  // the command has asked for input; the input has reached EOF
 }
 
-// torn reports whether something may have been lost with the daemon that has noted it.
+// Torn reports whether data may have been lost with the rexecd that recorded p.
 func (p *Progress) Torn() bool { return p.Busy > 0 || p.Migrating }

@@ -14,25 +14,26 @@ import (
 	"ssi/internal/sys"
 )
 
-// openTime bounds opening a stream to another node, and receiving a request on it.
+// OpenTimeout bounds opening a stream to another node, and receiving a request on it.
 const OpenTimeout = 10 * time.Second
 
+// Timeouts for ending a connection.
 const (
-	GraceTimeout = time.Second      // for a last message to a caller who may not read
+	GraceTimeout = time.Second      // for a final message to a peer that may not be reading
 	CloseTimeout = 10 * time.Second // for the caller to close after the last frame
 )
 
-// silentTime is how long either side of a migration waits for more data.
+// IdleTimeout is how long either side of a migration waits for more data.
 const IdleTimeout = 15 * time.Second
 
 // Opener opens bulk streams to other nodes.
 type Opener interface {
-	// OpenBulk opens a stream; ctx bounds the opening only. Read and Write of
-	// the stream fail at once when the node leaves the membership.
+	// OpenBulk opens a stream; ctx bounds only the opening. Reads and writes fail as soon as the node leaves the
+	// cluster.
 	OpenBulk(ctx context.Context, node id.Node, kind string, header []byte) (net.Conn, error)
 }
 
-// lively is a connection on which nothing waits for longer than silentTime.
+// TimeoutConn is a connection whose reads and writes each time out after IdleTimeout.
 type TimeoutConn struct{ net.Conn }
 
 func (c TimeoutConn) Read(b []byte) (int, error) {
@@ -45,16 +46,17 @@ func (c TimeoutConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// refuse tells the other side why; it returns false, for conn serves nothing more.
+// Refuse sends a failure to the peer. It always returns false, meaning that conn cannot be reused.
 func Refuse(conn net.Conn, f *Failure) bool {
 	_ = conn.SetWriteDeadline(time.Now().Add(GraceTimeout))
 	_, _ = conn.Write(f.Frame())
 	_ = conn.SetReadDeadline(time.Now().Add(GraceTimeout))
-	_, _ = io.Copy(io.Discard, conn) // closing now could destroy what was not read yet
+	_, _ = io.Copy(io.Discard, conn) // closing now could discard the unread failure
 	return false
 }
 
-// splice connects the role rexecd with another node until both have closed; the latter has failTime for that.
+// Splice copies between rexecd and another node until both have closed. After rexecd closes, the node has GraceTimeout
+// to do so.
 func Splice(daemon, far net.Conn) {
 	var g sync.WaitGroup
 	defer g.Wait()
@@ -68,7 +70,7 @@ func Splice(daemon, far net.Conn) {
 	_ = far.SetReadDeadline(time.Now().Add(GraceTimeout))
 }
 
-// pump is io.Copy with room that grows when it is used. What costs most is to wake the processes on both sides.
+// pump is io.Copy with a buffer that grows when it fills, because waking the two processes is the main cost.
 func pump(to, from net.Conn) {
 	const least, most = 32 << 10, 512 << 10
 	for room := make([]byte, least); ; {
@@ -86,18 +88,19 @@ func pump(to, from net.Conn) {
 	}
 }
 
-// widen lets a connection between the two roles hold so much that who writes seldom waits.
+// GrowSendBuffer enlarges the buffer of a connection between the node daemon and rexecd, so that writes seldom block.
 func GrowSendBuffer(conn net.Conn) {
 	const room = 1 << 20
 	if c, is := conn.(*net.UnixConn); is {
-		_ = sys.Control(c, func(fd int) error { // else it is slower
+		_ = sys.Control(c, func(fd int) error { // a failure only costs speed
 			return unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_SNDBUFFORCE, room)
 		})
 	}
 }
 
+// CloseWrite shuts down the sending side of conn, if conn supports that.
 func CloseWrite(conn net.Conn) {
 	if c, ok := conn.(interface{ CloseWrite() error }); ok {
-		_ = c.CloseWrite() // else the other side sees the end of all
+		_ = c.CloseWrite() // on failure the peer sees EOF at Close
 	}
 }

@@ -7,50 +7,53 @@ import (
 	"ssi/internal/usock"
 )
 
-// The first byte of a connection to the role rexecd says what it is.
+// Connection types. A connection to rexecd starts with its type (1 byte) and a node number (2 bytes). The comments say
+// which node that is, and what follows.
 const (
-	ConnControl     = 'C' // the node role's number follows (2 bytes), then notes both ways
-	ConnCommand     = 'R' // the number of the caller's node (2 bytes), then what opens a command
-	ConnMigration   = 'M' // the same, then a stream of kind Moves
-	ConnOrder       = 'O' // the number of a target, then an order to move a process there: see order.go
-	ConnShrink      = 'S' // two bytes, then a shrinking
-	ConnGuestTunnel = 'G' // the number of a node, then its stream of kind Packets
-	ConnOwnerTunnel = 'W' // the number of a node, then the stream of kind Packets that noteTunnel has asked for
-	ConnPageServer  = 'L' // the number of a node, then its stream of kind Pages
-	ConnPageClient  = 'P' // the number of a node, then the stream of kind Pages that notePages has asked for
+	ConnControl     = 'C' // this node; control messages in both directions
+	ConnCommand     = 'R' // the caller's node; see ReadOpening
+	ConnMigration   = 'M' // the source; a migration stream
+	ConnOrder       = 'O' // the target; migration orders
+	ConnShrink      = 'S' // unused; a request to turn a caller into a surrogate
+	ConnGuestTunnel = 'G' // the peer; a packet tunnel that the peer opened
+	ConnOwnerTunnel = 'W' // the peer; the packet tunnel requested by MsgOpenTunnel
+	ConnPageServer  = 'L' // the peer; a page stream that the peer opened
+	ConnPageClient  = 'P' // the peer; the page stream requested by MsgOpenPages
 
-	ConnSocketCall = usock.ForErrand // from the role iod
+	ConnSocketCall = usock.ForErrand // unused; a socket call from iod
 )
 
-// A note is what the roles node and rexecd tell each other: frames of package resume.
+// Control messages between the node daemon and rexecd. They use the framing of package resume.
 const (
-	MsgExit         = iota + 1 // to rexecd: a process ended, stopped or went on: a proc.Exit
-	MsgNodeDown                // to rexecd: a node (2 bytes) left the membership, why
-	MsgFence                   // to rexecd: the commands of other nodes end, why
+	MsgExit         = iota + 1 // to rexecd: a proc.Exit; a process exited, stopped or continued
+	MsgNodeDown                // to rexecd: a node (2 bytes) left the cluster; the cause follows
+	MsgFence                   // to rexecd: kill the commands of other nodes; the cause follows
 	MsgServe                   // to rexecd: commands may run
-	MsgLease                   // to rexecd: milliseconds (4 bytes) for which they may without a node role
-	MsgCallerGone              // to rexecd: the caller who is asked for (16 bytes) has ended
-	MsgReset                   // to node: all stand-ins and placed processes follow
-	MsgPlaceholder             // to node: a process (4 bytes) is a stand-in or not (1 byte)
-	MsgPlaced                  // to node: a process (4 bytes) lives here for its surrogate or not (1 byte)
-	MsgRestartSpawn            // to node: the role spawn hangs
-	MsgCallerQuery             // to node: has a caller ended? See bond
-	MsgCommitQuery             // to node: has a process that waits here stayed where it was? A doubt
-	MsgOpenTunnel              // to node: a stream of kind Packets is wanted, to a node (2 bytes)
-	MsgOpenPages               // to node: the same of kind Pages
+	MsgLease                   // to rexecd: how long commands may run without a node daemon (ms, 4 bytes)
+	MsgCallerGone              // to rexecd: the caller with this session token has exited
+	MsgReset                   // to node: a full list of placeholders and placed processes follows
+	MsgPlaceholder             // to node: a PID (4 bytes), and whether it is a placeholder (1 byte)
+	MsgPlaced                  // to node: a PID (4 bytes), and whether it runs here for a surrogate (1 byte)
+	MsgRestartSpawn            // to node: the spawn daemon is hung
+	MsgCallerQuery             // to node: a CallerQuery
+	MsgCommitQuery             // to node: a migrate.CommitQuery
+	MsgOpenTunnel              // to node: open a packet tunnel to a node (2 bytes)
+	MsgOpenPages               // to node: open a page stream to a node (2 bytes)
 )
 
-// note makes a frame.
+// Message encodes a control message.
 func Message(k byte, data ...byte) []byte {
 	b := make([]byte, HeadSize, HeadSize+len(data))
 	resume.PutHead(b, k, len(data))
 	return append(b, data...)
 }
 
+// PIDMessage encodes MsgPlaceholder or MsgPlaced.
 func PIDMessage(k byte, pid int32, is bool) []byte {
 	return Message(k, append(binary.BigEndian.AppendUint32(nil, uint32(pid)), Flag(is))...)
 }
 
+// Flag encodes a boolean as 0 or 1.
 func Flag(is bool) byte {
 	if is {
 		return 1

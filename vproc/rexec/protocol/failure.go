@@ -10,9 +10,9 @@ import (
 	"ssi/internal/resume"
 )
 
-// Failure is why a command could not be run, or why its end is not known.
+// Failure reports why a command could not be run, or why its result is unknown.
 type Failure struct {
-	Status int // what a shell would show: 126, 127 or 255
+	Status int // exit status as in a shell: 126, 127 or 255
 	Err    *errno.Error
 }
 
@@ -20,7 +20,7 @@ func (f *Failure) Error() string { return f.Err.Error() }
 
 func (f *Failure) Unwrap() error { return f.Err }
 
-// A failure on the wire is status, kind (1 byte each), node (2 bytes) and text.
+// Frame encodes f as a KindError frame: status, kind (1 byte each), node (2 bytes) and text.
 func (f *Failure) Frame() []byte {
 	text := f.Err.Text
 	if text == "" {
@@ -31,7 +31,7 @@ func (f *Failure) Frame() []byte {
 	return Frame(KindError, append(b, text[:min(len(text), maxText)]...)...)
 }
 
-// lost is a failure with status 255.
+// Failf returns a Failure with status 255.
 func Failf(k errno.Kind, node id.Node, format string, args ...any) *Failure {
 	return &Failure{Status: 255, Err: errno.New(k, "", node, format, args...)}
 }
@@ -39,22 +39,24 @@ func Failf(k errno.Kind, node id.Node, format string, args ...any) *Failure {
 // maxText is the longest text of an error frame in bytes.
 const maxText = 4096
 
+// DecodeFailure decodes the payload of a KindError frame.
 func DecodeFailure(b []byte) (*Failure, error) {
 	if len(b) < 4 || len(b) > 4+maxText {
 		return nil, resume.ErrFrame
 	}
-	text := strings.Map(func(r rune) rune { // for a terminal
+	text := strings.Map(func(r rune) rune { // control characters must not reach a terminal
 		if r < ' ' || r == 0x7f {
 			return ' '
 		}
 		return r
 	}, string(b[4:]))
-	e := &errno.Error{Kind: errno.Kind(b[1]), Node: id.Node(binary.BigEndian.Uint16(b[2:])), Text: explainRemoteError(text)}
+	e := &errno.Error{Kind: errno.Kind(b[1]), Node: id.Node(binary.BigEndian.Uint16(b[2:])),
+		Text: explainRemoteError(text)}
 	return &Failure{Status: int(b[0]), Err: e}, nil
 }
 
-// explained is the text of another node's failure, as its user needs it. A node that does not know how to confine what
-// it starts sees a description of an unknown version, and starts nothing.
+// explainRemoteError rewrites another node's error for the user. A node that cannot confine processes rejects a
+// confined proc.Spec as an unknown version.
 func explainRemoteError(text string) string {
 	if strings.HasSuffix(text, proc.NotConfined) {
 		return "its ssi is older and would not confine the command as its caller is; " +

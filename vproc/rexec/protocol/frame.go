@@ -9,110 +9,109 @@ import (
 	"ssi/internal/resume"
 )
 
-// A frame is one of package resume.
+// Sizes in bytes. Frames have the format of package resume; StdinWindow limits the input in flight.
 const (
 	HeadSize    = resume.HeadSize
 	MaxData     = resume.MaxData
 	StdinWindow = 1 << 20
 )
 
-// kind says what a frame is. The numbers travel: append, never renumber.
+// Kind is the type of a frame. The values are part of the wire format and must never change.
 type Kind byte
 
+// Frame kinds, with their direction and payload.
 const (
 	KindStdin    Kind = iota + 1 // to the command: bytes
 	KindStdinEOF                 // to the command
 	KindWindow                   // to the command: rows, columns (2 bytes each)
 	KindSignal                   // to the command: signal (1 byte)
-	// to the command: go on; flags of proc.MsgContinue, and number (1 byte each): without a terminal that of the stop
-	// it answers, or 0
+	// to the command: flags of proc.MsgContinue and a sequence number (1 byte each). Without a terminal, the number
+	// identifies the stop to end, or is 0 for any stop.
 	KindContinue
-	KindStdout // to the caller: bytes; none: closed, see heldStdout
-	KindStderr // to the caller: bytes; none: closed
-	// to the caller: so many bytes of stdin were taken (4 bytes), or, before kindExit, how many in all (8 bytes)
+	KindStdout // to the caller: data, or empty for EOF; see HeldStdout
+	KindStderr // to the caller: data, or empty for EOF
+	// to the caller: the bytes of stdin just consumed (4 bytes) or, before KindExit, the total (8 bytes)
 	KindCredit
-	// to the caller: by signal (1 byte); number (1 byte): with a terminal that of the last kindContinue, else of the
-	// stop
+	// to the caller: the signal and a sequence number (1 byte each). The number identifies the last KindContinue if
+	// there is a terminal, and otherwise the stop.
 	KindStopped
 	KindExit  // to the caller: code, signal, core (1 byte each)
-	KindError // to the caller, and the last: see failure
-	// to the caller, after kindExit: all outputs are closed; with a byte, before kindExit: others hold some,
-	// heldStdout and heldStderr
+	KindError // to the caller, last frame: a Failure
+	// to the caller. After KindExit: all outputs are closed. Before KindExit, with 1 byte: the outputs that other
+	// processes hold, as HeldStdout and HeldStderr.
 	KindClosed
-	KindContinued // to the caller: it goes on after a stop
-	KindAwake     // from the caller, for its own node: it has read kindContinued
-	KindPlaced    // to the caller, before the output: the command has its PID
-	KindInfo      // to the command: a signal and who sent it, see infoFrame
-	KindGone      // from the caller's node: the process with this PID (4 bytes) has ended there
+	KindContinued // to the caller: the command has continued
+	KindAwake     // from the caller to its own node: acknowledges KindContinued
+	KindPlaced    // to the caller, before any output: the command has the caller's PID
+	KindInfo      // to the command: a signal and its sender; see InfoFrame
+	KindGone      // from the caller's node: the process with this PID (4 bytes) has exited
 	KindKilled    // from the caller's node: the caller was killed
 
-	// These are of commands that outlive connections, and always loose; see bond.
-	KindResume       // from the caller's node, and the first: go on with a command
-	KindOpened       // to the caller, and the first of a connection
-	KindCallerClosed // from the caller's node, and the last: the caller has closed
-	KindStreamFree   // to the caller's node, and the last: the stream is free for another command
+	// Frames for commands with a Session. They always have the Loose bit.
+	KindResume       // from the caller's node, first frame: a ResumeRequest
+	KindOpened       // to the caller, first frame of a connection
+	KindCallerClosed // from the caller's node, last frame: the caller has closed
+	KindStreamFree   // to the caller's node, last frame: the stream can carry another command
 
-	// These are of the controlling terminal of a command whose stdin or stdout is something
-	// else; see commandTTY.
+	// Frames for the controlling terminal of a command whose stdin or stdout is redirected; see stdio.CommandTTY.
 	KindTTYOutput     // to the caller: bytes
-	KindTTYModes      // to the caller: as they shall be, see appendTerm
-	KindTTYWanted     // to the caller: somebody waits for input
-	KindTTYKeys       // to the command: there is input (1 byte: 1), or no more (0)
+	KindTTYModes      // to the caller: the new modes; see AppendTerm
+	KindTTYWanted     // to the caller: a process is waiting for input
+	KindTTYKeys       // to the command: whether input is available (1 byte)
 	KindTTYInput      // to the command: bytes
-	KindTTYBackground // to the command: the caller is in the background (1 byte: 1), or not (0)
+	KindTTYBackground // to the command: whether the caller is in the background (1 byte)
 
-	// These are of processes that have moved.
-	KindChild        // to the command: a childNews
-	KindWanted       // to the caller: it waits for its standard input
-	KindHomeShutdown // to the command, and the last: its home ends
+	// Frames for migrated processes.
+	KindChild        // to the command: a child has changed state
+	KindWanted       // to the caller: the process is waiting for stdin
+	KindHomeShutdown // to the command, last frame: its home node is shutting down
 
 	lastKind = KindHomeShutdown
 )
 
-// What was added since are frames that older nodes and callers take for others of a wrong length, and pass
-// over. Before the last moveNews, kindCredit, kindStdin and kindStdinEOF tell the caller what the command has not
-// read.
+// These frames reuse other kinds with a different payload length, so that older nodes and callers ignore them. Before
+// the last KindMigration, the command returns unread input with KindCredit, KindStdin and KindStdinEOF.
 const (
-	KindMigration    = KindCredit  // to the caller: a moveNews
-	KindBrokenPipe   = KindSignal  // to the command: nobody reads the output of this kind (1 byte); 0
-	KindUsage        = KindCredit  // to the caller, before kindExit: a usage.Usage
-	KindLocks        = KindTTYKeys // to the command: the CFS locks of its caller, as a JSON array of callerLock
-	KindMigrationAck = KindWindow  // to the command: its Try, and what becomes of the input at home (1 byte each);
-	// before that with one byte, if the caller knows moveBranch
+	KindMigration  = KindCredit  // to the caller: a migration event
+	KindBrokenPipe = KindSignal  // to the command: the Kind of an output that has no reader (1 byte), then 0
+	KindUsage      = KindCredit  // to the caller, before KindExit: a usage.Usage
+	KindLocks      = KindTTYKeys // to the command: the caller's CFS locks, as a JSON array
+	// to the command: the attempt number and the state of the input (1 byte each). A caller that can keep the old link
+	// open first sends this frame with a 1-byte payload.
+	KindMigrationAck = KindWindow
 )
 
-// Bits of kindClosed before kindExit. After kindExit an output that others held and the
-// last of them has closed, while the other one is open, is told by a frame without data.
+// Bits in the KindClosed frame that precedes KindExit. If one held output is closed later while the other is still
+// open, an empty frame reports that.
 const (
 	HeldStdout = 1 << 0
 	HeldStderr = 1 << 1
 )
 
-// loose is the bit in the kind of frames that a relay adds to those of a lasting link.
+// Loose marks frames that a relay inserts into a resumable link.
 const Loose = Kind(resume.Loose)
 
-// putHead writes the header of a frame with n bytes of data to b.
+// PutHead writes the header of a frame with n bytes of data to b.
 func PutHead(b []byte, k Kind, n int) { resume.PutHead(b, byte(k), n) }
 
-// frame makes a whole frame of data.
+// Frame encodes a frame.
 func Frame(k Kind, data ...byte) []byte {
 	b := make([]byte, HeadSize, HeadSize+len(data))
 	PutHead(b, k, len(data))
 	return append(b, data...)
 }
 
-// kindOf is the kind of a whole frame.
+// kindOf returns the kind of an encoded frame.
 func kindOf(frame []byte) Kind { return Kind(frame[0]) }
 
-// frameReader reads frames; the data of one is valid until the next.
+// FrameReader reads frames from R. A payload is valid until the next read.
 type FrameReader struct {
 	R    io.Reader
 	in   resume.Reader
 	last []byte
 }
 
-// next reads one frame; its kind is told without loose. io.EOF means that the stream
-// ended between frames.
+// Next reads a frame and returns its kind without Loose. It returns io.EOF if the stream ends between frames.
 func (f *FrameReader) Next() (Kind, []byte, error) {
 	f.in.R = f.R
 	b, err := f.in.Next()
@@ -124,10 +123,10 @@ func (f *FrameReader) Next() (Kind, []byte, error) {
 	return k, b[HeadSize:], err
 }
 
-// whole is the last frame with its header.
+// Whole returns the last frame, including its header.
 func (f *FrameReader) Whole() []byte { return f.last }
 
-// validKind is the kind of a whole frame without loose; 0 is what package resume adds.
+// ValidKind checks the kind of an encoded frame and returns it without Loose. Kind 0 belongs to package resume.
 func ValidKind(frame []byte) (Kind, error) {
 	k := kindOf(frame)
 	if k == 0 || k&^Loose > lastKind {
@@ -136,7 +135,7 @@ func ValidKind(frame []byte) (Kind, error) {
 	return k &^ Loose, nil
 }
 
-// exitFrame tells how a command ended.
+// ExitFrame encodes a wait status as a KindExit frame.
 func ExitFrame(ws unix.WaitStatus) []byte {
 	if ws.Signaled() {
 		return Frame(KindExit, 0, byte(ws.Signal()), Flag(ws.CoreDump()))

@@ -5,9 +5,8 @@ import (
 	"ssi/internal/proc"
 )
 
-// placeOf is where the caller pid stands, if a command on another node can take its
-// place: it is in the process space, and all that must be known there has a number
-// of the cluster. Otherwise it is none.
+// IdentityOf returns the process identity that a remote command would take over from pid. It returns the zero value
+// unless the PID, process group and session are all cluster PIDs.
 func IdentityOf(pid int32, own *proc.Relatives) (p proc.Place) {
 	if !IsClusterPID(pid) || !IsClusterPID(own.Group) || !IsClusterPID(own.Session) {
 		return proc.Place{}
@@ -31,4 +30,5 @@ func IdentityOf(pid int32, own *proc.Relatives) (p proc.Place) {
 	return p
 }
 
+// IsClusterPID reports whether pid is in some node's PID range.
 func IsClusterPID(pid int32) bool { return pid > 0 && id.PID(pid).Home() != 0 }

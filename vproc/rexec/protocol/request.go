@@ -14,25 +14,25 @@ import (
 	"ssi/internal/wire"
 )
 
-// Bits of request.files and api.ExecRequest.Files.
+// Bits of Request.Files and api.ExecRequest.Files.
 const (
 	NoStdin     = 1 << 0
 	SplitStderr = 1 << 1
-	Background  = 1 << 2 // only with a terminal: the caller does not have its own
-	AsSurrogate = 1 << 3 // only to the caller's node: the command shall have the caller's place
-	hasSession  = 1 << 6 // only between nodes: a bond follows
+	Background  = 1 << 2 // only with a terminal: the caller is in the background
+	AsSurrogate = 1 << 3 // only to the caller's node: the command should take the caller's identity
+	hasSession  = 1 << 6 // only between nodes: a Session follows
 	hasTerm     = 1 << 7 // only between nodes: a terminal follows
 )
 
-// request is one command to run, as it travels between nodes.
+// Request describes a command to run on another node.
 type Request struct {
 	Spec    proc.Spec
 	Files   uint8
 	Term    *api.Term // nil: no terminal
-	Session Session   // none: the command ends with its connection
-	TTY     *api.TTY  // only with a bond and without term: of a caller that has one
-	// exact is for a process that has left its home, and travels in its journey: of a pipe there it takes what it has
-	// read and no more, so that it can come back.
+	Session Session   // zero if the command ends with its connection
+	TTY     *api.TTY  // the caller's controlling terminal; only with Session and without Term
+	// Exact forbids reading ahead in a stdin pipe, so that a migrated process can return home without losing input. It
+	// is sent in the header of the migration stream.
 	Exact bool
 }
 
@@ -41,16 +41,14 @@ const (
 	MaxRequest     = proc.MaxSpec + 2 + termSize + sessionSize + 1
 )
 
-// The byte after a bond tells of the tty: 0, or ttyThere, perhaps ttyBackground, and its
-// Files. The terminal follows.
+// The byte after a Session is 0 if there is no TTY. Otherwise it has these bits, and the terminal modes follow.
 const (
 	ttyThere      = 1 << 7
 	ttyBackground = 1 << 6
 	ttyFiles      = 1<<3 - 1
 )
 
-// append appends the encoding: length (4 bytes), version, files, a terminal or
-// nothing, a bond and a tty or nothing, the Spec.
+// Append appends the encoded request: length (4 bytes), version, Files, optional Term, optional Session and TTY, Spec.
 func (r *Request) Append(b []byte) ([]byte, error) {
 	start := len(b)
 	b = append(b, 0, 0, 0, 0, requestVersion, r.Files)
@@ -79,7 +77,7 @@ func (r *Request) Append(b []byte) ([]byte, error) {
 	return b, nil
 }
 
-// term is an api.Term as it travels: struct termios of the kernel has 19 control characters, and uses 17.
+// term is the wire format of api.Term. The kernel's struct termios has 19 control characters and uses 17.
 type term struct {
 	Iflag, Oflag, Cflag, Lflag uint32
 	Cc                         [18]byte
@@ -89,6 +87,7 @@ type term struct {
 
 const termSize = 4*4 + 19 + 2*2
 
+// AppendTerm appends the encoded terminal modes and size.
 func AppendTerm(b []byte, t *api.Term) []byte {
 	w := term{Iflag: t.Iflag, Oflag: t.Oflag, Cflag: t.Cflag, Lflag: t.Lflag, Rows: t.Rows, Cols: t.Cols,
 		Controls: t.Controls}
@@ -96,7 +95,7 @@ func AppendTerm(b []byte, t *api.Term) []byte {
 	return wire.Append(b, w)
 }
 
-// decodeTerm reads termSize bytes, or returns nil.
+// DecodeTerm decodes the output of AppendTerm. It returns nil if b is malformed.
 func DecodeTerm(b []byte) *api.Term {
 	var w term
 	if !wire.Decode(b, &w) {
@@ -106,7 +105,7 @@ func DecodeTerm(b []byte) *api.Term {
 		Rows: w.Rows, Cols: w.Cols, Controls: w.Controls}
 }
 
-// decodeRequest reads what append made, without the length.
+// decodeRequest decodes the output of Append, without the length.
 func decodeRequest(b []byte) (*Request, error) {
 	r := wire.Reader{B: b}
 	if r.Uint(1) != requestVersion {
@@ -143,10 +142,10 @@ func decodeRequest(b []byte) (*Request, error) {
 	return req, nil
 }
 
-// name is the command's name for messages.
+// Name returns the command's name, for messages.
 func (r *Request) Name() string { return r.Spec.Argv[0] }
 
-// termios is t over the modes that a new terminal has.
+// Termios returns base with the modes of t applied. It keeps the baud rate.
 func Termios(base unix.Termios, t *api.Term) *unix.Termios {
 	base.Iflag, base.Oflag, base.Lflag = t.Iflag, t.Oflag, t.Lflag
 	base.Cflag = base.Cflag&unix.CBAUD | t.Cflag&^unix.CBAUD
@@ -154,7 +153,7 @@ func Termios(base unix.Termios, t *api.Term) *unix.Termios {
 	return &base
 }
 
-// joinNUL and splitNUL carry strings in api.ExecRequest.
+// JoinNUL encodes a list for api.ExecRequest by terminating each string with NUL.
 func JoinNUL(list []string) []byte {
 	var b []byte
 	for _, s := range list {
@@ -163,6 +162,7 @@ func JoinNUL(list []string) []byte {
 	return b
 }
 
+// SplitNUL is the inverse of JoinNUL.
 func SplitNUL(b []byte) []string {
 	if len(b) == 0 {
 		return nil
@@ -170,8 +170,8 @@ func SplitNUL(b []byte) []string {
 	return strings.Split(strings.TrimSuffix(string(b), "\x00"), "\x00")
 }
 
-// readOpening reads what opens a command: a request, or a frame of kindResume. The first
-// byte of a request's length is 0.
+// ReadOpening reads the first message of a command's connection: a Request or a KindResume frame. The first byte of a
+// Request is always 0, which tells them apart.
 func ReadOpening(r io.Reader) (*Request, *ResumeRequest, error) {
 	var head [HeadSize]byte
 	if _, err := io.ReadFull(r, head[:]); err != nil {
@@ -196,7 +196,7 @@ func ReadOpening(r io.Reader) (*Request, *ResumeRequest, error) {
 	return nil, &again, nil
 }
 
-// termOf is the modes of a terminal as they travel.
+// TermOf converts terminal modes to an api.Term.
 func TermOf(m *unix.Termios) *api.Term {
 	return &api.Term{Iflag: m.Iflag, Oflag: m.Oflag, Cflag: m.Cflag, Lflag: m.Lflag,
 		Cc: append([]byte(nil), m.Cc[:]...)}

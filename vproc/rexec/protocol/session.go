@@ -16,18 +16,18 @@ import (
 	"ssi/vproc/internal/poll"
 )
 
-// tokenSize is the length of a token in bytes.
+// TokenSize is the length of a token in bytes.
 const TokenSize = 16
 
-// bond names a command that outlives its connections to its caller, who alone may go on
-// with it. The caller's node tells by PID and pidfd whether that one still lives.
+// Session identifies a command that outlives its connections. Only its caller may resume it. The caller's node uses
+// the PID and pidfd inode to check that the caller is alive.
 type Session struct {
 	Token  [TokenSize]byte // random, made by the caller; never logged
-	Caller int32           // PID; 0: it is of a PID namespace that the node does not see
-	Inode  uint64          // of its pidfd, which no other process has had
+	Caller int32           // PID, or 0 if the caller's PID namespace is not visible to the node
+	Inode  uint64          // inode of the caller's pidfd, which is never reused
 }
 
-// bondOf is the bond of a command with the process that calls.
+// NewSession returns the Session for a token and the process that made call.
 func NewSession(call *api.Call, token []byte) (b Session, err error) {
 	b = Session{Token: [TokenSize]byte(token), Caller: call.Peer.PID}
 	if b.Caller == 0 {
@@ -44,17 +44,17 @@ func NewSession(call *api.Call, token []byte) (b Session, err error) {
 
 const sessionSize = TokenSize + 4 + 8
 
-// resumption is what kindResume carries: who wants to go on with which command, and how
-// much of its stream has arrived there.
+// ResumeRequest is the payload of KindResume. Received is the number of stream bytes that the caller already has.
 type ResumeRequest struct {
-	Session  Session // the caller may be another process than before
+	Session  Session // may name a different process than before
 	UID      uint32
 	Received uint64
 }
 
+// Frame encodes r as a KindResume frame.
 func (r ResumeRequest) Frame() []byte { return Frame(KindResume|Loose, wire.Append(nil, r)...) }
 
-// decodeKin reads the processes of kindOpened.
+// DecodeRelatives returns the PIDs in the payload of a KindOpened frame.
 func DecodeRelatives(b []byte) (relatives []int32) {
 	for i := 8; i+4 <= len(b); i += 4 {
 		relatives = append(relatives, int32(binary.BigEndian.Uint32(b[i:])))
@@ -62,24 +62,25 @@ func DecodeRelatives(b []byte) (relatives []int32) {
 	return relatives
 }
 
-// askAfter is how long rexecd waits for a caller or a commit before it queries the other node, and between queries.
+// QueryInterval is how long rexecd waits for a caller or a commit before it queries the other node, and between
+// queries.
 const QueryInterval = 2 * time.Second
 
-// ask is the question whether a caller still lives.
+// CallerQuery asks a node whether a caller is alive.
 type CallerQuery struct {
 	Node    id.Node
 	Session Session
 }
 
-// What a node answers about a caller. One that is stopped cannot connect again: the asker sends a byte if it
-// should, because its command is not stopped. Nodes of the first versions know the first two.
+// Answers to a CallerQuery. A stopped caller cannot reconnect, so if its command is running, the querying node sends
+// one byte to have it continued. The earliest versions of ssi do not know CallerStopped.
 const (
 	CallerGone = iota
 	CallerAlive
 	CallerStopped
 )
 
-// open opens a pidfd of the caller. The error is ESRCH if it has ended, a zombie included.
+// Open returns a pidfd for the caller, or ESRCH if the caller has exited or is a zombie.
 func (s *Session) Open() (pidfd int, err error) {
 	if s.Caller == 0 {
 		return -1, unix.ESRCH
@@ -95,7 +96,7 @@ func (s *Session) Open() (pidfd int, err error) {
 	return fd, nil
 }
 
-// callerIs is what a node answers about the caller of a bond.
+// CallerState answers a CallerQuery for a local caller.
 func CallerState(b Session) byte {
 	fd, err := b.Open()
 	switch {
@@ -110,11 +111,12 @@ func CallerState(b Session) byte {
 	return CallerAlive
 }
 
-// stopped reports whether a process of this node is stopped by a signal.
+// IsStopped reports whether a process of this node is stopped by a signal.
 func IsStopped(pid int32) bool {
 	r, ok := proc.RelativesOf(pid)
 	return ok && r.State == 'T'
 }
 
-// tokenVariable is in the environment of a surrogate, which only root can read, and tells of which move it is.
+// TokenVariable returns the environment entry that ties a surrogate to its migration. Only root can read a surrogate's
+// environment.
 func TokenVariable(token [TokenSize]byte) string { return fmt.Sprintf("SSI_MOVED=%x", token) }

@@ -15,7 +15,7 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// stdinConfig connects a Sender to its caller.
+// SenderConfig connects a Sender to its caller.
 type SenderConfig struct {
 	Reader io.Reader    // the input, or nil if there is none
 	File   *os.File     // Reader, if it is a file
@@ -33,24 +33,24 @@ type SenderConfig struct {
 	Abandoned  func() bool                    // reports whether other processes may be using the input by now
 }
 
-// stdin sends this process's input to the command.
+// Sender sends a caller's standard input to the command.
 type Sender struct {
 	SenderConfig
-	wake  *os.File // read end: becomes readable when sending shall stop
+	wake  *os.File // read end of a pipe that becomes readable at Stop
 	end   *os.File // write end
 	tty   bool
-	pipe  *peeker     // of a pipe whose bytes are left where they are until the command took them; or nil
-	peeks atomic.Bool // for other goroutines: it has that, or is yet to see
+	pipe  *peeker     // set if the input is a pipe whose data can stay there until the command reads it
+	peeks atomic.Bool // pipe is set or not yet determined; for other goroutines
 	Done  chan struct{}
 }
 
 const (
 	inputBuffer      = protocol.MaxData
-	inputPoll        = 50 * time.Millisecond  // how often to look whether the terminal may be read
-	stuckReadTimeout = 100 * time.Millisecond // for a read that another reader of the terminal forestalled
+	inputPoll        = 50 * time.Millisecond  // how often to check whether the input may be read
+	stuckReadTimeout = 100 * time.Millisecond // for a read that blocks because another process took the input
 )
 
-// newStdin returns a Sender. Call Run to start it.
+// NewSender returns a Sender. Call Run to start it.
 func NewSender(c SenderConfig) (*Sender, error) {
 	in := &Sender{SenderConfig: c, Done: make(chan struct{})}
 	if c.File == nil {
@@ -63,9 +63,8 @@ func NewSender(c SenderConfig) (*Sender, error) {
 	return in, err
 }
 
-// stop ends send. A read that blocks all the same is left behind; only a reader
-// that took the input between poll and read makes it block, or an Options.Stdin
-// that is not a file.
+// Stop ends Run. A blocked read is abandoned. That happens only if another process took the input between poll and
+// read, or if the input is not a file.
 func (in *Sender) Stop() {
 	poll.Wake(in.Wanted)
 	if in.end != nil {
@@ -73,7 +72,7 @@ func (in *Sender) Stop() {
 	}
 }
 
-// send runs until the end of the input or stop.
+// Run sends input until EOF or Stop.
 func (in *Sender) Run() {
 	go func() {
 		defer close(in.Done)
@@ -87,7 +86,7 @@ func (in *Sender) Run() {
 		select {
 		case <-in.Done:
 		case <-time.After(stuckReadTimeout):
-			return // wake stays open for the one left behind
+			return // wake stays open for the abandoned goroutine
 		}
 	}
 	if in.wake != nil {
@@ -95,8 +94,8 @@ func (in *Sender) Run() {
 	}
 }
 
-// copy sends the input until its end, and leaves to the next program what the command did
-// not take, where that can be: in a file, and at the beginning of a pipe.
+// copy sends the input until EOF. Data that the command does not read remains available to the next program if it is
+// in a regular file or near the start of a pipe.
 func (in *Sender) copy() {
 	if in.File != nil && !in.tty {
 		in.pipe = newPeeker(in.File)
@@ -146,8 +145,8 @@ func (in *Sender) copy() {
 	}
 }
 
-// skip takes from the pipe as much of so many bytes that were sent as the command takes, and reports whether that goes
-// on.
+// skip waits for the command to read the bytes that were sent, and removes those that it read from the pipe. It
+// reports whether to continue.
 func (in *Sender) skip(sent int) bool {
 	left, over := in.Credit.drain()
 	if in.Abandoned() {
@@ -160,7 +159,7 @@ func (in *Sender) skip(sent int) bool {
 	return !over
 }
 
-// get reads, or looks at what a pipe holds; any error is the end of the input.
+// get reads or peeks at the input. Any error counts as EOF.
 func (in *Sender) get(b []byte, look bool) (int, error) {
 	if !look {
 		return in.read(b)
@@ -172,7 +171,7 @@ func (in *Sender) get(b []byte, look bool) (int, error) {
 	return n, err
 }
 
-// exact reports whether all that the command does not take is left to the next program.
+// Exact reports whether all input that the command has not read remains available to the next program.
 func (in *Sender) Exact() bool {
 	if in.File == nil {
 		return in.Reader == nil
@@ -181,7 +180,7 @@ func (in *Sender) Exact() bool {
 	return err == nil && info.Mode().IsRegular() || in.peeks.Load() && in.Credit.exact()
 }
 
-// giveBack has the next program read a file from where the command stopped.
+// rewind closes the peeker, and seeks a regular file back to where the command stopped reading.
 func (in *Sender) rewind() {
 	if in.pipe != nil {
 		in.pipe.close()
@@ -197,16 +196,16 @@ func (in *Sender) rewind() {
 	}
 }
 
-// read reads once; any error is the end of the input.
+// read reads once. Any error counts as EOF.
 func (in *Sender) read(b []byte) (int, error) {
 	if in.File == nil {
 		return in.Reader.Read(b)
 	}
 	n := 0
-	// Its flags are shared with other processes: they stay as they are.
+	// Other processes share the file's flags, so they must not be changed.
 	err := sys.Control(in.File, func(fd int) (err error) { n, err = sys.Read(fd, b); return err })
 	switch {
-	case errors.Is(err, unix.EAGAIN): // somebody else was faster
+	case errors.Is(err, unix.EAGAIN): // another process took the input
 		return 0, nil
 	case err == nil && n == 0:
 		return 0, io.EOF
@@ -214,7 +213,7 @@ func (in *Sender) read(b []byte) (int, error) {
 	return n, err
 }
 
-// await waits until there is input that may be read; false means stop.
+// await waits for input that may be read. It returns false after Stop.
 func (in *Sender) await() bool {
 	for {
 		mine := in.mayRead()
@@ -228,7 +227,7 @@ func (in *Sender) await() bool {
 		}
 		events, timeout := int16(unix.POLLIN), -1
 		if in.tty && in.Term == nil {
-			timeout = int(inputPoll / time.Millisecond) // to look again who has the terminal
+			timeout = int(inputPoll / time.Millisecond) // to recheck the foreground process group
 		}
 		if !mine {
 			events = 0
@@ -254,7 +253,7 @@ func (in *Sender) await() bool {
 	}
 }
 
-// free reports whether a pipe may be looked at, or waits a little.
+// lockPipe takes the lock for peeking, if it is needed. If another caller has the lock, it pauses and returns false.
 func (in *Sender) lockPipe() bool {
 	if in.pipe == nil || !in.Credit.exact() || in.pipe.lock() {
 		return true
@@ -266,10 +265,9 @@ func (in *Sender) lockPipe() bool {
 	return false
 }
 
-// mayRead reports whether the input is for the command. A terminal is while
-// this process is in its foreground and, if the command has no terminal itself,
-// nobody has taken it out of line mode: that is a pager or an editor at the other
-// end of a pipe.
+// mayRead reports whether the input belongs to the command. Terminal input does while the caller is in the foreground.
+// If the command has no terminal, the terminal must also be in canonical mode; otherwise a pager or editor in the same
+// pipeline is using it.
 func (in *Sender) mayRead() bool {
 	switch {
 	case !in.tty:

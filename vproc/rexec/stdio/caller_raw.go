@@ -10,25 +10,26 @@ import (
 	"ssi/vproc/internal/poll"
 )
 
-// screen is this process's terminal while the command has one.
+// RawTerminal is the caller's terminal when it is both stdin and stdout of the command.
 type RawTerminal struct {
 	File         *os.File
 	foreground   func(*os.File) bool
-	modes        unix.Termios  // as found
-	raw          atomic.Bool   // it is raw, and may be read
-	entered      chan struct{} // of capacity 1: it was made raw
-	Backgrounded chan struct{} // of capacity 1: somebody took it from this process, which was not stopped for that
+	modes        unix.Termios  // the original modes
+	raw          atomic.Bool   // the terminal is in raw mode and may be read
+	entered      chan struct{} // signaled on entering raw mode; capacity 1
+	Backgrounded chan struct{} // signaled if the caller lost the foreground without stopping; capacity 1
 }
 
-// newScreen wraps terminal f, which has the given modes. foreground reports whether the caller is in its foreground.
+// NewRawTerminal wraps terminal f, which has the given modes. foreground reports whether the caller is in its
+// foreground.
 func NewRawTerminal(f *os.File, modes unix.Termios, foreground func(*os.File) bool) *RawTerminal {
 	return &RawTerminal{File: f, foreground: foreground, modes: modes,
 		entered: make(chan struct{}, 1), Backgrounded: make(chan struct{}, 1)}
 }
 
-// enter makes the terminal raw, if this process is in the foreground.
+// Enter switches to raw mode if the caller is in the foreground, and reports whether it did.
 func (t *RawTerminal) Enter() bool {
-	if !t.foreground(t.File) { // changing it, or reading, would stop this process
+	if !t.foreground(t.File) { // setting modes or reading would stop the caller
 		t.raw.Store(false)
 		return false
 	}
@@ -53,7 +54,7 @@ func (t *RawTerminal) readable() bool {
 	return true
 }
 
-// restore gives the terminal back as it was found.
+// Restore restores the original modes.
 func (t *RawTerminal) Restore() {
 	if t.raw.Swap(false) && t.foreground(t.File) {
 		_ = pty.SetModes(t.File, &t.modes)

@@ -14,38 +14,37 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// lookTime is how often a caller in the background looks whether it came to the
-// foreground.
+// ForegroundPoll is how often a background caller checks whether it is now in the foreground.
 const ForegroundPoll = 200 * time.Millisecond
 
-// callerTTY is the controlling terminal of this process while stdin or stdout of the command
-// is something else. It stays as it is for the others of this job, a pager for example: it
-// is read only when the command waits for input (commandTTY).
+// CallerTTY is the caller's controlling terminal when the command's stdin or stdout is redirected. Other processes of
+// the job, such as a pager, can keep using it, because it is read only while the command waits for input. CommandTTY
+// is the other side.
 type CallerTTY struct {
-	File       *os.File // opened anew: nobody else's reads are disturbed
+	File       *os.File // a separate open file, so that its flags affect no other process
 	foreground func(*os.File) bool
 	send       func(frame []byte)
 	Original   unix.Termios
-	Wanted     chan struct{} // of capacity 1
-	Inherited  bool          // what was found are the modes of the command, which has moved: they are not put back
+	Wanted     chan struct{} // signaled by KindTTYWanted; capacity 1
+	Inherited  bool          // Original came from the migrated process itself, and is not restored
 
 	mu      sync.Mutex
-	Changed bool // the command has changed its modes
+	Changed bool // the command has changed the modes
 }
 
-// newCallerTTY wraps terminal f, which has the given modes. foreground reports whether the caller is in its
+// NewCallerTTY wraps terminal f, which has the given modes. foreground reports whether the caller is in its
 // foreground, and send sends a frame to the command.
 func NewCallerTTY(f *os.File, modes unix.Termios, foreground func(*os.File) bool, send func([]byte)) *CallerTTY {
 	return &CallerTTY{File: f, foreground: foreground, send: send, Original: modes, Wanted: make(chan struct{}, 1)}
 }
 
-// watch sends input when the command wants it, until leaving is closed.
+// Watch sends input when the command wants it, until leaving is closed.
 func (t *CallerTTY) Watch(leaving <-chan struct{}) {
 	raw, err := t.File.SyscallConn()
 	if err != nil {
 		return
 	}
-	for raw.Read(func(fd uintptr) bool { return poll.Readable(fd) }) == nil { // close ends it
+	for raw.Read(func(fd uintptr) bool { return poll.Readable(fd) }) == nil { // until Close
 		var wanted <-chan struct{}
 		if t.foreground(t.File) {
 			wanted = t.Wanted
@@ -55,7 +54,7 @@ func (t *CallerTTY) Watch(leaving <-chan struct{}) {
 		case <-wanted:
 			t.forwardInput()
 		case <-time.After(ForegroundPoll):
-			if wanted != nil { // perhaps somebody else has read it, or it went to the background
+			if wanted != nil { // another process may have taken the input or the foreground
 				t.send(protocol.Frame(protocol.KindTTYKeys, 0))
 			}
 		case <-leaving:
@@ -64,7 +63,7 @@ func (t *CallerTTY) Watch(leaving <-chan struct{}) {
 	}
 }
 
-// pass reads once and sends it: a line, if the terminal is in line mode.
+// forwardInput reads once and sends the data, which is one line in canonical mode.
 func (t *CallerTTY) forwardInput() {
 	if !t.foreground(t.File) {
 		return
@@ -73,7 +72,7 @@ func (t *CallerTTY) forwardInput() {
 	n := 0
 	err := sys.Control(t.File, func(fd int) (err error) { n, err = unix.Read(fd, b); return err })
 	switch {
-	case err != nil: // somebody else was faster
+	case err != nil: // another process took the input
 	case n == 0:
 		t.send(protocol.Frame(protocol.KindTTYInput, t.Original.Cc[unix.VEOF]))
 	default:
@@ -81,20 +80,20 @@ func (t *CallerTTY) forwardInput() {
 	}
 }
 
-// become gives the terminal the modes that the command has set, but for those of output.
+// SetModes applies the modes that the command has set, except for the output flags.
 func (t *CallerTTY) SetModes(m *api.Term) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	now := *protocol.Termios(t.Original, m)
 	now.Lflag &^= unix.EXTPROC
 	now.Oflag = t.Original.Oflag
-	if t.foreground(t.File) { // else it would stop this process
+	if t.foreground(t.File) { // in the background, this would stop the caller
 		t.Changed = now != t.Original
 		_ = pty.SetModes(t.File, &now)
 	}
 }
 
-// close gives the terminal back as it was found.
+// Close restores the original modes and closes the terminal.
 func (t *CallerTTY) Close() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -9,22 +9,23 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// commandConfig connects a CommandIO to its command.
+// CommandConfig connects a CommandIO to its command.
 type CommandConfig struct {
 	Request   *protocol.Request
 	From      id.Node // the caller's node, or 0 for this node
 	Terminals *TerminalTable
 
-	Write     func(frame []byte)         // sends a frame to the caller
-	Await     func(<-chan struct{}) bool // waits for a channel; returns false if the command fails or disconnects first
-	Migrating func() bool                // reports whether the command is migrating
+	Write func(frame []byte) // sends a frame to the caller
+	// waits for a channel; returns false if the command fails or disconnects first
+	Await     func(<-chan struct{}) bool
+	Migrating func() bool // reports whether the command is migrating
 
 	Done   <-chan struct{} // closed when the link to the caller has ended
 	Failed <-chan struct{} // closed when the command must be terminated
 	Exited <-chan struct{} // closed when the exit or migration has been reported to the caller
 }
 
-// commandIO copies data between a command's files and its caller. It runs in rexecd on the command's node.
+// CommandIO copies data between a command's files and its caller. It runs in rexecd on the command's node.
 type CommandIO struct {
 	CommandConfig
 	Files
@@ -39,7 +40,7 @@ type CommandIO struct {
 	pumps    sync.WaitGroup // one goroutine per output
 }
 
-// newCommandIO returns a CommandIO without files. Call Open and then Start.
+// NewCommandIO returns a CommandIO without files. Call Open and then Start.
 func NewCommandIO(config CommandConfig) *CommandIO {
 	ended := make(chan struct{})
 	return &CommandIO{
@@ -48,10 +49,10 @@ func NewCommandIO(config CommandConfig) *CommandIO {
 	}
 }
 
-// expectReturnedInput makes room for the unread input that a migrated process's previous node returned to the caller.
+// ExpectReturnedInput makes room for the unread input that a migrated process's previous node returned to the caller.
 func (c *CommandIO) ExpectReturnedInput() { c.Stdin.limit += pipeSize }
 
-// unshareTerminal reopens the files with a private terminal, if the command was going to share its session's terminal.
+// UnshareTerminal reopens the files with a private terminal, if the command was going to share its session's terminal.
 func (c *CommandIO) UnshareTerminal() error {
 	if c.User == nil || c.User.owner == (terminalOwner{}) {
 		return nil
@@ -62,7 +63,7 @@ func (c *CommandIO) UnshareTerminal() error {
 	return c.Open()
 }
 
-// start begins to copy data for process pid. Wait waits for the output goroutines; the others are added to g.
+// Start begins to copy data for process pid. Wait waits for the output goroutines; the others are added to g.
 func (c *CommandIO) Start(g *sync.WaitGroup, pid int32) {
 	n := 0
 	for _, f := range []*os.File{c.Out, c.Err} {
@@ -86,12 +87,12 @@ func (c *CommandIO) Start(g *sync.WaitGroup, pid int32) {
 	}
 }
 
-// flushed reports whether the output pipes and the terminal are empty.
+// Flushed reports whether the output pipes and the terminal are empty.
 func (c *CommandIO) Flushed() bool {
 	return !hasData(c.Out) && !hasData(c.Err) && !hasData(c.Terminal())
 }
 
-// drainOutputs sends the rest of what the command wrote before it exited or migrated, and closes the returned channel
+// DrainOutputs sends the rest of what the command wrote before it exited or migrated, and closes the returned channel
 // when that is done. Later output comes from other processes that hold the files.
 func (c *CommandIO) DrainOutputs(migrated bool) <-chan struct{} {
 	if !migrated || c.TTY == nil {
@@ -101,17 +102,17 @@ func (c *CommandIO) DrainOutputs(migrated bool) <-chan struct{} {
 	return c.draining.open
 }
 
-// heldOutputs returns the outputs that other processes still hold, as HeldStdout and HeldStderr bits. It is valid once
+// HeldOutputs returns the outputs that other processes still hold, as HeldStdout and HeldStderr bits. It is valid once
 // DrainOutputs has completed.
 func (c *CommandIO) HeldOutputs() byte { return byte(c.held.Load()) }
 
-// outputsClosed returns a channel that is closed when all processes have closed the outputs.
+// OutputsClosed returns a channel that is closed when all processes have closed the outputs.
 func (c *CommandIO) OutputsClosed() <-chan struct{} { return c.outputs.open }
 
-// wait waits for the output goroutines. Close makes them exit.
+// Wait waits for the output goroutines. Close makes them exit.
 func (c *CommandIO) Wait() { c.pumps.Wait() }
 
-// latch opens after n times done.
+// latch closes its channel after n calls of done.
 type latch struct {
 	n    atomic.Int32
 	open chan struct{}

@@ -13,25 +13,24 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// files are the two sides of a command's files.
+// Files holds both ends of a command's standard streams and terminal.
 type Files struct {
-	// for the spawn role: 0, 1, 2 and, with a terminal, the session leader's control socket, and a terminal that is
-	// none of the first three
+	// Child is passed to the spawn daemon: descriptors 0 to 2, the session leader's control socket if there is a
+	// terminal, and the slave of TTY if that is set.
 	Child []*os.File
 
-	Term    *os.File // the terminal's master; also in, out
+	Term    *os.File // the terminal's master; the same file as in and Out
 	in      *os.File // nil: the command's stdin is /dev/null
 	Out     *os.File
 	Err     *os.File // nil: stderr goes to the terminal
 	Control net.Conn // to the session leader; nil without a terminal
 	TTY     *CommandTTY
-	User    *TerminalUser // of term or tty; nil: it has neither
-	private bool          // that is not to be the one of its session
+	User    *TerminalUser // the command's share of Term or TTY, or nil
+	private bool          // do not share the session's terminal
 	Pipes   [3]uint64     // the inodes of the standard streams that are pipes
 }
 
-// openFiles makes those of a command. The user owns them, so that a program may
-// open /dev/stdout again.
+// Open creates the command's files. The user owns them, so that a program can reopen /dev/stdout.
 func (c *CommandIO) Open() (err error) {
 	f, req := &c.Files, c.Request
 	defer func() {
@@ -107,7 +106,7 @@ func openControl() (ours net.Conn, leader *os.File, err error) {
 	return sys.SocketPair(unix.SOCK_SEQPACKET, "the session leader")
 }
 
-// terminal is the master of the command's controlling terminal, or nil.
+// Terminal returns the master of the command's controlling terminal, or nil.
 func (f *Files) Terminal() *os.File {
 	if f.TTY != nil {
 		return f.TTY.Master
@@ -115,8 +114,7 @@ func (f *Files) Terminal() *os.File {
 	return f.Term
 }
 
-// pipe makes a pipe whose near end the runtime's poller serves. read tells
-// that the child reads.
+// pipe creates a pipe whose local end is non-blocking. If read is set, the child gets the read end.
 func pipe(req *protocol.Request, read bool) (theirs, ours *os.File, err error) {
 	var fds [2]int
 	if err := unix.Pipe2(fds[:], unix.O_CLOEXEC); err != nil {
@@ -137,13 +135,13 @@ func pipe(req *protocol.Request, read bool) (theirs, ours *os.File, err error) {
 	return os.NewFile(uintptr(child), "|"), os.NewFile(uintptr(mine), "|"), nil
 }
 
-// closeChild closes what the process has got. The terminal is there three times.
+// CloseChild closes the files in Child, where the terminal may occur three times.
 func (f *Files) CloseChild() {
 	CloseAll(f.Child...)
 	f.Child = nil
 }
 
-// close closes our side, which ends every goroutine that uses it.
+// Close closes rexecd's ends, which stops the goroutines that use them.
 func (f *Files) Close() {
 	f.User.close()
 	CloseAll(f.in, f.Out, f.Err)
@@ -155,14 +153,14 @@ func (f *Files) Close() {
 	}
 }
 
-// closeAll closes files, some of which may be nil or closed.
+// CloseAll closes files, some of which may be nil or closed.
 func CloseAll(files ...*os.File) {
 	for _, f := range files {
 		_ = f.Close()
 	}
 }
 
-// closeControl closes the socket of the session leader.
+// CloseControl closes the socket of the session leader.
 func (f *Files) CloseControl() {
 	if f.Control != nil {
 		_ = f.Control.Close()
@@ -170,9 +168,9 @@ func (f *Files) CloseControl() {
 	}
 }
 
-// expire makes the reads of outputs return.
+// expire interrupts pending reads of the outputs.
 func (f *Files) expire() {
 	for _, c := range []*os.File{f.Out, f.Err} {
-		_ = c.SetReadDeadline(time.Unix(1, 0)) // nil refuses it
+		_ = c.SetReadDeadline(time.Unix(1, 0)) // fails harmlessly for a nil file
 	}
 }

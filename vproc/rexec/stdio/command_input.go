@@ -14,22 +14,20 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// inputPage is how much of stdin a command gets at first, each time that it has taken all:
-// what it leaves is the next program's at home (credit). A pipe of one page can be written
-// to when it is empty, and not before.
+// inputPage is the initial size of the stdin pipe. A one-page pipe is writable only when it is empty, which shows when
+// the command has read everything. Unread input stays with the caller; see Credit.
 const inputPage = 4 << 10
 
-// input is what a command got of its stdin.
+// inputState tracks the input delivered to a command.
 type inputState struct {
-	written uint64 // written to the pipe
-	acked   uint64 // of these, what the caller was told of as taken
+	written uint64 // bytes written to the pipe
+	acked   uint64 // bytes reported to the caller as consumed
 	done    chan struct{}
-	closed  bool   // the end of the input is told to the command
-	rest    []byte // what was taken from the queue and not given
+	closed  bool   // the pipe was closed to signal EOF
+	rest    []byte // data taken from the queue but not written
 }
 
-// feed writes what the caller sends to the command's stdin, and tells how much the command
-// has taken.
+// feed writes the caller's input to the command's stdin, and reports how much the command has consumed.
 func (c *CommandIO) feed() {
 	defer close(c.fed.done)
 	slow := c.Term == nil && setPipe(c.in, inputPage) == nil
@@ -49,12 +47,12 @@ func (c *CommandIO) feed() {
 			}
 			n, err := c.in.Write(part)
 			c.fed.written += uint64(n)
-			if err != nil || slow && !c.awaitEmpty() { // the command has closed it, or ended
+			if err != nil || slow && !c.awaitEmpty() { // the command has closed stdin or exited
 				c.fed.rest = data[n:]
 				return
 			}
 			data = data[n:]
-			c.Stdin.done(n) // before the caller can know
+			c.Stdin.done(n) // before the caller gets new credit
 			c.fed.acked += uint64(n)
 			c.Write(protocol.Frame(protocol.KindCredit, binary.BigEndian.AppendUint32(nil, uint32(n))...))
 		}
@@ -65,8 +63,7 @@ func (c *CommandIO) feed() {
 	}
 }
 
-// emptied waits until the command has taken all that is in its stdin, and reports false if
-// nobody can any more.
+// awaitEmpty waits until the stdin pipe is empty. It returns false if the pipe can no longer be read.
 func (c *CommandIO) awaitEmpty() bool {
 	raw, err := c.in.SyscallConn()
 	if err != nil {
@@ -82,8 +79,7 @@ func (c *CommandIO) awaitEmpty() bool {
 	return err == nil && left == 0
 }
 
-// settleInput ends the input of a command that has ended, and tells how much of it was
-// taken, if the caller thinks otherwise.
+// FinishInput closes the stdin of a command that has exited, and corrects the caller's count of consumed bytes.
 func (c *CommandIO) FinishInput() {
 	if c.in == nil || c.Term != nil {
 		return
@@ -96,17 +92,18 @@ func (c *CommandIO) FinishInput() {
 	if taken := c.fed.written - uint64(left); taken != c.fed.acked {
 		c.Write(protocol.Frame(protocol.KindCredit, binary.BigEndian.AppendUint64(nil, taken)...))
 	}
-	_ = c.in.Close() // for others that still read
+	_ = c.in.Close() // remaining readers get EOF
 }
 
-// returnInput sends the unread input of a migrated command back to the caller. pipe is the read end of its stdin.
+// ReturnInput sends the unread input of a migrated command back to the caller. pipe is the read end of its stdin.
 func (c *CommandIO) ReturnInput(pipe *os.File) {
 	if !c.stopFeed() {
 		return
 	}
 	_ = c.in.Close()
-	unread, _ := io.ReadAll(pipe) // it has no writer any more
-	c.Write(protocol.Frame(protocol.KindCredit, binary.BigEndian.AppendUint64(nil, c.fed.written-uint64(len(unread)))...))
+	unread, _ := io.ReadAll(pipe) // the pipe has no writer left
+	c.Write(protocol.Frame(protocol.KindCredit,
+		binary.BigEndian.AppendUint64(nil, c.fed.written-uint64(len(unread)))...))
 	queued, ended := c.Stdin.remaining()
 	for part := range slices.Chunk(slices.Concat(unread, c.fed.rest, queued), protocol.MaxData) {
 		c.Write(protocol.Frame(protocol.KindStdin, part...))
@@ -116,14 +113,14 @@ func (c *CommandIO) ReturnInput(pipe *os.File) {
 	}
 }
 
-// stopFeed ends feed, and reports whether that has ended.
+// stopFeed stops feed and reports whether it has returned.
 func (c *CommandIO) stopFeed() bool {
 	c.Stdin.Close()
 	_ = c.in.SetWriteDeadline(time.Unix(1, 0))
 	return c.Await(c.fed.done)
 }
 
-// endInput makes the command read the end of its stdin.
+// endInput delivers EOF to the command.
 func (c *CommandIO) endInput() {
 	if c.Term == nil {
 		c.fed.closed = true
@@ -135,14 +132,14 @@ func (c *CommandIO) endInput() {
 	}
 }
 
-// What becomes of the input when a process comes home.
+// States of the caller's input, which decide whether a process can return home.
 const (
-	InputLost  = iota // some is under way, and cannot be put back
-	InputIdle         // none is, unless it waits there
-	InputExact        // what the process has not read is still here
+	InputLost  = iota // input is in flight and cannot be put back
+	InputIdle         // no input is in flight, but some may be in the command's pipe
+	InputExact        // the caller still has all unread input
 )
 
-// checkInput fails if a move would lose some; input is what the caller has said.
+// CheckInput fails if a migration would lose input. input is the state that the caller reported.
 func (c *CommandIO) CheckInput(home bool, input byte) error {
 	_, ended := c.Stdin.remaining()
 	if home &&
@@ -152,7 +149,7 @@ func (c *CommandIO) CheckInput(home bool, input byte) error {
 	return nil
 }
 
-// waits reports whether there are bytes in a file, which may be nil.
+// hasData reports whether f has unread data. f may be nil.
 func hasData(f *os.File) bool {
 	n := 0
 	if f != nil {

@@ -16,7 +16,7 @@ import (
 
 const (
 	firstBuffer = 2 << 10 // most commands write little
-	pipeSize    = 1 << 20 // for those that write much; fs.pipe-max-size is 1 MiB
+	pipeSize    = 1 << 20 // for commands with much output; fs.pipe-max-size is 1 MiB
 )
 
 // pump sends what the command writes to f, as frames of kind k, until all
@@ -31,7 +31,7 @@ func (c *CommandIO) pump(k protocol.Kind, f *os.File) {
 	}
 	buf := make([]byte, protocol.HeadSize+firstBuffer)
 	o := output{CommandIO: c, file: f}
-	if c.Request.Exact && f != c.Term { // at its home others may write to the same pipe
+	if c.Request.Exact && f != c.Term { // keep writes atomic: the pipe at home may have other writers
 		if sluice, err := sys.Pipe(sys.PipeBuffer); err == nil {
 			defer func() { _, _ = unix.Close(sluice[0]), unix.Close(sluice[1]) }()
 			o.sluice, buf = new(sys.Sluice(sluice)), make([]byte, protocol.HeadSize+protocol.MaxData)
@@ -55,7 +55,7 @@ func (c *CommandIO) pump(k protocol.Kind, f *os.File) {
 			if !open || !c.awaitExited() || f.SetReadDeadline(time.Time{}) != nil {
 				return
 			}
-		default: // the end; for a terminal EIO
+		default: // EOF, or EIO from a terminal
 			if late || c.Request.Exact && errors.Is(err, io.EOF) && !c.Migrating() {
 				c.Write(protocol.Frame(k))
 			}
@@ -64,14 +64,14 @@ func (c *CommandIO) pump(k protocol.Kind, f *os.File) {
 	}
 }
 
-// output is one of a command.
+// output is a command's stdout or stderr.
 type output struct {
 	*CommandIO
 	file   *os.File
-	sluice *sys.Sluice // nil: small writes may be divided
+	sluice *sys.Sluice // keeps small writes whole; may be nil
 }
 
-// read waits for bytes; late says that the command has ended, and its caller was told.
+// read waits for data. late means that the command's exit has been reported.
 func (o output) read(b []byte, late bool) (n int, err error) {
 	switch {
 	case o.file == o.Term && late:
@@ -103,7 +103,7 @@ func (o output) readNow(fd int, b []byte) (n int, err error) {
 	return sys.Read(fd, b)
 }
 
-// awaitExited waits until the end was told, so that what comes later follows it.
+// awaitExited waits until the exit has been reported, so that later output follows that report.
 func (c *CommandIO) awaitExited() bool {
 	select {
 	case <-c.Exited:
@@ -113,8 +113,7 @@ func (c *CommandIO) awaitExited() bool {
 	}
 }
 
-// forward sends the n bytes of buf and returns a buffer for the next: a bigger
-// one if this one was filled.
+// forward sends n bytes from buf and returns the next buffer, which is larger if buf was full.
 func (c *CommandIO) forward(k protocol.Kind, f *os.File, buf []byte, n int) []byte {
 	protocol.PutHead(buf, k, n)
 	c.Write(buf[:protocol.HeadSize+n])
@@ -127,10 +126,10 @@ func (c *CommandIO) forward(k protocol.Kind, f *os.File, buf []byte, n int) []by
 	return make([]byte, protocol.HeadSize+min(4*n, protocol.MaxData))
 }
 
-// growPipe gives a pipe room for much data; a terminal has no such size.
+// growPipe enlarges a pipe to pipeSize. It has no effect on a terminal.
 func growPipe(f *os.File) { _ = setPipe(f, pipeSize) }
 
-// setPipe gives a pipe room for size bytes.
+// setPipe sets the capacity of a pipe, in bytes.
 func setPipe(f *os.File, size int) error {
 	return sys.Control(f, func(fd int) error {
 		_, err := unix.FcntlInt(uintptr(fd), unix.F_SETPIPE_SZ, size)
@@ -138,12 +137,12 @@ func setPipe(f *os.File, size int) error {
 	})
 }
 
-// drain sends what is in the pipe already, at most what fits in it, and reports
-// whether others hold it open.
+// drain sends the data already in the pipe, up to pipeSize, and reports whether other processes hold the pipe open.
 func (o output) drain(k protocol.Kind, buf *[]byte) (open bool) {
 	for total := 0; total < pipeSize; {
 		n := 0
-		err := sys.Control(o.file, func(fd int) (err error) { n, err = o.readNow(fd, (*buf)[protocol.HeadSize:]); return err })
+		err := sys.Control(o.file,
+			func(fd int) (err error) { n, err = o.readNow(fd, (*buf)[protocol.HeadSize:]); return err })
 		if err != nil || n == 0 {
 			return errors.Is(err, unix.EAGAIN)
 		}

@@ -12,20 +12,19 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// commandTTY is the controlling terminal of a command whose stdin or stdout is something
-// else. Editing of lines, echo and signals are made by the caller's terminal, which has the
-// modes of this one: this one passes all on as it is (EXTPROC). The caller sends input only when
-// somebody here waits for it.
+// CommandTTY is the controlling terminal of a command whose stdin or stdout is redirected. It passes data through
+// unchanged (EXTPROC). The caller's terminal copies its modes and does line editing, echo and signals. The caller
+// sends input only while a process here waits for it.
 type CommandTTY struct {
-	Master, Slave *os.File // the slave is kept open, so that the master lasts
+	Master, Slave *os.File // Slave stays open so that Master is not hung up
 	keys          chan bool
-	drained       chan struct{} // closed when all is sent that was written before the end
+	drained       chan struct{} // closed when all output from before the exit has been sent
 }
 
 func (c *CommandIO) openTTY() error {
 	modes := c.Request.TTY.Term
 	modes.Lflag |= unix.EXTPROC
-	modes.Oflag &^= unix.OPOST // as the caller's does it
+	modes.Oflag &^= unix.OPOST // the caller's terminal processes the output
 	u, slave, err := c.Terminals.open(c, &modes, true)
 	if err == nil {
 		c.User = u
@@ -34,7 +33,7 @@ func (c *CommandIO) openTTY() error {
 	return err
 }
 
-// dup is the slave once more, for the command.
+// dup duplicates the slave for the command.
 func (t *CommandTTY) dup() (*os.File, error) {
 	fd, err := unix.FcntlInt(t.Slave.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
@@ -43,7 +42,7 @@ func (t *CommandTTY) dup() (*os.File, error) {
 	return os.NewFile(uintptr(fd), t.Slave.Name()), nil
 }
 
-// pending notes whether the caller has input. Only the last word counts.
+// SetPending records whether the caller has input, replacing any earlier value.
 func (t *CommandTTY) SetPending(keys bool) {
 	select {
 	case <-t.keys:
@@ -52,13 +51,13 @@ func (t *CommandTTY) SetPending(keys bool) {
 	t.keys <- keys
 }
 
-// pumpTTY sends what is written to the terminal, and how its modes change.
+// pumpTTY sends the terminal's output and mode changes to the caller.
 func (c *CommandIO) pumpTTY() {
 	t := c.TTY
 	defer close(t.drained)
 	buf := make([]byte, protocol.HeadSize+firstBuffer)
 	for {
-		n, err := c.User.read(buf[protocol.HeadSize-1:], c.ended, c.Done) // a packet: what it is, and bytes
+		n, err := c.User.read(buf[protocol.HeadSize-1:], c.ended, c.Done) // a packet: type byte, then data
 		if err != nil || n == 0 {
 			return
 		}
@@ -85,16 +84,17 @@ func (c *CommandIO) sendModes() {
 	c.Write(protocol.Frame(protocol.KindTTYModes, protocol.AppendTerm(nil, protocol.TermOf(m))...))
 }
 
-// endTTY sends the rest of what the command wrote to its terminal.
+// EndTTY sends the rest of what the command wrote to its terminal.
 func (c *CommandIO) EndTTY() {
 	t := c.TTY
 	if t == nil {
 		return
 	}
 	c.end()
-	for { // the pump stops at once, and not before it has read all
+	for { // the deadline below stops pumpTTY at once, so let it read everything first
 		more := false
-		if sys.Control(t.Master, func(fd int) error { more = poll.Readable(uintptr(fd)); return nil }) != nil || !more {
+		if sys.Control(t.Master, func(fd int) error { more = poll.Readable(uintptr(fd)); return nil }) != nil ||
+			!more {
 			break
 		}
 		select {
@@ -113,11 +113,11 @@ func (c *CommandIO) EndTTY() {
 }
 
 const (
-	demandPollMin = time.Millisecond // between looks whether somebody waits for input
+	demandPollMin = time.Millisecond // between scans for a waiting reader
 	demandPollMax = 16 * time.Millisecond
 )
 
-// watchTTY tells the caller when it has input and somebody here waits for it.
+// watchTTY sends KindTTYWanted when the caller has input and a process here waits for it.
 func (c *CommandIO) watchTTY(pid int32) {
 	t := c.TTY
 	timer := time.NewTimer(0)

@@ -7,39 +7,40 @@ import (
 )
 
 const (
-	firstWindow = 4 << 10  // the most programs take at once from a pipe is more
-	exactWindow = 64 << 10 // up to here a pipe is only looked at; it holds no more
+	firstWindow = 4 << 10  // less than most programs read from a pipe at once
+	exactWindow = 64 << 10 // the capacity of a pipe; up to this window, input is only peeked at
 )
 
-// credit is how much of stdin may be sent that the command has not taken: little at first,
-// as many programs read nothing, then twice as much each time that all of it was taken.
+// Credit limits the input that has been sent but not consumed. The window starts small, because many programs read
+// nothing, and doubles each time the command consumes all of it.
 type Credit struct {
 	mu        sync.Mutex
 	change    sync.Cond
 	window    int
-	sent      uint64 // in all
-	consumed  uint64 // in all
-	base      uint64 // of these, on the nodes that the command has left
-	maxWindow int    // of window
+	sent      uint64 // total bytes
+	consumed  uint64 // total bytes
+	base      uint64 // bytes consumed on the command's previous nodes
+	maxWindow int
 	paused    bool
 	closed    bool
 }
 
+// NewCredit returns a Credit with the initial window.
 func NewCredit() *Credit {
 	c := &Credit{window: firstWindow, maxWindow: protocol.StdinWindow}
 	c.change.L = &c.mu
 	return c
 }
 
-// restore loads the counters from a journal. It must be called before the Credit is in use.
+// Restore loads the counters from a journal. It must be called before the Credit is in use.
 func (c *Credit) Restore(p protocol.Progress) {
 	c.window, c.sent, c.consumed, c.base = max(int(p.Window), firstWindow), p.Input, p.Consumed, p.Base
 }
 
-// keepExact limits the window so that a pipe is never read ahead. It must be called before the Credit is in use.
+// KeepExact limits the window so that a pipe is never read ahead. It must be called before the Credit is in use.
 func (c *Credit) KeepExact() { c.maxWindow = exactWindow }
 
-// add notes that the command took n bytes.
+// Add records that the command consumed n bytes.
 func (c *Credit) Add(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -48,14 +49,14 @@ func (c *Credit) Add(n int) {
 	c.change.Broadcast()
 }
 
-// set corrects how much the command took in all: it left some of what it was given.
+// Set corrects the total that the command consumed on its current node.
 func (c *Credit) Set(taken uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.consumed = min(c.base+taken, c.sent)
 }
 
-// pause has take wait, or go on, and reports whether all that it has given was taken.
+// Pause suspends or resumes sending, and reports whether all input sent has been consumed.
 func (c *Credit) Pause(on bool) (idle bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -64,7 +65,7 @@ func (c *Credit) Pause(on bool) (idle bool) {
 	return c.inFlight() == 0
 }
 
-// moved notes that another node counts from now on.
+// Rebase records that the command has migrated. Its new node counts from zero.
 func (c *Credit) Rebase() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -72,18 +73,17 @@ func (c *Credit) Rebase() {
 	c.change.Broadcast()
 }
 
-// counts is those for a progress.
+// Counts returns the counters to store in a protocol.Progress.
 func (c *Credit) Counts() (window int32, taken, base uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return int32(c.window), c.consumed, c.base
 }
 
-// ahead is how much was sent and not taken; mu is held.
+// inFlight returns the bytes sent but not consumed. c.mu must be held.
 func (c *Credit) inFlight() int { return int(c.sent - c.consumed) }
 
-// take waits until something may be sent, and takes at most limit for it; 0 means that it
-// is over.
+// acquire waits for credit and takes up to limit bytes of it. It returns 0 after Close.
 func (c *Credit) acquire(limit int) int {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -98,22 +98,21 @@ func (c *Credit) acquire(limit int) int {
 	return n
 }
 
-// undo gives back n bytes of what take gave, and were not sent.
+// release returns n bytes of unused credit.
 func (c *Credit) release(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.sent -= uint64(n)
 }
 
-// exact reports whether the input is still to be looked at only.
+// exact reports whether the window is still small enough for peeking.
 func (c *Credit) exact() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.window <= exactWindow
 }
 
-// settle waits until all that was sent is taken, or until it is over, and returns how much
-// is not.
+// drain waits until all input sent is consumed or c is closed, and returns the number of unconsumed bytes.
 func (c *Credit) drain() (left int, over bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -123,6 +122,7 @@ func (c *Credit) drain() (left int, over bool) {
 	return c.inFlight(), c.closed
 }
 
+// Close wakes all waiters and grants no more credit.
 func (c *Credit) Close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()

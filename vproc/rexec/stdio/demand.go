@@ -18,17 +18,16 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// maxLooked is how many threads are looked at to learn whether one waits for input. Of more
-// it is taken for granted.
+// maxScannedThreads limits a readerScan. With more threads, one is assumed to be waiting.
 const maxScannedThreads = 256
 
-// waitedFor reports whether the process pid or a descendant waits for input of the
-// terminal; a leader of the session, who never does, is not looked at. The order counts: a reader that was woken and
-// has not run yet would seem to wait for more.
+// hasReader reports whether process pid or a descendant waits for terminal input. If leader is set, pid is the session
+// leader, which never reads and is skipped. Unread input is checked first, because a reader that was woken but has not
+// yet run would appear to be waiting.
 func (t *CommandTTY) hasReader(pid int32, leader bool) bool {
 	unread := 0
-	if err := sys.Control(t.Slave, func(fd int) (err error) { // the command may end meanwhile, and close it
-		// has the kernel deliver what was written to the master: n_tty_poll in drivers/tty/n_tty.c
+	if err := sys.Control(t.Slave, func(fd int) (err error) { // the command may exit and close it meanwhile
+		// Polling flushes data written to the master; see n_tty_poll in drivers/tty/n_tty.c.
 		_ = poll.Readable(uintptr(fd))
 		unread, err = unix.IoctlGetInt(fd, unix.TIOCINQ)
 		return err
@@ -42,10 +41,10 @@ func (t *CommandTTY) hasReader(pid int32, leader bool) bool {
 	return look.process(strconv.Itoa(int(pid)))
 }
 
-// demand looks for a thread that waits for input of a terminal or a pipe.
+// readerScan searches a process tree for a thread that waits for input from a terminal or pipe.
 type readerScan struct {
-	file    string // as /proc calls it
-	leader  string // is not meant; "": none
+	file    string // the file's name in /proc
+	leader  string // a PID to skip, or empty
 	scanned int
 }
 
@@ -72,8 +71,8 @@ func (d *readerScan) process(pid string) bool {
 	return false
 }
 
-// thread looks at the system call that a thread is in: proc_pid_syscall(5). Who polls is
-// taken to wait for each terminal that it has open.
+// thread checks a thread's current system call; see proc_pid_syscall(5). A thread in poll or select is assumed to wait
+// for the file if it has the file open.
 func (d *readerScan) thread(dir, tid string) bool {
 	b, err := os.ReadFile(dir + "/task/" + tid + "/syscall")
 	if errors.Is(err, fs.ErrPermission) { // kernel.yama.ptrace_scope is 3
@@ -81,7 +80,7 @@ func (d *readerScan) thread(dir, tid string) bool {
 	}
 	args := strings.Fields(string(b))
 	if err != nil || len(args) < 2 {
-		return false // it runs, or has ended
+		return false // the thread is running or has exited
 	}
 	switch nr, _ := strconv.Atoi(args[0]); nr {
 	case unix.SYS_READ, unix.SYS_READV:
@@ -109,7 +108,7 @@ func (d *readerScan) isFile(fd string) bool {
 	return err == nil && (to == d.file || to == "/dev/tty" && strings.HasPrefix(d.file, "/dev/"))
 }
 
-// awaitDemand sends KindWanted once a process with children waits for input, unless ctx ends first. Until then the
+// AwaitDemand sends KindWanted once a process with children waits for input, unless ctx ends first. Until then the
 // caller leaves the input to the children, because data offered to one reader is unavailable to the others.
 func (c *CommandIO) AwaitDemand(ctx context.Context, pid int32) {
 	for range retry.Until(ctx, time.Millisecond, 100*time.Millisecond) {
@@ -123,7 +122,7 @@ func (c *CommandIO) AwaitDemand(ctx context.Context, pid int32) {
 // stdinName returns the name of the stdin pipe in /proc.
 func (c *CommandIO) stdinName() string { return fmt.Sprintf("pipe:[%d]", c.Pipes[0]) }
 
-// isReader reports whether a process or one of its descendants waits for input from the command's stdin or terminal.
+// IsReader reports whether a process or one of its descendants waits for input from the command's stdin or terminal.
 func (c *CommandIO) IsReader(pid int32) bool {
 	return waitsForInput(pid, c.stdinName()) || c.User != nil && waitsForInput(pid, c.User.name)
 }

@@ -10,17 +10,16 @@ import (
 	"ssi/internal/sys"
 )
 
-// peeker looks at what a pipe holds without taking it: tee(2) copies it into a pipe of its
-// own. Other callers that read the same pipe wait meanwhile, so that no two commands get the
-// same.
+// peeker reads a pipe without consuming its data, by copying with tee(2) into a private pipe. A lock excludes other
+// callers, so that no two commands get the same data.
 type peeker struct {
-	from    int // the pipe, opened anew: who shares the old description is not disturbed
+	from    int // the pipe, reopened so that its flags affect no other process
 	copy    [2]int
 	locked  bool
-	discard []byte // what is skipped
+	discard []byte // buffer for skip
 }
 
-// newPeeker opens the pipe f anew; nil: it is none, or belongs to another user.
+// newPeeker reopens f. It returns nil if f is not a pipe or belongs to another user.
 func newPeeker(f *os.File) *peeker {
 	info, err := f.Stat()
 	if err != nil || info.Mode()&os.ModeNamedPipe == 0 {
@@ -45,11 +44,11 @@ func newPeeker(f *os.File) *peeker {
 	return p
 }
 
-// ownProc is where this process finds itself in /proc: in the process space /proc/self is
-// what its command is on the other node, see docs/processes.md.
+// OwnProc returns the candidates for this process's /proc directory. In the process space, a caller's /proc/self shows
+// its remote command; see docs/processes.md.
 func OwnProc() []string { return []string{"/proc/.local/self", "/proc/self"} }
 
-// lock reports whether no other caller looks at the pipe now; unlock ends that.
+// lock tries to exclude other callers from the pipe, and reports whether it succeeded.
 func (p *peeker) lock() bool {
 	p.locked = unix.Flock(p.from, unix.LOCK_EX|unix.LOCK_NB) == nil
 	return p.locked
@@ -60,7 +59,7 @@ func (p *peeker) unlock() {
 	p.locked = false
 }
 
-// look copies the first bytes of the pipe; with unix.EAGAIN it is empty.
+// peek copies the first bytes of the pipe. It returns unix.EAGAIN if the pipe is empty.
 func (p *peeker) peek(b []byte) (int, error) {
 	n, err := unix.Tee(p.from, p.copy[1], len(b), unix.SPLICE_F_NONBLOCK)
 	switch {
@@ -72,14 +71,14 @@ func (p *peeker) peek(b []byte) (int, error) {
 	return unix.Read(p.copy[0], b[:n])
 }
 
-// skip takes the first n bytes from the pipe.
+// skip discards the first n bytes of the pipe.
 func (p *peeker) skip(n int) {
 	if p.discard == nil {
 		p.discard = make([]byte, exactWindow)
 	}
 	for n > 0 {
 		got, err := sys.Read(p.from, p.discard[:min(n, len(p.discard))])
-		if err != nil || got == 0 { // somebody else took it
+		if err != nil || got == 0 { // another process took the data
 			return
 		}
 		n -= got

@@ -2,13 +2,12 @@ package stdio
 
 import "sync"
 
-// queue holds input that was received and not yet written: at most limit
-// bytes with what is being written.
+// Queue holds input that has been received but not yet written. Its limit includes the data being written.
 type Queue struct {
 	mu     sync.Mutex
 	change sync.Cond
 	data   []byte
-	spare  []byte // the buffer that take gave out last
+	spare  []byte // the buffer that take returned last
 	used   int    // bytes in data and being written
 	limit  int
 	ended  bool
@@ -21,7 +20,7 @@ func newQueue(limit int) *Queue {
 	return q
 }
 
-// put adds a copy of b; false means that the caller exceeds its credit.
+// Put adds a copy of b; false means that the caller exceeds its credit.
 func (q *Queue) Put(b []byte) bool {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -52,7 +51,7 @@ func (q *Queue) take() (data []byte, end, ok bool) {
 	return data, q.ended, true
 }
 
-// left is what nobody has taken, and whether the end follows it.
+// remaining returns the queued data, and whether EOF follows it.
 func (q *Queue) remaining() (data []byte, end bool) {
 	q.mu.Lock()
 	defer q.mu.Unlock()
@@ -65,7 +64,7 @@ func (q *Queue) done(n int) {
 	q.mu.Unlock()
 }
 
-// end notes the end of the input.
+// End records EOF.
 func (q *Queue) End() {
 	q.mu.Lock()
 	q.ended = true
@@ -73,7 +72,7 @@ func (q *Queue) End() {
 	q.mu.Unlock()
 }
 
-// close makes take return at once.
+// Close makes take return at once.
 func (q *Queue) Close() {
 	q.mu.Lock()
 	q.closed = true

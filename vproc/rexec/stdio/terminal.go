@@ -18,50 +18,51 @@ import (
 	"ssi/vproc/rexec/protocol"
 )
 
-// terminal is a pseudoterminal of commands. A session has one controlling terminal, so those whose callers have the
-// same one share it, as jobs do. It is read for one of them at a time, and has the modes of that one.
+// terminal is a pseudoterminal for commands. A session has only one controlling terminal, so commands whose callers
+// share a terminal share one here, like jobs. One command at a time reads it and determines its modes.
 type terminal struct {
-	name  string        // of its slave
-	owner terminalOwner // zero: nobody else is to have it
+	name  string        // the slave's path
+	owner terminalOwner // zero for a private terminal
 
-	mu      sync.Mutex // after Daemon.mu; held for system calls that do not block
+	mu      sync.Mutex // acquired after TerminalTable.mu; held only for non-blocking system calls
 	users   []*TerminalUser
 	reader  *TerminalUser
-	changed chan struct{} // closed when that does
+	changed chan struct{} // closed when reader changes
 }
 
-// terminalOwner is the controlling terminal of a session of another node, for a user.
+// terminalOwner identifies a shared terminal by remote session and user.
 type terminalOwner struct {
 	from    id.Node
 	session int32
 	user    uint32
 }
 
-// terminalUser is the part that a command has in one.
+// TerminalUser is one command's share of a terminal.
 type TerminalUser struct {
 	*terminal
-	master  *os.File // a descriptor of its own
-	group   int32    // its process group at home
-	packets bool     // it reads those: see commandTTY
+	master  *os.File // the command's own descriptor
+	group   int32    // the command's process group on its home node
+	packets bool     // the command reads in packet mode; see CommandTTY
 
-	// What it had while it is not the reader:
+	// State saved while another command is the reader.
 	modes      unix.Termios
-	foreground int32 // the foreground process group; 0: it has not lost that to another command
+	foreground int32 // the foreground process group, or 0 if no other command has taken the foreground
 }
 
-// terminalTable holds the terminals that commands share, one for each remote session and user.
+// TerminalTable holds the terminals that commands share, one for each remote session and user.
 type TerminalTable struct {
 	mu      sync.Locker
 	byOwner map[terminalOwner]*terminal
 }
 
-// newTerminalTable returns an empty table guarded by mu.
+// NewTerminalTable returns an empty table guarded by mu.
 func NewTerminalTable(mu sync.Locker) *TerminalTable {
 	return &TerminalTable{mu: mu, byOwner: map[terminalOwner]*terminal{}}
 }
 
 // openTerminal gives a command the terminal of its session, or a new one, with these modes.
-func (tt *TerminalTable) open(c *CommandIO, modes *api.Term, packets bool) (u *TerminalUser, slave *os.File, err error) {
+func (tt *TerminalTable) open(c *CommandIO, modes *api.Term, packets bool) (u *TerminalUser, slave *os.File,
+	err error) {
 	var owner terminalOwner
 	if place := c.Request.Spec.Place; place.PID != 0 && !c.private && (packets || modes.Controls) {
 		owner = terminalOwner{c.From, place.Session, c.Request.Spec.UID}
@@ -93,14 +94,14 @@ func (tt *TerminalTable) open(c *CommandIO, modes *api.Term, packets bool) (u *T
 	inBackground := c.Request.Spec.Background || packets && c.Request.TTY.Background
 	if u.users = append(u.users, u); u.reader == nil || !inBackground && u.reader.group != u.group {
 		u.becomeReader()
-		_ = pty.SetSize(u.master, modes.Rows, modes.Cols) // its caller tells it again
+		_ = pty.SetSize(u.master, modes.Rows, modes.Cols) // the caller sends the size again
 	} else if u.reader.group != u.group {
 		u.foreground = u.group
 	}
 	return u, slave, nil
 }
 
-// newTerminal makes one for a user.
+// newTerminal opens a pseudoterminal owned by user.
 func newTerminal(user uint32) (master, slave *os.File, err error) {
 	if master, slave, err = pty.Open(); err == nil {
 		err = cmp.Or(slave.Chown(int(user), -1), slave.Chmod(0o620))
@@ -114,7 +115,7 @@ func (t *terminal) unused() bool {
 	return len(t.users) == 0
 }
 
-// join opens the terminal, if there is one that somebody has.
+// join opens the shared terminal, if another command is using one.
 func (u *TerminalUser) join() (slave *os.File, err error) {
 	if u.terminal == nil {
 		return nil, nil
@@ -130,7 +131,7 @@ func (u *TerminalUser) join() (slave *os.File, err error) {
 	return pty.Slave(u.master)
 }
 
-// takeTurn makes it the reader; mu is held.
+// becomeReader makes u the terminal's reader. u.mu must be held.
 func (u *TerminalUser) becomeReader() {
 	was := u.reader
 	if was == u {
@@ -139,18 +140,18 @@ func (u *TerminalUser) becomeReader() {
 	u.reader = u
 	close(u.changed)
 	u.changed = make(chan struct{})
-	if was != nil && was.group == u.group && was.packets == u.packets { // of one job
+	if was != nil && was.group == u.group && was.packets == u.packets { // same job
 		return
 	}
 	if now, err := pty.Modes(u.master); err == nil && was != nil {
 		group, _ := pty.ForegroundGroup(u.master)
 		was.modes, was.foreground = *now, cmp.Or(was.foreground, int32(group), was.group)
 	}
-	_, _ = pty.SetPackets(u.master, u.packets), pty.SetModesNow(u.master, &u.modes) // else it is hung up
+	_, _ = pty.SetPackets(u.master, u.packets), pty.SetModesNow(u.master, &u.modes) // these fail only after a hangup
 }
 
-// comeForth is for a command whose caller is in the foreground. It returns the process group that had the terminal
-// when another command took it, or 0.
+// Activate makes u the reader when its caller enters the foreground. It returns the process group that had the
+// terminal when another command took it, or 0.
 func (u *TerminalUser) Activate() (group int32) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -161,14 +162,14 @@ func (u *TerminalUser) Activate() (group int32) {
 	return group
 }
 
-// displaced reports whether it is that of another job now.
+// Displaced reports whether another job has the terminal.
 func (u *TerminalUser) Displaced() bool {
 	u.mu.Lock()
 	defer u.mu.Unlock()
 	return u.foreground != 0 || u.reader != nil && u.reader.group != u.group
 }
 
-// ownModes is those that the terminal has for this command.
+// OwnModes returns this command's terminal modes, even while it is displaced.
 func (u *TerminalUser) OwnModes() (*unix.Termios, error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -178,7 +179,8 @@ func (u *TerminalUser) OwnModes() (*unix.Termios, error) {
 	return pty.Modes(u.master)
 }
 
-// readNow reads what is there. If that is not for this command, turn is closed when it may be.
+// readNow reads without blocking. If another command is the reader, it returns a channel that is closed when the
+// reader changes.
 func (u *TerminalUser) readNow(fd int, b []byte) (n int, turn <-chan struct{}, err error) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -189,7 +191,7 @@ func (u *TerminalUser) readNow(fd int, b []byte) (n int, turn <-chan struct{}, e
 	return max(n, 0), nil, err
 }
 
-// read is Read of the master. Who waits for its turn is told that the deadline has passed when ended is closed.
+// read reads from the master once u is the reader. If ended is closed first, it returns os.ErrDeadlineExceeded.
 func (u *TerminalUser) read(b []byte, ended, done <-chan struct{}) (n int, err error) {
 	raw, err := u.master.SyscallConn()
 	for err == nil {
@@ -211,7 +213,8 @@ func (u *TerminalUser) read(b []byte, ended, done <-chan struct{}) (n int, err e
 	return 0, err
 }
 
-// leave has it read for others from now on, and reports whether there are any. The last one stays unless it must not.
+// leave passes the terminal to its other users, and reports whether there are any. The last user leaves only if must
+// is set.
 func (u *TerminalUser) leave(must bool) (others bool) {
 	u.mu.Lock()
 	defer u.mu.Unlock()
@@ -228,7 +231,7 @@ func (u *TerminalUser) leave(must bool) (others bool) {
 	return len(rest) > 0
 }
 
-// close may be called again, and on nil.
+// close leaves the terminal. It is idempotent, and u may be nil.
 func (u *TerminalUser) close() {
 	if u != nil {
 		u.leave(true)
