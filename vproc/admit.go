@@ -52,13 +52,13 @@ func Admit(ctx context.Context, log *slog.Logger, stateDir string, pid int) erro
 		if _, err := installFilter(keep, ident.Node, p.InstallFilter); err != nil {
 			return err
 		}
-		ns, err := p.Main().Call("open the view", unix.SYS_OPENAT, unix.AT_FDCWD,
+		ns, err := p.Main().Call("open the cluster's mount namespace", unix.SYS_OPENAT, unix.AT_FDCWD,
 			fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), view.Fd()), unix.O_CLOEXEC)
 		if err != nil {
 			return err
 		}
 		var b inject.Batch
-		b.Call("enter the view", unix.SYS_SETNS, ns, unix.CLONE_NEWNS)
+		b.Call("enter the cluster's mount namespace", unix.SYS_SETNS, ns, unix.CLONE_NEWNS)
 		b.Try(unix.SYS_CLOSE, ns)
 		b.Try(unix.SYS_CHDIR, dir)
 		return p.Main().Run(&b)
@@ -75,7 +75,7 @@ func checkView(ctx context.Context, keep *keeper.Client) error {
 	case err := <-answer:
 		return err
 	case <-ctx.Done():
-		return fmt.Errorf("the clusterwide /proc does not answer: %w", context.Cause(ctx))
+		return fmt.Errorf("the clusterwide /proc is not responding: %w", context.Cause(ctx))
 	}
 }
 

@@ -78,7 +78,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	background.Go(func() { s.level.Run(ctx) })
 	background.Go(func() {
 		if err := usage.Limit(ctx); err != nil {
-			s.log.Warn("limits of CPU time count that of this node only", "op", "usage", "err", err)
+			s.log.Warn("CPU time limits will count only the time used on this node", "op", "usage", "err", err)
 		}
 	})
 	calls := syscallHandler{s.remote, s.rexecve, migrations{s}}
@@ -87,7 +87,7 @@ func (s *Space) Serve(ctx context.Context) error {
 		Quick: calls.Quick, Kept: listeners, Desk: s.dispatcher, Storage: s.Storage,
 		Gone: func(n uint64) {
 			if err := s.keep.Drop(listenerName(n)); err != nil {
-				s.log.Warn("listener of the gate", "op", "keeper", "err", err)
+				s.log.Warn("cannot drop a seccomp listener", "op", "keeper", "err", err)
 			}
 		},
 	})
@@ -99,7 +99,7 @@ func (s *Space) Serve(ctx context.Context) error {
 	}
 	defer func() {
 		if err := g.Close(); err != nil {
-			s.log.Warn("gate", "op", "close", "err", err)
+			s.log.Warn("cannot close the seccomp supervisor", "op", "close", "err", err)
 		}
 	}()
 	for {
@@ -129,7 +129,7 @@ func listenerName(n uint64) string { return keeper.GatePrefix + strconv.FormatUi
 func (s *Space) listeners(known map[uint64]bool) (map[uint64]*os.File, error) {
 	names, err := s.keep.Names(keeper.GatePrefix)
 	if err != nil {
-		return nil, fmt.Errorf("listeners of the gate: %w", err)
+		return nil, fmt.Errorf("list the seccomp listeners: %w", err)
 	}
 	found := map[uint64]*os.File{}
 	for _, name := range names {

@@ -65,13 +65,15 @@ func PrepareUsers(log *slog.Logger, stateDir string) func(*keeper.Client) (spawn
 			return views, keeper.ErrLost
 		}
 		if err := procfs.Setup(log, keep); err != nil {
-			log.Error("programs see the processes of this node only", "op", "view", "err", err)
+			log.Error("cannot set up the clusterwide /proc; programs see only local processes",
+				"op", "view", "err", err)
 		} else if views.Users, err = procfs.View(keep); err != nil {
 			return views, err
 		}
 		installed, err := installFilter(keep, ident.Node, sys.InstallFilter)
 		if !installed {
-			log.Error("programs cannot act on processes of other nodes", "op", "gate", "err", err)
+			log.Error("cannot install the seccomp filter; programs cannot act on remote processes",
+				"op", "gate", "err", err)
 			return views, nil
 		}
 		return views, err

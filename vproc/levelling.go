@@ -27,7 +27,7 @@ func (s *Space) openLeveller(local *api.Server) {
 				return err
 			}
 			if image.SharesMemory(int(pid)) {
-				return errors.New("it shares memory, whose pages would go to and fro")
+				return errors.New("it uses shared memory, which would be slow across nodes")
 			}
 			return s.rexec.Move(ctx, pid, to, api.Peer{})
 		},

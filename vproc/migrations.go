@@ -89,12 +89,12 @@ func (m migrations) serveSignalRequests(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case a := <-m.signalRequests:
-			err := errors.New("there is no such node")
+			err := errors.New("no such node")
 			if to, ok := m.target(ctx, a.pid, a.node); ok {
 				err = m.rexec.Move(ctx, a.pid, to, a.by)
 			}
 			if err != nil {
-				m.log.Info("a process does not move by SIGMIGRATE", "op", "migrate", "pid", a.pid, "err", err)
+				m.log.Info("migration requested by SIGMIGRATE failed", "op", "migrate", "pid", a.pid, "err", err)
 			}
 		}
 	}

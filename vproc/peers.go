@@ -32,14 +32,14 @@ func (o opener) OpenBulk(ctx context.Context, n id.Node, kind string, header []b
 		return nil, err
 	case node.State == member.NeverUp:
 		return nil, errno.New(errno.NotFound, "", n,
-			"no such node in the cluster; `ssi cluster` lists those there are")
+			"no such node in the cluster; `ssi cluster` lists the nodes")
 	case !node.State.Alive():
 		text := node.State.String()
 		if node.Cause != "" {
 			text += ": " + node.Cause
 		}
 		return nil, errno.New(errno.Unavailable, "", n,
-			"it is %s; start it, or choose one that `ssi cluster` shows UP", text)
+			"it is %s; start it, or choose a node that `ssi cluster` shows as UP", text)
 	}
 	return nil, &errno.Error{Node: e.Node, Kind: e.Kind, Text: e.Text,
 		Err: err} // omit the operation, which means nothing to a user

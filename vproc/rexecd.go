@@ -23,7 +23,7 @@ import (
 // RunRexecd runs the rexecd daemon and returns its exit status.
 func RunRexecd(log *slog.Logger, stateDir string) int {
 	fail := func(err error) int {
-		log.Error("start", "err", err)
+		log.Error("rexecd failed", "err", err)
 		return 1
 	}
 	retired := keeper.Retired()
@@ -73,7 +73,7 @@ func contexts(log *slog.Logger, keep *keeper.Client) func(context.Context, id.No
 	spaces := &ctxnode.Spaces{View: func() (*os.File, error) { return procfs.View(keep) }}
 	return func(ctx context.Context, n id.Node) (ns, root int, err error) {
 		if _, err := os.Stat(keeper.IODSocket); err != nil && n != 0 {
-			log.Warn("a process gets the /dev of this node, which has no role iod", "op", "migrate", "context", n)
+			log.Warn("iod is not running; the migrated process gets this node's /dev", "op", "migrate", "context", n)
 			return -1, -1, nil
 		} else if n != 0 {
 			procfs.AwaitDevices(ctx)

@@ -96,7 +96,7 @@ func Open(c Config) (s *Space, err error) {
 	}
 	where, err := place.Open(self, filepath.Join(keeper.RunDir, "surrogates"))
 	if err != nil {
-		return nil, fmt.Errorf("surrogates of this node: %w", err)
+		return nil, fmt.Errorf("open the table of surrogates: %w", err)
 	}
 	s.locations, s.programs = where, &loadlist.Watcher{Root: s.usersRoot, Log: c.Log}
 	own := new(daemons)
@@ -178,7 +178,7 @@ func Open(c Config) (s *Space, err error) {
 		wait, cancel := context.WithTimeout(ctx, servingTimeout)
 		defer cancel()
 		if err := s.awaitServing(wait); err != nil {
-			return errno.New(errno.Unavailable, call.Method, self, "the node does not serve yet: %w", err)
+			return errno.New(errno.Unavailable, call.Method, self, "the node is not ready yet: %w", err)
 		}
 		return relay.Handle(ctx, call)
 	})
@@ -223,9 +223,9 @@ func (s *Space) Status() (p api.PartInfo) {
 		p.Does = fmt.Sprintf("%d processes run here for other nodes, %d on others for this one", here, away)
 	}
 	if n := s.Strays(); n > 0 {
-		p.Wrong = fmt.Sprintf("%d times PIDs outside of this node's window were given out: "+
-			"other nodes do not reach such processes", n)
-		p.Todo = "start these programs anew; something set kernel.ns_last_pid or runs out of PIDs"
+		p.Wrong = fmt.Sprintf("PIDs outside this node's range were allocated %d times: "+
+			"other nodes cannot reach those processes", n)
+		p.Todo = "restart those programs; check whether kernel.ns_last_pid was set or PIDs ran out"
 	}
 	return p
 }
@@ -251,7 +251,7 @@ func (s *Space) Close() {
 	}
 	if s.rexecve != nil {
 		if err := s.rexecve.Close(); err != nil {
-			s.log.Warn("rexecve", "op", "close", "err", err)
+			s.log.Warn("cannot close the rexecve server", "op", "close", "err", err)
 		}
 	}
 	if s.remote != nil {

@@ -27,24 +27,25 @@ const SIGMIGRATE = unix.SIGSTKFLT
 func (o *order) checkPermission() error {
 	status, err := proc.File(int(o.PID), "status")
 	if err != nil {
-		return errno.New(errno.NotFound, "", 0, "there is no such process")
+		return errno.New(errno.NotFound, "", 0, "no such process")
 	}
 	var st unix.Stat_t // root owns the file if the process is not dumpable
 	own := unix.Stat(fmt.Sprintf("/proc/%d/status", o.PID), &st) == nil && st.Uid == o.By.UID && o.By.UID != 0 &&
 		string(proc.Field(status, "Uid")) == fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", o.By.UID) &&
 		len(bytes.Trim(proc.Field(status, "CapPrm"), "0")) == 0
 	if o.Call == nil && (o.By.Scoped || !own && !o.By.Root()) {
-		return errno.New(errno.Permission, "", 0, "only its owner and root may move it")
+		return errno.New(errno.Permission, "", 0, "only its owner and root may migrate it")
 	}
 	if ignored, _ := strconv.ParseUint(string(proc.Field(status, "SigIgn")), 16, 64); ignored>>(SIGMIGRATE-1)&1 != 0 {
-		return errno.New(errno.Permission, "", 0, "it is pinned: it ignores SIGMIGRATE, which is SIGSTKFLT")
+		return errno.New(errno.Permission, "", 0, "it is pinned because it ignores SIGMIGRATE (SIGSTKFLT)")
 	}
 	return nil
 }
 
 func (o *order) checkProcessSpace() error {
 	if mountNamespace(o.PID) != o.View || !protocol.IsClusterPID(int32(o.PID)) {
-		return errors.New("it is not in the process space, as services and the roles of ssi, or has mounts of its own")
+		return errors.New("it has a private mount namespace or is not in the process space " +
+			"(services and ssi daemons are not); start it from a login shell")
 	}
 	return nil
 }
@@ -54,7 +55,8 @@ func checkChildren(p *image.Process) error {
 	own, _ := proc.RelativesOf(int32(p.PID()))
 	for _, c := range p.Children {
 		if c.Status == nil && HasTerminal(p) && c.Session == own.Session && c.Group != own.Group {
-			return fmt.Errorf("it has jobs on its terminal, such as %d", c.Pid)
+			return fmt.Errorf("it controls other jobs on its terminal, such as process %d; wait for them to exit",
+				c.Pid)
 		}
 	}
 	return nil

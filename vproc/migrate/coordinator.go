@@ -65,17 +65,17 @@ func NewCoordinator(ctx context.Context, c CoordinatorConfig) *Coordinator {
 // HandleMigrate serves the method api.ProcessMigrate.
 func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
 	if !in.To.Valid() || in.PID <= 0 {
-		return errno.New(errno.Invalid, "", 0, "a process and a node are needed")
+		return errno.New(errno.Invalid, "", 0, "a valid PID and node number are required")
 	}
 	if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, in.Memory) {
-		return errno.New(errno.Invalid, "", 0, "memory is sent as full, pre or post, not as %q", in.Memory)
+		return errno.New(errno.Invalid, "", 0, "invalid memory mode %q: must be full, pre or post", in.Memory)
 	}
 	if len(in.With) > 0 {
 		return co.migrateGroup(ctx, call, in)
 	}
 	m := &source{order: order{MigrateProcess: in, By: call.Peer}}
 	if err := co.migrate(ctx, m); err != nil {
-		return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", in.PID, err)
+		return errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", in.PID, err)
 	}
 	return call.Reply(m.result)
 }
@@ -84,7 +84,8 @@ func (co *Coordinator) HandleMigrate(ctx context.Context, call *api.Call, in api
 func (co *Coordinator) migrateGroup(ctx context.Context, call *api.Call, in api.MigrateProcess) error {
 	pids := slices.Compact(slices.Sorted(slices.Values(append(in.With, in.PID))))
 	if len(pids) > maxGroupSize {
-		return errno.New(errno.Full, "", 0, "%d processes cannot move together, at most %d", len(pids), maxGroupSize)
+		return errno.New(errno.Full, "", 0, "cannot migrate %d processes together: the limit is %d", len(pids),
+			maxGroupSize)
 	}
 	var g group
 	for _, pid := range pids {
@@ -93,11 +94,11 @@ func (co *Coordinator) migrateGroup(ctx context.Context, call *api.Call, in api.
 		if err := co.check(m); err == nil {
 			g = append(g, m)
 		} else if own, there := proc.RelativesOf(int32(pid)); there && own.State != 'Z' {
-			return errno.New(errno.KindOf(err), "", 0, "process %d does not move: %w", pid, err)
+			return errno.New(errno.KindOf(err), "", 0, "cannot migrate process %d: %w", pid, err)
 		}
 	}
 	if err := co.attemptAll(ctx, g); err != nil {
-		return errno.New(errno.KindOf(err), "", 0, "the processes do not move: %w", err)
+		return errno.New(errno.KindOf(err), "", 0, "cannot migrate the processes: %w", err)
 	}
 	var all api.Migrated
 	for _, m := range g {
@@ -205,10 +206,10 @@ func (co *Coordinator) begin(g group) error {
 	co.c.Lock.Lock()
 	defer co.c.Lock.Unlock()
 	if i := slices.IndexFunc(g, func(m *source) bool { return co.migrating[m.PID] }); i >= 0 {
-		return g.wrapError(g[i], errno.New(errno.Exists, "", 0, "it is being moved"))
+		return g.wrapError(g[i], errno.New(errno.Exists, "", 0, "it is already being migrated"))
 	}
 	if co.active >= maxMigrations {
-		return errno.New(errno.Full, "", co.c.Node, "%d processes are leaving, which is the limit; try again",
+		return errno.New(errno.Full, "", co.c.Node, "the limit of %d concurrent migrations is reached; try again",
 			maxMigrations)
 	}
 	for _, m := range g {

@@ -48,7 +48,7 @@ func NewEngine(ctx context.Context, c EngineConfig) *Engine {
 		c.Notify(protocol.Message(protocol.MsgOpenTunnel, binary.BigEndian.AppendUint16(nil, uint16(owner))...))
 	}, Leaving: proc.Notes{Dir: filepath.Join(c.RunDir, "leaving")}})
 	if err := e.steering.Revive(); err != nil {
-		e.log.Error("sockets that an earlier daemon was moving", "op", "migrate", "err", err)
+		e.log.Error("cannot recover the sockets of an interrupted migration", "op", "migrate", "err", err)
 	}
 	return e
 }

@@ -92,7 +92,7 @@ func (g group) awaitNewMembers(eng *Engine) error {
 	if poll.Until(eng.ctx, newMemberTimeout, func() bool { return newMember() == 0 }) {
 		return nil
 	}
-	return fmt.Errorf("process %d is new in the group; try again", newMember())
+	return fmt.Errorf("process %d joined the group during the migration; try again", newMember())
 }
 
 // wrapError adds the PID to an error if the group has several processes.

@@ -11,7 +11,7 @@ import (
 // the files that migrated with it.
 func (eng *Engine) resumeIPC(p *inject.Process, files []*image.File) {
 	if err := errors.Join(image.ResumeUndo(p), image.ResumeNotifications(p, files)); err != nil {
-		eng.log.Warn("a process lacks what it has to undo on a semaphore, or the notification by a message queue",
+		eng.log.Warn("cannot restore SEM_UNDO adjustments or message queue notifications",
 			"op", "migrate", "pid", p.PID, "err", err)
 	}
 }

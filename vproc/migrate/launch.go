@@ -21,7 +21,7 @@ import (
 // the target; for a missing file, its directory must be the same.
 func (co *Coordinator) Launch(ctx context.Context, pid id.PID, to id.Node, names []string, told func()) error {
 	if co.c.Places.Here(pid) {
-		return errno.New(errno.Permission, "", 0, "it was sent to this node")
+		return errno.New(errno.Permission, "", 0, "it was explicitly started on or migrated to this node")
 	}
 	m := &source{interrupted: told}
 	m.MigrateProcess = api.MigrateProcess{PID: pid, To: to, Memory: api.MemoryFull}
@@ -38,7 +38,7 @@ func (m *source) checkLaunch(s *image.Snapshot) error {
 		return nil
 	}
 	if r := m.p.Main().Registers; r.Call != unix.SYS_EXECVE || r.AX != 0 {
-		return errors.New("it has not just executed a program")
+		return errors.New("it is not stopped at the end of execve")
 	}
 	if err := s.NeedFiles(); err != nil {
 		return err

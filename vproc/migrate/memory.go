@@ -76,7 +76,7 @@ func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) 
 	err := s.CanPrecopy()
 	switch {
 	case goesHome:
-		err = errors.New("its home has nowhere to put it")
+		err = errors.New("the target is its home node")
 	case m.Call != nil || m.NoPrecopy:
 		err = errors.ErrUnsupported
 	case err == nil && !m.DryRun:
@@ -88,7 +88,7 @@ func (m *source) chooseMemory(s *image.Snapshot, opening []byte, goesHome bool) 
 			return errPrecopy
 		}
 	} else if m.Memory == api.MemoryPre {
-		return fmt.Errorf("its memory cannot be sent ahead: %w", err)
+		return fmt.Errorf("cannot use pre-copy: %w", err)
 	}
 	return nil
 }
@@ -105,7 +105,7 @@ func (m *source) postpone(s *image.Snapshot) (err error) {
 	if m.pageServer, err = m.Lend(m.Token, m.To, s.PID(), s.Stack()); err == nil {
 		m.result.Later = s.Postpone()
 	} else if m.Memory == api.MemoryPost {
-		return fmt.Errorf("its memory cannot be sent later: %w", err)
+		return fmt.Errorf("cannot use post-copy: %w", err)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func (m *source) sendMemory(s *image.Snapshot, w *image.Writer, lacks []uint32) 
 	case !slices.Contains(lacks, image.Pulls):
 		m.pageServer.Close()
 		if m.pageServer, m.result.Later = nil, 0; m.Memory == api.MemoryPost {
-			return fmt.Errorf("its memory cannot be sent later: node %d cannot pull it", m.To)
+			return fmt.Errorf("cannot use post-copy: node %d does not support it", m.To)
 		}
 	case m.result.Memory == api.MemoryPre:
 		m.result.Memory = api.MemoryBoth
@@ -158,8 +158,9 @@ func (m *source) awaitPages() error {
 		if !m.committed {
 			served <- nil
 		} else if err := server.Wait(); err != nil {
-			m.log.Error("a process has not got all its memory", "op", "migrate", "pid", pid, "peer", to, "err", err)
-			served <- errno.New(errno.Unknown, "", to, "it has left, and is lost with its memory: %w", err)
+			m.log.Error("post-copy failed; the migrated process lacks part of its memory",
+				"op", "migrate", "pid", pid, "peer", to, "err", err)
+			served <- errno.New(errno.Unknown, "", to, "the process was lost because post-copy failed: %w", err)
 		} else {
 			m.rates.record(to, min(size, server.Sent()), began)
 			served <- nil

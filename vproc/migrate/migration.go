@@ -230,7 +230,7 @@ func (t *target) restoreHome(in *image.Reader) error {
 	})
 }
 
-var errAborted = errors.New("it has stayed")
+var errAborted = errors.New("the source aborted the migration")
 
 // awaitCommit reports that the copy is ready, and waits until the source commits or aborts. A timeout never decides
 // this.
@@ -305,8 +305,8 @@ func (g group) commit(eng *Engine, share bool) (err error) {
 	}
 	for i, m := range left {
 		if err := m.awaitRun(sent[i]); err != nil { // the copy resumes when its caller connects
-			eng.log.Warn("a process has left, and it is not known yet whether it runs", "op", "migrate", "pid", m.PID,
-				"peer", m.To, "err", err)
+			eng.log.Warn("migration committed, but the target has not confirmed that the process runs",
+				"op", "migrate", "pid", m.PID, "peer", m.To, "err", err)
 		}
 	}
 	return err

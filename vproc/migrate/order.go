@@ -51,7 +51,7 @@ func (co *Coordinator) submit(g group) error {
 	m := g[0]
 	daemon, err := co.c.DialRexecd(protocol.ConnOrder, m.To)
 	if err != nil {
-		return errno.New(errno.Unavailable, "", co.c.Node, "the role rexecd does not answer: %w", err)
+		return errno.New(errno.Unavailable, "", co.c.Node, "rexecd is not responding: %w", err)
 	}
 	var splices sync.WaitGroup
 	defer splices.Wait()
@@ -61,7 +61,7 @@ func (co *Coordinator) submit(g group) error {
 	var fds []int
 	defer func() { stdio.CloseAll(ends...) }()
 	for _, m := range g {
-		ours, theirs, err := sys.SocketPair(unix.SOCK_STREAM, "a move")
+		ours, theirs, err := sys.SocketPair(unix.SOCK_STREAM, "migration stream")
 		if err != nil {
 			return err
 		}
@@ -81,7 +81,7 @@ func (co *Coordinator) submit(g group) error {
 	for in := (protocol.FrameReader{R: daemon}); ; {
 		switch k, data, err := in.Next(); {
 		case err != nil:
-			return errno.New(errno.Unknown, "", co.c.Node, "the role rexecd has ended: %w", err)
+			return errno.New(errno.Unknown, "", co.c.Node, "rexecd exited during the migration: %w", err)
 		case k == replyDone:
 			results := make([]*api.Migration, len(g))
 			for i, m := range g {
@@ -147,7 +147,7 @@ func readOrders(conn net.Conn) (g group, err error) {
 		err = cmp.Or(err, resume.ErrFrame)
 	}
 	for i, fd := range fds {
-		file := os.NewFile(uintptr(fd), "a move")
+		file := os.NewFile(uintptr(fd), "migration stream")
 		var stream net.Conn
 		if err == nil {
 			stream, err = net.FileConn(file)

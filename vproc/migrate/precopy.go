@@ -17,7 +17,7 @@ import (
 )
 
 // errPrecopy ends an attempt so that the process runs during pre-copy.
-var errPrecopy = errors.New("its memory is sent first")
+var errPrecopy = errors.New("pre-copy must run first")
 
 // precopy is the pre-copy state of a source.
 type precopy struct {
@@ -45,7 +45,7 @@ func (m *source) sendAhead() error {
 func (c precopy) checkUnchanged(p *image.Process, opening []byte) error {
 	if !bytes.Equal(opening, c.opening) ||
 		!slices.EqualFunc(p.Children, c.Children, func(a, b *image.Child) bool { return proto.Equal(a, b) }) {
-		return errno.New(errno.Stale, "", 0, "its children or its terminal have changed")
+		return errno.New(errno.Stale, "", 0, "its children or terminal changed during pre-copy; try again")
 	}
 	return nil
 }
@@ -60,7 +60,7 @@ func (t *target) stage(r *image.Restorer, p *inject.Process) (*image.Restorer, e
 	_, err = t.stream.Write(protocol.Frame(frameStaged))
 	in, failed := image.ReadHead(t.stream)
 	if err = cmp.Or(err, failed); err != nil {
-		return nil, fmt.Errorf("after its memory: %w", err)
+		return nil, fmt.Errorf("receive the image after pre-copy: %w", err)
 	}
 	next, err := t.prepare(p.PID, in)
 	if err == nil {

@@ -81,10 +81,10 @@ func (m *homeRoute) request(p *inject.Process, s *image.Process) (*protocol.Requ
 		Spec: proc.Spec{Argv: []string{m.caller.Name}, Dir: "/", Place: protocol.IdentityOf(int32(m.PID), &own),
 			UID: m.caller.User.UID, GID: m.caller.User.GID}}
 	if req.Spec.Place.PID == 0 {
-		return nil, errors.New("its session is older than the cluster; start it by setsid(1)")
+		return nil, errors.New("its session began before this node joined the cluster; start it with setsid(1)")
 	}
 	if s.Limits[2*unix.RLIMIT_NOFILE] == 0 {
-		return nil, errors.New("it may open no file, and its surrogate needs one now and then")
+		return nil, errors.New("its open file limit is 0, but its surrogate needs a descriptor; raise ulimit -n")
 	}
 	for _, f := range s.Files {
 		if f.Stream != 0 {
@@ -119,7 +119,7 @@ func addTerminal(r *protocol.Request, p *inject.Process, f *image.File) error {
 	first := int(slices.Min(slices.Collect(maps.Keys(f.Descriptors))))
 	own, _ := proc.RelativesOf(int32(p.PID))
 	if uint64(own.Terminal) != f.Values[0] {
-		return fmt.Errorf("descriptor %d: a terminal that is not that of its session cannot be taken along", first)
+		return fmt.Errorf("descriptor %d: cannot migrate a terminal other than the controlling terminal", first)
 	}
 	if r.TTY == nil {
 		fd, err := p.File(first)
@@ -150,7 +150,7 @@ func (eng *Engine) newGuestRoute(m *source) (route, error) {
 	var c Outgoing // a command is served shortly after it starts to run
 	if !poll.Until(eng.ctx, protocol.GraceTimeout,
 		func() bool { c = eng.c.Host.Outgoing(int32(m.PID)); return c != nil }) {
-		return nil, errors.New("nobody stands for it any more on the node where it was made")
+		return nil, errors.New("it has lost its surrogate on its home node, so it must stay on this node")
 	}
 	return &guestRoute{source: m, cmd: c}, nil
 }

@@ -136,7 +136,7 @@ func (m *source) next(sent error) (protocol.Kind, []byte, error) {
 		return 0, nil, f.Err
 	}
 	if err = cmp.Or(sent, err); err != nil {
-		return 0, nil, errno.New(errno.Unavailable, "", m.To, "it did not get there: %w", err)
+		return 0, nil, errno.New(errno.Unavailable, "", m.To, "transfer to the target failed: %w", err)
 	}
 	return k, data, nil
 }

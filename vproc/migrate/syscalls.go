@@ -107,7 +107,8 @@ func (co *Coordinator) serveCall(pid id.PID, to id.Node, c *pendingCall,
 			answer <- 0
 			return
 		}
-		co.c.Log.Info("a process that asks for it does not move", "op", "migrate", "pid", pid, "peer", to, "err", err)
+		co.c.Log.Info("migration requested by a system call failed",
+			"op", "migrate", "pid", pid, "peer", to, "err", err)
 		answer <- c.errno(err)
 	}) {
 		return unix.EAGAIN
@@ -193,7 +194,8 @@ func (co *Coordinator) Goto(pid id.PID, to id.Node, uid uint32) unix.Errno {
 			move()
 		}
 		if err != nil {
-			co.c.Log.Info("a process does not move by goto", "op", "migrate", "pid", pid, "peer", to, "err", err)
+			co.c.Log.Info("migration requested through /proc/PID/goto failed",
+				"op", "migrate", "pid", pid, "peer", to, "err", err)
 			answer <- ErrnoOf(err)
 			return
 		}

@@ -415,7 +415,7 @@ func (c *caller) connectionError(err error) error {
 		return protocol.Failf(errno.Other, c.opts.Node, "%w", err)
 	}
 	return protocol.Failf(errno.Unavailable, 0,
-		"the ssi daemon of this machine ended while %s ran on node %s: its result is not known",
+		"the local node daemon exited while %s ran on node %s; the result is unknown",
 		c.opts.Argv[0], c.nodeName())
 }
 

@@ -45,13 +45,14 @@ func (c *caller) reconnect(ctx context.Context, stream *resume.Stream) error {
 		case ctx.Err() != nil:
 			return net.ErrClosed
 		case errors.Is(err, resume.ErrLost):
-			return protocol.Failf(errno.Unavailable, 0, "some input of %s was lost with the daemon of this node",
+			return protocol.Failf(errno.Unavailable, 0, "some input for %s was lost when the local node daemon exited",
 				c.opts.Argv[0])
 		case !errors.As(err, &e): // the connection broke again
 		case e.Op == api.OpConnect && time.Since(began) > noDaemonTimeout:
 			return c.connectionError(err)
 		case slices.Contains([]errno.Kind{errno.NotFound, errno.Fenced, errno.Invalid, errno.Permission}, e.Kind):
-			return protocol.Failf(e.Kind, e.Node, "lost while %s ran on node %s: %s", c.opts.Argv[0], c.nodeName(),
+			return protocol.Failf(e.Kind, e.Node, "connection lost while %s ran on node %s: %s", c.opts.Argv[0],
+				c.nodeName(),
 				e.Text)
 		}
 	}

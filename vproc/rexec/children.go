@@ -121,6 +121,7 @@ func (cm *childMirrors) applyOne(parent, pid int32, ws unix.WaitStatus) {
 		}
 	})
 	if err := cm.c.Places.Mirror(parent, pid, ws); err != nil {
-		cm.log.Warn("a child seems killed to its parent", "op", "migrate", "pid", parent, "err", err)
+		cm.log.Warn("cannot mirror a child's status; its parent will see it as killed",
+			"op", "migrate", "pid", parent, "err", err)
 	}
 }

@@ -89,7 +89,7 @@ func (s ExitStatus) Exit() {
 // command itself.
 type Here struct{ Node id.Node }
 
-func (h *Here) Error() string { return "node " + h.Node.String() + " is this one" }
+func (h *Here) Error() string { return "node " + h.Node.String() + " is the local node" }
 
 // startTimeout bounds connecting to the node daemon and starting the relay.
 const startTimeout = 15 * time.Second
@@ -174,7 +174,7 @@ func (c *caller) upgrade(ctx context.Context, method string, params any) (net.Co
 // prepare creates the request and the caller.
 func prepare(o *Options) (*api.ExecRequest, *caller, error) {
 	if len(o.Argv) == 0 || o.Path != "" && !strings.Contains(o.Path, "/") {
-		return nil, nil, errno.New(errno.Invalid, "", 0, "no command")
+		return nil, nil, errno.New(errno.Invalid, "", 0, "no command given")
 	}
 	dir, err := o.Dir, error(nil)
 	if dir == "" {

@@ -140,7 +140,7 @@ func (c *command) read() {
 		switch {
 		case k == protocol.KindStdin:
 			if !c.io.Stdin.Put(data) {
-				c.runner.log.Warn("caller sends more input than it may", "op", "rexec", "peer", c.from)
+				c.runner.log.Warn("caller exceeded its input window; closing the link", "op", "rexec", "peer", c.from)
 				return
 			}
 		case k == protocol.KindStdinEOF:

@@ -59,8 +59,8 @@ func (c *command) spawn(ctx context.Context, spec *proc.Spec) (pid int32, pidfd 
 			c.io.CloseControl() // a placeholder reports its state, instead of a session leader
 			return pid, pidfd, err
 		}
-		c.runner.log.Debug("a remote command gets a PID of this node", "op", "rexec", "peer", c.from,
-			"pid", spec.Place.PID, "cause", err)
+		c.runner.log.Debug("cannot use the caller's PID; the command gets a local PID",
+			"op", "rexec", "peer", c.from, "pid", spec.Place.PID, "cause", err)
 	}
 	if err := c.io.UnshareTerminal(); err != nil { // the command gets a session of its own
 		return 0, nil, err
@@ -146,7 +146,8 @@ func (c *command) setBackground(background bool) {
 		}
 	}
 	if err := c.runner.c.Places.Foreground(c.identity.Session, group); err != nil {
-		c.runner.log.Debug("foreground of a terminal", "op", "rexec", "pid", c.p.pid, "err", err)
+		c.runner.log.Debug("cannot set the terminal's foreground process group",
+			"op", "rexec", "pid", c.p.pid, "err", err)
 	}
 }
 

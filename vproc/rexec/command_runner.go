@@ -83,9 +83,10 @@ func (r *commandRunner) spawnFailure(ctx context.Context, name string, err error
 		late := errors.Is(ctx.Err(), context.DeadlineExceeded) ||
 			ctx.Err() == nil && errors.Is(err, os.ErrDeadlineExceeded)
 		if late {
-			r.log.Error("the spawn role hangs and is started anew", "op", "spawn", "err", err)
+			r.log.Error("the spawn daemon is not responding; restarting it", "op", "spawn", "err", err)
 			r.nodeLink.send(protocol.Message(protocol.MsgRestartSpawn))
-			return protocol.Failf(errno.Timeout, r.c.Node, "%s: was not started within %s; is its file system dead?",
+			return protocol.Failf(errno.Timeout, r.c.Node,
+				"%s: did not start within %s; check that its file system responds",
 				name, spawnTimeout)
 		}
 		return protocol.Failf(errno.Unavailable, r.c.Node, "%s: %w", name, err)

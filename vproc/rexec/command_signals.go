@@ -30,8 +30,8 @@ func (c *command) queueSignal(info *sys.Siginfo) {
 	switch n := len(q.list); {
 	case n == 0 && !errors.Is(c.p.sendInfo(info), unix.EAGAIN):
 	case n == maxQueuedSignals:
-		c.runner.log.Warn("a command does not take its signals: one is lost", "op", "rexec", "pid", c.p.pid,
-			"signal", int(info.Signal))
+		c.runner.log.Warn("the command's signal queue is full; dropping a signal",
+			"op", "rexec", "pid", c.p.pid, "signal", int(info.Signal))
 	default:
 		q.list = append(q.list, info)
 		if n == 0 {

@@ -134,13 +134,14 @@ func (d *Daemon) Serve(ctx context.Context, keep *keeper.Client) error {
 		return err
 	}
 	if err := d.migrations.Recover(keep); err != nil {
-		d.log.Warn("no memory is pulled, or not safely", "op", "migrate", "err", err)
+		d.log.Warn("cannot recover post-copy state; post-copy is unavailable or unsafe", "op", "migrate", "err", err)
 	}
 	if d.journals.store, err = keeper.NewShelf(); err != nil {
 		return errors.Join(err, l.Close())
 	}
 	if err := keep.Replace("callers", d.journals.store, d.callers.recoverJournal); err != nil {
-		d.log.Warn("commands of this node's users would not survive a crash of this daemon", "op", "rexec", "err", err)
+		d.log.Warn("cannot store caller journals; local users' commands will not survive a rexecd crash",
+			"op", "rexec", "err", err)
 	}
 	d.tasks.Go(func() {
 		for {
@@ -221,11 +222,11 @@ func (d *Daemon) Fork(parent, pid int32, orphan bool) error {
 func (d *Daemon) serveControl(node id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
 	if node != d.c.Node {
-		d.log.Info("this machine has become another node; starting anew", "op", "rexecd", "node", node)
+		d.log.Info("the node number has changed; restarting", "op", "rexecd", "node", node)
 		d.cancel()
 		return
 	}
-	d.nodeLink.serve(d.daemonEnv, conn, d.handleMessage, func() { d.Fence("the node daemon is away") })
+	d.nodeLink.serve(d.daemonEnv, conn, d.handleMessage, func() { d.Fence("the node daemon is not running") })
 }
 
 // handleMessage handles a control message from the node daemon.

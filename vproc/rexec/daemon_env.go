@@ -32,7 +32,7 @@ type daemonEnv struct {
 // parent.
 func (env *daemonEnv) deliverUsage(pid int32, ws unix.WaitStatus, used usage.Usage, end func()) {
 	if err := usage.Deliver(env.ctx, int(pid), ws, used, end); err != nil {
-		env.log.Debug("the time of a process does not count for its parent", "op", "rexec", "pid", pid, "err", err)
+		env.log.Debug("cannot add a process's CPU time to its parent", "op", "rexec", "pid", pid, "err", err)
 	}
 }
 
@@ -60,7 +60,8 @@ func (env *daemonEnv) asUser(stop <-chan struct{}, user sys.Credentials, f func(
 		f()
 		return nil
 	}); err != nil {
-		env.log.Error("the streams of a surrogate", "op", "rexec", "user", user.UID, "err", err)
+		env.log.Error("cannot switch to the user of a surrogate's streams",
+			"op", "rexec", "user", user.UID, "err", err)
 	}
 	close(done)
 	g.Wait()

@@ -50,7 +50,8 @@ func (h *hostedCaller) startForwarder(outputs byte, moved bool, e linkState) boo
 		err = h.host.forwarders.start(j, func(pass func()) { h.host.tasks.Go(pass) })
 	}
 	if err != nil {
-		h.host.log.Warn("the descendants of a command lose their output", "op", "rexec", "pid", h.PID, "err", err)
+		h.host.log.Warn("cannot forward the output of a command's descendants",
+			"op", "rexec", "pid", h.PID, "err", err)
 	}
 	return err == nil
 }

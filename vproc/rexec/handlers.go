@@ -76,9 +76,10 @@ func (s *handlers) enter(ctx context.Context, e handler, peer id.Node, count *in
 	case s.closed:
 		return protocol.Failf(errno.Unavailable, s.node, "the ssi daemon is shutting down")
 	case s.fenced != "" && peer != 0:
-		return protocol.Failf(errno.Fenced, s.node, "lost contact with the cluster and runs nothing: %s", s.fenced)
+		return protocol.Failf(errno.Fenced, s.node, "lost contact with the cluster and refuses commands: %s", s.fenced)
 	case *count >= MaxRunning:
-		return protocol.Failf(errno.Full, s.node, "%d remote commands run already, which is the limit", MaxRunning)
+		return protocol.Failf(errno.Full, s.node, "the limit of %d remote commands is reached; try again later",
+			MaxRunning)
 	}
 	*count++
 	s.active[e] = peer

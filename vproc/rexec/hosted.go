@@ -68,7 +68,8 @@ func (ch *callerHost) start(j *journal, known [][]byte, request *api.ExecRequest
 	ch.mu.Unlock()
 	ch.tasks.Go(func() {
 		if err := h.serve(request, conn); err != nil {
-			ch.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+			ch.log.Error("cannot host a surrogate's caller; killing the surrogate",
+				"op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
 			j.drop()
 		}
@@ -193,7 +194,7 @@ func (h *hostedCaller) makeCaller(request *api.ExecRequest, stream *resume.Strea
 func (h *hostedCaller) runCaller() (ExitStatus, error) {
 	if h.progress.Torn() {
 		return ExitStatus{Code: 255}, protocol.Failf(errno.Unavailable, h.host.c.Node,
-			"its daemon ended while it passed on input or output of %s, and some may be lost", h.Name)
+			"rexecd exited while forwarding input or output of %s; data may be lost", h.Name)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var g sync.WaitGroup

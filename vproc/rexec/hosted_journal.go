@@ -67,10 +67,10 @@ func (js *journalStore) createFor(p *inject.Process, c protocol.CallerInfo, firs
 	error) {
 	j, err := js.create(c, first, func(stream int) (*os.File, error) {
 		fd, err := p.File(stream)
-		return os.NewFile(uintptr(fd), "of a surrogate"), err
+		return os.NewFile(uintptr(fd), "surrogate stream"), err
 	})
 	if err != nil {
-		return nil, fmt.Errorf("its surrogate: %w", err)
+		return nil, fmt.Errorf("prepare the surrogate: %w", err)
 	}
 	return j, nil
 }
@@ -146,7 +146,7 @@ func (ch *callerHost) recoverJournal(files []*os.File) {
 	text, err := io.ReadAll(io.NewSectionReader(files[0], 0, protocol.MaxRequest))
 	if err != nil || len(files) != len(j.all()) || len(text) < size || !wire.Decode(text[:size], &j.progress) ||
 		json.Unmarshal(text[size:], &j.CallerInfo) != nil {
-		ch.log.Error("the journal of a surrogate is of another version", "op", "rexec", "err", err)
+		ch.log.Error("cannot read a surrogate's journal: unsupported format", "op", "rexec", "err", err)
 		stdio.CloseAll(files...)
 		return
 	}
@@ -165,7 +165,8 @@ func (ch *callerHost) recoverJournal(files []*os.File) {
 	})
 	if err == nil && protocol.CallerState(b) != protocol.CallerGone && surrogate.Is(int(j.PID)) {
 		if j.box, err = ch.journals.store.Put(files...); err != nil {
-			ch.log.Error("a surrogate is killed", "op", "rexec", "pid", j.PID, "err", err)
+			ch.log.Error("cannot host a surrogate's caller; killing the surrogate",
+				"op", "rexec", "pid", j.PID, "err", err)
 			j.kill()
 		}
 	}

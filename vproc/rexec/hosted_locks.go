@@ -35,7 +35,7 @@ func checkUnlocked(pid int, fds ...int) error {
 		if locked, err := holdsLock(pid, fd); err != nil && !errors.Is(err, unix.ENOENT) { // ENOENT: fd is closed
 			return fmt.Errorf("list the locks of descriptor %d: %w", fd, err)
 		} else if locked {
-			return fmt.Errorf("its caller holds a lock for it by descriptor %d", fd)
+			return fmt.Errorf("its caller holds a lock on descriptor %d, which would be released", fd)
 		}
 	}
 	return nil

@@ -79,7 +79,7 @@ func (ch *callerHost) shrink(conn net.Conn) {
 		err = sys.OnThread(func() (err error) { j, err = ch.shrinkFrozen(&o, conn); return err })
 	}
 	if err != nil {
-		ch.log.Debug("a caller stays as large as it is", "op", "rexec", "pid", o.Caller.PID, "err", err)
+		ch.log.Debug("cannot shrink a caller to a surrogate", "op", "rexec", "pid", o.Caller.PID, "err", err)
 		_ = conn.Close()
 		return
 	}
@@ -97,7 +97,7 @@ func (ch *callerHost) shrinkFrozen(o *shrinkRequest, node net.Conn) (j *journal,
 	waits := sys.Control(node.(*net.UnixConn), func(fd int) error {
 		if sys.Events(fd, unix.POLLRDHUP) != 0 ||
 			protocol.CallerState(protocol.Session{Caller: o.Caller.PID, Inode: o.Inode}) == protocol.CallerGone {
-			return errors.New("it has been answered")
+			return errors.New("the caller is no longer waiting for a reply")
 		}
 		return nil
 	})
@@ -134,7 +134,7 @@ func (o *shrinkRequest) unchanged() error {
 	theirs, err := proc.PrivilegesOf(int(o.Caller.PID))
 	users := strings.Fields(string(proc.Field(status, "Uid")))
 	if err != nil || theirs.UserNS != o.UserNS || len(users) < 2 || users[1] != fmt.Sprint(o.Caller.User.UID) {
-		return cmp.Or(err, errors.New("it has other rights than when it asked"))
+		return cmp.Or(err, errors.New("the caller's credentials have changed since its request"))
 	}
 	return nil
 }

@@ -138,7 +138,8 @@ func (it *intermediateTable) hold(r *intermediate, signals *signalForwarder) {
 	}
 	p, err := surrogate.Hold(int(r.pid), func() { it.cleanUpIPC(r.pid) })
 	if err != nil {
-		it.log.Warn("a process that has left seems killed to its relatives here", "op", "migrate", "err", err)
+		it.log.Warn("cannot hold an intermediate surrogate; local relatives will see the process as killed",
+			"op", "migrate", "err", err)
 		_ = unix.Kill(int(r.pid), unix.SIGKILL)
 		it.forget(r, true)
 		return

@@ -128,7 +128,8 @@ func (s *signalForwarder) forward(p *surrogate.Process, sig unix.Signal) {
 			break
 		}
 	}
-	s.env.log.Warn("a signal by a pidfd may not have arrived", "op", "rexec", "pid", s.pid, "signal", sig, "err", err)
+	s.env.log.Warn("a signal sent through a pidfd may not have been delivered",
+		"op", "rexec", "pid", s.pid, "signal", sig, "err", err)
 }
 
 // send makes one request to the node daemon, and reports whether a retry is safe.

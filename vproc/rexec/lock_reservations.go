@@ -164,9 +164,8 @@ func (c *command) holdLocks(ctx context.Context) {
 				if fd, err := c.reserve(l); err == nil {
 					fds = append(fds, fd)
 				} else if c.p.alive() {
-					c.runner.log.Warn("an inherited lock would end with the caller's node", "op", "rexec", "pid",
-						c.p.pid,
-						"path", string(l.Path), "err", err)
+					c.runner.log.Warn("cannot reserve an inherited lock; it will be lost if the caller's node fails",
+						"op", "rexec", "pid", c.p.pid, "path", string(l.Path), "err", err)
 				}
 			}
 			releaseLocks(before)
@@ -198,7 +197,7 @@ func (c *command) reserve(l callerLock) (fd int, err error) {
 		defer func() { _ = unix.Close(file) }()
 		link := fmt.Sprint("/proc/self/fd/", file)
 		if inode, ok := cfsInode(c.p.pid, link); !ok || inode != l.Inode {
-			return errors.New("the path leads to another file")
+			return errors.New("the path refers to a different file on this node")
 		}
 		fd, err = unix.Open(link, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 		return err

@@ -90,7 +90,7 @@ func TestLossOfARole(t *testing.T) {
 		r := start(t, m1, 2, "echo ready; "+sleep)
 		kill(t, m2.role("rexecd"))
 		errs, status := r.wait()
-		if want := "onnode: node 2: lost while sh ran on node 2: the command is not there any more, nor its result\n"; errs != want || status != 255 {
+		if want := "onnode: node 2: connection lost while sh ran on node 2: the command no longer exists and its result is unknown\n"; errs != want || status != 255 {
 			t.Errorf("%q %d, want %q", errs, status, want)
 		}
 		testkit.Eventually(t, "the next one ends the command", func() bool { return !lives() })
@@ -147,7 +147,7 @@ func TestFence(t *testing.T) {
 	}
 	testkit.Eventually(t, "every command is ended", func() bool { return !lives() && !leftLives() })
 	_, errs, status = result(t, m1.onnode(2, "true"))
-	if want := "onnode: node 2: lost contact with the cluster and runs nothing: a test\n"; errs != want || status != 255 {
+	if want := "onnode: node 2: lost contact with the cluster and refuses commands: a test\n"; errs != want || status != 255 {
 		t.Errorf("%q %d, want %q", errs, status, want)
 	}
 	if out, errs, status := result(t, m2.onnode(2, "echo", "here")); out != "here\n" || status != 0 {

@@ -21,7 +21,7 @@ func (in *incoming) PrepareSurrogate(dump *image.Process) (cleanup func(), err e
 	runner, pid := in.runner, in.req.Spec.Place.PID
 	pidfd, err := in.req.Session.Open()
 	if err != nil || in.req.Session.Caller != pid {
-		return nil, fmt.Errorf("its surrogate: %w", cmp.Or(err, error(unix.ESRCH)))
+		return nil, fmt.Errorf("prepare the surrogate: %w", cmp.Or(err, error(unix.ESRCH)))
 	}
 	in.p = newProcess(pid, os.NewFile(uintptr(pidfd), "pidfd"))
 	if err := runner.callers.checkCallerUnlocked(pid); err != nil {
@@ -59,7 +59,8 @@ func (in *incoming) ReplaceSurrogate(children []*image.Child, restore func(*inje
 		return restore(p)
 	})
 	if err != nil {
-		runner.log.Error("a process is lost on its way home", "op", "migrate", "pid", pid, "err", err)
+		runner.log.Error("cannot restore a process on its home node; killing it",
+			"op", "migrate", "pid", pid, "err", err)
 		_ = in.p.send(unix.SIGKILL, 0)
 	}
 	return err

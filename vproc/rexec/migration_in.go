@@ -77,7 +77,7 @@ func (in *incoming) Publish() {
 func (in *incoming) ForwardChildSignals(dump *image.Process) error {
 	for _, child := range dump.Signalled() {
 		if err := in.runner.mirrors.convert(in.p.pid, child); err != nil {
-			return fmt.Errorf("what stands for its child %d: %w", child.PID, err)
+			return fmt.Errorf("create a surrogate for child %d: %w", child.PID, err)
 		}
 	}
 	return nil
@@ -118,7 +118,7 @@ func (in *incoming) reuseIntermediate(of *image.Process) (seize func() (*inject.
 		return nil, nil
 	}
 	if own, _ := proc.RelativesOf(r.pid); own.Group != place.Group || own.Session != place.Session {
-		return nil, errors.New("it has relatives here, and has changed its process group since it left them")
+		return nil, errors.New("it has changed its process group since it left relatives on this node")
 	}
 	idle, remove, err := runner.programs.installIdle(int(r.pid))
 	if err != nil {
@@ -165,7 +165,7 @@ func (in *incoming) createIdle() (seize func() (*inject.Process, error), err err
 	pid, pidfd, err := in.create(ctx, &proc.Spec{Argv: in.req.Spec.Argv, Path: path, Dir: "/", Place: in.identity,
 		Session: in.req.Term != nil, Background: in.req.Spec.Background})
 	if errors.Is(err, unix.EEXIST) {
-		return nil, fmt.Errorf("its PID is in use here, or that of a relative: %w", errors.Unwrap(err))
+		return nil, fmt.Errorf("its PID or a relative's PID is in use on this node: %w", errors.Unwrap(err))
 	}
 	if err != nil {
 		return nil, err

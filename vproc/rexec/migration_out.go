@@ -61,13 +61,13 @@ func (o *outgoing) CheckChildren(dump *image.Process, set *image.Set, to id.Node
 	for _, child := range dump.Children {
 		switch here := slices.Contains(c.runner.intermediates.dependants(c.identity.PID), child.Pid); {
 		case here && !c.canKeepLink.Load():
-			return fmt.Errorf("its child %d runs on the same node, and its caller on node %d could not tell of it; %w",
+			return fmt.Errorf("its child %d would stay behind, and its caller on node %d cannot track it; %w",
 				child.Pid, c.from, socket.ErrBusy)
 		case child.Status != nil || set.Has(int(child.Pid)):
 		case here && c.io.IsReader(child.Pid):
-			return fmt.Errorf("its child %d reads its input; migrate -t takes both, or %w", child.Pid, socket.ErrBusy)
+			return fmt.Errorf("its child %d reads the same input; use migrate -t, or %w", child.Pid, socket.ErrBusy)
 		case goesHome && migrate.HasTerminal(dump) && id.PID(child.Pid).Home() != to:
-			return fmt.Errorf("at home its terminal could not signal its child %d; migrate -t takes both, or %w",
+			return fmt.Errorf("terminal signals at home would not reach its child %d; use migrate -t, or %w",
 				child.Pid, socket.ErrBusy)
 		}
 	}
@@ -78,7 +78,7 @@ func (o *outgoing) Commit(p *inject.Process, dump *image.Process, to id.Node, to
 	inGroup func(int32) bool) error {
 	c, runner, pid := o.c, o.c.runner, o.c.identity.PID
 	if !c.p.alive() || poll.Closed(c.done) || unix.PtraceInterrupt(p.PID) != nil {
-		return errors.New("it was ended meanwhile")
+		return errors.New("it exited or lost its caller during the migration")
 	}
 	h := &handover{event: migrationEvent{Type: eventMigrated, Node: to, Token: token}, stdin: stdinOf(dump)}
 	if to == id.PID(pid).Home() {
@@ -122,7 +122,7 @@ func (c *command) pauseCaller(home bool) (result chan<- bool, err error) {
 	aborted, try := make(chan bool, 1), uint8(c.attempts.Add(1))
 	late := time.NewTimer(pauseTimeout)
 	defer late.Stop()
-	const notFlushed = "what it has written is not being read, or its caller on node %d is of an older ssi"
+	const notFlushed = "its output is not being read, or its caller on node %d runs an older ssi"
 	if !poll.Until(c.runner.ctx, pauseTimeout, c.io.Flushed) {
 		return aborted, fmt.Errorf(notFlushed, c.from)
 	}

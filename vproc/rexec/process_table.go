@@ -32,8 +32,8 @@ type processTable struct {
 func (pt *processTable) attach(p *process) {
 	err := sys.Control(p.pidfd, func(fd int) error { return pt.records.Put(p.pid, fd, "") })
 	if err != nil {
-		pt.log.Warn("a command is not noted: it would survive a crash of this daemon", "op", "rexec",
-			"pid", p.pid, "err", err)
+		pt.log.Warn("cannot record a command; it will not be hung up if rexecd crashes",
+			"op", "rexec", "pid", p.pid, "err", err)
 	}
 	pt.mu.Lock()
 	fenced := pt.fenced != ""
@@ -171,12 +171,12 @@ func (pt *processTable) represents(c *command) bool {
 // hangUpInherited hangs up the commands that a previous rexecd left behind.
 func (pt *processTable) hangUpInherited() {
 	err := pt.records.Each(func(pid int32, pidfd *os.File, _ string) {
-		pt.log.Info("hanging up a command of an earlier daemon", "op", "rexec", "pid", pid)
+		pt.log.Info("hanging up a command left by the previous rexecd", "op", "rexec", "pid", pid)
 		pt.hangups.add(newProcess(pid, pidfd))
 		pt.records.Drop(pid)
 	})
 	if err != nil {
-		pt.log.Error("commands of an earlier daemon", "op", "rexec", "err", err)
+		pt.log.Error("cannot list the commands left by the previous rexecd", "op", "rexec", "err", err)
 	}
 }
 
@@ -186,7 +186,7 @@ func (pt *processTable) killGuests() {
 	if err == nil {
 		return
 	}
-	pt.log.Error("fence", "op", "cgroup.kill", "err", err)
+	pt.log.Error("cannot kill the commands of other nodes", "op", "cgroup.kill", "err", err)
 	pt.mu.Lock()
 	defer pt.mu.Unlock()
 	for _, p := range pt.running {

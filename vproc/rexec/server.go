@@ -123,7 +123,7 @@ func (s *Server) Forsaken(pid id.PID) bool {
 func (s *Server) Fence(cause string) {
 	s.fence(cause)
 	if err := s.c.Guests.Kill(); err != nil { // works even if rexecd is hung
-		s.log.Error("fence", "op", "cgroup.kill", "err", err)
+		s.log.Error("cannot kill the commands of other nodes", "op", "cgroup.kill", "err", err)
 	}
 	s.daemon.fence(cause)
 	s.failAll(protocol.Failf(errno.Fenced, s.c.Node, "lost contact with the cluster: %s", cause),

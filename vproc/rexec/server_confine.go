@@ -28,7 +28,7 @@ func (s *Server) confine(call *api.Call, in *api.ExecRequest, spec *proc.Spec) e
 		p.Filters-- // the seccomp supervisor's filter
 	}
 	if spec.Confined, err = p.Confine(&own, spec.UID, in.Securebits); err != nil {
-		return errno.New(errno.Permission, "", 0, "%w: nothing is started for it, on any node", err)
+		return errno.New(errno.Permission, "", 0, "%w: it cannot start commands on any node", err)
 	}
 	return nil
 }

@@ -184,7 +184,7 @@ func (c *control) handleMessage(k byte, data []byte) {
 		places.SetHere(pid())
 	case k == protocol.MsgRestartSpawn && c.s.c.RestartSpawn != nil:
 		if err := c.s.c.RestartSpawn(); err != nil {
-			c.s.log.Warn("spawn role", "op", "restart", "err", err)
+			c.s.log.Warn("cannot restart the spawn daemon", "op", "restart", "err", err)
 		}
 	case k == protocol.MsgCallerQuery && wire.Decode(data, &a):
 		c.startQuery(func() { c.queryCaller(a) })

@@ -92,7 +92,7 @@ func (s *Server) forward(ctx context.Context, from id.Node, conn net.Conn, head 
 			_ = command.Close()
 		}
 		return protocol.Refuse(conn,
-			protocol.Failf(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+			protocol.Failf(errno.Unavailable, s.c.Node, "rexecd is not responding: %w", err))
 	}
 	defer func() { _ = command.Close() }()
 	_ = conn.SetReadDeadline(time.Time{})

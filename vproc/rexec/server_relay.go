@@ -86,7 +86,7 @@ func (s *Server) peer(n id.Node) id.Node {
 // HandleResume serves the method api.ExecResume.
 func (s *Server) HandleResume(ctx context.Context, call *api.Call, in api.ExecResumption) error {
 	if len(in.Token) != protocol.TokenSize || in.Node != 0 && !in.Node.Valid() {
-		return errno.New(errno.Invalid, "", 0, "no command is named")
+		return errno.New(errno.Invalid, "", 0, "invalid session token or node number")
 	}
 	if in.Node == 0 {
 		in.Node = s.c.Node
@@ -402,7 +402,7 @@ func (r *relay) connectionError(err error) *Failure {
 	}
 	var e *errno.Error
 	if errors.As(err, &e) {
-		return protocol.Failf(e.Kind, r.node, "lost while %s ran there: %s", r.name, e.Text)
+		return protocol.Failf(e.Kind, r.node, "connection lost while %s ran there: %s", r.name, e.Text)
 	}
 	return protocol.Failf(errno.Unavailable, r.node, "the connection was lost while %s ran there", r.name)
 }

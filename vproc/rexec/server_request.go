@@ -65,7 +65,7 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*protocol.Reque
 		Umask: in.Umask & 0o777, Session: in.Term != nil, Background: req.Files&protocol.Background != 0,
 	}
 	if len(req.Spec.Argv) == 0 || req.Spec.Argv[0] == "" && req.Spec.Path == "" || bytes.IndexByte(in.Path, 0) >= 0 {
-		return nil, errno.New(errno.Invalid, "", 0, "no command")
+		return nil, errno.New(errno.Invalid, "", 0, "no command given")
 	}
 	if len(req.Spec.Dir) == 0 || req.Spec.Dir[0] != '/' {
 		return nil, errno.New(errno.Invalid, "", 0, "the working directory %q is not an absolute path", req.Spec.Dir)
@@ -80,7 +80,7 @@ func (s *Server) requestOf(call *api.Call, in *api.ExecRequest) (*protocol.Reque
 		req.TTY = in.TTY
 	}
 	if err := readCallerAttributes(call, req, in.Files&protocol.AsSurrogate != 0); err != nil {
-		return nil, errno.New(errno.Other, "", 0, "limits of process %d: %w", call.Peer.PID, err)
+		return nil, errno.New(errno.Other, "", 0, "read the limits of process %d: %w", call.Peer.PID, err)
 	}
 	if err := s.confine(call, in, &req.Spec); err != nil {
 		return nil, err

@@ -69,7 +69,7 @@ func (s *Server) HandleMoves(ctx context.Context, from id.Node, conn net.Conn) {
 	}
 	daemon, err := s.daemon.dial(protocol.ConnMigration, from)
 	if err != nil {
-		protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "the role rexecd does not answer: %w", err))
+		protocol.Refuse(conn, protocol.Failf(errno.Unavailable, s.c.Node, "rexecd is not responding: %w", err))
 		return
 	}
 	defer func() { _ = daemon.Close() }()

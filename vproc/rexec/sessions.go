@@ -94,7 +94,7 @@ func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.
 	}
 	st.mu.Unlock()
 	if !mine {
-		return protocol.Failf(errno.NotFound, st.c.Node, "the command is not there any more, nor its result")
+		return protocol.Failf(errno.NotFound, st.c.Node, "the command no longer exists and its result is unknown")
 	}
 	c.decide(true)
 	c.resumed.Store(true)
@@ -109,7 +109,8 @@ func (st *sessionTable) resume(from id.Node, r protocol.ResumeRequest, conn net.
 	}
 	_ = conn.SetWriteDeadline(time.Time{})
 	if err := s.Attach(conn, r.Received); errors.Is(err, resume.ErrLost) {
-		st.log.Error("a caller does not fit to its command", "op", "resume", "peer", from, "err", err)
+		st.log.Error("cannot resume a command: the caller's stream position does not match",
+			"op", "resume", "peer", from, "err", err)
 		s.Fail(err)
 	}
 	return nil

@@ -42,7 +42,7 @@ func (ps *programStore) installIdle(pid int) (path string, remove func(), err er
 	}
 	if ours := sys.PermittedCaps(); theirs.Bounding&ours != ours ||
 		theirs.NoNewPrivs && theirs.Permitted&ours != ours {
-		return "", nil, errors.New("it had given up for good, when it left, the rights that it needs to come back")
+		return "", nil, errors.New("it cannot return: before it left, it permanently dropped the required privileges")
 	}
 	path = filepath.Join(ps.dir, rand.Text())
 	if err := ps.install(pid, path, unix.S_ISUID|0o711); err != nil {
@@ -77,7 +77,7 @@ func (ps *programStore) install(pid int, path string, mode uint32) error {
 		return cmp.Or(os.WriteFile(fresh, sys.Idle(), 0o700), unix.Chmod(fresh, mode), os.Rename(fresh, path))
 	})
 	if err != nil {
-		return fmt.Errorf("a program for its surrogate: %w", err)
+		return fmt.Errorf("install the surrogate program: %w", err)
 	}
 	return nil
 }
@@ -94,7 +94,7 @@ func becomeRoot(p *inject.Process, idle, name string, streams []*os.File) error 
 	want, err1 := os.Stat(fmt.Sprintf("/proc/%d/root%s", p.PID, idle))
 	is, err2 := os.Stat(fmt.Sprintf("/proc/%d/exe", p.PID))
 	if errors.Join(err1, err2) != nil || !os.SameFile(want, is) { // the user could have changed the path in its memory
-		return errors.New("its surrogate has executed another program")
+		return errors.New("its surrogate executed an unexpected program")
 	}
 	return p.Give(streams)
 }

@@ -59,8 +59,8 @@ func DecodeFailure(b []byte) (*Failure, error) {
 // confined proc.Spec as an unknown version.
 func explainRemoteError(text string) string {
 	if strings.HasSuffix(text, proc.NotConfined) {
-		return "its ssi is older and would not confine the command as its caller is; " +
-			"update it, or call without no_new_privs and with all capabilities"
+		return "this node runs an older ssi that cannot confine the command like its caller; " +
+			"upgrade it, or run without no_new_privs and with all capabilities"
 	}
 	return text
 }

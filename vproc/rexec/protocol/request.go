@@ -109,7 +109,7 @@ func DecodeTerm(b []byte) *api.Term {
 func decodeRequest(b []byte) (*Request, error) {
 	r := wire.Reader{B: b}
 	if r.Uint(1) != requestVersion {
-		return nil, fmt.Errorf("%w: request of another version", resume.ErrFrame)
+		return nil, fmt.Errorf("%w: unsupported request version", resume.ErrFrame)
 	}
 	files := uint8(r.Uint(1))
 	req := &Request{Files: files &^ (hasTerm | hasSession)}

@@ -144,7 +144,7 @@ func (c *CommandIO) CheckInput(home bool, input byte) error {
 	_, ended := c.Stdin.remaining()
 	if home &&
 		(input == InputLost || input == InputIdle && c.Term == nil && !c.Request.Exact && (ended || hasData(c.in))) {
-		return errors.New("input that it has not read is under way, and cannot be put back at home")
+		return errors.New("unread input is in transit and cannot be returned to the home node")
 	}
 	return nil
 }
