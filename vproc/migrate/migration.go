@@ -35,6 +35,7 @@ func (g group) migrate(eng *Engine) error {
 	return g.retryWhileBusy(eng)
 }
 
+// retryWhileBusy repeats attempt while it fails with socket.ErrBusy. A pending system call gets only one attempt.
 func (g group) retryWhileBusy(eng *Engine) (err error) {
 	busy, cancel := context.WithTimeout(eng.ctx, busyTimeout)
 	defer cancel()
@@ -258,8 +259,7 @@ func (t *target) awaitCommit() error {
 }
 
 // commit is step 5. It ends the processes here, children first, and resumes their copies. The first success commits
-// the whole group: if the members share resources, one that fails later is killed, because it would keep only half of
-// them.
+// the whole group. A member that fails after that is killed if it would keep only half of a shared resource.
 func (g group) commit(eng *Engine, share bool) (err error) {
 	for _, m := range g {
 		defer func() {

@@ -39,13 +39,19 @@ type target struct {
 	pull           *postcopy.Pull // nil without post-copy
 }
 
+// Package image looks for these interfaces at run time.
+var (
+	_ image.Puller = (*target)(nil)
+	_ image.Member = (*target)(nil)
+)
+
 // serveTarget serves a BulkMigration stream, and then the migrated process.
 func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	defer func() { _ = conn.Close() }()
-	var j streamHeader
+	var header streamHeader
 	var req *protocol.Request
 	_ = conn.SetReadDeadline(time.Now().Add(postcopy.Patience + protocol.IdleTimeout)) // see awaitPull
-	err := binary.Read(conn, binary.BigEndian, &j)
+	err := binary.Read(conn, binary.BigEndian, &header)
 	if err == nil {
 		req, _, err = protocol.ReadOpening(protocol.TimeoutConn{Conn: conn})
 	}
@@ -53,15 +59,16 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 		protocol.Refuse(conn, protocol.Failf(errno.Invalid, eng.c.Node, "%w", cmp.Or(err, resume.ErrFrame)))
 		return
 	}
-	t := &target{Arrival: eng.steering.Arrive(), engine: eng, pid: req.Spec.Place.PID, atHome: j.Home == eng.c.Node,
-		stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != j.Home}}
-	t.query.Session.Inode, req.Exact = j.Inode, j.Exact
-	build := t.restoreGuest
+	t := &target{Arrival: eng.steering.Arrive(), engine: eng, pid: req.Spec.Place.PID,
+		atHome: header.Home == eng.c.Node,
+		stream: protocol.TimeoutConn{Conn: conn}, query: CommitQuery{from, req.Session, from != header.Home}}
+	t.query.Session.Inode, req.Exact = header.Inode, header.Exact
+	restore := t.restoreGuest
 	if t.atHome {
-		build = t.restoreHome
+		restore = t.restoreHome
 	}
 	var f *protocol.Failure
-	if t.cmd, f = eng.c.Host.Admit(j.Home, req); f != nil {
+	if t.cmd, f = eng.c.Host.Admit(header.Home, req); f != nil {
 		protocol.Refuse(conn, f)
 	}
 	if t.cmd == nil {
@@ -72,7 +79,7 @@ func (eng *Engine) serveTarget(from id.Node, conn net.Conn) {
 	in, err := image.ReadHead(t.stream)
 	if err == nil {
 		leave := t.join(in.Process)
-		err = build(in)
+		err = restore(in)
 		leave()
 	}
 	if err != nil {

@@ -2,6 +2,7 @@ package rexec
 
 import (
 	"encoding/hex"
+	"encoding/json"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -44,5 +45,14 @@ func TestBytesStay(t *testing.T) {
 		if got := hex.EncodeToString(m.got); got != m.want {
 			t.Errorf("%s: %s, want %s", m.name, got, m.want)
 		}
+	}
+}
+
+// Released versions write these JSON keys in journals and shrink requests.
+func TestReleasedCallerKeys(t *testing.T) {
+	var got shrinkRequest
+	testkit.Must(t, json.Unmarshal([]byte(`{"Charge":{"PID":7,"Moved":true,"Heir":true}}`), &got))
+	if c := got.Caller; c.PID != 7 || !c.Migrated || !c.Forwarder {
+		t.Errorf("decoded %+v", c)
 	}
 }

@@ -127,9 +127,9 @@ func (f *outputForwarder) handleFrame(k protocol.Kind, data []byte) bool {
 // signal forwards a terminal signal to the children that a process left on its previous nodes.
 func (set *forwarderSet) signal(pid int32, info *sys.Siginfo) {
 	set.mu.Lock()
-	heirs := slices.Collect(maps.Keys(set.active))
+	forwarders := slices.Collect(maps.Keys(set.active))
 	set.mu.Unlock()
-	for _, h := range heirs {
+	for _, h := range forwarders {
 		if h.PID == pid && h.Migrated {
 			h.send(protocol.InfoFrame(info))
 		}

@@ -104,14 +104,14 @@ func (js *journalStore) create(c protocol.CallerInfo, first protocol.Progress,
 }
 
 // closeStream replaces a stream with /dev/null.
-func (j *journal) closeStream(shelf *keeper.Shelf, stream int) {
+func (j *journal) closeStream(store *keeper.Shelf, stream int) {
 	null, err := os.OpenFile(os.DevNull, os.O_RDWR, 0)
 	if err != nil {
 		return
 	}
 	_ = j.files[stream].Close()
 	j.files[stream] = null
-	if box, err := shelf.Put(j.all()...); err == nil {
+	if box, err := store.Put(j.all()...); err == nil {
 		j.box.Drop()
 		j.box = box
 	}

@@ -161,9 +161,7 @@ func TestFence(t *testing.T) {
 		t.Error("what a user of this node started was ended")
 	}
 	for _, mark := range []string{own, ownLeft} {
-		if err := exec.Command("pkill", "-xf", mark).Run(); err != nil {
-			t.Error(err)
-		}
+		testkit.Must(t, syscall.Kill(pidOf(t, strings.Fields(mark)...), syscall.SIGTERM))
 	}
 	if errs, status := mine.wait(); status != 7 {
 		t.Errorf("the command of this node's own: %q %d", errs, status)

@@ -36,7 +36,7 @@ func TestRequestSurvivesTheWire(t *testing.T) {
 		testkit.Must(t, err)
 		got, _, err := ReadOpening(bytes.NewReader(b))
 		testkit.Must(t, err)
-		if d := cmp.Diff(r, got, cmp.AllowUnexported(Request{}, Session{})); d != "" {
+		if d := cmp.Diff(r, got); d != "" {
 			t.Error(d)
 		}
 		for i := range b {
@@ -108,7 +108,7 @@ func FuzzRequest(f *testing.F) {
 		again, err := r.Append(nil)
 		testkit.Must(t, err)
 		got, err := decodeRequest(again[4:])
-		if err != nil || !cmp.Equal(r, got, cmp.AllowUnexported(Request{}, Session{})) {
+		if err != nil || !cmp.Equal(r, got) {
 			t.Fatal(err)
 		}
 	})
