@@ -15,10 +15,6 @@ import (
 // toolDir is first in the PATH of the scripts of packages: see packaging/etc/apt/apt.conf.d/90ssi.
 const toolDir = "/run/ssi/sbin"
 
-// deviceDir has a link to its disk for each CFS that this node serves. grub-probe(8) takes the source of a mount for
-// the path of a device, and finds it if that is its working directory.
-const deviceDir = "/run/ssi/disks"
-
 // offerBootTools has packages that are installed here make initramfs and boot menu on the node that starts by them:
 // these programs look at the disks of the machine that they run on.
 func offerBootTools(root Place) error {
@@ -47,13 +43,4 @@ func writeTools(command string) error {
 		err = errors.Join(err, whole.Write(filepath.Join(toolDir, name), 0o755, []byte(script)))
 	}
 	return err
-}
-
-// showDevice makes a link in deviceDir.
-func showDevice(source, device string) error {
-	link := filepath.Join(deviceDir, source)
-	if now, _ := os.Readlink(link); now == device { // a move trusts that it is there while the disk is mounted
-		return nil
-	}
-	return errors.Join(os.MkdirAll(deviceDir, 0o755), os.RemoveAll(link), os.Symlink(device, link))
 }

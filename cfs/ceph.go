@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"net/netip"
 	"os"
 	"regexp"
 	"strings"
@@ -27,15 +25,6 @@ const (
 
 // cephModules are those of the kernel for a CephFS. The ciphers it asks modprobe(8) for, which comes with the root.
 func cephModules() []string { return []string{"gcm", "ghash-generic", "ceph"} }
-
-// cephSource is a directory of a CephFS as the kernel names it.
-func cephSource(monitors []netip.Addr, path string) string {
-	var at []string
-	for _, a := range monitors {
-		at = append(at, net.JoinHostPort(a.String(), cephPort))
-	}
-	return strings.Join(at, ",") + ":" + path
-}
 
 // giveKey gives the key of the CephFS to machines that are to mount it.
 func (r *Root) giveKey(ctx context.Context) error {

@@ -4,14 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net/netip"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/config"
 	"ssi/internal/kmod"
 )
 
@@ -20,49 +18,6 @@ const (
 	gfs2Magic    = 0x01161970
 	gfs2Protocol = 64<<10 + 96 // where on the disk sb_lockproto is
 )
-
-// announceDisk tells machines that boot from the network to take their root from a disk that they share.
-func (r *Root) announceDisk(ctx context.Context, device string) error {
-	if _, err := kmod.ParseSpec(device); err != nil {
-		return fmt.Errorf("root in ssi.toml: %w", err)
-	}
-	p := Place{Node: r.Cluster.Self(), Outside: true, Device: device, Tunnel: r.Tunnel,
-		Services: r.Services, Path: "/"}
-	if err := r.publish(ctx, p); err != nil {
-		return err
-	}
-	if p.Tunnel { // somebody may mount it here, to fill it
-		if err := r.tunnel.await(ctx); err != nil {
-			return err
-		}
-	}
-	r.tell("machines without a disk have their root from "+p.source(), nil, "")
-	return nil
-}
-
-// KernelAddress is where the kernels of other nodes reach this one: in the tunnel if the shared root uses that.
-func (r *Root) KernelAddress(ctx context.Context) (at netip.Addr, inTunnel bool, err error) {
-	select {
-	case <-r.running:
-	case <-ctx.Done():
-		return at, false, context.Cause(ctx)
-	}
-	p, err := placeIn(r.Cluster.Registry().Stale())
-	if _, disk := config.RootDisk(r.Kind); disk || r.Kind == config.RootNFS || r.Kind == config.RootCFS {
-		p.Tunnel = r.Tunnel // it may not have told that yet
-	}
-	if err == nil && p.Tunnel {
-		err = r.tunnel.await(ctx)
-	}
-	if err != nil {
-		return at, false, err
-	}
-	own := r.own(p.Tunnel)
-	if len(own) == 0 {
-		return at, false, errors.New("the others know this node by a name, and the kernel needs an address")
-	}
-	return own[0], p.Tunnel, nil
-}
 
 // prepareDisk gets this machine ready to mount a GFS2, and returns the path of its device.
 func (r *Root) prepareDisk(ctx context.Context, device string) (string, error) {

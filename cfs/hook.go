@@ -2,11 +2,9 @@ package cfs
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"os"
 	"os/exec"
-	"runtime"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -49,14 +47,4 @@ func RunHook(args []string, local func() error) error {
 		err = unix.Exec(args[0], args, os.Environ())
 	}
 	return fmt.Errorf("%s: %w", args[0], err)
-}
-
-// enterUsers has the calling thread live in the mount namespace of descriptor 3 for good, and closes that.
-func enterUsers() error {
-	const users = 3
-	runtime.LockOSThread()
-	if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(users, unix.CLONE_NEWNS)); err != nil {
-		return fmt.Errorf("enter the shared root: %w", err)
-	}
-	return unix.Close(users)
 }

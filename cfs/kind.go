@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 
-	"golang.org/x/sys/unix"
-
 	"ssi/internal/config"
 	"ssi/internal/keeper"
 	"ssi/internal/whole"
@@ -87,25 +85,19 @@ func ExportsOwnRoot(c config.Config) bool {
 	return kind == config.RootCFS
 }
 
-// release is that of the kernel.
-func release() string {
-	var u unix.Utsname
-	_ = unix.Uname(&u) // never fails
-	return unix.ByteSliceToString(u.Release[:])
-}
-
-// olderThan reports whether a kernel release is known to precede major.minor.
-func olderThan(release string, major, minor int) bool {
-	var x, y int
-	_, err := fmt.Sscanf(release, "%d.%d", &x, &y)
-	return err == nil && (x < major || x == major && y < minor)
-}
-
-// checkKernel says why a kernel cannot be a client.
-func checkKernel(release string) error {
-	if olderThan(release, 6, 9) {
-		return fmt.Errorf(`CFS needs Linux 6.9 or later, and this is %s: install a newer kernel, or use root = "nfs"`,
-			release)
+// Modules are those of the kernel that a machine needs to get a root, as ssi.toml names it; all others come from
+// there.
+func Modules(root string) []string {
+	if _, disk := config.RootDisk(root); disk {
+		return []string{"gfs2", "wireguard"}
 	}
-	return nil
+	switch s, _ := config.RootServers(root); {
+	case root == config.RootLocal || root == config.RootShared || root == config.RootTaken:
+		return nil
+	case root == config.RootCFS:
+		return []string{"fuse", "loop", "wireguard"}
+	case s.Ceph:
+		return cephModules()
+	}
+	return []string{"nfsv4", "wireguard"}
 }

@@ -18,15 +18,6 @@ import (
 // ErrLocked is the error of a lock that is not waited for.
 var ErrLocked = errors.New("another process has it")
 
-// makeLocksFile is called where users live.
-func makeLocksFile() error {
-	f, err := os.OpenFile(api.LocksFile, os.O_RDONLY|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Chmod(0o666), f.Close())
-}
-
 // NamedLock is a lock of all nodes, which any user may take. It is held until all copies of its descriptor are closed.
 type NamedLock struct {
 	*os.File

@@ -2,21 +2,15 @@ package cfs
 
 import (
 	"context"
-	"encoding/json"
 	"fmt"
 	"log/slog"
-	"net"
-	"path/filepath"
-	"reflect"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"ssi/cfs/cfsd"
 	"ssi/cluster"
-	"ssi/cluster/registry"
 	"ssi/internal/api"
 	"ssi/internal/config"
 	"ssi/internal/retry"
@@ -27,125 +21,6 @@ const (
 	firstPause = time.Second     // after a failure
 	lastPause  = 10 * time.Second
 )
-
-// maxHosts is how many addresses of the server a Place may have.
-const maxHosts = 8
-
-// Place is where the shared root is, as the registry has it.
-type Place api.RootInfo
-
-func (p Place) check() error {
-	somewhere := len(p.Hosts) > 0 || p.Device != "" || p.CFS
-	if p.Node == 0 || !somewhere || len(p.Hosts) > maxHosts || !filepath.IsAbs(p.Path) {
-		return fmt.Errorf("%+v is no place of a root", p)
-	}
-	return nil
-}
-
-func (p Place) same(q Place) bool {
-	return p.Node == q.Node && p.Outside == q.Outside && p.Ceph == q.Ceph && p.CFS == q.CFS &&
-		p.Tunnel == q.Tunnel && p.Services == q.Services && slices.Equal(p.Hosts, q.Hosts) && p.Path == q.Path &&
-		slices.Equal(p.Disks, q.Disks) && slices.Equal(p.LocalFiles, q.LocalFiles) && p.Device == q.Device &&
-		reflect.DeepEqual(p.Storage, q.Storage)
-}
-
-// source is the place as mount(8) names it: 10.0.0.1:/ or [fd00::1]:/.
-func (p Place) source() string {
-	if p.Device != "" {
-		return p.Device
-	}
-	if p.stored() {
-		return fmt.Sprintf("one of the nodes %v, by CFS", rootTable(p.Storage).Servers)
-	}
-	if p.CFS {
-		return fmt.Sprintf("node %d, by CFS", p.Node)
-	}
-	if p.Ceph {
-		return cephSource(p.Hosts, p.Path)
-	}
-	return p.sourceOf("/")
-}
-
-// sourceOf is the same for a path in the root.
-func (p Place) sourceOf(path string) string {
-	return net.JoinHostPort(p.Hosts[0].String(), filepath.Join(p.Path, path))
-}
-
-// placeIn is what the registry has; its zero value if there is none.
-func placeIn(view registry.View) (p Place, err error) {
-	e, err := view.Get(api.KeyRoot)
-	if err != nil {
-		return Place{}, nil //nolint:nilerr // there is none: the key is valid
-	}
-	if err = json.Unmarshal(e.Value, &p); err == nil {
-		err = p.check()
-	}
-	if err != nil {
-		return Place{}, fmt.Errorf("registry key %s: %w", api.KeyRoot, err)
-	}
-	return p, nil
-}
-
-// HasServices reports whether there is a shared root whose services machines run.
-func HasServices(view registry.View) bool {
-	p, err := placeIn(view)
-	return err == nil && p.Services
-}
-
-// publish tells all nodes where the root is, if they do not know.
-func (r *Root) publish(ctx context.Context, want Place) error {
-	want.LocalFiles, want.Storage = r.LocalFiles, storageOf(slices.DeleteFunc(slices.Clone(r.Storage),
-		func(s config.Storage) bool { return s.IsRoot() && !want.stored() })) // before the next start
-	now, err := placeIn(r.Cluster.Registry().Stale())
-	if err == nil && now.same(want) {
-		return nil
-	}
-	if now.Node != 0 && now.Node != want.Node && (machine{r}.alive(now.Node) || now.stored() && !want.stored()) {
-		return fmt.Errorf("node %d says that the root is %s: only one node may have `root` in its ssi.toml",
-			now.Node, now.source())
-	}
-	b, err := json.Marshal(want)
-	if err != nil {
-		return err
-	}
-	ops := []*registry.Op{registry.PutOp(api.KeyRoot, b, 0)}
-	if !want.Ceph { // nobody needs the key of an earlier root
-		ops = append(ops, registry.DeleteOp(api.KeyRootSecret))
-	}
-	if now.CFS != want.CFS { // the disks of nodes come in another way, and all machines start anew
-		mounts, err := json.Marshal(r.ownDisks())
-		if err != nil {
-			return err
-		}
-		ops = append(ops, registry.PutOp(api.KeyMounts, mounts, 0))
-	} else if now.stored() && !want.stored() {
-		all, revision, err := mountsIn(r.Cluster.Registry().Stale())
-		if err == nil {
-			err = r.shareMounts(ctx, slices.DeleteFunc(all, isRoot), revision)
-		}
-		if err != nil {
-			return err
-		}
-	}
-	return r.write(ctx, ops...)
-}
-
-// withdraw takes back what an earlier daemon of this node published, unless that goes on without this node.
-func (r *Root) withdraw(ctx context.Context) error {
-	if now, err := placeIn(r.Cluster.Registry().Stale()); err != nil || now.Node != r.Cluster.Self() || now.stored() {
-		return err
-	}
-	return r.write(ctx, registry.DeleteOp(api.KeyRoot), registry.DeleteOp(api.KeyRootSecret))
-}
-
-func (r *Root) write(ctx context.Context, ops ...*registry.Op) error {
-	ctx, cancel := context.WithTimeout(ctx, writeTime)
-	defer cancel()
-	if _, err := r.Cluster.Registry().Txn(ctx, true, nil, ops...); err != nil {
-		return fmt.Errorf("tell the others where the root is: %w", err)
-	}
-	return nil
-}
 
 // Config is what a node has to do with the shared root.
 type Config struct {
@@ -213,10 +88,6 @@ func New(c Config) *Root {
 	return r
 }
 
-// Settled is closed when users of this node have the root that they are to have, or go without for now: what is less
-// urgent leaves the machine to that until then.
-func (r *Root) Settled() <-chan struct{} { return r.settled }
-
 // Status is what others see of it.
 func (r *Root) Status() api.PartInfo {
 	r.mu.Lock()
@@ -225,24 +96,6 @@ func (r *Root) Status() api.PartInfo {
 		return api.PartInfo{Does: r.status.Does, Wrong: r.Refused.Error()}
 	}
 	return r.status
-}
-
-func (r *Root) tell(does string, wrong error, todo string) {
-	s := api.PartInfo{Does: does}
-	if wrong != nil {
-		s.Wrong, s.Todo = strings.ReplaceAll(wrong.Error(), "\n", "; "), todo
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	if s == r.status {
-		return
-	}
-	r.status = s
-	if wrong != nil {
-		r.Log.Warn("the shared root", "op", "root", "err", s.Wrong)
-	} else if does != "" {
-		r.Log.Info("the shared root", "op", "root", "what", does)
-	}
 }
 
 // Run serves the root, or takes it, until ctx ends. It never fails: a node without the root is still a node.
@@ -302,29 +155,29 @@ func (r *Root) work(ctx context.Context) error {
 	return r.take(ctx)
 }
 
-// announce tells machines without a disk to take their root from servers outside of the cluster.
-func (r *Root) announce(ctx context.Context, s config.Servers) error {
-	find, cancel := context.WithTimeout(ctx, writeTime)
-	defer cancel()
-	p := Place{Node: r.Cluster.Self(), Outside: true, Ceph: s.Ceph, Services: r.Services, Path: s.Path}
-	for _, host := range s.Hosts {
-		found, err := net.DefaultResolver.LookupNetIP(find, "ip", host)
-		if err != nil {
-			return fmt.Errorf("the server of the root: %w", err)
-		}
-		for _, a := range found {
-			p.Hosts = append(p.Hosts, a.Unmap())
-		}
+// storeRoot is the work of a node whose ssi.toml has the table.
+func (r *Root) storeRoot(ctx context.Context) error {
+	if rootTable(storageOf(r.Storage)).Dir == "" { // it was removed since the start of the machine
+		return r.take(ctx)
 	}
-	p.Hosts = p.Hosts[:min(len(p.Hosts), maxHosts)]
-	if p.Ceph {
-		if err := r.giveKey(ctx); err != nil {
-			return err
-		}
-	}
-	if err := r.publish(ctx, p); err != nil {
+	if err := r.announceStorage(ctx); err != nil {
 		return err
 	}
-	r.tell("machines without a disk have their root from "+p.source(), nil, "")
-	return nil
+	place, _ := placeIn(r.Cluster.Registry().Stale()) // take says what is wrong with it
+	if table := rootTable(place.Storage); slices.Index(table.Servers, r.Cluster.Self()) == 0 {
+		if err := r.foundRoot(ctx, table); err != nil {
+			return fmt.Errorf("the cluster has no root: %w", err)
+		}
+	}
+	return r.take(ctx)
+}
+
+// protect calls Config.Protect until it has succeeded once. Later logins protect the disks themselves.
+func (r *Root) protect() error {
+	if r.Protect == nil || r.protected.Load() {
+		return nil
+	}
+	err := r.Protect()
+	r.protected.Store(err == nil)
+	return err
 }
