@@ -9,33 +9,36 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/internal/catalog"
+	"ssi/cfs/mounts"
 	"ssi/internal/whole"
 )
 
-// toolDir is first in the PATH of the scripts of packages: see packaging/etc/apt/apt.conf.d/90ssi.
+// toolDir comes first in the PATH of package scripts; see packaging/etc/apt/apt.conf.d/90ssi.
 const toolDir = "/run/ssi/sbin"
 
-// offerBootTools has packages that are installed here make initramfs and boot menu on the node that starts by them:
-// these programs look at the disks of the machine that they run on.
-func offerBootTools(root Place) error {
-	if root.stored() {
+// installBootTools makes packages installed on this node update the initramfs and boot menu on the node that boots
+// from the root. Those programs inspect the disks of the machine that they run on.
+func installBootTools(root catalog.Location) error {
+	if root.OnStorage() {
 		return writeTools(`echo "NAME is left out: no machine starts from this root, see takeover.md of ssi" >&2`)
 	}
-	there := "/usr/sbin"
+	dir := "/usr/sbin"
 	if root.CFS {
-		there = toolDir
+		dir = toolDir
 	}
-	return writeTools(fmt.Sprintf(`exec /sbin/ssi onnode %d %s/NAME "$@" </dev/null`, root.Node, there))
+	return writeTools(fmt.Sprintf(`exec /sbin/ssi onnode %d %s/NAME "$@" </dev/null`, root.Node, dir))
 }
 
-// offerOwnTools has them find the disks beneath CFS on that node. It is called in the mount namespace of users.
-func offerOwnTools() error {
-	// Debian's initramfs mounts it noexec. Where its flags are locked, as in a container, there is no boot menu.
+// installServerBootTools lets the boot tools on the root's server find the disks underneath CFS. The caller must be in
+// the users' mount namespace.
+func installServerBootTools() error {
+	// Debian's initramfs mounts /run noexec. The remount fails in a container, which has no boot menu anyway.
 	_ = unix.Mount("", "/run", "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_NOSUID|unix.MS_NODEV, "")
-	return writeTools(`{ cd ` + deviceDir + ` && exec /usr/sbin/NAME "$@"; }`)
+	return writeTools(`{ cd ` + mounts.DeviceDir + ` && exec /usr/sbin/NAME "$@"; }`)
 }
 
-// writeTools has a command run in place of each, with its name for NAME.
+// writeTools writes a wrapper for each boot tool. The wrapper runs command, with NAME replaced by the tool's name.
 func writeTools(command string) error {
 	err := os.MkdirAll(toolDir, 0o755)
 	for _, name := range []string{"update-initramfs", "update-grub"} {

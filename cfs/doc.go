@@ -1,43 +1,39 @@
-// Package cfs manages the root file system that the machines of a cluster share.
+// Package cfs selects and sets up the root file system that the machines of a cluster share.
 //
-// A node with root = "nfs" in ssi.toml either exports its own root through the kernel's NFS server (package nfsd) or
-// names a root on external servers (NFS, CephFS). It records the location in the registry. A machine whose own root is
-// in memory, such as a network-booted machine, uses the shared root for user processes: logins and programs started by
-// other nodes. ssi itself stays in memory, so the machine can be reached and repaired if the shared root fails.
+// A node with root = "nfs" in ssi.toml exports its own root through the kernel's NFS server (nfsExporter). With root =
+// "cfs", the cfs daemon (package cfsd) serves the root instead, and users on the exporting node access it through CFS
+// like all others (cfsExporter). The root can also be on external servers (NFS, CephFS), on a disk with a [[storage]]
+// table, or on a GFS2 disk, for which package dlm provides locking and fencing. In each case, one node records the
+// location in the registry (publisher).
 //
-// With root = "cfs", the cfs daemon (package cfsd) serves the root instead, and users on the exporting node access it
-// through CFS like all others (serveCFS). The same applies to every disk that a node mounts clusterwide (diskLook).
-// The node daemon tells the cfs daemon what to run and which nodes are alive (Watch, Fence, Gone), and creates the
-// mounts. If two nodes can reach a disk, its server can be moved on request (move), in steps recorded in the registry
-// (mover). Another node takes over a mirror, or a disk with persistent reservations, when its server dies
-// (takeover.go). The root can be on such a disk (root_storage.go); the first machine copies its own root there once
-// (root_copy.go).
+// A machine whose own root is in memory, such as a network-booted machine, mounts the shared root for user processes:
+// logins and programs started by other nodes (importer). ssi itself stays in memory, so the machine can be reached and
+// repaired if the shared root fails.
 //
-// The root can also be a GFS2 file system on a shared disk, for which package dlm provides locking and fencing.
+// Root chooses among these types, and connects the node daemon to the packages that do the remaining work (wire.go):
 //
-// Each machine overlays the shared root with its node-local paths, which come from a table (places) and from
-// mklocalfile (MakeLocal). Mounts made by users on one node are repeated on all nodes (enforce). Each node mounts its
-// own lines of /etc/fstab (mountLines) and exports its disks through its own NFS server (diskServer). The kernel also
-// loads modules from the shared root (offerModules).
+//   - mounts: node-local paths, /etc/fstab and clusterwide mounts;
+//   - storage: moves, takeovers and mirrors;
+//   - internal/supervise: control of the cfs daemon;
+//   - internal/catalog: the registry records;
+//   - internal/kernelnet: node addresses and the tunnel.
+//
+// NamedLock implements `ssi lock` with byte-range locks on a file in the shared root.
 //
 // # Goroutines and locks
 //
-// Run exports or mounts the root. It starts one goroutine that maintains the mounts once users are in the shared root,
-// and one for the tunnel between nodes if needed. Both exit before Run returns. Watch has one goroutine for the mover
-// and one that reports moved servers to the cfs daemon. Root.mu guards the state reported by Status, MountStatus and
-// CFSStatus, and opening.mu guards an error. Both are leaf locks.
+// Run exports or mounts the root. It starts one goroutine for mirrors, one that maintains the mounts once users are in
+// the shared root, and one for the tunnel if needed. Watch starts one for moves. Both wait for their goroutines.
+// reporter.mu guards the status and is a leaf lock.
 //
 // # Limits
 //
-// There are at most maxHosts addresses per server and maxMounts clusterwide mounts. Failed operations are retried at
-// intervals of at most 30 s. Setting up a mount or the tunnel may take openTime. A server move waits freeTime for the
-// kernel to release the disk and takeTime for the target node.
+// A failed setup is retried at intervals of at most maxRetryDelay.
 //
 // The package must never:
 //
 //   - access the shared root from outside the users' mount namespace, where an unavailable server would block the node
 //     daemon;
 //   - let a machine that is not a node mount the root;
-//   - write directly to the file system underneath a CFS server;
-//   - mount a disk that another machine may have mounted and can write to.
+//   - write directly to the file system underneath a CFS server.
 package cfs

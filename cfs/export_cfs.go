@@ -14,6 +14,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/cfsd"
+	"ssi/cfs/internal/catalog"
+	"ssi/cfs/internal/supervise"
+	"ssi/cfs/mounts"
+	"ssi/cluster"
 	"ssi/internal/api"
 	"ssi/internal/keeper"
 	"ssi/internal/netconf"
@@ -21,28 +25,48 @@ import (
 	"ssi/internal/whole"
 )
 
-// ResolvConf is where the node that serves its root by CFS has its name servers written. They get into the root by
-// CFS, like all that users see.
+// ResolvConf is where a node that exports its root by CFS writes its name servers. The file is then copied into the
+// root through CFS, like every other write that users see.
 const ResolvConf = keeper.RunDir + "/resolv.conf"
 
-// serveCFS gives the own root to all nodes, this one too, until ctx ends. Users here get it without the cluster.
-func (r *Root) serveCFS(ctx context.Context) error {
-	if err := r.enterOwn(ctx); err != nil {
+// cfsExporter exports this machine's root by CFS, and switches local users to the CFS mount.
+type cfsExporter struct {
+	cluster   *cluster.Cluster
+	users     *mounts.Namespace
+	fstab     *mounts.Fstab
+	mounter   *mounts.Mounter
+	publisher *publisher
+	status    *reporter
+
+	stateDir   string
+	localFiles []string // local_files in ssi.toml
+	tunnel     bool     // tunnel in ssi.toml
+	services   bool     // services in [machine] of ssi.toml
+
+	restartSpawn func() error // Config.Renew
+	protect      func() error // makes the disks read-only for processes that bypass CFS
+	settle       func()       // starts deferred boot work, such as loading disk drivers
+	entered      func()       // called once user processes run in the shared root
+}
+
+// run exports the root until ctx ends. Local users get it even without a quorum.
+func (ex *cfsExporter) run(ctx context.Context) error {
+	if err := ex.enter(ctx); err != nil {
 		return fmt.Errorf("nobody gets the root of this node by CFS: %w", err)
 	}
-	r.settle()
-	tick := time.NewTicker(accountTime)
+	ex.settle()
+	tick := time.NewTicker(exportInterval)
 	defer tick.Stop()
 	for {
-		serving, changed := r.Cluster.Serving().Get()
-		err := r.View(ctx, r.tendOwn)
+		serving, changed := ex.cluster.Serving().Get()
+		err := ex.users.Do(ctx, ex.refreshFiles)
 		if serving.OK {
-			err = cmp.Or(r.announceCFS(ctx), err)
+			err = cmp.Or(ex.announce(ctx), err)
 		}
-		if machineEnds() {
+		if supervise.ShuttingDown() {
 			return nil
 		}
-		r.tell("its root is that of all nodes, by CFS", err, "it is tried again")
+		ex.status.set("its root is that of all nodes, by CFS", err, "it is tried again")
 		select {
 		case <-ctx.Done():
 			return nil
@@ -52,93 +76,97 @@ func (r *Root) serveCFS(ctx context.Context) error {
 	}
 }
 
-// announceCFS tells the others where the root is.
-func (r *Root) announceCFS(ctx context.Context) error {
-	want := Place{Node: r.Cluster.Self(), CFS: true, Tunnel: r.Tunnel, Services: r.Services, Path: "/"}
-	if err := r.publish(ctx, want); err != nil {
+// announce publishes the location of the root.
+func (ex *cfsExporter) announce(ctx context.Context) error {
+	want := catalog.Location{Node: ex.cluster.Self(), CFS: true, Tunnel: ex.tunnel, Services: ex.services, Path: "/"}
+	if err := ex.publisher.publish(ctx, want); err != nil {
 		return err
 	}
-	r.lives()
+	ex.entered()
 	return nil
 }
 
-// tendOwn does by CFS what the node that has the root writes there. The caller sees what users see.
-func (r *Root) tendOwn() error {
+// refreshFiles updates, through CFS, the files that the server maintains in its root. The caller must be in the users'
+// mount namespace.
+func (ex *cfsExporter) refreshFiles() error {
 	if text, err := os.ReadFile(ResolvConf); err == nil {
-		_ = netconf.CopyResolv("/etc/resolv.conf", text) // it is another program's
+		_ = netconf.CopyResolv("/etc/resolv.conf", text) // fails if another program manages the file
 	}
-	// A copy of the mount has nothing mounted on OwnDir.
-	tree, err := unix.OpenTree(unix.AT_FDCWD, keptDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	// A clone of the mount exposes the directory underneath the OwnDir mount.
+	tree, err := unix.OpenTree(unix.AT_FDCWD, mounts.NodesDir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
-		return fmt.Errorf("%s: %w", keptDir, err)
+		return fmt.Errorf("%s: %w", mounts.NodesDir, err)
 	}
 	defer func() { _ = unix.Close(tree) }()
 	if err := unix.Fchdir(tree); err != nil {
-		return fmt.Errorf("%s: %w", keptDir, err)
+		return fmt.Errorf("%s: %w", mounts.NodesDir, err)
 	}
-	return cmp.Or(writable("/"), linkOwn(".", r.Cluster.Self()))
+	return cmp.Or(mounts.CheckWritable("/"), mounts.LinkOwnDir(".", ex.cluster.Self()))
 }
 
-// enterOwn has the users of this node live in its root, and its disks, by CFS, unless an earlier daemon did.
-func (r *Root) enterOwn(ctx context.Context) error {
-	if _, rooted := Rooted(); rooted {
+// enter switches local users to CFS mounts of the root and the disks, unless an earlier daemon has done so.
+func (ex *cfsExporter) enter(ctx context.Context) error {
+	if _, rooted := mounts.Rooted(); rooted {
 		return nil
 	}
-	mounted, err := r.mounted(ctx)
+	mounted, err := ex.users.Mounts(ctx)
 	if err != nil {
 		return err
 	}
-	if rootMount(mounted).Kind != api.KindCFS {
-		_ = r.protect() // Watch repeats it and reports a failure
-		dir := filepath.Join(r.StateDir, "root")
+	if mounts.Root(mounted).Kind != api.KindCFS {
+		_ = ex.protect() // the supervisor retries and reports errors
+		dir := filepath.Join(ex.stateDir, "root")
 		if err := os.MkdirAll(dir, 0o700); err != nil {
 			return err
 		}
-		if err := r.View(ctx, func() error { return r.replaceRoot(ctx, dir, mounted) }); err != nil {
+		if err := ex.users.Do(ctx, func() error { return ex.replaceRoot(ctx, dir, mounted) }); err != nil {
 			return err
 		}
-		if mounted, err = r.mounted(ctx); err != nil {
+		if mounted, err = ex.users.Mounts(ctx); err != nil {
 			return err
 		}
 	}
-	lines, _ := r.lines(ctx) // readLines says what is wrong with them
-	for _, disk := range r.servable(mounted, localDirs(lines)) {
-		_ = r.replaceDisk(ctx, disk) // enforce tries again, and says why
+	lines, _ := ex.fstab.Lines(ctx) // the enforcer reports errors
+	for _, disk := range ex.mounter.Servable(mounted, mounts.LocalDirs(lines)) {
+		_ = ex.mounter.ReplaceDisk(ctx, disk) // the enforcer retries and reports errors
 	}
-	if err := r.View(ctx, func() error { return settleOnce(r.Cluster.Self(), r.LocalFiles) }); err != nil {
+	if err := ex.users.Do(ctx, func() error {
+		return mounts.MountServerPaths(ex.cluster.Self(), ex.localFiles)
+	}); err != nil {
 		return fmt.Errorf("this node's own files: %w", err)
 	}
-	if err := r.Renew(); err != nil {
+	if err := ex.restartSpawn(); err != nil {
 		return err
 	}
-	return whole.Write(api.RootMark, 0o644, []byte(strconv.FormatBool(r.Services)))
+	return whole.Write(api.RootMark, 0o644, []byte(strconv.FormatBool(ex.services)))
 }
 
-// replaceRoot mounts the own root by CFS at dir, and makes it that of this mount namespace, with all that is mounted
-// in the one that it has. What ssi itself writes stays on the bare disk.
-func (r *Root) replaceRoot(ctx context.Context, dir string, mounted []proc.Mount) error {
-	dirs := slices.DeleteFunc(children(mounted, rootMount(mounted)), func(dir string) bool {
-		return slices.Contains(machineDirs(), dir)
+// replaceRoot mounts this machine's root by CFS at dir and makes it the root of the calling thread's namespace,
+// keeping all submounts. The directories that ssi itself writes stay on the underlying disk.
+func (ex *cfsExporter) replaceRoot(ctx context.Context, dir string, mounted []proc.Mount) error {
+	dirs := slices.DeleteFunc(mounts.Children(mounted, mounts.Root(mounted)), func(dir string) bool {
+		return slices.Contains(mounts.MachineDirs(), dir)
 	})
-	for _, own := range BareDirs(r.StateDir) {
+	for _, own := range mounts.BareDirs(ex.stateDir) {
 		if _, err := os.Stat(own); err == nil && !slices.Contains(dirs, own) {
 			dirs = append(dirs, own)
 		}
 	}
-	carried, err := carry(dirs)
-	defer carried.close()
+	submounts, err := mounts.CloneTrees(dirs)
+	defer submounts.Close()
 	if err != nil {
 		return err
 	}
-	root := cfsd.Mount{Node: r.Cluster.Self(), Dir: "/", Disk: "/"}
-	if err := errors.Join(offerOwnTools(), showDevice(root.Name(), rootMount(mounted).Source)); err != nil {
+	root := cfsd.Mount{Node: ex.cluster.Self(), Dir: "/", Disk: "/"}
+	if err := errors.Join(installServerBootTools(),
+		mounts.LinkDevice(root.Name(), mounts.Root(mounted).Source)); err != nil {
 		return err
 	}
-	if err := r.mountCFS(ctx, root, dir, nil, 0); err != nil {
+	if err := ex.mounter.Mount(ctx, root, dir, nil, 0); err != nil {
 		return err
 	}
-	if err = carried.put(dir); err == nil {
-		err = become(dir)
+	if err = submounts.Attach(dir); err == nil {
+		err = mounts.SwitchRoot(dir)
 	}
 	if err != nil {
 		_ = unix.Unmount(dir, unix.MNT_DETACH)

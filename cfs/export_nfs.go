@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -13,53 +14,78 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/internal/catalog"
+	"ssi/cfs/internal/kernelnet"
+	"ssi/cfs/mounts"
 	"ssi/cfs/nfsd"
+	"ssi/cluster"
 )
 
-// serve gives the own root to the other nodes until ctx ends. They wait from then on until it is back.
-func (r *Root) serve(ctx context.Context) error {
-	s, err := r.start(ctx)
+// nfsExporter exports this machine's root through the kernel's NFS server.
+type nfsExporter struct {
+	cluster   *cluster.Cluster
+	network   *kernelnet.Network
+	users     *mounts.Namespace
+	fstab     *mounts.Fstab
+	publisher *publisher
+	status    *reporter
+	log       *slog.Logger
+
+	stateDir   string
+	localFiles []string // local_files in ssi.toml
+	tunnel     bool     // tunnel in ssi.toml
+	services   bool     // services in [machine] of ssi.toml
+
+	load    func(module string) error // loads a kernel module from the machine's own root
+	entered func()                    // called once user processes run in the shared root
+}
+
+// run exports the root until ctx ends. Clients then block until the server is back.
+func (ex *nfsExporter) run(ctx context.Context) error {
+	s, err := ex.start(ctx)
 	if err != nil {
 		return fmt.Errorf("machines without a disk do not get the root of this node: %w", err)
 	}
 	defer func() {
 		if err := s.Stop(); err != nil {
-			r.Log.Warn("the shared root", "op", "stop", "err", err)
+			ex.log.Warn("the shared root", "op", "stop", "err", err)
 		}
 	}()
-	if err := r.View(ctx, func() error { return settleOnce(r.Cluster.Self(), r.LocalFiles) }); err != nil {
+	if err := ex.users.Do(ctx, func() error {
+		return mounts.MountServerPaths(ex.cluster.Self(), ex.localFiles)
+	}); err != nil {
 		return fmt.Errorf("this node's own files: %w", err)
 	}
 	if err := checkGenerations("/"); err != nil {
-		r.Log.Warn("the shared root", "op", "root", "err", err)
+		ex.log.Warn("the shared root", "op", "root", "err", err)
 	}
-	mounts, err := r.openMounts(ctx)
+	table, err := ex.users.OpenTable(ctx)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = mounts.Close() }()
+	defer func() { _ = table.Close() }()
 	var accounts accounts
-	var below []string // the disks that others see
-	tick := time.NewTicker(accountTime)
+	var exported []string // mount points of the exported disks
+	tick := time.NewTicker(exportInterval)
 	defer tick.Stop()
 	for {
-		view, changed := r.Cluster.Members().Get()
-		err := s.Admit(r.clients(view, r.Tunnel))
+		view, changed := ex.cluster.Members().Get()
+		err := s.Admit(ex.network.NFSClients(view, ex.tunnel))
 		if err == nil {
-			err = accounts.tell()
+			err = accounts.update()
 		}
 		if err == nil {
-			below, err = r.export(ctx, s, mounts, below)
+			exported, err = ex.exportDisks(ctx, s, table, exported)
 		}
 		if err == nil {
-			err = r.publish(ctx, Place{Node: r.Cluster.Self(), Tunnel: r.Tunnel, Services: r.Services,
-				Hosts: r.own(r.Tunnel), Path: "/", Disks: below})
+			err = ex.publisher.publish(ctx, catalog.Location{Node: ex.cluster.Self(), Tunnel: ex.tunnel,
+				Services: ex.services, Hosts: ex.network.OwnAddrs(ex.tunnel), Path: "/", Disks: exported})
 		}
 		if err == nil {
-			r.lives()
-			err = cmp.Or(writable("/"), linkOwn(keptDir, r.Cluster.Self()))
+			ex.entered()
+			err = cmp.Or(mounts.CheckWritable("/"), mounts.LinkOwnDir(mounts.NodesDir, ex.cluster.Self()))
 		}
-		r.tell("its root is that of machines without a disk", err, "it is tried again")
+		ex.status.set("its root is that of machines without a disk", err, "it is tried again")
 		select {
 		case <-ctx.Done():
 			return nil
@@ -69,46 +95,48 @@ func (r *Root) serve(ctx context.Context) error {
 	}
 }
 
-// export lets others see the disks that are mounted now; below are those that they see.
-func (r *Root) export(ctx context.Context, s *nfsd.Server, mounts mountTable, below []string) ([]string, error) {
-	lines, _ := r.lines(ctx) // readLines says what is wrong with them
-	local := localDirs(lines)
-	all, err := mounts.read()
-	now := slices.DeleteFunc(disks(all), func(dir string) bool { return slices.Contains(local, dir) })
-	if err != nil || slices.Equal(now, below) {
-		return below, err
+// exportDisks exports the currently mounted disks, if they differ from exported, and returns the new list.
+func (ex *nfsExporter) exportDisks(ctx context.Context, s *nfsd.Server, table mounts.Table,
+	exported []string) ([]string, error) {
+	lines, _ := ex.fstab.Lines(ctx) // the enforcer reports errors
+	local := mounts.LocalDirs(lines)
+	all, err := table.Mounts()
+	now := slices.DeleteFunc(mounts.DiskDirs(all), func(dir string) bool { return slices.Contains(local, dir) })
+	if err != nil || slices.Equal(now, exported) {
+		return exported, err
 	}
-	if err := s.Export(now); err != nil { // tried again when they change
-		r.Log.Warn("others do not see all disks of this node", "op", "root", "err", err)
+	if err := s.Export(now); err != nil { // retried when the disks change
+		ex.log.Warn("others do not see all disks of this node", "op", "root", "err", err)
 	}
 	return now, nil
 }
 
-// start starts the server of the kernel, or takes over the one that an earlier daemon started.
-func (r *Root) start(ctx context.Context) (*nfsd.Server, error) {
-	if err := r.Load("nfsd"); err != nil {
+// start starts the kernel's NFS server, or adopts the one that an earlier daemon started.
+func (ex *nfsExporter) start(ctx context.Context) (*nfsd.Server, error) {
+	if err := ex.load("nfsd"); err != nil {
 		return nil, err
 	}
-	c := nfsd.Config{Root: "/", In: func(f func() error) error { return r.View(ctx, f) },
-		Clients: filepath.Join(r.StateDir, "nfs-clients"), Threads: nfsThreads, Lease: leaseTime, Grace: leaseTime,
-		Fail: func(err error) { r.Log.Warn("the shared root", "op", "root", "err", err) }}
-	if r.Tunnel {
-		if err := r.tunnel.await(ctx); err != nil {
+	c := nfsd.Config{Root: "/", In: func(f func() error) error { return ex.users.Do(ctx, f) },
+		Clients: filepath.Join(ex.stateDir, "nfs-clients"), Threads: mounts.NFSThreads,
+		Lease: mounts.NFSLease, Grace: mounts.NFSLease,
+		Fail: func(err error) { ex.log.Warn("the shared root", "op", "root", "err", err) }}
+	if ex.tunnel {
+		if err := ex.network.AwaitTunnel(ctx); err != nil {
 			return nil, err
 		}
 	}
-	for _, a := range r.own(r.Tunnel) {
-		c.Listen = append(c.Listen, netip.AddrPortFrom(a, nfsPort))
+	for _, a := range ex.network.OwnAddrs(ex.tunnel) {
+		c.Listen = append(c.Listen, netip.AddrPortFrom(a, mounts.NFSPort))
 	}
 	return nfsd.Start(ctx, c)
 }
 
-// accounts is the files that say in which groups users are, as the kernel was told.
+// accounts holds the modification times of the account files that were last passed to the kernel.
 type accounts struct{ passwd, group time.Time }
 
-// tell tells the kernel if they have changed: a request over the network names 16 groups at most.
-func (a *accounts) tell() error {
-	now := accounts{changed("/etc/passwd"), changed("/etc/group")}
+// update passes changed group memberships to the kernel, because an NFS request carries at most 16 groups.
+func (a *accounts) update() error {
+	now := accounts{modTime("/etc/passwd"), modTime("/etc/group")}
 	if now == *a {
 		return nil
 	}
@@ -127,16 +155,17 @@ func (a *accounts) tell() error {
 	return nil
 }
 
-// changed is when a file did; the zero time if there is none.
-func changed(path string) time.Time {
+// modTime returns the modification time of a file, or the zero time if it is missing.
+func modTime(path string) time.Time {
 	if info, err := os.Stat(path); err == nil {
 		return info.ModTime()
 	}
 	return time.Time{}
 }
 
-// checkGenerations fails if old files of a root have none. ext4 takes the handle of such a file for whatever has its
-// inode later (ext4_nfs_get_inode in fs/ext4/super.c), so a client opens another file than it means.
+// checkGenerations returns an error if long-lived files in an ext4 root lack generation numbers. ext4 resolves the
+// handle of such a file to whichever file later reuses the inode (ext4_nfs_get_inode in fs/ext4/super.c), so a client
+// can open the wrong file.
 func checkGenerations(root string) error {
 	const getVersion = 0x80087601 // FS_IOC_GETVERSION
 	for _, name := range []string{"etc/passwd", "etc/services", "etc/shells", "etc/profile", "usr/bin/env"} {
@@ -150,7 +179,7 @@ func checkGenerations(root string) error {
 			generation == 0 {
 			return fmt.Errorf("/%s has no generation number, as after mke2fs -d: for %d s after such a file is "+
 				"replaced, other nodes may read another one; copy the root to a file system that was made empty",
-				name, cacheTime)
+				name, mounts.NFSCacheSeconds)
 		}
 	}
 	return nil

@@ -7,30 +7,33 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/mounts"
 	"ssi/internal/kmod"
 )
 
-// Of include/uapi/linux/gfs2_ondisk.h.
 const (
-	gfs2Magic    = 0x01161970
-	gfs2Protocol = 64<<10 + 96 // where on the disk sb_lockproto is
+	// gfs2Protocol is the disk offset of sb_lockproto; see include/uapi/linux/gfs2_ondisk.h.
+	gfs2Protocol = 64<<10 + 96
+	// gfs2Timeout limits the wait for the lock manager and the disk.
+	gfs2Timeout = 30 * time.Second
 )
 
-// prepareDisk gets this machine ready to mount a GFS2, and returns the path of its device.
-func (r *Root) prepareDisk(ctx context.Context, device string) (string, error) {
-	if err := r.Load("gfs2"); err != nil {
+// prepareGFS2 prepares this machine to mount a GFS2 root, and returns the path of its device.
+func (im *importer) prepareGFS2(ctx context.Context, device string) (string, error) {
+	if err := im.load("gfs2"); err != nil {
 		return "", fmt.Errorf("this kernel has no GFS2, Debian's linux-image-amd64 has: %w", err)
 	}
-	r.settle() // the drivers of disks are among what waits for that
-	ctx, cancel := context.WithTimeout(ctx, openTime)
+	im.settle() // disk drivers are loaded only after this call
+	ctx, cancel := context.WithTimeout(ctx, gfs2Timeout)
 	defer cancel()
-	if err := r.Locks(ctx); err != nil {
+	if err := im.awaitLocks(ctx); err != nil {
 		return "", err
 	}
-	return findGFS2(ctx, kmod.Disks{Sys: "/sys", Dev: "/dev"}, device, r.Cluster.Identity().Name)
+	return findGFS2(ctx, kmod.Disks{Sys: "/sys", Dev: "/dev"}, device, im.cluster.Identity().Name)
 }
 
 // findGFS2 waits for a disk, and returns its path if the nodes of the cluster can mount it together.
@@ -67,21 +70,21 @@ func findGFS2(ctx context.Context, disks kmod.Disks, device, cluster string) (st
 	return path, nil
 }
 
-// mountGFS2 mounts the root at mountDir. A node that withdrew from it after an error would hold up the others; one
-// that panics is recovered. Times of access would have readers take each other's locks.
+// mountGFS2 mounts a GFS2 root at mountDir. It sets errors=panic, because a node that withdraws after an error blocks
+// the others, whereas a crashed node is recovered. It sets noatime, because readers would otherwise contend for locks.
 func mountGFS2(path string) error {
 	if err := unix.Mount(path, mountDir, "gfs2", unix.MS_NOATIME, "errors=panic"); err != nil {
-		return diskRefusal(err)
+		return explainGFS2Error(err)
 	}
-	if err := usable(mountDir); err != nil {
+	if err := mounts.CheckUsable(mountDir); err != nil {
 		_ = unix.Unmount(mountDir, unix.MNT_DETACH)
 		return err
 	}
 	return nil
 }
 
-// diskRefusal explains what mount(2) says of a GFS2.
-func diskRefusal(err error) error {
+// explainGFS2Error explains an error from mounting GFS2.
+func explainGFS2Error(err error) error {
 	switch {
 	case errors.Is(err, unix.EUSERS):
 		return fmt.Errorf("it has too few journals, each machine needs one: `gfs2_jadd -j 1 /` adds one: %w", err)

@@ -14,7 +14,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-func saysInALine(t *testing.T, err error, want string) {
+func wantOneLineError(t *testing.T, err error, want string) {
 	t.Helper()
 	if err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
 		t.Errorf("%v, want one line with %q", err, want)
@@ -40,7 +40,7 @@ func TestFindGFS2(t *testing.T) {
 		testkit.WriteFile(t, filepath.Join(disks.Dev, name), b, 0o644)
 	}
 	ctx, cancel := context.WithCancel(t.Context())
-	cancel() // no disk comes later
+	cancel() // do not wait for more disks
 	for _, device := range []string{"/dev/sda", "LABEL=one:root", "UUID=73646100-0000-0000-0000-000000000000"} {
 		if path, err := findGFS2(ctx, disks, device, "one"); err != nil || path != disks.Dev+"/sda" {
 			t.Errorf("%s: %q, %v", device, path, err)
@@ -51,12 +51,12 @@ func TestFindGFS2(t *testing.T) {
 		"/dev/sde": "the disks are sda (gfs2 one:root", "sda": "names no disk",
 	} {
 		_, err := findGFS2(ctx, disks, device, "one")
-		saysInALine(t, err, want)
+		wantOneLineError(t, err, want)
 	}
 }
 
 func TestGFS2Refused(t *testing.T) {
-	_, err := New(Config{Load: func(string) error { return os.ErrNotExist }}).prepareDisk(t.Context(), "/dev/sda")
-	saysInALine(t, err, "this kernel has no GFS2")
-	saysInALine(t, diskRefusal(unix.EUSERS), "too few journals")
+	_, err := New(Config{Load: func(string) error { return os.ErrNotExist }}).newImporter(nil).prepareGFS2(t.Context(), "/dev/sda")
+	wantOneLineError(t, err, "this kernel has no GFS2")
+	wantOneLineError(t, explainGFS2Error(unix.EUSERS), "too few journals")
 }

@@ -9,25 +9,27 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/mounts"
 	"ssi/internal/retry"
 )
 
 const (
-	// HookRole is the role that becomes a program of nodeup.d or nodedown.d, in the root by CFS. The node daemon
-	// cannot start that itself: all its threads would wait with the one that does, if the server does not answer.
+	// HookRole is the subprocess that enters a CFS root and executes a program from nodeup.d or nodedown.d. If the
+	// node daemon started the program directly, an unresponsive server would block all its threads.
 	HookRole = "hook"
 	hookPoll = 50 * time.Millisecond
 )
 
-// HookInRoot has a command that is not started yet run where the users of this node live, by HookRole: beneath CFS
-// the other nodes would miss or overwrite what it writes. It waits until they do. The caller closes cmd.ExtraFiles.
+// HookInRoot changes an unstarted command to run in the users' root, through HookRole. If it wrote underneath CFS,
+// other nodes would miss or overwrite its changes. HookInRoot waits until users have that root. The caller closes
+// cmd.ExtraFiles.
 func (r *Root) HookInRoot(ctx context.Context, cmd *exec.Cmd) error {
 	for Coming() {
 		if err := retry.Pause(ctx, hookPoll); err != nil {
 			return fmt.Errorf("the root is not served by CFS yet: %w", err)
 		}
 	}
-	users, err := r.openOfUsers(ctx, "ns/mnt")
+	users, err := r.users.OpenProc(ctx, "ns/mnt")
 	if err != nil {
 		return fmt.Errorf("find the root by CFS: %w", err)
 	}
@@ -36,10 +38,10 @@ func (r *Root) HookInRoot(ctx context.Context, cmd *exec.Cmd) error {
 	return nil
 }
 
-// RunHook is HookRole; it returns only if it fails. Descriptor 3 is the mount namespace of users. local gives the
-// thread the /proc of this node, which hooks have everywhere: a pkill of theirs must not see other nodes.
+// RunHook implements HookRole, and returns only on failure. Descriptor 3 is the users' mount namespace. local gives
+// the thread this node's own /proc, as all hooks have, so that pkill in a hook cannot affect other nodes.
 func RunHook(args []string, local func() error) error {
-	err := enterUsers()
+	err := mounts.EnterInherited()
 	if err == nil {
 		err = local()
 	}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"slices"
 	"strconv"
@@ -14,6 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/cfsd"
+	"ssi/cfs/internal/catalog"
+	"ssi/cfs/internal/kernelnet"
+	"ssi/cfs/internal/supervise"
+	"ssi/cfs/mounts"
+	"ssi/cluster"
 	"ssi/cluster/member"
 	"ssi/internal/api"
 	"ssi/internal/retry"
@@ -21,120 +27,139 @@ import (
 )
 
 const (
-	// mountDir is where the root is mounted before it becomes that.
+	// mountDir is where the shared root is mounted before it becomes the root.
 	mountDir = "/newroot"
-	// cacheTime is for how long attributes of files may be believed, in seconds: what another node changed is seen
-	// after that by stat(2), and at once when a file is opened.
-	cacheTime = 3
-	// slowTime is after how long it is said that the root is waited for.
-	slowTime = 20 * time.Second
+	// slowMountDelay is how long mounting the root may take before the wait is reported.
+	slowMountDelay = 20 * time.Second
 )
 
-// take makes the shared root that of the users' processes, as soon as there is one.
-func (r *Root) take(ctx context.Context) error {
-	place, err := r.await(ctx)
+// importer mounts the shared root on a machine that does not export its own.
+type importer struct {
+	cluster    *cluster.Cluster
+	supervisor *supervise.Supervisor
+	network    *kernelnet.Network
+	users      *mounts.Namespace
+	mounter    *mounts.Mounter
+	modules    *mounts.Modules
+	status     *reporter
+	log        *slog.Logger
+
+	container bool // the node shares its kernel with a host
+
+	load            func(module string) error   // loads a kernel module from the machine's own root
+	loadDiskDrivers func()                      // Config.Disks
+	awaitLocks      func(context.Context) error // Config.Locks
+	restartSpawn    func() error                // Config.Renew
+	settle          func()                      // starts deferred boot work, such as loading disk drivers
+	entered         func()                      // called once user processes run in the shared root
+}
+
+// run waits for a shared root and makes it the root of user processes.
+func (im *importer) run(ctx context.Context) error {
+	root, err := im.await(ctx)
 	if err != nil {
 		return err
 	}
-	if slices.Contains(rootTable(place.Storage).Servers, r.Cluster.Self()) {
-		r.Disks()
+	if slices.Contains(catalog.RootTable(root.Storage).Servers, im.cluster.Self()) {
+		im.loadDiskDrivers()
 	}
-	r.tell("takes its root from "+place.source(), nil, "")
-	mounted, err := r.mounted(ctx)
+	im.status.set("takes its root from "+root.Source(), nil, "")
+	mounted, err := im.users.Mounts(ctx)
 	if err == nil {
-		err = changedOver(mounted, place)
+		err = mounts.CheckRootUnchanged(mounted, root)
 	}
 	if err != nil {
 		return err
 	}
 	switch {
-	case place.CFS:
-	case r.Container:
+	case root.CFS:
+	case im.container:
 		err = errors.New("a container takes a root by CFS only")
-	case place.Device != "":
+	case root.Device != "":
 		var path string
-		if path, err = r.prepareDisk(ctx, place.Device); err == nil {
-			place.Device = path
+		if path, err = im.prepareGFS2(ctx, root.Device); err == nil {
+			root.Device = path
 		}
 	default:
-		err = r.prepareServer(ctx, place)
+		err = im.prepareNetworkRoot(ctx, root)
 	}
 	if err != nil {
-		return r.without(place, err)
+		return importError(root, err)
 	}
-	slow := time.AfterFunc(slowTime, func() {
+	slow := time.AfterFunc(slowMountDelay, func() {
 		why := "the server does not answer yet"
-		if place.Device != "" {
+		if root.Device != "" {
 			why = "the disk, or a node that has it, does not answer yet"
 		}
-		r.tell("", r.without(place, errors.New(why)), "it is waited for")
+		im.status.set("", importError(root, errors.New(why)), "it is waited for")
 	})
-	_, rooted := Rooted()
-	news := place.CFS && !rooted // an earlier daemon may have ended half way
-	if rootMount(mounted).Kind != api.KindCFS {
-		err = r.View(ctx, func() (err error) {
-			news, err = r.enter(ctx, place)
+	_, rooted := mounts.Rooted()
+	switched := root.CFS && !rooted // an earlier daemon may have exited partway through
+	if mounts.Root(mounted).Kind != api.KindCFS {
+		err = im.users.Do(ctx, func() (err error) {
+			switched, err = im.enter(ctx, root)
 			return err
 		})
 	}
 	slow.Stop()
-	if err == nil && news {
-		err = r.Renew()
+	if err == nil && switched {
+		err = im.restartSpawn()
 	}
-	if err == nil && (!place.Outside || place.CFS) {
-		err = offerBootTools(place)
+	if err == nil && (!root.Outside || root.CFS) {
+		err = installBootTools(root)
 	}
 	if err == nil {
-		if merr := r.offerModules(ctx); merr != nil {
-			r.Log.Warn("the kernel finds only the modules that are in memory", "op", "root", "err", merr)
+		if merr := im.modules.InstallHelper(ctx); merr != nil {
+			im.log.Warn("the kernel finds only the modules that are in memory", "op", "root", "err", merr)
 		}
-		err = whole.Write(api.RootMark, 0o644, []byte(strconv.FormatBool(place.Services)))
+		err = whole.Write(api.RootMark, 0o644, []byte(strconv.FormatBool(root.Services)))
 	}
 	if err != nil {
-		return r.without(place, err)
+		return importError(root, err)
 	}
-	r.tell("has its root from "+place.source(), nil, "")
-	r.lives()
+	im.status.set("has its root from "+root.Source(), nil, "")
+	im.entered()
 	return nil
 }
 
-// prepareServer gets this machine ready to mount a root that is served.
-func (r *Root) prepareServer(ctx context.Context, place Place) error {
+// prepareNetworkRoot loads the modules for an NFS or Ceph root, and waits for the tunnel if the root uses it.
+func (im *importer) prepareNetworkRoot(ctx context.Context, root catalog.Location) error {
 	modules := []string{"nfsv4"}
-	if place.Ceph {
+	if root.Ceph {
 		modules = cephModules()
 	}
 	for _, m := range modules {
-		if err := r.Load(m); err != nil {
+		if err := im.load(m); err != nil {
 			return err
 		}
 	}
-	if place.Tunnel {
-		if err := r.tunnel.reach(ctx, r.Cluster.Identity().ID, place.Node); err != nil {
+	if root.Tunnel {
+		if err := im.network.AwaitPeer(ctx, im.cluster.Identity().ID, root.Node); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-func (r *Root) without(p Place, why error) error {
-	return fmt.Errorf("users here have a root in memory, not that of %s: %w", p.source(), why)
+// importError explains that users lack the shared root.
+func importError(p catalog.Location, why error) error {
+	return fmt.Errorf("users here have a root in memory, not that of %s: %w", p.Source(), why)
 }
 
-// await waits until there is a shared root, on a node that is UP.
-func (r *Root) await(ctx context.Context) (Place, error) {
+// await waits until a root is published and, if a node exports it, until that node is UP.
+func (im *importer) await(ctx context.Context) (catalog.Location, error) {
 	for {
-		_, written := r.Cluster.Revision().Get()
-		view, changed := r.Cluster.Members().Get()
-		p, err := placeIn(r.Cluster.Registry().Stale())
-		all, _, _ := mountsIn(r.Cluster.Registry().Stale()) // enforce says what is wrong with it
-		if p.stored() && !contains(all, "/") {
-			r.tell("waits until the first server of the root, whose ssi.toml needs the table, has made it", nil, "")
+		_, written := im.cluster.Revision().Get()
+		view, changed := im.cluster.Members().Get()
+		p, err := catalog.ReadRoot(im.cluster.Registry().Stale())
+		all, _, _ := catalog.ReadMounts(im.cluster.Registry().Stale()) // the enforcer reports errors
+		if p.OnStorage() && !catalog.HasDir(all, "/") {
+			im.status.set("waits until the first server of the root, whose ssi.toml needs the table, has made it", nil, "")
 		} else if err != nil || p.Node != 0 && (p.Outside || view.Get(p.Node).State == member.Up) {
 			return p, err
 		}
-		if p.Node == 0 && view.Get(r.Cluster.Self()).State == member.Up {
-			r.settle()
+		if p.Node == 0 && view.Get(im.cluster.Self()).State == member.Up {
+			im.settle()
 		}
 		select {
 		case <-written:
@@ -145,18 +170,18 @@ func (r *Root) await(ctx context.Context) (Place, error) {
 	}
 }
 
-// enter mounts the root and makes it that of this mount namespace; news is false if it was that already. The calling
-// thread must see /proc without its help: that is the clusterwide one.
-func (r *Root) enter(ctx context.Context, p Place) (news bool, err error) {
+// enter mounts the root and makes it the root of this mount namespace. switched is false if it already was. enter must
+// not rely on /proc, which is the clusterwide one on the calling thread.
+func (im *importer) enter(ctx context.Context, p catalog.Location) (switched bool, err error) {
 	var st unix.Statfs_t
 	if err := unix.Statfs("/", &st); err != nil || st.Type == unix.NFS_SUPER_MAGIC || st.Type == cephMagic ||
-		st.Type == gfs2Magic {
+		st.Type == mounts.GFS2Magic {
 		return false, err
 	}
 	if err := os.MkdirAll(mountDir, 0o700); err != nil {
 		return false, err
 	}
-	if err := r.mount(ctx, p); err != nil {
+	if err := im.mount(ctx, p); err != nil {
 		return false, err
 	}
 	defer func() {
@@ -165,45 +190,46 @@ func (r *Root) enter(ctx context.Context, p Place) (news bool, err error) {
 		}
 	}()
 	if p.Outside && !p.CFS {
-		if err := claim(mountDir, r.Cluster.Identity().ID, r.Cluster.Identity().Name); err != nil {
+		if err := mounts.Claim(mountDir, im.cluster.Identity().ID, im.cluster.Identity().Name); err != nil {
 			return false, err
 		}
 	}
 	name, err := os.Hostname()
 	if err == nil {
-		err = os.WriteFile("/etc/hostname", []byte(name+"\n"), 0o644) // for users it lies over that of the server
+		err = os.WriteFile("/etc/hostname", []byte(name+"\n"), 0o644) // mounted over the shared file below
 	}
 	if err != nil {
 		return false, err
 	}
 	if !p.Outside {
-		if err := showServer(mountDir, p.Node, p.LocalFiles); err != nil {
+		if err := mounts.BindServerPaths(mountDir, p.Node, p.LocalFiles); err != nil {
 			return false, err
 		}
 	}
-	if err := PlaceAll(mountDir, r.Cluster.Self(), "/", p.LocalFiles...); err != nil {
+	if err := mounts.MountLocalPaths(mountDir, im.cluster.Self(), "/", p.LocalFiles...); err != nil {
 		return false, err
 	}
-	return true, become(mountDir)
+	return true, mounts.SwitchRoot(mountDir)
 }
 
-// mount mounts the root at mountDir, if people could live there.
-func (r *Root) mount(ctx context.Context, p Place) (err error) {
+// mount mounts the root at mountDir and checks that it is usable.
+func (im *importer) mount(ctx context.Context, p catalog.Location) (err error) {
 	if p.CFS {
-		return r.takeCFS(ctx, p)
+		return im.mountCFS(ctx, p)
 	}
 	if p.Device != "" {
 		return mountGFS2(p.Device)
 	}
 	if p.Ceph {
-		return r.mountCeph(p)
+		return im.mountCeph(p)
 	}
-	// Of NFS-Ganesha 4 the kernel cannot read by 4.2.
+	// The kernel cannot read from NFS-Ganesha 4 with NFS 4.2.
 	for _, version := range []string{"4.2", "4.1"} {
-		options := fmt.Sprintf("%s,clientaddr=%s", nfsOptions(version, p.Hosts[0]), r.own(p.Tunnel)[0])
-		if err = unix.Mount(p.source(), mountDir, "nfs", 0, options); err != nil {
-			err = refusal(err)
-		} else if err = usable(mountDir); err == nil {
+		options := fmt.Sprintf("%s,clientaddr=%s", mounts.NFSOptions(version, p.Hosts[0]),
+			im.network.OwnAddrs(p.Tunnel)[0])
+		if err = unix.Mount(p.Source(), mountDir, "nfs", 0, options); err != nil {
+			err = explainMountError(err)
+		} else if err = mounts.CheckUsable(mountDir); err == nil {
 			return nil
 		} else {
 			_ = unix.Unmount(mountDir, unix.MNT_DETACH)
@@ -215,8 +241,8 @@ func (r *Root) mount(ctx context.Context, p Place) (err error) {
 	return err
 }
 
-// refusal explains what mount(2) says of a server.
-func refusal(err error) error {
+// explainMountError explains an error from mounting an NFS or Ceph root.
+func explainMountError(err error) error {
 	switch {
 	case errors.Is(err, unix.ENOENT):
 		return fmt.Errorf("the server has no such directory: %w", err)
@@ -230,41 +256,44 @@ func refusal(err error) error {
 	return fmt.Errorf("mount: %w", err)
 }
 
-// takeCFS mounts the root of another node at mountDir, with the disks that it has there.
-func (r *Root) takeCFS(ctx context.Context, p Place) error {
+// mountCFS mounts a CFS root at mountDir, together with its server's disks.
+func (im *importer) mountCFS(ctx context.Context, p catalog.Location) error {
 	root := cfsd.Mount{Node: p.Node, Dir: "/"}
-	all, _, err := mountsIn(r.Cluster.Registry().Stale())
-	if i := slices.IndexFunc(all, isRoot); p.stored() && i >= 0 {
-		err = cmp.Or(err, r.forget(root)) // of an earlier daemon
-		root, all = mountOf(all[i]), nil
+	all, _, err := catalog.ReadMounts(im.cluster.Registry().Stale())
+	if i := slices.IndexFunc(all, catalog.IsRoot); p.OnStorage() && i >= 0 {
+		err = cmp.Or(err, im.mounter.Remove(root)) // left by an earlier daemon
+		root, all = catalog.ToPlan(all[i]), nil
 	} else {
-		defer r.giveUpOnChange(ctx, root)()
+		defer im.abortOnChange(ctx, root)()
 	}
-	if err := r.mountCFS(ctx, root, mountDir, nil, 0); err != nil {
+	if err := im.mounter.Mount(ctx, root, mountDir, nil, 0); err != nil {
 		return err
 	}
-	for _, m := range byDir(all) {
-		inside := func(o api.MountInfo) bool { return o.Node != p.Node && above(m.Dir)(o.Dir) } // that comes later
+	for _, m := range catalog.SortedByDir(all) {
+		// A disk below another node's mount is left to the enforcer.
+		inside := func(o api.MountInfo) bool { return o.Node != p.Node && mounts.AtOrAbove(m.Dir)(o.Dir) }
 		if err == nil && m.Kind == api.KindCFS && !slices.ContainsFunc(all, inside) {
-			err = r.mountCFS(ctx, mountOf(m), mountDir+m.Dir, m.Options, 0)
+			err = im.mounter.Mount(ctx, catalog.ToPlan(m), mountDir+m.Dir, m.Options, 0)
 		}
 	}
-	if err = cmp.Or(err, usable(mountDir)); err != nil {
+	if err = cmp.Or(err, mounts.CheckUsable(mountDir)); err != nil {
 		_ = unix.Unmount(mountDir, unix.MNT_DETACH)
 	}
 	return err
 }
 
-// giveUpOnChange ends the client of a node's own root if that node names another root, until stop is called: it was UP
-// before it said so, and who waits for its server would do so for ever.
-func (r *Root) giveUpOnChange(ctx context.Context, root cfsd.Mount) (stop func()) {
+// abortOnChange stops the client of a node's own root if the published root changes to another kind, until stop is
+// called. A node is UP before it publishes its new root, so the client could otherwise wait forever for the old
+// server.
+func (im *importer) abortOnChange(ctx context.Context, root cfsd.Mount) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		for range retry.Until(ctx, firstPause, firstPause) {
-			if now, err := placeIn(r.Cluster.Registry().Stale()); err == nil && (!now.CFS || now.stored()) {
-				_ = r.forget(root) // it is tried again
-				r.wakeWatch()
+		for range retry.Until(ctx, minRetryDelay, minRetryDelay) {
+			now, err := catalog.ReadRoot(im.cluster.Registry().Stale())
+			if err == nil && (!now.CFS || now.OnStorage()) {
+				_ = im.mounter.Remove(root) // retried in the next iteration
+				im.supervisor.Wake()
 			}
 		}
 	})

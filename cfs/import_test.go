@@ -7,12 +7,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestRefusal(t *testing.T) {
+func TestExplainMountError(t *testing.T) {
 	for err, says := range map[unix.Errno]string{
 		unix.ENOENT: "the server has no such directory", unix.EACCES: "is it in its exports, with no_root_squash?",
 		unix.ETIMEDOUT: "the server does not answer", unix.EINVAL: "mount: invalid argument",
 	} {
-		if got := refusal(err); !strings.Contains(got.Error(), says) || strings.Contains(got.Error(), "\n") {
+		if got := explainMountError(err); !strings.Contains(got.Error(), says) || strings.Contains(got.Error(), "\n") {
 			t.Errorf("%v: %v", err, got)
 		}
 	}

@@ -8,21 +8,23 @@ import (
 	"path/filepath"
 	"slices"
 
+	"ssi/cfs/internal/supervise"
+	"ssi/cfs/mounts"
+	"ssi/cfs/storage"
 	"ssi/internal/config"
 	"ssi/internal/keeper"
 	"ssi/internal/whole"
 )
 
-// kindMark has the root of ssi.toml with which this machine was started.
+// kindMark records the kind of root with which this machine booted.
 const kindMark = keeper.RunDir + "/root-kind"
 
-// KindNow is the root that this node has, where ssi.toml wants one; why says why that is another one. To and from CFS
-// it changes only with a start of the machine: programs that run keep the root that they have, and must not write to
-// a disk beneath its server.
+// KindNow returns the kind of root in effect, and the reason if it differs from ssi.toml. A change to or from CFS
+// needs a reboot: running programs keep their root, and must not write to a disk underneath its server.
 func KindNow(c config.Config) (kind string, why error) {
-	kind, why = kindOf(c)
+	kind, why = configuredKind(c)
 	if c.Root == config.RootCFS {
-		unfit := checkKernel(release())
+		unfit := supervise.CheckKernel(supervise.KernelRelease())
 		if unfit == nil && os.Getppid() != 1 && os.Getenv(keeper.WorldEnv) == "" {
 			unfit = errors.New("CFS needs ssi as the init of this machine: start it by the boot entry ssi")
 		}
@@ -32,7 +34,7 @@ func KindNow(c config.Config) (kind string, why error) {
 	}
 	first, err := os.ReadFile(kindMark)
 	if err != nil {
-		_ = whole.Write(kindMark, 0o644, []byte(kind)) // then nothing works that is in this directory
+		_ = whole.Write(kindMark, 0o644, []byte(kind)) // other users of RunDir fail too
 		return kind, why
 	}
 	if was := string(first); was != kind && (Replaces(was) || Replaces(kind)) {
@@ -45,12 +47,13 @@ func KindNow(c config.Config) (kind string, why error) {
 	return kind, why
 }
 
-// kindOf is the root that ssi.toml asks for. A machine whose root was copied does not share that again by mistake.
-func kindOf(c config.Config) (kind string, why error) {
+// configuredKind returns the kind of root that ssi.toml asks for. It prevents a machine whose root was copied to
+// [[storage]] from sharing the outdated original by mistake.
+func configuredKind(c config.Config) (kind string, why error) {
 	if slices.ContainsFunc(c.Storage, config.Storage.IsRoot) {
 		return config.RootStored, nil
 	}
-	mark := filepath.Join(c.StateDir, copiedFile)
+	mark := filepath.Join(c.StateDir, storage.RootCopiedFile)
 	if _, err := os.Stat(mark); err == nil && (c.Root == config.RootCFS || c.Root == config.RootNFS) {
 		return config.RootTaken, fmt.Errorf("the own root of this machine is out of date, and is not shared: put the "+
 			"[[storage]] of the root back into ssi.toml, or remove %s to go back to that state", mark)
@@ -58,21 +61,22 @@ func kindOf(c config.Config) (kind string, why error) {
 	return c.Root, nil
 }
 
-// Takes reports whether a kind of root has users live in another one than that on the disk of their machine.
+// Takes reports whether, with this kind of root, users get a different root than the one on their machine's disk.
 func Takes(kind string) bool { return kind == config.RootStored || kind == config.RootTaken }
 
-// Replaces reports whether it has them live in another mount than ssi, of the same files or of others.
+// Replaces reports whether, with this kind of root, users get a different root mount than ssi, even if the files are
+// the same.
 func Replaces(kind string) bool { return kind == config.RootCFS || Takes(kind) }
 
-// Replaced reports whether this machine was started with such a kind.
+// Replaced reports whether this machine booted with a kind of root for which Replaces is true.
 func Replaced() bool {
-	kind, _ := os.ReadFile(kindMark) // none: its daemon has not run
+	kind, _ := os.ReadFile(kindMark) // missing until the node daemon has run
 	return Replaces(string(kind))
 }
 
-// Coming reports whether it was, and its users do not live there yet.
+// Coming reports whether the users' root is going to be replaced but has not been yet.
 func Coming() bool {
-	_, rooted := Rooted()
+	_, rooted := mounts.Rooted()
 	return Replaced() && !rooted
 }
 
@@ -81,12 +85,11 @@ func ExportsOwnRoot(c config.Config) bool {
 	if kind, err := os.ReadFile(kindMark); err == nil {
 		return string(kind) == config.RootCFS
 	}
-	kind, _ := kindOf(c) // the node daemon has not run yet
+	kind, _ := configuredKind(c) // the node daemon has not run yet
 	return kind == config.RootCFS
 }
 
-// Modules are those of the kernel that a machine needs to get a root, as ssi.toml names it; all others come from
-// there.
+// Modules returns the kernel modules needed to mount a kind of root. All other modules are loaded from that root.
 func Modules(root string) []string {
 	if _, disk := config.RootDisk(root); disk {
 		return []string{"gfs2", "wireguard"}

@@ -11,34 +11,35 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/mounts"
 	"ssi/internal/api"
 	"ssi/internal/sys"
 )
 
-// ErrLocked is the error of a lock that is not waited for.
+// ErrLocked is returned by a non-blocking Take if the lock is held.
 var ErrLocked = errors.New("another process has it")
 
-// NamedLock is a lock of all nodes, which any user may take. It is held until all copies of its descriptor are closed.
+// NamedLock is a clusterwide lock that any user may take. It is held until all copies of its descriptor are closed.
 type NamedLock struct {
 	*os.File
 	lock unix.Flock_t
 	proc *os.Root // /proc, if the lock needs Watch
-	lost bool     // as Watch has found
+	lost bool     // set by Watch
 }
 
-// OpenLock opens one, and does not take it. On CFS, the processes that the caller then starts run only while the lock
-// is certain: see sys.CFSSupervise.
+// OpenLock opens a lock without taking it. On CFS, processes that the caller starts afterwards run only while the lock
+// is known to be valid; see sys.CFSSupervise.
 func OpenLock(name string, shared bool) (*NamedLock, error) {
 	sum := sha256.Sum256([]byte(name))
 	l := &NamedLock{lock: unix.Flock_t{Type: unix.F_WRLCK, Start: int64(binary.BigEndian.Uint64(sum[:]) >> 2), Len: 1}}
-	mode := os.O_WRONLY // nodes that could map it would take its token from each other
+	mode := os.O_WRONLY // if the file were mappable, nodes would contend for its token
 	if shared {
 		l.lock.Type, mode = unix.F_RDLCK, os.O_RDONLY
 	}
 	var at unix.Statfs_t
 	err := unix.Statfs(api.LocksFile, &at)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains([]int64{unix.FUSE_SUPER_MAGIC,
-		unix.NFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, gfs2Magic}, at.Type) {
+		unix.NFS_SUPER_MAGIC, unix.CEPH_SUPER_MAGIC, mounts.GFS2Magic}, at.Type) {
 		return nil, errors.New(`locks need a root that all nodes share, and this process has none: see root = "cfs" ` +
 			"in ssi.toml(5)")
 	}
@@ -70,7 +71,7 @@ func (l *NamedLock) Lost() bool {
 	return errors.Is(err, unix.EIO)
 }
 
-// Take takes it, with wait after those who have it.
+// Take acquires the lock. If the lock is held, Take blocks if wait is set, and otherwise returns ErrLocked.
 func (l *NamedLock) Take(wait bool) error {
 	command := unix.F_OFD_SETLK
 	if wait {

@@ -11,13 +11,15 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/cfs/mounts"
 )
 
 const (
 	// confirmPoll is how often a lock on NFS or Ceph is confirmed, which also renews the lease of an NFS client.
 	confirmPoll = time.Second
-	// confirmedTime is how long a confirmation is trusted. It is well below the leases of both servers.
-	confirmedTime = leaseTime * 6 / 10
+	// confirmValidity is how long a confirmation is trusted. It is well below the leases of both servers.
+	confirmValidity = mounts.NFSLease * 6 / 10
 )
 
 // Watch does on NFS and Ceph what the client of CFS does by itself: it stops the descendants of this process while the
@@ -28,7 +30,8 @@ func (l *NamedLock) Watch(ctx context.Context) {
 	}
 }
 
-// confirm asks the server. NFS fails a read under a lost lock, and Ceph a lock request.
+// confirm checks with the server that the lock is still held. After a lock is lost, NFS fails reads and Ceph fails
+// lock requests.
 func (l *NamedLock) confirm() error {
 	test := l.lock
 	if err := unix.FcntlFlock(l.Fd(), unix.F_OFD_GETLK, &test); err != nil {
@@ -43,7 +46,7 @@ func watchLock(ctx context.Context, confirm func() error, signal func(unix.Signa
 	answers := make(chan error, 1)
 	var asked time.Time
 	stopped := false
-	for expiry, next := time.After(confirmedTime), time.After(0); ; {
+	for expiry, next := time.After(confirmValidity), time.After(0); ; {
 		select {
 		case <-ctx.Done():
 			return false
@@ -60,7 +63,7 @@ func watchLock(ctx context.Context, confirm func() error, signal func(unix.Signa
 				return true
 			}
 			next = time.After(confirmPoll)
-			if left := confirmedTime - time.Since(asked); err == nil && left > 0 {
+			if left := confirmValidity - time.Since(asked); err == nil && left > 0 {
 				if expiry = time.After(left); stopped {
 					stopped = false
 					signal(unix.SIGCONT)

@@ -30,7 +30,7 @@ import (
 	"ssi/vproc"
 )
 
-// assembly is a node of a cluster, put together.
+// assembly holds the subsystems of a node.
 type assembly struct {
 	*role
 	cluster *cluster.Cluster
@@ -40,13 +40,13 @@ type assembly struct {
 	ready     chan struct{} // closed when the node serves for the first time
 	readyOnce sync.Once
 
-	mu     sync.Mutex // guards the order of fences; a leaf
+	mu     sync.Mutex // serializes fencing; a leaf lock
 	served bool       // the node served, or fenced what an earlier daemon left
 }
 
 func (a *assembly) add(p Part) { a.parts = append(a.parts, p) }
 
-// assemble says what a node is. The caller must close the assembly.
+// assemble creates and connects the subsystems. The caller must close the assembly.
 func (n *role) assemble() (a *assembly, err error) {
 	a = &assembly{role: n, ready: make(chan struct{})}
 	defer func() {
@@ -75,7 +75,7 @@ func (n *role) assemble() (a *assembly, err error) {
 		Ready:     func(ctx context.Context) bool { return leases.Ready(ctx) },
 		OnServing: a.onServing, OnGone: a.onGone, InitWork: []func(context.Context){a.init},
 		PrepareHook: func(ctx context.Context, cmd *exec.Cmd) error {
-			if n.cfg.Root != config.RootCFS { // without a disk they run in memory, also when the server is gone
+			if n.cfg.Root != config.RootCFS { // diskless nodes run hooks in memory, even without the server
 				return nil
 			}
 			return root.HookInRoot(ctx, cmd)
@@ -123,10 +123,10 @@ func (n *role) assemble() (a *assembly, err error) {
 	(&backup.Source{Cluster: c, Files: n.files, StateDir: n.cfg.StateDir, Version: n.version}).Register(local)
 
 	a.add(Part{Name: "world", Status: n.worldStatus})
-	if os.Getenv(keeper.WorldEnv) != "" { // packages run here, and the network is ours
+	if os.Getenv(keeper.WorldEnv) != "" { // packages may install a firewall, and ssi owns the network
 		guard := &firewall.Guard{Self: c.Self(), Members: c.Members().Get, Tunnel: tunnel.Name}
 		a.add(Part{Name: "firewall", Status: guard.Status, Run: func(ctx context.Context) error {
-			if boot.InMemory() { // the modules of netfilter come with the root
+			if boot.InMemory() { // the netfilter modules are in the shared root
 				select {
 				case <-root.Settled():
 				case <-ctx.Done():
@@ -188,7 +188,7 @@ func (n *role) assemble() (a *assembly, err error) {
 	return a, nil
 }
 
-// addRoot adds the parts of the shared root.
+// addRoot adds the subsystems of the shared root.
 func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 	container := cfs.Takes(a.cfg.Root) && a.machine == nil
 	root := cfs.New(cfs.Config{Kind: a.cfg.Root, Refused: a.refused, Tunnel: a.cfg.Tunnel,
@@ -214,7 +214,7 @@ func (a *assembly) addRoot(space *vproc.Space, local *api.Server) *cfs.Root {
 	return root
 }
 
-// close undoes assemble, the last part first.
+// close undoes assemble, in reverse order.
 func (a *assembly) close() {
 	for i := len(a.parts) - 1; i >= 0; i-- {
 		if p := a.parts[i]; p.Close != nil {

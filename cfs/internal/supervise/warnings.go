@@ -1,0 +1,83 @@
+package supervise
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"path/filepath"
+
+	"ssi/cfs/cfsd"
+	"ssi/cfs/internal/catalog"
+	"ssi/cluster"
+	"ssi/cluster/registry"
+	"ssi/internal/api"
+	"ssi/internal/keeper"
+)
+
+// Warnings finds problems that need the operator's attention although CFS works.
+type Warnings struct {
+	Cluster *cluster.Cluster
+	Catalog *catalog.Store
+	Daemon  *cfsd.Control
+
+	StateDir string
+
+	Protect func() error // makes the disks read-only for processes that bypass CFS
+}
+
+// unsavedKey is the registry key that describes this node's last failure to store its writes.
+func (w *Warnings) unsavedKey() string { return fmt.Sprintf("/cfs-unsaved/%d", w.Cluster.Self()) }
+
+// publishUnsaved moves the records of unsaved writes to the registry, where they survive the reboot of a diskless
+// node. After an error, the records remain for the next call.
+func (w *Warnings) publishUnsaved(ctx context.Context) {
+	records, _ := filepath.Glob(filepath.Join(w.StateDir, cfsd.UnsavedPrefix+"*")) // the pattern is valid
+	var all []byte
+	for i, path := range records {
+		text, err := os.ReadFile(path)
+		if err != nil {
+			return
+		}
+		if i > 0 {
+			all = append(all, "; "...)
+		}
+		all = append(all, text...)
+	}
+	if len(records) > 0 && w.Cluster.Serving().Load().OK &&
+		w.Catalog.Write(ctx, registry.PutOp(w.unsavedKey(), all, 0)) == nil {
+		for _, path := range records {
+			_ = os.Remove(path) // on failure, the record is published again
+		}
+	}
+}
+
+// first returns the most important warning, or the zero value.
+func (w *Warnings) first() api.PartInfo {
+	if e, err := w.Cluster.Registry().Stale().Get(w.unsavedKey()); err == nil {
+		return api.PartInfo{Wrong: string(e.Value),
+			Todo: "check the files that it wrote last, then run `clreg del " + w.unsavedKey() + "`"}
+	}
+	if err := w.Protect(); err != nil {
+		return api.PartInfo{Wrong: err.Error(), Todo: "end it, or start it again from a new login"}
+	}
+	if clash := deviceClash(w.Daemon.Plan().Mounts); clash.Wrong != "" && keeper.OnMachine() {
+		return clash
+	}
+	if err := keeper.CheckDeviceNumbers(); err != nil {
+		return api.PartInfo{Wrong: err.Error(), Todo: "restart this machine; until then its processes cannot migrate"}
+	}
+	return api.PartInfo{}
+}
+
+// deviceClash reports two file systems that got the same device number before their servers knew of each other.
+func deviceClash(mounts []cfsd.Mount) api.PartInfo {
+	dirs := map[uint32]string{}
+	for _, m := range mounts {
+		if other, taken := dirs[m.Minor()]; taken && other != m.Dir {
+			return api.PartInfo{Todo: "unmount both, and mount them again one after the other",
+				Wrong: fmt.Sprintf("%s and %s need the same device number: st_dev differs by node", other, m.Dir)}
+		}
+		dirs[m.Minor()] = m.Dir
+	}
+	return api.PartInfo{}
+}

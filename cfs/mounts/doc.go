@@ -1,0 +1,24 @@
+// Package mounts builds and maintains the mount namespace of user processes on a node that uses the shared root.
+//
+//   - Namespace gives the node daemon access to that namespace, and SwitchRoot replaces its root.
+//   - MountLocalPaths overlays the root with node-local paths. MakeLocal adds such a path.
+//   - Enforcer repeats each node's mounts and unmounts on all nodes, and mounts this node's Fstab lines.
+//   - Mounter mounts CFS file systems and hands local disks to the cfs daemon. With other kinds of root, NFSDisks
+//     exports the disks instead.
+//   - Unmounter and Guards make umount(2) wait until the writes of all nodes are on the disk.
+//   - Modules and LockManager load the kernel modules that mounts need.
+//
+// # Goroutines and locks
+//
+// Enforcer.Run starts one goroutine per pending mount or unmount, and one per guard. Nothing waits for them, because
+// the kernel may block them on an absent server. Guards.mu is taken before unmountGuard.serving. Enforcer.mu guards
+// the status and is a leaf lock.
+//
+// # Limits
+//
+// Mounts are compared every pollInterval, and a failed mount is retried after retryDelay. An fstab line may take
+// fstabTimeout.
+//
+// The package must never start a program of the shared root directly from the node daemon, which an absent server
+// would block, or repeat on other nodes the unmounts of a machine that is shutting down.
+package mounts

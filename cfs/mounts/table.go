@@ -1,0 +1,100 @@
+package mounts
+
+import (
+	"io"
+	"os"
+	"slices"
+	"strings"
+
+	"ssi/cfs/cfsd"
+	"ssi/internal/api"
+	"ssi/internal/proc"
+)
+
+// Table is an open mountinfo file.
+type Table struct{ *os.File }
+
+// Mounts returns the current mounts.
+func (t Table) Mounts() ([]proc.Mount, error) {
+	if _, err := t.Seek(0, io.SeekStart); err != nil {
+		return nil, err
+	}
+	b, err := io.ReadAll(t)
+	return proc.Mounts(string(b)), err
+}
+
+// Root returns the mount that is visible at /.
+func Root(mounted []proc.Mount) proc.Mount { return Top(mounted, "/") }
+
+// Top returns the mount that is visible at dir, or the zero value if dir is not a mount point.
+func Top(mounted []proc.Mount, dir string) proc.Mount {
+	for _, m := range mounted {
+		if m.Dir == dir && !slices.ContainsFunc(mounted, func(o proc.Mount) bool {
+			return o.Dir == dir && o.Parent == m.ID && o.ID != m.ID
+		}) {
+			return m
+		}
+	}
+	return proc.Mount{}
+}
+
+// Children returns the mount points directly inside a mount, except those hidden by another.
+func Children(mounted []proc.Mount, of proc.Mount) (dirs []string) {
+	for _, m := range mounted {
+		if m.Parent == of.ID && m.Dir != of.Dir && !slices.ContainsFunc(dirs, AtOrAbove(m.Dir)) {
+			dirs = append(slices.DeleteFunc(dirs, func(d string) bool { return AtOrAbove(d)(m.Dir) }), m.Dir)
+		}
+	}
+	return dirs
+}
+
+// AtOrAbove returns a predicate that matches path and its ancestors.
+func AtOrAbove(path string) func(string) bool {
+	return func(dir string) bool { return strings.HasPrefix(path+"/", dir+"/") }
+}
+
+// DiskDirs returns the mount points of the local disks that can be exported, excluding the root.
+func DiskDirs(all []proc.Mount) []string {
+	var dirs []string
+	for _, m := range all {
+		// A bind mount of a subdirectory is not a disk of its own.
+		subtree := m.Root != "/" && !slices.Contains(m.Options, "subvol="+m.Root)
+		if strings.HasPrefix(m.Source, "/dev/") && !slices.Contains(networkTypes(), m.Kind) && m.Dir != "/" &&
+			!subtree && !isPerNodeDir(m.Dir) && !strings.HasPrefix(m.Dir, NodesDir+"/") && !slices.Contains(dirs, m.Dir) {
+			dirs = append(dirs, m.Dir)
+		}
+	}
+	return dirs
+}
+
+// isPerNodeDir reports whether dir is in a directory tree that is never shared between nodes.
+func isPerNodeDir(dir string) bool {
+	for _, top := range []string{"/proc", "/sys", "/dev", "/run", "/tmp", "/cluster"} {
+		if dir == top || strings.HasPrefix(dir, top+"/") {
+			return true
+		}
+	}
+	return false
+}
+
+// networkTypes returns the file system types that every node can mount directly.
+func networkTypes() []string {
+	return []string{"nfs", "nfs4", "cifs", "smb3", "ceph", "lustre", "beegfs", "afs", "9p", "gfs2", "ocfs2"}
+}
+
+// HasCFS reports whether the CFS file system m is mounted at m.Dir.
+func HasCFS(mounted []proc.Mount, m cfsd.Mount) bool {
+	return slices.ContainsFunc(mounted, func(o proc.Mount) bool {
+		return o.Kind == api.KindCFS && o.Source == m.Name() && o.Dir == m.Dir
+	})
+}
+
+// mountedAnywhere reports whether the CFS file system m is mounted at any directory.
+func mountedAnywhere(mounted []proc.Mount, m cfsd.Mount) bool { return len(mountsOf(mounted, m)) > 0 }
+
+// mountsOf returns the mounts of a file system.
+func mountsOf(mounted []proc.Mount, m cfsd.Mount) []proc.Mount {
+	return slices.DeleteFunc(slices.Clone(mounted), func(o proc.Mount) bool {
+		return o.Kind != api.KindCFS || o.Source != m.Name()
+	})
+}

@@ -1,0 +1,27 @@
+// Package storage decides which node serves a disk that several nodes can reach, and mounts the disk there. A disk
+// changes servers on request (a move), when its server shuts down (a handover), or when its server dies (a takeover).
+// A takeover needs a backend that can fence the old server: a disk with persistent reservations, or a DRBD mirror.
+// Each period of ownership is a fencing epoch, whose number is api.SharedDisk.Tenure.
+//
+// Manager connects these types:
+//
+//   - moveRequester validates a move with each node's moveChecker, and records it in the registry.
+//   - mover is the state machine for moves and takeovers. moveRunner drives it, and diskHost does its I/O.
+//   - sharedBackend and mirrorBackend fence. mirrorSet maintains the mirror records and this node's legs.
+//   - shutdown hands over and releases disks when the machine shuts down.
+//   - rootCreator copies the first machine's root to a disk with a [[storage]] table.
+//
+// # Goroutines and locks
+//
+// RunMoves runs one mover for the root and one for other disks, a goroutine that reports moved servers to the cfs
+// daemon, and one that waits for a shutdown. RunMirrors runs one goroutine per leg. Both wait for their goroutines.
+// Each leg has a lock, and writeMu serializes registry writes; no goroutine holds two of these. problems.mu is a leaf
+// lock.
+//
+// # Limits
+//
+// There are at most maxMirrors mirrors. A move waits releaseTimeout for the kernel to release the disk, and
+// targetTimeout for the target node.
+//
+// The package must never mount a disk that another machine may have mounted and can write to.
+package storage

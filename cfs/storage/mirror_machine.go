@@ -1,0 +1,129 @@
+package storage
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
+	"ssi/cfs/cfsd"
+	"ssi/cfs/drbd"
+	"ssi/cfs/internal/catalog"
+	"ssi/cfs/mirror"
+	"ssi/cfs/mounts"
+	"ssi/cluster/registry"
+	"ssi/cluster/tunnel"
+	"ssi/internal/id"
+)
+
+// legMachine implements mirror.Machine with DRBD and the registry.
+type legMachine struct {
+	set *mirrorSet
+	drbd.Device
+}
+
+func (legMachine) Now() time.Time { return time.Now() }
+
+func (legMachine) Random() uint64 { return rand.Uint64() }
+
+func (m legMachine) Alive(n id.Node) bool { return m.set.cluster.Members().Load().Get(n).State.Alive() }
+
+func (m legMachine) Read() (mirror.Record, error) {
+	all, err := readMirrors(m.set.cluster.Registry().Stale())
+	return all[m.Device-firstMinor], err
+}
+
+func (m legMachine) Write(ctx context.Context, r mirror.Record) (uint64, error) {
+	b, err := json.Marshal(r.Mirror)
+	if err != nil {
+		return 0, err
+	}
+	return m.set.catalog.Swap(ctx, mirrorKey(r.Minor), r.Revision, registry.PutOp(mirrorKey(r.Minor), b, 0))
+}
+
+// State returns an error if another program owns the device.
+func (m legMachine) State() (drbd.State, error) {
+	s, err := m.Device.State()
+	if s.IsUp() && !drbd.Prepared() {
+		err = drbd.ErrForeign
+	}
+	return s, err
+}
+
+func (m legMachine) Examine(device string) (drbd.Disk, error) {
+	m.set.settle() // disk drivers are loaded only after this call
+	if err := m.set.load("drbd"); err != nil {
+		return drbd.Disk{}, fmt.Errorf("load the module drbd: %w", err)
+	} else if err := drbd.Prepare(); err != nil {
+		return drbd.Disk{}, err
+	}
+	disk, err := drbd.Examine(device)
+	if err == nil && disk.Empty() {
+		err = checkBlank(device, "drbd")
+	}
+	return disk, err
+}
+
+func (m legMachine) Connect(ctx context.Context, peer id.Node) error {
+	own, inTunnel, err := m.set.kernelAddress(ctx)
+	if err != nil {
+		return err
+	}
+	peerAddrs := m.set.network.Addrs(m.set.cluster.Members().Load().Get(peer), inTunnel)
+	if len(peerAddrs) == 0 {
+		return fmt.Errorf("node %d is known by a name, and the kernel needs an address", peer)
+	}
+	secret, err := m.set.cluster.Registry().Stale().Get(keyMirrorSecret)
+	if err != nil {
+		return err
+	}
+	self, port := m.set.cluster.Self(), uint16(firstPort+m.Device-firstMinor)
+	// DRBD accepts a connection from any address, also from a node that has been replaced.
+	return m.Device.Connect(netip.AddrPortFrom(own, port), netip.AddrPortFrom(peerAddrs[0], port),
+		fmt.Sprintf("%s %d %d %d", secret.Value, port, min(self, peer), max(self, peer)))
+}
+
+func (m legMachine) Depose(ctx context.Context, dir string) error {
+	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
+	defer cancel()
+	m.set.log.Warn("this node is the primary of a mirror no more", "op", "mirror", "dir", dir)
+	planned := m.set.daemon.Plan().Mounts
+	i := slices.IndexFunc(planned, func(p cfsd.Mount) bool {
+		device, _ := os.Readlink(filepath.Join(mounts.DeviceDir, p.Name())) // missing unless mounted here
+		return device == m.Path()
+	})
+	if i < 0 {
+		return m.Abort(ctx)
+	}
+	if err := m.set.daemon.Mute(ctx, planned[i].Name()); err != nil {
+		return fmt.Errorf("its server does not end: %w", err)
+	} else if err := m.Abort(ctx); err != nil {
+		return err
+	}
+	return stopServing(ctx, m.set.daemon, catalog.FromPlan(planned[i]))
+}
+
+// blockUserAccess prevents users other than root from reaching the mirror ports in the tunnel. DRBD checks its secret
+// only while connecting, so a process that reached both legs could relay the handshake and then read and write data.
+func (ms *mirrorSet) blockUserAccess() error {
+	rule := netlink.NewRule()
+	rule.Priority, rule.Type, rule.IPProto = firstPort, unix.FR_ACT_PROHIBIT, unix.IPPROTO_TCP
+	rule.Dst = &net.IPNet{IP: tunnel.Addr(ms.cluster.Identity().ID, 0).AsSlice(), Mask: net.CIDRMask(64, 128)}
+	rule.Dport = netlink.NewRulePortRange(firstPort, firstPort+maxMirrors-1)
+	rule.UIDRange = netlink.NewRuleUIDRange(1, math.MaxUint32-1)
+	if err := netlink.RuleAdd(rule); err != nil && !errors.Is(err, unix.EEXIST) && !errors.Is(err, unix.EAFNOSUPPORT) {
+		return fmt.Errorf("keep users from the ports of mirrors: add a routing rule: %w", err)
+	}
+	return nil
+}
