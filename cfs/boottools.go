@@ -21,7 +21,7 @@ const toolDir = "/run/ssi/sbin"
 // from the root. Those programs inspect the disks of the machine that they run on.
 func installBootTools(root catalog.Location) error {
 	if root.OnStorage() {
-		return writeTools(`echo "NAME is left out: no machine starts from this root, see takeover.md of ssi" >&2`)
+		return writeTools(`echo "NAME skipped: no machine boots from this root; see takeover.md of ssi" >&2`)
 	}
 	dir := "/usr/sbin"
 	if root.CFS {

@@ -59,7 +59,7 @@ func (r *Root) Leave(ctx context.Context) error {
 		_ = os.Remove(keeper.HandOverMark) // an older PID 1 never requests the handover
 		r.storage.Release(ctx)
 	} else if len(r.Role.Plan().Mounts) > 0 {
-		return errors.New("it is in use, and the next daemon goes on with it")
+		return errors.New("CFS is in use; the node stays in the cluster until its daemon restarts")
 	}
 	return nil
 }
@@ -129,7 +129,7 @@ func (r *Root) KernelAddress(ctx context.Context) (at netip.Addr, inTunnel bool,
 	}
 	own := r.network.OwnAddrs(p.Tunnel)
 	if len(own) == 0 {
-		return at, false, errors.New("the others know this node by a name, and the kernel needs an address")
+		return at, false, errors.New("this node is configured with a host name, but the kernel needs an IP address")
 	}
 	return own[0], p.Tunnel, nil
 }

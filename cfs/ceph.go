@@ -32,12 +32,12 @@ func cephModules() []string { return []string{"gcm", "ghash-generic", "ceph"} }
 func (pb *publisher) publishCephKey(ctx context.Context) error {
 	text, err := os.ReadFile(cephKeyring)
 	if err != nil {
-		return fmt.Errorf("the key of the root: %w; "+
-			"`ceph fs authorize FILESYSTEM client.%s / rw` on a monitor prints that file", err, cephUser)
+		return fmt.Errorf("read the Ceph key: %w; "+
+			"create the file with `ceph fs authorize FILESYSTEM client.%s / rw` on a monitor", err, cephUser)
 	}
 	key, err := parseKeyring(string(text))
 	if err != nil {
-		return fmt.Errorf("the key of the root: %s %w", cephKeyring, err)
+		return fmt.Errorf("read the Ceph key: %s %w", cephKeyring, err)
 	}
 	e, err := pb.cluster.Registry().Stale().Get(api.KeyRootSecret)
 	if err == nil && bytes.Equal(e.Value, []byte(key)) {
@@ -71,11 +71,12 @@ func parseKeyring(text string) (string, error) {
 func (im *importer) mountCeph(p catalog.Location) error {
 	key, err := im.cluster.Registry().Stale().Get(api.KeyRootSecret)
 	if err != nil {
-		return errors.New("the node that names it has not given its key yet")
+		return errors.New("the node that configures this root has not published the Ceph key yet")
 	}
 	err = unix.Mount(p.Source(), mountDir, "ceph", 0, "name="+cephUser+",ms_mode=secure,secret="+string(key.Value))
 	if errors.Is(err, unix.EACCES) || errors.Is(err, unix.EPERM) {
-		return fmt.Errorf("the monitors refuse the key of client.%s, or it may not write there: %w", cephUser, err)
+		return fmt.Errorf("the Ceph monitors rejected the key of client.%s, or the key lacks write access: %w",
+			cephUser, err)
 	}
 	if err != nil {
 		return explainMountError(err)

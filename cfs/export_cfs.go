@@ -52,7 +52,7 @@ type cfsExporter struct {
 // run exports the root until ctx ends. Local users get it even without a quorum.
 func (ex *cfsExporter) run(ctx context.Context) error {
 	if err := ex.enter(ctx); err != nil {
-		return fmt.Errorf("nobody gets the root of this node by CFS: %w", err)
+		return fmt.Errorf("cannot export this node's root by CFS: %w", err)
 	}
 	ex.settle()
 	tick := time.NewTicker(exportInterval)
@@ -66,7 +66,7 @@ func (ex *cfsExporter) run(ctx context.Context) error {
 		if supervise.ShuttingDown() {
 			return nil
 		}
-		ex.status.set("its root is that of all nodes, by CFS", err, "it is tried again")
+		ex.status.set("exports its root to all nodes by CFS", err, "ssi retries automatically")
 		select {
 		case <-ctx.Done():
 			return nil
@@ -133,7 +133,7 @@ func (ex *cfsExporter) enter(ctx context.Context) error {
 	if err := ex.users.Do(ctx, func() error {
 		return mounts.MountServerPaths(ex.cluster.Self(), ex.localFiles)
 	}); err != nil {
-		return fmt.Errorf("this node's own files: %w", err)
+		return fmt.Errorf("set up node-local files: %w", err)
 	}
 	if err := ex.restartSpawn(); err != nil {
 		return err

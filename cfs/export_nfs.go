@@ -44,20 +44,20 @@ type nfsExporter struct {
 func (ex *nfsExporter) run(ctx context.Context) error {
 	s, err := ex.start(ctx)
 	if err != nil {
-		return fmt.Errorf("machines without a disk do not get the root of this node: %w", err)
+		return fmt.Errorf("cannot export this node's root by NFS: %w", err)
 	}
 	defer func() {
 		if err := s.Stop(); err != nil {
-			ex.log.Warn("the shared root", "op", "stop", "err", err)
+			ex.log.Warn("cannot stop the NFS server of the shared root", "op", "stop", "err", err)
 		}
 	}()
 	if err := ex.users.Do(ctx, func() error {
 		return mounts.MountServerPaths(ex.cluster.Self(), ex.localFiles)
 	}); err != nil {
-		return fmt.Errorf("this node's own files: %w", err)
+		return fmt.Errorf("set up node-local files: %w", err)
 	}
 	if err := checkGenerations("/"); err != nil {
-		ex.log.Warn("the shared root", "op", "root", "err", err)
+		ex.log.Warn("the shared root is unsafe for NFS", "op", "root", "err", err)
 	}
 	table, err := ex.users.OpenTable(ctx)
 	if err != nil {
@@ -85,7 +85,7 @@ func (ex *nfsExporter) run(ctx context.Context) error {
 			ex.entered()
 			err = cmp.Or(mounts.CheckWritable("/"), mounts.LinkOwnDir(mounts.NodesDir, ex.cluster.Self()))
 		}
-		ex.status.set("its root is that of machines without a disk", err, "it is tried again")
+		ex.status.set("exports its root to diskless machines by NFS", err, "ssi retries automatically")
 		select {
 		case <-ctx.Done():
 			return nil
@@ -106,7 +106,7 @@ func (ex *nfsExporter) exportDisks(ctx context.Context, s *nfsd.Server, table mo
 		return exported, err
 	}
 	if err := s.Export(now); err != nil { // retried when the disks change
-		ex.log.Warn("others do not see all disks of this node", "op", "root", "err", err)
+		ex.log.Warn("cannot export all disks of this node", "op", "root", "err", err)
 	}
 	return now, nil
 }
@@ -119,7 +119,7 @@ func (ex *nfsExporter) start(ctx context.Context) (*nfsd.Server, error) {
 	c := nfsd.Config{Root: "/", In: func(f func() error) error { return ex.users.Do(ctx, f) },
 		Clients: filepath.Join(ex.stateDir, "nfs-clients"), Threads: mounts.NFSThreads,
 		Lease: mounts.NFSLease, Grace: mounts.NFSLease,
-		Fail: func(err error) { ex.log.Warn("the shared root", "op", "root", "err", err) }}
+		Fail: func(err error) { ex.log.Warn("NFS export of the shared root failed", "op", "root", "err", err) }}
 	if ex.tunnel {
 		if err := ex.network.AwaitTunnel(ctx); err != nil {
 			return nil, err
@@ -177,8 +177,8 @@ func checkGenerations(root string) error {
 		generation, err := unix.IoctlGetInt(fd, getVersion)
 		if errors.Join(err, unix.Fstatfs(fd, &fs), unix.Close(fd)) == nil && fs.Type == unix.EXT4_SUPER_MAGIC &&
 			generation == 0 {
-			return fmt.Errorf("/%s has no generation number, as after mke2fs -d: for %d s after such a file is "+
-				"replaced, other nodes may read another one; copy the root to a file system that was made empty",
+			return fmt.Errorf("/%s has no generation number (typical of mke2fs -d), so other nodes may read the "+
+				"wrong file for %d s after it is replaced; copy the root to a newly created, empty file system",
 				name, mounts.NFSCacheSeconds)
 		}
 	}

@@ -25,7 +25,8 @@ const (
 // prepareGFS2 prepares this machine to mount a GFS2 root, and returns the path of its device.
 func (im *importer) prepareGFS2(ctx context.Context, device string) (string, error) {
 	if err := im.load("gfs2"); err != nil {
-		return "", fmt.Errorf("this kernel has no GFS2, Debian's linux-image-amd64 has: %w", err)
+		return "", fmt.Errorf("this kernel has no GFS2 support: %w; use a kernel such as Debian's linux-image-amd64",
+			err)
 	}
 	im.settle() // disk drivers are loaded only after this call
 	ctx, cancel := context.WithTimeout(ctx, gfs2Timeout)
@@ -48,7 +49,8 @@ func findGFS2(ctx context.Context, disks kmod.Disks, device, cluster string) (st
 	}
 	path := filepath.Join(disks.Dev, disk.Name)
 	if disk.FS.Type != "gfs2" {
-		return "", fmt.Errorf("%s has no GFS2: is it the right disk? docs/gfs2.md says how to make one", path)
+		return "", fmt.Errorf("%s has no GFS2 file system; check the device name, or see docs/gfs2.md to create one",
+			path)
 	}
 	f, err := os.Open(path)
 	if err != nil {
@@ -60,12 +62,12 @@ func findGFS2(ctx context.Context, disks kmod.Disks, device, cluster string) (st
 		return "", fmt.Errorf("read %s: %w", path, err)
 	}
 	if protocol, _, _ := strings.Cut(string(b[:]), "\x00"); protocol != "lock_dlm" {
-		return "", fmt.Errorf("%s is locked by %q, and two machines would destroy it: "+
-			"`tunegfs2 -o lockproto=lock_dlm` changes that", path, protocol)
+		return "", fmt.Errorf("%s uses the lock protocol %q, so mounting it on two machines would corrupt it; "+
+			"run `tunegfs2 -o lockproto=lock_dlm`", path, protocol)
 	}
 	if !strings.HasPrefix(disk.FS.Label, cluster+":") {
-		return "", fmt.Errorf("%s has the lock table %q, of another cluster: if that is gone, "+
-			"`tunegfs2 -o locktable=%s:root` gives it to this one", path, disk.FS.Label, cluster)
+		return "", fmt.Errorf("%s has the lock table %q, which belongs to another cluster; "+
+			"if that cluster no longer exists, run `tunegfs2 -o locktable=%s:root`", path, disk.FS.Label, cluster)
 	}
 	return path, nil
 }
@@ -87,9 +89,10 @@ func mountGFS2(path string) error {
 func explainGFS2Error(err error) error {
 	switch {
 	case errors.Is(err, unix.EUSERS):
-		return fmt.Errorf("it has too few journals, each machine needs one: `gfs2_jadd -j 1 /` adds one: %w", err)
+		return fmt.Errorf("GFS2 has too few journals (each machine needs one): %w; add one with `gfs2_jadd -j 1 /`",
+			err)
 	case errors.Is(err, unix.ENOLCK):
-		return fmt.Errorf("the lock manager refuses it, `ssi status` says why: %w", err)
+		return fmt.Errorf("the lock manager refused the mount: %w; see `ssi status`", err)
 	}
-	return fmt.Errorf("mount: %w; `dmesg` may say why", err)
+	return fmt.Errorf("mount: %w; see `dmesg`", err)
 }

@@ -31,7 +31,7 @@ func (r *Root) HookInRoot(ctx context.Context, cmd *exec.Cmd) error {
 	}
 	users, err := r.users.OpenProc(ctx, "ns/mnt")
 	if err != nil {
-		return fmt.Errorf("find the root by CFS: %w", err)
+		return fmt.Errorf("open the users' mount namespace: %w", err)
 	}
 	cmd.Args = append([]string{"ssi", HookRole, cmd.Path}, cmd.Args[1:]...)
 	cmd.Path, cmd.ExtraFiles = "/proc/self/exe", []*os.File{users}

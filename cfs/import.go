@@ -63,7 +63,7 @@ func (im *importer) run(ctx context.Context) error {
 	if slices.Contains(catalog.RootTable(root.Storage).Servers, im.cluster.Self()) {
 		im.loadDiskDrivers()
 	}
-	im.status.set("takes its root from "+root.Source(), nil, "")
+	im.status.set("is mounting the root from "+root.Source(), nil, "")
 	mounted, err := im.users.Mounts(ctx)
 	if err == nil {
 		err = mounts.CheckRootUnchanged(mounted, root)
@@ -74,7 +74,7 @@ func (im *importer) run(ctx context.Context) error {
 	switch {
 	case root.CFS:
 	case im.container:
-		err = errors.New("a container takes a root by CFS only")
+		err = errors.New("a container can mount a shared root only by CFS")
 	case root.Device != "":
 		var path string
 		if path, err = im.prepareGFS2(ctx, root.Device); err == nil {
@@ -89,9 +89,9 @@ func (im *importer) run(ctx context.Context) error {
 	slow := time.AfterFunc(slowMountDelay, func() {
 		why := "the server does not answer yet"
 		if root.Device != "" {
-			why = "the disk, or a node that has it, does not answer yet"
+			why = "the disk, or a node that has it mounted, does not answer yet"
 		}
-		im.status.set("", importError(root, errors.New(why)), "it is waited for")
+		im.status.set("", importError(root, errors.New(why)), "ssi keeps waiting")
 	})
 	_, rooted := mounts.Rooted()
 	switched := root.CFS && !rooted // an earlier daemon may have exited partway through
@@ -110,7 +110,7 @@ func (im *importer) run(ctx context.Context) error {
 	}
 	if err == nil {
 		if merr := im.modules.InstallHelper(ctx); merr != nil {
-			im.log.Warn("the kernel finds only the modules that are in memory", "op", "root", "err", merr)
+			im.log.Warn("the kernel cannot load modules from the shared root", "op", "root", "err", merr)
 		}
 		err = whole.Write(api.RootMark, 0o644, []byte(strconv.FormatBool(root.Services)))
 	}
@@ -143,7 +143,7 @@ func (im *importer) prepareNetworkRoot(ctx context.Context, root catalog.Locatio
 
 // importError explains that users lack the shared root.
 func importError(p catalog.Location, why error) error {
-	return fmt.Errorf("users here have a root in memory, not that of %s: %w", p.Source(), why)
+	return fmt.Errorf("cannot mount the root from %s, so users have a root in memory: %w", p.Source(), why)
 }
 
 // await waits until a root is published and, if a node exports it, until that node is UP.
@@ -154,7 +154,8 @@ func (im *importer) await(ctx context.Context) (catalog.Location, error) {
 		p, err := catalog.ReadRoot(im.cluster.Registry().Stale())
 		all, _, _ := catalog.ReadMounts(im.cluster.Registry().Stale()) // the enforcer reports errors
 		if p.OnStorage() && !catalog.HasDir(all, "/") {
-			im.status.set("waits until the first server of the root, whose ssi.toml needs the table, has made it", nil, "")
+			im.status.set("waits for the first server to create the root; "+
+				"that node needs the [[storage]] table in ssi.toml", nil, "")
 		} else if err != nil || p.Node != 0 && (p.Outside || view.Get(p.Node).State == member.Up) {
 			return p, err
 		}
@@ -247,7 +248,7 @@ func explainMountError(err error) error {
 	case errors.Is(err, unix.ENOENT):
 		return fmt.Errorf("the server has no such directory: %w", err)
 	case errors.Is(err, unix.EACCES), errors.Is(err, unix.EPERM):
-		return fmt.Errorf("the server does not give it to this node; is it in its exports, with no_root_squash? %w",
+		return fmt.Errorf("the server denied access: %w; export the root to this node with no_root_squash",
 			err)
 	case errors.Is(err, unix.ETIMEDOUT), errors.Is(err, unix.ECONNREFUSED), errors.Is(err, unix.EHOSTUNREACH),
 		errors.Is(err, unix.ENETUNREACH):

@@ -9,7 +9,7 @@ import (
 
 func TestExplainMountError(t *testing.T) {
 	for err, says := range map[unix.Errno]string{
-		unix.ENOENT: "the server has no such directory", unix.EACCES: "is it in its exports, with no_root_squash?",
+		unix.ENOENT: "the server has no such directory", unix.EACCES: "export the root to this node with no_root_squash",
 		unix.ETIMEDOUT: "the server does not answer", unix.EINVAL: "mount: invalid argument",
 	} {
 		if got := explainMountError(err); !strings.Contains(got.Error(), says) || strings.Contains(got.Error(), "\n") {

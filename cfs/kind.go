@@ -26,7 +26,7 @@ func KindNow(c config.Config) (kind string, why error) {
 	if c.Root == config.RootCFS {
 		unfit := supervise.CheckKernel(supervise.KernelRelease())
 		if unfit == nil && os.Getppid() != 1 && os.Getenv(keeper.WorldEnv) == "" {
-			unfit = errors.New("CFS needs ssi as the init of this machine: start it by the boot entry ssi")
+			unfit = errors.New("CFS needs ssi as the init of this machine; reboot and choose the ssi boot entry")
 		}
 		if unfit != nil {
 			kind, why = config.RootLocal, unfit
@@ -40,9 +40,9 @@ func KindNow(c config.Config) (kind string, why error) {
 	if was := string(first); was != kind && (Replaces(was) || Replaces(kind)) {
 		what := fmt.Sprintf("root = %q", c.Root)
 		if kind == config.RootStored {
-			what = "the [[storage]] of the root"
+			what = "the root's [[storage]] table"
 		}
-		return was, cmp.Or(why, fmt.Errorf("%s in ssi.toml counts from the next start of this machine on", what))
+		return was, cmp.Or(why, fmt.Errorf("%s in ssi.toml takes effect at the next boot of this machine", what))
 	}
 	return kind, why
 }
@@ -55,8 +55,8 @@ func configuredKind(c config.Config) (kind string, why error) {
 	}
 	mark := filepath.Join(c.StateDir, storage.RootCopiedFile)
 	if _, err := os.Stat(mark); err == nil && (c.Root == config.RootCFS || c.Root == config.RootNFS) {
-		return config.RootTaken, fmt.Errorf("the own root of this machine is out of date, and is not shared: put the "+
-			"[[storage]] of the root back into ssi.toml, or remove %s to go back to that state", mark)
+		return config.RootTaken, fmt.Errorf("this machine's own root is out of date and is not shared; "+
+			"restore the root's [[storage]] table in ssi.toml, or remove %s to share the outdated root", mark)
 	}
 	return c.Root, nil
 }

@@ -17,7 +17,7 @@ import (
 )
 
 // ErrLocked is returned by a non-blocking Take if the lock is held.
-var ErrLocked = errors.New("another process has it")
+var ErrLocked = errors.New("another process holds the lock")
 
 // NamedLock is a clusterwide lock that any user may take. It is held until all copies of its descriptor are closed.
 type NamedLock struct {

@@ -46,7 +46,7 @@ func (pb *publisher) publish(ctx context.Context, want catalog.Location) error {
 		return nil
 	}
 	if now.Node != 0 && now.Node != want.Node && (pb.alive(now.Node) || now.OnStorage() && !want.OnStorage()) {
-		return fmt.Errorf("node %d says that the root is %s: only one node may have `root` in its ssi.toml",
+		return fmt.Errorf("node %d has already published a root (%s); only one node may have `root` in its ssi.toml",
 			now.Node, now.Source())
 	}
 	b, err := json.Marshal(want)
@@ -105,7 +105,7 @@ func (pb *publisher) announceExternal(ctx context.Context, s config.Servers) err
 	for _, host := range s.Hosts {
 		found, err := net.DefaultResolver.LookupNetIP(find, "ip", host)
 		if err != nil {
-			return fmt.Errorf("the server of the root: %w", err)
+			return fmt.Errorf("resolve the root's server: %w", err)
 		}
 		for _, a := range found {
 			p.Hosts = append(p.Hosts, a.Unmap())
@@ -120,7 +120,7 @@ func (pb *publisher) announceExternal(ctx context.Context, s config.Servers) err
 	if err := pb.publish(ctx, p); err != nil {
 		return err
 	}
-	pb.status.set("machines without a disk have their root from "+p.Source(), nil, "")
+	pb.status.set("diskless machines mount their root from "+p.Source(), nil, "")
 	return nil
 }
 
@@ -139,7 +139,7 @@ func (pb *publisher) announceGFS2(ctx context.Context, device string) error {
 			return err
 		}
 	}
-	pb.status.set("machines without a disk have their root from "+p.Source(), nil, "")
+	pb.status.set("diskless machines mount their root from "+p.Source(), nil, "")
 	return nil
 }
 
@@ -153,8 +153,8 @@ func (pb *publisher) announceStorage(ctx context.Context) error {
 	now, _ := catalog.ReadRoot(pb.cluster.Registry().Stale()) // an invalid record is replaced
 	if now.OnStorage() && now.Node != self && pb.alive(now.Node) {
 		if !reflect.DeepEqual(now.Storage, catalog.Tables(pb.tables)) {
-			pb.status.setConfigError(fmt.Errorf("its [[storage]] differs from that of node %d, which counts: make them the same, "+
-				"and restart both daemons", now.Node))
+			pb.status.setConfigError(fmt.Errorf("this node's [[storage]] differs from that of node %d and is "+
+				"ignored; make the tables identical and restart both node daemons", now.Node))
 		}
 		return nil
 	}

@@ -77,7 +77,7 @@ func New(c Config) *Root {
 // Run exports or mounts the root until ctx ends. It never fails, because a node can work without the shared root.
 func (r *Root) Run(ctx context.Context) {
 	if r.Refused != nil {
-		r.Log.Warn("the shared root", "op", "root", "err", r.Refused)
+		r.Log.Warn("the shared root differs from ssi.toml", "op", "root", "err", r.Refused)
 	}
 	if _, err := r.Cluster.Serving().Wait(ctx, func(s cluster.Serving) bool {
 		return s.OK || r.Kind == config.RootCFS // local users need the root even without a quorum
@@ -104,7 +104,7 @@ func (r *Root) Run(ctx context.Context) {
 		if err == nil {
 			return
 		}
-		r.status.set("", err, fmt.Sprintf("it is tried again every %v", maxRetryDelay))
+		r.status.set("", err, fmt.Sprintf("ssi retries every %v", maxRetryDelay))
 		r.settle()
 	}
 }

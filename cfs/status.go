@@ -40,9 +40,9 @@ func (rp *reporter) set(activity string, err error, advice string) {
 	}
 	rp.current = s
 	if err != nil {
-		rp.log.Warn("the shared root", "op", "root", "err", s.Wrong)
+		rp.log.Warn("the shared root has a problem", "op", "root", "err", s.Wrong)
 	} else if activity != "" {
-		rp.log.Info("the shared root", "op", "root", "what", activity)
+		rp.log.Info("the shared root changed state", "op", "root", "what", activity)
 	}
 }
 

@@ -17,16 +17,16 @@ const ClaimFile = NodesDir + "/cluster"
 func Claim(dir, id, name string) error {
 	path := filepath.Join(dir, ClaimFile)
 	if err := os.MkdirAll(filepath.Dir(path), 0o755); err != nil {
-		return fmt.Errorf("nodes could not write there: %w", err)
+		return fmt.Errorf("the root is not writable: %w", err)
 	}
 	f, err := os.CreateTemp(filepath.Dir(path), ".cluster-")
 	if err != nil {
-		return fmt.Errorf("nodes could not write there: %w", err)
+		return fmt.Errorf("the root is not writable: %w", err)
 	}
 	defer func() { _ = os.Remove(f.Name()) }()
 	_, err = fmt.Fprintf(f, "%s %s\n", id, name)
 	if err = errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return fmt.Errorf("nodes could not write there: %w", err)
+		return fmt.Errorf("the root is not writable: %w", err)
 	}
 	if err = os.Link(f.Name(), path); err == nil || !errors.Is(err, fs.ErrExist) { // atomic and exclusive
 		return err
@@ -44,7 +44,8 @@ func CheckClaim(dir, id string) error {
 	}
 	owner, called, _ := strings.Cut(strings.TrimSpace(string(b)), " ")
 	if owner != id {
-		return fmt.Errorf("it is the root of another cluster, %q; if that is gone, remove %s there", called, ClaimFile)
+		return fmt.Errorf("the root belongs to another cluster, %q; if that cluster no longer exists, "+
+			"remove %s from the root", called, ClaimFile)
 	}
 	return nil
 }

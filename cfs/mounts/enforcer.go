@@ -89,12 +89,12 @@ func (e *Enforcer) Run(ctx context.Context) {
 	defer func() {
 		_ = e.table.Close()
 		if err := e.NFS.stop(); err != nil {
-			e.Log.Warn("disks of this node", "op", "mounts", "err", err)
+			e.Log.Warn("cannot stop the NFS server for this node's disks", "op", "mounts", "err", err)
 		}
 	}()
 	e.loadFstab(ctx)
 	if err := e.Users.Do(ctx, makeLocksFile); err != nil && ctx.Err() == nil {
-		e.Log.Warn("`ssi lock` may not work", "op", "locks", "err", err)
+		e.Log.Warn("cannot create the lock file; `ssi lock` may not work", "op", "locks", "err", err)
 	}
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
@@ -247,7 +247,7 @@ func (e *Enforcer) try(m api.MountInfo, inSync bool, change func() error) {
 		go func() { done <- change() }()
 	}
 	if !e.collect(m.Dir, attemptWait) {
-		e.failed[m.Dir] = failure{err: fmt.Errorf("%s does not answer yet", m.Source)}
+		e.failed[m.Dir] = failure{err: fmt.Errorf("%s has not answered yet", m.Source)}
 	}
 }
 
@@ -298,8 +298,8 @@ func (e *Enforcer) setStatus(err error, failed map[string]failure) {
 	}
 	var s api.PartInfo
 	if err != nil {
-		s.Wrong = "not mounted as on other nodes: " + strings.ReplaceAll(err.Error(), "\n", "; ")
-		s.Todo = fmt.Sprintf("it is tried again every %v; `ssi mounts` lists what all nodes mount", retryDelay)
+		s.Wrong = "mounts differ from other nodes: " + strings.ReplaceAll(err.Error(), "\n", "; ")
+		s.Todo = fmt.Sprintf("ssi retries every %v; `ssi mounts` lists the clusterwide mounts", retryDelay)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -325,7 +325,7 @@ func (e *Enforcer) Hurry() {
 func (e *Enforcer) loadFstab(ctx context.Context) {
 	lines, err := e.Fstab.Lines(ctx)
 	if err != nil {
-		e.Log.Warn("mounts of this node", "op", "mounts", "err", err)
+		e.Log.Warn("cannot read all lines of /etc/fstab", "op", "mounts", "err", err)
 	}
 	e.lines = lines
 	if _, err := os.Stat(fstabMark); err == nil { // after a daemon restart, only tables can be new

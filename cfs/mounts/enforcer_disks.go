@@ -41,7 +41,8 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 		if i := slices.IndexFunc(l.all, func(m api.MountInfo) bool {
 			return m.Dir == disk.Dir && (m.Node != self || l.awaitsMount(m))
 		}); i >= 0 {
-			l.err = errors.Join(l.err, fmt.Errorf("%s: the others have there what node %d has mounted", disk.Dir,
+			l.err = errors.Join(l.err, fmt.Errorf("%s: cannot share this disk, "+
+				"because node %d already shares a mount at that directory", disk.Dir,
 				l.all[i].Node))
 		} else if !slices.ContainsFunc(l.changing, AtOrAbove(disk.Dir)) { // parents first
 			l.change(disk.Dir, func() error { return l.Mounter.ReplaceDisk(ctx, disk) })

@@ -35,11 +35,11 @@ func MakeGlobal(path string) error { return makeGlobal("/", path) }
 func makeLocal(root, path string) error {
 	at := filepath.Join(root, path)
 	if target, err := os.Readlink(at); err == nil && target == OwnDir+path {
-		return fmt.Errorf("%s: each node has its own already", path)
+		return fmt.Errorf("%s is already node-local", path)
 	}
 	if !filepath.IsAbs(path) || path != filepath.Clean(path) || path == "/" || isPerNodeDir(path) ||
 		strings.HasPrefix(path, NodesDir) {
-		return fmt.Errorf("%s: that cannot be for one node; give an absolute path in the shared root", path)
+		return fmt.Errorf("%s cannot be made node-local; give an absolute path in the shared root", path)
 	}
 	if _, err := os.Lstat(at); err != nil {
 		return err
@@ -58,7 +58,7 @@ func makeLocal(root, path string) error {
 	for _, n := range nodes {
 		own := filepath.Join(root, NodesDir, n, path)
 		if _, err := os.Lstat(own); err == nil {
-			return undo(fmt.Errorf("%s is there already: remove it, or name another file", own))
+			return undo(fmt.Errorf("%s already exists; remove it or choose another file", own))
 		}
 		made = append(made, own)
 		if err := makeParents(root, filepath.Join(root, NodesDir, n), filepath.Dir(path)); err != nil {
@@ -77,7 +77,7 @@ func makeLocal(root, path string) error {
 func makeGlobal(root, path string) error {
 	at := filepath.Join(root, path)
 	if target, err := os.Readlink(at); err != nil || target != OwnDir+path {
-		return fmt.Errorf("%s: it is the same on all nodes already", path)
+		return fmt.Errorf("%s is already shared by all nodes", path)
 	}
 	if err := replace(at, func(to string) error {
 		return copyAll(filepath.Join(root, OwnDir, path), to)
@@ -95,7 +95,7 @@ func makeGlobal(root, path string) error {
 func nodeDirs(root string) ([]string, error) {
 	entries, err := os.ReadDir(filepath.Join(root, NodesDir))
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, errors.New("the nodes share no root: each has all files for itself")
+		return nil, errors.New("the cluster has no shared root, so all files are already node-local")
 	}
 	if err != nil {
 		return nil, err

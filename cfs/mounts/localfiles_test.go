@@ -88,24 +88,24 @@ func TestMakeLocalRefuses(t *testing.T) {
 	root, read := twoNodeRoot(t)
 	testkit.WriteFile(t, filepath.Join(root, "etc/issue"), "all", 0o600)
 	for path, says := range map[string]string{
-		"etc/issue": "give an absolute path", "/": "cannot be for one node", "/tmp/x": "cannot be for one node", "/etc/../etc/issue": "cannot be for one node",
-		NodesDir: "cannot be for one node", "/etc/none": "no such file",
+		"etc/issue": "give an absolute path", "/": "cannot be made node-local", "/tmp/x": "cannot be made node-local", "/etc/../etc/issue": "cannot be made node-local",
+		NodesDir: "cannot be made node-local", "/etc/none": "no such file",
 	} {
 		if err := makeLocal(root, path); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", path, err)
 		}
 	}
-	if err := makeGlobal(root, "/etc/issue"); err == nil || !strings.Contains(err.Error(), "the same on all nodes already") {
+	if err := makeGlobal(root, "/etc/issue"); err == nil || !strings.Contains(err.Error(), "already shared by all nodes") {
 		t.Error(err)
 	}
 	stray := filepath.Join(root, NodesDir, "2/etc/issue")
 	testkit.WriteFile(t, stray, "other", 0o600)
-	if err := makeLocal(root, "/etc/issue"); err == nil || !strings.Contains(err.Error(), "is there already") || read("etc/issue") != "all" || read(NodesDir+"/2/etc/issue") != "other" {
+	if err := makeLocal(root, "/etc/issue"); err == nil || !strings.Contains(err.Error(), "already exists") || read("etc/issue") != "all" || read(NodesDir+"/2/etc/issue") != "other" {
 		t.Errorf("over a file that is there: %v", err)
 	}
 	testkit.Must(t, os.Remove(stray))
 	testkit.Must(t, makeLocal(root, "/etc/issue"))
-	if err := makeLocal(root, "/etc/issue"); err == nil || !strings.Contains(err.Error(), "its own already") {
+	if err := makeLocal(root, "/etc/issue"); err == nil || !strings.Contains(err.Error(), "is already node-local") {
 		t.Error(err)
 	}
 	if err := makeLocal(t.TempDir(), "/etc/issue"); err == nil {

@@ -98,7 +98,7 @@ func BindServerPaths(dir string, server id.Node, extra []string) error {
 			err = unix.Mount(from, to, "", unix.MS_BIND, "")
 		}
 		if err != nil && !errors.Is(err, unix.ENOSPC) && !errors.Is(err, unix.EROFS) { // repairs need the root
-			return fmt.Errorf("%s of node %d: %w", path, server, err)
+			return fmt.Errorf("mount %s of node %d: %w", path, server, err)
 		}
 	}
 	return nil
@@ -128,7 +128,7 @@ func RelocateLocalPaths(dir string, n id.Node, extra []string) error {
 			err = unix.Renameat2(unix.AT_FDCWD, shared, unix.AT_FDCWD, own, unix.RENAME_EXCHANGE)
 		}
 		if err != nil {
-			return fmt.Errorf("this node's own %s: %w", path, err)
+			return fmt.Errorf("set up node-local path %s: %w", path, err)
 		}
 	}
 	return nil
@@ -143,12 +143,12 @@ func MountLocalPaths(dir string, n id.Node, own string, extra ...string) error {
 	}
 	defer func() { _ = unix.Close(root) }()
 	if err := mountOwnDir(dir, n); err != nil {
-		return fmt.Errorf("this node's own files: %w", err)
+		return fmt.Errorf("set up node-local files: %w", err)
 	}
 	nodeDir := filepath.Join(dir, NodesDir, n.String())
 	for kind, path := range eachLocalPath(extra) {
 		if err := mountLocalPath(root, dir, nodeDir, own, kind, path); err != nil {
-			return fmt.Errorf("this node's own %s: %w", path, err)
+			return fmt.Errorf("set up node-local path %s: %w", path, err)
 		}
 	}
 	return nil

@@ -134,7 +134,7 @@ func TestFullRoot(t *testing.T) {
 			t.Errorf("full: %v", err)
 		}
 		if err := MountLocalPaths(root, 2, root); !errors.Is(err, unix.ENOSPC) {
-			t.Errorf("places on a full disk: %v", err)
+			t.Errorf("node-local paths on a full disk: %v", err)
 		}
 		if left, _ := os.ReadDir(root + NodesDir + "/2/etc"); len(left) > 0 {
 			t.Errorf("left: %v", left)
@@ -166,10 +166,10 @@ func TestUsable(t *testing.T) {
 			t.Errorf("%v, want … %s …", err, says)
 		}
 	}
-	fails("no /bin/sh: is it the root of a Linux distribution?")
+	fails("no /bin/sh; it must contain a Linux distribution")
 	shell := testkit.WriteFile(t, filepath.Join(root, "usr/bin/sh"), "#!/bin/busybox", 0o755)
 	testkit.Must(t, os.Symlink("usr/bin", filepath.Join(root, "bin")))
-	fails("/bin/sh is no program")
+	fails("/bin/sh is not an ELF executable")
 	self, err := os.ReadFile("/proc/self/exe")
 	testkit.Must(t, err)
 	testkit.WriteFile(t, shell, self, 0o755)
@@ -177,5 +177,5 @@ func TestUsable(t *testing.T) {
 	self[18] = 0x15 // EM_PPC64 in e_machine, see elf(5)
 	self[19] = 0
 	testkit.WriteFile(t, shell, self, 0o755)
-	fails("its programs are for EM_PPC64")
+	fails("programs are for EM_PPC64")
 }

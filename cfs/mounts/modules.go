@@ -85,7 +85,7 @@ func EnterUsers() error {
 	}
 	ns, err := os.Open(path)
 	if err != nil {
-		return fmt.Errorf("nobody lives in another root here: %w", err)
+		return fmt.Errorf("this node has not mounted a shared root: %w", err)
 	}
 	defer func() { _ = ns.Close() }()
 	if err := errors.Join(unix.Unshare(unix.CLONE_FS), unix.Setns(int(ns.Fd()), unix.CLONE_NEWNS)); err != nil {

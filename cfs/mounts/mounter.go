@@ -91,14 +91,14 @@ func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 	m.Disk = m.DiskPath()
 	old, served := plan.Mount(m.Name())
 	if served && old.Dev != m.Dev {
-		return errors.New("nodes still use another disk that was there")
+		return errors.New("other nodes still use the disk that was previously mounted at this directory")
 	}
 	mounted, err := mt.Users.Mounts(ctx)
 	if err != nil {
 		return err
 	}
 	if disk = Top(mounted, m.Dir); disk.Dev != m.Dev {
-		return errors.New("the disk is not there any more")
+		return errors.New("the disk is no longer mounted")
 	}
 	if m.Number, err = mt.deviceNumber(m); err != nil {
 		return fmt.Errorf("choose a device number: %w", err)
@@ -107,7 +107,8 @@ func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 	byGuests := len(inner) == 0 && guestsUse(m.Dir)
 	return mt.Users.Do(ctx, func() error {
 		if byGuests || len(inner) == 0 && inUse(m.Dir) {
-			return errors.New("programs use the disk, and would not see what other nodes write: it stays this node's")
+			return errors.New("cannot share the disk while local programs use it: " +
+				"they would miss writes from other nodes")
 		}
 		if !served {
 			if err := errors.Join(LinkDevice(m.Name(), disk.Source), attachDisk(m)); err != nil {

@@ -72,7 +72,7 @@ func (d *NFSDisks) serve(ctx context.Context, mounted []proc.Mount, root catalog
 		return nil, nil
 	}
 	if err := d.export(ctx, root, now); err != nil {
-		return nil, fmt.Errorf("others do not see the disks of this node: %w", err)
+		return nil, fmt.Errorf("cannot export the disks of this node: %w", err)
 	}
 	var all []api.MountInfo
 	for _, dir := range d.exported {
@@ -91,7 +91,10 @@ func (d *NFSDisks) export(ctx context.Context, root catalog.Location, now []stri
 		d.server, err = nfsd.Start(ctx, nfsd.Config{In: func(f func() error) error { return d.Users.Do(ctx, f) },
 			Clients: filepath.Join(d.StateDir, "nfs-clients"), Listen: []netip.AddrPort{netip.AddrPortFrom(d.addr,
 				NFSPort)}, Threads: NFSThreads, Lease: NFSLease, Grace: NFSLease,
-			Fail: func(err error) { d.Log.Warn("disks of this node", "op", "mounts", "err", err) }})
+			Fail: func(err error) {
+				d.Log.Warn("NFS export of this node's disks failed",
+					"op", "mounts", "err", err)
+			}})
 		if err != nil {
 			return err
 		}

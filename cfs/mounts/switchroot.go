@@ -27,19 +27,19 @@ func CheckUsable(dir string) error {
 	defer func() { _ = unix.Close(root) }()
 	fd, err := openIn(root, shell, unix.O_RDONLY)
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("it has no %s: is it the root of a Linux distribution?", shell)
+		return fmt.Errorf("the root has no %s; it must contain a Linux distribution", shell)
 	}
 	if err != nil {
-		return fmt.Errorf("open its %s: %w", shell, err)
+		return fmt.Errorf("open %s in the root: %w", shell, err)
 	}
 	f := os.NewFile(uintptr(fd), shell)
 	defer func() { _ = f.Close() }()
 	program, err := elf.NewFile(f)
 	if err != nil {
-		return fmt.Errorf("its %s is no program: %w", shell, err)
+		return fmt.Errorf("the root's %s is not an ELF executable: %w", shell, err)
 	}
 	if want := elfMachines()[runtime.GOARCH]; want != program.Machine {
-		return fmt.Errorf("its programs are for %v, and this machine is %v", program.Machine, want)
+		return fmt.Errorf("the root's programs are for %v, but this machine is %v", program.Machine, want)
 	}
 	return nil
 }
@@ -51,9 +51,9 @@ func CheckWritable(dir string) error {
 	case err != nil:
 		return err
 	case st.Flags&unix.ST_RDONLY != 0:
-		return errors.New("the root of all nodes is read-only: see `dmesg` for errors of its disk")
+		return errors.New("the shared root is read-only; check `dmesg` for disk errors")
 	case st.Blocks > 0 && st.Bavail == 0, st.Files > 0 && st.Ffree == 0:
-		return errors.New("the root of all nodes is full: remove files, `du -x /` finds them")
+		return errors.New("the shared root is full; find large files with `du -x /` and remove some")
 	}
 	return nil
 }
@@ -73,7 +73,7 @@ func MachineDirs() []string { return []string{"/proc", "/sys", "/dev", "/run", "
 func SwitchRoot(dir string) error {
 	// MS_MOVE fails below a shared mount, and mounts become shared once a process has arrived from another node.
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return fmt.Errorf("stop the sharing of mounts: %w", err)
+		return fmt.Errorf("disable mount propagation: %w", err)
 	}
 	var moved []string
 	for _, d := range MachineDirs() {
@@ -107,7 +107,8 @@ func CheckRootUnchanged(mounted []proc.Mount, p catalog.Location) error {
 	stored := root.Source != cfsd.Mount{Dir: "/"}.Name()
 	if p.Node != 0 && (p.CFS && strings.HasPrefix(root.Kind, "nfs") ||
 		root.Kind == api.KindCFS && (!p.CFS || stored != p.OnStorage())) {
-		return fmt.Errorf("the root comes from %s now, and users here still have the former: restart this machine",
+		return fmt.Errorf("the root now comes from %s, but users here still have the previous root; "+
+			"restart this machine",
 			p.Source())
 	}
 	return nil

@@ -60,7 +60,8 @@ func DiskDirs(all []proc.Mount) []string {
 		// A bind mount of a subdirectory is not a disk of its own.
 		subtree := m.Root != "/" && !slices.Contains(m.Options, "subvol="+m.Root)
 		if strings.HasPrefix(m.Source, "/dev/") && !slices.Contains(networkTypes(), m.Kind) && m.Dir != "/" &&
-			!subtree && !isPerNodeDir(m.Dir) && !strings.HasPrefix(m.Dir, NodesDir+"/") && !slices.Contains(dirs, m.Dir) {
+			!subtree && !isPerNodeDir(m.Dir) && !strings.HasPrefix(m.Dir, NodesDir+"/") &&
+			!slices.Contains(dirs, m.Dir) {
 			dirs = append(dirs, m.Dir)
 		}
 	}

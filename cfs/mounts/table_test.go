@@ -51,6 +51,6 @@ func TestServable(t *testing.T) {
 		t.Errorf("%q are in the root, want %q", got, want)
 	}
 	if CheckRootUnchanged(mounted, catalog.Location{Node: 1, CFS: true}) != nil || CheckRootUnchanged(mounted, catalog.Location{Node: 1, Device: "/dev/sdb"}) == nil {
-		t.Error("a change of the root is not told, or one that is none")
+		t.Error("a changed root is not reported, or an unchanged root is")
 	}
 }

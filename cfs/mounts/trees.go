@@ -19,13 +19,13 @@ func CloneTrees(dirs []string) (t Trees, err error) {
 	for _, dir := range dirs {
 		fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 		if err != nil {
-			return t, fmt.Errorf("take %s along: %w", dir, err)
+			return t, fmt.Errorf("preserve the mount at %s: %w", dir, err)
 		}
 		t.dirs, t.fds = append(t.dirs, dir), append(t.fds, fd)
 		// Make the clones private, so that unmounting the originals does not propagate to them.
 		if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH|unix.AT_RECURSIVE,
 			&unix.MountAttr{Propagation: unix.MS_PRIVATE}); err != nil {
-			return t, fmt.Errorf("take %s along: %w", dir, err)
+			return t, fmt.Errorf("preserve the mount at %s: %w", dir, err)
 		}
 	}
 	return t, nil
@@ -36,7 +36,7 @@ func (t Trees) Attach(root string) (failed error) {
 	for i, dir := range t.dirs {
 		err := unix.MoveMount(t.fds[i], "", unix.AT_FDCWD, filepath.Join(root, dir), unix.MOVE_MOUNT_F_EMPTY_PATH)
 		if err != nil {
-			failed = errors.Join(failed, fmt.Errorf("take %s along: %w", dir, err))
+			failed = errors.Join(failed, fmt.Errorf("preserve the mount at %s: %w", dir, err))
 		}
 	}
 	return failed

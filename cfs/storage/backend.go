@@ -93,9 +93,10 @@ func checkBlank(device string, except ...string) error {
 	out, err := exec.CommandContext(ctx, wipefs, "--no-act", "--noheadings", "--output=TYPE", device).CombinedOutput()
 	words := slices.Compact(strings.Fields(string(out)))
 	if err != nil {
-		return fmt.Errorf("look whether %s is blank: %w: %.200s", device, err, strings.Join(words, " "))
+		return fmt.Errorf("check whether %s is blank: %w: %.200s", device, err, strings.Join(words, " "))
 	} else if len(words) > 0 && !slices.Equal(words, except) {
-		return fmt.Errorf("%s is not blank (%s); if nobody needs what is on it, run `wipefs -a %[1]s` there", device,
+		return fmt.Errorf("%s is not blank (%s); if its data is not needed, run `wipefs -a %[1]s` on that node",
+			device,
 			strings.Join(words, ", "))
 	}
 	return nil

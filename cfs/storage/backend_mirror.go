@@ -44,7 +44,7 @@ func (s mirrorBackend) initialDevice(ctx context.Context, table api.Storage) (st
 func (s mirrorBackend) serial(dir, device string) (string, error) {
 	m, err := mirrorAt(s.set.cluster.Registry().Stale(), dir)
 	if want := drbd.Device(m.Minor).Path(); err == nil && device != want {
-		err = fmt.Errorf("%s is mounted there, and its mirror is %s", device, want)
+		err = fmt.Errorf("the mounted device is %s, but must be the mirror %s", device, want)
 	}
 	return api.SerialMirror, err
 }

@@ -79,7 +79,7 @@ func (s sharedBackend) reserve(disk api.SharedDisk, device string, do func(reser
 	case errors.Is(err, reserve.ErrHeld):
 		return fmt.Errorf("%s: %w; `sg_persist -r %[1]s` or `nvme resv-report %[1]s` shows the key", unit, err)
 	case errors.Is(err, reserve.ErrUnsupported):
-		return fmt.Errorf("%s: %w, so nothing would keep a dead server from writing", unit, reserve.ErrUnsupported)
+		return fmt.Errorf("%s: %w, so a failed server could not be fenced", unit, reserve.ErrUnsupported)
 	case err != nil:
 		return fmt.Errorf("reserve %s: %w", unit, err)
 	}
@@ -106,7 +106,7 @@ func unitAt(dir, device string) (unit, serial string, err error) {
 		dir = filepath.Dir(dir)
 		unit = filepath.Join("/dev", filepath.Base(dir))
 		if all, _ := filepath.Glob(filepath.Join(dir, "*", "partition")); len(all) > 1 { // the pattern is valid
-			return "", "", fmt.Errorf("%s has other partitions, and a reservation is for all of a disk", unit)
+			return "", "", fmt.Errorf("%s has other partitions, but a reservation covers the whole disk", unit)
 		}
 	}
 	for _, pattern := range []string{"wwid", "device/wwid", "slaves/*/wwid", "slaves/*/device/wwid"} {

@@ -68,7 +68,7 @@ func findDevice(dir, uuid string) (string, error) {
 	}
 	switch len(found) {
 	case 0:
-		return "", fmt.Errorf("it does not see the disk: no device has the UUID %s", uuid)
+		return "", fmt.Errorf("disk not found: no device has the UUID %s", uuid)
 	case 1:
 		return found[0], nil
 	}
@@ -81,8 +81,8 @@ func findDevice(dir, uuid string) (string, error) {
 func checkUnused(device string) error {
 	fd, err := unix.Open(device, unix.O_RDONLY|unix.O_EXCL|unix.O_CLOEXEC, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return fmt.Errorf("%s is still mounted there; a program may have a large read-only file of it open, "+
-			"or the disk in its mount namespace: %w", device, err)
+		return fmt.Errorf("%s is still mounted; a process may have a large read-only file on it open, "+
+			"or have the disk in its own mount namespace: %w", device, err)
 	} else if err != nil {
 		return fmt.Errorf("open %s: %w", device, err)
 	}
@@ -105,7 +105,7 @@ func mountDevice(device, dir string, disk api.SharedDisk) error {
 	}
 	flags, data := proc.MountFlags(strings.Split(disk.Options, ","))
 	if err := unix.Mount(device, dir, disk.Kind, flags, data); err != nil {
-		return fmt.Errorf("mount %s: %w; `dmesg` may say why", device, err)
+		return fmt.Errorf("mount %s: %w; see `dmesg`", device, err)
 	}
 	return nil
 }
@@ -124,16 +124,17 @@ func describeDisk(dir, device string) (d api.SharedDisk, err error) {
 	}
 	// Btrfs reports an anonymous device number.
 	if disk.Dev != number && disk.Kind != "btrfs" || !errors.Is(checkUnused(device), unix.EBUSY) {
-		return d, fmt.Errorf("%s is not the device that was mounted any more", device)
+		return d, fmt.Errorf("%s no longer refers to the mounted device", device)
 	}
 	if i := slices.IndexFunc(mounted, func(o proc.Mount) bool { return o.Dev == disk.Dev && o.Dir != dir }); i >= 0 {
-		return d, fmt.Errorf("the machine itself has %s mounted at %s, too", device, mounted[i].Dir)
+		return d, fmt.Errorf("%s is also mounted at %s, outside CFS", device, mounted[i].Dir)
 	}
 	if !disk.Writable() {
-		return d, errors.New("the disk has become read-only: see `dmesg` there")
+		return d, errors.New("the disk has become read-only; see `dmesg` on its server")
 	}
 	if i := slices.IndexFunc(disk.Options, func(o string) bool { return strings.Contains(o, "=/dev/") }); i >= 0 {
-		return d, fmt.Errorf("the option %s names a device, which another node may call otherwise", disk.Options[i])
+		return d, fmt.Errorf("the mount option %s names a device, which may have a different name on another node",
+			disk.Options[i])
 	}
 	d = api.SharedDisk{Kind: disk.Kind, Options: strings.Join(disk.Options, ",")}
 	if d.UUID, err = readUUID(device); err == nil && d.UUID == "" {
@@ -148,7 +149,7 @@ func describeDisk(dir, device string) (d api.SharedDisk, err error) {
 func stampDisk(dir string) (int32, error) {
 	state, err := os.Open(filepath.Join(dir, rpc.StateDir))
 	if err != nil {
-		return 0, fmt.Errorf("its server has no state on the disk, which was full: %w", err)
+		return 0, fmt.Errorf("the server's state directory is missing because the disk was full: %w", err)
 	}
 	defer func() { _ = state.Close() }()
 	stamp := 1 + rand.Int32N(1<<30)
@@ -164,7 +165,7 @@ func checkStamp(dir string, stamp int32) error {
 	var st unix.Stat_t
 	err := unix.Lstat(filepath.Join(dir, rpc.StateDir), &st)
 	if stamp != 0 && (err != nil || st.Atim.Sec != int64(stamp)) {
-		return errors.New("its device with that UUID is a copy of the disk")
+		return errors.New("the device with the disk's UUID is a copy of the disk")
 	}
 	return nil
 }

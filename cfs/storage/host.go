@@ -57,7 +57,7 @@ func (h *diskHost) write(ctx context.Context, was, now api.MountInfo) error {
 	}
 	i := slices.IndexFunc(all, func(info api.MountInfo) bool { return reflect.DeepEqual(info, was) })
 	if i < 0 {
-		return errno.New(errno.Exists, "", 0, "%s has changed meanwhile; try again", was.Dir)
+		return errno.New(errno.Exists, "", 0, "%s was changed concurrently; try again", was.Dir)
 	}
 	all[i] = now
 	return h.catalog.WriteMounts(ctx, all, revision)
@@ -121,7 +121,7 @@ func stopServing(ctx context.Context, daemon *cfsd.Control, info api.MountInfo) 
 		err = daemon.Follow(ctx, info.Source)
 	}
 	if err != nil {
-		return fmt.Errorf("its server does not end: %w", err)
+		return fmt.Errorf("cannot stop the disk's server: %w", err)
 	}
 	return unmountDisk(ctx, info)
 }
@@ -195,7 +195,7 @@ func (h *diskHost) repair(ctx context.Context, info api.MountInfo, device string
 	if !strings.HasPrefix(info.Shared.Kind, "ext") || !hasErrors(device) {
 		return nil
 	}
-	h.log.Warn("a disk has errors, and is checked", "op", "takeover", "device", device)
+	h.log.Warn("running e2fsck on a disk with errors", "op", "takeover", "device", device)
 	ctx, cancel := context.WithTimeout(ctx, fsckTimeout)
 	defer cancel()
 	cmd := exec.CommandContext(ctx, e2fsck, "-p", device)
@@ -210,7 +210,7 @@ func (h *diskHost) repair(ctx context.Context, info api.MountInfo, device string
 	}
 	if out, err := cmd.CombinedOutput(); err != nil && cmd.ProcessState.ExitCode() != corrected {
 		message, _, _ := strings.Cut(strings.TrimSpace(string(out)), "\n")
-		return fmt.Errorf("%s has errors; run e2fsck on it here, which says: %.200s", device,
+		return fmt.Errorf("%s has errors; run e2fsck on this node; automatic repair failed: %.200s", device,
 			cmp.Or(message, err.Error()))
 	}
 	return nil

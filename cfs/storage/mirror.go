@@ -78,7 +78,7 @@ func readMirrors(view registry.View) (all [maxMirrors]mirror.Record, err error) 
 	for _, e := range entries {
 		m := mirror.Record{Revision: e.Mod}
 		if json.Unmarshal(e.Value, &m.Mirror) != nil || !isMirror(m.Minor) {
-			return all, fmt.Errorf("registry key %s: it is no mirror", e.Key)
+			return all, fmt.Errorf("registry key %s: invalid mirror record", e.Key)
 		}
 		if table := catalog.ReadTable(view, m.Dir); table.Kind == api.StorageMirror {
 			m.Table = table
@@ -131,9 +131,9 @@ func (ms *mirrorSet) run(ctx context.Context) {
 			}
 		}
 		if err != nil {
-			err = fmt.Errorf("the tables of mirrors: %w", err)
+			err = fmt.Errorf("apply the [[storage]] tables of mirrors: %w", err)
 		}
-		ms.problems.set("tables", err, "it is tried again")
+		ms.problems.set("tables", err, "ssi retries automatically")
 		return err
 	})
 }
@@ -170,7 +170,8 @@ func (ms *mirrorSet) createRecord(ctx context.Context, table api.Storage) error 
 	}
 	m, err := mirrorAt(view, "")
 	if err != nil {
-		return fmt.Errorf("%s: there are %d mirrors already; unmount those without a table", table.Dir, maxMirrors)
+		return fmt.Errorf("%s: the limit of %d mirrors is reached; unmount mirrors that have no [[storage]] table",
+			table.Dir, maxMirrors)
 	}
 	if _, err = view.Get(keyMirrorSecret); err != nil {
 		_, err = ms.catalog.Swap(ctx, keyMirrorSecret, 0, registry.PutOp(keyMirrorSecret, []byte(rand.Text()), 0))
@@ -207,10 +208,10 @@ func (ms *mirrorSet) runLeg(ctx context.Context, minor int) {
 		m, _ := legMachine{ms, drbd.Device(minor)}.Read() // Leg.Step has checked for errors
 		switch name := mirrorKey(minor); {
 		case err != nil:
-			ms.problems.set(name, fmt.Errorf("the mirror of %s: %w", m.Dir, err), "it is tried again")
+			ms.problems.set(name, fmt.Errorf("the mirror of %s: %w", m.Dir, err), "ssi retries automatically")
 		case m.Primary == ms.cluster.Self() && m.Outdated != 0:
 			ms.problems.set(name, fmt.Errorf("the mirror of %s has one good leg: %s", m.Dir, m.Health()),
-				"no other node can take it over until both are in sync")
+				"no other node can take it over until both legs are in sync")
 		default:
 			ms.problems.set(name, nil, "")
 		}
@@ -242,7 +243,7 @@ func activeLegs() map[drbd.Device]drbd.State {
 func (ms *mirrorSet) stopLegs(ctx context.Context, unmount func()) {
 	end := func(d drbd.Device, how func(context.Context) error) {
 		if err := ms.withLeg(int(d), func(*mirror.Leg) error { return how(ctx) }); err != nil {
-			ms.log.Warn("a leg of a mirror stays up", "op", "mirror", "err", err)
+			ms.log.Warn("cannot stop a mirror leg", "op", "mirror", "err", err)
 		}
 	}
 	unmounting, unmounted := context.WithCancel(ctx)

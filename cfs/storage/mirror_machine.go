@@ -82,7 +82,7 @@ func (m legMachine) Connect(ctx context.Context, peer id.Node) error {
 	}
 	peerAddrs := m.set.network.Addrs(m.set.cluster.Members().Load().Get(peer), inTunnel)
 	if len(peerAddrs) == 0 {
-		return fmt.Errorf("node %d is known by a name, and the kernel needs an address", peer)
+		return fmt.Errorf("node %d is configured with a host name, but the kernel needs an IP address", peer)
 	}
 	secret, err := m.set.cluster.Registry().Stale().Get(keyMirrorSecret)
 	if err != nil {
@@ -97,7 +97,7 @@ func (m legMachine) Connect(ctx context.Context, peer id.Node) error {
 func (m legMachine) Depose(ctx context.Context, dir string) error {
 	ctx, cancel := context.WithTimeout(ctx, setupTimeout)
 	defer cancel()
-	m.set.log.Warn("this node is the primary of a mirror no more", "op", "mirror", "dir", dir)
+	m.set.log.Warn("this node is no longer the primary of a mirror", "op", "mirror", "dir", dir)
 	planned := m.set.daemon.Plan().Mounts
 	i := slices.IndexFunc(planned, func(p cfsd.Mount) bool {
 		device, _ := os.Readlink(filepath.Join(mounts.DeviceDir, p.Name())) // missing unless mounted here
@@ -107,7 +107,7 @@ func (m legMachine) Depose(ctx context.Context, dir string) error {
 		return m.Abort(ctx)
 	}
 	if err := m.set.daemon.Mute(ctx, planned[i].Name()); err != nil {
-		return fmt.Errorf("its server does not end: %w", err)
+		return fmt.Errorf("cannot stop the disk's server: %w", err)
 	} else if err := m.Abort(ctx); err != nil {
 		return err
 	}
@@ -123,7 +123,7 @@ func (ms *mirrorSet) blockUserAccess() error {
 	rule.Dport = netlink.NewRulePortRange(firstPort, firstPort+maxMirrors-1)
 	rule.UIDRange = netlink.NewRuleUIDRange(1, math.MaxUint32-1)
 	if err := netlink.RuleAdd(rule); err != nil && !errors.Is(err, unix.EEXIST) && !errors.Is(err, unix.EAFNOSUPPORT) {
-		return fmt.Errorf("keep users from the ports of mirrors: add a routing rule: %w", err)
+		return fmt.Errorf("add a routing rule to block user access to mirror ports: %w", err)
 	}
 	return nil
 }

@@ -91,7 +91,7 @@ func (mc *moveChecker) checkServer(ctx context.Context, info *api.MountInfo) err
 func (mc *moveChecker) describeServed(ctx context.Context, info *api.MountInfo) (device string, err error) {
 	m, _ := mc.daemon.Plan().Mount(info.Source)
 	if m.Disk == "" || m.Draining {
-		return "", errors.New("it has not mounted the disk")
+		return "", errors.New("the server has not mounted the disk")
 	}
 	if device, err = os.Readlink(filepath.Join(mounts.DeviceDir, info.Source)); err != nil {
 		return "", err
@@ -121,7 +121,7 @@ func (mc *moveChecker) checkFstab(ctx context.Context, info api.MountInfo) error
 		return err
 	}
 	if line := bootLine(string(text), info, root.Node); line != 0 {
-		return fmt.Errorf("/etc/fstab:%d would mount the disk a second time at a start: give it noauto", line)
+		return fmt.Errorf("/etc/fstab:%d would mount the disk a second time at boot; add the noauto option", line)
 	}
 	return nil
 }
@@ -143,7 +143,7 @@ func bootLine(text string, info api.MountInfo, first id.Node) int {
 // checkTarget returns an error if this node cannot serve the disk.
 func (mc *moveChecker) checkTarget(ctx context.Context, info api.MountInfo) error {
 	if supervise.ShuttingDown() {
-		return errors.New("it is shutting down")
+		return errors.New("the target is shutting down")
 	}
 	if info.Move.Force { // a node that booted while there was no server cannot have the CFS mount
 		_, err := mc.backends.forDisk(info).find(ctx, info, false)
@@ -154,7 +154,7 @@ func (mc *moveChecker) checkTarget(ctx context.Context, info api.MountInfo) erro
 		return err
 	}
 	if !mounts.HasCFS(mounted, catalog.ToPlan(info)) { // the mover would ignore it, or the enforcer withdraw it
-		return errors.New("it does not have the directory by CFS yet; `ssi status` may say why")
+		return errors.New("the target has not mounted the directory by CFS yet; see `ssi status`")
 	}
 	_, err = mc.backends.forDisk(info).find(ctx, info, false)
 	return err

@@ -77,10 +77,11 @@ func readDisk(view registry.View, dir string) (api.MountInfo, error) {
 	i := slices.IndexFunc(all, func(m api.MountInfo) bool { return m.Dir == dir && m.Kind == api.KindCFS })
 	if i < 0 && dir == "/" {
 		return api.MountInfo{}, errno.New(errno.Invalid, "", 0,
-			"the root cannot move: its server runs from that disk; docs/takeover.md says how it gets one of its own")
+			"the root cannot move, because its server boots from that disk; "+
+				"see docs/takeover.md to put it on a separate disk")
 	} else if i < 0 {
 		return api.MountInfo{}, errno.New(errno.NotFound, "", 0,
-			"no disk is mounted there by CFS; `ssi cfs status` lists those that are")
+			"no disk is mounted there by CFS; `ssi cfs status` lists the disks")
 	}
 	return all[i], nil
 }
@@ -92,23 +93,24 @@ func checkNodes(disk api.MountInfo, p api.CFSMoveParams, server, target member.N
 	}
 	switch {
 	case target.State == member.NeverUp:
-		return refuse(errno.NotFound, "there is no node %d; `cluster` lists those there are", p.Node)
+		return refuse(errno.NotFound, "there is no node %d; `cluster` lists the nodes", p.Node)
 	case target.State != member.Up:
 		return refuse(errno.Unavailable, "node %d is %v", p.Node, target.State)
 	case target.Info.Witness:
-		return refuse(errno.Invalid, "node %d is a witness, which has no files", p.Node)
+		return refuse(errno.Invalid, "node %d is a witness and cannot serve files", p.Node)
 	case server.State.Alive() && disk.Move.Step != "":
-		return refuse(errno.Exists, "it is moving to node %d", disk.Move.To)
+		return refuse(errno.Exists, "the disk is already moving to node %d", disk.Move.To)
 	case disk.Node == p.Node && (!p.Force || !disk.Shared.Mirrored()):
-		return refuse(errno.Exists, "node %d is its server already", p.Node)
+		return refuse(errno.Exists, "node %d already serves the disk", p.Node)
 	case server.State.Alive():
 		return nil
 	case disk.Shared.UUID == "":
-		return refuse(errno.Unavailable, "its server, node %d, is %v, and no other knows which disk it is", disk.Node,
+		return refuse(errno.Unavailable, "the server, node %d, is %v, and no other node can identify the disk",
+			disk.Node,
 			server.State)
 	case !p.Force && !disk.Shared.Reserved():
-		return refuse(errno.Unavailable, "its server, node %d, is %v and may still have it mounted: start that, "+
-			"or switch it off and say --force", disk.Node, server.State)
+		return refuse(errno.Unavailable, "the server, node %d, is %v and may still have the disk mounted; "+
+			"start that node, or power it off and use --force", disk.Node, server.State)
 	}
 	return nil
 }
@@ -128,7 +130,7 @@ func (mr *moveRequester) await(ctx context.Context, p api.CFSMoveParams) error {
 		case disk.Node == p.Node && disk.Move.Error == "":
 			return nil
 		default:
-			return fmt.Errorf("it stays with node %d: %s", disk.Node, disk.Move.Error)
+			return fmt.Errorf("the move failed and the disk stays with node %d: %s", disk.Node, disk.Move.Error)
 		}
 		select {
 		case <-written:
@@ -136,7 +138,7 @@ func (mr *moveRequester) await(ctx context.Context, p api.CFSMoveParams) error {
 			return context.Cause(ctx)
 		case <-late.C:
 			return errno.New(errno.Unknown, "", 0,
-				"the move waits for node %d, and goes on by itself; `ssi cfs status` shows it", disk.Node)
+				"the move is waiting for node %d and continues in the background; see `ssi cfs status`", disk.Node)
 		}
 	}
 }

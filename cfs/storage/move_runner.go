@@ -54,7 +54,8 @@ func (mr *moveRunner) runMover(ctx context.Context, root bool) {
 				err = all
 			}
 		}
-		mr.problems.set(fmt.Sprint("mover ", root), all, "it is tried again; `ssi cfs move` has another node serve it")
+		mr.problems.set(fmt.Sprint("mover ", root), all,
+			"ssi retries automatically; use `ssi cfs move` to choose another server")
 		return err
 	})
 }

@@ -206,12 +206,12 @@ func TestMoveRefusesNodes(t *testing.T) {
 		says           string
 	}{
 		{plain, api.CFSMoveParams{Node: 3}, up, up, ""},
-		{plain, api.CFSMoveParams{Node: 2}, up, up, "its server already"},
+		{plain, api.CFSMoveParams{Node: 2}, up, up, "already serves the disk"},
 		{plain, api.CFSMoveParams{Node: 3}, up, member.Node{}, "there is no node 3"},
 		{plain, api.CFSMoveParams{Node: 3, Force: true}, up, down, "node 3 is DOWN"},
 		{plain, api.CFSMoveParams{Node: 3}, up, member.Node{State: member.Up, Info: member.Info{Witness: true}}, "witness"},
 		{moving, api.CFSMoveParams{Node: 3, Force: true}, up, up, "moving to node 4"},
-		{plain, api.CFSMoveParams{Node: 3, Force: true}, down, up, "no other knows"},
+		{plain, api.CFSMoveParams{Node: 3, Force: true}, down, up, "no other node can identify"},
 		{shared, api.CFSMoveParams{Node: 3}, down, up, "--force"},
 		{moving, api.CFSMoveParams{Node: 3, Force: true}, down, up, ""},
 		{api.MountInfo{Node: 2, Shared: api.SharedDisk{UUID: "u", Tenure: 1}}, api.CFSMoveParams{Node: 3}, down, up, ""},

@@ -38,7 +38,7 @@ func (p *problems) set(source string, err error, advice string) {
 	if s == p.bySource[source] {
 		return
 	} else if err != nil && !strings.HasSuffix(s.Wrong, "%") { // do not log resync progress
-		p.log.Warn("CFS", "op", "storage", "err", s.Wrong)
+		p.log.Warn("a CFS disk has a problem", "op", "storage", "err", s.Wrong)
 	}
 	if p.bySource == nil {
 		p.bySource = map[string]api.PartInfo{}

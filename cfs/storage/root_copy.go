@@ -56,7 +56,7 @@ func (rc *rootCreator) copyRoot(ctx context.Context, device string, disk api.Sha
 		// tar(1) exits with 1 if a file changed while it was read, as this daemon's directories do.
 		var exit *exec.ExitError
 		if err := runPipeline(ctx, nil, pack, unpack); err != nil && (!errors.As(err, &exit) || exit.ExitCode() != 1) {
-			return fmt.Errorf("copy some %d MiB there: %w", size, err)
+			return fmt.Errorf("copy about %d MiB: %w", size, err)
 		}
 		me := rc.cluster.Identity()
 		// A root with a claim was restored from such a disk, so its node-local files are already in place.
@@ -76,7 +76,7 @@ func (rc *rootCreator) reportProgress(ctx context.Context, device, dir string, s
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for range retry.Until(ctx, progressInterval, progressInterval) {
-			done := fmt.Sprintf("%d of some %d MiB", usedMiB(dir), size)
+			done := fmt.Sprintf("%d of about %d MiB", usedMiB(dir), size)
 			rc.log.Info("copying the root", "op", "root", "to", device, "done", done) // shown on the console
 			rc.progress("copies its root to " + device + ": " + done)
 		}
@@ -142,7 +142,7 @@ func withDisk(device, options string, f func(dir string) error) error {
 			return fmt.Errorf("unshare the mounts: %w", err)
 		}
 		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-			return fmt.Errorf("stop the sharing of mounts: %w", err)
+			return fmt.Errorf("disable mount propagation: %w", err)
 		}
 		if err := mountDevice(device, copyDir, api.SharedDisk{Kind: "ext4", Options: options}); err != nil {
 			return err

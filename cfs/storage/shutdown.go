@@ -52,7 +52,7 @@ func (sd *shutdown) awaitHandover(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, keeper.HandOverTime)
 	defer cancel()
 	if err := sd.daemon.Sync(ctx); err != nil { // the next server may be shutting down too
-		sd.log.Warn("no disk is handed over", "op", "takeover", "err", err)
+		sd.log.Warn("cannot hand over disks, because syncing failed", "op", "takeover", "err", err)
 		return
 	}
 	for _, info := range sd.host.plannedDisks() {
@@ -72,10 +72,10 @@ func (sd *shutdown) handOver(ctx context.Context, info api.MountInfo) {
 		}
 		_, err := sd.requester.move(ctx, api.CFSMoveParams{Dir: info.Dir, Node: n})
 		if err == nil {
-			sd.log.Info("a disk is handed over", "op", "takeover", "dir", info.Dir, "peer", n)
+			sd.log.Info("handed over a disk", "op", "takeover", "dir", info.Dir, "peer", n)
 			return
 		}
-		sd.log.Warn("a disk is not handed over", "op", "takeover", "peer", n, "err", err)
+		sd.log.Warn("cannot hand over a disk", "op", "takeover", "peer", n, "err", err)
 	}
 }
 
@@ -89,7 +89,7 @@ func (sd *shutdown) unmountReserved(ctx context.Context) {
 	for _, info := range all {
 		if info.Node == sd.cluster.Self() && info.Shared.Reserved() {
 			if err := unmountDisk(ctx, info); err != nil {
-				sd.log.Warn("a disk is taken over while it is mounted", "op", "takeover", "dir", info.Dir, "err", err)
+				sd.log.Warn("cannot unmount a disk before its takeover", "op", "takeover", "dir", info.Dir, "err", err)
 			}
 		}
 	}

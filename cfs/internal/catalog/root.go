@@ -41,7 +41,7 @@ func ReadRoot(view registry.View) (p Location, err error) {
 func (p Location) check() error {
 	somewhere := len(p.Hosts) > 0 || p.Device != "" || p.CFS
 	if p.Node == 0 || !somewhere || len(p.Hosts) > MaxHosts || !filepath.IsAbs(p.Path) {
-		return fmt.Errorf("%+v is no place of a root", p)
+		return fmt.Errorf("invalid root location %+v", p)
 	}
 	return nil
 }

@@ -32,7 +32,7 @@ func (st *Store) Write(ctx context.Context, ops ...*registry.Op) error {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	if _, err := st.Cluster.Registry().Txn(ctx, true, nil, ops...); err != nil {
-		return fmt.Errorf("tell the others where the root is: %w", err)
+		return fmt.Errorf("publish the root's location: %w", err)
 	}
 	return nil
 }
@@ -40,7 +40,7 @@ func (st *Store) Write(ctx context.Context, ops ...*registry.Op) error {
 // WriteMounts replaces the list of clusterwide mounts, unless it has changed since revision.
 func (st *Store) WriteMounts(ctx context.Context, all []api.MountInfo, revision uint64) error {
 	if len(all) > maxMounts {
-		return fmt.Errorf("%d mounts for all nodes, at most %d", len(all), maxMounts)
+		return fmt.Errorf("too many clusterwide mounts: %d, the limit is %d", len(all), maxMounts)
 	}
 	b, err := json.Marshal(all)
 	if err != nil {
@@ -51,7 +51,7 @@ func (st *Store) WriteMounts(ctx context.Context, all []api.MountInfo, revision 
 	done, err := st.Cluster.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyMounts, revision)},
 		registry.PutOp(api.KeyMounts, b, 0))
 	if err != nil {
-		return fmt.Errorf("tell the others of mounts: %w", err)
+		return fmt.Errorf("publish the clusterwide mounts: %w", err)
 	}
 	// Wait until local reads see the change.
 	_, err = st.Cluster.Revision().Wait(ctx, func(now uint64) bool { return now >= done.Revision })

@@ -40,7 +40,7 @@ func (nw *Network) Start(ctx context.Context, wg *sync.WaitGroup) {
 	nw.open = sync.OnceFunc(func() {
 		wg.Go(func() {
 			tunnel.Run(ctx, nw.Cluster, nw.Load, ready, func(err error) {
-				nw.Log.Warn("the tunnel between the nodes", "op", "tunnel", "err", err)
+				nw.Log.Warn("cannot set up the tunnel between nodes", "op", "tunnel", "err", err)
 				nw.mu.Lock()
 				defer nw.mu.Unlock()
 				nw.err = err
@@ -76,7 +76,7 @@ func (nw *Network) awaitReady(ctx context.Context) error {
 	nw.mu.Lock()
 	defer nw.mu.Unlock()
 	return errors.Join(nw.err, context.Cause(ctx),
-		errors.New("`tunnel = false` in ssi.toml does without, where nobody else reaches the interconnect"))
+		errors.New("if only nodes can reach the interconnect, you can set `tunnel = false` in ssi.toml"))
 }
 
 // OwnAddrs returns Addrs for this node.

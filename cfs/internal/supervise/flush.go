@@ -113,6 +113,6 @@ func (f *Flusher) FlushDevice(ctx context.Context, device string) error {
 // FlushForUnmount flushes a disk on all nodes. It only logs an error: as on Linux, a failing disk can be unmounted.
 func (f *Flusher) FlushForUnmount(ctx context.Context, m cfsd.Mount) {
 	if err := f.Flush(ctx, m.Name()); err != nil && ctx.Err() == nil {
-		f.Log.Error("data did not reach a disk that is unmounted", "op", "umount", "dir", m.Dir, "err", err)
+		f.Log.Error("cannot flush data to a disk that is being unmounted", "op", "umount", "dir", m.Dir, "err", err)
 	}
 }

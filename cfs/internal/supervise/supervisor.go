@@ -94,14 +94,14 @@ func (sv *Supervisor) Fence() {
 	defer cancel()
 	_, err := sv.Daemon.Change(func(p *cfsd.Plan) { p.Fenced = true })
 	if err = errors.Join(err, sv.Daemon.Heed(ctx)); err != nil && !ShuttingDown() { // Run retries
-		sv.Log.Warn("CFS", "op", "fence", "err", err)
+		sv.Log.Warn("cannot fence the CFS clients", "op", "fence", "err", err)
 	}
 }
 
 // Unfence lets the CFS clients continue after Fence.
 func (sv *Supervisor) Unfence() {
 	if _, err := sv.Daemon.Change(func(p *cfsd.Plan) { p.Fenced = false }); err != nil {
-		sv.Log.Warn("CFS", "op", "serve", "err", err)
+		sv.Log.Warn("cannot unfence the CFS clients", "op", "serve", "err", err)
 	}
 	if len(sv.Daemon.Plan().Mounts) > 0 {
 		sv.Wake()
@@ -175,7 +175,7 @@ func (sv *Supervisor) Run(ctx context.Context) {
 // diagnose derives a health report from the cfs daemon's answer to a status request.
 func diagnose(s api.CFSStatus, err error) api.PartInfo {
 	if err != nil {
-		return api.PartInfo{Wrong: "its root hangs: " + err.Error(), Todo: "see its log"}
+		return api.PartInfo{Wrong: "its root hangs: " + err.Error(), Todo: "see the node's log"}
 	}
 	for _, m := range s.Mounts {
 		if m.Waiting < HangTimeout {
@@ -186,12 +186,12 @@ func diagnose(s api.CFSStatus, err error) api.PartInfo {
 			what = m.Dir
 		}
 		if m.Connected {
-			why = "waits for its disk, or for another node"
+			why = "is waiting for its disk or for another node"
 		} else if m.Error != "" {
-			why = "is not reached (" + m.Error + ")"
+			why = "is unreachable (" + m.Error + ")"
 		}
 		return api.PartInfo{Wrong: fmt.Sprintf("%s hangs: the server, node %d, %s", what, m.Node, why),
-			Todo: "programs wait, and go on by themselves; `ssi cfs status` there says more"}
+			Todo: "programs block until the server responds; run `ssi cfs status` on that node for details"}
 	}
 	for _, m := range s.Mounts {
 		if w := m.Warning; w != nil {
@@ -205,7 +205,7 @@ func (sv *Supervisor) setStatus(s api.PartInfo) {
 	sv.mu.Lock()
 	defer sv.mu.Unlock()
 	if s.Wrong != "" && sv.status.Wrong == "" {
-		sv.Log.Warn("CFS", "op", "cfs", "err", s.Wrong)
+		sv.Log.Warn("CFS has a problem", "op", "cfs", "err", s.Wrong)
 	}
 	sv.status = s
 }

@@ -21,14 +21,14 @@ func TestCheckKernel(t *testing.T) {
 func TestDiagnose(t *testing.T) {
 	for want, m := range map[string]api.CFSMount{
 		"": {Dir: "/", Node: 1, Waiting: time.Second},
-		"its root hangs: the server, node 1, is not reached (no route)":           {Dir: "/", Node: 1, Waiting: HangTimeout, Error: "no route"},
-		"/srv hangs: the server, node 3, waits for its disk, or for another node": {Dir: "/srv", Node: 3, Waiting: time.Minute, Connected: true},
+		"its root hangs: the server, node 1, is unreachable (no route)":               {Dir: "/", Node: 1, Waiting: HangTimeout, Error: "no route"},
+		"/srv hangs: the server, node 3, is waiting for its disk or for another node": {Dir: "/srv", Node: 3, Waiting: time.Minute, Connected: true},
 	} {
 		if got := diagnose(api.CFSStatus{Mounts: []api.CFSMount{m}}, nil).Wrong; got != want {
 			t.Errorf("%+v: %q, want %q", m, got, want)
 		}
 	}
 	if diagnose(api.CFSStatus{}, errors.New("silent")).Wrong == "" {
-		t.Error("a role that does not answer is not told of")
+		t.Error("an unresponsive daemon is not reported")
 	}
 }

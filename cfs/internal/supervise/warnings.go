@@ -55,10 +55,10 @@ func (w *Warnings) publishUnsaved(ctx context.Context) {
 func (w *Warnings) first() api.PartInfo {
 	if e, err := w.Cluster.Registry().Stale().Get(w.unsavedKey()); err == nil {
 		return api.PartInfo{Wrong: string(e.Value),
-			Todo: "check the files that it wrote last, then run `clreg del " + w.unsavedKey() + "`"}
+			Todo: "check the files that the node wrote last, then run `clreg del " + w.unsavedKey() + "`"}
 	}
 	if err := w.Protect(); err != nil {
-		return api.PartInfo{Wrong: err.Error(), Todo: "end it, or start it again from a new login"}
+		return api.PartInfo{Wrong: err.Error(), Todo: "stop the process, or restart it from a new login"}
 	}
 	if clash := deviceClash(w.Daemon.Plan().Mounts); clash.Wrong != "" && keeper.OnMachine() {
 		return clash
