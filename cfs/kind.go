@@ -8,25 +8,25 @@ import (
 	"path/filepath"
 	"slices"
 
-	"golang.org/x/sys/unix"
-
+	"ssi/cfs/internal/supervise"
+	"ssi/cfs/mounts"
+	"ssi/cfs/storage"
 	"ssi/internal/config"
 	"ssi/internal/keeper"
 	"ssi/internal/whole"
 )
 
-// kindMark has the root of ssi.toml with which this machine was started.
+// kindMark records the kind of root with which this machine booted.
 const kindMark = keeper.RunDir + "/root-kind"
 
-// KindNow is the root that this node has, where ssi.toml wants one; why says why that is another one. To and from CFS
-// it changes only with a start of the machine: programs that run keep the root that they have, and must not write to
-// a disk beneath its server.
+// KindNow returns the kind of root in effect, and the reason if it differs from ssi.toml. A change to or from CFS
+// needs a reboot: running programs keep their root, and must not write to a disk underneath its server.
 func KindNow(c config.Config) (kind string, why error) {
-	kind, why = kindOf(c)
+	kind, why = configuredKind(c)
 	if c.Root == config.RootCFS {
-		unfit := checkKernel(release())
+		unfit := supervise.CheckKernel(supervise.KernelRelease())
 		if unfit == nil && os.Getppid() != 1 && os.Getenv(keeper.WorldEnv) == "" {
-			unfit = errors.New("CFS needs ssi as the init of this machine: start it by the boot entry ssi")
+			unfit = errors.New("CFS needs ssi as the init of this machine; reboot and choose the ssi boot entry")
 		}
 		if unfit != nil {
 			kind, why = config.RootLocal, unfit
@@ -34,47 +34,49 @@ func KindNow(c config.Config) (kind string, why error) {
 	}
 	first, err := os.ReadFile(kindMark)
 	if err != nil {
-		_ = whole.Write(kindMark, 0o644, []byte(kind)) // then nothing works that is in this directory
+		_ = whole.Write(kindMark, 0o644, []byte(kind)) // other users of RunDir fail too
 		return kind, why
 	}
 	if was := string(first); was != kind && (Replaces(was) || Replaces(kind)) {
 		what := fmt.Sprintf("root = %q", c.Root)
 		if kind == config.RootStored {
-			what = "the [[storage]] of the root"
+			what = "the root's [[storage]] table"
 		}
-		return was, cmp.Or(why, fmt.Errorf("%s in ssi.toml counts from the next start of this machine on", what))
+		return was, cmp.Or(why, fmt.Errorf("%s in ssi.toml takes effect at the next boot of this machine", what))
 	}
 	return kind, why
 }
 
-// kindOf is the root that ssi.toml asks for. A machine whose root was copied does not share that again by mistake.
-func kindOf(c config.Config) (kind string, why error) {
+// configuredKind returns the kind of root that ssi.toml asks for. It prevents a machine whose root was copied to
+// [[storage]] from sharing the outdated original by mistake.
+func configuredKind(c config.Config) (kind string, why error) {
 	if slices.ContainsFunc(c.Storage, config.Storage.IsRoot) {
 		return config.RootStored, nil
 	}
-	mark := filepath.Join(c.StateDir, copiedFile)
+	mark := filepath.Join(c.StateDir, storage.RootCopiedFile)
 	if _, err := os.Stat(mark); err == nil && (c.Root == config.RootCFS || c.Root == config.RootNFS) {
-		return config.RootTaken, fmt.Errorf("the own root of this machine is out of date, and is not shared: put the "+
-			"[[storage]] of the root back into ssi.toml, or remove %s to go back to that state", mark)
+		return config.RootTaken, fmt.Errorf("this machine's own root is out of date and is not shared; "+
+			"restore the root's [[storage]] table in ssi.toml, or remove %s to share the outdated root", mark)
 	}
 	return c.Root, nil
 }
 
-// Takes reports whether a kind of root has users live in another one than that on the disk of their machine.
+// Takes reports whether, with this kind of root, users get a different root than the one on their machine's disk.
 func Takes(kind string) bool { return kind == config.RootStored || kind == config.RootTaken }
 
-// Replaces reports whether it has them live in another mount than ssi, of the same files or of others.
+// Replaces reports whether, with this kind of root, users get a different root mount than ssi, even if the files are
+// the same.
 func Replaces(kind string) bool { return kind == config.RootCFS || Takes(kind) }
 
-// Replaced reports whether this machine was started with such a kind.
+// Replaced reports whether this machine booted with a kind of root for which Replaces is true.
 func Replaced() bool {
-	kind, _ := os.ReadFile(kindMark) // none: its daemon has not run
+	kind, _ := os.ReadFile(kindMark) // missing until the node daemon has run
 	return Replaces(string(kind))
 }
 
-// Coming reports whether it was, and its users do not live there yet.
+// Coming reports whether the users' root is going to be replaced but has not been yet.
 func Coming() bool {
-	_, rooted := Rooted()
+	_, rooted := mounts.Rooted()
 	return Replaced() && !rooted
 }
 
@@ -83,29 +85,22 @@ func ExportsOwnRoot(c config.Config) bool {
 	if kind, err := os.ReadFile(kindMark); err == nil {
 		return string(kind) == config.RootCFS
 	}
-	kind, _ := kindOf(c) // the node daemon has not run yet
+	kind, _ := configuredKind(c) // the node daemon has not run yet
 	return kind == config.RootCFS
 }
 
-// release is that of the kernel.
-func release() string {
-	var u unix.Utsname
-	_ = unix.Uname(&u) // never fails
-	return unix.ByteSliceToString(u.Release[:])
-}
-
-// olderThan reports whether a kernel release is known to precede major.minor.
-func olderThan(release string, major, minor int) bool {
-	var x, y int
-	_, err := fmt.Sscanf(release, "%d.%d", &x, &y)
-	return err == nil && (x < major || x == major && y < minor)
-}
-
-// checkKernel says why a kernel cannot be a client.
-func checkKernel(release string) error {
-	if olderThan(release, 6, 9) {
-		return fmt.Errorf(`CFS needs Linux 6.9 or later, and this is %s: install a newer kernel, or use root = "nfs"`,
-			release)
+// Modules returns the kernel modules needed to mount a kind of root. All other modules are loaded from that root.
+func Modules(root string) []string {
+	if _, disk := config.RootDisk(root); disk {
+		return []string{"gfs2", "wireguard"}
 	}
-	return nil
+	switch s, _ := config.RootServers(root); {
+	case root == config.RootLocal || root == config.RootShared || root == config.RootTaken:
+		return nil
+	case root == config.RootCFS:
+		return []string{"fuse", "loop", "wireguard"}
+	case s.Ceph:
+		return cephModules()
+	}
+	return []string{"nfsv4", "wireguard"}
 }
