@@ -15,7 +15,7 @@ import (
 const (
 	setID = unix.S_ISUID | unix.S_ISGID
 	// sureSize is a size that every file system takes.
-	sureSize = 1 << 34
+	safeFileSize = 1 << 34
 )
 
 func fuseAttr(a *rpc.Attr) fuse.Attr {
@@ -24,15 +24,15 @@ func fuseAttr(a *rpc.Attr) fuse.Attr {
 }
 
 // attrs answers with those of a node.
-func (q *request) attrs(n *node, ttl time.Duration) unix.Errno {
-	a := n.shownAttr()
+func (q *request) answerAttr(n *inode, ttl time.Duration) unix.Errno {
+	a := n.reportedAttr()
 	q.Attr(&a, ttl)
 	return 0
 }
 
-func (q *request) getattr(n *node) unix.Errno {
-	if q.own[q.PID] && n.known() {
-		return q.attrs(n, 0)
+func (q *request) getattr(n *inode) unix.Errno {
+	if q.ownThreads[q.PID] && n.hasAttr() {
+		return q.answerAttr(n, 0)
 	}
 	if e := q.hook(n); e != 0 {
 		return e
@@ -45,13 +45,13 @@ func (q *request) getattr(n *node) unix.Errno {
 		return e
 	}
 	if !n.gone { // for its mappings
-		if e := q.fit(n); e != 0 {
+		if e := q.syncWBSize(n); e != 0 {
 			return e
 		}
 	}
 	// Its ctime and blocks are the server's to say. For a directory, or a file that has only been made, that would
 	// cost a round trip with each new name: the kernel asks, to check permissions.
-	if last := n.last; last != nil && n.dir == nil && last.op != rpc.Create {
+	if last := n.lastChange; last != nil && n.dir == nil && last.op != rpc.Create {
 		if e := q.wait(last.done.next()); e != 0 {
 			return e
 		}
@@ -59,13 +59,13 @@ func (q *request) getattr(n *node) unix.Errno {
 	if q.PID == q.prober && q.PID != 0 {
 		return q.answerProbe(n)
 	}
-	if e := q.showAttr(n); e != 0 {
+	if e := q.pushAttr(n); e != 0 {
 		return e
 	}
-	if q.noteReader(n); n.extending && n.twin == nil {
+	if q.noteReader(n); n.extending && n.wb == nil {
 		q.detach()
 		if size := q.kernelSize(n); size < n.attr.Size && n.extending { // the write(2) has not returned
-			a := n.shownAttr()
+			a := n.reportedAttr()
 			a.Size = size
 			q.Attr(&a, 0)
 			return 0
@@ -73,32 +73,32 @@ func (q *request) getattr(n *node) unix.Errno {
 	}
 	if n.dir != nil {
 		q.unpin()
-		if e := q.pass(n); e != 0 {
+		if e := q.awaitBarrier(n); e != 0 {
 			return e
 		}
 	}
 	switch {
-	case q.over():
-		return ended
+	case q.stopped():
+		return errStopped
 	case !n.fresh, q.fenced, n.revoking, q.hooked(n), n.dir != nil && n.dir.closed(),
 		n.sizeStale, n.sizeHidden, n.tracksReaders(), n.id == fuse.Root && !q.probed:
-		return q.attrs(n, 0)
+		return q.answerAttr(n, 0)
 	}
 	n.kernelAttr = true
-	return q.attrs(n, q.attrTTL(n))
+	return q.answerAttr(n, q.attrTTL(n))
 }
 
 // showAttr makes sure that the kernel has the attributes of a held node, even if it discards the answer to Getattr.
-func (q *request) showAttr(n *node) unix.Errno {
+func (q *request) pushAttr(n *inode) unix.Errno {
 	if n.gone {
 		n.sizeStale, n.wrongSize = false, 0
-	} else if e := q.showSize(n); e != 0 {
+	} else if e := q.pushSize(n); e != 0 {
 		return e
 	}
 	if n.unconfirmed {
 		q.detach()
-		done := n.tolerate()
-		q.confirm(n)
+		done := n.allowBypass()
+		q.confirmAttr(n)
 		if done(); n.unconfirmed && !n.gone {
 			return q.retrySoon()
 		}
@@ -107,26 +107,26 @@ func (q *request) showAttr(n *node) unix.Errno {
 }
 
 // answerSetattr answers with the attributes of a held node. The kernel takes their size when the caller runs again.
-func (q *request) answerSetattr(n *node) unix.Errno {
+func (q *request) answerSetattr(n *inode) unix.Errno {
 	if e := q.awaitResize(n); e != 0 {
 		return e
 	}
 	if n.extending = false; n.sizeStale || q.SetattrIn().Set&fuse.SetSize != 0 {
-		n.sizeStale, n.overshot, n.truncated, n.shownSize = true, true, true, n.attr.Size
+		n.sizeStale, n.overshot, n.truncated, n.reportedSize = true, true, true, n.attr.Size
 	}
 	n.inCall, n.lastCaller = n.opens > 0 || n.sizeStale, q.PID
-	return q.attrs(n, 0)
+	return q.answerAttr(n, 0)
 }
 
-func (q *request) setattr(n *node) unix.Errno {
+func (q *request) setattr(n *inode) unix.Errno {
 	if e := q.writeBack(n); e != 0 {
 		return e
 	}
-	if ch := q.resumed(); ch != nil {
+	if ch := q.takePriorChange(); ch != nil {
 		if e := cmp.Or(q.await(ch), q.hold(n, token.Write)); e != 0 {
 			return e
 		}
-		q.refit(n)
+		q.resyncWBSize(n)
 		if e := q.publishSize(n); e != 0 {
 			return e
 		}
@@ -143,74 +143,74 @@ func (q *request) setattr(n *node) unix.Errno {
 		}
 		return q.answerSetattr(n)
 	}
-	if in.Set&(fuse.SetMtime|fuse.SetSize) == fuse.SetMtime && n.twin == nil && n.mappers > 0 && n.paged &&
+	if in.Set&(fuse.SetMtime|fuse.SetSize) == fuse.SetMtime && n.wb == nil && n.mappers > 0 && n.hasPages &&
 		n.token == token.Write { // a later write-back of earlier stores would replace this time
 		q.detach()
-		if q.cleanMapping(n); q.over() {
-			return ended
+		if q.cleanMapping(n); q.stopped() {
+			return errStopped
 		}
 	}
 	defer func() { n.truncating = false }()
-	if e := q.set(n, &in); e != 0 {
+	if e := q.changeAttr(n, &in); e != 0 {
 		return e
 	}
 	return q.answerSetattr(n)
 }
 
 // set makes the change of a Setattr.
-func (q *request) set(n *node, in *fuse.SetattrIn) unix.Errno {
+func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	e := q.hold(n, token.Write)
-	if e == 0 && forOwner(in.Set) && !q.owns(n) {
+	if e == 0 && needsOwner(in.Set) && !q.owns(n) {
 		e = unix.EPERM
 	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
-		e = cmp.Or(q.notBusy(n, token.Write, rpc.Executing), q.intact(n), q.awaitResize(n))
+		e = cmp.Or(q.checkNotBusy(n, token.Write, rpc.Executing), q.checkDamage(n), q.awaitResize(n))
 	}
 	if e == 0 && in.Set&fuse.SetSize != 0 {
-		e = q.cut(n, in.Size)
-		defer q.refit(n)
+		e = q.shrinkWB(n, in.Size)
+		defer q.resyncWBSize(n)
 	}
 	if e == 0 {
-		e = q.room(0)
+		e = q.awaitLogSpace(0)
 	}
 	if e != 0 {
 		return e
 	}
-	now, before, owned := time.Now(), n.attr.Size, n.ownership()
-	r := q.setting(n, in, now)
+	now, before, oldOwner := time.Now(), n.attr.Size, n.ownership()
+	r := q.setattrRequest(n, in, now)
 	if in.Set&fuse.SetSize != 0 {
 		n.truncating, n.truncations = true, n.truncations+1
 	}
 	// What chown(2) does to set-user-ID is for the server's kernel to know.
-	ch, e := q.change(r, n.attr.Mode&setID == 0 && r.Length < sureSize)
+	ch, e := q.submit(r, n.attr.Mode&setID == 0 && r.Length < safeFileSize)
 	q.dropCaches(n)
 	if e != 0 {
 		return e
 	}
 	if !ch.answered() {
-		foresee(&n.attr, r, now)
+		applySetattr(&n.attr, r, now)
 	}
-	q.keepNode(n)
-	q.recheck(n) // it may be set-user-ID now
-	n.padded = n.padded || n.paged && n.attr.Size < before
-	if e = q.publishOwnership(n, &owned); e == 0 && n.attr.Size > before {
+	q.saveInode(n)
+	q.invalidateWBAttr(n) // it may be set-user-ID now
+	n.padded = n.padded || n.hasPages && n.attr.Size < before
+	if e = q.publishOwnership(n, &oldOwner); e == 0 && n.attr.Size > before {
 		return q.publishSize(n)
 	}
 	return e
 }
 
 // forOwner reports whether only the owner of a file may set that (setattr_prepare in fs/attr.c).
-func forOwner(set uint32) bool {
+func needsOwner(set uint32) bool {
 	return set&(fuse.SetMode|fuse.SetUID|fuse.SetGID) != 0 || set&(fuse.SetAtime|fuse.SetAtimeNow) == fuse.SetAtime ||
 		set&(fuse.SetMtime|fuse.SetMtimeNow) == fuse.SetMtime
 }
 
 // owns reports whether the caller may do what is for the owner of a held file. The kernel has checked that, but
 // against an owner that it has not asked for.
-func (q *request) owns(n *node) bool { return !n.reowned || q.UID == 0 || q.UID == n.attr.UID }
+func (q *request) owns(n *inode) bool { return !n.ownerChanged || q.UID == 0 || q.UID == n.attr.UID }
 
 // setting is the change that a Setattr asks for.
-func (q *request) setting(n *node, in *fuse.SetattrIn, now time.Time) *rpc.Request {
+func (q *request) setattrRequest(n *inode, in *fuse.SetattrIn, now time.Time) *rpc.Request {
 	r := &rpc.Request{Op: rpc.Setattr, File: n.handle, Mode: in.Mode, UID: in.UID, GID: in.GID, Atime: in.Atime,
 		Time: in.Mtime}
 	for _, f := range [...][2]uint32{{fuse.SetMode, rpc.SetMode}, {fuse.SetUID, rpc.SetUID}, {fuse.SetGID, rpc.SetGID},
@@ -232,7 +232,7 @@ func (q *request) setting(n *node, in *fuse.SetattrIn, now time.Time) *rpc.Reque
 	}
 	if in.Set&fuse.SetSize != 0 {
 		r.Length = in.Size
-		if mode := q.disarmed(n); in.Set&fuse.SetKillSUIDGID != 0 && mode != n.attr.Mode {
+		if mode := q.modeAfterWrite(n); in.Set&fuse.SetKillSUIDGID != 0 && mode != n.attr.Mode {
 			r.Flags, r.Mode = r.Flags|rpc.SetMode, mode
 		}
 	}
@@ -240,7 +240,7 @@ func (q *request) setting(n *node, in *fuse.SetattrIn, now time.Time) *rpc.Reque
 }
 
 // disarmed is the mode of a file after a user has written to it (setattr_should_drop_suidgid in fs/attr.c).
-func (q *request) disarmed(n *node) uint32 {
+func (q *request) modeAfterWrite(n *inode) uint32 {
 	if n.attr.Mode&unix.S_IXGRP == 0 && n.attr.GID == q.GID {
 		return n.attr.Mode &^ unix.S_ISUID
 	}
@@ -248,7 +248,7 @@ func (q *request) disarmed(n *node) uint32 {
 }
 
 // foresee does to attributes what a Setattr will.
-func foresee(a *rpc.Attr, r *rpc.Request, now time.Time) {
+func applySetattr(a *rpc.Attr, r *rpc.Request, now time.Time) {
 	a.Ctime = now
 	if r.Flags&rpc.SetMode != 0 {
 		a.Mode = a.Mode&unix.S_IFMT | r.Mode&0o7777
@@ -270,7 +270,7 @@ func foresee(a *rpc.Attr, r *rpc.Request, now time.Time) {
 	}
 }
 
-func (q *request) readlink(n *node) unix.Errno {
+func (q *request) readlink(n *inode) unix.Errno {
 	if e := q.hold(n, token.Read); e != 0 {
 		return e
 	}

@@ -13,7 +13,7 @@ import (
 )
 
 // Of a file, so many answers of so many bytes are kept.
-const maxXattrs, maxXattr = 16, 1024
+const maxXattrs, maxXattrSize = 16, 1024
 
 // xattr is an answer to Getxattr or, for the name "", to Listxattr.
 type xattr struct {
@@ -21,9 +21,9 @@ type xattr struct {
 	errno unix.Errno
 }
 
-func (q *request) getxattr(n *node) unix.Errno {
-	if q.aboutHome(n) {
-		return q.answerHome(n)
+func (q *request) getxattr(n *inode) unix.Errno {
+	if q.isHomeXattr(n) {
+		return q.answerHomeXattr(n)
 	}
 	r := &rpc.Request{Op: rpc.Getxattr, File: n.handle, Name: q.Name}
 	x := xattr{errno: unix.ENODATA}
@@ -33,16 +33,16 @@ func (q *request) getxattr(n *node) unix.Errno {
 	if e := q.hold(n, token.Read); e != 0 && !n.gone {
 		return e
 	}
-	if kept, ok := n.xattrs[q.Name]; ok {
-		x = kept
+	if cached, ok := n.xattrs[q.Name]; ok {
+		x = cached
 	} else if n.traits&rpc.HasXattrs != 0 && !n.gone {
-		edits := n.edits
+		generation := n.generation
 		reply, e := q.call(r, nil)
 		if e != 0 && e != unix.ENODATA {
 			return e
 		}
 		x = (xattr{reply.Data, e})
-		if edits == n.edits && len(n.xattrs) < maxXattrs && len(x.value) <= maxXattr {
+		if generation == n.generation && len(n.xattrs) < maxXattrs && len(x.value) <= maxXattrSize {
 			if n.xattrs == nil {
 				n.xattrs = map[string]xattr{}
 			}
@@ -63,13 +63,13 @@ func (q *request) getxattr(n *node) unix.Errno {
 	return x.errno
 }
 
-func (q *request) setxattr(n *node) unix.Errno {
+func (q *request) setxattr(n *inode) unix.Errno {
 	if q.isLocking(n) {
 		return unix.ENODATA
-	} else if q.aboutHome(n) {
-		return q.answerHome(n)
+	} else if q.isHomeXattr(n) {
+		return q.answerHomeXattr(n)
 	}
-	if ch := q.resumed(); ch != nil {
+	if ch := q.takePriorChange(); ch != nil {
 		return q.await(ch)
 	}
 	if e := q.writeBack(n); e != 0 { // a later write would take capabilities away
@@ -78,14 +78,14 @@ func (q *request) setxattr(n *node) unix.Errno {
 	if e := q.hold(n, token.Write); e != 0 {
 		return e
 	}
-	if e := q.room(len(q.Input)); e != 0 {
+	if e := q.awaitLogSpace(len(q.Input)); e != 0 {
 		return e
 	}
 	sticky := n.dir != nil && n.attr.Mode&unix.S_ISVTX != 0 // xattr_permission in fs/xattr.c
 	if (strings.HasPrefix(q.Name, "system.") || sticky && strings.HasPrefix(q.Name, "user.")) && !q.owns(n) {
 		return unix.EPERM
 	}
-	owned := n.ownership()
+	oldOwner := n.ownership()
 	r := &rpc.Request{Op: rpc.Removexattr, File: n.handle, Name: q.Name, UID: q.UID}
 	if q.Op == fuse.Setxattr {
 		in := q.XattrIn()
@@ -99,14 +99,14 @@ func (q *request) setxattr(n *node) unix.Errno {
 		}
 	}
 	q.dropCaches(n)
-	if _, e := q.change(r, false); e != 0 {
+	if _, e := q.submit(r, false); e != 0 {
 		return e
 	}
-	return q.publishOwnership(n, &owned)
+	return q.publishOwnership(n, &oldOwner)
 }
 
 // chmod takes bits from the mode of a file, before the change that a request is about.
-func (q *request) chmod(n *node, mode uint32) {
+func (q *request) chmod(n *inode, mode uint32) {
 	if mode != n.attr.Mode {
 		q.record(&rpc.Request{Op: rpc.Setattr, File: n.handle, Flags: rpc.SetMode, Mode: mode}, false)
 		n.attr.Mode = mode

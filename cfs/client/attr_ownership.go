@@ -11,7 +11,7 @@ import (
 // link(2), and the sticky bit for setxattr(2).
 type ownership struct{ uid, gid, bits uint32 }
 
-func (n *node) ownership() ownership {
+func (n *inode) ownership() ownership {
 	bits := n.attr.Mode & (setID | unix.S_ISVTX)
 	if bits&unix.S_ISGID != 0 {
 		bits |= n.attr.Mode & unix.S_IXGRP
@@ -21,25 +21,25 @@ func (n *node) ownership() ownership {
 
 // publishOwnership waits until the other kernels that have a held file know its ownership, if that has changed.
 // before is nil if unknown.
-func (q *request) publishOwnership(n *node, before *ownership) unix.Errno {
+func (q *request) publishOwnership(n *inode, before *ownership) unix.Errno {
 	if before != nil && *before == n.ownership() || n.others&rpc.Known == 0 || !q.features.Has(rpc.Sharing) {
 		return 0
 	}
 	_, e := q.call(&rpc.Request{Op: rpc.Reowned, File: n.handle}, n.noteOthers)
-	return afterChange(e)
+	return noRestart(e)
 }
 
 // heardOwnership gives the kernel new attributes, except for the size. It releases Client.mu.
-func (c *Client) heardOwnership(n *node, attr *rpc.Attr) {
+func (c *Client) handleOwnership(n *inode, attr *rpc.Attr) {
 	if c.sleepWhileResizing(n); n.token != token.None || n.id == 0 {
 		return
 	}
 	n.resizing = true
 	if size := c.kernelSize(n); n.token == token.None {
-		n.learn(attr)
-		n.doubtSize()
-		n.shownSize = size
-		c.confirm(n)
+		n.updateAttr(attr)
+		n.markSizeStale()
+		n.reportedSize = size
+		c.confirmAttr(n)
 	}
 	n.resizing = false
 	n.changed.wake()

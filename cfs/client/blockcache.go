@@ -16,34 +16,34 @@ const (
 type caches struct {
 	// blocks are for small reads of a file that is open to write, which bypass the page cache. By their offset; zeros
 	// follow the end of the file.
-	blocks map[uint64][]byte
-	xattrs map[string]xattr
-	edits  uint64 // count changes: an answer that is older than one is not kept
+	blocks     map[uint64][]byte
+	xattrs     map[string]xattr
+	generation uint64 // count changes: an answer that is older than one is not kept
 }
 
-func (c *Client) dropCaches(n *node) {
+func (c *Client) dropCaches(n *inode) {
 	if n.blocks != nil {
 		c.blocks -= len(n.blocks)
 		delete(c.cached, n)
 	}
-	n.caches = caches{edits: n.edits + 1}
+	n.caches = caches{generation: n.generation + 1}
 }
 
 // readBlocks reads bytes that a held file has.
-func (q *request) readBlocks(n *node, offset, size uint64) ([]byte, unix.Errno) {
+func (q *request) readBlocks(n *inode, offset, size uint64) ([]byte, unix.Errno) {
 	data := make([]byte, 0, size)
 	for end := offset + size; offset < end; {
 		at := offset &^ (blockSize - 1)
 		block := n.blocks[at]
 		if block == nil {
-			edits := n.edits
+			generation := n.generation
 			got, e := q.fetch(n, at, blockSize)
 			if e != 0 {
 				return nil, e
 			}
-			block = padded(got.Data)
-			if edits == n.edits {
-				q.keepBlock(n, at, block)
+			block = padBlock(got.Data)
+			if generation == n.generation {
+				q.cacheBlock(n, at, block)
 			}
 		}
 		part := block[offset-at : min(end-at, blockSize)]
@@ -53,7 +53,7 @@ func (q *request) readBlocks(n *node, offset, size uint64) ([]byte, unix.Errno) 
 }
 
 // padded is a block that begins with some data.
-func padded(data []byte) []byte {
+func padBlock(data []byte) []byte {
 	block := make([]byte, blockSize)
 	copy(block, data)
 	return block
@@ -67,7 +67,7 @@ func (q *request) wantedBlock() uint64 {
 	return 0
 }
 
-func (c *Client) keepBlock(n *node, at uint64, block []byte) {
+func (c *Client) cacheBlock(n *inode, at uint64, block []byte) {
 	for other := range c.cached { // any
 		if c.blocks < maxCached/blockSize {
 			break
@@ -84,7 +84,7 @@ func (c *Client) keepBlock(n *node, at uint64, block []byte) {
 }
 
 // patch writes to the blocks that are kept.
-func (n *node) patch(offset uint64, data []byte) {
+func (n *inode) updateBlocks(offset uint64, data []byte) {
 	for at := offset &^ (blockSize - 1); n.blocks != nil && at < offset+uint64(len(data)); at += blockSize {
 		if block, from := n.blocks[at], max(at, offset); block != nil {
 			copy(block[from-at:], data[from-offset:])

@@ -25,7 +25,7 @@ import (
 )
 
 // endTime is how long Run waits for its threads that are in the kernel.
-const endTime = 2 * time.Second
+const kernelTimeout = 2 * time.Second
 
 // Processors is how many more than the machine has a process with clients wants (runtime.GOMAXPROCS). A goroutine
 // that waits for the kernel keeps one for up to 10 ms, in which the server would not be heard.
@@ -73,46 +73,46 @@ type Client struct {
 	config  Config
 	kernel  *fuse.Conn
 	mount   *os.File
-	second  *second // nil if the kernel has no passthrough
-	proc    int     // /proc
+	wbMount *writeBackMount // nil if the kernel has no passthrough
+	proc    int             // /proc
 	adopted bool
-	ended   chan struct{}
+	stop    chan struct{}
 	jobs    sync.WaitGroup
 
 	relocation sync.Mutex // see lockRelocation; comes before mu
 
-	mu       sync.Mutex
-	changed  signal // of the link, the room in the log, or the spare inodes
-	table    *journal.Table
-	unkept   bool            // it has been full
-	unbacked bool            // the kernel refuses backing files
-	root     *os.File        // of the mount, for open_by_handle_at(2); nil until a server has answered
-	own      map[uint32]bool // threads that look at the mount
-	births   []*node         // see invalidateLater
-	drains   map[uint64]chan struct{}
-	link
+	mu                    sync.Mutex
+	changed               notifier // of the link, the room in the log, or the spare inodes
+	table                 *journal.Table
+	tableFull             bool            // it has been full
+	noPassthrough         bool            // the kernel refuses backing files
+	root                  *os.File        // of the mount, for open_by_handle_at(2); nil until a server has answered
+	ownThreads            map[uint32]bool // threads that look at the mount
+	deferredInvalidations []*inode        // see invalidateLater
+	drains                map[uint64]chan struct{}
+	sessionState
 	leaseState
 
 	rootOpened chan struct{}        // closed when openRoot has returned
 	deadlocked map[uint32]time.Time // when breakDeadlocks last failed a page fault of a thread
-	changes
+	changeLog
 
-	nodes   map[uint64]*node
-	handles map[rpc.Handle]*node
+	inodes  map[uint64]*inode
+	handles map[rpc.Handle]*inode
 	lastID  uint64
 	idle    list.List
-	opens   map[uint64]*open
-	locks   *lock.Table // those that the server has granted
-	spares  [2]spares   // files, directories
-	cached  map[*node]bool
+	opens   map[uint64]*openFile
+	locks   *lock.Table  // those that the server has granted
+	spares  [2]sparePool // files, directories
+	cached  map[*inode]bool
 	blocks  int // that these have
 
-	durability
+	syncState
 	slowRevokes int // revokes that wait for requests or for the kernel
 
 	stackProbe
-	echoes
-	futexes
+	notifyState
+	futexState
 	waiting  map[*request]bool // false: its program was killed
 	watching bool              // see watchWaiting
 	status   Status
@@ -121,12 +121,12 @@ type Client struct {
 // Open makes a file system that nobody serves yet, or adopts the one that the keeper has. It needs CAP_SYS_ADMIN,
 // Linux 6.9, and the kernel's own /proc of this PID namespace.
 func Open(config Config) (*Client, error) {
-	config.TwinSize = cmp.Or(config.TwinSize, twinSize)
-	c := &Client{config: config, proc: -1, ended: make(chan struct{}), own: map[uint32]bool{},
-		nodes: map[uint64]*node{}, handles: map[rpc.Handle]*node{}, lastID: fuse.Root, opens: map[uint64]*open{},
-		locks: lock.New(), cached: map[*node]bool{}, waiting: map[*request]bool{}}
+	config.TwinSize = cmp.Or(config.TwinSize, minWriteBackSize)
+	c := &Client{config: config, proc: -1, stop: make(chan struct{}), ownThreads: map[uint32]bool{},
+		inodes: map[uint64]*inode{}, handles: map[rpc.Handle]*inode{}, lastID: fuse.Root, opens: map[uint64]*openFile{},
+		locks: lock.New(), cached: map[*inode]bool{}, waiting: map[*request]bool{}}
 	c.calls, c.resent, c.drains = map[uint64]*call{}, map[uint64]*change{}, map[uint64]chan struct{}{}
-	c.watcher, c.doubted = futex.NewWatcher(), map[*node]time.Time{}
+	c.watcher, c.futexFiles = futex.NewWatcher(), map[*inode]time.Time{}
 	c.deadlocked = map[uint32]time.Time{}
 	c.leaseState, c.rootOpened = newLeaseState(), make(chan struct{})
 	err := fs.ErrNotExist
@@ -135,7 +135,7 @@ func Open(config Config) (*Client, error) {
 	}
 	if errors.Is(err, fs.ErrNotExist) {
 		c.close()
-		err = c.make()
+		err = c.initMount()
 	}
 	if err == nil {
 		c.proc, err = unix.Open("/proc", unix.O_PATH|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
@@ -144,14 +144,14 @@ func Open(config Config) (*Client, error) {
 		c.close()
 		return nil, fmt.Errorf("mount %s by CFS: %w", config.Name, err)
 	}
-	c.kernel.Forgotten = c.forgotten
+	c.kernel.Forgotten = c.handleForget
 	if config.HookSync {
 		c.syncHook = c.newSyncHook()
 	}
 	return c, nil
 }
 
-func (c *Client) make() (err error) {
+func (c *Client) initMount() (err error) {
 	var memory unix.Sysinfo_t
 	_ = unix.Sysinfo(&memory) // cannot fail
 	size := cmp.Or(c.config.Journal, int(min(256<<20, memory.Totalram*uint64(memory.Unit)/16)))
@@ -172,7 +172,7 @@ func (c *Client) make() (err error) {
 		return errors.New("that needs Linux 6.9 or later")
 	}
 	if c.kernel.Terms().Flags&fuse.Passthrough != 0 {
-		if c.second, err = makeSecond(c.config.Name); err != nil {
+		if c.wbMount, err = newWBMount(c.config.Name); err != nil {
 			return err
 		}
 	}
@@ -180,15 +180,15 @@ func (c *Client) make() (err error) {
 	if c.config.Keeper == nil {
 		return nil
 	}
-	return c.keepFiles()
+	return c.storeFiles()
 }
 
 func (c *Client) close() {
 	if c.kernel != nil {
 		_ = c.kernel.Close() // first: nothing that is closed after it waits for an answer
 	}
-	if c.second != nil {
-		_, _ = c.second.conn.Close(), c.second.mount.Close()
+	if c.wbMount != nil {
+		_, _ = c.wbMount.conn.Close(), c.wbMount.mount.Close()
 	}
 	if c.log != nil {
 		_ = c.log.Close()
@@ -200,7 +200,7 @@ func (c *Client) close() {
 		_ = unix.Close(c.proc)
 	}
 	_, _ = c.root.Close(), c.mount.Close()
-	c.kernel, c.second, c.log, c.table, c.root, c.proc = nil, nil, nil, nil, nil, -1
+	c.kernel, c.wbMount, c.log, c.table, c.root, c.proc = nil, nil, nil, nil, nil, -1
 }
 
 // Mount is the mount of fsmount(2), which stays the client's. It can be attached once, by move_mount(2). It is busy
@@ -209,10 +209,10 @@ func (c *Client) Mount() *os.File { return c.mount }
 
 // Second is the second mount, or nil. It is of use to nobody else, but who aborts Mount must abort it, too.
 func (c *Client) Second() *os.File {
-	if c.second == nil {
+	if c.wbMount == nil {
 		return nil
 	}
-	return c.second.mount
+	return c.wbMount.mount
 }
 
 // Adopted reports whether the file system is that of an earlier process.
@@ -232,12 +232,12 @@ func (c *Client) Run(ctx context.Context) error {
 	if c.syncHook != nil {
 		c.jobs.Go(func() { c.syncHook.Run(ctx, c.mount) })
 	}
-	c.start(c.probeSymbols)
-	c.start(c.watchMutexes)
-	c.jobs.Go(func() { c.watcher.Run(ctx, func() bool { return c.lookForWaiters(ctx) }) })
+	c.goLocked(c.probeSymbols)
+	c.goLocked(c.watchMutexes)
+	c.jobs.Go(func() { c.watcher.Run(ctx, func() bool { return c.wakeFutexWaiters(ctx) }) })
 	c.connect(ctx)
 	c.mu.Lock()
-	close(c.ended)
+	close(c.stop)
 	c.mu.Unlock()
 	// Who notifies the kernel may need answers to come back.
 	idle := make(chan struct{})
@@ -245,7 +245,7 @@ func (c *Client) Run(ctx context.Context) error {
 	defer stop()
 	select {
 	case <-idle:
-	case <-time.After(endTime): // those of the next process
+	case <-time.After(kernelTimeout): // those of the next process
 		return nil
 	}
 	stop()
@@ -255,7 +255,7 @@ func (c *Client) Run(ctx context.Context) error {
 		defer c.mu.Unlock()
 		c.close()
 		return err
-	case <-time.After(endTime): // so does a request that drops pages
+	case <-time.After(kernelTimeout): // so does a request that drops pages
 		return nil
 	}
 }
@@ -263,16 +263,16 @@ func (c *Client) Run(ctx context.Context) error {
 // serve answers the kernel until ctx ends, and calls gone if a mount ends.
 func (c *Client) serve(ctx context.Context, gone func()) error {
 	var both errgroup.Group
-	both.Go(func() error { return c.kernel.ServeInline(ctx, c.handleFirst, gone) })
-	if c.second != nil {
-		both.Go(func() error { return c.second.conn.ServeInline(ctx, c.handleSecond, gone) })
+	both.Go(func() error { return c.kernel.ServeInline(ctx, c.handleMainMount, gone) })
+	if c.wbMount != nil {
+		both.Go(func() error { return c.wbMount.conn.ServeInline(ctx, c.handleWBMount, gone) })
 	}
 	return both.Wait()
 }
 
-func (c *Client) over() bool {
+func (c *Client) stopped() bool {
 	select {
-	case <-c.ended:
+	case <-c.stop:
 		return true
 	default:
 		return false
@@ -280,8 +280,8 @@ func (c *Client) over() bool {
 }
 
 // start starts a goroutine that has Client.mu, unless Run is about to return.
-func (c *Client) start(job func()) {
-	if c.over() {
+func (c *Client) goLocked(job func()) {
+	if c.stopped() {
 		return
 	}
 	c.jobs.Go(func() {
@@ -298,10 +298,10 @@ func (c *Client) Sync(ctx context.Context) error {
 	c.mu.Unlock()
 	select { // else ask tells why
 	case <-written:
-	case <-c.ended:
+	case <-c.stop:
 	case <-ctx.Done():
 	}
-	_, err := c.ask(ctx, "sync", &rpc.Request{Op: rpc.Sync})
+	_, err := c.callContext(ctx, "sync", &rpc.Request{Op: rpc.Sync})
 	return err
 }
 
@@ -310,26 +310,26 @@ func (c *Client) Leave(ctx context.Context) error {
 	if err := c.Sync(ctx); err != nil {
 		return err
 	}
-	if _, err := c.ask(ctx, "leave", &rpc.Request{Op: rpc.Leave}); err != nil {
+	if _, err := c.callContext(ctx, "leave", &rpc.Request{Op: rpc.Leave}); err != nil {
 		return err
 	}
 	if c.config.Keeper == nil {
 		return nil
 	}
-	return c.dropFiles()
+	return c.dropStoredFiles()
 }
 
 // signal wakes all who wait for something to change. Client.mu guards it.
-type signal struct{ c chan struct{} }
+type notifier struct{ c chan struct{} }
 
-func (s *signal) next() <-chan struct{} {
+func (s *notifier) next() <-chan struct{} {
 	if s.c == nil {
 		s.c = make(chan struct{})
 	}
 	return s.c
 }
 
-func (s *signal) wake() {
+func (s *notifier) wake() {
 	if s.c != nil {
 		close(s.c)
 		s.c = nil

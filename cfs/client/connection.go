@@ -18,54 +18,54 @@ import (
 )
 
 const (
-	firstPause = 5 * time.Millisecond // between attempts to connect
-	lastPause  = 500 * time.Millisecond
-	helloTime  = time.Minute
+	minReconnectDelay = 5 * time.Millisecond // between attempts to connect
+	maxReconnectDelay = 500 * time.Millisecond
+	helloTimeout      = time.Minute
 )
 
 // link is the session with the server, over all its connections.
-type link struct {
-	session  uint64
-	boot     uint64    // of the last server
-	resume   bool      // a server knows the session
-	welcomed bool      // and has answered this process
-	conn     *rpc.Conn // nil: there is none, or Hello is not answered
-	serving  bool      // Ready is answered
-	fenced   bool      // see Fence
-	aborts   uint64    // counts abortConnection
-	dropping int       // files whose pages invalidateAll has yet to take
-	left     bool      // see Leave
-	lastTag  uint64
-	features rpc.Features // shared with the server that answered the last Hello
-	calls    map[uint64]*call
-	scratch  []byte
-	pool     rpc.Pool
+type sessionState struct {
+	session       uint64
+	boot          uint64    // of the last server
+	resume        bool      // a server knows the session
+	helloAnswered bool      // and has answered this process
+	conn          *rpc.Conn // nil: there is none, or Hello is not answered
+	serving       bool      // Ready is answered
+	fenced        bool      // see Fence
+	aborts        uint64    // counts abortConnection
+	dropping      int       // files whose pages invalidateAll has yet to take
+	left          bool      // see Leave
+	lastTag       uint64
+	features      rpc.Features // shared with the server that answered the last Hello
+	calls         map[uint64]*call
+	scratch       []byte
+	pool          rpc.Pool
 }
 
 // call is a request that waits for its answer. It is sent again on each new connection.
 type call struct {
 	request *rpc.Request
 	// then is called with the answer before the next message is looked at.
-	then      func(*rpc.Reply)
+	onReply   func(*rpc.Reply)
 	cancelled bool
 }
 
 func (c *Client) newSession() {
 	c.session, c.resume = rand.Uint64(), false
-	c.keepSession()
+	c.saveSession()
 }
 
 // connect keeps a connection until ctx ends.
 func (c *Client) connect(ctx context.Context) {
-	var told string
+	var lastLogged string
 	for ctx.Err() == nil {
-		for range retry.Until(ctx, firstPause, lastPause) {
-			served, err := c.converse(ctx)
+		for range retry.Until(ctx, minReconnectDelay, maxReconnectDelay) {
+			served, err := c.runConnection(ctx)
 			if served {
-				told = ""
+				lastLogged = ""
 			}
-			if err != nil && ctx.Err() == nil && err.Error() != told {
-				told = err.Error()
+			if err != nil && ctx.Err() == nil && err.Error() != lastLogged {
+				lastLogged = err.Error()
 				c.config.Log.Warn("the server is waited for", "op", "cfs", "mount", c.config.Name, "err", err)
 			}
 			if served {
@@ -76,7 +76,7 @@ func (c *Client) connect(ctx context.Context) {
 }
 
 // converse makes a connection and receives until it ends.
-func (c *Client) converse(ctx context.Context) (served bool, err error) {
+func (c *Client) runConnection(ctx context.Context) (served bool, err error) {
 	c.mu.Lock()
 	c.killCommands()
 	c.awaitLease(ctx)
@@ -97,8 +97,8 @@ func (c *Client) converse(ctx context.Context) (served bool, err error) {
 	conn := rpc.NewConn(raw)
 	defer conn.Close()
 	defer context.AfterFunc(ctx, conn.Abort)()
-	late := time.AfterFunc(helloTime, conn.Abort)
-	defer late.Stop()
+	timeout := time.AfterFunc(helloTimeout, conn.Abort)
+	defer timeout.Stop()
 	c.mu.Lock()
 	aborts := c.aborts
 	c.mu.Unlock()
@@ -112,14 +112,14 @@ func (c *Client) converse(ctx context.Context) (served bool, err error) {
 			err = errFenced
 		}
 		if err == nil && c.conn == nil {
-			late.Stop()
-			err = c.welcome(conn, reply)
+			timeout.Stop()
+			err = c.handleHelloReply(conn, reply)
 		} else if err == nil {
 			err = c.receive(reply)
 		}
 		if err != nil {
 			served, left = c.serving, c.left
-			c.disconnected()
+			c.handleDisconnect()
 		}
 		c.mu.Unlock()
 	}
@@ -144,10 +144,10 @@ func (c *Client) nextReply(conn *rpc.Conn) (*rpc.Reply, error) {
 }
 
 // welcome takes the answer to Hello, and sends all that the server must know.
-func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
+func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 	switch {
 	case reply.Errno == unix.ESTALE:
-		c.evicted()
+		c.handleEviction()
 		return errors.New("it has evicted this node: unwritten changes and locks are lost")
 	case reply.Errno == unix.EPROTO:
 		return errors.New("it is of another version")
@@ -157,24 +157,24 @@ func (c *Client) welcome(conn *rpc.Conn, reply *rpc.Reply) error {
 		return rpc.ErrGarbled
 	}
 	c.features = rpc.Features(reply.Entries[0].Next) & rpc.Supported
-	if root, handle := c.nodes[fuse.Root], reply.Entries[0].File; root == nil {
-		root = c.node(handle)
-		root.id, root.lookups, c.nodes[fuse.Root] = fuse.Root, 1, root
-		c.keepNode(root)
-		c.tidy(root)
+	if root, handle := c.inodes[fuse.Root], reply.Entries[0].File; root == nil {
+		root = c.getInode(handle)
+		root.id, root.lookups, c.inodes[fuse.Root] = fuse.Root, 1, root
+		c.saveInode(root)
+		c.updateIdle(root)
 	} else if root.handle != handle { // another file system is served now
 		delete(c.handles, root.handle)
 		root.handle, root.gone, c.handles[handle] = handle, false, root
-		c.keepNode(root)
+		c.saveInode(root)
 	}
 	if reply.Count != c.boot {
 		c.boot = reply.Count
-		c.rebooted()
+		c.handleServerReboot()
 	}
-	c.conn, c.resume, c.welcomed, c.clock = conn, true, true, max(c.clock, reply.Clock)
-	c.keepSession()
+	c.conn, c.resume, c.helloAnswered, c.clock = conn, true, true, max(c.clock, reply.Clock)
+	c.saveSession()
 	c.resumeSharing()
-	c.replay()
+	c.replayLog()
 	for claims := range slices.Chunk(c.claims(), rpc.MaxList) {
 		c.send(&rpc.Request{Op: rpc.Claim, Claims: claims})
 	}
@@ -197,9 +197,9 @@ func (c *Client) claims() (claims []rpc.Held) {
 	for _, n := range c.handles {
 		// A revoke ends with its connection; the server asks again if need be. It may grant more meanwhile, which a
 		// Release that it does not expect would take away behind this client's back.
-		n.told, n.keep = n.use(), token.Write
-		if n.token != token.None || n.told != 0 {
-			claims = append(claims, rpc.Held{File: n.handle, Token: n.token, Use: n.told})
+		n.reportedUse, n.revokeTo = n.use(), token.Write
+		if n.token != token.None || n.reportedUse != 0 {
+			claims = append(claims, rpc.Held{File: n.handle, Token: n.token, Use: n.reportedUse})
 		}
 		for _, l := range c.locks.Locks(n.handle) {
 			claims = append(claims, rpc.Held{File: n.handle, Lock: l})
@@ -212,19 +212,19 @@ func (c *Client) claims() (claims []rpc.Held) {
 func (c *Client) receive(reply *rpc.Reply) error {
 	switch call := c.calls[reply.Tag]; {
 	case reply.Kind == rpc.Done:
-		c.done(reply)
+		c.handleChangeReply(reply)
 	case reply.Kind == rpc.Revoke && len(reply.Entries) == 1:
 		c.revoke(c.handles[reply.Entries[0].File], reply.Entries[0].Token)
 	case reply.Kind == rpc.Answer && reply.Tag == 0: // to Ready
-		c.confirmed()
-	case reply.Kind == rpc.Answer && call != nil && fits(call.request, reply):
+		c.handleReady()
+	case reply.Kind == rpc.Answer && call != nil && validReply(call.request, reply):
 		delete(c.calls, reply.Tag)
 		c.left = c.left || call.request.Op == rpc.Leave
-		call.then(reply)
+		call.onReply(reply)
 	case reply.Kind == rpc.News && len(reply.Events) == 1 && len(reply.Entries) == 1:
-		c.heardBroadcast(reply.Events[0], reply.Entries[0].Attr)
+		c.handleBroadcast(reply.Events[0], reply.Entries[0].Attr)
 	case reply.Kind == rpc.News:
-		c.heard(reply.Events)
+		c.handleEvents(reply.Events)
 	default:
 		return rpc.ErrGarbled
 	}
@@ -234,13 +234,13 @@ func (c *Client) receive(reply *rpc.Reply) error {
 			c.writeThroughAll()
 		}
 		c.credit, c.stable = reply.Credit, max(c.stable, reply.Stable)
-		c.trim()
+		c.trimLog()
 	}
 	return nil
 }
 
 // fits reports whether an answer has the entries that its request calls for.
-func fits(r *rpc.Request, reply *rpc.Reply) bool {
+func validReply(r *rpc.Request, reply *rpc.Reply) bool {
 	switch {
 	case reply.Errno != 0:
 		return true
@@ -260,7 +260,7 @@ func (c *Client) send(r *rpc.Request) {
 }
 
 // post sends a request that nobody waits for, with others.
-func (c *Client) post(r *rpc.Request) {
+func (c *Client) sendBatched(r *rpc.Request) {
 	c.send(r)
 	if c.conn != nil {
 		c.conn.FlushLater()
@@ -275,17 +275,17 @@ func (c *Client) flushSoon() {
 }
 
 // begin queues a call.
-func (c *Client) begin(r *rpc.Request, then func(*rpc.Reply)) {
+func (c *Client) startCall(r *rpc.Request, onReply func(*rpc.Reply)) {
 	c.lastTag++
-	r.Tag, c.calls[c.lastTag] = c.lastTag, &call{request: r, then: then}
+	r.Tag, c.calls[c.lastTag] = c.lastTag, &call{request: r, onReply: onReply}
 	c.send(r)
 }
 
 // ask makes a call for a method of Client.
-func (c *Client) ask(ctx context.Context, what string, r *rpc.Request) (*rpc.Reply, error) {
+func (c *Client) callContext(ctx context.Context, what string, r *rpc.Request) (*rpc.Reply, error) {
 	answer := make(chan *rpc.Reply, 1)
 	c.mu.Lock()
-	c.begin(r, func(reply *rpc.Reply) { answer <- reply })
+	c.startCall(r, func(reply *rpc.Reply) { answer <- reply })
 	c.flushSoon()
 	c.mu.Unlock()
 	var err error
@@ -294,7 +294,7 @@ func (c *Client) ask(ctx context.Context, what string, r *rpc.Request) (*rpc.Rep
 		switch reply.Errno {
 		case 0:
 			return reply, nil
-		case again:
+		case errRestart:
 			err = errors.New("the server has evicted this node")
 		default:
 			err = reply.Errno
@@ -306,7 +306,7 @@ func (c *Client) ask(ctx context.Context, what string, r *rpc.Request) (*rpc.Rep
 			delete(c.calls, r.Tag)
 		}
 		c.mu.Unlock()
-	case <-c.ended:
+	case <-c.stop:
 		err = unix.ENOTCONN
 	}
 	return nil, fmt.Errorf("%s %s: %w", what, c.config.Name, err)

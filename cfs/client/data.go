@@ -12,20 +12,20 @@ import (
 )
 
 // usable is EIO for an open file whose locks were lost.
-func (q *request) usable(handle uint64) unix.Errno {
-	if o := q.opens[handle]; o != nil && o.broken {
+func (q *request) checkOpenFile(handle uint64) unix.Errno {
+	if o := q.opens[handle]; o != nil && o.locksLost {
 		return unix.EIO
 	}
 	return 0
 }
 
-func (q *request) read(n *node) unix.Errno {
+func (q *request) read(n *inode) unix.Errno {
 	in, pages := q.IO(), span{}
 	if in.How&fuse.ReadOwner == 0 {
 		pages = span{in.Offset, (in.Offset + uint64(in.Size) + pageSize - 1) &^ (pageSize - 1)}
 	}
-	e := q.usable(in.Handle)
-	if n.twin != nil && !q.onSecond() { // readahead(2), into a cache that nobody uses
+	e := q.checkOpenFile(in.Handle)
+	if n.wb != nil && !q.onWBMount() { // readahead(2), into a cache that nobody uses
 		e = unix.EIO
 	}
 	if e == 0 {
@@ -34,7 +34,7 @@ func (q *request) read(n *node) unix.Errno {
 	if e != 0 {
 		return e
 	}
-	n.paged, n.padded = n.paged || pages.to > 0, n.padded || pages.to > n.attr.Size
+	n.hasPages, n.padded = n.hasPages || pages.to > 0, n.padded || pages.to > n.attr.Size
 	if n.overlay.noteRead(pages); n.hidesBlocks() {
 		q.invalidateAttr(n)
 	}
@@ -50,46 +50,46 @@ func (q *request) read(n *node) unix.Errno {
 	if e != 0 {
 		return e
 	}
-	if pages.to > 0 && !q.onSecond() && (n.truncating || n.truncations != truncations) {
+	if pages.to > 0 && !q.onWBMount() && (n.truncating || n.truncations != truncations) {
 		return q.retrySoon() // the kernel still has the old size, and would pad the answer up to it
 	}
 	q.Data(reply.Data)
 	q.pool.Put(reply.Frame)
 	if pages.to > 0 {
-		n.pagedAt = time.Now()
+		n.lastPageRead = time.Now()
 	}
 	return 0
 }
 
 // holdForRead holds a file for a read, and prepares the kernel for the pages that it has locked for it, if any.
-func (q *request) holdForRead(n *node, pages span) unix.Errno {
+func (q *request) holdForRead(n *inode, pages span) unix.Errno {
 	e := q.pin(n, token.Read, pages)
 	if e == 0 {
 		e = q.refresh(n)
 	}
 	if e == 0 {
-		e = q.intact(n)
+		e = q.checkDamage(n)
 	}
 	if e == 0 {
-		e = q.fit(n)
+		e = q.syncWBSize(n)
 	}
 	if e != 0 || pages.to == 0 {
 		return e
 	}
-	if q.noteReader(n); !q.onSecond() { // else the kernel would take the padding of a short answer for data
-		e = q.showSize(n)
+	if q.noteReader(n); !q.onWBMount() { // else the kernel would take the padding of a short answer for data
+		e = q.pushSize(n)
 	}
 	if e == 0 && n.mappers > 0 {
 		e = q.beforeWritablePages(n, pages.to-pages.from)
 	}
-	if e == 0 && !q.onSecond() {
-		e = q.awaitUnsealed(n, pages)
+	if e == 0 && !q.onWBMount() {
+		e = q.awaitReadsUnblocked(n, pages)
 	}
 	return e
 }
 
 // fetch reads from the server, which has all changes of this node by then.
-func (q *request) fetch(n *node, offset, size uint64) (*rpc.Reply, unix.Errno) {
+func (q *request) fetch(n *inode, offset, size uint64) (*rpc.Reply, unix.Errno) {
 	reply, e := q.call(&rpc.Request{Op: rpc.Read, File: n.handle, Offset: offset, Length: size}, nil)
 	if e == 0 {
 		reply.Data = reply.Data[:min(size, uint64(len(reply.Data)))]
@@ -98,8 +98,8 @@ func (q *request) fetch(n *node, offset, size uint64) (*rpc.Reply, unix.Errno) {
 	return reply, e
 }
 
-func (q *request) fallocate(n *node) unix.Errno {
-	in, ch := q.RangeIn(), q.resumed()
+func (q *request) fallocate(n *inode) unix.Errno {
+	in, ch := q.RangeIn(), q.takePriorChange()
 	e := q.writeBack(n)
 	if e == 0 && ch != nil {
 		e = q.await(ch)
@@ -108,51 +108,51 @@ func (q *request) fallocate(n *node) unix.Errno {
 		e = q.hold(n, token.Write)
 	}
 	if e == 0 { // the kernel accepts no size during fallocate(2)
-		e = cmp.Or(q.intact(n), q.awaitResize(n))
+		e = cmp.Or(q.checkDamage(n), q.awaitResize(n))
 	}
 	if e != 0 {
 		return e
 	}
-	before, owned := n.attr.Size, n.ownership()
+	before, oldOwner := n.attr.Size, n.ownership()
 	if ch == nil {
 		e = q.fallocateHeld(n, &in)
 	}
 	if e == 0 {
-		e = q.publishOwnership(n, &owned)
+		e = q.publishOwnership(n, &oldOwner)
 	}
 	if e == 0 && (ch != nil || n.attr.Size > before) {
 		n.inCall, n.extending, n.lastCaller = true, true, q.PID
-		n.shownSize = max(n.shownSize, n.attr.Size)
+		n.reportedSize = max(n.reportedSize, n.attr.Size)
 		e = q.publishSize(n)
 	}
-	q.refit(n)
+	q.resyncWBSize(n)
 	q.unpin()
-	if n.twin != nil && !q.over() && in.Mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
+	if n.wb != nil && !q.stopped() && in.Mode&(unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_ZERO_RANGE) != 0 {
 		q.detach()
 		q.invalidatePages(n, in.Offset, in.Length)
 	}
 	return e
 }
 
-func (q *request) fallocateHeld(n *node, in *fuse.RangeIn) unix.Errno {
-	if e := cmp.Or(q.usable(in.Handle), q.room(0)); e != 0 {
+func (q *request) fallocateHeld(n *inode, in *fuse.RangeIn) unix.Errno {
+	if e := cmp.Or(q.checkOpenFile(in.Handle), q.awaitLogSpace(0)); e != 0 {
 		return e
 	}
 	q.dropCaches(n)
 	if q.UID != 0 {
-		q.chmod(n, q.disarmed(n))
+		q.chmod(n, q.modeAfterWrite(n))
 	}
-	_, e := q.change(&rpc.Request{Op: rpc.Fallocate, File: n.handle, Flags: in.Mode, Offset: in.Offset,
+	_, e := q.submit(&rpc.Request{Op: rpc.Fallocate, File: n.handle, Flags: in.Mode, Offset: in.Offset,
 		Length: in.Length, UID: q.UID, Time: time.Now()}, false)
 	return e
 }
 
-func (q *request) seek(n *node) unix.Errno {
-	if n.twin != nil { // a hole may have been written to
+func (q *request) seek(n *inode) unix.Errno {
+	if n.wb != nil { // a hole may have been written to
 		if e := q.writeBack(n); e != 0 {
 			return e
 		}
-	} else if n.mappers > 0 && n.paged {
+	} else if n.mappers > 0 && n.hasPages {
 		q.detach()
 		q.invalidatePages(n, 0, 0)
 		q.drain(n)
@@ -169,13 +169,13 @@ func (q *request) seek(n *node) unix.Errno {
 }
 
 // fsync needs no token: what other nodes have written and not yet sent, they have not been asked to sync.
-func (q *request) fsync(n *node, handle uint64, flags uint32) unix.Errno {
+func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 	_, e := q.call(&rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags}, nil)
-	if e == again || e == ended {
+	if e == errRestart || e == errStopped {
 		return e
 	}
 	if e == unix.ESTALE { // it is gone, and there is nothing to sync
 		e = 0
 	}
-	return cmp.Or(n.lateError(q.opens[handle]), e)
+	return cmp.Or(n.takeError(q.opens[handle]), e)
 }

@@ -14,121 +14,121 @@ import (
 
 const (
 	// maxAbsent is how many absent names a directory has at most, and as many again as it has others.
-	maxAbsent = 4096
+	maxNegative = 4096
 	// doubtful stands for the file of a name that the kernel may have wrong. It is no handle.
-	doubtful = "?"
+	unknownHandle = "?"
 )
 
 // directory is the names of a node. They outlast its token: the next one comes with those that have changed.
 type directory struct {
-	names   map[string]dentry
-	absent  int    // of these
-	version uint64 // of the server's history, up to which they are right; 0: none
-	asked   int    // questions under way, whose answers may be older than a change here
-	misses  int
+	names        map[string]dentry
+	negative     int    // of these
+	version      uint64 // of the server's history, up to which they are right; 0: none
+	pendingCalls int    // questions under way, whose answers may be older than a change here
+	misses       int
 	listing
-	gate
+	dentryBarrier
 }
 
 // dentry is what a name leads to.
 type dentry struct {
-	file   rpc.Handle // "": nothing
-	kernel bool       // it has been told
+	file     rpc.Handle // "": nothing
+	inKernel bool       // it has been told
 }
 
 func (d *directory) set(name string, e dentry) {
 	d.unset(name)
 	if e.file == "" {
-		d.absent++
+		d.negative++
 	}
 	d.names[name] = e
 }
 
 func (d *directory) unset(name string) {
 	if old, ok := d.names[name]; ok && old.file == "" {
-		d.absent--
+		d.negative--
 	}
 	delete(d.names, name)
 }
 
 // renamed is called for a name that may lead elsewhere, by the act of another node.
-func (c *Client) renamed(d *node, name string, file rpc.Handle) {
+func (c *Client) applyRemoteName(d *inode, name string, file rpc.Handle) {
 	old, known := d.dir.names[name]
 	if !known || old.file != file {
 		d.dir.set(name, dentry{file: file})
-		if old.kernel && old.file == "" {
-			c.wrong(d, name, wronglyAbsent)
-		} else if old.kernel {
-			c.displace(d, name, old.file)
+		if old.inKernel && old.file == "" {
+			c.markStale(d, name, staleNegative)
+		} else if old.inKernel {
+			c.markDisplaced(d, name, old.file)
 		}
-		c.staleListing(d)
+		c.invalidateListing(d)
 	}
 	if n := c.handles[file]; n != nil {
-		c.follow(d, name, n)
+		c.reparent(d, name, n)
 	}
 }
 
 // follow has the kernel move a directory to a name in d, if it has it in another parent.
-func (c *Client) follow(d *node, name string, n *node) {
+func (c *Client) reparent(d *inode, name string, n *inode) {
 	if n.dir != nil && n.id != 0 && n.parent != d {
 		n.parent, n.name = d, name
-		c.wrong(d, name, moved)
+		c.markStale(d, name, staleParent)
 	}
 }
 
 // tell notes what the kernel is about to have for a name.
-func (c *Client) tell(d *node, name string, file rpc.Handle) {
-	if old := d.dir.names[name]; old.kernel && old.file == file {
+func (c *Client) recordDentry(d *inode, name string, file rpc.Handle) {
+	if old := d.dir.names[name]; old.inKernel && old.file == file {
 		return
 	}
-	d.dir.set(name, dentry{file: file, kernel: true})
-	c.put(key(keyName, d.id, name), []byte(file))
-	if d.dir.absent > maxAbsent+len(d.dir.names)/2 && d.dir.asked == 0 {
+	d.dir.set(name, dentry{file: file, inKernel: true})
+	c.saveState(stateKey(keyName, d.id, name), []byte(file))
+	if d.dir.negative > maxNegative+len(d.dir.names)/2 && d.dir.pendingCalls == 0 {
 		for other, e := range d.dir.names {
 			if e.file != "" || other == name {
 				continue
 			}
 			d.dir.unset(other)
-			if e.kernel {
-				c.wrong(d, other, wronglyAbsent)
+			if e.inKernel {
+				c.markStale(d, other, staleNegative)
 			}
 		}
 	}
 }
 
 // removed notes that this node has taken a name away. The kernel asks again before it believes that.
-func (c *Client) removed(d *node, name string) {
+func (c *Client) removeDentry(d *inode, name string) {
 	d.dir.unset(name)
-	if d.dir.asked > 0 {
+	if d.dir.pendingCalls > 0 {
 		d.dir.set(name, dentry{})
 	}
-	c.unkeep(keyName, d.id, name)
+	c.deleteState(keyName, d.id, name)
 }
 
 // forgetNames is called when the kernel has forgotten a directory, and so its names.
-func (c *Client) forgetNames(d *node) {
+func (c *Client) forgetNames(d *inode) {
 	for name, e := range d.dir.names {
-		if e.kernel {
+		if e.inKernel {
 			d.dir.names[name] = dentry{file: e.file}
-			c.unkeep(keyName, d.id, name)
+			c.deleteState(keyName, d.id, name)
 		}
 	}
-	d.dir.listed, d.dir.buried = false, false
+	d.dir.listed, d.dir.removalNotified = false, false
 }
 
 // verify asks for all names that the kernel has of a pinned directory, and forgets the others.
-func (q *request) verify(d *node) unix.Errno {
+func (q *request) revalidateNames(d *inode) unix.Errno {
 	q.forgetListing(d)
 	for name, e := range d.dir.names {
-		if !e.kernel {
+		if !e.inKernel {
 			d.dir.unset(name)
 		}
 	}
 	for names := range slices.Chunk(slices.Collect(maps.Keys(d.dir.names)), rpc.MaxList) {
 		_, e := q.call(&rpc.Request{Op: rpc.Lookup, File: d.handle, Names: names}, func(reply *rpc.Reply) {
 			for i := range reply.Entries {
-				q.met(&reply.Entries[i])
-				q.renamed(d, names[i], reply.Entries[i].File)
+				q.cacheEntry(&reply.Entries[i])
+				q.applyRemoteName(d, names[i], reply.Entries[i].File)
 			}
 		})
 		if e != 0 {
@@ -140,14 +140,14 @@ func (q *request) verify(d *node) unix.Errno {
 }
 
 // askNames makes a call whose answer has names of a held directory, and notes these.
-func (q *request) askNames(d *node, r *rpc.Request) (*rpc.Reply, unix.Errno) {
-	d.dir.asked++
-	answered := sync.OnceFunc(func() { d.dir.asked-- })
+func (q *request) fetchNames(d *inode, r *rpc.Request) (*rpc.Reply, unix.Errno) {
+	d.dir.pendingCalls++
+	answered := sync.OnceFunc(func() { d.dir.pendingCalls-- })
 	reply, e := q.call(r, func(reply *rpc.Reply) {
 		answered()
 		for i := range reply.Entries {
 			e := &reply.Entries[i]
-			q.met(e)
+			q.cacheEntry(e)
 			if _, known := d.dir.names[e.Name]; !known && e.Name != "." && e.Name != ".." {
 				d.dir.set(e.Name, dentry{file: e.File})
 			}
@@ -160,13 +160,13 @@ func (q *request) askNames(d *node, r *rpc.Request) (*rpc.Reply, unix.Errno) {
 }
 
 // find is the node that a name in a held directory leads to, with attributes; nil if there is none.
-func (q *request) find(d *node, name string) (*node, unix.Errno) {
+func (q *request) find(d *inode, name string) (*inode, unix.Errno) {
 	if len(name) > rpc.MaxName {
 		return nil, unix.ENAMETOOLONG
 	}
 	for range 3 {
 		found, known := d.dir.names[name]
-		if n := q.handles[found.file]; n != nil && n.known() || found.file == "" && (known || d.dir.complete) {
+		if n := q.handles[found.file]; n != nil && n.hasAttr() || found.file == "" && (known || d.dir.complete) {
 			return n, 0
 		}
 		var e unix.Errno
@@ -174,7 +174,7 @@ func (q *request) find(d *node, name string) (*node, unix.Errno) {
 		if !known && d.worthListing() {
 			e = q.listAll(d)
 		} else {
-			_, e = q.askNames(d, &rpc.Request{Op: rpc.Lookup, File: d.handle, Names: []string{name}})
+			_, e = q.fetchNames(d, &rpc.Request{Op: rpc.Lookup, File: d.handle, Names: []string{name}})
 		}
 		if e != 0 {
 			return nil, e
@@ -186,37 +186,37 @@ func (q *request) find(d *node, name string) (*node, unix.Errno) {
 }
 
 // holdDir is hold for a directory in which a name is wanted.
-func (q *request) holdDir(d *node, mode token.Mode) unix.Errno {
+func (q *request) holdDir(d *inode, mode token.Mode) unix.Errno {
 	if d.dir == nil {
 		return unix.ENOTDIR
 	}
-	if e := q.hold(d, mode); e != 0 || !d.dead() {
-		return absent(e)
+	if e := q.hold(d, mode); e != 0 || !d.isRemovedDir() {
+		return staleToENOENT(e)
 	}
 	return unix.ENOENT
 }
 
 // absent is the error for a name whose file or directory is gone.
-func absent(e unix.Errno) unix.Errno {
+func staleToENOENT(e unix.Errno) unix.Errno {
 	if e == unix.ESTALE {
 		return unix.ENOENT
 	}
 	return e
 }
 
-func (q *request) lookup(d *node) unix.Errno {
+func (q *request) lookup(d *inode) unix.Errno {
 	if e := q.holdDir(d, token.Read); e != 0 {
 		return e
 	}
 	n, e := q.find(d, q.Name)
-	var measured *node
+	var measured *inode
 	var size uint64
-	for e == 0 && n != nil && n != measured && n.inFlux() {
+	for e == 0 && n != nil && n != measured && n.sizeUnsettled() {
 		q.detach()
-		if measured, size = n, q.kernelSize(n); q.over() {
-			return ended
+		if measured, size = n, q.kernelSize(n); q.stopped() {
+			return errStopped
 		}
-		if e = q.valid(); e == 0 {
+		if e = q.checkSession(); e == 0 {
 			n, e = q.find(d, q.Name)
 		}
 	}
@@ -224,26 +224,26 @@ func (q *request) lookup(d *node) unix.Errno {
 	case e != 0:
 		return e
 	case n == nil:
-		q.tell(d, q.Name, "")
+		q.recordDentry(d, q.Name, "")
 		q.Entry(&fuse.Entry{EntryTTL: forever})
 	default:
-		q.follow(d, q.Name, n)
-		e := q.named(d, q.Name, n)
+		q.reparent(d, q.Name, n)
+		e := q.namedEntry(d, q.Name, n)
 		if n == measured && n.lookups > 1 {
 			e.Attr.Size = size
 		}
-		q.vouch(n, e)
+		q.allowAttrCaching(n, e)
 		q.Entry(e)
 	}
 	return 0
 }
 
 // named is the entry of a name for the kernel.
-func (c *Client) named(d *node, name string, n *node) *fuse.Entry {
-	c.tell(d, name, n.handle)
+func (c *Client) namedEntry(d *inode, name string, n *inode) *fuse.Entry {
+	c.recordDentry(d, name, n.handle)
 	n.parent, n.name = d, name
 	e := c.entry(n)
-	if _, echoed := c.cast[cast{d.id, name}]; echoed { // an echo may be about to move it
+	if _, replaying := c.replayTargets[replayName{d.id, name}]; replaying { // an echo may be about to move it
 		e.EntryTTL = 0
 	}
 	return e

@@ -12,147 +12,147 @@ import (
 const (
 	// blindTime is how long a request waits at a gate if its caller may or may not hold the directory's lock: the
 	// kernel's stacks are unusable, or the thread is in no PID namespace of this process. Then it fails.
-	blindTime = 250 * time.Millisecond
+	barrierTimeout = 250 * time.Millisecond
 	// moveTime is how long a lookup is repeated while renames keep the kernel from moving a directory.
-	moveTime = 5 * time.Second
+	dirMoveTimeout = 5 * time.Second
 )
 
 // gate is what the kernel has wrong of a directory. Mending it takes the kernel's lock of the directory, and the
 // holder of that may be waiting for the token. So it is done beside all requests, and those wait for it that are about
 // to use a name and hold no lock.
-type gate struct {
-	faults        map[string]fault // by name; "." is the listing
-	noted, mended uint64           // count the faults
-	changed       signal
-	unlocated     bool // see relocateMissed
-	buried        bool // the kernel knows that it is removed, or cannot be told
+type dentryBarrier struct {
+	stale                  map[string]staleDentry // by name; "." is the listing
+	markedSeq, repairedSeq uint64                 // count the faults
+	changed                notifier
+	locationUnknown        bool // see relocateMissed
+	removalNotified        bool // the kernel knows that it is removed, or cannot be told
 }
 
-type fault struct {
-	number    uint64
-	kinds     faultKinds
+type staleDentry struct {
+	seq       uint64
+	flags     staleFlags
 	displaced rpc.Handle // the directory that the kernel has under the name
 }
 
-type faultKinds uint8
+type staleFlags uint8
 
 const (
-	wronglyAbsent faultKinds = 1 << iota
-	wronglyThere
+	staleNegative staleFlags = 1 << iota
+	stalePositive
 	// moved is a directory that the kernel has in another parent. It moves it at the next lookup, but cannot while
 	// anybody renames; a rename of it fails for that very reason, and is tried once more.
-	moved
-	departed // of ".": another node may have moved the directory
-	unburied // of ".": another node has removed the directory
+	staleParent
+	dirMoved   // of ".": another node may have moved the directory
+	dirRemoved // of ".": another node has removed the directory
 )
 
-func (g *gate) closed() bool { return g.mended < g.noted }
+func (b *dentryBarrier) closed() bool { return b.repairedSeq < b.markedSeq }
 
 // wrong notes a fault, and closes the gate of its directory until it is mended.
-func (c *Client) wrong(d *node, name string, kind faultKinds) {
+func (c *Client) markStale(d *inode, name string, kind staleFlags) {
 	if d.id == 0 {
 		return
 	}
-	g := &d.dir.gate
-	if kind != moved && name != "." {
-		c.put(key(keyName, d.id, name), []byte(doubtful))
+	b := &d.dir.dentryBarrier
+	if kind != staleParent && name != "." {
+		c.saveState(stateKey(keyName, d.id, name), []byte(unknownHandle))
 	}
-	if !g.closed() {
-		g.faults = map[string]fault{}
-		c.start(func() { c.mend(d) })
+	if !b.closed() {
+		b.stale = map[string]staleDentry{}
+		c.goLocked(func() { c.repairDentries(d) })
 	}
-	g.noted++
-	g.faults[name] = fault{g.noted, g.faults[name].kinds | kind, g.faults[name].displaced}
+	b.markedSeq++
+	b.stale[name] = staleDentry{b.markedSeq, b.stale[name].flags | kind, b.stale[name].displaced}
 	c.invalidateAttr(d)
 }
 
 // displace notes that the kernel has a file under a name that no longer leads to it.
-func (c *Client) displace(d *node, name string, file rpc.Handle) {
-	c.wrong(d, name, wronglyThere)
-	if f, noted := d.dir.faults[name]; noted && c.cachedDir(file) != nil {
+func (c *Client) markDisplaced(d *inode, name string, file rpc.Handle) {
+	c.markStale(d, name, stalePositive)
+	if f, marked := d.dir.stale[name]; marked && c.cachedDir(file) != nil {
 		f.displaced = file
-		d.dir.faults[name] = f
+		d.dir.stale[name] = f
 	}
 }
 
 // mend mends the faults of a directory until it has none.
-func (c *Client) mend(d *node) {
-	g := &d.dir.gate
-	for g.closed() && !c.over() {
-		noted, bury := g.noted, false
-		for name, f := range g.faults {
-			c.mendName(d, name)
-			if c.over() {
+func (c *Client) repairDentries(d *inode) {
+	b := &d.dir.dentryBarrier
+	for b.closed() && !c.stopped() {
+		marked, removed := b.markedSeq, false
+		for name, f := range b.stale {
+			c.repairDentry(d, name)
+			if c.stopped() {
 				return
 			}
-			if g.faults[name].number != f.number {
+			if b.stale[name].seq != f.seq {
 				continue
 			}
-			bury = bury || f.kinds&unburied != 0
-			delete(g.faults, name)
-			if !d.dir.names[name].kernel {
-				c.unkeep(keyName, d.id, name)
+			removed = removed || f.flags&dirRemoved != 0
+			delete(b.stale, name)
+			if !d.dir.names[name].inKernel {
+				c.deleteState(keyName, d.id, name)
 			}
 		}
-		if bury { // last: the kernel must have no name in it
-			c.bury(d)
+		if removed { // last: the kernel must have no name in it
+			c.notifyRemoved(d)
 		}
-		g.mended = noted
-		g.changed.wake()
+		b.repairedSeq = marked
+		b.changed.wake()
 	}
 }
 
-func (c *Client) mendName(d *node, name string) {
-	if f := d.dir.faults[name]; f.kinds&departed != 0 {
+func (c *Client) repairDentry(d *inode, name string) {
+	if f := d.dir.stale[name]; f.flags&dirMoved != 0 {
 		defer c.lockRelocation()()
 		c.relocate(d)
 	} else if f.displaced != "" || c.cachedDir(d.dir.names[name].file) != nil {
 		defer c.lockRelocation()()
 		c.relocate(c.cachedDir(f.displaced))
 	}
-	if c.over() {
+	if c.stopped() {
 		return
 	}
-	id, kernel, kinds := d.id, c.kernel, d.dir.faults[name].kinds
+	id, kernel, flags := d.id, c.kernel, d.dir.stale[name].flags
 	c.mu.Unlock()
 	// These fail only when the mount is gone.
 	switch {
 	case name == ".": // who holds the lock may still be adding to the old listing
 		_, _ = kernel.Expire(id, name), kernel.Invalidate(id, true)
-	case kinds&wronglyThere != 0:
+	case flags&stalePositive != 0:
 		_ = kernel.InvalidateEntry(id, name)
-	case kinds&wronglyAbsent != 0: // it may have been made here since, and be open
+	case flags&staleNegative != 0: // it may have been made here since, and be open
 		_ = kernel.Expire(id, name)
 	}
 	c.mu.Lock()
-	if kinds&moved != 0 {
-		c.look(d, func(fd int) { c.lookUp(fd, name) })
+	if flags&staleParent != 0 {
+		c.withInodeFD(d, func(fd int) { c.forceLookup(fd, name) })
 	}
 }
 
 // lookUp has the kernel look up the name of a directory, and move the directory there. It reports whether the name was
 // found. It is called without Client.mu.
-func (c *Client) lookUp(dir int, name string) bool {
+func (c *Client) forceLookup(dir int, name string) bool {
 	var err error
 	began := time.Now()
 	c.poll(func() bool {
 		err = unix.Statx(dir, name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &unix.Statx_t{})
-		return !errors.Is(err, unix.ESTALE) || time.Since(began) > moveTime
+		return !errors.Is(err, unix.ESTALE) || time.Since(began) > dirMoveTimeout
 	})
 	return err == nil
 }
 
 // pass is called before the attributes of a directory are told. It waits until the faults are mended that are known
 // now, unless the caller may hold the lock that this takes. Only its stack tells that.
-func (q *request) pass(d *node) (e unix.Errno) {
-	g := &d.dir.gate
-	if d.dead() && !g.buried {
-		g.buried = true
-		q.wrong(d, ".", unburied)
+func (q *request) awaitBarrier(d *inode) (e unix.Errno) {
+	b := &d.dir.dentryBarrier
+	if d.isRemovedDir() && !b.removalNotified {
+		b.removalNotified = true
+		q.markStale(d, ".", dirRemoved)
 	}
 	q.checkLocation(d)
-	noted := g.noted
-	if !g.closed() || q.own[q.PID] {
+	marked := b.markedSeq
+	if !b.closed() || q.ownThreads[q.PID] {
 		return 0
 	}
 	for !q.probed && e == 0 {
@@ -160,15 +160,15 @@ func (q *request) pass(d *node) (e unix.Errno) {
 	}
 	var stack kernelStack
 	if q.detach(); q.stacksUsable.Load() {
-		q.outside(func() { stack = q.callerStack(q.PID) })
+		q.unlocked(func() { stack = q.callerStack(q.PID) })
 	}
-	for late := time.After(blindTime); g.mended < noted && e == 0 && !q.over(); {
+	for timeout := time.After(barrierTimeout); b.repairedSeq < marked && e == 0 && !q.stopped(); {
 		switch {
 		case stack.has(walkSymbol, openSymbol):
-			e = q.wait(g.changed.next())
+			e = q.wait(b.changed.next())
 		case stack.has(fuseSymbols):
 			return 0
-		case !q.sleep(g.changed.next(), late):
+		case !q.sleep(b.changed.next(), timeout):
 			e = unix.ESTALE // the kernel releases its locks and tries once more
 		}
 	}

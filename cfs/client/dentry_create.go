@@ -12,8 +12,8 @@ import (
 )
 
 // create answers all requests that make a file.
-func (q *request) create(d *node) unix.Errno {
-	resumed := q.resumed()
+func (q *request) create(d *inode) unix.Errno {
+	resumed := q.takePriorChange()
 	if resumed != nil && q.Op != fuse.Tmpfile {
 		if e := q.await(resumed); e != 0 {
 			return e
@@ -29,7 +29,7 @@ func (q *request) create(d *node) unix.Errno {
 	if q.Op == fuse.Mkdir {
 		in.Mode |= unix.S_IFDIR
 	}
-	var n *node
+	var n *inode
 	var e unix.Errno
 	if q.Op == fuse.Tmpfile {
 		name = ""
@@ -42,7 +42,7 @@ func (q *request) create(d *node) unix.Errno {
 	opens := q.Op == fuse.Create || q.Op == fuse.Tmpfile
 	if e == 0 && opens && n.pins == 0 {
 		if e = q.hold(n, token.Write); e != 0 {
-			q.distrust(d) // it has a name that the kernel is not told of
+			q.requireRefresh(d) // it has a name that the kernel is not told of
 		}
 	}
 	if e != 0 {
@@ -51,17 +51,17 @@ func (q *request) create(d *node) unix.Errno {
 	n.bound = rpc.Type(n.handle) == unix.S_IFSOCK
 	var entry *fuse.Entry
 	if name != "" {
-		entry = q.named(d, name, n)
+		entry = q.namedEntry(d, name, n)
 	} else {
 		n.linkable = true
 		entry = q.entry(n)
 		entry.Attr.Nlink = 1 // which the kernel takes away
 	}
 	if opens && name != "" {
-		q.vouch(n, entry)
+		q.allowAttrCaching(n, entry)
 	}
 	if opens {
-		q.Created(entry, q.opened(n, in.Flags))
+		q.Created(entry, q.registerOpen(n, in.Flags))
 	} else {
 		q.Entry(entry)
 	}
@@ -69,10 +69,10 @@ func (q *request) create(d *node) unix.Errno {
 }
 
 // findNew is find for a name that is to be made.
-func (q *request) findNew(d *node, name string) (*node, unix.Errno) {
-	if d.id == fuse.Root && name == rpc.StateDir || secret(d.id, name) {
+func (q *request) findNew(d *inode, name string) (*inode, unix.Errno) {
+	if d.id == fuse.Root && name == rpc.StateDir || isControlName(d.id, name) {
 		return nil, unix.EPERM
-	} else if d.dead() {
+	} else if d.isRemovedDir() {
 		return nil, unix.ENOENT
 	}
 	return q.find(d, name)
@@ -80,14 +80,14 @@ func (q *request) findNew(d *node, name string) (*node, unix.Errno) {
 
 // openExisting is for a name that another node has made since the kernel looked. That takes the file for new, and
 // neither checks the permission nor truncates; where it matters, ESTALE has it begin again.
-func (q *request) openExisting(n *node, flags uint32) unix.Errno {
+func (q *request) openExisting(n *inode, flags uint32) unix.Errno {
 	if q.Op != fuse.Create || flags&unix.O_EXCL != 0 {
 		return unix.EEXIST
 	}
 	if rpc.Type(n.handle) != unix.S_IFREG {
 		return unix.ESTALE
 	}
-	if e := cmp.Or(q.holdData(n, token.Write), q.room(0)); e != 0 {
+	if e := cmp.Or(q.holdData(n, token.Write), q.awaitLogSpace(0)); e != 0 {
 		return e
 	}
 	if a := &n.attr; n.backing != 0 || n.busy(rpc.Executing) || a.Mode&setID != 0 ||
@@ -99,30 +99,30 @@ func (q *request) openExisting(n *node, flags uint32) unix.Errno {
 	}
 	r := &rpc.Request{Op: rpc.Setattr, File: n.handle, Flags: rpc.SetSize | rpc.SetMtime, Time: time.Now()}
 	q.dropCaches(n)
-	_, e := q.change(r, false)
+	_, e := q.submit(r, false)
 	return e
 }
 
 // makeFile makes a file in a held directory: of a spare inode if it can, which is then pinned.
-func (q *request) makeFile(d *node, name string, in fuse.OpenIn) (*node, unix.Errno) {
+func (q *request) makeFile(d *inode, name string, in fuse.OpenIn) (*inode, unix.Errno) {
 	r := &rpc.Request{Op: rpc.Create, Dir: d.handle, Name: name, Mode: in.Mode, UID: q.UID, GID: q.groupIn(d),
 		Rdev: in.Rdev, Flags: in.Umask, Data: []byte(q.Name2)}
 	kind := in.Mode & unix.S_IFMT
 	if kind == unix.S_IFDIR {
 		r.Mode |= d.attr.Mode & unix.S_ISGID
 	}
-	pool := &spares{refused: time.Now()}
+	pool := &sparePool{refusedAt: time.Now()}
 	if d.traits&rpc.Unusual == 0 && kind == unix.S_IFREG {
 		pool = &q.spares[0]
 	} else if d.traits&rpc.Unusual == 0 && kind == unix.S_IFDIR {
 		pool = &q.spares[1]
 	}
 	for {
-		if e := q.room(len(r.Data)); e != 0 {
+		if e := q.awaitLogSpace(len(r.Data)); e != 0 {
 			return nil, e
 		}
-		q.reserve(pool, kind)
-		if len(pool.inodes) > 0 || !pool.asking {
+		q.refillSpares(pool, kind)
+		if len(pool.inodes) > 0 || !pool.refilling {
 			break
 		}
 		if e := q.wait(q.changed.next()); e != 0 {
@@ -131,35 +131,35 @@ func (q *request) makeFile(d *node, name string, in fuse.OpenIn) (*node, unix.Er
 	}
 	r.Time = time.Now()
 	if len(pool.inodes) == 0 {
-		return q.makeThere(d, r)
+		return q.createOnServer(d, r)
 	}
 	spare := pool.inodes[0]
 	pool.inodes = pool.inodes[1:]
 	r.File, r.ToName, r.Mode = spare.File, spare.Name, r.Mode&^in.Umask
-	n := q.node(spare.File)
+	n := q.getInode(spare.File)
 	n.attr, n.token, n.fresh, n.pins, q.pinned = spare.Attr, token.Write, true, 1, append(q.pinned, n)
-	foresee(&n.attr, &rpc.Request{Flags: ^uint32(rpc.SetSize), Mode: r.Mode, UID: r.UID, GID: r.GID, Time: r.Time,
+	applySetattr(&n.attr, &rpc.Request{Flags: ^uint32(rpc.SetSize), Mode: r.Mode, UID: r.UID, GID: r.GID, Time: r.Time,
 		Atime: r.Time}, r.Time)
 	if n.dir != nil {
 		n.dir.complete = true
 	} else if name == "" {
 		n.attr.Nlink = 0
 	}
-	ch, e := q.change(r, true)
+	ch, e := q.submit(r, true)
 	if e != 0 {
 		if ch.answered() {
-			q.vanish(n)
+			q.markGone(n)
 		}
 		return nil, e
 	}
 	if name != "" {
-		d.edit(ch, r.Time, n.subdirectories())
+		d.applyDirChange(ch, r.Time, n.subdirectories())
 	}
 	return n, 0
 }
 
 // groupIn is the group of a file that the caller makes in a directory (inode_init_owner in fs/inode.c).
-func (q *request) groupIn(d *node) uint32 {
+func (q *request) groupIn(d *inode) uint32 {
 	if d.attr.Mode&unix.S_ISGID != 0 {
 		return d.attr.GID
 	}
@@ -167,29 +167,29 @@ func (q *request) groupIn(d *node) uint32 {
 }
 
 // makeThere has the server make a file.
-func (q *request) makeThere(d *node, r *rpc.Request) (*node, unix.Errno) {
-	ch, e := q.change(r, false)
+func (q *request) createOnServer(d *inode, r *rpc.Request) (*inode, unix.Errno) {
+	ch, e := q.submit(r, false)
 	if e != 0 {
 		return nil, e
 	}
 	if r.Name == "" {
 		if len(ch.entries) < 2 { // the server was killed, and has forgotten which one it was
-			return nil, again
+			return nil, errRestart
 		}
-		q.met(&ch.entries[0])
-		return q.node(ch.entries[0].File), 0
+		q.cacheEntry(&ch.entries[0])
+		return q.getInode(ch.entries[0].File), 0
 	}
-	d.dir.edited()
-	var n *node
+	d.dir.dropBuffered()
+	var n *inode
 	_, e = q.call(&rpc.Request{Op: rpc.Lookup, File: d.handle, Names: []string{r.Name}}, func(reply *rpc.Reply) {
-		q.met(&reply.Entries[0])
+		q.cacheEntry(&reply.Entries[0])
 		n = q.handles[reply.Entries[0].File]
 	})
 	if e == 0 && n == nil {
 		e = unix.EIO
 	}
 	if e != 0 {
-		q.distrust(d)
+		q.requireRefresh(d)
 		return nil, e
 	}
 	return n, 0

@@ -12,7 +12,7 @@ import (
 )
 
 // subdirectories is by how much a name of n raises the link count of its directory.
-func (n *node) subdirectories() int {
+func (n *inode) subdirectories() int {
 	if n.dir != nil {
 		return 1
 	}
@@ -20,8 +20,8 @@ func (n *node) subdirectories() int {
 }
 
 // edit does to a directory what a change of its names does.
-func (n *node) edit(ch *change, now time.Time, subdirectories int) {
-	n.dir.edited()
+func (n *inode) applyDirChange(ch *change, now time.Time, subdirectories int) {
+	n.dir.dropBuffered()
 	if ch.answered() {
 		return
 	}
@@ -32,10 +32,10 @@ func (n *node) edit(ch *change, now time.Time, subdirectories int) {
 }
 
 // unlinked is called for a file that has lost a name.
-func (c *Client) unlinked(ch *change, n *node) {
+func (c *Client) dropLink(ch *change, n *inode) {
 	c.invalidateAttr(n)
 	if n.dir != nil {
-		n.attr.Nlink, n.dir.buried = 0, true
+		n.attr.Nlink, n.dir.removalNotified = 0, true
 	} else if !ch.answered() {
 		n.attr.Nlink--
 	}
@@ -43,20 +43,20 @@ func (c *Client) unlinked(ch *change, n *node) {
 
 // free lets the server remove a file that has lost its last name, if room is short. Else that waits until the kernel
 // forgets it, and the program's next change may come first. The request is done with its tokens.
-func (q *request) free(n *node) {
+func (q *request) releaseUnlinked(n *inode) {
 	if q.credit == 0 && n.attr.Nlink == 0 && n.opens == 0 {
 		q.unpin()
 		q.revoke(n, token.None)
 	}
 }
 
-func (q *request) hardlink(d *node) unix.Errno {
-	n, resumed := q.nodes[q.NodeIn().Node], q.resumed()
+func (q *request) hardlink(d *inode) unix.Errno {
+	n, resumed := q.inodes[q.NodeIn().Node], q.takePriorChange()
 	if n == nil || d.dir == nil {
 		return unix.ESTALE
 	}
 	if e := q.holdAll(d.handle, n.handle); e != 0 {
-		return absent(e)
+		return staleToENOENT(e)
 	}
 	var e unix.Errno
 	if resumed != nil {
@@ -66,44 +66,44 @@ func (q *request) hardlink(d *node) unix.Errno {
 	}
 	if e == 0 {
 		n.linkable = false
-		q.Entry(q.named(d, q.Name, n))
+		q.Entry(q.namedEntry(d, q.Name, n))
 	}
 	return e
 }
 
 // addLink gives a held file a name in a held directory.
-func (q *request) addLink(d, n *node) unix.Errno {
-	const sureLinks = 1000 // every file system takes so many
+func (q *request) addLink(d, n *inode) unix.Errno {
+	const safeLinkCount = 1000 // every file system takes so many
 	switch other, e := q.findNew(d, q.Name); {
 	case e != 0 || other != nil:
 		return cmp.Or(e, unix.EEXIST)
 	case n.attr.Nlink == 0 && !n.linkable:
 		return unix.ENOENT
 	}
-	if e := q.room(0); e != 0 {
+	if e := q.awaitLogSpace(0); e != 0 {
 		return e
 	}
 	r := &rpc.Request{Op: rpc.Link, File: n.handle, Dir: d.handle, Name: q.Name, UID: q.UID, Time: time.Now()}
-	ch, e := q.change(r, n.attr.Nlink < sureLinks)
+	ch, e := q.submit(r, n.attr.Nlink < safeLinkCount)
 	if e != 0 {
 		return e
 	}
-	d.edit(ch, r.Time, 0)
+	d.applyDirChange(ch, r.Time, 0)
 	if !ch.answered() {
 		n.attr.Nlink++
 	}
 	return 0
 }
 
-func (q *request) unlink(d *node) unix.Errno {
-	if ch := q.resumed(); ch != nil {
+func (q *request) unlink(d *inode) unix.Errno {
+	if ch := q.takePriorChange(); ch != nil {
 		return q.await(ch)
 	}
-	p := &place{dir: d, name: q.Name}
-	if e := q.holdPlaces(p); e != 0 {
+	p := &operand{dir: d, name: q.Name}
+	if e := q.holdOperands(p); e != 0 {
 		return e
 	}
-	n := p.node
+	n := p.inode
 	switch e := q.mayRemove(p); {
 	case e != 0 || n == nil:
 		return cmp.Or(e, unix.ENOENT)
@@ -113,12 +113,12 @@ func (q *request) unlink(d *node) unix.Errno {
 		return unix.ENOTDIR
 	}
 	r := &rpc.Request{Op: rpc.Unlink, File: n.handle, Dir: d.handle, Name: q.Name, Time: time.Now()}
-	ch, e := q.change(r, n.dir == nil || n.dir.complete && n.dir.absent == len(n.dir.names))
+	ch, e := q.submit(r, n.dir == nil || n.dir.complete && n.dir.negative == len(n.dir.names))
 	if e == 0 {
-		q.removed(d, q.Name)
-		d.edit(ch, r.Time, -n.subdirectories())
-		q.unlinked(ch, n)
-		q.free(n)
+		q.removeDentry(d, q.Name)
+		d.applyDirChange(ch, r.Time, -n.subdirectories())
+		q.dropLink(ch, n)
+		q.releaseUnlinked(n)
 	}
 	return e
 }

@@ -10,7 +10,7 @@ import (
 
 // listSize is how many names are asked for at once. After seekdir(3), which is often followed by a single readdir(3),
 // that starts at seekSize and doubles.
-const listSize, seekSize = 512, 16
+const listBatch, seekBatch = 512, 16
 
 // listing is how far a directory has been read.
 type listing struct {
@@ -18,40 +18,42 @@ type listing struct {
 	reached  uint64 // all names before this offset are in directory.names
 	complete bool   // all are
 	// The rest of the server's last answer, of which the kernel takes a page at a time.
-	rest    []rpc.Entry
-	restAt  uint64
-	restEnd bool
-	batch   uint64 // how many names were asked for
-	edits   uint64 // count what outdates it
+	buffered    []rpc.Entry
+	bufferedAt  uint64
+	bufferedEOF bool
+	batch       uint64 // how many names were asked for
+	generation  uint64 // count what outdates it
 }
 
 // edited is called when a name has changed.
-func (l *listing) edited() { l.rest, l.restEnd, l.edits = nil, false, l.edits+1 }
+func (l *listing) dropBuffered() {
+	l.buffered, l.bufferedEOF, l.generation = nil, false, l.generation+1
+}
 
 // staleListing is called when another node has changed a name.
-func (c *Client) staleListing(d *node) {
-	d.dir.edited()
+func (c *Client) invalidateListing(d *inode) {
+	d.dir.dropBuffered()
 	if d.dir.listed {
 		d.dir.listed = false
-		c.wrong(d, ".", 0)
+		c.markStale(d, ".", 0)
 	}
 }
 
 // forgetListing is called when any name may have changed.
-func (c *Client) forgetListing(d *node) {
-	c.staleListing(d)
+func (c *Client) forgetListing(d *inode) {
+	c.invalidateListing(d)
 	d.dir.reached, d.dir.complete, d.dir.misses = 0, false, 0
 }
 
 // worthListing reports whether asking for names one by one has cost as much as asking for all would.
-func (n *node) worthListing() bool {
+func (n *inode) worthListing() bool {
 	const bytesPerCall, most = 1024, 4 << 20
 	return n.attr.Size <= most && n.dir.misses > 4+int(n.attr.Size/bytesPerCall)
 }
 
 // list asks for the names of a held directory from an offset on.
-func (q *request) list(d *node, offset, count uint64) (entries []rpc.Entry, end bool, e unix.Errno) {
-	reply, e := q.askNames(d, &rpc.Request{Op: rpc.List, File: d.handle, Offset: offset, Length: count})
+func (q *request) list(d *inode, offset, count uint64) (entries []rpc.Entry, end bool, e unix.Errno) {
+	reply, e := q.fetchNames(d, &rpc.Request{Op: rpc.List, File: d.handle, Offset: offset, Length: count})
 	if e != 0 {
 		return nil, false, e
 	}
@@ -64,27 +66,27 @@ func (q *request) list(d *node, offset, count uint64) (entries []rpc.Entry, end 
 	return entries, end, 0
 }
 
-func (q *request) listAll(d *node) (e unix.Errno) {
+func (q *request) listAll(d *inode) (e unix.Errno) {
 	for !d.dir.complete && e == 0 {
-		_, _, e = q.list(d, d.dir.reached, listSize)
+		_, _, e = q.list(d, d.dir.reached, listBatch)
 	}
 	return e
 }
 
-func (q *request) readdir(d *node) unix.Errno {
+func (q *request) readdir(d *inode) unix.Errno {
 	if e := q.holdDir(d, token.Read); e != 0 {
 		return e
 	}
 	l, at := &d.dir.listing, q.IO().Offset
-	entries, end, edits := l.rest, l.restEnd, l.edits
-	if at != l.restAt || len(entries) == 0 && !end {
+	entries, end, generation := l.buffered, l.bufferedEOF, l.generation
+	if at != l.bufferedAt || len(entries) == 0 && !end {
 		switch at {
 		case 0:
-			l.batch = listSize
-		case l.restAt:
-			l.batch = min(2*l.batch, listSize)
+			l.batch = listBatch
+		case l.bufferedAt:
+			l.batch = min(2*l.batch, listBatch)
 		default:
-			l.batch = seekSize
+			l.batch = seekBatch
 		}
 		var e unix.Errno
 		if entries, end, e = q.list(d, at, l.batch); e != 0 {
@@ -99,13 +101,13 @@ func (q *request) readdir(d *node) unix.Errno {
 		}
 		at = e.Next
 	}
-	if edits == l.edits {
-		l.rest, l.restAt, l.restEnd = nil, at, end
+	if generation == l.generation {
+		l.buffered, l.bufferedAt, l.bufferedEOF = nil, at, end
 		if len(entries) > 0 {
-			l.rest = entries
+			l.buffered = entries
 		}
 	}
-	l.listed, d.paged = true, true
+	l.listed, d.hasPages = true, true
 	page.Send()
 	return 0
 }

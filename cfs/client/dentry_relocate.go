@@ -18,26 +18,26 @@ import (
 const maxRelocations = 16
 
 // cachedDir returns the node of a directory that the kernel has, or nil.
-func (c *Client) cachedDir(h rpc.Handle) *node {
-	if n := c.handles[h]; n != nil && n.dir != nil && n.id > fuse.Root && !n.dead() {
+func (c *Client) cachedDir(h rpc.Handle) *inode {
+	if n := c.handles[h]; n != nil && n.dir != nil && n.id > fuse.Root && !n.isRemovedDir() {
 		return n
 	}
 	return nil
 }
 
 // occupant returns the directory that the kernel may have under a name, or nil.
-func (c *Client) occupant(d *node, name string) *node {
-	if e := d.dir.names[name]; e.kernel {
+func (c *Client) cachedDirAt(d *inode, name string) *inode {
+	if e := d.dir.names[name]; e.inKernel {
 		return c.cachedDir(e.file)
 	}
-	return c.cachedDir(d.dir.faults[name].displaced)
+	return c.cachedDir(d.dir.stale[name].displaced)
 }
 
 // heardMove closes the gates of the directories that an event has moved, so that ".." waits for the relocation.
-func (c *Client) heardMove(e *rpc.Request) {
+func (c *Client) handleMoveEvent(e *rpc.Request) {
 	for _, h := range [...]rpc.Handle{e.File, e.Other} {
-		if n := c.cachedDir(h); n != nil && e.Op == rpc.Rename && h != victim(e) {
-			c.wrong(n, ".", departed)
+		if n := c.cachedDir(h); n != nil && e.Op == rpc.Rename && h != removedDir(e) {
+			c.markStale(n, ".", dirMoved)
 		}
 	}
 }
@@ -51,7 +51,7 @@ func (c *Client) resumeSharing() {
 	for tag, call := range c.calls { // the server is of an older release now, and would drop the connection
 		if op := call.request.Op; op >= rpc.Grown && op <= rpc.Locate {
 			delete(c.calls, tag)
-			call.then(&rpc.Reply{})
+			call.onReply(&rpc.Reply{})
 		}
 	}
 }
@@ -59,25 +59,25 @@ func (c *Client) resumeSharing() {
 // relocateMissed follows the directories that may have moved while there was no connection: those without a token.
 // It takes one at a time, and pass takes those first that a program uses.
 func (c *Client) relocateMissed() {
-	var missed []*node
-	for _, n := range c.nodes {
-		if n.token == token.None && c.cachedDir(n.handle) != nil && !n.dir.unlocated {
-			n.dir.unlocated, missed = true, append(missed, n)
+	var missed []*inode
+	for _, n := range c.inodes {
+		if n.token == token.None && c.cachedDir(n.handle) != nil && !n.dir.locationUnknown {
+			n.dir.locationUnknown, missed = true, append(missed, n)
 		}
 	}
-	c.start(func() {
+	c.goLocked(func() {
 		for _, n := range missed {
-			for c.checkLocation(n); n.dir.faults["."].kinds&departed != 0 && !c.over(); {
+			for c.checkLocation(n); n.dir.stale["."].flags&dirMoved != 0 && !c.stopped(); {
 				c.sleep(n.dir.changed.next(), nil)
 			}
 		}
 	})
 }
 
-func (c *Client) checkLocation(n *node) {
-	if n.dir.unlocated && !c.over() {
-		n.dir.unlocated = false
-		c.wrong(n, ".", departed)
+func (c *Client) checkLocation(n *inode) {
+	if n.dir.locationUnknown && !c.stopped() {
+		n.dir.locationUnknown = false
+		c.markStale(n, ".", dirMoved)
 	}
 }
 
@@ -91,17 +91,17 @@ func (c *Client) lockRelocation() (unlock func()) {
 
 // relocate moves a directory in the kernel to the path that it has on the server. moving lists the directories that
 // wait for this one to make room. It is called under lockRelocation, and releases Client.mu.
-func (c *Client) relocate(n *node, moving ...*node) {
+func (c *Client) relocate(n *inode, moving ...*inode) {
 	if n == nil || !c.features.Has(rpc.Sharing) {
 		return
 	}
 	for range maxRelocations {
-		if c.cachedDir(n.handle) == nil || c.over() {
+		if c.cachedDir(n.handle) == nil || c.stopped() {
 			return
 		}
 		reply := c.callServer(&rpc.Request{Op: rpc.Locate, File: n.handle})
 		if reply.Errno == unix.ENOENT || reply.Errno == unix.ESTALE ||
-			reply.Errno == 0 && c.walk(reply.Entries, append(moving, n)) {
+			reply.Errno == 0 && c.lookupPath(reply.Entries, append(moving, n)) {
 			return
 		}
 	}
@@ -110,11 +110,11 @@ func (c *Client) relocate(n *node, moving ...*node) {
 }
 
 // walk has the kernel look up each step of a path that it does not have yet, and reports whether all were found.
-func (c *Client) walk(steps []rpc.Entry, moving []*node) bool {
-	d := c.nodes[fuse.Root]
+func (c *Client) lookupPath(steps []rpc.Entry, moving []*inode) bool {
+	d := c.inodes[fuse.Root]
 	for _, step := range steps {
-		_, faulty := d.dir.faults[step.Name]
-		if (faulty || !c.isPlaced(d, step)) && !c.place(d, step, moving) {
+		_, stale := d.dir.stale[step.Name]
+		if (stale || !c.hasComponent(d, step)) && !c.lookupComponent(d, step, moving) {
 			return false
 		}
 		d = c.handles[step.File]
@@ -122,61 +122,61 @@ func (c *Client) walk(steps []rpc.Entry, moving []*node) bool {
 	return true
 }
 
-func (c *Client) isPlaced(d *node, step rpc.Entry) bool {
+func (c *Client) hasComponent(d *inode, step rpc.Entry) bool {
 	n := c.cachedDir(step.File)
 	return n != nil && n.parent == d && n.name == step.Name && d.dir.names[step.Name] == dentry{step.File, true}
 }
 
 // place has the kernel look up one step, after moving away the directory that it has under that name.
-func (c *Client) place(d *node, step rpc.Entry, moving []*node) bool {
-	if other := c.occupant(d, step.Name); other != nil && other.handle != step.File {
+func (c *Client) lookupComponent(d *inode, step rpc.Entry, moving []*inode) bool {
+	if other := c.cachedDirAt(d, step.Name); other != nil && other.handle != step.File {
 		if slices.Contains(moving, other) { // as after RENAME_EXCHANGE
-			c.park(other)
+			c.moveToTempName(other)
 		} else {
 			c.relocate(other, moving...)
 		}
 	}
 	id, found := d.id, false
-	c.look(d, func(fd int) {
+	c.withInodeFD(d, func(fd int) {
 		_ = c.kernel.Expire(id, step.Name) // fails only when the mount is gone
-		found = c.lookUp(fd, step.Name)
+		found = c.forceLookup(fd, step.Name)
 	})
-	if !found || !c.isPlaced(d, step) {
+	if !found || !c.hasComponent(d, step) {
 		return false
 	}
-	if f, faulty := d.dir.faults[step.Name]; faulty { // the lookup has replaced the wrong entry
-		f.kinds &^= wronglyThere
-		d.dir.faults[step.Name] = f
+	if f, stale := d.dir.stale[step.Name]; stale { // the lookup has replaced the wrong entry
+		f.flags &^= stalePositive
+		d.dir.stale[step.Name] = f
 	}
 	return true
 }
 
 // shelter prepares names for an echo, which invalidates whatever the kernel has under them. It moves the directories
 // out of the way that are not part of the echo, and brings the others there. restore moves all of them back.
-func (c *Client) shelter(names []cast) (restore func()) {
+func (c *Client) protectDirs(names []replayName) (restore func()) {
 	if !c.features.Has(rpc.Sharing) {
 		return func() {}
 	}
 	unlock := c.lockRelocation()
-	var moved []*node
+	var moved []*inode
 	for _, at := range names {
-		player := c.cast[at].node
-		if player != nil && player.dir != nil {
-			moved = append(moved, player)
+		target := c.replayTargets[at].inode
+		if target != nil && target.dir != nil {
+			moved = append(moved, target)
 		}
-		if d := c.nodes[at.dir]; d != nil {
-			if n := c.occupant(d, at.name); n != nil && n != player {
+		if d := c.inodes[at.dir]; d != nil {
+			if n := c.cachedDirAt(d, at.name); n != nil && n != target {
 				moved = append(moved, n)
-				c.park(n)
+				c.moveToTempName(n)
 			}
 		}
 	}
 	return func() {
 		done := make(chan struct{})
-		c.start(func() { // on another thread: the lookups of this one are echoes
+		c.goLocked(func() { // on another thread: the lookups of this one are echoes
 			defer close(done)
 			for _, n := range moved { // relocate does not know under which names the echo has left them
-				c.park(n)
+				c.moveToTempName(n)
 			}
 			for _, n := range moved {
 				c.relocate(n)

@@ -10,27 +10,27 @@ import (
 	"ssi/cfs/token"
 )
 
-func (q *request) rename(d *node) unix.Errno {
+func (q *request) rename(d *inode) unix.Errno {
 	in := q.NodeIn()
-	from, to := &place{dir: d, name: q.Name}, &place{dir: q.nodes[in.Node], name: q.Name2}
+	from, to := &operand{dir: d, name: q.Name}, &operand{dir: q.inodes[in.Node], name: q.Name2}
 	exchange := in.Flags&unix.RENAME_EXCHANGE != 0
-	if ch := q.resumed(); ch != nil && to.dir != nil {
+	if ch := q.takePriorChange(); ch != nil && to.dir != nil {
 		e := q.await(ch)
-		q.wrong(from.dir, from.name, wronglyThere)
-		q.wrong(to.dir, to.name, wronglyThere)
+		q.markStale(from.dir, from.name, stalePositive)
+		q.markStale(to.dir, to.name, stalePositive)
 		return e
 	}
-	if e := q.holdPlaces(from, to); e != 0 {
+	if e := q.holdOperands(from, to); e != 0 {
 		return e
 	}
-	n, other, stale := from.node, to.node, from.stale() || to.stale()
+	n, other, stale := from.inode, to.inode, from.stale() || to.stale()
 	switch e := cmp.Or(q.mayRemove(from), q.mayRemove(to)); {
 	case e != 0 || n == nil || other == nil && exchange:
 		return cmp.Or(e, unix.ENOENT)
 	case other != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
 		return unix.EEXIST
 	case other == n: // nothing happens, but the kernel did not know
-		q.wrong(to.dir, to.name, wronglyThere)
+		q.markStale(to.dir, to.name, stalePositive)
 		return 0
 	}
 	r := &rpc.Request{Op: rpc.Rename, File: n.handle, Dir: d.handle, Name: from.name, ToDir: to.dir.handle,
@@ -39,40 +39,40 @@ func (q *request) rename(d *node) unix.Errno {
 		r.Other = other.handle
 	}
 	// Only the server knows whether a directory would come to lie in itself.
-	ch, e := q.change(r, n.dir == nil && (other == nil || other.dir == nil) && in.Flags&unix.RENAME_WHITEOUT == 0)
+	ch, e := q.submit(r, n.dir == nil && (other == nil || other.dir == nil) && in.Flags&unix.RENAME_WHITEOUT == 0)
 	if e != 0 {
 		return e
 	}
-	q.moved(ch, r.Time, to, n, stale)
+	q.applyRename(ch, r.Time, to, n, stale)
 	switch {
 	case exchange:
-		q.moved(ch, r.Time, from, other, stale)
+		q.applyRename(ch, r.Time, from, other, stale)
 		return 0
 	case other != nil:
-		q.unlinked(ch, other)
+		q.dropLink(ch, other)
 	}
-	q.removed(d, from.name)
-	d.edit(ch, r.Time, 0)
+	q.removeDentry(d, from.name)
+	d.applyDirChange(ch, r.Time, 0)
 	if in.Flags&unix.RENAME_WHITEOUT != 0 {
 		q.forgetListing(d) // it has the name again
 	}
 	if other != nil {
-		q.free(other)
+		q.releaseUnlinked(other)
 	}
 	return 0
 }
 
 // moved notes that a node has come to a place, where the kernel now puts what it had for it.
-func (c *Client) moved(ch *change, now time.Time, to *place, n *node, stale bool) {
-	c.tell(to.dir, to.name, n.handle)
+func (c *Client) applyRename(ch *change, now time.Time, to *operand, n *inode, stale bool) {
+	c.recordDentry(to.dir, to.name, n.handle)
 	c.invalidateAttr(n)
-	to.dir.edit(ch, now, 0)
+	to.dir.applyDirChange(ch, now, 0)
 	if stale {
-		c.wrong(to.dir, to.name, wronglyThere)
+		c.markStale(to.dir, to.name, stalePositive)
 	} else {
 		n.parent, n.name = to.dir, to.name
 	}
 	if n.dir != nil && n.dir.listed && n.token != token.None { // it has another ".."
-		c.staleListing(n)
+		c.invalidateListing(n)
 	}
 }

@@ -21,91 +21,91 @@ import (
 // kernel gets no page of such a file (node.exclusive): so all nodes can have one while their waiters sleep.
 
 // futexes is the files whose waiters are looked for.
-type futexes struct {
-	watcher   *futex.Watcher
-	doubted   map[*node]time.Time // since when
-	lastDoubt time.Time
-	unwoken   bool // the log has said so
+type futexState struct {
+	watcher       *futex.Watcher
+	futexFiles    map[*inode]time.Time // since when
+	lastTokenLoss time.Time
+	wakeFailed    bool // the log has said so
 
 	mutexSearches  int  // the running searches of loseMutexes
 	mutexSearchDue bool // an earlier process did not finish one
 }
 
 // doubt is called for a node that has no token any more: others may write to it.
-func (c *Client) doubt(n *node) {
-	if n.mapped = n.mappers > 0 && (n.mapped || n.paged); n.mapped && c.config.Wake != nil {
-		c.lastDoubt = time.Now()
-		c.doubted[n] = c.lastDoubt
+func (c *Client) watchFutexes(n *inode) {
+	if n.mapped = n.mappers > 0 && (n.mapped || n.hasPages); n.mapped && c.config.Wake != nil {
+		c.lastTokenLoss = time.Now()
+		c.futexFiles[n] = c.lastTokenLoss
 		c.watcher.Doubt()
 	}
 }
 
 // lookForWaiters wakes those whose words have changed, and reports whether any file is still in doubt.
-func (c *Client) lookForWaiters(ctx context.Context) bool {
+func (c *Client) wakeFutexWaiters(ctx context.Context) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	began, changed := time.Now(), c.lastDoubt
-	nodes, files := map[*node]sys.FileID{}, map[sys.FileID]bool{}
-	for _, n := range slices.Collect(maps.Keys(c.doubted)) {
-		c.look(n, func(fd int) { // a new process of the client has no attributes without a token
+	began, changed := time.Now(), c.lastTokenLoss
+	inodes, files := map[*inode]sys.FileID{}, map[sys.FileID]bool{}
+	for _, n := range slices.Collect(maps.Keys(c.futexFiles)) {
+		c.withInodeFD(n, func(fd int) { // a new process of the client has no attributes without a token
 			if file, err := futex.FileOf(fd); err == nil {
-				nodes[n], files[file] = file, true
+				inodes[n], files[file] = file, true
 			}
 		})
 	}
 	waiters := map[sys.FileID][]futex.Waiter{}
 	if len(files) > 0 {
-		c.outside(func() {
+		c.unlocked(func() {
 			for _, w := range c.watcher.Waiters(files, changed) {
 				waiters[w.File] = append(waiters[w.File], w)
 			}
 		})
 	}
-	for n, file := range nodes { // subvolumes of Btrfs have the same inode numbers
-		its := waiters[file]
-		if its == nil {
+	for n, file := range inodes { // subvolumes of Btrfs have the same inode numbers
+		matching := waiters[file]
+		if matching == nil {
 			continue
 		}
 		var err error
-		offsets := c.changedWords(ctx, n, its)
+		offsets := c.changedWords(ctx, n, matching)
 		if n.damaged || n.traits&rpc.Damaged != 0 {
 			// FUTEX_WAKE needs the page. The waiters would sleep for ever, and keep the file damaged for all nodes.
-			for _, w := range its {
+			for _, w := range matching {
 				_ = unix.Kill(w.TID, unix.SIGBUS) // fails only if it has ended
 			}
 			continue
 		}
 		for _, offset := range offsets { // no token is pinned then: the kernel reads their pages
-			c.look(n, func(fd int) {
+			c.withInodeFD(n, func(fd int) {
 				err = cmp.Or(err, c.config.Wake(ctx, futex.Word{PID: os.Getpid(), FD: fd, File: file, Offset: offset}))
 			})
 			c.watcher.Woke()
 		}
-		if err != nil && !c.unwoken && ctx.Err() == nil {
+		if err != nil && !c.wakeFailed && ctx.Err() == nil {
 			c.config.Log.Warn("who waits for a futex in a file is not woken yet", "op", "cfs", "mount", c.config.Name,
 				"name", n.path(), "err", err)
 		}
-		if c.unwoken = err != nil; c.unwoken {
-			c.doubted[n] = time.Now()
+		if c.wakeFailed = err != nil; c.wakeFailed {
+			c.futexFiles[n] = time.Now()
 		}
 	}
-	maps.DeleteFunc(c.doubted, func(n *node, since time.Time) bool {
+	maps.DeleteFunc(c.futexFiles, func(n *inode, since time.Time) bool {
 		return n.mappers == 0 || began.Sub(since) > futex.WatchTime
 	})
-	return len(c.doubted) > 0
+	return len(c.futexFiles) > 0
 }
 
 // changedWords is the offsets of those that the server does not have as their waiters believe, or cannot tell of.
 // What the kernel has not written back, a program of this node has changed, and that wakes them itself.
-func (c *Client) changedWords(ctx context.Context, n *node, waiters []futex.Waiter) (offsets []uint64) {
+func (c *Client) changedWords(ctx context.Context, n *inode, waiters []futex.Waiter) (offsets []uint64) {
 	held, unpin := c.awaitToken(n, token.Read)
 	defer unpin()
 	words := map[uint64][]byte{}
 	for _, w := range waiters {
 		if _, read := words[w.Offset]; held && !read {
 			r := &rpc.Request{Op: rpc.Read, File: n.handle, Offset: w.Offset, Length: 4}
-			c.outside(func() {
-				if reply, err := c.ask(ctx, "read a futex of", r); err == nil {
+			c.unlocked(func() {
+				if reply, err := c.callContext(ctx, "read a futex of", r); err == nil {
 					words[w.Offset] = reply.Data
 				}
 			})
@@ -119,19 +119,19 @@ func (c *Client) changedWords(ctx context.Context, n *node, waiters []futex.Wait
 }
 
 // awaitToken reports whether a node has a token, and asks for it if need be. If it goes, doubt is called.
-func (c *Client) awaitToken(n *node, mode token.Mode) (held bool, unpin func()) {
+func (c *Client) awaitToken(n *inode, mode token.Mode) (held bool, unpin func()) {
 	q := &request{Client: c}
 	if n.token >= mode {
 		return true, q.unpin
 	}
-	if !n.asking && !n.revoking {
+	if !n.acquiring && !n.revoking {
 		c.acquire(n, mode, 0)
 		c.flushSoon()
 	}
 	w := &waiter{mode: mode, done: make(chan struct{})}
 	n.waiters = append(n.waiters, w)
 	if c.sleep(w.done, nil) && w.pinned {
-		q.pinned = []*node{n}
+		q.pinned = []*inode{n}
 	}
 	return w.pinned, q.unpin
 }

@@ -17,32 +17,32 @@ const (
 	// mutexPoll is the minimum interval between two searches for the waiters of robust mutexes.
 	mutexPoll = 2 * time.Second
 	// mutexShare limits these searches to that part of a processor.
-	mutexShare = 200
+	mutexScanRatio = 200
 )
 
 // watchMutexes recovers the robust mutexes whose owners have died with their nodes, where no kernel could mark them.
 // It runs until the client ends.
 func (c *Client) watchMutexes() {
 	if c.mutexSearchDue {
-		c.loseMutexes()
+		c.killMutexOwners()
 		c.mutexSearchDue = false
 		c.changed.wake()
 	}
 	var before []futex.Waiter
-	for pause := mutexPoll; !c.sleep(c.ended, time.After(pause)) && !c.over(); {
-		nodes := c.mappedFiles(func(n *node) bool { return n.mapped || n.paged })
-		if len(nodes) == 0 || !c.serving || !c.features.Has(rpc.Sharing) {
+	for pause := mutexPoll; !c.sleep(c.stop, time.After(pause)) && !c.stopped(); {
+		inodes := c.mappedFiles(func(n *inode) bool { return n.mapped || n.hasPages })
+		if len(inodes) == 0 || !c.serving || !c.features.Has(rpc.Sharing) {
 			continue
 		}
 		var waiters []futex.Waiter
-		c.outside(func() {
-			cost := sys.CPUTimeOf(func() { waiters = futex.RobustWaiters(fileSet(nodes)) })
-			pause = max(mutexPoll, mutexShare*cost)
+		c.unlocked(func() {
+			cost := sys.CPUTimeOf(func() { waiters = futex.RobustWaiters(fileSet(inodes)) })
+			pause = max(mutexPoll, mutexScanRatio*cost)
 		})
 		for _, w := range waiters {
 			// Subvolumes of Btrfs repeat inode numbers, and a guess could change the wrong file.
-			if its := nodes[w.File]; len(its) == 1 && slices.Contains(before, w) && c.ownerIsDead(its[0], w) {
-				c.startRecovery(its[0], w)
+			if matching := inodes[w.File]; len(matching) == 1 && slices.Contains(before, w) && c.ownerIsDead(matching[0], w) {
+				c.startRecovery(matching[0], w)
 			}
 		}
 		before = waiters
@@ -50,31 +50,31 @@ func (c *Client) watchMutexes() {
 }
 
 // mappedFiles returns those of some files that can have a writable shared mapping.
-func (c *Client) mappedFiles(some func(*node) bool) map[sys.FileID][]*node {
-	nodes := map[sys.FileID][]*node{}
+func (c *Client) mappedFiles(match func(*inode) bool) map[sys.FileID][]*inode {
+	inodes := map[sys.FileID][]*inode{}
 	for _, o := range c.opens {
-		if n := o.node; n.mappers > 0 && some(n) {
+		if n := o.inode; n.mappers > 0 && match(n) {
 			id := c.fileID(n)
-			if file := (sys.FileID{Device: id.Dev, Inode: id.Ino}); !slices.Contains(nodes[file], n) {
-				nodes[file] = append(nodes[file], n)
+			if file := (sys.FileID{Device: id.Dev, Inode: id.Ino}); !slices.Contains(inodes[file], n) {
+				inodes[file] = append(inodes[file], n)
 			}
 		}
 	}
-	return nodes
+	return inodes
 }
 
-func fileSet(nodes map[sys.FileID][]*node) map[sys.FileID]bool {
+func fileSet(inodes map[sys.FileID][]*inode) map[sys.FileID]bool {
 	files := map[sys.FileID]bool{}
-	for file := range nodes {
+	for file := range inodes {
 		files[file] = true
 	}
 	return files
 }
 
 // ownerIsDead reports whether no node has the thread for which w waits. It releases Client.mu.
-func (c *Client) ownerIsDead(n *node, w futex.Waiter) bool {
+func (c *Client) ownerIsDead(n *inode, w futex.Waiter) bool {
 	tid, exists := futex.Owner(w.Value), false
-	if c.outside(func() { exists = futex.OwnerExists(tid) }); exists || !c.features.Has(rpc.Sharing) {
+	if c.unlocked(func() { exists = futex.OwnerExists(tid) }); exists || !c.features.Has(rpc.Sharing) {
 		return false
 	}
 	reply := c.callServer(&rpc.Request{Op: rpc.FindOwner, File: n.handle, Offset: uint64(tid)})
@@ -82,11 +82,11 @@ func (c *Client) ownerIsDead(n *node, w futex.Waiter) bool {
 }
 
 // startRecovery takes the write token and revokes it, which calls recoverMutex and then wakes the waiters.
-func (c *Client) startRecovery(n *node, w futex.Waiter) {
+func (c *Client) startRecovery(n *inode, w futex.Waiter) {
 	held, unpin := c.awaitToken(n, token.Write)
 	defer unpin()
 	if held {
-		n.abandoned, n.mapped = &w, true
+		n.mutexWaiter, n.mapped = &w, true
 		c.revoke(n, token.None)
 	}
 }
@@ -94,9 +94,9 @@ func (c *Client) startRecovery(n *node, w futex.Waiter) {
 // recoverMutex does what handle_futex_death in kernel/futex/core.c would have done. It runs at the end of a revoke,
 // when no kernel has the page, so the comparison and the store are atomic. It releases Client.mu. After any failure
 // the waiter remains, and watchMutexes tries again.
-func (c *Client) recoverMutex(n *node) {
-	w, session, edits := *n.abandoned, c.session, n.edits
-	if n.abandoned = nil; n.token != token.Write || n.damaged || n.traits&rpc.Damaged != 0 {
+func (c *Client) recoverMutex(n *inode) {
+	w, session, generation := *n.mutexWaiter, c.session, n.generation
+	if n.mutexWaiter = nil; n.token != token.Write || n.damaged || n.traits&rpc.Damaged != 0 {
 		return
 	}
 	word := c.callServer(&rpc.Request{Op: rpc.Read, File: n.handle, Offset: w.Offset, Length: 4}).Data
@@ -108,8 +108,8 @@ func (c *Client) recoverMutex(n *node) {
 			return
 		}
 	}
-	if c.over() || c.session != session || n.token != token.Write || n.paged || n.edits != edits ||
-		!c.log.Fits(3*changeCost) {
+	if c.stopped() || c.session != session || n.token != token.Write || n.hasPages || n.generation != generation ||
+		!c.log.Fits(3*changeOverhead) {
 		return
 	}
 	q := &request{Client: c}
@@ -122,40 +122,40 @@ func (c *Client) recoverMutex(n *node) {
 
 // loseMutexes is called after an eviction. Other nodes may have recovered the mutexes that threads of this node hold,
 // and these threads cannot be told. They are killed before any process may change a file again.
-func (c *Client) loseMutexes() {
-	files := fileSet(c.mappedFiles(func(*node) bool { return true }))
+func (c *Client) killMutexOwners() {
+	files := fileSet(c.mappedFiles(func(*inode) bool { return true }))
 	if len(files) == 0 && c.mutexSearches == 0 {
-		c.unkeep(keyLostMutexes, 0, "")
+		c.deleteState(keyLostMutexes, 0, "")
 		return
 	}
 	c.mutexSearches++
-	c.put(key(keyLostMutexes, 0, ""), []byte{1})
-	c.start(func() {
-		c.outside(func() {
+	c.saveState(stateKey(keyLostMutexes, 0, ""), []byte{1})
+	c.goLocked(func() {
+		c.unlocked(func() {
 			for _, tid := range futex.RobustOwners(files) {
 				c.config.Log.Warn("killing a process that has lost a robust mutex", "op", "cfs",
 					"mount", c.config.Name, "thread", tid)
 				_ = unix.Kill(tid, unix.SIGKILL) // fails only if it has ended
 			}
 		})
-		if c.mutexSearches--; c.mutexSearches == 0 && !c.over() {
-			c.unkeep(keyLostMutexes, 0, "")
+		if c.mutexSearches--; c.mutexSearches == 0 && !c.stopped() {
+			c.deleteState(keyLostMutexes, 0, "")
 		}
 		c.changed.wake()
 	})
 }
 
-func (f *futexes) mutexesInDoubt() bool { return f.mutexSearchDue || f.mutexSearches > 0 }
+func (f *futexState) mutexesInDoubt() bool { return f.mutexSearchDue || f.mutexSearches > 0 }
 
 // awaitMutexOwners delays a request until loseMutexes has finished, which may itself be waiting for the caller.
 func (q *request) awaitMutexOwners() unix.Errno {
 	q.detach()
-	for late := time.After(inspectTime); q.mutexesInDoubt(); {
-		if !q.sleep(q.changed.next(), late) && !q.over() {
+	for timeout := time.After(procScanTimeout); q.mutexesInDoubt(); {
+		if !q.sleep(q.changed.next(), timeout) && !q.stopped() {
 			return unix.EIO
-		} else if q.over() {
-			return ended
+		} else if q.stopped() {
+			return errStopped
 		}
 	}
-	return again
+	return errRestart
 }

@@ -15,7 +15,7 @@ import (
 const maxIdle = 1 << 16
 
 // node is an inode of the server.
-type node struct {
+type inode struct {
 	handle   rpc.Handle
 	attr     rpc.Attr // as last known; zero if never
 	traits   rpc.Traits
@@ -24,42 +24,42 @@ type node struct {
 	linkable bool    // it was made without a name, and has not had one
 	dir      *directory
 
-	token    token.Mode
-	fresh    bool // attr, and the names of a directory, are right under the token
-	asking   bool // for a token
-	checking bool // somebody makes it fresh
-	revoking bool
-	keep     token.Mode // what the revoke leaves
-	pins     int
-	lenient  int // see tolerate
-	waiters  []*waiter
-	changed  signal // of pins and checking
+	token        token.Mode
+	fresh        bool // attr, and the names of a directory, are right under the token
+	acquiring    bool // for a token
+	refreshing   bool // somebody makes it fresh
+	revoking     bool
+	revokeTo     token.Mode // what the revoke leaves
+	pins         int
+	revokeBypass int // see tolerate
+	waiters      []*waiter
+	changed      notifier // of pins and checking
 
-	pending int     // changes that the server has not answered
-	last    *change // of these
-	lateErrors
+	pending    int     // changes that the server has not answered
+	lastChange *change // of these
+	asyncErrors
 
 	// What the kernel has.
-	id          uint64 // 0: nothing
-	lookups     uint64
-	parent      *node // where it has last been told of it
-	name        string
-	kernelAttr  bool // attributes that it believes
-	unborn      bool // or will, once it has made the inode: see vouch
-	unconfirmed bool // perhaps older ones than attr, which it uses all the same: see confirm
-	reowned     bool // another node has changed its owner, or made it sticky
-	bound       bool // a socket whose home this node is
-	paged       bool // pages
-	mapped      bool // or has had some, since it is open to read and write: see doubt
-	pagedAt     time.Time
-	lost        int // that are being dropped, of a lost session
-	idle        *list.Element
-	backing     int32 // that its opens pass through to; 0: none
-	twin        *twin // if that is in the second mount
+	id            uint64 // 0: nothing
+	lookups       uint64
+	parent        *inode // where it has last been told of it
+	name          string
+	kernelAttr    bool // attributes that it believes
+	instantiating bool // or will, once it has made the inode: see vouch
+	unconfirmed   bool // perhaps older ones than attr, which it uses all the same: see confirm
+	ownerChanged  bool // another node has changed its owner, or made it sticky
+	bound         bool // a socket whose home this node is
+	hasPages      bool // pages
+	mapped        bool // or has had some, since it is open to read and write: see doubt
+	lastPageRead  time.Time
+	lostPageDrops int // that are being dropped, of a lost session
+	idle          *list.Element
+	backing       int32           // that its opens pass through to; 0: none
+	wb            *writeBackInode // if that is in the second mount
 
-	opens, writers, mappers, runners int     // open files: all, to write, to read and write, to execute
-	told                             rpc.Use // the server
-	lockers                          map[*open]bool
+	opens, writers, mappers, executors int     // open files: all, to write, to read and write, to execute
+	reportedUse                        rpc.Use // the server
+	lockers                            map[*openFile]bool
 
 	appenders int // open files with O_APPEND
 	overlay   *overlay
@@ -72,14 +72,14 @@ type node struct {
 	mappingState
 }
 
-func (n *node) known() bool { return n.attr.Mode != 0 }
+func (n *inode) hasAttr() bool { return n.attr.Mode != 0 }
 
 // exclusive reports whether the kernel may change the pages of a file without telling, so that whoever has one may
 // have done that.
-func (n *node) exclusive() bool { return n.mappers > 0 || n.twin != nil && n.writers > 0 }
+func (n *inode) exclusive() bool { return n.mappers > 0 || n.wb != nil && n.writers > 0 }
 
 // placed adds to a request about a node where that is.
-func (n *node) placed(r *rpc.Request) *rpc.Request {
+func (n *inode) withLocation(r *rpc.Request) *rpc.Request {
 	if n.parent != nil {
 		r.Parent, r.ToName = n.parent.handle, n.name
 	}
@@ -87,18 +87,18 @@ func (n *node) placed(r *rpc.Request) *rpc.Request {
 }
 
 // node finds or makes one.
-func (c *Client) node(h rpc.Handle) *node {
+func (c *Client) getInode(h rpc.Handle) *inode {
 	n := c.handles[h]
 	if n != nil {
 		return n
 	}
 	// Those that are busy go to the back, so two steps for each new one keep the list short.
 	for i := 0; i < 2 && c.idle.Len() >= maxIdle; i++ {
-		if old := c.idle.Front(); !c.drop(old.Value.(*node)) {
+		if old := c.idle.Front(); !c.dropInode(old.Value.(*inode)) {
 			c.idle.MoveToBack(old)
 		}
 	}
-	n = &node{handle: h}
+	n = &inode{handle: h}
 	if rpc.Type(h) == unix.S_IFDIR {
 		n.dir = &directory{names: map[string]dentry{}}
 	}
@@ -107,7 +107,7 @@ func (c *Client) node(h rpc.Handle) *node {
 }
 
 // tidy is called when the kernel has begun or ceased to know a node, or a request is done with it.
-func (c *Client) tidy(n *node) {
+func (c *Client) updateIdle(n *inode) {
 	switch {
 	case c.handles[n.handle] != n:
 	case n.lookups > 0:
@@ -115,92 +115,92 @@ func (c *Client) tidy(n *node) {
 			c.idle.Remove(n.idle)
 			n.idle = nil
 		}
-	case (n.gone || n.known() && n.attr.Nlink == 0) && c.drop(n): // the server frees its blocks
+	case (n.gone || n.hasAttr() && n.attr.Nlink == 0) && c.dropInode(n): // the server frees its blocks
 	case n.idle == nil:
 		n.idle = c.idle.PushBack(n)
 	}
 }
 
 // drop forgets a node that the kernel does not know, unless it is busy.
-func (c *Client) drop(n *node) bool {
-	if n.pins > 0 || len(n.waiters) > 0 || n.asking || n.revoking {
+func (c *Client) dropInode(n *inode) bool {
+	if n.pins > 0 || len(n.waiters) > 0 || n.acquiring || n.revoking {
 		return false
 	}
 	if n.token != token.None {
-		c.post(&rpc.Request{Op: rpc.Release, File: n.handle})
-		n.told = 0
+		c.sendBatched(&rpc.Request{Op: rpc.Release, File: n.handle})
+		n.reportedUse = 0
 	}
-	c.retell(n)
+	c.reportUse(n)
 	if n.idle != nil {
 		c.idle.Remove(n.idle)
 	}
-	c.lower(n, token.None)
+	c.downgrade(n, token.None)
 	delete(c.handles, n.handle)
 	return true
 }
 
 // entry is a node for the kernel, which counts that as a lookup.
-func (c *Client) entry(n *node) *fuse.Entry {
+func (c *Client) entry(n *inode) *fuse.Entry {
 	if n.id == 0 {
 		c.lastID++
-		n.id, c.nodes[c.lastID], n.unconfirmed, n.sizeStale = c.lastID, n, false, false
+		n.id, c.inodes[c.lastID], n.unconfirmed, n.sizeStale = c.lastID, n, false, false
 		if n.dir != nil && n.token == token.None { // no revoke will tell the server to keep it, should it be removed
-			n.told |= rpc.Known
-			c.post(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.told})
+			n.reportedUse |= rpc.Known
+			c.sendBatched(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.reportedUse})
 		}
 	}
 	n.lookups++
-	c.keepNode(n)
-	c.tidy(n)
-	return &fuse.Entry{Node: n.id, EntryTTL: forever, Attr: n.shownAttr()}
+	c.saveInode(n)
+	c.updateIdle(n)
+	return &fuse.Entry{Node: n.id, EntryTTL: forever, Attr: n.reportedAttr()}
 }
 
 // forgotten is called when the kernel forgets lookups of a node.
-func (c *Client) forgotten(id, lookups uint64) {
+func (c *Client) handleForget(id, lookups uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if n := c.nodes[id]; n != nil && id != fuse.Root && !c.over() {
+	if n := c.inodes[id]; n != nil && id != fuse.Root && !c.stopped() {
 		c.forget(n, lookups)
 	}
 }
 
-func (c *Client) forget(n *node, lookups uint64) {
+func (c *Client) forget(n *inode, lookups uint64) {
 	n.lookups -= min(lookups, n.lookups)
 	if n.lookups > 0 {
-		c.keepNode(n)
+		c.saveInode(n)
 		return
 	}
 	if n.dir != nil {
 		c.forgetNames(n)
 	}
-	c.unkeep(keyNode, n.id, "")
-	delete(c.nodes, n.id)
-	n.id, n.parent, n.kernelAttr, n.unborn, n.paged, n.reowned = 0, nil, false, false, false, false
+	c.deleteState(keyInode, n.id, "")
+	delete(c.inodes, n.id)
+	n.id, n.parent, n.kernelAttr, n.instantiating, n.hasPages, n.ownerChanged = 0, nil, false, false, false, false
 	n.padded, n.inCall, n.extending = false, false, false
 	n.wrongSize = 0
 	n.bound = false // a socket holds its inode
-	c.tidy(n)
-	c.retell(n)
+	c.updateIdle(n)
+	c.reportUse(n)
 }
 
 // learn takes attributes from the server.
-func (n *node) learn(a *rpc.Attr) {
+func (n *inode) updateAttr(a *rpc.Attr) {
 	old := &n.attr
 	if old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID || n.dir == nil && old.Nlink != a.Nlink {
 		n.unconfirmed = true
 	}
-	if n.id != 0 && (old.Size != a.Size || !n.known()) {
-		if !n.known() {
+	if n.id != 0 && (old.Size != a.Size || !n.hasAttr()) {
+		if !n.hasAttr() {
 			old.Size = a.Size
 		}
-		n.doubtSize()
+		n.markSizeStale()
 		n.endMoved = true
 	}
-	n.attr, n.reowned = *a, n.reowned || n.id != 0 && (old.UID != a.UID || a.Mode&^old.Mode&unix.S_ISVTX != 0)
+	n.attr, n.ownerChanged = *a, n.ownerChanged || n.id != 0 && (old.UID != a.UID || a.Mode&^old.Mode&unix.S_ISVTX != 0)
 }
 
 // settle takes the attributes that the changes of this node have led to.
-func (c *Client) settle(n *node, a *rpc.Attr) {
+func (c *Client) applyReplyAttr(n *inode, a *rpc.Attr) {
 	if n.blocks != nil && a.Size != n.attr.Size { // the write that waits for this answer has yet to update them
 		c.dropCaches(n)
 	}
@@ -212,17 +212,17 @@ func (c *Client) settle(n *node, a *rpc.Attr) {
 }
 
 // vanish is called for a node that the server does not have any more.
-func (c *Client) vanish(n *node) {
+func (c *Client) markGone(n *inode) {
 	c.invalidateAttr(n)
 	if n.token != token.None {
-		c.post(&rpc.Request{Op: rpc.Release, File: n.handle})
+		c.sendBatched(&rpc.Request{Op: rpc.Release, File: n.handle})
 	}
-	c.lower(n, token.None)
+	c.downgrade(n, token.None)
 	n.gone, n.attr.Nlink = true, 0
 	n.attr.Mode |= rpc.Type(n.handle)
 	if n.dir != nil {
 		for name := range n.dir.names {
-			c.renamed(n, name, "")
+			c.applyRemoteName(n, name, "")
 		}
 	}
 }

@@ -37,16 +37,16 @@ func (c *Client) probeSymbols() {
 	runtime.LockOSThread()
 	defer runtime.UnlockOSThread()
 	c.prober = uint32(unix.Gettid())
-	c.outside(func() {
+	c.unlocked(func() {
 		_ = c.kernel.Invalidate(fuse.Root, false) // fails only when the mount is gone
 		_ = openForProbe(c.mount)                 // then the stacks lack the symbols
 	})
-	if c.over() {
+	if c.stopped() {
 		return
 	}
 	if c.probeStacks.passesProbe() {
 		c.stacksUsable.Store(true)
-		c.put(key(keyProbed, 0, ""), nil)
+		c.saveState(stateKey(keyProbed, 0, ""), nil)
 	} else {
 		c.config.Log.Warn(unusableStacks, "op", "cfs", "mount", c.config.Name)
 	}
@@ -69,10 +69,10 @@ func (s kernelStack) passesProbe() bool {
 }
 
 // answerProbe answers a Getattr of the probe.
-func (q *request) answerProbe(root *node) unix.Errno {
+func (q *request) answerProbe(root *inode) unix.Errno {
 	var stack kernelStack
 	q.detach()
-	q.outside(func() { stack = q.callerStack(q.PID) })
+	q.unlocked(func() { stack = q.callerStack(q.PID) })
 	q.probeStacks = append(q.probeStacks, stack...)
-	return q.attrs(root, 0)
+	return q.answerAttr(root, 0)
 }

@@ -21,8 +21,8 @@ const maxPollTime = 5 * time.Millisecond
 
 // poll calls done with growing pauses until it returns true or Run ends.
 func (c *Client) poll(done func() bool) {
-	for pause := 10 * time.Microsecond; !done() && !c.over(); pause = min(pause+pause/2, maxPollTime) {
-		nap(pause)
+	for pause := 10 * time.Microsecond; !done() && !c.stopped(); pause = min(pause+pause/2, maxPollTime) {
+		nanosleep(pause)
 	}
 }
 
@@ -80,13 +80,13 @@ func (c *Client) callerStack(tid uint32) (stack kernelStack) {
 
 // allThreads lists the threads of this PID namespace.
 func (c *Client) allThreads() (tids []uint32) {
-	pids, dir := namesIn(c.proc, ".")
+	pids, dir := readDirNames(c.proc, ".")
 	_ = dir.Close()
 	for _, pid := range pids {
 		if pid[0] > '9' {
 			continue
 		}
-		names, dir := namesIn(c.proc, pid+"/task")
+		names, dir := readDirNames(c.proc, pid+"/task")
 		_ = dir.Close()
 		for _, name := range names {
 			tid, _ := strconv.ParseUint(name, 10, 32)

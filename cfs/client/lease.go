@@ -42,17 +42,17 @@ type leaseState struct {
 	leaseEnd    time.Time // zero: never
 	suspended   bool      // the lease has lapsed, and no server has confirmed the session since
 
-	lostLocks *lock.Table // lost in an eviction, and not yet released by their owners
-	losses    map[*node]holder.Set
+	lostLocks   *lock.Table // lost in an eviction, and not yet released by their owners
+	lostHolders map[*inode]holder.Set
 
-	commands        map[*open]holder.Command
+	commands        map[*openFile]holder.Command
 	commandsStopped bool
 	signalled       chan struct{} // closed when the last signalCommands has finished
 }
 
 func newLeaseState() leaseState {
-	s := leaseState{group: &Group{}, lostLocks: lock.New(), losses: map[*node]holder.Set{},
-		commands: map[*open]holder.Command{}, signalled: make(chan struct{})}
+	s := leaseState{group: &Group{}, lostLocks: lock.New(), lostHolders: map[*inode]holder.Set{},
+		commands: map[*openFile]holder.Command{}, signalled: make(chan struct{})}
 	close(s.signalled)
 	return s
 }
@@ -62,7 +62,7 @@ func (c *Client) loadLeaseState(entries map[byte][][2][]byte) {
 		c.incarnation = binary.BigEndian.Uint64(e[1])
 	}
 	c.mutexSearchDue = len(entries[keyLostMutexes]) > 0
-	c.loadLosses(entries[keyLostLocks])
+	c.loadLostLocks(entries[keyLostLocks])
 	c.loadCommands(entries[keyCommand])
 }
 
@@ -71,19 +71,19 @@ func (c *Client) loadLeaseState(entries map[byte][][2][]byte) {
 func (c *Client) Join(g *Group, read func() Lease) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.readLease != nil || c.over() {
+	if c.readLease != nil || c.stopped() {
 		return
 	}
 	c.group, c.readLease = g, read
 	c.publishHolders()
 	c.renewLease()
-	c.start(c.watchLease)
+	c.goLocked(c.watchLease)
 }
 
 // watchLease suspends the client when its lease expires, even if no request arrives.
 func (c *Client) watchLease() {
 	defer c.group.remove(c)
-	for epoch := uint64(0); !c.over(); {
+	for epoch := uint64(0); !c.stopped(); {
 		c.renewLease()
 		c.limitOpenFiles()
 		g := c.group.view(c)
@@ -127,15 +127,15 @@ func (c *Client) renewLease() {
 	case lease.Left <= 0, before != 0 && before != lease.Incarnation:
 		c.suspend()
 	case before == 0: // the kernel has attributes that never expire
-		for _, n := range c.nodes {
+		for _, n := range c.inodes {
 			if n.dir != nil || n.opens > 0 {
 				c.invalidateAttr(n)
-				c.recheck(n)
+				c.invalidateWBAttr(n)
 			}
 		}
 	}
 	if before != c.incarnation {
-		c.put(key(keyIncarnation, 0, ""), binary.BigEndian.AppendUint64(nil, c.incarnation))
+		c.saveState(stateKey(keyIncarnation, 0, ""), binary.BigEndian.AppendUint64(nil, c.incarnation))
 	}
 	if wasExpired && c.leaseLeft() > 0 {
 		c.changed.wake()
@@ -156,7 +156,7 @@ func (c *Client) suspend() {
 }
 
 // confirmed is called when a server has answered Ready.
-func (c *Client) confirmed() {
+func (c *Client) handleReady() {
 	c.serving, c.fenced, c.suspended = true, false, false
 	if c.commandsStopped {
 		c.commandsStopped = false
@@ -168,7 +168,7 @@ func (c *Client) confirmed() {
 
 // disconnected is called when a connection has ended. A server without rpc.Leases evicts an absent client after 30 s,
 // whatever its lease.
-func (c *Client) disconnected() {
+func (c *Client) handleDisconnect() {
 	if c.serving && !c.left && c.incarnation != 0 && !c.features.Has(rpc.Leases) {
 		c.suspend()
 	}
@@ -184,7 +184,7 @@ func (c *Client) awaitLease(ctx context.Context) {
 
 // attrTTL is how long the kernel may cache the attributes of a node. The kernel checks those of a directory before it
 // uses any name in it, so a file needs a limit only while a descriptor leads to it.
-func (c *Client) attrTTL(n *node) time.Duration {
+func (c *Client) attrTTL(n *inode) time.Duration {
 	if n.dir == nil && n.opens == 0 {
 		return forever
 	}
@@ -200,7 +200,7 @@ func (c *Client) limitOpenFiles() {
 	for _, o := range c.opens {
 		if !o.leased {
 			o.leased = true
-			c.invalidateAttr(o.node)
+			c.invalidateAttr(o.inode)
 		}
 	}
 }

@@ -16,15 +16,15 @@ import (
 func (c *Client) Fence() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.over() {
+	if c.stopped() {
 		return
 	}
 	c.fence()
 	// read(2) asks nobody for a page that the kernel has. One that a read has locked may wait for the server.
-	late := time.NewTimer(endTime)
-	defer late.Stop()
-	for waits := true; waits && c.dropping+len(c.births) > 0; {
-		waits = c.sleep(c.changed.next(), late.C)
+	timeout := time.NewTimer(kernelTimeout)
+	defer timeout.Stop()
+	for waits := true; waits && c.dropping+len(c.deferredInvalidations) > 0; {
+		waits = c.sleep(c.changed.next(), timeout.C)
 	}
 }
 
@@ -33,15 +33,15 @@ func (c *Client) fence() {
 	c.abortConnection()
 	c.fenced = true
 	// The pages of open files go first and without Client.mu: programs use them without asking.
-	started := map[*node]bool{}
+	started := map[*inode]bool{}
 	for _, o := range c.opens {
-		if !started[o.node] {
-			started[o.node] = true
-			c.dropPagesFrom(o.node, 0)
+		if !started[o.inode] {
+			started[o.inode] = true
+			c.dropPagesFrom(o.inode, 0)
 		}
 	}
 	for q := range c.waiting {
-		q.dropPagesBehind()
+		q.dropPagesAfterRead()
 	}
 	c.invalidateAll(false)
 }
@@ -55,15 +55,15 @@ func (c *Client) abortConnection() {
 }
 
 // dropPagesFrom takes the pages of a file from the kernel, in the background.
-func (c *Client) dropPagesFrom(n *node, offset uint64) {
-	if kernel, id := c.cache(n); n.paged {
+func (c *Client) dropPagesFrom(n *inode, offset uint64) {
+	if kernel, id := c.pageCacheOf(n); n.hasPages {
 		c.jobs.Go(func() { _ = kernel.InvalidateRange(id, int64(offset), 0) }) // fails only when the mount is gone
 	}
 }
 
 // dropPagesBehind drops the pages after those of a read that has to wait. The kernel drops pages in ascending order,
 // and does not get past a page that is locked for such a read.
-func (q *request) dropPagesBehind() {
+func (q *request) dropPagesAfterRead() {
 	if n := q.target(); n != nil && q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0 {
 		q.dropPagesFrom(n, q.IO().Offset+uint64(q.IO().Size)+pageSize-1)
 	}
@@ -80,37 +80,37 @@ func (c *Client) Disconnect() {
 
 // invalidateAll takes all attributes and pages from the kernel. If they are lost, it may not write the pages back.
 func (c *Client) invalidateAll(lost bool) {
-	drop := func(n *node) {
+	drop := func(n *inode) {
 		c.invalidatePages(n, 0, 0)
 		if lost {
-			n.lost--
+			n.lostPageDrops--
 		}
 		c.dropping--
 		if c.dropping == 0 || lost {
 			c.changed.wake()
 		}
-		if t := n.twin; t != nil { // its end would be believed
-			t.open = false
-			c.writeBack(t)
+		if wb := n.wb; wb != nil { // its end would be believed
+			wb.barrierOpen = false
+			c.writeBack(wb)
 		}
 	}
-	var closed []*node
-	for _, n := range c.nodes {
+	var closed []*inode
+	for _, n := range c.inodes {
 		c.invalidateAttr(n)
-		if !n.paged && !n.revoking { // a revoke clears paged before the pages are gone
+		if !n.hasPages && !n.revoking { // a revoke clears paged before the pages are gone
 			continue
 		}
 		c.dropping++
 		if lost {
-			n.lost++
+			n.lostPageDrops++
 		}
 		if n.opens > 0 { // it may wait for a read
-			c.start(func() { drop(n) })
+			c.goLocked(func() { drop(n) })
 		} else {
 			closed = append(closed, n)
 		}
 	}
-	c.start(func() {
+	c.goLocked(func() {
 		for _, n := range closed {
 			drop(n)
 		}
@@ -119,59 +119,59 @@ func (c *Client) invalidateAll(lost bool) {
 
 // rebooted is called for a server whose disk may have gone back. This node's own changes are replayed, but it may have
 // seen those of one that is dead now.
-func (c *Client) rebooted() {
+func (c *Client) handleServerReboot() {
 	c.invalidateAll(false)
 	for _, n := range c.handles {
-		c.distrust(n)
+		c.requireRefresh(n)
 	}
 }
 
 // evicted begins a new session, after the server has ended this one. All that rested on its tokens goes.
-func (c *Client) evicted() {
+func (c *Client) handleEviction() {
 	c.status.Evictions++
 	for _, o := range c.opens {
-		if len(c.locks.Locks(o.node.handle)) > 0 {
-			o.broken = true // as of NFS: its program must not go on as if it had them
-			c.keepOpen(o)
-			if t := o.node.twin; t != nil {
-				t.broken = true
+		if len(c.locks.Locks(o.inode.handle)) > 0 {
+			o.locksLost = true // as of NFS: its program must not go on as if it had them
+			c.saveOpen(o)
+			if wb := o.inode.wb; wb != nil {
+				wb.locksLost = true
 			}
 		}
 	}
-	c.loseLocks()
-	c.loseMutexes()
+	c.markLocksLost()
+	c.killMutexOwners()
 	c.invalidateAll(true)
 	for _, n := range c.handles {
-		c.lower(n, token.None)
+		c.downgrade(n, token.None)
 		n.abortRevoke()
-		c.unkeep(keyLocks, n.id, "")
-		if n.twin != nil {
-			n.twin.size = unknownSize
+		c.deleteState(keyLocks, n.id, "")
+		if n.wb != nil {
+			n.wb.size = unknownSize
 		}
 		if n.dir != nil {
 			n.dir.version = 0 // what it has changed itself may be lost
 		}
 	}
-	c.loseChanges()
+	c.discardLog()
 	calls := maps.Clone(c.calls)
 	clear(c.calls)
 	c.newSession()
 	for _, call := range calls {
-		call.then(&rpc.Reply{Errno: again})
+		call.onReply(&rpc.Reply{Errno: errRestart})
 	}
 }
 
 // failed is called for a change that has failed after its program was told otherwise.
-func (c *Client) failed(r *rpc.Request, e unix.Errno) {
+func (c *Client) failChange(r *rpc.Request, e unix.Errno) {
 	for _, h := range r.Files() {
 		n := c.handles[h]
 		if n == nil {
 			continue
 		}
 		n.fail(e)
-		c.distrust(n)
+		c.requireRefresh(n)
 		if r.Op == rpc.Create && h == r.File {
-			c.vanish(n)
+			c.markGone(n)
 		}
 	}
 }

@@ -12,7 +12,7 @@ import (
 )
 
 // inspectTime limits a search of /proc, which can wait for a process that itself waits for this client.
-const inspectTime = 10 * time.Second
+const procScanTimeout = 10 * time.Second
 
 // admitRequest checks the lease before a request is served, and keeps the holders of lost locks from changing files.
 func (q *request) admitRequest() unix.Errno {
@@ -25,19 +25,19 @@ func (q *request) admitRequest() unix.Errno {
 	}
 	q.checkLease()
 	n := q.target()
-	if n == nil || q.own[q.PID] || q.UID == 0 && q.GID == echoGID || q.resumes != nil {
+	if n == nil || q.ownThreads[q.PID] || q.UID == 0 && q.GID == replayGID || q.priorChange != nil {
 		return 0
 	}
 	if q.fenced && q.dropping > 0 {
-		q.dropPagesBehind()
+		q.dropPagesAfterRead()
 	}
-	for n.lost > 0 && (q.atGate() || !q.onSecond() && (q.Op == fuse.Open || q.Op == fuse.Getattr)) {
+	for n.lostPageDrops > 0 && (q.atIOBarrier() || !q.onWBMount() && (q.Op == fuse.Open || q.Op == fuse.Getattr)) {
 		if e := q.wait(q.changed.next()); e != 0 { // the kernel still has pages of the lost session
 			return e
 		}
 	}
-	if _, lost := q.losses[n]; lost && q.Op == fuse.Open && !q.onSecond() && q.PID != 0 {
-		if e := q.noteNewcomer(n); e != 0 {
+	if _, lost := q.lostHolders[n]; lost && q.Op == fuse.Open && !q.onWBMount() && q.PID != 0 {
+		if e := q.exemptOpener(n); e != 0 {
 			return e
 		}
 	}
@@ -51,23 +51,23 @@ func (q *request) admitRequest() unix.Errno {
 }
 
 // target returns the node that a request of either mount is about, or nil.
-func (q *request) target() *node {
-	if q.onSecond() {
-		return q.second.nodes[q.Node]
+func (q *request) target() *inode {
+	if q.onWBMount() {
+		return q.wbMount.inodes[q.Node]
 	}
-	return q.nodes[q.Node]
+	return q.inodes[q.Node]
 }
 
 // modifies reports whether a process of this node asks for a change, or for a descriptor that allows changes.
 func (q *request) modifies() bool {
-	if q.PID == 0 || q.onSecond() && q.Op != fuse.Write {
+	if q.PID == 0 || q.onWBMount() && q.Op != fuse.Write {
 		return false
 	}
 	switch q.Op {
 	case fuse.Write:
 		return q.IO().How&fuse.WriteCache == 0
 	case fuse.Open:
-		return writes(q.OpenIn().Flags)
+		return opensForWrite(q.OpenIn().Flags)
 	case fuse.Setattr, fuse.Fallocate, fuse.Setxattr, fuse.Removexattr, fuse.Create, fuse.Tmpfile, fuse.Mknod,
 		fuse.Mkdir, fuse.Symlink, fuse.Link, fuse.Unlink, fuse.Rmdir, fuse.Rename, fuse.Rename2:
 		return true
@@ -76,22 +76,22 @@ func (q *request) modifies() bool {
 }
 
 // exposesPages reports whether the answer lets every process that has the file open change it without a request.
-func (q *request) exposesPages(n *node) bool {
-	return n.exclusive() && (q.atGate() || q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0)
+func (q *request) exposesPages(n *inode) bool {
+	return n.exclusive() && (q.atIOBarrier() || q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0)
 }
 
 // checkLocks fails with EIO if the request would let the holder of a lost lock change a file. It waits while such a
 // lock is in doubt.
-func (q *request) checkLocks(n *node) (e unix.Errno) {
+func (q *request) checkLocks(n *inode) (e unix.Errno) {
 	for e == 0 {
 		var result verdict
 		v := q.group.view(q.Client)
 		q.lockEpoch = v.epoch + 1
 		if v.overdue {
 			result = postpone
-		} else if len(v.lost)+len(v.doubtful) == 0 {
+		} else if len(v.lost)+len(v.inDoubt) == 0 {
 			return 0
-		} else if result, e = q.judge(v, n); e != 0 || q.lockStateChanged() {
+		} else if result, e = q.lockVerdict(v, n); e != 0 || q.lockStateChanged() {
 			continue
 		}
 		switch result {
@@ -108,28 +108,28 @@ func (q *request) checkLocks(n *node) (e unix.Errno) {
 
 // lockStateChanged reports whether the result of checkLocks is out of date.
 func (q *request) lockStateChanged() bool {
-	return q.lockEpoch != 0 && !q.since.IsZero() && q.lockEpoch != q.group.view(q.Client).epoch+1
+	return q.lockEpoch != 0 && !q.waitingSince.IsZero() && q.lockEpoch != q.group.view(q.Client).epoch+1
 }
 
 // judge decides about the caller of a request that modifies, and about the file of one that exposes pages.
-func (q *request) judge(v groupView, n *node) (verdict, unix.Errno) {
+func (q *request) lockVerdict(v groupView, n *inode) (verdict, unix.Errno) {
 	var result verdict
 	g, tid := q.group, int(q.PID)
 	search := func() error {
 		caller, _, err := holder.ProcessOf(tid)
 		if err == nil {
-			result, err = g.judge(v, caller, func(s []holder.Set) (bool, error) { return holder.Includes(s, tid) })
+			result, err = g.decide(v, caller, func(s []holder.Set) (bool, error) { return holder.Includes(s, tid) })
 		}
 		return err
 	}
 	if !q.modifies() {
 		file := q.fileID(n)
 		search = func() (err error) {
-			result, err = q.judgeFile(v, file, tid)
+			result, err = q.fileVerdict(v, file, tid)
 			return err
 		}
 	}
-	if e := q.inspect(search); e != 0 {
+	if e := q.scanProc(search); e != 0 {
 		return refuse, e
 	}
 	return result, 0
@@ -140,9 +140,9 @@ func (q *request) judge(v groupView, n *node) (verdict, unix.Errno) {
 // The kernel shares a page with every process that maps it. A holder of a lost lock that maps the file gets SIGBUS
 // when it next touches the mapping, and until then so would all other processes. It is therefore killed as soon as
 // another process needs the file.
-func (c *Client) judgeFile(v groupView, file holder.File, tid int) (verdict, error) {
+func (c *Client) fileVerdict(v groupView, file holder.File, tid int) (verdict, error) {
 	canWrite := func(sets []holder.Set) (bool, error) { return holder.CanWrite(sets, file) }
-	if result, err := c.group.judge(v, file, canWrite); err != nil || result != refuse {
+	if result, err := c.group.decide(v, file, canWrite); err != nil || result != refuse {
 		return result, err
 	}
 	if holds, err := holder.Includes(v.lost, tid); holds || err != nil {
@@ -156,12 +156,12 @@ func (c *Client) judgeFile(v groupView, file holder.File, tid int) (verdict, err
 		c.config.Log.Warn("killed holders of lost locks that map a file which another process needs", "op", "cfs",
 			"mount", c.config.Name, "inode", file.Ino, "pids", pids)
 	}
-	return c.group.judge(v, file, canWrite)
+	return c.group.decide(v, file, canWrite)
 }
 
 // inspect runs a search of /proc without Client.mu. After an error the search may still be running.
-func (q *request) inspect(search func() error) unix.Errno {
-	timed, stop := context.WithTimeout(context.Background(), inspectTime)
+func (q *request) scanProc(search func() error) unix.Errno {
+	timed, stop := context.WithTimeout(context.Background(), procScanTimeout)
 	defer stop()
 	ctx, finish := context.WithCancelCause(timed)
 	q.jobs.Go(func() { finish(search()) })

@@ -16,9 +16,9 @@ import (
 // cannot do that itself: its own code is in the file system that has stopped answering.
 
 // supervise answers the ioctl sys.CFSSupervise.
-func (q *request) supervise(o *open) unix.Errno {
-	command, tid := holder.Command{File: q.fileID(o.node)}, int(q.PID)
-	if e := q.inspect(func() (err error) {
+func (q *request) supervise(o *openFile) unix.Errno {
+	command, tid := holder.Command{File: q.fileID(o.inode)}, int(q.PID)
+	if e := q.scanProc(func() (err error) {
 		command.Supervisor, command.UID, err = holder.ProcessOf(tid)
 		return err
 	}); e != 0 {
@@ -27,7 +27,7 @@ func (q *request) supervise(o *open) unix.Errno {
 	q.pruneCommands()
 	q.commands[o] = command
 	value, _ := json.Marshal(command) // plain data
-	q.put(key(keyCommand, o.handle, ""), value)
+	q.saveState(stateKey(keyCommand, o.handle, ""), value)
 	q.Result(0, nil)
 	return 0
 }
@@ -39,14 +39,14 @@ func (c *Client) loadCommands(entries [][2][]byte) {
 		if o := c.opens[handle]; o != nil && json.Unmarshal(e[1], &command) == nil {
 			c.commands[o], c.commandsStopped = command, true // the last daemon may have stopped it
 		} else {
-			c.unkeep(keyCommand, handle, "")
+			c.deleteState(keyCommand, handle, "")
 		}
 	}
 }
 
-func (c *Client) forgetCommand(o *open) {
+func (c *Client) forgetCommand(o *openFile) {
 	delete(c.commands, o)
-	c.unkeep(keyCommand, o.handle, "")
+	c.deleteState(keyCommand, o.handle, "")
 }
 
 // pruneCommands forgets the commands whose lock files are closed.
@@ -78,13 +78,13 @@ func (c *Client) signalCommands(sig unix.Signal) {
 // would be mistaken for these. It releases Client.mu meanwhile.
 func (c *Client) killCommands() {
 	c.pruneCommands()
-	lost := slices.DeleteFunc(slices.Collect(maps.Keys(c.commands)), func(o *open) bool { return !o.broken })
+	lost := slices.DeleteFunc(slices.Collect(maps.Keys(c.commands)), func(o *openFile) bool { return !o.locksLost })
 	if len(lost) == 0 {
 		return
 	}
 	c.signalCommands(unix.SIGSTOP) // else a process could fork a child that is orphaned before it is found
 	c.signalCommands(unix.SIGKILL)
-	if !c.sleep(c.signalled, time.After(inspectTime)) {
+	if !c.sleep(c.signalled, time.After(procScanTimeout)) {
 		// The search may be waiting for a process that needs the new session. SIGCONT is queued behind it.
 		c.config.Log.Warn("the commands of ssi lock are still being killed", "op", "cfs", "mount", c.config.Name)
 	}

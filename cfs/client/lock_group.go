@@ -9,7 +9,7 @@ import (
 )
 
 // maxCleared limits the cached results of searches for lock holders.
-const maxCleared = 4096
+const maxAllowedCache = 4096
 
 // Group connects the clients of one node, because a lock on one file system may protect files on another. The zero
 // value is ready to use. Its mutex is taken after Client.mu.
@@ -24,29 +24,29 @@ type Group struct {
 	mu      sync.Mutex
 	members []*membership
 	epoch   uint64 // counts the changes of the members' holders
-	changed signal
-	cleared map[any]bool // each holder.Process and holder.File that is unaffected in this epoch
+	changed notifier
+	allowed map[any]bool // each holder.Process and holder.File that is unaffected in this epoch
 
-	elsewhere []holder.Set // the last result of LostElsewhere
-	unknown   bool         // LostElsewhere has failed
+	external       []holder.Set // the last result of LostElsewhere
+	externalFailed bool         // LostElsewhere has failed
 }
 
 // membership is what a client has published to its group.
 type membership struct {
-	client         *Client
-	leaseEnd       time.Time
-	suspended      bool
-	lost, doubtful []holder.Set
+	client        *Client
+	leaseEnd      time.Time
+	suspended     bool
+	lost, inDoubt []holder.Set
 }
 
 // groupView is the state of a group as it concerns one client.
 type groupView struct {
-	epoch    uint64
-	changed  <-chan struct{}
-	lost     []holder.Set // the holders of lost locks
-	doubtful []holder.Set // the holders of locks of other clients that are suspended
-	foreign  bool         // another file system contributes to lost or doubtful
-	overdue  bool         // another client has yet to act on the end of its lease, or lost is incomplete
+	epoch   uint64
+	changed <-chan struct{}
+	lost    []holder.Set // the holders of lost locks
+	inDoubt []holder.Set // the holders of locks of other clients that are suspended
+	foreign bool         // another file system contributes to lost or doubtful
+	overdue bool         // another client has yet to act on the end of its lease, or lost is incomplete
 }
 
 func (g *Group) member(c *Client) *membership {
@@ -72,36 +72,36 @@ func (g *Group) renew(c *Client, leaseEnd time.Time) {
 		g.changed.wake()
 	}
 	m.leaseEnd = leaseEnd
-	g.readElsewhere()
+	g.readExternal()
 }
 
-func (g *Group) readElsewhere() {
+func (g *Group) readExternal() {
 	if g.LostElsewhere == nil {
 		return
 	}
 	lost, err := g.LostElsewhere()
-	same := slices.EqualFunc(lost, g.elsewhere, func(a, b holder.Set) bool { return a.File == b.File })
-	if unknown := err != nil; !same || unknown != g.unknown {
-		g.elsewhere, g.unknown, g.epoch, g.cleared = lost, unknown, g.epoch+1, nil
+	same := slices.EqualFunc(lost, g.external, func(a, b holder.Set) bool { return a.File == b.File })
+	if unknown := err != nil; !same || unknown != g.externalFailed {
+		g.external, g.externalFailed, g.epoch, g.allowed = lost, unknown, g.epoch+1, nil
 		g.changed.wake()
 	}
 }
 
-func (g *Group) publish(c *Client, suspended bool, lost, doubtful []holder.Set) {
+func (g *Group) publish(c *Client, suspended bool, lost, inDoubt []holder.Set) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	m := g.member(c)
-	if len(lost)+len(doubtful)+len(m.lost)+len(m.doubtful) > 0 {
-		g.epoch, g.cleared = g.epoch+1, nil
+	if len(lost)+len(inDoubt)+len(m.lost)+len(m.inDoubt) > 0 {
+		g.epoch, g.allowed = g.epoch+1, nil
 	}
-	m.suspended, m.lost, m.doubtful = suspended, lost, doubtful
+	m.suspended, m.lost, m.inDoubt = suspended, lost, inDoubt
 	g.notify()
 }
 
 func (g *Group) notify() {
 	var all holder.List
 	for _, m := range g.members {
-		all.Lost, all.Doubtful = append(all.Lost, m.lost...), append(all.Doubtful, m.doubtful...)
+		all.Lost, all.Doubtful = append(all.Lost, m.lost...), append(all.Doubtful, m.inDoubt...)
 	}
 	if g.Changed != nil {
 		g.Changed(all)
@@ -121,16 +121,16 @@ func (g *Group) remove(c *Client) {
 func (g *Group) view(c *Client) groupView {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if len(g.elsewhere) > 0 {
-		g.readElsewhere()
+	if len(g.external) > 0 {
+		g.readExternal()
 	}
-	v := groupView{epoch: g.epoch, changed: g.changed.next(), lost: slices.Clone(g.elsewhere),
-		foreign: len(g.elsewhere) > 0, overdue: g.unknown}
+	v := groupView{epoch: g.epoch, changed: g.changed.next(), lost: slices.Clone(g.external),
+		foreign: len(g.external) > 0, overdue: g.externalFailed}
 	for _, m := range g.members {
 		v.lost = append(v.lost, m.lost...)
 		if m.client != c {
-			v.doubtful = append(v.doubtful, m.doubtful...)
-			v.foreign = v.foreign || len(m.lost)+len(m.doubtful) > 0
+			v.inDoubt = append(v.inDoubt, m.inDoubt...)
+			v.foreign = v.foreign || len(m.lost)+len(m.inDoubt) > 0
 			v.overdue = v.overdue || m.overdue()
 		}
 	}
@@ -147,14 +147,14 @@ const (
 )
 
 // judge decides about a process or a file. affected reports whether some holders have to do with that subject.
-func (g *Group) judge(v groupView, subject any, affected func([]holder.Set) (bool, error)) (verdict, error) {
+func (g *Group) decide(v groupView, subject any, affected func([]holder.Set) (bool, error)) (verdict, error) {
 	g.mu.Lock()
-	cleared := g.cleared[subject]
+	allowed := g.allowed[subject]
 	g.mu.Unlock()
-	if cleared {
+	if allowed {
 		return allow, nil
 	}
-	for result, sets := range [...][]holder.Set{refuse: v.lost, postpone: v.doubtful} {
+	for result, sets := range [...][]holder.Set{refuse: v.lost, postpone: v.inDoubt} {
 		if len(sets) == 0 {
 			continue
 		}
@@ -166,9 +166,9 @@ func (g *Group) judge(v groupView, subject any, affected func([]holder.Set) (boo
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if g.cleared == nil || len(g.cleared) >= maxCleared {
-		g.cleared = map[any]bool{}
+	if g.allowed == nil || len(g.allowed) >= maxAllowedCache {
+		g.allowed = map[any]bool{}
 	}
-	g.cleared[subject] = g.epoch == v.epoch
+	g.allowed[subject] = g.epoch == v.epoch
 	return allow, nil
 }

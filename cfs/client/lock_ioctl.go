@@ -13,38 +13,38 @@ import (
 
 // listLocks answers Ioctl. It tells what proc_pid_fdinfo(5) tells of other file systems: a process that moves must
 // not lose a lock.
-func (q *request) listLocks(n *node) unix.Errno {
+func (q *request) ioctl(n *inode) unix.Errno {
 	in := q.IoctlIn()
 	o := q.opens[in.Handle]
 	if o == nil || !slices.Contains([]uint32{sys.CFSOwnLocks, sys.CFSNodeLocks, sys.CFSListHeld, sys.CFSReserve,
 		sys.CFSLetGo, sys.CFSSharedWrites, sys.CFSSupervise}, in.Command) {
 		return unix.ENOTTY
 	}
-	if o.broken {
+	if o.locksLost {
 		return unix.EIO
 	}
 	if in.Command == sys.CFSSupervise {
 		return q.supervise(o)
 	}
 	if in.Command != sys.CFSOwnLocks && in.Command != sys.CFSNodeLocks {
-		return q.moveLocks(o, in.Command)
+		return q.migrationIoctl(o, in.Command)
 	}
 	var locks []sys.CFSLock
 	for _, l := range q.locks.Locks(n.handle) {
-		if in.Command == sys.CFSNodeLocks || slices.Contains(o.owners, owner{l.Owner, l.Flock}) {
-			locks = append(locks, told(l))
+		if in.Command == sys.CFSNodeLocks || slices.Contains(o.owners, lockOwner{l.Owner, l.Flock}) {
+			locks = append(locks, ioctlLock(l))
 		}
 	}
-	return q.tellLocks(len(locks), locks)
+	return q.answerLocks(len(locks), locks)
 }
 
 // told is a lock as Ioctl tells it.
-func told(l lock.Lock) sys.CFSLock {
+func ioctlLock(l lock.Lock) sys.CFSLock {
 	return sys.CFSLock{Start: int64(l.Start), End: int64(l.End), Write: l.Type == lock.Write, Flock: l.Flock}
 }
 
 // tellLocks answers Ioctl with so many entries.
-func (q *request) tellLocks(count int, entries any) unix.Errno {
+func (q *request) answerLocks(count int, entries any) unix.Errno {
 	out, err := binary.Append(nil, binary.NativeEndian, entries)
 	if err != nil || len(out) > sys.CFSLocksSize {
 		return unix.E2BIG
@@ -54,7 +54,7 @@ func (q *request) tellLocks(count int, entries any) unix.Errno {
 }
 
 // ownLock answers F_OFD_GETLK for F_UNLCK, which asks for a lock of the open file description itself (Linux 6.5).
-func (q *request) ownLock(n *node, asked lock.Lock) unix.Errno {
+func (q *request) ownLock(n *inode, asked lock.Lock) unix.Errno {
 	found := fuse.Lock{Type: unix.F_UNLCK}
 	for _, l := range q.locks.Locks(n.handle) {
 		if !l.Flock && l.Owner == asked.Owner && l.Start <= asked.End && asked.Start <= l.End {

@@ -12,33 +12,33 @@ import (
 func (c *Client) Locks(ctx context.Context) ([]api.FileLock, error) {
 	var all []api.FileLock
 	for n, locks := range c.locksByFile() {
-		inode, err := c.inodeNumber(ctx, n)
+		ino, err := c.inodeNumber(ctx, n)
 		if err != nil {
 			return nil, err
 		}
 		for _, l := range locks {
-			l.Inode = inode
+			l.Inode = ino
 			all = append(all, l)
 		}
 	}
 	return all, nil
 }
 
-func (c *Client) locksByFile() map[*node][]api.FileLock {
+func (c *Client) locksByFile() map[*inode][]api.FileLock {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	files := map[*node][]api.FileLock{}
-	add := func(n *node, l lock.Lock, waiting bool) {
+	files := map[*inode][]api.FileLock{}
+	add := func(n *inode, l lock.Lock, waiting bool) {
 		files[n] = append(files[n], api.FileLock{Waiting: waiting, CFSLock: api.CFSLock{Start: l.Start, End: l.End,
 			PID: l.PID, Write: l.Type == lock.Write, Flock: l.Flock}})
 	}
 	for _, o := range c.opens {
-		if files[o.node] != nil {
+		if files[o.inode] != nil {
 			continue
 		}
-		for _, l := range c.locks.Locks(o.node.handle) {
+		for _, l := range c.locks.Locks(o.inode.handle) {
 			if c.opens[^l.Owner] == nil { // not a reservation: see reserveLock
-				add(o.node, l, false)
+				add(o.inode, l, false)
 			}
 		}
 	}
@@ -53,14 +53,14 @@ func (c *Client) locksByFile() map[*node][]api.FileLock {
 
 // inodeNumber returns st_ino of a file. A restarted client has to ask the server, and uses a request that needs no
 // token, so that listing locks revokes no cache. The result is 0 if the server is too old to report the number.
-func (c *Client) inodeNumber(ctx context.Context, n *node) (uint64, error) {
+func (c *Client) inodeNumber(ctx context.Context, n *inode) (uint64, error) {
 	c.mu.Lock()
-	inode, r := n.attr.Ino, &rpc.Request{Op: rpc.TestLock, File: n.handle, Lock: lock.Lock{Type: lock.Unlock}}
+	ino, r := n.attr.Ino, &rpc.Request{Op: rpc.TestLock, File: n.handle, Lock: lock.Lock{Type: lock.Unlock}}
 	c.mu.Unlock()
-	if inode != 0 {
-		return inode, nil
+	if ino != 0 {
+		return ino, nil
 	}
-	reply, err := c.ask(ctx, "list the locks of", r)
+	reply, err := c.callContext(ctx, "list the locks of", r)
 	if err != nil || len(reply.Entries) == 0 {
 		return 0, err
 	}

@@ -20,18 +20,18 @@ import (
 // believe that they have it, and may not change any file (admission.go).
 
 // keptLoss is the lost locks of a file in the kept table.
-type keptLoss struct {
+type savedLostLocks struct {
 	Holders holder.Set
 	Locks   []lock.Lock
 }
 
 // fileID returns the identity of an open file as processes see it. It sends no request to the mount.
-func (c *Client) fileID(n *node) holder.File {
+func (c *Client) fileID(n *inode) holder.File {
 	file, _ := holder.Identify(int(c.mount.Fd()), "") // fails only when the mount is gone
 	if file.Ino = n.attr.Ino; file.Ino != 0 || c.root == nil {
 		return file
 	}
-	if fd, err := openNode(int(c.root.Fd()), n.id, unix.O_PATH); err == nil { // after a restart only the kernel knows
+	if fd, err := openByNodeID(int(c.root.Fd()), n.id, unix.O_PATH); err == nil { // after a restart only the kernel knows
 		file, _ = holder.Identify(fd, "")
 		_ = unix.Close(fd)
 	}
@@ -39,20 +39,20 @@ func (c *Client) fileID(n *node) holder.File {
 }
 
 // lockHolders returns the holders of each file on which the session has locks.
-func (c *Client) lockHolders() map[*node]holder.Set {
-	sets := map[*node]holder.Set{}
+func (c *Client) lockHolders() map[*inode]holder.Set {
+	sets := map[*inode]holder.Set{}
 	for _, o := range c.opens {
-		if _, done := sets[o.node]; done || len(o.owners) == 0 {
+		if _, done := sets[o.inode]; done || len(o.owners) == 0 {
 			continue
 		}
-		if locks := c.locks.Locks(o.node.handle); len(locks) > 0 {
-			sets[o.node] = holder.Set{File: c.fileID(o.node), At: holder.Now(), Takers: takers(locks)}
+		if locks := c.locks.Locks(o.inode.handle); len(locks) > 0 {
+			sets[o.inode] = holder.Set{File: c.fileID(o.inode), At: holder.Now(), Takers: lockPIDs(locks)}
 		}
 	}
 	return sets
 }
 
-func takers(locks []lock.Lock) (pids []int) {
+func lockPIDs(locks []lock.Lock) (pids []int) {
 	for _, l := range locks {
 		pids = append(pids, int(l.PID))
 	}
@@ -61,53 +61,53 @@ func takers(locks []lock.Lock) (pids []int) {
 
 // publishHolders tells the group which locks are lost, and which may be.
 func (c *Client) publishHolders() {
-	var doubtful []holder.Set
+	var inDoubt []holder.Set
 	if c.suspended {
-		doubtful = slices.Collect(maps.Values(c.lockHolders()))
+		inDoubt = slices.Collect(maps.Values(c.lockHolders()))
 	}
-	c.group.publish(c, c.suspended, slices.Collect(maps.Values(c.losses)), doubtful)
+	c.group.publish(c, c.suspended, slices.Collect(maps.Values(c.lostHolders)), inDoubt)
 }
 
 // loseLocks records all locks of the session as lost.
-func (c *Client) loseLocks() {
+func (c *Client) markLocksLost() {
 	for n, set := range c.lockHolders() {
 		for _, l := range c.locks.Locks(n.handle) {
 			c.lostLocks.Force(n.handle, l)
 		}
 		c.config.Log.Warn("locks are lost: their holders cannot write until they release them", "op", "cfs",
 			"mount", c.config.Name, "name", n.name, "inode", set.File.Ino, "pids", set.Takers)
-		c.setLoss(n, set)
+		c.setLostHolders(n, set)
 	}
 	c.locks = lock.New()
 	c.publishHolders()
 }
 
 // setLoss stores the holders of a file's lost locks, or forgets them if no such lock is left.
-func (c *Client) setLoss(n *node, set holder.Set) {
+func (c *Client) setLostHolders(n *inode, set holder.Set) {
 	locks := c.lostLocks.Locks(n.handle)
 	if len(locks) == 0 {
-		delete(c.losses, n)
-		c.unkeep(keyLostLocks, n.id, "")
+		delete(c.lostHolders, n)
+		c.deleteState(keyLostLocks, n.id, "")
 		return
 	}
-	set.Takers = takers(locks)
-	c.losses[n] = set
-	value, _ := json.Marshal(keptLoss{set, locks}) // plain data
-	c.put(key(keyLostLocks, n.id, ""), value)
+	set.Takers = lockPIDs(locks)
+	c.lostHolders[n] = set
+	value, _ := json.Marshal(savedLostLocks{set, locks}) // plain data
+	c.saveState(stateKey(keyLostLocks, n.id, ""), value)
 }
 
 // releaseLost applies an unlock to the lost locks of a file.
-func (c *Client) releaseLost(n *node, unlock lock.Lock) {
-	if set, lost := c.losses[n]; lost {
+func (c *Client) releaseLost(n *inode, unlock lock.Lock) {
+	if set, lost := c.lostHolders[n]; lost {
 		c.lostLocks.Force(n.handle, unlock)
-		c.setLoss(n, set)
+		c.setLostHolders(n, set)
 		c.publishHolders()
 	}
 }
 
 // yieldToLost answers a request that conflicts with a lost lock. On its own node that lock still excludes others, and
 // so still protects local files, which its holders can change.
-func (q *request) yieldToLost(n *node, lost lock.Lock) unix.Errno {
+func (q *request) answerLostConflict(n *inode, lost lock.Lock) unix.Errno {
 	switch q.Op {
 	case fuse.Getlk:
 		q.answerGetlk(lost)
@@ -117,23 +117,23 @@ func (q *request) yieldToLost(n *node, lost lock.Lock) unix.Errno {
 	}
 	interrupted := q.Context(context.Background())
 	q.detach()
-	for !q.over() && slices.Contains(q.lostLocks.Locks(n.handle), lost) {
-		if q.sleep(interrupted.Done(), time.After(validPoll)) && !q.over() {
+	for !q.stopped() && slices.Contains(q.lostLocks.Locks(n.handle), lost) {
+		if q.sleep(interrupted.Done(), time.After(validPoll)) && !q.stopped() {
 			return unix.EINTR
 		}
 	}
-	return again
+	return errRestart
 }
 
-func (c *Client) loadLosses(entries [][2][]byte) {
+func (c *Client) loadLostLocks(entries [][2][]byte) {
 	for _, e := range entries {
-		var kept keptLoss
-		n := c.nodes[binary.BigEndian.Uint64(e[0])]
-		if n == nil || len(n.lockers) == 0 || json.Unmarshal(e[1], &kept) != nil {
+		var saved savedLostLocks
+		n := c.inodes[binary.BigEndian.Uint64(e[0])]
+		if n == nil || len(n.lockers) == 0 || json.Unmarshal(e[1], &saved) != nil {
 			continue
 		}
-		c.losses[n] = kept.Holders
-		for _, l := range kept.Locks {
+		c.lostHolders[n] = saved.Holders
+		for _, l := range saved.Locks {
 			c.lostLocks.Force(n.handle, l)
 		}
 	}
@@ -141,21 +141,21 @@ func (c *Client) loadLosses(entries [][2][]byte) {
 
 // noteNewcomer is called before a file with lost locks is opened, so that the new descriptor does not make the caller
 // a holder of these locks.
-func (q *request) noteNewcomer(n *node) unix.Errno {
+func (q *request) exemptOpener(n *inode) unix.Errno {
 	var caller holder.Process
 	var exited []holder.Process
-	set, tid, holds := q.losses[n], int(q.PID), false
-	e := q.inspect(func() (err error) {
+	set, tid, holds := q.lostHolders[n], int(q.PID), false
+	e := q.scanProc(func() (err error) {
 		exited = slices.DeleteFunc(slices.Clone(set.Newcomers), func(p holder.Process) bool { return !p.Exited() })
 		if caller, _, err = holder.ProcessOf(tid); err == nil {
 			holds, err = holder.Includes([]holder.Set{set}, tid)
 		}
 		return err
 	})
-	if now, lost := q.losses[n]; e == 0 && lost && !holds && !slices.Contains(now.Newcomers, caller) {
+	if now, lost := q.lostHolders[n]; e == 0 && lost && !holds && !slices.Contains(now.Newcomers, caller) {
 		now.Newcomers = slices.DeleteFunc(append(slices.Clip(now.Newcomers), caller),
 			func(p holder.Process) bool { return slices.Contains(exited, p) })
-		q.setLoss(n, now)
+		q.setLostHolders(n, now)
 		q.publishHolders()
 	}
 	return e
@@ -165,7 +165,7 @@ func (q *request) noteNewcomer(n *node) unix.Errno {
 // another file system are lost or in doubt.
 func (c *Client) recallWritablePages() {
 	for _, o := range c.opens {
-		if n := o.node; n.exclusive() && n.paged && n.token == token.Write && !c.fenced {
+		if n := o.inode; n.exclusive() && n.hasPages && n.token == token.Write && !c.fenced {
 			c.revoke(n, token.None)
 		}
 	}
@@ -175,7 +175,7 @@ func (c *Client) recallWritablePages() {
 func (c *Client) LostLocks() (pids []int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for _, set := range c.losses {
+	for _, set := range c.lostHolders {
 		pids = append(pids, set.Takers...)
 	}
 	slices.Sort(pids)

@@ -17,26 +17,26 @@ import (
 // its node, as any lock does. So there is nothing to undo when the move fails.
 
 // moveLocks answers the requests of Ioctl that are for that.
-func (q *request) moveLocks(o *open, command uint32) (e unix.Errno) {
-	n := o.node
+func (q *request) migrationIoctl(o *openFile, command uint32) (e unix.Errno) {
+	n := o.inode
 	switch {
 	case q.UID != 0:
 		return unix.EPERM
 	case command == sys.CFSListHeld:
 		var all []sys.CFSHeld
 		for _, l := range q.locks.Locks(n.handle) {
-			all = append(all, sys.CFSHeld{CFSLock: told(l), Owner: l.Owner, PID: l.PID,
-				Own: slices.Contains(o.owners, owner{l.Owner, l.Flock})})
+			all = append(all, sys.CFSHeld{CFSLock: ioctlLock(l), Owner: l.Owner, PID: l.PID,
+				Own: slices.Contains(o.owners, lockOwner{l.Owner, l.Flock})})
 		}
-		return q.tellLocks(len(all), all)
+		return q.answerLocks(len(all), all)
 	case command == sys.CFSSharedWrites:
 		return q.sharedWrites(n)
 	case command == sys.CFSReserve:
 		e = q.reserveLock(o)
 	default:
-		for _, who := range slices.Clone(o.owners) {
+		for _, owner := range slices.Clone(o.owners) {
 			if e == 0 {
-				e = q.unlock(n, who)
+				e = q.unlock(n, owner)
 			}
 		}
 	}
@@ -48,7 +48,7 @@ func (q *request) moveLocks(o *open, command uint32) (e unix.Errno) {
 
 // reserveLock takes one for a process that is about to come. Its owner is the complement of the handle of the open
 // file, by which the next client knows it for a reservation, too.
-func (q *request) reserveLock(o *open) unix.Errno {
+func (q *request) reserveLock(o *openFile) unix.Errno {
 	var r sys.CFSReservation
 	if _, err := binary.Decode(q.Input, binary.NativeEndian, &r); err != nil || r.Start < 0 || r.End < r.Start {
 		return unix.EINVAL
@@ -59,28 +59,28 @@ func (q *request) reserveLock(o *open) unix.Errno {
 		l.Type = lock.Write
 	}
 	defer q.addOwner(o, l)()
-	return q.inherit(o.node, l, r.From)
+	return q.duplicateLock(o.inode, l, r.From)
 }
 
 // reserved reports whether a lock is, for the process that asks for it.
-func (c *Client) reserved(n *node, l lock.Lock) bool {
+func (c *Client) reserved(n *inode, l lock.Lock) bool {
 	return slices.ContainsFunc(c.locks.Locks(n.handle), func(held lock.Lock) bool {
 		return c.opens[^held.Owner] != nil && held.PID == l.PID && held.Covers(l)
 	})
 }
 
 // inherit takes a lock beside the one that has a PID.
-func (q *request) inherit(n *node, l lock.Lock, pid uint32) unix.Errno {
+func (q *request) duplicateLock(n *inode, l lock.Lock, pid uint32) unix.Errno {
 	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l, Flags: rpc.Inherit, Offset: uint64(pid)}
 	_, e := q.call(r, func(*rpc.Reply) {
 		q.locks.Force(n.handle, l)
-		q.keepLocks(n)
+		q.saveLocks(n)
 	})
 	return e
 }
 
 // sharedWrites answers sys.CFSSharedWrites. Other nodes report their open files when they give up their tokens.
-func (q *request) sharedWrites(n *node) unix.Errno {
+func (q *request) sharedWrites(n *inode) unix.Errno {
 	e := q.hold(n, token.Write)
 	if e == 0 {
 		e = q.stat(n)

@@ -13,22 +13,22 @@ import (
 const (
 	// A record is the number of the kernel's request, whether the server has answered, its errno and count, and the
 	// change.
-	atAnswered, atErrno, atCount, recordHead = 8, 9, 11, 15
+	offAnswered, offErrno, offCount, recordHeaderSize = 8, 9, 11, 15
 	// changeCost is above what a record has beside its data, and what it takes of the disk.
-	changeCost = 8 << 10
+	changeOverhead = 8 << 10
 )
 
 // changes is the log: what this node has changed, until the server's disk has it.
-type changes struct {
-	log      *journal.Log
-	unstable []*change // those in the log
-	answered int       // how many of these, from the first on
-	clock    uint64
-	stable   uint64
-	credit   uint64
-	debt     uint64             // what those cost that are not answered
-	syncing  bool               // a checkpoint was asked for
-	resent   map[uint64]*change // those of an earlier process, by the kernel's request
+type changeLog struct {
+	log        *journal.Log
+	unstable   []*change // those in the log
+	answered   int       // how many of these, from the first on
+	clock      uint64
+	stable     uint64
+	credit     uint64
+	creditUsed uint64             // what those cost that are not answered
+	syncing    bool               // a checkpoint was asked for
+	resent     map[uint64]*change // those of an earlier process, by the kernel's request
 }
 
 // change is a record of the log.
@@ -36,30 +36,32 @@ type change struct {
 	record  []byte
 	stamp   uint64
 	op      rpc.Op
-	nodes   []*node // until it is answered
-	awaited bool    // by its request, which then tells its program of an error
-	held    bool    // that has not answered the kernel: the next process needs the record
-	done    signal
+	inodes  []*inode // until it is answered
+	awaited bool     // by its request, which then tells its program of an error
+	held    bool     // that has not answered the kernel: the next process needs the record
+	done    notifier
 	entries []rpc.Entry
 }
 
-func (ch *change) answered() bool { return ch.record[atAnswered] != 0 }
+func (ch *change) answered() bool { return ch.record[offAnswered] != 0 }
 
-func (ch *change) errno() unix.Errno { return unix.Errno(binary.BigEndian.Uint16(ch.record[atErrno:])) }
+func (ch *change) errno() unix.Errno {
+	return unix.Errno(binary.BigEndian.Uint16(ch.record[offErrno:]))
+}
 
-func (ch *change) count() uint64 { return uint64(binary.BigEndian.Uint32(ch.record[atCount:])) }
+func (ch *change) count() uint64 { return uint64(binary.BigEndian.Uint32(ch.record[offCount:])) }
 
-func (ch *change) cost() uint64 { return uint64(len(ch.record)) + changeCost }
+func (ch *change) cost() uint64 { return uint64(len(ch.record)) + changeOverhead }
 
 func (ch *change) request() *rpc.Request {
-	r, _ := rpc.DecodeRequest(ch.record[recordHead:]) // loadLog has checked it
+	r, _ := rpc.DecodeRequest(ch.record[recordHeaderSize:]) // loadLog has checked it
 	return r
 }
 
 // loadLog reads what an earlier process has left.
 func (c *Client) loadLog() error {
 	for record := range c.log.Records() {
-		r, err := rpc.DecodeRequest(record[min(recordHead, len(record)):])
+		r, err := rpc.DecodeRequest(record[min(recordHeaderSize, len(record)):])
 		if err != nil {
 			return fmt.Errorf("the log of the last daemon: %w", err)
 		}
@@ -69,7 +71,7 @@ func (c *Client) loadLog() error {
 		if ch.answered() {
 			c.answered++
 		} else {
-			c.debt += ch.cost()
+			c.creditUsed += ch.cost()
 		}
 	}
 	delete(c.resent, 0)
@@ -77,7 +79,7 @@ func (c *Client) loadLog() error {
 }
 
 // lastResent is the number of a Retrieve that follows the requests which are sent again, should no other one follow.
-const lastResent = 0
+const resendEndTag = 0
 
 // endResent lets go of the records that no request has come back for. The kernel sends those again before all others.
 func (c *Client) endResent() {
@@ -88,17 +90,17 @@ func (c *Client) endResent() {
 }
 
 // room waits until the log takes a change with so much data.
-func (q *request) room(size int) unix.Errno {
-	for !q.log.Fits(size + 2*changeCost) {
+func (q *request) awaitLogSpace(size int) unix.Errno {
+	for !q.log.Fits(size + 2*changeOverhead) {
 		q.checkpoint()
 		if e := q.wait(q.changed.next()); e != 0 {
 			return e
 		}
 	}
 	if len(q.recorded) == 0 && q.lockStateChanged() {
-		return again
+		return errRestart
 	}
-	return q.valid()
+	return q.checkSession()
 }
 
 // checkpoint asks for one, so that the log becomes shorter.
@@ -107,9 +109,9 @@ func (c *Client) checkpoint() {
 		return
 	}
 	c.syncing = true
-	c.begin(&rpc.Request{Op: rpc.Sync}, func(reply *rpc.Reply) {
+	c.startCall(&rpc.Request{Op: rpc.Sync}, func(reply *rpc.Reply) {
 		c.syncing = false
-		if reply.Errno != 0 && reply.Errno != again && c.answered > 0 {
+		if reply.Errno != 0 && reply.Errno != errRestart && c.answered > 0 {
 			// The disk is broken, and will never have them. Whoever syncs is told.
 			c.writeError = reply.Errno
 			c.stable = max(c.stable, c.unstable[c.answered-1].stamp)
@@ -125,9 +127,9 @@ func (q *request) record(r *rpc.Request, last bool) *change {
 	q.clock++
 	r.Tag = q.clock
 	if !r.Op.Names() {
-		q.node(r.File).placed(r)
+		q.getInode(r.File).withLocation(r)
 	}
-	head := append(q.scratch[:0], make([]byte, recordHead)...)
+	head := append(q.scratch[:0], make([]byte, recordHeaderSize)...)
 	if last {
 		binary.BigEndian.PutUint64(head, q.Unique)
 	}
@@ -135,13 +137,13 @@ func (q *request) record(r *rpc.Request, last bool) *change {
 	record, _ := q.log.Append(q.scratch, r.Data)
 	ch := &change{record: record, stamp: r.Tag, op: r.Op, held: true}
 	for _, h := range r.Files() {
-		n := q.node(h)
-		n.pending, n.last, ch.nodes = n.pending+1, ch, append(ch.nodes, n)
+		n := q.getInode(h)
+		n.pending, n.lastChange, ch.inodes = n.pending+1, ch, append(ch.inodes, n)
 	}
-	q.unstable, q.recorded, q.debt = append(q.unstable, ch), append(q.recorded, ch), q.debt+ch.cost()
+	q.unstable, q.recorded, q.creditUsed = append(q.unstable, ch), append(q.recorded, ch), q.creditUsed+ch.cost()
 	if q.conn != nil {
 		q.status.Messages++
-		q.conn.Queue(nil, record[recordHead:])
+		q.conn.Queue(nil, record[recordHeaderSize:])
 		q.conn.FlushLater()
 	}
 	if q.log.Used() > q.log.Size()/2 {
@@ -152,12 +154,12 @@ func (q *request) record(r *rpc.Request, last bool) *change {
 
 // change records the change of a request. It waits for the answer, unless the caller is sure of it and the server has
 // promised the room; then the caller is to do to the attributes what the server will.
-func (q *request) change(r *rpc.Request, sure bool) (ch *change, e unix.Errno) {
+func (q *request) submit(r *rpc.Request, safe bool) (ch *change, e unix.Errno) {
 	ch = q.record(r, true)
-	for _, n := range ch.nodes {
-		sure = sure && n.traits&rpc.Unusual == 0
+	for _, n := range ch.inodes {
+		safe = safe && n.traits&rpc.Unusual == 0
 	}
-	if sure && q.debt <= q.credit {
+	if safe && q.creditUsed <= q.credit {
 		return ch, 0
 	}
 	return ch, q.await(ch)
@@ -168,8 +170,8 @@ func (q *request) await(ch *change) unix.Errno {
 	ch.awaited = true
 	for !ch.answered() {
 		switch q.wait(ch.done.next()) {
-		case ended:
-			return ended
+		case errStopped:
+			return errStopped
 		case unix.EINTR:
 			if !ch.answered() {
 				q.abandon(ch)
@@ -181,9 +183,9 @@ func (q *request) await(ch *change) unix.Errno {
 }
 
 // resumed is the change that an earlier process has recorded for this request, if it has.
-func (q *request) resumed() *change {
-	ch := q.resumes
-	q.resumes = nil
+func (q *request) takePriorChange() *change {
+	ch := q.priorChange
+	q.priorChange = nil
 	if ch != nil {
 		q.recorded = append(q.recorded, ch)
 	}
@@ -191,19 +193,19 @@ func (q *request) resumed() *change {
 }
 
 // replay queues all that the server's disk may lack.
-func (c *Client) replay() {
+func (c *Client) replayLog() {
 	for _, ch := range c.unstable {
 		if ch.stamp > c.stable && ch.errno() == 0 {
-			c.conn.Queue(nil, ch.record[recordHead:])
+			c.conn.Queue(nil, ch.record[recordHeaderSize:])
 		}
 	}
 }
 
 // trim drops the records that are stable.
-func (c *Client) trim() {
+func (c *Client) trimLog() {
 	n := 0
 	for n < c.answered && c.unstable[n].stamp <= c.stable && !c.unstable[n].held {
-		c.unstable[n].record = []byte{atAnswered: 1, recordHead - 1: 0} // somebody may still look
+		c.unstable[n].record = []byte{offAnswered: 1, recordHeaderSize - 1: 0} // somebody may still look
 		n++
 	}
 	if n == 0 {
@@ -220,7 +222,7 @@ func (c *Client) trim() {
 }
 
 // loseChanges gives up the log.
-func (c *Client) loseChanges() {
+func (c *Client) discardLog() {
 	for i, ch := range c.unstable {
 		if ch.stamp <= c.stable {
 			continue
@@ -228,17 +230,17 @@ func (c *Client) loseChanges() {
 		r := ch.request()
 		c.writeError = unix.EIO
 		if i >= c.answered {
-			c.answer(ch, &rpc.Reply{Errno: unix.EIO})
+			c.completeChange(ch, &rpc.Reply{Errno: unix.EIO})
 		}
-		ch.record[atErrno+1] = byte(unix.EIO) // so no later process sends it
+		ch.record[offErrno+1] = byte(unix.EIO) // so no later process sends it
 		for _, h := range r.Files() {
 			if n := c.handles[h]; n != nil {
 				if n.fail(unix.EIO); n.stored {
-					c.loseStores(n)
+					c.markDamaged(n)
 				}
 			}
 		}
 	}
 	c.stable = c.clock
-	c.trim()
+	c.trimLog()
 }

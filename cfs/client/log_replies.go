@@ -11,28 +11,28 @@ import (
 )
 
 // done takes the answer to a change. They come in order, and again after a replay.
-func (c *Client) done(reply *rpc.Reply) {
+func (c *Client) handleChangeReply(reply *rpc.Reply) {
 	if c.answered == len(c.unstable) || c.unstable[c.answered].stamp != reply.Tag {
-		c.replayed(reply)
+		c.handleReplayReply(reply)
 		return
 	}
 	if reply.Errno == rpc.Forgotten {
 		reply.Errno = unix.EIO
 	}
 	ch := c.unstable[c.answered]
-	nodes := ch.nodes
-	for _, n := range nodes {
+	inodes := ch.inodes
+	for _, n := range inodes {
 		if reply.Errno == unix.ESTALE && n.gone && n.err != 0 { // it could not be made
 			reply.Errno = n.err
 		}
 	}
-	c.answer(ch, reply)
-	for _, n := range nodes {
+	c.completeChange(ch, reply)
+	for _, n := range inodes {
 		switch i := slices.IndexFunc(reply.Entries, func(e rpc.Entry) bool { return e.File == n.handle }); {
 		case i >= 0 && n.pending == 0:
-			c.settle(n, &reply.Entries[i].Attr)
-		case i < 0 && reply.Errno == 0 && victim(ch.request()) == n.handle: // the server could not keep it
-			c.vanish(n)
+			c.applyReplyAttr(n, &reply.Entries[i].Attr)
+		case i < 0 && reply.Errno == 0 && removedDir(ch.request()) == n.handle: // the server could not keep it
+			c.markGone(n)
 		}
 	}
 	if ch.awaited {
@@ -46,37 +46,37 @@ func (c *Client) done(reply *rpc.Reply) {
 	if e != 0 {
 		r := ch.request()
 		c.config.Log.Warn("a change has failed late", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
-		c.failed(r, e)
+		c.failChange(r, e)
 		c.writeError = e
 	}
 }
 
 // replayed takes the answer to a change that had succeeded before. It fails now if it rests on one that a node has
 // lost which died with the server.
-func (c *Client) replayed(reply *rpc.Reply) {
+func (c *Client) handleReplayReply(reply *rpc.Reply) {
 	i, found := slices.BinarySearchFunc(c.unstable[:c.answered], reply.Tag,
 		func(ch *change, stamp uint64) int { return cmp.Compare(ch.stamp, stamp) })
 	if !found || reply.Errno == 0 || reply.Errno == rpc.Forgotten {
 		return
 	}
 	r := c.unstable[i].request()
-	binary.BigEndian.PutUint16(c.unstable[i].record[atErrno:], uint16(reply.Errno))
+	binary.BigEndian.PutUint16(c.unstable[i].record[offErrno:], uint16(reply.Errno))
 	c.config.Log.Warn("a change is lost", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
-	c.failed(r, unix.EIO)
+	c.failChange(r, unix.EIO)
 	c.writeError = unix.EIO
 }
 
-func (c *Client) answer(ch *change, reply *rpc.Reply) {
-	binary.BigEndian.PutUint16(ch.record[atErrno:], uint16(reply.Errno))
-	binary.BigEndian.PutUint32(ch.record[atCount:], uint32(reply.Count))
-	ch.record[atAnswered] = 1
-	c.answered, c.debt = c.answered+1, c.debt-ch.cost()
-	for _, n := range ch.nodes {
+func (c *Client) completeChange(ch *change, reply *rpc.Reply) {
+	binary.BigEndian.PutUint16(ch.record[offErrno:], uint16(reply.Errno))
+	binary.BigEndian.PutUint32(ch.record[offCount:], uint32(reply.Count))
+	ch.record[offAnswered] = 1
+	c.answered, c.creditUsed = c.answered+1, c.creditUsed-ch.cost()
+	for _, n := range ch.inodes {
 		n.pending--
 		if n.pending == 0 {
-			n.last = nil
+			n.lastChange = nil
 		}
 	}
-	ch.nodes = nil
+	ch.inodes = nil
 	ch.done.wake()
 }

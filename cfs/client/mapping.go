@@ -14,7 +14,7 @@ import (
 
 const (
 	// cleanTime is how long a file stays marked before its pages are written back and dropped.
-	cleanTime = time.Second
+	cleanDelay = time.Second
 	// maxCleaned is the number of cached bytes above which that is not done, because they would be read again.
 	maxCleaned = 16 << 20
 )
@@ -23,7 +23,7 @@ const (
 // (fuse_page_mkwrite in fs/fuse/file.c). So a file that is open elsewhere is marked dirty on the server before the
 // kernel gets a page that could be mapped writable, and clean when it has none left.
 type mappingState struct {
-	marked      bool   // the server has the file marked dirty
+	markedDirty bool   // the server has the file marked dirty
 	marks       uint64 // counts the attempts to mark it
 	markedBytes uint64 // read into the page cache since it was last clean
 	recorded    bool   // the server has a record for it on the disk
@@ -31,59 +31,59 @@ type mappingState struct {
 	stored      bool   // the kernel has written pages back since the file was opened
 	damaged     bool   // stores of this node were lost; ends with the last close
 
-	abandoned *futex.Waiter // waits for a mutex that the current revoke is to recover
+	mutexWaiter *futex.Waiter // waits for a mutex that the current revoke is to recover
 }
 
 // beforeWritablePages is called before the kernel gets pages of a held file that is open for reading and writing.
-func (q *request) beforeWritablePages(n *node, size uint64) unix.Errno {
+func (q *request) beforeWritablePages(n *inode, size uint64) unix.Errno {
 	n.markedBytes += size
-	if n.marked || n.others&rpc.Open == 0 || n.token != token.Write || !q.features.Has(rpc.Sharing) {
+	if n.markedDirty || n.others&rpc.Open == 0 || n.token != token.Write || !q.features.Has(rpc.Sharing) {
 		return 0
 	}
 	_, e := q.call(n.markRequest(), func(*rpc.Reply) { q.noteMarked(n) })
 	return e
 }
 
-func (n *node) markRequest() *rpc.Request {
-	n.marks, n.told = n.marks+1, n.told|rpc.Open|rpc.Writing
-	return &rpc.Request{Op: rpc.MarkDirty, File: n.handle, Use: n.told}
+func (n *inode) markRequest() *rpc.Request {
+	n.marks, n.reportedUse = n.marks+1, n.reportedUse|rpc.Open|rpc.Writing
+	return &rpc.Request{Op: rpc.MarkDirty, File: n.handle, Use: n.reportedUse}
 }
 
-func (c *Client) noteMarked(n *node) {
-	if n.token != token.Write || n.told&rpc.Writing == 0 {
+func (c *Client) noteMarked(n *inode) {
+	if n.token != token.Write || n.reportedUse&rpc.Writing == 0 {
 		return
 	}
-	n.marked, n.recorded, n.marks = true, true, n.marks+1
+	n.markedDirty, n.recorded, n.marks = true, true, n.marks+1
 	if !n.cleanDue {
 		n.cleanDue = true
-		c.start(func() { c.cleanLater(n) })
+		c.goLocked(func() { c.cleanLater(n) })
 	}
 }
 
-func (c *Client) cleanLater(n *node) {
-	c.sleep(nil, time.After(cleanTime))
-	if n.cleanDue = false; n.marked && n.markedBytes <= maxCleaned && !c.over() {
+func (c *Client) cleanLater(n *inode) {
+	c.sleep(nil, time.After(cleanDelay))
+	if n.cleanDue = false; n.markedDirty && n.markedBytes <= maxCleaned && !c.stopped() {
 		c.cleanMapping(n)
 	}
 }
 
 // cleanMapping has the kernel write back and drop the pages of a file, and marks it clean unless the kernel has asked
 // for pages meanwhile. It releases Client.mu.
-func (c *Client) cleanMapping(n *node) {
+func (c *Client) cleanMapping(n *inode) {
 	n.pins++
 	defer c.unpinNode(n)
-	defer n.tolerate()()
+	defer n.allowBypass()()
 	marks := n.marks
-	n.marked, n.markedBytes = false, 0
+	n.markedDirty, n.markedBytes = false, 0
 	c.invalidatePages(n, 0, 0)
-	if c.drain(n); n.marks == marks && n.token == token.Write && c.features.Has(rpc.Sharing) && !c.over() {
-		c.post(&rpc.Request{Op: rpc.MarkClean, File: n.handle})
+	if c.drain(n); n.marks == marks && n.token == token.Write && c.features.Has(rpc.Sharing) && !c.stopped() {
+		c.sendBatched(&rpc.Request{Op: rpc.MarkClean, File: n.handle})
 	}
 }
 
 // flushBeforeUnlock sends the stores to a shared file ahead of a request that ends a write lock on it.
-func (q *request) flushBeforeUnlock(n *node, l lock.Lock) {
-	if l.Type == lock.Write || !n.paged || n.mappers == 0 || n.token != token.Write || n.others&rpc.Open == 0 {
+func (q *request) flushBeforeUnlock(n *inode, l lock.Lock) {
+	if l.Type == lock.Write || !n.hasPages || n.mappers == 0 || n.token != token.Write || n.others&rpc.Open == 0 {
 		return
 	}
 	if slices.ContainsFunc(q.locks.Locks(n.handle), func(held lock.Lock) bool {
@@ -96,43 +96,43 @@ func (q *request) flushBeforeUnlock(n *node, l lock.Lock) {
 
 // mustRecord reports whether another node is about to see stores for which the server has no record. They would be
 // lost unnoticed if this node died together with the server.
-func (c *Client) mustRecord(n *node) bool {
+func (c *Client) mustRecord(n *inode) bool {
 	return n.stored && !n.recorded && n.token == token.Write && c.features.Has(rpc.Sharing)
 }
 
 // recordMapping has the server make that record during a revoke. It releases Client.mu.
-func (c *Client) recordMapping(n *node) {
+func (c *Client) recordMapping(n *inode) {
 	n.recorded = true
-	if reply := c.callServer(n.markRequest()); reply.Errno != 0 && reply.Errno != again && !c.over() {
+	if reply := c.callServer(n.markRequest()); reply.Errno != 0 && reply.Errno != errRestart && !c.stopped() {
 		c.config.Log.Warn("the server cannot record a mapped file", "op", "cfs", "mount", c.config.Name,
 			"name", n.path(), "err", reply.Errno)
 	}
 }
 
 // endMapping is called after an open file was released.
-func (c *Client) endMapping(n *node) {
+func (c *Client) endMapping(n *inode) {
 	if n.mappers == 0 {
-		if n.marked && c.features.Has(rpc.Sharing) {
-			c.post(&rpc.Request{Op: rpc.MarkClean, File: n.handle})
+		if n.markedDirty && c.features.Has(rpc.Sharing) {
+			c.sendBatched(&rpc.Request{Op: rpc.MarkClean, File: n.handle})
 		}
-		n.marked, n.recorded, n.stored = false, false, false
+		n.markedDirty, n.recorded, n.stored = false, false, false
 	}
 	if n.opens == 0 && n.damaged {
 		n.damaged = false
-		c.keepNode(n)
+		c.saveInode(n)
 	}
 }
 
 // loseStores is called when written-back pages are lost in an eviction.
-func (c *Client) loseStores(n *node) {
+func (c *Client) markDamaged(n *inode) {
 	if n.mappers > 0 {
 		n.damaged = true
-		c.keepNode(n)
+		c.saveInode(n)
 	}
 }
 
 // intact returns EIO for a held file that has lost stores and is still open somewhere.
-func (q *request) intact(n *node) (e unix.Errno) {
+func (q *request) checkDamage(n *inode) (e unix.Errno) {
 	if n.damaged {
 		return unix.EIO
 	}
@@ -143,33 +143,33 @@ func (q *request) intact(n *node) (e unix.Errno) {
 }
 
 // holdData is hold for a request that uses the contents of a file.
-func (q *request) holdData(n *node, mode token.Mode) unix.Errno {
+func (q *request) holdData(n *inode, mode token.Mode) unix.Errno {
 	if e := q.hold(n, mode); e != 0 {
 		return e
 	}
-	if e := q.intact(n); e != 0 {
+	if e := q.checkDamage(n); e != 0 {
 		return e
 	}
-	return q.showSize(n)
+	return q.pushSize(n)
 }
 
 // holdForOpen is holdData for Open. close(2) returns before the file is released, so a damaged file gets some time
 // for its last close to arrive.
-func (q *request) holdForOpen(n *node, mode token.Mode) unix.Errno {
+func (q *request) holdForOpen(n *inode, mode token.Mode) unix.Errno {
 	for pause := time.Millisecond; ; pause *= 2 {
 		e := q.holdData(n, mode)
-		if e != unix.EIO || !n.damaged && n.traits&rpc.Damaged == 0 || pause > busyTime/2 {
+		if e != unix.EIO || !n.damaged && n.traits&rpc.Damaged == 0 || pause > busyTimeout/2 {
 			return e
 		}
 		q.unpin()
 		q.detach()
-		if q.sleep(nil, time.After(pause)); q.over() {
-			return ended
+		if q.sleep(nil, time.After(pause)); q.stopped() {
+			return errStopped
 		}
 	}
 }
 
 // hidesBlocks reports whether a file without blocks may have data in a mapping. tar(1) would not read it.
-func (n *node) hidesBlocks() bool {
-	return n.attr.Blocks == 0 && n.attr.Size > 0 && n.mappers > 0 && n.paged
+func (n *inode) hidesBlocks() bool {
+	return n.attr.Blocks == 0 && n.attr.Size > 0 && n.mappers > 0 && n.hasPages
 }

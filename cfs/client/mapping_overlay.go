@@ -9,7 +9,7 @@ type overlay struct {
 }
 
 // visible notes that reads return the data from now on. The overlay may be nil.
-func (o *overlay) visible() {
+func (o *overlay) markVisible() {
 	if o != nil {
 		o.reread = map[uint64]bool{}
 	}

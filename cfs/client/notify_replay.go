@@ -16,108 +16,108 @@ const (
 	maxEvents = 1 << 16
 	// The search for watches takes at most one part in searchShare of a processor, and is made every searchTime at
 	// most.
-	searchShare, searchTime = 50, 20 * time.Millisecond
+	watchScanRatio, minWatchScanInterval = 50, 20 * time.Millisecond
 )
 
 // echoes is the changes of other nodes, until those here are told who watch them. FUSE has no message for that. So a
 // thread makes each change once more, on the own mount, and the client only pretends to carry it out (pretend.go).
-type echoes struct {
-	events     []rpc.Request
-	news       signal
-	echoing    bool // its goroutine runs
-	watches    watches
-	droppedAt  time.Time       // when an event for a watched inode was last dropped
-	nextSearch time.Time       // when they may be searched for again
-	cast       map[cast]player // of the change that is echoed now
+type notifyState struct {
+	events        []rpc.Request
+	eventQueued   notifier
+	replaying     bool // its goroutine runs
+	watches       watches
+	droppedAt     time.Time                   // when an event for a watched inode was last dropped
+	nextWatchScan time.Time                   // when they may be searched for again
+	replayTargets map[replayName]replayTarget // of the change that is echoed now
 }
 
 // heard takes the events of the server.
-func (c *Client) heard(events []rpc.Request) {
-	var reowned []*node
+func (c *Client) handleEvents(events []rpc.Request) {
+	var outdated []*inode
 	for _, e := range events {
-		c.heardMove(&e)
-		if n := c.handles[e.File]; n != nil && n.id != 0 && n.misleads(&e) {
-			reowned = append(reowned, n)
+		c.handleMoveEvent(&e)
+		if n := c.handles[e.File]; n != nil && n.id != 0 && n.needsGetattr(&e) {
+			outdated = append(outdated, n)
 		}
 		if len(c.events) == maxEvents {
 			c.status.EventsLost++
-			if c.concerns(&e, c.watched) {
+			if c.affects(&e, c.watched) {
 				c.droppedAt = time.Now()
 			}
-		} else if c.concerns(&e, func(n *node) bool { return true }) {
+		} else if c.affects(&e, func(n *inode) bool { return true }) {
 			c.events = append(c.events, e)
 		}
 	}
-	if len(reowned) > 0 && c.root != nil {
-		c.start(func() {
-			for _, n := range reowned {
-				c.renew(n)
+	if len(outdated) > 0 && c.root != nil {
+		c.goLocked(func() {
+			for _, n := range outdated {
+				c.forceGetattr(n)
 			}
 		})
 	}
-	c.news.wake()
-	if len(c.events) > 0 && !c.echoing && c.root != nil {
-		c.echoing = true
-		c.start(func() {
+	c.eventQueued.wake()
+	if len(c.events) > 0 && !c.replaying && c.root != nil {
+		c.replaying = true
+		c.goLocked(func() {
 			c.mu.Unlock()
 			defer c.mu.Lock()
-			_ = sys.OnThread(c.echoAll) // has no error
+			_ = sys.OnThread(c.replayEvents) // has no error
 		})
 	}
 }
 
 // misleads reports whether an event may change what the kernel checks without asking: see renew.
-func (n *node) misleads(e *rpc.Request) bool {
-	special := !n.known() || (n.attr.Mode|e.Mode)&(setID|unix.S_ISVTX) != 0
+func (n *inode) needsGetattr(e *rpc.Request) bool {
+	special := !n.hasAttr() || (n.attr.Mode|e.Mode)&(setID|unix.S_ISVTX) != 0
 	return e.Op == rpc.Setattr && (e.Flags&rpc.SetUID != 0 || e.Flags&(rpc.SetMode|rpc.SetGID) != 0 && special ||
 		e.Flags&rpc.SetSize != 0 && n.appenders > 0)
 }
 
 // concerns reports whether the kernel has an inode of an event that is one of some.
-func (c *Client) concerns(e *rpc.Request, some func(*node) bool) bool {
+func (c *Client) affects(e *rpc.Request, match func(*inode) bool) bool {
 	return slices.ContainsFunc(append(e.Files(), e.Parent), func(h rpc.Handle) bool {
 		n := c.handles[h]
-		return n != nil && n.id != 0 && some(n)
+		return n != nil && n.id != 0 && match(n)
 	})
 }
 
-func (c *Client) watched(n *node) bool { return c.watches.all || c.watches.nodes[n.id] }
+func (c *Client) watched(n *inode) bool { return c.watches.all || c.watches.inodes[n.id] }
 
 // echoAll echoes events until the end. That nobody watches an inode is known only by a search that began after the
 // event had come; all behind it wait for that.
-func (c *Client) echoAll() error {
-	_ = unix.Setfsgid(echoGID) // cannot fail
+func (c *Client) replayEvents() error {
+	_ = unix.Setfsgid(replayGID) // cannot fail
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	for searched := 0; !c.over(); {
+	for searched := 0; !c.stopped(); {
 		if len(c.events) == 0 {
 			c.events = nil
-			c.sleep(c.news.next(), nil)
+			c.sleep(c.eventQueued.next(), nil)
 			continue
 		}
 		e := c.events[0]
-		wanted := c.concerns(&e, c.watched)
+		wanted := c.affects(&e, c.watched)
 		// An echo of a name reaches the file's own watchers only if it is known to have some: see play.
-		doubt := e.Op.Names() && c.concerns(&rpc.Request{File: e.File, Other: e.Other},
-			func(n *node) bool { return !c.watched(n) })
-		if searched == 0 && (!wanted || doubt) {
-			c.sleep(nil, time.After(time.Until(c.nextSearch)))
+		maybeWatched := e.Op.Names() && c.affects(&rpc.Request{File: e.File, Other: e.Other},
+			func(n *inode) bool { return !c.watched(n) })
+		if searched == 0 && (!wanted || maybeWatched) {
+			c.sleep(nil, time.After(time.Until(c.nextWatchScan)))
 			searched = len(c.events)
-			c.search()
+			c.scanWatches()
 			continue
 		}
 		c.events, searched = c.events[1:], max(0, searched-1)
 		if wanted && e.Op != rpc.Release {
-			c.echo(&e)
+			c.replayEvent(&e)
 		}
-		if n := c.handles[victim(&e)]; n != nil {
-			c.letGo(n)
+		if n := c.handles[removedDir(&e)]; n != nil {
+			c.releaseRemovedDir(n)
 		}
 	}
 	return nil
 }
 
-func (c *Client) search() {
+func (c *Client) scanWatches() {
 	root := int(c.root.Fd())
 	c.mu.Unlock()
 	var x unix.Statx_t
@@ -128,18 +128,18 @@ func (c *Client) search() {
 	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after)
 	c.mu.Lock()
 	c.watches = found
-	c.nextSearch = time.Now().Add(max(searchTime, searchShare*time.Duration(after.Nano()-before.Nano())))
+	c.nextWatchScan = time.Now().Add(max(minWatchScanInterval, watchScanRatio*time.Duration(after.Nano()-before.Nano())))
 }
 
 // echo makes the system call that gives the events of a change. Its errors are of no interest: what it is about may
 // have changed again.
-func (c *Client) echo(e *rpc.Request) {
-	c.cast = map[cast]player{}
-	defer func() { c.cast = nil }()
+func (c *Client) replayEvent(e *rpc.Request) {
+	c.replayTargets = map[replayName]replayTarget{}
+	defer func() { c.replayTargets = nil }()
 	isDir := rpc.Type(e.File) == unix.S_IFDIR
 	switch e.Op {
 	case rpc.Create, rpc.Link:
-		c.act([]cast{c.play(e.Dir, e.Name, "", false, 0)}, func(dirs []int) {
+		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, "", false, 0)}, func(dirs []int) {
 			if isDir {
 				_ = unix.Mkdirat(dirs[0], e.Name, 0)
 			} else {
@@ -147,7 +147,7 @@ func (c *Client) echo(e *rpc.Request) {
 			}
 		})
 	case rpc.Unlink:
-		c.act([]cast{c.play(e.Dir, e.Name, e.File, false, e.Length+1)}, func(dirs []int) {
+		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, e.File, false, e.Length+1)}, func(dirs []int) {
 			if isDir {
 				_ = unix.Unlinkat(dirs[0], e.Name, unix.AT_REMOVEDIR)
 			} else {
@@ -155,17 +155,17 @@ func (c *Client) echo(e *rpc.Request) {
 			}
 		})
 	case rpc.Rename:
-		c.act([]cast{c.play(e.Dir, e.Name, e.File, false, 0), c.play(e.ToDir, e.ToName, e.Other, false, e.Length+1)},
+		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, e.File, false, 0), c.addReplayTarget(e.ToDir, e.ToName, e.Other, false, e.Length+1)},
 			func(dirs []int) {
 				_ = unix.Renameat2(dirs[0], e.Name, dirs[1], e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE))
 			})
 	default:
-		c.echoInode(e)
+		c.replayInodeEvent(e)
 	}
 }
 
 // echoInode is echo for a change of a single inode.
-func (c *Client) echoInode(e *rpc.Request) {
+func (c *Client) replayInodeEvent(e *rpc.Request) {
 	// Setting the mtime alone is IN_MODIFY, both times IN_ATTRIB (fsnotify_change in include/linux/fsnotify.h).
 	times := []unix.Timespec{{Nsec: unix.UTIME_NOW}, {Nsec: unix.UTIME_NOW}}
 	if e.Op == rpc.Write || e.Op == rpc.Fallocate || e.Op == rpc.Setattr && (e.Flags&rpc.SetSize != 0 ||
@@ -174,7 +174,7 @@ func (c *Client) echoInode(e *rpc.Request) {
 	}
 	n, d := c.handles[e.File], c.handles[e.Parent]
 	if known := n != nil && n.id != 0; d != nil && d.id != 0 && c.watched(d) && (!known || n.dir == nil) {
-		c.act([]cast{c.play(e.Parent, e.ToName, e.File, true, 0)}, func(dirs []int) {
+		c.withReplayDirs([]replayName{c.addReplayTarget(e.Parent, e.ToName, e.File, true, 0)}, func(dirs []int) {
 			if e.Op != rpc.Closed {
 				_ = unix.UtimesNanoAt(dirs[0], e.ToName, times, unix.AT_SYMLINK_NOFOLLOW)
 			} else if fd, err := unix.Openat(dirs[0], e.ToName, unix.O_WRONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|
@@ -189,7 +189,7 @@ func (c *Client) echoInode(e *rpc.Request) {
 		}
 		c.mu.Unlock()
 		defer c.mu.Lock()
-		if fd, err := openNode(root, id, flags); err == nil {
+		if fd, err := openByNodeID(root, id, flags); err == nil {
 			if e.Op != rpc.Closed {
 				_ = unix.UtimesNanoAt(fd, "", times, unix.AT_EMPTY_PATH)
 			}
@@ -200,27 +200,27 @@ func (c *Client) echoInode(e *rpc.Request) {
 
 // act calls do, without Client.mu, with the directories of some names. The kernel asks for these names anew, before
 // and afterwards.
-func (c *Client) act(names []cast, do func(dirs []int)) {
-	defer c.shelter(names)()
-	root, kernel, players := int(c.root.Fd()), c.kernel, maps.Clone(c.cast)
+func (c *Client) withReplayDirs(names []replayName, do func(dirs []int)) {
+	defer c.protectDirs(names)()
+	root, kernel, targets := int(c.root.Fd()), c.kernel, maps.Clone(c.replayTargets)
 	c.mu.Unlock()
 	defer c.mu.Lock()
 	var dirs []int
 	for _, at := range names {
 		var dir int
 		var err error
-		if at.dir == nowhere {
+		if at.dir == placeholderDir {
 			dir, err = unix.Openat(root, rpc.StateDir, unix.O_PATH|unix.O_CLOEXEC, 0)
 		} else {
-			dir, err = openNode(root, at.dir, unix.O_PATH)
+			dir, err = openByNodeID(root, at.dir, unix.O_PATH)
 		}
 		if err != nil {
 			return
 		}
 		_ = kernel.Expire(at.dir, at.name)
 		defer func() { _, _ = kernel.Expire(at.dir, at.name), unix.Close(dir) }()
-		if p := players[at]; p.node != nil && p.isDir { // rename(2) itself could not move it there
-			c.lookUp(dir, at.name)
+		if p := targets[at]; p.inode != nil && p.isDir { // rename(2) itself could not move it there
+			c.forceLookup(dir, at.name)
 		}
 		dirs = append(dirs, dir)
 	}

@@ -14,22 +14,22 @@ import (
 
 // watches is what programs of this node watch of the mount, by inotify(7) or fanotify(7).
 type watches struct {
-	nodes map[uint64]bool
-	all   bool // the whole file system
+	inodes map[uint64]bool
+	all    bool // the whole file system
 }
 
 // findWatches looks at all descriptors of all processes: the kernel does not tell a file system of watches. device is
 // that of the mount.
 func findWatches(proc int, device uint64) watches {
-	w := watches{nodes: map[uint64]bool{}}
+	w := watches{inodes: map[uint64]bool{}}
 	link := make([]byte, 32)
-	pids, dir := namesIn(proc, ".")
+	pids, dir := readDirNames(proc, ".")
 	_ = dir.Close()
 	for _, pid := range pids {
 		if pid[0] > '9' {
 			continue
 		}
-		fds, dir := namesIn(proc, pid+"/fd")
+		fds, dir := readDirNames(proc, pid+"/fd")
 		for _, fd := range fds {
 			n, _ := unix.Readlinkat(int(dir.Fd()), fd, link)
 			if kind := string(link[:max(n, 0)]); kind != "anon_inode:inotify" && kind != "anon_inode:[fanotify]" {
@@ -55,7 +55,7 @@ func openAt(dir int, path string) *os.File {
 	return os.NewFile(uintptr(fd), path)
 }
 
-func namesIn(at int, path string) ([]string, *os.File) {
+func readDirNames(at int, path string) ([]string, *os.File) {
 	dir := openAt(at, path)
 	names, _ := dir.Readdirnames(0) // its process has ended
 	return names, dir
@@ -73,7 +73,7 @@ func (w *watches) add(info string, device uint64) {
 		w.all = w.all || len(fields) > 1 && fields[1] == sdev
 		text, _ := strings.CutPrefix(fields[len(fields)-1], "f_handle:")
 		if b, err := hex.DecodeString(text); err == nil && len(b) >= 8 { // see openNode
-			w.nodes[uint64(binary.NativeEndian.Uint32(b))<<32|uint64(binary.NativeEndian.Uint32(b[4:]))] = true
+			w.inodes[uint64(binary.NativeEndian.Uint32(b))<<32|uint64(binary.NativeEndian.Uint32(b[4:]))] = true
 		}
 	}
 }

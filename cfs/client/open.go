@@ -13,31 +13,31 @@ import (
 
 const (
 	// executes is among the flags of an open for execve(2) (__FMODE_EXEC).
-	executes = 0x20
+	fmodeExec = 0x20
 	// busyTime is how long a file that another node has open is waited for before ETXTBSY: its kernel tells of a close
 	// after the program has gone on.
-	busyTime = time.Second
+	busyTimeout = time.Second
 )
 
 // open is an open file.
-type open struct {
-	handle uint64
-	node   *node
-	flags  uint32
-	errors uint32  // of lateErrors, that it was told
-	broken bool    // its locks were lost
-	leased bool    // see limitOpenFiles
-	owners []owner // who have locked through it
-	heir   uint64  // the handle of its open file in the second mount, if it has one
+type openFile struct {
+	handle    uint64
+	inode     *inode
+	flags     uint32
+	errSeq    uint32      // of lateErrors, that it was told
+	locksLost bool        // its locks were lost
+	leased    bool        // see limitOpenFiles
+	owners    []lockOwner // who have locked through it
+	wbHandle  uint64      // the handle of its open file in the second mount, if it has one
 
 	// Those of owners that wait for a lock now, and that wait for the end of all theirs and have not asked since.
-	asking, leaving []owner
+	locking, unlocking []lockOwner
 }
 
-func writes(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_RDONLY }
+func opensForWrite(flags uint32) bool { return flags&unix.O_ACCMODE != unix.O_RDONLY }
 
-func (n *node) use() (use rpc.Use) {
-	for bit, count := range [...]int{n.opens, n.writers, n.runners, int(min(n.id, 1))} {
+func (n *inode) use() (use rpc.Use) {
+	for bit, count := range [...]int{n.opens, n.writers, n.executors, int(min(n.id, 1))} {
 		if count > 0 {
 			use |= rpc.Open << bit
 		}
@@ -49,14 +49,14 @@ func (n *node) use() (use rpc.Use) {
 }
 
 // busy reports whether there is a use of a file of which this node's kernel does not know.
-func (n *node) busy(use rpc.Use) bool {
+func (n *inode) busy(use rpc.Use) bool {
 	return n.others&use != 0 || use == rpc.Executing && n.onDisk()
 }
 
-func (o *open) count(by int) {
-	n := o.node
+func (o *openFile) count(by int) {
+	n := o.inode
 	n.opens += by
-	if writes(o.flags) {
+	if opensForWrite(o.flags) {
 		n.writers += by
 	}
 	if o.flags&unix.O_ACCMODE == unix.O_RDWR {
@@ -66,17 +66,17 @@ func (o *open) count(by int) {
 	if o.flags&unix.O_APPEND != 0 {
 		n.appenders += by
 	}
-	if o.flags&executes != 0 {
-		n.runners += by
+	if o.flags&fmodeExec != 0 {
+		n.executors += by
 	}
 }
 
-func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
+func (c *Client) addOpen(n *inode, handle uint64, flags uint32) *openFile {
 	o := c.opens[handle]
 	if o == nil {
-		o = (&open{handle: handle, node: n, flags: flags, errors: n.errors})
-		if n.untold {
-			o.errors--
+		o = (&openFile{handle: handle, inode: n, flags: flags, errSeq: n.errSeq})
+		if n.unreported {
+			o.errSeq--
 		}
 		o.count(1)
 		c.opens[handle] = o
@@ -85,15 +85,15 @@ func (c *Client) addOpen(n *node, handle uint64, flags uint32) *open {
 }
 
 // opened notes that the request opens a held file. Its number is the handle, so that it counts once if it comes again.
-func (q *request) opened(n *node, flags uint32) fuse.Opened {
-	q.keepOpen(q.addOpen(n, q.Unique, flags))
-	if !writes(flags) && n.tracksReaders() {
+func (q *request) registerOpen(n *inode, flags uint32) fuse.Opened {
+	q.saveOpen(q.addOpen(n, q.Unique, flags))
+	if !opensForWrite(flags) && n.tracksReaders() {
 		q.noteReader(n)
 		q.invalidateAttr(n)
 	}
-	if n.twin != nil {
-		n.paged, n.twin.opening[q.PID] = true, q.Unique
-		q.recheck(n)
+	if n.wb != nil {
+		n.hasPages, n.wb.opening[q.PID] = true, q.Unique
+		q.invalidateWBAttr(n)
 	}
 	if n.hidesBlocks() {
 		q.invalidateAttr(n)
@@ -102,46 +102,46 @@ func (q *request) opened(n *node, flags uint32) fuse.Opened {
 		q.status.Passed++
 		return fuse.Opened{Handle: q.Unique, How: fuse.OpenPassthrough, Backing: n.backing}
 	}
-	if writes(flags) {
+	if opensForWrite(flags) {
 		return fuse.Opened{Handle: q.Unique, How: fuse.OpenKeepCache | fuse.OpenDirect}
 	}
 	return fuse.Opened{Handle: q.Unique, How: fuse.OpenKeepCache}
 }
 
-func (q *request) open(n *node) unix.Errno {
+func (q *request) open(n *inode) unix.Errno {
 	flags, mode, conflict := q.OpenIn().Flags, token.Read, rpc.Use(0)
-	if writes(flags) {
+	if opensForWrite(flags) {
 		mode, conflict = token.Write, rpc.Executing
-	} else if flags&executes != 0 {
+	} else if flags&fmodeExec != 0 {
 		conflict = rpc.Writing
 	}
 	e := q.holdForOpen(n, mode)
 	if e == 0 {
-		e = q.notBusy(n, mode, conflict)
+		e = q.checkNotBusy(n, mode, conflict)
 	}
 	if e == 0 {
-		q.back(n, flags)
-		e = cmp.Or(q.valid(), q.fit(n))
+		q.attachBacking(n, flags)
+		e = cmp.Or(q.checkSession(), q.syncWBSize(n))
 	}
-	if e == 0 && n.twin != nil && flags&unix.O_ACCMODE == unix.O_RDWR { // mmap(2) keeps the pages of a twin
+	if e == 0 && n.wb != nil && flags&unix.O_ACCMODE == unix.O_RDWR { // mmap(2) keeps the pages of a twin
 		e = q.beforeWritablePages(n, 0)
 	}
-	if q.over() {
-		return ended
+	if q.stopped() {
+		return errStopped
 	}
 	if e != 0 {
-		q.retell(n)
-		q.unback(n)
+		q.reportUse(n)
+		q.detachBacking(n)
 		return e
 	}
-	q.Opened(q.opened(n, flags))
+	q.Opened(q.registerOpen(n, flags))
 	return 0
 }
 
 // notBusy is ETXTBSY if another node has a use of the one file that the request holds.
-func (q *request) notBusy(n *node, mode token.Mode, use rpc.Use) (e unix.Errno) {
+func (q *request) checkNotBusy(n *inode, mode token.Mode, use rpc.Use) (e unix.Errno) {
 	for pause := time.Duration(0); n.busy(use) && e == 0; pause = 2*pause + time.Millisecond {
-		if pause > busyTime/2+busyTime/4 {
+		if pause > busyTimeout/2+busyTimeout/4 {
 			return unix.ETXTBSY
 		}
 		q.unpin()
@@ -155,54 +155,54 @@ func (q *request) notBusy(n *node, mode token.Mode, use rpc.Use) (e unix.Errno) 
 }
 
 // flush is a close(2).
-func (q *request) flush(n *node) unix.Errno {
+func (q *request) flush(n *inode) unix.Errno {
 	in := q.CloseIn()
 	o := q.opens[in.Handle]
-	if o != nil && writes(o.flags) {
-		if q.writeBack(n) == ended { // who was killed meanwhile still loses his locks
-			return ended
+	if o != nil && opensForWrite(o.flags) {
+		if q.writeBack(n) == errStopped { // who was killed meanwhile still loses his locks
+			return errStopped
 		}
 	}
 	if len(n.lockers) > 0 {
-		if e := q.unlock(n, owner{Number: in.Owner}); e != 0 {
+		if e := q.unlock(n, lockOwner{Number: in.Owner}); e != 0 {
 			return e
 		}
 	}
-	if o != nil && writes(o.flags) {
-		return n.lateError(o)
+	if o != nil && opensForWrite(o.flags) {
+		return n.takeError(o)
 	}
 	return 0
 }
 
 // lateErrors are those of changes whose programs had gone on. As with errseq_t of Linux, each open file is told once,
 // by fsync(2) or close(2), and one that is opened later if nobody was.
-type lateErrors struct {
-	err    unix.Errno
-	errors uint32 // counts them
-	untold bool
+type asyncErrors struct {
+	err        unix.Errno
+	errSeq     uint32 // counts them
+	unreported bool
 }
 
-func (l *lateErrors) fail(e unix.Errno) { l.err, l.errors, l.untold = e, l.errors+1, true }
+func (l *asyncErrors) fail(e unix.Errno) { l.err, l.errSeq, l.unreported = e, l.errSeq+1, true }
 
 // lateError is what an open file has not been told. A directory has none.
-func (l *lateErrors) lateError(o *open) unix.Errno {
-	if o == nil && !l.untold || o != nil && o.errors == l.errors {
+func (l *asyncErrors) takeError(o *openFile) unix.Errno {
+	if o == nil && !l.unreported || o != nil && o.errSeq == l.errSeq {
 		return 0
 	}
-	l.untold = false
+	l.unreported = false
 	if o != nil {
-		o.errors = l.errors
+		o.errSeq = l.errSeq
 	}
 	return l.err
 }
 
 // release is the last close of an open file, after its last mapping is gone.
-func (q *request) release(n *node) unix.Errno {
+func (q *request) release(n *inode) unix.Errno {
 	o := q.opens[q.CloseIn().Handle]
 	if o == nil {
 		return 0
 	}
-	q.bequeath(o)
+	q.transferLocks(o)
 	if e := q.unlockClosed(o); e != 0 {
 		return e
 	}
@@ -213,20 +213,20 @@ func (q *request) release(n *node) unix.Errno {
 	}
 	delete(q.opens, o.handle)
 	delete(n.lockers, o)
-	q.unkeep(keyOpen, o.handle, "")
-	if writes(o.flags) && !q.onSecond() {
-		q.post(n.placed(&rpc.Request{Op: rpc.Closed, File: n.handle}))
+	q.deleteState(keyOpen, o.handle, "")
+	if opensForWrite(o.flags) && !q.onWBMount() {
+		q.sendBatched(n.withLocation(&rpc.Request{Op: rpc.Closed, File: n.handle}))
 	}
-	q.unback(n)
-	q.retell(n)
+	q.detachBacking(n)
+	q.reportUse(n)
 	return 0
 }
 
 // retell tells the server of a use that has ended, if it was told of it.
-func (c *Client) retell(n *node) {
-	if n.told&^n.use() != 0 {
-		n.told &= n.use()
+func (c *Client) reportUse(n *inode) {
+	if n.reportedUse&^n.use() != 0 {
+		n.reportedUse &= n.use()
 		// All of the token is kept, also of one that is under way.
-		c.post(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.told})
+		c.sendBatched(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.reportedUse})
 	}
 }

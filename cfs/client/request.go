@@ -11,8 +11,8 @@ import (
 
 // Errors that the kernel is not told.
 const (
-	again = unix.ERESTART  // the session was lost under a request, which begins anew
-	ended = unix.ESHUTDOWN // Run ends
+	errRestart = unix.ERESTART  // the session was lost under a request, which begins anew
+	errStopped = unix.ESHUTDOWN // Run ends
 )
 
 // forever is the longest that the kernel is let believe anything.
@@ -22,16 +22,16 @@ const forever = 100 * 365 * 24 * time.Hour
 type request struct {
 	*Client
 	*fuse.Request
-	began      uint64 // the session in which it did
-	lockEpoch  uint64 // one more than the Group.epoch that checkLocks saw; 0: not checked
-	pinned     []*node
-	recorded   []*change
-	resumes    *change
-	since      time.Time // when it first waited
-	abandoned  chan struct{}
-	firstRetry time.Time // see retrySoon
-	awaited    *node     // whose token it waits for
-	told       bool      // Config.Hook
+	startSession uint64 // the session in which it did
+	lockEpoch    uint64 // one more than the Group.epoch that checkLocks saw; 0: not checked
+	pinned       []*inode
+	recorded     []*change
+	priorChange  *change
+	waitingSince time.Time // when it first waited
+	abandoned    chan struct{}
+	firstRetry   time.Time // see retrySoon
+	awaited      *inode    // whose token it waits for
+	hookCalled   bool      // Config.Hook
 }
 
 // handle answers a request.
@@ -39,31 +39,31 @@ func (c *Client) handle(r *fuse.Request) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if r.Op == fuse.Retrieved {
-		if c.retrieved(r.Unique); r.Unique == lastResent && c.resent != nil {
+		if c.handleRetrieved(r.Unique); r.Unique == resendEndTag && c.resent != nil {
 			c.endResent()
 		}
 		return
 	}
 	q := &request{Client: c, Request: r}
 	if c.resent != nil {
-		q.resumes = c.resent[r.Unique]
-		if q.resumes != nil {
-			q.resumes.awaited = true
+		q.priorChange = c.resent[r.Unique]
+		if q.priorChange != nil {
+			q.priorChange.awaited = true
 			q.restoreOverlay()
-		} else if !r.Resent && !q.onSecond() {
+		} else if !r.Resent && !q.onWBMount() {
 			c.endResent()
 		}
 	}
-	e := again
-	for e == again {
-		q.began = c.session
+	e := errRestart
+	for e == errRestart {
+		q.startSession = c.session
 		e = q.answer()
 		q.unpin()
-		if e == again && q.killed() { // as a fence does: its work may be another node's by now
+		if e == errRestart && q.killed() { // as a fence does: its work may be another node's by now
 			e = unix.EINTR
 		}
 	}
-	if e == ended {
+	if e == errStopped {
 		if c.config.Keeper != nil && !c.left {
 			return // the next process does
 		}
@@ -73,15 +73,15 @@ func (c *Client) handle(r *fuse.Request) {
 	for _, ch := range q.recorded {
 		ch.held = false
 	}
-	if len(q.recorded) > 0 && !c.over() {
-		c.trim()
+	if len(q.recorded) > 0 && !c.stopped() {
+		c.trimLog()
 	}
-	c.count(q)
+	c.countRequest(q)
 }
 
 // answer answers the request, or returns the error to answer with; 0 is one for requests that tell nothing else.
 func (q *request) answer() unix.Errno {
-	for !q.welcomed || q.over() {
+	for !q.helloAnswered || q.stopped() {
 		if e := q.wait(q.changed.next()); e != 0 {
 			return e
 		}
@@ -89,25 +89,25 @@ func (q *request) answer() unix.Errno {
 	if e := q.admitRequest(); e != 0 {
 		return e
 	}
-	if q.onSecond() {
-		return q.answerSecond()
+	if q.onWBMount() {
+		return q.answerWBMount()
 	}
-	if q.aboutSecret() {
-		return q.answerSecret()
+	if q.isControlRequest() {
+		return q.answerControl()
 	}
-	n := q.nodes[q.Node]
+	n := q.inodes[q.Node]
 	if n != nil {
 		q.noteCaller(n)
 	}
-	if q.Op == fuse.Lookup && n != nil && q.atTomb(n) { // also of the thread that echoes
+	if q.Op == fuse.Lookup && n != nil && q.answerTempName(n) { // also of the thread that echoes
 		return 0
 	}
-	if q.UID == 0 && q.GID == echoGID && q.Op != fuse.Getxattr || q.Node >= phantom {
-		return q.pretend(n)
+	if q.UID == 0 && q.GID == replayGID && q.Op != fuse.Getxattr || q.Node >= syntheticBase {
+		return q.simulate(n)
 	} else if n == nil {
 		return unix.ESTALE
 	}
-	n.unborn = n.unborn && q.own[q.PID]
+	n.instantiating = n.instantiating && q.ownThreads[q.PID]
 	switch q.Op {
 	case fuse.Lookup:
 		return q.lookup(n)
@@ -153,7 +153,7 @@ func (q *request) answer() unix.Errno {
 	case fuse.Getlk, fuse.Setlk, fuse.Setlkw:
 		return q.lock(n)
 	case fuse.Ioctl:
-		return q.listLocks(n)
+		return q.ioctl(n)
 	case fuse.Statfs:
 		if e := q.flushForUmount(); e != 0 {
 			return e
@@ -165,21 +165,21 @@ func (q *request) answer() unix.Errno {
 }
 
 // valid is again if the tokens that the request has pinned are lost.
-func (q *request) valid() unix.Errno {
-	if q.began != q.session {
-		return again
+func (q *request) checkSession() unix.Errno {
+	if q.startSession != q.session {
+		return errRestart
 	}
 	return 0
 }
 
 // detach is called before the request lets go of Client.mu: others are served meanwhile.
 func (q *request) detach() {
-	if q.since.IsZero() {
-		q.since, q.abandoned, q.waiting[q] = time.Now(), make(chan struct{}), true
+	if q.waitingSince.IsZero() {
+		q.waitingSince, q.abandoned, q.waiting[q] = time.Now(), make(chan struct{}), true
 		q.Detach()
 		if !q.watching {
 			q.watching = true
-			q.start(q.watchWaiting)
+			q.goLocked(q.watchWaiting)
 		}
 	}
 }
@@ -194,21 +194,21 @@ func (q *request) wait(done <-chan struct{}) (e unix.Errno) {
 	}
 	select {
 	case <-done:
-	case <-q.ended:
+	case <-q.stop:
 	case <-q.abandoned:
 		e = unix.EINTR
 	}
 	q.mu.Lock()
-	if q.over() {
-		return ended
+	if q.stopped() {
+		return errStopped
 	}
 	return e
 }
 
 // callServer is call for a goroutine of the client. It releases Client.mu.
 func (c *Client) callServer(r *rpc.Request) *rpc.Reply {
-	reply, done := &rpc.Reply{Errno: ended}, make(chan struct{})
-	c.begin(r, func(answer *rpc.Reply) {
+	reply, done := &rpc.Reply{Errno: errStopped}, make(chan struct{})
+	c.startCall(r, func(answer *rpc.Reply) {
 		reply = answer
 		close(done)
 	})
@@ -218,16 +218,16 @@ func (c *Client) callServer(r *rpc.Request) *rpc.Reply {
 }
 
 // call asks the server. then, if there is one, is that of a call that succeeds, even after EINTR.
-func (q *request) call(r *rpc.Request, then func(*rpc.Reply)) (*rpc.Reply, unix.Errno) {
-	if e := q.valid(); e != 0 {
+func (q *request) call(r *rpc.Request, onReply func(*rpc.Reply)) (*rpc.Reply, unix.Errno) {
+	if e := q.checkSession(); e != 0 {
 		return nil, e
 	}
 	var reply *rpc.Reply
 	done := make(chan struct{})
-	q.begin(r, func(answer *rpc.Reply) {
+	q.startCall(r, func(answer *rpc.Reply) {
 		reply = answer
-		if then != nil && reply.Errno == 0 {
-			then(reply)
+		if onReply != nil && reply.Errno == 0 {
+			onReply(reply)
 		}
 		close(done)
 	})

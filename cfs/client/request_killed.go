@@ -14,15 +14,15 @@ import (
 )
 
 // killTime is how often the programs are looked at whose requests wait.
-const killTime = 250 * time.Millisecond
+const killPoll = 250 * time.Millisecond
 
 // watchWaiting ends the requests of programs that were killed, for as long as any wait. The kernel waits for an answer
 // even then, and tells of the first signal only, whichever that is.
 func (c *Client) watchWaiting() {
-	for len(c.waiting) > 0 && !c.over() {
-		c.sleep(nil, time.After(killTime))
+	for len(c.waiting) > 0 && !c.stopped() {
+		c.sleep(nil, time.After(killPoll))
 		old := slices.DeleteFunc(slices.Collect(maps.Keys(c.waiting)), func(q *request) bool {
-			return time.Since(q.since) < killTime || !c.waiting[q]
+			return time.Since(q.waitingSince) < killPoll || !c.waiting[q]
 		})
 		c.mu.Unlock()
 		old = slices.DeleteFunc(old, func(q *request) bool { return !q.killed() })
@@ -58,18 +58,18 @@ func (q *request) killed() bool {
 // abandon is called for a change whose request ends before it is answered. It is carried out all the same, and the
 // kernel does not know.
 func (c *Client) abandon(ch *change) {
-	for _, n := range ch.nodes {
-		c.distrust(n)
-		if n.paged {
-			c.start(func() { c.invalidatePages(n, 0, 0) })
+	for _, n := range ch.inodes {
+		c.requireRefresh(n)
+		if n.hasPages {
+			c.goLocked(func() { c.invalidatePages(n, 0, 0) })
 		}
 	}
 }
 
 // distrust has a node asked for again, though its token stays.
-func (c *Client) distrust(n *node) {
-	if n.fresh = false; n.known() {
-		n.doubtSize()
+func (c *Client) requireRefresh(n *inode) {
+	if n.fresh = false; n.hasAttr() {
+		n.markSizeStale()
 	}
 	c.dropCaches(n)
 	c.invalidateAttr(n)

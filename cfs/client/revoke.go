@@ -11,18 +11,18 @@ import (
 
 const (
 	// stuckTime is after how long the kernel is taken to wait for a request that waits for the revoke.
-	stuckTime = time.Millisecond
+	stallThreshold = time.Millisecond
 	// pageTime is how long a page that was just read stays at least. Else two nodes that fault on it could take it
 	// from each other for ever, before either has touched it.
-	pageTime = 100 * time.Microsecond
-	pageSize = 4096
+	minPageHold = 100 * time.Microsecond
+	pageSize    = 4096
 )
 
 // span is bytes of a file.
 type span struct{ from, to uint64 }
 
 // revoke begins to give a token back.
-func (c *Client) revoke(n *node, keep token.Mode) {
+func (c *Client) revoke(n *inode, keep token.Mode) {
 	if n == nil || n.token <= keep {
 		return // its Release is under way
 	}
@@ -31,38 +31,38 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 		keep = token.None
 	}
 	if n.revoking {
-		n.keep = min(n.keep, keep)
+		n.revokeTo = min(n.revokeTo, keep)
 		return
 	}
-	n.revoking, n.keep = true, keep
-	if n.pins == 0 && !n.unborn && !n.inCall && !n.mustDrop() && !c.mustRecord(n) && n.abandoned == nil {
-		c.giveBack(n)
+	n.revoking, n.revokeTo = true, keep
+	if n.pins == 0 && !n.instantiating && !n.inCall && !n.mustDrop() && !c.mustRecord(n) && n.mutexWaiter == nil {
+		c.returnToken(n)
 		return
 	}
 	session := c.session
-	c.start(func() {
+	c.goLocked(func() {
 		c.slowRevokes++
 		defer func() { c.slowRevokes-- }()
-		for !c.over() && c.session == session { // see abortRevoke
+		for !c.stopped() && c.session == session { // see abortRevoke
 			if n.pins > 0 {
 				c.sleep(n.changed.next(), nil)
-			} else if n.keep == token.Write { // see claims
+			} else if n.revokeTo == token.Write { // see claims
 				n.revoking = false
-				n.admit(0, nil)
-				c.tidy(n)
+				n.wakeWaiters(0, nil)
+				c.updateIdle(n)
 				return
-			} else if n.unborn {
-				c.awaitBirth(n)
+			} else if n.instantiating {
+				c.awaitInstantiation(n)
 			} else if n.inCall {
 				c.finishCall(n)
 			} else if n.mustDrop() {
 				c.dropPages(n)
 			} else if c.mustRecord(n) {
 				c.recordMapping(n)
-			} else if n.abandoned != nil {
+			} else if n.mutexWaiter != nil {
 				c.recoverMutex(n)
 			} else {
-				c.giveBack(n)
+				c.returnToken(n)
 				return
 			}
 		}
@@ -71,47 +71,47 @@ func (c *Client) revoke(n *node, keep token.Mode) {
 
 // abortRevoke ends the revoke of a token that was lost in an eviction. Its goroutine may be waiting for a page whose
 // read needs a new token.
-func (n *node) abortRevoke() {
+func (n *inode) abortRevoke() {
 	if n.revoking {
-		n.revoking, n.paged, n.padded = false, n.id != 0, n.id != 0
-		n.admit(0, nil)
+		n.revoking, n.hasPages, n.padded = false, n.id != 0, n.id != 0
+		n.wakeWaiters(0, nil)
 	}
 }
 
 // mustDrop reports whether the kernel has pages that a revoke must take.
-func (n *node) mustDrop() bool { return n.paged && (n.keep == token.None || n.exclusive()) }
+func (n *inode) mustDrop() bool { return n.hasPages && (n.revokeTo == token.None || n.exclusive()) }
 
 // giveBack ends a revoke.
-func (c *Client) giveBack(n *node) {
+func (c *Client) returnToken(n *inode) {
 	if n.exclusive() {
-		n.keep = token.None
+		n.revokeTo = token.None
 	}
 	// The kernel learns of this node's last change when its thread runs again, which may be after another node has
 	// seen it. That thread has the lock of the directory until then.
-	if n.keep == token.None || n.token == token.Write {
+	if n.revokeTo == token.None || n.token == token.Write {
 		c.invalidateAttr(n)
 	}
 	if n.dir != nil && n.token == token.Write {
-		c.wrong(n, ".", 0)
+		c.markStale(n, ".", 0)
 	}
-	c.lower(n, n.keep)
-	n.revoking, n.told = false, n.use()
-	c.send(&rpc.Request{Op: rpc.Release, File: n.handle, Token: n.token, Use: n.told})
-	n.admit(0, nil)
+	c.downgrade(n, n.revokeTo)
+	n.revoking, n.reportedUse = false, n.use()
+	c.send(&rpc.Request{Op: rpc.Release, File: n.handle, Token: n.token, Use: n.reportedUse})
+	n.wakeWaiters(0, nil)
 	c.flushSoon()
-	c.tidy(n)
+	c.updateIdle(n)
 }
 
 // dropPages has the kernel write back and drop the pages of a file. It leaves out those that it keeps locked for a
 // read which waits: they have nothing yet. A read that comes meanwhile may lock a page that the kernel then waits
 // for; that one is answered under the old token, and sets n.paged for another round.
-func (c *Client) dropPages(n *node) {
-	if young := pageTime - time.Since(n.pagedAt); young > 0 && n.exclusive() {
+func (c *Client) dropPages(n *inode) {
+	if remaining := minPageHold - time.Since(n.lastPageRead); remaining > 0 && n.exclusive() {
 		c.mu.Unlock()
-		nap(young)
+		nanosleep(remaining)
 		c.mu.Lock()
 	}
-	if n.twin != nil {
+	if n.wb != nil {
 		c.stopWrites(n)
 	}
 	var reads []*waiter
@@ -121,15 +121,15 @@ func (c *Client) dropPages(n *node) {
 			reads, locked = append(reads, w), append(locked, w.pages)
 		}
 	}
-	padded := n.padded || n.twin != nil && n.attr.Size%pageSize != 0
-	n.paged, n.padded, n.mapped = false, false, n.mappers > 0
+	padded := n.padded || n.wb != nil && n.attr.Size%pageSize != 0
+	n.hasPages, n.padded, n.mapped = false, false, n.mappers > 0
 	var stuck *time.Timer
-	stuck = time.AfterFunc(stuckTime, func() {
+	stuck = time.AfterFunc(stallThreshold, func() {
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if stuck != nil && !c.over() {
-			n.admit(0, func(w *waiter) bool { return w.mode > n.token || w.atGate || slices.Contains(reads, w) })
-			stuck.Reset(stuckTime)
+		if stuck != nil && !c.stopped() {
+			n.wakeWaiters(0, func(w *waiter) bool { return w.mode > n.token || w.atIOBarrier || slices.Contains(reads, w) })
+			stuck.Reset(stallThreshold)
 		}
 	})
 	c.invalidateExcept(n, 0, locked)
@@ -145,7 +145,7 @@ func (c *Client) dropPages(n *node) {
 
 // invalidateExcept drops the pages from an offset on, except those that waiting reads have locked. It sorts locked and
 // releases Client.mu.
-func (c *Client) invalidateExcept(n *node, from uint64, locked []span) {
+func (c *Client) invalidateExcept(n *inode, from uint64, locked []span) {
 	slices.SortFunc(locked, func(a, b span) int { return cmp.Compare(a.from, b.from) })
 	for _, pages := range locked {
 		if pages.from > from {
@@ -158,18 +158,18 @@ func (c *Client) invalidateExcept(n *node, from uint64, locked []span) {
 
 // drain waits until all requests are read that the kernel has queued. Before Linux 6.16 a page is clean as soon as its
 // write is among these.
-func (c *Client) drain(n *node) {
+func (c *Client) drain(n *inode) {
 	const nothing = 0
 	c.lastTag++
 	tag, done := c.lastTag, make(chan struct{})
 	c.drains[tag] = done
 	defer delete(c.drains, tag)
-	if kernel, id := c.cache(n); !c.over() && kernel.Retrieve(tag, id, 0, nothing) == nil {
+	if kernel, id := c.pageCacheOf(n); !c.stopped() && kernel.Retrieve(tag, id, 0, nothing) == nil {
 		c.sleep(done, nil)
 	}
 }
 
-func (c *Client) retrieved(tag uint64) {
+func (c *Client) handleRetrieved(tag uint64) {
 	if done := c.drains[tag]; done != nil {
 		delete(c.drains, tag)
 		close(done)
@@ -177,14 +177,14 @@ func (c *Client) retrieved(tag uint64) {
 }
 
 // sleep waits without Client.mu, and reports whether done has ended that, and not late or the end of Run.
-func (c *Client) sleep(done <-chan struct{}, late <-chan time.Time) bool {
+func (c *Client) sleep(done <-chan struct{}, timeout <-chan time.Time) bool {
 	c.mu.Unlock()
 	defer c.mu.Lock()
 	select {
 	case <-done:
 		return true
-	case <-late:
-	case <-c.ended:
+	case <-timeout:
+	case <-c.stop:
 	}
 	return false
 }

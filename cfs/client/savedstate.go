@@ -17,66 +17,66 @@ import (
 // The kept files. The connection is kept last and dropped first: with it, all are there that the client has,
 // but the root.
 const (
-	keptConn  = ".fuse"
-	keptMount = ".mount"
-	keptLog   = ".log"
-	keptTable = ".table"
-	keptRoot  = ".root"
+	storedConn  = ".fuse"
+	storedMount = ".mount"
+	storedLog   = ".log"
+	storedTable = ".table"
+	storedRoot  = ".root"
 
-	keptSecondConn  = ".fuse2"
-	keptSecondMount = ".mount2"
+	storedWBConn  = ".fuse2"
+	storedWBMount = ".mount2"
 )
 
 // The table has what the kernel believes, and so the next process must know. A key is one of these, and a number.
 // Each is written before the kernel is told.
 const (
-	keySession = 's' // 0: a keptSession
-	keyNode    = 'n' // its ID: token, bits (keptLinkable...), lookups, owner, handle
-	keyName    = 'e' // the ID of a directory, and a name: the handle, if it is not absent
-	keyOpen    = 'o' // its file handle: a keptOpen, and the owners of its locks
-	keyLocks   = 'l' // the ID of a node: its locks
-	keyBacking = 'b' // the ID of a node: a keptBacking
-	keyHeir    = 'h' // a file handle: open.heir
-	keyProbed  = 'P' // 0: the kernel's stacks have passed the probe
+	keySession  = 's' // 0: a keptSession
+	keyInode    = 'n' // its ID: token, bits (keptLinkable...), lookups, owner, handle
+	keyName     = 'e' // the ID of a directory, and a name: the handle, if it is not absent
+	keyOpen     = 'o' // its file handle: a keptOpen, and the owners of its locks
+	keyLocks    = 'l' // the ID of a node: its locks
+	keyBacking  = 'b' // the ID of a node: a keptBacking
+	keyWBHandle = 'h' // a file handle: open.heir
+	keyProbed   = 'P' // 0: the kernel's stacks have passed the probe
 )
 
-const keptLinkable, keptReowned, keptFitted, keptBound, keptDamaged = 1, 2, 4, 8, 16
+const savedLinkable, savedOwnerChanged, savedSizeSynced, savedBound, savedDamaged = 1, 2, 4, 8, 16
 
-type keptSession struct {
+type savedSession struct {
 	Session, Boot uint64
 	Resume        bool
 	Terms         fuse.Terms
 }
 
-type keptOpen struct {
+type savedOpen struct {
 	Node   uint64
 	Flags  uint32
 	Broken bool
 }
 
-type keptBacking struct {
+type savedBacking struct {
 	Backing int32
-	Twin    uint64 // 0: it is on the disk
+	WBInode uint64 // 0: it is on the disk
 }
 
-func (c *Client) keepFiles() error {
+func (c *Client) storeFiles() error {
 	k, name := c.config.Keeper, c.config.Name
-	if err := errors.Join(c.dropFiles(), k.Put(name+keptLog, c.log.File()), k.Put(name+keptTable, c.table.File()),
-		k.Put(name+keptMount, c.mount)); err != nil {
+	if err := errors.Join(c.dropStoredFiles(), k.Put(name+storedLog, c.log.File()), k.Put(name+storedTable, c.table.File()),
+		k.Put(name+storedMount, c.mount)); err != nil {
 		return err
 	}
-	if s := c.second; s != nil {
-		err := errors.Join(k.Put(name+keptSecondMount, s.mount), k.Put(name+keptSecondConn, s.conn.File()))
+	if s := c.wbMount; s != nil {
+		err := errors.Join(k.Put(name+storedWBMount, s.mount), k.Put(name+storedWBConn, s.conn.File()))
 		if err != nil {
 			return err
 		}
 	}
-	return k.Put(name+keptConn, c.kernel.File())
+	return k.Put(name+storedConn, c.kernel.File())
 }
 
-func (c *Client) dropFiles() (err error) {
-	for _, file := range [...]string{keptConn, keptRoot, keptMount, keptLog, keptTable, keptSecondConn,
-		keptSecondMount} {
+func (c *Client) dropStoredFiles() (err error) {
+	for _, file := range [...]string{storedConn, storedRoot, storedMount, storedLog, storedTable, storedWBConn,
+		storedWBMount} {
 		err = errors.Join(err, c.config.Keeper.Drop(c.config.Name+file))
 	}
 	return err
@@ -85,7 +85,7 @@ func (c *Client) dropFiles() (err error) {
 // adopt goes on with the file system of an earlier process. It fails with fs.ErrNotExist if there is none.
 func (c *Client) adopt() error {
 	var files [4]*os.File
-	for i, name := range [...]string{keptConn, keptMount, keptLog, keptTable} {
+	for i, name := range [...]string{storedConn, storedMount, storedLog, storedTable} {
 		var err error
 		if files[i], err = c.config.Keeper.Take(c.config.Name + name); err != nil {
 			for _, f := range files[:i] {
@@ -95,11 +95,11 @@ func (c *Client) adopt() error {
 		}
 	}
 	c.mount = files[1]
-	c.root, _ = c.config.Keeper.Take(c.config.Name + keptRoot) // else it is opened
+	c.root, _ = c.config.Keeper.Take(c.config.Name + storedRoot) // else it is opened
 	var errs [3]error
 	c.log, errs[0] = journal.OpenLog(files[2])
 	c.table, errs[1] = journal.OpenTable(files[3])
-	entries, session := map[byte][][2][]byte{}, keptSession{}
+	entries, session := map[byte][][2][]byte{}, savedSession{}
 	if errs[1] == nil {
 		for key, value := range c.table.All() {
 			entries[key[0]] = append(entries[key[0]], [2][]byte{key[1:], value})
@@ -116,32 +116,32 @@ func (c *Client) adopt() error {
 		return fs.ErrNotExist
 	}
 	if session.Terms.Flags&fuse.Passthrough != 0 {
-		if err := c.adoptSecond(); err != nil {
+		if err := c.adoptWBMount(); err != nil {
 			return err
 		}
 	}
 	c.session, c.boot, c.resume, c.adopted = session.Session, session.Boot, session.Resume, true
-	c.load(entries)
+	c.loadState(entries)
 	c.loadLeaseState(entries)
-	for id := range c.nodes {
-		if c.kernel.Retrieve(lastResent, id, 0, 0) == nil {
+	for id := range c.inodes {
+		if c.kernel.Retrieve(resendEndTag, id, 0, 0) == nil {
 			break
 		}
 	}
 	return c.loadLog()
 }
 
-func (c *Client) adoptSecond() error {
-	file, err := c.config.Keeper.Take(c.config.Name + keptSecondConn)
+func (c *Client) adoptWBMount() error {
+	file, err := c.config.Keeper.Take(c.config.Name + storedWBConn)
 	if err != nil {
 		return err
 	}
-	conn, err := fuse.Adopt(file, secondTerms())
+	conn, err := fuse.Adopt(file, wbMountTerms())
 	if err != nil {
 		return err
 	}
-	c.second = &second{conn: conn, nodes: map[uint64]*node{}}
-	c.second.mount, err = c.config.Keeper.Take(c.config.Name + keptSecondMount)
+	c.wbMount = &writeBackMount{conn: conn, inodes: map[uint64]*inode{}}
+	c.wbMount.mount, err = c.config.Keeper.Take(c.config.Name + storedWBMount)
 	if err == nil && conn.Resend() != nil {
 		return fs.ErrNotExist
 	}
@@ -149,67 +149,67 @@ func (c *Client) adoptSecond() error {
 }
 
 // load makes the nodes of a table. All that the kernel may have of them, it is taken to have.
-func (c *Client) load(entries map[byte][][2][]byte) {
+func (c *Client) loadState(entries map[byte][][2][]byte) {
 	number := binary.BigEndian.Uint64
 	c.probed = len(entries[keyProbed]) > 0
 	c.stacksUsable.Store(c.probed)
-	backings := map[uint64]keptBacking{}
+	backings := map[uint64]savedBacking{}
 	for _, e := range entries[keyBacking] {
-		var kept keptBacking
-		wire.Decode(e[1], &kept)
-		backings[number(e[0])] = kept
+		var saved savedBacking
+		wire.Decode(e[1], &saved)
+		backings[number(e[0])] = saved
 	}
-	for _, e := range entries[keyNode] {
+	for _, e := range entries[keyInode] {
 		r := wire.Reader{B: e[1]}
 		mode, bits, lookups, uid := r.Uint(1), r.Uint(1), r.Uint(8), r.Uint(4)
-		n := c.node(string(r.B))
+		n := c.getInode(string(r.B))
 		n.id, n.token, n.lookups, n.attr.UID = number(e[0]), token.Mode(mode), lookups, uint32(uid)
-		n.linkable, n.reowned, n.bound = bits&keptLinkable != 0, bits&keptReowned != 0, bits&keptBound != 0
-		n.kernelAttr, n.paged = n.token != token.None, n.token != token.None
-		n.padded, n.damaged = n.paged, bits&keptDamaged != 0
+		n.linkable, n.ownerChanged, n.bound = bits&savedLinkable != 0, bits&savedOwnerChanged != 0, bits&savedBound != 0
+		n.kernelAttr, n.hasPages = n.token != token.None, n.token != token.None
+		n.padded, n.damaged = n.hasPages, bits&savedDamaged != 0
 		if n.dir != nil {
 			n.dir.listed = true
 		}
-		kept := backings[n.id]
-		if n.backing = kept.Backing; kept.Twin != 0 {
-			n.twin = newTwin(kept.Twin, unknownSize)
-			n.twin.fitted, c.second.nodes[kept.Twin] = bits&keptFitted != 0, n
+		saved := backings[n.id]
+		if n.backing = saved.Backing; saved.WBInode != 0 {
+			n.wb = newWBInode(saved.WBInode, unknownSize)
+			n.wb.sizeSynced, c.wbMount.inodes[saved.WBInode] = bits&savedSizeSynced != 0, n
 		}
-		c.nodes[n.id], c.lastID = n, max(c.lastID, n.id)
-		c.tidy(n)
+		c.inodes[n.id], c.lastID = n, max(c.lastID, n.id)
+		c.updateIdle(n)
 	}
 	for _, e := range entries[keyName] {
-		if d := c.nodes[number(e[0])]; d != nil {
-			d.dir.set(string(e[0][8:]), dentry{file: string(e[1]), kernel: true})
+		if d := c.inodes[number(e[0])]; d != nil {
+			d.dir.set(string(e[0][8:]), dentry{file: string(e[1]), inKernel: true})
 		}
 	}
 	for _, e := range entries[keyOpen] {
-		var kept keptOpen
-		size := binary.Size(kept)
-		wire.Decode(e[1][:size], &kept)
-		if c.nodes[kept.Node] != nil {
-			o := c.addOpen(c.nodes[kept.Node], number(e[0]), kept.Flags)
-			o.broken, o.owners = kept.Broken, make([]owner, len(e[1][size:])/binary.Size(owner{}))
+		var saved savedOpen
+		size := binary.Size(saved)
+		wire.Decode(e[1][:size], &saved)
+		if c.inodes[saved.Node] != nil {
+			o := c.addOpen(c.inodes[saved.Node], number(e[0]), saved.Flags)
+			o.locksLost, o.owners = saved.Broken, make([]lockOwner, len(e[1][size:])/binary.Size(lockOwner{}))
 			wire.Decode(e[1][size:], o.owners)
 			if len(o.owners) > 0 {
-				o.node.addLocker(o)
+				o.inode.addLocker(o)
 			}
-			if t := o.node.twin; t != nil && o.broken {
-				t.broken = true
+			if wb := o.inode.wb; wb != nil && o.locksLost {
+				wb.locksLost = true
 			}
-			o.node.inCall = o.node.writers > 0 && o.node.token == token.Write && o.node.twin == nil
-			o.node.mapped = true // the last process may have been about to wake somebody
-			c.doubt(o.node)
+			o.inode.inCall = o.inode.writers > 0 && o.inode.token == token.Write && o.inode.wb == nil
+			o.inode.mapped = true // the last process may have been about to wake somebody
+			c.watchFutexes(o.inode)
 		}
 	}
-	for _, e := range entries[keyHeir] {
+	for _, e := range entries[keyWBHandle] {
 		if o := c.opens[number(e[0])]; o != nil {
-			o.heir = number(e[1])
+			o.wbHandle = number(e[1])
 		}
 	}
 	for _, e := range entries[keyLocks] {
 		locks := make([]lock.Lock, len(e[1])/binary.Size(lock.Lock{}))
-		if n := c.nodes[number(e[0])]; n != nil && wire.Decode(e[1], locks) {
+		if n := c.inodes[number(e[0])]; n != nil && wire.Decode(e[1], locks) {
 			for _, l := range locks {
 				c.locks.Force(n.handle, l)
 			}
@@ -217,73 +217,73 @@ func (c *Client) load(entries map[byte][][2][]byte) {
 	}
 }
 
-func key(kind byte, number uint64, name string) []byte {
+func stateKey(kind byte, number uint64, name string) []byte {
 	return append(binary.BigEndian.AppendUint64(append(make([]byte, 0, 64), kind), number), name...)
 }
 
-func (c *Client) put(key, value []byte) {
-	if err := c.table.Put(key, value); err != nil && !c.unkept {
-		c.unkept = true
+func (c *Client) saveState(key, value []byte) {
+	if err := c.table.Put(key, value); err != nil && !c.tableFull {
+		c.tableFull = true
 		c.config.Log.Warn("the mount will not survive its daemon", "op", "cfs", "mount", c.config.Name, "err", err)
 	}
 }
 
-func (c *Client) unkeep(kind byte, number uint64, name string) {
-	_ = c.table.Delete(key(kind, number, name)) // too much does no harm
+func (c *Client) deleteState(kind byte, number uint64, name string) {
+	_ = c.table.Delete(stateKey(kind, number, name)) // too much does no harm
 }
 
-func (c *Client) keepSession() {
-	c.put(key(keySession, 0, ""), wire.Append(nil, keptSession{c.session, c.boot, c.resume, c.kernel.Terms()}))
+func (c *Client) saveSession() {
+	c.saveState(stateKey(keySession, 0, ""), wire.Append(nil, savedSession{c.session, c.boot, c.resume, c.kernel.Terms()}))
 }
 
-func (c *Client) keepNode(n *node) {
+func (c *Client) saveInode(n *inode) {
 	if n.id == 0 {
 		return
 	}
 	value := append(make([]byte, 0, 64), byte(n.token), 0)
 	if n.linkable {
-		value[1] |= keptLinkable
+		value[1] |= savedLinkable
 	}
-	if n.reowned {
-		value[1] |= keptReowned
+	if n.ownerChanged {
+		value[1] |= savedOwnerChanged
 	}
 	if n.damaged {
-		value[1] |= keptDamaged
+		value[1] |= savedDamaged
 	}
 	if n.bound {
-		value[1] |= keptBound
+		value[1] |= savedBound
 	}
-	if n.twin != nil && n.twin.fitted {
-		value[1] |= keptFitted
+	if n.wb != nil && n.wb.sizeSynced {
+		value[1] |= savedSizeSynced
 	}
 	value = binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(value, n.lookups), n.attr.UID)
-	c.put(key(keyNode, n.id, ""), append(value, n.handle...))
+	c.saveState(stateKey(keyInode, n.id, ""), append(value, n.handle...))
 }
 
-func (c *Client) keepBacking(n *node) {
-	kept := keptBacking{Backing: n.backing}
-	if n.twin != nil {
-		kept.Twin = n.twin.id
+func (c *Client) saveBacking(n *inode) {
+	saved := savedBacking{Backing: n.backing}
+	if n.wb != nil {
+		saved.WBInode = n.wb.id
 	}
-	c.put(key(keyBacking, n.id, ""), wire.Append(nil, kept))
+	c.saveState(stateKey(keyBacking, n.id, ""), wire.Append(nil, saved))
 }
 
-func (c *Client) keepOpen(o *open) {
-	value := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, 16), o.node.id), o.flags)
+func (c *Client) saveOpen(o *openFile) {
+	value := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint64(make([]byte, 0, 16), o.inode.id), o.flags)
 	value = append(value, 0)
-	if o.broken {
+	if o.locksLost {
 		value[12] = 1
 	}
 	if len(o.owners) > 0 {
 		value = wire.Append(value, o.owners)
 	}
-	c.put(key(keyOpen, o.handle, ""), value)
+	c.saveState(stateKey(keyOpen, o.handle, ""), value)
 }
 
-func (c *Client) keepLocks(n *node) {
+func (c *Client) saveLocks(n *inode) {
 	if locks := c.locks.Locks(n.handle); len(locks) > 0 {
-		c.put(key(keyLocks, n.id, ""), wire.Append(nil, locks))
+		c.saveState(stateKey(keyLocks, n.id, ""), wire.Append(nil, locks))
 	} else {
-		c.unkeep(keyLocks, n.id, "")
+		c.deleteState(keyLocks, n.id, "")
 	}
 }

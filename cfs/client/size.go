@@ -13,7 +13,7 @@ import (
 )
 
 // settleTime is how long a request retries while the kernel discards the attributes that it is given. Then it fails.
-const settleTime = 30 * time.Second
+const attrRetryTimeout = 30 * time.Second
 
 // sizeState tracks the kernel's idea of the size of a file. Page faults, splice(2) and appends use it without asking.
 //
@@ -21,34 +21,34 @@ const settleTime = 30 * time.Second
 // (fuse_change_attributes_i in fs/fuse/inode.c). So programs are answered with the size that the kernel has, and only
 // the client's own threads change it.
 type sizeState struct {
-	sizeStale   bool   // the kernel's size may differ from attr.Size
-	sizeHidden  bool   // a write has extended the file, but the old last page may still be cached
-	shownSize   uint64 // what the kernel is told in these two states
-	resizing    bool   // a goroutine is changing the kernel's size
-	extending   bool   // the thread lastCaller has extended the file, and may not have updated the kernel's size
-	overshot    bool   // that thread may be about to overwrite the kernel's size
-	truncating  bool   // a Setattr of the size is recorded but not answered
-	truncated   bool   // it is answered, and sizeStale only waits for its caller
-	truncations uint32 // counts them
-	endMoved    bool   // a write may have taken an outdated size as its offset
+	sizeStale    bool   // the kernel's size may differ from attr.Size
+	sizeHidden   bool   // a write has extended the file, but the old last page may still be cached
+	reportedSize uint64 // what the kernel is told in these two states
+	resizing     bool   // a goroutine is changing the kernel's size
+	extending    bool   // the thread lastCaller has extended the file, and may not have updated the kernel's size
+	overshot     bool   // that thread may be about to overwrite the kernel's size
+	truncating   bool   // a Setattr of the size is recorded but not answered
+	truncated    bool   // it is answered, and sizeStale only waits for its caller
+	truncations  uint32 // counts them
+	endMoved     bool   // a write may have taken an outdated size as its offset
 }
 
 // doubtSize notes that the size is about to change without the kernel's knowledge.
-func (n *node) doubtSize() {
+func (n *inode) markSizeStale() {
 	if n.id == 0 || rpc.Type(n.handle) != unix.S_IFREG {
 		return
 	}
 	if !n.sizeStale && !n.sizeHidden {
-		n.shownSize = n.attr.Size
+		n.reportedSize = n.attr.Size
 	}
 	n.sizeStale, n.truncated = true, false
 }
 
 // shownAttr returns the attributes for an answer to the kernel.
-func (n *node) shownAttr() fuse.Attr {
+func (n *inode) reportedAttr() fuse.Attr {
 	a := fuseAttr(&n.attr)
 	if n.sizeStale || n.sizeHidden {
-		a.Size = n.shownSize
+		a.Size = n.reportedSize
 	}
 	if n.hidesBlocks() {
 		a.Blocks = 1
@@ -64,9 +64,9 @@ func cachedSize(dir int, path string) (uint64, error) {
 }
 
 // kernelSize returns the size that the kernel has, or attr.Size if it lacks the inode. It releases Client.mu.
-func (c *Client) kernelSize(n *node) uint64 {
+func (c *Client) kernelSize(n *inode) uint64 {
 	size, err := uint64(0), error(unix.ESTALE)
-	if c.look(n, func(fd int) { size, err = cachedSize(fd, "") }); err != nil {
+	if c.withInodeFD(n, func(fd int) { size, err = cachedSize(fd, "") }); err != nil {
 		return n.attr.Size
 	}
 	return size
@@ -74,14 +74,16 @@ func (c *Client) kernelSize(n *node) uint64 {
 
 // inFlux reports whether the kernel's size of an open file may differ from that of shownAttr. Answers must then carry
 // kernelSize. The kernel discards it if the size changes again.
-func (n *node) inFlux() bool { return n.opens > 0 && (n.resizing || n.extending || n.sizeStale) }
+func (n *inode) sizeUnsettled() bool {
+	return n.opens > 0 && (n.resizing || n.extending || n.sizeStale)
+}
 
 // extendKernel raises the kernel's size in both mounts, and returns that of the first. It waits for no lock of the
 // kernel, and so needs no token. It releases Client.mu.
-func (c *Client) extendKernel(n *node, size uint64) (has uint64) {
+func (c *Client) extendKernel(n *inode, size uint64) (cached uint64) {
 	extend := func(kernel *fuse.Conn, id uint64, dir int, path string) {
 		var err error
-		if has, err = cachedSize(dir, path); err != nil || has >= size {
+		if cached, err = cachedSize(dir, path); err != nil || cached >= size {
 			return
 		}
 		var returned atomic.Bool
@@ -91,22 +93,22 @@ func (c *Client) extendKernel(n *node, size uint64) (has uint64) {
 		})
 		c.poll(func() bool {
 			last := returned.Load()
-			has, err = cachedSize(dir, path)
-			return last || err != nil || has >= size
+			cached, err = cachedSize(dir, path)
+			return last || err != nil || cached >= size
 		})
 	}
-	if t := n.twin; t != nil && n.token == token.None { // with a token, fit does it
-		t.size = max(t.size, size)
-		c.outside(func() { extend(c.second.conn, t.id, unix.AT_FDCWD, c.second.path(t)) })
+	if wb := n.wb; wb != nil && n.token == token.None { // with a token, fit does it
+		wb.size = max(wb.size, size)
+		c.unlocked(func() { extend(c.wbMount.conn, wb.id, unix.AT_FDCWD, c.wbMount.path(wb)) })
 	}
 	id := n.id
-	has = size
-	c.look(n, func(fd int) { extend(c.kernel, id, fd, "") })
-	return has
+	cached = size
+	c.withInodeFD(n, func(fd int) { extend(c.kernel, id, fd, "") })
+	return cached
 }
 
 // awaitResize waits until no goroutine changes the kernel's size.
-func (q *request) awaitResize(n *node) (e unix.Errno) {
+func (q *request) awaitResize(n *inode) (e unix.Errno) {
 	for n.resizing && e == 0 {
 		e = q.wait(n.changed.next())
 	}
@@ -115,109 +117,109 @@ func (q *request) awaitResize(n *node) (e unix.Errno) {
 
 // showSize gives the kernel the size of a held file. It returns again if the kernel discards the size, as it does
 // during a truncate(2) that may be waiting for the token.
-func (q *request) showSize(n *node) unix.Errno {
-	for started, refusals := false, n.refusals; n.sizeStale || n.resizing; {
+func (q *request) pushSize(n *inode) unix.Errno {
+	for started, aborts := false, n.readAborts; n.sizeStale || n.resizing; {
 		q.detach()
 		switch {
-		case q.over():
-			return ended
+		case q.stopped():
+			return errStopped
 		case !n.resizing && started:
 			return q.retrySoon()
 		case !n.resizing:
 			started, n.resizing = true, true
 			n.pins++
-			q.start(func() { q.resize(n) })
+			q.goLocked(func() { q.resize(n) })
 		case q.Op != fuse.Read:
 			if e := q.awaitResize(n); e != 0 {
 				return e
 			}
-		case n.refusals != refusals:
+		case n.readAborts != aborts:
 			return unix.EIO
 		case !n.overshot && q.kernelSize(n) == n.attr.Size: // resize may now wait for the pages of this read
-			return q.valid()
+			return q.checkSession()
 		default:
-			q.outside(func() { nap(20 * time.Microsecond) })
+			q.unlocked(func() { nanosleep(20 * time.Microsecond) })
 		}
 	}
-	return q.valid()
+	return q.checkSession()
 }
 
 // retrySoon releases the request's tokens and has it start again, until settleTime has passed.
 func (q *request) retrySoon() unix.Errno {
 	if q.firstRetry.IsZero() || !q.serving {
 		q.firstRetry = time.Now()
-	} else if time.Since(q.firstRetry) > settleTime {
+	} else if time.Since(q.firstRetry) > attrRetryTimeout {
 		q.config.Log.Warn("the kernel does not accept the attributes of a file", "op", "cfs", "mount", q.config.Name)
 		return unix.EIO
 	}
 	q.unpin()
 	q.sleep(nil, time.After(time.Millisecond))
-	return again
+	return errRestart
 }
 
 // resize makes one attempt to give the kernel the size of a file, and releases the pin that showSize took for it.
-func (c *Client) resize(n *node) {
+func (c *Client) resize(n *inode) {
 	defer c.unpinNode(n)
-	defer n.tolerate()()
+	defer n.allowBypass()()
 	if caller := n.lastCaller; n.wrongSize != 0 {
 		c.awaitOvershoot(n)
 	} else if n.overshot {
-		c.outside(func() { c.awaitProgress([]uint32{caller}) })
+		c.unlocked(func() { c.awaitProgress([]uint32{caller}) })
 	}
 	n.overshot = false
 	size := n.attr.Size
-	has := c.extendKernel(n, size)
-	if n.shownSize = size; has != size {
-		c.look(n, func(fd int) {
+	cached := c.extendKernel(n, size)
+	if n.reportedSize = size; cached != size {
+		c.withInodeFD(n, func(fd int) {
 			const flags = unix.AT_EMPTY_PATH | unix.AT_STATX_FORCE_SYNC
 			if unix.Statx(fd, "", flags, unix.STATX_SIZE, &unix.Statx_t{}) == nil {
-				has, _ = cachedSize(fd, "")
+				cached, _ = cachedSize(fd, "")
 			}
 		})
 	}
 	// Buffered writes extend a twin ahead of attr.Size.
-	n.sizeStale = n.overshot || n.twin == nil && (has != size || size != n.attr.Size)
-	n.shownSize, n.resizing, n.truncated = has, false, n.truncated && n.overshot
+	n.sizeStale = n.overshot || n.wb == nil && (cached != size || size != n.attr.Size)
+	n.reportedSize, n.resizing, n.truncated = cached, false, n.truncated && n.overshot
 	n.changed.wake()
 }
 
 // publishSize waits until the other nodes that have a held file open know that it has grown.
-func (q *request) publishSize(n *node) unix.Errno {
+func (q *request) publishSize(n *inode) unix.Errno {
 	if n.others&rpc.Open == 0 || !q.features.Has(rpc.Sharing) {
 		return 0
 	}
 	_, e := q.call(&rpc.Request{Op: rpc.Grown, File: n.handle}, n.noteOthers)
-	return afterChange(e)
+	return noRestart(e)
 }
 
 // noteOthers takes from an answer how other nodes use the file.
-func (n *node) noteOthers(reply *rpc.Reply) {
+func (n *inode) noteOthers(reply *rpc.Reply) {
 	if len(reply.Entries) > 0 {
 		n.others = reply.Entries[0].Others
 	}
 }
 
 // afterChange is the error for a request whose change is recorded, and which therefore must not start again.
-func afterChange(errors ...unix.Errno) unix.Errno {
-	if e := cmp.Or(errors...); e != again {
+func noRestart(errors ...unix.Errno) unix.Errno {
+	if e := cmp.Or(errors...); e != errRestart {
 		return e
 	}
 	return unix.EIO
 }
 
 // sleepWhileResizing is awaitResize outside of a request.
-func (c *Client) sleepWhileResizing(n *node) {
-	for n.resizing && !c.over() {
+func (c *Client) sleepWhileResizing(n *inode) {
+	for n.resizing && !c.stopped() {
 		c.sleep(n.changed.next(), nil)
 	}
 }
 
 // heardGrowth gives the kernel the size to which another node has extended a file. It releases Client.mu.
-func (c *Client) heardGrowth(n *node, size uint64) {
+func (c *Client) handleGrowth(n *inode, size uint64) {
 	if c.sleepWhileResizing(n); n.token == token.None && n.opens > 0 {
-		n.doubtSize()
+		n.markSizeStale()
 		n.resizing, n.endMoved = true, true
-		n.shownSize, n.resizing = c.extendKernel(n, size), false
+		n.reportedSize, n.resizing = c.extendKernel(n, size), false
 		n.changed.wake()
 	}
 }

@@ -11,41 +11,41 @@ import (
 // the size from that offset when the call returns (fuse_write_update_attr in fs/fuse/file.c). Until the size is
 // corrected, the kernel must not have the last page, whose padding readers would take for data.
 type overshootState struct {
-	sealed     bool   // reads into the page cache wait
-	emptyPages []span // the pages that these reads have locked, which contain nothing yet
-	wrongSize  uint64 // what the kernel is about to compute; 0 once it has
-	refusals   uint32 // counts how often the waiting reads had to fail
+	readsBlocked bool   // reads into the page cache wait
+	emptyPages   []span // the pages that these reads have locked, which contain nothing yet
+	wrongSize    uint64 // what the kernel is about to compute; 0 once it has
+	readAborts   uint32 // counts how often the waiting reads had to fail
 }
 
 // overshoot prepares for the answer to such an append, which has written from an offset. It releases Client.mu.
-func (q *request) overshoot(n *node, from, wrongSize uint64) {
+func (q *request) prepareOvershoot(n *inode, from, wrongSize uint64) {
 	q.detach()
-	defer n.tolerate()()
-	for limit := stuckTime; n.padded && !q.over(); limit *= 2 {
+	defer n.allowBypass()()
+	for limit := stallThreshold; n.padded && !q.stopped(); limit *= 2 {
 		dropped := make(chan struct{})
-		n.padded, n.sealed = false, true
+		n.padded, n.readsBlocked = false, true
 		q.drain(n) // completes n.emptyPages
-		q.start(func() {
+		q.goLocked(func() {
 			q.invalidateExcept(n, from, slices.Clone(n.emptyPages))
 			close(dropped)
 		})
 		if !q.sleep(dropped, time.After(limit)) { // a later read may have the page locked
-			n.sealed = false
+			n.readsBlocked = false
 			n.changed.wake()
 			q.sleep(dropped, nil)
-			n.sealed = true
+			n.readsBlocked = true
 		}
 		q.awaitReaders(n)
 	}
-	n.doubtSize()
-	n.overshot, n.inCall, n.sealed, n.wrongSize = true, true, false, wrongSize
+	n.markSizeStale()
+	n.overshot, n.inCall, n.readsBlocked, n.wrongSize = true, true, false, wrongSize
 	n.changed.wake()
-	q.start(func() { q.renew(n) })
+	q.goLocked(func() { q.forceGetattr(n) })
 }
 
 // awaitUnsealed has a read into the page cache start again if it has raced with overshoot.
-func (q *request) awaitUnsealed(n *node, pages span) unix.Errno {
-	if !n.sealed && n.wrongSize == 0 {
+func (q *request) awaitReadsUnblocked(n *inode, pages span) unix.Errno {
+	if !n.readsBlocked && n.wrongSize == 0 {
 		return 0
 	}
 	n.emptyPages = append(n.emptyPages, pages)
@@ -53,12 +53,12 @@ func (q *request) awaitUnsealed(n *node, pages span) unix.Errno {
 		i := slices.Index(n.emptyPages, pages)
 		n.emptyPages = slices.Delete(n.emptyPages, i, i+1)
 	}()
-	for n.sealed {
+	for n.readsBlocked {
 		if e := q.wait(n.changed.next()); e != 0 {
 			return e
 		}
 	}
-	return again
+	return errRestart
 }
 
 // awaitOvershoot waits until the kernel has computed the wrong size, so that a correction lasts. It releases
@@ -66,22 +66,22 @@ func (q *request) awaitUnsealed(n *node, pages span) unix.Errno {
 //
 // The kernel first drops the pages at the outdated offset. If that offset lies in the last page and a read has locked
 // it, the read has to fail. The kernel repeats a failed readahead, so programs see only a second failure.
-func (c *Client) awaitOvershoot(n *node) {
+func (c *Client) awaitOvershoot(n *inode) {
 	tid, left := n.lastCaller, false
-	for pause := 10 * time.Microsecond; !left && !c.over() && c.kernelSize(n) < n.wrongSize; {
+	for pause := 10 * time.Microsecond; !left && !c.stopped() && c.kernelSize(n) < n.wrongSize; {
 		blocked := false
-		c.outside(func() {
-			if nap(pause); pause < stuckTime {
+		c.unlocked(func() {
+			if nanosleep(pause); pause < stallThreshold {
 				return
 			}
 			if tid == 0 || !c.stacksUsable.Load() {
 				blocked = true
 				return
 			}
-			left, blocked = c.outsideOfChange(tid), !c.threadState(tid).runnable && c.stack(tid).has("invalidate_")
+			left, blocked = c.notChangingFile(tid), !c.threadState(tid).runnable && c.stack(tid).has("invalidate_")
 		})
 		if pause = min(2*pause, maxPollTime); blocked {
-			n.refusals++
+			n.readAborts++
 			c.lockInode(n) // ends the wait without a stack
 		}
 	}

@@ -27,13 +27,13 @@ type readerState struct {
 }
 
 // readsPages reports whether an open file reads through the page cache.
-func (n *node) readsPages() bool { return n.opens > n.writers || n.twin != nil }
+func (n *inode) readsPages() bool { return n.opens > n.writers || n.wb != nil }
 
 // tracksReaders reports whether the kernel must not cache the attributes.
-func (n *node) tracksReaders() bool { return !n.trackedFrom.IsZero() && n.readsPages() }
+func (n *inode) tracksReaders() bool { return !n.trackedFrom.IsZero() && n.readsPages() }
 
 // noteReader notes the thread of a request that may be about to read.
-func (q *request) noteReader(n *node) {
+func (q *request) noteReader(n *inode) {
 	switch {
 	case n.trackedFrom.IsZero(), q.Op == fuse.Getattr && !n.readsPages():
 	case len(n.readers) == maxReaders || time.Since(n.trackedFrom) > trackTime:
@@ -44,14 +44,14 @@ func (q *request) noteReader(n *node) {
 }
 
 // awaitReaders waits until no thread is about to use a padded page that was invalidated. It releases Client.mu.
-func (c *Client) awaitReaders(n *node) {
+func (c *Client) awaitReaders(n *inode) {
 	if !n.readsPages() {
 		return
 	}
 	tracked, readers := !n.trackedFrom.IsZero(), slices.Clone(n.readers)
 	n.trackedFrom = time.Now()
 	c.invalidateAttr(n)
-	c.outside(func() {
+	c.unlocked(func() {
 		if !tracked {
 			readers = c.allThreads()
 		}

@@ -50,10 +50,10 @@ var opNames = [...]string{fuse.Lookup: "lookup", fuse.Getattr: "getattr", fuse.S
 	fuse.Fallocate: "fallocate", fuse.Lseek: "lseek"}
 
 // count counts a request that is answered.
-func (c *Client) count(q *request) {
+func (c *Client) countRequest(q *request) {
 	s := &c.status
 	s.Requests++
-	if q.since.IsZero() {
+	if q.waitingSince.IsZero() {
 		s.Hits++
 		return
 	}
@@ -61,7 +61,7 @@ func (c *Client) count(q *request) {
 	if int(q.Op) >= len(opNames) || opNames[q.Op] == "" {
 		return
 	}
-	slow := Slow{opNames[q.Op], time.Since(q.since)}
+	slow := Slow{opNames[q.Op], time.Since(q.waitingSince)}
 	if i := slices.IndexFunc(s.Slowest, func(old Slow) bool { return old.Op == slow.Op }); i < 0 {
 		s.Slowest = append(s.Slowest, slow)
 	} else {
@@ -77,7 +77,7 @@ func (c *Client) Status() Status {
 	s.Slowest = slices.SortedFunc(slices.Values(s.Slowest), func(a, b Slow) int { return cmp.Compare(b.Took, a.Took) })
 	s.Slowest, s.Connected, s.Inodes = s.Slowest[:min(len(s.Slowest), maxSlow)], c.serving, len(c.handles)
 	s.Connected = s.Connected && c.dropping == 0
-	if !c.over() {
+	if !c.stopped() {
 		s.Journal = c.log.Used()
 	}
 	for _, n := range c.handles {
@@ -87,7 +87,7 @@ func (c *Client) Status() Status {
 	}
 	for q := range c.waiting {
 		if q.Op != fuse.Setlkw {
-			s.Waiting = max(s.Waiting, time.Since(q.since))
+			s.Waiting = max(s.Waiting, time.Since(q.waitingSince))
 		}
 	}
 	return s
@@ -95,7 +95,7 @@ func (c *Client) Status() Status {
 
 // ServerStatus asks the server for its own.
 func (c *Client) ServerStatus(ctx context.Context) (s api.CFSServer, err error) {
-	reply, err := c.ask(ctx, "ask the server of", &rpc.Request{Op: rpc.Report})
+	reply, err := c.callContext(ctx, "ask the server of", &rpc.Request{Op: rpc.Report})
 	if err != nil {
 		return s, err
 	}
@@ -106,7 +106,7 @@ func (c *Client) ServerStatus(ctx context.Context) (s api.CFSServer, err error) 
 // Who tells which nodes have to do with a file, by its path from the root of the export. That a node has it open is
 // known once another node has wanted its token.
 func (c *Client) Who(ctx context.Context, path string) (users []api.CFSUser, err error) {
-	reply, err := c.ask(ctx, "look for "+path+" in", &rpc.Request{Op: rpc.Who, Name: path[:min(len(path), 4096)]})
+	reply, err := c.callContext(ctx, "look for "+path+" in", &rpc.Request{Op: rpc.Who, Name: path[:min(len(path), 4096)]})
 	if err != nil {
 		return nil, err
 	}

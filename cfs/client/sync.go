@@ -19,7 +19,7 @@ import (
 
 const (
 	// keptSyncHook starts the names of the two files that the keeper holds for the sync hook.
-	keptSyncHook = ".sync"
+	storedSyncHook = ".sync"
 	// flushPoll is the longest time for which Flush misses a change of the state that it waits for.
 	flushPoll = 20 * time.Millisecond
 	// The flags and the handle of the files that writeMapped opens. Other handles are request numbers, which are even.
@@ -28,7 +28,7 @@ const (
 )
 
 // durability is the state behind sync(2) and syncfs(2).
-type durability struct {
+type syncState struct {
 	syncHook   *synchook.Hook // nil without Config.HookSync
 	writeError unix.Errno     // of a change that was lost or has failed since the last Syncfs
 }
@@ -64,32 +64,32 @@ func (c *Client) Syncfs(ctx context.Context) error {
 
 // collectPages moves the kernel's dirty pages into the log.
 func (c *Client) collectPages(ctx context.Context) error {
-	writable := map[*node]bool{}
+	writable := map[*inode]bool{}
 	for _, o := range c.opens {
-		if n := o.node; n.exclusive() && n.token == token.Write {
+		if n := o.inode; n.exclusive() && n.token == token.Write {
 			writable[n] = true
 		}
 	}
 	done := len(writable) == 0
-	c.start(func() {
+	c.goLocked(func() {
 		for n := range writable {
-			if n.twin != nil {
-				c.writeBack(n.twin)
-			} else if n.paged || n.revoking {
+			if n.wb != nil {
+				c.writeBack(n.wb)
+			} else if n.hasPages || n.revoking {
 				c.writeMapped(n)
 			}
 		}
 		done = true
 		c.changed.wake()
 	})
-	return c.until(ctx, func() bool { return done })
+	return c.waitUntil(ctx, func() bool { return done })
 }
 
 // writeMapped has the kernel write the dirty pages of a file in the first mount. It uses fsync(2), which unlike an
 // invalidation keeps the pages cached. It releases Client.mu.
-func (c *Client) writeMapped(n *node) {
+func (c *Client) writeMapped(n *inode) {
 	synced := false
-	c.look(n, func(path int) {
+	c.withInodeFD(n, func(path int) {
 		if fd, err := unix.Open("/proc/self/fd/"+strconv.Itoa(path), flushFlags|unix.O_CLOEXEC, 0); err == nil {
 			synced = errors.Join(unix.Fsync(fd), unix.Close(fd)) == nil
 		}
@@ -109,7 +109,7 @@ func (c *Client) answerWriteMapped(r *fuse.Request) bool {
 	case r.Op == fuse.Open && r.OpenIn().Flags&flushFlags == flushFlags:
 		c.mu.Lock()
 		defer c.mu.Unlock()
-		if c.own[r.PID] {
+		if c.ownThreads[r.PID] {
 			r.Opened(fuse.Opened{Handle: flushHandle, How: fuse.OpenDirect | fuse.OpenKeepCache | fuse.OpenNoFlush})
 			return true
 		}
@@ -126,16 +126,16 @@ func (c *Client) awaitStable(ctx context.Context) error {
 	}
 	stable := func() bool { return last == nil || last.stamp <= c.stable }
 	for {
-		if err := c.until(ctx, func() bool { return c.conn != nil || stable() }); err != nil || c.conn == nil {
+		if err := c.waitUntil(ctx, func() bool { return c.conn != nil || stable() }); err != nil || c.conn == nil {
 			return err
 		}
 		var reply *rpc.Reply
-		c.begin(&rpc.Request{Op: rpc.Sync}, func(r *rpc.Reply) { reply = r; c.changed.wake() })
+		c.startCall(&rpc.Request{Op: rpc.Sync}, func(r *rpc.Reply) { reply = r; c.changed.wake() })
 		c.flushSoon()
-		if err := c.until(ctx, func() bool { return reply != nil || c.conn == nil && stable() }); err != nil {
+		if err := c.waitUntil(ctx, func() bool { return reply != nil || c.conn == nil && stable() }); err != nil {
 			return err
 		}
-		if reply != nil && reply.Errno != 0 && reply.Errno != again {
+		if reply != nil && reply.Errno != 0 && reply.Errno != errRestart {
 			return reply.Errno
 		}
 		if stable() {
@@ -146,9 +146,9 @@ func (c *Client) awaitStable(ctx context.Context) error {
 }
 
 // until waits for a condition that Client.mu guards.
-func (c *Client) until(ctx context.Context, met func() bool) error {
+func (c *Client) waitUntil(ctx context.Context, met func() bool) error {
 	for !met() {
-		if c.over() {
+		if c.stopped() {
 			return context.Canceled
 		} else if ctx.Err() != nil {
 			return context.Cause(ctx)
@@ -162,12 +162,12 @@ func (c *Client) until(ctx context.Context, met func() bool) error {
 func (c *Client) newSyncHook() *synchook.Hook {
 	flush := func(ctx context.Context) error { return errors.Join(c.config.FlushPeers(ctx), c.Syncfs(ctx)) }
 	return synchook.New(synchook.Config{Log: c.config.Log, Flush: flush, Pin: func(name string, f *os.File) error {
-		return c.config.Keeper.Put(c.config.Name+keptSyncHook+name, f)
+		return c.config.Keeper.Put(c.config.Name+storedSyncHook+name, f)
 	}})
 }
 
 // handleFirst answers a request of the first mount.
-func (c *Client) handleFirst(r *fuse.Request) {
+func (c *Client) handleMainMount(r *fuse.Request) {
 	if (c.syncHook == nil || !c.syncHook.Handle(r)) && !c.answerWriteMapped(r) {
 		c.handle(r)
 	}
@@ -195,7 +195,7 @@ func (q *request) flushForUmount() unix.Errno {
 	}
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	q.start(func() {
+	q.goLocked(func() {
 		defer cancel()
 		if q.collectPages(ctx) == nil {
 			_ = q.awaitStable(ctx) // as on Linux, a failing disk can be unmounted

@@ -13,29 +13,29 @@ import (
 
 // waiter is a request that waits for a token.
 type waiter struct {
-	request *request
-	mode    token.Mode
-	pages   span // that the kernel keeps locked meanwhile
-	atGate  bool // of a twin
-	done    chan struct{}
-	pinned  bool
-	errno   unix.Errno
+	request     *request
+	mode        token.Mode
+	pages       span // that the kernel keeps locked meanwhile
+	atIOBarrier bool // of a twin
+	done        chan struct{}
+	pinned      bool
+	errno       unix.Errno
 }
 
 // hold pins a token until the end of the request, and makes the node fresh. ESTALE says that the file is gone.
-func (q *request) hold(n *node, mode token.Mode) unix.Errno {
+func (q *request) hold(n *inode, mode token.Mode) unix.Errno {
 	if e := q.pin(n, mode, span{}); e != 0 {
 		return e
 	}
 	return q.refresh(n)
 }
 
-func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
+func (q *request) pin(n *inode, mode token.Mode, pages span) unix.Errno {
 	for {
 		if n.exclusive() {
 			mode = token.Write
 		}
-		switch e := q.valid(); {
+		switch e := q.checkSession(); {
 		case e != 0:
 			return e
 		case q.fenced:
@@ -48,19 +48,19 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 				return n.err
 			}
 			return unix.ESTALE
-		case n.revoking && (n.token < mode || !n.lets(q)):
+		case n.revoking && (n.token < mode || !n.mayBypass(q)):
 		case n.token >= mode:
 			n.pins, q.pinned = n.pins+1, append(q.pinned, n)
 			return 0
-		case !n.asking:
+		case !n.acquiring:
 			q.acquire(n, mode, q.wantedBlock())
 		}
-		w := &waiter{request: q, mode: mode, pages: pages, atGate: q.atGate(), done: make(chan struct{})}
+		w := &waiter{request: q, mode: mode, pages: pages, atIOBarrier: q.atIOBarrier(), done: make(chan struct{})}
 		n.waiters, q.awaited = append(n.waiters, w), n
 		e := cmp.Or(q.wait(w.done), w.errno)
 		if q.awaited = nil; w.pinned {
 			q.pinned = append(q.pinned, n)
-			return cmp.Or(e, q.valid())
+			return cmp.Or(e, q.checkSession())
 		}
 		if e != 0 {
 			n.waiters = slices.DeleteFunc(n.waiters, func(other *waiter) bool { return other == w })
@@ -71,7 +71,7 @@ func (q *request) pin(n *node, mode token.Mode, pages span) unix.Errno {
 
 // admit wakes the waiters of a node but those that are to stay. Who can do with its token has it pinned: so each
 // grant is good for something, however soon it is revoked.
-func (n *node) admit(e unix.Errno, stay func(*waiter) bool) {
+func (n *inode) wakeWaiters(e unix.Errno, stay func(*waiter) bool) {
 	n.waiters = slices.DeleteFunc(n.waiters, func(w *waiter) bool {
 		if stay != nil && stay(w) {
 			return false
@@ -93,37 +93,37 @@ func (q *request) unpin() {
 	q.pinned = q.pinned[:0]
 }
 
-func (c *Client) unpinNode(n *node) {
-	if n.pins--; n.pins == 0 && !c.over() {
+func (c *Client) unpinNode(n *inode) {
+	if n.pins--; n.pins == 0 && !c.stopped() {
 		n.changed.wake()
-		c.tidy(n)
+		c.updateIdle(n)
 	}
 }
 
 // lets reports whether a request may use a token that is being revoked. q is nil for the client's own work.
-func (n *node) lets(q *request) bool {
+func (n *inode) mayBypass(q *request) bool {
 	switch {
 	case n.finishing:
 		return true
-	case n.lenient == 0, q == nil:
-		return n.lenient > 0
-	case q.Op == fuse.Write && !q.onSecond(): // a write(2) locks no page, and a series of them would starve the revoke
+	case n.revokeBypass == 0, q == nil:
+		return n.revokeBypass > 0
+	case q.Op == fuse.Write && !q.onWBMount(): // a write(2) locks no page, and a series of them would starve the revoke
 		return q.IO().How&fuse.WriteCache != 0
 	}
-	return !q.atGate() || n.twin != nil && n.twin.passes
+	return !q.atIOBarrier() || n.wb != nil && n.wb.bypass
 }
 
 // tolerate lets requests use the token during a revoke, until done is called. It is for code that holds up the revoke
 // while it waits for a lock of the kernel, whose holder may need the token.
-func (n *node) tolerate() (done func()) {
-	n.lenient++
-	n.admitTolerated()
-	return func() { n.lenient-- }
+func (n *inode) allowBypass() (done func()) {
+	n.revokeBypass++
+	n.wakeBypassing()
+	return func() { n.revokeBypass-- }
 }
 
-func (n *node) admitTolerated() {
+func (n *inode) wakeBypassing() {
 	if n.revoking {
-		n.admit(0, func(w *waiter) bool { return w.mode > n.token || !n.lets(w.request) })
+		n.wakeWaiters(0, func(w *waiter) bool { return w.mode > n.token || !n.mayBypass(w.request) })
 	}
 }
 
@@ -137,7 +137,7 @@ func lockOrder(a, b rpc.Handle) int {
 func (q *request) holdAll(files ...rpc.Handle) unix.Errno {
 	slices.SortFunc(files, lockOrder)
 	for _, h := range slices.Compact(files) {
-		if e := q.hold(q.node(h), token.Write); e != 0 {
+		if e := q.hold(q.getInode(h), token.Write); e != 0 {
 			return e
 		}
 	}
@@ -145,39 +145,39 @@ func (q *request) holdAll(files ...rpc.Handle) unix.Errno {
 }
 
 // acquire asks for a token, and for the block that ends at an offset, unless that is 0.
-func (c *Client) acquire(n *node, mode token.Mode, block uint64) {
+func (c *Client) acquire(n *inode, mode token.Mode, block uint64) {
 	r := &rpc.Request{Op: rpc.Acquire, File: n.handle, Token: mode, Offset: block}
-	n.asking = true
+	n.acquiring = true
 	if n.dir != nil {
 		r.Offset = n.dir.version
 	}
-	c.begin(r, func(reply *rpc.Reply) {
-		n.asking = false
+	c.startCall(r, func(reply *rpc.Reply) {
+		n.acquiring = false
 		switch reply.Errno {
 		case 0:
-			c.granted(n, reply)
+			c.handleGrant(n, reply)
 			if block != 0 && reply.Count == 1 {
-				c.keepBlock(n, block-blockSize, padded(reply.Data))
+				c.cacheBlock(n, block-blockSize, padBlock(reply.Data))
 			}
 		case unix.ESTALE:
-			c.vanish(n)
+			c.markGone(n)
 		default:
 			c.revoke(n, token.None) // the server has taken what it had
 		}
-		n.admit(reply.Errno, nil)
+		n.wakeWaiters(reply.Errno, nil)
 	})
 }
 
 // granted takes the answer to Acquire.
-func (c *Client) granted(n *node, reply *rpc.Reply) {
+func (c *Client) handleGrant(n *inode, reply *rpc.Reply) {
 	upgrade := n.token != token.None
-	c.take(n, &reply.Entries[0])
+	c.acceptToken(n, &reply.Entries[0])
 	if n.dir == nil || upgrade {
 		return
 	}
 	for _, e := range reply.Entries[1:] {
-		c.met(&e)
-		c.renamed(n, e.Name, e.File)
+		c.cacheEntry(&e)
+		c.applyRemoteName(n, e.Name, e.File)
 	}
 	n.fresh = reply.Count == 1 || len(n.dir.names) == 0
 	if reply.Count != 1 {
@@ -189,62 +189,62 @@ func (c *Client) granted(n *node, reply *rpc.Reply) {
 }
 
 // take takes a token, and what comes with it.
-func (c *Client) take(n *node, e *rpc.Entry) {
-	n.learn(&e.Attr)
+func (c *Client) acceptToken(n *inode, e *rpc.Entry) {
+	n.updateAttr(&e.Attr)
 	n.token, n.traits, n.others, n.fresh = max(n.token, e.Token), e.Traits, e.Others, n.fresh || n.dir == nil
 	if e.Traits&rpc.MarkedDirty != 0 {
 		c.noteMarked(n)
 	}
-	c.keepNode(n)
+	c.saveInode(n)
 }
 
 // met notes the file of an entry in a directory, with its token if it has one.
-func (c *Client) met(e *rpc.Entry) {
+func (c *Client) cacheEntry(e *rpc.Entry) {
 	if e.File == "" {
 		return
 	}
-	if n := c.node(e.File); e.Token != token.None {
-		c.take(n, e)
-	} else if !n.known() {
-		n.learn(&e.Attr)
+	if n := c.getInode(e.File); e.Token != token.None {
+		c.acceptToken(n, e)
+	} else if !n.hasAttr() {
+		n.updateAttr(&e.Attr)
 	}
 }
 
 // lower keeps no more than so much of a token.
-func (c *Client) lower(n *node, keep token.Mode) {
+func (c *Client) downgrade(n *inode, keep token.Mode) {
 	n.token = min(n.token, keep)
 	if n.extending { // other nodes may see the new size from now on
-		n.doubtSize()
+		n.markSizeStale()
 	}
-	n.marked, n.markedBytes, n.overlay, n.extending = false, 0, nil, false
+	n.markedDirty, n.markedBytes, n.overlay, n.extending = false, 0, nil, false
 	if n.token == token.None {
 		n.fresh = false
 		c.dropCaches(n)
-		c.doubt(n)
-		if n.twin != nil {
-			n.twin.fitted = false
+		c.watchFutexes(n)
+		if n.wb != nil {
+			n.wb.sizeSynced = false
 		}
 	}
-	c.keepNode(n)
+	c.saveInode(n)
 }
 
 // refresh makes a pinned node fresh. It is not after a restart, after a change that failed late, and if the server
 // could not tell which names have changed.
-func (q *request) refresh(n *node) (e unix.Errno) {
+func (q *request) refresh(n *inode) (e unix.Errno) {
 	for !n.fresh && e == 0 {
-		if n.checking {
+		if n.refreshing {
 			e = q.wait(n.changed.next())
 			continue
 		}
-		n.checking = true
+		n.refreshing = true
 		if e = q.stat(n); e == 0 && n.dir != nil {
-			e = q.verify(n)
+			e = q.revalidateNames(n)
 		}
-		n.checking, n.fresh = false, e == 0 && q.valid() == 0
+		n.refreshing, n.fresh = false, e == 0 && q.checkSession() == 0
 		n.changed.wake()
 		if e == unix.ESTALE {
-			q.vanish(n)
-		} else if n.twin != nil && n.twin.fitted { // its size can be mended only while nobody writes
+			q.markGone(n)
+		} else if n.wb != nil && n.wb.sizeSynced { // its size can be mended only while nobody writes
 			q.revoke(n, token.None)
 		}
 	}
@@ -252,11 +252,11 @@ func (q *request) refresh(n *node) (e unix.Errno) {
 }
 
 // stat asks for what comes with the token of a pinned node.
-func (q *request) stat(n *node) unix.Errno {
+func (q *request) stat(n *inode) unix.Errno {
 	_, e := q.call(&rpc.Request{Op: rpc.Stat, File: n.handle}, func(reply *rpc.Reply) {
 		n.others = reply.Entries[0].Others
 		if !n.fresh {
-			q.take(n, &reply.Entries[0])
+			q.acceptToken(n, &reply.Entries[0])
 		}
 	})
 	return e

@@ -12,7 +12,7 @@ import (
 )
 
 // write answers Write.
-func (q *request) write(n *node) (e unix.Errno) {
+func (q *request) write(n *inode) (e unix.Errno) {
 	in := q.IO()
 	var written span
 	if in.How&fuse.WriteCache != 0 {
@@ -27,14 +27,14 @@ func (q *request) write(n *node) (e unix.Errno) {
 }
 
 // writePages takes pages that the kernel writes back.
-func (q *request) writePages(n *node, in *fuse.IO) (written span, e unix.Errno) {
-	if ch := q.resumed(); ch != nil {
+func (q *request) writePages(n *inode, in *fuse.IO) (written span, e unix.Errno) {
+	if ch := q.takePriorChange(); ch != nil {
 		written, e = q.awaitWrite(ch)
 	} else if e = q.holdForPages(n, in); e == 0 {
 		n.overlay.apply(in.Offset, q.Input)
 		written, e = q.writeHeld(n, in, in.Offset, n.attr.UID)
 	}
-	if e != 0 && e != again && e != ended {
+	if e != 0 && e != errRestart && e != errStopped {
 		n.fail(e)
 	}
 	if e == 0 {
@@ -44,14 +44,14 @@ func (q *request) writePages(n *node, in *fuse.IO) (written span, e unix.Errno) 
 	return written, e
 }
 
-func (q *request) holdForPages(n *node, in *fuse.IO) (e unix.Errno) {
-	if n.lost > 0 {
-		q.loseStores(n)
+func (q *request) holdForPages(n *inode, in *fuse.IO) (e unix.Errno) {
+	if n.lostPageDrops > 0 {
+		q.markDamaged(n)
 		return unix.EIO
 	}
 	if n.token == token.Write { // a revoke may be waiting for these very pages
 		n.pins, q.pinned = n.pins+1, append(q.pinned, n)
-	} else if e = q.usable(in.Handle); e == 0 {
+	} else if e = q.checkOpenFile(in.Handle); e == 0 {
 		e = q.hold(n, token.Write)
 	}
 	if e != 0 {
@@ -59,17 +59,17 @@ func (q *request) holdForPages(n *node, in *fuse.IO) (e unix.Errno) {
 	}
 	if q.Resent { // the kernel may also send the write(2) again that has an overlay for them
 		q.detach()
-		if q.drain(n); q.over() {
-			return ended
+		if q.drain(n); q.stopped() {
+			return errStopped
 		}
 	}
-	return q.room(len(q.Input))
+	return q.awaitLogSpace(len(q.Input))
 }
 
 // restoreOverlay gives a write(2) that an earlier process has recorded its overlay back.
 func (q *request) restoreOverlay() {
-	if n := q.nodes[q.Node]; q.Op == fuse.Write && !q.onSecond() && q.IO().How&fuse.WriteCache == 0 && n != nil {
-		n.overlay = &overlay{offset: q.resumes.request().Offset, data: slices.Clone(q.Input)}
+	if n := q.inodes[q.Node]; q.Op == fuse.Write && !q.onWBMount() && q.IO().How&fuse.WriteCache == 0 && n != nil {
+		n.overlay = &overlay{offset: q.priorChange.request().Offset, data: slices.Clone(q.Input)}
 		n.lastCaller = q.PID
 	}
 }
@@ -80,29 +80,29 @@ func (q *request) awaitWrite(ch *change) (span, unix.Errno) {
 }
 
 // writeCall takes the data of a write(2), or a part of it. The caller holds the inode lock.
-func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
+func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) {
 	defer func() { n.overlay, n.sizeHidden = nil, false }()
-	var owned *ownership
+	var oldOwner *ownership
 	grows := true
-	if ch := q.resumed(); ch != nil {
+	if ch := q.takePriorChange(); ch != nil {
 		written, e = q.awaitWrite(ch)
-		e = afterChange(e, q.hold(n, token.Write))
+		e = noRestart(e, q.hold(n, token.Write))
 	} else {
 		var offset uint64
-		if offset, e = q.placeWrite(n, in); e != 0 {
+		if offset, e = q.prepareWrite(n, in); e != 0 {
 			return span{}, e
 		}
-		grows, owned = offset+uint64(len(q.Input)) > n.attr.Size, new(n.ownership())
-		if !q.onSecond() { // even without cached pages: a read can add some while the write waits for the server
-			n.sizeHidden, n.shownSize = grows, n.attr.Size
+		grows, oldOwner = offset+uint64(len(q.Input)) > n.attr.Size, new(n.ownership())
+		if !q.onWBMount() { // even without cached pages: a read can add some while the write waits for the server
+			n.sizeHidden, n.reportedSize = grows, n.attr.Size
 			if n.mappers > 0 {
 				n.overlay = &overlay{offset: offset, data: slices.Clone(q.Input)}
 			}
 		}
 		written, e = q.writeHeld(n, in, offset, q.UID)
 	}
-	if e == 0 && !q.onSecond() { // in the second mount the kernel looks after its pages, its size and O_SYNC
-		n.overlay.visible()
+	if e == 0 && !q.onWBMount() { // in the second mount the kernel looks after its pages, its size and O_SYNC
+		n.overlay.markVisible()
 		q.dropOverwritten(n, written, grows)
 		_, cutShort := q.deadlocked[q.PID] // by a failed page fault, which the kernel repeats
 		n.inCall, n.lastCaller = cutShort || len(q.Input) >= maxSegments, q.PID
@@ -112,48 +112,48 @@ func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 		e = q.publishSize(n)
 	}
 	if e == 0 {
-		e = q.publishOwnership(n, owned)
+		e = q.publishOwnership(n, oldOwner)
 	}
-	if e != 0 || q.onSecond() {
+	if e != 0 || q.onWBMount() {
 		return written, e
 	}
 	if in.Flags&unix.O_DSYNC != 0 {
-		e = afterChange(q.fsync(n, in.Handle, 0))
+		e = noRestart(q.fsync(n, in.Handle, 0))
 	}
 	// The kernel will compute the new size from its own offset, which may be outdated.
 	if n.endMoved = written.from != in.Offset; in.Offset > written.from {
-		q.overshoot(n, written.from, in.Offset+written.to-written.from)
+		q.prepareOvershoot(n, written.from, in.Offset+written.to-written.from)
 	} else if n.endMoved {
 		q.detach()
 		q.extendKernel(n, n.attr.Size)
 	}
-	if q.over() {
-		return written, ended
+	if q.stopped() {
+		return written, errStopped
 	}
 	return written, e
 }
 
 // placeWrite holds a file for a write(2), with room in the log, and returns the offset to write at.
-func (q *request) placeWrite(n *node, in *fuse.IO) (offset uint64, e unix.Errno) {
-	if e = q.usable(in.Handle); e == 0 {
+func (q *request) prepareWrite(n *inode, in *fuse.IO) (offset uint64, e unix.Errno) {
+	if e = q.checkOpenFile(in.Handle); e == 0 {
 		e = q.holdData(n, token.Write)
 	}
-	if e == 0 && q.onSecond() { // the kernel caches what it writes through
-		if n.paged = true; n.mappers > 0 {
+	if e == 0 && q.onWBMount() { // the kernel caches what it writes through
+		if n.hasPages = true; n.mappers > 0 {
 			e = q.beforeWritablePages(n, uint64(len(q.Input)))
 		}
 	}
 	if e != 0 {
 		return 0, e
 	}
-	appends := (n.twin == nil || n.twin.overtaken > 0) && q.appends(n, in)
-	if q.over() {
-		return 0, ended
+	appends := (n.wb == nil || n.wb.overtaken > 0) && q.appends(n, in)
+	if q.stopped() {
+		return 0, errStopped
 	}
-	if e = q.room(len(q.Input)); e != 0 || !appends {
+	if e = q.awaitLogSpace(len(q.Input)); e != 0 || !appends {
 		return in.Offset, e
 	}
-	if q.onSecond() && in.Offset != n.attr.Size { // the data is in the page cache already, at the wrong offset
+	if q.onWBMount() && in.Offset != n.attr.Size { // the data is in the page cache already, at the wrong offset
 		q.revoke(n, token.None)
 		return 0, unix.EIO
 	}
@@ -162,12 +162,12 @@ func (q *request) placeWrite(n *node, in *fuse.IO) (offset uint64, e unix.Errno)
 
 // dropOverwritten takes the pages from the kernel that a write(2) has outdated. The kernel drops them before it
 // writes, but a reader may have brought them back.
-func (q *request) dropOverwritten(n *node, written span, grows bool) {
-	if !n.paged || written.to == written.from {
+func (q *request) dropOverwritten(n *inode, written span, grows bool) {
+	if !n.hasPages || written.to == written.from {
 		return
 	}
 	q.detach()
-	defer n.tolerate()()
+	defer n.allowBypass()()
 	padded := grows && n.padded
 	n.padded = n.padded && !grows
 	if q.invalidatePages(n, written.from, written.to-written.from); n.mappers > 0 {
@@ -178,14 +178,14 @@ func (q *request) dropOverwritten(n *node, written span, grows bool) {
 	}
 }
 
-func (q *request) writeHeld(n *node, in *fuse.IO, offset uint64, uid uint32) (span, unix.Errno) {
+func (q *request) writeHeld(n *inode, in *fuse.IO, offset uint64, uid uint32) (span, unix.Errno) {
 	r := &rpc.Request{Op: rpc.Write, File: n.handle, Offset: offset, Data: q.Input, UID: uid, Time: time.Now()}
-	if in.How&fuse.WriteKillSUIDGID != 0 && (q.UID != 0 || !q.onSecond()) {
-		q.chmod(n, q.disarmed(n))
+	if in.How&fuse.WriteKillSUIDGID != 0 && (q.UID != 0 || !q.onWBMount()) {
+		q.chmod(n, q.modeAfterWrite(n))
 	}
 	count := uint64(len(r.Data))
-	n.edits, n.xattrs = n.edits+1, nil // its capabilities go
-	ch, e := q.change(r, r.Offset < sureSize)
+	n.generation, n.xattrs = n.generation+1, nil // its capabilities go
+	ch, e := q.submit(r, r.Offset < safeFileSize)
 	if e != 0 {
 		return span{}, e
 	}
@@ -195,7 +195,7 @@ func (q *request) writeHeld(n *node, in *fuse.IO, offset uint64, uid uint32) (sp
 		n.attr.Mtime, n.attr.Ctime = r.Time, r.Time
 	}
 	n.attr.Size = max(n.attr.Size, r.Offset+count)
-	n.patch(r.Offset, q.Input[:count])
+	n.updateBlocks(r.Offset, q.Input[:count])
 	q.status.BytesWritten += count
 	return span{r.Offset, r.Offset + count}, 0
 }

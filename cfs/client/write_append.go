@@ -19,7 +19,7 @@ const (
 	// noXattr is an attribute that no file has. Removing it takes the inode lock and changes nothing.
 	noXattr = "trusted.cfs.none"
 	// deadlockTime is how long a revoke and a page fault within a write(2) both wait before the fault fails.
-	deadlockTime = 10 * time.Second
+	deadlockTimeout = 10 * time.Second
 )
 
 // callState keeps the token of a file until a system call has ended: a write that the kernel has split, or a change
@@ -34,7 +34,7 @@ type callState struct {
 
 // noteCaller concludes from a request that the last caller's system call has ended: the request comes from the same
 // thread, or from the next holder of the inode lock.
-func (q *request) noteCaller(n *node) {
+func (q *request) noteCaller(n *inode) {
 	sameThread, ended := q.PID == n.lastCaller, false
 	if q.Op == fuse.Write && q.IO().How&fuse.WriteCache == 0 {
 		n.wrongSize = 0 // the next piece or the next call
@@ -60,7 +60,7 @@ func (q *request) noteCaller(n *node) {
 
 // appends reports whether a Write belongs at the end of a held file. The request lacks the flags of pwritev2(2)
 // (fuse_write_flags in fs/fuse/file.c), so they are read from the thread if they could matter. It releases Client.mu.
-func (q *request) appends(n *node, in *fuse.IO) bool {
+func (q *request) appends(n *inode, in *fuse.IO) bool {
 	const pwritev2On32Bits = "379"
 	byOpen := in.Flags&unix.O_APPEND != 0
 	if in.Offset == n.attr.Size || !byOpen && !n.endMoved {
@@ -68,7 +68,7 @@ func (q *request) appends(n *node, in *fuse.IO) bool {
 	}
 	var flags uint64
 	q.detach()
-	q.outside(func() {
+	q.unlocked(func() {
 		call := strings.Fields(q.systemCall(q.PID))
 		if len(call) > 6 && (call[0] == strconv.Itoa(unix.SYS_PWRITEV2) || call[0] == pwritev2On32Bits) {
 			flags, _ = strconv.ParseUint(call[6], 0, 64)
@@ -78,12 +78,12 @@ func (q *request) appends(n *node, in *fuse.IO) bool {
 }
 
 // lockInode has a thread take the inode lock of the first mount once, and returns node.locked.
-func (c *Client) lockInode(n *node) <-chan struct{} {
+func (c *Client) lockInode(n *inode) <-chan struct{} {
 	if n.locked == nil {
 		locked := make(chan struct{})
 		n.locked = locked
-		c.start(func() {
-			c.look(n, func(fd int) { _ = unix.Removexattr("/proc/self/fd/"+strconv.Itoa(fd), noXattr) })
+		c.goLocked(func() {
+			c.withInodeFD(n, func(fd int) { _ = unix.Removexattr("/proc/self/fd/"+strconv.Itoa(fd), noXattr) })
 			if n.locked == locked { // the kernel no longer has the inode
 				n.gotLock()
 			}
@@ -93,29 +93,29 @@ func (c *Client) lockInode(n *node) <-chan struct{} {
 }
 
 // isLocking reports whether a Removexattr comes from lockInode.
-func (q *request) isLocking(n *node) bool {
-	if q.own[q.PID] && n.locked != nil {
+func (q *request) isLocking(n *inode) bool {
+	if q.ownThreads[q.PID] && n.locked != nil {
 		n.gotLock()
 	}
-	return q.own[q.PID]
+	return q.ownThreads[q.PID]
 }
 
-func (n *node) gotLock() {
+func (n *inode) gotLock() {
 	close(n.locked)
 	n.wrongSize = 0
 	n.locked, n.inCall, n.extending, n.finishing = nil, false, false, false
-	if n.twin != nil {
-		n.twin.passes = false
+	if n.wb != nil {
+		n.wb.bypass = false
 	}
 }
 
 // finishCall delays a revoke until the system call has ended. The inode lock alone cannot show that: its next holder
 // may be an unlink(2) that waits for the node which wants the token.
-func (c *Client) finishCall(n *node) {
-	for pause := time.Millisecond; n.inCall && !c.over(); pause = min(2*pause, killTime) {
+func (c *Client) finishCall(n *inode) {
+	for pause := time.Millisecond; n.inCall && !c.stopped(); pause = min(2*pause, killPoll) {
 		n.finishing = true
-		n.admitTolerated()
-		if edits := n.edits; !c.sleep(c.lockInode(n), time.After(pause)) && c.callEnded(n) && n.edits == edits {
+		n.wakeBypassing()
+		if generation := n.generation; !c.sleep(c.lockInode(n), time.After(pause)) && c.callEnded(n) && n.generation == generation {
 			n.inCall = false
 		}
 	}
@@ -123,7 +123,7 @@ func (c *Client) finishCall(n *node) {
 }
 
 // callEnded reports whether the last caller was seen outside of its call. It releases Client.mu.
-func (c *Client) callEnded(n *node) bool {
+func (c *Client) callEnded(n *inode) bool {
 	tid, left := n.lastCaller, true
 	for q := range c.waiting {
 		// An overwrite whose source is on another node is overtaken, because that node may be waiting for this file.
@@ -132,9 +132,9 @@ func (c *Client) callEnded(n *node) bool {
 			return true
 		}
 	}
-	c.outside(func() {
+	c.unlocked(func() {
 		if tid != 0 && c.stacksUsable.Load() {
-			left = c.outsideOfChange(tid)
+			left = c.notChangingFile(tid)
 		} else { // a call that continues sends its next request without sleeping
 			c.awaitProgress(c.allThreads())
 		}
@@ -144,22 +144,22 @@ func (c *Client) callEnded(n *node) bool {
 }
 
 // locksByName reports whether the caller of a request holds the inode lock of a file whose names it changes.
-func (q *request) locksByName(n *node) bool {
-	leadsThere := func(dir uint64, name string) bool {
-		d := q.nodes[dir]
+func (q *request) locksByName(n *inode) bool {
+	resolvesToFile := func(dir uint64, name string) bool {
+		d := q.inodes[dir]
 		return d != nil && d.dir != nil && !d.dir.closed() && d.dir.names[name] == dentry{n.handle, true}
 	}
 	switch q.Op {
 	case fuse.Link:
 		return q.NodeIn().Node == n.id
 	case fuse.Rename, fuse.Rename2:
-		return leadsThere(q.Node, q.Name) || leadsThere(q.NodeIn().Node, q.Name2)
+		return resolvesToFile(q.Node, q.Name) || resolvesToFile(q.NodeIn().Node, q.Name2)
 	}
-	return q.Op == fuse.Unlink && leadsThere(q.Node, q.Name)
+	return q.Op == fuse.Unlink && resolvesToFile(q.Node, q.Name)
 }
 
 // outsideOfChange reports whether a thread is not changing a file under its inode lock.
-func (c *Client) outsideOfChange(tid uint32) bool {
+func (c *Client) notChangingFile(tid uint32) bool {
 	before := c.threadState(tid)
 	if before.runnable {
 		c.awaitProgress([]uint32{tid})
@@ -177,11 +177,11 @@ func (c *Client) outsideOfChange(tid uint32) bool {
 }
 
 // waitingFaults returns the reads into the page cache that have waited for a token for some time.
-func (c *Client) waitingFaults(atLeast time.Duration) map[*request]*node {
-	faults := map[*request]*node{}
+func (c *Client) waitingFaults(atLeast time.Duration) map[*request]*inode {
+	faults := map[*request]*inode{}
 	for q := range c.waiting {
-		if q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0 && time.Since(q.since) >= atLeast &&
-			q.awaited != nil && q.awaited.asking {
+		if q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0 && time.Since(q.waitingSince) >= atLeast &&
+			q.awaited != nil && q.awaited.acquiring {
 			faults[q] = q.awaited
 		}
 	}
@@ -191,18 +191,18 @@ func (c *Client) waitingFaults(atLeast time.Duration) map[*request]*node {
 // breakDeadlocks fails the page faults of writes that hold up a revoke while they wait for another token. The holder
 // of that token may be waiting for this node in the same way. The write then returns a short count or EFAULT.
 func (c *Client) breakDeadlocks() {
-	maps.DeleteFunc(c.deadlocked, func(_ uint32, at time.Time) bool { return time.Since(at) > deadlockTime })
+	maps.DeleteFunc(c.deadlocked, func(_ uint32, at time.Time) bool { return time.Since(at) > deadlockTimeout })
 	for q, n := range c.waitingFaults(0) {
 		var stack kernelStack
 		_, repeated := c.deadlocked[q.PID] // the kernel tries several times
-		if c.serving && c.slowRevokes > 0 && (repeated || time.Since(q.since) >= deadlockTime) {
-			c.outside(func() { stack = c.stack(q.PID) })
+		if c.serving && c.slowRevokes > 0 && (repeated || time.Since(q.waitingSince) >= deadlockTimeout) {
+			c.unlocked(func() { stack = c.stack(q.PID) })
 		}
-		if stack.has("write_iter", "fuse_direct_io") && q.awaited == n && n.asking {
+		if stack.has("write_iter", "fuse_direct_io") && q.awaited == n && n.acquiring {
 			c.config.Log.Warn("a write from a mapping fails to avoid a deadlock between nodes", "op", "cfs",
 				"mount", c.config.Name, "source", n.path(), "thread", q.PID)
 			c.deadlocked[q.PID] = time.Now()
-			n.admit(unix.EIO, func(w *waiter) bool { return w.request != q })
+			n.wakeWaiters(unix.EIO, func(w *waiter) bool { return w.request != q })
 		}
 	}
 }

@@ -15,26 +15,26 @@ const unknownSize = math.MaxUint64
 
 // truncateTwin is the one way to tell a size to a write-back cache. It lets go of Client.mu, and waits for the pages
 // that are being read.
-func (c *Client) truncateTwin(n *node, size uint64) {
-	t := n.twin
-	t.size = size
-	defer n.tolerate()()
-	c.outside(func() { _ = unix.Truncate(c.second.path(t), int64(size)) }) // fails only when the mount is gone
+func (c *Client) truncateWB(n *inode, size uint64) {
+	wb := n.wb
+	wb.size = size
+	defer n.allowBypass()()
+	c.unlocked(func() { _ = unix.Truncate(c.wbMount.path(wb), int64(size)) }) // fails only when the mount is gone
 }
 
 // fit gives the twin of a held file its size, if it has a twin.
-func (q *request) fit(n *node) (e unix.Errno) {
-	for t := n.twin; t != nil && n.twin == t && !t.fitted && e == 0; e = cmp.Or(e, q.valid()) {
+func (q *request) syncWBSize(n *inode) (e unix.Errno) {
+	for wb := n.wb; wb != nil && n.wb == wb && !wb.sizeSynced && e == 0; e = cmp.Or(e, q.checkSession()) {
 		switch {
-		case n.resizing && !t.fitting: // see heardGrowth
+		case n.resizing && !wb.resizing: // see heardGrowth
 			e = q.awaitResize(n)
-		case !t.fitting && t.size == n.attr.Size:
-			t.fitted = true
-			q.keepNode(n)
-		case !t.fitting:
-			q.beginFit(n)
+		case !wb.resizing && wb.size == n.attr.Size:
+			wb.sizeSynced = true
+			q.saveInode(n)
+		case !wb.resizing:
+			q.startWBResize(n)
 		case q.Op == fuse.Read: // whose pages truncating waits for, once it has set the size
-			return cmp.Or(q.awaitSize(t), q.valid())
+			return cmp.Or(q.awaitWBSize(wb), q.checkSession())
 		default:
 			e = q.wait(n.changed.next())
 		}
@@ -42,15 +42,15 @@ func (q *request) fit(n *node) (e unix.Errno) {
 	return e
 }
 
-func (c *Client) beginFit(n *node) {
-	t, size := n.twin, n.attr.Size
-	t.size, t.fitting = size, true
+func (c *Client) startWBResize(n *inode) {
+	wb, size := n.wb, n.attr.Size
+	wb.size, wb.resizing = size, true
 	n.pins++
-	c.start(func() {
-		if n.twin == t {
-			c.truncateTwin(n, size)
+	c.goLocked(func() {
+		if n.wb == wb {
+			c.truncateWB(n, size)
 		}
-		t.fitting = false
+		wb.resizing = false
 		n.pins--
 		n.changed.wake()
 	})
@@ -58,46 +58,46 @@ func (c *Client) beginFit(n *node) {
 
 // awaitSize waits, without Client.mu, until the kernel has the new size of a twin. It fails with EIO after settleTime:
 // the caller may hold the lock that truncating needs.
-func (q *request) awaitSize(t *twin) unix.Errno {
+func (q *request) awaitWBSize(wb *writeBackInode) unix.Errno {
 	began, e := time.Now(), unix.EIO
 	q.detach()
-	q.outside(func() {
+	q.unlocked(func() {
 		q.poll(func() bool {
-			has, err := cachedSize(unix.AT_FDCWD, q.second.path(t))
+			cached, err := cachedSize(unix.AT_FDCWD, q.wbMount.path(wb))
 			q.mu.Lock()
 			defer q.mu.Unlock()
-			if err == nil && has == t.size || !t.fitting {
+			if err == nil && cached == wb.size || !wb.resizing {
 				e = 0
 			}
-			return e == 0 || time.Since(began) > settleTime
+			return e == 0 || time.Since(began) > attrRetryTimeout
 		})
 	})
-	if q.over() {
-		return ended
+	if q.stopped() {
+		return errStopped
 	}
 	return e
 }
 
 // cut is called before a held file is truncated: no page of its twin may come afterwards, and make it longer again.
-func (q *request) cut(n *node, size uint64) unix.Errno {
-	if e := q.fit(n); e != 0 || n.twin == nil || size >= n.twin.size {
+func (q *request) shrinkWB(n *inode, size uint64) unix.Errno {
+	if e := q.syncWBSize(n); e != 0 || n.wb == nil || size >= n.wb.size {
 		return e
 	}
 	q.detach()
-	q.truncateTwin(n, size)
-	if q.over() {
-		return ended
+	q.truncateWB(n, size)
+	if q.stopped() {
+		return errStopped
 	}
 	return 0
 }
 
 // refit is fit for a file whose size the request may have changed. No write(2) runs: the caller has its lock.
-func (q *request) refit(n *node) {
-	if n.twin == nil || q.valid() != 0 || q.over() {
+func (q *request) resyncWBSize(n *inode) {
+	if n.wb == nil || q.checkSession() != 0 || q.stopped() {
 		return
 	}
-	n.twin.fitted = false
-	if q.fit(n) != 0 {
+	n.wb.sizeSynced = false
+	if q.syncWBSize(n) != 0 {
 		q.revoke(n, token.None)
 	}
 }
