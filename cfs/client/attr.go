@@ -14,7 +14,7 @@ import (
 
 const (
 	setID = unix.S_ISUID | unix.S_ISGID
-	// sureSize is a size that every file system takes.
+	// safeFileSize is a file size that every file system supports.
 	safeFileSize = 1 << 34
 )
 
@@ -23,7 +23,7 @@ func fuseAttr(a *rpc.Attr) fuse.Attr {
 		Mode: a.Mode, Nlink: a.Nlink, UID: a.UID, GID: a.GID, Rdev: a.Rdev}
 }
 
-// attrs answers with those of a node.
+// answerAttr replies with the attributes of n.
 func (q *request) answerAttr(n *inode, ttl time.Duration) unix.Errno {
 	a := n.reportedAttr()
 	q.Attr(&a, ttl)
@@ -40,17 +40,18 @@ func (q *request) getattr(n *inode) unix.Errno {
 	if e := q.writeBack(n); e != 0 {
 		return e
 	}
-	// Of a file that is gone, a program may still have a descriptor.
+	// A process may still have a descriptor for a deleted file.
 	if e := q.hold(n, token.Read); e != 0 && (e != unix.ESTALE || !n.gone) {
 		return e
 	}
-	if !n.gone { // for its mappings
+	if !n.gone { // mappings of the file need its size
 		if e := q.syncWBSize(n); e != 0 {
 			return e
 		}
 	}
-	// Its ctime and blocks are the server's to say. For a directory, or a file that has only been made, that would
-	// cost a round trip with each new name: the kernel asks, to check permissions.
+	// Only the server knows the ctime and block count after a change, so wait for its reply. Directories and new files
+	// are exempt: the kernel reads their attributes to check permissions, which would cost one round trip per new
+	// name.
 	if last := n.lastChange; last != nil && n.dir == nil && last.op != rpc.Create {
 		if e := q.wait(last.done.next()); e != 0 {
 			return e
@@ -88,7 +89,7 @@ func (q *request) getattr(n *inode) unix.Errno {
 	return q.answerAttr(n, q.attrTTL(n))
 }
 
-// showAttr makes sure that the kernel has the attributes of a held node, even if it discards the answer to Getattr.
+// pushAttr makes sure that the kernel has the attributes of a held inode, even if it discards the answer to Getattr.
 func (q *request) pushAttr(n *inode) unix.Errno {
 	if n.gone {
 		n.sizeStale, n.wrongSize = false, 0
@@ -106,7 +107,7 @@ func (q *request) pushAttr(n *inode) unix.Errno {
 	return 0
 }
 
-// answerSetattr answers with the attributes of a held node. The kernel takes their size when the caller runs again.
+// answerSetattr answers with the attributes of a held inode. The kernel takes their size when the caller runs again.
 func (q *request) answerSetattr(n *inode) unix.Errno {
 	if e := q.awaitResize(n); e != 0 {
 		return e
@@ -144,7 +145,7 @@ func (q *request) setattr(n *inode) unix.Errno {
 		return q.answerSetattr(n)
 	}
 	if in.Set&(fuse.SetMtime|fuse.SetSize) == fuse.SetMtime && n.wb == nil && n.mappers > 0 && n.hasPages &&
-		n.token == token.Write { // a later write-back of earlier stores would replace this time
+		n.token == token.Write { // a later write-back of earlier stores would overwrite the mtime
 		q.detach()
 		if q.cleanMapping(n); q.stopped() {
 			return errStopped
@@ -157,7 +158,7 @@ func (q *request) setattr(n *inode) unix.Errno {
 	return q.answerSetattr(n)
 }
 
-// set makes the change of a Setattr.
+// changeAttr carries out a Setattr request.
 func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	e := q.hold(n, token.Write)
 	if e == 0 && needsOwner(in.Set) && !q.owns(n) {
@@ -181,7 +182,7 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	if in.Set&fuse.SetSize != 0 {
 		n.truncating, n.truncations = true, n.truncations+1
 	}
-	// What chown(2) does to set-user-ID is for the server's kernel to know.
+	// Only the server's kernel knows how chown(2) affects the set-ID bits.
 	ch, e := q.submit(r, n.attr.Mode&setID == 0 && r.Length < safeFileSize)
 	q.dropCaches(n)
 	if e != 0 {
@@ -191,7 +192,7 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 		applySetattr(&n.attr, r, now)
 	}
 	q.saveInode(n)
-	q.invalidateWBAttr(n) // it may be set-user-ID now
+	q.invalidateWBAttr(n) // the file may be set-user-ID now
 	n.padded = n.padded || n.hasPages && n.attr.Size < before
 	if e = q.publishOwnership(n, &oldOwner); e == 0 && n.attr.Size > before {
 		return q.publishSize(n)
@@ -199,17 +200,17 @@ func (q *request) changeAttr(n *inode, in *fuse.SetattrIn) unix.Errno {
 	return e
 }
 
-// forOwner reports whether only the owner of a file may set that (setattr_prepare in fs/attr.c).
+// needsOwner reports whether only a file's owner may set these attributes (setattr_prepare in fs/attr.c).
 func needsOwner(set uint32) bool {
 	return set&(fuse.SetMode|fuse.SetUID|fuse.SetGID) != 0 || set&(fuse.SetAtime|fuse.SetAtimeNow) == fuse.SetAtime ||
 		set&(fuse.SetMtime|fuse.SetMtimeNow) == fuse.SetMtime
 }
 
-// owns reports whether the caller may do what is for the owner of a held file. The kernel has checked that, but
-// against an owner that it has not asked for.
+// owns reports whether the caller has the owner's rights on a held file. The kernel has checked this too, but against
+// a cached owner that it does not revalidate.
 func (q *request) owns(n *inode) bool { return !n.ownerChanged || q.UID == 0 || q.UID == n.attr.UID }
 
-// setting is the change that a Setattr asks for.
+// setattrRequest converts a FUSE Setattr to a request for the server.
 func (q *request) setattrRequest(n *inode, in *fuse.SetattrIn, now time.Time) *rpc.Request {
 	r := &rpc.Request{Op: rpc.Setattr, File: n.handle, Mode: in.Mode, UID: in.UID, GID: in.GID, Atime: in.Atime,
 		Time: in.Mtime}
@@ -226,7 +227,7 @@ func (q *request) setattrRequest(n *inode, in *fuse.SetattrIn, now time.Time) *r
 		r.Time = now
 	}
 	for _, t := range [...]*time.Time{&r.Atime, &r.Time} {
-		if t.IsZero() { // a time like any other to the kernel, and none to Go
+		if t.IsZero() { // a valid time for the kernel, but "unset" in Go
 			*t = t.Add(1)
 		}
 	}
@@ -239,7 +240,7 @@ func (q *request) setattrRequest(n *inode, in *fuse.SetattrIn, now time.Time) *r
 	return r
 }
 
-// disarmed is the mode of a file after a user has written to it (setattr_should_drop_suidgid in fs/attr.c).
+// modeAfterWrite returns the mode of a file after an unprivileged write (setattr_should_drop_suidgid in fs/attr.c).
 func (q *request) modeAfterWrite(n *inode) uint32 {
 	if n.attr.Mode&unix.S_IXGRP == 0 && n.attr.GID == q.GID {
 		return n.attr.Mode &^ unix.S_ISUID
@@ -247,7 +248,7 @@ func (q *request) modeAfterWrite(n *inode) uint32 {
 	return n.attr.Mode &^ setID
 }
 
-// foresee does to attributes what a Setattr will.
+// applySetattr updates a with the expected result of the Setattr r.
 func applySetattr(a *rpc.Attr, r *rpc.Request, now time.Time) {
 	a.Ctime = now
 	if r.Flags&rpc.SetMode != 0 {
@@ -276,7 +277,7 @@ func (q *request) readlink(n *inode) unix.Errno {
 	}
 	reply, e := q.call(&rpc.Request{Op: rpc.Readlink, File: n.handle}, nil)
 	if e == 0 {
-		q.Data(reply.Data) // the kernel keeps it, and it never changes
+		q.Data(reply.Data) // the kernel caches the target, which never changes
 	}
 	return e
 }

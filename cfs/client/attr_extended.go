@@ -12,7 +12,7 @@ import (
 	"ssi/internal/fuse"
 )
 
-// Of a file, so many answers of so many bytes are kept.
+// The maximum number of cached replies per file, and the maximum size of each in bytes.
 const maxXattrs, maxXattrSize = 16, 1024
 
 // xattr is an answer to Getxattr or, for the name "", to Listxattr.
@@ -72,7 +72,7 @@ func (q *request) setxattr(n *inode) unix.Errno {
 	if ch := q.takePriorChange(); ch != nil {
 		return q.await(ch)
 	}
-	if e := q.writeBack(n); e != 0 { // a later write would take capabilities away
+	if e := q.writeBack(n); e != 0 { // a later write-back would remove file capabilities
 		return e
 	}
 	if e := q.hold(n, token.Write); e != 0 {
@@ -105,7 +105,7 @@ func (q *request) setxattr(n *inode) unix.Errno {
 	return q.publishOwnership(n, &oldOwner)
 }
 
-// chmod takes bits from the mode of a file, before the change that a request is about.
+// chmod clears mode bits of a file ahead of the request's main change.
 func (q *request) chmod(n *inode, mode uint32) {
 	if mode != n.attr.Mode {
 		q.record(&rpc.Request{Op: rpc.Setattr, File: n.handle, Flags: rpc.SetMode, Mode: mode}, false)

@@ -29,7 +29,7 @@ func (q *request) publishOwnership(n *inode, before *ownership) unix.Errno {
 	return noRestart(e)
 }
 
-// heardOwnership gives the kernel new attributes, except for the size. It releases Client.mu.
+// handleOwnership gives the kernel new attributes, except for the size. It releases Client.mu.
 func (c *Client) handleOwnership(n *inode, attr *rpc.Attr) {
 	if c.sleepWhileResizing(n); n.token != token.None || n.id == 0 {
 		return

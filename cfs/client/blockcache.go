@@ -12,13 +12,13 @@ const (
 	maxCached = 32 << 20
 )
 
-// caches is what the client keeps of a file under its token, beside attributes and names.
+// caches holds the file data and extended attributes that the client caches under a token.
 type caches struct {
-	// blocks are for small reads of a file that is open to write, which bypass the page cache. By their offset; zeros
-	// follow the end of the file.
+	// blocks serves small reads of a file that is open for writing, which bypass the page cache. The key is the
+	// offset. The last block is padded with zeros.
 	blocks     map[uint64][]byte
 	xattrs     map[string]xattr
-	generation uint64 // count changes: an answer that is older than one is not kept
+	generation uint64 // counts changes; a reply that predates a change is not cached
 }
 
 func (c *Client) dropCaches(n *inode) {
@@ -29,7 +29,7 @@ func (c *Client) dropCaches(n *inode) {
 	n.caches = caches{generation: n.generation + 1}
 }
 
-// readBlocks reads bytes that a held file has.
+// readBlocks reads through the block cache. The range must lie within the held file.
 func (q *request) readBlocks(n *inode, offset, size uint64) ([]byte, unix.Errno) {
 	data := make([]byte, 0, size)
 	for end := offset + size; offset < end; {
@@ -52,14 +52,14 @@ func (q *request) readBlocks(n *inode, offset, size uint64) ([]byte, unix.Errno)
 	return data, 0
 }
 
-// padded is a block that begins with some data.
+// padBlock returns a copy of data, padded with zeros to a full block.
 func padBlock(data []byte) []byte {
 	block := make([]byte, blockSize)
 	copy(block, data)
 	return block
 }
 
-// wantedBlock is the end of the block with which a small Read begins; else 0.
+// wantedBlock returns the end offset of the block in which a small Read starts, or 0 for other requests.
 func (q *request) wantedBlock() uint64 {
 	if in := q.IO(); q.Op == fuse.Read && in.Size <= blockSize && in.Flags&unix.O_DIRECT == 0 {
 		return in.Offset&^(blockSize-1) + blockSize
@@ -68,7 +68,7 @@ func (q *request) wantedBlock() uint64 {
 }
 
 func (c *Client) cacheBlock(n *inode, at uint64, block []byte) {
-	for other := range c.cached { // any
+	for other := range c.cached { // evict in arbitrary order
 		if c.blocks < maxCached/blockSize {
 			break
 		}
@@ -83,7 +83,7 @@ func (c *Client) cacheBlock(n *inode, at uint64, block []byte) {
 	n.blocks[at] = block
 }
 
-// patch writes to the blocks that are kept.
+// updateBlocks applies a write to the cached blocks.
 func (n *inode) updateBlocks(offset uint64, data []byte) {
 	for at := offset &^ (blockSize - 1); n.blocks != nil && at < offset+uint64(len(data)); at += blockSize {
 		if block, from := n.blocks[at], max(at, offset); block != nil {

@@ -5,7 +5,7 @@ import (
 	"ssi/internal/futex"
 )
 
-// heardBroadcast handles an event for which another node waits, and acknowledges it. That node may have pinned the
+// handleBroadcast handles an event for which another node waits, and acknowledges it. That node may have pinned the
 // token of the file, so no handler may need it.
 func (c *Client) handleBroadcast(event rpc.Request, attr rpc.Attr) {
 	conn := c.conn

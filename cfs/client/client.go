@@ -24,36 +24,38 @@ import (
 	"ssi/internal/special"
 )
 
-// endTime is how long Run waits for its threads that are in the kernel.
+// kernelTimeout is how long Run and Fence wait for threads that are blocked in the kernel.
 const kernelTimeout = 2 * time.Second
 
-// Processors is how many more than the machine has a process with clients wants (runtime.GOMAXPROCS). A goroutine
-// that waits for the kernel keeps one for up to 10 ms, in which the server would not be heard.
+// Processors is how much a process that runs clients should add to runtime.GOMAXPROCS. A goroutine that blocks in the
+// kernel occupies a processor for up to 10 ms, which would delay messages from the server.
 const Processors = 3
 
-// Keeper holds files over the death of this process. Take fails with fs.ErrNotExist for a name that it does not have.
+// Keeper is a file descriptor store, which keeps files open across a restart of this process. Take returns
+// fs.ErrNotExist for an unknown name.
 type Keeper interface {
 	Put(name string, f *os.File) error
 	Take(name string) (*os.File, error)
 	Drop(name string) error
 }
 
-// Config is what a Client needs.
+// Config configures a Client.
 type Config struct {
-	// Name is the source in /proc/mounts, and how the names of the kept files begin.
+	// Name is the mount source in /proc/mounts, and the prefix of the names in the Keeper.
 	Name string
 	// Dial connects to the server. It is called again whenever the connection ends.
 	Dial func(context.Context) (net.Conn, error)
 	// Keeper is nil if the mount is to end with the process.
 	Keeper Keeper
-	// Journal is how many bytes of changes the server's disk may lack, 4 MiB at least; 0 is by the machine's memory.
+	// Journal is the size in bytes of the log of changes that are not yet on the server's disk. The minimum is 4 MiB;
+	// 0 selects a size based on the machine's memory.
 	Journal int
-	// TwinSize is how many bytes a file has at least that is opened in the second mount; 0 is 64 KiB.
+	// TwinSize is the minimum size in bytes of a file that gets a write-back inode; 0 means 64 KiB.
 	TwinSize uint64
-	// Disk opens a file where the server has it, to be read. It is nil, or fails, if that is on another node.
+	// Disk opens a file on the server's disk for reading. It is nil, or fails, if the server is on another node.
 	Disk func(rpc.Handle) (*os.File, error)
-	// Hook is special.Hook.Tell for a file, whose name is that in the file system. If it is nil, sockets and fifos are
-	// this node's own.
+	// Hook calls special.Hook.Tell for a file, whose name is relative to the root of the file system. If Hook is nil,
+	// sockets and FIFOs are node-local.
 	Hook func(ctx context.Context, file rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno
 	// HookSync makes sync(2) and syncfs(2) wait for the server. It needs a Keeper, and a kernel of the node's own.
 	HookSync bool
@@ -61,14 +63,14 @@ type Config struct {
 	FlushPeers func(context.Context) error
 	// Minor is the minor device number for a new mount; 0 is any.
 	Minor uint32
-	// Root is where the other roles find the mount.
+	// Root is the path at which the other daemons find the mount.
 	Root string
-	// Wake has another process wake the waiters of a word. If it is nil, futexes are this node's own.
+	// Wake asks another process to wake the waiters on a futex word. If Wake is nil, futexes are node-local.
 	Wake func(context.Context, futex.Word) error
 	Log  *slog.Logger
 }
 
-// Client is one mount.
+// Client serves one CFS mount.
 type Client struct {
 	config  Config
 	kernel  *fuse.Conn
@@ -79,15 +81,15 @@ type Client struct {
 	stop    chan struct{}
 	jobs    sync.WaitGroup
 
-	relocation sync.Mutex // see lockRelocation; comes before mu
+	relocation sync.Mutex // see lockRelocation; acquired before mu
 
 	mu                    sync.Mutex
-	changed               notifier // of the link, the room in the log, or the spare inodes
+	changed               notifier // signals changes of the session, log space or spare inodes
 	table                 *journal.Table
-	tableFull             bool            // it has been full
+	tableFull             bool            // saveState has failed at least once
 	noPassthrough         bool            // the kernel refuses backing files
-	root                  *os.File        // of the mount, for open_by_handle_at(2); nil until a server has answered
-	ownThreads            map[uint32]bool // threads that look at the mount
+	root                  *os.File        // for open_by_handle_at(2); nil until a server replies
+	ownThreads            map[uint32]bool // the client's threads that are accessing the mount
 	deferredInvalidations []*inode        // see invalidateLater
 	drains                map[uint64]chan struct{}
 	sessionState
@@ -102,29 +104,29 @@ type Client struct {
 	lastID  uint64
 	idle    list.List
 	opens   map[uint64]*openFile
-	locks   *lock.Table  // those that the server has granted
+	locks   *lock.Table  // the locks that the server has granted
 	spares  [2]sparePool // files, directories
 	cached  map[*inode]bool
-	blocks  int // that these have
+	blocks  int // number of blocks of the inodes in cached
 
 	syncState
-	slowRevokes int // revokes that wait for requests or for the kernel
+	slowRevokes int // revocations that wait for requests or for the kernel
 
 	stackProbe
 	notifyState
 	futexState
-	waiting  map[*request]bool // false: its program was killed
-	watching bool              // see watchWaiting
+	waiting  map[*request]bool // blocked requests; false if the caller was killed
+	watching bool              // watchWaiting is running
 	status   Status
 }
 
-// Open makes a file system that nobody serves yet, or adopts the one that the keeper has. It needs CAP_SYS_ADMIN,
-// Linux 6.9, and the kernel's own /proc of this PID namespace.
+// Open creates a file system, or adopts the one in Config.Keeper. Run then serves it. Open needs CAP_SYS_ADMIN, Linux
+// 6.9, and the kernel's own /proc for this PID namespace.
 func Open(config Config) (*Client, error) {
 	config.TwinSize = cmp.Or(config.TwinSize, minWriteBackSize)
 	c := &Client{config: config, proc: -1, stop: make(chan struct{}), ownThreads: map[uint32]bool{},
-		inodes: map[uint64]*inode{}, handles: map[rpc.Handle]*inode{}, lastID: fuse.Root, opens: map[uint64]*openFile{},
-		locks: lock.New(), cached: map[*inode]bool{}, waiting: map[*request]bool{}}
+		inodes: map[uint64]*inode{}, handles: map[rpc.Handle]*inode{}, lastID: fuse.Root,
+		opens: map[uint64]*openFile{}, locks: lock.New(), cached: map[*inode]bool{}, waiting: map[*request]bool{}}
 	c.calls, c.resent, c.drains = map[uint64]*call{}, map[uint64]*change{}, map[uint64]chan struct{}{}
 	c.watcher, c.futexFiles = futex.NewWatcher(), map[*inode]time.Time{}
 	c.deadlocked = map[uint32]time.Time{}
@@ -185,7 +187,7 @@ func (c *Client) initMount() (err error) {
 
 func (c *Client) close() {
 	if c.kernel != nil {
-		_ = c.kernel.Close() // first: nothing that is closed after it waits for an answer
+		_ = c.kernel.Close() // first, so that closing the other files cannot wait for a reply
 	}
 	if c.wbMount != nil {
 		_, _ = c.wbMount.conn.Close(), c.wbMount.mount.Close()
@@ -203,11 +205,11 @@ func (c *Client) close() {
 	c.kernel, c.wbMount, c.log, c.table, c.root, c.proc = nil, nil, nil, nil, nil, -1
 }
 
-// Mount is the mount of fsmount(2), which stays the client's. It can be attached once, by move_mount(2). It is busy
-// for as long as the client has it.
+// Mount returns the mount from fsmount(2). The client keeps ownership, and the mount is busy while the client has it
+// open. It can be attached once, with move_mount(2).
 func (c *Client) Mount() *os.File { return c.mount }
 
-// Second is the second mount, or nil. It is of use to nobody else, but who aborts Mount must abort it, too.
+// Second returns the write-back mount, or nil. Its only use is that a caller which aborts Mount must abort it too.
 func (c *Client) Second() *os.File {
 	if c.wbMount == nil {
 		return nil
@@ -215,10 +217,11 @@ func (c *Client) Second() *os.File {
 	return c.wbMount.mount
 }
 
-// Adopted reports whether the file system is that of an earlier process.
+// Adopted reports whether the file system was taken over from an earlier process.
 func (c *Client) Adopted() bool { return c.adopted }
 
-// Run serves until ctx ends. With a keeper, programs wait for the next process from then on; else they get ENOTCONN.
+// Run serves the mount until ctx ends. With a Keeper, programs then block until the next process takes over. Without
+// one they get ENOTCONN.
 func (c *Client) Run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -239,13 +242,13 @@ func (c *Client) Run(ctx context.Context) error {
 	c.mu.Lock()
 	close(c.stop)
 	c.mu.Unlock()
-	// Who notifies the kernel may need answers to come back.
+	// Keep serving: a goroutine that is notifying the kernel may need replies in order to return.
 	idle := make(chan struct{})
 	go func() { c.jobs.Wait(); close(idle) }()
 	defer stop()
 	select {
 	case <-idle:
-	case <-time.After(kernelTimeout): // those of the next process
+	case <-time.After(kernelTimeout): // they need replies from the next process
 		return nil
 	}
 	stop()
@@ -255,7 +258,7 @@ func (c *Client) Run(ctx context.Context) error {
 		defer c.mu.Unlock()
 		c.close()
 		return err
-	case <-time.After(kernelTimeout): // so does a request that drops pages
+	case <-time.After(kernelTimeout): // a request that is invalidating pages needs them too
 		return nil
 	}
 }
@@ -279,7 +282,7 @@ func (c *Client) stopped() bool {
 	}
 }
 
-// start starts a goroutine that has Client.mu, unless Run is about to return.
+// goLocked runs job in a new goroutine with Client.mu held, unless the client has stopped.
 func (c *Client) goLocked(job func()) {
 	if c.stopped() {
 		return
@@ -296,7 +299,7 @@ func (c *Client) Sync(ctx context.Context) error {
 	c.mu.Lock()
 	written := c.writeBackAll()
 	c.mu.Unlock()
-	select { // else ask tells why
+	select { // callContext reports a stop or cancellation
 	case <-written:
 	case <-c.stop:
 	case <-ctx.Done():
@@ -305,7 +308,8 @@ func (c *Client) Sync(ctx context.Context) error {
 	return err
 }
 
-// Leave syncs, gives back all that this node holds, and takes its files from the keeper. Run is to end then.
+// Leave syncs, releases everything that this node holds on the server, and removes the client's files from the Keeper.
+// The caller must then stop Run.
 func (c *Client) Leave(ctx context.Context) error {
 	if err := c.Sync(ctx); err != nil {
 		return err
@@ -319,7 +323,7 @@ func (c *Client) Leave(ctx context.Context) error {
 	return c.dropStoredFiles()
 }
 
-// signal wakes all who wait for something to change. Client.mu guards it.
+// notifier is a condition variable that can be used in a select. Client.mu guards it.
 type notifier struct{ c chan struct{} }
 
 func (s *notifier) next() <-chan struct{} {

@@ -23,17 +23,17 @@ const (
 	helloTimeout      = time.Minute
 )
 
-// link is the session with the server, over all its connections.
+// sessionState is the session with the server, which outlives individual connections.
 type sessionState struct {
 	session       uint64
-	boot          uint64    // of the last server
+	boot          uint64    // boot ID of the last server
 	resume        bool      // a server knows the session
-	helloAnswered bool      // and has answered this process
-	conn          *rpc.Conn // nil: there is none, or Hello is not answered
-	serving       bool      // Ready is answered
+	helloAnswered bool      // a server has answered this process's Hello
+	conn          *rpc.Conn // nil while disconnected, and until Hello is answered
+	serving       bool      // the server has answered Ready
 	fenced        bool      // see Fence
-	aborts        uint64    // counts abortConnection
-	dropping      int       // files whose pages invalidateAll has yet to take
+	aborts        uint64    // counts calls of abortConnection
+	dropping      int       // files whose pages invalidateAll has yet to drop
 	left          bool      // see Leave
 	lastTag       uint64
 	features      rpc.Features // shared with the server that answered the last Hello
@@ -45,7 +45,7 @@ type sessionState struct {
 // call is a request that waits for its answer. It is sent again on each new connection.
 type call struct {
 	request *rpc.Request
-	// then is called with the answer before the next message is looked at.
+	// onReply is called with the reply before the next message is processed.
 	onReply   func(*rpc.Reply)
 	cancelled bool
 }
@@ -55,7 +55,7 @@ func (c *Client) newSession() {
 	c.saveSession()
 }
 
-// connect keeps a connection until ctx ends.
+// connect maintains a connection to the server until ctx ends.
 func (c *Client) connect(ctx context.Context) {
 	var lastLogged string
 	for ctx.Err() == nil {
@@ -75,7 +75,7 @@ func (c *Client) connect(ctx context.Context) {
 	}
 }
 
-// converse makes a connection and receives until it ends.
+// runConnection connects to the server and handles its messages until the connection ends.
 func (c *Client) runConnection(ctx context.Context) (served bool, err error) {
 	c.mu.Lock()
 	c.killCommands()
@@ -143,7 +143,7 @@ func (c *Client) nextReply(conn *rpc.Conn) (*rpc.Reply, error) {
 	return reply, err
 }
 
-// welcome takes the answer to Hello, and sends all that the server must know.
+// handleHelloReply handles the reply to Hello, then sends the log, the claims and the pending calls.
 func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 	switch {
 	case reply.Errno == unix.ESTALE:
@@ -162,7 +162,7 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 		root.id, root.lookups, c.inodes[fuse.Root] = fuse.Root, 1, root
 		c.saveInode(root)
 		c.updateIdle(root)
-	} else if root.handle != handle { // another file system is served now
+	} else if root.handle != handle { // the server now exports a different file system
 		delete(c.handles, root.handle)
 		root.handle, root.gone, c.handles[handle] = handle, false, root
 		c.saveInode(root)
@@ -195,8 +195,8 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 
 func (c *Client) claims() (claims []rpc.Held) {
 	for _, n := range c.handles {
-		// A revoke ends with its connection; the server asks again if need be. It may grant more meanwhile, which a
-		// Release that it does not expect would take away behind this client's back.
+		// Cancel any revocation: it ends with its connection, and the server repeats it if necessary. The server may
+		// grant a stronger token meanwhile, which an unexpected Release would give up without this client noticing.
 		n.reportedUse, n.revokeTo = n.use(), token.Write
 		if n.token != token.None || n.reportedUse != 0 {
 			claims = append(claims, rpc.Held{File: n.handle, Token: n.token, Use: n.reportedUse})
@@ -208,14 +208,14 @@ func (c *Client) claims() (claims []rpc.Held) {
 	return claims
 }
 
-// receive acts on a message of the server.
+// receive handles a message from the server.
 func (c *Client) receive(reply *rpc.Reply) error {
 	switch call := c.calls[reply.Tag]; {
 	case reply.Kind == rpc.Done:
 		c.handleChangeReply(reply)
 	case reply.Kind == rpc.Revoke && len(reply.Entries) == 1:
 		c.revoke(c.handles[reply.Entries[0].File], reply.Entries[0].Token)
-	case reply.Kind == rpc.Answer && reply.Tag == 0: // to Ready
+	case reply.Kind == rpc.Answer && reply.Tag == 0: // the reply to Ready
 		c.handleReady()
 	case reply.Kind == rpc.Answer && call != nil && validReply(call.request, reply):
 		delete(c.calls, reply.Tag)
@@ -229,7 +229,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 		return rpc.ErrGarbled
 	}
 	c.clock = max(c.clock, reply.Clock)
-	if c.serving { // until then, what the server calls stable may still be in the queue
+	if c.serving { // before that, records reported as stable may still be in the send queue
 		if c.credit > 0 && reply.Credit == 0 {
 			c.writeThroughAll()
 		}
@@ -239,7 +239,7 @@ func (c *Client) receive(reply *rpc.Reply) error {
 	return nil
 }
 
-// fits reports whether an answer has the entries that its request calls for.
+// validReply reports whether a reply has the entries that its request requires.
 func validReply(r *rpc.Request, reply *rpc.Reply) bool {
 	switch {
 	case reply.Errno != 0:
@@ -259,7 +259,7 @@ func (c *Client) send(r *rpc.Request) {
 	}
 }
 
-// post sends a request that nobody waits for, with others.
+// sendBatched queues a request that needs no reply, to be sent with the next batch.
 func (c *Client) sendBatched(r *rpc.Request) {
 	c.send(r)
 	if c.conn != nil {
@@ -274,14 +274,15 @@ func (c *Client) flushSoon() {
 	}
 }
 
-// begin queues a call.
+// startCall queues a request and registers the handler for its reply.
 func (c *Client) startCall(r *rpc.Request, onReply func(*rpc.Reply)) {
 	c.lastTag++
 	r.Tag, c.calls[c.lastTag] = c.lastTag, &call{request: r, onReply: onReply}
 	c.send(r)
 }
 
-// ask makes a call for a method of Client.
+// callContext calls the server and waits for the reply or the end of ctx. The caller must not hold Client.mu. what
+// names the operation in errors.
 func (c *Client) callContext(ctx context.Context, what string, r *rpc.Request) (*rpc.Reply, error) {
 	answer := make(chan *rpc.Reply, 1)
 	c.mu.Lock()
@@ -302,7 +303,7 @@ func (c *Client) callContext(ctx context.Context, what string, r *rpc.Request) (
 	case <-ctx.Done():
 		err = fmt.Errorf("its server does not answer: %w", context.Cause(ctx))
 		c.mu.Lock()
-		if c.conn == nil { // else the answer may still come
+		if c.conn == nil { // otherwise the answer may still come
 			delete(c.calls, r.Tag)
 		}
 		c.mu.Unlock()

@@ -11,7 +11,7 @@ import (
 	"ssi/internal/fuse"
 )
 
-// usable is EIO for an open file whose locks were lost.
+// checkOpenFile returns EIO for an open file whose locks were lost.
 func (q *request) checkOpenFile(handle uint64) unix.Errno {
 	if o := q.opens[handle]; o != nil && o.locksLost {
 		return unix.EIO
@@ -25,7 +25,7 @@ func (q *request) read(n *inode) unix.Errno {
 		pages = span{in.Offset, (in.Offset + uint64(in.Size) + pageSize - 1) &^ (pageSize - 1)}
 	}
 	e := q.checkOpenFile(in.Handle)
-	if n.wb != nil && !q.onWBMount() { // readahead(2), into a cache that nobody uses
+	if n.wb != nil && !q.onWBMount() { // readahead(2) into the unused page cache of the main mount
 		e = unix.EIO
 	}
 	if e == 0 {
@@ -76,7 +76,7 @@ func (q *request) holdForRead(n *inode, pages span) unix.Errno {
 	if e != 0 || pages.to == 0 {
 		return e
 	}
-	if q.noteReader(n); !q.onWBMount() { // else the kernel would take the padding of a short answer for data
+	if q.noteReader(n); !q.onWBMount() { // otherwise the kernel would take the padding of a short answer for data
 		e = q.pushSize(n)
 	}
 	if e == 0 && n.mappers > 0 {
@@ -88,7 +88,7 @@ func (q *request) holdForRead(n *inode, pages span) unix.Errno {
 	return e
 }
 
-// fetch reads from the server, which has all changes of this node by then.
+// fetch reads from the server, which applies all earlier changes of this node first.
 func (q *request) fetch(n *inode, offset, size uint64) (*rpc.Reply, unix.Errno) {
 	reply, e := q.call(&rpc.Request{Op: rpc.Read, File: n.handle, Offset: offset, Length: size}, nil)
 	if e == 0 {
@@ -168,13 +168,13 @@ func (q *request) seek(n *inode) unix.Errno {
 	return e
 }
 
-// fsync needs no token: what other nodes have written and not yet sent, they have not been asked to sync.
+// fsync needs no token, because it does not cover the unsent writes of other nodes.
 func (q *request) fsync(n *inode, handle uint64, flags uint32) unix.Errno {
 	_, e := q.call(&rpc.Request{Op: rpc.Fsync, File: n.handle, Flags: flags}, nil)
 	if e == errRestart || e == errStopped {
 		return e
 	}
-	if e == unix.ESTALE { // it is gone, and there is nothing to sync
+	if e == unix.ESTALE { // the file is gone, so there is nothing to sync
 		e = 0
 	}
 	return cmp.Or(n.takeError(q.opens[handle]), e)

@@ -13,27 +13,28 @@ import (
 )
 
 const (
-	// maxAbsent is how many absent names a directory has at most, and as many again as it has others.
+	// maxNegative limits the negative entries of a directory. The limit grows by half the number of cached entries.
 	maxNegative = 4096
-	// doubtful stands for the file of a name that the kernel may have wrong. It is no handle.
+	// unknownHandle is saved for a name whose kernel dentry may be stale. It matches no real handle.
 	unknownHandle = "?"
 )
 
-// directory is the names of a node. They outlast its token: the next one comes with those that have changed.
+// directory caches the entries of a directory. They outlive its token, because the next grant lists the names that
+// have changed.
 type directory struct {
 	names        map[string]dentry
-	negative     int    // of these
-	version      uint64 // of the server's history, up to which they are right; 0: none
-	pendingCalls int    // questions under way, whose answers may be older than a change here
+	negative     int    // number of negative entries in names
+	version      uint64 // the server's version for which names is valid; 0 if none
+	pendingCalls int    // calls in flight, whose replies may predate a local change
 	misses       int
 	listing
 	dentryBarrier
 }
 
-// dentry is what a name leads to.
+// dentry is a cached directory entry.
 type dentry struct {
-	file     rpc.Handle // "": nothing
-	inKernel bool       // it has been told
+	file     rpc.Handle // "" for a negative entry
+	inKernel bool       // the kernel has received the entry
 }
 
 func (d *directory) set(name string, e dentry) {
@@ -51,7 +52,7 @@ func (d *directory) unset(name string) {
 	delete(d.names, name)
 }
 
-// renamed is called for a name that may lead elsewhere, by the act of another node.
+// applyRemoteName updates a name that another node may have changed.
 func (c *Client) applyRemoteName(d *inode, name string, file rpc.Handle) {
 	old, known := d.dir.names[name]
 	if !known || old.file != file {
@@ -68,7 +69,7 @@ func (c *Client) applyRemoteName(d *inode, name string, file rpc.Handle) {
 	}
 }
 
-// follow has the kernel move a directory to a name in d, if it has it in another parent.
+// reparent makes the kernel move the directory n to a name in d, if it caches n under another parent.
 func (c *Client) reparent(d *inode, name string, n *inode) {
 	if n.dir != nil && n.id != 0 && n.parent != d {
 		n.parent, n.name = d, name
@@ -76,7 +77,7 @@ func (c *Client) reparent(d *inode, name string, n *inode) {
 	}
 }
 
-// tell notes what the kernel is about to have for a name.
+// recordDentry records a dentry that the kernel is about to receive.
 func (c *Client) recordDentry(d *inode, name string, file rpc.Handle) {
 	if old := d.dir.names[name]; old.inKernel && old.file == file {
 		return
@@ -96,7 +97,8 @@ func (c *Client) recordDentry(d *inode, name string, file rpc.Handle) {
 	}
 }
 
-// removed notes that this node has taken a name away. The kernel asks again before it believes that.
+// removeDentry records that this node has removed a name. The kernel looks the name up again before it caches its
+// absence.
 func (c *Client) removeDentry(d *inode, name string) {
 	d.dir.unset(name)
 	if d.dir.pendingCalls > 0 {
@@ -116,7 +118,7 @@ func (c *Client) forgetNames(d *inode) {
 	d.dir.listed, d.dir.removalNotified = false, false
 }
 
-// verify asks for all names that the kernel has of a pinned directory, and forgets the others.
+// revalidateNames looks up again all names that the kernel caches in a pinned directory, and forgets the others.
 func (q *request) revalidateNames(d *inode) unix.Errno {
 	q.forgetListing(d)
 	for name, e := range d.dir.names {
@@ -139,7 +141,7 @@ func (q *request) revalidateNames(d *inode) unix.Errno {
 	return 0
 }
 
-// askNames makes a call whose answer has names of a held directory, and notes these.
+// fetchNames makes a call that returns entries of a held directory, and caches them.
 func (q *request) fetchNames(d *inode, r *rpc.Request) (*rpc.Reply, unix.Errno) {
 	d.dir.pendingCalls++
 	answered := sync.OnceFunc(func() { d.dir.pendingCalls-- })
@@ -159,7 +161,7 @@ func (q *request) fetchNames(d *inode, r *rpc.Request) (*rpc.Reply, unix.Errno) 
 	return reply, e
 }
 
-// find is the node that a name in a held directory leads to, with attributes; nil if there is none.
+// find returns the inode for a name in a held directory, with its attributes, or nil if the name does not exist.
 func (q *request) find(d *inode, name string) (*inode, unix.Errno) {
 	if len(name) > rpc.MaxName {
 		return nil, unix.ENAMETOOLONG
@@ -180,12 +182,12 @@ func (q *request) find(d *inode, name string) (*inode, unix.Errno) {
 			return nil, e
 		}
 	}
-	// The server says something else than it has: its disk was changed past it.
+	// The server contradicts its earlier replies: its disk was modified outside CFS.
 	d.fresh = false
 	return nil, unix.ESTALE
 }
 
-// holdDir is hold for a directory in which a name is wanted.
+// holdDir is like hold, for a directory whose entries the request needs.
 func (q *request) holdDir(d *inode, mode token.Mode) unix.Errno {
 	if d.dir == nil {
 		return unix.ENOTDIR
@@ -196,7 +198,7 @@ func (q *request) holdDir(d *inode, mode token.Mode) unix.Errno {
 	return unix.ENOENT
 }
 
-// absent is the error for a name whose file or directory is gone.
+// staleToENOENT converts ESTALE, which means that a file or its directory is gone, to the error for a missing name.
 func staleToENOENT(e unix.Errno) unix.Errno {
 	if e == unix.ESTALE {
 		return unix.ENOENT
@@ -238,12 +240,12 @@ func (q *request) lookup(d *inode) unix.Errno {
 	return 0
 }
 
-// named is the entry of a name for the kernel.
+// namedEntry records a dentry for n and returns the entry reply for the kernel.
 func (c *Client) namedEntry(d *inode, name string, n *inode) *fuse.Entry {
 	c.recordDentry(d, name, n.handle)
 	n.parent, n.name = d, name
 	e := c.entry(n)
-	if _, replaying := c.replayTargets[replayName{d.id, name}]; replaying { // an echo may be about to move it
+	if _, replaying := c.replayTargets[replayName{d.id, name}]; replaying { // the replay may be about to rename it
 		e.EntryTTL = 0
 	}
 	return e

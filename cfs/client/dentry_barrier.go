@@ -10,22 +10,23 @@ import (
 )
 
 const (
-	// blindTime is how long a request waits at a gate if its caller may or may not hold the directory's lock: the
-	// kernel's stacks are unusable, or the thread is in no PID namespace of this process. Then it fails.
+	// barrierTimeout is how long a request waits at a dentry barrier before it fails, if it is unknown whether the
+	// caller holds the directory lock. That happens when kernel stacks are unusable or the thread is outside this PID
+	// namespace.
 	barrierTimeout = 250 * time.Millisecond
-	// moveTime is how long a lookup is repeated while renames keep the kernel from moving a directory.
+	// dirMoveTimeout is how long a lookup is repeated while renames keep the kernel from moving a directory.
 	dirMoveTimeout = 5 * time.Second
 )
 
-// gate is what the kernel has wrong of a directory. Mending it takes the kernel's lock of the directory, and the
-// holder of that may be waiting for the token. So it is done beside all requests, and those wait for it that are about
-// to use a name and hold no lock.
+// dentryBarrier tracks a directory's stale kernel dentries and blocks path lookups until they are invalidated.
+// Invalidation takes the kernel's directory lock, whose holder may be waiting for the token. It therefore runs in its
+// own goroutine, and blocks only requests that are about to use a name and hold no lock.
 type dentryBarrier struct {
 	stale                  map[string]staleDentry // by name; "." is the listing
-	markedSeq, repairedSeq uint64                 // count the faults
+	markedSeq, repairedSeq uint64                 // sequence numbers of stale entries
 	changed                notifier
 	locationUnknown        bool // see relocateMissed
-	removalNotified        bool // the kernel knows that it is removed, or cannot be told
+	removalNotified        bool // the kernel knows of the removal, or cannot be notified
 }
 
 type staleDentry struct {
@@ -39,16 +40,17 @@ type staleFlags uint8
 const (
 	staleNegative staleFlags = 1 << iota
 	stalePositive
-	// moved is a directory that the kernel has in another parent. It moves it at the next lookup, but cannot while
-	// anybody renames; a rename of it fails for that very reason, and is tried once more.
+	// staleParent marks a directory that the kernel caches under another parent. The kernel moves it at the next
+	// lookup, but cannot while any rename is running. Renaming the directory itself fails for that reason, and is
+	// retried once.
 	staleParent
-	dirMoved   // of ".": another node may have moved the directory
-	dirRemoved // of ".": another node has removed the directory
+	dirMoved   // on ".": another node may have moved the directory
+	dirRemoved // on ".": another node has removed the directory
 )
 
 func (b *dentryBarrier) closed() bool { return b.repairedSeq < b.markedSeq }
 
-// wrong notes a fault, and closes the gate of its directory until it is mended.
+// markStale records a stale dentry, and closes the barrier of d until the dentry is repaired.
 func (c *Client) markStale(d *inode, name string, kind staleFlags) {
 	if d.id == 0 {
 		return
@@ -66,7 +68,7 @@ func (c *Client) markStale(d *inode, name string, kind staleFlags) {
 	c.invalidateAttr(d)
 }
 
-// displace notes that the kernel has a file under a name that no longer leads to it.
+// markDisplaced records that the kernel caches file under a name that no longer refers to it.
 func (c *Client) markDisplaced(d *inode, name string, file rpc.Handle) {
 	c.markStale(d, name, stalePositive)
 	if f, marked := d.dir.stale[name]; marked && c.cachedDir(file) != nil {
@@ -75,7 +77,7 @@ func (c *Client) markDisplaced(d *inode, name string, file rpc.Handle) {
 	}
 }
 
-// mend mends the faults of a directory until it has none.
+// repairDentries repairs the stale dentries of d until none is left.
 func (c *Client) repairDentries(d *inode) {
 	b := &d.dir.dentryBarrier
 	for b.closed() && !c.stopped() {
@@ -94,7 +96,7 @@ func (c *Client) repairDentries(d *inode) {
 				c.deleteState(keyName, d.id, name)
 			}
 		}
-		if removed { // last: the kernel must have no name in it
+		if removed { // last, because the kernel must have no dentries in the directory
 			c.notifyRemoved(d)
 		}
 		b.repairedSeq = marked
@@ -117,11 +119,11 @@ func (c *Client) repairDentry(d *inode, name string) {
 	c.mu.Unlock()
 	// These fail only when the mount is gone.
 	switch {
-	case name == ".": // who holds the lock may still be adding to the old listing
+	case name == ".": // the holder of the directory lock may still be adding to the old listing
 		_, _ = kernel.Expire(id, name), kernel.Invalidate(id, true)
 	case flags&stalePositive != 0:
 		_ = kernel.InvalidateEntry(id, name)
-	case flags&staleNegative != 0: // it may have been made here since, and be open
+	case flags&staleNegative != 0: // the file may since have been created locally, and be open
 		_ = kernel.Expire(id, name)
 	}
 	c.mu.Lock()
@@ -130,8 +132,8 @@ func (c *Client) repairDentry(d *inode, name string) {
 	}
 }
 
-// lookUp has the kernel look up the name of a directory, and move the directory there. It reports whether the name was
-// found. It is called without Client.mu.
+// forceLookup makes the kernel look up the name of a directory, which moves the directory's dentry there. It reports
+// whether the name was found. The caller must not hold Client.mu.
 func (c *Client) forceLookup(dir int, name string) bool {
 	var err error
 	began := time.Now()
@@ -142,8 +144,9 @@ func (c *Client) forceLookup(dir int, name string) bool {
 	return err == nil
 }
 
-// pass is called before the attributes of a directory are told. It waits until the faults are mended that are known
-// now, unless the caller may hold the lock that this takes. Only its stack tells that.
+// awaitBarrier is called before replying with a directory's attributes. It waits until the dentries that are stale now
+// have been repaired, unless the caller may hold the lock that the repair needs. Only the caller's kernel stack shows
+// that.
 func (q *request) awaitBarrier(d *inode) (e unix.Errno) {
 	b := &d.dir.dentryBarrier
 	if d.isRemovedDir() && !b.removalNotified {

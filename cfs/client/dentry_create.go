@@ -11,7 +11,7 @@ import (
 	"ssi/internal/fuse"
 )
 
-// create answers all requests that make a file.
+// create handles all requests that create a file.
 func (q *request) create(d *inode) unix.Errno {
 	resumed := q.takePriorChange()
 	if resumed != nil && q.Op != fuse.Tmpfile {
@@ -42,7 +42,7 @@ func (q *request) create(d *inode) unix.Errno {
 	opens := q.Op == fuse.Create || q.Op == fuse.Tmpfile
 	if e == 0 && opens && n.pins == 0 {
 		if e = q.hold(n, token.Write); e != 0 {
-			q.requireRefresh(d) // it has a name that the kernel is not told of
+			q.requireRefresh(d) // the kernel will not learn of the new name
 		}
 	}
 	if e != 0 {
@@ -55,7 +55,7 @@ func (q *request) create(d *inode) unix.Errno {
 	} else {
 		n.linkable = true
 		entry = q.entry(n)
-		entry.Attr.Nlink = 1 // which the kernel takes away
+		entry.Attr.Nlink = 1 // the kernel decrements it
 	}
 	if opens && name != "" {
 		q.allowAttrCaching(n, entry)
@@ -68,7 +68,7 @@ func (q *request) create(d *inode) unix.Errno {
 	return 0
 }
 
-// findNew is find for a name that is to be made.
+// findNew is like find, for a name that is about to be created.
 func (q *request) findNew(d *inode, name string) (*inode, unix.Errno) {
 	if d.id == fuse.Root && name == rpc.StateDir || isControlName(d.id, name) {
 		return nil, unix.EPERM
@@ -78,8 +78,8 @@ func (q *request) findNew(d *inode, name string) (*inode, unix.Errno) {
 	return q.find(d, name)
 }
 
-// openExisting is for a name that another node has made since the kernel looked. That takes the file for new, and
-// neither checks the permission nor truncates; where it matters, ESTALE has it begin again.
+// openExisting handles a name that another node has created since the kernel's lookup. The kernel assumes that the
+// file is new, so it neither checks permissions nor truncates. Where that matters, ESTALE makes it retry.
 func (q *request) openExisting(n *inode, flags uint32) unix.Errno {
 	if q.Op != fuse.Create || flags&unix.O_EXCL != 0 {
 		return unix.EEXIST
@@ -103,7 +103,7 @@ func (q *request) openExisting(n *inode, flags uint32) unix.Errno {
 	return e
 }
 
-// makeFile makes a file in a held directory: of a spare inode if it can, which is then pinned.
+// makeFile creates a file in a held directory. If possible it uses a spare inode, which it pins.
 func (q *request) makeFile(d *inode, name string, in fuse.OpenIn) (*inode, unix.Errno) {
 	r := &rpc.Request{Op: rpc.Create, Dir: d.handle, Name: name, Mode: in.Mode, UID: q.UID, GID: q.groupIn(d),
 		Rdev: in.Rdev, Flags: in.Umask, Data: []byte(q.Name2)}
@@ -158,7 +158,7 @@ func (q *request) makeFile(d *inode, name string, in fuse.OpenIn) (*inode, unix.
 	return n, 0
 }
 
-// groupIn is the group of a file that the caller makes in a directory (inode_init_owner in fs/inode.c).
+// groupIn returns the group of a file that the caller creates in d (inode_init_owner in fs/inode.c).
 func (q *request) groupIn(d *inode) uint32 {
 	if d.attr.Mode&unix.S_ISGID != 0 {
 		return d.attr.GID
@@ -166,14 +166,14 @@ func (q *request) groupIn(d *inode) uint32 {
 	return q.GID
 }
 
-// makeThere has the server make a file.
+// createOnServer asks the server to create a file, and waits for the result.
 func (q *request) createOnServer(d *inode, r *rpc.Request) (*inode, unix.Errno) {
 	ch, e := q.submit(r, false)
 	if e != 0 {
 		return nil, e
 	}
 	if r.Name == "" {
-		if len(ch.entries) < 2 { // the server was killed, and has forgotten which one it was
+		if len(ch.entries) < 2 { // the server restarted and no longer knows which inode it created
 			return nil, errRestart
 		}
 		q.cacheEntry(&ch.entries[0])

@@ -11,7 +11,7 @@ import (
 	"ssi/internal/fuse"
 )
 
-// subdirectories is by how much a name of n raises the link count of its directory.
+// subdirectories returns how much a name for n adds to the link count of its parent.
 func (n *inode) subdirectories() int {
 	if n.dir != nil {
 		return 1
@@ -19,19 +19,19 @@ func (n *inode) subdirectories() int {
 	return 0
 }
 
-// edit does to a directory what a change of its names does.
+// applyDirChange updates the cached listing and attributes of a directory after a change to its entries.
 func (n *inode) applyDirChange(ch *change, now time.Time, subdirectories int) {
 	n.dir.dropBuffered()
 	if ch.answered() {
 		return
 	}
 	n.attr.Mtime, n.attr.Ctime = now, now
-	if n.attr.Nlink > 1 { // btrfs does not count them
+	if n.attr.Nlink > 1 { // Btrfs does not count subdirectories
 		n.attr.Nlink = uint32(int(n.attr.Nlink) + subdirectories)
 	}
 }
 
-// unlinked is called for a file that has lost a name.
+// dropLink updates the link count of a file after one of its names was removed.
 func (c *Client) dropLink(ch *change, n *inode) {
 	c.invalidateAttr(n)
 	if n.dir != nil {
@@ -41,8 +41,9 @@ func (c *Client) dropLink(ch *change, n *inode) {
 	}
 }
 
-// free lets the server remove a file that has lost its last name, if room is short. Else that waits until the kernel
-// forgets it, and the program's next change may come first. The request is done with its tokens.
+// releaseUnlinked returns the token of a file without links if disk space is low, so that the server frees it now.
+// Otherwise the space is freed only when the kernel forgets the inode, possibly after the program's next change. The
+// request must no longer need its tokens.
 func (q *request) releaseUnlinked(n *inode) {
 	if q.credit == 0 && n.attr.Nlink == 0 && n.opens == 0 {
 		q.unpin()
@@ -73,7 +74,7 @@ func (q *request) hardlink(d *inode) unix.Errno {
 
 // addLink gives a held file a name in a held directory.
 func (q *request) addLink(d, n *inode) unix.Errno {
-	const safeLinkCount = 1000 // every file system takes so many
+	const safeLinkCount = 1000 // supported by every file system
 	switch other, e := q.findNew(d, q.Name); {
 	case e != 0 || other != nil:
 		return cmp.Or(e, unix.EEXIST)

@@ -8,19 +8,18 @@ import (
 	"ssi/cfs/rpc"
 )
 
-// place is a name in a directory, and what it leads to.
+// operand is a name that an unlink or rename acts on, with its directory and inode.
 type operand struct {
 	dir   *inode
 	name  string
 	inode *inode
 }
 
-// holdPlaces finds what names lead to, and holds the write tokens of that and of their directories, with room for a
-// change.
+// holdOperands resolves the operands, holds the write tokens of their inodes and directories, and waits for log space.
 func (q *request) holdOperands(operands ...*operand) unix.Errno {
 	e := q.pinOperands(operands)
 	for _, p := range operands {
-		// The kernel counts the links down from what it has, and lets nobody link to a file with none.
+		// The kernel decrements its cached link count, and refuses to link to a file whose count is zero.
 		if n := p.inode; e == 0 && n != nil && n.unconfirmed && n.dir == nil && n.attr.Nlink > 1 {
 			q.unpin()
 			q.detach()
@@ -34,8 +33,8 @@ func (q *request) holdOperands(operands ...*operand) unix.Errno {
 	return q.awaitLogSpace(0)
 }
 
-// lockPlaces takes the tokens in order. What the names lead to is known only under those of their directories, and
-// may come before these: then it begins again with what it has learnt.
+// pinOperands takes the tokens in lock order. A name can be resolved only under its directory's token, but its inode
+// may come earlier in that order. In that case pinOperands starts again with the handles that it has found.
 func (q *request) pinOperands(operands []*operand) unix.Errno {
 	var dirs, guess []rpc.Handle
 	for _, p := range operands {
@@ -62,13 +61,13 @@ func (q *request) pinOperands(operands []*operand) unix.Errno {
 			continue
 		}
 		if e = q.holdAll(more...); e == 0 {
-			_, e = q.resolveOperands(operands) // a node may have been dropped before it was pinned
+			_, e = q.resolveOperands(operands) // an inode may have been dropped before it was pinned
 		}
 		return e
 	}
 }
 
-// findPlaces sets the nodes of places whose directories are held, and returns their handles.
+// resolveOperands sets the inodes of operands whose directories are held, and returns their handles.
 func (q *request) resolveOperands(operands []*operand) (found []rpc.Handle, e unix.Errno) {
 	for _, p := range operands {
 		if p.inode, e = q.findNew(p.dir, p.name); e != 0 {
@@ -76,19 +75,19 @@ func (q *request) resolveOperands(operands []*operand) (found []rpc.Handle, e un
 		}
 		if p.inode != nil {
 			found = append(found, p.inode.handle)
-			p.inode.instantiating = p.inode.instantiating && p.stale() // the caller has it
+			p.inode.instantiating = p.inode.instantiating && p.stale() // the caller holds the kernel's inode
 		}
 	}
 	return found, 0
 }
 
-// stale reports whether the kernel may have another file for the name, and has checked that one.
+// stale reports whether the kernel may have resolved the name to another file, and checked permissions on that file.
 func (p *operand) stale() bool {
 	_, stale := p.dir.dir.stale[p.name]
 	return stale
 }
 
-// mayRemove checks what the kernel could not, for a name or an owner that it has wrong: the sticky bit.
+// mayRemove repeats the kernel's sticky-bit check if the kernel may have used a stale dentry or owner.
 func (q *request) mayRemove(p *operand) unix.Errno {
 	if p.inode != nil && (p.stale() || p.inode.ownerChanged) && p.dir.attr.Mode&unix.S_ISVTX != 0 && q.UID != 0 &&
 		q.UID != p.dir.attr.UID && q.UID != p.inode.attr.UID {

@@ -8,29 +8,29 @@ import (
 	"ssi/internal/fuse"
 )
 
-// listSize is how many names are asked for at once. After seekdir(3), which is often followed by a single readdir(3),
-// that starts at seekSize and doubles.
+// listBatch is the number of names requested at once. After seekdir(3), which is often followed by a single
+// readdir(3), the number starts at seekBatch and doubles.
 const listBatch, seekBatch = 512, 16
 
-// listing is how far a directory has been read.
+// listing tracks how much of a directory has been read.
 type listing struct {
-	listed   bool   // by the kernel, which keeps that
+	listed   bool   // the kernel has read and cached the listing
 	reached  uint64 // all names before this offset are in directory.names
-	complete bool   // all are
-	// The rest of the server's last answer, of which the kernel takes a page at a time.
+	complete bool   // directory.names has all names
+	// The remainder of the server's last reply, which the kernel consumes one page at a time.
 	buffered    []rpc.Entry
 	bufferedAt  uint64
 	bufferedEOF bool
-	batch       uint64 // how many names were asked for
-	generation  uint64 // count what outdates it
+	batch       uint64 // number of names last requested
+	generation  uint64 // counts the changes that invalidate buffered
 }
 
-// edited is called when a name has changed.
+// dropBuffered discards the buffered entries after a name has changed.
 func (l *listing) dropBuffered() {
 	l.buffered, l.bufferedEOF, l.generation = nil, false, l.generation+1
 }
 
-// staleListing is called when another node has changed a name.
+// invalidateListing invalidates the kernel's listing of d after another node has changed a name.
 func (c *Client) invalidateListing(d *inode) {
 	d.dir.dropBuffered()
 	if d.dir.listed {
@@ -39,19 +39,19 @@ func (c *Client) invalidateListing(d *inode) {
 	}
 }
 
-// forgetListing is called when any name may have changed.
+// forgetListing resets the listing of d when any of its names may have changed.
 func (c *Client) forgetListing(d *inode) {
 	c.invalidateListing(d)
 	d.dir.reached, d.dir.complete, d.dir.misses = 0, false, 0
 }
 
-// worthListing reports whether asking for names one by one has cost as much as asking for all would.
+// worthListing reports whether single lookups have already cost as much as listing the whole directory would.
 func (n *inode) worthListing() bool {
 	const bytesPerCall, most = 1024, 4 << 20
 	return n.attr.Size <= most && n.dir.misses > 4+int(n.attr.Size/bytesPerCall)
 }
 
-// list asks for the names of a held directory from an offset on.
+// list fetches up to count entries of a held directory, starting at offset.
 func (q *request) list(d *inode, offset, count uint64) (entries []rpc.Entry, end bool, e unix.Errno) {
 	reply, e := q.fetchNames(d, &rpc.Request{Op: rpc.List, File: d.handle, Offset: offset, Length: count})
 	if e != 0 {

@@ -17,7 +17,7 @@ import (
 // maxRelocations is how often a directory is followed while other nodes keep moving it.
 const maxRelocations = 16
 
-// cachedDir returns the node of a directory that the kernel has, or nil.
+// cachedDir returns the inode of a directory that the kernel has, or nil.
 func (c *Client) cachedDir(h rpc.Handle) *inode {
 	if n := c.handles[h]; n != nil && n.dir != nil && n.id > fuse.Root && !n.isRemovedDir() {
 		return n
@@ -25,7 +25,7 @@ func (c *Client) cachedDir(h rpc.Handle) *inode {
 	return nil
 }
 
-// occupant returns the directory that the kernel may have under a name, or nil.
+// cachedDirAt returns the directory that the kernel may have under a name, or nil.
 func (c *Client) cachedDirAt(d *inode, name string) *inode {
 	if e := d.dir.names[name]; e.inKernel {
 		return c.cachedDir(e.file)
@@ -33,7 +33,8 @@ func (c *Client) cachedDirAt(d *inode, name string) *inode {
 	return c.cachedDir(d.dir.stale[name].displaced)
 }
 
-// heardMove closes the gates of the directories that an event has moved, so that ".." waits for the relocation.
+// handleMoveEvent closes the barriers of the directories that an event has moved, so that ".." waits for the
+// relocation.
 func (c *Client) handleMoveEvent(e *rpc.Request) {
 	for _, h := range [...]rpc.Handle{e.File, e.Other} {
 		if n := c.cachedDir(h); n != nil && e.Op == rpc.Rename && h != removedDir(e) {
@@ -56,8 +57,8 @@ func (c *Client) resumeSharing() {
 	}
 }
 
-// relocateMissed follows the directories that may have moved while there was no connection: those without a token.
-// It takes one at a time, and pass takes those first that a program uses.
+// relocateMissed relocates the directories without a token, which may have moved while there was no connection. It
+// handles one at a time; awaitBarrier gives priority to those that a program uses.
 func (c *Client) relocateMissed() {
 	var missed []*inode
 	for _, n := range c.inodes {
@@ -109,7 +110,7 @@ func (c *Client) relocate(n *inode, moving ...*inode) {
 		"op", "cfs", "mount", c.config.Name, "name", n.path())
 }
 
-// walk has the kernel look up each step of a path that it does not have yet, and reports whether all were found.
+// lookupPath makes the kernel look up each uncached component of a path, and reports whether all were found.
 func (c *Client) lookupPath(steps []rpc.Entry, moving []*inode) bool {
 	d := c.inodes[fuse.Root]
 	for _, step := range steps {
@@ -127,7 +128,8 @@ func (c *Client) hasComponent(d *inode, step rpc.Entry) bool {
 	return n != nil && n.parent == d && n.name == step.Name && d.dir.names[step.Name] == dentry{step.File, true}
 }
 
-// place has the kernel look up one step, after moving away the directory that it has under that name.
+// lookupComponent makes the kernel look up one component, after moving away any other directory cached under that
+// name.
 func (c *Client) lookupComponent(d *inode, step rpc.Entry, moving []*inode) bool {
 	if other := c.cachedDirAt(d, step.Name); other != nil && other.handle != step.File {
 		if slices.Contains(moving, other) { // as after RENAME_EXCHANGE
@@ -151,8 +153,9 @@ func (c *Client) lookupComponent(d *inode, step rpc.Entry, moving []*inode) bool
 	return true
 }
 
-// shelter prepares names for an echo, which invalidates whatever the kernel has under them. It moves the directories
-// out of the way that are not part of the echo, and brings the others there. restore moves all of them back.
+// protectDirs prepares names for an inotify replay, which invalidates whatever the kernel caches under them. It moves
+// unrelated directories out of the way, and the replay moves its own directories to these names. restore moves all of
+// them back.
 func (c *Client) protectDirs(names []replayName) (restore func()) {
 	if !c.features.Has(rpc.Sharing) {
 		return func() {}
@@ -173,9 +176,9 @@ func (c *Client) protectDirs(names []replayName) (restore func()) {
 	}
 	return func() {
 		done := make(chan struct{})
-		c.goLocked(func() { // on another thread: the lookups of this one are echoes
+		c.goLocked(func() { // on another thread, because this thread's lookups are simulated
 			defer close(done)
-			for _, n := range moved { // relocate does not know under which names the echo has left them
+			for _, n := range moved { // relocate does not know under which names the replay has left them
 				c.moveToTempName(n)
 			}
 			for _, n := range moved {

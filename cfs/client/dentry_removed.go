@@ -13,10 +13,11 @@ import (
 	"ssi/internal/fuse"
 )
 
-// dead reports whether a node is a removed directory. The server keeps one for as long as a kernel has it.
+// isRemovedDir reports whether n is a removed directory. The server retains such a directory while any kernel
+// references it.
 func (n *inode) isRemovedDir() bool { return n.dir != nil && n.hasAttr() && n.attr.Nlink == 0 }
 
-// victim is the directory that a change removes, or that an event reminds of; "" if there is none.
+// removedDir returns the directory that a change removes or that a Release event asks to drop, or "".
 func removedDir(r *rpc.Request) rpc.Handle {
 	h := r.File
 	if r.Op == rpc.Rename && r.Flags&unix.RENAME_EXCHANGE == 0 {
@@ -30,12 +31,12 @@ func removedDir(r *rpc.Request) rpc.Handle {
 	return h
 }
 
-// letGo is called for a directory that another node has removed, and again for as long as this one has it. It lets go
-// of Client.mu.
+// releaseRemovedDir tries to make the kernel drop a directory that another node has removed. It is called repeatedly
+// while this node references the directory. It releases Client.mu.
 func (c *Client) releaseRemovedDir(n *inode) {
 	id, kernel := n.id, c.kernel
 	c.mu.Unlock()
-	// The kernel does not repeat that it has forgotten a node to a process that follows a killed one.
+	// The kernel does not resend Forget messages after the client was killed and restarted.
 	forgotten := errors.Is(kernel.Retrieve(0, id, 0, 0), unix.ENOENT)
 	if forgotten {
 		c.handleForget(id, math.MaxUint64)
@@ -46,23 +47,26 @@ func (c *Client) releaseRemovedDir(n *inode) {
 	}
 }
 
-// tombs is how the names begin by which bury has the kernel find a directory; its ID follows. No file has one.
+// tempNamePrefix returns the prefix of the names that moveToTempName uses. The node ID follows it. No real file has
+// such a name.
 func (c *Client) tempNamePrefix() string { return fmt.Sprintf(".removed-%x-", c.session) }
 
-// bury tells the kernel that another node has removed a directory, if it has that. It then forgets it as soon as no
-// program has it, and says ENOENT for a new name in it before any other error. It lets go of Client.mu.
+// notifyRemoved tells the kernel that another node has removed a cached directory. The kernel then forgets the
+// directory once it is unused, and fails attempts to create a name in it with ENOENT before any other error. It
+// releases Client.mu.
 func (c *Client) notifyRemoved(n *inode) {
 	if n.id == 0 || n.parent != nil && c.deleteName(n) {
 		return
 	}
-	// Only a name can be deleted, and it has none that the kernel believes, or an earlier process has told it. So it
-	// gets one, in the parent that it has there. That fails if this is removed, too.
+	// The notification needs a name, but the directory has no valid dentry, or only an earlier process knew it. Give
+	// it a temporary name in its cached parent. This fails if the parent was removed too.
 	if c.moveToTempName(n); n.parent != nil {
 		c.deleteName(n)
 	}
 }
 
-// park moves a directory to a name that no file has, in the parent that it has in the kernel. It releases Client.mu.
+// moveToTempName moves a directory to a name that no file has, in the parent that it has in the kernel. It releases
+// Client.mu.
 func (c *Client) moveToTempName(n *inode) {
 	n.parent = nil
 	tempName := c.tempNamePrefix() + strconv.FormatUint(n.id, 10)
@@ -76,7 +80,8 @@ func (c *Client) moveToTempName(n *inode) {
 	})
 }
 
-// deleteName reports whether the kernel had a directory where it was last told of it. It lets go of Client.mu.
+// deleteName notifies the kernel that the last reported name of a directory is deleted, and reports whether the kernel
+// had that dentry. It releases Client.mu.
 func (c *Client) deleteName(n *inode) bool {
 	kernel, dir, id, name := c.kernel, n.parent.id, n.id, n.name
 	if c.stopped() {
@@ -89,19 +94,19 @@ func (c *Client) deleteName(n *inode) bool {
 	return !errors.Is(err, unix.ENOENT)
 }
 
-// atTomb answers the lookup of bury, and reports whether this is one.
+// answerTempName answers the request and returns true if it is a lookup by moveToTempName.
 func (q *request) answerTempName(d *inode) bool {
 	if !q.ownThreads[q.PID] {
 		return false
 	}
 	number, ok := strings.CutPrefix(q.Name, q.tempNamePrefix())
-	id, _ := strconv.ParseUint(number, 10, 64) // no node has 0
+	id, _ := strconv.ParseUint(number, 10, 64) // 0 on error, which is not a node ID
 	n := q.inodes[id]
 	if !ok || n == nil || id == fuse.Root {
 		return false
 	}
 	n.parent, n.name = d, q.Name
-	n.attr.Mode |= unix.S_IFDIR // a new process may know no more
+	n.attr.Mode |= unix.S_IFDIR // a restarted client may have no attributes
 	e := q.entry(n)
 	e.EntryTTL = 0
 	q.Entry(e)

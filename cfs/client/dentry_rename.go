@@ -29,7 +29,7 @@ func (q *request) rename(d *inode) unix.Errno {
 		return cmp.Or(e, unix.ENOENT)
 	case other != nil && in.Flags&unix.RENAME_NOREPLACE != 0:
 		return unix.EEXIST
-	case other == n: // nothing happens, but the kernel did not know
+	case other == n: // a no-op, but the kernel did not know that
 		q.markStale(to.dir, to.name, stalePositive)
 		return 0
 	}
@@ -38,7 +38,7 @@ func (q *request) rename(d *inode) unix.Errno {
 	if other != nil {
 		r.Other = other.handle
 	}
-	// Only the server knows whether a directory would come to lie in itself.
+	// Only the server knows whether a directory would become its own descendant.
 	ch, e := q.submit(r, n.dir == nil && (other == nil || other.dir == nil) && in.Flags&unix.RENAME_WHITEOUT == 0)
 	if e != 0 {
 		return e
@@ -54,7 +54,7 @@ func (q *request) rename(d *inode) unix.Errno {
 	q.removeDentry(d, from.name)
 	d.applyDirChange(ch, r.Time, 0)
 	if in.Flags&unix.RENAME_WHITEOUT != 0 {
-		q.forgetListing(d) // it has the name again
+		q.forgetListing(d) // the whiteout takes the old name
 	}
 	if other != nil {
 		q.releaseUnlinked(other)
@@ -62,7 +62,7 @@ func (q *request) rename(d *inode) unix.Errno {
 	return 0
 }
 
-// moved notes that a node has come to a place, where the kernel now puts what it had for it.
+// applyRename records that n has a new name. The kernel moves its cached dentry there, even if that is stale.
 func (c *Client) applyRename(ch *change, now time.Time, to *operand, n *inode, stale bool) {
 	c.recordDentry(to.dir, to.name, n.handle)
 	c.invalidateAttr(n)
@@ -72,7 +72,7 @@ func (c *Client) applyRename(ch *change, now time.Time, to *operand, n *inode, s
 	} else {
 		n.parent, n.name = to.dir, to.name
 	}
-	if n.dir != nil && n.dir.listed && n.token != token.None { // it has another ".."
+	if n.dir != nil && n.dir.listed && n.token != token.None { // its ".." has changed
 		c.invalidateListing(n)
 	}
 }

@@ -14,31 +14,31 @@
 //
 //   - Files open for writing bypass the page cache, except for mmap(2). Only reads therefore hold page locks.
 //   - Revoking a directory's token invalidates its attributes but leaves its dentries in the kernel. The kernel
-//     requests the attributes before using any of these dentries, and an invalidation barrier (gate.go) blocks that
-//     request until the stale dentries are gone.
+//     requests the attributes before using any of these dentries, and an invalidation barrier (dentry_barrier.go)
+//     blocks that request until the stale dentries are gone.
 //   - Only Getattr replies have a nonzero cache timeout, because no other reply is checked against an invalidation
 //     that overtakes it. The exception is a file's first entry reply; a revocation waits until the kernel has
-//     processed that reply (birth.go).
+//     processed that reply (inode_instantiate.go).
 //
 // # State that the kernel does not revalidate
 //
 // The file size is pushed to nodes that have the file open (size.go), after a grace period for readers of its last
-// page (readers.go). Owners and modes are pushed in the same way (ownership.go). A revocation waits for an append to
-// finish (append.go). When an append races with a truncation, the client corrects the size (overshoot.go). Mapped
-// pages cannot undo a write (overlay.go), and the client detects their loss (mapping.go). The client tracks moved
-// directories (relocate.go). Where FUSE does not report a thread's progress, the client reads /proc (threads.go,
-// probe.go).
+// page (size_readers.go). Owners and modes are pushed in the same way (attr_ownership.go). A revocation waits for an
+// append to finish (write_append.go). When an append races with a truncation, the client corrects the size
+// (size_overshoot.go). Mapped pages cannot undo a write (mapping_overlay.go), and the client detects their loss
+// (mapping.go). The client tracks moved directories (dentry_relocate.go). Where FUSE does not report a thread's
+// progress, the client reads /proc (kernel_threads.go, kernel_probe.go).
 //
 // # Passthrough
 //
-// The first open of a file may attach a backing file, which the kernel reads and writes directly (backing.go). The
-// backing file is either a write-back inode (twin) in a second mount with a write-back cache (second.go, twin.go), or
-// the file on the server's disk.
+// The first open of a file may attach a backing file, which the kernel reads and writes directly (passthrough.go). The
+// backing file is either a write-back inode in a second mount with a write-back cache (writeback_mount.go,
+// writeback_inode.go), or the file on the server's disk.
 //
 // # Inotify replay
 //
 // FUSE cannot report other nodes' changes to inotify(7). If a change affects a watch, a thread replays it on the local
-// mount, and the client acknowledges the operation without executing it (echo.go).
+// mount, and the client acknowledges the operation without executing it (notify_replay.go).
 //
 // # Sockets and FIFOs
 //
@@ -48,20 +48,20 @@
 // # Futexes
 //
 // When a file that may be mapped loses its token, the client wakes waiters whose futex words have changed (futex.go).
-// It also recovers robust mutexes whose owner died with its node (robust.go).
+// It also recovers robust mutexes whose owner died with its node (futex_robust.go).
 //
 // # Leases
 //
 // Tokens and locks are valid for as long as the node's membership lease (lease.go). When the lease expires, the client
-// invalidates the kernel's caches and stops the commands run by `ssi lock` (commands.go). Processes that lose locks in
-// an eviction cannot change files on any mount of the Group until they release those locks (lostlocks.go,
-// admission.go).
+// invalidates the kernel's caches and stops the commands run by `ssi lock` (lock_commands.go). Processes that lose
+// locks in an eviction cannot change files on any mount of the Group until they release those locks (lock_lost.go,
+// lock_admission.go).
 //
 // # Crash recovery
 //
 // A file descriptor store (Keeper) holds the FUSE connections and the memory containing the log and a table of the
-// kernel's state (kept.go). A restarted client reads both and asks the kernel to resend unanswered requests. It then
-// reports what it holds to the server, as after any lost connection (connection.go).
+// kernel's state (savedstate.go). A restarted client reads both and asks the kernel to resend unanswered requests. It
+// then reports what it holds to the server, as after any lost connection (connection.go).
 //
 // # Goroutines and locks
 //
@@ -73,11 +73,11 @@
 //
 // # Limits
 //
-// The client keeps at most Config.Journal bytes of changes, maxIdle inodes unknown to the kernel, maxAbsent negative
-// entries per directory, maxCached bytes of data, maxTwins write-back inodes and maxEvents events. As on a hard NFS
+// The client keeps at most Config.Journal bytes of changes, maxIdle inodes unknown to the kernel, maxNegative negative
+// entries per directory, maxCached bytes of data, maxWBInodes write-back inodes and maxEvents events. As on a hard NFS
 // mount, a request waits indefinitely for an unavailable server, unless its program is killed.
 //
 // The client must never answer from a cache without a token, wait for a token or the kernel in the receiving
 // goroutine, or open a write-back inode. It must never hold a pin while waiting for a kernel lock, unless it lets the
-// lock's holder proceed (node.tolerate).
+// lock's holder proceed (inode.allowBypass).
 package client

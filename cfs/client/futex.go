@@ -17,21 +17,23 @@ import (
 	"ssi/internal/sys"
 )
 
-// Futexes in mapped files, as package futex says. The right to read their words is a read token, under which the
-// kernel gets no page of such a file (node.exclusive): so all nodes can have one while their waiters sleep.
+// This file implements futexes in mapped files; see package futex. The client reads futex words under a read token,
+// with which the kernel gets no pages of such a file (inode.exclusive). All nodes can therefore hold that token while
+// their waiters sleep.
 
-// futexes is the files whose waiters are looked for.
+// futexState tracks the files that are polled for futex waiters.
 type futexState struct {
 	watcher       *futex.Watcher
-	futexFiles    map[*inode]time.Time // since when
+	futexFiles    map[*inode]time.Time // the polled files, and when each lost its token
 	lastTokenLoss time.Time
-	wakeFailed    bool // the log has said so
+	wakeFailed    bool // the last wake-up failed, and the failure was logged
 
-	mutexSearches  int  // the running searches of loseMutexes
-	mutexSearchDue bool // an earlier process did not finish one
+	mutexSearches  int  // the running searches of killMutexOwners
+	mutexSearchDue bool // an earlier process did not finish its search
 }
 
-// doubt is called for a node that has no token any more: others may write to it.
+// watchFutexes starts polling for futex waiters in a file that has lost its token, since other nodes may now write to
+// it.
 func (c *Client) watchFutexes(n *inode) {
 	if n.mapped = n.mappers > 0 && (n.mapped || n.hasPages); n.mapped && c.config.Wake != nil {
 		c.lastTokenLoss = time.Now()
@@ -40,14 +42,14 @@ func (c *Client) watchFutexes(n *inode) {
 	}
 }
 
-// lookForWaiters wakes those whose words have changed, and reports whether any file is still in doubt.
+// wakeFutexWaiters wakes the waiters whose futex words have changed. It reports whether any file still needs polling.
 func (c *Client) wakeFutexWaiters(ctx context.Context) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	began, changed := time.Now(), c.lastTokenLoss
 	inodes, files := map[*inode]sys.FileID{}, map[sys.FileID]bool{}
 	for _, n := range slices.Collect(maps.Keys(c.futexFiles)) {
-		c.withInodeFD(n, func(fd int) { // a new process of the client has no attributes without a token
+		c.withInodeFD(n, func(fd int) { // a restarted client has no attributes without a token
 			if file, err := futex.FileOf(fd); err == nil {
 				inodes[n], files[file] = file, true
 			}
@@ -61,7 +63,7 @@ func (c *Client) wakeFutexWaiters(ctx context.Context) bool {
 			}
 		})
 	}
-	for n, file := range inodes { // subvolumes of Btrfs have the same inode numbers
+	for n, file := range inodes { // Btrfs subvolumes repeat inode numbers
 		matching := waiters[file]
 		if matching == nil {
 			continue
@@ -69,13 +71,13 @@ func (c *Client) wakeFutexWaiters(ctx context.Context) bool {
 		var err error
 		offsets := c.changedWords(ctx, n, matching)
 		if n.damaged || n.traits&rpc.Damaged != 0 {
-			// FUTEX_WAKE needs the page. The waiters would sleep for ever, and keep the file damaged for all nodes.
+			// FUTEX_WAKE needs the page. The waiters would sleep forever, and keep the file damaged for all nodes.
 			for _, w := range matching {
-				_ = unix.Kill(w.TID, unix.SIGBUS) // fails only if it has ended
+				_ = unix.Kill(w.TID, unix.SIGBUS) // fails only if the thread has exited
 			}
 			continue
 		}
-		for _, offset := range offsets { // no token is pinned then: the kernel reads their pages
+		for _, offset := range offsets { // no token is pinned here, because the kernel reads these pages
 			c.withInodeFD(n, func(fd int) {
 				err = cmp.Or(err, c.config.Wake(ctx, futex.Word{PID: os.Getpid(), FD: fd, File: file, Offset: offset}))
 			})
@@ -95,8 +97,9 @@ func (c *Client) wakeFutexWaiters(ctx context.Context) bool {
 	return len(c.futexFiles) > 0
 }
 
-// changedWords is the offsets of those that the server does not have as their waiters believe, or cannot tell of.
-// What the kernel has not written back, a program of this node has changed, and that wakes them itself.
+// changedWords returns the offsets of the futex words that differ on the server from what their waiters expect, or
+// that cannot be read. A change that is not yet written back was made by a local process, which wakes the waiters
+// itself.
 func (c *Client) changedWords(ctx context.Context, n *inode, waiters []futex.Waiter) (offsets []uint64) {
 	held, unpin := c.awaitToken(n, token.Read)
 	defer unpin()
@@ -118,7 +121,8 @@ func (c *Client) changedWords(ctx context.Context, n *inode, waiters []futex.Wai
 	return slices.Compact(offsets)
 }
 
-// awaitToken reports whether a node has a token, and asks for it if need be. If it goes, doubt is called.
+// awaitToken acquires a token for n if necessary, and reports whether it is held. A later loss of the token calls
+// watchFutexes.
 func (c *Client) awaitToken(n *inode, mode token.Mode) (held bool, unpin func()) {
 	q := &request{Client: c}
 	if n.token >= mode {

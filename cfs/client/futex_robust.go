@@ -16,7 +16,7 @@ import (
 const (
 	// mutexPoll is the minimum interval between two searches for the waiters of robust mutexes.
 	mutexPoll = 2 * time.Second
-	// mutexShare limits these searches to that part of a processor.
+	// mutexScanRatio limits the searches to 1/mutexScanRatio of a CPU.
 	mutexScanRatio = 200
 )
 
@@ -41,7 +41,8 @@ func (c *Client) watchMutexes() {
 		})
 		for _, w := range waiters {
 			// Subvolumes of Btrfs repeat inode numbers, and a guess could change the wrong file.
-			if matching := inodes[w.File]; len(matching) == 1 && slices.Contains(before, w) && c.ownerIsDead(matching[0], w) {
+			if matching := inodes[w.File]; len(matching) == 1 && slices.Contains(before, w) &&
+				c.ownerIsDead(matching[0], w) {
 				c.startRecovery(matching[0], w)
 			}
 		}
@@ -49,7 +50,7 @@ func (c *Client) watchMutexes() {
 	}
 }
 
-// mappedFiles returns those of some files that can have a writable shared mapping.
+// mappedFiles returns the files that satisfy match and can have a writable shared mapping.
 func (c *Client) mappedFiles(match func(*inode) bool) map[sys.FileID][]*inode {
 	inodes := map[sys.FileID][]*inode{}
 	for _, o := range c.opens {
@@ -91,9 +92,9 @@ func (c *Client) startRecovery(n *inode, w futex.Waiter) {
 	}
 }
 
-// recoverMutex does what handle_futex_death in kernel/futex/core.c would have done. It runs at the end of a revoke,
-// when no kernel has the page, so the comparison and the store are atomic. It releases Client.mu. After any failure
-// the waiter remains, and watchMutexes tries again.
+// recoverMutex does what handle_futex_death in kernel/futex/core.c would have done. It runs at the end of a
+// revocation, when no kernel has the page, so the comparison and the store are atomic. It releases Client.mu. After
+// any failure the waiter remains, and watchMutexes tries again.
 func (c *Client) recoverMutex(n *inode) {
 	w, session, generation := *n.mutexWaiter, c.session, n.generation
 	if n.mutexWaiter = nil; n.token != token.Write || n.damaged || n.traits&rpc.Damaged != 0 {
@@ -120,8 +121,8 @@ func (c *Client) recoverMutex(n *inode) {
 		"name", n.path(), "owner", futex.Owner(w.Value))
 }
 
-// loseMutexes is called after an eviction. Other nodes may have recovered the mutexes that threads of this node hold,
-// and these threads cannot be told. They are killed before any process may change a file again.
+// killMutexOwners is called after an eviction. Other nodes may have recovered the mutexes that threads of this node
+// hold, and these threads cannot be told. They are killed before any process may change a file again.
 func (c *Client) killMutexOwners() {
 	files := fileSet(c.mappedFiles(func(*inode) bool { return true }))
 	if len(files) == 0 && c.mutexSearches == 0 {
@@ -135,7 +136,7 @@ func (c *Client) killMutexOwners() {
 			for _, tid := range futex.RobustOwners(files) {
 				c.config.Log.Warn("killing a process that has lost a robust mutex", "op", "cfs",
 					"mount", c.config.Name, "thread", tid)
-				_ = unix.Kill(tid, unix.SIGKILL) // fails only if it has ended
+				_ = unix.Kill(tid, unix.SIGKILL) // fails only if the thread has exited
 			}
 		})
 		if c.mutexSearches--; c.mutexSearches == 0 && !c.stopped() {
@@ -147,7 +148,7 @@ func (c *Client) killMutexOwners() {
 
 func (f *futexState) mutexesInDoubt() bool { return f.mutexSearchDue || f.mutexSearches > 0 }
 
-// awaitMutexOwners delays a request until loseMutexes has finished, which may itself be waiting for the caller.
+// awaitMutexOwners delays a request until killMutexOwners has finished, which may itself be waiting for the caller.
 func (q *request) awaitMutexOwners() unix.Errno {
 	q.detach()
 	for timeout := time.After(procScanTimeout); q.mutexesInDoubt(); {

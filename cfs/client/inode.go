@@ -11,54 +11,54 @@ import (
 	"ssi/internal/fuse"
 )
 
-// maxIdle is how many nodes are kept, with their tokens, that the kernel does not know.
+// maxIdle is the maximum number of inodes that are cached, with their tokens, while the kernel does not know them.
 const maxIdle = 1 << 16
 
-// node is an inode of the server.
+// inode is the client's state for an inode on the server.
 type inode struct {
 	handle   rpc.Handle
-	attr     rpc.Attr // as last known; zero if never
+	attr     rpc.Attr // last known attributes; zero if never fetched
 	traits   rpc.Traits
-	others   rpc.Use // of other nodes, when the token came; since then it can only have become less
-	gone     bool    // the server does not have it any more
-	linkable bool    // it was made without a name, and has not had one
+	others   rpc.Use // use by other nodes when the token was granted; it can only have decreased since
+	gone     bool    // the inode no longer exists on the server
+	linkable bool    // created with O_TMPFILE and never linked
 	dir      *directory
 
 	token        token.Mode
-	fresh        bool // attr, and the names of a directory, are right under the token
-	acquiring    bool // for a token
-	refreshing   bool // somebody makes it fresh
+	fresh        bool // attr and the directory entries are valid under the token
+	acquiring    bool // an Acquire is in flight
+	refreshing   bool // a request is running refresh
 	revoking     bool
-	revokeTo     token.Mode // what the revoke leaves
+	revokeTo     token.Mode // the mode that remains after the revocation
 	pins         int
-	revokeBypass int // see tolerate
+	revokeBypass int // see allowBypass
 	waiters      []*waiter
-	changed      notifier // of pins and checking
+	changed      notifier // signals changes of pins and refreshing
 
 	pending    int     // changes that the server has not answered
-	lastChange *change // of these
+	lastChange *change // the newest pending change
 	asyncErrors
 
-	// What the kernel has.
-	id            uint64 // 0: nothing
+	// The kernel's state.
+	id            uint64 // FUSE node ID; 0 if the kernel does not know the inode
 	lookups       uint64
-	parent        *inode // where it has last been told of it
+	parent        *inode // with name, the location last reported to the kernel
 	name          string
-	kernelAttr    bool // attributes that it believes
-	instantiating bool // or will, once it has made the inode: see vouch
-	unconfirmed   bool // perhaps older ones than attr, which it uses all the same: see confirm
-	ownerChanged  bool // another node has changed its owner, or made it sticky
-	bound         bool // a socket whose home this node is
-	hasPages      bool // pages
-	mapped        bool // or has had some, since it is open to read and write: see doubt
+	kernelAttr    bool // the kernel caches the attributes
+	instantiating bool // the kernel may not have created the inode yet; see allowAttrCaching
+	unconfirmed   bool // the kernel may still use attributes older than attr; see confirmAttr
+	ownerChanged  bool // another node has changed the owner or set the sticky bit
+	bound         bool // a socket whose home is this node
+	hasPages      bool // the kernel may cache pages
+	mapped        bool // pages were cached while the file was open for reading and writing; see watchFutexes
 	lastPageRead  time.Time
-	lostPageDrops int // that are being dropped, of a lost session
+	lostPageDrops int // running invalidations of pages from a lost session
 	idle          *list.Element
-	backing       int32           // that its opens pass through to; 0: none
-	wb            *writeBackInode // if that is in the second mount
+	backing       int32           // ID of the passthrough backing file; 0 if none
+	wb            *writeBackInode // set if the backing file is in the write-back mount
 
-	opens, writers, mappers, executors int     // open files: all, to write, to read and write, to execute
-	reportedUse                        rpc.Use // the server
+	opens, writers, mappers, executors int     // open files: all, writable, O_RDWR, for execve(2)
+	reportedUse                        rpc.Use // the use last reported to the server
 	lockers                            map[*openFile]bool
 
 	appenders int // open files with O_APPEND
@@ -74,11 +74,11 @@ type inode struct {
 
 func (n *inode) hasAttr() bool { return n.attr.Mode != 0 }
 
-// exclusive reports whether the kernel may change the pages of a file without telling, so that whoever has one may
-// have done that.
+// exclusive reports whether the kernel can modify the file's pages without a request, so that any cached page may be
+// dirty.
 func (n *inode) exclusive() bool { return n.mappers > 0 || n.wb != nil && n.writers > 0 }
 
-// placed adds to a request about a node where that is.
+// withLocation adds the parent and name of n to r, and returns r.
 func (n *inode) withLocation(r *rpc.Request) *rpc.Request {
 	if n.parent != nil {
 		r.Parent, r.ToName = n.parent.handle, n.name
@@ -86,13 +86,13 @@ func (n *inode) withLocation(r *rpc.Request) *rpc.Request {
 	return r
 }
 
-// node finds or makes one.
+// getInode returns the inode for a handle, creating it if necessary.
 func (c *Client) getInode(h rpc.Handle) *inode {
 	n := c.handles[h]
 	if n != nil {
 		return n
 	}
-	// Those that are busy go to the back, so two steps for each new one keep the list short.
+	// Busy inodes move to the back, so two attempts per new inode keep the list short.
 	for i := 0; i < 2 && c.idle.Len() >= maxIdle; i++ {
 		if old := c.idle.Front(); !c.dropInode(old.Value.(*inode)) {
 			c.idle.MoveToBack(old)
@@ -106,7 +106,8 @@ func (c *Client) getInode(h rpc.Handle) *inode {
 	return n
 }
 
-// tidy is called when the kernel has begun or ceased to know a node, or a request is done with it.
+// updateIdle adds n to the idle list, removes it from the list, or drops it. It is called when the kernel learns or
+// forgets n, and when a request unpins it.
 func (c *Client) updateIdle(n *inode) {
 	switch {
 	case c.handles[n.handle] != n:
@@ -121,7 +122,7 @@ func (c *Client) updateIdle(n *inode) {
 	}
 }
 
-// drop forgets a node that the kernel does not know, unless it is busy.
+// dropInode discards an inode that the kernel does not know, unless it is busy. It reports whether it did.
 func (c *Client) dropInode(n *inode) bool {
 	if n.pins > 0 || len(n.waiters) > 0 || n.acquiring || n.revoking {
 		return false
@@ -139,12 +140,12 @@ func (c *Client) dropInode(n *inode) bool {
 	return true
 }
 
-// entry is a node for the kernel, which counts that as a lookup.
+// entry returns an entry reply for n and increments its lookup count, as the kernel will.
 func (c *Client) entry(n *inode) *fuse.Entry {
 	if n.id == 0 {
 		c.lastID++
 		n.id, c.inodes[c.lastID], n.unconfirmed, n.sizeStale = c.lastID, n, false, false
-		if n.dir != nil && n.token == token.None { // no revoke will tell the server to keep it, should it be removed
+		if n.dir != nil && n.token == token.None { // no revocation will tell the server to retain it after removal
 			n.reportedUse |= rpc.Known
 			c.sendBatched(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.reportedUse})
 		}
@@ -155,7 +156,7 @@ func (c *Client) entry(n *inode) *fuse.Entry {
 	return &fuse.Entry{Node: n.id, EntryTTL: forever, Attr: n.reportedAttr()}
 }
 
-// forgotten is called when the kernel forgets lookups of a node.
+// handleForget handles the kernel's Forget message.
 func (c *Client) handleForget(id, lookups uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -183,7 +184,7 @@ func (c *Client) forget(n *inode, lookups uint64) {
 	c.reportUse(n)
 }
 
-// learn takes attributes from the server.
+// updateAttr stores attributes received from the server.
 func (n *inode) updateAttr(a *rpc.Attr) {
 	old := &n.attr
 	if old.Mode != a.Mode || old.UID != a.UID || old.GID != a.GID || n.dir == nil && old.Nlink != a.Nlink {
@@ -196,22 +197,23 @@ func (n *inode) updateAttr(a *rpc.Attr) {
 		n.markSizeStale()
 		n.endMoved = true
 	}
-	n.attr, n.ownerChanged = *a, n.ownerChanged || n.id != 0 && (old.UID != a.UID || a.Mode&^old.Mode&unix.S_ISVTX != 0)
+	n.attr, n.ownerChanged = *a, n.ownerChanged ||
+		n.id != 0 && (old.UID != a.UID || a.Mode&^old.Mode&unix.S_ISVTX != 0)
 }
 
-// settle takes the attributes that the changes of this node have led to.
+// applyReplyAttr stores the attributes that resulted from this node's changes.
 func (c *Client) applyReplyAttr(n *inode, a *rpc.Attr) {
-	if n.blocks != nil && a.Size != n.attr.Size { // the write that waits for this answer has yet to update them
+	if n.blocks != nil && a.Size != n.attr.Size { // the write that awaits this reply has not updated the blocks yet
 		c.dropCaches(n)
 	}
 	n.attr = *a
-	c.invalidateAttr(n) // it may have the foreseen ones
+	c.invalidateAttr(n) // the kernel may cache the predicted attributes
 	if n.dir != nil && n.fresh {
 		n.dir.version = a.Version
 	}
 }
 
-// vanish is called for a node that the server does not have any more.
+// markGone records that n no longer exists on the server.
 func (c *Client) markGone(n *inode) {
 	c.invalidateAttr(n)
 	if n.token != token.None {

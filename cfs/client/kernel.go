@@ -13,7 +13,7 @@ import (
 	"ssi/internal/fuse"
 )
 
-// makeMount creates the first mount, with the device number Config.Minor unless that is in use.
+// makeMount creates the main mount, with the device number Config.Minor unless that is in use.
 func (c *Client) makeMount(terms fuse.Terms) (*fuse.Conn, *os.File, error) {
 	if c.config.Minor != 0 {
 		conn, mount, err := fuse.MakeNumbered(c.config.Minor, c.config.Name, "cfs", 0, terms)
@@ -24,7 +24,7 @@ func (c *Client) makeMount(terms fuse.Terms) (*fuse.Conn, *os.File, error) {
 	return fuse.Make(c.config.Name, "cfs", 0, terms)
 }
 
-// invalidateAttr takes the attributes of a node from the kernel, with its ACLs. That needs no lock there.
+// invalidateAttr invalidates the kernel's cached attributes and ACLs of n. It takes no kernel lock.
 func (c *Client) invalidateAttr(n *inode) {
 	if n.kernelAttr {
 		if n.kernelAttr = n.instantiating; n.instantiating {
@@ -34,7 +34,8 @@ func (c *Client) invalidateAttr(n *inode) {
 	}
 }
 
-// invalidatePages takes so many bytes from the kernel, 0 for all from an offset on. It lets go of Client.mu.
+// invalidatePages invalidates a range of the kernel's page cache. A length of 0 extends to the end of the file. It
+// releases Client.mu.
 func (c *Client) invalidatePages(n *inode, offset, length uint64) {
 	kernel, id := c.pageCacheOf(n)
 	c.mu.Unlock()
@@ -42,7 +43,7 @@ func (c *Client) invalidatePages(n *inode, offset, length uint64) {
 	_ = kernel.InvalidateRange(id, int64(offset), int64(length))
 }
 
-// outside calls f without Client.mu, unless Run is about to return. That goes on answering the kernel for it.
+// unlocked calls f without Client.mu, unless the client has stopped. Run keeps answering the kernel while f runs.
 func (c *Client) unlocked(f func()) {
 	if c.stopped() {
 		return
@@ -72,12 +73,12 @@ func (c *Client) openRoot() {
 	c.root = root
 	c.mu.Unlock()
 	if c.config.Keeper != nil {
-		_ = c.config.Keeper.Put(c.config.Name+storedRoot, root) // else the next process opens it again
+		_ = c.config.Keeper.Put(c.config.Name+storedRoot, root) // otherwise the next process opens it again
 	}
 }
 
-// readAhead sets that of a mount. Each read is a round trip, and the kernel's own 128 KiB are too little for that. It
-// works without.
+// setReadAhead raises the readahead of a mount, because each read is a round trip and the default of 128 KiB is too
+// small. A failure only costs speed.
 func setReadAhead(mount *os.File) {
 	var x unix.Statx_t
 	if unix.Statx(int(mount.Fd()), "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x) == nil {
@@ -86,8 +87,9 @@ func setReadAhead(mount *os.File) {
 	}
 }
 
-// look calls f with a descriptor (O_PATH) of a node of the own mount, if the kernel has it. It lets go of Client.mu.
-// The requests that f causes are known by their thread, and wait neither for a gate nor for a token.
+// withInodeFD calls f with an O_PATH descriptor for n in the client's own mount, if the kernel has the inode. It
+// releases Client.mu. Requests caused by f are recognised by their thread ID, and wait for neither a barrier nor a
+// token.
 func (c *Client) withInodeFD(n *inode, f func(fd int)) {
 	if c.root == nil || n.id == 0 || c.stopped() {
 		return
@@ -106,16 +108,16 @@ func (c *Client) withInodeFD(n *inode, f func(fd int)) {
 	})
 }
 
-// openNode opens a node that the kernel has, by the handle of fuse_encode_fh in fs/fuse/inode.c.
+// openByNodeID opens an inode that the kernel has, using the handle format of fuse_encode_fh in fs/fuse/inode.c.
 func openByNodeID(root int, id uint64, flags int) (int, error) {
 	const fileIDIno64Gen, generation = 0x81, 0
 	handle, _ := binary.Append(nil, binary.NativeEndian, []uint32{uint32(id >> 32), uint32(id), generation})
 	return unix.OpenByHandleAt(root, unix.NewFileHandle(fileIDIno64Gen, handle), flags|unix.O_CLOEXEC)
 }
 
-// confirm makes sure that the kernel has the links, mode and owner of a node. It throws an answer to Getattr
-// away if the inode was invalidated or told anything since it asked, and would check permissions against the old mode.
-// If that keeps happening, the node stays unconfirmed.
+// confirmAttr makes sure that the kernel has the link count, mode and owner of n. The kernel discards a Getattr reply
+// if the inode was invalidated or updated since the request, and would then check permissions against the old mode. If
+// that keeps happening, n stays unconfirmed.
 func (c *Client) confirmAttr(n *inode) {
 	const tries, mask = 8, unix.STATX_BASIC_STATS
 	for i := 0; n.unconfirmed && i < tries; i++ {
@@ -133,8 +135,8 @@ func (c *Client) confirmAttr(n *inode) {
 	}
 }
 
-// renew has the kernel ask for the attributes of a node. Without asking it checks the owner for chmod(2),
-// set-user-ID for link(2) and the sticky bit for setxattr(2).
+// forceGetattr makes the kernel request the attributes of n. The kernel does not revalidate the owner for chmod(2),
+// the set-user-ID bit for link(2) or the sticky bit for setxattr(2).
 func (c *Client) forceGetattr(n *inode) {
 	root, id := int(c.root.Fd()), n.id
 	c.mu.Unlock()
@@ -144,8 +146,8 @@ func (c *Client) forceGetattr(n *inode) {
 	}
 }
 
-// nap sleeps for less than the millisecond that a timer of an idle Go program takes.
+// nanosleep sleeps for d. Unlike a timer in an idle Go program, it can sleep for less than a millisecond.
 func nanosleep(d time.Duration) {
 	t := unix.NsecToTimespec(d.Nanoseconds())
-	_ = unix.Nanosleep(&t, nil) // a signal makes it shorter
+	_ = unix.Nanosleep(&t, nil) // a signal only shortens the sleep
 }

@@ -10,7 +10,7 @@ import (
 	"ssi/internal/fuse"
 )
 
-// The kernel symbols whose absence from a stack the client draws conclusions from.
+// The symbols that the client looks for in kernel stacks. It also relies on their absence from a stack.
 const (
 	fuseSymbols = "fuse_" // a prefix
 	walkSymbol  = "link_path_walk"
@@ -20,12 +20,12 @@ const (
 const unusableStacks = "/proc/TID/stack does not show " + walkSymbol + " and " + openSymbol +
 	", so lookups may fail with ESTALE while other nodes change a directory"
 
-// stackProbe verifies these symbols once per mount: a thread opens the root, and the client reads its stack in each
-// Getattr.
+// stackProbe verifies once per mount that kernel stacks show the expected symbols. A thread opens the root, and the
+// client reads the thread's stack in each Getattr.
 type stackProbe struct {
 	stacksUsable atomic.Bool
 	probed       bool
-	prober       uint32 // the thread
+	prober       uint32 // ID of the probing thread
 	probeStacks  kernelStack
 }
 

@@ -32,7 +32,7 @@ func ProbeStacks(ctx context.Context) error {
 	prober.Go(func() error {
 		defer cancel()
 		return sys.OnThread(func() error {
-			// If this thread shared the connection, a killed process would wait for its own answer for ever.
+			// If this thread shared the connection, a killed process would wait for its own answer forever.
 			if err := unix.CloseRange(uint(device), uint(device), unix.CLOSE_RANGE_UNSHARE); err != nil {
 				return os.NewSyscallError("close_range", err)
 			}

@@ -60,7 +60,7 @@ func (c *Client) stack(tid uint32) kernelStack {
 	if !c.stacksUsable.Load() {
 		return nil
 	}
-	stack, _ := c.readStack(tid) // else it is empty
+	stack, _ := c.readStack(tid) // empty on error
 	return stack
 }
 
@@ -97,7 +97,7 @@ func (c *Client) allThreads() (tids []uint32) {
 }
 
 // awaitProgress is a grace period for short paths of the kernel that do not sleep. It returns when each of the threads
-// has slept, has used processor time, or was seen outside of FUSE and the page cache.
+// has slept, has used processor time, or was seen outside FUSE and the page cache.
 func (c *Client) awaitProgress(tids []uint32) {
 	runnable := map[uint32]threadState{}
 	for _, tid := range tids {
@@ -120,7 +120,7 @@ func (c *Client) systemCall(tid uint32) (call string) {
 	const busyTicks = 3
 	var first threadState
 	c.poll(func() bool {
-		line, _ := sys.ReadProcess(c.proc, int(tid), "syscall", make([]byte, 256)) // else it is empty
+		line, _ := sys.ReadProcess(c.proc, int(tid), "syscall", make([]byte, 256)) // empty on error
 		if call = string(bytes.TrimSpace(line)); call != special.Running {
 			return true
 		}

@@ -16,12 +16,12 @@ import (
 // The intervals at which a valid and an expired lease are read again.
 const validPoll, expiredPoll = 250 * time.Millisecond, 20 * time.Millisecond
 
-// Keys of the kept table. Earlier releases ignore them.
+// Keys of the state table (savedstate.go). Earlier releases ignore them.
 const (
 	keyIncarnation = 'I' // 0: Lease.Incarnation
-	keyLostLocks   = 'L' // the ID of a node: a keptLoss in JSON
-	keyCommand     = 'C' // a file handle: a holder.Command in JSON
-	keyLostMutexes = 'M' // 0: loseMutexes has not finished
+	keyLostLocks   = 'L' // node ID: a savedLostLocks in JSON
+	keyCommand     = 'C' // file handle: a holder.Command in JSON
+	keyLostMutexes = 'M' // 0: killMutexOwners has not finished
 )
 
 var errFenced = errors.New("this node was fenced")
@@ -155,7 +155,7 @@ func (c *Client) suspend() {
 	c.fence()
 }
 
-// confirmed is called when a server has answered Ready.
+// handleReady is called when a server has answered Ready.
 func (c *Client) handleReady() {
 	c.serving, c.fenced, c.suspended = true, false, false
 	if c.commandsStopped {
@@ -166,8 +166,8 @@ func (c *Client) handleReady() {
 	c.changed.wake()
 }
 
-// disconnected is called when a connection has ended. A server without rpc.Leases evicts an absent client after 30 s,
-// whatever its lease.
+// handleDisconnect is called when a connection has ended. A server without rpc.Leases evicts an absent client after 30
+// s, whatever its lease.
 func (c *Client) handleDisconnect() {
 	if c.serving && !c.left && c.incarnation != 0 && !c.features.Has(rpc.Leases) {
 		c.suspend()
@@ -182,8 +182,8 @@ func (c *Client) awaitLease(ctx context.Context) {
 	}
 }
 
-// attrTTL is how long the kernel may cache the attributes of a node. The kernel checks those of a directory before it
-// uses any name in it, so a file needs a limit only while a descriptor leads to it.
+// attrTTL returns how long the kernel may cache the attributes of n. The kernel revalidates a directory before it uses
+// any name in it, so a file needs a limit only while it is open.
 func (c *Client) attrTTL(n *inode) time.Duration {
 	if n.dir == nil && n.opens == 0 {
 		return forever
@@ -191,8 +191,8 @@ func (c *Client) attrTTL(n *inode) time.Duration {
 	return c.leaseLeft()
 }
 
-// limitOpenFiles withdraws the unlimited attributes that files had when they were opened. Doing so in open(2) would
-// add a request to every short use of a file.
+// limitOpenFiles invalidates the attributes that were cached without a time limit before a file was opened. Doing so
+// in open(2) would add a request to every short use of a file.
 func (c *Client) limitOpenFiles() {
 	if c.incarnation == 0 {
 		return

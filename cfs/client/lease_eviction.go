@@ -11,8 +11,8 @@ import (
 	"ssi/internal/fuse"
 )
 
-// Fence is for a node that others may take for dead, and whose tokens may be gone without its knowing. Nothing is
-// answered from a cache until the server was reached anew.
+// Fence stops all use of caches until the client has reconnected to the server. Call it when other nodes may consider
+// this node dead, because its tokens may then be withdrawn without notice.
 func (c *Client) Fence() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -20,7 +20,8 @@ func (c *Client) Fence() {
 		return
 	}
 	c.fence()
-	// read(2) asks nobody for a page that the kernel has. One that a read has locked may wait for the server.
+	// Wait until the pages are dropped, because read(2) uses cached pages without a request. The wait is limited: a
+	// read that has locked a page may be waiting for the server.
 	timeout := time.NewTimer(kernelTimeout)
 	defer timeout.Stop()
 	for waits := true; waits && c.dropping+len(c.deferredInvalidations) > 0; {
@@ -32,7 +33,7 @@ func (c *Client) Fence() {
 func (c *Client) fence() {
 	c.abortConnection()
 	c.fenced = true
-	// The pages of open files go first and without Client.mu: programs use them without asking.
+	// Drop the pages of open files first and without Client.mu, because programs use them without a request.
 	started := map[*inode]bool{}
 	for _, o := range c.opens {
 		if !started[o.inode] {
@@ -54,22 +55,22 @@ func (c *Client) abortConnection() {
 	}
 }
 
-// dropPagesFrom takes the pages of a file from the kernel, in the background.
+// dropPagesFrom invalidates the pages of a file from offset on, in the background.
 func (c *Client) dropPagesFrom(n *inode, offset uint64) {
 	if kernel, id := c.pageCacheOf(n); n.hasPages {
 		c.jobs.Go(func() { _ = kernel.InvalidateRange(id, int64(offset), 0) }) // fails only when the mount is gone
 	}
 }
 
-// dropPagesBehind drops the pages after those of a read that has to wait. The kernel drops pages in ascending order,
-// and does not get past a page that is locked for such a read.
+// dropPagesAfterRead drops the pages after those of a read that has to wait. The kernel drops pages in ascending
+// order, and does not get past a page that is locked for such a read.
 func (q *request) dropPagesAfterRead() {
 	if n := q.target(); n != nil && q.Op == fuse.Read && q.IO().How&fuse.ReadOwner == 0 {
 		q.dropPagesFrom(n, q.IO().Offset+uint64(q.IO().Size)+pageSize-1)
 	}
 }
 
-// Disconnect has it dial anew.
+// Disconnect closes the connection to the server, so that the client dials again.
 func (c *Client) Disconnect() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -78,7 +79,7 @@ func (c *Client) Disconnect() {
 	}
 }
 
-// invalidateAll takes all attributes and pages from the kernel. If they are lost, it may not write the pages back.
+// invalidateAll invalidates all attributes and pages in the kernel. If lost is set, write-back of these pages fails.
 func (c *Client) invalidateAll(lost bool) {
 	drop := func(n *inode) {
 		c.invalidatePages(n, 0, 0)
@@ -89,7 +90,7 @@ func (c *Client) invalidateAll(lost bool) {
 		if c.dropping == 0 || lost {
 			c.changed.wake()
 		}
-		if wb := n.wb; wb != nil { // its end would be believed
+		if wb := n.wb; wb != nil { // the kernel would keep using its cached size
 			wb.barrierOpen = false
 			c.writeBack(wb)
 		}
@@ -97,14 +98,14 @@ func (c *Client) invalidateAll(lost bool) {
 	var closed []*inode
 	for _, n := range c.inodes {
 		c.invalidateAttr(n)
-		if !n.hasPages && !n.revoking { // a revoke clears paged before the pages are gone
+		if !n.hasPages && !n.revoking { // a revocation clears hasPages before the pages are gone
 			continue
 		}
 		c.dropping++
 		if lost {
 			n.lostPageDrops++
 		}
-		if n.opens > 0 { // it may wait for a read
+		if n.opens > 0 { // the invalidation may block on a read
 			c.goLocked(func() { drop(n) })
 		} else {
 			closed = append(closed, n)
@@ -117,8 +118,8 @@ func (c *Client) invalidateAll(lost bool) {
 	})
 }
 
-// rebooted is called for a server whose disk may have gone back. This node's own changes are replayed, but it may have
-// seen those of one that is dead now.
+// handleServerReboot discards the caches, because the server's disk may have lost recent changes. This node replays
+// its own changes, but it may have seen those of a node that has since died.
 func (c *Client) handleServerReboot() {
 	c.invalidateAll(false)
 	for _, n := range c.handles {
@@ -126,12 +127,13 @@ func (c *Client) handleServerReboot() {
 	}
 }
 
-// evicted begins a new session, after the server has ended this one. All that rested on its tokens goes.
+// handleEviction starts a new session after the server has ended the current one. It discards all state that depended
+// on the old tokens.
 func (c *Client) handleEviction() {
 	c.status.Evictions++
 	for _, o := range c.opens {
 		if len(c.locks.Locks(o.inode.handle)) > 0 {
-			o.locksLost = true // as of NFS: its program must not go on as if it had them
+			o.locksLost = true // as in NFS, the program must not continue as if it held the locks
 			c.saveOpen(o)
 			if wb := o.inode.wb; wb != nil {
 				wb.locksLost = true
@@ -149,7 +151,7 @@ func (c *Client) handleEviction() {
 			n.wb.size = unknownSize
 		}
 		if n.dir != nil {
-			n.dir.version = 0 // what it has changed itself may be lost
+			n.dir.version = 0 // this node's own changes may be lost
 		}
 	}
 	c.discardLog()
@@ -161,7 +163,7 @@ func (c *Client) handleEviction() {
 	}
 }
 
-// failed is called for a change that has failed after its program was told otherwise.
+// failChange handles a change that failed after its system call had returned success.
 func (c *Client) failChange(r *rpc.Request, e unix.Errno) {
 	for _, h := range r.Files() {
 		n := c.handles[h]

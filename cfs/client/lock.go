@@ -12,16 +12,17 @@ import (
 	"ssi/internal/fuse"
 )
 
-// owner is that of locks: a table of descriptors or an open file, as the kernel has scrambled it.
+// lockOwner identifies the owner of a lock: a descriptor table or an open file, by the kernel's scrambled address.
 type lockOwner struct {
 	Number uint64
 	Flock  bool
 }
 
-// lockTypes are those of fcntl(2), by those of package lock.
+// lockTypes maps the types of package lock to those of fcntl(2).
 var lockTypes = [...]uint32{lock.Unlock: unix.F_UNLCK, lock.Read: unix.F_RDLCK, lock.Write: unix.F_WRLCK}
 
-// lock answers Getlk, Setlk and Setlkw. The server decides; the client notes what it has, to claim it.
+// lock handles Getlk, Setlk and Setlkw. The server grants locks; the client records them to reclaim them after
+// reconnecting.
 func (q *request) lock(n *inode) unix.Errno {
 	if q.awaitWBReleases(n); q.stopped() {
 		return errStopped
@@ -33,7 +34,7 @@ func (q *request) lock(n *inode) unix.Errno {
 	}
 	l := lock.Lock{Node: 1, Owner: in.Owner, Start: in.Lock.Start, End: in.Lock.End, PID: in.Lock.PID,
 		Type: lock.Type(kind), Flock: in.Flock}
-	if l.Flock && n.wb != nil { // see bequeath
+	if l.Flock && n.wb != nil { // see transferLocks
 		l.Owner = o.handle
 	}
 	if o.locksLost && l.Type != lock.Unlock {
@@ -63,8 +64,8 @@ func (q *request) answerGetlk(found lock.Lock) {
 	q.Lock(fuse.Lock{Start: found.Start, End: found.End, Type: lockTypes[min(found.Type, lock.Write)], PID: found.PID})
 }
 
-// addOwner has a lock that is about to be asked for end with an open file, at the latest. The request calls done
-// when it ends.
+// addOwner ties a lock that is about to be requested to o, so that closing o releases it at the latest. The request
+// must call done when it ends.
 func (c *Client) addOwner(o *openFile, l lock.Lock) (done func()) {
 	if l.Type == lock.Unlock {
 		return func() {}
@@ -94,8 +95,8 @@ func (q *request) setLock(n *inode, l lock.Lock) unix.Errno {
 		q.locks.Force(n.handle, l)
 		q.saveLocks(n)
 	}
-	// What the server may give to others as soon as it hears of this must not be claimed any more. flock(2) lets go
-	// of a lock before it asks for another kind.
+	// Forget a lock before releasing it: the server may grant it to another node at once, so it must not be reclaimed.
+	// flock(2) releases a lock before it requests another type.
 	if none := l; l.Type == lock.Unlock || l.Flock && !slices.ContainsFunc(q.locks.Locks(n.handle),
 		func(held lock.Lock) bool { return held.Flock && held.Owner == l.Owner && held.Type == l.Type }) {
 		none.Type = lock.Unlock
@@ -118,7 +119,7 @@ func (q *request) setLock(n *inode, l lock.Lock) unix.Errno {
 	return e
 }
 
-// cancel ends the wait for a lock, whose program has got a signal.
+// cancelLockWait cancels a blocking lock request whose caller has received a signal.
 func (c *Client) cancelLockWait(r *rpc.Request) {
 	call := c.calls[r.Tag]
 	if call == nil || call.cancelled || c.stopped() {
@@ -134,10 +135,10 @@ func (c *Client) cancelLockWait(r *rpc.Request) {
 	c.flushSoon()
 }
 
-// unlock ends the locks that an owner has on a file. It stays one of the open files through which it asks for another
-// meanwhile, or waits for one.
+// unlock releases an owner's locks on a file. The owner stays registered with each open file through which it is
+// waiting for a lock, or requests one meanwhile.
 func (q *request) unlock(n *inode, owner lockOwner) unix.Errno {
-	locked := false // or has asked to: if it was killed meanwhile, the lock may still come
+	locked := false // includes requested locks, which may be granted after the caller was killed
 	for o := range n.lockers {
 		if slices.Contains(o.owners, owner) {
 			locked = true
@@ -161,14 +162,15 @@ func (q *request) unlock(n *inode, owner lockOwner) unix.Errno {
 	return 0
 }
 
-// unlockClosed ends the locks of an open file that is released: those of flock(2), and of open file descriptions. The
-// kernel names their owner by its address. If the next file at that address has asked for a lock before the Release
-// has come, they end with that.
+// unlockClosed releases the flock(2) and open file description locks of a released file. The kernel identifies their
+// owner by the file's address. If a new file at that address requests a lock before the Release arrives, the locks
+// last until the new file is released.
 func (q *request) unlockClosed(o *openFile) unix.Errno {
 	for _, owner := range slices.Clone(o.owners) {
 		taken := false
 		for next := range o.inode.lockers {
-			taken = taken || next != o && slices.Contains(next.owners, owner) && !slices.Contains(next.unlocking, owner)
+			taken = taken || next != o && slices.Contains(next.owners, owner) &&
+				!slices.Contains(next.unlocking, owner)
 		}
 		if taken {
 			o.owners = without(o.owners, owner)
@@ -179,7 +181,7 @@ func (q *request) unlockClosed(o *openFile) unix.Errno {
 	return 0
 }
 
-// without takes an owner out of a list, once.
+// without removes the first occurrence of owner from all.
 func without(all []lockOwner, owner lockOwner) []lockOwner {
 	if i := slices.Index(all, owner); i >= 0 {
 		return slices.Delete(all, i, i+1)

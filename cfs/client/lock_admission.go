@@ -11,7 +11,7 @@ import (
 	"ssi/internal/fuse"
 )
 
-// inspectTime limits a search of /proc, which can wait for a process that itself waits for this client.
+// procScanTimeout limits a scan of /proc, which can block on a process that is itself waiting for this client.
 const procScanTimeout = 10 * time.Second
 
 // admitRequest checks the lease before a request is served, and keeps the holders of lost locks from changing files.
@@ -50,7 +50,7 @@ func (q *request) admitRequest() unix.Errno {
 	return q.checkLocks(n)
 }
 
-// target returns the node that a request of either mount is about, or nil.
+// target returns the inode that a request on either mount refers to, or nil.
 func (q *request) target() *inode {
 	if q.onWBMount() {
 		return q.wbMount.inodes[q.Node]
@@ -111,7 +111,8 @@ func (q *request) lockStateChanged() bool {
 	return q.lockEpoch != 0 && !q.waitingSince.IsZero() && q.lockEpoch != q.group.view(q.Client).epoch+1
 }
 
-// judge decides about the caller of a request that modifies, and about the file of one that exposes pages.
+// lockVerdict checks the caller of a modifying request, or the file of a request that exposes pages, against the locks
+// that are lost or in doubt.
 func (q *request) lockVerdict(v groupView, n *inode) (verdict, unix.Errno) {
 	var result verdict
 	g, tid := q.group, int(q.PID)
@@ -135,7 +136,7 @@ func (q *request) lockVerdict(v groupView, n *inode) (verdict, unix.Errno) {
 	return result, 0
 }
 
-// judgeFile decides whether a thread may have writable pages of a file. It runs without Client.mu.
+// fileVerdict decides whether a thread may have writable pages of a file. It runs without Client.mu.
 //
 // The kernel shares a page with every process that maps it. A holder of a lost lock that maps the file gets SIGBUS
 // when it next touches the mapping, and until then so would all other processes. It is therefore killed as soon as
@@ -159,7 +160,7 @@ func (c *Client) fileVerdict(v groupView, file holder.File, tid int) (verdict, e
 	return c.group.decide(v, file, canWrite)
 }
 
-// inspect runs a search of /proc without Client.mu. After an error the search may still be running.
+// scanProc runs a search of /proc without Client.mu. After an error the search may still be running.
 func (q *request) scanProc(search func() error) unix.Errno {
 	timed, stop := context.WithTimeout(context.Background(), procScanTimeout)
 	defer stop()

@@ -82,7 +82,7 @@ func (c *Client) killCommands() {
 	if len(lost) == 0 {
 		return
 	}
-	c.signalCommands(unix.SIGSTOP) // else a process could fork a child that is orphaned before it is found
+	c.signalCommands(unix.SIGSTOP) // otherwise a process could fork a child that is orphaned before it is found
 	c.signalCommands(unix.SIGKILL)
 	if !c.sleep(c.signalled, time.After(procScanTimeout)) {
 		// The search may be waiting for a process that needs the new session. SIGCONT is queued behind it.

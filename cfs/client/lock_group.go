@@ -8,7 +8,7 @@ import (
 	"ssi/cfs/holder"
 )
 
-// maxCleared limits the cached results of searches for lock holders.
+// maxAllowedCache limits the cached results of searches for lock holders.
 const maxAllowedCache = 4096
 
 // Group connects the clients of one node, because a lock on one file system may protect files on another. The zero
@@ -113,7 +113,7 @@ func (g *Group) remove(c *Client) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.members = slices.DeleteFunc(g.members, func(m *membership) bool { return m.client == c })
-	if g.changed.wake(); c.left { // else the next process continues with these holders
+	if g.changed.wake(); c.left { // otherwise the next process continues with these holders
 		g.notify()
 	}
 }
@@ -146,7 +146,8 @@ const (
 	allow
 )
 
-// judge decides about a process or a file. affected reports whether some holders have to do with that subject.
+// decide returns the verdict for subject, a process or a file. affected reports whether the given lock holders involve
+// that subject.
 func (g *Group) decide(v groupView, subject any, affected func([]holder.Set) (bool, error)) (verdict, error) {
 	g.mu.Lock()
 	allowed := g.allowed[subject]

@@ -11,8 +11,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// listLocks answers Ioctl. It tells what proc_pid_fdinfo(5) tells of other file systems: a process that moves must
-// not lose a lock.
+// ioctl handles the CFS ioctls. They list locks as proc_pid_fdinfo(5) does for other file systems, so that a migrating
+// process loses none.
 func (q *request) ioctl(n *inode) unix.Errno {
 	in := q.IoctlIn()
 	o := q.opens[in.Handle]
@@ -38,12 +38,12 @@ func (q *request) ioctl(n *inode) unix.Errno {
 	return q.answerLocks(len(locks), locks)
 }
 
-// told is a lock as Ioctl tells it.
+// ioctlLock converts a lock to the format of the ioctls.
 func ioctlLock(l lock.Lock) sys.CFSLock {
 	return sys.CFSLock{Start: int64(l.Start), End: int64(l.End), Write: l.Type == lock.Write, Flock: l.Flock}
 }
 
-// tellLocks answers Ioctl with so many entries.
+// answerLocks replies to an ioctl with count entries.
 func (q *request) answerLocks(count int, entries any) unix.Errno {
 	out, err := binary.Append(nil, binary.NativeEndian, entries)
 	if err != nil || len(out) > sys.CFSLocksSize {

@@ -17,9 +17,9 @@ import (
 )
 
 // A lock that is lost in an eviction is remembered until its owner unlocks or closes the file. Until then its holders
-// believe that they have it, and may not change any file (admission.go).
+// believe that they have it, and may not change any file (lock_admission.go).
 
-// keptLoss is the lost locks of a file in the kept table.
+// savedLostLocks holds the lost locks of a file in the state table.
 type savedLostLocks struct {
 	Holders holder.Set
 	Locks   []lock.Lock
@@ -31,7 +31,8 @@ func (c *Client) fileID(n *inode) holder.File {
 	if file.Ino = n.attr.Ino; file.Ino != 0 || c.root == nil {
 		return file
 	}
-	if fd, err := openByNodeID(int(c.root.Fd()), n.id, unix.O_PATH); err == nil { // after a restart only the kernel knows
+	// After a restart, only the kernel knows the inode number.
+	if fd, err := openByNodeID(int(c.root.Fd()), n.id, unix.O_PATH); err == nil {
 		file, _ = holder.Identify(fd, "")
 		_ = unix.Close(fd)
 	}
@@ -68,7 +69,7 @@ func (c *Client) publishHolders() {
 	c.group.publish(c, c.suspended, slices.Collect(maps.Values(c.lostHolders)), inDoubt)
 }
 
-// loseLocks records all locks of the session as lost.
+// markLocksLost records all locks of the session as lost.
 func (c *Client) markLocksLost() {
 	for n, set := range c.lockHolders() {
 		for _, l := range c.locks.Locks(n.handle) {
@@ -82,7 +83,7 @@ func (c *Client) markLocksLost() {
 	c.publishHolders()
 }
 
-// setLoss stores the holders of a file's lost locks, or forgets them if no such lock is left.
+// setLostHolders stores the holders of a file's lost locks, or forgets them if no such lock is left.
 func (c *Client) setLostHolders(n *inode, set holder.Set) {
 	locks := c.lostLocks.Locks(n.handle)
 	if len(locks) == 0 {
@@ -105,8 +106,8 @@ func (c *Client) releaseLost(n *inode, unlock lock.Lock) {
 	}
 }
 
-// yieldToLost answers a request that conflicts with a lost lock. On its own node that lock still excludes others, and
-// so still protects local files, which its holders can change.
+// answerLostConflict answers a request that conflicts with a lost lock. On its own node that lock still excludes
+// others, and so still protects local files, which its holders can change.
 func (q *request) answerLostConflict(n *inode, lost lock.Lock) unix.Errno {
 	switch q.Op {
 	case fuse.Getlk:
@@ -139,7 +140,7 @@ func (c *Client) loadLostLocks(entries [][2][]byte) {
 	}
 }
 
-// noteNewcomer is called before a file with lost locks is opened, so that the new descriptor does not make the caller
+// exemptOpener is called before a file with lost locks is opened, so that the new descriptor does not make the caller
 // a holder of these locks.
 func (q *request) exemptOpener(n *inode) unix.Errno {
 	var caller holder.Process

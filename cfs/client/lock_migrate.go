@@ -12,11 +12,11 @@ import (
 	"ssi/internal/sys"
 )
 
-// A lock moves with its process by being held more than once. Root on the target reserves it beside that of the
-// process, the copy of the process takes it beside the reservation, and each of the three ends with its open file or
-// its node, as any lock does. So there is nothing to undo when the move fails.
+// A lock migrates with its process by being held several times at once. On the target, root takes a reservation that
+// duplicates the process's lock, and the restored process then duplicates the reservation. Like any lock, each of the
+// three ends with its open file or its node, so a failed migration needs no rollback.
 
-// moveLocks answers the requests of Ioctl that are for that.
+// migrationIoctl handles the ioctls that migrate locks.
 func (q *request) migrationIoctl(o *openFile, command uint32) (e unix.Errno) {
 	n := o.inode
 	switch {
@@ -46,8 +46,8 @@ func (q *request) migrationIoctl(o *openFile, command uint32) (e unix.Errno) {
 	return e
 }
 
-// reserveLock takes one for a process that is about to come. Its owner is the complement of the handle of the open
-// file, by which the next client knows it for a reservation, too.
+// reserveLock reserves a lock for a process that is migrating to this node. The owner is the complement of the file
+// handle, so that a restarted client also recognises the reservation.
 func (q *request) reserveLock(o *openFile) unix.Errno {
 	var r sys.CFSReservation
 	if _, err := binary.Decode(q.Input, binary.NativeEndian, &r); err != nil || r.Start < 0 || r.End < r.Start {
@@ -62,14 +62,14 @@ func (q *request) reserveLock(o *openFile) unix.Errno {
 	return q.duplicateLock(o.inode, l, r.From)
 }
 
-// reserved reports whether a lock is, for the process that asks for it.
+// reserved reports whether l is reserved for the process that requests it.
 func (c *Client) reserved(n *inode, l lock.Lock) bool {
 	return slices.ContainsFunc(c.locks.Locks(n.handle), func(held lock.Lock) bool {
 		return c.opens[^held.Owner] != nil && held.PID == l.PID && held.Covers(l)
 	})
 }
 
-// inherit takes a lock beside the one that has a PID.
+// duplicateLock takes l alongside the existing lock of process pid.
 func (q *request) duplicateLock(n *inode, l lock.Lock, pid uint32) unix.Errno {
 	r := &rpc.Request{Op: rpc.SetLock, File: n.handle, Lock: l, Flags: rpc.Inherit, Offset: uint64(pid)}
 	_, e := q.call(r, func(*rpc.Reply) {

@@ -11,24 +11,24 @@ import (
 )
 
 const (
-	// A record is the number of the kernel's request, whether the server has answered, its errno and count, and the
-	// change.
+	// A record holds the FUSE request ID, a flag that the server has answered, the reply's errno and count, and the
+	// encoded change. These constants are the offsets of the fields after the ID.
 	offAnswered, offErrno, offCount, recordHeaderSize = 8, 9, 11, 15
-	// changeCost is above what a record has beside its data, and what it takes of the disk.
+	// changeOverhead is an upper bound on the space that a change needs beyond its data, in the log and on the disk.
 	changeOverhead = 8 << 10
 )
 
-// changes is the log: what this node has changed, until the server's disk has it.
+// changeLog holds this node's changes until they are on the server's disk.
 type changeLog struct {
 	log        *journal.Log
-	unstable   []*change // those in the log
-	answered   int       // how many of these, from the first on
+	unstable   []*change // the changes in the log
+	answered   int       // length of the answered prefix of unstable
 	clock      uint64
 	stable     uint64
 	credit     uint64
-	creditUsed uint64             // what those cost that are not answered
-	syncing    bool               // a checkpoint was asked for
-	resent     map[uint64]*change // those of an earlier process, by the kernel's request
+	creditUsed uint64             // total cost of the unanswered changes
+	syncing    bool               // a checkpoint has been requested
+	resent     map[uint64]*change // changes of an earlier process, by FUSE request ID
 }
 
 // change is a record of the log.
@@ -36,9 +36,9 @@ type change struct {
 	record  []byte
 	stamp   uint64
 	op      rpc.Op
-	inodes  []*inode // until it is answered
-	awaited bool     // by its request, which then tells its program of an error
-	held    bool     // that has not answered the kernel: the next process needs the record
+	inodes  []*inode // nil once the server has answered
+	awaited bool     // the request waits for the reply, and reports any error itself
+	held    bool     // the kernel has no reply yet, so the next process needs the record
 	done    notifier
 	entries []rpc.Entry
 }
@@ -58,7 +58,7 @@ func (ch *change) request() *rpc.Request {
 	return r
 }
 
-// loadLog reads what an earlier process has left.
+// loadLog reads the log of an earlier process.
 func (c *Client) loadLog() error {
 	for record := range c.log.Records() {
 		r, err := rpc.DecodeRequest(record[min(recordHeaderSize, len(record)):])
@@ -78,10 +78,10 @@ func (c *Client) loadLog() error {
 	return nil
 }
 
-// lastResent is the number of a Retrieve that follows the requests which are sent again, should no other one follow.
+// resendEndTag tags a Retrieve that marks the end of the resent requests, in case no new request follows them.
 const resendEndTag = 0
 
-// endResent lets go of the records that no request has come back for. The kernel sends those again before all others.
+// endResent releases the records for which the kernel has resent no request. Resent requests precede all others.
 func (c *Client) endResent() {
 	for _, ch := range c.unstable {
 		ch.held = ch.held && ch.awaited
@@ -89,7 +89,7 @@ func (c *Client) endResent() {
 	c.resent = nil
 }
 
-// room waits until the log takes a change with so much data.
+// awaitLogSpace waits until the log has space for a change with size bytes of data.
 func (q *request) awaitLogSpace(size int) unix.Errno {
 	for !q.log.Fits(size + 2*changeOverhead) {
 		q.checkpoint()
@@ -103,7 +103,7 @@ func (q *request) awaitLogSpace(size int) unix.Errno {
 	return q.checkSession()
 }
 
-// checkpoint asks for one, so that the log becomes shorter.
+// checkpoint requests a checkpoint from the server, so that the log can be trimmed.
 func (c *Client) checkpoint() {
 	if c.syncing {
 		return
@@ -112,7 +112,7 @@ func (c *Client) checkpoint() {
 	c.startCall(&rpc.Request{Op: rpc.Sync}, func(reply *rpc.Reply) {
 		c.syncing = false
 		if reply.Errno != 0 && reply.Errno != errRestart && c.answered > 0 {
-			// The disk is broken, and will never have them. Whoever syncs is told.
+			// The disk has failed and will never store these changes. The next sync reports the error.
 			c.writeError = reply.Errno
 			c.stable = max(c.stable, c.unstable[c.answered-1].stamp)
 		}
@@ -121,8 +121,8 @@ func (c *Client) checkpoint() {
 	c.flushSoon()
 }
 
-// record puts a change into the log, for which there is room, and sends it. If it is the last one of its request, a
-// later process knows by it that the request is done.
+// record appends a change to the log, which must have space, and sends it. last marks the request's final change, from
+// which a later process can tell that the request is complete.
 func (q *request) record(r *rpc.Request, last bool) *change {
 	q.clock++
 	r.Tag = q.clock
@@ -152,8 +152,9 @@ func (q *request) record(r *rpc.Request, last bool) *change {
 	return ch
 }
 
-// change records the change of a request. It waits for the answer, unless the caller is sure of it and the server has
-// promised the room; then the caller is to do to the attributes what the server will.
+// submit records a request's change and waits for the reply. It does not wait if the change is safe, meaning that it
+// cannot fail, and the server has promised the disk space. The caller must then update the attributes as the server
+// will.
 func (q *request) submit(r *rpc.Request, safe bool) (ch *change, e unix.Errno) {
 	ch = q.record(r, true)
 	for _, n := range ch.inodes {
@@ -182,7 +183,8 @@ func (q *request) await(ch *change) unix.Errno {
 	return ch.errno()
 }
 
-// resumed is the change that an earlier process has recorded for this request, if it has.
+// takePriorChange returns the change that an earlier process recorded for this request, or nil. It returns the change
+// only once.
 func (q *request) takePriorChange() *change {
 	ch := q.priorChange
 	q.priorChange = nil
@@ -192,7 +194,7 @@ func (q *request) takePriorChange() *change {
 	return ch
 }
 
-// replay queues all that the server's disk may lack.
+// replayLog queues all changes that may be missing from the server's disk.
 func (c *Client) replayLog() {
 	for _, ch := range c.unstable {
 		if ch.stamp > c.stable && ch.errno() == 0 {
@@ -201,11 +203,11 @@ func (c *Client) replayLog() {
 	}
 }
 
-// trim drops the records that are stable.
+// trimLog drops the records that are stable.
 func (c *Client) trimLog() {
 	n := 0
 	for n < c.answered && c.unstable[n].stamp <= c.stable && !c.unstable[n].held {
-		c.unstable[n].record = []byte{offAnswered: 1, recordHeaderSize - 1: 0} // somebody may still look
+		c.unstable[n].record = []byte{offAnswered: 1, recordHeaderSize - 1: 0} // a request may still read the header
 		n++
 	}
 	if n == 0 {
@@ -221,7 +223,7 @@ func (c *Client) trimLog() {
 	c.changed.wake()
 }
 
-// loseChanges gives up the log.
+// discardLog fails and drops all changes that are not stable.
 func (c *Client) discardLog() {
 	for i, ch := range c.unstable {
 		if ch.stamp <= c.stable {

@@ -10,7 +10,7 @@ import (
 	"ssi/cfs/rpc"
 )
 
-// done takes the answer to a change. They come in order, and again after a replay.
+// handleChangeReply handles the server's reply to a change. Replies arrive in order, and again after a log replay.
 func (c *Client) handleChangeReply(reply *rpc.Reply) {
 	if c.answered == len(c.unstable) || c.unstable[c.answered].stamp != reply.Tag {
 		c.handleReplayReply(reply)
@@ -22,7 +22,7 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 	ch := c.unstable[c.answered]
 	inodes := ch.inodes
 	for _, n := range inodes {
-		if reply.Errno == unix.ESTALE && n.gone && n.err != 0 { // it could not be made
+		if reply.Errno == unix.ESTALE && n.gone && n.err != 0 { // its creation failed
 			reply.Errno = n.err
 		}
 	}
@@ -31,8 +31,8 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 		switch i := slices.IndexFunc(reply.Entries, func(e rpc.Entry) bool { return e.File == n.handle }); {
 		case i >= 0 && n.pending == 0:
 			c.applyReplyAttr(n, &reply.Entries[i].Attr)
-		case i < 0 && reply.Errno == 0 && removedDir(ch.request()) == n.handle: // the server could not keep it
-			c.markGone(n)
+		case i < 0 && reply.Errno == 0 && removedDir(ch.request()) == n.handle:
+			c.markGone(n) // the server could not retain the removed directory
 		}
 	}
 	if ch.awaited {
@@ -51,8 +51,8 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 	}
 }
 
-// replayed takes the answer to a change that had succeeded before. It fails now if it rests on one that a node has
-// lost which died with the server.
+// handleReplayReply handles the reply to a replayed change that had already succeeded. The replay fails if it depends
+// on a change that was lost when another node died together with the server.
 func (c *Client) handleReplayReply(reply *rpc.Reply) {
 	i, found := slices.BinarySearchFunc(c.unstable[:c.answered], reply.Tag,
 		func(ch *change, stamp uint64) int { return cmp.Compare(ch.stamp, stamp) })

@@ -13,15 +13,16 @@ import (
 )
 
 const (
-	// cleanTime is how long a file stays marked before its pages are written back and dropped.
+	// cleanDelay is how long a file stays marked dirty before its pages are written back and dropped.
 	cleanDelay = time.Second
-	// maxCleaned is the number of cached bytes above which that is not done, because they would be read again.
+	// maxCleaned is the number of cached bytes above which the pages are kept instead, because they would be read
+	// again.
 	maxCleaned = 16 << 20
 )
 
-// mappingState protects other nodes from stores that die with this one. FUSE does not report stores
-// (fuse_page_mkwrite in fs/fuse/file.c). So a file that is open elsewhere is marked dirty on the server before the
-// kernel gets a page that could be mapped writable, and clean when it has none left.
+// mappingState lets other nodes detect that stores to a mapping were lost when this node died. FUSE does not report
+// stores (fuse_page_mkwrite in fs/fuse/file.c). So a file that is open elsewhere is marked dirty on the server before
+// the kernel gets a page that could be mapped writable, and clean when the kernel has no such page left.
 type mappingState struct {
 	markedDirty bool   // the server has the file marked dirty
 	marks       uint64 // counts the attempts to mark it
@@ -31,7 +32,7 @@ type mappingState struct {
 	stored      bool   // the kernel has written pages back since the file was opened
 	damaged     bool   // stores of this node were lost; ends with the last close
 
-	mutexWaiter *futex.Waiter // waits for a mutex that the current revoke is to recover
+	mutexWaiter *futex.Waiter // waits for a mutex that the current revocation is to recover
 }
 
 // beforeWritablePages is called before the kernel gets pages of a held file that is open for reading and writing.
@@ -67,8 +68,8 @@ func (c *Client) cleanLater(n *inode) {
 	}
 }
 
-// cleanMapping has the kernel write back and drop the pages of a file, and marks it clean unless the kernel has asked
-// for pages meanwhile. It releases Client.mu.
+// cleanMapping makes the kernel write back and drop the pages of a file, and marks it clean unless the kernel has
+// asked for pages meanwhile. It releases Client.mu.
 func (c *Client) cleanMapping(n *inode) {
 	n.pins++
 	defer c.unpinNode(n)
@@ -100,7 +101,7 @@ func (c *Client) mustRecord(n *inode) bool {
 	return n.stored && !n.recorded && n.token == token.Write && c.features.Has(rpc.Sharing)
 }
 
-// recordMapping has the server make that record during a revoke. It releases Client.mu.
+// recordMapping asks the server to record the mapping of n during a revocation. It releases Client.mu.
 func (c *Client) recordMapping(n *inode) {
 	n.recorded = true
 	if reply := c.callServer(n.markRequest()); reply.Errno != 0 && reply.Errno != errRestart && !c.stopped() {
@@ -123,7 +124,7 @@ func (c *Client) endMapping(n *inode) {
 	}
 }
 
-// loseStores is called when written-back pages are lost in an eviction.
+// markDamaged is called when written-back pages are lost in an eviction.
 func (c *Client) markDamaged(n *inode) {
 	if n.mappers > 0 {
 		n.damaged = true
@@ -131,7 +132,7 @@ func (c *Client) markDamaged(n *inode) {
 	}
 }
 
-// intact returns EIO for a held file that has lost stores and is still open somewhere.
+// checkDamage returns EIO for a held file that has lost stores and is still open somewhere.
 func (q *request) checkDamage(n *inode) (e unix.Errno) {
 	if n.damaged {
 		return unix.EIO

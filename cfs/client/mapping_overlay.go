@@ -5,10 +5,10 @@ package client
 type overlay struct {
 	offset uint64
 	data   []byte
-	reread map[uint64]bool // by their offsets, the pages that the kernel has read since visible
+	reread map[uint64]bool // offsets of the pages that the kernel has read since markVisible
 }
 
-// visible notes that reads return the data from now on. The overlay may be nil.
+// markVisible notes that reads return the data from now on. The overlay may be nil.
 func (o *overlay) markVisible() {
 	if o != nil {
 		o.reread = map[uint64]bool{}

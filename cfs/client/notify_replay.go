@@ -12,26 +12,25 @@ import (
 )
 
 const (
-	// maxEvents wait to be echoed; more are dropped.
+	// maxEvents is the maximum number of events queued for replay. Further events are dropped.
 	maxEvents = 1 << 16
-	// The search for watches takes at most one part in searchShare of a processor, and is made every searchTime at
-	// most.
+	// Scans for watches use at most 1/watchScanRatio of a CPU, and are at least minWatchScanInterval apart.
 	watchScanRatio, minWatchScanInterval = 50, 20 * time.Millisecond
 )
 
-// echoes is the changes of other nodes, until those here are told who watch them. FUSE has no message for that. So a
-// thread makes each change once more, on the own mount, and the client only pretends to carry it out (pretend.go).
+// notifyState queues the changes of other nodes for local inotify(7) watchers. FUSE has no message for such events, so
+// a thread replays each change on the local mount, and the client only simulates it (notify_simulate.go).
 type notifyState struct {
 	events        []rpc.Request
 	eventQueued   notifier
-	replaying     bool // its goroutine runs
+	replaying     bool // replayEvents is running
 	watches       watches
 	droppedAt     time.Time                   // when an event for a watched inode was last dropped
-	nextWatchScan time.Time                   // when they may be searched for again
-	replayTargets map[replayName]replayTarget // of the change that is echoed now
+	nextWatchScan time.Time                   // earliest time of the next scan for watches
+	replayTargets map[replayName]replayTarget // the names of the event being replayed
 }
 
-// heard takes the events of the server.
+// handleEvents handles change events from the server.
 func (c *Client) handleEvents(events []rpc.Request) {
 	var outdated []*inode
 	for _, e := range events {
@@ -61,19 +60,20 @@ func (c *Client) handleEvents(events []rpc.Request) {
 		c.goLocked(func() {
 			c.mu.Unlock()
 			defer c.mu.Lock()
-			_ = sys.OnThread(c.replayEvents) // has no error
+			_ = sys.OnThread(c.replayEvents) // replayEvents never fails
 		})
 	}
 }
 
-// misleads reports whether an event may change what the kernel checks without asking: see renew.
+// needsGetattr reports whether an event may change attributes that the kernel uses without revalidation. See
+// forceGetattr.
 func (n *inode) needsGetattr(e *rpc.Request) bool {
 	special := !n.hasAttr() || (n.attr.Mode|e.Mode)&(setID|unix.S_ISVTX) != 0
 	return e.Op == rpc.Setattr && (e.Flags&rpc.SetUID != 0 || e.Flags&(rpc.SetMode|rpc.SetGID) != 0 && special ||
 		e.Flags&rpc.SetSize != 0 && n.appenders > 0)
 }
 
-// concerns reports whether the kernel has an inode of an event that is one of some.
+// affects reports whether an event involves an inode that the kernel knows and that satisfies match.
 func (c *Client) affects(e *rpc.Request, match func(*inode) bool) bool {
 	return slices.ContainsFunc(append(e.Files(), e.Parent), func(h rpc.Handle) bool {
 		n := c.handles[h]
@@ -83,8 +83,8 @@ func (c *Client) affects(e *rpc.Request, match func(*inode) bool) bool {
 
 func (c *Client) watched(n *inode) bool { return c.watches.all || c.watches.inodes[n.id] }
 
-// echoAll echoes events until the end. That nobody watches an inode is known only by a search that began after the
-// event had come; all behind it wait for that.
+// replayEvents replays events until the client stops. Only a scan that started after an event arrived proves that its
+// inodes are unwatched. Later events wait for that scan.
 func (c *Client) replayEvents() error {
 	_ = unix.Setfsgid(replayGID) // cannot fail
 	c.mu.Lock()
@@ -97,7 +97,7 @@ func (c *Client) replayEvents() error {
 		}
 		e := c.events[0]
 		wanted := c.affects(&e, c.watched)
-		// An echo of a name reaches the file's own watchers only if it is known to have some: see play.
+		// A replayed name change reaches the watchers of the file itself only if they are known. See addReplayTarget.
 		maybeWatched := e.Op.Names() && c.affects(&rpc.Request{File: e.File, Other: e.Other},
 			func(n *inode) bool { return !c.watched(n) })
 		if searched == 0 && (!wanted || maybeWatched) {
@@ -122,17 +122,18 @@ func (c *Client) scanWatches() {
 	c.mu.Unlock()
 	var x unix.Statx_t
 	var before, after unix.Timespec
-	_ = unix.Statx(root, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x) // asks nobody
+	_ = unix.Statx(root, "", unix.AT_EMPTY_PATH|unix.AT_STATX_DONT_SYNC, 0, &x) // sends no FUSE request
 	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &before)
 	found := findWatches(c.proc, unix.Mkdev(x.Dev_major, x.Dev_minor))
 	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after)
 	c.mu.Lock()
 	c.watches = found
-	c.nextWatchScan = time.Now().Add(max(minWatchScanInterval, watchScanRatio*time.Duration(after.Nano()-before.Nano())))
+	c.nextWatchScan = time.Now().Add(max(minWatchScanInterval,
+		watchScanRatio*time.Duration(after.Nano()-before.Nano())))
 }
 
-// echo makes the system call that gives the events of a change. Its errors are of no interest: what it is about may
-// have changed again.
+// replayEvent makes the system call that generates the inotify events for a change. It ignores errors, because the
+// files may have changed again.
 func (c *Client) replayEvent(e *rpc.Request) {
 	c.replayTargets = map[replayName]replayTarget{}
 	defer func() { c.replayTargets = nil }()
@@ -155,7 +156,8 @@ func (c *Client) replayEvent(e *rpc.Request) {
 			}
 		})
 	case rpc.Rename:
-		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, e.File, false, 0), c.addReplayTarget(e.ToDir, e.ToName, e.Other, false, e.Length+1)},
+		c.withReplayDirs([]replayName{c.addReplayTarget(e.Dir, e.Name, e.File, false, 0),
+			c.addReplayTarget(e.ToDir, e.ToName, e.Other, false, e.Length+1)},
 			func(dirs []int) {
 				_ = unix.Renameat2(dirs[0], e.Name, dirs[1], e.ToName, uint(e.Flags&unix.RENAME_EXCHANGE))
 			})
@@ -164,7 +166,7 @@ func (c *Client) replayEvent(e *rpc.Request) {
 	}
 }
 
-// echoInode is echo for a change of a single inode.
+// replayInodeEvent replays a change to a single inode.
 func (c *Client) replayInodeEvent(e *rpc.Request) {
 	// Setting the mtime alone is IN_MODIFY, both times IN_ATTRIB (fsnotify_change in include/linux/fsnotify.h).
 	times := []unix.Timespec{{Nsec: unix.UTIME_NOW}, {Nsec: unix.UTIME_NOW}}
@@ -198,8 +200,8 @@ func (c *Client) replayInodeEvent(e *rpc.Request) {
 	}
 }
 
-// act calls do, without Client.mu, with the directories of some names. The kernel asks for these names anew, before
-// and afterwards.
+// withReplayDirs calls do, without Client.mu, with descriptors for the parent directories of names. It expires the
+// kernel's dentries for these names before and after the call.
 func (c *Client) withReplayDirs(names []replayName, do func(dirs []int)) {
 	defer c.protectDirs(names)()
 	root, kernel, targets := int(c.root.Fd()), c.kernel, maps.Clone(c.replayTargets)
@@ -219,7 +221,7 @@ func (c *Client) withReplayDirs(names []replayName, do func(dirs []int)) {
 		}
 		_ = kernel.Expire(at.dir, at.name)
 		defer func() { _, _ = kernel.Expire(at.dir, at.name), unix.Close(dir) }()
-		if p := targets[at]; p.inode != nil && p.isDir { // rename(2) itself could not move it there
+		if p := targets[at]; p.inode != nil && p.isDir { // rename(2) itself could not move the directory there
 			c.forceLookup(dir, at.name)
 		}
 		dirs = append(dirs, dir)

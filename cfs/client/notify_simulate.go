@@ -9,31 +9,32 @@ import (
 )
 
 const (
-	// echoGID is the group of the thread that echoes. By it a later process, too, knows that its requests must not be
-	// carried out.
+	// replayGID is the group ID of the replay thread. It tells the client, even after a restart, that the thread's
+	// requests must only be simulated.
 	replayGID = 1<<32 - 3
-	// From phantom on, nodes are no files of the server. The odd ones are directories.
+	// syntheticBase is the first node ID of synthetic inodes, which do not exist on the server. Odd IDs are
+	// directories.
 	syntheticBase = 1 << 62
-	// nowhere is the directory that stands for one which the kernel does not have. Its name is rpc.StateDir.
+	// placeholderDir replaces any directory that the kernel does not know. Its name is rpc.StateDir.
 	placeholderDir = syntheticBase + 1
 )
 
-// cast is a name, in a node of the kernel.
+// replayName is a name in the directory with the given node ID.
 type replayName struct {
 	dir  uint64
 	name string
 }
 
-// player is what an echo finds under a name.
+// replayTarget is what a lookup by the replay thread returns for a name.
 type replayTarget struct {
-	inode    *inode // nil: a phantom
+	inode    *inode // nil for a synthetic inode
 	isDir    bool
-	links    uint32 // 0: as the node has
-	lookedUp bool   // the echo has asked for it, so the kernel does not believe the name
+	links    uint32 // link count to report; 0 means the inode's own
+	lookedUp bool   // the replay has looked the name up, so its dentry is not cached
 }
 
-// play decides what the echo is to find under a name. A phantom disturbs no file; the file itself is needed if it is
-// watched, or if its name may be in use.
+// addReplayTarget sets what the replay finds under a name. A synthetic inode disturbs no real file. The real inode is
+// needed if it is watched or its name may be in use.
 func (c *Client) addReplayTarget(dir rpc.Handle, name string, file rpc.Handle, inUse bool, links uint64) replayName {
 	at := replayName{placeholderDir, name}
 	if d := c.handles[dir]; d != nil && d.id != 0 && !d.gone {
@@ -46,14 +47,15 @@ func (c *Client) addReplayTarget(dir rpc.Handle, name string, file rpc.Handle, i
 	if n := c.handles[file]; n != nil && n.id != 0 && n.hasAttr() && (inUse || c.watches.inodes[n.id]) {
 		p.inode = n
 		if p.isDir {
-			n.parent = nil // the kernel moves it there
+			n.parent = nil // the kernel moves the directory to this name
 		}
 	}
 	c.replayTargets[at] = p
 	return at
 }
 
-// pretend answers a request of an echo, or about a phantom. The kernel is to believe none of it for any time.
+// simulate answers a request from the replay thread or for a synthetic inode. The kernel may cache none of the
+// replies.
 func (q *request) simulate(n *inode) unix.Errno {
 	switch q.Op {
 	case fuse.Lookup:
@@ -82,7 +84,7 @@ func (q *request) simulate(n *inode) unix.Errno {
 	case fuse.Getattr, fuse.Setattr:
 		a := syntheticAttr(q.Node)
 		if n != nil && !n.hasAttr() || n != nil && q.Op == fuse.Setattr && n.dir == nil {
-			if e := q.hold(n, token.Read); e != 0 && !n.gone { // the kernel takes this size, whatever it has
+			if e := q.hold(n, token.Read); e != 0 && !n.gone { // the kernel accepts this size unconditionally
 				return e
 			}
 		}
@@ -103,7 +105,7 @@ func (q *request) simulate(n *inode) unix.Errno {
 	case fuse.Getxattr:
 		return unix.ENODATA
 	case fuse.Rename, fuse.Rename2:
-		// What the kernel believes it would go on believing under the new name. After ESTALE it asks.
+		// A cached dentry would stay valid under the new name. ESTALE makes the kernel look it up first.
 		in := q.NodeIn()
 		if !q.replayTargets[replayName{q.Node, q.Name}].lookedUp ||
 			in.Flags&unix.RENAME_EXCHANGE != 0 && !q.replayTargets[replayName{in.Node, q.Name2}].lookedUp {
@@ -126,7 +128,7 @@ func (q *request) unchangedSize(n *inode) uint64 {
 }
 
 func (q *request) syntheticEntry(isDir bool) *fuse.Entry {
-	e := &fuse.Entry{Node: syntheticBase + 2*q.Unique} // new each time
+	e := &fuse.Entry{Node: syntheticBase + 2*q.Unique} // a new ID each time
 	if isDir {
 		e.Node++
 	}

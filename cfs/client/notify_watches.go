@@ -12,14 +12,14 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watches is what programs of this node watch of the mount, by inotify(7) or fanotify(7).
+// watches is the set of inodes in the mount that local processes watch with inotify(7) or fanotify(7).
 type watches struct {
 	inodes map[uint64]bool
 	all    bool // the whole file system
 }
 
-// findWatches looks at all descriptors of all processes: the kernel does not tell a file system of watches. device is
-// that of the mount.
+// findWatches returns the watches on the mount with the given device number. It scans all descriptors of all
+// processes, because the kernel does not report watches to a file system.
 func findWatches(proc int, device uint64) watches {
 	w := watches{inodes: map[uint64]bool{}}
 	link := make([]byte, 32)
@@ -36,7 +36,7 @@ func findWatches(proc int, device uint64) watches {
 				continue
 			}
 			if f := openAt(proc, pid+"/fdinfo/"+fd); f != nil {
-				info, _ := io.ReadAll(f) // its process may end meanwhile
+				info, _ := io.ReadAll(f) // the process may exit meanwhile
 				_ = f.Close()
 				w.add(string(info), device)
 			}
@@ -46,7 +46,7 @@ func findWatches(proc int, device uint64) watches {
 	return w
 }
 
-// openAt is nil for what cannot be opened.
+// openAt opens a file for reading. It returns nil on error.
 func openAt(dir int, path string) *os.File {
 	fd, err := unix.Openat(dir, path, unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
@@ -57,13 +57,13 @@ func openAt(dir int, path string) *os.File {
 
 func readDirNames(at int, path string) ([]string, *os.File) {
 	dir := openAt(at, path)
-	names, _ := dir.Readdirnames(0) // its process has ended
+	names, _ := dir.Readdirnames(0) // fails if the process has exited
 	return names, dir
 }
 
-// add reads the marks in the fdinfo of a group (proc_pid_fdinfo(5)).
+// add parses the marks in the fdinfo of a notification group (proc_pid_fdinfo(5)).
 func (w *watches) add(info string, device uint64) {
-	const minorBits = 20 // of the kernel's own dev_t
+	const minorBits = 20 // in the kernel's internal dev_t
 	sdev := fmt.Sprintf("sdev:%x", unix.Major(device)<<minorBits|unix.Minor(device))
 	for line := range strings.Lines(info) {
 		fields := strings.Fields(line)
@@ -72,7 +72,7 @@ func (w *watches) add(info string, device uint64) {
 		}
 		w.all = w.all || len(fields) > 1 && fields[1] == sdev
 		text, _ := strings.CutPrefix(fields[len(fields)-1], "f_handle:")
-		if b, err := hex.DecodeString(text); err == nil && len(b) >= 8 { // see openNode
+		if b, err := hex.DecodeString(text); err == nil && len(b) >= 8 { // see openByNodeID
 			w.inodes[uint64(binary.NativeEndian.Uint32(b))<<32|uint64(binary.NativeEndian.Uint32(b[4:]))] = true
 		}
 	}

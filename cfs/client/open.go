@@ -12,25 +12,26 @@ import (
 )
 
 const (
-	// executes is among the flags of an open for execve(2) (__FMODE_EXEC).
+	// fmodeExec is the open flag that the kernel sets for execve(2) (__FMODE_EXEC).
 	fmodeExec = 0x20
-	// busyTime is how long a file that another node has open is waited for before ETXTBSY: its kernel tells of a close
-	// after the program has gone on.
+	// busyTimeout is how long to wait for another node to close a file before returning ETXTBSY. The kernel reports a
+	// close only after close(2) has returned.
 	busyTimeout = time.Second
 )
 
-// open is an open file.
+// openFile is an open file description.
 type openFile struct {
 	handle    uint64
 	inode     *inode
 	flags     uint32
-	errSeq    uint32      // of lateErrors, that it was told
-	locksLost bool        // its locks were lost
+	errSeq    uint32      // the last asyncErrors.errSeq reported to this file
+	locksLost bool        // an eviction has dropped its locks
 	leased    bool        // see limitOpenFiles
-	owners    []lockOwner // who have locked through it
-	wbHandle  uint64      // the handle of its open file in the second mount, if it has one
+	owners    []lockOwner // owners that have taken locks through this file
+	wbHandle  uint64      // handle of the matching open file in the write-back mount, if any
 
-	// Those of owners that wait for a lock now, and that wait for the end of all theirs and have not asked since.
+	// locking lists the owners that are waiting for a lock. unlocking lists those that are releasing all their locks
+	// and have requested none since.
 	locking, unlocking []lockOwner
 }
 
@@ -48,7 +49,7 @@ func (n *inode) use() (use rpc.Use) {
 	return use
 }
 
-// busy reports whether there is a use of a file of which this node's kernel does not know.
+// busy reports whether the file is in the given use without the local kernel's knowledge.
 func (n *inode) busy(use rpc.Use) bool {
 	return n.others&use != 0 || use == rpc.Executing && n.onDisk()
 }
@@ -84,7 +85,8 @@ func (c *Client) addOpen(n *inode, handle uint64, flags uint32) *openFile {
 	return o
 }
 
-// opened notes that the request opens a held file. Its number is the handle, so that it counts once if it comes again.
+// registerOpen records that the request opens a held file. The request ID serves as the file handle, so a resent
+// request counts only once.
 func (q *request) registerOpen(n *inode, flags uint32) fuse.Opened {
 	q.saveOpen(q.addOpen(n, q.Unique, flags))
 	if !opensForWrite(flags) && n.tracksReaders() {
@@ -123,7 +125,7 @@ func (q *request) open(n *inode) unix.Errno {
 		q.attachBacking(n, flags)
 		e = cmp.Or(q.checkSession(), q.syncWBSize(n))
 	}
-	if e == 0 && n.wb != nil && flags&unix.O_ACCMODE == unix.O_RDWR { // mmap(2) keeps the pages of a twin
+	if e == 0 && n.wb != nil && flags&unix.O_ACCMODE == unix.O_RDWR { // mmap(2) keeps the pages of a write-back inode
 		e = q.beforeWritablePages(n, 0)
 	}
 	if q.stopped() {
@@ -138,7 +140,7 @@ func (q *request) open(n *inode) unix.Errno {
 	return 0
 }
 
-// notBusy is ETXTBSY if another node has a use of the one file that the request holds.
+// checkNotBusy returns ETXTBSY if another node has the file in the given use. The request must hold no other file.
 func (q *request) checkNotBusy(n *inode, mode token.Mode, use rpc.Use) (e unix.Errno) {
 	for pause := time.Duration(0); n.busy(use) && e == 0; pause = 2*pause + time.Millisecond {
 		if pause > busyTimeout/2+busyTimeout/4 {
@@ -154,12 +156,12 @@ func (q *request) checkNotBusy(n *inode, mode token.Mode, use rpc.Use) (e unix.E
 	return e
 }
 
-// flush is a close(2).
+// flush handles close(2).
 func (q *request) flush(n *inode) unix.Errno {
 	in := q.CloseIn()
 	o := q.opens[in.Handle]
 	if o != nil && opensForWrite(o.flags) {
-		if q.writeBack(n) == errStopped { // who was killed meanwhile still loses his locks
+		if q.writeBack(n) == errStopped { // after EINTR, the killed caller's locks must still be released
 			return errStopped
 		}
 	}
@@ -174,17 +176,18 @@ func (q *request) flush(n *inode) unix.Errno {
 	return 0
 }
 
-// lateErrors are those of changes whose programs had gone on. As with errseq_t of Linux, each open file is told once,
-// by fsync(2) or close(2), and one that is opened later if nobody was.
+// asyncErrors records changes that failed after their system calls had returned. As with errseq_t in Linux, fsync(2)
+// or close(2) reports an error once to each open file. A file opened later gets the error only if it is still
+// unreported.
 type asyncErrors struct {
 	err        unix.Errno
-	errSeq     uint32 // counts them
+	errSeq     uint32 // counts the errors
 	unreported bool
 }
 
 func (l *asyncErrors) fail(e unix.Errno) { l.err, l.errSeq, l.unreported = e, l.errSeq+1, true }
 
-// lateError is what an open file has not been told. A directory has none.
+// takeError returns the error not yet reported to o, and marks it as reported. o is nil for a directory.
 func (l *asyncErrors) takeError(o *openFile) unix.Errno {
 	if o == nil && !l.unreported || o != nil && o.errSeq == l.errSeq {
 		return 0
@@ -196,7 +199,7 @@ func (l *asyncErrors) takeError(o *openFile) unix.Errno {
 	return l.err
 }
 
-// release is the last close of an open file, after its last mapping is gone.
+// release handles the last close of an open file, after its last mapping is gone.
 func (q *request) release(n *inode) unix.Errno {
 	o := q.opens[q.CloseIn().Handle]
 	if o == nil {
@@ -222,11 +225,11 @@ func (q *request) release(n *inode) unix.Errno {
 	return 0
 }
 
-// retell tells the server of a use that has ended, if it was told of it.
+// reportUse notifies the server when a previously reported use of n has ended.
 func (c *Client) reportUse(n *inode) {
 	if n.reportedUse&^n.use() != 0 {
 		n.reportedUse &= n.use()
-		// All of the token is kept, also of one that is under way.
+		// token.Write keeps the whole token, including one whose grant is in flight.
 		c.sendBatched(&rpc.Request{Op: rpc.Release, File: n.handle, Token: token.Write, Use: n.reportedUse})
 	}
 }

@@ -11,18 +11,20 @@ import (
 )
 
 const (
-	// Files of less than so many bytes are not worth a twin, or the disk.
+	// The minimum file sizes for passthrough to a write-back inode and to the server's disk.
 	minWriteBackSize, minDiskBackedSize = 64 << 10, 1 << 20
-	// maxTwins bounds the threads that wait for their pages while the server is away.
+	// maxWBInodes limits the write-back inodes, and thus the threads that block on their pages while the server is
+	// unavailable.
 	maxWBInodes = 1024
 )
 
-// onDisk reports whether the opens of a file pass through to the server's disk. That cannot be taken back, so nobody
-// may open it to write meanwhile, as with a program that runs.
+// onDisk reports whether opens of the file pass through to the server's disk. Passthrough cannot be revoked, so the
+// file cannot be opened for writing meanwhile, like a running executable.
 func (n *inode) onDisk() bool { return n.backing != 0 && n.wb == nil }
 
-// back gives a held file a backing file (Documentation/filesystems/fuse-passthrough.rst) if it is worth one, for an
-// open with some flags. All opens of an inode pass through or none, so the first one decides. It lets go of Client.mu.
+// attachBacking gives a held file a backing file (Documentation/filesystems/fuse-passthrough.rst) if an open with
+// these flags benefits from it. Either all opens of an inode pass through or none does, so the first open decides. It
+// releases Client.mu.
 func (q *request) attachBacking(n *inode, flags uint32) {
 	var err error
 	switch {
@@ -44,7 +46,8 @@ func (q *request) attachBacking(n *inode, flags uint32) {
 }
 
 func (q *request) attachWBInode(n *inode) (err error) {
-	// Not counted: the kernel may still have one, with its pages, that the last process had just dropped.
+	// The ID is random. A counter could reuse the ID of an inode that the previous process had just dropped, and whose
+	// pages the kernel still caches.
 	wb, backing := newWBInode(fuse.Root+1+rand.Uint64N(1<<62), n.attr.Size), int32(0)
 	q.wbMount.inodes[wb.id] = n
 	q.detach()
@@ -64,7 +67,7 @@ func (q *request) attachDiskFile(n *inode) (err error) {
 	var backing int32
 	q.detach()
 	q.unlocked(func() {
-		if f, missing := q.config.Disk(n.handle); missing == nil { // else the server tells why
+		if f, missing := q.config.Disk(n.handle); missing == nil { // otherwise the server reports the error
 			backing, err = q.kernel.Back(f)
 			_ = f.Close()
 		}
@@ -73,7 +76,8 @@ func (q *request) attachDiskFile(n *inode) (err error) {
 	return err
 }
 
-// backed takes a backing file that was registered without Client.mu, unless the file was used meanwhile.
+// commitBacking attaches a backing file that was registered without Client.mu, unless the file was used meanwhile. It
+// reports whether it did.
 func (q *request) commitBacking(n *inode, backing int32, wb *writeBackInode, unused bool) bool {
 	if backing <= 0 || q.stopped() {
 		return false
@@ -82,14 +86,14 @@ func (q *request) commitBacking(n *inode, backing int32, wb *writeBackInode, unu
 		_ = q.kernel.Unback(backing) // fails only when the mount is gone
 		return false
 	}
-	// The kernel may forget the node before the last pages of its twin have come.
+	// Take a reference: the kernel may forget the inode before the last pages of its write-back inode arrive.
 	n.backing, n.wb, n.lookups = backing, wb, n.lookups+1
 	q.saveInode(n)
 	q.saveBacking(n)
 	return true
 }
 
-// unback ends the backing of a file that is no longer open, in either mount.
+// detachBacking removes the backing file once the file is closed in both mounts.
 func (c *Client) detachBacking(n *inode) {
 	if n.backing == 0 || n.opens > 0 {
 		return
@@ -104,7 +108,7 @@ func (c *Client) detachBacking(n *inode) {
 	c.forget(n, 1)
 }
 
-// cache is the connection and the node by which the kernel has the pages of a file.
+// pageCacheOf returns the FUSE connection and node ID under which the kernel caches the pages of a file.
 func (c *Client) pageCacheOf(n *inode) (*fuse.Conn, uint64) {
 	if n.wb != nil {
 		return c.wbMount.conn, n.wb.id

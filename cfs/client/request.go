@@ -9,29 +9,29 @@ import (
 	"ssi/internal/fuse"
 )
 
-// Errors that the kernel is not told.
+// Internal errors, which are never returned to the kernel.
 const (
-	errRestart = unix.ERESTART  // the session was lost under a request, which begins anew
-	errStopped = unix.ESHUTDOWN // Run ends
+	errRestart = unix.ERESTART  // restart the request, for example because the session was lost
+	errStopped = unix.ESHUTDOWN // Run is returning
 )
 
-// forever is the longest that the kernel is let believe anything.
+// forever is the longest cache timeout given to the kernel.
 const forever = 100 * 365 * 24 * time.Hour
 
-// request is one of the kernel. Its methods are called with Client.mu, and those that wait let go of it meanwhile.
+// request is a FUSE request. Its methods are called with Client.mu held, and release it while they wait.
 type request struct {
 	*Client
 	*fuse.Request
-	startSession uint64 // the session in which it did
+	startSession uint64 // the session in which the current attempt started
 	lockEpoch    uint64 // one more than the Group.epoch that checkLocks saw; 0: not checked
 	pinned       []*inode
 	recorded     []*change
 	priorChange  *change
-	waitingSince time.Time // when it first waited
+	waitingSince time.Time // when the request first blocked
 	abandoned    chan struct{}
 	firstRetry   time.Time // see retrySoon
-	awaited      *inode    // whose token it waits for
-	hookCalled   bool      // Config.Hook
+	awaited      *inode    // the inode whose token the request is waiting for
+	hookCalled   bool      // Config.Hook has been handled
 }
 
 // handle answers a request.
@@ -59,17 +59,17 @@ func (c *Client) handle(r *fuse.Request) {
 		q.startSession = c.session
 		e = q.answer()
 		q.unpin()
-		if e == errRestart && q.killed() { // as a fence does: its work may be another node's by now
+		if e == errRestart && q.killed() { // fencing kills processes whose work another node may have taken over
 			e = unix.EINTR
 		}
 	}
 	if e == errStopped {
 		if c.config.Keeper != nil && !c.left {
-			return // the next process does
+			return // the next process replies
 		}
 		e = unix.ENOTCONN
 	}
-	r.Error(e) // unless it is answered
+	r.Error(e) // does nothing if a reply was already sent
 	for _, ch := range q.recorded {
 		ch.held = false
 	}
@@ -79,7 +79,8 @@ func (c *Client) handle(r *fuse.Request) {
 	c.countRequest(q)
 }
 
-// answer answers the request, or returns the error to answer with; 0 is one for requests that tell nothing else.
+// answer replies to the request, or returns the error to reply with. Returning 0 without a reply sends an empty
+// success reply.
 func (q *request) answer() unix.Errno {
 	for !q.helloAnswered || q.stopped() {
 		if e := q.wait(q.changed.next()); e != 0 {
@@ -99,7 +100,7 @@ func (q *request) answer() unix.Errno {
 	if n != nil {
 		q.noteCaller(n)
 	}
-	if q.Op == fuse.Lookup && n != nil && q.answerTempName(n) { // also of the thread that echoes
+	if q.Op == fuse.Lookup && n != nil && q.answerTempName(n) { // also on the replay thread
 		return 0
 	}
 	if q.UID == 0 && q.GID == replayGID && q.Op != fuse.Getxattr || q.Node >= syntheticBase {
@@ -160,11 +161,11 @@ func (q *request) answer() unix.Errno {
 		}
 		return q.statfs()
 	}
-	// Without Opendir the kernel keeps listings by itself; without CopyFileRange it reads and writes.
+	// Without Opendir the kernel caches listings itself. Without CopyFileRange it falls back to reads and writes.
 	return unix.ENOSYS
 }
 
-// valid is again if the tokens that the request has pinned are lost.
+// checkSession returns errRestart if the session has changed, which means that the request's pinned tokens are lost.
 func (q *request) checkSession() unix.Errno {
 	if q.startSession != q.session {
 		return errRestart
@@ -172,7 +173,7 @@ func (q *request) checkSession() unix.Errno {
 	return 0
 }
 
-// detach is called before the request lets go of Client.mu: others are served meanwhile.
+// detach lets other requests be served while this one blocks. It must be called before releasing Client.mu.
 func (q *request) detach() {
 	if q.waitingSince.IsZero() {
 		q.waitingSince, q.abandoned, q.waiting[q] = time.Now(), make(chan struct{}), true
@@ -184,7 +185,7 @@ func (q *request) detach() {
 	}
 }
 
-// wait sends what is queued, and waits until done is closed. EINTR says that the caller was killed.
+// wait sends the queued messages and waits until done is closed. It returns EINTR if the caller was killed.
 func (q *request) wait(done <-chan struct{}) (e unix.Errno) {
 	conn := q.conn
 	q.detach()
@@ -205,7 +206,7 @@ func (q *request) wait(done <-chan struct{}) (e unix.Errno) {
 	return e
 }
 
-// callServer is call for a goroutine of the client. It releases Client.mu.
+// callServer is like request.call, for the client's own goroutines. It releases Client.mu.
 func (c *Client) callServer(r *rpc.Request) *rpc.Reply {
 	reply, done := &rpc.Reply{Errno: errStopped}, make(chan struct{})
 	c.startCall(r, func(answer *rpc.Reply) {
@@ -217,7 +218,8 @@ func (c *Client) callServer(r *rpc.Request) *rpc.Reply {
 	return reply
 }
 
-// call asks the server. then, if there is one, is that of a call that succeeds, even after EINTR.
+// call sends r to the server and waits for the reply. onReply, if not nil, runs on success, even if call has already
+// returned EINTR.
 func (q *request) call(r *rpc.Request, onReply func(*rpc.Reply)) (*rpc.Reply, unix.Errno) {
 	if e := q.checkSession(); e != 0 {
 		return nil, e

@@ -13,11 +13,11 @@ import (
 	"ssi/internal/sys"
 )
 
-// killTime is how often the programs are looked at whose requests wait.
+// killPoll is the interval at which the callers of blocked requests are checked for SIGKILL.
 const killPoll = 250 * time.Millisecond
 
-// watchWaiting ends the requests of programs that were killed, for as long as any wait. The kernel waits for an answer
-// even then, and tells of the first signal only, whichever that is.
+// watchWaiting aborts the requests of killed processes, and runs while any request is blocked. The kernel waits for a
+// reply even after SIGKILL, and reports only the first signal, without its number.
 func (c *Client) watchWaiting() {
 	for len(c.waiting) > 0 && !c.stopped() {
 		c.sleep(nil, time.After(killPoll))
@@ -38,7 +38,7 @@ func (c *Client) watchWaiting() {
 	c.watching = false
 }
 
-// killed reports whether the caller of a request only waits for it to end.
+// killed reports whether the caller is dying and waits only for this request.
 func (q *request) killed() bool {
 	if q.PID == 0 || q.Op == fuse.Release || q.Op == fuse.Write && q.IO().How&fuse.WriteCache != 0 {
 		return false
@@ -47,7 +47,7 @@ func (q *request) killed() bool {
 	if err != nil {
 		return false
 	}
-	if q.Op == fuse.Flush && !bytes.Contains(status, []byte("\nVmSize:")) { // it is closing all, at its end
+	if q.Op == fuse.Flush && !bytes.Contains(status, []byte("\nVmSize:")) { // exit is closing its files
 		return true
 	}
 	_, rest, _ := bytes.Cut(status, []byte("\nSigPnd:\t"))
@@ -55,8 +55,8 @@ func (q *request) killed() bool {
 	return pending&(1<<(unix.SIGKILL-1)) != 0
 }
 
-// abandon is called for a change whose request ends before it is answered. It is carried out all the same, and the
-// kernel does not know.
+// abandon handles a change whose request is aborted before the server replies. The change still takes effect, without
+// the kernel's knowledge.
 func (c *Client) abandon(ch *change) {
 	for _, n := range ch.inodes {
 		c.requireRefresh(n)
@@ -66,7 +66,7 @@ func (c *Client) abandon(ch *change) {
 	}
 }
 
-// distrust has a node asked for again, though its token stays.
+// requireRefresh discards the cached state of n, so that it is fetched again. The token is kept.
 func (c *Client) requireRefresh(n *inode) {
 	if n.fresh = false; n.hasAttr() {
 		n.markSizeStale()

@@ -10,21 +10,22 @@ import (
 )
 
 const (
-	// stuckTime is after how long the kernel is taken to wait for a request that waits for the revoke.
+	// stallThreshold is the time after which an invalidation is assumed to be blocked by a request that waits for the
+	// revocation.
 	stallThreshold = time.Millisecond
-	// pageTime is how long a page that was just read stays at least. Else two nodes that fault on it could take it
-	// from each other for ever, before either has touched it.
+	// minPageHold is the minimum time for which a newly read page stays cached. Without it, two nodes that fault on a
+	// page could take it from each other indefinitely before either has accessed it.
 	minPageHold = 100 * time.Microsecond
 	pageSize    = 4096
 )
 
-// span is bytes of a file.
+// span is a byte range of a file.
 type span struct{ from, to uint64 }
 
-// revoke begins to give a token back.
+// revoke starts to downgrade the token of n to keep.
 func (c *Client) revoke(n *inode, keep token.Mode) {
 	if n == nil || n.token <= keep {
-		return // its Release is under way
+		return // the Release is already in flight
 	}
 	c.status.Revokes++
 	if n.exclusive() {
@@ -69,8 +70,8 @@ func (c *Client) revoke(n *inode, keep token.Mode) {
 	})
 }
 
-// abortRevoke ends the revoke of a token that was lost in an eviction. Its goroutine may be waiting for a page whose
-// read needs a new token.
+// abortRevoke ends the revocation of a token that was lost in an eviction. Its goroutine may be waiting for a page
+// whose read needs a new token.
 func (n *inode) abortRevoke() {
 	if n.revoking {
 		n.revoking, n.hasPages, n.padded = false, n.id != 0, n.id != 0
@@ -78,16 +79,16 @@ func (n *inode) abortRevoke() {
 	}
 }
 
-// mustDrop reports whether the kernel has pages that a revoke must take.
+// mustDrop reports whether the kernel has pages that the revocation must invalidate.
 func (n *inode) mustDrop() bool { return n.hasPages && (n.revokeTo == token.None || n.exclusive()) }
 
-// giveBack ends a revoke.
+// returnToken completes a revocation.
 func (c *Client) returnToken(n *inode) {
 	if n.exclusive() {
 		n.revokeTo = token.None
 	}
-	// The kernel learns of this node's last change when its thread runs again, which may be after another node has
-	// seen it. That thread has the lock of the directory until then.
+	// The kernel applies this node's last change only when the calling thread runs again, possibly after another node
+	// has seen the change. The thread holds the directory lock until then.
 	if n.revokeTo == token.None || n.token == token.Write {
 		c.invalidateAttr(n)
 	}
@@ -102,9 +103,9 @@ func (c *Client) returnToken(n *inode) {
 	c.updateIdle(n)
 }
 
-// dropPages has the kernel write back and drop the pages of a file. It leaves out those that it keeps locked for a
-// read which waits: they have nothing yet. A read that comes meanwhile may lock a page that the kernel then waits
-// for; that one is answered under the old token, and sets n.paged for another round.
+// dropPages makes the kernel write back and drop the pages of a file. It skips the pages locked by waiting reads,
+// which hold no data yet. A read that arrives meanwhile may lock a page and block the invalidation. Such a read is
+// answered under the old token, and sets n.hasPages for another round.
 func (c *Client) dropPages(n *inode) {
 	if remaining := minPageHold - time.Since(n.lastPageRead); remaining > 0 && n.exclusive() {
 		c.mu.Unlock()
@@ -128,7 +129,9 @@ func (c *Client) dropPages(n *inode) {
 		c.mu.Lock()
 		defer c.mu.Unlock()
 		if stuck != nil && !c.stopped() {
-			n.wakeWaiters(0, func(w *waiter) bool { return w.mode > n.token || w.atIOBarrier || slices.Contains(reads, w) })
+			n.wakeWaiters(0, func(w *waiter) bool {
+				return w.mode > n.token || w.atIOBarrier || slices.Contains(reads, w)
+			})
 			stuck.Reset(stallThreshold)
 		}
 	})
@@ -156,8 +159,8 @@ func (c *Client) invalidateExcept(n *inode, from uint64, locked []span) {
 	c.invalidatePages(n, from, 0)
 }
 
-// drain waits until all requests are read that the kernel has queued. Before Linux 6.16 a page is clean as soon as its
-// write is among these.
+// drain waits until the client has read all requests that the kernel has queued. Before Linux 6.16, a page counts as
+// clean as soon as its write is queued.
 func (c *Client) drain(n *inode) {
 	const nothing = 0
 	c.lastTag++
@@ -176,7 +179,7 @@ func (c *Client) handleRetrieved(tag uint64) {
 	}
 }
 
-// sleep waits without Client.mu, and reports whether done has ended that, and not late or the end of Run.
+// sleep waits without Client.mu for done, the timeout or the end of Run. It reports whether done ended the wait.
 func (c *Client) sleep(done <-chan struct{}, timeout <-chan time.Time) bool {
 	c.mu.Unlock()
 	defer c.mu.Lock()

@@ -14,8 +14,8 @@ import (
 	"ssi/internal/wire"
 )
 
-// The kept files. The connection is kept last and dropped first: with it, all are there that the client has,
-// but the root.
+// Suffixes of the names in the file descriptor store. The connection is stored last and dropped first, so its presence
+// implies that of all the client's other files, except the root.
 const (
 	storedConn  = ".fuse"
 	storedMount = ".mount"
@@ -27,16 +27,16 @@ const (
 	storedWBMount = ".mount2"
 )
 
-// The table has what the kernel believes, and so the next process must know. A key is one of these, and a number.
-// Each is written before the kernel is told.
+// The state table records the kernel's state for the next process. Each entry is written before the kernel gets the
+// reply. A key consists of one of these bytes and a number. The comments give the number, then the value.
 const (
-	keySession  = 's' // 0: a keptSession
-	keyInode    = 'n' // its ID: token, bits (keptLinkable...), lookups, owner, handle
-	keyName     = 'e' // the ID of a directory, and a name: the handle, if it is not absent
-	keyOpen     = 'o' // its file handle: a keptOpen, and the owners of its locks
-	keyLocks    = 'l' // the ID of a node: its locks
-	keyBacking  = 'b' // the ID of a node: a keptBacking
-	keyWBHandle = 'h' // a file handle: open.heir
+	keySession  = 's' // 0: a savedSession
+	keyInode    = 'n' // node ID: token, flags (savedLinkable...), lookups, owner, handle
+	keyName     = 'e' // node ID of a directory, and a name: the handle, or nothing for a negative entry
+	keyOpen     = 'o' // file handle: a savedOpen, and the owners of its locks
+	keyLocks    = 'l' // node ID: the inode's locks
+	keyBacking  = 'b' // node ID: a savedBacking
+	keyWBHandle = 'h' // file handle: openFile.wbHandle
 	keyProbed   = 'P' // 0: the kernel's stacks have passed the probe
 )
 
@@ -56,13 +56,13 @@ type savedOpen struct {
 
 type savedBacking struct {
 	Backing int32
-	WBInode uint64 // 0: it is on the disk
+	WBInode uint64 // 0 if the backing file is on the server's disk
 }
 
 func (c *Client) storeFiles() error {
 	k, name := c.config.Keeper, c.config.Name
-	if err := errors.Join(c.dropStoredFiles(), k.Put(name+storedLog, c.log.File()), k.Put(name+storedTable, c.table.File()),
-		k.Put(name+storedMount, c.mount)); err != nil {
+	if err := errors.Join(c.dropStoredFiles(), k.Put(name+storedLog, c.log.File()),
+		k.Put(name+storedTable, c.table.File()), k.Put(name+storedMount, c.mount)); err != nil {
 		return err
 	}
 	if s := c.wbMount; s != nil {
@@ -82,7 +82,7 @@ func (c *Client) dropStoredFiles() (err error) {
 	return err
 }
 
-// adopt goes on with the file system of an earlier process. It fails with fs.ErrNotExist if there is none.
+// adopt takes over the file system of an earlier process. It returns fs.ErrNotExist if there is none.
 func (c *Client) adopt() error {
 	var files [4]*os.File
 	for i, name := range [...]string{storedConn, storedMount, storedLog, storedTable} {
@@ -95,7 +95,7 @@ func (c *Client) adopt() error {
 		}
 	}
 	c.mount = files[1]
-	c.root, _ = c.config.Keeper.Take(c.config.Name + storedRoot) // else it is opened
+	c.root, _ = c.config.Keeper.Take(c.config.Name + storedRoot) // if it is missing, openRoot opens it
 	var errs [3]error
 	c.log, errs[0] = journal.OpenLog(files[2])
 	c.table, errs[1] = journal.OpenTable(files[3])
@@ -112,7 +112,7 @@ func (c *Client) adopt() error {
 	if err := errors.Join(errs[:]...); err != nil {
 		return fmt.Errorf("what the last daemon has left: %w", err)
 	}
-	if c.kernel.Resend() != nil { // somebody has aborted the connection
+	if c.kernel.Resend() != nil { // the connection was aborted
 		return fs.ErrNotExist
 	}
 	if session.Terms.Flags&fuse.Passthrough != 0 {
@@ -148,7 +148,8 @@ func (c *Client) adoptWBMount() error {
 	return err
 }
 
-// load makes the nodes of a table. All that the kernel may have of them, it is taken to have.
+// loadState rebuilds the inodes from the state table. It assumes that the kernel caches everything that it was allowed
+// to.
 func (c *Client) loadState(entries map[byte][][2][]byte) {
 	number := binary.BigEndian.Uint64
 	c.probed = len(entries[keyProbed]) > 0
@@ -164,7 +165,8 @@ func (c *Client) loadState(entries map[byte][][2][]byte) {
 		mode, bits, lookups, uid := r.Uint(1), r.Uint(1), r.Uint(8), r.Uint(4)
 		n := c.getInode(string(r.B))
 		n.id, n.token, n.lookups, n.attr.UID = number(e[0]), token.Mode(mode), lookups, uint32(uid)
-		n.linkable, n.ownerChanged, n.bound = bits&savedLinkable != 0, bits&savedOwnerChanged != 0, bits&savedBound != 0
+		n.linkable, n.ownerChanged, n.bound = bits&savedLinkable != 0, bits&savedOwnerChanged != 0,
+			bits&savedBound != 0
 		n.kernelAttr, n.hasPages = n.token != token.None, n.token != token.None
 		n.padded, n.damaged = n.hasPages, bits&savedDamaged != 0
 		if n.dir != nil {
@@ -198,7 +200,7 @@ func (c *Client) loadState(entries map[byte][][2][]byte) {
 				wb.locksLost = true
 			}
 			o.inode.inCall = o.inode.writers > 0 && o.inode.token == token.Write && o.inode.wb == nil
-			o.inode.mapped = true // the last process may have been about to wake somebody
+			o.inode.mapped = true // the previous process may have been about to wake a futex waiter
 			c.watchFutexes(o.inode)
 		}
 	}
@@ -229,11 +231,12 @@ func (c *Client) saveState(key, value []byte) {
 }
 
 func (c *Client) deleteState(kind byte, number uint64, name string) {
-	_ = c.table.Delete(stateKey(kind, number, name)) // too much does no harm
+	_ = c.table.Delete(stateKey(kind, number, name)) // a leftover entry is harmless
 }
 
 func (c *Client) saveSession() {
-	c.saveState(stateKey(keySession, 0, ""), wire.Append(nil, savedSession{c.session, c.boot, c.resume, c.kernel.Terms()}))
+	c.saveState(stateKey(keySession, 0, ""),
+		wire.Append(nil, savedSession{c.session, c.boot, c.resume, c.kernel.Terms()}))
 }
 
 func (c *Client) saveInode(n *inode) {

@@ -12,7 +12,8 @@ import (
 	"ssi/internal/fuse"
 )
 
-// settleTime is how long a request retries while the kernel discards the attributes that it is given. Then it fails.
+// attrRetryTimeout is how long a request retries while the kernel discards the attributes that it is given. Then it
+// fails.
 const attrRetryTimeout = 30 * time.Second
 
 // sizeState tracks the kernel's idea of the size of a file. Page faults, splice(2) and appends use it without asking.
@@ -23,17 +24,17 @@ const attrRetryTimeout = 30 * time.Second
 type sizeState struct {
 	sizeStale    bool   // the kernel's size may differ from attr.Size
 	sizeHidden   bool   // a write has extended the file, but the old last page may still be cached
-	reportedSize uint64 // what the kernel is told in these two states
+	reportedSize uint64 // the size given to the kernel while sizeStale or sizeHidden
 	resizing     bool   // a goroutine is changing the kernel's size
 	extending    bool   // the thread lastCaller has extended the file, and may not have updated the kernel's size
 	overshot     bool   // that thread may be about to overwrite the kernel's size
 	truncating   bool   // a Setattr of the size is recorded but not answered
-	truncated    bool   // it is answered, and sizeStale only waits for its caller
-	truncations  uint32 // counts them
+	truncated    bool   // the Setattr is answered; sizeStale lasts until its call returns
+	truncations  uint32 // counts the Setattr requests that set the size
 	endMoved     bool   // a write may have taken an outdated size as its offset
 }
 
-// doubtSize notes that the size is about to change without the kernel's knowledge.
+// markSizeStale notes that the size is about to change without the kernel's knowledge.
 func (n *inode) markSizeStale() {
 	if n.id == 0 || rpc.Type(n.handle) != unix.S_IFREG {
 		return
@@ -44,7 +45,7 @@ func (n *inode) markSizeStale() {
 	n.sizeStale, n.truncated = true, false
 }
 
-// shownAttr returns the attributes for an answer to the kernel.
+// reportedAttr returns the attributes for an answer to the kernel.
 func (n *inode) reportedAttr() fuse.Attr {
 	a := fuseAttr(&n.attr)
 	if n.sizeStale || n.sizeHidden {
@@ -72,14 +73,14 @@ func (c *Client) kernelSize(n *inode) uint64 {
 	return size
 }
 
-// inFlux reports whether the kernel's size of an open file may differ from that of shownAttr. Answers must then carry
-// kernelSize. The kernel discards it if the size changes again.
+// sizeUnsettled reports whether the kernel's size of an open file may differ from that of reportedAttr. Answers must
+// then carry kernelSize. The kernel discards it if the size changes again.
 func (n *inode) sizeUnsettled() bool {
 	return n.opens > 0 && (n.resizing || n.extending || n.sizeStale)
 }
 
-// extendKernel raises the kernel's size in both mounts, and returns that of the first. It waits for no lock of the
-// kernel, and so needs no token. It releases Client.mu.
+// extendKernel raises the kernel's size in both mounts, and returns that of the main mount. It waits for no lock of
+// the kernel, and so needs no token. It releases Client.mu.
 func (c *Client) extendKernel(n *inode, size uint64) (cached uint64) {
 	extend := func(kernel *fuse.Conn, id uint64, dir int, path string) {
 		var err error
@@ -97,7 +98,7 @@ func (c *Client) extendKernel(n *inode, size uint64) (cached uint64) {
 			return last || err != nil || cached >= size
 		})
 	}
-	if wb := n.wb; wb != nil && n.token == token.None { // with a token, fit does it
+	if wb := n.wb; wb != nil && n.token == token.None { // with a token, syncWBSize does this
 		wb.size = max(wb.size, size)
 		c.unlocked(func() { extend(c.wbMount.conn, wb.id, unix.AT_FDCWD, c.wbMount.path(wb)) })
 	}
@@ -115,7 +116,7 @@ func (q *request) awaitResize(n *inode) (e unix.Errno) {
 	return e
 }
 
-// showSize gives the kernel the size of a held file. It returns again if the kernel discards the size, as it does
+// pushSize gives the kernel the size of a held file. It returns errRestart if the kernel discards the size, as it does
 // during a truncate(2) that may be waiting for the token.
 func (q *request) pushSize(n *inode) unix.Errno {
 	for started, aborts := false, n.readAborts; n.sizeStale || n.resizing; {
@@ -144,7 +145,7 @@ func (q *request) pushSize(n *inode) unix.Errno {
 	return q.checkSession()
 }
 
-// retrySoon releases the request's tokens and has it start again, until settleTime has passed.
+// retrySoon releases the request's tokens and restarts it, until attrRetryTimeout has passed.
 func (q *request) retrySoon() unix.Errno {
 	if q.firstRetry.IsZero() || !q.serving {
 		q.firstRetry = time.Now()
@@ -157,7 +158,7 @@ func (q *request) retrySoon() unix.Errno {
 	return errRestart
 }
 
-// resize makes one attempt to give the kernel the size of a file, and releases the pin that showSize took for it.
+// resize makes one attempt to give the kernel the size of a file, and releases the pin that pushSize took for it.
 func (c *Client) resize(n *inode) {
 	defer c.unpinNode(n)
 	defer n.allowBypass()()
@@ -177,7 +178,7 @@ func (c *Client) resize(n *inode) {
 			}
 		})
 	}
-	// Buffered writes extend a twin ahead of attr.Size.
+	// Buffered writes extend a write-back inode ahead of attr.Size.
 	n.sizeStale = n.overshot || n.wb == nil && (cached != size || size != n.attr.Size)
 	n.reportedSize, n.resizing, n.truncated = cached, false, n.truncated && n.overshot
 	n.changed.wake()
@@ -192,14 +193,15 @@ func (q *request) publishSize(n *inode) unix.Errno {
 	return noRestart(e)
 }
 
-// noteOthers takes from an answer how other nodes use the file.
+// noteOthers records from a reply how other nodes use the file.
 func (n *inode) noteOthers(reply *rpc.Reply) {
 	if len(reply.Entries) > 0 {
 		n.others = reply.Entries[0].Others
 	}
 }
 
-// afterChange is the error for a request whose change is recorded, and which therefore must not start again.
+// noRestart returns the first error, with EIO in place of errRestart. A request must not restart once its change is
+// recorded.
 func noRestart(errors ...unix.Errno) unix.Errno {
 	if e := cmp.Or(errors...); e != errRestart {
 		return e
@@ -207,14 +209,14 @@ func noRestart(errors ...unix.Errno) unix.Errno {
 	return unix.EIO
 }
 
-// sleepWhileResizing is awaitResize outside of a request.
+// sleepWhileResizing is awaitResize outside a request.
 func (c *Client) sleepWhileResizing(n *inode) {
 	for n.resizing && !c.stopped() {
 		c.sleep(n.changed.next(), nil)
 	}
 }
 
-// heardGrowth gives the kernel the size to which another node has extended a file. It releases Client.mu.
+// handleGrowth gives the kernel the size to which another node has extended a file. It releases Client.mu.
 func (c *Client) handleGrowth(n *inode, size uint64) {
 	if c.sleepWhileResizing(n); n.token == token.None && n.opens > 0 {
 		n.markSizeStale()

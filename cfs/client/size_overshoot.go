@@ -7,17 +7,18 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// overshootState is for an append that chose its offset before another node truncated the file. The kernel computes
-// the size from that offset when the call returns (fuse_write_update_attr in fs/fuse/file.c). Until the size is
-// corrected, the kernel must not have the last page, whose padding readers would take for data.
+// overshootState handles an append that chose its offset before another node truncated the file. The kernel computes
+// too large a size from that offset when the call returns (fuse_write_update_attr in fs/fuse/file.c). Until the size
+// is corrected, the kernel must not cache the last page, whose padding readers would mistake for data.
 type overshootState struct {
 	readsBlocked bool   // reads into the page cache wait
 	emptyPages   []span // the pages that these reads have locked, which contain nothing yet
-	wrongSize    uint64 // what the kernel is about to compute; 0 once it has
+	wrongSize    uint64 // the size that the kernel is about to compute; 0 once it has
 	readAborts   uint32 // counts how often the waiting reads had to fail
 }
 
-// overshoot prepares for the answer to such an append, which has written from an offset. It releases Client.mu.
+// prepareOvershoot prepares the reply to an append that wrote at offset from, and from which the kernel will compute
+// wrongSize. It releases Client.mu.
 func (q *request) prepareOvershoot(n *inode, from, wrongSize uint64) {
 	q.detach()
 	defer n.allowBypass()()
@@ -43,7 +44,7 @@ func (q *request) prepareOvershoot(n *inode, from, wrongSize uint64) {
 	q.goLocked(func() { q.forceGetattr(n) })
 }
 
-// awaitUnsealed has a read into the page cache start again if it has raced with overshoot.
+// awaitReadsUnblocked restarts a read into the page cache that has raced with prepareOvershoot.
 func (q *request) awaitReadsUnblocked(n *inode, pages span) unix.Errno {
 	if !n.readsBlocked && n.wrongSize == 0 {
 		return 0

@@ -13,23 +13,24 @@ import (
 	"ssi/internal/special"
 )
 
-// Sockets and fifos, as package special says.
+// This file implements sockets and FIFOs; see package special.
 
 const (
-	// A phantom with this bit is a directory in which a socket is bound. It has its depth from depthShift on, and
-	// below that the socket's node.
+	// bindDirBits marks the node ID of a synthetic directory in which a socket is bound. The bits from depthShift up
+	// hold its depth, and the lower bits the socket's node ID.
 	bindDirBits = syntheticBase | 1<<61 | 1
 	depthShift  = 54
 )
 
-// hooked reports whether Config.Hook is to hear of the uses of a node, so that the kernel must not keep its
-// attributes. On the home of a socket, where it was made or has followed its process, all is the kernel's.
+// hooked reports whether uses of n must be reported to Config.Hook, in which case the kernel must not cache its
+// attributes. The kernel alone handles a socket on its home: the node where it was created, or to which it migrated
+// with its process.
 func (c *Client) hooked(n *inode) bool {
 	kind := rpc.Type(n.handle)
 	return c.config.Hook != nil && (kind == unix.S_IFIFO || kind == unix.S_IFSOCK && !n.bound)
 }
 
-// hook is for a Getattr, whose error is that of the caller's system call.
+// hook calls Config.Hook for a Getattr. An error becomes the result of the caller's system call.
 func (q *request) hook(n *inode) unix.Errno {
 	if !q.hooked(n) || q.hookCalled || q.PID == 0 {
 		return 0
@@ -60,7 +61,7 @@ func (q *request) hook(n *inode) unix.Errno {
 	return verdict
 }
 
-// path is where the kernel has last been told of a node, as far as that is known.
+// path returns the path of n as last reported to the kernel. It may be incomplete.
 func (n *inode) path() (name string) {
 	for ; n.parent != nil && len(name) < unix.PathMax; n = n.parent {
 		name = path.Join(n.name, name)
@@ -68,19 +69,19 @@ func (n *inode) path() (name string) {
 	return name
 }
 
-// secret reports whether a name in a directory is one of package special.
+// isControlName reports whether a name in a directory is reserved for package special.
 func isControlName(dir uint64, name string) bool {
 	return dir == fuse.Root && strings.HasPrefix(name, special.Prefix)
 }
 
-// aboutSecret reports whether the request is for answerSecret.
+// isControlRequest reports whether answerControl handles the request.
 func (q *request) isControlRequest() bool {
 	return q.Op == fuse.Lookup && isControlName(q.Node, q.Name) ||
 		q.Node&bindDirBits == bindDirBits && (q.Op == fuse.Lookup || q.Op == fuse.Mknod)
 }
 
-// answerSecret answers the role iod. The kernel is to believe none of it for any time, so nobody else finds these
-// names.
+// answerControl answers the iod daemon's requests for control names. The kernel may not cache the replies, so other
+// processes cannot find these names.
 func (q *request) answerControl() unix.Errno {
 	n, depth := q.inodes[q.Node&(1<<depthShift-1)>>1], int(q.Node>>depthShift&special.MaxDepth)-1
 	if q.Node == fuse.Root {
@@ -117,7 +118,7 @@ func (q *request) controlEntry(n *inode) unix.Errno {
 	return 0
 }
 
-// aboutHome reports whether a request for an extended attribute is for answerHome.
+// isHomeXattr reports whether the request is for special.HomeAttribute of a socket.
 func (q *request) isHomeXattr(n *inode) bool {
 	return q.Name == special.HomeAttribute && rpc.Type(n.handle) == unix.S_IFSOCK && q.config.Hook != nil
 }

@@ -15,26 +15,26 @@ import (
 
 const maxSlow = 5
 
-// Status is what a client tells of itself. The counts begin with its process.
+// Status holds a client's state and counters. The counters start at zero in each process.
 type Status struct {
 	Connected    bool          `json:"connected"`
-	Waiting      time.Duration `json:"waiting"`  // the longest that a request does now, but for a lock
-	Requests     uint64        `json:"requests"` // of the kernel
-	Hits         uint64        `json:"hits"`     // of these, answered without waiting
-	Messages     uint64        `json:"messages"` // to the server
+	Waiting      time.Duration `json:"waiting"`  // longest current wait of a request, except for a lock
+	Requests     uint64        `json:"requests"` // FUSE requests
+	Hits         uint64        `json:"hits"`     // requests answered without waiting
+	Messages     uint64        `json:"messages"` // messages sent to the server
 	BytesRead    uint64        `json:"bytes_read"`
 	BytesWritten uint64        `json:"bytes_written"`
 	Revokes      uint64        `json:"revokes"`
 	Evictions    uint64        `json:"evictions"`
-	EventsLost   uint64        `json:"events_lost"` // of other nodes, that watchers here may have missed
-	Passed       uint64        `json:"passed"`      // opens that have passed through, to the second mount or the disk
+	EventsLost   uint64        `json:"events_lost"` // remote events that local watchers may have missed
+	Passed       uint64        `json:"passed"`      // passthrough opens, to the write-back mount or the disk
 	Inodes       int           `json:"inodes"`
 	Tokens       int           `json:"tokens"`
-	Journal      int           `json:"journal"` // bytes that the server's disk may lack
+	Journal      int           `json:"journal"` // bytes that may not be on the server's disk yet
 	Slowest      []Slow        `json:"slowest"`
 }
 
-// Slow is the longest that a kind of request has taken.
+// Slow is the longest time that one type of request has taken.
 type Slow struct {
 	Op   string        `json:"op"`
 	Took time.Duration `json:"took"`
@@ -49,7 +49,7 @@ var opNames = [...]string{fuse.Lookup: "lookup", fuse.Getattr: "getattr", fuse.S
 	fuse.Getlk: "lock", fuse.Setlk: "lock", fuse.Create: "create", fuse.Tmpfile: "create",
 	fuse.Fallocate: "fallocate", fuse.Lseek: "lseek"}
 
-// count counts a request that is answered.
+// countRequest updates the statistics for a completed request.
 func (c *Client) countRequest(q *request) {
 	s := &c.status
 	s.Requests++
@@ -69,7 +69,7 @@ func (c *Client) countRequest(q *request) {
 	}
 }
 
-// Status is that of now.
+// Status returns the current status.
 func (c *Client) Status() Status {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -93,7 +93,7 @@ func (c *Client) Status() Status {
 	return s
 }
 
-// ServerStatus asks the server for its own.
+// ServerStatus returns the server's status.
 func (c *Client) ServerStatus(ctx context.Context) (s api.CFSServer, err error) {
 	reply, err := c.callContext(ctx, "ask the server of", &rpc.Request{Op: rpc.Report})
 	if err != nil {
@@ -103,10 +103,11 @@ func (c *Client) ServerStatus(ctx context.Context) (s api.CFSServer, err error) 
 	return s, err
 }
 
-// Who tells which nodes have to do with a file, by its path from the root of the export. That a node has it open is
-// known once another node has wanted its token.
+// Who returns the nodes that use a file, given its path from the root of the export. The server learns that a node has
+// the file open only when another node requests the token.
 func (c *Client) Who(ctx context.Context, path string) (users []api.CFSUser, err error) {
-	reply, err := c.callContext(ctx, "look for "+path+" in", &rpc.Request{Op: rpc.Who, Name: path[:min(len(path), 4096)]})
+	reply, err := c.callContext(ctx, "look for "+path+" in",
+		&rpc.Request{Op: rpc.Who, Name: path[:min(len(path), 4096)]})
 	if err != nil {
 		return nil, err
 	}

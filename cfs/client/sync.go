@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// keptSyncHook starts the names of the two files that the keeper holds for the sync hook.
+	// storedSyncHook starts the names of the sync hook's two files in the file descriptor store.
 	storedSyncHook = ".sync"
 	// flushPoll is the longest time for which Flush misses a change of the state that it waits for.
 	flushPoll = 20 * time.Millisecond
@@ -27,7 +27,7 @@ const (
 	flushHandle = 1
 )
 
-// durability is the state behind sync(2) and syncfs(2).
+// syncState is the state behind sync(2) and syncfs(2).
 type syncState struct {
 	syncHook   *synchook.Hook // nil without Config.HookSync
 	writeError unix.Errno     // of a change that was lost or has failed since the last Syncfs
@@ -85,7 +85,7 @@ func (c *Client) collectPages(ctx context.Context) error {
 	return c.waitUntil(ctx, func() bool { return done })
 }
 
-// writeMapped has the kernel write the dirty pages of a file in the first mount. It uses fsync(2), which unlike an
+// writeMapped makes the kernel write the dirty pages of a file in the main mount. It uses fsync(2), which unlike an
 // invalidation keeps the pages cached. It releases Client.mu.
 func (c *Client) writeMapped(n *inode) {
 	synced := false
@@ -145,7 +145,7 @@ func (c *Client) awaitStable(ctx context.Context) error {
 	}
 }
 
-// until waits for a condition that Client.mu guards.
+// waitUntil waits for a condition that Client.mu guards.
 func (c *Client) waitUntil(ctx context.Context, met func() bool) error {
 	for !met() {
 		if c.stopped() {
@@ -166,7 +166,7 @@ func (c *Client) newSyncHook() *synchook.Hook {
 	}})
 }
 
-// handleFirst answers a request of the first mount.
+// handleMainMount answers a request of the main mount.
 func (c *Client) handleMainMount(r *fuse.Request) {
 	if (c.syncHook == nil || !c.syncHook.Handle(r)) && !c.answerWriteMapped(r) {
 		c.handle(r)

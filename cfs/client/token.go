@@ -15,14 +15,15 @@ import (
 type waiter struct {
 	request     *request
 	mode        token.Mode
-	pages       span // that the kernel keeps locked meanwhile
-	atIOBarrier bool // of a twin
+	pages       span // pages that the kernel keeps locked during the wait
+	atIOBarrier bool // see request.atIOBarrier
 	done        chan struct{}
 	pinned      bool
 	errno       unix.Errno
 }
 
-// hold pins a token until the end of the request, and makes the node fresh. ESTALE says that the file is gone.
+// hold pins a token until the request ends, and refreshes n. The inode is then called held. ESTALE means that the file
+// no longer exists.
 func (q *request) hold(n *inode, mode token.Mode) unix.Errno {
 	if e := q.pin(n, mode, span{}); e != 0 {
 		return e
@@ -44,7 +45,7 @@ func (q *request) pin(n *inode, mode token.Mode, pages span) unix.Errno {
 			}
 			continue
 		case n.gone:
-			if n.opens > 0 && mode == token.Write && n.err != 0 { // it could not be made
+			if n.opens > 0 && mode == token.Write && n.err != 0 { // its creation failed
 				return n.err
 			}
 			return unix.ESTALE
@@ -69,8 +70,8 @@ func (q *request) pin(n *inode, mode token.Mode, pages span) unix.Errno {
 	}
 }
 
-// admit wakes the waiters of a node but those that are to stay. Who can do with its token has it pinned: so each
-// grant is good for something, however soon it is revoked.
+// wakeWaiters wakes the waiters of n, except those for which stay returns true. It pins the token for each waiter that
+// the token satisfies, so every grant makes progress, however soon it is revoked.
 func (n *inode) wakeWaiters(e unix.Errno, stay func(*waiter) bool) {
 	n.waiters = slices.DeleteFunc(n.waiters, func(w *waiter) bool {
 		if stay != nil && stay(w) {
@@ -85,7 +86,7 @@ func (n *inode) wakeWaiters(e unix.Errno, stay func(*waiter) bool) {
 	})
 }
 
-// unpin lets go of all tokens of the request.
+// unpin releases all pins of the request.
 func (q *request) unpin() {
 	for _, n := range q.pinned {
 		q.unpinNode(n)
@@ -100,21 +101,22 @@ func (c *Client) unpinNode(n *inode) {
 	}
 }
 
-// lets reports whether a request may use a token that is being revoked. q is nil for the client's own work.
+// mayBypass reports whether a request may use a token that is being revoked. q is nil for the client's own work.
 func (n *inode) mayBypass(q *request) bool {
 	switch {
 	case n.finishing:
 		return true
 	case n.revokeBypass == 0, q == nil:
 		return n.revokeBypass > 0
-	case q.Op == fuse.Write && !q.onWBMount(): // a write(2) locks no page, and a series of them would starve the revoke
+	case q.Op == fuse.Write && !q.onWBMount():
+		// A write(2) locks no page, and a series of them would starve the revocation.
 		return q.IO().How&fuse.WriteCache != 0
 	}
 	return !q.atIOBarrier() || n.wb != nil && n.wb.bypass
 }
 
-// tolerate lets requests use the token during a revoke, until done is called. It is for code that holds up the revoke
-// while it waits for a lock of the kernel, whose holder may need the token.
+// allowBypass lets requests use the token during a revocation, until done is called. It is for code that holds up the
+// revocation while it waits for a lock of the kernel, whose holder may need the token.
 func (n *inode) allowBypass() (done func()) {
 	n.revokeBypass++
 	n.wakeBypassing()
@@ -127,13 +129,13 @@ func (n *inode) wakeBypassing() {
 	}
 }
 
-// lockOrder is that in which tokens are pinned.
+// lockOrder defines the order in which tokens are pinned: directories first, then by handle.
 func lockOrder(a, b rpc.Handle) int {
 	file := func(h rpc.Handle) uint32 { return min(1, rpc.Type(h)^unix.S_IFDIR) }
 	return cmp.Or(cmp.Compare(file(a), file(b)), cmp.Compare(a, b))
 }
 
-// holdAll holds the write tokens of files, of which none comes before one that is pinned.
+// holdAll holds the write tokens of files. None of them may precede an already pinned inode in lockOrder.
 func (q *request) holdAll(files ...rpc.Handle) unix.Errno {
 	slices.SortFunc(files, lockOrder)
 	for _, h := range slices.Compact(files) {
@@ -144,7 +146,7 @@ func (q *request) holdAll(files ...rpc.Handle) unix.Errno {
 	return 0
 }
 
-// acquire asks for a token, and for the block that ends at an offset, unless that is 0.
+// acquire requests a token. If block is not 0, it also requests the data block that ends at that offset.
 func (c *Client) acquire(n *inode, mode token.Mode, block uint64) {
 	r := &rpc.Request{Op: rpc.Acquire, File: n.handle, Token: mode, Offset: block}
 	n.acquiring = true
@@ -162,13 +164,13 @@ func (c *Client) acquire(n *inode, mode token.Mode, block uint64) {
 		case unix.ESTALE:
 			c.markGone(n)
 		default:
-			c.revoke(n, token.None) // the server has taken what it had
+			c.revoke(n, token.None) // the server has withdrawn the previous token
 		}
 		n.wakeWaiters(reply.Errno, nil)
 	})
 }
 
-// granted takes the answer to Acquire.
+// handleGrant handles a successful reply to Acquire.
 func (c *Client) handleGrant(n *inode, reply *rpc.Reply) {
 	upgrade := n.token != token.None
 	c.acceptToken(n, &reply.Entries[0])
@@ -188,7 +190,7 @@ func (c *Client) handleGrant(n *inode, reply *rpc.Reply) {
 	}
 }
 
-// take takes a token, and what comes with it.
+// acceptToken stores a granted token and the attributes that come with it.
 func (c *Client) acceptToken(n *inode, e *rpc.Entry) {
 	n.updateAttr(&e.Attr)
 	n.token, n.traits, n.others, n.fresh = max(n.token, e.Token), e.Traits, e.Others, n.fresh || n.dir == nil
@@ -198,7 +200,7 @@ func (c *Client) acceptToken(n *inode, e *rpc.Entry) {
 	c.saveInode(n)
 }
 
-// met notes the file of an entry in a directory, with its token if it has one.
+// cacheEntry caches the inode of a directory entry, with its token if the entry carries one.
 func (c *Client) cacheEntry(e *rpc.Entry) {
 	if e.File == "" {
 		return
@@ -210,7 +212,7 @@ func (c *Client) cacheEntry(e *rpc.Entry) {
 	}
 }
 
-// lower keeps no more than so much of a token.
+// downgrade lowers the token of n to at most keep.
 func (c *Client) downgrade(n *inode, keep token.Mode) {
 	n.token = min(n.token, keep)
 	if n.extending { // other nodes may see the new size from now on
@@ -228,8 +230,8 @@ func (c *Client) downgrade(n *inode, keep token.Mode) {
 	c.saveInode(n)
 }
 
-// refresh makes a pinned node fresh. It is not after a restart, after a change that failed late, and if the server
-// could not tell which names have changed.
+// refresh fetches the state of a pinned inode unless it is fresh. That is necessary after a restart, after an
+// asynchronous change has failed, and when the server could not list the changed names.
 func (q *request) refresh(n *inode) (e unix.Errno) {
 	for !n.fresh && e == 0 {
 		if n.refreshing {
@@ -244,14 +246,14 @@ func (q *request) refresh(n *inode) (e unix.Errno) {
 		n.changed.wake()
 		if e == unix.ESTALE {
 			q.markGone(n)
-		} else if n.wb != nil && n.wb.sizeSynced { // its size can be mended only while nobody writes
+		} else if n.wb != nil && n.wb.sizeSynced { // its size can be corrected only while no process writes
 			q.revoke(n, token.None)
 		}
 	}
 	return e
 }
 
-// stat asks for what comes with the token of a pinned node.
+// stat fetches the attributes and traits of a pinned inode, and its use by other nodes.
 func (q *request) stat(n *inode) unix.Errno {
 	_, e := q.call(&rpc.Request{Op: rpc.Stat, File: n.handle}, func(reply *rpc.Reply) {
 		n.others = reply.Entries[0].Others

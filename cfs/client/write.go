@@ -26,7 +26,7 @@ func (q *request) write(n *inode) (e unix.Errno) {
 	return e
 }
 
-// writePages takes pages that the kernel writes back.
+// writePages handles pages that the kernel writes back.
 func (q *request) writePages(n *inode, in *fuse.IO) (written span, e unix.Errno) {
 	if ch := q.takePriorChange(); ch != nil {
 		written, e = q.awaitWrite(ch)
@@ -49,7 +49,7 @@ func (q *request) holdForPages(n *inode, in *fuse.IO) (e unix.Errno) {
 		q.markDamaged(n)
 		return unix.EIO
 	}
-	if n.token == token.Write { // a revoke may be waiting for these very pages
+	if n.token == token.Write { // a revocation may be waiting for these very pages
 		n.pins, q.pinned = n.pins+1, append(q.pinned, n)
 	} else if e = q.checkOpenFile(in.Handle); e == 0 {
 		e = q.hold(n, token.Write)
@@ -57,7 +57,7 @@ func (q *request) holdForPages(n *inode, in *fuse.IO) (e unix.Errno) {
 	if e != 0 {
 		return e
 	}
-	if q.Resent { // the kernel may also send the write(2) again that has an overlay for them
+	if q.Resent { // the kernel may also resend a write(2) whose overlay covers these pages
 		q.detach()
 		if q.drain(n); q.stopped() {
 			return errStopped
@@ -66,7 +66,7 @@ func (q *request) holdForPages(n *inode, in *fuse.IO) (e unix.Errno) {
 	return q.awaitLogSpace(len(q.Input))
 }
 
-// restoreOverlay gives a write(2) that an earlier process has recorded its overlay back.
+// restoreOverlay rebuilds the overlay of a write(2) that an earlier process recorded.
 func (q *request) restoreOverlay() {
 	if n := q.inodes[q.Node]; q.Op == fuse.Write && !q.onWBMount() && q.IO().How&fuse.WriteCache == 0 && n != nil {
 		n.overlay = &overlay{offset: q.priorChange.request().Offset, data: slices.Clone(q.Input)}
@@ -79,7 +79,7 @@ func (q *request) awaitWrite(ch *change) (span, unix.Errno) {
 	return span{from, from + ch.count()}, e
 }
 
-// writeCall takes the data of a write(2), or a part of it. The caller holds the inode lock.
+// writeCall handles all or part of a write(2). The calling thread holds the inode lock.
 func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) {
 	defer func() { n.overlay, n.sizeHidden = nil, false }()
 	var oldOwner *ownership
@@ -101,7 +101,7 @@ func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) 
 		}
 		written, e = q.writeHeld(n, in, offset, q.UID)
 	}
-	if e == 0 && !q.onWBMount() { // in the second mount the kernel looks after its pages, its size and O_SYNC
+	if e == 0 && !q.onWBMount() { // in the write-back mount the kernel handles pages, size and O_SYNC
 		n.overlay.markVisible()
 		q.dropOverwritten(n, written, grows)
 		_, cutShort := q.deadlocked[q.PID] // by a failed page fault, which the kernel repeats
@@ -133,7 +133,7 @@ func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) 
 	return written, e
 }
 
-// placeWrite holds a file for a write(2), with room in the log, and returns the offset to write at.
+// prepareWrite holds a file for a write(2), with room in the log, and returns the offset to write at.
 func (q *request) prepareWrite(n *inode, in *fuse.IO) (offset uint64, e unix.Errno) {
 	if e = q.checkOpenFile(in.Handle); e == 0 {
 		e = q.holdData(n, token.Write)
@@ -160,8 +160,8 @@ func (q *request) prepareWrite(n *inode, in *fuse.IO) (offset uint64, e unix.Err
 	return n.attr.Size, 0
 }
 
-// dropOverwritten takes the pages from the kernel that a write(2) has outdated. The kernel drops them before it
-// writes, but a reader may have brought them back.
+// dropOverwritten invalidates the pages that a write(2) has made stale. The kernel drops them before it writes, but a
+// reader may have brought them back.
 func (q *request) dropOverwritten(n *inode, written span, grows bool) {
 	if !n.hasPages || written.to == written.from {
 		return
@@ -184,7 +184,7 @@ func (q *request) writeHeld(n *inode, in *fuse.IO, offset uint64, uid uint32) (s
 		q.chmod(n, q.modeAfterWrite(n))
 	}
 	count := uint64(len(r.Data))
-	n.generation, n.xattrs = n.generation+1, nil // its capabilities go
+	n.generation, n.xattrs = n.generation+1, nil // a write removes file capabilities
 	ch, e := q.submit(r, r.Offset < safeFileSize)
 	if e != 0 {
 		return span{}, e

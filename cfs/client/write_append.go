@@ -18,7 +18,7 @@ const (
 	maxSegments = 256
 	// noXattr is an attribute that no file has. Removing it takes the inode lock and changes nothing.
 	noXattr = "trusted.cfs.none"
-	// deadlockTime is how long a revoke and a page fault within a write(2) both wait before the fault fails.
+	// deadlockTimeout is how long a revocation and a page fault within a write(2) both wait before the fault fails.
 	deadlockTimeout = 10 * time.Second
 )
 
@@ -26,9 +26,9 @@ const (
 // of attributes whose answer will overwrite the kernel's size. The call holds the inode lock throughout.
 type callState struct {
 	inCall     bool   // such a call may still be running
-	lastCaller uint32 // its thread; 0 if unknown
-	finishing  bool   // a revoke waits for it
-	// locked is closed when the client's thread has had the inode lock; nil if that thread does not run.
+	lastCaller uint32 // the calling thread; 0 if unknown
+	finishing  bool   // a revocation is waiting for the call
+	// locked is closed once the thread of lockInode has held the inode lock. It is nil if no such thread is running.
 	locked chan struct{}
 }
 
@@ -77,7 +77,7 @@ func (q *request) appends(n *inode, in *fuse.IO) bool {
 	return flags&unix.RWF_APPEND != 0 || byOpen && flags&unix.RWF_NOAPPEND == 0
 }
 
-// lockInode has a thread take the inode lock of the first mount once, and returns node.locked.
+// lockInode starts a thread that takes and releases the inode lock in the main mount. It returns inode.locked.
 func (c *Client) lockInode(n *inode) <-chan struct{} {
 	if n.locked == nil {
 		locked := make(chan struct{})
@@ -109,24 +109,26 @@ func (n *inode) gotLock() {
 	}
 }
 
-// finishCall delays a revoke until the system call has ended. The inode lock alone cannot show that: its next holder
-// may be an unlink(2) that waits for the node which wants the token.
+// finishCall delays a revocation until the system call has ended. The inode lock alone cannot show that: its next
+// holder may be an unlink(2) that waits for the node which wants the token.
 func (c *Client) finishCall(n *inode) {
 	for pause := time.Millisecond; n.inCall && !c.stopped(); pause = min(2*pause, killPoll) {
 		n.finishing = true
 		n.wakeBypassing()
-		if generation := n.generation; !c.sleep(c.lockInode(n), time.After(pause)) && c.callEnded(n) && n.generation == generation {
+		if generation := n.generation; !c.sleep(c.lockInode(n), time.After(pause)) && c.callEnded(n) &&
+			n.generation == generation {
 			n.inCall = false
 		}
 	}
 	n.finishing = false
 }
 
-// callEnded reports whether the last caller was seen outside of its call. It releases Client.mu.
+// callEnded reports whether the last caller was seen outside its call. It releases Client.mu.
 func (c *Client) callEnded(n *inode) bool {
 	tid, left := n.lastCaller, true
 	for q := range c.waiting {
-		// An overwrite whose source is on another node is overtaken, because that node may be waiting for this file.
+		// The revocation does not wait for an overwrite whose source data is on another node, because that node may be
+		// waiting for this file.
 		elsewhere := q.Node != n.id && q.Op != fuse.Release && (q.Op != fuse.Read || !n.extending && q.awaited != nil)
 		if q.PID == tid && tid != 0 && elsewhere || q.locksByName(n) {
 			return true
@@ -158,7 +160,7 @@ func (q *request) locksByName(n *inode) bool {
 	return q.Op == fuse.Unlink && resolvesToFile(q.Node, q.Name)
 }
 
-// outsideOfChange reports whether a thread is not changing a file under its inode lock.
+// notChangingFile reports whether a thread is not changing a file under its inode lock.
 func (c *Client) notChangingFile(tid uint32) bool {
 	before := c.threadState(tid)
 	if before.runnable {
@@ -166,17 +168,17 @@ func (c *Client) notChangingFile(tid uint32) bool {
 	}
 	stack, err := c.readStack(tid)
 	switch after := c.threadState(tid); {
-	case err != nil: // it has ended
+	case err != nil: // the thread has exited
 		return true
 	case after.runnable != before.runnable:
 		return false
-	case len(stack) == 0: // it is a zombie, or has computed for a tick without a request
+	case len(stack) == 0: // a zombie, or it has run for a tick without a request
 		return !after.runnable || after != before
 	}
 	return !stack.has(fuseSymbols) || !stack.has("write", "setattr", "fallocate") || stack.has("down_write")
 }
 
-// waitingFaults returns the reads into the page cache that have waited for a token for some time.
+// waitingFaults returns the reads into the page cache that have waited for a token for at least the given time.
 func (c *Client) waitingFaults(atLeast time.Duration) map[*request]*inode {
 	faults := map[*request]*inode{}
 	for q := range c.waiting {
@@ -188,8 +190,8 @@ func (c *Client) waitingFaults(atLeast time.Duration) map[*request]*inode {
 	return faults
 }
 
-// breakDeadlocks fails the page faults of writes that hold up a revoke while they wait for another token. The holder
-// of that token may be waiting for this node in the same way. The write then returns a short count or EFAULT.
+// breakDeadlocks fails the page faults of writes that hold up a revocation while they wait for another token. The
+// holder of that token may be waiting for this node in the same way. The write then returns a short count or EFAULT.
 func (c *Client) breakDeadlocks() {
 	maps.DeleteFunc(c.deadlocked, func(_ uint32, at time.Time) bool { return time.Since(at) > deadlockTimeout })
 	for q, n := range c.waitingFaults(0) {

@@ -14,40 +14,41 @@ import (
 )
 
 const (
-	// writeBackTime is how long the kernel keeps what is written to a twin.
+	// writeBackDelay is how long the kernel buffers data written to a write-back inode.
 	writeBackDelay = time.Second
-	// passTime is how long a revoke waits for the inode lock while the gate lets its holders pass.
+	// inodeLockTimeout is how long a revocation waits for the inode lock while the lock's holders may pass the I/O
+	// barrier.
 	inodeLockTimeout = 100 * time.Millisecond
-	// overtakeTime is how long a revoke waits for a write(2) that it may overtake.
+	// overtakeDelay is how long a revocation waits for a write(2) that it may overtake.
 	overtakeDelay = time.Second
 )
 
-// twin is a file in the second mount.
+// writeBackInode is a file in the write-back mount.
 //
-// The kernel asks for its attributes before each read(2) and write(2), unless it believes them: that is the gate.
-// It is open only under a token, and only while the kernel has the right size (twinsize.go). Page faults need a Read,
-// as in the first mount.
+// The kernel requests its attributes before each read(2) and write(2), unless they are cached. That request is the I/O
+// barrier. The barrier is open, meaning that the attributes may be cached, only under a token and while the kernel has
+// the correct size (writeback_size.go). Page faults send a Read, as in the main mount.
 type writeBackInode struct {
 	id          uint64
-	size        uint64 // that the kernel has, once all is written back; or unknownSize
-	barrierOpen bool   // the gate, perhaps
-	sizeSynced  bool   // the kernel's size is that of the file, or more by what is still to be written back
+	size        uint64 // the kernel's size once all pages are written back, or unknownSize
+	barrierOpen bool   // the I/O barrier may be open
+	sizeSynced  bool   // the kernel's size equals the file's, plus any data awaiting write-back
 	resizing    bool
-	locksLost   bool              // an open file of it is
-	flushesDue  int               // so many times it is still to be written back
-	opening     map[uint32]uint64 // by their threads, the open files of the first mount that are about to open it
+	locksLost   bool              // one of its open files has lost its locks
+	flushesDue  int               // remaining rounds of writeBackLater
+	opening     map[uint32]uint64 // by thread ID, the main mount's open files that are about to open it
 
 	buffered  bool   // a write(2) may end in the page cache, without a request
-	bypass    bool   // the gate lets requests pass during a revoke
-	admitted  uint64 // counts the requests that have passed the gate
-	overtaken int    // revokes that have overtaken a write(2) which still runs
+	bypass    bool   // requests may pass the barrier during a revocation
+	admitted  uint64 // counts the requests that have passed the barrier
+	overtaken int    // revocations that have overtaken a write(2) which still runs
 }
 
 func newWBInode(id, size uint64) *writeBackInode {
 	return &writeBackInode{id: id, size: size, buffered: true, opening: map[uint32]uint64{}}
 }
 
-// dropTwin has the kernel forget one, with its pages.
+// dropWBInode makes the kernel forget a write-back inode and its pages.
 func (c *Client) dropWBInode(wb *writeBackInode) {
 	delete(c.wbMount.inodes, wb.id)
 	c.goLocked(func() {
@@ -55,7 +56,7 @@ func (c *Client) dropWBInode(wb *writeBackInode) {
 	})
 }
 
-// twins are the nodes that have one.
+// inodesWithWB returns the inodes that have a write-back inode.
 func (c *Client) inodesWithWB() []*inode {
 	if c.wbMount == nil {
 		return nil
@@ -63,11 +64,12 @@ func (c *Client) inodesWithWB() []*inode {
 	return slices.DeleteFunc(slices.Collect(maps.Values(c.wbMount.inodes)), func(n *inode) bool { return n.wb == nil })
 }
 
-// writeBack has the kernel write the dirty pages of a twin, and closes the gate unless that is to be open. It lets go
-// of Client.mu. Setting the times does both, under the lock that write(2) takes (fuse_do_setattr in fs/fuse/dir.c).
+// writeBack makes the kernel write the dirty pages of wb, and closes the I/O barrier unless wb.barrierOpen is set.
+// Setting the timestamps does both, under the lock that write(2) takes (fuse_do_setattr in fs/fuse/dir.c). It releases
+// Client.mu.
 func (c *Client) writeBack(wb *writeBackInode) {
 	c.unlocked(func() {
-		for range 3 { // an error of earlier pages, which lateErrors has, ends it too soon
+		for range 3 { // an earlier write error, already in asyncErrors, aborts an attempt
 			if unix.UtimesNano(c.wbMount.path(wb), make([]unix.Timespec, 2)) == nil {
 				return
 			}
@@ -75,7 +77,7 @@ func (c *Client) writeBack(wb *writeBackInode) {
 	})
 }
 
-// writeBack makes sure that the client has all that was written to a file, before the request looks at it.
+// writeBack waits until the client has received all buffered writes to a file, before the request uses the file.
 func (q *request) writeBack(n *inode) unix.Errno {
 	wb := n.wb
 	if wb == nil || n.writers == 0 || n.token != token.Write {
@@ -89,7 +91,7 @@ func (q *request) writeBack(n *inode) unix.Errno {
 	return q.wait(done)
 }
 
-// writeBackAll begins writeBack for all twins.
+// writeBackAll starts writing back all write-back inodes. It closes the returned channel when it is done.
 func (c *Client) writeBackAll() <-chan struct{} {
 	done := make(chan struct{})
 	c.goLocked(func() {
@@ -103,7 +105,8 @@ func (c *Client) writeBackAll() <-chan struct{} {
 	return done
 }
 
-// writeThroughAll is called when the disk is nearly full: what the kernel has comes while there is still room.
+// writeThroughAll is called when the disk is nearly full. It collects the kernel's dirty pages while there is still
+// space.
 func (c *Client) writeThroughAll() {
 	for _, n := range c.inodesWithWB() {
 		c.invalidateWBAttr(n)
@@ -111,7 +114,8 @@ func (c *Client) writeThroughAll() {
 	c.writeBackAll()
 }
 
-// writeBackLater is called when the gate opens. The second time is for a write(2) that had just passed it.
+// writeBackLater schedules two write-backs when the I/O barrier opens. The second covers a write(2) that passed the
+// barrier just before the first.
 func (c *Client) writeBackLater(n *inode) {
 	wb := n.wb
 	waits := wb.flushesDue > 0
@@ -124,7 +128,7 @@ func (c *Client) writeBackLater(n *inode) {
 			if wb.flushesDue--; n.wb != wb {
 				return
 			}
-			if n.others&rpc.Open != 0 && n.token != token.None { // it is buffered again once they have closed it
+			if n.others&rpc.Open != 0 && n.token != token.None { // buffering resumes once other nodes close the file
 				c.startCall(&rpc.Request{Op: rpc.Stat, File: n.handle}, n.noteOthers)
 				c.flushSoon()
 			}
@@ -134,18 +138,19 @@ func (c *Client) writeBackLater(n *inode) {
 	})
 }
 
-// recheck makes the next write(2) of a twin come to the gate. That needs no lock of the kernel.
+// invalidateWBAttr makes the next write(2) to a write-back inode stop at the I/O barrier. It takes no kernel lock.
 func (c *Client) invalidateWBAttr(n *inode) {
 	if n.wb != nil {
 		_ = c.wbMount.conn.Invalidate(n.wb.id, false) // fails only when the mount is gone
 	}
 }
 
-// stopWrites closes the gate of a twin, and waits for the write(2) that may have passed it. That holds the inode lock
-// of the first mount.
+// stopWrites closes the I/O barrier and waits for any write(2) that has passed it. Such a write holds the inode lock
+// in the main mount.
 //
-// Others may keep that lock for ever: a splice(2) from an empty pipe, an unlink(2) that waits for the node which wants
-// this file. Then a grace period brings each write from the gate to the twin's own lock, which writeBack takes.
+// Other calls can hold that lock indefinitely: a splice(2) from an empty pipe, or an unlink(2) that waits for the node
+// which wants this file. In that case a grace period lets each write advance from the barrier to the lock of the
+// write-back inode, which writeBack takes.
 func (c *Client) stopWrites(n *inode) {
 	wb := n.wb
 	defer n.allowBypass()()
@@ -166,9 +171,9 @@ func (c *Client) stopWrites(n *inode) {
 	wb.buffered = false
 }
 
-// writeBackOrOvertake is writeBack for a revoke, and reports whether it has finished. A write(2) that holds it up may
-// wait for a page of a file on the node that wants this one. If it writes through, the rest of it takes the token
-// again, and the revoke need not wait.
+// writeBackOrOvertake runs writeBack for a revocation, and reports whether it finished. A write(2) that blocks it may
+// be waiting for a page from the node that wants this file. If that write is unbuffered, its remainder acquires the
+// token again, so the revocation need not wait.
 func (c *Client) writeBackOrOvertake(n *inode, wb *writeBackInode) bool {
 	done, finished, overtaken := make(chan struct{}), false, 0
 	c.goLocked(func() {

@@ -7,11 +7,12 @@ import (
 	"ssi/cfs/rpc"
 )
 
-// A lock of flock(2) ends with the last mapping of its open file. A mapping of a twin holds only the open file of the
-// second mount, which therefore inherits it. Those of F_OFD_SETLK are copied to a new owner: the kernel names theirs
-// by the address of the open file, which the next one may get.
+// A flock(2) lock lasts until the last mapping of its open file is gone. A mapping of a write-back inode references
+// only the open file in the write-back mount, which therefore inherits the lock. F_OFD_SETLK locks are copied to a new
+// owner, because the kernel identifies their owner by the address of the open file, which may be reused.
 
-// pair notes which open file of the first mount one of the second belongs to: its thread has just opened that.
+// linkWBOpen links an open file of the write-back mount to the file that the same thread has just opened in the main
+// mount.
 func (q *request) linkWBOpen(wb *writeBackInode, o *openFile) {
 	if mainOpen := q.opens[wb.opening[q.PID]]; mainOpen != nil {
 		mainOpen.wbHandle = o.handle
@@ -20,7 +21,7 @@ func (q *request) linkWBOpen(wb *writeBackInode, o *openFile) {
 	delete(wb.opening, q.PID)
 }
 
-// bequeath is called when an open file is released.
+// transferLocks passes the locks of a released file to its open file in the write-back mount.
 func (c *Client) transferLocks(o *openFile) {
 	flock := lockOwner{o.handle, true}
 	if wbOpen, i := c.opens[o.wbHandle], slices.Index(o.owners, flock); wbOpen != nil && i >= 0 {
@@ -36,8 +37,8 @@ func (c *Client) transferLocks(o *openFile) {
 	}
 }
 
-// copyLocks gives the heir the record locks that an open file has at its release. Those of processes have ended in
-// close(2). It does not wait: the server handles the requests before the unlock that follows them.
+// copyLocks gives wbOpen the record locks that o has at its release; close(2) has already released process-owned
+// locks. It does not wait, because the server handles these requests before the unlock that follows them.
 func (c *Client) copyLocks(o, wbOpen *openFile) {
 	n := o.inode
 	for _, l := range slices.Clone(c.locks.Locks(n.handle)) {
@@ -53,8 +54,8 @@ func (c *Client) copyLocks(o, wbOpen *openFile) {
 	}
 }
 
-// awaitHeirs is called before a lock is asked for. A close(2) that has returned has its Release in the queue of the
-// second mount, if there is no mapping.
+// awaitWBReleases drains the queue of the write-back mount before a lock request. Unless the file is still mapped, a
+// close(2) that has returned has its Release in that queue.
 func (q *request) awaitWBReleases(n *inode) {
 	for o := range n.lockers {
 		if o.handle&wbRequestBit != 0 {

@@ -16,20 +16,20 @@ import (
 	"ssi/internal/sys"
 )
 
-// secondBit is in the numbers of the second mount's requests, and so in the handles of its open files.
+// wbRequestBit is set in the request IDs of the write-back mount, and therefore in its file handles.
 const wbRequestBit = 1 << 62
 
-// second is the second mount: a file system that no user sees, with the kernel's write-back cache. The opens of a file
-// that is changed in place pass through to its twin there, so that read(2) and write(2) need no request. The first
-// mount keeps names and attributes, which the kernel would not let the server change under a write-back cache.
+// writeBackMount is a hidden second FUSE mount that uses the kernel's write-back cache. Opens of a file that is
+// modified in place pass through to its write-back inode, so read(2) and write(2) need no request. Names and
+// attributes stay in the main mount, because with a write-back cache the kernel would not let the server change them.
 type writeBackMount struct {
 	conn   *fuse.Conn
 	mount  *os.File
-	inodes map[uint64]*inode // by the IDs of their twins, which are also their names
+	inodes map[uint64]*inode // by the ID of the write-back inode, which is also its name
 }
 
-// secondTerms: with AutoInvalData each read(2) looks whether the attributes are valid; without HandleKillpriv each
-// write(2) would ask.
+// wbMountTerms returns the FUSE options of the write-back mount. With AutoInvalData, each read(2) checks that the
+// attributes are valid. Without HandleKillpriv, each write(2) would send a request.
 func wbMountTerms() fuse.Terms {
 	return fuse.Terms{MaxWrite: rpc.MaxData, Background: 1024,
 		Flags: fuse.WritebackCache | fuse.AutoInvalData | fuse.HandleKillpriv}
@@ -43,13 +43,14 @@ func newWBMount(name string) (*writeBackMount, error) {
 	return &writeBackMount{conn, mount, map[uint64]*inode{}}, nil
 }
 
-// path is that of a twin. The client never opens one: a process that is killed would wait in close(2) for itself.
+// path returns the path of a write-back inode. The client never opens it for I/O: if killed, the client would wait for
+// itself in close(2).
 func (s *writeBackMount) path(wb *writeBackInode) string {
 	return fmt.Sprintf("/proc/self/fd/%d/%d", s.mount.Fd(), wb.id)
 }
 
-// back registers a twin with the first mount. The kernel works on it with the rights of this thread, and for who lacks
-// CAP_FSETID it writes through a file that is set-user-ID: see twinAttr.
+// registerBacking registers a write-back inode as a backing file of the main mount. The kernel accesses it with this
+// thread's credentials. Dropping CAP_FSETID makes the kernel write through while the inode is set-user-ID; see wbAttr.
 func (s *writeBackMount) registerBacking(mainConn *fuse.Conn, wb *writeBackInode) (backing int32, err error) {
 	f, err := os.OpenFile(s.path(wb), unix.O_PATH, 0)
 	if err != nil {
@@ -62,7 +63,7 @@ func (s *writeBackMount) registerBacking(mainConn *fuse.Conn, wb *writeBackInode
 	return backing, errors.Join(err, f.Close())
 }
 
-// handleSecond answers a request of the second mount.
+// handleWBMount answers a request of the write-back mount.
 func (c *Client) handleWBMount(r *fuse.Request) {
 	if r.Op != fuse.Retrieved {
 		r.Unique |= wbRequestBit
@@ -72,16 +73,17 @@ func (c *Client) handleWBMount(r *fuse.Request) {
 
 func (q *request) onWBMount() bool { return q.Unique&wbRequestBit != 0 }
 
-// atGate reports whether the request is that which comes before read(2) and write(2) while a twin is closed.
+// atIOBarrier reports whether the request is the Getattr that precedes read(2) and write(2) while the I/O barrier of a
+// write-back inode is closed.
 func (q *request) atIOBarrier() bool {
 	return q.onWBMount() && q.Op == fuse.Getattr && q.GetattrIn().Open
 }
 
-// answerSecond is answer for the second mount. What the client causes itself waits for nothing.
+// answerWBMount is like answer, for the write-back mount. Requests caused by the client itself never wait.
 func (q *request) answerWBMount() unix.Errno {
 	id := q.Node
 	if q.Op == fuse.Lookup {
-		id, _ = strconv.ParseUint(q.Name, 10, 64) // 0 is no twin
+		id, _ = strconv.ParseUint(q.Name, 10, 64) // 0 on error, which is not a valid ID
 	}
 	n := q.wbMount.inodes[id]
 	switch {
@@ -124,7 +126,7 @@ func (q *request) answerWBMount() unix.Errno {
 	return 0
 }
 
-// enter lets a read(2) or write(2) of a twin go on, and opens the gate for those that follow.
+// passIOBarrier lets a read(2) or write(2) on a write-back inode proceed, and opens the barrier for later calls.
 func (q *request) passIOBarrier(n *inode) unix.Errno {
 	e := q.checkOpenFile(q.GetattrIn().Handle)
 	if e == 0 {
@@ -155,22 +157,22 @@ func (q *request) writeWB(n *inode) unix.Errno {
 		wb.size = max(wb.size, end)
 		return q.write(n)
 	}
-	if end > wb.size { // it may fail in part
+	if end > wb.size { // the write may be short
 		wb.size = unknownSize
 	}
 	q.loadCredentials()
 	return q.write(n)
 }
 
-// writesThrough reports whether each write(2) of a twin must come as a request: for an error that it may get, for
-// bits that it may have to clear, or because other nodes use the file.
+// writesThrough reports whether each write(2) to a write-back inode must send a request: because it may fail, because
+// it may have to clear set-ID bits, or because other nodes use the file.
 func (c *Client) writesThrough(n *inode) bool {
 	return c.credit == 0 || n.traits&rpc.Unusual != 0 || n.attr.Mode&setID != 0 ||
 		n.others&rpc.Open != 0 || n.revoking || n.token != token.Write
 }
 
-// twinAttr is the attributes of a twin. The kernel takes the size only when it is new, or truncated; and it does not
-// keep what is written to a file that is set-user-ID (fuse_cache_write_iter in fs/fuse/file.c).
+// wbAttr returns the attributes of a write-back inode. The kernel accepts the size only for a new or truncated inode.
+// It does not buffer writes to a set-user-ID file (fuse_cache_write_iter in fs/fuse/file.c).
 func (c *Client) wbAttr(n *inode) fuse.Attr {
 	a := fuse.Attr{Size: n.attr.Size, Mode: unix.S_IFREG | 0o600, Nlink: 1}
 	if c.writesThrough(n) {
@@ -181,17 +183,19 @@ func (c *Client) wbAttr(n *inode) fuse.Attr {
 	return a
 }
 
-// twinTTL is for how long the gate of a twin is open.
+// wbAttrTTL returns the attribute timeout of a write-back inode, which is how long its I/O barrier stays open.
 func (c *Client) wbAttrTTL(n *inode) time.Duration {
-	if wb := n.wb; !wb.barrierOpen || !wb.sizeSynced || wb.locksLost || c.fenced || n.writers > 0 && c.writesThrough(n) {
+	if wb := n.wb; !wb.barrierOpen || !wb.sizeSynced || wb.locksLost || c.fenced ||
+		n.writers > 0 && c.writesThrough(n) {
 		return 0
 	}
 	return c.leaseLeft()
 }
 
-// identify finds out who writes. The request itself has the user of the client: see back.
+// loadCredentials sets the request's UID and GID to those of the writing thread. The request arrives with the client's
+// own credentials; see registerBacking.
 func (q *request) loadCredentials() {
-	status, _ := sys.ReadProcess(q.proc, int(q.PID), "status", make([]byte, 4096)) // else it stays root
+	status, _ := sys.ReadProcess(q.proc, int(q.PID), "status", make([]byte, 4096)) // on error the IDs stay root's
 	for name, id := range map[string]*uint32{"Uid": &q.UID, "Gid": &q.GID} {
 		var other uint32
 		_, _ = fmt.Sscan(string(proc.Field(status, name)), &other, &other, &other, id)

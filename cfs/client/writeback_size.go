@@ -13,8 +13,8 @@ import (
 
 const unknownSize = math.MaxUint64
 
-// truncateTwin is the one way to tell a size to a write-back cache. It lets go of Client.mu, and waits for the pages
-// that are being read.
+// truncateWB truncates a write-back inode, which is the only way to set a size under a write-back cache. It releases
+// Client.mu and waits for pages that are being read.
 func (c *Client) truncateWB(n *inode, size uint64) {
 	wb := n.wb
 	wb.size = size
@@ -22,18 +22,18 @@ func (c *Client) truncateWB(n *inode, size uint64) {
 	c.unlocked(func() { _ = unix.Truncate(c.wbMount.path(wb), int64(size)) }) // fails only when the mount is gone
 }
 
-// fit gives the twin of a held file its size, if it has a twin.
+// syncWBSize gives the write-back inode of a held file, if there is one, the file's size.
 func (q *request) syncWBSize(n *inode) (e unix.Errno) {
 	for wb := n.wb; wb != nil && n.wb == wb && !wb.sizeSynced && e == 0; e = cmp.Or(e, q.checkSession()) {
 		switch {
-		case n.resizing && !wb.resizing: // see heardGrowth
+		case n.resizing && !wb.resizing: // see handleGrowth
 			e = q.awaitResize(n)
 		case !wb.resizing && wb.size == n.attr.Size:
 			wb.sizeSynced = true
 			q.saveInode(n)
 		case !wb.resizing:
 			q.startWBResize(n)
-		case q.Op == fuse.Read: // whose pages truncating waits for, once it has set the size
+		case q.Op == fuse.Read: // the truncation sets the size, then waits for this read's pages
 			return cmp.Or(q.awaitWBSize(wb), q.checkSession())
 		default:
 			e = q.wait(n.changed.next())
@@ -56,8 +56,8 @@ func (c *Client) startWBResize(n *inode) {
 	})
 }
 
-// awaitSize waits, without Client.mu, until the kernel has the new size of a twin. It fails with EIO after settleTime:
-// the caller may hold the lock that truncating needs.
+// awaitWBSize waits, without Client.mu, until the kernel has the new size of wb. It fails with EIO after
+// attrRetryTimeout, because the caller may hold the lock that the truncation needs.
 func (q *request) awaitWBSize(wb *writeBackInode) unix.Errno {
 	began, e := time.Now(), unix.EIO
 	q.detach()
@@ -78,7 +78,8 @@ func (q *request) awaitWBSize(wb *writeBackInode) unix.Errno {
 	return e
 }
 
-// cut is called before a held file is truncated: no page of its twin may come afterwards, and make it longer again.
+// shrinkWB truncates the write-back inode before a held file is truncated, so that a later write-back cannot extend
+// the file again.
 func (q *request) shrinkWB(n *inode, size uint64) unix.Errno {
 	if e := q.syncWBSize(n); e != 0 || n.wb == nil || size >= n.wb.size {
 		return e
@@ -91,7 +92,8 @@ func (q *request) shrinkWB(n *inode, size uint64) unix.Errno {
 	return 0
 }
 
-// refit is fit for a file whose size the request may have changed. No write(2) runs: the caller has its lock.
+// resyncWBSize repeats syncWBSize after the request may have changed the size. No write(2) is running, because the
+// caller holds the inode lock.
 func (q *request) resyncWBSize(n *inode) {
 	if n.wb == nil || q.checkSession() != 0 || q.stopped() {
 		return
