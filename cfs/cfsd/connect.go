@@ -53,7 +53,7 @@ func (d *daemon) tlsConfig(peer func(id.Node) error) (*tls.Config, error) {
 		VerifyConnection: func(cs tls.ConnectionState) error {
 			n, role, err := own.VerifyPeer(cs.PeerCertificates)
 			if err == nil && role != string(pki.RoleNode) {
-				err = fmt.Errorf("node %d is a %s, which has no files", n, role)
+				err = fmt.Errorf("node %d is a %s and cannot use CFS", n, role)
 			}
 			if err != nil {
 				return err
@@ -123,7 +123,7 @@ func (d *daemon) dial(ctx context.Context, m Mount) (net.Conn, error) {
 	if m.Node == plan.Self {
 		return d.dialSelf(m)
 	}
-	err := errors.New("its address is not known")
+	err := errors.New("address unknown")
 	for _, addr := range plan.node(m.Node).Addrs {
 		var c net.Conn
 		if c, err = d.dialAt(ctx, m, addr); err == nil {
@@ -175,7 +175,7 @@ func (d *daemon) dialAt(ctx context.Context, m Mount, addr string) (net.Conn, er
 		err = readRefusal(secure)
 	}
 	if err == nil && d.current().Fenced {
-		err = errors.New("this node has lost the cluster")
+		err = errors.New("this node has lost contact with the cluster")
 	}
 	if err = errors.Join(err, c.SetDeadline(time.Time{})); err != nil {
 		_ = c.Close()
@@ -195,7 +195,7 @@ func (d *daemon) accept(_ context.Context, call *api.Call) error {
 	_, n, _, _, err := up.(passing).ReadMsgUnix(make([]byte, 1), oob)
 	fds, _ := sys.Rights(oob[:max(n, 0)])
 	if len(fds) != 1 {
-		return errors.Join(err, errors.New("no connection came"))
+		return errors.Join(err, errors.New("the node daemon passed no connection"))
 	}
 	file := os.NewFile(uintptr(fds[0]), "cfs")
 	raw, err := net.FileConn(file)
@@ -204,7 +204,7 @@ func (d *daemon) accept(_ context.Context, call *api.Call) error {
 	}
 	tcp, ok := raw.(*net.TCPConn)
 	if !ok {
-		return errors.Join(errors.New("what came is no connection by TCP"), raw.Close())
+		return errors.Join(errors.New("the passed descriptor is not a TCP connection"), raw.Close())
 	}
 	c := d.track(tcp)
 	// A plan that is still unread may say that the peer was dead. It must not evict the peer's next incarnation.
@@ -237,7 +237,7 @@ func (d *daemon) greet(c net.Conn) error {
 		return err
 	}
 	if plan := d.current(); peer == plan.Self || !plan.node(peer).Alive {
-		err = fmt.Errorf("node %d is no member of the cluster for node %d", peer, plan.Self)
+		err = fmt.Errorf("node %d is not a cluster member according to node %d", peer, plan.Self)
 	} else {
 		err = d.serveOther(string(name), peer, abrupt{secure}, func() error {
 			return errors.Join(writeFrame(secure, ""), c.SetDeadline(time.Time{}))

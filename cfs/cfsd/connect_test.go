@@ -45,9 +45,9 @@ func TestRefusals(t *testing.T) {
 		hears, logs string
 	}{
 		{newDaemon(t, ca, 2, pki.RoleNode), 1, `does not serve "cfs-root"`, "does not serve"},
-		{newDaemon(t, ca, 3, pki.RoleNode), 1, "node 3 is no member", "node 3 is no member"},
-		{newDaemon(t, ca, 9, pki.RoleNode), 1, "node 9 is no member", "node 9 is no member"},
-		{newDaemon(t, ca, 1, pki.RoleNode), 1, "node 1 is no member", "node 1 is no member"},
+		{newDaemon(t, ca, 3, pki.RoleNode), 1, "node 3 is not a cluster member", "node 3 is not a cluster member"},
+		{newDaemon(t, ca, 9, pki.RoleNode), 1, "node 9 is not a cluster member", "node 9 is not a cluster member"},
+		{newDaemon(t, ca, 1, pki.RoleNode), 1, "node 1 is not a cluster member", "node 1 is not a cluster member"},
 		{newDaemon(t, ca, 4, pki.RoleNode), 1, "", "revoked"},
 		{newDaemon(t, ca, 2, pki.RoleWitness), 1, "", "witness"},
 		{newDaemon(t, ca, 2, pki.RoleNode), 5, "node 1 answers at", ""},

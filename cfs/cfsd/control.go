@@ -69,11 +69,11 @@ func (c *Control) Change(change func(*Plan)) (changed bool, err error) {
 		return false, nil
 	}
 	if len(next.Mounts) > MaxMounts {
-		return false, fmt.Errorf("a node has at most %d file systems by CFS", MaxMounts)
+		return false, fmt.Errorf("a node can mount at most %d CFS file systems", MaxMounts)
 	}
 	if c.kept || len(next.Mounts) > 0 {
 		if err := c.put(next); err != nil {
-			return false, fmt.Errorf("tell the role cfs: %w", err)
+			return false, fmt.Errorf("configure the cfs daemon: %w", err)
 		}
 	}
 	c.plan = next
@@ -166,7 +166,7 @@ func (c *Control) Edit(name string, edit func(*Mount)) error {
 		}
 	})
 	if err == nil && !found {
-		err = fmt.Errorf("this node does not have %s any more", name)
+		err = fmt.Errorf("%s is no longer mounted on this node", name)
 	}
 	return err
 }
@@ -210,7 +210,7 @@ func (c *Control) Status(ctx context.Context, servers bool) (s api.CFSStatus, er
 // Who is the nodes that have to do with a file.
 func (c *Control) Who(ctx context.Context, p api.CFSWhoParams) (users api.CFSUsers, err error) {
 	if !c.runs() {
-		return users, errno.New(errno.NotFound, "", c.Plan().Self, "it has no CFS")
+		return users, errno.New(errno.NotFound, "", c.Plan().Self, "no CFS file system is mounted")
 	}
 	err = call(ctx, methodWho, p, &users)
 	return users, err
@@ -224,7 +224,7 @@ func call(ctx context.Context, method string, params, result any) error {
 	}
 	// What the client of the socket says is of the node daemon.
 	if e := (*errno.Error)(nil); errors.As(err, &e) && e.Node == 0 && e.Op != "" {
-		return errno.New(e.Kind, "", 0, "the role cfs does not answer; it is started anew if it has crashed")
+		return errno.New(e.Kind, "", 0, "the cfs daemon does not answer; it restarts automatically if it has crashed")
 	}
 	return err
 }
@@ -232,23 +232,23 @@ func call(ctx context.Context, method string, params, result any) error {
 // Accept gives the role the connection of another node, and returns when that is authenticated or refused.
 func (c *Control) Accept(ctx context.Context, conn *net.TCPConn) error {
 	if !slices.ContainsFunc(c.Plan().Mounts, func(m Mount) bool { return m.Disk != "" }) {
-		return errors.New("asks for CFS, which this node does not serve")
+		return errors.New("CFS connection refused: this node serves no CFS file system")
 	}
 	client, err := api.DialPath(ctx, socket)
 	if err != nil {
-		return fmt.Errorf("the role cfs: %w", err)
+		return fmt.Errorf("contact the cfs daemon: %w", err)
 	}
 	defer func() { _ = client.Close() }()
 	up, err := client.Upgrade(ctx, methodAccept, struct{}{}, nil)
 	if err != nil {
-		return fmt.Errorf("the role cfs: %w", err)
+		return fmt.Errorf("contact the cfs daemon: %w", err)
 	}
 	defer context.AfterFunc(ctx, func() { _ = up.Close() })()
 	if err := sys.Control(conn, func(fd int) error {
 		_, _, err := up.(passing).WriteMsgUnix([]byte{0}, unix.UnixRights(fd), nil)
 		return err
 	}); err != nil {
-		return fmt.Errorf("the role cfs: %w", err)
+		return fmt.Errorf("contact the cfs daemon: %w", err)
 	}
 	return readRefusal(up)
 }

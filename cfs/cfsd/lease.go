@@ -96,7 +96,7 @@ func (d *daemon) lostClaims() (lost []holder.Set, _ error) {
 		lost, err = holder.LostClaims(uint64(l.Incarnation))
 	}
 	if logged := d.claimsFailed.Swap(err != nil); err != nil && !logged {
-		d.log.Warn("cannot read the locks of /dev/shm; changes to files wait", "op", "cfs", "err", err)
+		d.log.Warn("cannot read the /dev/shm locks; file changes are blocked", "op", "cfs", "err", err)
 	}
 	return lost, err
 }

@@ -50,7 +50,7 @@ func (d *daemon) leave(m *mount) {
 		m.detach()
 		_ = os.Remove(keeper.WrongDeviceDir + m.Name()) // there is normally none
 		if err := dropAll(d.keep, m.Name()); err != nil {
-			d.log.Warn("the files of a client stay", "op", "cfs", "dir", m.Dir, "err", err)
+			d.log.Warn("cannot drop the stored descriptors of a client", "op", "cfs", "dir", m.Dir, "err", err)
 		}
 		d.mu.Lock()
 		defer d.mu.Unlock()
@@ -79,7 +79,7 @@ func (d *daemon) store(m *mount) error {
 			if err := watch.check(now, m.client.Status()); err != nil {
 				cancel(err)
 			} else if err := os.WriteFile(keeper.StoringMark, nil, 0o644); err != nil {
-				d.log.Warn("cannot extend the time for the shutdown", "op", "cfs", "err", err)
+				d.log.Warn("cannot extend the shutdown timeout", "op", "cfs", "err", err)
 			}
 		}
 	}
@@ -110,7 +110,7 @@ func (p *progress) check(now time.Time, s client.Status) error {
 
 // recordLoss leaves a record from which the node daemon reports the loss to the cluster, and fails the shutdown.
 func (d *daemon) recordLoss(m Mount, cause error) {
-	d.log.Error("what was written last may be lost", "op", "cfs", "dir", m.Dir, "err", cause)
+	d.log.Error("the most recent writes may be lost", "op", "cfs", "dir", m.Dir, "err", cause)
 	text := fmt.Appendf(nil, "node %d unmounted %s at %s before its last writes were on the disk (%v)",
 		d.current().Self, m.Dir, time.Now().UTC().Format(time.RFC3339), cause)
 	record := filepath.Join(d.stateDir, UnsavedPrefix+m.Name())
@@ -119,7 +119,7 @@ func (d *daemon) recordLoss(m Mount, cause error) {
 		err = errors.Join(err, os.WriteFile(keeper.UnsavedMark, nil, 0o644))
 	}
 	if err != nil {
-		d.log.Error("cannot record the loss", "op", "cfs", "dir", m.Dir, "err", err)
+		d.log.Error("cannot record that writes may be lost", "op", "cfs", "dir", m.Dir, "err", err)
 	}
 	// The node daemon removes the record when it is in the registry. A diskless node has no later chance for that.
 	ctx, cancel := context.WithTimeout(context.Background(), publishTime)

@@ -222,7 +222,7 @@ func (d *daemon) serve(name string, peer id.Node, c net.Conn, agree func() error
 		e.conns.add(c)
 		defer e.conns.remove(c)
 		err := e.server.Serve(peer, c)
-		d.log.Debug("a connection has ended", "op", "cfs", "peer", peer, "err", err)
+		d.log.Debug("client connection closed", "op", "cfs", "peer", peer, "err", err)
 	})
 	return nil
 }

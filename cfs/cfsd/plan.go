@@ -130,7 +130,7 @@ func readPlan(keep *keeper.Client) (p Plan, err error) {
 		err = errors.Join(json.NewDecoder(io.NewSectionReader(f, 0, maxPlan)).Decode(&p), f.Close())
 	}
 	if err != nil {
-		return Plan{}, fmt.Errorf("the plan of the role cfs: %w", err)
+		return Plan{}, fmt.Errorf("read the configuration of the cfs daemon: %w", err)
 	}
 	return p, nil
 }

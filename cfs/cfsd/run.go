@@ -60,7 +60,7 @@ type daemon struct {
 func Run(log *slog.Logger, stateDir string) int {
 	runtime.GOMAXPROCS(runtime.NumCPU() + client.Processors)
 	if err := run(log, stateDir); err != nil {
-		log.Error("the role cfs cannot run", "op", "cfs", "err", err)
+		log.Error("the cfs daemon failed", "op", "cfs", "err", err)
 		return 1
 	}
 	return 0
@@ -96,7 +96,7 @@ func run(log *slog.Logger, stateDir string) error {
 	calls := d.server()
 	d.wg.Go(func() {
 		if err := calls.Serve(l.(*net.UnixListener)); err != nil {
-			log.Error("the node daemon is not heard", "op", "cfs", "err", err)
+			log.Error("cannot accept requests from the node daemon", "op", "cfs", "err", err)
 			stop()
 		}
 	})
@@ -251,6 +251,6 @@ func (d *daemon) end(calls *api.Server) (err error) {
 	case <-ended:
 		return err
 	case <-time.After(endTime):
-		return errors.Join(err, errors.New("its clients and servers do not end"))
+		return errors.Join(err, errors.New("timed out waiting for the CFS clients and servers to stop"))
 	}
 }

@@ -30,7 +30,7 @@ func (c *Control) Snapshot(ctx context.Context, m Mount, r server.SnapshotReques
 	}
 	client, err := api.DialPath(ctx, socket)
 	if err != nil {
-		return nil, fmt.Errorf("the role cfs: %w", err)
+		return nil, fmt.Errorf("contact the cfs daemon: %w", err)
 	}
 	conn, err := client.Upgrade(ctx, methodSnapshot, m, nil)
 	if err == nil {
@@ -80,14 +80,14 @@ func (d *daemon) serveOther(name string, peer id.Node, c net.Conn, agree func() 
 	case !snapshot:
 		return d.serve(name, peer, c, agree)
 	case exports[name] == nil:
-		return errors.New("it does not serve that now; try again")
+		return errors.New("the node is not serving this file system at the moment; try again")
 	}
 	if err := agree(); err != nil {
 		return err
 	}
 	d.wg.Go(func() {
 		err := exports[name].server.ServeSnapshot(peer, c)
-		d.log.Debug("a snapshot has ended", "op", "cfs", "peer", peer, "err", err)
+		d.log.Debug("snapshot connection closed", "op", "cfs", "peer", peer, "err", err)
 	})
 	return nil
 }

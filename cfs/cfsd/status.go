@@ -68,7 +68,7 @@ func (d *daemon) who(ctx context.Context, p api.CFSWhoParams) (api.CFSUsers, err
 	_, mounts := d.running()
 	m := mounts[p.Name]
 	if m == nil {
-		return all, errno.New(errno.NotFound, "", d.current().Self, "it has no CFS %.40q", p.Name)
+		return all, errno.New(errno.NotFound, "", d.current().Self, "no CFS file system %.40q is mounted", p.Name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()

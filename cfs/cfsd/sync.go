@@ -133,7 +133,7 @@ func (d *daemon) listenForSync(ctx context.Context, root Mount) {
 	}
 	for pause := range retry.Until(ctx, time.Second, time.Minute) {
 		if err := d.serveListener(ctx, root); err != nil && pause > 2*time.Second { // the loop driver may be loading
-			d.log.Error("sync does not wait for the servers of CFS; use `sync -f`", "op", "sync", "err", err)
+			d.log.Error("sync will not wait for CFS servers; use `sync -f`", "op", "sync", "err", err)
 		}
 	}
 }

@@ -144,7 +144,7 @@ func Open(config Config) (*Client, error) {
 	}
 	if err != nil {
 		c.close()
-		return nil, fmt.Errorf("mount %s by CFS: %w", config.Name, err)
+		return nil, fmt.Errorf("mount CFS file system %s: %w", config.Name, err)
 	}
 	c.kernel.Forgotten = c.handleForget
 	if config.HookSync {
@@ -171,7 +171,7 @@ func (c *Client) initMount() (err error) {
 		return err
 	}
 	if !c.kernel.Terms().Resends() {
-		return errors.New("that needs Linux 6.9 or later")
+		return errors.New("CFS requires Linux 6.9 or later")
 	}
 	if c.kernel.Terms().Flags&fuse.Passthrough != 0 {
 		if c.wbMount, err = newWBMount(c.config.Name); err != nil {

@@ -66,7 +66,7 @@ func (c *Client) connect(ctx context.Context) {
 			}
 			if err != nil && ctx.Err() == nil && err.Error() != lastLogged {
 				lastLogged = err.Error()
-				c.config.Log.Warn("the server is waited for", "op", "cfs", "mount", c.config.Name, "err", err)
+				c.config.Log.Warn("waiting for the server", "op", "cfs", "mount", c.config.Name, "err", err)
 			}
 			if served {
 				break
@@ -148,11 +148,11 @@ func (c *Client) handleHelloReply(conn *rpc.Conn, reply *rpc.Reply) error {
 	switch {
 	case reply.Errno == unix.ESTALE:
 		c.handleEviction()
-		return errors.New("it has evicted this node: unwritten changes and locks are lost")
+		return errors.New("the server has evicted this node: unwritten changes and locks are lost")
 	case reply.Errno == unix.EPROTO:
-		return errors.New("it is of another version")
+		return errors.New("the server uses an incompatible protocol version")
 	case reply.Errno != 0:
-		return fmt.Errorf("it refuses: %w", reply.Errno)
+		return fmt.Errorf("the server refused the session: %w", reply.Errno)
 	case len(reply.Entries) != 1 || rpc.Type(reply.Entries[0].File) != unix.S_IFDIR:
 		return rpc.ErrGarbled
 	}
@@ -301,7 +301,7 @@ func (c *Client) callContext(ctx context.Context, what string, r *rpc.Request) (
 			err = reply.Errno
 		}
 	case <-ctx.Done():
-		err = fmt.Errorf("its server does not answer: %w", context.Cause(ctx))
+		err = fmt.Errorf("the server does not answer: %w", context.Cause(ctx))
 		c.mu.Lock()
 		if c.conn == nil { // otherwise the answer may still come
 			delete(c.calls, r.Tag)

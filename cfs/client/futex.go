@@ -84,7 +84,7 @@ func (c *Client) wakeFutexWaiters(ctx context.Context) bool {
 			c.watcher.Woke()
 		}
 		if err != nil && !c.wakeFailed && ctx.Err() == nil {
-			c.config.Log.Warn("who waits for a futex in a file is not woken yet", "op", "cfs", "mount", c.config.Name,
+			c.config.Log.Warn("cannot wake futex waiters in a file; retrying", "op", "cfs", "mount", c.config.Name,
 				"name", n.path(), "err", err)
 		}
 		if c.wakeFailed = err != nil; c.wakeFailed {
@@ -108,7 +108,7 @@ func (c *Client) changedWords(ctx context.Context, n *inode, waiters []futex.Wai
 		if _, read := words[w.Offset]; held && !read {
 			r := &rpc.Request{Op: rpc.Read, File: n.handle, Offset: w.Offset, Length: 4}
 			c.unlocked(func() {
-				if reply, err := c.callContext(ctx, "read a futex of", r); err == nil {
+				if reply, err := c.callContext(ctx, "read a futex word in", r); err == nil {
 					words[w.Offset] = reply.Data
 				}
 			})

@@ -63,7 +63,7 @@ func (c *Client) loadLog() error {
 	for record := range c.log.Records() {
 		r, err := rpc.DecodeRequest(record[min(recordHeaderSize, len(record)):])
 		if err != nil {
-			return fmt.Errorf("the log of the last daemon: %w", err)
+			return fmt.Errorf("read the change log of the previous daemon: %w", err)
 		}
 		ch := &change{record: record, stamp: r.Tag, held: true}
 		c.unstable, c.clock = append(c.unstable, ch), r.Tag

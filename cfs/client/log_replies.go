@@ -45,7 +45,7 @@ func (c *Client) handleChangeReply(reply *rpc.Reply) {
 	}
 	if e != 0 {
 		r := ch.request()
-		c.config.Log.Warn("a change has failed late", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
+		c.config.Log.Warn("asynchronous change failed", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", e)
 		c.failChange(r, e)
 		c.writeError = e
 	}
@@ -61,7 +61,7 @@ func (c *Client) handleReplayReply(reply *rpc.Reply) {
 	}
 	r := c.unstable[i].request()
 	binary.BigEndian.PutUint16(c.unstable[i].record[offErrno:], uint16(reply.Errno))
-	c.config.Log.Warn("a change is lost", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
+	c.config.Log.Warn("change lost in replay", "op", "cfs", "mount", c.config.Name, "name", r.Name, "err", reply.Errno)
 	c.failChange(r, unix.EIO)
 	c.writeError = unix.EIO
 }

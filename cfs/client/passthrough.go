@@ -40,7 +40,7 @@ func (q *request) attachBacking(n *inode, flags uint32) {
 	}
 	if errors.Is(err, unix.EBADF) || errors.Is(err, unix.EPERM) {
 		q.noPassthrough = true
-		q.config.Log.Info("files do not pass through: that needs Linux 6.12, and root of the machine", "op", "cfs",
+		q.config.Log.Info("passthrough is disabled: it requires Linux 6.12 and root on the host", "op", "cfs",
 			"mount", q.config.Name, "err", err)
 	}
 }

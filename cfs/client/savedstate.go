@@ -110,7 +110,7 @@ func (c *Client) adopt() error {
 	}
 	c.kernel, errs[2] = fuse.Adopt(files[0], session.Terms)
 	if err := errors.Join(errs[:]...); err != nil {
-		return fmt.Errorf("what the last daemon has left: %w", err)
+		return fmt.Errorf("load the state of the previous daemon: %w", err)
 	}
 	if c.kernel.Resend() != nil { // the connection was aborted
 		return fs.ErrNotExist
@@ -226,7 +226,8 @@ func stateKey(kind byte, number uint64, name string) []byte {
 func (c *Client) saveState(key, value []byte) {
 	if err := c.table.Put(key, value); err != nil && !c.tableFull {
 		c.tableFull = true
-		c.config.Log.Warn("the mount will not survive its daemon", "op", "cfs", "mount", c.config.Name, "err", err)
+		c.config.Log.Warn("cannot save state; the mount will not survive a daemon restart", "op", "cfs",
+			"mount", c.config.Name, "err", err)
 	}
 }
 

@@ -95,7 +95,7 @@ func (c *Client) Status() Status {
 
 // ServerStatus returns the server's status.
 func (c *Client) ServerStatus(ctx context.Context) (s api.CFSServer, err error) {
-	reply, err := c.callContext(ctx, "ask the server of", &rpc.Request{Op: rpc.Report})
+	reply, err := c.callContext(ctx, "get the server status of", &rpc.Request{Op: rpc.Report})
 	if err != nil {
 		return s, err
 	}

@@ -25,8 +25,8 @@ func (c *Client) Warning() *api.CFSWarning {
 	}
 	switch {
 	case time.Since(c.droppedAt) < warnTime:
-		return &api.CFSWarning{Problem: "inotify events of other nodes were dropped",
-			Advice: "have programs that watch files scan them again"}
+		return &api.CFSWarning{Problem: "inotify events from other nodes were dropped",
+			Advice: "make programs that watch files rescan them"}
 	case c.probed && !c.stacksUsable.Load():
 		return &api.CFSWarning{Problem: unusableStacks,
 			Advice: "boot a kernel with CONFIG_STACKTRACE and CONFIG_KALLSYMS, such as Debian's"}

@@ -201,7 +201,7 @@ func (c *Client) breakDeadlocks() {
 			c.unlocked(func() { stack = c.stack(q.PID) })
 		}
 		if stack.has("write_iter", "fuse_direct_io") && q.awaited == n && n.acquiring {
-			c.config.Log.Warn("a write from a mapping fails to avoid a deadlock between nodes", "op", "cfs",
+			c.config.Log.Warn("aborted a write from mapped memory to break a deadlock between nodes", "op", "cfs",
 				"mount", c.config.Name, "source", n.path(), "thread", q.PID)
 			c.deadlocked[q.PID] = time.Now()
 			n.wakeWaiters(unix.EIO, func(w *waiter) bool { return w.request != q })

@@ -91,7 +91,7 @@ func request(command uint8, attrs []byte) error {
 	}
 	// What lies between is a change of state that has succeeded.
 	if result := int32(binary.NativeEndian.Uint32(replies[0].Data[4:])); result <= 0 || result > noError {
-		return fmt.Errorf("error %d of linux/drbd.h", result)
+		return fmt.Errorf("DRBD error %d (see linux/drbd.h)", result)
 	}
 	return nil
 }

@@ -34,7 +34,7 @@ const (
 )
 
 // ErrForeign says that the DRBD of a machine is not ours.
-var ErrForeign = errors.New("another program has devices of DRBD on this machine: see /proc/drbd")
+var ErrForeign = errors.New("another program uses DRBD devices on this machine; see /proc/drbd")
 
 // Device is the minor number of one.
 type Device int
@@ -49,7 +49,7 @@ func (d Device) resource() string { return "ssi" + d.minor() }
 // is up that relies on another.
 func Prepare() error {
 	if version, _ := os.ReadFile("/sys/module/drbd/version"); !strings.HasPrefix(string(version), "8.4.") {
-		return fmt.Errorf("the module drbd has version %q, not the kernel's own 8.4",
+		return fmt.Errorf("the drbd module has version %q; mirrors require the in-kernel version 8.4",
 			strings.TrimSpace(string(version)))
 	}
 	for _, dir := range []string{"/run/lock", "/var/lock", "/var/lib/drbd"} { // of the programs
@@ -80,8 +80,8 @@ func run(ctx context.Context, program string, args ...string) (string, error) {
 	defer runtime.UnlockOSThread()
 	out, err := cmd.CombinedOutput()
 	if errors.Is(err, fs.ErrNotExist) {
-		return "", fmt.Errorf("there is no %s: install drbd-utils; a machine that boots from the network has it "+
-			"from its next start", program)
+		return "", fmt.Errorf("%s not found: install drbd-utils; a machine that boots from the network gets it "+
+			"at its next boot", program)
 	} else if err != nil {
 		return "", fmt.Errorf("%.80s: %w: %.300s", cmd, err, strings.Join(strings.Fields(string(out)), " "))
 	}
@@ -199,7 +199,7 @@ func (d Device) Abort(ctx context.Context) error {
 			return d.Resume(ctx)
 		}
 	}
-	return fmt.Errorf("%s does not let go of its disk: %w", d.Path(), context.Cause(ctx))
+	return fmt.Errorf("%s did not detach from its disk: %w", d.Path(), context.Cause(ctx))
 }
 
 // Generation is the present one of the disk that is attached: see Disk.

@@ -23,9 +23,9 @@ const (
 
 // The errors of Check.
 var (
-	ErrLost = errors.New("it relies on a file lock that was lost when a node was declared dead; " +
+	ErrLost = errors.New("the process relies on a file lock that was lost when a node was declared dead; " +
 		"close the locked file and lock it again")
-	ErrDoubtful = errors.New("it relies on a file lock that its node cannot confirm; see `ssi status`")
+	ErrDoubtful = errors.New("the process relies on a file lock that its node cannot confirm; see `ssi status`")
 )
 
 // List tells the other daemons of a node which processes CFS keeps from changing files.

@@ -18,8 +18,8 @@ import (
 
 // Why a lock was not set.
 var (
-	ErrConflict = errors.New("another lock is in the way")
-	ErrDeadlock = errors.New("waiting for the lock would be a deadlock")
+	ErrConflict = errors.New("a conflicting lock is held")
+	ErrDeadlock = errors.New("waiting for the lock would deadlock")
 	ErrLimit    = errors.New("the node has too many locks")
 )
 

@@ -68,25 +68,26 @@ func (l *Leg) judge(disk drbd.Disk, force bool) error {
 	r, device := &l.record, l.own.Device
 	switch need := max(r.Size, minSize); {
 	case !disk.Empty() && (disk.ID != l.own.ID || disk.ID == 0):
-		return fmt.Errorf("%s is a leg of another mirror or cluster, or one that was replaced; if nobody needs what "+
-			"is on it, run `wipefs -a %[1]s` there", device)
+		return fmt.Errorf("%s is a leg of another mirror or cluster, or a replaced leg; if its data is not "+
+			"needed, run `wipefs -a %[1]s` on its node", device)
 	case disk.Room < need:
 		return fmt.Errorf("%s is too small: it has room for %d MiB, and %d are needed", device,
 			disk.Room>>20, need>>20)
 	case r.Outdated == l.self && !force && disk.Diverged():
-		return fmt.Errorf("split brain: %s has been a primary beside that of node %d, whose data count; save what "+
-			"you need by `mount -t TYPE -o ro`, then run `wipefs -a %[1]s` there", device, l.peer.Node)
+		return fmt.Errorf("split brain: %s has diverged from the authoritative leg on node %d; save what "+
+			"you need with `mount -t TYPE -o ro`, then run `wipefs -a %[1]s` on the diverged node",
+			device, l.peer.Node)
 	case r.Outdated == l.self && !force, r.Generation == 0:
 		return nil
 	case !disk.Consistent:
-		return fmt.Errorf("%s does not have the data: it is blank, or its resync has not ended", device)
+		return fmt.Errorf("%s does not have the data: it is blank, or its resync is incomplete", device)
 	case !force && !slices.Contains(disk.Generations[:], r.Generation):
-		return fmt.Errorf("%s is stale, as a disk that was restored from a copy; %s", device, l.lastResort())
+		return fmt.Errorf("%s is stale, possibly restored from a copy; %s", device, l.lastResort())
 	}
 	return nil
 }
 
 func (l *Leg) lastResort() string {
-	return fmt.Sprintf("if no better leg comes back, `ssi cfs move --force %s %d` goes on without the last writes",
+	return fmt.Sprintf("if no up-to-date leg returns, `ssi cfs move --force %s %d` continues without the last writes",
 		l.record.Dir, l.self)
 }

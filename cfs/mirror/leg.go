@@ -144,7 +144,7 @@ func (l *Leg) peerServes() bool { return l.m.Alive(l.peer.Node) && l.record.Good
 
 // detached is the step of a leg whose disk has failed. A primary goes on by that of its peer, until that takes over.
 func (l *Leg) detached(ctx context.Context) error {
-	why := l.refuse(fmt.Errorf("%s has failed; `dmesg` says how", l.own.Device))
+	why := l.refuse(fmt.Errorf("%s has failed; see `dmesg`", l.own.Device))
 	if l.record.Outdated == 0 {
 		l.record.Outdated = l.self
 		return errors.Join(why, l.write(ctx))
@@ -168,8 +168,8 @@ func (l *Leg) refused() error {
 		return nil
 	}
 	l.connects = false
-	return l.refuse(fmt.Errorf("DRBD refuses to join the legs, `dmesg` says why; if their data differ, `wipefs -a` "+
-		"on the disk of node %d has all copied anew", l.record.Outdated))
+	return l.refuse(fmt.Errorf("DRBD cannot connect the legs (see `dmesg`); if their data differ, run `wipefs -a` "+
+		"on the disk of node %d to force a full resync", l.record.Outdated))
 }
 
 // lead is the step of the node that the record calls the primary.

@@ -179,7 +179,7 @@ func TestMoveKeepsBothLegs(t *testing.T) {
 		w.last().Outdated != 0 || !n.other.acknowledge() || n.write != w.acknowledged {
 		t.Fatalf("%v: %+v", err, w.last())
 	}
-	says(t, n.leg.Take(t.Context(), 2, false), "node 2 has taken it meanwhile")
+	says(t, n.leg.Take(t.Context(), 2, false), "node 2 has already taken over")
 }
 
 // An outdated leg is promoted by force only, and the better one is not overwritten when it comes back after all.
@@ -190,10 +190,10 @@ func TestForce(t *testing.T) {
 	stale.powerOff()
 	w.run(20)
 	stale.off = false
-	says(t, stale.take(true), "its leg is not in sync")
+	says(t, stale.take(true), "the node's leg is not in sync")
 	good.powerOff()
 	w.run(20)
-	says(t, stale.take(false), "programs wait for that of node 1")
+	says(t, stale.take(false), "programs wait for the leg on node 1")
 
 	had := good.write
 	w.acknowledged = stale.write
@@ -218,7 +218,7 @@ func TestThirdNode(t *testing.T) {
 		t.Fatalf("node 2 is %+v: %+v", n.drbd, w.last())
 	}
 	n.self, n.leg = 3, New(3, n)
-	says(t, n.leg.Step(t.Context()), "one that was replaced")
+	says(t, n.leg.Step(t.Context()), "or a replaced leg")
 	n.disk = drbd.Disk{Room: minSize}
 	w.whole()
 }

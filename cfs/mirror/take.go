@@ -21,7 +21,7 @@ func (l *Leg) Take(ctx context.Context, tenure uint32, force bool) error {
 	if err != nil {
 		return err
 	} else if tenure > 1 && tenure < l.record.Tenure {
-		return fmt.Errorf("node %d has taken it meanwhile", l.record.Primary)
+		return fmt.Errorf("node %d has already taken over the mirror", l.record.Primary)
 	}
 	l.record.Tenure = tenure
 	return l.promote(ctx, force)
@@ -41,7 +41,7 @@ func (l *Leg) prepare(ctx context.Context, force, takes bool) (forced bool, err 
 	if err := l.look(); err != nil {
 		return false, err
 	} else if l.own == nil {
-		return false, errors.New("it has no leg of the mirror")
+		return false, errors.New("the node has no leg of the mirror")
 	}
 	r, s := &l.record, l.state
 	force = force && r.Generation != 0 && !r.Good(l.self) && !l.peerServes()
@@ -49,10 +49,10 @@ func (l *Leg) prepare(ctx context.Context, force, takes bool) (forced bool, err 
 	case force && !takes:
 		return true, nil
 	case r.Outdated == l.self && l.peerServes():
-		return false, fmt.Errorf("its leg is not in sync: %s", r.Health())
+		return false, fmt.Errorf("the node's leg is not in sync: %s", r.Health())
 	case r.Outdated == l.self && !force:
-		return false, fmt.Errorf("its leg is outdated, and programs wait for that of node %d; %s", l.peer.Node,
-			l.lastResort())
+		return false, fmt.Errorf("the node's leg is outdated, so programs wait for the leg on node %d; %s",
+			l.peer.Node, l.lastResort())
 	case s.Detached():
 		return false, l.detached(ctx)
 	case s.IsUp() && !force:
@@ -98,7 +98,7 @@ func (l *Leg) goAlone(ctx context.Context, force bool) error {
 		return err
 	}
 	if s.Disk != drbd.UpToDate && r.Generation != 0 && !force {
-		return l.fail(ctx, fmt.Errorf("DRBD says that %s is not up to date; %s", l.own.Device, l.lastResort()))
+		return l.fail(ctx, fmt.Errorf("DRBD reports that %s is not up to date; %s", l.own.Device, l.lastResort()))
 	}
 	r.Primary, r.Outdated, r.Resync = l.self, l.peer.Node, 0
 	if err = l.write(ctx); err == nil && !s.Primary {

@@ -61,7 +61,7 @@ func (s *Server) Export(below []string) error {
 	var t tree
 	if err := s.In(func() error { return t.assemble(proc, s.Root, below) }); err != nil {
 		t.close()
-		return fmt.Errorf("nfsd: put together what is served: %w", err)
+		return fmt.Errorf("nfsd: build the export tree: %w", err)
 	}
 	if err := s.tell(t.exports[0], forever); err != nil {
 		t.close()
@@ -100,7 +100,7 @@ func (t *tree) announce(before tree) error {
 		}
 		dir := filepath.Join(".", filepath.Dir(e.path))
 		if err := unix.Fchownat(int(t.exports[0].top.Fd()), dir, -1, -1, 0); err != nil {
-			return fmt.Errorf("nfsd: tell clients of %s: %w", e.path, err)
+			return fmt.Errorf("nfsd: notify clients of a mount change at %s: %w", e.path, err)
 		}
 	}
 	return nil
@@ -118,7 +118,7 @@ func (t *tree) assemble(proc *os.File, root string, below []string) error {
 	if err != nil {
 		return err
 	}
-	t.namespace = os.NewFile(uintptr(ns), "the namespace of what is served")
+	t.namespace = os.NewFile(uintptr(ns), "export mount namespace")
 	var trees []int
 	defer func() {
 		for _, fd := range trees {

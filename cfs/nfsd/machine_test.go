@@ -128,7 +128,7 @@ func TestServe(t *testing.T) {
 
 	other := c
 	other.Clients = "/tmp/others"
-	if _, err := Start(t.Context(), other); err == nil || !strings.Contains(err.Error(), "is an NFS server already") {
+	if _, err := Start(t.Context(), other); err == nil || !strings.Contains(err.Error(), "already runs an NFS server") {
 		t.Errorf("another server takes its place: %v", err)
 	}
 

@@ -43,7 +43,7 @@ func (m *message) xid() uint32  { return binary.NativeEndian.Uint32(m[4:]) }
 func (m *message) client() (string, error) {
 	n := int(binary.NativeEndian.Uint16(m[8:]))
 	if n == 0 || n > maxName {
-		return "", fmt.Errorf("a client whose name has %d bytes", n)
+		return "", fmt.Errorf("invalid client name length %d", n)
 	}
 	return string(m[nameAt : nameAt+n]), nil
 }
@@ -126,7 +126,7 @@ func readRecord(path string) (r record, err error) {
 		client, err := hex.DecodeString(digits)
 		of := map[string]map[string]bool{lineNow: r.now, lineBefore: r.before}[since]
 		if err != nil || len(client) == 0 || len(client) > maxName || of == nil {
-			return r, fmt.Errorf("%s is damaged: %.80q; remove it, and clients lose their locks", path, line)
+			return r, fmt.Errorf("%s is damaged: %.80q; remove it (clients will lose their locks)", path, line)
 		}
 		of[string(client)] = true
 	}

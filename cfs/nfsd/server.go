@@ -114,7 +114,7 @@ func Start(ctx context.Context, c Config) (*Server, error) {
 // that have it mounted.
 func (s *Server) Admit(clients []netip.Addr) error {
 	if len(clients) > MaxClients {
-		return fmt.Errorf("nfsd: %d clients, at most %d", len(clients), MaxClients)
+		return fmt.Errorf("nfsd: %d clients exceed the limit of %d", len(clients), MaxClients)
 	}
 	now := map[netip.Addr]bool{}
 	for _, a := range clients {
@@ -150,8 +150,8 @@ func (s *Server) free() error {
 		return nil //nolint:nilerr // EIO, if there are none
 	}
 	if who, err := os.ReadFile(mark); err != nil || string(who) != s.Clients {
-		return errors.New("nfsd: this machine is an NFS server already: " +
-			"end that (nfs-kernel-server) first, or have it serve the root")
+		return errors.New("nfsd: this machine already runs an NFS server; " +
+			"stop nfs-kernel-server first, or export the root with it")
 	}
 	return nil
 }
@@ -181,7 +181,7 @@ func mountControl() error {
 		return err
 	}
 	if err := unix.Mount("nfsd", control, "nfsd", unix.MS_NOSUID|unix.MS_NODEV|unix.MS_NOEXEC, ""); err != nil {
-		return fmt.Errorf("nfsd: mount its file system; is the module there? %w", err)
+		return fmt.Errorf("nfsd: mount the nfsd file system (requires the nfsd kernel module): %w", err)
 	}
 	return nil
 }

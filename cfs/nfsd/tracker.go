@@ -44,14 +44,14 @@ func track(ctx context.Context, file string, fail func(error)) (*tracker, error)
 	}
 	r, err := readRecord(file)
 	if err != nil {
-		return nil, fmt.Errorf("nfsd: the clients that have locks: %w", err)
+		return nil, fmt.Errorf("nfsd: read the list of clients with locks: %w", err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, pipeTime)
 	t := &tracker{record: r, file: file, cancel: cancel, ended: make(chan struct{})}
 	go func() {
 		defer close(t.ended)
 		if err := t.run(ctx); err != nil {
-			fail(fmt.Errorf("nfsd: clients may lose their locks when the server starts again: %w", err))
+			fail(fmt.Errorf("nfsd: clients may lose their locks when the server restarts: %w", err))
 		}
 	}()
 	return t, nil
@@ -67,7 +67,7 @@ func (t *tracker) run(ctx context.Context) error {
 			return t.serve(fd)
 		}
 		if retry.Pause(ctx, pipePoll) != nil {
-			return fmt.Errorf("the kernel does not ask: %w", err)
+			return fmt.Errorf("open the kernel's client tracking pipe: %w", err)
 		}
 	}
 }

@@ -52,7 +52,7 @@ func (d Device) Do(c Command) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("the disk answers with status %#x; it may have no persistent reservations", status)
+	return fmt.Errorf("the disk returned status %#x; it may not support persistent reservations", status)
 }
 
 func (d Device) send(c Command) (status int, err error) {

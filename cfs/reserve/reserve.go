@@ -11,11 +11,11 @@ var (
 	// ErrConflict is the status RESERVATION CONFLICT.
 	ErrConflict = errors.New("reservation conflict")
 	// ErrUnsupported says that a disk or its driver has no reservations.
-	ErrUnsupported = errors.New("it has no persistent reservations")
+	ErrUnsupported = errors.New("the disk has no persistent reservations")
 	// ErrNoAbort says that they are too weak: PREEMPT alone lets writes land that a dead server has under way.
-	ErrNoAbort = errors.New("it lacks PREEMPT AND ABORT, so writes of a dead server could land after a takeover")
+	ErrNoAbort = errors.New("the disk lacks PREEMPT AND ABORT, so a dead server's writes could land after a takeover")
 	// ErrHeld says that the holder is no earlier tenure.
-	ErrHeld = errors.New("another machine has reserved it")
+	ErrHeld = errors.New("another machine has reserved the disk")
 )
 
 // Op is a service action of PERSISTENT RESERVE OUT.

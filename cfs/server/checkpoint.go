@@ -38,7 +38,7 @@ func (s *Server) checkpoint() error {
 		for h := range s.stabilizing {
 			s.unstable[h] = 0
 		}
-		s.config.Log.Warn("changes do not reach the disk", "op", "cfs", "export", s.config.Dir, "err", err)
+		s.config.Log.Warn("cannot sync changes to the disk", "op", "cfs", "export", s.config.Dir, "err", err)
 		s.doubt(errno(err))
 		return fmt.Errorf("sync %s: %w", s.config.Dir, err)
 	}

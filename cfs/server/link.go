@@ -59,7 +59,7 @@ func (s *Server) Serve(node id.Node, conn net.Conn) error {
 	if err == nil || errors.Is(err, io.EOF) || errors.Is(err, errReplaced) {
 		return nil
 	}
-	return fmt.Errorf("CFS of %s for node %d: %w", s.config.Dir, node, err)
+	return fmt.Errorf("serve %s to node %d: %w", s.config.Dir, node, err)
 }
 
 func receive(l *link, buf []byte) (*rpc.Request, []byte, error) {
@@ -75,7 +75,7 @@ func (s *Server) serve(l *link, node id.Node, hello *rpc.Request) (err error) {
 	if e := s.admit(l, node, hello); e != 0 {
 		l.Queue((&rpc.Reply{Kind: rpc.Answer, Tag: hello.Tag, Errno: e}).Append(nil), nil)
 		l.Flush()
-		return fmt.Errorf("its session is refused: %w", e)
+		return fmt.Errorf("session refused: %w", e)
 	}
 	l.working.Lock()
 	defer l.working.Unlock()

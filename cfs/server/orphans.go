@@ -51,7 +51,7 @@ func (s *Server) loadOrphans() (err error) {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("its removed files: %w", err)
+		return fmt.Errorf("load orphaned files: %w", err)
 	}
 	return nil
 }

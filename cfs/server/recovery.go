@@ -54,7 +54,7 @@ func (s *Server) reclaim(l *link, r *rpc.Request) error {
 	}
 	events, ok := s.tokens.Reclaim(l.node, tokens, time.Now())
 	if !ok {
-		s.evict(l.session, "it claims what another one holds")
+		s.evict(l.session, "it claims a token or lock that another client holds")
 		return errReplaced
 	}
 	l.claims, l.uses, l.ready, l.claimed, l.serving = nil, uses, true, true, !s.recovering

@@ -96,7 +96,7 @@ func Open(c Config) (_ *Server, err error) {
 	defer func() {
 		if err != nil {
 			s.close()
-			err = fmt.Errorf("serve %s by CFS: %w", c.Dir, err)
+			err = fmt.Errorf("export %s over CFS: %w", c.Dir, err)
 		}
 	}()
 	if c.Boot == "" {

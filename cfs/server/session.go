@@ -60,7 +60,7 @@ func (s *Server) admit(l *link, node id.Node, r *rpc.Request) unix.Errno {
 		return unix.ESTALE
 	default:
 		old := c
-		s.evict(old, "its node has begun anew")
+		s.evict(old, "its node has started a new session")
 		c = newSession(node)
 		if old != nil {
 			c.working = old.working
@@ -69,7 +69,7 @@ func (s *Server) admit(l *link, node id.Node, r *rpc.Request) unix.Errno {
 		if s.state >= 0 {
 			var err error
 			if c.dir, err = makeDir(s.state, node.String()); err != nil {
-				s.config.Log.Warn("a session cannot be noted", "op", "cfs", "node", node, "err", err)
+				s.config.Log.Warn("cannot record a session on the disk", "op", "cfs", "node", node, "err", err)
 			}
 		}
 	}
@@ -137,7 +137,7 @@ func (s *Server) evict(c *session, why string) {
 		return
 	}
 	if why != "" {
-		s.config.Log.Warn("a client is evicted", "op", "cfs", "export", s.config.Dir, "node", c.node, "why", why)
+		s.config.Log.Warn("client evicted", "op", "cfs", "export", s.config.Dir, "node", c.node, "why", why)
 	}
 	s.disconnect(c)
 	delete(s.sessions, c.node)

@@ -71,7 +71,7 @@ type readAhead struct {
 
 func (c readAhead) Read(b []byte) (int, error) { return c.r.Read(b) }
 
-var errEnded = errors.New("its server ends or moves; try again")
+var errEnded = errors.New("the CFS server is stopping or moving; try again")
 
 func (s *Server) sendSnapshot(p *snapshot, node id.Node, r SnapshotRequest, out *pull.Sender) error {
 	if !s.enter() {
@@ -123,7 +123,7 @@ func (s *Server) awaitSnapshots(ctx context.Context, node id.Node) error {
 		other, s.snapshotFor = s.snapshotFor, cmp.Or(s.snapshotFor, node)
 		return other == 0
 	}) != nil {
-		return fmt.Errorf("node %d is taking a snapshot of it; wait for that, or end it", other)
+		return fmt.Errorf("node %d is taking a snapshot of this file system; wait for it, or cancel it", other)
 	}
 	return nil
 }
@@ -153,7 +153,7 @@ func (s *Server) flush(p *snapshot) error {
 // hold has new changes wait, and waits for those that are under way.
 func (s *Server) hold(p *snapshot) error {
 	p.late = time.AfterFunc(holdTime, func() {
-		p.giveUp(fmt.Errorf("it has not begun within %v, for a disk or a node is slow; try again", holdTime))
+		p.giveUp(fmt.Errorf("the snapshot did not start within %v: a disk or node is slow; try again", holdTime))
 	})
 	s.mu.Lock()
 	s.snapshot = p

@@ -96,9 +96,9 @@ func (p *snapshot) try(keep func() error) {
 		return
 	}
 	if err := keep(); err != nil {
-		p.giveUp(fmt.Errorf("what programs change meanwhile cannot be kept: %w", err))
+		p.giveUp(fmt.Errorf("cannot preserve data that changed during the snapshot: %w", err))
 	} else if p.memory.Load() > maxMemory {
-		p.giveUp(errors.New("programs change too many files meanwhile; write it to a faster place, or try later"))
+		p.giveUp(errors.New("too many files changed during the snapshot; use a faster destination, or try later"))
 	}
 }
 
@@ -107,7 +107,7 @@ func (p *snapshot) take(bytes int64) {
 	var st unix.Statfs_t
 	if taken := p.room.Add(bytes); unix.Fstatfs(p.files.root, &st) == nil && st.Blocks > 0 &&
 		int64(st.Bavail)*st.Bsize < min(taken, enoughRoom) {
-		p.giveUp(errors.New("its disk is too full to keep what programs change meanwhile; free some space"))
+		p.giveUp(errors.New("the disk is too full to preserve data that changes during the snapshot; free some space"))
 	}
 }
 
@@ -281,7 +281,7 @@ func (p *snapshot) keepData(in *inode, f *file, r pax.Extent) error {
 				continue
 			}
 			if copied > rpc.MaxData && time.Since(began) > copyTime {
-				return fmt.Errorf("one empties a file of %d MiB, and has waited %v for its copy; try again",
+				return fmt.Errorf("copying a %d MiB file blocked a program that empties it for over %v; try again",
 					in.Size>>20, copyTime)
 			}
 			if err := p.keepBlock(in, f, at); err != nil {

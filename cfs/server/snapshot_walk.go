@@ -28,7 +28,7 @@ type walk struct {
 func (w *walk) tree(name string, h rpc.Handle) error {
 	children, err := w.file(name, h)
 	if err != nil {
-		return fmt.Errorf("%.300q: %w; --exclude leaves it out", name, err)
+		return fmt.Errorf("%.300q: %w; use --exclude to skip it", name, err)
 	}
 	for _, child := range slices.Sorted(maps.Keys(children)) {
 		h, child := children[child], path.Join(name, child)

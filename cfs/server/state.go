@@ -40,15 +40,15 @@ func (s *Server) loadState() (err error) {
 	case errors.Is(err, unix.EROFS), errors.Is(err, unix.ENOSPC):
 		s.config.Log.Warn("open files will not survive a restart of the server", "op", "cfs", "err", err)
 	case err != nil:
-		return fmt.Errorf("its directory %s: %w", rpc.StateDir, err)
+		return fmt.Errorf("state directory %s: %w", rpc.StateDir, err)
 	default:
 		if err := s.loadKey(); err != nil {
-			return fmt.Errorf("its directory %s: %w", rpc.StateDir, err)
+			return fmt.Errorf("state directory %s: %w", rpc.StateDir, err)
 		}
 	}
 	root, err := s.files.entry(s.files.root, "")
 	if err != nil {
-		return fmt.Errorf("it must be on a file system with file handles, as ext4, xfs, btrfs or tmpfs: %w", err)
+		return fmt.Errorf("the file system must support file handles, as ext4, xfs, btrfs and tmpfs do: %w", err)
 	}
 	s.files.rootHandle = root.File
 	if s.state < 0 {
@@ -66,7 +66,7 @@ func (s *Server) loadState() (err error) {
 func (s *Server) loadKey() error {
 	// Else any user who may write to the root of the export could bring a key and marks of his own.
 	if a, _, err := stat(s.state, ""); err != nil || a.UID != 0 {
-		return errors.Join(err, errors.New("it is not root's: remove it"))
+		return errors.Join(err, errors.New("not owned by root; remove it"))
 	}
 	key, err := sized(func(b []byte) (int, error) { return unix.Fgetxattr(s.state, keyAttr, b) })
 	if !errors.Is(err, unix.ENODATA) {
@@ -87,7 +87,7 @@ func (s *Server) loadSessions() error {
 		}
 		c := newSession(node)
 		if c.dir, err = openDir(s.state, name); err != nil {
-			return fmt.Errorf("the session of node %d: %w", node, err)
+			return fmt.Errorf("load the session of node %d: %w", node, err)
 		}
 		b, _ := sized(func(b []byte) (int, error) { return unix.Fgetxattr(c.dir, markAttr, b) })
 		if !wire.Decode(b, &c.mark) { // it has ended
@@ -111,7 +111,7 @@ func (s *Server) writeMark(c *session) {
 	c.written = c.mark
 	if err := unix.Fsetxattr(c.dir, markAttr, wire.Append(nil, c.mark), 0); err != nil && !c.unmarked {
 		c.unmarked = true
-		s.config.Log.Warn("a session cannot be noted", "op", "cfs", "node", c.node, "err", err)
+		s.config.Log.Warn("cannot record a session on the disk", "op", "cfs", "node", c.node, "err", err)
 	}
 }
 
