@@ -57,7 +57,7 @@ type Config struct {
 	// Hook calls special.Hook.Tell for a file, whose name is relative to the root of the file system. If Hook is nil,
 	// sockets and FIFOs are node-local.
 	Hook func(ctx context.Context, file rpc.Handle, u special.Use, signalled <-chan struct{}) unix.Errno
-	// HookSync makes sync(2) and syncfs(2) wait for the server. It needs a Keeper, and a kernel of the node's own.
+	// HookSync makes sync(2) and syncfs(2) wait for the server. It needs a Keeper, and a node with its own kernel.
 	HookSync bool
 	// FlushPeers returns when the other nodes have flushed this file system. HookSync needs it.
 	FlushPeers func(context.Context) error

@@ -6,7 +6,8 @@
 // attributes and pages indefinitely. With a write token, the client modifies the inode: it logs the change, lets the
 // program continue, and sends the change to the server within a millisecond. The client waits only for operations that
 // can fail. A request pins the tokens that it needs (token.go), directories first and then in handle order, so two
-// nodes cannot deadlock. A revocation waits for the pins and invalidates the kernel's caches (revoke.go).
+// nodes cannot deadlock. A revocation waits for the pins and invalidates the kernel's caches (revoke.go). An inode
+// is "held" by a request that has pinned its token and refreshed its attributes.
 //
 // # Kernel caches
 //
@@ -32,8 +33,9 @@
 // # Passthrough
 //
 // The first open of a file may attach a backing file, which the kernel reads and writes directly (passthrough.go). The
-// backing file is either a write-back inode in a second mount with a write-back cache (writeback_mount.go,
-// writeback_inode.go), or the file on the server's disk.
+// backing file is either a write-back inode ("wb" in identifiers) or the file on the server's disk. Write-back inodes
+// live in a hidden mount with a write-back cache (writeback_mount.go, writeback_inode.go). Programs see only the main
+// mount.
 //
 // # Inotify replay
 //

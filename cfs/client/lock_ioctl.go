@@ -54,10 +54,10 @@ func (q *request) answerLocks(count int, entries any) unix.Errno {
 }
 
 // ownLock answers F_OFD_GETLK for F_UNLCK, which asks for a lock of the open file description itself (Linux 6.5).
-func (q *request) ownLock(n *inode, asked lock.Lock) unix.Errno {
+func (q *request) ownLock(n *inode, query lock.Lock) unix.Errno {
 	found := fuse.Lock{Type: unix.F_UNLCK}
 	for _, l := range q.locks.Locks(n.handle) {
-		if !l.Flock && l.Owner == asked.Owner && l.Start <= asked.End && asked.Start <= l.End {
+		if !l.Flock && l.Owner == query.Owner && l.Start <= query.End && query.Start <= l.End {
 			found = fuse.Lock{Start: l.Start, End: l.End, Type: lockTypes[l.Type], PID: l.PID}
 			break
 		}

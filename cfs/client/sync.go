@@ -158,7 +158,7 @@ func (c *Client) waitUntil(ctx context.Context, met func() bool) error {
 	return nil
 }
 
-// newSyncHook creates the hook through which the kernel has all nodes flush.
+// newSyncHook creates the hook through which the kernel makes all nodes flush.
 func (c *Client) newSyncHook() *synchook.Hook {
 	flush := func(ctx context.Context) error { return errors.Join(c.config.FlushPeers(ctx), c.Syncfs(ctx)) }
 	return synchook.New(synchook.Config{Log: c.config.Log, Flush: flush, Pin: func(name string, f *os.File) error {

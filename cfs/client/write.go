@@ -104,7 +104,7 @@ func (q *request) writeCall(n *inode, in *fuse.IO) (written span, e unix.Errno) 
 	if e == 0 && !q.onWBMount() { // in the write-back mount the kernel handles pages, size and O_SYNC
 		n.overlay.markVisible()
 		q.dropOverwritten(n, written, grows)
-		_, cutShort := q.deadlocked[q.PID] // by a failed page fault, which the kernel repeats
+		_, cutShort := q.deadlocked[q.PID] // a page fault has failed, and the kernel will retry it
 		n.inCall, n.lastCaller = cutShort || len(q.Input) >= maxSegments, q.PID
 		n.overlay, n.sizeHidden, n.extending = nil, false, grows
 	}

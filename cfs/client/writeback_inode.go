@@ -118,8 +118,8 @@ func (c *Client) writeThroughAll() {
 // barrier just before the first.
 func (c *Client) writeBackLater(n *inode) {
 	wb := n.wb
-	waits := wb.flushesDue > 0
-	if wb.flushesDue = 2; waits {
+	scheduled := wb.flushesDue > 0
+	if wb.flushesDue = 2; scheduled {
 		return
 	}
 	c.goLocked(func() {
@@ -161,11 +161,11 @@ func (c *Client) stopWrites(n *inode) {
 	if n.writers > 0 && n.token == token.Write && n.wb == wb {
 		wb.bypass = true
 		n.wakeBypassing()
-		for stopped := c.sleep(c.lockInode(n), time.After(inodeLockTimeout)); !stopped && !c.stopped(); {
-			entries := wb.admitted
+		for quiet := c.sleep(c.lockInode(n), time.After(inodeLockTimeout)); !quiet && !c.stopped(); {
+			admitted := wb.admitted
 			wb.bypass = false
 			c.unlocked(func() { c.awaitProgress(c.allThreads()) })
-			stopped = !c.writeBackOrOvertake(n, wb) || wb.admitted == entries
+			quiet = !c.writeBackOrOvertake(n, wb) || wb.admitted == admitted
 		}
 	}
 	wb.buffered = false
