@@ -16,12 +16,12 @@ import (
 // The intervals at which a valid and an expired lease are read again.
 const validPoll, expiredPoll = 250 * time.Millisecond, 20 * time.Millisecond
 
-// Keys of the kept table. Earlier releases ignore them.
+// Keys of the state table (savedstate.go). Earlier releases ignore them.
 const (
 	keyIncarnation = 'I' // 0: Lease.Incarnation
-	keyLostLocks   = 'L' // the ID of a node: a keptLoss in JSON
-	keyCommand     = 'C' // a file handle: a holder.Command in JSON
-	keyLostMutexes = 'M' // 0: loseMutexes has not finished
+	keyLostLocks   = 'L' // node ID: a savedLostLocks in JSON
+	keyCommand     = 'C' // file handle: a holder.Command in JSON
+	keyLostMutexes = 'M' // 0: killMutexOwners has not finished
 )
 
 var errFenced = errors.New("this node was fenced")
@@ -42,17 +42,17 @@ type leaseState struct {
 	leaseEnd    time.Time // zero: never
 	suspended   bool      // the lease has lapsed, and no server has confirmed the session since
 
-	lostLocks *lock.Table // lost in an eviction, and not yet released by their owners
-	losses    map[*node]holder.Set
+	lostLocks   *lock.Table // lost in an eviction, and not yet released by their owners
+	lostHolders map[*inode]holder.Set
 
-	commands        map[*open]holder.Command
+	commands        map[*openFile]holder.Command
 	commandsStopped bool
 	signalled       chan struct{} // closed when the last signalCommands has finished
 }
 
 func newLeaseState() leaseState {
-	s := leaseState{group: &Group{}, lostLocks: lock.New(), losses: map[*node]holder.Set{},
-		commands: map[*open]holder.Command{}, signalled: make(chan struct{})}
+	s := leaseState{group: &Group{}, lostLocks: lock.New(), lostHolders: map[*inode]holder.Set{},
+		commands: map[*openFile]holder.Command{}, signalled: make(chan struct{})}
 	close(s.signalled)
 	return s
 }
@@ -62,7 +62,7 @@ func (c *Client) loadLeaseState(entries map[byte][][2][]byte) {
 		c.incarnation = binary.BigEndian.Uint64(e[1])
 	}
 	c.mutexSearchDue = len(entries[keyLostMutexes]) > 0
-	c.loadLosses(entries[keyLostLocks])
+	c.loadLostLocks(entries[keyLostLocks])
 	c.loadCommands(entries[keyCommand])
 }
 
@@ -71,19 +71,19 @@ func (c *Client) loadLeaseState(entries map[byte][][2][]byte) {
 func (c *Client) Join(g *Group, read func() Lease) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.readLease != nil || c.over() {
+	if c.readLease != nil || c.stopped() {
 		return
 	}
 	c.group, c.readLease = g, read
 	c.publishHolders()
 	c.renewLease()
-	c.start(c.watchLease)
+	c.goLocked(c.watchLease)
 }
 
 // watchLease suspends the client when its lease expires, even if no request arrives.
 func (c *Client) watchLease() {
 	defer c.group.remove(c)
-	for epoch := uint64(0); !c.over(); {
+	for epoch := uint64(0); !c.stopped(); {
 		c.renewLease()
 		c.limitOpenFiles()
 		g := c.group.view(c)
@@ -127,15 +127,15 @@ func (c *Client) renewLease() {
 	case lease.Left <= 0, before != 0 && before != lease.Incarnation:
 		c.suspend()
 	case before == 0: // the kernel has attributes that never expire
-		for _, n := range c.nodes {
+		for _, n := range c.inodes {
 			if n.dir != nil || n.opens > 0 {
 				c.invalidateAttr(n)
-				c.recheck(n)
+				c.invalidateWBAttr(n)
 			}
 		}
 	}
 	if before != c.incarnation {
-		c.put(key(keyIncarnation, 0, ""), binary.BigEndian.AppendUint64(nil, c.incarnation))
+		c.saveState(stateKey(keyIncarnation, 0, ""), binary.BigEndian.AppendUint64(nil, c.incarnation))
 	}
 	if wasExpired && c.leaseLeft() > 0 {
 		c.changed.wake()
@@ -155,8 +155,8 @@ func (c *Client) suspend() {
 	c.fence()
 }
 
-// confirmed is called when a server has answered Ready.
-func (c *Client) confirmed() {
+// handleReady is called when a server has answered Ready.
+func (c *Client) handleReady() {
 	c.serving, c.fenced, c.suspended = true, false, false
 	if c.commandsStopped {
 		c.commandsStopped = false
@@ -166,9 +166,9 @@ func (c *Client) confirmed() {
 	c.changed.wake()
 }
 
-// disconnected is called when a connection has ended. A server without rpc.Leases evicts an absent client after 30 s,
-// whatever its lease.
-func (c *Client) disconnected() {
+// handleDisconnect is called when a connection has ended. A server without rpc.Leases evicts an absent client after 30
+// s, whatever its lease.
+func (c *Client) handleDisconnect() {
 	if c.serving && !c.left && c.incarnation != 0 && !c.features.Has(rpc.Leases) {
 		c.suspend()
 	}
@@ -182,17 +182,17 @@ func (c *Client) awaitLease(ctx context.Context) {
 	}
 }
 
-// attrTTL is how long the kernel may cache the attributes of a node. The kernel checks those of a directory before it
-// uses any name in it, so a file needs a limit only while a descriptor leads to it.
-func (c *Client) attrTTL(n *node) time.Duration {
+// attrTTL returns how long the kernel may cache the attributes of n. The kernel revalidates a directory before it uses
+// any name in it, so a file needs a limit only while it is open.
+func (c *Client) attrTTL(n *inode) time.Duration {
 	if n.dir == nil && n.opens == 0 {
 		return forever
 	}
 	return c.leaseLeft()
 }
 
-// limitOpenFiles withdraws the unlimited attributes that files had when they were opened. Doing so in open(2) would
-// add a request to every short use of a file.
+// limitOpenFiles invalidates the attributes that were cached without a time limit before a file was opened. Doing so
+// in open(2) would add a request to every short use of a file.
 func (c *Client) limitOpenFiles() {
 	if c.incarnation == 0 {
 		return
@@ -200,7 +200,7 @@ func (c *Client) limitOpenFiles() {
 	for _, o := range c.opens {
 		if !o.leased {
 			o.leased = true
-			c.invalidateAttr(o.node)
+			c.invalidateAttr(o.inode)
 		}
 	}
 }
