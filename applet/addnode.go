@@ -30,13 +30,13 @@ type machineFlags struct {
 func addMachineFlags(cmd *cobra.Command) *machineFlags {
 	m := &machineFlags{flags: cmd.Flags()}
 	f := m.flags
-	f.Uint16Var(&m.node, "node", 0, "its node `NUMBER` (default: the lowest free one)")
-	f.StringVar(&m.name, "name", "", "its `NAME` (default: nodeN)")
-	f.StringVar(&m.class, "class", "", "the `CLASS` of its hardware: what its initramfs holds")
-	f.StringVar(&m.arch, "arch", "", "its `ARCH`: amd64 or arm64 (default: as it says)")
-	f.StringVar(&m.address, "address", "", "the `IPV4` address it gets (default: one of the pool)")
-	f.StringVar(&m.boot, "boot", "", "how it boots: auto, ipxe, pxelinux, uki or http (default: auto)")
-	f.StringVar(&m.args, "args", "", "`WORDS` to add to the command line of its kernel; everyone can read them")
+	f.Uint16Var(&m.node, "node", 0, "node `NUMBER` (default: the lowest free number)")
+	f.StringVar(&m.name, "name", "", "node `NAME` (default: nodeN)")
+	f.StringVar(&m.class, "class", "", "hardware `CLASS`, which selects the drivers in the initramfs")
+	f.StringVar(&m.arch, "arch", "", "CPU `ARCH`: amd64 or arm64 (default: as the machine reports)")
+	f.StringVar(&m.address, "address", "", "fixed `IPV4` address (default: an address from the pool)")
+	f.StringVar(&m.boot, "boot", "", "boot method: auto, ipxe, pxelinux, uki or http (default: auto)")
+	f.StringVar(&m.args, "args", "", "`WORDS` to add to the kernel command line; anyone can read them")
 	_ = cmd.RegisterFlagCompletionFunc("boot", cobra.FixedCompletions([]string{"auto", "ipxe", "pxelinux", "uki",
 		"http"}, cobra.ShellCompDirectiveNoFileComp))
 	_ = cmd.RegisterFlagCompletionFunc("arch",
@@ -88,20 +88,19 @@ func newAddNode(env *Env, name string) *cobra.Command {
 	var list string
 	cmd := &cobra.Command{
 		Use: name + " MAC[,MAC…] [--node N] [--name NAME] | --next [--count N] [--for DURATION] | --list FILE",
-		Long: name + ` adds a machine to the table of those that the cluster boots
-(clustertab). Switched on, it boots from the network and becomes a node.
+		Long: name + ` adds a machine to the network boot table (see clustertab).
+When the machine is switched on, it boots from the network and becomes a node.
 
-A machine is named by the MAC address of the interface it boots from; its other
-interfaces may follow behind commas. --next adds the next unknown machines that
-ask, for as long as --for says: switch on nothing else meanwhile. --next
---count 0 ends that.
+A machine is identified by the MAC address of its boot interface. The addresses of
+its other interfaces may follow, separated by commas. --next adds the next unknown
+machines that try to boot within the time given by --for, so do not switch on
+other machines during that time. --next --count 0 cancels this.
 
---list adds all machines of a file (- is stdin), or none if a line is wrong. A
-line is: MAC[,MAC…] [node=N] [name=NAME] [class=CLASS] [arch=ARCH]
-[address=IPV4] [boot=KIND] [args=…]; args takes the rest of its line, and
-# begins a comment. A table that a spreadsheet has saved (CSV) will do too, if its
-first line names the columns so: mac, node, name, class, arch, address, boot, args.
-Only root may add machines.`,
+--list adds all machines in a file (- is stdin), or none if a line is invalid.
+Each line is: MAC[,MAC…] [node=N] [name=NAME] [class=CLASS] [arch=ARCH]
+[address=IPV4] [boot=KIND] [args=…]. args takes the rest of the line, and # starts
+a comment. A CSV file is also accepted if its first line names the columns: mac,
+node, name, class, arch, address, boot, args. Requires root.`,
 		Example: `  ` + name + ` 52:54:00:77:00:02
   ` + name + ` 52:54:00:77:00:03 --node 3 --name db1 --address 10.0.0.3
   ` + name + ` --next --count 4 --for 15m
@@ -122,16 +121,16 @@ Only root may add machines.`,
 		}
 		switch {
 		case given != 1:
-			return Usagef("give a MAC address, --next or --list: one of them")
+			return Usagef("give exactly one of a MAC address, --next and --list")
 		case !next && (cmd.Flags().Changed("count") || cmd.Flags().Changed("for")):
-			return Usagef("--count and --for go with --next")
+			return Usagef("--count and --for require --next")
 		case next:
 			return addNext(cmd, env, api.MachineNextParams{Count: count, For: window, Spec: spec})
 		}
 		specs := []api.MachineSpec{spec}
 		if list != "" {
 			if flags.any() {
-				return Usagef("with --list, what a machine is stands in its line")
+				return Usagef("with --list, put each machine's settings on its line of the file")
 			}
 			if specs, err = readMachineList(env, list); err != nil {
 				return err
@@ -147,10 +146,10 @@ Only root may add machines.`,
 			})
 	}
 	f := cmd.Flags()
-	f.BoolVar(&next, "next", false, "the next unknown machines that ask")
-	f.IntVar(&count, "count", 1, "with --next: how `MANY`")
-	f.DurationVar(&window, "for", 10*time.Minute, "with --next: how long, at most 24h")
-	f.StringVar(&list, "list", "", "the machines of a `FILE`")
+	f.BoolVar(&next, "next", false, "add the next unknown machines that try to boot")
+	f.IntVar(&count, "count", 1, "with --next: the `NUMBER` of machines to add")
+	f.DurationVar(&window, "for", 10*time.Minute, "with --next: how long to accept machines, at most 24h")
+	f.StringVar(&list, "list", "", "add the machines listed in `FILE`")
 	f.Bool("json", false, "print the result as JSON")
 	return Manual(cmd, ExitPlain, "clustertab(1)", "chnode(1)", "rmnode(1)", "ssi-node(1)")
 }
@@ -161,7 +160,8 @@ func addNext(cmd *cobra.Command, env *Env, p api.MachineNextParams) error {
 			fmt.Fprintln(w, "Unknown machines are not added; they wait for approval.")
 			return
 		}
-		fmt.Fprintf(w, "The next %d unknown machine(s) that ask are added, until %s.\n", res.Left, stamp(res.Until))
+		fmt.Fprintf(w, "The next %d unknown machine(s) that try to boot will be added, until %s.\n",
+			res.Left, stamp(res.Until))
 	})
 }
 

@@ -17,7 +17,7 @@ func cannedMachines() []api.MachineInfo {
 			State: api.MachineUp, NodeState: api.Up, LastSeen: now(), Booted: ago(time.Hour), IP: "10.0.0.2", Phase: "up", PhaseSince: ago(time.Hour)},
 		{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:77:00:03"}, Node: 3, Name: "db1", Boot: "ipxe", Args: "quiet"},
 			State: api.MachineBooting, LastSeen: ago(9 * time.Second), Booted: ago(30 * time.Second), IP: "10.0.0.103", Phase: "join", PhaseSince: ago(9 * time.Second), Text: "node 3 is still UP",
-			Alarm: "a second request for 52:54:00:77:00:03 with another key, from 10.0.0.103: one of the two is not the machine"},
+			Alarm: "a second request for 52:54:00:77:00:03 with another key, from 10.0.0.103: one of the two is an impostor"},
 		{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:77:00:05"}, Arch: "amd64"}, State: api.MachinePending, FirstSeen: ago(time.Hour), LastSeen: ago(5 * time.Second)},
 		{MachineSpec: api.MachineSpec{MACs: []string{"52:54:00:77:00:06"}}, State: api.MachineDenied, FirstSeen: ago(2 * time.Hour)},
 	}

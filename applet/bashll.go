@@ -19,10 +19,11 @@ const shellTime = 2 * time.Second
 func newBashLL(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "bash-ll [ARGUMENT…]",
-		Long: `bash-ll is bash, and all that it starts is levelled as the programs in
-/cluster/etc/loadlevellist are: it begins on another node, or moves there, if this
-one has no CPU for it and that one has. The arguments are those of bash.
-"ulimit -Sx unlimited" ends that for a shell and what it starts later.`,
+		Long: `bash-ll runs bash with load levelling for every program that it starts, as if the
+program were listed in /cluster/etc/loadlevellist. A program starts on or migrates
+to another node if that node has a free CPU and this one does not. Arguments are
+passed to bash. "ulimit -Sx unlimited" turns levelling off for a shell and the
+programs that it starts later.`,
 		Example: `  bash-ll
   bash-ll -c 'make -j8'`,
 		DisableFlagParsing: true,
@@ -37,7 +38,7 @@ one has no CPU for it and that one has. The arguments are those of bash.
 				_, err = Call[struct{}](ctx, env, api.ProcessShell, struct{}{})
 			}
 			if err != nil { // it may be somebody's login shell
-				fmt.Fprintf(env.Stderr, "bash-ll: programs may begin here only: %v\n", err)
+				fmt.Fprintf(env.Stderr, "bash-ll: programs can start only on this node: %v\n", err)
 			}
 			name := "bash"
 			if strings.HasPrefix(env.Args[0], "-") {
@@ -47,5 +48,6 @@ one has no CPU for it and that one has. The arguments are those of bash.
 			return &failed{status: status, err: err}
 		},
 	}
-	return Manual(cmd, "N that of bash\n126 bash could not be run\n127 bash was not found", "loadlevel(1)", "loads(1)")
+	return Manual(cmd, "N the exit status of bash\n126 bash could not be run\n"+
+		"127 bash was not found", "loadlevel(1)", "loads(1)")
 }

@@ -27,14 +27,14 @@ func newInit(env *Env) *cobra.Command {
 	var out string
 	cmd := &cobra.Command{
 		Use:   "init [--name NAME] [--node N] [--addr HOST:PORT]",
-		Short: "found a cluster whose first node is this machine",
-		Long: `init makes the certificate authority of a new cluster and the certificate of
-this machine, its first node. The node daemon of this machine takes them up by
-itself; if it runs, init returns when it serves. Other machines join with a
-one-time token: see cluster token.
+		Short: "create a cluster with this machine as its first node",
+		Long: `init creates the certificate authority of a new cluster and a certificate for this
+machine, its first node. The node daemon loads them automatically; if it is
+running, init waits until it is ready. Other machines join with a one-time token;
+see cluster token.
 
-A machine that is a node already is refused; --force forgets the old cluster:
-its files, the keys included, move to aside.TIME in the state directory.`,
+init fails if the machine is already a node. --force abandons the old cluster and
+moves its files, including the keys, to aside.TIME in the state directory.`,
 		Example: `  cluster init --name web
   cluster init --name web --addr 10.0.0.1:1985 --tokens 2 --tokens-out /root/tokens`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -43,9 +43,9 @@ its files, the keys included, move to aside.TIME in the state directory.`,
 			case !opts.Node.Valid():
 				return Usagef("--node %d: node numbers are 1 to %d", node, id.MaxNode)
 			case opts.Tokens < 0 || opts.Tokens > maxTokens:
-				return Usagef("--tokens %d: 0 to %d can be issued", opts.Tokens, maxTokens)
+				return Usagef("--tokens %d: must be 0 to %d", opts.Tokens, maxTokens)
 			case out != "" && !cmd.Flags().Changed("tokens"):
-				return Usagef("--tokens-out goes with --tokens N")
+				return Usagef("--tokens-out requires --tokens N")
 			}
 			if opts.Profile != "" {
 				if err := config.CheckProfile(opts.Profile); err != nil {
@@ -78,12 +78,12 @@ its files, the keys included, move to aside.TIME in the state directory.`,
 	}
 	f := cmd.Flags()
 	f.StringVar(&opts.Name, "name", "ssi", "`NAME` of the cluster")
-	f.Uint16Var(&node, "node", 1, "`NUMBER` of this machine")
+	f.Uint16Var(&node, "node", 1, "node `NUMBER` of this machine")
 	f.StringVar(&opts.Addr, "addr", "",
 		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
-	f.StringVar(&opts.Profile, "profile", "", "timing: fast, lan or wan (default: of the configuration, or lan)")
+	f.StringVar(&opts.Profile, "profile", "", "timing profile: fast, lan or wan (default: from ssi.toml, or lan)")
 	f.IntVar(&opts.Tokens, "tokens", 0, "also issue this many one-time tokens")
-	f.StringVar(&out, "tokens-out", "", "write the tokens to `FILE`, one a line, readable by root only")
+	f.StringVar(&out, "tokens-out", "", "write the tokens to `FILE`, one per line, readable by root only")
 	f.BoolVar(&opts.Force, "force", false, "forget the cluster this machine belongs to")
 	f.Bool("json", false, "print the result as JSON, without the tokens")
 	return Manual(cmd, ExitPlain, "cluster-token(1)", "cluster-join(1)")
@@ -92,7 +92,7 @@ its files, the keys included, move to aside.TIME in the state directory.`,
 // sayPending tells why the next command may find no node here.
 func sayPending(env *Env, why string) {
 	if why != "" {
-		fmt.Fprintf(env.Stderr, "The daemon of this machine does not serve as this node yet: %s. See ssi status.\n",
+		fmt.Fprintf(env.Stderr, "The node daemon is not ready as this node yet: %s. See ssi status.\n",
 			why)
 	}
 }
@@ -112,7 +112,7 @@ func checkAddr(what, addr string) error {
 func writeSecret(path, text string) error {
 	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, os.ErrExist) {
-		return fmt.Errorf("%s exists: name a new file, tokens do not overwrite one", path)
+		return fmt.Errorf("%s exists: choose a new file for the tokens", path)
 	}
 	if err != nil {
 		return err
@@ -124,17 +124,17 @@ func writeSecret(path, text string) error {
 func newJoin(env *Env) *cobra.Command {
 	cmd := joinCommand(env, false)
 	cmd.Short = "make this machine a node of a cluster"
-	cmd.Long = `join presents a one-time token to a node of the cluster, checks that the cluster
-is the one the token was made for, and stores the certificate it gets. The node
-daemon of this machine takes it up by itself; if it runs, join returns when it
-serves.
+	cmd.Long = `join presents a one-time token to a node of the cluster, verifies that the token
+was issued for that cluster, and stores the certificate that it receives. The node
+daemon loads it automatically; if it is running, join waits until it is ready.
 
-The token is a secret, so it is never an argument: it is read from the file that
---token-file names, or from stdin, or asked for on the terminal. A file may hold
-addresses behind the token; they are used when none are given.
+The token is a secret, so it cannot be an argument. It is read from --token-file,
+from stdin, or at a prompt on the terminal. Addresses that follow the token in the
+file are used if the command line has none.
 
-The machine is named by --name, which is refused if another node has that name; or
-by its configuration or its host name, to which its number is added then.`
+--name sets the node name, and fails if another node has that name. Otherwise the
+name comes from ssi.toml or the host name, with the node number appended if the
+name is taken.`
 	cmd.Example = `  cluster join 10.0.0.1                         asks for the token
   cluster join --name db9 10.0.0.1
   cluster join --token-file /root/token 10.0.0.1:1985
@@ -145,11 +145,11 @@ by its configuration or its host name, to which its number is added then.`
 func newWitness(env *Env) *cobra.Command {
 	cmd := joinCommand(env, true)
 	cmd.Short = "make this machine the tie-breaker of a cluster"
-	cmd.Long = `witness joins a cluster like join does, but only to vote: a cluster of two nodes
-cannot decide when one of them is gone, with a witness it can. A witness runs no
-programs, holds no init and is no node; any small machine will do that both
-nodes reach by different ways. Its token is made by cluster token --witness,
-while the cluster can decide: a witness cannot join a cluster that has stopped.`
+	cmd.Long = `witness joins a cluster as join does, but only to vote. With a witness, a two-node
+cluster keeps its quorum when one node fails. A witness is not a node: it runs no
+programs and no clusterwide tasks. Use any small machine that both nodes reach by
+separate network paths. Create its token with cluster token --witness. A witness
+can join only while the cluster has a quorum.`
 	cmd.Example = `  node1# cluster token --witness
   small# cluster witness 10.0.0.1               asks for the token`
 	return Manual(cmd, ExitPlain, "cluster-token(1)", "cluster-force(1)")
@@ -177,8 +177,8 @@ func joinCommand(env *Env, witness bool) *cobra.Command {
 			}
 			for _, arg := range args {
 				if strings.HasPrefix(arg, config.TokenPrefix) {
-					return Usagef("a token is a secret: put it into a file (--token-file) or on stdin, " +
-						"arguments are seen by everyone on the machine; make a new token, this one is known now")
+					return Usagef("a token is a secret, and all local users can see arguments: " +
+						"create a new token and pass it with --token-file or on stdin")
 				}
 				addr, err := config.CompleteAddr(arg)
 				if err != nil {
@@ -210,7 +210,7 @@ func joinCommand(env *Env, witness bool) *cobra.Command {
 	}
 	f := cmd.Flags()
 	f.StringVar(&file, "token-file", "", "read the token from `FILE`; - is stdin")
-	f.StringVar(&opts.Name, "name", "", "`NAME` of this machine (default: that of ssi.toml, or its host name)")
+	f.StringVar(&opts.Name, "name", "", "`NAME` of this machine (default: from ssi.toml, or the host name)")
 	f.StringVar(&opts.Addr, "addr", "",
 		"`HOST:PORT` where other nodes reach this one (default: the address that reaches the cluster, port 1985)")
 	f.BoolVar(&opts.Force, "force", false,
@@ -245,20 +245,19 @@ func newRejoin(env *Env) *cobra.Command {
 	var yes bool
 	cmd := &cobra.Command{
 		Use:   "rejoin [--yes]",
-		Short: "start again under the own number, empty",
-		Long: `rejoin is for a node whose copy of the cluster's state is damaged or was left
-behind by cluster force. It puts that copy aside, it does not delete it, and the
-node joins again under its number with the certificate it has, and gets the
-state from the others. The others must be able to decide; when this node was the
-only voter, its state is the only one: then do not rejoin but restore the
-directory from a backup.
+		Short: "set this node's state aside and rejoin with the same number",
+		Long: `rejoin repairs a node whose copy of the cluster state is damaged or was made
+obsolete by cluster force. It moves the copy aside without deleting it. The node
+then rejoins with the same number and certificate, and fetches the state from the
+other nodes, which must have a quorum. If this node was the only voter, it has the
+only copy: restore the state directory from a backup instead.
 
-On a terminal rejoin asks before it acts; --yes answers.`,
+On a terminal, rejoin asks for confirmation unless --yes is given.`,
 		Example: `  cluster rejoin`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !yes && env.onTerminal() {
-				if err := env.ask("This node's copy of the cluster's state is put aside, " +
-					"and what only this node has is lost to the cluster.\nGo on?"); err != nil {
+				if err := env.ask("This node's copy of the cluster state will be moved aside. " +
+					"Changes that only this node has will be lost.\nContinue?"); err != nil {
 					return err
 				}
 			}
@@ -274,11 +273,11 @@ On a terminal rejoin asks before it acts; --yes answers.`,
 					fmt.Fprintln(w, "This node had no state; it joins again when its daemon runs.")
 					return
 				}
-				fmt.Fprintf(w, "The old state is in %s; this node joins again, empty.\n", res.Aside)
+				fmt.Fprintf(w, "The old state is in %s; this node will rejoin with empty state.\n", res.Aside)
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().Bool("json", false, "print the result as JSON")
 	return Manual(cmd, ExitPlain, "cluster-force(1)", "cluster-join(1)")
 }

@@ -21,8 +21,8 @@ import (
 func newCFS(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "cfs COMMAND",
-		Long: `cfs shows the cluster file system, by which all nodes have the same root and the
-same disks where ssi.toml of the first node says root = "cfs".`,
+		Long: `cfs shows and manages the cluster file system (CFS), which gives all nodes the
+same root and disks. To enable it, set root = "cfs" in ssi.toml on the first node.`,
 		Example: `  ssi cfs status
   ssi cfs who /var/lib/dpkg/lock
   ssi cfs move /srv/big 3`,
@@ -38,12 +38,11 @@ same disks where ssi.toml of the first node says root = "cfs".`,
 func cfsStatus(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status", Short: "show the mounts of this node, their servers and their clients",
-		Long: `status lists what this node has by CFS: the server, the inodes that it knows and
-those for which it has a token, the share of requests that needed no message
-(HITS), the bytes read and written, and those that the disk of the server does not
-have yet (UNSTORED). Then come the clients of each server, and the slowest
-operations here. All is counted since the role cfs was started; the same is in
-/proc/cluster/cfs.`,
+		Long: `status lists this node's CFS mounts. For each it shows the server, the number of
+cached inodes and tokens, the share of requests answered locally (HITS), the bytes
+read and written, and the bytes not yet on the server's disk (UNSTORED). It then
+lists the clients of each server and the slowest operations on this node. Counters
+start when the cfs daemon starts. /proc/cluster/cfs has the same data.`,
 		Example: `  ssi cfs status
   onnode 2 ssi cfs status --json | jq '.mounts[0].journal'`,
 		Args: Args(0, 0),
@@ -51,7 +50,7 @@ operations here. All is counted since the role cfs was started; the same is in
 			return answer(cmd, env, api.MethodCFSStatus, struct{}{}, writeCFS)
 		},
 	}
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd, ExitPlain, "ssi-cfs(1)")
 }
 
@@ -102,13 +101,13 @@ func cfsState(m api.CFSMount) string {
 	case m.Server == nil:
 		state = "the server does not answer"
 	case m.Server.Recovering:
-		state = "the server waits for its former clients"
+		state = "the server is waiting for clients to reconnect"
 	}
 	if m.MovesTo != 0 {
-		state += fmt.Sprintf("; it moves to node %d", m.MovesTo)
+		state += fmt.Sprintf("; moving to node %d", m.MovesTo)
 	}
 	if m.Waiting >= time.Second {
-		state += "; programs wait for " + age(m.Waiting)
+		state += "; programs blocked for " + age(m.Waiting)
 	}
 	if m.Evictions > 0 {
 		state += fmt.Sprintf("; evictions: %d", m.Evictions)
@@ -131,10 +130,9 @@ func shortBytes(bytes uint64) string {
 func cfsWho(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "who FILE", Short: "list the nodes that have a file open, cached or locked",
-		Long: `who lists the nodes that have to do with a file or directory of CFS: the token
-under which each caches it, whether programs there have it open, as far as the
-server had to be told, and their locks, with the bytes and the PID. Only root may
-ask.`,
+		Long: `who lists the nodes that use a CFS file or directory. For each node it shows the
+cache token, whether the server knows the file to be open there, and any locks
+with their byte ranges and PIDs. Requires root.`,
 		Example: `  ssi cfs who /var/lib/dpkg/lock`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -145,7 +143,7 @@ ask.`,
 			return answer(cmd, env, api.MethodCFSWho, p, writeUsers)
 		},
 	}
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd, ExitPlain, "ssi-cfs(1)")
 }
 
@@ -175,7 +173,7 @@ func findInCFS(file string) (p api.CFSWhoParams, err error) {
 			return api.CFSWhoParams{Name: m.Source, Path: []byte(inside)}, nil
 		}
 	}
-	return p, fmt.Errorf("%s: it is not in CFS; `ssi cfs status` lists what is", file)
+	return p, fmt.Errorf("%s: not in CFS; `ssi cfs status` lists the CFS mounts", file)
 }
 
 func writeUsers(w io.Writer, all api.CFSUsers) {

@@ -13,19 +13,21 @@ import (
 func cfsMove(env *Env) *cobra.Command {
 	var force bool
 	cmd := &cobra.Command{
-		Use: "move DIR NODE", Short: "have another node serve a disk that both reach",
-		Long: `move has NODE serve the disk that is mounted at DIR, and waits for that. NODE
-finds it by the UUID of its file system, and mounts it with the same options once
-its present server has unmounted it. Programs on all nodes see a pause, and keep
-their open files, mappings and locks. If NODE cannot serve it, the present server
-goes on. The root moves only if it has a [[storage]]. Only root may do it.
+		Use: "move DIR NODE", Short: "move the server of a shared disk to another node",
+		Long: `move makes NODE the server of the disk mounted at DIR, and waits until it is
+ready. NODE finds the disk by its file system UUID and mounts it with the same
+options after the current server has unmounted it. Programs on all nodes pause,
+and keep their open files, mappings and locks. If NODE cannot serve the disk, the
+current server continues. The root can move only if it has a [[storage]] table.
+Requires root.
 
-From then on its server mounts the disk at each start, until umount there.
+The new server mounts the disk at every boot until you unmount it there.
 
---force takes a disk that has moved before from a server that is down. Switch
-that machine off first: two that mount a disk destroy its file system. A disk of
-[[storage]] in ssi.toml is fenced, and needs neither. Of a mirror whose good leg
-is lost, --force takes the stale one of NODE: the last writes are lost.`,
+--force takes a previously moved disk from a server that is down. Switch that
+machine off first: mounting a disk on two machines destroys its file system. A
+disk listed under [[storage]] in ssi.toml is fenced and needs neither step. If a
+mirror has lost its up-to-date leg, --force uses the stale leg on NODE, and the
+latest writes are lost.`,
 		Example: `  ssi cfs move /srv/big 3`,
 		Args:    Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -46,7 +48,7 @@ is lost, --force takes the stale one of NODE: the last writes are lost.`,
 		},
 		ValidArgsFunction: completeMove(env),
 	}
-	cmd.Flags().BoolVar(&force, "force", false, "its server is down, and known to be switched off")
+	cmd.Flags().BoolVar(&force, "force", false, "take the disk from a server that is down and switched off")
 	return Manual(cmd, ExitPlain, "ssi-cfs(1)", "ssi-mounts(1)")
 }
 

@@ -26,12 +26,12 @@ func newCheckpoint(env *Env) *cobra.Command {
 	var kill bool
 	cmd := &cobra.Command{
 		Use: "checkpoint PID FILE",
-		Long: `checkpoint saves a running process to a file, from which "ssi restart" has it go
-on. The process stands still meanwhile. The file has all of its memory, secrets
-too, but not the files that it has open. What cannot be saved is refused with the
-reason: so far a process with children or sockets.
+		Long: `checkpoint saves a running process to a file, from which "ssi restart" can resume
+it. The process is frozen while it is saved. The file contains all of its memory,
+including any secrets, but not the contents of its open files. A process that
+cannot be saved, such as one with children or sockets, is refused with the reason.
 
-Only root may do it, on the node where the process runs. It needs no cluster.`,
+Run it as root on the node where the process runs. It does not need a cluster.`,
 		Example: `  ssi checkpoint 33102 /var/tmp/job.img
   onnode 2 ssi checkpoint --kill 70001 /srv/job.img`,
 		Args: Args(2, 2),
@@ -41,13 +41,14 @@ Only root may do it, on the node where the process runs. It needs no cluster.`,
 				return Usagef("%q is not a process ID", args[0])
 			}
 			if err := checkpoint(cmd.Context(), env, pids[0], args[1], kill); err != nil {
-				return fmt.Errorf("process %d is not saved: %w", pids[0], err)
+				return fmt.Errorf("cannot save process %d: %w", pids[0], err)
 			}
 			return nil
 		},
 	}
-	cmd.Flags().BoolVarP(&kill, "kill", "k", false, "end the process once the file is written")
-	return Manual(cmd, "0 it is saved\n1 it is not, and goes on; stderr says why\n2 the command line makes no sense",
+	cmd.Flags().BoolVarP(&kill, "kill", "k", false, "kill the process once the file is written")
+	return Manual(cmd, "0 the process was saved\n1 it was not saved and is still running; stderr says why\n"+
+		"2 usage error",
 		"ssi-restart(1)", "migrate(1)")
 }
 
@@ -60,7 +61,7 @@ func checkpoint(ctx context.Context, env *Env, pid id.PID, path string, kill boo
 		return fmt.Errorf("it runs on another node; use `onnode %s ssi checkpoint`", bytes.TrimSpace(node))
 	}
 	if info, err := os.Lstat(path); err == nil && !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is no regular file", path)
+		return fmt.Errorf("%s is not a regular file", path)
 	}
 	defer meanwhile(env, "writing "+path)()
 	return image.Checkpoint(ctx, int(pid), kill, func(s *image.Snapshot) error {
@@ -71,12 +72,13 @@ func checkpoint(ctx context.Context, env *Env, pid id.PID, path string, kill boo
 func newRestart(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "restart FILE",
-		Long: `restart has a process go on from where "ssi checkpoint" has saved it, with its PID,
-as its user, and with its open files; these must be where they were. It waits for
-its end. If standard input, output or error were a terminal, or shared with other
-processes, it gets those of this command. For it no time has passed but that of day.
+		Long: `restart resumes a process saved by "ssi checkpoint" and waits for it to exit. The
+process keeps its PID, user and open files, which must still be at the same paths.
+Standard streams that were a terminal or shared with other processes are replaced
+by those of this command. Of its clocks, only the time of day has advanced.
 
-Only root may do it, with a file of root's, under the kernel that the process had.`,
+Requires root, a file owned by root, and the kernel on which the process was
+saved.`,
 		Example: `  ssi restart /var/tmp/job.img`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -90,7 +92,7 @@ Only root may do it, with a file of root's, under the kernel that the process ha
 		},
 	}
 	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n"+
-		"126 it was not restarted; stderr says why\n2 the command line makes no sense",
+		"126 it was not restarted; stderr says why\n2 usage error",
 		"ssi-checkpoint(1)", "migrate(1)")
 }
 
@@ -106,7 +108,7 @@ func restart(ctx context.Context, env *Env, path string) (pid int, err error) {
 	defer func() { _ = f.Close() }()
 	var st unix.Stat_t
 	if err := unix.Fstat(fd, &st); err != nil || st.Uid != 0 || st.Mode&0o022 != 0 {
-		return 0, errors.New("others than root can write to it, and would choose what runs as root")
+		return 0, errors.New("users other than root can write to the file, which would let them run code as root")
 	}
 	in, err := image.ReadHead(bufio.NewReader(f))
 	if err != nil {
@@ -115,7 +117,7 @@ func restart(ctx context.Context, env *Env, path string) (pid int, err error) {
 	pid = in.Process.PID()
 	if self, err := os.ReadFile("/proc/cluster/self"); err == nil {
 		if home := id.PID(pid).Home(); home != 0 && home.String() != string(bytes.TrimSpace(self)) {
-			return 0, fmt.Errorf("its PID, %d, is one of node %d; use `onnode %[2]d ssi restart`", pid, home)
+			return 0, fmt.Errorf("its PID, %d, belongs to node %d; use `onnode %[2]d ssi restart`", pid, home)
 		}
 	}
 	defer meanwhile(env, "reading "+path)()

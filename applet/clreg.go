@@ -25,18 +25,18 @@ const (
 	statusCompare = 3
 )
 
-const exitClreg = "0 success\n1 failure; also: there is no such key, or no such lease\n" +
-	"2 the command line makes no sense\n3 the comparison failed: the key was changed meanwhile, or exists"
+const exitClreg = "0 success\n1 failure, or no such key or lease\n2 usage error\n" +
+	"3 the comparison failed: the key has changed or already exists"
 
 func newClreg(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "clreg COMMAND",
-		Long: `The registry keeps small things that every node must agree on: keys like /a/b
-with values of at most 256 KiB. What was written is on the disks of most voters
-before the command ends, and every later read on any node sees it. Every change
-has a revision, one number for the whole registry.
+		Long: `The registry stores small values that all nodes must agree on. Keys look like
+/a/b, and values are at most 256 KiB. A write returns once a majority of the
+voters have it on disk, and every later read on any node sees it. Each change gets
+a revision number from a single counter for the whole registry.
 
-Anyone may read; writing is for root. Keys under /sys/ belong to ssi.`,
+Anyone may read; only root may write. Keys under /sys/ are reserved for ssi.`,
 		Example: `  clreg put /app/leader node1
   clreg get /app/leader
   clreg cas /app/leader 12 node2     only if revision 12 was its last change
@@ -55,8 +55,9 @@ func clregGet(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "get [-n] [--stale] KEY",
 		Short: "print the value of a key",
-		Long: `get prints the value of a key and a newline. The value is at least as new as the
-call; with --stale it is what this node has, which also works without quorum.`,
+		Long: `get prints the value of a key and a newline. The value reflects all writes
+completed before the call. --stale reads this node's copy instead, which works
+without a quorum.`,
 		Example: `  clreg get /app/leader
   clreg get -n /app/blob > blob`,
 		Args: Args(1, 1),
@@ -76,8 +77,8 @@ call; with --stale it is what this node has, which also works without quorum.`,
 			return err
 		},
 	}
-	cmd.Flags().BoolVarP(&bare, "no-newline", "n", false, "print the value as it is")
-	cmd.Flags().BoolVar(&params.Stale, "stale", false, "take what this node has, also without quorum")
+	cmd.Flags().BoolVarP(&bare, "no-newline", "n", false, "do not print a trailing newline")
+	cmd.Flags().BoolVar(&params.Stale, "stale", false, "read this node's copy, even without a quorum")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the key with its revisions as JSON, the value in base64")
 	return Manual(cmd, exitClreg, "clreg-ls(1)", "clreg-watch(1)")
 }
@@ -105,7 +106,7 @@ func inputValue(env *Env, args []string, file string) ([]byte, error) {
 		return nil, fmt.Errorf("read %s: %w", from, err)
 	}
 	if len(b) > maxValue {
-		return nil, fmt.Errorf("%s is longer than the limit of %d KiB; keep big things in files", from, maxValue>>10)
+		return nil, fmt.Errorf("%s is longer than the limit of %d KiB; keep large values in files", from, maxValue>>10)
 	}
 	return b, nil
 }
@@ -125,9 +126,9 @@ func clregPut(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "put [--lease ID] KEY [VALUE]",
 		Short: "write a key",
-		Long: `put writes a key and prints the revision of the change. Without VALUE the value
-is read from stdin, or from --file. Arguments are seen by everyone on the
-machine: hand over secrets by stdin.`,
+		Long: `put writes a key and prints the revision of the change. Without VALUE, it reads
+the value from stdin or --file. All local users can see arguments, so pass secrets
+on stdin.`,
 		Example: `  clreg put /app/leader node1
   clreg put /app/blob < blob`,
 		Args: Args(1, 2),
@@ -142,7 +143,7 @@ machine: hand over secrets by stdin.`,
 		},
 	}
 	cmd.Flags().StringVar(&file, "file", "", "read the value from `FILE`; - is stdin")
-	cmd.Flags().Uint64Var(&params.Lease, "lease", 0, "the key goes when lease `ID` ends")
+	cmd.Flags().Uint64Var(&params.Lease, "lease", 0, "delete the key when lease `ID` ends")
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "do not print the revision")
 	return Manual(cmd, exitClreg, "clreg-cas(1)", "clreg-lease(1)")
 }
@@ -153,7 +154,7 @@ func clregCAS(env *Env) *cobra.Command {
 	var quiet bool
 	cmd := &cobra.Command{
 		Use:   "cas [--lease ID] KEY REVISION [VALUE]",
-		Short: "write a key if it was not changed meanwhile",
+		Short: "write a key if it has not changed since a revision",
 		Long: `cas writes a key if REVISION was its last change (the field "mod" of
 clreg get --json), or, when REVISION is 0, if the key does not exist. Otherwise
 nothing is changed and the exit status is 3. It prints the new revision.`,
@@ -162,7 +163,7 @@ nothing is changed and the exit status is 3. It prints the new revision.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			mod, err := strconv.ParseUint(args[1], 10, 64)
 			if err != nil {
-				return Usagef("%q is no revision", args[1])
+				return Usagef("%q is not a revision", args[1])
 			}
 			v, err := inputValue(env, args[2:], file)
 			if err != nil {
@@ -174,7 +175,7 @@ nothing is changed and the exit status is 3. It prints the new revision.`,
 		},
 	}
 	cmd.Flags().StringVar(&file, "file", "", "read the value from `FILE`; - is stdin")
-	cmd.Flags().Uint64Var(&params.Lease, "lease", 0, "the key goes when lease `ID` ends")
+	cmd.Flags().Uint64Var(&params.Lease, "lease", 0, "delete the key when lease `ID` ends")
 	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "do not print the revision")
 	return Manual(cmd, exitClreg, "clreg-put(1)", "clreg-get(1)")
 }
@@ -192,8 +193,9 @@ func clregDel(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "del [--prefix | --mod REVISION] KEY",
 		Short: "remove a key",
-		Long: `del removes a key, or with --prefix all keys that begin with KEY, and prints how
-many went. With --mod it removes the key only if REVISION was its last change.`,
+		Long: `del removes a key, or with --prefix all keys that begin with KEY, and prints the
+number removed. With --mod it removes the key only if REVISION was its last
+change.`,
 		Example: `  clreg del /app/leader
   clreg del --prefix /app/`,
 		Args: Args(1, 1),
@@ -208,7 +210,7 @@ many went. With --mod it removes the key only if REVISION was its last change.`,
 	}
 	cmd.Flags().BoolVar(&params.Prefix, "prefix", false, "remove all keys that begin with KEY")
 	cmd.Flags().Uint64Var(&params.Mod, "mod", 0, "only if `REVISION` was its last change")
-	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "do not print how many went")
+	cmd.Flags().BoolVarP(&quiet, "quiet", "q", false, "do not print the number of keys removed")
 	exclusive(cmd, "prefix", "mod")
 	return Manual(cmd, exitClreg, "clreg-put(1)")
 }
@@ -219,7 +221,7 @@ func clregList(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls [-l] [PREFIX]",
 		Short: "list keys",
-		Long: `ls lists the keys that begin with PREFIX, in the order of their bytes. -l adds
+		Long: `ls lists the keys that begin with PREFIX, in byte order. -l adds
 the revision of the last change, the lease, and the value as one quoted line.`,
 		Example: `  clreg ls /app/
   clreg ls -l`,
@@ -247,8 +249,8 @@ the revision of the last change, the lease, and the value as one quoted line.`,
 			})
 		},
 	}
-	cmd.Flags().BoolVarP(&long, "long", "l", false, "also revision, lease and value")
-	cmd.Flags().BoolVar(&params.Stale, "stale", false, "take what this node has, also without quorum")
+	cmd.Flags().BoolVarP(&long, "long", "l", false, "also print the revision, lease and value")
+	cmd.Flags().BoolVar(&params.Stale, "stale", false, "read this node's copy, even without a quorum")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print the keys with values (base64) and revisions as JSON")
 	return Manual(cmd, exitClreg, "clreg-get(1)")
 }
@@ -293,7 +295,7 @@ func clregWatch(env *Env) *cobra.Command {
 		Short: "follow the changes of keys",
 		Long: `watch prints a line for each change of a key that begins with PREFIX, until it
 is interrupted: the revision, put or del, the key, and the new value (quoted when
-it is not plain). The first line tells the revision the watch starts after. Only
+it is not plain). The first line shows the revision the watch starts after. Only
 the latest changes are kept: a watch that starts too far back, or reads too
 slowly, ends with status 1 and has to list again.`,
 		Example: `  clreg watch /app/
@@ -319,7 +321,7 @@ slowly, ends with status 1 and has to list again.`,
 			})
 		},
 	}
-	cmd.Flags().Uint64Var(&params.After, "after", 0, "start behind this `REVISION` (default: from now on)")
+	cmd.Flags().Uint64Var(&params.After, "after", 0, "start after this `REVISION` (default: now)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print each change as one line of JSON, the value in base64")
 	return Manual(cmd, exitClreg, "clreg-ls(1)")
 }
@@ -330,9 +332,9 @@ func printLine(w io.Writer, v any) error { return json.NewEncoder(w).Encode(v) }
 func clregLease(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lease grant TTL | renew ID | revoke ID",
-		Short: "make, keep and end leases",
-		Long: `A lease ends when it is not renewed for its time (1s to 24h); the keys written
-with it (put --lease) go with it. grant prints the number of the new lease.`,
+		Short: "grant, renew and revoke leases",
+		Long: `A lease expires unless it is renewed within its TTL (1s to 24h). Keys attached to
+it (put --lease) are then deleted. grant prints the ID of the new lease.`,
 		Example: `  lease=$(clreg lease grant 10s)
   clreg put --lease "$lease" /app/alive "$(hostname)"
   clreg lease renew "$lease"`,
@@ -341,7 +343,7 @@ with it (put --lease) go with it. grant prints the number of the new lease.`,
 			if args[0] == "grant" {
 				ttl, err := time.ParseDuration(args[1])
 				if err != nil {
-					return Usagef("%q is no time: write 10s, 5m, 2h", args[1])
+					return Usagef("%q is not a duration such as 10s, 5m or 2h", args[1])
 				}
 				res, err := Call[api.LeaseReply](cmd.Context(), env, api.MethodRegistryGrant,
 					api.LeaseGrantParams{TTL: ttl})
@@ -349,7 +351,7 @@ with it (put --lease) go with it. grant prints the number of the new lease.`,
 			}
 			n, err := strconv.ParseUint(args[1], 10, 64)
 			if err != nil {
-				return Usagef("%q is no lease number", args[1])
+				return Usagef("%q is not a lease number", args[1])
 			}
 			var method string
 			switch args[0] {
@@ -358,7 +360,7 @@ with it (put --lease) go with it. grant prints the number of the new lease.`,
 			case "revoke":
 				method = api.MethodRegistryRevoke
 			default:
-				return Usagef("%q: a lease is granted, renewed or revoked", args[0])
+				return Usagef("unknown lease command %q: use grant, renew or revoke", args[0])
 			}
 			_, err = Call[api.LeaseReply](cmd.Context(), env, method, api.LeaseParams{ID: n})
 			return err

@@ -17,24 +17,23 @@ func newCluster(env *Env) *cobra.Command {
 	var verbose, keys bool
 	cmd := &cobra.Command{
 		Use: "cluster [-v | -V [NODE…] | --json]",
-		Long: `Without a command, cluster prints one line for each node: its number (a star
-marks the node you are on), name, state, whether it holds init or may hold it,
-what it is for the consensus, its load, its address and how long it has been in
-this state.
+		Long: `Without a command, cluster prints one line for each node: its number (a star marks
+this node), name, state, whether it is or can become the leader (INIT), its
+consensus role, load, address and time in the current state.
 
-States, in the order of a node's life: COMINGUP (joined, not ready yet), UP,
-SHUTDOWN (takes no new work), GOINGDOWN (leaves in order), KCLEANUP and UCLEANUP
-(gone; its traces are removed, then the hooks of nodedown.d run), DOWN. A number
-that was never used is NEVERUP.
+A node passes through these states: COMINGUP (joined, not ready yet), UP, SHUTDOWN
+(accepts no new work), GOINGDOWN (leaving cleanly), KCLEANUP and UCLEANUP (gone;
+the other nodes clean up, then the nodedown.d hooks run), DOWN. A node number that
+was never used is NEVERUP.
 
-With -v, a table has the network links of the nodes: those that are configured or
-that the nodes talk over, members of bonds, their speed, frames with errors, how
-often they lost their carrier, and what they wait for. Another has how machines
-whose init is ssi started: the phases that took longest, and those that failed. The
-last one says what the parts of each node do, and what is wrong with them.
+-v adds three tables. The first lists network links that are configured, carry
+cluster traffic or belong to a bond, with their speed, errors, carrier losses and
+what they are waiting for. The second shows the slowest and the failed boot phases
+of machines whose init is ssi. The third shows the status and problems of each
+node's subsystems.
 
-The answer is what this node knows. A node that lost contact says so on stderr;
-what it shows is then old.`,
+The output is this node's view. If the node has lost contact with the cluster, a
+warning on stderr says that the output may be stale.`,
 		Example: `  cluster              a line for each node
   cluster -v           with causes, clocks, links, boots, and the cluster itself
   cluster -V 2         node 2 as "key: value" lines
@@ -65,8 +64,8 @@ what it shows is then old.`,
 		},
 	}
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false,
-		"also the cluster itself, causes, phases, clocks, network links, and how machines boot")
-	cmd.Flags().BoolVarP(&keys, "keys", "V", false, "\"key: value\" lines of the nodes given, or of all")
+		"also show cluster details, causes, phases, clocks, network links and boot reports")
+	cmd.Flags().BoolVarP(&keys, "keys", "V", false, "print \"key: value\" lines for the given nodes, or for all")
 	cmd.Flags().Bool("json", false, "print everything as JSON")
 	exclusive(cmd, "verbose", "keys", "json")
 	cmd.AddCommand(
@@ -78,7 +77,7 @@ what it shows is then old.`,
 // warn says what makes the answer of this node doubtful.
 func warn(env *Env, s *api.ClusterStatus) {
 	if !s.Serving {
-		fmt.Fprintf(env.Stderr, "cluster: node %d is fenced: %s; what it shows may be old\n", s.Self, s.Cause)
+		fmt.Fprintf(env.Stderr, "cluster: node %d is fenced: %s; this output may be stale\n", s.Self, s.Cause)
 	}
 	if s.Advice != "" {
 		fmt.Fprintf(env.Stderr, "cluster: %s\n", s.Advice)
@@ -165,7 +164,7 @@ func strays(s *api.ClusterStatus) string {
 	if s.Strays == 0 {
 		return ""
 	}
-	return fmt.Sprintf("; %d times this one gave out others", s.Strays)
+	return fmt.Sprintf("; this node allocated PIDs outside its range %d times", s.Strays)
 }
 
 func serving(s *api.ClusterStatus) string {
@@ -179,7 +178,7 @@ func quorum(s *api.ClusterStatus) string {
 	if s.Quorum {
 		return "yes"
 	}
-	return "no: the cluster cannot decide now"
+	return "no: the cluster has no quorum"
 }
 
 func initHolder(s *api.ClusterStatus) string {

@@ -82,7 +82,7 @@ explains them. A number that was never used is NEVERUP.`,
 		},
 		ValidArgsFunction: completeNodes(env, false),
 	}
-	cmd.Flags().Bool("json", false, "print all that is known of the node as JSON")
+	cmd.Flags().Bool("json", false, "print all details of the node as JSON")
 	return Manual(cmd, ExitPlain, "cluster(1)", "clusternode_setstate(1)", "clusternode_avail(1)")
 }
 
@@ -106,7 +106,7 @@ one, is UP.`,
 		ValidArgsFunction: completeNodes(env, false),
 	}
 	return Manual(cmd,
-		"0 the node is UP\n1 it is not\n2 it could not be found out, or the command line makes no sense",
+		"0 the node is UP\n1 it is not\n2 the state is unknown, or usage error",
 		"clusternode_getstate(1)")
 }
 
@@ -114,21 +114,20 @@ func newSetState(env *Env) *cobra.Command {
 	var cause string
 	cmd := &cobra.Command{
 		Use: "clusternode_setstate NODE STATE",
-		Long: `clusternode_setstate makes a transition by hand. The transitions allowed are
+		Long: `clusternode_setstate changes the state of a node. The allowed transitions are:
   COMINGUP -> UP
   UP -> SHUTDOWN or GOINGDOWN     drain it, or let it leave
   SHUTDOWN -> UP or GOINGDOWN
   UCLEANUP -> DOWN
   COMINGUP, UP, SHUTDOWN, GOINGDOWN -> KCLEANUP   declare it dead
-A node declared dead that is alive is refused by the others until it has joined
-again. Only root may do it.`,
+If a running node is declared dead, the others refuse it until it rejoins. Requires root.`,
 		Example: `  clusternode_setstate 2 SHUTDOWN    no new work for node 2
-  clusternode_setstate 2 UP          take it back`,
+  clusternode_setstate 2 UP          accept work again`,
 		Args: Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			state := api.State(strings.ToUpper(args[1]))
 			if !slices.Contains(api.States(), state) {
-				return Usagef("%q is no state; see clusternode_setstate --help", args[1])
+				return Usagef("%q is not a state; see clusternode_setstate --help", args[1])
 			}
 			n, err := nodeArg(cmd.Context(), env, args[0])
 			if err != nil {
@@ -145,7 +144,7 @@ again. Only root may do it.`,
 			return completeNodes(env, false)(cmd, args, word)
 		},
 	}
-	cmd.Flags().StringVar(&cause, "cause", "", "why, for the history")
+	cmd.Flags().StringVar(&cause, "cause", "", "reason to record in the cluster history")
 	return Manual(cmd, ExitPlain, "clusternode_getstate(1)", "clusternode_shutdown(1)")
 }
 
@@ -154,17 +153,17 @@ func newShutdown(env *Env) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{
 		Use: "clusternode_shutdown -h|-r|-c [-N NODE] [--drain] [WHEN [MESSAGE…]]",
-		Long: `clusternode_shutdown lets a node, or this one, leave the cluster in order and
-then powers it off (-h) or reboots it (-r). WHEN is now (the default), +MINUTES
-or HH:MM by the clock of this node. Until then the node is in SHUTDOWN: it takes
-no new work. MESSAGE goes to the history as the cause. -c cancels a shutdown that
-waits for its time. Only root may do it.
+		Long: `clusternode_shutdown makes a node (by default this one) leave the cluster cleanly,
+then powers it off (-h) or reboots it (-r). WHEN is now (the default), +MINUTES,
+or HH:MM by this node's clock. Until then the node is in state SHUTDOWN and
+accepts no new work. MESSAGE is recorded as the cause in the cluster history. -c
+cancels a scheduled shutdown. Requires root.
 
---drain first moves the processes of the node to others, group by group, and says
-which stay and why. What they had of this node ends with it: its terminals, and
-connections to its addresses.
+--drain first migrates the node's processes to other nodes, one process group at a
+time, and reports which cannot move and why. Migrated processes still lose the
+node's terminals, and connections to its addresses, when it shuts down.
 
--h is the halt of shutdown(8) here; --help shows this text.`,
+As in shutdown(8), -h means halt; use --help for this text.`,
 		Example: `  clusternode_shutdown -r -N 2 now
   clusternode_shutdown -h -N 3 +10 new power supply
   clusternode_shutdown -c -N 3`,
@@ -190,7 +189,7 @@ connections to its addresses.
 			}
 			if empty {
 				if err := drain(cmd.Context(), env, params.Node); err != nil {
-					return fmt.Errorf("the node is not drained, and stays: %w", err)
+					return fmt.Errorf("the node was not shut down because draining failed: %w", err)
 				}
 			}
 			res, err := Call[api.ShutdownReply](cmd.Context(), env, api.MethodClusterShutdown, params)
@@ -213,7 +212,7 @@ connections to its addresses.
 	f.SetInterspersed(false)
 	f.BoolVarP(&halt, "halt", "h", false, "power the node off")
 	f.BoolVarP(&reboot, "reboot", "r", false, "reboot the node")
-	f.BoolVarP(&cancel, "cancel", "c", false, "cancel a shutdown that waits for its time")
+	f.BoolVarP(&cancel, "cancel", "c", false, "cancel a scheduled shutdown")
 	f.StringVarP(&node, "node", "N", "", "the `NODE` (default: this one)")
 	f.BoolVar(&empty, "drain", false, "move its processes to other nodes first")
 	f.Bool("help", false, "help for clusternode_shutdown")

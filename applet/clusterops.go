@@ -17,11 +17,10 @@ func newToken(env *Env) *cobra.Command {
 	var node uint16
 	cmd := &cobra.Command{
 		Use:   "token [--ttl DURATION] [--node N] [--witness]",
-		Short: "make a one-time token for a machine that shall join",
-		Long: `token prints a one-time token and, on the lines below, the addresses where it is
-accepted; cluster join reads both. The token is a secret: who has it may become
-a node of the cluster. It is good once, until it expires, and only for this
-cluster. Only root may make one.`,
+		Short: "create a one-time token for joining the cluster",
+		Long: `token prints a one-time token, followed by the addresses that accept it; cluster
+join reads both. Keep the token secret: anyone who has it can add a node. It is
+valid once, until it expires, and only for this cluster. Requires root.`,
 		Example: `  cluster token
   cluster token --ttl 24h --node 7 > token && scp token new:
   cluster token --witness`,
@@ -31,21 +30,21 @@ cluster. Only root may make one.`,
 				return Usagef("--node %d: node numbers are 1 to %d", node, id.MaxNode)
 			}
 			if params.TTL <= 0 || params.TTL > api.MaxTokenTTL {
-				return Usagef("--ttl %v: a token is good for at most %v", params.TTL, api.MaxTokenTTL)
+				return Usagef("--ttl %v: a token is valid for at most %v", params.TTL, api.MaxTokenTTL)
 			}
 			note := "" // after the token: who reads a terminal may take the first word
 			err := answer(cmd, env, api.MethodClusterToken, params, func(w io.Writer, res api.TokenReply) {
 				fmt.Fprintln(w, strings.Join(append([]string{res.Token}, res.Addrs...), "\n"))
-				note = fmt.Sprintf("Good once, until %s.\n", stamp(res.Expires))
+				note = fmt.Sprintf("Valid for one use, until %s.\n", stamp(res.Expires))
 			})
 			fmt.Fprint(env.Stderr, note)
 			return err
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&params.TTL, "ttl", api.DefaultTokenTTL, "how long it is good for: 90s, 10m, 24h")
-	f.Uint16Var(&node, "node", 0, "the `NUMBER` it gives (default: the lowest free one)")
-	f.BoolVar(&params.Witness, "witness", false, "for a tie-breaker, see cluster witness")
+	f.DurationVar(&params.TTL, "ttl", api.DefaultTokenTTL, "how long the token is valid, such as 90s, 10m or 24h")
+	f.Uint16Var(&node, "node", 0, "node `NUMBER` to assign (default: the lowest free number)")
+	f.BoolVar(&params.Witness, "witness", false, "create a token for a witness; see cluster witness")
 	f.Bool("json", false, "print it as JSON")
 	return Manual(cmd, ExitPlain, "cluster-join(1)", "cluster-witness(1)", "cluster-revoke(1)")
 }
@@ -54,12 +53,12 @@ func newRevoke(env *Env) *cobra.Command {
 	var cause string
 	cmd := &cobra.Command{
 		Use:   "revoke NODE",
-		Short: "withdraw the certificate of a node for ever",
-		Long: `revoke withdraws every certificate of a node: its connections end at once and
-it cannot come back with them. A node that is still in the cluster is taken
-down; once it is DOWN it is no longer listed and its number is free again, for a
-machine with a new token: cluster token --node N, and there cluster join --force.
-Only root may do it.`,
+		Short: "permanently revoke the certificates of a node",
+		Long: `revoke revokes all certificates of a node. Its connections close immediately, and
+it cannot rejoin with those certificates. A node that is still in the cluster is
+taken down. Once it is DOWN, it is no longer listed and its number can be reused:
+run cluster token --node N, then cluster join --force on the machine. Requires
+root.`,
 		Example: `  cluster revoke 3 --cause "stolen"`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -74,7 +73,7 @@ Only root may do it.`,
 		},
 		ValidArgsFunction: completeNodes(env, false),
 	}
-	cmd.Flags().StringVar(&cause, "cause", "", "why, for the history")
+	cmd.Flags().StringVar(&cause, "cause", "", "reason to record in the cluster history")
 	cmd.Flags().Bool("json", false, "print the result as JSON")
 	return Manual(cmd, ExitPlain, "cluster-token(1)", "clusternode_setstate(1)")
 }
@@ -84,18 +83,17 @@ func newForce(env *Env) *cobra.Command {
 	var cause string
 	cmd := &cobra.Command{
 		Use:   "force [--yes]",
-		Short: "go on without the voters that are lost",
-		Long: `force is for a cluster that cannot decide because voters are gone for good. It
-makes this node the only voter; the cluster goes on from the state that this
-node has. What was decided and did not reach this node is lost, so choose the
-node with the highest transition number (cluster -v on each).
+		Short: "continue without voters that are permanently lost",
+		Long: `force recovers a cluster that has no quorum because voters are permanently lost.
+It makes this node the only voter, and the cluster continues from this node's
+state. Changes that did not reach this node are lost, so choose the node with the
+highest transition number (run cluster -v on each).
 
-Make sure that the other voters are switched off or cut off first. If one of
-them is alive behind a broken network, it stays without init; when it reaches
-this node again it learns that it was forced out, drops its copy of the state and
-joins again under its number.
+First make sure that the other voters are switched off or disconnected. A voter
+that is still running behind a network fault has no leader. When it reaches this
+node again, it discards its copy of the state and rejoins with the same number.
 
-force asks before it acts; --yes answers. Only root may do it.`,
+force asks for confirmation unless --yes is given. Requires root.`,
 		Example: `  cluster -v          is this the most recent node?
   cluster force`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -112,13 +110,14 @@ force asks before it acts; --yes answers. Only root may do it.`,
 				func(w io.Writer, res api.ForceReply) {
 					fmt.Fprintf(w, "Node %d is the only voter now (recovery %d).\n", s.Self, res.Recovery)
 					for _, n := range res.Lost {
-						fmt.Fprintf(w, "Node %d was left behind: it joins again, empty, when it comes back.\n", n)
+						fmt.Fprintf(w, "Node %d was left behind: it will rejoin with empty state when it returns.\n",
+							n)
 					}
 				})
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask: the other voters are off")
-	cmd.Flags().StringVar(&cause, "cause", "", "why, for the history")
+	cmd.Flags().BoolVar(&yes, "yes", false, "confirm that the other voters are off, without a prompt")
+	cmd.Flags().StringVar(&cause, "cause", "", "reason to record in the cluster history")
 	cmd.Flags().Bool("json", false, "print the result as JSON")
 	return Manual(cmd, ExitPlain, "cluster-witness(1)", "cluster-rejoin(1)")
 }
@@ -126,7 +125,7 @@ force asks before it acts; --yes answers. Only root may do it.`,
 // confirm lets the operator say that the other voters are off.
 func confirm(env *Env, s *api.ClusterStatus) error {
 	if !env.onTerminal() {
-		return Usagef("stdin is not a terminal, so nobody can be asked: " +
+		return Usagef("cannot ask for confirmation because stdin is not a terminal: " +
 			"make sure that the other voters are off, then give --yes")
 	}
 	var voters []string
@@ -145,15 +144,15 @@ func newHistory(env *Env) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{
 		Use:   "history [-n COUNT] [--node NODE]",
-		Short: "list the transitions of the cluster, the latest last",
-		Long: `history lists what changed in the membership: each change has a number that is
-the same on every node, the time by the clock of the init node, and a cause.
-The cluster keeps the last 1,024.`,
+		Short: "list membership transitions, oldest first",
+		Long: `history lists membership changes. Each has a number that is the same on every
+node, a time from the leader's clock, and a cause. The cluster keeps the last
+1,024.`,
 		Example: `  cluster history
   cluster history -n 0 --node 2    all of node 2`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if params.Limit < 0 {
-				return Usagef("-n %d: a count is not negative", params.Limit)
+				return Usagef("-n %d: the count must not be negative", params.Limit)
 			}
 			var err error
 			if params.Node, err = optionalNode(cmd.Context(), env, node); err != nil {
@@ -167,8 +166,8 @@ The cluster keeps the last 1,024.`,
 			})
 		},
 	}
-	cmd.Flags().IntVarP(&params.Limit, "count", "n", 20, "the latest `COUNT`; 0 is all that are kept")
-	cmd.Flags().StringVar(&node, "node", "", "only of this `NODE`")
+	cmd.Flags().IntVarP(&params.Limit, "count", "n", 20, "show the last `COUNT` transitions; 0 shows all")
+	cmd.Flags().StringVar(&node, "node", "", "show only the transitions of `NODE`")
 	cmd.Flags().Bool("json", false, "print them as JSON")
 	return Manual(cmd, ExitPlain, "cluster-events(1)")
 }
@@ -187,9 +186,9 @@ func newEvents(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "events [--after TRANSITION]",
 		Short: "follow the transitions of the cluster as they happen",
-		Long: `events prints a line for each transition, and when this node loses or gets back
-its lease, until it is interrupted. When the daemon of this node restarts, events
-ends with status 1; --after the last number continues without a gap.`,
+		Long: `events prints a line for each transition, and whenever this node loses or regains
+its lease, until it is interrupted. If the node daemon restarts, events exits with
+status 1; pass the last number to --after to continue without a gap.`,
 		Example: `  cluster events
   cluster events --after 17 --json | while read -r event; do …; done`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -202,7 +201,7 @@ ends with status 1; --after the last number continues without a gap.`,
 				})
 		},
 	}
-	cmd.Flags().Uint64Var(&after, "after", 0, "start behind this transition (default: from now on)")
+	cmd.Flags().Uint64Var(&after, "after", 0, "start after this transition (default: now)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print each as one line of JSON")
 	return Manual(cmd, ExitPlain, "cluster-history(1)")
 }
@@ -229,7 +228,7 @@ func printEvent(env *Env, e api.ClusterEvent) error {
 func setTime(env *Env, params *api.ShutdownParams, args []string) (err error) {
 	if len(args) > 0 {
 		if params.Action == api.ActionCancel {
-			return Usagef("-c takes no time")
+			return Usagef("-c does not take a time argument")
 		}
 		params.Delay, err = shutdownTime(args[0], env.Now())
 		params.Message = strings.Join(args[1:], " ")
@@ -251,7 +250,7 @@ func shutdownTime(when string, now time.Time) (time.Duration, error) {
 	}
 	t, err := time.ParseInLocation("15:04", when, now.Location())
 	if err != nil {
-		return 0, Usagef("%q is no time: write now, +MINUTES or HH:MM", when)
+		return 0, Usagef("%q is not a time: use now, +MINUTES or HH:MM", when)
 	}
 	at := time.Date(now.Year(), now.Month(), now.Day(), t.Hour(), t.Minute(), 0, 0, now.Location())
 	if !at.After(now) {

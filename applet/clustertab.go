@@ -16,15 +16,15 @@ func newClusterTab(env *Env) *cobra.Command {
 	var verbose bool
 	cmd := &cobra.Command{
 		Use: "clustertab [-v]",
-		Long: `clustertab lists the machines that the cluster knows: by node number, then those
-without one. A machine is known (it may boot), booting (it was sent a kernel
-lately), up (its node is in the cluster), pending (it asked, and waits for
-approval: ssi node approve) or denied.
+		Long: `clustertab lists the machines known to the cluster, sorted by node number, with
+unnumbered machines last. A machine is known (allowed to boot), booting (recently
+sent a kernel), up (in the cluster), pending (waiting for ssi node approve) or
+denied.
 
-PHASE is how far its last boot came, and for how long it is there. -v adds what
-a machine says about it, for example why it waits, and its kernel arguments.
-A line that begins with ! is an alarm: another machine asked in its name, or a
-node cannot use its root, or start the services in it.`,
+PHASE shows the phase that its last boot reached, and the time spent in it. -v
+adds the machine's status message, such as why it is waiting, and its kernel
+arguments. A line that begins with ! is an alarm: another machine used its
+identity, or the node cannot use its root or start its services.`,
 		Example: `  clustertab
   clustertab -v
   clustertab --json`,
@@ -34,13 +34,14 @@ node cannot use its root, or start the services in it.`,
 					printMachines(w, res.Machines, env.Now(), verbose)
 					printRootProblems(cmd.Context(), env, w)
 					if res.Next != nil {
-						fmt.Fprintf(w, "The next %d unknown machine(s) that ask are added, until %s.\n",
+						fmt.Fprintf(w, "The next %d unknown machine(s) that try to boot will be added, until %s.\n",
 							res.Next.Left, stamp(res.Next.Until))
 					}
 				})
 		},
 	}
-	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also what each machine says, and its arguments")
+	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false,
+		"also show each machine's status message and kernel arguments")
 	cmd.Flags().Bool("json", false, "print the table as JSON")
 	return Manual(cmd, ExitPlain, "addnode(1)", "chnode(1)", "rmnode(1)", "ssi-node(1)", "cluster(1)")
 }

@@ -14,7 +14,7 @@ func timeText(t api.TimeStatus) string {
 	var text string
 	switch t.Source {
 	case "":
-		text = "follows nothing"
+		text = "no time source"
 		if t.Refused != "" {
 			text += ": " + t.Refused
 		}
@@ -28,7 +28,7 @@ func timeText(t api.TimeStatus) string {
 		text += "; not set by ssi: " + t.Why
 	}
 	if t.ServeError != "" {
-		text += "; other nodes cannot ask: " + t.ServeError
+		text += "; not serving time to other nodes: " + t.ServeError
 	}
 	return text
 }

@@ -14,10 +14,10 @@ func TestTimeText(t *testing.T) {
 	}{
 		{api.TimeStatus{Source: "local", Stratum: 10, Disciplined: true, Serving: true}, "its own clock is the reference, stratum 10"},
 		{api.TimeStatus{Source: "local", Stratum: 10, Disciplined: true, ServeError: "port 123: in use"},
-			"its own clock is the reference, stratum 10; other nodes cannot ask: port 123: in use"},
+			"its own clock is the reference, stratum 10; not serving time to other nodes: port 123: in use"},
 		{api.TimeStatus{Stratum: 16, Refused: "no server answers", Why: "ssi is not the init of this machine"},
-			"follows nothing: no server answers; not set by ssi: ssi is not the init of this machine"},
-		{api.TimeStatus{Stratum: 16, Disciplined: true}, "follows nothing"},
+			"no time source: no server answers; not set by ssi: ssi is not the init of this machine"},
+		{api.TimeStatus{Stratum: 16, Disciplined: true}, "no time source"},
 		{api.TimeStatus{Source: "10.0.0.1:123", Stratum: 11, Offset: -400 * time.Nanosecond, Delay: 1234567, Frequency: -3.1416, Disciplined: true},
 			"follows 10.0.0.1:123, stratum 11, offset +0.000ms, delay 1.235ms, frequency -3.142ppm"},
 	} {

@@ -16,13 +16,13 @@ import (
 func newDev(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "dev [ls] [NODE]",
-		Long: `dev lists the devices of all nodes, or of one. Each is at /cluster/nodeN/dev/NAME on
-every node, with the owner and the permissions that it has on its own. One that
-needs mmap or DMA, or acts on the kernel of its caller, is refused on the others:
-the list says why, and how to run a program where it is.
+		Long: `dev lists the devices of all nodes, or of one. Each appears on every node as
+/cluster/nodeN/dev/NAME, with its original owner and permissions. A device that
+needs mmap or DMA, or acts on the caller's kernel, cannot be opened from other
+nodes. The list gives the reason and shows how to run a program on its node.
 
-Without --all it leaves out what every machine has: null and its like, virtual
-consoles, pseudoterminals, disks without a medium, and the doors to the kernel.`,
+Without --all, dev omits devices that every machine has: null and similar devices,
+virtual consoles, pseudoterminals, empty drives and kernel interfaces.`,
 		Example: `  ssi dev
   ssi dev ls 2 --all
   mount /cluster/node2/dev/disk/by-label/photos /mnt`,
@@ -33,7 +33,7 @@ consoles, pseudoterminals, disks without a medium, and the doors to the kernel.`
 			}
 			var p api.DevicesParams
 			if len(args) > 1 {
-				return Usagef("unknown command %q: there is ls, with one node at most", args[0])
+				return Usagef("unknown command %q: use ls, with at most one node", args[0])
 			} else if len(args) == 1 {
 				if p.Node, err = nodeArg(cmd.Context(), env, args[0]); err != nil {
 					return err
@@ -53,8 +53,8 @@ consoles, pseudoterminals, disks without a medium, and the doors to the kernel.`
 			return err
 		},
 	}
-	cmd.Flags().BoolP("all", "a", false, "also those that every machine has")
-	cmd.Flags().Bool("json", false, "print all that is known of them as JSON")
+	cmd.Flags().BoolP("all", "a", false, "include devices that every machine has")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd, ExitPlain, "onnode(1)", "ssi-mounts(1)")
 }
 

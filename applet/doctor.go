@@ -18,16 +18,17 @@ func newDoctor(env *Env) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
 		Use: "doctor [--cluster]",
-		Long: `doctor tries every feature of the kernel that ssi uses, and looks at the network,
-the clock and the disk. Each line says ok, warn or missing, what was found, and
-what to do. It changes nothing, needs no cluster, and sees most as root.
+		Long: `doctor tests every kernel feature that ssi uses, and checks the network, clock and
+disk. Each line shows ok, warn or missing, the finding, and what to do. doctor
+changes nothing and needs no cluster. Run it as root for complete results.
 
-Lines of the area lab matter only for ssi lab, those of storage only for shared
-disks and mirrors.
+Results in the lab area matter only for ssi lab, and those in the storage area
+only for shared disks and mirrors.
 
-With --cluster it asks all nodes instead. To what ssi status says it adds versions
-and kernels that differ, certificates that end soon, full disks, and too many
-voters in one rack. Each is critical, a warning or a notice, in that order.`,
+--cluster checks all nodes instead. It reports the problems that ssi status shows,
+plus differing versions and kernels, expiring certificates, full disks, and too
+many voters in one rack. Findings are sorted by severity: critical, warning,
+notice.`,
 		Example: `  ssi doctor
   ssi doctor --cluster
   ssi doctor --json | jq '.[] | select(.level != "ok")'`,
@@ -55,9 +56,9 @@ voters in one rack. Each is critical, a warning or a notice, in that order.`,
 	cmd.Flags().BoolVar(&all, "cluster", false, "examine and compare all nodes")
 	exclusive(cmd, "cluster", "config")
 	cmd.Flags().Bool("json", false, "print the results as JSON")
-	return Manual(cmd, "0 this machine can be a node; of the cluster: there are at most notices\n"+
-		"1 something required is missing, or the configuration is wrong; there is a warning\n"+
-		"2 the command line makes no sense",
+	return Manual(cmd, "0 this machine can be a node; with --cluster, nothing worse than a notice\n"+
+		"1 something required is missing, or the configuration is invalid; with --cluster, a warning or worse\n"+
+		"2 usage error",
 		"ssi-version(1)", "cluster(1)")
 }
 

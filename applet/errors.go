@@ -83,9 +83,9 @@ func Args(least, most int) cobra.PositionalArgs {
 	return func(cmd *cobra.Command, args []string) error {
 		switch {
 		case most == 0 && len(args) > 0 && cmd.HasSubCommands():
-			return Usagef("there is no command %q%s", args[0], meant(cmd, args[0]))
+			return Usagef("unknown command %q%s", args[0], meant(cmd, args[0]))
 		case most >= 0 && len(args) > most:
-			return Usagef("argument %q is too much; usage: %s", args[most], cmd.UseLine())
+			return Usagef("unexpected argument %q; usage: %s", args[most], cmd.UseLine())
 		case len(args) < least:
 			return Usagef("arguments are missing; usage: %s", cmd.UseLine())
 		}
@@ -96,7 +96,7 @@ func Args(least, most int) cobra.PositionalArgs {
 // NeedSubcommand is the validator of a command that does nothing by itself.
 func NeedSubcommand(cmd *cobra.Command, args []string) error {
 	if len(args) > 0 {
-		return Usagef("there is no command %q%s", args[0], meant(cmd, args[0]))
+		return Usagef("unknown command %q%s", args[0], meant(cmd, args[0]))
 	}
 	return Usagef("a command is missing: one of %s", strings.Join(subNames(cmd), ", "))
 }
@@ -123,7 +123,7 @@ func exclusive(cmd *cobra.Command, flags ...string) {
 				continue
 			}
 			if given != "" {
-				return Usagef("--%s and --%s exclude each other", given, name)
+				return Usagef("--%s and --%s cannot be used together", given, name)
 			}
 			given = name
 		}

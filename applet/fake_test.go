@@ -53,7 +53,7 @@ func newFakeDaemon(socket string) (*fakeDaemon, error) {
 	})
 	handle(d, api.MethodClusterShutdown, func(p api.ShutdownParams) (any, error) {
 		if p.Action == api.ActionCancel && p.Node != 2 {
-			return nil, errno.New(errno.NotFound, "shutdown", p.Node, "no shutdown waits for its time")
+			return nil, errno.New(errno.NotFound, "shutdown", p.Node, "no shutdown is scheduled")
 		}
 		return api.ShutdownReply{Node: max(p.Node, 1), At: now().Add(p.Delay)}, d.note(api.MethodClusterShutdown, p)
 	})
@@ -213,7 +213,7 @@ func cannedMachine() *api.MachineReport {
 			{Name: "swap", State: "failed", Took: 30 * time.Millisecond, Why: "/dev/sdb2: no such device"},
 			{Name: "sysctl", State: "skipped", Why: "there is none"},
 		}},
-		Parts: []api.PartInfo{{Name: "clock", Wrong: "no time server is followed: none answers", Todo: "see [time] in ssi.toml"}},
+		Parts: []api.PartInfo{{Name: "clock", Wrong: "not using a time server: none answers", Todo: "see [time] in ssi.toml"}},
 	}
 }
 

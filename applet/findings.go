@@ -94,7 +94,8 @@ func (e examination) findings(now time.Time) []finding {
 	}
 	for _, l := range e.Loads.Loads {
 		if l.MemAvailable < l.MemTotal/20 {
-			add(warning, l.Node, "`ssi top` shows who has it; `migrate` moves them", "only %s of memory is free",
+			add(warning, l.Node, "find the largest processes with `ssi top` and move them with `migrate`",
+				"only %s of memory is free",
 				freeText(l))
 		}
 	}
@@ -120,7 +121,7 @@ func levelOf[N cmp.Ordered](left, tooLittle, little N) string {
 
 func nodeFindings(f api.NodeFacts, now time.Time, add noter) {
 	if f.Error != "" && !f.Earlier {
-		add(warning, f.Node, "look at its network and its console", "it does not answer: %s", f.Error)
+		add(warning, f.Node, "check its network and console", "it does not answer: %s", f.Error)
 	}
 	for _, d := range f.Disks {
 		if level := levelOf(d.FreeBytes, d.Bytes/50, d.Bytes/10); level != "" {
@@ -134,23 +135,23 @@ func nodeFindings(f api.NodeFacts, now time.Time, add noter) {
 	}
 	for _, c := range f.Certificates {
 		const day = 24 * time.Hour
-		todo := "check its clock; else `ssi snapshot` and `ssi restore` make the cluster anew"
+		todo := "check its clock; if that is correct, recreate the cluster with `ssi snapshot` and `ssi restore`"
 		if c.Use == api.CertificateWeb {
 			todo = "renew `cert` of [web] in its ssi.toml"
 		}
 		if level := levelOf(c.Ends.Sub(now), 7*day, 30*day); level != "" {
-			add(level, f.Node, todo, "its %s certificate is good until %s", c.Use, stamp(c.Ends))
+			add(level, f.Node, todo, "its %s certificate is valid until %s", c.Use, stamp(c.Ends))
 		}
 	}
 	if f.Time.Refused != "" {
-		add(warning, f.Node, "see [time] in ssi.toml", "its clock follows nothing: %s", f.Time.Refused)
+		add(warning, f.Node, "see [time] in ssi.toml", "its clock has no time source: %s", f.Time.Refused)
 	}
 	if f.Program.Error != "" {
 		add(notice, f.Node, "", "its last upgrade has failed: %s", f.Program.Error)
 	}
 	if len(f.Program.Behind) > 0 {
-		add(notice, f.Node, "after `ssi upgrade` they follow when no process depends on them",
-			"roles run another version than its daemon: %s",
+		add(notice, f.Node, "after `ssi upgrade`, each daemon is replaced once no process depends on it",
+			"some daemons run a different version from the node daemon: %s",
 			strings.Join(slices.Sorted(maps.Keys(f.Program.Behind)), ", "))
 	}
 }
@@ -178,11 +179,11 @@ func (e examination) compare(add noter) {
 	}
 	differ(warning, "versions of ssi", "`ssi upgrade` makes them the same", func(f api.NodeFacts) string {
 		if f.Earlier {
-			return "an earlier one"
+			return "an earlier version"
 		}
 		return f.Program.Version
 	})
-	differ(notice, "kernels", "boot the same one everywhere: processes may not move between them",
+	differ(notice, "kernels", "boot the same kernel on all nodes: migration between different kernels may fail",
 		func(f api.NodeFacts) string { return f.Kernel })
 }
 
@@ -198,7 +199,8 @@ func (e examination) racks(add noter) {
 	for _, rack := range slices.Sorted(maps.Keys(racks)) {
 		in := slices.DeleteFunc(racks[rack], func(n id.Node) bool { return !slices.Contains(voters, n) })
 		if len(in) > 1 && 2*len(in) >= len(voters) {
-			add(warning, 0, "have voters or a witness in three racks; nodes with `capable = false` are chosen last",
+			add(warning, 0,
+				"spread the voters and any witness over three racks; nodes with `capable = false` are chosen last",
 				"rack %s has %d of %d voters (%s): without it the cluster stops", rack, len(in), len(voters),
 				nodeRanges(in))
 		}

@@ -15,7 +15,7 @@ func TestFindings(t *testing.T) {
 	type facts = []api.NodeFacts
 	for want, change := range map[string]func(*api.ClusterStatus, facts){
 		"": func(*api.ClusterStatus, facts) {},
-		"critical the cluster cannot decide now\nwarning n4 is DOWN.*\n": func(s *api.ClusterStatus, _ facts) {
+		"critical the cluster has no quorum\nwarning n4 has been DOWN.*\n": func(s *api.ClusterStatus, _ facts) {
 			s.Quorum, s.Nodes[3].State = false, api.Down
 		},
 		"critical n3: / is 99% full.*\nwarning n2: / has room for 5 more files\nnotice the kernels differ: 6 on 1,3-4; 7 on 2\n": func(_ *api.ClusterStatus, f facts) {

@@ -23,11 +23,11 @@ func Manual(cmd *cobra.Command, exit string, seeAlso ...string) *cobra.Command {
 
 // The exit statuses of most commands, for Manual.
 const (
-	ExitPlain = "0 success\n1 failure; stderr says what, why and what to do\n2 the command line makes no sense"
+	ExitPlain = "0 success\n1 failure; stderr says what, why and what to do\n2 usage error"
 	exitRun   = "0 the program succeeded\nN the program's own exit status\n" +
 		"126 the program was found and could not be run\n127 the program was not found\n" +
 		"128+S the program was killed by signal S\n" +
-		"255 the node cannot be reached or died meanwhile, or is not in the cluster\n2 the command line makes no sense"
+		"255 the node cannot be reached or died meanwhile, or is not in the cluster\n2 usage error"
 )
 
 // ManualOf gives back what Manual set.
@@ -125,7 +125,7 @@ func newHelp(env *Env) *cobra.Command {
 			}
 			e, ok := find(env.table, args[0])
 			if !ok {
-				return Usagef("there is no command %q%s", args[0], meant(namesOf(env.table), args[0]))
+				return Usagef("unknown command %q%s", args[0], meant(namesOf(env.table), args[0]))
 			}
 			if e.New == nil {
 				_, err := fmt.Fprintf(env.Stdout, "%s - %s\n\nIt is started by the system, not by users.\n",

@@ -20,7 +20,7 @@ func install(env *Env, dir, target string, all bool) error {
 		target = exe
 	}
 	if filepath.Base(target) != program {
-		return Usagef("--target %s: links that lead to a program of another name than %s would not be known again",
+		return Usagef("--target %s: the program must be named %s, or its links will not be recognised later",
 			target, program)
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
@@ -69,8 +69,8 @@ func linkState(link, target string) (ours bool, err error) {
 		return false, nil
 	case err != nil: // not a link
 		return false,
-			fmt.Errorf("%s is there and is not a link to %s: remove it or choose another directory; "+
-				"nothing was changed", link, program)
+			fmt.Errorf("%s exists and is not a link to %s: remove it or choose another directory; nothing was changed",
+				link, program)
 	case dest == target:
 		return true, nil
 	case filepath.Base(dest) == program: // of an older installation

@@ -140,7 +140,7 @@ func TestLongLine(t *testing.T) {
 }
 
 func TestStrays(t *testing.T) {
-	for n, want := range map[uint64]string{0: "", 2: "; 2 times this one gave out others"} {
+	for n, want := range map[uint64]string{0: "", 2: "; this node allocated PIDs outside its range 2 times"} {
 		if got := strays(&api.ClusterStatus{Strays: n}); got != want {
 			t.Errorf("%d: %q", n, got)
 		}

@@ -23,14 +23,14 @@ const bouncing = 50
 func newIPC(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "ipc",
-		Long: `ipc lists what programs share, on all nodes: the objects of System V, POSIX
-message queues and the files in /dev/shm, each with the node that has it; the
-sockets and fifos that are in use between nodes; and the memory that is mapped on
-several, with the pages a second for which each node has waited lately.
+		Long: `ipc lists the IPC objects of all nodes: System V objects, POSIX message queues and
+files in /dev/shm, each with its node; sockets and FIFOs in use between nodes; and
+memory mapped on several nodes, with the pages per second that each node recently
+waited for.
 
 A page that two nodes write in turn bounces between them, which is a thousand
-times slower than on one. ipc names such pages, and the command that brings their
-programs together.`,
+times slower than local access. ipc reports such pages and prints a command that
+moves their programs to one node.`,
 		Example: `  ssi ipc
   ssi ipc --json | jq '.nodes[].memory'`,
 		Args: Args(0, 0),
@@ -46,7 +46,7 @@ programs together.`,
 			return err
 		},
 	}
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd, ExitPlain, "migrate(1)")
 }
 
@@ -63,7 +63,7 @@ func printIPC(w io.Writer, nodes []api.NodeIPC) {
 			parts = append(parts, part[0]+part[1])
 		}
 	}
-	fmt.Fprint(w, cmp.Or(strings.Join(parts, "\n"), "Programs share nothing.\n"))
+	fmt.Fprint(w, cmp.Or(strings.Join(parts, "\n"), "No IPC objects are in use.\n"))
 }
 
 func objectRows(nodes []api.NodeIPC) string {
@@ -183,7 +183,7 @@ func advice(memory map[string][]memoryOn) string {
 			continue
 		}
 		to := slices.MaxFunc(waiting, func(a, b memoryOn) int { return cmp.Compare(len(a.PIDs), len(b.PIDs)) }).node
-		fmt.Fprintf(&text, "The page at %#x of %s bounces %.0f times a second. Bring its programs together:\n",
+		fmt.Fprintf(&text, "The page at %#x of %s bounces %.0f times a second. Move its programs to one node:\n",
 			hottest, name, rates[hottest])
 		for _, m := range waiting {
 			if m.node != to {

@@ -35,20 +35,20 @@ type journalFlags struct {
 func (o *journalFlags) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	o.strings, o.bools = map[string]*[]string{}, map[string]*bool{}
-	for _, s := range [][3]string{{"unit", "u", "only of this `UNIT`"},
-		{"identifier", "t", "only with this `NAME` before the text"},
-		{"priority", "p", "only of this `LEVEL` or worse: err, warning, info"},
-		{"grep", "g", "only with a text that this `PATTERN` fits"},
+	for _, s := range [][3]string{{"unit", "u", "show only entries of `UNIT`"},
+		{"identifier", "t", "show only entries with the syslog identifier `NAME`"},
+		{"priority", "p", "show only entries of `LEVEL` or higher: err, warning, info"},
+		{"grep", "g", "show only entries that match `PATTERN`"},
 		{"since", "S", "not before this `TIME`: yesterday, -1h, \"2026-12-24 10:00\""},
 		{"until", "U", "not after this `TIME`"}} {
 		o.strings[s[0]] = f.StringArrayP(s[0], s[1], nil, s[2])
 	}
-	for _, b := range [][3]string{{"boot", "b", "only since each machine has started"},
-		{"dmesg", "k", "only what the kernels say"}} {
+	for _, b := range [][3]string{{"boot", "b", "show only entries from each machine's current boot"},
+		{"dmesg", "k", "show only kernel messages"}} {
 		o.bools[b[0]] = f.BoolP(b[0], b[1], false, b[2])
 	}
-	f.IntVarP(&o.lines, "lines", "n", 0, "only the last `N` entries; with -f, of each node")
-	f.BoolVarP(&o.follow, "follow", "f", false, "go on with what is new")
+	f.IntVarP(&o.lines, "lines", "n", 0, "show only the last `N` entries (per node with -f)")
+	f.BoolVarP(&o.follow, "follow", "f", false, "keep printing new entries")
 	f.Bool("json", false, "print each entry as journalctl -o json does")
 }
 
@@ -79,19 +79,19 @@ func newJournal(env *Env) *cobra.Command {
 	var o journalFlags
 	cmd := &cobra.Command{
 		Use: "journal [OPTION…] [FIELD=VALUE…]",
-		Long: `journal prints the journals of all nodes that are UP as one, in the order of time.
-Each line names its node. The options are those of journalctl, which runs on every
-node and shows what the user may see.`,
+		Long: `journal merges the journals of all UP nodes in time order. Each line names its
+node. The options are passed to journalctl, which runs on every node with the
+user's permissions.`,
 		Example: `  ssi journal -u redis-server -S yesterday
   ssi journal -f -p warning
   ssi journal -n 20 _UID=1000`,
 		Args: Args(0, -1),
 		RunE: func(cmd *cobra.Command, matches []string) error {
 			if i := slices.IndexFunc(matches, func(m string) bool { return !strings.Contains(m, "=") }); i >= 0 {
-				return Usagef("%q: it is FIELD=VALUE; a service is named by -u", matches[i])
+				return Usagef("%q: must be FIELD=VALUE; use -u to select a service", matches[i])
 			}
 			if o.lines < 0 {
-				return Usagef("-n %d: it is a number of entries", o.lines)
+				return Usagef("-n %d: the number of entries must not be negative", o.lines)
 			}
 			asJSON, err := cmd.Flags().GetBool("json")
 			if err != nil {
@@ -269,7 +269,7 @@ func (w *entryWriter) Write(p []byte) (int, error) {
 		err := json.Unmarshal(line, &e.fields)
 		micros, err2 := strconv.ParseInt(e.field("__REALTIME_TIMESTAMP"), 10, 64)
 		if err != nil || err2 != nil {
-			return 0, fmt.Errorf("journalctl on %s said what is no entry: %.80q", w.node, line)
+			return 0, fmt.Errorf("journalctl on %s printed an invalid entry: %.80q", w.node, line)
 		}
 		e.at = time.UnixMicro(micros)
 		select {

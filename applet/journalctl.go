@@ -20,10 +20,10 @@ const pagerLines = 1000
 func newJournalctl(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "journalctl [ARGUMENT…]",
-		Long: `journalctl is what that name means in a login shell. A question about a unit (-u)
-finds the lines of all nodes, as ssi journal does, if it has no other options than
-those of ssi journal and -a, -e, -l, -q, -x and --no-pager. All else is for the
-distribution's journalctl, which knows this node.`,
+		Long: `Login shells run this command in place of journalctl. A query for a unit (-u)
+shows entries from all nodes, as ssi journal does, provided that it uses only the
+options of ssi journal and -a, -e, -l, -q, -x and --no-pager. Other queries go to
+the distribution's journalctl, which shows only this node.`,
 		Example: `  journalctl -xeu nginx
   command journalctl -u nginx     # this node only`,
 		DisableFlagParsing: true,

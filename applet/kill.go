@@ -155,17 +155,18 @@ func (o *killOptions) set(name, v string, setSignal func(string) error) error {
 func newKill(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "kill [-s SIGNAL | -SIGNAL] [--node NODE] PID…",
-		Long: `kill sends a signal, TERM by default, to processes wherever they run. It finds
-the node by the process ID. A negative number is a process group, of the node
-that its number belongs to.
+		Long: `kill sends a signal, TERM by default, to processes on any node. It finds the node
+from the process ID. A negative number selects a process group on the node that
+the number belongs to.
 
-The process IDs below 32768 are local to each node (init, the daemons of ssi,
-and what ran before the node joined): they mean this node, or that of --node.
+Process IDs below 32768 are local to each node (init, the ssi daemons, and
+processes started before the node joined). They refer to this node unless --node
+is given.
 
-The kernel of the other node decides whether the caller may.
+The kernel of the target node checks permissions.
 
-A signal is a name or a number: KILL, SIGKILL, 9, RTMIN+1; 0 sends nothing and only
-checks. -SIGNAL and -n SIGNAL are the same as -s SIGNAL.`,
+A signal is a name or a number: KILL, SIGKILL, 9, RTMIN+1. Signal 0 only checks
+the process. -SIGNAL and -n SIGNAL are the same as -s SIGNAL.`,
 		Example: `  ssi kill 70001
   ssi kill -9 70001 103400
   ssi kill -HUP --node 2 412
@@ -177,7 +178,7 @@ checks. -SIGNAL and -n SIGNAL are the same as -s SIGNAL.`,
 	f.StringP("signal", "s", "TERM", "the `SIGNAL` to send")
 	f.BoolP("list", "l", false, "list the names, or translate the numbers and names that follow")
 	f.BoolP("table", "L", false, "list the names and numbers in a table")
-	f.String("node", "", "the processes of this `NODE`, by number or name")
+	f.String("node", "", "signal processes on `NODE`, by number or name")
 	f.Duration("timeout", 2*time.Second, "how long to wait for each node")
 	f.Bool("help", false, "help for kill")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
@@ -194,13 +195,13 @@ checks. -SIGNAL and -n SIGNAL are the same as -s SIGNAL.`,
 		return runKill(cmd, env, &o)
 	}
 	return Manual(cmd,
-		"0 all were signalled\n1 at least one was not; stderr says which and why\n2 the command line makes no sense",
+		"0 all were signalled\n1 at least one was not; stderr says which and why\n2 usage error",
 		"ps(1)", "where_pid(1)", "onnode(1)")
 }
 
 func runKill(cmd *cobra.Command, env *Env, o *killOptions) error {
 	if len(o.rest) == 0 {
-		return Usagef("no process is named; usage: %s", cmd.UseLine())
+		return Usagef("no process ID given; usage: %s", cmd.UseLine())
 	}
 	node, err := optionalNode(cmd.Context(), env, o.node)
 	if err != nil {
@@ -213,8 +214,8 @@ func runKill(cmd *cobra.Command, env *Env, o *killOptions) error {
 		case err != nil:
 			return Usagef("%q is not a process ID", arg)
 		case n == 0 || n == -1:
-			return Usagef("%d stands for many processes of one machine; "+
-				"name the processes, or use `onnode NODE kill %s`", n, arg)
+			return Usagef("%d selects many processes on one machine; list their PIDs, or use `onnode NODE kill %s`",
+				n, arg)
 		}
 		req.Targets = append(req.Targets, api.ProcessTarget{Node: node, PID: id.PID(n)})
 	}

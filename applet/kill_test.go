@@ -47,8 +47,8 @@ func TestKill(t *testing.T) {
 		}
 	}
 	for words, want := range map[string]string{
-		"kill": "no process is named", "kill x": "not a process ID", "kill -FOO 1": "unknown signal", "kill -1": "no process is named", "kill -s": "needs a value",
-		"kill -9 -1": "stands for many", "kill 0": "stands for many", "kill --what 1": "unknown option", "kill -99 1": "unknown signal", "kill --node= 1": "--node needs",
+		"kill": "no process ID given", "kill x": "not a process ID", "kill -FOO 1": "unknown signal", "kill -1": "no process ID given", "kill -s": "needs a value",
+		"kill -9 -1": "selects many", "kill 0": "selects many", "kill --what 1": "unknown option", "kill -99 1": "unknown signal", "kill --node= 1": "--node needs",
 	} {
 		d.signals = nil
 		if out, errOut, status := run(strings.Fields(words)...); out != "" || !strings.Contains(errOut, want) || status != 2 || len(d.signals) != 0 {

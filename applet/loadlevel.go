@@ -17,14 +17,15 @@ func newLoadLevel(env *Env) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{
 		Use: "loadlevel [-a|-n NODE] [on|off]",
-		Long: `loadlevel turns load levelling on or off: for this node, for another, or with -a
-for all, also those that join later. Without on or off it prints how it is, a line
-"NODE: on" or "NODE: off" each. Only root may change it, and it stays so when
-nodes start anew.
+		Long: `loadlevel turns load levelling on or off for this node, for another node, or with
+-a for all nodes, including those that join later. Without on or off, it prints
+"NODE: on" or "NODE: off" for each node. Only root may change the setting, which
+persists across reboots.
 
-It is on at first, and concerns the programs in /cluster/etc/loadlevellist and
-those that bash-ll starts. A node where it is off neither gives nor takes any;
-what has moved stays where it is.`,
+Levelling is on by default. It applies to programs listed in
+/cluster/etc/loadlevellist or started by bash-ll. A node with levelling off
+neither sends nor accepts them; processes that have already migrated stay where
+they are.`,
 		Example: `  loadlevel -a on
   loadlevel -n 2 off
   loadlevel -a`,
@@ -33,7 +34,7 @@ what has moved stays where it is.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			ctx := cmd.Context()
 			if len(args) > 0 && args[0] != "on" && args[0] != "off" {
-				return Usagef("levelling is on or off, not %q", args[0])
+				return Usagef("levelling must be on or off, not %q", args[0])
 			}
 			n, err := optionalNode(ctx, env, node)
 			if err != nil {
@@ -87,16 +88,16 @@ func newBalance(env *Env) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{
 		Use: "balance --dry-run [-n NODE]",
-		Long: `balance has each node tell what load levelling would do now, a line for each
-decision: which process would move, where and why, or why it stays. Only
-registered programs that are busy are named. Nothing is moved or stopped, so a
-process may still turn out to be one that cannot move; migrate --dry-run tells
-that. Where levelling is off, it shows what would happen if it were on.`,
+		Long: `balance shows what load levelling would do now on each node, one line per
+decision: which process would migrate, where and why, or why it would stay. Only
+busy, registered programs are listed. Nothing is moved or stopped, so a listed
+process may still be unable to migrate; check with migrate --dry-run. For nodes
+with levelling off, it shows what would happen if levelling were on.`,
 		Example: `  ssi balance --dry-run
   ssi balance --dry-run -n 2 --json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if !dryRun {
-				return Usagef("the nodes level their loads by themselves; --dry-run tells what they would do")
+				return Usagef("load levelling is automatic; use --dry-run to see what it would do")
 			}
 			n, err := optionalNode(cmd.Context(), env, node)
 			if err != nil {
@@ -110,7 +111,7 @@ that. Where levelling is off, it shows what would happen if it were on.`,
 				complain(env, "balance", all.Errors))
 		},
 	}
-	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "explain, and move nothing")
+	cmd.Flags().BoolVar(&dryRun, "dry-run", false, "show the decisions without moving anything")
 	cmd.Flags().StringVarP(&node, "node", "n", "", "only this `NODE`, by number or name")
 	cmd.Flags().Bool("json", false, "print JSON")
 	return Manual(cmd, ExitPlain, "loadlevel(1)", "loads(1)", "migrate(1)")

@@ -15,13 +15,13 @@ func newLoads(env *Env) *cobra.Command {
 	var verbose bool
 	cmd := &cobra.Command{
 		Use: "loads [-v] [-n NODE]",
-		Long: `loads prints the load of each node that is UP, a line "NODE: VALUE" each. The
+		Long: `loads prints the load of each node that is UP, as "NODE: VALUE" lines. The
 value is 100 × tasks / CPUs, where tasks is the average number of runnable tasks
 over the last minute or, if that is more, over the last five seconds: 100 means
 that every CPU has one task to run, 0 that the node is idle. fast, fastnode and
-"onnode best" take the node with the least.
+"onnode best" choose the node with the lowest load.
 
-With -v it adds what load levelling decides by.`,
+-v adds the measurements that load levelling uses.`,
 		Example: `  loads
   loads -n 2
   loads --json`,
@@ -64,9 +64,9 @@ With -v it adds what load levelling decides by.`,
 	}
 	cmd.Flags().StringVarP(&node, "node", "n", "", "only this `NODE`, by number or name")
 	cmd.Flags().BoolVarP(&verbose, "verbose", "v", false, "also print tasks, CPUs, memory and pressure")
-	cmd.Flags().StringVar(&timeout, "timeout", "", "wait so long for each node, a `DURATION` (default 2s)")
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().StringVar(&timeout, "timeout", "", "wait at most `DURATION` for each node (default 2s)")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd,
-		"0 success\n1 failure, or a node did not answer; stderr says which and why\n2 the command line makes no sense",
+		"0 success\n1 failure, or a node did not answer; stderr says which and why\n2 usage error",
 		"fast(1)", "fastnode(1)", "loadlevel(1)", "onnode(1)", "top(1)")
 }

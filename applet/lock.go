@@ -23,10 +23,11 @@ func newLock(env *Env) *cobra.Command {
 	var limit time.Duration
 	cmd := &cobra.Command{
 		Use: "lock NAME COMMAND [ARGUMENT…]",
-		Long: `lock waits until no process of any node has the lock NAME, and runs COMMAND with
-it. It is flock(1) without a file: any text is a name, any user may take it, and
-it is free when COMMAND and the processes that inherit its descriptor have ended,
-or when their node is declared dead. It needs a root that the nodes share.
+		Long: `lock acquires the clusterwide lock NAME, waiting if necessary, and runs COMMAND.
+It works like flock(1) without a file: NAME is any text, and any user may take the
+lock. The lock is released when COMMAND and all processes that inherit its
+descriptor have exited, or when their node is declared dead. It requires a shared
+root.
 
 COMMAND is stopped when its node is cut off, before another node can get the lock.
 It continues if the node returns with the lock, and is killed otherwise.`,
@@ -42,7 +43,7 @@ It continues if the node returns with the lock, and is killed otherwise.`,
 			case args[0] == "" || len(args) == 1:
 				return Usagef("a name and a command are needed; usage: %s", cmd.UseLine())
 			case limit < 0:
-				return Usagef("--wait %v: it is a time such as 30s", limit)
+				return Usagef("--wait %v: must be a duration such as 30s", limit)
 			}
 			l, err := cfs.OpenLock(args[0], shared)
 			if err != nil {
@@ -55,12 +56,12 @@ It continues if the node returns with the lock, and is killed otherwise.`,
 		},
 	}
 	cmd.Flags().SetInterspersed(false)
-	cmd.Flags().BoolVarP(&shared, "shared", "s", false, "others that say --shared may have it, too")
+	cmd.Flags().BoolVarP(&shared, "shared", "s", false, "take a shared lock instead of an exclusive one")
 	cmd.Flags().BoolVarP(&now, "nonblock", "n", false, "fail rather than wait")
 	cmd.Flags().DurationVarP(&limit, "wait", "w", 0, "fail after this `time`")
 	exclusive(cmd, "nonblock", "wait")
-	return Manual(cmd, "N that of COMMAND\n75 another process has the lock\n126 COMMAND could not be run\n"+
-		"127 COMMAND was not found\n137 the lock was lost", "ssi-cfs(1)", "onall(1)")
+	return Manual(cmd, "N the exit status of COMMAND\n75 another process has the lock\n"+
+		"126 COMMAND could not be run\n127 COMMAND was not found\n137 the lock was lost", "ssi-cfs(1)", "onall(1)")
 }
 
 // takeLock waits for a limit of time, or with 0 for ever.

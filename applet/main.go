@@ -31,7 +31,7 @@ func Main(env *Env, table []Entry) int {
 	}
 	e, ok := find(table, args[0])
 	if !ok {
-		fmt.Fprintf(env.Stderr, "%s: there is no command %q%s; `%s help` lists all\n", program, args[0],
+		fmt.Fprintf(env.Stderr, "%s: unknown command %q%s; `%s help` lists the commands\n", program, args[0],
 			meant(namesOf(table), args[0]), program)
 		return StatusUsage
 	}
@@ -145,14 +145,14 @@ func newRoot(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   program + " COMMAND [ARGUMENT…]",
 		Short: "several Linux machines as one",
-		Long: `ssi makes several Linux machines one: one list of processes, one registry,
-one init that survives the machine it runs on. It is one program; its first
-argument, or the name it was started under, chooses the command.
+		Long: `ssi turns several Linux machines into one system, with one process list, one
+registry, and a leader that is replaced if its machine fails. It is a single
+program; its first argument, or the name it was started under, selects the
+command.
 
---install makes a link to this program in DIR for every command. Names that a
-distribution has already (ps, top, kill) are linked only with --all, so that
-the stock tools stay what they are. It may be repeated; it never replaces a
-file that is not a link to an ssi binary.`,
+--install creates a link to this program in DIR for every command. Names that the
+distribution already uses (ps, top, kill) are linked only with --all. --install is
+safe to repeat: it replaces only links to an ssi binary.`,
 		Example: `  ssi help                       list all commands
   ssi help onnode                explain one
   ssi --install /usr/local/bin   make links: onnode, cluster, …`,
@@ -163,15 +163,15 @@ file that is not a link to an ssi binary.`,
 			case cmd.Flags().Changed("install"):
 				return install(env, dir, target, all)
 			case all, target != "":
-				return Usagef("--all and --target go with --install")
+				return Usagef("--all and --target require --install")
 			}
 			return overview(env)
 		},
 	}
 	cmd.Flags().StringVar(&dir, "install", "", "link every command into `DIR`")
 	cmd.Flags().StringVar(&target, "target", "",
-		"with --install: link to `PATH` instead of this program, which may not be there yet")
-	cmd.Flags().BoolVar(&all, "all", false, "with --install: also link names that a distribution has")
+		"with --install: link to `PATH`, which need not exist yet, instead of this program")
+	cmd.Flags().BoolVar(&all, "all", false, "with --install: also link names that the distribution uses")
 	cmd.Flags().BoolVar(&version, "version", false, "print the version")
 	return cmd
 }

@@ -27,7 +27,7 @@ type meter struct {
 var errInterrupted = errors.New("interrupted")
 
 func progressFlag(cmd *cobra.Command) {
-	cmd.Flags().Bool("progress", false, "tell each second how far it is, also if stderr is no terminal")
+	cmd.Flags().Bool("progress", false, "report progress every second, even if stderr is not a terminal")
 }
 
 // startMeter starts one for so many bytes; 0 if that is not known.

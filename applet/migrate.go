@@ -29,20 +29,21 @@ func newMigrate(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "migrate [-g|-t] NODE|best PID…",
 		Long: `migrate moves running processes to a node. They keep their PID, memory, threads,
-open files, connections and terminal, and parents wait for their children as
-before. What cannot move is refused with the reason, and goes on where it is.
+open files, connections and terminal, and parents can still wait for their
+children. A refused migration prints the reason and leaves the process running.
 
-With -t the processes move together, or not at all, and keep what they share:
-pipes, sockets, offsets and memory. With -g the numbers are those of process
-groups, each of which moves so.
+With -t, the processes migrate together or not at all, and keep their shared
+pipes, sockets, file offsets and memory. With -g, the numbers are process groups,
+and each group migrates in that way.
 
-Little memory is sent while the process stands still (full), and more than that
-before it stops (pre). Where that cannot be done, or it writes faster than the
-network carries, it goes on at once and its pages follow (post). Until migrate
-returns it then needs both nodes. --memory chooses one of these.
+A small amount of memory is copied while the process is frozen (full); a larger
+amount is copied beforehand (pre). If that is not possible, or the process writes
+faster than the network can copy, it resumes immediately and its pages follow
+(post). It then depends on both nodes until migrate returns. --memory selects the
+method.
 
-The owner of a process and root may move it, unless it is pinned: it ignores
-SIGMIGRATE, which is SIGSTKFLT.`,
+Root and the owner of a process may migrate it, unless the process has pinned
+itself by ignoring SIGMIGRATE (SIGSTKFLT).`,
 		Example: `  migrate 2 $!
   migrate -g 3 $(jobs -p %1)
   migrate --dry-run best 33102 33107`,
@@ -53,7 +54,7 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 				return Usagef("%v", err)
 			}
 			if !slices.Contains([]string{"", api.MemoryFull, api.MemoryPre, api.MemoryPost}, memory) {
-				return Usagef("--memory is full, pre or post, not %q", memory)
+				return Usagef("--memory must be full, pre or post, not %q", memory)
 			}
 			move, with := migrateOne, []id.PID(nil)
 			if groups {
@@ -67,7 +68,7 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 					return migrateGroup(ctx, env, req, only)
 				}
 			} else if from != "" {
-				return Usagef("--from is for --group")
+				return Usagef("--from requires --group")
 			} else if together {
 				move, pids, with = migrateTogether, pids[:1], pids[1:]
 			}
@@ -91,14 +92,13 @@ SIGMIGRATE, which is SIGSTKFLT.`,
 	}
 	cmd.Flags().BoolVarP(&groups, "group", "g", false, "move process groups")
 	cmd.Flags().BoolVarP(&together, "together", "t", false, "move the processes together")
-	cmd.Flags().StringVar(&from, "from", "", "of the groups, move those that run on `NODE`")
+	cmd.Flags().StringVar(&from, "from", "", "with --group: move only the members that run on `NODE`")
 	exclusive(cmd, "group", "together")
 	cmd.Flags().BoolVarP(&dryRun, "dry-run", "n", false,
-		"say whether they could move and what would be sent; move nothing")
-	cmd.Flags().StringVar(&memory, "memory", "", "send memory `full|pre|post`, whatever its size and the network")
+		"only report whether the processes can move and what would be sent")
+	cmd.Flags().StringVar(&memory, "memory", "", "force the memory copy method: `full|pre|post`")
 	cmd.Flags().Bool("json", false, "print JSON")
-	return Manual(cmd, "0 all have moved, or could\n1 at least one has not; stderr says which and why\n"+
-		"2 the command line makes no sense",
+	return Manual(cmd, "0 all have moved, or could\n1 at least one has not; stderr says which and why\n2 usage error",
 		"onnode(1)", "where_pid(1)", "ssi-checkpoint(1)")
 }
 
@@ -114,7 +114,7 @@ func migrateOne(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Mi
 func migrateTogether(ctx context.Context, env *Env, req api.MigrateProcess) ([]api.Migration, error) {
 	pids := append(req.With, req.PID)
 	return migrateAll(ctx, env, func(p api.Process) bool { return slices.Contains(pids, p.PID) }, req,
-		errors.New("none of these processes is there"))
+		errors.New("none of these processes exists"))
 }
 
 // migrateGroup moves the process group that req.PID names: what runs on a node of it, or with 0 all.
@@ -185,7 +185,7 @@ func migrate(ctx context.Context, env *Env, from id.Node, req api.MigrateProcess
 	if err != nil {
 		return nil, err
 	}
-	defer meanwhile(env, fmt.Sprintf("process %d is on its way to node %d", req.PID, req.To))()
+	defer meanwhile(env, fmt.Sprintf("process %d is migrating to node %d", req.PID, req.To))()
 	if from != status.Self {
 		return migrateFrom(ctx, env, from, req, pids)
 	}

@@ -11,13 +11,13 @@ import (
 func newMkLocalFile(*Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "mklocalfile FILE...",
-		Long: `mklocalfile makes files or directories of the shared root ones that each node has
-for itself, from then on: all begin with what is there now, and nodes that join
-later, too. In its place is a link to ` + cfs.OwnDir + `,
-where each node finds its own; those of node 2 are in /cluster/node2.
-Some are each node's own from the start: /tmp, /etc/hostname, /etc/machine-id …
+		Long: `mklocalfile makes files or directories in the shared root node-local. Each node,
+including nodes that join later, starts with a copy of the current contents.
+The path becomes a link to ` + cfs.OwnDir + `,
+where each node sees its own copy. The copies of node 2 are in /cluster/node2.
+Some paths are node-local by default: /tmp, /etc/hostname, /etc/machine-id …
 
-mkglobalfile is the way back. Only root may do it.`,
+mkglobalfile reverses the change. Requires root.`,
 		Example: `  mklocalfile /etc/fancontrol
   mklocalfile /var/lib/docker`,
 		Args: Args(1, -1),
@@ -29,9 +29,9 @@ mkglobalfile is the way back. Only root may do it.`,
 func newMkGlobalFile(*Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "mkglobalfile FILE...",
-		Long: `mkglobalfile makes files or directories that each node had for itself, by
-mklocalfile, the same on all nodes again. All get what this node has; what others
-had there is removed. Only root may do it.`,
+		Long: `mkglobalfile reverses mklocalfile, so that all nodes share the files or
+directories again. This node's copy is kept, and the other copies are removed.
+Requires root.`,
 		Example: `  mkglobalfile /etc/fancontrol
   onnode 2 mkglobalfile /etc/fancontrol`,
 		Args: Args(1, -1),

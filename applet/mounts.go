@@ -25,15 +25,15 @@ type mounts struct {
 func newMounts(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "mounts [ls]",
-		Long: `mounts lists the file systems that all nodes of the shared root have: the root
-itself, other disks of its server, and what every node has mounted because one
-did. Whoever mounts a network file system (NFS, CephFS, CIFS …) or one of a shared
-disk (GFS2, OCFS2) by mount(8) or fstab(5) does it for all, also for nodes that
-join later; who unmounts it, too. The option x-ssi.local keeps a mount on its node.
-In fstab, x-ssi.node=N says that a line is for node N, which has the disk.
-What could not be mounted somewhere is in ssi status. ssi mount is the same.
+		Long: `mounts lists the file systems common to all nodes that use the shared root: the
+root itself, other disks of its server, and clusterwide mounts. Mounting or
+unmounting a network file system (NFS, CephFS, CIFS …) or a shared-disk file
+system (GFS2, OCFS2) with mount(8) or fstab(5) affects all nodes, including those
+that join later. The option x-ssi.local keeps a mount on one node. In fstab,
+x-ssi.node=N marks a line for node N, which has the disk. ssi status reports
+failed mounts. ssi mount is an alias.
 
-Mirrors follow, each with its device, and how far a resync has come.`,
+Mirrors are listed last, with their devices and resync progress.`,
 		Example: `  ssi mounts
   mount -t nfs filer:/srv /srv
   mount -o x-ssi.local -t nfs filer:/scratch /scratch`,
@@ -51,7 +51,7 @@ Mirrors follow, each with its device, and how far a resync has come.`,
 			return output(cmd, env, m, func(w io.Writer) { printMounts(w, m) })
 		},
 	}
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd, ExitPlain, "ssi-status(1)", "clreg(1)")
 }
 
@@ -92,11 +92,11 @@ func printMounts(w io.Writer, m mounts) {
 	cfg, _ := config.Load(config.Path) // the daemon says what is wrong
 	if m.Root == nil && cfg.Root == config.RootShared {
 		fmt.Fprintln(w,
-			"All nodes have one root from their start (`root = \"shared\"`); what each mounts later is its own.")
+			"All nodes start with the same root (`root = \"shared\"`); later mounts are node-local.")
 		return
 	}
 	if m.Root == nil {
-		fmt.Fprintln(w, "Each node has a root and mounts of its own: no ssi.toml says otherwise by `root`.")
+		fmt.Fprintln(w, "Each node has its own root and mounts; set `root` in ssi.toml to share them.")
 		return
 	}
 	fmt.Fprintln(w, "DIRECTORY\tFROM\tKIND\tMOUNTED BY")

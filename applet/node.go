@@ -32,10 +32,10 @@ which the system starts.`,
 func nodeApprove(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "approve MAC [--node N] [--name NAME] …",
-		Short: "let a machine in that waits or was denied",
-		Long: `approve adds a machine that waits to the table (clustertab): it goes on at once
-and joins. So does one that was denied, the next time it boots. Compare the MAC
-address with that on its console. Only root may approve.`,
+		Short: "admit a pending or denied machine",
+		Long: `approve adds a machine to the boot table (see clustertab). A pending machine joins
+immediately, and a denied machine at its next boot. First compare the MAC address
+with the one on the machine's console. Requires root.`,
 		Example: `  ssi node approve 52:54:00:77:00:05
   ssi node approve 52:54:00:77:00:05 --node 5 --name db2`,
 		Args:              Args(1, 1),
@@ -60,10 +60,10 @@ address with that on its console. Only root may approve.`,
 func nodeDeny(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "deny MAC",
-		Short: "refuse a machine whenever it asks",
-		Long: `deny refuses a machine that waits for approval, or one that has not asked yet. It
-is told so on its console. rmnode forgets that, approve takes it back. Only root
-may deny.`,
+		Short: "refuse all boot requests from a machine",
+		Long: `deny refuses a machine that is waiting for approval or has not tried to boot yet.
+The machine shows the refusal on its console. rmnode removes the entry, and
+approve admits the machine. Requires root.`,
 		Example: `  ssi node deny 52:54:00:77:00:06`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -82,8 +82,8 @@ func nodeList(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "ls",
 		Short: "list the machines that wait for approval or are denied",
-		Long: `ls lists the machines that asked to boot and are in no table, and those that were
-denied. clustertab lists all.`,
+		Long: `ls lists unknown machines that have tried to boot, and denied machines. clustertab
+lists all machines.`,
 		Example: `  ssi node ls`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			res, err := Call[api.MachineListReply](cmd.Context(), env, api.MethodMachineList, api.MachineListParams{})

@@ -28,18 +28,18 @@ type fanOptions struct {
 func (o *fanOptions) flags(cmd *cobra.Command) {
 	f := cmd.Flags()
 	f.SetInterspersed(false)
-	f.BoolVar(&o.noPrefix, "no-prefix", false, "print the output as it is, without the names of the nodes")
+	f.BoolVar(&o.noPrefix, "no-prefix", false, "do not prefix output lines with the node name")
 	f.IntVarP(&o.jobs, "jobs", "j", 32, "run on at most `N` nodes at once")
 	f.BoolVarP(&o.local, "localview", "l", false, "the programs see their own node only")
 	f.BoolVarP(&o.pin, "pin", "p", false, "the programs stay on their nodes")
 	f.StringVarP(&o.dir, "directory", "C", "",
-		"run them in `DIR` of their nodes, not in one with the name of this one")
+		"run in `DIR` on each node instead of the current directory")
 }
 
 const exitFan = "0 the program succeeded on every node\n" +
 	"N the highest of the exit statuses, and the last line of stderr says which nodes failed; " +
-	"128+S is death by signal S\n255 a node could not be reached or died meanwhile, or there is none\n" +
-	"2 the command line makes no sense"
+	"128+S is death by signal S\n255 a node could not be reached or died meanwhile, or no node was selected\n" +
+	"2 usage error"
 
 func newOnAll(env *Env) *cobra.Command {
 	var opts fanOptions
@@ -118,7 +118,7 @@ func classNodes(s *api.ClusterStatus, class string) ([]api.NodeInfo, error) {
 func fan(ctx context.Context, env *Env, name string, opts fanOptions, argv []string,
 	choose func(*api.ClusterStatus) ([]api.NodeInfo, error)) error {
 	if opts.jobs < 1 {
-		return Usagef("-j %d: at least one node at a time", opts.jobs)
+		return Usagef("-j %d: must be at least 1", opts.jobs)
 	}
 	if len(argv) == 0 {
 		return Usagef("a command is missing")

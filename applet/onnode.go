@@ -36,17 +36,18 @@ func newOnNode(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "onnode [-lnp] [-C DIR] NODE COMMAND [ARGUMENT…]",
 		Long: `onnode runs a program on a node as if it ran here: with your user and groups,
-directory, environment, limits and umask, the standard streams, the terminal with
-its size and job control (^C, ^Z, fg), signals and exit status. NODE is a number, the
-name of a node, or best: the node that is UP and has the least load, also counting
-what was just started there.
+directory, environment, limits and umask, standard streams, terminal with its size
+and job control (^C, ^Z, fg), signals and exit status. NODE is a node number, a
+node name, or best: the UP node with the lowest load, counting programs that have
+just started.
 
-Killing onnode kills the program. When the node dies meanwhile, onnode says so and
-ends with status 255. The program is found in the PATH of that node. In it,
-SSI_NODE is the number of the node it runs on.
+Killing onnode kills the program. If the node dies, onnode reports it and exits
+with status 255. The program is looked up in PATH on that node. SSI_NODE in its
+environment is the number of the node.
 
-What the program does not read of a pipe or file is there for the next one, so that
-"while read h; do onnode 2 echo $h; done" sees every line; with -n it reads nothing.`,
+Input that the program does not read from a pipe or file is left for the next
+reader, so "while read h; do onnode 2 echo $h; done" sees every line. With -n, the
+program reads nothing.`,
 		Example: `  onnode 2 uname -n
   onnode best make -j4
   onnode 2 vi /etc/hosts
@@ -77,9 +78,9 @@ What the program does not read of a pipe or file is there for the next one, so t
 	cmd.Flags().BoolVarP(&local, "localview", "l", false, "the program sees its own node only, see localview")
 	cmd.Flags().BoolVarP(&noInput, "no-input", "n", false,
 		"the program reads nothing: its standard input is /dev/null")
-	cmd.Flags().BoolVarP(&pin, "pin", "p", false, "the program stays on that node: migrate refuses it")
+	cmd.Flags().BoolVarP(&pin, "pin", "p", false, "pin the program to that node, so that it cannot migrate")
 	cmd.Flags().StringVarP(&dir, "directory", "C", "",
-		"run it in `DIR` of that node, not in one with the name of this one")
+		"run in `DIR` on that node instead of the current directory")
 	return Manual(cmd, exitRun, "onall(1)", "onclass(1)", "fast(1)", "localview(1)", "where_pid(1)")
 }
 
@@ -123,7 +124,7 @@ func bestNode(ctx context.Context, env *Env) (id.Node, error) {
 	}
 	n, ok := loads.Best()
 	if !ok {
-		return 0, errno.New(errno.Unavailable, "", 0, "no node tells its load; see `loads`")
+		return 0, errno.New(errno.Unavailable, "", 0, "no node reported its load; see `loads`")
 	}
 	return n, nil
 }
@@ -145,9 +146,9 @@ func runOne(ctx context.Context, env *Env, req ExecRequest) error {
 
 // Complaint is how a failure of the request is told: with what to do about frequent mistakes.
 func (r *ExecRequest) Complaint() api.Complaint {
-	c := api.Complaint{Name: r.Name, NoDirectory: "; -C DIR names another"}
+	c := api.Complaint{Name: r.Name, NoDirectory: "; use -C DIR to choose another directory"}
 	if len(r.Argv) == 1 && strings.ContainsAny(r.Argv[0], " \t\n|&;<>$*") {
-		c.NoProgram = "; a line for the shell is run by: sh -c '…'"
+		c.NoProgram = "; to run a shell command line, use sh -c '…'"
 	}
 	return c
 }
@@ -182,8 +183,8 @@ onnode best does.`,
 func newFastNode(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "fastnode",
-		Long: `fastnode prints the number of the node that is UP and has the least load; of
-equals the lowest.`,
+		Long: `fastnode prints the number of the UP node with the lowest load. In a tie, it
+prints the lowest number.`,
 		Example: `  onnode "$(fastnode)" make`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			n, err := bestNode(cmd.Context(), env)
@@ -200,10 +201,9 @@ equals the lowest.`,
 func newLocalView(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "localview COMMAND [ARGUMENT…]",
-		Long: `localview runs a program here that sees its own node only: /proc shows no
-processes of others, and so do the commands of ssi (ps, top, loads, onall). It sets
-SSI_LOCALVIEW in the environment, so it also holds for what the program starts, also
-by onnode.`,
+		Long: `localview runs a program that sees only its own node: /proc and the ssi commands
+(ps, top, loads, onall) omit other nodes. It sets SSI_LOCALVIEW in the
+environment, so child processes inherit the view, even through onnode.`,
 		Example: `  localview ssi ps aux
   localview sh`,
 		Args: Args(1, -1),
@@ -213,7 +213,7 @@ by onnode.`,
 	}
 	cmd.Flags().SetInterspersed(false)
 	return Manual(cmd, "N the program's own exit status\n126 the program was found and could not be run\n"+
-		"127 the program was not found\n2 the command line makes no sense", "onnode(1)", "ssi-ps(1)")
+		"127 the program was not found\n2 usage error", "onnode(1)", "ssi-ps(1)")
 }
 
 func localView(ctx context.Context, env *Env, argv []string) error {

@@ -19,7 +19,7 @@ import (
 const here = "here"
 
 func hereFlag(cmd *cobra.Command) {
-	cmd.Flags().Bool(here, false, "say it to this node only, where each machine has a root of its own")
+	cmd.Flags().Bool(here, false, "apply to this node only, if each machine has its own root")
 }
 
 func onlyHere(cmd *cobra.Command) bool { return cmd.Flags().Lookup(here).Changed }

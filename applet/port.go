@@ -15,35 +15,36 @@ import (
 func newPort(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "port [COMMAND]",
-		Long: `port tells and changes which ports the virtual addresses of the cluster serve
-([cvip] in ssi.toml). A node on which a program listens on a registered port gets
-a share of the clients at once, until the program closes it or the node is gone.
-A PORT is a number or a range, of TCP unless it says otherwise: 80, 5000-5100,
-53/udp. Without a command it lists them.`,
+		Long: `port shows and changes the ports served at the cluster's virtual addresses ([cvip]
+in ssi.toml). As soon as a program listens on a registered port, its node receives
+a share of the connections, until the program closes the port or the node leaves.
+PORT is a number or a range, TCP by default: 80, 5000-5100, 53/udp. Without a
+command, port lists the registered ports.`,
 		Example: `  ssi port add 80 443 5000-5100 53/udp
   ssi port
   ssi port rm 443`,
 		Args: Args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error { return listPorts(cmd, env, nil) },
 	}
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	cmd.AddCommand(portList(env), portAdd(env), portRemove(env))
 	return Manual(cmd, ExitPlain, "setport_weight(1)", "ssi-service(1)")
 }
 
 func portList(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "ls [PORT...]", Short: "list the registered ports, and who serves them",
-		Long: `ls lists the registered ports, and then each node that listens on one: its weight
-now, which follows its load; the connections that it has (ACTIVE) and has had
-since the director began; and for a second, new connections, bytes from the clients
-(IN) and to them (OUT). With direct routing the director does not see OUT.`,
+		Use: "ls [PORT...]", Short: "list the registered ports and the nodes that serve them",
+		Long: `ls lists the registered ports and the nodes that listen on them. For each node it
+shows the current weight, which depends on load; open connections (ACTIVE); total
+connections since the director started; and the rates per second of new
+connections, bytes from clients (IN) and bytes to clients (OUT). With direct
+routing, the director cannot measure OUT.`,
 		Example: `  ssi port ls 80
   ssi port ls --json | jq .servers`,
 		Args: Args(0, -1),
 		RunE: func(cmd *cobra.Command, args []string) error { return listPorts(cmd, env, args) },
 	}
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd, ExitPlain, "ssi-port(1)")
 }
 
@@ -72,7 +73,7 @@ func writePorts(w io.Writer, list api.PortList) {
 		fmt.Fprintf(w, "%s\t%s\t%d\t%s\t%s\n", r.PortRange, node, r.Weight, check, cmp.Or(r.Service, "-"))
 	}
 	if len(list.Servers) == 0 {
-		fmt.Fprintln(w, "\nNothing listens on them, or on loopback only.")
+		fmt.Fprintln(w, "\nNo program listens on these ports, other than on loopback.")
 		return
 	}
 	fmt.Fprintln(w, "\nPORT\tNODE\tADDRESS\tWEIGHT\tACTIVE\tCONNS\tCONNS/S\tIN/S\tOUT/S")
@@ -96,10 +97,10 @@ func portAdd(env *Env) *cobra.Command {
 	var p api.PortAddParams
 	cmd := &cobra.Command{
 		Use: "add [OPTION…] PORT...", Short: "register ports",
-		Long: `add registers ports, or gives registered ones another weight or check. A node gets
-new connections by its weight and by the room that its load leaves; with weight 0
-it gets none, and keeps those that it has. What is said for one node goes before
-what is said for all. Only root may do it.`,
+		Long: `add registers ports, or changes the weight or health check of registered ports. A
+node receives new connections according to its weight and spare capacity. With
+weight 0 it keeps its connections but receives no new ones. A setting for one node
+overrides the setting for all nodes. Requires root.`,
 		Example: `  ssi port add 80 443 5000-5100
   ssi port add 53 53/udp --check
   ssi port add 80 --node 3 --weight 0`,
@@ -112,7 +113,7 @@ what is said for all. Only root may do it.`,
 		},
 	}
 	portFlags(cmd, &p)
-	cmd.Flags().BoolVar(&p.Check, "check", false, "give no clients to a listener that takes no connection")
+	cmd.Flags().BoolVar(&p.Check, "check", false, "skip listeners that do not accept connections")
 	return Manual(cmd, ExitPlain, "ssi-port(1)")
 }
 
@@ -123,7 +124,7 @@ func portFlags(cmd *cobra.Command, p *api.PortAddParams) {
 
 func addPorts(cmd *cobra.Command, env *Env, p api.PortAddParams) (err error) {
 	if p.Weight < 0 || p.Weight > api.MaxPortWeight {
-		return Usagef("a weight is from 0 to %d, not %d", api.MaxPortWeight, p.Weight)
+		return Usagef("the weight must be 0 to %d, not %d", api.MaxPortWeight, p.Weight)
 	}
 	if p.Node, err = optionalNode(cmd.Context(), env, cmd.Flag("node").Value.String()); err != nil {
 		return err
@@ -135,10 +136,10 @@ func addPorts(cmd *cobra.Command, env *Env, p api.PortAddParams) (err error) {
 func portRemove(env *Env) *cobra.Command {
 	var node string
 	cmd := &cobra.Command{
-		Use: "rm [-n NODE] PORT...", Short: "take registered ports back",
-		Long: `rm takes ports back, also out of the middle of a range. The programs that listen on
-them go on. With --node it takes back only what was said for that node. Only root
-may do it.`,
+		Use: "rm [-n NODE] PORT...", Short: "unregister ports",
+		Long: `rm unregisters ports, which may be part of a registered range. Programs that
+listen on them keep running. With --node, it removes only that node's settings.
+Requires root.`,
 		Example: `  ssi port rm 443 5050-5100
   ssi port rm --node 3 80`,
 		Args: Args(1, -1),
@@ -164,7 +165,7 @@ func newSetPortWeight(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "setport_weight --start-port=PORT [--end-port=PORT] [--weight=WEIGHT] [-n NODE]",
 		Long: `setport_weight is OpenSSI's name for "ssi port add". It registers a range of ports
-for TCP and for UDP. Only root may do it.`,
+for TCP and for UDP. Requires root.`,
 		Example: `  setport_weight --start-port=80 --end-port=80 --weight=1`,
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
 			if first == "" {
@@ -197,7 +198,7 @@ func parsePorts(args []string) (ranges []api.PortRange, err error) {
 		first, err1 := strconv.ParseUint(from, 10, 16)
 		last, err2 := strconv.ParseUint(to, 10, 16)
 		if err1 != nil || err2 != nil || first == 0 || first > last || proto != "tcp" && proto != "udp" {
-			return nil, Usagef("%.40q is no port: write 80, 5000-5100 or 53/udp, with numbers from 1 to 65535", arg)
+			return nil, Usagef("%.40q is not a port: write 80, 5000-5100 or 53/udp, with numbers from 1 to 65535", arg)
 		}
 		ranges = append(ranges, api.PortRange{Proto: proto, First: uint16(first), Last: uint16(last)})
 	}

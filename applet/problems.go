@@ -31,13 +31,13 @@ func problems(s *api.ClusterStatus, loads api.Loads, now time.Time) []Problem {
 		found = append(found, Problem{Node: node, What: fmt.Sprintf(what, args...), Todo: todo})
 	}
 	if !s.Serving {
-		add(s.Self, "look at its network; it comes back by itself",
+		add(s.Self, "check its network; it rejoins automatically",
 			"this node has no contact with the cluster: %s", s.Cause)
 	}
 	if s.Advice != "" {
 		add(0, "", "%s", s.Advice)
 	} else if !s.Quorum {
-		add(0, "bring back the nodes that vote", "the cluster cannot decide now")
+		add(0, "bring the missing voters back", "the cluster has no quorum")
 	}
 	for _, n := range s.Nodes {
 		nodeProblem(n, now, add)
@@ -52,7 +52,7 @@ func problems(s *api.ClusterStatus, loads api.Loads, now time.Time) []Problem {
 	}
 	for _, m := range s.Booting {
 		if m.State == api.MachinePending && len(m.MACs) > 0 {
-			add(0, "ssi node approve "+m.MACs[0]+", or deny", "the machine %s asks to join, for %s", m.MACs[0],
+			add(0, "ssi node approve "+m.MACs[0]+", or deny", "machine %s has been waiting to join for %s", m.MACs[0],
 				age(now.Sub(m.Since)))
 		}
 	}
@@ -67,14 +67,14 @@ func nodeProblem(n api.NodeInfo, now time.Time, add func(id.Node, string, string
 	case api.Up, api.NeverUp:
 	case api.ComingUp:
 		if now.Sub(n.Since) >= joinPatience {
-			add(n.Node, "see its log", "%s joins for %s: %s", n.Name, long, cmp.Or(n.Phase, cause))
+			add(n.Node, "see its log", "%s has been joining for %s: %s", n.Name, long, cmp.Or(n.Phase, cause))
 		}
 	case api.Shutdown:
-		add(n.Node, fmt.Sprintf("clusternode_setstate %d UP, when it is to work again", n.Node),
-			"%s takes no new work for %s: %s", n.Name, long, cause)
+		add(n.Node, fmt.Sprintf("to return it to service: clusternode_setstate %d UP", n.Node),
+			"%s has accepted no new work for %s: %s", n.Name, long, cause)
 	default:
-		add(n.Node, fmt.Sprintf("switch it on, or take it out for good: ssi cluster revoke %d", n.Node),
-			"%s is %s for %s: %s", n.Name, n.State, long, cause)
+		add(n.Node, fmt.Sprintf("switch it on, or remove it permanently: ssi cluster revoke %d", n.Node),
+			"%s has been %s for %s: %s", n.Name, n.State, long, cause)
 	}
 	if n.ClockOffset != nil && n.ClockOffset.Abs() >= clockTolerance {
 		add(n.Node, "see [time] in ssi.toml", "the clock of %s is off by %v", n.Name,
@@ -102,7 +102,7 @@ func machineProblems(n api.NodeInfo, now time.Time, add func(id.Node, string, st
 	if b := n.Machine.Boot; b != nil {
 		for _, p := range b.Phases {
 			if p.State == "failed" {
-				add(n.Node, "", "%s: its start failed at %s%s", n.Name, p.Name, prefixed(": ", p.Why))
+				add(n.Node, "", "%s: boot failed at %s%s", n.Name, p.Name, prefixed(": ", p.Why))
 			}
 		}
 	}

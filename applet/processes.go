@@ -24,7 +24,7 @@ func processEntries() []Entry {
 		{Name: "migrate", Short: "move running processes to a node", Group: GroupProcess, New: newMigrate},
 		{Name: "checkpoint", Short: "save a running process to a file", Group: GroupProcess, New: newCheckpoint,
 			NoLink: true},
-		{Name: "restart", Short: "have a process go on from its checkpoint", Group: GroupProcess, New: newRestart,
+		{Name: "restart", Short: "resume a process from a checkpoint", Group: GroupProcess, New: newRestart,
 			NoLink: true},
 		{Name: "loads", Short: "print the loads of the nodes", Group: GroupProcess, New: newLoads},
 		{Name: "loadlevel", Short: "turn load levelling on or off", Group: GroupProcess, New: newLoadLevel},

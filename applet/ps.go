@@ -16,19 +16,19 @@ import (
 	"ssi/internal/id"
 )
 
-const psLong = `ps lists the processes of all nodes, in the forms of the ps of Linux (procps),
-with the column NODE before them. Without a selection it lists what runs on the
+const psLong = `ps lists the processes of all nodes, in the formats of Linux ps (procps),
+with NODE as the first column. Without a selection it lists what runs on the
 terminal of the caller, on this node, under the caller's user.
 
 Options are written the UNIX way (-ef), the BSD way (aux) or the GNU way
 (--sort=-rss), and may be mixed as with procps.
 
-Selection; several add up:
+Selection (a process is listed if any option matches):
   -e, -A, ax         all processes
   -a                 all with a terminal, without session leaders
   -d                 all but session leaders
   a, x               of all users; without a terminal too
-  -p, p, --pid LIST  by process ID; those of window 0 (below 32768) on every node
+  -p, p, --pid LIST  by process ID; IDs below 32768 match on every node
   --ppid LIST        by parent
   -u, U, --user LIST by effective user; -U, --User by real user
   -G, --Group LIST   by real group; --group by effective group
@@ -39,7 +39,7 @@ Selection; several add up:
   -N, --deselect     all but the selected
   --node NODE        only this node
 
-Form:
+Format:
   -f, -F, -l, -ly, -j, u, l, j   as procps
   -o, o, --format NAME[:WIDTH][=HEADER],…
                      these columns; a header "" is left out: -o pid=,node=
@@ -51,16 +51,16 @@ Form:
   --cols N           width of the output
   n                  numbers instead of names of users
   --json             JSON: {"processes": [...], "loads": [...], "errors": [...]}
-  --timeout DURATION wait so long for each node (default 2s)
+  --timeout DURATION time limit for each node (default 2s)
 
 Columns: node (enode) pid ppid pgid sid tpgid user euser ruser group rgroup uid
 ruid gid rgid luid comm ucmd args cmd tty tname stat s f ni pri opri priority
 rtprio cls policy psr nlwp minflt majflt vsz rss sz %cpu c %mem start_time stime
 start bsdstart lstart etime etimes time bsdtime cputimes.
 
-A node that does not answer costs its processes and a line on stderr. Names of
-users are those of this node. WCHAN and ADDR are always "-". Threads and
-environments are not listed: onnode NODE ps -L does.`
+A node that does not answer is omitted, with a warning on stderr. User names
+are looked up on this node. WCHAN and ADDR are always "-". Threads and
+environments are not listed; use onnode NODE ps -L.`
 
 func newPS(env *Env) *cobra.Command {
 	cmd := &cobra.Command{

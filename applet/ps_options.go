@@ -192,7 +192,7 @@ func (o *psOptions) parse(args []string) error {
 		return fmt.Errorf("error: conflicting format options")
 	}
 	if o.y && !o.long {
-		return fmt.Errorf("error: the option -y goes with -l only")
+		return fmt.Errorf("error: the option -y requires -l")
 	}
 	return nil
 }
@@ -307,7 +307,7 @@ func (o *psOptions) addSort(v string) error {
 		name := strings.TrimLeft(w, "+-")
 		c, ok := o.column(name)
 		if !ok {
-			return fmt.Errorf("error: unknown sort specifier %q; it is one of the names of -o", name)
+			return fmt.Errorf("error: unknown sort specifier %q; use a column name, as for -o", name)
 		}
 		o.login = o.login || name == "luid"
 		o.sort = append(o.sort, psSort{column: c, reverse: strings.HasPrefix(w, "-")})

@@ -142,7 +142,7 @@ func TestPSRefuses(t *testing.T) {
 		"ps -Z": "unsupported option -Z", "ps --context": "unsupported option --context", "ps axq": "unsupported option q", "ps -eLf": "onnode NODE ps -L",
 		"ps auxe": "environment", "ps -o nosuch": `unknown user-defined format specifier "nosuch"`, "ps --sort nosuch": "unknown sort specifier", "ps -p": "value is missing",
 		"ps -p x": "not a process ID", "ps -u nosuchuser": "user name does not exist", "ps -ef u": "conflicting", "ps --cols x": "not a number", "ps -o": "value is missing",
-		"ps --timeout 1y -e": "not a duration", "ps --json=1": "takes no value", "ps -": "improper list", "ps -y": "-y goes with -l", "ps -o pid:0": "not a width", "ps --node": "needs a value",
+		"ps --timeout 1y -e": "not a duration", "ps --json=1": "takes no value", "ps -": "improper list", "ps -y": "-y requires -l", "ps -o pid:0": "not a width", "ps --node": "needs a value",
 	} {
 		d.lists = nil
 		out, errOut, status := run(strings.Fields(words)...)

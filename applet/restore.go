@@ -20,17 +20,17 @@ func newRestore(env *Env) *cobra.Command {
 	var registry bool
 	cmd := &cobra.Command{
 		Use: "restore [--addr HOST:PORT] [--node N] {FILE DIR | --registry [--force] FILE}",
-		Long: `restore makes the first node of a new cluster from a snapshot; FILE - is stdin. The
-cluster has the name of the old one, the keys of users, the table of machines, the
-ports and the places of services. Other machines join it or boot from it as new
-ones do; those of the old cluster are strangers to it. Only root may restore.
+		Long: `restore creates the first node of a new cluster from a snapshot (- is stdin). The
+new cluster keeps the old name, user registry keys, machine table, ports and
+service placements. All other machines, including nodes of the old cluster, must
+join or boot as new machines. Requires root.
 
-DIR gets the files, and the state of the node. It is new, or has nothing but
-directories: a new disk, with others mounted in it. If the snapshot is cut or
-damaged, or the disk is too small, what was written is removed again.
+The files and node state are written to DIR, which must be new or contain only
+directories, such as a new disk with other disks mounted below it. If the snapshot
+is truncated or damaged, or the disk is too small, the restored files are removed.
 
-With --registry no file is restored: this machine becomes the first node, as by
-cluster init.`,
+With --registry, no files are restored, and this machine becomes the first node as
+with cluster init.`,
 		Example: `  ssi restore /mnt/usb/web.tar /target
   zstdcat web.tar.zst | ssi restore --addr 10.0.0.1 - /target
   ssi restore --registry web.tar`,
@@ -40,7 +40,7 @@ cluster init.`,
 			case registry == (len(args) == 2), args[len(args)-1] == "":
 				return Usagef("name a file, and either a directory or --registry; usage: %s", cmd.UseLine())
 			case o.Force && !registry:
-				return Usagef("--force goes with --registry: files are never replaced")
+				return Usagef("--force requires --registry: files are never replaced")
 			case cmd.Flags().Changed("node") && !o.Node.Valid():
 				return Usagef("--node %d: node numbers are 1 to %d", o.Node, id.MaxNode)
 			case !registry:
@@ -57,7 +57,7 @@ cluster init.`,
 	f.BoolVar(&o.Force, "force", false, "forget the cluster this machine belongs to")
 	f.StringVar(&o.Addr, "addr", "",
 		"`HOST:PORT` where other nodes reach the new one (default: as before; with --registry as for cluster init)")
-	f.Uint16Var((*uint16)(&o.Node), "node", 0, "its `NUMBER` (default: that of the former first node)")
+	f.Uint16Var((*uint16)(&o.Node), "node", 0, "node `NUMBER` (default: the number of the old first node)")
 	f.Bool("json", false, "print the result as JSON")
 	progressFlag(cmd)
 	return Manual(cmd, ExitPlain, "ssi-snapshot(1)", "cluster-token(1)")
@@ -74,7 +74,8 @@ func restore(cmd *cobra.Command, env *Env, name string, o InitOptions) error {
 	o.Name, o.Profile, o.Node, o.Former, o.Registry = r.Cluster, r.Profile, cmp.Or(o.Node, r.Node), r.Addr, r.Registry
 	node, err := env.Bootstrap.Init(cmd.Context(), o)
 	if err != nil && o.Root != "" {
-		return fmt.Errorf("%s has all files, but is no node: %w; mend that, and run `ssi restore --registry` there",
+		return fmt.Errorf("the files were restored to %s, but node setup failed: %w; "+
+			"fix the cause and run `ssi restore --registry` there",
 			o.Root, err)
 	} else if err != nil {
 		return err
@@ -121,7 +122,7 @@ func readSnapshot(cmd *cobra.Command, env *Env, name, dir string) (*backup.Reade
 	case dir == "":
 		err = r.Files(nil)
 	case len(r.Dirs) == 0:
-		err = errors.New("it has no files; `ssi restore --registry` makes this machine a node from it")
+		err = errors.New("the snapshot has no files; `ssi restore --registry` makes this machine a node from it")
 	default:
 		m.catchSignals()
 		return r, extract(r, name, dir)
@@ -142,7 +143,7 @@ func extract(r *backup.Reader, name, dir string) error {
 		err = target.Finish()
 	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("%s is not restored: %w", name, err), target.Undo())
+		return errors.Join(fmt.Errorf("cannot restore %s: %w", name, err), target.Undo())
 	}
 	return nil
 }

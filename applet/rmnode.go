@@ -18,7 +18,7 @@ its node, as cluster revoke does: it cannot come back with them. When it is
 switched on again it waits for approval, as any unknown machine. A machine whose
 node is in the cluster is refused; --force takes it down.
 
-MACHINE is a node number, a name or a MAC address. Only root may remove it.`,
+MACHINE is a node number, a name or a MAC address. Requires root.`,
 		Example: `  ` + name + ` 3
   ` + name + ` 52:54:00:77:00:03 --force --cause "stolen"`,
 		Args: Args(1, 1),
@@ -37,8 +37,8 @@ MACHINE is a node number, a name or a MAC address. Only root may remove it.`,
 		},
 		ValidArgsFunction: completeMachines(env),
 	}
-	cmd.Flags().BoolVar(&params.Force, "force", false, "also while its node is in the cluster")
-	cmd.Flags().StringVar(&params.Cause, "cause", "", "why, for the history")
+	cmd.Flags().BoolVar(&params.Force, "force", false, "remove the machine even if its node is in the cluster")
+	cmd.Flags().StringVar(&params.Cause, "cause", "", "reason to record in the cluster history")
 	cmd.Flags().Bool("json", false, "print the result as JSON")
 	return Manual(cmd, ExitPlain, "clustertab(1)", "addnode(1)", "cluster-revoke(1)", "clusternode_shutdown(1)")
 }

@@ -53,7 +53,7 @@ func (r *rollout) choose(ctx context.Context, named []string) error {
 	all := slices.DeleteFunc(slices.Clone(s.Nodes), func(n api.NodeInfo) bool { return !n.Votes() })
 	voters, away := len(all), slices.DeleteFunc(all, api.NodeInfo.Works)
 	if len(away) > 0 && 2*(len(away)+1) >= voters && !r.force {
-		return fmt.Errorf("%s is %s, and the quorum cannot spare another voter: bring it back, or say --force",
+		return fmt.Errorf("%s is %s, and the quorum cannot spare another voter: bring it back, or use --force",
 			away[0].Name, away[0].State)
 	}
 	only := map[id.Node]bool{}
@@ -71,12 +71,12 @@ func (r *rollout) choose(ctx context.Context, named []string) error {
 		if len(only) > 0 && !only[n.Node] {
 			continue
 		} else if !info.Works() {
-			fmt.Fprintf(r.says, "%v is %s, and is left out.\n", n, info.State)
+			fmt.Fprintf(r.says, "%v is %s and is skipped.\n", n, info.State)
 			continue
 		}
 		if err := r.ask(ctx, n); errno.Is(err, errno.NotFound) {
-			return fmt.Errorf("%v runs a version without `ssi upgrade`: install this one there and start it anew, "+
-				"or name the others by --node", n)
+			return fmt.Errorf("%v runs a version without `ssi upgrade`: "+
+				"install the new version there and restart the node, or select the other nodes with --node", n)
 		} else if err != nil {
 			return err
 		}
@@ -105,14 +105,14 @@ func (r *rollout) run(ctx context.Context) error {
 	var todo []*upgradee
 	for _, n := range r.nodes {
 		if n.SHA256 == r.sum && n.Behind["init"] == "" {
-			fmt.Fprintf(r.says, "%v runs it already.\n", n)
+			fmt.Fprintf(r.says, "%v already runs this version.\n", n)
 			continue
 		}
 		version, err := r.stage(ctx, n)
 		if err != nil {
 			return fmt.Errorf("%v: %s; no node was changed", n, message(err))
 		}
-		fmt.Fprintf(r.says, "%v can go from %s to %s.\n", n, n.Version, version)
+		fmt.Fprintf(r.says, "%v can be upgraded from %s to %s.\n", n, n.Version, version)
 		todo = append(todo, n)
 	}
 	if r.dryRun {
@@ -134,11 +134,11 @@ func (r *rollout) run(ctx context.Context) error {
 func (r *rollout) stage(ctx context.Context, n *upgradee) (string, error) {
 	for _, role := range []string{"rexecd", "iod"} {
 		if sum := n.Behind[role]; sum != "" && sum != r.sum && n.SHA256 != r.sum && !r.force {
-			return "", fmt.Errorf("its role %s has not followed the last upgrade, and would be two versions behind: "+
-				"end what depends on it, or say --force", role)
+			return "", fmt.Errorf("its %s daemon was not replaced in the last upgrade and would be two versions "+
+				"behind: stop the processes that depend on it, or use --force", role)
 		}
 	}
-	defer meanwhile(r.env, fmt.Sprintf("%v gets the program", n))()
+	defer meanwhile(r.env, fmt.Sprintf("%v is receiving the new binary", n))()
 	daemon, err := r.env.Dial(ctx)
 	if err != nil {
 		return "", err
@@ -151,7 +151,7 @@ func (r *rollout) stage(ctx context.Context, n *upgradee) (string, error) {
 	var said api.UpgradeStaged
 	_, unsent := conn.Write(r.program)
 	if err := json.NewDecoder(conn).Decode(&said); err != nil {
-		return "", fmt.Errorf("the program has not reached it: %w", cmp.Or(unsent, err))
+		return "", fmt.Errorf("cannot send the new binary: %w", cmp.Or(unsent, err))
 	} else if said.Error != "" {
 		return "", errors.New(said.Error)
 	}
@@ -167,7 +167,7 @@ func (r *rollout) switchOver(ctx context.Context, n *upgradee) error {
 			return err
 		}
 	}
-	defer meanwhile(r.env, fmt.Sprintf("%v starts the program", n))()
+	defer meanwhile(r.env, fmt.Sprintf("%v is starting the new binary", n))()
 	if _, err := Call[struct{}](ctx, r.env, api.MethodUpgradeSwitch, r.params(n)); err != nil {
 		return err
 	}
@@ -177,12 +177,13 @@ func (r *rollout) switchOver(ctx context.Context, n *upgradee) error {
 		switch err := r.ask(ctx, n); {
 		case err != nil || n.Switching:
 		case n.Error != "" || n.SHA256 != r.sum:
-			return fmt.Errorf("%s; it goes on with %s", cmp.Or(n.Error, "it has started anew meanwhile"), n.Version)
+			return fmt.Errorf("%s; the node still runs %s", cmp.Or(n.Error, "the node restarted during the upgrade"),
+				n.Version)
 		default:
 			return nil
 		}
 	}
-	return fmt.Errorf("it is not through after %v: see `ssi status` and its console", switchTime)
+	return fmt.Errorf("the upgrade did not finish within %v: see `ssi status` and the node's console", switchTime)
 }
 
 // tellBehind names the roles that have not followed.
@@ -192,7 +193,8 @@ func (r *rollout) tellBehind(ctx context.Context) {
 	for _, n := range r.nodes {
 		for r.ask(ctx, n) == nil && len(n.Behind) > 0 {
 			if retry.Pause(patience, retireTime/10) != nil {
-				fmt.Fprintf(r.says, "%v: processes depend on %s, which will follow when they have ended.\n", n,
+				fmt.Fprintf(r.says, "%v: still running the old version of %s; "+
+					"each daemon is upgraded automatically once the processes that use it have exited.\n", n,
 					strings.Join(slices.Sorted(maps.Keys(n.Behind)), " and "))
 				break
 			}

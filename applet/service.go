@@ -22,10 +22,10 @@ import (
 func newService(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "service [COMMAND]",
-		Long: `service tells and changes where services run. One that has a place runs there, and
-elsewhere when its node is gone; all others run on every node or, if machines
-share a root, on the node that has it, as it suits them. Without a command it
-lists those that have a place.`,
+		Long: `service shows and changes where services run. A service with a placement runs on
+the nodes that the placement allows, and fails over if its node leaves. Other
+services run on every node or, with a shared root, on the node that serves the
+root, depending on the service. Without a command, it lists the placed services.`,
 		Example: `  ssi service
   ssi service place redis-server any
   ssi service move redis-server 3
@@ -33,7 +33,7 @@ lists those that have a place.`,
 		Args: Args(0, 0),
 		RunE: func(cmd *cobra.Command, _ []string) error { return listServices(cmd, env) },
 	}
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	cmd.AddCommand(serviceList(env), servicePlace(env), serviceMove(env), serviceWhy(env), serviceRun(env),
 		serviceRemove(env))
 	return Manual(cmd, ExitPlain, "ssi-services(1)", "ssi-mounts(1)")
@@ -42,9 +42,9 @@ lists those that have a place.`,
 func serviceList(env *Env) *cobra.Command {
 	var all bool
 	cmd := &cobra.Command{
-		Use: "ls [--all]", Short: "list the services that have a place, or all that run",
-		Long: `ls lists the services that have a place, and the nodes where they may run now.
-With --all it lists every service that runs, or has failed, and on which nodes.`,
+		Use: "ls [--all]", Short: "list placed services, or all running services",
+		Long: `ls lists the services that have a placement, and the nodes where they may run now.
+With --all, it lists every running or failed service and its nodes.`,
 		Example: `  ssi service ls --all
   ssi service ls --json | jq .held`,
 		Args: Args(0, 0),
@@ -55,8 +55,8 @@ With --all it lists every service that runs, or has failed, and on which nodes.`
 			return listServices(cmd, env)
 		},
 	}
-	cmd.Flags().BoolVarP(&all, "all", "a", false, "list all that run, or have failed, on any node")
-	cmd.Flags().Bool("json", false, "print all that is known as JSON")
+	cmd.Flags().BoolVarP(&all, "all", "a", false, "list all running or failed services on all nodes")
+	cmd.Flags().Bool("json", false, "print all details as JSON")
 	return Manual(cmd, ExitPlain, "ssi-service(1)")
 }
 
@@ -64,8 +64,8 @@ With --all it lists every service that runs, or has failed, and on which nodes.`
 func readServices(ctx context.Context, env *Env) (s api.ServiceState, err error) {
 	err = readKey(ctx, env, api.KeyServices, &s)
 	if err == nil && len(s.Nodes) == 0 {
-		err = errno.New(errno.Unavailable, "", 0, "no node runs services that the cluster could place: "+
-			"`services = true` in [machine] of ssi.toml has them run")
+		err = errno.New(errno.Unavailable, "", 0,
+			"no node runs services that the cluster can place: set `services = true` in [machine] of ssi.toml")
 	}
 	return s, err
 }
@@ -77,7 +77,7 @@ func listServices(cmd *cobra.Command, env *Env) error {
 	}
 	return output(cmd, env, s, func(w io.Writer) {
 		if len(s.Units) == 0 {
-			fmt.Fprintln(w, "No service has a place of its own; `ssi service place SERVICE any` gives one.")
+			fmt.Fprintln(w, "No service has a placement; set one with `ssi service place SERVICE any`.")
 			return
 		}
 		fmt.Fprintln(w, "SERVICE\tPLACE\tON\tADDRESS")
@@ -104,17 +104,17 @@ func servicePlace(env *Env) *cobra.Command {
 	var u api.ServiceUnit
 	cmd := &cobra.Command{
 		Use:   "place SERVICE PLACE",
-		Short: "say where a service runs",
-		Long: `place says where a service runs from now on, by a file beside its unit, and waits
-until it does. PLACE is
-  any     one node; when that is gone, another one
-  any=2   so many nodes
-  init    the node that holds init
+		Short: "set where a service runs",
+		Long: `place sets the placement of a service in a drop-in file for its unit, and waits
+until the service runs there. PLACE is one of:
+  any     one node, with failover to another
+  any=2   that number of nodes
+  init    the leader
   here    the node that has the root on its disk
-  every   every node, each for itself
-  3       node 3 and no other
-What runs on one node never runs twice: it is started when it has surely ended
-elsewhere. Only root may do it.`,
+  every   every node, independently
+  3       node 3 only
+A service placed on one node never runs twice: it starts only after it is known to
+have stopped elsewhere. Requires root.`,
 		Example: `  ssi service place redis-server any
   ssi service place nginx every
   ssi service place postgresql@15-main any --address 10.0.0.50/24 --data /srv/pg`,
@@ -135,7 +135,7 @@ elsewhere. Only root may do it.`,
 				return notThere(cmd, err)
 			}
 			if err := service.Reload(ctx); err != nil {
-				return fmt.Errorf("%s is written, but not read: %w", file, err)
+				return fmt.Errorf("%s was written but not loaded: %w", file, err)
 			}
 			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
@@ -151,8 +151,9 @@ elsewhere. Only root may do it.`,
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&u.Address, "address", "", "`ADDRESS/LENGTH` that goes with it, as 10.0.0.50/24")
-	cmd.Flags().StringVar(&u.Data, "data", "", "`DIRECTORY` that must be mounted for it")
+	cmd.Flags().StringVar(&u.Address, "address", "",
+		"`ADDRESS/LENGTH` that moves with the service, such as 10.0.0.50/24")
+	cmd.Flags().StringVar(&u.Data, "data", "", "`DIRECTORY` that must be mounted before the service starts")
 	hereFlag(cmd)
 	return Manual(cmd, ExitPlain, "ssi-service(1)", "ssi-services(1)")
 }
@@ -162,11 +163,11 @@ func serviceRun(env *Env) *cobra.Command {
 	var c service.Command
 	cmd := &cobra.Command{
 		Use:   "run [OPTION…] [--] COMMAND [ARGUMENT…]",
-		Short: "have a program run for ever, somewhere",
-		Long: `run makes a service of a program: it is started now and with the cluster, again
-whenever it ends, and on another node when its own is gone. OpenSSI's spawndaemon
-and keepalive did that. systemctl and journalctl know it by its name; rm ends it.
-With the name of an earlier one it takes the place of that. Only root may do it.`,
+		Short: "run a program as a service with restart and failover",
+		Long: `run creates a service for a program, like OpenSSI's spawndaemon and keepalive. The
+service starts now and whenever the cluster starts, restarts when it exits, and
+fails over if its node leaves. Use its name with systemctl and journalctl, and
+remove it with rm. Reusing a name replaces the earlier service. Requires root.`,
 		Example: `  ssi service run --name web --user www-data --dir /srv/www python3 -m http.server
   ssi service run --place init /usr/local/bin/watch-the-house
   ssi service rm web`,
@@ -208,10 +209,10 @@ With the name of an earlier one it takes the place of that. Only root may do it.
 		},
 	}
 	cmd.Flags().SetInterspersed(false)
-	cmd.Flags().StringVar(&name, "name", "", "`NAME` of the service (default: that of the program)")
+	cmd.Flags().StringVar(&name, "name", "", "`NAME` of the service (default: the program's name)")
 	cmd.Flags().StringVar(&place, "place", service.PlaceAny, "`PLACE` where it runs, as for ssi service place")
-	cmd.Flags().StringVar(&c.User, "user", "", "`USER` as whom it runs (default: root)")
-	cmd.Flags().StringVar(&c.Dir, "dir", "", "`DIRECTORY` in which it runs (default: /)")
+	cmd.Flags().StringVar(&c.User, "user", "", "run as `USER` (default: root)")
+	cmd.Flags().StringVar(&c.Dir, "dir", "", "working `DIRECTORY` (default: /)")
 	hereFlag(cmd)
 	return Manual(cmd, ExitPlain, "ssi-service(1)", "onnode(1)")
 }
@@ -219,8 +220,8 @@ With the name of an earlier one it takes the place of that. Only root may do it.
 func serviceRemove(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "rm SERVICE",
-		Short:   "end and remove what run has made",
-		Long:    `rm ends a service that ssi service run has made, wherever it runs, and removes it.`,
+		Short:   "stop and remove a service created by run",
+		Long:    `rm stops and removes a service created by ssi service run, wherever it runs.`,
 		Example: `  ssi service rm web`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -238,7 +239,7 @@ func serviceRemove(env *Env) *cobra.Command {
 			if done, err := alsoThere(cmd, env, &s, args); done || err != nil {
 				return err
 			}
-			fmt.Fprintf(env.Stdout, "%s is removed; it ends now.\n", name)
+			fmt.Fprintf(env.Stdout, "%s is removed and is stopping.\n", name)
 			return nil
 		},
 	}
@@ -249,10 +250,10 @@ func serviceRemove(env *Env) *cobra.Command {
 func serviceMove(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "move SERVICE NODE",
-		Short: "have a service run on another node",
-		Long: `move stops a service and starts it on another node, and waits for that. It stays
-there as long as that node is UP. The service needs a place that leaves a choice: any
-or init. Only root may do it.`,
+		Short: "move a service to another node",
+		Long: `move stops a service, starts it on another node, and waits until it runs. It stays
+there as long as that node is UP. Its placement must be any or init. Requires
+root.`,
 		Example: `  ssi service move redis-server 3`,
 		Args:    Args(2, 2),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -284,8 +285,8 @@ or init. Only root may do it.`,
 func serviceWhy(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:     "why SERVICE",
-		Short:   "tell why a service runs where it does",
-		Long:    `why tells where a service runs, what says so, and which nodes could take it.`,
+		Short:   "explain why a service runs where it does",
+		Long:    `why shows where a service runs, which file places it, and which nodes can run it.`,
 		Example: `  ssi service why redis-server`,
 		Args:    Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -299,14 +300,14 @@ func serviceWhy(env *Env) *cobra.Command {
 			case placed:
 				where := "on node " + numbers(s.Held[name])
 				if len(s.Held[name]) == 0 {
-					where = "nowhere, for no node that its place allows is UP"
+					where = "nowhere, because no node that its placement allows is UP"
 				}
 				fmt.Fprintf(env.Stdout, "%s runs %s: %s says %q.\n", name, where, u.From, u.Place)
 				if err := startFailure(&s, name); err != nil {
 					fmt.Fprintf(env.Stdout, "%v.\n", err)
 				}
 				if to := s.Moved[name]; to != 0 {
-					fmt.Fprintf(env.Stdout, "Somebody moved it to node %d.\n", to)
+					fmt.Fprintf(env.Stdout, "It was moved to node %d manually.\n", to)
 				}
 				fmt.Fprintf(env.Stdout, "Nodes %s run services.\n", numbers(s.Nodes))
 			case !service.Installed("", name):
@@ -314,14 +315,14 @@ func serviceWhy(env *Env) *cobra.Command {
 					"no service is called %q: `systemctl list-unit-files` lists them", name)
 			case service.OnEveryNode(name):
 				fmt.Fprintf(env.Stdout,
-					"%s runs on every node, each for itself: it has no place, and is one that belongs to a machine.\n",
+					"%s runs on every node: it is a per-machine service with no placement.\n",
 					name)
 			case len(s.Held[api.ServiceOthers]) > 0:
 				fmt.Fprintf(env.Stdout,
-					"%s runs on node %s, which holds init, as all services do that have no place.\n", name,
+					"%s runs on node %s, the leader, which is the default for services with no placement.\n", name,
 					numbers(s.Held[api.ServiceOthers]))
 			default:
-				fmt.Fprintf(env.Stdout, "%s runs on the node of the root: it has no place.\n", name)
+				fmt.Fprintf(env.Stdout, "%s runs on the node that serves the root: it has no placement.\n", name)
 			}
 			return nil
 		},

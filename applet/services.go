@@ -14,10 +14,10 @@ func newServices(*Env) *cobra.Command {
 	var start bool
 	cmd := &cobra.Command{
 		Use: "services [COMMAND [ARGUMENT…]]",
-		Long: `services runs a command among the services of this node: those of the distribution,
-under its own systemd, if [machine] in ssi.toml says "services = true". It sees
-what they see: the processes of this node. Without a command it lists them. Only
-root may do it.`,
+		Long: `services runs a command in the namespace of this node's services, which the
+distribution's systemd manages if "services = true" is set in [machine] of
+ssi.toml. Like the services, the command sees only this node's processes. Without
+a command, it lists the services. Requires root.`,
 		Example: `  ssi services
   onnode 2 ssi services pgrep nginx
   ssi services --start`,
@@ -46,7 +46,7 @@ root may do it.`,
 	cmd.Flags().BoolVar(&start, "start", false, "start systemd again after it has crashed too often")
 	cmd.Flags().SetInterspersed(false)
 	return Manual(cmd, "N the program's own exit status\n128+S the program was killed by signal S\n"+
-		"1 no services run here; stderr says why\n127 the program was not found\n2 the command line makes no sense",
+		"1 no services run here; stderr says why\n127 the program was not found\n2 usage error",
 		"onnode(1)", "ssi-status(1)")
 }
 

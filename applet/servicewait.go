@@ -21,7 +21,7 @@ const (
 )
 
 // errIdle is the error about a service that is where it belongs, and was not started there or has ended.
-var errIdle = errors.New("it does not run")
+var errIdle = errors.New("is not running")
 
 // awaitPlace waits until a service is at its new place, and says so.
 func awaitPlace(ctx context.Context, env *Env, name, text string) error {
@@ -65,11 +65,11 @@ func awaitService(ctx context.Context, env *Env, name string, there func(*api.Se
 		held, progress := s.Held[name], ""
 		switch {
 		case len(held) == 0:
-			progress = "No node runs it now; the next one reads its unit …"
+			progress = "Waiting for the next node to load the unit …"
 		case !there(&s):
-			progress = fmt.Sprintf("So far it runs on node %s …", numbers(held))
+			progress = fmt.Sprintf("Still running on node %s …", numbers(held))
 		case len(s.Started[name]) < len(held):
-			progress = fmt.Sprintf("So far it is starting on node %s …", numbers(held))
+			progress = fmt.Sprintf("Starting on node %s …", numbers(held))
 		default:
 			return held, startFailure(&s, name)
 		}
@@ -79,7 +79,8 @@ func awaitService(ctx context.Context, env *Env, name string, there func(*api.Se
 		}
 		if err := retry.Pause(ctx, servicePoll); err != nil {
 			return nil, errno.New(errno.Timeout, "", 0,
-				"%s does not get where it shall be (%s); `ssi status` has reasons", name, orDash(s.Units[name].Place))
+				"timed out waiting for %s to reach its placement (%s); see `ssi status`",
+				name, orDash(s.Units[name].Place))
 		}
 	}
 }
@@ -88,7 +89,7 @@ func awaitService(ctx context.Context, env *Env, name string, there func(*api.Se
 func startFailure(s *api.ServiceState, name string) error {
 	for _, n := range s.Held[name] {
 		if why := s.Started[name][n]; why != "" {
-			return fmt.Errorf("node %d could not %s; `systemctl status %s` says more", n, printable(why), name)
+			return fmt.Errorf("node %d could not %s; see `systemctl status %s`", n, printable(why), name)
 		}
 	}
 	return nil
@@ -97,7 +98,7 @@ func startFailure(s *api.ServiceState, name string) error {
 // tellService says where a service runs, if it does.
 func tellService(ctx context.Context, env *Env, name string, held []id.Node) error {
 	if !isActive(ctx, env, held[0], name) {
-		return fmt.Errorf("%s belongs to node %s now, and %w: it has ended, or is not enabled; "+
+		return fmt.Errorf("%s is now placed on node %s but %w: it has exited or is not enabled; "+
 			"see `systemctl status %[1]s`",
 			name, numbers(held), errIdle)
 	}

@@ -14,34 +14,34 @@ import (
 // endEntries are the commands of sysvinit and systemd that end a machine.
 func endEntries() []Entry {
 	return []Entry{
-		{Name: "poweroff", Short: "end this machine and switch it off", Group: GroupNode,
-			New: newEnd(keeper.PowerOff, "poweroff", "switches it off"), Stock: true},
-		{Name: "reboot", Short: "end this machine and start it anew", Group: GroupNode, New: newReboot, Stock: true},
-		{Name: "halt", Short: "end this machine and leave it on", Group: GroupNode,
-			New: newEnd(keeper.Halt, "halt", "leaves it on, doing nothing"), Stock: true},
-		{Name: "shutdown", Short: "end this machine, now or later", Group: GroupNode,
+		{Name: "poweroff", Short: "shut down and power off this machine", Group: GroupNode,
+			New: newEnd(keeper.PowerOff, "poweroff", "powers it off"), Stock: true},
+		{Name: "reboot", Short: "shut down and reboot this machine", Group: GroupNode, New: newReboot, Stock: true},
+		{Name: "halt", Short: "shut down this machine without powering it off", Group: GroupNode,
+			New: newEnd(keeper.Halt, "halt", "leaves the power on"), Stock: true},
+		{Name: "shutdown", Short: "shut down this machine, now or later", Group: GroupNode,
 			New: newShutdownNow, Stock: true},
 	}
 }
 
 const endLong = `
-The node leaves the cluster, every process gets SIGTERM and later SIGKILL,
-and the file systems are left clean.
+The node leaves the cluster, every process gets SIGTERM and later SIGKILL, and the
+file systems are left clean.
 
-It asks process 1, which may be another init; no node daemon is needed. -f ends
-the machine at once instead: only what is written to the disks stays. Only root
-may do it.`
+The request goes to PID 1, which may be another init; the node daemon is not
+needed. -f skips these steps: it syncs the disks and stops the machine at once.
+Requires root.`
 
 // newEnd makes the command that ends the machine so.
 func newEnd(e keeper.Ending, name, long string) func(*Env) *cobra.Command {
 	return func(env *Env) *cobra.Command {
 		var force bool
 		cmd := &cobra.Command{
-			Use: name + " [-f]", Long: name + " ends this machine in order and " + long + "." + endLong,
-			Example: "  " + name + "       in order\n  " + name + " -f    when process 1 does not answer",
+			Use: name + " [-f]", Long: name + " shuts this machine down cleanly and " + long + "." + endLong,
+			Example: "  " + name + "       clean shutdown\n  " + name + " -f    when process 1 does not answer",
 			RunE:    func(*cobra.Command, []string) error { return env.End(e, force) },
 		}
-		cmd.Flags().BoolVarP(&force, "force", "f", false, "at once, without asking process 1")
+		cmd.Flags().BoolVarP(&force, "force", "f", false, "act immediately, without contacting PID 1")
 		return Manual(cmd, ExitPlain, "shutdown(1)", "clusternode_shutdown(1)")
 	}
 }
@@ -51,11 +51,11 @@ func newReboot(env *Env) *cobra.Command {
 	var kernel, initrd, line string
 	cmd := &cobra.Command{
 		Use: "reboot [-f] [-k | --kernel FILE [--initrd FILE] [--append TEXT]]",
-		Long: "reboot ends this machine in order and starts it anew." + endLong + `
+		Long: "reboot shuts this machine down cleanly and restarts it." + endLong + `
 
--k starts the kernel that kexec(8) has loaded, without the firmware, which takes
-long on a real machine; --kernel loads one before. Without --append it gets the
-command line of the running kernel.`,
+-k boots the kernel loaded by kexec(8), which skips the slow firmware startup.
+--kernel loads a kernel first. Without --append, the new kernel gets the command
+line of the running kernel.`,
 		Example: `  reboot
   reboot --kernel /boot/vmlinuz-6.12 --initrd /boot/initrd.img-6.12`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -65,7 +65,7 @@ command line of the running kernel.`,
 					return err
 				}
 			case cmd.Flags().Changed("initrd") || cmd.Flags().Changed("append"):
-				return Usagef("--initrd and --append go with --kernel")
+				return Usagef("--initrd and --append require --kernel")
 			case kexec && !boot.KernelLoaded():
 				return fmt.Errorf("no kernel is loaded: give one with --kernel, or load it with kexec(8)")
 			case !kexec:
@@ -75,11 +75,11 @@ command line of the running kernel.`,
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&force, "force", "f", false, "at once, without asking process 1")
+	f.BoolVarP(&force, "force", "f", false, "act immediately, without contacting PID 1")
 	f.BoolVarP(&kexec, "kexec", "k", false, "start the kernel that is loaded already")
 	f.StringVar(&kernel, "kernel", "", "load this kernel `FILE` and start it")
-	f.StringVar(&initrd, "initrd", "", "its initramfs `FILE`")
-	f.StringVar(&line, "append", "", "its command line `TEXT`")
+	f.StringVar(&initrd, "initrd", "", "initramfs `FILE` for --kernel")
+	f.StringVar(&line, "append", "", "command line `TEXT` for --kernel")
 	exclusive(cmd, "kexec", "kernel")
 	return Manual(cmd, ExitPlain, "shutdown(1)", "clusternode_shutdown(1)")
 }
@@ -88,10 +88,10 @@ func newShutdownNow(env *Env) *cobra.Command {
 	var power, halt, reboot, cancel bool
 	cmd := &cobra.Command{
 		Use: "shutdown [-P|-H|-r|-c] [WHEN [MESSAGE…]]",
-		Long: `shutdown ends this machine in order and switches it off (-P, -h, or nothing),
-leaves it on (-H), or starts it anew (-r). WHEN is now, +MINUTES or HH:MM; without
-it, it is +1. Until then the node takes no new work, which the node daemon sees to;
--c cancels it. MESSAGE goes to the history as the cause. Only root may do it.`,
+		Long: `shutdown shuts this machine down cleanly, then powers it off (-P or -h, the
+default), halts it (-H) or reboots it (-r). WHEN is now, +MINUTES or HH:MM; the
+default is +1. Until then the node daemon accepts no new work. -c cancels the
+shutdown. MESSAGE is recorded as the cause in the cluster history. Requires root.`,
 		Example: `  shutdown -r now
   shutdown +10 new power supply
   shutdown -c`,
@@ -127,11 +127,11 @@ it, it is +1. Until then the node takes no new work, which the node daemon sees 
 	}
 	f := cmd.Flags()
 	f.SetInterspersed(false)
-	f.BoolVarP(&power, "poweroff", "P", false, "switch it off (default)")
-	f.BoolVarP(&power, "off", "h", false, "as -P")
-	f.BoolVarP(&halt, "halt", "H", false, "leave it on")
-	f.BoolVarP(&reboot, "reboot", "r", false, "start it anew")
-	f.BoolVarP(&cancel, "cancel", "c", false, "cancel a shutdown that waits for its time")
+	f.BoolVarP(&power, "poweroff", "P", false, "power off (default)")
+	f.BoolVarP(&power, "off", "h", false, "same as -P")
+	f.BoolVarP(&halt, "halt", "H", false, "halt without powering off")
+	f.BoolVarP(&reboot, "reboot", "r", false, "reboot the machine")
+	f.BoolVarP(&cancel, "cancel", "c", false, "cancel a scheduled shutdown")
 	f.Bool("help", false, "help for shutdown")
 	exclusive(cmd, "poweroff", "halt", "reboot", "cancel")
 	exclusive(cmd, "off", "halt", "reboot", "cancel")

@@ -22,8 +22,8 @@ func TestEnd(t *testing.T) {
 		{"reboot", "reboot false"},
 		{"reboot --force", "reboot true"},
 		{"reboot --kernel /no/such/file", "reboot: load kernel: open /no/such/file: no such file or directory"},
-		{"reboot --initrd /x", "reboot: --initrd and --append go with --kernel"},
-		{"reboot -k --kernel /x", "reboot: --kexec and --kernel exclude each other"},
+		{"reboot --initrd /x", "reboot: --initrd and --append require --kernel"},
+		{"reboot -k --kernel /x", "reboot: --kexec and --kernel cannot be used together"},
 		{"reboot now", "reboot: "},
 		{"shutdown now", "power off false"},
 		{"shutdown -h now", "power off false"},
@@ -32,9 +32,9 @@ func TestEnd(t *testing.T) {
 		{"shutdown -r now a reason", "reboot false"},
 		{"shutdown -r", "shutdown: no daemon"},
 		{"shutdown -c", "shutdown: no daemon"},
-		{"shutdown -c now", "shutdown: -c takes no time"},
-		{"shutdown -r -H now", "shutdown: --halt and --reboot exclude each other"},
-		{"shutdown soon", `shutdown: "soon" is no time`},
+		{"shutdown -c now", "shutdown: -c does not take a time argument"},
+		{"shutdown -r -H now", "shutdown: --halt and --reboot cannot be used together"},
+		{"shutdown soon", `shutdown: "soon" is not a time`},
 	} {
 		var out, errOut bytes.Buffer
 		env := &Env{

@@ -22,17 +22,17 @@ func newSnapshot(env *Env) *cobra.Command {
 	var verify bool
 	cmd := &cobra.Command{
 		Use: "snapshot [--registry | --disk DIR… | --all-disks] [--exclude PATTERN…] [--verify] FILE",
-		Long: `snapshot saves the shared root and the registry as they are at one moment, while
-programs on all nodes go on. It has all that was written before it began; to a
-database it is a power cut. Only root may take one, on any node. If the root is not
-shared by CFS it has the registry alone, and says so.
+		Long: `snapshot saves a point-in-time copy of the shared root and the registry while
+programs keep running on all nodes. It includes everything written before it
+started; to a database, restoring it looks like a power failure. Run it as root on
+any node. If the root is not shared by CFS, it saves only the registry and prints
+a warning.
 
-FILE is a tar archive with a checksum; - is stdout. It is new, only root can read
-it, and it is there only when it is whole. It has all secrets of the root, so keep
-it as safe as that. It may lie in the root itself.
+FILE is a tar archive with a checksum; - is stdout. The file must not exist, is
+readable only by root, and appears only when complete. It contains every secret in
+the root, so protect it accordingly. It may be stored in the shared root.
 
---verify reads a snapshot, and says what it is or what is wrong with it. That needs
-no cluster.`,
+--verify checks a snapshot and describes it or its damage. It needs no cluster.`,
 		Example: `  ssi snapshot /mnt/usb/web.tar
   ssi snapshot --all-disks --exclude '/var/cache/*' - | zstd >/mnt/usb/web.tar.zst
   ssi snapshot --verify /mnt/usb/web.tar`,
@@ -50,9 +50,9 @@ no cluster.`,
 	}
 	f := cmd.Flags()
 	f.BoolVar(&p.RegistryOnly, "registry", false, "save the registry alone")
-	f.StringArrayVar(&p.Disks, "disk", nil, "also save the disk that all nodes have at `DIR`")
-	f.BoolVar(&p.AllDisks, "all-disks", false, "also save all disks that they have by CFS")
-	f.StringArrayVar(&p.Exclude, "exclude", nil, "leave out what matches a `PATTERN` such as '/home/*/.cache'")
+	f.StringArrayVar(&p.Disks, "disk", nil, "also save the clusterwide disk mounted at `DIR`")
+	f.BoolVar(&p.AllDisks, "all-disks", false, "also save all CFS disks")
+	f.StringArrayVar(&p.Exclude, "exclude", nil, "exclude paths that match `PATTERN`, such as '/home/*/.cache'")
 	f.BoolVar(&verify, "verify", false, "check FILE instead of writing it; - is stdin")
 	f.Bool("json", false, "print the result as JSON; to stderr if the snapshot goes to stdout")
 	progressFlag(cmd)
@@ -79,12 +79,13 @@ func snapshot(cmd *cobra.Command, env *Env, p api.SnapshotParams, name string) e
 	}
 	s, err := saveSnapshot(cmd, env, p, name)
 	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%s exists, and a snapshot replaces nothing: name a new file", name)
+		return fmt.Errorf("%s exists: choose a new file for the snapshot", name)
 	} else if err != nil {
-		return fmt.Errorf("none was taken: %s", message(err))
+		return fmt.Errorf("no snapshot was taken: %s", message(err))
 	}
 	if len(s.Dirs) == 0 && !p.RegistryOnly {
-		fmt.Fprintln(env.Stderr, "The root is not shared by CFS, so this snapshot has no files: save them apart.")
+		fmt.Fprintln(env.Stderr,
+			"The root is not shared by CFS, so this snapshot has no files: back them up separately.")
 	}
 	told := *env
 	if name == "-" {
@@ -98,7 +99,8 @@ func saveSnapshot(cmd *cobra.Command, env *Env, p api.SnapshotParams, name strin
 	defer m.stop()
 	save := func(w io.Writer) error {
 		if isTerminal(w) {
-			return errors.New("it has secrets, and is not written to a terminal: name a file, or add a pipe")
+			return errors.New("a snapshot contains secrets and cannot be written to a terminal: " +
+				"name a file or use a pipe")
 		}
 		daemon, err := env.Dial(m.ctx)
 		if err != nil {
@@ -141,6 +143,6 @@ func writeSummary(w io.Writer, done string, s backup.Summary) {
 	fmt.Fprintf(w, "%s cluster %s as of %s (%s): %s.\n", done, s.Cluster, s.Time.Format(time.RFC3339),
 		shortBytes(uint64(s.Bytes)), strings.Join(append([]string{"the registry"}, s.Dirs...), ", "))
 	if len(s.Dirs) > 0 && len(s.LeftOut) > 0 {
-		fmt.Fprintf(w, "Disks that the snapshot does not have: %s.\n", strings.Join(s.LeftOut, ", "))
+		fmt.Fprintf(w, "Disks not included in the snapshot: %s.\n", strings.Join(s.LeftOut, ", "))
 	}
 }

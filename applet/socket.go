@@ -16,10 +16,10 @@ func newSocket(env *Env) *cobra.Command {
 	}
 	cmd := &cobra.Command{
 		Use: "socket [COMMAND]",
-		Long: `socket tells and changes which sockets are reachable from all nodes though their
-names are each node's own. A NAME is a path in /run or /tmp, an abstract name after
-@, a pattern of these with *, ? and [a-z], or a port of TCP on 127.0.0.1 and ::1.
-Without a command it lists them.`,
+		Long: `socket shows and changes which sockets with node-local names are reachable from
+all nodes. NAME is a path in /run or /tmp, an abstract name starting with @, a
+pattern for either with *, ? and [a-z], or a TCP port on 127.0.0.1 and ::1.
+Without a command, it lists the shared sockets.`,
 		Example: `  ssi socket share 6379 '/run/php/*.sock'
   ssi socket
   ssi socket unshare /run/docker.sock`,
@@ -27,26 +27,26 @@ Without a command it lists them.`,
 	}
 	ls := &cobra.Command{
 		Use: "ls", Short: "list the rules, and the sockets that are shared",
-		Long: `ls lists the rules, of which the last one that matches a name counts, and then the
-sockets that are shared now. HERE is what this node has of one: the socket itself,
-a proxy, or the reason why it has neither.`,
+		Long: `ls lists the rules, then the sockets that are currently shared. The last rule that
+matches a name applies. HERE shows whether this node has the socket itself or a
+proxy, or why it has neither.`,
 		Example: `  ssi socket ls --json | jq .sockets`,
 		Args:    Args(0, 0), RunE: list,
 	}
 	for _, c := range []*cobra.Command{cmd, ls} {
-		c.Flags().Bool("json", false, "print all that is known as JSON")
+		c.Flags().Bool("json", false, "print all details as JSON")
 	}
 	share := &cobra.Command{
 		Use: "share NAME...", Short: "make sockets reachable from all nodes",
-		Long: `share makes sockets reachable from all nodes, now and whenever a server has such a
-name. A name that several nodes serve stays each node's own. Only root may do it.`,
+		Long: `share makes sockets with these names reachable from all nodes, including sockets
+created later. A name that several nodes serve stays node-local. Requires root.`,
 		Example: `  ssi socket share 6379 '/run/php/*.sock' @events`,
 		Args:    Args(1, -1), RunE: shareSockets(env, true),
 	}
 	unshare := &cobra.Command{
-		Use: "unshare NAME...", Short: "leave sockets to their own nodes",
-		Long: `unshare takes back a share, or makes an exception to one or to a default.
-Connections that exist go on. Only root may do it.`,
+		Use: "unshare NAME...", Short: "keep sockets node-local",
+		Long: `unshare removes a share rule, or adds an exception to a rule or a default.
+Existing connections stay open. Requires root.`,
 		Example: `  ssi socket unshare /run/docker.sock '@*'`,
 		Args:    Args(1, -1), RunE: shareSockets(env, false),
 	}
@@ -79,7 +79,7 @@ func writeSharedSockets(w io.Writer, list api.SocketList) {
 		fmt.Fprintf(w, "%s\t%s\n", r.Name, shared)
 	}
 	if len(list.Sockets) == 0 {
-		fmt.Fprintln(w, "\nNo server has such a name.")
+		fmt.Fprintln(w, "\nNo server socket matches these rules.")
 		return
 	}
 	fmt.Fprintln(w, "\nSOCKET\tTYPE\tNODE\tUID\tPID\tHERE")

@@ -26,10 +26,10 @@ type statusReport struct {
 func newStatus(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "status",
-		Long: `status asks all nodes and prints what the cluster is, how busy its nodes are, and
-every problem that it finds, each with what to do about it: nodes that are away,
-votes that are missing, clocks and network links that are not as they should be,
-machines that wait for you. Without problems it says so and its exit status is 0.`,
+		Long: `status queries all nodes and prints a cluster summary, the load of each node, and
+every problem with advice on fixing it. Problems include nodes that are down,
+missing voters, clock and link faults, and machines waiting for approval. The exit
+status is 0 if there are no problems.`,
 		Example: `  ssi status
   ssi status --json | jq -r '.problems[].what'`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -61,7 +61,7 @@ machines that wait for you. Without problems it says so and its exit status is 0
 	}
 	cmd.Flags().Bool("json", false, "print it as JSON")
 	return Manual(cmd,
-		"0 nothing is wrong\n1 something is, or there is no daemon to ask\n2 the command line makes no sense",
+		"0 nothing is wrong\n1 there is a problem, or the node daemon is not running\n2 usage error",
 		"cluster(1)", "loads(1)", "ssi-doctor(1)", "ssi-top(1)")
 }
 
@@ -72,9 +72,9 @@ func printStatus(w io.Writer, s *api.ClusterStatus, r statusReport) {
 		}
 		return n.String()
 	}
-	init := "nobody holds init"
+	init := "there is no leader"
 	if s.InitNode != 0 {
-		init = "init is on " + name(s.InitNode)
+		init = "the leader is " + name(s.InitNode)
 	}
 	fmt.Fprintf(w, "Cluster %s: %d of %d nodes UP, %s; this is %s.\n\n", s.Name, r.Up, r.Nodes, init, name(s.Self))
 	fmt.Fprintln(w, "NODE\tLOAD\tCPUS\tTASKS\tMEMORY FREE\tRUNS FOR")

@@ -28,14 +28,14 @@ import (
 func newSupport(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "support [FILE]",
-		Long: `support collects what helps to find a fault into a new .tar.gz; - is stdout. It has
-the state and the history of the cluster, and of each node the settings, logs,
-mounts and names of processes. Without a daemon it has this machine alone. Only
-root may make one.
+		Long: `support collects diagnostic data into a new .tar.gz file; - is stdout. It includes
+the cluster's state and history, and each node's settings, logs, mounts and
+process names. If the node daemon is not running, it covers only this machine.
+Requires root.
 
-Keys, tokens, the registry's values of users, and arguments and environments of
-processes are not read. What looks like a password elsewhere is replaced. Names
-and addresses stay: look at it before you give it away.`,
+It does not read keys, tokens, user values in the registry, or process arguments
+and environments. Other text that looks like a password is redacted. Names and
+addresses are kept, so review the archive before sharing it.`,
 		Example: `  ssi support
   ssi support - | tar tz`,
 		Args: Args(0, 1),
@@ -46,7 +46,7 @@ and addresses stay: look at it before you give it away.`,
 			case os.Geteuid() != 0:
 				return errors.New("only root may do this")
 			case name == "-" && isTerminal(env.Stdout):
-				return errors.New("an archive is not written to a terminal: name a file, or add a pipe")
+				return errors.New("cannot write an archive to a terminal: name a file or use a pipe")
 			case name == "-":
 				return b.write(cmd.Context(), env.Stdout)
 			}
@@ -116,7 +116,7 @@ func (b *bundle) addCluster(ctx context.Context, s examination) {
 }
 
 func (b *bundle) lacks(dir string, why error) {
-	fmt.Fprintf(b.env.Stderr, "support: it has nothing of %s: %s\n", dir, message(why))
+	fmt.Fprintf(b.env.Stderr, "support: no data collected from %s: %s\n", dir, message(why))
 	b.add(dir, map[string]string{"error": support.Redact(why.Error()) + "\n"})
 }
 

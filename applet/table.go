@@ -16,7 +16,7 @@ const (
 	GroupRun     Group = "Running programs"
 	GroupProcess Group = "Processes"
 	GroupTools   Group = "Tools"
-	GroupRole    Group = "Roles (started by the system)"
+	GroupRole    Group = "Daemons and subprocesses (started by the system)"
 )
 
 // Groups lists all groups in the order of the overview.
@@ -56,50 +56,51 @@ func Table() []Entry {
 func clusterEntries() []Entry {
 	return []Entry{
 		{Name: "cluster", Short: "show and manage the cluster", Group: GroupCluster, New: newCluster},
-		{Name: "status", Short: "show on one screen what runs and what is wrong", Group: GroupCluster, New: newStatus,
+		{Name: "status", Short: "summarise the cluster and its problems", Group: GroupCluster, New: newStatus,
 			NoLink: true},
-		{Name: "web", Short: "show the cluster in a browser, and to Prometheus", Group: GroupCluster, New: newWeb,
+		{Name: "web", Short: "manage the web view and Prometheus metrics", Group: GroupCluster, New: newWeb,
 			NoLink: true},
 		{Name: "clustername", Short: "print the name of the cluster", Group: GroupCluster, New: newClusterName},
-		{Name: "mounts", Short: "list the file systems that all nodes have", Group: GroupCluster, New: newMounts,
+		{Name: "mounts", Short: "list the clusterwide file systems", Group: GroupCluster, New: newMounts,
 			NoLink: true},
 		{Name: "cfs", Short: "show the cluster file system, and move its servers", Group: GroupCluster, New: newCFS,
 			NoLink: true},
-		{Name: "ipc", Short: "list what programs share, and pages that bounce", Group: GroupCluster, New: newIPC,
+		{Name: "ipc", Short: "list IPC objects and contended shared pages", Group: GroupCluster, New: newIPC,
 			NoLink: true},
 		{Name: "dev", Short: "list the devices of all nodes", Group: GroupCluster, New: newDev, NoLink: true},
-		{Name: "service", Short: "say where services run, and move them", Group: GroupCluster, New: newService,
+		{Name: "service", Short: "show and change where services run", Group: GroupCluster, New: newService,
 			NoLink: true},
-		{Name: "port", Short: "say which ports the cluster's address serves", Group: GroupCluster, New: newPort,
+		{Name: "port", Short: "manage the ports of the cluster's virtual addresses", Group: GroupCluster, New: newPort,
 			NoLink: true},
 		{Name: "setport_weight", Short: "register ports for the cluster's address", Group: GroupCluster,
 			New: newSetPortWeight},
-		{Name: "socket", Short: "say which sockets of a node all nodes reach", Group: GroupCluster, New: newSocket,
+		{Name: "socket", Short: "share node-local sockets with all nodes", Group: GroupCluster, New: newSocket,
 			NoLink: true},
 		{Name: "telinit", Short: "change the run level of all nodes", Group: GroupCluster, New: newTelinit,
 			NoLink: true},
 		{Name: "journal", Short: "print the journals of all nodes as one", Group: GroupCluster, New: newJournal,
 			NoLink: true},
-		{Name: "journalctl", Short: "journalctl of login shells: a unit's lines of all nodes", Group: GroupCluster,
+		{Name: "journalctl", Short: "journalctl for login shells: a unit's log from all nodes", Group: GroupCluster,
 			New: newJournalctl, NoLink: true},
-		{Name: "mklocalfile", Short: "let each node have a file for itself", Group: GroupCluster, New: newMkLocalFile},
+		{Name: "mklocalfile", Short: "give each node its own copy of a file",
+			Group: GroupCluster, New: newMkLocalFile},
 		{Name: "mkglobalfile", Short: "make a file the same on all nodes again", Group: GroupCluster,
 			New: newMkGlobalFile},
 		{Name: "clreg", Short: "read, write and watch the registry of the cluster", Group: GroupCluster,
 			New: newClreg},
-		{Name: "snapshot", Short: "back up the root and the registry, as of one moment", Group: GroupCluster,
+		{Name: "snapshot", Short: "take a point-in-time backup of the root and the registry", Group: GroupCluster,
 			New: newSnapshot, NoLink: true},
 		{Name: "restore", Short: "make a new cluster from a snapshot", Group: GroupCluster, New: newRestore,
 			NoLink: true},
-		{Name: "upgrade", Short: "replace ssi on all nodes while their processes go on", Group: GroupCluster,
+		{Name: "upgrade", Short: "upgrade ssi on all nodes while processes keep running", Group: GroupCluster,
 			New: newUpgrade, NoLink: true},
 
 		{Name: "clusternode_num", Short: "print the number of this node", Group: GroupNode, New: newNodeNum},
 		{Name: "clusternode_getstate", Short: "print the state of a node", Group: GroupNode, New: newGetState},
 		{Name: "clusternode_setstate", Short: "change the state of a node", Group: GroupNode, New: newSetState},
-		{Name: "clusternode_avail", Short: "tell by the exit status whether a node is available", Group: GroupNode,
+		{Name: "clusternode_avail", Short: "test whether a node is available", Group: GroupNode,
 			New: newAvail},
-		{Name: "clusternode_shutdown", Short: "halt or reboot a node in order", Group: GroupNode, New: newShutdown},
+		{Name: "clusternode_shutdown", Short: "halt or reboot a node cleanly", Group: GroupNode, New: newShutdown},
 	}
 }
 
@@ -111,7 +112,7 @@ func machineEntries() []Entry {
 		entries = append(entries,
 			Entry{Name: add, Short: "let a machine boot from the network and join", Group: GroupNode,
 				New: func(env *Env) *cobra.Command { return newAddNode(env, add) }},
-			Entry{Name: ch, Short: "change what the cluster knows of a machine", Group: GroupNode,
+			Entry{Name: ch, Short: "change a machine's network boot settings", Group: GroupNode,
 				New: func(env *Env) *cobra.Command { return newChNode(env, ch) }},
 			Entry{Name: rm, Short: "forget a machine and revoke its certificates", Group: GroupNode,
 				New: func(env *Env) *cobra.Command { return newRmNode(env, rm) }},
@@ -132,19 +133,20 @@ func runEntries() []Entry {
 		{Name: "onclass", Short: "run a program on the nodes of a class", Group: GroupRun, New: newOnClass},
 		{Name: "fast", Short: "run a program on the least loaded node", Group: GroupRun, New: newFast},
 		{Name: "fastnode", Short: "print the number of the least loaded node", Group: GroupRun, New: newFastNode},
-		{Name: "services", Short: "run a command among the services of this node", Group: GroupRun, New: newServices,
+		{Name: "services", Short: "run a command in the namespace of this node's services",
+			Group: GroupRun, New: newServices,
 			NoLink: true},
 		{Name: "localview", Short: "run a program that sees its own node only", Group: GroupRun, New: newLocalView},
-		{Name: "lock", Short: "run a program with a lock of all nodes", Group: GroupRun, New: newLock, NoLink: true},
-		{Name: "bash-ll", Short: "a bash whose programs run where there is room", Group: GroupRun, New: newBashLL},
+		{Name: "lock", Short: "run a program under a clusterwide lock", Group: GroupRun, New: newLock, NoLink: true},
+		{Name: "bash-ll", Short: "run bash with load levelling for its programs", Group: GroupRun, New: newBashLL},
 	}
 }
 
 func toolEntries() []Entry {
 	return []Entry{
-		{Name: "doctor", Short: "examine this machine, or all nodes, and say what to do", Group: GroupTools,
+		{Name: "doctor", Short: "check this machine or all nodes, and suggest fixes", Group: GroupTools,
 			New: newDoctor, NoLink: true},
-		{Name: "support", Short: "collect what helps to find a fault, without secrets", Group: GroupTools,
+		{Name: "support", Short: "collect diagnostic data, without secrets", Group: GroupTools,
 			New: newSupport, NoLink: true},
 		{Name: "completion", Short: "print the completion script of a shell", Group: GroupTools, New: newCompletion,
 			NoLink: true},

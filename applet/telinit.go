@@ -14,11 +14,11 @@ func newTelinit(env *Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "telinit LEVEL",
 		Long: `telinit changes the run level of all nodes that are UP and run services:
-  1, S     no services; the nodes, their consoles and onnode go on
+  1, S     no services; the nodes, their consoles and onnode keep running
   2, 3, 4  all services (multi-user.target)
-  5        and a graphical login (graphical.target)
-A machine that starts later begins as systemctl set-default says. Only root may
-do it.`,
+  5        all services and a graphical login (graphical.target)
+A machine that boots later uses the target chosen with systemctl set-default.
+Requires root.`,
 		Example: `  ssi telinit 1
   ssi telinit 3`,
 		Args: Args(1, 1),
@@ -32,7 +32,7 @@ do it.`,
 			case "5":
 				target = "graphical.target"
 			default:
-				return Usagef("run level %q: it is 1 to 5; clusternode_shutdown ends a machine", args[0])
+				return Usagef("run level %q: must be 1 to 5; use clusternode_shutdown to halt or reboot", args[0])
 			}
 			services, err := readServices(cmd.Context(), env)
 			if err != nil {
@@ -44,7 +44,7 @@ do it.`,
 			}
 			nodes := slices.DeleteFunc(upNodes(s),
 				func(n api.NodeInfo) bool { return !slices.Contains(services.Nodes, n.Node) })
-			fmt.Fprintf(env.Stdout, "%d node(s) go to %s …\n", len(nodes), target)
+			fmt.Fprintf(env.Stdout, "Switching %d node(s) to %s …\n", len(nodes), target)
 			return reportEnds(env, "telinit",
 				runOn(cmd.Context(), env, "telinit", nodes, []string{"systemctl", "isolate", target},
 					func(int) io.WriteCloser { return new(closer) }))

@@ -38,21 +38,21 @@ func newTop(env *Env) *cobra.Command {
 	var o topOptions
 	cmd := &cobra.Command{
 		Use: "top",
-		Long: `top shows the processes of all nodes and the load of each, again and again.
+		Long: `top shows a live view of the processes and load of all nodes.
 
 Keys:
-  q ^C          leave                    ^Z            stop (fg goes on)
+  q ^C          quit                     ^Z            suspend (fg resumes)
   P M T         sort by CPU, memory, time
   N n U         sort by process ID, node, user
   R             reverse the order
-  / Esc         show only what contains a text; show all again
+  / Esc         filter by text; clear the filters
   u             show only one user       o             show only one node
   i             hide idle processes      c             whole command lines
   k             signal a process         r             renice a process
   d             change the delay         space         refresh now
   up down PgUp PgDn Home End             select a process
 
-A node that does not answer has a line that says so. %CPU is of one CPU.`,
+A node that does not answer is marked. %CPU is relative to one CPU.`,
 		Example: `  ssi top
   ssi top --node 2 -o mem
   ssi top -b -n 1 | head -20`,
@@ -60,11 +60,11 @@ A node that does not answer has a line that says so. %CPU is of one CPU.`,
 	}
 	f := cmd.Flags()
 	f.BoolVarP(&o.batch, "batch", "b", false, "print whole lists without a terminal, for scripts")
-	f.IntVarP(&o.iterations, "iterations", "n", 0, "end after `N` lists; 0 goes on")
-	f.Float64VarP(&o.delay, "delay", "d", 3, "`SECONDS` between lists, 0.2 at least")
+	f.IntVarP(&o.iterations, "iterations", "n", 0, "exit after `N` updates; 0 means no limit")
+	f.Float64VarP(&o.delay, "delay", "d", 3, "`SECONDS` between updates, at least 0.2")
 	f.StringVarP(&o.sort, "sort", "o", "cpu", "sort by `FIELD`: "+strings.Join(topSorts(), ", ")+"; -FIELD reverses")
 	f.StringVarP(&o.user, "user", "u", "", "only processes of `USER`")
-	f.StringVarP(&o.pids, "pid", "p", "", "only the processes of this `LIST`")
+	f.StringVarP(&o.pids, "pid", "p", "", "only the process IDs in `LIST`")
 	f.StringVar(&o.node, "node", "", "only this `NODE`, by number or name")
 	f.BoolVarP(&o.idle, "hide-idle", "i", false, "hide processes that used no CPU")
 	f.BoolVarP(&o.args, "command", "c", false, "show whole command lines")
@@ -78,14 +78,15 @@ func runTop(ctx context.Context, env *Env, o *topOptions) error {
 	m.sort = strings.TrimLeft(strings.ToLower(o.sort), "-+%")
 	m.user, m.idle, m.args = o.user, o.idle, o.args
 	if !slices.Contains(topSorts(), m.sort) {
-		return Usagef("cannot sort by %q; it is one of %s", o.sort, strings.Join(topSorts(), ", "))
+		return Usagef("cannot sort by %q; use one of %s", o.sort, strings.Join(topSorts(), ", "))
 	}
 	t.delay = time.Duration(o.delay * float64(time.Second))
 	if !(o.delay >= topMinDelay.Seconds() && o.delay <= topMaxDelay.Seconds()) {
-		return Usagef("-d %v: the delay is %v to %v seconds", o.delay, topMinDelay.Seconds(), topMaxDelay.Seconds())
+		return Usagef("-d %v: the delay must be %v to %v seconds",
+			o.delay, topMinDelay.Seconds(), topMaxDelay.Seconds())
 	}
 	if o.iterations < 0 {
-		return Usagef("-n %d: the number of lists is 1 or more, or 0 for any", o.iterations)
+		return Usagef("-n %d: must be 1 or more, or 0 for no limit", o.iterations)
 	}
 	if o.pids != "" {
 		pids, err := parsePIDs(o.pids)

@@ -92,7 +92,7 @@ func (t *top) runLive(ctx context.Context) (err error) {
 				return err
 			}
 			if act != nil && acting {
-				t.model.message = "the last order is not finished yet"
+				t.model.message = "the previous action has not finished"
 			} else if act != nil {
 				acting = true
 				wg.Go(func() { results <- topResult{note: act(ctx)} })
@@ -201,7 +201,7 @@ func (t *top) ask(key rune) {
 	}
 	switch key {
 	case '/':
-		set("show only what contains: ", func(s string) { m.filter = s })
+		set("filter by text: ", func(s string) { m.filter = s })
 	case 'u':
 		set("show only the user: ", func(s string) { m.user = s })
 	case 'o':
@@ -213,10 +213,11 @@ func (t *top) ask(key rune) {
 			m.node = n
 		})
 	case 'd':
-		set(fmt.Sprintf("seconds between lists [%v]: ", t.delay.Seconds()), func(s string) {
+		set(fmt.Sprintf("seconds between updates [%v]: ", t.delay.Seconds()), func(s string) {
 			v, err := strconv.ParseFloat(s, 64)
 			if err != nil || !(v >= topMinDelay.Seconds() && v <= topMaxDelay.Seconds()) {
-				m.message = fmt.Sprintf("the delay is %v to %v seconds", topMinDelay.Seconds(), topMaxDelay.Seconds())
+				m.message = fmt.Sprintf("the delay must be %v to %v seconds",
+					topMinDelay.Seconds(), topMaxDelay.Seconds())
 				return
 			}
 			t.delay = time.Duration(v * float64(time.Second))

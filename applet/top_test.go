@@ -195,7 +195,7 @@ func TestTopBatch(t *testing.T) {
 		t.Errorf("asked %+v", d.lists)
 	}
 	for words, want := range map[string]string{
-		"top -b -d 0": "the delay is", "top -b -d NaN": "the delay is", "top -b -n -1": "number of lists", "top -b -o x": "cannot sort", "top -b -p x": "not a process ID", "top x": "too much",
+		"top -b -d 0": "the delay must be", "top -b -d NaN": "the delay must be", "top -b -n -1": "must be 1 or more", "top -b -o x": "cannot sort", "top -b -p x": "not a process ID", "top x": "unexpected argument",
 	} {
 		if _, errOut, status := run(strings.Fields(words)...); status != 2 || !strings.Contains(errOut, want) {
 			t.Errorf("%s: %d %q", words, status, errOut)

@@ -28,7 +28,7 @@ type runningUnit struct {
 // unitsOf reads what systemctl says on one node: what runs there, not what it adds for root of others.
 func unitsOf(b []byte, n id.Node) (units []runningUnit, err error) {
 	if err := json.Unmarshal(b, &units); err != nil {
-		return nil, fmt.Errorf("systemctl on node %d said what is no list of units: %w", n, err)
+		return nil, fmt.Errorf("systemctl on node %d printed an invalid unit list: %w", n, err)
 	}
 	units = slices.DeleteFunc(units, func(u runningUnit) bool { return service.Elsewhere(u.Description) })
 	for i := range units {

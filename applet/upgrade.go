@@ -23,24 +23,25 @@ func newUpgrade(env *Env) *cobra.Command {
 	var nodes []string
 	cmd := &cobra.Command{
 		Use: "upgrade [--sha256 SUM] [--key FILE] [--node NODE…] [--drain] [-n] FILE|URL",
-		Long: `upgrade replaces ssi on all nodes, one at a time, while their processes go on. It
-takes the program itself, a .deb or a .tar.gz. Only root may, on any node.
+		Long: `upgrade replaces ssi on all nodes, one at a time, while processes keep running. It
+accepts an ssi binary, a .deb or a .tar.gz. Run it as root on any node.
 
-With --key, or if there is ` + upgradeKey + `, FILE.minisig must be a
-signature of that key. Else the checksum must be that of --sha256, of FILE.sha256,
-or of SHA256SUMS beside it.
+With --key, or a key in ` + upgradeKey + `, FILE.minisig must be a
+signature made with that key. Otherwise the file's checksum must match --sha256,
+FILE.sha256, or SHA256SUMS in the same directory.
 
-First all nodes get the program and try it with their ssi.toml. Then each starts
-its roles from it, and if they work, its PID 1 follows. If they do not, the node
-goes back by itself and the upgrade stops. Typed again, it goes on where it was.
+First, every node receives the binary and tests it with its ssi.toml. Each node
+then restarts its daemons from the new binary and, if they work, upgrades PID 1.
+If they fail, the node rolls back and the upgrade stops. Run the command again to
+resume.
 
-The roles rexecd and iod are replaced when no process depends on them any more.`,
+The rexecd and iod daemons are replaced once no process depends on them.`,
 		Example: `  ssi upgrade ssi_1.3_amd64.deb
   ssi upgrade --node 3 --key ssi.pub https://example.org/ssi-1.3-linux-amd64.tar.gz`,
 		Args: Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) (err error) {
 			if cmd.Flags().Changed("sha256") && !regexp.MustCompile(`^[[:xdigit:]]{64}$`).MatchString(source.SHA256) {
-				return Usagef("--sha256 has 64 hexadecimal digits, as sha256sum prints them")
+				return Usagef("--sha256 must be 64 hexadecimal digits, as sha256sum prints them")
 			}
 			if _, err := os.Lstat(upgradeKey); !errors.Is(err, fs.ErrNotExist) && source.Key == "" {
 				source.Key = upgradeKey
@@ -63,12 +64,12 @@ The roles rexecd and iod are replaced when no process depends on them any more.`
 		},
 	}
 	f := cmd.Flags()
-	f.StringVar(&source.SHA256, "sha256", "", "the file must have this `SUM`")
-	f.StringVar(&source.Key, "key", "", "it must be signed by the public key of minisign in `FILE`")
+	f.StringVar(&source.SHA256, "sha256", "", "expected SHA-256 `SUM` of the file")
+	f.StringVar(&source.Key, "key", "", "verify the signature with the minisign public key in `FILE`")
 	f.StringSliceVar(&nodes, "node", nil, "upgrade only this `NODE`; may be repeated")
 	f.BoolVar(&r.drain, "drain", false, "move the processes and services of each node to others first")
-	f.BoolVarP(&r.dryRun, "dry-run", "n", false, "have the nodes try the program, and replace nothing")
-	f.BoolVar(&r.force, "force", false, "though a voter is away, roles are behind, or daemons start slowly")
-	f.Bool("json", false, "print what the nodes run in the end as JSON, and all else to stderr")
+	f.BoolVarP(&r.dryRun, "dry-run", "n", false, "test the binary on the nodes without installing it")
+	f.BoolVar(&r.force, "force", false, "proceed even if a voter is down, or daemons are outdated or slow to start")
+	f.Bool("json", false, "print the final versions as JSON, and other output to stderr")
 	return Manual(cmd, ExitPlain, "ssi-doctor(1)", "ssi-version(1)")
 }

@@ -17,7 +17,7 @@ func newWeb(env *Env) *cobra.Command {
 		Use: "web",
 		Long: `web manages the web view: a live map of the nodes and their processes, and /metrics
 for Prometheus. Each node daemon serves it by HTTPS, for the whole cluster.
-Without a command it prints where this node does.`,
+Without a command it prints this node's URL.`,
 		Example: `  ssi web on
   ssi web ca >ssi-ca.pem
   ssi web login`,
@@ -25,14 +25,15 @@ Without a command it prints where this node does.`,
 		RunE: func(cmd *cobra.Command, _ []string) error { return webStatus(cmd, env, api.MethodWebStatus, nil) },
 	}
 	off := &cobra.Command{
-		Use: "off", Short: "have no node serve it",
-		Long:    `off ends it on all nodes but those that have listen in [web] of their ssi.toml.`,
+		Use: "off", Short: "turn the web view off",
+		Long: `off stops the web view on all nodes, except those that set listen in [web] of
+their ssi.toml.`,
 		Example: `  ssi web off`,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return webStatus(cmd, env, api.MethodWebSwitch, nil) },
 	}
 	logout := &cobra.Command{
 		Use: "logout", Short: "end all sessions",
-		Long:    `logout ends the sessions and links of all users on all nodes. Only root may.`,
+		Long:    `logout invalidates all sessions and login links on all nodes. Requires root.`,
 		Example: `  ssi web logout`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return answer(cmd, env, api.MethodWebLogout, nil, func(io.Writer, struct{}) {})
@@ -55,9 +56,9 @@ func webStatus(cmd *cobra.Command, env *Env, method string, params any) error {
 	}
 	return output(cmd, env, s, func(w io.Writer) {
 		if s.URL == "" {
-			fmt.Fprintln(w, "This node does not serve the web view; after `ssi web on` all nodes do.")
+			fmt.Fprintln(w, "This node does not serve the web view; enable it with `ssi web on`.")
 		} else {
-			fmt.Fprintf(w, "This node serves the web view at %s; `ssi web login` lets you in.\n", s.URL)
+			fmt.Fprintf(w, "This node serves the web view at %s; log in with `ssi web login`.\n", s.URL)
 		}
 	})
 }
@@ -65,33 +66,34 @@ func webStatus(cmd *cobra.Command, env *Env, method string, params any) error {
 func webOn(env *Env) *cobra.Command {
 	var p api.WebSwitchParams
 	cmd := &cobra.Command{
-		Use: "on [--listen [IP]:PORT] [--name NAME…]", Short: "have all nodes serve it",
-		Long: `on has all nodes serve it from now on, also those that join later. A node that has
-listen in [web] of its ssi.toml goes by that. Only root may.`,
+		Use: "on [--listen [IP]:PORT] [--name NAME…]", Short: "turn the web view on for all nodes",
+		Long: `on starts the web view on all nodes, including those that join later. A node that
+sets listen in [web] of its ssi.toml uses that address instead. Requires root.`,
 		Example: `  ssi web on --listen :443 --name cluster.example.org`,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return webStatus(cmd, env, api.MethodWebSwitch, p) },
 	}
 	cmd.Flags().StringVar(&p.Listen, "listen", config.WebListen, "listen at `[IP]:PORT`")
-	cmd.Flags().StringSliceVar(&p.Names, "name", nil, "one more `NAME` or address for the certificates")
+	cmd.Flags().StringSliceVar(&p.Names, "name", nil, "additional `NAME` or address for the certificates")
 	return cmd
 }
 
 func webLogin(env *Env) *cobra.Command {
 	var p api.WebLoginParams
 	cmd := &cobra.Command{
-		Use: "login [--read-only]", Short: "print a link that logs in once",
-		Long: `login prints a link that works once, within five minutes, and on this node. The
-session lasts twelve hours. That of root can move processes; others can only look.`,
+		Use: "login [--read-only]", Short: "print a one-time login link",
+		Long: `login prints a link that is valid once, for five minutes, on this node. The
+session lasts twelve hours. Root's sessions can migrate processes; others are
+read-only.`,
 		Example: `  ssi web login`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return answer(cmd, env, api.MethodWebLogin, p, func(w io.Writer, l api.WebLink) {
 				if fmt.Fprintln(w, l.URL); isTerminal(env.Stdout) {
-					fmt.Fprintf(w, "It works once, until %s.\n", l.Expires.Local().Format(time.TimeOnly))
+					fmt.Fprintf(w, "The link works once, until %s.\n", l.Expires.Local().Format(time.TimeOnly))
 				}
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&p.ReadOnly, "read-only", false, "the session can only look, though root asks")
+	cmd.Flags().BoolVar(&p.ReadOnly, "read-only", false, "make the session read-only, even for root")
 	cmd.Flags().Bool("json", false, "print it as JSON")
 	return cmd
 }
@@ -99,12 +101,12 @@ session lasts twelve hours. That of root can move processes; others can only loo
 func webCA(env *Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "ca", Short: "print the certificate that browsers have to trust",
-		Long:    `ca prints the certificate of the authority that signs those of the web view.`,
+		Long:    `ca prints the CA certificate that signs the web view's certificates.`,
 		Example: `  ssi web ca >ssi-ca.pem`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := Call[api.WebStatus](cmd.Context(), env, api.MethodWebStatus, nil)
 			if err == nil && s.CA == "" {
-				return errors.New("there is none before `ssi web on`")
+				return errors.New("no certificate exists yet; run `ssi web on` first")
 			} else if err == nil {
 				_, err = io.WriteString(env.Stdout, s.CA)
 			}
@@ -125,6 +127,6 @@ func webToken(env *Env) *cobra.Command {
 			})
 		},
 	}
-	cmd.Flags().BoolVar(&p.New, "new", false, "replace it")
+	cmd.Flags().BoolVar(&p.New, "new", false, "replace the token with a new one")
 	return cmd
 }

@@ -36,6 +36,6 @@ Process IDs below 32768 are local to each node and mean this one, or that of
 	cmd.Flags().StringVar(&node, "node", "", "look at this `NODE`, by number or name")
 	cmd.Flags().Bool("json", false, "print JSON")
 	return Manual(cmd,
-		"0 the process exists\n1 it does not exist, or its node does not answer\n2 the command line makes no sense",
+		"0 the process exists\n1 it does not exist, or its node does not answer\n2 usage error",
 		"ps(1)", "kill(1)", "onnode(1)")
 }
