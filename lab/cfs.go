@@ -17,7 +17,8 @@ import (
 func CheckCFS(dir string) error {
 	if _, _, err := unix.NameToHandleAt(unix.AT_FDCWD, dir, 0); err != nil {
 		return errno.New(errno.Invalid, "lab", 0,
-			"CFS needs handles of files, which the file system of %s does not give (%w): say --root on another one",
+			"CFS needs file handles, which the file system of %s does not support (%w): "+
+				"use a --root on another file system",
 			dir, err)
 	}
 	return nil

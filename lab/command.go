@@ -40,33 +40,35 @@ func Command(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "lab COMMAND",
 		Short: "a cluster of several nodes on this machine",
-		Long: `lab makes a cluster on this machine: each node has its own process tree, network,
-host name and disk, made of the kernel's namespaces, and runs ssi as its first
-process. Nothing of the machine itself changes, and nothing stays when the lab
-ends. It needs root.
+		Long: `lab runs a cluster on this machine. Each node uses kernel namespaces for its own
+process tree, network, host name and disk, and runs ssi as PID 1. The host is not
+changed, and nothing remains after the lab ends. Requires root.
 
-The nodes are 1, 2, 3 …; node N has the address 10.85.0.N and the host name nodeN.
-A node sees the files of this machine, but not its /tmp, /run and other mounts;
-what it writes stays its own and is gone with the lab.
+Nodes are numbered from 1; node N has the address 10.85.0.N and the host name
+nodeN. A node sees the host's files, except /tmp, /run and other mounts. Its
+writes are private and are discarded with the lab.
 
-With --vm (of run and up) the nodes are emulated machines instead: node 1 founds the
+With run --vm or up --vm, the nodes are virtual machines: node 1 creates the
 cluster and boots the others over the network. The other commands are the same.`,
 		Example: `  ssi lab run                            three nodes and a shell on the first
   ssi lab run -n 5 -- onall uname -n     a command on a cluster of five
-  ssi lab run --vm -n 2                  the same with machines
+  ssi lab run --vm -n 2                  the same with virtual machines
   ssi lab up; ssi lab sh 2; ssi lab down`,
 		Args: applet.NeedSubcommand,
 		RunE: func(*cobra.Command, []string) error { return nil },
 	}
-	cmd.PersistentFlags().StringVar(&c.name, "name", DefaultName, "which lab: several can run side by side")
+	cmd.PersistentFlags().StringVar(&c.name, "name", DefaultName, "name of the lab; several labs can run at once")
 	cmd.AddCommand(c.run(), c.up(), c.down(), c.status(), c.sh(), c.exec(), c.logs(),
-		c.machineOp("crash", "cut the power of a node", `crash ends a node as a power cut does: its network falls silent, then all of its
-processes end at once. Its disk stays; start turns the node on again.`, (*Lab).Crash),
+		c.machineOp("crash", "cut the power of a node",
+			`crash simulates a power failure: it disconnects the node's network, then kills all
+its processes. The disk is kept, and start turns the node on again.`, (*Lab).Crash),
 		c.machineOp("start", "turn on a node that is off",
 			`start turns a node on again after crash, or after it powered itself off.`, (*Lab).StartNode),
-		c.machineOp("pause", "freeze a node", `pause freezes every process of a node; to the others it looks dead, yet it does
-not know that time passes. resume lets it go on.`, (*Lab).Pause),
-		c.machineOp("resume", "let a paused node go on", `resume lets a paused node go on.`, (*Lab).Resume),
+		c.machineOp("pause", "freeze a node",
+			`pause freezes every process of a node. Other nodes see it as dead, and the node
+itself is unaware of the pause. resume continues it.`, (*Lab).Pause),
+		c.machineOp("resume", "resume a paused node", `resume continues a node that was frozen by pause.`,
+			(*Lab).Resume),
 		c.cut(), c.heal(), c.delay(), c.loss(), c.add())
 	return manual(cmd, applet.ExitPlain)
 }
@@ -75,12 +77,11 @@ const (
 	exitRun = "0 the program succeeded\nN the program's own exit status\n" +
 		"126 the program was found and could not be run\n127 the program was not found\n" +
 		"128+S the program was killed by signal S\n" +
-		"255 the node went off or was fenced meanwhile, or the lab could not start\n2 the command line makes no sense"
+		"255 the node went off or its daemon could not be reached, or the lab could not start\n2 usage error"
 	exitExec = "0 the program succeeded\nN the program's own exit status\n" +
 		"126 the program was found and could not be run\n127 the program was not found\n" +
 		"128+S the program was killed by signal S\n" +
-		"255 the node is off or fenced, or became so meanwhile, or there is no such lab\n" +
-		"2 the command line makes no sense"
+		"255 the node is or went off, its daemon could not be reached, or there is no such lab\n2 usage error"
 )
 
 func manual(cmd *cobra.Command, exit string) *cobra.Command {
@@ -150,7 +151,7 @@ func (c *commands) bytesOf(text string) (int64, error) {
 	}
 	v, err := strconv.ParseInt(digits, 10, 64)
 	if err != nil || v <= 0 || v > 1<<(62-shift) {
-		return 0, applet.Usagef("%q is no size: write 64M or 2G", text)
+		return 0, applet.Usagef("%q is not a size such as 64M or 2G", text)
 	}
 	return v << shift, nil
 }
@@ -159,9 +160,9 @@ func (c *commands) up() *cobra.Command {
 	var s startFlags
 	cmd := manual(&cobra.Command{
 		Use:   "up [-n N] [--name NAME]",
-		Short: "start a lab that stays until down",
-		Long: `up starts a lab and returns when all of its nodes are UP. The lab stays until
-down, or until the machine ends.`,
+		Short: "start a lab and leave it running",
+		Long: `up starts a lab and returns when all its nodes are UP. The lab runs until ssi lab
+down, or until the host shuts down.`,
 		Example: `  ssi lab up -n 5
   ssi lab up --name other --disk 64M`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -247,9 +248,9 @@ func (c *commands) status() *cobra.Command {
 	cmd := manual(&cobra.Command{
 		Use:   "status [--name NAME] [--json]",
 		Short: "show the labs of this machine",
-		Long: `status shows every lab of this machine, or the one that --name names: its nodes
-as machines (on, off, paused) and the faults of its network. What the nodes are
-in the cluster is told by cluster(1) on one of them.`,
+		Long: `status shows every lab on this machine, or the one selected by --name: the power
+state of its nodes (on, off, paused) and its network faults. To see cluster
+membership, run cluster(1) on a node.`,
 		Example: `  ssi lab status
   ssi lab exec 1 cluster`,
 		RunE: func(cmd *cobra.Command, _ []string) error {

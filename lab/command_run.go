@@ -32,7 +32,7 @@ type startFlags struct {
 
 // consoleFlag adds --console.
 func consoleFlag(cmd *cobra.Command) *bool {
-	return cmd.Flags().Bool("console", false, "run it past the node's daemon, by entering the node from outside")
+	return cmd.Flags().Bool("console", false, "bypass the node daemon and enter the node's namespaces directly")
 }
 
 func (s *startFlags) add(cmd *cobra.Command) {
@@ -40,22 +40,22 @@ func (s *startFlags) add(cmd *cobra.Command) {
 	f.IntVarP(&s.Nodes, "nodes", "n", 3, fmt.Sprintf("how many nodes, 1 to %d", MaxNodes))
 	f.StringVar(&s.Profile, "profile", "",
 		"timing profile of the cluster: fast, lan, wan (default fast; with --vm, or more than 20 nodes, lan)")
-	f.StringVar(&s.disk, "disk", "512M", "size of each node's disk, which lies in memory")
+	f.StringVar(&s.disk, "disk", "512M", "size of each node's disk, which is kept in memory")
 	f.StringArrayVar(&s.Share, "share", nil,
-		"a directory of this machine that the nodes see, each as its own copy; may be repeated")
+		"host directory of which each node gets a private copy; may be repeated")
 	f.StringVar(&s.Root, "root", "",
-		"a directory with a distribution (/ is this machine's): the one root of all nodes, which do not change it")
+		"root directory of a distribution for all nodes to share (/ for the host's); it is not modified")
 	f.BoolVar(&s.Apart, "apart", false,
-		"with --root: each node has a copy of it, as machines have that were installed one by one")
+		"with --root: give each node its own copy, like separately installed machines")
 	f.BoolVar(&s.CFS, "cfs", false,
-		"all nodes live in the root of node 1, by the cluster file system: that of this machine, or --root")
-	f.BoolVar(&s.NFS, "nfs", false, "with --vm and --root: the machines have it by NFS instead of CFS")
+		"share node 1's root (the host's, or --root) through the cluster file system")
+	f.BoolVar(&s.NFS, "nfs", false, "with --vm and --root: share the root through NFS instead of CFS")
 	f.BoolVar(&s.Services, "services", false,
-		"with --root: run the services of that distribution, too, under its systemd")
-	f.Uint64Var(&s.Seed, "seed", 0, "seed of the random losses")
+		"with --root: also run the distribution's services under its systemd")
+	f.Uint64Var(&s.Seed, "seed", 0, "seed for random packet loss")
 	f.DurationVar(&s.Timeout, "timeout", 0,
 		fmt.Sprintf("how long to wait until all nodes are UP (default %v, with --vm %v)", DefaultTimeout, VMTimeout))
-	f.BoolVar(&s.vm, "vm", false, "the nodes are machines (QEMU): node 1 boots the others over the network")
+	f.BoolVar(&s.vm, "vm", false, "use virtual machines (QEMU): node 1 boots the others over the network")
 	f.StringVar(&s.machine.Kernel, "kernel", "",
 		"with --vm: the kernel of the machines (default: the newest /boot/vmlinuz-* of Linux 6.12 or later)")
 	f.StringVar(&s.machine.Modules, "modules", "",
@@ -67,7 +67,7 @@ func (s *startFlags) options(c *commands) (Options, error) {
 	o := s.Options
 	o.Name = c.name
 	if o.Nodes < 1 || o.Nodes > MaxNodes {
-		return o, applet.Usagef("%d nodes: a lab has 1 to %d", o.Nodes, MaxNodes)
+		return o, applet.Usagef("%d nodes: a lab must have 1 to %d", o.Nodes, MaxNodes)
 	}
 	var err error
 	if o.Disk, err = c.bytesOf(s.disk); err != nil {
@@ -77,23 +77,23 @@ func (s *startFlags) options(c *commands) (Options, error) {
 		return o, applet.Usagef("--services needs --root: the nodes run what is installed in it")
 	}
 	if o.Apart && (o.Root == "" || s.vm) {
-		return o, applet.Usagef("--apart is for --root without --vm: each node has a copy of that directory")
+		return o, applet.Usagef("--apart requires --root and cannot be used with --vm")
 	}
 	if o.CFS && (o.Apart || len(o.Share) > 0) {
-		return o, applet.Usagef("--cfs gives all nodes one root: it goes with neither --apart nor --share")
+		return o, applet.Usagef("--cfs gives all nodes one root and cannot be used with --apart or --share")
 	}
 	if o.CFS && s.vm && o.Root == "" {
-		return o, applet.Usagef("--cfs with --vm needs --root: machines see no files of this one")
+		return o, applet.Usagef("--cfs with --vm needs --root: virtual machines cannot see the host's files")
 	}
 	if o.NFS && (o.CFS || !s.vm || o.Root == "") {
-		return o, applet.Usagef("--nfs is for --vm with --root, instead of --cfs")
+		return o, applet.Usagef("--nfs requires --vm and --root, and cannot be used with --cfs")
 	}
 	if s.vm {
 		for _, name := range []string{"disk", "share"} {
 			if s.changed(name) {
-				return o, applet.Usagef("--%s is for nodes without --vm: "+
-					"a machine has its memory, node 1 also a disk, and it sees no files of this one; "+
-					"--root gives all a distribution", name)
+				return o, applet.Usagef("--%s cannot be used with --vm: "+
+					"virtual machines have their own storage and cannot see the host's files; "+
+					"use --root to give them a distribution", name)
 			}
 		}
 		o.VM = &s.machine
@@ -101,7 +101,7 @@ func (s *startFlags) options(c *commands) (Options, error) {
 		return o, nil
 	}
 	if s.machine.Kernel != "" || s.machine.Modules != "" {
-		return o, applet.Usagef("--kernel and --modules are for --vm: other nodes run the kernel of this machine")
+		return o, applet.Usagef("--kernel and --modules require --vm: other nodes run the host's kernel")
 	}
 	if dir, err := os.Getwd(); err == nil && o.Root == "" && !o.CFS && unseen(dir) {
 		o.Share = append(o.Share, dir)
@@ -170,12 +170,12 @@ func (c *commands) runLab(ctx context.Context, o Options, console bool, args []s
 }
 
 const welcome = `%d nodes are up after %.1f s. This is a shell on node 1 of lab %q.
-  cluster             the nodes and which one holds init
+  cluster             list the nodes and the leader
   onnode 2 hostname   run something on node 2
   onall uname -n      run something on all nodes
   clreg put /a b      write to the registry of the cluster
 In another terminal: ssi lab crash 2, ssi lab start 2, ssi lab cut 1 2, ssi lab --help.
-Leave the shell (exit, ^D) and all of it is gone.
+Leaving the shell (exit, ^D) removes the lab.
 `
 
 // shellOr is the command to run, by default an interactive shell.
@@ -245,13 +245,11 @@ func (c *commands) exec() *cobra.Command {
 		Use:   "exec [--console] NODE [--] CMD [ARG…]",
 		Short: "run a command on a node",
 		Long: `exec runs CMD on a node with the standard streams, terminal and signals of this
-process, and ends with its exit status. It enters the node as a login does: the
-node's own daemon starts CMD, as it does for onnode.
+process, and exits with its status. It enters the node as a login does: the node
+daemon starts CMD in the process space. This also works on a fenced node.
 
-A node that is fenced starts no CMD. It ends what it runs for other nodes, and
-what its own users run goes on. --console needs nothing of the node: it enters
-the namespaces from outside. What it runs is not among the processes that the
-cluster knows as its users'.`,
+--console bypasses the daemon and enters the node's namespaces directly. CMD then
+runs outside the process space.`,
 		Example: `  ssi lab exec 2 ip addr
   ssi lab exec 3 -- sh -c 'dd if=/dev/zero of=/fill; rm /fill'
   ssi lab exec --console 3 cluster -v`,
@@ -270,8 +268,8 @@ func (c *commands) sh() *cobra.Command {
 	cmd := manual(&cobra.Command{
 		Use:   "sh [--console] NODE",
 		Short: "a shell on a node",
-		Long: `sh runs an interactive shell on a node, which it enters as exec does: as a login,
-or with --console past the node's daemon.`,
+		Long: `sh runs an interactive shell on a node. Like exec, it enters the node as a login
+does, or bypasses the node daemon with --console.`,
 		Example: `  ssi lab sh 2`,
 		Args:    applet.Args(1, 1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -303,15 +301,16 @@ func (c *commands) execIn(ctx context.Context, node string, console bool, args [
 
 func (c *commands) logs() *cobra.Command {
 	var follow bool
-	cmd := c.verb("logs NODE [-f]", "show the console of a node", `logs prints what the first process of a node and the roles below it wrote, over
-all of the node's lives; the last megabyte is kept.`, "  ssi lab logs 2 -f", 1, 1, func(ctx context.Context, l *Lab, args []string) error {
-		n, err := c.node(args[0])
-		if err != nil {
-			return err
-		}
-		return l.Logs(ctx, n, follow, c.env.Out)
-	})
-	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "go on as more is written")
+	cmd := c.verb("logs NODE [-f]", "show the console of a node",
+		`logs prints the output of a node's PID 1 and daemons, across restarts. The last
+megabyte is kept.`, "  ssi lab logs 2 -f", 1, 1, func(ctx context.Context, l *Lab, args []string) error {
+			n, err := c.node(args[0])
+			if err != nil {
+				return err
+			}
+			return l.Logs(ctx, n, follow, c.env.Out)
+		})
+	cmd.Flags().BoolVarP(&follow, "follow", "f", false, "keep printing new output")
 	return cmd
 }
 

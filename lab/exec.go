@@ -123,7 +123,7 @@ func (l *Lab) console(ctx context.Context, n id.Node, c *Cmd) (int, error) {
 	}
 	conn, ok := up.(fdConn)
 	if !ok {
-		return 255, errno.New(errno.Other, "exec", n, "this connection passes no descriptors")
+		return 255, errno.New(errno.Other, "exec", n, "this connection cannot pass file descriptors")
 	}
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() })
 	defer stop()

@@ -44,7 +44,7 @@ func (f *faults) change(p faultParams) error {
 	case p.Set == setCut && p.B == 0:
 		return errno.New(errno.Invalid, p.Set, 0, "name the two nodes to cut from each other")
 	case p.OneWay && p.B == 0:
-		return errno.New(errno.Invalid, p.Set, 0, "one way needs two nodes")
+		return errno.New(errno.Invalid, p.Set, 0, "a one-way fault needs two nodes")
 	case p.Delay < 0 || p.Delay > maxDelay:
 		return errno.New(errno.Invalid, p.Set, 0, "a delay of %v: it must be 0 to %v", p.Delay, maxDelay)
 	case !(p.Loss >= 0 && p.Loss <= 1):
@@ -62,7 +62,7 @@ func (f *faults) change(p faultParams) error {
 		f.heal(p)
 		return nil
 	default:
-		return errno.New(errno.Invalid, "fault", 0, "no kind of fault: %q", p.Set)
+		return errno.New(errno.Invalid, "fault", 0, "unknown fault kind %q", p.Set)
 	}
 	f.edit(link{p.A, p.B}, edit)
 	if p.B != 0 && !p.OneWay {

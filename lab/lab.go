@@ -364,7 +364,7 @@ func (l *Lab) Down(ctx context.Context) error {
 		case <-l.ended:
 			err = nil
 			if end := l.lost(); end != nil {
-				err = errno.New(errno.Other, "lab", 0, "the supervisor of %q did not end in order: %w", l.Name, end)
+				err = errno.New(errno.Other, "lab", 0, "the supervisor of %q did not exit cleanly: %w", l.Name, end)
 			}
 		case <-ctx.Done():
 		}
@@ -405,6 +405,6 @@ func (l *Lab) sweepOwn(ctx context.Context) error {
 		}
 	}
 	return errno.New(errno.Timeout, "lab", 0,
-		"the supervisor of %q does not end: end it with `kill -9` (its number is in %s)", l.Name,
+		"the supervisor of %q did not exit: use `kill -9` (its PID is in %s)", l.Name,
 		filepath.Join(dirOf(l.Name), pidFile))
 }

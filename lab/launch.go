@@ -41,7 +41,7 @@ func serveSession(c *api.Call, p *execParams, run func(fdConn) sessionEnd) error
 	}
 	conn, ok := up.(fdConn)
 	if !ok {
-		return errno.New(errno.Other, "exec", p.Node, "this connection passes no descriptors")
+		return errno.New(errno.Other, "exec", p.Node, "this connection cannot pass file descriptors")
 	}
 	end := run(conn)
 	_ = conn.SetWriteDeadline(time.Now().Add(api.WriteTimeout))
@@ -216,7 +216,7 @@ func enterWorld() error {
 			err = errors.Join(unix.Setns(int(ns.Fd()), 0), ns.Close())
 		}
 		if err != nil {
-			return fmt.Errorf("enter the world of the node: %w", err)
+			return fmt.Errorf("enter the node's systemd namespace: %w", err)
 		}
 	}
 	return nil

@@ -35,8 +35,9 @@ func (l *Lab) inside(ctx context.Context, n id.Node, paused bool) (string, error
 		switch {
 		case m.Node != n:
 		case st.VM:
-			return "", errno.New(errno.Invalid, "", n, "it is a machine, whose files and sockets cannot be reached "+
-				"from here; run commands on it with `ssi lab%s exec %d CMD`", nameFlag(l.Name), n)
+			return "", errno.New(errno.Invalid, "", n, "it is a virtual machine, "+
+				"whose files and sockets cannot be reached from here; run commands on it with `ssi lab%s exec %d CMD`",
+				nameFlag(l.Name), n)
 		case m.PID > 0 && (m.State == On || m.State == Paused && paused):
 			return fmt.Sprintf("/proc/%d/root/proc/%d/root", st.PID, m.PID), nil
 		default:
@@ -81,13 +82,13 @@ func (l *Lab) login(ctx context.Context, n id.Node, c *Cmd, stdin io.Reader, std
 	switch {
 	case !errors.As(err, &e):
 	case noDaemon(err):
-		why = fmt.Sprintf("node %d: its daemon does not run", n)
+		why = fmt.Sprintf("node %d: its daemon is not running", n)
 	case e.Node == 0:
 		said := *e
 		said.Op, said.Node = "", n
 		why = said.Error()
 	}
-	return 255, errno.New(errno.KindOf(err), "", 0, "%s; past the daemon: `ssi lab%s exec --console %d CMD`", why,
+	return 255, errno.New(errno.KindOf(err), "", 0, "%s; to bypass the daemon: `ssi lab%s exec --console %d CMD`", why,
 		nameFlag(l.Name), n)
 }
 

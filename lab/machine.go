@@ -214,7 +214,7 @@ func (m *machine) watch(cmd *exec.Cmd, l *life, out *os.File) {
 	m.s.net.unplug(m.n)
 	// Commands that were started in the node from outside end with it.
 	if rerr := m.s.cg.remove(m.cgroup()); rerr != nil {
-		m.s.log.Error("cgroup of a node stays", "node", m.n, "err", rerr)
+		m.s.log.Error("cannot remove a node's cgroup", "node", m.n, "err", rerr)
 	}
 	<-copied
 	_ = l.pidfd.Close()

@@ -77,7 +77,7 @@ func (o *Options) complete() error {
 		o.Nodes = 3
 	}
 	if o.Nodes < 1 || o.Nodes > MaxNodes {
-		return errno.New(errno.Invalid, "lab", 0, "%d nodes: a lab has 1 to %d", o.Nodes, MaxNodes)
+		return errno.New(errno.Invalid, "lab", 0, "%d nodes: a lab must have 1 to %d", o.Nodes, MaxNodes)
 	}
 	if o.Profile == "" {
 		o.Profile = "fast"
@@ -116,17 +116,19 @@ func (o *Options) complete() error {
 		}
 	}
 	if (o.Services || o.Apart) && o.Root == "" {
-		return errno.New(errno.Invalid, "lab", 0, "services are those of a distribution: say where its root is")
+		return errno.New(errno.Invalid, "lab", 0, "services require the root of a distribution")
 	}
 	if o.VM != nil && o.Root != "" && !o.NFS {
 		o.CFS = true
 	}
 	if o.NFS && (o.CFS || o.VM == nil || o.Root == "") {
-		return errno.New(errno.Invalid, "lab", 0, "NFS is for machines with a distribution, instead of CFS")
+		return errno.New(errno.Invalid, "lab", 0,
+			"NFS requires virtual machines with a distribution, and cannot be combined with CFS")
 	}
 	if o.CFS && (o.Apart || len(o.Share) > 0 || o.VM != nil && o.Root == "") {
 		return errno.New(errno.Invalid, "lab", 0,
-			"by CFS all nodes have one root and nothing beside it, and machines need that of a distribution")
+			"CFS cannot be combined with separate roots or shared directories, "+
+				"and virtual machines need a distribution for it")
 	}
 	if o.CFS && o.VM == nil {
 		if err := CheckCFS(cmp.Or(o.Root, "/")); err != nil {
@@ -135,12 +137,12 @@ func (o *Options) complete() error {
 	}
 	if o.Apart && o.VM != nil {
 		return errno.New(errno.Invalid, "lab", 0,
-			"machines live in the root of the first: only nodes without --vm have one each")
+			"separate roots cannot be used with --vm: virtual machines share the root of node 1")
 	}
 	if o.Binary == "" {
 		exe, err := os.Executable()
 		if err != nil {
-			return fmt.Errorf("lab: which binary to run: %w", err)
+			return fmt.Errorf("lab: find the ssi binary: %w", err)
 		}
 		o.Binary = exe
 	}
@@ -168,7 +170,8 @@ func own(dir string) bool {
 func checkName(name string) error {
 	// 32 bytes keep the control socket's path within its limit of 107.
 	if ok, err := regexp.MatchString(`^[A-Za-z0-9_-]{1,32}$`, name); err != nil || !ok {
-		return errno.New(errno.Invalid, "lab", 0, "%q is no name for a lab: 1 to 32 letters, digits, '-' or '_'", name)
+		return errno.New(errno.Invalid, "lab", 0,
+			"%q is not a valid lab name: use 1 to 32 letters, digits, '-' or '_'", name)
 	}
 	return nil
 }

@@ -95,7 +95,7 @@ func (s *supervisor) awaitBooted(ctx context.Context) error {
 // every node that is on as UP.
 func (s *supervisor) waitUp(ctx context.Context, all nodes) error {
 	if s.awaitBooted(ctx) != nil {
-		return notUp("they still start")
+		return notUp("they are still starting")
 	}
 	if s.bootErr != nil {
 		return s.bootErr
@@ -141,7 +141,7 @@ func (s *supervisor) upCheck() (time.Duration, func(context.Context) (string, er
 	return max(readyPoll, time.Duration(len(on))*nodePoll), func(ctx context.Context) (string, error) {
 		for _, m := range on {
 			if now := m.get(); now.State == Off && s.ctx.Err() == nil {
-				return "", errno.New(errno.Unavailable, "lab", m.n, "it went off: %s; its last words: %s",
+				return "", errno.New(errno.Unavailable, "lab", m.n, "it went off: %s; last console output: %s",
 					now.Cause, lastWords(m.console))
 			}
 		}
@@ -160,7 +160,7 @@ func (s *supervisor) upCheck() (time.Duration, func(context.Context) (string, er
 			} else if s.opts.CFS && !m.rooted() {
 				missing = append(missing, fmt.Sprintf("node %d does not have the root yet", m.n))
 			} else if !m.shares(ctx) {
-				missing = append(missing, fmt.Sprintf("the role iod of node %d does not answer yet", m.n))
+				missing = append(missing, fmt.Sprintf("iod on node %d does not answer yet", m.n))
 			}
 		}
 		return strings.Join(missing, ", "), nil

@@ -189,7 +189,7 @@ func TestKilledSupervisor(t *testing.T) {
 	second, err := Start(t.Context(), Options{Name: l.Name, Nodes: 1})
 	testkit.Must(t, err)
 	testkit.Must(t, second.Close())
-	if err := l.Close(); err == nil || !strings.Contains(err.Error(), "did not end in order: signal: killed") {
+	if err := l.Close(); err == nil || !strings.Contains(err.Error(), "did not exit cleanly: signal: killed") {
 		t.Errorf("close of a killed lab: %v", err)
 	}
 	checkNothingLeft(t, l.Name, before, ns)

@@ -127,5 +127,5 @@ func operate(ctx context.Context, n node, op string) error {
 	case opUpgrade:
 		return n.upgrade()
 	}
-	return errno.New(errno.Invalid, "lab", 0, "no operation %q", op)
+	return errno.New(errno.Invalid, "lab", 0, "unknown operation %q", op)
 }

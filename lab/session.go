@@ -68,7 +68,7 @@ func receiveFiles(c fdConn, want int) ([]*os.File, error) {
 	}
 	if len(files) != want {
 		closeAll(files)
-		return nil, errno.New(errno.Invalid, "exec", 0, "%d descriptors came, %d are needed", len(files), want)
+		return nil, errno.New(errno.Invalid, "exec", 0, "received %d descriptors, expected %d", len(files), want)
 	}
 	return files, nil
 }

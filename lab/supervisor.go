@@ -189,7 +189,7 @@ func (s *supervisor) awaitEnd(owner *os.File, served <-chan error) {
 	case err := <-served:
 		s.log.Error("lab ends", "op", "control socket", "err", err)
 	}
-	s.cancel(errno.New(errno.Unavailable, "lab", 0, "the lab %q ends", s.opts.Name))
+	s.cancel(errno.New(errno.Unavailable, "lab", 0, "the lab %q is shutting down", s.opts.Name))
 	if s.owned {
 		_ = owner.SetReadDeadline(time.Unix(1, 0))
 		<-gone

@@ -45,13 +45,15 @@ const (
 )
 
 // How to get a kernel for machines.
-const kernelHelp = "Debian's is got without installing it by `apt-get download linux-image-6.12.*-cloud-amd64` (the " +
-	"name: `apt-cache search cloud-amd64`) and `dpkg -x FILE DIR`: then give --kernel DIR/boot/vmlinuz-VERSION"
+const kernelHelp = "to get Debian's kernel without installing it, " +
+	"run `apt-get download linux-image-6.12.*-cloud-amd64` (find the name with `apt-cache search cloud-amd64`) and " +
+	"`dpkg -x FILE DIR`, then use --kernel DIR/boot/vmlinuz-VERSION"
 
 // complete fills in the kernel and says what a lab of machines lacks.
 func (v *VM) complete(nodes int) error {
 	if nodes > maxVMs {
-		return errno.New(errno.Invalid, "lab", 0, "%d nodes: a lab of machines has at most %d", nodes, maxVMs)
+		return errno.New(errno.Invalid, "lab", 0, "%d nodes: a lab of virtual machines can have at most %d",
+			nodes, maxVMs)
 	}
 	if v.Initramfs == nil {
 		return errno.New(errno.Invalid, "lab", 0, "no description of the machines' files (VM.Initramfs)")
@@ -89,7 +91,7 @@ func (v *VM) complete(nodes int) error {
 		}
 		if v.Modules == "" {
 			return errno.New(errno.NotFound, "lab", 0,
-				"the modules of kernel %s are not in %s: say where they are with --modules", k.Version,
+				"the modules of kernel %s are not in %s: give their directory with --modules", k.Version,
 				filepath.Join(root, "lib/modules"))
 		}
 	}

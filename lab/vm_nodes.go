@@ -144,7 +144,7 @@ func (v *vmNodes) found(ctx context.Context, first *guest) error {
 			return nil
 		}
 		if err := retry.Pause(ctx, vmPoll); err != nil {
-			return errno.New(errno.Timeout, "", 1, "it is not ready to boot others after %v; its last words: %s",
+			return errno.New(errno.Timeout, "", 1, "it is not ready to boot others after %v; last console output: %s",
 				foundTime, first.words())
 		}
 	}
@@ -278,7 +278,7 @@ func (g *guest) freeze(ctx context.Context, on bool) error {
 func (v *vmNodes) add(ctx context.Context) (id.Node, error) {
 	on := v.on()
 	if len(on) == 0 {
-		return 0, errno.New(errno.Unavailable, opAdd, 0, "no node is on that could take another one in")
+		return 0, errno.New(errno.Unavailable, opAdd, 0, "no node is running to admit a new one")
 	}
 	if v.count() >= maxVMs {
 		return 0, errno.New(errno.Full, opAdd, 0, "the lab has %d machines; more are not possible", maxVMs)
@@ -332,7 +332,8 @@ func (v *vmNodes) missing(ctx context.Context, by *guest, want []id.Node) (strin
 	for _, n := range want {
 		out, _, err := by.shell.output(ctx, "ssi clusternode_getstate "+n.String()+" 2>&1")
 		if err != nil {
-			return fmt.Sprintf("node %d does not answer on its console; its last words: %s", by.n, by.words()), err
+			return fmt.Sprintf("node %d does not answer on its console; last console output: %s", by.n, by.words()),
+				err
 		}
 		if state := strings.TrimSpace(out); !slices.Contains(strings.Fields(state), "UP") {
 			missing = append(missing, fmt.Sprintf("node %d: %s", n, state))
@@ -391,13 +392,13 @@ func (v *vmNodes) applyFaults() error {
 func (g *guest) status() NodeStatus { return g.get() }
 
 func (g *guest) upgrade() error {
-	return errno.New(errno.Invalid, "lab", 0, "no operation %q", opUpgrade)
+	return errno.New(errno.Invalid, "lab", 0, "unknown operation %q", opUpgrade)
 }
 
 func (g *guest) logs(_ context.Context, follow bool, send func([]byte) error) error {
 	if follow {
 		return errno.New(errno.Invalid, "logs", g.n,
-			"the console of a machine is shown without -f only; watch it in its shell: `ssi lab%s sh %d`",
+			"-f is not supported for virtual machines; watch the console with `ssi lab%s sh %d`",
 			nameFlag(g.v.s.opts.Name), g.n)
 	}
 	for piece := range slices.Chunk([]byte(g.m.Console().Text()), 64<<10) {

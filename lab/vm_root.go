@@ -94,7 +94,7 @@ func (v *VM) rootDisk(ctx context.Context, o *Options, state string) error {
 		}
 		if have := int64(free.Bavail) * free.Bsize; size > have {
 			return errno.New(errno.Full, "lab", 0,
-				"%s has %d MB, and there is room for %d in %s: take a smaller distribution", o.Root, size>>20,
+				"%s has %d MB, and there is room for %d in %s: use a smaller distribution", o.Root, size>>20,
 				have>>20, dir)
 		}
 		return makeDisk(ctx, filepath.Join(dir, firstDisk), root, rootLabel, size+size/8+rootSpare)
@@ -179,7 +179,7 @@ func (g *guest) moveIn(ctx context.Context) error {
 		}
 		if err := retry.Pause(ctx, vmPoll); err != nil {
 			return errno.New(errno.Timeout, "start", g.n,
-				"it does not get the root of node 1; its last words: %s", g.words())
+				"it did not mount the root of node 1; last console output: %s", g.words())
 		}
 	}
 	if err := g.m.Send("exit"); err != nil {

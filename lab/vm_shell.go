@@ -53,7 +53,7 @@ func (s *shell) hold(ctx context.Context) (release func(), err error) {
 		return func() { <-s.busy }, nil
 	case <-timeout.C:
 		return nil, errno.New(errno.Unavailable, "exec", s.n,
-			"another command has its console, which serves one at a time")
+			"another command is using its console")
 	case <-ctx.Done():
 		return nil, context.Cause(ctx)
 	}
@@ -161,7 +161,7 @@ func (s *shell) run(ctx context.Context, command string, tty bool, say func([]by
 		if offer.in([]byte(match[0])) {
 			s.ready = false
 			return 255, errno.New(errno.Unavailable, "exec", s.n,
-				"the shell on its console ended, and the command's end is not known; the next command gets a new one")
+				"the console shell exited, so the command's status is unknown; the next command starts a new shell")
 		}
 	}
 }

@@ -270,7 +270,7 @@ func TestVM(t *testing.T) {
 	}
 
 	// A shell that is gone (exit, ^D) is said, and another one takes its place.
-	if out, err := lab("exec", name, "2", "--", "sh", "-c", `kill -9 $(cut -d" " -f4 /proc/$PPID/stat)`).CombinedOutput(); err == nil || !strings.Contains(string(out), "shell on its console ended") {
+	if out, err := lab("exec", name, "2", "--", "sh", "-c", `kill -9 $(cut -d" " -f4 /proc/$PPID/stat)`).CombinedOutput(); err == nil || !strings.Contains(string(out), "console shell exited") {
 		t.Errorf("a command that ends its shell: %v: %s", err, out)
 	}
 	if out := run("exec", "2", "clusternode_num"); !strings.Contains(out, "2") {

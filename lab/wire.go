@@ -166,7 +166,7 @@ func (w *wire) close() {
 	// A child of this process may have the TAP's descriptor until it executes its
 	// program, but the name is to be free now, for the next wire.
 	if err := netlink.LinkDel(byIndex(w.index)); err != nil && !errors.Is(err, unix.ENODEV) {
-		w.log.Error("a TAP interface stays", "node", w.n, "err", err)
+		w.log.Error("cannot remove a TAP interface", "node", w.n, "err", err)
 	}
 }
 
@@ -181,7 +181,7 @@ func (w *wire) pump(from, to *os.File, line *delay.Line, way uint64, ruleOf func
 			continue // the port went down, or one frame had no fit header: said once each
 		case err != nil:
 			if !errors.Is(err, os.ErrClosed) {
-				w.log.Error("wire ends", "node", w.n, "err", err)
+				w.log.Error("frame forwarding stopped", "node", w.n, "err", err)
 			}
 			return
 		case n < vnetHeader+14:
