@@ -41,7 +41,7 @@ func TestBareMachine(t *testing.T) {
 			t.Logf("log:\n%s", x.read("log"))
 		}
 	})
-	testkit.Eventually(x.t, "a role was tried three times", func() bool { return strings.Count(x.read("log"), "role does not start\" op=node") >= 3 })
+	testkit.Eventually(x.t, "a role was tried three times", func() bool { return strings.Count(x.read("log"), "cannot start a daemon\" op=node") >= 3 })
 	testkit.Must(t, cmd.Process.Signal(unix.SIGTERM))
 	_ = cmd.Wait()
 	if ws := cmd.ProcessState.Sys().(syscall.WaitStatus); ws.Signal() != syscall.SIGINT { // as reboot(2) ends a namespace

@@ -79,7 +79,7 @@ func TestBootMayNotRespawn(t *testing.T) {
 // the machine goes on.
 func TestBootCrashes(t *testing.T) {
 	_, lives := boots(t, "panic", "5", "panic", "0")
-	if len(lives) != 4 || !strings.HasPrefix(lives[3], "boot emergency the role boot ended 3 times: exit status 2") {
+	if len(lives) != 4 || !strings.HasPrefix(lives[3], "boot emergency the boot subprocess exited 3 times: exit status 2") {
 		t.Errorf("%q", lives)
 	}
 	_, lives = boots(t, "1", "1", "1", "1", "1", "1", "1")

@@ -26,7 +26,7 @@ func (d *initd) endCFS() {
 		done = d.awaitStoring(cfsTime, ended)
 	}
 	if !done {
-		d.log.Warn("the role did not end", "op", r.name, "after", cfsTime)
+		d.log.Warn("the daemon did not exit", "op", r.name, "after", cfsTime)
 		r.signal(unix.SIGKILL)
 	}
 	if d.hasAll() && d.store.with(keeper.CFSPlan, func(int) {}) == keeper.Done {
@@ -57,7 +57,7 @@ func (d *initd) handOver() {
 	}
 	d.node.signal(keeper.SigHandOver)
 	if !d.await(keeper.HandOverTime, done) {
-		d.log.Warn("disks are not handed over", "op", "shutdown", "after", keeper.HandOverTime)
+		d.log.Warn("cannot hand over the disks", "op", "shutdown", "after", keeper.HandOverTime)
 	}
 	_ = os.Remove(keeper.HandOverMark)
 }

@@ -71,10 +71,10 @@ func (d *initd) endLeft() {
 	if d.isInit || n == 0 || d.store.next("") != "" {
 		return
 	}
-	d.log.Warn("an earlier `ssi init` was killed; what users ran under it is ended", "op", "start", "processes", n)
+	d.log.Warn("an earlier `ssi init` was killed; terminating its user processes", "op", "start", "processes", n)
 	d.cgroup = left
 	if !d.endUsers() {
-		d.log.Warn("some do not end by SIGTERM", "op", "start", "after", termTime)
+		d.log.Warn("some processes did not exit on SIGTERM", "op", "start", "after", termTime)
 	}
 	left.kill()
 	d.await(killTime, func(bool) bool { return len(left.pids()) == 0 })

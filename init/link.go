@@ -133,7 +133,7 @@ func (l *link) read() {
 		}
 		if err := l.serve(buf[:n], files); err != nil {
 			if !errors.Is(err, net.ErrClosed) {
-				l.log.Error("answer to a role", "op", "keeper", "err", err)
+				l.log.Error("cannot reply to a daemon", "op", "keeper", "err", err)
 			}
 			_ = l.conn.Close()
 			return
@@ -210,7 +210,7 @@ func (l *link) report() {
 	for {
 		exits, dropped, kept := l.ring.take()
 		if dropped > 0 {
-			l.log.Warn("exit reports dropped: the node role did not take them", "op", "report", "dropped", dropped)
+			l.log.Warn("exit reports dropped: the node daemon did not read them", "op", "report", "dropped", dropped)
 		}
 		if kept {
 			if _, err := l.conn.Write(keeper.Kept()); err != nil {

@@ -28,7 +28,8 @@ func (o *outlive) put(name string, f *os.File) {
 		err = raw.Control(func(fd uintptr) { o.tell("FDSTORE=1\nFDPOLL=0\nFDNAME="+name, unix.UnixRights(int(fd))) })
 	}
 	if err != nil {
-		o.log.Warn("a file will not outlive this process", "op", "store", "file", name, "err", err)
+		o.log.Warn("a file descriptor will not survive a restart of this process",
+			"op", "store", "file", name, "err", err)
 	}
 }
 
@@ -47,7 +48,7 @@ func (o *outlive) tell(message string, rights []byte) {
 		_ = unix.Close(fd)
 	}
 	if err != nil {
-		o.log.Warn("systemd is not told which files are to outlive this process", "op", "store", "err", err)
+		o.log.Warn("cannot store file descriptors with systemd", "op", "store", "err", err)
 	}
 }
 

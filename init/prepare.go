@@ -41,7 +41,7 @@ func (d *initd) prepareSpawn(r *role) ([]*os.File, []string, error) {
 	}
 	fd, err := unix.FcntlInt(d.listener.Fd(), unix.F_DUPFD_CLOEXEC, 3)
 	if err != nil {
-		return nil, nil, fmt.Errorf("socket of the spawn role: %w", err)
+		return nil, nil, fmt.Errorf("socket of the spawn daemon: %w", err)
 	}
 	socket := os.NewFile(uintptr(fd), "spawn")
 	link, _, err := d.withLink(keepsFiles)(r)

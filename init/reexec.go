@@ -65,7 +65,7 @@ type roleState struct {
 func (d *initd) reexec() {
 	d.reexecDue = false
 	links := d.pauseLinks()
-	err := errors.New("the machine ends")
+	err := errors.New("the machine is shutting down")
 	if d.ending == 0 {
 		d.checkSyncListener()
 		err = d.execute()
@@ -73,7 +73,7 @@ func (d *initd) reexec() {
 	for _, l := range links {
 		l.run()
 	}
-	if why := fmt.Sprintf("PID 1 cannot execute it: %v", err); d.trial.roles != nil {
+	if why := fmt.Sprintf("PID 1 cannot execute the new binary: %v", err); d.trial.roles != nil {
 		d.goBack(why)
 	} else {
 		d.log.Error("the installed program is not used", "op", "upgrade", "err", why)
@@ -209,7 +209,7 @@ func (d *initd) resume(fd int) {
 	if s.Offered {
 		d.note(d.offerLinks())
 	}
-	d.log.Info("executed anew", "op", "upgrade")
+	d.log.Info("re-executed", "op", "upgrade")
 }
 
 // adopt takes a role of a state.

@@ -244,7 +244,7 @@ func (d *initd) prepare() error {
 	d.endLeft()
 	d.cgroup, err = openCgroup(d.o.Cgroup)
 	if err != nil {
-		d.log.Warn("remote commands cannot be ended all at once", "op", "cgroup", "err", err)
+		d.log.Warn("remote commands cannot be killed as a group", "op", "cgroup", "err", err)
 	} else if err := d.cgroup.limit(); err != nil {
 		d.log.Info("users may use up all PIDs of this node", "op", "cgroup", "err", err)
 	}
@@ -302,7 +302,7 @@ func (d *initd) startRoles() {
 	for _, r := range d.roles {
 		if r.pid == 0 && !r.off && !now.Before(r.due) {
 			if err := r.start(d.o.Exe, d.roleEnv(), now); err != nil {
-				d.log.Error("role does not start", "op", r.name, "again_in", r.delay, "err", err)
+				d.log.Error("cannot start a daemon", "op", r.name, "again_in", r.delay, "err", err)
 			}
 			d.tellForked()
 		}

@@ -103,7 +103,7 @@ func TestAfterKilledService(t *testing.T) {
 	if got := x.read("user"); got != "ready\nTERM\n" {
 		t.Errorf("a program of a user was told: %q", got)
 	}
-	if !strings.Contains(x.read("log"), "what users ran under it is ended") {
+	if !strings.Contains(x.read("log"), "terminating its user processes") {
 		t.Error("the log does not say it")
 	}
 	y.user("next") // it is not killed for the sake of the former

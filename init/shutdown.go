@@ -41,7 +41,7 @@ func (d *initd) shutdown() {
 	d.endCFS()
 	d.node.signal(unix.SIGTERM)
 	if !d.await(nodeTime, func(bool) bool { return d.node.pid == 0 }) {
-		d.log.Warn("the node role did not end", "op", "shutdown", "after", nodeTime)
+		d.log.Warn("the node daemon did not exit", "op", "shutdown", "after", nodeTime)
 		d.node.signal(unix.SIGKILL)
 	}
 	if d.machine && len(d.o.Boot) > 0 {
@@ -69,11 +69,12 @@ func (d *initd) shutdown() {
 	// that any more.
 	d.store.close()
 	if !d.await(killTime, none) && d.hasAll() {
-		d.log.Warn("processes do not end", "op", "shutdown")
+		d.log.Warn("some processes did not exit", "op", "shutdown")
 	}
 	d.cgroup.remove()
 	if err := d.claim.note(""); err != nil {
-		d.log.Warn("the next start looks for what this one left", "op", "shutdown", "err", err)
+		d.log.Warn("cannot record a clean shutdown; the next start will check for leftover processes",
+			"op", "shutdown", "err", err)
 	}
 	if d.machine && len(d.o.Boot) > 0 {
 		d.helper(endTime, boot.ArgEnd)
@@ -187,7 +188,7 @@ func (d *initd) exit() int {
 		d.requests <- request{} // wakes await
 	}()
 	if !d.await(syncTime, func(bool) bool { return synced.Load() }) {
-		d.log.Error("file systems are not written", "op", "sync", "after", syncTime)
+		d.log.Error("timed out syncing file systems", "op", "sync", "after", syncTime)
 	}
 	if d.machine && d.certain {
 		_ = unix.Mount("", "/", "", unix.MS_REMOUNT|unix.MS_RDONLY, "")
@@ -200,7 +201,7 @@ func (d *initd) exit() int {
 		d.log.Error("no kernel was loaded for kexec: an ordinary reboot follows", "op", d.ending.String(), "err", err)
 		err = keeper.Reboot.Do()
 	}
-	d.log.Error("the kernel refuses to end the machine", "op", d.ending.String(), "err", err)
+	d.log.Error("the kernel refused to halt or reboot", "op", d.ending.String(), "err", err)
 	if d.machine { // returning would be a kernel panic
 		for {
 			time.Sleep(time.Hour)

@@ -46,7 +46,7 @@ func (d *initd) readSignals(caught *sys.Signals) {
 	for {
 		info, err := caught.Next()
 		if err != nil {
-			d.log.Error("no signal is obeyed any more", "op", "signals", "err", err)
+			d.log.Error("signals are no longer handled", "op", "signals", "err", err)
 			return
 		}
 		e := endingOf(&info, d.hasAll(), func() bool { return d.isInit && busyBoxHalts("/") })
@@ -56,7 +56,7 @@ func (d *initd) readSignals(caught *sys.Signals) {
 		if e != 0 || info.Signal == keeper.SigReexec {
 			d.signals <- asked{e, "signal " + signalName(info.Signal)}
 		} else {
-			d.log.Info("a signal that asks for nothing here", "op", signalName(info.Signal), "pid", info.PID,
+			d.log.Info("ignoring a signal", "op", signalName(info.Signal), "pid", info.PID,
 				"uid", info.UID)
 		}
 	}

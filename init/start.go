@@ -76,7 +76,7 @@ func (d *initd) afterBoot() {
 		d.goOn()
 	default:
 		if s.failures++; s.failures >= maxFailures {
-			d.rescue(fmt.Sprintf("the role boot ended %d times: %s", s.failures, proc.Describe(s.status)))
+			d.rescue(fmt.Sprintf("the boot subprocess exited %d times: %s", s.failures, proc.Describe(s.status)))
 		}
 	}
 }
@@ -145,13 +145,13 @@ func (d *initd) helper(limit time.Duration, arg string) {
 	r := &role{name: "boot " + arg, args: append(slices.Clone(d.o.Boot), arg), oomScore: -900, prepare: nothing}
 	d.roles = append(d.roles, r)
 	if err := r.start(d.o.Exe, d.roleEnv(), time.Now()); err != nil {
-		d.log.Error("role does not start", "op", r.name, "err", err)
+		d.log.Error("cannot start a daemon", "op", r.name, "err", err)
 		return
 	}
 	d.tellForked()
 	ended := func(bool) bool { return r.pid == 0 }
 	if !d.await(limit, ended) {
-		d.log.Error("role does not end", "op", r.name, "after", limit)
+		d.log.Error("a daemon did not exit", "op", r.name, "after", limit)
 		r.signal(unix.SIGKILL)
 		d.await(killTime, ended)
 	}

@@ -26,7 +26,7 @@ type trial struct {
 func (d *initd) try(limit time.Duration) {
 	d.o.Exe = d.installed
 	d.trial = trial{until: time.Now().Add(limit), verdict: keeper.TrialOn, roles: []*role{d.node},
-		late: fmt.Sprintf("its daemon did not serve within %v (--force gives a slow one %v)", limit, keeper.TrialTime)}
+		late: fmt.Sprintf("the node daemon was not ready within %v (--force allows %v)", limit, keeper.TrialTime)}
 	d.node.replace(unix.SIGKILL) // on SIGTERM it would leave the cluster
 }
 
@@ -37,7 +37,7 @@ func (d *initd) widenTrial() {
 		return
 	}
 	t.until = time.Now().Add(keeper.TrialTime)
-	t.late = fmt.Sprintf("its roles did not answer within %v", keeper.TrialTime)
+	t.late = fmt.Sprintf("its daemons did not answer within %v", keeper.TrialTime)
 	_ = unix.Truncate(keeper.SyncHookMark, 0) // see checkSyncListener; a node without CFS has none
 	for _, r := range d.roles {
 		isService := slices.ContainsFunc(d.o.Services, func(s Service) bool { return s.Name == r.name })
@@ -72,7 +72,7 @@ func (d *initd) judge(now time.Time) {
 	}
 	why := t.late
 	if i := slices.IndexFunc(t.roles, func(r *role) bool { return r.pid == 0 && !r.due.IsZero() }); i >= 0 {
-		why = fmt.Sprintf("its role %s ended: %s", t.roles[i].name, proc.Describe(t.roles[i].status))
+		why = fmt.Sprintf("its %s daemon exited: %s", t.roles[i].name, proc.Describe(t.roles[i].status))
 	} else if now.Before(t.until) {
 		return
 	}
@@ -81,7 +81,7 @@ func (d *initd) judge(now time.Time) {
 
 // goBack has the roles run the program of this process again.
 func (d *initd) goBack(why string) {
-	d.log.Error("the new program has failed; the former one goes on", "op", "upgrade", "err", why)
+	d.log.Error("the new binary failed; rolling back", "op", "upgrade", "err", why)
 	for _, r := range d.trial.roles {
 		d.replace(r, unix.SIGKILL)
 	}

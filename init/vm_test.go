@@ -198,7 +198,7 @@ tmpfs /tmp tmpfs nosuid,size=10m 0 0
 		{"busybox ls -l /var/lib/ssi/random-seed", " 512 "},
 		{"(cd /data && busybox setsid busybox sleep 1000 >/data/log 2>&1 &) ; busybox cp /sbin/ssi /data/again; echo $?", "0"},
 		// telinit q and u, and what would end a program, are no end of the machine.
-		{"for s in HUP TERM USR1 USR2 QUIT ILL TRAP ABRT BUS FPE SEGV STKFLT SYS; do busybox kill -$s 1; done; until busybox dmesg | busybox grep op=SIGHUP; do :; done", "ssi[init]: msg=\"a signal that asks for nothing here\" op=SIGHUP"},
+		{"for s in HUP TERM USR1 USR2 QUIT ILL TRAP ABRT BUS FPE SEGV STKFLT SYS; do busybox kill -$s 1; done; until busybox dmesg | busybox grep op=SIGHUP; do :; done", "ssi[init]: msg=\"ignoring a signal\" op=SIGHUP"},
 		{"busybox cat /proc/1/status", "VmRSS:"},
 	} {
 		if out, _ := m.Run(c.run); !strings.Contains(out, c.want) {
@@ -236,8 +236,8 @@ tmpfs /tmp tmpfs nosuid,size=10m 0 0
 	testkit.WriteFile(t, dataImage, strings.Repeat("garbage ", 2<<20), 0o644)
 	m.Start()
 	m.Say(`mounts: FAILED: /dev/vdb could not be checked \(fsck status 8\)`)
-	m.Say(`The start of this machine stops at "mounts": /dev/vdb could not be checked`)
-	m.Say(`A shell follows`)
+	m.Say(`Boot stopped at "mounts": /dev/vdb could not be checked`)
+	m.Say(`Starting a shell`)
 	if out, _ := m.Run("busybox cat /run/ssi/boot.json"); !strings.Contains(out, `"state":"emergency","why":"mounts: /dev/vdb`) {
 		t.Errorf("the report: %s", out)
 	}
@@ -276,8 +276,8 @@ tmpfs /tmp tmpfs nosuid,size=10m 0 0
 	pressed.Append = strings.ReplaceAll(spec.Append, "rootfstype=ext4 ", "")
 	m = net.Machine(pressed)
 	m.Start()
-	m.Say(`The start of this machine stops at "root": mount /dev/vda on /root: there is no file system that this kernel knows \(tried .*ext4.*\): .*; is root=/dev/vda of the kernel command line right, and the disk in order\? rootfstype= tells its type`)
-	m.Say(`A shell follows`)
+	m.Say(`Boot stopped at "root": mount /dev/vda on /root: there is no file system that this kernel knows \(tried .*ext4.*\): .*; check the disk and root=/dev/vda on the kernel command line; rootfstype= sets the type`)
+	m.Say(`Starting a shell`)
 	if out, status := m.Run("busybox mv /dev/vdb /dev/vda"); status != 0 {
 		t.Errorf("%s", out)
 	}

@@ -40,7 +40,7 @@ func (d *initd) stopServices() {
 	if d.world != nil {
 		d.world.signal(unix.SIGTERM)
 		if !d.awaitStoring(worldTime, func(bool) bool { return d.world.pid == 0 }) {
-			d.log.Warn("the role did not end", "op", d.world.name, "after", worldTime)
+			d.log.Warn("the daemon did not exit", "op", d.world.name, "after", worldTime)
 		}
 	}
 	var told time.Time
@@ -54,7 +54,7 @@ func (d *initd) stopServices() {
 		}
 		return false
 	}) {
-		d.log.Warn("services do not stop", "op", "shutdown", "after", stopTime)
+		d.log.Warn("services did not stop", "op", "shutdown", "after", stopTime)
 	}
 }
 

@@ -46,7 +46,7 @@ func (b *Beneath) run(cmd *exec.Cmd) error {
 			}
 		}
 		warn := func(err error) {
-			say("Write no files in this login: CFS may miss or overwrite them (" + cut(err.Error()) + ").")
+			say("Do not write files in this login: CFS may miss or overwrite them (" + cut(err.Error()) + ").")
 		}
 		disks, err := b.isolate()
 		if err != nil {

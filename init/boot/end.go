@@ -29,7 +29,7 @@ func (b *boot) save() int {
 	old, _ := readSeed(filepath.Join(b.o.StateDir, seedFile))
 	err := errors.Join(saveSeed(b.o.StateDir, old), saveClock(b.o.StateDir, time.Now()))
 	if err != nil {
-		b.log.Warn("time and random seed are not saved", "op", "save", "err", err)
+		b.log.Warn("cannot save the time and random seed", "op", "save", "err", err)
 		return 1
 	}
 	return 0

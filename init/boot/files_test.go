@@ -84,7 +84,7 @@ func TestFsckResult(t *testing.T) {
 		want   string
 		reboot bool
 	}{
-		{0, "is clean", false}, {1, "was repaired", false}, {2, "start anew", true}, {3, "start anew", true},
+		{0, "is clean", false}, {1, "was repaired", false}, {2, "must reboot", true}, {3, "must reboot", true},
 		{4, "by hand", false}, {6, "by hand", false}, {8, "could not be checked", false}, {32, "could not be checked", false},
 	} {
 		text, err := fsckResult("/dev/x", c.status)
@@ -251,7 +251,7 @@ func TestDevice(t *testing.T) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	said := ""
 	_, err := b.device(ctx, "UUID=none", func(text string) { said = text; cancel(errors.New("enough")) })
-	if err == nil || err.Error() != "device UUID=none does not appear: enough" || said != "waiting for UUID=none" {
+	if err == nil || err.Error() != "device UUID=none did not appear: enough" || said != "waiting for UUID=none" {
 		t.Errorf("%v, %q", err, said)
 	}
 }

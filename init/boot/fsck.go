@@ -12,7 +12,7 @@ import (
 
 // errReboot says that the machine must start anew: fsck(8) changed the root file
 // system under the kernel.
-var errReboot = errors.New("the file system was repaired, and the machine must start anew")
+var errReboot = errors.New("the file system was repaired, and the machine must reboot")
 
 // checkMode is fsck.mode= of the kernel command line, as systemd-fsck(8) has it.
 func checkMode(c CommandLine) string {
@@ -32,7 +32,7 @@ func checkMode(c CommandLine) string {
 // without a question, and shows its progress.
 func (b *boot) check(ctx context.Context, device, kind string) (string, error) {
 	if checkMode(b.cmdline) == "skip" {
-		return device + " not checked: the kernel command line says so", nil
+		return device + " not checked: disabled on the kernel command line", nil
 	}
 	program := find(b.path, "fsck."+kind)
 	if program == "" || kind == "" {
@@ -67,7 +67,7 @@ func fsckResult(device string, status int) (string, error) {
 	case status&^3 == 0:
 		return "", fmt.Errorf("%s: %w", device, errReboot)
 	case status&4 != 0:
-		return "", fmt.Errorf("%s has errors that are not repaired without a question (fsck status %d): "+
+		return "", fmt.Errorf("%s has errors that cannot be repaired automatically (fsck status %d): "+
 			"run fsck %s by hand, then leave this shell", device, status, device)
 	}
 	return "", fmt.Errorf("%s could not be checked (fsck status %d): see the lines above", device, status)

@@ -52,8 +52,8 @@ func loginOf(tty, exe, agetty, loginProgram, passwd string, c CommandLine, inMem
 	case mode == "shell", inMemory && !root:
 		return login{shell: true}
 	}
-	return login{why: "agetty(8) and login(1) are not installed, " +
-		"and ssi.console=shell is not on the kernel command line"}
+	return login{why: "a login needs agetty(8), login(1) and a root entry in /etc/passwd, " +
+		"and at least one is missing; add it, or put ssi.console=shell on the kernel command line"}
 }
 
 // sharedLogin serves the terminal by the programs and users of the root that the process space has, and returns when
@@ -118,7 +118,7 @@ func RunGetty(log *slog.Logger, space Space, args []string) int {
 		if err == nil {
 			return 0
 		}
-		log.Error("nobody can log in to the shared root", "op", "getty", "tty", tty, "err", err)
+		log.Error("cannot offer a login in the shared root", "op", "getty", "tty", tty, "err", err)
 	}
 	switch {
 	case l.argv != nil:
@@ -139,7 +139,7 @@ func RunGetty(log *slog.Logger, space Space, args []string) int {
 		}
 		return 0
 	}
-	log.Warn("nobody can log in here", "op", "getty", "tty", tty, "err", l.why)
+	log.Warn("cannot offer a login on this terminal", "op", "getty", "tty", tty, "err", l.why)
 	if !InMemory() || space.Rooted == nil {
 		return StatusNoLogin
 	}

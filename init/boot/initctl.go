@@ -84,12 +84,12 @@ func (i *initctl) serve(r initRequest) (end keeper.Ending, err error) {
 			// read inittab(5) again; execute init anew, as the C library's package asks; stay
 			return 0, nil
 		}
-		return 0, fmt.Errorf("there is no runlevel %q; 0 switches the machine off, 6 starts it anew",
+		return 0, fmt.Errorf("unsupported runlevel %q; use 0 to power off or 6 to reboot",
 			rune(r.runlevel&0xff))
 	case initPowerFailNow:
 		return keeper.PowerOff, nil
 	case initPowerFail:
-		return 0, errors.New("the power has failed; the machine goes on until the battery is low")
+		return 0, errors.New("the power has failed; the machine keeps running until the battery is low")
 	case initPowerOK:
 		return 0, errors.New("the power is back")
 	case initSetenv:
@@ -103,7 +103,7 @@ func (i *initctl) serve(r initRequest) (end keeper.Ending, err error) {
 		}
 		return 0, nil
 	}
-	return 0, fmt.Errorf("there is no command %d", r.cmd)
+	return 0, fmt.Errorf("unknown command %d", r.cmd)
 }
 
 // RunInitctl is the role initctl: it takes requests to the init of System V from
@@ -174,7 +174,7 @@ func serveInitctl(ctx context.Context, log *slog.Logger, path string, end func(k
 		}
 		e, err := state.serve(r)
 		if e != 0 {
-			log.Warn("this machine ends", "op", e.String(), "by", path)
+			log.Warn("shutting down", "op", e.String(), "by", path)
 			err = end(e)
 		}
 		if err != nil {

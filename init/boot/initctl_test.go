@@ -45,13 +45,13 @@ func TestInitRequests(t *testing.T) {
 		{request(6, 0, "PATH=/evil"), 0, ""},
 		{request(1, 'U', ""), 0, ""},
 		{request(1, '3', ""), 0, ""},
-		{request(1, 'S', ""), 0, "there is no runlevel 'S'"},
-		{request(1, 6, ""), 0, "there is no runlevel"},
-		{request(1, '6'|'6'<<8, ""), 0, "there is no runlevel"},
+		{request(1, 'S', ""), 0, "unsupported runlevel 'S'"},
+		{request(1, 6, ""), 0, "unsupported runlevel"},
+		{request(1, '6'|'6'<<8, ""), 0, "unsupported runlevel"},
 		{request(2, 0, ""), 0, "the power has failed"},
 		{request(3, 0, ""), keeper.PowerOff, ""},
 		{request(4, 0, ""), 0, "the power is back"},
-		{request(12345, 0, "/dev/evil"), 0, "there is no command 12345"},
+		{request(12345, 0, "/dev/evil"), 0, "unknown command 12345"},
 	} {
 		r, err := parseInitRequest(c.request)
 		testkit.Must(t, err)

@@ -38,10 +38,10 @@ func LoadKernel(kernel, initrd, cmdline string) error {
 	err = unix.KexecFileLoad(int(k.Fd()), fd, cmdline, flags)
 	switch {
 	case errors.Is(err, unix.ENOEXEC):
-		return fmt.Errorf("load kernel %s: it is no kernel for this machine: %w", kernel, err)
+		return fmt.Errorf("load kernel %s: it is not a kernel for this machine: %w", kernel, err)
 	case errors.Is(err, unix.EPERM), errors.Is(err, unix.ENOSYS), errors.Is(err, unix.EKEYREJECTED):
 		return fmt.Errorf("load kernel %s: the running kernel does not allow it (not root, kexec_load_disabled, "+
-			"or a signature is asked for): %w", kernel, err)
+			"or a signature is required): %w", kernel, err)
 	case err != nil:
 		return fmt.Errorf("load kernel %s: %w", kernel, err)
 	}

@@ -28,7 +28,7 @@ func (b *boot) checkMemory(context.Context, func(string)) (string, error) {
 	if total < leastMemory {
 		return "",
 			fmt.Errorf("this machine has %d MiB of memory, a node needs %d: programs may be killed at any time; "+
-				"give it more", total>>20, leastMemory>>20)
+				"add memory", total>>20, leastMemory>>20)
 	}
 	return fmt.Sprintf("%d MiB", total>>20), nil
 }
@@ -43,5 +43,5 @@ func memTotal(meminfo string) (uint64, error) {
 		kb, err := strconv.ParseUint(f[1], 10, 54)
 		return kb << 10, err
 	}
-	return 0, errors.New("/proc/meminfo does not tell MemTotal")
+	return 0, errors.New("/proc/meminfo has no MemTotal")
 }

@@ -67,7 +67,7 @@ func (b *boot) device(ctx context.Context, spec string, say func(string)) (strin
 			return path, nil
 		}
 	}
-	return "", fmt.Errorf("device %s does not appear: %w", spec, context.Cause(ctx))
+	return "", fmt.Errorf("device %s did not appear: %w", spec, context.Cause(ctx))
 }
 
 // devicePath is where the links of udev's kind lead to.
@@ -214,7 +214,7 @@ func (b *boot) mountNew(ctx context.Context, m fstab.Mount, say func(string)) (r
 		}
 		return "", nil
 	}
-	ctx, cancel := context.WithTimeoutCause(ctx, deviceTime, fmt.Errorf("not there within %s", deviceTime))
+	ctx, cancel := context.WithTimeoutCause(ctx, deviceTime, fmt.Errorf("not found within %s", deviceTime))
 	defer cancel()
 	if source, err = b.device(ctx, m.Spec, say); err != nil {
 		return "", err

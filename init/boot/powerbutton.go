@@ -35,7 +35,7 @@ func powerButton(c CommandLine, configured string) (e keeper.Ending, err error) 
 	what, ok := c.Get("ssi.power_button")
 	if ok {
 		if err = config.CheckPowerButton(what); err != nil {
-			err = fmt.Errorf("ssi.power_button= of the kernel command line: %w; it does %s", err, configured)
+			err = fmt.Errorf("ssi.power_button= on the kernel command line: %w; using %s", err, configured)
 		}
 	}
 	if !ok || err != nil {
@@ -171,7 +171,7 @@ func (b *buttons) look() {
 		}
 		if len(b.devices) >= maxButtons {
 			if !b.full {
-				b.log.Warn("this machine has more power buttons than are watched", "op", "power button",
+				b.log.Warn("too many power buttons; some are ignored", "op", "power button",
 					"watched", maxButtons)
 			}
 			b.full = true
@@ -191,7 +191,7 @@ func (b *buttons) powers(name string) bool {
 		has, err = hasPowerKey(keys)
 	}
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // else it went away meanwhile
-		b.log.Info("an input device is passed over", "op", "power button", "device", b.path(name), "err", err)
+		b.log.Info("skipping an input device", "op", "power button", "device", b.path(name), "err", err)
 	}
 	return has
 }
@@ -246,7 +246,7 @@ func (b *buttons) press(device string) {
 	if b.pressed {
 		return
 	}
-	b.log.Warn("the power button was pressed: this machine ends", "op", b.what.String(), "device", device)
+	b.log.Warn("the power button was pressed: shutting down", "op", b.what.String(), "device", device)
 	err := b.end(b.what)
 	if err != nil {
 		b.log.Error("the power button does not work", "op", "power button", "err", err)

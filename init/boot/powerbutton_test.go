@@ -188,7 +188,7 @@ func TestPowerButtonBadDevices(t *testing.T) {
 	d.watch()
 	d.says("device="+d.b.path("event1"), 1)
 	d.send(bad, []byte("garbage"))
-	d.says("7 bytes are no input events", 1)
+	d.says("7 bytes is not a multiple of the input event size", 1)
 	for _, said := range []string{"event2 err=\"the keys of an input device", "event3 err=", "event4: too many levels of symbolic links", "event5: is a directory", "event6 err=\"6 bytes"} {
 		d.says(said, 1)
 	}
@@ -215,7 +215,7 @@ func TestPowerButtonLimit(t *testing.T) {
 		all = append(all, d.add(fmt.Sprintf("event%02d", i), powerKeys))
 	}
 	d.watch()
-	d.says("more power buttons than are watched", 1)
+	d.says("too many power buttons", 1)
 	d.press(all[maxButtons])
 	d.press(all[maxButtons-1])
 	d.ended()
@@ -238,7 +238,7 @@ func TestPowerButtonSetting(t *testing.T) {
 		{"quiet", config.ButtonIgnore, 0, ""},
 		{"ssi.power_button=ignore", config.ButtonPowerOff, 0, ""},
 		{"ssi.power-button=reboot", config.ButtonIgnore, keeper.Reboot, ""},
-		{"ssi.power_button=", config.ButtonReboot, keeper.Reboot, "it may be: poweroff, reboot, ignore; it does reboot"},
+		{"ssi.power_button=", config.ButtonReboot, keeper.Reboot, "use one of: poweroff, reboot, ignore; using reboot"},
 		{"ssi.power_button=explode", config.ButtonIgnore, 0, `"explode" is nothing`},
 	} {
 		e, err := powerButton(ParseCommandLine(c.cmdline), c.configured)

@@ -25,7 +25,7 @@ const inputEventSize = 24
 // events, in the byte order of the machine (kernel file Documentation/input/input.rst).
 func powerPressed(b []byte) (bool, error) {
 	if len(b) == 0 || len(b)%inputEventSize != 0 {
-		return false, fmt.Errorf("%d bytes are no input events, which have %d each", len(b), inputEventSize)
+		return false, fmt.Errorf("%d bytes is not a multiple of the input event size, %d", len(b), inputEventSize)
 	}
 	for e := range slices.Chunk(b, inputEventSize) {
 		kind, code, value := binary.NativeEndian.Uint16(e[16:]), binary.NativeEndian.Uint16(e[18:]),
@@ -58,7 +58,7 @@ func hasPowerKey(keys string) (bool, error) {
 	for i, w := range words {
 		bits, err := strconv.ParseUint(w, 16, 64)
 		if err != nil {
-			return false, fmt.Errorf("the keys of an input device: %s: no hexadecimal number of 64 bits",
+			return false, fmt.Errorf("the keys of an input device: %s: not a 64-bit hexadecimal number",
 				cut(strconv.Quote(w)))
 		}
 		for _, key := range []int{keyPower, keyPower2} {

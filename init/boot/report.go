@@ -85,7 +85,7 @@ const initramfsPhase = "initramfs/"
 func (b *boot) earlier(stage string) []Phase {
 	r, err := ReadReport(b.o.RunDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Warn("the report of the start has nothing of the initramfs", "op", "boot", "err", err)
+		b.log.Warn("cannot read the boot report of the initramfs", "op", "boot", "err", err)
 	}
 	var phases []Phase
 	for _, p := range r.Phases {
@@ -100,7 +100,7 @@ func (b *boot) earlier(stage string) []Phase {
 	}
 	if len(phases) == 0 {
 		phases = append(phases,
-			Phase{Name: kernelPhase, What: "the kernel, until the role boot", State: Done, Took: sinceKernel()})
+			Phase{Name: kernelPhase, What: "kernel startup, until ssi boot runs", State: Done, Took: sinceKernel()})
 	}
 	return phases
 }

@@ -66,7 +66,7 @@ func (b *boot) findRoot(ctx context.Context, say func(string)) (string, error) {
 	}
 	device, err := b.device(ctx, rootSpec(b.cmdline), say)
 	if err != nil {
-		return "", fmt.Errorf("root=%s: %w; is root= of the kernel command line right, and the disk in order?",
+		return "", fmt.Errorf("root=%s: %w; check the disk and root= on the kernel command line",
 			rootSpec(b.cmdline), err)
 	}
 	b.root.device = device
@@ -87,7 +87,7 @@ func first(s string, _ bool) string { return s }
 // checkNewRoot checks the root file system before it is mounted.
 func (b *boot) checkNewRoot(ctx context.Context, _ func(string)) (string, error) {
 	if len(b.root.kinds) != 1 {
-		return "not checked: its type is not known; rootfstype= tells it", nil
+		return "not checked: unknown file system type; set rootfstype=", nil
 	}
 	result, err := b.check(ctx, b.root.device, b.root.kinds[0])
 	if err == nil && !strings.Contains(result, "not checked") {
@@ -109,7 +109,7 @@ func (b *boot) orReboot(err error) error {
 		return err
 	}
 	if rerr := b.reboot(); rerr != nil {
-		return fmt.Errorf("%w; it cannot: %w", err, rerr)
+		return fmt.Errorf("%w; reboot failed: %w", err, rerr)
 	}
 	return fmt.Errorf("%w: %w", errStop, err)
 }
@@ -136,8 +136,8 @@ func (b *boot) mountRoot(ctx context.Context, _ func(string)) (string, error) {
 		kind, err := b.mountDevice(ctx, b.root.device, NewRoot, b.root.kinds, flags, data)
 		if err != nil {
 			return "",
-				fmt.Errorf("%w; is root=%s of the kernel command line right, "+
-					"and the disk in order? rootfstype= tells its type", err, rootSpec(b.cmdline))
+				fmt.Errorf("%w; check the disk and root=%s on the kernel command line; rootfstype= sets the type",
+					err, rootSpec(b.cmdline))
 		}
 		b.root.kinds = []string{kind}
 	}
@@ -190,7 +190,7 @@ func executable(root, name string) bool {
 func rootMount() (proc.Mount, error) {
 	m, ok := mountAt("/")
 	if !ok {
-		return m, fmt.Errorf("/proc/self/mountinfo does not tell what / is")
+		return m, fmt.Errorf("/proc/self/mountinfo has no entry for /")
 	}
 	if m.Source == "/dev/root" || !filepath.IsAbs(m.Source) { // the name of what the kernel itself mounted
 		if to, err := os.Readlink("/sys/dev/block/" + m.Dev); err == nil {
@@ -223,7 +223,7 @@ func (b *boot) skipRootCheck() string {
 	}
 	for _, m := range b.fstab {
 		if m.Dir == "/" && m.Pass == 0 {
-			return "/etc/fstab says not to"
+			return "disabled in /etc/fstab"
 		}
 	}
 	return ""

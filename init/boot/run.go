@@ -112,7 +112,7 @@ func Run(o Options, args []string) int {
 		b.emergency(ctx, "boot", errors.New(args[1]))
 		return 0
 	}
-	b.log.Error("boot: this role is started by PID 1 only", "op", "boot")
+	b.log.Error("boot: only PID 1 starts this subprocess", "op", "boot")
 	return 2
 }
 
@@ -147,7 +147,7 @@ func (b *boot) start(ctx context.Context) int {
 		b.o.PID1 = k
 	}
 	if err := os.MkdirAll(b.o.RunDir, 0o755); err != nil {
-		b.log.Warn("no report of the start", "op", "boot", "err", err)
+		b.log.Warn("no boot report", "op", "boot", "err", err)
 	}
 	b.cmdline = readCommandLine(b.log)
 	stage, table := initramfsStage, b.initramfs()
@@ -160,7 +160,7 @@ func (b *boot) start(ctx context.Context) int {
 		report: Report{Stage: stage, State: Running, Phases: b.earlier(stage)},
 		save: func(report Report) {
 			if err := report.write(b.o.RunDir); err != nil {
-				b.log.Warn("report of the start", "op", "boot", "err", err)
+				b.log.Warn("cannot save the boot report", "op", "boot", "err", err)
 			}
 		},
 	}
@@ -176,7 +176,7 @@ func (b *boot) start(ctx context.Context) int {
 func (b *boot) readFstab() {
 	text, err := readLimited("/etc/fstab", fstab.MaxSize)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		b.log.Error("nothing of /etc/fstab is mounted", "op", "boot", "err", err)
+		b.log.Error("no /etc/fstab entries are mounted", "op", "boot", "err", err)
 	}
 	all, errs := fstab.Parse(text)
 	b.fstab = fstab.For(all, b.o.Node)
@@ -193,7 +193,7 @@ func (b *boot) initramfs() []step {
 			do: b.coldplug(true)},
 		{name: "root-device", what: "device of the root file system", fatal: true, limit: rootLimit(b.cmdline),
 			do: b.findRoot},
-		{name: "clock", what: "not before this binary was built", limit: 5 * time.Second, do: b.setClock},
+		{name: "clock", what: "advance the clock to at least the build time", limit: 5 * time.Second, do: b.setClock},
 		{name: "root-check", what: "check of the root file system", fatal: true, do: b.checkNewRoot},
 		{name: "root", what: "the root file system", fatal: true, limit: time.Minute, do: b.mountRoot},
 	}
@@ -224,7 +224,8 @@ func (b *boot) system() []step {
 		{name: "memory", what: "enough memory for a node", limit: 5 * time.Second, do: b.checkMemory},
 		{name: "watchdog", what: "hardware watchdog", limit: 10 * time.Second, skip: b.skipWatchdog, do: b.watchdog},
 		{name: "hostname", what: "name of the machine", limit: 5 * time.Second, do: b.setHostname},
-		{name: "clock", what: "not before the last shutdown", limit: 5 * time.Second, do: b.setClock},
+		{name: "clock", what: "advance the clock to at least the last shutdown",
+			limit: 5 * time.Second, do: b.setClock},
 		{name: "sysctl", what: "kernel settings", limit: 30 * time.Second, do: b.sysctls},
 		{name: "root-check", what: "check of the root file system", fatal: true, skip: b.skipRootCheck,
 			do: b.checkRoot},
@@ -281,7 +282,7 @@ func watchdogTime(c CommandLine, configured time.Duration) (time.Duration, error
 	}
 	t, err := time.ParseDuration(v)
 	if err != nil || t < config.MinWatchdog || t > config.MaxWatchdog {
-		return 0, fmt.Errorf("ssi.watchdog=%s: it is a time from %s to %s, or off", cut(v), config.MinWatchdog,
+		return 0, fmt.Errorf("ssi.watchdog=%s: must be a duration from %s to %s, or off", cut(v), config.MinWatchdog,
 			config.MaxWatchdog)
 	}
 	return t, nil
@@ -289,7 +290,7 @@ func watchdogTime(c CommandLine, configured time.Duration) (time.Duration, error
 
 func (b *boot) skipWatchdog() string {
 	if t, err := watchdogTime(b.cmdline, b.o.Watchdog); err == nil && t == 0 {
-		return "not asked for"
+		return "not configured"
 	}
 	return ""
 }

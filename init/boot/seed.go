@@ -43,7 +43,7 @@ func (b *boot) loadSeed(context.Context, func(string)) (string, error) {
 		}
 	}
 	if err := saveSeed(b.o.StateDir, old); err != nil {
-		return "", fmt.Errorf("the random seed is not counted, since it cannot be replaced: %w", err)
+		return "", fmt.Errorf("the random seed is not credited, since it cannot be replaced: %w", err)
 	}
 	if len(old) != seedLen {
 		return "a new seed was made", nil

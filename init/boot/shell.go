@@ -101,7 +101,7 @@ func (b *boot) emergency(ctx context.Context, step string, why error) {
 	p := b.o.Out
 	line := func(format string, args ...any) { _, _ = fmt.Fprintf(p, format+"\r\n", args...) }
 	line("")
-	line("The start of this machine stops at %q: %s", step, cut(why.Error()))
+	line("Boot stopped at %q: %s", step, cut(why.Error()))
 	shadow, _ := readLimited("/etc/shadow", 1<<20)
 	argv, err := rescue(b.path, shadow)
 	var tty *os.File
@@ -109,13 +109,12 @@ func (b *boot) emergency(ctx context.Context, step string, why error) {
 		tty, err = os.OpenFile(b.o.Console, os.O_RDWR|unix.O_NOCTTY, 0)
 	}
 	if err == nil {
-		line("A shell follows. When it ends (exit, or Ctrl-D), %q is tried again; "+
-			"`ssi reboot` starts the machine anew.", step)
+		line("Starting a shell. Leave it (exit or Ctrl-D) to retry %q, or run `ssi reboot`.", step)
 		err = onTerminal(ctx, tty, argv, shellEnv("linux"))
 		_ = tty.Close()
 	}
 	if err != nil {
-		line("There can be no shell: %s. %q is tried again in %s; Ctrl-Alt-Del starts the machine anew.",
+		line("Cannot start a shell: %s. Retrying %q in %s; Ctrl-Alt-Del reboots.",
 			cut(err.Error()), step, noShellTime)
 		select {
 		case <-time.After(noShellTime):

@@ -135,7 +135,7 @@ func (s Space) awaitRoot(log *slog.Logger) {
 }
 
 // errNotReady is the error of a machine of which nobody expects to be a node.
-var errNotReady = errors.New("this machine is no node of a cluster")
+var errNotReady = errors.New("this machine is not a node of a cluster")
 
 // wait waits for the end of a session.
 func wait(pid int) {
@@ -156,7 +156,7 @@ func RunLogin(log *slog.Logger, space Space, args []string) int {
 	dirs := programDirs()
 	program := find(dirs, "login")
 	if program == "" {
-		log.Error("nobody can log in here: login(1) is not installed", "op", "login")
+		log.Error("cannot offer a login: login(1) is not installed", "op", "login")
 		return StatusNoLogin
 	}
 	argv := append([]string{program}, args...)

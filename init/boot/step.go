@@ -38,7 +38,7 @@ type step struct {
 
 // errStop ends the start after this step: the machine is started anew, or
 // continues in another root.
-var errStop = errors.New("the start ends here")
+var errStop = errors.New("boot stops here")
 
 // runner carries out steps, one after the other.
 type runner struct {
@@ -162,7 +162,7 @@ func (r *runner) attempt(ctx context.Context, s step) (result string, err error)
 		case <-deadline:
 			deadline, grace = nil, time.After(graceTime)
 		case <-grace:
-			return "", fmt.Errorf("%w, and it does not end: the kernel holds it", context.Cause(ctx))
+			return "", fmt.Errorf("%w, and it is blocked in the kernel", context.Cause(ctx))
 		case <-remind.C:
 			r.remind()
 		}

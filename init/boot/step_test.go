@@ -105,7 +105,7 @@ func TestStepLimit(t *testing.T) {
 		if b.states() != "obeys=failed hangs=failed next=done" {
 			t.Error(b.states())
 		}
-		for i, want := range []string{"not done within 1m0s: no disk", "not done within 1m0s, and it does not end: the kernel holds it", "fine"} {
+		for i, want := range []string{"not done within 1m0s: no disk", "not done within 1m0s, and it is blocked in the kernel", "fine"} {
 			if b.report.Phases[i].Why != want {
 				t.Errorf("%q, want %q", b.report.Phases[i].Why, want)
 			}

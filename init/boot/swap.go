@@ -35,7 +35,8 @@ func swapAreas(lines []fstab.Mount, config []string, c CommandLine) ([]swapArea,
 		if v, ok := m.Value("pri"); ok {
 			pri, err := strconv.ParseInt(v, 10, 16)
 			if err != nil {
-				errs = append(errs, fmt.Errorf("/etc/fstab:%d: pri=%s: a priority is from 0 to 32767", m.Line, v))
+				errs = append(errs, fmt.Errorf("/etc/fstab:%d: pri=%s: the priority must be from 0 to 32767",
+					m.Line, v))
 			} else if pri >= 0 {
 				a.flags |= sys.SwapPrefer | int(pri)
 			}

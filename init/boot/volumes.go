@@ -19,7 +19,7 @@ func (b *boot) activateVolumes(ctx context.Context, _ func(string)) (string, err
 	if program == "" && InMemory() {
 		return "none: the root in memory has no lvm(8)", nil
 	} else if program == "" {
-		return "", fmt.Errorf("there are disks of LVM, and lvm(8) is not installed: apt install lvm2")
+		return "", fmt.Errorf("found LVM disks, but lvm(8) is not installed: apt install lvm2")
 	}
 	if b.o.Load != nil {
 		if err := b.o.Load(ctx, "dm-mod"); err != nil {

@@ -29,9 +29,9 @@ func TestRefuses(t *testing.T) {
 		{"a package's", func(root string, _ *Options) {
 			_ = os.WriteFile(filepath.Join(root, "var/lib/dpkg/info/ssi.list"), []byte("/.\n/usr/sbin/ssi\n"), 0o600)
 		}, "belongs to the package ssi"},
-		{"a name that is taken", func(_ string, o *Options) { o.Links = append(o.Links, "mine") }, "/usr/local/bin/mine is there and is not ours"},
-		{"a directory", func(root string, _ *Options) { _ = os.MkdirAll(filepath.Join(root, "usr/sbin/ssi/x"), 0o700) }, "/sbin/ssi is there and is not ours"},
-		{"no program", func(_ string, o *Options) { o.Binary = nil }, "program is empty"},
+		{"a name that is taken", func(_ string, o *Options) { o.Links = append(o.Links, "mine") }, "/usr/local/bin/mine exists and was not installed by ssi"},
+		{"a directory", func(root string, _ *Options) { _ = os.MkdirAll(filepath.Join(root, "usr/sbin/ssi/x"), 0o700) }, "/sbin/ssi exists and was not installed by ssi"},
+		{"no program", func(_ string, o *Options) { o.Binary = nil }, "binary is empty"},
 		{"no system", func(root string, o *Options) { o.Root = filepath.Join(root, "etc") }, "does not look like the root of a Debian system"},
 		{"no directory", func(root string, o *Options) { o.Root = filepath.Join(root, "nosuch") }, "no such file"},
 	} {
@@ -161,10 +161,10 @@ func TestCommands(t *testing.T) {
 		args []string
 	}{
 		{"no man pages", "", []string{"install", "--root", root, "--man", t.TempDir()}},
-		{"no program for Linux", "", []string{"install", "--root", root, "--program", filepath.Join(root, "etc/debian_version")}},
+		{"not a Linux executable", "", []string{"install", "--root", root, "--program", filepath.Join(root, "etc/debian_version")}},
 		{"no such file", "", []string{"install", "--root", root + "/nosuch"}},
-		{"no directory", "", []string{"install", "--root", filepath.Join(root, "etc/debian_version")}},
-		{"nothing was changed:\n  found a cluster: ", "", []string{"install", "--root", root}},
+		{"not a directory", "", []string{"install", "--root", filepath.Join(root, "etc/debian_version")}},
+		{"nothing was changed:\n  create a cluster: ", "", []string{"install", "--root", root}},
 		{"not confirmed", "yes\n", []string{"uninstall", "--root", root, "--purge"}},
 	} {
 		if err := run(c.in, c.args...); err == nil || !strings.Contains(err.Error(), c.want) {

@@ -67,7 +67,7 @@ func bootItems(d *disk, asDefault bool) (items []item, notes []string) {
 		}
 		items = append(items, item{kind: kindFile, path: dir + "/ssi.conf", content: []byte(text), mode: 0o644})
 		notes = append(notes,
-			"the entry of systemd-boot is for the kernel of "+from+": run ssi install again after a new kernel")
+			"the systemd-boot entry uses the kernel of "+from+": run ssi install again after a new kernel")
 		if asDefault {
 			notes = append(notes, "make it the default of systemd-boot with: bootctl set-default ssi.conf")
 		}

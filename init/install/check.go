@@ -25,7 +25,7 @@ const spare = 16 << 20
 // the operator should know.
 func check(d *disk, o Options, items []item) (problems, notes []string) {
 	if len(o.Binary) == 0 {
-		problems = append(problems, "the program is empty")
+		problems = append(problems, "the ssi binary is empty")
 	}
 	if !d.isFile("/etc/debian_version") {
 		notes = append(notes, "this is not Debian: only what is printed here was done")
@@ -119,7 +119,7 @@ func conflict(d *disk, i item) error {
 	case there.kind == kindLink && path.Base(there.target) == path.Base(Program):
 		return nil
 	}
-	return fmt.Errorf("%s is there and is not ours: move it away", i.path)
+	return fmt.Errorf("%s exists and was not installed by ssi: move it away", i.path)
 }
 
 // checkSpace adds up what each file system gets.

@@ -53,31 +53,32 @@ func Command(env Env) *cobra.Command {
 		Use: "install [--dry-run] [--share | --cfs | --nfs | --storage WHERE] [--root DIR] [--name NAME] " +
 			"[--addr HOST:PORT]",
 		Short: "make this Debian machine the first node of a cluster",
-		Long: `install adds ssi to a Debian installation: this program as /sbin/ssi, a link for
-each command in /usr/local/bin, a configuration /etc/ssi/ssi.toml with the network
-as it is now if there is none, the directory of the netboot service, a new cluster unless the
-machine has one, and a boot entry "ssi" with init=/sbin/ssi beside the others
-(grub, systemd-boot, extlinux). What boots the machine now is not touched and
-stays the default, unless --default is given.
+		Long: `install adds ssi to a Debian system. It installs this program as /sbin/ssi, a link
+for each command in /usr/local/bin, and the network boot directory. Unless they
+exist, it creates a cluster and /etc/ssi/ssi.toml with the current network
+settings. It adds a boot entry "ssi" with init=/sbin/ssi (grub, systemd-boot or
+extlinux). The current boot entry is unchanged, and remains the default unless
+--default is given.
 
-Everything is recorded in /var/lib/ssi/install.json before it is done, so install
-can be repeated after an interruption or to bring a newer ssi, and ssi uninstall
-takes back exactly what was done.
+Each change is first recorded in /var/lib/ssi/install.json. You can therefore
+repeat install after an interruption or for a newer version, and ssi uninstall
+reverts exactly those changes.
 
---share has the other machines live in this Debian, by the cluster file system; by
-NFS if its root is not on ext4, XFS or Btrfs. A configuration that is there stays
-as it is, and with it the way in which the root is shared.
+--share makes this system the root of the other machines. It uses the cluster file
+system, or NFS if the root is not on ext4, XFS or Btrfs. An existing configuration
+is kept, including how it shares the root.
 
---storage is --share with a root that outlives this machine: on a disk that all
---servers reach (shared:DEVICE), on a disk in each of two (mirror:DEVICE,DEVICE),
-or on other servers (nfs:SERVER:/PATH, ceph:MONITOR:/PATH). Disks must be blank;
-this Debian is copied there at its first start with ssi.
+--storage is like --share, but the root survives the loss of this machine. It is
+stored on a disk that all --servers can access (shared:DEVICE), on one disk in
+each of two servers (mirror:DEVICE,DEVICE), or on external servers
+(nfs:SERVER:/PATH, ceph:MONITOR:/PATH). Disks must be blank; this system is copied
+to them when it first boots with ssi.
 
-With --root DIR it works on a system that does not run: mounted, or an image in
-the making. Its boot menu is then left to be made with update-grub in it.
+--root DIR installs into a system that is not running, such as a mounted disk or
+image. Afterwards, run update-grub in that system.
 
---hooks is for a shared root on another server. It writes nothing but the few files by
-which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.`,
+--hooks prepares a shared root on an external server. It writes only the files
+that integrate PAM, login shells, apt and /etc/init.d scripts with the cluster.`,
 		Example: `  ssi install --dry-run
   ssi install --name web --share
   ssi install --name web --storage mirror:/dev/sdb,/dev/sda
@@ -117,26 +118,27 @@ which PAM, login shells, apt and the scripts of /etc/init.d know of the cluster.
 			}
 			updatePAM(cmd.Context(), env, o.Root)
 			_, err = fmt.Fprintln(env.Out,
-				"Choose the boot entry ssi at the next start; `ssi uninstall` takes everything back.")
+				"Choose the boot entry ssi at the next boot; `ssi uninstall` reverts all changes.")
 			return err
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&o.DryRun, "dry-run", "n", false, "print every change, make none")
+	f.BoolVarP(&o.DryRun, "dry-run", "n", false, "print the changes without making them")
 	f.StringVar(&o.Root, "root", "/", "install into the system in `DIR`")
 	f.BoolVar(&o.Default, "default", false, "make the new boot entry the default")
-	f.BoolVar(&o.Share, "share", false, "have machines without a disk live in this Debian, and its services run")
-	f.BoolVar(&o.CFS, "cfs", false, "--share, by the cluster file system in any case")
-	f.BoolVar(&o.NFS, "nfs", false, "--share, by the kernel's NFS")
-	f.StringVar(&storage, "storage", "", "--share, with the root `WHERE` it outlives this machine")
-	f.IntSliceVar(&servers, "servers", nil, "the `NODES` that serve it, in this order (default 1,2)")
-	f.BoolVar(&noCluster, "no-cluster", false, "found no cluster: cluster init or cluster join follows")
-	f.BoolVar(&hooks, "hooks", false, "only write the files for other programs")
+	f.BoolVar(&o.Share, "share", false, "share this root with diskless machines, and run its services")
+	f.BoolVar(&o.CFS, "cfs", false, "like --share, but always use the cluster file system")
+	f.BoolVar(&o.NFS, "nfs", false, "like --share, but use the kernel's NFS server")
+	f.StringVar(&storage, "storage", "",
+		"like --share, but store the root at `WHERE`, so that it survives this machine")
+	f.IntSliceVar(&servers, "servers", nil, "the `NODES` that serve the root, in order of preference (default 1,2)")
+	f.BoolVar(&noCluster, "no-cluster", false, "do not create a cluster; run cluster init or cluster join later")
+	f.BoolVar(&hooks, "hooks", false, "write only the files for PAM, login shells, apt and /etc/init.d")
 	f.StringVar(&founding.Name, "name", "ssi", "`NAME` of the cluster")
 	f.StringVar(&founding.Addr, "addr", "",
 		"`HOST:PORT` where other nodes reach this one (default: the address of the default route, port 1985)")
 	f.StringVar(&man, "man", "", "also install the man pages in `DIR`, as made by make man")
-	f.StringVar(&binary, "program", "", "install `FILE` instead of the program that runs")
+	f.StringVar(&binary, "program", "", "install `FILE` instead of the running binary")
 	for _, other := range []string{"dry-run", "default", "share", "cfs", "nfs", "storage"} {
 		cmd.MarkFlagsMutuallyExclusive("hooks", other)
 	}
@@ -151,14 +153,13 @@ func UninstallCommand(env Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "uninstall [--dry-run] [--purge] [--root DIR]",
 		Short: "undo what ssi install did",
-		Long: `uninstall takes back what install has recorded: files that were there before come
-back, the others are removed. A file that somebody has changed since is kept and
-named. The cluster's state stays in /var/lib/ssi; --purge removes it too, with
-the keys: as the only node, the cluster is gone with it. --purge asks; --yes
-answers.
+		Long: `uninstall reverts the changes that install recorded: it restores replaced files
+and removes added ones. Files modified since then are kept and listed. The cluster
+state stays in /var/lib/ssi. --purge also removes that state and the keys, which
+destroys the cluster if this is its only node. --purge asks for confirmation
+unless --yes is given.
 
-Do not run it on a system that was booted with ssi: start the other boot entry
-first.`,
+Do not run it on a system that was booted with ssi; boot the other entry first.`,
 		Example: `  ssi uninstall --dry-run
   ssi uninstall
   ssi uninstall --purge --yes`,
@@ -187,15 +188,14 @@ first.`,
 		},
 	}
 	f := cmd.Flags()
-	f.BoolVarP(&o.DryRun, "dry-run", "n", false, "print every change, make none")
+	f.BoolVarP(&o.DryRun, "dry-run", "n", false, "print the changes without making them")
 	f.StringVar(&o.Root, "root", "/", "uninstall from the system in `DIR`")
 	f.BoolVar(&o.Purge, "purge", false, "also remove the state of the cluster, with its keys")
-	f.BoolVar(&yes, "yes", false, "do not ask")
+	f.BoolVar(&yes, "yes", false, "do not ask for confirmation")
 	return applet.Manual(cmd, exitInstall, "ssi-install(1)")
 }
 
-const exitInstall = "0 done, or there was nothing to do\n1 it is refused or failed, with the reason\n" +
-	"2 the command line makes no sense"
+const exitInstall = "0 done, or there was nothing to do\n1 refused or failed; stderr says why\n2 usage error"
 
 // checkRoot refuses what is no root directory, and others than root on a machine
 // that runs.
@@ -210,7 +210,7 @@ func checkRoot(env Env, root *string) error {
 		return applet.Usagef("--root: %v", err)
 	}
 	if !info.IsDir() {
-		return applet.Usagef("--root %s: this is no directory", abs)
+		return applet.Usagef("--root %s: not a directory", abs)
 	}
 	if abs == "/" && os.Geteuid() != 0 {
 		return errors.New("only root can change this machine: use sudo; nothing was changed")
@@ -232,14 +232,14 @@ func program(path string) ([]byte, error) {
 		return nil, fmt.Errorf("read the program: %w", err)
 	}
 	if !info.Mode().IsRegular() || info.Size() > maxFile {
-		return nil, fmt.Errorf("read the program: %s is no file of at most %d MiB", path, maxFile>>20)
+		return nil, fmt.Errorf("read the program: %s is not a file of at most %d MiB", path, maxFile>>20)
 	}
 	b, err := os.ReadFile(path)
 	if err != nil {
 		return nil, fmt.Errorf("read the program: %w", err)
 	}
 	if !strings.HasPrefix(string(b), "\x7fELF") {
-		return nil, fmt.Errorf("read the program: %s is no program for Linux", path)
+		return nil, fmt.Errorf("read the program: %s is not a Linux executable", path)
 	}
 	return b, nil
 }
@@ -292,11 +292,11 @@ func bootedWithSSI() bool {
 // confirmPurge asks for the word.
 func confirmPurge(env Env) error {
 	if !env.Terminal {
-		return applet.Usagef("--purge removes the keys of the cluster for ever and there is no terminal to ask at: " +
-			"say --yes if that is meant")
+		return applet.Usagef("--purge permanently removes the cluster's keys, " +
+			"and there is no terminal for confirmation: use --yes to confirm")
 	}
 	fmt.Fprintf(env.Err,
-		"This removes the state and the keys of the cluster of this machine for ever.\nType purge to go on: ")
+		"This permanently removes the cluster state and keys from this machine.\nType purge to continue: ")
 	line, err := bufio.NewReader(io.LimitReader(env.In, 100)).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err

@@ -68,7 +68,7 @@ func keepNetwork(o Options, text []byte, whole string, c config.Config,
 	n, err := o.Network()
 	if err != nil {
 		return text, c, []string{without +
-			fmt.Sprintf("write one before you boot with ssi; how it is now could not be found out: %v", err)}
+			fmt.Sprintf("write one before you boot with ssi; cannot read the current network settings: %v", err)}
 	}
 	tables, notes := n.tables(addrOf(o.Addr))
 	lines := tomlOf(tables)
@@ -80,13 +80,13 @@ func keepNetwork(o Options, text []byte, whole string, c config.Config,
 	kept, err := config.Parse(configFile, whole)
 	if err != nil {
 		return text, c, append(notes,
-			without+fmt.Sprintf("write one before you boot with ssi; what it has now cannot be kept: %v", err))
+			without+fmt.Sprintf("write one before you boot with ssi; the current settings cannot be kept: %v", err))
 	}
 	if exists {
-		return text, c, append(notes, without+"add these lines, which keep it as it is now:"+indent(lines))
+		return text, c, append(notes, without+"add these lines to keep the current settings:"+indent(lines))
 	}
 	return []byte(whole), kept, append(notes,
-		configFile+" keeps the network as it is now; look whether that is what you want:"+indent(lines))
+		configFile+" keeps the current network settings; please review them:"+indent(lines))
 }
 
 // indent sets lines off from the text before them.

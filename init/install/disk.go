@@ -251,7 +251,7 @@ func workOn(doing, dir string, step func() error, f func(*disk) error) (err erro
 	}
 	defer lock.Close()
 	if err := unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
-		return fmt.Errorf("another install or uninstall works on it: lock %s: %w", path.Dir(StateDir), err)
+		return fmt.Errorf("another install or uninstall is running: lock %s: %w", path.Dir(StateDir), err)
 	}
 	// Closing is not enough: a child that was just forked has the file, too.
 	defer func() { _ = unix.Flock(int(lock.Fd()), unix.LOCK_UN) }()

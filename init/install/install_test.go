@@ -66,7 +66,7 @@ func TestDryRun(t *testing.T) {
 	testkit.Must(t, Install(t.Context(), o))
 	for line := range strings.Lines(real.String()) {
 		verb, what, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if what = strings.TrimSpace(what); verb != "founded" && !strings.Contains(dry.String(), what) {
+		if what = strings.TrimSpace(what); verb != "created" && !strings.Contains(dry.String(), what) {
 			t.Errorf("%q was not announced:\n%s", line, dry.String())
 		}
 	}

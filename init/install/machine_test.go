@@ -337,12 +337,12 @@ func TestInstalledMachine(t *testing.T) {
 	s.must("mount -r /dev/vdb /mnt")
 	s.servicePackage()
 	s.must("touch /run/before")
-	s.says("/mnt/ssi install --dry-run --name stock", "would write  /sbin/ssi", "would write  /etc/grub.d/41_ssi", "would found", "would run    update-grub",
+	s.says("/mnt/ssi install --dry-run --name stock", "would write  /sbin/ssi", "would write  /etc/grub.d/41_ssi", "would create", "would run    update-grub",
 		`address = ["10.66.0.1/24"]`)
 	if out := s.must("find / -xdev -newer /run/before -type f -not -path '/var/log/*' -not -path '/var/lib/systemd/*'"); out != "" {
 		t.Errorf("a dry run changed %s", out)
 	}
-	s.says("/mnt/ssi install --share --name stock", "founded      cluster stock", "at 10.66.0.1:1985", "ran          update-grub",
+	s.says("/mnt/ssi install --share --name stock", "created      cluster stock", "at 10.66.0.1:1985", "ran          update-grub",
 		`mac = "`+stockMAC+`"`, `gateway = "10.66.0.254"`, `dns = ["10.66.0.254"]`, `role = "interconnect"`)
 	s.must("test -d /var/lib/ssi/netboot")
 

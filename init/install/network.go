@@ -109,7 +109,7 @@ func (n Network) tables(host netip.Addr) (tables []config.Interface, notes []str
 	for _, l := range n.Links {
 		if why := n.unable(l); why != "" {
 			notes = append(notes,
-				fmt.Sprintf("%s, which has %s, is %s: ssi does not configure that, and it is missing once ssi is init",
+				fmt.Sprintf("%s, which has %s, is %s: ssi cannot configure it, so it will be missing once ssi is init",
 					l.Name, l.has(), why))
 			continue
 		}
@@ -148,7 +148,7 @@ func (n Network) unable(l Link) string {
 		return ""
 	case "bond":
 		if l.Bond.Mode != config.ActiveBackup && l.Bond.Mode != config.LACP {
-			return "a bond of the mode " + l.Bond.Mode
+			return "a bond in mode " + l.Bond.Mode
 		}
 		return ""
 	case "vlan":

@@ -132,14 +132,14 @@ parent = "bond0"
 		"bridges": {
 			links: []Link{{Name: "docker0", Kind: "bridge", MTU: 1500, Addrs: prefixes("172.17.0.1/16")},
 				{Name: "br0", Kind: "bridge", MTU: 1500, Addrs: prefixes("10.0.0.1/24")}, {Name: "eth0", MAC: mac("1"), Master: "br0", MTU: 1500}},
-			notes: []string{"br0, which has 10.0.0.1/24, is a bridge: ssi does not configure that, and it is missing once ssi is init"}},
+			notes: []string{"br0, which has 10.0.0.1/24, is a bridge: ssi cannot configure it, so it will be missing once ssi is init"}},
 		"what ssi cannot": {
 			links: []Link{{Name: "wlan0", MAC: mac("1"), Wireless: true, MTU: 1500, DHCP: true},
 				{Name: "bond0", Kind: "bond", Bond: config.Bond{Mode: "balance-rr"}, MTU: 1500, Addrs: prefixes("10.0.0.1/24")},
 				{Name: "v", Kind: "vlan", Parent: "br0", VLAN: 7, MTU: 1500, Addrs: prefixes("10.1.0.1/24")}},
-			notes: []string{"wlan0, which has an address by DHCP, is a wireless interface: ssi does not configure that, and it is missing once ssi is init",
-				"bond0, which has 10.0.0.1/24, is a bond of the mode balance-rr: ssi does not configure that, and it is missing once ssi is init",
-				"v, which has 10.1.0.1/24, is a VLAN on br0: ssi does not configure that, and it is missing once ssi is init"}},
+			notes: []string{"wlan0, which has an address by DHCP, is a wireless interface: ssi cannot configure it, so it will be missing once ssi is init",
+				"bond0, which has 10.0.0.1/24, is a bond in mode balance-rr: ssi cannot configure it, so it will be missing once ssi is init",
+				"v, which has 10.1.0.1/24, is a VLAN on br0: ssi cannot configure it, so it will be missing once ssi is init"}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := Network{Links: c.links, DNS: dns}
@@ -185,7 +185,7 @@ func TestInstallNetwork(t *testing.T) {
 	root := fakeRoot(t)
 	out, err := install(root, "10.0.0.1:1985", now, nil)
 	testkit.Must(t, err)
-	said(out, "keeps the network as it is now", shown+"\n    role = \"interconnect\"\n")
+	said(out, "keeps the current network settings", shown+"\n    role = \"interconnect\"\n")
 	if got := read(t, root, "etc/ssi/ssi.toml"); !strings.HasSuffix(got, lines+"role = \"interconnect\"\n") || !strings.HasPrefix(got, "# example\n") {
 		t.Errorf("ssi.toml:\n%s", got)
 	}
@@ -204,9 +204,9 @@ func TestInstallNetwork(t *testing.T) {
 		err  error
 		want string
 	}{
-		{"log_level = \"warn\"\n", now, nil, "add these lines, which keep it as it is now:" + shown},
+		{"log_level = \"warn\"\n", now, nil, "add these lines to keep the current settings:" + shown},
 		{"", Network{}, nil, "has no address now"},
-		{"", now, errors.New("no rtnetlink"), "how it is now could not be found out: no rtnetlink"},
+		{"", now, errors.New("no rtnetlink"), "cannot read the current network settings: no rtnetlink"},
 		{"", Network{Links: []Link{{Name: "bond0", Kind: "bond", Bond: config.Bond{Mode: config.LACP}, Addrs: prefixes("10.0.0.1/24")}}}, nil, "cannot be kept: /etc/ssi/ssi.toml:"},
 		{"[[interface]]\nname = \"eth0\"\n", Network{}, errors.New("not asked"), ""},
 	} {

@@ -173,7 +173,7 @@ func install(ctx context.Context, d *disk, o Options) error {
 	problems, more := check(d, o, items)
 	if o.Found != nil && !d.isFile(clusterFile) {
 		if o.addr, err = o.Where(c); err != nil {
-			problems = append(problems, fmt.Sprintf("found a cluster: %v", err))
+			problems = append(problems, fmt.Sprintf("create a cluster: %v", err))
 		}
 	}
 	if len(problems) > 0 {
@@ -219,7 +219,7 @@ func preview(d *disk, o Options, items []item) error {
 		}
 	}
 	if o.Found != nil && !d.isFile(clusterFile) {
-		fmt.Fprintf(o.Out, "would found  a cluster whose first node is this machine, at %s, in %s/\n",
+		fmt.Fprintf(o.Out, "would create a cluster whose first node is this machine, at %s, in %s/\n",
 			o.addr, StateDir)
 	}
 	if menu {
@@ -311,7 +311,7 @@ func found(ctx context.Context, d *disk, o Options) error {
 	if err != nil {
 		return fmt.Errorf("%w; what was done is recorded: run it again to finish, or ssi uninstall", err)
 	}
-	_, err = fmt.Fprintf(o.Out, "founded      %s\n", said)
+	_, err = fmt.Fprintf(o.Out, "created      %s\n", said)
 	return err
 }
 
@@ -321,14 +321,14 @@ func update(ctx context.Context, d *disk, run func(context.Context) error, out i
 		return nil
 	}
 	if run == nil {
-		_, err := fmt.Fprintln(out, "note: run update-grub in that system: its menu does not say yet what was changed")
+		_, err := fmt.Fprintln(out, "note: run update-grub in that system to update its boot menu")
 		return errors.Join(err, clearUpdate(d, r))
 	}
 	if err := d.change(); err != nil {
 		return err
 	}
 	if err := run(ctx); err != nil {
-		return fmt.Errorf("make the boot menu again: %w; the entries that were there are not touched by that", err)
+		return fmt.Errorf("regenerate the boot menu: %w; existing entries are unchanged", err)
 	}
 	if _, err := fmt.Fprintln(out, "ran          update-grub"); err != nil {
 		return err

@@ -30,7 +30,7 @@ func put(d *disk, o Options, r *record, i item) error {
 		return putDir(d, o, r, i.path, i.mode)
 	}
 	if there.kind == kindDir || there.kind == "other" {
-		return fmt.Errorf("something else is there: move it away")
+		return fmt.Errorf("another file is in the way: move it away")
 	}
 	if err := note(d, r, i, there); err != nil {
 		return err

@@ -75,15 +75,15 @@ func readRecord(d *disk) (*record, error) {
 	var r record
 	switch {
 	case t.kind != kindFile || len(t.content) > maxRecord:
-		err = fmt.Errorf("it is no plain file of at most %d bytes", maxRecord)
+		err = fmt.Errorf("not a regular file of at most %d bytes", maxRecord)
 	default:
 		if err = json.Unmarshal(t.content, &r); err == nil {
 			err = r.check()
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w; without it nobody knows what to undo: "+
-			"restore it from a backup, or remove it to keep what is installed", recordFile, err)
+		return nil, fmt.Errorf("%s: %w; uninstall needs this record: restore it from a backup, "+
+			"or remove it to keep what is installed", recordFile, err)
 	}
 	return &r, nil
 }
@@ -92,17 +92,17 @@ func readRecord(d *disk) (*record, error) {
 // would be removed.
 func (r *record) check() error {
 	if r.Version != version {
-		return fmt.Errorf("version %d is of another ssi", r.Version)
+		return fmt.Errorf("unsupported record version %d", r.Version)
 	}
 	for _, e := range r.Entries {
 		if !path.IsAbs(e.Path) || path.Clean(e.Path) != e.Path || e.Path == "/" {
-			return fmt.Errorf("%q is no path", e.Path)
+			return fmt.Errorf("%q is not a path", e.Path)
 		}
 		if !slices.Contains([]string{kindFile, kindDir, kindLink}, e.Kind) {
-			return fmt.Errorf("%q is no kind of entry", e.Kind)
+			return fmt.Errorf("unknown entry kind %q", e.Kind)
 		}
 		if e.Saved != "" && path.Base(e.Saved) != e.Saved {
-			return fmt.Errorf("%q is no name of a saved file", e.Saved)
+			return fmt.Errorf("invalid saved file name %q", e.Saved)
 		}
 	}
 	return nil

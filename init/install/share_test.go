@@ -30,10 +30,10 @@ func TestShare(t *testing.T) {
 		"nfs stays":         {flag: "share", there: `root = "nfs"` + services, root: config.RootNFS, says: "stays shared by NFS"},
 		"nfs stays unasked": {there: `root = "nfs"`, root: config.RootNFS},
 		"cfs stays":         {flag: "share", fs: "fuse.cfs", there: `root = "cfs"` + services, root: config.RootCFS},
-		"no key":            {flag: "share", there: `name = "mine"`, says: `write root = "cfs" there`},
-		"no services":       {flag: "share", there: `root = "nfs"`, says: `write root = "nfs" there, and services`},
-		"cfs against nfs":   {flag: "cfs", there: `root = "nfs"` + services, says: `write root = "cfs" there`},
-		"nfs against cfs":   {flag: "nfs", there: `root = "cfs"` + services, says: `write root = "nfs" there`},
+		"no key":            {flag: "share", there: `name = "mine"`, says: `set root = "cfs" there`},
+		"no services":       {flag: "share", there: `root = "nfs"`, says: `set root = "nfs" there, and services`},
+		"cfs against nfs":   {flag: "cfs", there: `root = "nfs"` + services, says: `set root = "cfs" there`},
+		"nfs against cfs":   {flag: "nfs", there: `root = "cfs"` + services, says: `set root = "nfs" there`},
 	} {
 		t.Run(name, func(t *testing.T) {
 			root := fakeRoot(t)

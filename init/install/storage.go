@@ -31,11 +31,11 @@ func ParseStorage(text string, servers []int) (Storage, error) {
 		return Storage{Root: config.RootCFS, Table: table}, nil
 	}
 	if _, external := config.RootServers(text); !external && text != "" {
-		return Storage{}, fmt.Errorf("--storage %s: it may be shared:DEVICE, mirror:DEVICE,DEVICE, nfs:SERVER:/PATH "+
-			"or ceph:MONITOR:/PATH", text)
+		return Storage{}, fmt.Errorf("--storage %s: must be shared:DEVICE, mirror:DEVICE,DEVICE, "+
+			"nfs:SERVER:/PATH or ceph:MONITOR:/PATH", text)
 	}
 	if servers != nil {
-		return Storage{}, errors.New("--servers is for --storage shared:… and mirror:…")
+		return Storage{}, errors.New("--servers requires --storage shared:… or mirror:…")
 	}
 	return Storage{Root: text}, nil
 }
@@ -75,5 +75,6 @@ func (s Storage) check(c config.Config) error {
 		slices.ContainsFunc(c.Storage, func(t config.Storage) bool { return reflect.DeepEqual(t, s.Table) }) {
 		return nil
 	}
-	return fmt.Errorf("nothing was changed: --storage: %s is yours: write at its end:%s", configFile, indent(s.toml()))
+	return fmt.Errorf("nothing was changed: --storage: %s has local changes: append these lines:%s",
+		configFile, indent(s.toml()))
 }

@@ -33,7 +33,7 @@ func TestStorage(t *testing.T) {
 
 		before := tree(t, root)
 		o.Storage, _ = ParseStorage("shared:/dev/other", []int{3, 4})
-		if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), "is yours: write") ||
+		if err := Install(t.Context(), o); err == nil || !strings.Contains(err.Error(), "has local changes: ") ||
 			!cmp.Equal(before, tree(t, root)) {
 			t.Errorf("another storage than %s: %v", text, err)
 		}
@@ -46,14 +46,14 @@ func TestWrongStorage(t *testing.T) {
 		servers []int
 		says    string
 	}{
-		{"/dev/sdb", nil, "it may be shared:DEVICE"},
-		{"shared", nil, "is no path of a device"},
-		{"shared:sdb", nil, "is no path of a device"},
+		{"/dev/sdb", nil, "must be shared:DEVICE"},
+		{"shared", nil, "is not a device path"},
+		{"shared:sdb", nil, "is not a device path"},
 		{"mirror:/dev/sdb", nil, "name the disk of each server"},
 		{"mirror:/dev/sdb,/dev/sdb", []int{1, 2, 3}, "name the two nodes"},
-		{"shared:/dev/sdb", []int{1, 1}, "1 is there twice"},
-		{"nfs:filer:/root", []int{1, 2}, "--servers is for"},
-		{"", []int{1, 2}, "--servers is for"},
+		{"shared:/dev/sdb", []int{1, 1}, "1 is listed twice"},
+		{"nfs:filer:/root", []int{1, 2}, "--servers requires"},
+		{"", []int{1, 2}, "--servers requires"},
 	} {
 		if _, err := ParseStorage(c.text, c.servers); err == nil || !strings.Contains(err.Error(), c.says) {
 			t.Errorf("%+v: %v", c, err)

@@ -162,7 +162,7 @@ func reverse(d *disk, e entry, there thing) (verb string, do func() error, keep 
 	return "restore", func() error {
 		b, err := d.read(path.Join(savedDir, e.Saved))
 		if err != nil {
-			return fmt.Errorf("what was there before: %w", err)
+			return fmt.Errorf("original file: %w", err)
 		}
 		return d.write(e.Path, b, e.Mode)
 	}, ""

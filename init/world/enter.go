@@ -20,8 +20,8 @@ const (
 )
 
 // ErrNone is the error of Execute where no services of the distribution run.
-var ErrNone = errors.New("no services of the distribution run on this node; " +
-	"`services = true` in [machine] of ssi.toml has them run")
+var ErrNone = errors.New("the distribution's services are not running on this node; " +
+	"set `services = true` in [machine] of ssi.toml")
 
 // Execute runs a program among the services: it sees the processes of this node only. If systemd is just
 // starting, it is waited for. The error is that of exec.Cmd.Run.

@@ -56,7 +56,7 @@ type Root struct {
 // Inside is process 1 of a world before systemd is, or in its place. It returns only if it cannot be that.
 func Inside(log *slog.Logger, root func() Root) error {
 	if os.Getpid() != 1 {
-		return errors.New("this is for process 1 of a namespace; the system starts it")
+		return errors.New("only the system starts this, as PID 1 of a namespace")
 	}
 	signals := catchAll()
 	if err := mountProc("proc"); err != nil {
@@ -152,7 +152,7 @@ func beOrdinary() { _ = os.WriteFile("/proc/self/oom_score_adj", []byte("0"), 0)
 // leaves the root of people, which may have to be unmounted while this is still a node.
 func Ended(verb string) error {
 	if os.Getpid() != 1 {
-		return errors.New("this is for process 1 of a namespace; the system starts it")
+		return errors.New("only the system starts this, as PID 1 of a namespace")
 	}
 	init := "/proc/" + strconv.Itoa(keeper.WorldPID)
 	if !sameMounts("/proc/self", init) {
@@ -177,7 +177,7 @@ func layMounts() error {
 	// What covers a copy of /proc, as in a chroot, must not cover that of all.
 	if err := errors.Join(unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, ""),
 		unix.Mount("", "/proc", "", unix.MS_REC|unix.MS_SLAVE, ""), unix.Unshare(unix.CLONE_NEWNS)); err != nil {
-		return fmt.Errorf("have people and services see the same mounts: %w", err)
+		return fmt.Errorf("share mounts between users and services: %w", err)
 	}
 	// Debian's initramfs has forbidden programs there, such as generators. Where it is no mount, nobody has.
 	_ = unix.Mount("", "/run", "", unix.MS_REMOUNT|unix.MS_BIND|unix.MS_NOSUID|unix.MS_NODEV, "")

@@ -62,7 +62,7 @@ func Run(c Config) int {
 		mark, _ := os.ReadFile(keeper.EndMark) // nobody has asked for the end
 		if ending := cmp.Or(endingOf(end.first, end.init), begun(mark)); ending != 0 {
 			if err := boot.EndMachine(ending, false); err != nil {
-				c.Log.Error("end the machine", "op", "world", "err", err)
+				c.Log.Error("shut down the machine", "op", "world", "err", err)
 			}
 			<-told.Done()
 			return 0
@@ -101,15 +101,15 @@ func begun(mark []byte) keeper.Ending {
 
 // crashed says so, and keeps a systemd out of the next world that would end that one, too.
 func (c Config) crashed(end outcome, crashes int) {
-	next := "it is started again"
+	next := "restarting it"
 	if _, none := os.Lstat(service.SystemdSocket); none != nil || crashes >= maxCrashes {
-		next = "mend that, then `ssi services --start` tries again"
+		next = "fix the cause, then run `ssi services --start`"
 		_ = os.WriteFile(heldFile, nil, 0o644) // else it is tried again
 		time.Sleep(respawnTime)                // what ends the world may be something else
 	}
 	Fail(c.Log,
-		fmt.Errorf("systemd ended (%v), and all programs of this node with it; "+
-			"`journalctl _PID=1` or `dmesg` has why; %s",
+		fmt.Errorf("systemd exited (%v), which ended all programs on this node; "+
+			"see `journalctl _PID=1` or `dmesg`; %s",
 			proc.Describe(end.first), next))
 }
 
@@ -117,7 +117,7 @@ func (c Config) crashed(end outcome, crashes int) {
 func Resume() error {
 	err := os.Remove(heldFile)
 	if errors.Is(err, fs.ErrNotExist) {
-		return errors.New("no systemd waits for that on this node; `ssi status` says what is wrong")
+		return errors.New("systemd is not waiting to be restarted on this node; see `ssi status`")
 	}
 	return err
 }
@@ -125,7 +125,7 @@ func Resume() error {
 // once runs one world, from a thread that ends afterwards. It is told to end when ctx does.
 func (c Config) once(ctx context.Context) (end outcome, err error) {
 	if err := forget(); err != nil {
-		c.Log.Warn("what an earlier world left", "op", "world", "err", err)
+		c.Log.Warn("cannot clean up the previous systemd namespace", "op", "world", "err", err)
 	}
 	kind := "container"
 	if sys.FirstPIDNamespace() {
@@ -133,7 +133,7 @@ func (c Config) once(ctx context.Context) (end outcome, err error) {
 	}
 	env := append(os.Environ(), keeper.WorldEnv+"="+kind)
 	if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS | unix.CLONE_NEWPID); err != nil {
-		return end, fmt.Errorf("make their namespaces: %w", err)
+		return end, fmt.Errorf("create the service namespaces: %w", err)
 	}
 	r, w, err := os.Pipe()
 	if err != nil {
@@ -160,7 +160,7 @@ func (c Config) once(ctx context.Context) (end outcome, err error) {
 		return end, err
 	}
 	if err := sys.OnThread(func() error { return keeper.NoteWorld(init) }); err != nil { // by the /proc outside
-		c.Log.Warn("nobody finds the world", "op", "world", "err", err)
+		c.Log.Warn("cannot record the systemd namespace", "op", "world", "err", err)
 	}
 	defer context.AfterFunc(ctx, func() { _ = unix.Kill(init, unix.SIGTERM) })()
 	end.init = await(init)

@@ -33,7 +33,8 @@ func systemdIn(root string) (path string, err error) {
 			return "", err
 		}
 		if v := versionIn(root + filepath.Dir(path)); v != 0 && v < oldestSystemd {
-			return "", fmt.Errorf("%w %d or later, but %d: upgrade the distribution, %s", ErrNoSystemd, oldestSystemd,
+			return "", fmt.Errorf("%w %d or later (found %d): upgrade the distribution, %s",
+				ErrNoSystemd, oldestSystemd,
 				v, without)
 		}
 		return path, nil

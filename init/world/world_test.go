@@ -46,7 +46,7 @@ func TestSystemdIn(t *testing.T) {
 		t.Errorf("%s, %v", path, err)
 	}
 	testkit.WriteFile(t, filepath.Join(root, "lib/systemd/libsystemd-shared-241.so"), "", 0o644) // of Debian 10
-	if _, err := systemdIn(root); !errors.Is(err, ErrNoSystemd) || !strings.Contains(err.Error(), "247 or later, but 241") {
+	if _, err := systemdIn(root); !errors.Is(err, ErrNoSystemd) || !strings.Contains(err.Error(), "247 or later (found 241)") {
 		t.Error(err)
 	}
 	if err := Inside(nil, nil); err == nil {
