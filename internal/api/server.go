@@ -291,10 +291,10 @@ func (s *Server) noMethod(name string) error {
 		return noInterface(iface)
 	}
 	return &standard{errorMethod, "method", name, errno.New(errno.NotFound, "call", 0,
-		"this daemon has no method %q; is it of another version? See `ssi version`", name)}
+		"this daemon has no method %q; it may be a different version, see `ssi version`", name)}
 }
 
 func noInterface(name string) error {
 	return &standard{errorInterface, "interface", name, errno.New(errno.NotFound, "call", 0,
-		"this daemon has no interface %q; is it of another version? See `ssi version`", name)}
+		"this daemon has no interface %q; it may be a different version, see `ssi version`", name)}
 }

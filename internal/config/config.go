@@ -147,7 +147,7 @@ func readFile(path string, limit int64) ([]byte, error) {
 		return nil, err
 	}
 	if !info.Mode().IsRegular() || info.Size() > limit {
-		return nil, &Error{File: path, Text: fmt.Sprintf("not a plain file of at most %d bytes", limit)}
+		return nil, &Error{File: path, Text: fmt.Sprintf("not a regular file of at most %d bytes", limit)}
 	}
 	return os.ReadFile(path)
 }
@@ -251,7 +251,7 @@ func CheckProfile(name string) error {
 // oneOf refuses a word that is not among those of its kind.
 func oneOf(kind, word string, all ...string) error {
 	if !slices.Contains(all, word) {
-		return fmt.Errorf("%q is no %s; the %ss are: %s", word, kind, kind, strings.Join(all, ", "))
+		return fmt.Errorf("%q is not a valid %s; the %ss are: %s", word, kind, kind, strings.Join(all, ", "))
 	}
 	return nil
 }
@@ -259,7 +259,8 @@ func oneOf(kind, word string, all ...string) error {
 // CheckName refuses what cannot be the name of a node.
 func CheckName(name string) error {
 	if !regexp.MustCompile(`^[a-z0-9]([a-z0-9-]*[a-z0-9])?$`).MatchString(name) || len(name) > MaxName {
-		return fmt.Errorf("%q: a name has at most %d of a-z, 0-9 and -, and no - at its ends", name, MaxName)
+		return fmt.Errorf("%q: a name must be at most %d characters from a-z, 0-9 and -, "+
+			"and must not start or end with -", name, MaxName)
 	}
 	return checkAddressable(name)
 }
@@ -268,7 +269,7 @@ func CheckName(name string) error {
 // "best".
 func checkAddressable(name string) error {
 	if strings.Trim(name, "0123456789") == "" || name == "best" {
-		return fmt.Errorf("%q cannot be a name: onnode takes it for something else", name)
+		return fmt.Errorf("%q cannot be a name: it has a special meaning for onnode", name)
 	}
 	return nil
 }
@@ -296,7 +297,7 @@ func checkClasses(classes []string) error {
 
 func checkVoters(n int) error {
 	if n < 1 || n > 7 || n%2 == 0 {
-		return fmt.Errorf("%d: it is 1, 3, 5 or 7", n)
+		return fmt.Errorf("%d: must be 1, 3, 5 or 7", n)
 	}
 	return nil
 }
@@ -316,7 +317,8 @@ func checkLocalFiles(paths []string) error {
 	for _, path := range paths {
 		dir := strings.TrimSuffix(path, "/")
 		if slices.Contains([]string{"", "/bin", "/etc", "/lib", "/sbin", "/usr", "/var", "/var/lib"}, dir) {
-			return fmt.Errorf("%q: nodes would begin with an empty one, and could not run; name what is in it", path)
+			return fmt.Errorf("%q: nodes cannot run with an empty copy of this directory; "+
+				"list paths inside it instead", path)
 		}
 		if err := checkPath(dir); err != nil {
 			return err
@@ -344,7 +346,7 @@ func checkListen(addr string) error {
 		return err
 	}
 	if _, err := netip.ParseAddr(host); host != "" && err != nil {
-		return fmt.Errorf("%q: %q is no IP address; leave it away to listen on all", addr, host)
+		return fmt.Errorf("%q: %q is not an IP address; omit it to listen on all addresses", addr, host)
 	}
 	return nil
 }
@@ -352,11 +354,11 @@ func checkListen(addr string) error {
 func hostOf(addr string) (string, error) {
 	host, p, err := net.SplitHostPort(addr)
 	if err != nil {
-		return "", fmt.Errorf("%q is no HOST:PORT, such as 10.0.0.1:%d", addr, Port)
+		return "", fmt.Errorf("%q is not HOST:PORT, such as 10.0.0.1:%d", addr, Port)
 	}
 	n, err := strconv.ParseUint(p, 10, 16)
 	if err != nil || n == 0 {
-		return "", fmt.Errorf("%q: the port is a number from 1 to 65535", addr)
+		return "", fmt.Errorf("%q: the port must be a number from 1 to 65535", addr)
 	}
 	return host, nil
 }

@@ -99,32 +99,32 @@ func TestMistakes(t *testing.T) {
 		{"profile = \"fast\"\n\n  listne = \":1\"", "f:3:3: ", `there is no setting "listne"; the settings are: profile, name`},
 		{"[tls]\nkey = 1", "f:1:2: ", `there is no setting "tls"`},
 		{"a.b = 1", "f:1:1: ", `there is no setting "a`},
-		{"profile = \"slow\"", "f:1:1: ", `"slow" is no profile; the profiles are: fast, lan, wan`},
-		{"\nmax_voters = 4", "f:2:1: ", "4: it is 1, 3, 5 or 7"},
+		{"profile = \"slow\"", "f:1:1: ", `"slow" is not a valid profile; the profiles are: fast, lan, wan`},
+		{"\nmax_voters = 4", "f:2:1: ", "4: must be 1, 3, 5 or 7"},
 		{"max_voters = \"three\"", "f:1:", "max_voters"},
 		{"capable = 1", "f:1:", "capable"},
 		{"profile = ", "f:1:", "expected value"},
 		{"profile = \"lan\"\nprofile = \"wan\"", "f:2:", "already been defined"},
-		{"listen = \"1985\"", "f:1:1: ", `"1985" is no HOST:PORT`},
-		{"listen = \"node1:1985\"", "f:1:1: ", `"node1" is no IP address`},
-		{"listen = \":70000\"", "f:1:1: ", "the port is a number from 1 to 65535"},
+		{"listen = \"1985\"", "f:1:1: ", `"1985" is not HOST:PORT`},
+		{"listen = \"node1:1985\"", "f:1:1: ", `"node1" is not an IP address`},
+		{"listen = \":70000\"", "f:1:1: ", "the port must be a number from 1 to 65535"},
 		{"addr = \":1985\"", "f:1:1: ", "names no host"},
 		{"addr = \"0.0.0.0:1985\"", "f:1:1: ", "names no host"},
-		{"name = \"12\"", "f:1:1: ", "onnode takes it for something else"},
-		{"name = \"best\"", "f:1:1: ", "onnode takes it for something else"},
-		{"name = \"Node 1\"", "f:1:1: ", "a name has at most 63 of a-z"},
-		{"classes = [\"a\", \"b_c\"]", "f:1:1: ", `"b_c": a name has`},
+		{"name = \"12\"", "f:1:1: ", "it has a special meaning for onnode"},
+		{"name = \"best\"", "f:1:1: ", "it has a special meaning for onnode"},
+		{"name = \"Node 1\"", "f:1:1: ", "a name must be at most 63 characters from a-z"},
+		{"classes = [\"a\", \"b_c\"]", "f:1:1: ", `"b_c": a name must be`},
 		{"log_level = \"loud\"", "f:1:1: ", "the levels are: debug, info, warn, error"},
 		{"state_dir = \"var/lib\"", "f:1:1: ", "an absolute path"},
 		{"hooks_dir = \"/etc/../ssi\"", "f:1:1: ", "an absolute path"},
-		{"root = \"nfs:\"", "f:1:1: ", `"nfs:" is no root; it may be: local, nfs, cfs, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:`},
+		{"root = \"nfs:\"", "f:1:1: ", `"nfs:" is not a valid root; use local, nfs, cfs, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:`},
 		{"root = \"gfs2:sdb\"", "f:1:1: ", "names no disk"},
-		{"root = \"ocfs2:/dev/sdb\"", "f:1:1: ", "is a GFS2"},
-		{"root = \"nfs:filer\"", "f:1:1: ", `"nfs:filer" is no root`},
+		{"root = \"ocfs2:/dev/sdb\"", "f:1:1: ", "must be GFS2"},
+		{"root = \"nfs:filer\"", "f:1:1: ", `"nfs:filer" is not a valid root`},
 		{"root = \"nfs:filer:/srv/../root\"", "f:1:1: ", "an absolute path"},
 		{`local_files = ["etc/motd"]`, "f:1:1: ", "an absolute path"},
-		{`local_files = ["/srv/", "/etc/"]`, "f:1:1: ", `"/etc/": nodes would begin with an empty one`},
-		{"root = \"nfs:my filer:/srv\"", "f:1:1: ", "is no root"},
+		{`local_files = ["/srv/", "/etc/"]`, "f:1:1: ", `"/etc/": nodes cannot run with an empty copy`},
+		{"root = \"nfs:my filer:/srv\"", "f:1:1: ", "is not a valid root"},
 		{"interface = 1", "f:1:1: ", "tables, each under a line [[interface]]"},
 		{"netboot = true", "f:1:1: ", "a table: [netboot]"},
 	} {
@@ -144,7 +144,7 @@ func TestMistakes(t *testing.T) {
 }
 
 func TestLoadRefusesWhatIsNoFile(t *testing.T) {
-	if _, err := Load(t.TempDir()); err == nil || !strings.Contains(err.Error(), "not a plain file") {
+	if _, err := Load(t.TempDir()); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 		t.Errorf("a directory: %v", err)
 	}
 }
@@ -177,8 +177,8 @@ func TestJoin(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		"":                          "f: no token",
-		"10.0.0.1":                  "f:1:1: the first word is no token",
-		"ssi1-a\nssi1-b":            "f:2:1: there is a second token",
+		"10.0.0.1":                  "f:1:1: the first word is not a token",
+		"ssi1-a\nssi1-b":            "f:2:1: more than one token",
 		"ssi1-a\n:7":                "f:2:1: ",
 		strings.Repeat("#", 70<<10): "f: longer than",
 		"ssi1-a\n" + strings.Repeat("h\n", MaxJoinAddrs+1): "more than 64 addresses",

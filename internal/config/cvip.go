@@ -49,7 +49,7 @@ func (v CVIP) checkAddresses() error {
 			return err
 		}
 		if slices.Contains(v.Address[:i], text) {
-			return fmt.Errorf("%s is there twice", text)
+			return fmt.Errorf("%s is listed twice", text)
 		}
 	}
 	return nil
@@ -58,14 +58,14 @@ func (v CVIP) checkAddresses() error {
 func checkVirtual(text string) error {
 	a, err := netip.ParseAddr(text)
 	if err != nil || !a.Is4() {
-		return fmt.Errorf("%q: it is an IPv4 address without a length, such as 10.0.0.50", text)
+		return fmt.Errorf("%q: must be an IPv4 address without a prefix length, such as 10.0.0.50", text)
 	}
 	return checkHost(a)
 }
 
 func (v CVIP) checkForwarding() error {
 	if v.Forwarding == ForwardMasquerade && v.Gateway == "" {
-		return errors.New("masquerade needs a gateway: a free address that is the router of the nodes")
+		return errors.New("masquerade needs a gateway: a free address that the nodes use as their router")
 	}
 	return oneOf("method", v.Forwarding, ForwardDirect, ForwardMasquerade)
 }
@@ -73,9 +73,9 @@ func (v CVIP) checkForwarding() error {
 func (v CVIP) checkGateway(text string) error {
 	switch {
 	case v.Forwarding != ForwardMasquerade:
-		return errors.New(`it is for forwarding = "masquerade" only`)
+		return errors.New(`requires forwarding = "masquerade"`)
 	case slices.Contains(v.Address, text):
-		return fmt.Errorf("%s is an address for clients; the gateway is another one", text)
+		return fmt.Errorf("%s is a virtual address; the gateway must be a different address", text)
 	}
 	return checkVirtual(text)
 }
@@ -88,7 +88,7 @@ func (v CVIP) checkDirectors() error {
 		n, err := strconv.Atoi(who)
 		number := err == nil && n >= 1 && n <= int(id.MaxNode) && strconv.Itoa(n) == who
 		if !number && CheckNodeName(who) != nil {
-			return fmt.Errorf("%q is no number of a node (1 to %d), name or class", who, id.MaxNode)
+			return fmt.Errorf("%q is not a node number (1 to %d), name or class", who, id.MaxNode)
 		}
 	}
 	return nil

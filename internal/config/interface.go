@@ -135,7 +135,7 @@ func (c Config) Interconnects() []string {
 // checkNetwork returns the first setting of the interfaces that is wrong.
 func (c Config) checkNetwork() (path string, err error) {
 	if len(c.Interfaces) > MaxInterfaces {
-		return "interface", fmt.Errorf("%d of them; at most %d are allowed", len(c.Interfaces), MaxInterfaces)
+		return "interface", fmt.Errorf("%d entries; at most %d are allowed", len(c.Interfaces), MaxInterfaces)
 	}
 	for i, n := range c.Interfaces {
 		key, err := n.check()
@@ -152,13 +152,13 @@ func (c Config) checkNetwork() (path string, err error) {
 			return path, err
 		}
 		if slices.Contains(c.Interconnect[:i], name) {
-			return path, fmt.Errorf("%s is there twice", name)
+			return path, fmt.Errorf("%s is listed twice", name)
 		}
 	}
 	for i, n := range c.Interfaces {
 		if n.Role != "" && len(c.Interconnect) > 0 {
 			return fmt.Sprintf("interface[%d].role",
-				i), fmt.Errorf("interconnect = [...] says already which interfaces those are; use one of the two")
+				i), fmt.Errorf("conflicts with interconnect = [...]; use only one of the two")
 		}
 	}
 	return "", nil
@@ -191,16 +191,16 @@ func (n Interface) check() (key string, err error) {
 func (n Interface) checkMatch() error {
 	switch {
 	case n.VLAN != nil && n.Bond != nil:
-		return fmt.Errorf("it is a vlan or a bond, not both: " +
+		return fmt.Errorf("an interface cannot be both a vlan and a bond: " +
 			"give the vlan an [[interface]] of its own with the bond as its parent")
 	case (n.VLAN != nil || n.Bond != nil) && n.Name == "":
-		return fmt.Errorf("a vlan or bond is created and needs a name")
+		return fmt.Errorf("a vlan or bond needs a name")
 	case (n.VLAN != nil || n.Bond != nil) && (n.MAC != "" || n.Driver != ""):
-		return fmt.Errorf("a vlan or bond is created: mac and driver, which find an interface, do not go with it")
+		return fmt.Errorf("a vlan or bond cannot have mac or driver, which select an existing interface")
 	case n.MAC != "" && n.Driver != "":
-		return fmt.Errorf("mac and driver both find an interface: give one of them")
+		return fmt.Errorf("mac and driver both select an interface: give only one")
 	case n.Name == "" && n.MAC == "" && n.Driver == "":
-		return fmt.Errorf("which interface is it? give name, mac or driver")
+		return fmt.Errorf("no interface is selected: give name, mac or driver")
 	case n.Name == "" && n.Driver != "" && (len(n.Prefixes()) > 0 || n.Role != ""):
 		return fmt.Errorf("a driver without name means every interface of that driver: " +
 			"a fixed address or a role needs name or mac")
@@ -214,24 +214,24 @@ func (n Interface) checkAddresses() error {
 	}
 	for i, a := range n.Address {
 		if slices.Contains(n.Address[:i], a) {
-			return fmt.Errorf("%q is there twice", a)
+			return fmt.Errorf("%q is listed twice", a)
 		}
 		switch a {
 		case AddressDHCP:
 		case AddressNone:
 			if len(n.Address) > 1 {
-				return fmt.Errorf(`"none" stands alone`)
+				return fmt.Errorf(`"none" cannot be combined with other addresses`)
 			}
 		default:
 			p, err := netip.ParsePrefix(a)
 			if err != nil || p.Addr().Is4In6() {
-				return fmt.Errorf(`%q: an address is written with the length of its network, such as "10.0.0.1/24"; or "dhcp", or "none"`, a)
+				return fmt.Errorf(`%q: must be "dhcp", "none" or an address with a prefix length ("10.0.0.1/24")`, a)
 			}
 			if err := checkHost(p.Addr()); err != nil {
 				return err
 			}
 			if p.Addr().Is4() && p.Bits() < 31 && p.Addr() == p.Masked().Addr() {
-				return fmt.Errorf("%q is the address of the network; a host has another one in it", a)
+				return fmt.Errorf("%q is a network address; use a host address in that network", a)
 			}
 		}
 	}
@@ -241,7 +241,7 @@ func (n Interface) checkAddresses() error {
 // checkHost refuses addresses that no interface of a host can have.
 func checkHost(a netip.Addr) error {
 	if a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() || a == netip.AddrFrom4([4]byte{255, 255, 255, 255}) {
-		return fmt.Errorf("%s is no address of one host on a network", a)
+		return fmt.Errorf("%s is not a usable host address", a)
 	}
 	return nil
 }
@@ -259,26 +259,26 @@ func (n Interface) checkGateway() error {
 	}
 	for _, p := range n.Prefixes() {
 		if p.Addr() == g {
-			return fmt.Errorf("%s is the interface itself", g)
+			return fmt.Errorf("%s is the interface's own address", g)
 		}
 		if p.Contains(g) {
 			return nil
 		}
 	}
-	return fmt.Errorf("%s is in no network of address = %q, so it cannot be reached", g, n.Address)
+	return fmt.Errorf("%s is outside the networks of address = %q, so it cannot be reached", g, n.Address)
 }
 
 func checkIP(s string) error {
 	a, err := netip.ParseAddr(s)
 	if err != nil || a.Zone() != "" || a.Is4In6() {
-		return fmt.Errorf("%q is no IP address", s)
+		return fmt.Errorf("%q is not an IP address", s)
 	}
 	return checkHost(a)
 }
 
 func checkDNS(servers []string) error {
 	if len(servers) > MaxDNS {
-		return fmt.Errorf("%d name servers; more than %d are never asked (resolv.conf(5))", len(servers), MaxDNS)
+		return fmt.Errorf("%d name servers; at most %d are used (resolv.conf(5))", len(servers), MaxDNS)
 	}
 	for _, s := range servers {
 		// A name server on this machine is usual.
@@ -299,10 +299,10 @@ func (n Interface) checkRoutes() error {
 	for i, r := range n.Routes {
 		to, err := netip.ParsePrefix(r.To)
 		if err != nil || to.Addr().Is4In6() {
-			return fmt.Errorf(`to = %q: a route leads to a network, such as "10.2.0.0/16"`, r.To)
+			return fmt.Errorf(`to = %q: must be a network, such as "10.2.0.0/16"`, r.To)
 		}
 		if to != to.Masked() {
-			return fmt.Errorf("to = %q: bits behind the network are set; %s is meant?", r.To, to.Masked())
+			return fmt.Errorf("to = %q: host bits are set; did you mean %s?", r.To, to.Masked())
 		}
 		if slices.ContainsFunc(n.Routes[:i], func(o Route) bool { return o.To == r.To }) {
 			return fmt.Errorf("there are two routes to %s", r.To)
@@ -317,7 +317,7 @@ func (n Interface) checkRoutes() error {
 			return fmt.Errorf("via: %w", err)
 		}
 		if via := netip.MustParseAddr(r.Via); via.Is4() != to.Addr().Is4() {
-			return fmt.Errorf("via = %q is not of the kind of %s", r.Via, r.To)
+			return fmt.Errorf("via = %q is not in the same address family as %s", r.Via, r.To)
 		}
 	}
 	return nil
@@ -332,13 +332,13 @@ func (n Interface) checkRole() error {
 
 func (v VLAN) check(name string) (key string, err error) {
 	if v.ID == 0 {
-		return "", fmt.Errorf("it needs an id from 1 to 4094")
+		return "", fmt.Errorf("id must be from 1 to 4094")
 	}
 	if err := checkInterfaceName(v.Parent); err != nil {
 		return "parent", err
 	}
 	if v.Parent == name {
-		return "parent", fmt.Errorf("%s cannot carry itself", name)
+		return "parent", fmt.Errorf("%s cannot be its own parent", name)
 	}
 	return "", nil
 }
@@ -350,7 +350,7 @@ func (b Bond) check(name string) (key string, err error) {
 		return "mode", err
 	}
 	if len(b.Members) == 0 {
-		return "", fmt.Errorf("it needs members: the interfaces that it joins")
+		return "", fmt.Errorf("a bond needs member interfaces")
 	}
 	if len(b.Members) > MaxMembers {
 		return "members", fmt.Errorf("%d members; at most %d are allowed", len(b.Members), MaxMembers)
@@ -365,18 +365,18 @@ func (b Bond) check(name string) (key string, err error) {
 			return "members", fmt.Errorf("%s cannot be its own member", name)
 		}
 		if slices.ContainsFunc(b.Members[:i], func(o string) bool { return strings.EqualFold(o, m) }) {
-			return "members", fmt.Errorf("%s is there twice", m)
+			return "members", fmt.Errorf("%s is listed twice", m)
 		}
 	}
 	switch {
 	case b.Primary != "" && b.LACP():
-		return "primary", fmt.Errorf("all members of %s work at once: primary goes with %s only", LACP, ActiveBackup)
+		return "primary", fmt.Errorf("all members are active in mode %s: primary requires mode %s", LACP, ActiveBackup)
 	case b.Primary != "" && !slices.Contains(b.Members, b.Primary):
-		return "primary", fmt.Errorf("%q is none of the members %q", b.Primary, b.Members)
+		return "primary", fmt.Errorf("%q is not one of the members %q", b.Primary, b.Members)
 	case b.LACPRate != "" && !b.LACP():
-		return "lacp_rate", fmt.Errorf("it goes with mode = %q only", LACP)
+		return "lacp_rate", fmt.Errorf("requires mode = %q", LACP)
 	case b.LACPRate != "" && b.LACPRate != "slow" && b.LACPRate != "fast":
-		return "lacp_rate", fmt.Errorf("%q: it is slow or fast", b.LACPRate)
+		return "lacp_rate", fmt.Errorf("%q: must be slow or fast", b.LACPRate)
 	}
 	return "", nil
 }
@@ -385,10 +385,10 @@ func (b Bond) check(name string) (key string, err error) {
 func (n Interface) checkAgainst(before, after []Interface) (key string, err error) {
 	for _, o := range before {
 		if n.Name != "" && n.Name == o.Name {
-			return "name", fmt.Errorf("there is another [[interface]] of the name %s", n.Name)
+			return "name", fmt.Errorf("there is another [[interface]] named %s", n.Name)
 		}
 		if n.MAC != "" && strings.EqualFold(n.MAC, o.MAC) {
-			return "mac", fmt.Errorf("there is another [[interface]] of the address %s", n.MAC)
+			return "mac", fmt.Errorf("there is another [[interface]] with the address %s", n.MAC)
 		}
 		if n.Bond == nil || o.Bond == nil {
 			continue
@@ -406,17 +406,18 @@ func (n Interface) checkAgainst(before, after []Interface) (key string, err erro
 		}
 		switch {
 		case o.Bond != nil || o.VLAN != nil:
-			return "bond.members", fmt.Errorf("%s is no hardware interface: a bond joins those only", o.Name)
+			return "bond.members", fmt.Errorf("%s is not a hardware interface, so it cannot be a bond member", o.Name)
 		case len(o.Address) > 0 || o.Gateway != "" || len(o.Routes) > 0 || o.Role != "":
 			return "bond.members",
-				fmt.Errorf("%s has addresses, routes or a role of its own: a member has none, the bond has them",
+				fmt.Errorf("%s is a bond member and cannot have addresses, routes or a role: set them on the bond",
 					o.Label())
 		}
 	}
 	// A carrier stands before what it carries: then no interfaces can carry each other.
 	if n.VLAN != nil && slices.ContainsFunc(after, func(o Interface) bool { return o.Name == n.VLAN.Parent }) {
-		return "vlan.parent", fmt.Errorf("the [[interface]] of %s must stand before that of %s, which it carries",
-			n.VLAN.Parent, n.Name)
+		return "vlan.parent",
+			fmt.Errorf("the [[interface]] for %s must come before the one for %s, which depends on it",
+				n.VLAN.Parent, n.Name)
 	}
 	return "", nil
 }
@@ -428,8 +429,8 @@ func checkInterfaceName(name string) error {
 		return r == '/' || r == ':' || r == '%' || unicode.IsSpace(r) || !unicode.IsPrint(r)
 	}
 	if name == "" || len(name) > MaxInterfaceName || name == "." || name == ".." || strings.ContainsFunc(name, bad) {
-		return fmt.Errorf("%q is no name of an interface: "+
-			"those have 1 to %d characters, none of them /, :, %% or white space", name, MaxInterfaceName)
+		return fmt.Errorf("%q is not a valid interface name: use 1 to %d characters, without /, :, %% or white space",
+			name, MaxInterfaceName)
 	}
 	if name == "lo" {
 		return fmt.Errorf("lo is the loopback interface: it needs no settings")
@@ -464,7 +465,7 @@ func (c *Config) plainMACs() {
 
 func checkGlob(s string) error {
 	if _, err := path.Match(s, ""); err != nil || len(s) > 64 {
-		return fmt.Errorf("%q is no pattern: * stands for any text, ? for one character, [...] for one of several", s)
+		return fmt.Errorf("%q is not a valid pattern: * matches any text, ? one character, and [...] one of a set", s)
 	}
 	return nil
 }

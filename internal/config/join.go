@@ -60,10 +60,10 @@ func ParseJoin(from, text string) (Join, error) {
 				join.Token = word
 			case join.Token == "": // never print it: it may be a damaged token
 				return Join{}, &Error{File: from, Line: n, Col: 1,
-					Text: "the first word is no token: a token begins with " + TokenPrefix +
+					Text: "the first word is not a token: a token begins with " + TokenPrefix +
 						" and is made by `cluster token`"}
 			case strings.HasPrefix(word, TokenPrefix):
-				return Join{}, &Error{File: from, Line: n, Col: 1, Text: "there is a second token; one is enough"}
+				return Join{}, &Error{File: from, Line: n, Col: 1, Text: "more than one token; give only one"}
 			case len(join.Addrs) == MaxJoinAddrs:
 				return Join{}, &Error{File: from, Line: n, Col: 1,
 					Text: fmt.Sprintf("more than %d addresses", MaxJoinAddrs)}

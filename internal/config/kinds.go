@@ -17,14 +17,14 @@ type mistake struct{ path, text string }
 // which element of an array is wrong; the decoder does not.
 func kinds(typ reflect.Type, value any, path string) []mistake {
 	wrong := func(want string) []mistake {
-		return []mistake{{path, fmt.Sprintf("%s: it must be %s, not %s", plain(path), want, kindName(value))}}
+		return []mistake{{path, fmt.Sprintf("%s: must be %s, not %s", plain(path), want, kindName(value))}}
 	}
 	switch typ.Kind() {
 	case reflect.Pointer:
 		return kinds(typ.Elem(), value, path)
 	case reflect.String:
 		if _, ok := value.(string); !ok {
-			return wrong(`a text in quotes`)
+			return wrong(`a quoted string`)
 		}
 	case reflect.Bool:
 		if _, ok := value.(bool); !ok {
@@ -106,7 +106,7 @@ func inRange(tag reflect.StructTag, value any, path string) []mistake {
 	low, _ := strconv.ParseInt(tag.Get("min"), 10, 64)
 	high, _ := strconv.ParseInt(tag.Get("max"), 10, 64)
 	if n < low || n > high {
-		return []mistake{{path, fmt.Sprintf("%s: %d: it is from %d to %d", plain(path), n, low, high)}}
+		return []mistake{{path, fmt.Sprintf("%s: %d: must be from %d to %d", plain(path), n, low, high)}}
 	}
 	return nil
 }
@@ -115,7 +115,7 @@ func inRange(tag reflect.StructTag, value any, path string) []mistake {
 func kindName(value any) string {
 	switch value.(type) {
 	case string:
-		return "a text"
+		return "a string"
 	case bool:
 		return "true or false"
 	case int64:

@@ -12,7 +12,7 @@ import (
 // 5254.0077.0002, 5254-0077-0002, 525400770002, 52:54:0:77:0:2, in both cases. It
 // refuses those that no interface has: zero, broadcast and other group addresses.
 func ParseMAC(s string) (mac [6]byte, err error) {
-	const hint = "is no MAC address: write 52:54:00:77:00:02"
+	const hint = "is not a MAC address such as 52:54:00:77:00:02"
 	if len(s) > 32 {
 		return mac, fmt.Errorf("%.32q… %s", s, hint)
 	}
@@ -37,7 +37,7 @@ func ParseMAC(s string) (mac [6]byte, err error) {
 	case mac == [6]byte{}:
 		return mac, fmt.Errorf("%s is the empty MAC address", net.HardwareAddr(b))
 	case mac[0]&1 != 0: // the group bit
-		return mac, fmt.Errorf("%s is a group address, not that of an interface", net.HardwareAddr(b))
+		return mac, fmt.Errorf("%s is a multicast address, not an interface address", net.HardwareAddr(b))
 	}
 	return mac, nil
 }

@@ -57,7 +57,7 @@ func (m Machine) check() (key string, err error) {
 			swap = setting{fmt.Sprintf("swap[%d]", i), err}
 		}
 		if slices.Contains(m.Swap[:i], s) && swap.err == nil {
-			swap = setting{fmt.Sprintf("swap[%d]", i), fmt.Errorf("%q is there twice", s)}
+			swap = setting{fmt.Sprintf("swap[%d]", i), fmt.Errorf("%q is listed twice", s)}
 		}
 	}
 	return firstWrong(
@@ -72,7 +72,7 @@ func (m Machine) check() (key string, err error) {
 func CheckPowerButton(s string) error {
 	all := []string{ButtonPowerOff, ButtonReboot, ButtonIgnore}
 	if !slices.Contains(all, s) {
-		return fmt.Errorf("%q is nothing that a power button does; it may be: %s", s, strings.Join(all, ", "))
+		return fmt.Errorf("%q is not a power button action; use one of: %s", s, strings.Join(all, ", "))
 	}
 	return nil
 }

@@ -23,17 +23,17 @@ func TestMachine(t *testing.T) {
 	for _, bad := range []struct{ text, at, want string }{
 		{"[machine]\nhostname = \"a_b\"", "f:2:1: ", `machine.hostname: "a_b" cannot be the name of a machine`},
 		{"[machine]\nhostname = \"" + strings.Repeat("a", 65) + "\"", "f:2:1: ", "at most 64"},
-		{"[machine]\nwatchdog = 30", "f:2:1: ", "a text in quotes"},
+		{"[machine]\nwatchdog = 30", "f:2:1: ", "a quoted string"},
 		{"[machine]\nwatchdog = \"off\"", "f:2:1: ", "leave it empty for no watchdog"},
-		{"[machine]\n\n  watchdog = \"1s\"", "f:3:3: ", `"1s": it is from 5s to 1h0m0s`},
+		{"[machine]\n\n  watchdog = \"1s\"", "f:3:3: ", `"1s": must be from 5s to 1h0m0s`},
 		{"[machine]\nwatchdog = \"2h\"", "f:2:1: ", "from 5s to 1h0m0s"},
 		{"[machine]\nswap = \"/dev/vdb\"", "f:2:1: ", "a list in [ ]"},
 		{"[machine]\nswap = [\"/a\", \"vdb\"]", "f:2:15: ", `"vdb" is neither an absolute path nor a tag`},
 		{"[machine]\nswap = [\"LABEL=\"]", "f:2:9: ", "neither"},
-		{"[machine]\nswap = [\"/a\", \"/a\"]", "f:2:15: ", "there twice"},
+		{"[machine]\nswap = [\"/a\", \"/a\"]", "f:2:15: ", "listed twice"},
 		{"[machine]\nswap = [" + strings.Repeat("\"/a\",", MaxSwap+1) + "]", "f:2:1: ", "at most 8"},
-		{"[machine]\npower_button = \"suspend\"", "f:2:1: ", `machine.power_button: "suspend" is nothing that a power button does; it may be: poweroff, reboot, ignore`},
-		{"[machine]\npower_button = \"\"", "f:2:1: ", "it may be: poweroff"},
+		{"[machine]\npower_button = \"suspend\"", "f:2:1: ", `machine.power_button: "suspend" is not a power button action; use one of: poweroff, reboot, ignore`},
+		{"[machine]\npower_button = \"\"", "f:2:1: ", "use one of: poweroff"},
 		{"[machine]\nwatchdog_time = \"30s\"", "f:2:1: ", `there is no setting "watchdog_time"`},
 	} {
 		_, err := Parse("f", bad.text)

@@ -81,7 +81,7 @@ func (n Netboot) LeaseTime() time.Duration {
 // where that is at an end. It must be in the network.
 func (n Netboot) Pool(own netip.Prefix) (first, last netip.Addr, err error) {
 	if !own.Addr().Is4() || own.Bits() > 29 && n.Range == "" {
-		return first, last, fmt.Errorf("netboot.range: %s is no IPv4 network with room for machines", own.Masked())
+		return first, last, fmt.Errorf("netboot.range: %s is not an IPv4 network with room for machines", own.Masked())
 	}
 	if n.Range != "" {
 		if first, last, err = parseRange(n.Range); err != nil {
@@ -118,7 +118,7 @@ func parseRange(s string) (first, last netip.Addr, err error) {
 	last, err2 := netip.ParseAddr(strings.TrimSpace(to))
 	switch {
 	case err1 != nil || err2 != nil || !first.Is4() || !last.Is4():
-		return first, last, fmt.Errorf("%q is no range, such as 10.0.0.100-10.0.0.200", s)
+		return first, last, fmt.Errorf("%q is not a range such as 10.0.0.100-10.0.0.200", s)
 	case last.Less(first):
 		return first, last, fmt.Errorf("%q ends before it begins", s)
 	case number(last)-number(first) >= MaxPool:
@@ -151,7 +151,7 @@ func (n Netboot) checkRange() error {
 		return nil
 	}
 	if n.Mode != ModePool {
-		return fmt.Errorf("addresses are given with mode = %q only, and it is %q", ModePool, n.Mode)
+		return fmt.Errorf("addresses are assigned only with mode = %q, but the mode is %q", ModePool, n.Mode)
 	}
 	first, last, err := parseRange(n.Range)
 	if err != nil {
@@ -159,14 +159,14 @@ func (n Netboot) checkRange() error {
 	}
 	if router, err := netip.ParseAddr(n.Router); err == nil && first.Compare(router) <= 0 &&
 		router.Compare(last) <= 0 {
-		return fmt.Errorf("%s holds the router %s: a machine would get its address", n.Range, router)
+		return fmt.Errorf("%s includes the router %s: a machine would get its address", n.Range, router)
 	}
 	return nil
 }
 
 func checkWord(word string, allowed ...string) error {
 	if !slices.Contains(allowed, word) {
-		return fmt.Errorf("%q: it is one of %s", word, strings.Join(allowed, ", "))
+		return fmt.Errorf("%q: must be one of %s", word, strings.Join(allowed, ", "))
 	}
 	return nil
 }
@@ -179,17 +179,17 @@ func checkLease(s string) error {
 func checkTime(s, example string, least, most time.Duration) error {
 	d, err := time.ParseDuration(s)
 	if err != nil {
-		return fmt.Errorf("%q is no time, %s", s, example)
+		return fmt.Errorf("%q is not a duration %s", s, example)
 	}
 	if d < least || d > most {
-		return fmt.Errorf("%q: it is from %s to %s", s, least, most)
+		return fmt.Errorf("%q: must be from %s to %s", s, least, most)
 	}
 	return nil
 }
 
 func checkIP4(s string) error {
 	if a, err := netip.ParseAddr(s); err != nil || !a.Is4() {
-		return fmt.Errorf("%q is no IPv4 address", s)
+		return fmt.Errorf("%q is not an IPv4 address", s)
 	}
 	return checkIP(s)
 }
@@ -198,7 +198,7 @@ func checkIP4(s string) error {
 func CheckDomain(s string) error {
 	if len(s) > 253 ||
 		!regexp.MustCompile(`^(?i)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$`).MatchString(s) {
-		return fmt.Errorf("%q is no domain name", s)
+		return fmt.Errorf("%q is not a domain name", s)
 	}
 	return nil
 }
@@ -233,7 +233,7 @@ func checkKernelLine(s string) error {
 	}
 	for _, c := range []byte(s) {
 		if c < ' ' || c > '~' {
-			return fmt.Errorf("%q: a kernel takes plain characters in one line", s)
+			return fmt.Errorf("%q: must be a single line of printable ASCII", s)
 		}
 	}
 	return nil
@@ -245,7 +245,7 @@ func (t Time) check() (key string, err error) {
 	}
 	for i, s := range t.Servers {
 		if slices.Contains(t.Servers[:i], s) {
-			return "servers", fmt.Errorf("%q is there twice", s)
+			return "servers", fmt.Errorf("%q is listed twice", s)
 		}
 		if err := checkServer(s); err != nil {
 			return "servers", err
@@ -261,14 +261,14 @@ func checkServer(s string) error {
 	}
 	if a, err := netip.ParseAddr(strings.Trim(s, "[]")); err == nil {
 		if a.IsUnspecified() || a.IsMulticast() {
-			return fmt.Errorf("%q is no address of a server", s)
+			return fmt.Errorf("%q is not a server address", s)
 		}
 		return nil
 	}
 	host, port, err := net.SplitHostPort(s)
 	n, portErr := strconv.ParseUint(port, 10, 16)
 	if err != nil || portErr != nil || n == 0 || host == "" {
-		return fmt.Errorf("%q is no host, such as ntp.example.org, 10.0.0.1 or 10.0.0.1:123", s)
+		return fmt.Errorf("%q is not a host, such as ntp.example.org, 10.0.0.1 or 10.0.0.1:123", s)
 	}
 	if _, err := netip.ParseAddr(host); err == nil {
 		return nil

@@ -71,7 +71,7 @@ func FromParams(words []string) (Config, error) {
 			*lists[key] = list(value)
 		case flags[key] != nil:
 			if *flags[key], err = strconv.ParseBool(value); err != nil {
-				err = fmt.Errorf("%q: it is true or false", value)
+				err = fmt.Errorf("%q: must be true or false", value)
 			}
 		}
 		if err != nil {
@@ -149,10 +149,10 @@ func parseNet(text, boot string) (Interface, error) {
 	for _, setting := range list(text) {
 		key, value, found := strings.Cut(setting, "=")
 		if !found {
-			return n, fmt.Errorf("%q is no NAME=VALUE", setting)
+			return n, fmt.Errorf("%q is not NAME=VALUE", setting)
 		}
 		if once[key] && lists[key] == nil {
-			return n, fmt.Errorf("%s is there twice", key)
+			return n, fmt.Errorf("%s is listed twice", key)
 		}
 		once[key] = true
 		var err error
@@ -184,8 +184,7 @@ func parseNet(text, boot string) (Interface, error) {
 	}
 	if n.Name == BootIface || n.Name == "" && n.MAC == "" && n.Driver == "" && n.VLAN == nil && n.Bond == nil {
 		if boot == "" {
-			return n, errors.New("it is about the interface the machine booted from, " +
-				"which the boot loader has not told (BOOTIF=): say name= or mac=")
+			return n, errors.New("the boot loader did not identify the boot interface (BOOTIF=): give name= or mac=")
 		}
 		n.Name, n.MAC = "", boot
 	}
@@ -195,7 +194,7 @@ func parseNet(text, boot string) (Interface, error) {
 func number10(s string, low, high int) (int, error) {
 	v, err := strconv.Atoi(s)
 	if err != nil || v < low || v > high {
-		return 0, fmt.Errorf("%q: it is a number from %d to %d", s, low, high)
+		return 0, fmt.Errorf("%q: must be a number from %d to %d", s, low, high)
 	}
 	return v, nil
 }

@@ -65,9 +65,9 @@ func checkRoot(root string) error {
 		return nil
 	}
 	if strings.HasPrefix(root, "ocfs2:") {
-		return fmt.Errorf("%q: a root on a shared disk is a GFS2 (docs/gfs2.md)", root)
+		return fmt.Errorf("%q: a root on a shared disk must be GFS2 (docs/gfs2.md)", root)
 	}
 	return fmt.Errorf(
-		`%q is no root; it may be: %s, %s, %s, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:DEVICE"`,
+		`%q is not a valid root; use %s, %s, %s, "nfs:SERVER:/PATH", "ceph:MONITOR:/PATH", or "gfs2:DEVICE"`,
 		root, RootLocal, RootNFS, RootCFS)
 }

@@ -40,9 +40,9 @@ func (s Storage) IsRoot() bool { return filepath.Clean(s.Dir) == "/" }
 func (c Config) checkStorage() (path string, err error) {
 	switch beside := slices.DeleteFunc(slices.Clone(c.Storage), Storage.IsRoot); {
 	case len(beside) > MaxStorage:
-		return "storage", fmt.Errorf("%d of them; at most %d are allowed", len(beside), MaxStorage)
+		return "storage", fmt.Errorf("%d entries; at most %d are allowed", len(beside), MaxStorage)
 	case len(c.Storage) > 0 && c.Root != RootCFS:
-		return "storage[0]", errors.New(`it belongs into the ssi.toml that has root = "cfs"`)
+		return "storage[0]", errors.New(`must be in the ssi.toml that has root = "cfs"`)
 	}
 	for i, s := range c.Storage {
 		if key, err := s.Check(c.Storage[:i]...); err != nil {
@@ -65,9 +65,9 @@ func (s Storage) checkDir(before []Storage) error {
 	dir := filepath.Clean(s.Dir)
 	switch {
 	case slices.ContainsFunc(before, func(o Storage) bool { return filepath.Clean(o.Dir) == dir }):
-		return fmt.Errorf("%s is there twice", dir)
+		return fmt.Errorf("%s is listed twice", dir)
 	case s.IsRoot() && s.Kind == StorageExternal:
-		return errors.New(`an external root needs no table: say root = "nfs:SERVER:/PATH" or "ceph:MONITOR:/PATH"`)
+		return errors.New(`an external root needs no table: set root = "nfs:SERVER:/PATH" or "ceph:MONITOR:/PATH"`)
 	case s.IsRoot():
 		return nil
 	}
@@ -77,15 +77,15 @@ func (s Storage) checkDir(before []Storage) error {
 func (s Storage) checkDevices() error {
 	switch n := len(s.Devices); {
 	case s.Kind == StorageMirror && n != 2:
-		return errors.New(`name the disk of each server, as ["/dev/disk/by-id/A", "/dev/disk/by-id/B"]`)
+		return errors.New(`name the disk of each server, such as ["/dev/disk/by-id/A", "/dev/disk/by-id/B"]`)
 	case s.Kind == StorageShared && s.IsRoot() && n != 1:
-		return errors.New(`name the disk as the first server has it, as ["/dev/disk/by-id/A"]`)
+		return errors.New(`give the disk's path on the first server, such as ["/dev/disk/by-id/A"]`)
 	case s.Kind != StorageMirror && !s.IsRoot() && n != 0:
-		return errors.New("only a mirror and the root have them")
+		return errors.New("allowed only for a mirror or the root")
 	}
 	for _, device := range s.Devices {
 		if !strings.HasPrefix(device, "/dev/") || filepath.Clean(device) != device {
-			return fmt.Errorf("%q is no path of a device in /dev", device)
+			return fmt.Errorf("%q is not a device path in /dev", device)
 		}
 	}
 	return nil
@@ -95,9 +95,9 @@ func (s Storage) checkDevices() error {
 func (s Storage) checkField(value, example string) error {
 	switch {
 	case s.Kind != StorageExternal && value != "":
-		return errors.New(`only kind = "external" has it`)
+		return errors.New(`requires kind = "external"`)
 	case s.Kind == StorageExternal && value == "" && example != "":
-		return fmt.Errorf("it is missing; as in fstab(5), for example %s", example)
+		return fmt.Errorf("missing; write it as in fstab(5), for example %s", example)
 	case strings.ContainsFunc(value, unicode.IsControl):
 		return fmt.Errorf("%q has a control character", value)
 	}
@@ -114,7 +114,8 @@ func (s Storage) checkType() error {
 func (s Storage) checkOptions() error {
 	for option := range strings.SplitSeq(s.Options, ",") {
 		if name, _, _ := strings.Cut(option, "="); name == "secret" || strings.HasPrefix(name, "pass") {
-			return errors.New("all users can read them: put the secret into a file, by secretfile= or credentials=")
+			return errors.New("all users can read mount options: put the secret in a file and use secretfile= or " +
+				"credentials=")
 		}
 	}
 	return s.checkField(s.Options, "")
@@ -123,18 +124,18 @@ func (s Storage) checkOptions() error {
 func (s Storage) checkServers() error {
 	for i, n := range s.Servers {
 		if n < 1 || n > int(id.MaxNode) {
-			return fmt.Errorf("%d is no number of a node (1 to %d)", n, id.MaxNode)
+			return fmt.Errorf("%d is not a node number (1 to %d)", n, id.MaxNode)
 		} else if slices.Contains(s.Servers[:i], n) {
-			return fmt.Errorf("%d is there twice", n)
+			return fmt.Errorf("%d is listed twice", n)
 		}
 	}
 	switch n := len(s.Servers); {
 	case s.Kind == StorageExternal && n > 0:
-		return errors.New("no node serves an external file system")
+		return errors.New("not allowed for an external file system")
 	case s.Kind == StorageMirror && n != 2:
-		return errors.New("name the two nodes that have its disks, as [1, 2]")
+		return errors.New("name the two nodes that have its disks, such as [1, 2]")
 	case s.Kind == StorageShared && n < 2:
-		return errors.New("name two or more nodes that reach the disk, as [2, 3]")
+		return errors.New("name two or more nodes that reach the disk, such as [2, 3]")
 	}
 	return nil
 }

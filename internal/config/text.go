@@ -26,7 +26,7 @@ func Text(from string, b []byte) (string, error) {
 	}
 	text, err := decoder.Bytes(b)
 	if err != nil {
-		return "", &Error{File: from, Text: fmt.Sprintf("not the text that it seems to be: %v", err)}
+		return "", &Error{File: from, Text: fmt.Sprintf("invalid text encoding: %v", err)}
 	}
 	return strings.TrimPrefix(string(text), "\ufeff"), nil
 }

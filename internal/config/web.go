@@ -22,9 +22,9 @@ type Web struct {
 // Check returns the first setting that is wrong.
 func (w Web) Check() (key string, err error) {
 	if w.Cert == "" && w.Key != "" {
-		return "key", errors.New("it needs `cert`")
+		return "key", errors.New("requires `cert`")
 	} else if w.Cert != "" && w.Key == "" {
-		return "cert", errors.New("it needs `key`")
+		return "cert", errors.New("requires `key`")
 	}
 	return firstWrong(setting{"listen", optional(w.Listen, checkListen)}, setting{"names", checkWebNames(w.Names)},
 		setting{"cert", optional(w.Cert, checkPath)}, setting{"key", optional(w.Key, checkPath)})
@@ -36,7 +36,7 @@ func checkWebNames(names []string) error {
 	}
 	for _, name := range names {
 		if _, err := netip.ParseAddr(name); err != nil && checkHostname(name) != nil {
-			return fmt.Errorf("%q is no host name and no IP address", name)
+			return fmt.Errorf("%q is not a host name or IP address", name)
 		}
 	}
 	return nil
