@@ -37,7 +37,7 @@ func (j *joinService) Ready(ctx context.Context) error {
 		return err
 	}
 	if _, err := view.Get(keyCAKey); err != nil {
-		return errno.New(errno.Unavailable, "join", j.c.self, "the cluster is being founded; try again")
+		return errno.New(errno.Unavailable, "join", j.c.self, "the cluster is being created; try again")
 	}
 	return nil
 }
@@ -136,7 +136,8 @@ func (j *joinService) Use(ctx context.Context, hash pki.TokenHash, req pki.JoinR
 		}
 		return j.grant(n, rec.Role), nil
 	}
-	return pki.Grant{}, errno.New(errno.Unavailable, "join", j.c.self, "too many machines join at once; try again")
+	return pki.Grant{},
+		errno.New(errno.Unavailable, "join", j.c.self, "too many machines are joining at once; try again")
 }
 
 // chooseNumber picks the number of a joiner and the revision its key has now.
@@ -163,7 +164,7 @@ func (j *joinService) chooseNumber(ctx context.Context, rec pki.TokenRecord, wan
 		// A number that was given out before is given again only by a token made
 		// for it: that is the operator's word.
 		if rec.Node == 0 && revision(want) != 0 {
-			return 0, 0, errno.New(errno.Exists, "join", 0, "node number %d was given out before; "+
+			return 0, 0, errno.New(errno.Exists, "join", 0, "node number %d was assigned before; "+
 				"for that machine to join again make a token for it: ssi cluster token --node %d", want, want)
 		}
 		return want, revision(want), nil
@@ -174,7 +175,7 @@ func (j *joinService) chooseNumber(ctx context.Context, rec pki.TokenRecord, wan
 		}
 	}
 	return 0, 0, errno.New(errno.Full, "join", 0,
-		"all %d node numbers are given out; make a token for one that is no longer used: ssi cluster token --node N",
+		"all %d node numbers are assigned; make a token for one that is no longer used: ssi cluster token --node N",
 		id.MaxNode)
 }
 

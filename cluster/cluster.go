@@ -33,7 +33,7 @@ const (
 
 // ErrRestart is what Run returns when the daemon has to start anew, with empty
 // hands: the node was declared dead and joins again, or it was forced.
-var ErrRestart = errors.New("the daemon has to start anew")
+var ErrRestart = errors.New("the daemon must restart")
 
 // Config is what a Cluster is made from.
 type Config struct {
@@ -155,8 +155,8 @@ func New(cfg Config) (*Cluster, error) {
 	m, err := pki.Load(cfg.Dir)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil,
-			fmt.Errorf("%w; without it nobody believes that this is node %d: restore it, or join anew: "+
-				"ssi cluster join", err, ident.Node)
+			fmt.Errorf("%w; node %d cannot authenticate without it: restore it, or join again: ssi cluster join",
+				err, ident.Node)
 	}
 	if err != nil {
 		return nil, err
@@ -166,8 +166,8 @@ func New(cfg Config) (*Cluster, error) {
 		return nil, err
 	}
 	if who.Cluster != ident.ID || who.Node != ident.Node {
-		return nil, fmt.Errorf("%s: the certificate is of %v, %s of node %d of cluster %s; "+
-			"they do not belong together: restore them, or join anew: ssi cluster join",
+		return nil, fmt.Errorf("%s: the certificate is for %v, but %s is for node %d of cluster %s: "+
+			"restore matching files, or join again: ssi cluster join",
 			cfg.Dir, who, fileCluster, ident.Node, ident.ID)
 	}
 	timing, err := core.TimingFor(ident.Profile)
@@ -176,7 +176,7 @@ func New(cfg Config) (*Cluster, error) {
 	}
 	inc, resumed, err := incarnation(filepath.Join(cfg.RunDir, fileIncarnation))
 	if err != nil {
-		return nil, fmt.Errorf("number of this start of the node: %w", err)
+		return nil, fmt.Errorf("incarnation number of the node: %w", err)
 	}
 	cfg.Info.Witness = ident.Witness
 	cfg.Info.Capable = cfg.Info.Capable && !ident.Witness // a machine's configuration need not know that it only votes

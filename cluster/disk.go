@@ -38,7 +38,7 @@ func (c *Cluster) createDisk(ctx context.Context, r *core.NewRaft) error {
 		if pause(ctx, replacedTime); ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		return fmt.Errorf("%w: %s has no files of this node any more", ErrRestart, c.cfg.Dir)
+		return fmt.Errorf("%w: this node's files are missing from %s", ErrRestart, c.cfg.Dir)
 	}
 	dir, ident := filepath.Join(c.cfg.Dir, dirRaft), c.diskIdentity(r.RaftID, r.Recovery)
 	return c.patiently(ctx, "create the cluster's log", func() (err error) {
@@ -56,14 +56,14 @@ func (c *Cluster) patiently(ctx context.Context, what string, write func() error
 		err := write()
 		switch {
 		case err == nil && tries > 0:
-			c.log.Info("the disk has room again", "path", c.cfg.Dir)
+			c.log.Info("the disk has free space again", "path", c.cfg.Dir)
 			return nil
 		case err == nil:
 			return nil
 		case !isFull(err) || ctx.Err() != nil:
 			return fmt.Errorf("%s: %w", what, err)
 		case tries == 0:
-			c.log.Error("the disk is full; this voter waits for room and takes no part meanwhile: free some space",
+			c.log.Error("the disk is full, so this node cannot vote: free some space",
 				"path", c.cfg.Dir, "err", err)
 			c.fence.stuck("the disk under " + c.cfg.Dir + " is full: free some space")
 		}
@@ -94,7 +94,7 @@ func (c *Cluster) compact(job *core.Compact) {
 		case errors.Is(err, raft.ErrSnapOutOfDate):
 			// The leader's snapshot came first.
 		case err != nil:
-			c.log.Error("shorten the cluster's log", "path", c.cfg.Dir, "err", err)
+			c.log.Error("compact the cluster's log", "path", c.cfg.Dir, "err", err)
 		}
 	})
 }

@@ -34,7 +34,7 @@ func TestFullDisk(t *testing.T) {
 	if n := log.Count("free some space"); n != 2 {
 		t.Errorf("the advice came %d times", n)
 	}
-	if n := log.Count("room again"); n != 2 {
+	if n := log.Count("free space again"); n != 2 {
 		t.Errorf("the good news came %d times", n)
 	}
 
@@ -112,7 +112,7 @@ func TestDamage(t *testing.T) {
 			if err == nil || !strings.Contains(err.Error(), m.dir) {
 				t.Errorf("%s %s: %v", what, name, err)
 			}
-			if what == "missing" && name == "node.key" && !strings.Contains(err.Error(), "join anew") {
+			if what == "missing" && name == "node.key" && !strings.Contains(err.Error(), "join again") {
 				t.Errorf("%s %s: no advice: %v", what, name, err)
 			}
 			testkit.Must(t, os.WriteFile(path, good, 0o600))
@@ -124,7 +124,7 @@ func TestDamage(t *testing.T) {
 	testkit.Must(t, err)
 	ident.Node = 2
 	testkit.Must(t, writeJSON(filepath.Join(m.dir, fileCluster), 0o644, ident))
-	if _, err := New(m.config()); err == nil || !strings.Contains(err.Error(), "do not belong together") {
+	if _, err := New(m.config()); err == nil || !strings.Contains(err.Error(), "restore matching files") {
 		t.Errorf("another number: %v", err)
 	}
 }

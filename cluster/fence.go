@@ -117,7 +117,7 @@ func (f *fence) arm(now time.Duration) {
 		return
 	}
 	if err := f.alarm.set(first); err != nil {
-		panic("the lease's alarm cannot be set: " + err.Error()) // the descriptor is ours
+		panic("cannot set the lease timer: " + err.Error()) // the descriptor is ours
 	}
 	f.due = first
 }

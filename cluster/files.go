@@ -71,7 +71,8 @@ func ReadIdentity(dir string) (Identity, error) {
 	}
 	if !ident.Node.Valid() || ident.ID == "" {
 		return ident,
-			fmt.Errorf("%s is damaged: it names no cluster and node; restore it, or join anew: ssi cluster join", path)
+			fmt.Errorf("%s is damaged: it names no cluster and node; restore it, or join again: ssi cluster join",
+				path)
 	}
 	return ident, nil
 }
@@ -82,7 +83,7 @@ func readJSON(path string, v any) error {
 		return err
 	}
 	if err := json.Unmarshal(b, v); err != nil {
-		return fmt.Errorf("%s is damaged: %w; restore it, or join anew: ssi cluster join", path, err)
+		return fmt.Errorf("%s is damaged: %w; restore it, or join again: ssi cluster join", path, err)
 	}
 	return nil
 }

@@ -47,7 +47,7 @@ func TestReadIdentity(t *testing.T) {
 	for _, text := range []string{"", "{", "{}", `{"id":"x"}`, `{"id":"x","node":128}`, `{"node":1}`} {
 		testkit.Must(t, os.WriteFile(filepath.Join(dir, fileCluster), []byte(text), 0o644))
 		_, err := ReadIdentity(dir)
-		if err == nil || errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "join anew") {
+		if err == nil || errors.Is(err, fs.ErrNotExist) || !strings.Contains(err.Error(), dir) || !strings.Contains(err.Error(), "join again") {
 			t.Errorf("%q: %v", text, err)
 		}
 	}

@@ -68,7 +68,7 @@ func (c *Cluster) departed(before, after *member.View) (all []departure) {
 		case now.State == member.NeverUp:
 			cause = "it was removed from the cluster"
 		case now.Incarnation != old.Incarnation:
-			cause = "it was started anew"
+			cause = "it restarted"
 		}
 		all = append(all, departure{life{old.Node, old.Incarnation}, cause})
 	}

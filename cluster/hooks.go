@@ -65,7 +65,7 @@ func runHooks(ctx context.Context, log *slog.Logger, dir string, e hookEvent, pr
 			log.Info("hook ran", "path", path, "node", e.node, "took", time.Since(start).Round(time.Millisecond),
 				"output", out)
 		} else {
-			failed = append(failed, fmt.Errorf("hook %s for node %d: %w; it said %q", path, e.node, err, out))
+			failed = append(failed, fmt.Errorf("hook %s for node %d: %w; output: %q", path, e.node, err, out))
 		}
 		if ctx.Err() != nil {
 			break
@@ -114,7 +114,7 @@ func runHook(ctx context.Context, path string, e hookEvent, prepare prepareHook)
 	case <-ended:
 		return out.String(), context.Cause(ctx)
 	case <-time.After(hookEnd): // the goroutine ends with it
-		return "", fmt.Errorf("%w; it is killed, and still waits for a file system", context.Cause(ctx))
+		return "", fmt.Errorf("%w; it was killed but is still blocked on a file system", context.Cause(ctx))
 	}
 }
 

@@ -26,7 +26,7 @@ func TestHooks(t *testing.T) {
 	writeHook(t, dir, "30-not-executable", `echo 3 >>`+out, 0o644)
 	writeHook(t, dir, "40.dpkg-old", `echo 4 >>`+out, 0o755)
 	err := runHooks(t.Context(), slog.New(slog.DiscardHandler), dir, hookEvent{node: 7, name: "n7", epoch: 12, cause: "power cut"}, nil)
-	if err == nil || !strings.Contains(err.Error(), `10-first for node 7: exit status 3; it said "oops"`) {
+	if err == nil || !strings.Contains(err.Error(), `10-first for node 7: exit status 3; output: "oops"`) {
 		t.Errorf("err = %v", err)
 	}
 	got, err := os.ReadFile(out)

@@ -72,7 +72,7 @@ func TestFoundAndRestart(t *testing.T) {
 	}
 	// The history keeps why the life before ended on all its way.
 	for _, tr := range v.History {
-		if tr.Incarnation == inc && tr.To > member.GoingDown && tr.Cause != "it was started anew" {
+		if tr.Incarnation == inc && tr.To > member.GoingDown && tr.Cause != "it restarted" {
 			t.Errorf("the cause of %+v is %q", tr, tr.Cause)
 		}
 	}
@@ -232,7 +232,7 @@ func clockOffsets(t *testing.T, all []*machine) {
 func TestForce(t *testing.T) {
 	t.Parallel()
 	all := clusterOf(t, 2)
-	if _, _, err := all[0].c.Force(all[0].ctx(), "test"); !errno.Is(err, errno.Invalid) || !strings.Contains(err.Error(), "can decide") {
+	if _, _, err := all[0].c.Force(all[0].ctx(), "test"); !errno.Is(err, errno.Invalid) || !strings.Contains(err.Error(), "has a quorum") {
 		t.Errorf("force of a cluster that can decide: %v", err)
 	}
 	if _, err := all[0].c.Registry().Put(all[0].ctx(), false, "/kept", []byte("1"), 0); err != nil {

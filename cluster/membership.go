@@ -38,7 +38,7 @@ func (c *Cluster) goUp(ctx context.Context) {
 		if err == nil {
 			_, _ = c.status.Wait(ctx, func(s core.Status) bool { return s.State != member.ComingUp })
 		} else if ctx.Err() == nil {
-			c.log.Warn("go up", "err", err)
+			c.log.Warn("cannot change to state UP", "err", err)
 			pause(ctx, retryPause)
 		}
 	}

@@ -29,7 +29,7 @@ func TestDeparted(t *testing.T) {
 	for _, d := range c.departed(before, after) {
 		got = append(got, fmt.Sprintf("%d.%d: %s", d.node, d.inc, d.cause))
 	}
-	if want := []string{"3.1: silent", "4.1: it was started anew", "5.1: it was removed from the cluster"}; !slices.Equal(got, want) {
+	if want := []string{"3.1: silent", "4.1: it restarted", "5.1: it was removed from the cluster"}; !slices.Equal(got, want) {
 		t.Errorf("found %q, want %q", got, want)
 	}
 	if again := c.departed(after, after); len(again) > 0 {

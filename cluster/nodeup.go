@@ -32,7 +32,7 @@ func (c *Cluster) nodeupOnce(ctx context.Context, view *member.View) error {
 	up := false
 	news, complete := view.Since(done)
 	if !complete {
-		c.log.Warn("nodeup: transitions are no longer known; nodes that came up in them got no hooks", "after", done)
+		c.log.Warn("nodeup: some transitions are no longer in the history; their hooks did not run", "after", done)
 	}
 	for _, t := range news {
 		n := view.Get(t.Node)

@@ -64,7 +64,7 @@ func follow[T any](ctx context.Context, log *slog.Logger, what string, p *Publis
 		v, changed := p.Get()
 		var again <-chan time.Time
 		if err := f(v); err != nil && ctx.Err() == nil {
-			log.Warn("it failed and is tried again", "op", what, "err", err)
+			log.Warn("operation failed; retrying", "op", what, "err", err)
 			again = time.After(retryPause)
 		}
 		select {

@@ -35,10 +35,10 @@ func (c *Cluster) force() (recovery uint64, lost []id.Node, err error) {
 			"this node keeps no copy of the cluster's state; force one of the voters: %v", status.Voters)
 	case status.Leader != 0:
 		return 0, nil, errno.New(errno.Invalid, "", c.self,
-			"the cluster can decide (node %d leads it); nothing to force", status.Leader)
+			"the cluster has a quorum (node %d is the leader); nothing to force", status.Leader)
 	}
 	if alive := c.core.Refusing(); len(alive) > 0 {
-		return 0, nil, errno.New(errno.Invalid, "", c.self, "the cluster goes on without this node: %s",
+		return 0, nil, errno.New(errno.Invalid, "", c.self, "the cluster is running without this node: %s",
 			status.Problem)
 	}
 	for _, n := range status.Voters {
@@ -82,8 +82,8 @@ func (c *Cluster) rejoin() (aside string, err error) {
 	case status.Voter && len(status.Voters) < 2:
 		return "", errno.New(errno.Invalid, "", c.self, "this node holds the only copy of the cluster's state")
 	case status.Voter && status.Leader == 0:
-		return "", errno.New(errno.Invalid, "", c.self, "the cluster cannot decide at the moment, "+
-			"and may need this node's copy of its state to do so again; bring the other voters back first: %v",
+		return "", errno.New(errno.Invalid, "", c.self, "the cluster has no quorum and may need this node's state "+
+			"to regain it; bring the other voters back first: %v",
 			status.Voters)
 	}
 	c.stop = ErrRestart

@@ -28,7 +28,7 @@ func TestRevokedReturns(t *testing.T) {
 	if !strings.Contains(s.Problem, "ssi cluster token --node 3") || !strings.Contains(s.Problem, "ssi cluster join --force") || strings.Contains(s.Problem, "cluster force") {
 		t.Errorf("the advice is %q", s.Problem)
 	}
-	if _, _, err := m.c.Force(m.ctx(), "test"); !errno.Is(err, errno.Invalid) || !strings.Contains(err.Error(), "goes on without this node") {
+	if _, _, err := m.c.Force(m.ctx(), "test"); !errno.Is(err, errno.Invalid) || !strings.Contains(err.Error(), "is running without this node") {
 		t.Errorf("force of a node that was revoked: %v", err)
 	}
 

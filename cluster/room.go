@@ -28,10 +28,10 @@ func (c *Cluster) watchRoom(ctx context.Context) {
 			continue
 		}
 		if full = now; full {
-			c.log.Error("the disk is full: this node hands its vote on and can get none; free some space",
+			c.log.Error("the disk is full, so this node is giving up its vote; free some space",
 				"path", c.cfg.Dir, "free", room)
 		} else {
-			c.log.Info("the disk has room again", "path", c.cfg.Dir, "free", room)
+			c.log.Info("the disk has free space again", "path", c.cfg.Dir, "free", room)
 		}
 	}
 }

@@ -42,7 +42,7 @@ type NewCluster struct {
 // the tokens, which are secrets.
 func Found(n NewCluster) (Identity, []string, error) {
 	fail := func(err error) (Identity, []string, error) {
-		return Identity{}, nil, fmt.Errorf("found a cluster: %w", err)
+		return Identity{}, nil, fmt.Errorf("create a cluster: %w", err)
 	}
 	if _, err := core.TimingFor(n.Profile); err != nil {
 		return fail(err)
@@ -215,7 +215,8 @@ func refuseMember(dir string) error {
 	if err != nil {
 		return err
 	}
-	return errno.New(errno.Exists, "", 0, "this machine is node %d of cluster %q (%s); to forget that: --force",
+	return errno.New(errno.Exists, "", 0,
+		"this machine is node %d of cluster %q (%s); use --force to abandon that cluster",
 		ident.Node, ident.Name, dir)
 }
 

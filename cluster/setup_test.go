@@ -129,7 +129,7 @@ func TestJoinWhileFounding(t *testing.T) {
 	if _, err := reg.Txn(t.Context(), true, nil, registry.DeleteOp(keyCAKey)); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := admit(t, tokens[0], m.addr); !errno.Is(err, errno.Unavailable) || !strings.Contains(err.Error(), "is being founded") || !strings.Contains(err.Error(), "still good, try again") {
+	if _, err := admit(t, tokens[0], m.addr); !errno.Is(err, errno.Unavailable) || !strings.Contains(err.Error(), "is being created") || !strings.Contains(err.Error(), "still valid, so try again") {
 		t.Errorf("while the cluster is founded: %v", err)
 	}
 	if _, err := reg.Put(t.Context(), true, keyCAKey, key.Value, 0); err != nil {
@@ -161,7 +161,7 @@ func TestTokens(t *testing.T) {
 	}
 	own, err := pki.NewToken(m.c.material.CA, 0, pki.RoleNode, time.Now().Add(time.Hour))
 	testkit.Must(t, err)
-	refused("a token that was made up", "gave out no token", own.Secret())
+	refused("a token that was made up", "unknown token", own.Secret())
 	refused("an expired token", "token expired", m.token(0, -time.Minute))
 	token := m.token(0, time.Hour)
 	if joiner, err := admit(t, token, m.addr); err != nil {

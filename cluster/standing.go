@@ -97,14 +97,14 @@ func (c *Cluster) stand(ctx context.Context, n id.Node, r *clusterpb.StandingRep
 		switch {
 		case copied:
 			c.stop = errno.New(errno.Exists, "cluster", c.self,
-				"another machine is node %d, at %s: what %s holds is a copy of its state. "+
-					"Empty that directory, and let this machine join as a node of its own: ssi cluster join", c.self,
+				"another machine is node %d, at %s, and %s holds a copy of its state. "+
+					"Empty that directory and join as a new node: ssi cluster join", c.self,
 				r.GetAddr(), c.cfg.Dir)
 		case r.GetAlive() && known != c.inc: // perhaps the life before
 		case r.GetAddr() != own && known >= c.inc:
 			c.core.Over(known)
 		case r.GetAddr() == own && r.GetUnreachable() != "":
-			c.core.Unheard(fmt.Sprintf("node %d hears this node, but cannot answer it at %s: "+
+			c.core.Unheard(fmt.Sprintf("node %d receives from this node, but cannot answer it at %s: "+
 				"open that port to the other nodes, or correct this node's address (%s)",
 				n, own, r.GetUnreachable()))
 		}

@@ -88,7 +88,7 @@ func TestUnreachableNode(t *testing.T) {
 	m.change = func(cfg *Config) { cfg.Info.Addr = addr }
 	m.start()
 	view := all[0].sees(3, member.Down)
-	if cause := view.Get(3).Cause; !strings.Contains(cause, "does not hear") || !strings.Contains(cause, addr) {
+	if cause := view.Get(3).Cause; !strings.Contains(cause, "receives nothing") || !strings.Contains(cause, addr) {
 		t.Errorf("the others say: %s", cause)
 	}
 	await(t, "the reason", m.c.Status(), func(s core.Status) bool { return strings.Contains(s.Problem, "cannot answer it at "+addr) })

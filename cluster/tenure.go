@@ -38,7 +38,7 @@ func (t *tenure) set(h core.Hold) {
 		return
 	}
 	if t.cancel != nil {
-		t.cancel(errno.New(errno.Stale, t.name, 0, "another node may do this now"))
+		t.cancel(errno.New(errno.Stale, t.name, 0, "another node may have taken over"))
 		t.cancel = nil
 	}
 	t.present.set(h)
@@ -68,13 +68,13 @@ func (t *tenure) run(ctx context.Context, log *slog.Logger) {
 		if !ok {
 			continue
 		}
-		log.Info("hold begins", "op", t.name, "term", h.Term)
+		log.Info("exclusive task started", "op", t.name, "term", h.Term)
 		var wg sync.WaitGroup
 		for _, f := range t.work {
 			wg.Go(func() { f(work) })
 		}
 		<-work.Done()
-		log.Info("hold ends", "op", t.name, "term", h.Term)
+		log.Info("exclusive task stopped", "op", t.name, "term", h.Term)
 		wg.Wait()
 	}
 }

@@ -44,7 +44,7 @@ func (u *urgency) look(now time.Duration) (late bool, again time.Duration) {
 func (u *urgency) run(ctx context.Context) {
 	r, w, err := os.Pipe()
 	if err != nil {
-		u.log.Error("nothing looks after the lease", "op", "urgency", "err", err)
+		u.log.Error("cannot monitor lease renewal", "op", "urgency", "err", err)
 		return
 	}
 	defer func() { _ = r.Close() }()
@@ -52,19 +52,19 @@ func (u *urgency) run(ctx context.Context) {
 	runtime.LockOSThread() // never unlocked: the thread, with its priority, ends with this goroutine
 	if err := unix.SchedSetAttr(0,
 		&unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 1}, 0); err != nil {
-		u.log.Info("the lease is looked after without real-time priority", "op", "urgency", "err", err)
+		u.log.Info("monitoring lease renewal without real-time priority", "op", "urgency", "err", err)
 	}
 	fds := []unix.PollFd{{Fd: int32(r.Fd()), Events: unix.POLLIN}}
 	for was, before := false, false; ctx.Err() == nil; {
 		late, again := u.look(boottime())
 		if late || was || before { // once more afterwards: threads may have begun meanwhile
 			if err := u.hasten(late); err != nil && late != was {
-				u.log.Warn("the node gets no priority", "op", "urgency", "err", err)
+				u.log.Warn("cannot change the node daemon's priority", "op", "urgency", "err", err)
 			}
 		}
 		switch {
 		case late && !was:
-			u.log.Info("the lease is renewed late: the node has the processor before others until it is",
+			u.log.Info("the lease is renewed late: raising the node daemon's CPU priority until it is renewed",
 				"op", "urgency")
 		case was && !late:
 			u.log.Info("the lease is renewed", "op", "urgency")

@@ -14,7 +14,7 @@ func (c *Control) token(ctx context.Context, p api.TokenParams) (reply api.Token
 		ttl = api.DefaultTokenTTL
 	}
 	if ttl < 0 || ttl > api.MaxTokenTTL {
-		return reply, errno.New(errno.Invalid, "token", 0, "a token lives up to %v", api.MaxTokenTTL)
+		return reply, errno.New(errno.Invalid, "token", 0, "a token can be valid for at most %v", api.MaxTokenTTL)
 	}
 	if p.Witness {
 		role = pki.RoleWitness

@@ -342,7 +342,7 @@ func TestAdmin(t *testing.T) {
 	if _, err := ask[api.RevokeReply](n, api.MethodClusterRevoke, api.RevokeParams{Node: 9}); !errno.Is(err, errno.NotFound) {
 		t.Errorf("revoke of nobody: %v", err)
 	}
-	if _, err := ask[api.ForceReply](n, api.MethodClusterForce, api.ForceParams{}); !errno.Is(err, errno.Invalid) || !strings.Contains(err.Error(), "can decide") {
+	if _, err := ask[api.ForceReply](n, api.MethodClusterForce, api.ForceParams{}); !errno.Is(err, errno.Invalid) || !strings.Contains(err.Error(), "has a quorum") {
 		t.Errorf("force: %v", err)
 	}
 	if _, err := ask[api.RejoinReply](n, api.MethodClusterRejoin, api.RejoinParams{}); !errno.Is(err, errno.Invalid) || !strings.Contains(err.Error(), "only copy") {

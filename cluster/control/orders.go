@@ -31,11 +31,11 @@ func (c *Control) shutdown(ctx context.Context, p api.ShutdownParams) (reply api
 	switch {
 	case node.State == member.NeverUp:
 		return reply, errno.New(errno.NotFound, "shutdown", 0,
-			"there is no node %d; `cluster` lists those there are", p.Node)
+			"there is no node %d; `cluster` lists the nodes", p.Node)
 	case !node.State.Alive():
 		return reply, errno.New(errno.Unavailable, "shutdown", p.Node, "is %v already", node.State)
 	case p.Delay < 0 || p.Delay > api.MaxShutdownDelay:
-		return reply, errno.New(errno.Invalid, "shutdown", p.Node, "it can be asked for up to %v ahead",
+		return reply, errno.New(errno.Invalid, "shutdown", p.Node, "can be scheduled at most %v ahead",
 			api.MaxShutdownDelay)
 	}
 	at := time.Now().Add(p.Delay)
@@ -52,7 +52,7 @@ func (c *Control) shutdown(ctx context.Context, p api.ShutdownParams) (reply api
 	case api.ActionCancel:
 		err = c.cancel(ctx, p.Node, node)
 	default:
-		err = errno.New(errno.Invalid, "shutdown", p.Node, "no action %q; there are %s, %s, %s and %s",
+		err = errno.New(errno.Invalid, "shutdown", p.Node, "unknown action %q; use %s, %s, %s or %s",
 			p.Action, api.ActionHalt, api.ActionPowerOff, api.ActionReboot, api.ActionCancel)
 	}
 	return api.ShutdownReply{Node: p.Node, At: at}, err
@@ -65,7 +65,7 @@ func (c *Control) cancel(ctx context.Context, n id.Node, node member.Node) error
 		return err
 	}
 	if ord, err := orderFor(view, n); err != nil || ord.Life != node.Incarnation {
-		return errno.New(errno.NotFound, "shutdown", n, "no shutdown waits for its time")
+		return errno.New(errno.NotFound, "shutdown", n, "no shutdown is scheduled")
 	}
 	if err := c.Cluster.Order(ctx, n, nil); err != nil || node.State != member.Shutdown {
 		return err
@@ -140,7 +140,7 @@ func (o *Orders) pending() (order, bool) {
 	ord, err := orderFor(o.Cluster.Registry().Stale(), o.Cluster.Self())
 	if err != nil {
 		if !errno.Is(err, errno.NotFound) {
-			o.Log.Error("an order cannot be read", "op", "shutdown", "err", err)
+			o.Log.Error("cannot read a shutdown request", "op", "shutdown", "err", err)
 		}
 		return order{}, false
 	}

@@ -37,7 +37,7 @@ func (c *Control) view(ctx context.Context, stale bool) (registry.View, error) {
 func (c *Control) get(ctx context.Context, p api.RegistryGetParams) (reply api.RegistryGetReply, err error) {
 	if cluster.SecretKey(p.Key) {
 		return reply, errno.New(errno.Permission, "registry get", 0,
-			"%s is a secret of the cluster and is shown to nobody", p.Key)
+			"%s is a cluster secret and cannot be read", p.Key)
 	}
 	view, err := c.view(ctx, p.Stale)
 	if err != nil {
@@ -125,7 +125,7 @@ func (c *Control) del(ctx context.Context, p api.RegistryDeleteParams) (reply ap
 func (c *Control) deletePrefix(ctx context.Context, p api.RegistryDeleteParams) (
 	reply api.RegistryDeleteReply, err error) {
 	if p.Mod != 0 {
-		return reply, errno.New(errno.Invalid, "registry delete", 0, "a revision goes with one key, not with a prefix")
+		return reply, errno.New(errno.Invalid, "registry delete", 0, "a revision requires a single key, not a prefix")
 	}
 	for more := true; more; {
 		cmd, err := registry.EncodeDeletePrefix(false, p.Key, 0)

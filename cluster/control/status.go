@@ -74,7 +74,7 @@ func (c *Control) Snapshot() *api.ClusterStatus {
 			}
 		case slices.Contains(st.Lost, n.Node):
 			info.Role, info.Phase = api.RoleLearner,
-				"lost its copy of the cluster's state, gets a new one in order to vote again"
+				"lost its copy of the cluster's state; fetching a new one before it votes again"
 		case slices.Contains(st.Learners, n.Node):
 			info.Role, info.Phase = api.RoleLearner, "catching up in order to vote"
 		case slices.Contains(st.Voters, n.Node):

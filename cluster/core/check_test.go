@@ -117,7 +117,7 @@ func (k *checker) transitions(n *simNode, out *Output) {
 			k.w.trace("transition %d: node %d (%d) %v to %v: %s [n%d]", t.Epoch, t.Node, t.Incarnation, t.From, t.To, t.Cause, n.num)
 			if t.To == member.KCleanup {
 				for _, m := range k.w.nodes {
-					if m.num == t.Node && m.core != nil && m.core.inc == t.Incarnation && m.addr == n.core.View().Get(t.Node).Info.Addr && t.Cause == "it was started anew" {
+					if m.num == t.Node && m.core != nil && m.core.inc == t.Incarnation && m.addr == n.core.View().Get(t.Node).Info.Addr && t.Cause == "it restarted" {
 						k.violate("node %d was declared dead for another machine with its state", m.num)
 					}
 				}

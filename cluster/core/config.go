@@ -96,16 +96,16 @@ func (c *Config) check() error {
 		return err
 	}
 	if (c.RaftID == 0) != (c.Storage == nil) {
-		return bad("a raft ID and a storage come together or not at all")
+		return bad("a raft ID and storage must be given together")
 	}
 	if c.RaftID != 0 && (nodeOf(c.RaftID) != c.Self || c.Recovery == 0) {
-		return bad("raft ID %x or recovery generation %d is not one of this node", c.RaftID, c.Recovery)
+		return bad("raft ID %x or recovery generation %d does not belong to this node", c.RaftID, c.Recovery)
 	}
 	if c.Bootstrap && (c.RaftID != FirstRaftID(c.Self) || !c.Info.Capable) {
-		return bad("the first node must be capable of init and have the raft ID %x", FirstRaftID(c.Self))
+		return bad("the first node must be able to lead and have the raft ID %x", FirstRaftID(c.Self))
 	}
 	if c.MaxVoters < 0 || c.MaxVoters > 7 {
-		return bad("%d voters asked for; 1 to 7 make sense", c.MaxVoters)
+		return bad("%d voters requested; must be 1 to 7", c.MaxVoters)
 	}
 	if c.MaxVoters == 0 {
 		c.MaxVoters = 7

@@ -342,7 +342,7 @@ func (c *Core) process() process {
 // fail ends all activity: going on could do harm.
 func (c *Core) fail(err error) {
 	if c.fatal == nil {
-		c.fatal = errno.New(errno.Other, "cluster", c.cfg.Self, "this node cannot go on: %w", err)
+		c.fatal = errno.New(errno.Other, "cluster", c.cfg.Self, "this node cannot continue: %w", err)
 		c.lead, c.serveUntil = nil, 0
 	}
 }
@@ -362,7 +362,7 @@ func (c *Core) notice(format string, args ...any) {
 
 // newLife goes on under another incarnation: the one before was declared dead.
 func (c *Core) newLife(inc id.Incarnation, why string) {
-	c.notice("this node's life %d is over (%s); it joins anew as %d", c.inc, why, inc)
+	c.notice("incarnation %d of this node has ended (%s); rejoining as %d", c.inc, why, inc)
 	c.inc, c.incSince, c.serveUntil, c.ownOpen, c.opened, c.answered = inc, c.now, 0, false, false, 0
 	c.helloAt, c.missed = c.now, 0
 	for _, p := range c.pending {
@@ -408,16 +408,16 @@ func (c *Core) loseLeader() {
 // forcedOut gives up all state: the operator has made another node's state the
 // only one.
 func (c *Core) forcedOut(recovery uint64) {
-	c.notice("the operator forced the cluster on without this node (recovery %d, here %d): "+
-		"its state is void and it joins anew", recovery, c.recovery)
+	c.notice("`cluster force` was run without this node (recovery %d, here %d): discarding its state and rejoining",
+		recovery, c.recovery)
 	c.recovery, c.void = recovery, true
 	clear(c.lost)
 	c.leaveRaft()
 	c.loseLeader()
-	c.newLife(c.inc+1, "the cluster was forced on without it")
+	c.newLife(c.inc+1, "excluded by cluster force")
 	for _, b := range c.barriers {
 		c.outcomes = append(c.outcomes, Outcome{Req: b.req,
-			Err: errno.New(errno.Stale, "read", c.cfg.Self, "the cluster was forced on without this node")})
+			Err: errno.New(errno.Stale, "read", c.cfg.Self, "this node was excluded by cluster force")})
 	}
 	c.barriers = nil
 }

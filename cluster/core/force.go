@@ -33,7 +33,7 @@ func Force(self id.Node, raftID, recovery uint64, st raft.Storage, app Machine) 
 		return nil, errno.New(errno.Invalid, "cluster force", self, format, args...)
 	}
 	if nodeOf(raftID) != self || recovery == 0 {
-		return fail("raft ID %x or recovery generation %d is not one of this node", raftID, recovery)
+		return fail("raft ID %x or recovery generation %d does not belong to this node", raftID, recovery)
 	}
 	rep := newReplica(app)
 	snap, err := st.Snapshot()
@@ -61,7 +61,7 @@ func Force(self id.Node, raftID, recovery uint64, st raft.Storage, app Machine) 
 		}
 	}
 	if rep.index == 0 {
-		return fail("this node's log is empty: there is no state to go on with")
+		return fail("this node's log is empty: there is no state to continue from")
 	}
 	hs, _, err := st.InitialState()
 	if err != nil {

@@ -163,7 +163,7 @@ func (c *Core) compare(n id.Node, p *peer) {
 func (c *Core) receiveOutdated(from id.Node, m *Message) {
 	if m.GetOutdated() == c.raftID && c.raftID != 0 && c.lead == nil && m.GetHeard() == c.peer(from).given {
 		c.notice("this node's copy of the cluster's state is older than what it acknowledged to node %d: "+
-			"its disk went back to an earlier state, or has that of another machine; it gets a new copy", from)
+			"its disk was rolled back or copied from another machine; fetching a new copy", from)
 		c.leaveRaft()
 	}
 }

@@ -218,8 +218,8 @@ func (c *Core) expire() {
 		if silent := c.now - max(l.renewed[n.Node], l.since); silent > limit {
 			cause := fmt.Sprintf("no sign of life for %v", silent.Round(time.Millisecond))
 			if _, mute := l.mute[n.Node]; mute {
-				cause = fmt.Sprintf("it does not hear the others, though they hear it: "+
-					"is its port open, and its address still %s?", n.Info.Addr)
+				cause = fmt.Sprintf("it can send to other nodes but receives nothing: "+
+					"check that its port is open and its address is still %s", n.Info.Addr)
 			}
 			if cd := l.condemned[n.Node]; cd.inc == n.Incarnation && cd.cause != "" {
 				cause = cd.cause

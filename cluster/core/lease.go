@@ -161,7 +161,7 @@ func (c *Core) renew(from id.Node, inc id.Incarnation, h *corepb.Hello, hears bo
 	case inc <= n.Incarnation:
 	case n.State.Alive():
 		c.decree(member.Command{Op: member.Expire, Node: from, Incarnation: n.Incarnation,
-			Cause: "it was started anew"})
+			Cause: "it restarted"})
 	case n.State == member.NeverUp || n.State == member.Down:
 		info := &member.Info{}
 		if err := json.Unmarshal(h.GetInfo(), info); err != nil || info.Check() != nil {
@@ -249,8 +249,8 @@ func (c *Core) takeReply(from id.Node, r *corepb.HelloReply) {
 	c.setLeader(from, r.GetTerm())
 	c.unheard = ""
 	if c.answered = max(c.answered, sent); c.restart != nil && c.moved() && from != c.cfg.Self {
-		c.notice("this node has another address than when it voted last: " +
-			"its copy of the cluster's state may be that of another machine; it gets a new one")
+		c.notice("this node's address has changed since it last voted, " +
+			"so its cluster state may come from another machine; fetching a new copy")
 		c.leaveRaft()
 	}
 	if from == c.leaderNode {
@@ -259,7 +259,7 @@ func (c *Core) takeReply(from id.Node, r *corepb.HelloReply) {
 		c.helloAt = max(c.helloAt, c.helloLast+c.t.NodeLease/4)
 	}
 	if r.GetRaftGone() && c.raftID != 0 && sent >= c.raftSince && from != c.cfg.Self {
-		c.notice("this node is no voter any more")
+		c.notice("this node is no longer a voter")
 		c.leaveRaft()
 	}
 	if known := id.Incarnation(r.GetKnown()); known >= c.inc && !c.leaving {
@@ -315,7 +315,7 @@ func (c *Core) serving() (until time.Duration, reason string) {
 	case c.leaving:
 		return 0, "this node is leaving the cluster"
 	case !alive && n.State != member.NeverUp && n.Incarnation == c.inc:
-		return 0, "this node was declared dead; it joins anew"
+		return 0, "this node was declared dead and is rejoining"
 	case !alive:
 		return 0, "this node has not joined the cluster yet"
 	case c.cfg.faults.noFence && c.serveUntil > 0 && c.opened:
@@ -323,7 +323,7 @@ func (c *Core) serving() (until time.Duration, reason string) {
 	case c.serveUntil == 0 || !c.opened:
 		return 0, "this node has no lease yet"
 	case c.now >= c.serveUntil:
-		return 0, "this node's lease ran out: it has no contact with the leader of the cluster"
+		return 0, "this node's lease expired: it has no contact with the leader of the cluster"
 	}
 	return c.serveUntil, ""
 }

@@ -108,7 +108,7 @@ func (c *Core) fragile(lost []id.Node) string {
 	if sound = slices.Compact(sound); len(sound) > len(voters)/2+1 {
 		return ""
 	}
-	return fmt.Sprintf("%s lost the copy of the cluster's state and %s a new one; "+
-		"until that is there %s must not go: each vote left is needed to decide",
+	return fmt.Sprintf("%s lost the copy of the cluster's state and %s a new one; until then keep %s running: "+
+		"the quorum needs every remaining vote",
 		nodesText(lost), plural(lost, "gets", "get"), nodesText(sound))
 }

@@ -23,7 +23,7 @@ func (c *Core) nameFor(n id.Node, want string) string {
 	}
 	name := c.View().NameFor(n, want, taken)
 	if name != want {
-		c.notice("node %d would be named %q, which another node has or which is no name: it is %s", n, want, name)
+		c.notice("node %d requested the name %q, which is taken or invalid; using %s", n, want, name)
 	}
 	c.lead.names[n] = name
 	return name

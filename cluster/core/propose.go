@@ -48,7 +48,7 @@ func (c *Core) Propose(req uint64, deadline time.Duration, kind Kind, data []byt
 	case c.stuck():
 		refuse(errno.NoQuorum, "nothing was done: %s", c.why())
 	case len(c.pending) > 0 && c.nextSeq-c.pending[0].seq >= MaxPending-1: // one place is kept for the core
-		refuse(errno.Full, "%d commands are open already; wait for some", MaxPending-1)
+		refuse(errno.Full, "%d commands are already pending; try again later", MaxPending-1)
 	default:
 		if kind == Membership {
 			data = c.bind(data)
@@ -92,11 +92,11 @@ func (c *Core) Barrier(req uint64, deadline time.Duration) {
 	}
 	switch {
 	case c.cfg.Info.Witness:
-		refuse(errno.Invalid, "a witness answers no questions; ask another node")
+		refuse(errno.Invalid, "a witness does not serve reads; use a node")
 	case c.stuck():
 		refuse(errno.NoQuorum, "no answer: %s", c.why())
 	case len(c.barriers) >= MaxPending:
-		refuse(errno.Full, "%d reads are open already; wait for some", MaxPending)
+		refuse(errno.Full, "%d reads are already pending; try again later", MaxPending)
 	case c.cfg.faults.dirtyRead:
 		c.outcomes = append(c.outcomes, Outcome{Req: req, Index: c.rep.index})
 	default:

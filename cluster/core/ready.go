@@ -168,7 +168,7 @@ func (c *Core) applyEntry(e *raftpb.Entry) {
 		c.forgetLost()
 		c.noteAssigned(a.conf)
 	} else if e.GetType() != raftpb.EntryNormal && c.rn != nil && c.lead != nil {
-		c.notice("a change of the voters did not fit any more and was dropped")
+		c.notice("dropped an obsolete change of voters")
 	}
 	for _, t := range a.transitions {
 		c.transitions = append(c.transitions, t)
@@ -265,8 +265,8 @@ func (c *Core) Status() Status {
 	if c.fatal != nil {
 		s.Problem = c.fatal.Error()
 	} else if s.Lead.Held && !c.cfg.Info.Capable {
-		s.Problem = "the cluster has no init: this node leads but may not be init, and no voter that may be is up; " +
-			"start one"
+		s.Problem = "no node can run clusterwide tasks: this machine won the election but is not capable, " +
+			"and no capable voter is up; start one"
 	} else if c.stuck() {
 		s.Problem = c.why()
 	} else {

@@ -46,7 +46,8 @@ func (c *Core) tickRestart() {
 		}
 		return
 	} else if late && len(missing) > 0 {
-		c.notice("%s did not say within %v what %s decided with this node; it goes on without", nodesText(missing),
+		c.notice("%s did not report within %v what %s committed with this node; continuing without that report",
+			nodesText(missing),
 			c.t.VoterGrace, plural(missing, "it", "they"))
 	}
 	c.restart = nil

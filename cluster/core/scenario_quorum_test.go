@@ -45,7 +45,7 @@ func TestLostLog(t *testing.T) {
 					if lost {
 						shown = true
 						others := nodesText(slices.DeleteFunc([]id.Node{1, 2, 3}, func(m id.Node) bool { return m == victim }))
-						if !strings.Contains(x.status.Problem, "node "+victim.String()+" lost") || !strings.Contains(x.status.Problem, others+" must not go") {
+						if !strings.Contains(x.status.Problem, "node "+victim.String()+" lost") || !strings.Contains(x.status.Problem, "keep "+others+" running") {
 							t.Fatalf("seed %d: node %d says %q", seed, x.num, x.status.Problem)
 						}
 					}

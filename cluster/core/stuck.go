@@ -29,21 +29,21 @@ func (c *Core) why() string {
 	switch refusing := c.Refusing(); {
 	case len(refusing) > 0:
 		return fmt.Sprintf("%s %s this node's certificate: it was revoked, or a clock is wrong. "+
-			"To take this machine in again, make a token there "+
-			"(`ssi cluster token --node %d`) and run `ssi cluster join --force` here", nodesText(refusing),
+			"To readmit this machine, create a token there (`ssi cluster token --node %d`) "+
+			"and run `ssi cluster join --force` here", nodesText(refusing),
 			plural(refusing, "refuses", "refuse"), c.cfg.Self)
 	case len(voters) == 0:
-		return fmt.Sprintf("this node has found no member of the cluster for %v; it asks nodes %v", since,
+		return fmt.Sprintf("this node has found no member of the cluster for %v; trying nodes %v", since,
 			c.cfg.Contacts)
 	case len(voters) == 2 && c.isVoter():
 		other := voters[0]
 		if other == c.raftID {
 			other = voters[1]
 		}
-		return fmt.Sprintf("this node cannot decide alone: "+
-			"node %d, the only other voter, is silent for %v, and of two voters both are needed. "+
-			"Bring node %d back; or, if it is surely switched off, run `ssi cluster force` here; "+
-			"a third node or a tie-breaker (`ssi cluster witness`) avoids this", nodeOf(other), since, nodeOf(other))
+		return fmt.Sprintf("no quorum: node %d, the only other voter, has been silent for %v, "+
+			"and both voters are needed. Bring node %d back or, if you are sure that it is switched off, "+
+			"run `ssi cluster force` here; a third node or a witness (`ssi cluster witness`) avoids this",
+			nodeOf(other), since, nodeOf(other))
 	case len(silent)+len(lost) == 0:
 		return fmt.Sprintf("no leader for %v: more than half of the voters, %s, must reach each other; "+
 			"check the network between them", since, nodesText(c.voterNodes()))
@@ -57,7 +57,7 @@ func (c *Core) why() string {
 		return text + "; run `ssi cluster force` on one that has it"
 	}
 	return text +
-		fmt.Sprintf("; %s %s not answer: bring %s back, or, if surely switched off, "+
+		fmt.Sprintf("; %s %s not answer: bring %s back, or, if definitely switched off, "+
 			"run `ssi cluster force` on one of the others",
 			nodesText(silent), plural(silent, "does", "do"), plural(silent, "it", "them"))
 }

@@ -42,8 +42,8 @@ func (c *Core) survives(from id.Node, h *corepb.Hello) {
 	if !ok {
 		return
 	}
-	c.notice("node %d, the only other voter, has lost its log: "+
-		"this node has all that was decided and goes on as the only voter", from)
+	c.notice("node %d, the only other voter, has lost its log: this node has all committed changes and continues "+
+		"as the only voter", from)
 	for _, e := range tail {
 		if c.applyEntry(e); c.fatal != nil {
 			return

@@ -57,5 +57,5 @@ func TimingFor(name string) (Timing, error) {
 			NodeLease: 12 * time.Second, LeaderLease: 14 * time.Second, VoterGrace: time.Minute,
 		}, nil
 	}
-	return Timing{}, errno.New(errno.Invalid, "timing", 0, "no profile %q; there are fast, lan and wan", name)
+	return Timing{}, errno.New(errno.Invalid, "timing", 0, "unknown profile %q; use fast, lan or wan", name)
 }

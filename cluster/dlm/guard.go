@@ -115,12 +115,12 @@ func openWatchdog(dev string, t time.Duration, load func(string) error) (*os.Fil
 		return f, nil
 	}
 	if err := load("softdog"); err != nil {
-		return nil, fmt.Errorf("it needs a watchdog, and there is none: %w", err)
+		return nil, fmt.Errorf("a watchdog is required, but none was found: %w", err)
 	}
 	if f := freeWatchdog(dev, t); f != nil {
 		return f, nil
 	}
-	return nil, errors.New("it needs a watchdog, and all are in use: leave `watchdog` of [machine] empty")
+	return nil, errors.New("a watchdog is required, but all are in use: leave `watchdog` in [machine] empty")
 }
 
 func freeWatchdog(dev string, t time.Duration) *os.File {
@@ -150,7 +150,7 @@ func (m *Manager) watch(ctx context.Context) {
 	for ctx.Err() == nil {
 		_, changed := m.Cluster.Serving().Get()
 		if m.guard.feed() && ctx.Err() == nil {
-			m.doom("it has lost the cluster")
+			m.doom("lost contact with the cluster")
 		}
 		select {
 		case <-ctx.Done():
@@ -161,8 +161,8 @@ func (m *Manager) watch(ctx context.Context) {
 }
 
 func (m *Manager) doom(why string) {
-	m.Log.Error("this machine resets itself, so that it writes to no shared disk", "op", "dlm", "why", why)
+	m.Log.Error("resetting this machine to stop its writes to shared disks", "op", "dlm", "why", why)
 	if err := m.guard.doom(); err != nil {
-		m.Log.Error("the reset is left to the watchdog", "op", "dlm", "err", err)
+		m.Log.Error("waiting for the watchdog to reset the machine", "op", "dlm", "err", err)
 	}
 }

@@ -36,7 +36,7 @@ func TestGuard(t *testing.T) {
 func TestNoWatchdog(t *testing.T) {
 	dev := t.TempDir()
 	testkit.WriteFile(t, filepath.Join(dev, "watchdog0"), "", 0o600) // it takes no time
-	for want, load := range map[string]error{"there is none": errCut, "all are in use": nil} {
+	for want, load := range map[string]error{"none was found": errCut, "all are in use": nil} {
 		_, err := openWatchdog(dev, time.Second, func(string) error { return load })
 		if !strings.Contains(fmt.Sprint(err), want) {
 			t.Errorf("%v, want %q", err, want)

@@ -143,10 +143,10 @@ func (m *Manager) adopt() error {
 	}
 	if m.guard.dog != nil && n.Self.life != m.self {
 		m.doom("it was declared dead")
-		return errors.New("this machine waits for its watchdog")
+		return errors.New("this machine is waiting for a watchdog reset")
 	}
 	if n.Self.Node != 0 && n.Self.Node != m.self.Node {
-		return fmt.Errorf("the kernel is still node %d: reboot this machine", n.Self.Node)
+		return fmt.Errorf("the kernel is still configured as node %d: reboot this machine", n.Self.Node)
 	}
 	n.Self.life = m.self
 	return m.note(func(now *notes) error { *now = n; return nil })
@@ -206,7 +206,7 @@ func (m *Manager) Ready(ctx context.Context) error {
 	case <-m.ready:
 		return nil
 	case <-ctx.Done():
-		return fmt.Errorf("the lock manager does not start, `ssi status` says why: %w", context.Cause(ctx))
+		return fmt.Errorf("cannot start the lock manager (see `ssi status`): %w", context.Cause(ctx))
 	}
 }
 

@@ -82,8 +82,8 @@ func (d *driver) pass(ctx context.Context) error {
 		case j.behind:
 			return nil
 		case j.lost:
-			d.doom("the lockspace " + j.name + " goes on without it")
-			return errors.New("this machine waits for its watchdog")
+			d.doom("the lockspace " + j.name + " continued without this node")
+			return errors.New("this machine is waiting for a watchdog reset")
 		case j.stop:
 			if err := stop(j.name); err != nil {
 				return err
@@ -168,7 +168,7 @@ func (d *driver) outlook(self peer, all map[uint32]space) outlook {
 	var waits error
 	for _, n := range view.Nodes {
 		if slices.ContainsFunc(members, func(p peer) bool { return p.Node == n.Node && dead(p.life) }) {
-			waits = fmt.Errorf("it waits until the watchdog of node %d has surely reset that", n.Node)
+			waits = fmt.Errorf("waiting for the watchdog of node %d to reset that node", n.Node)
 		}
 	}
 	d.tell("recovery", waits)

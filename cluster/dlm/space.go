@@ -88,7 +88,7 @@ func (s space) next(name string, at phase, o outlook) step {
 	case o.epoch < s.Epoch:
 		return step{behind: true}
 	case at == joining && s.Name != name:
-		return step{refuse: fmt.Errorf("its name has the same checksum as %q: give it another", s.Name)}
+		return step{refuse: fmt.Errorf("its name has the same checksum as %q: choose another name", s.Name)}
 	case i < 0 && at == joined:
 		return step{lost: true}
 	case i < 0 && at == leaving:

@@ -142,5 +142,5 @@ func (g *Guard) Status() api.PartInfo {
 		return api.PartInfo{}
 	}
 	return api.PartInfo{Wrong: fmt.Sprintf("a firewall may cut this node off: %v", g.wrong),
-		Todo: fmt.Sprintf("have it accept the other nodes, and the interface %s", g.Tunnel)}
+		Todo: fmt.Sprintf("allow traffic from the other nodes and on interface %s", g.Tunnel)}
 }

@@ -72,21 +72,21 @@ type Control struct {
 // NewControl makes the ways to the role, or takes those of an earlier daemon. The caller must close it.
 func NewControl(keep *keeper.Client, c *cluster.Cluster, local *api.Server, log *slog.Logger) (*Control, error) {
 	if err := listen(keep); err != nil {
-		return nil, fmt.Errorf("socket of the role iod: %w", err)
+		return nil, fmt.Errorf("socket of the iod daemon: %w", err)
 	}
 	calls, err := way(keep, keptCallsIn, keptCallsOut, gate.NewPipe)
 	if err != nil {
-		return nil, fmt.Errorf("calls for the role iod: %w", err)
+		return nil, fmt.Errorf("calls for the iod daemon: %w", err)
 	}
 	conns, err := way(keep, keptConnsIn, keptConnsOut, packetPair)
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("connections for the role iod: %w", err), calls.Close())
+		return nil, errors.Join(fmt.Errorf("connections for the iod daemon: %w", err), calls.Close())
 	}
 	ctl := &Control{cluster: c, calls: calls, conns: conns}
 	ctl.runs = sync.OnceValue(func() bool {
 		err := keep.StartIOD()
 		if err != nil {
-			log.Warn("IPC and devices are this node's own until it starts anew", "op", "iod", "err", err)
+			log.Warn("IPC and devices are node-local until this node restarts", "op", "iod", "err", err)
 			_ = os.Remove(keeper.IODSocket) // nobody would answer there
 		}
 		return err == nil
@@ -195,7 +195,7 @@ func (c *Control) accept(_ context.Context, conn *net.TCPConn) error {
 	return sys.Control(conn, func(fd int) error {
 		return sys.Control(c.conns, func(to int) error {
 			if err := unix.Sendmsg(to, []byte{0}, unix.UnixRights(fd), nil, unix.MSG_DONTWAIT); err != nil {
-				return fmt.Errorf("the role iod takes no connection: %w", err)
+				return fmt.Errorf("the iod daemon is not accepting connections: %w", err)
 			}
 			return nil
 		})

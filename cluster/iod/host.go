@@ -35,7 +35,7 @@ const (
 // ErrGone is why the Life of a node has ended; ErrAbsent says that a node has no role iod.
 var (
 	ErrGone   = errors.New("it has left the cluster")
-	ErrAbsent = errors.New("it shares no IPC and no devices before it starts anew with this version of ssi")
+	ErrAbsent = errors.New("the node cannot share IPC or devices until it restarts with this version of ssi")
 )
 
 // Host is what the parts of the role have. They set their handlers when they are made.

@@ -58,10 +58,10 @@ type Part struct {
 
 // Missing stands for a part that could not be made.
 func Missing(h *Host, name string, why error) Part {
-	h.Log.Warn("a part of the role is missing", "op", "iod", "part", name, "err", why)
+	h.Log.Warn("an iod subsystem failed to start", "op", "iod", "part", name, "err", why)
 	return Part{Name: name, Status: func() api.PartInfo {
-		return api.PartInfo{Wrong: fmt.Sprintf("%s: this node takes no part: %v", name, why),
-			Todo: "mend that, and kill `ssi iod`"}
+		return api.PartInfo{Wrong: fmt.Sprintf("%s: unavailable on this node: %v", name, why),
+			Todo: "fix the cause, then kill `ssi iod` to restart it"}
 	}}
 }
 
@@ -69,7 +69,7 @@ func Missing(h *Host, name string, why error) Part {
 func Run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) int {
 	runtime.GOMAXPROCS(runtime.NumCPU() + spareProcessors)
 	if err := run(log, stateDir, assemble); err != nil {
-		log.Error("the role iod cannot run", "op", "iod", "err", err)
+		log.Error("the iod daemon cannot run", "op", "iod", "err", err)
 		return 1
 	}
 	return 0
@@ -123,7 +123,7 @@ func run(log *slog.Logger, stateDir string, assemble func(*Host) []Part) error {
 	case <-ended:
 		return err
 	case <-time.After(endTime):
-		return errors.Join(err, fmt.Errorf("these parts do not end: %v", wg.names()))
+		return errors.Join(err, fmt.Errorf("subsystems did not stop: %v", wg.names()))
 	}
 }
 
@@ -267,7 +267,7 @@ func (h *Host) followDaemon(ctx context.Context, stateDir string) error {
 			continue
 		}
 		if m, err := pki.Load(stateDir); err == nil && !bytes.Equal(m.TLS().Certificate[0], h.certificate) {
-			return errors.Join(errors.New("this machine has joined anew, with another certificate"), c.Close())
+			return errors.Join(errors.New("this machine has rejoined with a different certificate"), c.Close())
 		}
 		_ = c.Stream(ctx, methodPlan, struct{}{}, func(text json.RawMessage) error { // until it is killed
 			var p plan

@@ -84,7 +84,7 @@ func NewNews(self id.Node, reg Registry, log *slog.Logger, path string) *News {
 }
 
 func (l *News) problem(err error) {
-	l.log.Warn("the other nodes may not learn of the links of this one", "op", "links", "err", err)
+	l.log.Warn("other nodes may not receive this node's link status", "op", "links", "err", err)
 }
 
 // save writes the events that are not told yet, to memory. l.mu is held.
@@ -137,7 +137,7 @@ func (l *News) Run(ctx context.Context) {
 		if err := l.write(ctx); err == nil {
 			pause = firstPause
 		} else if ctx.Err() == nil {
-			l.log.Warn("the other nodes are not told of the links of this one", "op", "links", "err", err,
+			l.log.Warn("cannot publish this node's link status", "op", "links", "err", err,
 				"again_in", pause)
 			l.Changed(nil) // try again
 			pause = min(2*pause, maxPause)

@@ -46,7 +46,7 @@ func (i Info) Check() error {
 		}
 	}
 	if i.Witness && i.Capable {
-		return bad("a witness cannot be capable of init")
+		return bad("a witness cannot be capable of leading")
 	}
 	return nil
 }

@@ -14,14 +14,14 @@ import (
 const leapUnknown = 3
 
 // errStray is the error of a packet that does not answer the question.
-var errStray = errors.New("it answers another question")
+var errStray = errors.New("the reply does not match the request")
 
 // kissError is the answer of a server that wants to be asked less often (RATE) or never
 // (DENY, RSTR). The other codes are news of a server that is not ready (RFC 5905,
 // section 7.4).
 type kissError struct{ code string }
 
-func (e *kissError) Error() string { return fmt.Sprintf("it refuses (%s)", e.code) }
+func (e *kissError) Error() string { return fmt.Sprintf("the server refused the request (%s)", e.code) }
 
 // question is one request. Its transmit timestamp is a random number, not the
 // time: who does not see it cannot answer, and it tells nothing about our clock.
@@ -64,7 +64,7 @@ func (q question) evaluate(answer []byte, sent, arrived time.Time) (Sample, erro
 	case p.Stratum >= unsynchronised || p.Settings>>6 == leapUnknown:
 		return Sample{}, errors.New("its clock is not synchronised")
 	case p.TxTimeSec == 0 && p.TxTimeFrac == 0:
-		return Sample{}, errors.New("the answer has no time")
+		return Sample{}, errors.New("the reply has no timestamp")
 	}
 	t1, t4 := stamp(protocol.Time(sent)), stamp(protocol.Time(arrived))
 	t2, t3 := stamp(p.RxTimeSec, p.RxTimeFrac), stamp(p.TxTimeSec, p.TxTimeFrac)
@@ -76,7 +76,7 @@ func (q question) evaluate(answer []byte, sent, arrived time.Time) (Sample, erro
 		Stratum:        p.Stratum,
 	}
 	if !s.plausible() {
-		return Sample{}, errors.New("the answer makes no sense")
+		return Sample{}, errors.New("the reply is invalid")
 	}
 	return s, nil
 }

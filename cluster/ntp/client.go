@@ -45,11 +45,11 @@ func splitServer(server string) (host string, port uint16, err error) {
 	}
 	host, p, err := net.SplitHostPort(server)
 	if err != nil {
-		return "", 0, fmt.Errorf("%q is no HOST or HOST:PORT", server)
+		return "", 0, fmt.Errorf("%q is not HOST or HOST:PORT", server)
 	}
 	n, err := strconv.ParseUint(p, 10, 16)
 	if err != nil || n == 0 {
-		return "", 0, fmt.Errorf("%q: the port is a number from 1 to 65535", server)
+		return "", 0, fmt.Errorf("%q: the port must be a number from 1 to 65535", server)
 	}
 	return host, uint16(n), nil
 }
@@ -183,7 +183,7 @@ func (c *client) exchange(ctx context.Context, addr netip.AddrPort) (Sample, err
 		sample.At = c.mono()
 		return sample, err
 	}
-	return Sample{}, fmt.Errorf("%d answers to other questions came", maxStrays)
+	return Sample{}, fmt.Errorf("received %d replies to other requests", maxStrays)
 }
 
 // lookUp finds the address of the server and stays with it: a name of a pool has

@@ -140,7 +140,7 @@ func (d *discipline) act(now, dt time.Duration) Action {
 	case !atBoot && d.first && size > panicOffset:
 		note := ""
 		if !d.panicking {
-			note = fmt.Sprintf("the clock is %v off, more than %v: it is left alone; set it by hand",
+			note = fmt.Sprintf("the clock is %v off, more than %v: not adjusting it; set it manually",
 				d.offset, panicOffset)
 		}
 		d.panicking = true
@@ -151,7 +151,7 @@ func (d *discipline) act(now, dt time.Duration) Action {
 		}
 		note := fmt.Sprintf("the clock was set by %v: it was more than %v off", d.offset, d.step)
 		if d.offset < 0 {
-			note += "; it went backwards under running programs"
+			note += "; it went backwards while programs were running"
 		}
 		return d.stepBy(d.offset, note)
 	}

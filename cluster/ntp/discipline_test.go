@@ -255,7 +255,7 @@ func TestStepLater(t *testing.T) {
 	if s.clock.back != 1 || abs(s.clock.ahead) > 1e-3 {
 		t.Errorf("%d steps back, %.3f ms off", s.clock.back, s.clock.ahead*1e3)
 	}
-	if want := "it went backwards under running programs"; !strings.Contains(note, want) {
+	if want := "it went backwards while programs were running"; !strings.Contains(note, want) {
 		t.Errorf("note %q lacks %q", note, want)
 	}
 	// Never by more than panicOffset.

@@ -40,7 +40,7 @@ func readDrift(dir string) (ppm float64, known bool, err error) {
 func parseDrift(text string) (float64, error) {
 	ppm, err := strconv.ParseFloat(strings.TrimSpace(text), 64)
 	if err != nil || math.IsNaN(ppm) || math.Abs(ppm) > MaxFrequency {
-		return 0, fmt.Errorf("%q is no number from -%v to %v", text, MaxFrequency, MaxFrequency)
+		return 0, fmt.Errorf("%q is not a number from -%v to %v", text, MaxFrequency, MaxFrequency)
 	}
 	return ppm, nil
 }

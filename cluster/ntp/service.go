@@ -243,7 +243,7 @@ func (s *Service) do(a Action) {
 	if err == nil {
 		return
 	}
-	s.cfg.Log.Error("clock: it is only observed from now on", "err", err)
+	s.cfg.Log.Error("clock: no longer adjusted, only monitored", "err", err)
 	s.core.observe = true
 	s.cfg.Discipline, s.cfg.Why = false, err.Error()
 }

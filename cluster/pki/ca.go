@@ -99,12 +99,12 @@ func NewCA(name string, now time.Time) (*CAKey, error) {
 
 func checkClusterName(name string) error {
 	if name == "" || len(name) > MaxClusterName {
-		return fmt.Errorf("cluster name has %d bytes, allowed are 1 to %d", len(name), MaxClusterName)
+		return fmt.Errorf("cluster name has %d bytes; must be 1 to %d", len(name), MaxClusterName)
 	}
 	for _, r := range name {
 		ok := r >= 'a' && r <= 'z' || r >= 'A' && r <= 'Z' || r >= '0' && r <= '9' || strings.ContainsRune("._-", r)
 		if !ok {
-			return fmt.Errorf("cluster name %q: allowed are letters, digits, dot, underscore and minus", name)
+			return fmt.Errorf("cluster name %q: use only letters, digits, dots, underscores and hyphens", name)
 		}
 	}
 	return nil
@@ -123,7 +123,7 @@ func ParseCA(der []byte) (*CA, error) {
 		return nil, err
 	}
 	if err := cert.CheckSignatureFrom(cert); err != nil {
-		return nil, fmt.Errorf("CA certificate is damaged: its own signature does not fit: %w", err)
+		return nil, fmt.Errorf("CA certificate is damaged: invalid self-signature: %w", err)
 	}
 	return &CA{Cert: cert, Cluster: cert.Subject.SerialNumber, Name: cert.Subject.CommonName}, nil
 }

@@ -59,7 +59,8 @@ func identityURI(cluster string, node id.Node, role Role) *url.URL {
 // that the claim is true is Verifier's work.
 func IdentityOf(cert *x509.Certificate) (Identity, error) {
 	if len(cert.URIs) != 1 {
-		return Identity{}, fmt.Errorf("certificate has %d URIs, a node's has exactly one", len(cert.URIs))
+		return Identity{}, fmt.Errorf("certificate has %d URIs; a node certificate must have exactly one",
+			len(cert.URIs))
 	}
 	u := cert.URIs[0]
 	if u.Scheme != "ssi" || !validClusterID(u.Host) {

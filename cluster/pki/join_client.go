@@ -95,14 +95,15 @@ func (j *Join) talk(ctx context.Context, raw net.Conn, addr string) (*Joined, er
 	})
 	if err := conn.HandshakeContext(ctx); err != nil {
 		if ca == nil && fromPeer(err) { // before it saw the token; see JoinServer.Ready
-			return nil, errno.New(errno.Unavailable, "join", 0, "%s can admit nobody at the moment: "+
-				"its cluster is being founded, or cannot decide (the reason is in the log there); "+
-				"the token is still good, try again", addr)
+			return nil, errno.New(errno.Unavailable, "join", 0, "%s cannot admit nodes now: "+
+				"its cluster is being created or has no quorum (see its log); the token is still valid, so try again",
+				addr)
 		}
 		if errors.Is(err, errPin) || ca != nil {
-			return nil, errno.New(errno.Permission, "join", 0, "%s is not of the token's cluster: %w", addr, err)
+			return nil, errno.New(errno.Permission, "join", 0, "%s does not belong to the token's cluster: %w",
+				addr, err)
 		}
-		return nil, errno.New(errno.Unavailable, "join", 0, "%s does not speak as a node of ssi: %w", addr, err)
+		return nil, errno.New(errno.Unavailable, "join", 0, "%s did not respond as an ssi node: %w", addr, err)
 	}
 	reply, err := j.ask(conn)
 	if err != nil {
@@ -115,7 +116,7 @@ func (j *Join) talk(ctx context.Context, raw net.Conn, addr string) (*Joined, er
 				"%s refused the token: %s; make a new one: ssi cluster token", addr, why)
 		}
 		return nil, errno.New(errno.Unavailable, "join", 0,
-			"connection to %s broke: %w; repeat within %v, then a new token is needed", addr, err, RetryWindow)
+			"connection to %s broke: %w; retry within %v, or use a new token after that", addr, err, RetryWindow)
 	}
 	if reply.Refusal != "" {
 		return nil, errno.New(reply.Kind, "join", 0, "%s refused: %s", addr, reply.Refusal)
@@ -162,7 +163,7 @@ func (j *Join) accept(ca *CA, reply joinReply) (*Joined, error) {
 	}
 	who, err := (&Verifier{CA: ca, Now: j.Now}).Verify([]*x509.Certificate{cert})
 	if err != nil {
-		return nil, errno.New(errno.Invalid, "join", 0, "the granted certificate is not good: %w", err)
+		return nil, errno.New(errno.Invalid, "join", 0, "the granted certificate is invalid: %w", err)
 	}
 	m := Material{CA: ca, Cert: cert, Key: j.Key}
 	if err := m.check(); err != nil {

@@ -109,7 +109,7 @@ func (s *JoinServer) VerifyToken(ctx context.Context, cert *x509.Certificate) ([
 	if err != nil {
 		if errno.Is(err, errno.NotFound) {
 			return hash,
-				fmt.Errorf("join: this cluster gave out no token %s: made up, withdrawn, or of another cluster",
+				fmt.Errorf("join: unknown token %s: forged, withdrawn, or from another cluster",
 					hash.String()[:12])
 		}
 		return hash, fmt.Errorf("join: look up token %s: %w", hash.String()[:12], err)

@@ -76,7 +76,7 @@ func decodeJoinRequest(b []byte) (JoinRequest, error) {
 	case len(r.Proof) != ed25519.SignatureSize:
 		return JoinRequest{}, errors.New("join request has no proof of its key")
 	case r.Wanted > id.MaxNode:
-		return JoinRequest{}, fmt.Errorf("join request wants node number %d, allowed are 1 to %d",
+		return JoinRequest{}, fmt.Errorf("join request wants node number %d; must be 1 to %d",
 			r.Wanted, id.MaxNode)
 	case !printable(r.Hostname, maxHostname):
 		return JoinRequest{}, errors.New("join request has a bad host name")

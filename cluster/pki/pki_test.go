@@ -224,7 +224,7 @@ func TestStore(t *testing.T) {
 
 	otherNode := issue(t, ca, 3, time.Now())
 	testkit.Must(t, writeFile(filepath.Join(dir, FileCert), certPEM(otherNode.Cert.Raw)))
-	if _, err := Load(dir); err == nil || !strings.Contains(err.Error(), "do not belong together") {
+	if _, err := Load(dir); err == nil || !strings.Contains(err.Error(), "do not match") {
 		t.Errorf("certificate of another key: %v", err)
 	}
 	testkit.Must(t, writeFile(filepath.Join(dir, FileCert), []byte("garbage")))

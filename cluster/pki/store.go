@@ -45,10 +45,10 @@ func (m Material) Format(s fmt.State, _ rune) { fmt.Fprint(s, m.String()) }
 func (m Material) check() error {
 	pub, ok := m.Cert.PublicKey.(ed25519.PublicKey)
 	if !ok || !bytes.Equal(pub, m.Key.Public().(ed25519.PublicKey)) {
-		return errors.New("the node's key and certificate do not belong together")
+		return errors.New("the node's key and certificate do not match")
 	}
 	if err := m.Cert.CheckSignatureFrom(m.CA.Cert); err != nil {
-		return fmt.Errorf("the node's certificate is not of the CA beside it: %w", err)
+		return fmt.Errorf("the node's certificate was not issued by the stored CA: %w", err)
 	}
 	return nil
 }
@@ -131,11 +131,11 @@ func Load(dir string) (Material, error) {
 	}
 	cert, err := x509.ParseCertificate(der)
 	if err != nil {
-		return Material{}, fmt.Errorf("%s is damaged: %w; restore it or join anew", path, err)
+		return Material{}, fmt.Errorf("%s is damaged: %w; restore it or join again", path, err)
 	}
 	m := Material{CA: ca, Cert: cert, Key: key}
 	if err := m.check(); err != nil {
-		return Material{}, fmt.Errorf("%s: %w; restore the files or join anew", dir, err)
+		return Material{}, fmt.Errorf("%s: %w; restore the files or join again", dir, err)
 	}
 	return m, nil
 }
@@ -165,7 +165,7 @@ func readCert(path string) ([]byte, error) {
 	}
 	block, _ := pem.Decode(text)
 	if block == nil || block.Type != "CERTIFICATE" {
-		return nil, fmt.Errorf("%s is damaged: no PEM block CERTIFICATE; restore it or join anew", path)
+		return nil, fmt.Errorf("%s is damaged: no PEM block CERTIFICATE; restore it or join again", path)
 	}
 	return block.Bytes, nil
 }
@@ -178,7 +178,8 @@ func readSecret(path string) ([]byte, error) {
 	}
 	if mode := info.Mode().Perm(); mode&0o077 != 0 {
 		return nil,
-			fmt.Errorf("%s can be read by others (mode %04o): chmod 600 it, and join anew if someone may have read it",
+			fmt.Errorf("%s can be read by others (mode %04o): chmod 600 it, "+
+				"and join again if someone may have read it",
 				path, mode)
 	}
 	return whole.Read(path, maxPEMFile)

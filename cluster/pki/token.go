@@ -32,7 +32,7 @@ const (
 var (
 	ErrNotToken      = errors.New("not a join token")
 	ErrTokenMistyped = errors.New("join token is damaged or mistyped")
-	ErrTokenVersion  = errors.New("join token is of a newer version of ssi")
+	ErrTokenVersion  = errors.New("join token is from a newer version of ssi")
 )
 
 // Token lets one machine join one cluster once. It is a secret.
@@ -95,15 +95,15 @@ func ParseToken(text string) (Token, error) {
 	text = strings.TrimSpace(text)
 	body, ok := strings.CutPrefix(text, tokenPrefix)
 	if !ok || len(text) > maxTokenText {
-		return Token{}, fmt.Errorf("%w: it starts with %s", ErrNotToken, tokenPrefix)
+		return Token{}, fmt.Errorf("%w: a token starts with %s", ErrNotToken, tokenPrefix)
 	}
 	b, err := base64.RawURLEncoding.Strict().DecodeString(body)
 	if err != nil || len(b) < 1+tokenSum {
-		return Token{}, fmt.Errorf("%w: copy it again, whole", ErrTokenMistyped)
+		return Token{}, fmt.Errorf("%w: copy the whole token again", ErrTokenMistyped)
 	}
 	sum := sha256.Sum256(b[:len(b)-tokenSum])
 	if string(sum[:tokenSum]) != string(b[len(b)-tokenSum:]) {
-		return Token{}, fmt.Errorf("%w: its checksum does not fit; copy it again, whole", ErrTokenMistyped)
+		return Token{}, fmt.Errorf("%w: checksum mismatch; copy the whole token again", ErrTokenMistyped)
 	}
 	if b[0] != tokenVersion {
 		return Token{}, fmt.Errorf("%w: token version %d, this is %d; update ssi here", ErrTokenVersion,

@@ -75,8 +75,8 @@ func checkValidity(cert *x509.Certificate, now time.Time) error {
 			ErrTooEarly, stamp(now), stamp(cert.NotBefore))
 	}
 	if now.After(cert.NotAfter.Add(ClockTolerance)) {
-		return fmt.Errorf("%w: this node's clock says %s, the certificate ended %s; "+
-			"check the clock, or join the node anew",
+		return fmt.Errorf("%w: this node's clock says %s, the certificate expired %s; check the clock, "+
+			"or join the node again",
 			ErrExpired, stamp(now), stamp(cert.NotAfter))
 	}
 	return nil

@@ -32,7 +32,7 @@ func (s State) check() error {
 		last, term = e.GetIndex(), e.GetTerm()
 	}
 	if c := s.HardState.GetCommit(); c > last || s.HardState.GetTerm() < term {
-		return fmt.Errorf("commit index %d and term %d do not fit to entry %d of term %d", c,
+		return fmt.Errorf("commit index %d and term %d do not match entry %d of term %d", c,
 			s.HardState.GetTerm(), last, term)
 	}
 	return nil
@@ -194,7 +194,7 @@ func Replace(dir string, recovery uint64, edit func(State) (State, error), logge
 
 func (l *Log) replace(recovery uint64, edit func(State) (State, error)) error {
 	if recovery <= l.id.Recovery {
-		return errno.New(errno.Invalid, "raft log replace", l.id.Node, "recovery generation %d is not over %d",
+		return errno.New(errno.Invalid, "raft log replace", l.id.Node, "recovery generation %d is not greater than %d",
 			recovery, l.id.Recovery)
 	}
 	st, err := l.State()
@@ -211,7 +211,7 @@ func (l *Log) replace(recovery uint64, edit func(State) (State, error)) error {
 	}
 	// From here on the new one counts; the next Open would also delete this.
 	if err := os.RemoveAll(l.sub); err != nil {
-		l.log.Warn("the replaced log stays", "op", "raft log", "err", err)
+		l.log.Warn("cannot remove the replaced log", "op", "raft log", "err", err)
 	}
 	return nil
 }

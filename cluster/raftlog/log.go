@@ -149,7 +149,7 @@ func (l *Log) check(state *pb.HardState, entries []*pb.Entry, snap *pb.Snapshot)
 	if n := len(entries); n > 0 {
 		begin := entries[0].GetIndex()
 		if begin < first || begin > last+1 || begin <= l.state.GetCommit() {
-			return bad("entry %d does not fit to the log from %d to %d with commit index %d", begin, first, last,
+			return bad("entry %d does not fit the log from %d to %d with commit index %d", begin, first, last,
 				l.state.GetCommit())
 		}
 		term := snap.GetMetadata().GetTerm()
@@ -160,7 +160,7 @@ func (l *Log) check(state *pb.HardState, entries []*pb.Entry, snap *pb.Snapshot)
 		}
 		for i, e := range entries {
 			if e.GetIndex() != begin+uint64(i) || e.GetTerm() < term {
-				return bad("entry %d of term %d does not fit to the log", e.GetIndex(), e.GetTerm())
+				return bad("entry %d of term %d does not fit the log", e.GetIndex(), e.GetTerm())
 			}
 			term = e.GetTerm()
 		}
@@ -377,7 +377,7 @@ func (l *Log) TakeSnapshot(index uint64, conf *pb.ConfState, data []byte) error 
 func (l *Log) dropSnapshots(old []mark) {
 	for _, m := range old {
 		if err := os.Remove(snapshotPath(l.sub, m.index)); err != nil && !errors.Is(err, os.ErrNotExist) {
-			l.log.Warn("old snapshot stays", "op", "raft log", "err", err)
+			l.log.Warn("cannot remove an old snapshot", "op", "raft log", "err", err)
 		}
 	}
 }
@@ -387,7 +387,7 @@ func (l *Log) dropSnapshots(old []mark) {
 func (l *Log) dropSegments() {
 	for len(l.segments) > 1 && len(l.marks) > 0 && l.segments[0].last <= l.marks[0].index {
 		if err := os.Remove(l.segments[0].path); err != nil {
-			l.log.Warn("old segment stays", "op", "raft log", "err", err)
+			l.log.Warn("cannot remove an old segment", "op", "raft log", "err", err)
 			return
 		}
 		l.segments = l.segments[1:]

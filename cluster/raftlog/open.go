@@ -257,7 +257,7 @@ func (l *Log) clean(oldSubs []uint64) {
 	}
 	for _, path := range drop {
 		if err := os.RemoveAll(path); err != nil {
-			l.log.Warn("cannot remove what is left of an earlier run", "op", "raft log", "err", err)
+			l.log.Warn("cannot remove files left by an earlier run", "op", "raft log", "err", err)
 		}
 	}
 }

@@ -71,11 +71,11 @@ type record struct {
 func decodeRecords(b []byte, fn func(record) error) error {
 	for len(b) > 0 {
 		if len(b) < recordHead {
-			return fmt.Errorf("a record is cut off")
+			return fmt.Errorf("a record is truncated")
 		}
 		kind, n := b[0], binary.LittleEndian.Uint32(b[1:])
 		if b = b[recordHead:]; uint64(n) > uint64(len(b)) {
-			return fmt.Errorf("a record is cut off")
+			return fmt.Errorf("a record is truncated")
 		}
 		data := b[:n]
 		b = b[n:]

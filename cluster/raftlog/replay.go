@@ -33,7 +33,7 @@ func (p *replay) covers(m mark) bool { return p.first() <= m.index+1 && m.index 
 
 func (p *replay) add(r record) error {
 	if p.begun == (r.base != nil) {
-		return fmt.Errorf("the records of a segment's beginning are not where they belong")
+		return fmt.Errorf("the segment's initial records are misplaced")
 	}
 	switch {
 	case r.base != nil:

@@ -142,7 +142,7 @@ func scanSegment(path string, f *os.File, fn func(record) error) (*scan, error) 
 		return nil, damaged(path, -1, err, "cannot be read")
 	}
 	if info.Size() < blockSize {
-		return nil, damaged(path, info.Size(), nil, "it is cut off")
+		return nil, damaged(path, info.Size(), nil, "it is truncated")
 	}
 	b, err := s.reader.read(0)
 	if err != nil {

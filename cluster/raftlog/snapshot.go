@@ -71,10 +71,10 @@ func readSnapshot(sub string, id Identity, m mark) (*pb.Snapshot, error) {
 		return nil, damaged(path, -1, err, "cannot be read")
 	}
 	if len(b) < snapshotHead+4 {
-		return nil, damaged(path, int64(len(b)), nil, "it is cut off")
+		return nil, damaged(path, int64(len(b)), nil, "it is truncated")
 	}
 	if string(b[:8]) != snapshotMagic {
-		return nil, damaged(path, 0, nil, "it is no snapshot")
+		return nil, damaged(path, 0, nil, "it is not a snapshot")
 	}
 	body := b[:len(b)-4]
 	crc := crc32.Checksum(body, castagnoli())

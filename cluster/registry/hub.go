@@ -72,7 +72,7 @@ func (h *Hub) Watch(prefix string, after uint64) (*Watch, error) {
 		return nil, h.closed
 	}
 	if len(h.watches) >= MaxWatches {
-		return nil, errno.New(errno.Full, "registry watch", 0, "there are %d watches, the limit", MaxWatches)
+		return nil, errno.New(errno.Full, "registry watch", 0, "the limit of %d watches is reached", MaxWatches)
 	}
 	events, err := h.view.Events(after, 0)
 	if err != nil {

@@ -188,7 +188,7 @@ func (r *restore) entry(e *Entry) error {
 	if e.Lease != 0 {
 		l := r.store.leases[e.Lease]
 		if l == nil || len(l.keys) >= MaxLeaseKeys {
-			return fmt.Errorf("%s hangs on lease %d, which is not there or full", e.Key, e.Lease)
+			return fmt.Errorf("%s is attached to lease %d, which is missing or full", e.Key, e.Lease)
 		}
 		l.keys[e.Key] = struct{}{}
 	}
@@ -203,9 +203,9 @@ func (r *restore) finish() error {
 	s := r.store
 	switch {
 	case r.head.Format != format:
-		return fmt.Errorf("is not one of the registry")
+		return fmt.Errorf("is not a registry snapshot")
 	case !r.head.End:
-		return fmt.Errorf("is cut off")
+		return fmt.Errorf("is truncated")
 	case uint64(s.now.count) != r.head.Entries || uint64(len(s.leases)) != r.head.Leases:
 		return fmt.Errorf("has %d keys and %d leases, it should have %d and %d",
 			s.now.count, len(s.leases), r.head.Entries, r.head.Leases)

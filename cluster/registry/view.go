@@ -94,7 +94,7 @@ func (v View) ascend(prefix, after string, yield func(*Entry) bool) {
 func (v View) Events(after uint64, max int) ([]Event, error) {
 	if after > v.rev {
 		return nil, errno.New(errno.Invalid, "", 0,
-			"revision %d is not there yet, the registry is at %d", after, v.rev)
+			"revision %d does not exist yet; the registry is at %d", after, v.rev)
 	}
 	return v.log.after(after, max)
 }

@@ -146,7 +146,7 @@ func Reach(ctx context.Context, clusterID string, n id.Node) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("node %d does not answer at UDP port %d, is a firewall between? %w", n, Port,
+			return fmt.Errorf("node %d does not answer at UDP port %d (check for a firewall): %w", n, Port,
 				context.Cause(ctx))
 		case <-tick.C:
 		}
@@ -193,7 +193,7 @@ func makeLink(own netip.Addr, mtu int) error {
 	link, err := netlink.LinkByName(Name)
 	if errors.As(err, new(netlink.LinkNotFoundError)) {
 		if err = netlink.LinkAdd(&netlink.Wireguard{LinkAttrs: netlink.LinkAttrs{Name: Name}}); err != nil {
-			return fmt.Errorf("make an interface of WireGuard: %w", err)
+			return fmt.Errorf("create a WireGuard interface: %w", err)
 		}
 		link, err = netlink.LinkByName(Name)
 	}
