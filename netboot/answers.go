@@ -207,7 +207,7 @@ func (t *term) tftpFile(client netip.Addr, name string) ([]byte, bool) {
 func (t *term) begun(ip netip.Addr, name string) {
 	mac, err := t.addresses.owner(ip)
 	if err != nil {
-		t.log.Warn("a machine that nobody knows was sent a file", "op", "netboot", "client", ip,
+		t.log.Warn("sent a file to an unknown machine", "op", "netboot", "client", ip,
 			"file", name, "err", err)
 		return
 	}

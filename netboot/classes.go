@@ -82,7 +82,7 @@ func (t *term) addClasses() {
 		case err == nil:
 			t.entries[name] = e
 		case !errors.Is(err, fs.ErrNotExist):
-			t.log.Error("machines of a hardware class get the initramfs for all", "op", "netboot",
+			t.log.Error("using the generic initramfs for a hardware class", "op", "netboot",
 				"class", class, "err", err)
 		}
 	}
@@ -160,7 +160,7 @@ func (t *term) turnOver(ctx context.Context, c classes, news, gone []string) {
 		}
 		if err != nil {
 			c.failed[class] = time.Now()
-			t.log.Error("machines of a hardware class get the initramfs for all", "op", "netboot", "class", class,
+			t.log.Error("using the generic initramfs for a hardware class", "op", "netboot", "class", class,
 				"err", err, "again_in", classPause)
 			continue
 		}
@@ -175,7 +175,7 @@ func (t *term) turnOver(ctx context.Context, c classes, news, gone []string) {
 		err = errors.Join(err, t.stock.drop(class))
 	}
 	if err != nil && ctx.Err() == nil {
-		t.log.Error("the other nodes do not know all boot files", "op", "netboot", "err", err)
+		t.log.Error("cannot publish all boot files to the other nodes", "op", "netboot", "err", err)
 	}
 }
 

@@ -16,7 +16,8 @@ func InterfaceOf(addr netip.Addr) (string, netip.Prefix, error) {
 // AddressOf finds the first IPv4 address of an interface.
 func AddressOf(name string) (string, netip.Prefix, error) {
 	return findAddress(func(n string, p netip.Prefix) bool { return n == name && p.Addr().Is4() },
-		"interface "+strconv.Quote(name)+" has no IPv4 address yet; is it there and configured ([[interface]])?")
+		"interface "+strconv.Quote(name)+" has no IPv4 address yet; "+
+			"check that it exists and is configured ([[interface]])")
 }
 
 func findAddress(is func(name string, p netip.Prefix) bool, none string) (string, netip.Prefix, error) {

@@ -40,7 +40,7 @@ func (s *Service) Mirror(ctx context.Context) {
 		}
 		until, cancel := context.WithCancel(ctx)
 		if err != nil && ctx.Err() == nil {
-			s.log.Warn("this node cannot boot others if it gets to hold init", "op", "netboot", "err", err,
+			s.log.Warn("this node cannot boot other machines if it becomes the leader", "op", "netboot", "err", err,
 				"again_in", mirrorPause)
 			cancel()
 			until, cancel = context.WithTimeout(ctx, mirrorPause)
@@ -95,7 +95,7 @@ func (s *Service) fetchAll(ctx context.Context, shared *Shared) error {
 	var errs []error
 	for _, f := range shared.Files {
 		if f.Name != path.Base(f.Name) || !isBootFile(f.Name) || f.Size > loader.MaxImage {
-			errs = append(errs, fmt.Errorf("registry key %s: %.80q is no boot file", keyShared, f.Name))
+			errs = append(errs, fmt.Errorf("registry key %s: %.80q is not a boot file", keyShared, f.Name))
 			continue
 		}
 		if s.stock.has(f) {
@@ -144,7 +144,7 @@ func fetch(ctx context.Context, client *http.Client, url, to string, f File) (lo
 		return err
 	}, func(e loader.Entry) error {
 		if sum, ok := f.sum(); !ok || e.Size() != f.Size || e.Sum() != sum {
-			return errors.New("what came is not the file whose SHA-256 the registry has")
+			return errors.New("the downloaded file does not match the SHA-256 in the registry")
 		}
 		return nil
 	})

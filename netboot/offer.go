@@ -31,7 +31,8 @@ func (s *Service) Offer(ctx context.Context) {
 		return
 	}
 	if err := s.offer(ctx); err != nil && ctx.Err() == nil {
-		s.log.Warn("machines boot the kernel that they had, until this node holds init", "op", "netboot", "err", err)
+		s.log.Warn("machines will boot the previous kernel until this node becomes the leader",
+			"op", "netboot", "err", err)
 	}
 }
 
@@ -68,12 +69,12 @@ func (s *Service) offer(ctx context.Context) error {
 	for ctx.Err() == nil {
 		taken, revision := t.taken()
 		if taken {
-			s.log.Info("the init node has the new boot files", "op", "netboot", "kernel", t.release)
+			s.log.Info("the leader has the new boot files", "op", "netboot", "kernel", t.release)
 			return nil
 		}
 		s.news(ctx, revision)
 	}
-	return fmt.Errorf("the init node does not fetch the boot files: %w", context.Cause(ctx))
+	return fmt.Errorf("the leader did not fetch the boot files: %w", context.Cause(ctx))
 }
 
 // taken reports whether another node serves the kernel and the initramfs of this one, as of a revision.

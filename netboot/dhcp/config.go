@@ -109,8 +109,8 @@ func (c Config) checked() (Config, error) {
 		{c.Server.Is4() && !c.Server.IsUnspecified(),
 			fmt.Sprintf("server address %v: give the IPv4 address of this machine on the interface", c.Server)},
 		{MinLease <= c.LeaseTime && c.LeaseTime <= MaxLease,
-			fmt.Sprintf("lease time %v: allowed is %v to %v", c.LeaseTime, MinLease, MaxLease)},
-		{c.Machines != nil, "nobody to ask about machines"},
+			fmt.Sprintf("lease time %v: must be %v to %v", c.LeaseTime, MinLease, MaxLease)},
+		{c.Machines != nil, "no machine table"},
 		{c.Mode == Proxy || c.Store != nil, "no store for leases"},
 		{c.Mode == Proxy || len(c.Subnets) > 0, "no subnet: name one, or choose the mode proxy"},
 		{len(c.Subnets) <= MaxPools, fmt.Sprintf("%d subnets: at most %d", len(c.Subnets), MaxPools)},
@@ -152,12 +152,12 @@ func checkBootfile(f Firmware, file string) error {
 func (s Subnet) check() error {
 	if !s.Prefix.IsValid() || !s.Prefix.Addr().Is4() || s.Prefix != s.Prefix.Masked() || s.Prefix.Bits() < 8 ||
 		s.Prefix.Bits() > 30 {
-		return errors.New("give an IPv4 network as 10.0.0.0/24, with 8 to 30 bits")
+		return errors.New("give an IPv4 network such as 10.0.0.0/24, with 8 to 30 bits")
 	}
 	for _, r := range []struct {
 		name string
 		r    Range
-	}{{"range", s.Range}, {"range of guests", s.Guests}} {
+	}{{"range", s.Range}, {"guest range", s.Guests}} {
 		switch {
 		case r.r == Range{}:
 		case !s.Prefix.Contains(r.r.First) || !s.Prefix.Contains(r.r.Last):
@@ -171,7 +171,7 @@ func (s Subnet) check() error {
 	}
 	if s.Range != (Range{}) && s.Guests != (Range{}) && s.Range.First.Compare(s.Guests.Last) <= 0 &&
 		s.Guests.First.Compare(s.Range.Last) <= 0 {
-		return errors.New("the range and the range of guests overlap")
+		return errors.New("the range and the guest range overlap")
 	}
 	if s.Router.IsValid() && !s.Prefix.Contains(s.Router) {
 		return fmt.Errorf("router %v is not in the subnet", s.Router)
@@ -190,7 +190,7 @@ func (s Subnet) check() error {
 		return fmt.Errorf("domain %q: give a DNS name", s.Domain)
 	}
 	if s.MTU != 0 && (s.MTU < minMTU || s.MTU > math.MaxUint16) {
-		return fmt.Errorf("MTU %d: it is from %d to %d", s.MTU, minMTU, math.MaxUint16)
+		return fmt.Errorf("MTU %d: must be from %d to %d", s.MTU, minMTU, math.MaxUint16)
 	}
 	return nil
 }

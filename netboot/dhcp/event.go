@@ -43,23 +43,22 @@ func (e Event) String() string {
 		return fmt.Sprintf("dhcp: another DHCP server, %v%s, answers on this network: "+
 			"turn one of them off, or use the mode proxy", e.Addr, at)
 	case Declined:
-		return fmt.Sprintf("dhcp: machine %v found address %v in use by another machine: it rests for %v; "+
-			"look for a machine that is configured with it", e.MAC, e.Addr, Quarantine)
+		return fmt.Sprintf("dhcp: machine %v found address %v in use by another machine: "+
+			"it will not be offered for %v; look for a machine that is configured with it", e.MAC, e.Addr, Quarantine)
 	case FixedTaken:
-		return fmt.Sprintf("dhcp: machine %v gets another address than its own, %v, "+
-			"which another machine still uses: end that, then restart this one", e.MAC, e.Addr)
+		return fmt.Sprintf("dhcp: machine %v gets a different address because another machine still uses %v: "+
+			"free that address, then restart the machine", e.MAC, e.Addr)
 	case RangeFull:
 		return fmt.Sprintf("dhcp: no address for machine %v: every address of the range is in use; enlarge it", e.MAC)
 	case GuestsFull:
 		return fmt.Sprintf("dhcp: no address for machine %v, which is not approved: "+
 			"every address for such machines is in use", e.MAC)
 	case GuestFlood:
-		return fmt.Sprintf("dhcp: more requests of machines that are not approved than are answered; "+
-			"the last one from %v", e.MAC)
+		return fmt.Sprintf("dhcp: rate-limiting requests from unapproved machines; the last was from %v", e.MAC)
 	case NoLoader:
 		return fmt.Sprintf("dhcp: machine %v may boot, but there is no loader for it: %v", e.MAC, e.Err)
 	case StoreFailed:
-		return fmt.Sprintf("dhcp: no address is given, because the lease cannot be kept: %v", e.Err)
+		return fmt.Sprintf("dhcp: no address assigned, because the lease cannot be stored: %v", e.Err)
 	case SendFailed:
 		return fmt.Sprintf("dhcp: answer to machine %v: %v", e.MAC, e.Err)
 	case SearchFailed:

@@ -21,7 +21,7 @@ func ParseMAC(s string) (MAC, error) {
 	if m, ok := macOf(hw); ok {
 		return m, nil
 	}
-	return MAC{}, &net.AddrError{Err: "not the Ethernet address of one machine", Addr: s}
+	return MAC{}, &net.AddrError{Err: "not a unicast Ethernet address", Addr: s}
 }
 
 func macOf(hw net.HardwareAddr) (MAC, bool) {

@@ -50,7 +50,7 @@ func ParseRequest(b []byte, port uint16, from netip.AddrPort) (*Request, error) 
 	case m.OpCode != dhcpv4.OpcodeBootRequest:
 		return nil, errors.New("not a request")
 	case m.HWType != ethernet || !ok:
-		return nil, errors.New("not from an Ethernet address of one machine")
+		return nil, errors.New("not from a unicast Ethernet address")
 	case r.kind == dhcpv4.MessageTypeNone:
 		return nil, errors.New("no message type: BOOTP is not served")
 	}

@@ -104,10 +104,10 @@ func (s *Server) dynamic(w *writer, r *http.Request, name string) {
 		var big *http.MaxBytesError
 		switch {
 		case errors.As(err, &big):
-			w.fail(http.StatusRequestEntityTooLarge, fmt.Sprintf("a message has at most %d bytes", MaxBody))
+			w.fail(http.StatusRequestEntityTooLarge, fmt.Sprintf("a message must be at most %d bytes", MaxBody))
 			return
 		case err != nil:
-			w.fail(http.StatusBadRequest, "the message is cut off or came too slowly")
+			w.fail(http.StatusBadRequest, "the message is truncated or arrived too slowly")
 			return
 		}
 		req.Body = body

@@ -117,7 +117,7 @@ func TestDynamic(t *testing.T) {
 		{"GET", "/v1/echo?mac=02:00:00:00:00:01", "", 200, "GET 02:00:00:00:00:01 "},
 		{"POST", "/v1/echo", "hello", 200, "POST  hello"},
 		{"POST", "/v1/echo", strings.Repeat("x", MaxBody), 200, "POST  " + strings.Repeat("x", MaxBody)},
-		{"POST", "/v1/echo", strings.Repeat("x", MaxBody+1), 413, "a message has at most 65536 bytes\n"},
+		{"POST", "/v1/echo", strings.Repeat("x", MaxBody+1), 413, "a message must be at most 65536 bytes\n"},
 		{"HEAD", "/v1/echo", "", 200, ""},
 		{"GET", "/v1/denied", "", 403, "not approved"},
 		{"GET", "/v1/none", "", 404, "there is no such file\n"},

@@ -67,7 +67,7 @@ func Build(ctx context.Context, c Config, output string) (r Result, err error) {
 		}
 	}()
 	if info, err := os.Lstat(output); err == nil && !info.Mode().IsRegular() {
-		return Result{}, fmt.Errorf("it is there and no regular file")
+		return Result{}, fmt.Errorf("it exists and is not a regular file")
 	}
 	err = whole.Create(output, 0o600, func(f *os.File) (err error) {
 		r, err = Write(ctx, c, f)

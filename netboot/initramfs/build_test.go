@@ -140,13 +140,13 @@ func TestBuildBad(t *testing.T) {
 		"truncated xz":     {func(c *Config) { c.Tree = one("ext4.ko.xz", compress(t, ".xz", whole)[:70]) }, "ext4.ko.xz: read module: its compressed data is truncated"},
 		"garbage":          {func(c *Config) { c.Tree = one("ext4.ko", []byte("garbage")) }, "ext4.ko: this is no whole kernel module"},
 		"other kernel":     {func(c *Config) { c.Tree = one("ext4.ko", module("name=ext4", "vermagic=6.1.0 SMP")) }, `is made for kernel "6.1.0", not for 6.12.0-test`},
-		"no machine":       {func(c *Config) { c.Tree = one("snd.ko", mod(t, ".ko", "name=snd")) }, "has none of the modules of a machine"},
+		"no machine":       {func(c *Config) { c.Tree = one("snd.ko", mod(t, ".ko", "name=snd")) }, "has none of the required modules"},
 		"class":            {func(c *Config) { c.Classes = []string{"toaster"} }, `hardware class "toaster" is not known: use vm, usb`},
 		"twice":            {func(c *Config) { c.Links = []Link{{"/sbin/ssi", "x"}} }, "/sbin/ssi is in the archive twice"},
 		"relative":         {func(c *Config) { c.Dirs = []string{"/"} }, "is the root itself"},
-		"below a file":     {func(c *Config) { c.Files = []File{{Path: "/sbin/ssi/x"}} }, "/sbin/ssi is no directory"},
+		"below a file":     {func(c *Config) { c.Files = []File{{Path: "/sbin/ssi/x"}} }, "/sbin/ssi is not a directory"},
 		"no program":       {func(c *Config) { c.Programs = []Program{{Source: "/nosuch"}} }, "program /nosuch: stat"},
-		"kernel":           {func(c *Config) { c.Kernel = c.Binary }, "no kernel: it has only 5 bytes"},
+		"kernel":           {func(c *Config) { c.Kernel = c.Binary }, "not a kernel: it has only 5 bytes"},
 	} {
 		cfg := sampleConfig(t)
 		c.change(&cfg)

@@ -86,7 +86,7 @@ func (t tree) put(e entry) error {
 				return err
 			}
 		} else if above.Mode&unix.S_IFMT != unix.S_IFDIR {
-			return fmt.Errorf("/%s: /%s is no directory", clean, dir)
+			return fmt.Errorf("/%s: /%s is not a directory", clean, dir)
 		}
 	}
 	t[clean] = e

@@ -46,10 +46,10 @@ func parseKernel(r io.ReaderAt, size int64) (Kernel, error) {
 	if n, err := r.ReadAt(h, 0); err != nil && err != io.EOF {
 		return Kernel{}, err
 	} else if n < needs {
-		return Kernel{}, fmt.Errorf("no kernel: it has only %d bytes", n)
+		return Kernel{}, fmt.Errorf("not a kernel: it has only %d bytes", n)
 	}
 	if string(h[0x202:0x206]) != "HdrS" || h[0x1fe] != 0x55 || h[0x1ff] != 0xaa {
-		return Kernel{}, fmt.Errorf("no x86 kernel (vmlinuz, bzImage): the boot header is missing")
+		return Kernel{}, fmt.Errorf("not an x86 kernel (vmlinuz, bzImage): the boot header is missing")
 	}
 	k := Kernel{Size: size, Protocol: binary.LittleEndian.Uint16(h[0x206:])}
 	if k.Protocol < 0x0206 {

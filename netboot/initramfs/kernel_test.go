@@ -32,8 +32,8 @@ func TestKernelImage(t *testing.T) {
 		return b
 	}
 	for want, b := range map[string][]byte{
-		"no kernel: it has only 7 bytes":         []byte("garbage"),
-		"no x86 kernel":                          make([]byte, 4096),
+		"not a kernel: it has only 7 bytes":      []byte("garbage"),
+		"not an x86 kernel":                      make([]byte, 4096),
 		"the kernel is truncated: 1599 of 1600 ": whole[:len(whole)-1],
 		"header of the kernel is damaged":        change(0x1f4, "\x00"),
 		"names no version":                       change(0x20e, "\x00\xff"),

@@ -78,7 +78,7 @@ func (t tree) copy(path, from string, mode uint64) error {
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is no regular file", from)
+		return fmt.Errorf("%s is not a regular file", from)
 	}
 	return t.put(regular(path, mode, func() (io.ReaderAt, int64, error) {
 		f, err := os.Open(from)
@@ -97,7 +97,7 @@ func (t tree) files(files []File) error {
 			mode = 0o644
 		}
 		if mode&^0o7777 != 0 {
-			return fmt.Errorf("%s: mode %o has more than permissions", f.Path, mode)
+			return fmt.Errorf("%s: mode %o has bits other than permissions", f.Path, mode)
 		}
 		err := error(nil)
 		if f.Source == "" {
@@ -262,7 +262,7 @@ func (c Config) choose(index *kmod.Index, r *Result) ([]*kmod.Module, error) {
 		}
 	}
 	if len(chosen) == 0 {
-		return nil, fmt.Errorf("%s has none of the modules of a machine: is it whole?", c.Tree)
+		return nil, fmt.Errorf("%s has none of the required modules: check that it is complete", c.Tree)
 	}
 	return chosen, nil
 }

@@ -42,7 +42,7 @@ func TestInitramfsCheck(t *testing.T) {
 		"nothing but zeros": make([]byte, 100),
 		"none of gzip":      []byte("garbage that is long enough"),
 		"no cpio archive":   gz(nil),
-		"not the begin":     gz([]byte("text")),
+		"not the start":     gz([]byte("text")),
 		"damaged":           []byte("070701" + strings.Repeat("z", 104)),
 	} {
 		if err := InitramfsCheck(bytes.NewReader(b), int64(len(b))); err == nil || !strings.Contains(err.Error(), want) {

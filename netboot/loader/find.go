@@ -101,7 +101,7 @@ func LoaderCheck(f Firmware) Check {
 		}
 		// The smallest part of PXELINUX has 26 KB. Loaders must fit below 640 KB.
 		if size < 16<<10 || size > 640<<10 {
-			return fmt.Errorf("%d bytes are no boot loader for a BIOS", size)
+			return fmt.Errorf("invalid size for a BIOS boot loader: %d bytes", size)
 		}
 		return nil
 	}

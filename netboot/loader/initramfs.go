@@ -30,7 +30,7 @@ const (
 // does not pass.
 func InitramfsCheck(r io.ReaderAt, size int64) error {
 	if err := checkInitramfs(io.NewSectionReader(r, 0, size)); err != nil {
-		return fmt.Errorf("this is no initramfs: %w", err)
+		return fmt.Errorf("not an initramfs: %w", err)
 	}
 	return nil
 }
@@ -149,7 +149,7 @@ func cpios(r io.Reader, budget *int64) error {
 			return ended(err)
 		}
 		if !bytes.HasPrefix(magic, []byte("07070")) {
-			return fmt.Errorf("% x is not the begin of a cpio archive", magic)
+			return fmt.Errorf("% x is not the start of a cpio archive", magic)
 		}
 		if err := cpio(in, budget); err != nil {
 			return err
@@ -167,7 +167,7 @@ func cpio(in *bufio.Reader, budget *int64) error {
 			return ended(err)
 		}
 		if m := string(h[:6]); m != "070701" && m != "070702" {
-			return fmt.Errorf("%q is not the begin of a file in a cpio archive (newc)", h[:6])
+			return fmt.Errorf("%q is not the start of a file in a cpio archive (newc)", h[:6])
 		}
 		size, err1 := strconv.ParseUint(string(h[54:62]), 16, 32)
 		length, err2 := strconv.ParseUint(string(h[94:102]), 16, 32)

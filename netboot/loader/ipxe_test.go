@@ -64,7 +64,7 @@ func TestIPXEBoots(t *testing.T) {
 	dhcp := startDHCP(t, ns, "--dhcp-boot=http://192.0.2.1:80/boot.ipxe")
 	m := n.Machine(vm.Spec{Name: "ipxe", Boot: vm.BootNetwork, Memory: 512, NICs: []vm.NIC{{Segment: "lan"}}})
 	m.Start()
-	m.Say(`192\.0\.2\.1:80 did not deliver what this machine boots from`)
+	m.Say(`192\.0\.2\.1:80 did not deliver the boot files`)
 	m.Say(`trying again in 2 seconds`)
 	dhcp() // and for a time there is no DHCP server at all
 	m.Say(`trying again in 4 seconds`)

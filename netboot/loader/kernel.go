@@ -8,7 +8,7 @@ import (
 )
 
 // errCut is the cause when a file ends before the end that its header tells.
-var errCut = errors.New("it is cut off")
+var errCut = errors.New("it is truncated")
 
 // Where the header of an x86 kernel has what (Documentation/arch/x86/boot.rst).
 const (
@@ -39,7 +39,7 @@ func KernelCheck(f Firmware) Check {
 			err = checkBzImage(r, size)
 		}
 		if err != nil {
-			return fmt.Errorf("this is no kernel for %s: %w", f, err)
+			return fmt.Errorf("not a kernel for %s: %w", f, err)
 		}
 		return nil
 	}

@@ -29,16 +29,16 @@ type efi struct {
 // are in the file, aligned, and apart from each other in file and memory.
 func readEFI(r io.ReaderAt, size int64, f Firmware) (efi, error) {
 	if err := countSections(r, size); err != nil {
-		return efi{}, fmt.Errorf("no EFI program: %w", err)
+		return efi{}, fmt.Errorf("not an EFI program: %w", err)
 	}
 	// debug/pe reads without knowing the size: the section reader ends it.
 	file, err := pe.NewFile(io.NewSectionReader(r, 0, size))
 	if err != nil {
-		return efi{}, fmt.Errorf("no EFI program: %w", err)
+		return efi{}, fmt.Errorf("not an EFI program: %w", err)
 	}
 	opt, ok := file.OptionalHeader.(*pe.OptionalHeader64)
 	if !ok {
-		return efi{}, errors.New("no EFI program: it is not PE32+")
+		return efi{}, errors.New("not an EFI program: it is not PE32+")
 	}
 	machine := uint16(pe.IMAGE_FILE_MACHINE_AMD64)
 	if f == UEFIarm64 {
@@ -46,12 +46,13 @@ func readEFI(r io.ReaderAt, size int64, f Firmware) (efi, error) {
 	}
 	switch {
 	case file.Machine != machine:
-		return efi{}, fmt.Errorf("no EFI program for %s: it is made for machine %#x, not %#x", f,
+		return efi{}, fmt.Errorf("not an EFI program for %s: it is made for machine %#x, not %#x", f,
 			file.Machine, machine)
 	case opt.Subsystem != subsystemEFI:
-		return efi{}, fmt.Errorf("no EFI program: its subsystem is %d", opt.Subsystem)
+		return efi{}, fmt.Errorf("not an EFI program: its subsystem is %d", opt.Subsystem)
 	case !alignment(opt.FileAlignment) || !alignment(opt.SectionAlignment):
-		return efi{}, fmt.Errorf("no EFI program: it is aligned to %d in the file and %d in memory", opt.FileAlignment,
+		return efi{}, fmt.Errorf("not an EFI program: it is aligned to %d in the file and %d in memory",
+			opt.FileAlignment,
 			opt.SectionAlignment)
 	}
 	e := efi{file, opt}

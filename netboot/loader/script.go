@@ -63,8 +63,7 @@ func (b Boot) IPXE() ([]byte, error) {
 	line("imgargs vmlinuz initrd=initrd.img %s || goto failed", args)
 	line("boot || goto failed")
 	line(":failed")
-	line("echo ssi: %s did not deliver what this machine boots from. "+
-		"Is the init node up and this machine known to it?", b.Server)
+	line("echo ssi: %s did not deliver the boot files. Is the leader up and this machine known to it?", b.Server)
 	line("echo ssi: trying again in ${wait} seconds")
 	line("sleep ${wait}")
 	line("iseq ${wait} %d || inc wait ${wait}", maxWait)
@@ -94,7 +93,7 @@ func (b Boot) PXELINUX() ([]byte, error) {
 	line("DEFAULT ssi")
 	line("PROMPT 0")
 	line("TIMEOUT 100") // after a failure the default again, in units of 0.1 s
-	line("SAY ssi: loading kernel and initramfs; if this fails, is the init node up and this machine known to it?")
+	line("SAY ssi: loading kernel and initramfs; if this fails, is the leader up and this machine known to it?")
 	line("LABEL ssi")
 	line("  KERNEL %s%s", base, b.Kernel)
 	line("  INITRD %s%s", base, b.Initramfs)
@@ -119,13 +118,14 @@ func (b Boot) check() (string, error) {
 		// What needs escapes in a URL or in a script is not worth having.
 		if !validName(name) || url.PathEscape(strings.ReplaceAll(name, "/", "")) != strings.ReplaceAll(name, "/",
 			"") || strings.ContainsAny(name, "$&|,") {
-			return "", fmt.Errorf("%s is no name for kernel, initramfs or script: use letters, digits and . _ - /",
-				strconv.Quote(name))
+			return "",
+				fmt.Errorf("%s is not a valid name for a kernel, initramfs or script: use letters, digits and . _ - /",
+					strconv.Quote(name))
 		}
 	}
 	if b.Server.IsValid() &&
 		(b.Server.Port() == 0 || b.Server.Addr().IsUnspecified() || b.Server.Addr().Zone() != "") {
-		return "", fmt.Errorf("%s is no address that a machine can reach", b.Server)
+		return "", fmt.Errorf("%s is not an address that a machine can reach", b.Server)
 	}
 	return b.Cmdline.Render()
 }

@@ -218,8 +218,8 @@ func NewTree(entries map[string]Entry) (*Tree, error) {
 	}
 	for name, e := range entries {
 		if !validName(name) {
-			return nil, fmt.Errorf("boot tree: %.300q is no name: "+
-				"use at most %d of printable ASCII without spaces, no leading slash and no ..", name, MaxName)
+			return nil, fmt.Errorf("boot tree: %.300q is not a valid name: "+
+				"use at most %d printable ASCII characters without spaces, no leading slash and no ..", name, MaxName)
 		}
 		if e.path == "" {
 			return nil, fmt.Errorf("boot tree: %s has no checked content", name)

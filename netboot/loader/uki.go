@@ -115,7 +115,7 @@ type layout struct {
 
 func (e efi) layOut(stub []byte, sections []Section) (layout, error) {
 	if len(sections) == 0 || len(sections) > MaxSections {
-		return layout{}, fmt.Errorf("%d sections are not 1 to %d", len(sections), MaxSections)
+		return layout{}, fmt.Errorf("%d sections; must be 1 to %d", len(sections), MaxSections)
 	}
 	fileEnd, memoryEnd := int64(e.opt.SizeOfHeaders), int64(e.opt.SizeOfHeaders)
 	firstRaw := int64(len(stub))
@@ -134,7 +134,7 @@ func (e efi) layOut(stub []byte, sections []Section) (layout, error) {
 		return layout{}, fmt.Errorf("the stub has no room for %d more section headers", len(sections))
 	}
 	if slices.ContainsFunc(stub[at:end], func(c byte) bool { return c != 0 }) {
-		return layout{}, errors.New("the stub has something else behind its section headers")
+		return layout{}, errors.New("the stub has unexpected data after its section headers")
 	}
 	align := int64(e.opt.FileAlignment)
 	l := layout{start: make([]byte, up(fileEnd, align))}
@@ -143,11 +143,11 @@ func (e efi) layOut(stub []byte, sections []Section) (layout, error) {
 	var added int64
 	for i, s := range sections {
 		if len(s.Name) > 8 || len(s.Name) < 2 || s.Name[0] != '.' || names[s.Name] {
-			return layout{}, fmt.Errorf("section %.20q: the name is wrong, or there twice", s.Name)
+			return layout{}, fmt.Errorf("section %.20q: the name is invalid or duplicated", s.Name)
 		}
 		names[s.Name] = true
 		if s.Size <= 0 || s.Size > MaxImage || s.Data == nil {
-			return layout{}, fmt.Errorf("section %s: %d bytes are not 1 to %d", s.Name, s.Size, MaxImage)
+			return layout{}, fmt.Errorf("section %s: %d bytes; must be 1 to %d", s.Name, s.Size, MaxImage)
 		}
 		memory = up(memory, max(ukiAlignment, int64(e.opt.SectionAlignment)))
 		raw := up(s.Size, align)

@@ -109,19 +109,19 @@ func TestUKIRefused(t *testing.T) {
 	inject := sample(b, 1)
 	inject.Cmdline = Cmdline{{"a", "b\nc"}}
 	for want, u := range map[string]UKI{
-		"stub: no EFI program": sample([]byte("nothing"), 1),
-		"is made for machine":  arm,
-		`has a '\n'`:           inject,
+		"stub: not an EFI program": sample([]byte("nothing"), 1),
+		"is made for machine":      arm,
+		`has a '\n'`:               inject,
 	} {
 		if _, err := u.Write(&bytes.Buffer{}); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q, got %v", want, err)
 		}
 	}
 	for want, s := range map[string][]Section{
-		"there twice":        {section(".text", []byte{1})},
-		"sections are not":   make([]Section, MaxSections+1),
-		"no room":            manySections(16),
-		"bytes are not 1 to": {section(".empty", nil)},
+		"duplicated":          {section(".text", []byte{1})},
+		"sections; must be":   make([]Section, MaxSections+1),
+		"no room":             manySections(16),
+		"bytes; must be 1 to": {section(".empty", nil)},
 	} {
 		if _, err := Append(&bytes.Buffer{}, b, UEFIx64, s); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("want %q, got %v", want, err)

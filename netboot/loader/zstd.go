@@ -50,7 +50,7 @@ func (f *zstdFrame) next() error {
 			return err
 		}
 		if h.Skippable {
-			return errors.New("a zstd archive that is to be skipped")
+			return errors.New("skippable zstd frames are not supported")
 		}
 		f.sum = h.HasCheckSum
 		f.left = int64(h.HeaderSize)

@@ -98,10 +98,10 @@ func (a *Admission) Admit(ctx context.Context, remote netip.Addr, body []byte) (
 	_, busy := a.events[req.MAC]
 	a.mu.Unlock()
 	if !ok {
-		return reject(http.StatusTooManyRequests, stateWait, "too many requests; waits")
+		return reject(http.StatusTooManyRequests, stateWait, "too many requests; waiting")
 	}
 	if busy { // its boot is not written down yet
-		return reject(http.StatusOK, stateWait, "the cluster is noting this boot; waits")
+		return reject(http.StatusOK, stateWait, "waiting for the cluster to record this boot")
 	}
 	d, sealed, err := a.admit(ctx, remote.Unmap(), req)
 	if err != nil {
@@ -162,7 +162,7 @@ func (a *Admission) admit(ctx context.Context, remote netip.Addr, req request) (
 		case verdictClaim:
 			if _, err := seal(req, nil); err != nil {
 				//nolint:nilerr // that is the answer
-				return decision{verdictRefuse, "the key of the request is none", ""}, nil, nil
+				return decision{verdictRefuse, "the request has an invalid key", ""}, nil, nil
 			}
 			next.Key, next.ID = req.Key, req.Boot
 		case verdictGrant:
@@ -195,7 +195,7 @@ func (a *Admission) admit(ctx context.Context, remote netip.Addr, req request) (
 			return decision{}, nil, err
 		}
 	}
-	return decision{}, nil, errno.New(errno.Unavailable, "admit", 0, "too many others write about %s at once", req.MAC)
+	return decision{}, nil, errno.New(errno.Unavailable, "admit", 0, "too many concurrent updates of %s", req.MAC)
 }
 
 // credential is a join file, sealed.
@@ -235,7 +235,7 @@ func (a *Admission) report(ctx context.Context, mac MAC, text string) {
 		return b, changed
 	})
 	if err != nil {
-		a.log.Warn("an alarm was not written down", "op", "admit", "mac", mac.String(), "err", err)
+		a.log.Warn("cannot record an alarm", "op", "admit", "mac", mac.String(), "err", err)
 	}
 }
 

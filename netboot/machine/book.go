@@ -55,17 +55,17 @@ func (b *Book) clone() *Book {
 func (b *Book) put(m *Machine) error {
 	for _, mac := range m.MACs {
 		if other := b.byMAC[mac]; other != nil {
-			return taken("MAC address %s is that of %s", mac, other)
+			return taken("MAC address %s belongs to %s", mac, other)
 		}
 	}
 	for _, other := range b.machines {
 		switch {
 		case m.Node != 0 && other.Node == m.Node:
-			return taken("node number %d is that of %s", m.Node, other)
+			return taken("node number %d belongs to %s", m.Node, other)
 		case m.Name != "" && other.Name == m.Name:
-			return taken("the name %s is that of %s", m.Name, other)
+			return taken("the name %s belongs to %s", m.Name, other)
 		case m.Address.IsValid() && other.Address == m.Address:
-			return taken("the address %s is that of %s", m.Address, other)
+			return taken("the address %s belongs to %s", m.Address, other)
 		}
 	}
 	b.machines[m.ID()] = m
@@ -76,7 +76,7 @@ func (b *Book) put(m *Machine) error {
 }
 
 func taken(format string, args ...any) error {
-	return errno.New(errno.Exists, "machine", 0, format+"; `clustertab` lists all", args...)
+	return errno.New(errno.Exists, "machine", 0, format+"; see `clustertab`", args...)
 }
 
 // String names a machine in messages.
@@ -105,7 +105,7 @@ func (b *Book) Find(arg string) (*Machine, error) {
 			return m, nil
 		}
 		return nil, errno.New(errno.NotFound, "machine", 0,
-			"no machine has the MAC address %s; `clustertab` lists all", mac)
+			"no machine has the MAC address %s; see `clustertab`", mac)
 	}
 	for _, m := range b.machines {
 		if m.Name != "" && m.Name == arg || m.Node != 0 && m.Node.String() == arg {
@@ -113,7 +113,7 @@ func (b *Book) Find(arg string) (*Machine, error) {
 		}
 	}
 	return nil, errno.New(errno.NotFound, "machine", 0,
-		"no machine of the table is %.64q: give a node number, a name or a MAC address; `clustertab` lists all", arg)
+		"no machine in the table matches %.64q: give a node number, a name or a MAC address; see `clustertab`", arg)
 }
 
 // Machines is all of them: by node number, then those without one, by MAC.
@@ -152,7 +152,7 @@ func (b *Book) free(given func(id.Node) bool) (id.Node, error) {
 			return n, nil
 		}
 	}
-	return 0, errno.New(errno.Full, "machine", 0, "all %d node numbers are given out; "+
+	return 0, errno.New(errno.Full, "machine", 0, "all %d node numbers are assigned; "+
 		"give one that is no longer used with --node, or remove a machine with rmnode", id.MaxNode)
 }
 

@@ -58,7 +58,7 @@ func decide(q question) decision {
 	if !claimed && (q.boot.At.IsZero() || q.now.Sub(q.boot.At) > Window) {
 		return decision{verdictAgain,
 			fmt.Sprintf("the cluster has not booted this machine (%s) within the last %v; "+
-				"boot it again, from the network", mac, Window), ""}
+				"boot it again from the network", mac, Window), ""}
 	}
 	if q.remote != q.boot.IP {
 		return decision{verdictRefuse,
@@ -71,9 +71,9 @@ func decide(q question) decision {
 			fmt.Sprintf("%s asked to be admitted as %s, with its address %s", q.neighbour, mac, q.remote)}
 	}
 	if claimed && !bytes.Equal(q.boot.Key, q.req.Key) {
-		return decision{verdictRefuse, fmt.Sprintf("another request was made for %s in this boot, with another key; "+
-			"boot it again, from the network, and look who else is on it", mac),
-			fmt.Sprintf("a second request for %s with another key, from %s: one of the two is not the machine",
+		return decision{verdictRefuse, fmt.Sprintf("another request was made for %s in this boot, "+
+			"with another key; reboot it from the network, and check the network for an impostor", mac),
+			fmt.Sprintf("a second request for %s with another key, from %s: one of the two is an impostor",
 				mac, q.remote)}
 	}
 	if !claimed {
@@ -87,11 +87,12 @@ func decide(q question) decision {
 		return decision{verdictSame, "", ""}
 	case alive(q.node):
 		return decision{verdictWait,
-			fmt.Sprintf("node %d is still %s for the cluster; waits until it is declared down",
+			fmt.Sprintf("node %d is still %s in the cluster; waiting until it is declared down",
 				q.machine.Node, q.node), ""}
 	case !q.boot.First.IsZero() && q.now.Sub(q.boot.First) > RenewWindow:
 		return decision{verdictAgain,
-			fmt.Sprintf("this boot had its credential %v ago and used it, or did not; boot it again, from the network",
+			fmt.Sprintf("the credential for this boot was issued %v ago and cannot be reissued; "+
+				"boot it again from the network",
 				q.now.Sub(q.boot.First).Round(time.Second)), ""}
 	}
 	return decision{verdictGrant, "", ""}

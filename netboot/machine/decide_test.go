@@ -53,7 +53,7 @@ func TestDecide(t *testing.T) {
 		{"expired unused", func(q *question) { given(q); q.boot.Expires = now }, verdictGrant, "", false},
 		{"the number was changed", func(q *question) { given(q); q.machine.Node = 3 }, verdictGrant, "", false},
 		{"another kernel of the same key", func(q *question) { given(q); q.req.Boot = "c" }, verdictGrant, "", false},
-		{"long after its credential", func(q *question) { given(q); q.boot.First, q.boot.Expires = now.Add(-RenewWindow-1), now.Add(-1) }, verdictAgain, "had its credential 5m0s ago", false},
+		{"long after its credential", func(q *question) { given(q); q.boot.First, q.boot.Expires = now.Add(-RenewWindow-1), now.Add(-1) }, verdictAgain, "was issued 5m0s ago", false},
 		{"its node is still up", func(q *question) { q.node = api.Up }, verdictWait, "node 2 is still UP", false},
 	} {
 		q := good()

@@ -53,7 +53,7 @@ func (m *Machine) settleName(f facts) error {
 	}
 	if m.Name != "" {
 		if n := other(); n != 0 {
-			return errno.New(errno.Exists, "machine", 0, "node %d is named %s; `cluster` lists all", n, m.Name)
+			return errno.New(errno.Exists, "machine", 0, "node %d is named %s; see `cluster`", n, m.Name)
 		}
 		return nil
 	}
@@ -114,9 +114,9 @@ func (b *Book) addOne(spec api.MachineSpec, f facts, now time.Time) (*Machine, e
 func (b *Book) allowNext(p api.MachineNextParams, now time.Time) error {
 	switch {
 	case p.Count < 0 || p.Count > int(id.MaxNode):
-		return invalid("%d is no number of machines: 1 to %d, or 0 to add no more", p.Count, id.MaxNode)
+		return invalid("invalid machine count %d: use 1 to %d, or 0 to stop adding machines", p.Count, id.MaxNode)
 	case p.Count > 0 && (p.For <= 0 || p.For > api.MaxMachineWindow):
-		return invalid("machines are added for at most %v, and for more than nothing", api.MaxMachineWindow)
+		return invalid("the duration must be positive and at most %v", api.MaxMachineWindow)
 	case len(p.Spec.MACs) > 0 || p.Spec.Node != 0 || p.Spec.Name != "" || p.Spec.Address != "":
 		return invalid("the next machine that asks gets the next free number: " +
 			"it cannot be given a MAC address, number, name or address; use chnode afterwards")
@@ -144,7 +144,7 @@ func (b *Book) change(m *Machine, c api.MachineChange, f facts, now time.Time) (
 	}
 	if s := f.State(m.Node); alive(s) && (next.Node != m.Node || next.ID() != m.ID()) {
 		return nil, errno.New(errno.Exists, "machine", 0,
-			"%s is %s: its number and its first MAC address stay until it is down", m, s)
+			"%s is %s: its number and its first MAC address cannot change until it is down", m, s)
 	}
 	if next.Node != m.Node && next.Name == defaultName(m.Node) {
 		next.Name = ""
@@ -206,7 +206,7 @@ func (b *Book) deny(arg string, now time.Time) (*Machine, error) {
 	}
 	if n, _ := b.count(Denied); n >= MaxDenied {
 		return nil, errno.New(errno.Full, "machine", 0,
-			"%d machines are denied already, more are not kept; rmnode forgets one", MaxDenied)
+			"the limit of %d denied machines is reached; remove one with rmnode", MaxDenied)
 	}
 	next := *m
 	next.Standing, next.Since = Denied, now

@@ -65,7 +65,7 @@ func (a *Admission) Run(ctx context.Context) {
 		}
 		err := a.write(ctx, mac, e)
 		if err != nil && ctx.Err() == nil {
-			a.log.Warn("what a machine did was not written down", "op", "machine", "mac", mac.String(), "err", err)
+			a.log.Warn("cannot record a boot event", "op", "machine", "mac", mac.String(), "err", err)
 		}
 		again := err != nil && !errno.Is(err, errno.Invalid) && !errno.Is(err, errno.Full) &&
 			a.table.now().Sub(e.at) < Window

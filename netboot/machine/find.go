@@ -37,7 +37,7 @@ func Find(ctx context.Context, mac string) (string, error) {
 		url, err = find(ctx, m)
 	}
 	if err != nil {
-		return "", fmt.Errorf("find who boots machines: %w", err)
+		return "", fmt.Errorf("find the boot server: %w", err)
 	}
 	return url, nil
 }
@@ -90,13 +90,13 @@ func findOn(ctx context.Context, f Face) (string, error) {
 			return "", context.Cause(ctx)
 		}
 		if err != nil {
-			return "", fmt.Errorf("nobody answers who boots machines: %w", err)
+			return "", fmt.Errorf("no boot server answered: %w", err)
 		}
 		if url, err := parseOffer(buf[:n], f.MAC, xid); err == nil {
 			return url, nil
 		}
 	}
-	return "", errors.New("what answers boots no machines of a cluster")
+	return "", errors.New("the reply is not from an ssi boot server")
 }
 
 // question4011 is a DHCPINFORM (RFC 2131 section 3.4) with the user class of iPXE.
@@ -116,7 +116,7 @@ func parseOffer(b []byte, mac MAC, xid dhcpv4.TransactionID) (string, error) {
 		return "", err
 	}
 	if m.OpCode != dhcpv4.OpcodeBootReply || m.TransactionID != xid || !bytes.Equal(m.ClientHWAddr, mac[:]) {
-		return "", errors.New("it is for another question")
+		return "", errors.New("the reply does not match the request")
 	}
 	file := string(m.Options.Get(dhcpv4.OptionBootfileName))
 	u, err := url.Parse(file)
@@ -126,7 +126,7 @@ func parseOffer(b []byte, mac MAC, xid dhcpv4.TransactionID) (string, error) {
 	at, err := netip.ParseAddrPort(u.Host)
 	if err != nil || !at.Addr().Is4() || at.Port() == 0 || u.Scheme != "http" || u.Path != "/"+Script ||
 		u.User != nil || u.RawQuery != "" {
-		return "", fmt.Errorf("boot file %.80q: that is not of a cluster", file)
+		return "", fmt.Errorf("boot file %.80q: not from an ssi cluster", file)
 	}
 	return "http://" + at.String(), nil
 }

@@ -48,7 +48,7 @@ func TestJoinAfterInitMoved(t *testing.T) {
 		t.Errorf("it ends with %v", err)
 	}
 	j.http.CloseIdleConnections()
-	if finds != 2 || !con.has("does not answer at "+gone.URL) || !con.has("boots machines at "+now) {
+	if finds != 2 || !con.has("does not answer at "+gone.URL) || !con.has("switching to the boot server at "+now) {
 		t.Errorf("after %d searches the console says %q", finds, con.lines)
 	}
 }
@@ -90,11 +90,11 @@ func TestFind(t *testing.T) {
 	if url, err := search(); err == nil || !strings.Contains(err.Error(), "no interface with the address 52:54:00:00:00:01") {
 		t.Errorf("without an address: %q, %v", url, err)
 	}
-	if _, err := Find(t.Context(), "x"); err == nil || !strings.Contains(err.Error(), "is no MAC") {
+	if _, err := Find(t.Context(), "x"); err == nil || !strings.Contains(err.Error(), "is not a MAC") {
 		t.Errorf("a bad MAC: %v", err)
 	}
 	client.must("address", func() error { return address("eth0", "10.9.0.2/24") })
-	if url, err := search(); err == nil || !strings.Contains(err.Error(), "eth0: nobody answers") {
+	if url, err := search(); err == nil || !strings.Contains(err.Error(), "eth0: no boot server answered") {
 		t.Errorf("without a server: %q, %v", url, err)
 	}
 	for _, mode := range []dhcp.Mode{dhcp.Pool, dhcp.Proxy} {

@@ -34,7 +34,7 @@ var (
 	// has asked in its name.
 	ErrDenied = errors.New("the cluster refuses this machine")
 	// ErrBootAgain means that only another boot from the network helps.
-	ErrBootAgain = errors.New("this machine must boot again, from the network")
+	ErrBootAgain = errors.New("this machine must boot again from the network")
 )
 
 // Join asks the cluster at url (http://HOST:PORT) to admit this machine, whose
@@ -156,7 +156,7 @@ func (j *joiner) moved(ctx context.Context) bool {
 	if err != nil || url == j.url {
 		return false
 	}
-	j.say(fmt.Sprintf("the cluster boots machines at %s now, no more at %s; asks there", url, j.url))
+	j.say(fmt.Sprintf("switching to the boot server at %s, which replaces %s", url, j.url))
 	j.url = url
 	return true
 }
@@ -166,11 +166,11 @@ func (j *joiner) moved(ctx context.Context) bool {
 func (j *joiner) try(ctx context.Context, body []byte) (file []byte, why string, lost bool, err error) {
 	_, reply, err := post(ctx, j.http, j.url+PathAdmit, body)
 	if err != nil {
-		return nil, fmt.Sprintf("the cluster does not answer at %s: %v; tries again", j.url, err), true, nil
+		return nil, fmt.Sprintf("the cluster does not answer at %s: %v; retrying", j.url, err), true, nil
 	}
 	a, err := parseAnswer(reply)
 	if err != nil {
-		return nil, fmt.Sprintf("what answers at %s is no cluster: %v; tries again", j.url, err), true, nil
+		return nil, fmt.Sprintf("the server at %s is not an ssi cluster: %v; retrying", j.url, err), true, nil
 	}
 	switch a.State {
 	case stateDenied:
@@ -185,7 +185,7 @@ func (j *joiner) try(ctx context.Context, body []byte) (file []byte, why string,
 		_, err = config.ParseJoin("the credential", string(file))
 	}
 	if err != nil {
-		return nil, fmt.Sprintf("the answer from %s is for another machine: %v; tries again", j.url, err), false, nil
+		return nil, fmt.Sprintf("the answer from %s is for another machine: %v; retrying", j.url, err), false, nil
 	}
 	return file, "", false, nil
 }

@@ -135,10 +135,10 @@ func TestJoinTriesAgain(t *testing.T) {
 		name, text string
 		reply      func(http.ResponseWriter)
 	}{
-		{"garbage", "is no cluster: malformed answer", func(w http.ResponseWriter) { _, _ = io.WriteString(w, "<html>") }},
-		{"unknown state", `is no cluster: malformed answer: state "hello"`, func(w http.ResponseWriter) { _, _ = io.WriteString(w, `{"state":"hello"}`) }},
+		{"garbage", "is not an ssi cluster: malformed answer", func(w http.ResponseWriter) { _, _ = io.WriteString(w, "<html>") }},
+		{"unknown state", `is not an ssi cluster: malformed answer: state "hello"`, func(w http.ResponseWriter) { _, _ = io.WriteString(w, `{"state":"hello"}`) }},
 		{"endless", "an answer of more than", func(w http.ResponseWriter) { _, _ = io.WriteString(w, strings.Repeat("x", 2*maxReply)) }},
-		{"redirect", "is no cluster", func(w http.ResponseWriter) { w.Header().Set("Location", "http://192.0.2.1/"); w.WriteHeader(302) }},
+		{"redirect", "is not an ssi cluster", func(w http.ResponseWriter) { w.Header().Set("Location", "http://192.0.2.1/"); w.WriteHeader(302) }},
 		{"not sealed", "is for another machine", func(w http.ResponseWriter) { _, _ = w.Write(mustBody(answer{State: stateAdmitted})) }},
 		{"sealed for another", "is for another machine", func(w http.ResponseWriter) {
 			other := joinerOf(t, mac(1))
@@ -207,7 +207,7 @@ func TestBootKey(t *testing.T) {
 	if _, err := bootKey(filepath.Join(dir, FileKey, "x")); err == nil {
 		t.Error("no directory, and a key")
 	}
-	if _, err := Join(t.Context(), dir, "http://127.0.0.1:1", "x", nil); err == nil || !strings.Contains(err.Error(), "is no MAC") {
+	if _, err := Join(t.Context(), dir, "http://127.0.0.1:1", "x", nil); err == nil || !strings.Contains(err.Error(), "is not a MAC") {
 		t.Errorf("a bad MAC: %v", err)
 	}
 }

@@ -77,7 +77,7 @@ func (l *list) add(line int, spec api.MachineSpec, err error) error {
 
 func (l *list) whole() ([]api.MachineSpec, error) {
 	if len(l.specs) == 0 {
-		return nil, invalid("%s: there is no machine in it; a line is: MAC [node=N] [name=NAME] …", l.from)
+		return nil, invalid("%s: no machines listed; the line format is: MAC [node=N] [name=NAME] …", l.from)
 	}
 	return l.specs, nil
 }
@@ -90,7 +90,7 @@ func parseLine(line string) (api.MachineSpec, error) {
 		word, after, _ := strings.Cut(rest, " ")
 		key, value, ok := strings.Cut(word, "=")
 		if !ok || value == "" && key != "args" {
-			return spec, fmt.Errorf("%.64q is no KEY=VALUE", word)
+			return spec, fmt.Errorf("%.64q is not KEY=VALUE", word)
 		}
 		if seen[key] {
 			return spec, fmt.Errorf("%s= is given twice", key)
@@ -125,7 +125,7 @@ func setField(spec *api.MachineSpec, key, value string) (err error) {
 	case "args":
 		spec.Args = value
 	default:
-		err = fmt.Errorf("there is no %.32q: use node=, name=, class=, arch=, address=, boot= or args=", key)
+		err = fmt.Errorf("unknown key %.32q: use node=, name=, class=, arch=, address=, boot= or args=", key)
 	}
 	return err
 }

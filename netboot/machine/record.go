@@ -92,7 +92,7 @@ func decodeMachine(e *registry.Entry) (*Machine, error) {
 		return nil, err
 	}
 	if len(m.MACs) == 0 || e.Key != keyMachine(m.ID()) {
-		return nil, fmt.Errorf("registry key %s is damaged: it is of another machine", e.Key)
+		return nil, fmt.Errorf("registry key %s is damaged: it describes another machine", e.Key)
 	}
 	return m, nil
 }

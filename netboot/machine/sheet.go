@@ -41,8 +41,8 @@ func findColumns(text string) (columns []string, delimiter rune, line int) {
 func (l *list) table(text string, columns []string, delimiter rune, at int) ([]api.MachineSpec, error) {
 	for i, c := range columns {
 		if err := setField(new(api.MachineSpec), c, "1"); c != columnMAC && c != "" && err != nil {
-			return nil, invalid("%s: line %d: there is no column %.32q: "+
-				"use mac, node, name, class, arch, address, boot, args, and delete others", l.from, at, c)
+			return nil, invalid("%s: line %d: unknown column %.32q: use mac, node, name, class, arch, address, "+
+				"boot, args, and delete others", l.from, at, c)
 		}
 		if c != "" && slices.Contains(columns[:i], c) {
 			return nil, invalid("%s: line %d: there are two columns %q", l.from, at, c)
@@ -75,7 +75,7 @@ func rowSpec(columns, row []string) (spec api.MachineSpec, err error) {
 		switch {
 		case cell == "":
 		case i >= len(columns) || columns[i] == "":
-			return spec, invalid("%.64q stands in a column without a name", cell)
+			return spec, invalid("%.64q is in a column without a name", cell)
 		case columns[i] == columnMAC:
 			spec.MACs = strings.FieldsFunc(cell, func(r rune) bool { return strings.ContainsRune(",;/", r) })
 		default:

@@ -48,7 +48,7 @@ func (m *Machine) set(c api.MachineChange) error {
 	}
 	if c.Node != nil {
 		if !c.Node.Valid() {
-			return invalid("%d is no node number: they are 1 to %d", *c.Node, id.MaxNode)
+			return invalid("%d is not a node number: must be 1 to %d", *c.Node, id.MaxNode)
 		}
 		m.Node = *c.Node
 	}
@@ -75,7 +75,7 @@ func (m *Machine) set(c api.MachineChange) error {
 	if c.Boot != nil {
 		kind := cmp.Or(Kind(*c.Boot), KindAuto)
 		if !slices.Contains(Kinds(), kind) {
-			return invalid("%.32q is no way to boot: it is one of %s", *c.Boot, joinKinds())
+			return invalid("%.32q is not a boot method: use one of %s", *c.Boot, joinKinds())
 		}
 		m.Boot = kind
 	}
@@ -105,7 +105,7 @@ func changeOf(s api.MachineSpec) api.MachineChange {
 
 func parseMACs(texts []string) ([]MAC, error) {
 	if len(texts) > MaxMACs {
-		return nil, invalid("a machine has at most %d MAC addresses", MaxMACs)
+		return nil, invalid("a machine can have at most %d MAC addresses", MaxMACs)
 	}
 	var macs []MAC
 	for _, text := range texts {
@@ -127,7 +127,8 @@ func checkName(s string) error {
 	ok := s != "" && len(s) <= maxName && s[0] != '-' && s[len(s)-1] != '-' &&
 		strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-") == "" && strings.Trim(s, "0123456789") != ""
 	if !ok {
-		return invalid("%.64q is no name of a machine: up to %d small letters, digits and dashes, not digits only", s,
+		return invalid("%.64q is not a valid machine name: use up to %d lower-case letters, digits and dashes, "+
+			"not only digits", s,
 			maxName)
 	}
 	return nil
@@ -135,14 +136,15 @@ func checkName(s string) error {
 
 func checkClass(s string) error {
 	if len(s) > maxWord || strings.Trim(s, "abcdefghijklmnopqrstuvwxyz0123456789-_.") != "" {
-		return invalid("%.64q is no hardware class: up to %d small letters, digits, dots and dashes", s, maxWord)
+		return invalid("%.64q is not a hardware class: use up to %d lower-case letters, digits, dots and dashes",
+			s, maxWord)
 	}
 	return nil
 }
 
 func checkArch(s string) error {
 	if s != "" && !slices.Contains(Archs(), s) {
-		return invalid("%.32q is no architecture of ssi: it is one of %s", s, strings.Join(Archs(), ", "))
+		return invalid("%.32q is not a supported architecture: use one of %s", s, strings.Join(Archs(), ", "))
 	}
 	return nil
 }
@@ -153,7 +155,7 @@ func parseAddress(s string) (netip.Addr, error) {
 	}
 	addr, err := netip.ParseAddr(s)
 	if err != nil || !addr.Is4() || !addr.IsGlobalUnicast() {
-		return netip.Addr{}, invalid("%.64q is no IPv4 address of a machine", s)
+		return netip.Addr{}, invalid("%.64q is not an IPv4 host address", s)
 	}
 	return addr, nil
 }
@@ -167,13 +169,12 @@ func checkArgs(s string) error {
 	}
 	for _, r := range s {
 		if r < ' ' || r > '~' || strings.ContainsRune("\"'`\\$;|&<>#{}", r) {
-			return invalid("the kernel arguments hold the character %q, "+
-				"which the loaders of some machines take for something else", r)
+			return invalid("the kernel arguments contain %q, which some boot loaders treat specially", r)
 		}
 	}
 	if strings.Contains(s, config.TokenPrefix) {
-		return invalid("the kernel arguments hold a token: a command line is no place for a secret; " +
-			"the machine gets its own when it boots")
+		return invalid("the kernel arguments contain a token, which anyone could read: remove it; " +
+			"the machine gets its own credential when it boots")
 	}
 	return nil
 }

@@ -134,7 +134,7 @@ func (t *Table) edit(ctx context.Context, f func(*Book) error) error {
 		}
 	}
 	return errno.New(errno.Unavailable, "machine", 0,
-		"too many others change the table of machines at once; try again")
+		"too many concurrent updates of the machine table; try again")
 }
 
 // checkClasses refuses a class that nobody makes an initramfs for. One that was
@@ -148,7 +148,8 @@ func (t *Table) checkClasses(book, old *Book) error {
 		if t.Classes == nil || given[class] || slices.Contains(t.Classes, class) {
 			return nil
 		}
-		return invalid("%.64q is no hardware class: use %s, or none for a machine that has the common drivers", class,
+		return invalid("%.64q is not a hardware class: use %s, or none for a machine that has the common drivers",
+			class,
 			strings.Join(t.Classes, ", "))
 	}
 	for _, m := range book.Machines() {
@@ -179,7 +180,7 @@ func (t *Table) checkAddresses(book, old *Book) error {
 		}
 		if n := t.cluster.At(m.Address); n != 0 && n != m.Node {
 			return errno.New(errno.Exists, "machine", 0,
-				"the address %s is that of node %v; `cluster` lists all", m.Address, n)
+				"the address %s belongs to node %v; see `cluster`", m.Address, n)
 		}
 	}
 	return nil
@@ -195,9 +196,9 @@ func checkHost(network netip.Prefix, a netip.Addr) error {
 	case network.Bits() > a.BitLen()-2: // all are hosts (RFC 3021)
 		return nil
 	case a == network.Addr():
-		return invalid("%s is the address of the network %s itself, and no machine's", a, network)
+		return invalid("%s is the network address of %s, not a host address", a, network)
 	case !network.Contains(a.Next()):
-		return invalid("%s is the broadcast address of the network %s, and no machine's", a, network)
+		return invalid("%s is the broadcast address of the network %s, not a host address", a, network)
 	}
 	return nil
 }
@@ -323,7 +324,7 @@ func (t *Table) editBoot(ctx context.Context, mac MAC, f func(Boot) (Boot, bool)
 			return err
 		}
 	}
-	return errno.New(errno.Unavailable, "machine", 0, "too many others write about %s at once; try again", mac)
+	return errno.New(errno.Unavailable, "machine", 0, "too many concurrent updates of %s; try again", mac)
 }
 
 // putBoot writes the boot record of a machine, which had the revision mod in view; errno.Exists if somebody else was

@@ -47,12 +47,12 @@ func TestNothingIsGivenTwice(t *testing.T) {
 	w.cluster.names = map[string]id.Node{"web": 1}
 	before := w.reg.Stale().Revision()
 	for _, c := range []struct{ line, text string }{
-		{"52:54:00:00:00:11 node=2", "node number 2 is that of db (node 2, 52:54:00:00:00:10)"},
-		{"52:54:00:00:00:11 name=db", "the name db is that of"},
+		{"52:54:00:00:00:11 node=2", "node number 2 belongs to db (node 2, 52:54:00:00:00:10)"},
+		{"52:54:00:00:00:11 name=db", "the name db belongs to"},
 		{"52:54:00:00:00:11 name=web", "node 1 is named web"},
-		{"52:54:00:00:00:11 address=10.0.0.9", "the address 10.0.0.9 is that of"},
-		{"52:54:00:00:00:10", "MAC address 52:54:00:00:00:10 is that of"},
-		{"52:54:00:00:00:11,52:54:00:00:01:10", "MAC address 52:54:00:00:01:10 is that of"},
+		{"52:54:00:00:00:11 address=10.0.0.9", "the address 10.0.0.9 belongs to"},
+		{"52:54:00:00:00:10", "MAC address 52:54:00:00:00:10 belongs to"},
+		{"52:54:00:00:00:11,52:54:00:00:01:10", "MAC address 52:54:00:00:01:10 belongs to"},
 		{"52:54:00:00:00:11 node=1", "node 1 is UP"},
 	} {
 		// The line before it is good, and is not added either.
@@ -135,7 +135,7 @@ func TestAllNumbersGiven(t *testing.T) {
 		w.cluster.given[n] = true
 	}
 	_, err := w.table.Add(t.Context(), specs("52:54:00:00:00:10"))
-	wantErr(t, err, errno.Full, "all 127 node numbers are given out")
+	wantErr(t, err, errno.Full, "all 127 node numbers are assigned")
 	if m := w.add(specs("52:54:00:00:00:10 node=7")[0]); m.Node != 7 { // the operator's word
 		t.Errorf("got node %d", m.Node)
 	}
@@ -154,7 +154,7 @@ func TestChange(t *testing.T) {
 		t.Errorf("rename while up: %+v, %v", m, err)
 	}
 	_, err = w.table.Change(t.Context(), "db", api.MachineChange{MACs: []string{mac(5).String()}})
-	wantErr(t, err, errno.Exists, "stay until it is down")
+	wantErr(t, err, errno.Exists, "cannot change until it is down")
 	w.cluster.set(4, api.Down)
 	if m, err = w.table.Change(t.Context(), "db", api.MachineChange{MACs: []string{mac(5).String(), mac(6).String()}, Class: &empty}); err != nil || m.ID() != mac(5) || m.Class != "" {
 		t.Errorf("another MAC: %+v, %v", m, err)
@@ -163,7 +163,7 @@ func TestChange(t *testing.T) {
 		t.Error("the old MAC is still known")
 	}
 	_, err = w.table.Change(t.Context(), "nosuch", api.MachineChange{})
-	wantErr(t, err, errno.NotFound, `no machine of the table is "nosuch"`)
+	wantErr(t, err, errno.NotFound, `no machine in the table matches "nosuch"`)
 }
 
 func TestRemove(t *testing.T) {
@@ -285,24 +285,24 @@ func TestBadSpecs(t *testing.T) {
 		text string
 	}{
 		{api.MachineSpec{}, "needs a MAC address"},
-		{api.MachineSpec{MACs: []string{"x"}}, `"x" is no MAC address`},
+		{api.MachineSpec{MACs: []string{"x"}}, `"x" is not a MAC address`},
 		{api.MachineSpec{MACs: []string{"00:00:00:00:00:00"}}, "empty MAC"},
-		{api.MachineSpec{MACs: []string{"ff:ff:ff:ff:ff:ff"}}, "group address"},
-		{api.MachineSpec{MACs: []string{"52:54:00:00:00:00:00:01"}}, "is no MAC"},
+		{api.MachineSpec{MACs: []string{"ff:ff:ff:ff:ff:ff"}}, "multicast address"},
+		{api.MachineSpec{MACs: []string{"52:54:00:00:00:00:00:01"}}, "is not a MAC"},
 		{api.MachineSpec{MACs: []string{ok, ok}}, "given twice"},
 		{api.MachineSpec{MACs: make([]string, 9)}, "at most 8"},
-		{api.MachineSpec{MACs: []string{ok}, Node: 128}, "128 is no node number"},
-		{api.MachineSpec{MACs: []string{ok}, Name: "a.b"}, "is no name"},
-		{api.MachineSpec{MACs: []string{ok}, Name: "7"}, "not digits only"},
-		{api.MachineSpec{MACs: []string{ok}, Name: strings.Repeat("a", 64)}, "is no name"},
-		{api.MachineSpec{MACs: []string{ok}, Class: "../x"}, "no hardware class"},
-		{api.MachineSpec{MACs: []string{ok}, Arch: "vax"}, "no architecture"},
-		{api.MachineSpec{MACs: []string{ok}, Address: "fe80::1"}, "no IPv4 address"},
-		{api.MachineSpec{MACs: []string{ok}, Address: "224.0.0.1"}, "no IPv4 address"},
-		{api.MachineSpec{MACs: []string{ok}, Boot: "tape"}, "no way to boot"},
+		{api.MachineSpec{MACs: []string{ok}, Node: 128}, "128 is not a node number"},
+		{api.MachineSpec{MACs: []string{ok}, Name: "a.b"}, "is not a valid machine name"},
+		{api.MachineSpec{MACs: []string{ok}, Name: "7"}, "not only digits"},
+		{api.MachineSpec{MACs: []string{ok}, Name: strings.Repeat("a", 64)}, "is not a valid machine name"},
+		{api.MachineSpec{MACs: []string{ok}, Class: "../x"}, "not a hardware class"},
+		{api.MachineSpec{MACs: []string{ok}, Arch: "vax"}, "not a supported architecture"},
+		{api.MachineSpec{MACs: []string{ok}, Address: "fe80::1"}, "not an IPv4 host address"},
+		{api.MachineSpec{MACs: []string{ok}, Address: "224.0.0.1"}, "not an IPv4 host address"},
+		{api.MachineSpec{MACs: []string{ok}, Boot: "tape"}, "not a boot method"},
 		{api.MachineSpec{MACs: []string{ok}, Args: "a\nboot"}, "character '\\n'"},
 		{api.MachineSpec{MACs: []string{ok}, Args: "${x}"}, "character '$'"},
-		{api.MachineSpec{MACs: []string{ok}, Args: "x=ssi1-abc"}, "no place for a secret"},
+		{api.MachineSpec{MACs: []string{ok}, Args: "x=ssi1-abc"}, "contain a token"},
 		{api.MachineSpec{MACs: []string{ok}, Args: strings.Repeat("a", 513)}, "longer than 512"},
 	} {
 		_, err := w.table.Add(t.Context(), []api.MachineSpec{c.spec})
@@ -318,13 +318,13 @@ func TestBadSpecs(t *testing.T) {
 
 func TestParseList(t *testing.T) {
 	for _, c := range []struct{ text, want string }{
-		{"", "list: there is no machine in it"},
+		{"", "list: no machines listed"},
 		{"# x\n\n52:54:00:00:00:10 node=x", "list: line 3:"},
-		{"52:54:00:00:00:10 7", `list: line 1: "7" is no KEY=VALUE`},
-		{"52:54:00:00:00:10 name=", `list: line 1: "name=" is no KEY=VALUE`},
+		{"52:54:00:00:00:10 7", `list: line 1: "7" is not KEY=VALUE`},
+		{"52:54:00:00:00:10 name=", `list: line 1: "name=" is not KEY=VALUE`},
 		{"52:54:00:00:00:10 name=a name=b", "list: line 1: name= is given twice"},
-		{"52:54:00:00:00:10 colour=red", `list: line 1: there is no "colour"`},
-		{"52:54:00:00:00:10 boot=tape", `list: line 1: "tape" is no way to boot`},
+		{"52:54:00:00:00:10 colour=red", `list: line 1: unknown key "colour"`},
+		{"52:54:00:00:00:10 boot=tape", `list: line 1: "tape" is not a boot method`},
 		{strings.Repeat("52:54:00:00:00:10\n", MaxList+1), "list: line 121: more than 120"},
 		{strings.Repeat("#", maxListing+1), "list: longer than"},
 	} {
@@ -348,7 +348,7 @@ func TestAddressOutside(t *testing.T) {
 	}
 	w.table.Network = func() netip.Prefix { return netip.MustParsePrefix("10.0.0.0/24") }
 	wantErr(t, add(2, "10.0.1.2"), errno.Invalid, "10.0.1.2 is outside of the network 10.0.0.0/24")
-	wantErr(t, add(2, "10.0.0.0"), errno.Invalid, "10.0.0.0 is the address of the network 10.0.0.0/24 itself")
+	wantErr(t, add(2, "10.0.0.0"), errno.Invalid, "10.0.0.0 is the network address of 10.0.0.0/24")
 	wantErr(t, add(2, "10.0.0.255"), errno.Invalid, "10.0.0.255 is the broadcast address of the network 10.0.0.0/24")
 	if err := add(2, "10.0.0.2"); err != nil {
 		t.Error(err)
@@ -369,8 +369,8 @@ func TestAddressOfNode(t *testing.T) {
 		_, err := w.table.Add(t.Context(), []api.MachineSpec{{MACs: []string{mac(n).String()}, Node: node, Address: addr}})
 		return err
 	}
-	wantErr(t, add(1, 2, "10.0.0.1"), errno.Exists, "the address 10.0.0.1 is that of node 1")
-	wantErr(t, add(1, 0, "10.0.0.3"), errno.Exists, "the address 10.0.0.3 is that of node 3")
+	wantErr(t, add(1, 2, "10.0.0.1"), errno.Exists, "the address 10.0.0.1 belongs to node 1")
+	wantErr(t, add(1, 0, "10.0.0.3"), errno.Exists, "the address 10.0.0.3 belongs to node 3")
 	if err := add(1, 3, "10.0.0.3"); err != nil {
 		t.Error(err)
 	}
@@ -390,12 +390,12 @@ func TestParseTable(t *testing.T) {
 		}
 	}
 	for text, want := range map[string]string{
-		"mac;adress\n":    `list: line 1: there is no column "adress"`,
+		"mac;adress\n":    `list: line 1: unknown column "adress"`,
 		"mac;name;name\n": `list: line 1: there are two columns "name"`,
-		"mac;name\n":      "list: there is no machine in it",
+		"mac;name\n":      "list: no machines listed",
 		"title\nmac;name\n52:54:00:00:00:10;Ä\n":   "list: line 3:",
 		"mac;name\n;db1\n":                         "list: line 2: the MAC address is missing",
-		"mac;name\n52:54:00:00:00:10;db1;a room\n": `list: line 2: "a room" stands in a column without a name`,
+		"mac;name\n52:54:00:00:00:10;db1;a room\n": `list: line 2: "a room" is in a column without a name`,
 	} {
 		_, err := ParseList("list", text)
 		wantErr(t, err, errno.Invalid, want)

@@ -52,7 +52,7 @@ func whichWithin(ctx context.Context, url string, window time.Duration,
 			say(text)
 		}
 	}
-	return "", fmt.Errorf("which interface did this machine boot from? %w; %w", why, context.Cause(ctx))
+	return "", fmt.Errorf("cannot find the boot interface: %w; %w", why, context.Cause(ctx))
 }
 
 // which asks once over each interface. Its error is errNotBooted if that was the answer for all.
@@ -63,7 +63,7 @@ func which(ctx context.Context, url string) (MAC, error) {
 	}
 	if len(facing) == 0 {
 		return MAC{},
-			fmt.Errorf("no interface has an address in the network of %s yet: does its cable have a carrier?", url)
+			fmt.Errorf("no interface has an address in the network of %s yet: check the cable", url)
 	}
 	var whys []string
 	kind := errNotBooted
@@ -145,7 +145,7 @@ func facesOf(matches func(MAC, netip.Prefix) bool) ([]Face, error) {
 // probe asks the cluster at url over this interface alone, so that it sees the
 // address and the MAC address that belong together.
 func (f Face) probe(ctx context.Context, url string) error {
-	body, err := json.Marshal(progress{f.MAC, "kernel", "looks for the interface it booted from"})
+	body, err := json.Marshal(progress{f.MAC, "kernel", "looking for the boot interface"})
 	if err != nil {
 		return err
 	}

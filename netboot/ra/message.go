@@ -35,7 +35,7 @@ func (p Packet) check(kind byte, head int) error {
 	case len(b) > maxPacket:
 		return errors.New("packet is too long")
 	case len(b) < head || b[0] != kind || b[1] != 0:
-		return errors.New("not a message of the type")
+		return errors.New("unexpected message type")
 	case p.HopLimit != hopLimit:
 		return errors.New("it comes from another link")
 	}

@@ -70,9 +70,9 @@ func (d *door) enter(from netip.AddrPort) error {
 	case !d.active[from].IsZero():
 		return errNoRequest
 	case d.clients[from.Addr()] >= d.limits.PerClient:
-		return refusal{codeUndefined, "this machine has as many transfers as it may; ask again"}
+		return refusal{codeUndefined, "too many transfers for this machine; try again"}
 	case len(d.active) >= d.limits.Transfers:
-		return refusal{codeUndefined, "the server has as many transfers as it may; ask again"}
+		return refusal{codeUndefined, "too many transfers on the server; try again"}
 	}
 	d.active[from] = time.Now()
 	d.clients[from.Addr()]++

@@ -31,7 +31,7 @@ const (
 )
 
 // errNoRequest is the cause when a packet is not worth an answer.
-var errNoRequest = errors.New("it is no request")
+var errNoRequest = errors.New("not a request")
 
 // refusal is an error that the client is told.
 type refusal struct {
@@ -62,11 +62,11 @@ func parse(b []byte) (name string, err error) {
 	}
 	fields := bytes.SplitN(b[2:], []byte{0}, 3)
 	if len(fields) < 3 {
-		return "", refusal{codeIllegal, "the request is cut off"}
+		return "", refusal{codeIllegal, "the request is truncated"}
 	}
 	switch name = string(fields[0]); {
 	case name == "" || len(name) > MaxName:
-		return name, refusal{codeNotFound, fmt.Sprintf("a name has 1 to %d bytes", MaxName)}
+		return name, refusal{codeNotFound, fmt.Sprintf("a name must have 1 to %d bytes", MaxName)}
 	case !strings.EqualFold(string(fields[1]), "octet"):
 		return name, refusal{codeIllegal, "only the mode octet (binary) is served"}
 	}

@@ -123,7 +123,7 @@ func (s *Server) Close() error {
 
 // The causes of a transfer that the server ended.
 var (
-	errEnded = errors.New("the server ends")
+	errEnded = errors.New("the server is stopping")
 	errLong  = errors.New("it took too long")
 )
 

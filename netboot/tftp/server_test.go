@@ -396,7 +396,7 @@ func TestFlood(t *testing.T) {
 		return err == nil && len(got) == 5000
 	})
 	for r := report(t, reports); r.Err != nil; r = report(t, reports) {
-		if !strings.Contains(r.Err.Error(), "did not answer") && !strings.Contains(r.Err.Error(), "as many transfers") {
+		if !strings.Contains(r.Err.Error(), "did not answer") && !strings.Contains(r.Err.Error(), "too many transfers") {
 			t.Errorf("%+v", r)
 		}
 	}
