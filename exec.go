@@ -79,7 +79,7 @@ const statusNoOrder = 126
 // the program run there and stands for it.
 func runSurrogate(args []string) int {
 	if len(args) == 0 {
-		fmt.Fprintln(os.Stderr, "ssi: only rexecve starts this role")
+		fmt.Fprintln(os.Stderr, "ssi: only rexecve starts this subprocess")
 		return statusNoOrder
 	}
 	order, err := ptrace.TakeOrder(args[0])

@@ -65,7 +65,7 @@ func missingFeatures(ctx context.Context) (missing []string) {
 // whereIn is where other nodes will reach the machine whose system is in root.
 func whereIn(root, told string, cfg config.Config) (string, error) {
 	if root != "/" && told == "" && cfg.Addr == "" {
-		return "", errors.New("the address of a system that does not run is not known: say it with --addr")
+		return "", errors.New("cannot detect the address of a system that is not running: use --addr")
 	}
 	return host.OwnAddr(told, cfg)
 }

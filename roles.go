@@ -41,9 +41,9 @@ func roleEntries() []applet.Entry {
 			len(args) == 2 && args[0] == world.ArgEnded
 	}
 	return []applet.Entry{
-		role("init", "process 1 of a node: starts and restarts the others", kernelWords,
+		role("init", "PID 1 of a node: starts and restarts the daemons", kernelWords,
 			func([]string) int { return runInit() }),
-		role("boot", "starts and ends the machine, for process 1", mayBoot, host.RunBoot),
+		role("boot", "boots and shuts down the machine for PID 1", mayBoot, host.RunBoot),
 		role("getty", "serves a login on a console", tty,
 			func(args []string) int { return boot.RunGetty(host.Log("getty", "info"), node.LoginSpace(), args) }),
 		role("login", "lets a login on a console into the process space", anything,
@@ -55,7 +55,7 @@ func roleEntries() []applet.Entry {
 			func(args []string) int { return node.RunServices(host.Log("world", "info"), args) }),
 		role(world.Generator, "tells systemd which services start on this node", some,
 			func(args []string) int { return ended(world.Generator, node.RunGenerator(args)) }),
-		role(world.RelayRole, "passes on what systemctl says, to the node where a service runs", relayWords,
+		role(world.RelayRole, "forwards systemctl requests to the node that runs a service", relayWords,
 			node.RunRelay),
 		role(cfs.ModprobeRole, "loads a module for the kernel", some,
 			func(args []string) int { return ended(cfs.ModprobeRole, node.LoadModules(args)) }),
@@ -64,9 +64,9 @@ func roleEntries() []applet.Entry {
 		role(cfs.HookRole, "runs a program of nodeup.d or nodedown.d in the cluster file system", some,
 			func(args []string) int { return ended(cfs.HookRole, cfs.RunHook(args, procfs.Local)) }),
 		lasting("node", "the node daemon", func() int { return node.Run(version) }),
-		role(upgrade.PreflightRole, "tells a node of another version whether this one can run there", nothing,
+		role(upgrade.PreflightRole, "checks whether this version can run on a node before an upgrade", nothing,
 			func([]string) int { return ended(upgrade.PreflightRole, node.RunPreflight(version)) }),
-		role("bootfiles", "makes what other machines boot", class,
+		role("bootfiles", "builds the network boot files", class,
 			func(args []string) int { return node.RunBootFiles(args, describeInitramfs) }),
 		lasting("mount", "serves the clusterwide /proc", func() int { return procfs.Run(host.Log("mount", "info")) }),
 		lasting("cfs", "the clients and servers of the cluster file system", runCFS),
@@ -76,8 +76,9 @@ func roleEntries() []applet.Entry {
 		lasting("rexecd", "runs the commands of other nodes",
 			func() int { return withState("rexecd", vproc.RunRexecd) }),
 		role(spawn.SessionRole, "leads the session of a terminal", some, spawn.RunSession),
-		role(rexec.LingerRole, "passes on what outlives a command on another node", some, rexec.RunLinger),
-		role(ptrace.SurrogateRole, "stands for a program that rexecve started on another node", some, runSurrogate),
+		role(rexec.LingerRole, "forwards the output of a remote command's remaining descendants",
+			some, rexec.RunLinger),
+		role(ptrace.SurrogateRole, "represents a program that rexecve started on another node", some, runSurrogate),
 	}
 }
 
@@ -102,7 +103,8 @@ func role(name, short string, knows func(args []string) bool, run func(args []st
 				help.Args = []string{"ssi", "help", name}
 				return applet.Main(&help, table())
 			case !knows(args):
-				fmt.Fprintf(env.Stderr, "%s: the arguments %q make no sense; the system starts this, not users\n",
+				fmt.Fprintf(env.Stderr,
+					"%s: invalid arguments %q; this subprocess is started by the system, not by users\n",
 					name, args)
 				return applet.StatusUsage
 			}

@@ -57,7 +57,7 @@ func TestCutOrDamaged(t *testing.T) {
 	testkit.Must(t, read(b, nil))
 	for at := 0; at < len(b); at += 8 { // so also between the blocks
 		if at > len(manifestName) {
-			refused(t, b[:at], "it is cut off")
+			refused(t, b[:at], "it is truncated")
 		}
 		b[at] ^= 1 << (at % 7)
 		refused(t, b, "")
@@ -71,11 +71,11 @@ func TestForeignFiles(t *testing.T) {
 	testkit.Must(t, writeText(&image, manifestName, time.Unix(1, 0), []byte(`[{"Config": "a"}]`)))
 	refused(t, nil, "it is empty")
 	refused(t, []byte("\x1f\x8b\x08"), "compressed")
-	refused(t, image.Bytes(), "no snapshot of ssi")
+	refused(t, image.Bytes(), "not an ssi snapshot")
 	refused(t, sample(t, format+1, empty), `use version "v9"`)
-	refused(t, append(usual(t), usual(t)...), "something follows")
-	refused(t, sample(t, format, empty, &pax.File{Path: "rooted", Mode: unix.S_IFREG}), "no file of its root")
-	refused(t, sample(t, format, empty, &pax.File{Path: "root/a", Link: registryName}), "no file of its root")
+	refused(t, append(usual(t), usual(t)...), "unexpected data after its end")
+	refused(t, sample(t, format, empty, &pax.File{Path: "rooted", Mode: unix.S_IFREG}), "not a file in the saved root")
+	refused(t, sample(t, format, empty, &pax.File{Path: "root/a", Link: registryName}), "not a file in the saved root")
 	refused(t, sample(t, format, empty, &pax.File{Path: "root/../a", Mode: unix.S_IFREG}), "leads out")
 	testkit.Must(t, read(append(usual(t), make([]byte, 10240)...), nil))
 }

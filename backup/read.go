@@ -42,7 +42,7 @@ func NewReader(in io.Reader) (*Reader, error) {
 	case len(first) == 0:
 		return nil, errors.New("it is empty")
 	case !bytes.HasPrefix(first, []byte(manifestName+"\x00")):
-		return nil, errors.New("it is no snapshot of ssi; one that is compressed or encrypted is unpacked into a pipe")
+		return nil, errors.New("not an ssi snapshot; if it is compressed or encrypted, decode it into a pipe")
 	}
 	text, err := r.text(manifestName, maxManifest)
 	if err != nil {
@@ -53,7 +53,7 @@ func NewReader(in io.Reader) (*Reader, error) {
 		return nil, fmt.Errorf("it has format %d, and this ssi reads %d; use version %.40q or a later one", r.Format,
 			format, r.Version)
 	case err != nil || r.Format < 1 || !r.Node.Valid() || r.Revision > maxRevision:
-		return nil, errors.New("it is no snapshot of ssi, or its manifest is damaged")
+		return nil, errors.New("not an ssi snapshot, or its manifest is damaged")
 	}
 	if text, err = r.text(registryName, maxRegistry); err != nil {
 		return nil, r.explain(err)
@@ -93,7 +93,7 @@ func (r *Reader) Files(add func(*pax.File, io.Reader) error) error {
 		}
 		if err := pax.Read(summed{r}, func(f *pax.File, data io.Reader) error {
 			if !inRoot(&f.Path) || f.Type() == 0 && !inRoot(&f.Link) {
-				return fmt.Errorf("%w: %.200q is no file of its root", errDamaged, f.Path)
+				return fmt.Errorf("%w: %.200q is not a file in the saved root", errDamaged, f.Path)
 			}
 			if add == nil {
 				return nil
@@ -127,7 +127,7 @@ func (r *Reader) check() error {
 	case !bytes.Equal(got[:tailSize], tail(r.SHA256, r.Time)):
 		return fmt.Errorf("%w: its checksum is wrong", errDamaged)
 	case len(bytes.Trim(got[tailSize:], "\x00")) > 0:
-		return fmt.Errorf("%w: something follows its end", errDamaged)
+		return fmt.Errorf("%w: unexpected data after its end", errDamaged)
 	}
 	return nil
 }
@@ -135,7 +135,7 @@ func (r *Reader) check() error {
 func (r *Reader) explain(err error) error {
 	switch {
 	case errors.Is(err, io.ErrUnexpectedEOF), errors.Is(err, io.EOF):
-		return fmt.Errorf("it is cut off after %d bytes; use another copy", r.Bytes)
+		return fmt.Errorf("it is truncated after %d bytes; use another copy", r.Bytes)
 	case errors.Is(err, pax.ErrHeader):
 		return fmt.Errorf("%w before byte %d: %w; use another copy", errDamaged, r.Bytes, err)
 	case errors.Is(err, errDamaged):

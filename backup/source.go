@@ -50,7 +50,7 @@ type disk struct {
 
 func (d *disk) failed(err error) error {
 	if errors.Is(err, pull.ErrLost) {
-		err = errors.New("its server is gone or was started anew; try again")
+		err = errors.New("its server is down or has restarted; try again")
 	}
 	return fmt.Errorf("%s of node %d: %w", d.Dir, d.Node, err)
 }
@@ -73,7 +73,7 @@ func (s *Source) serve(ctx context.Context, call *api.Call, p api.SnapshotParams
 		cancel(died(disks, before, s.Cluster.Members().Load()))
 	})
 	late := time.AfterFunc(beginTime, func() {
-		cancel(errors.New("it has stood still for too long, and is given up; `ssi status` tells of servers that hang"))
+		cancel(errors.New("aborted after making no progress for too long; check `ssi status` for hung servers"))
 	})
 	defer late.Stop()
 	view, err := s.begin(ctx, &m, disks)
@@ -140,11 +140,11 @@ func (s *Source) plan(ctx context.Context, p api.SnapshotParams) (m api.Snapshot
 		}
 	}
 	if root.CFS && !p.RegistryOnly && !slices.Contains(m.Dirs, "/") {
-		return m, nil, errors.New("this node does not live in the shared root; take it on one that does")
+		return m, nil, errors.New("this node does not use the shared root; take the snapshot on a node that does")
 	}
 	for _, dir := range p.Disks {
 		if !slices.Contains(m.Dirs, dir) {
-			return m, nil, fmt.Errorf("%q is not the directory of a disk by CFS; `ssi mounts` lists them", dir)
+			return m, nil, fmt.Errorf("%q is not the mount point of a CFS disk; `ssi mounts` lists them", dir)
 		}
 	}
 	return m, disks, nil

@@ -191,9 +191,9 @@ func (d *Director) decide(ctx context.Context, members *member.View, o *orders) 
 	switch {
 	case stands || s.from == 0:
 	case unfit != nil:
-		err = cmp.Or(err, fmt.Errorf("no node directs, and this one cannot: %w", unfit))
+		err = cmp.Or(err, fmt.Errorf("there is no director, and this node cannot become one: %w", unfit))
 	case members.Init == self.Node && self.State == member.Up && !slices.ContainsFunc(members.Nodes, s.permits):
-		err = cmp.Or(err, fmt.Errorf("no node directs: none of %q is up", s.Directors))
+		err = cmp.Or(err, fmt.Errorf("there is no director: none of %q is up", s.Directors))
 	}
 	return cmp.Or(published, err, differs)
 }
@@ -263,7 +263,7 @@ func (d *Director) tell(err error) {
 	if len(vips) > 0 {
 		how := map[bool]string{true: "direct routing", false: "masquerading"}[d.held.Direct]
 		if forward = d.forwarder(); d.relay != nil {
-			how = "a relay, for the kernel has no IPVS"
+			how = "a relay, because the kernel has no IPVS"
 		}
 		info.Does = fmt.Sprintf("directs %s by %s", strings.Join(vips, ", "), how)
 	}
@@ -272,7 +272,7 @@ func (d *Director) tell(err error) {
 	d.info, d.forward = info, forward
 	d.mu.Unlock()
 	if info.Does != was.Does {
-		d.Log.Info("the virtual address", "op", "cvip", "node", cmp.Or(info.Does, "directs no more"))
+		d.Log.Info("the virtual address", "op", "cvip", "node", cmp.Or(info.Does, "no longer the director"))
 	}
 	if info.Wrong != was.Wrong && info.Wrong != "" {
 		d.Log.Warn("the virtual address", "op", "cvip", "err", err)

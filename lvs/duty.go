@@ -72,7 +72,7 @@ func (d *Director) hasIPVS() bool {
 	if d.kernel == nil && !d.noIPVS {
 		err := d.Load(ipvs.Modules())
 		if d.noIPVS = !ipvs.Loaded(); d.noIPVS {
-			d.Log.Info("the kernel has no IPVS: connections would end with this node as their director", "op", "cvip",
+			d.Log.Info("the kernel has no IPVS: connections will not survive a failure of this director", "op", "cvip",
 				"err", err)
 		}
 	}
@@ -128,7 +128,7 @@ func (d *Director) forwardFor(o orders) (failed error) {
 	}
 	if o.directs && o.gateway != "" { // for the answers of the servers
 		if err := os.WriteFile("/proc/sys/net/ipv4/conf/"+o.gateway+"/forwarding", []byte("1"), 0); err != nil {
-			failed = cmp.Or(failed, fmt.Errorf("be the gateway: %w", err))
+			failed = cmp.Or(failed, fmt.Errorf("enable forwarding on the gateway: %w", err))
 		}
 	}
 	return failed

@@ -40,12 +40,12 @@ func settingsOf(v registry.View, members *member.View, self id.Node) (s settings
 				continue
 			}
 			if _, wrong := c.Check(); wrong != nil { // of a later version
-				err = fmt.Errorf("[cvip] of node %d is not understood: %w", n.Node, wrong)
+				err = fmt.Errorf("cannot parse [cvip] of node %d: %w", n.Node, wrong)
 				continue
 			}
 			s, first = settings{CVIP: c, from: n.Node}, e.Value
 		case n.Node == self && !bytes.Equal(e.Value, first):
-			err = fmt.Errorf("[cvip] of this node is not that of node %d, which counts", s.from)
+			err = fmt.Errorf("[cvip] on this node differs from node %d, whose settings apply", s.from)
 		}
 	}
 	for _, text := range s.Address {
@@ -84,7 +84,7 @@ func (d *Director) publish(ctx context.Context) error {
 		return nil //nolint:nilerr // as it should be
 	}
 	if _, err := reg.Txn(ctx, true, nil, op); err != nil {
-		return fmt.Errorf("tell the other nodes of [cvip]: %w", err)
+		return fmt.Errorf("publish [cvip]: %w", err)
 	}
 	return nil
 }
@@ -134,7 +134,7 @@ func (d *Director) swap(ctx context.Context, c claim) (claim, error) {
 	res, err := d.Cluster.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(claimKey, c.revision)},
 		registry.PutOp(claimKey, value, 0))
 	if err != nil {
-		return c, fmt.Errorf("write who directs: %w", err)
+		return c, fmt.Errorf("record the director: %w", err)
 	}
 	c.revision = res.Revision
 	return c, nil

@@ -39,7 +39,7 @@ func (a *assembly) reports(ctx context.Context) map[id.Node]api.MachineReport {
 		}
 		r, err := api.ParseMachineReport(b)
 		if err != nil {
-			a.log.Warn("what a node tells of its machine is not understood", "op", "status", "peer", n, "err", err)
+			a.log.Warn("cannot parse a node's machine report", "op", "status", "peer", n, "err", err)
 			continue
 		}
 		out[n] = r
@@ -66,7 +66,7 @@ func (n *role) listen() error {
 	// Where systemd started ssi as a service, it waits for this (sd_notify(3)). What
 	// this process starts is no part of that.
 	if _, err := daemon.SdNotify(true, daemon.SdNotifyReady); err != nil {
-		n.log.Warn("systemd is not told that commands are answered", "op", "notify", "err", err)
+		n.log.Warn("cannot notify systemd of readiness", "op", "notify", "err", err)
 	}
 	return nil
 }

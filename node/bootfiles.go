@@ -63,7 +63,7 @@ func RunBootFiles(args []string, describe func() initramfs.Config) int {
 	what.Modules = slices.Concat(what.Modules, cfs.Modules(cfg.Root), modules)
 	for _, path := range programs {
 		if _, err := os.Stat(path); err != nil { // they boot all the same
-			log.Warn("machines without a disk lack a program for [[storage]]", "err", err)
+			log.Warn("diskless machines lack a program for [[storage]]", "err", err)
 			continue
 		}
 		what.Programs = append(what.Programs, initramfs.Program{Source: path})

@@ -36,7 +36,7 @@ func keepsContext() bool {
 // flushDevices is no reason to stay in the cluster if it fails.
 func (a *assembly) flushDevices(ctx context.Context) error {
 	if err := devfs.Flush(ctx); err != nil {
-		a.log.Warn("what was written last may be lost", "op", "devfs", "err", err)
+		a.log.Warn("the latest writes may be lost", "op", "devfs", "err", err)
 	}
 	return nil
 }

@@ -117,6 +117,6 @@ func (a *assembly) tellReady(ctx context.Context) {
 // letIn has logins begin.
 func (n *role) letIn() {
 	if err := n.keep.Ready(n.cfg.Machine.Services); err != nil {
-		n.log.Warn("logins start later", "op", "ready", "err", err)
+		n.log.Warn("cannot report readiness; logins are delayed", "op", "ready", "err", err)
 	}
 }

@@ -37,7 +37,7 @@ func (n *role) admit(ctx context.Context) error {
 	defer cancel()
 	wg.Go(func() {
 		n.explain(wait, errors.New("this machine is not a node of a cluster yet: "+
-			"found one with `ssi cluster init`, or join one with `ssi cluster join`"))
+			"create one with `ssi cluster init`, or join one with `ssi cluster join`"))
 	})
 	if url := host.BootedFrom(host.KernelParams()); url != "" && n.machine != nil {
 		return n.askAdmission(ctx, url)
@@ -110,7 +110,7 @@ func (n *role) askAdmission(ctx context.Context, url string) error {
 		if now, notFound := machine.Find(ctx, mac); notFound == nil && now != url { // init has moved
 			url = now
 		}
-		n.log.Warn("this machine is no node yet", "op", "admission", "by", url, "err", err, "again_in", pause)
+		n.log.Warn("this machine is not a node yet", "op", "admission", "by", url, "err", err, "again_in", pause)
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
@@ -121,7 +121,7 @@ func (n *role) askAdmission(ctx context.Context, url string) error {
 
 // bootAgain starts this machine anew, because of why.
 func (n *role) bootAgain(ctx context.Context, why error) error {
-	n.log.Warn("this machine boots again", "op", "admission", "err", why)
+	n.log.Warn("rebooting this machine", "op", "admission", "err", why)
 	if err := n.keep.Shutdown(keeper.Reboot); err != nil {
 		return err
 	}

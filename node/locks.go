@@ -34,7 +34,7 @@ func (n *role) lockManager(root *cfs.Root) Part {
 			return nil
 		}
 		if _, err := os.Stat(keeper.EndMark); err != nil {
-			return errors.New("a lockspace is in use, and the next daemon goes on with it")
+			return errors.New("a lockspace is in use; the next daemon will take it over")
 		}
 		failed := root.ReleaseDisks(ctx, locks.Volumes())
 		if err := locks.Leave(ctx); err != nil {

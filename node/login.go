@@ -85,12 +85,12 @@ func serves(ctx context.Context, stateDir string) (ready bool, why string) {
 	}
 	c, err := api.DialPath(ctx, api.Socket)
 	if err != nil {
-		return false, fmt.Sprintf("the node daemon does not run: %v", err)
+		return false, fmt.Sprintf("the node daemon is not running: %v", err)
 	}
 	defer func() { _ = c.Close() }()
 	var status api.ClusterStatus
 	if err := c.Call(ctx, api.MethodClusterStatus, api.StatusParams{}, &status); err != nil {
-		return false, fmt.Sprintf("the node daemon does not serve: %v", err)
+		return false, fmt.Sprintf("the node daemon is not ready: %v", err)
 	}
 	i := slices.IndexFunc(status.Nodes, func(n api.NodeInfo) bool { return n.Node == status.Self })
 	if i < 0 || status.Nodes[i].State != api.Up && status.Nodes[i].State != api.Shutdown {

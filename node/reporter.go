@@ -29,7 +29,7 @@ func newReporter(log *slog.Logger, url, mac string) *reporter {
 				return
 			case what := <-r.queue:
 				if err := machine.Report(ctx, url, mac, what[0], what[1]); err != nil && ctx.Err() == nil {
-					log.Warn("the phase of the boot is not reported", "op", "report", "by", url, "err", err)
+					log.Warn("cannot report the boot phase", "op", "report", "by", url, "err", err)
 				}
 			}
 		}

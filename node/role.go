@@ -50,7 +50,7 @@ func Run(version string) int {
 	cfg, cfgErr := host.LoadConfig()
 	log := host.Log("node", cfg.LogLevel, host.ConsoleNews()...)
 	if err := boot.SetLogJSON(cfg.LogFormat == config.LogJSON); err != nil {
-		log.Warn("log_format is not heeded", "err", err)
+		log.Warn("cannot apply log_format", "err", err)
 	}
 	n := &role{cfg: cfg, log: log, version: version}
 	if cfgErr == nil {
@@ -73,7 +73,7 @@ func Run(version string) int {
 	case ctx.Err() != nil:
 		return 0
 	case errors.Is(err, cluster.ErrRestart):
-		log.Warn("starting anew", "err", err)
+		log.Warn("restarting", "err", err)
 		if n.hasCFS() { // which answers no thread of this daemon before the next one has joined
 			_ = keep.StartAnew() // else PID 1 waits, as for any other
 		}

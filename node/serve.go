@@ -92,7 +92,7 @@ func (a *assembly) awaitParts(wg *sync.WaitGroup) {
 	select {
 	case <-ended:
 	case <-time.After(partsTimeout):
-		a.log.Warn("a part of the node still waits for CFS", "op", "end", "after", partsTimeout)
+		a.log.Warn("a subsystem is still waiting for CFS", "op", "end", "after", partsTimeout)
 	}
 }
 
@@ -132,9 +132,9 @@ func (a *assembly) watchIdentity(ctx context.Context) error {
 		}
 	}
 	if err := a.restartSpawn(); err != nil { // its filter is of the old number
-		a.log.Error("restart of the spawn role", "op", "spawn", "err", err)
+		a.log.Error("restart of the spawn daemon", "op", "spawn", "err", err)
 	}
-	return fmt.Errorf("%w: this machine was made a node anew", cluster.ErrRestart)
+	return fmt.Errorf("%w: this machine has a new node identity", cluster.ErrRestart)
 }
 
 // restartSpawn restarts the spawn daemon without failing a command that is being started.
@@ -145,7 +145,7 @@ func (a *assembly) restartSpawn() error {
 // end has PID 1 end this machine; PID 1 asks this process to leave once the users'
 // processes have ended.
 func (n *role) end(action, cause string) {
-	n.log.Warn("this machine ends", "action", action, "cause", cause)
+	n.log.Warn("shutting down", "action", action, "cause", cause)
 	ending := keeper.PowerOff
 	switch action {
 	case api.ActionHalt:
@@ -154,6 +154,6 @@ func (n *role) end(action, cause string) {
 		ending = keeper.Reboot
 	}
 	if err := n.keep.Shutdown(ending); err != nil {
-		n.log.Error("end the machine", "err", err)
+		n.log.Error("shut down the machine", "err", err)
 	}
 }

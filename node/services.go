@@ -68,7 +68,7 @@ func servicesRoot(log *slog.Logger, exe string) world.Root {
 	return world.Root{Kind: rootOf(cfg), Exe: exe, There: there,
 		Enter: func(keep *keeper.Client) error {
 			if err := enter(keep); err != nil {
-				log.Warn("services do not see what people mount", "op", "world", "err", err)
+				log.Warn("mounts made by users are not visible to services", "op", "world", "err", err)
 			}
 			return nil
 		}}
@@ -94,7 +94,7 @@ func rootOf(cfg config.Config) string {
 // RunGenerator is the role world.Generator.
 func RunGenerator(args []string) error {
 	if len(args) < 2 {
-		return errors.New("a generator gets the directory for its units")
+		return errors.New("a generator requires its output directory as an argument")
 	}
 	root := args[0]
 	if root == world.RootAdopted {

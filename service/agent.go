@@ -122,7 +122,7 @@ func (s *Services) Fence(cause string) {
 		return
 	}
 	err := end(names, s.own)
-	s.Log.Warn("services that another node may start have ended here", "op", "service", "cause", cause,
+	s.Log.Warn("stopped services that another node may take over", "op", "service", "cause", cause,
 		"services", names, "err", err)
 }
 
@@ -222,7 +222,8 @@ func (s *Services) extend(ctx context.Context) {
 		if running && until != told {
 			told = until
 			if err := extend(until); err != nil {
-				s.Log.Error("services end here soon", "op", "service", "err", err)
+				s.Log.Error("cannot extend the service deadline; placed services will stop soon",
+					"op", "service", "err", err)
 			}
 		}
 		s.mu.Unlock()
@@ -353,7 +354,7 @@ func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Tim
 			f.asked, f.since = true, now
 			wg.Go(func() {
 				if err := s.reload(ctx); err != nil && ctx.Err() == nil {
-					s.Log.Warn("systemd does not read what changed in its files", "op", "service", "err", err)
+					s.Log.Warn("systemd did not reload its unit files", "op", "service", "err", err)
 				}
 				signal(s.wake)
 			})
@@ -366,7 +367,7 @@ func (s *Services) compare(ctx context.Context, wg *sync.WaitGroup, now time.Tim
 		return
 	}
 	if err := s.Prepare(ctx); err != nil && ctx.Err() == nil {
-		s.Log.Warn("services may lack their directories for logs elsewhere", "op", "service", "err", err)
+		s.Log.Warn("log directories of services may be missing on other nodes", "op", "service", "err", err)
 	}
 	units := maps.Clone(own.Units)
 	if root.Outside {
@@ -399,20 +400,20 @@ func (s *Services) move(ctx context.Context, p api.ServiceMoveParams) error {
 		u, ok := state.Units[p.Service]
 		if !ok {
 			return false, errno.New(errno.NotFound, "move", 0,
-				"%s has no place that the cluster chooses; `ssi service place %s any` gives it one",
+				"%s is not placed by the cluster; run `ssi service place %s any` first",
 				p.Service, p.Service)
 		}
 		if place, err := ParsePlace(u.Place); err != nil || place.Kind != PlaceAny && place.Kind != PlaceInit {
 			return false, errno.New(errno.Invalid, "move", 0,
-				"%s says %q, which leaves no choice; `ssi service place` changes that", u.From, u.Place)
+				"%s sets the fixed placement %q; change it with `ssi service place`", u.From, u.Place)
 		}
 		if p.Node != 0 && !slices.Contains(able(state.Nodes, s.Cluster.Members().Load()), p.Node) {
 			return false, errno.New(errno.Unavailable, "move", p.Node,
-				"it runs no services that the cluster places now")
+				"the node is not accepting placed services now")
 		}
 		if p.Node != 0 && !agrees(state, p.Service, p.Node) {
 			return false, errno.New(errno.Unavailable, "move", p.Node,
-				"%s is not installed there, or has no place or another one in the files there", p.Service)
+				"%s is not installed on that node, or its placement there is missing or different", p.Service)
 		}
 		if state.Moved[p.Service] = p.Node; p.Node == 0 {
 			delete(state.Moved, p.Service)
@@ -446,7 +447,7 @@ func (s *Services) Status() (p api.PartInfo) {
 		wrong = append(wrong, s.failed[name].Error())
 	}
 	for _, name := range s.homeless {
-		wrong = append(wrong, name+" runs nowhere: no node that its place allows is UP and runs services")
+		wrong = append(wrong, name+" runs nowhere: no node that its placement allows is UP and runs services")
 	}
 	if s.problem != nil {
 		wrong = append(wrong, s.problem.Error())
@@ -456,7 +457,7 @@ func (s *Services) Status() (p api.PartInfo) {
 	}
 	if len(wrong) > 0 {
 		p.Wrong, p.Todo = strings.ReplaceAll(strings.Join(wrong, "; "), "\n", "; "),
-			"`systemctl status` of the service says more; `ssi service` lists where services run"
+			"see `systemctl status` for the service; `ssi service` lists where services run"
 	}
 	return p
 }

@@ -57,10 +57,10 @@ func quote(arg string) string {
 func MakeUnit(root, name string, c Command, place string) error {
 	if name == "" || strings.Trim(name, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_.") != "" ||
 		len(name) > 200 {
-		return errno.New(errno.Invalid, "", 0, "%q is no name of a service: it has letters, digits, - _ and .", name)
+		return errno.New(errno.Invalid, "", 0, "%q is not a valid service name: use letters, digits, - _ and .", name)
 	}
 	if strings.ContainsAny(c.User+c.Dir, "\n") {
-		return errno.New(errno.Invalid, "", 0, "a user and a directory are on one line")
+		return errno.New(errno.Invalid, "", 0, "the user and directory must not contain line breaks")
 	}
 	if err := set(&api.ServiceUnit{}, "Place", place); err != nil {
 		return errno.New(errno.Invalid, "", 0, "%w", err)
@@ -87,7 +87,7 @@ func RemoveUnit(root, name string) error {
 	file, link := unitFiles(root, name)
 	b, err := os.ReadFile(file)
 	if err != nil || !strings.HasPrefix(string(b), made) {
-		return errno.New(errno.NotFound, "", 0, "%q is no service that `ssi service run` has made", name)
+		return errno.New(errno.NotFound, "", 0, "%q was not created by `ssi service run`", name)
 	}
 	drops := file + ".d" // of WritePlace
 	if err := os.Remove(filepath.Join(drops, dropIn)); err == nil {

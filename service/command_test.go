@@ -30,7 +30,7 @@ func TestMakeUnit(t *testing.T) {
 	}
 	testkit.WriteFile(t, filepath.Join(root, lib, "ssh.service"), "", 0o644)
 	for _, bad := range []struct{ name, place, want string }{
-		{"ssh", "any", "there is a service ssh already"}, {"a/b", "any", "no name of a service"}, {"", "any", "no name"}, {"x", "there", "place"},
+		{"ssh", "any", "there is a service ssh already"}, {"a/b", "any", "not a valid service name"}, {"", "any", "not a valid service name"}, {"x", "there", "place"},
 	} {
 		if err := MakeUnit(root, bad.name, c, bad.place); err == nil || !strings.Contains(err.Error(), bad.want) {
 			t.Errorf("%+v: %v", bad, err)

@@ -61,7 +61,7 @@ func WritePlace(root, name string, u api.ServiceUnit) (file string, err error) {
 			"no service is called %q: `systemctl list-unit-files` lists them", name)
 	}
 	if essential(name) && u.Place != PlaceEvery {
-		return "", errno.New(errno.Invalid, "", 0, "no node does without %s: it runs on each", name)
+		return "", errno.New(errno.Invalid, "", 0, "%s must run on every node", name)
 	}
 	text := "# Written by `ssi service place`.\n[" + section + "]\n"
 	for _, o := range [][2]string{{"Place", u.Place}, {"Address", u.Address}, {"Data", u.Data}} {

@@ -129,7 +129,8 @@ func Guard(ctx context.Context, log func(err error)) {
 		}
 		pause = guardPause
 		err = end(names, f)
-		log(errors.Join(errors.New("the node daemon is silent: services that another node may start have ended here"),
+		log(errors.Join(errors.New("the node daemon is not responding: "+
+			"stopped services that another node may take over"),
 			err))
 	}
 }

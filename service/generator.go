@@ -296,7 +296,7 @@ func (f *found) place(owner string, files []string) {
 			}
 			if o.Name == "Place" {
 				if u.From != "" && u.From != file {
-					wrong("%s and %s both say where %s runs; the latter counts", u.From, file, owner)
+					wrong("%s and %s both place %s; the latter applies", u.From, file, owner)
 				}
 				u.From = file
 			}
@@ -307,11 +307,11 @@ func (f *found) place(owner string, files []string) {
 	case err != nil && u.From == "":
 		wrong("%s: [%s] has no Place=", files[0], section)
 	case strings.HasSuffix(name, "@"):
-		wrong("%s: a template has no place; its instances do, as %sNAME%s", u.From, name, path.Ext(owner))
+		wrong("%s: a template cannot be placed; place its instances, such as %sNAME%s", u.From, name, path.Ext(owner))
 	case essential(name) && u.Place != PlaceEvery:
-		wrong("%s: no node does without %s", u.From, name)
+		wrong("%s: %s must run on every node", u.From, name)
 	case len(f.Units) >= maxUnits:
-		wrong("%s: at most %d services have a place of their own", u.From, maxUnits)
+		wrong("%s: at most %d services can have a placement", u.From, maxUnits)
 	default:
 		f.Units[name] = u
 	}
@@ -332,11 +332,11 @@ func set(u *api.ServiceUnit, name, value string) error {
 		u.Address = value
 	case "Data":
 		if !path.IsAbs(value) || strings.ContainsAny(value, " \t\n%\\\"'") {
-			return fmt.Errorf("Data=%s: it is the directory where something is mounted, without blanks", value)
+			return fmt.Errorf("Data=%s: must be a mount point without spaces", value)
 		}
 		u.Data = value
 	default:
-		return fmt.Errorf("%s= is nothing that [%s] knows; it has Place=, Address= and Data=", name, section)
+		return fmt.Errorf("unknown key %s= in [%s]; use Place=, Address= or Data=", name, section)
 	}
 	return nil
 }

@@ -129,8 +129,8 @@ func TestPlaced(t *testing.T) {
 		t.Errorf("%+v", f.Units)
 	}
 	wrong := strings.Join(f.Wrong, "\n")
-	for _, want := range []string{"both say where redis-server.service runs; the latter counts", "Colour= is nothing", `place "nowhere"`,
-		"a template has no place", "Data=/x y", "no node does without dbus"} {
+	for _, want := range []string{"both place redis-server.service; the latter applies", "unknown key Colour=", `place "nowhere"`,
+		"a template cannot be placed", "Data=/x y", "dbus must run on every node"} {
 		if !strings.Contains(wrong, want) {
 			t.Errorf("%q is missing in:\n%s", want, wrong)
 		}

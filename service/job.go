@@ -60,7 +60,7 @@ func (s *Services) carryOut(ctx context.Context, wg *sync.WaitGroup, state *api.
 		return busy || slices.Contains(state.Held[name], self)
 	})
 	if err := end(strays, s.own); err != nil {
-		s.Log.Warn("services that belong elsewhere", "op", "service", "err", err)
+		s.Log.Warn("cannot stop services that are placed on other nodes", "op", "service", "err", err)
 	}
 }
 
@@ -74,7 +74,7 @@ func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name string, s
 	if stops {
 		what = "stop"
 	}
-	s.Log.Info("a service", "op", what, "service", name)
+	s.Log.Info("service job", "op", what, "service", name)
 	wg.Go(func() {
 		defer cancel()
 		var err error
@@ -93,7 +93,7 @@ func (s *Services) begin(ctx context.Context, wg *sync.WaitGroup, name string, s
 		}
 		if err != nil && ctx.Err() == nil {
 			s.failed[name] = fmt.Errorf("%s %s: %w", what, name, err)
-			s.Log.Warn("a service", "op", what, "service", name, "err", err)
+			s.Log.Warn("service job failed", "op", what, "service", name, "err", err)
 		}
 		signal(s.wake)
 		signal(s.doubt)

@@ -71,14 +71,14 @@ func disputes(s *api.ServiceState, own map[string]api.ServiceUnit, installed fun
 		switch {
 		case ok && !fits(u, s.Units[name]):
 			wrong = append(wrong,
-				fmt.Sprintf("%s is not as on other nodes: %s does not run here; "+
-					"`ssi service place` tells all the same", u.From, name))
+				fmt.Sprintf("%s differs from other nodes, so %s does not run here; "+
+					"run `ssi service place` to update all nodes", u.From, name))
 		case ok && !agree(u, s.Units[name]):
-			wrong = append(wrong, fmt.Sprintf("%s says %q, and other nodes say %q, which counts", u.From, u.Place,
+			wrong = append(wrong, fmt.Sprintf("%s sets %q, but other nodes set %q, which applies", u.From, u.Place,
 				s.Units[name].Place))
 		case !ok && name != api.ServiceOthers && installed(name):
-			wrong = append(wrong, fmt.Sprintf("%s has a place (%s) on other nodes and none here, "+
-				"where it runs for itself; `ssi service place` gives it one on all", name, s.Units[name].Place))
+			wrong = append(wrong, fmt.Sprintf("%s has a placement (%s) on other nodes but not here, "+
+				"where it runs independently; run `ssi service place` to update all nodes", name, s.Units[name].Place))
 		}
 	}
 	return wrong

@@ -42,7 +42,7 @@ func ParsePlace(text string) (Place, error) {
 	case kind == PlaceAny:
 		n, err := strconv.Atoi(count)
 		if err != nil || n < 1 || n > maxCopies {
-			return Place{}, fmt.Errorf("place %q: the number of nodes is 1 to %d", text, maxCopies)
+			return Place{}, fmt.Errorf("place %q: the number of nodes must be 1 to %d", text, maxCopies)
 		}
 		return Place{Kind: kind, Copies: n}, nil
 	case text == PlaceEvery:
@@ -53,6 +53,6 @@ func ParsePlace(text string) (Place, error) {
 	if n, err := strconv.ParseUint(text, 10, 16); err == nil && id.Node(n).Valid() {
 		return Place{Node: id.Node(n)}, nil
 	}
-	return Place{}, fmt.Errorf("place %q: it is %s, %s, %s, %s, %s=2 or the number of a node", text, PlaceInit,
+	return Place{}, fmt.Errorf("place %q: must be %s, %s, %s, %s, %s=2 or a node number", text, PlaceInit,
 		PlaceEvery, PlaceHere, PlaceAny, PlaceAny)
 }

@@ -49,7 +49,7 @@ const (
 func RunRelay(far func(n id.Node) *exec.Cmd) error {
 	listeners, err := activation.Listeners()
 	if err != nil || len(listeners) != 2 {
-		return fmt.Errorf("systemd gives %d sockets: %w", len(listeners), cmp.Or(err, errors.New("it should be two")))
+		return fmt.Errorf("systemd passed %d sockets: %w", len(listeners), cmp.Or(err, errors.New("expected two")))
 	}
 	failed := make(chan error, len(listeners))
 	go func() { failed <- (&Relay{Systemd: SystemdSocket}).Serve(listeners[1]) }()
@@ -395,7 +395,7 @@ func readLine(r *bufio.Reader) (string, error) {
 			return b.String(), nil
 		}
 	}
-	return "", errors.New("a line without an end")
+	return "", errors.New("unterminated line")
 }
 
 // readMessage reads one message of D-Bus as it is; see its specification, "Message Format".

@@ -50,7 +50,7 @@ func (s *Services) store(ctx context.Context, state api.ServiceState, revision u
 	done, err := s.Cluster.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyServices, revision)},
 		registry.PutOp(api.KeyServices, b, 0))
 	if err != nil {
-		return fmt.Errorf("tell the others where services run: %w", err)
+		return fmt.Errorf("publish service placements: %w", err)
 	}
 	_, err = s.Cluster.Revision().Wait(ctx, func(now uint64) bool { return now >= done.Revision })
 	return err

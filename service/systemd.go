@@ -35,7 +35,7 @@ func systemd(ctx context.Context, f func(ctx context.Context, c *dbus.Conn) erro
 			return f(ctx, c)
 		}
 	}
-	return fmt.Errorf("systemd takes no orders: %w", err)
+	return fmt.Errorf("systemd is not accepting requests: %w", err)
 }
 
 func dial(ctx context.Context) (*godbus.Conn, error) {

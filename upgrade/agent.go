@@ -74,5 +74,5 @@ func (a *Agent) occupy() error {
 		}
 		a.busy.Unlock()
 	}
-	return errno.New(errno.Exists, "", 0, "it is being upgraded; wait for the end of that")
+	return errno.New(errno.Exists, "", 0, "the node is being upgraded; wait until that finishes")
 }

@@ -105,7 +105,8 @@ func (a *Agent) tellClients(ctx context.Context) {
 		if n.State.Alive() {
 			wg.Go(func() {
 				if _, err := ics.CallJSON[struct{}](ctx, a.Cluster.Transport(), n.Node, methodCover, nil); err != nil {
-					a.Log.Warn("its users run the ssi of this node", "op", "upgrade", "peer", n.Node, "err", err)
+					a.Log.Warn("users on the peer will run this node's ssi binary",
+						"op", "upgrade", "peer", n.Node, "err", err)
 				}
 			})
 		}

@@ -81,7 +81,7 @@ func (a *Agent) receive(ctx context.Context, from ics.Remote, header []byte, s i
 		err = a.answer(ctx, s, p)
 	}
 	if err != nil {
-		a.Log.Warn("a program has not arrived", "op", "upgrade", "peer", from.Node, "err", err)
+		a.Log.Warn("cannot receive the new binary", "op", "upgrade", "peer", from.Node, "err", err)
 	}
 }
 
@@ -105,7 +105,7 @@ func (a *Agent) stage(ctx context.Context, file io.Reader, p api.UpgradeParams) 
 	}
 	defer a.busy.Unlock()
 	if os.Getenv(keeper.ExeEnv) == "" {
-		return said, errors.New("its PID 1 is of a version that cannot be replaced: start the node anew, once")
+		return said, errors.New("this version of PID 1 cannot be upgraded in place: restart the node once")
 	}
 	path := a.stagedPath()
 	_ = os.Remove(path) // if there is one
@@ -115,7 +115,7 @@ func (a *Agent) stage(ctx context.Context, file io.Reader, p api.UpgradeParams) 
 	}
 	err = copyTo(path, file)
 	if err == nil && a.sums.of(path) != p.SHA256 {
-		err = errors.New("the program has not arrived whole")
+		err = errors.New("the new binary arrived incomplete")
 	}
 	if err == nil {
 		said, err = preflight(ctx, path)
@@ -162,13 +162,15 @@ func preflight(ctx context.Context, path string) (said api.UpgradeStaged, err er
 	line, _, _ := strings.Cut(why.String(), "\n")
 	switch {
 	case err != nil:
-		return said, fmt.Errorf("the program does not run there, or has no `ssi upgrade`: %w %.200q", err, line)
+		return said, fmt.Errorf("the new binary does not run on the node, or lacks `ssi upgrade`: %w %.200q",
+			err, line)
 	case json.Unmarshal(out.Bytes(), &said) != nil || said.Version == "":
 		return said, errors.New("the program is not ssi")
 	case said.Error != "":
 		return said, fmt.Errorf("ssi %s would not start: %s", said.Version, said.Error)
 	case !slices.Contains(said.Formats, keeper.StateFormat):
-		return said, fmt.Errorf("ssi %s cannot take over from this version: take one between the two", said.Version)
+		return said, fmt.Errorf("ssi %s cannot take over from this version: upgrade to an intermediate version first",
+			said.Version)
 	}
 	return said, nil
 }

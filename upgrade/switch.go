@@ -59,7 +59,7 @@ func (a *Agent) begin(_ context.Context, p api.UpgradeParams) (none struct{}, er
 	}
 	defer a.busy.Unlock()
 	if p.SHA256 == "" || a.sums.of(a.stagedPath()) != p.SHA256 {
-		return none, errno.New(errno.Stale, "", 0, "somebody has given it another program meanwhile")
+		return none, errno.New(errno.Stale, "", 0, "another upgrade has sent the node a different binary")
 	}
 	if err = (record{Step: stepForth, SHA256: p.SHA256}).write(); err == nil {
 		a.begun <- p
@@ -83,7 +83,7 @@ func (a *Agent) Run(ctx context.Context) error {
 			if p.Force || !a.canLend() { // an election comes first
 				limit = keeper.TrialTime
 			}
-			a.Log.Info("switching to another program", "op", "upgrade", "sha256", r.SHA256)
+			a.Log.Info("switching to the new binary", "op", "upgrade", "sha256", r.SHA256)
 			if err := a.takeTurn(ctx, p.Drain); err != nil {
 				r.Error = err.Error()
 			} else {
@@ -108,7 +108,8 @@ func (a *Agent) try(ctx context.Context, program string, limit time.Duration) er
 	if err := a.lendInit(ctx); err != nil && program != ownExe {
 		return err
 	}
-	return cmp.Or(a.Keep.Try(limit), retry.Pause(ctx, stepTime), errors.New("PID 1 does not try the program"))
+	return cmp.Or(a.Keep.Try(limit), retry.Pause(ctx, stepTime),
+		errors.New("PID 1 did not start testing the new binary"))
 }
 
 // goBack installs the program of this daemon again, and returns only if that fails or is not needed.
@@ -119,7 +120,7 @@ func (a *Agent) goBack(ctx context.Context, r record, why string) record {
 		if err == nil {
 			err = a.try(ctx, ownExe, keeper.TrialTime)
 		}
-		r.Error += fmt.Sprintf("; put the former program at %s before the node starts anew: %v", keeper.Exe(), err)
+		r.Error += fmt.Sprintf("; restore the previous binary at %s before the node restarts: %v", keeper.Exe(), err)
 	}
 	return r
 }
@@ -135,27 +136,27 @@ func (a *Agent) resume(ctx context.Context, r record) record {
 	case verdict == "" && a.sums.of(ownExe) == r.SHA256: // the last daemon has crashed, before or after the trial
 		r.Error = a.try(ctx, ownExe, keeper.TrialTime).Error()
 	default:
-		return a.goBack(ctx, r, cmp.Or(verdict, "its daemon ended before the program was installed"))
+		return a.goBack(ctx, r, cmp.Or(verdict, "the node daemon exited before the new binary was installed"))
 	}
 	return r
 }
 
 // confirm ends a trial if the roles work. Else it waits for PID 1 to go back.
 func (a *Agent) confirm(ctx context.Context) error {
-	err := errors.New("they have not started")
+	err := errors.New("the daemons have not started")
 	if !soon(ctx, func(ctx context.Context) bool {
 		if installed("mount", "spawn", "cfs") && retry.Pause(ctx, probation) == nil {
 			err = cmp.Or(a.Answer(ctx), a.catchUp(ctx))
 		}
 		return err == nil
 	}) {
-		a.Log.Error("the new roles do not work", "op", "upgrade", "err", err)
+		a.Log.Error("the new daemons do not work", "op", "upgrade", "err", err)
 		return cmp.Or(retry.Pause(ctx, keeper.TrialTime), err)
 	}
 	if err := a.Keep.Reexec(); err != nil {
 		return err
 	} else if !soon(ctx, func(context.Context) bool { return installed("init") }) {
-		return errors.New("PID 1 has not executed the program; its log says why")
+		return errors.New("PID 1 did not execute the new binary; see its log")
 	}
 	return a.Outside()
 }
@@ -173,7 +174,7 @@ func (a *Agent) finish(ctx context.Context, r record) {
 	a.tellClients(ctx)
 	for range retry.Until(ctx, 50*time.Millisecond, time.Second) {
 		if r.Step = ""; ctx.Err() == nil && a.endTurn(ctx) == nil && r.write() == nil {
-			a.Log.Info("the switch is over", "op", "upgrade", "version", a.Version, "err", r.Error)
+			a.Log.Info("version switch finished", "op", "upgrade", "version", a.Version, "err", r.Error)
 			return
 		}
 	}

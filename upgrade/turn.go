@@ -46,7 +46,7 @@ func (a *Agent) takeTurn(ctx context.Context, drain bool) error {
 	if err != nil {
 		return err
 	} else if t.Node != 0 && t.Node != c.Self() {
-		return errno.New(errno.Exists, "", 0, "node %d is being upgraded; wait for the end of that", t.Node)
+		return errno.New(errno.Exists, "", 0, "node %d is being upgraded; wait until that finishes", t.Node)
 	}
 	t = api.UpgradeTurn{Node: c.Self(), Life: c.Incarnation(), Init: c.Members().Load().Init == c.Self()}
 	b, _ := json.Marshal(t) // plain data
@@ -77,7 +77,7 @@ func (a *Agent) endTurn(ctx context.Context) error {
 		_, _ = ics.CallJSON[struct{}](ctx, c.Transport(), c.Status().Load().Leader, methodYield, t.Node) // once more
 		return c.Members().Load().Init == t.Node
 	}) {
-		a.Log.Warn("init stays with another node", "op", "upgrade")
+		a.Log.Warn("leadership stays with another node", "op", "upgrade")
 	}
 	_, err = c.Registry().Txn(ctx, true, []*registry.Compare{registry.Check(api.KeyUpgrade, revision)},
 		registry.DeleteOp(api.KeyUpgrade))
@@ -103,7 +103,7 @@ func (a *Agent) lendInit(ctx context.Context) error {
 	if a.canLend() && !soon(ctx, func(ctx context.Context) bool {
 		return c.Yield(ctx, 0) == nil && c.Members().Load().Init != c.Self() && c.LeaseLeft() > c.NodeLease()*3/4
 	}) {
-		return errors.New("no other voter takes init from it, or its lease is renewed late")
+		return errors.New("no other voter took over as leader, or the node's lease is renewed late")
 	}
 	return nil
 }

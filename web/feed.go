@@ -155,7 +155,7 @@ func limitOf(nodes []id.Node) int { return allProcesses / max(len(nodes), 1) }
 
 func cardOf(a monitor.Raw) []byte {
 	if errno.Is(a.Err, errno.NotFound) {
-		return encode(failure{"It runs an earlier version of ssi, which tells no more."})
+		return encode(failure{"This node runs an earlier version of ssi, which reports no details."})
 	} else if a.Err != nil {
 		return encode(failure{reason(a.Err)})
 	}

@@ -95,7 +95,7 @@ func (h *handler) login(w http.ResponseWriter, r *http.Request) {
 	key := h.secrets().Session
 	s, ok := h.links.use(given.Code, key, h.now())
 	if !ok {
-		unauthorized(w, "This link was used, is older than five minutes, or is not of this node.")
+		unauthorized(w, "This link was already used, is older than five minutes, or is for another node.")
 		return
 	}
 	h.log.Info("login", "op", "web", "uid", s.UID, "moves", s.Moves, "from", r.RemoteAddr)
@@ -129,7 +129,8 @@ func (q *queue) next(text func() []byte) body {
 func (h *handler) migrate(w http.ResponseWriter, r *http.Request, s session) {
 	var p api.Migration
 	if !s.Moves {
-		reply(w, http.StatusForbidden, failure{"This session can only look. A link of root can move processes."})
+		reply(w, http.StatusForbidden,
+			failure{"This session is read-only. To move processes, run `ssi web login` as root."})
 		return
 	} else if json.NewDecoder(r.Body).Decode(&p) != nil || p.PID <= 0 || !p.From.Valid() || !p.To.Valid() {
 		reply(w, http.StatusBadRequest, failure{"A move needs pid, from and to."})

@@ -42,7 +42,7 @@ func (s *Service) login(ctx context.Context, c *api.Call, p api.WebLoginParams) 
 	status := s.apply(ctx)
 	if status.URL == "" {
 		return errno.New(errno.Unavailable, "", 0, "this node does not serve the web view: %s",
-			cmp.Or(status.Error, "`ssi web on` has it do so"))
+			cmp.Or(status.Error, "enable it with `ssi web on`"))
 	}
 	all, _ := s.secrets()
 	who, now := session{UID: c.Peer.UID, Moves: c.Peer.Root() && !c.Peer.Scoped && !p.ReadOnly}, time.Now()

@@ -38,7 +38,7 @@ func Read(r io.Reader, use func(f *File, data io.Reader) error) error {
 }
 
 // ErrHeader is the error of one that Write has not made.
-var ErrHeader = errors.New("a header is wrong")
+var ErrHeader = errors.New("invalid header")
 
 // unending is a reader whose end is never expected.
 type unending struct{ r io.Reader }
@@ -81,7 +81,7 @@ func fileOf(h *tar.Header) (*File, error) {
 		from, err := strconv.ParseInt(pair[0], 10, 64)
 		size, err2 := strconv.ParseInt(pair[len(pair)-1], 10, 64)
 		if err != nil || err2 != nil || from < end || size < 0 || size > f.Size-from {
-			return nil, errors.New("has a wrong list of holes")
+			return nil, errors.New("has an invalid list of holes")
 		}
 		if end = from + size; size > 0 {
 			f.Extents = append(f.Extents, Extent{from, end})

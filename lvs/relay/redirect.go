@@ -137,7 +137,7 @@ func forget(vip netip.Addr, old, now map[table.Service]uint16) error {
 	}
 	family := netlink.InetFamily(tableOf(vip).Family) // NFPROTO_ and AF_ agree
 	if _, err := netlink.ConntrackDeleteFilters(netlink.ConntrackTable, family, match); err != nil {
-		return fmt.Errorf("relay %s: forget flows of UDP: %w", vip, err)
+		return fmt.Errorf("relay %s: flush UDP flows: %w", vip, err)
 	}
 	return nil
 }
@@ -153,7 +153,7 @@ func (r *redirect) close() error {
 	}
 	*r = redirect{}
 	if err := c.Flush(); err != nil {
-		return fmt.Errorf("relay: remove its tables of nftables: %w", err)
+		return fmt.Errorf("relay: remove its nftables tables: %w", err)
 	}
 	return nil
 }

@@ -56,7 +56,7 @@ func OwnAddr(told string, cfg config.Config) (string, error) {
 	}
 	ip, err := routeAddr()
 	if err != nil {
-		return "", fmt.Errorf("which address do other nodes reach this one at? %w; say it with --addr, or addr in %s",
+		return "", fmt.Errorf("cannot detect this node's address: %w; set it with --addr, or addr in %s",
 			err, config.Path)
 	}
 	return net.JoinHostPort(ip.String(), port), nil

@@ -105,7 +105,7 @@ func setClockBy(ctx context.Context, c ntp.Config, bootedBy, mark string, port u
 	select {
 	case <-ctx.Done():
 	case <-time.After(setClockTime):
-		err = errors.New("it does not tell the time")
+		err = errors.New("the server did not report the time")
 	case <-s.Synchronised():
 		err = writeMark(mark)
 	}
@@ -136,7 +136,7 @@ func timeNetworks(cfg config.Config, log *slog.Logger, own netip.Addr) (listen [
 	booted []netip.Prefix) {
 	add := func(_ string, p netip.Prefix, err error) {
 		if err != nil {
-			log.Warn("machines that boot are not told the time", "op", "time", "err", err)
+			log.Warn("cannot serve time to booting machines", "op", "time", "err", err)
 			return
 		}
 		booted = append(booted, p.Masked())
@@ -258,7 +258,7 @@ func (k *Clock) Status() api.TimeStatus {
 // Part is what others see of it. Whom a node follows does not matter where another program sets the clock.
 func (k *Clock) Part() (p api.PartInfo) {
 	if why := k.Status().Refused; why != "" && k.conf.Discipline {
-		p.Wrong, p.Todo = "no time server is followed: "+why, "see [time] in ssi.toml"
+		p.Wrong, p.Todo = "not using a time server: "+why, "see [time] in ssi.toml"
 	}
 	return p
 }
@@ -269,6 +269,6 @@ func (k *Clock) Close() {
 		return
 	}
 	if err := k.current().Close(); err != nil {
-		k.log.Warn("the drift of the clock is not saved", "op", "time", "err", err)
+		k.log.Warn("cannot save the clock drift", "op", "time", "err", err)
 	}
 }

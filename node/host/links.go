@@ -15,7 +15,7 @@ import (
 func (s *Self) TellLinks(ctx context.Context, c *cluster.Cluster) {
 	w, err := netconf.NewWatcher(s.wanted, s.log)
 	if err != nil {
-		s.log.Error("nobody sees when a link goes down", "op", "links", "err", err)
+		s.log.Error("cannot monitor network links", "op", "links", "err", err)
 		return
 	}
 	news := links.NewNews(c.Self(), c.Registry(), s.log, filepath.Join(keeper.RunDir, "links.json"))

@@ -65,7 +65,7 @@ func Open(cfg config.Config, resolvConf string, log *slog.Logger, inUse func() [
 	m.wg.Go(func() { manager.Run(ctx) })
 	events, err := kmod.Listen()
 	if err != nil {
-		log.Warn("devices that appear get no drivers", "op", "kmod", "err", err)
+		log.Warn("cannot load drivers for hotplugged devices", "op", "kmod", "err", err)
 		return m, nil
 	}
 	hotplug := kmod.Hotplug{Loader: loader, Events: events, Settled: settled.Done(),
@@ -75,7 +75,7 @@ func Open(cfg config.Config, resolvConf string, log *slog.Logger, inUse func() [
 	m.wg.Go(func() {
 		defer func() { _ = events.Close() }()
 		if err := hotplug.Run(ctx); err != nil {
-			log.Error("devices that appear get no drivers", "op", "kmod", "err", err)
+			log.Error("cannot load drivers for hotplugged devices", "op", "kmod", "err", err)
 		}
 	})
 	return m, nil

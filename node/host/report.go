@@ -100,7 +100,7 @@ func (s *Self) boot() *api.BootInfo {
 	b, err := boot.ReadReport(keeper.RunDir)
 	if err != nil {
 		if !errors.Is(err, fs.ErrNotExist) {
-			s.log.Warn("how this machine started is not known", "op", "report", "err", err)
+			s.log.Warn("cannot read the boot report", "op", "report", "err", err)
 		}
 		return nil
 	}

@@ -56,7 +56,7 @@ func RunBoot(args []string) int {
 	loader := sync.OnceValues(newLoader)
 	cfg, err := LoadConfig()
 	if err != nil { // the machine starts all the same: who repairs the file needs it
-		log.Error("the start goes on without the configuration", "op", "boot", "err", err)
+		log.Error("booting without the configuration", "op", "boot", "err", err)
 		cfg = config.Default()
 	}
 	if cfg.Machine.Services && len(args) == 0 {

@@ -50,7 +50,7 @@ func (s Source) Program(ctx context.Context) ([]byte, error) {
 	if strings.Contains(s.Name, "://") {
 		var err error
 		if at, err = url.Parse(s.Name); err != nil || at.Scheme != "http" && at.Scheme != "https" {
-			return nil, errors.New("that is no URL of http or https")
+			return nil, errors.New("not an http or https URL")
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, fetchTime)
@@ -97,9 +97,9 @@ func (s Source) open(ctx context.Context, at url.URL) (io.ReadCloser, error) {
 	case resp.StatusCode == http.StatusNotFound:
 		err = fs.ErrNotExist
 	case resp.StatusCode != http.StatusOK:
-		err = fmt.Errorf("the server says %q", resp.Status)
+		err = fmt.Errorf("the server returned %q", resp.Status)
 	case at.Scheme == "https" && resp.TLS == nil:
-		err = errors.New("the server leads to plain HTTP")
+		err = errors.New("the server redirects to plain HTTP")
 	default:
 		return resp.Body, nil
 	}
@@ -110,7 +110,7 @@ func (s Source) open(ctx context.Context, at url.URL) (io.ReadCloser, error) {
 func readAll(r io.Reader, limit int64) ([]byte, error) {
 	b, err := io.ReadAll(io.LimitReader(r, limit+1))
 	if int64(len(b)) > limit {
-		return nil, fmt.Errorf("it has more than %d MiB", limit>>20)
+		return nil, fmt.Errorf("the file is larger than %d MiB", limit>>20)
 	}
 	return b, err
 }
@@ -132,12 +132,12 @@ func (s Source) checkSignature(ctx context.Context, at url.URL, b []byte) error 
 	if err != nil {
 		return err
 	} else if key.UnmarshalText([]byte(text)) != nil {
-		return fmt.Errorf("%s is no public key of minisign", s.Key)
+		return fmt.Errorf("%s is not a minisign public key", s.Key)
 	}
 	if text, err = s.text(ctx, at, at.Path+".minisig"); err != nil {
-		return fmt.Errorf("it needs a signature of %s: %w", s.Key, err)
+		return fmt.Errorf("a signature by %s is required: %w", s.Key, err)
 	} else if !minisign.Verify(key, b, []byte(text)) {
-		return fmt.Errorf("its signature is not that of %s, or it was changed since", s.Key)
+		return fmt.Errorf("the file was not signed by %s, or was modified after signing", s.Key)
 	}
 	return nil
 }
@@ -151,9 +151,10 @@ func (s Source) checkSum(ctx context.Context, at url.URL, b []byte) error {
 		}
 	}
 	if want == "" {
-		return errors.New("nothing vouches for it: give --sha256 or --key, or have SHA256SUMS beside it (not by http)")
+		return errors.New("cannot verify the file: use --sha256 or --key, " +
+			"or put SHA256SUMS beside it (not over plain HTTP)")
 	} else if got := fmt.Sprintf("%x", sha256.Sum256(b)); !strings.EqualFold(got, want) {
-		return fmt.Errorf("its SHA-256 is %s, not %.64s: it is damaged, or another file", got, want)
+		return fmt.Errorf("its SHA-256 is %s, not %.64s: the file is damaged or is the wrong one", got, want)
 	}
 	return nil
 }

@@ -34,9 +34,9 @@ func unpack(b []byte) ([]byte, error) {
 		}
 	}
 	if errors.Is(err, io.EOF) {
-		return nil, errors.New("it has no sbin/ssi")
+		return nil, errors.New("the archive has no sbin/ssi")
 	}
-	return nil, fmt.Errorf("it is no program, .deb or .tar.gz: %w", err)
+	return nil, fmt.Errorf("not an executable, .deb or .tar.gz: %w", err)
 }
 
 // dataOf is the member data.tar of the members of a deb(5), if there is one.

@@ -65,12 +65,12 @@ class App extends Component {
   /** @param {Feed} feed @param {Placed} p @param {number} to */
   async move(feed, p, to) {
     const there = nameOf(feed, to);
-    this.tell(`${p.pid} is on its way to ${there}.`, "warn");
+    this.tell(`${p.pid} is migrating to ${there}.`, "warn");
     try {
       const made = await migrate(p, to), still = (made.frozen_us / 1000).toFixed(1);
-      this.tell(`${p.pid} has moved to ${there}, with ${bytes(made.bytes)}; it stood still for ${still} ms.`, "good");
+      this.tell(`${p.pid} has moved to ${there}, with ${bytes(made.bytes)}; it was frozen for ${still} ms.`, "good");
     } catch (e) {
-      this.tell(e instanceof Refusal ? e.message : `The node has not said whether ${p.pid} has moved.`, "bad");
+      this.tell(e instanceof Refusal ? e.message : `The node did not report whether ${p.pid} has moved.`, "bad");
     }
     this.look();
   }
@@ -106,7 +106,7 @@ class App extends Component {
   /** @param {Feed} feed @param {Session} who */
   sections(feed, { moves }) {
     const { lost, picked } = this.state, wrong = problems(feed), more = wrong.splice(maxProblems).length;
-    if (more) wrong.push(`ssi status has ${more} more.`);
+    if (more) wrong.push(`Run ssi status to see ${more} more.`);
     if (lost) {
       const last = new Date(1000 * feed.now).toLocaleTimeString();
       wrong.unshift(`${nameOf(feed, feed.cluster.self)} does not answer. This is the cluster as of ${last}.`);

@@ -6,8 +6,8 @@ import { cardOf, hint, nameOf, scroller, section, tone, works } from "./parts.js
 export function problems(feed) {
   const { cluster } = feed;
   return [
-    cluster.serving ? [] : `${nameOf(feed, cluster.self)}, which shows this, has lost the cluster: ${cluster.cause}`,
-    cluster.advice ?? (cluster.quorum ? [] : "The cluster cannot decide now."),
+    cluster.serving ? [] : `${nameOf(feed, cluster.self)}, which serves this page, is fenced: ${cluster.cause}`,
+    cluster.advice ?? (cluster.quorum ? [] : "The cluster has no quorum."),
     cluster.nodes.flatMap((m) => {
       const card = cardOf(feed, m);
       return [
@@ -33,7 +33,7 @@ export function services(feed) {
     const failure = started?.[name]?.[n];
     return nameOf(feed, n) + (failure ? ` (failed: ${failure})` : "");
   }).join(", ") || "no node", unit.address]);
-  return table("Services", ["Service", "Place", "Is on", "Address"], rows, "The cluster places no service.");
+  return table("Services", ["Service", "Place", "Is on", "Address"], rows, "No service has a placement.");
 }
 
 /** @param {Feed} feed */
@@ -42,7 +42,7 @@ export function mounts(feed) {
   const rows = mounts.map((f) => {
     const mirror = mirrors.find((m) => m.dir === f.dir), cfs = f.kind === "fuse.cfs";
     const behind = mirror?.legs.find((leg) => leg.failed || leg.node === mirror.outdated);
-    const state = behind && (behind.failed ? "has failed" : mirror?.resync ? `has ${mirror.resync}%` : "is outdated");
+    const state = behind && (behind.failed ? "has failed" : mirror?.resync ? `is ${mirror.resync}% in sync` : "is outdated");
     const takeover = behind ? `no: the disk of ${nameOf(feed, behind.node)} ${state}` : f.shared?.tenure ? "yes" : "no";
     return cfs ? [f.dir, "cfs", nameOf(feed, f.node), takeover] : [f.dir, f.kind, f.source, ""];
   });
@@ -51,7 +51,7 @@ export function mounts(feed) {
     const from = root.outside ? root.device ?? root.hosts?.join(", ") ?? "" : nameOf(feed, root.node);
     rows.unshift(["/", kind, from, root.outside ? "" : "no"]);
   }
-  return table("Mounts", ["Directory", "Kind", "From", "Takeover"], rows, "Each node has mounts of its own.");
+  return table("Mounts", ["Directory", "Kind", "From", "Takeover"], rows, "Each node has its own mounts.");
 }
 
 /** @param {Feed} feed */

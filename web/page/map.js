@@ -9,7 +9,7 @@ const maxDots = 60;
 /** @param {Props} props */
 export const nodeMap = (props) =>
   section("Nodes",
-    hint("Each dot is a process; full ones are busy.", props.moves && " Drag one to another node to move it."),
+    hint("Each dot is a process; filled dots are busy.", props.moves && " Drag one to another node to move it."),
     h("div", { class: "map" }, props.feed.cluster.nodes.map((m) => node(props, m))));
 
 /** @param {Props} props @param {Member} m */

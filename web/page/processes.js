@@ -99,5 +99,5 @@ export function processDialog(feed, p, moves, done) {
       moves
         ? feed.cluster.nodes.filter((m) => takes(m) && m.node !== p.node).map((m) =>
           h("button", { key: m.node, value: m.node }, `Move to ${m.name}`))
-        : hint("Only a link of root can move it.")));
+        : hint("To move it, run ssi web login as root.")));
 }

@@ -75,17 +75,17 @@ async function test() {
   await card(page, 1).getByText("root", { exact: true }).waitFor();
   await page.locator(".duty", { hasText: "10.85.0.200" }).waitFor();
   const other = await open(link);
-  await says(other, "This link was used");
+  await says(other, "This link was already used");
   await other.getByRole("button", { name: "Dismiss" }).click();
   await other.goto(`${origin}/#login=WRONG`);
-  await says(other, "is not of this node");
+  await says(other, "is for another node");
   assert.equal(await other.getByRole("article").count(), 0);
   await accessible(other);
 
   console.log("that of a user can only look");
   await other.goto(sh("setpriv --reuid 1 ssi web login"));
   await dot(other, 1, sleeper).click();
-  await other.getByText("Only a link of root can move it").waitFor();
+  await other.getByText("To move it, run ssi web login as root").waitFor();
   await other.context().close();
 
   console.log("text stays text");
