@@ -239,7 +239,7 @@ func TestPowerButtonSetting(t *testing.T) {
 		{"ssi.power_button=ignore", config.ButtonPowerOff, 0, ""},
 		{"ssi.power-button=reboot", config.ButtonIgnore, keeper.Reboot, ""},
 		{"ssi.power_button=", config.ButtonReboot, keeper.Reboot, "use one of: poweroff, reboot, ignore; using reboot"},
-		{"ssi.power_button=explode", config.ButtonIgnore, 0, `"explode" is nothing`},
+		{"ssi.power_button=explode", config.ButtonIgnore, 0, `"explode" is not a power button action`},
 	} {
 		e, err := powerButton(ParseCommandLine(c.cmdline), c.configured)
 		if e != c.want || (err == nil) != (c.err == "") || err != nil && !strings.Contains(err.Error(), c.err) {
