@@ -44,19 +44,19 @@ type intent struct {
 	act   act
 	flags uint32 // of open(2)
 	tid   int
-	line  string // proc_pid_syscall(5)
+	call  proc.Syscall
 }
 
 // intentOf looks at a thread that waits for an answer.
 func intentOf(ctx context.Context, tid uint32) intent {
 	i := intent{tid: int(tid)}
 	for range retry.Until(ctx, 50*time.Microsecond, 5*time.Millisecond) { // until it has fallen asleep
-		line, _ := proc.File(i.tid, "syscall") // else it is no process that this role can see
-		if i.line = string(line); !strings.HasPrefix(i.line, "running") {
+		i.call, _ = proc.ReadSyscall(i.tid) // fails for a process that this daemon cannot see
+		if !i.call.Running {
 			break
 		}
 	}
-	i.act, i.flags = parseCall(i.line, func(addr uint64) uint32 {
+	i.act, i.flags = classify(i.call, func(addr uint64) uint32 {
 		var b [4]byte
 		sys.ReadMemory(i.tid, addr, b[:])
 		return binary.NativeEndian.Uint32(b[:])
@@ -64,16 +64,12 @@ func intentOf(ctx context.Context, tid uint32) intent {
 	return i
 }
 
-// parseCall reads such a line; peek reads the memory of the caller.
-func parseCall(line string, peek func(addr uint64) uint32) (act, uint32) {
-	var nr int
-	var a [7]uint64 // the arguments and the stack pointer
-	if _, err := fmt.Sscan(line, &nr, &a[0], &a[1], &a[2], &a[3], &a[4], &a[5], &a[6]); err != nil {
-		return looks, 0
-	}
+// classify returns what a system call does with its path, and the flags of open(2). peek reads the caller's memory.
+func classify(call proc.Syscall, peek func(addr uint64) uint32) (act, uint32) {
+	nr, a := call.Nr, call.Args
 	const open, creat = 2, 85 // of amd64 only
 	x86 := runtime.GOARCH == "amd64"
-	if x86 && a[6] != 0 && a[6] < 1<<32 { // a program of 32 bits
+	if x86 && call.SP != 0 && call.SP < 1<<32 { // a program of 32 bits
 		nr = map[int]int{5: open, 8: creat, 21: unix.SYS_MOUNT, 295: unix.SYS_OPENAT, 437: unix.SYS_OPENAT2}[nr]
 	}
 	var flags uint32
@@ -104,11 +100,11 @@ func parseCall(line string, peek func(addr uint64) uint32) (act, uint32) {
 func (i intent) awaitReturn(ctx context.Context) {
 	began := time.Now()
 	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
-		line, _ := proc.File(i.tid, "syscall") // else it has ended
+		call, _ := proc.ReadSyscall(i.tid) // fails if the thread has exited
 		limit := callTime
-		if bytes.HasPrefix(line, []byte("running")) {
+		if call.Running {
 			limit = runTime
-		} else if string(line) != i.line {
+		} else if call != i.call {
 			return
 		}
 		if time.Since(began) > limit {

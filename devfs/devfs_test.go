@@ -8,10 +8,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/testkit"
 )
 
-func TestParseCall(t *testing.T) {
+func TestClassify(t *testing.T) {
 	line := func(nr int, a1, a2, a3 uint64) string {
 		return fmt.Sprintf("%d 0x0 %#x %#x %#x 0x0 0x0 0x7ffc00000000 0x7f0000000000\n", nr, a1, a2, a3)
 	}
@@ -34,7 +35,7 @@ func TestParseCall(t *testing.T) {
 		{"-1 0x7ffc00000000 0x7f0000000000\n", looks, 0},
 		{"", looks, 0},
 	} {
-		if act, flags := parseCall(c.line, func(uint64) uint32 { return unix.O_WRONLY }); act != c.act || flags != c.flags {
+		if act, flags := classify(proc.ParseSyscall([]byte(c.line)), func(uint64) uint32 { return unix.O_WRONLY }); act != c.act || flags != c.flags {
 			t.Errorf("%q: %d with %#o, want %d with %#o", c.line, act, flags, c.act, c.flags)
 		}
 	}

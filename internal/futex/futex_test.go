@@ -7,23 +7,25 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/testkit"
 )
 
-func TestParseWait(t *testing.T) {
+func TestSharedWait(t *testing.T) {
+	const rest = " 0x0 0x0 0x7ffc 0x4010"
 	for text, want := range map[string]bool{
-		"202 0x7f08 0x0 0xffffffff00000002 0x0": true,
-		"202 0x7f08 0x109 0x2 0x0":              true,
-		"219 0x7f08 0x109 0x2 0x0":              true,  // it was stopped
-		"202 0x7f08 0x80 0x2 0x0":               false, // private
-		"202 0x7f08 0x6 0x2 0x0":                false, // FUTEX_LOCK_PI
-		"240 0x7f08 0x0 0x2 0x0":                true,  // i386
-		"202 0x7f09 0x0 0x2 0x0":                false,
-		"0 0x7f08 0x0 0x2 0x0":                  false,
-		"-1 0x7ffc 0x4010":                      false,
-		"running":                               false,
+		"202 0x7f08 0x0 0xffffffff00000002 0x0" + rest: true,
+		"202 0x7f08 0x109 0x2 0x0" + rest:              true,
+		"219 0x7f08 0x109 0x2 0x0" + rest:              true,  // it was stopped
+		"202 0x7f08 0x80 0x2 0x0" + rest:               false, // private
+		"202 0x7f08 0x6 0x2 0x0" + rest:                false, // FUTEX_LOCK_PI
+		"240 0x7f08 0x0 0x2 0x0" + rest:                true,  // i386
+		"202 0x7f09 0x0 0x2 0x0" + rest:                false,
+		"0 0x7f08 0x0 0x2 0x0" + rest:                  false,
+		"-1 0x7ffc 0x4010":                             false,
+		"running":                                      false,
 	} {
-		if at, value, is := parseWait(text); is != want || is && (at != 0x7f08 || value != 2) {
+		if at, value, is := sharedWait(proc.ParseSyscall([]byte(text))); is != want || is && (at != 0x7f08 || value != 2) {
 			t.Errorf("%q: %#x, %d, %v", text, at, value, is)
 		}
 	}

@@ -71,8 +71,8 @@ func ownsRobust(tid int) (owns, known bool) {
 	if list.Holds || list.Pending == 0 {
 		return list.Holds, known
 	}
-	call, _ := proc.File(tid, "syscall")
-	_, _, waits := parseWait(string(call))
+	call, _ := proc.ReadSyscall(tid)
+	_, _, waits := sharedWait(call)
 	return !waits, true
 }
 

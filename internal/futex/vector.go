@@ -2,10 +2,10 @@ package futex
 
 import (
 	"encoding/binary"
-	"fmt"
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
 
@@ -18,19 +18,16 @@ type wait struct {
 	Flags, _       uint32
 }
 
-// waitsOf returns the futexes that a thread waits for, given its proc_pid_syscall(5).
-func waitsOf(tid int, text string, files map[sys.FileID]bool) []wait {
-	if at, value, is := parseWait(text); is {
+// waitsOf returns the futexes that a thread waits for in a system call.
+func waitsOf(tid int, call proc.Syscall, files map[sys.FileID]bool) []wait {
+	if at, value, is := sharedWait(call); is {
 		return []wait{{Value: uint64(value), Address: at}}
 	}
 	const maxWaits = 128 // FUTEX_WAITV_MAX
-	var nr int
-	var args [4]uint64
-	if _, err := fmt.Sscan(text, &nr, &args[0], &args[1], &args[2], &args[3]); err != nil {
-		return nil
-	} else if nr == unix.SYS_FUTEX_WAIT {
+	args := call.Args
+	if call.Nr == unix.SYS_FUTEX_WAIT {
 		return []wait{{Value: args[1], Address: args[0], Flags: uint32(args[3])}}
-	} else if nr != unix.SYS_FUTEX_WAITV {
+	} else if call.Nr != unix.SYS_FUTEX_WAITV {
 		return nil
 	}
 	waits := make([]wait, min(uint32(args[1]), maxWaits))

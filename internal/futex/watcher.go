@@ -3,8 +3,6 @@ package futex
 import (
 	"context"
 	"slices"
-	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -95,8 +93,8 @@ func (w *Watcher) Waiters(files map[sys.FileID]bool, changed time.Time) (found [
 	w.began = time.Now()
 	for _, pid := range w.pids {
 		for _, tid := range threads(pid) {
-			text, _ := proc.File(tid, "syscall")
-			for _, f := range waitsOf(tid, string(text), files) {
+			call, _ := proc.ReadSyscall(tid)
+			for _, f := range waitsOf(tid, call, files) {
 				if m, is := sys.MappingAt(tid, f.Address); is && files[m.File] && f.Flags&futexPrivate == 0 {
 					offset := m.Offset + f.Address - m.Start
 					found = append(found, Waiter{m.File, offset, uint32(f.Value), tid, f.Address})
@@ -135,21 +133,12 @@ func mappers(files map[sys.FileID]bool) []int {
 	})
 }
 
-// parseWait reads proc_pid_syscall(5) of a thread that may wait for a futex that is not private. A wait with a time
-// limit that was interrupted goes on as restart_syscall(2), with the same registers.
-func parseWait(text string) (at uint64, value uint32, is bool) {
+// sharedWait reports whether a call waits for a futex that is not private, and returns its address and expected value.
+// An interrupted wait with a timeout continues as restart_syscall(2), with the same registers.
+func sharedWait(call proc.Syscall) (at uint64, value uint32, is bool) {
 	const wait, waitBitset, realTime = 0, 9, 256 // FUTEX_WAIT, FUTEX_WAIT_BITSET, FUTEX_CLOCK_REALTIME
 	const futex32, futexTime64 = 240, 422        // on i386
-	var words [4]uint64
-	fields := strings.Fields(text)
-	if len(fields) < len(words) {
-		return 0, 0, false
-	}
-	for i := range words {
-		words[i], _ = strconv.ParseUint(fields[i], 0, 64) // "-1" is no call
-	}
-	op := uint32(words[2]) &^ realTime
-	return words[1], uint32(words[3]), words[1]%4 == 0 && (op == wait || op == waitBitset) &&
-		(words[0] == unix.SYS_FUTEX || words[0] == unix.SYS_RESTART_SYSCALL || words[0] == futex32 ||
-			words[0] == futexTime64)
+	nr, at, op := call.Nr, call.Args[0], uint32(call.Args[1])&^realTime
+	return at, uint32(call.Args[2]), at%4 == 0 && (op == wait || op == waitBitset) &&
+		(nr == unix.SYS_FUTEX || nr == unix.SYS_RESTART_SYSCALL || nr == futex32 || nr == futexTime64)
 }

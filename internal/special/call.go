@@ -1,12 +1,9 @@
 package special
 
 import (
-	"bytes"
 	"encoding/binary"
 	"runtime"
 	"slices"
-	"strconv"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -35,8 +32,8 @@ const Running = "running"
 
 // Doing is the Call of a thread; "" if it has ended.
 func Doing(tid int) string {
-	line, _ := proc.File(tid, "syscall")
-	return string(bytes.TrimSpace(line))
+	line, _ := proc.SyscallLine(tid)
+	return string(line)
 }
 
 // System calls of x86: those that other machines lack, and those of 32-bit programs, whose stack is low.
@@ -47,19 +44,15 @@ const (
 
 // Parse sets Arg by Call, and reports whether that is a use of the file.
 func (u *Use) Parse() bool {
-	fields := strings.Fields(u.Call)
-	if len(fields) != 9 { // its number, six arguments, the stack pointer and the program counter
+	call := proc.ParseSyscall([]byte(u.Call))
+	if call.Nr == proc.NoSyscall {
 		return false
 	}
-	var n [9]uint64
-	for i, f := range fields {
-		n[i], _ = strconv.ParseUint(f, 0, 64) // then it is no call that is known
-	}
 	x86 := runtime.GOARCH == "amd64"
-	narrow := x86 && n[7]|n[8] < 1<<32
-	arg, ok := u.socket(n[0], n[1:], narrow)
+	narrow := x86 && call.SP|call.PC < 1<<32
+	arg, ok := u.socket(uint64(call.Nr), call.Args[:], narrow)
 	if u.Fifo {
-		arg, ok = u.flags(n[0], n[1:], x86, narrow)
+		arg, ok = u.flags(uint64(call.Nr), call.Args[:], x86, narrow)
 		ok = ok && arg&unseen != unseen && arg&unix.O_PATH == 0 && arg&unix.O_ACCMODE != unix.O_ACCMODE
 	}
 	u.Arg = arg

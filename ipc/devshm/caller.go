@@ -1,11 +1,8 @@
 package devshm
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
-	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -30,23 +27,17 @@ func (q request) argument(positions map[int]int) (value uint64, ok bool) {
 // argumentOf is argument for any thread. It fails if ctx ends before the thread blocks.
 func argumentOf(ctx context.Context, tid int, positions map[int]int) (value uint64, ok bool, _ error) {
 	for range retry.Until(ctx, 20*time.Microsecond, 10*time.Millisecond) {
-		text, err := proc.File(tid, "syscall")
-		if bytes.HasPrefix(text, []byte("running")) {
+		call, _ := proc.ReadSyscall(tid) // a thread that has exited is in no call
+		if call.Running {
 			// The request has often preempted its sender. A timer of the runtime would take a millisecond.
 			_ = unix.Nanosleep(&unix.Timespec{Nsec: 1}, nil)
-			text, err = proc.File(tid, "syscall")
+			call, _ = proc.ReadSyscall(tid)
 		}
-		fields := strings.Fields(string(text))
-		if err != nil || len(fields) == 0 {
-			return 0, false, nil //nolint:nilerr // the thread has ended
-		}
-		nr, err := strconv.Atoi(fields[0])
-		if err != nil { // "running"
+		if call.Running {
 			continue
 		}
-		if i, is := positions[nr]; is && i+1 < len(fields) {
-			value, err = strconv.ParseUint(fields[i+1], 0, 64)
-			return value, err == nil, err
+		if i, is := positions[call.Nr]; is {
+			return call.Args[i], true, nil
 		}
 		return 0, false, nil
 	}

@@ -1,10 +1,7 @@
 package sysv
 
 import (
-	"bytes"
 	"context"
-	"fmt"
-	"os"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -16,6 +13,7 @@ import (
 	"ssi/cluster/iod"
 	"ssi/internal/call"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 )
 
@@ -56,8 +54,8 @@ func (w *waiters) sleeps(key callKey) bool {
 	if w.mu.Unlock(); one == nil {
 		return false
 	}
-	in, _ := os.ReadFile(fmt.Sprintf("/proc/self/task/%d/syscall", one.tid.Load())) // there is no thread 0
-	return one.aside.Load() || bytes.HasPrefix(in, fmt.Append(nil, unix.SYS_SEMOP, " "))
+	in, _ := proc.ReadSyscall(int(one.tid.Load())) // there is no thread 0
+	return one.aside.Load() || in.Nr == unix.SYS_SEMOP
 }
 
 // counts reports whether a call asks how many wait.

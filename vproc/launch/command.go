@@ -9,7 +9,6 @@ import (
 	"path"
 	"runtime"
 	"slices"
-	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -112,22 +111,19 @@ func (p program) isAt(pid int, name string) bool {
 
 // callOf reads the arguments of the execve in which a process waits.
 func callOf(pid int) (file string, argv, env []string, err error) {
-	var line []byte
+	var call proc.Syscall
 	for range 100 { // it may not be asleep yet
-		if line, err = proc.File(pid, "syscall"); !strings.HasPrefix(string(line), "running") {
+		if call, err = proc.ReadSyscall(pid); !call.Running {
 			break
 		}
 		_ = unix.Nanosleep(&unix.Timespec{Nsec: 50000}, nil)
 	}
-	var nr int
-	var at [3]uint64
-	_, bad := fmt.Sscan(string(line), &nr, &at[0], &at[1], &at[2]) // proc_pid_syscall(5)
-	if err != nil || bad != nil || nr != unix.SYS_EXECVE || runtime.GOARCH != "amd64" {
+	if call.Nr != unix.SYS_EXECVE || runtime.GOARCH != "amd64" {
 		return "", nil, nil, cmp.Or(err, errors.New("it is not started by the execve of x86-64"))
 	}
-	name, e := sys.ReadText(pid, at[0], unix.PathMax, unix.ENAMETOOLONG)
-	argv, e1 := texts(pid, at[1])
-	env, e2 := texts(pid, at[2])
+	name, e := sys.ReadText(pid, call.Args[0], unix.PathMax, unix.ENAMETOOLONG)
+	argv, e1 := texts(pid, call.Args[1])
+	env, e2 := texts(pid, call.Args[2])
 	if e = cmp.Or(e, e1, e2); e != 0 {
 		return "", nil, nil, fmt.Errorf("read its arguments: %w", e)
 	}

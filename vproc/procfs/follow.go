@@ -1,7 +1,6 @@
 package procfs
 
 import (
-	"bytes"
 	"os"
 	"path/filepath"
 	"strconv"
@@ -12,6 +11,7 @@ import (
 
 	"ssi/internal/fuse"
 	"ssi/internal/id"
+	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
 
@@ -149,21 +149,13 @@ func (s *threads) close() {
 // wantsLink is the address of the path in a system call, as /proc/TID/syscall shows it (proc_pid_syscall(5)), or 0. ok
 // tells that the call does not follow a link at the end of the path.
 func wantsLink(line []byte) (path uint64, ok bool) {
-	var v [9]uint64 // the number, six arguments, stack pointer, program counter
-	fields := bytes.Fields(line)
-	if len(fields) != len(v) {
+	call := proc.ParseSyscall(line)
+	if call.Nr == proc.NoSyscall {
 		return 0, false
 	}
-	for i, f := range fields {
-		n, err := strconv.ParseUint(string(f), 0, 64)
-		if err != nil {
-			return 0, false
-		}
-		v[i] = n
-	}
-	c, ok := pathCalls(v[0], v[7]>>32 == 0) // a program of 32 bits has its stack there
+	c, ok := pathCalls(uint64(call.Nr), call.SP>>32 == 0) // a 32-bit program has its stack below 4 GiB
 	if !ok {
 		return 0, false
 	}
-	return v[1+c.path], c.flags == never || v[1+c.flags]&c.stop != 0
+	return call.Args[c.path], c.flags == never || call.Args[c.flags]&c.stop != 0
 }

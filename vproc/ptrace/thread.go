@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -71,20 +70,8 @@ func (t *thread) file(name string) string { return "/proc/" + strconv.Itoa(t.tid
 // waitsIn tells by a nil error that the thread is the one of r: it waits in a call of
 // this number with these arguments. ENOSYS: it has not called as a 64-bit program does.
 func (t *thread) waitsIn(r *call.Request) error {
-	f, err := t.syscall()
-	if err != nil {
-		return err
-	}
-	if len(f) != 9 || f[0] != strconv.FormatUint(t.nr, 10) {
-		return errGone
-	}
-	for i, want := range r.Args {
-		if v, err := strconv.ParseUint(f[1+i], 0, 64); err != nil || v != want {
-			return errGone
-		}
-	}
-	pc, err := strconv.ParseUint(f[8], 0, 64)
-	if err != nil {
+	in := t.syscall()
+	if in.Nr != int(t.nr) || in.Args != r.Args {
 		return errGone
 	}
 	mem, err := os.Open(t.file("mem")) // text that cannot be read otherwise too
@@ -93,28 +80,24 @@ func (t *thread) waitsIn(r *call.Request) error {
 	}
 	defer func() { _ = mem.Close() }()
 	var code [callSize]byte
-	if _, err := mem.ReadAt(code[:], int64(pc-callSize)); err != nil && !errors.Is(err, io.EOF) ||
+	if _, err := mem.ReadAt(code[:], int64(in.PC-callSize)); err != nil && !errors.Is(err, io.EOF) ||
 		string(code[:]) != callInstruction {
 		return unix.ENOSYS
 	}
 	return nil
 }
 
-// syscall is what proc_pid_syscall(5) tells of the thread. A caller that was caught a
-// moment ago may still be on the way to its sleep.
-func (t *thread) syscall() ([]string, error) {
+// syscall returns the system call in which the thread is blocked. It polls, because a caller that was just
+// intercepted may still be running.
+func (t *thread) syscall() (in proc.Syscall) {
 	const tries = 100
 	for range tries {
-		b, err := os.ReadFile(t.file("syscall"))
-		if err != nil {
+		if in, _ = proc.ReadSyscall(t.tid); !in.Running { // a thread that has exited is in no call
 			break
-		}
-		if f := strings.Fields(string(b)); len(f) > 0 && f[0] != "running" {
-			return f, nil
 		}
 		time.Sleep(maxPause)
 	}
-	return nil, errGone
+	return in
 }
 
 // wait waits until the thread stops, or ends (errGone).

@@ -3,7 +3,6 @@ package remote
 import (
 	"bytes"
 	"encoding/binary"
-	"fmt"
 	"os"
 	"slices"
 	"strconv"
@@ -93,11 +92,9 @@ func (m *Remote) blocked(threads []int) bool {
 
 // awaited is the signals for which a thread waits in sigtimedwait(2): the kernel does not show them as blocked.
 func awaited(tid int) uint64 {
-	var nr, at uint64
-	text, _ := proc.File(tid, "syscall")
 	b := make([]byte, 8)
-	if _, err := fmt.Sscanf(string(text), "%d %v", &nr, &at); err == nil && nr == unix.SYS_RT_SIGTIMEDWAIT {
-		sys.ReadMemory(tid, at, b)
+	if in, _ := proc.ReadSyscall(tid); in.Nr == unix.SYS_RT_SIGTIMEDWAIT {
+		sys.ReadMemory(tid, in.Args[0], b)
 	}
 	return binary.NativeEndian.Uint64(b)
 }

@@ -54,13 +54,10 @@ type parent struct {
 	threads []int // that are traced
 }
 
-// asleep is the call in which a thread sleeps, with its first arguments; inject.NoCall if it does not.
+// asleep is the call in which a thread sleeps, with its first arguments; proc.NoSyscall if it does not.
 func asleep(tid int) (call int64, args [2]uint64) {
-	text, _ := proc.File(tid, "syscall")
-	if _, err := fmt.Sscanf(string(text), "%d %v %v", &call, &args[0], &args[1]); err != nil {
-		return inject.NoCall, args
-	}
-	return call, args
+	in, _ := proc.ReadSyscall(tid) // a thread that has exited is in no call
+	return int64(in.Nr), [2]uint64(in.Args[:2])
 }
 
 // waits reports whether a call may be the wait for the child.
@@ -86,7 +83,7 @@ func (p *parent) seize() {
 			return
 		}
 		call, _ := asleep(p.pid)
-		if call == inject.NoCall && time.Since(began) < eagerTime {
+		if call == proc.NoSyscall && time.Since(began) < eagerTime {
 			continue
 		}
 		caught := hasChildSignal(status, "SigCgt")
