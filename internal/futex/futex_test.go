@@ -53,3 +53,26 @@ func TestWake(t *testing.T) {
 		}
 	}
 }
+
+func TestHasThread(t *testing.T) {
+	for _, c := range []struct {
+		pid, id int
+		want    bool
+	}{
+		{os.Getpid(), unix.Gettid(), true},
+		{os.Getpid(), os.Getppid(), false},
+		{0, os.Getpid(), false},
+	} {
+		if got := HasThread(c.pid, c.id); got != c.want {
+			t.Errorf("HasThread(%d, %d) = %v", c.pid, c.id, got)
+		}
+	}
+}
+
+func TestOwner(t *testing.T) {
+	for word, want := range map[uint32]int{7 | hasWaiters: 7, 7: 0, 7 | Abandoned: 0, 7 | ownerDied: 0} {
+		if got := Owner(word); got != want {
+			t.Errorf("Owner(%#x) = %d, want %d", word, got, want)
+		}
+	}
+}

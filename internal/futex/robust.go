@@ -53,7 +53,7 @@ func RobustOwners(files map[sys.FileID]bool) (tids []int) {
 // OwnerExists reports whether this node has a thread that may hold a robust mutex under an ID, in any PID namespace.
 func OwnerExists(id int) bool {
 	mayOwn := func(tid int) bool {
-		if ids := namespaceIDs(tid); len(ids) == 0 || string(ids[len(ids)-1]) != strconv.Itoa(id) {
+		if !hasID(tid, id) {
 			return false
 		}
 		owns, known := ownsRobust(tid)
@@ -63,6 +63,17 @@ func OwnerExists(id int) bool {
 	return mayOwn(id) || slices.ContainsFunc(proc.Others(), func(pid int) bool {
 		return len(namespaceIDs(pid)) > 1 && slices.ContainsFunc(threads(pid), mayOwn)
 	})
+}
+
+// HasThread reports whether a process has a thread that would store id in a mutex that it locks.
+func HasThread(pid, id int) bool {
+	return slices.ContainsFunc(threads(pid), func(tid int) bool { return hasID(tid, id) })
+}
+
+// hasID reports whether id is the ID of a thread in its own PID namespace.
+func hasID(tid, id int) bool {
+	ids := namespaceIDs(tid)
+	return len(ids) > 0 && string(ids[len(ids)-1]) == strconv.Itoa(id)
 }
 
 // ownsRobust reports whether a thread holds a robust mutex, or may just be taking or releasing one.

@@ -1,19 +1,16 @@
 package dsm
 
 import (
-	"bytes"
 	"context"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
-	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/types/known/wrapperspb"
 
 	"ssi/internal/futex"
-	"ssi/internal/proc"
 	"ssi/internal/sys"
 	"ssi/ipc/coherence"
 )
@@ -105,13 +102,8 @@ func (s *Service) ownerLives(q ownerQuery) bool {
 	migrating := o.leases > 0
 	s.unlock()
 	for pid := range o.Users() {
-		tids, _ := proc.Numbers(fmt.Sprintf("/proc/%d/task", pid)) // none if the process has ended
-		for _, tid := range tids {
-			status, _ := proc.File(tid, "status")
-			ids := bytes.Fields(proc.Field(status, "NSpid"))
-			if len(ids) > 0 && string(ids[len(ids)-1]) == strconv.Itoa(q.TID) {
-				return true
-			}
+		if futex.HasThread(pid, q.TID) {
+			return true
 		}
 	}
 	return migrating
