@@ -8,6 +8,8 @@
 // Occupy is the alternative for a process that is about to be replaced by another. An occupied process executes many
 // calls at once, may lose all its memory, and dies with its tracer.
 //
+// Tracee provides the underlying ptrace requests, also to packages that wait for stops themselves.
+//
 // A Process may be used only from the locked OS thread that seized it, because the kernel identifies a tracer by
 // thread. The package has no goroutines or locks. An injected call that blocks also blocks Run until the process is
 // killed.

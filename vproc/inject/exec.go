@@ -12,7 +12,7 @@ import (
 // before its first instruction, and all that is left to do with it is Detach, or Reopen.
 func (p *Process) Exec(path string, argv, env []string) error {
 	t := p.Main()
-	if err := t.setOptions(unix.PTRACE_O_TRACEEXEC); err != nil {
+	if err := t.tracee().SetOptionsUnfiltered(unix.PTRACE_O_TRACEEXEC); err != nil {
 		return err
 	}
 	var b Batch
@@ -27,7 +27,7 @@ func (p *Process) Exec(path string, argv, env []string) error {
 	done := false
 	err := t.run(&b, func() (err error) {
 		if err = t.oneByOne(&b); err == nil {
-			t.Registers, err = t.registers()
+			t.Registers, err = t.tracee().Registers()
 			t.Mask, done = ^uint64(0), true
 		}
 		return err
@@ -77,6 +77,6 @@ func (p *Process) Give(files []*os.File) error {
 
 // Bind has it end with its tracer, until it executes a program or unbind is called.
 func (p *Process) Bind() (unbind func()) {
-	_ = p.Main().setOptions(unix.PTRACE_O_EXITKILL) // else it was killed
-	return func() { _ = p.Main().setOptions(0) }
+	_ = p.Main().tracee().SetOptionsUnfiltered(unix.PTRACE_O_EXITKILL) // else it was killed
+	return func() { _ = p.Main().tracee().SetOptionsUnfiltered(0) }
 }

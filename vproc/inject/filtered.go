@@ -13,5 +13,5 @@ func (t *Thread) Filtered(what string, nr int, args ...any) (int64, error) {
 		return 0, err
 	}
 	value, err := t.Call(what, nr, args...)
-	return value, cmp.Or(err, t.setOptions(occupied))
+	return value, cmp.Or(err, t.tracee().SetOptionsUnfiltered(occupied))
 }

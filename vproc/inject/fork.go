@@ -39,7 +39,7 @@ func (t *Thread) Fork(ctx context.Context) (*Process, error) {
 		return nil, err
 	}
 	if err = child.awaitStop(ctx); err == nil {
-		err = child.setOptions(unix.PTRACE_O_EXITKILL)
+		err = child.tracee().SetOptionsUnfiltered(unix.PTRACE_O_EXITKILL)
 	}
 	if err == nil {
 		p.Memory, err = openMemory(p.PID)

@@ -126,7 +126,7 @@ func (p *Process) open() (err error) {
 		return err
 	}
 	for _, t := range p.Threads {
-		if t.Registers.CS != codeOf64 {
+		if !t.Registers.Is64Bit() {
 			return errors.New("it is a program of 32 bits")
 		}
 		if err := t.leaveSequence(); err != nil {

@@ -15,6 +15,9 @@ type Registers struct {
 	IP, CS, Flags, SP, SS, FSBase, GSBase, DS, ES, FS, GS uint64
 }
 
+// Is64Bit reports whether the registers belong to a thread that runs x86-64 code.
+func (r *Registers) Is64Bit() bool { return r.CS == codeOf64 }
+
 // NoCall is Registers.Call outside of one.
 const NoCall = -1
 

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"debug/elf"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -22,8 +21,6 @@ const (
 	eagerTime = 2 * time.Millisecond
 	// traced has wait4(2) mean what the calling thread traces, and no program that it has started for others before.
 	traced = unix.WCLONE | unix.WNOTHREAD
-	// callStop is the signal of a stop by a system call, with PTRACE_O_TRACESYSGOOD.
-	callStop = unix.SIGTRAP | 0x80
 )
 
 // ErrEnded is the error about a thread that was killed meanwhile.
@@ -46,10 +43,12 @@ type Rseq struct {
 	Size, Signature, Flags, _ uint32
 }
 
+func (t *Thread) tracee() Tracee { return Tracee(t.TID) }
+
 func (t *Thread) interrupt() error {
-	err := unix.PtraceSeize(t.TID)
+	err := t.tracee().Attach()
 	if err == nil {
-		err = unix.PtraceInterrupt(t.TID)
+		err = t.tracee().Interrupt()
 	}
 	if err != nil {
 		return fmt.Errorf("stop thread %d: %w", t.TID, err)
@@ -72,7 +71,7 @@ func (t *Thread) awaitStop(ctx context.Context) error {
 		case there && ws>>16 == unix.PTRACE_EVENT_STOP:
 			return t.load()
 		case there:
-			err = cmp.Or(unix.PtraceInterrupt(t.TID), unix.PtraceCont(t.TID, int(ws.StopSignal())))
+			err = cmp.Or(t.tracee().Interrupt(), unix.PtraceCont(t.TID, int(ws.StopSignal())))
 		case time.Since(began) < eagerTime:
 			nap()
 		case retry.Pause(ctx, eagerTime) != nil:
@@ -114,24 +113,15 @@ func (t *Thread) wait(flags int) (ws unix.WaitStatus, there bool, err error) {
 // load reads the state of a thread that has just stopped.
 func (t *Thread) load() (err error) {
 	if !t.p.occupied { // else it has those of the thread that made it
-		if err := t.setOptions(0); err != nil {
+		if err := t.tracee().SetOptionsUnfiltered(0); err != nil {
 			return err
 		}
 	}
-	if t.Registers, err = t.registers(); err != nil {
+	if t.Registers, err = t.tracee().Registers(); err != nil {
 		return err
 	}
 	t.Registers.patient()
 	return cmp.Or(t.ask(unix.PTRACE_GETSIGMASK, &t.Mask), t.ask(unix.PTRACE_GET_RSEQ_CONFIGURATION, &t.Rseq))
-}
-
-// setOptions sets those of ptrace(2). The seccomp filters of the thread are not to judge our calls, but who has one
-// itself may not ask for that.
-func (t *Thread) setOptions(more int) error {
-	if unix.PtraceSetOptions(t.TID, more|unix.PTRACE_O_TRACESYSGOOD|unix.PTRACE_O_SUSPEND_SECCOMP) == nil {
-		return nil
-	}
-	return unix.PtraceSetOptions(t.TID, more|unix.PTRACE_O_TRACESYSGOOD)
 }
 
 // ask makes a request of ptrace(2) that takes the size of its answer.
@@ -164,31 +154,13 @@ func (t *Thread) leaveSequence() error {
 	return nil
 }
 
-func (t *Thread) registers() (r Registers, err error) {
-	b := make([]byte, binary.Size(r))
-	if _, err = sys.RegisterSet(unix.PTRACE_GETREGSET, t.TID, int(elf.NT_PRSTATUS), b); err == nil {
-		_, err = binary.Decode(b, binary.NativeEndian, &r)
-	}
-	return r, err
-}
-
-func (t *Thread) setRegisters(r Registers) error {
-	_, err := sys.RegisterSet(unix.PTRACE_SETREGSET, t.TID, int(elf.NT_PRSTATUS), Bytes(r))
-	return err
-}
-
-func (t *Thread) setMask(mask uint64) error {
-	_, err := sys.Ptrace(unix.PTRACE_SETSIGMASK, t.TID, 8, Bytes(mask))
-	return err
-}
-
 // store gives the thread what it is to go on with. The mask comes first: until it has the registers, the trampoline
 // would see to both.
 func (t *Thread) store() error {
-	if t.Registers.CS != codeOf64 { // it was not touched
+	if !t.Registers.Is64Bit() { // it was not touched
 		return nil
 	}
-	return cmp.Or(t.setMask(t.Mask), t.setRegisters(t.Registers))
+	return cmp.Or(t.tracee().SetMask(t.Mask), t.tracee().SetRegisters(t.Registers))
 }
 
 // diverted calls f, in which the thread may make calls.
@@ -196,7 +168,8 @@ func (t *Thread) diverted(f func() error) error {
 	if _, err := t.p.Memory.WriteAt(trampoline(t.p.code, t.Registers.resumed(), t.Mask), int64(t.p.code)); err != nil {
 		return fmt.Errorf("write to the vDSO: %w", err)
 	}
-	err := cmp.Or(t.setRegisters(t.Registers.Calling(t.p.code, unix.SYS_GETPID, [6]uint64{})), t.setMask(^uint64(0)))
+	err := cmp.Or(t.tracee().SetRegisters(t.Registers.Calling(t.p.code, unix.SYS_GETPID, [6]uint64{})),
+		t.tracee().SetMask(^uint64(0)))
 	if err == nil {
 		err = f()
 	}
@@ -205,16 +178,16 @@ func (t *Thread) diverted(f func() error) error {
 
 // call makes one, and returns what the kernel says.
 func (t *Thread) call(nr int, args [6]uint64) (int64, error) {
-	if err := t.setRegisters(t.Registers.Calling(t.p.code, nr, args)); err != nil {
+	if err := t.tracee().SetRegisters(t.Registers.Calling(t.p.code, nr, args)); err != nil {
 		return 0, err
 	}
 	for {
 		for range 2 { // it enters the call, and leaves it
-			if err := t.until(unix.PtraceSyscall, callStop); err != nil {
+			if err := t.until(unix.PtraceSyscall, SyscallStop); err != nil {
 				return 0, err
 			}
 		}
-		if r, err := t.registers(); err != nil || r.resumed() == r {
+		if r, err := t.tracee().Registers(); err != nil || r.resumed() == r {
 			return int64(r.AX), err
 		}
 	}

@@ -19,14 +19,15 @@ func (t *Thread) Witness(nr int, args ...any) (value int64, err error) {
 		options = occupied
 	}
 	err = t.run(&b, func() (err error) {
-		if err := t.setOptions(options | unix.PTRACE_O_TRACEEXIT); err != nil {
+		if err := t.tracee().SetOptionsUnfiltered(options | unix.PTRACE_O_TRACEEXIT); err != nil {
 			return err
 		}
 		value, err = t.call(nr, c.at(t.p.scratch))
-		if made = err == nil; !errors.Is(err, errDying) && !t.stopsToEnd(t.setOptions(options) != nil) {
+		if made = err == nil; !errors.Is(err, errDying) &&
+			!t.stopsToEnd(t.tracee().SetOptionsUnfiltered(options) != nil) {
 			return err
 		}
-		if r, err := t.registers(); !made && err == nil && r.Call == int64(nr) && r.AX == 0 {
+		if r, err := t.tracee().Registers(); !made && err == nil && r.Call == int64(nr) && r.AX == 0 {
 			value, made = 0, true
 		}
 		_ = unix.PtraceCont(t.TID, 0) // it stands still

@@ -33,7 +33,7 @@ const orderWords = 9
 // Occupy is for a process that is to become another one, and ends if its tracer does before Release. Calls need
 // nothing of its memory from now on but a workshop at an address.
 func (p *Process) Occupy(at uint64) error {
-	if err := cmp.Or(p.Main().setOptions(occupied), p.dropScratch()); err != nil {
+	if err := cmp.Or(p.Main().tracee().SetOptionsUnfiltered(occupied), p.dropScratch()); err != nil {
 		return err
 	}
 	var b Batch
@@ -75,13 +75,13 @@ func (t *Thread) Hurry(b *Batch) error {
 func (t *Thread) runLoop(orders uint64) error {
 	r := t.Registers.Calling(t.p.code+trampolineSize, 0, [6]uint64{})
 	r.BX = orders
-	if err := cmp.Or(t.setRegisters(r), t.setMask(^uint64(1<<(unix.SIGTRAP-1)))); err != nil {
+	if err := cmp.Or(t.tracee().SetRegisters(r), t.tracee().SetMask(^uint64(1<<(unix.SIGTRAP-1)))); err != nil {
 		return err
 	}
 	if err := t.until(unix.PtraceCont, unix.SIGTRAP); err != nil {
 		return err
 	}
-	if now, err := t.registers(); err != nil || now.IP != r.IP+uint64(len(loop)) {
+	if now, err := t.tracee().Registers(); err != nil || now.IP != r.IP+uint64(len(loop)) {
 		return cmp.Or(err, fmt.Errorf("thread %d was sent SIGTRAP", t.TID))
 	}
 	return nil

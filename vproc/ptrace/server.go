@@ -19,6 +19,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/rate"
 	"ssi/internal/sys"
+	"ssi/vproc/inject"
 )
 
 const (
@@ -231,7 +232,7 @@ func (o *operation) run() {
 		return
 	}
 	p, err := o.prepare()
-	if ierr := unix.PtraceInterrupt(o.thread.tid); ierr != nil {
+	if ierr := inject.Tracee(o.thread.tid).Interrupt(); ierr != nil {
 		err = errGone
 	}
 	switch {

@@ -14,6 +14,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
+	"ssi/vproc/inject"
 	"ssi/vproc/usage"
 )
 
@@ -45,10 +46,10 @@ type thread struct {
 
 // seize attaches to the thread, which goes on waiting.
 func (t *thread) seize() error {
-	err := unix.PtraceSeize(t.tid)
+	err := inject.Tracee(t.tid).Attach()
 	if errors.Is(err, unix.EPERM) { // perhaps only because a child of it has just ended on another node
 		defer usage.Spare(context.Background(), t.pid)()
-		err = unix.PtraceSeize(t.tid)
+		err = inject.Tracee(t.tid).Attach()
 	}
 	if errors.Is(err, unix.EPERM) && t.traced() {
 		err = unix.EBUSY
@@ -129,9 +130,6 @@ func (t *thread) wait(ctx context.Context) (unix.WaitStatus, error) {
 // event is the PTRACE_EVENT of a stop, or 0.
 func event(ws unix.WaitStatus) int { return int(ws) >> 16 }
 
-// syscallStop is the signal of a stop by a system call, with PTRACE_O_TRACESYSGOOD.
-const syscallStop = unix.SIGTRAP | 0x80
-
 // awaitReturn waits until the thread stops on its way out of r, and returns its
 // registers.
 func (t *thread) awaitReturn(ctx context.Context, r *call.Request) (*registers, error) {
@@ -140,7 +138,7 @@ func (t *thread) awaitReturn(ctx context.Context, r *call.Request) (*registers, 
 	if _, err := t.wait(ctx); err != nil {
 		return nil, err
 	}
-	if err := unix.PtraceSetOptions(t.tid, unix.PTRACE_O_TRACESYSGOOD|unix.PTRACE_O_TRACEEXEC); err != nil {
+	if err := inject.Tracee(t.tid).SetOptions(unix.PTRACE_O_TRACEEXEC); err != nil {
 		return nil, fmt.Errorf("options: %w", err)
 	}
 	var g registers
@@ -178,7 +176,7 @@ func (t *thread) make(ctx context.Context, at *registers, nr uint64, args [5]uin
 		case event(ws) == unix.PTRACE_EVENT_STOP && ws.StopSignal() != unix.SIGTRAP: // by a signal
 			return 0, false, errLet
 		case event(ws) != 0:
-		case ws.StopSignal() != syscallStop:
+		case ws.StopSignal() != inject.SyscallStop:
 			sig = int(ws.StopSignal())
 		default:
 			var g registers

@@ -3,8 +3,6 @@ package surrogate
 import (
 	"cmp"
 	"context"
-	"debug/elf"
-	"encoding/binary"
 	"errors"
 	"time"
 
@@ -14,9 +12,6 @@ import (
 	"ssi/internal/sys"
 	"ssi/vproc/inject"
 )
-
-// callStop is the signal of a stop by a system call, with PTRACE_O_TRACESYSGOOD.
-const callStop = unix.SIGTRAP | 0x80
 
 // sysPause is a call that not all processors have.
 const sysPause = 34
@@ -37,6 +32,8 @@ type tracee struct {
 	deliver   unix.Signal // when it goes on
 	dying     func()      // see BeforeDeath
 }
+
+func (t *tracee) thread() inject.Tracee { return inject.Tracee(t.PID) }
 
 // attach begins to trace one, which stands still then.
 func attach(p *Process) (t *tracee, err error) {
@@ -60,7 +57,7 @@ func seize(pid int) (err error) {
 	ctx, cancel := context.WithTimeout(context.Background(), tracerTime)
 	defer cancel()
 	for range retry.Until(ctx, time.Millisecond, 20*time.Millisecond) {
-		if err = unix.PtraceSeize(pid); !errors.Is(err, unix.EPERM) || !Is(pid) { // one that has ended is none
+		if err = inject.Tracee(pid).Attach(); !errors.Is(err, unix.EPERM) || !Is(pid) { // Is fails after an exit
 			break
 		}
 	}
@@ -70,14 +67,14 @@ func seize(pid int) (err error) {
 // filtered says whether its seccomp filters see its calls. They are those of the program that it was, and may forbid
 // anything; but who has a filter itself may not suspend them.
 func (t *tracee) filtered(is bool) error {
-	options := unix.PTRACE_O_TRACESYSGOOD
+	options := 0
 	if t.dying != nil {
-		options |= unix.PTRACE_O_TRACEEXIT
+		options = unix.PTRACE_O_TRACEEXIT
 	}
-	if !is && unix.PtraceSetOptions(t.PID, options|unix.PTRACE_O_SUSPEND_SECCOMP) == nil {
-		return nil
+	if is {
+		return t.thread().SetOptions(options)
 	}
-	return unix.PtraceSetOptions(t.PID, options)
+	return t.thread().SetOptionsUnfiltered(options)
 }
 
 // run lets it sleep and carries out orders until it is over.
@@ -102,7 +99,7 @@ func (t *tracee) run() {
 
 // sleep has it wait for signals. The interrupt has it tell whether it is stopped: see "Group-stop" in ptrace(2).
 func (t *tracee) sleep() {
-	if !t.over && cmp.Or(t.aim(sysPause, [6]uint64{}), t.block(0), unix.PtraceInterrupt(t.PID)) == nil {
+	if !t.over && cmp.Or(t.aim(sysPause, [6]uint64{}), t.block(0), t.thread().Interrupt()) == nil {
 		_ = unix.PtraceCont(t.PID, 0) // else it was killed, and wait tells
 	}
 }
@@ -134,7 +131,7 @@ func (t *tracee) wait() (ws unix.WaitStatus, err error) {
 		}
 	case sig == t.passes:
 		t.passes, t.deliver = 0, sig
-	case sig != callStop && ws>>16 == 0:
+	case sig != inject.SyscallStop && ws>>16 == 0:
 		info := make([]byte, sys.SiginfoSize)
 		if _, err := sys.Ptrace(unix.PTRACE_GETSIGINFO, t.PID, 0, info); err == nil {
 			t.caught(info)
@@ -152,31 +149,25 @@ func (t *tracee) await() (ws unix.WaitStatus, err error) {
 
 // halt has it stand still.
 func (t *tracee) halt() error {
-	_ = unix.PtraceInterrupt(t.PID) // else it was killed
+	_ = t.thread().Interrupt() // else it was killed
 	_, err := t.await()
 	return err
 }
 
 // block sets its signal mask.
-func (t *tracee) block(mask uint64) error {
-	_, err := sys.Ptrace(unix.PTRACE_SETSIGMASK, t.PID, 8, inject.Bytes(mask))
-	return err
-}
+func (t *tracee) block(mask uint64) error { return t.thread().SetMask(mask) }
 
 func (t *tracee) load() error {
-	b := make([]byte, binary.Size(t.registers))
-	if _, err := sys.RegisterSet(unix.PTRACE_GETREGSET, t.PID, int(elf.NT_PRSTATUS), b); err != nil {
-		return err
+	r, err := t.thread().Registers()
+	if err == nil {
+		t.registers = r
 	}
-	_, err := binary.Decode(b, binary.NativeEndian, &t.registers)
 	return err
 }
 
 // aim has it make a call when it goes on. After any its program sleeps, so the tracer may die at any moment.
 func (t *tracee) aim(nr int, args [6]uint64) error {
-	_, err := sys.RegisterSet(unix.PTRACE_SETREGSET, t.PID, int(elf.NT_PRSTATUS),
-		inject.Bytes(t.registers.Calling(sys.IdleCall, nr, args)))
-	return err
+	return t.thread().SetRegisters(t.registers.Calling(sys.IdleCall, nr, args))
 }
 
 // call has it make a system call. Arguments that are bytes are copied there, and of wait4(2) back. They take the
@@ -202,7 +193,7 @@ func (t *tracee) call(nr int, args ...any) (int, error) {
 		_ = unix.PtraceSyscall(t.PID, int(t.deliver)) // else it was killed
 		t.deliver = 0
 		ws, err := t.await()
-		if err == nil && ws.StopSignal() == callStop {
+		if err == nil && ws.StopSignal() == inject.SyscallStop {
 			stops++
 			err = t.load()
 		}

@@ -3,7 +3,6 @@ package usage
 import (
 	"bytes"
 	"context"
-	"debug/elf"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -28,9 +27,7 @@ const (
 const (
 	sysPoll, sysSelect, sysPause, sysEpollWait = 7, 23, 34, 232
 
-	codeOf64      = 0x33 // __USER_CS
 	restartNoHand = -514 // include/linux/errno.h
-	callStop      = unix.SIGTRAP | 0x80
 	coreFlag      = 0x80 // of a status of wait(2)
 	toldSize      = 40   // bytes of struct rusage up to ru_maxrss
 )
@@ -109,12 +106,12 @@ func impatient(call int64) bool {
 }
 
 func (p *parent) attach(tid int, stop bool) {
-	if unix.PtraceSeize(tid) != nil { // it has ended, or has another tracer
+	if inject.Tracee(tid).Attach() != nil { // it has ended, or has another tracer
 		return
 	}
 	p.threads = append(p.threads, tid)
 	if stop {
-		_ = unix.PtraceInterrupt(tid)
+		_ = inject.Tracee(tid).Interrupt()
 	}
 }
 
@@ -139,30 +136,27 @@ func (p *parent) follow(ctx context.Context) {
 // stopped lets a thread go on; it is followed further if there is more to do, which is the result.
 func (p *parent) stopped(tid, status int, more bool) bool {
 	signal, event := unix.Signal(status&0xff), status>>8
-	var r inject.Registers
-	b := inject.Bytes(r)
-	if n, err := sys.RegisterSet(unix.PTRACE_GETREGSET, tid, int(elf.NT_PRSTATUS), b); err == nil && n == len(b) {
-		_, _ = binary.Decode(b, binary.NativeEndian, &r)
-	}
-	more = more && r.CS == codeOf64
+	thread := inject.Tracee(tid)
+	r, _ := thread.Registers() // after an error, Is64Bit is false
+	more = more && r.Is64Bit()
 	pass := 0
 	switch {
 	case event != 0:
 		more = more && signal == unix.SIGTRAP // else the process is being stopped, and stays that
-	case signal != callStop:
+	case signal != inject.SyscallStop:
 		pass = int(signal)
 		p.correctSignal(tid)
 	}
-	if r.CS == codeOf64 && p.correctWait(tid, &r) { // it may have ended before the first stop
+	if r.Is64Bit() && p.correctWait(tid, &r) { // it may have ended before the first stop
 		more = false
 	}
-	if signal != callStop && impatient(r.Call) && int64(r.AX) == -int64(unix.EINTR) {
+	if r.Is64Bit() && signal != inject.SyscallStop && impatient(r.Call) && int64(r.AX) == -int64(unix.EINTR) {
 		r.AX = 1<<64 + restartNoHand // it fails all the same if a handler runs
-		_, _ = sys.RegisterSet(unix.PTRACE_SETREGSET, tid, int(elf.NT_PRSTATUS), inject.Bytes(r))
+		_ = thread.SetRegisters(r)
 	}
 	switch {
 	case more:
-		_, _ = unix.PtraceSetOptions(tid, unix.PTRACE_O_TRACESYSGOOD), unix.PtraceSyscall(tid, pass)
+		_, _ = thread.SetOptions(0), unix.PtraceSyscall(tid, pass)
 	case pass != 0:
 		_ = unix.PtraceCont(tid, pass)
 	case unix.PtraceDetach(tid) == nil:
