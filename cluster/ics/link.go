@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ssi/internal/errno"
+	"ssi/internal/retry"
 )
 
 // callReader is how much of a connection for calls is read at once.
@@ -70,7 +71,7 @@ func (k *link) connect(attempt chan struct{}) {
 	k.cc, k.attempt, k.err = cc, nil, err
 	if err != nil {
 		k.until = time.Now().Add(k.pause)
-		k.pause = min(k.pause*2, k.p.longestPause(err))
+		k.pause = retry.Next(k.pause, k.p.longestPause(err))
 	} else {
 		k.pause = backoffMin
 	}

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -71,13 +72,13 @@ func (w *Watcher) Run(ctx context.Context, look func() (again bool)) {
 		case <-w.doubts:
 			relook = firstRelook
 		case <-timer.C:
-			relook = min(2*relook, lastRelook)
+			relook = retry.Next(relook, lastRelook)
 		}
 		if w.began = time.Now(); !look() {
 			continue
 		}
 		took := time.Since(w.began) // with the wait for the words, in which other nodes lack their pages
-		if pause = min(2*pause, maxLook); w.woken.Swap(false) {
+		if pause = retry.Next(pause, maxLook); w.woken.Swap(false) {
 			pause, took = minLook, w.scan
 		}
 		rest := max(pause, min(lookShare*took, lastRelook/10))

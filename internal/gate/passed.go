@@ -14,6 +14,7 @@ import (
 
 	"ssi/internal/call"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -170,7 +171,7 @@ func (c *Call) ContinueUntil(ctx context.Context, limit time.Duration, done func
 	c.Continue() // the caller is running when it returns
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	for pause := 20 * time.Microsecond; !done(); pause = min(2*pause, time.Millisecond) {
+	for pause := 20 * time.Microsecond; !done(); pause = retry.Next(pause, time.Millisecond) {
 		if state, used := c.state(); state != 'R' && state != 'D' || used >= before+ticks || ctx.Err() != nil {
 			return done()
 		}

@@ -15,6 +15,8 @@ import (
 	"github.com/mdlayher/packet"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
 )
 
 const (
@@ -57,7 +59,7 @@ func (c *client) run(ctx context.Context) {
 		if err != nil {
 			c.failed(err)
 			c.sleep(ctx, pause)
-			pause = min(2*pause, maxPause)
+			pause = retry.Next(pause, maxPause)
 			continue
 		}
 		pause = minPause

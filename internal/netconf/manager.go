@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/config"
+	"ssi/internal/retry"
 )
 
 const (
@@ -172,7 +173,7 @@ func (m *Manager) hold(ops []Op, now time.Time) time.Duration {
 		if since < m.last.again {
 			return m.last.again - since
 		}
-		again = min(2*m.last.again, maxAgain)
+		again = retry.Next(m.last.again, maxAgain)
 	}
 	m.last = attempt{ops: text.String(), at: now, again: again}
 	return 0

@@ -14,10 +14,14 @@ import (
 // as long as before, at most last. What it yields is the longest time to the next attempt.
 func Until(ctx context.Context, first, last time.Duration) iter.Seq[time.Duration] {
 	return func(yield func(time.Duration) bool) {
-		for pause := first; yield(pause) && Pause(ctx, pause-rand.N(pause/2+1)) == nil; pause = min(2*pause, last) {
+		for pause := first; yield(pause) && Pause(ctx, pause-rand.N(pause/2+1)) == nil; pause = Next(pause, last) {
 		}
 	}
 }
+
+// Next returns the delay that follows pause, at most last. It adds no jitter. It is for loops that cannot use Until
+// because they reset the delay, or wait for more than a context.
+func Next(pause, last time.Duration) time.Duration { return min(2*pause, last) }
 
 // Pause waits for d. An error is the cause why ctx ended before.
 func Pause(ctx context.Context, d time.Duration) error {

@@ -42,3 +42,11 @@ func TestPause(t *testing.T) {
 		t.Error(err)
 	}
 }
+
+func TestNext(t *testing.T) {
+	for pause, want := range map[time.Duration]time.Duration{1: 2, 4: 8, 6: 10, 10: 10, 30: 10} {
+		if got := Next(pause, 10); got != want {
+			t.Errorf("Next(%d, 10) = %d, want %d", pause, got, want)
+		}
+	}
+}

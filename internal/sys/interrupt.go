@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
 )
 
 // interruption is a real-time signal that no role uses. The runtime has a handler for it, which does nothing.
@@ -36,7 +38,7 @@ func (t *Thread) Enter() (leave func()) {
 
 // Interrupt does that until the thread has heard, or left: a signal that comes just before a call does nothing to it.
 func (t *Thread) Interrupt(heard func() bool) {
-	for pause := 20 * time.Microsecond; !heard(); pause = min(2*pause, 10*time.Millisecond) {
+	for pause := 20 * time.Microsecond; !heard(); pause = retry.Next(pause, 10*time.Millisecond) {
 		t.mu.Lock()
 		there := t.tid != 0 && unix.Tgkill(unix.Getpid(), t.tid, interruption) == nil
 		if t.mu.Unlock(); !there {

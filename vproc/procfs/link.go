@@ -98,7 +98,7 @@ func (l *Link) Run(ctx context.Context) {
 			told = true
 		}
 		_ = retry.Pause(ctx, pause)
-		pause = min(2*pause, maxRedial)
+		pause = retry.Next(pause, maxRedial)
 	}
 }
 
