@@ -18,6 +18,8 @@ import (
 	"io"
 	"net"
 	"time"
+
+	"ssi/internal/wire"
 )
 
 const (
@@ -139,23 +141,18 @@ func (r *Receiver) Ask() { _, _ = r.Conn.Write([]byte{0}) }
 func (r *Receiver) Next() ([]byte, error) {
 	_ = r.Conn.SetReadDeadline(time.Now().Add(frameTime))
 	var head [headSize]byte
-	_, err := io.ReadFull(r.Conn, head[:])
-	size := binary.BigEndian.Uint32(head[:])
-	if err != nil || size > MaxData {
+	size, err := wire.Format{HeadSize: headSize, LengthSize: 4, MaxBody: MaxData}.ReadHead(r.Conn, head[:])
+	if err != nil {
 		return nil, ErrLost
 	}
-	if int(size) > len(r.buf) {
-		r.buf = make([]byte, size)
-	}
-	b := r.buf[:size]
-	switch _, err := io.ReadFull(r.Conn, b); {
+	switch r.buf, err = wire.ReadBody(r.Conn, r.buf, size); {
 	case err != nil:
 	case head[4] == kindData:
-		return b, nil
+		return r.buf, nil
 	case head[4] == kindEnd:
 		return nil, io.EOF
 	case head[4] == kindError:
-		return nil, errors.New(string(b))
+		return nil, errors.New(string(r.buf))
 	}
 	return nil, ErrLost
 }

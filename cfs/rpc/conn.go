@@ -4,10 +4,11 @@ import (
 	"bufio"
 	"encoding/binary"
 	"errors"
-	"io"
 	"net"
 	"sync"
 	"time"
+
+	"ssi/internal/wire"
 )
 
 const (
@@ -78,14 +79,11 @@ func (c *Conn) Close() {
 
 // Next waits for the next message to begin, and tells its size.
 func (c *Conn) Next() (int, error) {
-	head, err := c.reader.Peek(4)
-	if err != nil {
-		return 0, err
+	_, size, err := wire.Prefixed(maxFrame).PeekHead(c.reader)
+	if errors.Is(err, wire.ErrTooLong) {
+		err = ErrGarbled
 	}
-	if size := binary.BigEndian.Uint32(head); size <= maxFrame {
-		return int(size), nil
-	}
-	return 0, ErrGarbled
+	return size, err
 }
 
 // Receive returns the next message, in buf if that has the room.
@@ -94,12 +92,8 @@ func (c *Conn) Receive(buf []byte) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if size > cap(buf) {
-		buf = make([]byte, size)
-	}
-	_, _ = c.reader.Discard(4) // they are there
-	_, err = io.ReadFull(c.reader, buf[:size])
-	return buf[:size], err
+	_, _ = c.reader.Discard(4) // Next has buffered the header
+	return wire.ReadBody(c.reader, buf, size)
 }
 
 // More reports whether the next message has begun to arrive. It is for the goroutine that receives.

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/wire"
 )
 
 const (
@@ -58,13 +60,14 @@ const headLen = 26
 
 func readHead(r io.Reader) (h head, err error) {
 	var b [headLen]byte
-	if _, err := io.ReadFull(r, b[:]); err != nil {
+	n, err := wire.Format{HeadSize: headLen, LengthAt: 20, LengthSize: 4, MaxBody: MaxDisk}.ReadHead(r, b[:])
+	if err != nil {
 		return h, err
 	}
 	be := binary.BigEndian
-	h = head{be.Uint64(b[:]), int64(be.Uint64(b[8:])), be.Uint32(b[16:]), be.Uint32(b[20:]), op(b[24]), b[25]}
-	if h.Len > MaxDisk || h.Op == opRead && h.Size > MaxDisk {
-		return h, fmt.Errorf("a frame of %d bytes that asks for %d", h.Len, h.Size)
+	h = head{be.Uint64(b[:]), int64(be.Uint64(b[8:])), be.Uint32(b[16:]), uint32(n), op(b[24]), b[25]}
+	if h.Op == opRead && h.Size > MaxDisk {
+		return h, fmt.Errorf("read request for %d bytes exceeds the limit of %d", h.Size, MaxDisk)
 	}
 	return h, nil
 }
@@ -106,8 +109,8 @@ func readHello(r io.Reader, into proto.Message) error {
 	if err != nil {
 		return err
 	}
-	b := make([]byte, h.Len)
-	if _, err := io.ReadFull(r, b); err != nil {
+	b, err := wire.ReadBody(r, nil, int(h.Len))
+	if err != nil {
 		return err
 	}
 	if h.Op != opHello {

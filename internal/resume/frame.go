@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+
+	"ssi/internal/wire"
 )
 
 const (
@@ -38,12 +40,12 @@ func (f *Reader) Next() ([]byte, error) {
 		f.buf = make([]byte, 512)
 	}
 	f.buf = f.buf[:cap(f.buf)]
-	if _, err := io.ReadFull(f.R, f.buf[:HeadSize]); err != nil {
-		return nil, err
+	n, err := wire.Tagged(MaxData).ReadHead(f.R, f.buf)
+	if errors.Is(err, wire.ErrTooLong) {
+		err = fmt.Errorf("%w of kind %d: %w", ErrFrame, f.buf[0], err)
 	}
-	n := int(binary.BigEndian.Uint32(f.buf) & 0xFFFFFF)
-	if n > MaxData {
-		return nil, fmt.Errorf("%w: kind %d, %d bytes", ErrFrame, f.buf[0], n)
+	if err != nil {
+		return nil, err
 	}
 	if need := HeadSize + n; cap(f.buf) < need {
 		bigger := make([]byte, need, max(need, min(4*cap(f.buf), HeadSize+MaxData)))
@@ -51,10 +53,7 @@ func (f *Reader) Next() ([]byte, error) {
 		f.buf = bigger
 	}
 	f.buf = f.buf[:HeadSize+n]
-	if _, err := io.ReadFull(f.R, f.buf[HeadSize:]); err != nil {
-		if err == io.EOF {
-			err = io.ErrUnexpectedEOF
-		}
+	if _, err := wire.ReadBody(f.R, f.buf[HeadSize:], n); err != nil {
 		return nil, err
 	}
 	return f.buf, nil

@@ -4,11 +4,12 @@ import (
 	"bufio"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"io"
 	"net"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/wire"
 )
 
 // stream carries frames over a stream socket as QEMU's `-netdev stream` does:
@@ -23,7 +24,7 @@ func newStream(conn net.Conn) *stream {
 	return &stream{conn: conn, r: bufio.NewReaderSize(conn, 256<<10), w: bufio.NewWriterSize(conn, 64<<10)}
 }
 
-func (s *stream) receive() ([]byte, error) { return readFrame(s.r) }
+func (s *stream) receive() ([]byte, error) { return wire.ReadFrame(s.r, frameMax) }
 
 func (s *stream) send(frame []byte) error {
 	var head [4]byte
@@ -38,24 +39,6 @@ func (s *stream) send(frame []byte) error {
 func (s *stream) flush() error { return s.w.Flush() }
 
 func (s *stream) Close() error { return s.conn.Close() }
-
-// readFrame reads one frame. Only a frame of a possible length is read: after
-// another the stream cannot be followed any more.
-func readFrame(r io.Reader) ([]byte, error) {
-	var head [4]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
-		return nil, err
-	}
-	n := binary.BigEndian.Uint32(head[:])
-	if n > frameMax {
-		return nil, fmt.Errorf("a frame of %d bytes is longer than %d", n, frameMax)
-	}
-	frame := make([]byte, n)
-	if _, err := io.ReadFull(r, frame); err != nil {
-		return nil, err
-	}
-	return frame, nil
-}
 
 // gone reports whether an error says that the process at the other end of a
 // socket ended.

@@ -2,6 +2,8 @@
 // because protobuf is too slow for them (docs/decisions/0025-wire-formats.md). Numbers are big-endian. The calling
 // package validates the content of a message. This package checks bounds: it never reads past the input or allocates
 // more than the input's size.
+//
+// Format splits a stream into frames, and rejects a frame that is too long before its body is read.
 package wire
 
 import "encoding/binary"

@@ -14,6 +14,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
+	"ssi/internal/wire"
 	"ssi/ipc/coherence"
 )
 
@@ -123,7 +124,7 @@ func FuzzFrame(f *testing.F) {
 	f.Add([]byte{0xff, 0xff, 0xff, 0xff})
 	f.Add([]byte{0, 0, 0, 1, 0})
 	f.Fuzz(func(t *testing.T, stream []byte) {
-		b, err := nextFrame(bufio.NewReaderSize(bytes.NewReader(stream), eagerBytes), true)
+		b, err := wire.Prefixed(maxFrame).Peek(bufio.NewReaderSize(bytes.NewReader(stream), eagerBytes))
 		if err != nil {
 			return
 		}

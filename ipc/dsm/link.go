@@ -265,12 +265,12 @@ func (s *Service) accept(ctx context.Context, from ics.Remote, header []byte, c 
 func (l *link) read(c ics.Stream) {
 	r := bufio.NewReaderSize(c, eagerBytes)
 	for mine := true; mine; {
-		if _, err := nextFrame(r, true); err != nil {
+		if _, err := wire.Prefixed(maxFrame).Peek(r); err != nil {
 			return
 		}
 		l.s.mu.Lock()
 		for range maxBatch {
-			b, _ := nextFrame(r, false) // an error comes again
+			b := wire.Prefixed(maxFrame).Buffered(r) // the next Peek reports an invalid frame
 			if mine = l.in == c; b == nil || !mine {
 				break
 			}

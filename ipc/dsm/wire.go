@@ -1,7 +1,6 @@
 package dsm
 
 import (
-	"bufio"
 	"encoding/binary"
 	"errors"
 	"math"
@@ -42,26 +41,6 @@ func (f *frame) append(b []byte) []byte {
 	b = append(append(append(b, byte(len(f.name))), f.name...), f.Data...)
 	binary.BigEndian.PutUint32(b[start:], uint32(len(b)-start-lengthSize))
 	return b
-}
-
-// nextFrame is the one that r begins with, with its length; it stays there. Without wait it is nil unless r has all of
-// it.
-func nextFrame(r *bufio.Reader, wait bool) ([]byte, error) {
-	if !wait && r.Buffered() < lengthSize {
-		return nil, nil
-	}
-	b, err := r.Peek(lengthSize)
-	if err != nil {
-		return nil, err
-	}
-	size := int(binary.BigEndian.Uint32(b))
-	if size > maxFrame {
-		return nil, errMalformed
-	}
-	if !wait && r.Buffered() < lengthSize+size {
-		return nil, nil
-	}
-	return r.Peek(lengthSize + size)
 }
 
 // decodeFrame reads what follows the length. The data stays within b.

@@ -8,6 +8,8 @@ import (
 	"sync"
 
 	"google.golang.org/protobuf/proto"
+
+	"ssi/internal/wire"
 )
 
 // A frame is a byte of its kind, three of its length, and the body.
@@ -69,34 +71,26 @@ func newFrames(r io.Reader, pool *buffers) *frames {
 func (f *frames) next() (kind byte, body []byte, err error) {
 	f.pool.put(f.taken)
 	f.taken = nil
-	if _, err := f.in.Peek(1); err != nil {
+	header, size, err := wire.Tagged(maxDatagram).PeekHead(f.in)
+	if err != nil {
 		return 0, nil, err
 	}
-	header, err := f.take(headerSize)
-	if err == nil {
-		kind = header[0]
-		body, err = f.take(int(binary.BigEndian.Uint32(header) & (1<<24 - 1)))
-	}
-	if err == io.EOF { //nolint:errorlint // as io.Reader says
-		err = io.ErrUnexpectedEOF
-	}
+	kind = header[0]
+	_, _ = f.in.Discard(headerSize) // the header is buffered
+	body, err = f.body(size)
 	return kind, body, err
 }
 
-func (f *frames) take(size int) (b []byte, err error) {
+// body reads the body of a frame into the cheapest buffer that has room for it.
+func (f *frames) body(size int) (b []byte, err error) {
 	switch {
-	case size > maxDatagram:
-		return nil, fmt.Errorf("a frame of %d bytes", size)
 	case size > maxMessage:
-		b = make([]byte, size)
-		_, err = io.ReadFull(f.in, b)
-		return b, err
+		return wire.ReadBody(f.in, nil, size)
 	case size > smallSize:
 		f.taken = f.pool.get()
-		_, err = io.ReadFull(f.in, f.taken[:size])
-		return f.taken[:size], err
+		return wire.ReadBody(f.in, f.taken[:], size)
 	}
-	if b, err = f.in.Peek(size); err == nil {
+	if b, err = wire.PeekBody(f.in, size); err == nil {
 		_, err = f.in.Discard(size)
 	}
 	return b, err

@@ -99,10 +99,7 @@ func (t *tunnel) run(ctx context.Context, take func(kind byte, data []byte)) {
 		if in.Buffered() == 0 {
 			_ = t.conn.SetReadDeadline(time.Now().Add(silentTime))
 		}
-		f, err := in.Peek(resume.HeadSize) // so it is not copied
-		if err == nil {
-			f, err = in.Peek(resume.HeadSize + int(binary.BigEndian.Uint32(f)&(1<<24-1)))
-		}
+		f, err := wire.Tagged(readRoom - resume.HeadSize).Peek(in) // avoids a copy
 		if err != nil {
 			return
 		}
