@@ -1,6 +1,6 @@
 // Package journal provides memory that outlives its process: a shared mapping of a memfd_create(2) file, which a file
 // descriptor store holds for the next process. A Log is a ring buffer of records. A Table is a map that is written
-// often and read once.
+// often and read once. Replies stores the results of requests, in memory that its caller maps.
 //
 // The process may be killed between any two instructions. A change is therefore written to unused space first, and
 // then published by one atomic store to the state in the header. Data that the state refers to must never be

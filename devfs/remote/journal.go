@@ -6,6 +6,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/journal"
 	"ssi/internal/sys"
 )
 
@@ -20,10 +21,11 @@ const (
 	unknown = -int64(unix.EIO)
 )
 
-// journal is what the last requests of a session have done, in memory that outlives the role. Only what was used of it
-// takes room.
-type journal struct {
-	mem []byte
+// replyCache holds the results of a session's latest requests, in a journal file that outlives the daemon. Only the
+// pages that were written consume memory.
+type replyCache struct {
+	mem     []byte
+	replies journal.Replies // the start of mem; the data of reads follows at notesLen
 
 	mu    sync.Mutex
 	busy  [notes]bool
@@ -33,7 +35,7 @@ type journal struct {
 
 // note is the place of one request: its ID, its result, and what it has read.
 type note struct {
-	j  *journal
+	j  *replyCache
 	at int
 }
 
@@ -49,14 +51,14 @@ func newJournalFile() (*os.File, error) {
 	return f, nil
 }
 
-func openJournal(f *os.File) (*journal, error) {
+func openJournal(f *os.File) (*replyCache, error) {
 	mem, err := unix.Mmap(int(f.Fd()), 0, journalSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
 	if err != nil {
 		return nil, err
 	}
-	j := &journal{mem: mem}
-	for at := range notes { // IDs grow
-		j.order[at] = note{j, at}.id()
+	j := &replyCache{mem: mem, replies: journal.Replies{Mem: mem[:notes*noteLen], SlotSize: noteLen, ResultAt: 8}}
+	for at, slot := range j.replies.All() { // IDs grow
+		j.order[at] = slot.ID()
 		j.count = max(j.count, j.order[at])
 	}
 	return j, nil
@@ -64,7 +66,7 @@ func openJournal(f *os.File) (*journal, error) {
 
 // take finds the note of a request that has been here; else it is a new one, with the result EAGAIN: nothing is done.
 // No more than notes requests may have one.
-func (j *journal) take(id uint64) note {
+func (j *replyCache) take(id uint64) note {
 	j.mu.Lock()
 	defer j.mu.Unlock()
 	n := note{j, -1}
@@ -72,7 +74,7 @@ func (j *journal) take(id uint64) note {
 		if j.busy[at] {
 			continue
 		}
-		if (note{j, at}).id() == id {
+		if j.replies.Slot(at).ID() == id {
 			n.at = at
 			break
 		}
@@ -80,9 +82,8 @@ func (j *journal) take(id uint64) note {
 			n.at = at
 		}
 	}
-	if n.id() != id {
-		n.set(-int64(unix.EAGAIN))
-		sys.StoreKept(j.mem[n.at*noteLen:], int64(id))
+	if n.slot().ID() != id {
+		n.slot().Claim(id, -int64(unix.EAGAIN))
 	}
 	j.busy[n.at] = true
 	return n
@@ -95,7 +96,7 @@ func (n note) leave() {
 	n.j.busy[n.at], n.j.order[n.at] = false, n.j.count
 }
 
-func (n note) id() uint64    { return uint64(sys.LoadKept(n.j.mem[n.at*noteLen:])) }
-func (n note) result() int64 { return sys.LoadKept(n.j.mem[n.at*noteLen+8:]) }
-func (n note) set(r int64)   { sys.StoreKept(n.j.mem[n.at*noteLen+8:], r) }
-func (n note) data() []byte  { return n.j.mem[notesLen+n.at*MaxStream:][:MaxStream] }
+func (n note) slot() journal.Slot { return n.j.replies.Slot(n.at) }
+func (n note) result() int64      { return n.slot().Result() }
+func (n note) set(r int64)        { n.slot().SetResult(r) }
+func (n note) data() []byte       { return n.j.mem[notesLen+n.at*MaxStream:][:MaxStream] }

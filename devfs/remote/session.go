@@ -26,7 +26,7 @@ type session struct {
 	kept   Kept
 	path   atomic.Pointer[string] // once it is open
 	fd     atomic.Int32           // that is read and written
-	notes  *journal               // nil for a disk
+	notes  *replyCache            // nil for a disk
 	orphan *time.Timer            // runs while it has no stream
 	ended  chan struct{}
 

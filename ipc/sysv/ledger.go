@@ -7,6 +7,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/journal"
 	"ssi/internal/errno"
 	"ssi/internal/id"
 	"ssi/internal/sys"
@@ -37,17 +38,17 @@ type (
 // ledger knows what came of the calls that change something. A call is forgotten when its thread makes the next one,
 // or after keptTime. What was begun, and its value, is in a file, too, for the next role.
 type ledger struct {
-	file []byte
+	replies journal.Replies
 
 	mu      sync.Mutex
-	free    []int // offsets in file
+	free    []journal.Slot
 	entries map[callKey]*entry
 	latest  map[threadKey]callKey
 }
 
 type entry struct {
 	life    context.Context // of its node; nil: any
-	slot    int
+	slot    journal.Slot
 	at      time.Time
 	reply   *Reply             // nil: it is not done
 	void    uint64             // attempts up to this one were given up: they may still be on their way
@@ -60,13 +61,14 @@ func openLedger(path string) (*ledger, error) {
 	if err != nil {
 		return nil, err
 	}
-	l := &ledger{file: file, entries: map[callKey]*entry{}, latest: map[threadKey]callKey{}}
-	for slot := 0; slot < len(file); slot += slotSize {
-		if key := uint64(sys.LoadKept(file[slot:])); key == 0 {
+	l := &ledger{replies: journal.Replies{Mem: file, SlotSize: slotSize, ResultAt: 8},
+		entries: map[callKey]*entry{}, latest: map[threadKey]callKey{}}
+	for _, slot := range l.replies.All() {
+		if key := slot.ID(); key == 0 {
 			l.free = append(l.free, slot)
 		} else {
 			l.entries[callKey{id.Node(key >> nodeShift), key & (1<<nodeShift - 1)}] = &entry{slot: slot,
-				at: time.Now(), reply: &Reply{Done: true, Value: sys.LoadKept(file[slot+8:])}}
+				at: time.Now(), reply: &Reply{Done: true, Value: slot.Result()}}
 		}
 	}
 	return l, nil
@@ -92,7 +94,7 @@ func (l *ledger) entry(life context.Context, key callKey) (*entry, error) {
 
 func (l *ledger) forget(key callKey) {
 	if e := l.entries[key]; e != nil {
-		sys.StoreKept(l.file[e.slot:], 0)
+		e.slot.Free()
 		l.free = append(l.free, e.slot)
 		delete(l.entries, key)
 	}
@@ -119,8 +121,7 @@ func (l *ledger) begin(ctx, life context.Context, key callKey, r *Request) (_ co
 	}
 	ctx, e.running = context.WithCancel(ctx)
 	e.over = make(chan struct{})
-	sys.StoreKept(l.file[e.slot+8:], -int64(unix.EIO))
-	sys.StoreKept(l.file[e.slot:], int64(uint64(key.node)<<nodeShift|key.seq))
+	e.slot.Claim(uint64(key.node)<<nodeShift|key.seq, -int64(unix.EIO))
 	return ctx, func(reply *Reply) { l.end(e, reply) }, nil
 }
 
@@ -129,9 +130,9 @@ func (l *ledger) end(e *entry, reply *Reply) {
 	defer l.mu.Unlock()
 	switch {
 	case !reply.GetDone():
-		sys.StoreKept(l.file[e.slot:], 0)
+		e.slot.Free()
 	case len(reply.GetOut()) == 0: // else its value is of no use alone
-		sys.StoreKept(l.file[e.slot+8:], reply.GetValue())
+		e.slot.SetResult(reply.GetValue())
 		fallthrough
 	default:
 		e.reply = reply

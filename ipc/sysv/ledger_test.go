@@ -16,7 +16,7 @@ import (
 func newLedger(t *testing.T, dir string) *ledger {
 	l, err := openLedger(filepath.Join(dir, "ledger"))
 	testkit.Must(t, err)
-	t.Cleanup(func() { _ = unix.Munmap(l.file) })
+	t.Cleanup(func() { _ = unix.Munmap(l.replies.Mem) })
 	return l
 }
 

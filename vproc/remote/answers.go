@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/cfs/journal"
 	"ssi/internal/call"
 	"ssi/internal/id"
 	"ssi/internal/sys"
@@ -56,22 +57,23 @@ type answers struct {
 
 // ring is the calls of one node.
 type ring struct {
-	mem  []byte
-	at   map[origin]int
-	busy map[origin]chan struct{} // closed when the call is done
+	mem     []byte
+	replies journal.Replies // the part of mem after the header
+	at      map[origin]int
+	busy    map[origin]chan struct{} // closed when the call is done
 }
 
 type origin struct{ inc, seq uint64 }
 
 // slot is the place of one call.
 type slot struct {
-	mem []byte
-	i   int
+	journal.Slot
+	i int
 }
 
-func (s *slot) begun() []byte { return s.mem[offBegun:][:8:8] }
-func (s *slot) ret() []byte   { return s.mem[offRet:][:8:8] }
-func (s *slot) out() []byte   { return s.mem[offOut:][:outRoom:outRoom] }
+func (s *slot) begun() []byte { return s.Bytes()[offBegun:][:8:8] }
+func (s *slot) ret() []byte   { return s.Bytes()[offRet:][:8:8] }
+func (s *slot) out() []byte   { return s.Bytes()[offOut:][:outRoom:outRoom] }
 
 // errUnknown is the end of a call of which is not known whether it was done.
 var errUnknown = errors.New("a call that may have been done before")
@@ -129,6 +131,7 @@ func (a *answers) ring(n id.Node) (*ring, error) {
 		binary.LittleEndian.PutUint64(mem, answersMagic)
 	}
 	r := &ring{mem: mem, at: map[origin]int{}, busy: map[origin]chan struct{}{}}
+	r.replies = journal.Replies{Mem: mem[answersHead:], SlotSize: slotSize, IDAt: offSeq, ResultAt: offRet}
 	for i := range keptAnswers {
 		s := r.slot(i)
 		if o := s.origin(); o.seq != 0 {
@@ -139,13 +142,11 @@ func (a *answers) ring(n id.Node) (*ring, error) {
 	return r, nil
 }
 
-func (r *ring) slot(i int) *slot { return &slot{mem: r.mem[answersHead+i*slotSize:][:slotSize], i: i} }
+func (r *ring) slot(i int) *slot { return &slot{r.replies.Slot(i), i} }
 
 func (s *slot) origin() origin {
-	return origin{binary.LittleEndian.Uint64(s.mem[offInc:]), binary.LittleEndian.Uint64(s.mem[offSeq:])}
+	return origin{binary.LittleEndian.Uint64(s.Bytes()[offInc:]), s.ID()}
 }
-
-func (s *slot) number(off int) int64 { return sys.LoadKept(s.mem[off:]) }
 
 // take gives o a slot, that of the oldest call which is not under way.
 func (r *ring) take(o origin) (*slot, error) {
@@ -162,10 +163,9 @@ func (r *ring) take(o origin) (*slot, error) {
 		}
 		binary.LittleEndian.PutUint64(r.mem[offNext:], uint64(next))
 		sys.StoreKept(s.begun(), sys.NotMade)
-		sys.StoreKept(s.ret(), sys.NotMade)
-		clear(s.mem[offOut:])
-		binary.LittleEndian.PutUint64(s.mem[offInc:], o.inc)
-		sys.StoreKept(s.mem[offSeq:], int64(o.seq))
+		clear(s.Bytes()[offOut:])
+		binary.LittleEndian.PutUint64(s.Bytes()[offInc:], o.inc)
+		s.Claim(o.seq, sys.NotMade)
 		r.at[o] = s.i
 		return s, nil
 	}
@@ -184,7 +184,7 @@ func (r *ring) forget(s *slot, old origin) {
 }
 
 func (r *ring) free(s *slot, o origin) {
-	sys.StoreKept(s.mem[offSeq:], 0)
+	s.Free()
 	delete(r.at, o)
 }
 
@@ -263,10 +263,10 @@ func (a *answers) begin(ctx context.Context, n id.Node, o origin) (s *slot, done
 	switch {
 	case known:
 		s = r.slot(i)
-		if s.number(offRet) != sys.NotMade {
+		if s.Result() != sys.NotMade {
 			return s, nil, nil
 		}
-		if !a.sure || s.number(offBegun) != sys.NotMade {
+		if !a.sure || sys.LoadKept(s.begun()) != sys.NotMade {
 			return nil, nil, nil
 		}
 	case binary.LittleEndian.Uint64(r.mem[offLostInc:]) == o.inc &&
@@ -290,18 +290,18 @@ func (a *answers) begin(ctx context.Context, n id.Node, o origin) (s *slot, done
 // finish notes the outcome of a call.
 func (s *slot) finish(r call.Reply) {
 	n := copy(s.out(), r.Out)
-	binary.LittleEndian.PutUint64(s.mem[offOutLen:], uint64(n)+1)
+	binary.LittleEndian.PutUint64(s.Bytes()[offOutLen:], uint64(n)+1)
 	ret := r.Ret
 	if r.Errno != 0 {
 		ret = -int64(r.Errno)
 	}
-	sys.StoreKept(s.ret(), ret)
+	s.SetResult(ret)
 }
 
 // reply is the outcome that was noted, by finish or by a deputy alone.
 func (s *slot) reply() call.Reply {
-	ret := s.number(offRet)
-	n := int(binary.LittleEndian.Uint64(s.mem[offOutLen:])) - 1
+	ret := s.Result()
+	n := int(binary.LittleEndian.Uint64(s.Bytes()[offOutLen:])) - 1
 	failed := ret < 0 && ret >= -4095
 	switch {
 	case n >= 0:
