@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/retry"
+	"ssi/internal/sockdiag"
 	"ssi/internal/sys"
 	"ssi/lvs/table"
 )
@@ -102,17 +103,12 @@ func tracepoint(name string) (uint64, error) {
 	return strconv.ParseUint(strings.TrimSpace(string(text[:n])), 10, 64)
 }
 
-// hearEnds joins SKNLGRP_INET_UDP_DESTROY and SKNLGRP_INET6_UDP_DESTROY.
+// hearEnds subscribes to the closing of UDP sockets.
 func (e *events) hearEnds() (err error) {
-	e.ended, err = unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK,
-		unix.NETLINK_SOCK_DIAG)
-	if err == nil {
-		e.add(e.ended)
-		err = unix.Bind(e.ended, &unix.SockaddrNetlink{Family: unix.AF_NETLINK, Groups: 1<<1 | 1<<3})
+	if e.ended, err = sockdiag.WatchClosedUDP(); err != nil {
+		return fmt.Errorf("watch for closed sockets: %w", err)
 	}
-	if err != nil {
-		return fmt.Errorf("hear of closed sockets: %w", err)
-	}
+	e.add(e.ended)
 	return nil
 }
 

@@ -2,16 +2,15 @@ package port
 
 import (
 	"context"
-	"encoding/binary"
 	"fmt"
 	"maps"
 	"net/netip"
 	"time"
 
-	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/retry"
+	"ssi/internal/sockdiag"
 	"ssi/lvs/table"
 )
 
@@ -72,30 +71,20 @@ func (s *Service) watch(ctx context.Context, p table.Proto, own netip.Addr, foun
 
 // scan asks the kernel for them: sock_diag(7).
 func scan(p table.Proto, own netip.Addr) (listeners, error) {
-	c, err := netlink.Dial(unix.NETLINK_SOCK_DIAG, nil)
-	if err != nil {
-		return nil, fmt.Errorf("list the listeners of %s: %w", p, err)
-	}
-	defer func() { _ = c.Close() }()
 	state := unix.BPF_TCP_LISTEN
 	if p == table.UDP {
 		state = unix.BPF_TCP_CLOSE // bound, and not connected
 	}
 	found := listeners{}
 	for _, family := range []byte{unix.AF_INET, unix.AF_INET6} {
-		request := make([]byte, 56) // struct inet_diag_req_v2
-		request[0], request[1] = family, byte(p)
-		binary.NativeEndian.PutUint32(request[4:], 1<<state)
-		sockets, err := c.Execute(netlink.Message{Data: request,
-			Header: netlink.Header{Type: unix.SOCK_DIAG_BY_FAMILY, Flags: netlink.Request | netlink.Dump}})
+		err := sockdiag.ListInet(family, byte(p), 1<<state, func(s sockdiag.Inet) {
+			l, ok := listenerOf(s, own)
+			if old, had := found[s.Local.Port()]; ok && (!had || better(l.bound, old.bound, own)) {
+				found[s.Local.Port()] = l
+			}
+		})
 		if err != nil {
 			return nil, fmt.Errorf("list the listeners of %s (modules inet_diag and %[1]s_diag): %w", p, err)
-		}
-		for _, m := range sockets {
-			port, l, ok := parseSocket(m.Data, own)
-			if old, had := found[port]; ok && (!had || better(l.bound, old.bound, own)) {
-				found[port] = l
-			}
 		}
 	}
 	return found, nil
@@ -106,33 +95,15 @@ func better(a, b, own netip.Addr) bool {
 	return !a.IsValid() || b.IsValid() && b != own && (a == own || a.Less(b))
 }
 
-// parseSocket reads a struct inet_diag_msg and its attributes; ok is false if other nodes cannot reach the socket.
-func parseSocket(b []byte, own netip.Addr) (port uint16, l listener, ok bool) {
-	const size, loopback = 72, 1 // the index of lo
-	if len(b) < size || binary.NativeEndian.Uint32(b[40:]) == loopback {
-		return 0, l, false
+// listenerOf converts a socket to a listener; ok is false if other nodes cannot reach the socket.
+func listenerOf(s sockdiag.Inet, own netip.Addr) (l listener, ok bool) {
+	const loopback = 1 // the index of lo
+	if s.Interface == loopback {
+		return l, false
 	}
-	port, bound := binary.BigEndian.Uint16(b[4:]), netip.AddrFrom16([16]byte(b[8:])).Unmap()
-	if b[0] == unix.AF_INET {
-		bound = netip.AddrFrom4([4]byte(b[8:]))
-	}
-	onlyV6, cgroup := parseAttributes(b[size:])
+	bound := s.Local.Addr()
 	if bound.IsUnspecified() {
-		return port, listener{cgroup: cgroup}, bound.Is4() == own.Is4() || bound.Is6() && !onlyV6
+		return listener{cgroup: s.Cgroup}, bound.Is4() == own.Is4() || bound.Is6() && !s.OnlyV6
 	}
-	return port, listener{bound, cgroup}, bound.Is4() == own.Is4() && bound.IsGlobalUnicast()
-}
-
-func parseAttributes(b []byte) (onlyV6 bool, cgroup uint64) {
-	const v6only, cgroupID = 11, 21 // INET_DIAG_SKV6ONLY, INET_DIAG_CGROUP_ID
-	d, err := netlink.NewAttributeDecoder(b)
-	for err == nil && d.Next() {
-		switch d.Type() {
-		case v6only:
-			onlyV6 = d.Uint8() != 0
-		case cgroupID:
-			cgroup = d.Uint64()
-		}
-	}
-	return onlyV6, cgroup
+	return listener{bound, s.Cgroup}, bound.Is4() == own.Is4() && bound.IsGlobalUnicast()
 }
