@@ -68,7 +68,7 @@ func TestStreamOutOfStep(t *testing.T) {
 	if _, err := io.ReadAll(far); err != nil {
 		t.Errorf("the port waits: %v", err)
 	}
-	if err := p.unplug(); err == nil || !strings.Contains(err.Error(), "port n1/0: a frame of 4294967295 bytes") {
+	if err := p.unplug(); err == nil || !strings.Contains(err.Error(), "port n1/0: frame too long: 4294967295 bytes") {
 		t.Errorf("unplug says %v", err)
 	}
 }
