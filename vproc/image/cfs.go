@@ -92,7 +92,7 @@ func (s *Snapshot) takeCFSLocks(f *openFile) error {
 				continue // it was taken through another descriptor
 			}
 			if l.Kind, err = l.kindAt(f.own); err != nil {
-				return fmt.Errorf("ask for its lock: %w", err)
+				return fmt.Errorf("query its lock: %w", err)
 			}
 		}
 		f.Locks = append(f.Locks, l)
@@ -114,7 +114,7 @@ func (l *Lock) kindAt(fd int) (string, error) {
 func (s *Snapshot) checkWritten(n uint32) error {
 	in := s.Inodes[n-1]
 	if !s.cfs[in.Device] {
-		return fmt.Errorf("it has %s mapped to write, which is not coherent between nodes", in.Path)
+		return fmt.Errorf("it has a writable mapping of %s, which is not coherent between nodes", in.Path)
 	}
 	// A mapping keeps the locks of its open file description, which cannot be asked without a descriptor.
 	f, err := os.Open(s.links[n-1])
@@ -128,7 +128,8 @@ func (s *Snapshot) checkWritten(n uint32) error {
 	}
 	stays := func(l sys.CFSHeld) bool { return l.Flock || !slices.Contains(s.posix, l.Owner) }
 	if slices.ContainsFunc(locks, stays) {
-		return fmt.Errorf("it has %s mapped to write, and this node has a lock on that; %w", in.Path, socket.ErrBusy)
+		return fmt.Errorf("it has a writable mapping of %s, and this node holds a lock on that file; %w",
+			in.Path, socket.ErrBusy)
 	}
 	return nil
 }
@@ -146,9 +147,9 @@ func (s *Snapshot) checkUnshared(n uint32) error {
 	defer func() { _ = f.Close() }()
 	shared, err := unix.IoctlRetInt(int(f.Fd()), sys.CFSSharedWrites)
 	if err != nil {
-		return fmt.Errorf("ask whether other nodes have it open: %w", err)
+		return fmt.Errorf("check whether other nodes have the file open: %w", err)
 	} else if shared != 0 {
-		return errors.New("it is unlinked and open on another node, too")
+		return errors.New("the file is unlinked and also open on another node")
 	}
 	return nil
 }

@@ -99,7 +99,7 @@ func (r *Restorer) enterCgroup() error {
 	case len(r.Controls) == 0:
 		return nil
 	case c == "":
-		return errors.New("it has the limits of a cgroup, and this node has no cgroups")
+		return errors.New("it has cgroup limits, but this node has no cgroups")
 	case filepath.Dir(dir) != string(c) || !strings.HasPrefix(filepath.Base(dir), guestCgroups): // it is at home
 		return nil
 	}
@@ -110,7 +110,7 @@ func (r *Restorer) enterCgroup() error {
 func (c cgroups) enter(pid int, limits map[string]string) error {
 	name := limits[cgroupName]
 	if !strings.HasPrefix(name, limitedCgroups) || strings.Contains(name, "/") {
-		return fmt.Errorf("%w: the name of its cgroup", ErrDamaged)
+		return fmt.Errorf("%w: invalid cgroup name", ErrDamaged)
 	}
 	earlier, _ := filepath.Glob(filepath.Join(string(c), limitedCgroups+"*"))
 	for _, dir := range earlier {
@@ -133,7 +133,8 @@ func (c cgroups) enter(pid int, limits map[string]string) error {
 		}
 		if os.WriteFile(filepath.Join(dir, control.file), []byte(limit), 0) != nil {
 			_ = os.Remove(dir)
-			return fmt.Errorf("its cgroup has %s %s, and the controller %s is not to be had here", control.file, limit,
+			return fmt.Errorf("its cgroup has %s %s, but the %s controller is not available on this node",
+				control.file, limit,
 				controller)
 		}
 	}

@@ -41,7 +41,7 @@ func Checkpoint(ctx context.Context, pid int, kill bool, save func(*Snapshot) er
 	postcopy.Await(ctx, pid)
 	ours, _ := os.Readlink("/proc/self/ns/mnt")
 	if its, _ := os.Readlink(pathOf(pid, "ns/mnt")); its != ours && !ofContext(pid) {
-		return errors.New("it has another mount namespace than this command")
+		return errors.New("it is in a different mount namespace from this command")
 	}
 	return sys.OnThread(func() error {
 		p, err := Seize(ctx, pid, nil)
@@ -81,7 +81,7 @@ func Restart(ctx context.Context, in *Reader, streams [3]int) error {
 	pid, pidfd, err := sys.Start(&sys.Program{File: path, Argv: []string{"restart"}, Files: streams[:],
 		PID: in.Process.PID()})
 	if errors.Is(err, unix.EEXIST) {
-		return fmt.Errorf("its PID, %d, is taken; does it still run?", in.Process.PID())
+		return fmt.Errorf("its PID, %d, is in use; check whether the process is still running", in.Process.PID())
 	}
 	if err != nil {
 		return err

@@ -50,7 +50,7 @@ func (s *Snapshot) takeChildren() error {
 func (r *Restorer) checkZombies() error {
 	for _, c := range r.Children {
 		if _, taken := proc.RelativesOf(c.Pid); taken && c.Status != nil {
-			return fmt.Errorf("the PID of its child %d, which has ended, is in use", c.Pid)
+			return fmt.Errorf("the PID of its exited child %d is in use", c.Pid)
 		}
 	}
 	return nil

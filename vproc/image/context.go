@@ -15,7 +15,7 @@ import (
 func (r *Restorer) findRoot(pid int) (err error) {
 	if r.mounts = -1; r.move != nil {
 		if r.mounts, r.root, err = r.move.Mounts(pid, id.Node(r.Context)); err != nil {
-			return fmt.Errorf("give it the /dev of node %d: %w", r.Context, err)
+			return fmt.Errorf("switch to the /dev of node %d: %w", r.Context, err)
 		}
 	}
 	if r.mounts >= 0 {
@@ -36,6 +36,6 @@ func ofContext(pid int) bool {
 func (r *Restorer) enterMounts(b *inject.Batch) {
 	if r.mounts >= 0 {
 		r.lend(b, r.mounts)
-		b.Call("give it its /dev", unix.SYS_SETNS, 0, unix.CLONE_NEWNS)
+		b.Call("restore its /dev", unix.SYS_SETNS, 0, unix.CLONE_NEWNS)
 	}
 }

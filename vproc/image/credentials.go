@@ -26,9 +26,9 @@ func confined(tid, filters int) error {
 	by := ""
 	switch {
 	case its.Strict:
-		return errors.New("it is in the strict mode of seccomp, which cannot be taken along")
+		return errors.New("it is in seccomp strict mode, which cannot be saved or migrated")
 	case its.Filters > filters && !masterOfFilters():
-		return errors.New("it has a seccomp filter of its own, which only root without a filter can read")
+		return errors.New("it has a seccomp filter of its own, which only an unfiltered root process can read")
 	case its.Landlock:
 		by = "a Landlock domain"
 	case proc.LabelConfines(its.Label, strings.Trim(string(label), "\x00\n")):
@@ -41,7 +41,7 @@ func confined(tid, filters int) error {
 		}
 	}
 	if by != "" {
-		return fmt.Errorf("it has %s of its own, which cannot be taken along", by)
+		return fmt.Errorf("it has %s of its own, which cannot be saved or migrated", by)
 	}
 	return nil
 }
@@ -60,7 +60,7 @@ func (s *Snapshot) takeCredentials() error {
 	for _, t := range s.p.Threads[1:] {
 		if status, err := proc.File(t.TID, "status"); err != nil ||
 			!proto.Equal(credentialsIn(status), s.Credentials) {
-			return cmp.Or(err, fmt.Errorf("thread %d has other rights than the first", t.TID))
+			return cmp.Or(err, fmt.Errorf("thread %d has different credentials from the main thread", t.TID))
 		}
 	}
 	return nil
@@ -71,7 +71,7 @@ func (r *Restorer) setCredentials() error {
 	if err := r.setFilters(); err != nil {
 		return err
 	}
-	const what, noSetuidFixup = "set its rights", 1 << 2
+	const what, noSetuidFixup = "set its credentials", 1 << 2
 	c, own, bounding := r.Credentials, sys.PermittedCaps(), sys.BoundingCaps()
 	var groups []uint32
 	for _, g := range c.Groups[4:] {

@@ -44,9 +44,9 @@ func (s *Snapshot) takeOfNode(f *openFile) (is bool, err error) {
 	_, notTerminal := unix.IoctlGetTermios(f.own, unix.TCGETS)
 	switch {
 	case notTerminal != nil && !disk && !random:
-		err = errors.New("this device has a state for who has opened it, and cannot be opened again")
+		err = errors.New("the device keeps state for each open file, so it cannot be reopened")
 	case strings.HasSuffix(name, " (deleted)") || sys.Events(f.own, 0)&(unix.POLLERR|unix.POLLHUP) != 0:
-		err = errors.New("the device has gone")
+		err = errors.New("the device no longer exists")
 	case disk:
 		err = s.leaveDisk(f, far)
 	}
@@ -67,7 +67,7 @@ func (s *Snapshot) isLine(f *openFile) bool {
 // leaveDisk writes what is cached of a disk, if the process can have it elsewhere as it has it here.
 func (s *Snapshot) leaveDisk(f *openFile, far bool) error {
 	if pid := s.others.sharer(f); pid != 0 {
-		return fmt.Errorf("it has one offset with process %d", pid)
+		return fmt.Errorf("the file offset is shared with process %d", pid)
 	}
 	// The kernel does not tell who has opened one with O_EXCL. That of nbd is asked here, so that it is not taken from
 	// its own node.
@@ -78,7 +78,7 @@ func (s *Snapshot) leaveDisk(f *openFile, far bool) error {
 	}
 	fd, err := unix.Open(name, unix.O_RDONLY|unix.O_EXCL|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
 	if errors.Is(err, unix.EBUSY) {
-		return errors.New("the disk is in exclusive use, which would end for a moment")
+		return errors.New("the disk is in exclusive use, which a migration would interrupt")
 	} else if err != nil {
 		return err
 	}

@@ -50,7 +50,7 @@ func reopenSignalfd(r *Restorer, f *File) (int, error) {
 
 func describeTimerfd(s *Snapshot, f *openFile) error {
 	if number(f.info, "settime flags", 8)&unix.TFD_TIMER_CANCEL_ON_SET != 0 {
-		return errors.New("it waits for the clock of this machine to be set")
+		return errors.New("the timer watches for changes of this machine's clock (TFD_TIMER_CANCEL_ON_SET)")
 	}
 	const tries = 8
 	for try := 1; ; try++ { // until it does not expire meanwhile
@@ -87,7 +87,7 @@ func finishTimerfd(r *Restorer, f *File, b *inject.Batch) error {
 
 func describeEpoll(s *Snapshot, f *openFile) error {
 	if f.Passed {
-		return fmt.Errorf("what it watches is not known; %w", socket.ErrBusy)
+		return fmt.Errorf("cannot identify the files that epoll watches; %w", socket.ErrBusy)
 	}
 	for line := range strings.Lines(string(f.info)) {
 		var fd, events, data uint64
@@ -95,7 +95,7 @@ func describeEpoll(s *Snapshot, f *openFile) error {
 			continue
 		}
 		if !sys.Watches(s.p.PID, f.fd, int(fd)) {
-			return fmt.Errorf("it watches a file that is not descriptor %d any more", fd)
+			return fmt.Errorf("epoll watches a file that is no longer open as descriptor %d", fd)
 		}
 		f.Values = append(f.Values, fd, events, data)
 	}
@@ -112,7 +112,7 @@ func finishEpoll(_ *Restorer, f *File, b *inject.Batch) error {
 	}
 	for w := range slices.Chunk(f.Values, 3) {
 		event := append(inject.Bytes(uint32(w[1])), inject.Bytes(w[2])...)
-		b.Call(fmt.Sprintf("have epoll watch descriptor %d", w[0]), unix.SYS_EPOLL_CTL, f.first(),
+		b.Call(fmt.Sprintf("add descriptor %d to epoll", w[0]), unix.SYS_EPOLL_CTL, f.first(),
 			unix.EPOLL_CTL_ADD, w[0], event)
 	}
 	return nil

@@ -47,7 +47,7 @@ type openFile struct {
 
 func (f *openFile) String() string {
 	if f.Passed {
-		return fmt.Sprintf("a descriptor on its way through a socket (%s)", f.link)
+		return fmt.Sprintf("a descriptor queued in a socket (%s)", f.link)
 	}
 	return fmt.Sprintf("descriptor %d (%s)", f.fd, f.link)
 }
@@ -149,7 +149,7 @@ func (s *Snapshot) takeFile(f *openFile) (err error) {
 		}
 	}
 	name := map[uint32]string{unix.S_IFCHR: "this device", unix.S_IFBLK: "a disk"}[f.stat.Mode&unix.S_IFMT]
-	return fmt.Errorf("%s cannot be taken along", cmp.Or(name, "a file of this kind"))
+	return fmt.Errorf("%s cannot be saved or migrated", cmp.Or(name, "a file of this kind"))
 }
 
 func (f *openFile) takeLocks() error {
@@ -159,7 +159,7 @@ func (f *openFile) takeLocks() error {
 			continue
 		}
 		if !slices.Contains([]string{"POSIX", "OFDLCK", "FLOCK"}, w[2]) {
-			return errors.New("it has a lease")
+			return errors.New("the file has a lease (F_SETLEASE)")
 		}
 		l := &Lock{Kind: w[2], Write: w[4] == "WRITE"}
 		l.Start, _ = strconv.ParseInt(w[7], 10, 64)

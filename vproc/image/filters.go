@@ -73,12 +73,12 @@ func (s *Snapshot) takeFilters() (err error) {
 			return err
 		}
 		if slices.ContainsFunc(t.Filters, notifies) {
-			return errors.New("it has a seccomp filter that may ask a listener, which cannot be taken along")
+			return errors.New("it has a seccomp filter that may notify a listener, which cannot be saved or migrated")
 		}
 	}
 	for _, filter := range s.Threads[0].Filters {
 		if s.keeper != nil && kills(filter, sysPause) {
-			return errors.New("its seccomp filter kills for pause(2), which its surrogate needs")
+			return errors.New("its seccomp filter kills the process on pause(2), which its surrogate must call")
 		}
 	}
 	return nil
@@ -126,7 +126,7 @@ func (r *Restorer) checkFilters() error {
 		return nil
 	}
 	if !masterOfFilters() {
-		return errors.New("it has a seccomp filter, which only root without a filter can give it")
+		return errors.New("it has a seccomp filter, which only an unfiltered root process can restore")
 	}
 	const ofGate = 1
 	if had, err := proc.PrivilegesOf(r.PID()); err == nil && r.move != nil &&
@@ -155,7 +155,7 @@ func (r *Restorer) setFilters() error {
 				return err
 			}
 			if c.Value != 0 {
-				return fmt.Errorf("thread %d does not take a seccomp filter", c.Value)
+				return fmt.Errorf("cannot install a seccomp filter in thread %d", c.Value)
 			}
 		}
 		return nil

@@ -76,7 +76,7 @@ func TestKernelThreadIsUnfit(t *testing.T) {
 	if comm, _ := os.ReadFile("/proc/2/comm"); string(comm) != "kthreadd\n" {
 		t.Skip("skipped: no threads of the kernel are to be seen")
 	}
-	if err := Unfit(2, 0); err == nil || !strings.Contains(err.Error(), "thread of the kernel") {
+	if err := Unfit(2, 0); err == nil || !strings.Contains(err.Error(), "kernel thread") {
 		t.Error(err)
 	}
 }

@@ -69,7 +69,8 @@ func (r *Restorer) reserveHugePages() error {
 		b, err := unix.Mmap(-1, 0, int(page*n), unix.PROT_NONE,
 			unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_HUGETLB|sizeFlag(page))
 		if err != nil {
-			return fmt.Errorf("it needs %d huge pages of %d MiB, and %d are free (vm.nr_hugepages)", n, page>>20,
+			return fmt.Errorf("it needs %d huge pages of %d MiB, but only %d are free; raise vm.nr_hugepages",
+				n, page>>20,
 				inPool(page, "free")-inPool(page, "resv"))
 		}
 		r.reserved = append(r.reserved, b)

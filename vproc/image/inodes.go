@@ -59,7 +59,7 @@ func (s *Snapshot) takeInode(link string, written bool) (uint32, error) {
 			return 0, err
 		}
 		if !in.regular() && (in.Unlinked || in.Mode&unix.S_IFMT != unix.S_IFDIR) {
-			return 0, errors.New("it is neither a regular file nor a directory that exists")
+			return 0, errors.New("not a regular file or an existing directory")
 		}
 		if in.Unlinked {
 			if s.set.shareInode(in); !in.Described {
@@ -206,9 +206,9 @@ func (r *Restorer) find(in *Inode) (int, error) {
 	switch {
 	case here.Mode != in.Mode || here.User != in.User || here.Group != in.Group,
 		!same && (in.Written || in.Watched || !equal):
-		err = errors.New("another file has that name here")
+		err = errors.New("the path refers to a different file here")
 	case in.Mapped && !in.Written && !equal:
-		err = errors.New("it has changed since")
+		err = errors.New("the mapped file has changed")
 	}
 	return fd, err
 }

@@ -19,7 +19,7 @@ func isInotify(f *openFile) bool { return f.link == "anon_inode:inotify" }
 
 func describeInotify(s *Snapshot, f *openFile) error {
 	if n, err := unix.IoctlGetInt(f.own, unix.TIOCINQ); err != nil || n > 0 {
-		return cmp.Or(err, fmt.Errorf("it has events that were not read; %w", socket.ErrBusy))
+		return cmp.Or(err, fmt.Errorf("there are unread events; %w", socket.ErrBusy))
 	}
 	for line := range strings.Lines(string(f.info)) {
 		var number, inode, device, mask, ignored, size uint64
@@ -36,7 +36,7 @@ func describeInotify(s *Snapshot, f *openFile) error {
 			n, err = s.takeWatched(device, unix.NewFileHandle(kind, handle))
 		}
 		if err != nil {
-			return fmt.Errorf("its file system does not tell the file of watch %d: %w", number, err)
+			return fmt.Errorf("the file system does not identify the file of watch %d: %w", number, err)
 		}
 		f.Values = append(f.Values, number, mask, uint64(n))
 	}
@@ -79,7 +79,7 @@ func (s *Snapshot) takeHandle(mount string, handle unix.FileHandle) (uint32, err
 	path := s.path("root" + string(in.Path))
 	var st unix.Stat_t
 	if unix.Stat(path, &st) != nil || st.Dev != in.Device || st.Ino != in.Number {
-		return 0, errors.New("it has no name")
+		return 0, errors.New("the file has no path")
 	}
 	key := [2]uint64{in.Device, in.Number}
 	if s.numbers[key] == 0 {

@@ -61,7 +61,7 @@ func (r *Restorer) reopenSteered() error {
 			continue
 		}
 		if r.move == nil {
-			return errors.New("it is the image of a process that was moving")
+			return errors.New("the image belongs to a migration and cannot be restored as a checkpoint")
 		}
 		fd, err := r.keep(r.move.Reopen(f.Data))
 		if err == nil && f.Kind != kindServed {

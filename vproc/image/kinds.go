@@ -58,7 +58,7 @@ func kindOf(f *File) (kind, error) {
 			return k, nil
 		}
 	}
-	return kind{}, errors.New("this ssi does not know that kind")
+	return kind{}, errors.New("this version of ssi does not support the file type")
 }
 
 // A device is one that is the same on all machines: null, zero, full, random and urandom. Values is its number.
@@ -90,7 +90,7 @@ func isOfKernel(f *openFile) bool {
 
 func describeOfKernel(_ *Snapshot, f *openFile) error {
 	if f.Path = []byte(strings.Replace(f.link, "/proc/.local/", "/proc/", 1)); f.mode() != unix.O_RDONLY {
-		return errors.New("it writes to the kernel of this machine")
+		return errors.New("a file of this machine's kernel is open for writing")
 	}
 	return nil
 }
@@ -130,7 +130,7 @@ func describeFile(s *Snapshot, f *openFile) (err error) {
 	if pid := s.others.sharer(f); pid != 0 && output {
 		return nil
 	} else if pid != 0 && f.Flags&unix.O_PATH == 0 && (f.mode() != unix.O_WRONLY || f.Flags&unix.O_APPEND == 0) {
-		why := fmt.Errorf("it has one offset with process %d", pid)
+		why := fmt.Errorf("the file offset is shared with process %d", pid)
 		if f.stat.Mode&unix.S_IFMT == unix.S_IFDIR {
 			return why
 		} else if f.mode() != unix.O_WRONLY && s.justForked(pid) { // lseek(2) is not given up for a moment's sake

@@ -25,11 +25,11 @@ type leavingLocks struct {
 // takeAlong has the locks of a file move, or says what kind they are that they cannot.
 func (s *Snapshot) takeAlong(f *openFile) error {
 	if pid := s.others.sharer(f); pid != 0 {
-		return fmt.Errorf("and process %d has that open file, too", pid)
+		return fmt.Errorf("and process %d shares the open file", pid)
 	}
 	if !s.cfs[f.stat.Dev] || f.stat.Mode&unix.S_IFMT != unix.S_IFREG || f.Kind != "file" || f.Passed ||
 		s.Inodes[f.Inode-1].Unlinked {
-		return errors.New("which another process could take meanwhile")
+		return errors.New("which another process could acquire during the migration")
 	}
 	fd, err := s.copyOf(f)
 	var held []sys.CFSHeld
@@ -48,9 +48,9 @@ func (s *Snapshot) takeAlong(f *openFile) error {
 		case i < 0 || slices.ContainsFunc(held[i+1:], is):
 			return errors.New("whose owner is not known")
 		case l.Kind != "POSIX" && in.Mapped: // the mapping would not keep it over there
-			return errors.New("which a mapping of the file may have, too")
+			return errors.New("which a mapping of the file may also hold")
 		case l.Kind == "POSIX" && held[i].PID != uint32(s.p.PID):
-			return fmt.Errorf("which is that of process %d", held[i].PID)
+			return fmt.Errorf("which belongs to process %d", held[i].PID)
 		case l.Kind == "POSIX":
 			s.posix = append(s.posix, held[i].Owner)
 		}
@@ -87,7 +87,7 @@ func (r *Restorer) reserveLocks(pid int) error {
 			continue
 		}
 		if f.Inode == 0 {
-			return fmt.Errorf("%w: descriptor %d has a lock, and no file", ErrDamaged, f.first())
+			return fmt.Errorf("%w: descriptor %d has a lock but no file", ErrDamaged, f.first())
 		}
 		fd, err := r.reopen(f.Inode, unix.O_RDONLY)
 		for _, l := range f.Locks {
@@ -107,7 +107,8 @@ func (r *Restorer) reserveLocks(pid int) error {
 func (r *Restorer) endReservations() (failed error) {
 	for _, fd := range r.locks {
 		if _, err := unix.IoctlRetInt(fd, sys.CFSLetGo); err != nil {
-			failed = cmp.Or(failed, fmt.Errorf("its locks may have been another's meanwhile: %w", err))
+			failed = cmp.Or(failed, fmt.Errorf("another process may have held its locks during the migration: %w",
+				err))
 		}
 	}
 	return failed

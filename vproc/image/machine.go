@@ -67,7 +67,7 @@ func (r *Restorer) checkMachine() error {
 		return fmt.Errorf("the processor lacks %s, which the program may use", strings.Join(lacks, ", "))
 	}
 	if !bytes.Equal(here.Vdso, r.Machine.Vdso) {
-		return fmt.Errorf("it ran on Linux %s, whose vDSO is not that of this machine with %s",
+		return fmt.Errorf("it ran on Linux %s, whose vDSO differs from that of Linux %s here; use the same kernel",
 			r.Machine.Kernel, here.Kernel)
 	}
 	return checkMemory(r.Size - r.hugeBytes())
@@ -76,7 +76,7 @@ func (r *Restorer) checkMachine() error {
 func checkMemory(size int64) error {
 	memory, _ := os.ReadFile("/proc/meminfo")
 	if free := int64(number(memory, "MemAvailable", 10)+number(memory, "SwapFree", 10)) << 10; free < size {
-		return fmt.Errorf("it needs %d MiB of memory, and %d are free", size>>20, free>>20)
+		return fmt.Errorf("it needs %d MiB of memory, but only %d MiB are free", size>>20, free>>20)
 	}
 	return nil
 }

@@ -38,8 +38,8 @@ var areaFlags = [...]struct {
 	{name: "dd", advice: unix.MADV_DONTDUMP}, {name: "hg", advice: unix.MADV_HUGEPAGE},
 	{name: "nh", advice: unix.MADV_NOHUGEPAGE}, {name: "mg", advice: unix.MADV_MERGEABLE},
 	{name: "sr", advice: unix.MADV_SEQUENTIAL}, {name: "rr", advice: unix.MADV_RANDOM}, {name: "io",
-		refused: "of a device"}, {name: "pf", refused: "of a device"},
-	{name: "de", refused: "of a driver"}, {name: "ss", refused: "a shadow stack"},
+		refused: "device memory"}, {name: "pf", refused: "device memory"},
+	{name: "de", refused: "owned by a driver"}, {name: "ss", refused: "a shadow stack"},
 	{name: "um", refused: "served by a userfaultfd"}, {name: "uw", refused: "served by a userfaultfd"},
 }
 
@@ -124,17 +124,17 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 	}
 	for _, f := range areaFlags {
 		if f.refused != "" && a.has(f.name) && (f.name != "de" || !a.has("ht")) {
-			return errors.New("it is " + f.refused)
+			return errors.New("the mapping is " + f.refused)
 		}
 	}
 	switch {
 	case a.keyed:
-		return errors.New("it has a protection key")
+		return errors.New("the mapping has a protection key")
 	case served.Is(a.name):
-		return errors.New("it is of a file of another node")
+		return errors.New("the mapped file is on another node")
 	case a.Inode != 0:
 	case strings.HasPrefix(a.name, "/SYSV"):
-		return errors.New("it is shared memory of System V that only this node has")
+		return errors.New("the System V shared memory segment is local to this node")
 	case a.file != "00:00 0":
 		if a.Inode, err = s.takeInode(s.path(fmt.Sprintf("map_files/%x-%x", a.Start, a.End)),
 			a.has("sh")); err != nil {
@@ -142,7 +142,7 @@ func (s *Snapshot) takeArea(a area, pagemap int) (err error) {
 		}
 		in := s.Inodes[a.Inode-1]
 		if a.has("ht") && in.PageSize == 0 {
-			return errors.New("it is of a file of hugetlbfs that has a name")
+			return errors.New("the mapped file is a named hugetlbfs file")
 		}
 		in.Written = in.Written || a.has("ms") && s.cfs[in.Device] // by others, which it sees wherever it is
 		if in.Mapped = true; in.Unlinked && a.has("ms") {
@@ -254,7 +254,7 @@ func (r *Restorer) mapAreas(b *inject.Batch) error {
 		layout = append(layout, at)
 	}
 	layout = append(layout, r.Auxv, len(r.Auxv)) // and in the same word the descriptor, 0
-	b.Call("set its program", unix.SYS_PRCTL, unix.PR_SET_MM, unix.PR_SET_MM_MAP, b.Words(layout...), 8*len(layout))
+	b.Call("set its executable", unix.SYS_PRCTL, unix.PR_SET_MM, unix.PR_SET_MM_MAP, b.Words(layout...), 8*len(layout))
 	type use struct {
 		inode uint32
 		mode  int

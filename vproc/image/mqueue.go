@@ -41,8 +41,8 @@ func describeQueue(s *Snapshot, f *openFile) error {
 	}
 	for fd := range f.Descriptors {
 		if !strings.HasPrefix(f.link, call.QueueFiles) && (f.Passed || fd < call.FirstQueue || fd >= call.EndFile) {
-			return fmt.Errorf("it is a message queue of this node, which others reach only by the descriptors "+
-				"from %d to %d", call.FirstQueue, call.EndFile-1)
+			return fmt.Errorf("a local message queue can migrate only as a descriptor from %d to %d",
+				call.FirstQueue, call.EndFile-1)
 		}
 	}
 	var left api.LeftQueue
@@ -50,7 +50,8 @@ func describeQueue(s *Snapshot, f *openFile) error {
 		User: uint32(s.Credentials.Users[0]), Holder: int32(os.Getpid()), FD: int32(f.own), Access: uint32(f.mode())},
 		&left)
 	if other := int(left.Registered); other != s.p.PID && s.set.Has(other) {
-		return fmt.Errorf("process %d waits for a notification by this message queue, and must move alone", other)
+		return fmt.Errorf("process %d is registered for notification by this message queue; migrate it separately",
+			other)
 	}
 	f.Path, f.Data, f.Locks = []byte(left.Name), left.Registration, nil
 	return err
@@ -129,5 +130,5 @@ func askQueues(ctx context.Context, method string, params, reply any) error {
 	if err := askIOD(ctx, method, params, reply); !errors.Is(err, errNoRole) {
 		return err
 	}
-	return errors.New("this node shares no message queues")
+	return errors.New("clusterwide message queues are not available on this node")
 }

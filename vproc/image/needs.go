@@ -26,7 +26,7 @@ func (s *Snapshot) NeedFiles() error {
 			s.Inodes[f.Inode-1].Watched = true
 		case f.Kind == kindServed && f.fd > 0: // an output that its parent reads later, as GNU parallel does
 		case !slices.Contains([]string{KindStream, KindTerminal, "pipe", "device"}, f.Kind):
-			return fmt.Errorf("%s is of this node", f)
+			return fmt.Errorf("%s is local to this node", f)
 		}
 	}
 	return nil

@@ -133,5 +133,5 @@ func sharedWith(pid int) error {
 	if pid == 0 {
 		return nil
 	}
-	return fmt.Errorf("process %d has it, too", pid)
+	return fmt.Errorf("it is shared with process %d", pid)
 }

@@ -40,7 +40,7 @@ func (s *Snapshot) findPassed() error {
 
 func (s *Snapshot) peek(f *openFile) error {
 	if uint64(len(s.held))+number(f.info, "scm_fds", 10) > maxPassed {
-		return fmt.Errorf("more than %d descriptors are on their way; %w", maxPassed, socket.ErrBusy)
+		return fmt.Errorf("more than %d descriptors are queued in sockets; %w", maxPassed, socket.ErrBusy)
 	}
 	own, err := s.copyOf(f)
 	if err != nil {

@@ -48,14 +48,14 @@ func (f *openFile) process() (pid int, err error) {
 	name, far := strings.CutPrefix(f.link, farPidfds)
 	if !far {
 		if pid, err = strconv.Atoi(string(proc.Field(f.info, "Pid"))); err == nil && pid == 0 {
-			err = errors.New("its process is out of sight")
+			err = errors.New("the pidfd refers to a process outside this PID namespace")
 		}
 		return max(pid, 0), err
 	}
 	var state byte
 	var user, thread uint32
 	if _, err := fmt.Sscanf(name, "%c%x.%x.%x", &state, &user, &pid, &thread); err != nil {
-		return 0, fmt.Errorf("its name: %w", err)
+		return 0, fmt.Errorf("parse the name of the pidfd: %w", err)
 	}
 	if f.Flags &= unix.O_NONBLOCK; thread != 0 {
 		f.Flags |= pidfdThread
@@ -80,9 +80,9 @@ func describePidfd(s *Snapshot, f *openFile) error {
 	case s.keeper == nil:
 		return fmt.Errorf("a pidfd of another process, %d, cannot be saved", pid)
 	case id.PID(pid).Home() == 0:
-		return fmt.Errorf("it is a pidfd of process %d, which only this node knows", pid)
+		return fmt.Errorf("it is a pidfd of process %d, which is visible only on this node", pid)
 	case !isPipe(f) && !f.caught():
-		return fmt.Errorf("it is a pidfd of process %d, which no signal by it would reach from another node", pid)
+		return fmt.Errorf("it is a pidfd of process %d, and could not send signals from another node", pid)
 	}
 	if f.Values = []uint64{uint64(pid), of}; of != pidfdOfChild {
 		return nil
@@ -90,7 +90,7 @@ func describePidfd(s *Snapshot, f *openFile) error {
 	var user, saved uint64
 	status, _ := proc.File(pid, "status")
 	if _, err := fmt.Sscan(string(proc.Field(status, "Uid")), &user, new(uint64), &saved); err != nil {
-		return fmt.Errorf("its child %d has just ended; %w", pid, socket.ErrBusy)
+		return fmt.Errorf("its child %d has just exited; %w", pid, socket.ErrBusy)
 	}
 	f.Values = append(f.Values, user, saved)
 	return nil
@@ -126,13 +126,13 @@ func (r *Restorer) checkPidfds() error {
 			continue
 		}
 		if f.Values[1] == pidfdOfOther && r.filtered() {
-			return fmt.Errorf("descriptor %d is a pidfd of process %d, and it has a seccomp filter",
+			return fmt.Errorf("descriptor %d is a pidfd of process %d, and its holder has a seccomp filter",
 				f.first(), f.Values[0])
 		} else if f.Values[1] != pidfdOfChild || slices.Contains(r.Members, int32(f.Values[0])) {
 			continue
 		}
 		if exe, _ := os.Readlink(pathOf(int(f.Values[0]), "exe")); strings.HasPrefix(exe, "/memfd:"+proc.StandIn+" ") {
-			return fmt.Errorf("descriptor %d is a pidfd of its child %d, which no signal by it would reach from here",
+			return fmt.Errorf("descriptor %d is a pidfd of its child %d, and could not send signals from this node",
 				f.first(), f.Values[0])
 		}
 	}

@@ -23,7 +23,7 @@ func describePipe(s *Snapshot, f *openFile) error {
 	case !strings.HasPrefix(f.link, "pipe:"):
 		return s.leavePipe(f, errors.New("a fifo cannot be saved"))
 	case s.endUnseen(f):
-		return s.leavePipe(f, errors.New("its other end is out of sight"))
+		return s.leavePipe(f, errors.New("cannot find the other end of the pipe"))
 	}
 	if s.packets(f) {
 		f.Kind = kindPackets

@@ -134,7 +134,7 @@ func (r *Restorer) dropLater(b *inject.Batch) {
 	if r.puller == nil {
 		return
 	}
-	b.Call("do without huge pages", unix.SYS_PRCTL, unix.PR_SET_THP_DISABLE, 1)
+	b.Call("disable huge pages", unix.SYS_PRCTL, unix.PR_SET_THP_DISABLE, 1)
 	for _, a := range r.Areas {
 		for l := range slices.Chunk(a.Later, 2) {
 			if a.Staged {

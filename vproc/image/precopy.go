@@ -37,7 +37,7 @@ type Precopy struct {
 // CanPrecopy says why not.
 func (s *Snapshot) CanPrecopy() error {
 	if s.direct() {
-		return errors.New("devices write to it")
+		return errors.New("devices may write directly to its memory")
 	}
 	return nil
 }
@@ -214,7 +214,7 @@ func (s *Staging) holds(a *Area) bool {
 func (r *Restorer) unstage(b *inject.Batch) error {
 	s := r.Staging
 	if slices.ContainsFunc(r.Areas, func(a *Area) bool { return s.holds(a) || a.Staged && s == nil }) {
-		return errors.New("its memory is not where it was sent to")
+		return errors.New("its pre-copied memory is not at the expected address")
 	} else if s == nil {
 		return nil
 	}

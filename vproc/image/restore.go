@@ -82,7 +82,7 @@ func Prepare(ctx context.Context, pid int, in *Reader, move Move) (*Restorer, er
 // FitsOldTask fails unless the process can be restored in what it was before.
 func (p *Process) FitsOldTask() error {
 	if len(p.Timers) > 0 && !choosesTimerIDs() { // the kernel has given out those ids, and counts on
-		return errors.New("it has timers of timer_create(2), with which it can come back from Linux 6.15 on")
+		return errors.New("it has timer_create(2) timers, which require Linux 6.15 or later to return to this node")
 	}
 	return nil
 }
@@ -170,14 +170,14 @@ func (r *Restorer) furnish() error {
 // fill reads the rest of the stream.
 func (r *Restorer) fill() error {
 	if r.Provisional {
-		return fmt.Errorf("%w: it is provisional", ErrDamaged)
+		return fmt.Errorf("%w: the process description is only provisional", ErrDamaged)
 	}
 	err := r.records(func(h header, data []byte) error {
 		switch {
 		case h.Of == ofMemory:
 			return r.putPages(h.At, data)
 		case !r.carried[h.Of]:
-			return fmt.Errorf("%w: a record of inode %d", ErrDamaged, h.Of)
+			return fmt.Errorf("%w: unexpected record for inode %d", ErrDamaged, h.Of)
 		case r.Inodes[h.Of-1].PageSize != 0:
 			return r.Inodes[h.Of-1].writeHuge(r.found[h.Of-1], h.At, data)
 		}

@@ -42,7 +42,7 @@ func LeaveUndo(p *inject.Process) error {
 		})
 	}
 	if err != nil {
-		return fmt.Errorf("what it has to undo on semaphores: %w", err)
+		return fmt.Errorf("transfer its SEM_UNDO adjustments: %w", err)
 	}
 	return nil
 }
@@ -71,7 +71,7 @@ func keepUndo(pid int, all []sys.Adjustment) (rest []sys.Adjustment, err error) 
 	if err != nil {
 		return all, err
 	} else if len(rest) > 0 {
-		return rest, fmt.Errorf("the role iod cannot keep that of set %d", rest[0].Set)
+		return rest, fmt.Errorf("iod cannot store the adjustments of semaphore set %d", rest[0].Set)
 	}
 	return nil, nil
 }
@@ -105,7 +105,8 @@ func CheckUndo(p *inject.Process, uid, gid uint32) error {
 		return string(proc.Field(status, field)) != fmt.Sprintf("%d\t%[1]d\t%[1]d\t%[1]d", was)
 	}
 	if set, found := semopOf(p).Forfeited(p.PID, differs("Uid", uid) || differs("Gid", gid)); found {
-		return fmt.Errorf("it may hold a semaphore of set %d by SEM_UNDO, and has lost the right to alter that", set)
+		return fmt.Errorf(
+			"it may have SEM_UNDO adjustments in semaphore set %d, but no longer has permission to alter the set", set)
 	}
 	return nil
 }

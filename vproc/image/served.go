@@ -28,7 +28,7 @@ type Missing struct {
 func (s *Snapshot) Serve(inodes []uint32) error {
 	for _, f := range s.open {
 		if f.Stream == 0 && f.Inode != 0 && slices.Contains(inodes, f.Inode) {
-			if err := s.serve(f, false, errors.New("the other node does not have it")); err != nil {
+			if err := s.serve(f, false, errors.New("the target node does not have the file")); err != nil {
 				return fmt.Errorf("%s: %w", f, err)
 			}
 		}
@@ -51,7 +51,7 @@ func (s *Snapshot) takeServed(f *openFile) error {
 	if err := sharedWith(s.others.sharer(f)); err != nil {
 		return err
 	}
-	return s.serve(f, false, errors.New("it is on another node"))
+	return s.serve(f, false, errors.New("the file is on another node"))
 }
 
 // finishServed has the process open the file in the directory that it has got for it, unless it is at home.
@@ -60,7 +60,7 @@ func finishServed(r *Restorer, f *File, _ *inject.Batch) error {
 	if err != nil || flags&unix.O_PATH == 0 {
 		return err
 	}
-	fd, err := r.p.Main().Call("open it", unix.SYS_OPENAT, f.first(), served.Name,
+	fd, err := r.p.Main().Call("open the file", unix.SYS_OPENAT, f.first(), served.Name,
 		f.Flags&(unix.O_ACCMODE|unix.O_APPEND|unix.O_NONBLOCK|unix.O_SYNC))
 	if err != nil {
 		return err

@@ -198,7 +198,7 @@ func (r *Restorer) commons() (*Commons, error) {
 	if m, is := r.move.(Member); is && m.Commons() != nil {
 		return m.Commons(), nil
 	}
-	return nil, errors.New("it is the image of one of several processes")
+	return nil, errors.New("the image is part of a migration group and cannot be restored alone")
 }
 
 // offer keeps a copy of a descriptor for the others.
@@ -232,7 +232,7 @@ func (r *Restorer) common(key commonKey) (int, error) {
 	defer c.mu.Unlock()
 	fd, has := c.files[key]
 	if !has {
-		return -1, errors.New("the process that has it, too, has not arrived")
+		return -1, errors.New("the process that shares the file has not arrived")
 	}
 	return r.keep(unix.FcntlInt(uintptr(fd), unix.F_DUPFD_CLOEXEC, 0))
 }

@@ -27,7 +27,7 @@ const sharedTime = 10 * time.Second
 const shmDir = "/dev/shm/"
 
 // errNoRole says that a node has no role iod.
-var errNoRole = errors.New("this node shares no memory with others")
+var errNoRole = errors.New("distributed shared memory is not available on this node")
 
 func askIOD(ctx context.Context, method string, params, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, sharedTime)
@@ -100,7 +100,7 @@ func (s *Snapshot) takeShared(a area) error {
 func (r *Restorer) findShared(in *Inode) (int, error) {
 	switch {
 	case r.move == nil:
-		return -1, errors.New("it is the image of a process that was moving")
+		return -1, errors.New("the image belongs to a migration and cannot be restored as a checkpoint")
 	case r.DryRun || r.Provisional: // to join would stop the processes at its home
 		return -1, askIOD(r.ctx, api.MethodReleaseMemory, api.HeldMemory{}, nil)
 	}

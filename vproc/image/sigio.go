@@ -17,7 +17,7 @@ func (s *Snapshot) checkSIGIO(f *openFile) error {
 	if f.Flags&unix.O_ASYNC == 0 || f.Kind == kindCommon {
 		return nil
 	}
-	refusal := errors.New("it sends signals (O_ASYNC)")
+	refusal := errors.New("it uses signal-driven I/O (O_ASYNC)")
 	if f.Passed || f.Kind != kindSocket && f.Kind != kindCarrier {
 		return refusal
 	}

@@ -49,13 +49,13 @@ func Unfit(pid, filters int) error {
 	case pid == 1:
 		return errors.New("it is the init of its node")
 	case number(status, "Kthread", 10) != 0:
-		return errors.New("it is a thread of the kernel")
+		return errors.New("it is a kernel thread")
 	case bytes.HasPrefix(state, []byte("Z")):
-		return errors.New("it has ended, or its main thread has")
+		return errors.New("the process or its main thread has exited")
 	case tracer != 0:
-		return fmt.Errorf("it is traced, or being moved or saved, by %d", tracer)
+		return fmt.Errorf("it is traced, or being migrated or saved, by process %d", tracer)
 	case bytes.HasPrefix(state, []byte("T")):
-		return errors.New("it is stopped; let it go on first")
+		return errors.New("it is stopped; send it SIGCONT first")
 	}
 	return confined(pid, filters)
 }
@@ -96,7 +96,7 @@ func Take(p *inject.Process, filters int, l Leaving) (*Snapshot, error) {
 func (s *Snapshot) alone(filters int) error {
 	if same, err := sys.Compare(s.p.PID, int(number(s.status, "PPid", 10)), sys.KcmpVM, 0, 0); err == nil &&
 		same == 0 {
-		return errors.New("it has the memory of its parent")
+		return errors.New("it shares its parent's address space")
 	}
 	for _, t := range s.p.Threads {
 		if err := confined(t.TID, filters); err != nil {

@@ -26,7 +26,7 @@ func describeSocket(s *Snapshot, f *openFile) error {
 		if err := sharedWith(s.sharer(f)); err != nil {
 			return err
 		}
-		return s.leave(f, true, errors.New("a socket of the network cannot be saved"))
+		return s.leave(f, true, errors.New("a network socket cannot be saved"))
 	}
 	kind, failed := unix.GetsockoptInt(f.own, unix.SOL_SOCKET, unix.SO_TYPE)
 	_, alone := unix.Getpeername(f.own)
@@ -36,7 +36,7 @@ func describeSocket(s *Snapshot, f *openFile) error {
 	case name != "" && alone != nil:
 		return s.leaveNamed(f, name, kind)
 	case name+peerName != "" && kind == unix.SOCK_DGRAM: // they are no pair
-		return s.leaveSocket(f, fmt.Errorf("others find it or its peer as %s", cmp.Or(name, peerName)))
+		return s.leaveSocket(f, fmt.Errorf("the socket or its peer is bound to %s", cmp.Or(name, peerName)))
 	}
 	peer, shut := uint64(unconnected), uint64(0)
 	if alone == nil {
@@ -65,13 +65,14 @@ func describeSocket(s *Snapshot, f *openFile) error {
 func (s *Snapshot) leaveNamed(f *openFile, name string, kind int) (err error) {
 	switch sharer := s.sharer(f); {
 	case s.keeper == nil:
-		return fmt.Errorf("others find it as %s, on this node only", name)
+		return fmt.Errorf("the socket is bound to %s, a name local to this node", name)
 	case sharer != 0:
 		return sharedWith(sharer)
 	case f.carries():
-		return fmt.Errorf("descriptors are on their way through it; %w", socket.ErrBusy)
+		return fmt.Errorf("descriptors are queued in the socket; %w", socket.ErrBusy)
 	case kind != unix.SOCK_DGRAM && !usock.Listens(f.own):
-		return fmt.Errorf("it has the name %s, and neither listens nor is connected; %w", name, socket.ErrBusy)
+		return fmt.Errorf("the socket is bound to %s, but is neither listening nor connected; %w",
+			name, socket.ErrBusy)
 	}
 	f.Kind = kindSteered
 	f.Data, err = s.keeper.TakeNamed(f.own, s.boundOnCFS(f))
@@ -81,7 +82,7 @@ func (s *Snapshot) leaveNamed(f *openFile, name string, kind int) (err error) {
 // leaveSocket is for a connected one of unix(7) that cannot be taken whole, for a reason.
 func (s *Snapshot) leaveSocket(f *openFile, why error) error {
 	if f.carries() {
-		return fmt.Errorf("descriptors are on their way through it, and %w; %w", why, socket.ErrBusy)
+		return fmt.Errorf("descriptors are queued in the socket, and %w; %w", why, socket.ErrBusy)
 	}
 	sharer := s.sharer(f)
 	if unread, _ := unix.IoctlGetInt(f.own, unix.SIOCINQ); sharer != 0 &&
@@ -95,7 +96,7 @@ func (s *Snapshot) leaveSocket(f *openFile, why error) error {
 func (s *Snapshot) peerOf(f *openFile) (peer, shut uint64, err error) {
 	d, err := usock.Diagnose(f.own)
 	if err != nil {
-		return 0, 0, fmt.Errorf("its peer is not known: %w", err)
+		return 0, 0, fmt.Errorf("cannot identify the socket's peer: %w", err)
 	}
 	if d.Peer == 0 && sys.Events(f.own, 0)&unix.POLLHUP != 0 {
 		return peerClosed, uint64(d.Shutdown), nil
@@ -103,7 +104,7 @@ func (s *Snapshot) peerOf(f *openFile) (peer, shut uint64, err error) {
 	link := fmt.Sprintf("socket:[%d]", d.Peer)
 	i := slices.IndexFunc(s.open, func(o *openFile) bool { return o.link == link })
 	if i < 0 || s.sharer(f) != 0 || s.sharer(s.open[i]) != 0 {
-		return 0, 0, errors.New("another process has its peer")
+		return 0, 0, errors.New("another process holds the socket's peer")
 	}
 	return d.Peer, uint64(d.Shutdown), nil
 }
@@ -144,7 +145,7 @@ func (r *Restorer) fillSockets() (err error) {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("fill its sockets: %w", err)
+		return fmt.Errorf("restore its socket queues: %w", err)
 	}
 	return nil
 }

@@ -67,7 +67,7 @@ func WriteHead(to io.Writer, p *Process) (*Writer, error) {
 		return nil, err
 	}
 	if len(b) > maxHead {
-		return nil, fmt.Errorf("its description has %d bytes, at most %d", len(b), maxHead)
+		return nil, fmt.Errorf("the process description has %d bytes; the limit is %d", len(b), maxHead)
 	}
 	w := &Writer{w: bufio.NewWriterSize(to, maxData/4)}
 	_, _ = w.w.Write(append([]byte(magic), p.version())) // its error stays
@@ -100,10 +100,11 @@ func ReadHead(from io.Reader) (*Reader, error) {
 		return nil, err
 	}
 	if string(first[:len(magic)]) != magic {
-		return nil, errors.New("it is no image of a process")
+		return nil, errors.New("not a process image")
 	}
 	if v := first[len(magic)]; v < 1 || v > version {
-		return nil, fmt.Errorf("the image is of version %d, and this ssi knows those up to %d", v, version)
+		return nil, fmt.Errorf("the image has version %d, but this ssi supports only versions up to %d; upgrade ssi",
+			v, version)
 	}
 	r := &Reader{Process: &Process{}, r: from}
 	h, data, err := r.record(maxHead)
@@ -111,7 +112,7 @@ func ReadHead(from io.Reader) (*Reader, error) {
 		return nil, err
 	}
 	if h.Of != ofProcess || proto.Unmarshal(data, r.Process) != nil || !r.Process.whole() {
-		return nil, fmt.Errorf("%w: it describes no process", ErrDamaged)
+		return nil, fmt.Errorf("%w: invalid process description", ErrDamaged)
 	}
 	return r, nil
 }
@@ -120,20 +121,20 @@ func ReadHead(from io.Reader) (*Reader, error) {
 func (r *Reader) record(most uint32) (h header, data []byte, err error) {
 	if err = binary.Read(r.r, binary.LittleEndian, &h); err == nil {
 		if h.Size > most {
-			return h, nil, fmt.Errorf("%w: a record of %d bytes", ErrDamaged, h.Size)
+			return h, nil, fmt.Errorf("%w: a record of %d bytes is too long", ErrDamaged, h.Size)
 		}
 		r.data = slices.Grow(r.data[:0], int(h.Size)+4)[:h.Size+4]
 		_, err = io.ReadFull(r.r, r.data)
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		err = fmt.Errorf("%w: it ends too early", ErrDamaged)
+		err = fmt.Errorf("%w: unexpected end of data", ErrDamaged)
 	}
 	if err != nil {
 		return h, nil, err
 	}
 	data = r.data[:h.Size]
 	if r.sum = sum(r.sum, h, data); r.sum != binary.LittleEndian.Uint32(r.data[h.Size:]) {
-		return h, nil, fmt.Errorf("%w: a checksum is wrong", ErrDamaged)
+		return h, nil, fmt.Errorf("%w: checksum mismatch", ErrDamaged)
 	}
 	return h, data, nil
 }

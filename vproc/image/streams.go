@@ -19,7 +19,7 @@ const (
 	KindStream   = "stream"
 )
 
-var errForeignTerminal = errors.New("a terminal that is not its standard input, output or error cannot be taken along")
+var errForeignTerminal = errors.New("a terminal can be saved or migrated only as standard input, output or error")
 
 // Streams are the standard streams of a process whose real ones are on another node: this process has their other
 // ends. They stay, under whatever descriptors, and nothing else does.
@@ -111,7 +111,7 @@ func reopenTerminal(r *Restorer, f *File) (int, error) {
 		return -1, err
 	}
 	if _, err := unix.IoctlGetTermios(fd, unix.TCGETS); err != nil {
-		return -1, fmt.Errorf("descriptor %d has to be a terminal here, too", f.Stream-1)
+		return -1, fmt.Errorf("descriptor %d must be a terminal, as it was when the process was saved", f.Stream-1)
 	}
 	return r.openAgain(fd, int(f.Flags))
 }

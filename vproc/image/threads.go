@@ -103,7 +103,7 @@ func (t *Thread) takeScheduling() error {
 func (r *Restorer) checkThreads() error {
 	for _, t := range r.Threads[1:] {
 		if unix.Access(pathOf(int(t.Tid), ""), unix.F_OK) == nil {
-			return fmt.Errorf("the number of its thread %d is taken", t.Tid)
+			return fmt.Errorf("its thread ID %d is in use", t.Tid)
 		}
 	}
 	if err := r.checkFilters(); err != nil {

@@ -82,7 +82,7 @@ func parseTimer(entry string) (*Timer, error) {
 	// The kernel does not tell which thread has made a timer of its own time: CPUCLOCK_PERTHREAD of PID 0.
 	const ownThread = -2
 	if t.Id > maxTimer || t.Clock == unix.CLOCK_THREAD_CPUTIME_ID || t.Clock == ownThread {
-		return nil, fmt.Errorf("timer %d counts the time of a thread, or has an id above %d", t.Id, maxTimer)
+		return nil, fmt.Errorf("timer %d measures a thread's CPU time, or has an ID above %d", t.Id, maxTimer)
 	}
 	if how == "none" {
 		e.Notify = notifyNone
@@ -122,7 +122,7 @@ func (r *Restorer) setTimers() error {
 	var b inject.Batch
 	silent, next, chooses := inject.Bytes(sigevent{Notify: notifyNone}), int32(0), choosesTimerIDs()
 	if chooses {
-		b.Call("choose the ids of its timers", unix.SYS_PRCTL, prTimerIDs, timerIDsOn)
+		b.Call("restore its timer IDs", unix.SYS_PRCTL, prTimerIDs, timerIDsOn)
 	}
 	for _, t := range r.Timers {
 		id := b.Words(uint64(t.Id))
@@ -139,7 +139,7 @@ func (r *Restorer) setTimers() error {
 		b.Call("timer_settime", unix.SYS_TIMER_SETTIME, t.Id, 0, later(t.Setting, passed, time.Nanosecond), 0)
 	}
 	if chooses {
-		b.Call("choose the ids of its timers", unix.SYS_PRCTL, prTimerIDs, timerIDsOff)
+		b.Call("restore its timer IDs", unix.SYS_PRCTL, prTimerIDs, timerIDsOff)
 	}
 	for which, setting := range r.Itimers {
 		if which == unix.ITIMER_REAL {
@@ -181,7 +181,7 @@ func (r *Restorer) setClocks() error {
 	if !jumps {
 		return nil
 	}
-	const what = "give it clocks of its own"
+	const what = "set up its time namespace"
 	main := r.p.Main()
 	if _, err := main.Call(what, unix.SYS_UNSHARE, unix.CLONE_NEWTIME); err != nil {
 		return err

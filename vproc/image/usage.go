@@ -44,7 +44,7 @@ func (r *Restorer) setUsage() error {
 	var a usage.Account
 	clocks := make([]time.Duration, 1+len(r.Threads))
 	if n := min(binary.Size(a), len(r.Used)); !wire.Decode(r.Used[:n], &a) || !wire.Decode(r.Used[n:], clocks) {
-		return fmt.Errorf("%w: its CPU time", ErrDamaged)
+		return fmt.Errorf("%w: invalid CPU time", ErrDamaged)
 	}
 	a.Age, a.Elapsed = a.Age+r.passed(), a.Elapsed+int64(r.passed()/usage.Tick)+1
 	_ = usage.Set(r.p.PID, a) // a full /run is no reason to lose it
