@@ -130,9 +130,9 @@ func (b *Balancer) held(t *Task, now time.Time) string {
 	case t.Unfit != "":
 		return t.Unfit
 	case now.Before(h.until):
-		return "it could not move: " + h.why
+		return "its last migration failed: " + h.why
 	case back || (t.Guest || t.Before > 0) && t.Age < min(max(t.Before, guestRest), returnRest):
-		return "it has only just come"
+		return "it arrived only recently"
 	case h.seen.Equal(h.since):
 		return "it has only just become busy"
 	}
@@ -193,7 +193,7 @@ func (b *Balancer) Explain(t Table, now time.Time) []Decision {
 	}
 	for _, l := range t {
 		if why := l.Unusable(now); why != "" && l.Node != b.self && len(b.tasks) > 0 {
-			all = append(all, Decision{Why: fmt.Sprintf("node %d gets nothing: %s", l.Node, why)})
+			all = append(all, Decision{Why: fmt.Sprintf("node %d is not a target: %s", l.Node, why)})
 		}
 	}
 	return all

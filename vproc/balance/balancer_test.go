@@ -38,14 +38,14 @@ func TestReasons(t *testing.T) {
 		{Task{}, table(now, 4, 3), 0, "clearly faster"},
 		{Task{}, table(now, 41, 39), 0, "clearly faster"},
 		{Task{}, nil, 0, "not known"},
-		{Task{}, append(table(now, 4), table(now.Add(-time.Minute), 0, 0)[1]), 0, "node 2 gets nothing"},
-		{Task{}, append(table(now, 4), table(now.Add(time.Minute), 0, 0)[1]), 0, "not told its load lately"},
+		{Task{}, append(table(now, 4), table(now.Add(-time.Minute), 0, 0)[1]), 0, "node 2 is not a target"},
+		{Task{}, append(table(now, 4), table(now.Add(time.Minute), 0, 0)[1]), 0, "not reported its load recently"},
 		{Task{Threads: 4}, table(now, 4, 0), 0, "no node has room for its 4 busy threads"},
 		{Task{Bytes: 1 << 30, CPU: time.Hour}, table(now, 4, 0), 0, "and 1024 MiB"},
 		{Task{Bytes: 100 << 20}, table(now, 4, 0), 0, "would save 0.50 s and cost 1.03 s"},
 		{Task{Bytes: 100 << 20, CPU: time.Minute}, table(now, 4, 0), 2, "would save 30.00 s"},
 		{Task{Channels: 2}, table(now, 4, 0), 0, "2 sockets and pipes"},
-		{Task{Guest: true, Age: time.Second}, table(now, 4, 0), 0, "just come"},
+		{Task{Guest: true, Age: time.Second}, table(now, 4, 0), 0, "arrived only recently"},
 		{Task{Unfit: "it is pinned"}, table(now, 4, 0), 0, "it is pinned"},
 	} {
 		b := watch(New(1), c.task, now)

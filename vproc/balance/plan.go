@@ -119,13 +119,13 @@ func (p *plan) consider(t *Task) {
 	switch {
 	case t.Guest && to.pace(to.expected()+t.Threads) < margin*p.own.pace(int(p.own.Recent)):
 		p.stuck = true // else it would flee from each burst, round and round
-		p.stays[t.PID] = "it is a guest, and its node has been this busy for a moment only"
+		p.stays[t.PID] = "it came from another node, and this node has been busy only briefly"
 	case gain <= t.cost():
 		p.stuck = true
 		p.stays[t.PID] = fmt.Sprintf("a move to node %d %s (%d MiB, %d sockets and pipes)", to.Node, sum, t.Bytes>>20,
 			t.Channels)
 	case !p.budget.Take(p.now):
-		p.end = "its node has made as many moves as it may for the moment"
+		p.end = "its node has reached the migration rate limit"
 	default:
 		p.moves = append(p.moves, Decision{PID: t.PID, Name: t.Name, To: to.Node, Why: fmt.Sprintf(
 			"%s here, %s there; it %s", crowd(p.own, p.own.Running), crowd(to, to.expected()), sum)})

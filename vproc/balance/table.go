@@ -47,10 +47,10 @@ type Table []Load
 // Unusable is why a node is left out of all decisions, or empty.
 func (l *Load) Unusable(now time.Time) string {
 	if age := now.Sub(l.At); l.Closed == "" && (age < 0 || age > MaxAge) {
-		return "it has not told its load lately"
+		return "it has not reported its load recently"
 	}
 	if what := l.Nonsense(); what != "" {
-		return "its report makes no sense: " + what
+		return "its load report is invalid: " + what
 	}
 	return l.Closed
 }
@@ -64,9 +64,9 @@ func (l *Load) Nonsense() string {
 	case l.Speed != 0 && (l.Speed < minSpeed || l.Speed > maxSpeed):
 		return fmt.Sprintf("%d MHz", l.Speed)
 	case l.Running < 0 || l.Running > maxTasks || !(l.Recent >= 0 && l.Recent <= maxTasks): // NaN too
-		return fmt.Sprintf("%d tasks, lately %g", l.Running, l.Recent)
+		return fmt.Sprintf("%d tasks, recent average %g", l.Running, l.Recent)
 	case l.Offers < 0 || l.Offers > maxTasks:
-		return fmt.Sprintf("%d processes to give away", l.Offers)
+		return fmt.Sprintf("%d processes to migrate", l.Offers)
 	case min(l.CPUPressure, l.MemPressure) < 0 || max(l.CPUPressure, l.MemPressure) > 100:
 		return fmt.Sprintf("a pressure of %d%% and %d%%", l.CPUPressure, l.MemPressure)
 	case l.MemTotal == 0 || l.MemTotal > maxMemory || l.MemAvailable > l.MemTotal:

@@ -127,7 +127,7 @@ func (p *Process) open() (err error) {
 	}
 	for _, t := range p.Threads {
 		if !t.Registers.Is64Bit() {
-			return errors.New("it is a program of 32 bits")
+			return errors.New("it is a 32-bit program")
 		}
 		if err := t.leaveSequence(); err != nil {
 			return err
@@ -191,7 +191,7 @@ func (p *Process) Release() error {
 	}
 	_, _ = p.Memory.Close(), unix.Close(p.pidfd)
 	if err != nil {
-		return fmt.Errorf("let process %d go: %w", p.PID, err)
+		return fmt.Errorf("detach from process %d: %w", p.PID, err)
 	}
 	return nil
 }

@@ -24,7 +24,7 @@ const (
 )
 
 // ErrEnded is the error about a thread that was killed meanwhile.
-var ErrEnded = errors.New("it has ended")
+var ErrEnded = errors.New("the process has exited")
 
 // Thread is one of a Process. It goes on with its Registers and its Mask.
 type Thread struct {
@@ -75,7 +75,7 @@ func (t *Thread) awaitStop(ctx context.Context) error {
 		case time.Since(began) < eagerTime:
 			nap()
 		case retry.Pause(ctx, eagerTime) != nil:
-			err = errors.New("it sleeps in the kernel and cannot be interrupted")
+			err = errors.New("the thread is in uninterruptible sleep")
 		}
 		if err != nil {
 			return fmt.Errorf("stop thread %d: %w", t.TID, err)
@@ -211,7 +211,7 @@ func (t *Thread) until(goOn func(tid, signal int) error, by unix.Signal) error {
 		case ws.StopSignal() == unix.SIGSTOP: // it holds when the process is let go
 			pass = int(unix.SIGSTOP)
 		default:
-			return fmt.Errorf("thread %d gets %s", t.TID, unix.SignalName(ws.StopSignal()))
+			return fmt.Errorf("thread %d received %s", t.TID, unix.SignalName(ws.StopSignal()))
 		}
 	}
 }

@@ -8,7 +8,7 @@ import (
 )
 
 // errDying is the error about a thread that was killed, and has stopped once more: see PTRACE_O_TRACEEXIT.
-var errDying = errors.New("it is ending")
+var errDying = errors.New("the process is exiting")
 
 // Witness has the thread make a call that never sleeps, returns 0 if it succeeds, and changes something that outlives
 // the process. So it tells of the success also if the process is killed meanwhile. It is not for one that is bound.

@@ -37,9 +37,9 @@ func (p *Process) Occupy(at uint64) error {
 		return err
 	}
 	var b Batch
-	b.Call("map the workshop", unix.SYS_MMAP, at, WorkshopSize, unix.PROT_READ|unix.PROT_WRITE,
+	b.Call("create the scratch mapping", unix.SYS_MMAP, at, WorkshopSize, unix.PROT_READ|unix.PROT_WRITE,
 		unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE|unix.MAP_FIXED_NOREPLACE, -1, 0)
-	b.Call("map the workshop", unix.SYS_MPROTECT, at, codeSize, unix.PROT_READ|unix.PROT_EXEC)
+	b.Call("create the scratch mapping", unix.SYS_MPROTECT, at, codeSize, unix.PROT_READ|unix.PROT_EXEC)
 	if err := cmp.Or(p.Main().Run(&b), p.Tidy()); err != nil {
 		return err
 	}

@@ -53,7 +53,7 @@ func namesOf(pid int, p program) ([]string, error) {
 	}
 	// The kernel opens an interpreter with a lock that who wants to trace the process would wait for.
 	if loadlist.OfNode(path.Clean(file)) || !p.isAt(pid, file) {
-		return nil, fmt.Errorf("it is the interpreter of %.80q; register that", file)
+		return nil, fmt.Errorf("it is the interpreter of %.80q; register the script instead", file)
 	}
 	names, err := loadlist.Names(dir, slices.Concat([]string{file}, argv[min(1, len(argv)):]), env)
 	return append(names, file), err
@@ -71,15 +71,15 @@ func mayLeave(pid int, p program) error {
 	switch ssi := loadlist.FileOf(&own); {
 	case loadlist.FileOf(&caller) == ssi, loadlist.FileOf(&p.stat) == ssi, // onnode has chosen, or is going to
 		!p.listed && path.Base(path.Dir(p.path)) == "sbin":
-		return errno.New(errno.Permission, "", 0, "it is meant to run here")
+		return errno.New(errno.Permission, "", 0, "it must run on this node")
 	case p.stat.Mode&(unix.S_ISUID|unix.S_ISGID) != 0:
 		return errors.New("it is set-user-ID or set-group-ID")
 	case string(proc.Field(status, "Threads")) != "1":
-		return errors.New("its caller has threads")
+		return errors.New("its caller is multithreaded")
 	}
 	for _, fd := range fds {
 		if fd > unix.Stderr && inherited(pid, fd) {
-			return fmt.Errorf("it has descriptor %d", fd)
+			return fmt.Errorf("it inherits descriptor %d", fd)
 		}
 	}
 	return nil
@@ -119,7 +119,7 @@ func callOf(pid int) (file string, argv, env []string, err error) {
 		_ = unix.Nanosleep(&unix.Timespec{Nsec: 50000}, nil)
 	}
 	if call.Nr != unix.SYS_EXECVE || runtime.GOARCH != "amd64" {
-		return "", nil, nil, cmp.Or(err, errors.New("it is not started by the execve of x86-64"))
+		return "", nil, nil, cmp.Or(err, errors.New("it was not started by the x86-64 execve(2)"))
 	}
 	name, e := sys.ReadText(pid, call.Args[0], unix.PathMax, unix.ENAMETOOLONG)
 	argv, e1 := texts(pid, call.Args[1])

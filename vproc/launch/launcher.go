@@ -114,7 +114,8 @@ func (l *Launcher) serve(group *os.File) {
 			return
 		}
 		if err != nil && l.mayLog() { // it is about one event, which is gone
-			l.c.Log.Warn("an execve has failed, for its file could not be opened here", "op", "loadlevel", "err", err)
+			l.c.Log.Warn("execve failed because the program file could not be opened on this node", "op", "loadlevel",
+				"err", err)
 		}
 		for rest := b[:n]; len(rest) >= unix.FAN_EVENT_METADATA_LEN; rest = rest[unix.FAN_EVENT_METADATA_LEN:] {
 			file, pid := binary.NativeEndian.Uint32(rest[16:]), binary.NativeEndian.Uint32(rest[20:])
@@ -196,7 +197,8 @@ func (l *Launcher) place(h held) {
 		if err == nil {
 			on = j.Node
 		} else if p.listed && !errno.Is(err, errno.Permission) && l.mayLog() { // else it is meant to stay
-			l.c.Log.Info("a program begins here though another node has more room", "op", "loadlevel", "pid", h.pid,
+			l.c.Log.Info("starting a program locally although another node is less loaded", "op", "loadlevel",
+				"pid", h.pid,
 				"program", p.path, "peer", j.Node, "err", err)
 		}
 	}

@@ -160,7 +160,7 @@ func (l *Leveller) complain(table balance.Table) {
 	for _, load := range table {
 		why := load.Nonsense()
 		if why != "" && !l.nonsense[load.Node] {
-			l.c.Log.Warn("a node is left out of load levelling: its report makes no sense", "op", "level",
+			l.c.Log.Warn("excluding a node from load levelling: its load report is invalid", "op", "level",
 				"peer", load.Node, "err", why)
 		}
 		l.nonsense[load.Node] = why != ""
@@ -179,10 +179,10 @@ func (l *Leveller) move(ctx context.Context, d balance.Decision) {
 	defer l.mu.Unlock()
 	if err == nil {
 		l.balancer.Moved(d, time.Now())
-		l.c.Log.Info("a process has moved to level the load", "op", "level", "pid", d.PID, "name", d.Name,
+		l.c.Log.Info("migrated a process to level the load", "op", "level", "pid", d.PID, "name", d.Name,
 			"peer", d.To, "why", d.Why)
 	} else if l.balancer.Refused(d, err.Error(), time.Now()) {
-		l.c.Log.Info("a process cannot move to level the load, and is left alone", "op", "level", "pid", d.PID,
+		l.c.Log.Info("cannot migrate a process to level the load; skipping it", "op", "level", "pid", d.PID,
 			"name", d.Name, "peer", d.To, "err", err)
 	}
 }

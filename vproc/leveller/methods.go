@@ -104,7 +104,7 @@ func (l *Leveller) explain(ctx context.Context, _ *ExplainRequest) (*ExplainRepl
 		}
 		tasks, _, next, err := l.look(known)
 		if err != nil {
-			return nil, fmt.Errorf("look at the processes: %w", err)
+			return nil, fmt.Errorf("list processes: %w", err)
 		}
 		b.Observe(tasks, time.Now())
 		if known = next; len(tasks) == 0 {
@@ -123,7 +123,7 @@ func (l *Leveller) explain(ctx context.Context, _ *ExplainRequest) (*ExplainRepl
 	}
 	if all = append(all, b.Explain(table, time.Now())...); len(all) > maxLines {
 		all = append(all[:maxLines],
-			balance.Decision{Why: fmt.Sprintf("%d more lines are left out", len(all)-maxLines)})
+			balance.Decision{Why: fmt.Sprintf("%d more lines omitted", len(all)-maxLines)})
 	}
 	reply := &ExplainReply{}
 	for _, d := range all {

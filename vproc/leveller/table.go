@@ -82,7 +82,7 @@ func (t *table) take(e *entry, l api.Load, asked time.Time) {
 	case l.Error != "":
 		load.Closed = l.Error
 	case l.Levelling == nil:
-		load.Closed = "its version of ssi does not level loads"
+		load.Closed = "its version of ssi does not support load levelling"
 	case !*l.Levelling:
 		load.Closed = off
 	}

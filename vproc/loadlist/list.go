@@ -65,7 +65,7 @@ func (l *List) addFile(root *os.File, file, name string) (problems []string) {
 		}
 	}
 	if more := len(problems) - maxProblems; more > 0 {
-		problems = append(problems[:maxProblems], fmt.Sprintf("%s: %d more lines do not count", name, more))
+		problems = append(problems[:maxProblems], fmt.Sprintf("%s: %d more lines are ignored", name, more))
 	}
 	return problems
 }
@@ -118,12 +118,12 @@ func (l *List) add(root *os.File, name string) error {
 			found = l.add(root, dir+"/"+name) == nil || found
 		}
 		if !found {
-			return fmt.Errorf("%.80q is no program in %s", name, searched)
+			return fmt.Errorf("%.80q is not a program in %s", name, searched)
 		}
 		return nil
 	}
 	if OfNode(path.Clean(name)) {
-		return fmt.Errorf("%.80q is in a directory that each node has for itself", name)
+		return fmt.Errorf("%.80q is in a node-local directory", name)
 	}
 	fd, st, err := regular(root, name)
 	if err != nil {

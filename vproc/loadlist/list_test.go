@@ -45,12 +45,12 @@ func TestRead(t *testing.T) {
 		{"gcc\rcc\r", "/bin/gcc", ""},
 		{"\xff\xfec\x00c\x00\r\x00\n\x00", "/usr/bin/cc", ""},
 		{"\xfe\xff\x00c\x00c", "/usr/bin/cc", ""},
-		{"cc -O2\ncc", "/usr/bin/cc", `:1: "cc -O2" is no program in /usr/local/bin`},
+		{"cc -O2\ncc", "/usr/bin/cc", `:1: "cc -O2" is not a program in /usr/local/bin`},
 		{"cc\r\n/opt/gone", "/usr/bin/cc", `:2: "/opt/gone": no such file`},
 		{"bin/cc", "", "neither an absolute path"},
 		{"/opt", "", "not a regular file"},
 		{"/opt/data", "", "not executable"},
-		{"/tmp/a.out", "", "each node has for itself"},
+		{"/tmp/a.out", "", "node-local directory"},
 		{"c\x00c\ncc", "/usr/bin/cc", "control character"},
 		{strings.Repeat("x", 5000) + "\ncc", "/usr/bin/cc", "too long"},
 		{strings.Repeat("cc\n", 2000), "/usr/bin/cc", ":1025: more than 1024 programs"},
@@ -166,8 +166,8 @@ func TestNames(t *testing.T) {
 		"sh|-c|cc a.c 2>/tmp/log":         "error: it names",
 		"diff|/dev/fd/63|b":               "error: it names",
 		"/usr/bin/mktemp":                 "error: mktemp",
-		"sh|-c|cd x && make":              "error: it takes jobs",
-		"cc|-flto=auto":                   "error: it takes jobs",
+		"sh|-c|cd x && make":              "error: it uses make's jobserver",
+		"cc|-flto=auto":                   "error: it uses make's jobserver",
 	} {
 		names, err := Names("/srv", strings.Split(command, "|"), fifo)
 		if !slices.Contains(names, want) && !strings.HasPrefix(fmt.Sprint("error: ", err), want) {

@@ -22,7 +22,7 @@ func OfNode(name string) bool {
 // the script of a shell. The error says why the command means this node, as far as the words show that.
 func Names(dir string, argv, env []string) ([]string, error) {
 	if OfNode(dir) {
-		return nil, fmt.Errorf("its working directory %.80q is of this node", dir)
+		return nil, fmt.Errorf("its working directory %.80q is local to this node", dir)
 	}
 	fifo := slices.ContainsFunc(env, func(v string) bool {
 		return strings.HasPrefix(v, "MAKEFLAGS=") && strings.Contains(v, "--jobserver-auth=fifo:")
@@ -32,9 +32,9 @@ func Names(dir string, argv, env []string) ([]string, error) {
 		for _, word := range wordsIn(arg) {
 			switch base := path.Base(word); {
 			case base == "mktemp" || base == "tempfile":
-				return nil, fmt.Errorf("%s makes a file of this node for others", base)
+				return nil, fmt.Errorf("%s creates a node-local file that other programs use", base)
 			case fifo && takesJobs(base):
-				return nil, errors.New("it takes jobs from a fifo of make, which is of this node")
+				return nil, errors.New("it uses make's jobserver fifo, which is local to this node")
 			}
 			if !path.IsAbs(word) {
 				word = strings.TrimSuffix(dir, "/") + "/" + word
@@ -43,7 +43,7 @@ func Names(dir string, argv, env []string) ([]string, error) {
 			case i == 0, known[word],
 				slices.Contains([]string{"/dev/null", "/dev/zero", "/dev/random", "/dev/urandom"}, clean):
 			case OfNode(clean):
-				return nil, fmt.Errorf("it names %.80q, which is of this node", clean)
+				return nil, fmt.Errorf("it names %.80q, which is local to this node", clean)
 			case len(names) == maxNames:
 				return nil, fmt.Errorf("it has more than %d words that may be files", maxNames)
 			default:

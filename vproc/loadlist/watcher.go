@@ -65,7 +65,7 @@ func (w *Watcher) look(root *os.File) *List {
 	before, now := w.List(), read(root)
 	for _, p := range slices.Concat(now.Problems, now.own) {
 		if !slices.Contains(before.Problems, p) && !slices.Contains(before.own, p) {
-			w.Log.Warn("load levelling passes over a line", "op", "loadlevel", "err", p)
+			w.Log.Warn("ignoring a line of the load levelling list", "op", "loadlevel", "err", p)
 		}
 	}
 	w.list.Store(now)

@@ -61,7 +61,7 @@ func (p *Pull) fetchAll() {
 		if p.answered || failing.IsZero() {
 			p.answered, failing = false, time.Now()
 		} else if time.Since(failing) > Patience {
-			p.end(fmt.Errorf("no page has come from node %d for %v: %w", p.From, Patience, err))
+			p.end(fmt.Errorf("no page received from node %d for %v: %w", p.From, Patience, err))
 		}
 	}
 }
@@ -102,7 +102,7 @@ func (p *Pull) fetchBy(conn net.Conn) error {
 			return err
 		}
 		if answer.At == gone {
-			p.end(fmt.Errorf("node %d has it no more", p.From))
+			p.end(fmt.Errorf("node %d no longer has the process's memory", p.From))
 			return nil
 		}
 		if _, err := io.ReadFull(in, room[:answer.size()]); err != nil {
@@ -147,7 +147,7 @@ func (p *Pull) take(answer chunk, data []byte) error {
 	if p.conn == nil {
 		return nil
 	} else if len(p.asked) == 0 || answer.At != p.asked[0].At {
-		return fmt.Errorf("node %d has sent other pages than it was asked for", p.From)
+		return fmt.Errorf("node %d sent pages that were not requested", p.From)
 	}
 	asked, took := p.asked[0].chunk, time.Since(p.asked[0].sent)
 	if p.quickest = min(p.quickest, took); took < p.quickest+max(queueTime, p.quickest/2) {
@@ -174,7 +174,7 @@ func (p *Pull) take(answer chunk, data []byte) error {
 			_ = unix.Nanosleep(&unix.Timespec{Nsec: 1000}, nil) // the thread of the event has to run
 			p.mu.Lock()
 		case err != nil:
-			return fmt.Errorf("its pages at %#x: %w", asked.At, err)
+			return fmt.Errorf("install pages at %#x: %w", asked.At, err)
 		}
 	}
 	return nil

@@ -19,7 +19,7 @@ import (
 )
 
 // errReturned is the good end of a loan.
-var errReturned = errors.New("it needs no more pages")
+var errReturned = errors.New("the target needs no more pages")
 
 // Loan is the memory of a process that leaves. It outlives the process, and must be closed.
 type Loan struct {
@@ -43,7 +43,7 @@ func (s *Service) Lend(token Token, to id.Node, pid int, at uint64) (*Loan, erro
 	l := &Loan{s: s, token: token, to: to, memory: memory, heard: make(chan struct{}, 1)}
 	if l.release, err = sys.HoldMemory(memory, at); err != nil {
 		_ = memory.Close()
-		return nil, fmt.Errorf("keep its memory: %w", err)
+		return nil, fmt.Errorf("retain the process's memory: %w", err)
 	}
 	l.ctx, l.end = context.WithCancelCause(s.ctx)
 	s.mu.Lock()
@@ -59,7 +59,7 @@ func (l *Loan) Wait() error {
 		case <-l.ctx.Done():
 		case <-l.heard:
 		case <-time.After(Patience + silentTime):
-			l.end(fmt.Errorf("node %d has not asked for %v", l.to, Patience))
+			l.end(fmt.Errorf("node %d has requested no page for %v", l.to, Patience))
 		}
 	}
 	if err := context.Cause(l.ctx); !errors.Is(err, errReturned) {
@@ -76,7 +76,7 @@ func (l *Loan) Close() {
 	if l == nil {
 		return
 	}
-	l.end(errors.New("the process has stayed"))
+	l.end(errors.New("the process did not migrate"))
 	l.s.mu.Lock()
 	delete(l.s.loans, l.token)
 	l.s.mu.Unlock()
@@ -113,7 +113,7 @@ func (l *Loan) serve(in io.Reader, conn net.Conn) bool {
 			return true
 		}
 		if c.At == gone {
-			l.end(fmt.Errorf("node %d has given it up", l.to))
+			l.end(fmt.Errorf("node %d abandoned the transfer", l.to))
 			return true
 		}
 		if c.Pages == 0 {
@@ -142,7 +142,7 @@ func (l *Loan) read(c chunk, room []byte) ([]byte, error) {
 	for start, end := range c.runs() {
 		run := room[size:][:end-start]
 		if _, err := l.memory.ReadAt(run, int64(start)); err != nil {
-			return nil, fmt.Errorf("its memory at %#x: %w", start, err)
+			return nil, fmt.Errorf("read memory at %#x: %w", start, err)
 		}
 		for ; len(run) > 0; start, run = start+pageSize, run[pageSize:] {
 			if !bytes.HasPrefix(run, zeros[:]) {

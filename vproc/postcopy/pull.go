@@ -59,7 +59,7 @@ func (s *Service) Pull(token Token, from id.Node, m Memory) (*Pull, error) {
 	}
 	if err != nil {
 		_, _ = first.file.Close(), file.Close()
-		return nil, fmt.Errorf("its userfaultfd: %w", err)
+		return nil, fmt.Errorf("set up userfaultfd: %w", err)
 	}
 	var order []uint64
 	for r := range slices.Chunk(m.Pages, 2) {
@@ -152,7 +152,7 @@ func (p *Pull) abandon() bool {
 	defer p.mu.Unlock()
 	if !p.lost && !p.sweep() {
 		p.lost = true
-		p.s.c.Log.Error("a process is killed, for the rest of its memory is lost", "op", "migrate", "pid", p.PID,
+		p.s.c.Log.Error("killed a process because the rest of its memory is lost", "op", "migrate", "pid", p.PID,
 			"killed", kill(int(p.PID), p.spaces), "err", context.Cause(p.ctx))
 		p.serve()
 	}
@@ -199,7 +199,7 @@ func (p *Pull) read(s *space) {
 		child.inherit(s)
 		p.listen(child)
 		if p.sweep(); len(p.spaces) > maxSpaces {
-			p.end(fmt.Errorf("more than %d of its children lack pages", maxSpaces))
+			p.end(fmt.Errorf("more than %d of its children are waiting for pages", maxSpaces))
 			return
 		}
 	}

@@ -65,7 +65,7 @@ func (f *Fetcher) Close() error {
 		select {
 		case f.slots <- struct{}{}:
 		case <-limit.C:
-			return errno.New(errno.Timeout, "read /proc", 0, "a read hangs")
+			return errno.New(errno.Timeout, "read /proc", 0, "a read is blocked")
 		}
 	}
 	return f.dir.Close()
@@ -76,11 +76,12 @@ func (f *Fetcher) Close() error {
 func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, error) {
 	c := req.GetCaller()
 	if c == nil || len(c.GetGroups()) > 1<<16 { // NGROUPS_MAX
-		return nil, errno.New(errno.Invalid, "read /proc", 0, "the request names no caller, or one in too many groups")
+		return nil, errno.New(errno.Invalid, "read /proc", 0,
+			"the request has no caller, or the caller is in too many groups")
 	}
 	path, ok := pathOf(req)
 	if !ok {
-		return nil, errno.New(errno.Invalid, "read /proc", 0, "%q is not told to other nodes", req.GetPath())
+		return nil, errno.New(errno.Invalid, "read /proc", 0, "%q is not available to other nodes", req.GetPath())
 	}
 	if req.GetPath() == files[fileGoto].name {
 		return f.move(ctx, req), nil
@@ -91,11 +92,12 @@ func (f *Fetcher) Fetch(ctx context.Context, req *FetchRequest) (*FetchReply, er
 	case f.slots <- struct{}{}:
 	default:
 		return nil, errno.New(errno.Full, "read /proc", 0,
-			"%d files are being read already; one of the processes may be blocking that", maxFetches)
+			"%d reads are already in progress; a process may be blocking them", maxFetches)
 	}
 	also, ok := alsoOf(req)
 	if !ok {
-		return nil, errno.New(errno.Invalid, "read /proc", 0, "%d processes at once", len(req.GetAlso()))
+		return nil, errno.New(errno.Invalid, "read /proc", 0, "too many processes in one request: %d",
+			len(req.GetAlso()))
 	}
 	read := make(chan *FetchReply, 1+len(also)) // so that it waits for nobody
 	go func() {                                 // reading cannot be interrupted; the slot is held as long as it lasts

@@ -94,7 +94,7 @@ func (l *Link) Run(ctx context.Context) {
 			return
 		}
 		if !told { // once per loss
-			l.log.Info("no remote processes in /proc until the node daemon is there", "op", "procfs", "err", err)
+			l.log.Info("/proc shows no remote processes until the node daemon is running", "op", "procfs", "err", err)
 			told = true
 		}
 		_ = retry.Pause(ctx, pause)

@@ -120,13 +120,13 @@ func (p *Publisher) Close() error { return p.dir.Close() }
 func bootTime(proc *os.File) (int64, error) {
 	b, err := os.ReadFile(proc.Name() + "/stat")
 	if err != nil {
-		return 0, fmt.Errorf("time of the boot: %w", err)
+		return 0, fmt.Errorf("read the boot time: %w", err)
 	}
 	_, rest, _ := bytes.Cut(b, []byte("\nbtime "))
 	line, _, _ := bytes.Cut(rest, []byte("\n"))
 	t, err := strconv.ParseInt(string(line), 10, 64)
 	if err != nil {
-		return 0, fmt.Errorf("time of the boot: %s/stat: %w", proc.Name(), err)
+		return 0, fmt.Errorf("read the boot time: %s/stat: %w", proc.Name(), err)
 	}
 	return t, nil
 }

@@ -153,7 +153,7 @@ type newsOf struct {
 // Handle serves one role mount: it is the handler of Method.
 func (y *Relay) Handle(ctx context.Context, c *api.Call) error {
 	if !c.Peer.Root() {
-		return errno.New(errno.Permission, c.Method, 0, "only root may")
+		return errno.New(errno.Permission, c.Method, 0, "only root may call this method")
 	}
 	conn, err := c.Upgrade(struct{}{})
 	if err != nil {
@@ -212,7 +212,7 @@ func (y *Relay) serve(ctx context.Context, conn net.Conn) error {
 		select {
 		case slots <- struct{}{}:
 		default:
-			tell(&Tell{Id: q.GetId(), Error: "too many questions at once"})
+			tell(&Tell{Id: q.GetId(), Error: "too many concurrent requests"})
 			continue
 		}
 		wg.Go(func() {
@@ -244,7 +244,7 @@ func (y *Relay) carry(ctx context.Context, q *Ask) *Tell {
 	case !serves:
 		err = errno.New(errno.Fenced, "ask a node", n, "this node has no contact with the cluster")
 	case !slices.Contains(now.GetUp(), uint32(n)):
-		err = errno.New(errno.Unavailable, "ask a node", n, "it is not UP")
+		err = errno.New(errno.Unavailable, "ask a node", n, "the node is not UP")
 	case q.GetPoll() != nil:
 		rep := &PollReply{}
 		err = y.nodes.Call(ctx, n, methodPoll, q.GetPoll(), rep)
@@ -254,7 +254,7 @@ func (y *Relay) carry(ctx context.Context, q *Ask) *Tell {
 		err = y.nodes.Call(ctx, n, methodFetch, q.GetFetch(), rep)
 		m.Fetch = rep
 	default:
-		err = errno.New(errno.Invalid, "ask a node", n, "an empty question")
+		err = errno.New(errno.Invalid, "ask a node", n, "empty request")
 	}
 	if err != nil {
 		return &Tell{Id: q.GetId(), Error: err.Error()}

@@ -54,7 +54,7 @@ const (
 func Run(log *slog.Logger) int {
 	keep, err := keeper.Open(log, func(proc.Exit) {})
 	if err != nil {
-		log.Error("mount role", "op", "keeper", "err", err)
+		log.Error("mount daemon", "op", "keeper", "err", err)
 		return 1
 	}
 	// A reader that waits in read(2) keeps its processor of the Go runtime, unless all of them are in use: then the
@@ -63,7 +63,7 @@ func Run(log *slog.Logger) int {
 	stop := make(chan os.Signal, 1)
 	signal.Notify(stop, unix.SIGTERM, unix.SIGINT)
 	if err := lockMemory(); err != nil {
-		log.Debug("the mount role may be swapped out", "op", "mlockall", "err", err)
+		log.Debug("the mount daemon may be swapped out", "op", "mlockall", "err", err)
 	}
 	m := &mounter{log: log, keep: keep}
 	errs := make(chan error, 1)
@@ -73,12 +73,12 @@ func Run(log *slog.Logger) int {
 				errs <- err
 				return
 			}
-			log.Warn("the view is gone; making the file system anew", "op", "procfs")
+			log.Warn("the clusterwide /proc was unmounted; recreating it", "op", "procfs")
 		}
 	}()
 	select {
 	case err := <-errs:
-		log.Error("mount role", "op", "procfs", "err", err)
+		log.Error("mount daemon", "op", "procfs", "err", err)
 		return 1
 	case <-keep.Done():
 		return 1

@@ -48,7 +48,7 @@ func Setup(log *slog.Logger, keep *keeper.Client) error {
 		return err
 	}
 	if err := nameLocalDev(); err != nil {
-		log.Warn("/cluster/nodeN/dev of this node leads nowhere", "op", "view", "err", err)
+		log.Warn("/cluster/nodeN/dev is not available for this node", "op", "view", "err", err)
 	}
 	for _, name := range []string{pinned, pinned + "-thread"} {
 		if err := pin("/proc/" + name); err != nil { // it costs time only
@@ -82,7 +82,7 @@ func setup(log *slog.Logger, keep *keeper.Client, wait time.Duration) error {
 		return fmt.Errorf("view: %w", err)
 	}
 	if _, err := os.Stat("/dev/fuse"); err != nil {
-		return fmt.Errorf("view: the kernel has no FUSE, or /dev has not (`modprobe fuse`): %w", err)
+		return fmt.Errorf("view: FUSE is not available (run `modprobe fuse` and check /dev/fuse): %w", err)
 	}
 	for deadline := time.Now().Add(wait); time.Now().Before(deadline); time.Sleep(setupPoll) {
 		mount, err := keep.Take(keptMount)
@@ -112,7 +112,7 @@ func setup(log *slog.Logger, keep *keeper.Client, wait time.Duration) error {
 			return fmt.Errorf("view: %w", err)
 		}
 	}
-	return fmt.Errorf("view: the mount role left no file system with PID 1 within %s; is the role running?", wait)
+	return fmt.Errorf("view: the mount daemon did not provide /proc within %s; check that it is running", wait)
 }
 
 // errUsed is the error of a file system that an earlier Setup mounted, which
@@ -128,7 +128,7 @@ func enter(view *os.File) error {
 }
 
 // ErrNoView is the error of InView before the first Setup.
-var ErrNoView = errors.New("there is no view yet")
+var ErrNoView = errors.New("the clusterwide view is not ready")
 
 // View opens the view, for setns(2).
 func View(keep *keeper.Client) (*os.File, error) {
@@ -191,13 +191,13 @@ func build(log *slog.Logger, keep *keeper.Client, mount, bound *os.File) (err er
 	}
 	defer func() { _ = view.Close() }()
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
-		return fmt.Errorf("make the mounts of the view follow: %w", err)
+		return fmt.Errorf("set mount propagation for the view: %w", err)
 	}
 	if err := mountAll(mount, bound); err != nil {
 		return err
 	}
 	if err := placeCluster(); err != nil {
-		log.Warn("no /cluster/nodeN/proc: make an empty directory /cluster", "op", "view", "err", err)
+		log.Warn("/cluster/nodeN/proc is not available; create the empty directory /cluster", "op", "view", "err", err)
 	}
 	if err := keep.Put(keptView, view); err != nil {
 		return err

@@ -128,16 +128,16 @@ func (r *Reader) renice(who sys.Identity, targets []api.ProcessTarget, nice int)
 // checkTargets refuses what must never reach a kernel.
 func checkTargets(op string, targets []api.ProcessTarget) error {
 	if len(targets) == 0 || len(targets) > api.MaxPIDs {
-		return errno.New(errno.Invalid, op, 0, "%d processes named; 1 to %d are possible in one call",
+		return errno.New(errno.Invalid, op, 0, "%d processes named; one call accepts 1 to %d",
 			len(targets), api.MaxPIDs)
 	}
 	for _, t := range targets {
 		switch {
 		case t.PID == 0 || t.PID == -1:
 			return errno.New(errno.Invalid, op, 0,
-				"%d stands for many processes of one machine; name the processes or the group", t.PID)
+				"%d selects many processes of one machine; name the processes or the group", t.PID)
 		case t.PID < 0 && t.StartTicks != 0:
-			return errno.New(errno.Invalid, op, 0, "a start time names a process, and %d is a group", t.PID)
+			return errno.New(errno.Invalid, op, 0, "a start time applies only to a process, but %d is a group", t.PID)
 		case t.PID < -maxPID || t.PID > maxPID:
 			return errno.New(errno.Invalid, op, 0, "%d is not a process ID", t.PID)
 		case t.Node > id.MaxNode:

@@ -123,7 +123,7 @@ func identity(op string, c, limited *Caller) (sys.Identity, error) {
 	}
 	if c == nil || len(c.GetGroups()) > maxGroups {
 		return sys.Identity{}, errno.New(errno.Invalid, op, 0,
-			"the request names no caller, or one in too many groups")
+			"the request has no caller, or the caller is in too many groups")
 	}
 	return sys.Identity{UID: c.GetUid(), EUID: c.GetUid(), GID: c.GetGid(), EGID: c.GetGid(), Groups: c.GetGroups(),
 		Caps: caps}, nil

@@ -120,7 +120,7 @@ func (m *loadMeter) read() (*api.Load, error) {
 			return nil, errno.New(errno.Other, "loads", m.r.self, "%w", err)
 		}
 		if !f.parse(b, l) {
-			return nil, errno.New(errno.Other, "loads", m.r.self, "%s/%s has another form than proc(5) says",
+			return nil, errno.New(errno.Other, "loads", m.r.self, "%s/%s does not have the format of proc(5)",
 				m.root, f.name)
 		}
 	}

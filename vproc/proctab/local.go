@@ -120,7 +120,7 @@ func reason(n id.Node, timeout time.Duration, err error) string {
 // writes to the caller.
 func (l *Local) list(ctx context.Context, c *api.Call, req api.ListProcesses) error {
 	if len(req.PIDs) > api.MaxPIDs {
-		return errno.New(errno.Invalid, "list processes", 0, "%d processes named; at most %d are possible",
+		return errno.New(errno.Invalid, "list processes", 0, "%d processes named; the limit is %d",
 			len(req.PIDs), api.MaxPIDs)
 	}
 	nodes, err := l.scope("list processes", req.Node, req.Local)
@@ -205,7 +205,7 @@ func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
 	got, whole := 0, false
 	take := func(rep *ListReply) error {
 		if got += len(rep.GetProcesses()); got > maxProcesses || len(rep.GetProcesses()) > batchSize {
-			return errno.New(errno.Full, "list processes", n, "it sends more processes than a node can have")
+			return errno.New(errno.Full, "list processes", n, "the reply has more processes than a node can have")
 		}
 		b := api.ProcessBatch{Processes: make([]api.Process, len(rep.GetProcesses()))}
 		for i, m := range rep.GetProcesses() {
@@ -215,7 +215,7 @@ func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
 			b.Load = load(n, rep.GetLoad())
 			whole = true // nothing comes after it
 			if moved = rep.GetMoved(); len(moved) > len(pids) {
-				return errno.New(errno.Full, "list processes", n, "it sends more processes than were named")
+				return errno.New(errno.Full, "list processes", n, "the reply has more processes than were requested")
 			}
 		}
 		return send(b)
@@ -229,7 +229,7 @@ func (l *Local) listNode(ctx context.Context, n id.Node, req *api.ListProcesses,
 		var rep ListReply
 		if err := proto.Unmarshal(item, &rep); err != nil {
 			return errno.New(errno.Unknown, "list processes", n,
-				"answers in words this node does not know (%w): another version?", err)
+				"cannot decode the reply (%w); the node may run a different version", err)
 		}
 		return take(&rep)
 	})
@@ -262,7 +262,7 @@ func (l *Local) Where(ctx context.Context, req api.WhereProcess) (id.Node, error
 		exists, _, err = l.existsOn(ctx, n, req.PID, timeout)
 	}
 	if err == nil && !exists {
-		err = errno.New(errno.NotFound, "where", 0, "no process %d on node %d, where it would be", req.PID, n)
+		err = errno.New(errno.NotFound, "where", 0, "no process %d on node %d", req.PID, n)
 	}
 	return n, err
 }

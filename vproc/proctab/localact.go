@@ -72,8 +72,8 @@ func (l *Local) owner(ctx context.Context, n id.Node, pid id.PID) id.Node {
 // all nodes. A node that cannot be asked costs its targets only.
 func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, timeout time.Duration, d deed) error {
 	if c.Peer.Scoped { // it may not act on every process of its user
-		return errno.New(errno.Permission, "", 0, "the caller is confined by a Landlock domain or a security label: "+
-			"it acts by kill(1) and renice(1), as that allows")
+		return errno.New(errno.Permission, "", 0,
+			"the caller is confined by a Landlock domain or a security label; use kill(1) or renice(1) instead")
 	}
 	if err := checkTargets(d.op, ts); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (l *Local) act(ctx context.Context, c *api.Call, ts []api.ProcessTarget, ti
 				case outs[k][j].moved == 0:
 					merge.done(i, outs[k][j].errno)
 				case hops >= maxHops:
-					merge.failed(i, fmt.Sprintf("node %d: it moves", n))
+					merge.failed(i, fmt.Sprintf("node %d: the process is migrating", n))
 				default:
 					results[i].Node = outs[k][j].moved
 					next[outs[k][j].moved] = append(next[outs[k][j].moved], i)

@@ -85,7 +85,7 @@ func (n *Node) Close() error {
 // file of proc(5) has no deadline (maxScans limits how many can hang).
 func (n *Node) List(ctx context.Context, req *ListRequest, send func(*ListReply) error) error {
 	if len(req.GetPids()) > api.MaxPIDs {
-		return errno.New(errno.Invalid, "list processes", n.reader.self, "%d processes named; at most %d are possible",
+		return errno.New(errno.Invalid, "list processes", n.reader.self, "%d processes named; the limit is %d",
 			len(req.GetPids()), api.MaxPIDs)
 	}
 	pids := make([]id.PID, len(req.GetPids()))

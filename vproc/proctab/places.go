@@ -82,7 +82,8 @@ func (l *Local) listMoved(ctx context.Context, moved []*Moved, req *api.ListProc
 		there := *req
 		there.PIDs = by[n]
 		if len(there.PIDs) > api.MaxPIDs {
-			return n, errno.New(errno.Full, "list processes", n, "more processes moved there than were named")
+			return n, errno.New(errno.Full, "list processes", n,
+				"the reply has more migrated processes than were requested")
 		}
 		if _, err := l.listNode(ctx, n, &there, func(b api.ProcessBatch) error {
 			b.Load = nil // it is told by those that are asked for themselves

@@ -46,7 +46,7 @@ func (n *Node) RunQueue() (running, on int, err error) {
 	}
 	running, ok := parseLoadavg(b, new(api.Load))
 	if !ok {
-		return 0, 0, fmt.Errorf("%s/loadavg has another form than proc(5) says", n.load.root)
+		return 0, 0, fmt.Errorf("%s/loadavg does not have the format of proc(5)", n.load.root)
 	}
 	return running, cpus(), nil
 }

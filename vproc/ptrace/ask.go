@@ -23,7 +23,7 @@ const askTime = 10 * time.Second
 func (s *Server) ask(ctx context.Context, n id.Node, q *question) error {
 	b, err := json.Marshal(q)
 	if err != nil {
-		return fmt.Errorf("question for node %d: %w", n, err)
+		return fmt.Errorf("request for node %d: %w", n, err)
 	}
 	ctx, cancel := context.WithTimeout(ctx, askTime)
 	defer cancel()

@@ -41,7 +41,7 @@ type question struct {
 	Groups []uint32 `json:"groups,omitempty"`
 }
 
-var errQuestion = errors.New("not a question")
+var errQuestion = errors.New("malformed request")
 
 func decodeQuestion(b []byte) (*question, error) {
 	if len(b) > maxQuestion {
@@ -84,7 +84,7 @@ func (s *Server) ServeCheck(ctx context.Context, b []byte) (unix.Errno, error) {
 	select {
 	case s.checks <- struct{}{}:
 	default:
-		return 0, errno.New(errno.Full, "rexecve", s.cfg.Self, "%d checks are under way", maxChecks)
+		return 0, errno.New(errno.Full, "rexecve", s.cfg.Self, "%d checks are already in progress", maxChecks)
 	}
 	if !s.add() {
 		<-s.checks

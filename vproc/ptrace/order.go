@@ -39,7 +39,7 @@ type Order struct {
 }
 
 // errOrder tells that a file is no Order.
-var errOrder = errors.New("not an order of rexecve")
+var errOrder = errors.New("malformed rexecve request")
 
 // script is the order as a script for the interpreter exe, the path of this program.
 func (o *Order) script(exe string) ([]byte, error) {

@@ -68,7 +68,7 @@ type Server struct {
 func New(c Config) (*Server, error) {
 	row, ok := call.Rexecve.Row()
 	if !ok {
-		return nil, errors.New("ptrace: there is no call rexecve")
+		return nil, errors.New("ptrace: rexecve is missing from the system call table")
 	}
 	if c.Root == nil {
 		c.Root = OwnRoot
@@ -97,7 +97,7 @@ func (s *Server) Close() error {
 	case <-done:
 		return nil
 	case <-time.After(closeTime):
-		return fmt.Errorf("rexecve: calls still hang %v after they were given up", closeTime)
+		return fmt.Errorf("rexecve: calls are still blocked %v after cancellation", closeTime)
 	}
 }
 
@@ -252,7 +252,8 @@ func (o *operation) run() {
 		}
 	}
 	if err := o.finish(p); err != nil && !errors.Is(err, errGone) && o.s.ctx.Err() == nil {
-		o.s.cfg.Log.Warn("a caller was let go", "op", "rexecve", "pid", o.r.Caller.PID, "err", err)
+		o.s.cfg.Log.Warn("detached from a caller before its call finished", "op", "rexecve", "pid", o.r.Caller.PID,
+			"err", err)
 	}
 }
 
@@ -260,7 +261,8 @@ func (o *operation) run() {
 func (o *operation) refuse(err error) bool {
 	e := sys.Errno(err)
 	if e == unix.EIO && !errors.Is(err, errGone) && o.asked.Err() == nil {
-		o.s.cfg.Log.Error("a program cannot be executed elsewhere", "op", "rexecve", "pid", o.r.Caller.PID, "err", err)
+		o.s.cfg.Log.Error("cannot execute a program on another node", "op", "rexecve", "pid", o.r.Caller.PID,
+			"err", err)
 	}
 	return o.answer(call.Fail(e))
 }

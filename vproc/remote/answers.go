@@ -76,7 +76,7 @@ func (s *slot) ret() []byte   { return s.Bytes()[offRet:][:8:8] }
 func (s *slot) out() []byte   { return s.Bytes()[offOut:][:outRoom:outRoom] }
 
 // errUnknown is the end of a call of which is not known whether it was done.
-var errUnknown = errors.New("a call that may have been done before")
+var errUnknown = errors.New("the call may already have been executed")
 
 // lockTime bounds the wait for the deputies of an earlier daemon, which live for
 // microseconds.
@@ -99,7 +99,8 @@ func openAnswers(dir string, log *slog.Logger) (*answers, error) {
 			return nil, fmt.Errorf("lock %s: %w", f.Name(), err)
 		}
 		if time.Now().After(deadline) {
-			log.Warn("something of an earlier daemon still runs: calls it left are not repeated", "op", "remote")
+			log.Warn("a helper of the previous daemon is still running; its unfinished calls will not be repeated",
+				"op", "remote")
 			return a, nil
 		}
 	}

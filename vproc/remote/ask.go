@@ -31,7 +31,7 @@ func (m *Remote) ask(ctx context.Context, n id.Node, a ask) (reply call.Reply, t
 		if err == nil {
 			reply, to, err := decodeAnswer(answer.GetValue())
 			if err != nil {
-				m.log.Error("an answer that is none", "op", a.r.Nr.String(), "peer", n, "err", err)
+				m.log.Error("malformed reply", "op", a.r.Nr.String(), "peer", n, "err", err)
 				return call.Reply{Errno: unix.EIO}, 0
 			}
 			return reply, to

@@ -50,13 +50,13 @@ func systemCall(r *call.Request, kept []byte) (sys.Call, error) {
 			continue
 		}
 		if len(in) < p.Len {
-			return c, fmt.Errorf("%s: memory is missing: %w", row.Name, unix.EINVAL)
+			return c, fmt.Errorf("%s: argument data is missing: %w", row.Name, unix.EINVAL)
 		}
 		c.Mem = append(c.Mem, sys.Memory{Arg: p.Arg, Data: in[:p.Len]})
 		in = in[p.Len:]
 	}
 	if len(in) > 0 {
-		return c, fmt.Errorf("%s: more memory than it reads: %w", row.Name, unix.EINVAL)
+		return c, fmt.Errorf("%s: too much argument data: %w", row.Name, unix.EINVAL)
 	}
 	for _, p := range row.Pieces(&r.Args, call.Out) {
 		switch {

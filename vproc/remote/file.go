@@ -77,13 +77,13 @@ func (m *Remote) openFile(ctx context.Context, r *call.Request, pid id.PID) call
 	}
 	t, err := decodeTarget(reply.Out)
 	if err != nil || t.PID != r.Int(0) {
-		m.log.Error("an answer that is none", "op", r.Nr.String(), "peer", at, "err", err)
+		m.log.Error("malformed reply", "op", r.Nr.String(), "peer", at, "err", err)
 		return call.Fail(unix.EIO)
 	}
 	f, err := m.files.add(r.Caller.UID, t, at, r.Args[1]&unix.PIDFD_NONBLOCK != 0)
 	if err != nil {
 		if e := sys.Errno(err); e != unix.EMFILE && e != unix.ENFILE {
-			m.log.Error("a pidfd cannot be made", "op", "remote", "err", err)
+			m.log.Error("cannot create a pidfd", "op", "remote", "err", err)
 		}
 		return call.Fail(sys.Errno(err))
 	}

@@ -72,9 +72,9 @@ func (m *Remote) admit(from id.Node, r *call.Request) error {
 	case from == 0 || r.Caller.Node != from || r.Origin.Node != from:
 		return fmt.Errorf("a call of node %d: %w", r.Caller.Node, unix.EPERM)
 	case r.Caller.PID <= 0 || r.Caller.TID <= 0:
-		return fmt.Errorf("a caller without a number: %w", unix.EINVAL)
+		return fmt.Errorf("the caller has no PID: %w", unix.EINVAL)
 	case manner(r) == call.Refused:
-		return fmt.Errorf("%s does not go to other nodes: %w", r.Nr, unix.ENOSYS)
+		return fmt.Errorf("%s cannot be forwarded to other nodes: %w", r.Nr, unix.ENOSYS)
 	}
 	return nil
 }
@@ -110,7 +110,8 @@ func (m *Remote) outcome(ctx context.Context, r *call.Request, file *target) cal
 	var e unix.Errno
 	switch {
 	case errors.Is(err, errUnknown):
-		m.log.Warn("a call is not repeated: it may have been done", "op", r.Nr.String(), "peer", r.Origin.Node,
+		m.log.Warn("not repeating a call that may already have been executed",
+			"op", r.Nr.String(), "peer", r.Origin.Node,
 			"seq", r.Origin.Seq)
 		e = unix.EIO
 	case errors.Is(err, context.Canceled), errors.Is(err, context.DeadlineExceeded):

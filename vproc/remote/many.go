@@ -124,7 +124,8 @@ func (m *Remote) oneByOne(r *call.Request, t call.Target, s *slot) (call.Reply, 
 		}
 		if err != nil {
 			// Some may have been called: it is not to be said that nothing was done.
-			m.log.Error("a call does not reach all", "op", r.Nr.String(), "peer", r.Caller.Node, "err", err)
+			m.log.Error("a call did not reach all its target processes", "op", r.Nr.String(), "peer", r.Caller.Node,
+				"err", err)
 			replies = append(replies, call.Reply{Errno: sys.Errno(err)})
 			break
 		}

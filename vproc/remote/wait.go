@@ -28,7 +28,8 @@ func (m *Remote) ServeWait(ctx context.Context, from id.Node, b []byte) ([]byte,
 		return nil, errno.New(errno.Invalid, "wait", m.self, "from node %d: %w", from, err)
 	}
 	if !m.waits.Take(from, math.MaxInt, waitsPerNode) {
-		return nil, errno.New(errno.Full, "wait", m.self, "node %d waits %d times already", from, waitsPerNode)
+		return nil, errno.New(errno.Full, "wait", m.self, "node %d already has %d waits in progress", from,
+			waitsPerNode)
 	}
 	defer m.waits.Give(from)
 	ctx, leave, ok := m.enter(ctx, waitTime)

@@ -75,7 +75,7 @@ func (m *Remote) openFiles(dir string) (*files, error) {
 		if !e.ended {
 			f.watch(e.node)
 		} else if err := f.tell(e); err != nil {
-			f.log.Error("the end of a process cannot be told", "op", "remote", "err", err)
+			f.log.Error("cannot report the exit of a process", "op", "remote", "err", err)
 		}
 	}
 	return f, nil
@@ -191,7 +191,7 @@ func (f *files) run(n id.Node, w *watcher) {
 				continue
 			}
 			if err := f.end(e); err != nil {
-				f.log.Error("the end of a process cannot be told", "op", "remote", "err", err)
+				f.log.Error("cannot report the exit of a process", "op", "remote", "err", err)
 				f.forget(e)
 			}
 		}

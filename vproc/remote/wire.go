@@ -36,7 +36,7 @@ func (t target) append(b []byte) []byte {
 	return b
 }
 
-var errWire = errors.New("not a message of this service")
+var errWire = errors.New("malformed message")
 
 func decodeTarget(b []byte) (t target, err error) {
 	if _, err := binary.Decode(b, binary.LittleEndian, &t); err != nil || b[4] > 1 || t.PID <= 0 {

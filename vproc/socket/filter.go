@@ -59,7 +59,7 @@ func unfiltered(fd int) error {
 	text := make([]byte, size*len(ours))
 	n, err := sys.Getsockopt(fd, unix.SOL_SOCKET, unix.SO_GET_FILTER, text[:len(ours)])
 	if err != nil || n != 0 && (n != len(ours) || text[4] != byte(ours[0].K) || text[size+4] != byte(ours[1].K)) {
-		return errors.New("it has a filter")
+		return errors.New("the socket has a filter")
 	}
 	return nil
 }

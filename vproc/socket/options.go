@@ -53,7 +53,7 @@ func Options(fd int) (all []*Option) {
 func SetOptions(fd int, all []*Option) (first error) {
 	for _, o := range all {
 		if err := o.set(fd); err != nil && first == nil {
-			first = fmt.Errorf("its option %d of level %d: %w", o.Name, o.Level, err)
+			first = fmt.Errorf("socket option %d of level %d: %w", o.Name, o.Level, err)
 		}
 	}
 	return first

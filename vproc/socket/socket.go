@@ -22,7 +22,7 @@ func Look(fd int) (*State, error) {
 	own, err4 := unix.Getsockname(fd)
 	s := &State{Family: int32(family), Protocol: int32(protocol)}
 	if family != unix.AF_INET && family != unix.AF_INET6 || kind != s.kind() {
-		return nil, cmp.Or(err1, errors.New("of sockets only those of TCP, UDP and unix(7) can be taken along"))
+		return nil, cmp.Or(err1, errors.New("only TCP, UDP and Unix sockets can be migrated"))
 	}
 	if err := cmp.Or(err2, err3, err4, unfiltered(fd)); err != nil {
 		return nil, err
@@ -31,9 +31,9 @@ func Look(fd int) (*State, error) {
 	local, remote := AddrOf(own), AddrOf(peer)
 	device, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_BINDTOIFINDEX)
 	if layer, _ := unix.GetsockoptString(fd, unix.SOL_TCP, unix.TCP_ULP); layer != "" {
-		return nil, errors.New("it has the TLS of the kernel")
+		return nil, errors.New("the socket uses kernel TLS")
 	} else if device != 0 || local.Addr().IsMulticast() {
-		return nil, errors.New("it is bound to an interface or a group")
+		return nil, errors.New("the socket is bound to an interface or a multicast group")
 	}
 	s.Local, _ = local.MarshalBinary() // never fails
 	s.Remote, _ = remote.MarshalBinary()

@@ -67,7 +67,7 @@ func (r *repair) get(name int, into any) {
 }
 
 func (r *repair) count(request uint) (n uint32) {
-	r.do("its queues", func() (err error) { n, err = unix.IoctlGetUint32(r.fd, request); return err })
+	r.do("read the socket queues", func() (err error) { n, err = unix.IoctlGetUint32(r.fd, request); return err })
 	return n
 }
 
@@ -75,16 +75,16 @@ func (r *repair) count(request uint) (n uint32) {
 func (r *repair) peek(queue int32, n uint32) (b []byte, end uint32) {
 	r.set(unix.TCP_REPAIR_QUEUE, queue)
 	r.get(unix.TCP_QUEUE_SEQ, &end)
-	r.do("its queues", func() error {
+	r.do("read the socket queues", func() error {
 		if n > maxQueue {
-			return fmt.Errorf("one has more than %d MiB; %w", maxQueue>>20, ErrBusy)
+			return fmt.Errorf("a queue has more than %d MiB; %w", maxQueue>>20, ErrBusy)
 		} else if n == 0 {
 			return nil
 		}
 		b = make([]byte, n+1)
 		got, _, err := unix.Recvfrom(r.fd, b, unix.MSG_PEEK|unix.MSG_DONTWAIT)
 		if b = b[:n]; err == nil && got != int(n) {
-			err = fmt.Errorf("they change; %w", ErrBusy)
+			err = fmt.Errorf("the queues are changing; %w", ErrBusy)
 		}
 		return err
 	})
@@ -93,7 +93,7 @@ func (r *repair) peek(queue int32, n uint32) (b []byte, end uint32) {
 }
 
 func (r *repair) write(b []byte) {
-	r.do("fill its queues", func() error {
+	r.do("restore the socket queues", func() error {
 		const piece = 32 << 10 // the receive queue takes each as one packet
 		for len(b) > 0 {
 			n, err := unix.SendmsgN(r.fd, b[:min(len(b), piece)], nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
@@ -115,11 +115,11 @@ func (s *State) lookAtTCP(fd int) error {
 	case unix.BPF_TCP_LISTEN:
 		s.Listens, s.Backlog = true, info.Sacked
 	case unix.BPF_TCP_SYN_SENT, unix.BPF_TCP_SYN_RECV:
-		return fmt.Errorf("it is connecting; %w", ErrBusy)
+		return fmt.Errorf("the socket is connecting; %w", ErrBusy)
 	case unix.BPF_TCP_CLOSE:
 		unread, _ := unix.IoctlGetInt(fd, unix.SIOCINQ)
 		if s.Ended = s.ReadShut; s.Reachable() || unread > 0 {
-			return fmt.Errorf("it has a port and no connection, or the rest of one to be read; %w", ErrBusy)
+			return fmt.Errorf("the socket is not connected, but is bound to a port or has unread data; %w", ErrBusy)
 		}
 	default:
 		s.Connection = &Connection{}
@@ -141,7 +141,7 @@ func (s *State) Describe(fd int) error {
 	c, r := s.Connection, &repair{fd: fd}
 	switch {
 	case s.Listens && Waiting(fd) > 0:
-		return fmt.Errorf("connections wait to be accepted; %w", ErrBusy)
+		return fmt.Errorf("connections are waiting to be accepted; %w", ErrBusy)
 	case c == nil:
 		return nil
 	}
@@ -172,7 +172,7 @@ func (s *State) Describe(fd int) error {
 	r.get(unix.TCP_REPAIR_WINDOW, &now)
 	if _, again := r.peek(receiveQueue, 0); r.err == nil &&
 		(again != next || now.Send != 0 || info.State == unix.BPF_TCP_CLOSE || events&unix.POLLPRI != 0) {
-		return fmt.Errorf("a packet was under way, or it has urgent data; %w", ErrBusy)
+		return fmt.Errorf("a packet was in transit, or the socket has urgent data; %w", ErrBusy)
 	}
 	return r.err
 }
@@ -241,11 +241,12 @@ func (r *repair) connect(local, remote netip.AddrPort, receive, send uint32) {
 func (c *Connection) make(fd int, local, remote netip.AddrPort) error {
 	var w window
 	if _, err := binary.Decode(c.Window, binary.NativeEndian, &w); err != nil || int(c.Sent) > len(c.Written) {
-		return errors.New("its description is damaged")
+		return errors.New("the socket description is damaged")
 	}
 	r := &repair{fd: fd, err: Deafen(fd)}
 	for _, room := range []int{unix.SO_RCVBUFFORCE, unix.SO_SNDBUFFORCE} { // until Start
-		r.do("room for its queues", func() error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, room, 2*maxQueue) })
+		r.do("enlarge the socket buffers",
+			func() error { return unix.SetsockoptInt(fd, unix.SOL_SOCKET, room, 2*maxQueue) })
 	}
 	r.set(unix.TCP_NOTSENT_LOWAT, int32(2*maxQueue))
 	r.connect(local, remote, c.ReceivedAt, c.WrittenAt)

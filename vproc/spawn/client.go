@@ -59,7 +59,7 @@ func (c *Client) Spawn(ctx context.Context, s *proc.Spec, files []*os.File) (pid
 	defer cancel()
 	unlock, err := lockRequests(locking, c.path)
 	if err != nil {
-		return 0, nil, fmt.Errorf("spawn role: %w", err)
+		return 0, nil, fmt.Errorf("spawn daemon: %w", err)
 	}
 	defer unlock()
 	for try := 0; ; try++ {
@@ -97,7 +97,7 @@ func (c *Client) connect(deadline time.Time) error {
 	if c.conn == nil {
 		conn, err := net.DialUnix("unix", nil, &net.UnixAddr{Name: c.path, Net: "unix"})
 		if err != nil {
-			return fmt.Errorf("spawn role: %w", err)
+			return fmt.Errorf("spawn daemon: %w", err)
 		}
 		c.conn = conn
 	}
@@ -114,7 +114,7 @@ func (c *Client) exchange(req []byte, files []*os.File) (int32, *os.File, error)
 		_, err = c.conn.Write(req[n:])
 	}
 	if err != nil {
-		return 0, nil, fmt.Errorf("spawn role: %w", err)
+		return 0, nil, fmt.Errorf("spawn daemon: %w", err)
 	}
 	var head [lenSize]byte
 	var oob [64]byte
@@ -123,7 +123,7 @@ func (c *Client) exchange(req []byte, files []*os.File) (int32, *os.File, error)
 		err = io.ErrUnexpectedEOF
 	}
 	if err != nil {
-		return 0, nil, fmt.Errorf("spawn role: %w", err)
+		return 0, nil, fmt.Errorf("spawn daemon: %w", err)
 	}
 	got, err := sys.Rights(oob[:oobn])
 	if err == nil {
@@ -136,7 +136,7 @@ func (c *Client) exchange(req []byte, files []*os.File) (int32, *os.File, error)
 	}
 	if err != nil {
 		closeFDs(got)
-		return 0, nil, fmt.Errorf("spawn role: %w", err)
+		return 0, nil, fmt.Errorf("spawn daemon: %w", err)
 	}
 	pid, f, err := decodeReply(body)
 	switch {

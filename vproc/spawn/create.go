@@ -62,7 +62,7 @@ func start(s *proc.Spec, files []int, file string, argv []string) (pid, pidfd in
 	case e.Step == chdir:
 		err = &proc.Failure{Op: "chdir", Path: s.Dir, Errno: e.Errno}
 	case e.Step < chdir:
-		err = &proc.Failure{Op: "take the rights of the caller", Path: s.Argv[0], Errno: e.Errno}
+		err = &proc.Failure{Op: "assume the caller's credentials", Path: s.Argv[0], Errno: e.Errno}
 	}
 	return pid, pidfd, err
 }

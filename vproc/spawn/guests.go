@@ -63,12 +63,12 @@ func (g *Guests) cgroup() (*os.File, error) {
 			g.dir, err = os.Open(path)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("cgroup of the guests: %w", err)
+			return nil, fmt.Errorf("cgroup for remote commands: %w", err)
 		}
 	}
 	fd, err := unix.FcntlInt(g.dir.Fd(), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("cgroup of the guests: %w", err)
+		return nil, fmt.Errorf("cgroup for remote commands: %w", err)
 	}
 	return os.NewFile(uintptr(fd), g.dir.Name()), nil
 }
@@ -77,7 +77,7 @@ func (g *Guests) cgroup() (*os.File, error) {
 // told. With an error some may live.
 func (g *Guests) Kill() error {
 	if g.base == "" {
-		return errors.New("there is no cgroup of the guests")
+		return errors.New("there is no cgroup for remote commands")
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -87,7 +87,7 @@ func (g *Guests) Kill() error {
 	}
 	list, err := os.ReadDir(g.base)
 	if err != nil {
-		return fmt.Errorf("cgroups of the guests: %w", err)
+		return fmt.Errorf("cgroups for remote commands: %w", err)
 	}
 	var failed []error
 	for _, e := range list {

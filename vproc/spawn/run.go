@@ -61,7 +61,7 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 	runtime.LockOSThread()
 	// Umask and working directory of this thread alone; see unshare(2).
 	if err := unix.Unshare(unix.CLONE_FS); err != nil {
-		log.Error("spawn role", "op", "unshare", "err", err)
+		log.Error("spawn daemon", "op", "unshare", "err", err)
 		return 1
 	}
 	home := os.Getenv(keeper.CgroupEnv)
@@ -70,7 +70,7 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 		home = filepath.Join(home, "local")
 		_ = os.Mkdir(home, 0o755) // or it is there
 		if err := os.WriteFile(filepath.Join(home, "cgroup.procs"), []byte("0"), 0); err != nil {
-			log.Error("spawn role cannot enter its cgroup", "op", "spawn", "err", err)
+			log.Error("the spawn daemon cannot enter its cgroup", "op", "spawn", "err", err)
 			return 1
 		}
 	}
@@ -78,12 +78,12 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 	retired := keeper.Retired()
 	unix.CloseOnExec(listenFD)
 	if err := unix.SetNonblock(listenFD, false); err != nil {
-		log.Error("spawn role: no socket from PID 1 (only `ssi init` starts this role)", "op", "spawn", "err", err)
+		log.Error("spawn daemon: no socket from PID 1 (only `ssi init` starts this daemon)", "op", "spawn", "err", err)
 		return 1
 	}
 	keep, err := keeper.Open(log, nil)
 	if err != nil {
-		log.Error("spawn role", "op", "keeper", "err", err)
+		log.Error("spawn daemon", "op", "keeper", "err", err)
 		return 1
 	}
 	defer func() { _ = keep.Close() }()
@@ -94,7 +94,7 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 	var views Views
 	if prepare != nil {
 		if views, err = prepare(keep); err != nil {
-			log.Error("spawn role", "op", "prepare", "err", err)
+			log.Error("spawn daemon", "op", "prepare", "err", err)
 			return 1
 		}
 	}
@@ -116,11 +116,11 @@ func Run(log *slog.Logger, prepare func(keep *keeper.Client) (Views, error)) int
 			continue
 		}
 		if err != nil {
-			log.Error("spawn role", "op", "accept", "err", err)
+			log.Error("spawn daemon", "op", "accept", "err", err)
 			return 1
 		}
 		if err := s.connection(fd); err != nil {
-			log.Warn("request to the spawn role", "op", "spawn", "err", err)
+			log.Warn("a request to the spawn daemon failed", "op", "spawn", "err", err)
 		}
 		_ = unix.Close(fd)
 	}
@@ -133,7 +133,7 @@ func (s *server) connection(fd int) error {
 		return err
 	}
 	if cred.Uid != 0 {
-		return fmt.Errorf("process %d of user %d is refused: only root may ask", cred.Pid, cred.Uid)
+		return fmt.Errorf("refused process %d of user %d: only root may send requests", cred.Pid, cred.Uid)
 	}
 	for more := true; more && err == nil; {
 		if _, err := unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLIN}}, -1); err == unix.EINTR {
@@ -236,7 +236,7 @@ func answer(fd int, pid int32, pidfd int, f *proc.Failure) error {
 	err := unix.Sendmsg(fd, appendReply(nil, pid, f), rights, nil, unix.MSG_NOSIGNAL)
 	if err != nil && f == nil {
 		_ = unix.PidfdSendSignal(pidfd, unix.SIGKILL, nil, 0)
-		return fmt.Errorf("process %d was ended again: %w", pid, err)
+		return fmt.Errorf("killed the new process %d: %w", pid, err)
 	}
 	return err
 }
@@ -305,7 +305,7 @@ func (s *server) enterView(spec *proc.Spec) (back func(), f *proc.Failure) {
 	}
 	back = func() {
 		if err := unix.Setns(int(s.views.Users.Fd()), unix.CLONE_NEWNS); err != nil {
-			s.log.Error("the spawn role cannot return to its view", "op", "setns", "err", err)
+			s.log.Error("the spawn daemon cannot return to its mount namespace", "op", "setns", "err", err)
 			os.Exit(1) // it is started anew
 		}
 	}
@@ -385,7 +385,7 @@ func (s *server) imposeLate(pid int, spec *proc.Spec) {
 		}
 		want := unix.Rlimit{Cur: l.Cur, Max: l.Max}
 		if err := unix.Prlimit(pid, int(l.Resource), &want, nil); err != nil && !errors.Is(err, unix.ESRCH) {
-			s.log.Warn("a limit of the caller is not set", "op", "spawn", "pid", pid,
+			s.log.Warn("cannot apply a resource limit of the caller", "op", "spawn", "pid", pid,
 				"resource", l.Resource, "err", err)
 		}
 	}

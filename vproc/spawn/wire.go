@@ -17,7 +17,7 @@ const (
 	maxReply = lenSize + proc.MaxMessage
 )
 
-var errReply = errors.New("the spawn role answered with garbage")
+var errReply = errors.New("malformed reply from the spawn daemon")
 
 // A reply's body is the PID (4 bytes) or, after a zero PID, a proc.Failure.
 func appendReply(b []byte, pid int32, f *proc.Failure) []byte {

@@ -85,7 +85,7 @@ func isChild(pid, of int32) bool {
 }
 
 // ErrEnded is wrapped by the error of Family.Whole.
-var ErrEnded = errors.New("has just ended; try again")
+var ErrEnded = errors.New("has just exited; try again")
 
 // Whole fails if what stood for a process has waited for a child that is here.
 func (f Family) Whole(pid int32) error {

@@ -59,7 +59,7 @@ func (m *Maker) graft(s *proc.Spec, terminal *os.File) (*standin, error) {
 			from = p.Parent
 		}
 		if own, _ := proc.RelativesOf(from); int(own.Terminal) != device {
-			return nil, unplaceable("its session has another terminal here")
+			return nil, unplaceable("its session has a different terminal on this node")
 		}
 	}
 	var err error
@@ -69,7 +69,7 @@ func (m *Maker) graft(s *proc.Spec, terminal *os.File) (*standin, error) {
 	switch {
 	case err != nil:
 	case made != nil && made.parent != max(p.Parent, 1):
-		return nil, unplaceable("%d is held here for another place: %+v", p.PID, *made)
+		return nil, unplaceable("PID %d is reserved here with a different parent, group or session: %+v", p.PID, *made)
 	case made != nil:
 	case parent != nil:
 		made, err = m.ensure(p.PID, parent, wish{group: parent.group, session: parent.session, parent: parent.pid})
@@ -95,7 +95,7 @@ func (m *Maker) enter(s *standin, p proc.Place, other int32) error {
 	switch {
 	case s.session == p.Session:
 	case p.Session != p.PID:
-		return unplaceable("the parent %d is of session %d here, not %d", p.Parent, s.session, p.Session)
+		return unplaceable("its parent %d is in session %d here, not %d", p.Parent, s.session, p.Session)
 	default:
 		sh := m.sheet()
 		i := sh.order(0, unix.SYS_SETSID)
@@ -126,7 +126,7 @@ func (m *Maker) enter(s *standin, p proc.Place, other int32) error {
 // fork has a surrogate make a stand-in.
 func (m *Maker) fork(by, pid int32, orphan bool) (*standin, error) {
 	if len(m.all) >= maxStandIns || ofNoNode(pid) || m.c.Surrogates == nil {
-		return nil, unplaceable("there is no room for a stand-in %d", pid)
+		return nil, unplaceable("no room for placeholder process %d", pid)
 	}
 	m.awaitEnd(pid)
 	if err := m.c.Surrogates.Fork(by, pid, orphan); err != nil {

@@ -31,7 +31,9 @@ const (
 // was made then, and it may be created with another PID.
 type Unplaceable struct{ Cause error }
 
-func (u *Unplaceable) Error() string { return "no place for the process: " + u.Cause.Error() }
+func (u *Unplaceable) Error() string {
+	return "cannot preserve the process identity: " + u.Cause.Error()
+}
 
 func (u *Unplaceable) Unwrap() error { return u.Cause }
 
@@ -103,7 +105,7 @@ func New(c Config) (*Maker, error) {
 	}
 	var err error
 	if m.memory, err = sys.MemoryFile("ssi-arena", 0, nil); err != nil {
-		return nil, fmt.Errorf("memory of the stand-ins: %w", err)
+		return nil, fmt.Errorf("memory for placeholder processes: %w", err)
 	}
 	if err = m.memory.Truncate(sys.ArenaSize); err == nil {
 		m.arena, err = unix.Mmap(int(m.memory.Fd()), 0, sys.ArenaSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
@@ -113,7 +115,7 @@ func New(c Config) (*Maker, error) {
 	}
 	if err != nil {
 		_, _ = m.memory.Close(), unix.Munmap(m.arena) // if it is there
-		return nil, fmt.Errorf("memory and reports of the stand-ins: %w", err)
+		return nil, fmt.Errorf("memory and reports of placeholder processes: %w", err)
 	}
 	m.wg.Go(m.read)
 	m.wg.Go(m.tidy)
@@ -201,17 +203,17 @@ func (m *Maker) Stands(pid int32) bool {
 func (m *Maker) refuses(s *proc.Spec, files []*os.File) error {
 	switch {
 	case s.Place.PID == 0:
-		return unplaceable("none is asked for")
+		return unplaceable("no PID was requested")
 	case len(files) != 3 && (len(files) != 4 || !s.Session):
 		return unplaceable("%d files, needs 3", len(files))
 	case len(files) == 4 && s.Place.Session == s.Place.PID:
-		return unplaceable("it leads its session, and has no terminal in its files")
+		return unplaceable("it is a session leader, but none of its files is a terminal")
 	case len(sys.Hollow()) == 0:
-		return unplaceable("this processor has no stand-ins")
+		return unplaceable("placeholder processes are not supported on this architecture")
 	case slices.ContainsFunc(append(s.Place.Kin(), s.Place.PID), ofNoNode):
-		return unplaceable("a number of it is of no node: %+v", s.Place)
+		return unplaceable("one of its IDs is outside every node's PID range: %+v", s.Place)
 	case m.c.LocalView != "" && valueOf(s.Env, m.c.LocalView) != "":
-		return unplaceable("it is to see its own node only")
+		return unplaceable("it runs under localview")
 	}
 	return nil
 }
@@ -227,7 +229,7 @@ func (m *Maker) Foreground(session, group int32) error {
 	defer m.mu.Unlock()
 	s := m.all[session]
 	if s == nil {
-		return fmt.Errorf("session %d has no stand-in: %w", session, unix.ESRCH)
+		return fmt.Errorf("session %d has no placeholder process: %w", session, unix.ESRCH)
 	}
 	return m.foreground(s, group)
 }

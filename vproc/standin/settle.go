@@ -88,7 +88,7 @@ func (m *Maker) ensureRoot(ctx context.Context) error {
 	if err := m.arena.Await(started, orderTime); err != nil {
 		_ = unix.PidfdSendSignal(own, unix.SIGKILL, nil, 0)
 		_ = unix.Close(own)
-		return fmt.Errorf("the first stand-in does not start: %w", err)
+		return fmt.Errorf("cannot start the first placeholder process: %w", err)
 	}
 	m.root = pid
 	m.take(r)
@@ -154,7 +154,7 @@ func (m *Maker) parentOf(p proc.Place, session int32) (*standin, error) {
 	switch has := m.living(p.Parent); {
 	case has == nil:
 	case has.session != session:
-		return nil, unplaceable("the parent %d is of session %d here, not %d", p.Parent, has.session, session)
+		return nil, unplaceable("its parent %d is in session %d here, not %d", p.Parent, has.session, session)
 	case has.tty == leader.tty:
 		return has, nil
 	case m.hasChildren(has.pid):
@@ -190,7 +190,8 @@ func (m *Maker) ensureGroup(p proc.Place, leader, parent *standin) error {
 func (m *Maker) ensure(pid int32, by *standin, w wish) (*standin, error) {
 	if has := m.living(pid); has != nil {
 		if has.session != w.session || has.parent != max(w.parent, 1) && has.pid != has.session {
-			return nil, unplaceable("%d is held here for another place: %+v", pid, *has)
+			return nil, unplaceable("PID %d is reserved here with a different parent, group or session: %+v",
+				pid, *has)
 		}
 		if has.tty != by.tty && has.session == by.session {
 			return nil, unplaceable("%d does not have the terminal of its session", pid)
@@ -202,12 +203,12 @@ func (m *Maker) ensure(pid int32, by *standin, w wish) (*standin, error) {
 	}
 	m.awaitEnd(pid)
 	if len(m.all) >= maxStandIns {
-		return nil, unplaceable("there are %d stand-ins, which is the limit", maxStandIns)
+		return nil, unplaceable("the limit of %d placeholder processes is reached", maxStandIns)
 	}
 	flags, exit := uint64(0), unix.SIGCHLD
 	if w.parent <= 1 {
 		if by.parent != 1 {
-			return nil, unplaceable("%d is no child of PID 1 here", by.pid)
+			return nil, unplaceable("process %d is not a child of PID 1 here", by.pid)
 		}
 		flags, exit = unix.CLONE_PARENT, 0
 	}

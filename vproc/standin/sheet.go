@@ -88,12 +88,12 @@ func (s *sheet) add(o sys.Order) int {
 // give has a stand-in begin with orders, whose number it returns.
 func (m *Maker) give(s *standin, sh *sheet) (uint32, error) {
 	if sh.full {
-		return 0, unplaceable("it does not fit into %d bytes", sys.ArenaSize)
+		return 0, unplaceable("the system call batch exceeds %d bytes", sys.ArenaSize)
 	}
 	n := m.arena.Give(int(s.pid), sh.orders)
 	if err := unix.PidfdSendSignal(s.pidfd, unix.SIGUSR1, nil, 0); err != nil {
 		m.drop(s)
-		return 0, unplaceable("stand-in %d: %w", s.pid, err)
+		return 0, unplaceable("placeholder process %d: %w", s.pid, err)
 	}
 	return n, nil
 }
@@ -116,7 +116,7 @@ func (m *Maker) carryOut(s *standin, sh *sheet) error {
 		}
 		if !alive(s.pidfd) || time.Now().After(end) {
 			m.end(s)
-			return unplaceable("stand-in %d: %w", s.pid, err)
+			return unplaceable("placeholder process %d: %w", s.pid, err)
 		}
 	}
 }
@@ -130,7 +130,7 @@ func (m *Maker) awaitResult(s *standin, order int) (unix.Errno, error) {
 		}
 		if !alive(s.pidfd) || time.Now().After(end) {
 			m.end(s)
-			return 0, unplaceable("stand-in %d: %w", s.pid, unix.ETIMEDOUT)
+			return 0, unplaceable("placeholder process %d: %w", s.pid, unix.ETIMEDOUT)
 		}
 	}
 }
@@ -146,4 +146,4 @@ func int32Bytes(v int32) []byte { return binary.NativeEndian.AppendUint32(nil, u
 
 func uint64Bytes(v uint64) []byte { return binary.NativeEndian.AppendUint64(nil, v) }
 
-func (s *standin) String() string { return fmt.Sprintf("stand-in %d", s.pid) }
+func (s *standin) String() string { return fmt.Sprintf("placeholder process %d", s.pid) }

@@ -99,7 +99,7 @@ func endEarlier(log *slog.Logger) {
 		case len(left) == 0:
 			return
 		case time.Now().After(end):
-			log.Warn("stand-ins of an earlier daemon do not end", "op", "standin", "pids", left)
+			log.Warn("placeholder processes of the previous daemon have not exited", "op", "standin", "pids", left)
 			return
 		}
 		time.Sleep(time.Millisecond) // their parents, stand-ins too, are on the way

@@ -42,7 +42,7 @@ func (s *Steering) Arrive() *Arrival {
 func (a *Arrival) Reopen(description []byte) (int, error) {
 	var f File
 	if proto.Unmarshal(description, &f) != nil || f.Socket == nil {
-		return -1, errors.New("its description is damaged")
+		return -1, errors.New("the socket description is damaged")
 	}
 	in, err := a.reopenSocket(&f)
 	if err != nil {
@@ -96,7 +96,7 @@ func (a *Arrival) visit(in *arriving, owner id.Node) (err error) {
 	}
 	if err == nil {
 		if a.guests[owner] = g; g.marks[in.flow] != nil && g.marks[in.flow].left.IsZero() {
-			err = errors.New("it is still being moved")
+			err = errors.New("the socket is still being migrated")
 		} else {
 			in.guest, g.marks[in.flow] = g, &mark{arrives: true}
 		}
@@ -115,7 +115,7 @@ func (a *Arrival) comeHome(in *arriving) (err error) {
 	defer s.mu.Unlock()
 	r := s.routes[in.flow]
 	if r == nil || r.moving {
-		return errors.New("this node, whose address it has, has given it up")
+		return errors.New("this node owns the socket's address, but has released it")
 	}
 	r.moving, in.route = true, r
 	if !in.flow.connection() {

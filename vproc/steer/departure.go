@@ -199,7 +199,7 @@ func (s *Steering) divert(l *leaving) error {
 			continue
 		}
 		if m := g.marks[l.flow]; m != nil && m.left.IsZero() {
-			return errors.New("it is being moved")
+			return errors.New("the socket is being migrated")
 		}
 		l.guest, g.marks[l.flow] = g, &mark{}
 		return nil
@@ -208,7 +208,7 @@ func (s *Steering) divert(l *leaving) error {
 		return err
 	}
 	if ours, err := usock.Namespace(s.raw.four); err != nil || ours != cookie {
-		return cmp.Or(err, errors.New("it is of another network namespace"))
+		return cmp.Or(err, errors.New("the socket belongs to another network namespace"))
 	}
 	return s.park(l.flow, l.State)
 }

@@ -38,7 +38,7 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 	g := d.s.guestFiles[served.MountOf(d.pid, fd)]
 	d.s.mu.Unlock()
 	if g != nil && g.Cached {
-		return nil, errors.New("it is on another node, and cached here")
+		return nil, errors.New("the file is on another node and is cached here")
 	} else if g != nil {
 		var description []byte
 		err := sys.Control(g.conn, func(own int) (err error) {
@@ -52,7 +52,7 @@ func (d *Departure) TakeFile(fd int, stream bool) ([]byte, error) {
 	user, failed := userOf(d.pid)
 	file, err := unix.PidfdGetfd(d.pidfd, fd, 0)
 	if err = cmp.Or(err, failed, unix.Fstat(file, &st)); err == nil && st.Mode&unix.S_IFMT != unix.S_IFREG {
-		err = errors.New("it is no regular file")
+		err = errors.New("not a regular file")
 	}
 	var ours net.Conn
 	var theirs *os.File
@@ -88,7 +88,7 @@ func (s *Steering) serve(key string, file int, user sys.Credentials, conn net.Co
 	s.mu.Unlock()
 	s.wg.Go(func() {
 		if err := sys.As(user, func() error { served.Serve(file, conn); return nil }); err != nil {
-			s.c.Log.Warn("a file of a process that has moved is not served", "op", "steer", "err", err)
+			s.c.Log.Warn("cannot serve a file of a migrated process", "op", "steer", "err", err)
 		}
 		s.mu.Lock()
 		defer s.mu.Unlock()

@@ -51,7 +51,7 @@ func (s *Steering) follow(f *forwarder) {
 	err := special.Adopt(ctx, special.Adoption{File: special.File(f.Follows.File), Name: f.Name, PID: os.Getpid(),
 		FD: fd, Backlog: int(f.Backlog), User: f.Follows.User, Group: f.Follows.Group, Groups: f.Follows.Groups})
 	if err != nil && f.hide(fd) == nil { // which fails if it is bound
-		s.c.Log.Info("a socket stays on the node that its process has left", "op", "steer", "name", string(f.Name),
+		s.c.Log.Info("a socket could not follow its migrated process", "op", "steer", "name", string(f.Name),
 			"err", err)
 		return
 	}

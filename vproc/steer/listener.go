@@ -53,7 +53,7 @@ func (s *Steering) passConnections(l *left) {
 			_ = unix.Close(conn)
 		}
 		if err != nil && !errors.Is(err, unix.EAGAIN) && !errors.Is(err, io.EOF) {
-			s.c.Log.Warn("a connection does not reach a process that has moved", "op", "steer", "err", err)
+			s.c.Log.Warn("cannot forward a connection to a migrated process", "op", "steer", "err", err)
 			_ = retry.Pause(s.ctx, lookTime)
 		}
 	}
@@ -116,7 +116,7 @@ func (s *Steering) forwardConnection(f *forwarder, room []byte) verdict {
 	answer := []byte{connected}
 	if err != nil {
 		answer[0] = unconnected
-		s.c.Log.Warn("a connection does not reach a process that has moved", "op", "steer", "err", err)
+		s.c.Log.Warn("cannot forward a connection to a migrated process", "op", "steer", "err", err)
 	}
 	_, _, _ = unix.Recvfrom(f.channel, room, unix.MSG_DONTWAIT)
 	_ = unix.Sendto(f.channel, answer, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL, nil) // else it has ended

@@ -59,7 +59,7 @@ func (d *Departure) TakeNamed(fd int, onCFS bool) ([]byte, error) {
 	case named.Type == unix.SOCK_DGRAM:
 		err = f.describeDatagrams(fd, named)
 	case sys.Events(fd, unix.POLLIN)&unix.POLLIN != 0:
-		err = fmt.Errorf("connections wait to be accepted; %w", socket.ErrBusy)
+		err = fmt.Errorf("connections are waiting to be accepted; %w", socket.ErrBusy)
 	}
 	if err != nil {
 		return nil, err
@@ -75,7 +75,7 @@ func namedOf(fd int) (*Named, error) {
 	kind, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE)
 	diagnosis, failed := usock.Diagnose(fd)
 	if diagnosis.Shutdown != 0 {
-		return nil, errors.New("it has a name, and is shut down")
+		return nil, errors.New("the socket is bound to a name and is shut down")
 	}
 	return &Named{Name: []byte(name), Type: int32(kind), Backlog: int32(diagnosis.Backlog),
 		Options: socket.Options(fd)}, cmp.Or(err, failed)
@@ -115,7 +115,7 @@ func (s *Steering) serveNamed(named *Named, kept, channel int, user sys.Credenti
 	if named.Type != unix.SOCK_DGRAM {
 		s.passConnections(&left{listener: kept, channel: channel, file: named.Follows.GetFile()})
 	} else if err := s.serveDatagrams(kept, channel, user); err != nil {
-		s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", err)
+		s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", err)
 	}
 }
 
@@ -139,7 +139,7 @@ func (a *Arrival) reopenNamed(named *Named, channel int) (fd int, err error) {
 	}
 	if err != nil {
 		_ = unix.Close(fd)
-		return -1, fmt.Errorf("a socket of the name %s: %w", named.Name, err)
+		return -1, fmt.Errorf("socket %s: %w", named.Name, err)
 	}
 	return fd, nil
 }

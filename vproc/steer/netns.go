@@ -113,14 +113,14 @@ func setRoutes() error {
 	const ethernet = 1500
 	lo := &netlink.Device{LinkAttrs: netlink.LinkAttrs{Index: 1}}
 	if err := netlink.LinkSetUp(lo); err != nil {
-		return fmt.Errorf("its loopback: %w", err)
+		return fmt.Errorf("set up the loopback interface: %w", err)
 	}
 	for size, headers := range map[int]int{net.IPv4len: 40, net.IPv6len: 60} {
 		err := netlink.RouteAdd(&netlink.Route{LinkIndex: 1, Table: unix.RT_TABLE_LOCAL, Type: unix.RTN_LOCAL,
 			Scope: netlink.SCOPE_HOST, AdvMSS: ethernet - headers,
 			Dst: &net.IPNet{IP: make(net.IP, size), Mask: make(net.IPMask, size)}})
 		if err != nil && size == net.IPv4len { // a machine may do without IPv6
-			return fmt.Errorf("its route: %w", err)
+			return fmt.Errorf("add the route: %w", err)
 		}
 	}
 	return nil

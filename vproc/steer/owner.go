@@ -40,10 +40,10 @@ type route struct {
 // park has the packets of a socket of this node wait.
 func (s *Steering) park(f flow, state *socket.State) error {
 	if s.routes[f] != nil {
-		return errors.New("another socket has the same address, or is being moved")
+		return errors.New("another socket has the same address, or is being migrated")
 	}
 	if len(s.routes) >= maxRoutes {
-		return fmt.Errorf("%d sockets of this node live on others, which is the limit", maxRoutes)
+		return fmt.Errorf("the limit of %d sockets migrated from this node is reached", maxRoutes)
 	}
 	if !f.udp() {
 		if err := s.raw.want(f.Local.Port); err != nil {
@@ -161,7 +161,7 @@ func (s *Steering) hold(f flow, r *route, fd int) {
 	if f.connection() {
 		_ = r.holder.Close() // if it has one
 		if err := socket.Replace(fd, f.Local.addrPort(), func() error { return r.place(f) }); err != nil {
-			s.c.Log.Warn("a connection that has moved has no placeholder", "op", "steer", "port", f.Local.Port,
+			s.c.Log.Warn("a migrated connection has no placeholder socket", "op", "steer", "port", f.Local.Port,
 				"err", err)
 		}
 		_ = unix.Close(fd)

@@ -120,7 +120,7 @@ func (s *Steering) start(r *relay) {
 		goesOn := r.run() && s.ctx.Err() == nil
 		allowRights()
 		if r.failure != nil {
-			s.c.Log.Warn("the socket of a process that has moved is closed", "op", "steer", "err", r.failure)
+			s.c.Log.Warn("closed a socket of a migrated process", "op", "steer", "err", r.failure)
 		}
 		if !goesOn {
 			s.end(r)
@@ -291,7 +291,8 @@ func (r *relay) readNear() bool {
 	case errors.Is(err, unix.EAGAIN):
 		return false
 	case flags&(unix.MSG_CTRUNC|unix.MSG_TRUNC) != 0:
-		r.failure = errors.New("a descriptor was sent through it, or a long message while two processes read it")
+		r.failure = errors.New(
+			"a descriptor was sent through the socket, or a long message while two processes were reading it")
 		fallthrough
 	case err != nil, n == 0 && (r.kind == 0 || !r.messages() || sys.Events(r.near, unix.POLLRDHUP) != 0):
 		r.out.ended = true

@@ -29,7 +29,7 @@ func (d *Departure) relay(fd int, alone, packets bool) (sub *Substitute, far int
 		return nil, -1, err
 	}
 	if slices.ContainsFunc(d.relays, func(r *relay) bool { return r.file == inode && (r.inode != 0 || sub.Reads) }) {
-		return nil, -1, errors.New("it has opened that twice")
+		return nil, -1, errors.New("the process has opened the file twice")
 	}
 	other := inode // both ends of a pipe have one
 	if sub.Packets = packets; sub.Type != 0 {
@@ -82,7 +82,7 @@ func substituteFor(fd int) (*Substitute, error) {
 func untold(fd int) error {
 	credentials, err := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_PASSCRED)
 	if credentials != 0 {
-		return errors.New("it is told who has sent what it reads")
+		return errors.New("the socket receives sender credentials (SO_PASSCRED)")
 	}
 	return err
 }
@@ -113,11 +113,11 @@ func connectedPair() (ours, theirs int, err error) {
 	}
 	if own, _ := unix.Getsockname(theirs); err == nil && socket.AddrOf(own) != socket.AddrOf(peer) ||
 		errors.Is(err, unix.EINTR) {
-		err = fmt.Errorf("something came between; %w", socket.ErrBusy)
+		err = fmt.Errorf("the relay connection was interrupted; %w", socket.ErrBusy)
 	}
 	if err != nil {
 		_, _ = unix.Close(ours), unix.Close(theirs)
-		return -1, -1, fmt.Errorf("a connection for its relay: %w", err)
+		return -1, -1, fmt.Errorf("connect the relay: %w", err)
 	}
 	return ours, theirs, nil
 }

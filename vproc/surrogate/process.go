@@ -46,7 +46,7 @@ type Process struct {
 // when it has ended, before its parent can know that.
 func Hold(pid int, ended func()) (*Process, error) {
 	if !Is(pid) {
-		return nil, fmt.Errorf("process %d is no surrogate", pid)
+		return nil, fmt.Errorf("process %d is not a surrogate", pid)
 	}
 	p := &Process{PID: pid, ended: ended, done: make(chan struct{}), orders: make(chan func(*tracee), 1),
 		more: make(chan struct{}, 1)}

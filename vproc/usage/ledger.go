@@ -187,7 +187,7 @@ func (l ledger) book(pid int, more Account) error {
 		}
 	}
 	if err = cmp.Or(err, l.sweep(lock)); err != nil {
-		return fmt.Errorf("note the CPU time of process %d: %w", pid, err)
+		return fmt.Errorf("record the CPU time of process %d: %w", pid, err)
 	}
 	return nil
 }

@@ -68,7 +68,7 @@ type Watcher struct {
 // returns, the next process gets a PID of the window.
 func Start(log *slog.Logger, node id.Node) (*Watcher, error) {
 	if !node.Valid() {
-		return nil, fmt.Errorf("PID window: no window for node %d", node)
+		return nil, fmt.Errorf("node %d has no PID range", node)
 	}
 	first, end := node.Window()
 	w := &Watcher{log: log, first: int64(first), end: int64(end), ended: make(chan struct{})}
@@ -78,7 +78,7 @@ func Start(log *slog.Logger, node id.Node) (*Watcher, error) {
 	}
 	if err != nil {
 		w.close()
-		return nil, fmt.Errorf("PID window: %w", err)
+		return nil, fmt.Errorf("PID range: %w", err)
 	}
 	go w.run()
 	return w, nil
@@ -155,13 +155,13 @@ func (w *Watcher) run() {
 	runtime.LockOSThread() // never unlocked: the thread, with its priority, ends here
 	prio := &unix.SchedAttr{Size: unix.SizeofSchedAttr, Policy: unix.SCHED_RR, Priority: 1}
 	if err := unix.SchedSetAttr(0, prio, 0); err != nil {
-		w.log.Info("the PID window is watched without real-time priority", "op", "window", "err", err)
+		w.log.Info("monitoring the PID range without real-time priority", "op", "window", "err", err)
 	}
 	for wait, failed := minPoll, false; w.sleep(wait); {
 		last, err := w.look()
 		wait = pause(last, w.end, runtime.NumCPU())
 		if err != nil && !failed {
-			w.log.Error("PIDs may leave the window of this node", "op", "window", "err", err)
+			w.log.Error("PIDs may be allocated outside this node's range", "op", "window", "err", err)
 		}
 		failed = err != nil
 	}
@@ -187,7 +187,7 @@ func (w *Watcher) sleep(d time.Duration) bool {
 func (w *Watcher) look() (int64, error) {
 	was, limit := w.raise()
 	if was != 0 && limit == nil {
-		w.log.Info("pid_max was set anew, and is set back: the PIDs of this node need it", "op", "window",
+		w.log.Info("pid_max was changed; restored the value that this node's PID range requires", "op", "window",
 			"was", was, "is", pidMax)
 	}
 	count := true
@@ -198,7 +198,7 @@ func (w *Watcher) look() (int64, error) {
 		}
 		to, rewind, stray := next(last, w.first, w.end)
 		if stray && count {
-			w.log.Warn("PIDs outside of this node's window were given out", "op", "window", "last", last,
+			w.log.Warn("PIDs were allocated outside this node's range", "op", "window", "last", last,
 				"window", w.first, "times", w.strays.Add(1))
 			count = false
 		}
@@ -209,7 +209,7 @@ func (w *Watcher) look() (int64, error) {
 			return w.end, err
 		}
 	}
-	return w.end, errors.New("the last PID does not stay in the window: something else writes ns_last_pid")
+	return w.end, errors.New("the last PID keeps leaving this node's range: another program writes ns_last_pid")
 }
 
 // number reads a file of proc_sys(5).
