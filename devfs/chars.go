@@ -38,7 +38,7 @@ func (d *Devices) useChar(ctx context.Context, n *inode) error {
 		c, err = d.newChannel(conn, n.id)
 	}
 	if err != nil {
-		d.log.Warn("a device of another node cannot be made", "device", n.public(), "err", err)
+		d.log.Warn("cannot create a remote device", "device", n.public(), "err", err)
 		return err
 	}
 	d.serveChar(c)
@@ -54,7 +54,7 @@ func (d *Devices) serveChar(c *channel) {
 	d.wg.Go(func() {
 		defer close(stopped)
 		if err := d.serve(ctx, c, d.handleFile); err != nil {
-			d.log.Warn("a device of another node is not served", "device", n.public(), "err", err)
+			d.log.Warn("cannot serve a remote device", "device", n.public(), "err", err)
 		}
 	})
 	d.wg.Go(func() {

@@ -157,7 +157,7 @@ func (d *Devices) Run(ctx context.Context) error {
 	tree := d.resume()
 	for range retry.Until(ctx, 10*time.Millisecond, time.Second) {
 		if err := d.serveTree(tree); err != nil {
-			d.log.Warn("no /cluster/nodeN/dev", "err", err)
+			d.log.Warn("/cluster/nodeN/dev is not available", "err", err)
 			_ = d.mark() // nobody is to wait for it
 			<-ctx.Done()
 		}

@@ -69,7 +69,7 @@ func (d *Devices) useDisk(ctx context.Context, r *fuse.Request, n *inode, caller
 	return err
 }
 
-var errStillUsed = errors.New("it was lost while it was in use here: unmount or close it first")
+var errStillUsed = errors.New("the disk was lost while in use on this node; unmount or close it first")
 
 // join lets one more user in. If it was just being disconnected, it waits for that.
 func (k *disk) join(ctx context.Context, o *remote.Open) error {
@@ -101,7 +101,7 @@ func (k *disk) join(ctx context.Context, o *remote.Open) error {
 func (k *disk) touch(forget bool) {
 	fd, err := unix.Open(nbd.Path(k.inode.index), unix.O_RDONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
-		k.log.Warn("a disk of another node stays connected", "device", k.inode.public(), "err", err)
+		k.log.Warn("cannot disconnect a remote disk", "device", k.inode.public(), "err", err)
 		return
 	}
 	if forget {
@@ -144,7 +144,7 @@ func (d *Devices) connect(ctx context.Context, n *inode, o *remote.Open) error {
 		return err
 	})
 	if err != nil {
-		d.log.Warn("a disk of another node cannot be connected", "device", n.public(), "err", err)
+		d.log.Warn("cannot connect a remote disk", "device", n.public(), "err", err)
 		k.end()
 		return err
 	}
@@ -262,7 +262,7 @@ func (k *disk) Trim(ctx context.Context, offset int64, length uint32) error {
 
 func all(done, asked int, err error) error {
 	if err == nil && done < asked {
-		return fmt.Errorf("a part of it has failed: %w", unix.EIO)
+		return fmt.Errorf("incomplete transfer: %w", unix.EIO)
 	}
 	return err
 }

@@ -185,7 +185,7 @@ func (d *Devices) ioctl(r *fuse.Request, f *file) error {
 	in := r.IoctlIn()
 	sizes, travels := f.class().Ioctl(in.Command)
 	if in.Command == unix.TIOCSCTTY && f.class() == class.Terminal {
-		d.tell(r, f.inode, fmt.Sprintf("it cannot control a session by this name; open %s",
+		d.tell(r, f.inode, fmt.Sprintf("it cannot become a controlling terminal under this name; open %s",
 			name{Node: f.inode.Node, Path: path.Join(controlDir, f.inode.Path)}.public()))
 	}
 	// Structures with a long in them have another size, and mostly another number, in a program of 32 bits.

@@ -89,7 +89,7 @@ func (d *Devices) lookup(ctx context.Context, r *fuse.Request, dir *inode) error
 	} else if n.Type == unix.S_IFBLK && !n.Plain && caller.act == claims {
 		err = d.useDisk(ctx, r, n, caller)
 	} else if caller.act == swaps {
-		d.tell(r, n, "it cannot be swapped to: the way there needs memory")
+		d.tell(r, n, "cannot swap to a remote disk, because writing to it needs memory")
 		err = unix.EINVAL
 	}
 	if err == nil {

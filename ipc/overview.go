@@ -87,7 +87,7 @@ func gather(ctx context.Context, h *iod.Host) (all api.IPC, _ error) {
 	others, err := iod.All(h, func(n id.Node) (theirs api.NodeIPC, _ error) {
 		var text wrapperspb.BytesValue
 		if err := h.Call(ctx, n, methodDescribe, &emptypb.Empty{}, &text); err != nil {
-			return theirs, errno.New(errno.KindOf(err), "", n, "it is missing: %w", err)
+			return theirs, errno.New(errno.KindOf(err), "", n, "omitted from the list: %w", err)
 		}
 		err := json.Unmarshal(text.GetValue(), &theirs)
 		return theirs, err

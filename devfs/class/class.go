@@ -39,9 +39,9 @@ func (c Class) Refusal() string {
 	case Mapped:
 		return "it needs mmap or DMA"
 	case Memory:
-		return "it is memory or registers of its machine"
+		return "it exposes its machine's memory or registers"
 	case Command:
-		return "its commands point into the memory of their program"
+		return "its ioctls contain pointers into the caller's memory"
 	case Kernel:
 		return "it acts on the kernel of its caller"
 	}

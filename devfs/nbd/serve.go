@@ -55,7 +55,7 @@ func Serve(ctx context.Context, socket net.Conn, d Disk) error {
 			size = int(r.Length)
 		}
 		if r.Magic != requestMagic || r.Op > opTrim || size > maxData {
-			return fmt.Errorf("nbd: no kernel asks for %+v", r)
+			return fmt.Errorf("nbd: invalid request %+v", r)
 		} else if r.Op == opDisconnect {
 			return nil
 		}

@@ -145,11 +145,11 @@ func (f *File) reconnect(ctx context.Context) (l *link, err error) {
 		case err == nil:
 			return l, nil
 		case e == unix.ESTALE:
-			return nil, errors.New("its node does not have it open any more")
+			return nil, errors.New("the device is no longer open on its node")
 		case e == unix.EMEDIUMTYPE:
-			return nil, errors.New("its node is back with another device of this name")
+			return nil, errors.New("the device's node has restarted, and this name now refers to a different device")
 		case e == unix.EBUSY:
-			return nil, errors.New("its node is back, and somebody else has it")
+			return nil, errors.New("the device's node has restarted, and the device is in use there")
 		case end.IsZero():
 			end = time.Now().Add(time.Duration(f.Opened.Wait))
 		}
@@ -175,7 +175,7 @@ func (f *File) receive(ctx context.Context, l *link) {
 		case c == nil: // given up
 			_, err = io.CopyN(io.Discard, l, int64(h.Len))
 		case int(h.Len) > len(c.out):
-			err = fmt.Errorf("an answer of %d bytes", h.Len)
+			err = fmt.Errorf("unexpected reply of %d bytes", h.Len)
 		default:
 			if _, err = io.ReadFull(l, c.out[:h.Len]); err == nil {
 				c.result <- h.Arg
@@ -207,4 +207,4 @@ func (f *File) Close() {
 }
 
 // ErrClosed is the Err of a File after Close.
-var ErrClosed = errors.New("it is closed")
+var ErrClosed = errors.New("the device is closed")

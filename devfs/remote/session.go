@@ -199,7 +199,7 @@ func (x *session) end() {
 	x.kept.Drop() // first: a tape writes its buffer and a file mark only when its last descriptor is closed
 	for _, f := range x.files {
 		if err := f.Close(); err != nil { // the kernel of its user does not wait for this
-			x.s.c.Log.Warn("what was written last to a device may be lost", "op", "close", "device", f.Name(),
+			x.s.c.Log.Warn("the last writes to a device may be lost", "op", "close", "device", f.Name(),
 				"user", x.state.Node, "err", err)
 		}
 	}

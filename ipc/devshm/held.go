@@ -66,10 +66,11 @@ func (h *held) adopt(keep *keeper.Client, log *slog.Logger) (err error) {
 		box, err := h.shelf.Put(set...)
 		if err == nil && !wire.Decode(text, &n) {
 			box.Drop()
-			err = errors.New("its note is damaged")
+			err = errors.New("the file's record is damaged")
 		}
 		if keeper.CloseAll(set[1:]); err != nil {
-			log.Error("a file of /dev/shm that is open is not kept: it is lost if it has no name", "op", "devshm",
+			log.Error("cannot store an open file of /dev/shm; if unlinked, it will be lost when iod restarts",
+				"op", "devshm",
 				"err", err)
 			_ = set[0].Close()
 			return

@@ -48,7 +48,7 @@ func (s *Server) restoreLocks() {
 	err := errors.Join(openJournal(s.host.Keep, keptLocks, table.restore),
 		openJournal(s.host.Keep, keptOwners, s.owners.restore))
 	if s.legacy = errors.Is(err, fs.ErrNotExist); s.legacy {
-		s.host.Log.Warn("locks in /dev/shm hold on this node only until it is rebooted", "op", "devshm")
+		s.host.Log.Warn("locks in /dev/shm are node-local until this node is rebooted", "op", "devshm")
 	} else if err != nil {
 		s.host.Log.Error("locks in /dev/shm fail until this node is rebooted", "op", "devshm", "err", err)
 	} else {

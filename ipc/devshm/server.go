@@ -83,7 +83,7 @@ func New(h *iod.Host, pages *dsm.Service, inView func(context.Context, func() er
 	s.serves, s.end = context.WithCancelCause(context.Background())
 	s.tmpfs.held = &s.held
 	if err := s.open(); err != nil {
-		h.Log.Info("/dev/shm is this node's own", "op", "devshm", "err", err)
+		h.Log.Info("/dev/shm is not shared with other nodes", "op", "devshm", "err", err)
 		s.noGuard = err
 		s.end(err)
 	}
@@ -139,7 +139,7 @@ func (s *Server) open() (err error) {
 func (s *Server) make() error {
 	var under unix.Statfs_t
 	if err := unix.Fstatfs(s.tmpfs.root, &under); err != nil || under.Type != unix.TMPFS_MAGIC {
-		return errors.New("it is no tmpfs")
+		return errors.New("not a tmpfs")
 	}
 	attrs := unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV
 	if under.Flags&unix.ST_NOEXEC != 0 {
@@ -167,7 +167,7 @@ func (s *Server) make() error {
 func (s *Server) probe(conn *fuse.Conn) error {
 	file, _, err := s.tmpfs.create(fuse.Root, "", owner{mode: unix.S_IFREG})
 	if err != nil {
-		return fmt.Errorf("make a file: %w", err)
+		return fmt.Errorf("create a file: %w", err)
 	}
 	defer func() { _ = file.Close() }()
 	backing, err := conn.Back(file)

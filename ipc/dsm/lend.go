@@ -47,7 +47,7 @@ func seclude(p *inject.Process, t *inject.Thread) (end func(), err error) {
 	for _, pid := range proc.Others() {
 		for _, kind := range [...]int{sys.KcmpVM, sys.KcmpFiles} {
 			if order, err := sys.Compare(t.TID, pid, kind, 0, 0); order == 0 && err == nil && pid != p.PID {
-				return nil, fmt.Errorf("process %d has its memory or its descriptors, too", pid)
+				return nil, fmt.Errorf("process %d shares its address space or descriptor table", pid)
 			}
 		}
 	}

@@ -161,7 +161,7 @@ func (l *link) use(c ics.Stream) {
 // meet takes the session of the other side, and reports whether that is its latest.
 func (l *link) meet(session uint64) bool {
 	if l.theirs != 0 && session > l.theirs {
-		l.reset(fmt.Errorf("its role iod has started anew: %w", ErrLost))
+		l.reset(fmt.Errorf("the node's iod has restarted: %w", ErrLost))
 	}
 	l.theirs = max(l.theirs, session)
 	return l.theirs == session && l.ctx.Err() == nil
@@ -291,7 +291,7 @@ func (l *link) take(b []byte) error {
 		return err
 	}
 	if !l.ack(f.got) {
-		return errors.New("it acknowledges what was not sent")
+		return errors.New("the node acknowledged data that was not sent")
 	}
 	if l.got += uint64(len(b)); f.Kind != acknowledgement {
 		l.s.receive(l.node, f.name, f.Message)

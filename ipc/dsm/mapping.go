@@ -150,7 +150,8 @@ func (m *mapping) event(e sys.UserfaultMessage) {
 // complain logs why PID 1 does not keep it, or a mapping of it.
 func (o *Object) complain(err error) {
 	if err != nil {
-		o.s.h.Log.Error("shared memory would not survive this role", "op", "dsm", "object", o.Key.Name, "err", err)
+		o.s.h.Log.Error("shared memory will not survive a restart of iod", "op", "dsm", "object", o.Key.Name,
+			"err", err)
 	}
 }
 

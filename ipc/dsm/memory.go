@@ -44,7 +44,7 @@ func (o *Object) stall(d time.Duration) {
 func (o memory) Get(p coherence.Page) ([]byte, bool) {
 	n, err := unix.Pread(o.fd, o.s.scratch[:], int64(p)*pageSize)
 	if err != nil {
-		o.withhold(p, "it cannot be read", err)
+		o.withhold(p, "cannot read the page", err)
 		return nil, false
 	}
 	if data := o.s.scratch[:n]; bytes.Count(data, []byte{0}) < n {
@@ -54,7 +54,8 @@ func (o memory) Get(p coherence.Page) ([]byte, bool) {
 }
 
 func (o *Object) withhold(p coherence.Page, why string, err error) {
-	o.s.h.Log.Error("a page of shared memory cannot go to another node: who touches it there gets SIGBUS", "op", "dsm",
+	o.s.h.Log.Error("cannot send a page of shared memory to another node; accessing it there raises SIGBUS",
+		"op", "dsm",
 		"object", o.Key.Name, "offset", uint64(p)*pageSize, "why", why, "err", err)
 }
 
@@ -72,7 +73,7 @@ func (o memory) Put(p coherence.Page, data []byte) bool {
 		err = o.mark(p, 0)
 	}
 	if err != nil {
-		o.s.h.Log.Error("a page of shared memory cannot be stored: who touches it gets SIGBUS", "op", "dsm",
+		o.s.h.Log.Error("cannot store a page of shared memory; accessing it raises SIGBUS", "op", "dsm",
 			"object", o.Key.Name, "offset", uint64(p)*pageSize, "err", err)
 	}
 	return err == nil
@@ -81,7 +82,7 @@ func (o memory) Put(p coherence.Page, data []byte) bool {
 func (o memory) Leaves(p coherence.Page) bool {
 	err := o.mark(p, 1)
 	if err != nil {
-		o.withhold(p, "the next role iod would not know of that", err)
+		o.withhold(p, "cannot record the transfer for a restart of iod", err)
 	}
 	return err == nil
 }
@@ -95,7 +96,7 @@ func (o memory) Drop(p coherence.Page) {
 func (o *Object) mark(p coherence.Page, away byte) (err error) {
 	switch {
 	case away != 0 && o.box == nil:
-		err = errors.New("PID 1 does not keep the object")
+		err = errors.New("PID 1 has not stored the object")
 	case o.away != nil:
 		_, err = o.away.WriteAt([]byte{away}, int64(p))
 	}
@@ -115,7 +116,7 @@ func (o memory) Truncate(size uint64) {
 		err = o.away.Truncate(int64(coherence.Pages(size)))
 	}
 	if err != nil {
-		o.s.h.Log.Error("shared memory keeps its size", "op", "dsm", "object", o.Key.Name, "size", size, "err", err)
+		o.s.h.Log.Error("cannot resize shared memory", "op", "dsm", "object", o.Key.Name, "size", size, "err", err)
 	}
 }
 

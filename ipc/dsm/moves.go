@@ -74,7 +74,7 @@ func (s *Service) holdMapping(_ context.Context, p api.Mapping) (held api.HeldMe
 	if o.State().Native { // else the process would get SIGBUS when it has moved
 		for pid := range o.Users() {
 			if tracer := tracerOf(pid); tracer != 0 && !isOurs(tracer) {
-				err = fmt.Errorf("process %d has it, too, and is being traced", pid)
+				err = fmt.Errorf("process %d shares the memory and is being traced", pid)
 			}
 		}
 		err = errors.Join(err, sys.ServesFaults())
@@ -139,7 +139,7 @@ func (s *Service) serveMapping(_ context.Context, p api.Mapping) (none struct{},
 	s.unlock()
 	m, ok := sys.MappingAt(p.PID, p.Start)
 	if !l.holds || !ok || !l.o.is(p.PID, m) {
-		return none, errors.New("the role iod does not hold that memory any more")
+		return none, errors.New("iod no longer holds the shared memory")
 	}
 	pidfd, err := unix.PidfdOpen(p.PID, 0)
 	if err != nil {

@@ -333,7 +333,7 @@ func (o *Object) expel(n id.Node) {
 	before := o.home.Lost()
 	o.joins = slices.DeleteFunc(o.joins, func(m id.Node) bool { return m == n })
 	if o.home.Down(n); o.home.Lost() > before {
-		o.s.h.Log.Warn("pages of shared memory are lost with a node: who touches them gets SIGBUS", "op", "dsm",
+		o.s.h.Log.Warn("pages of shared memory are lost with a node; accessing them raises SIGBUS", "op", "dsm",
 			"object", o.Key.Name, "with", n, "pages", o.home.Lost()-before)
 	}
 }

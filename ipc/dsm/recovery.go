@@ -57,7 +57,7 @@ func (s *Service) create(key Key, f File) (*Object, error) {
 		var fs unix.Statfs_t
 		sealed, err := unix.FcntlInt(uintptr(fd), unix.F_GET_SEALS, 0)
 		if cmp.Or(err, unix.Fstatfs(fd, &fs)) != nil || fs.Type != unix.TMPFS_MAGIC || sealed&seals != 0 {
-			return fmt.Errorf("it is sealed, or has huge pages, or is not in memory: %w", unix.EINVAL)
+			return fmt.Errorf("the file is sealed, uses huge pages, or is not in memory: %w", unix.EINVAL)
 		}
 		return nil
 	}); err != nil {
@@ -215,7 +215,7 @@ func (r *remains) giveUp() {
 	} else {
 		_ = r.file.Close()
 	}
-	r.mappings.s.h.Log.Error("shared memory is lost: what the last role iod has left of it is damaged", "op", "dsm",
+	r.mappings.s.h.Log.Error("shared memory is lost: the state left by the previous iod is damaged", "op", "dsm",
 		"object", name, "err", err)
 }
 
@@ -251,7 +251,8 @@ func (o *Object) resume(lost []coherence.Page) {
 		o.punch(int64(p)*pageSize, pageSize)
 	}
 	if len(lost) > 0 {
-		o.s.h.Log.Warn("pages of shared memory are lost with the role iod: who touches them gets SIGBUS", "op", "dsm",
+		o.s.h.Log.Warn("pages of shared memory are lost after a restart of iod; accessing them raises SIGBUS",
+			"op", "dsm",
 			"object", o.Key.Name, "pages", len(lost))
 	}
 	if o.s.objects[o.Key] = o; len(lost)+len(o.mappings) > 0 {

@@ -205,7 +205,7 @@ func (o *Object) registerAll() error {
 			return nil
 		}
 	}
-	return errors.New("new processes map it all the time")
+	return errors.New("new processes keep mapping the memory")
 }
 
 // awaitPassed waits for the calls that were continued while the object was native. A thread stops only after its call.
@@ -273,7 +273,7 @@ func (o *Object) replace(p *inject.Process, t *inject.Thread, a area) error {
 	}
 	defer func() { _, _ = t.Call("", unix.SYS_CLOSE, fd) }()
 	var b inject.Batch
-	b.Call("map it anew", unix.SYS_MMAP, a.Start, a.End-a.Start, prot, flags, fd, a.Offset)
+	b.Call("remap shared memory", unix.SYS_MMAP, a.Start, a.End-a.Start, prot, flags, fd, a.Offset)
 	for flag, advice := range map[string]int{"dc": unix.MADV_DONTFORK, "dd": unix.MADV_DONTDUMP} {
 		if a.has(flag) {
 			b.Call("madvise", unix.SYS_MADVISE, a.Start, a.End-a.Start, advice)

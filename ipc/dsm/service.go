@@ -171,7 +171,7 @@ func (s *Service) Join(ctx context.Context, key Key) (*Object, error) {
 
 func (s *Service) join(ctx context.Context, key Key, done func(*Object) bool) (o *Object, err error) {
 	if key.Home == s.h.Self {
-		return nil, fmt.Errorf("join %s: it is this node's: %w", key, unix.EINVAL)
+		return nil, fmt.Errorf("join %s: this node is its home: %w", key, unix.EINVAL)
 	}
 	const maxLabel = 249 // memfd_create(2)
 	label := strings.TrimPrefix(api.MemoryOfOthers, "/memfd:") + key.Name
@@ -319,7 +319,7 @@ func (s *Service) down(n id.Node, why error) {
 		if o.Key.Home == n && o.member == nil {
 			o.lose(why)
 		} else if o.Key.Home == n {
-			s.h.Log.Warn("shared memory is lost with its home: who touches it gets SIGBUS", "op", "dsm",
+			s.h.Log.Warn("shared memory is lost with its home node; accessing it raises SIGBUS", "op", "dsm",
 				"object", o.Key.Name, "home", n, "err", why)
 			o.lose(ErrLost)
 		} else if o.home != nil {

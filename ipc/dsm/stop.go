@@ -125,7 +125,8 @@ func awaitTurn(ctx context.Context, pid int, wanted func() bool) (leave func(), 
 		case tracer == 0:
 			return leave, nil
 		case waited > moveTime, waited > tracerTime && !isOurs(tracer) && tracerOf(pid) == tracer:
-			err = fmt.Errorf("it is being traced by %d; let it go, or run all who use the memory on one node", tracer)
+			err = fmt.Errorf("it is being traced by %d; detach the tracer, or run all users of the memory on one node",
+				tracer)
 		}
 		if leave(); err != nil {
 			return nil, err
@@ -191,7 +192,7 @@ func (s *Service) Instead(ctx context.Context, c *gate.Call,
 		s.note(s.spoilt, c.TID, "")
 		s.unlock()
 	}
-	s.h.Log.Warn("a process cannot use memory of several nodes", "op", "dsm", "pid", who[0], "err", err)
+	s.h.Log.Warn("a process cannot use distributed shared memory", "op", "dsm", "pid", who[0], "err", err)
 	c.Fail(unix.ENOMEM)
 	return done
 }

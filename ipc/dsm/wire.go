@@ -24,7 +24,7 @@ const (
 	maxFrame   = 8 + 1 + 1 + 8 + 1 + MaxName + pageSize
 )
 
-var errMalformed = errors.New("a malformed message about shared memory")
+var errMalformed = errors.New("malformed shared memory message")
 
 // frame is a message on a link. It follows four bytes of length: got, kind, access, N, the length of the name, the
 // name, data.

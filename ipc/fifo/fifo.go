@@ -236,7 +236,7 @@ func (f *fifo) note() error {
 		err = os.WriteFile(f.seatFile(), text, 0o600)
 	}
 	if err != nil {
-		return fmt.Errorf("note the readers of %s: %w", f.name, err)
+		return fmt.Errorf("record the readers of %s: %w", f.name, err)
 	}
 	return nil
 }

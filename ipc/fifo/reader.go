@@ -56,7 +56,7 @@ func (s *fifos) takeSeat(ctx context.Context, f *fifo, o opener) error {
 			_, err = s.arrive(f, o, ownSeat)
 		default:
 			err = unix.EBUSY
-			s.host.Log.Warn("a fifo is not opened to read: another node reads it", "op", kind, "name", s.nameOf(f),
+			s.host.Log.Warn("cannot open a fifo for reading: another node reads it", "op", kind, "name", s.nameOf(f),
 				"pid", o.TID, "peer", found.Node, "todo", "run its readers on one node, or under localview")
 		}
 		if release(); found.Node != s.host.Self {

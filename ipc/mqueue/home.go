@@ -61,7 +61,7 @@ type handle struct {
 func newHome(life func(id.Node) context.Context) (*home, error) {
 	dir, err := mountQueues()
 	if err != nil {
-		return nil, fmt.Errorf("mount the file system mqueue: %w", err)
+		return nil, fmt.Errorf("mount the mqueue file system: %w", err)
 	}
 	shelf, err := keeper.NewShelf()
 	return &home{dir: dir, shelf: shelf, life: life, handles: map[string]*handle{}, armed: map[uint64]*handle{},
@@ -249,7 +249,7 @@ func (s *home) do(from id.Node, r *Request) (*Reply, error) {
 	case h == nil || h.node() != from:
 		return &Reply{Errno: uint32(unix.EIO), Unknown: true}, nil
 	case r.Sent < h.sent:
-		return nil, errors.New("a later request for the queue has come first")
+		return nil, errors.New("a newer request for the queue arrived first")
 	case r.Op == Op_CLOSE:
 		s.drop(h)
 		return &Reply{}, nil

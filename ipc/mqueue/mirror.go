@@ -219,7 +219,7 @@ func (m *mirror) end(ctx context.Context) bool {
 	m.fd, m.lost = -1, true
 	m.mu.Unlock()
 	if err != nil {
-		m.q.host.Log.Warn("the file of a closed queue stays", "op", "mqueue", "err", err)
+		m.q.host.Log.Warn("cannot remove the file of a closed queue", "op", "mqueue", "err", err)
 	}
 	m.q.remove(m)
 	return true

@@ -26,7 +26,7 @@ import (
 // Its registration for notification stays with the old handle, and tells nothing, until the process is certain to run
 // on the target: then the new handle takes it over, with what has fired it meanwhile.
 
-const opMove = "take a message queue along"
+const opMove = "migrate a message queue"
 
 func refusal(format string, args ...any) error {
 	return errno.New(errno.Invalid, "", 0, format, args...)
@@ -95,8 +95,10 @@ func (s *home) adopt(self id.Node, p api.LeavingQueue) (handle string, registere
 	}
 	if registered = int32(s.handles[handle].registered()); registered == p.PID {
 		s.drop(s.handles[handle])
-		return "", 0, refusal("it waits for a notification by this message queue of its own node, " +
-			"and the kernel does not tell with which sigev_value")
+		return "", 0,
+			refusal(
+				"it is registered for notification by this local message queue, and the " +
+					"kernel does not report the sigev_value")
 	}
 	return handle, registered, nil
 }
@@ -122,7 +124,7 @@ func (q *Queues) enter(ctx context.Context, p api.EnteringQueue) (entered api.En
 		return entered, context.Cause(ctx)
 	case passes >= 0 && old.home != self:
 		return entered, refusal(
-			"descriptor %d is a message queue of node %d, and node %d has that number for its own",
+			"descriptor %d is a message queue of node %d, but node %d reserves that number for local queues",
 			p.Descriptors[passes], old.home, self)
 	case p.Step == api.QueueChecked:
 	case passes < 0:
@@ -134,7 +136,7 @@ func (q *Queues) enter(ctx context.Context, p api.EnteringQueue) (entered api.En
 		defer q.home.mu.Unlock()
 		h := q.home.handles[old.handle]
 		if h == nil {
-			return entered, errno.New(errno.NotFound, opMove, self, "it was closed meanwhile")
+			return entered, errno.New(errno.NotFound, opMove, self, "the queue was closed during the migration")
 		}
 		entered = api.EnteredQueue{Path: fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), h.fd), Inode: h.inode,
 			Access: h.kept.Access}

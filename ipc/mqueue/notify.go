@@ -191,7 +191,7 @@ func (m *mirror) heldBy(r *Registration) bool {
 // the process is told twice rather than never.
 func (m *mirror) finish(r *Registration, sender *Who) {
 	if err := r.tell(sender); err != nil && sender != nil {
-		m.q.host.Log.Warn("a process is not notified of a message", "op", "mqueue", "pid", r.Who.GetPid(), "err", err)
+		m.q.host.Log.Warn("cannot notify a process of a message", "op", "mqueue", "pid", r.Who.GetPid(), "err", err)
 	}
 	_ = os.Remove(m.path() + call.QueueNotifies) // it is there
 	m.mu.Lock()
@@ -228,7 +228,7 @@ func (r *Registration) tell(sender *Who) error {
 
 // sendCookie has the netlink socket of a process send the cookie to itself.
 func (r *Registration) sendCookie(pidfd int, code byte) error {
-	closed := errors.New("it has closed its netlink socket")
+	closed := errors.New("the process has closed its netlink socket")
 	if st, err := statOf(int(r.Who.GetPid()), r.Signal); err != nil || st.Ino != r.Socket {
 		return closed
 	}

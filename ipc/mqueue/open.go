@@ -70,7 +70,7 @@ func (q *Queues) tryOpen(ctx context.Context, c *gate.Call, name string, who *Wh
 		found, err = q.names.Find(ctx, name)
 	}
 	if err != nil {
-		q.host.Log.Warn("a queue cannot be looked for", "op", "mqueue", "name", name, "err", err)
+		q.host.Log.Warn("cannot look up a message queue", "op", "mqueue", "name", name, "err", err)
 		return unix.EIO
 	}
 	defer release()

@@ -236,7 +236,7 @@ func (q *Queues) ask(ctx context.Context, home id.Node, r *Request) (reply *Repl
 	if err == nil {
 		return reply, tries, nil
 	} else if ctx.Err() == nil && !errors.Is(err, iod.ErrGone) {
-		q.host.Log.Warn("the home of a queue does not answer", "op", "mqueue", "peer", home, "err", err)
+		q.host.Log.Warn("the home node of a queue does not answer", "op", "mqueue", "peer", home, "err", err)
 	}
 	return &Reply{Errno: uint32(unix.EIO)}, tries, err
 }

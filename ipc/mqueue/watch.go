@@ -100,7 +100,7 @@ func (s *home) changes(of id.Node, epoll int, events []unix.EpollEvent) (changed
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.polls[of] != epoll {
-		return nil, errors.New("the node watches its queues anew")
+		return nil, errors.New("the node has started a new watch of its queues")
 	}
 	for _, e := range events {
 		h := s.byFD[int(e.Fd)]

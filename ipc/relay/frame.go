@@ -102,7 +102,7 @@ func (f *frames) message(want byte, m proto.Message) error {
 	if err != nil {
 		return err
 	} else if kind != want {
-		return fmt.Errorf("a frame of kind %d, not %d", kind, want)
+		return fmt.Errorf("got a frame of kind %d, expected %d", kind, want)
 	}
 	return proto.Unmarshal(body, m)
 }

@@ -54,10 +54,10 @@ func (l *Link) describe(fds []int) (files []*relaypb.File, err error) {
 		case kind == unix.S_IFREG, kind == unix.S_IFDIR, everywhere(&st):
 			err = l.describeFile(fd, f, name)
 		default:
-			err = errors.New("it is of this machine")
+			err = errors.New("the file is local to this machine")
 		}
 		if err != nil {
-			l.logUnusable(fmt.Errorf("it cannot go to another node: %s: %w", name, err))
+			l.logUnusable(fmt.Errorf("cannot pass the descriptor to another node: %s: %w", name, err))
 			f = describeUnusable()
 		}
 		files = append(files, f)
@@ -75,7 +75,7 @@ func (l *Link) describeSocket(fd int, f *relaypb.File) error {
 	kind, _ := unix.GetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_TYPE) // it is a socket
 	peer, _ := unix.Getpeername(fd)
 	if _, local := peer.(*unix.SockaddrUnix); !local || kind == unix.SOCK_DGRAM {
-		return errors.New("it is no connection of unix sockets")
+		return errors.New("not a connected Unix socket")
 	}
 	who, _ := PeerOf(fd)
 	f.Type, f.Peer = int32(kind), identityToWire(who)
@@ -89,7 +89,7 @@ func (l *Link) describeSocket(fd int, f *relaypb.File) error {
 func (l *Link) describePipe(fd int, f *relaypb.File) error {
 	mode := int(f.Flags) & unix.O_ACCMODE
 	if mode == unix.O_RDWR {
-		return errors.New("it is open to read and to write")
+		return errors.New("it is open for both reading and writing")
 	}
 	own, err := sys.OpenAgain(fd, mode|unix.O_NONBLOCK)
 	if err != nil {
@@ -140,7 +140,7 @@ func (l *Link) describeFile(fd int, f *relaypb.File, name string) (err error) {
 	f.Offset, _ = unix.Seek(fd, 0, io.SeekCurrent) // some have none
 	named, err := l.relay.look(name)
 	if err != nil {
-		return errors.New("it has no name that other nodes know")
+		return errors.New("the file has no path on other nodes")
 	}
 	defer func() { _ = unix.Close(named) }()
 	var st unix.Stat_t
@@ -149,7 +149,7 @@ func (l *Link) describeFile(fd int, f *relaypb.File, name string) (err error) {
 		return err
 	}
 	if st.Ino != f.Inode || st.Dev != f.Device || sent.Flags&^found.Flags&(unix.ST_RDONLY|unix.ST_NOEXEC) != 0 {
-		return errors.New("it is of a mount that other nodes do not have")
+		return errors.New("the file is on a mount that other nodes do not have")
 	}
 	if networked(named) {
 		f.Boot = ""
@@ -191,12 +191,12 @@ func (l *Link) reopen(files []*relaypb.File) (fds []int, err error) {
 		}
 		fd, err := reopen(f)
 		if err != nil {
-			l.logUnusable(fmt.Errorf("it cannot come to this node: %w", err))
+			l.logUnusable(fmt.Errorf("cannot reopen the descriptor on this node: %w", err))
 			fd, err = openUnusable()
 		}
 		if err != nil {
 			usock.CloseAll(fds)
-			return nil, refusal{fmt.Errorf("a descriptor that was sent cannot come to this node: %w", err)}
+			return nil, refusal{fmt.Errorf("cannot reopen a passed descriptor on this node: %w", err)}
 		}
 		fds = append(fds, fd)
 	}
@@ -217,7 +217,7 @@ func (l *Link) reopenFile(f *relaypb.File) (int, error) {
 	err = unix.Fstat(named, &st)
 	same := st.Ino == f.Inode && (f.Boot == "" && networked(named) || f.Boot == boot && st.Dev == f.Device)
 	if err != nil || st.Mode&unix.S_IFMT != f.Mode&unix.S_IFMT || !same && !everywhere(&st) {
-		return -1, fmt.Errorf("%s is another file here", f.Path)
+		return -1, fmt.Errorf("%s is a different file on this node", f.Path)
 	}
 	const kept = unix.O_ACCMODE | unix.O_APPEND | unix.O_NONBLOCK | unix.O_SYNC | unix.O_DIRECT | unix.O_NOATIME |
 		unix.O_PATH

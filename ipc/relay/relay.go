@@ -119,7 +119,8 @@ func (r *Relay) status() (s api.PartInfo) {
 		s.Does = fmt.Sprintf("sockets and fifos relayed: %d", len(r.links))
 	}
 	if len(r.links) >= maxLinks {
-		s.Wrong, s.Todo = "it can relay no more sockets and fifos", "run clients on the nodes of their servers"
+		s.Wrong, s.Todo = "the limit of relayed sockets and fifos is reached",
+			"run clients on the nodes of their servers"
 	}
 	return s
 }

@@ -97,7 +97,7 @@ func (p *proxy) linger() {
 	p.replies = usock.Backlog{}
 	p.replying.Unlock()
 	if n := left.Drain(p.link.relay.ctx); n > 0 {
-		_ = p.link.lose(refusal{fmt.Errorf("iod ends before there is room for %d replies", n)})
+		_ = p.link.lose(refusal{fmt.Errorf("iod is stopping before %d replies could be delivered", n)})
 	}
 	_ = unix.Close(p.successor)
 }

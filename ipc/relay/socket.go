@@ -91,7 +91,7 @@ func (m *received) read(fd int, stream bool, oob []byte) (err error) {
 	if flags&unix.MSG_TRUNC != 0 {
 		return refusal{fmt.Errorf("a message has more than %d bytes", limit)}
 	} else if flags&unix.MSG_CTRUNC != 0 {
-		return refusal{errors.New("there is no room for the descriptors that are sent")}
+		return refusal{errors.New("no room to receive the passed descriptors")}
 	}
 	return nil
 }
@@ -104,7 +104,7 @@ func (l *Link) forward(m received, with *relaypb.Control) (err error) {
 			with = &relaypb.Control{}
 		}
 		if with.Files, err = l.describe(m.files); err != nil {
-			return refusal{fmt.Errorf("process %d sends a descriptor that cannot go to another node: %w",
+			return refusal{fmt.Errorf("process %d sent a descriptor that cannot be passed to another node: %w",
 				m.sender.Pid, err)}
 		}
 	}

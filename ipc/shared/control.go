@@ -35,7 +35,8 @@ func Register(local *api.Server, reg cluster.Registry) {
 			list.Rules = rs.all()
 			role, err := api.DialPath(ctx, keeper.IODSocket)
 			if err != nil {
-				return list, errno.New(errno.Unavailable, "", 0, "this node shares no sockets before it starts anew")
+				return list, errno.New(errno.Unavailable, "", 0,
+					"this node cannot share sockets until it is restarted")
 			}
 			defer func() { _ = role.Close() }()
 			err = role.Call(ctx, methodHere, struct{}{}, &list.Sockets)

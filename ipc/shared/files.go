@@ -119,7 +119,7 @@ func (k *socket) boundTo(name string, st *unix.Stat_t) bool {
 }
 
 // errTaken is why a proxy is not placed where this node has something of its own.
-var errTaken = errors.New("this node has that name itself")
+var errTaken = errors.New("the name already exists on this node")
 
 // vacant reports whether an offer's path is free, or has only a socket that a dead server of its owner has left.
 func (t tops) vacant(o *Offer) (stale bool, err error) {
@@ -219,7 +219,7 @@ func enter(parent int, name string, o *Owner) (int, error) {
 	}
 	if unix.Fstat(dir, &st) != nil || st.Uid != o.GetUser() && st.Mode&0o003 != 0o003 {
 		_ = unix.Close(dir)
-		return -1, errors.New("it has another owner on this node")
+		return -1, errors.New("the path has a different owner on this node")
 	}
 	return dir, nil
 }

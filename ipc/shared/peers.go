@@ -73,7 +73,7 @@ func (s *Sockets) keepTelling(ctx context.Context, n id.Node, p *peer) {
 			}
 		})
 		if err != nil && ctx.Err() == nil && !errors.Is(err, iod.ErrAbsent) && !errors.Is(err, iod.ErrGone) {
-			s.host.Log.Warn("a node is not told of shared sockets", "op", "sockets", "peer", n, "err", err)
+			s.host.Log.Warn("cannot announce shared sockets to a node", "op", "sockets", "peer", n, "err", err)
 		}
 		if err != nil {
 			_ = retry.Pause(ctx, againTime) // the loop notices

@@ -161,7 +161,7 @@ func (s *Sockets) carry(ctx context.Context, p *proxy, fd int) {
 		_ = unix.Close(fd)
 	}
 	if err != nil {
-		s.host.Log.Debug("a client of a shared socket is turned away", "op", "sockets", "err", err)
+		s.host.Log.Debug("refused a client of a shared socket", "op", "sockets", "err", err)
 	}
 }
 

@@ -104,9 +104,9 @@ func canonical(name string) (string, error) {
 	if isPort(name) {
 		port, err := strconv.ParseUint(strings.TrimSuffix(name, "/tcp"), 10, 16)
 		if strings.HasSuffix(name, "/udp") {
-			return bad("cannot be shared: only ports of TCP can; `ssi port` serves UDP on the cluster's address")
+			return bad("cannot be shared: only TCP ports can; use `ssi port` to serve UDP on the cluster's address")
 		} else if err != nil || port == 0 {
-			return bad("is no name of a socket: write an absolute path, @NAME, or a port from 1 to 65535")
+			return bad("is not a socket name: use an absolute path, @NAME, or a port from 1 to 65535")
 		}
 		return strconv.FormatUint(port, 10), nil
 	}
@@ -116,13 +116,13 @@ func canonical(name string) (string, error) {
 	}
 	switch _, err := path.Match(clean, ""); {
 	case len(clean) > maxName:
-		return bad("is too long: the name of a socket has 107 bytes at most")
+		return bad("is too long: a socket name has at most 107 bytes")
 	case err != nil || clean == "@" || strings.ContainsRune(clean, 0):
-		return bad("is no pattern: write a name, with *, ? and [a-z] as in the shell")
+		return bad("is not a valid pattern: use *, ? and [a-z] as in the shell")
 	case isPath(clean) && !strings.HasPrefix(clean, "/run/") && !strings.HasPrefix(clean, "/tmp/"):
 		return bad("is neither in /run nor in /tmp: a socket on the cluster file system needs no rule")
 	case reserved(clean):
-		return bad("stays each node's own: it is a name of ssi or of the kernel")
+		return bad("cannot be shared: the name belongs to ssi or the kernel")
 	}
 	return clean, nil
 }

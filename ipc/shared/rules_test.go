@@ -60,10 +60,10 @@ func TestBadRules(t *testing.T) {
 		fmt.Fprint(&many, " +", port+1)
 	}
 	for changes, says := range map[string]string{
-		"+": "is no name", "+0": "is no name", "+65536": "is no name", "+run/x": "is no name", "+53/udp": "only ports of TCP",
-		"+@": "is no pattern", "+/run/[": "is no pattern", "+/run/a\x00": "is no pattern",
+		"+": "is not a socket name", "+0": "is not a socket name", "+65536": "is not a socket name", "+run/x": "is not a socket name", "+53/udp": "only TCP ports",
+		"+@": "is not a valid pattern", "+/run/[": "is not a valid pattern", "+/run/a\x00": "is not a valid pattern",
 		"+/srv/x": "neither in /run", "+/run/../etc/x": "neither in /run", "+/tmp": "neither in /run",
-		"+/run/ssi/ssi.sock": "name of ssi", "+@" + strings.Repeat("x", maxName): "too long",
+		"+/run/ssi/ssi.sock": "belongs to ssi", "+@" + strings.Repeat("x", maxName): "too long",
 		"-80": "is not shared", many.String(): "256 rules",
 	} {
 		if _, err := after(changes); err == nil || errno.KindOf(err) == errno.Other || !strings.Contains(err.Error(), says) {

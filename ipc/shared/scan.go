@@ -38,7 +38,7 @@ func scanUnix(datagrams bool) (all []socket, err error) {
 			file:   [2]uint32{s.FileInode, s.FileDevice}})
 	})
 	if err != nil {
-		return nil, fmt.Errorf("list the sockets of unix(7) (module unix_diag): %w", err)
+		return nil, fmt.Errorf("list Unix sockets (module unix_diag): %w", err)
 	}
 	return all, nil
 }
@@ -65,7 +65,7 @@ func scanTCP() (all []socket, err error) {
 		err = sockdiag.ListInet(family, unix.IPPROTO_TCP, 1<<unix.BPF_TCP_LISTEN, take)
 	}
 	if err != nil {
-		return nil, fmt.Errorf("list the listeners of TCP (modules inet_diag and tcp_diag): %w", err)
+		return nil, fmt.Errorf("list TCP listeners (modules inet_diag and tcp_diag): %w", err)
 	}
 	return all, nil
 }

@@ -185,7 +185,7 @@ func (s *Sockets) round(ctx context.Context) bool {
 		case !s.kept.Ruled || !slices.Equal(rs, s.rules): // root may have said no; another round follows
 			return
 		case v.omitted > 0:
-			s.wrong = fmt.Sprintf("%d sockets are not shared: a node offers %d, and %d of a user",
+			s.wrong = fmt.Sprintf("%d sockets are not shared: the limit is %d per node and %d per user",
 				v.omitted, maxOffers, maxUserOffers)
 		}
 		maps.DeleteFunc(s.kept.Listeners, func(inode uint32, l *Listener) bool {
@@ -222,7 +222,7 @@ func (s *Sockets) save() {
 		s.saved, err = text, whole.Write(keptFile, 0o600, text)
 	}
 	if err != nil {
-		s.host.Log.Warn("the next life of the role will not know all shared sockets", "op", "sockets", "err", err)
+		s.host.Log.Warn("cannot save the list of shared sockets for a restart of iod", "op", "sockets", "err", err)
 	}
 }
 
@@ -245,7 +245,7 @@ func (s *Sockets) describe(v survey, others map[string][]far, troubles map[strin
 			case p != nil && p.node == f.node:
 				add(f, api.SocketProxy)
 			case f.Several || len(offers) > 1:
-				add(f, "several nodes have that name")
+				add(f, "several nodes have a socket with this name")
 			default:
 				add(f, cmp.Or(troubles[name], errTaken).Error())
 			}

@@ -183,7 +183,7 @@ func (s *Service) keep(identifier int32, d *unix.SysvShmDesc) (*segment, error) 
 	if err == nil && g.object == nil {
 		if g.object, err = s.share(g, d.Segsz); err != nil {
 			g.letGo()
-			s.host.Log.Warn("a segment is this node's own", "op", "shm", "id", identifier, "err", err)
+			s.host.Log.Warn("cannot share a segment with other nodes", "op", "shm", "id", identifier, "err", err)
 			err = unix.EINVAL
 		}
 	}
@@ -231,7 +231,7 @@ func (s *Service) share(g *segment, size uint64) (*dsm.Object, error) {
 	}
 	// Programs may use the rest of the last page. Who is lent the file to read must not open it anew.
 	if err := cmp.Or(f.Truncate(int64((size+pageSize-1)&^(pageSize-1))), f.Chown(0, 0), f.Chmod(0o600)); err != nil {
-		return nil, fmt.Errorf("its file: %w", err)
+		return nil, fmt.Errorf("open the segment's file: %w", err)
 	}
 	return s.pages.Share(keyOf(g.identifier).Name, dsm.File{File: f})
 }

@@ -27,7 +27,7 @@ const (
 	operationSize, typeSize = sys.OperationSize, 8
 )
 
-var errTimeUp = errors.New("the time of the call is up")
+var errTimeUp = errors.New("the call timed out")
 
 func newRequest(c *gate.Call, who *call.Caller) *Request {
 	r := &Request{Seq: c.Seq, Nr: uint32(c.Nr), Args: append([]uint64(nil), c.Args[:5]...), Pid: who.PID, Tid: who.TID,
@@ -272,7 +272,7 @@ func (s *Service) fail(ctx context.Context, c *gate.Call, err error) {
 	case errno.Is(err, errno.Full):
 		c.Fail(unix.ENOMEM)
 	default:
-		s.host.Log.Warn("a call of System V IPC has failed", "op", "sysv", "call", c.Nr, "tid", c.TID, "err", err)
+		s.host.Log.Warn("a System V IPC call failed", "op", "sysv", "call", c.Nr, "tid", c.TID, "err", err)
 		c.Fail(unix.EIO)
 	}
 }

@@ -46,7 +46,7 @@ func (all *deputies) take() (*deputy, error) {
 	defer all.mu.Unlock()
 	switch {
 	case all.closed:
-		return nil, errno.New(errno.Unavailable, "", 0, "the role iod ends")
+		return nil, errno.New(errno.Unavailable, "", 0, "iod is stopping")
 	case all.taken >= maxDeputies:
 		return nil, errno.New(errno.Full, "", 0, "%d processes of other nodes wait here or have SEM_UNDO", all.taken)
 	}

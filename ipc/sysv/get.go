@@ -94,7 +94,7 @@ func (s *Service) create(ctx context.Context, c *gate.Call, k *kind) {
 		return
 	}
 	if err := os.WriteFile(path, strconv.AppendUint(nil, uint64(next), 10), 0); err != nil {
-		s.host.Log.Warn("an object of System V is this node's own", "op", k.name+"get", "err", err)
+		s.host.Log.Warn("a new System V object will be local to this node", "op", k.name+"get", "err", err)
 		return
 	}
 	if !c.ContinueUntil(ctx, gate.NoLimit, taken) {

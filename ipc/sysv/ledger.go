@@ -21,7 +21,7 @@ const (
 	slotSize, nodeShift = 16, 56
 )
 
-var errVoid = errno.New(errno.Stale, "", 0, "the attempt was given up")
+var errVoid = errno.New(errno.Stale, "", 0, "the attempt was abandoned")
 
 // callKey names a call, and threadKey who has made it.
 type (
@@ -85,7 +85,7 @@ func (l *ledger) entry(life context.Context, key callKey) (*entry, error) {
 		l.expire(time.Now().Add(-time.Second), func(e *entry) bool { return e.void == 0 })
 	}
 	if len(l.free) == 0 {
-		return nil, errno.New(errno.Full, "", 0, "%d calls of System V IPC are under way", ledgerSlots)
+		return nil, errno.New(errno.Full, "", 0, "%d System V IPC calls are already in progress", ledgerSlots)
 	}
 	e = &entry{life: life, slot: l.free[len(l.free)-1], at: time.Now()}
 	l.entries[key], l.free = e, l.free[:len(l.free)-1]

@@ -17,7 +17,7 @@ import (
 // semUndo is SEM_UNDO, and offFlags the offset of sem_flg in struct sembuf.
 const semUndo, offFlags = 0x1000, 4
 
-var errRequest = errors.New("not a call of System V IPC")
+var errRequest = errors.New("not a System V IPC call")
 
 // operation is a call of another node, made ready for this kernel. No argument of it is a pointer of the caller's.
 type operation struct {

@@ -23,7 +23,7 @@ import (
 // sliceTime is how long a thread waits in the kernel while others of its process want to.
 const sliceTime = 10 * time.Millisecond
 
-var errYields = errors.New("another thread has its turn")
+var errYields = errors.New("yielding to another thread")
 
 // undo has a deputy for each process of another node that has used SEM_UNDO here, until that process has ended.
 type undo struct {
@@ -185,7 +185,7 @@ func (u *undo) process(from id.Node, pid int32) (p *process, fresh bool, err err
 		return p, false, nil
 	}
 	if u.ctx.Err() != nil {
-		return nil, false, errno.New(errno.Unavailable, "", 0, "the role iod ends")
+		return nil, false, errno.New(errno.Unavailable, "", 0, "iod is stopping")
 	}
 	d, err := u.deputies.take()
 	if err != nil {

@@ -213,7 +213,7 @@ func (w *watched) flushLate(match func(*remains) bool) (late []*remains) {
 func (w *watched) flushFor(ctx context.Context, home id.Node) error {
 	for _, r := range w.flushLate(func(r *remains) bool { return r.home == home }) {
 		if sleep(ctx, cleanupTime, r.gone); !closed(r.gone) {
-			return errno.New(errno.Timeout, "", home, "it has not cleaned up after a process that has ended")
+			return errno.New(errno.Timeout, "", home, "the node has not yet cleaned up after an exited process")
 		}
 	}
 	return nil
