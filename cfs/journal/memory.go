@@ -27,7 +27,7 @@ const (
 	maxBody    = 16 << 30
 )
 
-var errDamaged = errors.New("it is damaged")
+var errDamaged = errors.New("the file is damaged")
 
 // memory is a mapped file.
 type memory struct {

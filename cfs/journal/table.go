@@ -23,7 +23,7 @@ const (
 	hasValue   = 2 // and all kinds above: plus the length of the value
 )
 
-var errFull = errors.New("the table of the journal is full")
+var errFull = errors.New("the journal table is full")
 
 // Table is a map for the next process to read. Put and Delete take constant time on average.
 type Table struct {

@@ -11,7 +11,7 @@ import (
 )
 
 // ErrGarbled is a message that no client or server makes.
-var ErrGarbled = errors.New("a message of CFS is garbled")
+var ErrGarbled = errors.New("malformed CFS message")
 
 // maxText is above every path, name and handle.
 const maxText = 4096

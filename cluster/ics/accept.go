@@ -152,7 +152,7 @@ func explainHandshake(err error, limit time.Duration) error {
 	var alert *net.OpError
 	switch {
 	case errors.As(err, &record):
-		return errors.New("does not speak TLS: a port scan, or a program that took the port for another's")
+		return errors.New("does not speak TLS: a port scan, or a client using the wrong port")
 	case errors.Is(err, errCut):
 		return errors.New("connected and left without a handshake: a port scan or a health check")
 	case errors.Is(err, os.ErrDeadlineExceeded), errors.Is(err, context.DeadlineExceeded):
@@ -206,7 +206,7 @@ func (t *Transport) dial(ctx context.Context, p *peer, proto string, h hello) (*
 	}
 	l := p.life.Load()
 	if l.Addr == "" {
-		return nil, errno.New(errno.Unavailable, "", p.node, "its address is not known")
+		return nil, errno.New(errno.Unavailable, "", p.node, "the node's address is unknown")
 	}
 	raw, addr, err := t.connect(ctx, p, l)
 	if err != nil {

@@ -38,7 +38,7 @@ func (t *Transport) openBulk(ctx context.Context, to id.Node, name string, heade
 	}
 	release, ok := p.countStream(outgoing)
 	if !ok {
-		return nil, errno.New(errno.Full, "", to, "%d streams are open to it, which is the limit",
+		return nil, errno.New(errno.Full, "", to, "the limit of %d open streams to the node is reached",
 			t.limits.StreamsPerPeer)
 	}
 	ctx, cancel := context.WithCancel(ctx)
@@ -118,7 +118,8 @@ func (t *Transport) admitBulk(from Remote, h hello, control bool) (BulkHandler, 
 	handler := t.bulk[h.name]
 	t.mu.Unlock()
 	if handler == nil {
-		return nil, nil, errno.New(errno.NotFound, "", t.cfg.Self, "knows no stream %q: another version?",
+		return nil, nil, errno.New(errno.NotFound, "", t.cfg.Self,
+			"unknown stream %q; the node may run a different version",
 			oneLine([]byte(h.name)))
 	}
 	if err := t.admit(from, h.to, control); err != nil {

@@ -47,7 +47,7 @@ func TestBulk(t *testing.T) {
 		testkit.Must(t, s.Close())
 	}
 	_, err := tn.nodes[1].OpenBulk(t.Context(), 2, "nothing", nil)
-	wantKind(t, err, errno.NotFound, "open nothing: node 2", `knows no stream "nothing"`)
+	wantKind(t, err, errno.NotFound, "open nothing: node 2", `unknown stream "nothing"`)
 	_, err = tn.nodes[1].OpenBulk(t.Context(), 3, "echo", nil)
 	wantKind(t, err, errno.Unavailable, "node 3")
 	_, err = tn.nodes[1].OpenBulk(t.Context(), 2, "echo", make([]byte, MaxBulkHeader+1))
@@ -86,7 +86,7 @@ func TestBulkLimit(t *testing.T) {
 		defer s.Close()
 	}
 	_, err = two.OpenBulk(t.Context(), 1, "echo", nil)
-	wantKind(t, err, errno.Full, "3 streams are open to it")
+	wantKind(t, err, errno.Full, "limit of 3 open streams")
 }
 
 // Both ends of a stream, reading and writing, end with the membership.

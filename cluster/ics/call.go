@@ -25,7 +25,7 @@ func (t *Transport) Call(ctx context.Context, n id.Node, method string, req, rep
 	return t.converse(ctx, n, method, req, milliseconds(time.Until(deadline)), nil, func(b []byte) error {
 		if err := proto.Unmarshal(b, reply); err != nil {
 			return errno.New(errno.Unknown, "", n,
-				"answers in words this node does not know (%w): another version?", err)
+				"cannot decode the reply (%w); the node may run a different version", err)
 		}
 		return nil
 	})
@@ -62,7 +62,7 @@ func (t *Transport) converse(ctx context.Context, n id.Node, method string, req 
 		return withOp(err, opOf(method), n)
 	}
 	if len(method) > maxMethod {
-		return errno.New(errno.Invalid, "call", n, "the name of the call has %d bytes; at most %d are possible",
+		return errno.New(errno.Invalid, "call", n, "the method name has %d bytes; the limit is %d",
 			len(method), maxMethod)
 	}
 	cc, cl, err := p.ask(ctx, l, method, req, deadline, take != nil)

@@ -62,7 +62,7 @@ func TestErrorsCross(t *testing.T) {
 	_, err = tn.nodes[1].call(t.Context(), 2, "plain")
 	wantKind(t, err, errno.Other, "Unary: node 2: something broke")
 	_, err = tn.nodes[1].callOn(t.Context(), 2, "test.Echo/Nothing", "x")
-	wantKind(t, err, errno.NotFound, "another version")
+	wantKind(t, err, errno.NotFound, "different version")
 	_, err = tn.nodes[1].call(t.Context(), 9, "x")
 	wantKind(t, err, errno.Unavailable, "node 9: no such node")
 }
@@ -148,7 +148,7 @@ func TestEpochs(t *testing.T) {
 		peers[1] = Peer{Addr: one.addr, Member: true, Incarnation: one.inc + 1}
 		two.SetView(4, peers)
 		_, err := one.call(t.Context(), 2, "x")
-		wantKind(t, err, errno.Stale, "earlier life")
+		wantKind(t, err, errno.Stale, "previous incarnation")
 		_, err = one.callOn(t.Context(), 2, "test.Control/Unary", "x")
 		testkit.Must(t, err)
 	})

@@ -45,7 +45,7 @@ func fromWire(b []byte, peer id.Node) *errno.Error {
 	var w icspb.Error
 	if err := proto.Unmarshal(b, &w); err != nil {
 		return errno.New(errno.Other, "", peer,
-			"failed, and says so in words this node does not know: another version?")
+			"failed with an error that cannot be decoded; the node may run a different version")
 	}
 	e := &errno.Error{Op: oneLine([]byte(w.GetOp())), Node: id.Node(w.GetNode()), Kind: errno.Kind(w.GetKind()),
 		Text: oneLine([]byte(w.GetText()))}
@@ -70,7 +70,8 @@ func contextError(err error, n id.Node) *errno.Error {
 }
 
 func unknownCall(self id.Node, method string) error {
-	return errno.New(errno.NotFound, "", self, "does not know the call %s: another version?", oneLine([]byte(method)))
+	return errno.New(errno.NotFound, "", self, "does not know the call %s; the node may run a different version",
+		oneLine([]byte(method)))
 }
 
 // explainCall gives the error of a call the operation it belongs to, and the
@@ -98,5 +99,5 @@ func withOp(err error, op string, n id.Node) error {
 func opOf(method string) string { return method[strings.LastIndexByte(method, '/')+1:] }
 
 func errProtocol(n id.Node, format string, args ...any) error {
-	return errno.New(errno.Unavailable, "", n, "breaks the protocol of calls: %s", fmt.Sprintf(format, args...))
+	return errno.New(errno.Unavailable, "", n, "protocol violation: %s", fmt.Sprintf(format, args...))
 }

@@ -122,7 +122,7 @@ func appendMessage(b []byte, m proto.Message) ([]byte, error) {
 		return b, errno.New(errno.Invalid, "", 0, "%w", err)
 	}
 	if len(b)-start > MaxCall {
-		return b, errno.New(errno.Full, "", 0, "a message of %d bytes; at most %d are possible", len(b)-start, MaxCall)
+		return b, errno.New(errno.Full, "", 0, "a message has %d bytes; the limit is %d", len(b)-start, MaxCall)
 	}
 	return b, nil
 }

@@ -14,7 +14,8 @@ func (t *Transport) enter(addr netip.Addr) (leave func(), err error) {
 		places, all, each = &t.shaking, math.MaxInt, t.limits.HandshakesPerPeer
 	}
 	if !places.Take(addr, all, each) {
-		return nil, fmt.Errorf("too many unfinished handshakes: %d, of this address or of strangers", places.Taken())
+		return nil, fmt.Errorf("too many unfinished handshakes: %d from this address or from unknown addresses",
+			places.Taken())
 	}
 	return func() { places.Give(addr) }, nil
 }

@@ -48,10 +48,10 @@ func TestStrangers(t *testing.T) {
 		"no certificate":  {&tls.Config{NextProtos: []string{protoICS}}, "didn't provide a certificate"},
 		"foreign cluster": {&tls.Config{NextProtos: []string{protoBulk}, Certificates: []tls.Certificate{*material(t, foreign, 9).TLS()}}, "belongs to another cluster " + foreign.Cluster},
 		"revoked":         {&tls.Config{NextProtos: []string{protoRaft}, Certificates: []tls.Certificate{*own.TLS()}}, "revoked"},
-		"no ALPN":         {&tls.Config{Certificates: []tls.Certificate{*own.TLS()}}, "offers no protocol"},
-		"HTTP":            {&tls.Config{NextProtos: []string{"h2"}}, "offers no protocol"},
+		"no ALPN":         {&tls.Config{Certificates: []tls.Certificate{*own.TLS()}}, "offers no ssi protocol"},
+		"HTTP":            {&tls.Config{NextProtos: []string{"h2"}}, "offers no ssi protocol"},
 		"old TLS":         {&tls.Config{MaxVersion: tls.VersionTLS12, NextProtos: []string{protoICS}}, "unsupported versions"},
-		"join, no tokens": {&tls.Config{NextProtos: []string{protoJoin}, Certificates: []tls.Certificate{*own.TLS()}}, "offers no protocol"},
+		"join, no tokens": {&tls.Config{NextProtos: []string{protoJoin}, Certificates: []tls.Certificate{*own.TLS()}}, "offers no ssi protocol"},
 		"own number":      {&tls.Config{NextProtos: []string{protoICS}, Certificates: []tls.Certificate{*material(t, tn.ca, 1).TLS()}}, "two machines share one number"},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -43,7 +43,7 @@ func CallJSON[R any](ctx context.Context, t *Transport, n id.Node, method string
 		*raw = out.Value
 	} else if err == nil {
 		if err = json.Unmarshal(out.Value, &reply); err != nil {
-			err = errno.New(errno.Invalid, method, n, "its answer: %w", err)
+			err = errno.New(errno.Invalid, method, n, "decode the reply: %w", err)
 		}
 	}
 	return reply, err

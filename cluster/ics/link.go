@@ -194,7 +194,7 @@ func (cc *clientConn) take(b []byte) error {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	if f.call == 0 || f.call > cc.last {
-		return errProtocol(cc.c.peer, "an answer to call %d, which nobody made", f.call)
+		return errProtocol(cc.c.peer, "reply to unknown call %d", f.call)
 	}
 	cl := cc.calls[f.call] // nil: cancelled meanwhile
 	switch f.kind {
@@ -219,7 +219,7 @@ func (cc *clientConn) take(b []byte) error {
 		}
 		delete(cc.calls, f.call)
 	default:
-		return errProtocol(cc.c.peer, "a frame of kind %d", f.kind)
+		return errProtocol(cc.c.peer, "unexpected frame of kind %d", f.kind)
 	}
 	signal(cl.wake)
 	return nil

@@ -55,7 +55,8 @@ func Streaming[T any, P pointer[T], R proto.Message](f func(ctx context.Context,
 }
 
 func errRequest(err error) error {
-	return errno.New(errno.Invalid, "", 0, "a request that this node does not understand (%w): another version?", err)
+	return errno.New(errno.Invalid, "", 0, "cannot decode the request (%w); the caller may run a different version",
+		err)
 }
 
 // method is what serves one name; one of the two is set.
@@ -178,7 +179,7 @@ func (s *serverConn) take(b []byte) error {
 		s.give(f.call, n)
 		return nil
 	}
-	return errProtocol(s.c.peer, "a frame of kind %d", f.kind)
+	return errProtocol(s.c.peer, "unexpected frame of kind %d", f.kind)
 }
 
 func (s *serverConn) find(number uint64) *serving {
@@ -220,7 +221,7 @@ func (s *serverConn) start(f frame) error {
 	s.mu.Lock()
 	switch {
 	case s.calls[f.call] != nil:
-		err = errProtocol(s.c.peer, "call %d twice", f.call)
+		err = errProtocol(s.c.peer, "duplicate call %d", f.call)
 	case len(s.calls) >= t.limits.CallsPerConn:
 		err = errno.New(errno.Full, "", t.cfg.Self, "%d calls of node %d are in progress, which is the limit",
 			len(s.calls), s.c.peer)
@@ -351,9 +352,9 @@ func (s *serverConn) invoke(ctx context.Context, call *serving, m method,
 	req request) (reply proto.Message, err error) {
 	defer func() {
 		if r := recover(); r != nil {
-			s.t.cfg.Log.Error("a call failed by a bug", "op", opOf(req.method), "peer", s.c.peer, "err", r,
+			s.t.cfg.Log.Error("internal error in a call handler", "op", opOf(req.method), "peer", s.c.peer, "err", r,
 				"stack", string(debug.Stack()))
-			reply, err = nil, errno.New(errno.Other, "", s.t.cfg.Self, "failed by a bug, which is in the log there")
+			reply, err = nil, errno.New(errno.Other, "", s.t.cfg.Self, "internal error; see that node's log")
 		}
 	}()
 	if m.unary != nil {

@@ -12,7 +12,7 @@ import (
 // errCut is the end of a connection whose TLS did not end first: the peer
 // crashed, or somebody cut it. crypto/tls takes that for io.EOF at the boundary
 // of records, which would make half a file look whole.
-var errCut = fmt.Errorf("ended without notice: %w", io.ErrUnexpectedEOF)
+var errCut = fmt.Errorf("closed unexpectedly: %w", io.ErrUnexpectedEOF)
 
 // errLater says that nothing more has been read. crypto/tls goes on after a net.Error that is temporary.
 const errLater = syscall.EAGAIN

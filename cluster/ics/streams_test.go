@@ -46,7 +46,7 @@ func TestStream(t *testing.T) {
 		t.Fatalf("%v, want the caller's own error", err)
 	}
 	err := tn.nodes[1].stream(t.Context(), 1, MaxCall, false, func([]byte) error { return nil })
-	wantKind(t, err, errno.Full, "Stream: node 2", "at most")
+	wantKind(t, err, errno.Full, "Stream: node 2", "the limit is")
 }
 
 // What ends a stream that is open.
@@ -156,8 +156,8 @@ func TestCallsAreBounded(t *testing.T) {
 func TestHandlerPanics(t *testing.T) {
 	tn := newNet(t, 1, 2)
 	_, err := tn.nodes[1].callOn(t.Context(), 2, "test.Echo/Panic", "x")
-	wantKind(t, err, errno.Other, "Panic: node 2: failed by a bug")
-	tn.nodes[2].log.Await(t, "failed by a bug", "on purpose", "peer=1")
+	wantKind(t, err, errno.Other, "Panic: node 2: internal error")
+	tn.nodes[2].log.Await(t, "internal error", "on purpose", "peer=1")
 	_, err = tn.nodes[1].call(t.Context(), 2, "x")
 	testkit.Must(t, err)
 }
@@ -171,7 +171,7 @@ func TestLongCalls(t *testing.T) {
 		t.Fatalf("got %d bytes of %d", len(got), len(long))
 	}
 	_, err = tn.nodes[1].call(t.Context(), 2, long+long[:64])
-	wantKind(t, err, errno.Full, "Unary: node 2", "at most")
+	wantKind(t, err, errno.Full, "Unary: node 2", "the limit is")
 	_, err = tn.nodes[1].call(t.Context(), 2, "x")
 	testkit.Must(t, err)
 }

@@ -38,7 +38,7 @@ func (t *Transport) clientTLS(proto string, want id.Node) *tls.Config {
 	return cfg
 }
 
-var errNoProtocol = errors.New("offers no protocol of ssi: a port scan, or a program that took the port for another's")
+var errNoProtocol = errors.New("offers no ssi protocol: a port scan, or a client using the wrong port")
 
 // serverTLS lets in holders of a node certificate, and holders of a token for
 // ssi-join; who it is, is left in *who.
@@ -52,7 +52,7 @@ func (t *Transport) serverTLS(ctx context.Context, who *accepted) *tls.Config {
 				}
 				if proto == protoJoin { // here, because later the other side could not tell it from a bad token
 					if err := t.join.Ready(ctx); err != nil {
-						return nil, fmt.Errorf("nobody can join now: %w", err)
+						return nil, fmt.Errorf("joining is not possible now: %w", err)
 					}
 				}
 				cfg := t.baseTLS(proto)

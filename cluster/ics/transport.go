@@ -285,7 +285,7 @@ func (t *Transport) admit(from Remote, to id.Incarnation, control bool) *errno.E
 			v.epoch, causeText(l))
 	}
 	if l.Incarnation != 0 && from.Incarnation != 0 && l.Incarnation != from.Incarnation {
-		return errno.New(errno.Stale, "", self, "node %d rejoined since (epoch %d); this is its earlier life",
+		return errno.New(errno.Stale, "", self, "node %d has rejoined (epoch %d); this is its previous incarnation",
 			from.Node, v.epoch)
 	}
 	return nil

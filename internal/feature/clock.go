@@ -29,7 +29,7 @@ func clock(opts Options) []Result {
 func year(now time.Time) Result {
 	r := Result{Area: "clock", Name: "date", Level: OK, Text: now.UTC().Format("2006-01-02 15:04:05 UTC")}
 	if now.Year() < earliest {
-		r.Level, r.Todo = Warn, "set the clock: certificates of other nodes look as if from the future"
+		r.Level, r.Todo = Warn, "set the clock: the certificates of other nodes appear not yet valid"
 	}
 	return r
 }
@@ -42,8 +42,8 @@ func synced() Result {
 	case err != nil:
 		return outcome(r, "", fmt.Errorf("adjtimex: %w", err), "")
 	case state == timeError || tx.Status&unix.STA_UNSYNC != 0:
-		r.Level, r.Text, r.Todo = Warn, "the kernel says no",
-			"install chrony or systemd-timesyncd; the cluster works without, its logs are harder to read"
+		r.Level, r.Text, r.Todo = Warn, "not synchronised, according to the kernel",
+			"install chrony or systemd-timesyncd; the cluster works without them, but its logs are harder to compare"
 	default:
 		r.Level, r.Text = OK, fmt.Sprintf("yes, estimated error %d us", tx.Esterror)
 	}
@@ -58,7 +58,7 @@ func offsets(clocks []Clock) Result {
 			worst = c
 		}
 	}
-	r.Text = fmt.Sprintf("%s is farthest, by %v", worst.Name, worst.Offset.Round(100*time.Microsecond))
+	r.Text = fmt.Sprintf("%s differs most, by %v", worst.Name, worst.Offset.Round(100*time.Microsecond))
 	if worst.Offset.Abs() > maxOffset {
 		r.Level, r.Todo = Warn, "synchronise the clocks of both nodes"
 	}

@@ -34,7 +34,7 @@ func kernel(Options) []Result {
 		outcome(r("pidfd"), "works", pidfd(), "use a kernel with pidfd_open (5.3 or newer)"),
 		outcome(r("clone3 set_tid"), "known", sys.ProbeSetTID(),
 			"use a kernel with clone3 and set_tid (5.5 or newer)"),
-		outcome(r("seccomp notify"), "known, with WAIT_KILLABLE_RECV", sys.ProbeSeccompNotify(),
+		outcome(r("seccomp notify"), "supported, with WAIT_KILLABLE_RECV", sys.ProbeSeccompNotify(),
 			"use a kernel with CONFIG_SECCOMP_FILTER, 5.19 or newer"),
 		outcome(r("userfaultfd"), "works", sys.ProbeUserfaultfd(), "use a kernel with CONFIG_USERFAULTFD"),
 		outcome(r("ns_last_pid"), "can be written", writable("/proc/sys/kernel/ns_last_pid"),
@@ -148,7 +148,7 @@ func tracing(file string) Result {
 		r.Level = Warn
 		r.Text = "kernel.yama.ptrace_scope is 3: " +
 			"no rexecve, remote commands without their caller's PID, no limits and affinities of remote processes"
-		r.Todo = "set kernel.yama.ptrace_scope to 2 or less in /etc/sysctl.d, and start the machine anew"
+		r.Todo = "set kernel.yama.ptrace_scope to 2 or less in /etc/sysctl.d, and reboot"
 	}
 	return r
 }

@@ -31,7 +31,7 @@ func bridge() error {
 			&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: "probe0"}, PeerName: "probe1"},
 		} {
 			if err := netlink.LinkAdd(link); err != nil {
-				return fmt.Errorf("make a %s: %w", link.Type(), err)
+				return fmt.Errorf("create a %s: %w", link.Type(), err)
 			}
 		}
 		return nil

@@ -27,7 +27,7 @@ func port(opts Options) Result {
 		r.Level, r.Text = OK, opts.Listen+" is served by the daemon"
 	case errors.Is(err, unix.EADDRINUSE):
 		r = outcome(r, "", fmt.Errorf("%s is used by another program", opts.Listen),
-			"see `ss -ltnp`, end that program, or set `listen` in /etc/ssi/ssi.toml")
+			"find the program with `ss -ltnp` and stop it, or set `listen` in /etc/ssi/ssi.toml")
 	default:
 		r = outcome(r, "", err, "set `listen` in /etc/ssi/ssi.toml to an address of this machine")
 	}

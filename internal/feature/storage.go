@@ -35,7 +35,8 @@ func storageIn(root fs.FS, kernel string, mirror bool) []Result {
 	}
 	dlm := module("dlm", "libdlm, shared LVM, GFS2 or OCFS2")
 	if dlm.Level == OK && has("/usr/sbin/dlm_controld") {
-		dlm.Level, dlm.Text, dlm.Todo = Warn, "it is left to dlm_controld", "remove that to have ssi control it"
+		dlm.Level, dlm.Text, dlm.Todo = Warn, "managed by dlm_controld",
+			"remove dlm_controld to let ssi manage the DLM"
 	}
 	if !mirror {
 		return []Result{dlm}

@@ -70,7 +70,7 @@ func Parse(text string) (list []Mount, errs []error) {
 func parseMount(line string) (Mount, error) {
 	f := strings.Fields(line)
 	if len(f) < 3 {
-		return Mount{}, fmt.Errorf("%d fields, at least 3 are needed: what, where, type", len(f))
+		return Mount{}, fmt.Errorf("%d fields, at least 3 are needed: device, mount point, type", len(f))
 	}
 	m := Mount{Spec: proc.Unescape(f[0]), Dir: proc.Unescape(f[1]), Type: proc.Unescape(f[2])}
 	if len(f) > 3 {
@@ -82,12 +82,12 @@ func parseMount(line string) (Mount, error) {
 		}
 	}
 	if v, ok := m.Value(OptionNode); ok && m.Node() == 0 {
-		return Mount{}, fmt.Errorf("node=%s: it is the number of a node", v)
+		return Mount{}, fmt.Errorf("node=%s: the value must be a node number", v)
 	}
 	if len(f) > 5 && !strings.HasPrefix(f[4], "#") && !strings.HasPrefix(f[5], "#") {
 		pass, err := strconv.ParseUint(f[5], 10, 8)
 		if err != nil {
-			return Mount{}, fmt.Errorf("%q: the sixth field, the order of the check, is a small number", f[5])
+			return Mount{}, fmt.Errorf("%q: the sixth field, the fsck order, must be a small number", f[5])
 		}
 		m.Pass = int(pass)
 	}
@@ -98,7 +98,7 @@ func parseMount(line string) (Mount, error) {
 		return m, nil
 	}
 	if !filepath.IsAbs(m.Dir) {
-		return Mount{}, fmt.Errorf("%q is no absolute path", m.Dir)
+		return Mount{}, fmt.Errorf("%q is not an absolute path", m.Dir)
 	}
 	m.Dir = filepath.Clean(m.Dir)
 	return m, nil

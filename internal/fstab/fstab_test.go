@@ -33,7 +33,7 @@ proc /proc proc
 	if got := list[1].String(); got != `LABEL=my\040disk /srv/a\040b xfs noatime,nofail 0 2` {
 		t.Errorf("as a line: %s", got)
 	}
-	for i, text := range []string{"/etc/fstab:6: 2 fields", `/etc/fstab:7: "relative" is no absolute path`, `/etc/fstab:8: "many"`} {
+	for i, text := range []string{"/etc/fstab:6: 2 fields", `/etc/fstab:7: "relative" is not an absolute path`, `/etc/fstab:8: "many"`} {
 		if i >= len(errs) || !strings.HasPrefix(errs[i].Error(), text) {
 			t.Errorf("%v, want %s", errs, text)
 		}
@@ -68,7 +68,7 @@ tmpfs /run tmpfs size=10%
 
 func TestFor(t *testing.T) {
 	list, errs := Parse("a /a ext4\nb /b ext4 node=2,local\r\nc /c ext4 ro,x-ssi.node=3\nd /d ext4 node=two\n")
-	if len(errs) != 1 || !strings.HasPrefix(errs[0].Error(), "/etc/fstab:4: node=two: it is the number of a node") {
+	if len(errs) != 1 || !strings.HasPrefix(errs[0].Error(), "/etc/fstab:4: node=two: the value must be a node number") {
 		t.Error(errs)
 	}
 	for n, want := range map[id.Node]string{0: "a", 1: "a", 2: "ab", 3: "ac"} {

@@ -33,11 +33,11 @@ func MakeDevice(d Device, ask Terms) (*Conn, error) {
 		return append(m, "DEVNAME="+d.Name+"\x00"...)
 	})
 	if err == nil && c.gone() {
-		err = fmt.Errorf("%d:%d or the name is in use, or not good: %w", d.Major, d.Minor, unix.EINVAL)
+		err = fmt.Errorf("device number %d:%d or the name is in use or invalid: %w", d.Major, d.Minor, unix.EINVAL)
 	}
 	if err != nil {
 		_ = c.Close()
-		return nil, fmt.Errorf("make the device %s: %w", d.Name, err)
+		return nil, fmt.Errorf("create the device %s: %w", d.Name, err)
 	}
 	return c, nil
 }

@@ -35,7 +35,7 @@ func create(driver, source, kind string, attrs int, ask Terms) (c *Conn, mount *
 	}
 	if err != nil {
 		_, _ = c.Close(), mount.Close()
-		return nil, nil, fmt.Errorf("make a FUSE file system: %w", err)
+		return nil, nil, fmt.Errorf("create a FUSE file system: %w", err)
 	}
 	return c, mount, nil
 }

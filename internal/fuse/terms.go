@@ -77,7 +77,7 @@ func (c *Conn) agree(op Op, answer func(f fields, m message) message) error {
 	r, ok := parse(b, 0)
 	f := fields(b[inHeaderLen:])
 	if !ok || r.Op != op || len(f) < 16 || f.u32() != major {
-		return fmt.Errorf("the kernel begins with % x: %w", b, unix.EPROTO)
+		return fmt.Errorf("unexpected first request from the kernel, % x: %w", b, unix.EPROTO)
 	}
 	c.terms.Minor = min(f.u32(), minor)
 	m := answer(f, begin().u32(major, c.terms.Minor))

@@ -11,7 +11,7 @@ import (
 )
 
 // ErrInterrupted is why the context of Call.Wait ends, if its caller must not wait any longer.
-var ErrInterrupted = errors.New("the caller has a signal")
+var ErrInterrupted = errors.New("the caller has a pending signal")
 
 // Callers that wait are looked at every alarmTime, and so much later for each of them that this takes a twentieth of a
 // processor at most.

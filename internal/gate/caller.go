@@ -23,7 +23,7 @@ const maxStatus = call.MaxGroups*11 + 8192
 // firstStatus is room for nearly all of them.
 const firstStatus = 4096
 
-var errStatus = errors.New("not a status of proc(5)")
+var errStatus = errors.New("malformed /proc/PID/status")
 
 // identities tells who calls. What it tells of a thread is of the caller of a
 // notification only if that is still valid after.

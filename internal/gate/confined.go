@@ -60,7 +60,7 @@ func (c *caught) keepHere(row *call.Call, pid int32, by bound) {
 func (c *caught) enterDomain() {
 	if int32(c.n.Args[0]) >= 0 { // else it changes what is logged
 		if err := proc.NoteLandlock(int(c.n.TID)); err != nil && c.valid() == nil {
-			c.g.log.Error("a Landlock domain is not noted", "tid", c.n.TID, "error", err)
+			c.g.log.Error("cannot record a Landlock domain", "tid", c.n.TID, "error", err)
 			c.fail(unix.EAGAIN)
 			return
 		}

@@ -84,7 +84,7 @@ type held struct {
 func NewDesk(c DeskConfig) (*Desk, error) {
 	ids, err := newIdentities(c.Node)
 	if err != nil {
-		return nil, fmt.Errorf("desk of the gate: %w", err)
+		return nil, fmt.Errorf("syscall dispatcher: %w", err)
 	}
 	d := &Desk{config: c, ids: ids, known: known{ids: ids}, free: make(chan int, deskSlots),
 		handlers: map[int]func(context.Context, *Call){}, listeners: map[uint64]*held{}, open: map[[2]uint64]bool{},
@@ -94,7 +94,7 @@ func NewDesk(c DeskConfig) (*Desk, error) {
 		d.journal, err = sys.MapKept(c.Journal, deskSlots*slotSize)
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("desk of the gate: %w", err), ids.close())
+		return nil, errors.Join(fmt.Errorf("syscall dispatcher: %w", err), ids.close())
 	}
 	return d, nil
 }
@@ -179,7 +179,8 @@ func (d *Desk) read(ctx context.Context, pipe int) {
 			continue
 		}
 		if n != slotSize {
-			d.config.Log.Error("no more calls come from the gate", "op", "desk", "bytes", n, "err", err)
+			d.config.Log.Error("stopped receiving calls from the seccomp supervisor", "op", "desk", "bytes", n,
+				"err", err)
 			return
 		}
 		c := d.take(ctx, i, binary.LittleEndian.Uint64(d.slot(i)[offAgain:]) != 0)
@@ -249,7 +250,7 @@ func (d *Desk) handle(ctx context.Context, c *Call) {
 	defer d.wg.Done()
 	defer func() {
 		if p := recover(); p != nil { // else the next life would meet the same call
-			d.config.Log.Error("a call failed by a bug", "op", "desk", "call", c.Nr, "err", p,
+			d.config.Log.Error("internal error in a system call handler", "op", "desk", "call", c.Nr, "err", p,
 				"stack", string(debug.Stack()))
 			c.Fail(unix.EIO)
 		}

@@ -48,7 +48,7 @@ func Filter(node id.Node, quiet ...uint32) ([]unix.SockFilter, error) { return f
 // filter is Filter, and no mapping to read of quietLength bytes is notified. It also catches the extra calls.
 func filter(node id.Node, quiet []uint32, quietLength uint32, extra ...call.Call) ([]unix.SockFilter, error) {
 	if !node.Valid() {
-		return nil, fmt.Errorf("filter: no window for node %d", node)
+		return nil, fmt.Errorf("filter: node %d has no PID range", node)
 	}
 	first, end := node.Window()
 	b := builder{node: node, first: uint32(first), end: uint32(end), quiet: quiet, quietLength: quietLength}
@@ -68,7 +68,7 @@ func filter(node id.Node, quiet []uint32, quietLength uint32, extra ...call.Call
 	prog = append(prog, i386...)
 	prog = append(prog, ret(unix.SECCOMP_RET_ALLOW))
 	if len(prog) > unix.BPF_MAXINSNS {
-		return nil, fmt.Errorf("filter: %d instructions, the kernel takes %d", len(prog), unix.BPF_MAXINSNS)
+		return nil, fmt.Errorf("filter: %d instructions exceed the kernel's limit of %d", len(prog), unix.BPF_MAXINSNS)
 	}
 	return prog, nil
 }

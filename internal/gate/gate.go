@@ -106,7 +106,7 @@ func New(c Config) (*Gate, error) {
 
 func newGate(c Config, l limits) (*Gate, error) {
 	if !c.Node.Valid() {
-		return nil, fmt.Errorf("gate: %d is not a node", c.Node)
+		return nil, fmt.Errorf("seccomp supervisor: %d is not a node", c.Node)
 	}
 	ids, err := newIdentities(c.Node)
 	if err != nil {
@@ -131,7 +131,8 @@ func newGate(c Config, l limits) (*Gate, error) {
 				l.close()
 			}
 			g.cancel()
-			return nil, errors.Join(fmt.Errorf("gate: listener %d: %w", number, err), j.close(), ids.close())
+			return nil, errors.Join(fmt.Errorf("seccomp supervisor: listener %d: %w",
+				number, err), j.close(), ids.close())
 		}
 		kept = append(kept, l)
 		g.listeners[number] = l
@@ -145,7 +146,7 @@ func newGate(c Config, l limits) (*Gate, error) {
 		}
 	}
 	if len(left) > 0 {
-		g.log.Info("the gate goes on with calls that were caught before", "calls", len(left))
+		g.log.Info("resuming system calls intercepted before the restart", "calls", len(left))
 	}
 	for _, l := range kept {
 		_ = c.Kept[l.number].Close()
@@ -161,7 +162,7 @@ func (g *Gate) Add(f *os.File, number uint64) error {
 	defer func() { _ = f.Close() }()
 	l, err := newListener(f, number, g.ids)
 	if err != nil {
-		return fmt.Errorf("gate: listener %d: %w", number, err)
+		return fmt.Errorf("seccomp supervisor: listener %d: %w", number, err)
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -173,7 +174,7 @@ func (g *Gate) Add(f *os.File, number uint64) error {
 	}
 	if err != nil {
 		l.close()
-		return fmt.Errorf("gate: listener %d: %w", number, err)
+		return fmt.Errorf("seccomp supervisor: listener %d: %w", number, err)
 	}
 	g.listeners[number] = l
 	g.receivers.Add(1)
@@ -195,7 +196,7 @@ func (g *Gate) Close() error {
 	err := shut(g.listeners)
 	g.mu.Unlock()
 	if err != nil {
-		return fmt.Errorf("gate: receivers cannot be stopped: %w", err)
+		return fmt.Errorf("seccomp supervisor: cannot stop the receivers: %w", err)
 	}
 	done := make(chan struct{})
 	go func() {
@@ -207,7 +208,7 @@ func (g *Gate) Close() error {
 		return errors.Join(g.journal.close(), g.ids.close())
 	case <-time.After(closeTime):
 		// What hangs has the journal mapped and the listener open: both stay.
-		return fmt.Errorf("gate: calls still hang %v after they were given up", closeTime)
+		return fmt.Errorf("seccomp supervisor: calls are still blocked %v after cancellation", closeTime)
 	}
 }
 

@@ -138,7 +138,7 @@ func (c *caught) slow(row *call.Call, again bool) (done bool) {
 	switch {
 	case c.unknown != nil:
 		if c.valid() == nil {
-			c.g.log.Error("a caller is not known", "call", row.Name, "error", c.unknown)
+			c.g.log.Error("cannot identify the caller of a system call", "call", row.Name, "error", c.unknown)
 			c.fail(unix.EAGAIN)
 		}
 		return true
@@ -175,7 +175,7 @@ func (c *caught) execute(row *call.Call, who call.Caller) (done bool) {
 		case errors.Is(err, errGone):
 			return true
 		case err != nil:
-			c.g.log.Error("a caller's file is not known", "call", row.Name, "error", err)
+			c.g.log.Error("cannot identify a caller's file", "call", row.Name, "error", err)
 			c.fail(unix.EAGAIN)
 			return true
 		case ours:

@@ -51,16 +51,16 @@ func openJournal(path string, log *slog.Logger) (j *journal, left []int, err err
 		mem, err = sys.MapKept(path, journalSize)
 	}
 	if err != nil {
-		return nil, nil, fmt.Errorf("journal of the gate: %w", err)
+		return nil, nil, fmt.Errorf("system call journal: %w", err)
 	}
 	j = &journal{mem: mem, free: make(chan int, slots)}
 	if why := j.check(boot); why != "" {
 		if why != isNew {
-			log.Warn("the journal of the gate is begun anew; what was under way is lost", "file", path, "why", why)
+			log.Warn("reset the system call journal; calls in progress are lost", "file", path, "why", why)
 		}
 		if err := j.begin(boot); err != nil {
 			_ = j.close()
-			return nil, nil, fmt.Errorf("journal of the gate: %w", err)
+			return nil, nil, fmt.Errorf("system call journal: %w", err)
 		}
 	}
 	j.incarnation = binary.LittleEndian.Uint64(mem[offBoot:])
@@ -85,9 +85,9 @@ func (j *journal) check(boot string) string {
 	case binary.LittleEndian.Uint64(j.mem) != journalMagic:
 		return "it is not a journal of this version"
 	case string(j.mem[offBootID:offBootID+16]) != boot:
-		return "the machine was booted since"
+		return "the machine has rebooted"
 	case binary.LittleEndian.Uint64(j.mem[offBoot:]) == 0 || next == 0:
-		return "its head is damaged"
+		return "its header is damaged"
 	}
 	seen := make(map[uint64]bool)
 	for i := range slots {

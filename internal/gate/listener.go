@@ -18,7 +18,7 @@ import (
 const retryTime = time.Second
 
 // errNobody tells that no process has the filter any more.
-var errNobody = errors.New("nobody has the filter")
+var errNobody = errors.New("no process uses the filter")
 
 // listener is one filter's. Neither descriptor is known to Go's poller: each call would wake that, too.
 type listener struct {
@@ -140,7 +140,7 @@ func (g *Gate) receiveAll(l *listener) {
 		}
 		// Nothing that a caller can bring about.
 		g.journal.release(i)
-		g.log.Error("the gate cannot receive a call", "listener", l.number, "error", err)
+		g.log.Error("the seccomp supervisor cannot receive a call", "listener", l.number, "error", err)
 		_ = retry.Pause(g.ctx, retryTime)
 	}
 }

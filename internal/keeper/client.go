@@ -50,7 +50,7 @@ type answer struct {
 func Open(log *slog.Logger, onExit func(proc.Exit)) (*Client, error) {
 	v, ok := os.LookupEnv(FDEnv)
 	if !ok {
-		return nil, errors.New("this process was not started by the init role of ssi (`ssi init` starts it)")
+		return nil, errors.New("this process must be started by `ssi init`")
 	}
 	_ = os.Unsetenv(FDEnv)
 	fd, err := strconv.Atoi(v)
@@ -135,7 +135,7 @@ func (c *Client) read(onExit func(proc.Exit)) {
 			}
 		default:
 			CloseAll(files)
-			c.log.Error("message of PID 1 not understood", "op", "keeper", "bytes", n)
+			c.log.Error("malformed message from PID 1", "op", "keeper", "bytes", n)
 		}
 	}
 }
@@ -154,7 +154,7 @@ func (c *Client) ask(op Op, arg string, rights []byte) (*os.File, error) {
 // files.
 func (c *Client) request(op Op, arg string, rights []byte) (answer, error) {
 	if len(arg) > MaxName {
-		return answer{}, fmt.Errorf("keeper: name of %d bytes, at most %d", len(arg), MaxName)
+		return answer{}, fmt.Errorf("descriptor store: the name has %d bytes; the limit is %d", len(arg), MaxName)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -175,7 +175,7 @@ func (c *Client) request(op Op, arg string, rights []byte) (answer, error) {
 		return answer{}, fmt.Errorf("keeper: %w", ErrLost)
 	case <-t.C:
 		_ = c.conn.Close() // a late answer would be taken for that of the next request
-		return answer{}, fmt.Errorf("keeper: no answer in %s: %w", requestTime, ErrLost)
+		return answer{}, fmt.Errorf("descriptor store: no answer in %s: %w", requestTime, ErrLost)
 	}
 }
 
@@ -196,7 +196,7 @@ func (c *Client) Put(name string, f *os.File) error {
 func (c *Client) Take(name string) (*os.File, error) {
 	f, err := c.ask(OpTake, name, nil)
 	if err == nil && f == nil {
-		err = errors.New("keeper: PID 1 sent no file")
+		err = errors.New("descriptor store: PID 1 sent no file")
 	}
 	return f, err
 }

@@ -121,9 +121,9 @@ func (r Result) Err() error {
 	case NotKept:
 		return fs.ErrNotExist
 	case TooMany:
-		return errors.New("PID 1 keeps as many files as it may")
+		return errors.New("the descriptor store of PID 1 is full")
 	default:
-		return errors.New("PID 1 does not understand the request; is it of another version?")
+		return errors.New("PID 1 does not understand the request; it may be a different version")
 	}
 }
 

@@ -35,7 +35,7 @@ const MaxSet = 8
 func NewShelf() (*Shelf, error) {
 	ends, err := queue()
 	if err != nil {
-		return nil, fmt.Errorf("a shelf for files: %w", err)
+		return nil, fmt.Errorf("descriptor set store: %w", err)
 	}
 	return &Shelf{ends: ends}, nil
 }
@@ -85,11 +85,11 @@ func peek(socket *os.File) (files []*os.File) {
 // Put keeps duplicates of files.
 func (s *Shelf) Put(files ...*os.File) (*Box, error) {
 	if len(files) > MaxSet {
-		return nil, fmt.Errorf("keep files: %d in a set, at most %d", len(files), MaxSet)
+		return nil, fmt.Errorf("store files: %d in one set; the limit is %d", len(files), MaxSet)
 	}
 	b, err := s.box()
 	if err != nil {
-		return nil, fmt.Errorf("keep files: %w", err)
+		return nil, fmt.Errorf("store files: %w", err)
 	}
 	fds := make([]int, len(files))
 	for i, f := range files {
@@ -100,7 +100,7 @@ func (s *Shelf) Put(files ...*os.File) (*Box, error) {
 	}
 	if err != nil {
 		b.Drop()
-		return nil, fmt.Errorf("keep files: %w", err)
+		return nil, fmt.Errorf("store files: %w", err)
 	}
 	return b, nil
 }

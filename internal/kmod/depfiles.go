@@ -92,15 +92,14 @@ func (x *Index) parseDep(b []byte) error {
 		entry++
 		file, ok := strings.CutSuffix(w[0], ":")
 		if !ok {
-			return fmt.Errorf("entry %d: %.80q has no colon: is the file damaged? `depmod` writes it anew", entry,
+			return fmt.Errorf("entry %d: %.80q has no colon; run `depmod` to rebuild the file", entry,
 				w[0])
 		}
 		m := &Module{Name: fileName(file), Path: file}
 		w[0] = file
 		for _, p := range w {
 			if _, _, ok := splitSuffix(p); !ok || path.Clean(p) != p || strings.HasPrefix(p, "../") {
-				return fmt.Errorf("entry %d: %.80q is no path of a module: "+
-					"is the file damaged? `depmod` writes it anew", entry, p)
+				return fmt.Errorf("entry %d: %.80q is not a module path; run `depmod` to rebuild the file", entry, p)
 			}
 		}
 		for _, d := range w[1:] {

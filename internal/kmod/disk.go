@@ -102,7 +102,7 @@ func (d Disks) partUUID(name string, tables map[string]partTable) (string, error
 func (d Disks) parts(name string) (partTable, error) {
 	disk, ok := d.describe(name)
 	if !ok {
-		return partTable{}, fmt.Errorf("%s: the disk of a partition is not there", name)
+		return partTable{}, fmt.Errorf("%s: cannot find the partition's disk", name)
 	}
 	sector, err := readNumber(filepath.Join(d.Sys, "class/block", name, "queue/logical_block_size"))
 	if err != nil {

@@ -119,7 +119,7 @@ func (h *Hotplug) Run(ctx context.Context) error {
 func (h *Hotplug) startWatch(owner *sync.WaitGroup, written chan<- struct{}) (stop func()) {
 	w, err := newWatch()
 	if err != nil {
-		h.Log.Warn("a new label of a disk gets no link", "err", err)
+		h.Log.Warn("links will not follow changes of disk labels", "err", err)
 		return func() {}
 	}
 	h.watch = w

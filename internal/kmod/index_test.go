@@ -111,14 +111,14 @@ func TestOpenBad(t *testing.T) {
 		want  string
 	}{
 		"nothing":          {map[string]string{"modules.order": ""}, "has none"},
-		"truncated module": {map[string]string{"kernel/a.ko": string(whole[:len(whole)-70])}, "a.ko: this is no whole kernel module"},
-		"garbage":          {map[string]string{"kernel/a.ko": "garbage"}, "a.ko: this is no whole kernel module"},
+		"truncated module": {map[string]string{"kernel/a.ko": string(whole[:len(whole)-70])}, "a.ko: invalid kernel module"},
+		"garbage":          {map[string]string{"kernel/a.ko": "garbage"}, "a.ko: invalid kernel module"},
 		"garbage xz":       {map[string]string{"kernel/a.ko.xz": "garbage garbage garbage"}, "truncated or damaged"},
 		"truncated xz":     {map[string]string{"kernel/a.ko.xz": string(compress(t, "a.xz", whole)[:60])}, "truncated or damaged"},
 		"truncated zst":    {map[string]string{"kernel/a.ko.zst": string(compress(t, "a.zst", whole)[:60])}, "truncated or damaged"},
 		"empty gz":         {map[string]string{"kernel/a.ko.gz": ""}, "truncated or damaged"},
 		"damaged dep":      {map[string]string{"modules.dep": "kernel/a.ko\n"}, "entry 1: \"kernel/a.ko\" has no colon"},
-		"dep outside":      {map[string]string{"modules.dep": "../../etc/a.ko:\n"}, "is no path of a module"},
+		"dep outside":      {map[string]string{"modules.dep": "../../etc/a.ko:\n"}, "is not a module path"},
 	} {
 		_, err := Open(tree(t, nil, c.files))
 		if err == nil || !strings.Contains(err.Error(), c.want) || strings.Contains(err.Error(), "\n") {

@@ -91,7 +91,7 @@ func (l *Loader) step(s Step, params []string) Loaded {
 		return done
 	}
 	if at := l.rules.refusal(name); at != "" {
-		done.Err = fmt.Errorf("load module %s: the rules keep it out: %s", name, at)
+		done.Err = fmt.Errorf("load module %s: excluded by a rule: %s", name, at)
 		return done
 	}
 	file := l.index.File(s.Module)
@@ -112,13 +112,13 @@ func hint(err error) string {
 	case errors.Is(err, unix.ENOEXEC):
 		return ": it is damaged or made for another kernel"
 	case errors.Is(err, unix.ENODEV):
-		return ": this machine has nothing for it"
+		return ": this machine has no matching device"
 	case errors.Is(err, unix.EINVAL):
 		return ": the kernel log names the wrong parameter"
 	case errors.Is(err, unix.EPERM):
 		return ": not root, or kernel.modules_disabled or module_blacklist is set"
 	case errors.Is(err, unix.EKEYREJECTED):
-		return ": the kernel takes signed modules only"
+		return ": the kernel accepts only signed modules"
 	}
 	return ""
 }

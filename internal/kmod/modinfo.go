@@ -50,7 +50,7 @@ func ReadInfo(module []byte) (info Info, err error) {
 }
 
 func notModule(err error) error {
-	return fmt.Errorf("this is no whole kernel module (truncated or damaged?): %w", err)
+	return fmt.Errorf("invalid kernel module (truncated or damaged?): %w", err)
 }
 
 // ParseInfo reads a section .modinfo: key=value, each ended by NUL.

@@ -125,7 +125,7 @@ func (p *planner) renameAll(renames []bound) {
 	var moves []bound
 	for _, b := range renames {
 		if p.inUse(b.link) {
-			p.wait(b.Label(), fmt.Sprintf("%s is not renamed while the nodes talk over it", b.link))
+			p.wait(b.Label(), fmt.Sprintf("cannot rename %s while it carries cluster traffic", b.link))
 			p.bound = append(p.bound, b)
 		} else {
 			moves = append(moves, b)
@@ -142,7 +142,7 @@ func (p *planner) renameAll(renames []bound) {
 	}
 	for _, b := range moves {
 		if p.is.link(b.Name) != nil {
-			p.wait(b.Label(), fmt.Sprintf("%s cannot get the name %s: another interface has it", b.link, b.Name))
+			p.wait(b.Label(), fmt.Sprintf("cannot rename %s to %s: another interface has that name", b.link, b.Name))
 		} else {
 			p.rename(b.link, b.Name)
 			b.link = b.Name

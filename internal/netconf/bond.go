@@ -16,7 +16,7 @@ func (p *planner) bond(b bound) bool {
 	case l == nil:
 		p.do(Op{Verb: AddBond, Link: b.link, Bond: want})
 	case l.Kind != "bond":
-		p.wait(b.Label(), fmt.Sprintf("there is an interface %s already that is no bond", b.link))
+		p.wait(b.Label(), fmt.Sprintf("interface %s already exists and is not a bond", b.link))
 		return false
 	default:
 		p.adaptBond(b, l.Bond, want)
@@ -43,7 +43,7 @@ func (p *planner) adaptBond(b bound, is, want BondOptions) {
 	var change BondOptions
 	if is.Mode != want.Mode {
 		if p.inUse(b.link) {
-			p.wait(b.Label(), fmt.Sprintf("its mode stays %s while the nodes talk over it", is.Mode))
+			p.wait(b.Label(), fmt.Sprintf("its mode stays %s while it carries cluster traffic", is.Mode))
 			want.Mode, want.LACPRate = "", ""
 		} else {
 			for _, m := range p.is.Links {
@@ -59,7 +59,7 @@ func (p *planner) adaptBond(b bound, is, want BondOptions) {
 	}
 	if want.LACPRate != "" && is.LACPRate != want.LACPRate {
 		if p.inUse(b.link) {
-			p.wait(b.Label(), fmt.Sprintf("its lacp_rate stays %s while the nodes talk over it", is.LACPRate))
+			p.wait(b.Label(), fmt.Sprintf("its lacp_rate stays %s while it carries cluster traffic", is.LACPRate))
 		} else {
 			change.LACPRate = want.LACPRate
 		}
@@ -120,7 +120,7 @@ func (p *planner) enslave(b bound, name string) {
 		p.wait(b.Label(), fmt.Sprintf("its member %s belongs to %s", name, l.Master))
 		return
 	case p.inUse(name):
-		p.wait(b.Label(), fmt.Sprintf("its member %s does not join while the nodes talk over it", name))
+		p.wait(b.Label(), fmt.Sprintf("cannot add member %s while it carries cluster traffic", name))
 		return
 	}
 	for _, a := range slices.Clone(l.Addrs) {
@@ -138,16 +138,16 @@ func (p *planner) enslave(b bound, name string) {
 func (p *planner) vlan(b bound) bool {
 	l := p.is.link(b.link)
 	if l != nil && l.Kind != "vlan" {
-		p.wait(b.Label(), fmt.Sprintf("there is an interface %s already that is no VLAN", b.link))
+		p.wait(b.Label(), fmt.Sprintf("interface %s already exists and is not a VLAN", b.link))
 		return false
 	}
 	if p.is.link(b.VLAN.Parent) == nil {
-		p.wait(b.Label(), fmt.Sprintf("the interface %s, which carries it, is missing", b.VLAN.Parent))
+		p.wait(b.Label(), fmt.Sprintf("its parent interface %s is missing", b.VLAN.Parent))
 		return l != nil
 	}
 	if l != nil && (l.VLAN != b.VLAN.ID || l.Parent != b.VLAN.Parent) {
 		if p.inUse(b.link) {
-			p.wait(b.Label(), fmt.Sprintf("it stays VLAN %d of %s while the nodes talk over it", l.VLAN, l.Parent))
+			p.wait(b.Label(), fmt.Sprintf("it stays VLAN %d of %s while it carries cluster traffic", l.VLAN, l.Parent))
 			return true
 		}
 		p.do(Op{Verb: Delete, Link: b.link})

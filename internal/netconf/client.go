@@ -32,7 +32,7 @@ const (
 )
 
 // errNak is the answer of a server that refuses an address.
-var errNak = errors.New("the DHCP server says that the address is not ours any more")
+var errNak = errors.New("the DHCP server has revoked the address")
 
 // client gets and keeps the lease of one link.
 type client struct {

@@ -277,7 +277,7 @@ func TestTwoDHCPServers(t *testing.T) {
 	m, _ := start(t, Options{
 		Interfaces: parse(t, "[[interface]]\nname = \"eth0\"\naddress = [\"dhcp\"]"), Log: log.Logger,
 	})
-	const want = "another DHCP server, 10.0.0.7, answers beside 10.0.0.1, whose address this machine takes: turn one of them off"
+	const want = "another DHCP server, 10.0.0.7, answers in addition to 10.0.0.1, whose lease this machine uses; turn one of them off"
 	log.Await(t, want)
 	testkit.Eventually(t, "the address", func() bool {
 		return has(t, "eth0", "10.0.0.9/24") && m.Status()[0].Server == netip.MustParseAddr("10.0.0.1")
@@ -333,6 +333,6 @@ role = "interconnect"
 mac = "52:54:00:00:00:01"
 address = ["10.0.0.1/24"]
 `), Interconnects: []string{"eth0"}})
-	testkit.Eventually(t, "there is no carrier", says(m, "eth0: no carrier: no carrier, is the cable in? (for ",
+	testkit.Eventually(t, "there is no carrier", says(m, "eth0: no carrier: no carrier; check the cable (for ",
 		"52:54:00:00:00:01: missing: no interface has the address 52:54:00:00:00:01; there are ", "eth0 ("))
 }

@@ -64,7 +64,7 @@ func parseLease(ack *dhcpv4.DHCPv4, start time.Time) (Lease, error) {
 	l := Lease{Start: start, ack: ack}
 	addr, ok := ipv4(ack.YourIPAddr)
 	if !ok {
-		return Lease{}, fmt.Errorf("it gave the address %v, which no host can have", ack.YourIPAddr)
+		return Lease{}, fmt.Errorf("it offered %v, which is not a host address", ack.YourIPAddr)
 	}
 	mask := ack.SubnetMask()
 	if mask == nil { // option 1 may be left away (RFC 2132, 3.3): then the class of the address counts
@@ -72,15 +72,15 @@ func parseLease(ack *dhcpv4.DHCPv4, start time.Time) (Lease, error) {
 	}
 	ones, bits := mask.Size()
 	if bits != 32 || ones == 0 {
-		return Lease{}, fmt.Errorf("it gave %s with the netmask %v, which is none", addr, mask)
+		return Lease{}, fmt.Errorf("it offered %s with the invalid netmask %v", addr, mask)
 	}
 	l.Addr = netip.PrefixFrom(addr, ones)
 	if l.Server, ok = ipv4(ack.ServerIdentifier()); !ok {
-		return Lease{}, fmt.Errorf("it did not say its own address")
+		return Lease{}, fmt.Errorf("it sent no server identifier")
 	}
 	l.setTimes(ack)
 	if l.Length != 0 && l.Length < minLease {
-		return Lease{}, fmt.Errorf("it lends %s for %s only; at least %s are needed", addr, l.Length, minLease)
+		return Lease{}, fmt.Errorf("it leases %s for only %s; the minimum is %s", addr, l.Length, minLease)
 	}
 	// With classless routes, the router does not count (RFC 3442).
 	for _, r := range ack.ClasslessStaticRoute() {

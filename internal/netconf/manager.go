@@ -121,7 +121,7 @@ func (m *Manager) Close() {
 func (m *Manager) look(ctx context.Context) time.Duration {
 	state, err := m.k.state()
 	if err != nil {
-		m.log.Error("the network cannot be read", "err", err)
+		m.log.Error("cannot read the network configuration", "err", err)
 		return maxAgain
 	}
 	in := Input{Interfaces: m.o.Interfaces, Now: time.Now(), State: state}
@@ -141,7 +141,7 @@ func (m *Manager) look(ctx context.Context) time.Duration {
 			next = max(next, time.Second)
 		}
 		if state, err = m.k.state(); err != nil {
-			m.log.Error("the network cannot be read", "err", err)
+			m.log.Error("cannot read the network configuration", "err", err)
 			return maxAgain
 		}
 	}
@@ -308,8 +308,9 @@ func (m *Manager) secondServer(link string) func(other, chosen netip.Addr) {
 		told[other] = true
 		m.log.Warn("network", "link", link,
 			"dhcp",
-			fmt.Sprintf("another DHCP server, %s, answers beside %s, whose address this machine takes: "+
-				"turn one of them off", other, chosen))
+			fmt.Sprintf(
+				"another DHCP server, %s, answers in addition to %s, whose lease this "+
+					"machine uses; turn one of them off", other, chosen))
 	}
 }
 

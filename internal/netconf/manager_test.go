@@ -115,7 +115,7 @@ routes = [{to = "10.2.0.0/16", via = "10.0.0.253"}, {to = "10.3.0.0/16"}, {to = 
 	testkit.Eventually(t, "no carrier", func() bool {
 		s := m.Status()
 		return len(s) == 1 && s[0].State == StateNoCarrier && strings.Contains(s[0].at(s[0].Since.Add(5*time.Second)), "ic0: no carrier, ") &&
-			strings.HasSuffix(s[0].at(s[0].Since.Add(5*time.Second)), ": no carrier, is the cable in? (for 5 s)")
+			strings.HasSuffix(s[0].at(s[0].Since.Add(5*time.Second)), ": no carrier; check the cable (for 5 s)")
 	})
 	testkit.Must(t, netlink.LinkSetUp(far0))
 	testkit.Eventually(t, "up", func() bool { return m.Status()[0].Why == "" && m.Interconnects()[0].Ready() })
@@ -131,7 +131,7 @@ routes = [{to = "10.2.0.0/16", via = "10.0.0.253"}, {to = "10.3.0.0/16"}, {to = 
 	})
 	testkit.Eventually(t, "it tells of the address in use", func() bool {
 		s := m.Status()
-		return len(s) > 0 && strings.Contains(s[0].String(), "10.0.0.2/24 is not configured any more and stays while the nodes talk over it")
+		return len(s) > 0 && strings.Contains(s[0].String(), "10.0.0.2/24 is no longer configured, but stays")
 	})
 	if !has(t, "ic0", "10.0.0.2/24") {
 		t.Error("the address in use is gone")

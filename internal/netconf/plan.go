@@ -145,7 +145,7 @@ func (p *planner) addresses(b bound) {
 		case !settled && a.Lifetime > 0 && a.Prefix.Addr().Is4():
 		case slices.Contains(p.in.InUse, a.Prefix.Addr()) && !b.NoAddress():
 			p.wait(b.Label(),
-				fmt.Sprintf("%s is not configured any more and stays while the nodes talk over it", a.Prefix))
+				fmt.Sprintf("%s is no longer configured, but stays while it carries cluster traffic", a.Prefix))
 		default:
 			p.removeAddress(b.link, a.Prefix)
 		}

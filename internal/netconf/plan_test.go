@@ -61,7 +61,7 @@ func TestPlan(t *testing.T) {
 		},
 		{
 			name: "in use", text: "[[interface]]\nname = \"eth0\"\naddress = [\"10.0.0.1/24\"]", links: []Link{up(nic(1, "eth0", "10.9.0.1/24"))}, inUse: "10.9.0.1",
-			want: []string{"eth0: add address 10.0.0.1/24"}, waits: "10.9.0.1/24 is not configured any more and stays while the nodes talk over it",
+			want: []string{"eth0: add address 10.0.0.1/24"}, waits: "10.9.0.1/24 is no longer configured, but stays while it carries cluster traffic",
 		},
 		{
 			name: "none", text: "[[interface]]\nname = \"eth0\"\naddress = [\"none\"]", links: []Link{up(nic(1, "eth0", "10.9.0.1/24"))}, inUse: "10.9.0.1",
@@ -112,7 +112,7 @@ func TestPlan(t *testing.T) {
 		},
 		{
 			name: "bond: its member is in use", text: ic0, links: []Link{nic(1, "eth1"), up(nic(2, "eth2", "10.9.0.1/24"))}, inUse: "10.9.0.1",
-			want: []string{"ic0: create bond mode active-backup miimon 100", "eth1: join ic0", "ic0: up", "ic0: add address 10.1.0.1/24"}, waits: "eth2 does not join while the nodes talk over it",
+			want: []string{"ic0: create bond mode active-backup miimon 100", "eth1: join ic0", "ic0: up", "ic0: add address 10.1.0.1/24"}, waits: "cannot add member eth2 while it carries cluster traffic",
 		},
 		{
 			name: "vlan", text: "[[interface]]\nname = \"v7\"\nvlan = {id = 7, parent = \"eth0\"}\naddress = [\"10.7.0.1/24\"]", links: []Link{nic(1, "eth0")},
@@ -123,7 +123,7 @@ func TestPlan(t *testing.T) {
 			want: []string{"v7: delete", "v7: create vlan 7 on eth0", "v7: up"},
 		},
 		{
-			name: "vlan: no parent", text: "[[interface]]\nname = \"v7\"\nvlan = {id = 7, parent = \"eth0\"}", waits: "the interface eth0, which carries it, is missing",
+			name: "vlan: no parent", text: "[[interface]]\nname = \"v7\"\nvlan = {id = 7, parent = \"eth0\"}", waits: "its parent interface eth0 is missing",
 		},
 		{
 			name: "names exchanged", text: "[[interface]]\nname = \"eth1\"\nmac = \"52:54:00:00:00:01\"\n[[interface]]\nname = \"eth0\"\nmac = \"52:54:00:00:00:02\"", links: []Link{nic(1, "eth0"), up(nic(2, "eth1"))},
@@ -131,7 +131,7 @@ func TestPlan(t *testing.T) {
 		},
 		{
 			name: "name taken", text: "[[interface]]\nname = \"eth1\"\nmac = \"52:54:00:00:00:01\"", links: []Link{nic(1, "eth0"), nic(2, "eth1")},
-			want: []string{"eth0: up"}, waits: "eth0 cannot get the name eth1",
+			want: []string{"eth0: up"}, waits: "cannot rename eth0 to eth1",
 		},
 		{name: "no hardware", text: "[[interface]]\nname = \"eth0\"", waits: "this machine has no network interface: is the module of its driver loaded?"},
 		{name: "another MAC", text: "[[interface]]\nmac = \"52:54:00:00:00:09\"", links: []Link{nic(1, "eth0")}, waits: "no interface has the address 52:54:00:00:00:09; there are eth0 (52:54:00:00:00:01, virtio_net)"},

@@ -85,7 +85,9 @@ func writeResolv(path, text string) error {
 		return fmt.Errorf("name servers: %w", err)
 	case dangling(path, info): // systemd-resolved does not run under ssi: its file is not there
 	case !info.Mode().IsRegular():
-		return fmt.Errorf("name servers: %s is no plain file: another program keeps it; remove it if ssi shall", path)
+		return fmt.Errorf(
+			"name servers: %s is not a regular file, so another program manages it; remove it to let ssi write it",
+			path)
 	case info.Size() > 0:
 		old, err := os.ReadFile(path)
 		if err != nil {
@@ -95,7 +97,8 @@ func writeResolv(path, text string) error {
 			return nil
 		}
 		if !strings.HasPrefix(string(old), resolvMark) {
-			return fmt.Errorf("name servers: %s was not written by ssi and stays; remove it if ssi shall write it",
+			return fmt.Errorf(
+				"name servers: %s was not written by ssi and is left unchanged; remove it to let ssi write it",
 				path)
 		}
 	}

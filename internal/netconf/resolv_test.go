@@ -26,7 +26,7 @@ func TestResolv(t *testing.T) {
 		err := writeResolv(path, text)
 		got, _ := os.ReadFile(path)
 		if content == "old" {
-			if err == nil || !strings.Contains(err.Error(), "was not written by ssi and stays") || string(got) != "old" {
+			if err == nil || !strings.Contains(err.Error(), "was not written by ssi and is left unchanged") || string(got) != "old" {
 				t.Errorf("of another program: %v, %q", err, got)
 			}
 		} else if err != nil || string(got) != text {
@@ -46,7 +46,7 @@ func TestResolv(t *testing.T) {
 		t.Error("the file of another program was made")
 	}
 	testkit.Must(t, errors.Join(os.WriteFile(elsewhere, []byte("nameserver 127.0.0.53\n"), 0o644), os.Remove(path), os.Symlink("elsewhere", path)))
-	if err := writeResolv(path, text); err == nil || !strings.Contains(err.Error(), "no plain file") {
+	if err := writeResolv(path, text); err == nil || !strings.Contains(err.Error(), "not a regular file") {
 		t.Errorf("a link of another program: %v", err)
 	}
 	if left, _ := filepath.Glob(filepath.Join(filepath.Dir(path), ".resolv*")); len(left) > 0 {

@@ -156,12 +156,12 @@ func (m *Manager) why(b Binding) (kind, string) {
 
 func (m *Manager) whyNoCarrier(l *Link) string {
 	if l.Kind == "bond" {
-		return "no member has a carrier, are the cables in?"
+		return "no member has a carrier; check the cables"
 	}
 	if l.Kind == "vlan" {
-		return l.Parent + ", which carries it, has no carrier"
+		return l.Parent + ", its parent interface, has no carrier"
 	}
-	return "no carrier, is the cable in?"
+	return "no carrier; check the cable"
 }
 
 func (m *Manager) interconnect(b Binding) bool {

@@ -158,15 +158,15 @@ func (s *Spec) check() error {
 	case len(s.Argv) == 0 || s.Argv[0] == "" && s.Path == "":
 		return fmt.Errorf("%w: no command", errDecode)
 	case s.Path != "" && (!strings.Contains(s.Path, "/") || len(s.Path) >= maxPath):
-		return fmt.Errorf("%w: the path of the command", errDecode)
+		return fmt.Errorf("%w: invalid command path", errDecode)
 	case len(s.Dir) == 0 || s.Dir[0] != '/' || len(s.Dir) >= maxPath:
 		return fmt.Errorf("%w: the working directory is not an absolute path", errDecode)
 	case s.UID == 1<<32-1 || s.GID == 1<<32-1: // -1 means "leave it" to setresuid(2)
 		return fmt.Errorf("%w: no such user or group", errDecode)
 	case s.Background && !s.Session:
-		return fmt.Errorf("%w: in the background of no session", errDecode)
+		return fmt.Errorf("%w: a background process without a session", errDecode)
 	case !s.Place.valid():
-		return fmt.Errorf("%w: its place among the processes", errDecode)
+		return fmt.Errorf("%w: invalid PID, parent, process group or session", errDecode)
 	case s.Umask > 0o777 || s.Nice < -20 || s.Nice > 19:
 		return fmt.Errorf("%w: umask or nice value out of range", errDecode)
 	}

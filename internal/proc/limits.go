@@ -27,7 +27,7 @@ func parseLimits(table string) ([]Rlimit, error) {
 			continue // the heading
 		}
 		if len(line) < 68 {
-			return nil, errors.New("limits of another layout")
+			return nil, errors.New("unexpected format of /proc/PID/limits")
 		}
 		cur, err := parseLimit(line[26:47])
 		if err != nil {

@@ -99,7 +99,7 @@ func (s *Stream) Attach(conn net.Conn, received uint64) error {
 		s.heir, s.sent.from, s.sent.to = false, received, received
 	}
 	if err == nil && !s.sent.drop(received) {
-		err = fmt.Errorf("%w: it has %d bytes, kept are those from %d to %d", ErrLost, received,
+		err = fmt.Errorf("%w: it has received %d bytes, but only bytes %d to %d are buffered", ErrLost, received,
 			s.sent.from, s.sent.to)
 	}
 	if err != nil {
@@ -270,7 +270,7 @@ func (s *Stream) release(conn net.Conn, received uint64) error {
 		return nil
 	}
 	if !s.sent.drop(received) {
-		return fmt.Errorf("%w: %d bytes are confirmed, kept are those from %d to %d", ErrFrame, received,
+		return fmt.Errorf("%w: %d bytes are confirmed, but only bytes %d to %d are buffered", ErrFrame, received,
 			s.sent.from, s.sent.to)
 	}
 	s.changed()

@@ -84,7 +84,7 @@ func (h *Hook) Tell(ctx context.Context, u Use, signalled <-chan struct{}) unix.
 		switch {
 		case ctx.Err() != nil:
 		case err != nil:
-			h.log.Warn("the role iod does not answer for a socket or a fifo", "op", "cfs", "name", u.Name, "err", err)
+			h.log.Warn("iod does not answer a request for a socket or fifo", "op", "cfs", "name", u.Name, "err", err)
 			return unix.EIO
 		case v.Blocks:
 			select {
@@ -103,7 +103,7 @@ func (h *Hook) Tell(ctx context.Context, u Use, signalled <-chan struct{}) unix.
 func (h *Hook) Wake(ctx context.Context, w futex.Word) error {
 	switch v, err := h.ask(ctx, MethodWake, w); {
 	case err != nil:
-		return fmt.Errorf("the role iod does not answer: %w", err)
+		return fmt.Errorf("iod does not answer: %w", err)
 	case v.Again:
 		return unix.ETIMEDOUT
 	case v.Errno != 0:

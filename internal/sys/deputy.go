@@ -142,11 +142,11 @@ func Deputize(who Identity, calls []Call) error {
 	const unchanged = 1<<32 - 1 // -1 of setresuid(2) and setresgid(2)
 	switch {
 	case len(calls) == 0 || len(calls) > MaxCalls:
-		return fmt.Errorf("%d calls for a deputy: %w", len(calls), unix.E2BIG)
+		return fmt.Errorf("%d calls for a helper process: %w", len(calls), unix.E2BIG)
 	case who.Self:
 	case who.UID == unchanged || who.EUID == unchanged || who.GID == unchanged || who.EGID == unchanged ||
 		len(who.Groups) > maxGroups:
-		return fmt.Errorf("the identity of a deputy: %w", unix.EINVAL)
+		return fmt.Errorf("credentials of a helper process: %w", unix.EINVAL)
 	}
 	j := newJob(len(calls))
 	if !who.Self {
@@ -161,7 +161,7 @@ func Deputize(who Identity, calls []Call) error {
 	err := j.results(calls)
 	for i := range len(j.ops) - len(calls) {
 		if e := atomic.LoadInt64(&j.taken[i]); e < 0 && e != NotMade {
-			return fmt.Errorf("take the identity of user %d: %w", who.EUID, unix.Errno(-e))
+			return fmt.Errorf("assume the identity of user %d: %w", who.EUID, unix.Errno(-e))
 		}
 	}
 	return err

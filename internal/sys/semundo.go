@@ -152,7 +152,7 @@ func (do Semop) Give(all []Adjustment) (rest []Adjustment, err error) {
 
 func (do Semop) add(a Adjustment) (err error) {
 	if a.By < -semMost-1 || a.By > semMost+1 || a.Number != int(uint16(a.Number)) {
-		return fmt.Errorf("%+v is no adjustment", a)
+		return fmt.Errorf("invalid semaphore adjustment %+v", a)
 	}
 	for range 3 { // the value may go from one half of its range to the other
 		err = do(a.Set, shift(nil, a.Number, valueOf(a.Set, a.Number), a.By))

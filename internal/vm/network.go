@@ -84,7 +84,7 @@ func (n *Network) Machine(spec Spec) (*Machine, error) {
 	case n.closed:
 		return nil, errors.New("network: it is closed")
 	case n.machines[spec.Name] != nil:
-		return nil, fmt.Errorf("machine %s: there is one already", spec.Name)
+		return nil, fmt.Errorf("machine %s: already exists", spec.Name)
 	case len(n.machines) >= MaxMachines:
 		return nil, fmt.Errorf("machine %s: the network has %d machines already", spec.Name, MaxMachines)
 	}
@@ -95,7 +95,7 @@ func (n *Network) Machine(spec Spec) (*Machine, error) {
 			nic.MAC = n.freeMAC()
 		}
 		if n.macs[hardware(nic.MAC)] {
-			return nil, fmt.Errorf("machine %s: NIC %d: %v is another one's address", spec.Name, i, nic.MAC)
+			return nil, fmt.Errorf("machine %s: NIC %d: address %v is already in use", spec.Name, i, nic.MAC)
 		}
 		n.macs[hardware(nic.MAC)] = true
 		s, err := n.segment(nic.Segment)

@@ -102,7 +102,7 @@ func (s Spec) check() (Spec, error) {
 	say(s.Memory >= MinMemory && s.Memory <= MaxMemory, "memory %d MiB is not between %d and %d", s.Memory,
 		MinMemory, MaxMemory)
 	say(s.CPUs >= 1 && s.CPUs <= MaxCPUs, "%d CPUs are not between 1 and %d", s.CPUs, MaxCPUs)
-	say(validModel(s.CPU), "%q is no CPU model", s.CPU)
+	say(validModel(s.CPU), "%q is not a CPU model", s.CPU)
 	say(s.Firmware == BIOS || s.Firmware == UEFI, "unknown firmware %d", s.Firmware)
 	switch s.Boot {
 	case BootKernel:
@@ -122,10 +122,10 @@ func (s Spec) check() (Spec, error) {
 	for i := range s.NICs {
 		n := &s.NICs[i]
 		orElse(&n.Model, "virtio-net-pci")
-		say(validName(n.Segment), "NIC %d: %q is no name of a segment", i, n.Segment)
-		say(validModel(n.Model), "NIC %d: %q is no model", i, n.Model)
+		say(validName(n.Segment), "NIC %d: %q is not a segment name", i, n.Segment)
+		say(validModel(n.Model), "NIC %d: %q is not a known model", i, n.Model)
 		say(n.MAC == nil || len(n.MAC) == hardwareLen &&
-			n.MAC[0]&groupBit == 0, "NIC %d: %v is no address of an interface", i, n.MAC)
+			n.MAC[0]&groupBit == 0, "NIC %d: %v is not a valid interface address", i, n.MAC)
 	}
 	for i := range s.Disks {
 		d := &s.Disks[i]
@@ -133,8 +133,8 @@ func (s Spec) check() (Spec, error) {
 		orElse(&d.Format, "raw")
 		say(d.Path != "", "disk %d has no file", i)
 		say(d.Format == "raw" || d.Format == "qcow2", "disk %d: format %q is neither raw nor qcow2", i, d.Format)
-		say(!d.Shared || d.Format == "raw", "disk %d: only a raw one can be shared", i)
-		say(validModel(d.Model), "disk %d: %q is no model", i, d.Model)
+		say(!d.Shared || d.Format == "raw", "disk %d: only a raw disk can be shared", i)
+		say(validModel(d.Model), "disk %d: %q is not a known model", i, d.Model)
 	}
 	if err := errors.Join(errs...); err != nil {
 		return s, fmt.Errorf("machine %q: %s", s.Name, strings.ReplaceAll(err.Error(), "\n", "; "))

@@ -52,7 +52,7 @@ func TestBadSpecs(t *testing.T) {
 		"no kernel":                  {Name: "n1"},
 		"memory 1 MiB":               {Name: "n1", Kernel: "k", Memory: 1},
 		"-1 CPUs":                    {Name: "n1", Kernel: "k", CPUs: -1},
-		"no CPU model":               {Name: "n1", Kernel: "k", CPU: "max,+x"},
+		"not a CPU model":            {Name: "n1", Kernel: "k", CPU: "max,+x"},
 		"unknown firmware":           {Name: "n1", Kernel: "k", Firmware: 7},
 		"unknown way":                {Name: "n1", Boot: 7},
 		"no NIC":                     {Name: "n1", Boot: BootNetwork},
@@ -61,12 +61,12 @@ func TestBadSpecs(t *testing.T) {
 		"for BootKernel only":        {Name: "n1", Boot: BootNetwork, NICs: nic, Append: "x"},
 		"9 NICs":                     {Name: "n1", Kernel: "k", NICs: make([]NIC, 9)},
 		"9 disks":                    {Name: "n1", Kernel: "k", Disks: make([]Disk, 9)},
-		`"" is no name`:              {Name: "n1", Kernel: "k", NICs: []NIC{{}}},
-		"NIC 0: \"x,y\" is no":       {Name: "n1", Kernel: "k", NICs: []NIC{{Segment: "lan", Model: "x,y"}}},
-		"no address of":              {Name: "n1", Kernel: "k", NICs: []NIC{{Segment: "lan", MAC: net.HardwareAddr{1, 0, 0, 0, 0, 0}}}},
+		`"" is not a segment name`:   {Name: "n1", Kernel: "k", NICs: []NIC{{}}},
+		"NIC 0: \"x,y\" is not":      {Name: "n1", Kernel: "k", NICs: []NIC{{Segment: "lan", Model: "x,y"}}},
+		"not a valid interface":      {Name: "n1", Kernel: "k", NICs: []NIC{{Segment: "lan", MAC: net.HardwareAddr{1, 0, 0, 0, 0, 0}}}},
 		"disk 0 has no file":         {Name: "n1", Kernel: "k", Disks: []Disk{{}}},
 		`format "vmdk"`:              {Name: "n1", Kernel: "k", Disks: []Disk{{Path: "d", Format: "vmdk"}}},
-		"disk 0: \"a b\" is no":      {Name: "n1", Kernel: "k", Disks: []Disk{{Path: "d", Model: "a b"}}},
+		"disk 0: \"a b\" is not":     {Name: "n1", Kernel: "k", Disks: []Disk{{Path: "d", Model: "a b"}}},
 		"more than 8; disk 0 has no": {Name: "n1", Kernel: "k", NICs: make([]NIC, 9)[:0], Disks: make([]Disk, 9)},
 	} {
 		if _, err := s.check(); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), "\n") {
@@ -88,7 +88,7 @@ func TestNetwork(t *testing.T) {
 		t.Error("two machines with one name")
 	}
 	spec.Name, spec.NICs[0].MAC = "n2", m.MAC(1)
-	if _, err := n.Machine(spec); err == nil || !strings.Contains(err.Error(), "another one's address") {
+	if _, err := n.Machine(spec); err == nil || !strings.Contains(err.Error(), "already in use") {
 		t.Errorf("two machines with one address: %v", err)
 	}
 	if s, err := n.Segment("lan"); err != nil || s.Stats()[PortName("n1", 0)] != (Stats{}) || len(s.Stats()) != 1 {

@@ -39,7 +39,8 @@ func (s *Service) check(ctx context.Context) {
 				failing[at] = true
 			}
 			if before[at] && !was[at] {
-				s.c.Log.Warn("a listener takes no connections, and gets none until it does", "op", "ports",
+				s.c.Log.Warn("a listener is not accepting connections; none are forwarded to it until it recovers",
+					"op", "ports",
 					"port", at.Port(), "err", errs[i])
 			}
 		}

@@ -39,9 +39,10 @@ func (s *Service) add(ctx context.Context, p api.PortAddParams) (none struct{}, 
 	case err != nil:
 		return none, err
 	case p.Weight < 0 || p.Weight > api.MaxPortWeight:
-		return none, errno.New(errno.Invalid, "", 0, "a weight is from 0 to %d, not %d", api.MaxPortWeight, p.Weight)
+		return none, errno.New(errno.Invalid, "", 0, "the weight must be from 0 to %d, not %d", api.MaxPortWeight,
+			p.Weight)
 	case p.Check && set[table.TCP] == nil:
-		return none, errno.New(errno.Invalid, "", 0, "only ports of tcp can be checked by a connection")
+		return none, errno.New(errno.Invalid, "", 0, "only TCP ports can be checked by connecting")
 	}
 	return none, s.change(ctx, func(rs rules) (rules, error) { return rs.with(set, p.PortTerms), nil })
 }
@@ -76,7 +77,7 @@ func (s *Service) change(ctx context.Context, edit func(rules) (rules, error)) e
 			return err
 		}
 		if len(rs) > maxRules {
-			return errno.New(errno.Full, "", 0, "that would make %d ranges of ports, the limit is %d",
+			return errno.New(errno.Full, "", 0, "the change would result in %d port ranges; the limit is %d",
 				len(rs), maxRules)
 		}
 		value, _ := proto.Marshal(&portpb.Rules{Rules: rs}) // it has no text, which alone can be invalid

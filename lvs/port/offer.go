@@ -129,7 +129,7 @@ func (s *Service) address(ctx context.Context) netip.Addr {
 			s.trouble("address", nil)
 			return slices.MinFunc(addrs, func(a, b netip.Addr) int { return a.Unmap().Compare(b.Unmap()) }).Unmap()
 		}
-		s.trouble("address", fmt.Errorf("this node serves no port without its address: %w", err))
+		s.trouble("address", fmt.Errorf("cannot serve ports without this node's address: %w", err))
 	}
 	return netip.Addr{}
 }

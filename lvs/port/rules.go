@@ -97,7 +97,7 @@ func portsOf(ranges []api.PortRange) (ports, error) {
 	for _, r := range ranges {
 		p, known := map[string]table.Proto{"tcp": table.TCP, "udp": table.UDP}[r.Proto]
 		if !known || r.First == 0 || r.First > r.Last {
-			return nil, errno.New(errno.Invalid, "", 0, "%.40q is no range of ports of tcp or udp", r)
+			return nil, errno.New(errno.Invalid, "", 0, "%.40q is not a TCP or UDP port range", r)
 		}
 		if set[p] == nil {
 			set[p] = new([math.MaxUint16 + 1]bool)

@@ -39,7 +39,7 @@ func (s *Service) watch(ctx context.Context, p table.Proto, own netip.Addr, foun
 	ev, err := openEvents(p)
 	if err != nil {
 		idle = pollTime
-		s.trouble(blind, fmt.Errorf("listeners of %s are looked for every %v, as the kernel does not tell of them: %w",
+		s.trouble(blind, fmt.Errorf("polling for %s listeners every %v because kernel events are not available: %w",
 			p, pollTime, err))
 	}
 	defer ev.close()

@@ -112,7 +112,7 @@ func TestWatchWithoutEvents(t *testing.T) {
 			t.Error(err)
 		}
 	})
-	if !strings.Contains(wrong, "looked for every 500ms") {
+	if !strings.Contains(wrong, "listeners every 500ms") {
 		t.Errorf("the status is %q", wrong)
 	}
 }
