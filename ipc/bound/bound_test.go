@@ -1,0 +1,42 @@
+package bound
+
+import (
+	"errors"
+	"os"
+	"reflect"
+	"testing"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/special"
+	"ssi/internal/testkit"
+)
+
+func TestCallerOf(t *testing.T) {
+	socket := func(kind int, connected bool) int {
+		fd, err := unix.Socket(unix.AF_UNIX, kind, 0)
+		pair, pairErr := unix.Socketpair(unix.AF_UNIX, kind, 0)
+		testkit.Must(t, errors.Join(err, pairErr))
+		t.Cleanup(func() { _, _, _ = unix.Close(fd), unix.Close(pair[0]), unix.Close(pair[1]) })
+		if connected {
+			return pair[0]
+		}
+		return fd
+	}
+	const stream, datagram = unix.SOCK_STREAM, unix.SOCK_DGRAM
+	timed := socket(stream, false)
+	testkit.Must(t, unix.SetsockoptTimeval(timed, unix.SOL_SOCKET, unix.SO_SNDTIMEO, &unix.Timeval{Sec: 1}))
+	for fd, want := range map[int]caller{
+		timed:                                    {kind: stream, blocks: true, patience: time.Second},
+		socket(stream|unix.SOCK_NONBLOCK, false): {kind: stream},
+		socket(stream, true):                     {kind: stream, blocks: true, refused: true},
+		socket(datagram, true):                   {kind: datagram, blocks: true},
+		-1:                                       {kind: stream, unknown: true},
+	} {
+		got, err := callerOf(special.Use{TID: os.Getpid(), Arg: fd})
+		if want.who = got.who; err != nil || !reflect.DeepEqual(got, want) || got.who.PID != os.Getpid() {
+			t.Errorf("got %+v, %v; want %+v", got, err, want)
+		}
+	}
+}
