@@ -9,8 +9,8 @@ import (
 	"ssi/internal/sys"
 )
 
-// SysSyscallStop is the stop signal at the entry or exit of a system call, with PTRACE_O_TRACESYSGOOD.
-const SysSyscallStop = unix.SIGTRAP | 0x80
+// SyscallStop is the stop signal at the entry or exit of a system call, with PTRACE_O_TRACESYSGOOD.
+const SyscallStop = unix.SIGTRAP | 0x80
 
 // Tracee is the ID of a thread to trace with ptrace(2). Its methods must be called from the locked OS thread that
 // attached. All except Attach and Interrupt require the tracee to be stopped.
