@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"ssi/internal/wire"
+	framing "ssi/internal/wire"
 )
 
 // stream carries frames over a stream socket as QEMU's `-netdev stream` does:
@@ -24,7 +24,7 @@ func newStream(conn net.Conn) *stream {
 	return &stream{conn: conn, r: bufio.NewReaderSize(conn, 256<<10), w: bufio.NewWriterSize(conn, 64<<10)}
 }
 
-func (s *stream) receive() ([]byte, error) { return wire.ReadFrame(s.r, frameMax) }
+func (s *stream) receive() ([]byte, error) { return framing.ReadFrame(s.r, frameMax) }
 
 func (s *stream) send(frame []byte) error {
 	var head [4]byte

@@ -13,7 +13,7 @@ import (
 
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
-	"ssi/internal/wire"
+	framing "ssi/internal/wire"
 )
 
 // pipePair is a socket pair with both ends ours.
@@ -41,7 +41,7 @@ func TestStream(t *testing.T) {
 	b := newBench(t, 1, "a")
 	p, far := qemu(t, b.Segment, "n1/0")
 	b.send("a", "*", "in")
-	got, err := wire.ReadFrame(far, frameMax)
+	got, err := framing.ReadFrame(far, frameMax)
 	if err != nil || !bytes.Equal(got, frame("a", "*", "in")) {
 		t.Fatalf("received %q, %v", got, err)
 	}
@@ -109,7 +109,7 @@ func FuzzReadFrame(f *testing.F) {
 		w := newStream(nil)
 		w.w.Reset(&again)
 		for {
-			frame, err := wire.ReadFrame(r, frameMax)
+			frame, err := framing.ReadFrame(r, frameMax)
 			if err != nil {
 				break
 			}
