@@ -1,15 +1,11 @@
 package inject
 
-import (
-	"cmp"
-
-	"golang.org/x/sys/unix"
-)
+import "cmp"
 
 // Filtered is Call in an occupied process for a call that the seccomp filters of the thread are to judge, as if its
 // program had made it.
 func (t *Thread) Filtered(what string, nr int, args ...any) (int64, error) {
-	if err := unix.PtraceSetOptions(t.TID, occupied|unix.PTRACE_O_TRACESYSGOOD); err != nil {
+	if err := t.tracee().SetOptions(occupied); err != nil {
 		return 0, err
 	}
 	value, err := t.Call(what, nr, args...)
