@@ -139,7 +139,7 @@ func TestPort(t *testing.T) {
 
 func TestClocks(t *testing.T) {
 	r := offsets([]Clock{{"node2", time.Millisecond}, {"node3", -time.Hour}, {"node4", time.Second}})
-	if r.Level != Warn || !strings.Contains(r.Text, "node3 is farthest, by -1h0m0s") {
+	if r.Level != Warn || !strings.Contains(r.Text, "node3 differs most, by -1h0m0s") {
 		t.Errorf("%+v", r)
 	}
 	if r := offsets([]Clock{{"node2", time.Millisecond}}); r.Level != OK {

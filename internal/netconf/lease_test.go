@@ -59,10 +59,10 @@ func TestParseLease(t *testing.T) {
 		t.Errorf("without a netmask the class counts: %+v, %v", l, err)
 	}
 	for says, m := range map[string]dhcpv4.Modifier{
-		"not a host address":    dhcpv4.WithYourIP(net.IPv4(127, 0, 0, 1)),
-		"invalid netmask":       dhcpv4.WithNetmask(net.IPMask{255, 0, 255, 0}),
-		"lends 10.0.0.9 for 1s": dhcpv4.WithLeaseTime(1),
-		"no server identifier":  dhcpv4.WithOption(dhcpv4.OptServerIdentifier(net.IPv4bcast)),
+		"not a host address":   dhcpv4.WithYourIP(net.IPv4(127, 0, 0, 1)),
+		"invalid netmask":      dhcpv4.WithNetmask(net.IPMask{255, 0, 255, 0}),
+		"for only 1s":          dhcpv4.WithLeaseTime(1),
+		"no server identifier": dhcpv4.WithOption(dhcpv4.OptServerIdentifier(net.IPv4bcast)),
 	} {
 		if _, err := parseLease(ackFor(t, m), time.Now()); err == nil || !strings.Contains(err.Error(), says) {
 			t.Errorf("%s: %v", says, err)
