@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"ssi/internal/errno"
+	"ssi/internal/retry"
 )
 
 // callReader is how much of a connection for calls is read at once.
@@ -70,7 +71,7 @@ func (k *link) connect(attempt chan struct{}) {
 	k.cc, k.attempt, k.err = cc, nil, err
 	if err != nil {
 		k.until = time.Now().Add(k.pause)
-		k.pause = min(k.pause*2, k.p.longestPause(err))
+		k.pause = retry.Next(k.pause, k.p.longestPause(err))
 	} else {
 		k.pause = backoffMin
 	}
@@ -193,7 +194,7 @@ func (cc *clientConn) take(b []byte) error {
 	cc.mu.Lock()
 	defer cc.mu.Unlock()
 	if f.call == 0 || f.call > cc.last {
-		return errProtocol(cc.c.peer, "an answer to call %d, which nobody made", f.call)
+		return errProtocol(cc.c.peer, "reply to unknown call %d", f.call)
 	}
 	cl := cc.calls[f.call] // nil: cancelled meanwhile
 	switch f.kind {
@@ -218,7 +219,7 @@ func (cc *clientConn) take(b []byte) error {
 		}
 		delete(cc.calls, f.call)
 	default:
-		return errProtocol(cc.c.peer, "a frame of kind %d", f.kind)
+		return errProtocol(cc.c.peer, "unexpected frame of kind %d", f.kind)
 	}
 	signal(cl.wake)
 	return nil

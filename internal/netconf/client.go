@@ -15,6 +15,8 @@ import (
 	"github.com/mdlayher/packet"
 	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
 )
 
 const (
@@ -30,7 +32,7 @@ const (
 )
 
 // errNak is the answer of a server that refuses an address.
-var errNak = errors.New("the DHCP server says that the address is not ours any more")
+var errNak = errors.New("the DHCP server has revoked the address")
 
 // client gets and keeps the lease of one link.
 type client struct {
@@ -57,7 +59,7 @@ func (c *client) run(ctx context.Context) {
 		if err != nil {
 			c.failed(err)
 			c.sleep(ctx, pause)
-			pause = min(2*pause, maxPause)
+			pause = retry.Next(pause, maxPause)
 			continue
 		}
 		pause = minPause

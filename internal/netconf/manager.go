@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/config"
+	"ssi/internal/retry"
 )
 
 const (
@@ -120,7 +121,7 @@ func (m *Manager) Close() {
 func (m *Manager) look(ctx context.Context) time.Duration {
 	state, err := m.k.state()
 	if err != nil {
-		m.log.Error("the network cannot be read", "err", err)
+		m.log.Error("cannot read the network configuration", "err", err)
 		return maxAgain
 	}
 	in := Input{Interfaces: m.o.Interfaces, Now: time.Now(), State: state}
@@ -140,7 +141,7 @@ func (m *Manager) look(ctx context.Context) time.Duration {
 			next = max(next, time.Second)
 		}
 		if state, err = m.k.state(); err != nil {
-			m.log.Error("the network cannot be read", "err", err)
+			m.log.Error("cannot read the network configuration", "err", err)
 			return maxAgain
 		}
 	}
@@ -172,7 +173,7 @@ func (m *Manager) hold(ops []Op, now time.Time) time.Duration {
 		if since < m.last.again {
 			return m.last.again - since
 		}
-		again = min(2*m.last.again, maxAgain)
+		again = retry.Next(m.last.again, maxAgain)
 	}
 	m.last = attempt{ops: text.String(), at: now, again: again}
 	return 0
@@ -307,8 +308,9 @@ func (m *Manager) secondServer(link string) func(other, chosen netip.Addr) {
 		told[other] = true
 		m.log.Warn("network", "link", link,
 			"dhcp",
-			fmt.Sprintf("another DHCP server, %s, answers beside %s, whose address this machine takes: "+
-				"turn one of them off", other, chosen))
+			fmt.Sprintf(
+				"another DHCP server, %s, answers in addition to %s, whose lease this "+
+					"machine uses; turn one of them off", other, chosen))
 	}
 }
 

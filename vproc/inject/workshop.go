@@ -33,13 +33,13 @@ const orderWords = 9
 // Occupy is for a process that is to become another one, and ends if its tracer does before Release. Calls need
 // nothing of its memory from now on but a workshop at an address.
 func (p *Process) Occupy(at uint64) error {
-	if err := cmp.Or(p.Main().setOptions(occupied), p.dropScratch()); err != nil {
+	if err := cmp.Or(p.Main().tracee().SetOptionsUnfiltered(occupied), p.dropScratch()); err != nil {
 		return err
 	}
 	var b Batch
-	b.Call("map the workshop", unix.SYS_MMAP, at, WorkshopSize, unix.PROT_READ|unix.PROT_WRITE,
+	b.Call("create the scratch mapping", unix.SYS_MMAP, at, WorkshopSize, unix.PROT_READ|unix.PROT_WRITE,
 		unix.MAP_PRIVATE|unix.MAP_ANONYMOUS|unix.MAP_NORESERVE|unix.MAP_FIXED_NOREPLACE, -1, 0)
-	b.Call("map the workshop", unix.SYS_MPROTECT, at, codeSize, unix.PROT_READ|unix.PROT_EXEC)
+	b.Call("create the scratch mapping", unix.SYS_MPROTECT, at, codeSize, unix.PROT_READ|unix.PROT_EXEC)
 	if err := cmp.Or(p.Main().Run(&b), p.Tidy()); err != nil {
 		return err
 	}
@@ -75,13 +75,13 @@ func (t *Thread) Hurry(b *Batch) error {
 func (t *Thread) runLoop(orders uint64) error {
 	r := t.Registers.Calling(t.p.code+trampolineSize, 0, [6]uint64{})
 	r.BX = orders
-	if err := cmp.Or(t.setRegisters(r), t.setMask(^uint64(1<<(unix.SIGTRAP-1)))); err != nil {
+	if err := cmp.Or(t.tracee().SetRegisters(r), t.tracee().SetMask(^uint64(1<<(unix.SIGTRAP-1)))); err != nil {
 		return err
 	}
 	if err := t.until(unix.PtraceCont, unix.SIGTRAP); err != nil {
 		return err
 	}
-	if now, err := t.registers(); err != nil || now.IP != r.IP+uint64(len(loop)) {
+	if now, err := t.tracee().Registers(); err != nil || now.IP != r.IP+uint64(len(loop)) {
 		return cmp.Or(err, fmt.Errorf("thread %d was sent SIGTRAP", t.TID))
 	}
 	return nil

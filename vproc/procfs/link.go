@@ -94,11 +94,11 @@ func (l *Link) Run(ctx context.Context) {
 			return
 		}
 		if !told { // once per loss
-			l.log.Info("no remote processes in /proc until the node daemon is there", "op", "procfs", "err", err)
+			l.log.Info("/proc shows no remote processes until the node daemon is running", "op", "procfs", "err", err)
 			told = true
 		}
 		_ = retry.Pause(ctx, pause)
-		pause = min(2*pause, maxRedial)
+		pause = retry.Next(pause, maxRedial)
 	}
 }
 

@@ -7,7 +7,6 @@ import (
 	"io"
 	"os"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -15,6 +14,7 @@ import (
 	"ssi/internal/call"
 	"ssi/internal/proc"
 	"ssi/internal/retry"
+	"ssi/vproc/inject"
 	"ssi/vproc/usage"
 )
 
@@ -46,10 +46,10 @@ type thread struct {
 
 // seize attaches to the thread, which goes on waiting.
 func (t *thread) seize() error {
-	err := unix.PtraceSeize(t.tid)
+	err := inject.Tracee(t.tid).Attach()
 	if errors.Is(err, unix.EPERM) { // perhaps only because a child of it has just ended on another node
 		defer usage.Spare(context.Background(), t.pid)()
-		err = unix.PtraceSeize(t.tid)
+		err = inject.Tracee(t.tid).Attach()
 	}
 	if errors.Is(err, unix.EPERM) && t.traced() {
 		err = unix.EBUSY
@@ -71,20 +71,8 @@ func (t *thread) file(name string) string { return "/proc/" + strconv.Itoa(t.tid
 // waitsIn tells by a nil error that the thread is the one of r: it waits in a call of
 // this number with these arguments. ENOSYS: it has not called as a 64-bit program does.
 func (t *thread) waitsIn(r *call.Request) error {
-	f, err := t.syscall()
-	if err != nil {
-		return err
-	}
-	if len(f) != 9 || f[0] != strconv.FormatUint(t.nr, 10) {
-		return errGone
-	}
-	for i, want := range r.Args {
-		if v, err := strconv.ParseUint(f[1+i], 0, 64); err != nil || v != want {
-			return errGone
-		}
-	}
-	pc, err := strconv.ParseUint(f[8], 0, 64)
-	if err != nil {
+	in := t.syscall()
+	if in.Nr != int(t.nr) || in.Args != r.Args {
 		return errGone
 	}
 	mem, err := os.Open(t.file("mem")) // text that cannot be read otherwise too
@@ -93,28 +81,24 @@ func (t *thread) waitsIn(r *call.Request) error {
 	}
 	defer func() { _ = mem.Close() }()
 	var code [callSize]byte
-	if _, err := mem.ReadAt(code[:], int64(pc-callSize)); err != nil && !errors.Is(err, io.EOF) ||
+	if _, err := mem.ReadAt(code[:], int64(in.PC-callSize)); err != nil && !errors.Is(err, io.EOF) ||
 		string(code[:]) != callInstruction {
 		return unix.ENOSYS
 	}
 	return nil
 }
 
-// syscall is what proc_pid_syscall(5) tells of the thread. A caller that was caught a
-// moment ago may still be on the way to its sleep.
-func (t *thread) syscall() ([]string, error) {
+// syscall returns the system call in which the thread is blocked. It polls, because a caller that was just
+// intercepted may still be running.
+func (t *thread) syscall() (in proc.Syscall) {
 	const tries = 100
 	for range tries {
-		b, err := os.ReadFile(t.file("syscall"))
-		if err != nil {
+		if in, _ = proc.ReadSyscall(t.tid); !in.Running { // a thread that has exited is in no call
 			break
-		}
-		if f := strings.Fields(string(b)); len(f) > 0 && f[0] != "running" {
-			return f, nil
 		}
 		time.Sleep(maxPause)
 	}
-	return nil, errGone
+	return in
 }
 
 // wait waits until the thread stops, or ends (errGone).
@@ -146,9 +130,6 @@ func (t *thread) wait(ctx context.Context) (unix.WaitStatus, error) {
 // event is the PTRACE_EVENT of a stop, or 0.
 func event(ws unix.WaitStatus) int { return int(ws) >> 16 }
 
-// syscallStop is the signal of a stop by a system call, with PTRACE_O_TRACESYSGOOD.
-const syscallStop = unix.SIGTRAP | 0x80
-
 // awaitReturn waits until the thread stops on its way out of r, and returns its
 // registers.
 func (t *thread) awaitReturn(ctx context.Context, r *call.Request) (*registers, error) {
@@ -157,7 +138,7 @@ func (t *thread) awaitReturn(ctx context.Context, r *call.Request) (*registers, 
 	if _, err := t.wait(ctx); err != nil {
 		return nil, err
 	}
-	if err := unix.PtraceSetOptions(t.tid, unix.PTRACE_O_TRACESYSGOOD|unix.PTRACE_O_TRACEEXEC); err != nil {
+	if err := inject.Tracee(t.tid).SetOptions(unix.PTRACE_O_TRACEEXEC); err != nil {
 		return nil, fmt.Errorf("options: %w", err)
 	}
 	var g registers
@@ -195,7 +176,7 @@ func (t *thread) make(ctx context.Context, at *registers, nr uint64, args [5]uin
 		case event(ws) == unix.PTRACE_EVENT_STOP && ws.StopSignal() != unix.SIGTRAP: // by a signal
 			return 0, false, errLet
 		case event(ws) != 0:
-		case ws.StopSignal() != syscallStop:
+		case ws.StopSignal() != inject.SyscallStop:
 			sig = int(ws.StopSignal())
 		default:
 			var g registers
