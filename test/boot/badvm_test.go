@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"fmt"
@@ -94,18 +94,18 @@ func TestBadMachines(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	m := newMachines(t, 3, 1)
-	m.found()
-	m.boots()
+	m.InitCluster()
+	m.WaitNetboot()
 
 	// By kernel and initramfs, as a boot loader on a disk would.
 	direct := func(name string, memory int, nics []vm.NIC, extra ...string) *vmtest.Machine {
 		return m.Machine(vm.Spec{
-			Name: name, Memory: memory, Kernel: m.kernel.ELF, Initrd: m.first.Spec().Initrd, NICs: nics, Extra: extra,
+			Name: name, Memory: memory, Kernel: m.Kernel.ELF, Initrd: m.First.Spec().Initrd, NICs: nics, Extra: extra,
 			Append: "console=ttyS0 rdinit=/sbin/ssi panic=-1 quiet loglevel=4 ssi.cluster=http://10.55.0.1:8067 BOOTIF=01-52-54-00-55-00-03",
 		})
 	}
 	{ // no NIC and little memory; beside it no carrier, no answer, a clock of the future.
-		m.run(m.first, "ssi addnode 52:54:00:55:00:03 --node 3")
+		m.Must(m.First, "ssi addnode 52:54:00:55:00:03 --node 3")
 		bare := direct("bare", 160, nil)
 		a := direct("lonely", 256, []vm.NIC{{Segment: "ic", MAC: []byte{0x52, 0x54, 0, 0x55, 0, 3}}}, "-rtc", "base=2040-01-02T03:04:05")
 		a.Start()
@@ -128,17 +128,17 @@ func TestBadMachines(t *testing.T) {
 		a.Off()
 	}
 	{ // damaged boot files, a clock of the past.
-		m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
-		m.run(m.first, fmt.Sprintf("cp -p %s/initrd.img /root/saved && truncate -s 1000000 %s/initrd.img", bootFiles, bootFiles))
+		m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
+		m.Must(m.First, fmt.Sprintf("cp -p %s/initrd.img /root/saved && truncate -s 1000000 %s/initrd.img", bootFiles, bootFiles))
 		a := m.Machine(vm.Spec{Name: "node2", Memory: 512, Boot: vm.BootNetwork, Extra: []string{"-rtc", "base=1980-01-02T03:04:05"},
 			NICs: []vm.NIC{{Segment: "ic", MAC: []byte{0x52, 0x54, 0, 0x55, 0, 2}}}})
 		a.Start()
 		a.Say(`did not deliver what this machine boots from`)
 		a.Say(`trying again in`)
-		m.first.Say(`the file was changed after it was checked`)
-		m.run(m.first, fmt.Sprintf("cp -p /root/saved %s/initrd.img", bootFiles))
+		m.First.Say(`the file was changed after it was checked`)
+		m.Must(m.First, fmt.Sprintf("cp -p /root/saved %s/initrd.img", bootFiles))
 		// By the binary, if that tells the time of its commit (go help buildvcs), or by the cluster.
 		a.Say(`clock: set from 1980|the clock was set by \d{5,}h`)
-		m.sees(m.first, 2, "UP")
+		m.WaitState(m.First, 2, "UP")
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"context"
@@ -16,6 +16,7 @@ import (
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
 	"ssi/netboot/initramfs"
+	"ssi/test/harness"
 )
 
 // bondConfig is /etc/ssi/ssi.toml of a machine with two interconnects, which are
@@ -45,22 +46,22 @@ members = ["52:54:00:56:0%[1]d:02", "52:54:00:56:0%[1]d:03"]
 
 // bonded is a cluster of two machines without disks.
 type bonded struct {
-	*machines
+	*harness.Machines
 	nodes [2]*vmtest.Machine
 }
 
 func newBonded(t *testing.T) *bonded {
 	t.Helper()
-	b := &bonded{machines: &machines{Net: vmtest.New(t, 2), t: t}}
+	b := &bonded{Machines: &harness.Machines{Net: vmtest.New(t, 2), T: t}}
 	const busybox = "/bin/busybox"
 	utilities, err := exec.CommandContext(t.Context(), busybox, "--list").Output()
 	if err != nil {
 		t.Skipf("skipped: without busybox the machines have no shell: apt-get install busybox-static (%v)", err)
 	}
-	b.kernel, b.binary = vmtest.CloudKernel(t), vmtest.Binary(t)
+	b.Kernel, b.Binary = vmtest.CloudKernel(t), vmtest.Binary(t)
 	for i := range b.nodes {
 		c := initramfs.Config{
-			Binary: b.binary, Tree: b.kernel.Modules, Classes: []string{"vm"},
+			Binary: b.Binary, Tree: b.Kernel.Modules, Classes: []string{"vm"},
 			Dirs:     []string{"/etc/ssi", "/root", "/tmp", "/var/lib/ssi", "/bin", "/usr/bin", "/usr/sbin"},
 			Programs: []initramfs.Program{{Source: busybox}},
 			Files: []initramfs.File{
@@ -80,7 +81,7 @@ func newBonded(t *testing.T) *bonded {
 			t.Fatal(err)
 		}
 		spec := vm.Spec{
-			Name: fmt.Sprintf("bonded%d", i+1), Memory: 384, Kernel: b.kernel.ELF, Initrd: image,
+			Name: fmt.Sprintf("bonded%d", i+1), Memory: 384, Kernel: b.Kernel.ELF, Initrd: image,
 			Append: "console=ttyS0 rdinit=/sbin/ssi panic=-1 quiet loglevel=4 ssi.console=shell",
 			// 802.3ad works between ports that know their speed and are full duplex.
 			Extra: []string{"-global", "virtio-net-pci.speed=1000", "-global", "virtio-net-pci.duplex=full"},
@@ -96,46 +97,46 @@ func newBonded(t *testing.T) *bonded {
 
 // found starts them and makes them a cluster.
 func (b *bonded) found() {
-	b.t.Helper()
+	b.T.Helper()
 	for _, m := range b.nodes {
 		m.Start()
 	}
 	for _, m := range b.nodes {
-		b.shell(m)
+		b.OpenShell(m)
 	}
 	for _, m := range b.nodes {
 		b.await(m, "ip addr show dev ic0 2>/dev/null | grep -q 10.56 && ip addr show dev ic1 2>/dev/null | grep -q 10.57")
 	}
 	first, second := b.nodes[0], b.nodes[1]
-	b.run(first, "ssi cluster init --name bonds --node 1")
-	b.sees(first, 1, "UP")
-	token := regexp.MustCompile(`ssi1-\S+`).FindString(b.run(first, "ssi cluster token"))
-	b.run(second, "(umask 077; echo "+token+" 10.56.0.1 >/etc/ssi/join)")
-	b.sees(first, 2, "UP")
-	b.sees(second, 1, "UP")
+	b.Must(first, "ssi cluster init --name bonds --node 1")
+	b.WaitState(first, 1, "UP")
+	token := regexp.MustCompile(`ssi1-\S+`).FindString(b.Must(first, "ssi cluster token"))
+	b.Must(second, "(umask 077; echo "+token+" 10.56.0.1 >/etc/ssi/join)")
+	b.WaitState(first, 2, "UP")
+	b.WaitState(second, 1, "UP")
 }
 
 // await waits in the shell of a machine for a condition.
 func (b *bonded) await(on *vmtest.Machine, condition string) {
-	b.t.Helper()
-	b.run(on, "until "+condition+"; do sleep 0.1; done")
+	b.T.Helper()
+	b.Must(on, "until "+condition+"; do sleep 0.1; done")
 }
 
 // moves waits until so many bytes more came back over the stream.
 func (b *bonded) moves(bytes int) {
-	b.t.Helper()
-	b.run(b.nodes[0], fmt.Sprintf(`n=$(($(wc -c </tmp/back)+%d)); until [ $(wc -c </tmp/back) -ge $n ]; do sleep 0.1; done`, bytes))
+	b.T.Helper()
+	b.Must(b.nodes[0], fmt.Sprintf(`n=$(($(wc -c </tmp/back)+%d)); until [ $(wc -c </tmp/back) -ge $n ]; do sleep 0.1; done`, bytes))
 }
 
 // begin begins to watch both machines and to send a stream; what it returns ends
 // that and checks that the stream is whole and that nothing else happened.
 func (b *bonded) begin() (check func()) {
-	b.t.Helper()
-	b.run(b.nodes[0], "rm -f /tmp/stop /tmp/status /tmp/back")
+	b.T.Helper()
+	b.Must(b.nodes[0], "rm -f /tmp/stop /tmp/status /tmp/back")
 	b.stream()
 	first, second := b.quiet(b.nodes[0]), b.quiet(b.nodes[1])
 	return func() {
-		b.t.Helper()
+		b.T.Helper()
 		first()
 		second()
 		b.stop()
@@ -144,57 +145,57 @@ func (b *bonded) begin() (check func()) {
 
 // stream begins to send bytes to node 2 and back, until stop.
 func (b *bonded) stream() {
-	b.t.Helper()
-	b.run(b.nodes[0], `({ while [ ! -e /tmp/stop ]; do head -c 16384 /dev/urandom; usleep 20000; done | tee /tmp/sent | ssi onnode 2 cat >/tmp/back; echo $? >/tmp/status; } &)`)
+	b.T.Helper()
+	b.Must(b.nodes[0], `({ while [ ! -e /tmp/stop ]; do head -c 16384 /dev/urandom; usleep 20000; done | tee /tmp/sent | ssi onnode 2 cat >/tmp/back; echo $? >/tmp/status; } &)`)
 	b.await(b.nodes[0], `[ -s /tmp/back ]`)
 	b.moves(1 << 16)
 }
 
 // stop ends the stream and compares what was sent with what came back.
 func (b *bonded) stop() {
-	b.t.Helper()
-	b.run(b.nodes[0], `touch /tmp/stop; until [ -s /tmp/status ]; do sleep 0.1; done`)
-	if out := b.run(b.nodes[0], `cat /tmp/status; sha256sum </tmp/sent; sha256sum </tmp/back`); !regexp.MustCompile(`^0\s+(\w{64})\s+-\s+(\w{64})\s+-\s*$`).MatchString(out) {
-		b.t.Errorf("the stream ended with %q", out)
+	b.T.Helper()
+	b.Must(b.nodes[0], `touch /tmp/stop; until [ -s /tmp/status ]; do sleep 0.1; done`)
+	if out := b.Must(b.nodes[0], `cat /tmp/status; sha256sum </tmp/sent; sha256sum </tmp/back`); !regexp.MustCompile(`^0\s+(\w{64})\s+-\s+(\w{64})\s+-\s*$`).MatchString(out) {
+		b.T.Errorf("the stream ended with %q", out)
 	} else if w := strings.Fields(out); w[1] != w[3] {
-		b.t.Errorf("what came back is not what was sent:\n%s", out)
+		b.T.Errorf("what came back is not what was sent:\n%s", out)
 	}
-	b.t.Log("bytes each way: " + strings.TrimSpace(b.run(b.nodes[0], "wc -c </tmp/sent")))
+	b.T.Log("bytes each way: " + strings.TrimSpace(b.Must(b.nodes[0], "wc -c </tmp/sent")))
 }
 
 // transition is the number of the last one of the membership.
 func (b *bonded) transition(on *vmtest.Machine) string {
-	b.t.Helper()
-	return regexp.MustCompile(`transition: +\d+`).FindString(b.run(on, "ssi cluster -v"))
+	b.T.Helper()
+	return regexp.MustCompile(`transition: +\d+`).FindString(b.Must(on, "ssi cluster -v"))
 }
 
 // quiet begins to watch a machine; the function that it returns checks that nothing happened
 // to the cluster since.
 func (b *bonded) quiet(on *vmtest.Machine) (check func()) {
-	b.t.Helper()
-	b.run(on, "(ssi cluster events </dev/null >/tmp/events 2>&1 &)")
+	b.T.Helper()
+	b.Must(on, "(ssi cluster events </dev/null >/tmp/events 2>&1 &)")
 	before := b.transition(on)
 	if before == "" {
-		b.t.Fatalf("%s: no transition", on.Name())
+		b.T.Fatalf("%s: no transition", on.Name())
 	}
 	return func() {
-		b.t.Helper()
+		b.T.Helper()
 		if after := b.transition(on); after != before {
-			b.t.Errorf("%s: before %s, after %s", on.Name(), before, after)
+			b.T.Errorf("%s: before %s, after %s", on.Name(), before, after)
 		}
-		if events := b.run(on, "cat /tmp/events"); strings.TrimSpace(events) != "" {
-			b.t.Errorf("%s: node suspected or fenced:\n%s", on.Name(), events)
+		if events := b.Must(on, "cat /tmp/events"); strings.TrimSpace(events) != "" {
+			b.T.Errorf("%s: node suspected or fenced:\n%s", on.Name(), events)
 		}
 	}
 }
 
 // active is the NIC that a bond works over: the last byte of its address.
 func (b *bonded) active(on *vmtest.Machine) int {
-	b.t.Helper()
-	mac := b.run(on, "cat /sys/class/net/$(cat /sys/class/net/ic0/bonding/active_slave)/bonding_slave/perm_hwaddr")
+	b.T.Helper()
+	mac := b.Must(on, "cat /sys/class/net/$(cat /sys/class/net/ic0/bonding/active_slave)/bonding_slave/perm_hwaddr")
 	var nic int
 	if _, err := fmt.Sscanf(strings.TrimSpace(mac), "52:54:00:56:01:%x", &nic); err != nil {
-		b.t.Fatalf("active member %q: %v", mac, err)
+		b.T.Fatalf("active member %q: %v", mac, err)
 	}
 	return nic
 }
@@ -218,13 +219,13 @@ func TestBondOfMachines(t *testing.T) {
 		b.await(first, `[ "$(cat /sys/class/net/eth?/bonding_slave/mii_status | grep -c up)" = 4 ]`)
 	}
 	check()
-	b.until(second, "ssi cluster -v | grep -c 'interconnect, active-backup over eth'", "2")
-	b.until(second, "ssi onnode 2 cat /proc/cluster/events", "of ic0: no carrier")
+	b.WaitOutput(second, "ssi cluster -v | grep -c 'interconnect, active-backup over eth'", "2")
+	b.WaitOutput(second, "ssi onnode 2 cat /proc/cluster/events", "of ic0: no carrier")
 
 	b.cable(0, false)
 	b.cable(1, false)
 	b.await(first, `ssi onnode 2 true 2>/dev/null`)
-	b.sees(first, 2, "UP")
+	b.WaitState(first, 2, "UP")
 
 	// What was open over the first interconnect ends by its timeouts.
 	for _, m := range b.nodes {
@@ -245,7 +246,7 @@ func TestBondOfMachines(t *testing.T) {
 // works waits until so many ports of 802.3ad collect and distribute on both ends:
 // 0x3f is that a port and all that leads to it is well (IEEE 802.1AX, 6.4.2.3).
 func (b *bonded) works(ports int) {
-	b.t.Helper()
+	b.T.Helper()
 	for _, m := range b.nodes {
 		b.await(m, fmt.Sprintf(`[ "$(cd /sys/class/net/ic1; for p in lower_*/bonding_slave; do cat $p/mii_status $p/ad_actor_oper_port_state $p/ad_partner_oper_port_state | tr '\n' ' '; echo; done | grep -c 'up 63 63')" = %d ]`, ports))
 	}
@@ -254,8 +255,8 @@ func (b *bonded) works(ports int) {
 // cable pulls a cable between the two machines or puts it back: both see it at
 // once.
 func (b *bonded) cable(nic int, up bool) {
-	b.t.Helper()
-	ctx, cancel := context.WithTimeout(b.t.Context(), vmtest.Patience)
+	b.T.Helper()
+	ctx, cancel := context.WithTimeout(b.T.Context(), vmtest.Patience)
 	defer cancel()
 	var errs [2]error
 	var wg sync.WaitGroup
@@ -263,5 +264,5 @@ func (b *bonded) cable(nic int, up bool) {
 		wg.Go(func() { errs[i] = m.SetLink(ctx, nic, up) })
 	}
 	wg.Wait()
-	testkit.Must(b.t, errors.Join(errs[:]...))
+	testkit.Must(b.T, errors.Join(errs[:]...))
 }

@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"encoding/json"
@@ -16,6 +16,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // TestBootTimes measures, by `make bench-vm`, how long machines take from power-on
@@ -28,64 +29,64 @@ func TestBootTimes(t *testing.T) {
 	}
 	const alone, together = 3, 6
 	m := newMachines(t, 1+together, 1)
-	m.run(m.first, "ssi cluster init --name vm --node 1")
-	m.sees(m.first, 1, "UP")
-	m.boots()
+	m.Must(m.First, "ssi cluster init --name vm --node 1")
+	m.WaitState(m.First, 1, "UP")
+	m.WaitNetboot()
 	nodes := make([]*vmtest.Machine, together)
 	for i := range nodes {
-		nodes[i] = m.node(i + 2)
-		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:%02x --node %d --class vm", i+2, i+2))
+		nodes[i] = m.NetbootNode(i + 2)
+		m.Must(m.First, fmt.Sprintf("ssi addnode 52:54:00:55:00:%02x --node %d --class vm", i+2, i+2))
 	}
-	m.served("vm")
+	served(m, "vm")
 
 	var times []time.Duration
 	for range alone {
-		began := m.clock()
+		began := clock(m)
 		nodes[0].Start()
-		m.sees(m.first, 2, "UP")
+		m.WaitState(m.First, 2, "UP")
 		used := cpuTime(t, nodes[0].PID())
-		times = append(times, m.upSince(2).Sub(began))
+		times = append(times, upSince(m, 2).Sub(began))
 		t.Logf("alone: %v, %v of processor for the emulation", times[len(times)-1].Round(10*time.Millisecond), used)
 		nodes[0].Cut()
-		m.sees(m.first, 2, "DOWN")
+		m.WaitState(m.First, 2, "DOWN")
 	}
 	slices.Sort(times)
 	t.Logf("power-on to UP, alone: median %v", times[len(times)/2].Round(10*time.Millisecond))
 
 	// iPXE polls: six of them would take the processors from the machine that they wait
 	// for, which has one of its own where machines are real.
-	prefer(t, m.first.PID())
-	began, first, used := m.clock(), cpuTime(t, m.first.PID()), time.Duration(0)
+	prefer(t, m.First.PID())
+	began, first, used := clock(m), cpuTime(t, m.First.PID()), time.Duration(0)
 	for _, n := range nodes {
 		n.Start()
 	}
 	for i := range nodes {
-		m.sees(m.first, i+2, "UP")
+		m.WaitState(m.First, i+2, "UP")
 	}
 	var last time.Time
 	for i, n := range nodes {
 		used += cpuTime(t, n.PID())
-		if up := m.upSince(i + 2); up.After(last) {
+		if up := upSince(m, i+2); up.After(last) {
 			last = up
 		}
 	}
 	t.Logf("power-on to UP, %d at once: %v, %v of processor for their emulation, %v for the first node's",
-		together, last.Sub(began).Round(10*time.Millisecond), used, cpuTime(t, m.first.PID())-first)
+		together, last.Sub(began).Round(10*time.Millisecond), used, cpuTime(t, m.First.PID())-first)
 	for _, n := range nodes {
 		n.Cut()
 	}
 
-	m.first.Type("ssi poweroff")
-	m.first.Off()
-	m.first.Start()
-	m.first.Say(`first login: `)
-	m.first.Type("root")
-	m.first.Say(`# $`)
-	m.sees(m.first, 1, "UP")
-	up := m.number("cut -d' ' -f1 /proc/uptime")
-	kernel := m.clock().Add(-time.Duration(up * float64(time.Second)))
-	t.Logf("first node, start of the kernel to UP: %v", m.upSince(1).Sub(kernel).Round(10*time.Millisecond))
-	for _, n := range m.status().Nodes {
+	m.First.Type("ssi poweroff")
+	m.First.Off()
+	m.First.Start()
+	m.First.Say(`first login: `)
+	m.First.Type("root")
+	m.First.Say(`# $`)
+	m.WaitState(m.First, 1, "UP")
+	up := m.Number("cut -d' ' -f1 /proc/uptime")
+	kernel := clock(m).Add(-time.Duration(up * float64(time.Second)))
+	t.Logf("first node, start of the kernel to UP: %v", upSince(m, 1).Sub(kernel).Round(10*time.Millisecond))
+	for _, n := range status(m).Nodes {
 		if n.Node == 1 && n.Machine != nil && n.Machine.Boot != nil {
 			for _, p := range n.Machine.Boot.Phases {
 				t.Logf("  %-24s from %5.2f s, %5.2f s", p.Name, p.Start.Seconds(), p.Took.Seconds())
@@ -96,54 +97,40 @@ func TestBootTimes(t *testing.T) {
 
 // served waits until machines of a hardware class get their own initramfs. The
 // first node makes it, on its emulated processor.
-func (m *machines) served(class string) {
-	m.t.Helper()
-	m.until(m.first, "dmesg | grep class="+class, "own initramfs")
+func served(m *harness.Machines, class string) {
+	m.T.Helper()
+	m.WaitOutput(m.First, "dmesg | grep class="+class, "own initramfs")
 }
 
 // clock is what the first machine's clock says.
-func (m *machines) clock() time.Time {
-	m.t.Helper()
-	return time.Unix(0, int64(m.number("date +%s%3N")*1e6)) // microseconds and below are lost in a float64
-}
-
-// number is what a command on the first machine prints, among which may be messages
-// of its kernel.
-func (m *machines) number(command string) float64 {
-	m.t.Helper()
-	out := m.run(m.first, command)
-	for line := range strings.Lines(out) {
-		if f, err := strconv.ParseFloat(strings.TrimSpace(line), 64); err == nil {
-			return f
-		}
-	}
-	m.t.Fatalf("%s: no number in %q", command, out)
-	return 0
+func clock(m *harness.Machines) time.Time {
+	m.T.Helper()
+	return time.Unix(0, int64(m.Number("date +%s%3N")*1e6)) // microseconds and below are lost in a float64
 }
 
 // upSince is when a node came up, by the first machine's clock.
-func (m *machines) upSince(node int) time.Time {
-	m.t.Helper()
-	status := m.status()
+func upSince(m *harness.Machines, node int) time.Time {
+	m.T.Helper()
+	status := status(m)
 	for _, n := range status.Nodes {
 		if int(n.Node) == node && n.State == api.Up {
 			return n.Since
 		}
 	}
-	m.t.Fatalf("node %d is not UP: %+v", node, status)
+	m.T.Fatalf("node %d is not UP: %+v", node, status)
 	return time.Time{}
 }
 
 // status is what the first machine says of the cluster.
-func (m *machines) status() api.ClusterStatus {
-	m.t.Helper()
+func status(m *harness.Machines) api.ClusterStatus {
+	m.T.Helper()
 	var status api.ClusterStatus
-	out := m.run(m.first, "ssi cluster --json | tr -d '\\n'; echo") // one line, which no message divides
+	out := m.Must(m.First, "ssi cluster --json | tr -d '\\n'; echo") // one line, which no message divides
 	if i := strings.Index(out, "{"); i > 0 {
 		out = out[i:]
 	}
 	if err := json.NewDecoder(strings.NewReader(out)).Decode(&status); err != nil {
-		m.t.Fatalf("ssi cluster --json: %v: %s", err, out)
+		m.T.Fatalf("ssi cluster --json: %v: %s", err, out)
 	}
 	return status
 }

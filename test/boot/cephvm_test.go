@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"bufio"
@@ -15,6 +15,7 @@ import (
 
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // TestMachinesCeph: machines without a disk live in a root on a CephFS.
@@ -23,26 +24,26 @@ func TestMachinesCeph(t *testing.T) {
 	if os.Getenv("SSI_TEST_CEPH") == "" {
 		t.Skip("skipped: it needs Ceph; `make test-ceph` installs that and runs it")
 	}
-	m := newMachinesOf(t, site{root: "ceph:10.55.0.9:/", count: 2, voters: 1})
+	m := harness.StartSite(t, harness.Site{Root: "ceph:10.55.0.9:/", Count: 2, Voters: 1})
 	files := startCeph(t, m)
-	m.found()
-	m.boots()
-	m.until(m.first, "ssi status", "fs authorize") // it has no key yet
+	m.InitCluster()
+	m.WaitNetboot()
+	m.WaitOutput(m.First, "ssi status", "fs authorize") // it has no key yet
 	keyring, err := os.ReadFile(filepath.Join(filepath.Dir(files), "keyring"))
 	testkit.Must(t, err)
 	key := regexp.MustCompile(`\[client\.ssi\]\s+key = (\S+)`).FindSubmatch(keyring)
-	m.run(m.first, "mkdir /etc/ceph; printf '[client.ssi]\\nkey = "+string(key[1])+"\\n' >/etc/ceph/ceph.client.ssi.keyring")
+	m.Must(m.First, "mkdir /etc/ceph; printf '[client.ssi]\\nkey = "+string(key[1])+"\\n' >/etc/ceph/ceph.client.ssi.keyring")
 
-	second := m.node(2)
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	second := m.NetbootNode(2)
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()
-	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "ceph")
-	m.run(m.first, "ssi onnode 2 sh -c 'echo hello >/srv/file'")
+	m.WaitOutput(m.First, "ssi onnode 2 stat -f -c %T /", "ceph")
+	m.Must(m.First, "ssi onnode 2 sh -c 'echo hello >/srv/file'")
 	if b, err := os.ReadFile(filepath.Join(files, "srv/file")); err != nil || string(b) != "hello\n" {
 		t.Errorf("a file of node 2, seen from elsewhere: %q, %v", b, err)
 	}
 	for _, on := range []string{"ssi clreg get /sys/root", "ssi mounts --json", "dmesg", "ssi onnode 2 cat /proc/mounts", "ssi clreg get /sys/secret/root 2>&1 || :"} {
-		if out := m.run(m.first, on); strings.Contains(out, string(key[1])) {
+		if out := m.Must(m.First, on); strings.Contains(out, string(key[1])) {
 			t.Errorf("%s shows the key", on)
 		}
 	}
@@ -50,7 +51,7 @@ func TestMachinesCeph(t *testing.T) {
 
 // startCeph starts a Ceph beside the machines, at 10.55.0.9, whose CephFS has the root of a Debian, and returns where that
 // is mounted on this computer.
-func startCeph(t *testing.T, m *machines) (files string) {
+func startCeph(t *testing.T, m *harness.Machines) (files string) {
 	t.Helper()
 	debian, dir := vmtest.DebianRoot(t, ""), t.TempDir()
 	cmd := exec.Command("testdata/ceph.sh", dir, "10.55.0.9", debian)

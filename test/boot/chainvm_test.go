@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"os/exec"
@@ -9,6 +9,7 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // redisClient adds numbers to a set, and notes in the root those that were acknowledged.
@@ -31,9 +32,6 @@ rm -rf usr/share/doc usr/share/man usr/share/locale usr/share/zoneinfo usr/share
 sed -i -E '/^(Private|Protect|Restrict|ReadWrite|ReadOnly|SystemCall|NoExec|ExecPaths)/d' usr/lib/systemd/system/redis-server.service
 sed -i /pam_systemd/d etc/pam.d/*`
 
-// seldom begins a command that is repeated while a machine needs its processor.
-const seldom = "sleep 5; "
-
 // TestMachinesLoseTheFirst: the machine that holds init, the root, DHCP and a database at work loses its power. All
 // goes on, on machines that it had booted; it comes back as a client and as the second leg of the root's mirror.
 func TestMachinesLoseTheFirst(t *testing.T) {
@@ -41,67 +39,69 @@ func TestMachinesLoseTheFirst(t *testing.T) {
 	t.Parallel()
 	began := time.Now()
 	step := func(what string) { t.Log(time.Since(began).Round(time.Second), what) }
-	m, disk := newSite(t, site{root: config.RootCFS, services: true, open: true, count: 3, voters: 3,
-		more:     "drbd-utils,redis-server",
-		settings: `storage = [{dir = "/", kind = "mirror", servers = [1, 2], devices = ["/dev/vdb", "/dev/vda"]}]`,
-		files:    map[string]string{"usr/local/bin/client": redisClient},
-		prepare:  func(root string) error { return exec.Command("sh", "-ec", durableRedis, root).Run() }})
-	withLeg := func(s *vm.Spec) { s.Memory, s.Disks = 1024, append(s.Disks, vm.Disk{Path: blankImage(t, 256<<20)}) }
-	m.first = m.installed("first", 1, disk, withLeg)
-	m.foundInCFS()
+	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Services: true, Unencrypted: true, Count: 3, Voters: 3,
+		ExtraPackages: "drbd-utils,redis-server",
+		Settings:      `storage = [{dir = "/", kind = "mirror", servers = [1, 2], devices = ["/dev/vdb", "/dev/vda"]}]`,
+		Files:         map[string]string{"usr/local/bin/client": redisClient},
+		Prepare:       func(root string) error { return exec.Command("sh", "-ec", durableRedis, root).Run() }})
+	withLeg := func(s *vm.Spec) {
+		s.Memory, s.Disks = 1024, append(s.Disks, vm.Disk{Path: harness.BlankImage(t, 256<<20)})
+	}
+	m.First = m.StartInstalled("first", 1, disk, withLeg)
+	m.InitClusterInCFS()
 	step("the root is on the mirror")
-	m.until(m.first, seldom+"redis-cli -h 10.55.0.50 ping", "PONG")
+	m.WaitOutput(m.First, harness.SlowPoll+"redis-cli -h 10.55.0.50 ping", "PONG")
 
-	second, third := m.node(2, withLeg), m.node(3)
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2; ssi addnode 52:54:00:55:00:03 --node 3 --args ssi.services=false")
-	m.until(m.first, "cat /proc/net/udp", "0043") // port 67
+	second, third := m.NetbootNode(2, withLeg), m.NetbootNode(3)
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2; ssi addnode 52:54:00:55:00:03 --node 3 --args ssi.services=false")
+	m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67
 	second.Start()
-	m.until(m.first, seldom+"cat /proc/drbd", "ds:UpToDate/UpToDate") // one thing at a time, or leases are lost
+	m.WaitOutput(m.First, harness.SlowPoll+"cat /proc/drbd", "ds:UpToDate/UpToDate") // one thing at a time, or leases are lost
 	step("the legs are in sync")
 	third.Start()
 	for _, n := range []string{"2", "3"} {
-		m.until(m.first, seldom+"ssi onnode "+n+" "+rootKind, api.KindCFS)
-		m.until(m.first, "ssi onnode "+n+" ls /var/lib/ssi/netboot", "undionly.kpxe")
+		m.WaitOutput(m.First, harness.SlowPoll+"ssi onnode "+n+" "+harness.RootTypeCommand, api.KindCFS)
+		m.WaitOutput(m.First, "ssi onnode "+n+" ls /var/lib/ssi/netboot", "undionly.kpxe")
 	}
-	m.shell(third)
-	m.until(m.first, seldom+"ssi onnode 2 systemctl is-active multi-user.target", "active")
-	m.until(m.first, "ssi mounts", "in sync")
-	m.until(m.first, "ssi cluster | grep -c voter", "3")
+	m.OpenShell(third)
+	m.WaitOutput(m.First, harness.SlowPoll+"ssi onnode 2 systemctl is-active multi-user.target", "active")
+	m.WaitOutput(m.First, "ssi mounts", "in sync")
+	m.WaitOutput(m.First, "ssi cluster | grep -c voter", "3")
 	step("three nodes")
 	works := func() {
 		t.Helper()
-		before := m.word(third, "touch /srv/acknowledged; wc -l </srv/acknowledged")
-		m.until(third, seldom+"test $(wc -l </srv/acknowledged) -gt $(("+before+"+2)) && echo more", "more")
+		before := m.LastLine(third, "touch /srv/acknowledged; wc -l </srv/acknowledged")
+		m.WaitOutput(third, harness.SlowPoll+"test $(wc -l </srv/acknowledged) -gt $(("+before+"+2)) && echo more", "more")
 	}
-	m.run(third, "setsid -f sh -c 'client; echo status $?' >/run/client 2>&1")
+	m.Must(third, "setsid -f sh -c 'client; echo status $?' >/run/client 2>&1")
 	works()
-	m.prints(m.first, `ssi cluster | grep '^1 .* init ' && ssi localview pgrep -x redis-server && grep ro:Primary /proc/drbd; echo all=$?`, "all=0")
+	m.ExpectLine(m.First, `ssi cluster | grep '^1 .* init ' && ssi localview pgrep -x redis-server && grep ro:Primary /proc/drbd; echo all=$?`, "all=0")
 
-	m.first.Cut()
+	m.First.Cut()
 	step("power cut")
-	m.sees(third, 1, "DOWN")
-	m.run(third, "echo meanwhile >/etc/motd; sync /etc/motd")
+	m.WaitState(third, 1, "DOWN")
+	m.Must(third, "echo meanwhile >/etc/motd; sync /etc/motd")
 	step("the root takes writes")
 	works()
 	step("the database takes writes")
-	fourth := m.node(4)
-	m.run(third, "ssi addnode 52:54:00:55:00:04 --node 4 --args 'ssi.services=false ssi.capable=false'")
+	fourth := m.NetbootNode(4)
+	m.Must(third, "ssi addnode 52:54:00:55:00:04 --node 4 --args 'ssi.services=false ssi.capable=false'")
 	fourth.Start()
-	m.until(third, seldom+"ssi onnode 4 cat /etc/motd", "meanwhile")
+	m.WaitOutput(third, harness.SlowPoll+"ssi onnode 4 cat /etc/motd", "meanwhile")
 	fourth.Cut()
 	step("a new machine has booted")
 
-	m.first.Start()
-	m.logIn(m.first)
-	m.until(third, seldom+"ssi onnode 1 cat /etc/motd", "meanwhile")
-	m.until(third, seldom+"ssi mounts", "in sync")
-	m.run(third, "ssi onnode 1 grep 'ro:Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd")
+	m.First.Start()
+	m.LogIn(m.First)
+	m.WaitOutput(third, harness.SlowPoll+"ssi onnode 1 cat /etc/motd", "meanwhile")
+	m.WaitOutput(third, harness.SlowPoll+"ssi mounts", "in sync")
+	m.Must(third, "ssi onnode 1 grep 'ro:Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd")
 	step("the first is back")
-	m.until(third, "ssi cfs move / 1", "node 1 is its server already") // emulated, it may outlast the command
+	m.WaitOutput(third, "ssi cfs move / 1", "node 1 is its server already") // emulated, it may outlast the command
 	works()
-	m.run(third, "touch /run/enough")
-	m.until(third, seldom+"cat /run/client", "status 0")
-	if lost := m.word(third, "redis-cli -h 10.55.0.50 smembers all >/run/stored && grep -vxFf /run/stored /srv/acknowledged | wc -l"); lost != "0" {
+	m.Must(third, "touch /run/enough")
+	m.WaitOutput(third, harness.SlowPoll+"cat /run/client", "status 0")
+	if lost := m.LastLine(third, "redis-cli -h 10.55.0.50 smembers all >/run/stored && grep -vxFf /run/stored /srv/acknowledged | wc -l"); lost != "0" {
 		t.Errorf("%s acknowledged writes are lost", lost)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"fmt"
@@ -12,6 +12,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // compatible is which of the modes NL, CR, CW, PR, PW and EX go with each of them, as in VMS.
@@ -50,22 +51,22 @@ func usersOfDLM(t *testing.T, systemd bool) {
 		disks = append(disks, d)
 	}
 	shared := func(s *vm.Spec) { s.Disks = append(disks, s.Disks...) } // vda and vdb on both
-	m, disk := newSite(t, site{kernel: vmtest.GenericKernel, root: config.RootCFS, open: true, count: 2, voters: 1,
-		direct: true, services: systemd, udev: systemd, more: "libdlm-dev,lvm2-lockd,ocfs2-tools", prepare: buildModes,
-		files: map[string]string{"usr/bin/lock": gfs2Lock, "etc/lvm/lvmlocal.conf": conf}})
-	m.first = m.installed("first", 1, disk, shared)
+	m, disk := harness.NewSite(t, harness.Site{Kernel: vmtest.GenericKernel, Root: config.RootCFS, Unencrypted: true, Count: 2, Voters: 1,
+		Direct: true, Services: systemd, Udev: systemd, ExtraPackages: "libdlm-dev,lvm2-lockd,ocfs2-tools", Prepare: buildModes,
+		Files: map[string]string{"usr/bin/lock": gfs2Lock, "etc/lvm/lvmlocal.conf": conf}})
+	m.First = m.StartInstalled("first", 1, disk, shared)
 	began := time.Now()
 	step := func(what string) { t.Logf("%v: %s", time.Since(began).Round(time.Second), what) }
-	here := func(command string) { t.Helper(); m.run(m.first, command) }
+	here := func(command string) { t.Helper(); m.Must(m.First, command) }
 	there := func(command string) string { return "ssi onnode 2 sh -ec '" + command + "' </dev/null" }
 	const loaded, mounted = "test -e /dev/misc/dlm-control && echo loaded", "mount -o x-ssi.local /dev/my-vg/lv /srv"
 
 	step("the first machine makes the disks")
 	here("dmesg -n 1; ln -sf /proc/mounts /etc/mtab") // else systemd makes it
-	m.foundInCFS()
-	m.until(m.first, loaded, "loaded")
+	m.InitClusterInCFS()
+	m.WaitOutput(m.First, loaded, "loaded")
 	here("ssi doctor | grep -E '^ok +storage +dlm'")
-	second := m.directNode(2, shared)
+	second := m.DirectNode(2, shared)
 	here(startLVM)
 	here("vgcreate --shared my-vg /dev/vda && lvcreate -L 32M -n lv my-vg")
 	here("mkfs.ext4 -q /dev/my-vg/lv && lvchange -an my-vg/lv")
@@ -77,24 +78,24 @@ func usersOfDLM(t *testing.T, systemd bool) {
 		step("the second takes locks of all kinds")
 		second.Start()
 		second.Say("msg=serving")
-		m.until(m.first, there("grep /mnt /proc/mounts"), "ocfs2")
+		m.WaitOutput(m.First, there("grep /mnt /proc/mounts"), "ocfs2")
 		here(there("modes hold; modes try; " + startLVM + "; lvchange -aey my-vg/lv; " + mounted))
 		here(there("setsid -f lock hold /mnt/lock >/run/held 2>&1"))
-		m.until(m.first, there("cat /run/held"), "got")
-		m.prints(m.first, "modes try", compatible)
-		m.prints(m.first, "setpriv --reuid=nobody modes try", compatible)
-		m.prints(m.first, "lock try /mnt/lock", "Resource temporarily unavailable")
+		m.WaitOutput(m.First, there("cat /run/held"), "got")
+		m.ExpectLine(m.First, "modes try", compatible)
+		m.ExpectLine(m.First, "setpriv --reuid=nobody modes try", compatible)
+		m.ExpectLine(m.First, "lock try /mnt/lock", "Resource temporarily unavailable")
 		here("lvchange -aey my-vg/lv 2>&1 | grep 'locked by other host'")
 	}
 	freed := func(word string) {
 		t.Helper()
 		here("modes wait")
-		m.prints(m.first, "lock wait /mnt/lock", "got")
-		m.prints(m.first, "cat /mnt/file", word)
+		m.ExpectLine(m.First, "lock wait /mnt/lock", "got")
+		m.ExpectLine(m.First, "cat /mnt/file", word)
 		here("lvchange -aey my-vg/lv && e2fsck -p /dev/my-vg/lv >/run/checked")
-		m.prints(m.first, "debugfs -R 'cat file' /dev/my-vg/lv", word)
+		m.ExpectLine(m.First, "debugfs -R 'cat file' /dev/my-vg/lv", word)
 		here("lvchange -an my-vg/lv")
-		m.prints(m.first, "dmesg | grep -c 'ocfs2: Begin replay journal'", "1")
+		m.ExpectLine(m.First, "dmesg | grep -c 'ocfs2: Begin replay journal'", "1")
 	}
 
 	holds()
@@ -109,16 +110,16 @@ func usersOfDLM(t *testing.T, systemd bool) {
 	here(there("echo cached | tee /mnt/file /srv/file"))
 	here("ssi clusternode_shutdown -h -N 2 now")
 	second.Say("Power down")
-	m.prints(m.first, "ls /sys/kernel/config/dlm/cluster/spaces/*/nodes | grep -cx 2 || :", "0")
+	m.ExpectLine(m.First, "ls /sys/kernel/config/dlm/cluster/spaces/*/nodes | grep -cx 2 || :", "0")
 	freed("cached")
 	here("! grep 'recovering journal' /run/checked")
 
 	step("so does the first")
 	here("umount /mnt && fsck.ocfs2 -fn /dev/vdb && mount /dev/vdb /mnt && lvchange -aey my-vg/lv")
 	here("mount /dev/my-vg/lv /srv; dmesg -n 7")
-	m.until(m.first, "findmnt -no FSTYPE /srv", "fuse.cfs")
-	m.first.Type("ssi poweroff")
-	if said := m.first.Say("(?s)ocfs2: Unmounting device.*Power down")[0]; strings.Contains(said, "stays in the") ||
+	m.WaitOutput(m.First, "findmnt -no FSTYPE /srv", "fuse.cfs")
+	m.First.Type("ssi poweroff")
+	if said := m.First.Say("(?s)ocfs2: Unmounting device.*Power down")[0]; strings.Contains(said, "stays in the") ||
 		strings.Contains(said, "services do not stop") {
 		t.Error(said)
 	}

@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"path/filepath"
@@ -6,6 +6,7 @@ import (
 
 	"ssi/internal/config"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // filerConfig is /etc/ssi/ssi.toml of a machine that is no node.
@@ -28,29 +29,29 @@ EXPORT { Export_Id = 1; Path = /srv; Pseudo = /srv; Access_Type = RO; Attr_Expir
 func TestMachinesFiler(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, site{root: config.RootNFS + ":10.55.0.9:/srv/debian", count: 3, voters: 1})
-	disk := vmtest.DebianDisk(t, m.kernel, "nfs-ganesha,nfs-ganesha-vfs,rpcbind", func(dir string) error {
-		if err := put(m.binary, filepath.Join(dir, "sbin/ssi")); err != nil {
+	m := harness.StartSite(t, harness.Site{Root: config.RootNFS + ":10.55.0.9:/srv/debian", Count: 3, Voters: 1})
+	disk := vmtest.DebianDisk(t, m.Kernel, "nfs-ganesha,nfs-ganesha-vfs,rpcbind", func(dir string) error {
+		if err := harness.CopyProgram(m.Binary, filepath.Join(dir, "sbin/ssi")); err != nil {
 			return err
 		}
 		return vmtest.PrepareRoot(dir, map[string]string{"etc/ssi/ssi.toml": filerConfig, "etc/hostname": "filer\n",
 			"etc/fstab": "LABEL=ssi-root / ext4 defaults 0 1\n", "etc/ganesha/ganesha.conf": ganeshaConfig})
 	})
-	m.found()
-	m.boots()
-	second := m.node(2)
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m.InitCluster()
+	m.WaitNetboot()
+	second := m.NetbootNode(2)
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()
 	refuses := func(why string) {
 		t.Helper()
 		second.Say(why)
-		m.until(m.first, "ssi clustertab", why)
-		m.prints(m.first, "ssi onnode 2 clusternode_num", "2")
+		m.WaitOutput(m.First, "ssi clustertab", why)
+		m.ExpectLine(m.First, "ssi onnode 2 clusternode_num", "2")
 	}
 	refuses("does not answer")
 
-	filer := m.installed("filer", 9, disk)
-	m.run(filer, "ln -sf /proc/self/mounts /etc/mtab; mkdir -p /run/rpcbind /run/ganesha && rpcbind -w && ganesha.nfsd -L /run/ganesha.log")
+	filer := m.StartInstalled("filer", 9, disk)
+	m.Must(filer, "ln -sf /proc/self/mounts /etc/mtab; mkdir -p /run/rpcbind /run/ganesha && rpcbind -w && ganesha.nfsd -L /run/ganesha.log")
 	refuses("the server has no such directory")
 	for _, c := range []struct{ change, why string }{
 		{"mkdir /srv/debian && cd /srv/debian", "is it the root of a Linux distribution"},
@@ -62,12 +63,12 @@ func TestMachinesFiler(t *testing.T) {
 		{"! fallocate -l 8G /big && ! cat /dev/zero >/rest && sync && ! cat /dev/zero >>/rest", "no space left on device"},
 		{"pkill -STOP ganesha.nfsd && rm /big /rest var/lib/ssi-nodes/cluster", "does not answer yet"},
 	} {
-		m.run(filer, c.change)
+		m.Must(filer, c.change)
 		refuses(c.why)
 	}
-	m.run(filer, "sleep 40; pkill -CONT ganesha.nfsd") // a minute in all
-	m.until(m.first, "ssi onnode 2 findmnt -no SOURCE /", "10.55.0.9:/srv/debian")
-	m.run(m.first, "ssi onnode 2 sh -c 'echo hello >/srv/file'")
-	m.prints(filer, "cat /srv/debian/srv/file", "hello")
-	m.prints(filer, "cut -d ' ' -f 2 /srv/debian/var/lib/ssi-nodes/cluster", "vm")
+	m.Must(filer, "sleep 40; pkill -CONT ganesha.nfsd") // a minute in all
+	m.WaitOutput(m.First, "ssi onnode 2 findmnt -no SOURCE /", "10.55.0.9:/srv/debian")
+	m.Must(m.First, "ssi onnode 2 sh -c 'echo hello >/srv/file'")
+	m.ExpectLine(filer, "cat /srv/debian/srv/file", "hello")
+	m.ExpectLine(filer, "cut -d ' ' -f 2 /srv/debian/var/lib/ssi-nodes/cluster", "vm")
 }

@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"fmt"
@@ -11,6 +11,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // gfs2Lock takes a lock by fcntl(2): try FILE; or wait FILE [SECONDS]; or hold FILE, which waits and keeps it.
@@ -43,43 +44,43 @@ func TestMachinesGFS2(t *testing.T) {
 	}
 	root, data := gfs2Disk(t, "vm:root"), gfs2Disk(t, "vm:data")
 	shared := func(s *vm.Spec) { s.Disks = append(s.Disks, root, data) }
-	m, disk := newSite(t, site{kernel: vmtest.GenericKernel, root: "gfs2:LABEL=vm:root", count: 3, voters: 1,
-		files: map[string]string{"usr/bin/lock": gfs2Lock}})
-	m.first = m.installed("first", 1, disk, shared)
+	m, disk := harness.NewSite(t, harness.Site{Kernel: vmtest.GenericKernel, Root: "gfs2:LABEL=vm:root", Count: 3, Voters: 1,
+		Files: map[string]string{"usr/bin/lock": gfs2Lock}})
+	m.First = m.StartInstalled("first", 1, disk, shared)
 	began := time.Now()
 	step := func(what string) { t.Logf("%v: %s", time.Since(began).Round(time.Second), what) }
 	on := func(n int, command string) string { return fmt.Sprintf("ssi onnode %d sh -c '%s'", n, command) }
-	run := func(n int, command string) { t.Helper(); m.run(m.first, on(n, command)) }
-	until := func(n int, command, text string) { t.Helper(); m.until(m.first, on(n, command), text) }
-	prints := func(n int, command, line string) { t.Helper(); m.prints(m.first, on(n, command), line) }
+	run := func(n int, command string) { t.Helper(); m.Must(m.First, on(n, command)) }
+	until := func(n int, command, text string) { t.Helper(); m.WaitOutput(m.First, on(n, command), text) }
+	prints := func(n int, command, line string) { t.Helper(); m.ExpectLine(m.First, on(n, command), line) }
 	hold := func(n int, file string) {
 		t.Helper()
 		// Without a terminal, which would hang up before the child has its session.
-		m.run(m.first, on(n, "setsid -f lock hold "+file+" >/tmp/held 2>&1")+" </dev/null")
+		m.Must(m.First, on(n, "setsid -f lock hold "+file+" >/tmp/held 2>&1")+" </dev/null")
 	}
 	const signal = `p=$(pgrep -P 1 -xf "ssi node") && kill -%s $p && while kill -0 $p; do sleep 1; done`
 	const refused, frontend = "Resource temporarily unavailable", "/var/lib/dpkg/lock-frontend"
 
 	step("the first node fills it")
-	m.found()
-	m.until(m.first, "ssi cluster -v", "have their root from")
-	m.run(m.first, "mount -t gfs2 /dev/vdb /mnt")
-	m.run(m.first, "tar -C / -c --one-file-system --exclude=./usr/lib/modules --exclude=./usr/share --exclude=./boot "+
+	m.InitCluster()
+	m.WaitOutput(m.First, "ssi cluster -v", "have their root from")
+	m.Must(m.First, "mount -t gfs2 /dev/vdb /mnt")
+	m.Must(m.First, "tar -C / -c --one-file-system --exclude=./usr/lib/modules --exclude=./usr/share --exclude=./boot "+
 		"--exclude=./var/lib/ssi --exclude=./etc/ssi --exclude=./etc/fstab . | tar -C /mnt -x; sync")
 
 	step("two journals are too few for three")
-	second, third := m.node(2, shared), m.node(3, shared)
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2 && ssi addnode 52:54:00:55:00:03 --node 3")
+	second, third := m.NetbootNode(2, shared), m.NetbootNode(3, shared)
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2 && ssi addnode 52:54:00:55:00:03 --node 3")
 	second.Start()
 	until(2, "stat -f -c %T /", "gfs2")
 	third.Start()
 	third.Say("too few journals")
-	m.run(m.first, "umount /mnt")
+	m.Must(m.First, "umount /mnt")
 	until(3, "stat -f -c %T /", "gfs2")
 	until(2, "ss -Htn dport = 21064 or sport = 21064 | grep -q ]: && echo tunnel", "tunnel")
 
 	step("a daemon ends in order, with what runs there for others, and its machine goes on")
-	m.first.Run(on(3, fmt.Sprintf(signal, "TERM")))
+	m.First.Run(on(3, fmt.Sprintf(signal, "TERM")))
 	third.Say("the node stays in the cluster")
 	until(3, "lock try /srv/file", "got")
 
@@ -117,7 +118,7 @@ func TestMachinesGFS2(t *testing.T) {
 	until(2, "cat /mnt/file", "more")
 
 	step("a daemon hangs: its machine is off before its lock is free")
-	m.run(m.first, "setsid -f "+on(3, fmt.Sprintf(signal, "STOP"))+" >/dev/null 2>&1 </dev/null")
+	m.Must(m.First, "setsid -f "+on(3, fmt.Sprintf(signal, "STOP"))+" >/dev/null 2>&1 </dev/null")
 	prints(2, "lock wait "+frontend, "got")
 	if third.On() {
 		t.Fatal("node 3 has lost its lock and still runs")
@@ -130,11 +131,11 @@ func TestMachinesGFS2(t *testing.T) {
 	third.Off()
 
 	step("the last one ends in order, and leaves the disks whole")
-	m.sees(m.first, 3, "DOWN")
+	m.WaitState(m.First, 3, "DOWN")
 	run(2, "echo end >/srv/end && echo end >/mnt/end")
-	m.run(m.first, "ssi clusternode_shutdown -h -N 2 now")
+	m.Must(m.First, "ssi clusternode_shutdown -h -N 2 now")
 	second.Say("Power down")
-	m.prints(m.first, "ssi clreg ls /sys/dlm | grep -cE 'dlm/(spaces|locks)/' || :", "0")
+	m.ExpectLine(m.First, "ssi clreg ls /sys/dlm | grep -cE 'dlm/(spaces|locks)/' || :", "0")
 	for _, d := range []vm.Disk{root, data} {
 		if out, err := exec.Command("fsck.gfs2", "-n", d.Path).CombinedOutput(); err != nil {
 			t.Errorf("fsck.gfs2: %v: %s", err, out)

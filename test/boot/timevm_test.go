@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"os"
@@ -23,20 +23,20 @@ func TestTimeOfMachines(t *testing.T) {
 	}
 	m := newMachines(t, 2, 1)
 	watch := m.Netns("ic", "watch", "10.55.0.250/24")
-	m.run(m.first, "date -s @$(($(date +%s) + 3))")
-	m.run(m.first, "ssi cluster init --name vm --node 1")
-	m.sees(m.first, 1, "UP")
-	m.boots()
-	m.until(m.first, "ssi cluster -v", "its own clock is the reference, stratum 10")
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m.Must(m.First, "date -s @$(($(date +%s) + 3))")
+	m.Must(m.First, "ssi cluster init --name vm --node 1")
+	m.WaitState(m.First, 1, "UP")
+	m.WaitNetboot()
+	m.WaitOutput(m.First, "ssi cluster -v", "its own clock is the reference, stratum 10")
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 
-	second := m.node(2)
+	second := m.NetbootNode(2)
 	second.Start()
 	second.Say(`the clock was set by`)
-	m.sees(m.first, 2, "UP")
+	m.WaitState(m.First, 2, "UP")
 	const status = "ssi onnode 2 /sbin/ssi cluster -v"
-	m.until(m.first, status, "follows 10.55.0.1:123")
-	inet := regexp.MustCompile(`(10\.55\.0\.\d+) +\S+ +\S+ +52:54:00:55:00:02`).FindStringSubmatch(m.run(m.first, "cat /proc/net/arp"))
+	m.WaitOutput(m.First, status, "follows 10.55.0.1:123")
+	inet := regexp.MustCompile(`(10\.55\.0\.\d+) +\S+ +\S+ +52:54:00:55:00:02`).FindStringSubmatch(m.Must(m.First, "cat /proc/net/arp"))
 	if inet == nil {
 		t.Fatal("the second node has no address")
 	}
@@ -48,7 +48,7 @@ func TestTimeOfMachines(t *testing.T) {
 		last := apart[len(apart)-1]
 		t.Logf("node 2 is %v ahead, or up to %v more or less", last.Middle(), last.Error())
 	}
-	t.Log(regexp.MustCompile(`time: .*`).FindAllString(m.run(m.first, status), -1))
+	t.Log(regexp.MustCompile(`time: .*`).FindAllString(m.Must(m.First, status), -1))
 	var offsets, errors []time.Duration
 	for _, a := range apart[samples-counted:] {
 		offsets, errors = append(offsets, a.Middle().Abs()), append(errors, a.Error())

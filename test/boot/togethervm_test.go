@@ -1,4 +1,4 @@
-package test
+package boot_test
 
 import (
 	"errors"
@@ -12,6 +12,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // workTime is how long a command may take that installs much, by emulated processors over an emulated network.
@@ -20,19 +21,19 @@ const workTime = 25 * time.Minute
 const aptInstall = "DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=1500 "
 
 // three makes a cluster of the first machine and two that live in its root, with shells there.
-func (m *machines) three() (second, third *vmtest.Machine) {
-	m.t.Helper()
-	m.found()
-	m.boots()
-	second, third = m.node(2), m.node(3)
+func three(m *harness.Machines) (second, third *vmtest.Machine) {
+	m.T.Helper()
+	m.InitCluster()
+	m.WaitNetboot()
+	second, third = m.NetbootNode(2), m.NetbootNode(3)
 	for i, on := range []*vmtest.Machine{second, third} {
-		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:%02x --node %d", i+2, i+2))
+		m.Must(m.First, fmt.Sprintf("ssi addnode 52:54:00:55:00:%02x --node %d", i+2, i+2))
 		on.Start()
 	}
-	m.rooted(2)
-	m.rooted(3)
-	m.shell(second)
-	m.shell(third)
+	m.WaitNFSRoot(2)
+	m.WaitNFSRoot(3)
+	m.OpenShell(second)
+	m.OpenShell(third)
 	return second, third
 }
 
@@ -41,35 +42,35 @@ func (m *machines) three() (second, third *vmtest.Machine) {
 func TestMachinesWorkTogether(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, site{root: config.RootNFS, services: true, open: true, count: 3, voters: 3,
-		packages: []string{"git gcc libc6-dev", "python3-minimal"}})
-	second, third := m.three()
+	m := harness.StartSite(t, harness.Site{Root: config.RootNFS, Services: true, Unencrypted: true, Count: 3, Voters: 3,
+		Packages: []string{"git gcc libc6-dev", "python3-minimal"}})
+	second, third := three(m)
 
 	// All install at the same time: each waits for the lock of the others.
-	m.begins(m.first, aptInstall+"git libc6-dev")
-	m.begins(second, aptInstall+"gcc")
-	m.begins(third, aptInstall+"python3-minimal")
-	m.ends(m.first)
-	m.ends(second)
-	m.ends(third)
+	begins(m, m.First, aptInstall+"git libc6-dev")
+	begins(m, second, aptInstall+"gcc")
+	begins(m, third, aptInstall+"python3-minimal")
+	ends(m, m.First)
+	ends(m, second)
+	ends(m, third)
 
 	// What one node has built runs on the others, and each sees what the others committed.
 	commit := "git -c user.name=ann -c user.email=ann@example.org commit -qam "
-	m.run(second, `git init -q /srv/work && cd /srv/work && printf '#include <stdio.h>\nint main(void) { return puts("built") < 0; }\n' >a.c && git add a.c && `+commit+"second")
-	m.run(third, "cd /srv/work && gcc -o /usr/local/bin/built a.c && echo '// more' >>a.c && "+commit+"third")
-	m.prints(m.first, "built", "built")
-	m.prints(second, "cd /srv/work && git status --short | wc -l && git log --format=%s | tr '\\n' .", "third.second.")
-	m.prints(m.first, `python3 -c 'import os; print(*sorted(os.listdir("/srv/work")))'`, ".git a.c")
+	m.Must(second, `git init -q /srv/work && cd /srv/work && printf '#include <stdio.h>\nint main(void) { return puts("built") < 0; }\n' >a.c && git add a.c && `+commit+"second")
+	m.Must(third, "cd /srv/work && gcc -o /usr/local/bin/built a.c && echo '// more' >>a.c && "+commit+"third")
+	m.ExpectLine(m.First, "built", "built")
+	m.ExpectLine(second, "cd /srv/work && git status --short | wc -l && git log --format=%s | tr '\\n' .", "third.second.")
+	m.ExpectLine(m.First, `python3 -c 'import os; print(*sorted(os.listdir("/srv/work")))'`, ".git a.c")
 
 	// A package comes by one node, is upgraded by another, and goes by the third. Users have cron jobs.
-	m.run(m.first, "useradd -m -s /bin/sh ann && echo '* * * * * date >>ticks' | crontab -u ann -")
-	one := strings.ReplaceAll(makePackage, "\n", " ")
-	m.run(second, one)
-	m.run(third, strings.ReplaceAll(strings.ReplaceAll(one, "Version: 1", "Version: 2"), "hello", "welcome"))
-	m.prints(second, "greet | cut -d' ' -f1", "welcome")
-	m.run(m.first, "dpkg --purge greet")
-	m.run(third, "! ls /usr/bin/greet")
-	m.until(second, "ls /home/ann", "ticks")
+	m.Must(m.First, "useradd -m -s /bin/sh ann && echo '* * * * * date >>ticks' | crontab -u ann -")
+	one := strings.ReplaceAll(harness.InstallPackageScript, "\n", " ")
+	m.Must(second, one)
+	m.Must(third, strings.ReplaceAll(strings.ReplaceAll(one, "Version: 1", "Version: 2"), "hello", "welcome"))
+	m.ExpectLine(second, "greet | cut -d' ' -f1", "welcome")
+	m.Must(m.First, "dpkg --purge greet")
+	m.Must(third, "! ls /usr/bin/greet")
+	m.WaitOutput(second, "ls /home/ann", "ticks")
 }
 
 // TestMachinesNewKernel: a machine without a disk upgrades the kernel. The first node restarts with it while the
@@ -80,55 +81,55 @@ func TestMachinesNewKernel(t *testing.T) {
 	newer := vmtest.CloudKernel(t)
 	image, err := os.ReadFile(newer.Package(t)) // as a file: the archive of another release has other kernels
 	testkit.Must(t, err)
-	m, disk := newSite(t, site{root: config.RootNFS, open: true, count: 3, voters: 3, kernel: vmtest.OlderKernel,
-		packages: []string{"kmod linux-base initramfs-tools"}, files: map[string]string{"srv/kernel.deb": string(image)}})
+	m, disk := harness.NewSite(t, harness.Site{Root: config.RootNFS, Unencrypted: true, Count: 3, Voters: 3, Kernel: vmtest.OlderKernel,
+		Packages: []string{"kmod linux-base initramfs-tools"}, Files: map[string]string{"srv/kernel.deb": string(image)}})
 	menu := t.TempDir()
 	choose := func() { // as a boot loader would
-		testkit.Must(t, errors.Join(put(m.kernel.ELF, menu+"/kernel"), put(m.initrd, menu+"/initrd")))
+		testkit.Must(t, errors.Join(harness.CopyProgram(m.Kernel.ELF, menu+"/kernel"), harness.CopyProgram(m.Initrd, menu+"/initrd")))
 	}
 	choose()
-	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Kernel, s.Initrd = menu+"/kernel", menu+"/initrd" })
-	second, third := m.three()
+	m.First = m.StartInstalled("first", 1, disk, func(s *vm.Spec) { s.Kernel, s.Initrd = menu+"/kernel", menu+"/initrd" })
+	second, third := three(m)
 
-	m.run(m.first, "mkdir -p /etc/initramfs-tools/conf.d && echo MODULES=dep >/etc/initramfs-tools/conf.d/dep") // of the root's disk
-	m.begins(third, aptInstall+"/srv/kernel.deb")
-	m.ends(third)
-	m.run(m.first, "lsinitramfs /boot/initrd.img-"+newer.Version+" | grep fsck.ext4")
+	m.Must(m.First, "mkdir -p /etc/initramfs-tools/conf.d && echo MODULES=dep >/etc/initramfs-tools/conf.d/dep") // of the root's disk
+	begins(m, third, aptInstall+"/srv/kernel.deb")
+	ends(m, third)
+	m.Must(m.First, "lsinitramfs /boot/initrd.img-"+newer.Version+" | grep fsck.ext4")
 
-	m.begins(second, `(i=0; until [ -e /srv/enough ]; do echo $((++i)) >>/srv/count && sleep 1 || exit; done; seq $i | cmp - /srv/count)`)
-	m.first.Type("ssi poweroff")
-	m.first.Off()
-	m.bootWith(newer)
+	begins(m, second, `(i=0; until [ -e /srv/enough ]; do echo $((++i)) >>/srv/count && sleep 1 || exit; done; seq $i | cmp - /srv/count)`)
+	m.First.Type("ssi poweroff")
+	m.First.Off()
+	m.UseKernel(newer)
 	choose()
-	m.first.Start()
-	m.logIn(m.first)
-	m.sees(m.first, 1, "UP")
-	m.prints(m.first, "uname -r", newer.Version)
-	m.run(m.first, "touch /srv/enough")
-	m.ends(second)
+	m.First.Start()
+	m.LogIn(m.First)
+	m.WaitState(m.First, 1, "UP")
+	m.ExpectLine(m.First, "uname -r", newer.Version)
+	m.Must(m.First, "touch /srv/enough")
+	ends(m, second)
 
-	m.until(m.first, "sleep 5; dmesg | grep op=netboot", "the init node has the new boot files")
+	m.WaitOutput(m.First, "sleep 5; dmesg | grep op=netboot", "the init node has the new boot files")
 	n := 3
-	if m.word(m.first, `ssi cluster | awk '$4 == "init" {print $1}'`) == "3" { // that one is to boot the other
+	if m.LastLine(m.First, `ssi cluster | awk '$4 == "init" {print $1}'`) == "3" { // that one is to boot the other
 		n, third = 2, second
 	}
 	third.Cut()
-	m.sees(m.first, n, "DOWN")
+	m.WaitState(m.First, n, "DOWN")
 	third.Start()
-	m.rooted(n)
-	m.shell(third)
-	m.prints(third, "uname -r", newer.Version)
-	m.run(third, "ip link add d0 type dummy")
+	m.WaitNFSRoot(n)
+	m.OpenShell(third)
+	m.ExpectLine(third, "uname -r", newer.Version)
+	m.Must(third, "ip link add d0 type dummy")
 }
 
 // begins has a machine do something that takes minutes; ends waits for it.
-func (m *machines) begins(on *vmtest.Machine, command string) {
-	m.t.Helper()
-	m.run(on, "rm -f /tmp/status; ( ("+command+"; echo ended $? >/tmp/status) </dev/null >/tmp/said 2>&1 & )")
+func begins(m *harness.Machines, on *vmtest.Machine, command string) {
+	m.T.Helper()
+	m.Must(on, "rm -f /tmp/status; ( ("+command+"; echo ended $? >/tmp/status) </dev/null >/tmp/said 2>&1 & )")
 }
 
-func (m *machines) ends(on *vmtest.Machine) {
-	m.t.Helper()
+func ends(m *harness.Machines, on *vmtest.Machine) {
+	m.T.Helper()
 	began := time.Now()
 	for {
 		out, _ := on.Run("sleep 2; cat /tmp/status 2>&1")
@@ -136,7 +137,7 @@ func (m *machines) ends(on *vmtest.Machine) {
 		case strings.Contains(out, "ended 0"):
 			return
 		case strings.Contains(out, "ended"), time.Since(began) > workTime:
-			m.t.Fatalf("%s: %s:\n%s", on.Name(), out, m.run(on, "tail -n 30 /tmp/said"))
+			m.T.Fatalf("%s: %s:\n%s", on.Name(), out, m.Must(on, "tail -n 30 /tmp/said"))
 		}
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package cfs_test
 
 import (
 	"strings"
@@ -7,6 +7,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // staleWriter holds a lock until /run/go appears, and then writes to other files, also by way of node 1.
@@ -14,60 +15,60 @@ const staleWriter = `flock -o /srv/lock sh -c 'echo holds; until [ -e /run/go ];
 	onnode 1 sh -c "echo stale >/srv/data"; migrate 1 $$; echo stale >/dev/shm/data; echo stale >/srv/data' || :`
 
 // refusesStaleWriter lets that script continue after another node has taken its lock and written "new".
-func (c *cluster) refusesStaleWriter(n id.Node) {
-	c.t.Helper()
-	c.userSees(n, "ssi status", "are lost, and their holders cannot write")
-	c.do(n, "touch", "/run/go")
-	if said := c.ends(n, "writer"); strings.Count(said, "Input/output error") != 2 ||
+func refusesStaleWriter(c *harness.Cluster, n id.Node) {
+	c.T.Helper()
+	c.WaitOutput(n, "ssi status", "are lost, and their holders cannot write")
+	c.Must(n, "touch", "/run/go")
+	if said := c.WaitJob(n, "writer"); strings.Count(said, "Input/output error") != 2 ||
 		strings.Count(said, "relies on a file lock that was lost") != 2 {
-		c.t.Errorf("the holder of the lost lock says %q", said)
+		c.T.Errorf("the holder of the lost lock says %q", said)
 	}
-	c.user(n, "flock /srv/lock sh -ec 'test $(cat /srv/data) = new; echo newer >/srv/data'")
+	c.Script(n, "flock /srv/lock sh -ec 'test $(cat /srv/data) = new; echo newer >/srv/data'")
 }
 
 // TestCFSUnreachableServer: a node that loses only the link to its server is expelled, and is not UP again until the
 // link works.
 func TestCFSUnreachableServer(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 3)
-	c.settle(3)
-	leader := c.state(2, 1, api.Up).InitNode
+	c := harness.StartCFS(t, 3)
+	c.WaitSettled(3)
+	leader := c.WaitState(2, 1, api.Up).InitNode
 	if leader == 1 { // the leader must reach both ends of the link
-		testkit.Must(t, c.Pause(c.ctx(), 1))
-		leader = c.state(2, 1, api.Down).InitNode
-		testkit.Must(t, c.Resume(c.ctx(), 1))
-		c.state(2, 1, api.Up)
+		testkit.Must(t, c.Pause(c.Context(), 1))
+		leader = c.WaitState(2, 1, api.Down).InitNode
+		testkit.Must(t, c.Resume(c.Context(), 1))
+		c.WaitState(2, 1, api.Up)
 	}
 	far := 5 - leader
-	c.behind(far, "writer", staleWriter)
-	c.userSees(far, "cat /run/writer", "holds")
-	testkit.Must(t, c.Cut(c.ctx(), 1, far, false))
-	c.behind(leader, "next", "flock /srv/lock sh -c 'echo new >/srv/data'")
-	c.ends(leader, "next")
-	c.userSees(leader, "ssi status", "cannot reach node 1, the server of /, and stays COMINGUP")
-	c.state(leader, far, api.ComingUp)
-	testkit.Must(t, c.Heal(c.ctx(), 0, 0))
-	c.state(leader, far, api.Up)
-	c.refusesStaleWriter(far)
+	c.StartJob(far, "writer", staleWriter)
+	c.WaitOutput(far, "cat /run/writer", "holds")
+	testkit.Must(t, c.Cut(c.Context(), 1, far, false))
+	c.StartJob(leader, "next", "flock /srv/lock sh -c 'echo new >/srv/data'")
+	c.WaitJob(leader, "next")
+	c.WaitOutput(leader, "ssi status", "cannot reach node 1, the server of /, and stays COMINGUP")
+	c.WaitState(leader, far, api.ComingUp)
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitState(leader, far, api.Up)
+	refusesStaleWriter(c, far)
 }
 
 // TestCFSLeaseOfStoppedDaemons: the command of `ssi lock` stops with its node's lease, even if the node's daemons are
 // stopped. It continues if the lock is intact, and is killed if another node could get it.
 func TestCFSLeaseOfStoppedDaemons(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 3)
-	c.settle(3)
-	c.userSees(3, "ssi lock -n a echo free", "free")
-	c.behind(3, "writer", staleWriter)
-	c.behind(3, "command", `ssi lock a sh -c '(sleep 1001 &); sleep 1001' || echo ended with $?`)
-	c.userSees(3, "cat /run/writer", "holds")
+	c := harness.StartCFS(t, 3)
+	c.WaitSettled(3)
+	c.WaitOutput(3, "ssi lock -n a echo free", "free")
+	c.StartJob(3, "writer", staleWriter)
+	c.StartJob(3, "command", `ssi lock a sh -c '(sleep 1001 &); sleep 1001' || echo ended with $?`)
+	c.WaitOutput(3, "cat /run/writer", "holds")
 	await := func(want string) {
 		t.Helper()
 		testkit.Eventually(t, "the states of the command's processes are "+want, func() bool {
-			return c.do(3, "sh", "-c", `for p in $(pgrep -xf "sleep 1001"); do ps -o s= $p; done | tr -d '\n'`) == want
+			return c.Must(3, "sh", "-c", `for p in $(pgrep -xf "sleep 1001"); do ps -o s= $p; done | tr -d '\n'`) == want
 		})
 	}
-	signal := func(n id.Node, sig string) { c.do(n, "pkill", sig, "-P", "1", "-xf", "ssi (node|cfs)") }
+	signal := func(n id.Node, sig string) { c.Must(n, "pkill", sig, "-P", "1", "-xf", "ssi (node|cfs)") }
 	await("SS")
 
 	for n := id.Node(1); n <= 3; n++ { // nobody is left to declare a node dead
@@ -76,98 +77,98 @@ func TestCFSLeaseOfStoppedDaemons(t *testing.T) {
 	await("TT")
 	signal(3, "-CONT")
 	// A leader that continued could declare node 3 dead at once. A new one counts from its election.
-	c.do(1, "pkill", "-KILL", "-P", "1", "-xf", "ssi node")
+	c.Must(1, "pkill", "-KILL", "-P", "1", "-xf", "ssi node")
 	signal(1, "-CONT") // these two have a quorum only together
 	await("SS")
 	signal(2, "-CONT")
-	c.settle(3)
+	c.WaitSettled(3)
 
 	signal(3, "-STOP")
-	c.user(2, "ssi lock a flock /srv/lock sh -c 'echo new >/srv/data'")
+	c.Script(2, "ssi lock a flock /srv/lock sh -c 'echo new >/srv/data'")
 	await("TT")
 	signal(3, "-CONT")
-	if said := c.ends(3, "command"); !strings.Contains(said, "has lost the lock") || !strings.HasSuffix(said, "137") {
+	if said := c.WaitJob(3, "command"); !strings.Contains(said, "has lost the lock") || !strings.HasSuffix(said, "137") {
 		t.Errorf("ssi lock says %q", said)
 	}
 	await("")
-	c.refusesStaleWriter(3)
+	refusesStaleWriter(c, 3)
 }
 
 // A lost lock protects the files of the other file system too: one in /dev/shm those on CFS, and the reverse.
 func TestLostLocksAcrossFileSystems(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 3)
-	c.settle(3)
-	c.user(1, ": >/dev/shm/lock; echo old >/dev/shm/remote")
+	c := harness.StartCFS(t, 3)
+	c.WaitSettled(3)
+	c.Script(1, ": >/dev/shm/lock; echo old >/dev/shm/remote")
 	const wait = "echo holds; until [ -e /run/go ]; do sleep 0.1; done; "
 	const mapFile = `/usr/bin/python3 -Sc "import mmap, os, sys
 m = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 0); os.system(sys.argv[2]); m[:3] = bytes(3)" `
-	c.behind(3, "writer", `flock /dev/shm/lock sh -c '`+wait+`onnode 1 rm /srv/data; echo stale >/srv/data' || :`)
-	c.behind(3, "mapper", `echo old >/dev/shm/own; flock /srv/a `+mapFile+`/dev/shm/own '`+wait+`' || echo ended with $?`)
-	c.behind(3, "late", `flock /srv/b sh -c '`+wait+mapFile+`/dev/shm/remote true' || :`)
-	c.userSees(3, "cat /run/writer /run/mapper /run/late", "holds\nholds\nholds")
-	testkit.Must(t, c.Pause(c.ctx(), 3))
-	c.state(1, 3, api.Down)
-	c.user(1, "flock /dev/shm/lock flock /srv/a flock /srv/b sh -c 'echo new >/srv/data'")
-	testkit.Must(t, c.Resume(c.ctx(), 3))
-	c.state(1, 3, api.Up)
-	c.userSees(1, "flock /srv/a cat /dev/shm/own", "old")
-	c.do(3, "touch", "/run/go")
+	c.StartJob(3, "writer", `flock /dev/shm/lock sh -c '`+wait+`onnode 1 rm /srv/data; echo stale >/srv/data' || :`)
+	c.StartJob(3, "mapper", `echo old >/dev/shm/own; flock /srv/a `+mapFile+`/dev/shm/own '`+wait+`' || echo ended with $?`)
+	c.StartJob(3, "late", `flock /srv/b sh -c '`+wait+mapFile+`/dev/shm/remote true' || :`)
+	c.WaitOutput(3, "cat /run/writer /run/mapper /run/late", "holds\nholds\nholds")
+	testkit.Must(t, c.Pause(c.Context(), 3))
+	c.WaitState(1, 3, api.Down)
+	c.Script(1, "flock /dev/shm/lock flock /srv/a flock /srv/b sh -c 'echo new >/srv/data'")
+	testkit.Must(t, c.Resume(c.Context(), 3))
+	c.WaitState(1, 3, api.Up)
+	c.WaitOutput(1, "flock /srv/a cat /dev/shm/own", "old")
+	c.Must(3, "touch", "/run/go")
 	for name, want := range map[string]string{"writer": "Input/output error", "mapper": "137", "late": "Input/output error"} {
-		if said := c.ends(3, name); !strings.Contains(said, want) {
+		if said := c.WaitJob(3, name); !strings.Contains(said, want) {
 			t.Errorf("%s says %q, want %q", name, said, want)
 		}
 	}
-	c.hears("the files", c.user(1, "cat /srv/data /dev/shm/own /dev/shm/remote"), "new\nold\nold")
-	c.user(3, "flock /dev/shm/lock sh -c 'echo newer >/srv/data'")
+	c.ExpectEqual("the files", c.Script(1, "cat /srv/data /dev/shm/own /dev/shm/remote"), "new\nold\nold")
+	c.Script(3, "flock /dev/shm/lock sh -c 'echo newer >/srv/data'")
 }
 
 // CFS learns of a lost lock in /dev/shm without iod, and changes wait while it cannot read the list of such locks.
 func TestLostLockWithoutIOD(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 3)
-	c.settle(3)
-	c.user(1, ": >/dev/shm/lock")
+	c := harness.StartCFS(t, 3)
+	c.WaitSettled(3)
+	c.Script(1, ": >/dev/shm/lock")
 	// The writer uses only builtins: a child would wait for iod when it closes the lock file.
-	c.behind(3, "writer", `mkfifo /run/go; flock /dev/shm/lock sh -c 'echo holds; read x </run/go
+	c.StartJob(3, "writer", `mkfifo /run/go; flock /dev/shm/lock sh -c 'echo holds; read x </run/go
 		read x </srv/data; echo $$ >/run/pid; echo stale >/srv/data' || :`)
-	c.userSees(3, "cat /run/writer", "holds")
-	c.do(3, "sh", "-ec", "pkill -STOP -P 1 -xf 'ssi iod'; cd /run/ssi; mv lock-claims aside; touch lock-claims")
-	testkit.Must(t, c.Pause(c.ctx(), 3))
-	c.state(1, 3, api.Down)
-	c.user(1, "flock /dev/shm/lock sh -c 'echo new >/srv/data'")
-	testkit.Must(t, c.Resume(c.ctx(), 3))
-	c.do(3, "sh", "-c", "echo >/run/go")
+	c.WaitOutput(3, "cat /run/writer", "holds")
+	c.Must(3, "sh", "-ec", "pkill -STOP -P 1 -xf 'ssi iod'; cd /run/ssi; mv lock-claims aside; touch lock-claims")
+	testkit.Must(t, c.Pause(c.Context(), 3))
+	c.WaitState(1, 3, api.Down)
+	c.Script(1, "flock /dev/shm/lock sh -c 'echo new >/srv/data'")
+	testkit.Must(t, c.Resume(c.Context(), 3))
+	c.Must(3, "sh", "-c", "echo >/run/go")
 	testkit.Eventually(t, "the writer waits", func() bool {
-		wchan, _ := c.try(3, "sh", "-c", "cat /proc/$(cat /run/pid)/wchan")
+		wchan, _ := c.Try(3, "sh", "-c", "cat /proc/$(cat /run/pid)/wchan")
 		return wchan == "request_wait_answer"
 	})
-	c.do(3, "sh", "-ec", "cd /run/ssi; ln -s aside link; mv -T link lock-claims")
+	c.Must(3, "sh", "-ec", "cd /run/ssi; ln -s aside link; mv -T link lock-claims")
 	testkit.Eventually(t, "the write fails", func() bool {
-		return strings.Contains(c.do(3, "cat", "/run/writer"), "Input/output error")
+		return strings.Contains(c.Must(3, "cat", "/run/writer"), "Input/output error")
 	})
-	c.do(3, "pkill", "-CONT", "-P", "1", "-xf", "ssi iod")
-	c.hears("the file", c.user(1, "cat /srv/data"), "new")
+	c.Must(3, "pkill", "-CONT", "-P", "1", "-xf", "ssi iod")
+	c.ExpectEqual("the file", c.Script(1, "cat /srv/data"), "new")
 }
 
 // `onnode -l` has the mounts of the moment, so that it neither misses a disk nor keeps one that was unmounted.
 func TestLocalViewFollowsMounts(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 2)
-	c.user(2, `mkdir /srv/m; mount -t tmpfs none /srv/m; touch /srv/m/file; onnode -l 2 test -e /srv/m/file
+	c := harness.StartCFS(t, 2)
+	c.Script(2, `mkdir /srv/m; mount -t tmpfs none /srv/m; touch /srv/m/file; onnode -l 2 test -e /srv/m/file
 		umount /srv/m; onnode -l 2 test ! -e /srv/m/file`)
 }
 
 // A lab pauses a node although one of its programs waits for CFS.
 func TestPauseWithWaitingProgram(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 3)
-	c.settle(3)
-	c.behind(1, "holder", "flock /srv/lock sh -c 'echo holds; sleep 1000'")
-	c.userSees(1, "cat /run/holder", "holds")
-	c.behind(2, "waiter", "flock /srv/lock true")
-	c.userSees(2, "cat /proc/$(localview pgrep -xf 'flock /srv/lock true')/wchan", "request_wait_answer")
-	testkit.Must(t, c.Pause(c.ctx(), 2))
-	c.state(1, 2, api.Down)
-	testkit.Must(t, c.Resume(c.ctx(), 2))
+	c := harness.StartCFS(t, 3)
+	c.WaitSettled(3)
+	c.StartJob(1, "holder", "flock /srv/lock sh -c 'echo holds; sleep 1000'")
+	c.WaitOutput(1, "cat /run/holder", "holds")
+	c.StartJob(2, "waiter", "flock /srv/lock true")
+	c.WaitOutput(2, "cat /proc/$(localview pgrep -xf 'flock /srv/lock true')/wchan", "request_wait_answer")
+	testkit.Must(t, c.Pause(c.Context(), 2))
+	c.WaitState(1, 2, api.Down)
+	testkit.Must(t, c.Resume(c.Context(), 2))
 }

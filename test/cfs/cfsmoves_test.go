@@ -1,4 +1,4 @@
-package test
+package cfs_test
 
 import (
 	"slices"
@@ -7,10 +7,11 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // evaluator has a script run a program that executes $1, and then prints the value of each line.
-const evaluator = talk + `evaluate() { run /usr/bin/python3 -Suc 'import ctypes, fcntl, mmap, os, struct, sys
+const evaluator = harness.DialogPrelude + `evaluate() { run /usr/bin/python3 -Suc 'import ctypes, fcntl, mmap, os, struct, sys
 c = ctypes.CDLL(None); c.mmap.restype = ctypes.c_void_p
 exec(sys.argv[1])
 for line in sys.stdin: print(eval(line))' "$1"; }
@@ -19,7 +20,7 @@ for line in sys.stdin: print(eval(line))' "$1"; }
 // TestCFSMovedLocks: a process moves with its locks, or stays and keeps them; a checkpoint has them. The kernel knows of
 // none of them.
 func TestCFSMovedLocks(t *testing.T) {
-	c := longCFS(t, 3)
+	c := harness.StartLongCFS(t, 3)
 	const script = evaluator + `head -c 128K /dev/zero >/srv/f; open='f = os.open("/srv/f", os.O_RDWR); '
 locks() { ssi cfs who /srv/f | grep -o '\(read\|write\) [^ ]* by PID' | sort; }
 `
@@ -34,7 +35,7 @@ locks() { ssi cfs who /srv/f | grep -o '\(read\|write\) [^ ]* by PID' | sort; }
 		`fcntl.flock(f, fcntl.LOCK_SH)`: "flock",
 		`os.set_inheritable(f, True); os.system("flock 3")`: "flock", // by a process that has ended
 	} {
-		c.stock(nil, script+`evaluate "$open"'`+takes+`'; ask 1; locks >before; `+waiter(waits)+`
+		c.Expect(nil, script+`evaluate "$open"'`+takes+`'; ask 1; locks >before; `+waiter(waits)+`
 for n in 2 3 1 2; do migrate $n $P >/dev/null; ask 'c.syscall(0x5501)'; locks | diff before -; ssi cfs who /srv/f | awk '/PID/ { print $1 }'; done
 cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\nNone\ngot\nstatus 0\n$")
 	}
@@ -44,34 +45,34 @@ cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\
 		`fcntl.flock(f, fcntl.LOCK_EX); os.fork() or (c.prctl(1, 9), c.pause())`,
 	} {
 		// A small file: the mapping of a large one is of the second mount, and does not keep the lock.
-		c.stockFails(nil, script+`: >/srv/f; evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
+		c.ExpectStatus(nil, script+`: >/srv/f; evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
 			0, "^1\n1\n2\n1\nstatus 0\n$", "^migrate: .* does not move: .*a lock.*\n$")
 	}
 	// flock(1) and its command have one open file.
-	c.stock(nil, script+`run flock /srv/f sh -c 'while read l; do clusternode_num; done'; ask; `+waiter("flock")+`
+	c.Expect(nil, script+`run flock /srv/f sh -c 'while read l; do clusternode_num; done'; ask; `+waiter("flock")+`
 both="$P $(pgrep -P $P)"; for n in 2 3 1; do migrate -t $n $both >/dev/null; ask; done; cat got; end; wait $W; cat got`, "^1\n2\n3\n1\nstatus 0\ngot\n$")
 	// SQLite, within a transaction: it has locks on two files, and one of them mapped.
-	c.stock(nil, script+`evaluate 'import sqlite3; db = sqlite3.connect("/srv/db", isolation_level=None)
+	c.Expect(nil, script+`evaluate 'import sqlite3; db = sqlite3.connect("/srv/db", isolation_level=None)
 db.executescript("pragma journal_mode=wal; create table t(n); begin immediate")'; ask 1
 for n in 2 3 1; do migrate $n $P >/dev/null; ask 'db.execute("insert into t values(?)", [c.syscall(0x5501)]).rowcount'
 onnode $((n % 3 + 1)) sqlite3 /srv/db 'insert into t values(0)' 2>&1 | grep -o 'is locked'; done
 ask 'db.commit()'; end; sqlite3 /srv/db 'pragma integrity_check; select * from t'`, "^1\n(1\nis locked\n){3}None\nstatus 0\nok\n2\n3\n1\n$")
 	// Neither the locks of others nor those that it had hold it back.
-	c.stock(nil, script+`exec 5</srv/f; flock 5; evaluate "os.close(5); $open"'os.lockf(f, os.F_LOCK, 0); os.lockf(f, os.F_ULOCK, 0)'
+	c.Expect(nil, script+`exec 5</srv/f; flock 5; evaluate "os.close(5); $open"'os.lockf(f, os.F_LOCK, 0); os.lockf(f, os.F_ULOCK, 0)'
 ask 1; migrate 2 $P >/dev/null; ask 'c.syscall(0x5501)'; end`, "^1\n2\nstatus 0\n$")
 	// Closing another descriptor of the file ends only that of POSIX.
-	c.stock(nil, script+`evaluate "$open"'os.lockf(f, os.F_LOCK, 2); fcntl.flock(f, fcntl.LOCK_SH); `+ofd+`'
+	c.Expect(nil, script+`evaluate "$open"'os.lockf(f, os.F_LOCK, 2); fcntl.flock(f, fcntl.LOCK_SH); `+ofd+`'
 ask 1; locks >before; wc -l <before; ssi checkpoint -k $P img; wait 2>/dev/null; until [ -z "$(locks)" ]; do sleep 0.01; done
 run ssi restart img; ask 2; locks | diff before -; ask 'open("/srv/f").close()'; locks | wc -l; end`,
 		"^1\n3\n2\nNone\n2\nstatus 0\n$")
 
-	c.behind(1, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
-	c.userSees(1, "cat /proc/$(cat /run/pid)/comm", "sleep")
-	c.killRole(1, "cfs") // the next one knows the lock, too
-	c.user(1, "migrate 2 $(cat /run/pid)")
-	c.killRole(1, "cfs")
-	c.killRole(2, "cfs")
-	c.stockFails(nil, "flock -n /srv/f true", 1, "^$", "^$")
+	c.StartJob(1, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
+	c.WaitOutput(1, "cat /proc/$(cat /run/pid)/comm", "sleep")
+	c.KillDaemon(1, "cfs") // the next one knows the lock, too
+	c.Script(1, "migrate 2 $(cat /run/pid)")
+	c.KillDaemon(1, "cfs")
+	c.KillDaemon(2, "cfs")
+	c.ExpectStatus(nil, "flock -n /srv/f true", 1, "^$", "^$")
 }
 
 // waiter has process $W of node 3 wait for the lock of all of /srv/f, and then write to the file got.
@@ -82,8 +83,8 @@ W=$!; until grep -qs request_wait /proc/$W/wchan && ls -l /proc/$W/fd 2>&1 | gre
 
 // TestCFSMovedLockLoad: two processes count under a lock, and one goes round the nodes, at whatever moment.
 func TestCFSMovedLockLoad(t *testing.T) {
-	c := longCFS(t, 3)
-	c.stock(nil, evaluator+`: >/srv/f; count='import threading, time
+	c := harness.StartLongCFS(t, 3)
+	c.Expect(nil, evaluator+`: >/srv/f; count='import threading, time
 f, n, on = os.open("/srv/f", os.O_RDWR), 0, True
 def count():
     global n
@@ -104,43 +105,43 @@ sum=$(($(ask 'stop()' 3>&5 4<&6) + $(ask 'stop()'))); end; exec 5>&-; wait; echo
 
 // TestCFSMovedLockFaults: when a move fails while both nodes have the lock, it stays with the process, and ends with it.
 func TestCFSMovedLockFaults(t *testing.T) {
-	c := longCFS(t, 4)
-	c.user(1, ": >/srv/f")
+	c := harness.StartLongCFS(t, 4)
+	c.Script(1, ": >/srv/f")
 	const holders = "echo nodes $(ssi cfs who /srv/f | awk '/PID/ { print $1 }')."
 	begin := func(to id.Node) (pid string) {
-		c.behind(2, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
-		c.userSees(2, "cat /proc/$(cat /run/pid)/comm", "sleep")
-		c.behind(1, "waiter", "flock /srv/f true")
-		testkit.Must(t, c.Delay(c.ctx(), 2, to, 300*time.Millisecond))
-		c.behind(2, "move", "migrate --memory full "+to.String()+" $(cat /run/pid)")
-		c.user(1, "until "+holders+" | grep -q '2 "+to.String()+"'; do :; done")
-		return c.user(2, "cat /run/pid")
+		c.StartJob(2, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
+		c.WaitOutput(2, "cat /proc/$(cat /run/pid)/comm", "sleep")
+		c.StartJob(1, "waiter", "flock /srv/f true")
+		testkit.Must(t, c.Delay(c.Context(), 2, to, 300*time.Millisecond))
+		c.StartJob(2, "move", "migrate --memory full "+to.String()+" $(cat /run/pid)")
+		c.Script(1, "until "+holders+" | grep -q '2 "+to.String()+"'; do :; done")
+		return c.Script(2, "cat /run/pid")
 	}
 	for _, fault := range []func(){
-		func() { c.killRole(3, "rexecd") },
-		func() { testkit.Must(t, c.Crash(c.ctx(), 3)) },
+		func() { c.KillDaemon(3, "rexecd") },
+		func() { testkit.Must(t, c.Crash(c.Context(), 3)) },
 	} {
 		pid := begin(3)
 		fault()
-		c.userSees(2, "cat /run/move", "status 1")
-		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
-		c.userSees(1, holders, "nodes 2.")
-		if said := c.do(1, "cat", "/run/waiter"); said != "" {
+		c.WaitOutput(2, "cat /run/move", "status 1")
+		testkit.Must(t, c.Heal(c.Context(), 0, 0))
+		c.WaitOutput(1, holders, "nodes 2.")
+		if said := c.Must(1, "cat", "/run/waiter"); said != "" {
 			t.Fatalf("another process has got the lock: %s", said)
 		}
-		c.user(2, "kill "+pid)
-		c.ends(1, "waiter")
+		c.Script(2, "kill "+pid)
+		c.WaitJob(1, "waiter")
 	}
-	testkit.Must(t, c.StartNode(c.ctx(), 3))
-	c.settle(4)
+	testkit.Must(t, c.StartNode(c.Context(), 3))
+	c.WaitSettled(4)
 	begin(4)
-	testkit.Must(t, c.Crash(c.ctx(), 2))
-	c.ends(1, "waiter")
+	testkit.Must(t, c.Crash(c.Context(), 2))
+	c.WaitJob(1, "waiter")
 }
 
 // TestCFSMovedFiles: the files of the root are the same ones on each node, and after a restart.
 func TestCFSMovedFiles(t *testing.T) {
-	c := longCFS(t, 3)
+	c := harness.StartLongCFS(t, 3)
 	const script = evaluator + `rm -rf /srv/d; mkdir -p /srv/d/watched; cd /srv/d; seq 9 >in
 evaluate 'r, w, a = os.open("in", 0), os.open("out", os.O_WRONLY | os.O_CREAT), os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 d, gone = os.open("watched", 0), os.open("gone", os.O_RDWR | os.O_CREAT); os.unlink("gone")
@@ -155,23 +156,23 @@ pid=$P; step() { printf - >>log; ask "step(b'$1')"; }; over() { end; cat out log
 	const names = ` \[\], \['/srv/d/in', '/srv/d/out', '/srv/d/log', '/srv/d/watched', '/srv/d'\]\)\n`
 	const want = `^\(1, b'a', b'a', 1,` + names + `\(2, b'ab', b'b', 2,` + names +
 		`\(3, b'abc', b'c', 3,` + names + `\(4, b'abcd', b'd', 4,` + names + "status 0\nabcd-a-b-c-d$"
-	c.stock(nil, script+"step b; step c; step d; over", want)
-	c.stock(nil, script+`go() { migrate $1 $P >/dev/null; step $2; }; go 2 b; go 3 c; go 1 d; over`, want)
-	c.stock(nil, script+`for n in b c d; do ssi checkpoint -k $pid /srv/img; wait $P 2>/dev/null; run ssi restart /srv/img; step $n; done
+	c.Expect(nil, script+"step b; step c; step d; over", want)
+	c.Expect(nil, script+`go() { migrate $1 $P >/dev/null; step $2; }; go 2 b; go 3 c; go 1 d; over`, want)
+	c.Expect(nil, script+`for n in b c d; do ssi checkpoint -k $pid /srv/img; wait $P 2>/dev/null; run ssi restart /srv/img; step $n; done
 over`, want)
-	c.stock(nil, evaluator+`cd /srv; run onnode 2 sh -c 'exec 5>>far; while read -r l; do echo $l >&5; readlink /proc/$$/fd/5; done'
+	c.Expect(nil, evaluator+`cd /srv; run onnode 2 sh -c 'exec 5>>far; while read -r l; do echo $l >&5; readlink /proc/$$/fd/5; done'
 ask a; migrate 3 $P >/dev/null; ask b; end; cat far`, "^(/srv/far\n){2}status 0\na\nb\n$")
 	// Another node has given its file another name.
-	c.stock(nil, evaluator+`cd /srv; evaluate 'f = os.open("old", os.O_WRONLY | os.O_CREAT)'; ask 'os.write(f, b"a")'
+	c.Expect(nil, evaluator+`cd /srv; evaluate 'f = os.open("old", os.O_WRONLY | os.O_CREAT)'; ask 'os.write(f, b"a")'
 onnode 3 sh -c 'mv old new; echo x >old'; migrate 2 $P >/dev/null; ask 'os.write(f, b"b")'; end; cat old new`, "^1\n1\nstatus 0\nx\nab$")
-	c.bring("nouns.c")
-	c.stock(nil, talk+"run /srv/nouns /srv; ask; for n in 2 3 2; do migrate $n $P >/dev/null; ask; done; end", "^(ok\n){4}status 42\n$")
+	c.Install("nouns.c")
+	c.Expect(nil, harness.DialogPrelude+"run /srv/nouns /srv; ask; for n in 2 3 2; do migrate $n $P >/dev/null; ask; done; end", "^(ok\n){4}status 42\n$")
 }
 
 // TestCFSMovedMapping: two processes count in one page of a file, and one of them goes round the nodes meanwhile.
 func TestCFSMovedMapping(t *testing.T) {
-	c := longCFS(t, 3)
-	device := loopDevice(t, emptyDisk(t).Path)
+	c := harness.StartLongCFS(t, 3)
+	device := harness.LoopDevice(t, harness.EmptyDisk(t).Path)
 	const counting = `
 count='import threading, time
 words, n, on = memoryview(mmap.mmap(os.open("/srv/page", os.O_RDWR), 0)).cast("q"), 0, True
@@ -192,36 +193,36 @@ for n in 2 3 1 2; do migrate $n $P >/dev/null; ask 'sees()'; other 'sees()'; don
 counts="$(other 'stop()') $(ask 'stop()')"; end; exec 5>&-; wait
 has=$(echo $(onnode 3 od -An -td8 -N16 /srv/page)); [ "$has" = "$counts" ] || echo "$has, not $counts"`
 	for _, size := range []string{"4K", "128K"} { // the larger one is mapped in the second mount
-		c.stock(nil, evaluator+"head -c "+size+" /dev/zero >/srv/page"+counting, "^1\n2\n1\n3\n1\n1\n1\n2\n1\nstatus 0\n$")
+		c.Expect(nil, evaluator+"head -c "+size+" /dev/zero >/srv/page"+counting, "^1\n2\n1\n3\n1\n1\n1\n2\n1\nstatus 0\n$")
 	}
 	// One that node 2 has straight from its disk.
-	c.plug(device, 2)
-	c.mountShared("noatime")
-	c.stock(nil, evaluator+`yes | head -c 2M >/srv/d/f; chmod a-w /srv/d/f; sync /srv/d/f
+	c.AttachDisk(device, 2)
+	c.MountShared("noatime")
+	c.Expect(nil, evaluator+`yes | head -c 2M >/srv/d/f; chmod a-w /srv/d/f; sync /srv/d/f
 evaluate 'm = mmap.mmap(os.open("/srv/d/f", 0), 0, prot=mmap.PROT_READ)'; ask 'm[0]'
 for n in 2 3; do migrate $n $P >/dev/null; ask 'm[-2], "/srv/d/f" in open("/proc/self/maps").read()'
 [ $n = 3 ] || ! true 2>/dev/null >>/srv/d/f || echo written; done; end`, `^121\n\(121, True\)\n\(121, True\)\nstatus 0\n$`)
 	// Who only reads finds the file changed when it arrives.
-	c.stock(nil, evaluator+`echo a >/srv/read; evaluate 'm = mmap.mmap(os.open("/srv/read", 0), 0, prot=mmap.PROT_READ)'; ask 'm[:1]'
+	c.Expect(nil, evaluator+`echo a >/srv/read; evaluate 'm = mmap.mmap(os.open("/srv/read", 0), 0, prot=mmap.PROT_READ)'; ask 'm[:1]'
 ssi checkpoint -k $P img; wait 2>/dev/null; echo b 1<>/srv/read; run ssi restart img; ask 'm[:1]'; end`, "^b'a'\nb'b'\nstatus 0\n$")
-	c.stockFails(nil, evaluator+`stat -fc %T /run; echo a >/run/own; evaluate 'm = mmap.mmap(os.open("/run/own", os.O_RDWR), 0)'; ask 1; migrate 2 $P; end`,
+	c.ExpectStatus(nil, evaluator+`stat -fc %T /run; echo a >/run/own; evaluate 'm = mmap.mmap(os.open("/run/own", os.O_RDWR), 0)'; ask 1; migrate 2 $P; end`,
 		0, "^tmpfs\n1\nstatus 0\n$", "/run/own mapped to write")
 }
 
 // TestCFSExecLevelling: a registered program of the root begins on another node, also one that appends to a file.
 func TestCFSExecLevelling(t *testing.T) {
-	c := longCFS(t, 2)
-	c.bring("job.c")
-	c.user(1, "echo /srv/job >/cluster/etc/loadlevellist")
-	c.crowd(2)
+	c := harness.StartLongCFS(t, 2)
+	c.Install("job.c")
+	c.Script(1, "echo /srv/job >/cluster/etc/loadlevellist")
+	c.Overload(2)
 	for _, script := range []string{"./job 3", "./job >out; cat out", "./job >>out; tail -1 out", "seq 4 | { ./job -; cat; }"} {
-		testkit.Eventually(t, "it leaves: "+script, func() bool { return slices.Contains(c.batch(script), "on2") || t.Failed() })
+		testkit.Eventually(t, "it leaves: "+script, func() bool { return slices.Contains(c.CompareLevelled(script), "on2") || t.Failed() })
 	}
 	for _, script := range []string{"cd /tmp; /srv/job", "{ flock 0; ./job; } <job"} {
-		if nodes := c.batch(script); !slices.Equal(nodes, []string{"on1"}) {
+		if nodes := c.CompareLevelled(script); !slices.Equal(nodes, []string{"on1"}) {
 			t.Errorf("%s has run %s", script, nodes)
 		}
 	}
-	c.stock(nil, "onnode 2 sh -c 'cd /srv; cp job new; mv new job'; "+leaves, "^$")
-	c.stock(nil, `cd /srv; bash-ll -c 'until cp job new$((++i)); [ $(./new$i) != on1 ]; do sleep 0.05; done; exit 7'; echo $?`, "^7\n$")
+	c.Expect(nil, "onnode 2 sh -c 'cd /srv; cp job new; mv new job'; "+harness.LevellingPrelude, "^$")
+	c.Expect(nil, `cd /srv; bash-ll -c 'until cp job new$((++i)); [ $(./new$i) != on1 ]; do sleep 0.05; done; exit 7'; echo $?`, "^7\n$")
 }

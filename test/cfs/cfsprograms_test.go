@@ -1,8 +1,7 @@
-package test
+package cfs_test
 
 import (
 	"fmt"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -12,57 +11,44 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/lab"
+	"ssi/test/harness"
 )
-
-// longCFS is startCFS for the tests of `make test-cfs`.
-func longCFS(t *testing.T, n int) *cluster {
-	t.Helper()
-	askedForCFS(t)
-	return startCFS(t, n)
-}
-
-func askedForCFS(t *testing.T) {
-	t.Helper()
-	if os.Getenv("SSI_TEST_CFS") == "" {
-		t.Skip("skipped: it takes long; `make test-cfs` runs it")
-	}
-}
 
 // TestCFSServices: systemd lives in CFS on every node, and both kinds of nodes reboot. Then the first changes its mind.
 func TestCFSServices(t *testing.T) {
-	askedForCFS(t)
-	c := startServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.CFS = true })
+	harness.NeedLongCFS(t)
+	c := harness.StartServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.CFS = true })
 	const runs = "systemctl is-system-running --wait; systemctl --failed --no-legend; findmnt -N 1 -no FSTYPE /"
 	for _, n := range []id.Node{1, 2} {
-		c.says(n, runs, "^running\nfuse.cfs\n$")
+		c.WaitMatch(n, runs, "^running\nfuse.cfs\n$")
 	}
-	c.user(2, strings.ReplaceAll(makePackage, "\n", " "))
-	c.stock(nil, "greet", "^hello from node1\n$")
+	c.Script(2, strings.ReplaceAll(harness.InstallPackageScript, "\n", " "))
+	c.Expect(nil, "greet", "^hello from node1\n$")
 	for _, n := range []id.Node{2, 1} {
-		c.user(n, "echo "+n.String()+" >/srv/last")
-		c.reboot(n)
-		c.says(n, runs, "^running\nfuse.cfs\n$")
-		c.says(3, "cat /srv/last", "^"+n.String()+"\n$")
+		c.Script(n, "echo "+n.String()+" >/srv/last")
+		c.Reboot(n)
+		c.WaitMatch(n, runs, "^running\nfuse.cfs\n$")
+		c.WaitMatch(3, "cat /srv/last", "^"+n.String()+"\n$")
 	}
-	c.user(1, `sed -i 's/^root = .*/root = "local"/' /etc/ssi/ssi.toml`)
-	c.do(1, "pkill", "-9", "-xf", "ssi node")
-	c.says(2, "ssi status", `root = "local" in ssi.toml counts from the next start`)
-	c.stock(nil, "onnode 2 greet", "^hello from node2\n$")
+	c.Script(1, `sed -i 's/^root = .*/root = "local"/' /etc/ssi/ssi.toml`)
+	c.Must(1, "pkill", "-9", "-xf", "ssi node")
+	c.WaitMatch(2, "ssi status", `root = "local" in ssi.toml counts from the next start`)
+	c.Expect(nil, "onnode 2 greet", "^hello from node2\n$")
 }
 
 // TestCFSSQLite: two nodes write to one database. With WAL they share its index by mmap.
 func TestCFSSQLite(t *testing.T) {
-	c := longCFS(t, 3)
+	c := harness.StartLongCFS(t, 3)
 	const rows = 200
 	for _, mode := range []string{"delete", "wal"} {
 		sql := "sqlite3 -bail -cmd '.timeout 60000' /srv/" + mode + ".db "
-		c.user(1, sql+"'pragma journal_mode="+mode+"; create table t(who, i, more); create index x on t(i, who)'")
+		c.Script(1, sql+"'pragma journal_mode="+mode+"; create table t(who, i, more); create index x on t(i, who)'")
 		for _, n := range []id.Node{2, 3} {
-			c.behind(n, mode, fmt.Sprintf(`seq %d | sed 's/.*/insert into t values(%d, &, randomblob(900));/' | %s`, rows, n, sql))
+			c.StartJob(n, mode, fmt.Sprintf(`seq %d | sed 's/.*/insert into t values(%d, &, randomblob(900));/' | %s`, rows, n, sql))
 		}
-		c.ends(2, mode)
-		c.ends(3, mode)
-		got := c.user(1, sql+"'pragma integrity_check; select who, count(distinct i) from t group by who'")
+		c.WaitJob(2, mode)
+		c.WaitJob(3, mode)
+		got := c.Script(1, sql+"'pragma integrity_check; select who, count(distinct i) from t group by who'")
 		if want := fmt.Sprintf("ok\n2|%d\n3|%[1]d", rows); got != want {
 			t.Errorf("%s: %q, want %q", mode, got, want)
 		}
@@ -79,15 +65,15 @@ git add .; git -c user.name=Ann -c user.email=ann@example.org commit -qm sources
 
 // TestCFSBuild: two nodes clone and build at once, and each goes on with the work of the other.
 func TestCFSBuild(t *testing.T) {
-	c := longCFS(t, 3)
-	c.user(1, cfsSources)
+	c := harness.StartLongCFS(t, 3)
+	c.Script(1, cfsSources)
 	for _, n := range []id.Node{2, 3} {
-		c.behind(n, "build", fmt.Sprintf("cd /srv; git clone -q --no-local src %d; make -s -j2 -C %[1]d", n))
+		c.StartJob(n, "build", fmt.Sprintf("cd /srv; git clone -q --no-local src %d; make -s -j2 -C %[1]d", n))
 	}
-	c.ends(2, "build")
-	c.ends(3, "build")
+	c.WaitJob(2, "build")
+	c.WaitJob(3, "build")
 	for n, other := range map[id.Node]id.Node{2: 3, 3: 2} {
-		got := c.user(n, fmt.Sprintf(`cd /srv/%d; git fsck --strict; git diff --exit-code; make -q; ./main; echo
+		got := c.Script(n, fmt.Sprintf(`cd /srv/%d; git fsck --strict; git diff --exit-code; make -q; ./main; echo
 sed -i 's/return 1;/return 101;/' f1.c; onnode %[1]d make -s; ./main`, other))
 		if got != "820\n920" {
 			t.Errorf("node %d, in the tree of node %d: %q", n, other, got)
@@ -97,7 +83,7 @@ sed -i 's/return 1;/return 101;/' f1.c; onnode %[1]d make -s; ./main`, other))
 
 // TestCFSDatabases: redis and PostgreSQL lose nothing, and see no error, when the server of their files is killed.
 func TestCFSDatabases(t *testing.T) {
-	c := longCFS(t, 3)
+	c := harness.StartLongCFS(t, 3)
 	testkit.Program(t, "redis-server")
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(found) == 0 {
@@ -107,124 +93,112 @@ func TestCFSDatabases(t *testing.T) {
 	pg := "cd /; setpriv --reuid=postgres --regid=postgres --clear-groups " + found[0] + "/"
 	startPG := pg + "pg_ctl -D /srv/pg -l /srv/pg/log -o '-k /tmp -h \"\"' -w start >/dev/null"
 	psql := pg + "psql -h /tmp -qAt -v ON_ERROR_STOP=1 "
-	c.user(2, "mkdir /srv/redis; "+redis+"; install -d -o postgres /srv/pg; "+pg+"initdb -k /srv/pg; "+startPG+"; "+
+	c.Script(2, "mkdir /srv/redis; "+redis+"; install -d -o postgres /srv/pg; "+pg+"initdb -k /srv/pg; "+startPG+"; "+
 		psql+"-c 'create table t(i int primary key)'")
-	c.userSees(2, "redis-cli -s /run/redis ping", "PONG")
-	c.behind(2, "clients", `i=0; until [ -e /run/enough ]; do i=$((i+1)); test $(redis-cli -s /run/redis incr n) = $i; `+
+	c.WaitOutput(2, "redis-cli -s /run/redis ping", "PONG")
+	c.StartJob(2, "clients", `i=0; until [ -e /run/enough ]; do i=$((i+1)); test $(redis-cli -s /run/redis incr n) = $i; `+
 		psql+`-c "insert into t values($i)"; done; echo $i`)
 	more := func() {
-		before := c.user(2, psql+"-c 'select count(*) from t'")
-		c.userSees(2, psql+"-c 'select count(*) > "+before+" + 3 from t'", "t")
+		before := c.Script(2, psql+"-c 'select count(*) from t'")
+		c.WaitOutput(2, psql+"-c 'select count(*) > "+before+" + 3 from t'", "t")
 	}
 	for _, n := range []id.Node{1, 2, 1} {
 		more()
-		c.killRole(n, "cfs")
+		c.KillDaemon(n, "cfs")
 	}
 	more()
-	c.do(2, "touch", "/run/enough")
-	last := c.ends(2, "clients")
+	c.Must(2, "touch", "/run/enough")
+	last := c.WaitJob(2, "clients")
 
 	// What they have confirmed outlives their node.
-	testkit.Must(t, c.Crash(c.ctx(), 2))
-	c.state(1, 2, api.Down)
-	c.user(3, redis+"; rm /srv/pg/postmaster.pid; "+startPG)
-	c.userSees(3, "redis-cli -s /run/redis ping", "PONG")
-	if got := c.user(3, "redis-cli -s /run/redis get n; "+psql+"-c 'select count(*) from t'"); got != last+"\n"+last {
+	testkit.Must(t, c.Crash(c.Context(), 2))
+	c.WaitState(1, 2, api.Down)
+	c.Script(3, redis+"; rm /srv/pg/postmaster.pid; "+startPG)
+	c.WaitOutput(3, "redis-cli -s /run/redis ping", "PONG")
+	if got := c.Script(3, "redis-cli -s /run/redis get n; "+psql+"-c 'select count(*) from t'"); got != last+"\n"+last {
 		t.Errorf("they have %q, and %s were confirmed", got, last)
 	}
-	c.user(3, pg+"pg_ctl -D /srv/pg -w stop; "+pg+"pg_checksums -D /srv/pg")
+	c.Script(3, pg+"pg_ctl -D /srv/pg -w stop; "+pg+"pg_checksums -D /srv/pg")
 }
 
 // TestCFSFaults: a program writes while daemons are killed, and the node of the server is cut off, crashes and reboots.
 func TestCFSFaults(t *testing.T) {
-	c := longCFS(t, 3)
-	c.user(2, ": >/srv/count")
-	c.behind(2, "counting", counting)
+	c := harness.StartLongCFS(t, 3)
+	c.Script(2, ": >/srv/count")
+	c.StartJob(2, "counting", harness.CounterScript)
 	for _, n := range []id.Node{1, 2} {
-		c.goesOn(3)
-		c.killRole(n, "node")
-		c.goesOn(3)
-		c.do(n, "pkill", "-9", "-P", "1", "-xf", "ssi (node|cfs)")
-		c.state(n, n, api.Up)
+		goesOn(c, 3)
+		c.KillDaemon(n, "node")
+		goesOn(c, 3)
+		c.Must(n, "pkill", "-9", "-P", "1", "-xf", "ssi (node|cfs)")
+		c.WaitState(n, n, api.Up)
 	}
-	c.goesOn(3)
-	testkit.Must(t, c.Crash(c.ctx(), 1))
+	goesOn(c, 3)
+	testkit.Must(t, c.Crash(c.Context(), 1))
 	testkit.Eventually(t, "the nodes that hang are named", func() bool {
-		out, _ := c.try(3, "cluster", "-v")
+		out, _ := c.Try(3, "cluster", "-v")
 		return strings.Contains(out, "its root hangs: the server, node 1, ")
 	})
-	testkit.Must(t, c.StartNode(c.ctx(), 1))
-	c.settle(3)
-	c.goesOn(3)
-	c.reboot(1)
-	c.goesOn(3)
-	c.counted(2, 3)
+	testkit.Must(t, c.StartNode(c.Context(), 1))
+	c.WaitSettled(3)
+	goesOn(c, 3)
+	c.Reboot(1)
+	goesOn(c, 3)
+	counted(c, 2, 3)
 
 	// What a node has written when it ends in order is there.
-	c.user(3, "head -c 20M /dev/zero >/srv/large")
-	c.reboot(3)
-	if got := c.user(2, "wc -c </srv/large"); got != "20971520" {
+	c.Script(3, "head -c 20M /dev/zero >/srv/large")
+	c.Reboot(3)
+	if got := c.Script(2, "wc -c </srv/large"); got != "20971520" {
 		t.Errorf("%s bytes of 20 MiB", got)
 	}
 }
 
 // TestCFSCutOff: a node that is declared dead while it waits for its root joins again, and sees what has changed.
 func TestCFSCutOff(t *testing.T) {
-	c := longCFS(t, 3)
-	c.user(2, "echo old >/srv/file; sync /srv/file")
-	c.behind(2, "reader", "exec 3</srv/file; until [ -e /run/now ]; do :; done; read line <&3; echo $line")
+	c := harness.StartLongCFS(t, 3)
+	c.Script(2, "echo old >/srv/file; sync /srv/file")
+	c.StartJob(2, "reader", "exec 3</srv/file; until [ -e /run/now ]; do :; done; read line <&3; echo $line")
 	for _, n := range []id.Node{1, 3} {
-		testkit.Must(t, c.Cut(c.ctx(), 2, n, false))
+		testkit.Must(t, c.Cut(c.Context(), 2, n, false))
 	}
-	c.user(1, "echo new >/srv/file")
-	c.state(1, 2, api.Down)
-	c.do(2, "touch", "/run/now")
+	c.Script(1, "echo new >/srv/file")
+	c.WaitState(1, 2, api.Down)
+	c.Must(2, "touch", "/run/now")
 	testkit.Eventually(t, "its daemon waits for the root", func() bool {
-		return strings.Contains(c.do(2, "sh", "-c", `cat /proc/$(pgrep -xf "ssi node")/task/*/wchan`), "request_wait")
+		return strings.Contains(c.Must(2, "sh", "-c", `cat /proc/$(pgrep -xf "ssi node")/task/*/wchan`), "request_wait")
 	})
-	testkit.Must(t, c.Heal(c.ctx(), 0, 0))
-	c.state(1, 2, api.Up)
-	if got := c.ends(2, "reader"); got != "new" {
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitState(1, 2, api.Up)
+	if got := c.WaitJob(2, "reader"); got != "new" {
 		t.Errorf("the node that was cut off has read %q", got)
 	}
-	c.says(2, "ssi cfs status", "evictions: 1")
-}
-
-// reboot has a node end in order, and waits until it has its root again.
-func (c *cluster) reboot(n id.Node) {
-	c.t.Helper()
-	before := strings.Count(c.console(int(n)), "the shared root")
-	c.try(n, "kill", "-INT", "1") // it may be ended itself
-	testkit.Eventually(c.t, "it is back", func() bool {
-		_, status, err := c.Console(c.ctx(), n, "sh", "-c", "test -e /run/ssi/root && ! test -e /run/ssi/ending")
-		return err == nil && status == 0 && strings.Count(c.console(int(n)), "the shared root") > before
-	})
-	c.settle(3)
+	c.WaitMatch(2, "ssi cfs status", "evictions: 1")
 }
 
 // TestCFSDisks: a disk of any node is seen by all, also one in another, until its node unmounts it.
 func TestCFSDisks(t *testing.T) {
-	c := longCFS(t, 2)
+	c := harness.StartLongCFS(t, 2)
 	for _, name := range []string{"a", "b"} {
-		c.user(2, "mknod /dev/"+name+" b "+loopDevice(t, emptyDisk(t).Path))
+		c.Script(2, "mknod /dev/"+name+" b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))
 	}
 	// A guest has copies of the mounts of node 2.
-	guest := c.user(1, "sleep 600 >/dev/null 2>&1 & until ssi migrate 2 $! >/dev/null; do :; done; echo $!")
-	c.user(2, "mkdir /srv/a; mount -o nosuid /dev/a /srv/a; mkdir /srv/a/b; mount /dev/b /srv/a/b")
-	c.userSees(1, "findmnt -no FSTYPE /srv/a/b", api.KindCFS)
-	c.stock(nil, "echo one >/srv/a/b/file; onnode 2 cat /srv/a/b/file; findmnt -no OPTIONS /srv/a; onnode 2 findmnt -no FSTYPE /srv/a",
+	guest := c.Script(1, "sleep 600 >/dev/null 2>&1 & until ssi migrate 2 $! >/dev/null; do :; done; echo $!")
+	c.Script(2, "mkdir /srv/a; mount -o nosuid /dev/a /srv/a; mkdir /srv/a/b; mount /dev/b /srv/a/b")
+	c.WaitOutput(1, "findmnt -no FSTYPE /srv/a/b", api.KindCFS)
+	c.Expect(nil, "echo one >/srv/a/b/file; onnode 2 cat /srv/a/b/file; findmnt -no OPTIONS /srv/a; onnode 2 findmnt -no FSTYPE /srv/a",
 		"^one\n.*nosuid.*\nfuse.cfs\n$")
-	c.stock(nil, "cat /proc/"+guest+"/context; awk '$2 ~ \"^/srv/a\" { print $3 }' /proc/"+guest+"/mounts", "^1\n(fuse.cfs\n){2}$")
-	c.killRole(2, "cfs")
-	c.user(1, "echo two >>/srv/a/b/file; umount /srv/a/b") // it is not this node's to end
-	c.userSees(1, "cat /srv/a/b/file", "one\ntwo")
+	c.Expect(nil, "cat /proc/"+guest+"/context; awk '$2 ~ \"^/srv/a\" { print $3 }' /proc/"+guest+"/mounts", "^1\n(fuse.cfs\n){2}$")
+	c.KillDaemon(2, "cfs")
+	c.Script(1, "echo two >>/srv/a/b/file; umount /srv/a/b") // it is not this node's to end
+	c.WaitOutput(1, "cat /srv/a/b/file", "one\ntwo")
 
-	c.user(1, "echo three >>/srv/a/b/file")
-	c.user(2, "umount /srv/a/b /srv/a")
+	c.Script(1, "echo three >>/srv/a/b/file")
+	c.Script(2, "umount /srv/a/b /srv/a")
 	for _, n := range []id.Node{1, 2} {
-		c.userSees(n, "echo $(wc -l </proc/cluster/cfs) lines", "2 lines")
+		c.WaitOutput(n, "echo $(wc -l </proc/cluster/cfs) lines", "2 lines")
 	}
-	if got := c.user(2, "mount -o x-ssi.local /dev/b /mnt; cat /mnt/file"); got != "one\ntwo\nthree" {
+	if got := c.Script(2, "mount -o x-ssi.local /dev/b /mnt; cat /mnt/file"); got != "one\ntwo\nthree" {
 		t.Errorf("the disk has %q", got)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"encoding/json"
@@ -11,6 +11,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // typed is a command line as users type it on node 1, and what it must do. An
@@ -23,31 +24,31 @@ type typed struct {
 }
 
 // check types a line, as root or with user before it.
-func (c *cluster) check(user []string, want typed) {
-	c.t.Helper()
-	got := c.run(1, "", slices.Concat(user, []string{"sh", "-c", want.line})...)
-	if got.status != want.status {
-		c.t.Errorf("%s: status %d, want %d; stderr: %s", want.line, got.status, want.status, got.stderr)
+func check(c *harness.Cluster, user []string, want typed) {
+	c.T.Helper()
+	got := c.RunConsole(1, "", slices.Concat(user, []string{"sh", "-c", want.line})...)
+	if got.Status != want.status {
+		c.T.Errorf("%s: status %d, want %d; stderr: %s", want.line, got.Status, want.status, got.Stderr)
 	}
-	for _, s := range []struct{ what, text, pattern string }{{"stdout", got.stdout, want.stdout}, {"stderr", got.stderr, want.stderr}} {
+	for _, s := range []struct{ what, text, pattern string }{{"stdout", got.Stdout, want.stdout}, {"stderr", got.Stderr, want.stderr}} {
 		if s.pattern == "" && s.text != "" || !regexp.MustCompile(s.pattern).MatchString(s.text) {
-			c.t.Errorf("%s: %s is %q, want a match of %q", want.line, s.what, s.text, s.pattern)
+			c.T.Errorf("%s: %s is %q, want a match of %q", want.line, s.what, s.text, s.pattern)
 		}
 	}
 }
 
 // commandLab is three nodes, the second of class web.
-func commandLab(t *testing.T) *cluster {
+func commandLab(t *testing.T) *harness.Cluster {
 	t.Helper()
-	c := start(t, 3)
-	c.do(2, "sh", "-c", `echo 'classes = ["web"]' >/etc/ssi/ssi.toml`)
-	testkit.Must(c.t, c.Crash(c.ctx(), 2))
-	testkit.Must(c.t, c.StartNode(c.ctx(), 2))
-	c.await(1, "the class of node 2", func(s *api.ClusterStatus) bool {
+	c := harness.Start(t, 3)
+	c.Must(2, "sh", "-c", `echo 'classes = ["web"]' >/etc/ssi/ssi.toml`)
+	testkit.Must(c.T, c.Crash(c.Context(), 2))
+	testkit.Must(c.T, c.StartNode(c.Context(), 2))
+	c.WaitStatus(1, "the class of node 2", func(s *api.ClusterStatus) bool {
 		n, _ := s.Find(2)
 		return n.State == api.Up && slices.Contains(n.Classes, "web")
 	})
-	c.await(2, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
+	c.WaitStatus(2, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
 	return c
 }
 
@@ -55,7 +56,7 @@ func commandLab(t *testing.T) *cluster {
 func TestCommands(t *testing.T) {
 	t.Parallel()
 	c := commandLab(t)
-	c.do(1, "sh", "-c", "sleep 1000 >/dev/null 2>&1 </dev/null & echo $! >/run/sleeper")
+	c.Must(1, "sh", "-c", "sleep 1000 >/dev/null 2>&1 </dev/null & echo $! >/run/sleeper")
 
 	reading := []typed{
 		{"cluster", 0, `(?s)^NODE +NAME +STATE +INIT +ROLE +LOAD +ADDRESS +SINCE\n1 \* +node1 +UP .*\n2 +node2 +UP .*\n3 +node3 +UP [^\n]*\n$`, ``},
@@ -150,44 +151,44 @@ func TestCommands(t *testing.T) {
 		{"echo ssi1-x | cluster join node2", 1, ``, `token|node 1`},
 	}
 	for _, w := range reading {
-		c.check(nil, w)
+		check(c, nil, w)
 	}
 
 	// A user reads the same.
 	for _, w := range reading {
 		if !strings.Contains(w.line, "doctor") { // it warns of what it may not examine
-			c.check(nobody, w)
+			check(c, harness.Nobody(), w)
 		}
 	}
 	for _, line := range []string{
 		"clreg put /x y", "clreg cas /x 0 y", "clreg del /x", "clreg lease grant 1h", "cluster token", "cluster revoke 2",
 		"cluster force --yes", "cluster rejoin", "clusternode_setstate 2 SHUTDOWN", "clusternode_shutdown -h now",
 	} {
-		c.check(nobody, typed{line, 1, ``, `only root may do this\n$`})
+		check(c, harness.Nobody(), typed{line, 1, ``, `only root may do this\n$`})
 	}
 	for _, line := range []string{"ssi kill -0 $(cat /run/sleeper)", "ssi kill --node 2 1"} {
-		c.check(nobody, typed{line, 1, ``, `Operation not permitted\n$`})
+		check(c, harness.Nobody(), typed{line, 1, ``, `Operation not permitted\n$`})
 	}
 
 	for _, w := range writing {
-		c.check(nil, w)
+		check(c, nil, w)
 	}
-	c.awaitProcesses(1, "sleep 1000", 0)
+	awaitProcesses(c, 1, "sleep 1000", 0)
 }
 
 // TestCommandsJSON: what --json prints is one JSON document.
 func TestCommandsJSON(t *testing.T) {
 	t.Parallel()
 	c := commandLab(t)
-	c.do(1, "clreg", "put", "/j", "x")
+	c.Must(1, "clreg", "put", "/j", "x")
 	for _, line := range []string{
 		"cluster --json", "cluster history --json", "cluster token --json", "clusternode_getstate 2 --json", "loads --json",
 		"ssi ps --json", "ssi ps -e --json", "ssi ps --node 2 --json", "where_pid --json 1", "clreg get --json /j", "clreg ls --json", "ssi version --json", "ssi doctor --json",
 	} {
-		got := c.run(1, "", "sh", "-c", line)
+		got := c.RunConsole(1, "", "sh", "-c", line)
 		var v any
-		if err := json.Unmarshal([]byte(got.stdout), &v); err != nil {
-			t.Errorf("%s: status %d, %v: %q", line, got.status, err, got.stdout)
+		if err := json.Unmarshal([]byte(got.Stdout), &v); err != nil {
+			t.Errorf("%s: status %d, %v: %q", line, got.Status, err, got.Stdout)
 		}
 	}
 }
@@ -196,76 +197,76 @@ func TestCommandsJSON(t *testing.T) {
 // nothing on stderr.
 func TestHelp(t *testing.T) {
 	t.Parallel()
-	c := start(t, 1)
-	overview := c.do(1, "ssi", "help")
+	c := harness.Start(t, 1)
+	overview := c.Must(1, "ssi", "help")
 	names := regexp.MustCompile(`(?m)^  ([a-z_]+) {2,}`).FindAllStringSubmatch(overview, -1)
 	if len(names) < 25 {
 		t.Errorf("the overview names %d commands:\n%s", len(names), overview)
 	}
 	for _, m := range names {
-		got := c.run(1, "", "env", "SSI_SOCKET=/nowhere", "ssi", "help", m[1])
-		if got.status != 0 || got.stderr != "" || !strings.HasPrefix(got.stdout, m[1]+" - ") {
+		got := c.RunConsole(1, "", "env", "SSI_SOCKET=/nowhere", "ssi", "help", m[1])
+		if got.Status != 0 || got.Stderr != "" || !strings.HasPrefix(got.Stdout, m[1]+" - ") {
 			t.Errorf("ssi help %s: %+v", m[1], got)
 		}
 	}
 	for _, line := range []string{"cluster", "onnode 1 true", "onall true", "loads", "ssi ps", "clreg get /x", "where_pid 1", "ssi kill -0 99999"} {
-		got := c.run(1, "", "sh", "-c", "SSI_SOCKET=/nowhere "+line)
-		if got.status == 0 || !strings.Contains(got.stderr, "no ssi daemon on this machine") {
+		got := c.RunConsole(1, "", "sh", "-c", "SSI_SOCKET=/nowhere "+line)
+		if got.Status == 0 || !strings.Contains(got.Stderr, "no ssi daemon on this machine") {
 			t.Errorf("%s without a daemon: %+v", line, got)
 		}
-		oneLine(t, line+" without a daemon", got.stderr)
+		harness.ExpectOneLine(t, line+" without a daemon", got.Stderr)
 	}
 }
 
 // TestWatches: what follows the cluster tells what happens, line by line.
 func TestWatches(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	c.do(2, "sh", "-c", "clreg watch /w >/run/keys & cluster events >/run/events & cluster events --json >/run/events.json & true")
-	testkit.Eventually(c.t, "the watches run", func() bool {
-		out, _ := c.try(2, "sh", "-c", "ls -l /proc/[0-9]*/fd 2>/dev/null | grep -c 'socket:' ; wc -l </run/keys")
+	c := harness.Start(t, 2)
+	c.Must(2, "sh", "-c", "clreg watch /w >/run/keys & cluster events >/run/events & cluster events --json >/run/events.json & true")
+	testkit.Eventually(c.T, "the watches run", func() bool {
+		out, _ := c.Try(2, "sh", "-c", "ls -l /proc/[0-9]*/fd 2>/dev/null | grep -c 'socket:' ; wc -l </run/keys")
 		return strings.HasSuffix(strings.TrimSpace(out), "\n1")
 	})
-	c.do(1, "clreg", "put", "/w/a", "value")
-	c.do(1, "clreg", "put", "/elsewhere", "value")
-	c.do(1, "clreg", "del", "/w/a")
-	testkit.Eventually(c.t, "both changes", func() bool {
-		out := c.do(2, "tail", "-n", "+2", "/run/keys")
+	c.Must(1, "clreg", "put", "/w/a", "value")
+	c.Must(1, "clreg", "put", "/elsewhere", "value")
+	c.Must(1, "clreg", "del", "/w/a")
+	testkit.Eventually(c.T, "both changes", func() bool {
+		out := c.Must(2, "tail", "-n", "+2", "/run/keys")
 		return regexp.MustCompile(`^\d+ put /w/a value\n\d+ del /w/a\n$`).MatchString(out)
 	})
 	for _, state := range []string{"SHUTDOWN", "UP"} { // the first may come before the watch began
-		c.do(1, "clusternode_setstate", "1", state)
+		c.Must(1, "clusternode_setstate", "1", state)
 	}
-	testkit.Eventually(c.t, "the transitions", func() bool {
-		return strings.Contains(c.do(2, "cat", "/run/events"), "node 1 SHUTDOWN -> UP") &&
-			strings.Contains(c.do(2, "cat", "/run/events.json"), `"SHUTDOWN"`)
+	testkit.Eventually(c.T, "the transitions", func() bool {
+		return strings.Contains(c.Must(2, "cat", "/run/events"), "node 1 SHUTDOWN -> UP") &&
+			strings.Contains(c.Must(2, "cat", "/run/events.json"), `"SHUTDOWN"`)
 	})
 }
 
 // TestUserRunsElsewhere: a command on another node has what its user has here.
 func TestUserRunsElsewhere(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
+	c := harness.Start(t, 2)
 	script := `id -u; id -g; id -G; umask; ulimit -Sn; ulimit -c; nice; pwd; printf '%s\n' "$WORDS"; test -t 0; echo $?`
 	setting := `umask 027; ulimit -Sn 77; ulimit -c 0; cd /usr/share; export WORDS='two words
 and a line'; `
 	user := []string{"setpriv", "--reuid", "1234", "--regid", "2345", "--groups", "2345,7,4000000", "nice", "-n", "7"}
-	here := c.run(1, "", append(user, "sh", "-c", setting+script)...)
-	there := c.run(1, "", append(user, "sh", "-c", setting+`onnode 2 sh -c '`+strings.ReplaceAll(script, "'", `'\''`)+`'; exit $?`)...) // without exit, sh would become onnode
-	if here != there || here.status != 0 || !strings.HasPrefix(here.stdout, "1234\n2345\n2345 7 4000000\n0027\n77\n0\n7\n/usr/share\ntwo words\n") {
+	here := c.RunConsole(1, "", append(user, "sh", "-c", setting+script)...)
+	there := c.RunConsole(1, "", append(user, "sh", "-c", setting+`onnode 2 sh -c '`+strings.ReplaceAll(script, "'", `'\''`)+`'; exit $?`)...) // without exit, sh would become onnode
+	if here != there || here.Status != 0 || !strings.HasPrefix(here.Stdout, "1234\n2345\n2345 7 4000000\n0027\n77\n0\n7\n/usr/share\ntwo words\n") {
 		t.Errorf("here:\n%+v\nthere:\n%+v", here, there)
 	}
 	// What a user must not be able to do here, it cannot do there.
-	got := c.run(1, "", slices.Concat(nobody, []string{"onnode", "2", "sh", "-c", "cat /var/lib/ssi/node.key /etc/shadow; kill -0 1; ssi kill -0 1; echo x >/etc/x; id -u"})...)
-	if got.stdout != "65534\n" || strings.Count(got.stderr, "denied")+strings.Count(got.stderr, "not permitted") != 5 {
+	got := c.RunConsole(1, "", slices.Concat(harness.Nobody(), []string{"onnode", "2", "sh", "-c", "cat /var/lib/ssi/node.key /etc/shadow; kill -0 1; ssi kill -0 1; echo x >/etc/x; id -u"})...)
+	if got.Stdout != "65534\n" || strings.Count(got.Stderr, "denied")+strings.Count(got.Stderr, "not permitted") != 5 {
 		t.Errorf("as nobody on node 2: %+v", got)
 	}
 	for _, n := range []id.Node{1, 2} {
-		got := c.run(1, "", "sh", "-c", fmt.Sprintf("mkdir -p /tmp/only-here && cd /tmp/only-here && onnode %d pwd", n))
+		got := c.RunConsole(1, "", "sh", "-c", fmt.Sprintf("mkdir -p /tmp/only-here && cd /tmp/only-here && onnode %d pwd", n))
 		switch {
-		case n == 1 && got.stdout != "/tmp/only-here\n":
+		case n == 1 && got.Stdout != "/tmp/only-here\n":
 			t.Errorf("a directory on the same node: %+v", got)
-		case n == 2 && (got.status != 126 || !strings.Contains(got.stderr, "/tmp/only-here")):
+		case n == 2 && (got.Status != 126 || !strings.Contains(got.Stderr, "/tmp/only-here")):
 			t.Errorf("a directory that the other node lacks: %+v", got)
 		}
 	}

@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"bytes"
@@ -10,15 +10,16 @@ import (
 	"sync"
 	"testing"
 
-	"ssi/internal/testkit"
-
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // ssiLab runs `ssi lab` on this machine, as a user does.
-func ssiLab(t *testing.T, stdin string, args ...string) result {
+func ssiLab(t *testing.T, stdin string, args ...string) harness.Result {
 	t.Helper()
-	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), binary, append([]string{"lab"}, args...)...)
+	cmd := exec.CommandContext(context.WithoutCancel(t.Context()), harness.Binary(), append([]string{"lab"}, args...)...)
 	var out, errs bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader(stdin), &out, &errs
 	err := cmd.Run()
@@ -30,7 +31,7 @@ func ssiLab(t *testing.T, stdin string, args ...string) result {
 	if status < 0 {
 		status = 128 + int(cmd.ProcessState.Sys().(interface{ Signal() unix.Signal }).Signal())
 	}
-	return result{out.String(), errs.String(), status}
+	return harness.Result{Stdout: out.String(), Stderr: errs.String(), Status: status}
 }
 
 // leftovers is what of labs with this prefix is left on the machine.
@@ -61,9 +62,9 @@ func leftovers(t *testing.T, prefix string) (left []string) {
 // what it runs, and it leaves nothing.
 func TestLabRun(t *testing.T) {
 	t.Parallel()
-	name := "TestLabRun" + unique()
+	name := "TestLabRun" + harness.UniqueSuffix()
 	got := ssiLab(t, "some input\n", "run", "--name", name, "-n", "3", "--", "sh", "-c", "cat; clusternode_num; onall uname -n | sort; echo on stderr >&2; exit 42")
-	if (got != result{"some input\n1\nnode1: node1\nnode2: node2\nnode3: node3\n", "on stderr\n", 42}) {
+	if (got != harness.Result{Stdout: "some input\n1\nnode1: node1\nnode2: node2\nnode3: node3\n", Stderr: "on stderr\n", Status: 42}) {
 		t.Errorf("lab run: %+v", got)
 	}
 	for _, test := range []struct {
@@ -78,7 +79,7 @@ func TestLabRun(t *testing.T) {
 		{[]string{"exec", "--name", "none", "1", "true"}, 255, "none"},
 	} {
 		got := ssiLab(t, "", test.args...)
-		if got.status != test.status || !strings.Contains(got.stderr, test.says) || got.stdout != "" {
+		if got.Status != test.status || !strings.Contains(got.Stderr, test.says) || got.Stdout != "" {
 			t.Errorf("ssi lab %v: %+v", test.args, got)
 		}
 	}
@@ -91,7 +92,7 @@ func TestLabRun(t *testing.T) {
 // cluster; one is crashed and ended, the other does not notice.
 func TestTwoLabs(t *testing.T) {
 	t.Parallel()
-	names := []string{"TwoLabs-a" + unique(), "TwoLabs-b" + unique()}
+	names := []string{"TwoLabs-a" + harness.UniqueSuffix(), "TwoLabs-b" + harness.UniqueSuffix()}
 	t.Cleanup(func() {
 		for _, name := range names {
 			ssiLab(t, "", "down", "--name", name)
@@ -100,7 +101,7 @@ func TestTwoLabs(t *testing.T) {
 	var both sync.WaitGroup
 	for _, name := range names {
 		both.Go(func() {
-			if got := ssiLab(t, "", "up", "--name", name, "-n", "2", "--timeout", "60s"); got.status != 0 {
+			if got := ssiLab(t, "", "up", "--name", name, "-n", "2", "--timeout", "60s"); got.Status != 0 {
 				t.Errorf("lab up: %+v", got)
 			}
 		})
@@ -109,22 +110,22 @@ func TestTwoLabs(t *testing.T) {
 	for _, name := range names {
 		ssiLab(t, "", "exec", "--name", name, "1", "clreg", "put", "-q", "/lab", name)
 	}
-	if got := ssiLab(t, "", "crash", "--name", names[0], "1"); got.status != 0 {
+	if got := ssiLab(t, "", "crash", "--name", names[0], "1"); got.Status != 0 {
 		t.Errorf("lab crash: %+v", got)
 	}
-	if got := ssiLab(t, "", "status", "--name", names[0]); got.status != 0 || !strings.Contains(got.stdout, "off") {
+	if got := ssiLab(t, "", "status", "--name", names[0]); got.Status != 0 || !strings.Contains(got.Stdout, "off") {
 		t.Errorf("lab status: %+v", got)
 	}
-	if got := ssiLab(t, "", "exec", "--name", names[1], "2", "sh", "-c", "clreg get /lab; onnode 1 clustername"); (got != result{names[1] + "\n" + names[1] + "\n", "", 0}) {
+	if got := ssiLab(t, "", "exec", "--name", names[1], "2", "sh", "-c", "clreg get /lab; onnode 1 clustername"); (got != harness.Result{Stdout: names[1] + "\n" + names[1] + "\n", Stderr: "", Status: 0}) {
 		t.Errorf("the other lab: %+v", got)
 	}
-	if got := ssiLab(t, "", "down", "--name", names[0]); got.status != 0 {
+	if got := ssiLab(t, "", "down", "--name", names[0]); got.Status != 0 {
 		t.Errorf("lab down: %+v", got)
 	}
 	if left := leftovers(t, names[0]); left != nil {
 		t.Errorf("left: %q", left)
 	}
-	if got := ssiLab(t, "to node 2\n", "exec", "--name", names[1], "1", "onnode", "2", "cat"); (got != result{"to node 2\n", "", 0}) {
+	if got := ssiLab(t, "to node 2\n", "exec", "--name", names[1], "1", "onnode", "2", "cat"); (got != harness.Result{Stdout: "to node 2\n", Stderr: "", Status: 0}) {
 		t.Errorf("the other lab after the end of the first: %+v", got)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"context"
@@ -15,6 +15,7 @@ import (
 	"ssi/internal/lincheck"
 	"ssi/internal/retry"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestLinearizable lets clients on all nodes read and write few keys while nodes
@@ -22,7 +23,7 @@ import (
 // told must be linearizable.
 func TestLinearizable(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
+	c := harness.Start(t, 3)
 	seed := uint64(time.Now().UnixNano())
 	t.Logf("seed %d (the schedule of faults; the nodes' own timing is not replayed)", seed)
 	rng := rand.New(rand.NewPCG(seed, 0))
@@ -44,23 +45,23 @@ func TestLinearizable(t *testing.T) {
 		a, b := n%3+1, (n+1)%3+1
 		switch rng.IntN(4) {
 		case 0:
-			testkit.Must(c.t, c.Crash(c.ctx(), n))
-			c.state(a, n, api.Down)
-			testkit.Must(c.t, c.StartNode(c.ctx(), n))
+			testkit.Must(c.T, c.Crash(c.Context(), n))
+			c.WaitState(a, n, api.Down)
+			testkit.Must(c.T, c.StartNode(c.Context(), n))
 		case 1:
 			oneWay := rng.IntN(2) == 0
-			testkit.Must(c.t, c.Cut(c.ctx(), n, a, oneWay))
-			testkit.Must(c.t, c.Cut(c.ctx(), n, b, oneWay))
-			c.state(a, n, api.Down)
-			testkit.Must(c.t, c.Heal(c.ctx(), 0, 0))
+			testkit.Must(c.T, c.Cut(c.Context(), n, a, oneWay))
+			testkit.Must(c.T, c.Cut(c.Context(), n, b, oneWay))
+			c.WaitState(a, n, api.Down)
+			testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
 		case 2:
-			testkit.Must(c.t, c.Pause(c.ctx(), n))
-			c.state(a, n, api.Down)
-			testkit.Must(c.t, c.Resume(c.ctx(), n))
+			testkit.Must(c.T, c.Pause(c.Context(), n))
+			c.WaitState(a, n, api.Down)
+			testkit.Must(c.T, c.Resume(c.Context(), n))
 		case 3:
-			_, _ = c.try(n, "pkill", "-9", "-xf", "ssi node")
+			_, _ = c.Try(n, "pkill", "-9", "-xf", "ssi node")
 		}
-		c.await(a, "everyone UP", func(s *api.ClusterStatus) bool {
+		c.WaitStatus(a, "everyone UP", func(s *api.ClusterStatus) bool {
 			for _, node := range s.Nodes {
 				if node.State != api.Up {
 					return false
@@ -72,11 +73,11 @@ func TestLinearizable(t *testing.T) {
 	stop()
 	clients.Wait()
 	checkLinearizable(t, rec)
-	checkHistories(c, 1, 2, 3)
+	harness.CheckHistories(c, 1, 2, 3)
 }
 
 // client does one operation after the other at node i%3+1.
-func client(ctx context.Context, c *cluster, rec *lincheck.Recorder, i int, rng *rand.Rand) {
+func client(ctx context.Context, c *harness.Cluster, rec *lincheck.Recorder, i int, rng *rand.Rand) {
 	n := id.Node(i%3 + 1)
 	var conn *api.Client
 	defer func() {

@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"os"
@@ -7,12 +7,13 @@ import (
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestManualCommands runs the console blocks of the manual. Where a block shows output, the command must print it.
 func TestManualCommands(t *testing.T) {
 	t.Parallel()
-	name := "TestManual" + unique()
+	name := "TestManual" + harness.UniqueSuffix()
 	t.Cleanup(func() { ssiLab(t, "", "down", "--name", name) })
 	block, lab := regexp.MustCompile("(?s)```console\n# (.*?)\n```"), regexp.MustCompile(`^\./ssi lab (\w+)`)
 	for _, page := range []string{"../README.md", "../docs/tutorial.md"} {
@@ -25,7 +26,7 @@ func TestManualCommands(t *testing.T) {
 		for _, b := range blocks {
 			for step := range strings.SplitSeq(b[1], "\n# ") {
 				command, want, _ := strings.Cut(step, "\n")
-				got := besideLab(t, "/", lab.ReplaceAllString(command, "$$ssi lab $1 --name "+name))
+				got := harness.HostScript(t, "/", lab.ReplaceAllString(command, "$$ssi lab $1 --name "+name))
 				if want != "" && got != want {
 					t.Fatalf("%s: %s prints %q, want %q", page, command, got, want)
 				}

@@ -1,9 +1,10 @@
-package test
+package cluster_test
 
 import (
 	"testing"
 
 	"ssi/internal/api"
+	"ssi/test/harness"
 )
 
 // TestNamesAndDrain: a machine that joins by the host name of another gets a name of
@@ -11,31 +12,31 @@ import (
 // cluster with it; a node in SHUTDOWN takes no work of others.
 func TestNamesAndDrain(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
+	c := harness.Start(t, 3)
 	rejoin := func(args ...string) {
 		t.Helper()
-		c.do(1, "cluster", "revoke", "3")
-		c.await(1, "node 3 is forgotten", func(s *api.ClusterStatus) bool { _, known := s.Find(3); return !known })
+		c.Must(1, "cluster", "revoke", "3")
+		c.WaitStatus(1, "node 3 is forgotten", func(s *api.ClusterStatus) bool { _, known := s.Find(3); return !known })
 		join := append([]string{"sh", "-c", `sed -i /^name/d /etc/ssi/ssi.toml; hostname node1; printf %s "$0" | cluster join --force "$@"`,
-			c.token(api.TokenParams{Node: 3})}, args...)
-		c.do(3, append(join, "10.85.0.1")...)
-		c.state(1, 3, api.Up)
+			c.JoinToken(api.TokenParams{Node: 3})}, args...)
+		c.Must(3, append(join, "10.85.0.1")...)
+		c.WaitState(1, 3, api.Up)
 	}
 	rejoin()
-	if got := c.do(1, "onnode", "node1-3", "clusternode_num"); got != "3\n" {
+	if got := c.Must(1, "onnode", "node1-3", "clusternode_num"); got != "3\n" {
 		t.Errorf("node1-3 is node %q", got)
 	}
 	rejoin("--name", "db9")
-	if got := c.do(1, "onnode", "db9", "clusternode_num"); got != "3\n" {
+	if got := c.Must(1, "onnode", "db9", "clusternode_num"); got != "3\n" {
 		t.Errorf("db9 is node %q", got)
 	}
 
-	c.do(1, "clusternode_setstate", "db9", "SHUTDOWN")
-	c.state(3, 3, api.Shutdown)
-	c.fails(1, 255, []string{"node 3: it is SHUTDOWN and takes no new work"}, "onnode", "db9", "true")
-	c.do(3, "onnode", "3", "true") // its own users go on, also to others
-	c.do(3, "onnode", "1", "true")
-	c.do(1, "clusternode_setstate", "3", "UP")
-	c.state(3, 3, api.Up)
-	c.do(1, "onnode", "db9", "true")
+	c.Must(1, "clusternode_setstate", "db9", "SHUTDOWN")
+	c.WaitState(3, 3, api.Shutdown)
+	c.MustFail(1, 255, []string{"node 3: it is SHUTDOWN and takes no new work"}, "onnode", "db9", "true")
+	c.Must(3, "onnode", "3", "true") // its own users go on, also to others
+	c.Must(3, "onnode", "1", "true")
+	c.Must(1, "clusternode_setstate", "3", "UP")
+	c.WaitState(3, 3, api.Up)
+	c.Must(1, "onnode", "db9", "true")
 }

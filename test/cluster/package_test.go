@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"os"

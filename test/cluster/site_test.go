@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"fmt"
@@ -9,6 +9,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // everywhere does something with each node at the same time.
@@ -20,68 +21,45 @@ func everywhere(nodes []id.Node, do func(id.Node)) {
 	wg.Wait()
 }
 
-func first(n int) (nodes []id.Node) {
-	for i := range n {
-		nodes = append(nodes, id.Node(i+1))
-	}
-	return nodes
-}
-
-// whole waits until all of these nodes serve and see each other UP, with one
-// init.
-func (c *cluster) whole(nodes []id.Node) {
-	c.t.Helper()
-	for _, n := range nodes {
-		c.await(n, fmt.Sprintf("nodes %v UP and serving", nodes), func(s *api.ClusterStatus) bool {
-			for _, other := range nodes {
-				if info, _ := s.Find(other); info.State != api.Up {
-					return false
-				}
-			}
-			return s.Serving && s.InitNode != 0
-		})
-	}
-}
-
 // TestSitePowerCut cuts the power of all nodes at once and restores it: the
 // cluster comes back by itself with all it had acknowledged.
 func TestSitePowerCut(t *testing.T) {
 	t.Parallel()
-	c := start(t, 5)
-	nodes := first(5)
+	c := harness.Start(t, 5)
+	nodes := harness.FirstNodes(5)
 	rounds := 2
 	if testing.Short() {
 		rounds = 1
 	}
 	for round := range rounds {
 		for _, n := range nodes {
-			c.do(n, "clreg", "put", fmt.Sprintf("/site/%d/%s", round, n), fmt.Sprintf("round %d", round))
+			c.Must(n, "clreg", "put", fmt.Sprintf("/site/%d/%s", round, n), fmt.Sprintf("round %d", round))
 		}
 		everywhere(nodes, func(n id.Node) {
-			if err := c.Crash(c.ctx(), n); err != nil {
+			if err := c.Crash(c.Context(), n); err != nil {
 				t.Error(err)
 			}
 		})
 		everywhere(nodes, func(n id.Node) {
-			if err := c.StartNode(c.ctx(), n); err != nil {
+			if err := c.StartNode(c.Context(), n); err != nil {
 				t.Error(err)
 			}
 		})
-		c.whole(nodes)
+		c.WaitServing(nodes)
 		for _, n := range nodes {
 			for past := range round + 1 {
 				for _, by := range nodes {
-					if got, want := c.do(n, "clreg", "get", fmt.Sprintf("/site/%d/%s", past, by)), fmt.Sprintf("round %d\n", past); got != want {
+					if got, want := c.Must(n, "clreg", "get", fmt.Sprintf("/site/%d/%s", past, by)), fmt.Sprintf("round %d\n", past); got != want {
 						t.Fatalf("after the power cut node %d reads %q, want %q", n, got, want)
 					}
 				}
 			}
 		}
-		if got := c.do(1, "onall", "--no-prefix", "clusternode_num"); strings.Count(got, "\n") != 5 {
+		if got := c.Must(1, "onall", "--no-prefix", "clusternode_num"); strings.Count(got, "\n") != 5 {
 			t.Errorf("onall after the power cut: %q", got)
 		}
 	}
-	checkHistories(c, nodes...)
+	harness.CheckHistories(c, nodes...)
 }
 
 // TestKillAllNodeRoles kills the daemons of all nodes at once, as a bug would
@@ -89,29 +67,29 @@ func TestSitePowerCut(t *testing.T) {
 // dead who did not miss a lease.
 func TestKillAllNodeRoles(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3, profile("lan"))
-	nodes := first(3)
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	nodes := harness.FirstNodes(3)
 	for round := range 3 {
-		c.do(1, "clreg", "put", "/all", fmt.Sprint(round))
-		everywhere(nodes, func(n id.Node) { c.do(n, "pkill", "-9", "-xf", "ssi node") })
-		c.whole(nodes)
+		c.Must(1, "clreg", "put", "/all", fmt.Sprint(round))
+		everywhere(nodes, func(n id.Node) { c.Must(n, "pkill", "-9", "-xf", "ssi node") })
+		c.WaitServing(nodes)
 		for _, n := range nodes {
-			if got := c.do(n, "clreg", "get", "/all"); got != fmt.Sprintf("%d\n", round) {
+			if got := c.Must(n, "clreg", "get", "/all"); got != fmt.Sprintf("%d\n", round) {
 				t.Errorf("round %d: node %d reads %q", round, n, got)
 			}
-			c.do(n, "onnode", (n%3 + 1).String(), "true")
+			c.Must(n, "onnode", (n%3 + 1).String(), "true")
 		}
 	}
-	checkHistories(c, nodes...)
+	harness.CheckHistories(c, nodes...)
 }
 
 // TestVoterReplaced: of six nodes five vote; one of the five that stays away
 // is replaced, and is no voter when it comes back.
 func TestVoterReplaced(t *testing.T) {
 	t.Parallel()
-	c := start(t, 6)
+	c := harness.Start(t, 6)
 	var away, watcher id.Node
-	s := c.await(1, "five voters", func(s *api.ClusterStatus) bool { return voters(s) == 5 })
+	s := c.WaitStatus(1, "five voters", func(s *api.ClusterStatus) bool { return harness.CountVoters(s) == 5 })
 	for _, n := range s.Nodes {
 		switch {
 		case n.Role == api.RoleVoter && n.Node != s.InitNode:
@@ -120,24 +98,24 @@ func TestVoterReplaced(t *testing.T) {
 			watcher = n.Node
 		}
 	}
-	c.do(watcher, "clreg", "put", "/voters", "five")
-	testkit.Must(c.t, c.Crash(c.ctx(), away))
+	c.Must(watcher, "clreg", "put", "/voters", "five")
+	testkit.Must(c.T, c.Crash(c.Context(), away))
 	votes := func(s *api.ClusterStatus, n id.Node) bool {
 		info, _ := s.Find(n)
 		return info.Role == api.RoleVoter
 	}
-	s = c.await(watcher, "another voter in its place", func(s *api.ClusterStatus) bool { return voters(s) == 5 && !votes(s, away) })
-	testkit.Must(c.t, c.StartNode(c.ctx(), away))
-	c.whole(first(6))
+	s = c.WaitStatus(watcher, "another voter in its place", func(s *api.ClusterStatus) bool { return harness.CountVoters(s) == 5 && !votes(s, away) })
+	testkit.Must(c.T, c.StartNode(c.Context(), away))
+	c.WaitServing(harness.FirstNodes(6))
 	// The new five are enough without it, and without the first init too.
 	for _, n := range s.Nodes {
 		if votes(s, n.Node) && n.Node != watcher {
-			testkit.Must(c.t, c.Crash(c.ctx(), watcher))
-			c.state(n.Node, watcher, api.Down)
-			if got := c.do(n.Node, "clreg", "get", "/voters"); got != "five\n" {
+			testkit.Must(c.T, c.Crash(c.Context(), watcher))
+			c.WaitState(n.Node, watcher, api.Down)
+			if got := c.Must(n.Node, "clreg", "get", "/voters"); got != "five\n" {
 				t.Errorf("a new voter reads %q", got)
 			}
-			checkHistories(c, n.Node, away)
+			harness.CheckHistories(c, n.Node, away)
 			return
 		}
 	}
@@ -150,24 +128,24 @@ func TestEmptyDisk(t *testing.T) {
 	t.Parallel()
 	for _, n := range []id.Node{1, 3} {
 		t.Run(n.String(), func(t *testing.T) {
-			c := start(t, 3)
-			c.do(2, "clreg", "put", "/disk", "before")
+			c := harness.Start(t, 3)
+			c.Must(2, "clreg", "put", "/disk", "before")
 			// PID 1 would start the daemon again: the log goes while the daemon is
 			// frozen, and the power before it can notice.
-			c.do(n, "sh", "-c", "pkill -STOP -xf 'ssi node'; rm -rf /var/lib/ssi/raft")
-			testkit.Must(c.t, c.Crash(c.ctx(), n))
-			c.state(2, n, api.Down)
-			c.do(2, "clreg", "put", "/disk", "while away")
-			testkit.Must(c.t, c.StartNode(c.ctx(), n))
-			c.whole(first(3))
-			if got := c.do(n, "clreg", "get", "/disk"); got != "while away\n" {
+			c.Must(n, "sh", "-c", "pkill -STOP -xf 'ssi node'; rm -rf /var/lib/ssi/raft")
+			testkit.Must(c.T, c.Crash(c.Context(), n))
+			c.WaitState(2, n, api.Down)
+			c.Must(2, "clreg", "put", "/disk", "while away")
+			testkit.Must(c.T, c.StartNode(c.Context(), n))
+			c.WaitServing(harness.FirstNodes(3))
+			if got := c.Must(n, "clreg", "get", "/disk"); got != "while away\n" {
 				t.Errorf("node %d has an empty disk and reads %q", n, got)
 			}
-			c.do(n, "clreg", "put", "/disk", "after")
-			if got := c.do(2, "clreg", "get", "/disk"); got != "after\n" {
+			c.Must(n, "clreg", "put", "/disk", "after")
+			if got := c.Must(2, "clreg", "get", "/disk"); got != "after\n" {
 				t.Errorf("node 2 reads %q", got)
 			}
-			checkHistories(c, 1, 2, 3)
+			harness.CheckHistories(c, 1, 2, 3)
 		})
 	}
 }

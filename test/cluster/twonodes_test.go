@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"strings"
@@ -7,21 +7,22 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestOneNode: one node alone is a cluster.
 func TestOneNode(t *testing.T) {
 	t.Parallel()
-	c := start(t, 1)
-	c.do(1, "clreg", "put", "/a", "1")
-	if got := c.do(1, "onnode", "1", "echo", "hello"); got != "hello\n" {
+	c := harness.Start(t, 1)
+	c.Must(1, "clreg", "put", "/a", "1")
+	if got := c.Must(1, "onnode", "1", "echo", "hello"); got != "hello\n" {
 		t.Errorf("onnode 1 said %q", got)
 	}
-	testkit.Must(c.t, c.Crash(c.ctx(), 1))
-	testkit.Must(c.t, c.StartNode(c.ctx(), 1))
-	c.state(1, 1, api.Up)
-	c.await(1, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
-	if got := c.do(1, "clreg", "get", "/a"); got != "1\n" {
+	testkit.Must(c.T, c.Crash(c.Context(), 1))
+	testkit.Must(c.T, c.StartNode(c.Context(), 1))
+	c.WaitState(1, 1, api.Up)
+	c.WaitStatus(1, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
+	if got := c.Must(1, "clreg", "get", "/a"); got != "1\n" {
 		t.Errorf("after a power cut /a is %q", got)
 	}
 }
@@ -30,71 +31,71 @@ func TestOneNode(t *testing.T) {
 // never becomes init by itself. When the first comes back all is well.
 func TestTwoNodesCannotDecide(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	testkit.Must(c.t, c.Crash(c.ctx(), 1))
-	s := c.await(2, "advice", func(s *api.ClusterStatus) bool { return !s.Serving && s.Advice != "" })
+	c := harness.Start(t, 2)
+	testkit.Must(c.T, c.Crash(c.Context(), 1))
+	s := c.WaitStatus(2, "advice", func(s *api.ClusterStatus) bool { return !s.Serving && s.Advice != "" })
 	for _, want := range []string{"cannot decide", "node 1", "ssi cluster force", "ssi cluster witness"} {
 		if !strings.Contains(s.Advice, want) {
 			t.Errorf("the advice lacks %q: %s", want, s.Advice)
 		}
 	}
-	c.fails(2, 1, []string{"cannot decide", "cluster force"}, "clreg", "put", "/x", "y")
-	for _, tr := range c.history(2) {
+	c.MustFail(2, 1, []string{"cannot decide", "cluster force"}, "clreg", "put", "/x", "y")
+	for _, tr := range c.History(2) {
 		if tr.Term != 0 && tr.Node == 2 {
 			t.Errorf("node 2 took init: %+v", tr)
 		}
 	}
-	testkit.Must(c.t, c.StartNode(c.ctx(), 1))
-	c.await(2, "serving again", func(s *api.ClusterStatus) bool { return s.Serving && s.InitNode != 0 })
-	c.do(2, "clreg", "put", "/x", "y")
+	testkit.Must(c.T, c.StartNode(c.Context(), 1))
+	c.WaitStatus(2, "serving again", func(s *api.ClusterStatus) bool { return s.Serving && s.InitNode != 0 })
+	c.Must(2, "clreg", "put", "/x", "y")
 }
 
 // TestForce: the operator says that the other node is off; the survivor goes on
 // alone, and the other one, when it comes back, joins again empty.
 func TestForce(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	c.do(1, "clreg", "put", "/kept", "yes")
-	c.fails(2, 1, []string{"can decide"}, "cluster", "force", "--yes")
-	testkit.Must(c.t, c.Crash(c.ctx(), 1))
-	c.await(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
-	c.do(2, "cluster", "force", "--yes")
-	c.await(2, "init here", func(s *api.ClusterStatus) bool { return s.Serving && s.InitNode == 2 })
-	if got := c.do(2, "clreg", "get", "/kept"); got != "yes\n" {
+	c := harness.Start(t, 2)
+	c.Must(1, "clreg", "put", "/kept", "yes")
+	c.MustFail(2, 1, []string{"can decide"}, "cluster", "force", "--yes")
+	testkit.Must(c.T, c.Crash(c.Context(), 1))
+	c.WaitStatus(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
+	c.Must(2, "cluster", "force", "--yes")
+	c.WaitStatus(2, "init here", func(s *api.ClusterStatus) bool { return s.Serving && s.InitNode == 2 })
+	if got := c.Must(2, "clreg", "get", "/kept"); got != "yes\n" {
 		t.Errorf("after force /kept is %q", got)
 	}
-	c.do(2, "clreg", "put", "/forced", "yes")
-	testkit.Must(c.t, c.StartNode(c.ctx(), 1))
-	c.state(2, 1, api.Up)
-	c.await(1, "init at node 2", func(s *api.ClusterStatus) bool { return s.Serving && s.InitNode == 2 })
-	if got := c.do(1, "clreg", "get", "/forced"); got != "yes\n" {
+	c.Must(2, "clreg", "put", "/forced", "yes")
+	testkit.Must(c.T, c.StartNode(c.Context(), 1))
+	c.WaitState(2, 1, api.Up)
+	c.WaitStatus(1, "init at node 2", func(s *api.ClusterStatus) bool { return s.Serving && s.InitNode == 2 })
+	if got := c.Must(1, "clreg", "get", "/forced"); got != "yes\n" {
 		t.Errorf("node 1 came back and reads %q", got)
 	}
-	checkHistories(c, 1, 2)
+	harness.CheckHistories(c, 1, 2)
 }
 
 // TestMovedNode: of two nodes one crashes and is given another address: they find each other
 // again, also when the operator had the other one go on alone.
 func TestMovedNode(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
+	c := harness.Start(t, 2)
 	for _, force := range []bool{false, true} {
 		port := map[bool]string{false: "1986", true: "1987"}[force]
-		c.do(2, "sh", "-c", `sed -i '/^listen/d; s/^addr.*/listen = ":`+port+`"\naddr = "10.85.0.2:`+port+`"/' /etc/ssi/ssi.toml`)
-		testkit.Must(c.t, c.Crash(c.ctx(), 2))
-		c.await(1, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
+		c.Must(2, "sh", "-c", `sed -i '/^listen/d; s/^addr.*/listen = ":`+port+`"\naddr = "10.85.0.2:`+port+`"/' /etc/ssi/ssi.toml`)
+		testkit.Must(c.T, c.Crash(c.Context(), 2))
+		c.WaitStatus(1, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
 		if force {
-			c.do(1, "cluster", "force", "--yes")
-			c.await(1, "serving alone", func(s *api.ClusterStatus) bool { return s.Serving })
+			c.Must(1, "cluster", "force", "--yes")
+			c.WaitStatus(1, "serving alone", func(s *api.ClusterStatus) bool { return s.Serving })
 		}
-		testkit.Must(c.t, c.StartNode(c.ctx(), 2))
+		testkit.Must(c.T, c.StartNode(c.Context(), 2))
 		for _, n := range []id.Node{1, 2} {
-			c.await(n, "both at their addresses", func(s *api.ClusterStatus) bool {
+			c.WaitStatus(n, "both at their addresses", func(s *api.ClusterStatus) bool {
 				moved, _ := s.Find(2)
 				return s.Serving && moved.State == api.Up && moved.Addr == "10.85.0.2:"+port
 			})
 		}
-		if got := c.do(1, "onnode", "2", "uname", "-n"); got != "node2\n" {
+		if got := c.Must(1, "onnode", "2", "uname", "-n"); got != "node2\n" {
 			t.Errorf("onnode to the node that moved: %q", got)
 		}
 	}

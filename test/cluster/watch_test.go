@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"encoding/json"
@@ -8,19 +8,20 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // watch follows the events of a node from now on; the stream ends with the test.
-func watch(c *cluster, n id.Node) <-chan api.ClusterEvent {
-	c.t.Helper()
-	client, err := c.Dial(c.ctx(), n)
-	testkit.Must(c.t, err)
+func watch(c *harness.Cluster, n id.Node) <-chan api.ClusterEvent {
+	c.T.Helper()
+	client, err := c.Dial(c.Context(), n)
+	testkit.Must(c.T, err)
 	events := make(chan api.ClusterEvent, 1024)
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		defer close(events)
-		_ = client.Stream(c.t.Context(), api.MethodClusterWatch, api.WatchParams{}, func(raw json.RawMessage) error {
+		_ = client.Stream(c.T.Context(), api.MethodClusterWatch, api.WatchParams{}, func(raw json.RawMessage) error {
 			var e api.ClusterEvent
 			if err := json.Unmarshal(raw, &e); err != nil {
 				return err
@@ -29,13 +30,13 @@ func watch(c *cluster, n id.Node) <-chan api.ClusterEvent {
 			return nil
 		})
 	}()
-	c.t.Cleanup(func() {
+	c.T.Cleanup(func() {
 		_ = client.Close()
 		<-done
 	})
 	// The stream runs once the daemon answers another call made after it: the
 	// handlers start in order.
-	c.await(n, "an answer", func(*api.ClusterStatus) bool { return true })
+	c.WaitStatus(n, "an answer", func(*api.ClusterStatus) bool { return true })
 	return events
 }
 

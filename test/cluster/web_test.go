@@ -1,4 +1,4 @@
-package test
+package cluster_test
 
 import (
 	"context"
@@ -14,17 +14,18 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // startWeb makes a lab with something of all that the web view shows, and turns that on.
-func startWeb(t *testing.T) *cluster {
+func startWeb(t *testing.T) *harness.Cluster {
 	t.Helper()
-	c := startCFS(t, 3, profile("wan"))
-	c.stockFails(nil, "ssi web login", 1, "^$", "`ssi web on` has it do so\n$")
-	c.stock(nil, "ssi web on", `serves the web view at https://10.85.0.1:1986/`)
-	c.cvip(2, `address = ["10.85.0.200"]`)
-	c.behind(2, "server", `ssi port add 8080; python3 -c 'import socket; socket.create_server(("", 8080)).accept()'`)
-	c.user(1, "mknod /dev/a b "+loopDevice(t, emptyDisk(t).Path)+`; mount -m /dev/a '/srv/<img src=x onerror=alert(3)>'`)
+	c := harness.StartCFS(t, 3, harness.WithProfile("wan"))
+	c.ExpectStatus(nil, "ssi web login", 1, "^$", "`ssi web on` has it do so\n$")
+	c.Expect(nil, "ssi web on", `serves the web view at https://10.85.0.1:1986/`)
+	c.SetCVIP(2, `address = ["10.85.0.200"]`)
+	c.StartJob(2, "server", `ssi port add 8080; python3 -c 'import socket; socket.create_server(("", 8080)).accept()'`)
+	c.Script(1, "mknod /dev/a b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path)+`; mount -m /dev/a '/srv/<img src=x onerror=alert(3)>'`)
 	return c
 }
 
@@ -32,23 +33,23 @@ func startWeb(t *testing.T) *cluster {
 // SSI_TEST_SHOTS names a directory for screenshots; with SSI_BENCH it measures the load of the page instead.
 func TestWebView(t *testing.T) {
 	if os.Getenv("SSI_BENCH") != "" {
-		startWeb(t).browse("measure")
+		browse(startWeb(t), "measure")
 	} else {
-		startWeb(t).browse("test")
+		browse(startWeb(t), "test")
 	}
 }
 
 // TestWebServices: the page follows the services of a real systemd.
 func TestWebServices(t *testing.T) {
-	c := startServices(t, 2, vmtest.Services, addNap(t), profile("wan"))
-	c.started(2)
-	c.user(1, "ssi web on; systemctl enable nap; ssi service place nap any")
-	c.browse("services")
+	c := harness.StartServices(t, 2, vmtest.Services, harness.AddNapService(t), harness.WithProfile("wan"))
+	c.WaitSystemd(2)
+	c.Script(1, "ssi web on; systemctl enable nap; ssi service place nap any")
+	browse(c, "services")
 }
 
 // browse runs a function of web/testdata/browser.js.
-func (c *cluster) browse(function string) {
-	t := c.t
+func browse(c *harness.Cluster, function string) {
+	t := c.T
 	for _, program := range []string{"chromium", "node", "certutil"} {
 		testkit.Program(t, program)
 	}
@@ -56,14 +57,14 @@ func (c *cluster) browse(function string) {
 		t.Skip("skipped: `make deps` installs what drives the browser")
 	}
 	home := t.TempDir()
-	testkit.WriteFile(t, home+"/ca.pem", c.user(2, "ssi web ca"), 0o644)
-	besideLab(t, home, "mkdir -p .pki/nssdb; certutil -d .pki/nssdb -N --empty-password; certutil -d .pki/nssdb -A -t C -n ssi -i ca.pem")
-	root, err := c.Root(c.ctx(), 1)
+	testkit.WriteFile(t, home+"/ca.pem", c.Script(2, "ssi web ca"), 0o644)
+	harness.HostScript(t, home, "mkdir -p .pki/nssdb; certutil -d .pki/nssdb -N --empty-password; certutil -d .pki/nssdb -A -t C -n ssi -i ca.pem")
+	root, err := c.Root(c.Context(), 1)
 	testkit.Must(t, err)
 	ctx, cancel := context.WithTimeout(t.Context(), 4*testkit.Patience)
 	defer cancel()
 	browser := exec.CommandContext(ctx, "nsenter", "--net="+filepath.Dir(root)+"/ns/net", "node", "../web/testdata/browser.js",
-		binary, c.Name, function, os.Getenv("SSI_TEST_SHOTS"))
+		harness.Binary(), c.Name, function, os.Getenv("SSI_TEST_SHOTS"))
 	browser.Env = []string{"HOME=" + home, "PATH=" + os.Getenv("PATH"), "GORACE=" + os.Getenv("GORACE")}
 	out, err := browser.CombinedOutput()
 	t.Logf("%s", out)
@@ -74,27 +75,27 @@ func (c *cluster) browse(function string) {
 func TestMonitoring(t *testing.T) {
 	t.Parallel()
 	c := startWeb(t)
-	c.user(1, "cd /run; ssi web ca >ca.pem; ssi web token >token")
-	c.each("metrics", (*cluster).metrics)
-	c.each("settings", (*cluster).webSettings)
-	c.each("doctor", (*cluster).doctor)
-	c.each("support", (*cluster).support)
+	c.Script(1, "cd /run; ssi web ca >ca.pem; ssi web token >token")
+	c.Subtest("metrics", metrics)
+	c.Subtest("settings", webSettings)
+	c.Subtest("doctor", doctor)
+	c.Subtest("support", support)
 }
 
 const scrape = `curl -sf --noproxy '*' --compressed --cacert /run/ca.pem --oauth2-bearer "$(cat /run/token)" `
 
 // metrics has a real Prometheus scrape two nodes, and answer the questions of the dashboard.
-func (c *cluster) metrics() {
-	c.needs("prometheus")
-	c.userSees(1, scrape+"https://10.85.0.3:1986/metrics", `ssi_cfs_server_locks{cluster="`+c.Name+`",node="1",dir="/srv/<img`)
-	c.stock(nil, scrape+"https://10.85.0.1:1986/metrics | promtool check metrics", "^$")
-	c.behind(1, "prometheus", `cd /run; cat >prometheus.yml <<E
+func metrics(c *harness.Cluster) {
+	c.NeedProgram("prometheus")
+	c.WaitOutput(1, scrape+"https://10.85.0.3:1986/metrics", `ssi_cfs_server_locks{cluster="`+c.Name+`",node="1",dir="/srv/<img`)
+	c.Expect(nil, scrape+"https://10.85.0.1:1986/metrics | promtool check metrics", "^$")
+	c.StartJob(1, "prometheus", `cd /run; cat >prometheus.yml <<E
 scrape_configs:
   - {job_name: ssi, scheme: https, scrape_interval: 3s, tls_config: {ca_file: ca.pem}, authorization: {credentials_file: token},
      static_configs: [targets: ["10.85.0.1:1986", "10.85.0.3:1986"]]}
 E
 prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-address 127.0.0.1:9090 & echo $! >prometheus.pid`)
-	defer c.user(1, "kill $(cat /run/prometheus.pid)")
+	defer c.Script(1, "kill $(cat /run/prometheus.pid)")
 	var dashboard struct {
 		Panels []struct {
 			Title   string
@@ -102,80 +103,80 @@ prometheus --config.file prometheus.yml --storage.tsdb.path tsdb --web.listen-ad
 		}
 	}
 	b, err := os.ReadFile("../docs/grafana.json")
-	testkit.Must(c.t, err)
-	testkit.Must(c.t, json.Unmarshal(b, &dashboard))
+	testkit.Must(c.T, err)
+	testkit.Must(c.T, json.Unmarshal(b, &dashboard))
 	query := func(expr string) string {
 		return "curl -s --noproxy '*' 127.0.0.1:9090/api/v1/query --data-urlencode 'query=" +
 			strings.NewReplacer("$cluster", c.Name, "$__rate_interval", "1m").Replace(expr) + "'"
 	}
-	c.says(1, query("count(ssi_node_up)"), `"6"]`)
-	c.says(1, query(dashboard.Panels[0].Targets[0].Expr), `"3"]`)
+	c.WaitMatch(1, query("count(ssi_node_up)"), `"6"]`)
+	c.WaitMatch(1, query(dashboard.Panels[0].Targets[0].Expr), `"3"]`)
 	for _, p := range dashboard.Panels {
 		for _, target := range p.Targets {
 			want := `"value":`
 			if regexp.MustCompile("service|mirror").MatchString(p.Title) { // it has none: see TestMetrics of package monitor
 				want = `"success"`
 			}
-			c.says(1, query(target.Expr), want)
+			c.WaitMatch(1, query(target.Expr), want)
 		}
 	}
-	c.stockFails(nil, "ssi web token --new >/dev/null; "+scrape+"https://10.85.0.1:1986/metrics", 22, "^$", "^$")
+	c.ExpectStatus(nil, "ssi web token --new >/dev/null; "+scrape+"https://10.85.0.1:1986/metrics", 22, "^$", "^$")
 }
 
 // configure puts lines before and behind the ssi.toml of a node, and starts its daemon anew.
-func (c *cluster) configure(n id.Node, before, behind string) {
-	c.t.Helper()
-	c.do(n, "sh", "-ec", `cd /etc/ssi; { echo "$0"; cat ssi.toml; echo "$1"; } >new; mv new ssi.toml`, before, behind)
-	c.killRole(n, "node")
-	c.await(n, "its lease", func(s *api.ClusterStatus) bool { return s.Serving })
+func configure(c *harness.Cluster, n id.Node, before, behind string) {
+	c.T.Helper()
+	c.Must(n, "sh", "-ec", `cd /etc/ssi; { echo "$0"; cat ssi.toml; echo "$1"; } >new; mv new ssi.toml`, before, behind)
+	c.KillDaemon(n, "node")
+	c.WaitStatus(n, "its lease", func(s *api.ClusterStatus) bool { return s.Serving })
 }
 
-func (c *cluster) webSettings() {
+func webSettings(c *harness.Cluster) {
 	for _, verb := range []string{"on", "off", "token", "logout"} {
-		c.stockFails(nil, "setpriv --reuid 1 ssi web "+verb, 1, "^$", "only root may")
+		c.ExpectStatus(nil, "setpriv --reuid 1 ssi web "+verb, 1, "^$", "only root may")
 	}
-	c.stockFails(nil, "ssi web on --listen 80", 1, "^$", `listen: "80" is no HOST:PORT`)
-	c.stockFails(nil, "ssi web on --name 'a b'", 1, "^$", `"a b" is no host name`)
-	c.stockFails(nil, "ssi web on --listen :1985", 1, "^$", "address already in use")
-	c.says(1, "ssi status", "the web view: listen tcp :1985")
-	c.stock(nil, "ssi web off", "does not serve")
-	c.configure(3, "log_format = 'json'\nrack = 'r1'", "[web]\nlisten = ':443'\ncert = '/etc/ssi/web.crt'\nkey = '/etc/ssi/web.key'")
-	c.says(1, "ssi status", "/etc/ssi/web.crt: no such file")
-	c.user(3, `cd /etc/ssi; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3 -subj /CN=localhost -keyout web.key -out web.crt`)
-	c.says(3, "curl -sS --noproxy '*' --cacert /etc/ssi/web.crt https://localhost/", "<title>ssi")
+	c.ExpectStatus(nil, "ssi web on --listen 80", 1, "^$", `listen: "80" is no HOST:PORT`)
+	c.ExpectStatus(nil, "ssi web on --name 'a b'", 1, "^$", `"a b" is no host name`)
+	c.ExpectStatus(nil, "ssi web on --listen :1985", 1, "^$", "address already in use")
+	c.WaitMatch(1, "ssi status", "the web view: listen tcp :1985")
+	c.Expect(nil, "ssi web off", "does not serve")
+	configure(c, 3, "log_format = 'json'\nrack = 'r1'", "[web]\nlisten = ':443'\ncert = '/etc/ssi/web.crt'\nkey = '/etc/ssi/web.key'")
+	c.WaitMatch(1, "ssi status", "/etc/ssi/web.crt: no such file")
+	c.Script(3, `cd /etc/ssi; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 3 -subj /CN=localhost -keyout web.key -out web.crt`)
+	c.WaitMatch(3, "curl -sS --noproxy '*' --cacert /etc/ssi/web.crt https://localhost/", "<title>ssi")
 
-	c.killRole(3, "mount")
-	c.awaitLog(3, `"level":"WARN","msg":"role ended","op":"mount"`)
-	c.awaitLog(3, `"msg":"serving","role":"node"`)
+	c.KillDaemon(3, "mount")
+	c.WaitLog(3, `"level":"WARN","msg":"role ended","op":"mount"`)
+	c.WaitLog(3, `"msg":"serving","role":"node"`)
 }
 
-func (c *cluster) doctor() {
-	c.configure(2, "rack = 'r1'\n# the password is comment-secret", "[netboot]\ncmdline = 'quiet iscsi_password=cmdline-secret'")
-	c.do(2, "sh", "-c", "cd /var/lib/ssi; fallocate -l $(df -m --output=avail,size . | awk 'END {print int($1 - $2 * 0.08)}')M full")
-	c.says(1, "ssi doctor --cluster; echo status $?", `(?s)^critical +\S+3: its web certificate is good until .*renew.*`+
+func doctor(c *harness.Cluster) {
+	configure(c, 2, "rack = 'r1'\n# the password is comment-secret", "[netboot]\ncmdline = 'quiet iscsi_password=cmdline-secret'")
+	c.Must(2, "sh", "-c", "cd /var/lib/ssi; fallocate -l $(df -m --output=avail,size . | awk 'END {print int($1 - $2 * 0.08)}')M full")
+	c.WaitMatch(1, "ssi doctor --cluster; echo status $?", `(?s)^critical +\S+3: its web certificate is good until .*renew.*`+
 		`warning +\S+2: /\S* is 9\d% full.*warning +rack r1 has 2 of 3 voters \(2-3\).*status 1`)
-	c.do(2, "rm", "/var/lib/ssi/full")
+	c.Must(2, "rm", "/var/lib/ssi/full")
 }
 
-func (c *cluster) support() {
+func support(c *harness.Cluster) {
 	secrets := []string{"comment-secret", "cmdline-secret", "argument-secret", "registry-secret", "environment-secret", "PRIVATE KEY",
-		c.user(1, "ssi web token"), c.token(api.TokenParams{})}
-	c.behind(2, "job", "clreg put /app/db registry-secret; A=environment-secret sh -c 'echo runs; sleep 1000; :' argument-secret")
-	c.userSees(2, "cat /run/job", "runs")
-	c.stock(nil, "cd /run; ssi support b.tgz; stat -c %a b.tgz", "^b.tgz\n600\n$")
-	c.stockFails(nil, "ssi support /run/b.tgz", 1, "^$", "exists: name a new file")
-	c.stockFails(nil, "ssi support /none/b.tgz", 1, "^$", "no such file")
-	c.stockFails(nil, "setpriv --reuid 1 ssi support -", 1, "^$", "only root may")
-	all := c.user(1, "tar tzf /run/b.tgz; tar xzOf /run/b.tgz")
+		c.Script(1, "ssi web token"), c.JoinToken(api.TokenParams{})}
+	c.StartJob(2, "job", "clreg put /app/db registry-secret; A=environment-secret sh -c 'echo runs; sleep 1000; :' argument-secret")
+	c.WaitOutput(2, "cat /run/job", "runs")
+	c.Expect(nil, "cd /run; ssi support b.tgz; stat -c %a b.tgz", "^b.tgz\n600\n$")
+	c.ExpectStatus(nil, "ssi support /run/b.tgz", 1, "^$", "exists: name a new file")
+	c.ExpectStatus(nil, "ssi support /none/b.tgz", 1, "^$", "no such file")
+	c.ExpectStatus(nil, "setpriv --reuid 1 ssi support -", 1, "^$", "only root may")
+	all := c.Script(1, "tar tzf /run/b.tgz; tar xzOf /run/b.tgz")
 	for _, secret := range secrets {
 		if strings.Contains(all, secret) {
-			c.t.Errorf("the bundle has %q", secret)
+			c.T.Errorf("the bundle has %q", secret)
 		}
 	}
 	for _, text := range []string{"/node3/goroutines", "/cluster/history.json", "(sleep) S", `quiet iscsi_password=REDACTED"`, "rack r1 has"} {
 		if !strings.Contains(all, text) {
-			c.t.Errorf("the bundle lacks %q", text)
+			c.T.Errorf("the bundle lacks %q", text)
 		}
 	}
-	c.stockFails(nil, "SSI_SOCKET=/none ssi support - | tar tz", 0, "/local/ssi.toml", "it has nothing of cluster: no ssi daemon")
+	c.ExpectStatus(nil, "SSI_SOCKET=/none ssi support - | tar tz", 0, "/local/ssi.toml", "it has nothing of cluster: no ssi daemon")
 }

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 // withGuest starts a shell as $P on node 2, which has the disk. `run` has it run a command, and prints what that says.
 const withGuest = `to() { ssi migrate $1 $P >/dev/null; }; run() { echo "$1" >&3; line; }

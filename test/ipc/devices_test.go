@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"fmt"
@@ -16,6 +16,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // withDevices is what the scripts about devices begin with. They run on node 1; node 2 has the disk vdb of 64 MiB.
@@ -116,10 +117,10 @@ ssi dev 9; ssi dev rm 2 2>&1 | head -1`, `1 2 .*node 9 is not up.* unknown comma
 // deviceFiles is what is to be in /srv for some scripts.
 func deviceFiles(t *testing.T, scripts ...deviceScript) map[string]string {
 	path := filepath.Join(t.TempDir(), "devices")
-	compile(t, path, "testdata/devices.c", "-w")
+	harness.Compile(t, path, "testdata/devices.c", "-w")
 	program, err := os.ReadFile(path)
 	testkit.Must(t, err)
-	files := map[string]string{"srv/patiently": patiently, "srv/devices": string(program)}
+	files := map[string]string{"srv/patiently": harness.WatchdogScript, "srv/devices": string(program)}
 	for _, s := range scripts {
 		files["srv/dev-"+s.name] = withDevices + s.script
 	}
@@ -139,7 +140,7 @@ func (s deviceScript) check(t *testing.T, run func(command string) string) {
 }
 
 // deviceLab is two nodes that outlive the second, with some scripts. plug gives that its disk, which is returned, too.
-func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options)) (c *cluster, plug func(), disk string) {
+func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options)) (c *harness.Cluster, plug func(), disk string) {
 	dir, err := os.MkdirTemp("/var/tmp", "ssi-devices")
 	testkit.Must(t, err)
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
@@ -157,12 +158,12 @@ func deviceLab(t *testing.T, scripts []deviceScript, change ...func(*lab.Options
 	t.Cleanup(func() { _ = exec.Command("losetup", "--detach", disk).Run() })
 	var st unix.Stat_t
 	testkit.Must(t, unix.Stat(disk, &st))
-	c = start(t, 3, append(change, profile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })...)
+	c = harness.Start(t, 3, append(change, harness.WithProfile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })...)
 	for _, n := range []id.Node{1, 2} {
-		c.do(n, "sh", "-c", "mkdir -p /srv; cp "+dir+"/* /srv")
+		c.Must(n, "sh", "-c", "mkdir -p /srv; cp "+dir+"/* /srv")
 	}
 	plug = func() {
-		c.do(2, "mknod", "-m", "600", "/dev/vdb", "b", fmt.Sprint(unix.Major(st.Rdev)), fmt.Sprint(unix.Minor(st.Rdev)))
+		c.Must(2, "mknod", "-m", "600", "/dev/vdb", "b", fmt.Sprint(unix.Major(st.Rdev)), fmt.Sprint(unix.Minor(st.Rdev)))
 	}
 	plug()
 	return c, plug, disk
@@ -175,44 +176,44 @@ func TestDevices(t *testing.T) {
 	c, plug, _ := deviceLab(t, scripts)
 	for _, s := range scripts {
 		t.Run(s.name, func(t *testing.T) {
-			s.check(t, func(command string) string { return c.user(1, command) })
+			s.check(t, func(command string) string { return c.Script(1, command) })
 		})
 	}
 	t.Run("death", func(t *testing.T) {
 		// Each reads two bytes before node 2 dies and two after; the second was told to wait, and the third is killed.
-		c.do(2, "sh", "-c", "echo abcdef >/dev/vdb")
+		c.Must(2, "sh", "-c", "echo abcdef >/dev/vdb")
 		for _, name := range []string{"fails", "waits", "killed"} {
-			c.user(1, `cd /tmp; n=`+name+`; mkfifo $n.in; setsid -f sh -c 'echo $$ >$0.pid
+			c.Script(1, `cd /tmp; n=`+name+`; mkfifo $n.in; setsid -f sh -c 'echo $$ >$0.pid
 exec /srv/devices hold /cluster/node2/dev/vdb r <>$0.in >$0.out' $n >/dev/null 2>&1; echo 2 >$n.in`)
-			c.hasSaid(name, "held ab")
-			c.do(1, "sh", "-c", `grep -q devices /etc/ssi/ssi.toml || printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml`)
+			hasSaid(c, name, "held ab")
+			c.Must(1, "sh", "-c", `grep -q devices /etc/ssi/ssi.toml || printf '[devices]\nwait = "10m"\n' >>/etc/ssi/ssi.toml`)
 		}
 		// This one has come from there, and node 1 has a device of the same name.
-		c.user(1, `cd /tmp; mknod /dev/vdb c 1 5; mkfifo guest.in; echo 'echo 1 >/proc/$$/goto
+		c.Script(1, `cd /tmp; mknod /dev/vdb c 1 5; mkfifo guest.in; echo 'echo 1 >/proc/$$/goto
 until read n </proc/$$/where; [ $n = 1 ]; do :; done; echo here; read n </tmp/guest.in
 test -e /dev/vdb; echo $?; ls /dev | grep -x "vdb\|null"' >guest.sh
 setsid -f ssi onnode 2 bash -c "$(cat guest.sh)" </dev/null >guest.out 2>&1`)
-		c.hasSaid("guest", "here")
-		testkit.Must(t, c.Crash(c.ctx(), 2))
-		c.state(1, 2, api.Down)
-		c.do(1, "sh", "-c", "for f in /tmp/*.in; do echo 2 >$f; done")
-		c.hasSaid("fails", "held ab EIO")
-		c.hasSaid("guest", "here 1 null")
-		c.user(1, "test ! -e /cluster/node2/dev/ && test ! -e "+api.DevicesOf(2))
-		c.do(1, "sh", "-c", "p=$(cat /tmp/killed.pid); kill $p; while [ -e /proc/$p/fd/3 ]; do sleep 0.05; done")
-		testkit.Must(t, c.StartNode(c.ctx(), 2))
-		c.state(1, 2, api.Up)
-		c.user(2, "until [ -d /cluster/node1 ]; do sleep 0.01; done; test -c /cluster/node1/dev/null") // at once
+		hasSaid(c, "guest", "here")
+		testkit.Must(t, c.Crash(c.Context(), 2))
+		c.WaitState(1, 2, api.Down)
+		c.Must(1, "sh", "-c", "for f in /tmp/*.in; do echo 2 >$f; done")
+		hasSaid(c, "fails", "held ab EIO")
+		hasSaid(c, "guest", "here 1 null")
+		c.Script(1, "test ! -e /cluster/node2/dev/ && test ! -e "+api.DevicesOf(2))
+		c.Must(1, "sh", "-c", "p=$(cat /tmp/killed.pid); kill $p; while [ -e /proc/$p/fd/3 ]; do sleep 0.05; done")
+		testkit.Must(t, c.StartNode(c.Context(), 2))
+		c.WaitState(1, 2, api.Up)
+		c.Script(2, "until [ -d /cluster/node1 ]; do sleep 0.01; done; test -c /cluster/node1/dev/null") // at once
 		plug()
-		c.hasSaid("waits", "held ab cd")
+		hasSaid(c, "waits", "held ab cd")
 	})
 }
 
 // hasSaid waits until a file of node 1 has some lines.
-func (c *cluster) hasSaid(name, words string) {
-	c.t.Helper()
-	testkit.Eventually(c.t, name+" says "+words, func() bool {
-		out, _ := c.try(1, "cat", "/tmp/"+name+".out")
+func hasSaid(c *harness.Cluster, name, words string) {
+	c.T.Helper()
+	testkit.Eventually(c.T, name+" says "+words, func() bool {
+		out, _ := c.Try(1, "cat", "/tmp/"+name+".out")
 		return strings.Join(strings.Fields(out), " ") == words
 	})
 }

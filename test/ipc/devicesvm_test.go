@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"bytes"
@@ -14,6 +14,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // kernelScripts need CUSE and nbd. What is written to ttyS1 of node 2 comes back there.
@@ -45,25 +46,25 @@ swapon $R/vdb 2>&1 | grep -c swapon`, `busy busy flushed 0 0 1`},
 }
 
 // deviceMachines is node 1, and node 2, which has been booted by it and has the devices; disk is its vdb.
-func deviceMachines(t *testing.T, scripts []deviceScript) (m *machines, second *vmtest.Machine, disk string) {
+func deviceMachines(t *testing.T, scripts []deviceScript) (m *harness.Machines, second *vmtest.Machine, disk string) {
 	files := deviceFiles(t, scripts...)
-	files["srv/patiently"] = strings.Replace(patiently, "KILL 100", "KILL 320", 1) // within vmtest.Patience
-	m = newMachinesOf(t, site{root: config.RootNFS, open: true, count: 2, voters: 1, files: files})
-	m.found()
-	m.boots()
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	files["srv/patiently"] = strings.Replace(harness.WatchdogScript, "KILL 100", "KILL 320", 1) // within vmtest.Patience
+	m = harness.StartSite(t, harness.Site{Root: config.RootNFS, Unencrypted: true, Count: 2, Voters: 1, Files: files})
+	m.InitCluster()
+	m.WaitNetboot()
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 	disk, line := sparse(t, 64<<20), filepath.Join(t.TempDir(), "line")
 	testkit.Must(t, unix.Mkfifo(line, 0o600))
-	second = m.node(2, func(s *vm.Spec) {
+	second = m.NetbootNode(2, func(s *vm.Spec) {
 		s.Extra = append(s.Extra, "-chardev", "pipe,id=line,path="+line, "-device", "isa-serial,chardev=line,index=1",
 			"-drive", "if=none,id=other,format=raw,file="+sparse(t, 1<<20), "-device", "virtio-blk-pci,drive=other",
 			"-drive", "if=none,id=far,format=raw,file="+disk, "-device", "virtio-blk-pci,drive=far,serial=far1",
 			"-device", "virtio-scsi-pci,id=scsi")
 	})
 	second.Start()
-	m.rooted(2)
-	m.first.Type("exit") // this login began before there was a process space
-	m.logIn(m.first)
+	m.WaitNFSRoot(2)
+	m.First.Type("exit") // this login began before there was a process space
+	m.LogIn(m.First)
 	return m, second, disk
 }
 
@@ -99,7 +100,7 @@ func TestMachinesDevices(t *testing.T) {
 	t.Parallel()
 	scripts := slices.Concat(kernelScripts, deviceScripts, contextScripts)
 	m, second, disk := deviceMachines(t, slices.Concat(scripts, eventScripts))
-	run := func(command string) string { return m.run(m.first, command) }
+	run := func(command string) string { return m.Must(m.First, command) }
 	for _, s := range scripts {
 		t.Run(s.name, func(t *testing.T) { s.check(t, run) })
 	}
@@ -117,13 +118,13 @@ func TestMachinesDevices(t *testing.T) {
 	t.Run("death", func(t *testing.T) {
 		eventScripts[2].check(t, run)
 		second.Cut()
-		m.sees(m.first, 2, "DOWN")
+		m.WaitState(m.First, 2, "DOWN")
 		eventScripts[3].check(t, run)
 		second.Start()
-		m.sees(m.first, 2, "UP")
+		m.WaitState(m.First, 2, "UP")
 		eventScripts[4].check(t, run)
-		m.first.Type("ssi poweroff")
-		m.first.Off()
+		m.First.Type("ssi poweroff")
+		m.First.Off()
 		if all, err := os.ReadFile(disk); !bytes.Contains(all, []byte("at the end\n")) {
 			t.Errorf("the disk lacks what was written last before the machine ended: %v", err)
 		}

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"fmt"
@@ -43,7 +43,7 @@ func TestIPCTimesKernelDevices(t *testing.T) {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	m, _, _ := deviceMachines(t, []deviceScript{deviceTimes})
-	logTimes(t, m.run(m.first, "bash /srv/dev-times 10.55.0.100 32 400 | sed 's/^/said: /'"))
+	logTimes(t, m.Must(m.First, "bash /srv/dev-times 10.55.0.100 32 400 | sed 's/^/said: /'"))
 }
 
 // TestIPCTimesDevices measures them where they are regular files.
@@ -52,13 +52,13 @@ func TestIPCTimesDevices(t *testing.T) {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
 	c, _, _ := deviceLab(t, []deviceScript{deviceTimes})
-	logTimes(t, c.user(1, "bash /srv/dev-times 10.85.0.2 64 2000 | sed 's/^/said: /'"))
+	logTimes(t, c.Script(1, "bash /srv/dev-times 10.85.0.2 64 2000 | sed 's/^/said: /'"))
 	// The console is neither behind the gate nor in the view.
 	const open = "/srv/devices times /dev/null r open 50000"
 	inside, outside := 1e9, 1e9
 	for range 15 {
 		var a, b float64
-		_, _ = fmt.Sscan(c.user(1, open)+" "+c.do(1, "sh", "-c", open), &a, &b)
+		_, _ = fmt.Sscan(c.Script(1, open)+" "+c.Must(1, "sh", "-c", open), &a, &b)
 		inside, outside = min(inside, a), min(outside, b)
 	}
 	t.Logf("open and close of a device of the own node: %.3f µs; without ssi %.3f µs (budget: 3%% more for devfs)",

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"os"
@@ -10,9 +10,10 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
-const ipcOnMachines = talk + `run /srv/peers serve; read x <&4; ssi onnode 2 /srv/peers use; end
+const ipcOnMachines = harness.DialogPrelude + `run /srv/peers serve; read x <&4; ssi onnode 2 /srv/peers use; end
 ssi onnode 2 ipcs | grep -c ^0x
 echo one >/dev/shm/file; ssi onnode 2 sh -c 'echo two >>/dev/shm/file'; cat /dev/shm/file
 mkfifo /srv/fifo; ssi onnode 2 sh -c 'echo fifo >/srv/fifo' & cat /srv/fifo; wait
@@ -31,24 +32,24 @@ func TestMachinesIPC(t *testing.T) {
 	t.Parallel()
 	program := func(name string) string {
 		path := filepath.Join(t.TempDir(), name)
-		compile(t, path, "testdata/"+name+".c", "-w")
+		harness.Compile(t, path, "testdata/"+name+".c", "-w")
 		text, err := os.ReadFile(path)
 		testkit.Must(t, err)
 		return string(text)
 	}
-	m := newMachinesOf(t, site{root: config.RootCFS, open: true, count: 2, voters: 1, files: map[string]string{
-		"srv/patiently": patiently, "srv/peers": program("peers"), "srv/shared": program("shared"), "srv/script": ipcOnMachines}})
-	m.found()
-	m.boots()
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
-	m.node(2).Start()
-	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "fuseblk")
+	m := harness.StartSite(t, harness.Site{Root: config.RootCFS, Unencrypted: true, Count: 2, Voters: 1, Files: map[string]string{
+		"srv/patiently": harness.WatchdogScript, "srv/peers": program("peers"), "srv/shared": program("shared"), "srv/script": ipcOnMachines}})
+	m.InitCluster()
+	m.WaitNetboot()
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m.NetbootNode(2).Start()
+	m.WaitOutput(m.First, "ssi onnode 2 stat -f -c %T /", "fuseblk")
 	// Like a service, this process has no seccomp filter.
-	m.run(m.first, "mkfifo /run/ask /run/answer; setsid -f sh -c '/srv/shared $(cat /run/ask) attach >/run/answer 2>&1'")
-	m.first.Type("exit") // this login began before there was a process space
-	m.logIn(m.first)
+	m.Must(m.First, "mkfifo /run/ask /run/answer; setsid -f sh -c '/srv/shared $(cat /run/ask) attach >/run/answer 2>&1'")
+	m.First.Type("exit") // this login began before there was a process space
+	m.LogIn(m.First)
 	var said []string
-	for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.run(m.first, "/srv/patiently /srv/script"), -1) {
+	for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.Must(m.First, "/srv/patiently /srv/script"), -1) {
 		said = append(said, line[1])
 	}
 	if got, want := strings.Join(said, " "), "EINTR undone msg mq path abstract status 0 2 one two fifo "+

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"os"
@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // ltpResults is how many checks of a case of the Linux Test Project have passed, and its lines about those that have not.
@@ -75,38 +76,38 @@ func TestIPCSuite(t *testing.T) {
 		t.Skip("skipped: SSI_TEST_LTP=DIR names a tree of the Linux Test Project in which sem*, msg*, shm* and mq_* of syscalls are built")
 	}
 	cases := ltpCases(t, tree)
-	c := start(t, 2, profile("lan"), func(o *lab.Options) { o.Root = "/" })
+	c := harness.Start(t, 2, harness.WithProfile("lan"), func(o *lab.Options) { o.Root = "/" })
 	source, err := os.ReadFile("testdata/spread.c")
 	testkit.Must(t, err)
-	if got := c.login(1, string(source), "gcc", "-shared", "-fPIC", "-xc", "-", "-o", "/srv/spread.so"); got.status != 0 {
+	if got := c.RunLogin(1, string(source), "gcc", "-shared", "-fPIC", "-xc", "-", "-o", "/srv/spread.so"); got.Status != 0 {
 		t.Fatalf("%+v", got)
 	}
 	const brief = "LTP_RUNTIME_MUL=0.1 " // of those that try a race again and again
 	for _, k := range cases {
-		c.each(k.name, func(c *cluster) {
-			path, after := k.program(c.t, tree)
+		c.Subtest(k.name, func(c *harness.Cluster) {
+			path, after := k.program(c.T, tree)
 			plain, _ := exec.Command("unshare", "--ipc", "sh", "-c", brief+"$0"+after, path).CombinedOutput()
 			want, wrong := ltpResults(string(plain))
 			if k.name == "mq_notify03" { // one of its threads may exit before another has told of its check
 				want = min(want, 6)
 			}
 			program, err := os.ReadFile(path)
-			testkit.Must(c.t, err)
-			c.login(1, string(program), "install", "/dev/stdin", "/srv/"+k.name)
+			testkit.Must(c.T, err)
+			c.RunLogin(1, string(program), "install", "/dev/stdin", "/srv/"+k.name)
 			for _, spread := range []string{"none", "callers", "children"} {
-				got := c.login(1, "", "sh", "-c", brief+"TMPDIR=/srv LD_PRELOAD=/srv/spread.so SPREAD=$0 /srv/$1 2>&1"+after+
-					"; ipcrm -a", spread, k.name).stdout
+				got := c.RunLogin(1, "", "sh", "-c", brief+"TMPDIR=/srv LD_PRELOAD=/srv/spread.so SPREAD=$0 /srv/$1 2>&1"+after+
+					"; ipcrm -a", spread, k.name).Stdout
 				if k.name == "mq_open01" { // it sets that limit, and may restore it on the other node
-					c.do(1, "sh", "-c", "echo 256 >/proc/sys/fs/mqueue/queues_max")
+					c.Must(1, "sh", "-c", "echo 256 >/proc/sys/fs/mqueue/queues_max")
 				}
 				passed, bad := ltpResults(got)
-				c.t.Logf("%s: %d passed, on Linux %d; %d moves, %d refused", spread, passed, want,
+				c.T.Logf("%s: %d passed, on Linux %d; %d moves, %d refused", spread, passed, want,
 					strings.Count(got, "spread: moved"), strings.Count(got, "spread: refused"))
 				if passed < want || len(bad) > len(wrong) {
 					if why := ltpExcuse(k.name, spread); why != "" {
-						c.t.Skipf("skipped: spread %s: %s", spread, why)
+						c.T.Skipf("skipped: spread %s: %s", spread, why)
 					}
-					c.t.Errorf("spread: %s\n%s", spread, got)
+					c.T.Errorf("spread: %s\n%s", spread, got)
 				}
 			}
 		})

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"fmt"
@@ -10,28 +10,29 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestQueues: POSIX message queues do between three nodes what the kernel does on one.
 func TestQueues(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
+	c := harness.Start(t, 3)
 	for _, nodes := range [][3]id.Node{{1, 1, 1}, {1, 2, 3}} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
-			c := c.in(t)
-			home, a, b := c.puppet(nodes[0]), c.puppet(nodes[1]), c.puppet(nodes[2])
+			c := c.For(t)
+			home, a, b := startPuppet(c, nodes[0]), startPuppet(c, nodes[1]), startPuppet(c, nodes[2])
 			for _, step := range []func(home, a, b *puppet){queueNames, queueMessages, queueBadInput, queueWaits,
 				queueNotifications, queueEnds} {
 				step(home, a, b)
 			}
 		})
 	}
-	t.Run("one maker", func(t *testing.T) { c.in(t).queueMakers() })
-	t.Run("localview", func(t *testing.T) { c.in(t).ownQueues() })
-	t.Run("limits", func(t *testing.T) { c.in(t).queueLimits() })
-	t.Run("moves", func(t *testing.T) { c.in(t).queueMoves() })
-	t.Run("moves from its home", func(t *testing.T) { c.in(t).queueMovesFromHome() })
-	t.Run("faults", func(t *testing.T) { c.in(t).queueFaults() })
+	t.Run("one maker", func(t *testing.T) { queueMakers(c.For(t)) })
+	t.Run("localview", func(t *testing.T) { ownQueues(c.For(t)) })
+	t.Run("limits", func(t *testing.T) { queueLimits(c.For(t)) })
+	t.Run("moves", func(t *testing.T) { queueMoves(c.For(t)) })
+	t.Run("moves from its home", func(t *testing.T) { queueMovesFromHome(c.For(t)) })
+	t.Run("faults", func(t *testing.T) { queueFaults(c.For(t)) })
 }
 
 func queueNames(home, a, b *puppet) {
@@ -114,7 +115,7 @@ func queueWaits(home, a, b *puppet) {
 	b.says(`send(q, "late")`, "0")
 	a.then("late:0")
 
-	dies := a.c.puppet(a.node)
+	dies := startPuppet(a.c, a.node)
 	dies.waitsIn(unix.SYS_MQ_TIMEDRECEIVE, `receive(mq_open("/q"))`)
 	dies.kill()
 	home.says(`send(q, "1"), send(q, "2")`, "(0, 0)")
@@ -155,23 +156,23 @@ func queueEnds(home, a, b *puppet) {
 	home.does(`os.close(q)`)
 	a.says(`receive(q), os.close(q)`, "('x:0', None)")
 	b.kill()
-	home.c.noQueuesOpen(1, 2, 3)
+	noQueuesOpen(home.c, 1, 2, 3)
 }
 
 // noQueuesOpen waits until the roles have none.
-func (c *cluster) noQueuesOpen(nodes ...id.Node) {
-	c.t.Helper()
+func noQueuesOpen(c *harness.Cluster, nodes ...id.Node) {
+	c.T.Helper()
 	for _, n := range nodes {
-		testkit.Eventually(c.t, fmt.Sprint("no open queue on node ", n), func() bool {
-			out, _ := c.try(n, "sh", "-c", `ls /run/ssi/mqueue; ls -l /proc/$(pgrep -P 1 -xf "ssi iod")/fd | grep ssi-mqueue`)
+		testkit.Eventually(c.T, fmt.Sprint("no open queue on node ", n), func() bool {
+			out, _ := c.Try(n, "sh", "-c", `ls /run/ssi/mqueue; ls -l /proc/$(pgrep -P 1 -xf "ssi iod")/fd | grep ssi-mqueue`)
 			return out == ""
 		})
 	}
 }
 
 // queueMakers: of those who make a name at the same time, one does.
-func (c *cluster) queueMakers() {
-	all := []*puppet{c.puppet(1), c.puppet(2), c.puppet(3)}
+func queueMakers(c *harness.Cluster) {
+	all := []*puppet{startPuppet(c, 1), startPuppet(c, 2), startPuppet(c, 3)}
 	for range 30 {
 		made := 0
 		for _, p := range all {
@@ -181,18 +182,18 @@ func (c *cluster) queueMakers() {
 			if answer := p.next(); answer == "None" {
 				made++
 			} else if answer != "EEXIST" {
-				c.t.Fatalf("node %d: %s", p.node, answer)
+				c.T.Fatalf("node %d: %s", p.node, answer)
 			}
 		}
 		if made != 1 {
-			c.t.Fatalf("%d nodes have made the queue", made)
+			c.T.Fatalf("%d nodes have made the queue", made)
 		}
 		all[0].says(`mq_unlink("/race")`, "0")
 	}
 }
 
-func (c *cluster) ownQueues() {
-	home, own := c.puppet(1), c.puppet(2, "localview")
+func ownQueues(c *harness.Cluster) {
+	home, own := startPuppet(c, 1), startPuppet(c, 2, "localview")
 	home.does(`q = mq_open("/own", O_RDWR | O_CREAT); send(q, "x")`)
 	own.says(`mq_open("/own")`, "ENOENT")
 	own.says(`attributes(mq_open("/own", O_CREAT | O_EXCL)), mq_unlink("/own")`, "((0, 2, 16, 0), 0)")
@@ -200,8 +201,8 @@ func (c *cluster) ownQueues() {
 }
 
 // queueLimits: what cannot work from another node says so.
-func (c *cluster) queueLimits() {
-	home, p := c.puppet(1), c.puppet(2, nobody...)
+func queueLimits(c *harness.Cluster) {
+	home, p := startPuppet(c, 1), startPuppet(c, 2, harness.Nobody()...)
 	home.does(`os.umask(0); q = mq_open("/limits", O_RDWR | O_CREAT)`)
 	p.does(`import resource; q = mq_open("/limits"); low = os.dup2(q, 100)`)
 	for _, call := range []string{`send(low, "x")`, `receive(low)`, `attributes(low)`, `notify(low)`} {
@@ -209,14 +210,14 @@ func (c *cluster) queueLimits() {
 	}
 	p.does(`resource.setrlimit(resource.RLIMIT_NOFILE, (512, 512))`)
 	p.says(`mq_open("/limits")`, "EMFILE")
-	if out := c.user(3, "ssi ipc"); !strings.Contains(out, "/limits") {
-		c.t.Errorf("ssi ipc lacks the queue:\n%s", out)
+	if out := c.Script(3, "ssi ipc"); !strings.Contains(out, "/limits") {
+		c.T.Errorf("ssi ipc lacks the queue:\n%s", out)
 	}
 	home.says(`mq_unlink("/limits")`, "0")
 }
 
-func (c *cluster) queueMoves() {
-	home, p := c.puppet(1), c.puppet(2)
+func queueMoves(c *harness.Cluster) {
+	home, p := startPuppet(c, 1), startPuppet(c, 2)
 	home.does(`q = mq_open("/moves", O_RDWR | O_CREAT)`)
 	// A child does it: the streams of a puppet are not its own.
 	const child = `subprocess.Popen([sys.executable, "-Sc", """import ctypes
@@ -228,21 +229,21 @@ while (n := c.mq_receive(q, b, 16, None)) > 0: c.mq_send(answers, b, n, 1)"""], 
 	p.does("child = %s", strings.ReplaceAll(child, "\n", `\n`))
 	home.says(`receive(answers), mq_unlink("/moves"), mq_unlink("/answers")`, "('ready:0', 0, 0)")
 	for _, to := range []string{"3", "1", "2"} {
-		c.user(2, "migrate "+to+" "+p.ask("child.pid"))
+		c.Script(2, "migrate "+to+" "+p.ask("child.pid"))
 		home.says(`send(q, "`+to+`"), receive(answers)`, "(0, '"+to+":1')")
 	}
 	home.does(`stays = subprocess.Popen(["cat"], stdin=-1, stdout=-3, stderr=-3, pass_fds=[os.dup2(q, 100)])`)
-	if got := c.login(1, "", "migrate", "2", home.ask("stays.pid")); got.status == 0 || !strings.Contains(got.stderr, "message queue of this node") {
-		c.t.Errorf("a process has left its queue: %+v", got)
+	if got := c.RunLogin(1, "", "migrate", "2", home.ask("stays.pid")); got.Status == 0 || !strings.Contains(got.Stderr, "message queue of this node") {
+		c.T.Errorf("a process has left its queue: %+v", got)
 	}
 	home.says(`send(q, "")`, "0")
 	p.says(`child.wait()`, "0")
-	c.noQueuesOpen(1, 2, 3)
+	noQueuesOpen(c, 1, 2, 3)
 }
 
 // queueMovesFromHome: who has made a queue moves with it, and with its registration for notification.
-func (c *cluster) queueMovesFromHome() {
-	other, p := c.puppet(2), c.puppet(1)
+func queueMovesFromHome(c *harness.Cluster) {
+	other, p := startPuppet(c, 2), startPuppet(c, 1)
 	p.does(`import resource; os.umask(0o027); q = mq_open("/made", O_RDWR | O_CREAT); r = mq_open("/made", O_RDONLY | O_NONBLOCK)`)
 	p.does(`migrate = lambda node: checked(libc.syscall(0x5506, node)); size = lambda: os.fstat(q).st_size`)
 	p.says(`owner(q), size(), send(q, "first")`, "('0 0 100640', 80, 0)")
@@ -257,40 +258,40 @@ func (c *cluster) queueMovesFromHome() {
 		p.says(`send(r, "x")`, "EBADF")
 	}
 	p.says(`size(), notify(q)`, "(80, 0)") // it has the queue itself again
-	if got := c.login(1, "", "migrate", "2", p.pid); got.status == 0 || !strings.Contains(got.stderr, "sigev_value") {
-		c.t.Errorf("a process has left its registration: %+v", got)
+	if got := c.RunLogin(1, "", "migrate", "2", p.pid); got.Status == 0 || !strings.Contains(got.Stderr, "sigev_value") {
+		c.T.Errorf("a process has left its registration: %+v", got)
 	}
 	p.says(`libc.mq_notify(q, None), migrate(2), notify(q)`, "(0, 0, 0)")
-	c.user(1, "migrate --dry-run 3 "+p.pid)
+	c.Script(1, "migrate --dry-run 3 "+p.pid)
 	other.says(`send(q, "stayed")`, "0")
 	p.says(`notified()[0], receive(q), migrate(1)`, "(-3, 'stayed:0', 0)")
 	p.does(`resource.setrlimit(12, (0, 0))`) // RLIMIT_MSGQUEUE
 	p.says(`mq_open("/made", O_RDWR | O_CREAT)`, "EMFILE")
 }
 
-func (c *cluster) queueFaults() {
-	home, a, b := c.puppet(3), c.puppet(1), c.puppet(2)
+func queueFaults(c *harness.Cluster) {
+	home, a, b := startPuppet(c, 3), startPuppet(c, 1), startPuppet(c, 2)
 	home.does(`q = mq_open("/faults", O_RDWR | O_CREAT)`)
 	a.does(`q = mq_open("/faults")`)
 	b.does(`q = mq_open("/faults"); mq_unlink("/faults"); notify(q)`)
-	c.killRole(2, "iod")
-	c.killRole(3, "iod")
+	c.KillDaemon(2, "iod")
+	c.KillDaemon(3, "iod")
 	home.says(`send(q, "1")`, "0")
 	b.says(`notified()[0], receive(q)`, "(-3, '1:0')")
 	a.waitsIn(unix.SYS_MQ_TIMEDRECEIVE, `receive(q)`)
-	c.killRole(1, "iod")
+	c.KillDaemon(1, "iod")
 	b.says(`send(q, "2")`, "0")
 	a.then("2:0")
 
 	a.waitsIn(unix.SYS_MQ_TIMEDRECEIVE, `receive(q)`)
 	b.begin(`ready(q, select.POLLIN)`)
-	testkit.Must(c.t, c.Crash(c.ctx(), 3))
+	testkit.Must(c.T, c.Crash(c.Context(), 3))
 	a.then("EIO")
 	b.then("rw")
 	b.says(`send(q, "x")`, "EIO")
 	a.does(`os.close(q)`)
 	b.does(`os.close(q)`)
-	c.noQueuesOpen(1, 2)
+	noQueuesOpen(c, 1, 2)
 }
 
 // TestIPCQueuesOnce: while roles are killed and connections break, each message arrives once and in order.
@@ -298,19 +299,19 @@ func TestIPCQueuesOnce(t *testing.T) {
 	if os.Getenv("SSI_TEST_IPC") == "" {
 		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
 	}
-	c := start(t, 3)
-	home, sender, receiver := c.puppet(1), c.puppet(2), c.puppet(3)
+	c := harness.Start(t, 3)
+	home, sender, receiver := startPuppet(c, 1), startPuppet(c, 2), startPuppet(c, 3)
 	home.does(`q = mq_open("/once", O_RDWR | O_CREAT, most=8)`)
 	sender.does(`q, n = mq_open("/once"), 0`)
 	sender.does(`t = threading.Thread(target=exec, args=["while not called.is_set(): send(q, str(n)); n += 1", globals()]); t.start()`)
 	receiver.does(`q = mq_open("/once"); signal.signal(signal.SIGALRM, lambda *_: None)`)
 	receiver.does(`signal.siginterrupt(signal.SIGALRM, False); signal.setitimer(0, 0.003, 0.003)`)
 	receiver.begin(`got = list(iter(lambda: receive(q), ":0"))`)
-	role := strings.TrimSpace(c.do(1, "pgrep", "-P", "1", "-xf", "ssi iod"))
+	role := strings.TrimSpace(c.Must(1, "pgrep", "-P", "1", "-xf", "ssi iod"))
 	for round := range 200 {
 		sender.comesTo("n > 20 + "+sender.ask("n"), "True")
 		if round%25 == 0 {
-			c.killRole(id.Node(2+round%2), "iod")
+			c.KillDaemon(id.Node(2+round%2), "iod")
 		} else {
 			home.does("break_connections(%s)", role)
 		}
@@ -328,15 +329,15 @@ func TestIPCNotifiedWhileMoving(t *testing.T) {
 	if os.Getenv("SSI_TEST_IPC") == "" {
 		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
 	}
-	c := start(t, 3, profile("lan"))
-	home, p := c.puppet(1), c.puppet(2)
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	home, p := startPuppet(c, 1), startPuppet(c, 2)
 	home.does(`q, back = mq_open("/forth", O_RDWR | O_CREAT), mq_open("/back", O_RDWR | O_CREAT); n = 0`)
 	p.does(`q, back = mq_open("/forth", O_RDWR | O_NONBLOCK), mq_open("/back")`)
 	p.begin(`len(list(iter(lambda: (notify(q), send(back, ""), signal.sigwait([signal.SIGUSR2]), receive(q))[3], "end:0")))`)
 	home.does(`t = threading.Thread(target=exec, args=["while not called.is_set(): receive(back); time.sleep(n %% 7 / 500); ` +
 		`send(q, 'x'); n += 1", globals()]); t.start()`)
 	for round := range 90 {
-		c.user(1, fmt.Sprint("migrate ", 1+round%3, " ", p.pid))
+		c.Script(1, fmt.Sprint("migrate ", 1+round%3, " ", p.pid))
 		home.comesTo("n > "+home.ask("n"), "True")
 	}
 	home.does(`called.set(); t.join(); receive(back); send(q, "end")`)

@@ -1,8 +1,10 @@
-package test
+package ipc_test
 
 import (
 	"os"
 	"testing"
+
+	"ssi/test/harness"
 )
 
 // medians has a puppet time statements: median(text) is in microseconds.
@@ -14,8 +16,8 @@ func TestIPCTimesQueuesAndNames(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
-	c := start(t, 2)
-	plain, home, far := c.service(1), c.puppet(1), c.puppet(2)
+	c := harness.Start(t, 2)
+	plain, home, far := service(c, 1), startPuppet(c, 1), startPuppet(c, 2)
 	for _, p := range []*puppet{plain, home, far} {
 		p.does(`q = mq_open("/times", O_RDWR | O_CREAT); %s`, medians)
 	}

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"bufio"
@@ -7,17 +7,17 @@ import (
 	"os"
 	"slices"
 	"strings"
-	"testing"
 	"time"
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // puppet is a user's process of testdata/puppet.py.
 type puppet struct {
-	c       *cluster
+	c       *harness.Cluster
 	node    id.Node
 	pid     string
 	in, out *os.File
@@ -26,23 +26,20 @@ type puppet struct {
 	ended   chan struct{}
 }
 
-// in is the same lab for a subtest.
-func (c *cluster) in(t *testing.T) *cluster { return &cluster{c.Lab, t} }
-
-// puppet starts one, by a command if there is any. It is killed at the end of the test.
-func (c *cluster) puppet(n id.Node, by ...string) *puppet {
-	c.t.Helper()
-	return c.puppetOf(n, lab.Cmd{Args: by})
+// startPuppet starts one, by a command if there is any. It is killed at the end of the test.
+func startPuppet(c *harness.Cluster, n id.Node, by ...string) *puppet {
+	c.T.Helper()
+	return startPuppetOf(c, n, lab.Cmd{Args: by})
 }
 
-func (c *cluster) puppetOf(n id.Node, cmd lab.Cmd) *puppet {
-	c.t.Helper()
+func startPuppetOf(c *harness.Cluster, n id.Node, cmd lab.Cmd) *puppet {
+	c.T.Helper()
 	script, err := os.ReadFile("testdata/puppet.py")
-	testkit.Must(c.t, err)
+	testkit.Must(c.T, err)
 	stdin, in, err := os.Pipe()
-	testkit.Must(c.t, err)
+	testkit.Must(c.T, err)
 	out, stdout, err := os.Pipe()
-	testkit.Must(c.t, err)
+	testkit.Must(c.T, err)
 	p := &puppet{c: c, node: n, in: in, out: out, lines: bufio.NewReader(out), ended: make(chan struct{})}
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
@@ -52,7 +49,7 @@ func (c *cluster) puppetOf(n id.Node, cmd lab.Cmd) *puppet {
 		_, _ = c.Run(ctx, n, cmd)
 		_, _ = stdin.Close(), stdout.Close()
 	}()
-	c.t.Cleanup(func() {
+	c.T.Cleanup(func() {
 		_ = in.Close()
 		cancel()
 		<-p.ended
@@ -64,71 +61,71 @@ func (c *cluster) puppetOf(n id.Node, cmd lab.Cmd) *puppet {
 
 // begin gives it a line, whose answer is for next or then.
 func (p *puppet) begin(format string, args ...any) {
-	p.c.t.Helper()
+	p.c.T.Helper()
 	p.last = fmt.Sprintf(format, args...)
 	_, err := fmt.Fprintln(p.in, p.last)
-	testkit.Must(p.c.t, err)
+	testkit.Must(p.c.T, err)
 }
 
 func (p *puppet) next() string {
-	p.c.t.Helper()
-	testkit.Must(p.c.t, p.out.SetReadDeadline(time.Now().Add(testkit.Patience)))
+	p.c.T.Helper()
+	testkit.Must(p.c.T, p.out.SetReadDeadline(time.Now().Add(testkit.Patience)))
 	line, err := p.lines.ReadString('\n')
 	if strings.HasPrefix(line, "Traceback") {
 		line, err = p.lines.ReadString(0)
 	}
 	if err != nil {
-		p.c.t.Fatalf("node %d: %s: %v\n%s", p.node, p.last, err, line)
+		p.c.T.Fatalf("node %d: %s: %v\n%s", p.node, p.last, err, line)
 	}
 	return strings.TrimSpace(line)
 }
 
 func (p *puppet) then(want string) {
-	p.c.t.Helper()
+	p.c.T.Helper()
 	if got := p.next(); got != want {
-		p.c.t.Fatalf("node %d: %s: %s, want %s", p.node, p.last, got, want)
+		p.c.T.Fatalf("node %d: %s: %s, want %s", p.node, p.last, got, want)
 	}
 }
 
 func (p *puppet) ask(format string, args ...any) string {
-	p.c.t.Helper()
+	p.c.T.Helper()
 	p.begin(format, args...)
 	return p.next()
 }
 
 // does has it carry out a statement.
 func (p *puppet) does(format string, args ...any) {
-	p.c.t.Helper()
+	p.c.T.Helper()
 	p.begin(format, args...)
 	p.then("None")
 }
 
 func (p *puppet) says(expression, want string) {
-	p.c.t.Helper()
+	p.c.T.Helper()
 	p.begin("%s", expression)
 	p.then(want)
 }
 
 // comesTo asks until it says what is wanted.
 func (p *puppet) comesTo(expression, want string) {
-	p.c.t.Helper()
-	testkit.Eventually(p.c.t, fmt.Sprintf("%s is %s on node %d", expression, want, p.node), func() bool {
+	p.c.T.Helper()
+	testkit.Eventually(p.c.T, fmt.Sprintf("%s is %s on node %d", expression, want, p.node), func() bool {
 		return p.ask("%s", expression) == want
 	})
 }
 
 // waitsIn gives it a line, and returns when it sleeps in the system call of a number.
 func (p *puppet) waitsIn(nr int, line string) {
-	p.c.t.Helper()
+	p.c.T.Helper()
 	p.begin("%s", line)
-	testkit.Eventually(p.c.t, "a wait in "+line, func() bool {
-		return strings.HasPrefix(p.c.do(p.node, "cat", "/proc/"+p.pid+"/syscall"), fmt.Sprint(nr, " "))
+	testkit.Eventually(p.c.T, "a wait in "+line, func() bool {
+		return strings.HasPrefix(p.c.Must(p.node, "cat", "/proc/"+p.pid+"/syscall"), fmt.Sprint(nr, " "))
 	})
 }
 
-func (p *puppet) signal(name string) { p.c.do(p.node, "kill", "-"+name, p.pid) }
+func (p *puppet) signal(name string) { p.c.Must(p.node, "kill", "-"+name, p.pid) }
 
 func (p *puppet) kill() {
 	p.signal("KILL")
-	testkit.Receive(p.c.t, "the end of process "+p.pid, p.ended)
+	testkit.Receive(p.c.T, "the end of process "+p.pid, p.ended)
 }

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"encoding/json"
@@ -14,28 +14,19 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
-
-// withShared begins a script that has shared.c as $S. on runs that on a node, with the object $i; a is the same in the
-// background, and all waits for those.
-const withShared = talk + `S=/srv/shared; on() { n=$1; shift; onnode $n $S $i "$@"; }
-a() { on "$@" & A="$A $!"; }; all() { for p in $A; do wait $p || echo failed; done; A=; }
-`
 
 // asksPages prints what the role iod of a node says of its shared memory.
 const asksPages = `/usr/bin/python3 -Sc 'import _socket as s
 c = s.socket(s.AF_UNIX); c.connect("/run/ssi/iod.sock"); c.send(b"{\"method\":\"` + api.MethodPages + `\"}\0")
 print(c.recv(1 << 20)[:-1].decode())'`
 
-func asNobody() []string {
-	return []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
-}
-
-func startSharing(t *testing.T, n int) *cluster {
+func startSharing(t *testing.T, n int) *harness.Cluster {
 	if err := sys.ServesFaults(); err != nil {
 		t.Skipf("skipped: shared memory needs userfaultfd(2) for faults of the kernel: %v", err)
 	}
-	return startMoving(t, n, "shared.c")
+	return harness.StartOneRoot(t, n, "shared.c")
 }
 
 // TestSharedMemory: processes of all nodes see one memory, and SIGBUS for what has died.
@@ -44,28 +35,28 @@ func TestSharedMemory(t *testing.T) {
 	c := startSharing(t, 3)
 	for _, part := range []struct {
 		name string
-		run  func(*cluster)
+		run  func(*harness.Cluster)
 	}{
 		{"as on Linux", sharedAsOnLinux}, {"coherent", sharedCoherent}, {"futexes", sharedFutexes},
 		{"native again", sharedNativeAgain}, {"bad input", sharedBadInput}, {"moves", sharedMoves},
 		{"exclusive", sharedExclusive}, {"unusual calls", sharedUnusualCalls}, {"a silent node", sharedSilentNode},
 		{"a late service", sharedLateService}, {"roles die", sharedRolesDie}, {"a node dies", sharedNodeDies},
 	} {
-		t.Run(part.name, func(t *testing.T) { part.run(c.in(t)) })
+		t.Run(part.name, func(t *testing.T) { part.run(c.For(t)) })
 	}
 }
 
 // segment makes one on a node.
-func (c *cluster) segment(n id.Node, size int64) string {
-	c.t.Helper()
-	return c.user(n, fmt.Sprint("/srv/shared make ", size))
+func segment(c *harness.Cluster, n id.Node, size int64) string {
+	c.T.Helper()
+	return c.Script(n, fmt.Sprint("/srv/shared make ", size))
 }
 
 // pages is what a node says of a segment; nothing if it is native there.
-func (c *cluster) pages(n id.Node, segment string) (m api.SharedMemory) {
-	c.t.Helper()
+func pages(c *harness.Cluster, n id.Node, segment string) (m api.SharedMemory) {
+	c.T.Helper()
 	var answer struct{ Parameters api.PagesReply }
-	testkit.Must(c.t, json.Unmarshal([]byte(c.user(n, asksPages)), &answer))
+	testkit.Must(c.T, json.Unmarshal([]byte(c.Script(n, asksPages)), &answer))
 	for _, o := range answer.Parameters.Objects {
 		if o.Object == "sysv/"+segment {
 			m = o
@@ -75,121 +66,114 @@ func (c *cluster) pages(n id.Node, segment string) (m api.SharedMemory) {
 }
 
 // holds starts a process that takes steps with a segment, and more of them when goOn is called.
-func (c *cluster) holds(n id.Node, name, segment, steps, later string) (goOn func() string) {
-	c.t.Helper()
-	c.behind(n, name, fmt.Sprintf("mkfifo /run/%s.in; /srv/shared %s %s say ready line %s <>/run/%[1]s.in", name, segment, steps, later))
-	c.userSees(n, "cat /run/"+name, "ready\n")
+func holds(c *harness.Cluster, n id.Node, name, segment, steps, later string) (goOn func() string) {
+	c.T.Helper()
+	c.StartJob(n, name, fmt.Sprintf("mkfifo /run/%s.in; /srv/shared %s %s say ready line %s <>/run/%[1]s.in", name, segment, steps, later))
+	c.WaitOutput(n, "cat /run/"+name, "ready\n")
 	return func() string {
-		c.t.Helper()
-		c.do(n, "sh", "-c", "echo >/run/"+name+".in")
-		_, said, _ := strings.Cut(c.ends(n, name), "ready")
+		c.T.Helper()
+		c.Must(n, "sh", "-c", "echo >/run/"+name+".in")
+		_, said, _ := strings.Cut(c.WaitJob(n, name), "ready")
 		return strings.Join(strings.Fields(said), " ")
 	}
 }
 
-func (c *cluster) hears(what, got, want string) {
-	c.t.Helper()
-	if got != want {
-		c.t.Errorf("%s: %q, want %q", what, got, want)
-	}
-}
-
-func sharedAsOnLinux(c *cluster) {
-	plain := filepath.Join(c.t.TempDir(), "shared")
+func sharedAsOnLinux(c *harness.Cluster) {
+	plain := filepath.Join(c.T.TempDir(), "shared")
 	want, err := exec.Command("unshare", "--ipc", "sh", "-ec", `gcc -pthread -w testdata/shared.c -o $0; exec 3<$0
-`+strings.Join(asNobody(), " ")+` sh -c '/dev/fd/3 $(/dev/fd/3 make 12000) calls'`, plain).CombinedOutput()
+`+strings.Join(harness.Nobody(), " ")+` sh -c '/dev/fd/3 $(/dev/fd/3 make 12000) calls'`, plain).CombinedOutput()
 	if err != nil || !strings.HasSuffix(string(want), "at last: EINVAL\n") {
-		c.t.Fatalf("on plain Linux: %v\n%s", err, want)
+		c.T.Fatalf("on plain Linux: %v\n%s", err, want)
 	}
 	for _, home := range []string{"1", "2"} {
-		got := c.login(1, "", append(asNobody(), "sh", "-c", "/srv/shared $(onnode "+home+" /srv/shared make 12000) calls")...)
-		c.hears("a segment of node "+home, got.stdout+got.stderr, string(want))
+		got := c.RunLogin(1, "", append(harness.Nobody(), "sh", "-c", "/srv/shared $(onnode "+home+" /srv/shared make 12000) calls")...)
+		c.ExpectEqual("a segment of node "+home, got.Stdout+got.Stderr, string(want))
 	}
 }
 
-func sharedCoherent(c *cluster) {
+func sharedCoherent(c *harness.Cluster) {
 	// No addition is lost and no node starves, whether its processes came before the others, are children, or have
 	// moved their mappings.
-	c.stock(asNobody(), withShared+`i=$($S make 65536); run $S $i attach fork 1 say here add 0 1 await 0 5 race 8192 20
+	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 65536); run $S $i attach fork 1 say here add 0 1 await 0 5 race 8192 20
 read x <&4; read x <&4
 a 2 attach move fork 1 add 0 1 await 0 5 race 8192 20; a 3 attach add 0 1 await 0 5 race 8192 20; all; end
 on 3 attach get 8192 get 8200 | uniq | wc -l
 for n in 1 2 3; do a $n attach forks 64 20 straddle 50; done; all; on 2 attach get 64; ipcrm -m $i`, "^status 0\n1\n120\n$")
 	// The kernel waits for pages, too. Who only reads sees what is written, and cannot write.
-	c.stock(asNobody(), withShared+`i=$($S make 65536); run $S $i readonly say here await 16384 7 get 16384; read x <&4
+	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 65536); run $S $i readonly say here await 16384 7 get 16384; read x <&4
 a 3 readonly await 16384 7 put 16384 1; on 3 attach put 4096 7; on 2 attach copy 4096 16384; all; end; ipcrm -m $i`,
 		"^SIGSEGV\n7\nstatus 0\n$")
 	// So does who has a namespace of PIDs.
-	c.stock(nil, withShared+`i=$($S make 4096); run onnode 2 $S $i attach put 0 1 say here line get 0; read x <&4
+	c.Expect(nil, harness.SharedPrelude+`i=$($S make 4096); run onnode 2 $S $i attach put 0 1 say here line get 0; read x <&4
 unshare -pf $S $i attach add 0 1 detach; ask; end; ipcrm -m $i`, "^2\nstatus 0\n$")
 	// More than a link takes at once, also on the way home.
-	c.stock(nil, withShared+`i=$($S make 4194304); on 2 attach fill 1; on 3 attach check 1 fill 2; on 1 attach check 2; ipcrm -m $i`, "^$")
+	c.Expect(nil, harness.SharedPrelude+`i=$($S make 4194304); on 2 attach fill 1; on 3 attach check 1 fill 2; on 1 attach check 2; ipcrm -m $i`, "^$")
 }
 
-func sharedFutexes(c *cluster) {
-	c.stock(asNobody(), withShared+`i=$($S make 8192); on 1 attach init 4
+func sharedFutexes(c *harness.Cluster) {
+	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 8192); on 1 attach init 4
 a 1 attach barrier 10 lock 20 turns 0 2 10; a 2 attach barrier 10 lock 20 turns 1 2 10; a 3 attach fork 1 barrier 10 lock 20
 all; on 1 attach get 4096; ipcrm -m $i`, "^80\n$")
 
 	// Waiters of two nodes on one page leave it alone, and are woken from a third.
-	i := c.segment(1, 4096)
-	c.behind(1, "idle", "/srv/shared "+i+" attach init 1 put 0 1 wait 0 say woken")
-	c.behind(2, "idle", "/srv/shared "+i+" attach await 0 1 wait 1 say woken")
+	i := segment(c, 1, 4096)
+	c.StartJob(1, "idle", "/srv/shared "+i+" attach init 1 put 0 1 wait 0 say woken")
+	c.StartJob(2, "idle", "/srv/shared "+i+" attach await 0 1 wait 1 say woken")
 	for _, n := range []id.Node{2, 1} {
-		testkit.Eventually(c.t, "the waiter sleeps, and no page is handed over", func() bool {
-			m := c.pages(n, i)
+		testkit.Eventually(c.T, "the waiter sleeps, and no page is handed over", func() bool {
+			m := pages(c, n, i)
 			return len(m.PIDs) == 1 && m.Handovers == 0 && m.Pages == 1 &&
-				strings.Contains(c.do(n, "cat", fmt.Sprintf("/proc/%d/wchan", m.PIDs[0])), "futex")
+				strings.Contains(c.Must(n, "cat", fmt.Sprintf("/proc/%d/wchan", m.PIDs[0])), "futex")
 		})
 	}
-	c.user(3, "/srv/shared "+i+" attach post 0 post 1; ipcrm -m "+i)
-	c.hears("the waiters", c.ends(1, "idle")+" "+c.ends(2, "idle"), "woken woken")
+	c.Script(3, "/srv/shared "+i+" attach post 0 post 1; ipcrm -m "+i)
+	c.ExpectEqual("the waiters", c.WaitJob(1, "idle")+" "+c.WaitJob(2, "idle"), "woken woken")
 }
 
 // A segment is left alone until another node comes, and after it has gone. What nobody has touched costs nothing.
-func sharedNativeAgain(c *cluster) {
-	i := c.segment(1, 1<<40)
-	here := c.holds(1, "home", i, "attach put 0 1", "get 0 get 0xff00000000 count detach count")
+func sharedNativeAgain(c *harness.Cluster) {
+	i := segment(c, 1, 1<<40)
+	here := holds(c, 1, "home", i, "attach put 0 1", "get 0 get 0xff00000000 count detach count")
 	registered := func() bool {
-		return c.user(1, "grep -c '^VmFlags:.* ui ' /proc/$(pgrep -f '^/srv/shared "+i+"')/smaps || true") != "0"
+		return c.Script(1, "grep -c '^VmFlags:.* ui ' /proc/$(pgrep -f '^/srv/shared "+i+"')/smaps || true") != "0"
 	}
-	if registered() || c.pages(1, i).Object != "" {
-		c.t.Error("a segment of one node is not native")
+	if registered() || pages(c, 1, i).Object != "" {
+		c.T.Error("a segment of one node is not native")
 	}
-	there := c.holds(2, "guest", i, "attach put 0xff00000000 5 get 0 add 0 1", "")
-	c.stock(nil, withShared+"i="+i+"; a 1 attach race 4096 5; a 3 attach race 4096 5; all", "^$")
-	home, guest := c.pages(1, i), c.pages(2, i)
+	there := holds(c, 2, "guest", i, "attach put 0xff00000000 5 get 0 add 0 1", "")
+	c.Expect(nil, harness.SharedPrelude+"i="+i+"; a 1 attach race 4096 5; a 3 attach race 4096 5; all", "^$")
+	home, guest := pages(c, 1, i), pages(c, 2, i)
 	if !registered() || home.Size != 1<<40 || home.Pages > 2 || !slices.Contains(home.Nodes, 2) || guest.Pages != 2 ||
 		len(guest.PIDs) != 1 || guest.Home != 1 {
-		c.t.Errorf("at home %+v, on node 2 %+v", home, guest)
+		c.T.Errorf("at home %+v, on node 2 %+v", home, guest)
 	}
 	if home.Handovers > 0 && (len(home.Hottest) == 0 || home.Hottest[0].Offset != 4096) { // unless that is long ago
-		c.t.Errorf("the page that was fought for is not the hottest: %+v", home)
+		c.T.Errorf("the page that was fought for is not the hottest: %+v", home)
 	}
 	there()
-	testkit.Eventually(c.t, "it is native again", func() bool { return !registered() && c.pages(1, i).Object == "" })
-	c.user(2, "ipcrm -m "+i)
-	c.hears("at home", here(), "2 5 now: 1 attached, mode 1600 now: EINVAL")
+	testkit.Eventually(c.T, "it is native again", func() bool { return !registered() && pages(c, 1, i).Object == "" })
+	c.Script(2, "ipcrm -m "+i)
+	c.ExpectEqual("at home", here(), "2 5 now: 1 attached, mode 1600 now: EINVAL")
 }
 
-func sharedBadInput(c *cluster) {
+func sharedBadInput(c *harness.Cluster) {
 	// A process that cannot be registered keeps the others out.
-	i := c.segment(1, 4096)
-	traced := c.holds(1, "traced", i, "attach put 0 3", "get 0")
-	c.stock(nil, withShared+"i="+i+`; run /usr/bin/python3 -Suc "import ctypes
+	i := segment(c, 1, 4096)
+	traced := holds(c, 1, "traced", i, "attach put 0 3", "get 0")
+	c.Expect(nil, harness.SharedPrelude+"i="+i+`; run /usr/bin/python3 -Suc "import ctypes
 print(ctypes.CDLL(None).ptrace(0x4206, $(pgrep -f "^$S $i"), 0, 0)); input()"; read x <&4
 on 2 attach; echo >&3; end; on 2 attach add 0 1; ipcrm -m $i`, "^attach: ENOMEM\nstatus 0\n$")
-	c.awaitLog(1, "memory cannot be shared with other nodes", "it is being traced")
-	c.hears("the process that was traced", traced(), "4")
+	c.WaitLog(1, "memory cannot be shared with other nodes", "it is being traced")
+	c.ExpectEqual("the process that was traced", traced(), "4")
 	// Of another user; too large for the caller; no descriptor to spare; in another namespace.
-	c.stock(nil, withShared+`i=$(onnode 2 $S make 1073741824 0604); setpriv --reuid=9 --regid=9 --clear-groups $S $i readonly get 0 attach
+	c.Expect(nil, harness.SharedPrelude+`i=$(onnode 2 $S make 1073741824 0604); setpriv --reuid=9 --regid=9 --clear-groups $S $i readonly get 0 attach
 (ulimit -v 500000; $S $i attach); prlimit --nofile=4 $S $i attach
 unshare --ipc $S $i attach; ipcrm -m $i`, "^0\nattach: EACCES\nattach: ENOMEM\nattach: ENOMEM\nattach: EINVAL\n$")
 }
 
-func sharedMoves(c *cluster) {
+func sharedMoves(c *harness.Cluster) {
 	// Two count in a segment that was removed, and one of them goes round; a third only reads.
-	c.stock(asNobody(), withShared+`i=$($S make 65536); on 1 attach init 1
+	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 65536); on 1 attach init 1
 $S $i attach add 0 1 race 8192 1000000000 & Q=$!; $S $i attach add 0 1 race 8192 1000000000 & R=$!
 run $S $i readonly await 0 2 say here $(yes line get 8192 | head -4) line get 0 await 16384 1 detach count; read x <&4
 migrate -n 2 $Q >/dev/null; for n in 2 3 1 2; do migrate $n $Q >/dev/null; migrate $n $P >/dev/null; ask >/dev/null; done
@@ -197,10 +181,10 @@ $S $i attach wait 0 add 16384 1 3>&- 4<&- & W=$!; until grep -qs futex /proc/$W/
 on 1 attach put 8208 -9 post 0; wait $Q $R $W; on 1 attach get 8192 get 8200 | uniq | wc -l; ipcrm -m $i; ask; end`,
 		"^1\n2\nnow: EINVAL\nstatus 0\n$")
 	// It is the only user of a segment that nobody can find any more.
-	c.stock(nil, withShared+`i=$($S make 8192); run $S $i attach put 4096 9 say here line get 4096 add 4096 1 line get 4096 count
+	c.Expect(nil, harness.SharedPrelude+`i=$($S make 8192); run $S $i attach put 4096 9 say here line get 4096 add 4096 1 line get 4096 count
 read x <&4; ipcrm -m $i; migrate 2 $P >/dev/null; ask; migrate 1 $P >/dev/null; ask; end`, "^9\n10\nnow: 1 attached, mode 1600\nstatus 0\n$")
 	// Files of /dev/shm, mapped and open, with a name and without; their other user stays.
-	c.stock(asNobody(), withShared+`i=/dev/shm/moves; truncate -s 8192 $i; $S $i attach close add 0 1 await 0 5 get 0 & Q=$!
+	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=/dev/shm/moves; truncate -s 8192 $i; $S $i attach close add 0 1 await 0 5 get 0 & Q=$!
 run /usr/bin/python3 -Suc 'import mmap, os, sys
 named, unnamed = (os.open("/dev/shm/" + name, os.O_RDWR | os.O_CREAT) for name in ("moves", "gone"))
 os.unlink("/dev/shm/gone"); os.write(unnamed, b"a" * 9)
@@ -214,77 +198,77 @@ ask; for n in 2 3 1; do migrate $n $P >/dev/null; said=$(ask); done; wait $Q; ec
 }
 
 // IPC_STAT waits for the attachments of a node that does not answer.
-func sharedSilentNode(c *cluster) {
-	i := c.segment(1, 4096)
-	one, two := c.holds(2, "silent1", i, "attach", ""), c.holds(2, "silent2", i, "attach", "")
-	daemon := strings.TrimSpace(c.do(2, "pgrep", "-P", "1", "-xf", "ssi iod"))
-	c.do(2, "kill", "-STOP", daemon)
-	c.behind(1, "counter", "/srv/shared "+i+" count")
-	c.awaitLog(1, "shm_nattch")
-	c.do(2, "kill", "-CONT", daemon)
-	c.hears("the count", c.ends(1, "counter")+one()+two(), "now: 2 attached, mode 600")
-	c.user(1, "ipcrm -m "+i)
+func sharedSilentNode(c *harness.Cluster) {
+	i := segment(c, 1, 4096)
+	one, two := holds(c, 2, "silent1", i, "attach", ""), holds(c, 2, "silent2", i, "attach", "")
+	daemon := strings.TrimSpace(c.Must(2, "pgrep", "-P", "1", "-xf", "ssi iod"))
+	c.Must(2, "kill", "-STOP", daemon)
+	c.StartJob(1, "counter", "/srv/shared "+i+" count")
+	c.WaitLog(1, "shm_nattch")
+	c.Must(2, "kill", "-CONT", daemon)
+	c.ExpectEqual("the count", c.WaitJob(1, "counter")+one()+two(), "now: 2 attached, mode 600")
+	c.Script(1, "ipcrm -m "+i)
 }
 
-func sharedRolesDie(c *cluster) {
+func sharedRolesDie(c *harness.Cluster) {
 	// The node daemons, and a network that is away for a moment, cost nothing.
-	i := c.segment(1, 65536)
+	i := segment(c, 1, 65536)
 	for _, n := range []id.Node{1, 2} {
-		c.behind(n, "race", "/srv/shared "+i+" attach add 0 1 race 8192 1000000000")
+		c.StartJob(n, "race", "/srv/shared "+i+" attach add 0 1 race 8192 1000000000")
 	}
-	c.user(3, "/srv/shared "+i+" attach await 0 2")
-	c.killRole(1, "node")
-	c.killRole(2, "node")
-	c.user(2, `ss -K -t state established dst `+lab.Addr(1)+` >/dev/null`)
-	c.user(3, "/srv/shared "+i+" attach get 8192 put 8208 -9") // that ends them
-	c.hears("the counters", c.ends(1, "race")+c.ends(2, "race"), "")
-	c.hears("their sums", c.user(3, "/srv/shared "+i+" attach get 8192 get 8200 | uniq | wc -l; ipcrm -m "+i), "1")
+	c.Script(3, "/srv/shared "+i+" attach await 0 2")
+	c.KillDaemon(1, "node")
+	c.KillDaemon(2, "node")
+	c.Script(2, `ss -K -t state established dst `+lab.Addr(1)+` >/dev/null`)
+	c.Script(3, "/srv/shared "+i+" attach get 8192 put 8208 -9") // that ends them
+	c.ExpectEqual("the counters", c.WaitJob(1, "race")+c.WaitJob(2, "race"), "")
+	c.ExpectEqual("their sums", c.Script(3, "/srv/shared "+i+" attach get 8192 get 8200 | uniq | wc -l; ipcrm -m "+i), "1")
 
 	// Page 1 is at home, 2 is read by all, 3 is written on node 2, and 4 on node 3.
 	const reads = "get 4096 get 8192 get 12288 get 16384"
-	i = c.segment(1, 65536)
-	home := c.holds(1, "home2", i, "attach put 4096 1 put 8192 2", reads+" add 8192 1 get 8192 detach")
-	two := c.holds(2, "two", i, "attach get 8192 put 12288 3", reads+" detach")
-	three := c.holds(3, "three", i, "attach get 8192 put 16384 4", reads)
-	c.killRole(2, "iod")
-	c.hears("on the node whose role was killed", two(), "SIGBUS SIGBUS SIGBUS SIGBUS")
-	c.hears("a new process there", c.user(2, "/srv/shared "+i+" attach "+reads+" | xargs"), "1 2 SIGBUS 4")
-	three2 := c.holds(3, "three2", i, "attach put 16384 5", "")
+	i = segment(c, 1, 65536)
+	home := holds(c, 1, "home2", i, "attach put 4096 1 put 8192 2", reads+" add 8192 1 get 8192 detach")
+	two := holds(c, 2, "two", i, "attach get 8192 put 12288 3", reads+" detach")
+	three := holds(c, 3, "three", i, "attach get 8192 put 16384 4", reads)
+	c.KillDaemon(2, "iod")
+	c.ExpectEqual("on the node whose role was killed", two(), "SIGBUS SIGBUS SIGBUS SIGBUS")
+	c.ExpectEqual("a new process there", c.Script(2, "/srv/shared "+i+" attach "+reads+" | xargs"), "1 2 SIGBUS 4")
+	three2 := holds(c, 3, "three2", i, "attach put 16384 5", "")
 	// What PID 1 keeps of another segment is damaged: that costs this one only.
-	other := c.segment(1, 8192)
+	other := segment(c, 1, 8192)
 	const last = "/proc/$(pgrep -xf 'ssi iod')/fd"
 	notes := "ls -l " + last + " | awk '/memfd:ssi-mapping/ { print $9 }'"
-	before := strings.Fields(c.do(1, "sh", "-c", notes))
-	damaged := c.holds(1, "damaged", other, "attach put 0 1", "get 0 get 4096")
-	guest := c.holds(3, "guest2", other, "attach put 4096 1", "")
-	for _, fd := range strings.Fields(c.do(1, "sh", "-c", notes)) {
+	before := strings.Fields(c.Must(1, "sh", "-c", notes))
+	damaged := holds(c, 1, "damaged", other, "attach put 0 1", "get 0 get 4096")
+	guest := holds(c, 3, "guest2", other, "attach put 4096 1", "")
+	for _, fd := range strings.Fields(c.Must(1, "sh", "-c", notes)) {
 		if !slices.Contains(before, fd) {
-			c.do(1, "sh", "-c", "echo torn >"+last+"/"+fd)
+			c.Must(1, "sh", "-c", "echo torn >"+last+"/"+fd)
 		}
 	}
-	c.killRole(1, "iod")
-	c.awaitLog(1, "shared memory is lost: what the last role iod has left of it is damaged")
-	c.hears("of the damaged one", damaged()+guest(), "SIGBUS SIGBUS")
-	c.stock(nil, withShared+"i="+other+"; on 1 attach; on 2 attach; ipcrm -m $i", "^(attach: EINVAL\n){2}$")
-	c.hears("at the home whose role was killed", home(), "1 2 SIGBUS SIGBUS 3")
-	c.hears("elsewhere", three()+three2(), "SIGBUS SIGBUS SIGBUS SIGBUS")
-	c.hears("a new process", c.user(3, "/srv/shared "+i+" attach "+reads+" | xargs; ipcrm -m "+i), "1 3 SIGBUS SIGBUS")
+	c.KillDaemon(1, "iod")
+	c.WaitLog(1, "shared memory is lost: what the last role iod has left of it is damaged")
+	c.ExpectEqual("of the damaged one", damaged()+guest(), "SIGBUS SIGBUS")
+	c.Expect(nil, harness.SharedPrelude+"i="+other+"; on 1 attach; on 2 attach; ipcrm -m $i", "^(attach: EINVAL\n){2}$")
+	c.ExpectEqual("at the home whose role was killed", home(), "1 2 SIGBUS SIGBUS 3")
+	c.ExpectEqual("elsewhere", three()+three2(), "SIGBUS SIGBUS SIGBUS SIGBUS")
+	c.ExpectEqual("a new process", c.Script(3, "/srv/shared "+i+" attach "+reads+" | xargs; ipcrm -m "+i), "1 3 SIGBUS SIGBUS")
 }
 
-func sharedNodeDies(c *cluster) {
-	ours, theirs := c.segment(1, 65536), c.segment(3, 65536)
-	c.holds(3, "dies", ours, "attach get 4096 put 8192 1", "")
-	survivor := c.holds(2, "survivor", ours, "attach put 12288 3", "put 4096 2 get 4096 get 8192 get 12288 count")
-	orphan := c.holds(2, "orphan", theirs, "attach init 1 put 4096 1", "get 4096 detach")
-	c.behind(1, "sleeper", "{ /srv/shared "+theirs+" attach wait 0 || kill -l $?; } 2>/dev/null")
-	c.userSees(1, "cat /proc/$(pgrep -f '^/srv/shared "+theirs+".*wait')/wchan", "futex")
-	testkit.Must(c.t, c.Crash(c.ctx(), 3))
-	c.hears("of a segment of the living", survivor(), "2 SIGBUS 3 now: 1 attached, mode 600")
-	c.hears("who waits for a futex of the dead", c.ends(1, "sleeper"), "BUS")
-	c.awaitLog(2, "shared memory is lost with its home")
-	c.hears("of a segment of the dead", orphan(), "SIGBUS")
-	if m := c.pages(1, ours); m.Lost != 1 {
-		c.t.Errorf("the home says %+v", m)
+func sharedNodeDies(c *harness.Cluster) {
+	ours, theirs := segment(c, 1, 65536), segment(c, 3, 65536)
+	holds(c, 3, "dies", ours, "attach get 4096 put 8192 1", "")
+	survivor := holds(c, 2, "survivor", ours, "attach put 12288 3", "put 4096 2 get 4096 get 8192 get 12288 count")
+	orphan := holds(c, 2, "orphan", theirs, "attach init 1 put 4096 1", "get 4096 detach")
+	c.StartJob(1, "sleeper", "{ /srv/shared "+theirs+" attach wait 0 || kill -l $?; } 2>/dev/null")
+	c.WaitOutput(1, "cat /proc/$(pgrep -f '^/srv/shared "+theirs+".*wait')/wchan", "futex")
+	testkit.Must(c.T, c.Crash(c.Context(), 3))
+	c.ExpectEqual("of a segment of the living", survivor(), "2 SIGBUS 3 now: 1 attached, mode 600")
+	c.ExpectEqual("who waits for a futex of the dead", c.WaitJob(1, "sleeper"), "BUS")
+	c.WaitLog(2, "shared memory is lost with its home")
+	c.ExpectEqual("of a segment of the dead", orphan(), "SIGBUS")
+	if m := pages(c, 1, ours); m.Lost != 1 {
+		c.T.Errorf("the home says %+v", m)
 	}
-	c.stock(nil, withShared+"$S "+theirs+" attach; $S "+ours+" attach get 8192 get 12288; ipcrm -m "+ours, "^attach: EINVAL\nSIGBUS\n3\n$")
+	c.Expect(nil, harness.SharedPrelude+"$S "+theirs+" attach; $S "+ours+" attach get 8192 get 12288; ipcrm -m "+ours, "^attach: EINVAL\nSIGBUS\n3\n$")
 }

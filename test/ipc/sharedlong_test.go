@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"fmt"
@@ -12,9 +12,10 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
-func longSharing(t *testing.T, n int) *cluster {
+func longSharing(t *testing.T, n int) *harness.Cluster {
 	if os.Getenv("SSI_TEST_IPC") == "" {
 		t.Skip("skipped: `make test-ipc` runs it")
 	}
@@ -29,7 +30,7 @@ func TestIPCSegmentOfPostgres(t *testing.T) {
 		t.Skip("skipped: needs the package postgresql")
 	}
 	c := longSharing(t, 2)
-	c.stock(asNobody(), withShared+`PATH=`+filepath.Dir(programs[0])+`:$PATH; export PGHOST=10.85.0.1 PGDATABASE=postgres LC_ALL=C; set -e
+	c.Expect(harness.Nobody(), harness.SharedPrelude+`PATH=`+filepath.Dir(programs[0])+`:$PATH; export PGHOST=10.85.0.1 PGDATABASE=postgres LC_ALL=C; set -e
 initdb -N -A trust $D/db >/dev/null; echo 'host all all all trust' >>$D/db/pg_hba.conf
 pg_ctl -s -D $D/db -l $D/log -o "-k $D -h 10.85.0.1 -F -B 16MB -c shared_memory_type=sysv" start; pgbench -iq 2>/dev/null
 i=$(awk 'NR == 7 { print $2 }' $D/db/postmaster.pid)
@@ -49,22 +50,22 @@ func TestIPCPagesUnderKills(t *testing.T) {
 	rng, whole := rand.New(rand.NewPCG(1, 2)), 0
 	const rounds = 30
 	for round := range rounds {
-		i, victim := c.segment(1, 65536), id.Node(1+rng.IntN(3))
+		i, victim := segment(c, 1, 65536), id.Node(1+rng.IntN(3))
 		for n := id.Node(1); n <= 3; n++ {
-			c.behind(n, fmt.Sprint("count", round), "for k in 1 2 3 4 5; do /srv/shared "+i+" attach forks 4096 10 detach 2>&1 || echo failed; done")
+			c.StartJob(n, fmt.Sprint("count", round), "for k in 1 2 3 4 5; do /srv/shared "+i+" attach forks 4096 10 detach 2>&1 || echo failed; done")
 		}
 		testkit.Must(t, retry.Pause(t.Context(), time.Duration(rng.IntN(100))*time.Millisecond)) // the moment
 		kills := round%3 != 0
 		if kills {
-			c.killRole(victim, "iod")
+			c.KillDaemon(victim, "iod")
 		} else {
-			c.user(victim, "ss -K -t state established >/dev/null")
+			c.Script(victim, "ss -K -t state established >/dev/null")
 		}
 		said := ""
 		for n := id.Node(1); n <= 3; n++ {
-			said += c.ends(n, fmt.Sprint("count", round))
+			said += c.WaitJob(n, fmt.Sprint("count", round))
 		}
-		switch sum := c.user(1, "/srv/shared "+i+" attach get 4096; ipcrm -m "+i); {
+		switch sum := c.Script(1, "/srv/shared "+i+" attach get 4096; ipcrm -m "+i); {
 		case said == "" && sum == "300":
 			whole++
 		case !kills || said == "" && sum != "SIGBUS":
@@ -77,13 +78,13 @@ func TestIPCPagesUnderKills(t *testing.T) {
 // TestIPCPagesCutOff: a node that has lost the cluster does not go on reading its copy of a page that others write.
 func TestIPCPagesCutOff(t *testing.T) {
 	c := longSharing(t, 3)
-	i := c.segment(1, 4096)
-	c.user(1, "/srv/shared "+i+" attach put 0 1")
-	c.holds(3, "reader", i, "attach get 0", "get 0")
+	i := segment(c, 1, 4096)
+	c.Script(1, "/srv/shared "+i+" attach put 0 1")
+	holds(c, 3, "reader", i, "attach get 0", "get 0")
 	for _, n := range []id.Node{1, 2} {
-		testkit.Must(t, c.Cut(c.ctx(), 3, n, false))
+		testkit.Must(t, c.Cut(c.Context(), 3, n, false))
 	}
-	c.hears("the home", c.user(1, "/srv/shared "+i+" attach put 0 2 get 0"), "2")
-	c.do(3, "sh", "-c", "echo >/run/reader.in")
-	c.hears("the reader", c.ends(3, "reader"), "1\nready\nSIGBUS")
+	c.ExpectEqual("the home", c.Script(1, "/srv/shared "+i+" attach put 0 2 get 0"), "2")
+	c.Must(3, "sh", "-c", "echo >/run/reader.in")
+	c.ExpectEqual("the reader", c.WaitJob(3, "reader"), "1\nready\nSIGBUS")
 }

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"os"
@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestIPCTimesPages prints what shared memory costs, on one node and between two.
@@ -29,11 +30,11 @@ a 1 attach time-sems 0 1000; on 2 attach time-sems 1 1000; all`},
 		{"shmat and shmdt at home, µs", "-", `i=$($S make 8192); on 1 time-attach 1000`},
 	} {
 		linux, err := exec.Command("unshare", "--ipc", "sh", "-ec",
-			withShared+`S=$0; on() { shift; $S $i "$@"; }; `+m.script+"; rm -r $D", plain).CombinedOutput()
+			harness.SharedPrelude+`S=$0; on() { shift; $S $i "$@"; }; `+m.script+"; rm -r $D", plain).CombinedOutput()
 		if err != nil {
 			t.Fatalf("on plain Linux: %v\n%s", err, linux)
 		}
-		t.Logf("%-38s %8s   plain Linux %8s   budget %s", m.what, c.user(1, withShared+m.script+"; ipcrm -m $i"),
+		t.Logf("%-38s %8s   plain Linux %8s   budget %s", m.what, c.Script(1, harness.SharedPrelude+m.script+"; ipcrm -m $i"),
 			strings.TrimSpace(string(linux)), m.budget)
 	}
 }

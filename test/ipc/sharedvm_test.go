@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"os"
@@ -10,11 +10,12 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // sharedOnMachines is run by a user of node 1. What it prints is the same for a segment and for a file of
 // /dev/shm. Then comes a file of CFS.
-const sharedOnMachines = talk + `S=/srv/shared; on() { n=$1; shift; ssi onnode $n $S $i "$@"; }
+const sharedOnMachines = harness.DialogPrelude + `S=/srv/shared; on() { n=$1; shift; ssi onnode $n $S $i "$@"; }
 truncate -s 65536 /dev/shm/file
 for i in $($S make 65536) /dev/shm/file; do
 	on 1 attach init 3; run $S $i readonly say here line get 20480 line get 20480; read x <&4
@@ -34,22 +35,22 @@ func TestMachinesShareMemory(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	path := filepath.Join(t.TempDir(), "shared")
-	compile(t, path, "testdata/shared.c", "-O2", "-w", "-pthread")
+	harness.Compile(t, path, "testdata/shared.c", "-O2", "-w", "-pthread")
 	program, err := os.ReadFile(path)
 	testkit.Must(t, err)
-	m := newMachinesOf(t, site{root: config.RootCFS, open: true, count: 2, voters: 1, files: map[string]string{
-		"srv/patiently": patiently, "srv/shared": string(program), "srv/script": sharedOnMachines,
-		"srv/as-user": strings.Join(asNobody(), " ") + " bash /srv/script"}})
-	m.found()
-	m.boots()
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
-	m.node(2).Start()
-	m.until(m.first, "ssi onnode 2 stat -f -c %T /", "fuseblk")
-	m.first.Type("exit") // this login began before there was a process space
-	m.logIn(m.first)
-	m.run(m.first, "mkdir -m 777 /srv/open")
+	m := harness.StartSite(t, harness.Site{Root: config.RootCFS, Unencrypted: true, Count: 2, Voters: 1, Files: map[string]string{
+		"srv/patiently": harness.WatchdogScript, "srv/shared": string(program), "srv/script": sharedOnMachines,
+		"srv/as-user": strings.Join(harness.Nobody(), " ") + " bash /srv/script"}})
+	m.InitCluster()
+	m.WaitNetboot()
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m.NetbootNode(2).Start()
+	m.WaitOutput(m.First, "ssi onnode 2 stat -f -c %T /", "fuseblk")
+	m.First.Type("exit") // this login began before there was a process space
+	m.LogIn(m.First)
+	m.Must(m.First, "mkdir -m 777 /srv/open")
 	var said []string
-	for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.run(m.first, "/srv/patiently /srv/as-user"), -1) {
+	for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.Must(m.First, "/srv/patiently /srv/as-user"), -1) {
 		said = append(said, line[1])
 	}
 	want := strings.Repeat("1 15 7 8 status 0 ", 2) + "1 10 removed: 1 attached, mode 1400 still there: 7 after the last: EINVAL at last: EINVAL"

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"fmt"
@@ -13,23 +13,24 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // TestSharedSockets: names that are each node's own in the kernel are reached from all nodes.
 func TestSharedSockets(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	t.Run("abstract", func(t *testing.T) { c.in(t).abstractSockets() })
-	t.Run("paths", func(t *testing.T) { c.in(t).socketsInRun() })
-	t.Run("rules", func(t *testing.T) { c.in(t).socketRules() })
-	t.Run("faults", func(t *testing.T) { c.in(t).sharedSocketFaults() })
+	c := harness.Start(t, 3)
+	t.Run("abstract", func(t *testing.T) { abstractSockets(c.For(t)) })
+	t.Run("paths", func(t *testing.T) { socketsInRun(c.For(t)) })
+	t.Run("rules", func(t *testing.T) { socketRules(c.For(t)) })
+	t.Run("faults", func(t *testing.T) { sharedSocketFaults(c.For(t)) })
 }
 
 // has waits until a node has that of a name: something for each node that offers it.
-func (c *cluster) has(n id.Node, name string, want ...string) {
-	c.t.Helper()
-	testkit.Eventually(c.t, fmt.Sprintf("node %d has %q of %s", n, want, name), func() bool {
-		list, err := call[api.SocketList](c.ctx(), c, n, api.MethodSocketList, struct{}{})
+func has(c *harness.Cluster, n id.Node, name string, want ...string) {
+	c.T.Helper()
+	testkit.Eventually(c.T, fmt.Sprintf("node %d has %q of %s", n, want, name), func() bool {
+		list, err := harness.Call[api.SocketList](c.Context(), c, n, api.MethodSocketList, struct{}{})
 		var got []string
 		for _, s := range list.Sockets {
 			if s.Name == name {
@@ -42,8 +43,8 @@ func (c *cluster) has(n id.Node, name string, want ...string) {
 
 const severalNodes = "several nodes have that name"
 
-func (c *cluster) abstractSockets() {
-	server, client, other := c.puppet(1), c.puppet(2, nobody...), c.puppet(3)
+func abstractSockets(c *harness.Cluster) {
+	server, client, other := startPuppet(c, 1), startPuppet(c, 2, harness.Nobody()...), startPuppet(c, 3)
 	server.does(`s = serve("@bus")`)
 	client.says(`call("@bus")`, "None")
 	server.says(`answer(s), peer()`, "('hello', ("+client.pid+", 65534, 65534))")
@@ -56,7 +57,7 @@ func (c *cluster) abstractSockets() {
 	client.says(`c.recv(9)`, "b'bye'")
 	client.comesTo(`call("@bus", kind=socket.SOCK_SEQPACKET)`, "None")
 	other.says(`answer(s), s.close()`, "('hello', None)")
-	c.has(2, "@bus")
+	has(c, 2, "@bus")
 	client.says(`call("@bus", kind=socket.SOCK_SEQPACKET)`, "ECONNREFUSED")
 
 	// Programs in C often give the size of the whole address, so that the name ends in zeros.
@@ -67,36 +68,36 @@ func (c *cluster) abstractSockets() {
 
 	// What runs once on each node has its name on each, and keeps its clients while another one is away.
 	server.does(`s = serve("@each")`)
-	c.has(3, "@each", api.SocketProxy)
+	has(c, 3, "@each", api.SocketProxy)
 	other.does(`s = serve("@each"); call("@each", "own")`)
 	other.says(`answer(s)`, "own")
-	c.has(2, "@each", severalNodes, severalNodes)
-	testkit.Eventually(c.t, "node 1 keeps the name to itself", func() bool {
-		return strings.Count(c.do(1, "cat", "/run/ssi/sockets.kept"), "@each") == 1
+	has(c, 2, "@each", severalNodes, severalNodes)
+	testkit.Eventually(c.T, "node 1 keeps the name to itself", func() bool {
+		return strings.Count(c.Must(1, "cat", "/run/ssi/sockets.kept"), "@each") == 1
 	})
 	other.does(`s.close()`)
-	c.has(3, "@each", severalNodes)
+	has(c, 3, "@each", severalNodes)
 
-	own, service := c.puppet(1, "localview"), c.service(1)
+	own, service := startPuppet(c, 1, "localview"), service(c, 1)
 	own.does(`s = serve("@own")`)
 	service.does(`s = serve("@service")`)
 	server.does(`a, b, d = serve(""), serve("@ssi/x"), serve("@ninebytes"); e = serve("@last")`)
-	c.has(2, "@last", api.SocketProxy)
+	has(c, 2, "@last", api.SocketProxy)
 	for _, name := range []string{`"@own"`, `"@service"`, `"@ssi/x"`, `"@ninebytes"`, server.ask(`ascii("@" + a.getsockname()[1:].decode())`)} {
 		client.says("call("+name+")", "ECONNREFUSED")
 	}
 }
 
 // service starts a puppet that is not behind the gate, as the services of systemd are.
-func (c *cluster) service(n id.Node, by ...string) *puppet {
-	c.t.Helper()
-	return c.puppetOf(n, lab.Cmd{Args: by, Console: true})
+func service(c *harness.Cluster, n id.Node, by ...string) *puppet {
+	c.T.Helper()
+	return startPuppetOf(c, n, lab.Cmd{Args: by, Console: true})
 }
 
-func (c *cluster) socketsInRun() {
+func socketsInRun(c *harness.Cluster) {
 	const dir, name = "/run/postgresql", "/run/postgresql/.s.PGSQL.1"
-	c.do(1, "install", "-d", "-o", "7", "-g", "8", "-m", "2775", dir)
-	server, client, stranger := c.service(1), c.puppet(2), c.puppet(2, nobody...)
+	c.Must(1, "install", "-d", "-o", "7", "-g", "8", "-m", "2775", dir)
+	server, client, stranger := service(c, 1), startPuppet(c, 2), startPuppet(c, 2, harness.Nobody()...)
 	server.does(`os.seteuid(7); s = serve("/var%s"); os.chmod(%[1]q, 0o770)`, name)
 	client.comesTo(`owner("`+dir+`"), owner("`+name+`")`, "('7 8 42775', '7 8 140770')")
 	client.comesTo(`call("`+name+`")`, "None")
@@ -106,76 +107,76 @@ func (c *cluster) socketsInRun() {
 	stranger.says(`serve("`+name+`")`, "EADDRINUSE")
 
 	// A server of this node wins: behind the gate as if there were no file, and else as over a stale one.
-	c.has(3, name, api.SocketProxy)
+	has(c, 3, name, api.SocketProxy)
 	client.does(`s = serve(%q); call(%[1]q, "own")`, name)
 	client.says(`answer(s), s.close(), os.unlink("`+name+`")`, "('own', None, None)")
-	second := c.service(3)
+	second := service(c, 3)
 	second.does(`os.unlink(%q); os.seteuid(7); s = serve(%[1]q); call(%[1]q, "own")`, name)
 	second.says(`answer(s)`, "own")
 
 	// When that has crashed and the first one has started anew, its file is replaced.
 	second.kill()
 	server.does(`s.close(); os.unlink(%q)`, name)
-	c.has(1, name)
+	has(c, 1, name)
 	client.comesTo(`os.path.exists("`+name+`")`, "False")
 	server.does(`s = serve(%q)`, name)
-	c.has(3, name, api.SocketProxy)
+	has(c, 3, name, api.SocketProxy)
 
 	// Nothing is put through a link, into the directory of another user, or over a file.
-	c.do(2, "sh", "-c", "ln -s /etc /tmp/.X11-unix; touch /run/docker.sock")
-	c.do(3, "install", "-d", "-o", "9", "/tmp/.X11-unix")
+	c.Must(2, "sh", "-c", "ln -s /etc /tmp/.X11-unix; touch /run/docker.sock")
+	c.Must(3, "install", "-d", "-o", "9", "/tmp/.X11-unix")
 	server.does(`os.seteuid(0); os.mkdir("/tmp/.X11-unix"); x, d = serve("/tmp/.X11-unix/X9"), serve("/run/docker.sock")`)
-	c.has(2, "/tmp/.X11-unix/X9", "too many levels of symbolic links")
-	c.has(3, "/tmp/.X11-unix/X9", "directory .X11-unix: it has another owner on this node")
-	c.has(2, "/run/docker.sock", "this node has that name itself")
+	has(c, 2, "/tmp/.X11-unix/X9", "too many levels of symbolic links")
+	has(c, 3, "/tmp/.X11-unix/X9", "directory .X11-unix: it has another owner on this node")
+	has(c, 2, "/run/docker.sock", "this node has that name itself")
 }
 
-func (c *cluster) socketRules() {
-	server, client := c.service(1), c.puppet(2, nobody...)
+func socketRules(c *harness.Cluster) {
+	server, client := service(c, 1), startPuppet(c, 2, harness.Nobody()...)
 	server.does(`s, d = serve(("::", 7000)), serve("@log", socket.SOCK_DGRAM); os.umask(0); p = serve("/run/log", socket.SOCK_DGRAM)`)
-	c.fails(2, 1, []string{"root"}, append(slices.Clone(nobody), "ssi", "socket", "share", "7000")...)
-	c.fails(2, 1, []string{`"53/udp" cannot be shared`}, "ssi", "socket", "share", "7000", "53/udp")
+	c.MustFail(2, 1, []string{"root"}, append(slices.Clone(harness.Nobody()), "ssi", "socket", "share", "7000")...)
+	c.MustFail(2, 1, []string{`"53/udp" cannot be shared`}, "ssi", "socket", "share", "7000", "53/udp")
 	client.says(`call(("127.0.0.1", 7000))`, "ECONNREFUSED")
-	c.do(3, "ssi", "socket", "share", "7000", "@l?g", "/var/run/log")
+	c.Must(3, "ssi", "socket", "share", "7000", "@l?g", "/var/run/log")
 	for _, ip := range []string{"127.0.0.1", "::1"} {
 		client.comesTo(`call(("`+ip+`", 7000))`, "None")
 		server.says(`answer(s)`, "hello")
-		if out := c.do(1, "ss", "-Hte", "state", "established", "dport", "=", ":7000"); !strings.Contains(out, "uid:65534") {
-			c.t.Errorf("the connection is not the client's: %s", out)
+		if out := c.Must(1, "ss", "-Hte", "state", "established", "dport", "=", ":7000"); !strings.Contains(out, "uid:65534") {
+			c.T.Errorf("the connection is not the client's: %s", out)
 		}
 	}
 	for socket, name := range map[string]string{"d": "@log", "p": "/run/log"} {
 		client.comesTo(`call("`+name+`", kind=socket.SOCK_DGRAM)`, "None")
 		server.says(socket+`.recv(9)`, "b'hello'")
 	}
-	c.do(3, "ssi", "socket", "unshare", "7000", "@log", "/run/log")
+	c.Must(3, "ssi", "socket", "unshare", "7000", "@log", "/run/log")
 	for _, name := range []string{"127.0.0.1:7000", "@log", "/run/log"} {
-		c.has(2, name)
+		has(c, 2, name)
 	}
 	client.says(`call("/run/log")`, "ENOENT")
 	client.does(`s = serve(("127.0.0.1", 7000))`)
 }
 
-func (c *cluster) sharedSocketFaults() {
+func sharedSocketFaults(c *harness.Cluster) {
 	const path = "/tmp/.s.PGSQL.2"
-	server, client := c.puppet(3), c.puppet(2)
+	server, client := startPuppet(c, 3), startPuppet(c, 2)
 	server.does(`s, p = serve("@faults"), serve(%q)`, path)
 	for _, n := range []id.Node{2, 3} {
-		c.has(2, path, api.SocketProxy)
+		has(c, 2, path, api.SocketProxy)
 		client.does(`call("@faults")`)
 		server.says(`answer(s)`, "hello")
-		c.killRole(n, "iod")
+		c.KillDaemon(n, "iod")
 		client.says(`c.recv(1)`, "b''")
-		c.has(2, "@faults", api.SocketProxy)
+		has(c, 2, "@faults", api.SocketProxy)
 	}
-	c.has(2, path, api.SocketProxy)
+	has(c, 2, path, api.SocketProxy)
 	client.does(`call(%q)`, path)
 	server.says(`answer(p)`, "hello")
-	testkit.Must(c.t, c.Crash(c.ctx(), 3))
+	testkit.Must(c.T, c.Crash(c.Context(), 3))
 	client.does(`s = serve("@after")`) // this waits until that node is declared dead
 	client.says(`c.recv(1)`, "b''")
 	client.comesTo(`os.path.exists("`+path+`")`, "False")
-	c.has(1, "@faults")
+	has(c, 1, "@faults")
 }
 
 // TestIPCSharedServers: real servers on one node, and their clients on the others as if they were there.
@@ -189,34 +190,34 @@ func TestIPCSharedServers(t *testing.T) {
 	}
 	for name, change := range map[string]func(*lab.Options){"own": func(*lab.Options) {}, "cfs": func(o *lab.Options) { o.CFS = true }} {
 		t.Run(name, func(t *testing.T) {
-			c := start(t, 3, change)
+			c := harness.Start(t, 3, change)
 			const postgres = "setpriv --reuid=postgres --regid=postgres --clear-groups "
-			c.user(3, "install -d -o postgres -g postgres -m 2775 /run/postgresql; install -d -o postgres /tmp/pg; "+
+			c.Script(3, "install -d -o postgres -g postgres -m 2775 /run/postgresql; install -d -o postgres /tmp/pg; "+
 				postgres+found[0]+"/initdb -N -A peer /tmp/pg; "+postgres+found[0]+"/pg_ctl -D /tmp/pg -l /tmp/pg/log start")
-			c.behind(3, "x", "Xvfb :7")
-			c.user(3, "ssi socket share 6379; redis-server --daemonize yes --bind 127.0.0.1 --save ''")
+			c.StartJob(3, "x", "Xvfb :7")
+			c.Script(3, "ssi socket share 6379; redis-server --daemonize yes --bind 127.0.0.1 --save ''")
 			const psql = postgres + `psql -Atc "select 'I am ' || current_user" 2>&1; true`
 			reached := func() {
 				for _, n := range []id.Node{1, 2} {
-					c.userSees(n, psql, "I am postgres")
-					c.userSees(n, "psql -U postgres 2>&1; true", "Peer authentication failed")
-					c.userSees(n, "redis-cli ping 2>&1; true", "PONG")
-					c.userSees(n, "DISPLAY=:7 xdpyinfo -ext MIT-SHM 2>&1; true", "MIT-SHM version")
+					c.WaitOutput(n, psql, "I am postgres")
+					c.WaitOutput(n, "psql -U postgres 2>&1; true", "Peer authentication failed")
+					c.WaitOutput(n, "redis-cli ping 2>&1; true", "PONG")
+					c.WaitOutput(n, "DISPLAY=:7 xdpyinfo -ext MIT-SHM 2>&1; true", "MIT-SHM version")
 				}
 			}
 			reached()
-			c.userSees(2, "DISPLAY=:7 x11perf -repeat 1 -reps 5 -shmput10", "ShmPutImage")
+			c.WaitOutput(2, "DISPLAY=:7 x11perf -repeat 1 -reps 5 -shmput10", "ShmPutImage")
 			for _, n := range []id.Node{2, 3} {
-				c.killRole(n, "iod")
+				c.KillDaemon(n, "iod")
 				reached()
 			}
-			c.behind(2, "x", "Xvfb :7 -screen 0 320x200x24") // once on each node, as ever
-			c.userSees(2, "DISPLAY=:7 xdpyinfo 2>&1; true", "320x200")
-			testkit.Must(t, c.Crash(c.ctx(), 3))
-			c.userSees(2, psql, "No such file or directory")
-			c.has(2, "127.0.0.1:6379")
-			c.user(2, "redis-server --daemonize yes --save ''")
-			c.userSees(1, "redis-cli ping 2>&1; true", "PONG")
+			c.StartJob(2, "x", "Xvfb :7 -screen 0 320x200x24") // once on each node, as ever
+			c.WaitOutput(2, "DISPLAY=:7 xdpyinfo 2>&1; true", "320x200")
+			testkit.Must(t, c.Crash(c.Context(), 3))
+			c.WaitOutput(2, psql, "No such file or directory")
+			has(c, 2, "127.0.0.1:6379")
+			c.Script(2, "redis-server --daemonize yes --save ''")
+			c.WaitOutput(1, "redis-cli ping 2>&1; true", "PONG")
 		})
 	}
 }

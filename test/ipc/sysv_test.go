@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"fmt"
@@ -10,26 +10,22 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
-
-// each runs a subtest in the same lab.
-func (c *cluster) each(name string, f func(*cluster)) {
-	c.t.Run(name, func(t *testing.T) { f(&cluster{c.Lab, t}) })
-}
 
 // asOnLinux compares what a script of testdata prints on plain Linux with what it does on node 1, together with node 1 and with
 // node 2.
-func (c *cluster) asOnLinux(script string) {
+func asOnLinux(c *harness.Cluster, script string) {
 	want, err := exec.Command("unshare", "--ipc", "--mount", "sh", "-c",
 		"mount -t tmpfs tmpfs /dev/shm && /usr/bin/python3 -B testdata/"+script+" -").CombinedOutput()
 	if err != nil || !strings.HasSuffix(string(want), "\nend\n") {
-		c.t.Fatalf("on plain Linux: %v\n%s", err, want)
+		c.T.Fatalf("on plain Linux: %v\n%s", err, want)
 	}
 	for _, other := range []string{"1", "2"} {
-		got := strings.Split(c.user(1, "/usr/bin/python3 -B /srv/"+script+" "+other), "\n")
+		got := strings.Split(c.Script(1, "/usr/bin/python3 -B /srv/"+script+" "+other), "\n")
 		for i, line := range strings.Split(strings.TrimSpace(string(want)), "\n") {
 			if i >= len(got) || got[i] != line {
-				c.t.Errorf("with node %s:\n%s\nLinux says\n%s", other, got[min(i, len(got)-1)], line)
+				c.T.Errorf("with node %s:\n%s\nLinux says\n%s", other, got[min(i, len(got)-1)], line)
 			}
 		}
 	}
@@ -43,22 +39,22 @@ func withSysV(script string) string {
 // TestSysV: keys, semaphores and message queues are the same on all nodes, whatever dies.
 func TestSysV(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3, "sysv.py")
-	c.each("as on Linux", func(c *cluster) { c.asOnLinux("sysv.py") })
-	c.each("tools", sysvTools)
-	c.each("one key", sysvOneKey)
-	c.each("moves", sysvMoves)
-	c.each("undo after exec", sysvUndoAfterExec)
-	c.each("undo after setuid", sysvUndoAfterSetuid)
-	c.each("undo before wait", sysvUndoBeforeWait)
-	c.each("SETVAL during a move", sysvSetDuringMove)
-	c.each("a frozen node", sysvFrozenNode)
-	c.each("daemons die", sysvDaemonsDie)
-	c.each("a node dies", sysvNodeDies)
+	c := harness.StartOneRoot(t, 3, "sysv.py")
+	c.Subtest("as on Linux", func(c *harness.Cluster) { asOnLinux(c, "sysv.py") })
+	c.Subtest("tools", sysvTools)
+	c.Subtest("one key", sysvOneKey)
+	c.Subtest("moves", sysvMoves)
+	c.Subtest("undo after exec", sysvUndoAfterExec)
+	c.Subtest("undo after setuid", sysvUndoAfterSetuid)
+	c.Subtest("undo before wait", sysvUndoBeforeWait)
+	c.Subtest("SETVAL during a move", sysvSetDuringMove)
+	c.Subtest("a frozen node", sysvFrozenNode)
+	c.Subtest("daemons die", sysvDaemonsDie)
+	c.Subtest("a node dies", sysvNodeDies)
 }
 
-func sysvTools(c *cluster) {
-	c.stock(nil, `ids() { ipcs $1 | awk '/^0x/ { printf "%d ", $2 / 2^24 } END { print "." }'; }
+func sysvTools(c *harness.Cluster) {
+	c.Expect(nil, `ids() { ipcs $1 | awk '/^0x/ { printf "%d ", $2 / 2^24 } END { print "." }'; }
 for n in 1 2 3; do onnode $n ipcmk -Q -S 2 -M 9999 >/dev/null; done; localview ipcmk -Q >/dev/null
 ids -q; ids -s; ids -m; ipcs -u | grep -E 'queues =|arrays =|segments allocated'
 unshare --ipc sh -c 'ipcmk -Q; ipcs -q | grep -c ^0x'; localview ipcs -q | grep -c ^0x; onnode 2 ipcs -q | grep -c ^0x
@@ -70,8 +66,8 @@ ipcrm -a; ids; onnode 2 ipcs | grep -c ^0x || true`,
 }
 
 // Of those who make a key at the same time, on any node, one does.
-func sysvOneKey(c *cluster) {
-	c.stock(nil, `s=$(ipcmk -S 1 | tr -dc 0-9); for n in 1 2 3 1; do onnode $n `+withSysV(`s = int(sys.argv[1])
+func sysvOneKey(c *harness.Cluster) {
+	c.Expect(nil, `s=$(ipcmk -S 1 | tr -dc 0-9); for n in 1 2 3 1; do onnode $n `+withSysV(`s = int(sys.argv[1])
 semop(s, (0, 1, 0)), until(lambda: values(s, 1) == (4,))
 print(sum(call("msgget", key, CREAT | EXCL) != "EEXIST" for key in range(1, 101)))`)+` $s & done |
 awk '{ sum += $1 } END { print sum }'; ipcs -q | grep -c ^0x; ipcrm -a`, "^100\n100\n$")
@@ -79,9 +75,9 @@ awk '{ sum += $1 } END { print sum }'; ipcs -q | grep -c ^0x; ipcrm -a`, "^100\n
 
 // A process moves while it waits, and keeps what it has taken with SEM_UNDO until its end, wherever it goes: from and to the
 // node of the set, which may be its home. It may give back on one node what it has taken on another.
-func sysvMoves(c *cluster) {
+func sysvMoves(c *harness.Cluster) {
 	for _, home := range []string{"1", "3"} {
-		c.stock(nil, withSysV(`s, q = there(`+home+`, "call(\"semget\", 0, 200, 0o600), call(\"msgget\", 0, 0o600)")
+		c.Expect(nil, withSysV(`s, q = there(`+home+`, "call(\"semget\", 0, 200, 0o600), call(\"msgget\", 0, 0o600)")
 semop(s, (199, 9, 0), (0, 30000, 0))
 for way, end in ("2313", 9), ("31231", 8), ("32", 8):
     mover = subprocess.Popen([sys.executable, "-BSuc", f"""from sysv import *
@@ -103,10 +99,10 @@ print(until(lambda: not os.path.exists(f"/proc/{mover.pid}")), values(s, 200)[::
 }
 
 // No message is lost or doubled when the daemons and the caller's role are killed; who waits goes on waiting.
-func sysvDaemonsDie(c *cluster) {
-	q := c.user(2, "ipcmk -Q | tr -dc 0-9")
-	c.behind(1, "waiter", withSysV(`print(receive(`+q+`, kind=1 << 40))`))
-	c.behind(1, "counter", withSysV(`n = 0
+func sysvDaemonsDie(c *harness.Cluster) {
+	q := c.Script(2, "ipcmk -Q | tr -dc 0-9")
+	c.StartJob(1, "waiter", withSysV(`print(receive(`+q+`, kind=1 << 40))`))
+	c.StartJob(1, "counter", withSysV(`n = 0
 while not os.path.exists("/run/enough"):
     n += 1
     assert (got := (send(`+q+`, n, b"x"), receive(`+q+`, kind=-(1 << 39)))) == (0, (n, b"x")), got
@@ -116,50 +112,50 @@ while not os.path.exists("/run/enough"):
 		n    id.Node
 		role string
 	}{{1, "iod"}, {2, "node"}, {1, "node"}, {1, "iod"}} {
-		c.do(1, "rm", "-f", "/run/count")
-		c.says(1, "cat /run/count /run/counter", `^\d+\n$`)
-		c.killRole(victim.n, victim.role)
+		c.Must(1, "rm", "-f", "/run/count")
+		c.WaitMatch(1, "cat /run/count /run/counter", `^\d+\n$`)
+		c.KillDaemon(victim.n, victim.role)
 	}
-	c.do(1, "touch", "/run/enough")
-	c.ends(1, "counter")
-	c.user(3, withSysV(`send(`+q+`, 1 << 40, b"late")`))
-	if got := c.ends(1, "waiter"); !strings.Contains(got, "b'late'") {
-		c.t.Errorf("who has waited got %s", got)
+	c.Must(1, "touch", "/run/enough")
+	c.WaitJob(1, "counter")
+	c.Script(3, withSysV(`send(`+q+`, 1 << 40, b"late")`))
+	if got := c.WaitJob(1, "waiter"); !strings.Contains(got, "b'late'") {
+		c.T.Errorf("who has waited got %s", got)
 	}
 
 	// Of a call that the home's role had when it was killed nobody knows what came. The objects stay.
-	s := c.user(2, "ipcmk -S 1 | tr -dc 0-9")
-	c.behind(1, "unknown", withSysV(`print(semop(`+s+`, (0, -1, 0)), semop(`+s+`, (0, 1, 0)), values(`+s+`, 1))`))
-	c.userSees(2, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`), "1")
-	c.killRole(2, "iod")
-	if got := strings.TrimSpace(c.ends(1, "unknown")); got != "EIO 0 (1,)" {
-		c.t.Errorf("after the death of the home's role: %s", got)
+	s := c.Script(2, "ipcmk -S 1 | tr -dc 0-9")
+	c.StartJob(1, "unknown", withSysV(`print(semop(`+s+`, (0, -1, 0)), semop(`+s+`, (0, 1, 0)), values(`+s+`, 1))`))
+	c.WaitOutput(2, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`), "1")
+	c.KillDaemon(2, "iod")
+	if got := strings.TrimSpace(c.WaitJob(1, "unknown")); got != "EIO 0 (1,)" {
+		c.T.Errorf("after the death of the home's role: %s", got)
 	}
-	c.user(1, "ipcrm -a")
+	c.Script(1, "ipcrm -a")
 }
 
-func sysvNodeDies(c *cluster) {
-	theirs := c.user(3, withSysV(`print(call("semget", 77, 1, CREAT))`))
-	ours := c.user(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
-	c.behind(3, "holder", withSysV(`semop(`+ours+`, (0, -1, UNDO)), semop(`+theirs+`, (0, -1, 0))`))
-	c.userSees(1, withSysV(`print(values(`+ours+`, 1))`), "(0,)")
+func sysvNodeDies(c *harness.Cluster) {
+	theirs := c.Script(3, withSysV(`print(call("semget", 77, 1, CREAT))`))
+	ours := c.Script(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
+	c.StartJob(3, "holder", withSysV(`semop(`+ours+`, (0, -1, UNDO)), semop(`+theirs+`, (0, -1, 0))`))
+	c.WaitOutput(1, withSysV(`print(values(`+ours+`, 1))`), "(0,)")
 	// Who has outlived its origin keeps what it holds, though it has not called from where it is.
-	kept := c.user(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
-	c.behind(3, "survivor", withSysV(`migrate(1), semop(`+kept+`, (0, -1, UNDO)), migrate(2), open("/run/pid", "w").write(str(os.getpid())), signal.pause()`))
-	c.says(2, "cat /run/pid", `^\d+$`)
-	c.behind(2, "taker", withSysV(`print(semop(`+ours+`, (0, -1, 0)))`))
-	c.behind(2, "orphan", withSysV(`print(semop(`+theirs+`, (0, -1, 0)), semop(`+theirs+`, (0, 1, 0)), call("semget", 77, 1, CREAT) >> 24)`))
-	c.userSees(1, withSysV(`print(call("semctl", `+theirs+`, 0, GETNCNT))`), "2")
-	testkit.Must(c.t, c.Crash(c.ctx(), 3))
-	if got := strings.Fields(c.ends(2, "taker") + " " + c.ends(2, "orphan")); fmt.Sprint(got) != "[0 EIDRM EINVAL 2]" {
-		c.t.Errorf("after the death of a node: %s", got)
+	kept := c.Script(1, withSysV(`s = call("semget", 0, 1, 0); semop(s, (0, 1, 0)); print(s)`))
+	c.StartJob(3, "survivor", withSysV(`migrate(1), semop(`+kept+`, (0, -1, UNDO)), migrate(2), open("/run/pid", "w").write(str(os.getpid())), signal.pause()`))
+	c.WaitMatch(2, "cat /run/pid", `^\d+$`)
+	c.StartJob(2, "taker", withSysV(`print(semop(`+ours+`, (0, -1, 0)))`))
+	c.StartJob(2, "orphan", withSysV(`print(semop(`+theirs+`, (0, -1, 0)), semop(`+theirs+`, (0, 1, 0)), call("semget", 77, 1, CREAT) >> 24)`))
+	c.WaitOutput(1, withSysV(`print(call("semctl", `+theirs+`, 0, GETNCNT))`), "2")
+	testkit.Must(c.T, c.Crash(c.Context(), 3))
+	if got := strings.Fields(c.WaitJob(2, "taker") + " " + c.WaitJob(2, "orphan")); fmt.Sprint(got) != "[0 EIDRM EINVAL 2]" {
+		c.T.Errorf("after the death of a node: %s", got)
 	}
 	held := withSysV(`print(values(` + kept + `, 1))`)
-	if got := c.user(1, held); got != "(0,)" {
-		c.t.Errorf("the semaphore of a process that lives is %s", got)
+	if got := c.Script(1, held); got != "(0,)" {
+		c.T.Errorf("the semaphore of a process that lives is %s", got)
 	}
-	c.user(2, "kill $(cat /run/pid)")
-	c.userSees(1, held, "(1,)")
+	c.Script(2, "kill $(cat /run/pid)")
+	c.WaitOutput(1, held, "(1,)")
 }
 
 // TestIPCKilledWhileMoving: what a process holds by SEM_UNDO is held while it lives and given back once, whenever in a move it is killed.
@@ -167,9 +163,9 @@ func TestIPCKilledWhileMoving(t *testing.T) {
 	if os.Getenv("SSI_TEST_IPC") == "" {
 		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
 	}
-	c := startMoving(t, 3, "sysv.py")
+	c := harness.StartOneRoot(t, 3, "sysv.py")
 	for _, home := range []string{"1", "2"} {
-		c.stock(nil, withSysV(`s = there(`+home+`, "call(\"semget\", 0, 1, 0o600)")
+		c.Expect(nil, withSysV(`s = there(`+home+`, "call(\"semget\", 0, 1, 0o600)")
 semop(s, (0, 5, 0))
 def wander():
     semop(s, (0, -1, UNDO))

@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"math"
@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestIPCTimesSysV measures System V and /dev/shm beside a process of the same node that is not behind the gate. A figure is the
@@ -16,8 +17,8 @@ func TestIPCTimesSysV(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; SSI_BENCH=1 runs it")
 	}
-	c := startMoving(t, 2, "sysvtimes.c")
-	made := func(node, option string) string { return c.user(1, "onnode "+node+" ipcmk "+option+" | tr -dc 0-9") }
+	c := harness.StartOneRoot(t, 2, "sysvtimes.c")
+	made := func(node, option string) string { return c.Script(1, "onnode "+node+" ipcmk "+option+" | tr -dc 0-9") }
 	set, queue, segment := made("1", "-S 1"), made("1", "-Q"), made("1", "-M 4096")
 	for _, row := range []struct{ what, own, other, budget string }{
 		{"semop", "semop " + set, "", "+3%"},
@@ -39,9 +40,9 @@ func TestIPCTimesSysV(t *testing.T) {
 		}
 		plain, ours := math.Inf(1), math.Inf(1)
 		measure := func(console bool, args string) float64 {
-			got := c.enter(1, console, "", strings.Fields("/srv/sysvtimes "+args)...)
-			µs, err := strconv.ParseFloat(strings.TrimSpace(got.stdout), 64)
-			if got.status != 0 {
+			got := c.RunCommand(1, console, "", strings.Fields("/srv/sysvtimes "+args)...)
+			µs, err := strconv.ParseFloat(strings.TrimSpace(got.Stdout), 64)
+			if got.Status != 0 {
 				t.Fatalf("%s: %+v", row.what, got)
 			}
 			testkit.Must(t, err)

@@ -1,9 +1,11 @@
-package test
+package ipc_test
+
+import "ssi/test/harness"
 
 // sysvUndoAfterExec takes a semaphore with SEM_UNDO, executes a program on another node and gives it back there. Nothing
 // is left to undo. If the two adjustments were applied separately, one would be clamped at each limit of the value.
-func sysvUndoAfterExec(c *cluster) {
-	c.stock(nil, withSysV(`for home in 1, 2, 3:
+func sysvUndoAfterExec(c *harness.Cluster) {
+	c.Expect(nil, withSysV(`for home in 1, 2, 3:
     s = there(home, "call(\"semget\", 0, 3, 0o600)")
     semop(s, (0, 1, 0), (1, 1, 0), (2, 1, 0))
     if os.fork() == 0:
@@ -14,27 +16,27 @@ func sysvUndoAfterExec(c *cluster) {
 }
 
 // sysvUndoAfterSetuid checks that a process stays where leaving would release its semaphore.
-func sysvUndoAfterSetuid(c *cluster) {
-	c.stock(nil, talk+"run onnode 2 "+withSysV(`s = call("semget", 0, 1, 0o604)
+func sysvUndoAfterSetuid(c *harness.Cluster) {
+	c.Expect(nil, harness.DialogPrelude+"run onnode 2 "+withSysV(`s = call("semget", 0, 1, 0o604)
 semop(s, (0, 1, UNDO)), Child(lambda: semop(s, (0, 1, 0), (0, -1, 0))).result(), os.setgroups([]), os.setgid(79), os.setuid(79)
 for _ in sys.stdin: print(values(s, 1))`)+"; ask; migrate 3 $P 2>&1 | grep -o SEM_UNDO; ask; end; ipcrm -a",
 		`^\(1,\)\nSEM_UNDO\n\(1,\)\nstatus 0\n$`)
 }
 
 // sysvFrozenNode checks that lists and counts fail instead of leaving out a node that does not answer.
-func sysvFrozenNode(c *cluster) {
-	s := c.user(1, "ipcmk -S 1 | tr -dc 0-9")
-	iod := c.user(3, "localview pgrep -P 1 -xf 'ssi iod'")
-	c.do(3, "kill", "-STOP", iod)
-	c.stock(nil, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`)+" & cat /proc/sysvipc/sem 2>/dev/null; wait", "^EIO\n$")
-	c.do(3, "kill", "-CONT", iod)
-	c.user(1, "ipcrm -a")
+func sysvFrozenNode(c *harness.Cluster) {
+	s := c.Script(1, "ipcmk -S 1 | tr -dc 0-9")
+	iod := c.Script(3, "localview pgrep -P 1 -xf 'ssi iod'")
+	c.Must(3, "kill", "-STOP", iod)
+	c.Expect(nil, withSysV(`print(call("semctl", `+s+`, 0, GETNCNT))`)+" & cat /proc/sysvipc/sem 2>/dev/null; wait", "^EIO\n$")
+	c.Must(3, "kill", "-CONT", iod)
+	c.Script(1, "ipcrm -a")
 }
 
 // sysvUndoBeforeWait checks that a parent on the home of a set sees the adjustment applied as soon as wait(2) returns,
 // also if the child's node is slow or the child is killed.
-func sysvUndoBeforeWait(c *cluster) {
-	c.stock(nil, withSysV(`s = call("semget", 0, 1, 0o600)
+func sysvUndoBeforeWait(c *harness.Cluster) {
+	c.Expect(nil, withSysV(`s = call("semget", 0, 1, 0o600)
 def iod(how): subprocess.run(["onnode", "-n", "2", "sh", "-c", f"kill -{how} $(localview pgrep -P 1 -xf ssi.iod)"])
 for end in signal.SIGTERM, signal.SIGKILL:
     child = Child(lambda: (migrate(2), semop(s, (0, 1, UNDO)), time.sleep(999)))
@@ -44,8 +46,8 @@ for end in signal.SIGTERM, signal.SIGKILL:
 }
 
 // sysvSetDuringMove calls SETVAL when a process has given up its adjustments and iod has not taken them yet.
-func sysvSetDuringMove(c *cluster) {
-	c.stock(nil, withSysV(`s, (r, w) = call("semget", 0, 2, 0o600), os.pipe()
+func sysvSetDuringMove(c *harness.Cluster) {
+	c.Expect(nil, withSysV(`s, (r, w) = call("semget", 0, 2, 0o600), os.pipe()
 iod = int(subprocess.check_output(["localview", "pgrep", "-P", "1", "-xf", "ssi iod"]))
 def connections(): return open("/proc/net/unix").read().count("iod")
 child = Child(lambda: (semop(s, (0, 1, UNDO), (1, 1, UNDO)), os.read(r, 1), os.close(r), os.close(w), migrate(2)))

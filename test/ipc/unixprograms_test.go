@@ -1,4 +1,4 @@
-package test
+package ipc_test
 
 import (
 	"os"
@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestIPCSocketPrograms: servers that know nothing of ssi have their sockets on CFS, and their clients on other nodes.
@@ -16,19 +17,19 @@ func TestIPCSocketPrograms(t *testing.T) {
 	if os.Getenv("SSI_TEST_IPC") == "" {
 		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
 	}
-	c := startCFS(t, 3)
-	c.bring("unixsockets.py", "unixways.c")
-	c.each("redis", func(c *cluster) {
-		c.needs("redis-server")
-		c.stock(nil, `cd /srv; cli="redis-cli -s /srv/redis.sock"
+	c := harness.StartCFS(t, 3)
+	c.Install("unixsockets.py", "unixways.c")
+	c.Subtest("redis", func(c *harness.Cluster) {
+		c.NeedProgram("redis-server")
+		c.Expect(nil, `cd /srv; cli="redis-cli -s /srv/redis.sock"
 onnode -n 2 redis-server --port 0 --unixsocket /srv/redis.sock --save '' >/dev/null & P=$!
 until $cli set k v 2>/dev/null; do sleep 0.05; done; onnode 3 $cli get k
 onnode 3 redis-benchmark -s /srv/redis.sock -t incr -n 5000 -c 50 -q >/dev/null; $cli get counter:__rand_int__
 migrate 3 $P >/dev/null; for n in 1 2 3; do onnode $n $cli get k; done; $cli shutdown; wait`, "^OK\nv\n5000\nv\nv\nv\n$")
 	})
-	c.each("postgres", func(c *cluster) {
-		c.needs("pg_createcluster")
-		c.stock(nil, `cd /srv; install -d -o postgres pg; PATH=$(echo /usr/lib/postgresql/*/bin):$PATH
+	c.Subtest("postgres", func(c *harness.Cluster) {
+		c.NeedProgram("pg_createcluster")
+		c.Expect(nil, `cd /srv; install -d -o postgres pg; PATH=$(echo /usr/lib/postgresql/*/bin):$PATH
 pg() { setpriv --reuid=postgres --regid=postgres --init-groups "$@"; }; export PGHOST=/srv/pg
 pg initdb -N -A peer pg/data >/dev/null; pg pg_ctl -sw -D pg/data -l pg/log -o "-k $PGHOST -h ''" start
 pg onnode 2 psql -Atc 'select current_user'; onnode 2 psql -U postgres -c '' 2>&1 | grep -o 'Peer authentication failed'
@@ -36,34 +37,27 @@ pg onnode 3 pgbench -iq 2>/dev/null; pg onnode 2 pgbench -nC -c 4 -t 50 | grep -
 pg onnode 3 pg_dump -t pgbench_history | grep -c '^[0-9]'; pg pg_ctl -sw -D pg/data stop`,
 			"^postgres\nPeer authentication failed\nprocessed: 200/200\n200\n$")
 	})
-	c.each("32 bits and io_uring", func(c *cluster) {
-		want := c.user(1, "/srv/unixways serve /tmp/ways; /srv/unixways try /tmp/ways")
-		c.t.Log("on one node:", want)
-		c.stock(nil, "cd /srv; onnode -n 2 ./unixways serve ways; ./unixways try ways", "^"+want+"\n$")
+	c.Subtest("32 bits and io_uring", func(c *harness.Cluster) {
+		want := c.Script(1, "/srv/unixways serve /tmp/ways; /srv/unixways try /tmp/ways")
+		c.T.Log("on one node:", want)
+		c.Expect(nil, "cd /srv; onnode -n 2 ./unixways serve ways; ./unixways try ways", "^"+want+"\n$")
 	})
-	c.each("from each node", func(c *cluster) {
+	c.Subtest("from each node", func(c *harness.Cluster) {
 		for _, nodes := range []string{"2 3 1", "3 1 2", "2 2 2"} {
-			c.unixCases("/srv/"+strings.ReplaceAll(nodes, " ", ""), nodes)
+			unixCases(c, "/srv/"+strings.ReplaceAll(nodes, " ", ""), nodes)
 		}
 	})
-	c.each("a shared disk", unixSharedDisk)
-}
-
-// needs skips a test for which the machine lacks a program.
-func (c *cluster) needs(program string) {
-	if _, err := exec.LookPath(program); err != nil {
-		c.t.Skipf("skipped: %v", err)
-	}
+	c.Subtest("a shared disk", unixSharedDisk)
 }
 
 // unixSharedDisk: a connection and a listener outlive a move of the server of their file system.
-func unixSharedDisk(c *cluster) {
-	image := c.t.TempDir() + "/image"
-	testkit.Must(c.t, exec.Command("mkfs.ext4", "-q", image, "64M").Run())
-	c.plug(loopDevice(c.t, image), 1, 2, 3)
-	c.mountShared("rw")
-	c.unixCases("/srv/d/cases", "3 1 2", "stream", "names", "datagrams", "descriptors", "fifo_blocking", "fifo_atomic")
-	c.stock(nil, `cd /srv; ./unixways serve d/s; mkfifo d/f; cat d/f & onnode -n 2 sh -c 'exec >d/f; echo before
+func unixSharedDisk(c *harness.Cluster) {
+	image := c.T.TempDir() + "/image"
+	testkit.Must(c.T, exec.Command("mkfs.ext4", "-q", image, "64M").Run())
+	c.AttachDisk(harness.LoopDevice(c.T, image), 1, 2, 3)
+	c.MountShared("rw")
+	unixCases(c, "/srv/d/cases", "3 1 2", "stream", "names", "datagrams", "descriptors", "fifo_blocking", "fifo_atomic")
+	c.Expect(nil, `cd /srv; ./unixways serve d/s; mkfifo d/f; cat d/f & onnode -n 2 sh -c 'exec >d/f; echo before
 ssi cfs move /srv/d 3 >/dev/null; echo after; ./unixways try d/s | grep -c refused'; wait`, "^before\nafter\n0\n$")
 }
 
@@ -72,9 +66,9 @@ func TestIPCTimesSockets(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-ipc` runs it")
 	}
-	c := startCFS(t, 2)
-	c.bring("unixtimes.c")
-	c.user(1, "for at in /srv/s /tmp/s 10.85.0.1; do setsid /srv/unixtimes serve $at; done")
+	c := harness.StartCFS(t, 2)
+	c.Install("unixtimes.c")
+	c.Script(1, "for at in /srv/s /tmp/s 10.85.0.1; do setsid /srv/unixtimes serve $at; done")
 	for _, row := range []struct{ what, command, plain, budget string }{
 		{"connect on one node, µs", "/srv/unixtimes connect", "/tmp/s", "1.03 times at most"},
 		{"connect between nodes, µs", "onnode 2 /srv/unixtimes connect", "10.85.0.1", "none"},
@@ -83,7 +77,7 @@ func TestIPCTimesSockets(t *testing.T) {
 	} {
 		var figures [2][]float64
 		for i := range 6 {
-			f, err := strconv.ParseFloat(c.user(1, row.command+" "+[]string{"/srv/s", row.plain}[i%2]), 64)
+			f, err := strconv.ParseFloat(c.Script(1, row.command+" "+[]string{"/srv/s", row.plain}[i%2]), 64)
 			testkit.Must(t, err)
 			figures[i%2] = append(figures[i%2], f)
 			slices.Sort(figures[i%2])

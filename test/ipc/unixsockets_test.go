@@ -1,36 +1,37 @@
-package test
+package ipc_test
 
 import (
 	"strings"
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // unixCases runs those of unixsockets.py: all, if none is named.
-func (c *cluster) unixCases(dir, nodes string, cases ...string) {
-	c.t.Helper()
-	c.user(1, "/usr/bin/python3 -BS /srv/unixsockets.py "+dir+" "+nodes+" "+strings.Join(cases, " "))
+func unixCases(c *harness.Cluster, dir, nodes string, cases ...string) {
+	c.T.Helper()
+	c.Script(1, "/usr/bin/python3 -BS /srv/unixsockets.py "+dir+" "+nodes+" "+strings.Join(cases, " "))
 }
 
 // TestUnixSockets: sockets with a path and fifos on CFS are those of all nodes, whatever moves or dies.
 func TestUnixSockets(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 3)
-	c.bring("unixsockets.py")
-	c.each("the kernel alone", func(c *cluster) { c.unixCases("/tmp/plain", "1 1 1") })
-	c.each("three nodes", func(c *cluster) {
-		c.unixCases("/srv/apart", "1 2 3")
-		c.awaitLog(2, "/srv/apart/descriptors_that_stay", "cannot go to another node: /memfd:m")
-		c.awaitLog(2, "fifo_readers_on_two_nodes", "another node reads it")
+	c := harness.StartCFS(t, 3)
+	c.Install("unixsockets.py")
+	c.Subtest("the kernel alone", func(c *harness.Cluster) { unixCases(c, "/tmp/plain", "1 1 1") })
+	c.Subtest("three nodes", func(c *harness.Cluster) {
+		unixCases(c, "/srv/apart", "1 2 3")
+		c.WaitLog(2, "/srv/apart/descriptors_that_stay", "cannot go to another node: /memfd:m")
+		c.WaitLog(2, "fifo_readers_on_two_nodes", "another node reads it")
 	})
-	c.each("shell", fifoShell)
-	c.each("the role stands still", unixRoleStill)
-	c.each("a node dies", unixNodeDies)
+	c.Subtest("shell", fifoShell)
+	c.Subtest("the role stands still", unixRoleStill)
+	c.Subtest("a node dies", unixNodeDies)
 }
 
-func fifoShell(c *cluster) {
-	c.stock(nil, `cd /srv; mkfifo f; onnode -n 2 sh -c 'echo one >f' & cat f; wait
+func fifoShell(c *harness.Cluster) {
+	c.Expect(nil, `cd /srv; mkfifo f; onnode -n 2 sh -c 'echo one >f' & cat f; wait
 onnode -n 3 sh -c 'while read n; do echo "<$n>"; done <f' & onnode -n 2 sh -c 'seq 2 >f'; wait
 onnode -n 3 sh -c 'yes >f; echo $? >status' & head -1 f; wait; cat status
 exec 3<>f; for n in 2 3; do onnode -n $n sh -c 'hostname >f' 3>&-; read line <&3; echo $line; done; exec 3>&-
@@ -43,34 +44,34 @@ setpriv --reuid=65534 sh -c 'ls /.cfs:ipc:01; true' 2>&1; touch /.cfs:ipc:01 2>&
 }
 
 // unixRoleStill: who waits for the role iod can be killed, and nobody else waits.
-func unixRoleStill(c *cluster) {
-	c.stock(nil, `cd /srv; mkfifo still; iod=$(localview pgrep -P 1 -xf 'ssi iod'); kill -STOP $iod
+func unixRoleStill(c *harness.Cluster) {
+	c.Expect(nil, `cd /srv; mkfifo still; iod=$(localview pgrep -P 1 -xf 'ssi iod'); kill -STOP $iod
 localview sh -c 'cat still & until grep -q "request_wait\|fuse" /proc/$!/wchan; do sleep 0.01; done
 stat -c %F still; kill -9 $!; wait $! 2>/dev/null; echo $?'; localview kill -CONT $iod`, "^fifo\n137\n$")
 }
 
-func unixNodeDies(c *cluster) {
+func unixNodeDies(c *harness.Cluster) {
 	const python = `/usr/bin/python3 -Suc 'import os, select; from socket import *; os.chdir("/srv"); s = socket(AF_UNIX)
 `
-	c.user(1, "mkfifo /srv/from /srv/to")
-	c.behind(3, "victim", python+`s.bind("dies"); s.listen(); print("listens"); peer = s.accept()
+	c.Script(1, "mkfifo /srv/from /srv/to")
+	c.StartJob(3, "victim", python+`s.bind("dies"); s.listen(); print("listens"); peer = s.accept()
 ends = open("from", "w"), open("to"); print("has all"); peer[0].recv(1)'`)
-	c.userSees(3, "cat /run/victim", "listens")
-	c.behind(2, "survivor", python+`s.connect("dies"); r, w = open("from"), open("to", "w")
+	c.WaitOutput(3, "cat /run/victim", "listens")
+	c.StartJob(2, "survivor", python+`s.connect("dies"); r, w = open("from"), open("to", "w")
 print(s.recv(1), repr(r.read())); p = select.poll(); p.register(w, 0); print(p.poll()[0][1] == select.POLLERR)
 print(socket(AF_UNIX).connect_ex("dies"))'`)
-	c.userSees(3, "cat /run/victim", "has all")
-	c.userSees(2, "cluster -v", "sockets and fifos relayed")
-	c.behind(3, "mover", python+`s.bind("follows"); s.listen(); print("listens", os.getpid())
+	c.WaitOutput(3, "cat /run/victim", "has all")
+	c.WaitOutput(2, "cluster -v", "sockets and fifos relayed")
+	c.StartJob(3, "mover", python+`s.bind("follows"); s.listen(); print("listens", os.getpid())
 while True: s.accept()[0].send(b"lives")'`)
-	c.userSees(3, "cat /run/mover", "listens")
-	c.user(3, "migrate 2 $(cut -d' ' -f2 /run/mover)")
-	testkit.Must(c.t, c.Crash(c.ctx(), 3))
-	if got, want := c.ends(2, "survivor"), "b'' ''\nTrue\n111"; got != want {
-		c.t.Errorf("the peer of a dead node says %q, want %q", got, want)
+	c.WaitOutput(3, "cat /run/mover", "listens")
+	c.Script(3, "migrate 2 $(cut -d' ' -f2 /run/mover)")
+	testkit.Must(c.T, c.Crash(c.Context(), 3))
+	if got, want := c.WaitJob(2, "survivor"), "b'' ''\nTrue\n111"; got != want {
+		c.T.Errorf("the peer of a dead node says %q, want %q", got, want)
 	}
 	for _, n := range []string{"1", "2"} {
-		c.stock(nil, "onnode "+n+" "+python+`s.connect("follows"); print(s.recv(9))'`, "^b'lives'\n$")
+		c.Expect(nil, "onnode "+n+" "+python+`s.connect("follows"); print(s.recv(9))'`, "^b'lives'\n$")
 	}
-	c.stock(nil, `cd /srv; onnode -n 2 sh -c 'echo anew >to' & cat to; wait`, "^anew\n$")
+	c.Expect(nil, `cd /srv; onnode -n 2 sh -c 'echo anew >to' & cat to; wait`, "^anew\n$")
 }

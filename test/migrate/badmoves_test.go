@@ -1,6 +1,10 @@
-package test
+package migrate_test
 
-import "testing"
+import (
+	"testing"
+
+	"ssi/test/harness"
+)
 
 // programs makes two in $D: i386 is cat(1) of 32 bits, and vfork one that stands in vfork(2) until its input has a line.
 const programs = `gcc -m32 -nostdlib -static -xassembler -o $D/i386 - <<'END'
@@ -37,12 +41,12 @@ if not ctypes.CDLL(None).syscall(435, struct.pack('64xQQ', ctypes.addressof(tid)
 $there sh -c 'printf "MemTotal: 4 kB\nMemAvailable: 4 kB\n" >/run/full; mount --bind /run/full /proc/meminfo' </dev/null
 migrate 2 $P; $there umount /proc/meminfo </dev/null`, "it needs \\d+ MiB of memory, and 0 are free"},
 	} {
-		c.stockFails(nil, talk+bad.script+"; ask b; where_pid $P; end", 0, "^b\n1\nstatus 0\n$",
+		c.ExpectStatus(nil, harness.DialogPrelude+bad.script+"; ask b; where_pid $P; end", 0, "^b\n1\nstatus 0\n$",
 			`^migrate: process \d+ does not move: .*`+bad.why+".*\n$")
 	}
 
 	// A move needs no disk, also for a file that has lost its name.
-	c.stock(nil, talk+`onnode 2 sh -c 'for d in /run /tmp; do mount -o remount,size=2m $d; ! cat /dev/zero >$d/full; done' </dev/null 2>/dev/null
+	c.Expect(nil, harness.DialogPrelude+`onnode 2 sh -c 'for d in /run /tmp; do mount -o remount,size=2m $d; ! cat /dev/zero >$d/full; done' </dev/null 2>/dev/null
 exec 5>$D/gone; rm $D/gone; head -c 3000000 /dev/zero | tr '\0' x >&5; run cat; exec 5>&-; ask a; migrate 2 $P >/dev/null; ask b; where_pid $P; end`,
 		"^a\nb\n2\nstatus 0\n$")
 }

@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"encoding/json"
@@ -12,6 +12,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // spinners has a script start so many processes of a shell that never sleep, after some commands, and print their PIDs.
@@ -23,31 +24,31 @@ const spinners = `spinners() {
 `
 
 // startLevelled makes a lab whose nodes count one CPU each, with the shell /srv/spin registered.
-func startLevelled(t *testing.T, nodes int) *cluster {
+func startLevelled(t *testing.T, nodes int) *harness.Cluster {
 	c := startPatient(t, nodes)
 	for n := range nodes {
-		c.do(id.Node(n+1), "sh", "-c", `taskset -cp $(taskset -cp $$ | sed 's/.*[ ,-]//') $(pgrep -P 1 -xf 'ssi node')`)
+		c.Must(id.Node(n+1), "sh", "-c", `taskset -cp $(taskset -cp $$ | sed 's/.*[ ,-]//') $(pgrep -P 1 -xf 'ssi node')`)
 	}
-	c.stock(nil, `cp /bin/sh /srv/spin; echo /srv/spin >/cluster/etc/loadlevellist
+	c.Expect(nil, `cp /bin/sh /srv/spin; echo /srv/spin >/cluster/etc/loadlevellist
 until [ $(onall cat /proc/cluster/loadlevellist | grep -c /srv/spin) = `+fmt.Sprint(nodes)+` ]; do sleep 0.1; done`, "^$")
 	return c
 }
 
 // spin starts spinners on node 1.
-func (c *cluster) spin(shell string, count int, first string) []string {
-	c.t.Helper()
-	got := c.login(1, "", "sh", "-c", spinners+`spinners "$@"`, "sh", shell, fmt.Sprint(count), first)
-	pids := strings.Fields(got.stdout)
+func spin(c *harness.Cluster, shell string, count int, first string) []string {
+	c.T.Helper()
+	got := c.RunLogin(1, "", "sh", "-c", spinners+`spinners "$@"`, "sh", shell, fmt.Sprint(count), first)
+	pids := strings.Fields(got.Stdout)
 	if len(pids) != count {
-		c.t.Fatalf("%+v", got)
+		c.T.Fatalf("%+v", got)
 	}
 	return pids
 }
 
 // runQueues is how many tasks each node has to run, as "[3 0 0]".
-func (c *cluster) runQueues() string {
-	loads, err := call[api.Loads](c.ctx(), c, 1, api.ProcessLoads, api.ListLoads{})
-	testkit.Must(c.t, err)
+func runQueues(c *harness.Cluster) string {
+	loads, err := harness.Call[api.Loads](c.Context(), c, 1, api.ProcessLoads, api.ListLoads{})
+	testkit.Must(c.T, err)
 	var all []int
 	for _, l := range loads.Loads {
 		all = append(all, l.Running)
@@ -55,12 +56,12 @@ func (c *cluster) runQueues() string {
 	return fmt.Sprint(all)
 }
 
-func (c *cluster) awaitRunQueues(want string) {
-	c.t.Helper()
+func awaitRunQueues(c *harness.Cluster, want string) {
+	c.T.Helper()
 	last := ""
-	testkit.Eventually(c.t, "run queues of "+want, func() bool {
-		if now := c.runQueues(); now != last {
-			c.t.Log("run queues:", now)
+	testkit.Eventually(c.T, "run queues of "+want, func() bool {
+		if now := runQueues(c); now != last {
+			c.T.Log("run queues:", now)
 			last = now
 		}
 		return last == want
@@ -71,38 +72,38 @@ func (c *cluster) awaitRunQueues(want string) {
 func TestBalance(t *testing.T) {
 	t.Parallel()
 	c := startLevelled(t, 3)
-	c.stock(nil, "loadlevel; loadlevel -a off; loadlevel; ssi balance --dry-run -n 1",
+	c.Expect(nil, "loadlevel; loadlevel -a off; loadlevel; ssi balance --dry-run -n 1",
 		"^1: on\n1: off\nnode 1: levelling is off.*\nnode 1: nothing moves: no registered program is busy\n$")
-	c.stockFails([]string{"setpriv", "--reuid=65534"}, "loadlevel on", 1, "^$", "only root")
+	c.ExpectStatus([]string{"setpriv", "--reuid=65534"}, "loadlevel on", 1, "^$", "only root")
 	for _, wrong := range []string{"loadlevel maybe", "loadlevel -a -n 2 on", "ssi balance"} {
-		c.stockFails(nil, wrong, 2, "^$", ".")
+		c.ExpectStatus(nil, wrong, 2, "^$", ".")
 	}
-	c.stockFails(nil, "ssi balance --dry-run -n 9", 1, "^$", "node 9")
+	c.ExpectStatus(nil, "ssi balance --dry-run -n 9", 1, "^$", "node 9")
 
-	other := c.spin("/bin/sh", 1, "")[0]
-	pinned := c.spin("/srv/spin", 1, "trap '' 16")[0]
-	device := c.spin("/srv/spin", 1, "exec 3</dev/ptmx")[0]
-	c.spin("/srv/spin", 3, "")
-	c.awaitRunQueues("[6 0 0]")
-	c.stock(nil, "loads -v -n 2", `^2: \d+  \d+ tasks on 1 CPUs .* levelling off\n$`)
-	c.stock(nil, "ssi balance --dry-run", `(?s)node 1: \d+ "spin" would move to node 2: \d+ tasks on 1 CPUs here.*`+
+	other := spin(c, "/bin/sh", 1, "")[0]
+	pinned := spin(c, "/srv/spin", 1, "trap '' 16")[0]
+	device := spin(c, "/srv/spin", 1, "exec 3</dev/ptmx")[0]
+	spin(c, "/srv/spin", 3, "")
+	awaitRunQueues(c, "[6 0 0]")
+	c.Expect(nil, "loads -v -n 2", `^2: \d+  \d+ tasks on 1 CPUs .* levelling off\n$`)
+	c.Expect(nil, "ssi balance --dry-run", `(?s)node 1: \d+ "spin" would move to node 2: \d+ tasks on 1 CPUs here.*`+
 		pinned+` "spin" stays: it is pinned.*node 3: nothing moves`)
 	var all api.Decisions
-	testkit.Must(t, json.Unmarshal([]byte(c.do(2, "ssi", "balance", "--dry-run", "--json")), &all))
+	testkit.Must(t, json.Unmarshal([]byte(c.Must(2, "ssi", "balance", "--dry-run", "--json")), &all))
 	if text := fmt.Sprint(all); !strings.Contains(text, device) || strings.Contains(text, other) {
 		t.Errorf("%s names %s, which is not registered, or not %s", text, other, device)
 	}
-	c.awaitRunQueues("[6 0 0]")
+	awaitRunQueues(c, "[6 0 0]")
 
-	c.stock(nil, "loadlevel on; loadlevel -n 2 on; onnode 2 sh -c 'until loadlevel | grep -q on; do :; done'; loadlevel -a",
+	c.Expect(nil, "loadlevel on; loadlevel -n 2 on; onnode 2 sh -c 'until loadlevel | grep -q on; do :; done'; loadlevel -a",
 		"^1: on\n2: on\n3: off\n$")
-	c.awaitRunQueues("[3 3 0]")
-	c.stock(nil, "ssi balance --dry-run -n 1", "node 3 gets nothing: levelling is off there")
-	c.stock(nil, "loadlevel -a on", "^$")
-	c.awaitRunQueues("[3 2 1]") // one moves on, and what is left on node 1 cannot
-	c.awaitLog(1, "cannot move to level the load", device, "ptmx")
-	c.stock(nil, "ssi balance --dry-run -n 1", device+` "spin" stays: it could not move: .*ptmx`)
-	c.stock(nil, fmt.Sprintf("for p in %s %s %s; do where_pid $p; done", other, pinned, device), "^1\n1\n1\n$")
+	awaitRunQueues(c, "[3 3 0]")
+	c.Expect(nil, "ssi balance --dry-run -n 1", "node 3 gets nothing: levelling is off there")
+	c.Expect(nil, "loadlevel -a on", "^$")
+	awaitRunQueues(c, "[3 2 1]") // one moves on, and what is left on node 1 cannot
+	c.WaitLog(1, "cannot move to level the load", device, "ptmx")
+	c.Expect(nil, "ssi balance --dry-run -n 1", device+` "spin" stays: it could not move: .*ptmx`)
+	c.Expect(nil, fmt.Sprintf("for p in %s %s %s; do where_pid $p; done", other, pinned, device), "^1\n1\n1\n$")
 }
 
 // TestBalanceTimes measures how soon 16 processes of one node are spread over four, and what deciding costs.
@@ -112,29 +113,29 @@ func TestBalanceTimes(t *testing.T) {
 	}
 	c := startLevelled(t, 4)
 	used := func() time.Duration { // by the daemon of node 1
-		pid, _, _ := c.daemon(1)
-		ticks, err := strconv.Atoi(strings.TrimSpace(c.do(1, "awk", "{print $14 + $15}", "/proc/"+pid+"/stat")))
+		pid, _, _ := c.NodeDaemon(1)
+		ticks, err := strconv.Atoi(strings.TrimSpace(c.Must(1, "awk", "{print $14 + $15}", "/proc/"+pid+"/stat")))
 		testkit.Must(t, err)
 		return time.Duration(ticks) * 10 * time.Millisecond
 	}
 	share := func(what string) {
 		for _, on := range []string{"on", "off"} {
-			c.stock(nil, "loadlevel -a "+on+"; sleep 4", "^$")
+			c.Expect(nil, "loadlevel -a "+on+"; sleep 4", "^$")
 			before, began := used(), time.Now()
-			c.stock(nil, "sleep 12", "^$")
+			c.Expect(nil, "sleep 12", "^$")
 			t.Logf("%s, levelling %s: the daemon takes %.1f%% of a core", what, on,
 				100*float64(used()-before)/float64(time.Since(began)))
 		}
-		c.stock(nil, "loadlevel -a on", "^$")
+		c.Expect(nil, "loadlevel -a on", "^$")
 	}
 	for range 3 {
-		c.stock(nil, "pkill -x spin; sleep 15", "^$") // until the averages have forgotten them
+		c.Expect(nil, "pkill -x spin; sleep 15", "^$") // until the averages have forgotten them
 		began := time.Now()
-		c.spin("/srv/spin", 16, "")
-		c.awaitRunQueues("[4 4 4 4]")
+		spin(c, "/srv/spin", 16, "")
+		awaitRunQueues(c, "[4 4 4 4]")
 		t.Logf("16 processes are 4 on each node after %v", time.Since(began).Round(time.Millisecond))
 	}
 	share("4 on each node")
-	c.stock(nil, "pkill -x spin", "^$")
+	c.Expect(nil, "pkill -x spin", "^$")
 	share("idle")
 }

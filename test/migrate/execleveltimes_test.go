@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"fmt"
@@ -14,20 +14,21 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // pin gives node n the CPU n-1, for all that runs there.
-func (c *cluster) pin(n id.Node) {
-	c.do(n, "sh", "-c", fmt.Sprintf("for p in $(pgrep -f '^(/sbin/)?ssi') 1; do taskset -acp %d $p; done; :", n-1))
+func pin(c *harness.Cluster, n id.Node) {
+	c.Must(n, "sh", "-c", fmt.Sprintf("for p in $(pgrep -f '^(/sbin/)?ssi') 1; do taskset -acp %d $p; done; :", n-1))
 }
 
 // timed is how long a script takes in a directory of node 1.
-func (c *cluster) timed(dir, script string) time.Duration {
-	c.t.Helper()
-	got := c.login(1, "", "bash", "-c", "cd "+dir+"; TIMEFORMAT=%R; time { "+script+"; } >/dev/null")
-	seconds, err := strconv.ParseFloat(strings.TrimSpace(got.stderr), 64)
-	if err != nil || got.status != 0 {
-		c.t.Fatalf("%s: %+v", script, got)
+func timed(c *harness.Cluster, dir, script string) time.Duration {
+	c.T.Helper()
+	got := c.RunLogin(1, "", "bash", "-c", "cd "+dir+"; TIMEFORMAT=%R; time { "+script+"; } >/dev/null")
+	seconds, err := strconv.ParseFloat(strings.TrimSpace(got.Stderr), 64)
+	if err != nil || got.Status != 0 {
+		c.T.Fatalf("%s: %+v", script, got)
 	}
 	return time.Duration(seconds * float64(time.Second))
 }
@@ -40,43 +41,43 @@ func TestExecLevellingTimes(t *testing.T) {
 	nodes := min(runtime.NumCPU(), 3)
 	c := startPatient(t, nodes, "job.c")
 	for n := range nodes {
-		c.pin(id.Node(n + 1))
+		pin(c, id.Node(n+1))
 	}
 	execs := func(what, shell, program string, n int) {
 		var all []time.Duration
 		for range 5 {
-			all = append(all, c.timed("/srv", fmt.Sprintf("%s -c 'for i in {1..%d}; do ./%s; done'", shell, n, program)))
+			all = append(all, timed(c, "/srv", fmt.Sprintf("%s -c 'for i in {1..%d}; do ./%s; done'", shell, n, program)))
 		}
 		slices.Sort(all)
 		t.Logf("fork, exec and wait, %s: %v, best %v", what, all[2]/time.Duration(n), all[0]/time.Duration(n))
 	}
-	c.stock(nil, "cp /srv/job /srv/other", "^$")
+	c.Expect(nil, "cp /srv/job /srv/other", "^$")
 	execs("without a list", "bash", "job", 500)
-	c.stock(nil, `printf '/srv/job\ngcc\n' >/cluster/etc/loadlevellist
+	c.Expect(nil, `printf '/srv/job\ngcc\n' >/cluster/etc/loadlevellist
 until grep -q gcc /proc/cluster/loadlevellist; do sleep 0.1; done`, "^$")
 	execs("not registered", "bash", "other", 500)
 	execs("registered, with a free CPU", "bash", "job", 500)
 
 	execs("below bash-ll, with a free CPU", "bash-ll", "other", 500)
-	c.stock(nil, "for i in 1 2; do chrt -i 0 sh -c 'while :; do :; done' </dev/null >/dev/null 2>&1 & done\n"+leaves, "^$")
+	c.Expect(nil, "for i in 1 2; do chrt -i 0 sh -c 'while :; do :; done' </dev/null >/dev/null 2>&1 & done\n"+harness.LevellingPrelude, "^$")
 	execs("sent to another node", "bash", "job", 40)
 }
 
 // throttle gives a node a share of a processor, in the time of which all its CPUs are: they are emulated by that.
-func (c *cluster) throttle(n id.Node, share float64) {
-	c.t.Helper()
+func throttle(c *harness.Cluster, n id.Node, share float64) {
+	c.T.Helper()
 	const period = 10000 // µs
 	dir := fmt.Sprintf("/sys/fs/cgroup/cpu/ssi-lab-%s-%d", c.Name, n)
-	testkit.Must(c.t, os.Mkdir(dir, 0o755))
+	testkit.Must(c.T, os.Mkdir(dir, 0o755))
 	move := func(to, from string) {
-		testkit.Must(c.t, exec.Command("sh", "-c", `for p in $(find "$1" -name cgroup.procs | xargs cat); do echo $p >"$0"/cgroup.procs; done; :`, to, from).Run())
+		testkit.Must(c.T, exec.Command("sh", "-c", `for p in $(find "$1" -name cgroup.procs | xargs cat); do echo $p >"$0"/cgroup.procs; done; :`, to, from).Run())
 	}
-	c.t.Cleanup(func() { move(filepath.Dir(dir), dir); _ = os.Remove(dir) })
-	testkit.Must(c.t, os.WriteFile(dir+"/cpu.cfs_period_us", fmt.Append(nil, period), 0))
-	testkit.Must(c.t, os.WriteFile(dir+"/cpu.cfs_quota_us", fmt.Append(nil, int(share*period)), 0))
+	c.T.Cleanup(func() { move(filepath.Dir(dir), dir); _ = os.Remove(dir) })
+	testkit.Must(c.T, os.WriteFile(dir+"/cpu.cfs_period_us", fmt.Append(nil, period), 0))
+	testkit.Must(c.T, os.WriteFile(dir+"/cpu.cfs_quota_us", fmt.Append(nil, int(share*period)), 0))
 	own, err := filepath.Glob(fmt.Sprintf("/sys/fs/cgroup/unified/ssi-lab-%s/*%d", c.Name, n))
 	if err != nil || len(own) != 1 {
-		c.t.Fatalf("the cgroup of node %d: %q, %v", n, own, err)
+		c.T.Fatalf("the cgroup of node %d: %q, %v", n, own, err)
 	}
 	move(dir, own[0])
 }
@@ -91,13 +92,13 @@ func TestBuildTimes(t *testing.T) {
 	}
 	const nodes = 3
 	c := startPatient(t, nodes, "batch.py")
-	c.stock(nil, `mkdir /srv/b; cd /srv/b; /usr/bin/python3 ../batch.py 24 30; echo gcc >/cluster/etc/loadlevellist
+	c.Expect(nil, `mkdir /srv/b; cd /srv/b; /usr/bin/python3 ../batch.py 24 30; echo gcc >/cluster/etc/loadlevellist
 until grep -q gcc /proc/cluster/loadlevellist; do sleep 0.1; done`, "^$")
 	hosts := "localhost/2"
-	for _, n := range first(nodes) {
-		c.do(n, "sh", "-c", "for p in $(pgrep -f '^(/sbin/)?ssi') 1; do taskset -acp 0,1 $p; done; :")
-		if c.throttle(n, 0.6); n > 1 {
-			c.stock(nil, fmt.Sprintf("onnode -p %d distccd --daemon --allow 10.85.0.1 --listen 10.85.0.%[1]d -j 2 -N 0 "+
+	for _, n := range harness.FirstNodes(nodes) {
+		c.Must(n, "sh", "-c", "for p in $(pgrep -f '^(/sbin/)?ssi') 1; do taskset -acp 0,1 $p; done; :")
+		if throttle(c, n, 0.6); n > 1 {
+			c.Expect(nil, fmt.Sprintf("onnode -p %d distccd --daemon --allow 10.85.0.1 --listen 10.85.0.%[1]d -j 2 -N 0 "+
 				"--user nobody </dev/null >/dev/null 2>&1", n), "^$")
 			hosts += fmt.Sprintf(" 10.85.0.%d/2", n)
 		}
@@ -110,7 +111,7 @@ until grep -q gcc /proc/cluster/loadlevellist; do sleep 0.1; done`, "^$")
 	times := make([][]time.Duration, len(builds))
 	for range 3 {
 		for i, b := range builds {
-			times[i] = append(times[i], c.timed("/srv/b", "rm -f *.o main; "+b[1]))
+			times[i] = append(times[i], timed(c, "/srv/b", "rm -f *.o main; "+b[1]))
 		}
 	}
 	for i, b := range builds {

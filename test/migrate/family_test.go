@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"testing"
@@ -6,6 +6,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // parent is a program with four children, of which the first has ended. It evaluates each line, and prints the result.
@@ -21,10 +22,10 @@ for line in sys.stdin: print(eval(line))
 // TestMovedFamily: parents wait for their children and talk to them, whoever has moved.
 func TestMovedFamily(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3)
+	c := harness.StartOneRoot(t, 3)
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	for _, tour := range []string{"1 1 1", "2 2 2", "2 3 1", "2 1 3"} {
-		c.stock(nobody, talk+"set -- "+tour+"; to() { migrate $1 $P >/dev/null; }; run "+parent+`; ask 0
+		c.Expect(nobody, harness.DialogPrelude+"set -- "+tour+"; to() { migrate $1 $P >/dev/null; }; run "+parent+`; ask 0
 to $1; ask 'wait(0), os.kill(kids[2].pid, 19), wait(2, os.WUNTRACED), os.kill(kids[2].pid, 18), wait(2, os.WCONTINUED)'
 to $2; ask 'kids[1].communicate(b"it")[0].strip(), kids[1].returncode, kids[2].terminate(), wait(2), os.waitpid(-1, os.WNOHANG)'
 to $3; ask 'kids[3].kill(), wait(3), os.system("exit 1")'; end`,
@@ -32,37 +33,37 @@ to $3; ask 'kids[3].kill(), wait(3), os.system("exit 1")'; end`,
 	}
 
 	// Children that have ended go along, and a script moves between two of its commands.
-	c.stock(nobody, talk+"run "+parent+`; ask 0; migrate 2 $P >/dev/null
+	c.Expect(nobody, harness.DialogPrelude+"run "+parent+`; ask 0; migrate 2 $P >/dev/null
 ask '[(k.terminate(), os.waitid(os.P_PID, k.pid, os.WEXITED | os.WNOWAIT).si_status)[1] for k in kids[1:3]], kids[3].kill(), os.waitid(1, kids[3].pid, 0x1000004)[3]'
 migrate 3 $P >/dev/null; migrate 1 $P >/dev/null; ask '[wait(n) for n in range(4)]'; end`,
 		`^0\n\(\[15, 15\], None, 9\)\n\['0x300', '0xf', '0xf', '0x9'\]\nstatus 0\n$`)
-	c.stock(nil, talk+`run setsid bash -c 'until [ -e /srv/enough ]; do sh -c "sleep 0.3; exit 7"; [ $? = 7 ] || exit 1; done'
+	c.Expect(nil, harness.DialogPrelude+`run setsid bash -c 'until [ -e /srv/enough ]; do sh -c "sleep 0.3; exit 7"; [ $? = 7 ] || exit 1; done'
 for n in 2 3 1 3; do until pgrep -xg $P sleep >/dev/null; do :; done; migrate $n $P >/dev/null; where_pid $P; done
 migrate -g 2 $P >/dev/null; where_pid $P; : >/srv/enough; end`, "^2\n3\n1\n3\n2\nstatus 0\n$")
 
 	// A script with its pipeline, three generations: all of it is there afterwards, and ends as it would have.
-	c.login(1, `sh -c 'cat | tr a-z A-Z; exit 3'; echo "inner $?"; exit 5`, "tee", "/srv/script")
+	c.RunLogin(1, `sh -c 'cat | tr a-z A-Z; exit 3'; echo "inner $?"; exit 5`, "tee", "/srv/script")
 	const script = `run setsid sh /srv/script; until [ $(pgrep -cg $P) = 4 ] && pgrep -xg $P tr >/dev/null && pgrep -xg $P cat >/dev/null; do sleep 0.01; done
 where() { for p in $(pgrep -g $P); do where_pid $p; done | xargs; }
 `
-	c.stock(nobody, talk+script+"migrate -ng 2 $P | wc -l; where; migrate -g 2 $P | wc -l; where; echo word >&3; end",
+	c.Expect(nobody, harness.DialogPrelude+script+"migrate -ng 2 $P | wc -l; where; migrate -g 2 $P | wc -l; where; echo word >&3; end",
 		"^4\n1 1 1 1\n4\n2 2 2 2\nWORD\ninner 3\nstatus 5\n$")
 	for commands, why := range map[string]string{
 		"prlimit --nofile=0: -p $P; migrate -g 2 $P; where": "it may open no file",
 		"migrate -g 2 32767; where":                         "there is no process group 32767",
 	} {
-		c.stockFails(nil, talk+script+commands+"; end", 0, "^1 1 1 1\ninner 3\nstatus 5\n$", why)
+		c.ExpectStatus(nil, harness.DialogPrelude+script+commands+"; end", 0, "^1 1 1 1\ninner 3\nstatus 5\n$", why)
 	}
-	c.stock(nil, talk+`run sh -c 'sleep 600 & read l; kill $!; wait $! 2>/dev/null'; until K=$(pgrep -xP $P sleep); do :; done; asleep $K
+	c.Expect(nil, harness.DialogPrelude+`run sh -c 'sleep 600 & read l; kill $!; wait $! 2>/dev/null'; until K=$(pgrep -xP $P sleep); do :; done; asleep $K
 migrate 2 $K >/dev/null; migrate -n 2 $P >/dev/null; [ $(ps -o ppid= $K) = $P ] && migrate 2 $P >/dev/null; end`, "^status 143\n$")
-	c.stockFails(nil, talk+"strace -qqo /dev/null sleep 600 & P=$!; until pgrep -xP $P sleep >/dev/null; do sleep 0.01; done; migrate 2 $P; pkill -P $P",
+	c.ExpectStatus(nil, harness.DialogPrelude+"strace -qqo /dev/null sleep 600 & P=$!; until pgrep -xP $P sleep >/dev/null; do sleep 0.01; done; migrate 2 $P; pkill -P $P",
 		0, "^$", "it traces its child")
 }
 
 // TestScatteredFamily: parents and children go wherever they are sent, in any order, and wherever they were born.
 func TestScatteredFamily(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
+	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	// Each child says its parent when it is signalled, and stops itself or ends.
 	const breeder = `/usr/bin/python3 -uc '
@@ -91,7 +92,7 @@ for line in sys.stdin: print(eval(line))
 		"P2 K T3 T1 T2 T1 P3", // together
 		"K P2 L P3 K3 T2",     // to where it has left another child
 	} {
-		c.stock(nobody, talk+"run "+breeder+`; ask 0 >/dev/null; for m in `+moves+`; do case $m in
+		c.Expect(nobody, harness.DialogPrelude+"run "+breeder+`; ask 0 >/dev/null; for m in `+moves+`; do case $m in
 K) K=$(ask 'spawn()');; L) L=$(ask 'spawn()');; P?) migrate ${m#?} $P;; K?) migrate ${m#?} $K;; T?) migrate -t ${m#?} $P $K;; esac >/dev/null; done
 kill -USR1 $K; read -r line <&4; echo $line; ask "check($K)"; [ -z "$L" ] || ask "check($L)" >/dev/null; end # `+moves, `^True\n\('0x137f', '0x700'\)\nstatus 0\n$`)
 		if t.Failed() {
@@ -99,43 +100,43 @@ kill -USR1 $K; read -r line <&4; echo $line; ask "check($K)"; [ -z "$L" ] || ask
 		}
 	}
 	for n := id.Node(1); n <= 3; n++ {
-		c.says(n, "cat /proc/.local/*/comm 2>/dev/null | grep -c 'ssi-surrogate\\|python'", "^0\n$")
+		c.WaitMatch(n, "cat /proc/.local/*/comm 2>/dev/null | grep -c 'ssi-surrogate\\|python'", "^0\n$")
 	}
 	// With the node where it was born a child is lost.
-	c.login(1, talk+"run "+breeder+`; ask 0; migrate 3 $P; K=$(ask 'spawn()'); migrate 2 $P; : >waits; ask "wait($K)"; end`, "tee", "/tmp/script")
-	c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1; until [ -e /tmp/waits ]; do sleep 0.01; done", "^$")
-	c.killRole(3, "rexecd")
-	c.says(1, "tail -2 /tmp/said", "^0x9\nstatus 0\n$")
+	c.RunLogin(1, harness.DialogPrelude+"run "+breeder+`; ask 0; migrate 3 $P; K=$(ask 'spawn()'); migrate 2 $P; : >waits; ask "wait($K)"; end`, "tee", "/tmp/script")
+	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1; until [ -e /tmp/waits ]; do sleep 0.01; done", "^$")
+	c.KillDaemon(3, "rexecd")
+	c.WaitMatch(1, "tail -2 /tmp/said", "^0x9\nstatus 0\n$")
 }
 
 // TestMovedTogether: what processes have in common they keep.
 func TestMovedTogether(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
-	c.bring("together.py")
+	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
+	c.Install("together.py")
 	const where = `for p in $(pgrep -g $P); do where_pid $p; done | sort -u`
 	for tour, want := range map[string]string{"": "", "2": "2\nok\n", "2 3 1 3 2 1": "2\nok\n3\nok\n1\nok\n(.\nok\n){3}"} {
-		c.stock(nil, talk+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; for n in `+tour+`; do migrate -g $n $P >/dev/null; `+where+`; ask; done; end`,
+		c.Expect(nil, harness.DialogPrelude+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; for n in `+tour+`; do migrate -g $n $P >/dev/null; `+where+`; ask; done; end`,
 			"^ok\n"+want+"status 0\n$")
 	}
-	c.stockFails(nil, talk+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; migrate 2 $P; K=$(pgrep -nP $P); prlimit --nofile=0: -p $K
+	c.ExpectStatus(nil, harness.DialogPrelude+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; migrate 2 $P; K=$(pgrep -nP $P); prlimit --nofile=0: -p $K
 migrate -g 2 $P; prlimit --nofile=99: -p $K; `+where+`; ask; end`, 0, "^ok\n1\nok\nstatus 0\n$", `has it, too\n.*process \d+: it may open no file`)
 	// A pipeline in full work, at home and born on the way.
 	for _, start := range []string{"", "onnode 2"} {
-		c.stock(nil, talk+`rm -f /srv/go; run setsid `+start+` bash -c 'seq 2000000 | cat | { head -c 70000; echo >&2; until [ -e /srv/go ]; do sleep 0.02; done; cat; } | md5sum' 2>$D/flows
+		c.Expect(nil, harness.DialogPrelude+`rm -f /srv/go; run setsid `+start+` bash -c 'seq 2000000 | cat | { head -c 70000; echo >&2; until [ -e /srv/go ]; do sleep 0.02; done; cat; } | md5sum' 2>$D/flows
 until [ -s $D/flows ] && K=$(pgrep -g $P md5sum); do sleep 0.01; done; for n in 3 1 2 3; do migrate -g $n $P >/dev/null; where_pid $K; done; : >/srv/go; end; seq 2000000 | md5sum`,
 			"^3\n1\n2\n3\n(6736d7273b6d064962343221daf13702  -\n)status 0\n6736d7273b6d064962343221daf13702  -\n$")
 	}
 	// Its members have come one by one, so that their pipe goes through their home; and that is full.
-	c.stock(nil, talk+`run setsid sh -c 'yes | md5sum'; until Y=$(pgrep -g $P yes) && K=$(pgrep -g $P md5sum); do sleep 0.01; done
+	c.Expect(nil, harness.DialogPrelude+`run setsid sh -c 'yes | md5sum'; until Y=$(pgrep -g $P yes) && K=$(pgrep -g $P md5sum); do sleep 0.01; done
 migrate 2 $Y $K $P >/dev/null; migrate -g 3 $P >/dev/null; `+where+`; kill -PIPE $Y; end`, "^3\n[0-9a-f]{32}  -\nstatus 0\n$")
 }
 
 // TestMovedOrphans: the jobs of somebody who has logged out go to one node, one after the other.
 func TestMovedOrphans(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 2)
-	c.stock(nil, `cd /; setsid sh -c 'sh -c "sleep 98751 & sleep 98752 & wait" & sleep 98753 &' </dev/null >/dev/null 2>&1
+	c := harness.StartOneRoot(t, 2)
+	c.Expect(nil, `cd /; setsid sh -c 'sh -c "sleep 98751 & sleep 98752 & wait" & sleep 98753 &' </dev/null >/dev/null 2>&1
 for n in 1 2 3; do until P=$(pgrep -xf "sleep 9875$n"); do sleep 0.01; done; place=$(ps -o ppid=,pgid=,sid= -p $P)
 migrate 2 $P >/dev/null; where_pid $P; [ "$(ps -o ppid=,pgid=,sid= -p $P)" = "$place" ]; done`, "^2\n2\n2\n$")
 }
@@ -143,23 +144,23 @@ migrate 2 $P >/dev/null; where_pid $P; [ "$(ps -o ppid=,pgid=,sid= -p $P)" = "$p
 // TestDrain: what can move outlives the node.
 func TestDrain(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3)
-	c.stock(nil, `cd /; { onnode 3 setsid -f sh -c 'exec 2>&-; sleep 98761; echo $? >/srv/status'; onnode 3 setsid -f sh -c "trap '' 16; exec sleep 98762"
+	c := harness.StartOneRoot(t, 3)
+	c.Expect(nil, `cd /; { onnode 3 setsid -f sh -c 'exec 2>&-; sleep 98761; echo $? >/srv/status'; onnode 3 setsid -f sh -c "trap '' 16; exec sleep 98762"
 setsid -f onnode 3 sleep 98763; } </dev/null >/dev/null 2>&1`, "^$")
 	for _, n := range []string{"1", "2", "3"} {
-		c.running(3, "sleep 9876"+n, 1)
+		c.WaitProcesses(3, "sleep 9876"+n, 1)
 	}
-	c.stock(nil, "clusternode_shutdown -h --drain -N 3 | sort", `^(\d+ has moved to node [12], .*\n){3}Group \d+ \("sleep"\) stays: .* pinned.*\nNode 3: poweroff now.\n$`)
-	c.state(1, 3, api.Down)
-	c.stock(nil, "where_pid $(pgrep -xf 'sleep 98763')", "^1\n$")
-	c.stock(nil, "for n in 1 2; do onnode -l $n pkill -USR1 -xf 'sleep 9876[12]'; done; true", "^$")
-	c.says(1, "cat /srv/status", "^138\n$")
+	c.Expect(nil, "clusternode_shutdown -h --drain -N 3 | sort", `^(\d+ has moved to node [12], .*\n){3}Group \d+ \("sleep"\) stays: .* pinned.*\nNode 3: poweroff now.\n$`)
+	c.WaitState(1, 3, api.Down)
+	c.Expect(nil, "where_pid $(pgrep -xf 'sleep 98763')", "^1\n$")
+	c.Expect(nil, "for n in 1 2; do onnode -l $n pkill -USR1 -xf 'sleep 9876[12]'; done; true", "^$")
+	c.WaitMatch(1, "cat /srv/status", "^138\n$")
 }
 
 // TestReapedChild: a child that has been at its parent's home, and was waited for elsewhere, is none when that comes home.
 func TestReapedChild(t *testing.T) {
 	t.Parallel()
-	startMoving(t, 2).stock(nil, `/usr/bin/python3 -Sc 'import ctypes, os
+	harness.StartOneRoot(t, 2).Expect(nil, `/usr/bin/python3 -Sc 'import ctypes, os
 go = lambda node: ctypes.CDLL(None).syscall(0x5506, node)
 go(2)
 if os.fork() == 0:

@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"regexp"
@@ -7,30 +7,31 @@ import (
 
 	"ssi/internal/api"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestLinksOfNodes: every node sees the links of the others, and in
 // /proc/cluster/events when one went down and came up.
 func TestLinksOfNodes(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2, profile("lan"))
-	link := regexp.MustCompile(`(?m)^2 +(\S+) +up +\S+ +10\.\S+ +\d+ +\d+ +interconnect$`).FindStringSubmatch(c.do(1, "cluster", "-v"))
+	c := harness.Start(t, 2, harness.WithProfile("lan"))
+	link := regexp.MustCompile(`(?m)^2 +(\S+) +up +\S+ +10\.\S+ +\d+ +\d+ +interconnect$`).FindStringSubmatch(c.Must(1, "cluster", "-v"))
 	if link == nil {
-		t.Fatalf("node 1 does not see the link of node 2:\n%s", c.do(1, "cluster", "-v"))
+		t.Fatalf("node 1 does not see the link of node 2:\n%s", c.Must(1, "cluster", "-v"))
 	}
-	if out := c.do(1, "cluster", "--json"); !strings.Contains(out, `"carrier_losses"`) {
+	if out := c.Must(1, "cluster", "--json"); !strings.Contains(out, `"carrier_losses"`) {
 		t.Errorf("cluster --json has no links:\n%s", out)
 	}
-	epoch := c.await(1, "a status", func(*api.ClusterStatus) bool { return true }).Transition
-	c.do(2, "sh", "-c", "ip link set "+link[1]+" down; sleep 0.3; ip link set "+link[1]+" up")
+	epoch := c.WaitStatus(1, "a status", func(*api.ClusterStatus) bool { return true }).Transition
+	c.Must(2, "sh", "-c", "ip link set "+link[1]+" down; sleep 0.3; ip link set "+link[1]+" up")
 	events := ""
 	defer func() { t.Log(events) }()
-	testkit.Eventually(c.t, "node 1 learns of the link", func() bool {
+	testkit.Eventually(c.T, "node 1 learns of the link", func() bool {
 		var status int
-		events, status = c.try(1, "onnode", "1", "cat", "/proc/cluster/events")
+		events, status = c.Try(1, "onnode", "1", "cat", "/proc/cluster/events")
 		return status == 0 && regexp.MustCompile(`(?m)^- +\S+ +2 +up +down +link `+link[1]+`\r?\n- +\S+ +2 +down +up +link `+link[1]+`\r?\n`).MatchString(events)
 	})
-	if s := c.await(1, "a status", func(*api.ClusterStatus) bool { return true }); s.Transition != epoch {
+	if s := c.WaitStatus(1, "a status", func(*api.ClusterStatus) bool { return true }); s.Transition != epoch {
 		t.Errorf("transition %d, before it was %d", s.Transition, epoch)
 	}
 }
@@ -38,8 +39,8 @@ func TestLinksOfNodes(t *testing.T) {
 // TestFilesOfNodes: what a node tells of itself is asked for again whenever somebody opens the file.
 func TestFilesOfNodes(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
+	c := harness.Start(t, 2)
 	uptime := []string{"onnode", "1", "cat", "/cluster/node2/proc/uptime"}
-	first := c.do(1, uptime...)
-	testkit.Eventually(c.t, "time goes on on node 2", func() bool { return c.do(1, uptime...) != first })
+	first := c.Must(1, uptime...)
+	testkit.Eventually(c.T, "time goes on on node 2", func() bool { return c.Must(1, uptime...) != first })
 }

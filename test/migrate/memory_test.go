@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"errors"
@@ -12,15 +12,16 @@ import (
 	"ssi/internal/sys"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // startChurning is a lab of three nodes with churn.c, whose leases last while it is busy.
-func startChurning(t *testing.T) *cluster {
+func startChurning(t *testing.T) *harness.Cluster {
 	if err := sys.ServesFaults(); err != nil {
 		t.Skipf("skipped: post-copy needs userfaultfd(2) for faults of the kernel: %v", err)
 	}
-	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
-	c.bring("churn.c")
+	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
+	c.Install("churn.c")
 	return c
 }
 
@@ -31,7 +32,7 @@ func TestMemory(t *testing.T) {
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	const how = `how() { migrate --json "$@" $P | sed -n 's/.*"\(memory\)": *"\(.*\)".*/\2/p; s/.*"bytes_\(.*\)": *[0-9]\{8\}.*/\1/p' | xargs; }
 `
-	c.stock(nobody, talk+how+`run /srv/churn 24; ask; how -n 2; how -n --memory post 2
+	c.Expect(nobody, harness.DialogPrelude+how+`run /srv/churn 24; ask; how -n 2; how -n --memory post 2
 for way in 2 '--memory pre 3' '--memory post 2' '--memory full 3' 1 '--memory post 3'; do how $way; ask; done
 migrate --memory pre 1 $P 2>&1; migrate --memory none 1 $P 2>&1 | head -1; migrate --memory post 2 $P; end`, `^ok \d+
 pre
@@ -49,8 +50,8 @@ status 0
 $`)
 
 	// Of a process that writes faster than the network carries, the rest comes later.
-	testkit.Must(t, c.Delay(c.ctx(), 2, 3, 5*time.Millisecond))
-	c.stock(nil, talk+how+`run onnode 2 /usr/bin/python3 -uc 'import sys, threading
+	testkit.Must(t, c.Delay(c.Context(), 2, 3, 5*time.Millisecond))
+	c.Expect(nil, harness.DialogPrelude+how+`run onnode 2 /usr/bin/python3 -uc 'import sys, threading
 b, lock = bytearray(16 << 20), threading.Lock()
 def write():
     while True:
@@ -61,7 +62,7 @@ for line in sys.stdin:
 		`^1 True\nahead later pre\+post\n1 True\nstatus 0\n$`)
 
 	// MADV_WIPEONFORK also covers pages that have not arrived.
-	c.stock(nil, `onnode -n 2 /usr/bin/python3 -Suc 'import ctypes, mmap, os
+	c.Expect(nil, `onnode -n 2 /usr/bin/python3 -Suc 'import ctypes, mmap, os
 m = mmap.mmap(-1, 24 << 20, mmap.MAP_PRIVATE); m[::4096] = b"x" * 6144
 assert ctypes.CDLL(None).syscall(0x5506, 3) == 0
 m.madvise(18)
@@ -69,16 +70,16 @@ if os.fork(): os.wait()
 print(m[::4096].count(b"x"))'`, "^0\n6144\n$")
 
 	// It forks and moves its areas while it lacks pages, and asks to move on, which waits for these.
-	c.stock(nobody, talk+`run onnode 2 /srv/churn 16; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
+	c.Expect(nobody, harness.DialogPrelude+`run onnode 2 /srv/churn 16; ask migrate 3 fork; ask migrate 2 shuffle; ask migrate 3 touch >/dev/null
 ask migrate 2 touch >/dev/null; ask migrate 1 fork; ask migrate 2 fork; end`, `^(ok \d+\n){4}status 0\n$`)
 
 	// So does a checkpoint. Who ends needs no more, and nothing is left.
-	testkit.Must(t, c.Delay(c.ctx(), 1, 3, 20*time.Millisecond))
-	c.stock(nil, talk+`run /srv/churn 16 calm; ask migrate 3; ask migrate 1; ssi checkpoint $P $D/image >/dev/null; ask shuffle
+	testkit.Must(t, c.Delay(c.Context(), 1, 3, 20*time.Millisecond))
+	c.Expect(nil, harness.DialogPrelude+`run /srv/churn 16 calm; ask migrate 3; ask migrate 1; ssi checkpoint $P $D/image >/dev/null; ask shuffle
 ask migrate 3; end`, `^(ok \d+\n){4}status 0\n$`)
 	for n := id.Node(1); n <= 3; n++ {
 		testkit.Eventually(t, "rexecd has closed its userfaultfds", func() bool {
-			return !strings.Contains(c.do(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"), "userfaultfd")
+			return !strings.Contains(c.Must(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"), "userfaultfd")
 		})
 	}
 }
@@ -90,30 +91,30 @@ func TestMemoryLosses(t *testing.T) {
 	// lacking has a process move from node 2 and make two more, and calls lose while all three lack pages.
 	lacking := func(to id.Node, then, want string, lose func(child, orphan string)) {
 		t.Helper()
-		testkit.Must(t, c.Delay(c.ctx(), 2, to, 150*time.Millisecond)) // 128 MiB take 5 s and more then
-		c.login(1, talk+`run onnode 2 /srv/churn 128 calm 2>/dev/null; C=$(ask migrate `+to.String()+` child)
+		testkit.Must(t, c.Delay(c.Context(), 2, to, 150*time.Millisecond)) // 128 MiB take 5 s and more then
+		c.RunLogin(1, harness.DialogPrelude+`run onnode 2 /srv/churn 128 calm 2>/dev/null; C=$(ask migrate `+to.String()+` child)
 O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done; `+then, "tee", "/tmp/script")
-		c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
+		c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
 		var child, orphan string
-		_, err := fmt.Sscan(c.do(1, "sh", "-c", "until [ -s /tmp/pids ]; do sleep 0.01; done; cat /tmp/pids; rm /tmp/pids"), &child, &orphan)
+		_, err := fmt.Sscan(c.Must(1, "sh", "-c", "until [ -s /tmp/pids ]; do sleep 0.01; done; cat /tmp/pids; rm /tmp/pids"), &child, &orphan)
 		testkit.Must(t, err)
 		lose(child, orphan)
-		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
-		c.do(1, "touch", "/tmp/go")
-		c.says(1, "cat /tmp/said", want)
+		testkit.Must(t, c.Heal(c.Context(), 0, 0))
+		c.Must(1, "touch", "/tmp/go")
+		c.WaitMatch(1, "cat /tmp/said", want)
 	}
 	lacking(3, "ask shuffle; for p in $C $O; do kill -USR1 $p; head -1 <&4; done; end", `^ok \d+\n(its child is ok\n){2}status 0\n$`,
 		func(child, _ string) {
 			for n := id.Node(2); n <= 3; n++ {
-				c.says(3, "grep -c ' um ' /proc/"+child+"/smaps", "^[1-9]") // it still lacks pages
-				c.killRole(n, "node")
+				c.WaitMatch(3, "grep -c ' um ' /proc/"+child+"/smaps", "^[1-9]") // it still lacks pages
+				c.KillDaemon(n, "node")
 			}
 			if allMoves() { // for longer than an answer may take
-				c.whole(first(3))
-				testkit.Must(t, errors.Join(c.Cut(c.ctx(), 2, 3, false), retry.Pause(c.ctx(), 6*time.Second)))
+				c.WaitServing(harness.FirstNodes(3))
+				testkit.Must(t, errors.Join(c.Cut(c.Context(), 2, 3, false), retry.Pause(c.Context(), 6*time.Second)))
 			}
 		})
-	c.whole(first(3))
+	c.WaitServing(harness.FirstNodes(3))
 
 	losses := []struct {
 		to, node           id.Node
@@ -126,14 +127,14 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 	for _, loss := range losses {
 		lacking(loss.to, "end 2>/dev/null", "^status "+loss.status+"\n$", func(child, orphan string) {
 			if loss.role != "" {
-				c.killRole(loss.node, loss.role)
+				c.KillDaemon(loss.node, loss.role)
 			} else {
-				testkit.Must(t, c.Crash(c.ctx(), loss.node))
+				testkit.Must(t, c.Crash(c.Context(), loss.node))
 			}
-			c.awaitLog(loss.to, "the rest of its memory is lost", loss.says, child, orphan)
+			c.WaitLog(loss.to, "the rest of its memory is lost", loss.says, child, orphan)
 		})
 		if loss.node == loss.to {
-			c.awaitLog(2, "node "+loss.to.String()+" has given it up")
+			c.WaitLog(2, "node "+loss.to.String()+" has given it up")
 		}
 	}
 }

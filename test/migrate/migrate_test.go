@@ -1,19 +1,11 @@
-package test
+package migrate_test
 
 import (
 	"fmt"
 	"testing"
 
-	"ssi/lab"
+	"ssi/test/harness"
 )
-
-// talk has a script run a program as $P, whose input is descriptor 3 and whose output 4; ask gets a line for a line.
-const talk = `cd /tmp; D=$(mktemp -d); mkfifo $D/in $D/out
-run() { exec 3>&- 4<&-; "$@" <$D/in >$D/out & P=$!; exec 3>$D/in 4<$D/out; }
-ask() { echo "$@" >&3; read -r line <&4; echo "$line"; }
-end() { exec 3>&-; cat <&4; wait $P; echo "status $?"; }
-asleep() { until grep -qs '^Name:.sleep' /proc/$1/status && grep -q '^State:.S' /proc/$1/status; do sleep 0.01; done; }
-`
 
 // hasher is a program with threads that prints a sum of all lines so far, and where it runs.
 const hasher = `/usr/bin/python3 -uc '
@@ -34,75 +26,68 @@ for _ in sys.stdin:
     os.mkdir(new); os.rmdir(new); event = os.read(i, 99); print(event[0], event[16:19].decode())
 ' `
 
-// startMoving makes a lab whose nodes have one root, with files of testdata in /srv.
-func startMoving(t *testing.T, n int, files ...string) *cluster {
-	c := start(t, n, profile("lan"), func(o *lab.Options) { o.Root = "/" })
-	c.bring(files...)
-	return c
-}
-
 // TestMigrate: a program goes on on another node, and neither it nor its parent notices.
 func TestMigrate(t *testing.T) {
 	t.Parallel()
-	c, dir := startMoving(t, 3, "nouns.c"), "/srv"
-	nouns := talk + fmt.Sprintf("run %s/nouns %[1]s; ask; ", dir)
-	c.stock(nil, nouns+"ask; end", "^ok\nok\nstatus 42\n$")
-	c.stock(nil, nouns+"migrate -n 2 $P; ask; where_pid $P; migrate 2 $P; ask; where_pid $P; end",
+	c, dir := harness.StartOneRoot(t, 3, "nouns.c"), "/srv"
+	nouns := harness.DialogPrelude + fmt.Sprintf("run %s/nouns %[1]s; ask; ", dir)
+	c.Expect(nil, nouns+"ask; end", "^ok\nok\nstatus 42\n$")
+	c.Expect(nil, nouns+"migrate -n 2 $P; ask; where_pid $P; migrate 2 $P; ask; where_pid $P; end",
 		`^ok\n\d+ could move to node 2, with \d\.\d MiB.\nok\n1\n\d+ has moved to node 2, .* ms.\nok\n2\nstatus 42\n$`)
 
 	// Of a user; asked for from another node; with its relatives; stopped, continued and killed there.
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
-	c.stock(nobody, talk+"run "+hasher+"9; ask a; onnode 3 migrate 2 $P >/dev/null; ask b; end", "^60b7 9 1\ndd8c 9 2\nstatus 0\n$")
-	c.stock(nil, talk+`sleep 600 & P=$!; asleep $P; kin() { ps -o ppid=,pgid=,sid=,args= $P; }; was=$(kin)
+	c.Expect(nobody, harness.DialogPrelude+"run "+hasher+"9; ask a; onnode 3 migrate 2 $P >/dev/null; ask b; end", "^60b7 9 1\ndd8c 9 2\nstatus 0\n$")
+	c.Expect(nil, harness.DialogPrelude+`sleep 600 & P=$!; asleep $P; kin() { ps -o ppid=,pgid=,sid=,args= $P; }; was=$(kin)
 migrate 3 $P >/dev/null; [ "$(kin)" = "$was" ] && cat /proc/$P/where; kill -STOP $P
 until grep -q 'State:.t' /proc/.local/$P/status; do sleep 0.01; done; kill -CONT $P; kill $P; wait $P 2>/dev/null; echo $?`, "^3\n143\n$")
 	// A program that only this node has, in the middle of a pipeline.
-	c.stock(nil, talk+`cp /bin/cat $D/cat; seq 300000 | $D/cat | { until [ -e $D/go ]; do sleep 0.01; done; md5sum; } &
+	c.Expect(nil, harness.DialogPrelude+`cp /bin/cat $D/cat; seq 300000 | $D/cat | { until [ -e $D/go ]; do sleep 0.01; done; md5sum; } &
 until P=$(pgrep -xf $D/cat); do sleep 0.01; done; migrate 2 $P >/dev/null; : >$D/go; wait; seq 300000 | md5sum`, `^(daef482d6c698625ab13d987d14e8781  -\n){2}$`)
 	// A program of Go. With a home it would have a file of counters mapped to write.
-	c.stock(nil, talk+`run env -u HOME -u XDG_CONFIG_HOME gofmt; until grep -qs '^0 0x0 ' /proc/$P/task/*/syscall; do sleep 0.01; done
+	c.Expect(nil, harness.DialogPrelude+`run env -u HOME -u XDG_CONFIG_HOME gofmt; until grep -qs '^0 0x0 ' /proc/$P/task/*/syscall; do sleep 0.01; done
 migrate 2 $P >/dev/null; echo "package   p" >&3; end`, "^package p\nstatus 0\n$")
 	// No signal is lost or comes twice on the way.
-	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import signal as s
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import signal as s
 s.pthread_sigmask(s.SIG_BLOCK, [40]); print(input())
 for _ in range(int(input())): s.sigwait([40])
 print(s.sigtimedwait([40], 0.2))'; ask ready; (migrate 2 $P >/dev/null; : >$D/moved) 3>&- &
 n=0; until [ -e $D/moved ]; do /bin/kill -40 $P; n=$((n+1)); done; ask $n; end`, "^ready\nNone\nstatus 0\n$")
 
-	c.movedJob()
-	c.refusals(dir)
-	c.checkpoints(dir)
+	movedJob(c)
+	refusals(c, dir)
+	checkpoints(c, dir)
 }
 
 // movedJob: one of an interactive shell stays that.
-func (c *cluster) movedJob() {
-	s := c.sit(1)
-	s.keys("sed s/^/got-/\n")
-	c.running(1, "sed s/./got-/", 1)
-	s.keys("one\n")
-	s.expect("got-one")
+func movedJob(c *harness.Cluster) {
+	s := c.OpenTerminal(1)
+	s.Type("sed s/^/got-/\n")
+	c.WaitProcesses(1, "sed s/./got-/", 1)
+	s.Type("one\n")
+	s.Expect("got-one")
 	for _, to := range []string{"2", "3", "1", "3", "2"} {
-		c.stock(nil, "migrate "+to+" $(pgrep -x sed)", "has moved")
-		s.keys("on" + to + "\n")
-		s.expect("got-on" + to + "\r\n")
+		c.Expect(nil, "migrate "+to+" $(pgrep -x sed)", "has moved")
+		s.Type("on" + to + "\n")
+		s.Expect("got-on" + to + "\r\n")
 	}
-	s.keys("\x1a")
-	s.expect(`Stopped`)
-	s.expect(`READY> $`)
-	c.stopped(2, "sed s/./got-/", true)
-	s.keys("fg\n")
-	c.stopped(2, "sed s/./got-/", false)
-	s.keys("three\n")
-	s.expect("got-three")
-	s.keys("\x03")
-	s.expect(`READY> $`)
-	if got := s.line("echo $?"); got != "130\n" {
-		c.t.Errorf("after ^C the status is %q", got)
+	s.Type("\x1a")
+	s.Expect(`Stopped`)
+	s.Expect(`READY> $`)
+	c.WaitStopped(2, "sed s/./got-/", true)
+	s.Type("fg\n")
+	c.WaitStopped(2, "sed s/./got-/", false)
+	s.Type("three\n")
+	s.Expect("got-three")
+	s.Type("\x03")
+	s.Expect(`READY> $`)
+	if got := s.Command("echo $?"); got != "130\n" {
+		c.T.Errorf("after ^C the status is %q", got)
 	}
 }
 
 // refusals: each is one line, and the process goes on where it is.
-func (c *cluster) refusals(dir string) {
+func refusals(c *harness.Cluster, dir string) {
 	for has, why := range map[string]string{
 		`s = socket.socket(socket.AF_NETLINK, 2)`:                                          `descriptor 3 \(socket:.*\): of sockets only those of TCP`,
 		`s = socket.socket(1); s.bind("\0me")`:                                             `it has the name @me, and neither`,
@@ -125,7 +110,7 @@ func (c *cluster) refusals(dir string) {
 		`os.open("/usr", 0); twin()`:                                                       `it has one offset with process`,
 		`os.pipe(); twin()`:                                                                `descriptor 3 \(pipe.*: process \d+ has it, too`,
 	} {
-		c.stockFails(nil, talk+`run /usr/bin/python3 -Suc 'import ctypes, mmap, os, select, _socket as socket
+		c.ExpectStatus(nil, harness.DialogPrelude+`run /usr/bin/python3 -Suc 'import ctypes, mmap, os, select, _socket as socket
 def twin():
     if not os.fork(): os.fork() or (p := select.poll(), p.register(0, 0), p.poll()); os._exit(0)
     os.wait()
@@ -142,17 +127,17 @@ data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 
 		"strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do :; done; migrate 2 $P": "it is traced",
 		"prlimit --nofile=0: -p $P; migrate 2 $P":                                                              "it may open no file",
 	} {
-		c.stockFails(nil, talk+"sleep 600 & P=$!; asleep $P; "+script+"; echo $?; kill -9 $P", 0, "^1\n$", "^migrate: .*"+why+".*\n$")
+		c.ExpectStatus(nil, harness.DialogPrelude+"sleep 600 & P=$!; asleep $P; "+script+"; echo $?; kill -9 $P", 0, "^1\n$", "^migrate: .*"+why+".*\n$")
 	}
 }
 
 // checkpoints: a program goes on from its file, as often as it is saved.
-func (c *cluster) checkpoints(dir string) {
-	c.stock(nil, talk+fmt.Sprintf("run %s/nouns %[1]s; ", dir)+`pid=$P; ask; ssi checkpoint $pid img; ask
+func checkpoints(c *harness.Cluster, dir string) {
+	c.Expect(nil, harness.DialogPrelude+fmt.Sprintf("run %s/nouns %[1]s; ", dir)+`pid=$P; ask; ssi checkpoint $pid img; ask
 for i in $(seq 10); do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; run ssi restart img; ask; done; end`, "^(ok\n){12}status 42\n$")
-	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import fcntl, sys; f = open("locked", "w"); fcntl.flock(f, 2); sys.stdout.writelines(sys.stdin)'
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import fcntl, sys; f = open("locked", "w"); fcntl.flock(f, 2); sys.stdout.writelines(sys.stdin)'
 ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; ask b; flock -n locked true || echo held; end`, "^a\nb\nheld\nstatus 0\n$")
-	c.stock(nil, talk+"run "+watcher+"$D; ask; ssi checkpoint -k $P watcher; wait 2>/dev/null; run ssi restart watcher; ask; end", "^2 new\n2 new\nstatus 0\n$")
+	c.Expect(nil, harness.DialogPrelude+"run "+watcher+"$D; ask; ssi checkpoint -k $P watcher; wait 2>/dev/null; run ssi restart watcher; ask; end", "^2 new\n2 new\nstatus 0\n$")
 	for damage, why := range map[string]string{
 		"head -c -9 img >bad":          "it ends too early",
 		"echo text >bad":               "no image of a process",
@@ -161,6 +146,6 @@ ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; as
 		"cp locker bad; rm locked": "/tmp/locked: no such file",
 		"ssi checkpoint $P bad":    "is taken; does it still run",
 	} {
-		c.stockFails(nil, talk+"sleep 600 & P=$!; asleep $P; rm -f bad; "+damage+"; ssi restart bad; echo $?; kill $P", 0, "^126\n$", "^restart: bad: .*"+why+".*\n$")
+		c.ExpectStatus(nil, harness.DialogPrelude+"sleep 600 & P=$!; asleep $P; rm -f bad; "+damage+"; ssi restart bad; echo $?; kill $P", 0, "^126\n$", "^restart: bad: .*"+why+".*\n$")
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"os"
@@ -11,19 +11,13 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // touring is what the scripts of machineMoves begin with. tour asks before and after each move.
-const touring = talk + reaches + about + `where_pid() { ssi where_pid $1; }
+const touring = harness.DialogPrelude + reaches + about + `where_pid() { ssi where_pid $1; }
 to() { ssi migrate "$@" $P >/dev/null; }
 tour() { ask; for n; do to $n; ask; done; }
-`
-
-// patiently runs a script. If that does not end it tells its last commands, and what all processes wait for.
-const patiently = `#!/bin/bash
-timeout --foreground -s KILL 100 bash -c 'exec 9>/tmp/trace; BASH_XTRACEFD=9; set -x; . $0' $1 </dev/null >/tmp/said 2>&1
-[ $? = 137 ] && { echo "it stalls after:"; tail -5 /tmp/trace; timeout 20 ps -eo pid,ppid,stat,wchan:24,args; } >/tmp/stalls
-cat /tmp/said /tmp/stalls 2>/dev/null | sed 's/^/said: /'; rm -f /tmp/said /tmp/stalls
 `
 
 // machineMoves are scripts for node 1, and all that they print, in one line. What comes by post-copy is in small pages.
@@ -76,7 +70,7 @@ func TestMachinesMigrate(t *testing.T) {
 	for _, move := range machineMoves {
 		began := time.Now()
 		var said []string
-		for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.run(m.first, "/srv/patiently /srv/move-"+move.name), -1) {
+		for _, line := range regexp.MustCompile(`said: (.*)`).FindAllStringSubmatch(m.Must(m.First, "/srv/patiently /srv/move-"+move.name), -1) {
 			said = append(said, line[1])
 		}
 		if !regexp.MustCompile("^" + move.want + "$").MatchString(strings.Join(said, " ")) {
@@ -87,8 +81,8 @@ func TestMachinesMigrate(t *testing.T) {
 }
 
 // startTouring boots two nodes with what machineMoves need in /srv.
-func startTouring(t *testing.T) *machines {
-	files := map[string]string{"srv/patiently": patiently}
+func startTouring(t *testing.T) *harness.Machines {
+	files := map[string]string{"srv/patiently": harness.WatchdogScript}
 	for _, move := range machineMoves {
 		files["srv/move-"+move.name] = touring + move.script
 	}
@@ -98,19 +92,19 @@ func startTouring(t *testing.T) *machines {
 		if name, is := strings.CutSuffix(filepath.Base(path), ".c"); is {
 			source := path
 			path = filepath.Join(t.TempDir(), name)
-			compile(t, path, source, "-O2", "-w")
+			harness.Compile(t, path, source, "-O2", "-w")
 		}
 		program, err := os.ReadFile(path)
 		testkit.Must(t, err)
 		files["srv/"+filepath.Base(path)] = string(program)
 	}
-	m := newMachinesOf(t, site{root: config.RootNFS, python: true, open: true, count: 2, voters: 1, files: files})
-	m.found()
-	m.boots()
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
-	m.node(2).Start()
-	m.rooted(2)
-	m.first.Type("exit") // this login began before there was a process space
-	m.logIn(m.first)
+	m := harness.StartSite(t, harness.Site{Root: config.RootNFS, Python: true, Unencrypted: true, Count: 2, Voters: 1, Files: files})
+	m.InitCluster()
+	m.WaitNetboot()
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m.NetbootNode(2).Start()
+	m.WaitNFSRoot(2)
+	m.First.Type("exit") // this login began before there was a process space
+	m.LogIn(m.First)
 	return m
 }

@@ -1,8 +1,7 @@
-package test
+package migrate_test
 
 import (
 	"fmt"
-	"os"
 	"regexp"
 	"strings"
 	"testing"
@@ -10,32 +9,17 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
-// bring puts files of testdata into /srv of a lab with one root; those of C are compiled.
-func (c *cluster) bring(names ...string) {
-	c.t.Helper()
-	for _, name := range names {
-		text, err := os.ReadFile("testdata/" + name)
-		testkit.Must(c.t, err)
-		script := "cat >/srv/" + name
-		if program, is := strings.CutSuffix(name, ".c"); is {
-			script = "gcc -O2 -mavx -pthread -w -xc - -o /srv/" + program
-		}
-		if got := c.login(1, string(text), "sh", "-c", script); got.status != 0 {
-			c.t.Fatalf("%+v", got)
-		}
-	}
-}
-
 // withSockets has a script run sockets.py as for talk, toward node 3. visit is what that says to a client of a node.
-func (c *cluster) withSockets() string {
-	c.bring("echo.py", "sockets.py")
+func withSockets(c *harness.Cluster) string {
+	c.Install("echo.py", "sockets.py")
 	for _, n := range []id.Node{1, 3} {
-		c.stock(nil, fmt.Sprintf("onnode %d sh -c 'setsid /usr/bin/python3 /srv/echo.py </dev/null >/tmp/echo 2>&1 & "+
+		c.Expect(nil, fmt.Sprintf("onnode %d sh -c 'setsid /usr/bin/python3 /srv/echo.py </dev/null >/tmp/echo 2>&1 & "+
 			"until [ -s /tmp/echo ]; do sleep 0.01; done; cat /tmp/echo'", n), "^listens\n$")
 	}
-	return talk + fmt.Sprintf(`mkfifo $D/5 $D/6; cat <$D/5 >$D/6 &
+	return harness.DialogPrelude + fmt.Sprintf(`mkfifo $D/5 $D/6; cat <$D/5 >$D/6 &
 run sh -c "exec /usr/bin/python3 /srv/sockets.py %s 5>$D/5 6<$D/6"
 visit() { onnode $1 /usr/bin/python3 -Sc "import _socket as s
 for kind in s.SOCK_STREAM, s.SOCK_DGRAM:
@@ -46,26 +30,26 @@ for kind in s.SOCK_STREAM, s.SOCK_DGRAM:
 // TestMovedSockets: connections stay up under traffic, and listeners at their address, wherever their process goes.
 func TestMovedSockets(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3)
-	sockets, greeted := c.withSockets(), "hello from ::ffff:"+lab.Addr(3)+"\nhello\n"
-	c.stock(nil, sockets+"ask; migrate -n 2 $P >/dev/null; ask; visit 3; end", "^ok\nok\n"+greeted+"status 42\n$")
-	c.stock(nil, sockets+"ask; for n in 2 3 2 1 3; do migrate $n $P >/dev/null; ask; visit 3; done; end",
+	c := harness.StartOneRoot(t, 3)
+	sockets, greeted := withSockets(c), "hello from ::ffff:"+lab.Addr(3)+"\nhello\n"
+	c.Expect(nil, sockets+"ask; migrate -n 2 $P >/dev/null; ask; visit 3; end", "^ok\nok\n"+greeted+"status 42\n$")
+	c.Expect(nil, sockets+"ask; for n in 2 3 2 1 3; do migrate $n $P >/dev/null; ask; visit 3; done; end",
 		"^ok\n(ok\n"+greeted+"){5}status 42\n$")
-	c.says(1, "/usr/bin/python3 -c 'import socket; socket.create_server((\"\", 4711))'", "^$") // its port is free again
+	c.WaitMatch(1, "/usr/bin/python3 -c 'import socket; socket.create_server((\"\", 4711))'", "^$") // its port is free again
 }
 
 // TestMovedWaits: a wait ends on time, however often its process moves meanwhile.
 func TestMovedWaits(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 2, "limits.c")
-	c.stock(nil, talk+`run /srv/limits 4; (read -r line <&4; echo $line; : >$D/over) &
+	c := harness.StartOneRoot(t, 2, "limits.c")
+	c.Expect(nil, harness.DialogPrelude+`run /srv/limits 4; (read -r line <&4; echo $line; : >$D/over) &
 until [ -e $D/over ]; do for how in "-n 2" 2 1; do sleep 0.2; migrate $how $P >/dev/null; done; done; end`, "^on time\nstatus 0\n$")
 }
 
 // TestServedFiles: those that only one node has are used from the others, and are the files themselves again there.
 func TestServedFiles(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3)
+	c := harness.StartOneRoot(t, 3)
 	const user = `/usr/bin/python3 -uc '
 import os, sys
 own, log = open("own", "w+b", 0), open("log", "ab", 0)
@@ -73,7 +57,7 @@ for line in sys.stdin:
     try: print(eval(line))
     except OSError as e: print(e.strerror)
 ' `
-	c.stock([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}, talk+`exec 5>shared; run `+user+`; ask 'own.write(b"ab")'
+	c.Expect([]string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}, harness.DialogPrelude+`exec 5>shared; run `+user+`; ask 'own.write(b"ab")'
 for n in 2 3 1 2; do migrate $n $P >/dev/null; printf - >&5; printf - >>log
 ask "own.write(b'$n'), log.write(b'$n'), os.write(5, b'$n'), os.fstat(3).st_size, os.pread(3, 9, 1), os.readlink('/proc/self/fd/3')"; done
 ask 'own.write(b"x" * 999999), own.seek(3), len(own.read()), own.truncate(5), os.fsync(3), os.fstat(3).st_uid'; ask 'os.lockf(3, 1, 0)'
@@ -91,7 +75,7 @@ status 0
 -2-3-1-2-2-3-1-2far$`)
 	for n := id.Node(1); n <= 3; n++ {
 		testkit.Eventually(t, "rexecd has closed them", func() bool {
-			return !regexp.MustCompile("/tmp/|fuse").MatchString(c.do(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"))
+			return !regexp.MustCompile("/tmp/|fuse").MatchString(c.Must(n, "sh", "-c", "ls -l /proc/$(pgrep -xf 'ssi rexecd')/fd/; true"))
 		})
 	}
 }
@@ -107,45 +91,45 @@ func tours() []string {
 // TestCarriedFiles: pidfds, and descriptors that are on their way through sockets.
 func TestCarriedFiles(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3, "carried.py", "parent.py")
+	c := harness.StartOneRoot(t, 3, "carried.py", "parent.py")
 	for _, tour := range tours() {
-		c.stock(nil, talk+`other=$(onnode 3 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!')
+		c.Expect(nil, harness.DialogPrelude+`other=$(onnode 3 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!')
 run /usr/bin/python3 /srv/carried.py $other; ask; migrate -n 2 $P >/dev/null; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; end`,
 			"^(ok\n)+status 42\n$")
 	}
-	c.stock(nil, talk+`run /usr/bin/python3 /srv/carried.py; pid=$P; ask
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 /srv/carried.py; pid=$P; ask
 for i in 1 2; do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; run ssi restart img; ask; done; end`, "^(ok\n){3}status 42\n$")
 	// A child that has gone ahead is there itself.
-	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import os, signal
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import os, signal
 child = os.pidfd_open(os.fork() or (os.closerange(0, 3), signal.pause())); print(input()); input()
 signal.pidfd_send_signal(child, 15); print(os.waitid(os.P_PIDFD, child, os.WEXITED).si_status)'; ask a
 migrate 2 $(pgrep -P $P) >/dev/null; migrate 2 $P >/dev/null; ask; end`,
 		"^a\n15\nstatus 0\n$")
 	// Children stay, on each node that it has been to, and its pidfds reach them. So they do when one has followed it, and gone on.
-	const parent = talk + `run setsid /usr/bin/python3 /srv/parent.py; ask; first=$(pgrep -oP $P)
+	const parent = harness.DialogPrelude + `run setsid /usr/bin/python3 /srv/parent.py; ask; first=$(pgrep -oP $P)
 over() { end; while pgrep -s $P -r R,S,T >/dev/null; do sleep 0.01; done; }
 `
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	for _, tour := range tours() {
-		c.stock(nobody, parent+`migrate -n 2 $P >/dev/null; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; over`,
+		c.Expect(nobody, parent+`migrate -n 2 $P >/dev/null; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; over`,
 			"^(ok\n)+status 42\n$")
 	}
-	c.stock(nil, parent+`for how in "2 $P" "2 $first" "3 $first"; do migrate $how >/dev/null; ask; done; over`, "^(ok\n){4}status 42\n$")
+	c.Expect(nil, parent+`for how in "2 $P" "2 $first" "3 $first"; do migrate $how >/dev/null; ask; done; over`, "^(ok\n){4}status 42\n$")
 }
 
 // TestSharedOffsets: each byte of a file goes to one of the processes that read it, wherever they are.
 func TestSharedOffsets(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3)
+	c := harness.StartOneRoot(t, 3)
 	for _, tour := range tours() {
-		c.stock(nil, talk+`seq -w 99 >/srv/lines; printf %0200d 0 >both; exec 5</srv/lines 6<>both
+		c.Expect(nil, harness.DialogPrelude+`seq -w 99 >/srv/lines; printf %0200d 0 >both; exec 5</srv/lines 6<>both
 run sh -c 'exec /usr/bin/python3 -uc "import os
 for _ in open(7): os.write(6, b\"b\"); print(os.read(0, 3).decode().strip())" 7<&0 <&5'
 turn() { ask; read -r line <&5; echo $line; printf a >&6; }
 { turn; for n in `+tour+`; do migrate $n $P >/dev/null; turn; done; cat <&5; } >got; end; cmp got /srv/lines; tr -d 0 <both`,
 			fmt.Sprintf("^status 0\n(ba){%d}$", 1+len(strings.Fields(tour))))
 	}
-	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import os, signal
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import os, signal
 lines = os.open("/srv/lines", 0); signal.pthread_sigmask(0, [10])
 if not (child := os.fork()): signal.sigwait([10]); os.read(lines, 3); os._exit(0)
 print(input()); input(); os.kill(child, 10); os.wait(); print(os.read(lines, 2))'; ask a; migrate 2 $P >/dev/null; ask; end`, "^a\nb'02'\nstatus 0\n$")
@@ -154,16 +138,16 @@ print(input()); input(); os.kill(child, 10); os.wait(); print(os.read(lines, 2))
 // TestNamedSockets: clients find a server by its names of unix(7), wherever it goes; so do those that were waiting.
 func TestNamedSockets(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3, "named.py")
+	c := harness.StartOneRoot(t, 3, "named.py")
 	for _, tour := range tours() {
-		c.stock(nil, talk+`rm -rf n; run /usr/bin/python3 /srv/named.py serve; read -r _ <&4
+		c.Expect(nil, harness.DialogPrelude+`rm -rf n; run /usr/bin/python3 /srv/named.py serve; read -r _ <&4
 mkfifo $D/5 $D/6; /usr/bin/python3 /srv/named.py ask <$D/5 >$D/6 3>&- & C=$!; exec 5>$D/5 6<$D/6; read -r _ <&6
 both() { ask; echo >&5; read -r line <&6; echo $line; }; migrate -n 2 $P >/dev/null
 for n in `+tour+`; do migrate $n $P >/dev/null; both; done; migrate -n 3 $P >/dev/null; both; exec 5>&-; wait $C; echo $?; end
 while grep -q '@packets\|datagrams' /proc/net/unix; do sleep 0.01; done`, "^(ok\n)+42\nstatus 42\n$")
 	}
 	// A connection that waits on the node of the process holds it there, and is not lost.
-	c.stockFails(nil, talk+`run /usr/bin/python3 -uc 'import select, socket
+	c.ExpectStatus(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import select, socket
 l = socket.socket(1); l.bind("waits"); l.listen(); print(input()); select.select([l], [], []); print(input()); input(); print(l.accept()[0].recv(9))'
 ask a; migrate 2 $P >/dev/null; /usr/bin/python3 -Sc 'import _socket as s; c = s.socket(1); c.connect("waits"); c.send(b"early")'
 ask b; migrate 3 $P; ask; end`, 0, "^a\nb\nb'early'\nstatus 0\n$", "connections wait to be accepted")
@@ -172,9 +156,9 @@ ask b; migrate 3 $P; ask; end`, 0, "^a\nb\nb'early'\nstatus 0\n$", "connections 
 // TestRelayedPipes: small writes stay whole among those of a process that stays, and packets stay packets.
 func TestRelayedPipes(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3, "pipes.py")
+	c := harness.StartOneRoot(t, 3, "pipes.py")
 	for _, tour := range tours() {
-		c.stock(nil, talk+`run /usr/bin/python3 /srv/pipes.py; ask; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; end`,
+		c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 /srv/pipes.py; ask; for n in `+tour+`; do migrate $n $P >/dev/null; ask; done; end`,
 			"^(ok\n)+whole\nstatus 42\n$")
 	}
 }
@@ -183,9 +167,9 @@ func TestRelayedPipes(t *testing.T) {
 // they fail, and do not hang.
 func TestRelayLosses(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" })
-	c.bring("echo.py", "losses.py")
-	c.stock(nil, `onnode 3 sh <<'EOF'
+	c := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" })
+	c.Install("echo.py", "losses.py")
+	c.Expect(nil, `onnode 3 sh <<'EOF'
 cd /tmp; mkfifo 5 6; { setsid -f /usr/bin/python3 /srv/echo.py >echo
 until [ -s echo ]; do sleep 0.01; done; setsid -f sh -c 'exec cat <5 >6'; setsid -f sh -c 'exec /usr/bin/python3 /srv/losses.py 5>5 6<6'
 } </dev/null >/dev/null 2>&1; until [ -s pid ]; do sleep 0.01; done; migrate 2 $(cat pid)
@@ -193,23 +177,23 @@ EOF`, "has moved")
 	said := ""
 	use := func(want string, meanwhile func()) {
 		t.Helper()
-		c.do(2, "sh", "-c", "touch /tmp/go; while [ -e /tmp/go ]; do sleep 0.01; done")
+		c.Must(2, "sh", "-c", "touch /tmp/go; while [ -e /tmp/go ]; do sleep 0.01; done")
 		meanwhile()
 		said += want + "\n"
-		c.says(2, "cat /tmp/said", "^"+said+"$")
+		c.WaitMatch(2, "cat /tmp/said", "^"+said+"$")
 	}
 	connect := func() {
-		c.says(3, `/usr/bin/python3 -Sc "import _socket as s; c = s.socket(1); c.connect('/tmp/listener'); c.send(b'a'); print(c.recv(9))"`, "^b'a'\n$")
+		c.WaitMatch(3, `/usr/bin/python3 -Sc "import _socket as s; c = s.socket(1); c.connect('/tmp/listener'); c.send(b'a'); print(c.recv(9))"`, "^b'a'\n$")
 	}
-	c.killRole(3, "node")
+	c.KillDaemon(3, "node")
 	use("b'pipe', b'unix', b'x'", connect)
-	c.killRole(2, "node")
+	c.KillDaemon(2, "node")
 	use("b'pipe', b'unix', b'xx'", connect)
-	testkit.Must(t, c.Cut(c.ctx(), 2, 3, false))
-	use("b'pipe', b'unix', b'xxx'", func() { testkit.Must(t, c.Heal(c.ctx(), 0, 0)); connect() })
+	testkit.Must(t, c.Cut(c.Context(), 2, 3, false))
+	use("b'pipe', b'unix', b'xxx'", func() { testkit.Must(t, c.Heal(c.Context(), 0, 0)); connect() })
 	if testing.Short() { // the others wait for its lease
 		return
 	}
-	testkit.Must(t, c.Crash(c.ctx(), 3))
+	testkit.Must(t, c.Crash(c.Context(), 3))
 	use("(Broken pipe|b''), (Broken pipe|b''), Input/output error", func() {})
 }

@@ -1,14 +1,15 @@
-package test
+package migrate_test
 
 import (
 	"testing"
 
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // roam has a script move $P round the nodes, at random moments, while the rest of a line runs, and until it has been
 // everywhere. That is to go on until /srv/enough is there.
-const roam = talk + `roam() { rm -f /srv/enough; ("$@") 3>&- & W=$!; made=0
+const roam = harness.DialogPrelude + `roam() { rm -f /srv/enough; ("$@") 3>&- & W=$!; made=0
 until [ $made = 6 ]; do sleep 0.0$(shuf -n1 -i1-9); migrate $(((made + 1) % 3 + 1)) $P >/dev/null 2>>$D/refused && made=$((made + 1))
 [ $(wc -l <$D/refused) -lt 20 ] || { cat $D/refused; break; }; done; : >/srv/enough; wait $W; }
 work() { n=0; until [ -e /srv/enough ]; do "$@" || return; n=$((n + 1)); done; }
@@ -17,20 +18,20 @@ work() { n=0; until [ -e /srv/enough ]; do "$@" || return; n=$((n + 1)); done; }
 // TestMovedPrograms: real programs are moved in full work.
 func TestMovedPrograms(t *testing.T) {
 	t.Parallel()
-	c := startMoving(t, 3, "nouns.c")
-	c.stock(nil, roam+`ln -sf $(which redis-check-rdb) /srv/redis-server; cd /srv; run ./redis-server --save '' --protected-mode no --logfile /dev/null
+	c := harness.StartOneRoot(t, 3, "nouns.c")
+	c.Expect(nil, roam+`ln -sf $(which redis-check-rdb) /srv/redis-server; cd /srv; run ./redis-server --save '' --protected-mode no --logfile /dev/null
 cli() { onnode 3 redis-cli -h `+lab.Addr(1)+` "$@" </dev/null; }; until cli ping >/dev/null 2>&1; do sleep 0.01; done
 redis-cli -r -1 -i 0.001 incr kept >$D/kept 3>&- & K=$!
 count() { work cli -r 50 incr some >/dev/null && [ $(cli get some) = $((50 * n)) ] && echo all counted; }
 roam count; kill $K; wait $K 2>/dev/null; echo $?; awk '$1 != NR' $D/kept | head -n -1; cli shutdown; end`, "^all counted\n143\nstatus 0\n$")
 
 	// Between its transactions it has no lock.
-	c.stock(nil, roam+`cd /srv; run sqlite3 /srv/db; ask 'create table t(x unique); select 1;'
+	c.Expect(nil, roam+`cd /srv; run sqlite3 /srv/db; ask 'create table t(x unique); select 1;'
 insert() { ask 'insert into t select randomblob(200) from generate_series(1, 100); select 1;' >/dev/null; sleep 0.02; }
 fill() { exec 3>$D/in; work insert; ask "select count(*) = 100 * $n from t;"; ask 'pragma integrity_check;'; }; roam fill; end`, "^1\n1\nok\nstatus 0\n$")
 
 	// A compiler with its driver, toward the same object.
-	c.stock(nil, talk+`cd /srv; export TMPDIR=/srv; (echo '#include "/srv/waits"'; seq -f 'int f%g(int x) { return x * x / 77 + 1; }' 300) >many.c
+	c.Expect(nil, harness.DialogPrelude+`cd /srv; export TMPDIR=/srv; (echo '#include "/srv/waits"'; seq -f 'int f%g(int x) { return x * x / 77 + 1; }' 300) >many.c
 : >waits; gcc -O2 -c many.c -o want.o; rm waits; mkfifo waits; run setsid gcc -O2 -c many.c -o got.o
 until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l; onnode 2 sh -c ': >/srv/waits'; end; cmp want.o got.o`, "^2\nstatus 0\n$")
 
@@ -38,11 +39,11 @@ until pgrep -xg $P cc1 >/dev/null; do sleep 0.01; done; migrate -g 2 $P | wc -l;
 		t.Log("skipped: perf, nginx, a JVM and node; `make test-moves` installs them")
 		return
 	}
-	c.stock(nil, `P=$(onnode 2 sh -c 'setsid sh -c "while :; do :; done" </dev/null >/dev/null 2>&1 & echo $!')
+	c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sh -c "while :; do :; done" </dev/null >/dev/null 2>&1 & echo $!')
 perf stat -x, -e task-clock -p $P sleep 0.2 2>&1; kill $P`, `^\d*[1-9].*,task-clock,`)
 	// It writes to a file that all nodes have, or that only its own has, and which its command has open, too, until that begins.
 	for _, dir := range []string{"/srv", "/tmp"} {
-		c.stock(nil, `P=$(onnode 2 sh -c 'setsid sha1sum /dev/zero </dev/null >/dev/null 2>&1 & echo $!'); cd `+dir+`; export HOME=/srv
+		c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sha1sum /dev/zero </dev/null >/dev/null 2>&1 & echo $!'); cd `+dir+`; export HOME=/srv
 perf record -o data -e cpu-clock -p $P sh -c 'sleep 1; echo done' 2>&1; echo $?; kill $P; perf script -i data -F comm,pid | sort -u | sed "s/$P/P/"`,
 			`^done\n(\[ perf record: .*\n){2}0\n *sha1sum +P *\n$`)
 	}
@@ -60,6 +61,6 @@ s.start(); } }
 E
 run java -XX:-UsePerfData -Xmx128m S.java`,
 	} {
-		c.stock(nil, roam+"cd /srv; HOST="+lab.Addr(1)+"; "+server+"\n"+get, "^all served\nstatus (0|143)\n$")
+		c.Expect(nil, roam+"cd /srv; HOST="+lab.Addr(1)+"; "+server+"\n"+get, "^all served\nstatus (0|143)\n$")
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"errors"
@@ -13,6 +13,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/retry"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // allMoves reports whether the long tests of moves are wanted: `make test-moves`.
@@ -87,7 +88,7 @@ func (f moveFault) script() (script, says string) {
 	if f.what == "origin" || f.what == "pause" && f.point == 4 {
 		flags += " --memory full"
 	}
-	return talk + fmt.Sprintf(`run %s; ask a; migrate %s %d $P >/dev/null; echo $P $(pgrep -P $P) >pid
+	return harness.DialogPrelude + fmt.Sprintf(`run %s; ask a; migrate %s %d $P >/dev/null; echo $P $(pgrep -P $P) >pid
 until rm go 2>/dev/null; do sleep 0.01; done; migrate %[2]s %[4]d $P >/dev/null 2>&1; ask b; end`, program, flags, f.from, f.to),
 		says + nodes + "\nstatus 0\n$"
 }
@@ -115,7 +116,7 @@ func allFaults() (faults []moveFault) {
 // TestMigrateFaults: whatever fails within a move, the program goes on, once, with its connections; and nodes die.
 func TestMigrateFaults(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3, profile("wan")) // a daemon that is killed has to be back within the lease, on a busy computer, too
+	c := harness.Start(t, 3, harness.WithProfile("wan")) // a daemon that is killed has to be back within the lease, on a busy computer, too
 	faults := []moveFault{{1, 2, 1, "node", false}, {1, 2, 2, "rexecd", false}, {1, 2, 3, "node", false},
 		{1, 2, 4, "node", true}, {1, 2, 3, "cut", false}, {1, 2, 1, "origin", true}, {1, 2, 1, "origin", false},
 		{1, 2, 4, "origin", false}, {2, 3, 1, "node", false}, {2, 3, 2, "rexecd", false}, {2, 3, 3, "node", false},
@@ -124,29 +125,29 @@ func TestMigrateFaults(t *testing.T) {
 		faults = allFaults()
 	}
 	for _, fault := range faults {
-		if !t.Run(fault.String(), func(t *testing.T) { (&cluster{c.Lab, t}).moveWith(fault) }) {
+		if !t.Run(fault.String(), func(t *testing.T) { moveWith(c.For(t), fault) }) {
 			t.FailNow()
 		}
 	}
 
 	// The node where it was made dies: it lives on. That where it lives does: its parent sees a kill.
-	c.stock(nil, "onnode 3 setsid -f sh -c 'sleep 98761; :' </dev/null >/dev/null 2>&1; setsid -f sh -c 'sleep 98762; echo $? >/tmp/status' </dev/null >/dev/null 2>&1", "^$")
-	c.says(1, "migrate 2 $(pgrep -xf 'sleep 98761')", "has moved")
-	c.says(1, "migrate 3 $(pgrep -xf 'sleep 98762')", "has moved")
-	testkit.Must(t, c.Crash(c.ctx(), 3))
-	c.state(1, 3, api.Down)
-	c.says(1, "cat /tmp/status", "^137\n$")
-	c.says(2, "ps -o ppid= $(pgrep -xf 'sleep 98761')", "^ *1\n$")
+	c.Expect(nil, "onnode 3 setsid -f sh -c 'sleep 98761; :' </dev/null >/dev/null 2>&1; setsid -f sh -c 'sleep 98762; echo $? >/tmp/status' </dev/null >/dev/null 2>&1", "^$")
+	c.WaitMatch(1, "migrate 2 $(pgrep -xf 'sleep 98761')", "has moved")
+	c.WaitMatch(1, "migrate 3 $(pgrep -xf 'sleep 98762')", "has moved")
+	testkit.Must(t, c.Crash(c.Context(), 3))
+	c.WaitState(1, 3, api.Down)
+	c.WaitMatch(1, "cat /tmp/status", "^137\n$")
+	c.WaitMatch(2, "ps -o ppid= $(pgrep -xf 'sleep 98761')", "^ *1\n$")
 }
 
-func (c *cluster) moveWith(f moveFault) {
+func moveWith(c *harness.Cluster, f moveFault) {
 	const late, lasts = 100 * time.Millisecond, time.Second // so that each step takes its time; of a cut or a pause
 	var wg sync.WaitGroup
 	script, says := f.script()
-	c.login(1, script, "tee", "/tmp/script")
-	c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$") // a command would end with the role rexecd
-	pids := strings.Fields(c.do(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
-	testkit.Must(c.t, c.Delay(c.ctx(), f.from, f.to, late))
+	c.RunLogin(1, script, "tee", "/tmp/script")
+	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$") // a command would end with the role rexecd
+	pids := strings.Fields(c.Must(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
+	testkit.Must(c.T, c.Delay(c.Context(), f.from, f.to, late))
 	node := f.from
 	if faultPoints[f.point].atTarget {
 		node = f.to
@@ -156,70 +157,70 @@ func (c *cluster) moveWith(f moveFault) {
 		if role == "origin" && node == f.from {
 			role = "rexecd"
 		}
-		c.try(node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
+		c.Try(node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
 			pids[0], role, faultPoints[f.point].when))
 		var err error
 		switch role {
 		case "origin":
-			c.try(f.from, "sh", "-c", "kill -9 $(pgrep -xf 'ssi rexecd')")
+			c.Try(f.from, "sh", "-c", "kill -9 $(pgrep -xf 'ssi rexecd')")
 		case "cut":
-			err = c.Cut(c.ctx(), f.from, f.to, false)
-			err = errors.Join(err, retry.Pause(c.ctx(), lasts), c.Heal(c.ctx(), 0, 0))
+			err = c.Cut(c.Context(), f.from, f.to, false)
+			err = errors.Join(err, retry.Pause(c.Context(), lasts), c.Heal(c.Context(), 0, 0))
 		case "pause":
-			err = c.Pause(c.ctx(), node)
-			err = errors.Join(err, retry.Pause(c.ctx(), lasts), c.Resume(c.ctx(), node))
+			err = c.Pause(c.Context(), node)
+			err = errors.Join(err, retry.Pause(c.Context(), lasts), c.Resume(c.Context(), node))
 		}
 		if err != nil {
-			c.t.Error(err)
+			c.T.Error(err)
 		}
 	})
-	c.do(node, "sh", "-c", "until rm /tmp/lurks 2>/dev/null; do sleep 0.01; done")
-	c.do(1, "touch", "/tmp/go")
+	c.Must(node, "sh", "-c", "until rm /tmp/lurks 2>/dev/null; do sleep 0.01; done")
+	c.Must(1, "touch", "/tmp/go")
 	wg.Wait()
-	c.says(1, "cat /tmp/said", says)
-	testkit.Must(c.t, c.Heal(c.ctx(), 0, 0))
-	c.whole(first(3))
+	c.WaitMatch(1, "cat /tmp/said", says)
+	testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
+	c.WaitServing(harness.FirstNodes(3))
 	for n := id.Node(2); n <= 3; n++ {
-		c.says(n, "cd /proc/.local; ls -d "+strings.Join(pids, " ")+" 2>/dev/null", "^$") // no copy is left
+		c.WaitMatch(n, "cd /proc/.local; ls -d "+strings.Join(pids, " ")+" 2>/dev/null", "^$") // no copy is left
 	}
 }
 
 // TestMovedLosses: connections outlive the node daemons on their way. When their owner loses them they do not hang.
 func TestMovedLosses(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2, profile("wan"))
-	c.login(1, talk+"run "+talker+`9; ask a; migrate 2 $P >/dev/null
+	c := harness.Start(t, 2, harness.WithProfile("wan"))
+	c.RunLogin(1, harness.DialogPrelude+"run "+talker+`9; ask a; migrate 2 $P >/dev/null
 for i in 1 2 3; do : >waits; until rm go 2>/dev/null; do sleep 0.01; done; ask b; done; end`, "tee", "/tmp/script")
-	c.stock(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
+	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
 	for _, victim := range []struct {
 		node id.Node
 		role string
 	}{{1, "node"}, {2, "node"}, {1, "rexecd"}} {
-		c.do(1, "sh", "-c", "until rm /tmp/waits 2>/dev/null; do sleep 0.01; done")
-		c.killRole(victim.node, victim.role)
-		c.do(1, "touch", "/tmp/go")
+		c.Must(1, "sh", "-c", "until rm /tmp/waits 2>/dev/null; do sleep 0.01; done")
+		c.KillDaemon(victim.node, victim.role)
+		c.Must(1, "touch", "/tmp/go")
 	}
-	c.says(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n\w+ 9 2\n(?s:.*)ConnectionResetError(?s:.*)status 1\n$`)
+	c.WaitMatch(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n\w+ 9 2\n(?s:.*)ConnectionResetError(?s:.*)status 1\n$`)
 }
 
 // TestManyMoves: they leave nothing behind.
 func TestManyMoves(t *testing.T) {
 	t.Parallel()
-	c, moves := startMoving(t, 3), 12
+	c, moves := harness.StartOneRoot(t, 3), 12
 	if allMoves() {
 		moves = 1000
 	}
 	tour := func(moves int) {
 		for ; moves > 0; moves -= 250 { // within the patience of one command
-			c.stock(nil, talk+"run "+talker+fmt.Sprintf("9; ask a; for i in $(seq %d); do migrate $((i %% 3 + 1)) $P >/dev/null; done; ask b; end",
+			c.Expect(nil, harness.DialogPrelude+"run "+talker+fmt.Sprintf("9; ask a; for i in $(seq %d); do migrate $((i %% 3 + 1)) $P >/dev/null; done; ask b; end",
 				min(moves, 250)), "^60b7 9 1\ndd8c 9 [123]\nstatus 0\n$")
 		}
 	}
 	commands := func(n int) {
-		c.stock(nil, fmt.Sprintf("for i in $(seq %d); do echo $i | onnode $((i %% 2 + 2)) cat; done | wc -l", n), fmt.Sprintf("^%d\n$", n))
+		c.Expect(nil, fmt.Sprintf("for i in $(seq %d); do echo $i | onnode $((i %% 2 + 2)) cat; done | wc -l", n), fmt.Sprintf("^%d\n$", n))
 	}
 	threads := func(n id.Node) (count int) {
-		fmt.Sscan(c.do(n, "sh", "-c", "ls /proc/$(pgrep -P 1 -xf 'ssi rexecd')/task | wc -l"), &count)
+		fmt.Sscan(c.Must(n, "sh", "-c", "ls /proc/$(pgrep -P 1 -xf 'ssi rexecd')/task | wc -l"), &count)
 		return count
 	}
 	const spareThreads = 10 // the runtime keeps those that have been in system calls at one time
@@ -227,15 +228,15 @@ func TestManyMoves(t *testing.T) {
 	tour(6)
 	commands(6)
 	hadThreads := [...]int{threads(1), threads(2), threads(3)}
-	before := map[id.Node]map[string]size{1: c.roles(1), 2: c.roles(2), 3: c.roles(3)}
+	before := map[id.Node]map[string]harness.Usage{1: c.DaemonUsage(1), 2: c.DaemonUsage(2), 3: c.DaemonUsage(3)}
 	had := func(n id.Node) (counts [3]int) {
-		fmt.Sscan(c.login(n, "", "sh", "-c", census).stdout, &counts[0], &counts[1], &counts[2])
+		fmt.Sscan(c.RunLogin(n, "", "sh", "-c", census).Stdout, &counts[0], &counts[1], &counts[2])
 		return counts
 	}
 	was := [...][3]int{had(1), had(2), had(3)}
 	tour(moves)
 	commands(max(moves/2, 4*spareThreads))
-	c.compareRoles(before, "node", "rexecd")
+	c.CheckNoLeaks(before, "node", "rexecd")
 	for i, was := range was {
 		testkit.Eventually(t, fmt.Sprintf("node %d has no more mounts, notes, processes and threads than %v, %d", i+1, was, hadThreads[i]), func() bool {
 			is := had(id.Node(i + 1))

@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // wanderer makes the cluster's system calls that its arguments name, and prints what each says and where it is then.
@@ -33,27 +34,27 @@ int main(int argc, char **argv) {
 // TestMoveOn: a process moves from node to node and comes home, at the wish of others or its own.
 func TestMoveOn(t *testing.T) {
 	t.Parallel()
-	c, dir := startMoving(t, 3, "nouns.c"), "/srv"
+	c, dir := harness.StartOneRoot(t, 3, "nouns.c"), "/srv"
 	const tour = "2 3 1 3 2 1 2 3 2 1"
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
 	round := "for n in " + tour + "; do migrate $n $P >/dev/null; "
-	c.stock(nil, talk+fmt.Sprintf("run %s/nouns %[1]s home; ask; ", dir)+round+"ask; where_pid $P; done; end",
+	c.Expect(nil, harness.DialogPrelude+fmt.Sprintf("run %s/nouns %[1]s home; ask; ", dir)+round+"ask; where_pid $P; done; end",
 		"^ok\nok\n2\nok\n3\nok\n1\n(ok\n[123]\n){7}status 42\n$")
-	c.stock(nobody, talk+"run "+hasher+"9; ask a; "+round+"done; ask b; end", "^60b7 9 1\ndd8c 9 1\nstatus 0\n$")
+	c.Expect(nobody, harness.DialogPrelude+"run "+hasher+"9; ask a; "+round+"done; ask b; end", "^60b7 9 1\ndd8c 9 1\nstatus 0\n$")
 
 	// In the middle of a pipeline no byte is lost or comes twice, whether it was started here or by onnode.
 	const slow = `/usr/bin/python3 -c 'import os, time
 while b := os.read(0, 1000): os.write(1, b); os.path.exists("/srv/go") or time.sleep(0.01)'`
 	for start, nodes := range map[string]string{"": tour, "onnode 2 ": "3 2 3"} {
-		c.stock(nil, `rm -f /srv/go; seq 300000 | `+start+slow+` | { head -c 90000; : >/tmp/flows; cat; } | md5sum &
+		c.Expect(nil, `rm -f /srv/go; seq 300000 | `+start+slow+` | { head -c 90000; : >/tmp/flows; cat; } | md5sum &
 until rm /tmp/flows 2>/dev/null; do sleep 0.01; done; P=$(pgrep -x python3)
 for n in `+nodes+`; do migrate $n $P >/dev/null; done; : >/srv/go; wait`, `^daef482d6c698625ab13d987d14e8781  -\n$`)
 	}
-	c.stock(nil, talk+`seq 300000 >/srv/lines; rm /srv/go; `+slow+` </srv/lines >/srv/copy & P=$!
+	c.Expect(nil, harness.DialogPrelude+`seq 300000 >/srv/lines; rm /srv/go; `+slow+` </srv/lines >/srv/copy & P=$!
 until [ -s /srv/copy ]; do sleep 0.01; done; `+round+`done; : >/srv/go; wait; cmp /srv/lines /srv/copy`, "^$")
 
 	// No signal is lost or comes twice on the way.
-	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import signal as s
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import signal as s
 s.pthread_sigmask(s.SIG_BLOCK, [40]); print(input())
 for _ in range(int(input())): s.sigwait([40])
 print(s.sigtimedwait([40], 0.2))'; ask ready; (for n in 2 3 2; do migrate $n $P; done >/dev/null; : >$D/moved) 3>&- &
@@ -64,11 +65,11 @@ n=0; until [ -e $D/moved ]; do /bin/kill -40 $P; n=$((n+1)); done; ask $n; end`,
 		fmt.Sprintf("rm /srv/data; run %s/nouns %[1]s; ask; migrate 2 $P", dir):            "given up for good",
 		"mkdir /srv/dir; cd /srv/dir; run cat; cd /; ask ok; migrate 2 $P; rmdir /srv/dir": "working directory",
 	} {
-		c.stockFails(nil, talk+script+`; migrate 1 $P; ask ok; where_pid $P; kill $P`, 0, "^ok\n.* has moved .*\nok\n2\n$", why)
+		c.ExpectStatus(nil, harness.DialogPrelude+script+`; migrate 1 $P; ask ok; where_pid $P; kill $P`, 0, "^ok\n.* has moved .*\nok\n2\n$", why)
 	}
 
-	c.ownMoves(dir)
-	c.stock(nil, talk+`sleep 600 & P=$!; asleep $P; for n in 2 3 0 2 -1; do echo $n >/proc/$P/goto; where_pid $P; done; kill $P
+	ownMoves(c, dir)
+	c.Expect(nil, harness.DialogPrelude+`sleep 600 & P=$!; asleep $P; for n in 2 3 0 2 -1; do echo $n >/proc/$P/goto; where_pid $P; done; kill $P
 cat /proc/self/where; run bash -c 'echo 3 >/proc/$$/goto; read; echo there'; until [ $(where_pid $P) = 3 ]; do sleep 0.01; done; end`,
 		"^2\n3\n1\n2\n1\n1\nthere\nstatus 0\n$")
 	for script, why := range map[string]string{
@@ -77,25 +78,25 @@ cat /proc/self/where; run bash -c 'echo 3 >/proc/$$/goto; read; echo there'; unt
 		"setpriv --reuid=65534 bash -c \"echo 2 >/proc/$P/goto\"": "Permission denied",
 		"kill $P; onnode -p 2 sleep 600 & P=$!; until [ $(where_pid $P) = 2 ]; do :; done; migrate 3 $P": "it is pinned",
 	} {
-		c.stockFails(nil, `exec bash -c 'sleep 600 & P=$!; `+script+`; echo $?; kill $P'`, 0, "^1\n$", why)
+		c.ExpectStatus(nil, `exec bash -c 'sleep 600 & P=$!; `+script+`; echo $?; kill $P'`, 0, "^1\n$", why)
 	}
 
 	// A tracer goes to who it is to trace.
-	c.stock(nil, talk+`P=$(onnode 2 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'); asleep $P
+	c.Expect(nil, harness.DialogPrelude+`P=$(onnode 2 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'); asleep $P
 strace -qq -e trace=none -p $P 2>&1 | cut -d' ' -f2 &
 until onnode 2 grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done; kill $P; wait`, "^SIGTERM\nkilled\n$")
-	c.stock(nil, `P=$(onnode 2 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'); /usr/bin/python3 -c 'import ctypes, struct, sys
+	c.Expect(nil, `P=$(onnode 2 sh -c 'setsid sleep 600 </dev/null >/dev/null 2>&1 & echo $!'); /usr/bin/python3 -c 'import ctypes, struct, sys
 call, clock = ctypes.CDLL(None).syscall, struct.pack("IIQ112x", 1, 128, 1) # perf_event_attr: the clock of a task
 call(298, clock, int(sys.argv[1]), -1, -1, 0); print(call(0x5501))' $P; kill $P`, "^2\n$")
 }
 
 // ownMoves: the system calls migrate and rfork.
-func (c *cluster) ownMoves(dir string) {
+func ownMoves(c *harness.Cluster, dir string) {
 	header, err := os.ReadFile("../libcluster/cluster.h")
-	testkit.Must(c.t, err)
+	testkit.Must(c.T, err)
 	source := strings.Replace(wanderer, `#include "cluster.h"`, string(header), 1)
-	if got := c.login(1, source, "gcc", "-w", "-o", dir+"/wanderer", "-xc", "-"); got.status != 0 {
-		c.t.Fatalf("%+v", got)
+	if got := c.RunLogin(1, source, "gcc", "-w", "-o", dir+"/wanderer", "-xc", "-"); got.Status != 0 {
+		c.T.Fatalf("%+v", got)
 	}
 	for calls, want := range map[string]string{
 		"m2 m3 m3 m0 m1": "2 3 3 1 1",
@@ -106,6 +107,6 @@ func (c *cluster) ownMoves(dir string) {
 		"o m2 f2":        "1( Operation not supported, 1){2}",
 		"m2 o m3":        "2 2 Operation not supported, 2",
 	} {
-		c.stock(nil, dir+"/wanderer "+calls+" | xargs", "^"+want+"\n$")
+		c.Expect(nil, dir+"/wanderer "+calls+" | xargs", "^"+want+"\n$")
 	}
 }

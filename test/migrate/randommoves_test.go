@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // wander has a script move the group $P by a plan, until $1 moves are made. Each step is a pause, a node, and who goes:
@@ -61,18 +62,18 @@ func TestRandomMoves(t *testing.T) {
 		seed = rand.Uint64()
 	}
 	t.Logf("SSI_TEST_SEED=%d", seed)
-	c, moves := start(t, 3, profile("wan"), func(o *lab.Options) { o.Root = "/" }), 4
-	if c.bring("nouns.c"); allMoves() {
+	c, moves := harness.Start(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = "/" }), 4
+	if c.Install("nouns.c"); allMoves() {
 		moves = 15
-		c.stock(nil, "mkdir /srv/tree; cd /srv/tree; cp $(go env GOROOT)/src/runtime/cgo/*.[ch] .; "+
+		c.Expect(nil, "mkdir /srv/tree; cd /srv/tree; cp $(go env GOROOT)/src/runtime/cgo/*.[ch] .; "+
 			"for f in *.c; do gcc -w -c $f 2>/dev/null || rm $f; done; rm *.o; ls *.c | tail -n +9 | xargs rm -f", "^$")
 	}
 	try := func(name, script, want string, moves int, who ...string) {
 		t.Run(name, func(t *testing.T) {
-			c := &cluster{c.Lab, t}
-			c.stock(nil, plan(rand.New(rand.NewPCG(seed, 0)), moves, who...)+talk+wander+
+			c := c.For(t)
+			c.Expect(nil, plan(rand.New(rand.NewPCG(seed, 0)), moves, who...)+harness.DialogPrelude+wander+
 				fmt.Sprintf("rm -f /srv/enough; MOVES=%d; ", moves)+script, want)
-			t.Logf("refused:\n%s", c.do(1, "sh", "-c", `sed 's/[0-9]\{4,\}/N/g' /tmp/refused | sort | uniq -c`))
+			t.Logf("refused:\n%s", c.Must(1, "sh", "-c", `sed 's/[0-9]\{4,\}/N/g' /tmp/refused | sort | uniq -c`))
 		})
 	}
 	try("nouns", `run /srv/nouns /srv; ask; (until [ -e /srv/enough ]; do ask; done >$D/said) & W=$!
@@ -83,18 +84,18 @@ a, b = socket.socketpair(); s.pthread_sigmask(s.SIG_BLOCK, [s.SIGIO]); fcntl.fcn
 for owner in sys.stdin:
     fcntl.fcntl(a, fcntl.F_SETOWN, int(owner)) if owner.strip() else b.send(b"x")
     print(bool(s.sigtimedwait([s.SIGIO], 0)))'; `
-	c.stockFails(nobody, talk+async+"ask $P; ask; for n in 2 3 1; do migrate $n $P >/dev/null; ask; done; ask 0; migrate 3 $P; end",
+	c.ExpectStatus(harness.Nobody(), harness.DialogPrelude+async+"ask $P; ask; for n in 2 3 1; do migrate $n $P >/dev/null; ask; done; ask 0; migrate 3 $P; end",
 		0, "^False\n(True\n){4}False\nstatus 0\n$", `^migrate: .* it sends signals \(O_ASYNC\)\n$`)
 	for _, w := range workloads {
 		if w.long && !allMoves() {
 			continue
 		}
-		want := c.login(1, "", "sh", "-c", ": >/srv/enough; "+w.command)
-		if want.status != 0 || want.stdout == "" {
+		want := c.RunLogin(1, "", "sh", "-c", ": >/srv/enough; "+w.command)
+		if want.Status != 0 || want.Stdout == "" {
 			t.Fatalf("%s, not moved: %+v", w.name, want)
 		}
 		script := "run setsid " + w.command + "; wander $MOVES; end >$D/said; uniq $D/said"
-		same := "^" + regexp.QuoteMeta(want.stdout) + "status 0\n$"
+		same := "^" + regexp.QuoteMeta(want.Stdout) + "status 0\n$"
 		try(w.name, script, same, moves, "group", "leader", "any")
 		if allMoves() {
 			try(w.name+"-group", script, same, moves, "group")

@@ -1,10 +1,11 @@
-package test
+package migrate_test
 
 import (
 	"testing"
 
 	"ssi/internal/api"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestRejoinDuringArrival checks that a node that was declared dead rejoins while an arriving migration is blocked.
@@ -12,15 +13,15 @@ import (
 // for that wait.
 func TestRejoinDuringArrival(t *testing.T) {
 	t.Parallel()
-	c := sharedDisk{cluster: startCFS(t, 3)}
-	c.user(2, "onnode 3 true")
-	resume := c.stop(3, "rexecd")
-	c.behind(2, "migration", "sleep 1000 >/dev/null 2>&1 & echo started; migrate 3 $!")
-	c.userSees(2, "cat /run/migration", "started")
-	testkit.Must(t, c.Cut(c.ctx(), 3, 1, true))
-	c.state(1, 3, api.Down)
-	testkit.Must(t, c.Heal(c.ctx(), 0, 0))
-	c.settle(3)
+	c := harness.StartCFS(t, 3)
+	c.Script(2, "onnode 3 true")
+	resume := c.StopDaemon(3, "rexecd")
+	c.StartJob(2, "migration", "sleep 1000 >/dev/null 2>&1 & echo started; migrate 3 $!")
+	c.WaitOutput(2, "cat /run/migration", "started")
+	testkit.Must(t, c.Cut(c.Context(), 3, 1, true))
+	c.WaitState(1, 3, api.Down)
+	testkit.Must(t, c.Heal(c.Context(), 0, 0))
+	c.WaitSettled(3)
 	resume()
-	c.userSees(2, "onnode 3 clusternode_num", "3")
+	c.WaitOutput(2, "onnode 3 clusternode_num", "3")
 }

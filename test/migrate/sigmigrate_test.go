@@ -1,4 +1,4 @@
-package test
+package migrate_test
 
 import (
 	"testing"
@@ -6,6 +6,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // reaches has a script wait until the process $P runs on a node.
@@ -17,27 +18,27 @@ func TestSIGMIGRATE(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 3)
 	nobody := []string{"setpriv", "--reuid=65534", "--regid=65534", "--clear-groups"}
-	const sleeper = talk + reaches + "run cat; ask a; "
-	c.stock(nobody, sleeper+`/bin/kill -16 -q 2 $P; reaches 2; onnode 3 /bin/kill -16 -q 3 $P; reaches 3
+	const sleeper = harness.DialogPrelude + reaches + "run cat; ask a; "
+	c.Expect(nobody, sleeper+`/bin/kill -16 -q 2 $P; reaches 2; onnode 3 /bin/kill -16 -q 3 $P; reaches 3
 /bin/kill -16 -q 0 $P; reaches 1; for i in 1 2 3 4 5 6; do kill -16 $P; done; ask b; end`, "^a\nb\nstatus 0\n$")
-	c.stock(nil, talk+reaches+`run onnode 2 cat; ask a; /bin/kill -16 -q 3 $P; reaches 3; ask b; end`, "^a\nb\nstatus 0\n$")
+	c.Expect(nil, harness.DialogPrelude+reaches+`run onnode 2 cat; ask a; /bin/kill -16 -q 3 $P; reaches 3; ask b; end`, "^a\nb\nstatus 0\n$")
 
 	// What cannot move is not ended, however the signal comes.
-	const python = talk + reaches + `run setsid /usr/bin/python3 -uc 'import ctypes, os, signal as s, sys
+	const python = harness.DialogPrelude + reaches + `run setsid /usr/bin/python3 -uc 'import ctypes, os, signal as s, sys
 `
 	for _, send := range []string{"kill -16 $P", "kill -16 -$P", "onnode 2 /bin/kill -16 -- -$P", "ask raise >/dev/null",
 		`/usr/bin/python3 -c "import os, signal; signal.pidfd_send_signal(os.pidfd_open($P), 16)"`,
 		`/usr/bin/python3 -c "import os, signal; signal.pidfd_send_signal(os.open('/proc/$P', 0), 16)"`,
 		`onnode 2 /usr/bin/python3 -c "import os, signal; signal.pidfd_send_signal(os.pidfd_open($P), 16)"`,
 	} {
-		c.stock(nil, python+`os.open("/dev/ptmx", 2)
+		c.Expect(nil, python+`os.open("/dev/ptmx", 2)
 for line in sys.stdin: line == "raise\n" and s.raise_signal(16); print(line, end="")'; ask a; `+send+`; ask b; end`, "^a\nb\nstatus 0\n$")
 	}
-	c.stock(nil, talk+"setsid sleep 600 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; /bin/kill -16 -q 9 $P", "^$")
-	c.awaitLog(1, "does not move by SIGMIGRATE", "no such node")
+	c.Expect(nil, harness.DialogPrelude+"setsid sleep 600 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; /bin/kill -16 -q 9 $P", "^$")
+	c.WaitLog(1, "does not move by SIGMIGRATE", "no such node")
 
 	// While a process is made anew at home it is traced, and only its real user is its own. That one is not refused then.
-	c.stock(nil, talk+`setpriv --ruid=65534 sleep 600 & P=$!; asleep $P; send() { setpriv --reuid=65534 /bin/kill -16 $P 2>/dev/null; echo $?; }
+	c.Expect(nil, harness.DialogPrelude+`setpriv --ruid=65534 sleep 600 & P=$!; asleep $P; send() { setpriv --reuid=65534 /bin/kill -16 $P 2>/dev/null; echo $?; }
 send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do sleep 0.01; done; send; kill $P; wait 2>/dev/null`, "^1\n0\n$")
 
 	// Who takes it, gets it.
@@ -47,7 +48,7 @@ send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status
 		`s.pthread_sigmask(0, s.valid_signals()); print("a"); input(); 16 in s.sigpending() and print("got")`,
 		`s.signal(16, s.SIG_IGN); print("a"); input(); ctypes.CDLL(None).syscall(0x5501) == 1 and print("got")`,
 	} {
-		c.stock(nil, "trap '' PIPE; "+python+takes+`'; head -1 <&4; /bin/kill -16 -q 2 $P; echo >&3 2>/dev/null; end`, "^a\ngot\nstatus 0\n$")
+		c.Expect(nil, "trap '' PIPE; "+python+takes+`'; head -1 <&4; /bin/kill -16 -q 2 $P; echo >&3 2>/dev/null; end`, "^a\ngot\nstatus 0\n$")
 	}
 	for send, why := range map[string]string{
 		"setpriv --reuid=65534 /bin/kill -16 $P":          "not permitted",
@@ -55,7 +56,7 @@ send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status
 		"/bin/kill -16 -q 70000 $P":                       "Invalid argument",
 		"ssi kill -s 16 $P":                               "SIGMIGRATE",
 	} {
-		c.stockFails(nil, sleeper+send+"; where_pid $P; ask b; end", 0, "^a\n1\nb\nstatus 0\n$", why)
+		c.ExpectStatus(nil, sleeper+send+"; where_pid $P; ask b; end", 0, "^a\n1\nb\nstatus 0\n$", why)
 	}
 }
 
@@ -63,17 +64,17 @@ send; strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status
 func TestFoundWhereItLives(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 3)
-	c.stock(nil, talk+`run /usr/bin/python3 -uc 'import os
+	c.Expect(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import os
 print(input()); input(); os.setsid(); print("leads"); input()'; ask a; migrate 2 $P >/dev/null; ask
 /usr/bin/python3 -c "import os; print(os.getpgid($P) - $P, os.getsid($P) - $P)"; echo >&3; end`, "^a\nleads\n0 0\nstatus 0\n$")
-	c.stock(nil, talk+`setsid sleep 600 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; migrate 2 $P >/dev/null
+	c.Expect(nil, harness.DialogPrelude+`setsid sleep 600 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; migrate 2 $P >/dev/null
 strace -qq -e trace=none -p $P 2>&1 | cut -d' ' -f2 &
 until onnode 2 grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done; kill $P; wait 2>/dev/null`, "^SIGTERM\nkilled\n$")
 
 	const home id.Node = 3
-	got := c.login(home, "", "sh", "-c", talk+`setsid sleep 4711 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; migrate 2 $P >/dev/null; printf $P`)
-	testkit.Must(t, c.Crash(c.ctx(), home))
-	c.state(1, home, api.Down)
-	c.stock(nil, "P="+got.stdout+`; where_pid $P; renice -n 5 -p $P >/dev/null; ssi kill -s 0 $P; onnode 2 ps -o ni= $P; kill $P
+	got := c.RunLogin(home, "", "sh", "-c", harness.DialogPrelude+`setsid sleep 4711 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; migrate 2 $P >/dev/null; printf $P`)
+	testkit.Must(t, c.Crash(c.Context(), home))
+	c.WaitState(1, home, api.Down)
+	c.Expect(nil, "P="+got.Stdout+`; where_pid $P; renice -n 5 -p $P >/dev/null; ssi kill -s 0 $P; onnode 2 ps -o ni= $P; kill $P
 while kill -0 $P 2>/dev/null; do sleep 0.01; done`, "^2\n +5\n$")
 }

@@ -1,4 +1,4 @@
-package test
+package process_test
 
 import (
 	"strings"
@@ -6,34 +6,35 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // TestAdopted makes machines nodes whose daemon runs already: the next command finds a
 // node that serves, as the first steps of the README have it.
 func TestAdopted(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	c.forget(2)
+	c := harness.Start(t, 2)
+	forget(c, 2)
 	for range 3 { // the daemon looks for its files at intervals, so a command may be lucky
-		c.forget(1)
-		c.do(1, "sh", "-c", "cluster init --name web && cluster token --node 2 >/run/token")
+		forget(c, 1)
+		c.Must(1, "sh", "-c", "cluster init --name web && cluster token --node 2 >/run/token")
 	}
-	token := c.do(1, "cat", "/run/token")
-	if out := c.do(2, "sh", "-c", `echo "$0" | cluster join && onnode 1 uname -n && clusternode_num`, token); !strings.HasSuffix(out, "\nnode1\n2\n") {
+	token := c.Must(1, "cat", "/run/token")
+	if out := c.Must(2, "sh", "-c", `echo "$0" | cluster join && onnode 1 uname -n && clusternode_num`, token); !strings.HasSuffix(out, "\nnode1\n2\n") {
 		t.Errorf("the node that joined: %q", out)
 	}
 	// The node becomes the first of another cluster: the old one answers no more.
-	if out := c.do(2, "sh", "-c", "cluster init --name other --force && clustername"); !strings.HasSuffix(out, "\nother\n") {
+	if out := c.Must(2, "sh", "-c", "cluster init --name other --force && clustername"); !strings.HasSuffix(out, "\nother\n") {
 		t.Errorf("the cluster founded by force: %q", out)
 	}
 }
 
 // forget makes node n a machine without a cluster whose daemon runs.
-func (c *cluster) forget(n id.Node) {
-	c.t.Helper()
-	c.do(n, "sh", "-c", "rm -rf /var/lib/ssi/* /etc/ssi/join; pkill -9 -xf 'ssi node'; true")
-	testkit.Eventually(c.t, "no cluster", func() bool {
-		out, _ := c.try(n, "cluster")
+func forget(c *harness.Cluster, n id.Node) {
+	c.T.Helper()
+	c.Must(n, "sh", "-c", "rm -rf /var/lib/ssi/* /etc/ssi/join; pkill -9 -xf 'ssi node'; true")
+	testkit.Eventually(c.T, "no cluster", func() bool {
+		out, _ := c.Try(n, "cluster")
 		return strings.Contains(out, "not a node of a cluster yet")
 	})
 }

@@ -1,8 +1,7 @@
-package test
+package process_test
 
 import (
 	"context"
-	"fmt"
 	"os/exec"
 	"path/filepath"
 	"runtime"
@@ -15,6 +14,7 @@ import (
 
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // A conformance program prints facts about processes it started, see
@@ -69,10 +69,10 @@ const conformancePatience = 5 * testkit.Patience
 func TestConformance(t *testing.T) {
 	t.Parallel()
 	dir := buildConformance(t)
-	var c *cluster
+	var c *harness.Cluster
 	for _, p := range conformances() {
 		if c == nil {
-			c = start(t, 2, func(o *lab.Options) { o.Share = append(o.Share, dir) })
+			c = harness.Start(t, 2, func(o *lab.Options) { o.Share = append(o.Share, dir) })
 		}
 		t.Run(p.name, func(t *testing.T) {
 			path := filepath.Join(dir, p.name)
@@ -82,11 +82,11 @@ func TestConformance(t *testing.T) {
 				t.Fatalf("it should tell %d facts and then \"end\":\n%s", p.facts, want)
 			}
 			compare(t, "plain Linux", lines, plainLinux(t, path), nil)
-			c := &cluster{c.Lab, t}
-			got := c.login(1, "", "env", "ONNODE="+p.onnode, path)
-			compare(t, "the cluster", lines, got.stdout, p.differ)
-			if got.status != 0 || got.stderr != "" {
-				t.Errorf("the cluster: status %d, stderr %q", got.status, got.stderr)
+			c := c.For(t)
+			got := c.RunLogin(1, "", "env", "ONNODE="+p.onnode, path)
+			compare(t, "the cluster", lines, got.Stdout, p.differ)
+			if got.Status != 0 || got.Stderr != "" {
+				t.Errorf("the cluster: status %d, stderr %q", got.Status, got.Stderr)
 			}
 		})
 	}
@@ -143,18 +143,7 @@ func buildConformance(t *testing.T) string {
 		t.Fatalf("%d programs in testdata/conformance (%v), %d in the table", len(sources)-1, err, len(conformances()))
 	}
 	for _, src := range sources {
-		compile(t, filepath.Join(dir, strings.TrimSuffix(filepath.Base(src), ".c")), src)
+		harness.Compile(t, filepath.Join(dir, strings.TrimSuffix(filepath.Base(src), ".c")), src)
 	}
 	return dir
-}
-
-// compile makes a static program of a C file.
-func compile(t *testing.T, out string, src string, args ...string) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), testkit.Patience)
-	defer cancel()
-	args = append([]string{"-std=gnu11", "-Wall", "-Wextra", "-Werror", "-O1", "-static", "-pthread", "-o", out, src}, args...)
-	if msg, err := exec.CommandContext(ctx, "gcc", args...).CombinedOutput(); err != nil {
-		t.Fatal(fmt.Errorf("%s: %w\n%s", src, err, msg))
-	}
 }

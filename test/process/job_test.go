@@ -1,83 +1,72 @@
-package test
+package process_test
 
 import (
-	"fmt"
 	"strings"
 	"testing"
 
-	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
-
-// stopped waits until the one process of this command line on a node is stopped, or
-// is not.
-func (c *cluster) stopped(n id.Node, line string, want bool) {
-	c.t.Helper()
-	testkit.Eventually(c.t, fmt.Sprintf("%q on node %d is stopped: %v", line, n, want), func() bool {
-		out, _ := c.try(n, "sh", "-c", fmt.Sprintf("ps -o stat= -p $(pgrep -xf '%s')", line))
-		return out != "" && strings.HasPrefix(out, "T") == want
-	})
-}
 
 // TestJob: a pipe one side of which is on another node is one job of an interactive
 // bash.
 func TestJob(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	s := c.sit(1)
-	s.keys("onnode 2 sleep 4741 | cat\n")
-	c.running(2, "sleep 4741", 1)
-	s.keys("\x03")
-	s.expect(`READY> $`)
-	c.running(2, "sleep 4741", 0)
-	c.running(1, "cat", 0)
-	if got := s.line("echo ${PIPESTATUS[*]}"); got != "130 130\n" {
+	c := harness.Start(t, 2)
+	s := c.OpenTerminal(1)
+	s.Type("onnode 2 sleep 4741 | cat\n")
+	c.WaitProcesses(2, "sleep 4741", 1)
+	s.Type("\x03")
+	s.Expect(`READY> $`)
+	c.WaitProcesses(2, "sleep 4741", 0)
+	c.WaitProcesses(1, "cat", 0)
+	if got := s.Command("echo ${PIPESTATUS[*]}"); got != "130 130\n" {
 		t.Errorf("after ^C the statuses are %q", got)
 	}
 
-	s.keys("onnode 2 sleep 4742 | cat\n")
-	c.running(2, "sleep 4742", 1)
-	c.running(1, "cat", 1)
-	s.keys("\x1a")
-	s.expect(`Stopped`)
-	s.expect(`READY> $`)
-	c.stopped(2, "sleep 4742", true)
-	c.stopped(1, "cat", true)
-	s.line("bg")
-	c.stopped(2, "sleep 4742", false)
-	c.stopped(1, "cat", false)
-	if got := s.line("jobs"); !strings.Contains(got, "Running") || strings.Count(got, "[") != 1 {
+	s.Type("onnode 2 sleep 4742 | cat\n")
+	c.WaitProcesses(2, "sleep 4742", 1)
+	c.WaitProcesses(1, "cat", 1)
+	s.Type("\x1a")
+	s.Expect(`Stopped`)
+	s.Expect(`READY> $`)
+	c.WaitStopped(2, "sleep 4742", true)
+	c.WaitStopped(1, "cat", true)
+	s.Command("bg")
+	c.WaitStopped(2, "sleep 4742", false)
+	c.WaitStopped(1, "cat", false)
+	if got := s.Command("jobs"); !strings.Contains(got, "Running") || strings.Count(got, "[") != 1 {
 		t.Errorf("after bg jobs said %q", got)
 	}
-	s.keys("fg\n")
-	s.expect(`onnode 2 sleep 4742 \| cat\r\n`)
-	c.says(1, "ps -o stat= -C cat", `\+`) // the shell prints that before it gives the terminal away
-	s.keys("\x1a")
-	s.expect(`Stopped`)
-	s.expect(`READY> $`)
-	c.stopped(2, "sleep 4742", true)
-	s.line("kill %1; bg 2>/dev/null")
-	c.running(2, "sleep 4742", 0)
-	c.running(1, "cat", 0)
-	if got := s.line("wait %1 2>/dev/null; jobs"); strings.Contains(got, "Running") || strings.Contains(got, "Stopped") {
+	s.Type("fg\n")
+	s.Expect(`onnode 2 sleep 4742 \| cat\r\n`)
+	c.WaitMatch(1, "ps -o stat= -C cat", `\+`) // the shell prints that before it gives the terminal away
+	s.Type("\x1a")
+	s.Expect(`Stopped`)
+	s.Expect(`READY> $`)
+	c.WaitStopped(2, "sleep 4742", true)
+	s.Command("kill %1; bg 2>/dev/null")
+	c.WaitProcesses(2, "sleep 4742", 0)
+	c.WaitProcesses(1, "cat", 0)
+	if got := s.Command("wait %1 2>/dev/null; jobs"); strings.Contains(got, "Running") || strings.Contains(got, "Stopped") {
 		t.Errorf("after kill %%1 jobs said %q", got)
 	}
 
 	// The status of a pipe is that of its last command, of whichever node.
-	if got := s.line("true | onnode 2 sh -c 'exit 7'; echo $?"); got != "7\n" {
+	if got := s.Command("true | onnode 2 sh -c 'exit 7'; echo $?"); got != "7\n" {
 		t.Errorf("a status: %q", got)
 	}
-	s.line("onnode 2 sh -c 'kill -USR1 $$' &")
-	if got := s.line("wait $!; echo $?"); !strings.HasSuffix(got, "138\n") {
+	s.Command("onnode 2 sh -c 'kill -USR1 $$' &")
+	if got := s.Command("wait $!; echo $?"); !strings.HasSuffix(got, "138\n") {
 		t.Errorf("killed by SIGUSR1, wait said %q", got)
 	}
 
 	// Scripts have no jobs, and know their children all the same.
 	for _, shell := range []string{"bash", "dash"} {
-		c.stock(nil, shell+` -c 'onnode 2 sleep 4743 & kill -TERM $!; wait $! 2>/dev/null; echo $?' 2>/dev/null`, `^143\n$`)
-		c.stock(nil, shell+` -c 'trap "echo trapped" USR1; onnode 2 sh -c "kill -USR1 $$"; echo $?'`, `^trapped\n0\n$`)
+		c.Expect(nil, shell+` -c 'onnode 2 sleep 4743 & kill -TERM $!; wait $! 2>/dev/null; echo $?' 2>/dev/null`, `^143\n$`)
+		c.Expect(nil, shell+` -c 'trap "echo trapped" USR1; onnode 2 sh -c "kill -USR1 $$"; echo $?'`, `^trapped\n0\n$`)
 	}
-	c.stock(nil, `python3 -c '
+	c.Expect(nil, `python3 -c '
 import os, subprocess
 p = subprocess.Popen(["onnode", "2", "python3", "-c", "import os; print(os.getpid(), os.getppid(), os.getpgrp(), os.getsid(0))"], stdout=subprocess.PIPE, text=True)
 out = list(map(int, p.communicate()[0].split()))
@@ -87,56 +76,56 @@ print(out == [p.pid, os.getpid(), os.getpgrp(), os.getsid(0)], p.returncode)'`, 
 // TestStockWatchers: what shows or traces processes while it runs.
 func TestStockWatchers(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	if got := c.login(1, "", "onnode", "2", "sh", "-c", "setsid sleep 4751 </dev/null >/dev/null 2>&1 &"); got.status != 0 {
+	c := harness.Start(t, 2)
+	if got := c.RunLogin(1, "", "onnode", "2", "sh", "-c", "setsid sleep 4751 </dev/null >/dev/null 2>&1 &"); got.Status != 0 {
 		t.Fatalf("%+v", got)
 	}
-	testkit.Eventually(c.t, "node 1 sees it", func() bool { return c.login(1, "", "pgrep", "-xf", "sleep 4751").status == 0 })
-	c.stock(nil, "strace -f -o /run/trace onnode 2 sh -c 'exit 3'; echo $?; grep -c execve /run/trace", `^3\n[1-9]`)
-	c.stock(nil, "gdb -batch -ex run -ex 'print $_exitcode' --args onnode 2 sh -c 'exit 4' 2>/dev/null | tail -n 1", `= 4\n$`)
-	c.stock(nil, "pstree -a | grep -c '[s]leep 4751'", `^1\n$`)
+	testkit.Eventually(c.T, "node 1 sees it", func() bool { return c.RunLogin(1, "", "pgrep", "-xf", "sleep 4751").Status == 0 })
+	c.Expect(nil, "strace -f -o /run/trace onnode 2 sh -c 'exit 3'; echo $?; grep -c execve /run/trace", `^3\n[1-9]`)
+	c.Expect(nil, "gdb -batch -ex run -ex 'print $_exitcode' --args onnode 2 sh -c 'exit 4' 2>/dev/null | tail -n 1", `= 4\n$`)
+	c.Expect(nil, "pstree -a | grep -c '[s]leep 4751'", `^1\n$`)
 
-	s := c.sit(1)
-	s.keys("TERM=xterm htop -d 5 -C -p $(pgrep -xf 'sleep 4751')\n")
-	s.expect(`sleep 4751`)
-	s.keys("q")
-	s.expect(`READY> $`)
+	s := c.OpenTerminal(1)
+	s.Type("TERM=xterm htop -d 5 -C -p $(pgrep -xf 'sleep 4751')\n")
+	s.Expect(`sleep 4751`)
+	s.Type("q")
+	s.Expect(`READY> $`)
 }
 
 // TestStoppedJobOutlivesTheDaemon: a stopped surrogate cannot tell the new daemon where its process lives, and
 // the node knows it all the same.
 func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
-	c := start(t, 2, profile("lan")) // whose lease leaves time to start a daemon on a busy machine
-	s := c.sit(1)
-	s.keys("onnode 2 sleep 4743\n")
-	c.running(2, "sleep 4743", 1)
-	s.keys("\x1a")
-	s.expect(`Stopped`)
-	s.expect(`READY> $`)
-	c.stopped(2, "sleep 4743", true)
-	c.killNodeRole(1)
-	if got := s.line("where_pid $(jobs -p); ps -o args= -p $(jobs -p)"); got != "2\nsleep 4743\n" {
+	c := harness.Start(t, 2, harness.WithProfile("lan")) // whose lease leaves time to start a daemon on a busy machine
+	s := c.OpenTerminal(1)
+	s.Type("onnode 2 sleep 4743\n")
+	c.WaitProcesses(2, "sleep 4743", 1)
+	s.Type("\x1a")
+	s.Expect(`Stopped`)
+	s.Expect(`READY> $`)
+	c.WaitStopped(2, "sleep 4743", true)
+	c.KillNodeDaemon(1)
+	if got := s.Command("where_pid $(jobs -p); ps -o args= -p $(jobs -p)"); got != "2\nsleep 4743\n" {
 		t.Errorf("the new daemon says %q", got)
 	}
-	s.line("kill -CONT $(jobs -p)")
-	c.stopped(2, "sleep 4743", false)
-	s.line("kill $(jobs -p)")
-	c.running(2, "sleep 4743", 0)
+	s.Command("kill -CONT $(jobs -p)")
+	c.WaitStopped(2, "sleep 4743", false)
+	s.Command("kill $(jobs -p)")
+	c.WaitProcesses(2, "sleep 4743", 0)
 
 	// Whom nobody tells of the end of his command is reached all the same. He may find out before he is continued.
-	s.line("wait")
-	s.keys("onnode 2 sleep 4744\n")
-	c.running(2, "sleep 4744", 1)
-	s.keys("\x1a")
-	s.expect(`Stopped`)
-	s.expect(`READY> $`)
-	c.stopped(2, "sleep 4744", true)
-	s.line("P=$(jobs -p)")
-	c.killNodeRole(1)
-	c.do(2, "pkill", "-9", "-xf", "ssi rexecd")
-	c.running(2, "sleep 4744", 0)
+	s.Command("wait")
+	s.Type("onnode 2 sleep 4744\n")
+	c.WaitProcesses(2, "sleep 4744", 1)
+	s.Type("\x1a")
+	s.Expect(`Stopped`)
+	s.Expect(`READY> $`)
+	c.WaitStopped(2, "sleep 4744", true)
+	s.Command("P=$(jobs -p)")
+	c.KillNodeDaemon(1)
+	c.Must(2, "pkill", "-9", "-xf", "ssi rexecd")
+	c.WaitProcesses(2, "sleep 4744", 0)
 	// The status comes from the shell's notice. Bash's wait is unreliable for a job that it last saw stopped.
-	got := s.line("kill -CONT $P; while kill -0 $P 2>/dev/null; do sleep 0.05; done; jobs")
+	got := s.Command("kill -CONT $P; while kill -0 $P 2>/dev/null; do sleep 0.05; done; jobs")
 	if !strings.Contains(got, "Exit 255") {
 		t.Errorf("the caller ends with %q", got)
 	}

@@ -1,4 +1,4 @@
-package test
+package process_test
 
 import (
 	"fmt"
@@ -14,6 +14,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 const (
@@ -23,11 +24,8 @@ const (
 	// left of numbers (kernel.pid_max), threads and memory.
 	pendingCalls = 3000
 	pendingEach  = 12000
-	// userCalls and keptCallers, whose descriptors a daemon keeps, are those of
-	// internal/gate; keptSockets is more than what connections to all nodes add.
-	userCalls   = 256
-	keptCallers = 16
-	keptSockets = 16
+	// userCalls equals the limit in internal/gate.
+	userCalls = 256
 	// nodeMemory bounds the daemon, in KiB, however many calls wait.
 	nodeMemory = 256 << 10
 )
@@ -35,7 +33,7 @@ const (
 // flood is a process on a node that is going to be silent, and threads on others
 // that all send it a signal.
 type flood struct {
-	*cluster
+	*harness.Cluster
 	who      []string // runs a command as a user
 	dir      string   // of its files on each node, which the user may write
 	programs string
@@ -45,11 +43,11 @@ type flood struct {
 
 // startFlood starts a receiver on node silent and at most total threads on nodes 1
 // to silent-1; it returns how many there are.
-func startFlood(c *cluster, programs string, silent id.Node, who []string, total int) (f *flood, n int) {
-	c.t.Helper()
-	f = &flood{cluster: c, who: who, dir: fmt.Sprintf("/tmp/flood%d", len(who)), programs: programs, silent: silent}
+func startFlood(c *harness.Cluster, programs string, silent id.Node, who []string, total int) (f *flood, n int) {
+	c.T.Helper()
+	f = &flood{Cluster: c, who: who, dir: fmt.Sprintf("/tmp/flood%d", len(who)), programs: programs, silent: silent}
 	for n := id.Node(1); n <= silent; n++ {
-		c.do(n, "sh", "-c", fmt.Sprintf("mkdir %s && chmod 777 %[1]s", f.dir))
+		c.Must(n, "sh", "-c", fmt.Sprintf("mkdir %s && chmod 777 %[1]s", f.dir))
 	}
 	f.background(silent, fmt.Sprintf("ulimit -i unlimited 2>/dev/null; exec %s/receive %s/receiver %s/counts", programs, f.dir, f.dir))
 	f.receiver = f.file(silent, "receiver")
@@ -60,7 +58,7 @@ func startFlood(c *cluster, programs string, silent id.Node, who []string, total
 	for i := range senders {
 		var pid, threads int
 		if _, err := fmt.Sscan(f.file(id.Node(i+1), "ready"), &pid, &threads); err != nil || threads == 0 {
-			c.t.Fatalf("the threads of node %d: %d, %v", i+1, threads, err)
+			c.T.Fatalf("the threads of node %d: %d, %v", i+1, threads, err)
 		}
 		n += threads
 	}
@@ -69,18 +67,18 @@ func startFlood(c *cluster, programs string, silent id.Node, who []string, total
 
 // background starts a script of bash as the user.
 func (f *flood) background(n id.Node, script string) {
-	f.t.Helper()
-	got := f.login(n, "", slices.Concat(f.who, []string{"bash", "-c", fmt.Sprintf("setsid bash -c '%s' </dev/null >/dev/null 2>&1 &", script)})...)
-	if got.status != 0 {
-		f.t.Fatalf("node %d: %s: %+v", n, script, got)
+	f.T.Helper()
+	got := f.RunLogin(n, "", slices.Concat(f.who, []string{"bash", "-c", fmt.Sprintf("setsid bash -c '%s' </dev/null >/dev/null 2>&1 &", script)})...)
+	if got.Status != 0 {
+		f.T.Fatalf("node %d: %s: %+v", n, script, got)
 	}
 }
 
 // file waits for a file of the flood and reads it.
 func (f *flood) file(n id.Node, name string) (text string) {
-	f.t.Helper()
-	testkit.Eventually(f.t, fmt.Sprintf("%s on node %d", name, n), func() bool {
-		out, status := f.try(n, "cat", filepath.Join(f.dir, name))
+	f.T.Helper()
+	testkit.Eventually(f.T, fmt.Sprintf("%s on node %d", name, n), func() bool {
+		out, status := f.Try(n, "cat", filepath.Join(f.dir, name))
 		text = strings.TrimSpace(out)
 		return status == 0
 	})
@@ -89,11 +87,11 @@ func (f *flood) file(n id.Node, name string) (text string) {
 
 // waiting is how many threads of all nodes are in rt_sigqueueinfo(2).
 func (f *flood) waiting() (n int) {
-	f.t.Helper()
+	f.T.Helper()
 	script := fmt.Sprintf(`read pid threads <%s/ready && cat /proc/$pid/task/*/syscall 2>/dev/null | grep -c '^%d '; true`, f.dir, syscall.SYS_RT_SIGQUEUEINFO)
 	for i := id.Node(1); i < f.silent; i++ {
-		k, err := strconv.Atoi(strings.TrimSpace(f.do(i, "sh", "-c", script)))
-		testkit.Must(f.t, err)
+		k, err := strconv.Atoi(strings.TrimSpace(f.Must(i, "sh", "-c", script)))
+		testkit.Must(f.T, err)
 		n += k
 	}
 	return n
@@ -102,25 +100,14 @@ func (f *flood) waiting() (n int) {
 // end waits for the end of all calls, and returns what each was told and how often
 // its signal came.
 func (f *flood) end() (told map[int]syscall.Errno, came map[int]int) {
-	f.t.Helper()
+	f.T.Helper()
 	told, came = map[int]syscall.Errno{}, map[int]int{}
 	for n := id.Node(1); n < f.silent; n++ {
-		pairs(f.cluster, f.file(n, "sent"), func(v, e int) { told[v] = syscall.Errno(e) })
+		pairs(f.Cluster, f.file(n, "sent"), func(v, e int) { told[v] = syscall.Errno(e) })
 	}
-	f.do(f.silent, "kill", "-TERM", f.receiver)
-	pairs(f.cluster, f.file(f.silent, "counts"), func(v, n int) { came[v] = n })
+	f.Must(f.silent, "kill", "-TERM", f.receiver)
+	pairs(f.Cluster, f.file(f.silent, "counts"), func(v, n int) { came[v] = n })
 	return told, came
-}
-
-// daemon is the PID, the greatest memory in KiB, and the number of descriptors of
-// the node daemon.
-func (c *cluster) daemon(n id.Node) (pid string, memory, files int) {
-	c.t.Helper()
-	out := c.do(n, "sh", "-c", `p=$(pgrep -P 1 -xf 'ssi node') && echo $p $(awk '/^VmHWM/ {print $2}' /proc/$p/status) $(ls /proc/$p/fd | wc -l)`)
-	if _, err := fmt.Sscan(out, &pid, &memory, &files); err != nil {
-		c.t.Fatalf("node %d: the daemon: %q: %v", n, out, err)
-	}
-	return pid, memory, files
 }
 
 // TestPendingCalls: a great number of calls wait for a node that is silent. The
@@ -140,30 +127,30 @@ func TestPendingCalls(t *testing.T) {
 		total = most
 	}
 	dir := testkit.Dir(t)
-	compile(t, filepath.Join(dir, "pend"), "../testdata/pending/pend.c")
-	compile(t, filepath.Join(dir, "receive"), "../testdata/storm/receive.c")
+	harness.Compile(t, filepath.Join(dir, "pend"), "../testdata/pending/pend.c")
+	harness.Compile(t, filepath.Join(dir, "receive"), "../testdata/storm/receive.c")
 	senders := max(2, (total+pendingEach-1)/pendingEach)
 	silent := id.Node(senders + 1)
 	// The lease of the wan profile is longer than the node is silent.
-	c := start(t, senders+1, profile("wan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
-	pid, _, files := c.daemon(1)
+	c := harness.Start(t, senders+1, harness.WithProfile("wan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	pid, _, files := c.NodeDaemon(1)
 
 	// Another user's own calls are limited, so that others' go on.
 	alice := []string{"setpriv", "--reuid", "23401", "--regid", "23401", "--clear-groups"}
 	user, n := startFlood(c, dir, silent, alice, senders*2*userCalls)
-	other := strings.TrimSpace(c.login(2, "", "sh", "-c", "setsid sleep 4720 </dev/null >/dev/null 2>&1 & echo $!").stdout)
-	testkit.Must(c.t, c.Pause(c.ctx(), silent))
+	other := strings.TrimSpace(c.RunLogin(2, "", "sh", "-c", "setsid sleep 4720 </dev/null >/dev/null 2>&1 & echo $!").Stdout)
+	testkit.Must(c.T, c.Pause(c.Context(), silent))
 	paused := time.Now()
 	user.release()
-	testkit.Eventually(c.t, "the calls above the limit are refused", func() bool { return user.waiting() == senders*userCalls })
-	if got := c.login(1, "", slices.Concat(nobody, []string{"sh", "-c", "kill -0 " + other})...); got.status != 1 || !strings.Contains(got.stderr, "not permitted") {
+	testkit.Eventually(c.T, "the calls above the limit are refused", func() bool { return user.waiting() == senders*userCalls })
+	if got := c.RunLogin(1, "", slices.Concat(harness.Nobody(), []string{"sh", "-c", "kill -0 " + other})...); got.Status != 1 || !strings.Contains(got.Stderr, "not permitted") {
 		t.Errorf("a call of another user: %+v", got)
 	}
-	c.stock(nil, "kill -0 "+other, `^$`)
+	c.Expect(nil, "kill -0 "+other, `^$`)
 	if k := user.waiting(); k != senders*userCalls {
 		t.Errorf("%d calls of the user wait after others' calls ended, want %d", k, senders*userCalls)
 	}
-	testkit.Must(c.t, c.Resume(c.ctx(), silent))
+	testkit.Must(c.T, c.Resume(c.Context(), silent))
 	t.Logf("%d threads of a user, silence of %v", n, time.Since(paused))
 	refused := user.check(n)
 	if refused != n-senders*userCalls {
@@ -171,18 +158,18 @@ func TestPendingCalls(t *testing.T) {
 	}
 
 	root, n := startFlood(c, dir, silent, nil, total)
-	testkit.Must(c.t, c.Pause(c.ctx(), silent))
+	testkit.Must(c.T, c.Pause(c.Context(), silent))
 	paused = time.Now()
 	root.release()
-	testkit.Eventually(c.t, "all calls wait", func() bool { return root.waiting() == n })
-	c.do(1, "clusternode_num")
-	testkit.Must(c.t, c.Resume(c.ctx(), silent))
+	testkit.Eventually(c.T, "all calls wait", func() bool { return root.waiting() == n })
+	c.Must(1, "clusternode_num")
+	testkit.Must(c.T, c.Resume(c.Context(), silent))
 	t.Logf("%d threads of root (of %d that were wanted), silence of %v", n, total, time.Since(paused))
 	if refused := root.check(n); refused != 0 {
 		t.Errorf("%d calls of root were refused", refused)
 	}
 
-	after, memory, _ := c.daemon(1)
+	after, memory, _ := c.NodeDaemon(1)
 	t.Logf("the daemon took up to %d KiB", memory)
 	if after != pid {
 		t.Errorf("the daemon was process %s, is %s", pid, after)
@@ -190,9 +177,9 @@ func TestPendingCalls(t *testing.T) {
 	if memory > nodeMemory {
 		t.Errorf("the daemon took up to %d KiB", memory)
 	}
-	testkit.Eventually(c.t, "no descriptor is left", func() bool {
-		_, _, now := c.daemon(1)
-		return now <= files+3*keptCallers+keptSockets
+	testkit.Eventually(c.T, "no descriptor is left", func() bool {
+		_, _, now := c.NodeDaemon(1)
+		return now <= files+3*harness.KeptCallers+harness.KeptSockets
 	})
 }
 
@@ -222,18 +209,18 @@ func spareThreads(t *testing.T) int {
 
 // release lets all threads go.
 func (f *flood) release() {
-	f.t.Helper()
+	f.T.Helper()
 	for n := id.Node(1); n < f.silent; n++ {
-		f.do(n, "touch", filepath.Join(f.dir, "go"))
+		f.Must(n, "touch", filepath.Join(f.dir, "go"))
 	}
 }
 
 // check accounts for all n calls, and returns how many were refused.
 func (f *flood) check(n int) (refused int) {
-	f.t.Helper()
+	f.T.Helper()
 	told, came := f.end()
 	if len(told) != n {
-		f.t.Errorf("%d calls of %d are accounted for", len(told), n)
+		f.T.Errorf("%d calls of %d are accounted for", len(told), n)
 	}
 	wrong := map[string]int{}
 	for v, e := range told {
@@ -246,7 +233,7 @@ func (f *flood) check(n int) (refused int) {
 		}
 	}
 	if len(wrong) != 0 {
-		f.t.Errorf("calls with a wrong end: %v", wrong)
+		f.T.Errorf("calls with a wrong end: %v", wrong)
 	}
 	return refused
 }

@@ -1,14 +1,16 @@
-package test
+package process_test
 
 import (
 	"strings"
 	"testing"
+
+	"ssi/test/harness"
 )
 
 // TestProcTools: programs that are particular about /proc, on a node that is one of several.
 func TestProcTools(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
+	c := harness.Start(t, 2)
 	for _, x := range []struct{ name, script, stdout string }{
 		// It signals by a descriptor of /proc/PID.
 		{"killall", `sleep 4721 & a=$!; onnode 2 sleep 4721 & b=$!
@@ -45,6 +47,6 @@ signal.setitimer(signal.ITIMER_REAL, 0); print(failed)'`, `^0\n$`},
 			onnode 2 start-stop-daemon --stop --exec /usr/bin/sleep
 			while [ "$(pgrep -xfc '/usr/bin/sleep 4724')" = 2 ]; do :; done; cat /proc/$(pgrep -xf '/usr/bin/sleep 4724')/where`, `(?s)^(.*\n)?1\n$`},
 	} {
-		t.Run(x.name, func(t *testing.T) { c.stock(nil, strings.TrimSpace(x.script), x.stdout) })
+		t.Run(x.name, func(t *testing.T) { c.Expect(nil, strings.TrimSpace(x.script), x.stdout) })
 	}
 }

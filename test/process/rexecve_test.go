@@ -1,4 +1,4 @@
-package test
+package process_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // callers are programs that become `ARGUMENTS` on node N: NAME N ARGUMENTS. What
@@ -23,7 +24,7 @@ func callers(t *testing.T, dir string) map[string][]string {
 	}
 	header, err := filepath.Abs("../libcluster")
 	testkit.Must(t, err)
-	compile(t, filepath.Join(dir, "caller-c"), write("caller.c", sources["caller.c"]), "-I", header)
+	harness.Compile(t, filepath.Join(dir, "caller-c"), write("caller.c", sources["caller.c"]), "-I", header)
 	build := exec.CommandContext(t.Context(), "go", "build", "-o", filepath.Join(dir, "caller-go"), write("caller.go", sources["caller.go"]))
 	build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	if out, err := build.CombinedOutput(); err != nil {
@@ -91,10 +92,10 @@ func TestRexecve(t *testing.T) {
 	t.Parallel()
 	dir := testkit.Dir(t)
 	programs := callers(t, dir)
-	c := start(t, 2, func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	c := harness.Start(t, 2, func(o *lab.Options) { o.Share = append(o.Share, dir) })
 	for name, caller := range programs {
 		t.Run(name, func(t *testing.T) {
-			c := &cluster{c.Lab, t}
+			c := c.For(t)
 			command := strings.Join(caller, " ")
 			for _, s := range []struct {
 				script string // CALL is the program that calls
@@ -116,27 +117,27 @@ func TestRexecve(t *testing.T) {
 				{`CALL 3 /bin/true; echo $?`, "Invalid argument\n99\n"},
 				{`CALL 0 /bin/true; echo $?`, "Invalid argument\n99\n"},
 			} {
-				got := c.login(1, "", "env", "X=yes", "bash", "-c", strings.ReplaceAll(s.script, "CALL", command))
+				got := c.RunLogin(1, "", "env", "X=yes", "bash", "-c", strings.ReplaceAll(s.script, "CALL", command))
 				if s.want == "SAME" {
-					if f := strings.Fields(got.stdout); len(f) == 2 && f[0] == f[1] {
+					if f := strings.Fields(got.Stdout); len(f) == 2 && f[0] == f[1] {
 						continue
 					}
 				}
-				if got.stdout != s.want || got.status != 0 {
-					t.Errorf("%s: %q, %q, status %d, want %q", s.script, got.stdout, got.stderr, got.status, s.want)
+				if got.Stdout != s.want || got.Status != 0 {
+					t.Errorf("%s: %q, %q, status %d, want %q", s.script, got.Stdout, got.Stderr, got.Status, s.want)
 				}
 			}
 			// With the caller's rights.
-			got := c.login(1, "", append(append(nobody, caller...), "2", "/usr/bin/id", "-u")...)
-			if got.stdout != "65534\n" || got.status != 0 {
+			got := c.RunLogin(1, "", append(append(harness.Nobody(), caller...), "2", "/usr/bin/id", "-u")...)
+			if got.Stdout != "65534\n" || got.Status != 0 {
 				t.Errorf("another user: %+v", got)
 			}
 			// The PID at home is the caller's: who has it, and who is its parent.
-			got = c.login(1, "", "bash", "-c", fmt.Sprintf(`coproc %s 2 /bin/sh -c 'echo ready; read x; exit 5'; read -u ${COPROC[0]} line; echo $line
+			got = c.RunLogin(1, "", "bash", "-c", fmt.Sprintf(`coproc %s 2 /bin/sh -c 'echo ready; read x; exit 5'; read -u ${COPROC[0]} line; echo $line
 				ps -o ppid= -p $COPROC_PID | tr -d ' '; echo $$; pid=$COPROC_PID; echo >&${COPROC[1]}; wait $pid; echo $?`, command))
-			f := strings.Fields(got.stdout)
+			f := strings.Fields(got.Stdout)
 			if len(f) != 4 || f[0] != "ready" || f[1] != f[2] || f[3] != "5" {
-				t.Errorf("%q, %q", got.stdout, got.stderr)
+				t.Errorf("%q, %q", got.Stdout, got.Stderr)
 			}
 		})
 	}
@@ -147,28 +148,28 @@ func TestRexecveTerminal(t *testing.T) {
 	t.Parallel()
 	dir := testkit.Dir(t)
 	caller := callers(t, dir)["C"][0]
-	c := start(t, 2, func(o *lab.Options) { o.Share = append(o.Share, dir) })
-	s := c.sit(1)
-	if got := s.line(caller + " 2 /bin/sh -c 'test -t 0 && test -t 1 && stty size && uname -n'"); got != "24 80\nnode2\n" {
+	c := harness.Start(t, 2, func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	s := c.OpenTerminal(1)
+	if got := s.Command(caller + " 2 /bin/sh -c 'test -t 0 && test -t 1 && stty size && uname -n'"); got != "24 80\nnode2\n" {
 		t.Errorf("a terminal on node 2: %q", got)
 	}
-	s.keys(caller + " 2 /bin/sh -c 'echo started; sleep 1000'\n")
-	s.expect(`\nstarted\r\n`)
-	c.running(2, "sleep 1000", 1)
-	s.keys("\x03")
-	s.expect(`READY> $`)
-	if got := s.line("echo $?"); got != "130\n" {
+	s.Type(caller + " 2 /bin/sh -c 'echo started; sleep 1000'\n")
+	s.Expect(`\nstarted\r\n`)
+	c.WaitProcesses(2, "sleep 1000", 1)
+	s.Type("\x03")
+	s.Expect(`READY> $`)
+	if got := s.Command("echo $?"); got != "130\n" {
 		t.Errorf("after ^C $? is %q", got)
 	}
-	c.running(2, "sleep 1000", 0)
-	s.keys(caller + " 2 /bin/sh -c 'echo up; read x; echo got $x'\n")
-	s.expect(`\nup\r\n`)
-	s.keys("\x1a")
-	s.expect(`(?s)Stopped.*READY> $`)
-	s.keys("fg\n")
-	s.expect(`fg\r\n`)
-	s.keys("line\n")
-	s.expect(`(?s)got line\r\n.*READY> $`)
+	c.WaitProcesses(2, "sleep 1000", 0)
+	s.Type(caller + " 2 /bin/sh -c 'echo up; read x; echo got $x'\n")
+	s.Expect(`\nup\r\n`)
+	s.Type("\x1a")
+	s.Expect(`(?s)Stopped.*READY> $`)
+	s.Type("fg\n")
+	s.Expect(`fg\r\n`)
+	s.Type("line\n")
+	s.Expect(`(?s)got line\r\n.*READY> $`)
 }
 
 // TestRexecveKilledDaemon: while the daemon of a node is killed again and again, every
@@ -177,27 +178,27 @@ func TestRexecveKilledDaemon(t *testing.T) {
 	t.Parallel()
 	dir := testkit.Dir(t)
 	caller := callers(t, dir)["C"][0]
-	c := start(t, 2, profile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	c := harness.Start(t, 2, harness.WithProfile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
 	const workers = 4 // the odd ones for node 2
 	for i := range workers {
-		c.login(1, "", "sh", "-c", fmt.Sprintf(`setsid sh -c 'while [ ! -e /run/enough ]; do
+		c.RunLogin(1, "", "sh", "-c", fmt.Sprintf(`setsid sh -c 'while [ ! -e /run/enough ]; do
 			out=$(%s %d /bin/echo done 2>&1); echo $? $out; done >/run/ends.%d; touch /run/ended.%d' </dev/null >/dev/null 2>&1 &`, caller, i%2+1, i, i))
 	}
 	for range 6 {
-		c.killNodeRole(1)
+		c.KillNodeDaemon(1)
 	}
-	testkit.Eventually(c.t, "every caller becomes the program again", func() bool {
-		_, status := c.try(1, "sh", "-c", fmt.Sprintf(`for i in $(seq 0 %d); do grep -q '^0 done$' /run/ends.$i || exit 1; done`, workers-1))
+	testkit.Eventually(c.T, "every caller becomes the program again", func() bool {
+		_, status := c.Try(1, "sh", "-c", fmt.Sprintf(`for i in $(seq 0 %d); do grep -q '^0 done$' /run/ends.$i || exit 1; done`, workers-1))
 		return status == 0
 	})
-	c.do(1, "touch", "/run/enough")
-	testkit.Eventually(c.t, "the callers end", func() bool {
-		_, status := c.try(1, "sh", "-c", fmt.Sprintf("[ $(ls /run/ended.* | wc -l) = %d ]", workers))
+	c.Must(1, "touch", "/run/enough")
+	testkit.Eventually(c.T, "the callers end", func() bool {
+		_, status := c.Try(1, "sh", "-c", fmt.Sprintf("[ $(ls /run/ended.* | wc -l) = %d ]", workers))
 		return status == 0
 	})
 	for i := range workers {
 		ends := map[string]int{}
-		for line := range strings.Lines(c.do(1, "cat", fmt.Sprintf("/run/ends.%d", i))) {
+		for line := range strings.Lines(c.Must(1, "cat", fmt.Sprintf("/run/ends.%d", i))) {
 			ends[strings.TrimSpace(line)]++
 		}
 		for end := range ends {

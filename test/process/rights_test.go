@@ -1,8 +1,10 @@
-package test
+package process_test
 
 import (
 	"strings"
 	"testing"
+
+	"ssi/test/harness"
 )
 
 // sandbox is a Python program that confines itself as its first argument says and becomes the rest.
@@ -26,7 +28,7 @@ os.execvp(sys.argv[2], sys.argv[2:])`
 // internal/proc/confinement.go is here.
 func TestPrivilegesTravel(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
+	c := harness.Start(t, 2)
 	show := []string{"sh", "-c", "setpriv --dump; grep -E '^Cap(Inh|Prm|Eff|Amb)' /proc/self/status"}
 	// Root that is not permitted to trace and can never be again has lost that from its bounding set, too (sys.Guard).
 	guard := strings.NewReplacer("sys_ptrace,", "")
@@ -53,18 +55,18 @@ func TestPrivilegesTravel(t *testing.T) {
 		{"a user namespace of its own", []string{"unshare", "--user", "--map-root-user"}, "user namespace"},
 	} {
 		with := append(confined.with[:len(confined.with):len(confined.with)], show...)
-		want := c.login(1, "", with...)
+		want := c.RunLogin(1, "", with...)
 		for _, start := range []string{"onnode 2", "onnode -l 2", "onnode -l 1"} {
 			args := append(append(confined.with[:len(confined.with):len(confined.with)], strings.Fields(start)...), show...)
-			got := c.login(1, "", args...)
+			got := c.RunLogin(1, "", args...)
 			switch {
 			case confined.not != "":
-				if got.status == 0 || got.stdout != "" || !strings.Contains(got.stderr, confined.not) {
+				if got.Status == 0 || got.Stdout != "" || !strings.Contains(got.Stderr, confined.not) {
 					t.Errorf("%s, %s: %+v, want a refusal", confined.row, start, got)
 				}
-			case confined.row == "permitted and effective capabilities" && got.stdout == guard.Replace(want.stdout):
-			case got != want || want.status != 0:
-				t.Errorf("%s, %s:\n%s%swant:\n%s%s", confined.row, start, got.stdout, got.stderr, want.stdout, want.stderr)
+			case confined.row == "permitted and effective capabilities" && got.Stdout == guard.Replace(want.Stdout):
+			case got != want || want.Status != 0:
+				t.Errorf("%s, %s:\n%s%swant:\n%s%s", confined.row, start, got.Stdout, got.Stderr, want.Stdout, want.Stderr)
 			}
 		}
 	}
@@ -74,17 +76,17 @@ func TestPrivilegesTravel(t *testing.T) {
 // decides about system calls is not passed by.
 func TestScopeOfSignals(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	there := strings.TrimSpace(c.login(1, "", "onnode", "2", "sh", "-c", "sleep 600 >/dev/null 2>&1 & echo $!").stdout)
+	c := harness.Start(t, 2)
+	there := strings.TrimSpace(c.RunLogin(1, "", "onnode", "2", "sh", "-c", "sleep 600 >/dev/null 2>&1 & echo $!").Stdout)
 	kill := []string{"sh", "-c", "kill -0 " + there + " || ssi kill -0 " + there}
-	if r := c.login(1, "", kill...); r.status != 0 {
+	if r := c.RunLogin(1, "", kill...); r.Status != 0 {
 		t.Fatalf("free: %+v", r)
 	}
-	if r := c.login(1, "", append([]string{"python3", "-c", sandbox, "landlock"}, kill...)...); r.status == 0 || !strings.Contains(r.stderr, "No such process") {
+	if r := c.RunLogin(1, "", append([]string{"python3", "-c", sandbox, "landlock"}, kill...)...); r.Status == 0 || !strings.Contains(r.Stderr, "No such process") {
 		t.Errorf("in a Landlock domain: %+v", r)
 	}
-	if r := c.login(1, "", "strace", "--seccomp-bpf", "-f", "-e", "trace=kill", "-o", "/dev/null", "sh", "-c", "kill -0 "+there); r.status == 0 || !strings.Contains(r.stderr, "not permitted") {
+	if r := c.RunLogin(1, "", "strace", "--seccomp-bpf", "-f", "-e", "trace=kill", "-o", "/dev/null", "sh", "-c", "kill -0 "+there); r.Status == 0 || !strings.Contains(r.Stderr, "not permitted") {
 		t.Errorf("with a tracer that decides: %+v", r)
 	}
-	c.login(1, "", "kill", there)
+	c.RunLogin(1, "", "kill", there)
 }

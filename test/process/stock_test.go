@@ -1,4 +1,4 @@
-package test
+package process_test
 
 import (
 	"regexp"
@@ -7,39 +7,23 @@ import (
 	"testing"
 
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
-
-// stock runs a script as a user's process of node 1, root's or with user before
-// it. It is status 0 and no word on stderr, and stdout matches, or the script is
-// named.
-func (c *cluster) stock(user []string, script, stdout string) {
-	c.t.Helper()
-	c.stockFails(user, script, 0, stdout, `^$`)
-}
-
-func (c *cluster) stockFails(user []string, script string, status int, stdout, stderr string) {
-	c.t.Helper()
-	got := c.login(1, "", slices.Concat(user, []string{"sh", "-c", script})...)
-	if got.status != status || !regexp.MustCompile(stdout).MatchString(got.stdout) || !regexp.MustCompile(stderr).MatchString(got.stderr) {
-		c.t.Errorf("%s: status %d, want %d\nstdout %q, want a match of %q\nstderr %q, want a match of %q",
-			script, got.status, status, got.stdout, stdout, got.stderr, stderr)
-	}
-}
 
 // TestStockTools: programs that know nothing of ssi, on node 1, see and act on a
 // process of node 2 by its PID.
 func TestStockTools(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	if got := c.login(1, "", "onnode", "2", "sh", "-c", "cd /usr && setsid sleep 4711 </dev/null >/dev/null 2>&1 &"); got.status != 0 {
+	c := harness.Start(t, 3)
+	if got := c.RunLogin(1, "", "onnode", "2", "sh", "-c", "cd /usr && setsid sleep 4711 </dev/null >/dev/null 2>&1 &"); got.Status != 0 {
 		t.Fatalf("%+v", got)
 	}
 	pid := ""
-	testkit.Eventually(c.t, "pgrep finds it", func() bool {
-		pid = strings.TrimSpace(c.login(1, "", "pgrep", "-xf", "sleep 4711").stdout)
+	testkit.Eventually(c.T, "pgrep finds it", func() bool {
+		pid = strings.TrimSpace(c.RunLogin(1, "", "pgrep", "-xf", "sleep 4711").Stdout)
 		return pid != ""
 	})
-	there := strings.TrimSpace(c.do(2, "pgrep", "-xf", "sleep 4711"))
+	there := strings.TrimSpace(c.Must(2, "pgrep", "-xf", "sleep 4711"))
 	if pid != there {
 		t.Fatalf("node 1 sees process %s, node 2 has %s", pid, there)
 	}
@@ -78,7 +62,7 @@ func TestStockTools(t *testing.T) {
 		{"python3 -c 'import ctypes; print(ctypes.CDLL(None).syscall(0x5501))'", `^1\n$`},
 		{"sysctl -n kernel.ostype; bash -c 'cat <(echo x)'; free >/dev/null; uptime -p >/dev/null", `^Linux\nx\n$`},
 	} {
-		c.stock(nil, named(x.script), named(x.stdout))
+		c.Expect(nil, named(x.script), named(x.stdout))
 	}
 
 	for _, x := range []struct {
@@ -94,11 +78,11 @@ func TestStockTools(t *testing.T) {
 		{"onnode 3 pgrep -xf 'sleep 4711'", 0, `^PID\n$`, `^$`},
 		{"kill -0 4194303", 1, `^$`, `No such process`},
 	} {
-		c.stockFails(nil, named(x.script), x.status, named(x.stdout), named(x.stderr))
+		c.ExpectStatus(nil, named(x.script), x.status, named(x.stdout), named(x.stderr))
 	}
 
 	// Another user sees what the kernel there would show it, and no more.
-	c.stock(nobody, named("ps -p PID -o comm="), `^sleep\n$`)
+	c.Expect(harness.Nobody(), named("ps -p PID -o comm="), `^sleep\n$`)
 	for _, x := range []struct{ script, stderr string }{
 		{"kill -0 PID", `Operation not permitted`},
 		{"renice -n 9 -p PID", `Operation not permitted|Permission denied`},
@@ -108,28 +92,28 @@ func TestStockTools(t *testing.T) {
 		{"cat /proc/PID/maps", `Permission denied`},
 	} {
 		script := named(x.script)
-		got := c.login(1, "", slices.Concat(nobody, []string{"sh", "-c", script})...)
-		if got.status == 0 || got.stdout != "" || !regexp.MustCompile(x.stderr).MatchString(got.stderr) {
+		got := c.RunLogin(1, "", slices.Concat(harness.Nobody(), []string{"sh", "-c", script})...)
+		if got.Status == 0 || got.Stdout != "" || !regexp.MustCompile(x.stderr).MatchString(got.Stderr) {
 			t.Errorf("nobody: %s: %+v, want %q", script, got, x.stderr)
 		}
 	}
 
-	c.stock(nil, named("pkill -xf 'sleep 4711'; while kill -0 PID 2>/dev/null; do :; done; while [ -e /proc/PID ]; do :; done"), `^$`)
+	c.Expect(nil, named("pkill -xf 'sleep 4711'; while kill -0 PID 2>/dev/null; do :; done; while [ -e /proc/PID ]; do :; done"), `^$`)
 }
 
 // TestNodeGoesDark: with a node its processes leave /proc of the others, and a
 // signal to one of them says that there is none.
 func TestNodeGoesDark(t *testing.T) {
 	t.Parallel()
-	c := start(t, 3)
-	c.login(1, "", "onnode", "2", "sh", "-c", "setsid sleep 4712 </dev/null >/dev/null 2>&1 &")
+	c := harness.Start(t, 3)
+	c.RunLogin(1, "", "onnode", "2", "sh", "-c", "setsid sleep 4712 </dev/null >/dev/null 2>&1 &")
 	pid := ""
-	testkit.Eventually(c.t, "pgrep finds it", func() bool {
-		pid = strings.TrimSpace(c.login(1, "", "pgrep", "-xf", "sleep 4712").stdout)
+	testkit.Eventually(c.T, "pgrep finds it", func() bool {
+		pid = strings.TrimSpace(c.RunLogin(1, "", "pgrep", "-xf", "sleep 4712").Stdout)
 		return pid != ""
 	})
 	// A pidfd that is polled, and a command whose caller waits, tell of the end.
-	c.login(1, "", "sh", "-c", `setsid python3 -c '
+	c.RunLogin(1, "", "sh", "-c", `setsid python3 -c '
 import os, select, sys
 fd = os.pidfd_open(int(sys.argv[1]))
 open("/run/open", "w").close()
@@ -137,16 +121,16 @@ select.select([fd], [], [])
 open("/run/polled", "w").close()
 ' `+pid+` </dev/null >/dev/null 2>&1 &
 setsid sh -c 'onnode 2 sleep 4713; echo $? >/run/status.new; mv /run/status.new /run/status' </dev/null >/dev/null 2>&1 &`)
-	testkit.Eventually(c.t, "the pidfd is open, the command runs", func() bool {
-		_, status := c.try(1, "test", "-e", "/run/open")
-		return status == 0 && c.login(1, "", "pgrep", "-xf", "sleep 4713").status == 0
+	testkit.Eventually(c.T, "the pidfd is open, the command runs", func() bool {
+		_, status := c.Try(1, "test", "-e", "/run/open")
+		return status == 0 && c.RunLogin(1, "", "pgrep", "-xf", "sleep 4713").Status == 0
 	})
-	testkit.Must(c.t, c.Crash(c.ctx(), 2))
-	testkit.Eventually(c.t, "the entries are gone", func() bool { return c.login(1, "", "sh", "-c", "test -e /proc/"+pid).status != 0 })
-	c.stockFails(nil, "kill -0 "+pid, 1, `^$`, `No such process`)
-	testkit.Eventually(c.t, "the waiters are told", func() bool {
-		_, polled := c.try(1, "test", "-e", "/run/polled")
-		out, _ := c.try(1, "cat", "/run/status")
+	testkit.Must(c.T, c.Crash(c.Context(), 2))
+	testkit.Eventually(c.T, "the entries are gone", func() bool { return c.RunLogin(1, "", "sh", "-c", "test -e /proc/"+pid).Status != 0 })
+	c.ExpectStatus(nil, "kill -0 "+pid, 1, `^$`, `No such process`)
+	testkit.Eventually(c.T, "the waiters are told", func() bool {
+		_, polled := c.Try(1, "test", "-e", "/run/polled")
+		out, _ := c.Try(1, "cat", "/run/status")
 		return polled == 0 && out == "255\n"
 	})
 }
@@ -155,26 +139,26 @@ setsid sh -c 'onnode 2 sleep 4713; echo $? >/run/status.new; mv /run/status.new 
 // an error, and what is remote stays.
 func TestMountRoleKilled(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
-	c.login(1, "", "onnode", "2", "sh", "-c", "setsid sleep 4714 </dev/null >/dev/null 2>&1 &")
-	testkit.Eventually(c.t, "pgrep finds it", func() bool { return c.login(1, "", "pgrep", "-xf", "sleep 4714").status == 0 })
-	c.login(1, "", "sh", "-c", `setsid sh -c 'while [ ! -e /run/enough ]; do
+	c := harness.Start(t, 2)
+	c.RunLogin(1, "", "onnode", "2", "sh", "-c", "setsid sleep 4714 </dev/null >/dev/null 2>&1 &")
+	testkit.Eventually(c.T, "pgrep finds it", func() bool { return c.RunLogin(1, "", "pgrep", "-xf", "sleep 4714").Status == 0 })
+	c.RunLogin(1, "", "sh", "-c", `setsid sh -c 'while [ ! -e /run/enough ]; do
 ps -e -o args= >/run/list 2>/run/errors || echo status $? >>/run/bad
 [ -s /run/errors ] && cat /run/errors >>/run/bad
 grep -q "sleep 4714" /run/list || echo missing >>/run/bad
 echo x >>/run/rounds
 done' </dev/null >/dev/null 2>&1 &`)
 	rounds := func() int {
-		out, _ := c.try(1, "cat", "/run/rounds")
+		out, _ := c.Try(1, "cat", "/run/rounds")
 		return len(out)
 	}
 	for range 3 {
 		before := rounds()
-		c.killRole(1, "mount")
-		testkit.Eventually(c.t, "it goes on", func() bool { return rounds() > before+4 })
+		c.KillDaemon(1, "mount")
+		testkit.Eventually(c.T, "it goes on", func() bool { return rounds() > before+4 })
 	}
-	c.do(1, "touch", "/run/enough")
-	if out, status := c.try(1, "cat", "/run/bad"); status == 0 {
+	c.Must(1, "touch", "/run/enough")
+	if out, status := c.Try(1, "cat", "/run/bad"); status == 0 {
 		t.Errorf("programs saw: %s", out)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package process_test
 
 import (
 	"bufio"
@@ -11,12 +11,13 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // storm is a process on a node that counts the values it is sent, and processes
 // on node 1 that send each value once.
 type storm struct {
-	*cluster
+	*harness.Cluster
 	at       id.Node // where the receiver is
 	receiver string  // its PID
 	senders  int
@@ -25,20 +26,20 @@ type storm struct {
 const sendsEach = 2500
 
 // startStorm has the senders pause so many microseconds after each signal.
-func startStorm(c *cluster, dir string, at id.Node, senders, pause int) *storm {
-	c.t.Helper()
-	s := &storm{cluster: c, at: at, senders: senders}
-	c.login(at, "", "sh", "-c", fmt.Sprintf("setsid %s/receive /run/receiver /run/counts </dev/null >/dev/null 2>&1 &", dir))
-	testkit.Eventually(c.t, "the receiver", func() bool {
-		out, status := c.try(at, "cat", "/run/receiver")
+func startStorm(c *harness.Cluster, dir string, at id.Node, senders, pause int) *storm {
+	c.T.Helper()
+	s := &storm{Cluster: c, at: at, senders: senders}
+	c.RunLogin(at, "", "sh", "-c", fmt.Sprintf("setsid %s/receive /run/receiver /run/counts </dev/null >/dev/null 2>&1 &", dir))
+	testkit.Eventually(c.T, "the receiver", func() bool {
+		out, status := c.Try(at, "cat", "/run/receiver")
 		s.receiver = strings.TrimSpace(out)
 		return status == 0
 	})
 	for i := range senders {
-		got := c.login(1, "", "sh", "-c", fmt.Sprintf("setsid %s/send %s %d %d /run/sent%d.%d %d </dev/null >/dev/null 2>&1 &",
+		got := c.RunLogin(1, "", "sh", "-c", fmt.Sprintf("setsid %s/send %s %d %d /run/sent%d.%d %d </dev/null >/dev/null 2>&1 &",
 			dir, s.receiver, i*sendsEach, (i+1)*sendsEach, at, i, pause))
-		if got.status != 0 {
-			c.t.Fatalf("sender %d: %+v", i, got)
+		if got.Status != 0 {
+			c.T.Fatalf("sender %d: %+v", i, got)
 		}
 	}
 	return s
@@ -46,39 +47,39 @@ func startStorm(c *cluster, dir string, at id.Node, senders, pause int) *storm {
 
 // sending reports whether senders are still at work.
 func (s *storm) sending() bool {
-	out, _ := s.try(1, "sh", "-c", fmt.Sprintf("ls /run/sent%d.? 2>/dev/null | wc -l", s.at))
+	out, _ := s.Try(1, "sh", "-c", fmt.Sprintf("ls /run/sent%d.? 2>/dev/null | wc -l", s.at))
 	return strings.TrimSpace(out) != fmt.Sprint(s.senders)
 }
 
 // results reads what the senders were told, by value.
 func (s *storm) results() map[int]syscall.Errno {
-	s.t.Helper()
+	s.T.Helper()
 	told := map[int]syscall.Errno{}
 	for i := range s.senders {
-		pairs(s.cluster, s.do(1, "cat", fmt.Sprintf("/run/sent%d.%d", s.at, i)), func(v, e int) { told[v] = syscall.Errno(e) })
+		pairs(s.Cluster, s.Must(1, "cat", fmt.Sprintf("/run/sent%d.%d", s.at, i)), func(v, e int) { told[v] = syscall.Errno(e) })
 	}
 	if len(told) != s.senders*sendsEach {
-		s.t.Errorf("%d sends of %d are accounted for", len(told), s.senders*sendsEach)
+		s.T.Errorf("%d sends of %d are accounted for", len(told), s.senders*sendsEach)
 	}
 	return told
 }
 
 // counts ends the receiver and reads how often each value came.
 func (s *storm) counts() map[int]int {
-	s.t.Helper()
-	s.do(s.at, "kill", "-TERM", s.receiver)
-	testkit.Eventually(s.t, "the counts", func() bool { _, status := s.try(s.at, "test", "-e", "/run/counts"); return status == 0 })
+	s.T.Helper()
+	s.Must(s.at, "kill", "-TERM", s.receiver)
+	testkit.Eventually(s.T, "the counts", func() bool { _, status := s.Try(s.at, "test", "-e", "/run/counts"); return status == 0 })
 	came := map[int]int{}
-	pairs(s.cluster, s.do(s.at, "cat", "/run/counts"), func(v, n int) { came[v] = n })
+	pairs(s.Cluster, s.Must(s.at, "cat", "/run/counts"), func(v, n int) { came[v] = n })
 	return came
 }
 
-func pairs(c *cluster, text string, f func(a, b int)) {
-	c.t.Helper()
+func pairs(c *harness.Cluster, text string, f func(a, b int)) {
+	c.T.Helper()
 	for lines := bufio.NewScanner(strings.NewReader(text)); lines.Scan(); {
 		var a, b int
 		if _, err := fmt.Sscan(lines.Text(), &a, &b); err != nil {
-			c.t.Fatalf("%q: %v", lines.Text(), err)
+			c.T.Fatalf("%q: %v", lines.Text(), err)
 		}
 		f(a, b)
 	}
@@ -88,7 +89,7 @@ func buildStorm(t *testing.T) string {
 	t.Helper()
 	dir := testkit.Dir(t)
 	for _, name := range []string{"send", "receive"} {
-		compile(t, filepath.Join(dir, name), filepath.Join("../testdata/storm", name+".c"))
+		harness.Compile(t, filepath.Join(dir, name), filepath.Join("../testdata/storm", name+".c"))
 	}
 	return dir
 }
@@ -96,7 +97,7 @@ func buildStorm(t *testing.T) string {
 // account checks that each signal that was sent came once, and one whose sender was
 // told an error did not come; it returns how many came of how many.
 func (s *storm) account() (sent, all int) {
-	s.t.Helper()
+	s.T.Helper()
 	told, came := s.results(), s.counts()
 	failed := map[syscall.Errno]int{}
 	for v, e := range told {
@@ -106,14 +107,14 @@ func (s *storm) account() (sent, all int) {
 			sent++
 			continue
 		case e == 0:
-			s.t.Errorf("node %d, value %d: sent, and came %d times", s.at, v, n)
+			s.T.Errorf("node %d, value %d: sent, and came %d times", s.at, v, n)
 		case e == syscall.EIO && n <= 1: // it is not known whether it was done
 		case n != 0:
-			s.t.Errorf("node %d, value %d: %v, and came %d times", s.at, v, e, n)
+			s.T.Errorf("node %d, value %d: %v, and came %d times", s.at, v, e, n)
 		}
 		failed[e]++
 	}
-	s.t.Logf("node %d: %d signals delivered of %d, errors: %v", s.at, sent, len(told), failed)
+	s.T.Logf("node %d: %d signals delivered of %d, errors: %v", s.at, sent, len(told), failed)
 	return sent, len(told)
 }
 
@@ -123,24 +124,24 @@ func (s *storm) account() (sent, all int) {
 func TestSignalStorm(t *testing.T) {
 	t.Parallel()
 	dir := buildStorm(t)
-	c := start(t, 3, profile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
-	before := len(c.history(1))
+	c := harness.Start(t, 3, harness.WithProfile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	before := len(c.History(1))
 	s := startStorm(c, dir, 2, 4, 0)
 	kills := 0
 	for n := id.Node(1); kills < 6 && s.sending(); n = 3 - n {
-		c.killNodeRole(n)
+		c.KillNodeDaemon(n)
 		kills++
 	}
 	if kills == 0 {
 		t.Error("the storm was over before a daemon was killed")
 	}
-	testkit.Eventually(c.t, "the senders end", func() bool { return !s.sending() })
+	testkit.Eventually(c.T, "the senders end", func() bool { return !s.sending() })
 	sent, told := s.account()
 	t.Logf("%d daemons killed", kills)
 	if sent < told*9/10 {
 		t.Errorf("only %d of %d signals were delivered", sent, told)
 	}
-	for _, tr := range c.history(1)[before:] {
+	for _, tr := range c.History(1)[before:] {
 		if tr.Term == 0 {
 			t.Errorf("a node changed its state: %+v", tr)
 		}
@@ -152,10 +153,10 @@ func TestSignalStorm(t *testing.T) {
 func TestReceiverDies(t *testing.T) {
 	t.Parallel()
 	dir := buildStorm(t)
-	c := start(t, 3, func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	c := harness.Start(t, 3, func(o *lab.Options) { o.Share = append(o.Share, dir) })
 	s := startStorm(c, dir, 2, 2, 0)
-	testkit.Must(c.t, c.Crash(c.ctx(), 2))
-	testkit.Eventually(c.t, "the senders end", func() bool { return !s.sending() })
+	testkit.Must(c.T, c.Crash(c.Context(), 2))
+	testkit.Eventually(c.T, "the senders end", func() bool { return !s.sending() })
 	gone := 0
 	for v, e := range s.results() {
 		switch e {

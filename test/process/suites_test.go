@@ -1,4 +1,4 @@
-package test
+package process_test
 
 import (
 	"context"
@@ -12,6 +12,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // A suite is a set of named programs of others, and a script that runs those
@@ -40,22 +41,22 @@ func (s suite) run(t *testing.T, names []string, by func(argv ...string) string)
 
 // compare runs the suite on plain Linux, on node 1 and by onnode on node 2: every
 // program has the same outcome.
-func (s suite) compare(c *cluster) {
-	c.t.Helper()
-	plain := func(argv ...string) string { return plainLinux(c.t, argv...) }
-	want := s.run(c.t, s.names, plain)
+func (s suite) compare(c *harness.Cluster) {
+	c.T.Helper()
+	plain := func(argv ...string) string { return plainLinux(c.T, argv...) }
+	want := s.run(c.T, s.names, plain)
 	for _, at := range [][]string{nil, {"onnode", "2"}} {
 		clustered := func(argv ...string) string {
-			got := c.login(1, "", append(at[:len(at):len(at)], argv...)...)
-			if got.status != 0 || got.stderr != "" {
-				c.t.Errorf("%v: status %d, stderr %q", at, got.status, got.stderr)
+			got := c.RunLogin(1, "", append(at[:len(at):len(at)], argv...)...)
+			if got.Status != 0 || got.Stderr != "" {
+				c.T.Errorf("%v: status %d, stderr %q", at, got.Status, got.Stderr)
 			}
-			return got.stdout
+			return got.Stdout
 		}
 		names, oracle := s.names, want
 		for round := 0; ; round++ {
 			var differ []string
-			got := s.run(c.t, names, clustered)
+			got := s.run(c.T, names, clustered)
 			for _, name := range names {
 				if got[name] != oracle[name] {
 					differ = append(differ, name)
@@ -66,18 +67,18 @@ func (s suite) compare(c *cluster) {
 			}
 			if round == s.rounds {
 				for _, name := range differ {
-					c.t.Errorf("%v %s: %q, on plain Linux %q", at, name, got[name], oracle[name])
+					c.T.Errorf("%v %s: %q, on plain Linux %q", at, name, got[name], oracle[name])
 				}
 				break
 			}
-			names, oracle = differ, s.run(c.t, differ, plain)
+			names, oracle = differ, s.run(c.T, differ, plain)
 		}
 	}
 	tally := map[string]int{}
 	for _, outcome := range want {
 		tally[outcome]++
 	}
-	c.t.Logf("%d programs by outcome: %v", len(want), tally)
+	c.T.Logf("%d programs by outcome: %v", len(want), tally)
 }
 
 // stressScript runs stressors that are given as NAME:OPERATIONS, at most as long
@@ -92,7 +93,7 @@ done`
 // nodes are.
 func TestStressNG(t *testing.T) {
 	t.Parallel()
-	c := start(t, 2)
+	c := harness.Start(t, 2)
 	stressors := strings.Fields(`kill:200 sigq:200 sigrt:200 sigsuspend:200 sigpending:200 sigfd:200 sigchld:200
 		signal:200 fork:100 vfork:100 clone:100 daemon:50 wait:100 zombie:100 session:50 set:20 get:20 pidfd:200 procfs:1
 		affinity:50 schedpolicy:3 nice:3 ioprio:20 rlimit:50 prctl:20 ptrace:200 seccomp:20 kcmp:20 resched:100
@@ -124,7 +125,7 @@ func TestPOSIXSuite(t *testing.T) {
 	t.Parallel()
 	dir := testkit.Dir(t)
 	names := buildPOSIXSuite(t, dir)
-	c := start(t, 2, profile("wan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	c := harness.Start(t, 2, harness.WithProfile("wan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
 	s := suite{
 		// Most of them sleep most of the time.
 		script: fmt.Sprintf(`cd %s && printf '%%s\n' "$@" | xargs -P 16 -I{} sh -c 'timeout -k 1 20 ./{} >/dev/null 2>&1 </dev/null; echo {} $?'`, dir),
@@ -133,7 +134,7 @@ func TestPOSIXSuite(t *testing.T) {
 	}
 	s.compare(c)
 	for n := id.Node(1); n <= 2; n++ {
-		c.do(n, "clusternode_num")
+		c.Must(n, "clusternode_num")
 	}
 }
 

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"fmt"
@@ -17,18 +17,19 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 const labVIP = "10.85.0.250"
 
 // startVirtual makes a lab of three nodes with a machine outside, which has the addresses 10.85.0.200 and .251.
 // It tells where the nodes have testdata/answer.c.
-func startVirtual(t *testing.T, change ...func(*lab.Options)) (c *cluster, o *outsider, answer string) {
+func startVirtual(t *testing.T, change ...func(*lab.Options)) (c *harness.Cluster, o *outsider, answer string) {
 	t.Helper()
 	answer = filepath.Join(testkit.Dir(t), "answer")
-	compile(t, answer, "testdata/answer.c")
-	c = start(t, 3, append(change, func(o *lab.Options) { o.Share = []string{filepath.Dir(answer)} })...)
-	status, err := c.Status(c.ctx())
+	harness.Compile(t, answer, "testdata/answer.c")
+	c = harness.Start(t, 3, append(change, func(o *lab.Options) { o.Share = []string{filepath.Dir(answer)} })...)
+	status, err := c.Status(c.Context())
 	testkit.Must(t, err)
 	ns, err := vm.NewNetns()
 	testkit.Must(t, err)
@@ -59,19 +60,11 @@ func startVirtual(t *testing.T, change ...func(*lab.Options)) (c *cluster, o *ou
 	return c, &outsider{Netns: ns, t: t, vip: labVIP}, answer
 }
 
-// cvip gives a node this table, and a daemon that has read it.
-func (c *cluster) cvip(n id.Node, table string) {
-	c.t.Helper()
-	c.do(n, "sh", "-c", `sed -i '/^.cvip/,$d' /etc/ssi/ssi.toml; printf '[cvip]\n%s\n' "$0" >>/etc/ssi/ssi.toml`, table)
-	c.killNodeRole(n)
-	c.whole(first(3))
-}
-
 // accepts waits until a node takes packets for the virtual address, or does not.
-func (c *cluster) accepts(n id.Node, want bool) {
-	c.t.Helper()
-	testkit.Eventually(c.t, fmt.Sprintf("node %d has the address: %v", n, want), func() bool {
-		return strings.Contains(c.do(n, "ip", "address"), labVIP) == want
+func accepts(c *harness.Cluster, n id.Node, want bool) {
+	c.T.Helper()
+	testkit.Eventually(c.T, fmt.Sprintf("node %d has the address: %v", n, want), func() bool {
+		return strings.Contains(c.Must(n, "ip", "address"), labVIP) == want
 	})
 }
 
@@ -81,23 +74,23 @@ func TestDirectorFails(t *testing.T) {
 	t.Parallel()
 	c, o, answer := startVirtual(t)
 	heard := o.listen(labVIP, 5*time.Millisecond)
-	c.cvip(3, `address = ["`+labVIP+`"]`)
-	c.do(1, "ssi", "port", "add", "7000")
-	for _, n := range first(3) {
-		c.do(n, answer, "7000", n.String())
+	c.SetCVIP(3, `address = ["`+labVIP+`"]`)
+	c.Must(1, "ssi", "port", "add", "7000")
+	for _, n := range harness.FirstNodes(3) {
+		c.Must(n, answer, "7000", n.String())
 	}
-	o.reach("tcp", 7000, letters(first(3)...)...)
+	o.reach("tcp", 7000, letters(harness.FirstNodes(3)...)...)
 
 	// fail does something to the director, and tells who that was.
 	fail := func(how string, do func(id.Node, []id.Node)) (id.Node, []id.Node) {
 		old, _ := heard.after(t, 0)
-		others := slices.DeleteFunc(first(3), func(n id.Node) bool { return n == old })
+		others := slices.DeleteFunc(harness.FirstNodes(3), func(n id.Node) bool { return n == old })
 		before := len(heard.all())
 		do(old, others)
 		heard.after(t, old)
 		o.reach("tcp", 7000, letters(others...)...)
 		if how != "off" {
-			c.accepts(old, false)
+			accepts(c, old, false)
 		}
 		if since := heard.all()[before:]; slices.Contains(since, old) {
 			t.Fatalf("node %d was %s, and then these answered: %v", old, how, since)
@@ -106,57 +99,57 @@ func TestDirectorFails(t *testing.T) {
 	}
 	old, others := fail("cut off", func(n id.Node, others []id.Node) {
 		for _, other := range others {
-			testkit.Must(t, c.Cut(c.ctx(), n, other, false))
+			testkit.Must(t, c.Cut(c.Context(), n, other, false))
 		}
 	})
 	for _, other := range others {
-		testkit.Must(t, c.Heal(c.ctx(), old, other))
+		testkit.Must(t, c.Heal(c.Context(), old, other))
 	}
-	c.whole(first(3))
-	old, _ = fail("stopped", func(n id.Node, _ []id.Node) { c.do(n, "pkill", "-STOP", "-xf", "ssi node") })
-	c.do(old, "pkill", "-CONT", "-xf", "ssi node")
-	c.state(old%3+1, old, api.Up)
-	c.whole(first(3))
-	fail("off", func(n id.Node, _ []id.Node) { testkit.Must(t, c.Crash(c.ctx(), n)) })
+	c.WaitServing(harness.FirstNodes(3))
+	old, _ = fail("stopped", func(n id.Node, _ []id.Node) { c.Must(n, "pkill", "-STOP", "-xf", "ssi node") })
+	c.Must(old, "pkill", "-CONT", "-xf", "ssi node")
+	c.WaitState(old%3+1, old, api.Up)
+	c.WaitServing(harness.FirstNodes(3))
+	fail("off", func(n id.Node, _ []id.Node) { testkit.Must(t, c.Crash(c.Context(), n)) })
 }
 
 // TestVirtualAddress: addresses that are in use are named and left alone, while another one is served by all nodes,
 // also by programs that move; only who may directs; without the table nothing is left.
 func TestVirtualAddress(t *testing.T) {
 	t.Parallel()
-	c, o, answer := startVirtual(t, profile("wan"))
+	c, o, answer := startVirtual(t, harness.WithProfile("wan"))
 	heard, taken := o.listen(labVIP, 0), o.listen("10.85.0.251", 5*time.Millisecond)
-	c.cvip(3, `address = ["10.85.0.251", "10.85.0.2", "`+labVIP+`"]`+"\ndirectors = [\"node2\"]")
-	c.awaitLog(2, "this machine uses the address 10.85.0.2")
-	c.cvip(3, `address = ["10.85.0.251", "`+labVIP+`"]`+"\ndirectors = [\"node2\"]")
-	c.says(1, "cluster -v", "another machine uses the address 10.85.0.251: 02:00:00:00:00:c8")
-	c.do(1, "ssi", "port", "add", "7000-7001", "7000/udp")
+	c.SetCVIP(3, `address = ["10.85.0.251", "10.85.0.2", "`+labVIP+`"]`+"\ndirectors = [\"node2\"]")
+	c.WaitLog(2, "this machine uses the address 10.85.0.2")
+	c.SetCVIP(3, `address = ["10.85.0.251", "`+labVIP+`"]`+"\ndirectors = [\"node2\"]")
+	c.WaitMatch(1, "cluster -v", "another machine uses the address 10.85.0.251: 02:00:00:00:00:c8")
+	c.Must(1, "ssi", "port", "add", "7000-7001", "7000/udp")
 	pids := map[id.Node]string{}
-	for _, n := range first(3) {
-		pids[n] = strings.TrimSpace(c.login(n, "", answer, "7000", n.String()).stdout)
+	for _, n := range harness.FirstNodes(3) {
+		pids[n] = strings.TrimSpace(c.RunLogin(n, "", answer, "7000", n.String()).Stdout)
 	}
-	all := letters(first(3)...)
+	all := letters(harness.FirstNodes(3)...)
 	conns := o.reach("tcp", 7000, all...)
 	o.reach("udp", 7000, all...)
 	o.drains(conns["1"], 7000)
 
 	for _, move := range [][2]id.Node{{1, 2}, {2, 3}, {1, 3}, {1, 1}} { // whose server, and where to
-		c.says(1, fmt.Sprintf("migrate %d %s && where_pid %[2]s", move[1], pids[move[0]]), fmt.Sprintf(`(?m)^%d$`, move[1]))
+		c.WaitMatch(1, fmt.Sprintf("migrate %d %s && where_pid %[2]s", move[1], pids[move[0]]), fmt.Sprintf(`(?m)^%d$`, move[1]))
 		o.works(fmt.Sprint("after the move ", move), conns, all...)
 		o.reach("tcp", 7000, all...)
 	}
 	o.reach("udp", 7000, all...)
 
-	c.cvip(3, `address = ["`+labVIP+`"]`+"\ndirectors = [\"1\"]")
+	c.SetCVIP(3, `address = ["`+labVIP+`"]`+"\ndirectors = [\"1\"]")
 	heard.after(t, 2)
 	o.reach("tcp", 7000, "1", "3")
 	if !slices.Equal(heard.all(), []id.Node{2, 1}) || len(taken.all()) > 0 {
 		t.Errorf("the directors were %v, and %v answered for the address of another machine", heard.all(), taken.all())
 	}
-	c.cvip(3, `address = ["`+labVIP+`"]`+"\ninterface = \"eth7\"")
-	c.says(1, "cluster -v", "no node directs, and this one cannot: there is no Ethernet interface eth7")
-	c.cvip(3, "")
-	for _, n := range first(3) {
-		c.accepts(n, false)
+	c.SetCVIP(3, `address = ["`+labVIP+`"]`+"\ninterface = \"eth7\"")
+	c.WaitMatch(1, "cluster -v", "no node directs, and this one cannot: there is no Ethernet interface eth7")
+	c.SetCVIP(3, "")
+	for _, n := range harness.FirstNodes(3) {
+		accepts(c, n, false)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"bytes"
@@ -51,17 +51,17 @@ func TestMachinesLVSLoad(t *testing.T) {
 	director, _ := s.heard.after(t, 0)
 	backup := 5 - director
 	servers := []id.Node{1, backup}
-	s.run(s.first, "for p in /var/cache/apt/archives/*.deb; do dpkg -x $p /srv/opt; done; cp -rn /srv/opt/usr/lib/x86_64-linux-gnu /usr/lib; ssi port add 80 6379")
-	s.run(s.first, `echo 'master_process off; events {} http { access_log off; keepalive_requests 1000000000; keepalive_timeout 600; `+
+	s.Must(s.First, "for p in /var/cache/apt/archives/*.deb; do dpkg -x $p /srv/opt; done; cp -rn /srv/opt/usr/lib/x86_64-linux-gnu /usr/lib; ssi port add 80 6379")
+	s.Must(s.First, `echo 'master_process off; events {} http { access_log off; keepalive_requests 1000000000; keepalive_timeout 600; `+
 		`server { listen 80; stub_status; } } pid /run/nginx.pid;' >/srv/conf; mkdir -p /var/lib/nginx; cp /srv/opt/usr/bin/redis-check-rdb /srv/redis-server`)
 	pids, addrs := map[id.Node][]string{}, map[id.Node]string{}
 	for _, n := range servers {
-		out := s.run(s.first, fmt.Sprintf(`ssi onnode %d sh -c 'cd /; /srv/opt/usr/sbin/nginx -c /srv/conf -e /dev/null; /srv/redis-server --daemonize yes `+
+		out := s.Must(s.First, fmt.Sprintf(`ssi onnode %d sh -c 'cd /; /srv/opt/usr/sbin/nginx -c /srv/conf -e /dev/null; /srv/redis-server --daemonize yes `+
 			`--save "" --protected-mode no --pidfile /run/redis.pid; until [ -s /run/redis.pid -a -s /run/nginx.pid ]; do sleep 0.1; done; echo pids=$(cat /run/nginx.pid),$(cat /run/redis.pid)'`, n))
 		pids[n] = regexp.MustCompile(`pids=(\d+),(\d+)`).FindStringSubmatch(out)[1:]
-		addrs[n] = regexp.MustCompile(`(10\.55\.0\.\d+)/24`).FindStringSubmatch(s.run(s.first, fmt.Sprintf("ssi onnode %d ip -o address", n)))[1]
+		addrs[n] = regexp.MustCompile(`(10\.55\.0\.\d+)/24`).FindStringSubmatch(s.Must(s.First, fmt.Sprintf("ssi onnode %d ip -o address", n)))[1]
 	}
-	s.until(s.first, `echo servers=$(ssi port ls 80 6379 | grep -c '[*]')`, "servers=4")
+	s.WaitOutput(s.First, `echo servers=$(ssi port ls 80 6379 | grep -c '[*]')`, "servers=4")
 	// served is how many requests the web server and the database of a node have had. The first of a connection does
 	// not count, and so none of those that ask here.
 	served := func(n id.Node) (counts [2]int) {
@@ -91,11 +91,11 @@ func TestMachinesLVSLoad(t *testing.T) {
 	web, database := o.hammer(wrk...), o.hammer("redis-benchmark", "-h", machinesVIP, "-c", "4", "-n", "2000000000", "-t", "incr", "--csv")
 	busy("at first")
 	for i, n := range servers {
-		s.run(s.first, fmt.Sprintf("ssi migrate %d %s", servers[1-i], strings.Join(pids[n], " ")))
+		s.Must(s.First, fmt.Sprintf("ssi migrate %d %s", servers[1-i], strings.Join(pids[n], " ")))
 		busy(fmt.Sprint("after those of node ", n, " have moved"))
 	}
 	testkit.Eventually(t, "the backup knows all connections", func() bool {
-		out, _ := s.first.Run(fmt.Sprintf(`echo known=$(ssi onnode %d grep -cE ' (0050|18EB) ESTABLISHED' /proc/net/ip_vs_conn)`, backup))
+		out, _ := s.First.Run(fmt.Sprintf(`echo known=$(ssi onnode %d grep -cE ' (0050|18EB) ESTABLISHED' /proc/net/ip_vs_conn)`, backup))
 		return strings.Contains(out, "known=8")
 	})
 	s.nodes[director].Cut()
@@ -108,8 +108,8 @@ func TestMachinesLVSLoad(t *testing.T) {
 		}
 	}
 
-	s.run(s.first, "ssi kill -9 "+strings.Join(pids[backup], " "))
-	s.until(s.first, `echo servers=$(ssi port ls 80 6379 | grep -c '[*]')`, "servers=2")
+	s.Must(s.First, "ssi kill -9 "+strings.Join(pids[backup], " "))
+	s.WaitOutput(s.First, `echo servers=$(ssi port ls 80 6379 | grep -c '[*]')`, "servers=2")
 	web, before := o.hammer(wrk...), served(1)
 	testkit.Eventually(t, "the other server works", func() bool { return served(1)[0] > before[0]+some })
 	if said, _ := web(); strings.Contains(said, "errors") {

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"fmt"
@@ -75,7 +75,7 @@ func TestLVSTimes(t *testing.T) {
 	}
 
 	s.gap("ssi", conn, s.heard, director)
-	log := s.run(s.first, fmt.Sprintf("ssi onnode %d dmesg | grep -e to=KCLEANUP -e 'directs 10'", backup))
+	log := s.Must(s.First, fmt.Sprintf("ssi onnode %d dmesg | grep -e to=KCLEANUP -e 'directs 10'", backup))
 	stamps := regexp.MustCompile(`\[ *([\d.]+)\]`).FindAllStringSubmatch(log, -1)
 	if len(stamps) < 2 {
 		t.Fatal(log)
@@ -85,16 +85,16 @@ func TestLVSTimes(t *testing.T) {
 	t.Logf("ssi: from hearing of the death to the announcement: %v", directs-dead)
 
 	s.nodes[director].Start()
-	s.sees(s.first, int(director), "UP")
-	s.rooted(int(director))
+	s.WaitState(s.First, int(director), "UP")
+	s.WaitNFSRoot(int(director))
 	s.cvip(`directors = ["first"]`) // the others leave IPVS to keepalived
-	s.until(s.first, "ssi onnode 2 cat /proc/net/ip_vs | grep -q TCP || ssi onnode 3 cat /proc/net/ip_vs | grep -q TCP || echo free", "free")
-	s.run(s.first, "ip address add 10.55.0.60/32 dev lo && apt-get install -qy --no-install-recommends keepalived >/dev/null 2>&1")
+	s.WaitOutput(s.First, "ssi onnode 2 cat /proc/net/ip_vs | grep -q TCP || ssi onnode 3 cat /proc/net/ip_vs | grep -q TCP || echo free", "free")
+	s.Must(s.First, "ip address add 10.55.0.60/32 dev lo && apt-get install -qy --no-install-recommends keepalived >/dev/null 2>&1")
 	heard := o.listen("10.55.0.60", 0)
-	s.run(s.first, "ssi onnode 3 /srv/keepalived 3")
+	s.Must(s.First, "ssi onnode 3 /srv/keepalived 3")
 	heard.after(t, 0)
-	s.run(s.first, "ssi onnode 2 /srv/keepalived 2")
-	s.until(s.first, "ssi onnode 2 cat /proc/net/ip_vs", "0A37003C")
+	s.Must(s.First, "ssi onnode 2 /srv/keepalived 2")
+	s.WaitOutput(s.First, "ssi onnode 2 cat /proc/net/ip_vs", "0A37003C")
 	o.vip = "10.55.0.60"
 	s.gap("keepalived", o.reach("tcp", 7000, "1")["1"], heard, 3)
 }
@@ -151,9 +151,9 @@ func (s *virtualSite) gap(who string, conn net.Conn, heard *voices, director id.
 	s.synced(5-director, conn)
 	cut := time.Now()
 	s.nodes[director].Cut()
-	_, announced := heard.after(s.t, director)
+	_, announced := heard.after(s.T, director)
 	_, err := order(conn, "?", testkit.Patience)
-	testkit.Must(s.t, err)
-	s.t.Logf("%s: power cut to the announcement: %v; from there to an answer on the old connection: %v", who,
+	testkit.Must(s.T, err)
+	s.T.Logf("%s: power cut to the announcement: %v; from there to an answer on the old connection: %v", who,
 		announced.Sub(cut).Round(time.Millisecond), time.Since(announced).Round(time.Millisecond))
 }

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"fmt"
@@ -15,13 +15,14 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 const machinesVIP = "10.55.0.50"
 
 // virtualSite is three machines with a server each, of which the two without a disk may direct, and a client.
 type virtualSite struct {
-	*machines
+	*harness.Machines
 	client *outsider
 	heard  *voices
 	nodes  map[id.Node]*vmtest.Machine
@@ -31,27 +32,27 @@ type virtualSite struct {
 func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "answer")
-	compile(t, path, "testdata/answer.c")
+	harness.Compile(t, path, "testdata/answer.c")
 	program, err := os.ReadFile(path)
 	testkit.Must(t, err)
-	m, disk := newSite(t, site{root: config.RootNFS, count: 3, voters: 1, packages: packages,
-		files: map[string]string{"srv/answer": string(program), "srv/keepalived": keepalived}})
-	s := &virtualSite{machines: m, nodes: map[id.Node]*vmtest.Machine{}, pids: map[id.Node]string{},
+	m, disk := harness.NewSite(t, harness.Site{Root: config.RootNFS, Count: 3, Voters: 1, Packages: packages,
+		Files: map[string]string{"srv/answer": string(program), "srv/keepalived": keepalived}})
+	s := &virtualSite{Machines: m, nodes: map[id.Node]*vmtest.Machine{}, pids: map[id.Node]string{},
 		client: &outsider{Netns: m.Netns("ic", "eth0", "10.55.0.200/24"), t: t, vip: machinesVIP}}
 	s.heard = s.client.listen(machinesVIP, 0)
-	m.first = m.installed("first", 1, disk)
+	m.First = m.StartInstalled("first", 1, disk)
 	s.cvip(`directors = ["2", "3"]`)
-	m.found()
-	m.boots()
+	m.InitCluster()
+	m.WaitNetboot()
 	for _, n := range []int{2, 3} {
-		m.run(m.first, fmt.Sprintf("ssi addnode 52:54:00:55:00:0%d --node %[1]d", n))
-		s.nodes[id.Node(n)] = m.node(n)
+		m.Must(m.First, fmt.Sprintf("ssi addnode 52:54:00:55:00:0%d --node %[1]d", n))
+		s.nodes[id.Node(n)] = m.NetbootNode(n)
 		s.nodes[id.Node(n)].Start()
 	}
-	m.rooted(2)
-	m.rooted(3)
-	m.run(m.first, "ssi port add 7000-7003 7000/udp")
-	for _, n := range first(3) {
+	m.WaitNFSRoot(2)
+	m.WaitNFSRoot(3)
+	m.Must(m.First, "ssi port add 7000-7003 7000/udp")
+	for _, n := range harness.FirstNodes(3) {
 		s.serve(n, 7000)
 	}
 	return s
@@ -59,24 +60,24 @@ func newVirtualSite(t *testing.T, packages ...string) *virtualSite {
 
 // cvip gives the first machine the virtual address, these settings, and a daemon that has read them.
 func (s *virtualSite) cvip(lines ...string) {
-	s.run(s.first, fmt.Sprintf(`sed -i '/^.cvip/,$d' /etc/ssi/ssi.toml; printf '%%s\n' "[cvip]" 'address = ["%s"]' '%s' >>/etc/ssi/ssi.toml`,
+	s.Must(s.First, fmt.Sprintf(`sed -i '/^.cvip/,$d' /etc/ssi/ssi.toml; printf '%%s\n' "[cvip]" 'address = ["%s"]' '%s' >>/etc/ssi/ssi.toml`,
 		machinesVIP, strings.Join(lines, "' '")))
-	s.run(s.first, "pkill -9 -xf 'ssi node'")
+	s.Must(s.First, "pkill -9 -xf 'ssi node'")
 }
 
 func (s *virtualSite) serve(n id.Node, port int) {
-	out := s.run(s.first, fmt.Sprintf("echo pid=$(ssi onnode %d /srv/answer %d %[1]d)", n, port))
+	out := s.Must(s.First, fmt.Sprintf("echo pid=$(ssi onnode %d /srv/answer %d %[1]d)", n, port))
 	s.pids[n] = regexp.MustCompile(`pid=(\d+)`).FindStringSubmatch(out)[1]
 }
 
 // synced waits until a node has heard of a connection.
 func (s *virtualSite) synced(n id.Node, conn net.Conn) {
-	s.t.Helper()
+	s.T.Helper()
 	for range 50 { // the director tells of it with every 50th packet
 		_, err := order(conn, "?", testkit.Patience)
-		testkit.Must(s.t, err)
+		testkit.Must(s.T, err)
 	}
-	s.until(s.first, fmt.Sprintf("ssi onnode %d grep ' %04X ' /proc/net/ip_vs_conn", n, conn.LocalAddr().(*net.TCPAddr).Port), "ESTABLISHED")
+	s.WaitOutput(s.First, fmt.Sprintf("ssi onnode %d grep ' %04X ' /proc/net/ip_vs_conn", n, conn.LocalAddr().(*net.TCPAddr).Port), "ESTABLISHED")
 }
 
 // TestMachinesLVS: the kernel directs. Connections outlive moves of their servers and the director's power; then they are
@@ -85,18 +86,18 @@ func TestMachinesLVS(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	s := newVirtualSite(t)
-	o, all := s.client, letters(first(3)...)
+	o, all := s.client, letters(harness.FirstNodes(3)...)
 	director, _ := s.heard.after(t, 0)
 	backup := 5 - director
-	s.until(s.first, "ssi cluster -v", "by direct routing")
+	s.WaitOutput(s.First, "ssi cluster -v", "by direct routing")
 	conns := o.reach("tcp", 7000, all...)
 	o.reach("udp", 7000, all...)
 	o.drains(conns["1"], 7000)
-	t.Log(s.run(s.first, "ssi port ls"))
+	t.Log(s.Must(s.First, "ssi port ls"))
 
 	for n, to := range map[id.Node]id.Node{1: backup, director: 1} {
-		s.run(s.first, fmt.Sprintf("ssi migrate %d %s", to, s.pids[n]))
-		s.prints(s.first, "ssi where_pid "+s.pids[n], to.String())
+		s.Must(s.First, fmt.Sprintf("ssi migrate %d %s", to, s.pids[n]))
+		s.ExpectLine(s.First, "ssi where_pid "+s.pids[n], to.String())
 		o.works("after a move", conns, all...)
 		o.reach("tcp", 7000, all...)
 		o.reach("udp", 7000, all...)
@@ -123,15 +124,15 @@ func TestMachinesLVS(t *testing.T) {
 		}
 		return netlink.AddrAdd(link, &netlink.Addr{IPNet: &net.IPNet{IP: o.from, Mask: net.CIDRMask(32, 32)}})
 	}))
-	s.run(s.first, fmt.Sprintf("ip route add 192.0.2.9 dev ic0 && ssi onnode %d ip route add 192.0.2.9 via 10.55.0.51", backup))
+	s.Must(s.First, fmt.Sprintf("ip route add 192.0.2.9 dev ic0 && ssi onnode %d ip route add 192.0.2.9 via 10.55.0.51", backup))
 	s.cvip(`directors = ["first"]`, `forwarding = "masquerade"`, `gateway = "10.55.0.51"`)
-	s.until(s.first, "ssi cluster -v", "by masquerading")
+	s.WaitOutput(s.First, "ssi cluster -v", "by masquerading")
 	s.serve(1, 7002)
 	s.serve(backup, 7002)
 	conns = o.reach("tcp", 7002, left...)
-	s.until(s.first, "cat /proc/net/ip_vs", "Masq")
-	s.prints(s.first, fmt.Sprintf("ssi onnode %d sh -c 'ip address | grep -c %s; grep -c TCP /proc/net/ip_vs' | xargs", backup, machinesVIP), "0 0")
-	s.run(s.first, "ssi migrate 1 "+s.pids[backup])
+	s.WaitOutput(s.First, "cat /proc/net/ip_vs", "Masq")
+	s.ExpectLine(s.First, fmt.Sprintf("ssi onnode %d sh -c 'ip address | grep -c %s; grep -c TCP /proc/net/ip_vs' | xargs", backup, machinesVIP), "0 0")
+	s.Must(s.First, "ssi migrate 1 "+s.pids[backup])
 	o.works("after a move", conns, left...)
 	o.reach("tcp", 7002, left...)
 }

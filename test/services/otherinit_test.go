@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // ownInit makes a node of a lab a machine whose init is systemd, in which ssi is a service and knows nothing of the lab.
@@ -26,34 +27,34 @@ func TestServicesOfAnotherInit(t *testing.T) {
 	t.Parallel()
 	unit, err := os.ReadFile("../packaging/ssi.service")
 	testkit.Must(t, err)
-	c := startServices(t, 2, vmtest.Services, func(root string) {
+	c := harness.StartServices(t, 2, vmtest.Services, func(root string) {
 		testkit.WriteFile(t, root+"/etc/systemd/system/ssi.service", unit, 0o644)
-		testkit.Must(t, unpackage(root))
-		otherVersion(t, root+"/srv", "B")
+		testkit.Must(t, harness.InstallPackaging(root))
+		harness.OtherVersion(t, root+"/srv", "B")
 	}, func(o *lab.Options) { o.Apart, o.Services, o.Disk = true, false, 1<<30 })
 	says := func(n id.Node, script, want string) (out string) {
 		t.Helper()
 		defer func() { t.Logf("node %d: %.60s: %.200s", n, script, out) }()
 		testkit.Eventually(t, want, func() bool {
-			out, _ = c.try(n, "sh", "-c", `exec nsenter -t "$(pgrep -of '^/lib/systemd/systemd --show')" -m -p -C sh -c "$0" 2>&1`, script)
+			out, _ = c.Try(n, "sh", "-c", `exec nsenter -t "$(pgrep -of '^/lib/systemd/systemd --show')" -m -p -C sh -c "$0" 2>&1`, script)
 			return regexp.MustCompile(want).MatchString(out)
 		})
 		return out
 	}
-	for _, n := range first(2) {
-		c.do(n, "sh", "-c", ownInit)
+	for _, n := range harness.FirstNodes(2) {
+		c.Must(n, "sh", "-c", ownInit)
 		says(n, "systemctl start ssi cron && echo started", "started")
 	}
 	says(1, "ssi cluster init --name inner --addr 10.85.0.1:1986", "node 1")
 	says(1, "ssi cluster token --node 2 >/root/token && echo made", "made")
-	c.do(2, "sh", "-c", "onnode 1 cat /root/token >/root/token")
+	c.Must(2, "sh", "-c", "onnode 1 cat /root/token >/root/token")
 	says(2, "ssi cluster join --addr 10.85.0.2:1986 </root/token", "node 2")
 	says(1, "ssi service ls --json | tr -d ' \n'", `"nodes":\[1,2\]`)
 	says(1, "ssi onnode 2 setsid -f sh -c 'exec sleep 98764 <&- >&- 2>&-' && echo started", "started")
 	says(1, "echo '@reboot root pgrep -cxf sleep.98764 >/tmp/far' >/etc/cron.d/far; rm /run/crond.reboot; systemctl restart cron", "^$")
 	says(1, "cat /tmp/far", "^1\n$")
-	says(1, "ssi upgrade --force /srv/B", `\(1\) runs `+version+"B")
-	says(2, "ssi version; systemctl show -P NRestarts ssi; pgrep -cxf sleep.98764", version+"B.*\n0\n1\n$")
+	says(1, "ssi upgrade --force /srv/B", `\(1\) runs `+harness.Version+"B")
+	says(2, "ssi version; systemctl show -P NRestarts ssi; pgrep -cxf sleep.98764", harness.Version+"B.*\n0\n1\n$")
 	runsOn := func(n id.Node) {
 		t.Helper()
 		const has = "pgrep -cx cron; ip -4 -o addr | grep -c 10.85.0.200/32"

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"testing"
@@ -6,48 +6,49 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // TestServicesOfOwnRoots: machines that were installed one by one run their services each for itself, but for those that
 // have a place: these run on one of the machines that have them.
 func TestServicesOfOwnRoots(t *testing.T) {
 	t.Parallel()
-	c := startServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.Apart = true })
-	c.started(3)
+	c := harness.StartServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.Apart = true })
+	c.WaitSystemd(3)
 	const crons = `onall --no-prefix sh -c 'ssi services pgrep -x cron >/dev/null && clusternode_num; true'`
-	c.says(1, crons, `^1\n2\n3\n$`)
-	c.stock(nil, "touch /etc/mine; onnode 2 ls /etc/mine 2>&1; true", "No such file")
+	c.WaitMatch(1, crons, `^1\n2\n3\n$`)
+	c.Expect(nil, "touch /etc/mine; onnode 2 ls /etc/mine 2>&1; true", "No such file")
 
-	c.stockFails(nil, `ssi service place cron any`, 0, `cron runs on node [123].\n$`, "")
-	c.says(1, crons, `^[123]\n$`)
-	c.stock(nil, `onall --no-prefix systemctl is-active cron`, `^(active\n){3}$`)
-	c.stockFails(nil, `ssi service move cron 2`, 0, `^(So far.*\n)?cron runs on node 2.\n$`, "")
-	c.says(1, crons, `^2\n$`)
-	testkit.Must(t, c.Crash(c.ctx(), 2))
-	c.says(1, crons, `^[13]\n$`)
-	testkit.Must(t, c.StartNode(c.ctx(), 2))
-	c.whole(first(3))
-	c.started(3)
-	c.says(1, crons, `^[13]\n$`)
+	c.ExpectStatus(nil, `ssi service place cron any`, 0, `cron runs on node [123].\n$`, "")
+	c.WaitMatch(1, crons, `^[123]\n$`)
+	c.Expect(nil, `onall --no-prefix systemctl is-active cron`, `^(active\n){3}$`)
+	c.ExpectStatus(nil, `ssi service move cron 2`, 0, `^(So far.*\n)?cron runs on node 2.\n$`, "")
+	c.WaitMatch(1, crons, `^2\n$`)
+	testkit.Must(t, c.Crash(c.Context(), 2))
+	c.WaitMatch(1, crons, `^[13]\n$`)
+	testkit.Must(t, c.StartNode(c.Context(), 2))
+	c.WaitServing(harness.FirstNodes(3))
+	c.WaitSystemd(3)
+	c.WaitMatch(1, crons, `^[13]\n$`)
 
 	// A program is a service of all nodes, too. What the files of one node say differently is told.
 	const runs = `onall --no-prefix sh -c 'ssi services pgrep -f "sleep 9876[5]" >/dev/null && clusternode_num; true'`
-	c.stockFails(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^(So far.*\n|No node.*\n)?probe runs on node 2.\n$`, "")
-	c.says(1, runs, `^2\n$`)
-	c.stockFails(nil, `ssi service place probe any`, 0, `^(So far.*\n|No node.*\n)?probe runs on node 2.\n$`, "")
-	c.do(3, "ssi", "service", "place", "--here", "cron", "3")
-	c.says(1, crons, `^3\n$`)
-	c.says(1, "ssi status", `says "any", and other nodes say "3", which counts`)
-	c.stock(nil, `ssi service rm probe`, `^probe is removed`)
-	c.says(1, runs, `^$`)
+	c.ExpectStatus(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^(So far.*\n|No node.*\n)?probe runs on node 2.\n$`, "")
+	c.WaitMatch(1, runs, `^2\n$`)
+	c.ExpectStatus(nil, `ssi service place probe any`, 0, `^(So far.*\n|No node.*\n)?probe runs on node 2.\n$`, "")
+	c.Must(3, "ssi", "service", "place", "--here", "cron", "3")
+	c.WaitMatch(1, crons, `^3\n$`)
+	c.WaitMatch(1, "ssi status", `says "any", and other nodes say "3", which counts`)
+	c.Expect(nil, `ssi service rm probe`, `^probe is removed`)
+	c.WaitMatch(1, runs, `^$`)
 
 	// A machine that starts without a majority runs its own services, and none that has a place.
-	for _, n := range first(3) {
-		testkit.Must(t, c.Crash(c.ctx(), n))
+	for _, n := range harness.FirstNodes(3) {
+		testkit.Must(t, c.Crash(c.Context(), n))
 	}
-	testkit.Must(t, c.StartNode(c.ctx(), 3))
-	testkit.Eventually(t, "its own services", func() bool { return c.runs(3, "multi-user.target") && c.runs(3, "ssh") })
-	if out, _ := c.try(3, "pgrep", "-x", "cron"); out != "" {
+	testkit.Must(t, c.StartNode(c.Context(), 3))
+	testkit.Eventually(t, "its own services", func() bool { return serviceRuns(c, 3, "multi-user.target") && serviceRuns(c, 3, "ssh") })
+	if out, _ := c.Try(3, "pgrep", "-x", "cron"); out != "" {
 		t.Errorf("cron runs there: process %s", out)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"context"
@@ -14,6 +14,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // plainSystemd starts Debian's own init in namespaces of a node, without ssi, runs a script there, and ends it.
@@ -42,9 +43,9 @@ func TestPackages(t *testing.T) {
 		}
 	}
 	big := func(o *lab.Options) { o.Disk = 4 << 30 }
-	own := startServices(t, 1, vmtest.Services, prepare, big)
-	own.started(1)
-	plain := startServices(t, 1, vmtest.Services, prepare, big, named("plain"), func(o *lab.Options) { o.Services = false })
+	own := harness.StartServices(t, 1, vmtest.Services, prepare, big)
+	own.WaitSystemd(1)
+	plain := harness.StartServices(t, 1, vmtest.Services, prepare, big, harness.WithName("plain"), func(o *lab.Options) { o.Services = false })
 	said := make(chan []string, 1)
 	go func() { said <- packagesOn(t, plain.Console, "sh", "-c", plainSystemd, "sh", "/root/packages.sh") }()
 	with, without := packagesOn(t, own.Exec, "/root/packages.sh"), <-said

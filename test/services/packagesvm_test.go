@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"os"
@@ -11,6 +11,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // packageGroups are server packages of Debian; those of a line are installed together.
@@ -56,25 +57,25 @@ func TestMachinesPackages(t *testing.T) {
 		t.Skip("skipped: it takes 90 minutes; `make test-packages-vm` runs it")
 	}
 	groups := groupsToTest()
-	m, disk := newSite(t, site{services: true, udev: true, count: 2, voters: 1, packages: strings.Split(strings.TrimSpace(groups), "\n"),
-		files: packageFiles(t, groups)})
+	m, disk := harness.NewSite(t, harness.Site{Services: true, Udev: true, Count: 2, Voters: 1, Packages: strings.Split(strings.TrimSpace(groups), "\n"),
+		Files: packageFiles(t, groups)})
 	big := func(s *vm.Spec) { s.Memory = 1536 }
 	own := vm.Disk{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}
-	plain := m.installed("plain", 2, vm.Disk{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}, big, func(s *vm.Spec) {
+	plain := m.StartInstalled("plain", 2, vm.Disk{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}, big, func(s *vm.Spec) {
 		s.Append = strings.ReplaceAll(s.Append, " init=/sbin/ssi", " init=/lib/systemd/systemd")
 	})
-	m.first = m.installed("first", 1, own, big)
-	m.prints(plain, "readlink /proc/1/exe", "/usr/lib/systemd/systemd")
-	m.run(plain, "dev=$(ls /sys/class/net | grep ^e); ip link set $dev up && ip address add 10.55.0.2/24 brd + dev $dev") // as the other has one
-	m.until(m.first, "ssi services systemctl is-active ssh", "active")
-	m.run(m.first, `sed -i 's/^enable = true/enable = false/' /etc/ssi/ssi.toml && pkill -xf 'ssi node'`) // the port of TFTP is a package's
-	m.found()
-	m.first.Type("exit") // the next login is in the process space
-	m.logIn(m.first)
-	m.prints(m.first, "cat /proc/cluster/self", "1")
-	both := []*vmtest.Machine{m.first, plain}
+	m.First = m.StartInstalled("first", 1, own, big)
+	m.ExpectLine(plain, "readlink /proc/1/exe", "/usr/lib/systemd/systemd")
+	m.Must(plain, "dev=$(ls /sys/class/net | grep ^e); ip link set $dev up && ip address add 10.55.0.2/24 brd + dev $dev") // as the other has one
+	m.WaitOutput(m.First, "ssi services systemctl is-active ssh", "active")
+	m.Must(m.First, `sed -i 's/^enable = true/enable = false/' /etc/ssi/ssi.toml && pkill -xf 'ssi node'`) // the port of TFTP is a package's
+	m.InitCluster()
+	m.First.Type("exit") // the next login is in the process space
+	m.LogIn(m.First)
+	m.ExpectLine(m.First, "cat /proc/cluster/self", "1")
+	both := []*vmtest.Machine{m.First, plain}
 	for _, on := range both {
-		m.run(on, "dmesg -n 1; (setsid /root/packages.sh </dev/null >/root/result 2>&1 &)")
+		m.Must(on, "dmesg -n 1; (setsid /root/packages.sh </dev/null >/root/result 2>&1 &)")
 	}
 	var said [2]string
 	for end := time.Now().Add(packagesTime); !strings.HasSuffix(said[0], "done") || !strings.HasSuffix(said[1], "done"); {

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"fmt"
@@ -7,6 +7,7 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // TestMachinesServices: the services of Debian run under its own systemd on the first node, and on a machine without a
@@ -14,62 +15,62 @@ import (
 func TestMachinesServices(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, site{root: config.RootNFS, services: true, udev: true, open: true, count: 2, voters: 1})
-	m.until(m.first, "ssi services systemctl is-active ssh cron | sort -u", "active")
-	m.run(m.first, `printf '[X-SSI]\nPlace=any\nAddress=10.55.0.50/24\n[Service]\nExecStart=/bin/sleep 98765\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/probe.service && systemctl enable probe`)
-	m.found()
-	m.boots()
-	second := m.node(2)
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m := harness.StartSite(t, harness.Site{Root: config.RootNFS, Services: true, Udev: true, Unencrypted: true, Count: 2, Voters: 1})
+	m.WaitOutput(m.First, "ssi services systemctl is-active ssh cron | sort -u", "active")
+	m.Must(m.First, `printf '[X-SSI]\nPlace=any\nAddress=10.55.0.50/24\n[Service]\nExecStart=/bin/sleep 98765\n[Install]\nWantedBy=multi-user.target\n' >/etc/systemd/system/probe.service && systemctl enable probe`)
+	m.InitCluster()
+	m.WaitNetboot()
+	second := m.NetbootNode(2)
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()
-	m.until(m.first, "ssi onnode 2 ssi services systemctl is-active ssh", "active")
-	m.until(m.first, "ssi onnode 2 systemctl is-system-running", "running")
+	m.WaitOutput(m.First, "ssi onnode 2 ssi services systemctl is-active ssh", "active")
+	m.WaitOutput(m.First, "ssi onnode 2 systemctl is-system-running", "running")
 
-	m.prints(m.first, "ssi onnode 2 sh -c 'udevadm settle; ls /sys/class/net' | cat", "eth0") // as ssi knows it
+	m.ExpectLine(m.First, "ssi onnode 2 sh -c 'udevadm settle; ls /sys/class/net' | cat", "eth0") // as ssi knows it
 
 	// One list of services and one journal for both.
-	m.until(m.first, "ssi service ls --all | awk '$1 == \"ssh\" {print $2}'", "1,2")
-	m.until(m.first, `ssi journal -u ssh | awk '/ssh/ {print $4}' | sort -u | wc -l`, "2")
+	m.WaitOutput(m.First, "ssi service ls --all | awk '$1 == \"ssh\" {print $2}'", "1,2")
+	m.WaitOutput(m.First, `ssi journal -u ssh | awk '/ssh/ {print $4}' | sort -u | wc -l`, "2")
 
 	// cron runs on the first node only, and systemctl says so everywhere.
-	m.prints(m.first, "ssi onnode 2 ssi services pgrep -x cron || echo none", "none")
-	m.prints(m.first, "ssi onnode 2 systemctl is-active cron", "active")
+	m.ExpectLine(m.First, "ssi onnode 2 ssi services pgrep -x cron || echo none", "none")
+	m.ExpectLine(m.First, "ssi onnode 2 systemctl is-active cron", "active")
 
 	// What has a place runs there and nowhere else, also after its node has lost the others: that ends it first.
-	m.prints(m.first, "ssi service move probe 2", "probe runs on node 2.")
+	m.ExpectLine(m.First, "ssi service move probe 2", "probe runs on node 2.")
 	const runs = "ssi services pgrep -f 'sleep 9876[5]' >/dev/null && echo runs || echo none"
-	m.until(m.first, `ssi onnode 2 sh -c "`+runs+`"`, "runs")
-	m.prints(m.first, runs, "none")
-	m.prints(m.first, "systemctl is-active probe", "active")
-	m.run(m.first, "systemctl stop probe")
-	m.prints(m.first, `ssi onnode 2 sh -c "`+runs+`"`, "none")
-	m.run(m.first, "systemctl start probe")
+	m.WaitOutput(m.First, `ssi onnode 2 sh -c "`+runs+`"`, "runs")
+	m.ExpectLine(m.First, runs, "none")
+	m.ExpectLine(m.First, "systemctl is-active probe", "active")
+	m.Must(m.First, "systemctl stop probe")
+	m.ExpectLine(m.First, `ssi onnode 2 sh -c "`+runs+`"`, "none")
+	m.Must(m.First, "systemctl start probe")
 	second.Link(0, false)
 	second.Say("services that another node may start have ended here")
-	m.until(m.first, runs, "runs")
-	m.prints(m.first, "ip -4 -o addr | grep -c 10.55.0.50/32", "1") // its address has come along
+	m.WaitOutput(m.First, runs, "runs")
+	m.ExpectLine(m.First, "ip -4 -o addr | grep -c 10.55.0.50/32", "1") // its address has come along
 
 	// systemctl works after systemd was executed anew.
-	m.run(m.first, "systemctl restart cron && systemctl daemon-reexec")
-	m.until(m.first, "ssi onnode 1 systemctl is-active cron", "active")
+	m.Must(m.First, "systemctl restart cron && systemctl daemon-reexec")
+	m.WaitOutput(m.First, "ssi onnode 1 systemctl is-active cron", "active")
 
 	// A crash of systemd costs no reboot, with a disk or without, and its end is that of the machine.
 	const boot = "cat /proc/sys/kernel/random/boot_id"
 	second.Link(0, true)
-	m.until(m.first, "ssi onnode 2 systemctl is-active ssh", "active")
-	boots := []string{m.word(m.first, boot), m.word(m.first, "ssi onnode 2 "+boot)}
-	m.run(m.first, "ssi onnode 2 kill -ABRT 1; true")
+	m.WaitOutput(m.First, "ssi onnode 2 systemctl is-active ssh", "active")
+	boots := []string{m.LastLine(m.First, boot), m.LastLine(m.First, "ssi onnode 2 "+boot)}
+	m.Must(m.First, "ssi onnode 2 kill -ABRT 1; true")
 	second.Say("it is started again")
-	m.until(m.first, "ssi onnode 2 systemctl is-active ssh", "active")
-	m.prints(m.first, "ssi onnode 2 "+boot, boots[1])
-	m.run(m.first, "ssi onnode 2 systemctl poweroff; true")
+	m.WaitOutput(m.First, "ssi onnode 2 systemctl is-active ssh", "active")
+	m.ExpectLine(m.First, "ssi onnode 2 "+boot, boots[1])
+	m.Must(m.First, "ssi onnode 2 systemctl poweroff; true")
 	second.Off()
-	m.first.Type("kill -ABRT 1")
-	m.logIn(m.first)
-	m.until(m.first, "systemctl is-active cron", "active")
-	m.prints(m.first, boot, boots[0])
-	m.first.Type("ssi services systemctl poweroff")
-	m.first.Off()
+	m.First.Type("kill -ABRT 1")
+	m.LogIn(m.First)
+	m.WaitOutput(m.First, "systemctl is-active cron", "active")
+	m.ExpectLine(m.First, boot, boots[0])
+	m.First.Type("ssi services systemctl poweroff")
+	m.First.Off()
 }
 
 // witnessUnit is a service that notes when it is stopped.
@@ -85,11 +86,11 @@ WantedBy=multi-user.target
 func TestMachineEndings(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, site{services: true, count: 1, voters: 1,
-		files: map[string]string{"etc/systemd/system/witness.service": witnessUnit}})
-	on := m.first
-	m.found()
-	m.until(on, "systemctl enable --now witness && echo enabled", "enabled")
+	m := harness.StartSite(t, harness.Site{Services: true, Count: 1, Voters: 1,
+		Files: map[string]string{"etc/systemd/system/witness.service": witnessUnit}})
+	on := m.First
+	m.InitCluster()
+	m.WaitOutput(on, "systemctl enable --now witness && echo enabled", "enabled")
 	typed := func(line string) func() { return func() { on.Type(line) } }
 	const files = "/var/lib/ssi/netboot/"
 	for i, way := range []struct {
@@ -101,16 +102,16 @@ func TestMachineEndings(t *testing.T) {
 		{typed("telinit 6"), "Restarting system"},
 		{typed("ssi reboot --kernel " + files + "vmlinuz --initrd " + files + "initrd.img"), "Starting new kernel"},
 	} {
-		m.run(on, "dmesg -n 6")
+		m.Must(on, "dmesg -n 6")
 		way.ask()
 		on.Say(way.does)
 		if way.does != "Starting new kernel" {
 			on.Off()
 			on.Start()
 		}
-		m.logIn(on)
-		m.until(on, "systemctl is-active witness", "active")
-		m.prints(on, "wc -l </root/stops", fmt.Sprint(i+1))
-		m.run(on, "! dmesg | grep -i 'recovery required'")
+		m.LogIn(on)
+		m.WaitOutput(on, "systemctl is-active witness", "active")
+		m.ExpectLine(on, "wc -l </root/stops", fmt.Sprint(i+1))
+		m.Must(on, "! dmesg | grep -i 'recovery required'")
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package services_test
 
 import (
 	"fmt"
@@ -15,6 +15,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // probe is a service that is there as soon as it starts; %s is where it runs.
@@ -26,33 +27,33 @@ func TestServiceTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
 	}
-	c := startServices(t, 3, vmtest.Services, func(root string) {
+	c := harness.StartServices(t, 3, vmtest.Services, func(root string) {
 		testkit.Must(t, vmtest.Fetch(t.Context(), root, "corosync pacemaker pacemaker-cli-utils"))
 		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/peer.service"), "[X-SSI]\nPlace=every\n[Service]\nExecStart=/bin/sleep 98766\n", 0o644)
 		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/near.service"), fmt.Sprintf(probe, "1"), 0o644)
 		testkit.WriteFile(t, filepath.Join(root, "etc/systemd/system/far.service"), fmt.Sprintf(probe, "any"), 0o644)
 	}, func(o *lab.Options) { o.Disk = 2 << 30 })
-	c.started(3)
-	c.stock(nil, "systemctl enable -q --now near far", "")
-	c.stockFails(nil, "ssi service move far 2", 0, "", "")
+	c.WaitSystemd(3)
+	c.Expect(nil, "systemctl enable -q --now near far", "")
+	c.ExpectStatus(nil, "ssi service move far 2", 0, "", "")
 
 	const forks = `i=0; while [ $i -lt 1000 ]; do /bin/true; i=$((i+1)); done`
-	own, theirs := c.least(5, forks), c.least(5, "ssi services sh -c '"+forks+"'")
+	own, theirs := least(c, 5, forks), least(c, 5, "ssi services sh -c '"+forks+"'")
 	t.Logf("1000 programs, the least of five: in a cgroup of the node %v, by a service %v: %.2fx", own, theirs, float64(theirs)/float64(own))
-	t.Logf("memory of the roles beside systemd: %s kB", strings.TrimSpace(c.do(1, "unshare", "-m", "sh", "-c",
+	t.Logf("memory of the roles beside systemd: %s kB", strings.TrimSpace(c.Must(1, "unshare", "-m", "sh", "-c",
 		`umount -l /proc # that of the machine is below
 for p in /proc/[0-9]*; do case "$(tr '\0' ' ' <$p/cmdline)" in "ssi init "|"ssi world "|"/usr/sbin/ssi relay ") cat $p/smaps_rollup;; esac; done | awk '/^Pss:/ {n += $2} END {print n}'`)))
 	for _, order := range []string{"is-active", "restart"} {
-		here, there := c.least(20, "systemctl "+order+" near"), c.least(20, "systemctl "+order+" far")
+		here, there := least(c, 20, "systemctl "+order+" near"), least(c, 20, "systemctl "+order+" far")
 		t.Logf("systemctl %s, the least of 20: %v here, %v on another node", order, here, there)
 	}
 
-	took, since := c.failovers("far", "until ssi service move far 2 2>/dev/null; do sleep 0.2; done")
+	took, since := failovers(c, "far", "until ssi service move far 2 2>/dev/null; do sleep 0.2; done")
 	t.Logf("power cut until the service runs elsewhere, five times: %v; after ssi had declared its node dead: %v", took, since)
-	if got := c.login(1, "", "sh", "-c", pacemaker); got.status != 0 {
+	if got := c.RunLogin(1, "", "sh", "-c", pacemaker); got.Status != 0 {
 		t.Fatalf("Pacemaker: %+v", got)
 	}
-	took, _ = c.failovers("peer", pacemakerReady+"ssi services crm_resource --move -r peer -N node2 && until onnode 2 ssi services systemctl is-active -q peer; do sleep 0.2; done")
+	took, _ = failovers(c, "peer", pacemakerReady+"ssi services crm_resource --move -r peer -N node2 && until onnode 2 ssi services systemctl is-active -q peer; do sleep 0.2; done")
 	t.Logf("the same by Pacemaker: %v", took)
 }
 
@@ -75,20 +76,20 @@ ssi services cibadmin -o resources -C -X '<primitive id="peer" class="systemd" t
 
 // failovers cuts the power of node 2, to which a command moves a service, five times. It returns how long the service
 // took to run elsewhere, and how much of that after ssi had declared the node dead, the least first.
-func (c *cluster) failovers(service, move string) (took, since []time.Duration) {
-	c.t.Helper()
+func failovers(c *harness.Cluster, service, move string) (took, since []time.Duration) {
+	c.T.Helper()
 	for range 5 {
-		if got := c.login(1, "", "sh", "-c", move); got.status != 0 {
-			c.t.Fatalf("%s: %+v", move, got)
+		if got := c.RunLogin(1, "", "sh", "-c", move); got.Status != 0 {
+			c.T.Fatalf("%s: %+v", move, got)
 		}
-		epoch, cut := len(c.history(1)), time.Now()
-		testkit.Must(c.t, c.Crash(c.ctx(), 2))
-		at := c.startOf(service)
-		c.state(1, 2, api.Down)
-		took, since = append(took, at.Sub(cut).Round(time.Millisecond)), append(since, at.Sub(c.history(1)[epoch].Time).Round(time.Millisecond))
-		testkit.Must(c.t, c.StartNode(c.ctx(), 2))
-		c.state(1, 2, api.Up)
-		c.started(2)
+		epoch, cut := len(c.History(1)), time.Now()
+		testkit.Must(c.T, c.Crash(c.Context(), 2))
+		at := startOf(c, service)
+		c.WaitState(1, 2, api.Down)
+		took, since = append(took, at.Sub(cut).Round(time.Millisecond)), append(since, at.Sub(c.History(1)[epoch].Time).Round(time.Millisecond))
+		testkit.Must(c.T, c.StartNode(c.Context(), 2))
+		c.WaitState(1, 2, api.Up)
+		c.WaitSystemd(2)
 	}
 	slices.Sort(took)
 	slices.Sort(since)
@@ -96,24 +97,24 @@ func (c *cluster) failovers(service, move string) (took, since []time.Duration) 
 }
 
 // least is the least time that a command takes, as a user's on node 1.
-func (c *cluster) least(times int, command string) time.Duration {
-	c.t.Helper()
-	got := c.login(1, "", "sh", "-c", fmt.Sprintf("for i in $(seq %d); do a=$(date +%%s%%N); %s >/dev/null; echo $(($(date +%%s%%N)-a)); done | sort -n | head -n 1", times, command))
-	ns, err := strconv.ParseInt(strings.TrimSpace(got.stdout), 10, 64)
-	if err != nil || got.stderr != "" {
-		c.t.Fatalf("%s: %+v", command, got)
+func least(c *harness.Cluster, times int, command string) time.Duration {
+	c.T.Helper()
+	got := c.RunLogin(1, "", "sh", "-c", fmt.Sprintf("for i in $(seq %d); do a=$(date +%%s%%N); %s >/dev/null; echo $(($(date +%%s%%N)-a)); done | sort -n | head -n 1", times, command))
+	ns, err := strconv.ParseInt(strings.TrimSpace(got.Stdout), 10, 64)
+	if err != nil || got.Stderr != "" {
+		c.T.Fatalf("%s: %+v", command, got)
 	}
 	return time.Duration(ns).Round(time.Microsecond)
 }
 
 // startOf waits until node 1 or 3 runs a service that has the name of a probe, and returns since when.
-func (c *cluster) startOf(service string) (at time.Time) {
-	c.t.Helper()
-	testkit.Eventually(c.t, service+" runs", func() bool {
+func startOf(c *harness.Cluster, service string) (at time.Time) {
+	c.T.Helper()
+	testkit.Eventually(c.T, service+" runs", func() bool {
 		for _, n := range []id.Node{1, 3} {
-			out, _ := c.try(n, "ssi", "services", "systemctl", "show", "--timestamp=us+utc", "-P", "ExecMainStartTimestamp", service)
+			out, _ := c.Try(n, "ssi", "services", "systemctl", "show", "--timestamp=us+utc", "-P", "ExecMainStartTimestamp", service)
 			var err error
-			if at, err = time.Parse("Mon 2006-01-02 15:04:05.000000 MST", strings.TrimSpace(out)); err == nil && c.runs(n, service) {
+			if at, err = time.Parse("Mon 2006-01-02 15:04:05.000000 MST", strings.TrimSpace(out)); err == nil && serviceRuns(c, n, service) {
 				return true
 			}
 		}
@@ -122,8 +123,8 @@ func (c *cluster) startOf(service string) (at time.Time) {
 	return at
 }
 
-// runs reports whether systemd of a node runs a service.
-func (c *cluster) runs(n id.Node, service string) bool {
-	_, status := c.try(n, "ssi", "services", "systemctl", "is-active", "-q", service)
+// serviceRuns reports whether systemd of a node runs a service.
+func serviceRuns(c *harness.Cluster, n id.Node, service string) bool {
+	_, status := c.Try(n, "ssi", "services", "systemctl", "is-active", "-q", service)
 	return status == 0
 }

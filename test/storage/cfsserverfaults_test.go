@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"context"
@@ -13,66 +13,60 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // sharedDisk is a lab of three nodes, the second of which serves a disk that the third reaches, too.
 type sharedDisk struct {
-	*cluster
+	*harness.Cluster
 	image, device string
 }
 
 func startShared(t *testing.T) sharedDisk {
 	t.Helper()
-	askedForCFS(t)
-	image := emptyDisk(t).Path
-	device := loopDevice(t, image)
-	c := startCFS(t, 3)
-	c.plug(device, 2, 3)
-	c.mountShared("rw")
+	harness.NeedLongCFS(t)
+	image := harness.EmptyDisk(t).Path
+	device := harness.LoopDevice(t, image)
+	c := harness.StartCFS(t, 3)
+	c.AttachDisk(device, 2, 3)
+	c.MountShared("rw")
 	return sharedDisk{c, image, device}
 }
 
 // entry is what the registry has of the disk.
 func (c sharedDisk) entry() api.MountInfo {
-	c.t.Helper()
+	c.T.Helper()
 	var all []api.MountInfo
-	testkit.Eventually(c.t, "the registry answers", func() bool {
-		reply, err := call[api.RegistryGetReply](c.ctx(), c.cluster, 1, api.MethodRegistryGet, api.RegistryGetParams{Key: api.KeyMounts})
+	testkit.Eventually(c.T, "the registry answers", func() bool {
+		reply, err := harness.Call[api.RegistryGetReply](c.Context(), c.Cluster, 1, api.MethodRegistryGet, api.RegistryGetParams{Key: api.KeyMounts})
 		return err == nil && json.Unmarshal(reply.KV.Value, &all) == nil
 	})
 	if len(all) != 1 {
-		c.t.Fatalf("all nodes mount %+v", all)
+		c.T.Fatalf("all nodes mount %+v", all)
 	}
 	return all[0]
 }
 
 // hold has a program keep the superblock of the disk on its server, until the result is called.
 func (c sharedDisk) hold(n id.Node) (release func()) {
-	c.t.Helper()
-	pid := strings.TrimSpace(c.do(n, "sh", "-c", "cd /run/ssi/cfs/*.disk && { setsid sleep 1000 </dev/null >/dev/null 2>&1 & echo $!; }"))
-	return func() { _, _, _ = c.Console(c.ctx(), n, "kill", pid) } // its node may be off
-}
-
-// stop stops a role until the result is called, or it is killed.
-func (c sharedDisk) stop(n id.Node, role string) (resume func()) {
-	c.t.Helper()
-	pid := strings.TrimSpace(c.do(n, "sh", "-c", `p=$(pgrep -P 1 -xf "ssi $0") && kill -STOP $p && echo $p`, role))
-	return func() { _, _, _ = c.Console(c.ctx(), n, "kill", "-CONT", pid) }
+	c.T.Helper()
+	pid := strings.TrimSpace(c.Must(n, "sh", "-c", "cd /run/ssi/cfs/*.disk && { setsid sleep 1000 </dev/null >/dev/null 2>&1 & echo $!; }"))
+	return func() { _, _, _ = c.Console(c.Context(), n, "kill", pid) } // its node may be off
 }
 
 // halt begins a move, and holds it at a step until resume. ended is closed when its command has returned.
 func (c sharedDisk) halt(from, to id.Node, step string) (resume func(), ended chan struct{}) {
-	c.t.Helper()
+	c.T.Helper()
 	for range 5 { // the server waits for the program for a short time only, and a slow machine misses that
 		release := c.hold(from)
 		ended = make(chan struct{})
 		go func(ctx context.Context, ended chan struct{}) {
 			defer close(ended)
-			_, err := call[struct{}](ctx, c.cluster, 1, api.MethodCFSMove, api.CFSMoveParams{Dir: "/srv/d", Node: to})
-			c.t.Logf("the command: %v", err)
-		}(c.ctx(), ended)
+			_, err := harness.Call[struct{}](ctx, c.Cluster, 1, api.MethodCFSMove, api.CFSMoveParams{Dir: "/srv/d", Node: to})
+			c.T.Logf("the command: %v", err)
+		}(c.Context(), ended)
 		reaches := func(step string) (there bool) {
-			testkit.Eventually(c.t, "the move is "+step, func() bool {
+			testkit.Eventually(c.T, "the move is "+step, func() bool {
 				select {
 				case <-ended:
 					return true
@@ -90,37 +84,37 @@ func (c sharedDisk) halt(from, to id.Node, step string) (resume func(), ended ch
 		if step == api.MoveAsked {
 			return release, ended
 		}
-		resume = c.stop(to, map[string]string{api.MoveFree: "node", api.MoveTaken: "cfs"}[step])
+		resume = c.StopDaemon(to, map[string]string{api.MoveFree: "node", api.MoveTaken: "cfs"}[step])
 		if release(); reaches(step) {
-			if has := c.bare(from); has != "" {
-				c.t.Errorf("the disk is %s, and node %d has it mounted: %s", step, from, has)
+			if has := bare(c.Cluster, from); has != "" {
+				c.T.Errorf("the disk is %s, and node %d has it mounted: %s", step, from, has)
 			}
 			return resume, ended
 		}
 		resume()
 	}
-	c.t.Fatalf("no move comes to be %s", step)
+	c.T.Fatalf("no move comes to be %s", step)
 	return nil, nil
 }
 
 // settled waits for the end of a move, and returns the one node that has the disk then, and the other.
 func (c sharedDisk) settled() (server, other id.Node) {
-	c.t.Helper()
-	testkit.Eventually(c.t, "the move ends", func() bool { return c.entry().Move.Step == "" })
+	c.T.Helper()
+	testkit.Eventually(c.T, "the move ends", func() bool { return c.entry().Move.Step == "" })
 	server = c.entry().Node
-	c.servedBy(server, 1, 2, 3)
-	if other = 5 - server; c.bare(server) == "" || c.bare(other) != "" {
-		c.t.Fatalf("node %d serves, and has %q; node %d has %q", server, c.bare(server), other, c.bare(other))
+	c.WaitServedBy(server, 1, 2, 3)
+	if other = 5 - server; bare(c.Cluster, server) == "" || bare(c.Cluster, other) != "" {
+		c.T.Fatalf("node %d serves, and has %q; node %d has %q", server, bare(c.Cluster, server), other, bare(c.Cluster, other))
 	}
 	return server, other
 }
 
 // restart starts a node that is off, with its disk.
 func (c sharedDisk) restart(n id.Node) {
-	c.t.Helper()
-	testkit.Must(c.t, c.StartNode(c.ctx(), n))
-	c.settle(3)
-	c.plug(c.device, n)
+	c.T.Helper()
+	testkit.Must(c.T, c.StartNode(c.Context(), n))
+	c.WaitSettled(3)
+	c.AttachDisk(c.device, n)
 }
 
 // TestCFSServerDeaths: at each step of a move the daemon, the role or the machine of either side dies.
@@ -132,7 +126,7 @@ func TestCFSServerDeaths(t *testing.T) {
 			if victim == "machine" {
 				working = working[:1]
 			}
-			c.tally(working...)
+			c.StartTally(working...)
 			for _, step := range []string{api.MoveAsked, api.MoveFree, api.MoveTaken} {
 				for side := range 2 {
 					from, to := c.settled()
@@ -140,26 +134,26 @@ func TestCFSServerDeaths(t *testing.T) {
 					t.Logf("from node %d to node %d, %s: node %d", from, to, step, n)
 					resume, ended := c.halt(from, to, step)
 					if victim != "machine" {
-						c.killRole(n, victim)
+						c.KillDaemon(n, victim)
 						resume()
 					} else {
-						testkit.Must(t, c.Crash(c.ctx(), n))
+						testkit.Must(t, c.Crash(c.Context(), n))
 						resume()
-						c.state(1, n, api.Down)
+						c.WaitState(1, n, api.Down)
 						if n == from && step != api.MoveAsked || n == to && step != api.MoveTaken {
-							c.tallyGoesOn(1) // the dead node cannot have the disk, so nobody waits for it
+							c.WaitTallyProgress(1) // the dead node cannot have the disk, so nobody waits for it
 						}
 						c.restart(n)
 					}
 					<-ended
 					c.settled()
-					c.tallyGoesOn(working...)
+					c.WaitTallyProgress(working...)
 				}
 			}
 			server, _ := c.settled()
-			c.tallied(working...)
-			c.user(server, "umount /srv/d")
-			c.unmounted(c.image, 1, 2, 3)
+			c.FinishTally(working...)
+			c.Script(server, "umount /srv/d")
+			unmounted(c.Cluster, c.image, 1, 2, 3)
 		})
 	}
 }
@@ -167,144 +161,144 @@ func TestCFSServerDeaths(t *testing.T) {
 // TestCFSServerRefusals: what keeps a disk from moving is told, and its server goes on.
 func TestCFSServerRefusals(t *testing.T) {
 	c := startShared(t)
-	c.tally(1, 2)
+	c.StartTally(1, 2)
 	stays := func(says string) {
 		t.Helper()
-		c.refused("/srv/d 3", says)
-		c.tallyGoesOn(1, 2)
+		refused(c.Cluster, "/srv/d 3", says)
+		c.WaitTallyProgress(1, 2)
 		if server, _ := c.settled(); server != 2 {
 			t.Fatalf("%s: node %d serves", says, server)
 		}
 	}
 	// An open that passes through to the disk keeps that; later ones do not.
-	c.user(2, "head -c 2M /dev/urandom >/srv/d/large; chmod 444 /srv/d/large; sync /srv/d/large")
+	c.Script(2, "head -c 2M /dev/urandom >/srv/d/large; chmod 444 /srv/d/large; sync /srv/d/large")
 	const reader = "exec 3</srv/d/large; echo open; until rm /run/read 2>/dev/null; do sleep 0.1; done; wc -c <&3"
 	read := func() {
 		t.Helper()
-		c.do(2, "touch", "/run/read")
-		if got := c.ends(2, "reader"); got != "open\n2097152" {
+		c.Must(2, "touch", "/run/read")
+		if got := c.WaitJob(2, "reader"); got != "open\n2097152" {
 			t.Errorf("the reader says %q", got)
 		}
 	}
-	c.behind(2, "reader", reader)
-	c.userSees(2, "cat /run/reader", "open")
+	c.StartJob(2, "reader", reader)
+	c.WaitOutput(2, "cat /run/reader", "open")
 	stays("a program may have a large read-only file of it open")
 	read()
-	c.do(2, "rm", "/run/reader")
-	c.behind(2, "reader", reader)
-	c.userSees(2, "cat /run/reader", "open")
-	c.user(1, "ssi cfs move /srv/d 3; ssi cfs move /srv/d 2")
+	c.Must(2, "rm", "/run/reader")
+	c.StartJob(2, "reader", reader)
+	c.WaitOutput(2, "cat /run/reader", "open")
+	c.Script(1, "ssi cfs move /srv/d 3; ssi cfs move /srv/d 2")
 	read()
 
 	release := c.hold(2)
 	stays("it stays with node 2: node 2: /dev/disk2 is still mounted there")
 	release()
 
-	c.do(2, "sh", "-c", "mkdir /run/again; mount /dev/disk2 /run/again")
+	c.Must(2, "sh", "-c", "mkdir /run/again; mount /dev/disk2 /run/again")
 	stays("the machine itself has /dev/disk2 mounted at /run/again")
-	c.do(2, "umount", "/run/again")
+	c.Must(2, "umount", "/run/again")
 
-	c.user(1, "echo '/dev/disk2 /srv/d ext4 defaults' >/etc/fstab")
+	c.Script(1, "echo '/dev/disk2 /srv/d ext4 defaults' >/etc/fstab")
 	stays("/etc/fstab:1 would mount the disk a second time")
-	c.user(1, ": >/etc/fstab")
+	c.Script(1, ": >/etc/fstab")
 
 	// Of a disk in use the copy would be no file system, and be refused for that.
 	copied := filepath.Join(t.TempDir(), "copy.img")
-	c.do(2, "sh", "-c", "fsfreeze -f /run/ssi/cfs/*.disk")
+	c.Must(2, "sh", "-c", "fsfreeze -f /run/ssi/cfs/*.disk")
 	err := exec.Command("cp", c.image, copied).Run()
-	c.do(2, "sh", "-c", "fsfreeze -u /run/ssi/cfs/*.disk")
+	c.Must(2, "sh", "-c", "fsfreeze -u /run/ssi/cfs/*.disk")
 	testkit.Must(t, err)
-	other := loopDevice(t, copied)
-	c.do(3, "sh", "-c", "mknod /dev/other b "+other)
+	other := harness.LoopDevice(t, copied)
+	c.Must(3, "sh", "-c", "mknod /dev/other b "+other)
 	stays("node 3: more than one device has the UUID")
-	c.do(3, "rm", "/dev/disk3")
+	c.Must(3, "rm", "/dev/disk3")
 	stays("it stays with node 2: node 3: its device with that UUID is a copy of the disk")
 	testkit.Must(t, exec.Command("debugfs", "-w", "-R", "clri <2>", copied).Run())
 	stays("it stays with node 2: node 3: mount /dev/other: ")
 
-	testkit.Must(t, c.Crash(c.ctx(), 3))
-	c.state(1, 3, api.Down)
-	c.refused("/srv/d 3", "node 3 is DOWN")
-	c.tallied(1, 2)
+	testkit.Must(t, c.Crash(c.Context(), 3))
+	c.WaitState(1, 3, api.Down)
+	refused(c.Cluster, "/srv/d 3", "node 3 is DOWN")
+	c.FinishTally(1, 2)
 }
 
 // TestCFSServerRestarts: a disk that has moved stays where it is when machines start anew, whatever fstab says, and can
 // be taken from a server that is gone for good.
 func TestCFSServerRestarts(t *testing.T) {
 	c := startShared(t)
-	c.user(1, "echo '/dev/disk2 /srv/d ext4 x-ssi.node=2' >/etc/fstab")
-	c.tally(1)
-	c.user(1, "ssi cfs move /srv/d 3")
+	c.Script(1, "echo '/dev/disk2 /srv/d ext4 x-ssi.node=2' >/etc/fstab")
+	c.StartTally(1)
+	c.Script(1, "ssi cfs move /srv/d 3")
 	for _, n := range []id.Node{2, 3} {
-		c.reboot(n)
+		c.Reboot(n)
 		if n == 3 {
-			c.says(1, "ssi status", "/srv/d: it does not see the disk")
+			c.WaitMatch(1, "ssi status", "/srv/d: it does not see the disk")
 		}
-		c.plug(c.device, n)
+		c.AttachDisk(c.device, n)
 		if server, _ := c.settled(); server != 3 {
 			t.Fatalf("node %d serves after node %d has started", server, n)
 		}
-		c.userSees(2, "ls /run/ssi", "fstab-mounted")
-		c.tallyGoesOn(1)
+		c.WaitOutput(2, "ls /run/ssi", "fstab-mounted")
+		c.WaitTallyProgress(1)
 	}
 
 	// A server that has lost its way to the disk passes it on.
-	c.reboot(3)
-	c.userSees(3, "findmnt -no FSTYPE /srv/d", api.KindCFS)
-	c.user(1, "ssi cfs move /srv/d 2")
-	c.tallyGoesOn(1)
+	c.Reboot(3)
+	c.WaitOutput(3, "findmnt -no FSTYPE /srv/d", api.KindCFS)
+	c.Script(1, "ssi cfs move /srv/d 2")
+	c.WaitTallyProgress(1)
 
-	c.plug(c.device, 3)
-	testkit.Must(t, c.Crash(c.ctx(), 2))
-	c.state(1, 2, api.Down)
-	c.refused("/srv/d 3", "its server, node 2, is DOWN and may still have it mounted")
-	c.user(1, "ssi cfs move --force /srv/d 3")
-	c.tallyGoesOn(1)
+	c.AttachDisk(c.device, 3)
+	testkit.Must(t, c.Crash(c.Context(), 2))
+	c.WaitState(1, 2, api.Down)
+	refused(c.Cluster, "/srv/d 3", "its server, node 2, is DOWN and may still have it mounted")
+	c.Script(1, "ssi cfs move --force /srv/d 3")
+	c.WaitTallyProgress(1)
 	c.restart(2)
 	c.settled()
-	c.tallied(1)
+	c.FinishTally(1)
 
 	// Its name is free again afterwards.
-	c.user(3, "umount /srv/d")
-	c.unmounted(c.image, 1, 2, 3)
-	c.mountShared("rw")
-	c.user(3, "test -s /srv/d/tally")
+	c.Script(3, "umount /srv/d")
+	unmounted(c.Cluster, c.image, 1, 2, 3)
+	c.MountShared("rw")
+	c.Script(3, "test -s /srv/d/tally")
 }
 
 // TestCFSServerKinds: SQLite writes from three nodes while the server moves to and fro, on each kind of file system.
 func TestCFSServerKinds(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	for _, kind := range []string{"ext4", "xfs", "btrfs"} {
 		t.Run(kind, func(t *testing.T) {
 			image := filepath.Join(t.TempDir(), "disk.img")
 			testkit.Must(t, os.WriteFile(image, nil, 0o600))
 			testkit.Must(t, os.Truncate(image, 512<<20))
 			testkit.Must(t, exec.Command(testkit.Program(t, "mkfs."+kind), "-q", image).Run())
-			device := loopDevice(t, image)
-			c := startCFS(t, 3)
-			c.plug(device, 2, 3)
-			c.mountShared("nodev")
-			options := c.bare(2)
+			device := harness.LoopDevice(t, image)
+			c := harness.StartCFS(t, 3)
+			c.AttachDisk(device, 2, 3)
+			c.MountShared("nodev")
+			options := bare(c, 2)
 			const sql = "sqlite3 -bail -cmd '.timeout 60000' /srv/d/db "
-			c.user(1, sql+"'pragma journal_mode=wal; create table t(who, i, more); create index x on t(i, who)'")
+			c.Script(1, sql+"'pragma journal_mode=wal; create table t(who, i, more); create index x on t(i, who)'")
 			nodes := []id.Node{1, 2, 3}
 			for _, n := range nodes {
-				c.behind(n, "sql", fmt.Sprintf(`i=0; until [ -e /run/enough ]; do i=$((i+1)); echo $i >/run/rows
+				c.StartJob(n, "sql", fmt.Sprintf(`i=0; until [ -e /run/enough ]; do i=$((i+1)); echo $i >/run/rows
 echo "insert into t values(%d, $i, randomblob(900));"; sleep 0.1; done | %s; cat /run/rows`, n, sql))
 			}
 			for i := range 10 {
-				c.userSees(1, sql+"'select count(*) > "+c.user(1, sql+"'select count(*) from t'")+" from t'", "1")
-				c.user(1, fmt.Sprint("ssi cfs move /srv/d ", 3-i%2))
+				c.WaitOutput(1, sql+"'select count(*) > "+c.Script(1, sql+"'select count(*) from t'")+" from t'", "1")
+				c.Script(1, fmt.Sprint("ssi cfs move /srv/d ", 3-i%2))
 			}
 			want := "ok"
 			for _, n := range nodes {
-				c.do(n, "touch", "/run/enough")
-				want += fmt.Sprintf("\n%d|%s", n, c.ends(n, "sql"))
+				c.Must(n, "touch", "/run/enough")
+				want += fmt.Sprintf("\n%d|%s", n, c.WaitJob(n, "sql"))
 			}
-			if got := c.user(1, sql+"'pragma integrity_check; select who, count(*) from t group by who'"); got != want {
+			if got := c.Script(1, sql+"'pragma integrity_check; select who, count(*) from t group by who'"); got != want {
 				t.Errorf("%q, want %q", got, want)
 			}
-			if now := c.bare(2); now != options {
+			if now := bare(c, 2); now != options {
 				t.Errorf("it was mounted as %q, and is as %q", options, now)
 			}
 		})
@@ -334,9 +328,9 @@ func TestCFSServerPause(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-cfs-move` runs it")
 	}
-	device := loopDevice(t, emptyDisk(t).Path)
-	c := startCFS(t, 3)
-	c.plug(device, 2, 3)
-	c.mountShared("rw")
-	t.Log("\n" + c.user(1, pausing))
+	device := harness.LoopDevice(t, harness.EmptyDisk(t).Path)
+	c := harness.StartCFS(t, 3)
+	c.AttachDisk(device, 2, 3)
+	c.MountShared("rw")
+	t.Log("\n" + c.Script(1, pausing))
 }

@@ -1,17 +1,21 @@
-package test
+package storage_test
 
-import "testing"
+import (
+	"testing"
+
+	"ssi/test/harness"
+)
 
 // TestCFSDiskSwapped: a disk is served that was mounted in the place of another before the nodes had let go of that.
 func TestCFSDiskSwapped(t *testing.T) {
-	askedForCFS(t)
-	image := emptyDisk(t).Path
-	former, next := loopDevice(t, image), loopDevice(t, emptyDisk(t).Path)
-	c := startCFS(t, 3)
-	c.plug(former, 2)
-	c.mountShared("rw")
-	c.plug(next, 2)
-	c.user(2, "umount /srv/d; mount /dev/disk2 /srv/d; echo next >/srv/d/file")
+	harness.NeedLongCFS(t)
+	image := harness.EmptyDisk(t).Path
+	former, next := harness.LoopDevice(t, image), harness.LoopDevice(t, harness.EmptyDisk(t).Path)
+	c := harness.StartCFS(t, 3)
+	c.AttachDisk(former, 2)
+	c.MountShared("rw")
+	c.AttachDisk(next, 2)
+	c.Script(2, "umount /srv/d; mount /dev/disk2 /srv/d; echo next >/srv/d/file")
 	checkImage(t, image)
-	c.userSees(1, "cat /srv/d/file", "next")
+	c.WaitOutput(1, "cat /srv/d/file", "next")
 }

@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // database is a service that clients write to while nodes die.
@@ -53,13 +54,13 @@ func TestDatabases(t *testing.T) {
 	if err != nil {
 		t.Skip("skipped: `make test-packages` kills 100 nodes, which takes half an hour")
 	}
-	c := startServices(t, 3, vmtest.Services, func(root string) {
+	c := harness.StartServices(t, 3, vmtest.Services, func(root string) {
 		testkit.Must(t, vmtest.Fetch(t.Context(), root, "redis-server postgresql"))
 	}, func(o *lab.Options) { o.Disk = 2 << 30 })
-	c.started(3)
+	c.WaitSystemd(3)
 	all := databases()
 	for _, d := range all {
-		if got := c.login(1, "", "sh", "-c", "export DEBIAN_FRONTEND=noninteractive; "+d.setup); got.status != 0 {
+		if got := c.RunLogin(1, "", "sh", "-c", "export DEBIAN_FRONTEND=noninteractive; "+d.setup); got.Status != 0 {
 			t.Fatalf("%s: %+v", d.name, got)
 		}
 	}
@@ -77,19 +78,19 @@ func TestDatabases(t *testing.T) {
 		n := id.Node(rng.IntN(3) + 1)
 		before := all[0].count() + all[1].count()
 		down.set(n)
-		testkit.Must(t, c.Crash(c.ctx(), n))
+		testkit.Must(t, c.Crash(c.Context(), n))
 		other := n%3 + 1
-		c.state(other, n, api.Down)
+		c.WaitState(other, n, api.Down)
 		for _, d := range all {
 			had := d.count()
 			testkit.Eventually(t, d.name+" answers again", func() bool { return d.count() > had })
 		}
-		testkit.Must(t, c.StartNode(c.ctx(), n))
-		c.whole(first(3))
+		testkit.Must(t, c.StartNode(c.Context(), n))
+		c.WaitServing(harness.FirstNodes(3))
 		down.set(0)
 		for _, d := range all {
 			runs := fmt.Sprintf("onall --no-prefix sh -c 'ssi services pgrep -x %s >/dev/null && clusternode_num; true'", d.program)
-			if got := strings.Fields(c.login(1, "", "sh", "-c", runs).stdout); len(got) != 1 {
+			if got := strings.Fields(c.RunLogin(1, "", "sh", "-c", runs).Stdout); len(got) != 1 {
 				t.Errorf("%s runs on nodes %v", d.name, got)
 			}
 		}
@@ -99,7 +100,7 @@ func TestDatabases(t *testing.T) {
 	clients.Wait()
 	for _, d := range all {
 		var have []int
-		for _, word := range strings.Fields(c.login(1, "", "sh", "-c", d.all).stdout) {
+		for _, word := range strings.Fields(c.RunLogin(1, "", "sh", "-c", d.all).Stdout) {
 			n, err := strconv.Atoi(word)
 			testkit.Must(t, err)
 			have = append(have, n)
@@ -149,7 +150,7 @@ func (d *database) count() int {
 }
 
 // load writes one number after the other, and notes what was acknowledged.
-func (d *database) load(ctx context.Context, c *cluster, down *nodesDown) {
+func (d *database) load(ctx context.Context, c *harness.Cluster, down *nodesDown) {
 	for n := 1; ctx.Err() == nil; n++ {
 		write, cancel := context.WithTimeout(ctx, 5*time.Second)
 		out, status, err := c.Console(write, down.client(), "sh", "-c", fmt.Sprintf(d.write, n))

@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"cmp"

@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"cmp"
@@ -17,6 +17,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // A faultRecorder receives the events of all workers. It runs in the test process and listens on a Unix socket in each
@@ -74,7 +75,7 @@ func newFaultRecorder(t *testing.T, workloads []string, trace io.Writer) *faultR
 			r.workers = append(r.workers, name+"/read", name+"/write")
 		}
 	}
-	for _, n := range first(faultNodes) {
+	for _, n := range harness.FirstNodes(faultNodes) {
 		for _, name := range r.workers {
 			r.states[nodeWorker{n, name}] = &workerState{}
 		}

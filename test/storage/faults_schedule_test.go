@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"fmt"
@@ -27,12 +27,12 @@ func (c *faultRun) faultKinds(pattern *regexp.Regexp) []faultKind {
 	for _, signal := range []string{"STOP", "KILL"} {
 		for daemon := range strings.SplitSeq(faultDaemons, "|") {
 			kinds = append(kinds, faultKind{strings.ToLower(signal) + "-" + daemon, func(n, _ id.Node) error {
-				c.tells(n, fmt.Sprintf("pkill -%s -P 1 -xf 'ssi %s' && echo sent", signal, daemon), "sent")
+				c.WaitConsoleOutput(n, fmt.Sprintf("pkill -%s -P 1 -xf 'ssi %s' && echo sent", signal, daemon), "sent")
 				return nil
 			}})
 		}
 	}
-	isolate := func(n, _ id.Node) error { return c.Loss(c.ctx(), n, 0, 1) }
+	isolate := func(n, _ id.Node) error { return c.Loss(c.Context(), n, 0, 1) }
 	crash := func(n, _ id.Node) error {
 		if port := c.ports[n]; port != nil {
 			port.Cut()
@@ -40,7 +40,7 @@ func (c *faultRun) faultKinds(pattern *regexp.Regexp) []faultKind {
 		if c.machine(n).State == lab.Off {
 			return nil
 		}
-		return c.Crash(c.ctx(), n)
+		return c.Crash(c.Context(), n)
 	}
 	everywhere := func(inject func(n, peer id.Node) error) func(n, peer id.Node) error {
 		return func(n, peer id.Node) error {
@@ -53,12 +53,12 @@ func (c *faultRun) faultKinds(pattern *regexp.Regexp) []faultKind {
 		}
 	}
 	kinds = append(kinds, []faultKind{
-		{"loss", func(n, _ id.Node) error { return c.Loss(c.ctx(), n, 0, 0.2) }},
-		{"cut-one-way", func(n, peer id.Node) error { return c.Cut(c.ctx(), n, peer, true) }},
-		{"cut-link", func(n, peer id.Node) error { return c.Cut(c.ctx(), n, peer, false) }},
+		{"loss", func(n, _ id.Node) error { return c.Loss(c.Context(), n, 0, 0.2) }},
+		{"cut-one-way", func(n, peer id.Node) error { return c.Cut(c.Context(), n, peer, true) }},
+		{"cut-link", func(n, peer id.Node) error { return c.Cut(c.Context(), n, peer, false) }},
 		{"cut-node", isolate},
 		{"cut-all", everywhere(isolate)},
-		{"pause", func(n, _ id.Node) error { return c.Pause(c.ctx(), n) }},
+		{"pause", func(n, _ id.Node) error { return c.Pause(c.Context(), n) }},
 		{"crash", crash},
 		{"blackout", everywhere(crash)},
 	}...)
@@ -68,7 +68,7 @@ func (c *faultRun) faultKinds(pattern *regexp.Regexp) []faultKind {
 // fillDisk allocates all free blocks of the shared disk from node n.
 func (c *faultRun) fillDisk(n id.Node) error {
 	c.diskFull = true
-	out, _, err := c.Exec(c.ctx(), n, "sh", "-c", `cd /srv/d; : >filler
+	out, _, err := c.Exec(c.Context(), n, "sh", "-c", `cd /srv/d; : >filler
 		for size in 64M 4M 256K 16K 4K; do while fallocate -o $(stat -c %s filler) -l $size filler; do :; done; done`)
 	if err == nil && !strings.Contains(string(out), "No space left") {
 		return fmt.Errorf("the disk did not fill up: %s", out)
@@ -97,7 +97,7 @@ func (s *faultSchedule) injectNext(c *faultRun) {
 		nodes := s.random.Perm(faultNodes)
 		n, peer := id.Node(nodes[0]+1), id.Node(nodes[1]+1)
 		c.logf("%s: node %d, peer %d", s.kinds[i].name, n, peer)
-		testkit.Must(c.t, s.kinds[i].inject(n, peer))
+		testkit.Must(c.T, s.kinds[i].inject(n, peer))
 	}
 	// Most faults end shortly before or after a node's lease of 3 s. Some outlast the 45 s until an expulsion.
 	duration := s.between(time.Second, 9*time.Second)

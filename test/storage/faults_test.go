@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"cmp"
@@ -17,6 +17,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 const (
@@ -71,19 +72,19 @@ func startFaultRun(t *testing.T) *faultRun {
 	t.Logf("SSI_TEST_SEED=%d", seed)
 	c := &faultRun{seed: seed, boots: map[id.Node]int{}, stopListening: map[id.Node]func(){}}
 	c.reservedDisk = startReserved(t, "512M", func(o *lab.Options) { o.Seed, o.Former = seed, os.Getenv("SSI_TEST_BINARY") })
-	c.mountShared("rw")
+	c.MountShared("rw")
 	c.heldBy(2)
-	c.user(1, "mkdir /srv/faults")
-	c.bring("faults/supervisor.py", "faults/workloads.py")
-	c.user(1, faultSupervisor+" setup; find /srv/faults /srv/d -exec sync /srv {} +")
+	c.Script(1, "mkdir /srv/faults")
+	c.Install("faults/supervisor.py", "faults/workloads.py")
+	c.Script(1, faultSupervisor+" setup; find /srv/faults /srv/d -exec sync /srv {} +")
 
 	logs := cmp.Or(os.Getenv("SSI_TEST_LOGS"), t.TempDir())
 	testkit.Must(t, os.MkdirAll(logs, 0o755))
-	trace := file(t, logs+"/events", "")
+	trace := harness.CreateFile(t, logs+"/events", "")
 	t.Cleanup(func() {
 		testkit.Must(t, trace.Close())
 		for n := 1; n <= faultNodes; n++ {
-			testkit.WriteFile(t, fmt.Sprint(logs, "/node", n), c.console(n), 0o644)
+			testkit.WriteFile(t, fmt.Sprint(logs, "/node", n), c.ConsoleLog(n), 0o644)
 		}
 	})
 	c.recorder = newFaultRecorder(t, strings.Split(cmp.Or(os.Getenv("SSI_TEST_WORKLOADS"), faultWorkloads), ","), trace)
@@ -91,21 +92,21 @@ func startFaultRun(t *testing.T) *faultRun {
 }
 
 func (c *faultRun) logf(format string, args ...any) {
-	c.t.Helper()
+	c.T.Helper()
 	line := faultClock() + " " + fmt.Sprintf(format, args...)
-	c.t.Log(line)
+	c.T.Log(line)
 	fmt.Fprintln(c.recorder.trace, line)
 }
 
 func (c *faultRun) machine(n id.Node) lab.NodeStatus {
-	status, err := c.Status(c.ctx())
-	testkit.Must(c.t, err)
+	status, err := c.Status(c.Context())
+	testkit.Must(c.T, err)
 	return status.Nodes[n-1]
 }
 
 // attempt runs a script as a user of a node that may not have recovered yet, and reports whether it succeeded.
 func (c *faultRun) attempt(n id.Node, script string) bool {
-	ctx, cancel := context.WithTimeout(c.t.Context(), 5*time.Second)
+	ctx, cancel := context.WithTimeout(c.T.Context(), 5*time.Second)
 	defer cancel()
 	out, status, err := c.Exec(ctx, n, "sh", "-ec", script)
 	fmt.Fprintf(c.recorder.trace, "%s node %d ran %q: status %d, %q, %v\n", faultClock(), n, script, status, out, err)
@@ -115,10 +116,10 @@ func (c *faultRun) attempt(n id.Node, script string) bool {
 // repair ends all faults, and waits until every worker of every node has completed a new operation.
 func (c *faultRun) repair() {
 	c.logf("repair")
-	testkit.Must(c.t, c.Heal(c.ctx(), 0, 0))
-	for _, n := range first(faultNodes) {
+	testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
+	for _, n := range harness.FirstNodes(faultNodes) {
 		c.revive(n)
-		c.try(n, "pkill", "-CONT", "-P", "1", "-xf", "ssi ("+faultDaemons+")")
+		c.Try(n, "pkill", "-CONT", "-P", "1", "-xf", "ssi ("+faultDaemons+")")
 	}
 	var since int
 	c.recorder.with(func() { since = c.recorder.lastID })
@@ -131,7 +132,7 @@ func (c *faultRun) repair() {
 		}
 		if time.Since(start) > testkit.Patience {
 			c.logStatus()
-			c.t.Fatalf("%s no progress (all nodes ready: %v): %v", faultClock(), ready, stalled)
+			c.T.Fatalf("%s no progress (all nodes ready: %v): %v", faultClock(), ready, stalled)
 		}
 	}
 }
@@ -139,9 +140,9 @@ func (c *faultRun) repair() {
 // revive resumes or starts a node. After each boot it gives the node its disk and the recorder's socket.
 func (c *faultRun) revive(n id.Node) {
 	if state := c.machine(n).State; state == lab.Paused {
-		testkit.Must(c.t, c.Resume(c.ctx(), n))
+		testkit.Must(c.T, c.Resume(c.Context(), n))
 	} else if state == lab.Off {
-		testkit.Must(c.t, c.StartNode(c.ctx(), n))
+		testkit.Must(c.T, c.StartNode(c.Context(), n))
 	}
 	m := c.machine(n)
 	if m.State != lab.On || m.Boots == c.boots[n] {
@@ -154,17 +155,17 @@ func (c *faultRun) revive(n id.Node) {
 			c.connect(n)
 		}
 	}
-	root, err := c.Root(c.ctx(), n)
-	testkit.Must(c.t, err)
+	root, err := c.Root(c.Context(), n)
+	testkit.Must(c.T, err)
 	c.boots[n], c.stopListening[n] = m.Boots, c.recorder.listen(n, root)
 }
 
 // restoreWorkers does what an operator would after a fault: it frees disk space, replaces lost shared memory and starts
 // programs. It reports whether all nodes are UP and the disk has room.
 func (c *faultRun) restoreWorkers() bool {
-	for _, n := range first(faultNodes) {
+	for _, n := range harness.FirstNodes(faultNodes) {
 		c.revive(n)
-		s, err := call[api.ClusterStatus](c.ctx(), c.cluster, n, api.MethodClusterStatus, api.StatusParams{})
+		s, err := harness.Call[api.ClusterStatus](c.Context(), c.Cluster, n, api.MethodClusterStatus, api.StatusParams{})
 		if self, _ := s.Find(n); err != nil || !s.Serving || self.State != api.Up {
 			return false
 		}
@@ -175,7 +176,7 @@ func (c *faultRun) restoreWorkers() bool {
 	var silent []id.Node
 	r.with(func() {
 		shm = r.shm
-		silent = slices.DeleteFunc(first(faultNodes), func(n id.Node) bool { return time.Since(r.polls[n]) < 2*time.Second })
+		silent = slices.DeleteFunc(harness.FirstNodes(faultNodes), func(n id.Node) bool { return time.Since(r.polls[n]) < 2*time.Second })
 	})
 	if shm == "" {
 		c.shmObjects++
@@ -192,12 +193,12 @@ func (c *faultRun) restoreWorkers() bool {
 
 // logStatus logs what helps to explain a stall, and makes the daemons dump their goroutines to the logs of the nodes.
 func (c *faultRun) logStatus() {
-	for _, n := range first(faultNodes) {
-		out, _, err := c.Console(c.ctx(), n, "timeout", "-sKILL", "20", "sh", "-c",
+	for _, n := range harness.FirstNodes(faultNodes) {
+		out, _, err := c.Console(c.Context(), n, "timeout", "-sKILL", "20", "sh", "-c",
 			"tail -5 /run/faults.log; ps -eLo pid,stat,wchan:30,comm | uniq | grep -Ev 'futex.*ssi|poll|sleep'; ssi status; ssi cfs status")
-		c.t.Logf("node %d (%v):\n%s", n, err, out)
+		c.T.Logf("node %d (%v):\n%s", n, err, out)
 	}
-	for _, n := range first(faultNodes) {
-		c.try(n, "sh", "-c", `for daemon in node iod cfs; do pkill -ABRT -P 1 -xf "ssi $daemon"; sleep 0.5; done`)
+	for _, n := range harness.FirstNodes(faultNodes) {
+		c.Try(n, "sh", "-c", `for daemon in node iod cfs; do pkill -ABRT -P 1 -xf "ssi $daemon"; sleep 0.5; done`)
 	}
 }

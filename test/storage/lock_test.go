@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"fmt"
@@ -8,30 +8,31 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // namedLocks: `ssi lock` excludes programs of all nodes and users, as flock(1) does on one machine.
-func namedLocks(c *cluster) {
-	c.userSees(2, "ssi lock -n a echo free", "free")
-	c.stock(nil, `cd /srv; echo 0 >count; for n in 1 2 3; do
+func namedLocks(c *harness.Cluster) {
+	c.WaitOutput(2, "ssi lock -n a echo free", "free")
+	c.Expect(nil, `cd /srv; echo 0 >count; for n in 1 2 3; do
 onnode -n $n sh -c 'for i in $(seq 5); do ssi lock "a name" sh -c "n=\$(cat count); sleep 0.01; echo \$((n+1)) >count"; done' &
 done; wait; cat count`, "^15\n$")
 	const nobody = "setpriv --reuid=65534 "
-	c.stock(nil, "ssi lock -s a onnode 2 "+nobody+"ssi lock -sn a onnode 3 ssi lock -n b -- echo -n all", "^all$")
+	c.Expect(nil, "ssi lock -s a onnode 2 "+nobody+"ssi lock -sn a onnode 3 ssi lock -n b -- echo -n all", "^all$")
 	for _, args := range []string{"a onnode 2 ssi lock -n", "-s a onnode 2 " + nobody + "ssi lock -w 0", "a onnode 3 ssi lock -s -w 50ms"} {
-		c.stockFails(nil, "ssi lock "+args+" a echo twice", 75, "^$", `^lock: "a": another process has it`+"\n$")
+		c.ExpectStatus(nil, "ssi lock "+args+" a echo twice", 75, "^$", `^lock: "a": another process has it`+"\n$")
 	}
-	c.stockFails(nil, "ssi lock a sh -c 'exit 3'", 3, "^$", "^$")
-	c.stockFails(nil, "ssi lock a sh -c 'kill -9 $$'", 137, "^$", "^$")
-	c.stockFails(nil, "ssi lock a no-such-program", 127, "^$", "^[^\n]*no-such-program[^\n]*\n$")
+	c.ExpectStatus(nil, "ssi lock a sh -c 'exit 3'", 3, "^$", "^$")
+	c.ExpectStatus(nil, "ssi lock a sh -c 'kill -9 $$'", 137, "^$", "^$")
+	c.ExpectStatus(nil, "ssi lock a no-such-program", 127, "^$", "^[^\n]*no-such-program[^\n]*\n$")
 	for _, args := range []string{"a", "a --", "'' true", "-w -1s a true", "-w soon a true", "-n -w 1s a true"} {
-		c.stockFails(nil, "ssi lock "+args, 2, "^$", "^lock: ")
+		c.ExpectStatus(nil, "ssi lock "+args, 2, "^$", "^lock: ")
 	}
-	c.fails(1, 1, []string{"locks need a root that all nodes share"}, "ssi", "lock", "a", "true") // beneath CFS
+	c.MustFail(1, 1, []string{"locks need a root that all nodes share"}, "ssi", "lock", "a", "true") // beneath CFS
 
-	c.behind(3, "holder", "ssi lock held sh -c 'kill -9 $PPID; echo alone; exec sleep 1000'")
-	c.userSees(3, "cat /run/holder", "alone")
-	c.stockFails(nil, "ssi lock -n held true", 75, "^$", "has it")
+	c.StartJob(3, "holder", "ssi lock held sh -c 'kill -9 $PPID; echo alone; exec sleep 1000'")
+	c.WaitOutput(3, "cat /run/holder", "alone")
+	c.ExpectStatus(nil, "ssi lock -n held true", 75, "^$", "has it")
 }
 
 // turns takes a lock of ssi or of etcd again and again, and prints when it has got it and when it lets go. The messages
@@ -81,17 +82,17 @@ func TestLockTimes(t *testing.T) {
 		t.Skip("skipped: it measures; `make bench-takeover` runs it")
 	}
 	etcd := testkit.Program(t, "etcd")
-	c := startCFS(t, 4)
+	c := harness.StartCFS(t, 4)
 	peer := func(n id.Node) string { return "http://" + lab.Addr(n) + ":2380" }
 	for n := id.Node(1); n <= 3; n++ {
-		c.behind(n, "etcd", fmt.Sprintf("mkdir /run/e; mount -t tmpfs e /run/e; exec %s --name %d --data-dir /run/e/data "+
+		c.StartJob(n, "etcd", fmt.Sprintf("mkdir /run/e; mount -t tmpfs e /run/e; exec %s --name %d --data-dir /run/e/data "+
 			"--listen-peer-urls %s --initial-advertise-peer-urls %[3]s --initial-cluster 1=%s,2=%s,3=%s",
 			etcd, n, peer(n), peer(1), peer(2), peer(3)))
 	}
 	for n := id.Node(2); n <= 3; n++ {
-		c.userSees(n, "ssi lock -n a etcdctl lock a echo free", "free")
+		c.WaitOutput(n, "ssi lock -n a etcdctl lock a echo free", "free")
 	}
-	t.Log("\n" + c.user(1, handOffs))
+	t.Log("\n" + c.Script(1, handOffs))
 	t.Log("from the first transition of a dead node until the next command runs with its lock:",
-		c.stalls("ssi lock a sh -c 'echo holds; exec sleep 1000'", "ssi lock a date -u +%FT%T.%NZ"))
+		c.MeasureStalls("ssi lock a sh -c 'echo holds; exec sleep 1000'", "ssi lock a date -u +%FT%T.%NZ"))
 }

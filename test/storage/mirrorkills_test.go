@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"bytes"
@@ -12,6 +12,7 @@ import (
 
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // longestInPerl is longestWrite for machines without Python.
@@ -39,49 +40,49 @@ t=${EPOCHREALTIME/./}; eval "$1"; echo $(((${EPOCHREALTIME/./}-t)/1000))
 func TestMachinesMirrorKills(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := startMirrored(t, site{files: map[string]string{"usr/local/bin/longest": longestInPerl, "usr/local/bin/timed": timed,
+	m := startMirrored(t, harness.Site{Files: map[string]string{"usr/local/bin/longest": longestInPerl, "usr/local/bin/timed": timed,
 		"usr/local/bin/count": syncedCounting}}, 24<<20, cmp.Or(os.Getenv("SSI_TEST_PROFILE"), "wan"))
 	bench := os.Getenv("SSI_BENCH") != ""
 	if bench {
 		m.measureWrites()
 	}
-	m.formatMirror(2)
+	formatMirror(m.Machines, 2)
 	m.whole(2)
-	m.behind(1, "counted", "count first")
-	m.behind(1, "written", "perl /usr/local/bin/longest")
+	behind(m.Machines, 1, "counted", "count first")
+	behind(m.Machines, 1, "written", "perl /usr/local/bin/longest")
 	pause := func(what string, happen func()) {
 		const ask = "touch /run/ask; while [ -e /run/ask -a ! -s /run/written ]; do sleep 0.5; done; ! grep . /run/written && cat /run/longest"
-		m.number(ask)
+		m.Number(ask)
 		happen()
-		if ms := m.number(ask); bench {
+		if ms := m.Number(ask); bench {
 			t.Logf("%s: a write has waited %.0f ms", what, ms)
 		}
 	}
 	for _, to := range []string{"3", "2"} {
-		pause("a move", func() { m.run(m.first, "ssi cfs move /srv/d "+to) })
+		pause("a move", func() { m.Must(m.First, "ssi cfs move /srv/d "+to) })
 	}
 	server := 2
 	for range killsAskedFor(t) {
 		m.whole(server)
 		pause("a power cut", func() {
-			m.run(m.first, fmt.Sprintf("sleep %.3f", rand.Float64()))
+			m.Must(m.First, fmt.Sprintf("sleep %.3f", rand.Float64()))
 			m.servers[server].Cut()
 		})
-		m.grows(1, "/run/first.synced")
+		grows(m.Machines, 1, "/run/first.synced")
 		m.servers[server].Start()
 		server = 5 - server
 	}
 	m.whole(server)
 	pause("a shutdown", func() {
-		m.first.Run(fmt.Sprintf("ssi onnode %d ssi poweroff", server))
+		m.First.Run(fmt.Sprintf("ssi onnode %d ssi poweroff", server))
 		m.servers[server].Off()
 	})
 	m.servers[server].Start()
-	m.run(m.first, "touch /run/enough")
-	m.until(m.first, "cat /run/counted", "status 0")
-	m.until(m.first, "cat /run/written", "status 0")
+	m.Must(m.First, "touch /run/enough")
+	m.WaitOutput(m.First, "cat /run/counted", "status 0")
+	m.WaitOutput(m.First, "cat /run/written", "status 0")
 	m.checkLegs(5 - server)
-	want, err := exec.Command("seq", fmt.Sprintf("%.0f", m.number("wc -l </run/first.synced"))).Output()
+	want, err := exec.Command("seq", fmt.Sprintf("%.0f", m.Number("wc -l </run/first.synced"))).Output()
 	testkit.Must(t, err)
 	if got, err := exec.Command("debugfs", "-R", "cat /first", m.legs[2]).Output(); !bytes.Equal(got, want) {
 		t.Errorf("the disks have %q, %v; want %q", got, err, want)
@@ -90,15 +91,15 @@ func TestMachinesMirrorKills(t *testing.T) {
 
 // measureWrites overwrites the mirror.
 func (m mirrored) measureWrites() {
-	m.t.Helper()
-	m.behind(3, "sink", "busybox nc -ll -p 5000 -e dd of=/dev/null bs=1M status=none")
+	m.T.Helper()
+	behind(m.Machines, 3, "sink", "busybox nc -ll -p 5000 -e dd of=/dev/null bs=1M status=none")
 	for _, way := range [][2]string{{"the disk", "of=/dev/vdb oflag=direct conv=fsync"},
-		{"the mirror", "of=/dev/drbd100 oflag=direct conv=fsync"}, {"the link", "| busybox nc " + m.inTunnel(3) + " 5000"}} {
+		{"the mirror", "of=/dev/drbd100 oflag=direct conv=fsync"}, {"the link", "| busybox nc " + inTunnel(m.Machines, 3) + " 5000"}} {
 		var took []float64
 		for range 3 {
-			took = append(took, m.number("ssi onnode 2 timed 'dd if=/dev/zero bs=4M count=4 status=none "+way[1]+"'"))
+			took = append(took, m.Number("ssi onnode 2 timed 'dd if=/dev/zero bs=4M count=4 status=none "+way[1]+"'"))
 		}
 		slices.Sort(took)
-		m.t.Logf("16 MiB to %s: %v ms, median %.1f MiB/s", way[0], took, 16e3/took[1])
+		m.T.Logf("16 MiB to %s: %v ms, median %.1f MiB/s", way[0], took, 16e3/took[1])
 	}
 }

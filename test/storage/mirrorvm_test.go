@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"fmt"
@@ -15,11 +15,12 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // mirrored is machines of which nodes 2 and 3 live in the root of the first, and have a mirror for /srv/d.
 type mirrored struct {
-	*machines
+	*harness.Machines
 	servers map[int]*vmtest.Machine
 	legs    map[int]string // images
 	size    int64          // of each
@@ -33,11 +34,11 @@ until [ -e /run/enough ]; do
 done
 `
 
-func withMirror(t *testing.T, s site, servers, device string) site {
+func withMirror(t *testing.T, s harness.Site, servers, device string) harness.Site {
 	t.Helper()
 	testkit.Program(t, drbd.Setup)
-	s.direct, s.root, s.more = true, config.RootCFS, "drbd-utils"
-	s.prepare = func(root string) error {
+	s.Direct, s.Root, s.ExtraPackages = true, config.RootCFS, "drbd-utils"
+	s.Prepare = func(root string) error {
 		path := filepath.Join(root, config.Path)
 		text, err := os.ReadFile(path)
 		if err != nil {
@@ -49,89 +50,81 @@ func withMirror(t *testing.T, s site, servers, device string) site {
 	return s
 }
 
-func blankImage(t *testing.T, size int64) string {
-	t.Helper()
-	path := filepath.Join(t.TempDir(), "leg.img")
-	testkit.Must(t, os.WriteFile(path, nil, 0o600))
-	testkit.Must(t, os.Truncate(path, size))
-	return path
-}
-
 // startMirrored returns when the mirror is in sync. Each server has a spare disk, too.
-func startMirrored(t *testing.T, s site, size int64, profile string) mirrored {
+func startMirrored(t *testing.T, s harness.Site, size int64, profile string) mirrored {
 	t.Helper()
-	s.count, s.voters = 3, 3
-	m := mirrored{newMachinesOf(t, withMirror(t, s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size}
-	m.run(m.first, "ssi cluster init --name vm --node 1 --profile "+profile)
-	m.until(m.first, "test -e "+api.RootMark+" && echo rooted", "rooted")
-	m.first.Type("exit") // this login is older than the cluster
-	m.logIn(m.first)
+	s.Count, s.Voters = 3, 3
+	m := mirrored{harness.StartSite(t, withMirror(t, s, "2, 3", "/dev/vda")), map[int]*vmtest.Machine{}, map[int]string{}, size}
+	m.Must(m.First, "ssi cluster init --name vm --node 1 --profile "+profile)
+	m.WaitOutput(m.First, "test -e "+api.RootMark+" && echo rooted", "rooted")
+	m.First.Type("exit") // this login is older than the cluster
+	m.LogIn(m.First)
 	for n := 2; n <= 3; n++ {
-		m.legs[n] = blankImage(t, size)
-		m.servers[n] = m.directNode(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}, {Path: blankImage(t, size)}} })
+		m.legs[n] = harness.BlankImage(t, size)
+		m.servers[n] = m.DirectNode(n, func(s *vm.Spec) { s.Disks = []vm.Disk{{Path: m.legs[n]}, {Path: harness.BlankImage(t, size)}} })
 		m.servers[n].Start()
 	}
-	m.until(m.first, "ssi onnode 2 "+rootKind, "fuse.cfs")
-	m.until(m.first, "ssi onnode 3 "+rootKind, "fuse.cfs")
-	m.until(m.first, "ssi mounts", "in sync")
+	m.WaitOutput(m.First, "ssi onnode 2 "+harness.RootTypeCommand, "fuse.cfs")
+	m.WaitOutput(m.First, "ssi onnode 3 "+harness.RootTypeCommand, "fuse.cfs")
+	m.WaitOutput(m.First, "ssi mounts", "in sync")
 	return m
 }
 
 // inTunnel is the address of a node there.
-func (m *machines) inTunnel(n int) string {
-	m.t.Helper()
-	return regexp.MustCompile(`fd[0-9a-f:]+`).FindString(m.onNode(n, "ip -o addr show ssi-wg"))
+func inTunnel(m *harness.Machines, n int) string {
+	m.T.Helper()
+	return regexp.MustCompile(`fd[0-9a-f:]+`).FindString(onNode(m, n, "ip -o addr show ssi-wg"))
 }
 
 // onNode runs a script without single quotes there.
-func (m *machines) onNode(n int, script string) string {
-	m.t.Helper()
-	return m.run(m.first, fmt.Sprintf("ssi onnode %d sh -ec '%s'", n, script))
+func onNode(m *harness.Machines, n int, script string) string {
+	m.T.Helper()
+	return m.Must(m.First, fmt.Sprintf("ssi onnode %d sh -ec '%s'", n, script))
 }
 
-func (m *machines) formatMirror(n int) {
-	m.t.Helper()
-	m.until(m.first, fmt.Sprintf("ssi onnode %d cat /proc/drbd", n), "ro:Primary")
-	m.onNode(n, "mkfs.ext4 -q /dev/drbd100; mkdir /srv/d; mount /dev/drbd100 /srv/d")
+func formatMirror(m *harness.Machines, n int) {
+	m.T.Helper()
+	m.WaitOutput(m.First, fmt.Sprintf("ssi onnode %d cat /proc/drbd", n), "ro:Primary")
+	onNode(m, n, "mkfs.ext4 -q /dev/drbd100; mkdir /srv/d; mount /dev/drbd100 /srv/d")
 }
 
 // mirrorIs waits until a node serves the mirror, and `ssi mounts` says this of its legs.
-func (m *machines) mirrorIs(server int, legs string) {
-	m.t.Helper()
-	m.until(m.first, "ssi mounts", fmt.Sprintf("node %d, then", server))
-	m.until(m.first, "ssi mounts | tr -s ' '", fmt.Sprintf("drbd100 node %d %s", server, legs))
+func mirrorIs(m *harness.Machines, server int, legs string) {
+	m.T.Helper()
+	m.WaitOutput(m.First, "ssi mounts", fmt.Sprintf("node %d, then", server))
+	m.WaitOutput(m.First, "ssi mounts | tr -s ' '", fmt.Sprintf("drbd100 node %d %s", server, legs))
 }
 
 // whole waits until either server may die.
 func (m mirrored) whole(server int) {
-	m.t.Helper()
-	m.mirrorIs(server, "in sync")
-	m.until(m.first, "ssi onall findmnt -no FSTYPE /srv/d | grep -c fuse.cfs | sed s/$/times/", "3times")
-	m.until(m.first, "ssi status", "Nothing is wrong")
+	m.T.Helper()
+	mirrorIs(m.Machines, server, "in sync")
+	m.WaitOutput(m.First, "ssi onall findmnt -no FSTYPE /srv/d | grep -c fuse.cfs | sed s/$/times/", "3times")
+	m.WaitOutput(m.First, "ssi status", "Nothing is wrong")
 }
 
 // behind starts a program on a node. What it says and its status get into a file of /run.
-func (m *machines) behind(n int, name, command string) {
-	m.t.Helper()
-	m.onNode(n, `setsid -f sh -c "`+command+`; echo status \$?" </dev/null >/run/`+name+" 2>&1")
+func behind(m *harness.Machines, n int, name, command string) {
+	m.T.Helper()
+	onNode(m, n, `setsid -f sh -c "`+command+`; echo status \$?" </dev/null >/run/`+name+" 2>&1")
 }
 
 // grows waits until a file of a node has two more lines.
-func (m *machines) grows(n int, file string) {
-	m.t.Helper()
-	m.onNode(n, fmt.Sprintf("touch %s; n=$(wc -l <%[1]s); until [ $(wc -l <%[1]s) -gt $((n+1)) ]; do sleep 0.3; done", file))
+func grows(m *harness.Machines, n int, file string) {
+	m.T.Helper()
+	onNode(m, n, fmt.Sprintf("touch %s; n=$(wc -l <%[1]s); until [ $(wc -l <%[1]s) -gt $((n+1)) ]; do sleep 0.3; done", file))
 }
 
 // checkLegs unmounts the mirror: both disks have the same, which is a sound file system.
 func (m mirrored) checkLegs(server int) {
-	m.t.Helper()
+	m.T.Helper()
 	m.whole(server)
-	m.onNode(server, "umount /srv/d")
-	checkImage(m.t, m.legs[2])
-	checkImage(m.t, m.legs[3])
+	onNode(m.Machines, server, "umount /srv/d")
+	checkImage(m.T, m.legs[2])
+	checkImage(m.T, m.legs[3])
 	const metadata = 2 << 20
 	if out, err := exec.Command("cmp", "-n", strconv.FormatInt(m.size-metadata, 10), m.legs[2], m.legs[3]).CombinedOutput(); err != nil {
-		m.t.Errorf("the legs differ: %s", out)
+		m.T.Errorf("the legs differ: %s", out)
 	}
 }
 
@@ -139,39 +132,39 @@ func (m mirrored) checkLegs(server int) {
 func TestMachinesMirror(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := startMirrored(t, site{files: map[string]string{"usr/local/bin/count": syncedCounting}}, 32<<20, "wan")
-	m.formatMirror(2)
+	m := startMirrored(t, harness.Site{Files: map[string]string{"usr/local/bin/count": syncedCounting}}, 32<<20, "wan")
+	formatMirror(m.Machines, 2)
 	m.whole(2)
-	m.behind(1, "counted", "count first")
+	behind(m.Machines, 1, "counted", "count first")
 	goesOn := func(after string) {
 		t.Helper()
-		m.grows(1, "/run/first.synced")
+		grows(m.Machines, 1, "/run/first.synced")
 		t.Log("it goes on after", after)
 	}
 
-	m.until(m.first, "ip route get "+m.inTunnel(2)+" ipproto 6 dport 288 uid 1000", "Permission denied")
-	m.prints(m.first, "ssi cfs move /srv/d 3", "Node 3 serves /srv/d.")
+	m.WaitOutput(m.First, "ip route get "+inTunnel(m.Machines, 2)+" ipproto 6 dport 288 uid 1000", "Permission denied")
+	m.ExpectLine(m.First, "ssi cfs move /srv/d 3", "Node 3 serves /srv/d.")
 	goesOn("a move")
-	m.onNode(3, "! dmesg | grep -q SyncSource") // the legs have stayed together
+	onNode(m.Machines, 3, "! dmesg | grep -q SyncSource") // the legs have stayed together
 
-	m.behind(3, "counted", "count own")
-	m.grows(3, "/run/own.synced")
+	behind(m.Machines, 3, "counted", "count own")
+	grows(m.Machines, 3, "/run/own.synced")
 	m.servers[3].Pause()
-	m.mirrorIs(2, "node 3 is outdated")
+	mirrorIs(m.Machines, 2, "node 3 is outdated")
 	goesOn("a server has stood still")
 	m.servers[3].Resume()
 	m.whole(2)
-	m.onNode(3, "touch /run/enough; cmp -n $(wc -c </run/own.synced) /srv/d/own /run/own.synced")
+	onNode(m.Machines, 3, "touch /run/enough; cmp -n $(wc -c </run/own.synced) /srv/d/own /run/own.synced")
 	goesOn("it has woken up")
 
 	m.servers[3].Cut()
-	m.mirrorIs(2, "node 3 is outdated")
+	mirrorIs(m.Machines, 2, "node 3 is outdated")
 	goesOn("a power cut of the secondary")
 	m.servers[3].Start()
 
-	m.run(m.first, "touch /run/enough")
-	m.until(m.first, "cat /run/counted", "status 0")
-	m.run(m.first, "ssi onnode 2 cat /srv/d/first | cmp - /run/first.synced")
+	m.Must(m.First, "touch /run/enough")
+	m.WaitOutput(m.First, "cat /run/counted", "status 0")
+	m.Must(m.First, "ssi onnode 2 cat /srv/d/first | cmp - /run/first.synced")
 	m.checkLegs(2)
 }
 
@@ -180,72 +173,72 @@ func TestMachinesMirror(t *testing.T) {
 func TestMachinesMirrorRefusals(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m := newMachinesOf(t, withMirror(t, site{count: 2, voters: 1, open: true}, "1, 2", "/dev/leg"))
-	m.foundInCFS()
-	m.directNode(2).Start()
+	m := harness.StartSite(t, withMirror(t, harness.Site{Count: 2, Voters: 1, Unencrypted: true}, "1, 2", "/dev/leg"))
+	m.InitClusterInCFS()
+	m.DirectNode(2).Start()
 	plug := func(n int, file, prepare string) {
 		t.Helper()
-		m.onNode(n, "modprobe loop; f=/dev/"+file+"; [ -e $f ] || truncate -s 16M $f; d=$(losetup -f --show $f); "+
+		onNode(m, n, "modprobe loop; f=/dev/"+file+"; [ -e $f ] || truncate -s 16M $f; d=$(losetup -f --show $f); "+
 			prepare+"; cksum <$f >/run/sum; ln -sf $d /dev/leg")
 	}
 	refused := func(n int, file, prepare, line string) {
 		t.Helper()
 		plug(n, file, prepare)
-		m.until(m.first, "ssi status", line)
-		m.onNode(n, "cksum </dev/"+file+" | cmp - /run/sum")
-		t.Log(regexp.MustCompile(".*" + line + ".*").FindString(m.run(m.first, "ssi status || :")))
+		m.WaitOutput(m.First, "ssi status", line)
+		onNode(m, n, "cksum </dev/"+file+" | cmp - /run/sum")
+		t.Log(regexp.MustCompile(".*" + line + ".*").FindString(m.Must(m.First, "ssi status || :")))
 	}
 	breaks := func(n int, file string) {
 		t.Helper()
-		m.onNode(n, "d=$(readlink /dev/leg); rm /dev/leg; truncate -s 0 /dev/"+file+"; losetup -c $d")
+		onNode(m, n, "d=$(readlink /dev/leg); rm /dev/leg; truncate -s 0 /dev/"+file+"; losetup -c $d")
 	}
 	const meta, setup = drbd.Meta + " --force 9 v08 $d internal ", "drbdsetup "
 
-	m.until(m.first, "ssi status", "leg: no such file or directory")
+	m.WaitOutput(m.First, "ssi status", "leg: no such file or directory")
 	refused(1, "a", "mkswap -q $d", "leg is not blank")
-	m.run(m.first, "wipefs -a /dev/leg")
-	m.formatMirror(1)
-	m.until(m.first, "ssi onnode 2 findmnt -no FSTYPE /srv/d", "fuse.cfs")
-	m.onNode(2, "echo one >/srv/d/file; sync /srv/d/file")
-	m.until(m.first, "ssi cfs move --force /srv/d 2", "its leg is not in sync")
+	m.Must(m.First, "wipefs -a /dev/leg")
+	formatMirror(m, 1)
+	m.WaitOutput(m.First, "ssi onnode 2 findmnt -no FSTYPE /srv/d", "fuse.cfs")
+	onNode(m, 2, "echo one >/srv/d/file; sync /srv/d/file")
+	m.WaitOutput(m.First, "ssi cfs move --force /srv/d 2", "its leg is not in sync")
 
 	refused(2, "small", "truncate -s 12M $f; losetup -c $d", "leg is too small")
 	refused(2, "locked", "blockdev --setro $d", "leg is read-only")
 	refused(2, "foreign", meta+"create-md; "+meta+"write-dev-uuid 00000000000000AB", "leg is a leg of another mirror")
 	plug(2, "b", ":")
-	m.mirrorIs(1, "in sync")
-	m.onNode(2, "cp /dev/b /dev/replaced")
+	mirrorIs(m, 1, "in sync")
+	onNode(m, 2, "cp /dev/b /dev/replaced")
 
-	m.run(m.first, `pkill -9 -xf "ssi node"`)
-	m.first.Say("msg=serving")
-	m.until(m.first, "ssi status", "Nothing is wrong")
-	m.prints(m.first, "dmesg | grep -c 'Began resync'", "1") // the legs have stayed together
+	m.Must(m.First, `pkill -9 -xf "ssi node"`)
+	m.First.Say("msg=serving")
+	m.WaitOutput(m.First, "ssi status", "Nothing is wrong")
+	m.ExpectLine(m.First, "dmesg | grep -c 'Began resync'", "1") // the legs have stayed together
 
 	// Somebody promotes the secondary by hand.
-	m.onNode(2, "rm /dev/leg; "+setup+"down ssi100")
-	m.mirrorIs(1, "the disk of node 2 cannot be used")
+	onNode(m, 2, "rm /dev/leg; "+setup+"down ssi100")
+	mirrorIs(m, 1, "the disk of node 2 cannot be used")
 	refused(2, "b", meta+"apply-al; s="+setup+"; $s new-resource r; $s new-minor r 9 0; $s attach 9 $d $d internal; "+
 		"$s primary 9 --force; $s down r", "split brain")
-	m.onNode(2, "wipefs -a /dev/leg")
-	m.mirrorIs(1, "in sync")
+	onNode(m, 2, "wipefs -a /dev/leg")
+	mirrorIs(m, 1, "in sync")
 
 	// The disk of the primary fails, and is replaced.
-	m.onNode(2, "cp /dev/b /dev/stale")
+	onNode(m, 2, "cp /dev/b /dev/stale")
 	breaks(1, "a")
-	m.run(m.first, "echo two >>/srv/d/file && sync /srv/d/file")
-	m.mirrorIs(2, "the disk of node 1 cannot be used")
-	m.prints(m.first, "xargs </srv/d/file", "one two")
+	m.Must(m.First, "echo two >>/srv/d/file && sync /srv/d/file")
+	mirrorIs(m, 2, "the disk of node 1 cannot be used")
+	m.ExpectLine(m.First, "xargs </srv/d/file", "one two")
 
 	// The last good one fails, too, and there are only old copies.
 	breaks(2, "b")
-	m.behind(1, "waiting", "touch /srv/d/late; sync /srv/d/late")
+	behind(m, 1, "waiting", "touch /srv/d/late; sync /srv/d/late")
 	refused(2, "replaced", ":", "one that was replaced")
 	refused(2, "stale", ":", "leg is stale")
-	m.prints(m.first, "ssi cfs move --force /srv/d 2", "Node 2 serves /srv/d.")
-	m.until(m.first, "cat /run/waiting", "status")
-	m.prints(m.first, "xargs </srv/d/file", "one")
+	m.ExpectLine(m.First, "ssi cfs move --force /srv/d 2", "Node 2 serves /srv/d.")
+	m.WaitOutput(m.First, "cat /run/waiting", "status")
+	m.ExpectLine(m.First, "xargs </srv/d/file", "one")
 	plug(1, "c", ":")
-	m.mirrorIs(2, "in sync")
-	m.prints(m.first, "ssi cfs move /srv/d 1", "Node 1 serves /srv/d.")
-	m.until(m.first, "ssi status", "Nothing is wrong")
+	mirrorIs(m, 2, "in sync")
+	m.ExpectLine(m.First, "ssi cfs move /srv/d 1", "Node 1 serves /srv/d.")
+	m.WaitOutput(m.First, "ssi status", "Nothing is wrong")
 }

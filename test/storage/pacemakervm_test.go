@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"errors"
@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // pacemakerFiles makes a Debian one of three nodes, of which 2 and 3 serve a DRBD by NFS. All time-outs of corosync,
@@ -68,42 +69,42 @@ func TestPacemakerTimes(t *testing.T) {
 			return errors.Join(vmtest.PrepareRoot(dir, pacemakerFiles()),
 				os.Remove(dir+"/etc/systemd/system/multi-user.target.wants/nfs-server.service"))
 		})
-	m := mirrored{machines: &machines{Net: vmtest.New(t, 3), t: t, binary: vmtest.Binary(t)}, servers: map[int]*vmtest.Machine{}}
-	m.bootWith(kernel)
+	m := mirrored{Machines: &harness.Machines{Net: vmtest.New(t, 3), T: t, Binary: vmtest.Binary(t)}, servers: map[int]*vmtest.Machine{}}
+	m.UseKernel(kernel)
 	for n := 1; n <= 3; n++ {
-		m.servers[n] = m.Machine(vm.Spec{Name: fmt.Sprint("n", n), Memory: 512, Kernel: kernel.ELF, Initrd: m.initrd,
+		m.servers[n] = m.Machine(vm.Spec{Name: fmt.Sprint("n", n), Memory: 512, Kernel: kernel.ELF, Initrd: m.Initrd,
 			Append: fmt.Sprint("console=ttyS0 rdinit=/sbin/ssi panic=-1 quiet loglevel=1 root=LABEL=ssi-root rootfstype=ext4 ",
 				"init=/sbin/init net.ifnames=0 systemd.hostname=n", n),
 			NICs:  []vm.NIC{{Segment: "ic", MAC: []byte{0x52, 0x54, 0, 0x55, 0, byte(n)}}},
-			Disks: []vm.Disk{{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}, {Path: blankImage(t, 64<<20)}}})
+			Disks: []vm.Disk{{Path: vmtest.Overlay(t, disk.Path), Format: "qcow2"}, {Path: harness.BlankImage(t, 64<<20)}}})
 		m.servers[n].Start()
 	}
-	m.first = m.servers[1]
-	m.logIn(m.first)
+	m.First = m.servers[1]
+	m.LogIn(m.First)
 	for n := 2; n <= 3; n++ {
-		m.logIn(m.servers[n])
-		m.run(m.servers[n], "drbdadm create-md --force r && drbdadm up r")
+		m.LogIn(m.servers[n])
+		m.Must(m.servers[n], "drbdadm create-md --force r && drbdadm up r")
 	}
-	m.run(m.servers[2], "drbdadm wait-connect r && drbdsetup new-current-uuid 0 --clear-bitmap && drbdadm primary r && mkfs.ext4 -q /dev/drbd0")
-	m.until(m.first, "crm_mon -1", "n1 n2 n3")
-	m.run(m.first, "cibadmin --modify --scope configuration --xml-file /root/cib.xml")
-	serves := func(n int) { m.until(m.first, "crm_resource --locate -r IPaddr2", fmt.Sprint("n", n)) }
+	m.Must(m.servers[2], "drbdadm wait-connect r && drbdsetup new-current-uuid 0 --clear-bitmap && drbdadm primary r && mkfs.ext4 -q /dev/drbd0")
+	m.WaitOutput(m.First, "crm_mon -1", "n1 n2 n3")
+	m.Must(m.First, "cibadmin --modify --scope configuration --xml-file /root/cib.xml")
+	serves := func(n int) { m.WaitOutput(m.First, "crm_resource --locate -r IPaddr2", fmt.Sprint("n", n)) }
 	whole := func(n int) {
 		serves(n)
-		m.until(m.servers[2], "cat /proc/drbd", "UpToDate/UpToDate")
-		m.run(m.first, "crm_resource --clear -r nfs && crm_resource --wait")
+		m.WaitOutput(m.servers[2], "cat /proc/drbd", "UpToDate/UpToDate")
+		m.Must(m.First, "crm_resource --clear -r nfs && crm_resource --wait")
 	}
 	whole(2)
-	m.run(m.first, "mkdir /srv/d && mount -t nfs4 10.55.0.9:/ /srv/d")
-	m.run(m.first, "setsid -f perl /usr/local/bin/longest")
+	m.Must(m.First, "mkdir /srv/d && mount -t nfs4 10.55.0.9:/ /srv/d")
+	m.Must(m.First, "setsid -f perl /usr/local/bin/longest")
 	longest := func() float64 {
-		return m.number("touch /run/ask; while [ -e /run/ask ]; do sleep 0.5; done; cat /run/longest")
+		return m.Number("touch /run/ask; while [ -e /run/ask ]; do sleep 0.5; done; cat /run/longest")
 	}
 	longest()
-	m.run(m.first, "crm_resource --move -r nfs -N n3")
+	m.Must(m.First, "crm_resource --move -r nfs -N n3")
 	whole(3)
 	t.Logf("a move: a write has waited %.0f ms", longest())
-	m.until(m.servers[3], "cat /proc/fs/nfsd/v4_end_grace", "Y")
+	m.WaitOutput(m.servers[3], "cat /proc/fs/nfsd/v4_end_grace", "Y")
 	m.servers[3].Cut()
 	serves(2)
 	t.Logf("a power cut: a write has waited %.0f ms", longest())

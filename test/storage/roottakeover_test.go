@@ -1,9 +1,8 @@
-package test
+package storage_test
 
 import (
 	"fmt"
 	"os/exec"
-	"strings"
 	"testing"
 
 	"ssi/cfs/reserve"
@@ -13,6 +12,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vmtest"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // storedRoot is a lab whose root is to be on a disk with reservations.
@@ -33,69 +33,60 @@ func startStored(t *testing.T, n int, packages string, change ...func(*lab.Optio
 	}
 	array := openArray(t, image)
 	change = append([]func(*lab.Options){func(o *lab.Options) { o.CFS, o.Services = true, false }}, change...)
-	shared := sharedDisk{cluster: startServices(t, n, packages, nil, change...), image: image}
-	return storedRoot{reservedDisk{shared, array, map[id.Node]*reservetest.Port{}}, first(n)}
+	shared := sharedDisk{Cluster: harness.StartServices(t, n, packages, nil, change...), image: image}
+	return storedRoot{reservedDisk{shared, array, map[id.Node]*reservetest.Port{}}, harness.FirstNodes(n)}
 }
 
 // configure writes the table into the ssi.toml of the first of two servers.
 func (c storedRoot) configure(server, next id.Node) {
-	c.t.Helper()
-	c.do(1, "sed", "-i", `s/^root = .*/root = "taken"/`, "/etc/ssi/ssi.toml")
-	c.do(server, "sed", "-i", "-e", `s/^root = .*/root = "cfs"/`, "-e", fmt.Sprintf(
+	c.T.Helper()
+	c.Must(1, "sed", "-i", `s/^root = .*/root = "taken"/`, "/etc/ssi/ssi.toml")
+	c.Must(server, "sed", "-i", "-e", `s/^root = .*/root = "cfs"/`, "-e", fmt.Sprintf(
 		`$a[[storage]]\ndir = "/"\nkind = "shared"\nservers = [%d, %d]\ndevices = ["/dev/disk%[1]d"]`, server, next),
 		"/etc/ssi/ssi.toml")
 }
 
 // blackout cuts the power of all nodes.
 func (c storedRoot) blackout() {
-	c.t.Helper()
+	c.T.Helper()
 	for _, p := range c.ports {
 		p.Cut()
 	}
 	for _, n := range c.nodes {
-		testkit.Must(c.t, c.Crash(c.ctx(), n))
+		testkit.Must(c.T, c.Crash(c.Context(), n))
 	}
 }
 
 // switchOn starts nodes, and gives them the disk.
 func (c storedRoot) switchOn(nodes ...id.Node) {
-	c.t.Helper()
+	c.T.Helper()
 	for _, n := range nodes {
-		testkit.Must(c.t, c.StartNode(c.ctx(), n))
+		testkit.Must(c.T, c.StartNode(c.Context(), n))
 		c.connect(n)
 	}
 }
 
 // convert has all nodes start anew, and live on the disk.
 func (c storedRoot) convert(server, next id.Node) {
-	c.t.Helper()
+	c.T.Helper()
 	c.configure(server, next)
 	c.blackout()
 	c.switchOn(c.nodes...)
 	c.rootFrom(server, c.nodes...)
-	c.user(server, "mkdir /srv/d")
+	c.Script(server, "mkdir /srv/d")
 }
 
 // rootFrom waits until the users of nodes have the root from a server, which alone can write to the disk.
 func (c storedRoot) rootFrom(server id.Node, nodes ...id.Node) {
-	c.t.Helper()
+	c.T.Helper()
 	for _, n := range nodes {
-		c.tells(n, "ls "+api.RootMark+" 2>/dev/null", api.RootMark)
-		c.says(n, "cat /proc/cluster/cfs; findmnt -no SOURCE /", fmt.Sprintf(`(?ms)^%d +true [^\n]* /$.*^cfs-root-`, server))
+		c.WaitConsoleOutput(n, "ls "+api.RootMark+" 2>/dev/null", api.RootMark)
+		c.WaitMatch(n, "cat /proc/cluster/cfs; findmnt -no SOURCE /", fmt.Sprintf(`(?ms)^%d +true [^\n]* /$.*^cfs-root-`, server))
 	}
 	c.array.With(func(u *reservetest.Unit) {
 		if u.Holder() != int(server) || u.Registered() != 1 {
-			c.t.Errorf("node %d serves; %d holds the disk, and %d are registered", server, u.Holder(), u.Registered())
+			c.T.Errorf("node %d serves; %d holds the disk, and %d are registered", server, u.Holder(), u.Registered())
 		}
-	})
-}
-
-// tells waits until a script prints a text on the console of a node, which needs no root.
-func (c *cluster) tells(n id.Node, script, text string) {
-	c.t.Helper()
-	testkit.Eventually(c.t, fmt.Sprintf("node %d: %s prints %q", n, script, text), func() bool {
-		out, _, _ := c.Console(c.ctx(), n, "sh", "-c", script)
-		return strings.Contains(string(out), text)
 	})
 }
 
@@ -106,143 +97,143 @@ func TestRootTakeover(t *testing.T) {
 	c := startStored(t, 3, withPython)
 	const look = `cd /srv; stat -c '%n %a %u %h %b %y' file link; cat /var/log/own /etc/machine-id
 python3 -c 'import os; print(os.getxattr("file", "user.a"))'`
-	c.user(2, "echo two >/var/log/own; sync /var/log/own")
-	c.user(1, `cd /srv; truncate -s 1T file; ln file link; chown 7 file; chmod 4750 file; echo one >/var/log/own
+	c.Script(2, "echo two >/var/log/own; sync /var/log/own")
+	c.Script(1, `cd /srv; truncate -s 1T file; ln file link; chown 7 file; chmod 4750 file; echo one >/var/log/own
 python3 -c 'import os; os.setxattr("file", "user.a", b"b")'; printf '%032d\n' 1 >/etc/machine-id; sync file`)
-	before := c.user(1, look) + c.user(2, look)
+	before := c.Script(1, look) + c.Script(2, look)
 	c.convert(1, 2)
-	if now := c.user(1, look) + c.user(2, look); now != before {
+	if now := c.Script(1, look) + c.Script(2, look); now != before {
 		t.Errorf("the nodes had\n%s\nand the copy has\n%s", before, now)
 	}
-	if keys := c.do(1, "sh", "-c", "ls -A /run/ssi/cfs/*.disk/var/lib/ssi"); keys != "" {
+	if keys := c.Must(1, "sh", "-c", "ls -A /run/ssi/cfs/*.disk/var/lib/ssi"); keys != "" {
 		t.Errorf("the copy has the state of a node: %s", keys)
 	}
 
-	c.stock(nil, `localview sh -c 'nsenter -m -t $(pgrep -oxf "ssi node") findmnt -no FSTYPE /'`, "^overlay\n$") // its own
+	c.Expect(nil, `localview sh -c 'nsenter -m -t $(pgrep -oxf "ssi node") findmnt -no FSTYPE /'`, "^overlay\n$") // its own
 
-	c.tally(2, 3)
+	c.StartTally(2, 3)
 	c.powerOff(1)
 	c.rootFrom(2, 2, 3)
-	c.user(3, "ssi lock name sh -c 'echo meanwhile >/etc/motd'")
+	c.Script(3, "ssi lock name sh -c 'echo meanwhile >/etc/motd'")
 	c.switchOn(1)
 	c.rootFrom(2, 1)
-	c.tallyGoesOn(2, 3)
-	c.stock(nil, "cat /etc/motd; ssi cfs move / 1", "^meanwhile\nNode 1 serves /.\n$")
+	c.WaitTallyProgress(2, 3)
+	c.Expect(nil, "cat /etc/motd; ssi cfs move / 1", "^meanwhile\nNode 1 serves /.\n$")
 	c.rootFrom(1, c.nodes...)
-	c.tallyGoesOn(2, 3)
-	c.tallied(2, 3)
+	c.WaitTallyProgress(2, 3)
+	c.FinishTally(2, 3)
 }
 
 // TestCFSRootFaults: the root outlives the roles of its server, a pause, an orderly end, and a blackout after which
 // that stays off.
 func TestCFSRootFaults(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startStored(t, 3, withPython)
 	c.convert(2, 3)
-	c.tally(1)
+	c.StartTally(1)
 	for _, role := range []string{"cfs", "node"} {
-		c.killRole(2, role)
-		c.tallyGoesOn(1)
+		c.KillDaemon(2, role)
+		c.WaitTallyProgress(1)
 	}
-	testkit.Must(t, c.Pause(c.ctx(), 2))
+	testkit.Must(t, c.Pause(c.Context(), 2))
 	c.rootFrom(3, 1, 3)
-	testkit.Must(t, c.Resume(c.ctx(), 2))
+	testkit.Must(t, c.Resume(c.Context(), 2))
 	c.rootFrom(3, 2)
-	c.settle(3)
-	c.reboot(3)
+	c.WaitSettled(3)
+	c.Reboot(3)
 	c.rootFrom(2, c.nodes...)
 	if refused := c.ports[3].Refused(); refused > 0 {
 		t.Errorf("the server was fenced while it ended: %d writes were refused", refused)
 	}
-	c.tallyGoesOn(1)
-	c.tallied(1)
+	c.WaitTallyProgress(1)
+	c.FinishTally(1)
 
-	c.user(1, "echo synced >/srv/last; sync /srv/last /srv")
+	c.Script(1, "echo synced >/srv/last; sync /srv/last /srv")
 	c.blackout()
 	c.switchOn(1, 3)
 	c.rootFrom(3, 1, 3)
-	c.stock(nil, "cat /srv/last; ssi snapshot - 2>/dev/null | tar -xO root/srv/last", "^synced\nsynced\n$")
+	c.Expect(nil, "cat /srv/last; ssi snapshot - 2>/dev/null | tar -xO root/srv/last", "^synced\nsynced\n$")
 
 	// Without its table, the machine that has made the root does not share its own.
 	c.switchOn(2)
-	c.do(2, "sed", "-i", `/^\[\[storage/,$d`, "/etc/ssi/ssi.toml")
+	c.Must(2, "sed", "-i", `/^\[\[storage/,$d`, "/etc/ssi/ssi.toml")
 	c.powerOff(2)
 	c.switchOn(2)
 	c.rootFrom(3, 2)
-	c.says(1, "ssi status", "the own root of this machine is out of date")
+	c.WaitMatch(1, "ssi status", "the own root of this machine is out of date")
 
 	// Of two nodes with tables, one counts.
 	c.configure(1, 3)
 	c.powerOff(1)
 	c.switchOn(1)
 	c.rootFrom(3, 1)
-	c.says(1, "ssi status", "differs from that of node 2, which counts")
+	c.WaitMatch(1, "ssi status", "differs from that of node 2, which counts")
 }
 
 // TestCFSRootOfLateNodes: a node that waits for the former root gets the new one; one that lives in it is told to start
 // anew.
 func TestCFSRootOfLateNodes(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startStored(t, 3, "")
 	c.configure(1, 2)
-	c.stop(1, "cfs")
-	testkit.Must(t, c.Crash(c.ctx(), 3))
+	c.StopDaemon(1, "cfs")
+	testkit.Must(t, c.Crash(c.Context(), 3))
 	c.switchOn(3)
-	c.tells(3, "cat /proc/self/mounts", "cfs-root ")
-	testkit.Must(t, c.Crash(c.ctx(), 1))
+	c.WaitConsoleOutput(3, "cat /proc/self/mounts", "cfs-root ")
+	testkit.Must(t, c.Crash(c.Context(), 1))
 	c.switchOn(1)
 	c.rootFrom(1, 1, 3)
-	c.says(1, "ssi status", "still have the former: restart this machine")
+	c.WaitMatch(1, "ssi status", "still have the former: restart this machine")
 }
 
 // TestCFSRootServices: what has no place runs once, and goes on with its data when the first node is gone.
 func TestCFSRootServices(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startStored(t, 3, withPython, func(o *lab.Options) { o.Services = true })
-	c.started(3)
+	c.WaitSystemd(3)
 	c.convert(1, 2)
 	const crons = "for pid in $(pgrep -x cron); do cat /proc/$pid/where; done"
-	c.says(3, crons, `^\d\n$`)
-	c.user(1, `ssi service run --name note sh -c 'uname -n >>/srv/ran; sync /srv/ran; exec sleep infinity'
+	c.WaitMatch(3, crons, `^\d\n$`)
+	c.Script(1, `ssi service run --name note sh -c 'uname -n >>/srv/ran; sync /srv/ran; exec sleep infinity'
 ssi service move note 1`)
-	c.says(3, "tail -n 1 /srv/ran", "^node1\n$")
+	c.WaitMatch(3, "tail -n 1 /srv/ran", "^node1\n$")
 	c.powerOff(1)
-	c.says(3, "tail -n 2 /srv/ran", "^node1\nnode[23]\n$")
-	c.says(3, crons, `^[23]\n$`)
+	c.WaitMatch(3, "tail -n 2 /srv/ran", "^node1\nnode[23]\n$")
+	c.WaitMatch(3, crons, `^[23]\n$`)
 	c.switchOn(1)
 	c.rootFrom(2, 1)
-	c.started(3)
-	c.says(1, crons, `^\d\n$`)
+	c.WaitSystemd(3)
+	c.WaitMatch(1, crons, `^\d\n$`)
 }
 
 // TestCFSRootOfTwo: with a witness either of two nodes may die. Without, the root waits until the survivor is forced.
 func TestCFSRootOfTwo(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	for name, machines := range map[string]int{"force": 2, "witness": 3} {
 		t.Run(name, func(t *testing.T) {
 			c := startStored(t, machines, withPython)
-			if c.nodes = first(2); name == "witness" {
-				c.do(3, "sed", "-i", "/^root = /d", "/etc/ssi/ssi.toml")
-				c.becomeWitness(3)
+			if c.nodes = harness.FirstNodes(2); name == "witness" {
+				c.Must(3, "sed", "-i", "/^root = /d", "/etc/ssi/ssi.toml")
+				c.BecomeWitness(3)
 			}
 			c.convert(1, 2)
 			for _, dead := range c.nodes {
 				other := 3 - dead
-				c.user(other, "rm -f /srv/d/* /run/enough")
-				c.tally(other)
+				c.Script(other, "rm -f /srv/d/* /run/enough")
+				c.StartTally(other)
 				if c.powerOff(dead); name == "force" {
-					c.await(other, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
-					if c.bare(other) != "" {
+					c.WaitStatus(other, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
+					if bare(c.reservedDisk.sharedDisk.Cluster, other) != "" {
 						t.Error("the root is taken over without a quorum")
 					}
-					c.do(other, "cluster", "force", "--yes")
+					c.Must(other, "cluster", "force", "--yes")
 				}
 				c.rootFrom(other, other)
 				c.switchOn(dead)
 				c.rootFrom(other, dead)
-				c.await(other, "two voters", func(s *api.ClusterStatus) bool { return voters(s) == 2 })
-				c.tallyGoesOn(other)
-				c.tallied(other)
+				c.WaitStatus(other, "two voters", func(s *api.ClusterStatus) bool { return harness.CountVoters(s) == 2 })
+				c.WaitTallyProgress(other)
+				c.FinishTally(other)
 			}
 		})
 	}
@@ -251,14 +242,14 @@ func TestCFSRootOfTwo(t *testing.T) {
 // TestCFSRootRefusals: a disk that cannot be the root is one line, and stays as it is. A copy that was cut short is made
 // again.
 func TestCFSRootRefusals(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startStored(t, 1, "")
 	c.configure(1, 2)
-	c.killRole(1, "node")
-	c.tells(1, "ssi status", "the [[storage]] of the root in ssi.toml counts from the next start")
+	c.KillDaemon(1, "node")
+	c.WaitConsoleOutput(1, "ssi status", "the [[storage]] of the root in ssi.toml counts from the next start")
 	refused := func(says string) {
 		t.Helper()
-		c.tells(1, "ssi status | grep 'the cluster has no root'", says)
+		c.WaitConsoleOutput(1, "ssi status | grep 'the cluster has no root'", says)
 		if p := c.ports[1]; p != nil && p.Written() > 0 {
 			t.Fatalf("%s: the disk was written to", says)
 		}
@@ -272,7 +263,7 @@ func TestCFSRootRefusals(t *testing.T) {
 		c.switchOn(1)
 	}
 	c.blackout()
-	testkit.Must(t, c.StartNode(c.ctx(), 1))
+	testkit.Must(t, c.StartNode(c.Context(), 1))
 	refused("/dev/disk1: no such file")
 	withImage("mkfs.ext4 -qF $0")
 	refused("/dev/disk1 is not blank (ext4)")
@@ -288,20 +279,20 @@ func TestCFSRootRefusals(t *testing.T) {
 	})
 	withImage("wipefs -qa $0")
 	refused("another machine has reserved it")
-	c.do(1, "blockdev", "--setro", "/dev/disk1")
+	c.Must(1, "blockdev", "--setro", "/dev/disk1")
 	refused("is read-only")
-	c.do(1, "blockdev", "--setrw", "/dev/disk1")
-	c.do(1, "rm", "/dev/disk1"+reserve.HelperSuffix)
+	c.Must(1, "blockdev", "--setrw", "/dev/disk1")
+	c.Must(1, "rm", "/dev/disk1"+reserve.HelperSuffix)
 	refused("it has no persistent reservations")
 	c.array.With(func(u *reservetest.Unit) {
 		testkit.Must(t, u.Do(stranger, reserve.Command{Op: reserve.Register, Old: key}))
 	})
 
-	c.do(1, "sh", "-c", `cp /etc/mke2fs.conf /root; sed -i 's/inode_ratio = .*/inode_ratio = 4194304/' /etc/mke2fs.conf`)
+	c.Must(1, "sh", "-c", `cp /etc/mke2fs.conf /root; sed -i 's/inode_ratio = .*/inode_ratio = 4194304/' /etc/mke2fs.conf`)
 	withImage(":")
-	c.tells(1, "ssi status | grep 'the cluster has no root'", "No space left on device")
-	c.do(1, "cp", "/root/mke2fs.conf", "/etc")
+	c.WaitConsoleOutput(1, "ssi status | grep 'the cluster has no root'", "No space left on device")
+	c.Must(1, "cp", "/root/mke2fs.conf", "/etc")
 	withImage(":")
-	c.do(1, "setsid", "-f", "sh", "-c", "exec </dev/null >/dev/null 2>&1; while touch /usr; do sleep 0.05; done") // a change during the copy
+	c.Must(1, "setsid", "-f", "sh", "-c", "exec </dev/null >/dev/null 2>&1; while touch /usr; do sleep 0.05; done") // a change during the copy
 	c.rootFrom(1, 1)
 }

@@ -1,9 +1,7 @@
-package test
+package storage_test
 
 import (
 	"fmt"
-	"os"
-	"os/exec"
 	"regexp"
 	"strings"
 	"testing"
@@ -12,19 +10,8 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
-
-// besideLab runs a script in a directory of this computer, with the program under test as $ssi.
-func besideLab(t *testing.T, dir, script string) string {
-	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "bash", "-ec", script)
-	cmd.Dir, cmd.Env = dir, append(os.Environ(), "ssi="+binary)
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		t.Fatalf("%s: %v\n%s", script, err, out)
-	}
-	return strings.TrimSpace(string(out))
-}
 
 // smallRoot makes a root with a few programs of this computer.
 func smallRoot(t *testing.T) string {
@@ -33,7 +20,7 @@ func smallRoot(t *testing.T) string {
 		"kill pgrep script setpriv setsid sleep sqlite3 stat sync tar touch wc") {
 		programs += " " + testkit.Program(t, name)
 	}
-	besideLab(t, dir, `chmod 755 .; mkdir -p dev etc proc root run srv sys tmp usr/{bin,sbin,lib,lib64} var/{lib,log,tmp}
+	harness.HostScript(t, dir, `chmod 755 .; mkdir -p dev etc proc root run srv sys tmp usr/{bin,sbin,lib,lib64} var/{lib,log,tmp}
 ln -s usr/* .; cp /etc/{passwd,group,os-release} etc; cp`+programs+` usr/bin
 cp --parents $(ldd usr/bin/* $ssi 2>/dev/null | grep -o '/[^ ]*\.so[^ ]*' | sort -u) .`)
 	return dir
@@ -71,74 +58,74 @@ clustertab | grep spare; ssi port | grep 8080; ssi socket | grep 6379; loadlevel
 )
 
 // writersGoOn waits until each has had two more turns.
-func (c *cluster) writersGoOn() {
-	c.t.Helper()
+func writersGoOn(c *harness.Cluster) {
+	c.T.Helper()
 	for _, n := range []id.Node{2, 3} {
-		c.user(n, `for f in /run/writer-*; do more=$(($(wc -l <$f) + 2))
+		c.Script(n, `for f in /run/writer-*; do more=$(($(wc -l <$f) + 2))
 until [ $(wc -l <$f) -ge $more ]; do if grep -B5 status $f; then exit 1; fi; sleep 0.05; done; done`)
 	}
 }
 
-// oneLine is a script that fails with a line.
-func (c *cluster) oneLine(script, says string) {
-	c.t.Helper()
-	c.stockFails(nil, script, 1, "^$", `^(snapshot|restore): [^\n]*`+regexp.QuoteMeta(says)+`[^\n]*\n$`)
+// harness.ExpectOneLine is a script that fails with a line.
+func oneLine(c *harness.Cluster, script, says string) {
+	c.T.Helper()
+	c.ExpectStatus(nil, script, 1, "^$", `^(snapshot|restore): [^\n]*`+regexp.QuoteMeta(says)+`[^\n]*\n$`)
 }
 
 // stalledSnapshot has node 3 take one into a pipe that is not read until /run/go is there. It ends up in /backup/slow.
-func (c *cluster) stalledSnapshot() {
-	c.t.Helper()
-	c.user(3, "rm -f /run/go /run/slow")
-	c.behind(3, "slow", `bash -o pipefail -c "ssi snapshot --all-disks --exclude '/backup/*' --progress - |
+func stalledSnapshot(c *harness.Cluster) {
+	c.T.Helper()
+	c.Script(3, "rm -f /run/go /run/slow")
+	c.StartJob(3, "slow", `bash -o pipefail -c "ssi snapshot --all-disks --exclude '/backup/*' --progress - |
 { dd count=1 status=none; echo begun >&2; until [ -e /run/go ]; do sleep 0.1; done; cat; } >/backup/slow"`)
-	c.userSees(3, "cat /run/slow", "begun")
+	c.WaitOutput(3, "cat /run/slow", "begun")
 }
 
 // TestCFSRestore: a cluster in full work is saved, lost, and made anew.
 func TestCFSRestore(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	dir := t.TempDir()
-	besideLab(t, dir, testkit.Program(t, "mkfs.ext4")+" -q disk 256M")
-	device := loopDevice(t, dir+"/disk")
-	c := startCFS(t, 3, func(o *lab.Options) { o.Root = smallRoot(t) })
-	c.plug(device, 2)
-	c.mountShared("rw")
-	c.user(1, beforeWriters)
+	harness.HostScript(t, dir, testkit.Program(t, "mkfs.ext4")+" -q disk 256M")
+	device := harness.LoopDevice(t, dir+"/disk")
+	c := harness.StartCFS(t, 3, func(o *lab.Options) { o.Root = smallRoot(t) })
+	c.AttachDisk(device, 2)
+	c.MountShared("rw")
+	c.Script(1, beforeWriters)
 	for _, n := range []id.Node{2, 3} {
 		for name, turn := range writers() {
-			c.behind(n, "writer-"+name, fmt.Sprintf("n=%d i=0; until [ -e /enough ]; do i=$((i+1)); %s; echo; sleep 0.02; done", n, turn))
+			c.StartJob(n, "writer-"+name, fmt.Sprintf("n=%d i=0; until [ -e /enough ]; do i=$((i+1)); %s; echo; sleep 0.02; done", n, turn))
 		}
 	}
-	c.writersGoOn()
-	c.stalledSnapshot()
-	c.user(1, "touch /later; clreg put /app/later yes")
-	c.oneLine("ssi snapshot /backup/second", "node 3 is taking a snapshot")
-	c.writersGoOn()
-	c.userSees(3, `grep -E "in [2-5][0-9]s" /run/slow`, "/s") // longer than a connection of CFS may be silent
-	c.user(3, "touch /run/go")
-	if said := c.ends(3, "slow"); !regexp.MustCompile(`(?s)/s\n.*: the registry, /, /srv/d\.$`).MatchString(said) {
+	writersGoOn(c)
+	stalledSnapshot(c)
+	c.Script(1, "touch /later; clreg put /app/later yes")
+	oneLine(c, "ssi snapshot /backup/second", "node 3 is taking a snapshot")
+	writersGoOn(c)
+	c.WaitOutput(3, `grep -E "in [2-5][0-9]s" /run/slow`, "/s") // longer than a connection of CFS may be silent
+	c.Script(3, "touch /run/go")
+	if said := c.WaitJob(3, "slow"); !regexp.MustCompile(`(?s)/s\n.*: the registry, /, /srv/d\.$`).MatchString(said) {
 		t.Errorf("it says: %s", said)
 	}
-	c.user(1, "touch /enough")
-	testkit.WriteFile(t, dir+"/snapshot", c.login(1, "", "cat", "/backup/slow").stdout, 0o600)
-	c.stock(nil, "ssi snapshot --exclude /backup /dev/null", "does not have: /srv/d")
-	stranger := c.login(3, "", "tar", "-cC", "/var/lib/ssi", "--exclude=root", "--warning=none", ".").stdout
+	c.Script(1, "touch /enough")
+	testkit.WriteFile(t, dir+"/snapshot", c.RunLogin(1, "", "cat", "/backup/slow").Stdout, 0o600)
+	c.Expect(nil, "ssi snapshot --exclude /backup /dev/null", "does not have: /srv/d")
+	stranger := c.RunLogin(3, "", "tar", "-cC", "/var/lib/ssi", "--exclude=root", "--warning=none", ".").Stdout
 
 	fails := func(says string, fault func()) {
-		c.stalledSnapshot()
+		stalledSnapshot(c)
 		fault()
-		c.user(3, "touch /run/go")
-		c.userSees(3, "cat /run/slow", "status")
-		c.stock(nil, "onnode 3 cat /run/slow", "none was taken: "+says+".*\nstatus 1")
-		c.oneLine("ssi snapshot --verify /backup/slow", "it is cut off")
+		c.Script(3, "touch /run/go")
+		c.WaitOutput(3, "cat /run/slow", "status")
+		c.Expect(nil, "onnode 3 cat /run/slow", "none was taken: "+says+".*\nstatus 1")
+		oneLine(c, "ssi snapshot --verify /backup/slow", "it is cut off")
 	}
-	fails("/ of node 1: its server is gone", func() { c.killRole(1, "cfs") })
+	fails("/ of node 1: its server is gone", func() { c.KillDaemon(1, "cfs") })
 	fails("/srv/d of node 2: its server is gone", func() {
-		testkit.Must(t, c.Crash(c.ctx(), 2))
-		c.state(3, 2, api.Down)
+		testkit.Must(t, c.Crash(c.Context(), 2))
+		c.WaitState(3, 2, api.Down)
 	})
 	for _, n := range []id.Node{3, 1} {
-		testkit.Must(t, c.Crash(c.ctx(), n))
+		testkit.Must(t, c.Crash(c.Context(), n))
 	}
 	restoredCluster(t, dir, stranger)
 }
@@ -146,11 +133,11 @@ func TestCFSRestore(t *testing.T) {
 // TestSnapshot: one into the root itself, and what can go wrong.
 func TestSnapshot(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 2, func(o *lab.Options) { o.Root = smallRoot(t) })
-	c.stock(nil, `mkdir /backup; cd /backup; onnode 2 ssi snapshot own; ssi snapshot --registry - >keys 2>/dev/null; stat -c %a *
+	c := harness.StartCFS(t, 2, func(o *lab.Options) { o.Root = smallRoot(t) })
+	c.Expect(nil, `mkdir /backup; cd /backup; onnode 2 ssi snapshot own; ssi snapshot --registry - >keys 2>/dev/null; stat -c %a *
 ssi snapshot --verify --json - <own; tar tf own | grep -E '^root/(backup|var/lib/ssi|.cfs)/'`,
 		`(?s)^Saved .*: the registry, /.\n600\n600\n.*"sha256".*}\nroot/backup/\nroot/var/lib/ssi/\n$`)
-	c.user(1, "mkdir /run/small; mount -t tmpfs -o size=2M small /run/small")
+	c.Script(1, "mkdir /run/small; mount -t tmpfs -o size=2M small /run/small")
 	const nobody = "setpriv --reuid=65534 "
 	for script, says := range map[string]string{
 		"ssi snapshot own":                                 "own exists",
@@ -167,47 +154,47 @@ ssi snapshot --verify --json - <own; tar tf own | grep -E '^root/(backup|var/lib
 		"ssi restore /bin/sh a":                            "no snapshot of ssi",
 		"head -c 1000000 own | ssi restore - /run/small/a": "it is cut off after 1000000 bytes",
 	} {
-		c.oneLine("cd /backup; "+script, says)
+		oneLine(c, "cd /backup; "+script, says)
 	}
-	c.stock(nil, "ssi snapshot - | head -c 8; echo; ls -A /backup /run/small", "^manifest\n/backup:\nkeys\nown\n\n/run/small:\n$")
-	c.stock(nil, "ssi restore /backup/own /run/new; cat /run/new/var/lib/ssi/cluster.json", `(?s)^Restored .*"10.85.0.1:`)
+	c.Expect(nil, "ssi snapshot - | head -c 8; echo; ls -A /backup /run/small", "^manifest\n/backup:\nkeys\nown\n\n/run/small:\n$")
+	c.Expect(nil, "ssi restore /backup/own /run/new; cat /run/new/var/lib/ssi/cluster.json", `(?s)^Restored .*"10.85.0.1:`)
 }
 
 // restoredCluster runs one from dir/snapshot. stranger is an archive of the state of a former node.
 func restoredCluster(t *testing.T, dir, stranger string) {
 	// A lab makes links and a cluster of its own, whose state is replaced.
-	besideLab(t, dir, "$ssi restore snapshot new; mv new/var/lib/ssi new/restored; rm -r new/usr/lib/ssi")
-	c := startCFS(t, 1, named("restored"), func(o *lab.Options) { o.Root = dir + "/new" })
+	harness.HostScript(t, dir, "$ssi restore snapshot new; mv new/var/lib/ssi new/restored; rm -r new/usr/lib/ssi")
+	c := harness.StartCFS(t, 1, harness.WithName("restored"), func(o *lab.Options) { o.Root = dir + "/new" })
 	become := func(n id.Node, state string) {
-		if got := c.enter(n, true, state, "sh", "-ec", "cd /var/lib/ssi; rm -rf raft; tar x"); got.status != 0 {
+		if got := c.RunCommand(n, true, state, "sh", "-ec", "cd /var/lib/ssi; rm -rf raft; tar x"); got.Status != 0 {
 			t.Fatalf("%+v", got)
 		}
-		testkit.Must(t, c.Crash(c.ctx(), n))
-		testkit.Must(t, c.StartNode(c.ctx(), n))
+		testkit.Must(t, c.Crash(c.Context(), n))
+		testkit.Must(t, c.StartNode(c.Context(), n))
 	}
-	become(1, c.login(1, "", "tar", "-cC", "/restored", ".").stdout)
-	c.userSees(1, "clustername", labName(t))
+	become(1, c.RunLogin(1, "", "tar", "-cC", "/restored", ".").Stdout)
+	c.WaitOutput(1, "clustername", harness.LabName(t))
 	for range 2 {
-		_, err := c.Add(c.ctx())
+		_, err := c.Add(c.Context())
 		testkit.Must(t, err)
 	}
-	c.settle(3)
-	c.userSees(2, "findmnt -no FSTYPE /", api.KindCFS)
-	c.user(2, afterWriters)
+	c.WaitSettled(3)
+	c.WaitOutput(2, "findmnt -no FSTYPE /", api.KindCFS)
+	c.Script(2, afterWriters)
 
 	become(3, stranger)
-	testkit.Eventually(t, "the former node is refused", func() bool { return strings.Contains(c.console(1), "bad certificate") })
-	c.state(1, 3, api.Down)
+	testkit.Eventually(t, "the former node is refused", func() bool { return strings.Contains(c.ConsoleLog(1), "bad certificate") })
+	c.WaitState(1, 3, api.Down)
 }
 
 // TestSnapshotOfRegistry: where the root is not CFS, a snapshot says so, and makes a running machine a first node.
 func TestSnapshotOfRegistry(t *testing.T) {
 	t.Parallel()
-	c := start(t, 1, profile("lan"))
-	c.stockFails(nil, "clreg put /a old; ssi snapshot /srv/s; clreg put /a new", 0, ": the registry.\n", "has no files")
-	c.do(1, "ssi", "restore", "--registry", "--force", "/srv/s")
+	c := harness.Start(t, 1, harness.WithProfile("lan"))
+	c.ExpectStatus(nil, "clreg put /a old; ssi snapshot /srv/s; clreg put /a new", 0, ": the registry.\n", "has no files")
+	c.Must(1, "ssi", "restore", "--registry", "--force", "/srv/s")
 	testkit.Eventually(t, "the key is back", func() bool {
-		out, _ := c.try(1, "clreg", "get", "/a")
+		out, _ := c.Try(1, "clreg", "get", "/a")
 		return out == "old\n"
 	})
 }

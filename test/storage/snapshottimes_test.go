@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // overwriting overwrites one of many files, and appends to one that another node appends to, too, so that each turn needs
@@ -41,8 +42,8 @@ func TestSnapshotTimes(t *testing.T) {
 				}
 				testkit.Must(t, os.WriteFile(fmt.Sprint(root, "/srv/", i/100, "/", i%100), data[:size], 0o644))
 			}
-			besideLab(t, root, "sync -f .")
-			c := startCFS(t, 3, profile("wan"), func(o *lab.Options) { o.Root = root })
+			harness.HostScript(t, root, "sync -f .")
+			c := harness.StartCFS(t, 3, harness.WithProfile("wan"), func(o *lab.Options) { o.Root = root })
 			snapshotTimes(c, files < 100_000)
 			restoreTimes(c)
 		})
@@ -50,22 +51,22 @@ func TestSnapshotTimes(t *testing.T) {
 }
 
 // runLong runs a script that may take longer than a step of a test, with its output to a file of this computer.
-func (c *cluster) runLong(n id.Node, beneath bool, script, output string) time.Duration {
-	out, said, began := file(c.t, output, ""), file(c.t, output+".said", ""), time.Now()
+func runLong(c *harness.Cluster, n id.Node, beneath bool, script, output string) time.Duration {
+	out, said, began := harness.CreateFile(c.T, output, ""), harness.CreateFile(c.T, output+".said", ""), time.Now()
 	defer func() { _, _ = out.Close(), said.Close() }()
-	status, err := c.Run(c.t.Context(), n, lab.Cmd{Args: []string{"bash", "-o", "pipefail", "-c", script}, Stdin: said,
+	status, err := c.Run(c.T.Context(), n, lab.Cmd{Args: []string{"bash", "-o", "pipefail", "-c", script}, Stdin: said,
 		Stdout: out, Stderr: said, Dir: "/", Console: beneath})
 	if err != nil || status != 0 {
-		c.t.Fatal(script, err, content(c.t, said))
+		c.T.Fatal(script, err, harness.ReadFile(c.T, said))
 	}
 	return time.Since(began)
 }
 
-func snapshotTimes(c *cluster, small bool) {
+func snapshotTimes(c *harness.Cluster, small bool) {
 	const tar = "(tar -cS --xattrs --numeric-owner -C / srv usr || test $? = 1) | wc -c" // 1: a file has changed
 	const snapshot = "ssi snapshot - | wc -c"
-	count := c.t.TempDir() + "/count"
-	c.runLong(1, true, tar, count) // for the caches
+	count := c.T.TempDir() + "/count"
+	runLong(c, 1, true, tar, count) // for the caches
 	for _, run := range []struct {
 		what, script string
 		node         id.Node
@@ -78,23 +79,23 @@ func snapshotTimes(c *cluster, small bool) {
 			continue
 		}
 		for _, n := range []id.Node{2, 3} {
-			c.do(n, "rm", "-f", "/run/enough", "/run/turns")
-			c.behind(n, "overwriting", overwriting)
-			c.userSees(n, "ls /run", "turns")
+			c.Must(n, "rm", "-f", "/run/enough", "/run/turns")
+			c.StartJob(n, "overwriting", overwriting)
+			c.WaitOutput(n, "ls /run", "turns")
 		}
-		took := c.runLong(run.node, run.beneath, run.script, count)
-		c.user(1, "onall touch /run/enough")
-		c.t.Logf("%s: %.1f s; longest turns of writers %s, %s; bytes %s", run.what, took.Seconds(),
-			c.ends(2, "overwriting"), c.ends(3, "overwriting"), besideLab(c.t, "/", "cat "+count))
+		took := runLong(c, run.node, run.beneath, run.script, count)
+		c.Script(1, "onall touch /run/enough")
+		c.T.Logf("%s: %.1f s; longest turns of writers %s, %s; bytes %s", run.what, took.Seconds(),
+			c.WaitJob(2, "overwriting"), c.WaitJob(3, "overwriting"), harness.HostScript(c.T, "/", "cat "+count))
 	}
 }
 
-func restoreTimes(c *cluster) {
-	dir := c.t.TempDir()
-	c.runLong(1, false, "ssi snapshot -", dir+"/snapshot")
-	besideLab(c.t, dir, "sync snapshot")
+func restoreTimes(c *harness.Cluster) {
+	dir := c.T.TempDir()
+	runLong(c, 1, false, "ssi snapshot -", dir+"/snapshot")
+	harness.HostScript(c.T, dir, "sync snapshot")
 	for _, script := range []string{"$ssi snapshot --verify snapshot", "$ssi restore snapshot ours",
 		"tar -xf snapshot --xattrs --numeric-owner; sync -f ."} {
-		c.t.Logf("%s: %s", script, besideLab(c.t, dir, "TIMEFORMAT='%1R s, %P%% of a processor'; time ("+script+") >/dev/null"))
+		c.T.Logf("%s: %s", script, harness.HostScript(c.T, dir, "TIMEFORMAT='%1R s, %P%% of a processor'; time ("+script+") >/dev/null"))
 	}
 }

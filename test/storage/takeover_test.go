@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"os"
@@ -12,6 +12,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // reservedDisk is a lab of three nodes, of which the second and the third reach a disk with reservations.
@@ -27,9 +28,9 @@ func startReserved(t *testing.T, size string, change ...func(*lab.Options)) rese
 	image := t.TempDir() + "/image"
 	testkit.Must(t, exec.Command("mkfs.ext4", "-q", image, size).Run())
 	array := openArray(t, image)
-	c := reservedDisk{sharedDisk{cluster: startCFS(t, 3, change...), image: image}, array, map[id.Node]*reservetest.Port{}}
-	c.do(1, "sh", "-c", `printf '[[storage]]\ndir = "/srv/d/"\nkind = "shared"\nservers = [2, 3]\n' >>/etc/ssi/ssi.toml`)
-	c.killRole(1, "node")
+	c := reservedDisk{sharedDisk{Cluster: harness.StartCFS(t, 3, change...), image: image}, array, map[id.Node]*reservetest.Port{}}
+	c.Must(1, "sh", "-c", `printf '[[storage]]\ndir = "/srv/d/"\nkind = "shared"\nservers = [2, 3]\n' >>/etc/ssi/ssi.toml`)
+	c.KillDaemon(1, "node")
 	c.connect(2)
 	c.connect(3)
 	return c
@@ -51,17 +52,17 @@ func openArray(t *testing.T, image string) *reservetest.Array {
 
 // connect gives a node the disk, as /dev/diskN.
 func (c reservedDisk) connect(n id.Node) {
-	c.t.Helper()
-	root, err := c.Root(c.ctx(), n)
-	testkit.Must(c.t, err)
+	c.T.Helper()
+	root, err := c.Root(c.Context(), n)
+	testkit.Must(c.T, err)
 	c.ports[n], err = c.array.Plug(int(n), root+"/dev/disk"+n.String())
-	testkit.Must(c.t, err)
+	testkit.Must(c.T, err)
 }
 
 // heldBy waits until a node has the disk, by the registry and by the disk itself, and no other one can write.
 func (c reservedDisk) heldBy(n id.Node) {
-	c.t.Helper()
-	testkit.Eventually(c.t, "node "+n.String()+" has the disk", func() (held bool) {
+	c.T.Helper()
+	testkit.Eventually(c.T, "node "+n.String()+" has the disk", func() (held bool) {
 		e := c.entry()
 		c.array.With(func(u *reservetest.Unit) { held = u.Holder() == int(n) && u.Registered() == 1 })
 		return held && e.Node == n && e.Move.Step == "" && e.Shared.Reserved() && e.Shared.Since == e.Shared.Tenure
@@ -70,30 +71,30 @@ func (c reservedDisk) heldBy(n id.Node) {
 
 // powerOff is a power cut: what the node has cached does not reach the disk.
 func (c reservedDisk) powerOff(n id.Node) {
-	c.t.Helper()
+	c.T.Helper()
 	c.ports[n].Cut()
-	testkit.Must(c.t, c.Crash(c.ctx(), n))
+	testkit.Must(c.T, c.Crash(c.Context(), n))
 }
 
 // powerOn starts a node that is off.
 func (c reservedDisk) powerOn(n id.Node) {
-	c.t.Helper()
-	c.state(1, n, api.Down)
-	testkit.Must(c.t, c.StartNode(c.ctx(), n))
+	c.T.Helper()
+	c.WaitState(1, n, api.Down)
+	testkit.Must(c.T, c.StartNode(c.Context(), n))
 	c.connect(n)
-	c.settle(3)
-	testkit.Eventually(c.t, "it has its root", func() bool {
-		_, status := c.try(n, "test", "-e", api.RootMark)
+	c.WaitSettled(3)
+	testkit.Eventually(c.T, "it has its root", func() bool {
+		_, status := c.Try(n, "test", "-e", api.RootMark)
 		return status == 0
 	})
 }
 
 // released unmounts the disk for all, and checks it.
 func (c reservedDisk) released() {
-	c.t.Helper()
-	c.user(c.entry().Node, "umount /srv/d")
-	c.unmounted(c.image, 1, 2, 3)
-	testkit.Eventually(c.t, "the disk is not reserved", func() (free bool) {
+	c.T.Helper()
+	c.Script(c.entry().Node, "umount /srv/d")
+	unmounted(c.sharedDisk.Cluster, c.image, 1, 2, 3)
+	testkit.Eventually(c.T, "the disk is not reserved", func() (free bool) {
 		c.array.With(func(u *reservetest.Unit) { free = u.Registered() == 0 })
 		return free
 	})
@@ -104,97 +105,97 @@ func (c reservedDisk) released() {
 func TestTakeover(t *testing.T) {
 	t.Parallel()
 	c := startReserved(t, "64M")
-	c.mountShared("rw")
+	c.MountShared("rw")
 	c.heldBy(2)
-	c.each("ssi lock", namedLocks)
-	c.tally(1, 3)
+	c.Subtest("ssi lock", namedLocks)
+	c.StartTally(1, 3)
 
 	c.powerOff(2)
 	c.heldBy(3)
-	c.tallyGoesOn(1, 3)
+	c.WaitTallyProgress(1, 3)
 	c.powerOn(2)
-	c.servedBy(3, 2)
-	c.tallied(1, 3)
+	c.WaitServedBy(3, 2)
+	c.FinishTally(1, 3)
 
-	c.user(1, "rm /srv/d/*1 /srv/d/tally /run/enough /run/tallying")
-	c.tally(1)
-	root, err := c.Root(c.ctx(), 3)
+	c.Script(1, "rm /srv/d/*1 /srv/d/tally /run/enough /run/tallying")
+	c.StartTally(1)
+	root, err := c.Root(c.Context(), 3)
 	testkit.Must(t, err)
 	stale, err := os.Create(root + "/run/ssi/cfs/" + c.entry().Source + ".disk/stale")
 	testkit.Must(t, err)
 	defer stale.Close()
-	testkit.Must(t, c.Pause(c.ctx(), 3))
+	testkit.Must(t, c.Pause(c.Context(), 3))
 	c.heldBy(2)
-	c.user(1, "ssi lock held true") // of node 3
-	c.tallyGoesOn(1)
+	c.Script(1, "ssi lock held true") // of node 3
+	c.WaitTallyProgress(1)
 	_, _ = stale.WriteString("of a server that was fenced")
 	if err := stale.Sync(); err == nil || c.ports[3].Refused() == 0 {
 		t.Errorf("the former server syncs with %v, and %d of its writes were refused", err, c.ports[3].Refused())
 	}
 	_ = stale.Close()
-	testkit.Must(t, c.Resume(c.ctx(), 3))
-	c.settle(3)
-	c.servedBy(2, 3)
-	c.userSees(3, "cat /srv/d/stale 2>/dev/null | wc -c", "0")
-	c.tallied(1)
+	testkit.Must(t, c.Resume(c.Context(), 3))
+	c.WaitSettled(3)
+	c.WaitServedBy(2, 3)
+	c.WaitOutput(3, "cat /srv/d/stale 2>/dev/null | wc -c", "0")
+	c.FinishTally(1)
 	c.released()
 }
 
 // TestCFSTakeoverOfLostDisk: a server that lives, but has lost its disk or has started without it, passes it on, and no
 // program hears of an error.
 func TestCFSTakeoverOfLostDisk(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startReserved(t, "64M")
-	c.mountShared("rw")
+	c.MountShared("rw")
 	c.heldBy(2)
-	c.tally(1, 2)
+	c.StartTally(1, 2)
 	c.ports[2].Cut()
 	c.heldBy(3)
-	c.tallyGoesOn(1, 2)
+	c.WaitTallyProgress(1, 2)
 
-	c.do(2, "sh", "-c", "rm /dev/disk2*")
+	c.Must(2, "sh", "-c", "rm /dev/disk2*")
 	c.powerOff(3)
-	testkit.Must(t, c.StartNode(c.ctx(), 3))
-	c.settle(3)
-	c.awaitLog(3, "it does not see the disk")
+	testkit.Must(t, c.StartNode(c.Context(), 3))
+	c.WaitSettled(3)
+	c.WaitLog(3, "it does not see the disk")
 	c.connect(2)
 	c.heldBy(2)
-	c.tallyGoesOn(1, 2)
-	c.tallied(1, 2)
+	c.WaitTallyProgress(1, 2)
+	c.FinishTally(1, 2)
 	c.released()
 }
 
 // TestCFSTakeoverOnCommand: a move, and an orderly end of the server, pass the reservation on.
 func TestCFSTakeoverOnCommand(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startReserved(t, "64M")
-	c.mountShared("rw")
+	c.MountShared("rw")
 	c.heldBy(2)
-	c.tally(1, 2)
-	c.stock(nil, "ssi cfs move /srv/d 3", "^Node 3 serves /srv/d.\n$")
+	c.StartTally(1, 2)
+	c.Expect(nil, "ssi cfs move /srv/d 3", "^Node 3 serves /srv/d.\n$")
 	c.heldBy(3)
-	c.tallyGoesOn(1, 2)
+	c.WaitTallyProgress(1, 2)
 	port := c.ports[3]
-	c.reboot(3)
+	c.Reboot(3)
 	c.heldBy(2)
-	if !strings.Contains(c.console(3), "a disk is handed over") {
+	if !strings.Contains(c.ConsoleLog(3), "a disk is handed over") {
 		t.Error("the server has left before the next one had the disk")
 	}
 	if c.connect(3); port.Refused() > 0 {
 		t.Errorf("the server was fenced while it ended: %d writes were refused", port.Refused())
 	}
 	for _, role := range []string{"cfs", "node"} {
-		c.killRole(2, role)
-		c.tallyGoesOn(1, 2)
+		c.KillDaemon(2, role)
+		c.WaitTallyProgress(1, 2)
 		c.heldBy(2)
 	}
-	c.tallied(1, 2)
+	c.FinishTally(1, 2)
 	c.released()
 }
 
 // TestCFSTakeoverRefusals: what keeps a disk from being taken over is one line, and costs no byte of it.
 func TestCFSTakeoverRefusals(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startReserved(t, "64M")
 	const stranger, key = 9, 0x1234
 	helper := "/dev/disk2" + reserve.HelperSuffix
@@ -205,23 +206,23 @@ func TestCFSTakeoverRefusals(t *testing.T) {
 			}
 		})
 	}
-	c.do(2, "mv", helper, helper+".away")
-	c.mountShared("rw")
-	c.says(1, "ssi status", "/srv/d: no other node can take it over: /dev/disk2: it has no persistent reservations")
-	c.do(2, "mv", helper+".away", helper)
+	c.Must(2, "mv", helper, helper+".away")
+	c.MountShared("rw")
+	c.WaitMatch(1, "ssi status", "/srv/d: no other node can take it over: /dev/disk2: it has no persistent reservations")
+	c.Must(2, "mv", helper+".away", helper)
 	c.heldBy(2)
-	c.tally(1)
+	c.StartTally(1)
 
-	c.do(3, "mv", "/dev/disk3", "/run/disk3")
+	c.Must(3, "mv", "/dev/disk3", "/run/disk3")
 	c.powerOff(2)
-	c.says(1, "ssi status", "/srv/d: this node cannot take it over: it does not see the disk")
+	c.WaitMatch(1, "ssi status", "/srv/d: this node cannot take it over: it does not see the disk")
 
 	var held uint64
 	c.array.With(func(u *reservetest.Unit) { held = u.Key(2) })
 	strangerDoes(reserve.Command{Op: reserve.Register, Key: key}, reserve.Command{Op: reserve.Preempt, Key: key, Old: held})
 	before := digestOf(t, c.image)
-	c.do(3, "mv", "/run/disk3", "/dev/disk3")
-	c.says(1, "ssi status", "/srv/d: this node cannot take it over: /dev/disk3: another machine has reserved it")
+	c.Must(3, "mv", "/run/disk3", "/dev/disk3")
+	c.WaitMatch(1, "ssi status", "/srv/d: this node cannot take it over: /dev/disk3: another machine has reserved it")
 	if c.array.With(func(u *reservetest.Unit) {
 		if u.Holder() != stranger {
 			t.Errorf("machine %d holds the disk", u.Holder())
@@ -236,10 +237,10 @@ func TestCFSTakeoverRefusals(t *testing.T) {
 	}
 	strangerDoes(reserve.Command{Op: reserve.Register, Old: key})
 	c.heldBy(3)
-	c.awaitLog(3, "a disk has errors, and is checked")
-	c.tallyGoesOn(1)
+	c.WaitLog(3, "a disk has errors, and is checked")
+	c.WaitTallyProgress(1)
 	c.powerOn(2)
-	c.tallied(1)
+	c.FinishTally(1)
 	c.released()
 }
 
@@ -253,17 +254,17 @@ func digestOf(t *testing.T, path string) string {
 // TestCFSExternalStorage: the distribution's mount gets such a table on each node, and what it says is told. A lab has
 // no NFS, so a helper of the test stands in for that.
 func TestCFSExternalStorage(t *testing.T) {
-	c := longCFS(t, 3)
-	c.do(1, "sed", "-i", `$a[[storage]]\ndir = "/srv/e"\nkind = "external"\nsource = "filer:/e"\ntype = "nfs"\noptions = "vers=4.2"`,
+	c := harness.StartLongCFS(t, 3)
+	c.Must(1, "sed", "-i", `$a[[storage]]\ndir = "/srv/e"\nkind = "external"\nsource = "filer:/e"\ntype = "nfs"\noptions = "vers=4.2"`,
 		"/etc/ssi/ssi.toml")
 	helper := func(script string) {
-		c.login(1, "#!/bin/sh\n"+script, "install", "/dev/stdin", "/sbin/mount.nfs")
-		c.killRole(1, "node")
+		c.RunLogin(1, "#!/bin/sh\n"+script, "install", "/dev/stdin", "/sbin/mount.nfs")
+		c.KillDaemon(1, "node")
 	}
 	helper("echo no such export >&2; exit 32")
-	c.says(1, "ssi status", `/srv/e: \[\[storage]]: no such export`)
+	c.WaitMatch(1, "ssi status", `/srv/e: \[\[storage]]: no such export`)
 	helper(`mount -t tmpfs "$*" "$2"`)
-	c.userSees(1, "findmnt -no SOURCE /srv/e", "filer:/e /srv/e -o rw,vers=4.2\n")
-	c.reboot(2)
-	c.userSees(2, "findmnt -no SOURCE /srv/e", "filer:/e /srv/e -o rw,vers=4.2\n")
+	c.WaitOutput(1, "findmnt -no SOURCE /srv/e", "filer:/e /srv/e -o rw,vers=4.2\n")
+	c.Reboot(2)
+	c.WaitOutput(2, "findmnt -no SOURCE /srv/e", "filer:/e /srv/e -o rw,vers=4.2\n")
 }

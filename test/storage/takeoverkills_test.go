@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"cmp"
@@ -13,6 +13,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/testkit"
+	"ssi/test/harness"
 )
 
 // countingTools begins the scripts by which databases count in /srv/d.
@@ -57,20 +58,20 @@ func killsAskedFor(t *testing.T) int {
 
 // countUnderKills has node 1 count while nodes 2 and 3 lose their power in turn, and returns what readCounts must print.
 func (c reservedDisk) countUnderKills(served func(server id.Node, clients ...id.Node)) string {
-	t, kills := c.t, killsAskedFor(c.t)
-	c.user(1, countingTools+beginCounts)
+	t, kills := c.T, killsAskedFor(c.T)
+	c.Script(1, countingTools+beginCounts)
 	loads := countingSteps()
 	for name, step := range loads {
-		c.behind(1, name, countingLoop(name, step))
+		c.StartJob(1, name, countingLoop(name, step))
 	}
 	goOn := func() {
 		for name := range loads {
-			c.user(1, "rm -f /run/"+name+".counts")
+			c.Script(1, "rm -f /run/"+name+".counts")
 			testkit.Eventually(t, name+" goes on", func() bool {
-				if said := c.do(1, "cat", "/run/"+name); said != "" {
+				if said := c.Must(1, "cat", "/run/"+name); said != "" {
 					t.Fatalf("%s says: %s", name, said)
 				}
-				counts, _ := c.try(1, "cat", "/run/"+name+".counts")
+				counts, _ := c.Try(1, "cat", "/run/"+name+".counts")
 				return strings.Contains(counts, "more\nmore")
 			})
 		}
@@ -87,27 +88,27 @@ func (c reservedDisk) countUnderKills(served func(server id.Node, clients ...id.
 		server = 5 - server
 	}
 	goOn()
-	c.do(1, "touch", "/run/enough")
-	want := c.ends(1, "sqlite") + "\n" + c.ends(1, "redis") + "\n" + c.ends(1, "postgres") + "\n" + c.ends(1, "git")
+	c.Must(1, "touch", "/run/enough")
+	want := c.WaitJob(1, "sqlite") + "\n" + c.WaitJob(1, "redis") + "\n" + c.WaitJob(1, "postgres") + "\n" + c.WaitJob(1, "git")
 	t.Logf("%d kills; SQLite, redis, PostgreSQL and git have counted to\n%s", kills, want)
-	c.user(1, countingTools+"stop")
+	c.Script(1, countingTools+"stop")
 	return want
 }
 
 // TestCFSRootKills is TestCFSTakeoverKills with the root, which has the programs, too.
 func TestCFSRootKills(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	c := startStored(t, 3, "git,postgresql,redis-server,sqlite3")
 	c.convert(2, 3)
 	want := c.countUnderKills(c.rootFrom)
-	c.user(1, "sync /srv/d/repo/.git") // git does not sync its last rename
+	c.Script(1, "sync /srv/d/repo/.git") // git does not sync its last rename
 	c.blackout()
 	if out, err := exec.Command("sh", "-ec", `e2fsck -p -E journal_only "$0"; e2fsck -fn "$0"`, c.image).CombinedOutput(); err != nil {
 		t.Fatalf("%v: %s", err, out)
 	}
 	c.switchOn(1, 3)
 	c.rootFrom(3, 3)
-	if got := c.user(3, countingTools+readCounts); got != want {
+	if got := c.Script(3, countingTools+readCounts); got != want {
 		t.Errorf("the disk has\n%s", got)
 	}
 }
@@ -115,21 +116,21 @@ func TestCFSRootKills(t *testing.T) {
 // TestCFSTakeoverKills: SQLite, redis, PostgreSQL and git count on a disk whose server loses its power at random
 // moments, SSI_TEST_KILLS times. None sees an error, and the disk has each count once.
 func TestCFSTakeoverKills(t *testing.T) {
-	askedForCFS(t)
+	harness.NeedLongCFS(t)
 	testkit.Program(t, "redis-server")
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(found) == 0 {
 		t.Skip("skipped: PostgreSQL is not installed")
 	}
 	c := startReserved(t, "2G")
-	c.mountShared("rw")
+	c.MountShared("rw")
 	c.heldBy(2)
-	want := c.countUnderKills(c.servedBy)
+	want := c.countUnderKills(c.WaitServedBy)
 	c.released()
 
 	// What the disk has, and no cache.
-	c.mountShared("rw")
-	if got := c.user(3, countingTools+readCounts); got != want {
+	c.MountShared("rw")
+	if got := c.Script(3, countingTools+readCounts); got != want {
 		t.Errorf("the disk has\n%s", got)
 	}
 	c.heldBy(2)
@@ -157,12 +158,12 @@ func TestTakeoverTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: it measures; `make bench-takeover` runs it")
 	}
-	c := startReserved(t, "256M", profile("fast"))
-	c.mountShared("rw")
+	c := startReserved(t, "256M", harness.WithProfile("fast"))
+	c.MountShared("rw")
 	c.heldBy(2)
-	c.behind(1, "writer", longestWrite)
+	c.StartJob(1, "writer", longestWrite)
 	longest := func() int {
-		ms, err := strconv.Atoi(c.user(1, "touch /run/ask; while [ -e /run/ask ]; do sleep 0.01; done; cat /run/longest"))
+		ms, err := strconv.Atoi(c.Script(1, "touch /run/ask; while [ -e /run/ask ]; do sleep 0.01; done; cat /run/longest"))
 		testkit.Must(t, err)
 		return ms
 	}
@@ -172,8 +173,8 @@ func TestTakeoverTimes(t *testing.T) {
 		happen, undo func(id.Node)
 	}{
 		{"a power cut", c.powerOff, c.powerOn},
-		{"a reboot", c.reboot, c.connect},
-		{"a move", func(n id.Node) { c.user(1, "ssi cfs move /srv/d "+(5-n).String()) }, func(id.Node) {}},
+		{"a reboot", c.Reboot, c.connect},
+		{"a move", func(n id.Node) { c.Script(1, "ssi cfs move /srv/d "+(5-n).String()) }, func(id.Node) {}},
 	} {
 		var took []int
 		for range 9 {
@@ -182,7 +183,7 @@ func TestTakeoverTimes(t *testing.T) {
 			c.heldBy(5 - server)
 			took = append(took, longest())
 			event.undo(server)
-			c.servedBy(5-server, server)
+			c.WaitServedBy(5-server, server)
 			server = 5 - server
 		}
 		slices.Sort(took)

@@ -1,4 +1,4 @@
-package test
+package storage_test
 
 import (
 	"cmp"
@@ -15,6 +15,7 @@ import (
 	"ssi/internal/testkit"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // counters is a script whose first argument is one of its functions. SQLite, redis, PostgreSQL and git count in /srv/d,
@@ -76,7 +77,7 @@ stored() {
 // reservedSite is two machines that reach a disk with reservations. The first has the root, the only vote and the
 // programs; the second serves /srv/d until something happens to it.
 type reservedSite struct {
-	*machines
+	*harness.Machines
 	second *vmtest.Machine
 	target *vmtest.Target
 	image  string
@@ -86,11 +87,11 @@ type reservedSite struct {
 func startReservedSite(t *testing.T) reservedSite {
 	t.Helper()
 	image := t.TempDir() + "/image"
-	m, disk := newSite(t, site{root: config.RootCFS, open: true, direct: true, count: 3, voters: 1,
-		more:     "git,postgresql,redis-server,sqlite3",
-		settings: `storage = [{dir = "/srv/d", kind = "shared", servers = [1, 2]}]`,
-		files:    map[string]string{"usr/local/bin/counters": counters},
-		prepare: func(root string) error { // initdb would take an emulated processor minutes
+	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Unencrypted: true, Direct: true, Count: 3, Voters: 1,
+		ExtraPackages: "git,postgresql,redis-server,sqlite3",
+		Settings:      `storage = [{dir = "/srv/d", kind = "shared", servers = [1, 2]}]`,
+		Files:         map[string]string{"usr/local/bin/counters": counters},
+		Prepare: func(root string) error { // initdb would take an emulated processor minutes
 			out, err := exec.Command("sh", "-ec", `chroot "$0" sh -ec 'install -d -o postgres /srv/d/pg
 setpriv --reuid=postgres --regid=postgres --clear-groups /usr/lib/postgresql/*/bin/initdb -kN --no-locale /srv/d/pg'
 mke2fs -qt ext4 -b 4096 -L shared -E lazy_itable_init=0 -d "$0/srv/d" "$1" 512M; rm -r "$0/srv/d/pg"`,
@@ -100,13 +101,13 @@ mke2fs -qt ext4 -b 4096 -L shared -E lazy_itable_init=0 -d "$0/srv/d" "$1" 512M;
 			}
 			return nil
 		}})
-	s := reservedSite{machines: m, target: m.Target(image), image: image}
-	m.first = m.installed("first", 1, disk, s.target.Attach, func(s *vm.Spec) {
-		s.Memory, s.Disks = 1024, append(s.Disks, emptyDisk(t))
+	s := reservedSite{Machines: m, target: m.Target(image), image: image}
+	m.First = m.StartInstalled("first", 1, disk, s.target.Attach, func(s *vm.Spec) {
+		s.Memory, s.Disks = 1024, append(s.Disks, harness.EmptyDisk(t))
 	})
-	m.run(m.first, "dmesg -n 1")
-	m.foundInCFS()
-	s.second = m.directNode(2, s.target.Attach)
+	m.Must(m.First, "dmesg -n 1")
+	m.InitClusterInCFS()
+	s.second = m.DirectNode(2, s.target.Attach)
 	s.second.Start()
 	s.second.Say("msg=serving")
 	return s
@@ -114,7 +115,7 @@ mke2fs -qt ext4 -b 4096 -L shared -E lazy_itable_init=0 -d "$0/srv/d" "$1" 512M;
 
 // heldBy waits until the target says that only this machine can write; nil: that all can.
 func (s reservedSite) heldBy(on *vmtest.Machine) {
-	s.t.Helper()
+	s.T.Helper()
 	want, count := "", 0
 	if on != nil {
 		want, count = on.Name(), 1
@@ -126,31 +127,31 @@ func (s reservedSite) heldBy(on *vmtest.Machine) {
 		}
 		select {
 		case <-end:
-			status, _ := s.first.Run("ssi status")
-			s.t.Fatalf("%q holds the disk, not %q, and %q are registered\n%s", holder, want, registered, status)
+			status, _ := s.First.Run("ssi status")
+			s.T.Fatalf("%q holds the disk, not %q, and %q are registered\n%s", holder, want, registered, status)
 		case <-time.After(time.Second):
 		}
 	}
 }
 
 func (s reservedSite) mount() {
-	s.t.Helper()
-	s.run(s.first, "mount -o noatime LABEL=shared /srv/d")
-	s.heldBy(s.first)
-	s.until(s.first, "findmnt -no FSTYPE /srv/d", api.KindCFS)
+	s.T.Helper()
+	s.Must(s.First, "mount -o noatime LABEL=shared /srv/d")
+	s.heldBy(s.First)
+	s.WaitOutput(s.First, "findmnt -no FSTYPE /srv/d", api.KindCFS)
 }
 
 func (s reservedSite) unmount() {
-	s.t.Helper()
-	s.run(s.first, "umount /srv/d")
+	s.T.Helper()
+	s.Must(s.First, "umount /srv/d")
 	s.heldBy(nil)
-	checkImage(s.t, s.image)
+	checkImage(s.T, s.image)
 }
 
 // handOver has the second machine serve the disk, as soon as it can.
 func (s reservedSite) handOver() {
-	s.t.Helper()
-	s.until(s.first, "ssi cfs move /srv/d 2", "Node 2 serves")
+	s.T.Helper()
+	s.WaitOutput(s.First, "ssi cfs move /srv/d 2", "Node 2 serves")
 	s.heldBy(s.second)
 }
 
@@ -166,42 +167,42 @@ func TestMachinesTakeover(t *testing.T) {
 	s := startReservedSite(t)
 
 	step("a disk without reservations")
-	s.run(s.first, "mount /dev/vdb /srv/d")
-	s.until(s.first, "ssi status", "no other node can take it over: /dev/vdb: it has no persistent reservations")
-	s.run(s.first, "umount /srv/d")
-	s.until(s.first, "test -d /sys/fs/ext4/vdb || echo gone", "gone")
+	s.Must(s.First, "mount /dev/vdb /srv/d")
+	s.WaitOutput(s.First, "ssi status", "no other node can take it over: /dev/vdb: it has no persistent reservations")
+	s.Must(s.First, "umount /srv/d")
+	s.WaitOutput(s.First, "test -d /sys/fs/ext4/vdb || echo gone", "gone")
 
 	step("a server stands still, and goes on")
 	s.mount()
 	s.handOver()
-	s.run(s.first, "echo before >/srv/d/file; sync /srv/d/file")
+	s.Must(s.First, "echo before >/srv/d/file; sync /srv/d/file")
 	s.second.Pause()
-	s.heldBy(s.first)
-	s.run(s.first, "echo after >>/srv/d/file; sync /srv/d/file")
+	s.heldBy(s.First)
+	s.Must(s.First, "echo after >>/srv/d/file; sync /srv/d/file")
 	s.second.Resume()
 	s.second.Say(`reservation conflict error.*WRITE`) // of its ext4, at the latest when that is unmounted
-	s.until(s.first, "ssi onnode 2 dd if=/dev/zero of=/dev/sda bs=4K count=1 oflag=direct", "Invalid exchange")
-	s.until(s.first, "echo $(ssi onnode 2 cat /srv/d/file)", "before after")
+	s.WaitOutput(s.First, "ssi onnode 2 dd if=/dev/zero of=/dev/sda bs=4K count=1 oflag=direct", "Invalid exchange")
+	s.WaitOutput(s.First, "echo $(ssi onnode 2 cat /srv/d/file)", "before after")
 
 	step("the databases start")
-	s.run(s.first, "touch /run/rest; counters begin")
+	s.Must(s.First, "touch /run/rest; counters begin")
 	for kill := range kills {
 		s.handOver()
-		s.run(s.first, "counters progress")
+		s.Must(s.First, "counters progress")
 		<-time.After(rand.N(2 * time.Second))
 		s.second.Cut()
 		step("power cut", kill+1)
 		s.second.Start()
-		s.heldBy(s.first)
-		s.run(s.first, "counters progress && touch /run/rest")
+		s.heldBy(s.First)
+		s.Must(s.First, "counters progress && touch /run/rest")
 		s.second.Say("msg=serving")
 	}
-	s.run(s.first, "counters end")
-	counts := s.word(s.first, "counters acknowledged")
+	s.Must(s.First, "counters end")
+	counts := s.LastLine(s.First, "counters acknowledged")
 	step("SQLite, redis, PostgreSQL and git have counted to", counts)
 	s.unmount()
 	s.mount() // what the disk has, and no cache
-	s.prints(s.first, "counters stored", counts)
+	s.ExpectLine(s.First, "counters stored", counts)
 	if os.Getenv("SSI_BENCH") != "" {
 		s.measure()
 	}
@@ -210,18 +211,18 @@ func TestMachinesTakeover(t *testing.T) {
 // measure logs how long a write of 4 KiB with fsync takes that begins with the power cut of its server.
 func (s reservedSite) measure() {
 	write := func(cut bool) (whole, sinceDead time.Duration) {
-		s.first.Type(`perl -MIO::Handle -e 'open F, ">>/srv/d/file"; print "OPEN\n"; <STDIN>;` +
+		s.First.Type(`perl -MIO::Handle -e 'open F, ">>/srv/d/file"; print "OPEN\n"; <STDIN>;` +
 			` syswrite F, "x" x 4096 and F->sync and print "STORED\n"'`)
-		s.first.Say(`OPEN\n`)
+		s.First.Say(`OPEN\n`)
 		began := time.Now()
 		if cut {
 			s.second.Cut()
 		}
-		if s.first.Type(""); cut {
-			s.first.Say("from=UP to=KCLEANUP")
+		if s.First.Type(""); cut {
+			s.First.Say("from=UP to=KCLEANUP")
 		}
 		dead := time.Now()
-		s.first.Say(`STORED\n`)
+		s.First.Say(`STORED\n`)
 		return time.Since(began).Round(time.Millisecond), time.Since(dead).Round(time.Millisecond)
 	}
 	for range 3 {
@@ -232,6 +233,6 @@ func (s reservedSite) measure() {
 		s.handOver()
 		plain, _ := write(false)
 		whole, sinceDead := write(true)
-		s.t.Logf("a write: %v; at a power cut: %v, of which %v after the node was declared dead", plain, whole, sinceDead)
+		s.T.Logf("a write: %v; at a power cut: %v, of which %v after the node was declared dead", plain, whole, sinceDead)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package upgrade_test
 
 import (
 	"crypto/sha256"
@@ -16,6 +16,7 @@ import (
 	"ssi/internal/id"
 	"ssi/internal/testkit"
 	"ssi/lab"
+	"ssi/test/harness"
 )
 
 // Every version understands the interface, messages and files of these commits (CONTRIBUTING.md).
@@ -31,10 +32,10 @@ const (
 func TestReleasedState(t *testing.T) {
 	t.Parallel()
 	t.Run(released, func(t *testing.T) {
-		c := start(t, 3)
-		c.bootFixture(released)
+		c := harness.Start(t, 3)
+		bootFixture(c, released)
 		up := map[id.Epoch]id.Node{}
-		for _, tr := range c.history(2) {
+		for _, tr := range c.History(2) {
 			if tr.To == api.Up {
 				up[tr.Epoch] = tr.Node
 			}
@@ -42,15 +43,15 @@ func TestReleasedState(t *testing.T) {
 		if up[5] != 2 || up[7] != 3 {
 			t.Errorf("the history has lost when nodes 2 and 3 came up first: %v", up)
 		}
-		c.checkFixtureCA()
+		checkFixtureCA(c)
 	})
 	t.Run(previous, func(t *testing.T) {
-		c := startCFS(t, 3)
-		c.bootFixture(previous)
-		c.userSees(3, "findmnt -no FSTYPE /", "cfs")
-		checkSample(t, c.login(3, fixture(t, "describe"), "sh", "-c", "cd /srv/sample && bash").stdout)
-		c.user(3, "echo new >/srv/new; sync /srv/new")
-		c.checkFixtureCA()
+		c := harness.StartCFS(t, 3)
+		bootFixture(c, previous)
+		c.WaitOutput(3, "findmnt -no FSTYPE /", "cfs")
+		checkSample(t, c.RunLogin(3, fixture(t, "describe"), "sh", "-c", "cd /srv/sample && bash").Stdout)
+		c.Script(3, "echo new >/srv/new; sync /srv/new")
+		checkFixtureCA(c)
 	})
 }
 
@@ -59,15 +60,15 @@ func TestReleasedSnapshot(t *testing.T) {
 	t.Parallel()
 	dir, snapshot := t.TempDir(), fixture(t, previous, "snapshot.tar.xz")
 	testkit.WriteFile(t, dir+"/snapshot", snapshot, 0o600)
-	besideLab(t, dir, "$ssi snapshot --verify snapshot; $ssi restore snapshot root")
-	checkSample(t, besideLab(t, dir+"/root/srv/sample", fixture(t, "describe")))
+	harness.HostScript(t, dir, "$ssi snapshot --verify snapshot; $ssi restore snapshot root")
+	checkSample(t, harness.HostScript(t, dir+"/root/srv/sample", fixture(t, "describe")))
 
-	c := start(t, 1, profile("lan"))
-	if got := c.run(1, snapshot, "ssi", "restore", "--registry", "--force", "-"); got.status != 0 {
+	c := harness.Start(t, 1, harness.WithProfile("lan"))
+	if got := c.RunConsole(1, snapshot, "ssi", "restore", "--registry", "--force", "-"); got.Status != 0 {
 		t.Fatalf("restore the registry: %+v", got)
 	}
 	for i := 9; i <= 20; i++ {
-		c.tells(1, fmt.Sprint("clreg get /app/", i%12), fmt.Sprintln("value", i))
+		c.WaitConsoleOutput(1, fmt.Sprint("clreg get /app/", i%12), fmt.Sprintln("value", i))
 	}
 }
 
@@ -80,33 +81,33 @@ func checkSample(t *testing.T, got string) {
 }
 
 // bootFixture restarts all three nodes with the stored state of a release, and checks the registry.
-func (c *cluster) bootFixture(commit string) {
+func bootFixture(c *harness.Cluster, commit string) {
 	for n := id.Node(1); n <= 3; n++ {
-		got := c.enter(n, true, fixture(c.t, commit, "node"+n.String()+".tar.xz"), "bash", "-ec",
+		got := c.RunCommand(n, true, fixture(c.T, commit, "node"+n.String()+".tar.xz"), "bash", "-ec",
 			`pkill -STOP -xf 'ssi (node|cfs)'; GLOBIGNORE=/var/lib/ssi/root; rm -rf /var/lib/ssi/* /etc/ssi/* /.cfs
 			tar -xC / --xattrs --xattrs-include='*'`)
-		if got.status != 0 {
-			c.t.Fatalf("unpack the state of node %d: %+v", n, got)
+		if got.Status != 0 {
+			c.T.Fatalf("unpack the state of node %d: %+v", n, got)
 		}
 	}
 	for n := id.Node(1); n <= 3; n++ {
-		testkit.Must(c.t, c.Crash(c.ctx(), n))
+		testkit.Must(c.T, c.Crash(c.Context(), n))
 	}
 	for n := id.Node(1); n <= 3; n++ {
-		testkit.Must(c.t, c.StartNode(c.ctx(), n))
+		testkit.Must(c.T, c.StartNode(c.Context(), n))
 	}
 	for n := id.Node(1); n <= 3; n++ { // what was stored says that all are UP
-		c.await(n, "its lease", func(s *api.ClusterStatus) bool { return s.Serving })
+		c.WaitStatus(n, "its lease", func(s *api.ClusterStatus) bool { return s.Serving })
 	}
-	c.settle(3)
-	if name := c.do(2, "clustername"); name != "fixt\n" {
-		c.t.Errorf("the cluster is %q", name)
+	c.WaitSettled(3)
+	if name := c.Must(2, "clustername"); name != "fixt\n" {
+		c.T.Errorf("the cluster is %q", name)
 	}
-	want := fixture(c.t, commit, "keys.txt")
+	want := fixture(c.T, commit, "keys.txt")
 	var got strings.Builder
 	for after, more := "", true; more; {
-		page, err := call[api.RegistryListReply](c.ctx(), c, 3, api.MethodRegistryList, api.RegistryListParams{Prefix: "/app", After: after})
-		testkit.Must(c.t, err)
+		page, err := harness.Call[api.RegistryListReply](c.Context(), c, 3, api.MethodRegistryList, api.RegistryListParams{Prefix: "/app", After: after})
+		testkit.Must(c.T, err)
 		for _, kv := range page.KVs {
 			fmt.Fprintf(&got, "%s %d %d %d %.8x\n", kv.Key, kv.Create, kv.Mod, kv.Version, sha256.Sum256(kv.Value))
 			after = kv.Key
@@ -114,14 +115,14 @@ func (c *cluster) bootFixture(commit string) {
 		more = page.More
 	}
 	if got.String() != want {
-		c.t.Errorf("the keys are\n%s\nwant\n%s", got.String(), want)
+		c.T.Errorf("the keys are\n%s\nwant\n%s", got.String(), want)
 	}
 }
 
 // checkFixtureCA checks that the stored CA can admit a node.
-func (c *cluster) checkFixtureCA() {
-	if out, status := c.joinAgain(2, c.token(api.TokenParams{})); status != 0 || !strings.Contains(out, "node 4 of cluster fixt") {
-		c.t.Errorf("the CA admits nobody: status %d, %q", status, out)
+func checkFixtureCA(c *harness.Cluster) {
+	if out, status := c.TryJoin(2, c.JoinToken(api.TokenParams{})); status != 0 || !strings.Contains(out, "node 4 of cluster fixt") {
+		c.T.Errorf("the CA admits nobody: status %d, %q", status, out)
 	}
 }
 
@@ -171,29 +172,29 @@ func TestUpgrade(t *testing.T) {
 
 func upgradeFrom(t *testing.T, commit string) {
 	old := releasedBinary(t, commit)
-	c := start(t, 3, profile("lan"), func(o *lab.Options) { o.Former = old })
-	c.do(1, "clreg", "put", "/upgrade/0", "written by the released version")
+	c := harness.Start(t, 3, harness.WithProfile("lan"), func(o *lab.Options) { o.Former = old })
+	c.Must(1, "clreg", "put", "/upgrade/0", "written by the released version")
 	for i, n := range []id.Node{3, 2, 1} {
-		c.await(n, "init", func(s *api.ClusterStatus) bool { return s.InitNode != 0 })
-		testkit.Must(c.t, c.Upgrade(c.ctx(), n))
-		testkit.Must(c.t, c.Crash(c.ctx(), n))
-		c.state(n%3+1, n, api.Down)
-		c.do(n%3+1, "clreg", "put", fmt.Sprintf("/upgrade/%d", i+1), "written while one was away")
-		testkit.Must(c.t, c.StartNode(c.ctx(), n))
-		c.settle(3)
+		c.WaitStatus(n, "init", func(s *api.ClusterStatus) bool { return s.InitNode != 0 })
+		testkit.Must(c.T, c.Upgrade(c.Context(), n))
+		testkit.Must(c.T, c.Crash(c.Context(), n))
+		c.WaitState(n%3+1, n, api.Down)
+		c.Must(n%3+1, "clreg", "put", fmt.Sprintf("/upgrade/%d", i+1), "written while one was away")
+		testkit.Must(c.T, c.StartNode(c.Context(), n))
+		c.WaitSettled(3)
 		for from := id.Node(1); from <= 3; from++ {
-			c.worksWith(from, from%3+1)
+			worksWith(c, from, from%3+1)
 		}
 		if n != 1 && commit == released {
-			c.fails(n, 1, []string{"(1) runs a version without `ssi upgrade`"}, "ssi", "upgrade", "/sbin/ssi")
-			c.fails(n, 1, []string{"the versions of ssi differ: an earlier one on 1"}, "ssi", "doctor", "--cluster")
+			c.MustFail(n, 1, []string{"(1) runs a version without `ssi upgrade`"}, "ssi", "upgrade", "/sbin/ssi")
+			c.MustFail(n, 1, []string{"the versions of ssi differ: an earlier one on 1"}, "ssi", "doctor", "--cluster")
 		}
-		c.user(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new") // the others may take no part
-		if keys := c.do(n, "clreg", "ls", "/upgrade"); strings.Count(keys, "\n") != i+2 {
+		c.Script(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new") // the others may take no part
+		if keys := c.Must(n, "clreg", "ls", "/upgrade"); strings.Count(keys, "\n") != i+2 {
 			t.Errorf("node %d came back and sees %q", n, keys)
 		}
 	}
-	checkHistories(c, 1, 2, 3)
+	harness.CheckHistories(c, 1, 2, 3)
 }
 
 // TestUpgradeInPlace runs `ssi upgrade` on a busy cluster of the last release, and then goes back to that release.
@@ -201,39 +202,39 @@ func upgradeFrom(t *testing.T, commit string) {
 func TestUpgradeInPlace(t *testing.T) {
 	t.Parallel()
 	old := releasedBinary(t, previous)
-	c := startCFS(t, 3, roomy, func(o *lab.Options) { o.Former = old })
-	dir := c.releases("rm B; cp "+old+" old; sha256sum old >>SHA256SUMS", 1)
-	c.user(2, "echo kept >/dev/shm/kept")
+	c := harness.StartCFS(t, 3, roomy, func(o *lab.Options) { o.Former = old })
+	dir := releases(c, "rm B; cp "+old+" old; sha256sum old >>SHA256SUMS", 1)
+	c.Script(2, "echo kept >/dev/shm/kept")
 	switchTo := func(program, reports string) {
-		c.user(1, "rm -rf /srv/d; mkdir /srv/d")
-		c.loaded("0.3", func() {
-			c.tally(1, 2, 3)
+		c.Script(1, "rm -rf /srv/d; mkdir /srv/d")
+		loaded(c, "0.3", func() {
+			c.StartTally(1, 2, 3)
 			for _, n := range []id.Node{3, 1, 2} {
-				c.stock(nil, fmt.Sprintf("ssi upgrade --node %d %s/%s", n, dir, program), "runs "+reports)
-				c.tallyGoesOn(1, 2, 3)
-				c.stock(nil, "for n in 1 2 3; do onnode $n ssi lock name cat /dev/shm/kept; done", "^(kept\n){3}$")
+				c.Expect(nil, fmt.Sprintf("ssi upgrade --node %d %s/%s", n, dir, program), "runs "+reports)
+				c.WaitTallyProgress(1, 2, 3)
+				c.Expect(nil, "for n in 1 2 3; do onnode $n ssi lock name cat /dev/shm/kept; done", "^(kept\n){3}$")
 			}
 		})
-		c.tallied(1, 2, 3)
+		c.FinishTally(1, 2, 3)
 	}
-	switchTo("A", version+"A")
-	c.rolesRun("A", 1, 2, 3)
+	switchTo("A", harness.Version+"A")
+	rolesRun(c, "A", 1, 2, 3)
 	switchTo("old", previous)
-	c.nobodyLeft()
+	nobodyLeft(c)
 }
 
 // worksWith tries what users do from one node with another.
-func (c *cluster) worksWith(from, to id.Node) {
-	c.t.Helper()
-	if got := c.do(from, "onnode", to.String(), "clusternode_num"); got != to.String()+"\n" {
-		c.t.Errorf("node %d: onnode %d ran on node %q", from, to, got)
+func worksWith(c *harness.Cluster, from, to id.Node) {
+	c.T.Helper()
+	if got := c.Must(from, "onnode", to.String(), "clusternode_num"); got != to.String()+"\n" {
+		c.T.Errorf("node %d: onnode %d ran on node %q", from, to, got)
 	}
 	// As a user sees it: the process of the other node is in the list, by its PID,
 	// and ends by a signal from here.
-	out, status := c.try(from, "sh", "-c", `onnode "$0" sleep 1000 &
+	out, status := c.Try(from, "sh", "-c", `onnode "$0" sleep 1000 &
 		until pid=$(ssi ps -e -o pid= -o args= | awk '$2 == "sleep" && $3 == 1000 { print $1 }'); [ -n "$pid" ]; do :; done
 		ssi kill $pid && wait $!`, to.String())
 	if status != 128+15 {
-		c.t.Errorf("node %d: a process on node %d, signalled: status %d, %q", from, to, status, out)
+		c.T.Errorf("node %d: a process on node %d, signalled: status %d, %q", from, to, status, out)
 	}
 }

@@ -1,4 +1,4 @@
-package test
+package upgrade_test
 
 import (
 	"testing"
@@ -6,6 +6,7 @@ import (
 	"ssi/internal/config"
 	"ssi/internal/vm"
 	"ssi/internal/vmtest"
+	"ssi/test/harness"
 )
 
 // TestMachinesUpgrade: the PID 1 of a machine with a disk and of one without are replaced, twice, while a login on each
@@ -13,34 +14,34 @@ import (
 func TestMachinesUpgrade(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
-	m, disk := newSite(t, site{root: config.RootCFS, services: true, open: true, count: 2, voters: 1})
-	m.first = m.installed("first", 1, disk, func(s *vm.Spec) { s.Memory = 1024 })
-	m.foundInCFS()
-	second := m.node(2)
-	m.run(m.first, "ssi addnode 52:54:00:55:00:02 --node 2")
+	m, disk := harness.NewSite(t, harness.Site{Root: config.RootCFS, Services: true, Unencrypted: true, Count: 2, Voters: 1})
+	m.First = m.StartInstalled("first", 1, disk, func(s *vm.Spec) { s.Memory = 1024 })
+	m.InitClusterInCFS()
+	second := m.NetbootNode(2)
+	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 	second.Start()
-	m.until(m.first, "ssi onnode 2 "+rootKind, "fuse.cfs")
-	m.shell(second)
-	m.until(second, "systemctl is-system-running", "running")
-	cron := m.word(m.first, "pgrep -ox cron")
+	m.WaitOutput(m.First, "ssi onnode 2 "+harness.RootTypeCommand, "fuse.cfs")
+	m.OpenShell(second)
+	m.WaitOutput(second, "systemctl is-system-running", "running")
+	cron := m.LastLine(m.First, "pgrep -ox cron")
 	const mark = "tail -c 4 /sbin/ssi" // what follows a program is not loaded
 	for _, round := range []struct{ mark, times string }{{"one", "2"}, {"two", "4"}} {
-		m.run(m.first, "cd /run; cp /sbin/ssi new; echo "+round.mark+" >>new; sha256sum new >SHA256SUMS")
-		t.Log(m.run(m.first, "ssi upgrade new"))
-		for _, on := range []*vmtest.Machine{m.first, second} {
-			m.prints(on, mark, round.mark)
-			m.until(on, "echo $(dmesg | grep -c 'executed anew') inits", round.times+" inits")
+		m.Must(m.First, "cd /run; cp /sbin/ssi new; echo "+round.mark+" >>new; sha256sum new >SHA256SUMS")
+		t.Log(m.Must(m.First, "ssi upgrade new"))
+		for _, on := range []*vmtest.Machine{m.First, second} {
+			m.ExpectLine(on, mark, round.mark)
+			m.WaitOutput(on, "echo $(dmesg | grep -c 'executed anew') inits", round.times+" inits")
 		}
-		m.run(second, "mountpoint /sbin/ssi")
-		m.until(m.first, "ssi doctor --cluster | grep -q version || echo all $?", "all 1")
-		m.until(m.first, "cat /proc/net/udp", "0043") // port 67: it has made a new initramfs
+		m.Must(second, "mountpoint /sbin/ssi")
+		m.WaitOutput(m.First, "ssi doctor --cluster | grep -q version || echo all $?", "all 1")
+		m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67: it has made a new initramfs
 	}
-	m.prints(second, "pgrep -ox cron", cron)
+	m.ExpectLine(second, "pgrep -ox cron", cron)
 	second.Type("ssi reboot")
 	second.Off()
 	second.Start()
-	m.shell(second)
-	m.until(second, mark, "two")
-	m.restart()
-	m.prints(m.first, mark, "two")
+	m.OpenShell(second)
+	m.WaitOutput(second, mark, "two")
+	m.RebootFirst()
+	m.ExpectLine(m.First, mark, "two")
 }
