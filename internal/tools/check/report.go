@@ -22,9 +22,17 @@ type report struct {
 	tests map[test]*result // without a name: what the package itself said
 	steps []step
 	lines []string // the closing ones of go test
+
+	allowedSkips                      *regexp.Regexp // nil allows every skip
+	retries, expectedFailures, causes []string       // from test.label
 }
 
 type test struct{ pkg, name string }
+
+// label returns one line of text, preceded by the test's name.
+func (t test) label(text string) string {
+	return fmt.Sprintf("%s %s: %.*s", t.pkg, t.name, maxColumns, strings.TrimSpace(text))
+}
 
 // result is that of a test in all steps that had it.
 type result struct {
@@ -32,6 +40,7 @@ type result struct {
 	took   time.Duration
 	used   time.Duration // by the test's machines, of the processors
 	action string        // the worst end of it; "run" if it has none
+	passed bool          // in at least one step
 }
 
 type step struct {
@@ -65,20 +74,32 @@ func (r *report) event(line string) bool {
 	switch e.Action {
 	case "output", "build-output":
 		t.said.WriteString(e.Output)
+		if strings.HasPrefix(e.Output, causePrefix) && len(r.causes) < maxMessages {
+			r.causes = append(r.causes, of.label(e.Output))
+		}
 		if f := strings.Fields(e.Output); e.Test == "" && len(f) > 1 && f[1] == e.Package &&
 			(f[0] == "ok" || f[0] == "FAIL") {
 			r.lines = append(r.lines, e.Output)
 			r.show(e.Output)
 		}
 	case "attr":
-		if d, err := time.ParseDuration(e.Value); err == nil && e.Key == "processor" {
-			t.used += d
+		switch e.Key {
+		case "processor":
+			if d, err := time.ParseDuration(e.Value); err == nil {
+				t.used += d
+			}
+		case "retry":
+			r.retries = append(r.retries, of.label(e.Value))
+			r.show("RETRY\t" + of.label(e.Value))
+		case "expected-failure":
+			r.expectedFailures = append(r.expectedFailures, of.label(e.Value))
 		}
 	case "run", "pass", "fail", "skip", "build-fail":
 		if e.Action == "fail" && e.Test != "" {
 			r.show("FAIL	" + e.Package + " " + e.Test)
-			r.messages(t)
+			fmt.Fprint(r.out, summarize(t.said.String()))
 		}
+		t.passed = t.passed || e.Action == "pass"
 		t.took = max(t.took, time.Duration(e.Elapsed*float64(time.Second)))
 		if rank := []string{"", "skip", "pass", "run", "build-fail", "fail"}; t.action == "run" ||
 			slices.Index(rank, e.Action) > slices.Index(rank, t.action) {
@@ -114,10 +135,10 @@ func (r *report) end() bool {
 	slices.SortFunc(all, func(a, b test) int {
 		return cmp.Or(cmp.Compare(a.pkg, b.pkg), cmp.Compare(a.name, b.name))
 	})
-	r.skipped(all)
+	forbidden := r.skipped(all)
 	r.slow(all)
 	fmt.Fprintln(r.out, "\nSteps: time, processor time")
-	well := true
+	well := len(forbidden) == 0
 	for _, s := range r.steps {
 		fmt.Fprintf(r.out, "%6.0fs %6.0fs  %s\n", s.took.Seconds(), s.processor.Seconds(), s.name)
 		well = well && s.err == nil
@@ -136,8 +157,12 @@ func (r *report) end() bool {
 	}
 	slices.SortStableFunc(r.lines, func(a, b string) int { return cmp.Compare(b[:1], a[:1]) }) // FAIL after ok
 	fmt.Fprint(r.out, strings.Join(r.lines, ""))
+	r.section("Expected failures", r.expectedFailures)
+	r.section("Retries", r.retries)
 	if !well {
+		r.section("Skipped for a missing prerequisite", forbidden)
 		r.errors(all)
+		r.section("Aborted CFS clusters", r.causes)
 		fmt.Fprintln(r.out, "FAIL")
 	}
 	return well
@@ -151,25 +176,22 @@ func (r *report) errors(all []test) {
 			continue
 		}
 		fmt.Fprintf(r.out, "\n%s %s\n", of.pkg, of.name)
-		r.messages(t)
+		fmt.Fprint(r.out, summarize(t.said.String()))
 	}
 }
 
-// messages writes the first line of each message of a test.
-func (r *report) messages(t *result) {
-	begins := regexp.MustCompile(`^ *[a-z0-9_]+_test\.go:[0-9]+: `) // what t.Error and t.Fatal say, and t.Log
-	for line := range strings.Lines(t.said.String()) {
-		if begins.MatchString(line) {
-			fmt.Fprintf(r.out, "  %.300s\n", strings.TrimSpace(line))
-		}
+// section prints a list with a title, unless the list is empty.
+func (r *report) section(title string, lines []string) {
+	if len(lines) > 0 {
+		fmt.Fprintf(r.out, "\n%s:\n  %s\n", title, strings.Join(lines, "\n  "))
 	}
 }
 
-// skipped names the tests that no step ran, with their reasons.
-func (r *report) skipped(all []test) {
+// skipped names the tests that no step ran, with their reasons. It returns the skips that are not allowed.
+func (r *report) skipped(all []test) (forbidden []string) {
 	fmt.Fprintln(r.out, "\nLeft out:")
 	for _, of := range all {
-		if t := r.tests[of]; t.action == "skip" && of.name != "" {
+		if t := r.tests[of]; t.action == "skip" && !t.passed && of.name != "" {
 			said := strings.Split(strings.TrimSpace(t.said.String()), "\n")
 			why := ""
 			for _, line := range said {
@@ -177,9 +199,13 @@ func (r *report) skipped(all []test) {
 					why = line
 				}
 			}
-			fmt.Fprintf(r.out, "  %s %s: %.200s\n", of.pkg, of.name, why)
+			fmt.Fprintf(r.out, "  %s\n", of.label(why))
+			if r.allowedSkips != nil && !r.allowedSkips.MatchString(of.label(why)) {
+				forbidden = append(forbidden, of.label(why))
+			}
 		}
 	}
+	return forbidden
 }
 
 // slow names the tests that took longest.

@@ -2,6 +2,7 @@ package main
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 	"testing"
 	"time"
@@ -57,5 +58,67 @@ func TestReport(t *testing.T) {
 			t.Fatalf("%q is missing or too early in\n%s", want, out.String())
 		}
 		at += i
+	}
+}
+
+// feed sends a report the events of one run of a test in package ssi/a.
+func feed(r *report, name, output, action string) {
+	for _, e := range [][2]string{{"run", ""}, {"output", output}, {action, ""}} {
+		r.event(fmt.Sprintf(`{"Action":%q,"Package":"ssi/a","Test":%q,"Output":%q}`, e[0], name, e[1]))
+	}
+}
+
+func TestFailureSummary(t *testing.T) {
+	var out strings.Builder
+	r := newReport(&out)
+	feed(r, "TestOther", "cfstest: client 2 has died\n", "pass")
+	feed(r, "TestBad", "    cluster.go:7: status 1\n"+strings.Repeat("        detail\n", 50)+"log\n        stack\n", "fail")
+	r.step(step{err: errors.New("exit status 1")})
+	r.end()
+	want := "\nssi/a TestBad\n  cluster.go:7: status 1\n" + strings.Repeat("      detail\n", maxContinuation) +
+		"      ...\n\nAborted CFS clusters:\n  ssi/a TestOther: cfstest: client 2 has died\nFAIL\n"
+	if !strings.HasSuffix(out.String(), want) {
+		t.Errorf("got\n%s\nwant the suffix\n%s", &out, want)
+	}
+	got := summarize(strings.Repeat("    a_test.go:1: progress\n", 100) + "    a_test.go:2: fatal\n")
+	if strings.Count(got, "\n") != maxMessages+1 || !strings.HasSuffix(got, "fatal\n") {
+		t.Errorf("summary of 101 messages:\n%s", got)
+	}
+}
+
+func TestRetriesAndExpectedFailures(t *testing.T) {
+	var out strings.Builder
+	r := newReport(&out)
+	r.event(`{"Action":"attr","Package":"ssi/a","Test":"TestA","Key":"retry","Value":"kill.1-1"}`)
+	r.event(`{"Action":"attr","Package":"ssi/a","Test":"TestA","Key":"expected-failure","Value":"flock"}`)
+	const want = "Expected failures:\n  ssi/a TestA: flock\n\nRetries:\n  ssi/a TestA: kill.1-1\n"
+	if !r.end() || !strings.Contains(out.String(), want) {
+		t.Errorf("got\n%s\nwant success and\n%s", &out, want)
+	}
+}
+
+func TestMissingPrerequisite(t *testing.T) {
+	allowed, err := readSkips("../../../.ci/skips")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, c := range []struct {
+		reason           string
+		passedBefore, ok bool
+	}{
+		{"skipped: -short is set: it boots machines", false, true},
+		{"skipped: gcc is not installed", false, false},
+		{"skipped: needs root: it mounts", false, false},
+		{"skipped: needs root: it mounts", true, true},
+	} {
+		r := newReport(new(strings.Builder))
+		r.allowedSkips = allowed
+		if c.passedBefore {
+			feed(r, "TestA", "", "pass")
+		}
+		feed(r, "TestA", "    a_test.go:1: "+c.reason+"\n", "skip")
+		if ok := r.end(); ok != c.ok {
+			t.Errorf("%+v: success is %v", c, ok)
+		}
 	}
 }
