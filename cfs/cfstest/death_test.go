@@ -49,6 +49,7 @@ func TestPowerCutLosesData(t *testing.T) {
 		if text, _ := os.ReadFile(c.Export + "/behind"); string(text) != "not synced" {
 			return
 		}
+		testkit.Retry(t, "unsynced data survived the power cut")
 		testkit.Must(t, os.Remove(c.Export+"/behind"))
 	}
 	t.Error("what was not synced outlasts each power cut")

@@ -16,7 +16,7 @@ var likeTmpfsFlag = flag.String("like-tmpfs", "", "an empty directory that TestL
 // TestLikeTmpfs runs the differential tester on any mounted file system. It leaves its files there.
 func TestLikeTmpfs(t *testing.T) {
 	if *likeTmpfsFlag == "" {
-		t.Skip("skipped: -like-tmpfs names no directory; TestDevShm in ssi/test runs this test for /dev/shm")
+		t.Skip("skipped: -like-tmpfs names no directory; TestDevShm in ssi/test/ipc runs this test for /dev/shm")
 	}
 	oracle := t.TempDir()
 	testkit.Must(t, unix.Mount("tmpfs", oracle, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, ""))

@@ -20,7 +20,7 @@ for line in sys.stdin: print(eval(line))' "$1"; }
 // TestCFSMovedLocks: a process moves with its locks, or stays and keeps them; a checkpoint has them. The kernel knows of
 // none of them.
 func TestCFSMovedLocks(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	const script = evaluator + `head -c 128K /dev/zero >/srv/f; open='f = os.open("/srv/f", os.O_RDWR); '
 locks() { ssi cfs who /srv/f | grep -o '\(read\|write\) [^ ]* by PID' | sort; }
 `
@@ -83,7 +83,7 @@ W=$!; until grep -qs request_wait /proc/$W/wchan && ls -l /proc/$W/fd 2>&1 | gre
 
 // TestCFSMovedLockLoad: two processes count under a lock, and one goes round the nodes, at whatever moment.
 func TestCFSMovedLockLoad(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	c.Expect(nil, evaluator+`: >/srv/f; count='import threading, time
 f, n, on = os.open("/srv/f", os.O_RDWR), 0, True
 def count():
@@ -105,7 +105,7 @@ sum=$(($(ask 'stop()' 3>&5 4<&6) + $(ask 'stop()'))); end; exec 5>&-; wait; echo
 
 // TestCFSMovedLockFaults: when a move fails while both nodes have the lock, it stays with the process, and ends with it.
 func TestCFSMovedLockFaults(t *testing.T) {
-	c := harness.StartLongCFS(t, 4)
+	c := harness.StartCFS(t, 4)
 	c.Script(1, ": >/srv/f")
 	const holders = "echo nodes $(ssi cfs who /srv/f | awk '/PID/ { print $1 }')."
 	begin := func(to id.Node) (pid string) {
@@ -141,7 +141,7 @@ func TestCFSMovedLockFaults(t *testing.T) {
 
 // TestCFSMovedFiles: the files of the root are the same ones on each node, and after a restart.
 func TestCFSMovedFiles(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	const script = evaluator + `rm -rf /srv/d; mkdir -p /srv/d/watched; cd /srv/d; seq 9 >in
 evaluate 'r, w, a = os.open("in", 0), os.open("out", os.O_WRONLY | os.O_CREAT), os.open("log", os.O_WRONLY | os.O_CREAT | os.O_APPEND)
 d, gone = os.open("watched", 0), os.open("gone", os.O_RDWR | os.O_CREAT); os.unlink("gone")
@@ -171,7 +171,7 @@ onnode 3 sh -c 'mv old new; echo x >old'; migrate 2 $P >/dev/null; ask 'os.write
 
 // TestCFSMovedMapping: two processes count in one page of a file, and one of them goes round the nodes meanwhile.
 func TestCFSMovedMapping(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	device := harness.LoopDevice(t, harness.EmptyDisk(t).Path)
 	const counting = `
 count='import threading, time
@@ -211,7 +211,8 @@ ssi checkpoint -k $P img; wait 2>/dev/null; echo b 1<>/srv/read; run ssi restart
 
 // TestCFSExecLevelling: a registered program of the root begins on another node, also one that appends to a file.
 func TestCFSExecLevelling(t *testing.T) {
-	c := harness.StartLongCFS(t, 2)
+	testkit.Long(t, "it waits for load levelling")
+	c := harness.StartCFS(t, 2)
 	c.Install("job.c")
 	c.Script(1, "echo /srv/job >/cluster/etc/loadlevellist")
 	c.Overload(2)

@@ -16,7 +16,7 @@ import (
 
 // TestCFSServices: systemd lives in CFS on every node, and both kinds of nodes reboot. Then the first changes its mind.
 func TestCFSServices(t *testing.T) {
-	harness.NeedLongCFS(t)
+	testkit.Long(t, "it reboots nodes that run systemd")
 	c := harness.StartServices(t, 3, vmtest.Services, nil, func(o *lab.Options) { o.CFS = true })
 	const runs = "systemctl is-system-running --wait; systemctl --failed --no-legend; findmnt -N 1 -no FSTYPE /"
 	for _, n := range []id.Node{1, 2} {
@@ -38,7 +38,7 @@ func TestCFSServices(t *testing.T) {
 
 // TestCFSSQLite: two nodes write to one database. With WAL they share its index by mmap.
 func TestCFSSQLite(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	const rows = 200
 	for _, mode := range []string{"delete", "wal"} {
 		sql := "sqlite3 -bail -cmd '.timeout 60000' /srv/" + mode + ".db "
@@ -65,7 +65,8 @@ git add .; git -c user.name=Ann -c user.email=ann@example.org commit -qm sources
 
 // TestCFSBuild: two nodes clone and build at once, and each goes on with the work of the other.
 func TestCFSBuild(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	testkit.Long(t, "it clones and compiles a program")
+	c := harness.StartCFS(t, 3)
 	c.Script(1, cfsSources)
 	for _, n := range []id.Node{2, 3} {
 		c.StartJob(n, "build", fmt.Sprintf("cd /srv; git clone -q --no-local src %d; make -s -j2 -C %[1]d", n))
@@ -83,7 +84,7 @@ sed -i 's/return 1;/return 101;/' f1.c; onnode %[1]d make -s; ./main`, other))
 
 // TestCFSDatabases: redis and PostgreSQL lose nothing, and see no error, when the server of their files is killed.
 func TestCFSDatabases(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	testkit.Program(t, "redis-server")
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(found) == 0 {
@@ -123,7 +124,7 @@ func TestCFSDatabases(t *testing.T) {
 
 // TestCFSFaults: a program writes while daemons are killed, and the node of the server is cut off, crashes and reboots.
 func TestCFSFaults(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	c.Script(2, ": >/srv/count")
 	c.StartJob(2, "counting", harness.CounterScript)
 	for _, n := range []id.Node{1, 2} {
@@ -156,7 +157,7 @@ func TestCFSFaults(t *testing.T) {
 
 // TestCFSCutOff: a node that is declared dead while it waits for its root joins again, and sees what has changed.
 func TestCFSCutOff(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	c.Script(2, "echo old >/srv/file; sync /srv/file")
 	c.StartJob(2, "reader", "exec 3</srv/file; until [ -e /run/now ]; do :; done; read line <&3; echo $line")
 	for _, n := range []id.Node{1, 3} {
@@ -178,7 +179,7 @@ func TestCFSCutOff(t *testing.T) {
 
 // TestCFSDisks: a disk of any node is seen by all, also one in another, until its node unmounts it.
 func TestCFSDisks(t *testing.T) {
-	c := harness.StartLongCFS(t, 2)
+	c := harness.StartCFS(t, 2)
 	for _, name := range []string{"a", "b"} {
 		c.Script(2, "mknod /dev/"+name+" b "+harness.LoopDevice(t, harness.EmptyDisk(t).Path))
 	}

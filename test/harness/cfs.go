@@ -2,7 +2,6 @@ package harness
 
 import (
 	"fmt"
-	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -23,21 +22,6 @@ func StartCFS(t *testing.T, n int, change ...func(*lab.Options)) *Cluster {
 	}
 	options := []func(*lab.Options){WithProfile("lan"), func(o *lab.Options) { o.CFS = true }}
 	return Start(t, n, append(options, change...)...)
-}
-
-// StartLongCFS is StartCFS for a test that calls NeedLongCFS.
-func StartLongCFS(t *testing.T, n int) *Cluster {
-	t.Helper()
-	NeedLongCFS(t)
-	return StartCFS(t, n)
-}
-
-// NeedLongCFS skips the test unless SSI_TEST_CFS is set.
-func NeedLongCFS(t *testing.T) {
-	t.Helper()
-	if os.Getenv("SSI_TEST_CFS") == "" {
-		t.Skip("skipped: it takes long; `make test-cfs` runs it")
-	}
 }
 
 // Reboot restarts node n of a three-node lab cleanly, and waits until it has the shared root again.

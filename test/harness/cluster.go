@@ -37,6 +37,7 @@ func Start(t *testing.T, n int, change ...func(*lab.Options)) *Cluster {
 		if t.Failed() {
 			c.logConsoles(n)
 		}
+		c.collectCoverage(n)
 		if err := l.Close(); err != nil {
 			t.Errorf("close the lab: %v", err)
 		}

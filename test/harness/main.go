@@ -58,7 +58,7 @@ func run(m *testing.M) (status int, err error) {
 	if err := errors.Join(build(binary), os.Setenv(binaryEnv, binary)); err != nil {
 		return 0, err
 	}
-	return m.Run(), nil
+	return m.Run(), collectHostCoverage()
 }
 
 // build copies an up-to-date ssi to binary. All areas build to the same file, so only the first one links it. The
@@ -71,6 +71,9 @@ func build(binary string) error {
 		args, shared, cgo = append(args, "-race"), shared+"-race", "1"
 		// By default, the race detector delays the exit of every command by a second.
 		_ = os.Setenv("GORACE", "atexit_sleep_ms=0")
+	}
+	if os.Getenv(coverEnv) != "" {
+		args, shared = append(args, "-cover", "-covermode=atomic", "-tags=labcover"), shared+"-cover"
 	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return err
@@ -89,6 +92,14 @@ func build(binary string) error {
 		return fmt.Errorf("build ssi: %w\n%s", err, out)
 	}
 	return CopyProgram(shared, binary)
+}
+
+// Rounds returns how often a test repeats a step: short with -short, as in CI, and otherwise full.
+func Rounds(short, full int) int {
+	if testing.Short() {
+		return short
+	}
+	return full
 }
 
 // Binary returns the path of the binary under test.

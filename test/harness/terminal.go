@@ -15,8 +15,8 @@ import (
 	"ssi/internal/testkit"
 )
 
-// terminal is a shell on a node, behind a pseudoterminal that the test writes to and reads from.
-type terminal struct {
+// Terminal is a shell on a node, behind a pseudoterminal that the test writes to and reads from.
+type Terminal struct {
 	C      *Cluster
 	Master *os.File
 	Cmd    *exec.Cmd
@@ -28,12 +28,12 @@ type terminal struct {
 }
 
 // OpenTerminal starts an interactive bash on node n.
-func (c *Cluster) OpenTerminal(n id.Node) *terminal {
+func (c *Cluster) OpenTerminal(n id.Node) *Terminal {
 	c.T.Helper()
 	master, slave, err := pty.Open()
 	testkit.Must(c.T, err)
 	testkit.Must(c.T, pty.SetSize(master, 24, 80))
-	s := &terminal{C: c, Master: master, grown: make(chan struct{}, 1)}
+	s := &Terminal{C: c, Master: master, grown: make(chan struct{}, 1)}
 	s.Cmd = exec.CommandContext(c.T.Context(), Binary(), "lab", "--name", c.Name, "exec", n.String(),
 		"env", "PS1=READY> ", "TERM=dumb", "bash", "--norc", "--noprofile", "--noediting", "-i")
 	s.Cmd.Stdin, s.Cmd.Stdout, s.Cmd.Stderr = slave, slave, slave
@@ -56,7 +56,7 @@ func (c *Cluster) OpenTerminal(n id.Node) *terminal {
 }
 
 // record collects the terminal's output until it is closed.
-func (s *terminal) record() {
+func (s *Terminal) record() {
 	b := make([]byte, 4096)
 	for {
 		n, err := s.Master.Read(b)
@@ -74,7 +74,7 @@ func (s *terminal) record() {
 }
 
 // Type sends text to the terminal.
-func (s *terminal) Type(text string) {
+func (s *Terminal) Type(text string) {
 	s.C.T.Helper()
 	_, err := s.Master.WriteString(text)
 	testkit.Must(s.C.T, err)
@@ -82,7 +82,7 @@ func (s *terminal) Type(text string) {
 
 // Expect waits until the output since the last match matches pattern. It returns the first group, or the whole match
 // if there is none.
-func (s *terminal) Expect(pattern string) string {
+func (s *Terminal) Expect(pattern string) string {
 	s.C.T.Helper()
 	re := regexp.MustCompile(pattern)
 	deadline := time.After(testkit.Patience)
@@ -109,7 +109,7 @@ func (s *terminal) Expect(pattern string) string {
 }
 
 // Command types a line at the prompt and returns its output.
-func (s *terminal) Command(text string) string {
+func (s *Terminal) Command(text string) string {
 	s.C.T.Helper()
 	s.Type(text + "\n")
 	out := s.Expect(`(?s)` + regexp.QuoteMeta(text) + `\r\n(.*)READY> $`)

@@ -19,8 +19,8 @@ func ltpResults(output string) (passed int, bad []string) {
 	return strings.Count(output, "TPASS"), regexp.MustCompile(`(?m)^.*(TFAIL|TBROK).*$`).FindAllString(output, -1)
 }
 
-// ltpExcuse is why a case may do worse, if it may.
-func ltpExcuse(name, spread string) string {
+// ltpKnownFailure returns why a case is expected to do worse than on Linux, or "".
+func ltpKnownFailure(name, spread string) string {
 	switch {
 	case name == "shmctl01":
 		return "it takes a child that sleeps for one that has done its shmat, and a caught call sleeps"
@@ -104,11 +104,15 @@ func TestIPCSuite(t *testing.T) {
 				c.T.Logf("%s: %d passed, on Linux %d; %d moves, %d refused", spread, passed, want,
 					strings.Count(got, "spread: moved"), strings.Count(got, "spread: refused"))
 				if passed < want || len(bad) > len(wrong) {
-					if why := ltpExcuse(k.name, spread); why != "" {
-						c.T.Skipf("skipped: spread %s: %s", spread, why)
+					if why := ltpKnownFailure(k.name, spread); why != "" {
+						testkit.ExpectFailure(c.T, why, true)
+						return
 					}
 					c.T.Errorf("spread: %s\n%s", spread, got)
 				}
+			}
+			if why := ltpKnownFailure(k.name, "children"); why != "" && want > 0 {
+				testkit.ExpectFailure(c.T, why, false)
 			}
 		})
 	}

@@ -2,7 +2,6 @@ package ipc_test
 
 import (
 	"fmt"
-	"os"
 	"strings"
 	"testing"
 
@@ -296,9 +295,6 @@ func queueFaults(c *harness.Cluster) {
 
 // TestIPCQueuesOnce: while roles are killed and connections break, each message arrives once and in order.
 func TestIPCQueuesOnce(t *testing.T) {
-	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
-	}
 	c := harness.Start(t, 3)
 	home, sender, receiver := startPuppet(c, 1), startPuppet(c, 2), startPuppet(c, 3)
 	home.does(`q = mq_open("/once", O_RDWR | O_CREAT, most=8)`)
@@ -308,7 +304,7 @@ func TestIPCQueuesOnce(t *testing.T) {
 	receiver.does(`signal.siginterrupt(signal.SIGALRM, False); signal.setitimer(0, 0.003, 0.003)`)
 	receiver.begin(`got = list(iter(lambda: receive(q), ":0"))`)
 	role := strings.TrimSpace(c.Must(1, "pgrep", "-P", "1", "-xf", "ssi iod"))
-	for round := range 200 {
+	for round := range harness.Rounds(30, 200) {
 		sender.comesTo("n > 20 + "+sender.ask("n"), "True")
 		if round%25 == 0 {
 			c.KillDaemon(id.Node(2+round%2), "iod")
@@ -326,9 +322,6 @@ func TestIPCQueuesOnce(t *testing.T) {
 
 // TestIPCNotifiedWhileMoving: no notification is lost or doubled, whenever in a move its message comes.
 func TestIPCNotifiedWhileMoving(t *testing.T) {
-	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
-	}
 	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	home, p := startPuppet(c, 1), startPuppet(c, 2)
 	home.does(`q, back = mq_open("/forth", O_RDWR | O_CREAT), mq_open("/back", O_RDWR | O_CREAT); n = 0`)
@@ -336,7 +329,7 @@ func TestIPCNotifiedWhileMoving(t *testing.T) {
 	p.begin(`len(list(iter(lambda: (notify(q), send(back, ""), signal.sigwait([signal.SIGUSR2]), receive(q))[3], "end:0")))`)
 	home.does(`t = threading.Thread(target=exec, args=["while not called.is_set(): receive(back); time.sleep(n %% 7 / 500); ` +
 		`send(q, 'x'); n += 1", globals()]); t.start()`)
-	for round := range 90 {
+	for round := range harness.Rounds(12, 90) {
 		c.Script(1, fmt.Sprint("migrate ", 1+round%3, " ", p.pid))
 		home.comesTo("n > "+home.ask("n"), "True")
 	}

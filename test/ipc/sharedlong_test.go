@@ -3,7 +3,6 @@ package ipc_test
 import (
 	"fmt"
 	"math/rand/v2"
-	"os"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -15,13 +14,6 @@ import (
 	"ssi/test/harness"
 )
 
-func longSharing(t *testing.T, n int) *harness.Cluster {
-	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("skipped: `make test-ipc` runs it")
-	}
-	return startSharing(t, n)
-}
-
 // TestIPCSegmentOfPostgres: a server with all its buffers in a segment goes on while that is shared, read by another
 // node, and native again; clients of another node are at work meanwhile.
 func TestIPCSegmentOfPostgres(t *testing.T) {
@@ -29,7 +21,7 @@ func TestIPCSegmentOfPostgres(t *testing.T) {
 	if len(programs) == 0 {
 		t.Skip("skipped: needs the package postgresql")
 	}
-	c := longSharing(t, 2)
+	c := startSharing(t, 2)
 	c.Expect(harness.Nobody(), harness.SharedPrelude+`PATH=`+filepath.Dir(programs[0])+`:$PATH; export PGHOST=10.85.0.1 PGDATABASE=postgres LC_ALL=C; set -e
 initdb -N -A trust $D/db >/dev/null; echo 'host all all all trust' >>$D/db/pg_hba.conf
 pg_ctl -s -D $D/db -l $D/log -o "-k $D -h 10.85.0.1 -F -B 16MB -c shared_memory_type=sysv" start; pgbench -iq 2>/dev/null
@@ -46,9 +38,9 @@ pg_ctl -s -D $D/db stop; ipcs -m | grep -c ^0x || grep -c 'FATAL\|PANIC\|ERROR' 
 // TestIPCPagesUnderKills: roles are killed and connections broken at any moment while three nodes attach a segment and
 // count in it. Each process ends, and a word that can still be read has all that was added to it.
 func TestIPCPagesUnderKills(t *testing.T) {
-	c := longSharing(t, 3)
+	c := startSharing(t, 3)
 	rng, whole := rand.New(rand.NewPCG(1, 2)), 0
-	const rounds = 30
+	rounds := harness.Rounds(6, 30)
 	for round := range rounds {
 		i, victim := segment(c, 1, 65536), id.Node(1+rng.IntN(3))
 		for n := id.Node(1); n <= 3; n++ {
@@ -77,7 +69,7 @@ func TestIPCPagesUnderKills(t *testing.T) {
 
 // TestIPCPagesCutOff: a node that has lost the cluster does not go on reading its copy of a page that others write.
 func TestIPCPagesCutOff(t *testing.T) {
-	c := longSharing(t, 3)
+	c := startSharing(t, 3)
 	i := segment(c, 1, 4096)
 	c.Script(1, "/srv/shared "+i+" attach put 0 1")
 	holds(c, 3, "reader", i, "attach get 0", "get 0")

@@ -2,7 +2,6 @@ package ipc_test
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -181,9 +180,7 @@ func sharedSocketFaults(c *harness.Cluster) {
 
 // TestIPCSharedServers: real servers on one node, and their clients on the others as if they were there.
 func TestIPCSharedServers(t *testing.T) {
-	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
-	}
+	testkit.Long(t, "it starts database and X servers")
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if _, err := exec.LookPath("x11perf"); err != nil || len(found) == 0 {
 		t.Skip("skipped: it needs the packages postgresql, redis-server, xvfb, x11-utils and x11-apps")

@@ -2,7 +2,6 @@ package ipc_test
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"regexp"
 	"strings"
@@ -160,9 +159,6 @@ func sysvNodeDies(c *harness.Cluster) {
 
 // TestIPCKilledWhileMoving: what a process holds by SEM_UNDO is held while it lives and given back once, whenever in a move it is killed.
 func TestIPCKilledWhileMoving(t *testing.T) {
-	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
-	}
 	c := harness.StartOneRoot(t, 3, "sysv.py")
 	for _, home := range []string{"1", "2"} {
 		c.Expect(nil, withSysV(`s = there(`+home+`, "call(\"semget\", 0, 1, 0o600)")
@@ -170,7 +166,7 @@ semop(s, (0, 5, 0))
 def wander():
     semop(s, (0, -1, UNDO))
     for n in range(1, 1 << 30): libc.syscall(0x5506, 1 + n % 3)
-for round in range(40):
+for round in range(0, 40, 40 // `+fmt.Sprint(harness.Rounds(8, 40))+`):
     child = Child(wander)
     until(lambda: values(s, 1) != (5,))
     for _ in range(3 * round): assert (time.sleep(0.001), values(s, 1))[1] == (4,), round

@@ -1,19 +1,17 @@
 package ipc_test
 
 import (
-	"os"
 	"strings"
 	"testing"
 
+	"ssi/internal/testkit"
 	"ssi/lab"
 	"ssi/test/harness"
 )
 
 // TestIPCSysVPrograms: real programs that use System V and /dev/shm.
 func TestIPCSysVPrograms(t *testing.T) {
-	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
-	}
+	testkit.Long(t, "it starts real servers")
 	c := harness.StartOneRoot(t, 3)
 	// Its workers take turns by a semaphore, with SEM_UNDO, and have their scoreboard in a segment.
 	c.Subtest("apache", func(c *harness.Cluster) {

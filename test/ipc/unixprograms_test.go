@@ -14,9 +14,7 @@ import (
 
 // TestIPCSocketPrograms: servers that know nothing of ssi have their sockets on CFS, and their clients on other nodes.
 func TestIPCSocketPrograms(t *testing.T) {
-	if os.Getenv("SSI_TEST_IPC") == "" {
-		t.Skip("skipped: it takes long; SSI_TEST_IPC=1 runs it")
-	}
+	testkit.Long(t, "it starts real servers")
 	c := harness.StartCFS(t, 3)
 	c.Install("unixsockets.py", "unixways.c")
 	c.Subtest("redis", func(c *harness.Cluster) {

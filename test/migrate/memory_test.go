@@ -133,6 +133,8 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 			}
 			c.WaitLog(loss.to, "the rest of its memory is lost", loss.says, child, orphan)
 		})
+		testkit.ExpectFailure(t, fmt.Sprintf("a process does not survive the loss of rexecd on node %d during post-copy", loss.node),
+			c.Must(1, "cat", "/tmp/said") != "status 0\n")
 		if loss.node == loss.to {
 			c.WaitLog(2, "node "+loss.to.String()+" has given it up")
 		}

@@ -12,7 +12,8 @@ import (
 	"ssi/test/harness"
 )
 
-// withSockets has a script run sockets.py as for talk, toward node 3. visit is what that says to a client of a node.
+// withSockets has a script run sockets.py with harness.DialogPrelude, toward node 3.
+// visit is what that says to a client of a node.
 func withSockets(c *harness.Cluster) string {
 	c.Install("echo.py", "sockets.py")
 	for _, n := range []id.Node{1, 3} {

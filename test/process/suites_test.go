@@ -71,6 +71,9 @@ func (s suite) compare(c *harness.Cluster) {
 				}
 				break
 			}
+			for _, name := range differ {
+				testkit.Retry(c.T, "%v %s: %q, on plain Linux %q", at, name, got[name], oracle[name])
+			}
 			names, oracle = differ, s.run(c.T, differ, plain)
 		}
 	}

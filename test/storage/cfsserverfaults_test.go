@@ -24,7 +24,6 @@ type sharedDisk struct {
 
 func startShared(t *testing.T) sharedDisk {
 	t.Helper()
-	harness.NeedLongCFS(t)
 	image := harness.EmptyDisk(t).Path
 	device := harness.LoopDevice(t, image)
 	c := harness.StartCFS(t, 3)
@@ -57,7 +56,10 @@ func (c sharedDisk) hold(n id.Node) (release func()) {
 // halt begins a move, and holds it at a step until resume. ended is closed when its command has returned.
 func (c sharedDisk) halt(from, to id.Node, step string) (resume func(), ended chan struct{}) {
 	c.T.Helper()
-	for range 5 { // the server waits for the program for a short time only, and a slow machine misses that
+	for attempt := range 5 { // the server waits for the program for a short time only, and a slow machine misses that
+		if attempt > 0 {
+			testkit.Retry(c.T, "the move ended before it could be held at step %s", step)
+		}
 		release := c.hold(from)
 		ended = make(chan struct{})
 		go func(ctx context.Context, ended chan struct{}) {
@@ -119,7 +121,7 @@ func (c sharedDisk) restart(n id.Node) {
 
 // TestCFSServerDeaths: at each step of a move the daemon, the role or the machine of either side dies.
 func TestCFSServerDeaths(t *testing.T) {
-	for _, victim := range []string{"node", "cfs", "machine"} {
+	for i, victim := range []string{"node", "cfs", "machine"} {
 		t.Run(victim, func(t *testing.T) {
 			c := startShared(t)
 			working := []id.Node{1, 2, 3}
@@ -127,7 +129,11 @@ func TestCFSServerDeaths(t *testing.T) {
 				working = working[:1]
 			}
 			c.StartTally(working...)
-			for _, step := range []string{api.MoveAsked, api.MoveFree, api.MoveTaken} {
+			steps := []string{api.MoveAsked, api.MoveFree, api.MoveTaken}
+			if testing.Short() { // a different step for each victim
+				steps = steps[i : i+1]
+			}
+			for _, step := range steps {
 				for side := range 2 {
 					from, to := c.settled()
 					n := []id.Node{from, to}[side]
@@ -267,8 +273,7 @@ func TestCFSServerRestarts(t *testing.T) {
 
 // TestCFSServerKinds: SQLite writes from three nodes while the server moves to and fro, on each kind of file system.
 func TestCFSServerKinds(t *testing.T) {
-	harness.NeedLongCFS(t)
-	for _, kind := range []string{"ext4", "xfs", "btrfs"} {
+	for _, kind := range []string{"ext4", "xfs", "btrfs"}[:harness.Rounds(1, 3)] {
 		t.Run(kind, func(t *testing.T) {
 			image := filepath.Join(t.TempDir(), "disk.img")
 			testkit.Must(t, os.WriteFile(image, nil, 0o600))

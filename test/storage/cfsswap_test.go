@@ -8,7 +8,6 @@ import (
 
 // TestCFSDiskSwapped: a disk is served that was mounted in the place of another before the nodes had let go of that.
 func TestCFSDiskSwapped(t *testing.T) {
-	harness.NeedLongCFS(t)
 	image := harness.EmptyDisk(t).Path
 	former, next := harness.LoopDevice(t, image), harness.LoopDevice(t, harness.EmptyDisk(t).Path)
 	c := harness.StartCFS(t, 3)

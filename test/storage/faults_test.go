@@ -39,7 +39,7 @@ type faultRun struct {
 
 // TestFaults runs the programs of testdata/faults on all nodes of one cluster under random faults. A program may wait,
 // fail or be killed. It must never see wrong data, and must succeed again on every node after each repair.
-// CONTRIBUTING.md lists the environment variables.
+// docs/testing.md lists the environment variables.
 func TestFaults(t *testing.T) {
 	if os.Getenv("SSI_TEST_FAULTS") == "" {
 		t.Skip("skipped: it needs the machine to itself; `make test-faults` and a step of `make test` run it")

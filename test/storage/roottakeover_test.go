@@ -127,7 +127,6 @@ python3 -c 'import os; os.setxattr("file", "user.a", b"b")'; printf '%032d\n' 1 
 // TestCFSRootFaults: the root outlives the roles of its server, a pause, an orderly end, and a blackout after which
 // that stays off.
 func TestCFSRootFaults(t *testing.T) {
-	harness.NeedLongCFS(t)
 	c := startStored(t, 3, withPython)
 	c.convert(2, 3)
 	c.StartTally(1)
@@ -173,7 +172,7 @@ func TestCFSRootFaults(t *testing.T) {
 // TestCFSRootOfLateNodes: a node that waits for the former root gets the new one; one that lives in it is told to start
 // anew.
 func TestCFSRootOfLateNodes(t *testing.T) {
-	harness.NeedLongCFS(t)
+	testkit.Long(t, "it restarts several nodes")
 	c := startStored(t, 3, "")
 	c.configure(1, 2)
 	c.StopDaemon(1, "cfs")
@@ -188,7 +187,7 @@ func TestCFSRootOfLateNodes(t *testing.T) {
 
 // TestCFSRootServices: what has no place runs once, and goes on with its data when the first node is gone.
 func TestCFSRootServices(t *testing.T) {
-	harness.NeedLongCFS(t)
+	testkit.Long(t, "it runs systemd on every node")
 	c := startStored(t, 3, withPython, func(o *lab.Options) { o.Services = true })
 	c.WaitSystemd(3)
 	c.convert(1, 2)
@@ -208,7 +207,6 @@ ssi service move note 1`)
 
 // TestCFSRootOfTwo: with a witness either of two nodes may die. Without, the root waits until the survivor is forced.
 func TestCFSRootOfTwo(t *testing.T) {
-	harness.NeedLongCFS(t)
 	for name, machines := range map[string]int{"force": 2, "witness": 3} {
 		t.Run(name, func(t *testing.T) {
 			c := startStored(t, machines, withPython)
@@ -242,7 +240,6 @@ func TestCFSRootOfTwo(t *testing.T) {
 // TestCFSRootRefusals: a disk that cannot be the root is one line, and stays as it is. A copy that was cut short is made
 // again.
 func TestCFSRootRefusals(t *testing.T) {
-	harness.NeedLongCFS(t)
 	c := startStored(t, 1, "")
 	c.configure(1, 2)
 	c.KillDaemon(1, "node")

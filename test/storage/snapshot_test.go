@@ -83,7 +83,6 @@ func stalledSnapshot(c *harness.Cluster) {
 
 // TestCFSRestore: a cluster in full work is saved, lost, and made anew.
 func TestCFSRestore(t *testing.T) {
-	harness.NeedLongCFS(t)
 	dir := t.TempDir()
 	harness.HostScript(t, dir, testkit.Program(t, "mkfs.ext4")+" -q disk 256M")
 	device := harness.LoopDevice(t, dir+"/disk")

@@ -144,7 +144,6 @@ func TestTakeover(t *testing.T) {
 // TestCFSTakeoverOfLostDisk: a server that lives, but has lost its disk or has started without it, passes it on, and no
 // program hears of an error.
 func TestCFSTakeoverOfLostDisk(t *testing.T) {
-	harness.NeedLongCFS(t)
 	c := startReserved(t, "64M")
 	c.MountShared("rw")
 	c.heldBy(2)
@@ -167,7 +166,6 @@ func TestCFSTakeoverOfLostDisk(t *testing.T) {
 
 // TestCFSTakeoverOnCommand: a move, and an orderly end of the server, pass the reservation on.
 func TestCFSTakeoverOnCommand(t *testing.T) {
-	harness.NeedLongCFS(t)
 	c := startReserved(t, "64M")
 	c.MountShared("rw")
 	c.heldBy(2)
@@ -195,7 +193,6 @@ func TestCFSTakeoverOnCommand(t *testing.T) {
 
 // TestCFSTakeoverRefusals: what keeps a disk from being taken over is one line, and costs no byte of it.
 func TestCFSTakeoverRefusals(t *testing.T) {
-	harness.NeedLongCFS(t)
 	c := startReserved(t, "64M")
 	const stranger, key = 9, 0x1234
 	helper := "/dev/disk2" + reserve.HelperSuffix
@@ -254,7 +251,7 @@ func digestOf(t *testing.T, path string) string {
 // TestCFSExternalStorage: the distribution's mount gets such a table on each node, and what it says is told. A lab has
 // no NFS, so a helper of the test stands in for that.
 func TestCFSExternalStorage(t *testing.T) {
-	c := harness.StartLongCFS(t, 3)
+	c := harness.StartCFS(t, 3)
 	c.Must(1, "sed", "-i", `$a[[storage]]\ndir = "/srv/e"\nkind = "external"\nsource = "filer:/e"\ntype = "nfs"\noptions = "vers=4.2"`,
 		"/etc/ssi/ssi.toml")
 	helper := func(script string) {

@@ -97,7 +97,6 @@ func (c reservedDisk) countUnderKills(served func(server id.Node, clients ...id.
 
 // TestCFSRootKills is TestCFSTakeoverKills with the root, which has the programs, too.
 func TestCFSRootKills(t *testing.T) {
-	harness.NeedLongCFS(t)
 	c := startStored(t, 3, "git,postgresql,redis-server,sqlite3")
 	c.convert(2, 3)
 	want := c.countUnderKills(c.rootFrom)
@@ -116,7 +115,6 @@ func TestCFSRootKills(t *testing.T) {
 // TestCFSTakeoverKills: SQLite, redis, PostgreSQL and git count on a disk whose server loses its power at random
 // moments, SSI_TEST_KILLS times. None sees an error, and the disk has each count once.
 func TestCFSTakeoverKills(t *testing.T) {
-	harness.NeedLongCFS(t)
 	testkit.Program(t, "redis-server")
 	found, _ := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(found) == 0 {

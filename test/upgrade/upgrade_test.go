@@ -289,7 +289,7 @@ func TestUpgradeFaults(t *testing.T) {
 // TestUpgradeUnderCommands: what users type meanwhile works, and runs once; so it does when daemons are killed.
 func TestUpgradeUnderCommands(t *testing.T) {
 	if testing.Short() {
-		t.Skip("skipped: a daemon has to start before a connection times out; `make test-race` runs it")
+		t.Skip("skipped: a daemon has to start before a connection times out; `make test-all` runs it")
 	}
 	c := harness.Start(t, 3, roomy)
 	dir := releases(c, "", 3)
