@@ -24,34 +24,15 @@ APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-
 	busybox-static dnsmasq-base curl zstd drbd-utils qemu-block-extra
 # The web view, metrics and signatures; npm, unless there is one.
 APT += chromium libnss3-tools openssl prometheus minisign $(if $(shell command -v npm),,npm)
+# The databases of the data-safety tests.
+APT += postgresql redis-server
 
-# What Go's cache says of a package that has not changed is right, but where a test builds the program (SYSTEM): the cache
-# does not know of that. The linter does what vet does.
-CACHED := go test -json -vet=off -timeout 30m
-GOTEST := $(CACHED) -count=1
-SYSTEM := ./test ./lab ./internal/vmtest
-# Each package is tested once, under the race detector, and so are the nodes of the labs. It is the one thing that needs
-# cgo. Three at a time, for many wait more than they compute, and two labs of a package: on a slow computer nodes that get
-# no processor are declared dead.
-RACING := SSI_TEST_VM_LATER=all GORACE=atexit_sleep_ms=0 CGO_ENABLED=1
-LABS   := $(RACING) $(GOTEST) -timeout 60m -race -p 1 -parallel 2
-RACE   := $(RACING) $(CACHED) -race -p 2 -parallel 2 $(filter-out ssi/cluster/core ssi/cfs/cfstest $(SYSTEM:./%=ssi/%),$(shell go list ./...))
-# The daemons of the file system's tests run when no node does: beside them one took seconds to start, and lost its lease.
-CFS    := $(LABS) ./cfs/cfstest
-# Without it: cluster/core, which has no goroutines (see TestPure), and what is ten times as much there, or is measured.
-PLAIN := $(CACHED) ./cluster/core ./cluster/raftlog ./cluster/registry && $(GOTEST) -run TestMemory ./init
-# Machines under QEMU boot the program as it is released: the packages that have such tests, the longest first, and the
-# tests that are it. Two packages at a time, for a machine takes a processor while it boots.
-VM_PACKAGES := ./test ./lab ./init ./netboot/loader ./init/install ./cfs/... ./netboot/... ./internal/vmtest ./internal/fuse ./internal/mapguard ./cluster/ntp ./internal/netconf ./lvs/ipvs
-VM_TESTS    := Machine|Namespace|Network|Boot|VM|Owner|QEMU
-MACHINES     = $(GOTEST) -p 2 -run '$(VM_TESTS)' $(VM_PACKAGES)
-# The whole-system fault test runs alone and without the race detector: its nodes need most of a processor even so.
-FAULTS := -run '^TestFaults$$' ./test
-# Before any node runs: compilers beside it would cost it its lease.
-COMPILE := CGO_ENABLED=1 go list -race -export -deps -test ./... >/dev/null
-CHECK := go run ./internal/tools/check
+# Unlisted aliases: test-NAME is `make test-all AREA=NAME`.
+TEST_ALIASES := $(addprefix test-,faults vm generic ceph gfs2 dlm cfs-suites cfs-huge ipc packages packages-vm mirror)
+BENCH_AREAS  := core load ipc cfs cfs-move cfs-nfs takeover mirror snapshot web upgrade vm
 
-.PHONY: help build lab test test-race test-faults test-vm test-generic test-ceph test-gfs2 test-dlm test-cfs test-cfs-suites soak test-cfs-huge test-moves test-ipc test-packages test-packages-vm bench bench-load bench-ipc bench-cfs bench-cfs-move bench-takeover test-mirror bench-mirror bench-snapshot bench-web bench-upgrade bench-cfs-nfs bench-vm lint fuzz install package man generate deps cross clean
+.PHONY: help build cross lab deps test-unit test test-all cover bench lint fuzz man install package generate clean
+.PHONY: $(TEST_ALIASES) test-race test-cfs test-moves soak $(BENCH_AREAS:%=bench-%)
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  %-10s %s\n", $$1, $$2}' Makefile
@@ -72,111 +53,90 @@ deps: ## install by apt and npm what the tests need, or say what is missing
 web/node_modules: web/package-lock.json
 	npm ci --silent --prefix web && touch $@
 
-# What only computes gets what all others leave of the processors: nodes of labs must hear from each other in time, and the
-# kernel of a machine that gets no processor for seconds panics.
-test: deps build ## what every change goes through: the linter, and all tests but the long ones of machines
-	@$(CHECK) "compile=$(COMPILE)" -- "labs=failed=0; $(LABS) -short ./test || failed=1; $(LABS) $(filter-out ./test,$(SYSTEM)); exit \$$failed" "race=$(RACE)" "+plain=chrt -i 0 bash -c '$(PLAIN)'" "+lint=chrt -i 0 make lint cross" -- "cfs=$(CFS)" -- "faults=SSI_TEST_FAULTS=3m SSI_TEST_SEED=1 $(GOTEST) $(FAULTS)" -- "machines=SSI_TEST_VM_LATER=long $(MACHINES)"
+test-unit: ## package tests that need no root; AREA=ipc selects a directory
+	@.ci/test unit $(AREA)
 
-test-race: deps ## all packages under the race detector, labs with all their rounds
-	@$(CHECK) "labs=$(LABS) $(SYSTEM)" "race=$(RACE)" -- "cfs=$(CFS)"
+test: deps build ## what CI runs: linter, package tests, short system tests; AREA= selects (docs/testing.md)
+	@.ci/test ci $(AREA)
 
-test-faults: deps ## databases, locks and migration under random faults, for an hour or SSI_TEST_FAULTS=10m
-	SSI_TEST_FAULTS=$${SSI_TEST_FAULTS:-1h} go test -count=1 -timeout 0 -v $(FAULTS)
+test-all: deps ## every test in full, for many hours; resumes after an interruption; AREA= selects
+	@.ci/test all $(AREA)
 
-test-vm: GOTEST += -timeout 120m
-test-vm: deps ## all tests of machines under QEMU: power-on, PXE, power cuts; SSI_TEST_DEBIAN=trixie has them run Debian 13
-	@$(CHECK) "machines=$(MACHINES)"
+cover: deps ## statement coverage of the package tests and the lab's daemons; AREA= selects
+	@.ci/test cover $(AREA)
 
-test-generic: deps ## a machine with an e1000 boots Debian's generic kernel; fetches 100 MB once
-	SSI_TEST_GENERIC=1 go test -count=1 -timeout 30m -v -run TestMachinesGeneric ./test
+$(TEST_ALIASES): test-%: deps
+	@.ci/test all $*
 
-test-ceph: deps ## machines live in the root of a CephFS; installs Ceph, 250 MB
-	@.ci/deps ceph-mon ceph-osd ceph-mds ceph-common ceph-fuse
-	SSI_TEST_CEPH=1 go test -count=1 -timeout 30m -v -run TestMachinesCeph ./test
+test-race: deps
+	@.ci/test all unit cfstest race
 
-test-gfs2: deps ## machines live in a GFS2 on a shared disk; fetches 100 MB once
-	@.ci/deps gfs2-utils
-	SSI_TEST_GFS2=1 go test -count=1 -timeout 40m -v -run TestMachinesGFS2 ./test
+test-cfs: deps
+	@.ci/test all cfs storage
 
-test-dlm: deps ## libdlm, shared LVM and OCFS2 on machines; fetches 100 MB once
-	SSI_TEST_DLM=1 go test -count=1 -timeout 40m -v -run TestMachinesDLM ./test
+test-moves: deps
+	@.ci/test all migrate
 
-test-cfs: deps ## SQLite, git, gcc, redis and PostgreSQL in a root by CFS; its faults and its disks
-	@.ci/deps redis-server postgresql xfsprogs btrfs-progs
-	SSI_TEST_CFS=1 go test -count=1 -timeout 90m -parallel 1 -v -run '^TestCFS' ./test
+soak: deps
+	@.ci/test all soak
 
-test-cfs-suites: deps ## fio, dbench and stress-ng on the cluster file system; pjdfstest, if SSI_TEST_PJDFSTEST=DIR has it built
-	@.ci/deps fio dbench
-	SSI_TEST_CFS_SUITES=1 go test -count=1 -timeout 60m -v -run TestSuite ./cfs/cfstest
+bench: bench-$(or $(AREA),core) ## measure speed and size beside other systems; AREA= selects one area
 
-soak: deps ## the cluster file system under random loads and faults, for ten minutes or SSI_TEST_SOAK=1h
-	@.ci/deps xfsprogs btrfs-progs
-	SSI_TEST_SOAK=$${SSI_TEST_SOAK:-10m} go test -count=1 -timeout 0 -v -run TestSoak ./cfs/cfstest
-
-test-cfs-huge: deps ## a million files in a directory of the cluster file system, and 10,000 open ones
-	SSI_TEST_CFS_HUGE=1 go test -count=1 -timeout 60m -v -run 'TestHugeDirectory|TestManyOpenFiles' ./cfs/cfstest
-
-test-moves: deps ## processes move: all faults, 1,000 moves, perf, nginx, a JVM and node; ten minutes
-	@.ci/deps linux-perf nginx-light default-jdk-headless nodejs
-	SSI_TEST_MOVES=1 go test -count=1 -timeout 40m -parallel 1 -v -run 'TestMigrateFaults|TestManyMoves|TestMovedPrograms|TestRandomMoves|TestRelayLosses|TestMemoryLosses' ./test
-
-IPC_APT := postgresql redis-server apache2-bin apache2-utils xvfb x11-utils x11-apps
-test-ipc: deps ## IPC under real servers and kills; the Linux Test Project, if SSI_TEST_LTP=DIR has it built
-	@.ci/deps $(IPC_APT)
-	SSI_TEST_IPC=1 go test -count=1 -timeout 60m -parallel 1 -v -run '^TestIPC' ./test
-
-test-packages: deps ## Debian's server packages under ssi and under its own init, side by side; databases whose nodes die: an hour
-	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} SSI_TEST_KILLS=$${SSI_TEST_KILLS:-100} go test -count=1 -timeout 100m -v -run 'TestPackages$$|TestDatabases$$' ./test
-
-test-packages-vm: deps ## the same packages on machines: two hours
-	SSI_TEST_PACKAGES=$${SSI_TEST_PACKAGES:-1} go test -count=1 -timeout 150m -v -run 'TestMachinesPackages$$' ./test
-
-bench: build ## measure everything beside its peer, print a table; ONLY=moves,ics measures these groups
+# Measure the cluster and the process space beside their peers; ONLY=moves,ics measures these groups.
+bench-core: build
 	@.ci/deps openssh-server etcd-server etcd-client iproute2 procps pdsh strace git python3 gcc libc6-dev tar criu
 	go run -C internal/tools/bench -mod=mod . -ssi $(CURDIR)/ssi -only=$(ONLY)
 
-bench-load: ## measure the virtual address and load levelling in labs, beside distcc
+# Measure the virtual address and load levelling in labs, beside distcc.
+bench-load:
 	@.ci/deps $(APT) distcc
-	SSI_BENCH=1 go test -count=1 -v -timeout 20m -run 'TestPortTimes|TestBalanceTimes|TestExecLevellingTimes|TestBuildTimes' ./test
+	SSI_BENCH=1 go test -count=1 -v -timeout 20m -p 1 -run 'TestPortTimes|TestBalanceTimes|TestExecLevellingTimes|TestBuildTimes' ./test/migrate ./test/services
 
-bench-ipc: deps ## measure IPC and devices beside plain Linux and TCP
-	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run '^TestIPCTimes' ./test
+# Measure IPC and devices beside plain Linux and TCP.
+bench-ipc: deps
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run '^TestIPCTimes' ./test/ipc
 
-bench-cfs: ## measure the cluster file system beside ext4 and sshfs; takes 10 GB of memory; ONLY=stat measures these rows
+# Measure the cluster file system beside ext4 and sshfs; takes 10 GB of memory; ONLY=stat measures these rows.
+bench-cfs:
 	@.ci/deps e2fsprogs git gcc libc6-dev tar sshfs openssh-server
 	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestTimes/($(ONLY))' ./cfs/cfstest
 
-bench-cfs-move: deps ## measure the pause of programs while the server of their disk moves, and after a node has died
-	SSI_BENCH=1 go test -count=1 -v -parallel 1 -run 'TestCFSServerPause|TestCFSStall' ./test
+# Measure the pause of programs while the server of their disk moves, and after a node has died.
+bench-cfs-move: deps
+	SSI_BENCH=1 go test -count=1 -v -parallel 1 -p 1 -run 'TestCFSServerPause|TestCFSStall' ./test/cfs ./test/storage
 
-bench-takeover: deps ## measure the pause of programs when the server of their disk dies, and the hand-off of `ssi lock`
+# Measure the pause of programs when the server of their disk dies, and the hand-off of `ssi lock`.
+bench-takeover: deps
 	@.ci/deps etcd-server etcd-client python3-grpcio
-	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run 'TestTakeoverTimes|TestMachinesTakeover$$|TestLockTimes' ./test
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -parallel 1 -run 'TestTakeoverTimes|TestMachinesTakeover$$|TestLockTimes' ./test/storage
 
-test-mirror: deps ## mirrors by DRBD in machines: bad disks, a server that stands still, SSI_TEST_KILLS power cuts
-	go test -count=1 -v -p 1 -parallel 1 -timeout 0 -run 'TestMachine$$|TestMachinesMirror' ./cfs/drbd ./test
+# Measure writes to a mirror, and its pauses beside Pacemaker; SSI_TEST_PROFILE names the timing.
+bench-mirror: deps
+	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run 'TestMachinesMirrorKills|TestPacemakerTimes' ./test/storage
 
-bench-mirror: deps ## measure writes to a mirror, and its pauses beside Pacemaker; SSI_TEST_PROFILE names the timing
-	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run 'TestMachinesMirrorKills|TestPacemakerTimes' ./test
+# Measure snapshot and restore beside tar; it needs 25 GB.
+bench-snapshot: deps
+	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestSnapshotTimes ./test/storage
 
-bench-snapshot: deps ## measure snapshot and restore beside tar; it needs 25 GB
-	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestSnapshotTimes ./test
+# Measure the load of the web view, and what ten viewers of 127 simulated nodes cost.
+bench-web: deps
+	SSI_BENCH=1 go test -count=1 -v -p 1 -run 'TestWebView|TestViewerTimes' ./test/cluster ./web
 
-bench-web: deps ## measure the load of the web view, and what ten viewers of 127 simulated nodes cost
-	SSI_BENCH=1 go test -count=1 -v -p 1 -run 'TestWebView|TestViewerTimes' ./test ./web
+# Measure the pauses of writers during `ssi upgrade`.
+bench-upgrade: deps
+	SSI_BENCH=1 go test -count=1 -v -run TestUpgradeTimes ./test/upgrade
 
-bench-upgrade: deps ## measure the pauses of writers during `ssi upgrade`
-	SSI_BENCH=1 go test -count=1 -v -run TestUpgradeTimes ./test
-
-bench-cfs-nfs: deps ## measure the cluster file system beside the kernel's NFS and ext4, in one emulated machine
+# Measure the cluster file system beside the kernel's NFS and ext4, in one emulated machine.
+bench-cfs-nfs: deps
 	SSI_BENCH=1 go test -count=1 -v -timeout 60m -run TestBesideNFS ./cfs/cfstest
 
-bench-vm: build ## measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP; IPVS beside keepalived
+# Measure booting: DHCP, TFTP and HTTP beside dnsmasq, Kea and tftpd-hpa; power-on to UP; IPVS beside keepalived.
+bench-vm: build
 	@.ci/deps $(APT) kea-admin kea-dhcp4-server tftpd-hpa tftp-hpa
 	SSI_BENCH_DHCP=1 go test -count=1 -v -run TestPerfdhcp ./netboot/dhcp
 	SSI_BENCH=1 go test -count=1 -v -run TestSpeed ./netboot/tftp
 	go test -run '^$$' -bench . ./netboot/httpboot
-	SSI_BENCH=1 go test -count=1 -v -timeout 40m -run 'TestBootTimes|TestRootTimes|TestLoginTimes|TestStormTimes|TestServiceTimes|TestTimeOfMachines|TestListenTimes|TestLVSTimes' ./test
+	SSI_BENCH=1 go test -count=1 -v -timeout 40m -p 1 -run 'TestBootTimes|TestRootTimes|TestLoginTimes|TestStormTimes|TestServiceTimes|TestTimeOfMachines|TestListenTimes|TestLVSTimes' ./test/boot ./test/services
 
 # Pinned here and not in go.mod: its 200 dependencies are no business of ours.
 # The benchmarks are a module of their own, so their tests run here.
