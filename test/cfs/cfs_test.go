@@ -10,14 +10,14 @@ import (
 	"ssi/test/harness"
 )
 
-// goesOn waits until a node reads more of that than before.
+// goesOn waits until node n sees that harness.CounterScript has advanced.
 func goesOn(c *harness.Cluster, n id.Node) {
 	c.T.Helper()
 	before := c.Script(n, "wc -l </srv/count")
 	c.WaitOutput(n, "test $(wc -l </srv/count) -gt $(("+before+"+2)) && echo more", "more")
 }
 
-// counted ends it on one node, and checks on another that no number is missing or there twice.
+// counted stops harness.CounterScript on one node, and checks on another that no number is missing or there twice.
 func counted(c *harness.Cluster, writer, reader id.Node) {
 	c.T.Helper()
 	c.Must(writer, "touch", "/run/enough")

@@ -26,7 +26,7 @@ type puppet struct {
 	ended   chan struct{}
 }
 
-// startPuppet starts one, by a command if there is any. It is killed at the end of the test.
+// startPuppet starts a puppet, after an optional command prefix. It is killed at the end of the test.
 func startPuppet(c *harness.Cluster, n id.Node, by ...string) *puppet {
 	c.T.Helper()
 	return startPuppetOf(c, n, lab.Cmd{Args: by})
