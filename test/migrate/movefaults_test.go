@@ -1,0 +1,246 @@
+package migrate_test
+
+import (
+	"errors"
+	"fmt"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"ssi/internal/api"
+	"ssi/internal/id"
+	"ssi/internal/retry"
+	"ssi/internal/testkit"
+	"ssi/test/harness"
+)
+
+// allMoves reports whether the long tests of moves are wanted: `make test-moves`.
+func allMoves() bool { return os.Getenv("SSI_TEST_MOVES") != "" }
+
+// talker is hasher for whom each line goes through a connection to itself.
+const talker = `/usr/bin/python3 -uc '
+import ctypes, hashlib, socket, sys, concurrent.futures as f
+h, pool, ballast, l = hashlib.md5(), f.ThreadPoolExecutor(), b"x" * int(sys.argv[1]), socket.create_server(("", 0))
+a = socket.create_connection(l.getsockname()); b = l.accept()[0]
+for line in sys.stdin:
+    a.send(line.encode()); pool.submit(h.update, b.recv(9)).result()
+    print(h.hexdigest()[:4], ballast.count(b"x"), ctypes.CDLL(None).syscall(0x5501))
+' `
+
+// sharer is a parent and a child that count lines in memory that they share. They print the count and where they run.
+const sharer = `setsid /usr/bin/python3 -uc '
+import ctypes, mmap, os, sys, concurrent.futures as f
+shared, (orders, order), (answers, answer) = mmap.mmap(-1, 1000000), os.pipe(), os.pipe()
+def where(): return ctypes.CDLL(None).syscall(0x5501)
+if os.fork() == 0:
+    os.close(0); os.close(order)
+    while os.read(orders, 1): shared[0] += 1; os.write(answer, bytes([where()]))
+    os._exit(7)
+os.close(answer); pool = f.ThreadPoolExecutor()
+for line in sys.stdin:
+    pool.submit(os.write, order, b"o").result(); child = os.read(answers, 1)[0]
+    print(shared[0], child == where(), child)
+os.close(order); assert os.wait()[1] == 7 << 8
+' `
+
+// faultPoints are those of docs/migration.md, from 1: how the origin, or the target, sees that process $P is there.
+var faultPoints = [...]struct {
+	atTarget bool
+	when     string
+}{
+	1: {false, "! grep -qs 'TracerPid:.0' /proc/$P/status"},
+	2: {true, "[ -e /proc/$P ]"},
+	3: {true, "grep -qs '^Threads:.2' /proc/$P/status"},
+	4: {false, "! grep -qs python /proc/$P/cmdline"},
+}
+
+// moveFault is what happens at a point of a move, to the node that sees it: "node" or "rexecd" is killed, it has a
+// "pause", or the network a "cut"; or, whoever sees it, the role rexecd of the "origin" is killed.
+type moveFault struct {
+	from, to id.Node
+	point    int
+	what     string
+	group    bool
+}
+
+func (f moveFault) String() string {
+	return fmt.Sprintf("%s-%dto%d-%d-%s", map[bool]string{false: "one", true: "group"}[f.group], f.from, f.to, f.point, f.what)
+}
+
+// script is that of the program and its move, which waits for /tmp/go, and what it is to say.
+func (f moveFault) script() (script, says string) {
+	program, flags, nodes := talker+"1000000", "", fmt.Sprintf("[%d%d]", f.from, f.to)
+	switch {
+	case f.what != "origin":
+	case f.point == 1:
+		nodes = f.from.String()
+	case f.point < 4: // the target sees these, and the kill may be late; after the commit connections end with that role
+		program = hasher + "1000000"
+	default:
+		program, nodes = hasher+"1000000", f.to.String()
+	}
+	if says = "^60b7 1000000 1\ndd8c 1000000 "; f.group {
+		program, flags, says = sharer, "-g", "^1 True 1\n2 True "
+	}
+	// Post-copy needs that role until all pages have followed, and the freezer cannot stop a thread that holds them.
+	if f.what == "origin" || f.what == "pause" && f.point == 4 {
+		flags += " --memory full"
+	}
+	return harness.DialogPrelude + fmt.Sprintf(`run %s; ask a; migrate %s %d $P >/dev/null; echo $P $(pgrep -P $P) >pid
+until rm go 2>/dev/null; do sleep 0.01; done; migrate %[2]s %[4]d $P >/dev/null 2>&1; ask b; end`, program, flags, f.from, f.to),
+		says + nodes + "\nstatus 0\n$"
+}
+
+// allFaults is every fault at every point of every way.
+func allFaults() (faults []moveFault) {
+	for _, group := range []bool{true, false} {
+		for point := 1; point < len(faultPoints); point++ {
+			faults = append(faults, moveFault{1, 2, point, "origin", group})
+		}
+		faults = append(faults, moveFault{1, 2, 2, "rexecd", group}, moveFault{2, 3, 2, "rexecd", group})
+		for _, way := range [][2]id.Node{{1, 2}, {2, 3}, {2, 1}} {
+			for point := 1; point < len(faultPoints); point++ {
+				for _, what := range []string{"node", "cut", "pause"} {
+					if way[1] != 1 || !faultPoints[point].atTarget { // at home nothing is made before the commit
+						faults = append(faults, moveFault{way[0], way[1], point, what, group})
+					}
+				}
+			}
+		}
+	}
+	return faults
+}
+
+// TestMigrateFaults: whatever fails within a move, the program goes on, once, with its connections; and nodes die.
+func TestMigrateFaults(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("wan")) // a daemon that is killed has to be back within the lease, on a busy computer, too
+	faults := []moveFault{{1, 2, 1, "node", false}, {1, 2, 2, "rexecd", false}, {1, 2, 3, "node", false},
+		{1, 2, 4, "node", true}, {1, 2, 3, "cut", false}, {1, 2, 1, "origin", true}, {1, 2, 1, "origin", false},
+		{1, 2, 4, "origin", false}, {2, 3, 1, "node", false}, {2, 3, 2, "rexecd", false}, {2, 3, 3, "node", false},
+		{2, 3, 4, "pause", false}, {2, 1, 1, "node", false}}
+	if allMoves() {
+		faults = allFaults()
+	}
+	for _, fault := range faults {
+		if !t.Run(fault.String(), func(t *testing.T) { moveWith(c.For(t), fault) }) {
+			t.FailNow()
+		}
+	}
+
+	// The node where it was made dies: it lives on. That where it lives does: its parent sees a kill.
+	c.Expect(nil, "onnode 3 setsid -f sh -c 'sleep 98761; :' </dev/null >/dev/null 2>&1; setsid -f sh -c 'sleep 98762; echo $? >/tmp/status' </dev/null >/dev/null 2>&1", "^$")
+	c.WaitMatch(1, "migrate 2 $(pgrep -xf 'sleep 98761')", "has moved")
+	c.WaitMatch(1, "migrate 3 $(pgrep -xf 'sleep 98762')", "has moved")
+	testkit.Must(t, c.Crash(c.Context(), 3))
+	c.WaitState(1, 3, api.Down)
+	c.WaitMatch(1, "cat /tmp/status", "^137\n$")
+	c.WaitMatch(2, "ps -o ppid= $(pgrep -xf 'sleep 98761')", "^ *1\n$")
+}
+
+func moveWith(c *harness.Cluster, f moveFault) {
+	const late, lasts = 100 * time.Millisecond, time.Second // so that each step takes its time; of a cut or a pause
+	var wg sync.WaitGroup
+	script, says := f.script()
+	c.RunLogin(1, script, "tee", "/tmp/script")
+	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$") // a command would end with the role rexecd
+	pids := strings.Fields(c.Must(1, "sh", "-c", "until [ -s /tmp/pid ]; do sleep 0.01; done; cat /tmp/pid; rm /tmp/pid"))
+	testkit.Must(c.T, c.Delay(c.Context(), f.from, f.to, late))
+	node := f.from
+	if faultPoints[f.point].atTarget {
+		node = f.to
+	}
+	wg.Go(func() {
+		role := f.what
+		if role == "origin" && node == f.from {
+			role = "rexecd"
+		}
+		c.Try(node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
+			pids[0], role, faultPoints[f.point].when))
+		var err error
+		switch role {
+		case "origin":
+			c.Try(f.from, "sh", "-c", "kill -9 $(pgrep -xf 'ssi rexecd')")
+		case "cut":
+			err = c.Cut(c.Context(), f.from, f.to, false)
+			err = errors.Join(err, retry.Pause(c.Context(), lasts), c.Heal(c.Context(), 0, 0))
+		case "pause":
+			err = c.Pause(c.Context(), node)
+			err = errors.Join(err, retry.Pause(c.Context(), lasts), c.Resume(c.Context(), node))
+		}
+		if err != nil {
+			c.T.Error(err)
+		}
+	})
+	c.Must(node, "sh", "-c", "until rm /tmp/lurks 2>/dev/null; do sleep 0.01; done")
+	c.Must(1, "touch", "/tmp/go")
+	wg.Wait()
+	c.WaitMatch(1, "cat /tmp/said", says)
+	testkit.Must(c.T, c.Heal(c.Context(), 0, 0))
+	c.WaitServing(harness.FirstNodes(3))
+	for n := id.Node(2); n <= 3; n++ {
+		c.WaitMatch(n, "cd /proc/.local; ls -d "+strings.Join(pids, " ")+" 2>/dev/null", "^$") // no copy is left
+	}
+}
+
+// TestMovedLosses: connections outlive the node daemons on their way. When their owner loses them they do not hang.
+func TestMovedLosses(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 2, harness.WithProfile("wan"))
+	c.RunLogin(1, harness.DialogPrelude+"run "+talker+`9; ask a; migrate 2 $P >/dev/null
+for i in 1 2 3; do : >waits; until rm go 2>/dev/null; do sleep 0.01; done; ask b; done; end`, "tee", "/tmp/script")
+	c.Expect(nil, "setsid -f sh /tmp/script </dev/null >/tmp/said 2>&1", "^$")
+	for _, victim := range []struct {
+		node id.Node
+		role string
+	}{{1, "node"}, {2, "node"}, {1, "rexecd"}} {
+		c.Must(1, "sh", "-c", "until rm /tmp/waits 2>/dev/null; do sleep 0.01; done")
+		c.KillDaemon(victim.node, victim.role)
+		c.Must(1, "touch", "/tmp/go")
+	}
+	c.WaitMatch(1, "cat /tmp/said", `^60b7 9 1\ndd8c 9 2\n\w+ 9 2\n(?s:.*)ConnectionResetError(?s:.*)status 1\n$`)
+}
+
+// TestManyMoves: they leave nothing behind.
+func TestManyMoves(t *testing.T) {
+	t.Parallel()
+	c, moves := harness.StartOneRoot(t, 3), 12
+	if allMoves() {
+		moves = 1000
+	}
+	tour := func(moves int) {
+		for ; moves > 0; moves -= 250 { // within the patience of one command
+			c.Expect(nil, harness.DialogPrelude+"run "+talker+fmt.Sprintf("9; ask a; for i in $(seq %d); do migrate $((i %% 3 + 1)) $P >/dev/null; done; ask b; end",
+				min(moves, 250)), "^60b7 9 1\ndd8c 9 [123]\nstatus 0\n$")
+		}
+	}
+	commands := func(n int) {
+		c.Expect(nil, fmt.Sprintf("for i in $(seq %d); do echo $i | onnode $((i %% 2 + 2)) cat; done | wc -l", n), fmt.Sprintf("^%d\n$", n))
+	}
+	threads := func(n id.Node) (count int) {
+		fmt.Sscan(c.Must(n, "sh", "-c", "ls /proc/$(pgrep -P 1 -xf 'ssi rexecd')/task | wc -l"), &count)
+		return count
+	}
+	const spareThreads = 10 // the runtime keeps those that have been in system calls at one time
+	const census = "wc -l </proc/self/mounts; ls /run/ssi/rexec /run/ssi/surrogates | wc -l; ls -d /proc/.local/[0-9]* | wc -l"
+	tour(6)
+	commands(6)
+	hadThreads := [...]int{threads(1), threads(2), threads(3)}
+	before := map[id.Node]map[string]harness.Usage{1: c.DaemonUsage(1), 2: c.DaemonUsage(2), 3: c.DaemonUsage(3)}
+	had := func(n id.Node) (counts [3]int) {
+		fmt.Sscan(c.RunLogin(n, "", "sh", "-c", census).Stdout, &counts[0], &counts[1], &counts[2])
+		return counts
+	}
+	was := [...][3]int{had(1), had(2), had(3)}
+	tour(moves)
+	commands(max(moves/2, 4*spareThreads))
+	c.CheckNoLeaks(before, "node", "rexecd")
+	for i, was := range was {
+		testkit.Eventually(t, fmt.Sprintf("node %d has no more mounts, notes, processes and threads than %v, %d", i+1, was, hadThreads[i]), func() bool {
+			is := had(id.Node(i + 1))
+			return is[0] > 0 && is[0] <= was[0] && is[1] <= was[1] && is[2] <= was[2] && threads(id.Node(i+1)) <= hadThreads[i]+spareThreads
+		})
+	}
+}
