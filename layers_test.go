@@ -12,8 +12,8 @@ import (
 // never of its own line or above. A new package needs a place here. What stands
 // behind a # explains the line.
 const layers = `
-internal/id                                          # the identifiers
-internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/retry internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; pauses; system calls; messages taken apart
+internal/id internal/retry                           # the identifiers; backoff
+internal/delay internal/errno internal/interrupt internal/relief internal/whole internal/rate internal/sockdiag internal/sys internal/wire   # frames held back; the one error that crosses the wire; contexts that end waits; loops that nobody holds up; whole files; how often; sock_diag(7); system calls; messages taken apart
 internal/proc internal/usock                         # a process in bytes; the sockets of unix(7)
 internal/api internal/call internal/config internal/feature internal/fstab internal/fuse internal/futex internal/keeper internal/kmod internal/mapguard internal/pty internal/resume internal/vm   # tools
 internal/ctxnode internal/gate internal/netconf internal/special   # whose /dev a process has; catches the system calls of programs; the network of this machine; sockets and fifos of CFS
@@ -31,6 +31,10 @@ cfs/rpc                                              # what its clients and its 
 cfs/server cfs/client                                # an export; a mount
 cfs/nfsd                                             # the kernel's NFS server
 cfs/cfsd                                             # the role that runs the clients and servers of a node
+cfs/internal/catalog                                 # the registry records of the root and mounts
+cfs/internal/kernelnet cfs/internal/supervise        # addresses and the tunnel; control of the cfs daemon
+cfs/mounts                                           # the mount namespace of user processes
+cfs/storage                                          # moves, takeovers and mirrors
 cfs                                                  # the root that machines share
 backup                                               # snapshots of a cluster
 upgrade/release monitor/support                      # packages of ssi, verified; a node's part of a support bundle
@@ -55,6 +59,10 @@ vproc/usage vproc/loadlist vproc/balance             # CPU time that the kernel 
 ipc/dsm                                              # memory that nodes share
 ipc/shm ipc/devshm                                   # segments of System V in it; the files of /dev/shm
 vproc/image vproc/surrogate vproc/steer vproc/window vproc/ptrace vproc/remote vproc/standin vproc/procfs vproc/proctab vproc/locktab   # the process space: its parts
+vproc/internal/poll                                  # waits for channels, descriptors and processes
+vproc/rexec/protocol                                 # messages of remote execution and migration
+vproc/rexec/stdio                                    # standard streams and terminals of remote commands
+vproc/migrate                                        # process migration
 vproc/spawn vproc/rexec vproc/leveller vproc/launch  # creates processes here; and there; moves them where there is room; has them begin there
 vproc                                                # the process space: its front door
 init/boot                                            # from power-on to the roles
@@ -70,7 +78,7 @@ test internal/tools/*                                # tests of whole clusters; 
 
 // testOnly are packages that only tests may import; they may import anything
 // below the ends.
-const testOnly = "internal/simnet internal/lincheck internal/testkit internal/vmtest cfs/cfstest cfs/reserve/reservetest"
+const testOnly = "internal/simnet internal/lincheck internal/testkit internal/vmtest cfs/cfstest cfs/reserve/reservetest test/harness"
 
 // layer is where a package stands, from 1; 0 is nowhere.
 func layer(pkg string) int {
@@ -94,6 +102,8 @@ func schema(pkg string) bool { return strings.HasSuffix(path.Base(pkg), "pb") }
 // mayImport returns why from may not import to, or nil.
 func mayImport(from, to string) error {
 	switch {
+	case from == "test/harness": // it drives labs and uses the other test helpers
+		return nil
 	case schema(to):
 		if from == path.Dir(to) || layer(from) > layer(path.Dir(to)) {
 			return nil

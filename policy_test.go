@@ -260,6 +260,29 @@ func TestPure(t *testing.T) {
 	}
 }
 
+// Each of these jobs has one implementation. The exceptions are prefixes of paths.
+func TestOneImplementation(t *testing.T) {
+	all := sources(t)
+	for _, job := range []struct{ pattern, use, except string }{
+		{`unix\.Ptrace(Seize|Attach|SetOptions)\(`, "inject.Tracee", "vproc/inject/tracee.go"},
+		{`unix\.NETLINK_SOCK_DIAG`, "package sockdiag", "internal/sockdiag/"},
+		{`(, "|/)syscall"`, "proc.ReadSyscall", "internal/proc/ vproc/procfs/follow.go cfs/client/ vproc/rexec/"},
+		{`min\(2\*[\w.]*(pause|delay)`, "retry.Until or retry.Next",
+			"internal/retry/ internal/testkit/ cfs/client/ vproc/rexec/ vproc/migrate/"},
+	} {
+		pattern := regexp.MustCompile(job.pattern)
+		for _, s := range all {
+			exempt := slices.ContainsFunc(strings.Fields(job.except), func(p string) bool { return strings.HasPrefix(s.path, p) })
+			if s.test || exempt {
+				continue
+			}
+			if i := slices.IndexFunc(s.lines, pattern.MatchString); i >= 0 {
+				t.Errorf("%s:%d: use %s", s.path, i+1, job.use)
+			}
+		}
+	}
+}
+
 // Tests wait for conditions, not for time to pass: the only place to sleep is a
 // loop that looks at the condition and has an end.
 func TestNoSleepInTests(t *testing.T) {

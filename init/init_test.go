@@ -279,7 +279,7 @@ func TestNodeRestartsAndFilesStay(t *testing.T) {
 	for i := range keeper.MaxFiles - 1 { // one is the listener
 		x.want(fmt.Sprintf("put f%d", i), "ok")
 	}
-	if got := x.ask("put more"); !strings.Contains(got, "as many files as it may") {
+	if got := x.ask("put more"); !strings.Contains(got, "descriptor store of PID 1 is full") {
 		t.Errorf("one too many: %q", got)
 	}
 	x.want("put f3", "ok") // instead of the one kept

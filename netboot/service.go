@@ -129,7 +129,7 @@ func (s *Service) Assist(ctx context.Context) {
 // tried again, with longer and longer pauses.
 func (s *Service) Work(ctx context.Context) {
 	s.endOffer()
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
+	for pause := firstPause; ; pause = retry.Next(pause, lastPause) {
 		began := time.Now()
 		err := s.serve(ctx)
 		s.state.Store(&api.PartInfo{})

@@ -30,7 +30,7 @@ func passed(t *testing.T, c *Cluster, name string, flags int) *os.File {
 	testkit.Must(t, err)
 	t.Cleanup(func() { f.Close() })
 	if c.Status(1).Passed == before {
-		if strings.Contains(c.Log(1), "files do not pass through") {
+		if strings.Contains(c.Log(1), "passthrough is disabled") {
 			t.Skip("skipped: passthrough needs Linux 6.12")
 		}
 		t.Fatalf("%s does not pass through", name)

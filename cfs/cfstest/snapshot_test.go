@@ -177,7 +177,7 @@ func TestSnapshotFaults(t *testing.T) {
 	s := askSnapshot(t, c, held)
 	askSnapshot(t, c, 1).fails("node 99 is taking a snapshot")
 	shellOn(t, c, 1, write)
-	s.fails("it has not begun within 2s")
+	s.fails("did not start within 2s")
 
 	for steps := range begun + 2 {
 		s = askSnapshot(t, c, steps)
@@ -194,7 +194,7 @@ func TestSnapshotFaults(t *testing.T) {
 		s.fails("too full")
 	}
 
-	for text, end := range map[string]func(int) cfstest.Step{"ends or moves": cfstest.End, "is lost": cfstest.Kill} {
+	for text, end := range map[string]func(int) cfstest.Step{"stopping or moving": cfstest.End, "is lost": cfstest.Kill} {
 		s = askSnapshot(t, c, begun)
 		c.Do(end(cfstest.Server), cfstest.Run(cfstest.Server))
 		s.fails(text)

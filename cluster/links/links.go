@@ -140,7 +140,7 @@ func (l *News) Run(ctx context.Context) {
 			l.log.Warn("cannot publish this node's link status", "op", "links", "err", err,
 				"again_in", pause)
 			l.Changed(nil) // try again
-			pause = min(2*pause, maxPause)
+			pause = retry.Next(pause, maxPause)
 		}
 		if retry.Pause(ctx, pause) != nil {
 			return

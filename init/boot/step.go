@@ -94,7 +94,7 @@ func (r *runner) step(ctx context.Context, s step, failed map[string]bool) State
 			return Skipped
 		}
 	}
-	for pause := firstRetry; ; pause = min(2*pause, lastRetry) {
+	for pause := firstRetry; ; pause = retry.Next(pause, lastRetry) {
 		r.begin(s)
 		result, err := r.attempt(ctx, s)
 		switch {

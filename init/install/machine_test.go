@@ -356,7 +356,7 @@ func TestInstalledMachine(t *testing.T) {
 	s.says("cluster", "stock")
 	s.says("ip -br addr show dev "+stockIface, "10.66.0.1/24")
 	s.says("ip route", "default via 10.66.0.254")
-	s.until("cluster -v", "its root is that of all nodes, by CFS")
+	s.until("cluster -v", "exports its root to all nodes by CFS")
 	s.must("mklocalfile /etc/issue.net")
 	s.until("systemctl is-system-running --wait", "running")
 	s.must("PATH=/run/ssi/sbin:$PATH update-grub && grep -q init=/sbin/ssi /boot/grub/grub.cfg") // as apt runs it

@@ -136,9 +136,9 @@ func TestBuildBad(t *testing.T) {
 	}{
 		"no binary":        {func(c *Config) { c.Binary = "/nosuch" }, "the ssi program: stat /nosuch: no such file"},
 		"no tree":          {func(c *Config) { c.Tree = "/nosuch/6.12" }, "/nosuch/6.12: no such file"},
-		"truncated module": {func(c *Config) { c.Tree = one("ext4.ko", whole[:len(whole)-9]) }, "ext4.ko: this is no whole kernel module"},
+		"truncated module": {func(c *Config) { c.Tree = one("ext4.ko", whole[:len(whole)-9]) }, "ext4.ko: invalid kernel module"},
 		"truncated xz":     {func(c *Config) { c.Tree = one("ext4.ko.xz", compress(t, ".xz", whole)[:70]) }, "ext4.ko.xz: read module: its compressed data is truncated"},
-		"garbage":          {func(c *Config) { c.Tree = one("ext4.ko", []byte("garbage")) }, "ext4.ko: this is no whole kernel module"},
+		"garbage":          {func(c *Config) { c.Tree = one("ext4.ko", []byte("garbage")) }, "ext4.ko: invalid kernel module"},
 		"other kernel":     {func(c *Config) { c.Tree = one("ext4.ko", module("name=ext4", "vermagic=6.1.0 SMP")) }, `is made for kernel "6.1.0", not for 6.12.0-test`},
 		"no machine":       {func(c *Config) { c.Tree = one("snd.ko", mod(t, ".ko", "name=snd")) }, "has none of the required modules"},
 		"class":            {func(c *Config) { c.Classes = []string{"toaster"} }, `hardware class "toaster" is not known: use vm, usb`},

@@ -130,7 +130,7 @@ func (j *joiner) run(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, fmt.Errorf("join: %w", err)
 	}
-	for pause := firstPause; ; pause = min(2*pause, lastPause) {
+	for pause := firstPause; ; pause = retry.Next(pause, lastPause) {
 		file, why, lost, err := j.try(ctx, body)
 		if err != nil || file != nil {
 			return file, err

@@ -52,8 +52,8 @@ func TestMachineWithBadDisk(t *testing.T) {
 	})
 	m.Start()
 	m.Say(`root-device: FAILED: not done within 3s: root=LABEL=ssi-root: .*the disks are vda`)
-	m.Say(`The start of this machine stops at "root-device": .*is root= of the kernel command line right`)
-	m.Say(`A shell follows`)
+	m.Say(`Boot stopped at "root-device": .*check the disk and root= on the kernel command line`)
+	m.Say(`Starting a shell`)
 	m.Say(`# $`)
 	// The right disk is put in.
 	ctx := t.Context()
@@ -63,8 +63,8 @@ func TestMachineWithBadDisk(t *testing.T) {
 	m.Type("exit")
 	m.Say(`root-device: /dev/vdb ext4`)
 	m.Say(`RUN fsck MANUALLY`)
-	m.Say(`root-check: FAILED: /dev/vdb has errors that are not repaired without a question \(fsck status 4\): run fsck /dev/vdb by hand`)
-	m.Say(`A shell follows`)
+	m.Say(`root-check: FAILED: /dev/vdb has errors that cannot be repaired automatically \(fsck status 4\): run fsck /dev/vdb by hand`)
+	m.Say(`Starting a shell`)
 	m.Say(`# $`)
 	if out, status := m.Run("fsck.ext4 -y /dev/vdb"); status != 1 {
 		t.Errorf("fsck ended with %d: %s", status, out)
@@ -124,7 +124,7 @@ func TestBadMachines(t *testing.T) {
 		ic.ClearFaults()
 		a.Say(`the clock was set by -\d{4,}h`)
 		// It does not have its kernel from the cluster, so it gets no credential.
-		a.Say(`this machine must boot again, from the network`)
+		a.Say(`this machine must boot again from the network`)
 		a.Off()
 	}
 	{ // damaged boot files, a clock of the past.
@@ -133,7 +133,7 @@ func TestBadMachines(t *testing.T) {
 		a := m.Machine(vm.Spec{Name: "node2", Memory: 512, Boot: vm.BootNetwork, Extra: []string{"-rtc", "base=1980-01-02T03:04:05"},
 			NICs: []vm.NIC{{Segment: "ic", MAC: []byte{0x52, 0x54, 0, 0x55, 0, 2}}}})
 		a.Start()
-		a.Say(`did not deliver what this machine boots from`)
+		a.Say(`did not deliver the boot files`)
 		a.Say(`trying again in`)
 		m.First.Say(`the file was changed after it was checked`)
 		m.Must(m.First, fmt.Sprintf("cp -p /root/saved %s/initrd.img", bootFiles))

@@ -100,7 +100,7 @@ func TestMachinesChangeRoot(t *testing.T) {
 			m.Must(m.First, `sed -i 's/^root = .*/root = "`+way.root+`"/' /etc/ssi/ssi.toml`)
 			if way.root == config.RootCFS { // the other machine is forgotten
 				m.RebootFirst()
-				m.WaitOutput(m.First, "ssi status", "still have the former")
+				m.WaitOutput(m.First, "ssi status", "still have the previous root")
 				second.Cut()
 			} else {
 				m.OpenShell(second)

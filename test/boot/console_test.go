@@ -119,7 +119,7 @@ func TestMachineConsole(t *testing.T) {
 	// The daemon hangs: whoever repairs it gets in.
 	m.Must(m.First, "touch /run/STOP; while [ -e /run/STOP ]; do :; done")
 	m.First.Type("exit")
-	if said := login(m); !strings.Contains(said, "This login sees the processes of this machine only: the node daemon does not serve") {
+	if said := login(m); !strings.Contains(said, "This login sees the processes of this machine only: the node daemon is not ready") {
 		t.Errorf("a login while the daemon hangs: %s", said)
 	}
 	m.Must(m.First, "touch /run/CONT; ps ax")

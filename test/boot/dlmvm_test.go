@@ -120,7 +120,7 @@ func usersOfDLM(t *testing.T, systemd bool) {
 	m.WaitOutput(m.First, "findmnt -no FSTYPE /srv", "fuse.cfs")
 	m.First.Type("ssi poweroff")
 	if said := m.First.Say("(?s)ocfs2: Unmounting device.*Power down")[0]; strings.Contains(said, "stays in the") ||
-		strings.Contains(said, "services do not stop") {
+		strings.Contains(said, "services did not stop") {
 		t.Error(said)
 	}
 }

@@ -54,12 +54,12 @@ func TestMachinesFiler(t *testing.T) {
 	m.Must(filer, "ln -sf /proc/self/mounts /etc/mtab; mkdir -p /run/rpcbind /run/ganesha && rpcbind -w && ganesha.nfsd -L /run/ganesha.log")
 	refuses("the server has no such directory")
 	for _, c := range []struct{ change, why string }{
-		{"mkdir /srv/debian && cd /srv/debian", "is it the root of a Linux distribution"},
+		{"mkdir /srv/debian && cd /srv/debian", "it must contain a Linux distribution"},
 		{`cp -al /etc /home /lib* /opt /root /sbin /usr /var . && mkdir proc sys dev run tmp srv && cp --remove-destination /bin/dash usr/bin/sh && ` +
-			`printf '\25' | dd of=usr/bin/sh bs=1 seek=18 conv=notrunc && cp -a /bin .`, "its programs are for EM_PPC64"}, // e_machine of elf(5)
+			`printf '\25' | dd of=usr/bin/sh bs=1 seek=18 conv=notrunc && cp -a /bin .`, "programs are for EM_PPC64"}, // e_machine of elf(5)
 		{"ln -sf dash usr/bin/sh", "read-only file system"},
 		{"mkdir var/lib/ssi-nodes && echo 1234 other >var/lib/ssi-nodes/cluster && sed -i 's/= RO/= RW/' /etc/ganesha/ganesha.conf && " +
-			"pkill -HUP ganesha.nfsd", "the root of another cluster"},
+			"pkill -HUP ganesha.nfsd", "the root belongs to another cluster"},
 		{"! fallocate -l 8G /big && ! cat /dev/zero >/rest && sync && ! cat /dev/zero >>/rest", "no space left on device"},
 		{"pkill -STOP ganesha.nfsd && rm /big /rest var/lib/ssi-nodes/cluster", "does not answer yet"},
 	} {

@@ -63,7 +63,7 @@ func TestMachinesGFS2(t *testing.T) {
 
 	step("the first node fills it")
 	m.InitCluster()
-	m.WaitOutput(m.First, "ssi cluster -v", "have their root from")
+	m.WaitOutput(m.First, "ssi cluster -v", "mount their root from")
 	m.Must(m.First, "mount -t gfs2 /dev/vdb /mnt")
 	m.Must(m.First, "tar -C / -c --one-file-system --exclude=./usr/lib/modules --exclude=./usr/share --exclude=./boot "+
 		"--exclude=./var/lib/ssi --exclude=./etc/ssi --exclude=./etc/fstab . | tar -C /mnt -x; sync")

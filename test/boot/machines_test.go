@@ -90,7 +90,7 @@ func TestMachines(t *testing.T) {
 	cut := time.Now()
 	m.WaitState(second, 1, "DOWN")
 	t.Logf("power cut to DOWN: %v", time.Since(cut).Round(time.Second/10))
-	fourth.Say(`boots machines at http://10\.55\.0\.\d+:8067 now, no more at http://10\.55\.0\.1:8067`)
+	fourth.Say(`switching to the boot server at http://10\.55\.0\.\d+:8067, which replaces http://10\.55\.0\.1:8067`)
 	t.Logf("power cut to a machine that found the new init: %v", time.Since(cut).Round(time.Second/10))
 	m.Must(second, "ssi node approve 52:54:00:55:00:04 --node 4")
 	m.WaitState(second, 4, "UP")

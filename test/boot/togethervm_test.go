@@ -108,7 +108,7 @@ func TestMachinesNewKernel(t *testing.T) {
 	m.Must(m.First, "touch /srv/enough")
 	ends(m, second)
 
-	m.WaitOutput(m.First, "sleep 5; dmesg | grep op=netboot", "the init node has the new boot files")
+	m.WaitOutput(m.First, "sleep 5; dmesg | grep op=netboot", "the leader has the new boot files")
 	n := 3
 	if m.LastLine(m.First, `ssi cluster | awk '$4 == "init" {print $1}'`) == "3" { // that one is to boot the other
 		n, third = 2, second

@@ -46,7 +46,7 @@ cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\
 	} {
 		// A small file: the mapping of a large one is of the second mount, and does not keep the lock.
 		c.ExpectStatus(nil, script+`: >/srv/f; evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
-			0, "^1\n1\n2\n1\nstatus 0\n$", "^migrate: .* does not move: .*a lock.*\n$")
+			0, "^1\n1\n2\n1\nstatus 0\n$", "^migrate: cannot migrate .*: .*a lock.*\n$")
 	}
 	// flock(1) and its command have one open file.
 	c.Expect(nil, script+`run flock /srv/f sh -c 'while read l; do clusternode_num; done'; ask; `+waiter("flock")+`
@@ -206,7 +206,7 @@ for n in 2 3; do migrate $n $P >/dev/null; ask 'm[-2], "/srv/d/f" in open("/proc
 	c.Expect(nil, evaluator+`echo a >/srv/read; evaluate 'm = mmap.mmap(os.open("/srv/read", 0), 0, prot=mmap.PROT_READ)'; ask 'm[:1]'
 ssi checkpoint -k $P img; wait 2>/dev/null; echo b 1<>/srv/read; run ssi restart img; ask 'm[:1]'; end`, "^b'a'\nb'b'\nstatus 0\n$")
 	c.ExpectStatus(nil, evaluator+`stat -fc %T /run; echo a >/run/own; evaluate 'm = mmap.mmap(os.open("/run/own", os.O_RDWR), 0)'; ask 1; migrate 2 $P; end`,
-		0, "^tmpfs\n1\nstatus 0\n$", "/run/own mapped to write")
+		0, "^tmpfs\n1\nstatus 0\n$", "writable mapping of /run/own")
 }
 
 // TestCFSExecLevelling: a registered program of the root begins on another node, also one that appends to a file.

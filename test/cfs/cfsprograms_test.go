@@ -32,7 +32,7 @@ func TestCFSServices(t *testing.T) {
 	}
 	c.Script(1, `sed -i 's/^root = .*/root = "local"/' /etc/ssi/ssi.toml`)
 	c.Must(1, "pkill", "-9", "-xf", "ssi node")
-	c.WaitMatch(2, "ssi status", `root = "local" in ssi.toml counts from the next start`)
+	c.WaitMatch(2, "ssi status", `root = "local" in ssi.toml takes effect at the next boot`)
 	c.Expect(nil, "onnode 2 greet", "^hello from node2\n$")
 }
 

@@ -66,7 +66,7 @@ func TestCommands(t *testing.T) {
 		{"cluster -V 99", 0, `^Node 99:\n\tState: NEVERUP\n$`, ``},
 		{"cluster -V", 0, `(?s)^Node 1:.*\nNode 2:.*\nNode 3:`, ``},
 		{"cluster history", 0, `^TRANSITION +TIME +NODE +CHANGE +CAUSE\n1 `, ``},
-		{"cluster nosuch", 2, ``, "^cluster: there is no command \"nosuch\"\nTry `cluster --help`.\n$"},
+		{"cluster nosuch", 2, ``, "^cluster: unknown command \"nosuch\"\nTry `cluster --help`.\n$"},
 		{"clustername", 0, `^TestCommands-\d+\n$`, ``},
 		{"clusternode_num", 0, `^1\n$`, ``},
 		{"clusternode_getstate", 0, `^UP\n$`, ``},
@@ -115,7 +115,7 @@ func TestCommands(t *testing.T) {
 		{"ssi version", 0, `^ssi .*linux/`, ``},
 		{"ssi help", 0, `(?s)The cluster:.*onnode `, ``},
 		{"ssi help onnode", 0, `^onnode - run a program on a node\n`, ``},
-		{"ssi nosuch", 2, ``, `^ssi: there is no command "nosuch"`},
+		{"ssi nosuch", 2, ``, `^ssi: unknown command "nosuch"`},
 		{"onnode", 2, ``, `^onnode: arguments are missing`},
 	}
 	writing := []typed{
@@ -144,9 +144,9 @@ func TestCommands(t *testing.T) {
 		{"clusternode_setstate 3 nosuch", 2, ``, `nosuch`},
 		{"clusternode_shutdown -h -N 3 +60 to be cancelled", 0, `^Node 3: poweroff at `, ``},
 		{"clusternode_shutdown -c -N 3", 0, `^The shutdown of node 3 is cancelled`, ``},
-		{"cluster token --node 9", 0, `^ssi1-\S+\n10\.85\.0\.1:1985\n`, `^Good once, until `},
+		{"cluster token --node 9", 0, `^ssi1-\S+\n10\.85\.0\.1:1985\n`, `^Valid for one use, until `},
 		{"cluster init", 1, ``, `this machine is node 1 of cluster`},
-		{"cluster force --yes", 1, ``, `can decide`},
+		{"cluster force --yes", 1, ``, `has a quorum`},
 		{"cluster revoke 77", 1, ``, `no node 77`},
 		{"echo ssi1-x | cluster join node2", 1, ``, `token|node 1`},
 	}

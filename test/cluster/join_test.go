@@ -44,7 +44,7 @@ func TestTokens(t *testing.T) {
 	foreign := other.JoinToken(api.TokenParams{})
 	// Here it is the joiner that refuses: the cluster it reached is not the one
 	// that its token pins.
-	if out, status := c.TryJoin(2, foreign); status != 1 || !strings.Contains(out, "not of the token's cluster") {
+	if out, status := c.TryJoin(2, foreign); status != 1 || !strings.Contains(out, "does not belong to the token's cluster") {
 		t.Errorf("a token of another cluster: status %d, %q", status, out)
 	}
 	c.WaitLog(1, "refuses this node")

@@ -34,12 +34,12 @@ func TestTwoNodesCannotDecide(t *testing.T) {
 	c := harness.Start(t, 2)
 	testkit.Must(c.T, c.Crash(c.Context(), 1))
 	s := c.WaitStatus(2, "advice", func(s *api.ClusterStatus) bool { return !s.Serving && s.Advice != "" })
-	for _, want := range []string{"cannot decide", "node 1", "ssi cluster force", "ssi cluster witness"} {
+	for _, want := range []string{"no quorum", "node 1", "ssi cluster force", "ssi cluster witness"} {
 		if !strings.Contains(s.Advice, want) {
 			t.Errorf("the advice lacks %q: %s", want, s.Advice)
 		}
 	}
-	c.MustFail(2, 1, []string{"cannot decide", "cluster force"}, "clreg", "put", "/x", "y")
+	c.MustFail(2, 1, []string{"no quorum", "cluster force"}, "clreg", "put", "/x", "y")
 	for _, tr := range c.History(2) {
 		if tr.Term != 0 && tr.Node == 2 {
 			t.Errorf("node 2 took init: %+v", tr)
@@ -56,7 +56,7 @@ func TestForce(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
 	c.Must(1, "clreg", "put", "/kept", "yes")
-	c.MustFail(2, 1, []string{"can decide"}, "cluster", "force", "--yes")
+	c.MustFail(2, 1, []string{"has a quorum"}, "cluster", "force", "--yes")
 	testkit.Must(c.T, c.Crash(c.Context(), 1))
 	c.WaitStatus(2, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
 	c.Must(2, "cluster", "force", "--yes")

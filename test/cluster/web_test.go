@@ -21,7 +21,7 @@ import (
 func startWeb(t *testing.T) *harness.Cluster {
 	t.Helper()
 	c := harness.StartCFS(t, 3, harness.WithProfile("wan"))
-	c.ExpectStatus(nil, "ssi web login", 1, "^$", "`ssi web on` has it do so\n$")
+	c.ExpectStatus(nil, "ssi web login", 1, "^$", "enable it with `ssi web on`\n$")
 	c.Expect(nil, "ssi web on", `serves the web view at https://10.85.0.1:1986/`)
 	c.SetCVIP(2, `address = ["10.85.0.200"]`)
 	c.StartJob(2, "server", `ssi port add 8080; python3 -c 'import socket; socket.create_server(("", 8080)).accept()'`)
@@ -135,8 +135,8 @@ func webSettings(c *harness.Cluster) {
 	for _, verb := range []string{"on", "off", "token", "logout"} {
 		c.ExpectStatus(nil, "setpriv --reuid 1 ssi web "+verb, 1, "^$", "only root may")
 	}
-	c.ExpectStatus(nil, "ssi web on --listen 80", 1, "^$", `listen: "80" is no HOST:PORT`)
-	c.ExpectStatus(nil, "ssi web on --name 'a b'", 1, "^$", `"a b" is no host name`)
+	c.ExpectStatus(nil, "ssi web on --listen 80", 1, "^$", `listen: "80" is not HOST:PORT`)
+	c.ExpectStatus(nil, "ssi web on --name 'a b'", 1, "^$", `"a b" is not a host name`)
 	c.ExpectStatus(nil, "ssi web on --listen :1985", 1, "^$", "address already in use")
 	c.WaitMatch(1, "ssi status", "the web view: listen tcp :1985")
 	c.Expect(nil, "ssi web off", "does not serve")
@@ -153,7 +153,7 @@ func webSettings(c *harness.Cluster) {
 func doctor(c *harness.Cluster) {
 	configure(c, 2, "rack = 'r1'\n# the password is comment-secret", "[netboot]\ncmdline = 'quiet iscsi_password=cmdline-secret'")
 	c.Must(2, "sh", "-c", "cd /var/lib/ssi; fallocate -l $(df -m --output=avail,size . | awk 'END {print int($1 - $2 * 0.08)}')M full")
-	c.WaitMatch(1, "ssi doctor --cluster; echo status $?", `(?s)^critical +\S+3: its web certificate is good until .*renew.*`+
+	c.WaitMatch(1, "ssi doctor --cluster; echo status $?", `(?s)^critical +\S+3: its web certificate is valid until .*renew.*`+
 		`warning +\S+2: /\S* is 9\d% full.*warning +rack r1 has 2 of 3 voters \(2-3\).*status 1`)
 	c.Must(2, "rm", "/var/lib/ssi/full")
 }
@@ -178,5 +178,5 @@ func support(c *harness.Cluster) {
 			c.T.Errorf("the bundle lacks %q", text)
 		}
 	}
-	c.ExpectStatus(nil, "SSI_SOCKET=/none ssi support - | tar tz", 0, "/local/ssi.toml", "it has nothing of cluster: no ssi daemon")
+	c.ExpectStatus(nil, "SSI_SOCKET=/none ssi support - | tar tz", 0, "/local/ssi.toml", "no data collected from cluster: no ssi daemon")
 }

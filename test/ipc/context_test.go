@@ -28,7 +28,7 @@ slay 1 iod; run 'head -c 2 /dev/vdb; echo >/dev/null; ls -d /dev/pts/ptmx'; end;
 run "mount -t tmpfs b $W/b; echo guest >$W/b/f" >/dev/null; cat $W/b/f; umount $W/a $W/b; run "grep -c $W /proc/self/mounts"
 mount --rbind /dev $W/a; umount -R $W/a; test -e /dev/pts/ptmx && grep -c fuse.ssi-dev /proc/self/mounts
 run 'unshare -m sh -c "cat /proc/self/context; ssi migrate 2 \$\$"'; end`,
-		`later guest 0 1 2 migrate: .* has mounts of its own`},
+		`later guest 0 1 2 migrate: .* has a private mount namespace .*`},
 }
 
 // contextsOnward needs a third node.

@@ -109,7 +109,7 @@ hold devices hold $R/vdb x; to 2 2>&1 | grep -o 'exclusive use'; end
 pair; hold devices cat $R/$T r; for n in 2 1; do to $n; echo on$n >&5; line; done; printf . >&5; end; echo $?
 there mknod /dev/log2 c 1 11; hold devices hold $R/log2 r; to 2; end
 there rm /dev/log2; soon unused`,
-		`held ab cd /dev/.local/vdb ef held ab cd held exclusive use reads on2 on1 0 held migrate: .*cannot be opened again.*`},
+		`held ab cd /dev/.local/vdb ef held ab cd held exclusive use reads on2 on1 0 held migrate: .*cannot be reopened.*`},
 	{"command", `ssi dev ls 2 --json | grep -c '"path": "/cluster/node2/dev/vdb"'; nobody ssi dev | awk '$2 == "vdb" { print $1 }'
 ssi dev 9; ssi dev rm 2 2>&1 | head -1`, `1 2 .*node 9 is not up.* unknown command "rm".*`},
 }

@@ -232,7 +232,7 @@ while (n := c.mq_receive(q, b, 16, None)) > 0: c.mq_send(answers, b, n, 1)"""], 
 		home.says(`send(q, "`+to+`"), receive(answers)`, "(0, '"+to+":1')")
 	}
 	home.does(`stays = subprocess.Popen(["cat"], stdin=-1, stdout=-3, stderr=-3, pass_fds=[os.dup2(q, 100)])`)
-	if got := c.RunLogin(1, "", "migrate", "2", home.ask("stays.pid")); got.Status == 0 || !strings.Contains(got.Stderr, "message queue of this node") {
+	if got := c.RunLogin(1, "", "migrate", "2", home.ask("stays.pid")); got.Status == 0 || !strings.Contains(got.Stderr, "local message queue can migrate only") {
 		c.T.Errorf("a process has left its queue: %+v", got)
 	}
 	home.says(`send(q, "")`, "0")

@@ -247,7 +247,7 @@ func sharedRolesDie(c *harness.Cluster) {
 		}
 	}
 	c.KillDaemon(1, "iod")
-	c.WaitLog(1, "shared memory is lost: what the last role iod has left of it is damaged")
+	c.WaitLog(1, "shared memory is lost: the state left by the previous iod is damaged")
 	c.ExpectEqual("of the damaged one", damaged()+guest(), "SIGBUS SIGBUS")
 	c.Expect(nil, harness.SharedPrelude+"i="+other+"; on 1 attach; on 2 attach; ipcrm -m $i", "^(attach: EINVAL\n){2}$")
 	c.ExpectEqual("at the home whose role was killed", home(), "1 2 SIGBUS SIGBUS 3")

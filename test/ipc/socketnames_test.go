@@ -40,7 +40,7 @@ func has(c *harness.Cluster, n id.Node, name string, want ...string) {
 	})
 }
 
-const severalNodes = "several nodes have that name"
+const severalNodes = "several nodes have a socket with this name"
 
 func abstractSockets(c *harness.Cluster) {
 	server, client, other := startPuppet(c, 1), startPuppet(c, 2, harness.Nobody()...), startPuppet(c, 3)
@@ -126,8 +126,8 @@ func socketsInRun(c *harness.Cluster) {
 	c.Must(3, "install", "-d", "-o", "9", "/tmp/.X11-unix")
 	server.does(`os.seteuid(0); os.mkdir("/tmp/.X11-unix"); x, d = serve("/tmp/.X11-unix/X9"), serve("/run/docker.sock")`)
 	has(c, 2, "/tmp/.X11-unix/X9", "too many levels of symbolic links")
-	has(c, 3, "/tmp/.X11-unix/X9", "directory .X11-unix: it has another owner on this node")
-	has(c, 2, "/run/docker.sock", "this node has that name itself")
+	has(c, 3, "/tmp/.X11-unix/X9", "directory .X11-unix: the path has a different owner on this node")
+	has(c, 2, "/run/docker.sock", "the name already exists on this node")
 }
 
 func socketRules(c *harness.Cluster) {

@@ -22,7 +22,7 @@ func TestUnixSockets(t *testing.T) {
 	c.Subtest("the kernel alone", func(c *harness.Cluster) { unixCases(c, "/tmp/plain", "1 1 1") })
 	c.Subtest("three nodes", func(c *harness.Cluster) {
 		unixCases(c, "/srv/apart", "1 2 3")
-		c.WaitLog(2, "/srv/apart/descriptors_that_stay", "cannot go to another node: /memfd:m")
+		c.WaitLog(2, "/srv/apart/descriptors_that_stay", "cannot pass the descriptor to another node: /memfd:m")
 		c.WaitLog(2, "fifo_readers_on_two_nodes", "another node reads it")
 	})
 	c.Subtest("shell", fifoShell)

@@ -26,23 +26,23 @@ func TestBadMoves(t *testing.T) {
 	c := startPatient(t, 2)
 	const sleeps = `run $D/vfork; until grep -q 'State:.D' /proc/$P/status; do sleep 0.01; done; `
 	for _, bad := range []struct{ script, why string }{
-		{programs + "run $D/i386; ask >/dev/null; migrate 2 $P", "32 bits"},
-		{`run sh -c 'sleep 0.1 & exec cat'; until Z=$(pgrep -r Z -P $P); do sleep 0.01; done; migrate 2 $Z`, "it has ended"},
+		{programs + "run $D/i386; ask >/dev/null; migrate 2 $P", "32-bit program"},
+		{`run sh -c 'sleep 0.1 & exec cat'; until Z=$(pgrep -r Z -P $P); do sleep 0.01; done; migrate 2 $Z`, "has exited"},
 		// The second one comes while the first waits for it to stop.
 		{programs + sleeps + `migrate 2 $P 2>$D/first & until grep -q 'TracerPid:.[1-9]' /proc/$P/status; do sleep 0.01; done
-migrate 2 $P 2>&1 | grep -q 'being moved' || echo twice; wait $!; cat $D/first >&2; echo >&3`, "sleeps in the kernel"},
+migrate 2 $P 2>&1 | grep -q 'being migrated' || echo twice; wait $!; cat $D/first >&2; echo >&3`, "uninterruptible sleep"},
 		{`run /usr/bin/python3 -uc 'import sys, threading, time
 threading.Thread(target=time.sleep, args=[600], daemon=True).start(); sys.stdout.writelines(sys.stdin)'; ask >/dev/null
 onnode 2 /usr/bin/python3 -c "import ctypes, struct, time
 tid = ctypes.c_int($(ls /proc/$P/task | tail -1)) # clone3 with set_tid
 if not ctypes.CDLL(None).syscall(435, struct.pack('64xQQ', ctypes.addressof(tid), 1), 80):
-    import os; os.closerange(0, 3); time.sleep(600)"; migrate 2 $P`, "the number of its thread \\d+ is taken"},
+    import os; os.closerange(0, 3); time.sleep(600)"; migrate 2 $P`, "its thread ID \\d+ is in use"},
 		{`run cat; ask >/dev/null; there="onnode 2 nsenter -t 1 -m"
 $there sh -c 'printf "MemTotal: 4 kB\nMemAvailable: 4 kB\n" >/run/full; mount --bind /run/full /proc/meminfo' </dev/null
-migrate 2 $P; $there umount /proc/meminfo </dev/null`, "it needs \\d+ MiB of memory, and 0 are free"},
+migrate 2 $P; $there umount /proc/meminfo </dev/null`, "it needs \\d+ MiB of memory, but only 0 MiB are free"},
 	} {
 		c.ExpectStatus(nil, harness.DialogPrelude+bad.script+"; ask b; where_pid $P; end", 0, "^b\n1\nstatus 0\n$",
-			`^migrate: process \d+ does not move: .*`+bad.why+".*\n$")
+			`^migrate: cannot migrate process \d+: .*`+bad.why+".*\n$")
 	}
 
 	// A move needs no disk, also for a file that has lost its name.

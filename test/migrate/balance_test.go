@@ -98,11 +98,11 @@ func TestBalance(t *testing.T) {
 	c.Expect(nil, "loadlevel on; loadlevel -n 2 on; onnode 2 sh -c 'until loadlevel | grep -q on; do :; done'; loadlevel -a",
 		"^1: on\n2: on\n3: off\n$")
 	awaitRunQueues(c, "[3 3 0]")
-	c.Expect(nil, "ssi balance --dry-run -n 1", "node 3 gets nothing: levelling is off there")
+	c.Expect(nil, "ssi balance --dry-run -n 1", "node 3 is not a target: levelling is off there")
 	c.Expect(nil, "loadlevel -a on", "^$")
 	awaitRunQueues(c, "[3 2 1]") // one moves on, and what is left on node 1 cannot
-	c.WaitLog(1, "cannot move to level the load", device, "ptmx")
-	c.Expect(nil, "ssi balance --dry-run -n 1", device+` "spin" stays: it could not move: .*ptmx`)
+	c.WaitLog(1, "cannot migrate a process to level the load", device, "ptmx")
+	c.Expect(nil, "ssi balance --dry-run -n 1", device+` "spin" stays: its last migration failed: .*ptmx`)
 	c.Expect(nil, fmt.Sprintf("for p in %s %s %s; do where_pid $p; done", other, pinned, device), "^1\n1\n1\n$")
 }
 

@@ -60,7 +60,7 @@ except OSError as e: print(e, "on1")'`,
 			t.Errorf("%s has run %s", script, nodes)
 		}
 	}
-	c.WaitLog(1, "begins here", "/srv/suid", "set-user-ID")
+	c.WaitLog(1, "starting a program locally", "/srv/suid", "set-user-ID")
 	c.Expect(nil, harness.LevellingPrelude+"onnode 2 ./job; onnode 3 sh -c 'exec ./job'", "^on2\non3\n$")
 
 	c.Expect(nil, `cd /srv; bash-ll -c 'until cp job new$((++i)); [ $(env -i ./new$i) != on1 ]; do sleep 0.05; done

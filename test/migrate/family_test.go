@@ -49,7 +49,7 @@ where() { for p in $(pgrep -g $P); do where_pid $p; done | xargs; }
 	c.Expect(nobody, harness.DialogPrelude+script+"migrate -ng 2 $P | wc -l; where; migrate -g 2 $P | wc -l; where; echo word >&3; end",
 		"^4\n1 1 1 1\n4\n2 2 2 2\nWORD\ninner 3\nstatus 5\n$")
 	for commands, why := range map[string]string{
-		"prlimit --nofile=0: -p $P; migrate -g 2 $P; where": "it may open no file",
+		"prlimit --nofile=0: -p $P; migrate -g 2 $P; where": "its open file limit is 0",
 		"migrate -g 2 32767; where":                         "there is no process group 32767",
 	} {
 		c.ExpectStatus(nil, harness.DialogPrelude+script+commands+"; end", 0, "^1 1 1 1\ninner 3\nstatus 5\n$", why)
@@ -120,7 +120,7 @@ func TestMovedTogether(t *testing.T) {
 			"^ok\n"+want+"status 0\n$")
 	}
 	c.ExpectStatus(nil, harness.DialogPrelude+`run setsid /usr/bin/python3 -u /srv/together.py `+lab.Addr(1)+`; ask; migrate 2 $P; K=$(pgrep -nP $P); prlimit --nofile=0: -p $K
-migrate -g 2 $P; prlimit --nofile=99: -p $K; `+where+`; ask; end`, 0, "^ok\n1\nok\nstatus 0\n$", `has it, too\n.*process \d+: it may open no file`)
+migrate -g 2 $P; prlimit --nofile=99: -p $K; `+where+`; ask; end`, 0, "^ok\n1\nok\nstatus 0\n$", `is shared with process \d+\n.*process \d+: its open file limit is 0`)
 	// A pipeline in full work, at home and born on the way.
 	for _, start := range []string{"", "onnode 2"} {
 		c.Expect(nil, harness.DialogPrelude+`rm -f /srv/go; run setsid `+start+` bash -c 'seq 2000000 | cat | { head -c 70000; echo >&2; until [ -e /srv/go ]; do sleep 0.02; done; cat; } | md5sum' 2>$D/flows

@@ -43,8 +43,8 @@ later post\nok \d+
 full\nok \d+
 later post\nok \d+
 later post\nok \d+
-.*its memory cannot be sent ahead: its home has nowhere to put it
-.*--memory is full, pre or post, not "none"
+.*cannot use pre-copy: the target is its home node
+.*--memory must be full, pre or post, not "none"
 \d+ has moved to node 2, with [\d.]+ MiB by post-copy; .*
 status 0
 $`)
@@ -119,7 +119,7 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 	losses := []struct {
 		to, node           id.Node
 		role, says, status string // onnode says 255 of a command whose rexecd has died
-	}{{3, 2, "rexecd", "node 2 has it no more", "137"}, {3, 3, "rexecd", "the daemon that fetched", "255"},
+	}{{3, 2, "rexecd", "node 2 no longer has", "137"}, {3, 3, "rexecd", "the daemon that fetched", "255"},
 		{1, 1, "rexecd", "the daemon that fetched", "137"}, {3, 2, "", "node 2 has left", "137"}}
 	if !allMoves() {
 		losses = losses[:2]
@@ -136,7 +136,7 @@ O=$(ask orphan); echo $C $O >pids; until rm go 2>/dev/null; do sleep 0.01; done;
 		testkit.ExpectFailure(t, fmt.Sprintf("a process does not survive the loss of rexecd on node %d during post-copy", loss.node),
 			c.Must(1, "cat", "/tmp/said") != "status 0\n")
 		if loss.node == loss.to {
-			c.WaitLog(2, "node "+loss.to.String()+" has given it up")
+			c.WaitLog(2, "node "+loss.to.String()+" abandoned the transfer")
 		}
 	}
 }

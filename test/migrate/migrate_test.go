@@ -89,33 +89,33 @@ func movedJob(c *harness.Cluster) {
 // refusals: each is one line, and the process goes on where it is.
 func refusals(c *harness.Cluster, dir string) {
 	for has, why := range map[string]string{
-		`s = socket.socket(socket.AF_NETLINK, 2)`:                                          `descriptor 3 \(socket:.*\): of sockets only those of TCP`,
-		`s = socket.socket(1); s.bind("\0me")`:                                             `it has the name @me, and neither`,
-		`s = socket.socket(); s.bind(("", 0))`:                                             `it has a port and no connection`,
-		`s = socket.socket(); s.listen(); c = socket.socket(); c.connect(s.getsockname())`: `connections wait to be accepted`,
-		`s = socket.socket(); s.listen(); twin()`:                                          `descriptor 3 \(socket:.*\): process \d+ has it, too`,
+		`s = socket.socket(socket.AF_NETLINK, 2)`:                                          `descriptor 3 \(socket:.*\): only TCP, UDP and Unix sockets`,
+		`s = socket.socket(1); s.bind("\0me")`:                                             `is bound to @me, but is neither`,
+		`s = socket.socket(); s.bind(("", 0))`:                                             `not connected, but is bound to a port`,
+		`s = socket.socket(); s.listen(); c = socket.socket(); c.connect(s.getsockname())`: `connections are waiting to be accepted`,
+		`s = socket.socket(); s.listen(); twin()`:                                          `descriptor 3 \(socket:.*\): it is shared with process \d+`,
 		`s = socket.socket(); s.setsockopt(1, 25, b"lo")`:                                  `bound to an interface`,
-		`a, b = socket.socketpair(); b.sendmsg([b"x"], [(1, 1, bytes(4))]); twin()`:        `descriptor 3 .*: descriptors are on their way`,
-		`c = ctypes.CDLL(None); c.inotify_add_watch(c.inotify_init(), b"/tmp", 0x100)`:     `node 2: /tmp: another file has that name`,
+		`a, b = socket.socketpair(); b.sendmsg([b"x"], [(1, 1, bytes(4))]); twin()`:        `descriptor 3 .*: descriptors are queued`,
+		`c = ctypes.CDLL(None); c.inotify_add_watch(c.inotify_init(), b"/tmp", 0x100)`:     `node 2: /tmp: the path refers to a different file`,
 		`os.open("/dev/ptmx", os.O_RDWR)`:                                                  `descriptor 3 .*: this device cannot`,
-		`os.pidfd_open(os.getppid())`:                                                      `descriptor 3 .*: it is a pidfd of process \d+, which no signal`,
-		`open("/tmp/here", "w"); os.open("/tmp/here", os.O_PATH)`:                          `descriptor 3 \(/tmp/here\): the other node does not have it`,
-		`os.open("/tmp", 0)`:                                                               `node 2: /tmp: another file has that name`,
+		`os.pidfd_open(os.getppid())`:                                                      `descriptor 3 .*: it is a pidfd of process \d+, and could not send signals`,
+		`open("/tmp/here", "w"); os.open("/tmp/here", os.O_PATH)`:                          `descriptor 3 \(/tmp/here\): the target node does not have the file`,
+		`os.open("/tmp", 0)`:                                                               `node 2: /tmp: the path refers to a different file`,
 		`os.mkdir("only"); os.chdir("only")`:                                               `node 2: enter its working directory /tmp/only`,
 		`f = open(data, "r+"); os.lockf(3, 1, 0)`:                                          `descriptor 3 has a lock`,
-		`f = open(data, "r+"); m = mmap.mmap(3, 0)`:                                        `mapped to write`,
+		`f = open(data, "r+"); m = mmap.mmap(3, 0)`:                                        `writable mapping`,
 		`os.chroot("/usr")`:                                                                `chroot`,
 		`ctypes.CDLL(None).unshare(0x40000000)`:                                            `net namespace`,
-		`m = mmap.mmap(-1, 9); twin()`:                                                     `its memory .*: process \d+ has it, too`,
-		`os.open("/usr", 0); twin()`:                                                       `it has one offset with process`,
-		`os.pipe(); twin()`:                                                                `descriptor 3 \(pipe.*: process \d+ has it, too`,
+		`m = mmap.mmap(-1, 9); twin()`:                                                     `its memory .*: it is shared with process \d+`,
+		`os.open("/usr", 0); twin()`:                                                       `offset is shared with process`,
+		`os.pipe(); twin()`:                                                                `descriptor 3 \(pipe.*: it is shared with process \d+`,
 	} {
 		c.ExpectStatus(nil, harness.DialogPrelude+`run /usr/bin/python3 -Suc 'import ctypes, mmap, os, select, _socket as socket
 def twin():
     if not os.fork(): os.fork() or (p := select.poll(), p.register(0, 0), p.poll()); os._exit(0)
     os.wait()
 data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 2 $P; echo $?; ask b; end`,
-			0, "^a\n1\nb\nstatus 0\n$", `^migrate: process \d+ does not move: .*`+why+".*\n$")
+			0, "^a\n1\nb\nstatus 0\n$", `^migrate: cannot migrate process \d+: .*`+why+".*\n$")
 	}
 	for script, why := range map[string]string{
 		"migrate 2 1":                        "init of its node",
@@ -125,7 +125,7 @@ data = "`+dir+`/data"; `+has+`; print(input()); print(input())'; ask a; migrate 
 		"setpriv --reuid=65534 migrate 2 $P": "only its owner and root",
 		"kill -STOP $P; until grep -q 'State:.T' /proc/$P/status; do :; done; migrate 2 $P":                    "it is stopped",
 		"strace -qqo /dev/null -p $P & while grep -q 'TracerPid:.0' /proc/$P/status; do :; done; migrate 2 $P": "it is traced",
-		"prlimit --nofile=0: -p $P; migrate 2 $P":                                                              "it may open no file",
+		"prlimit --nofile=0: -p $P; migrate 2 $P":                                                              "its open file limit is 0",
 	} {
 		c.ExpectStatus(nil, harness.DialogPrelude+"sleep 600 & P=$!; asleep $P; "+script+"; echo $?; kill -9 $P", 0, "^1\n$", "^migrate: .*"+why+".*\n$")
 	}
@@ -139,12 +139,12 @@ for i in $(seq 10); do ssi checkpoint -k $pid img || exit; wait $P 2>/dev/null; 
 ask a; ssi checkpoint -k $P locker; wait 2>/dev/null; run ssi restart locker; ask b; flock -n locked true || echo held; end`, "^a\nb\nheld\nstatus 0\n$")
 	c.Expect(nil, harness.DialogPrelude+"run "+watcher+"$D; ask; ssi checkpoint -k $P watcher; wait 2>/dev/null; run ssi restart watcher; ask; end", "^2 new\n2 new\nstatus 0\n$")
 	for damage, why := range map[string]string{
-		"head -c -9 img >bad":          "it ends too early",
-		"echo text >bad":               "no image of a process",
-		"cp img bad; chown nobody bad": "others than root can write",
+		"head -c -9 img >bad":          "unexpected end of data",
+		"echo text >bad":               "not a process image",
+		"cp img bad; chown nobody bad": "users other than root can write",
 		"cp img bad; printf damage | dd of=bad bs=1 seek=300000 conv=notrunc status=none": "damaged",
 		"cp locker bad; rm locked": "/tmp/locked: no such file",
-		"ssi checkpoint $P bad":    "is taken; does it still run",
+		"ssi checkpoint $P bad":    "is in use; check whether",
 	} {
 		c.ExpectStatus(nil, harness.DialogPrelude+"sleep 600 & P=$!; asleep $P; rm -f bad; "+damage+"; ssi restart bad; echo $?; kill $P", 0, "^126\n$", "^restart: bad: .*"+why+".*\n$")
 	}

@@ -24,7 +24,7 @@ tour() { ask; for n; do to $n; ask; done; }
 var machineMoves = []struct{ name, script, want string }{
 	{"nouns", `run /srv/nouns /srv; tour ${1:-2}; where_pid $P; end; [ "$1" ] || ssi onnode 2 bash $0 1`,
 		"ok ok 2 status 42 ok ok 1 status 42"},
-	{"timers", `run ssi onnode 2 /srv/nouns /srv; tour 1; end`, "ok migrate: .* can come back from Linux 6.15 on ok status 42"},
+	{"timers", `run ssi onnode 2 /srv/nouns /srv; tour 1; end`, "ok migrate: .* require Linux 6.15 or later to return to this node ok status 42"},
 	{"links", `run /srv/links /home; tour 2 1; end; run ssi onnode 2 /srv/links /opt; tour 1; end`, "ok ok ok status 42 ok ok status 42"},
 	{"memory", `run /srv/churn 20; tour '--memory post 2' '--memory post 1' '--memory pre 2'; ask migrate 1 fork; end`,
 		`(ok \d+ ){5}status 0`},
@@ -59,7 +59,7 @@ for n in 2 1; do to $n; ask; in_cgroups $n "cd .\$(sed -n s/^0:://p /proc/$P/cgr
 	{"huge", `pages() { ssi onnode $1 sh -c "echo $2 >/proc/sys/vm/nr_hugepages; echo madvise >/sys/kernel/mm/transparent_hugepage/enabled"; }
 pages 1 7; pages 2 6; run /srv/huge; ask; to 2; ask; pages 2 7
 for way in 'full 2' 'full 1' 'pre 2' 'post 1'; do to --memory $way; ask; done; end`,
-		`ok 6 8 migrate: .*: it needs 7 huge pages of 2 MiB, and 6 are free \(vm.nr_hugepages\) (ok 6 8 ){4}ok 6 \d status 0`},
+		`ok 6 8 migrate: .*: it needs 7 huge pages of 2 MiB, but only 6 are free; raise vm.nr_hugepages (ok 6 8 ){4}ok 6 \d status 0`},
 }
 
 // TestMachinesMigrate: processes move between two kernels, whose clocks differ, with the files of their shared root.

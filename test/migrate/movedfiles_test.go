@@ -151,7 +151,7 @@ while grep -q '@packets\|datagrams' /proc/net/unix; do sleep 0.01; done`, "^(ok\
 	c.ExpectStatus(nil, harness.DialogPrelude+`run /usr/bin/python3 -uc 'import select, socket
 l = socket.socket(1); l.bind("waits"); l.listen(); print(input()); select.select([l], [], []); print(input()); input(); print(l.accept()[0].recv(9))'
 ask a; migrate 2 $P >/dev/null; /usr/bin/python3 -Sc 'import _socket as s; c = s.socket(1); c.connect("waits"); c.send(b"early")'
-ask b; migrate 3 $P; ask; end`, 0, "^a\nb\nb'early'\nstatus 0\n$", "connections wait to be accepted")
+ask b; migrate 3 $P; ask; end`, 0, "^a\nb\nb'early'\nstatus 0\n$", "connections are waiting to be accepted")
 }
 
 // TestRelayedPipes: small writes stay whole among those of a process that stays, and packets stay packets.

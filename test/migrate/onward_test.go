@@ -62,7 +62,7 @@ n=0; until [ -e $D/moved ]; do /bin/kill -40 $P; n=$((n+1)); done; ask $n; end`,
 
 	// What cannot move on goes on where it is.
 	for script, why := range map[string]string{
-		fmt.Sprintf("rm /srv/data; run %s/nouns %[1]s; ask; migrate 2 $P", dir):            "given up for good",
+		fmt.Sprintf("rm /srv/data; run %s/nouns %[1]s; ask; migrate 2 $P", dir):            "permanently dropped",
 		"mkdir /srv/dir; cd /srv/dir; run cat; cd /; ask ok; migrate 2 $P; rmdir /srv/dir": "working directory",
 	} {
 		c.ExpectStatus(nil, harness.DialogPrelude+script+`; migrate 1 $P; ask ok; where_pid $P; kill $P`, 0, "^ok\n.* has moved .*\nok\n2\n$", why)

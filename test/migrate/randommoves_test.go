@@ -85,7 +85,7 @@ for owner in sys.stdin:
     fcntl.fcntl(a, fcntl.F_SETOWN, int(owner)) if owner.strip() else b.send(b"x")
     print(bool(s.sigtimedwait([s.SIGIO], 0)))'; `
 	c.ExpectStatus(harness.Nobody(), harness.DialogPrelude+async+"ask $P; ask; for n in 2 3 1; do migrate $n $P >/dev/null; ask; done; ask 0; migrate 3 $P; end",
-		0, "^False\n(True\n){4}False\nstatus 0\n$", `^migrate: .* it sends signals \(O_ASYNC\)\n$`)
+		0, "^False\n(True\n){4}False\nstatus 0\n$", `^migrate: .* it uses signal-driven I/O \(O_ASYNC\)\n$`)
 	for _, w := range workloads {
 		if w.long && !allMoves() {
 			continue

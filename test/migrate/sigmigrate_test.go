@@ -35,7 +35,7 @@ func TestSIGMIGRATE(t *testing.T) {
 for line in sys.stdin: line == "raise\n" and s.raise_signal(16); print(line, end="")'; ask a; `+send+`; ask b; end`, "^a\nb\nstatus 0\n$")
 	}
 	c.Expect(nil, harness.DialogPrelude+"setsid sleep 600 </dev/null >/dev/null 2>&1 & P=$!; asleep $P; /bin/kill -16 -q 9 $P", "^$")
-	c.WaitLog(1, "does not move by SIGMIGRATE", "no such node")
+	c.WaitLog(1, "requested by SIGMIGRATE failed", "no such node")
 
 	// While a process is made anew at home it is traced, and only its real user is its own. That one is not refused then.
 	c.Expect(nil, harness.DialogPrelude+`setpriv --ruid=65534 sleep 600 & P=$!; asleep $P; send() { setpriv --reuid=65534 /bin/kill -16 $P 2>/dev/null; echo $?; }

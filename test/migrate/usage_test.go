@@ -58,11 +58,11 @@ ask 77; migrate 2 $P >/dev/null; ask; ask 78; for n in 3 1 2 1; do migrate $n $P
 	c.RunLogin(1, string(source), "gcc", "-w", "-pthread", "-o", "/srv/filtered", "-xc", "-")
 	c.Expect(nil, harness.DialogPrelude+"run /srv/filtered pause; ask; for n in 2 3 1 2; do migrate $n $P >/dev/null; ask; done; end",
 		"^(77 0 77 88\n){5}status 0\n$")
-	c.ExpectStatus(nil, harness.DialogPrelude+"run /srv/filtered; ask; migrate 2 $P; ask; end", 0, "^(77 0 77 88\n){2}status 0\n$", "which its surrogate needs")
+	c.ExpectStatus(nil, harness.DialogPrelude+"run /srv/filtered; ask; migrate 2 $P; ask; end", 0, "^(77 0 77 88\n){2}status 0\n$", "which its surrogate must call")
 
 	// A file stands for the controller, which the machine of the test may have in version 1.
 	c.ExpectStatus(nil, harness.DialogPrelude+`run cat; ask a; G=/sys/fs/cgroup/own; node="nsenter -t 1 -m"
 $node sh -c "mkdir $G && echo $P >$G/cgroup.procs && mount -t tmpfs limits $G && echo 77 >$G/pids.max"
 ! migrate 2 $P >/dev/null || onnode 2 sh -c "$node cat /sys/fs/cgroup\$(sed -n s/^0:://p /proc/$P/cgroup)/pids.max" >&2; ask b; end`,
-		0, "^a\nb\nstatus 0\n$", "^(77|migrate: .*its cgroup has pids.max 77, and the controller pids is not to be had here)\n$")
+		0, "^a\nb\nstatus 0\n$", "^(77|migrate: .*its cgroup has pids.max 77, but the pids controller is not available on this node)\n$")
 }

@@ -15,6 +15,6 @@ func TestOneRoot(t *testing.T) {
 	c.Expect(nil, `mklocalfile /srv/file; onnode 2 sh -c 'echo mine >/srv/file'; cat /srv/file; onnode 2 cat /srv/file; cat /cluster/node2/srv/file; ls /cluster/node2`,
 		"^hello\nmine\nmine\ndev\netc\nproc\nvar\n$")
 	c.Expect(nil, `onnode 2 mkglobalfile /srv/file; cat /srv/file; ls /var/lib/ssi-nodes/2/srv`, "^mine\n$")
-	c.ExpectStatus(nil, `mklocalfile /tmp/x`, 1, "^$", "^mklocalfile: /tmp/x: that cannot be for one node; give an absolute path in the shared root\n$")
-	c.Expect(nil, "ssi mount", "^All nodes have one root")
+	c.ExpectStatus(nil, `mklocalfile /tmp/x`, 1, "^$", "^mklocalfile: /tmp/x cannot be made node-local; give an absolute path in the shared root\n$")
+	c.Expect(nil, "ssi mount", "^All nodes start with the same root")
 }

@@ -147,7 +147,7 @@ func TestVirtualAddress(t *testing.T) {
 		t.Errorf("the directors were %v, and %v answered for the address of another machine", heard.all(), taken.all())
 	}
 	c.SetCVIP(3, `address = ["`+labVIP+`"]`+"\ninterface = \"eth7\"")
-	c.WaitMatch(1, "cluster -v", "no node directs, and this one cannot: there is no Ethernet interface eth7")
+	c.WaitMatch(1, "cluster -v", "there is no director, and this node cannot become one: there is no Ethernet interface eth7")
 	c.SetCVIP(3, "")
 	for _, n := range harness.FirstNodes(3) {
 		accepts(c, n, false)

@@ -22,7 +22,7 @@ func TestServicesOfOwnRoots(t *testing.T) {
 	c.ExpectStatus(nil, `ssi service place cron any`, 0, `cron runs on node [123].\n$`, "")
 	c.WaitMatch(1, crons, `^[123]\n$`)
 	c.Expect(nil, `onall --no-prefix systemctl is-active cron`, `^(active\n){3}$`)
-	c.ExpectStatus(nil, `ssi service move cron 2`, 0, `^(So far.*\n)?cron runs on node 2.\n$`, "")
+	c.ExpectStatus(nil, `ssi service move cron 2`, 0, `^(Still running.*\n|Starting on.*\n)?cron runs on node 2.\n$`, "")
 	c.WaitMatch(1, crons, `^2\n$`)
 	testkit.Must(t, c.Crash(c.Context(), 2))
 	c.WaitMatch(1, crons, `^[13]\n$`)
@@ -33,12 +33,12 @@ func TestServicesOfOwnRoots(t *testing.T) {
 
 	// A program is a service of all nodes, too. What the files of one node say differently is told.
 	const runs = `onall --no-prefix sh -c 'ssi services pgrep -f "sleep 9876[5]" >/dev/null && clusternode_num; true'`
-	c.ExpectStatus(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^(So far.*\n|No node.*\n)?probe runs on node 2.\n$`, "")
+	c.ExpectStatus(nil, `ssi service run --name probe --place 2 sleep 98765`, 0, `^(Still running.*\n|Starting on.*\n|Waiting for.*\n)?probe runs on node 2.\n$`, "")
 	c.WaitMatch(1, runs, `^2\n$`)
-	c.ExpectStatus(nil, `ssi service place probe any`, 0, `^(So far.*\n|No node.*\n)?probe runs on node 2.\n$`, "")
+	c.ExpectStatus(nil, `ssi service place probe any`, 0, `^(Still running.*\n|Starting on.*\n|Waiting for.*\n)?probe runs on node 2.\n$`, "")
 	c.Must(3, "ssi", "service", "place", "--here", "cron", "3")
 	c.WaitMatch(1, crons, `^3\n$`)
-	c.WaitMatch(1, "ssi status", `says "any", and other nodes say "3", which counts`)
+	c.WaitMatch(1, "ssi status", `sets "any", but other nodes set "3", which applies`)
 	c.Expect(nil, `ssi service rm probe`, `^probe is removed`)
 	c.WaitMatch(1, runs, `^$`)
 

@@ -24,7 +24,7 @@ func TestServices(t *testing.T) {
 	c.WaitMatch(2, "ssi service ls --all", `(?m)^cron +1 +running`)
 	c.WaitMatch(2, "ssi service ls --all", `(?m)^ssh +1,2,3 +running`)
 	c.WaitMatch(2, "systemctl list-units cron.service ssh.service", `(?m)^ +cron\.service +loaded active running .* \(node 1\)\n +ssh\.service +loaded active running [^()]*$`)
-	c.Expect(nil, "ssi service why cron", `^cron runs on node 1, which holds init`)
+	c.Expect(nil, "ssi service why cron", `^cron runs on node 1, the leader`)
 	c.WaitMatch(1, `ssi journal -u ssh | awk '/listening/ {print $4}' | sort -u | tr '\n' ' '`, `^node1 node2 node3 $`)
 	c.Expect(nil, `sh -lc 'journalctl -eu ssh' | awk '/listening/ {print $4}' | sort -u | xargs`, `^node1 node2 node3\n$`)
 	c.WaitMatch(2, `sh -lc 'systemctl status cron'`, `(?s)Active: active .* node1 systemd\[1\]: Started cron`)
@@ -68,7 +68,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	c.Expect(nil, `clusternode_setstate 3 UP`, "")
 	c.ExpectStatus(nil, `ssi service move probe 3`, 0, `^probe runs on node 3.\n$`, "")
 	c.Expect(nil, `printf '[Service]\nExecStart=/bin/sleep 98760\n' >/etc/systemd/system/manual.service`, "")
-	c.ExpectStatus(nil, `ssi service place manual any`, 0, `^manual belongs to node \d now, and it does not run`, "")
+	c.ExpectStatus(nil, `ssi service place manual any`, 0, `^manual is now placed on node \d but is not running`, "")
 	c.ExpectStatus(nil, `systemctl start manual && ssi service move manual 1 && ssi service move manual 3`, 0,
 		`^manual runs on node 1.\nmanual runs on node 3.\n$`, "")
 
@@ -91,7 +91,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 	c.WaitServing(harness.FirstNodes(3))
 
 	// It outlives the node daemon. And a node that starts hears of the ends of others long ago, but what they run now goes on.
-	c.WaitMatch(1, "ssi service move probe 2", `^(So far.*\n)?probe runs on node 2.\n$`)
+	c.WaitMatch(1, "ssi service move probe 2", `^(Still running.*\n|Starting on.*\n)?probe runs on node 2.\n$`)
 	c.WaitMatch(1, runs, `^2\n$`)
 	const process = `ssi services systemctl show -P ExecMainStartTimestamp probe`
 	since := c.Must(2, "sh", "-c", process)
@@ -118,7 +118,7 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 
 	// A crash of systemd costs no reboot, and its end is that of the node.
 	c.Try(2, "sh", "-c", "touch /tmp/stays; kill -ABRT 1")
-	testkit.Eventually(t, "the crash", func() bool { return strings.Contains(c.ConsoleLog(2), "it is started again") })
+	testkit.Eventually(t, "the crash", func() bool { return strings.Contains(c.ConsoleLog(2), "; restarting it") })
 	c.WaitSystemd(3)
 	c.WaitMatch(1, "onnode 2 ls /tmp/stays", "^/tmp/stays\n$")
 	c.Try(2, "systemctl", "halt")
@@ -148,10 +148,10 @@ func TestServicesWrong(t *testing.T) {
 	})
 	for _, wrong := range []string{
 		`start slow: slow.service: (timeout|failed)`,
-		`distant runs nowhere: no node that its place allows is UP`,
+		`distant runs nowhere: no node that its placement allows is UP`,
 		`start address: .*10\.85\.0\.2`,
 		`start data: data.service: assert`,
-		`torn.service and .*place.conf both say where torn.service runs`,
+		`torn.service and .*place.conf both place torn.service`,
 	} {
 		c.WaitMatch(1, "ssi status", wrong)
 		testkit.Eventually(t, "on a console: "+wrong, func() bool {
@@ -163,7 +163,7 @@ func TestServicesWrong(t *testing.T) {
 	c.Expect(nil, "ssi service why data", `\nnode 2 could not start data: data.service: assert`)
 	c.ExpectStatus(nil, "ssi service place data 1 --data /srv/data", 1, "^$", `node 1 could not start data: .*assert.*\n$`)
 
-	c.ExpectStatus(nil, "ssi service place systemd-journald 1", 1, "^$", `no node does without systemd-journald`)
+	c.ExpectStatus(nil, "ssi service place systemd-journald 1", 1, "^$", `systemd-journald must run on every node`)
 
 	// What people have mended is not wrong any more.
 	c.Expect(nil, "mkdir /srv/data && mount -t tmpfs data /srv/data && systemctl start data", "^$")
@@ -180,7 +180,7 @@ func TestNoSystemd(t *testing.T) {
 	testkit.Eventually(t, "the reason", func() bool { return strings.Contains(c.ConsoleLog(1), "the root has no systemd: install systemd-sysv") })
 	c.WaitMatch(1, "clustertab", `! node1: .*the root has no systemd`)
 	c.Expect(nil, "uname -n", "^node1\n$")
-	c.ExpectStatus(nil, "ssi services true", 1, "^$", "^services: no services of the distribution run on this node")
+	c.ExpectStatus(nil, "ssi services true", 1, "^$", "^services: the distribution's services are not running on this node")
 
 	c.Expect(nil, `echo 'a:23:respawn:sh -c "echo started >>/run/log; exec sleep 98765"' >/etc/inittab`, "^$")
 	testkit.Must(t, c.Crash(c.Context(), 1))
@@ -197,11 +197,11 @@ func TestDyingSystemd(t *testing.T) {
 		testkit.Must(t, os.Rename(root+systemd, root+systemd+".good"))
 		testkit.WriteFile(t, root+systemd, "#!/bin/sh\nexit 7\n", 0o755)
 	})
-	c.WaitMatch(1, "ssi status", `node1: the services of the distribution do not run: systemd ended \(exit status 7\)`)
+	c.WaitMatch(1, "ssi status", `node1: the services of the distribution do not run: systemd exited \(exit status 7\)`)
 	c.Expect(nil, "mv "+systemd+".good "+systemd+" && ssi services --start", "^$")
 	c.WaitSystemd(1)
 	c.WaitMatch(1, "ssi status | grep -c systemd", `^0\n$`)
-	c.ExpectStatus(nil, "ssi services --start", 1, "^$", "no systemd waits")
+	c.ExpectStatus(nil, "ssi services --start", 1, "^$", "systemd is not waiting")
 
 	c.Try(1, "systemctl", "halt", "--force")
 	testkit.Eventually(t, "the end", func() bool { return strings.Contains(c.ConsoleLog(1), "op=halt") })

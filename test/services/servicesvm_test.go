@@ -46,7 +46,7 @@ func TestMachinesServices(t *testing.T) {
 	m.ExpectLine(m.First, `ssi onnode 2 sh -c "`+runs+`"`, "none")
 	m.Must(m.First, "systemctl start probe")
 	second.Link(0, false)
-	second.Say("services that another node may start have ended here")
+	second.Say("stopped services that another node may take over")
 	m.WaitOutput(m.First, runs, "runs")
 	m.ExpectLine(m.First, "ip -4 -o addr | grep -c 10.55.0.50/32", "1") // its address has come along
 
@@ -60,7 +60,7 @@ func TestMachinesServices(t *testing.T) {
 	m.WaitOutput(m.First, "ssi onnode 2 systemctl is-active ssh", "active")
 	boots := []string{m.LastLine(m.First, boot), m.LastLine(m.First, "ssi onnode 2 "+boot)}
 	m.Must(m.First, "ssi onnode 2 kill -ABRT 1; true")
-	second.Say("it is started again")
+	second.Say("; restarting it")
 	m.WaitOutput(m.First, "ssi onnode 2 systemctl is-active ssh", "active")
 	m.ExpectLine(m.First, "ssi onnode 2 "+boot, boots[1])
 	m.Must(m.First, "ssi onnode 2 systemctl poweroff; true")

@@ -62,9 +62,9 @@ findmnt -no FSTYPE /srv/d; while [ -e /srv/d/last1 ]; do sleep 0.1; done`)
 
 	refused(c, "/ 2", "the root cannot move")
 	refused(c, "/srv 3", "/srv: no disk is mounted there by CFS")
-	refused(c, "/srv/d 2", "node 2 is its server already")
+	refused(c, "/srv/d 2", "node 2 already serves the disk")
 	refused(c, "/srv/d 9", "there is no node 9")
-	refused(c, "/srv/d 1", "node 1: it does not see the disk")
+	refused(c, "/srv/d 1", "node 1: disk not found")
 	c.ExpectStatus([]string{"setpriv", "--reuid=65534"}, "ssi cfs move /srv/d 3", 1, "^$", "^[^\n]*only root[^\n]*\n$")
 
 	c.AttachDisk(device, 1)

@@ -188,7 +188,7 @@ func TestCFSServerRefusals(t *testing.T) {
 	}
 	c.StartJob(2, "reader", reader)
 	c.WaitOutput(2, "cat /run/reader", "open")
-	stays("a program may have a large read-only file of it open")
+	stays("a process may have a large read-only file on it open")
 	read()
 	c.Must(2, "rm", "/run/reader")
 	c.StartJob(2, "reader", reader)
@@ -197,11 +197,11 @@ func TestCFSServerRefusals(t *testing.T) {
 	read()
 
 	release := c.hold(2)
-	stays("it stays with node 2: node 2: /dev/disk2 is still mounted there")
+	stays("the disk stays with node 2: node 2: /dev/disk2 is still mounted")
 	release()
 
 	c.Must(2, "sh", "-c", "mkdir /run/again; mount /dev/disk2 /run/again")
-	stays("the machine itself has /dev/disk2 mounted at /run/again")
+	stays("/dev/disk2 is also mounted at /run/again")
 	c.Must(2, "umount", "/run/again")
 
 	c.Script(1, "echo '/dev/disk2 /srv/d ext4 defaults' >/etc/fstab")
@@ -218,9 +218,9 @@ func TestCFSServerRefusals(t *testing.T) {
 	c.Must(3, "sh", "-c", "mknod /dev/other b "+other)
 	stays("node 3: more than one device has the UUID")
 	c.Must(3, "rm", "/dev/disk3")
-	stays("it stays with node 2: node 3: its device with that UUID is a copy of the disk")
+	stays("the disk stays with node 2: node 3: the device with the disk's UUID is a copy of the disk")
 	testkit.Must(t, exec.Command("debugfs", "-w", "-R", "clri <2>", copied).Run())
-	stays("it stays with node 2: node 3: mount /dev/other: ")
+	stays("the disk stays with node 2: node 3: mount /dev/other: ")
 
 	testkit.Must(t, c.Crash(c.Context(), 3))
 	c.WaitState(1, 3, api.Down)
@@ -238,7 +238,7 @@ func TestCFSServerRestarts(t *testing.T) {
 	for _, n := range []id.Node{2, 3} {
 		c.Reboot(n)
 		if n == 3 {
-			c.WaitMatch(1, "ssi status", "/srv/d: it does not see the disk")
+			c.WaitMatch(1, "ssi status", "/srv/d: disk not found")
 		}
 		c.AttachDisk(c.device, n)
 		if server, _ := c.settled(); server != 3 {
@@ -257,7 +257,7 @@ func TestCFSServerRestarts(t *testing.T) {
 	c.AttachDisk(c.device, 3)
 	testkit.Must(t, c.Crash(c.Context(), 2))
 	c.WaitState(1, 2, api.Down)
-	refused(c.Cluster, "/srv/d 3", "its server, node 2, is DOWN and may still have it mounted")
+	refused(c.Cluster, "/srv/d 3", "the server, node 2, is DOWN and may still have the disk mounted")
 	c.Script(1, "ssi cfs move --force /srv/d 3")
 	c.WaitTallyProgress(1)
 	c.restart(2)

@@ -20,7 +20,7 @@ done; wait; cat count`, "^15\n$")
 	const nobody = "setpriv --reuid=65534 "
 	c.Expect(nil, "ssi lock -s a onnode 2 "+nobody+"ssi lock -sn a onnode 3 ssi lock -n b -- echo -n all", "^all$")
 	for _, args := range []string{"a onnode 2 ssi lock -n", "-s a onnode 2 " + nobody + "ssi lock -w 0", "a onnode 3 ssi lock -s -w 50ms"} {
-		c.ExpectStatus(nil, "ssi lock "+args+" a echo twice", 75, "^$", `^lock: "a": another process has it`+"\n$")
+		c.ExpectStatus(nil, "ssi lock "+args+" a echo twice", 75, "^$", `^lock: "a": another process holds the lock`+"\n$")
 	}
 	c.ExpectStatus(nil, "ssi lock a sh -c 'exit 3'", 3, "^$", "^$")
 	c.ExpectStatus(nil, "ssi lock a sh -c 'kill -9 $$'", 137, "^$", "^$")
@@ -32,7 +32,7 @@ done; wait; cat count`, "^15\n$")
 
 	c.StartJob(3, "holder", "ssi lock held sh -c 'kill -9 $PPID; echo alone; exec sleep 1000'")
 	c.WaitOutput(3, "cat /run/holder", "alone")
-	c.ExpectStatus(nil, "ssi lock -n held true", 75, "^$", "has it")
+	c.ExpectStatus(nil, "ssi lock -n held true", 75, "^$", "holds the lock")
 }
 
 // turns takes a lock of ssi or of etcd again and again, and prints when it has got it and when it lets go. The messages

@@ -200,7 +200,7 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 	formatMirror(m, 1)
 	m.WaitOutput(m.First, "ssi onnode 2 findmnt -no FSTYPE /srv/d", "fuse.cfs")
 	onNode(m, 2, "echo one >/srv/d/file; sync /srv/d/file")
-	m.WaitOutput(m.First, "ssi cfs move --force /srv/d 2", "its leg is not in sync")
+	m.WaitOutput(m.First, "ssi cfs move --force /srv/d 2", "the node's leg is not in sync")
 
 	refused(2, "small", "truncate -s 12M $f; losetup -c $d", "leg is too small")
 	refused(2, "locked", "blockdev --setro $d", "leg is read-only")
@@ -232,7 +232,7 @@ func TestMachinesMirrorRefusals(t *testing.T) {
 	// The last good one fails, too, and there are only old copies.
 	breaks(2, "b")
 	behind(m, 1, "waiting", "touch /srv/d/late; sync /srv/d/late")
-	refused(2, "replaced", ":", "one that was replaced")
+	refused(2, "replaced", ":", "or a replaced leg")
 	refused(2, "stale", ":", "leg is stale")
 	m.ExpectLine(m.First, "ssi cfs move --force /srv/d 2", "Node 2 serves /srv/d.")
 	m.WaitOutput(m.First, "cat /run/waiting", "status")

@@ -159,14 +159,14 @@ func TestCFSRootFaults(t *testing.T) {
 	c.powerOff(2)
 	c.switchOn(2)
 	c.rootFrom(3, 2)
-	c.WaitMatch(1, "ssi status", "the own root of this machine is out of date")
+	c.WaitMatch(1, "ssi status", "own root is out of date")
 
 	// Of two nodes with tables, one counts.
 	c.configure(1, 3)
 	c.powerOff(1)
 	c.switchOn(1)
 	c.rootFrom(3, 1)
-	c.WaitMatch(1, "ssi status", "differs from that of node 2, which counts")
+	c.WaitMatch(1, "ssi status", "differs from that of node 2 and is ignored")
 }
 
 // TestCFSRootOfLateNodes: a node that waits for the former root gets the new one; one that lives in it is told to start
@@ -182,7 +182,7 @@ func TestCFSRootOfLateNodes(t *testing.T) {
 	testkit.Must(t, c.Crash(c.Context(), 1))
 	c.switchOn(1)
 	c.rootFrom(1, 1, 3)
-	c.WaitMatch(1, "ssi status", "still have the former: restart this machine")
+	c.WaitMatch(1, "ssi status", "still have the previous root; restart this machine")
 }
 
 // TestCFSRootServices: what has no place runs once, and goes on with its data when the first node is gone.
@@ -243,7 +243,7 @@ func TestCFSRootRefusals(t *testing.T) {
 	c := startStored(t, 1, "")
 	c.configure(1, 2)
 	c.KillDaemon(1, "node")
-	c.WaitConsoleOutput(1, "ssi status", "the [[storage]] of the root in ssi.toml counts from the next start")
+	c.WaitConsoleOutput(1, "ssi status", "the root's [[storage]] table in ssi.toml takes effect at the next boot")
 	refused := func(says string) {
 		t.Helper()
 		c.WaitConsoleOutput(1, "ssi status | grep 'the cluster has no root'", says)
@@ -267,7 +267,7 @@ func TestCFSRootRefusals(t *testing.T) {
 	withImage("mkfs.ext4 -qFL ssi-copying $0")
 	refused("/dev/disk1 is not blank (ext4)")
 	withImage("mkdir -p bin ." + api.NodesDir + "; cp /bin/sh bin; echo 1 theirs >." + api.NodesDir + "/cluster; mkfs.ext4 -qFL ssi-cluster -d . $0")
-	refused(`it is the root of another cluster, "theirs"`)
+	refused(`the root belongs to another cluster, "theirs"`)
 
 	const stranger, key = 9, 0x1234
 	c.array.With(func(u *reservetest.Unit) {
@@ -275,12 +275,12 @@ func TestCFSRootRefusals(t *testing.T) {
 		testkit.Must(t, u.Do(stranger, reserve.Command{Op: reserve.Reserve, Key: key}))
 	})
 	withImage("wipefs -qa $0")
-	refused("another machine has reserved it")
+	refused("another machine has reserved the disk")
 	c.Must(1, "blockdev", "--setro", "/dev/disk1")
 	refused("is read-only")
 	c.Must(1, "blockdev", "--setrw", "/dev/disk1")
 	c.Must(1, "rm", "/dev/disk1"+reserve.HelperSuffix)
-	refused("it has no persistent reservations")
+	refused("the disk has no persistent reservations")
 	c.array.With(func(u *reservetest.Unit) {
 		testkit.Must(t, u.Do(stranger, reserve.Command{Op: reserve.Register, Old: key}))
 	})

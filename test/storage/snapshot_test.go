@@ -107,7 +107,7 @@ func TestCFSRestore(t *testing.T) {
 	}
 	c.Script(1, "touch /enough")
 	testkit.WriteFile(t, dir+"/snapshot", c.RunLogin(1, "", "cat", "/backup/slow").Stdout, 0o600)
-	c.Expect(nil, "ssi snapshot --exclude /backup /dev/null", "does not have: /srv/d")
+	c.Expect(nil, "ssi snapshot --exclude /backup /dev/null", "not included in the snapshot: /srv/d")
 	stranger := c.RunLogin(3, "", "tar", "-cC", "/var/lib/ssi", "--exclude=root", "--warning=none", ".").Stdout
 
 	fails := func(says string, fault func()) {
@@ -115,11 +115,11 @@ func TestCFSRestore(t *testing.T) {
 		fault()
 		c.Script(3, "touch /run/go")
 		c.WaitOutput(3, "cat /run/slow", "status")
-		c.Expect(nil, "onnode 3 cat /run/slow", "none was taken: "+says+".*\nstatus 1")
-		oneLine(c, "ssi snapshot --verify /backup/slow", "it is cut off")
+		c.Expect(nil, "onnode 3 cat /run/slow", "no snapshot was taken: "+says+".*\nstatus 1")
+		oneLine(c, "ssi snapshot --verify /backup/slow", "it is truncated")
 	}
-	fails("/ of node 1: its server is gone", func() { c.KillDaemon(1, "cfs") })
-	fails("/srv/d of node 2: its server is gone", func() {
+	fails("/ of node 1: its server is down", func() { c.KillDaemon(1, "cfs") })
+	fails("/srv/d of node 2: its server is down", func() {
 		testkit.Must(t, c.Crash(c.Context(), 2))
 		c.WaitState(3, 2, api.Down)
 	})
@@ -142,16 +142,16 @@ ssi snapshot --verify --json - <own; tar tf own | grep -E '^root/(backup|var/lib
 		"ssi snapshot own":                                 "own exists",
 		"ssi snapshot no/such":                             "no such file",
 		"ssi snapshot /run/small/a":                        "no space left",
-		"ssi snapshot --disk /usr a":                       `"/usr" is not the directory of a disk`,
+		"ssi snapshot --disk /usr a":                       `"/usr" is not the mount point of a CFS disk`,
 		nobody + "ssi snapshot -":                          "only root",
-		"script -qec 'ssi snapshot -' /dev/null >&2":       "not written to a terminal",
+		"script -qec 'ssi snapshot -' /dev/null >&2":       "cannot be written to a terminal",
 		nobody + "ssi restore own a":                       "only root",
 		"ssi restore own /etc":                             "/etc is not empty",
 		"ssi restore own /run/small":                       "no space left",
-		"ssi restore keys a":                               "it has no files",
+		"ssi restore keys a":                               "the snapshot has no files",
 		"ssi restore --registry keys":                      "--force",
-		"ssi restore /bin/sh a":                            "no snapshot of ssi",
-		"head -c 1000000 own | ssi restore - /run/small/a": "it is cut off after 1000000 bytes",
+		"ssi restore /bin/sh a":                            "not an ssi snapshot",
+		"head -c 1000000 own | ssi restore - /run/small/a": "it is truncated after 1000000 bytes",
 	} {
 		oneLine(c, "cd /backup; "+script, says)
 	}

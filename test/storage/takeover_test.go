@@ -156,7 +156,7 @@ func TestCFSTakeoverOfLostDisk(t *testing.T) {
 	c.powerOff(3)
 	testkit.Must(t, c.StartNode(c.Context(), 3))
 	c.WaitSettled(3)
-	c.WaitLog(3, "it does not see the disk")
+	c.WaitLog(3, "disk not found")
 	c.connect(2)
 	c.heldBy(2)
 	c.WaitTallyProgress(1, 2)
@@ -176,7 +176,7 @@ func TestCFSTakeoverOnCommand(t *testing.T) {
 	port := c.ports[3]
 	c.Reboot(3)
 	c.heldBy(2)
-	if !strings.Contains(c.ConsoleLog(3), "a disk is handed over") {
+	if !strings.Contains(c.ConsoleLog(3), "handed over a disk") {
 		t.Error("the server has left before the next one had the disk")
 	}
 	if c.connect(3); port.Refused() > 0 {
@@ -205,21 +205,21 @@ func TestCFSTakeoverRefusals(t *testing.T) {
 	}
 	c.Must(2, "mv", helper, helper+".away")
 	c.MountShared("rw")
-	c.WaitMatch(1, "ssi status", "/srv/d: no other node can take it over: /dev/disk2: it has no persistent reservations")
+	c.WaitMatch(1, "ssi status", "/srv/d: no other node can take it over: /dev/disk2: the disk has no persistent reservations")
 	c.Must(2, "mv", helper+".away", helper)
 	c.heldBy(2)
 	c.StartTally(1)
 
 	c.Must(3, "mv", "/dev/disk3", "/run/disk3")
 	c.powerOff(2)
-	c.WaitMatch(1, "ssi status", "/srv/d: this node cannot take it over: it does not see the disk")
+	c.WaitMatch(1, "ssi status", "/srv/d: this node cannot take it over: disk not found")
 
 	var held uint64
 	c.array.With(func(u *reservetest.Unit) { held = u.Key(2) })
 	strangerDoes(reserve.Command{Op: reserve.Register, Key: key}, reserve.Command{Op: reserve.Preempt, Key: key, Old: held})
 	before := digestOf(t, c.image)
 	c.Must(3, "mv", "/run/disk3", "/dev/disk3")
-	c.WaitMatch(1, "ssi status", "/srv/d: this node cannot take it over: /dev/disk3: another machine has reserved it")
+	c.WaitMatch(1, "ssi status", "/srv/d: this node cannot take it over: /dev/disk3: another machine has reserved the disk")
 	if c.array.With(func(u *reservetest.Unit) {
 		if u.Holder() != stranger {
 			t.Errorf("machine %d holds the disk", u.Holder())
@@ -234,7 +234,7 @@ func TestCFSTakeoverRefusals(t *testing.T) {
 	}
 	strangerDoes(reserve.Command{Op: reserve.Register, Old: key})
 	c.heldBy(3)
-	c.WaitLog(3, "a disk has errors, and is checked")
+	c.WaitLog(3, "running e2fsck on a disk with errors")
 	c.WaitTallyProgress(1)
 	c.powerOn(2)
 	c.FinishTally(1)

@@ -168,7 +168,7 @@ func TestMachinesTakeover(t *testing.T) {
 
 	step("a disk without reservations")
 	s.Must(s.First, "mount /dev/vdb /srv/d")
-	s.WaitOutput(s.First, "ssi status", "no other node can take it over: /dev/vdb: it has no persistent reservations")
+	s.WaitOutput(s.First, "ssi status", "no other node can take it over: /dev/vdb: the disk has no persistent reservations")
 	s.Must(s.First, "umount /srv/d")
 	s.WaitOutput(s.First, "test -d /sys/fs/ext4/vdb || echo gone", "gone")
 

@@ -187,7 +187,7 @@ func upgradeFrom(t *testing.T, commit string) {
 		}
 		if n != 1 && commit == released {
 			c.MustFail(n, 1, []string{"(1) runs a version without `ssi upgrade`"}, "ssi", "upgrade", "/sbin/ssi")
-			c.MustFail(n, 1, []string{"the versions of ssi differ: an earlier one on 1"}, "ssi", "doctor", "--cluster")
+			c.MustFail(n, 1, []string{"the versions of ssi differ: an earlier version on 1"}, "ssi", "doctor", "--cluster")
 		}
 		c.Script(n, "ipcmk -Q; ssi ipc | grep -q msg; ipcrm -a; echo >/dev/shm/new; rm /dev/shm/new") // the others may take no part
 		if keys := c.Must(n, "clreg", "ls", "/upgrade"); strings.Count(keys, "\n") != i+2 {

@@ -151,9 +151,9 @@ func TestRollingUpgrade(t *testing.T) {
 		t.Helper()
 		c.ExpectStatus(nil, "cd "+dir+"; ssi upgrade "+args, 1, "", "^upgrade: [^\n]*"+says+"[^\n]*\n$")
 	}
-	fails("unlisted", "nothing vouches for it")
+	fails("unlisted", "cannot verify the file")
 	fails("mute", "the program is not ssi; no node was changed")
-	fails("foreign", "does not run there")
+	fails("foreign", "does not run on the node")
 	fails("--node 7 B", "node 7 is not UP")
 	c.ExpectStatus(nil, "setpriv --reuid 1 ssi upgrade B", 1, "^$", "only root may")
 	c.Must(3, "sh", "-c", "sed -i.good '1i colour = 1' /etc/ssi/ssi.toml")
@@ -162,17 +162,17 @@ func TestRollingUpgrade(t *testing.T) {
 	c.Must(2, "sh", "-c", "cd /var/lib/ssi; rm program.new; fallocate -l $(($(df -m --output=avail . | tail -1) - 60))M full")
 	fails("B", `\(2\): /var/lib/ssi has \d+ MiB free`)
 	c.Must(2, "rm", "/var/lib/ssi/full")
-	c.Expect(nil, "ssi upgrade -n "+dir+"/B", `^(.* can go from \S+A to \S+B.\n){3}$`)
-	fails("noiod", `its role iod ended: .*; 0 of 3`)
+	c.Expect(nil, "ssi upgrade -n "+dir+"/B", `^(.* can be upgraded from \S+A to \S+B.\n){3}$`)
+	fails("noiod", `its iod daemon exited: .*; 0 of 3`)
 
 	t.Log(loaded(c, "0.3", func() {
-		fails("--node 1 crashes", `its role node ended: .*; it goes on with \S+A; 0 of 1`)
-		fails("hangs", `\(2\): its daemon did not serve within 6s.*; it goes on with \S+A; 0 of 3`)
-		fails("--node 3 nomount", `its role mount ended: .*3; it goes on with \S+A`)
+		fails("--node 1 crashes", `its node daemon exited: .*; the node still runs \S+A; 0 of 1`)
+		fails("hangs", `\(2\): the node daemon was not ready within 6s.*; the node still runs \S+A; 0 of 3`)
+		fails("--node 3 nomount", `its mount daemon exited: .*3; the node still runs \S+A`)
 		rolesRun(c, "A", 1, 2, 3)
 		c.Expect(nil, "ssi upgrade --node 3 "+dir+"/B", `\[1/1\] \S+ \(3\) runs \S+B`)
 		c.ExpectStatus(nil, "ssi doctor --cluster", 1, `versions of ssi differ: \S+A on 1-2; \S+B on 3\n`, "^$")
-		c.Expect(nil, "ssi upgrade "+dir+"/B", `(?s)\(3\) runs it already.*\[2/2\] \S+ \(1\) runs.*\(2\): processes depend on iod and rexecd`)
+		c.Expect(nil, "ssi upgrade "+dir+"/B", `(?s)\(3\) already runs this version.*\[2/2\] \S+ \(1\) runs.*\(2\): still running the old version of iod and rexecd`)
 		fails("other", "would be two versions behind")
 	}))
 	rolesRun(c, "B", 1, 2, 3)
@@ -208,7 +208,7 @@ func TestUpgradeAmongServices(t *testing.T) {
 	if after := c.Script(1, "pgrep -xf '/bin/sleep 9999'"); after != before {
 		t.Errorf("the service was process %s, and is %s", before, after)
 	}
-	testkit.Eventually(t, "both roles init have followed", func() bool { return strings.Count(c.ConsoleLog(1), "executed anew") == 2 })
+	testkit.Eventually(t, "both roles init have followed", func() bool { return strings.Count(c.ConsoleLog(1), "re-executed") == 2 })
 	nobodyLeft(c)
 }
 
@@ -219,12 +219,12 @@ func TestUpgradeOfFew(t *testing.T) {
 	c.Must(1, "ssi", "upgrade", releases(c, "", 1)+"/B")
 	rolesRun(c, "B", 1)
 	c.Must(1, "bash", "-ec", "chmod -x /var/lib/ssi/program; kill -RTMIN+25 1")
-	c.WaitLog(1, "PID 1 cannot execute it: permission denied")
+	c.WaitLog(1, "PID 1 cannot execute the new binary: permission denied")
 	c.Must(1, "chmod", "+x", "/var/lib/ssi/program")
 	c.Must(1, "ssi", "upgrade", "/run/releases/A") // by the links that it had paused
 	rolesRun(c, "A", 1)
 	c.Must(1, "bash", "-ec", "kill -RTMIN+25 1; for i in {1..200}; do kill -HUP 1; sleep 0.001; done") // `telinit q`
-	testkit.Eventually(t, "PID 1 has gone on", func() bool { return strings.Count(c.ConsoleLog(1), "executed anew") == 3 })
+	testkit.Eventually(t, "PID 1 has gone on", func() bool { return strings.Count(c.ConsoleLog(1), "re-executed") == 3 })
 
 	c = harness.Start(t, 3, roomy, harness.WithName("witness"))
 	c.BecomeWitness(3)
@@ -239,19 +239,19 @@ func TestUpgradeInterrupted(t *testing.T) {
 	c := harness.Start(t, 3, roomy)
 	dir := releases(c, badRelease(t)+`bad slow node 'while (access("/run/go", F_OK)) usleep(1000)'; bad stuck mount 'pause()'`, 1, 2, 3)
 	c.StartJob(1, "upgrade", "ssi upgrade --drain --node 2 "+dir+"/slow")
-	c.WaitLog(2, "switching to another program")
+	c.WaitLog(2, "switching to the new binary")
 	c.Must(1, "pkill", "-9", "-f", "^ssi upgrade")
 	c.Must(2, "touch", "/run/go")
-	c.WaitLog(2, "the switch is over", harness.Version+"B")
+	c.WaitLog(2, "version switch finished", harness.Version+"B")
 	c.WaitSettled(3)
 
 	c.StartJob(1, "upgrade", "ssi upgrade --node 3 "+dir+"/stuck")
 	c.WaitOutput(1, "clreg get "+api.KeyUpgrade, `"node":3`)
-	c.MustFail(1, 1, []string{"node 3 is being upgraded", "it goes on with " + harness.Version + "A"}, "ssi", "upgrade", "--node", "1", dir+"/B")
+	c.MustFail(1, 1, []string{"node 3 is being upgraded", "the node still runs " + harness.Version + "A"}, "ssi", "upgrade", "--node", "1", dir+"/B")
 	testkit.Must(t, c.Crash(c.Context(), 3))
 	c.WaitState(1, 3, api.Down)
 	c.MustFail(1, 1, []string{"the quorum cannot spare"}, "ssi", "upgrade", dir+"/B")
-	c.Expect(nil, "ssi upgrade --force "+dir+"/B", `(?s)\(3\) is DOWN, and is left out.*\(1\) runs \S+B`)
+	c.Expect(nil, "ssi upgrade --force "+dir+"/B", `(?s)\(3\) is DOWN and is skipped.*\(1\) runs \S+B`)
 }
 
 // TestUpgradeFaults: a node loses its network or its daemon in the middle of a switch. It ends up with one version, and
@@ -267,7 +267,7 @@ func TestUpgradeFaults(t *testing.T) {
 	c.Must(2, "touch", "/run/go")
 	c.WaitState(1, 2, api.Down)
 	testkit.Must(t, errors.Join(c.Heal(c.Context(), 2, 1), c.Heal(c.Context(), 2, 3)))
-	if said := c.WaitJob(1, "cut"); !strings.Contains(said, "it goes on with "+harness.Version+"A") {
+	if said := c.WaitJob(1, "cut"); !strings.Contains(said, "the node still runs "+harness.Version+"A") {
 		t.Errorf("the command says: %s", said)
 	}
 	c.WaitSettled(3)

@@ -30,7 +30,7 @@ func TestMachinesUpgrade(t *testing.T) {
 		t.Log(m.Must(m.First, "ssi upgrade new"))
 		for _, on := range []*vmtest.Machine{m.First, second} {
 			m.ExpectLine(on, mark, round.mark)
-			m.WaitOutput(on, "echo $(dmesg | grep -c 'executed anew') inits", round.times+" inits")
+			m.WaitOutput(on, "echo $(dmesg | grep -c 're-executed') inits", round.times+" inits")
 		}
 		m.Must(second, "mountpoint /sbin/ssi")
 		m.WaitOutput(m.First, "ssi doctor --cluster | grep -q version || echo all $?", "all 1")

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
@@ -74,18 +75,16 @@ func (d *readerScan) process(pid string) bool {
 // thread checks a thread's current system call; see proc_pid_syscall(5). A thread in poll or select is assumed to wait
 // for the file if it has the file open.
 func (d *readerScan) thread(dir, tid string) bool {
-	b, err := os.ReadFile(dir + "/task/" + tid + "/syscall")
+	thread, _ := strconv.Atoi(tid)
+	call, err := proc.ReadSyscall(thread)
 	if errors.Is(err, fs.ErrPermission) { // kernel.yama.ptrace_scope is 3
 		return true
 	}
-	args := strings.Fields(string(b))
-	if err != nil || len(args) < 2 {
+	if err != nil || call.Running {
 		return false // the thread is running or has exited
 	}
-	switch nr, _ := strconv.Atoi(args[0]); nr {
-	case unix.SYS_READ, unix.SYS_READV:
-		fd, err := strconv.ParseUint(strings.TrimPrefix(args[1], "0x"), 16, 31)
-		return err == nil && d.isFile(dir+"/fd/"+strconv.FormatUint(fd, 10))
+	if call.Nr == unix.SYS_READ || call.Nr == unix.SYS_READV {
+		return d.isFile(dir + "/fd/" + strconv.FormatUint(call.Args[0], 10))
 	}
 	where, err := os.ReadFile(dir + "/task/" + tid + "/wchan")
 	if err != nil || !strings.Contains(string(where), "poll") && !strings.Contains(string(where), "select") {
