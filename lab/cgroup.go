@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"strconv"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -91,12 +92,16 @@ func (c *cgroups) freeze(name string, on bool) error {
 	if err := c.set(name, "cgroup.freeze", value); err != nil {
 		return err
 	}
-	// A thread that waits for a frozen FUSE daemon never counts as frozen, but it cannot return to its program either.
-	return c.await(name, "frozen "+value, func() bool { return on && c.asleep(name) })
+	// A thread that waits for a frozen daemon never counts as frozen, but it cannot return to its program either.
+	ticks := map[string]int{}
+	return c.await(name, "frozen "+value, func() bool { return on && c.blocked(name, ticks) })
 }
 
-// asleep reports whether no thread in name or below it is runnable.
-func (c *cgroups) asleep(name string) bool {
+// blocked reports whether every thread in the freezing cgroup name, or below it, sleeps or spins in the kernel. The
+// latter happens to a system call that waits for userfaultfd(2): the freeze interrupts the wait, and the page fault
+// repeats. first keeps the CPU time of each runnable thread from one call to the next.
+func (c *cgroups) blocked(name string, first map[string]int) bool {
+	const state, stime, spinTicks = 0, 12, 10 // fields after the command, in proc_pid_stat(5)
 	running := false
 	err := fs.WalkDir(c.root.FS(), name, func(dir string, e fs.DirEntry, err error) error {
 		if err != nil || !e.IsDir() {
@@ -104,8 +109,16 @@ func (c *cgroups) asleep(name string) bool {
 		}
 		tids, err := c.root.ReadFile(path.Join(dir, "cgroup.threads"))
 		for tid := range bytes.FieldsSeq(tids) {
-			status, _ := os.ReadFile("/proc/" + string(tid) + "/status") // empty if the thread has ended
-			running = running || bytes.Contains(status, []byte("\nState:\tR"))
+			stat, _ := os.ReadFile("/proc/" + string(tid) + "/stat") // empty if the thread has ended
+			fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+			if len(fields) <= stime || string(fields[state]) != "R" {
+				continue
+			}
+			ticks, _ := strconv.Atoi(string(fields[stime]))
+			if _, seen := first[string(tid)]; !seen {
+				first[string(tid)] = ticks
+			}
+			running = running || ticks < first[string(tid)]+spinTicks
 		}
 		return err
 	})

@@ -171,3 +171,19 @@ func TestPauseWithWaitingProgram(t *testing.T) {
 	c.state(1, 2, api.Down)
 	testkit.Must(t, c.Resume(c.ctx(), 2))
 }
+
+// A lab pauses a node although a system call of one of its programs waits for a page of shared memory.
+func TestPauseDuringPageFault(t *testing.T) {
+	t.Parallel()
+	c := startCFS(t, 2)
+	c.user(1, "echo data >/dev/shm/page")
+	c.behind(2, "waiter", `mkfifo /run/go; /usr/bin/python3 -Sc "import mmap, os
+m = mmap.mmap(os.open('/dev/shm/page', os.O_RDWR), 0); print(os.getpid(), flush=True)
+open('/run/go'); os.write(os.pipe()[1], m)"`)
+	c.userSees(2, "cat /run/waiter", "\n")
+	c.do(2, "sh", "-ec", "pkill -STOP -P 1 -xf 'ssi iod'; : >/run/go")
+	c.userSees(2, "cat /proc/$(cat /run/waiter)/wchan", "handle_userfault")
+	testkit.Must(t, c.Pause(c.ctx(), 2))
+	testkit.Must(t, c.Resume(c.ctx(), 2))
+	c.do(2, "pkill", "-CONT", "-P", "1", "-xf", "ssi iod")
+}
