@@ -37,7 +37,7 @@ type callState struct {
 func (q *request) noteCaller(n *node) {
 	sameThread, ended := q.PID == n.lastCaller, false
 	if q.Op == fuse.Write && q.IO().How&fuse.WriteCache == 0 {
-		n.wrongSize = 0 // the next piece or the next call
+		n.wrongSize, n.lateSize = 0, 0 // the next piece or the next call
 	}
 	switch {
 	case q.PID == 0:
@@ -50,7 +50,7 @@ func (q *request) noteCaller(n *node) {
 		ended = q.Op == fuse.Setattr || q.Op == fuse.Fallocate || q.Op == fuse.Setxattr || q.Op == fuse.Removexattr
 	}
 	if ended {
-		n.wrongSize = 0
+		n.wrongSize, n.lateSize = 0, 0
 		n.inCall, n.extending = false, false
 	}
 	if ended && n.truncated && !n.resizing {
@@ -102,7 +102,7 @@ func (q *request) isLocking(n *node) bool {
 
 func (n *node) gotLock() {
 	close(n.locked)
-	n.wrongSize = 0
+	n.wrongSize, n.lateSize = 0, 0
 	n.locked, n.inCall, n.extending, n.finishing = nil, false, false, false
 	if n.twin != nil {
 		n.twin.passes = false

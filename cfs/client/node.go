@@ -177,7 +177,7 @@ func (c *Client) forget(n *node, lookups uint64) {
 	delete(c.nodes, n.id)
 	n.id, n.parent, n.kernelAttr, n.unborn, n.paged, n.reowned = 0, nil, false, false, false, false
 	n.padded, n.inCall, n.extending = false, false, false
-	n.wrongSize = 0
+	n.wrongSize, n.lateSize = 0, 0
 	n.bound = false // a socket holds its inode
 	c.tidy(n)
 	c.retell(n)

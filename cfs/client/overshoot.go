@@ -14,6 +14,7 @@ type overshootState struct {
 	sealed     bool   // reads into the page cache wait
 	emptyPages []span // the pages that these reads have locked, which contain nothing yet
 	wrongSize  uint64 // what the kernel is about to compute; 0 once it has
+	lateSize   uint64 // the end of the last write, which the kernel may not have processed yet
 	refusals   uint32 // counts how often the waiting reads had to fail
 }
 
@@ -86,4 +87,12 @@ func (c *Client) awaitOvershoot(n *node) {
 		}
 	}
 	n.wrongSize = 0
+}
+
+// suspectLateWrite treats the last write as an overshoot if another node has since truncated the file below its end.
+// Its thread may not have run since the answer, because a revoke does not wait for small writes.
+func (n *node) suspectLateWrite() {
+	if n.lateSize > n.attr.Size {
+		n.overshot, n.wrongSize, n.lateSize = true, n.lateSize, 0
+	}
 }

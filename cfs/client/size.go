@@ -15,6 +15,10 @@ import (
 // settleTime is how long a request retries while the kernel discards the attributes that it is given. Then it fails.
 const settleTime = 30 * time.Second
 
+// shrinkTime is how long a read and a resize can wait for each other, as they do if the kernel's size rises again
+// while it drops the pages. Then the read fails. The kernel repeats a failed readahead.
+const shrinkTime = 2 * time.Second
+
 // sizeState tracks the kernel's idea of the size of a file. Page faults, splice(2) and appends use it without asking.
 //
 // An answer that changes the size makes its receiver zero the page cache beyond that size, at some later time
@@ -31,6 +35,8 @@ type sizeState struct {
 	truncated   bool   // it is answered, and sizeStale only waits for its caller
 	truncations uint32 // counts them
 	endMoved    bool   // a write may have taken an outdated size as its offset
+
+	shrinking time.Time // since when resize waits for the kernel to lower the size; zero if it does not
 }
 
 // doubtSize notes that the size is about to change without the kernel's knowledge.
@@ -126,6 +132,7 @@ func (q *request) showSize(n *node) unix.Errno {
 		case !n.resizing:
 			started, n.resizing = true, true
 			n.pins++
+			n.suspectLateWrite()
 			q.start(func() { q.resize(n) })
 		case q.Op != fuse.Read:
 			if e := q.awaitResize(n); e != 0 {
@@ -135,6 +142,8 @@ func (q *request) showSize(n *node) unix.Errno {
 			return unix.EIO
 		case !n.overshot && q.kernelSize(n) == n.attr.Size: // resize may now wait for the pages of this read
 			return q.valid()
+		case !n.shrinking.IsZero() && time.Since(n.shrinking) > shrinkTime:
+			return unix.EIO
 		default:
 			q.outside(func() { nap(20 * time.Microsecond) })
 		}
@@ -159,21 +168,25 @@ func (q *request) retrySoon() unix.Errno {
 func (c *Client) resize(n *node) {
 	defer c.unpinNode(n)
 	defer n.tolerate()()
-	if caller := n.lastCaller; n.wrongSize != 0 {
+	caller := n.lastCaller
+	if n.wrongSize != 0 {
 		c.awaitOvershoot(n)
-	} else if n.overshot {
+	}
+	if n.overshot {
 		c.outside(func() { c.awaitProgress([]uint32{caller}) })
 	}
 	n.overshot = false
 	size := n.attr.Size
 	has := c.extendKernel(n, size)
 	if n.shownSize = size; has != size {
+		n.shrinking = time.Now()
 		c.look(n, func(fd int) {
 			const flags = unix.AT_EMPTY_PATH | unix.AT_STATX_FORCE_SYNC
 			if unix.Statx(fd, "", flags, unix.STATX_SIZE, &unix.Statx_t{}) == nil {
 				has, _ = cachedSize(fd, "")
 			}
 		})
+		n.shrinking = time.Time{}
 	}
 	// Buffered writes extend a twin ahead of attr.Size.
 	n.sizeStale = n.overshot || n.twin == nil && (has != size || size != n.attr.Size)

@@ -130,6 +130,9 @@ func (q *request) writeCall(n *node, in *fuse.IO) (written span, e unix.Errno) {
 	if q.over() {
 		return written, ended
 	}
+	if e == 0 && in.Offset <= written.from {
+		n.lateSize = in.Offset + written.to - written.from
+	}
 	return written, e
 }
 
