@@ -172,18 +172,32 @@ func TestPauseWithWaitingProgram(t *testing.T) {
 	testkit.Must(t, c.Resume(c.ctx(), 2))
 }
 
-// A lab pauses a node although a system call of one of its programs waits for a page of shared memory.
-func TestPauseDuringPageFault(t *testing.T) {
+// A node gives up its copies of shared memory before it is declared dead, even if a daemon is stopped.
+func TestSharedMemoryLease(t *testing.T) {
 	t.Parallel()
-	c := startCFS(t, 2)
-	c.user(1, "echo data >/dev/shm/page")
-	c.behind(2, "waiter", `mkfifo /run/go; /usr/bin/python3 -Sc "import mmap, os
-m = mmap.mmap(os.open('/dev/shm/page', os.O_RDWR), 0); print(os.getpid(), flush=True)
-open('/run/go'); os.write(os.pipe()[1], m)"`)
-	c.userSees(2, "cat /run/waiter", "\n")
-	c.do(2, "sh", "-ec", "pkill -STOP -P 1 -xf 'ssi iod'; : >/run/go")
-	c.userSees(2, "cat /proc/$(cat /run/waiter)/wchan", "handle_userfault")
-	testkit.Must(t, c.Pause(c.ctx(), 2))
-	testkit.Must(t, c.Resume(c.ctx(), 2))
-	c.do(2, "pkill", "-CONT", "-P", "1", "-xf", "ssi iod")
+	c := start(t, 3, profile("lan"))
+	c.settle(3)
+	for _, daemon := range []string{"iod", "node"} {
+		mapFile := `/usr/bin/python3 -Sc "import mmap, os
+m = mmap.mmap(os.open('/dev/shm/` + daemon + `', os.O_RDWR), 0); `
+		c.user(1, "printf old >/dev/shm/"+daemon)
+		c.behind(3, daemon, "rm -f /run/go; mkfifo /run/go; "+mapFile+
+			`print(os.getpid(), m[:], flush=True); open('/run/go'); print('read', m[:], flush=True)" || :`)
+		c.userSees(3, "cat /run/"+daemon, "old")
+		c.do(3, "pkill", "-STOP", "-P", "1", "-xf", "ssi "+daemon)
+		testkit.Must(t, c.Loss(c.ctx(), 3, 0, 1))
+		c.state(1, 3, api.Down)
+		c.user(1, mapFile+`m[:] = b'new'"`)
+		c.do(3, "sh", "-c", ": >/run/go")
+		testkit.Eventually(t, "the reader waits or has ended", func() bool {
+			out, _ := c.try(3, "sh", "-c", "read pid rest </run/$0; cat /run/$0 /proc/$pid/wchan", daemon)
+			if strings.Contains(out, "read b'") {
+				t.Fatalf("with a stopped %s: %s", daemon, out)
+			}
+			return strings.Contains(out, "handle_userfault") || strings.Contains(out, "status")
+		})
+		c.try(3, "pkill", "-CONT", "-P", "1", "-xf", "ssi "+daemon)
+		testkit.Must(t, c.Heal(c.ctx(), 0, 0))
+		c.settle(3)
+	}
 }

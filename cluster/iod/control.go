@@ -97,6 +97,7 @@ func NewControl(keep *keeper.Client, c *cluster.Cluster, local *api.Server, log 
 		return wrapperspb.Bool(ctl.runs()), nil
 	}))
 	local.Handle(methodPlan, api.Limited(true, ctl.tell))
+	local.Handle(methodLease, api.Limited(true, ctl.sendLeases))
 	local.Handle(methodRuns, api.Limited(true, api.Answers(ctl.runsOn)))
 	local.Handle(methodReport, api.Limited(true, api.With(func(_ context.Context, _ *api.Call, p api.PartInfo) error {
 		ctl.mu.Lock()

@@ -17,12 +17,14 @@
 // zeros during a restart. The restarted daemon recovers the pages that were on the home node and refuses access to the
 // rest (recovery.go). An object with corrupt files is truncated to zero; other objects are unaffected.
 //
+// A node drops its read-only copies by its own clock when its membership lease expires (membership.go).
+//
 // # Goroutines and locks
 //
-// Run has one goroutine each for faults, futexes, cleanup and checking the owners of robust mutexes, three per link,
-// and one per object being registered. A temporary thread freezes each process. Service.mu guards all state and is
-// held from reading an event until the event is recorded. It is never held while freezing a process or writing to a
-// connection.
+// Run has one goroutine each for faults, futexes, cleanup and checking the owners of robust mutexes, two for the
+// lease, three per link, and one per object being registered. A temporary thread freezes each process. Service.mu
+// guards all state and is held from reading an event until the event is recorded. It is never held while freezing a
+// process or writing to a connection.
 //
 // # Limits
 //

@@ -269,9 +269,10 @@ func (l *link) read(c ics.Stream) {
 			return
 		}
 		l.s.mu.Lock()
+		alive := l.awaitMembership()
 		for range maxBatch {
 			b, _ := nextFrame(r, false) // an error comes again
-			if mine = l.in == c; b == nil || !mine {
+			if mine = alive && l.in == c; b == nil || !mine {
 				break
 			}
 			if err := l.take(b); err != nil {

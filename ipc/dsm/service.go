@@ -68,19 +68,20 @@ type Service struct {
 	unguarded   sync.Once     // reports that the guard does not work
 	made        chan struct{} // for sweep
 
-	mu       sync.Mutex
-	objects  map[Key]*Object
-	all      map[*Object]bool // also those that are lost
-	serial   uint64
-	mappings map[sys.Userfault]*mapping
-	links    map[id.Node]*link
-	unsent   []*link
-	leases   map[uint64]lease
-	stalled  map[*Object]bool
-	due      time.Time      // of the timer
-	waits    map[int]*fault // by thread
-	forked   time.Time      // when there last was a new mapping
-	robust   robust
+	mu         sync.Mutex
+	objects    map[Key]*Object
+	all        map[*Object]bool // also those that are lost
+	serial     uint64
+	mappings   map[sys.Userfault]*mapping
+	links      map[id.Node]*link
+	unsent     []*link
+	leases     map[uint64]lease
+	stalled    map[*Object]bool
+	due        time.Time      // of the timer
+	waits      map[int]*fault // by thread
+	forked     time.Time      // when there last was a new mapping
+	robust     robust
+	membership membership
 	stops
 	scratch [pageSize]byte
 }
@@ -101,6 +102,10 @@ func New(h *iod.Host) (s *Service, err error) {
 		s.timer, err = unix.TimerfdCreate(unix.CLOCK_MONOTONIC, unix.TFD_CLOEXEC|unix.TFD_NONBLOCK)
 	}
 	if err == nil {
+		s.membership.expiry = time.NewTimer(0)
+		s.membership.wake, err = sys.NewSignalTimer(unix.SIGCONT)
+	}
+	if err == nil {
 		err = cmp.Or(s.listen(s.timer), s.recover())
 	}
 	if err != nil {
@@ -119,6 +124,8 @@ func New(h *iod.Host) (s *Service, err error) {
 func (s *Service) Run(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, s.cancel)
 	defer stop()
+	s.tasks.Go(func() { s.h.FollowLease(s.ctx, s.renewMembership) })
+	s.tasks.Go(s.watchMembership)
 	s.settle()
 	s.tasks.Go(s.guardRecovered)
 	s.tasks.Go(s.serveFaults)
@@ -297,6 +304,9 @@ func (s *Service) receive(from id.Node, name string, m coherence.Message) {
 	switch o := s.objects[Key{from, name}]; {
 	case o == nil:
 	case o.member != nil:
+		if m.Kind == coherence.Grant {
+			s.membership.setWake(s.membership.until)
+		}
 		o.member.Receive(from, m)
 	case m.Kind == coherence.Joined: // what comes before is for an earlier visit
 		o.member = coherence.NewMember(from, memory{o})
