@@ -41,8 +41,8 @@ func (c *Control) sendLeases(ctx context.Context, call *api.Call) error {
 	}
 }
 
-// FollowLease calls renew with the end of each membership lease of this node, a sys.Boottime, until ctx ends. The lease
-// of a new incarnation is reported only after each Life of the old one has ended.
+// FollowLease calls renew with the end of each membership lease of this node, a sys.Boottime, until ctx ends. The
+// lease of a new incarnation is reported only after each Life of the old one has ended.
 func (h *Host) FollowLease(ctx context.Context, renew func(until time.Duration)) {
 	for range retry.Until(ctx, 10*time.Millisecond, 100*time.Millisecond) {
 		c, err := api.Dial(ctx)
