@@ -56,7 +56,7 @@ func (q *request) read(n *node) unix.Errno {
 	q.Data(reply.Data)
 	q.pool.Put(reply.Frame)
 	if pages.to > 0 {
-		n.pagedAt = time.Now()
+		n.pagedAt, n.pagedFor = time.Now(), q.PID
 	}
 	return 0
 }

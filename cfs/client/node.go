@@ -52,7 +52,8 @@ type node struct {
 	paged       bool // pages
 	mapped      bool // or has had some, since it is open to read and write: see doubt
 	pagedAt     time.Time
-	lost        int // that are being dropped, of a lost session
+	pagedFor    uint32 // the thread that last read into the page cache
+	lost        int    // that are being dropped, of a lost session
 	idle        *list.Element
 	backing     int32 // that its opens pass through to; 0: none
 	twin        *twin // if that is in the second mount

@@ -15,7 +15,9 @@ const (
 	// pageTime is how long a page that was just read stays at least. Else two nodes that fault on it could take it
 	// from each other for ever, before either has touched it.
 	pageTime = 100 * time.Microsecond
-	pageSize = 4096
+	// maxPageTime is how long such a page stays at most for a thread that waits for a CPU.
+	maxPageTime = 50 * time.Millisecond
+	pageSize    = 4096
 )
 
 // span is bytes of a file.
@@ -106,10 +108,8 @@ func (c *Client) giveBack(n *node) {
 // read which waits: they have nothing yet. A read that comes meanwhile may lock a page that the kernel then waits
 // for; that one is answered under the old token, and sets n.paged for another round.
 func (c *Client) dropPages(n *node) {
-	if young := pageTime - time.Since(n.pagedAt); young > 0 && n.exclusive() {
-		c.mu.Unlock()
-		nap(young)
-		c.mu.Lock()
+	if n.exclusive() {
+		c.awaitPageUse(n)
 	}
 	if n.twin != nil {
 		c.stopWrites(n)
@@ -141,6 +141,23 @@ func (c *Client) dropPages(n *node) {
 	if padded {
 		c.awaitReaders(n)
 	}
+}
+
+// awaitPageUse lets the thread that has just been given a page finish its page fault. It releases Client.mu.
+func (c *Client) awaitPageUse(n *node) {
+	since, tid := n.pagedAt, n.pagedFor
+	c.outside(func() {
+		if rest := pageTime - time.Since(since); rest > 0 {
+			nap(rest)
+		}
+		// The pause grows, because a slow CPU needs longer to switch to the thread.
+		for pause := pageTime; time.Since(since) < maxPageTime; pause *= 2 {
+			if !c.threadState(tid).runnable || !c.stack(tid).has("exc_page_fault") {
+				return
+			}
+			nap(pause)
+		}
+	})
 }
 
 // invalidateExcept drops the pages from an offset on, except those that waiting reads have locked. It sorts locked and
