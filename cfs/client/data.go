@@ -56,7 +56,7 @@ func (q *request) read(n *inode) unix.Errno {
 	q.Data(reply.Data)
 	q.pool.Put(reply.Frame)
 	if pages.to > 0 {
-		n.lastPageRead = time.Now()
+		n.lastPageRead, n.lastPageReader = time.Now(), q.PID
 	}
 	return 0
 }

@@ -40,22 +40,23 @@ type inode struct {
 	asyncErrors
 
 	// The kernel's state.
-	id            uint64 // FUSE node ID; 0 if the kernel does not know the inode
-	lookups       uint64
-	parent        *inode // with name, the location last reported to the kernel
-	name          string
-	kernelAttr    bool // the kernel caches the attributes
-	instantiating bool // the kernel may not have created the inode yet; see allowAttrCaching
-	unconfirmed   bool // the kernel may still use attributes older than attr; see confirmAttr
-	ownerChanged  bool // another node has changed the owner or set the sticky bit
-	bound         bool // a socket whose home is this node
-	hasPages      bool // the kernel may cache pages
-	mapped        bool // pages were cached while the file was open for reading and writing; see watchFutexes
-	lastPageRead  time.Time
-	lostPageDrops int // running invalidations of pages from a lost session
-	idle          *list.Element
-	backing       int32           // ID of the passthrough backing file; 0 if none
-	wb            *writeBackInode // set if the backing file is in the write-back mount
+	id             uint64 // FUSE node ID; 0 if the kernel does not know the inode
+	lookups        uint64
+	parent         *inode // with name, the location last reported to the kernel
+	name           string
+	kernelAttr     bool // the kernel caches the attributes
+	instantiating  bool // the kernel may not have created the inode yet; see allowAttrCaching
+	unconfirmed    bool // the kernel may still use attributes older than attr; see confirmAttr
+	ownerChanged   bool // another node has changed the owner or set the sticky bit
+	bound          bool // a socket whose home is this node
+	hasPages       bool // the kernel may cache pages
+	mapped         bool // pages were cached while the file was open for reading and writing; see watchFutexes
+	lastPageRead   time.Time
+	lastPageReader uint32 // the thread that last read into the page cache
+	lostPageDrops  int    // running invalidations of pages from a lost session
+	idle           *list.Element
+	backing        int32           // ID of the passthrough backing file; 0 if none
+	wb             *writeBackInode // set if the backing file is in the write-back mount
 
 	opens, writers, mappers, executors int     // open files: all, writable, O_RDWR, for execve(2)
 	reportedUse                        rpc.Use // the use last reported to the server
@@ -178,7 +179,7 @@ func (c *Client) forget(n *inode, lookups uint64) {
 	delete(c.inodes, n.id)
 	n.id, n.parent, n.kernelAttr, n.instantiating, n.hasPages, n.ownerChanged = 0, nil, false, false, false, false
 	n.padded, n.inCall, n.extending = false, false, false
-	n.wrongSize = 0
+	n.wrongSize, n.lateSize = 0, 0
 	n.bound = false // a socket holds its inode
 	c.updateIdle(n)
 	c.reportUse(n)

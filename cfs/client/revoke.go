@@ -16,6 +16,8 @@ const (
 	// minPageHold is the minimum time for which a newly read page stays cached. Without it, two nodes that fault on a
 	// page could take it from each other indefinitely before either has accessed it.
 	minPageHold = 100 * time.Microsecond
+	// maxPageHold is the maximum time for which the page stays cached for a thread that waits for a CPU.
+	maxPageHold = 50 * time.Millisecond
 	pageSize    = 4096
 )
 
@@ -107,10 +109,8 @@ func (c *Client) returnToken(n *inode) {
 // which hold no data yet. A read that arrives meanwhile may lock a page and block the invalidation. Such a read is
 // answered under the old token, and sets n.hasPages for another round.
 func (c *Client) dropPages(n *inode) {
-	if remaining := minPageHold - time.Since(n.lastPageRead); remaining > 0 && n.exclusive() {
-		c.mu.Unlock()
-		nanosleep(remaining)
-		c.mu.Lock()
+	if n.exclusive() {
+		c.awaitPageUse(n)
 	}
 	if n.wb != nil {
 		c.stopWrites(n)
@@ -144,6 +144,23 @@ func (c *Client) dropPages(n *inode) {
 	if padded {
 		c.awaitReaders(n)
 	}
+}
+
+// awaitPageUse lets the thread that has just been given a page finish its page fault. It releases Client.mu.
+func (c *Client) awaitPageUse(n *inode) {
+	since, tid := n.lastPageRead, n.lastPageReader
+	c.unlocked(func() {
+		if rest := minPageHold - time.Since(since); rest > 0 {
+			nanosleep(rest)
+		}
+		// The pause grows, because a slow CPU needs longer to switch to the thread.
+		for pause := minPageHold; time.Since(since) < maxPageHold; pause *= 2 {
+			if !c.threadState(tid).runnable || !c.stack(tid).has("exc_page_fault") {
+				return
+			}
+			nanosleep(pause)
+		}
+	})
 }
 
 // invalidateExcept drops the pages from an offset on, except those that waiting reads have locked. It sorts locked and

@@ -16,6 +16,10 @@ import (
 // fails.
 const attrRetryTimeout = 30 * time.Second
 
+// shrinkTimeout is how long a read and a resize can wait for each other, as they do if the kernel's size rises again
+// while it drops the pages. Then the read fails. The kernel repeats a failed readahead.
+const shrinkTimeout = 2 * time.Second
+
 // sizeState tracks the kernel's idea of the size of a file. Page faults, splice(2) and appends use it without asking.
 //
 // An answer that changes the size makes its receiver zero the page cache beyond that size, at some later time
@@ -32,6 +36,8 @@ type sizeState struct {
 	truncated    bool   // the Setattr is answered; sizeStale lasts until its call returns
 	truncations  uint32 // counts the Setattr requests that set the size
 	endMoved     bool   // a write may have taken an outdated size as its offset
+
+	shrinking time.Time // since when resize waits for the kernel to lower the size; zero if it does not
 }
 
 // markSizeStale notes that the size is about to change without the kernel's knowledge.
@@ -129,6 +135,7 @@ func (q *request) pushSize(n *inode) unix.Errno {
 		case !n.resizing:
 			started, n.resizing = true, true
 			n.pins++
+			n.suspectLateWrite()
 			q.goLocked(func() { q.resize(n) })
 		case q.Op != fuse.Read:
 			if e := q.awaitResize(n); e != 0 {
@@ -138,6 +145,8 @@ func (q *request) pushSize(n *inode) unix.Errno {
 			return unix.EIO
 		case !n.overshot && q.kernelSize(n) == n.attr.Size: // resize may now wait for the pages of this read
 			return q.checkSession()
+		case !n.shrinking.IsZero() && time.Since(n.shrinking) > shrinkTimeout:
+			return unix.EIO
 		default:
 			q.unlocked(func() { nanosleep(20 * time.Microsecond) })
 		}
@@ -162,21 +171,25 @@ func (q *request) retrySoon() unix.Errno {
 func (c *Client) resize(n *inode) {
 	defer c.unpinNode(n)
 	defer n.allowBypass()()
-	if caller := n.lastCaller; n.wrongSize != 0 {
+	caller := n.lastCaller
+	if n.wrongSize != 0 {
 		c.awaitOvershoot(n)
-	} else if n.overshot {
+	}
+	if n.overshot {
 		c.unlocked(func() { c.awaitProgress([]uint32{caller}) })
 	}
 	n.overshot = false
 	size := n.attr.Size
 	cached := c.extendKernel(n, size)
 	if n.reportedSize = size; cached != size {
+		n.shrinking = time.Now()
 		c.withInodeFD(n, func(fd int) {
 			const flags = unix.AT_EMPTY_PATH | unix.AT_STATX_FORCE_SYNC
 			if unix.Statx(fd, "", flags, unix.STATX_SIZE, &unix.Statx_t{}) == nil {
 				cached, _ = cachedSize(fd, "")
 			}
 		})
+		n.shrinking = time.Time{}
 	}
 	// Buffered writes extend a write-back inode ahead of attr.Size.
 	n.sizeStale = n.overshot || n.wb == nil && (cached != size || size != n.attr.Size)

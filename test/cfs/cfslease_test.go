@@ -172,3 +172,33 @@ func TestPauseWithWaitingProgram(t *testing.T) {
 	c.WaitState(1, 2, api.Down)
 	testkit.Must(t, c.Resume(c.Context(), 2))
 }
+
+// A node gives up its copies of shared memory before it is declared dead, even if a daemon is stopped.
+func TestSharedMemoryLease(t *testing.T) {
+	t.Parallel()
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
+	c.WaitSettled(3)
+	for _, daemon := range []string{"iod", "node"} {
+		mapFile := `/usr/bin/python3 -Sc "import mmap, os
+m = mmap.mmap(os.open('/dev/shm/` + daemon + `', os.O_RDWR), 0); `
+		c.Script(1, "printf old >/dev/shm/"+daemon)
+		c.StartJob(3, daemon, "rm -f /run/go; mkfifo /run/go; "+mapFile+
+			`print(os.getpid(), m[:], flush=True); open('/run/go'); print('read', m[:], flush=True)" || :`)
+		c.WaitOutput(3, "cat /run/"+daemon, "old")
+		c.Must(3, "pkill", "-STOP", "-P", "1", "-xf", "ssi "+daemon)
+		testkit.Must(t, c.Loss(c.Context(), 3, 0, 1))
+		c.WaitState(1, 3, api.Down)
+		c.Script(1, mapFile+`m[:] = b'new'"`)
+		c.Must(3, "sh", "-c", ": >/run/go")
+		testkit.Eventually(t, "the reader waits or has ended", func() bool {
+			out, _ := c.Try(3, "sh", "-c", "read pid rest </run/$0; cat /run/$0 /proc/$pid/wchan", daemon)
+			if strings.Contains(out, "read b'") {
+				t.Fatalf("with a stopped %s: %s", daemon, out)
+			}
+			return strings.Contains(out, "handle_userfault") || strings.Contains(out, "status")
+		})
+		c.Try(3, "pkill", "-CONT", "-P", "1", "-xf", "ssi "+daemon)
+		testkit.Must(t, c.Heal(c.Context(), 0, 0))
+		c.WaitSettled(3)
+	}
+}
