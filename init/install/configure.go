@@ -2,6 +2,7 @@ package install
 
 import (
 	"bytes"
+	"crypto/sha256"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -13,11 +14,19 @@ const networkHead = `
 # The network of this machine as it was when ssi was installed.
 `
 
+// releasedExample is the SHA-256 sum of the example configuration of release e6d5524d.
+const releasedExample = "aac0a67d8a00087d4b071f6f38a55cdbe0eab2a2d6eb5169dd337006c21e563e"
+
+// unedited reports whether a configuration is the example of this version or of the previous release.
+func unedited(text []byte, o Options) bool {
+	return bytes.Equal(text, o.Config) || fmt.Sprintf("%x", sha256.Sum256(text)) == releasedExample
+}
+
 // isExample reports whether the configuration is the example as a package brings it,
 // in which nobody has written yet: it is as good as none.
 func isExample(d *disk, o Options) (bool, error) {
 	there, err := d.look(configFile)
-	return err == nil && there.kind == kindFile && bytes.Equal(there.content, o.Config), err
+	return err == nil && there.kind == kindFile && unedited(there.content, o), err
 }
 
 // configure is the configuration for a system without one: the example and, for
@@ -35,7 +44,7 @@ func configure(d *disk, o Options) (text []byte, c config.Config, notes []string
 	if err != nil {
 		return nil, c, nil, err
 	}
-	exists := there.kind == kindFile && !bytes.Equal(there.content, o.Config)
+	exists := there.kind == kindFile && !unedited(there.content, o)
 	whole := string(text)
 	if exists {
 		whole = string(there.content)
