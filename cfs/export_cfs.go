@@ -153,10 +153,10 @@ func (ex *cfsExporter) replaceRoot(ctx context.Context, dir string, mounted []pr
 		}
 	}
 	submounts, err := mounts.CloneTrees(dirs)
-	defer submounts.Close()
 	if err != nil {
 		return err
 	}
+	defer submounts.Close()
 	root := cfsd.Mount{Node: ex.cluster.Self(), Dir: "/", Disk: "/"}
 	if err := errors.Join(installServerBootTools(),
 		mounts.LinkDevice(root.Name(), mounts.Root(mounted).Source)); err != nil {

@@ -116,7 +116,7 @@ func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 			}
 		}
 		submounts, err := CloneTrees(inner)
-		defer submounts.Close()
+		defer func() { submounts.Close() }()
 		if err == nil && !HasCFS(mounted, m) { // otherwise the disk was mounted again on top of CFS
 			err = mt.Mount(ctx, m, m.Dir, disk.Options, moveBeneath)
 		}

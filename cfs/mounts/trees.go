@@ -14,8 +14,14 @@ type Trees struct {
 	fds  []int
 }
 
-// CloneTrees recursively clones the mounts at dirs. The caller closes the result, even after an error.
+// CloneTrees recursively clones the mounts at dirs. The caller closes the result.
 func CloneTrees(dirs []string) (t Trees, err error) {
+	defer func() {
+		if err != nil {
+			t.Close()
+			t = Trees{}
+		}
+	}()
 	for _, dir := range dirs {
 		fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_RECURSIVE)
 		if err != nil {

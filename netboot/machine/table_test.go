@@ -300,8 +300,8 @@ func TestBadSpecs(t *testing.T) {
 		{api.MachineSpec{MACs: []string{ok}, Address: "fe80::1"}, "not an IPv4 host address"},
 		{api.MachineSpec{MACs: []string{ok}, Address: "224.0.0.1"}, "not an IPv4 host address"},
 		{api.MachineSpec{MACs: []string{ok}, Boot: "tape"}, "not a boot method"},
-		{api.MachineSpec{MACs: []string{ok}, Args: "a\nboot"}, "character '\\n'"},
-		{api.MachineSpec{MACs: []string{ok}, Args: "${x}"}, "character '$'"},
+		{api.MachineSpec{MACs: []string{ok}, Args: "a\nboot"}, "contain '\\n'"},
+		{api.MachineSpec{MACs: []string{ok}, Args: "${x}"}, "contain '$'"},
 		{api.MachineSpec{MACs: []string{ok}, Args: "x=ssi1-abc"}, "contain a token"},
 		{api.MachineSpec{MACs: []string{ok}, Args: strings.Repeat("a", 513)}, "longer than 512"},
 	} {

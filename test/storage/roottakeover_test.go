@@ -221,7 +221,7 @@ func TestCFSRootOfTwo(t *testing.T) {
 				c.StartTally(other)
 				if c.powerOff(dead); name == "force" {
 					c.WaitStatus(other, "fenced", func(s *api.ClusterStatus) bool { return !s.Serving && !s.Quorum })
-					if bare(c.reservedDisk.sharedDisk.Cluster, other) != "" {
+					if bare(c.Cluster, other) != "" {
 						t.Error("the root is taken over without a quorum")
 					}
 					c.Must(other, "cluster", "force", "--yes")

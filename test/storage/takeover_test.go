@@ -93,7 +93,7 @@ func (c reservedDisk) powerOn(n id.Node) {
 func (c reservedDisk) released() {
 	c.T.Helper()
 	c.Script(c.entry().Node, "umount /srv/d")
-	unmounted(c.sharedDisk.Cluster, c.image, 1, 2, 3)
+	unmounted(c.Cluster, c.image, 1, 2, 3)
 	testkit.Eventually(c.T, "the disk is not reserved", func() (free bool) {
 		c.array.With(func(u *reservetest.Unit) { free = u.Registered() == 0 })
 		return free

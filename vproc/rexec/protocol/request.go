@@ -38,7 +38,8 @@ type Request struct {
 
 const (
 	requestVersion = 1
-	MaxRequest     = proc.MaxSpec + 2 + termSize + sessionSize + 1
+	// MaxRequest is the maximum size of an encoded Request, in bytes.
+	MaxRequest = proc.MaxSpec + 2 + termSize + sessionSize + 1
 )
 
 // The byte after a Session is 0 if there is no TTY. Otherwise it has these bits, and the terminal modes follow.
