@@ -383,7 +383,7 @@ func TestSchedules(t *testing.T) {
 	count := *schedulesFlag
 	if count == 0 {
 		count = 1000
-		if testkit.Race {
+		if testkit.Race || testing.Short() {
 			count = 200
 		}
 	}
