@@ -117,9 +117,18 @@ class SQLite(Database):
         self.db = sqlite3.connect(self.path, isolation_level=None)
         # integrity_check reports I/O errors as damage, so it only runs after the last fault.
         if self.report("settings")["audit"]:
+            self.audit()
+
+    def audit(self):
+        """One worker checks the database while the others wait: nodes that scan it together evict each other's cache."""
+        with open(self.path + ".audit", "a+") as mark:
+            fcntl.flock(mark, fcntl.LOCK_EX)
+            if os.fstat(mark.fileno()).st_size > 0:
+                return
             if (result := self.db.execute("PRAGMA integrity_check").fetchall()) != [("ok",)]:
                 raise Violation(f"corrupt: {result}")
             self.check_rows(self.db.execute("SELECT count, record FROM log ORDER BY count").fetchall())
+            mark.write("passed")
 
     def execute(self, statement):
         """Waits for a busy database: a process that exited instead would not witness the fault."""
