@@ -167,7 +167,8 @@ func TestCFSCutOff(t *testing.T) {
 	c.WaitState(1, 2, api.Down)
 	c.Must(2, "touch", "/run/now")
 	testkit.Eventually(t, "its daemon waits for the root", func() bool {
-		return strings.Contains(c.Must(2, "sh", "-c", `cat /proc/$(pgrep -xf "ssi node")/task/*/wchan`), "request_wait")
+		_, status := c.Try(2, "sh", "-c", `grep -qs request_wait /proc/$(pgrep -xf "ssi node")/task/*/wchan`)
+		return status == 0
 	})
 	testkit.Must(t, c.Heal(c.Context(), 0, 0))
 	c.WaitState(1, 2, api.Up)
