@@ -146,7 +146,7 @@ async function test() {
 
   console.log("a refusal has its reason");
   await dot(page, 1, pinned).dragTo(card(page, 2));
-  await says(page, /does not move: .*pinned/);
+  await says(page, /cannot migrate .*pinned/);
 
   console.log("two themes and three widths");
   for (const colorScheme of ["light", "dark"]) {
