@@ -6,7 +6,8 @@ import "ssi/test/harness"
 func peopleAmongServices(c *harness.Cluster) {
 	c.T.Helper()
 	// A process has one number, on all nodes, and all have the same mounts.
-	c.Expect(nil, `pid=$(cat /run/crond.pid); [ $pid = $(onnode 2 systemctl show -P MainPID cron) ] && onnode 3 ps -o comm= $pid`, `^cron\n$`)
+	c.Expect(nil, `pid=$(cat /run/crond.pid); main=$(onnode 2 systemctl show -P MainPID cron)
+echo $pid $main; [ $pid = $main ] && onnode 3 ps -o comm= $pid`, `^\d+ \d+\ncron\n$`)
 	c.Expect(nil, "mount -t tmpfs later /mnt && ssi services findmnt -no SOURCE /mnt", `^later\n$`)
 	c.Expect(nil, "systemd-run -q --wait mount -t tmpfs theirs /media && findmnt -no SOURCE /media", `^theirs\n$`)
 	c.WaitMatch(1, "echo heard | systemd-cat -t mine; journalctl -o cat -t mine", "heard")
