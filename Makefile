@@ -26,6 +26,8 @@ APT += qemu-system-x86 qemu-utils ipxe-qemu seabios ovmf ipxe pxelinux syslinux-
 APT += chromium libnss3-tools openssl prometheus minisign $(if $(shell command -v npm),,npm)
 # The databases of the data-safety tests.
 APT += postgresql redis-server
+# Other file systems below CFS, 32-bit programs, firewalls and host keys.
+APT += xfsprogs btrfs-progs gcc-multilib nftables openssh-client
 
 # Unlisted aliases: test-NAME is `make test-all AREA=NAME`.
 TEST_ALIASES := $(addprefix test-,faults vm generic ceph gfs2 dlm cfs-suites cfs-huge ipc packages packages-vm mirror)
