@@ -88,7 +88,7 @@ func TestMachinesShareRoot(t *testing.T) {
 	m.WaitOutput(second, "cat /srv/disk/file", "there")
 	m.Must(second, "ip link add d0 type dummy")
 
-	// Who has a lock keeps it, and goes on when the server is back.
+	// A lock holder keeps its lock, and continues when the server returns.
 	m.Must(second, "flock /srv/lock sh -c 'while date +%s >>/srv/log; do sleep 1; done' & sleep 1")
 	m.Must(third, "! flock -n /srv/lock true")
 	m.WaitOutput(m.First, "ssi cluster | grep -c voter", "3")

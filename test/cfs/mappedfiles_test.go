@@ -20,7 +20,7 @@ a 1 attach barrier 3 race 8192 20 lock 10 turns 0 2 10; a 2 attach barrier 3 rac
 a 3 attach barrier 3 lock 10; all; on 3 attach get 8192 get 8200 | uniq | wc -l; on 3 attach get 4096`, "^1\n30\n$")
 	}
 
-	// Waiters of two nodes leave the file alone, and are woken from a third, also by roles that have started anew.
+	// Waiters of two nodes leave the file alone, and a third node wakes them, even after the daemons have restarted.
 	const shared = "/srv/shared /srv/locks attach "
 	c.Script(1, "truncate -s 4096 /srv/locks; "+shared+"init 1")
 	for _, n := range []id.Node{1, 2} {
