@@ -148,6 +148,17 @@ func (d Device) Disconnect(ctx context.Context) error {
 	if s, err := d.State(); err != nil || !s.IsUp() || s.Connection == StandAlone {
 		return err
 	}
+	err := d.disconnect(ctx)
+	// The kernel also disconnects by itself, as when the peer is refused, and then forgets the addresses
+	// (w_after_conn_state_ch in drivers/block/drbd/drbd_state.c).
+	if s, _ := d.State(); s.Connection == StandAlone {
+		return nil
+	}
+	return err
+}
+
+// disconnect runs drbdsetup, which identifies a connection by its two addresses.
+func (d Device) disconnect(ctx context.Context) error {
 	shown, err := run(ctx, Setup, "show", d.resource())
 	if err != nil {
 		return err
