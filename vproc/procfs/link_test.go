@@ -269,7 +269,9 @@ func TestRefresh(t *testing.T) {
 	var wg sync.WaitGroup
 	wg.Go(r.run)
 	t.Cleanup(func() { cancel(); wg.Wait() })
-	r.refresh(ctx, patience, false, false, 2, 3)
+	if r.enumerate(2, 3) {
+		t.Error("a listing without node 3 counts as complete")
+	}
 	within(t, 10*time.Second, func() error {
 		if tab.find(two) == nil {
 			return errors.New("node 2 is not known")
@@ -279,21 +281,22 @@ func TestRefresh(t *testing.T) {
 	if tab.find(tri) != nil {
 		t.Error("node 3 answered")
 	}
+	testkit.Eventually(t, "node 3 is late", func() bool { tab.mu.Lock(); defer tab.mu.Unlock(); return tab.peers[3].late() })
 	// Were it waited for, this would take an hour.
-	r.refresh(ctx, time.Hour, false, false, 2, 3)
-	r.refresh(ctx, time.Hour, false, false, 3)
+	r.refresh(time.Hour, 2, 3)
+	r.refresh(time.Hour, 3)
 	peers.mu.Lock()
-	if n := peers.polls[3]; n != 1 {
-		t.Errorf("node 3 was asked %d times at once", n)
+	if n := peers.polls[3]; n > 2 {
+		t.Errorf("node 3 was asked %d times at once", n-1)
 	}
 	peers.slow[3] = nil
 	peers.mu.Unlock()
 	close(open)
-	r.refresh(ctx, 10*time.Second, true, false, 3)
+	testkit.Eventually(t, "node 3 answers", func() bool { return r.enumerate(3) })
 	if tab.find(tri) == nil {
 		t.Error("node 3 is not known")
 	}
-	r.refresh(ctx, time.Hour, false, false, 9) // nobody
+	r.refresh(time.Hour, 9) // nobody
 }
 
 // A listing has the processes of a node to which the way is long.
@@ -305,9 +308,17 @@ func TestRefreshFar(t *testing.T) {
 	ctx, cancel := context.WithCancel(context.Background())
 	r := newRefresher(ctx, tab, peers, func(stale) {})
 	t.Cleanup(func() { cancel(); r.wg.Wait() })
-	time.AfterFunc(100*time.Millisecond, func() { close(answer) })
-	if r.refresh(ctx, patience, false, true, 3); tab.find(tri) == nil {
-		t.Error("a node that answers after 100 ms has no processes")
+	time.AfterFunc(1200*time.Millisecond, func() { close(answer) })
+	if !r.enumerate(3) || tab.find(tri) == nil {
+		t.Error("a node that answers after 1.2 s has no processes")
+	}
+
+	peers.mu.Lock()
+	peers.slow[3] = make(chan struct{})
+	peers.mu.Unlock()
+	time.AfterFunc(100*time.Millisecond, func() { tab.setCluster(newCluster(1)) })
+	if !r.enumerate(3) {
+		t.Error("a listing fails although the silent node has left")
 	}
 }
 

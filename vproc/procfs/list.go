@@ -29,9 +29,10 @@ type item struct {
 
 // listing is a directory as it was when it was listed.
 type listing struct {
-	node  uint64
-	items []item
-	begun bool // somebody read its beginning: who goes back there wants to see it anew
+	node    uint64
+	items   []item
+	begun   bool // somebody read its beginning: who goes back there wants to see it anew
+	partial bool // a node did not answer, so reading past the last item fails
 }
 
 // listings is the open directories, by handle. Handles begin anywhere: they must not be those of an earlier process.
@@ -103,10 +104,13 @@ func (t *tree) readdir(r *fuse.Request) {
 
 // emit answers with the names after the offset.
 func (t *tree) emit(r *fuse.Request, d *listing) {
-	l := r.Listing()
 	at, _ := slices.BinarySearchFunc(d.items, r.IO().Offset,
 		func(i item, off uint64) int { return cmp.Compare(i.key, off+1) })
-	looked := false
+	if at == len(d.items) && d.partial {
+		r.Error(unix.ETIMEDOUT)
+		return
+	}
+	l, looked := r.Listing(), false
 	items, known := t.part(r, d.items[at:])
 	for _, i := range items {
 		var e *fuse.Entry
@@ -141,12 +145,13 @@ func (t *tree) listFor(r *fuse.Request, f func(d *listing)) {
 	slow := r.Node == rootID && len(t.table.nodes()) > 0 ||
 		i.kind == kindFar && i.rest == farProc || i.kind == kindRemote && i.file() != fileDir
 	do := func(ctx context.Context) {
+		partial := slow && r.Node == rootID && !t.localOnly(r) && !t.fresh.enumerate(t.table.nodes()...)
 		items, e := t.list(ctx, r, i)
 		if e != 0 {
 			r.Error(e)
 			return
 		}
-		f(&listing{node: r.Node,
+		f(&listing{node: r.Node, partial: partial,
 			items: append([]item{{1, ".", r.Node, unix.S_IFDIR}, {2, "..", 0, unix.S_IFDIR}}, items...)})
 	}
 	if slow {
@@ -164,7 +169,7 @@ func (t *tree) list(ctx context.Context, r *fuse.Request, i ident) ([]item, unix
 	}
 	switch {
 	case r.Node == rootID:
-		return t.listRoot(ctx, t.localOnly(r))
+		return t.listRoot(t.localOnly(r))
 	case r.Node == clusterID:
 		for k, name := range t.table.clusterFiles() {
 			add(k, name, named(kindInfo, 0, name), open)
@@ -274,10 +279,9 @@ const firstPID = 1 << 16
 
 // listRoot is the names in /proc: those of the node, and the processes of all
 // nodes in the order of their PIDs, or of this one only.
-func (t *tree) listRoot(ctx context.Context, localOnly bool) ([]item, unix.Errno) {
+func (t *tree) listRoot(localOnly bool) ([]item, unix.Errno) {
 	var remote []*process
 	if !localOnly {
-		t.fresh.refresh(ctx, patience, false, true, t.table.nodes()...)
 		remote = t.table.list()
 	}
 	names, err := namesIn(t.real, ".")
@@ -339,7 +343,9 @@ func (t *tree) listRoot(ctx context.Context, localOnly bool) ([]item, unix.Errno
 
 // listFar is the names in the procfs of another node.
 func (t *tree) listFar(ctx context.Context, r *fuse.Request, n id.Node) ([]item, unix.Errno) {
-	t.fresh.refresh(ctx, patience, false, true, n)
+	if !t.fresh.enumerate(n) {
+		return nil, unix.ETIMEDOUT
+	}
 	if _, up := t.table.up(n); !up {
 		return nil, unix.ENOENT
 	}

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -235,41 +236,40 @@ func (t *tree) lookupPID(r *fuse.Request, pid id.PID) {
 	case !up || n != 0 && !surrogate && time.Since(polled) < old:
 		t.tellPID(r, pid, n)
 	case n != 0:
-		t.wait(r, func(ctx context.Context) {
-			t.fresh.refresh(ctx, patience, false, false, node)
-			n, _ := t.process(pid)
-			if n == 0 { // it may have moved
-				n = t.newcomer(ctx, r, pid)
+		t.wait(r, func(context.Context) {
+			t.fresh.refresh(detailWait, node)
+			if n, _ := t.process(pid); n != 0 {
+				t.tellPID(r, pid, n)
+			} else { // it may have moved
+				t.lookupUnknown(r, pid)
 			}
-			t.tellPID(r, pid, n)
 		})
 	default:
-		t.wait(r, func(ctx context.Context) { t.tellPID(r, pid, t.newcomer(ctx, r, pid)) })
+		t.wait(r, func(context.Context) { t.lookupUnknown(r, pid) })
 	}
 }
 
-// newcomer is the node ID of a process elsewhere that is not known yet, 0 if its
-// home has none or does not tell within patience. It may exist and not be
-// published at once, or live on another node: then that is waited for. (That the number of a thread is good for the
-// name of a directory, too, is not so across nodes.)
-func (t *tree) newcomer(ctx context.Context, r *fuse.Request, pid id.PID) uint64 {
-	ctx, cancel := context.WithTimeout(ctx, patience)
-	defer cancel()
-	rep, e := t.ask(ctx, r, &question{node: pid.Home(), pid: pid, path: "status", stranger: true})
-	if e != 0 || string(proc.Field(rep.GetData(), "Tgid")) != pidName(pid) {
-		return 0
+// lookupUnknown answers the lookup of a remote PID that is not in the table. The process may be new, or live on
+// another node than its home. If a node that may have it does not answer, the result is ETIMEDOUT, never ENOENT.
+// Thread IDs of other nodes are not found.
+func (t *tree) lookupUnknown(r *fuse.Request, pid id.PID) {
+	rep, e := t.ask(t.ctx, r, &question{node: pid.Home(), pid: pid, path: "status", stranger: true})
+	if e == 0 && string(proc.Field(rep.GetData(), "Tgid")) != pidName(pid) {
+		r.Error(unix.ENOENT)
+		return
 	}
+	giveUp, last := time.Now().Add(publishWait), false
 	for nodes := []id.Node{pid.Home()}; ; nodes = t.table.nodes() {
-		t.fresh.refresh(ctx, patience, true, true, nodes...)
-		n, _ := t.process(pid)
-		if n != 0 || ctx.Err() != nil {
-			return n
+		complete := t.fresh.enumerate(nodes...)
+		if n, _ := t.process(pid); n != 0 || complete && last {
+			t.tellPID(r, pid, n)
+			return
 		}
-		select {
-		case <-time.After(freshFor):
-		case <-ctx.Done():
-			return 0
+		if !complete || retry.Pause(t.ctx, freshFor) != nil {
+			r.Error(unix.ETIMEDOUT)
+			return
 		}
+		last = e != 0 || time.Now().After(giveUp)
 	}
 }
 

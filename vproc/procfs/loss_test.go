@@ -65,6 +65,15 @@ func TestViewSlow(t *testing.T) {
 				return
 			}
 		}
+		// No program is told that a process does not exist, or that it has seen all of them.
+		if list, err := os.ReadDir("/proc"); !errors.Is(err, unix.ETIMEDOUT) || len(list) == 0 {
+			done <- fmt.Errorf("the listing has %d entries: %v", len(list), err)
+			return
+		}
+		if _, err := os.Stat(file(pids["root"]+20000, "stat")); !errors.Is(err, unix.ETIMEDOUT) {
+			done <- fmt.Errorf("an unknown PID: %v", err)
+			return
+		}
 		// A file that must be fetched fails when its time is over.
 		if _, err := os.ReadFile(file(pids["root"], "limits")); !errors.Is(err, unix.ETIMEDOUT) {
 			done <- fmt.Errorf("limits: %v", err)
@@ -77,7 +86,7 @@ func TestViewSlow(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(fetchWait + 20*time.Second):
+	case <-time.After(time.Minute):
 		t.Error("readers wait for a node that does not answer")
 	}
 }

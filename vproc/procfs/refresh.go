@@ -6,15 +6,20 @@ import (
 	"time"
 
 	"ssi/internal/id"
+	"ssi/internal/retry"
 )
 
 const (
-	// maxPoll is how long a node may take to answer a poll.
+	// maxPoll is how long a node that is UP may take to answer a poll. Listings and lookups then fail.
 	maxPoll = 5 * time.Second
-	// patience is how long a listing waits for what changed on a node, and the lookup of a PID that is not known:
-	// who misses a process there is told that it does not run. Only a node that does not answer takes so long, and
-	// that one is not waited for again.
-	patience = time.Second
+	// pollRetry is the pause before a failed poll is repeated.
+	pollRetry = 50 * time.Millisecond
+	// lateWait replaces maxPoll for a node that has just missed it, so that commands are not delayed repeatedly.
+	lateWait = 500 * time.Millisecond
+	// detailWait is how long a lookup waits for newer details of a known process.
+	detailWait = time.Second
+	// publishWait is how long a process that exists may take to appear in its node's answers.
+	publishWait = time.Second
 	// old is the age from which on what a node told is asked for again when one of
 	// its processes is looked at.
 	old = time.Second
@@ -130,10 +135,12 @@ func (r *refresher) ask(n id.Node, p *peer) {
 		r.table.mu.Unlock()
 		err := r.all(n, p, began, quick)
 		r.table.mu.Lock()
-		close(p.poll.done)
-		if err == nil {
-			p.late = p.late && time.Since(began) > patience
+		if p.poll.answered = err == nil; err == nil {
+			p.missed = time.Time{}
+		} else {
+			p.missed = time.Now()
 		}
+		close(p.poll.done)
 		p.poll, p.next = p.next, nil
 		if p.poll == nil {
 			r.table.mu.Unlock()
@@ -154,7 +161,10 @@ func (r *refresher) all(n id.Node, p *peer, began time.Time, quick bool) error {
 		r.table.mu.Unlock()
 		rep, err := r.peers.Poll(ctx, n, req)
 		if err != nil {
-			return err
+			if p.left.Err() != nil || retry.Pause(ctx, pollRetry) != nil {
+				return err
+			}
+			continue
 		}
 		rep.All = rep.GetAll() || !quick
 		r.tell(r.table.apply(n, rep, began))
@@ -164,43 +174,52 @@ func (r *refresher) all(n id.Node, p *peer, began time.Time, quick bool) error {
 	}
 }
 
-// refresh asks nodes what changed and waits for the answers, for wait at most. A
-// node that was late is asked and not waited for, unless patient is set. quick is for who wants to know
-// which processes there are, and of those that are not young nothing else.
-func (r *refresher) refresh(ctx context.Context, wait time.Duration, patient, quick bool, nodes ...id.Node) {
-	now := time.Now()
-	var polls []*poll
-	for _, n := range nodes {
-		p := r.start(n, now, quick)
-		if p == nil {
-			continue
+// refresh asks nodes for the details of their processes, and waits up to wait for the answers. It does not wait for a
+// node whose current poll is already overdue. The table keeps the last known details of such a node.
+func (r *refresher) refresh(wait time.Duration, nodes ...id.Node) {
+	r.await(false, nodes, func(p *peer) time.Duration {
+		if p.late() || p.poll != nil && time.Since(p.poll.began) > wait {
+			return 0
 		}
-		r.table.mu.Lock()
-		late := p.of.late
-		r.table.mu.Unlock()
-		if !late || patient {
-			polls = append(polls, p)
+		return wait
+	})
+}
+
+// enumerate asks nodes which processes they have. It reports whether each has answered or left the cluster. If not,
+// the table may lack processes that exist.
+func (r *refresher) enumerate(nodes ...id.Node) bool {
+	return r.await(true, nodes, func(p *peer) time.Duration {
+		if p.late() {
+			return lateWait
+		}
+		return maxPoll
+	})
+}
+
+// late reports whether the node has recently failed to answer within maxPoll. The caller holds Table.mu.
+func (p *peer) late() bool { return time.Since(p.missed) < 2*maxPoll }
+
+// await polls nodes in parallel and reports whether each answered, or left, within its limit. A signal to the calling
+// program does not end the wait, because programs expect neither EINTR nor a partial result from /proc.
+func (r *refresher) await(quick bool, nodes []id.Node, limit func(*peer) time.Duration) (complete bool) {
+	now, deadlines := time.Now(), map[*poll]time.Time{}
+	for _, n := range nodes {
+		if p := r.start(n, now, quick); p != nil {
+			r.table.mu.Lock()
+			deadlines[p] = now.Add(limit(p.of))
+			r.table.mu.Unlock()
 		}
 	}
-	t := time.NewTimer(wait)
-	defer t.Stop()
-	for i, p := range polls {
+	complete = r.ctx.Err() == nil
+	for p, deadline := range deadlines {
 		select {
 		case <-p.done:
-			continue
-		case <-ctx.Done():
-			return
-		case <-t.C:
+		case <-p.of.left.Done():
+		case <-time.After(time.Until(deadline)):
 		}
 		r.table.mu.Lock()
-		for _, p := range polls[i:] {
-			select {
-			case <-p.done:
-			default:
-				p.of.late = true
-			}
-		}
+		complete = complete && (p.answered || p.of.left.Err() != nil)
 		r.table.mu.Unlock()
-		return
 	}
+	return complete
 }

@@ -2,6 +2,7 @@ package procfs
 
 import (
 	"bytes"
+	"context"
 	"maps"
 	"slices"
 	"sync"
@@ -34,15 +35,19 @@ type peer struct {
 	polled   time.Time // when the last poll of all processes that was answered began
 	poll     *poll     // in progress
 	next     *poll     // to be made after it
-	late     bool      // it did not answer in time the last time it was waited for
+	missed   time.Time // when the last poll failed; zero if it was answered
+
+	left  context.Context // ends when the node is no longer UP
+	leave context.CancelFunc
 }
 
 // poll is one question for what changed.
 type poll struct {
-	of    *peer
-	began time.Time
-	quick bool
-	done  chan struct{}
+	of       *peer
+	began    time.Time
+	quick    bool
+	done     chan struct{}
+	answered bool
 }
 
 // Table is the processes of all other nodes.
@@ -86,13 +91,16 @@ func (t *Table) setCluster(c *Cluster) (s stale) {
 			continue
 		}
 		delete(t.peers, n)
+		p.leave()
 		for _, q := range p.procs {
 			t.remove(p, q, &s)
 		}
 	}
 	for _, n := range c.GetUp() {
 		if n := id.Node(n); n != t.self && t.peers[n] == nil {
-			t.peers[n] = &peer{procs: map[id.PID]*process{}}
+			p := &peer{procs: map[id.PID]*process{}}
+			p.left, p.leave = context.WithCancel(context.Background())
+			t.peers[n] = p
 		}
 	}
 	t.hidden = pidSet(c.GetHidden())

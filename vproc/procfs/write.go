@@ -64,7 +64,7 @@ func (t *tree) write(r *fuse.Request) {
 		// which is not what is to be read.
 		_ = t.conn.Invalidate(r.Node, true)
 		if !here {
-			t.fresh.refresh(t.ctx, patience, false, false, i.node)
+			t.fresh.refresh(detailWait, i.node)
 		}
 	})
 }
