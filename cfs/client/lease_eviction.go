@@ -21,11 +21,13 @@ func (c *Client) Fence() {
 	}
 	c.fence()
 	// Wait until the pages are dropped, because read(2) uses cached pages without a request. The wait is limited: a
-	// read that has locked a page may be waiting for the server.
+	// read that has locked a page may be waiting for the server. No other node relies on this wait.
 	timeout := time.NewTimer(kernelTimeout)
 	defer timeout.Stop()
 	for waits := true; waits && c.dropping+len(c.deferredInvalidations) > 0; {
-		waits = c.sleep(c.changed.next(), timeout.C)
+		if waits = c.sleep(c.changed.next(), timeout.C); !waits {
+			c.config.Log.Warn("cached pages are still being dropped", "op", "cfs", "mount", c.config.Name)
+		}
 	}
 }
 

@@ -66,15 +66,20 @@ func (c *Client) inodesWithWB() []*inode {
 
 // writeBack makes the kernel write the dirty pages of wb, and closes the I/O barrier unless wb.barrierOpen is set.
 // Setting the timestamps does both, under the lock that write(2) takes (fuse_do_setattr in fs/fuse/dir.c). It releases
-// Client.mu.
+// Client.mu. If the kernel keeps failing, the next fsync(2) or close(2) of the file reports EIO.
 func (c *Client) writeBack(wb *writeBackInode) {
+	var err error
 	c.unlocked(func() {
 		for range 3 { // an earlier write error, already in asyncErrors, aborts an attempt
-			if unix.UtimesNano(c.wbMount.path(wb), make([]unix.Timespec, 2)) == nil {
+			if err = unix.UtimesNano(c.wbMount.path(wb), make([]unix.Timespec, 2)); err == nil {
 				return
 			}
 		}
 	})
+	if n := c.wbMount.inodes[wb.id]; err != nil && n != nil && n.wb == wb && !n.unreported && !c.stopped() {
+		c.config.Log.Warn("cannot write back buffered data", "op", "cfs", "mount", c.config.Name, "err", err)
+		n.fail(unix.EIO)
+	}
 }
 
 // writeBack waits until the client has received all buffered writes to a file, before the request uses the file.
