@@ -224,10 +224,13 @@ func (im *importer) mount(ctx context.Context, p catalog.Location) (err error) {
 	if p.Ceph {
 		return im.mountCeph(p)
 	}
+	own, err := im.network.OwnAddr(p.Tunnel)
+	if err != nil {
+		return err
+	}
 	// The kernel cannot read from NFS-Ganesha 4 with NFS 4.2.
 	for _, version := range []string{"4.2", "4.1"} {
-		options := fmt.Sprintf("%s,clientaddr=%s", mounts.NFSOptions(version, p.Hosts[0]),
-			im.network.OwnAddrs(p.Tunnel)[0])
+		options := fmt.Sprintf("%s,clientaddr=%s", mounts.NFSOptions(version, p.Hosts[0]), own)
 		if err = unix.Mount(p.Source(), mountDir, "nfs", 0, options); err != nil {
 			err = explainMountError(err)
 		} else if err = mounts.CheckUsable(mountDir); err == nil {

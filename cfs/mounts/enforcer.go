@@ -280,7 +280,11 @@ func (e *Enforcer) mount(ctx context.Context, m api.MountInfo) error {
 	}
 	options := m.Options
 	if strings.HasPrefix(m.Kind, "nfs") {
-		options = append(slices.Clone(options), "clientaddr="+e.Network.OwnAddrs(false)[0].String())
+		own, err := e.Network.OwnAddr(false)
+		if err != nil {
+			return err
+		}
+		options = append(slices.Clone(options), "clientaddr="+own.String())
 	}
 	flags, data := proc.MountFlags(options)
 	return e.Users.Do(ctx, func() error {

@@ -65,7 +65,10 @@ func (d *NFSDisks) serve(ctx context.Context, mounted []proc.Mount, root catalog
 	if !d.Memory {
 		return nil, nil
 	}
-	d.addr = d.Network.OwnAddrs(root.Tunnel)[0]
+	var err error
+	if d.addr, err = d.Network.OwnAddr(root.Tunnel); err != nil {
+		return nil, err
+	}
 	local := LocalDirs(lines)
 	now := slices.DeleteFunc(DiskDirs(mounted), func(dir string) bool { return slices.Contains(local, dir) })
 	if d.server == nil && len(now) == 0 {

@@ -84,6 +84,14 @@ func (nw *Network) OwnAddrs(inTunnel bool) []netip.Addr {
 	return nw.Addrs(nw.Cluster.Members().Load().Get(nw.Cluster.Self()), inTunnel)
 }
 
+// OwnAddr returns the preferred one of OwnAddrs.
+func (nw *Network) OwnAddr(inTunnel bool) (netip.Addr, error) {
+	if all := nw.OwnAddrs(inTunnel); len(all) > 0 {
+		return all[0], nil
+	}
+	return netip.Addr{}, errors.New("NFS needs this node's IP address, but the node advertises only host names")
+}
+
 // Addrs returns the addresses of a node, or its tunnel address if inTunnel is set.
 func (nw *Network) Addrs(n member.Node, inTunnel bool) []netip.Addr {
 	if inTunnel {
