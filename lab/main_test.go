@@ -153,7 +153,7 @@ func fakeInit() error {
 				state = api.Up
 				_ = c.Close()
 			}
-			st.Nodes = append(st.Nodes, api.NodeInfo{Node: n, State: state})
+			st.Nodes = append(st.Nodes, api.NodeInfo{Node: n, State: state, Role: api.RoleVoter})
 		}
 		return c.Reply(st)
 	})

@@ -25,6 +25,8 @@ const (
 	startsPerCPU = 2
 	startPoll    = 50 * time.Millisecond
 	startTime    = 10 * time.Second // after which a node makes room for the next in any case
+
+	votingDisk = 128 << 20 // a node with a smaller disk may lack the space to become a voter
 )
 
 // awaitDaemon waits until the daemon of a node that was started takes part in the
@@ -163,8 +165,24 @@ func (s *supervisor) upCheck() (time.Duration, func(context.Context) (string, er
 				missing = append(missing, fmt.Sprintf("iod on node %d does not answer yet", m.n))
 			}
 		}
+		// A new cluster survives the loss of a node only once it has three voters.
+		if len(missing) == 0 && len(on) >= 3 && s.opts.Disk >= votingDisk && !s.hadVoters.Load() {
+			if countVoters(&status) < 3 {
+				return "the cluster does not have three voters yet", nil
+			}
+			s.hadVoters.Store(true)
+		}
 		return strings.Join(missing, ", "), nil
 	}
+}
+
+func countVoters(status *api.ClusterStatus) (n int) {
+	for _, node := range status.Nodes {
+		if node.Role == api.RoleVoter {
+			n++
+		}
+	}
+	return n
 }
 
 // lastWords is the end of a console, on one line.

@@ -12,6 +12,7 @@ import (
 	"runtime"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -74,6 +75,8 @@ type supervisor struct {
 
 	booted  chan struct{} // closed when the first start of all nodes is over
 	bootErr error         // why it failed; set before booted is closed
+
+	hadVoters atomic.Bool // the cluster has had three voters
 
 	mu       sync.Mutex
 	machines []*machine // by number
