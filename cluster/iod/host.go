@@ -57,6 +57,7 @@ type Host struct {
 	mu      sync.Mutex
 	plan    plan
 	fenced  time.Time     // since when; zero: it serves
+	joining bool          // the other members are not known yet
 	changed chan struct{} // closed by the next plan
 	lives   map[id.Node]*life
 }
@@ -83,6 +84,7 @@ func (h *Host) follow(p plan) {
 	} else {
 		h.fenced = time.Time{}
 	}
+	h.joining = !p.Serving.OK && (h.joining || anew)
 	h.revocations.Store(&p.Revoked)
 	if anew {
 		h.Transport.SetView(h.plan.Epoch, nil)
@@ -224,11 +226,28 @@ func (h *Host) runs(ctx context.Context, n id.Node) bool {
 	return runs
 }
 
-// All calls ask for each of the other nodes at once, and returns the answers by node. A node that dies meanwhile, or
-// has no role, has none and is no error; nor has any when this one has been without the cluster for fencedTime.
+// awaitMembers waits until the other members are known, or this node has been without the cluster for fencedTime.
+func (h *Host) awaitMembers() error {
+	for {
+		h.mu.Lock()
+		joining, changed, left := h.joining, h.changed, fencedTime-time.Since(h.fenced)
+		h.mu.Unlock()
+		if !joining {
+			return nil
+		}
+		select {
+		case <-changed:
+		case <-time.After(left):
+			return errno.New(errno.Fenced, "", h.Self, "the node has not joined the cluster; see `ssi status`")
+		}
+	}
+}
+
+// All calls ask for all other nodes in parallel, and returns the answers by node. A node that dies meanwhile, or runs
+// no iod, is omitted. Any other missing answer is an error, even if this node is the one that is cut off.
 func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
-	if h.CutOff() {
-		return nil, nil
+	if err := h.awaitMembers(); err != nil {
+		return nil, err
 	}
 	others := h.Others()
 	values, errs := make([]T, len(others)), make([]error, len(others))
@@ -245,7 +264,7 @@ func All[T any](h *Host, ask func(id.Node) (T, error)) (map[id.Node]T, error) {
 	for i, n := range others {
 		if errs[i] == nil {
 			answers[n] = values[i]
-		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) || h.CutOff() {
+		} else if errors.Is(errs[i], ErrGone) || errors.Is(errs[i], ErrAbsent) {
 			errs[i] = nil
 		}
 	}

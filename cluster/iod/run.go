@@ -174,7 +174,7 @@ func newHost(log *slog.Logger, stateDir string) (*Host, error) {
 	if err != nil {
 		return nil, err
 	}
-	h := &Host{Self: ident.Node, Log: log, API: api.NewServer(log), changed: make(chan struct{}),
+	h := &Host{Self: ident.Node, Log: log, API: api.NewServer(log), changed: make(chan struct{}), joining: true,
 		lives: map[id.Node]*life{ident.Node: newLife(0)}, certificate: m.TLS().Certificate[0]}
 	h.lives[h.Self].runs = true
 	h.runsOn = func(ctx context.Context, n id.Node) (bool, error) {
