@@ -30,7 +30,7 @@ const (
 	maxGone = 8192
 	// maxProcesses is how many processes of a node are published.
 	maxProcesses = 1 << 16
-	// freshFor is how long a scan answers everybody; a scan also takes a fifth of a processor at most.
+	// Full scans begin at least freshFor apart, and scanShare times their duration apart, up to keepUp.
 	freshFor  = 5 * time.Millisecond
 	scanShare = 4
 	// young is how long also a quick scan looks at a process: most execute a program soon.
@@ -72,7 +72,7 @@ type pace struct {
 
 // due reports whether it is time for another scan for who asked at a time.
 func (p pace) due(asked time.Time) bool {
-	return p.began.Before(asked) && asked.Sub(p.began) >= max(freshFor, scanShare*p.took)
+	return p.began.Before(asked) && asked.Sub(p.began) >= max(freshFor, min(scanShare*p.took, keepUp))
 }
 
 // published is a process as others know it.
@@ -141,12 +141,9 @@ func (p *Publisher) Poll(ctx context.Context, req *PollRequest) (*PollReply, err
 		return nil, errno.New(errno.Timeout, "list processes", p.self, "%w", ctx.Err())
 	}
 	quick := req.GetQuick() && asked.Sub(p.whole.began) < keepUp
-	last := p.whole
-	if quick {
-		last = p.any
-	}
-	if last.due(asked) || p.scans == 0 {
-		if err := p.scan(quick); err != nil {
+	// Only full scans are rate-limited. Every reply must have the processes that started before the request.
+	if full := !quick && p.whole.due(asked); full || p.any.began.Before(asked) {
+		if err := p.scan(!full); err != nil {
 			return nil, err
 		}
 	}

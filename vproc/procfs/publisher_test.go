@@ -154,6 +154,22 @@ func TestPublisherQuick(t *testing.T) {
 	}
 }
 
+// A poll sees every process that started before it, however long the previous scan took.
+func TestPublisherAfterSlowScan(t *testing.T) {
+	proc := newFakeProc(t)
+	p, err := NewPublisher(proc.dir, 2, nil, nil)
+	testkit.Must(t, err)
+	defer p.Close()
+	for i, quick := range []bool{false, true, false} {
+		proc.process(two+i, "new", "")
+		rep, err := p.Poll(t.Context(), &PollRequest{Quick: quick})
+		if got := toldPIDs(rep); err != nil || len(got) != i+1 {
+			t.Errorf("poll %d: got %v, %v", i, got, err)
+		}
+		p.any.took, p.whole.took = time.Minute, time.Minute
+	}
+}
+
 // One question may be for many processes.
 func TestFetcherAlso(t *testing.T) {
 	proc := newFakeProc(t)
