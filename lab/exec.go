@@ -75,6 +75,10 @@ func (l *Lab) Console(ctx context.Context, n id.Node, args ...string) (out []byt
 	// What the command left running may hold the pipe.
 	_ = r.SetReadDeadline(time.Now().Add(drainTime))
 	wg.Wait()
+	// The deadline may have passed before the reader ran at all.
+	if left, _ := unix.IoctlGetInt(int(r.Fd()), unix.TIOCINQ); left > 0 && r.SetReadDeadline(time.Time{}) == nil {
+		_, _ = io.CopyN(&buf, r, int64(left))
+	}
 	_ = r.Close()
 	return buf.Bytes(), code, err
 }
