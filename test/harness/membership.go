@@ -113,10 +113,10 @@ func (c *Cluster) WaitOff(n id.Node) {
 	})
 }
 
-// WaitLog waits until one console line of node n contains all the strings.
+// WaitLog waits until one console line of node n contains all the strings. The node daemon need not be running.
 func (c *Cluster) WaitLog(n id.Node, says ...string) {
 	c.T.Helper()
-	c.WaitStatus(n, "log: "+strings.Join(says, ", "), func(*api.ClusterStatus) bool {
+	testkit.Eventually(c.T, fmt.Sprintf("node %d logs %q", n, says), func() bool {
 		var b strings.Builder
 		if err := c.Logs(context.Background(), n, false, &b); err != nil {
 			return false
