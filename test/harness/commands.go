@@ -171,7 +171,8 @@ func (c *Cluster) WaitMatch(n id.Node, script, want string) {
 // StartJob starts a script in the background on node n. Its output and then its exit status go to /run/NAME.
 func (c *Cluster) StartJob(n id.Node, name, script string) {
 	c.T.Helper()
-	got := c.RunLogin(n, "", "setsid", "-f", "sh", "-c",
+	// The file is emptied before the fork, so that the caller never finds it missing or reads an earlier job's output.
+	got := c.RunLogin(n, "", "sh", "-c", `: >/run/$0; exec "$@"`, name, "setsid", "-f", "sh", "-c",
 		`exec </dev/null >/run/$0 2>&1; sh -ec "$1"; echo status $?`, name, script)
 	if got.Status != 0 {
 		c.T.Fatalf("node %d: %s: %+v", n, script, got)
