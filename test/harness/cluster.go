@@ -42,7 +42,12 @@ func Start(t *testing.T, n int, change ...func(*lab.Options)) *Cluster {
 			t.Errorf("close the lab: %v", err)
 		}
 	})
-	c.WaitSettled(n)
+	// The other voters apply each membership change after the leader, which the test may crash at once.
+	for _, node := range c.waitSettledOn(1, n).Nodes {
+		if node.Votes() {
+			c.waitSettledOn(node.Node, n)
+		}
+	}
 	return c
 }
 

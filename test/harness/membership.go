@@ -56,11 +56,17 @@ func (c *Cluster) WaitStatus(n id.Node, what string, ok func(*api.ClusterStatus)
 // WaitSettled waits until n nodes are UP and enough of them are voters.
 func (c *Cluster) WaitSettled(n int) {
 	c.T.Helper()
+	c.waitSettledOn(1, n)
+}
+
+// waitSettledOn is like WaitSettled, but asks the given node and returns its status.
+func (c *Cluster) waitSettledOn(on id.Node, n int) *api.ClusterStatus {
+	c.T.Helper()
 	voters := map[int]int{1: 1, 2: 2}[n]
 	if voters == 0 {
 		voters = 3
 	}
-	c.WaitStatus(1, fmt.Sprintf("%d nodes UP and %d voters", n, voters), func(s *api.ClusterStatus) bool {
+	return c.WaitStatus(on, fmt.Sprintf("%d nodes UP and %d voters", n, voters), func(s *api.ClusterStatus) bool {
 		up, vote := 0, 0
 		for _, node := range s.Nodes {
 			if node.State == api.Up {
