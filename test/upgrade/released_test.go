@@ -181,6 +181,8 @@ func upgradeFrom(t *testing.T, commit string) {
 		c.WaitState(n%3+1, n, api.Down)
 		c.Must(n%3+1, "clreg", "put", fmt.Sprintf("/upgrade/%d", i+1), "written while one was away")
 		testkit.Must(c.T, c.StartNode(c.Context(), n))
+		c.WaitState(n%3+1, n, api.Up) // the restarted node's stored state already says UP
+		c.WaitServing(harness.FirstNodes(3))
 		c.WaitSettled(3)
 		for from := id.Node(1); from <= 3; from++ {
 			worksWith(c, from, from%3+1)
