@@ -51,6 +51,7 @@ func TestServicesOfAnotherInit(t *testing.T) {
 	says(2, "ssi cluster join --addr 10.85.0.2:1986 </root/token", "node 2")
 	says(1, "ssi service ls --json | tr -d ' \n'", `"nodes":\[1,2\]`)
 	says(1, "ssi onnode 2 setsid -f sh -c 'exec sleep 98764 <&- >&- 2>&-' && echo started", "started")
+	says(2, "pgrep -cxf sleep.98764", "^1\n$")
 	says(1, "echo '@reboot root pgrep -cxf sleep.98764 >/tmp/far' >/etc/cron.d/far; rm /run/crond.reboot; systemctl restart cron", "^$")
 	says(1, "cat /tmp/far", "^1\n$")
 	says(1, "ssi upgrade --force /srv/B", `\(1\) runs `+harness.Version+"B")

@@ -112,7 +112,8 @@ func TestServicePorts(t *testing.T) {
 	c.Must(1, "sh", "-c", `printf '[cvip]\naddress = ["`+labVIP+`"]\ndirectors = ["1"]\n' >>/etc/ssi/ssi.toml; pkill -9 -xf 'ssi node'`)
 	const registered = `ssi port | awk 'NF == 5 && /^[0-9]/ {print $1, $2, $5}' | sort | xargs`
 	c.WaitMatch(1, registered, "^7000/tcp 1 web 7053/tcp 2 dns 7053/udp 2 dns\n$")
-	c.Expect(nil, "ssi service move web 2", "")
+	c.ExpectStatus(nil, "ssi service move web 2", 0, `^web runs on node 2.\n$`,
+		`^((Still running|Waiting for|Starting on) .*\n)*$`)
 	served(c, "7000", "2")
 	c.WaitMatch(2, "bash -c 'exec 3<>/dev/tcp/"+labVIP+"/7000; printf ? >&3; timeout 5 head -c1 <&3'", "^w$")
 	c.Expect(nil, "ssi port add 7000 --weight 0; systemctl stop dns.socket", "^$")

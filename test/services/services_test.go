@@ -29,7 +29,10 @@ func TestServices(t *testing.T) {
 	c.Expect(nil, `sh -lc 'journalctl -eu ssh' | awk '/listening/ {print $4}' | sort -u | xargs`, `^node1 node2 node3\n$`)
 	c.WaitMatch(2, `sh -lc 'systemctl status cron'`, `(?s)Active: active .* node1 systemd\[1\]: Started cron`)
 	c.ExpectStatus(nil, `onnode 2 systemctl stop cron; onall --no-prefix systemctl is-active cron`, 3, `^(inactive\n){3}$`, "")
-	c.Expect(nil, `onnode 3 systemctl start cron; onall --no-prefix systemctl is-active cron; ssi services pgrep -cx cron`, `^(active\n){3}1\n$`)
+	c.Expect(nil, `onnode 3 systemctl start cron; onall --no-prefix systemctl is-active cron`, `^(active\n){3}$`)
+	// systemd reports a simple service as active before its exec. cron writes its PID file later still.
+	c.WaitOutput(1, `ssi services pgrep -F /run/crond.pid -lx cron`, "cron")
+	c.Expect(nil, `ssi services pgrep -cx cron`, `^1\n$`)
 
 	// What a package brings on one node starts at once on the node where it belongs, as it is now, and with its logs.
 	for _, version := range []string{"one", "two"} {
@@ -59,8 +62,9 @@ systemctl daemon-reload && systemctl restart old' && grep -H . /cluster/node?/va
 
 	// One that is new starts where it belongs, also if another node has read its unit first.
 	c.ExpectStatus(nil, `onnode 2 ssi service run --name new sleep 98758`, 0, `^new runs on node 1.\n$`, "")
-	c.ExpectStatus(nil, `onnode 2 ssi service run --name new sleep 98759 && pgrep -axf '.*/sleep 9875[89]' && ssi service rm new`, 0,
-		`^new runs on node 1.\n\d+ \S*sleep 98759\nnew is removed`, "")
+	c.ExpectStatus(nil, `onnode 2 ssi service run --name new sleep 98759`, 0, `^new runs on node 1.\n$`, "")
+	c.WaitMatch(1, `pgrep -xf '.*/sleep 9875[89]'`, `^\d+\n`) // the exec
+	c.ExpectStatus(nil, `pgrep -axf '.*/sleep 9875[89]' && ssi service rm new`, 0, `^\d+ \S*sleep 98759\nnew is removed`, "")
 
 	// A node that is drained hands over first. What somebody has started goes on when it is moved, though it is not enabled.
 	c.Expect(nil, `clusternode_setstate 3 SHUTDOWN`, "")
