@@ -222,7 +222,10 @@ func TestHelp(t *testing.T) {
 func TestWatches(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 2)
-	c.Must(2, "sh", "-c", "clreg watch /w >/run/keys & cluster events >/run/events & cluster events --json >/run/events.json & true")
+	// `cluster events` prints nothing when it has subscribed, so it is told where to begin.
+	c.Must(2, "sh", "-c", `touch /run/events /run/events.json; clreg watch /w >/run/keys &
+cluster events --after $0 >/run/events & cluster events --after $0 --json >/run/events.json & true`,
+		fmt.Sprint(len(c.History(2))))
 	testkit.Eventually(c.T, "the watches run", func() bool {
 		out, _ := c.Try(2, "sh", "-c", "ls -l /proc/[0-9]*/fd 2>/dev/null | grep -c 'socket:' ; wc -l </run/keys")
 		return strings.HasSuffix(strings.TrimSpace(out), "\n1")
@@ -234,7 +237,7 @@ func TestWatches(t *testing.T) {
 		out := c.Must(2, "tail", "-n", "+2", "/run/keys")
 		return regexp.MustCompile(`^\d+ put /w/a value\n\d+ del /w/a\n$`).MatchString(out)
 	})
-	for _, state := range []string{"SHUTDOWN", "UP"} { // the first may come before the watch began
+	for _, state := range []string{"SHUTDOWN", "UP"} {
 		c.Must(1, "clusternode_setstate", "1", state)
 	}
 	testkit.Eventually(c.T, "the transitions", func() bool {

@@ -163,6 +163,7 @@ func support(c *harness.Cluster) {
 		c.Script(1, "ssi web token"), c.JoinToken(api.TokenParams{})}
 	c.StartJob(2, "job", "clreg put /app/db registry-secret; A=environment-secret sh -c 'echo runs; sleep 1000; :' argument-secret")
 	c.WaitOutput(2, "cat /run/job", "runs")
+	c.WaitProcesses(2, "sleep 1000", 1)
 	c.Expect(nil, "cd /run; ssi support b.tgz; stat -c %a b.tgz", "^b.tgz\n600\n$")
 	c.ExpectStatus(nil, "ssi support /run/b.tgz", 1, "^$", "exists: name a new file")
 	c.ExpectStatus(nil, "ssi support /none/b.tgz", 1, "^$", "no such file")
