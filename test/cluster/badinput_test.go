@@ -92,7 +92,7 @@ func TestDamagedLog(t *testing.T) {
 // half a handshake. The cluster does not care, and its log does not fill.
 func TestGarbage(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 2)
+	c := harness.Start(t, 2, harness.WithProfile("lan"))
 	c.Must(2, "bash", "-c", `for i in $(seq 60); do
 		exec 3<>/dev/tcp/10.85.0.1/1985; head -c 300 /dev/urandom >&3; exec 3>&-
 		exec 3<>/dev/tcp/10.85.0.1/1985; printf 'GET / HTTP/1.0\r\n\r\n' >&3; exec 3>&-

@@ -40,7 +40,7 @@ func check(c *harness.Cluster, user []string, want typed) {
 // commandLab is three nodes, the second of class web.
 func commandLab(t *testing.T) *harness.Cluster {
 	t.Helper()
-	c := harness.Start(t, 3)
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	c.Must(2, "sh", "-c", `echo 'classes = ["web"]' >/etc/ssi/ssi.toml`)
 	testkit.Must(c.T, c.Crash(c.Context(), 2))
 	testkit.Must(c.T, c.StartNode(c.Context(), 2))
@@ -221,7 +221,7 @@ func TestHelp(t *testing.T) {
 // TestWatches: what follows the cluster tells what happens, line by line.
 func TestWatches(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 2)
+	c := harness.Start(t, 2, harness.WithProfile("lan"))
 	// `cluster events` prints nothing when it has subscribed, so it is told where to begin.
 	c.Must(2, "sh", "-c", `touch /run/events /run/events.json; clreg watch /w >/run/keys &
 cluster events --after $0 >/run/events & cluster events --after $0 --json >/run/events.json & true`,
@@ -249,7 +249,7 @@ cluster events --after $0 >/run/events & cluster events --after $0 --json >/run/
 // TestUserRunsElsewhere: a command on another node has what its user has here.
 func TestUserRunsElsewhere(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 2)
+	c := harness.Start(t, 2, harness.WithProfile("lan"))
 	script := `id -u; id -g; id -G; umask; ulimit -Sn; ulimit -c; nice; pwd; printf '%s\n' "$WORDS"; test -t 0; echo $?`
 	setting := `umask 027; ulimit -Sn 77; ulimit -c 0; cd /usr/share; export WORDS='two words
 and a line'; `

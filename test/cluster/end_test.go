@@ -12,7 +12,7 @@ import (
 // the cluster at its end, and its own status is that of the command there.
 func TestOrderlyEnd(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 2)
+	c := harness.Start(t, 2, harness.WithProfile("lan"))
 	c.ExpectStatus(nil, `onnode 2 sh -c 'trap "ps -o comm= -p $PPID; kill -0 $PPID && echo signalled; exit 7" TERM
 	echo >/var/lib/ssi/ready; while :; do sleep 0.05; done' & it=$!
 until onnode 2 test -e /var/lib/ssi/ready; do :; done

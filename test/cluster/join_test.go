@@ -15,7 +15,7 @@ import (
 // the log of the node that was asked.
 func TestTokens(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 2)
+	c := harness.Start(t, 2, harness.WithProfile("lan"))
 	if out, status := c.TryJoin(2, "ssi1-nonsense"); status == 0 || !strings.Contains(out, "token") {
 		t.Errorf("a made-up token: status %d, %q", status, out)
 	}

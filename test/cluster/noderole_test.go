@@ -99,7 +99,7 @@ func TestKillNodeRole(t *testing.T) {
 // go on, since they are children of PID 1.
 func TestKillSpawnRole(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 2)
+	c := harness.Start(t, 2, harness.WithProfile("lan"))
 	c.Must(2, "mkfifo", "/run/go")
 	done := make(chan string, 1)
 	go func() {
