@@ -53,8 +53,9 @@ func TestCFSServerMoves(t *testing.T) {
 	c := harness.StartCFS(t, 3)
 	c.AttachDisk(device, 2, 3)
 	// A process that has moved has a mount namespace for its /dev, which must follow all of it.
+	// It polls the mount table for the unmount, because a lookup in /srv/d makes the mount busy.
 	c.StartJob(1, "guest", `migrate 2 $$ >/dev/null; cat /proc/self/context; until [ -e /srv/d/last1 ]; do sleep 0.1; done
-findmnt -no FSTYPE /srv/d; while [ -e /srv/d/last1 ]; do sleep 0.1; done`)
+findmnt -no FSTYPE /srv/d; while grep -q ' /srv/d ' /proc/self/mountinfo; do sleep 0.1; done; test ! -e /srv/d/last1`)
 	c.WaitOutput(1, "cat /run/guest", "1")
 	c.MountShared("nosuid,noatime,commit=7")
 	options := bare(c, 2)
@@ -80,6 +81,7 @@ findmnt -no FSTYPE /srv/d; while [ -e /srv/d/last1 ]; do sleep 0.1; done`)
 	c.Expect(nil, "ssi cfs status", `(?ms)^/srv/d +node 1 .*^/srv/d +node 2 .*^/srv/d +node 3 `)
 	c.FinishTally(1, 2, 3)
 	c.Expect(nil, "onall ssi cfs status --json | grep evictions | sort -u", `^(.*"evictions": 0,\n)+$`)
+	c.WaitOutput(1, "cat /run/guest", api.KindCFS)
 	c.Script(1, "umount /srv/d")
 	unmounted(c, image, 1, 2, 3)
 	if got := c.WaitJob(1, "guest"); got != "1\n"+api.KindCFS {
