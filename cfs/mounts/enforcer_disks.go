@@ -150,12 +150,17 @@ func (l *diskPass) reconcileRemote(ctx context.Context) {
 			continue
 		}
 		l.change(m.Dir, func() error {
-			return l.Users.Do(ctx, func() error {
+			err := l.Users.Do(ctx, func() error {
 				if err := os.MkdirAll(m.Dir, 0o755); err != nil {
 					return err
 				}
 				return l.Mounter.Mount(ctx, m, m.Dir, info.Options, 0)
 			})
+			if err != nil || !m.Due {
+				return err
+			}
+			// Do not leave this to the next pass, which would undo an unmount that comes before it.
+			return l.Daemon.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false })
 		})
 	}
 }
