@@ -171,3 +171,22 @@ try:
 except ChildProcessError:
     print("no child")'`, "^0 0\nno child\n$")
 }
+
+// TestChildExitsDuringMigration: a parent gets the status of a remote child that exits while the parent is frozen and
+// leaving its home node. The stopped target holds the migration after the dump.
+func TestChildExitsDuringMigration(t *testing.T) {
+	t.Parallel()
+	c := harness.StartOneRoot(t, 3)
+	c.StartJob(1, "parent", harness.DialogPrelude+`run python3 -uc 'import os, sys
+for line in sys.stdin: print(eval(line))'; ask 0 >/dev/null; migrate 2 $P >/dev/null
+ask 'os.spawnlp(os.P_NOWAIT, "sleep", "sleep", "600")' >/srv/child; migrate 1 $P >/dev/null; echo $P >/srv/parent
+mkfifo /run/go; echo ready; cat /run/go; migrate 3 $P >/dev/null; ask 'os.wait()[1]'; end`)
+	c.WaitOutput(1, "cat /run/parent", "ready")
+	c.Must(3, "pkill", "-STOP", "-xf", "ssi rexecd")
+	c.Must(1, "sh", "-c", ": >/run/go")
+	c.WaitConsoleOutput(1, "grep State /proc/$(cat /srv/parent)/status", "tracing stop")
+	c.Must(2, "sh", "-c", "kill $(cat /srv/child)")
+	c.WaitConsoleOutput(1, "grep State /proc/$(cat /srv/child)/status", "zombie")
+	c.Must(3, "pkill", "-CONT", "-xf", "ssi rexecd")
+	c.ExpectEqual("the parent", c.WaitJob(1, "parent"), "ready\n15\nstatus 0")
+}

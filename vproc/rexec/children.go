@@ -58,8 +58,12 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 	h.record(func(p *protocol.Progress) { p.Busy++ })
 	defer h.record(func(p *protocol.Progress) { p.Busy-- })
 	for _, pid := range gone {
-		if r, _ := proc.RelativesOf(pid); r.Parent != h.PID && h.host.isHome(pid) {
+		// A mirror may have exited since the dump. Mirrors that a restart of rexecd has killed are not reported.
+		local := h.host.isHome(pid)
+		if r, _ := proc.RelativesOf(pid); r.Parent != h.PID && (local || h.departed) {
 			childEvent{childStatus: childStatus{PID: pid}}.send(h.write)
+		} else if ws, exited := proc.Zombie(pid); exited && !local && h.departed {
+			childEvent{childStatus: childStatus{pid, ws}}.send(h.write)
 		}
 	}
 	if !h.host.procs.reap(h.p, func(ev childEvent) { ev.send(h.write) }) {
@@ -69,6 +73,9 @@ func (h *hostedCaller) reportChildren(gone []int32) {
 
 // notifyParent forwards an event from an intermediate surrogate to the parent, whose home is this node.
 func (ch *callerHost) notifyParent(parent int32, ev childEvent) {
+	// The parent may be leaving this node. Then either reportChildren finds the exited mirror, or the lookup below
+	// finds the new caller. It may also be returning, and get its mirrors while this call waits for the lock.
+	ch.mirrors.apply(parent, ev)
 	if h := ch.lookup(parent); h != nil && h.surrogate() != nil {
 		h.wmu.Lock() // as in reportChildren
 		if !h.migration.home {

@@ -45,6 +45,8 @@ func (c *caller) recordFrame(k protocol.Kind) {
 
 // journal is the state of a hosted caller that survives a restart of rexecd.
 type journal struct {
+	departed bool // this rexecd, not an earlier one, migrated the process from here
+
 	protocol.CallerInfo
 	memfd *os.File // the Progress, then the CallerInfo as JSON
 	pidfd *os.File

@@ -38,6 +38,7 @@ func (h migrationHost) ExecSurrogate(p *inject.Process, c protocol.CallerInfo,
 		return nil, err
 	}
 	_ = p.Detach() // fails only if the process was killed
+	j.departed = true
 	return func(pending [][]byte) { h.callers.start(j, pending, nil, nil) }, nil
 }
 
