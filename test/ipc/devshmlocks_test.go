@@ -8,7 +8,7 @@ import (
 )
 
 // lockShm is a command that opens /dev/shm/lock as f and evaluates each line of its input.
-const lockShm = `/usr/bin/python3 -Suc 'import errno, os, sys
+const lockShm = pythonByLine + `import errno, os
 from fcntl import *
 f = os.open("/dev/shm/lock", os.O_RDWR | os.O_CREAT); NOW = LOCK_EX | LOCK_NB
 for line in sys.stdin:

@@ -30,9 +30,13 @@ func asOnLinux(c *harness.Cluster, script string) {
 	}
 }
 
+// pythonByLine starts a Python command that writes each line of its output with one write(2). The script and a closing
+// quote follow. With -u, print would write each argument and the newline separately.
+const pythonByLine = "/usr/bin/python3 -BSc 'import sys; sys.stdout.reconfigure(line_buffering=True); "
+
 // withSysV is a command that runs Python with the functions of sysv.py.
 func withSysV(script string) string {
-	return fmt.Sprintf("/usr/bin/python3 -BSuc 'import sys; sys.path[:0] = [\"/srv\"]; from sysv import *\n%s'", script)
+	return pythonByLine + "sys.path[:0] = [\"/srv\"]; from sysv import *\n" + script + "'"
 }
 
 // TestSysV: keys, semaphores and message queues are the same on all nodes, whatever dies.

@@ -51,7 +51,7 @@ stat -c %F still; kill -9 $!; wait $! 2>/dev/null; echo $?'; localview kill -CON
 }
 
 func unixNodeDies(c *harness.Cluster) {
-	const python = `/usr/bin/python3 -Suc 'import os, select; from socket import *; os.chdir("/srv"); s = socket(AF_UNIX)
+	const python = pythonByLine + `import os, select; from socket import *; os.chdir("/srv"); s = socket(AF_UNIX)
 `
 	c.Script(1, "mkfifo /srv/from /srv/to")
 	c.StartJob(3, "victim", python+`s.bind("dies"); s.listen(); print("listens"); peer = s.accept()
