@@ -30,21 +30,39 @@ func (c *Cluster) save(ctx context.Context, out *core.Output) error {
 // replacedTime is how long a daemon whose machine was made another node waits to be ended.
 const replacedTime = 10 * time.Second
 
-// createDisk makes the log of a node that is to become a voter. On a machine that is another
-// node by now, or about to be, that one would find it: then it waits for the end, which comes
-// when Replaced is seen.
-func (c *Cluster) createDisk(ctx context.Context, r *core.NewRaft) error {
+// errReplaced reports that the state directory no longer belongs to the running node.
+var errReplaced = errors.New("this node's files are missing")
+
+// checkFiles returns errReplaced if a command has moved this node's files away.
+func (c *Cluster) checkFiles() error {
 	if now, err := ReadIdentity(c.cfg.Dir); err != nil || now.ID != c.ident.ID || now.Node != c.ident.Node {
-		if pause(ctx, replacedTime); ctx.Err() != nil {
-			return context.Cause(ctx)
-		}
-		return fmt.Errorf("%w: this node's files are missing from %s", ErrRestart, c.cfg.Dir)
+		return errReplaced
 	}
+	return nil
+}
+
+// createDisk creates the log of a node that is to become a voter. If the machine has become another node, which must
+// not find this log, createDisk waits for the daemon to be stopped instead (see Replaced).
+func (c *Cluster) createDisk(ctx context.Context, r *core.NewRaft) error {
 	dir, ident := filepath.Join(c.cfg.Dir, dirRaft), c.diskIdentity(r.RaftID, r.Recovery)
-	return c.patiently(ctx, "create the cluster's log", func() (err error) {
-		c.disk, err = raftlog.Create(dir, ident, r.Snapshot, c.log)
+	err := c.patiently(ctx, "create the cluster's log", func() error {
+		unlock, err := lockState(c.cfg.Dir)
+		if err != nil {
+			return errors.Join(err, c.checkFiles())
+		}
+		defer unlock()
+		if err = c.checkFiles(); err == nil {
+			c.disk, err = raftlog.Create(dir, ident, r.Snapshot, c.log)
+		}
 		return err
 	})
+	if !errors.Is(err, errReplaced) {
+		return err
+	}
+	if pause(ctx, replacedTime); ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return fmt.Errorf("%w: %w from %s", ErrRestart, errReplaced, c.cfg.Dir)
 }
 
 // patiently does what needs the disk. While that is full it waits for room:

@@ -227,6 +227,11 @@ func putAllAside(dir string) error {
 	if _, err := os.Stat(filepath.Join(dir, fileCluster)); errors.Is(err, fs.ErrNotExist) {
 		return nil // it is no node's
 	}
+	unlock, err := lockState(dir)
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	entries, err := os.ReadDir(dir)
 	if err != nil {
 		return err
@@ -247,6 +252,18 @@ func putAllAside(dir string) error {
 		return err
 	}
 	return errors.Join(whole.SyncDir(to), whole.SyncDir(dir))
+}
+
+// lockState keeps a running daemon from creating its log while a command replaces the files in dir.
+func lockState(dir string) (unlock func(), err error) {
+	f, err := os.Open(dir)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil {
+		return nil, errors.Join(&fs.PathError{Op: "lock", Path: dir, Err: err}, f.Close())
+	}
+	return func() { _ = f.Close() }, nil
 }
 
 // aside is a name beside path that is not in use.
