@@ -173,14 +173,13 @@ except ChildProcessError:
 }
 
 // TestChildExitsDuringMigration: a parent gets the status of a remote child that exits while the parent is frozen and
-// leaving its home node. The stopped target holds the migration after the dump.
+// leaving its home node. The stopped target holds the migration after the dump; sh is too small for pre-copy.
 func TestChildExitsDuringMigration(t *testing.T) {
 	t.Parallel()
 	c := harness.StartOneRoot(t, 3)
-	c.StartJob(1, "parent", harness.DialogPrelude+`run python3 -uc 'import os, sys
-for line in sys.stdin: print(eval(line))'; ask 0 >/dev/null; migrate 2 $P >/dev/null
-ask 'os.spawnlp(os.P_NOWAIT, "sleep", "sleep", "600")' >/srv/child; migrate 1 $P >/dev/null; echo $P >/srv/parent
-mkfifo /run/go; echo ready; cat /run/go; migrate 3 $P >/dev/null; ask 'os.wait()[1]'; end`)
+	c.StartJob(1, "parent", harness.DialogPrelude+`run sh; ask echo >/dev/null; migrate 2 $P >/dev/null
+ask 'sh -c "echo \$\$; exec sleep 600" &' >/srv/child; migrate 1 $P >/dev/null; echo $P >/srv/parent
+mkfifo /run/go; echo ready; cat /run/go; migrate 3 $P >/dev/null; ask 'wait $! 2>&-; echo $?'; end`)
 	c.WaitOutput(1, "cat /run/parent", "ready")
 	c.Must(3, "pkill", "-STOP", "-xf", "ssi rexecd")
 	c.Must(1, "sh", "-c", ": >/run/go")
@@ -188,5 +187,5 @@ mkfifo /run/go; echo ready; cat /run/go; migrate 3 $P >/dev/null; ask 'os.wait()
 	c.Must(2, "sh", "-c", "kill $(cat /srv/child)")
 	c.WaitConsoleOutput(1, "grep State /proc/$(cat /srv/child)/status", "zombie")
 	c.Must(3, "pkill", "-CONT", "-xf", "ssi rexecd")
-	c.ExpectEqual("the parent", c.WaitJob(1, "parent"), "ready\n15\nstatus 0")
+	c.ExpectEqual("the parent", c.WaitJob(1, "parent"), "ready\n143\nstatus 0")
 }
