@@ -31,8 +31,8 @@ func asOnLinux(c *harness.Cluster, script string) {
 }
 
 // pythonByLine starts a Python command that writes each line of its output with one write(2). The script and a closing
-// quote follow. With -u, print would write each argument and the newline separately.
-const pythonByLine = "/usr/bin/python3 -BSc 'import sys; sys.stdout.reconfigure(line_buffering=True); "
+// quote follow. With -u or PYTHONUNBUFFERED, print would write each argument and the newline separately.
+const pythonByLine = "/usr/bin/python3 -BSc 'import sys; sys.stdout.reconfigure(line_buffering=True, write_through=False); "
 
 // withSysV is a command that runs Python with the functions of sysv.py.
 func withSysV(script string) string {
