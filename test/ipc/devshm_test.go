@@ -43,8 +43,8 @@ rm -r own dir all`, "^all\nall\ndir\nown\n$")
 	c.Subtest("a lock holder is cut off", shmLockHolderCutOff)
 	c.Subtest("a node dies", func(c *harness.Cluster) {
 		c.Script(3, "echo text >/dev/shm/lost")
-		c.StartJob(1, "reader", "exec 3</dev/shm/lost; touch /run/open; while test -e /dev/shm/lost; do sleep 0.05; done; ! cat <&3; echo new >/dev/shm/lost")
-		c.WaitMatch(1, "ls /run", "open")
+		c.StartJob(1, "reader", "exec 3</dev/shm/lost; touch /run/holds-lost; while test -e /dev/shm/lost; do sleep 0.05; done; ! cat <&3; echo new >/dev/shm/lost")
+		c.WaitMatch(1, "ls /run", "holds-lost")
 		testkit.Must(c.T, c.Crash(c.Context(), 3))
 		if said := c.WaitJob(1, "reader"); !strings.Contains(said, "cat: ") {
 			c.T.Errorf("a file of a dead node: %s", said)
