@@ -94,9 +94,9 @@ func sharedAsOnLinux(c *harness.Cluster) {
 func sharedCoherent(c *harness.Cluster) {
 	// No addition is lost and no node starves, whether its processes came before the others, are children, or have
 	// moved their mappings.
-	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 65536); run $S $i attach fork 1 say here add 0 1 await 0 5 race 8192 20
+	c.Expect(harness.Nobody(), harness.SharedPrelude+`i=$($S make 65536); run $S $i attach fork 1 say here add 0 1 await 0 5 racers 5 race 8192 20
 read x <&4; read x <&4
-a 2 attach move fork 1 add 0 1 await 0 5 race 8192 20; a 3 attach add 0 1 await 0 5 race 8192 20; all; end
+a 2 attach move fork 1 add 0 1 await 0 5 racers 5 race 8192 20; a 3 attach add 0 1 await 0 5 racers 5 race 8192 20; all; end
 on 3 attach get 8192 get 8200 | uniq | wc -l
 for n in 1 2 3; do a $n attach forks 64 20 straddle 50; done; all; on 2 attach get 64; ipcrm -m $i`, "^status 0\n1\n120\n$")
 	// The kernel waits for pages, too. Who only reads sees what is written, and cannot write.

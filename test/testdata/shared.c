@@ -32,7 +32,7 @@ static const char *object;
 static char **next;
 static char *memory;
 static size_t size;
-static int id, fd = -1;
+static int id, fd = -1, racers;
 static sigjmp_buf faulted;
 
 #define WORD(at) (*(volatile long *)(memory + (at)))
@@ -186,12 +186,15 @@ static void step(const char *what) {
 	} else if (IS("add")) { // OFFSET TIMES
 		for (at = number(), n = number(); n--;)
 			__sync_fetch_and_add(&WORD(at), 1);
+	} else if (IS("racers")) { // NUMBER: a race counts only once so many have entered it; a latecomer alone would never finish
+		racers = number();
 	} else if (IS("race")) { // OFFSET TIMES: adds until others have come between so often, and adds to the next word how much
 		long mine = 0, last = -1;
 		at = number(), n = number();
-		for (__sync_fetch_and_add(&WORD(at + 16), 1); WORD(at + 16) > 0; mine++) {
+		__sync_fetch_and_add(&WORD(at + 16), 1);
+		for (__sync_fetch_and_add(&WORD(at + 24), 1); WORD(at + 16) > 0; mine++) {
 			long was = __sync_fetch_and_add(&WORD(at), 1);
-			if (was != last + 1 && --n == 0)
+			if (was != last + 1 && WORD(at + 24) >= racers && --n == 0)
 				__sync_fetch_and_sub(&WORD(at + 16), 1);
 			last = was;
 		}
