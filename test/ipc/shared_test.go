@@ -266,6 +266,7 @@ func sharedNodeDies(c *harness.Cluster) {
 	c.ExpectEqual("of a segment of the living", survivor(), "2 SIGBUS 3 now: 1 attached, mode 600")
 	c.ExpectEqual("who waits for a futex of the dead", c.WaitJob(1, "sleeper"), "BUS")
 	c.WaitLog(2, "shared memory is lost with its home")
+	testkit.Eventually(c.T, "node 2 has dropped its pages", func() bool { return pages(c, 2, theirs).Lost > 0 })
 	c.ExpectEqual("of a segment of the dead", orphan(), "SIGBUS")
 	if m := pages(c, 1, ours); m.Lost != 1 {
 		c.T.Errorf("the home says %+v", m)
