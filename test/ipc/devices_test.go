@@ -82,11 +82,12 @@ for name in "$R/$T wc" "$R/ctty/$T w"; do
 	echo 'echo $(stty size) rows' >&5; shows '31 0 rows'
 	echo 'sh -c "echo runs; exec sleep 600"' >&5; shows runs; printf '\032' >&5; shows Stopped
 	[ $slain ] || { slay 1 iod; slay 2 iod; slain=1; }
-	echo 'kill -9 %1; wait; sh -c "echo again; exec sleep 600"' >&5; shows again; printf '\003' >&5
+	echo 'p=$(jobs -p); kill -9 %1; while kill -0 $p 2>/dev/null; do sleep 0.05; done' >&5
+	echo 'sh -c "echo again; exec sleep 600"' >&5; shows again; printf '\003' >&5
 	echo 'exit $?' >&5; wait $S; echo $?; soon unused; [ $(there stty -F /dev/$T -g) = $before ] && echo restored
 done
-setsid -w devices session $R/ctty/$T w sh -c 'echo sleeps; exec sleep 600' 5>&- 6<&- & shows sleeps; exec 5>&-
-wait $! 2>/dev/null; echo $?`, `130 restored 130 restored 129`},
+setsid -w devices session $R/ctty/$T w sh -c 'echo sleeps; exec sleep 600' 5>&- 6<&- & shows sleeps
+exec 5>&-; wait $! 2>/dev/null; echo $?`, `130 restored 130 restored 129`},
 	{"disk", `blockdev --getsize64 $R/vdb; head -c 1500000 /dev/urandom >$W/data
 dd if=$W/data of=$R/vdb bs=1M seek=1000 oflag=seek_bytes conv=notrunc status=none
 there dd if=/dev/vdb bs=1M skip=1000 count=1500000 iflag=skip_bytes,count_bytes status=none | cmp - $W/data
