@@ -15,7 +15,7 @@ import (
 // TestQueues: POSIX message queues do between three nodes what the kernel does on one.
 func TestQueues(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 3)
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	for _, nodes := range [][3]id.Node{{1, 1, 1}, {1, 2, 3}} {
 		t.Run(fmt.Sprint(nodes), func(t *testing.T) {
 			c := c.For(t)
@@ -295,7 +295,7 @@ func queueFaults(c *harness.Cluster) {
 
 // TestIPCQueuesOnce: while roles are killed and connections break, each message arrives once and in order.
 func TestIPCQueuesOnce(t *testing.T) {
-	c := harness.Start(t, 3)
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	home, sender, receiver := startPuppet(c, 1), startPuppet(c, 2), startPuppet(c, 3)
 	home.does(`q = mq_open("/once", O_RDWR | O_CREAT, most=8)`)
 	sender.does(`q, n = mq_open("/once"), 0`)

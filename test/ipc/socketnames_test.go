@@ -18,7 +18,7 @@ import (
 // TestSharedSockets: names that are each node's own in the kernel are reached from all nodes.
 func TestSharedSockets(t *testing.T) {
 	t.Parallel()
-	c := harness.Start(t, 3)
+	c := harness.Start(t, 3, harness.WithProfile("lan"))
 	t.Run("abstract", func(t *testing.T) { abstractSockets(c.For(t)) })
 	t.Run("paths", func(t *testing.T) { socketsInRun(c.For(t)) })
 	t.Run("rules", func(t *testing.T) { socketRules(c.For(t)) })
