@@ -23,7 +23,9 @@ func TestLinksOfNodes(t *testing.T) {
 		t.Errorf("cluster --json has no links:\n%s", out)
 	}
 	epoch := c.WaitStatus(1, "a status", func(*api.ClusterStatus) bool { return true }).Transition
-	c.Must(2, "sh", "-c", "ip link set "+link[1]+" down; sleep 0.3; ip link set "+link[1]+" up")
+	// The daemon does not report a change that is undone before it looks. It queues what it has seen in links.json.
+	c.Must(2, "sh", "-c", `ip link set $0 down
+until grep -qs '"state":"down"' /run/ssi/links.json; do sleep 0.01; done; ip link set $0 up`, link[1])
 	events := ""
 	defer func() { t.Log(events) }()
 	testkit.Eventually(c.T, "node 1 learns of the link", func() bool {
