@@ -24,7 +24,8 @@ END
 func TestBadMoves(t *testing.T) {
 	t.Parallel()
 	c := startPatient(t, 2)
-	const sleeps = `run $D/vfork; until grep -q 'State:.D' /proc/$P/status; do sleep 0.01; done; `
+	// The state can also be D while the program is loaded, before it has a child.
+	const sleeps = `run $D/vfork; until pgrep -P $P >/dev/null && grep -q 'State:.D' /proc/$P/status; do sleep 0.01; done; `
 	for _, bad := range []struct{ script, why string }{
 		{programs + "run $D/i386; ask >/dev/null; migrate 2 $P", "32-bit program"},
 		{`run sh -c 'sleep 0.1 & exec cat'; until Z=$(pgrep -r Z -P $P); do sleep 0.01; done; migrate 2 $Z`, "has exited"},

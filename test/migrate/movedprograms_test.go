@@ -8,11 +8,13 @@ import (
 )
 
 // roam has a script move $P round the nodes, at random moments, while the rest of a line runs, and until it has been
-// everywhere. That is to go on until /srv/enough is there.
+// everywhere. That is to go on until /srv/enough is there. After a refusal it waits for the current round of work to
+// end, so that one slow transaction counts as one refusal.
 const roam = harness.DialogPrelude + `roam() { rm -f /srv/enough; ("$@") 3>&- & W=$!; made=0
-until [ $made = 6 ]; do sleep 0.0$(shuf -n1 -i1-9); migrate $(((made + 1) % 3 + 1)) $P >/dev/null 2>>$D/refused && made=$((made + 1))
+until [ $made = 6 ]; do sleep 0.0$(shuf -n1 -i1-9); migrate $(((made + 1) % 3 + 1)) $P >/dev/null 2>>$D/refused && made=$((made + 1)) ||
+{ rm -f $D/round; while [ ! -e $D/round ] && kill -0 $W 2>/dev/null; do sleep 0.01; done; }
 [ $(wc -l <$D/refused) -lt 20 ] || { cat $D/refused; break; }; done; : >/srv/enough; wait $W; }
-work() { n=0; until [ -e /srv/enough ]; do "$@" || return; n=$((n + 1)); done; }
+work() { n=0; until [ -e /srv/enough ]; do "$@" || return; n=$((n + 1)); : >$D/round; done; }
 `
 
 // TestMovedPrograms: real programs are moved in full work.

@@ -157,7 +157,11 @@ func moveWith(c *harness.Cluster, f moveFault) {
 		if role == "origin" && node == f.from {
 			role = "rexecd"
 		}
-		c.Try(node, "sh", "-c", fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
+		priority := ""
+		if role == "rexecd" && f.point <= 2 { // the expected result requires the kill to precede the commit
+			priority = "chrt -r -p 1 $$; "
+		}
+		c.Try(node, "sh", "-c", priority+fmt.Sprintf("P=%s; role=$(pgrep -xf 'ssi %s'); : >/tmp/lurks; until %s; do sleep 0.005; done; kill -9 $role",
 			pids[0], role, faultPoints[f.point].when))
 		var err error
 		switch role {

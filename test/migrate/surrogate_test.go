@@ -40,13 +40,14 @@ back $(mktemp); (back $(mktemp)); back $(mktemp)`, "tee", "/tmp/back")
 	c.Expect(nobody, "onnode 2 bash /tmp/back", "^(7\nsame\n){3}$")
 
 	// They outlive the role that holds them, and so does the input that they have not read.
-	c.RunLogin(1, harness.DialogPrelude+`late() { onnode 2 sh -c 'until [ -e /tmp/go ]; do sleep 0.01; done; cat'; }
+	c.RunLogin(1, harness.DialogPrelude+`late() { onnode 2 sh -c ': >/tmp/started.$$; until [ -e /tmp/go ]; do sleep 0.01; done; cat'; }
 seq 3 | late >$D/piped & seq 4 6 >$D/lines; late <$D/lines >$D/copy &
-onnode 2 sh -c '(until [ -e /tmp/go ]; do sleep 0.01; done; echo 7) &' | cat >$D/lingered &
+{ onnode 2 sh -c '(until [ -e /tmp/go ]; do sleep 0.01; done; echo 7) &'; : >lingers; } | cat >$D/lingered &
 run `+hasher+`9; ask a; migrate 2 $P >/dev/null; ask b; : >waits; until [ -e go ]; do sleep 0.01; done
 ask c; migrate 1 $P >/dev/null; ask d; end; wait; cat $D/piped $D/copy $D/lingered | xargs`, "tee", "/tmp/script")
 	c.Expect(nil, "setsid -f bash /tmp/script </dev/null >/tmp/said 2>&1", "^$")
-	c.Must(1, "sh", "-c", "until [ -e /tmp/waits ]; do sleep 0.01; done")
+	c.Must(1, "sh", "-c", "until [ -e /tmp/waits ] && [ -e /tmp/lingers ]; do sleep 0.01; done")
+	c.WaitConsoleOutput(2, "ls /tmp | grep -c ^started", "2")
 	c.KillDaemon(1, "rexecd")
 	c.Must(1, "touch", "/tmp/go")
 	c.Must(2, "touch", "/tmp/go")
@@ -101,9 +102,10 @@ func TestMovedStreams(t *testing.T) {
 	const moves = `/usr/bin/python3 -Sc 'import ctypes, os, sys; ctypes.CDLL(None).syscall(0x5506, 2) == 0 or sys.exit(1)
 `
 	c.Expect(nil, harness.DialogPrelude+"run "+moves+`os.close(1); sys.stdin.read()'; cat <&4; where_pid $P; end`, "^2\nstatus 0\n$")
+	// head closes its input before it writes, so a shell keeps the pipe open until head has exited.
 	c.Expect(nil, "exec 3>&1; "+moves+`try:
     while True: os.write(1, b"x")
-except BrokenPipeError: sys.exit("told")' 2>&3 | head -c1`, "^xtold\n$")
+except BrokenPipeError: sys.exit("told")' 2>&3 | { head -c1; :; }`, "^xtold\n$")
 	const lines = `for _ in range(20000): os.write(1, sys.argv[1].encode() * 999 + b"\n")' `
 	c.Expect(nil, "{ "+moves+lines+"a & "+moves+lines+"b & wait; } | dd bs=1500 status=none | sort | uniq -c | cut -c1-10", "^ *20000 aa\n *20000 bb\n$")
 
