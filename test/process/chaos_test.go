@@ -4,6 +4,7 @@ import (
 	"flag"
 	"math/rand/v2"
 	"slices"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -59,11 +60,12 @@ func (x *chaos) fault() {
 	}
 }
 
-// crash cuts the power of node 3 and turns it on again.
-func (x *chaos) crash() {
+// crash cuts the power of node 3, calls whileOff, and turns the node on again.
+func (x *chaos) crash(whileOff func()) {
 	x.T.Helper()
 	x.made["crashes"]++
 	testkit.Must(x.T, x.Crash(x.Context(), 3))
+	whileOff()
 	x.last()
 	testkit.Must(x.T, x.StartNode(x.Context(), 3))
 	x.WaitState(1, 3, api.Up)
@@ -85,16 +87,18 @@ func TestChaos(t *testing.T) {
 	c := harness.Start(t, 3, harness.WithProfile("lan"), func(o *lab.Options) { o.Share, o.Seed = append(o.Share, dir), seed })
 	epoch := len(c.History(1))
 	x := &chaos{c, rand.New(rand.NewPCG(seed, 0)), map[string]int{}}
+	release := sync.OnceFunc(holdStorm(c, 3)) // so that some signals follow the crash
 	// A pause after each signal, so that it is not over before the faults.
 	safe, doomed := startStorm(c, dir, 2, 2, 1000), startStorm(c, dir, 3, 2, 1000)
 	crash := x.rng.IntN(*chaosFaults)
-	for i := 0; i < *chaosFaults && (safe.sending() || doomed.sending()); i++ {
+	for i := 0; i < *chaosFaults && (safe.sending() || i > crash && doomed.sending()); i++ {
 		if i == crash {
-			x.crash()
+			x.crash(release)
 		} else {
 			x.fault()
 		}
 	}
+	release()
 	testkit.Eventually(c.T, "the senders end", func() bool { return !safe.sending() && !doomed.sending() })
 	t.Logf("faults: %v", x.made)
 

@@ -36,13 +36,21 @@ func startStorm(c *harness.Cluster, dir string, at id.Node, senders, pause int) 
 		return status == 0
 	})
 	for i := range senders {
-		got := c.RunLogin(1, "", "sh", "-c", fmt.Sprintf("setsid %s/send %s %d %d /run/sent%d.%d %d </dev/null >/dev/null 2>&1 &",
-			dir, s.receiver, i*sendsEach, (i+1)*sendsEach, at, i, pause))
+		got := c.RunLogin(1, "", "sh", "-c", fmt.Sprintf("HOLD=/run/hold%d setsid %s/send %s %d %d /run/sent%d.%d %d </dev/null >/dev/null 2>&1 &",
+			at, dir, s.receiver, i*sendsEach, (i+1)*sendsEach, at, i, pause))
 		if got.Status != 0 {
 			c.T.Fatalf("sender %d: %+v", i, got)
 		}
 	}
 	return s
+}
+
+// holdStorm makes the senders of a later storm to node at keep their last signal until release is called.
+func holdStorm(c *harness.Cluster, at id.Node) (release func()) {
+	c.T.Helper()
+	path := fmt.Sprintf("/run/hold%d", at)
+	c.Must(1, "touch", path)
+	return func() { c.Must(1, "rm", path) }
 }
 
 // sending reports whether senders are still at work.
@@ -154,8 +162,10 @@ func TestReceiverDies(t *testing.T) {
 	t.Parallel()
 	dir := buildStorm(t)
 	c := harness.Start(t, 3, func(o *lab.Options) { o.Share = append(o.Share, dir) })
+	release := holdStorm(c, 2)
 	s := startStorm(c, dir, 2, 2, 0)
 	testkit.Must(c.T, c.Crash(c.Context(), 2))
+	release()
 	testkit.Eventually(c.T, "the senders end", func() bool { return !s.sending() })
 	gone := 0
 	for v, e := range s.results() {
