@@ -16,6 +16,7 @@ func TestFencedView(t *testing.T) {
 	t.Parallel()
 	c := harness.Start(t, 3)
 	far := strings.TrimSpace(c.RunLogin(1, "", "sh", "-c", "setsid sleep 7203 >/dev/null 2>&1 </dev/null & echo $!").Stdout)
+	c.WaitProcesses(1, "sleep 7203", 1)
 	shell := make(chan harness.Result, 1)
 	go func() {
 		defer close(shell) // also when login ends the test

@@ -16,6 +16,7 @@ func TestJob(t *testing.T) {
 	s := c.OpenTerminal(1)
 	s.Type("onnode 2 sleep 4741 | cat\n")
 	c.WaitProcesses(2, "sleep 4741", 1)
+	c.WaitProcesses(1, "cat", 1)
 	s.Type("\x03")
 	s.Expect(`READY> $`)
 	c.WaitProcesses(2, "sleep 4741", 0)
@@ -109,7 +110,7 @@ func TestStoppedJobOutlivesTheDaemon(t *testing.T) {
 	}
 	s.Command("kill -CONT $(jobs -p)")
 	c.WaitStopped(2, "sleep 4743", false)
-	s.Command("kill $(jobs -p)")
+	s.Command("P=$(jobs -p); kill $P; while kill -0 $P 2>/dev/null; do sleep 0.05; done")
 	c.WaitProcesses(2, "sleep 4743", 0)
 
 	// Whom nobody tells of the end of his command is reached all the same. He may find out before he is continued.

@@ -86,9 +86,21 @@ func (f *flood) file(n id.Node, name string) (text string) {
 }
 
 // waiting is how many threads of all nodes are in rt_sigqueueinfo(2).
-func (f *flood) waiting() (n int) {
+func (f *flood) waiting() int {
 	f.T.Helper()
-	script := fmt.Sprintf(`read pid threads <%s/ready && cat /proc/$pid/task/*/syscall 2>/dev/null | grep -c '^%d '; true`, f.dir, syscall.SYS_RT_SIGQUEUEINFO)
+	return f.sum(fmt.Sprintf(`cat /proc/$pid/task/*/syscall 2>/dev/null | grep -c '^%d '`, syscall.SYS_RT_SIGQUEUEINFO))
+}
+
+// unfinished is how many sending threads of all nodes have not exited, including those that have yet to call.
+func (f *flood) unfinished() int {
+	f.T.Helper()
+	return f.sum(`awk '/^Threads:/ { print $2 - 1 }' /proc/$pid/status`)
+}
+
+// sum adds the numbers that a command prints on the sending nodes, where $pid is the sender.
+func (f *flood) sum(command string) (n int) {
+	f.T.Helper()
+	script := fmt.Sprintf(`read pid threads <%s/ready && %s; true`, f.dir, command)
 	for i := id.Node(1); i < f.silent; i++ {
 		k, err := strconv.Atoi(strings.TrimSpace(f.Must(i, "sh", "-c", script)))
 		testkit.Must(f.T, err)
@@ -142,7 +154,9 @@ func TestPendingCalls(t *testing.T) {
 	testkit.Must(c.T, c.Pause(c.Context(), silent))
 	paused := time.Now()
 	user.release()
-	testkit.Eventually(c.T, "the calls above the limit are refused", func() bool { return user.waiting() == senders*userCalls })
+	testkit.Eventually(c.T, "the calls above the limit are refused", func() bool {
+		return user.unfinished() == senders*userCalls && user.waiting() == senders*userCalls
+	})
 	if got := c.RunLogin(1, "", slices.Concat(harness.Nobody(), []string{"sh", "-c", "kill -0 " + other})...); got.Status != 1 || !strings.Contains(got.Stderr, "not permitted") {
 		t.Errorf("a call of another user: %+v", got)
 	}

@@ -134,8 +134,7 @@ func TestPIDsAfterCrash(t *testing.T) {
 	c := harness.Start(t, 2)
 	testkit.Must(c.T, c.Crash(c.Context(), 2))
 	testkit.Must(c.T, c.StartNode(context.Background(), 2))
-	c.WaitState(1, 2, api.Up)
-	c.WaitStatus(2, "serving", func(s *api.ClusterStatus) bool { return s.Serving })
+	c.WaitServing([]id.Node{2, 1}) // until node 2 has rejoined, node 1 may report its state from before the crash
 	c.Must(1, "onnode", "2", "sh", "-c", "setsid sleep 777 </dev/null >/dev/null 2>&1 & true")
 	c.WaitProcesses(2, "sleep 777", 1)
 	checkWindows(c, 1)

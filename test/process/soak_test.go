@@ -54,6 +54,7 @@ func TestSoak(t *testing.T) {
 	harness.Compile(t, program, "../testdata/soak/soak.c")
 	c := harness.Start(t, 2, harness.WithProfile("lan"), func(o *lab.Options) { o.Share = append(o.Share, dir) })
 	pid := strings.TrimSpace(c.RunLogin(2, "", "sh", "-c", "setsid sleep 4730 </dev/null >/dev/null 2>&1 & echo $!").Stdout)
+	c.WaitProcesses(2, "sleep 4730", 1) // environ is empty during an exec
 	testkit.Eventually(c.T, "node 1 sees it", func() bool { return c.RunLogin(1, "", "test", "-e", "/proc/"+pid).Status == 0 })
 
 	soak(c, program, pid, soakOperations)

@@ -84,7 +84,8 @@ func TestTerminal(t *testing.T) {
 	s.Type("\x1a")
 	s.Expect(`Stopped`)
 	s.Expect(`THERE> $`)
-	s.Type("kill %1; wait; uname -n\n")
+	// Bash neither waits for a job that it last saw stopped nor exits while it has one.
+	s.Type("P=$(jobs -p); kill %1; while kill -0 $P 2>/dev/null; do sleep 0.05; done; uname -n\n")
 	s.Expect(`\nnode2\r\n`)
 	s.Expect(`THERE> $`)
 	s.Type("exit 5\n")
