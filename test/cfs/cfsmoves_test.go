@@ -42,7 +42,8 @@ cat got; ask 'os.close(f)'; wait $W; cat got; end`, "^1\n2\n2\n3\n3\n1\n1\n2\n2\
 	for _, takes := range []string{
 		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped,
 		`fcntl.flock(f, fcntl.LOCK_EX)` + mapped + `; os.close(f)`,
-		`fcntl.flock(f, fcntl.LOCK_EX); os.fork() or (c.prctl(1, 9), c.pause())`,
+		`fcntl.flock(f, fcntl.LOCK_EX); parent = os.getpid()
+os.fork() or (c.prctl(1, 9), os.getppid() == parent and c.pause(), os._exit(0))`,
 	} {
 		// A small file: the mapping of a large one is of the second mount, and does not keep the lock.
 		c.ExpectStatus(nil, script+`: >/srv/f; evaluate "$open"'`+takes+`'; ask 1; migrate 2 $P; echo $?; ask 2; locks | wc -l; end`,
@@ -109,8 +110,10 @@ func TestCFSMovedLockFaults(t *testing.T) {
 	c.Script(1, ": >/srv/f")
 	const holders = "echo nodes $(ssi cfs who /srv/f | awk '/PID/ { print $1 }')."
 	begin := func(to id.Node) (pid string) {
-		c.StartJob(2, "holder", "exec 3</srv/f; flock 3; echo $$ >/run/pid; exec sleep 1000")
-		c.WaitOutput(2, "cat /proc/$(cat /run/pid)/comm", "sleep")
+		// The lock is reserved before the memory is sent, which takes many round trips. The fault comes meanwhile.
+		c.StartJob(2, "holder", `exec 3</srv/f; flock 3; echo $$ >/run/pid
+exec /usr/bin/python3 -Sc 'import signal; memory = b"x" * (32 << 20); print("holds", flush=True); signal.pause()'`)
+		c.WaitOutput(2, "cat /run/holder", "holds")
 		c.StartJob(1, "waiter", "flock /srv/f true")
 		testkit.Must(t, c.Delay(c.Context(), 2, to, 300*time.Millisecond))
 		c.StartJob(2, "move", "migrate --memory full "+to.String()+" $(cat /run/pid)")
@@ -130,6 +133,7 @@ func TestCFSMovedLockFaults(t *testing.T) {
 			t.Fatalf("another process has got the lock: %s", said)
 		}
 		c.Script(2, "kill "+pid)
+		c.WaitOutput(2, "cat /run/holder", "status") // the next holder uses the same file
 		c.WaitJob(1, "waiter")
 	}
 	testkit.Must(t, c.StartNode(c.Context(), 3))
