@@ -267,8 +267,8 @@ func TestOneImplementation(t *testing.T) {
 		{`unix\.Ptrace(Seize|Attach|SetOptions)\(`, "inject.Tracee", "vproc/inject/tracee.go"},
 		{`unix\.NETLINK_SOCK_DIAG`, "package sockdiag", "internal/sockdiag/"},
 		{`(, "|/)syscall"`, "proc.ReadSyscall", "internal/proc/ vproc/procfs/follow.go cfs/client/ vproc/rexec/"},
-		{`min\(2\*[\w.]*(pause|delay)`, "retry.Until or retry.Next",
-			"internal/retry/ internal/testkit/ cfs/client/ vproc/rexec/ vproc/migrate/"},
+		{`(min|max)\(2\*[\w.]*(pause|delay|backoff)|(pause|delay|backoff) ?\*=? ?2\b`, "retry.Until or retry.Next",
+			"internal/retry/ internal/testkit/"},
 	} {
 		pattern := regexp.MustCompile(job.pattern)
 		for _, s := range all {

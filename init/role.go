@@ -11,6 +11,7 @@ import (
 
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -130,7 +131,7 @@ func (r *role) abandon(ws unix.WaitStatus) {
 }
 
 func (r *role) retry(now time.Time) {
-	r.delay = min(max(2*r.delay, firstDelay), lastDelay)
+	r.delay = max(firstDelay, retry.Next(r.delay, lastDelay))
 	r.due = now.Add(r.delay)
 }
 

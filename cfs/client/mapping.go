@@ -10,6 +10,7 @@ import (
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
 	"ssi/internal/futex"
+	"ssi/internal/retry"
 )
 
 const (
@@ -157,7 +158,7 @@ func (q *request) holdData(n *inode, mode token.Mode) unix.Errno {
 // holdForOpen is holdData for Open. close(2) returns before the file is released, so a damaged file gets some time
 // for its last close to arrive.
 func (q *request) holdForOpen(n *inode, mode token.Mode) unix.Errno {
-	for pause := time.Millisecond; ; pause *= 2 {
+	for pause := time.Millisecond; ; pause = retry.Next(pause, busyTimeout) {
 		e := q.holdData(n, mode)
 		if e != unix.EIO || !n.damaged && n.traits&rpc.Damaged == 0 || pause > busyTimeout/2 {
 			return e

@@ -7,6 +7,7 @@ import (
 
 	"ssi/cfs/rpc"
 	"ssi/cfs/token"
+	"ssi/internal/retry"
 )
 
 const (
@@ -154,7 +155,7 @@ func (c *Client) awaitPageUse(n *inode) {
 			nanosleep(rest)
 		}
 		// The pause grows, because a slow CPU needs longer to switch to the thread.
-		for pause := minPageHold; time.Since(since) < maxPageHold; pause *= 2 {
+		for pause := minPageHold; time.Since(since) < maxPageHold; pause = retry.Next(pause, maxPageHold) {
 			if !c.threadState(tid).runnable || !c.stack(tid).has("exc_page_fault") {
 				return
 			}

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/retry"
 )
 
 // overshootState handles an append that chose its offset before another node truncated the file. The kernel computes
@@ -82,7 +84,7 @@ func (c *Client) awaitOvershoot(n *inode) {
 			}
 			left, blocked = c.notChangingFile(tid), !c.threadState(tid).runnable && c.stack(tid).has("invalidate_")
 		})
-		if pause = min(2*pause, maxPollTime); blocked {
+		if pause = retry.Next(pause, maxPollTime); blocked {
 			n.readAborts++
 			c.lockInode(n) // ends the wait without a stack
 		}

@@ -10,6 +10,7 @@ import (
 
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
+	"ssi/internal/retry"
 )
 
 const (
@@ -112,7 +113,7 @@ func (n *inode) gotLock() {
 // finishCall delays a revocation until the system call has ended. The inode lock alone cannot show that: its next
 // holder may be an unlink(2) that waits for the node which wants the token.
 func (c *Client) finishCall(n *inode) {
-	for pause := time.Millisecond; n.inCall && !c.stopped(); pause = min(2*pause, killPoll) {
+	for pause := time.Millisecond; n.inCall && !c.stopped(); pause = retry.Next(pause, killPoll) {
 		n.finishing = true
 		n.wakeBypassing()
 		if generation := n.generation; !c.sleep(c.lockInode(n), time.After(pause)) && c.callEnded(n) &&

@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/retry"
 	"ssi/internal/wire"
 )
 
@@ -141,7 +142,7 @@ func (o *outbox) run() {
 func (o *outbox) rest(pause *time.Duration, err error) {
 	timer := time.NewTimer(*pause)
 	defer timer.Stop()
-	*pause = min(*pause*2, o.p.longestPause(err))
+	*pause = retry.Next(*pause, o.p.longestPause(err))
 	select {
 	case <-timer.C:
 	case <-o.now:

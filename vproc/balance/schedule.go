@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"ssi/internal/id"
+	"ssi/internal/retry"
 )
 
 // Tick is how often a node looks at its run queue.
@@ -46,6 +47,6 @@ func (s *Schedule) Done(moves, nodes, processes int, now time.Time) {
 		return
 	}
 	s.due = now.Add(s.backoff)
-	s.backoff = min(max(2*s.backoff, Tick),
-		max(minBackoff, time.Duration(nodes)*nodeBackoff, time.Duration(processes)*processBackoff))
+	limit := max(minBackoff, time.Duration(nodes)*nodeBackoff, time.Duration(processes)*processBackoff)
+	s.backoff = max(Tick, retry.Next(s.backoff, limit))
 }

@@ -12,6 +12,7 @@ import (
 	"ssi/internal/fuse"
 	"ssi/internal/id"
 	"ssi/internal/proc"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 )
 
@@ -75,7 +76,7 @@ const (
 // asleep is what look says of a caller once that waits for its answer: who asks wakes this process, and may be
 // interrupted by it before it sleeps itself.
 func asleep(look func() []byte, nap func(time.Duration)) []byte {
-	for d := firstNap; ; d *= 2 {
+	for d := firstNap; ; d = retry.Next(d, 2*lastNap) {
 		line := look()
 		if d > lastNap || string(line) != "running\n" {
 			return line

@@ -8,6 +8,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/api"
+	"ssi/internal/retry"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
 )
@@ -113,7 +114,7 @@ func (w *waker) done() bool {
 func (w *waker) run() {
 	t := time.NewTimer(wakeMinDelay)
 	defer t.Stop()
-	for pause := wakeMinDelay; !w.done(); pause = min(2*pause, wakeMaxDelay) {
+	for pause := wakeMinDelay; !w.done(); pause = retry.Next(pause, wakeMaxDelay) {
 		select {
 		case <-w.changed:
 			continue

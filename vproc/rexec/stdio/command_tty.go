@@ -7,6 +7,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"ssi/internal/pty"
+	"ssi/internal/retry"
 	"ssi/internal/sys"
 	"ssi/vproc/internal/poll"
 	"ssi/vproc/rexec/protocol"
@@ -141,6 +142,6 @@ func (c *CommandIO) watchTTY(pid int32) {
 			continue
 		}
 		timer.Reset(pause)
-		pause = min(2*pause, demandPollMax)
+		pause = retry.Next(pause, demandPollMax)
 	}
 }
