@@ -266,7 +266,7 @@ func TestOneImplementation(t *testing.T) {
 	for _, job := range []struct{ pattern, use, except string }{
 		{`unix\.Ptrace(Seize|Attach|SetOptions)\(`, "inject.Tracee", "vproc/inject/tracee.go"},
 		{`unix\.NETLINK_SOCK_DIAG`, "package sockdiag", "internal/sockdiag/"},
-		{`(, "|/)syscall"`, "proc.ReadSyscall", "internal/proc/ vproc/procfs/follow.go cfs/client/ vproc/rexec/"},
+		{`(, "|/)syscall"`, "proc.ReadSyscall", "internal/proc/"},
 		{`(min|max)\(2\*[\w.]*(pause|delay|backoff)|(pause|delay|backoff) ?\*=? ?2\b`, "retry.Until or retry.Next",
 			"internal/retry/ internal/testkit/"},
 	} {

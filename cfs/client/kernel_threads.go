@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"ssi/internal/proc"
 	"ssi/internal/special"
 	"ssi/internal/sys"
 )
@@ -120,8 +121,8 @@ func (c *Client) systemCall(tid uint32) (call string) {
 	const busyTicks = 3
 	var first threadState
 	c.poll(func() bool {
-		line, _ := sys.ReadProcess(c.proc, int(tid), "syscall", make([]byte, 256)) // empty on error
-		if call = string(bytes.TrimSpace(line)); call != special.Running {
+		line, _ := proc.SyscallLineAt(c.proc, int(tid), make([]byte, 256)) // empty on error
+		if call = string(line); call != special.Running {
 			return true
 		}
 		now := c.threadState(tid)

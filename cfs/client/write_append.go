@@ -3,13 +3,13 @@ package client
 import (
 	"maps"
 	"strconv"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"ssi/cfs/token"
 	"ssi/internal/fuse"
+	"ssi/internal/proc"
 	"ssi/internal/retry"
 )
 
@@ -62,7 +62,7 @@ func (q *request) noteCaller(n *inode) {
 // appends reports whether a Write belongs at the end of a held file. The request lacks the flags of pwritev2(2)
 // (fuse_write_flags in fs/fuse/file.c), so they are read from the thread if they could matter. It releases Client.mu.
 func (q *request) appends(n *inode, in *fuse.IO) bool {
-	const pwritev2On32Bits = "379"
+	const pwritev2On32Bits = 379
 	byOpen := in.Flags&unix.O_APPEND != 0
 	if in.Offset == n.attr.Size || !byOpen && !n.endMoved {
 		return byOpen
@@ -70,9 +70,9 @@ func (q *request) appends(n *inode, in *fuse.IO) bool {
 	var flags uint64
 	q.detach()
 	q.unlocked(func() {
-		call := strings.Fields(q.systemCall(q.PID))
-		if len(call) > 6 && (call[0] == strconv.Itoa(unix.SYS_PWRITEV2) || call[0] == pwritev2On32Bits) {
-			flags, _ = strconv.ParseUint(call[6], 0, 64)
+		call := proc.ParseSyscall([]byte(q.systemCall(q.PID)))
+		if call.Nr == unix.SYS_PWRITEV2 || call.Nr == pwritev2On32Bits {
+			flags = call.Args[5]
 		}
 	})
 	return flags&unix.RWF_APPEND != 0 || byOpen && flags&unix.RWF_NOAPPEND == 0

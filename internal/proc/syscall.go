@@ -3,6 +3,10 @@ package proc
 import (
 	"bytes"
 	"strconv"
+
+	"golang.org/x/sys/unix"
+
+	"ssi/internal/sys"
 )
 
 // NoSyscall is the Syscall.Nr of a thread that is not blocked in a system call.
@@ -27,6 +31,18 @@ func ReadSyscall(tid int) (Syscall, error) {
 func SyscallLine(tid int) ([]byte, error) {
 	line, err := File(tid, "syscall")
 	return bytes.TrimSpace(line), err
+}
+
+// SyscallLineAt is like SyscallLine, but reads into buf from the proc(5) mount that is open as dir.
+func SyscallLineAt(dir, tid int, buf []byte) ([]byte, error) {
+	line, err := sys.ReadProcess(dir, tid, "syscall", buf)
+	return bytes.TrimSpace(line), err
+}
+
+// OpenSyscall opens TID/syscall in the proc(5) mount that is open as dir. Each read at offset 0 returns the current
+// line, which is faster than opening the file again. The caller closes the descriptor.
+func OpenSyscall(dir, tid int) (int, error) {
+	return unix.Openat(dir, strconv.Itoa(tid)+"/syscall", unix.O_RDONLY|unix.O_CLOEXEC, 0)
 }
 
 // ParseSyscall parses the content of /proc/TID/syscall without allocating. If line is malformed, Nr is NoSyscall.

@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"ssi/internal/testkit"
 )
 
 func TestParseSyscall(t *testing.T) {
@@ -28,6 +30,27 @@ func TestParseSyscall(t *testing.T) {
 	line := []byte(call)
 	if n := testing.AllocsPerRun(10, func() { ParseSyscall(line) }); n != 0 {
 		t.Errorf("%v allocations, want 0", n)
+	}
+}
+
+func TestSyscallInOpenMount(t *testing.T) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	dir, err := unix.Open("/proc", unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	testkit.Must(t, err)
+	defer func() { _ = unix.Close(dir) }()
+	buf := make([]byte, 256)
+	line, err := SyscallLineAt(dir, unix.Gettid(), buf)
+	if err != nil || ParseSyscall(line).Nr != unix.SYS_READ || line[len(line)-1] == '\n' {
+		t.Errorf("SyscallLineAt: got %q, %v; want read(2) without a newline", line, err)
+	}
+	fd, err := OpenSyscall(dir, unix.Gettid())
+	testkit.Must(t, err)
+	defer func() { _ = unix.Close(fd) }()
+	n, err := unix.Pread(fd, buf, 0)
+	testkit.Must(t, err)
+	if ParseSyscall(buf[:n]).Nr != unix.SYS_PREAD64 {
+		t.Errorf("OpenSyscall: got %q, want pread(2)", buf[:n])
 	}
 }
 

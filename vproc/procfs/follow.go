@@ -3,7 +3,6 @@ package procfs
 import (
 	"os"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"time"
 
@@ -111,7 +110,7 @@ func (s *threads) call(real *os.File, tid uint32, buf []byte) int {
 	if tid == 0 {
 		return 0
 	}
-	fd, err := unix.Openat(int(real.Fd()), strconv.Itoa(int(tid))+"/syscall", unix.O_RDONLY|unix.O_CLOEXEC, 0)
+	fd, err := proc.OpenSyscall(int(real.Fd()), int(tid))
 	if err != nil {
 		return 0
 	}
