@@ -16,6 +16,7 @@ import (
 	"ssi/internal/interrupt"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 )
 
 // maxWait bounds one request when the caller sets no deadline. Beyond it the
@@ -129,10 +130,9 @@ func (c *Client) exchange(req []byte, files []*os.File) (int32, *os.File, error)
 	if err == nil {
 		_, err = io.ReadFull(c.conn, head[n:])
 	}
-	var body []byte
-	if size := binary.BigEndian.Uint32(head[:]); err == nil && size <= maxReply {
-		body = make([]byte, size)
-		_, err = io.ReadFull(c.conn, body)
+	var body []byte // stays empty if the reply is too long, which decodeReply rejects
+	if size, tooLong := wire.Prefixed(maxReply).Length(head[:]); err == nil && tooLong == nil {
+		body, err = wire.ReadBody(c.conn, nil, size)
 	}
 	if err != nil {
 		closeFDs(got)

@@ -1,7 +1,6 @@
 package spawn
 
 import (
-	"encoding/binary"
 	"errors"
 	"fmt"
 	"io"
@@ -19,6 +18,7 @@ import (
 	"ssi/internal/keeper"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 )
 
 // listenFD is the descriptor of the listening socket, which PID 1 passes.
@@ -175,15 +175,14 @@ func (s *server) receive(fd int) (spec *proc.Spec, files []int, err error) {
 	if _, err := io.ReadFull(socket(fd), head[n:]); err != nil {
 		return nil, files, err
 	}
-	size := binary.BigEndian.Uint32(head[:])
-	if size > proc.MaxSpec {
+	size, err := wire.Prefixed(proc.MaxSpec).Length(head[:])
+	if err != nil {
 		return nil, files, proc.ErrTooLong
 	}
-	if cap(s.buf) < int(size) || cap(s.buf) > 1<<16 && size < 1<<14 {
-		s.buf = make([]byte, size)
+	if cap(s.buf) > 1<<16 && size < 1<<14 {
+		s.buf = nil // release the memory of an unusually large request
 	}
-	s.buf = s.buf[:size]
-	if _, err := io.ReadFull(socket(fd), s.buf); err != nil {
+	if s.buf, err = wire.ReadBody(socket(fd), s.buf, size); err != nil {
 		return nil, files, err
 	}
 	spec, err = proc.Decode(s.buf)
