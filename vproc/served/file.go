@@ -3,10 +3,8 @@ package served
 import (
 	"cmp"
 	"context"
-	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
 	"net"
 	"os"
 	"strings"
@@ -157,18 +155,17 @@ func (f *File) ask(q question, input []byte) ([]byte, unix.Errno) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	_ = f.conn.SetDeadline(time.Now().Add(answerTime))
+	limit := maxData
+	if q.Op == opWrite {
+		limit = len(input)
+	}
 	var a answer
 	_, err := f.conn.Write(append(wire.Append(nil, q), input...))
-	if err == nil {
-		err = binary.Read(f.conn, binary.BigEndian, &a)
-	}
-	switch {
-	case err != nil:
-	case q.Op == opWrite && int(a.Size) <= len(input):
-		return input[:a.Size], unix.Errno(a.Errno)
-	case q.Op != opWrite && a.Size <= maxData:
-		data := make([]byte, a.Size)
-		if _, err := io.ReadFull(f.conn, data); err == nil {
+	if err == nil && readHead(f.conn, make([]byte, answerSize), limit, &a) {
+		if q.Op == opWrite {
+			return input[:a.Size], unix.Errno(a.Errno)
+		}
+		if data, err := wire.ReadBody(f.conn, nil, int(a.Size)); err == nil {
 			return data, unix.Errno(a.Errno)
 		}
 	}

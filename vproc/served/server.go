@@ -1,7 +1,6 @@
 package served
 
 import (
-	"encoding/binary"
 	"io"
 	"slices"
 
@@ -33,6 +32,16 @@ type question struct {
 // answer is followed by Size bytes, unless it is of opWrite.
 type answer struct{ Errno, Size uint32 }
 
+// Encoded sizes in bytes.
+const questionSize, answerSize = 13, 8
+
+// readHead reads a question or an answer into v, through a buffer of its encoded size. Both end with the field Size.
+// It reports whether the read succeeded and Size is at most limit.
+func readHead(r io.Reader, buf []byte, limit int, v any) bool {
+	_, err := wire.Format{HeadSize: len(buf), LengthAt: len(buf) - 4, LengthSize: 4, MaxBody: limit}.ReadHead(r, buf)
+	return err == nil && wire.Decode(buf, v)
+}
+
 // attributes are the answer to opStat.
 type attributes struct {
 	Ino, Size, Blocks        uint64
@@ -42,13 +51,14 @@ type attributes struct {
 
 // Serve answers questions about an open file until the socket ends.
 func Serve(fd int, conn io.ReadWriter) {
+	var head [questionSize]byte
 	for data := []byte(nil); ; {
 		var q question
-		if binary.Read(conn, binary.BigEndian, &q) != nil || q.Size > maxData {
+		if !readHead(conn, head[:], maxData, &q) {
 			return
 		}
 		if data = slices.Grow(data[:0], int(q.Size))[:q.Size]; q.Op == opWrite {
-			if _, err := io.ReadFull(conn, data); err != nil {
+			if _, err := wire.ReadBody(conn, data, len(data)); err != nil {
 				return
 			}
 		}
