@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"strings"
 	"time"
@@ -16,6 +17,7 @@ import (
 	"ssi/internal/api"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
+	"ssi/internal/wire"
 	"ssi/vproc/image"
 	"ssi/vproc/rexec/protocol"
 )
@@ -68,9 +70,9 @@ func (s *Server) shrink(peer *api.Peer, in *api.ExecRequest, req *protocol.Reque
 
 // shrink serves a shrinkRequest.
 func (ch *callerHost) shrink(conn net.Conn) {
-	var size uint32
+	var head [4]byte
 	var o shrinkRequest
-	err := binary.Read(protocol.TimeoutConn{Conn: conn}, binary.BigEndian, &size)
+	size, err := wire.Prefixed(math.MaxInt).ReadHead(protocol.TimeoutConn{Conn: conn}, head[:])
 	if err == nil {
 		err = json.NewDecoder(io.LimitReader(protocol.TimeoutConn{Conn: conn}, int64(size))).Decode(&o)
 	}

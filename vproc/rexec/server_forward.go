@@ -4,12 +4,14 @@ import (
 	"context"
 	"encoding/binary"
 	"io"
+	"math"
 	"net"
 	"sync"
 	"time"
 
 	"ssi/internal/errno"
 	"ssi/internal/id"
+	"ssi/internal/wire"
 	"ssi/vproc/rexec/protocol"
 )
 
@@ -34,10 +36,11 @@ func (s *Server) HandleStreams(ctx context.Context, from id.Node, conn net.Conn)
 	defer func() { _ = conn.Close() }()
 	for {
 		var head [protocol.HeadSize]byte
-		if _, err := io.ReadFull(conn, head[:]); err != nil {
+		size, err := wire.Tagged(math.MaxInt).ReadHead(conn, head[:]) // rexecd enforces the limit
+		if err != nil {
 			return
 		}
-		rest := int64(binary.BigEndian.Uint32(head[:]) & 0xFFFFFF)
+		rest := int64(size)
 		if protocol.Kind(head[0]) == protocol.KindGone|protocol.Loose { // a late frame for the previous command
 			if _, err := io.CopyN(io.Discard, conn, rest); err != nil {
 				return
@@ -57,10 +60,11 @@ func (s *Server) HandleBulk(ctx context.Context, from id.Node, header []byte, co
 	rest := int64(0)
 	if len(header) == 0 {
 		_ = conn.SetReadDeadline(time.Now().Add(protocol.OpenTimeout))
-		if _, err := io.ReadFull(conn, head); err != nil {
+		size, err := wire.Prefixed(math.MaxInt).ReadHead(conn, head) // rexecd enforces the limit
+		if err != nil {
 			return
 		}
-		rest = int64(binary.BigEndian.Uint32(head))
+		rest = int64(size)
 	}
 	s.forward(ctx, from, conn, append(head, header...), rest, false)
 }

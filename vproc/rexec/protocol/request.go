@@ -2,6 +2,7 @@ package protocol
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"strings"
@@ -175,15 +176,15 @@ func SplitNUL(b []byte) []string {
 // Request is always 0, which tells them apart.
 func ReadOpening(r io.Reader) (*Request, *ResumeRequest, error) {
 	var head [HeadSize]byte
-	if _, err := io.ReadFull(r, head[:]); err != nil {
+	size, err := wire.Tagged(MaxRequest).ReadHead(r, head[:])
+	if errors.Is(err, wire.ErrTooLong) {
+		err = proc.ErrTooLong
+	}
+	if err != nil {
 		return nil, nil, err
 	}
-	size := binary.BigEndian.Uint32(head[:]) & 0xFFFFFF
-	if size > MaxRequest {
-		return nil, nil, proc.ErrTooLong
-	}
-	b := make([]byte, size)
-	if _, err := io.ReadFull(r, b); err != nil {
+	b, err := wire.ReadBody(r, nil, size)
+	if err != nil {
 		return nil, nil, err
 	}
 	if head[0] == 0 {
