@@ -108,7 +108,7 @@ func TestViewerTimes(t *testing.T) {
 	if json.Unmarshal([]byte(os.Getenv("SSI_TEST_SIMULATION")), &s) == nil {
 		s.others(t)
 	} else if os.Getenv("SSI_BENCH") == "" {
-		t.Skip("skipped: `make bench-web` measures this")
+		t.Skip("skipped: `make bench AREA=web` measures this")
 	}
 	listen := func() *net.TCPListener {
 		l, err := net.ListenTCP("tcp", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})

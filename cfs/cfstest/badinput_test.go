@@ -188,7 +188,7 @@ func hugeOr(t *testing.T, huge, usual int) int {
 	if os.Getenv(allInside().Env) != "" { // its processors may be emulated
 		usual /= 4
 	}
-	t.Logf("only %d files; make test-cfs-huge has %d", usual, huge)
+	t.Logf("only %d files; make test-all AREA=cfs-huge has %d", usual, huge)
 	return usual
 }
 

@@ -405,10 +405,10 @@ func subjectsOf(t *testing.T, c *cfstest.Cluster) (ext4, cfs subject) {
 	return ext4, cfs
 }
 
-// TestTimes prints the table of make bench-cfs. The subjects take turns, so that a noisy moment hits all alike.
+// TestTimes prints the table of make bench AREA=cfs. The subjects take turns, so that a noisy moment hits all alike.
 func TestTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
-		t.Skip("skipped: a measurement; make bench-cfs runs it")
+		t.Skip("skipped: a measurement; make bench AREA=cfs runs it")
 	}
 	c := cfstest.Start(t, cfstest.Options{Nodes: benchNodes, FS: "ext4", Size: 4 << 30, Twin: true, TLS: true,
 		Direct: true, Beside: true, Patience: time.Hour})

@@ -19,7 +19,7 @@ import (
 	"ssi/internal/testkit"
 )
 
-// TestBesideNFS prints the table of make bench-cfs-nfs: few computers have the module nfsd, so a machine measures.
+// TestBesideNFS prints the table of make bench AREA=cfs-nfs: few hosts have the module nfsd, so a machine measures.
 func TestBesideNFS(t *testing.T) {
 	if os.Getenv(allInside().Env) != "" {
 		if line, _ := os.ReadFile("/proc/cmdline"); !strings.Contains(string(line), t.Name()) {
@@ -29,7 +29,7 @@ func TestBesideNFS(t *testing.T) {
 		return
 	}
 	if os.Getenv("SSI_BENCH") == "" {
-		t.Skip("skipped: a measurement; make bench-cfs-nfs runs it")
+		t.Skip("skipped: a measurement; make bench AREA=cfs-nfs runs it")
 	}
 	m, kernel := startInside(t, t.Name(), 2048, "git tar")
 	fmt.Println("Linux", kernel.Version)

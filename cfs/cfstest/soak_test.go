@@ -15,7 +15,7 @@ import (
 func TestSoak(t *testing.T) {
 	text := os.Getenv("SSI_TEST_SOAK")
 	if text == "" {
-		t.Skip("skipped: SSI_TEST_SOAK is not set: `make soak` takes ten minutes")
+		t.Skip("skipped: SSI_TEST_SOAK is not set: `make test-all AREA=soak` takes ten minutes")
 	}
 	duration, err := time.ParseDuration(text)
 	testkit.Must(t, err)

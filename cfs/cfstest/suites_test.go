@@ -16,7 +16,7 @@ import (
 func needSuites(t *testing.T) {
 	t.Helper()
 	if os.Getenv("SSI_TEST_CFS_SUITES") == "" {
-		t.Skip("skipped: SSI_TEST_CFS_SUITES is not set: `make test-cfs-suites` takes ten minutes")
+		t.Skip("skipped: SSI_TEST_CFS_SUITES is not set: `make test-all AREA=cfs-suites` takes ten minutes")
 	}
 }
 

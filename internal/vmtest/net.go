@@ -35,16 +35,16 @@ type Net struct {
 func SkipLater(t testing.TB) {
 	t.Helper()
 	if os.Getenv(laterEnv) == laterAll {
-		t.Skipf("skipped: %s is set; `make test-vm` runs this test", laterEnv)
+		t.Skipf("skipped: %s is set; `make test-all AREA=vm` runs this test", laterEnv)
 	}
 }
 
 // Long says that a test takes minutes of a processor: `make test`, which every change goes through, leaves it to
-// `make test-vm`. It is called first.
+// `make test-all AREA=vm`. It is called first.
 func Long(t testing.TB) {
 	t.Helper()
 	if os.Getenv(laterEnv) != "" {
-		t.Skip("skipped: it takes minutes; `make test-vm` runs this test")
+		t.Skip("skipped: it takes minutes; `make test-all AREA=vm` runs this test")
 	}
 }
 
