@@ -9,6 +9,7 @@ import (
 
 	"ssi/internal/id"
 	"ssi/internal/rate"
+	"ssi/internal/retry"
 )
 
 const (
@@ -51,9 +52,9 @@ func (t *Task) cost() time.Duration {
 // history is what is remembered of a process.
 type history struct {
 	start       uint64
-	since, seen time.Time // the first and the last of the looks in a row at which it was runnable
-	look        int       // the number of the last
-	refusals    int
+	since, seen time.Time     // the first and the last of the looks in a row at which it was runnable
+	look        int           // the number of the last
+	backoff     time.Duration // the delay after the latest failed move; 0 if none has failed
 	refusedBy   id.Node
 	why         string
 	until       time.Time // it is left alone
@@ -208,8 +209,9 @@ func (b *Balancer) Refused(d Decision, why string, now time.Time) (first bool) {
 	if h == nil {
 		return false
 	}
-	h.until = now.Add(refusedRest << min(h.refusals, maxDoubling))
+	first = h.backoff == 0
+	h.backoff = max(refusedRest, retry.Next(h.backoff, refusedRest<<maxDoubling))
+	h.until = now.Add(h.backoff)
 	h.refusedBy, h.why = d.To, why
-	h.refusals++
-	return h.refusals == 1
+	return first
 }
