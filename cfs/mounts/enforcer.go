@@ -234,11 +234,15 @@ type attempt struct {
 	done   chan error
 }
 
-// try runs change in the background, unless an attempt at m.Dir is in progress or failed within retryDelay. It waits
+// try runs change in the background, unless an attempt at m.Dir is in progress or has failed recently. It waits
 // up to attemptWait for the result. On success, e.inSync[m.Dir] is set to inSync.
 func (e *Enforcer) try(m api.MountInfo, inSync bool, change func() error) {
 	if _, begun := e.attempts[m.Dir]; !begun {
-		if time.Since(e.failed[m.Dir].at) < retryDelay {
+		delay := retryDelay
+		if errors.Is(e.failed[m.Dir].err, errInUse) { // often only by the script that mounted the disk
+			delay = pollInterval / 2
+		}
+		if time.Since(e.failed[m.Dir].at) < delay {
 			return
 		}
 		done := make(chan error, 1)
@@ -303,7 +307,7 @@ func (e *Enforcer) setStatus(err error, failed map[string]failure) {
 	var s api.PartInfo
 	if err != nil {
 		s.Wrong = "mounts differ from other nodes: " + strings.ReplaceAll(err.Error(), "\n", "; ")
-		s.Todo = fmt.Sprintf("ssi retries every %v; `ssi mounts` lists the clusterwide mounts", retryDelay)
+		s.Todo = fmt.Sprintf("ssi retries within %v; `ssi mounts` lists the clusterwide mounts", retryDelay)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()

@@ -59,7 +59,7 @@ func (l *diskPass) reconcileLocal(ctx context.Context) {
 			if m.Due {
 				l.err = errors.Join(l.err, l.Daemon.Edit(m.Name(), func(m *cfsd.Mount) { m.Due = false }))
 			}
-			if !catalog.HasDir(l.all, m.Dir) {
+			if !catalog.HasDir(l.all, m.Dir) && Top(l.mounted, m.Dir).Dev != m.Dev { // not under the direct mount
 				l.share = append(l.share, catalog.FromPlan(m))
 			}
 		case !expected(m.Dir) && !catalog.HasDir(l.all, m.Dir) && !mountedAnywhere(l.mounted, m):

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,7 +15,6 @@ import (
 	"ssi/cfs/internal/supervise"
 	"ssi/cluster"
 	"ssi/internal/config"
-	"ssi/internal/ctxnode"
 	"ssi/internal/proc"
 	"ssi/internal/sys"
 )
@@ -38,16 +36,27 @@ type Mounter struct {
 
 // Mount starts a CFS client and mounts it in the calling thread's namespace. The flags are those of move_mount(2).
 func (mt *Mounter) Mount(ctx context.Context, m cfsd.Mount, at string, options []string, flags int) error {
-	tree := -1
-	if err := sys.OnThread(func() (err error) { // a new thread is in the cfs daemon's mount namespace
+	tree, err := mt.start(ctx, m)
+	if err != nil {
+		return err
+	}
+	defer func() { _ = unix.Close(tree) }()
+	return place(tree, at, options, flags)
+}
+
+// start starts a CFS client and returns the descriptor of a detached mount of it.
+func (mt *Mounter) start(ctx context.Context, m cfsd.Mount) (tree int, err error) {
+	err = sys.OnThread(func() (err error) { // a new thread is in the cfs daemon's mount namespace
 		if err = mt.Supervisor.Start(ctx, m); err == nil {
 			tree, err = unix.OpenTree(unix.AT_FDCWD, m.Path(), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 		}
 		return err
-	}); err != nil {
-		return err
-	}
-	defer func() { _ = unix.Close(tree) }()
+	})
+	return tree, err
+}
+
+// place attaches a detached mount in the calling thread's namespace.
+func place(tree int, at string, options []string, flags int) error {
 	var attr unix.MountAttr
 	for _, o := range options {
 		attr.Attr_set |= catalog.Restrictions()[o]
@@ -57,7 +66,7 @@ func (mt *Mounter) Mount(ctx context.Context, m cfsd.Mount, at string, options [
 		err = unix.MoveMount(tree, "", unix.AT_FDCWD, at, unix.MOVE_MOUNT_F_EMPTY_PATH|flags)
 	}
 	if err != nil {
-		return fmt.Errorf("mount %s: %w", m.Dir, err)
+		return fmt.Errorf("mount %s: %w", at, err)
 	}
 	return nil
 }
@@ -93,59 +102,97 @@ func (mt *Mounter) ReplaceDisk(ctx context.Context, disk proc.Mount) error {
 	if served && old.Dev != m.Dev {
 		return errors.New("other nodes still use the disk that was previously mounted at this directory")
 	}
-	mounted, err := mt.Users.Mounts(ctx)
+	_, err := mt.checkUnused(ctx, m)
 	if err != nil {
 		return err
-	}
-	if disk = Top(mounted, m.Dir); disk.Dev != m.Dev {
-		return errors.New("the disk is no longer mounted")
 	}
 	if m.Number, err = mt.deviceNumber(m); err != nil {
 		return fmt.Errorf("choose a device number: %w", err)
 	}
-	inner := Children(mounted, disk)
-	byGuests := len(inner) == 0 && guestsUse(m.Dir)
-	return mt.Users.Do(ctx, func() error {
-		if byGuests || len(inner) == 0 && inUse(m.Dir) {
-			return errors.New("cannot share the disk while local programs use it: " +
-				"they would miss writes from other nodes")
+	if !served {
+		if err := mt.Users.Do(ctx, func() error {
+			return errors.Join(LinkDevice(m.Name(), disk.Source), attachDisk(m))
+		}); err != nil {
+			return err
 		}
-		if !served {
-			if err := errors.Join(LinkDevice(m.Name(), disk.Source), attachDisk(m)); err != nil {
+	}
+	placed, err := mt.swap(ctx, m)
+	if !placed && !served {
+		err = errors.Join(err, mt.Remove(m))
+	}
+	return err
+}
+
+// checkUnused returns the users' mounts, or errInUse if a process uses the direct mount of m's disk.
+func (mt *Mounter) checkUnused(ctx context.Context, m cfsd.Mount) ([]proc.Mount, error) {
+	mounted, err := mt.Users.Mounts(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var used bool
+	switch disk := Top(mounted, m.Dir); {
+	case disk.Dev != m.Dev:
+		return nil, errors.New("the disk is no longer mounted")
+	case len(Children(mounted, disk)) > 0:
+		used, err = treeInUse(mounted, m.Dir)
+	case guestsUse(m.Dir):
+		used = true
+	default:
+		err = mt.Users.Do(ctx, func() error { used = inUse(m.Dir); return nil })
+	}
+	if used {
+		return nil, errInUse
+	}
+	return mounted, err
+}
+
+// swap places a CFS mount beneath the direct mount of m's disk, and removes the direct mount. If only the removal
+// fails, the CFS mount stays in place for the next attempt.
+func (mt *Mounter) swap(ctx context.Context, m cfsd.Mount) (placed bool, err error) {
+	tree, err := mt.start(ctx, m)
+	if err != nil {
+		return false, err
+	}
+	defer func() { _ = unix.Close(tree) }()
+	mounted, err := mt.checkUnused(ctx, m) // programs may have entered or mounted while the server started
+	if err != nil {
+		return false, err
+	}
+	disk := Top(mounted, m.Dir)
+	inner := Children(mounted, disk)
+	placed = HasCFS(mounted, m) // by an earlier attempt, or the disk was mounted again on top of CFS
+	err = mt.Users.Do(ctx, func() error {
+		submounts, err := CloneTrees(inner)
+		if err != nil {
+			return err
+		}
+		defer submounts.Close()
+		if placed {
+			if err := uncover(m.Dir, inner); err != nil {
 				return err
 			}
-		}
-		submounts, err := CloneTrees(inner)
-		defer func() { submounts.Close() }()
-		if err == nil && !HasCFS(mounted, m) { // otherwise the disk was mounted again on top of CFS
-			err = mt.Mount(ctx, m, m.Dir, disk.Options, moveBeneath)
-		}
-		if err == nil {
-			err = unix.Unmount(m.Dir, unix.MNT_DETACH)
-		}
-		if err == nil {
 			return submounts.Attach("/")
 		}
-		if !served {
-			err = errors.Join(err, sys.OnThread(func() error { return mt.Remove(m) }))
+		if err := place(tree, m.Dir, disk.Options, moveBeneath); err != nil {
+			return err
 		}
-		return err
+		placed = true
+		// Attach the submounts first, so that no program finds their empty mount points.
+		return errors.Join(submounts.attachAt(tree, m.Dir), uncover(m.Dir, inner))
 	})
+	return placed, err
 }
 
-// inUse reports whether a process uses the mount at dir. umount(2) with MNT_EXPIRE fails with EBUSY in that case. It
-// unmounts only on a second call with no access in between, which the stat prevents.
-func inUse(dir string) bool {
-	_, _ = os.Stat(dir)
-	return errors.Is(unix.Unmount(dir, unix.MNT_EXPIRE), unix.EBUSY)
-}
-
-// guestsUse is inUse for processes from other nodes, which have their own copies of the mounts.
-func guestsUse(dir string) bool {
-	return slices.ContainsFunc(ctxnode.Dwellers(), func(pid int) (used bool) {
-		_ = sys.InMounts(pid, func() error { used = inUse(dir); return nil }) // fails if the process has exited
-		return used
-	})
+// uncover removes the top mount at dir. If it has no submounts, the kernel checks atomically that it is unused.
+func uncover(dir string, submounts []string) error {
+	if len(submounts) > 0 {
+		return unix.Unmount(dir, unix.MNT_DETACH)
+	}
+	err := unix.Unmount(dir, 0)
+	if errors.Is(err, unix.EBUSY) {
+		return errInUse
+	}
+	return err
 }
 
 // attachDisk makes a disk in the calling thread's mount namespace visible to the cfs daemon.
