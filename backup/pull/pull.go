@@ -115,7 +115,7 @@ func (s *Sender) send(kind byte, b []byte) error {
 
 // End tells the receiver that it has all, or why not, and closes the connection.
 func (s *Sender) End(why error) {
-	s.stop()
+	defer s.stop()
 	if why == nil {
 		_ = s.send(kindEnd, nil) // else the receiver has ErrLost
 	} else {

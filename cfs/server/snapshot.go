@@ -58,7 +58,11 @@ func (s *Server) ServeSnapshot(node id.Node, conn net.Conn) error {
 	ctx, cancel := context.WithCancelCause(s.life)
 	defer cancel(nil)
 	out := pull.NewSender(ctx, cancel, readAhead{conn, io.MultiReader(request.Buffered(), conn)})
-	err := s.sendSnapshot(newSnapshot(ctx, cancel, s.files, s.state), node, r, out)
+	err := errEnded
+	if s.enter() {
+		defer s.serving.Done() // after End, because the process may exit as soon as Run returns
+		err = s.sendSnapshot(newSnapshot(ctx, cancel, s.files, s.state), node, r, out)
+	}
 	out.End(err)
 	return err
 }
@@ -74,10 +78,6 @@ func (c readAhead) Read(b []byte) (int, error) { return c.r.Read(b) }
 var errEnded = errors.New("the CFS server is stopping or moving; try again")
 
 func (s *Server) sendSnapshot(p *snapshot, node id.Node, r SnapshotRequest, out *pull.Sender) error {
-	if !s.enter() {
-		return errEnded
-	}
-	defer s.serving.Done()
 	if err := s.awaitSnapshots(p.ctx, node); err != nil {
 		return err
 	}
