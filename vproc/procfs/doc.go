@@ -48,13 +48,13 @@
 //
 // # Caching and timeouts
 //
-//   - Listing /proc asks all nodes for their processes and waits at most 1 s. A node that timed out is not waited for
-//     again until it has replied. A listing does not refresh the details of processes older than 2 s.
+//   - Listing /proc asks all nodes for their processes and fails with ETIMEDOUT after 5 s. A node that has just
+//     timed out gets 0.5 s. A listing does not refresh the details of processes older than 2 s.
 //   - The cache is refreshed twice a second until 10 s after the last access to a remote process. The kernel's
 //     attribute timeout is also 10 s, so its cached attributes expire by the time refreshing stops.
 //   - A node's entries are removed as soon as it is no longer UP. While this node is fenced, all remote entries are
 //     removed and no queries are sent.
-//   - Looking up an unknown PID queries its home node for up to 1 s.
+//   - Looking up an unknown PID queries its home node, with the same timeouts.
 //   - A remote file read may take 3 s. The same thread gets the cached result for 100 ms. environ, which ps(1) reads
 //     for every process, is fetched again when the process changes or after a minute, for up to 256 processes per
 //     query.
