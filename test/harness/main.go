@@ -55,7 +55,8 @@ func run(m *testing.M) (status int, err error) {
 	}
 	defer os.RemoveAll(dir)
 	binary := filepath.Join(dir, "ssi")
-	if err := errors.Join(build(binary), os.Setenv(binaryEnv, binary)); err != nil {
+	// Labs inherit the environment, and tests expect Python's default buffering.
+	if err := errors.Join(build(binary), os.Setenv(binaryEnv, binary), os.Unsetenv("PYTHONUNBUFFERED")); err != nil {
 		return 0, err
 	}
 	return m.Run(), collectHostCoverage()

@@ -19,8 +19,8 @@ const sharedOnMachines = harness.DialogPrelude + `S=/srv/shared; on() { n=$1; sh
 truncate -s 65536 /dev/shm/file
 for i in $($S make 65536) /dev/shm/file; do
 	on 1 attach init 3; run $S $i readonly say here line get 20480 line get 20480; read x <&4
-	$S $i attach fork 1 barrier 1 race 8192 10 lock 5 & Q=$!
-	on 2 attach barrier 1 race 8192 10 lock 5 put 16384 7 copy 16384 20480; wait $Q
+	$S $i attach fork 1 barrier 1 racers 3 race 8192 10 lock 5 & Q=$!
+	on 2 attach barrier 1 racers 3 race 8192 10 lock 5 put 16384 7 copy 16384 20480; wait $Q
 	on 1 attach get 8192 get 8200 | uniq | wc -l; on 2 attach get 4096; ask
 	ssi migrate 2 $P >/dev/null; on 1 attach put 20480 8; ask; end
 done
