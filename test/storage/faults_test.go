@@ -42,7 +42,7 @@ type faultRun struct {
 // docs/testing.md lists the environment variables.
 func TestFaults(t *testing.T) {
 	if os.Getenv("SSI_TEST_FAULTS") == "" {
-		t.Skip("skipped: it needs the machine to itself; `make test-faults` and a step of `make test` run it")
+		t.Skip("skipped: it needs the machine to itself; `make test-all AREA=faults` and a step of `make test` run it")
 	}
 	duration, err := time.ParseDuration(os.Getenv("SSI_TEST_FAULTS"))
 	testkit.Must(t, err)

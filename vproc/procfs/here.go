@@ -25,11 +25,12 @@ import (
 
 // What a node ID of kindLocal stands for; its rest is thread 22 | this 6.
 const (
-	hereLink   = iota // /proc/PID, for who follows it
-	hereSelf          // /proc/self or, with a thread, thread-self, for who reads it
-	hereDir           // /proc/PID, for who does not follow it
-	hereTask          // the directory task in there
-	hereThread        // and that of a thread
+	hereLink    = iota // /proc/PID, for who follows it
+	hereSelf           // /proc/self or, with a thread, thread-self, for who reads it
+	hereDir            // /proc/PID, for who does not follow it
+	hereTask           // the directory task in there
+	hereThread         // and that of a thread
+	hereArrived        // like hereSelf, for a caller that follows it before its PID is settled (place.go)
 )
 
 // A node ID of kindLocal with far set is a file in hereDir or hereThread (then with the thread): a link. The hash of
@@ -37,6 +38,12 @@ const (
 
 func hereID(pid, tid id.PID, what int) uint64 {
 	return ident{kind: kindLocal, pid: pid, rest: uint64(tid)<<taskBits | uint64(what)}.number()
+}
+
+// isSelf reports whether a node ID is one caller's own link self or thread-self.
+func isSelf(i ident) bool {
+	_, what := i.task()
+	return i.kind == kindLocal && !i.far && (what == hereSelf || what == hereArrived)
 }
 
 // hereName is the directory of a local process, or of a thread of it, in the plain proc(5).
@@ -63,8 +70,10 @@ func (t *tree) lookupSelf(r *fuse.Request) {
 	n := follow
 	if stops { // of self/where the caller reads this, and comes back for the number
 		n = hereID(pid, tid, hereSelf)
+	} else if t.uncertain(pid) { // the kernel has not cached this link, so readlink gets to settle the PID
+		n = hereID(pid, tid, hereArrived)
 	}
-	t.sure(r, pid, func() { t.foundHere(r, n, 0) })
+	t.foundHere(r, n, 0)
 }
 
 // lookupHere answers the name of a local process.
@@ -108,6 +117,8 @@ func (t *tree) here(i ident) (object, bool) {
 		o.ttl = 0 // so that the kernel asks when it is to be looked at itself: see getattr
 	case hereSelf:
 		o = linkTo(name)
+	case hereArrived:
+		o = linkTo(".local/" + name)
 	}
 	return o, true
 }

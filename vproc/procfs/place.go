@@ -94,7 +94,8 @@ func (t *tree) certain(pid id.PID) {
 	t.told(pid, true)
 }
 
-// sure calls f, which answers r, once the name of a local process leads to it.
+// sure calls f, which answers r, once the name of a local process leads to it. r must not be a lookup or a
+// listing: the kernel may hold the lock of the directory during those, and certain would wait for it forever.
 func (t *tree) sure(r *fuse.Request, pid id.PID, f func()) {
 	if !t.uncertain(pid) {
 		f()

@@ -75,6 +75,8 @@ func (t *tree) readlink(r *fuse.Request) {
 		r.Error(unix.ENOENT)
 	case o.err != 0:
 		r.Error(o.err)
+	case isSelf(split(r.Node)):
+		t.sure(r, split(r.Node).pid, func() { r.Data(o.content) })
 	case bytes.HasPrefix(o.content, []byte(api.DevicesDir+"/")) && devicesToCome():
 		t.wait(r, func(ctx context.Context) {
 			AwaitDevices(ctx)
