@@ -14,7 +14,7 @@ import (
 	"ssi/netboot/initramfs"
 )
 
-// tool runs a program of this computer.
+// tool runs a program on the host.
 func tool(t *testing.T, name string, args ...string) {
 	t.Helper()
 	if out, err := exec.CommandContext(t.Context(), name, args...).CombinedOutput(); err != nil {
@@ -22,8 +22,8 @@ func tool(t *testing.T, name string, args ...string) {
 	}
 }
 
-// TestMachineWithBadDisk: whatever is wrong with the disk of the root, a shell
-// says why, and when the cause is gone, the start goes on from there.
+// TestMachineWithBadDisk: each fault of the root disk opens a shell that reports the cause. The boot continues once
+// the fault is fixed.
 func TestMachineWithBadDisk(t *testing.T) {
 	t.Parallel()
 	n := vmtest.New(t, 1)
@@ -40,7 +40,7 @@ func TestMachineWithBadDisk(t *testing.T) {
 	testkit.Must(t, os.WriteFile(garbage, []byte(strings.Repeat("garbage ", 1<<20)), 0o600))
 	testkit.Must(t, vm.CreateDisk(broken, 128<<20))
 	tool(t, "mkfs.ext4", "-q", "-L", "ssi-root", broken)
-	// A check without questions does not repair a root directory that is none.
+	// An automatic fsck does not repair a root inode that is not a directory.
 	tool(t, "debugfs", "-w", "-R", "set_inode_field <2> mode 0100644", broken)
 	tool(t, "debugfs", "-w", "-R", "set_super_value state 0", broken)
 
@@ -55,7 +55,7 @@ func TestMachineWithBadDisk(t *testing.T) {
 	m.Say(`Boot stopped at "root-device": .*check the disk and root= on the kernel command line`)
 	m.Say(`Starting a shell`)
 	m.Say(`# $`)
-	// The right disk is put in.
+	// Insert the correct disk.
 	ctx := t.Context()
 	if _, err := m.QMP(ctx, "device_add", map[string]string{"driver": "virtio-blk-pci", "drive": "later", "id": "later"}); err != nil {
 		t.Fatal(err)
@@ -76,7 +76,7 @@ func TestMachineWithBadDisk(t *testing.T) {
 	if out, _ := m.Run("cat /run/ssi/boot.json"); !strings.Contains(out, `"state":"emergency","why":"root: the root file system has no program`) {
 		t.Errorf("the report: %s", out)
 	}
-	// One is put there.
+	// Install the missing init.
 	if out, status := m.Run("mkdir -p /root/sbin /root/proc /root/sys /root/dev /root/run && cp /sbin/ssi /root/sbin/ && echo done"); status != 0 {
 		t.Fatalf("%s", out)
 	}
@@ -85,11 +85,11 @@ func TestMachineWithBadDisk(t *testing.T) {
 	m.Say(`boot: done`)
 }
 
-// bootFiles is where a node has what machines boot.
+// bootFiles is the directory of a node's network boot files.
 const bootFiles = "/var/lib/ssi/netboot"
 
-// TestBadMachines: what is wrong with a machine that boots from the cluster is said
-// on its console, and when the cause is gone, it becomes a node.
+// TestBadMachines: a machine that cannot boot from the cluster reports the cause on its console, and joins once the
+// fault is fixed.
 func TestBadMachines(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -97,14 +97,14 @@ func TestBadMachines(t *testing.T) {
 	m.InitCluster()
 	m.WaitNetboot()
 
-	// By kernel and initramfs, as a boot loader on a disk would.
+	// direct loads the kernel and initramfs directly, as a boot loader on a disk would.
 	direct := func(name string, memory int, nics []vm.NIC, extra ...string) *vmtest.Machine {
 		return m.Machine(vm.Spec{
 			Name: name, Memory: memory, Kernel: m.Kernel.ELF, Initrd: m.First.Spec().Initrd, NICs: nics, Extra: extra,
 			Append: "console=ttyS0 rdinit=/sbin/ssi panic=-1 quiet loglevel=4 ssi.cluster=http://10.55.0.1:8067 BOOTIF=01-52-54-00-55-00-03",
 		})
 	}
-	{ // no NIC and little memory; beside it no carrier, no answer, a clock of the future.
+	{ // One machine has no NIC and little memory. Another has no carrier, no reply and a clock in the future.
 		m.Must(m.First, "ssi addnode 52:54:00:55:00:03 --node 3")
 		bare := direct("bare", 160, nil)
 		a := direct("lonely", 256, []vm.NIC{{Segment: "ic", MAC: []byte{0x52, 0x54, 0, 0x55, 0, 3}}}, "-rtc", "base=2040-01-02T03:04:05")
@@ -116,18 +116,18 @@ func TestBadMachines(t *testing.T) {
 		testkit.Must(t, ic.SetFault(vm.PortName("first", 0), vm.PortName("lonely", 0), vm.Fault{Cut: true}))
 		a.Link(0, true)
 		bare.Say(`memory: FAILED: this machine has \d+ MiB of memory, a node needs \d+`)
-		for range 2 { // it is said again and again
+		for range 2 { // the message repeats
 			bare.Say(`waiting for the network.*this machine has no network interface`)
 		}
 		bare.Cut()
 		a.Say(`waiting for the network.*no DHCP server`)
 		ic.ClearFaults()
 		a.Say(`the clock was set by -\d{4,}h`)
-		// It does not have its kernel from the cluster, so it gets no credential.
+		// The machine did not get its kernel from the cluster, so it gets no credential.
 		a.Say(`this machine must boot again from the network`)
 		a.Off()
 	}
-	{ // damaged boot files, a clock of the past.
+	{ // Damaged boot files, and a clock in the past.
 		m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2")
 		m.Must(m.First, fmt.Sprintf("cp -p %s/initrd.img /root/saved && truncate -s 1000000 %s/initrd.img", bootFiles, bootFiles))
 		a := m.Machine(vm.Spec{Name: "node2", Memory: 512, Boot: vm.BootNetwork, Extra: []string{"-rtc", "base=1980-01-02T03:04:05"},
@@ -137,7 +137,7 @@ func TestBadMachines(t *testing.T) {
 		a.Say(`trying again in`)
 		m.First.Say(`the file was changed after it was checked`)
 		m.Must(m.First, fmt.Sprintf("cp -p /root/saved %s/initrd.img", bootFiles))
-		// By the binary, if that tells the time of its commit (go help buildvcs), or by the cluster.
+		// The clock is set from the binary's commit time, if it has one (go help buildvcs), or by the cluster.
 		a.Say(`clock: set from 1980|the clock was set by \d{5,}h`)
 		m.WaitState(m.First, 2, "UP")
 	}

@@ -19,9 +19,8 @@ import (
 	"ssi/test/harness"
 )
 
-// bondConfig is /etc/ssi/ssi.toml of a machine with two interconnects, which are
-// bonds: one of NICs on a switch, one of cables to the other machine, because the
-// emulated switch speaks no LACP.
+// bondConfig is /etc/ssi/ssi.toml for a machine with two bonded interconnects. One bond uses a switch. The other uses
+// direct cables, because the emulated switch does not support LACP.
 const bondConfig = `name = "bonded%[1]d"
 max_voters = 1
 log_level = "error"
@@ -95,7 +94,7 @@ func newBonded(t *testing.T) *bonded {
 	return b
 }
 
-// found starts them and makes them a cluster.
+// found starts both machines and creates the cluster.
 func (b *bonded) found() {
 	b.T.Helper()
 	for _, m := range b.nodes {
@@ -122,14 +121,14 @@ func (b *bonded) await(on *vmtest.Machine, condition string) {
 	b.Must(on, "until "+condition+"; do sleep 0.1; done")
 }
 
-// moves waits until so many bytes more came back over the stream.
+// moves waits until the stream has echoed the given number of additional bytes.
 func (b *bonded) moves(bytes int) {
 	b.T.Helper()
 	b.Must(b.nodes[0], fmt.Sprintf(`n=$(($(wc -c </tmp/back)+%d)); until [ $(wc -c </tmp/back) -ge $n ]; do sleep 0.1; done`, bytes))
 }
 
-// begin begins to watch both machines and to send a stream; what it returns ends
-// that and checks that the stream is whole and that nothing else happened.
+// begin starts a stream and watches both machines. check stops the stream, and verifies that it is intact and that the
+// cluster was undisturbed.
 func (b *bonded) begin() (check func()) {
 	b.T.Helper()
 	b.Must(b.nodes[0], "rm -f /tmp/stop /tmp/status /tmp/back")
@@ -163,7 +162,7 @@ func (b *bonded) stop() {
 	b.T.Log("bytes each way: " + strings.TrimSpace(b.Must(b.nodes[0], "wc -c </tmp/sent")))
 }
 
-// transition is the number of the last one of the membership.
+// transition returns the number of the latest membership transition.
 func (b *bonded) transition(on *vmtest.Machine) string {
 	b.T.Helper()
 	return regexp.MustCompile(`transition: +\d+`).FindString(b.Must(on, "ssi cluster -v"))
@@ -189,7 +188,7 @@ func (b *bonded) quiet(on *vmtest.Machine) (check func()) {
 	}
 }
 
-// active is the NIC that a bond works over: the last byte of its address.
+// active returns the last address byte of the bond's active NIC.
 func (b *bonded) active(on *vmtest.Machine) int {
 	b.T.Helper()
 	mac := b.Must(on, "cat /sys/class/net/$(cat /sys/class/net/ic0/bonding/active_slave)/bonding_slave/perm_hwaddr")
@@ -200,10 +199,9 @@ func (b *bonded) active(on *vmtest.Machine) int {
 	return nic
 }
 
-// TestBondOfMachines: a cable of the bond over which two machines are a cluster is
-// pulled, and then the other one. Nobody is suspected, and a
-// stream is whole. When the whole bond is dead, the cluster goes on over the second
-// interconnect; there the same is true of 802.3ad.
+// TestBondOfMachines: each cable of the interconnect's bond is pulled in turn. No node is suspected, and a stream
+// stays intact. When the whole bond fails, the cluster uses the second interconnect, where the test is repeated with
+// 802.3ad.
 func TestBondOfMachines(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -227,7 +225,7 @@ func TestBondOfMachines(t *testing.T) {
 	b.await(first, `ssi onnode 2 true 2>/dev/null`)
 	b.WaitState(first, 2, "UP")
 
-	// What was open over the first interconnect ends by its timeouts.
+	// Connections over the first interconnect time out.
 	for _, m := range b.nodes {
 		b.await(m, `! awk '$4=="01" && $2 ~ /380A:/ {print}' /proc/net/tcp /proc/net/tcp6 | grep -q .`)
 	}
@@ -243,8 +241,8 @@ func TestBondOfMachines(t *testing.T) {
 	check()
 }
 
-// works waits until so many ports of 802.3ad collect and distribute on both ends:
-// 0x3f is that a port and all that leads to it is well (IEEE 802.1AX, 6.4.2.3).
+// works waits until the given number of 802.3ad ports collect and distribute at both ends. 0x3f is the state of a
+// fully working port (IEEE 802.1AX, 6.4.2.3).
 func (b *bonded) works(ports int) {
 	b.T.Helper()
 	for _, m := range b.nodes {

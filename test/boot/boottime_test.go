@@ -19,10 +19,9 @@ import (
 	"ssi/test/harness"
 )
 
-// TestBootTimes measures, by `make bench-vm`, how long machines take from power-on
-// until the cluster sees them UP: one alone, several times, as many at once as
-// this computer lets run, and the first one from the start of its kernel. The times
-// are those of the cluster's log, by the clock of the first node.
+// TestBootTimes measures the time from power-on to UP: for a single machine, repeatedly; for as many at once as the
+// host can run; and for the first node, from the start of its kernel. Times come from the cluster's log, by the first
+// node's clock. Run it with `make bench AREA=vm`.
 func TestBootTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
@@ -53,8 +52,7 @@ func TestBootTimes(t *testing.T) {
 	slices.Sort(times)
 	t.Logf("power-on to UP, alone: median %v", times[len(times)/2].Round(10*time.Millisecond))
 
-	// iPXE polls: six of them would take the processors from the machine that they wait
-	// for, which has one of its own where machines are real.
+	// iPXE busy-polls, so six machines would starve the boot server, which on real hardware has its own CPU.
 	prefer(t, m.First.PID())
 	began, first, used := clock(m), cpuTime(t, m.First.PID()), time.Duration(0)
 	for _, n := range nodes {
@@ -102,7 +100,7 @@ func served(m *harness.Machines, class string) {
 	m.WaitOutput(m.First, "dmesg | grep class="+class, "own initramfs")
 }
 
-// clock is what the first machine's clock says.
+// clock returns the time on the first machine.
 func clock(m *harness.Machines) time.Time {
 	m.T.Helper()
 	return time.Unix(0, int64(m.Number("date +%s%3N")*1e6)) // microseconds and below are lost in a float64
@@ -121,11 +119,11 @@ func upSince(m *harness.Machines, node int) time.Time {
 	return time.Time{}
 }
 
-// status is what the first machine says of the cluster.
+// status returns the cluster status as the first machine sees it.
 func status(m *harness.Machines) api.ClusterStatus {
 	m.T.Helper()
 	var status api.ClusterStatus
-	out := m.Must(m.First, "ssi cluster --json | tr -d '\\n'; echo") // one line, which no message divides
+	out := m.Must(m.First, "ssi cluster --json | tr -d '\\n'; echo") // one line, so no message splits it
 	if i := strings.Index(out, "{"); i > 0 {
 		out = out[i:]
 	}

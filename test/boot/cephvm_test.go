@@ -18,7 +18,7 @@ import (
 	"ssi/test/harness"
 )
 
-// TestMachinesCeph: machines without a disk live in a root on a CephFS.
+// TestMachinesCeph: machines without a disk use a root on a CephFS.
 func TestMachinesCeph(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("SSI_TEST_CEPH") == "" {
@@ -49,8 +49,7 @@ func TestMachinesCeph(t *testing.T) {
 	}
 }
 
-// startCeph starts a Ceph beside the machines, at 10.55.0.9, whose CephFS has the root of a Debian, and returns where that
-// is mounted on this computer.
+// startCeph starts Ceph at 10.55.0.9 with a Debian root on its CephFS, and returns the mount point on the host.
 func startCeph(t *testing.T, m *harness.Machines) (files string) {
 	t.Helper()
 	debian, dir := vmtest.DebianRoot(t, ""), t.TempDir()

@@ -12,7 +12,8 @@ import (
 
 const withHome = "LABEL=ssi-root / ext4 defaults 0 1\nLABEL=data /home ext4 nosuid 0 2\n"
 
-// TestMachinesInCFS is the short one: a machine boots from the first, and each reads what the other has just written.
+// TestMachinesInCFS is the short CFS test: a machine boots from the first, and each reads what the other has just
+// written.
 func TestMachinesInCFS(t *testing.T) {
 	t.Parallel()
 	m := harness.StartSite(t, harness.Site{Root: config.RootCFS, Count: 2, Voters: 1})
@@ -28,8 +29,8 @@ func TestMachinesInCFS(t *testing.T) {
 	}
 }
 
-// TestMachinesCFS: two machines and their systemd live in the root of the first by CFS. One writes while the other
-// restarts and has its power cut. Then they change over to NFS.
+// TestMachinesCFS: two machines run systemd in the first machine's root over CFS. One writes while the other reboots
+// and loses power. Then both switch to NFS.
 func TestMachinesCFS(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -82,8 +83,8 @@ func TestMachinesCFS(t *testing.T) {
 	m.ExpectLine(m.First, "ssi onnode 2 cat /home/file", "last")
 }
 
-// TestMachinesChangeRoot: an installation with a second disk changes from NFS to CFS, and back. What was
-// written last in one way is there in the other.
+// TestMachinesChangeRoot: an installation with a second disk switches from NFS to CFS and back. The last writes before
+// each switch are preserved.
 func TestMachinesChangeRoot(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -98,7 +99,7 @@ func TestMachinesChangeRoot(t *testing.T) {
 	} {
 		if i > 0 {
 			m.Must(m.First, `sed -i 's/^root = .*/root = "`+way.root+`"/' /etc/ssi/ssi.toml`)
-			if way.root == config.RootCFS { // the other machine is forgotten
+			if way.root == config.RootCFS { // without rebooting the other machine
 				m.RebootFirst()
 				m.WaitOutput(m.First, "ssi status", "still have the previous root")
 				second.Cut()
@@ -110,7 +111,7 @@ func TestMachinesChangeRoot(t *testing.T) {
 			}
 		}
 		m.ExpectLine(m.First, harness.RootTypeCommand, way.first)
-		m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67: it has made an initramfs with the modules of this way
+		m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67: the initramfs for this root type is ready
 		second.Start()
 		m.WaitOutput(m.First, "ssi onnode 2 "+harness.RootTypeCommand, way.second)
 		m.Must(m.First, "ssi onnode 2 sh -c 'echo "+way.root+" | tee -a /srv/file /home/file /var/log/own'")

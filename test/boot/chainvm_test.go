@@ -20,8 +20,8 @@ until [ -e /run/enough ]; do
 done
 `
 
-// durableRedis has the service of Debian sync each write, and move with an address. What the machines do not need goes,
-// for emulated processors copy the root.
+// durableRedis makes Debian's redis service sync each write and move together with an address. It removes unneeded
+// files, because copying the root is slow on emulated CPUs.
 const durableRedis = `cd "$0"; printf 'appendonly yes\nappendfsync always\nbind 0.0.0.0\nprotected-mode no\n' >>etc/redis/redis.conf
 mkdir etc/systemd/system/redis-server.service.d
 printf '[Service]\nTimeoutStartSec=600\n[X-SSI]\nPlace=any\nAddress=10.55.0.50/24\n' >etc/systemd/system/redis-server.service.d/ssi.conf
@@ -32,8 +32,8 @@ rm -rf usr/share/doc usr/share/man usr/share/locale usr/share/zoneinfo usr/share
 sed -i -E '/^(Private|Protect|Restrict|ReadWrite|ReadOnly|SystemCall|NoExec|ExecPaths)/d' usr/lib/systemd/system/redis-server.service
 sed -i /pam_systemd/d etc/pam.d/*`
 
-// TestMachinesLoseTheFirst: the machine that holds init, the root, DHCP and a database at work loses its power. All
-// goes on, on machines that it had booted; it comes back as a client and as the second leg of the root's mirror.
+// TestMachinesLoseTheFirst: the leader, which serves the root, DHCP and a busy database, loses power. The machines
+// that it booted take over. It returns as a client and as the second leg of the root's mirror.
 func TestMachinesLoseTheFirst(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -97,7 +97,7 @@ func TestMachinesLoseTheFirst(t *testing.T) {
 	m.WaitOutput(third, harness.SlowPoll+"ssi mounts", "in sync")
 	m.Must(third, "ssi onnode 1 grep 'ro:Secondary/Primary ds:UpToDate/UpToDate' /proc/drbd")
 	step("the first is back")
-	m.WaitOutput(third, "ssi cfs move / 1", "node 1 already serves the disk") // emulated, it may outlast the command
+	m.WaitOutput(third, "ssi cfs move / 1", "node 1 already serves the disk") // the move may outlast one command
 	works()
 	m.Must(third, "touch /run/enough")
 	m.WaitOutput(third, harness.SlowPoll+"cat /run/client", "status 0")

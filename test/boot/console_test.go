@@ -14,13 +14,12 @@ import (
 	"ssi/test/harness"
 )
 
-// helper is what a login without the cluster starts on a machine: it stops and
-// continues the node daemon, whose gate a login in the process space would ask.
+// helper stops and continues the node daemon on request. It must run outside the process space, where its calls do not
+// depend on that daemon's seccomp supervisor.
 const helper = `(setsid sh -c 'while :; do for s in STOP CONT; do if [ -e /run/$s ]; then for p in /proc/[0-9]*; do ` +
 	`[ "$(tr "\0" " " <$p/cmdline)" = "ssi node " ] && kill -$s ${p#/proc/}; done; rm /run/$s; fi; done; sleep 0.2; done' </dev/null >/dev/null 2>&1 &)`
 
-// login logs in on the console of the first machine and returns what is said before
-// the prompt.
+// login logs in on the first machine's console and returns the output before the prompt.
 func login(m *harness.Machines) string {
 	m.T.Helper()
 	m.First.Say(`host1 login: `)
@@ -75,14 +74,13 @@ func newPair(t *testing.T) (m *harness.Machines, second *vmtest.Machine) {
 	return m, second
 }
 
-// TestMachineConsole: who logs in at the console of a node sees and reaches the
-// processes of all nodes, and gets in without them when the daemon does not answer; a
-// machine that ends stops what runs on it, and leaves in order.
+// TestMachineConsole: a console login can see and signal the processes of all nodes. If the node daemon hangs, the
+// login succeeds with a local view. A shutdown stops the machine's processes and leaves the cluster cleanly.
 func TestMachineConsole(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
 	m, second := newPair(t)
-	for _, machine := range []*vmtest.Machine{m.First, second} { // what [machine] says
+	for _, machine := range []*vmtest.Machine{m.First, second} { // check the [machine] settings
 		machine.Say(`watchdog: 1m0s`)
 	}
 	login(m)
@@ -116,7 +114,7 @@ func TestMachineConsole(t *testing.T) {
 	m.Must(m.First, "kill "+pid)
 	m.WaitOutput(m.First, "ps ax | grep -c '[s]leep 98765'", "0")
 
-	// The daemon hangs: whoever repairs it gets in.
+	// An operator can log in while the daemon hangs.
 	m.Must(m.First, "touch /run/STOP; while [ -e /run/STOP ]; do :; done")
 	m.First.Type("exit")
 	if said := login(m); !strings.Contains(said, "This login sees the processes of this machine only: the node daemon is not ready") {
@@ -126,14 +124,14 @@ func TestMachineConsole(t *testing.T) {
 	m.WaitState(m.First, 1, "UP")
 	m.WaitState(second, 1, "UP")
 
-	// What runs in the process space is told of the end and sees the cluster still; what does not listen is
-	// killed; the node leaves.
+	// At shutdown, processes in the process space are signalled and still see the cluster. Those that ignore the
+	// signal are killed. Then the node leaves.
 	m.First.Type("exit")
 	if said := login(m); strings.Contains(said, "this machine only") {
 		t.Errorf("a login after that: %s", said)
 	}
 	m.Must(m.First, "ls -d /proc/.local")
-	m.Must(second, "(sleep 13579 </dev/null >/dev/null 2>&1 &)") // the others may have ended with the lease of their node
+	m.Must(second, "(sleep 13579 </dev/null >/dev/null 2>&1 &)") // fencing may have killed the earlier sleeps
 	m.WaitOutput(m.First, "ps ax", "13579")
 	other := m.LastLine(m.First, "pgrep -f 'sleep 1357[9]'")
 	m.ExpectLine(m.First, "cat /proc/"+other+"/where", "2")

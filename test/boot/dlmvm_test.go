@@ -15,7 +15,7 @@ import (
 	"ssi/test/harness"
 )
 
-// compatible is which of the modes NL, CR, CW, PR, PW and EX go with each of them, as in VMS.
+// compatible is the VMS compatibility matrix of the lock modes NL, CR, CW, PR, PW and EX.
 const compatible = "yyyyyy yyyyyn yyynnn yynynn yynnnn ynnnnn"
 
 func buildModes(root string) error {
@@ -27,8 +27,8 @@ func buildModes(root string) error {
 	return nil
 }
 
-// TestMachinesDLM: Debian's libdlm, lvmlockd and OCFS2 on two machines, of which one dies with its locks, and then
-// ends in order with them.
+// TestMachinesDLM: Debian's libdlm, lvmlockd and OCFS2 work on two machines. One machine first crashes, and later
+// shuts down cleanly, while it holds locks.
 func TestMachinesDLM(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("SSI_TEST_DLM") != "1" {
@@ -62,7 +62,7 @@ func usersOfDLM(t *testing.T, systemd bool) {
 	const loaded, mounted = "test -e /dev/misc/dlm-control && echo loaded", "mount -o x-ssi.local /dev/my-vg/lv /srv"
 
 	step("the first machine makes the disks")
-	here("dmesg -n 1; ln -sf /proc/mounts /etc/mtab") // else systemd makes it
+	here("dmesg -n 1; ln -sf /proc/mounts /etc/mtab") // normally created by systemd
 	m.InitClusterInCFS()
 	m.WaitOutput(m.First, loaded, "loaded")
 	here("ssi doctor | grep -E '^ok +storage +dlm'")

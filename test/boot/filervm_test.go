@@ -9,7 +9,7 @@ import (
 	"ssi/test/harness"
 )
 
-// filerConfig is /etc/ssi/ssi.toml of a machine that is no node.
+// filerConfig is /etc/ssi/ssi.toml of a machine outside the cluster.
 const filerConfig = `name = "filer"
 
 [[interface]]
@@ -24,8 +24,8 @@ NFSv4 { Graceless = true; }
 EXPORT { Export_Id = 1; Path = /srv; Pseudo = /srv; Access_Type = RO; Attr_Expiration_Time = 0; Squash = No_Root_Squash; SecType = sys; Protocols = 4; Transports = TCP; FSAL { Name = VFS; } }
 `
 
-// TestMachinesFiler: machines without a disk live in a root on an NFS server that is no node. As long as that
-// is of no use they say why, on their console and in clustertab, and can be reached.
+// TestMachinesFiler: diskless machines use a root on an external NFS server. While that root is unusable, they stay
+// reachable and report the cause on their consoles and in clustertab.
 func TestMachinesFiler(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()

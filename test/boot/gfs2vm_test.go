@@ -36,7 +36,8 @@ func gfs2Disk(t *testing.T, table string) vm.Disk {
 	return vm.Disk{Path: path, Shared: true}
 }
 
-// TestMachinesGFS2: two machines live in a root on a disk that they share, and one goes on whatever the other does.
+// TestMachinesGFS2: two machines have their root on a shared disk, and one keeps working whatever happens to the
+// other.
 func TestMachinesGFS2(t *testing.T) {
 	t.Parallel()
 	if os.Getenv("SSI_TEST_GFS2") != "1" {

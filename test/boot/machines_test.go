@@ -9,8 +9,8 @@ import (
 	"ssi/test/harness"
 )
 
-// newMachines starts the first node: Debian on a disk, and ssi as its init. voters
-// is how many nodes vote at most: a cluster of two votes does not outlive either.
+// newMachines starts the first node: Debian on a disk, with ssi as init. voters limits the number of voters, because a
+// cluster with two voters cannot survive the loss of either.
 func newMachines(t *testing.T, count, voters int) *harness.Machines {
 	t.Helper()
 	return harness.StartSite(t, harness.Site{Count: count, Voters: voters})
@@ -33,10 +33,9 @@ func twoNetworks(s *vm.Spec) {
 	s.Extra = append(s.Extra, "-netdev", "user,id=other,restrict=on,ipv6=off", "-device", "virtio-net-pci,netdev=other,romfile=")
 }
 
-// TestMachines: a Debian machine with ssi as its init boots machines that are
-// switched on, with nothing but their MAC addresses, by BIOS and by UEFI; their power
-// is cut; and when that of the first one is cut, another one boots machines, and one
-// that was just booting goes on.
+// TestMachines: a Debian machine with ssi as init boots BIOS and UEFI machines, given only their MAC addresses. They
+// recover from power cuts. When the first machine loses power, another takes over as boot server, and a boot in
+// progress completes.
 func TestMachines(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -48,9 +47,9 @@ func TestMachines(t *testing.T) {
 	m.WaitNetboot()
 	// The first node makes the initramfs of a hardware class while it boots machines.
 	m.Must(m.First, "ssi addnode 52:54:00:55:00:02 --node 2 --class vm")
-	// The daemon is killed: its next life boots machines again.
+	// Network boot works again after the daemon is killed and restarted.
 	m.Must(m.First, `for p in /proc/[0-9]*; do [ "$(tr '\0' ' ' <$p/cmdline)" = "ssi node " ] && kill -9 ${p#/proc/} && echo killed; done | grep killed`)
-	m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67; that of the killed one closed with it
+	m.WaitOutput(m.First, "cat /proc/net/udp", "0043") // port 67; the killed daemon's socket is closed
 
 	second, third := m.NetbootNode(2), m.NetbootNode(3, uefiHTTP, twoNetworks)
 	second.Start()
@@ -59,15 +58,15 @@ func TestMachines(t *testing.T) {
 	m.ExpectLine(m.First, "ssi onnode 2 clusternode_num", "2")
 	m.ExpectLine(second, "onnode 1 cat /etc/hostname", "first")
 
-	// A machine that nobody knows waits until it is approved. Its image has the same
-	// command line for all: it finds out by itself which interface is that of the cluster.
+	// An unknown machine waits for approval. All machines get the same command line from the image, so it must detect
+	// the cluster's interface itself.
 	third.Start()
 	m.OpenShell(third)
 	m.WaitOutput(m.First, "ssi node ls", "52:54:00:55:00:03")
 	m.Must(m.First, "ssi node approve 52:54:00:55:00:03 --node 3")
 	m.WaitState(m.First, 3, "UP")
 
-	// Its power is cut, and it comes back. With three votes one may be missing.
+	// The machine rejoins after a power cut. Three voters tolerate the loss of one.
 	m.WaitOutput(m.First, "ssi cluster | grep -c voter", "3")
 	second.Cut()
 	m.WaitState(m.First, 2, "DOWN")
@@ -77,8 +76,7 @@ func TestMachines(t *testing.T) {
 	m.WaitState(second, 3, "UP")
 	m.WaitOutput(m.First, "ssi cluster | grep -c voter", "3")
 
-	// The first one goes: another one holds init. A machine that waits to be approved
-	// finds it, and a new one boots from it.
+	// The first node fails. A machine that awaits approval finds the new leader, and a new machine boots from it.
 	m.WaitOutput(second, "ls /var/lib/ssi/netboot", "linuxx64.efi.stub")
 	m.WaitOutput(third, "ls /var/lib/ssi/netboot", "linuxx64.efi.stub")
 	m.WaitOutput(m.First, "dmesg | grep class=vm", "own initramfs")

@@ -19,8 +19,8 @@ import (
 	"ssi/test/harness"
 )
 
-// TestRootTimes measures, by `make bench-vm`, machines that live in the root of the first one beside that one, which has
-// it on its disk, and beside the same Debian under its own init.
+// TestRootTimes compares machines that use the shared root with the machine that has it on disk, and with the same
+// Debian under its own init. Run it with `make bench AREA=vm`.
 func TestRootTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
@@ -108,7 +108,7 @@ func TestLoginTimes(t *testing.T) {
 	}
 }
 
-// TestStormTimes measures six machines that boot into the shared root at once, beside one.
+// TestStormTimes compares six machines that boot into the shared root at once with a single machine.
 func TestStormTimes(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement; SSI_BENCH=1 runs it")
@@ -131,8 +131,8 @@ func TestStormTimes(t *testing.T) {
 	t.Logf("one: %v; %d at once: %v, %.1fx", one, most, all, float64(all)/float64(one))
 }
 
-// storm is the time until machines run the init of the shared root. Each is paused then: what that starts would take
-// the processors of this computer from the others.
+// storm returns the time until the machines run the shared root's init. Each machine is then paused, so that its
+// services do not starve the others of host CPU time.
 func storm(m *harness.Machines, nodes []*vmtest.Machine) time.Duration {
 	ctx, cancel := context.WithTimeout(m.T.Context(), vmtest.Patience)
 	defer cancel()

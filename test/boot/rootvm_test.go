@@ -18,8 +18,8 @@ LABEL=gone /srv/gone ext4 x-ssi.node=2,nofail 0 0
 tmpfs /srv/scratch tmpfs local,size=1m 0 0
 `
 
-// TestMachinesShareRoot: machines without a disk live in the Debian of the first one, and wait for it when its power
-// is cut.
+// TestMachinesShareRoot: diskless machines use the first machine's Debian root, and wait for that machine when it
+// loses power.
 func TestMachinesShareRoot(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -34,20 +34,20 @@ func TestMachinesShareRoot(t *testing.T) {
 	second.Start()
 	third.Start()
 	for _, n := range []string{"2", "3"} {
-		// From inside of the process space: stand-ins are made before the root comes.
+		// Run from the process space, so that placeholder processes are created before the root is mounted.
 		m.WaitOutput(m.First, "ssi onnode 1 ssi onnode "+n+" stat -f -c %T /", "nfs")
 	}
 	m.OpenShell(second)
 	m.OpenShell(third)
 
-	// A package and a user of one node are there on all; its name and its number are its own.
+	// A package or user added on one node exists on all. Host names and node numbers stay node-local.
 	m.Must(second, strings.ReplaceAll(harness.InstallPackageScript, "\n", " "))
 	m.ExpectLine(m.First, "greet", "hello from first")
 	m.ExpectLine(third, "greet", "hello from "+strings.TrimSpace(m.LastLine(third, "uname -n")))
 	m.ExpectLine(second, "ssi onnode 3 greet", "hello from node3")
 	m.ExpectLine(second, `perl -e '$p = "/usr/bin/greet"; $v = pack("pp", $p, undef); syscall(0x5504, $p, $v, 0, 3); die $!'`, "hello from node3") // rexecve
 	m.Must(second, `printf '#!/bin/sh\nupdate-grub\n' | install /dev/stdin /var/lib/dpkg/info/greet.postrm && apt-get remove -y greet`)
-	m.ExpectLine(third, "cat /boot/menu", "first") // who starts by it makes it
+	m.ExpectLine(third, "cat /boot/menu", "first") // written by the node that boots from it
 	m.Must(third, "useradd -m -s /bin/sh ann")
 	m.Must(second, "su - ann -c 'echo from 2 >letter'")
 	m.ExpectLine(m.First, "su - ann -c 'cat letter'", "from 2")
@@ -66,17 +66,17 @@ func TestMachinesShareRoot(t *testing.T) {
 	m.Must(second, "ssi mklocalfile /etc/issue")
 	m.WaitOutput(m.First, "cat /etc/issue", "Debian") // this login is older than the cluster
 
-	// Each node mounts its lines of fstab, and tells of those that it cannot.
+	// Each node mounts its fstab entries and reports those that fail.
 	m.WaitOutput(second, "findmnt -no FSTYPE /srv/scratch", "tmpfs")
 	m.WaitOutput(m.First, "ssi status", "find LABEL=gone")
 	m.WaitOutput(third, "findmnt -no OPTIONS /srv/disk", "noatime")
 
-	// What one node mounts, all mount; and who unmounts it does so for all.
+	// A mount or unmount on one node applies to all nodes.
 	host := strings.TrimSuffix(m.LastLine(third, "findmnt -no SOURCE /"), ":/")
 	m.Must(third, fmt.Sprintf("mount -i -t nfs4 -o vers=4.2,addr=%s '%s:/home' /mnt", strings.Trim(host, "[]"), host))
 	m.WaitOutput(second, "ls /mnt", "ann")
 	m.WaitOutput(m.First, "ssi mount ls", "mnt")
-	m.Must(third, "cd /mnt") // a node where it is busy is told of, and not waited for
+	m.Must(third, "cd /mnt") // a node with a busy mount is reported, not waited for
 	m.Must(second, "umount /mnt")
 	m.WaitOutput(m.First, "ssi status", "resource busy")
 	m.Must(third, "cd /")
@@ -108,7 +108,7 @@ func TestMachinesShareRoot(t *testing.T) {
 	m.Must(third, "umount /srv/disk")
 	m.WaitOutput(second, "ls /srv/disk | wc -l", "0")
 
-	// A machine that is revoked is cut off from the tunnel, also the one that holds init since the first was away.
+	// A revoked machine is cut off from the tunnel, even the one that became leader while the first was down.
 	leader := m.LastLine(m.First, `ssi cluster | awk '$4 == "init" {print $1}' | grep . || echo 3`)
 	ping := "ping -c 1 -W 5 " + strings.TrimSuffix(strings.Trim(host, "[]"), "1") + leader
 	m.Must(m.First, ping)

@@ -13,10 +13,9 @@ import (
 // atRest is how far apart the clocks of two nodes may be.
 const atRest = time.Millisecond
 
-// TestTimeOfMachines: the clock of the first node is 3 s ahead of that of a
-// machine which it boots; at rest they are at most a millisecond apart, as seen
-// by a third party. It is a measurement because the third party, which shares the
-// computer, must see as well as that.
+// TestTimeOfMachines: the first node's clock starts 3 s ahead of a machine that it boots. Once settled, they differ by
+// at most 1 ms for an outside observer. This counts as a benchmark because the observer shares the host and must be
+// equally precise.
 func TestTimeOfMachines(t *testing.T) {
 	if os.Getenv("SSI_BENCH") == "" {
 		t.Skip("skipped: a measurement, which another load of this computer decides; SSI_BENCH=1 runs it")
@@ -41,7 +40,7 @@ func TestTimeOfMachines(t *testing.T) {
 		t.Fatal("the second node has no address")
 	}
 
-	const samples, counted = 16, 9 // the first ones are of the first minute
+	const samples, counted = 16, 9 // the first minute's samples are ignored
 	var apart []vmtest.Ahead
 	for range samples {
 		apart = append(apart, m.Clock(watch, inet[1]).Minus(m.Clock(watch, "10.55.0.1")))

@@ -15,12 +15,12 @@ import (
 	"ssi/test/harness"
 )
 
-// workTime is how long a command may take that installs much, by emulated processors over an emulated network.
+// workTime is the time limit for a large installation on emulated CPUs and networks.
 const workTime = 25 * time.Minute
 
 const aptInstall = "DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends -o DPkg::Lock::Timeout=1500 "
 
-// three makes a cluster of the first machine and two that live in its root, with shells there.
+// three creates a cluster of the first machine and two that share its root, and opens their shells.
 func three(m *harness.Machines) (second, third *vmtest.Machine) {
 	m.T.Helper()
 	m.InitCluster()
@@ -37,7 +37,7 @@ func three(m *harness.Machines) (second, third *vmtest.Machine) {
 	return second, third
 }
 
-// TestMachinesWorkTogether: three machines live in one Debian. Each installs, upgrades and removes what the others
+// TestMachinesWorkTogether: three machines share one Debian root. Each installs, upgrades and removes what the others
 // use, and they work on one repository.
 func TestMachinesWorkTogether(t *testing.T) {
 	vmtest.Long(t)
@@ -62,7 +62,7 @@ func TestMachinesWorkTogether(t *testing.T) {
 	m.ExpectLine(second, "cd /srv/work && git status --short | wc -l && git log --format=%s | tr '\\n' .", "third.second.")
 	m.ExpectLine(m.First, `python3 -c 'import os; print(*sorted(os.listdir("/srv/work")))'`, ".git a.c")
 
-	// A package comes by one node, is upgraded by another, and goes by the third. Users have cron jobs.
+	// One node installs a package, another upgrades it, and the third removes it. Users have cron jobs.
 	m.Must(m.First, "useradd -m -s /bin/sh ann && echo '* * * * * date >>ticks' | crontab -u ann -")
 	one := strings.ReplaceAll(harness.InstallPackageScript, "\n", " ")
 	m.Must(second, one)
@@ -73,8 +73,8 @@ func TestMachinesWorkTogether(t *testing.T) {
 	m.WaitOutput(second, "ls /home/ann", "ticks")
 }
 
-// TestMachinesNewKernel: a machine without a disk upgrades the kernel. The first node restarts with it while the
-// others go on, and who starts afterwards has it, too.
+// TestMachinesNewKernel: a diskless machine upgrades the kernel. The first node reboots into it while the others keep
+// running, and machines that boot later get it too.
 func TestMachinesNewKernel(t *testing.T) {
 	vmtest.Long(t)
 	t.Parallel()
@@ -91,7 +91,8 @@ func TestMachinesNewKernel(t *testing.T) {
 	m.First = m.StartInstalled("first", 1, disk, func(s *vm.Spec) { s.Kernel, s.Initrd = menu+"/kernel", menu+"/initrd" })
 	second, third := three(m)
 
-	m.Must(m.First, "mkdir -p /etc/initramfs-tools/conf.d && echo MODULES=dep >/etc/initramfs-tools/conf.d/dep") // of the root's disk
+	// only the root disk's drivers
+	m.Must(m.First, "mkdir -p /etc/initramfs-tools/conf.d && echo MODULES=dep >/etc/initramfs-tools/conf.d/dep")
 	begins(m, third, aptInstall+"/srv/kernel.deb")
 	ends(m, third)
 	m.Must(m.First, "lsinitramfs /boot/initrd.img-"+newer.Version+" | grep fsck.ext4")
@@ -110,7 +111,7 @@ func TestMachinesNewKernel(t *testing.T) {
 
 	m.WaitOutput(m.First, "sleep 5; dmesg | grep op=netboot", "the leader has the new boot files")
 	n := 3
-	if m.LastLine(m.First, `ssi cluster | awk '$4 == "init" {print $1}'`) == "3" { // that one is to boot the other
+	if m.LastLine(m.First, `ssi cluster | awk '$4 == "init" {print $1}'`) == "3" { // the leader must stay up
 		n, third = 2, second
 	}
 	third.Cut()
@@ -122,7 +123,7 @@ func TestMachinesNewKernel(t *testing.T) {
 	m.Must(third, "ip link add d0 type dummy")
 }
 
-// begins has a machine do something that takes minutes; ends waits for it.
+// begins starts a command that takes minutes on a machine; ends waits for it.
 func begins(m *harness.Machines, on *vmtest.Machine, command string) {
 	m.T.Helper()
 	m.Must(on, "rm -f /tmp/status; ( ("+command+"; echo ended $? >/tmp/status) </dev/null >/tmp/said 2>&1 & )")
